@@ -13,6 +13,7 @@
 // Invariants:
 //   - path is the newest file, path.1 the one before, and so on.
 //   - Files are only appended to and renamed.
+//   - The parts of a line are in one file, unless that would exceed MaxSize by more than a fifth.
 //   - A writer that cannot write drops records instead of blocking the program. It
 //     later logs how many were lost.
 //   - A program that logs more than 8 MiB per second for a long time is slowed down.

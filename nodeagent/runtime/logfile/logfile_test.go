@@ -314,3 +314,48 @@ func TestFloodIsSlowedDown(t *testing.T) {
 		}
 	})
 }
+
+// TestRotationOfLongLines checks that rotation waits for the end of a line, but not forever.
+func TestRotationOfLongLines(t *testing.T) {
+	const maxSize = 32 * MaxLine
+	for name, test := range map[string]struct {
+		lines, parts       int
+		hasStderr, isSplit bool
+	}{
+		"long lines":               {lines: 16, parts: 5},
+		"stderr between the parts": {lines: 16, parts: 5, hasStderr: true},
+		"endless line":             {lines: 1, parts: 200, isSplit: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "log")
+			w, err := open(path, maxSize, Keep)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer w.Close()
+			out, in := io.Pipe()
+			go w.Copy(Stdout, out)
+			for range test.lines {
+				for range test.parts {
+					io.WriteString(in, strings.Repeat("x", MaxLine))
+					synctest.Wait()
+					if test.hasStderr {
+						w.Print(Stderr, "warning")
+					}
+				}
+				io.WriteString(in, "end\n")
+			}
+			in.Close()
+			synctest.Wait()
+			for n := 1; n < Keep; n++ {
+				b, err := os.ReadFile(rotatedPath(path, n))
+				if err != nil || len(b) > maxSize+maxSize/5 {
+					t.Fatalf("%s: file %d has %d bytes (%v)", name, n, len(b), err)
+				}
+				if isSplit := !strings.HasSuffix(string(b), " stdout F end\n"); isSplit != test.isSplit {
+					t.Errorf("%s: file %d ends within a line: %t, want %t", name, n, isSplit, test.isSplit)
+				}
+			}
+		})
+	}
+}

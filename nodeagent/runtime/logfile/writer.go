@@ -24,6 +24,8 @@ type Writer struct {
 	lost    int   // records dropped since the last successful write
 	lostErr error // of the last dropped record
 
+	unfinished map[string]bool // set of the streams whose last record is partial
+
 	rate      rate
 	backlog   float64 // bytes written above the rate, at backlogAt
 	backlogAt time.Time
@@ -41,7 +43,7 @@ var defaultRate = rate{burst: 64 << 20, perSecond: 8 << 20}
 func Open(path string) (*Writer, error) { return open(path, MaxSize, Keep) }
 
 func open(path string, maxSize int64, keep int) (*Writer, error) {
-	w := &Writer{path: path, maxSize: maxSize, keep: keep, rate: defaultRate, backlogAt: time.Now()}
+	w := &Writer{path: path, maxSize: maxSize, keep: keep, unfinished: map[string]bool{}, rate: defaultRate, backlogAt: time.Now()}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, err
 	}
@@ -63,7 +65,7 @@ func (w *Writer) reopen() error {
 
 // Print writes one line.
 func (w *Writer) Print(stream, text string) {
-	w.write(appendRecord(nil, time.Now(), stream, false, []byte(text)), 1)
+	w.write(stream, appendRecord(nil, time.Now(), stream, false, []byte(text)), 1, false)
 }
 
 // Copy writes the lines of r until it ends.
@@ -73,20 +75,20 @@ func (w *Writer) Copy(stream string, r io.Reader) error {
 	records := 0
 	for {
 		text, err := in.ReadSlice('\n')
+		partial := errors.Is(err, bufio.ErrBufferFull)
 		if n := len(text); n > 0 {
-			partial := errors.Is(err, bufio.ErrBufferFull)
 			if text[n-1] == '\n' {
 				text = text[:n-1]
 			}
 			batch = appendRecord(batch, time.Now(), stream, partial, text)
 			records++
 		}
-		ended := err != nil && !errors.Is(err, bufio.ErrBufferFull)
+		ended := err != nil && !partial
 		// All lines that are already buffered are written at once, and none is delayed, also if an
 		// unfinished one follows.
 		rest, _ := in.Peek(in.Buffered())
 		if len(batch) > 0 && (ended || bytes.IndexByte(rest, '\n') < 0 || len(batch) > 4*MaxLine) {
-			w.write(batch, records)
+			w.write(stream, batch, records, partial)
 			time.Sleep(w.throttle(len(batch)))
 			batch, records = batch[:0], 0
 		}
@@ -111,13 +113,30 @@ func (w *Writer) throttle(n int) time.Duration {
 	return time.Duration(over / w.rate.perSecond * float64(time.Second))
 }
 
-func (w *Writer) write(b []byte, records int) {
+// write appends records of a stream, or counts them as lost. partial is true if the last one
+// does not end its line.
+func (w *Writer) write(stream string, b []byte, records int, partial bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err := w.tryWrite(b); err != nil {
 		w.lost += records
 		w.lostErr = err
 	}
+	if partial {
+		w.unfinished[stream] = true
+	} else {
+		delete(w.unfinished, stream)
+	}
+}
+
+// shouldRotate reports whether n more bytes belong in a new file. Log collectors cannot join
+// the parts of a line from two files, so a file may grow by a fifth until its lines have ended.
+func (w *Writer) shouldRotate(n int) bool {
+	limit := w.maxSize
+	if len(w.unfinished) > 0 {
+		limit += w.maxSize / 5
+	}
+	return w.size > 0 && w.size+int64(n) > limit
 }
 
 func (w *Writer) tryWrite(b []byte) error {
@@ -126,7 +145,7 @@ func (w *Writer) tryWrite(b []byte) error {
 			return err
 		}
 	}
-	if w.size > 0 && w.size+int64(len(b)) > w.maxSize {
+	if w.shouldRotate(len(b)) {
 		if err := w.rotate(); err != nil {
 			return err
 		}
