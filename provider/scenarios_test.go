@@ -9,6 +9,8 @@ import (
 
 	"github.com/hashicorp/terraform-plugin-testing/helper/resource"
 	"github.com/hashicorp/terraform-plugin-testing/plancheck"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/testcluster"
 )
 
 // scenario is a test of a few resources, whose names no other scenario uses.
@@ -32,8 +34,10 @@ func testFailedUpdates(t *testing.T, c *cluster) {
 	runScenarios(t, c, configLifecycle, secretLifecycle, failedAppUpdates)
 }
 
-// testDataSources runs the scenarios of data sources and functions.
-func testDataSources(t *testing.T, c *cluster) {
+// testDataSources runs the scenarios of data sources and functions. It needs its own cluster: the
+// outputs list nodes and their pods, which parallel tests would change between apply and refresh.
+func testDataSources(t *testing.T, shared *cluster) {
+	c := &cluster{testcluster.Start(t, testcluster.Config{Nodes: 3}), shared.provider}
 	runScenarios(t, c, dataLists, dataApp, functions, dataSourceExamples)
 }
 
