@@ -249,3 +249,23 @@ func TestHostPortConflict(t *testing.T) {
 		bindPod(t, c, "e", "w1")
 	})
 }
+
+// TestLargestBatch creates as many objects as a batch may have. Secrets need more keys than a
+// transaction can have.
+func TestLargestBatch(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		for _, test := range []struct {
+			kind string
+			code int
+			want string
+		}{{"Config", 200, "revision"}, {"Secret", 413, "split the batch"}} {
+			writes := make([]string, api.MaxBatchWrites)
+			for i := range writes {
+				writes[i] = fmt.Sprintf(`{"create":{"kind":%q,"meta":{"name":"c%d","namespace":"default"},"spec":{"data":{"a":"b"}}}}`, test.kind, i)
+			}
+			if code, got := call(s, ann, "POST", "/v1/batch", `{"writes":[`+strings.Join(writes, ",")+`]}`); code != test.code || !strings.Contains(got, test.want) {
+				t.Errorf("%s: got %d %.300s, want %d %s", test.kind, code, got, test.code, test.want)
+			}
+		}
+	})
+}

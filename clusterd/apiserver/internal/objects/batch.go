@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wire"
@@ -56,6 +57,9 @@ func (h *Handler) ServeBatch(w http.ResponseWriter, r *httpapi.Request) error {
 			return idempotency.Record{Code: http.StatusOK}, errs.err()
 		})
 	})
+	if errors.Is(err, store.ErrTooManyOps) {
+		return api.Errorf(api.TooLarge, "%s: split the batch into smaller ones", err)
+	}
 	if err != nil {
 		return err
 	}

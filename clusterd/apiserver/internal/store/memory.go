@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"maps"
 	"slices"
@@ -259,7 +260,7 @@ func (m *Memory) checkUsable(ctx context.Context) error {
 // validate returns an error for transactions that an implementation could not execute.
 func (t Txn) validate() error {
 	if len(t.If) > MaxOps || len(t.Then) > MaxOps {
-		return errors.New("a transaction can have at most 1000 compares and 1000 changes")
+		return fmt.Errorf("%w: it may read and write at most %d keys each, got %d and %d", ErrTooManyOps, MaxOps, len(t.If), len(t.Then))
 	}
 	seen := make(map[string]bool, len(t.Then))
 	for _, op := range t.Then {

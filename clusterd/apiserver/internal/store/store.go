@@ -28,6 +28,8 @@ var (
 	ErrCompacted = errors.New("revision is compacted")
 	// ErrFull means that the quota is used up. Deletes still work.
 	ErrFull = errors.New("the store is full: delete objects that you do not need")
+	// ErrTooManyOps means that a transaction exceeds MaxOps.
+	ErrTooManyOps = errors.New("the transaction is too large")
 	// ErrRemoved means that this member was removed from the store.
 	ErrRemoved = errors.New("the member was removed")
 	// ErrLearner means that this member cannot execute the request until it may vote.
@@ -76,8 +78,9 @@ type Txn struct {
 	Then []Op
 }
 
-// MaxOps is the maximum number of compares and of changes in a Txn.
-const MaxOps = 1000
+// MaxOps is the maximum number of compares and of changes in a Txn. A batch of 500 configs needs
+// two for each config, and a few more. It must be less than maxExternalOps.
+const MaxOps = 1020
 
 // ConflictError lists the failed compares of a Txn with the current revisions.
 type ConflictError struct {

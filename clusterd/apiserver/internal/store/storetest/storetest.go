@@ -371,8 +371,8 @@ func largeTransaction(h *harness) {
 		h.Fatalf("second commit: %.200v", err)
 	}
 	t.Then = append(t.Then, store.Put("/k/one too many", nil))
-	if _, err = h.s.Commit(h.ctx, t); err == nil {
-		h.Fatal("a transaction with more than MaxOps changes was accepted")
+	if _, err = h.s.Commit(h.ctx, t); !errors.Is(err, store.ErrTooManyOps) {
+		h.Fatalf("a transaction with more than MaxOps changes: got %.200v, want ErrTooManyOps", err)
 	}
 }
 
