@@ -289,7 +289,7 @@ func TestChangesAreRemoved(t *testing.T) {
 			}
 		}
 		removeOld := func(retention time.Duration, maxBytes int) {
-			l := *s.changes
+			l := changes.NewLog(s.changes.Config)
 			l.Retention, l.MaxBytes = retention, maxBytes
 			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 			defer cancel()
@@ -308,6 +308,33 @@ func TestChangesAreRemoved(t *testing.T) {
 		synctest.Wait()
 		if at := must(s.store.Revision(t.Context()))(t); s.cache.Revision() != at {
 			t.Errorf("the cache is at revision %d, and the store at %d", s.cache.Revision(), at)
+		}
+	})
+}
+
+// TestChangesOfBusyClient checks that the records stay within their size limit between periodic
+// trims, also on a server that is not the leader.
+func TestChangesOfBusyClient(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const maxBytes = 8 << 10
+		synctest.Wait()
+		s.changes.MaxBytes, s.changes.IsLeader = maxBytes, func() bool { return false }
+		size := 0
+		for i := range 200 {
+			if code, got := call(s, ann, "PUT", fmt.Sprint("/v1/namespaces/n", i), `{}`); code >= 300 {
+				t.Fatalf("write %d: %d %s", i, code, got)
+			}
+			time.Sleep(100 * time.Millisecond)
+			size = 0
+			for _, e := range must(s.store.List(t.Context(), store.Range{Prefix: changes.Prefix}))(t).Entries {
+				size += len(e.Key) + len(e.Value)
+			}
+			if size > maxBytes {
+				t.Fatalf("after write %d, the records have %d bytes, want at most %d", i, size, maxBytes)
+			}
+		}
+		if size < maxBytes*3/4 {
+			t.Errorf("only %d of %d bytes are kept", size, maxBytes)
 		}
 	})
 }

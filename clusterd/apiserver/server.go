@@ -270,7 +270,8 @@ func (s *Server) init(ctx context.Context, networks ipam.Networks) error {
 		Store: s.store, Cache: s.cache, Keyring: s.keyring, Admission: s.admission, Leadership: s.leadership, Log: s.log,
 	}
 	s.idempotency = &idempotency.Recorder{Store: s.store, Cache: s.cache, Space: s.space, Admission: s.admission, Leadership: s.leadership, Log: s.log}
-	s.changes = &changes.Log{Store: s.store, Cache: s.cache, Committer: s.committer, IsLeader: s.leadership.IsLeader, Log: s.log, Retention: changesRetention, MaxBytes: maxChangesSize}
+	s.changes = changes.NewLog(changes.Config{Store: s.store, Cache: s.cache, Committer: s.committer, IsLeader: s.leadership.IsLeader, Log: s.log, Retention: changesRetention, MaxBytes: maxChangesSize})
+	s.admission.Changes = s.changes
 	s.objects = &objects.Handler{
 		Store: s.store, Cache: s.cache, Keyring: s.keyring, Admission: s.admission, Idempotency: s.idempotency, Connections: s.connections,
 		Planner: s.cfg.Planner, Log: s.log, RecordListSize: s.recordListSize, Ended: s.stopped,

@@ -40,6 +40,8 @@ type Controller struct {
 	// RemoveServer checks whether a Server can be deleted, and stages the changes that its
 	// deletion requires.
 	RemoveServer func(*Txn, *state.Object) error
+	// Changes counts the size of the records of changes that were committed.
+	Changes *changes.Log
 
 	storedPlans atomic.Int64 // number of calls of StorePlannedDigests that stored something
 }
@@ -93,16 +95,21 @@ func (t *Txn) writeGuard(key string) {
 // image digests that are not known, Commit queries the registries and runs plan again.
 func (c *Controller) Commit(ctx context.Context, by state.Caller, plan func(*Txn) error) (int64, error) {
 	return c.withDigests(ctx, plan, func(plan func(*state.Txn) error) (int64, error) {
+		size := 0 // of the record of the last attempt
 		recorded := func(t *state.Txn) error {
+			size = 0
 			err := plan(t)
 			if err == nil && !c.Space.IsFull() {
-				changes.Record(t)
+				size = changes.Record(t)
 			}
 			return err
 		}
 		revision, err := c.Committer.Commit(ctx, by, recorded)
 		if errors.Is(err, store.ErrFull) && c.Space.BecameFull(ctx) { // a full store gets smaller writes
-			return c.Committer.Commit(ctx, by, recorded)
+			revision, err = c.Committer.Commit(ctx, by, recorded)
+		}
+		if size > 0 { // also after an error: a write that timed out may have been committed
+			c.Changes.CountWritten(size)
 		}
 		return revision, err
 	})

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -36,15 +37,41 @@ const (
 	defaultLimit, maxLimit = 100, 1000
 )
 
-// Log reads the records of changes, and removes old ones.
-type Log struct {
+// Config configures a Log.
+type Config struct {
 	Store     store.Store
 	Cache     *state.Cache
 	Committer *state.Committer
 	IsLeader  func() bool
 	Log       hclog.Logger
 	Retention time.Duration // how long records are kept
-	MaxBytes  int           // size of all records together; if they exceed it, the oldest are removed earlier
+	MaxBytes  int           // size of all records together; the oldest are removed earlier to stay below it
+}
+
+// Log reads the records of changes, and removes old ones.
+type Log struct {
+	Config
+	written atomic.Int64  // bytes of records that this server wrote since it last requested a trim
+	full    chan struct{} // requests a trim
+}
+
+// NewLog returns a Log. Call Run to remove old records.
+func NewLog(cfg Config) *Log { return &Log{Config: cfg, full: make(chan struct{}, 1)} }
+
+// headroom returns how many bytes a trim leaves free. A trim reads all records, so it must not
+// be needed after every write.
+func (l *Log) headroom() int { return l.MaxBytes / 8 }
+
+// CountWritten counts a record that this server wrote, and requests a trim if the headroom is used up.
+func (l *Log) CountWritten(size int) {
+	if l.written.Add(int64(size)) < int64(l.headroom()) {
+		return
+	}
+	l.written.Store(0)
+	select {
+	case l.full <- struct{}{}:
+	default:
+	}
 }
 
 // filter selects changes.
@@ -195,12 +222,18 @@ func (l *Log) list(ctx context.Context, after string, revision *int64) func(yiel
 	}
 }
 
-// Run removes old records while this server is the leader, until ctx ends.
+// Run removes old records until ctx ends. The leader does so periodically. Every server does so
+// after many writes of its own, because the leader does not watch the records.
 func (l *Log) Run(ctx context.Context) {
-	for ctx.Err() == nil {
-		state.Pause(ctx, trimInterval)
-		if ctx.Err() != nil || !l.IsLeader() {
-			continue
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-l.full:
+		case <-time.After(trimInterval):
+			if !l.IsLeader() {
+				continue
+			}
 		}
 		if err := l.trim(ctx); err != nil && ctx.Err() == nil {
 			l.Log.Warn("cannot remove old records of changes, retrying", "error", err)
@@ -209,7 +242,7 @@ func (l *Log) Run(ctx context.Context) {
 }
 
 // trim removes the records that are older than Retention, and the oldest of those that exceed
-// MaxBytes.
+// MaxBytes minus the headroom.
 func (l *Log) trim(ctx context.Context) error {
 	var excess []string
 	size, revision, oldest := 0, int64(0), keyAt(api.Now().Add(-l.Retention))
@@ -217,7 +250,7 @@ func (l *Log) trim(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if size += len(e.Key) + len(e.Value); size > l.MaxBytes || e.Key > oldest {
+		if size += len(e.Key) + len(e.Value); size > l.MaxBytes-l.headroom() || e.Key > oldest {
 			excess = append(excess, e.Key)
 		}
 	}

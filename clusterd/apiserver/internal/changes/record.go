@@ -45,9 +45,10 @@ type change struct {
 }
 
 // Record adds a record of the staged changes to t, if there are any that have to be recorded.
-func Record(t *state.Txn) {
+// It returns the size of the record in bytes, or 0.
+func Record(t *state.Txn) int {
 	if t.By.Role != state.RoleUser && t.By.Role != state.RoleSystem {
-		return
+		return 0
 	}
 	var found []change
 	for key, next := range t.Staged {
@@ -59,13 +60,15 @@ func Record(t *state.Txn) {
 		}
 	}
 	if len(found) == 0 {
-		return
+		return 0
 	}
 	slices.SortFunc(found, func(a, b change) int { return strings.Compare(a.Ref.String(), b.Ref.String()) })
 	limitFields(found)
 	program, _, _ := strings.Cut(t.By.Program, " ")
 	r := record{At: t.Now, By: t.By.String(), Program: shorten(program, maxProgram), Origin: t.By.Origin, Changes: found}
-	t.Set(newKey(t.Now), state.Marshal(r))
+	key, value := newKey(t.Now), state.Marshal(r)
+	t.Set(key, value)
+	return len(key) + len(value)
 }
 
 // limitFields removes the fields that exceed maxAllFields, and counts them in More. Otherwise a batch of
