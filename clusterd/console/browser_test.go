@@ -155,7 +155,7 @@ func (r *runningConsole) press(t testing.TB, keys string) {
 	}
 }
 
-var errNoShell = errors.New("pod web-1 does not exist")
+var errNoPod = errors.New("pod web-1 does not exist")
 
 func skipIfShort(t testing.TB) {
 	if testing.Short() {

@@ -36,9 +36,8 @@ func (c *Console) serveExec(w http.ResponseWriter, r *http.Request) {
 			if err != nil {
 				return
 			}
-			if _, err := conn.Write(b); err != nil {
-				return
-			}
+			// A write fails if the program has ended. The connection must stay open until the reason is read.
+			_, _ = conn.Write(b)
 		}
 	}()
 	buffer := make([]byte, tunnel.MaxFrame)

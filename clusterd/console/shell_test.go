@@ -9,15 +9,20 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 )
 
-// echoShell is a program that writes back what it reads, and ends with q. It does not exist in the pod "gone".
+// echoShell is a program that writes back what it reads, and ends with q. The pod "gone" does not
+// exist, and the pod "distroless" has no shell.
 func echoShell(_ context.Context, _, pod string, _ url.Values) (net.Conn, error) {
 	if pod == "gone" {
-		return nil, errNoShell
+		return nil, errNoPod
 	}
 	ours, theirs := net.Pipe()
 	go func() {
 		defer ours.Close()
 		frames := tunnel.NewFrames(ours)
+		if pod == "distroless" {
+			frames.WriteJSON(tunnel.FrameExit, tunnel.Exit{Code: 127, Error: "cannot start", MissingProgram: true})
+			return
+		}
 		for {
 			kind, data, err := frames.Read()
 			if err != nil {
@@ -46,4 +51,6 @@ func testShell(t *testing.T, r *runningConsole) {
 	r.await(t, `(`+terminalText+`).includes('exit code 3')`)
 	r.openPlain(t, "/terminal.html?namespace=default&pod=gone")
 	r.await(t, `(`+terminalText+`).includes('does not exist')`)
+	r.openPlain(t, "/terminal.html?namespace=default&pod=distroless")
+	r.await(t, `/The image has no shell.*clusterd exec -n default pod.distroless/s.test(`+terminalText+`)`)
 }

@@ -37,6 +37,8 @@ type Size struct {
 type Exit struct {
 	Code  int    `json:"code"`
 	Error string `json:"error,omitempty"` // why the process could not start or be waited for
+	// MissingProgram is true if the container does not have the program. Code 127 has other causes, too.
+	MissingProgram bool `json:"missing_program,omitempty"`
 }
 
 // Frames reads and writes frames on a stream. Write may be called concurrently, Read may

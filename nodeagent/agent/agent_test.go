@@ -258,6 +258,9 @@ func TestExec(t *testing.T) {
 	} {
 		out, errOut, exit, err := n.session(query, "typed")
 		got := fmt.Sprintf("%s/%s/%d", out, errOut, exit.Code)
+		if exit.MissingProgram != (query == "command=nosuch") {
+			t.Errorf("%s: MissingProgram is %t", query, exit.MissingProgram)
+		}
 		if exit.Error != "" {
 			got += " " + exit.Error
 		}

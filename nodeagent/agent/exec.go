@@ -69,6 +69,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	exit := tunnel.Exit{Code: code}
 	if err != nil {
 		exit = tunnel.Exit{Code: exitCodeOf(err), Error: err.Error()}
+		_, exit.MissingProgram = errors.AsType[*runtime.MissingProgramError](err)
 	}
 	a.log.Debug("exec ended", "container", run.ID, "command", command[0], "exit_code", exit.Code, "error", exit.Error)
 	_ = frames.WriteJSON(tunnel.FrameExit, exit) // fails if the caller has hung up

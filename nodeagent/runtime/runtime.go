@@ -31,6 +31,13 @@ var (
 	ErrRefused = errors.New("refused by the registry")
 )
 
+// MissingProgramError means that a container does not have the program of an Exec. It wraps an
+// ErrCannotStart.
+type MissingProgramError struct{ Err error }
+
+func (e *MissingProgramError) Error() string { return e.Err.Error() }
+func (e *MissingProgramError) Unwrap() error { return e.Err }
+
 // SettingError is a setting that does not work on the node. It is an ErrCannotStart.
 type SettingError struct {
 	Field   string // such as ulimits.nofile

@@ -51,8 +51,18 @@ function receive(type, data) {
   if (type === exit) {
     const result = JSON.parse(decoder.decode(data))
     isEnded = true
-    terminal.write(`\r\n\x1b[90m${result.error ? result.error : `The shell has ended with exit code ${result.code}.`} Reload the page for a new one.\x1b[0m\r\n`)
+    terminal.write(`\r\n\x1b[90m${describeExit(result)}\x1b[0m\r\n`)
   }
+}
+
+// describeExit returns why the shell has ended or did not start, and the way out.
+function describeExit({ code, error, missing_program }) {
+  if (missing_program) {
+    const container = target.get('container') ? ` -c ${target.get('container')}` : ''
+    return 'The image has no shell: sh is not in its PATH.\r\nUse an image with a shell, or run a program that the image has:\r\n' +
+      `  clusterd exec -n ${target.get('namespace')}${container} pod/${target.get('pod')} -- <program>`
+  }
+  return error ? `${error}\r\nReload the page to try again.` : `The shell has ended with exit code ${code}. Reload the page for a new one.`
 }
 
 const sendSize = () => send(resize, encoder.encode(JSON.stringify({ cols: terminal.cols, rows: terminal.rows })))

@@ -86,6 +86,8 @@ func (r *Runtime) Exec(ctx context.Context, id string, command []string, tty boo
 		stopInit(cleanup, p)
 	case useInit && isInitFailure(code):
 		err = checkPIDLimit(int(t.Pid()))
+	case errors.Is(err, runtime.ErrCannotStart) && !canRun(int(t.Pid()), &process):
+		err = &runtime.MissingProgramError{Err: err}
 	}
 	if _, deleteErr := p.Delete(cleanup, client.WithProcessKill); deleteErr != nil && err == nil && !errdefs.IsNotFound(deleteErr) {
 		err = deleteErr

@@ -32,7 +32,7 @@ func (r *Runtime) Exec(ctx context.Context, id string, command []string, tty boo
 	case state != runtime.Running:
 		return 0, fmt.Errorf("exec in container %s: it is %s: %w", id, state, runtime.ErrNotRunning)
 	case !found:
-		return 0, fmt.Errorf("%w: %s", runtime.ErrCannotStart, missing)
+		return 0, &runtime.MissingProgramError{Err: fmt.Errorf("%w: %s", runtime.ErrCannotStart, missing)}
 	}
 	if code != 0 {
 		return code, nil
@@ -80,7 +80,7 @@ func (p *process) run(command []string) (int, error) {
 		}
 		return p.steps([]string{"cat"})
 	}
-	return 0, fmt.Errorf("%w: exec: %q: executable file not found in $PATH", runtime.ErrCannotStart, command[0])
+	return 0, &runtime.MissingProgramError{Err: fmt.Errorf("%w: exec: %q: executable file not found in $PATH", runtime.ErrCannotStart, command[0])}
 }
 
 // steps runs a toolbox script in the foreground.

@@ -31,6 +31,9 @@ func (s *suite) exec() {
 		!strings.HasSuffix(e.Error(), `: exec: "/nope": stat /nope: no such file or directory`) {
 		s.Errorf("missing program: %v", e)
 	}
+	if _, e := s.Runtime.Exec(s.Context(), id, []string{"nope"}, true, runtime.ExecIO{Stdin: strings.NewReader("")}); !errors.As(e, new(*runtime.MissingProgramError)) {
+		s.Errorf("missing program with a terminal: %v", e)
+	}
 	if e := s.Runtime.Signal(s.Context(), id, "SIGKILL"); e != nil {
 		s.Error(e)
 	}
