@@ -25,7 +25,7 @@ const (
 // packageLines has higher limits for packages that are long, but uniform: a file or two for
 // each kind of object.
 var packageLines = map[string]int{
-	"internal/api": 6000,
+	"internal/api": 7500,
 	"provider":     5000,
 }
 

@@ -18,6 +18,8 @@ type Caches struct {
 	Pods       *Cache[*api.Pod]
 	Volumes    *Cache[*api.Volume]
 	Services   *Cache[*api.Service]
+	Routes     *Cache[*api.Route]
+	Networks   *Cache[*api.Network]
 	Endpoints  *Cache[*api.Endpoints]
 	Nodes      *Cache[*api.Node]
 	Configs    *Cache[*api.Config]
@@ -38,6 +40,8 @@ func NewCaches(c *client.Client, log hclog.Logger) *Caches {
 	all.Pods = addCache(all, c, api.Pods, log)
 	all.Volumes = addCache(all, c, api.Volumes, log)
 	all.Services = addCache(all, c, api.Services, log)
+	all.Routes = addCache(all, c, api.Routes, log)
+	all.Networks = addCache(all, c, api.Networks, log)
 	all.Endpoints = addCache(all, c, api.EndpointSlices, log)
 	all.Nodes = addCache(all, c, api.Nodes, log)
 	all.Configs = addCache(all, c, api.Configs, log)

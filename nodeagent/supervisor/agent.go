@@ -26,6 +26,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/dns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/metrics"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
@@ -95,6 +96,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		return err
 	}
 	defer rt.Close()
+	networks := mirror.Open(c, api.Networks, s.DataDir, log)
 	nodes := nodeFile{path: filepath.Join(s.DataDir, "nodes.json"), log: log}
 	nw, err := network.Open(network.Config{
 		RunDir: filepath.Join(s.RunDir, "network"), DataDir: filepath.Join(s.DataDir, "network"),
@@ -159,6 +161,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	nodeMetrics.Pods, nodeMetrics.Lease = a.Pods, a.Lease
 	feed := &proxy.Feed{Client: c, Path: filepath.Join(s.DataDir, "services.json"), Sinks: []proxy.Sink{px, resolver}, Log: log.Named("services")}
 	return daemon.Run(ctx,
+		daemon.WithName("network settings", networks),
 		daemon.WithName("network", nw),
 		daemon.WithName("proxy", px),
 		daemon.WithName("resolver", resolver),

@@ -1,0 +1,102 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"strings"
+)
+
+// Networks has the network settings of the cluster in at most one object, named NetworkName.
+var Networks = &Kind[*Network]{
+	Name: "Network", Plural: "networks", Aliases: []string{"network", "net"}, Scope: Cluster,
+	Doc: "Network settings of the whole cluster: external addresses, the ACME account, encryption, DNS upstreams and IPv6. A cluster has at most one, and works without it.",
+	Columns: []Column[*Network]{
+		{Name: "ADDRESSES", Of: func(n *Network) string { return dash(strings.Join(n.Spec.Addresses, ",")) }},
+		{Name: "ENCRYPT", Of: func(n *Network) string { return fmt.Sprint(Deref(n.Spec.Encrypt)) }},
+		{Name: "IPV6", Of: func(n *Network) string { return dash(n.Spec.IPv6) }},
+		{Name: "AGE", Of: func(n *Network) string { return Age(n.Meta.CreatedAt) }},
+	},
+}
+
+// NetworkName is the name of the only network.
+const NetworkName = "cluster"
+
+// Network has the network settings of the cluster.
+type Network = Declared[NetworkSpec, NetworkStatus]
+
+// NetworkSpec declares the network. The zero value has the settings of a cluster without one.
+type NetworkSpec struct {
+	Addresses []string `json:"addresses,omitempty" doc:"Pool of external addresses: single addresses, ranges such as 203.0.113.10-203.0.113.20, or networks. They must be unused addresses in a network of the nodes."`
+
+	ACME *ACME `json:"acme,omitempty" doc:"Account at a certificate authority such as Let's Encrypt, which issues the certificates of routes. Setting it accepts the authority's terms of service."`
+
+	Edge *Edge `json:"edge,omitempty" doc:"Settings of the edge: the proxy on the nodes that serves routes."`
+
+	Encrypt *bool `json:"encrypt,omitempty" doc:"Encrypts the traffic of pods between nodes with WireGuard. Default: false."`
+
+	DNS map[string][]string `json:"dns,omitempty" doc:"DNS servers by domain, such as \"corp.example\" = [\"10.0.0.2\"]. The domain \".\" replaces the servers in /etc/resolv.conf of the nodes."`
+
+	IPv6 string `json:"ipv6,omitempty" doc:"IPv6 network with a prefix length of at most 96, such as fd00:c1::/96. Pods and services get an address in it that ends with their IPv4 address."`
+}
+
+// ACME is an account at a certificate authority that supports RFC 8555.
+type ACME struct {
+	Email     string `json:"email" doc:"Contact address of the account."`
+	Directory string `json:"directory,omitempty" doc:"URL of the authority's ACME directory." default:"https://acme-v02.api.letsencrypt.org/directory"`
+	CA        string `json:"ca,omitempty" doc:"PEM certificates with which servers verify the directory's HTTPS certificate. Defaults to those of the operating system."`
+}
+
+// Edge has the settings of the proxies that serve routes.
+type Edge struct {
+	Nodes map[string]string `json:"nodes,omitempty" doc:"Labels of the nodes that serve routes. Only these nodes get the private keys of certificates. Defaults to all nodes."`
+}
+
+// Validate returns all violations.
+func (s NetworkSpec) Validate() error {
+	var errs Errors
+	errs.Add("edge.nodes", checkLabels(Deref(s.Edge).Nodes))
+	if s.IPv6 != "" && !s.IPv6Prefix().IsValid() {
+		errs.Addf("ipv6", "must be an IPv6 network with a prefix length of at most 96, such as fd00:c1::/96, got %q", s.IPv6)
+	}
+	return errs.Err()
+}
+
+// WithDefaults returns the spec with its defaults.
+func (s NetworkSpec) WithDefaults() NetworkSpec {
+	if s.ACME != nil {
+		s.ACME.Directory = cmp.Or(s.ACME.Directory, "https://acme-v02.api.letsencrypt.org/directory")
+	}
+	return s
+}
+
+// IsEdge reports whether a node with the given labels serves routes.
+func (s NetworkSpec) IsEdge(labels map[string]string) bool {
+	for key, want := range Deref(s.Edge).Nodes {
+		if value, ok := labels[key]; !ok || value != want {
+			return false
+		}
+	}
+	return true
+}
+
+// IPv6Prefix returns the /96 with the IPv6 addresses of pods and services, or the zero prefix
+// if they have none.
+func (s NetworkSpec) IPv6Prefix() netip.Prefix {
+	p, err := netip.ParsePrefix(s.IPv6)
+	if err != nil || !p.Addr().Is6() || p.Addr().Is4In6() || p.Bits() > 96 {
+		return netip.Prefix{}
+	}
+	return netip.PrefixFrom(p.Masked().Addr(), 96)
+}
+
+// EmbedIPv4 returns the IPv6 address of a pod or service: the 96 bits of prefix, followed by
+// its IPv4 address, as in RFC 6052.
+func EmbedIPv4(prefix netip.Prefix, ipv4 netip.Addr) netip.Addr {
+	b := prefix.Addr().As16()
+	copy(b[12:], ipv4.AsSlice())
+	return netip.AddrFrom16(b)
+}
+
+// NetworkStatus is written by controllers.
+type NetworkStatus struct{}

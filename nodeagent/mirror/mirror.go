@@ -1,0 +1,143 @@
+// Package mirror keeps a copy of all objects of a kind on a node, in memory and on disk. So a
+// node that restarts while no server answers continues with the last known state.
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+)
+
+// saveInterval is the shortest time between two writes of the file.
+const saveInterval = time.Second
+
+// Snapshot has all objects of a kind at one revision. Receivers must not change it.
+type Snapshot[O api.Any] struct {
+	Objects  []O   // sorted by namespace and name; an unchanged object keeps its pointer until the next list
+	Revision int64 // 0 until a server has answered
+	IsKnown  bool  // false until a server has answered, unless there was a saved copy
+}
+
+// Mirror is the copy of one kind.
+type Mirror[O api.Any] struct {
+	client *client.Client
+	kind   *api.Kind[O]
+	path   string
+	log    hclog.Logger
+
+	saved       Snapshot[O] // read by Open
+	subscribers []func(Snapshot[O])
+}
+
+// Open reads the copy that was saved in dir. A missing or damaged file counts as unknown.
+func Open[O api.Any](c *client.Client, kind *api.Kind[O], dir string, log hclog.Logger) *Mirror[O] {
+	m := &Mirror[O]{client: c, kind: kind, path: filepath.Join(dir, kind.Plural+".json"), log: log.With("kind", kind.Plural)}
+	var objects []O
+	b, err := os.ReadFile(m.path)
+	if err == nil {
+		err = json.Unmarshal(b, &objects)
+	}
+	if err == nil {
+		m.saved = Snapshot[O]{Objects: objects, IsKnown: true}
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		m.log.Warn("saved objects not read; waiting for a server", "error", err)
+	}
+	return m
+}
+
+// Subscribe calls f with the saved copy now, and with a new snapshot after each change.
+// Call it before Run. Calls of f do not overlap, and f must not block.
+func (m *Mirror[O]) Subscribe(f func(Snapshot[O])) {
+	m.subscribers = append(m.subscribers, f)
+	f(m.saved)
+}
+
+// Run follows the objects until ctx ends.
+func (m *Mirror[O]) Run(ctx context.Context) error {
+	m.saved = Snapshot[O]{}
+	unsaved := make(chan []O, 1)
+	var wg sync.WaitGroup
+	wg.Go(func() { m.save(ctx, unsaved) })
+	defer wg.Wait()
+	defer close(unsaved)
+
+	objects, changed := map[api.Ref]O{}, false
+	publish := func(revision int64) {
+		changed = false
+		all := slices.SortedFunc(maps.Values(objects), compareNames)
+		select {
+		case <-unsaved: // outdated
+		default:
+		}
+		unsaved <- all
+		for _, f := range m.subscribers {
+			f(Snapshot[O]{Objects: all, Revision: revision, IsKnown: true})
+		}
+	}
+	client.Of(m.client, m.kind).ListAndWatch(ctx, nil, client.Handlers[O]{
+		Listed: func(all []O, revision int64) {
+			clear(objects)
+			for _, o := range all {
+				objects[o.Ref()] = o
+			}
+			publish(revision)
+		},
+		Changed: func(ev api.WatchEvent[O]) {
+			switch {
+			case ev.Type == api.EventPut:
+				objects[ev.Object.Ref()], changed = ev.Object, true
+			case ev.Type == api.EventDelete:
+				delete(objects, ev.Object.Ref())
+				changed = true
+			case changed: // a bookmark completes the changes before it
+				publish(ev.Revision)
+			}
+		},
+		Failed: func(err error, _ bool) { m.log.Debug("objects not followed; retrying", "error", err) },
+	})
+	return ctx.Err()
+}
+
+// save writes the objects that it receives to the file, until the channel is closed.
+func (m *Mirror[O]) save(ctx context.Context, unsaved <-chan []O) {
+	for all := range unsaved {
+		b, err := json.Marshal(all)
+		if err == nil {
+			err = pki.WriteFile(m.path, b)
+		}
+		if err != nil {
+			m.log.Warn("objects not saved", "error", err)
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(saveInterval):
+		}
+	}
+}
+
+func compareNames[O api.Any](a, b O) int {
+	x, y := a.GetMeta(), b.GetMeta()
+	return cmp.Or(cmp.Compare(x.Namespace, y.Namespace), cmp.Compare(x.Name, y.Name))
+}
+
+// NetworkOf returns the cluster's network, or an empty one if it has none.
+func NetworkOf(s Snapshot[*api.Network]) *api.Network {
+	if len(s.Objects) == 0 {
+		return &api.Network{}
+	}
+	return s.Objects[0]
+}
