@@ -56,6 +56,7 @@ type Edge struct {
 func (s NetworkSpec) Validate() error {
 	var errs Errors
 	errs.Add("edge.nodes", checkLabels(Deref(s.Edge).Nodes))
+	errs.Add("dns", checkDNS(s.DNS))
 	if s.IPv6 != "" && !s.IPv6Prefix().IsValid() {
 		errs.Addf("ipv6", "must be an IPv6 network with a prefix length of at most 96, such as fd00:c1::/96, got %q", s.IPv6)
 	}

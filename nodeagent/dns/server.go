@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package dns is the DNS resolver for the pods of a node. It answers the names of the
-// cluster and forwards all others to the node's resolvers.
+// cluster and forwards all others to the servers of their domain, or to those of the node.
 //
 //	<service>.<namespace>.svc.cluster.local          the virtual IP; SRV for named ports
 //	tasks.<service>.<namespace>.svc.cluster.local    the addresses of the service's ready pods
@@ -25,6 +25,7 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -45,7 +46,8 @@ type Server struct {
 	cfg       Config
 	log       hclog.Logger
 	zone      zone
-	upstreams upstreams
+	upstreams upstreams                            // of the node
+	domains   atomic.Pointer[map[string]upstreams] // by canonical name
 	udp       net.PacketConn
 	tcp       net.Listener
 
@@ -149,7 +151,7 @@ func (s *Server) answer(q *dns.Msg, tcp bool) *dns.Msg {
 		reply.Rcode = dns.RcodeRefused
 	default:
 		if !s.zone.answer(q.Question[0], reply) {
-			return s.upstreams.forward(q, reply, tcp, size)
+			return s.selectUpstreams(q.Question[0].Name).forward(q, reply, tcp, size)
 		}
 	}
 	if opt := q.IsEdns0(); opt != nil {

@@ -133,6 +133,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	if err != nil {
 		return err
 	}
+	networks.Subscribe(func(now mirror.Snapshot[*api.Network]) { resolver.SetDomains(mirror.NetworkOf(now).Effective.DNS) })
 	secrets := filepath.Join(s.RunDir, "secrets")
 	if err := mountMemory(secrets); err != nil {
 		return err

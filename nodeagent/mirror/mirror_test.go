@@ -1,0 +1,65 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// Subscribers see only complete revisions, and the last one is there after a restart.
+func TestCopySurvivesRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		check := func(server http.HandlerFunc, want ...string) {
+			t.Helper()
+			var got []string
+			m := Open(client.InProcess(server), api.Routes, dir, hclog.NewNullLogger())
+			m.Subscribe(func(s Snapshot[*api.Route]) {
+				var names []string
+				for _, r := range s.Objects {
+					names = append(names, r.Meta.Name)
+				}
+				got = append(got, fmt.Sprint(s.IsKnown, s.Revision, names))
+			})
+			ctx, cancel := context.WithTimeout(t.Context(), saveInterval/2)
+			defer cancel()
+			m.Run(ctx)
+			if !slices.Equal(got, want) {
+				t.Errorf("got the snapshots %q, want %q", got, want)
+			}
+		}
+		check(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Query().Get("watch") == "" {
+				io.WriteString(w, `{"items":[{"meta":{"name":"c"}},{"meta":{"name":"b"}}],"revision":4}`)
+				return
+			}
+			time.Sleep(time.Millisecond)
+			io.WriteString(w, `{"type":"put","revision":5,"object":{"meta":{"name":"a"}}}
+{"type":"delete","revision":5,"object":{"meta":{"name":"b"}}}
+{"type":"bookmark","revision":5}
+{"type":"put","revision":7,"object":{"meta":{"name":"incomplete"}}}
+`)
+			http.NewResponseController(w).Flush()
+			<-r.Context().Done()
+		}, "false 0 []", "true 4 [b c]", "true 5 [a c]")
+
+		check(http.NotFound, "true 0 [a c]")
+
+		if err := os.WriteFile(filepath.Join(dir, "routes.json"), []byte(`[{"meta":`), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		check(http.NotFound, "false 0 []")
+	})
+}
