@@ -88,6 +88,7 @@ var rules = map[string]rule{
 	"nodeagent/pod/probe":          {"", "google.golang.org/grpc github.com/prometheus/procfs"},
 	"nodeagent/content":            {"internal/api internal/pki", ""},
 	"nodeagent/mirror":             {"internal/api internal/client internal/pki", log},
+	"nodeagent/nft":                {"", "github.com/vishvananda github.com/google/nftables github.com/mdlayher " + sys},
 	"nodeagent/runtime":            {"nodeagent/runtime", log + " " + sys},
 	"nodeagent/runtime/containerd": {"internal/mounts internal/registry nodeagent/runtime", log + " github.com/containerd github.com/opencontainers github.com/distribution/reference " + sys},
 	"nodeagent/network":            {"internal/api nodeagent/network", log + " github.com/vishvananda github.com/google/nftables github.com/mdlayher " + sys},

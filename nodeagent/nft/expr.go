@@ -1,0 +1,112 @@
+package nft
+
+import (
+	"net"
+	"net/netip"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// Reg returns the nth 32-bit register, from 0 to 15. A concatenated key uses consecutive
+// registers. Functions that match packets overwrite the first four.
+func Reg(n int) uint32 {
+	if n%4 == 0 { // addressed by the 128-bit register that starts there
+		return unix.NFT_REG_1 + uint32(n/4)
+	}
+	return unix.NFT_REG32_00 + uint32(n)
+}
+
+// Field is an address in the IP header.
+type Field struct{ offset, size uint32 }
+
+// Family describes a version of IP.
+type Family struct {
+	Table       nftables.TableFamily
+	Address     nftables.SetDatatype
+	Words       int // registers that an address needs
+	Source      Field
+	Destination Field
+}
+
+// The versions of IP.
+var (
+	IPv4 = Family{nftables.TableFamilyIPv4, nftables.TypeIPAddr, 1, Field{12, 4}, Field{16, 4}}
+	IPv6 = Family{nftables.TableFamilyIPv6, nftables.TypeIP6Addr, 4, Field{8, 16}, Field{24, 16}}
+)
+
+// Load loads the address into the registers from reg on.
+func (f Field) Load(reg uint32) []expr.Any {
+	return []expr.Any{&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseNetworkHeader, Offset: f.offset, Len: f.size}}
+}
+
+// In matches if the address is inside a network.
+func (f Field) In(p netip.Prefix) []expr.Any { return f.compare(expr.CmpOpEq, p) }
+
+// NotIn matches if the address is outside of a network.
+func (f Field) NotIn(p netip.Prefix) []expr.Any { return f.compare(expr.CmpOpNeq, p) }
+
+func (f Field) compare(op expr.CmpOp, p netip.Prefix) []expr.Any {
+	return append(f.Load(Reg(0)), Mask(Reg(0), net.CIDRMask(p.Bits(), p.Addr().BitLen())),
+		&expr.Cmp{Op: op, Register: Reg(0), Data: p.Masked().Addr().AsSlice()})
+}
+
+// Mask clears the bits of the registers from reg on that are not set in mask.
+func Mask(reg uint32, mask []byte) expr.Any {
+	return &expr.Bitwise{SourceRegister: reg, DestRegister: reg, Len: uint32(len(mask)), Mask: mask, Xor: make([]byte, len(mask))}
+}
+
+// LoadPort loads the protocol into Reg(n), and the destination port into Reg(n+1).
+func LoadPort(n int) []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: Reg(n)},
+		&expr.Payload{DestRegister: Reg(n + 1), Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
+	}
+}
+
+// MetaIs matches if a property of the packet starts with the given bytes.
+func MetaIs(key expr.MetaKey, value ...byte) []expr.Any {
+	return []expr.Any{&expr.Meta{Key: key, Register: Reg(0)}, &expr.Cmp{Op: expr.CmpOpEq, Register: Reg(0), Data: value}}
+}
+
+// StatusDNAT is IPS_DST_NAT of linux/netfilter/nf_conntrack_common.h.
+const StatusDNAT = 1 << 5
+
+// CtHas matches connections that have one of the bits set.
+func CtHas(key expr.CtKey, bits uint32) []expr.Any {
+	return []expr.Any{
+		&expr.Ct{Key: key, Register: Reg(0)}, Mask(Reg(0), binaryutil.NativeEndian.PutUint32(bits)),
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: Reg(0), Data: make([]byte, 4)},
+	}
+}
+
+// Verdict ends a rule with accept, drop or return.
+func Verdict(kind expr.VerdictKind) []expr.Any { return []expr.Any{&expr.Verdict{Kind: kind}} }
+
+// Jump continues in a chain, and returns afterwards.
+func Jump(to *nftables.Chain) []expr.Any {
+	return []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: to.Name}}
+}
+
+// Goto continues in a chain.
+func Goto(to *nftables.Chain) []expr.Any {
+	return []expr.Any{&expr.Verdict{Kind: expr.VerdictGoto, Chain: to.Name}}
+}
+
+// portUnreachable has the ICMP errors that programs report as "connection refused".
+var portUnreachable = map[nftables.TableFamily]*expr.Reject{
+	nftables.TableFamilyIPv4: {Type: unix.NFT_REJECT_ICMP_UNREACH, Code: 3},
+	nftables.TableFamilyIPv6: {Type: unix.NFT_REJECT_ICMP_UNREACH, Code: 4},
+	nftables.TableFamilyINet: {Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_PORT_UNREACH},
+}
+
+// AddRefuseChain adds a chain that refuses connections. TCP connections are reset, because
+// the kernel sends only a few ICMP errors per second to each client.
+func (l *Layout) AddRefuseChain() *nftables.Chain {
+	chain := l.AddChain("refuse")
+	l.AddRule(chain, MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_TCP), []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_TCP_RST}})
+	l.AddRule(chain, []expr.Any{portUnreachable[l.table.Family]})
+	return chain
+}

@@ -1,0 +1,80 @@
+package nft
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+)
+
+// Layout declares the sets, chains and rules of a table.
+type Layout struct {
+	conn  *nftables.Conn
+	table *nftables.Table
+	sets  map[string]*nftables.Set
+	rules map[string]int // number of rules by chain
+	err   error
+}
+
+// AddSet adds a set or map.
+func (l *Layout) AddSet(s nftables.Set) {
+	// The library would number sets with a global counter of the process.
+	s.Table, s.ID = l.table, uint32(len(l.sets)+1)
+	s.Concatenation = len(nftables.ConcatSetTypeElements(s.KeyType)) > 1
+	if err := l.conn.AddSet(&s, nil); err != nil {
+		l.err = errors.Join(l.err, fmt.Errorf("set %s: %w", s.Name, err))
+	}
+	l.sets[s.Name] = &s
+}
+
+// AddChain adds a chain that rules jump to.
+func (l *Layout) AddChain(name string) *nftables.Chain {
+	return l.conn.AddChain(&nftables.Chain{Table: l.table, Name: name})
+}
+
+// AddBaseChain adds a chain that gets the packets of a hook.
+func (l *Layout) AddBaseChain(name string, typ nftables.ChainType, hook *nftables.ChainHook, priority *nftables.ChainPriority) *nftables.Chain {
+	return l.conn.AddChain(&nftables.Chain{Table: l.table, Name: name, Type: typ, Hooknum: hook, Priority: priority})
+}
+
+// AddRule appends a rule to a chain.
+func (l *Layout) AddRule(chain *nftables.Chain, parts ...[]expr.Any) {
+	l.conn.AddRule(&nftables.Rule{Table: l.table, Chain: chain, Exprs: slices.Concat(parts...)})
+	l.rules[chain.Name]++
+}
+
+// AddRuleTwice appends a rule with a lookup in a set that changes. Before Linux 6.17, a lookup
+// may find neither the old nor the new element of a key while a transaction replaces it. The
+// second rule only runs if the first has found nothing.
+func (l *Layout) AddRuleTwice(chain *nftables.Chain, parts ...[]expr.Any) {
+	l.AddRule(chain, parts...)
+	l.AddRule(chain, parts...)
+}
+
+// InSet matches if a set has the key that starts at Reg(0).
+func (l *Layout) InSet(name string) []expr.Any {
+	return []expr.Any{&expr.Lookup{SourceRegister: Reg(0), SetName: name, SetID: l.sets[name].ID}}
+}
+
+// Find loads the value of the key that starts at Reg(0) from a map into a register.
+func (l *Layout) Find(name string, to uint32) []expr.Any {
+	return []expr.Any{&expr.Lookup{SourceRegister: Reg(0), DestRegister: to, IsDestRegSet: true, SetName: name, SetID: l.sets[name].ID}}
+}
+
+// perMessage is the maximum number of elements in one netlink attribute. Its length has
+// 16 bits. Beyond 64 KiB it overflows, and the kernel returns ENOENT.
+const perMessage = 400
+
+// queue adds a change of elements to the next transaction.
+func (l *Layout) queue(change func(*nftables.Set, []nftables.SetElement) error, all Elements) error {
+	for name, elements := range all {
+		for part := range slices.Chunk(elements, perMessage) {
+			if err := change(l.sets[name], part); err != nil {
+				return fmt.Errorf("set %s: %w", name, err)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,227 @@
+// Package nft programs an nftables table that has fixed rules and changing sets.
+//
+// Invariants:
+//   - Every change is one transaction.
+//   - Everything happens in the network namespace of the thread that called Open.
+package nft
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"github.com/google/nftables"
+	"github.com/mdlayher/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+)
+
+// Elements has elements by the name of their set.
+type Elements map[string][]nftables.SetElement
+
+// Put adds an element for a set.
+func (e Elements) Put(set string, el nftables.SetElement) { e[set] = append(e[set], el) }
+
+// Table is one table in the kernel. Only Watch may run at the same time as other methods.
+type Table struct {
+	ns      netns.NsHandle
+	conn    *nftables.Conn
+	port    atomic.Uint32 // netlink port of conn, which identifies our own transactions
+	table   *nftables.Table
+	layout  *Layout             // of the last Replace
+	handles map[string][]uint64 // of the layout's rules, by chain
+}
+
+// Open connects to the kernel. It does not create the table.
+func Open(family nftables.TableFamily, name string) (*Table, error) {
+	ns, err := netns.Get()
+	if err != nil {
+		return nil, fmt.Errorf("network namespace: %w", err)
+	}
+	t := &Table{ns: ns, table: &nftables.Table{Family: family, Name: name}}
+	if err := t.dial(); err != nil {
+		ns.Close()
+		return nil, err
+	}
+	return t, nil
+}
+
+// dial opens a new socket. After an error, the old one may have unread answers.
+func (t *Table) dial() error {
+	conn, err := nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(t.ns)), nftables.WithSockOptions(func(c *netlink.Conn) error {
+		// A transaction is one message, but the kernel answers each part of it. The default
+		// buffers overflow at about 200 parts.
+		if err := errors.Join(c.SetReadBuffer(16<<20), c.SetWriteBuffer(64<<20)); err != nil {
+			return err
+		}
+		raw, err := c.SyscallConn()
+		if err != nil {
+			return err
+		}
+		return raw.Control(func(fd uintptr) {
+			if sa, err := unix.Getsockname(int(fd)); err == nil {
+				t.port.Store(sa.(*unix.SockaddrNetlink).Pid)
+			}
+		})
+	}))
+	if err != nil {
+		return fmt.Errorf("nftables: %w", err)
+	}
+	if t.conn != nil {
+		t.conn.CloseLasting()
+	}
+	t.conn = conn
+	return nil
+}
+
+// Close releases the handles to the kernel. The table keeps working.
+func (t *Table) Close() {
+	t.conn.CloseLasting()
+	t.ns.Close()
+}
+
+// commit sends the transaction, or discards it if building it has failed with err.
+func (t *Table) commit(err error) error {
+	if err == nil {
+		err = t.conn.Flush()
+	}
+	if err != nil {
+		return fmt.Errorf("nftables table %s: %w", t.table.Name, errors.Join(err, t.dial()))
+	}
+	return nil
+}
+
+// Exists reports whether the table exists. It is cheap.
+func (t *Table) Exists() (bool, error) {
+	tables, err := t.conn.ListTablesOfFamily(t.table.Family)
+	if err != nil {
+		return false, fmt.Errorf("list tables: %w", err)
+	}
+	return slices.ContainsFunc(tables, func(o *nftables.Table) bool { return o.Name == t.table.Name }), nil
+}
+
+// Read returns the elements of the wanted sets. The table must exist.
+func (t *Table) Read(isWanted func(set string) bool) (Elements, error) {
+	sets, err := t.conn.GetSets(t.table)
+	if err != nil {
+		return nil, fmt.Errorf("list sets: %w", err)
+	}
+	all := Elements{}
+	for _, s := range sets {
+		if !isWanted(s.Name) {
+			continue
+		}
+		if all[s.Name], err = t.conn.GetSetElements(s); err != nil {
+			return nil, fmt.Errorf("read set %s: %w", s.Name, err)
+		}
+	}
+	return all, nil
+}
+
+// Rules returns the rules of a chain.
+func (t *Table) Rules(chain string) ([]*nftables.Rule, error) {
+	rules, err := t.conn.GetRules(t.table, &nftables.Chain{Name: chain, Table: t.table})
+	if err != nil {
+		return nil, fmt.Errorf("read chain %s: %w", chain, err)
+	}
+	return rules, nil
+}
+
+// Replace replaces the whole table. declare adds its sets, chains and rules.
+func (t *Table) Replace(declare func(*Layout), elements Elements) (err error) {
+	t.queueDelete()
+	t.conn.AddTable(t.table)
+	l := &Layout{conn: t.conn, table: t.table, sets: map[string]*nftables.Set{}, rules: map[string]int{}}
+	declare(l)
+	if err := t.commit(errors.Join(l.err, l.queue(t.conn.SetAddElements, elements))); err != nil {
+		return err
+	}
+	t.layout, t.handles = l, map[string][]uint64{}
+	for chain := range l.rules {
+		if t.handles[chain], err = t.readHandles(chain); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Update removes elements, and then adds elements.
+func (t *Table) Update(remove, add Elements) error {
+	if t.layout == nil {
+		return errors.New("the table was not created yet")
+	}
+	return t.commit(errors.Join(t.layout.queue(t.conn.SetDeleteElements, remove), t.layout.queue(t.conn.SetAddElements, add)))
+}
+
+// Delete removes the table if it exists.
+func (t *Table) Delete() error {
+	t.layout = nil
+	t.queueDelete()
+	return t.commit(nil)
+}
+
+func (t *Table) queueDelete() {
+	t.conn.AddTable(t.table) // the table must exist to be deleted
+	t.conn.DelTable(t.table)
+}
+
+// Remove removes a table from the machine's firewall if it exists.
+func Remove(family nftables.TableFamily, name string) error {
+	t, err := Open(family, name)
+	if err != nil {
+		return err
+	}
+	defer t.Close()
+	return t.Delete()
+}
+
+// readHandles returns the handles of a chain's rules. A rule that was deleted and added
+// again has another handle.
+func (t *Table) readHandles(chain string) (handles []uint64, err error) {
+	rules, err := t.Rules(chain)
+	for _, r := range rules {
+		handles = append(handles, r.Handle)
+	}
+	return handles, err
+}
+
+// IsIntact reports whether the table has the rules of the last Replace, and exactly the
+// given elements.
+func (t *Table) IsIntact(want Elements) (bool, error) {
+	if ok, err := t.Exists(); err != nil || !ok || t.layout == nil {
+		return false, err
+	}
+	for chain, n := range t.layout.rules {
+		have, err := t.readHandles(chain)
+		// The count detects changes before the handles were read.
+		if err != nil || len(have) != n || !slices.Equal(have, t.handles[chain]) {
+			return false, err
+		}
+	}
+	for name, s := range t.layout.sets {
+		have, err := t.conn.GetSetElements(s)
+		if err != nil {
+			return false, fmt.Errorf("read set %s: %w", name, err)
+		}
+		if !sameElements(have, want[name]) {
+			return false, nil
+		}
+	}
+	return true, nil
+}
+
+func sameElements(have, want []nftables.SetElement) bool {
+	if len(have) != len(want) {
+		return false
+	}
+	vals := make(map[string][]byte, len(want))
+	for _, e := range want {
+		vals[string(e.Key)] = e.Val
+	}
+	return !slices.ContainsFunc(have, func(e nftables.SetElement) bool {
+		val, ok := vals[string(e.Key)]
+		return !ok || val != nil && !bytes.Equal(e.Val, val)
+	})
+}
