@@ -50,12 +50,18 @@ type ACME struct {
 // Edge has the settings of the proxies that serve routes.
 type Edge struct {
 	Nodes map[string]string `json:"nodes,omitempty" doc:"Labels of the nodes that serve routes. Only these nodes get the private keys of certificates. Defaults to all nodes."`
+
+	TrustedProxies []string `json:"trusted_proxies,omitempty" doc:"Addresses and networks of load balancers in front of the edge. Only they can pass on a client's address, in X-Forwarded-For or with the PROXY protocol."`
+	ProxyProtocol  *bool    `json:"proxy_protocol,omitempty" doc:"Connections from trusted_proxies start with a header of the PROXY protocol, version 1 or 2. Default: false."`
+	HTTP3          *bool    `json:"http3,omitempty" doc:"Offers HTTP/3 on UDP port 443. Default: true."`
+	AccessLog      *bool    `json:"access_log,omitempty" doc:"Logs each request on the node that served it. Default: true."`
 }
 
 // Validate returns all violations.
 func (s NetworkSpec) Validate() error {
 	var errs Errors
 	errs.Add("edge.nodes", checkLabels(Deref(s.Edge).Nodes))
+	errs.Add("edge", Deref(s.Edge).validateProxies())
 	errs.Add("dns", checkDNS(s.DNS))
 	if s.IPv6 != "" && !s.IPv6Prefix().IsValid() {
 		errs.Addf("ipv6", "must be an IPv6 network with a prefix length of at most 96, such as fd00:c1::/96, got %q", s.IPv6)

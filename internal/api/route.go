@@ -62,6 +62,7 @@ func (s RouteSpec) Validate() error {
 	for i, host := range s.Hosts {
 		errs.Add(index("hosts", i), checkHostPattern(host))
 	}
+	errs.Add("paths", s.validatePaths())
 	errs.Add("http", checkOneOf(s.HTTP, HTTPRedirect, HTTPAllow, HTTPOnly))
 	return errs.Err()
 }
@@ -73,17 +74,6 @@ func (s RouteSpec) WithDefaults() RouteSpec {
 		s.Paths[key] = p.withDefaults(key)
 	}
 	return s
-}
-
-// Rules returns the paths of the route, and the rule "/" for its service. Call it on an
-// effective spec.
-func (s RouteSpec) Rules() map[string]RoutePath {
-	rules := map[string]RoutePath{}
-	if s.Service != "" {
-		rules["/"] = RoutePath{Service: s.Service}.withDefaults("/")
-	}
-	maps.Copy(rules, s.Paths)
-	return rules
 }
 
 // ServiceNames returns the sorted names of the services that answer requests of the route.

@@ -2,21 +2,137 @@ package api
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
 	"strings"
+	"time"
+	"unicode"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
 )
 
 // RoutePath is one rule of a route: which requests it matches, and what happens to them.
 type RoutePath struct {
-	Path     string         `json:"path,omitempty" doc:"Path prefix that the rule matches. Defaults to the key of the rule."`
-	Service  string         `json:"service,omitempty" doc:"Service in the same namespace that gets the requests. Set only one of service, services and redirect."`
+	Path  string     `json:"path,omitempty" doc:"Path prefix that the rule matches. Defaults to the key of the rule."`
+	Exact *bool      `json:"exact,omitempty" doc:"Matches only the path itself, and no path below it. Default: false."`
+	When  *RouteWhen `json:"when,omitempty" doc:"Further conditions. A request must meet all of them."`
+
+	Service  string         `json:"service,omitempty" doc:"Service in the same namespace that gets the requests. Set only one of service, services and redirect. Defaults to the service of the route."`
 	Services map[string]int `json:"services,omitempty" doc:"Services with their weights, such as { web = 95, web-next = 5 }."`
 	Port     string         `json:"port,omitempty" doc:"Name of the service's port. Defaults to its only TCP port, or else to the port http."`
+	Protocol string         `json:"protocol,omitempty" doc:"Protocol between the edge and the pods. h2c is HTTP/2 without TLS. Defaults to h2c for gRPC requests, and to http1 for all others." enum:"http1,h2c"`
+	Redirect *RouteRedirect `json:"redirect,omitempty" doc:"Answers with a redirect. The parts of the URL that are not set stay the same."`
+	Mirror   map[string]int `json:"mirror,omitempty" doc:"Services that get a copy of a percentage of the requests, such as { web-next = 10 }. Their responses are discarded."`
+
+	Rewrite         *RouteRewrite `json:"rewrite,omitempty" doc:"Changes the host or path that the pods see."`
+	RequestHeaders  *RouteHeaders `json:"request_headers,omitempty" doc:"Changes the headers of requests."`
+	ResponseHeaders *RouteHeaders `json:"response_headers,omitempty" doc:"Changes the headers of responses."`
+	CORS            *RouteCORS    `json:"cors,omitempty" doc:"Allows scripts of other sites to send requests (cross-origin resource sharing)."`
+
+	Timeout Duration    `json:"timeout,omitempty" doc:"Time limit for the whole request and response, including retries. It does not end open websockets. Defaults to no limit."`
+	Retry   *RouteRetry `json:"retry,omitempty" doc:"Repeats failed requests on another pod. A request that may have reached a pod is only repeated if it is a GET, HEAD or OPTIONS without a body."`
+	Sticky  *bool       `json:"sticky,omitempty" doc:"Sets a cookie that keeps a client on one pod, as long as that pod is ready. Default: false."`
+
+	RateLimit string   `json:"rate_limit,omitempty" doc:"Requests per client address and edge, such as 50/s, 10/m or 1000/h. A client can send that many at once. Further requests get the status 429."`
+	Allow     []string `json:"allow,omitempty" doc:"Addresses and networks of the only clients that are served. Defaults to all clients."`
+	Deny      []string `json:"deny,omitempty" doc:"Addresses and networks of clients that get the status 403, even if they are in allow."`
+}
+
+// ProtocolH2C is the value of RoutePath.Protocol for HTTP/2 without TLS.
+const ProtocolH2C = "h2c"
+
+// RouteWhen has the conditions of a rule other than its path.
+type RouteWhen struct {
+	Methods []string          `json:"methods,omitempty" doc:"Methods, such as GET. The request must have one of them."`
+	Headers map[string]string `json:"headers,omitempty" doc:"Headers with their exact values. Host selects one of the route's hosts."`
+	Query   map[string]string `json:"query,omitempty" doc:"Query parameters with their exact values."`
+}
+
+// RouteRedirect describes the target of a redirect.
+type RouteRedirect struct {
+	Scheme string `json:"scheme,omitempty" doc:"New scheme." enum:"http,https"`
+	Host   string `json:"host,omitempty" doc:"New host name."`
+	Port   *int   `json:"port,omitempty" doc:"New port. If scheme is set, it defaults to the port of that scheme."`
+	Path   string `json:"path,omitempty" doc:"Replaces the whole path."`
+	Prefix string `json:"prefix,omitempty" doc:"Replaces the prefix that the rule matched."`
+	Status *int   `json:"status,omitempty" doc:"Status code: 301, 302, 303, 307 or 308." default:"302"`
+}
+
+// RouteRewrite changes the URL of a request.
+type RouteRewrite struct {
+	Host   string `json:"host,omitempty" doc:"Replaces the Host header."`
+	Path   string `json:"path,omitempty" doc:"Replaces the whole path."`
+	Prefix string `json:"prefix,omitempty" doc:"Replaces the prefix that the rule matched. / removes it."`
+}
+
+// RouteHeaders changes the headers of a request or response.
+type RouteHeaders struct {
+	Set    map[string]string `json:"set,omitempty" doc:"Headers that replace those with the same name."`
+	Add    map[string]string `json:"add,omitempty" doc:"Headers that are added to those with the same name."`
+	Remove []string          `json:"remove,omitempty" doc:"Names of headers that are removed."`
+}
+
+// RouteCORS configures cross-origin resource sharing.
+type RouteCORS struct {
+	Origins     []string `json:"origins" doc:"Allowed origins, such as https://app.example.com, https://*.example.com or *."`
+	Methods     []string `json:"methods,omitempty" doc:"Allowed methods. Defaults to all."`
+	Headers     []string `json:"headers,omitempty" doc:"Allowed request headers. Defaults to all."`
+	Expose      []string `json:"expose,omitempty" doc:"Response headers that scripts may read."`
+	Credentials *bool    `json:"credentials,omitempty" doc:"Allows requests with cookies. Default: false."`
+	MaxAge      Duration `json:"max_age,omitempty" doc:"How long browsers cache the response to a preflight request. Without it, they use 5 seconds."`
+}
+
+// RouteRetry configures the retries of a rule.
+type RouteRetry struct {
+	Attempts *int     `json:"attempts,omitempty" doc:"Maximum number of retries after the first try, from 0 to 10. Default: 3."`
+	Statuses []int    `json:"statuses,omitempty" doc:"Status codes that count as a failure, such as 503. Connection errors always count."`
+	Timeout  Duration `json:"timeout,omitempty" doc:"Time limit for each try, until the response headers arrive. Defaults to no limit."`
+	Backoff  Duration `json:"backoff,omitempty" doc:"Pause before each retry. Defaults to none."`
 }
 
 func (p RoutePath) withDefaults(key string) RoutePath {
 	p.Path = cmp.Or(p.Path, key)
+	if p.Redirect != nil {
+		p.Redirect.Status = or(p.Redirect.Status, 302)
+	}
 	return p
+}
+
+func (p RoutePath) hasTarget() bool {
+	return p.Service != "" || len(p.Services) > 0 || p.Redirect != nil
+}
+
+// matchKey is equal for rules that match the same requests.
+func (p RoutePath) matchKey() string {
+	if Deref(p.Exact) {
+		return fmt.Sprintf("exact %q %q", p.Path, Deref(p.When))
+	}
+	return fmt.Sprintf("prefix %q %q", strings.TrimSuffix(p.Path, "/"), Deref(p.When))
+}
+
+// Rules returns the paths of the route, each with a target. Unless one of them matches all
+// requests, it adds a rule for the route's service, with the key "/", or "*" if that key is
+// in use. Call it on an effective spec.
+func (s RouteSpec) Rules() map[string]RoutePath {
+	rules := map[string]RoutePath{}
+	fallback, fallbackKey, needsFallback := RoutePath{Path: "/", Service: s.Service}, "/", s.Service != ""
+	for key, p := range s.Paths {
+		if !p.hasTarget() {
+			p.Service = s.Service
+		}
+		if key == "/" {
+			fallbackKey = "*"
+		}
+		needsFallback = needsFallback && p.matchKey() != fallback.matchKey()
+		rules[key] = p
+	}
+	if needsFallback {
+		rules[fallbackKey] = fallback
+	}
+	return rules
 }
 
 // Weights returns the weight of each service of the rule. It is empty for a redirect.
@@ -48,4 +164,256 @@ func (p RoutePath) SelectPort(service ServiceSpec) (string, error) {
 		return names[0], nil
 	}
 	return "", fmt.Errorf("has no TCP port %s: set port to one of %s", want, strings.Join(names, ", "))
+}
+
+// Limits that bound the work of the edge for one request.
+const (
+	maxRules   = 256
+	maxMirrors = 4
+)
+
+// validatePaths returns the violations below the field paths.
+func (s RouteSpec) validatePaths() error {
+	if len(s.Paths) > maxRules {
+		return fmt.Errorf("must have at most %d rules, got %d", maxRules, len(s.Paths))
+	}
+	var errs Errors
+	seen := map[string]string{}
+	for _, key := range sortedKeys(s.Paths) {
+		p, at := s.Paths[key], keyPath(key)
+		switch {
+		case strings.HasPrefix(key, "/"):
+			errs.Add(at, checkURLPath(key))
+		case p.Path == "":
+			errs.Addf(at, "has no path: start the key with /, or set path")
+		default:
+			errs.Add(at, CheckName(key))
+		}
+		if !p.hasTarget() && s.Service == "" {
+			errs.Addf(at, "has no target: set service, services or redirect, or the service of the route")
+		}
+		errs.Add(at, p.validate())
+		p.Path = cmp.Or(p.Path, key)
+		if other, dup := seen[p.matchKey()]; dup {
+			errs.Addf(at, "matches the same requests as the rule %q: remove one, or set when", other)
+		}
+		seen[p.matchKey()] = key
+	}
+	return errs.Err()
+}
+
+func (p RoutePath) validate() error {
+	var errs Errors
+	errs.Add("path", checkURLPath(p.Path))
+	errs.Add("when.methods", checkEach(Deref(p.When).Methods, checkMethod))
+	errs.Add("when.headers", checkHeaders(Deref(p.When).Headers, checkHeaderName))
+	if p.Service != "" {
+		errs.Add("service", CheckName(p.Service))
+		if len(p.Services) > 0 {
+			errs.Addf("services", "cannot be combined with service: remove one of them")
+		}
+	}
+	errs.Add("services", checkShares(p.Services, 1_000_000))
+	if names := sortedKeys(p.Services); len(names) > 0 && !slices.ContainsFunc(names, func(n string) bool { return p.Services[n] != 0 }) {
+		errs.Addf("services", "must have at least one weight above 0")
+	}
+	if p.Port != "" {
+		errs.Add("port", CheckName(p.Port))
+	}
+	errs.Add("protocol", checkOneOf(p.Protocol, "http1", ProtocolH2C))
+	if p.Redirect != nil {
+		errs.Add("redirect", p.validateRedirect())
+	}
+	errs.Add("mirror", checkShares(p.Mirror, 100))
+	if len(p.Mirror) > maxMirrors {
+		errs.Addf("mirror", "must have at most %d services, got %d", maxMirrors, len(p.Mirror))
+	}
+	errs.Add("rewrite", Deref(p.Rewrite).validate())
+	errs.Add("request_headers", Deref(p.RequestHeaders).validate())
+	errs.Add("response_headers", Deref(p.ResponseHeaders).validate())
+	if p.CORS != nil {
+		errs.Add("cors", p.CORS.validate())
+	}
+	errs.Add("timeout", p.Timeout.Check(time.Millisecond, 24*time.Hour))
+	errs.Add("retry", Deref(p.Retry).validate())
+	if p.RateLimit != "" {
+		_, _, err := quantity.ParseRate(p.RateLimit)
+		errs.Add("rate_limit", err)
+	}
+	if p.Allow != nil && len(p.Allow) == 0 {
+		errs.Addf("allow", "must not be empty: remove it to serve all clients")
+	}
+	errs.Add("allow", checkEach(p.Allow, checkAddressOrNetwork))
+	errs.Add("deny", checkEach(p.Deny, checkAddressOrNetwork))
+	return errs.Err()
+}
+
+func (p RoutePath) validateRedirect() error {
+	r := *p.Redirect
+	isSet := map[string]bool{
+		"service": p.Service != "", "services": len(p.Services) > 0, "port": p.Port != "", "protocol": p.Protocol != "",
+		"mirror": len(p.Mirror) > 0, "rewrite": p.Rewrite != nil, "request_headers": p.RequestHeaders != nil,
+		"timeout": p.Timeout != "", "retry": p.Retry != nil, "sticky": Deref(p.Sticky),
+	}
+	for _, name := range sortedKeys(isSet) {
+		if isSet[name] {
+			return fmt.Errorf("cannot be combined with %s: remove one of them", name)
+		}
+	}
+	if r == (RouteRedirect{Status: r.Status}) {
+		return errors.New("leads to the same URL: set scheme, host, port, path or prefix")
+	}
+	var errs Errors
+	errs.Add("scheme", checkOneOf(r.Scheme, "http", "https"))
+	errs.Add("port", checkRange(r.Port, 1, 65535))
+	errs.Add("", RouteRewrite{Host: r.Host, Path: r.Path, Prefix: r.Prefix}.validate())
+	if r.Status != nil && !slices.Contains([]int{301, 302, 303, 307, 308}, *r.Status) {
+		errs.Addf("status", "must be 301, 302, 303, 307 or 308, got %d", *r.Status)
+	}
+	return errs.Err()
+}
+
+func (r RouteRewrite) validate() error {
+	var errs Errors
+	if r.Host != "" && (checkHostPattern(r.Host) != nil || r.Host[0] == '*') {
+		errs.Addf("host", "must be a host name in lower case, such as shop.example.com, got %q", r.Host)
+	}
+	errs.Add("path", checkURLPath(r.Path))
+	errs.Add("prefix", checkURLPath(r.Prefix))
+	if r.Path != "" && r.Prefix != "" {
+		errs.Addf("prefix", "cannot be combined with path: remove one of them")
+	}
+	return errs.Err()
+}
+
+func (h RouteHeaders) validate() error {
+	var errs Errors
+	errs.Add("set", checkHeaders(h.Set, checkChangeableHeader))
+	errs.Add("add", checkHeaders(h.Add, checkChangeableHeader))
+	errs.Add("remove", checkEach(h.Remove, checkChangeableHeader))
+	return errs.Err()
+}
+
+func (c RouteCORS) validate() error {
+	var errs Errors
+	if len(c.Origins) == 0 {
+		errs.Addf("origins", "must have at least one origin, such as https://app.example.com")
+	}
+	for i, origin := range c.Origins {
+		if origin == "*" && Deref(c.Credentials) {
+			errs.Addf(index("origins", i), "* with credentials lets every site act as your users: list the origins")
+		} else if origin != "*" && !corsOriginRE.MatchString(origin) {
+			errs.Addf(index("origins", i), "must be a scheme and host without a path, such as https://app.example.com, got %q", origin)
+		}
+	}
+	errs.Add("methods", checkEach(c.Methods, checkMethod))
+	errs.Add("headers", checkEach(c.Headers, checkHeaderName))
+	errs.Add("expose", checkEach(c.Expose, checkHeaderName))
+	errs.Add("max_age", c.MaxAge.Check(time.Second, 24*time.Hour))
+	return errs.Err()
+}
+
+func (r RouteRetry) validate() error {
+	var errs Errors
+	errs.Add("attempts", checkRange(r.Attempts, 0, 10))
+	errs.Add("statuses", checkEach(r.Statuses, func(status int) error { return checkRange(&status, 400, 599) }))
+	errs.Add("timeout", r.Timeout.Check(time.Millisecond, 24*time.Hour))
+	errs.Add("backoff", r.Backoff.Check(0, time.Minute))
+	return errs.Err()
+}
+
+// validateProxies returns the violations of the settings for load balancers.
+func (e Edge) validateProxies() error {
+	var errs Errors
+	errs.Add("trusted_proxies", checkEach(e.TrustedProxies, checkAddressOrNetwork))
+	if Deref(e.ProxyProtocol) && len(e.TrustedProxies) == 0 {
+		errs.Addf("proxy_protocol", "needs trusted_proxies: set it to the addresses of your load balancers")
+	}
+	return errs.Err()
+}
+
+var (
+	corsOriginRE = regexp.MustCompile(`^[a-z][a-z0-9+.-]*://(\*\.)?[a-z0-9.-]+(:[0-9]{1,5})?$`)
+	headerNameRE = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,256}$`)
+	methodRE     = regexp.MustCompile(`^[A-Z][A-Z-]*$`)
+	badURLPathRE = regexp.MustCompile(`^[^/]|//|/\.\.?(/|$)|[[:cntrl:]?#%*;\\]`)
+)
+
+// checkEach checks all elements of a list.
+func checkEach[T any](list []T, check func(T) error) error {
+	var errs Errors
+	for i, v := range list {
+		errs.Add(index("", i), check(v))
+	}
+	return errs.Err()
+}
+
+// checkShares requires names of services with numbers from 0 to most.
+func checkShares(shares map[string]int, most int) error {
+	var errs Errors
+	for _, name := range sortedKeys(shares) {
+		errs.Add(keyPath(name), cmp.Or(CheckName(name), checkRange(new(shares[name]), 0, most)))
+	}
+	return errs.Err()
+}
+
+// checkURLPath requires a normalized path without percent-encoding, or none.
+func checkURLPath(path string) error {
+	if len(path) > 1024 || badURLPathRE.MatchString(path) {
+		return fmt.Errorf(`must be a path such as /api, with at most 1024 bytes, no empty or dot segments, and none of ?#%%*;\, got %q`, path)
+	}
+	return nil
+}
+
+func checkMethod(method string) error {
+	if !methodRE.MatchString(method) {
+		return fmt.Errorf("must be a method in upper case, such as GET, got %q", method)
+	}
+	return nil
+}
+
+func checkHeaders(headers map[string]string, checkName func(string) error) error {
+	var errs Errors
+	for _, name := range sortedKeys(headers) {
+		errs.Add(keyPath(name), checkName(name))
+		if len(headers[name]) > 8192 || strings.ContainsFunc(headers[name], unicode.IsControl) {
+			errs.Addf(keyPath(name), "must be one line of at most 8192 bytes")
+		}
+	}
+	return errs.Err()
+}
+
+func checkHeaderName(name string) error {
+	if !headerNameRE.MatchString(name) {
+		return fmt.Errorf("%q is not a header name: use letters, digits and dashes", name)
+	}
+	return nil
+}
+
+// checkChangeableHeader rejects the headers that delimit messages on a connection.
+func checkChangeableHeader(name string) error {
+	switch strings.ToLower(name) {
+	case "host":
+		return fmt.Errorf("%s cannot be changed here: set rewrite.host", name)
+	case "connection", "content-length", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade":
+		return fmt.Errorf("%s is managed by the edge, also for websockets: remove it", name)
+	}
+	return checkHeaderName(name)
+}
+
+// ParseAddressOrNetwork parses a network such as 10.0.0.0/8, or a single address.
+func ParseAddressOrNetwork(s string) (netip.Prefix, error) {
+	p, err := netip.ParsePrefix(s)
+	if a, addrErr := netip.ParseAddr(s); addrErr == nil {
+		p, err = a.Prefix(a.BitLen())
+	}
+	if err != nil || p.Addr().Is4In6() {
+		return netip.Prefix{}, fmt.Errorf("must be an address or a network, such as 10.0.0.0/8, got %q", s)
+	}
+	return p.Masked(), nil
+}
+
+func checkAddressOrNetwork(s string) error {
+	_, err := ParseAddressOrNetwork(s)
+	return err
 }
