@@ -1,0 +1,30 @@
+package api
+
+// RouteEdges is the response to GET …/routes/{name}/edges. It says which edges serve the current
+// revision of a route. Nodes that are dead, have left or have lost their agent are left out.
+type RouteEdges struct {
+	Revision int64         `json:"revision" doc:"Revision of the route for which the edges were asked."`
+	Serving  []string      `json:"serving,omitempty" doc:"Nodes that serve this revision or a later one, with its certificate and its ACME challenges."`
+	Pending  []EdgeProblem `json:"pending,omitempty" doc:"Nodes that do not serve it yet."`
+	Failing  []EdgeProblem `json:"failing,omitempty" doc:"Nodes that cannot serve it until an operator acts."`
+}
+
+// EdgeProblem says why a node does not serve a route.
+type EdgeProblem struct {
+	Node    string `json:"node,omitempty" doc:"Name of the node."`
+	Reason  Reason `json:"reason,omitempty" doc:"Type of the problem, such as port_unavailable."`
+	Message string `json:"message,omitempty" doc:"Description and fix for people."`
+}
+
+// Reasons why a node does not serve a route.
+const (
+	EdgeOutdated        Reason = "edge_outdated"    // the route or its certificate has not reached the edge
+	EdgeUnreachable     Reason = "edge_unreachable" // the agent or the edge does not answer
+	EdgePortUnavailable Reason = "port_unavailable" // another program uses port 80 or 443
+	EdgeUnsupported     Reason = "edge_unsupported" // this version of nodeagent has no edge
+)
+
+// IsLasting reports whether the problem stays until an operator acts.
+func (p EdgeProblem) IsLasting() bool {
+	return p.Reason == EdgePortUnavailable || p.Reason == EdgeUnsupported
+}
