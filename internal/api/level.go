@@ -10,4 +10,6 @@ package api
 //	3  objects have a claim in their meta, which older servers would remove when they write
 //	   a status
 //	4  objects have an origin in their meta, which is the same
-const Level = 4
+//	5  routes, the network, access rules and external addresses, which the controllers of
+//	   older servers would ignore
+const Level = 5

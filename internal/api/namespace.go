@@ -59,6 +59,7 @@ type Defaults struct {
 type Powers struct {
 	Privileged   *bool    `json:"privileged,omitempty" doc:"Containers may set security.privileged, and disable seccomp and AppArmor with unconfined. Default: false."`
 	HostNetwork  *bool    `json:"host_network,omitempty" doc:"Pods may set host_network. Default: false."`
+	Hosts        []string `json:"hosts,omitempty" doc:"Hosts that routes may claim, such as shop.example.com or *.shop.example.com. If several namespaces match a host, the most specific entry decides. Without entries, the namespace default may claim all hosts that no other namespace has, and other namespaces none. If you remove a host, its route keeps serving, but cannot be changed."`
 	HostPaths    []string `json:"host_paths,omitempty" doc:"Directories of nodes that containers may mount, including everything below them."`
 	Devices      []string `json:"devices,omitempty" doc:"Devices of nodes that containers may use, such as /dev/fuse."`
 	Capabilities []string `json:"capabilities,omitempty" doc:"Capabilities that containers may add with security.add, such as NET_ADMIN."`
@@ -90,6 +91,9 @@ func (s NamespaceSpec) Validate() error {
 			if err := checkHostPath(dir); err != nil {
 				errs.Add("powers."+index("host_paths", i), err)
 			}
+		}
+		for i, host := range p.Hosts {
+			errs.Add("powers."+index("hosts", i), checkHostPattern(host))
 		}
 		errs.Add("powers.sysctls", p.validateSysctls())
 		errs.Add("powers", Security{Add: p.Capabilities, Devices: p.Devices}.validate())

@@ -42,9 +42,10 @@ type NetworkSpec struct {
 
 // ACME is an account at a certificate authority that supports RFC 8555.
 type ACME struct {
-	Email     string `json:"email" doc:"Contact address of the account."`
-	Directory string `json:"directory,omitempty" doc:"URL of the authority's ACME directory." default:"https://acme-v02.api.letsencrypt.org/directory"`
-	CA        string `json:"ca,omitempty" doc:"PEM certificates with which servers verify the directory's HTTPS certificate. Defaults to those of the operating system."`
+	Email           string `json:"email" doc:"Contact address of the account."`
+	Directory       string `json:"directory,omitempty" doc:"URL of the authority's ACME directory." default:"https://acme-v02.api.letsencrypt.org/directory"`
+	CA              string `json:"ca,omitempty" doc:"PEM certificates with which servers verify the directory's HTTPS certificate. Defaults to those of the operating system."`
+	ExternalAccount string `json:"external_account,omitempty" doc:"Secret with the keys key_id and hmac_key, as namespace/name, for authorities that require an external account binding, such as ZeroSSL."`
 }
 
 // Edge has the settings of the proxies that serve routes.
@@ -60,6 +61,7 @@ type Edge struct {
 // Validate returns all violations.
 func (s NetworkSpec) Validate() error {
 	var errs Errors
+	errs.Add("acme", s.ACME.validate())
 	errs.Add("edge.nodes", checkLabels(Deref(s.Edge).Nodes))
 	errs.Add("edge", Deref(s.Edge).validateProxies())
 	errs.Add("dns", checkDNS(s.DNS))

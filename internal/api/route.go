@@ -2,20 +2,30 @@ package api
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 )
 
 // Routes make services reachable by HTTPS.
 var Routes = &Kind[*Route]{
-	Name: "Route", Plural: "routes", Aliases: []string{"route"}, Scope: Namespaced,
+	Name: "Route", Plural: "routes", Aliases: []string{"route"}, Scope: Namespaced, Parts: []string{"intent"},
 	Doc: "Sends HTTPS requests for host names to services, with an automatic certificate.",
 	Columns: []Column[*Route]{
 		{Name: "HOSTS", Of: func(r *Route) string { return strings.Join(r.Spec.Hosts, ",") }},
 		{Name: "SERVICES", Of: func(r *Route) string { return dash(strings.Join(r.Effective.ServiceNames(), ",")) }},
+		{Name: "ISSUER", Of: func(r *Route) string { return dash(Deref(r.Status.Certificate).Issuer) }},
+		{Name: "EXPIRES", Wide: true, Of: func(r *Route) string {
+			if r.Status.Certificate == nil {
+				return "-"
+			}
+			return r.Status.Certificate.NotAfter.UTC().Format(time.DateOnly)
+		}},
+		{Name: "REASON", Of: func(r *Route) string { return dash(string(r.Status.Reason)) }},
 		{Name: "AGE", Of: func(r *Route) string { return Age(r.Meta.CreatedAt) }},
 		{Name: "MESSAGE", Wide: true, Of: func(r *Route) string { return r.Status.Message }},
 	},
@@ -53,18 +63,69 @@ const (
 	IssuerSecret  = "secret"
 )
 
+// maxRouteHosts is the number of names that Let's Encrypt puts into one certificate.
+const maxRouteHosts = 100
+
 // Validate returns all violations.
 func (s RouteSpec) Validate() error {
 	var errs Errors
-	if len(s.Hosts) == 0 {
-		errs.Addf("hosts", "must have at least one host name, such as shop.example.com")
+	if n := len(s.Hosts); n == 0 || n > maxRouteHosts {
+		errs.Addf("hosts", "must have between 1 and %d host names, such as shop.example.com, got %d", maxRouteHosts, n)
 	}
-	for i, host := range s.Hosts {
+	for i, host := range s.Hosts[:min(len(s.Hosts), maxRouteHosts)] {
 		errs.Add(index("hosts", i), checkHostPattern(host))
+		if slices.Contains(s.Hosts[:i], host) {
+			errs.Addf(index("hosts", i), "%s is listed twice: remove one", host)
+		}
 	}
+	if s.Service != "" {
+		errs.Add("service", CheckName(s.Service))
+	} else if len(s.Paths) == 0 {
+		errs.Addf("service", "must name the service that gets the requests, unless paths has rules")
+	}
+	errs.Add("tls", s.validateTLS())
 	errs.Add("paths", s.validatePaths())
 	errs.Add("http", checkOneOf(s.HTTP, HTTPRedirect, HTTPAllow, HTTPOnly))
 	return errs.Err()
+}
+
+// ErrACMEWildcard is the violation of a route that needs a wildcard certificate from ACME.
+var ErrACMEWildcard = errors.New(`ACME cannot validate wildcard hosts over HTTP: list the hosts one by one, bring a certificate with tls = { secret = "NAME" }, or set tls = { issuer = "cluster" }`)
+
+func (s RouteSpec) validateTLS() error {
+	tls := Deref(s.TLS)
+	switch {
+	case tls != RouteTLS{} && s.HTTP == HTTPOnly:
+		return errors.New(`cannot be combined with http = "only": remove one of them`)
+	case tls.Issuer != "" && tls.Secret != "":
+		return errors.New("set only one of issuer and secret")
+	case tls.Issuer == IssuerACME && s.HasWildcard():
+		return ErrACMEWildcard
+	}
+	var errs Errors
+	errs.Add("issuer", checkOneOf(tls.Issuer, IssuerACME, IssuerCluster))
+	if tls.Secret != "" {
+		errs.Add("secret", CheckName(tls.Secret))
+	}
+	return errs.Err()
+}
+
+// HasWildcard reports whether one of the hosts is a pattern such as *.example.com.
+func (s RouteSpec) HasWildcard() bool { return slices.ContainsFunc(s.Hosts, isWildcard) }
+
+func isWildcard(host string) bool { return strings.HasPrefix(host, "*") }
+
+// URL returns the address of the first host that is not a wildcard, or else of the first one. It
+// is empty while that host is not known.
+func (s RouteSpec) URL() string {
+	i := max(0, slices.IndexFunc(s.Hosts, func(host string) bool { return !isWildcard(host) }))
+	switch {
+	case len(s.Hosts) == 0 || s.Hosts[i] == "":
+		return ""
+	case s.HTTP == HTTPOnly:
+		return "http://" + s.Hosts[i]
+	}
+	return "https://" + s.Hosts[i]
 }
 
 // WithDefaults returns the spec with its defaults.
@@ -85,26 +146,43 @@ func (s RouteSpec) ServiceNames() []string {
 	return sortedKeys(all)
 }
 
-// RouteStatus is written by the route controller.
+// RouteStatus is written by the route controller, except for Intent.
 type RouteStatus struct {
-	Reason      Reason            `json:"reason,omitempty" doc:"Why the route does not answer."`
-	Message     string            `json:"message,omitempty" doc:"The reason for people."`
-	Certificate *Certificate      `json:"certificate,omitempty" doc:"Certificate that the edges serve."`
-	Challenges  map[string]string `json:"challenges,omitempty" doc:"Responses to the HTTP-01 challenges of the current ACME order, by token."`
+	ObservedGeneration int64             `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
+	ObservedRetry      time.Time         `json:"observed_retry,omitzero" doc:"Value of intent.retry that this status describes."`
+	Reason             Reason            `json:"reason,omitempty" doc:"Problem of the certificate or of a service. Problems of edges are in the route's explanation."`
+	Message            string            `json:"message,omitempty" doc:"The reason for people."`
+	Certificate        *Certificate      `json:"certificate,omitempty" doc:"Certificate that the edges serve."`
+	Issuance           *Issuance         `json:"issuance,omitempty" doc:"Progress of the next certificate, while the route needs one."`
+	Challenges         map[string]string `json:"challenges,omitempty" doc:"Responses to the HTTP-01 challenges of the current ACME order, by token."`
+	Intent             RouteIntent       `json:"intent,omitzero" doc:"Requests of users."`
 }
 
-// Certificate describes the certificate of a route.
-type Certificate struct {
-	Issuer      string    `json:"issuer" doc:"Source of the certificate." enum:"acme,cluster,secret"`
-	Fingerprint string    `json:"fingerprint" doc:"SHA-256 of the certificate in hexadecimal. Edges fetch the certificate when it changes."`
-	NotAfter    time.Time `json:"not_after,omitzero" doc:"When the certificate expires."`
+// RouteIntent has the requests of users for a route.
+type RouteIntent struct {
+	Retry time.Time `json:"retry,omitzero" doc:"When a user last asked to contact the ACME authority without waiting for the backoff."`
 }
 
-// KeyPair is the response to GET …/routes/{name}/certificate, which only edges may request.
-type KeyPair struct {
-	Chain string `json:"chain" doc:"Certificate and intermediate certificates as PEM."`
-	Key   string `json:"key" doc:"Private key as PEM."`
+// IsRouteObserved reports whether the status of a route describes its current spec and intent.
+func IsRouteObserved(r *Route) bool {
+	return r.Status.ObservedGeneration == r.Meta.Generation && r.Status.ObservedRetry.Equal(r.Status.Intent.Retry)
 }
+
+// Reasons of routes. A route can also have MissingSecret, ReasonPortMissing and the reasons of
+// its services.
+const (
+	ReasonServiceMissing     Reason = "service_missing"     // a service of the route does not exist
+	ReasonNoEdge             Reason = "no_edge"             // no node serves routes
+	ReasonHostRevoked        Reason = "host_revoked"        // the namespace may no longer claim a host
+	ReasonIssuing            Reason = "issuing"             // an ACME order is in progress
+	ReasonCertificateInvalid Reason = "certificate_invalid" // the certificate in the secret cannot be used
+	ReasonNoACMEAccount      Reason = "no_acme_account"     // the network has no ACME account
+	ReasonHostUnresolved     Reason = "host_unresolved"     // the ACME authority finds no address for a host
+	ReasonHostUnreachable    Reason = "host_unreachable"    // it cannot connect to port 80 of the address
+	ReasonHostElsewhere      Reason = "host_elsewhere"      // another server answers at the address
+	ReasonRateLimited        Reason = "rate_limited"        // a rate limit of the authority is exceeded
+	ReasonACMEFailed         Reason = "acme_failed"         // the authority is unavailable, or refuses for another reason
+)
 
 var hostPatternRE = regexp.MustCompile(`^(\*\.)?([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
@@ -119,6 +197,5 @@ func checkHostPattern(host string) error {
 // MatchesHost reports whether a host name is the pattern itself, or is below the domain of a
 // pattern such as *.example.com.
 func MatchesHost(pattern, host string) bool {
-	suffix, isWildcard := strings.CutPrefix(pattern, "*")
-	return pattern == host || isWildcard && strings.HasSuffix(host, suffix)
+	return pattern == host || isWildcard(pattern) && strings.HasSuffix(host, pattern[1:])
 }

@@ -1,0 +1,64 @@
+package api
+
+import (
+	"encoding/pem"
+	"net/url"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// Certificate describes the certificate of a route.
+type Certificate struct {
+	ID          string    `json:"id,omitempty" doc:"Name under which the cluster stores the certificate and its key."`
+	Issuer      string    `json:"issuer" doc:"Source of the certificate." enum:"acme,cluster,secret"`
+	Hosts       []string  `json:"hosts,omitempty" doc:"Hosts of the route for which it is valid, sorted."`
+	Fingerprint string    `json:"fingerprint" doc:"SHA-256 of the certificate in hexadecimal. Edges fetch the certificate when it changes."`
+	NotAfter    time.Time `json:"not_after,omitzero" doc:"When the certificate expires."`
+	RenewAt     time.Time `json:"renew_at,omitzero" doc:"When the cluster renews it. Missing for a certificate from a secret."`
+}
+
+// Issuance is the progress of a certificate that a route needs.
+type Issuance struct {
+	Reason   Reason    `json:"reason" doc:"issuing, or why the last attempt failed."`
+	Message  string    `json:"message" doc:"The reason for people."`
+	Failures int       `json:"failures,omitempty" doc:"Number of consecutive ACME orders that failed."`
+	RetryAt  time.Time `json:"retry_at,omitzero" doc:"When the next order starts."`
+	Account  string    `json:"account,omitempty" doc:"Hash of the ACME settings with which the order failed. A change ends the backoff."`
+}
+
+// KeyPair is the response to GET …/routes/{name}/certificate, which only edges may request.
+type KeyPair struct {
+	Chain string `json:"chain" doc:"Certificate and intermediate certificates as PEM."`
+	Key   string `json:"key" doc:"Private key as PEM."`
+}
+
+// RouteCAPath is the path of the API that returns RouteCA.
+const RouteCAPath = "/v1/route-ca"
+
+// RouteCA is the certificate authority of routes with the issuer cluster.
+type RouteCA struct {
+	Certificate string `json:"certificate" doc:"Certificate of the authority as PEM. Clients that trust it accept routes with the issuer cluster."`
+}
+
+var emailRE = regexp.MustCompile(`^[^@\s,:<>]+@[^@\s,:<>]+$`)
+
+func (a *ACME) validate() error {
+	if a == nil {
+		return nil
+	}
+	var errs Errors
+	if !emailRE.MatchString(a.Email) {
+		errs.Addf("email", "must be one address, such as ops@example.com, got %q", a.Email)
+	}
+	if u, err := url.Parse(a.Directory); a.Directory != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
+		errs.Addf("directory", "must be an HTTPS URL, such as https://ca.example.com/acme/directory, got %q", a.Directory)
+	}
+	if block, _ := pem.Decode([]byte(a.CA)); a.CA != "" && (block == nil || block.Type != "CERTIFICATE") {
+		errs.Addf("ca", `must be certificates as PEM, such as file("ca.crt")`)
+	}
+	if namespace, name, _ := strings.Cut(a.ExternalAccount, "/"); a.ExternalAccount != "" && (CheckName(namespace) != nil || CheckName(name) != nil) {
+		errs.Addf("external_account", "must be a secret as namespace/name, such as platform/acme, got %q", a.ExternalAccount)
+	}
+	return errs.Err()
+}
