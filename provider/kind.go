@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -13,6 +14,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/resource/identityschema"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema/planmodifier"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema/stringdefault"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema/stringplanmodifier"
 	"github.com/hashicorp/terraform-plugin-framework/types"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
@@ -84,11 +86,13 @@ func (r *kindResource[O]) canResume() bool { return r.findProblem != nil && r.fo
 
 // computedAttribute is an attribute that the cluster sets. value returns "" while it is
 // not known. For a planned object, value returns what follows from the plan. setBy is
-// the attribute with which users can set it, if there is one.
+// the attribute with which users can set it, if there is one. A change of an attribute in
+// changesWith makes it unknown.
 type computedAttribute[O api.Any] struct {
-	doc   string
-	value func(O) string
-	setBy string
+	doc         string
+	value       func(O) string
+	setBy       string
+	changesWith []string
 }
 
 // writeOnlyHandler plans and reads the write-only attributes of a kind.
@@ -140,6 +144,9 @@ func (r *kindResource[O]) Schema(_ context.Context, _ resource.SchemaRequest, re
 	}
 	attrs["name"] = schema.StringAttribute{Required: true, PlanModifiers: []planmodifier.String{stringplanmodifier.RequiresReplace()},
 		MarkdownDescription: strings.TrimSpace(unique + ": lower-case letters, digits and dashes. Changing it replaces the object. " + r.renameDoc)}
+	if only := r.kind.OnlyName; only != "" {
+		attrs["name"] = schema.StringAttribute{Optional: true, Computed: true, Default: stringdefault.StaticString(only), MarkdownDescription: "Always `" + only + "`."}
+	}
 	if r.isNamespaced() {
 		attrs["namespace"] = schema.StringAttribute{Optional: true, Computed: true,
 			MarkdownDescription: "Namespace of the object. Default: the provider's. Changing it replaces the object."}
@@ -210,6 +217,7 @@ func (r *kindResource[O]) readObject(v hcl.Attributes) (O, *hcl.Decoder) {
 	o, dec := r.kind.Make(), &hcl.Decoder{}
 	m := o.GetMeta()
 	dec.Decode(v["name"], &m.Name, path.Root("name"))
+	m.Name = cmp.Or(m.Name, r.kind.OnlyName)
 	dec.Decode(v["namespace"], &m.Namespace, path.Root("namespace"))
 	dec.Decode(v["labels"], &m.Labels, path.Root("labels"))
 	dec.DecodeFields(v, o.GetSpec(), r.hclNames)

@@ -3,6 +3,7 @@ package provider
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -106,12 +107,13 @@ func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o O) {
 		}
 	}
 	was, _ := r.readObject(prior)
+	isChanged := func(name string) bool { return !plan[name].Equal(prior[name]) }
 	for name, f := range r.computed {
 		now := f.value(o)
 		switch {
 		case now != "":
 			plan[name] = hcl.NewString(now)
-		case prior != nil && formatID(was.GetMeta()) == formatID(o.GetMeta()) && f.value(was) == "" && (f.setBy == "" || plan[f.setBy].IsKnown()):
+		case prior != nil && !slices.ContainsFunc(f.changesWith, isChanged) && formatID(was.GetMeta()) == formatID(o.GetMeta()) && f.value(was) == "" && (f.setBy == "" || plan[f.setBy].IsKnown()):
 			plan[name] = prior[name]
 		default:
 			plan[name] = tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
@@ -147,7 +149,7 @@ func checkPlannedWrite[O api.Any](ctx context.Context, r *kindResource[O], o O, 
 	case r.hasWritePlan:
 		rejected = requestWritePlan(ctx, r, o, &found)
 	default:
-		if _, err := r.dryRun(ctx, o); err != nil {
+		if _, err := r.dryRun(ctx, o); err != nil && !r.cluster.awaitNetworkChange(ctx, r.kind.Name, err) {
 			rejected = r.addPlanError(&found, err)
 		}
 	}

@@ -2,6 +2,7 @@ package provider
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,6 +17,7 @@ type plannedChanges struct {
 	writes         sync.Map    // api.Ref of each object that the plan creates or changes
 	deletes        sync.Map    // api.Ref of each object that the plan deletes
 	freesResources atomic.Bool // the plan changes a node or removes pods
+	deletesService atomic.Bool // the plan frees the addresses and ports of a service
 	last           atomic.Int64
 }
 
@@ -33,6 +35,9 @@ func (p *plannedChanges) recordActivity() { p.last.Store(time.Now().UnixNano()) 
 func (p *plannedChanges) recordChange(ref api.Ref, deleted bool) {
 	if ref.Kind == api.Nodes.Name || deleted && (ref.Kind == api.Apps.Name || ref.Kind == api.Jobs.Name) {
 		p.freesResources.Store(true)
+	}
+	if deleted && ref.Kind == api.Services.Name {
+		p.deletesService.Store(true)
 	}
 	if deleted {
 		p.deletes.Store(ref, true)
@@ -58,6 +63,19 @@ func (p *plannedChanges) awaitNamespace(ctx context.Context, name string) bool {
 	return p.awaitPlanned(ctx, func() bool {
 		_, changes := p.writes.Load(api.Namespaces.Ref("", name))
 		return changes
+	})
+}
+
+// awaitNetworkChange reports whether the cluster rejected an object of a kind because of the
+// network's settings, and another change in the plan may resolve that.
+func (p *plannedChanges) awaitNetworkChange(ctx context.Context, kind string, err error) bool {
+	e, ok := errors.AsType[*api.Error](err)
+	if !ok || len(e.Fields) == 0 || e.Fields[0].Reason != api.ReasonNetworkSettings {
+		return false
+	}
+	return p.awaitPlanned(ctx, func() bool {
+		_, changes := p.writes.Load(api.Networks.Ref("", api.NetworkName))
+		return changes && kind != api.Networks.Name || p.deletesService.Load()
 	})
 }
 

@@ -43,7 +43,7 @@ type clusterdProvider struct {
 const providerName = "clusterd"
 
 func (*clusterdProvider) Resources(context.Context) []func() resource.Resource {
-	return []func() resource.Resource{newNamespace, newNode, newApp, newJob, newService, newVolume, newConfig, newSecret, newRole, newToken}
+	return []func() resource.Resource{newNamespace, newNetwork, newNode, newApp, newJob, newService, newVolume, newConfig, newSecret, newRole, newToken}
 }
 
 func (*clusterdProvider) DataSources(context.Context) []func() datasource.DataSource {

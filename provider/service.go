@@ -30,6 +30,16 @@ func newService() resource.Resource {
 				value: func(s *api.Service) string { return cmp.Or(s.Effective.IP, s.Spec.IP) },
 				setBy: "ip",
 			},
+			"external_address": {
+				doc:         "External IPv4 address of the service: `external_ip`, or an address that the cluster took from the pool. It requires `external`.",
+				value:       func(s *api.Service) string { return cmp.Or(s.Effective.ExternalIP, s.Spec.ExternalIP) },
+				changesWith: []string{"external", "external_ip", "external_ipv6"},
+			},
+			"external_address_ipv6": {
+				doc:         "External IPv6 address of the service. It requires `external` and `ipv6`.",
+				value:       func(s *api.Service) string { return cmp.Or(s.Effective.ExternalIPv6, s.Spec.ExternalIPv6) },
+				changesWith: []string{"external", "external_ip", "external_ipv6", "ipv6"},
+			},
 			"dns_name": {
 				doc: "DNS name of the service in the cluster.",
 				value: func(s *api.Service) string {
@@ -40,8 +50,12 @@ func newService() resource.Resource {
 				},
 			},
 		},
-		findWarning: findMissingTarget,
+		findWarning: func(ctx context.Context, r *serviceResource, s *api.Service) *failure {
+			status := func(s *api.Service) api.ExternalStatus { return s.Status.External }
+			return cmp.Or(awaitExternal(ctx, r, s, s.Effective.ExternalSpec, status), findMissingTarget(ctx, r, s))
+		},
 		validatedWith: map[string][]string{
+			"external_ipv6":     {"ipv6"},
 			"ports.*.port":      {"ports.*.protocol"},
 			"ports.*.node_port": {"ports.*.protocol"},
 		},

@@ -60,6 +60,7 @@ type Powers struct {
 	Privileged   *bool    `json:"privileged,omitempty" doc:"Containers may set security.privileged, and disable seccomp and AppArmor with unconfined. Default: false."`
 	HostNetwork  *bool    `json:"host_network,omitempty" doc:"Pods may set host_network. Default: false."`
 	Hosts        []string `json:"hosts,omitempty" doc:"Hosts that routes may claim, such as shop.example.com or *.shop.example.com. If several namespaces match a host, the most specific entry decides. Without entries, the namespace default may claim all hosts that no other namespace has, and other namespaces none. If you remove a host, its route keeps serving, but cannot be changed."`
+	External     *bool    `json:"external,omitempty" doc:"Services may take external addresses from the pool of the network. Default: false."`
 	HostPaths    []string `json:"host_paths,omitempty" doc:"Directories of nodes that containers may mount, including everything below them."`
 	Devices      []string `json:"devices,omitempty" doc:"Devices of nodes that containers may use, such as /dev/fuse."`
 	Capabilities []string `json:"capabilities,omitempty" doc:"Capabilities that containers may add with security.add, such as NET_ADMIN."`

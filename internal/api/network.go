@@ -10,6 +10,7 @@ import (
 // Networks has the network settings of the cluster in at most one object, named NetworkName.
 var Networks = &Kind[*Network]{
 	Name: "Network", Plural: "networks", Aliases: []string{"network", "net"}, Scope: Cluster,
+	OnlyName: NetworkName, Parts: []string{ExternalPart},
 	Doc: "Network settings of the whole cluster: external addresses, the ACME account, encryption, DNS upstreams and IPv6. A cluster has at most one, and works without it.",
 	Columns: []Column[*Network]{
 		{Name: "ADDRESSES", Of: func(n *Network) string { return dash(strings.Join(n.Spec.Addresses, ",")) }},
@@ -28,6 +29,8 @@ type Network = Declared[NetworkSpec, NetworkStatus]
 // NetworkSpec declares the network. The zero value has the settings of a cluster without one.
 type NetworkSpec struct {
 	Addresses []string `json:"addresses,omitempty" doc:"Pool of external addresses: single addresses, ranges such as 203.0.113.10-203.0.113.20, or networks. They must be unused addresses in a network of the nodes."`
+
+	NodePorts *NodePortSettings `json:"node_ports,omitempty" doc:"Ports and addresses of nodes that services may use."`
 
 	ACME *ACME `json:"acme,omitempty" doc:"Account at a certificate authority such as Let's Encrypt, which issues the certificates of routes. Setting it accepts the authority's terms of service."`
 
@@ -50,6 +53,8 @@ type ACME struct {
 
 // Edge has the settings of the proxies that serve routes.
 type Edge struct {
+	ExternalSpec
+
 	Nodes map[string]string `json:"nodes,omitempty" doc:"Labels of the nodes that serve routes. Only these nodes get the private keys of certificates. Defaults to all nodes."`
 
 	TrustedProxies []string `json:"trusted_proxies,omitempty" doc:"Addresses and networks of load balancers in front of the edge. Only they can pass on a client's address, in X-Forwarded-For or with the PROXY protocol."`
@@ -62,6 +67,8 @@ type Edge struct {
 func (s NetworkSpec) Validate() error {
 	var errs Errors
 	errs.Add("acme", s.ACME.validate())
+	errs.Add("", s.validateAddresses())
+	errs.Add("node_ports", Deref(s.NodePorts).validate())
 	errs.Add("edge.nodes", checkLabels(Deref(s.Edge).Nodes))
 	errs.Add("edge", Deref(s.Edge).validateProxies())
 	errs.Add("dns", checkDNS(s.DNS))
@@ -108,4 +115,6 @@ func EmbedIPv4(prefix netip.Prefix, ipv4 netip.Addr) netip.Addr {
 }
 
 // NetworkStatus is written by controllers.
-type NetworkStatus struct{}
+type NetworkStatus struct {
+	External ExternalStatus `json:"external,omitzero" doc:"External addresses of routes, and their node. Written only by the address controller."`
+}

@@ -119,6 +119,9 @@ type NodeStatus struct {
 	Health       NodeHealth    `json:"health,omitzero" doc:"Written only by the node controller."`
 	Off          NodeOff       `json:"off,omitzero" doc:"Written when an operator confirms that the machine is off."`
 
+	Networks          []string `json:"networks,omitempty" doc:"Networks of the node's Ethernet links. It can hold external addresses in them."`
+	ExternalAddresses []string `json:"external_addresses,omitempty" doc:"External addresses that the node holds."`
+
 	Drain *DrainStatus `json:"drain,omitempty" doc:"Progress of a drain. Written only by the node controller."`
 }
 

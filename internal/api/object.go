@@ -164,6 +164,8 @@ type Kind[O Any] struct {
 	Aliases []string
 	Doc     string
 	Scope   Scope
+	// OnlyName is the name of the only object, for kinds of which a cluster has at most one.
+	OnlyName string
 	// Derived kinds are written by the system, not by users. They have no effective spec.
 	Derived bool
 	// TwoStep kinds are marked by DELETE. A controller removes them later.
@@ -242,7 +244,11 @@ func (k *Kind[O]) Make() O {
 func (k *Kind[O]) Check(o Any) error {
 	var errs Errors
 	m := o.GetMeta()
-	errs.Add("meta.name", CheckName(m.Name))
+	if k.OnlyName != "" && m.Name != k.OnlyName {
+		errs.Addf("meta.name", "must be %q, got %q: a cluster has only one %s", k.OnlyName, m.Name, strings.ToLower(k.Name))
+	} else {
+		errs.Add("meta.name", CheckName(m.Name))
+	}
 	if k.Scope == Namespaced {
 		errs.Add("meta.namespace", CheckName(m.Namespace))
 	} else if m.Namespace != "" {

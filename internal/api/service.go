@@ -9,8 +9,8 @@ import (
 
 // Services are stable addresses for the ready pods of an app.
 var Services = &Kind[*Service]{
-	Name: "Service", Plural: "services", Aliases: []string{"service", "svc"}, Scope: Namespaced,
-	Doc: "A virtual IP address, a DNS name and optional node ports for the ready pods of an app.",
+	Name: "Service", Plural: "services", Aliases: []string{"service", "svc"}, Scope: Namespaced, Parts: []string{ExternalPart},
+	Doc: "A virtual IP address and a DNS name for the ready pods of an app. Node ports or an external address let clients outside the cluster connect.",
 	Indexes: map[string]func(*Service) string{
 		"app": func(s *Service) string { return s.Spec.App },
 	},
@@ -19,6 +19,7 @@ var Services = &Kind[*Service]{
 		{Name: "IP", Of: func(s *Service) string { return dash(s.Effective.IP) }},
 		{Name: "PORTS", Of: func(s *Service) string { return s.Effective.portsColumn() }},
 		{Name: "ENDPOINTS", Of: func(s *Service) string { return fmt.Sprint(s.Status.Endpoints) }},
+		{Name: "EXTERNAL", Wide: true, Of: func(s *Service) string { return dash(s.Effective.ExternalIP) }},
 		{Name: "DNS", Wide: true, Of: func(s *Service) string { return ServiceDNSName(s.Meta.Namespace, s.Meta.Name) }},
 		{Name: "AGE", Of: func(s *Service) string { return Age(s.Meta.CreatedAt) }},
 	},
@@ -33,21 +34,19 @@ type ServiceSpec struct {
 	Ports    map[string]ServicePort `json:"ports" doc:"Ports of the virtual IP address, by name."`
 	Affinity string                 `json:"affinity,omitempty" doc:"client_ip: all connections of a client go to the same pod, as long as that pod serves. none: connections are distributed over all ready pods." enum:"none,client_ip" default:"none"`
 	IP       string                 `json:"ip,omitempty" doc:"Virtual IP address. Defaults to a free address of the cluster's service range."`
+
+	ExternalSpec
+	KeepClientAddress *bool `json:"keep_client_address,omitempty" doc:"Connections to node ports and external addresses go to pods on the node that receives them, so pods see the client's address. A node without a ready pod forwards them with its own address. Default: false."`
+	IPv6              *bool `json:"ipv6,omitempty" doc:"Publishes the IPv6 addresses of the service and its pods in DNS. With external, the service also takes an IPv6 address from the pool. The app must listen on IPv6, and the network must have ipv6. Default: false."`
 }
 
 // ServicePort is one port of a service.
 type ServicePort struct {
 	Port     int    `json:"port" doc:"Port of the virtual IP address, from 1 to 65535."`
 	Target   string `json:"target,omitempty" doc:"Port of the app, by name or number. Defaults to the app's port with the same name, or else to the same number."`
-	NodePort *int   `json:"node_port,omitempty" doc:"Port on every node that also leads to the service, from 30000 to 32767."`
+	NodePort *int   `json:"node_port,omitempty" doc:"Port on every node that also leads to the service: from 30000 to 32767, or one in node_ports.allow of the network."`
 	Protocol string `json:"protocol,omitempty" doc:"Protocol of the port." enum:"tcp,udp" default:"tcp"`
 }
-
-// Range of node ports.
-const (
-	MinNodePort = 30000
-	MaxNodePort = 32767
-)
 
 // Validate returns all violations.
 func (s ServiceSpec) Validate() error {
@@ -64,7 +63,7 @@ func (s ServiceSpec) Validate() error {
 		errs.Add(at+".protocol", checkOneOf(p.Protocol, "tcp", "udp"))
 		proto := cmp.Or(p.Protocol, "tcp")
 		if n := p.NodePort; n != nil {
-			errs.Add(at+".node_port", checkRange(n, MinNodePort, MaxNodePort))
+			errs.Add(at+".node_port", checkNodePort(*n))
 			key := fmt.Sprintf("node port %d/%s", *n, proto)
 			if other, dup := seen[key]; dup {
 				errs.Addf(at+".node_port", "%s is already used by port %s", key, other)
@@ -83,6 +82,10 @@ func (s ServiceSpec) Validate() error {
 		}
 	}
 	errs.Add("affinity", checkOneOf(s.Affinity, "none", "client_ip"))
+	errs.Add("", s.ExternalSpec.validate())
+	if s.ExternalIPv6 != "" && !Deref(s.IPv6) {
+		errs.Addf("external_ipv6", "requires ipv6 = true")
+	}
 	if s.IP != "" {
 		if a, err := netip.ParseAddr(s.IP); err != nil || !a.Is4() {
 			errs.Addf("ip", "%q is not an IPv4 address", s.IP)
@@ -91,7 +94,7 @@ func (s ServiceSpec) Validate() error {
 	return errs.Err()
 }
 
-// WithDefaults returns the spec with its defaults, except the IP address, which the server
+// WithDefaults returns the spec with its defaults, except the addresses, which the server
 // allocates.
 func (s ServiceSpec) WithDefaults() ServiceSpec {
 	s.Affinity = cmp.Or(s.Affinity, "none")
@@ -132,6 +135,8 @@ type ServiceStatus struct {
 	Endpoints int    `json:"endpoints" doc:"Number of ready pods behind the service."`
 	Reason    Reason `json:"reason,omitempty" doc:"Why there are none: app_missing, no_replicas, pods_not_ready or deleting. port_missing: at least one pod does not have a port of the service."`
 	Message   string `json:"message,omitempty" doc:"The reason for people."`
+
+	External ExternalStatus `json:"external,omitzero" doc:"External addresses and their node. Written only by the address controller."`
 }
 
 // ClusterDomain is the domain of the cluster's DNS names.

@@ -181,6 +181,7 @@ func (c *controller) apply(ctx context.Context, ref api.Ref, svc *api.Service, p
 	var preconditions []api.BatchPrecondition
 	if svc != nil {
 		preconditions = []api.BatchPrecondition{{Ref: ref, UID: svc.Meta.UID, Generation: svc.Meta.Generation}}
+		p.status.External = svc.Status.External // the address controller writes it
 		if p.status != svc.Status {
 			o := *svc
 			o.Status = p.status

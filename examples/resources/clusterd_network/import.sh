@@ -1,0 +1,1 @@
+terraform import clusterd_network.cluster cluster
