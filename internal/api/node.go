@@ -122,6 +122,9 @@ type NodeStatus struct {
 	Networks          []string `json:"networks,omitempty" doc:"Networks of the node's Ethernet links. It can hold external addresses in them."`
 	ExternalAddresses []string `json:"external_addresses,omitempty" doc:"External addresses that the node holds."`
 
+	PublicAddress string      `json:"public_address,omitempty" doc:"IP address for nodes that cannot reach its address, such as those in another cloud."`
+	Network       NodeNetwork `json:"network,omitzero" doc:"How the node is connected to the other nodes."`
+
 	Drain *DrainStatus `json:"drain,omitempty" doc:"Progress of a drain. Written only by the node controller."`
 }
 

@@ -126,6 +126,7 @@ const (
 	DiskReadOnly        Reason = "disk_read_only"        // of the agent's data
 	CgroupsMissing      Reason = "cgroups_missing"       // no container can start
 	ServiceRulesFailing Reason = "service_rules_failing" // its pods cannot reach services
+	TunnelFailing       Reason = "tunnel_failing"        // its pods cannot reach other nodes through VXLAN or WireGuard
 	DNSUnavailable      Reason = "dns_unavailable"       // its pods cannot resolve names
 	ClockSkew           Reason = "clock_skew"            // certificates and tokens are not valid on the node
 	ShuttingDown        Reason = "shutting_down"         // the machine stops its pods before it shuts down

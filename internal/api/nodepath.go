@@ -1,0 +1,49 @@
+package api
+
+import "net/netip"
+
+// UDP ports on which nodes receive the tunneled packets of pods.
+const (
+	VXLANPort     = 4789
+	WireGuardPort = 7948 // not 51820, which the machine's own VPN may use
+)
+
+// Path is how the packets of pods travel from one node to another.
+type Path string
+
+// Paths between nodes.
+const (
+	PathDirect    Path = "direct" // a plain route
+	PathVXLAN     Path = "vxlan"
+	PathWireGuard Path = "wireguard"
+	PathNone      Path = "none" // a tunnel is needed, but one of the nodes has none
+)
+
+// NodeNetwork describes how a node is connected to the other nodes.
+type NodeNetwork struct {
+	PublicKey string     `json:"public_key,omitempty" doc:"WireGuard public key of the node. Nodes of versions without tunnels have none."`
+	Encrypted bool       `json:"encrypted,omitempty" doc:"The node exchanges packets with the pods of other nodes only through WireGuard."`
+	Paths     []NodePath `json:"paths,omitempty" doc:"How the node reaches the pods of other nodes."`
+}
+
+// MaxPathNodes limits the names in a NodePath. Every node watches all nodes, so a status must
+// neither grow with the cluster nor change whenever a node joins.
+const MaxPathNodes = 8
+
+// NodePath lists the nodes that a node reaches in the same way.
+type NodePath struct {
+	Path   Path     `json:"path" doc:"direct: a plain route. vxlan, wireguard: a tunnel. none: a tunnel is needed, but one of the nodes has none." enum:"direct,vxlan,wireguard,none"`
+	Public bool     `json:"public,omitempty" doc:"The tunnel leads to the public addresses of the nodes."`
+	Nodes  []string `json:"nodes" doc:"Names of the nodes, at most 8."`
+	More   bool     `json:"more,omitempty" doc:"The path leads to more nodes than are listed."`
+}
+
+// TunnelAddress returns the source address of a node's own connections through a tunnel. It is
+// the last address of the node's IPv4 subnet, which pods never get.
+func TunnelAddress(subnet netip.Prefix) netip.Addr {
+	b := subnet.Addr().As4()
+	for bit := subnet.Bits(); bit < 32; bit++ {
+		b[bit/8] |= 0x80 >> (bit % 8)
+	}
+	return netip.AddrFrom4(b)
+}
