@@ -49,6 +49,8 @@ type AppSpec struct {
 	Pull        string            `json:"pull,omitempty" doc:"When a node pulls an image. if_absent: if it does not have the image. always: before each start of a container. never: it uses only images that it already has." enum:"if_absent,always,never" default:"if_absent"`
 	PullAuth    string            `json:"pull_auth,omitempty" doc:"Name of the secret with the credentials for the registry of the images. It needs the keys username and password. If it also has the key registry, such as registry.example.com, only images of this registry get them."`
 
+	Access *Access `json:"access,omitempty" doc:"Who may connect to the pods, and where they may connect to. A list that is not set defaults to that of the namespace, and else allows every peer. A change restarts no pod."`
+
 	DeletionProtection *bool `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the app. Default: false."`
 }
 
@@ -77,6 +79,7 @@ func (s AppSpec) Validate() error {
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.validateCount())
 	errs.Add("", s.Template().validateParts())
+	errs.Add("access", s.Access.validate(s.HostNetwork))
 	if s.Stateful != nil {
 		errs.Add("stateful", s.Stateful.validate())
 	}

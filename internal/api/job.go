@@ -50,6 +50,8 @@ type JobSpec struct {
 	Keep        *int     `json:"keep,omitempty" doc:"Number of finished runs to keep, with their pods and logs." default:"5"`
 	Suspend     *bool    `json:"suspend,omitempty" doc:"Starts no new runs: scheduled runs are skipped, and runs after a change wait. Runs in progress continue. Default: false."`
 
+	Access *Access `json:"access,omitempty" doc:"Who may connect to the pods, and where they may connect to. A list that is not set defaults to that of the namespace, and else allows every peer. A change restarts no pod."`
+
 	DeletionProtection *bool `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the job. Default: false."`
 }
 
@@ -75,6 +77,7 @@ func (s JobSpec) Validate() error {
 	var errs Errors
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.validateParts())
+	errs.Add("access", s.Access.validate(s.HostNetwork))
 	for _, at := range sortedKeys(s.Mounts) {
 		if s.Mounts[at].Size != "" {
 			errs.Addf(join("mounts", keyPath(at))+".size", "is only for stateful apps: remove it and name an existing volume")

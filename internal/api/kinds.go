@@ -14,6 +14,7 @@ var Kinds = []AnyKind{
 	Secrets,
 	Contents,
 	EndpointSlices,
+	AccessGroups,
 	Networks,
 	Nodes,
 	Servers,

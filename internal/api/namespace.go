@@ -29,6 +29,7 @@ type NamespaceSpec struct {
 	Quota       *Quota    `json:"quota,omitempty" doc:"Maximum total of resources that apps, jobs and volumes of the namespace can request."`
 	Defaults    *Defaults `json:"defaults,omitempty" doc:"Values for apps and jobs that do not declare them."`
 	Powers      *Powers   `json:"powers,omitempty" doc:"Privileges that pods of the namespace may use. None are allowed by default, except node ports. If you remove one, running pods stay, and new pods that need it are refused."`
+	Access      *Access   `json:"access,omitempty" doc:"Default access rules. Each list applies to the apps and jobs that do not set it themselves, also to their running pods."`
 }
 
 // Quota is the maximum total of resources that the objects of a namespace can request. An app
@@ -74,6 +75,7 @@ func (s NamespaceSpec) Validate() error {
 	if len(s.Description) > 1000 {
 		errs.Addf("description", "must be at most 1000 bytes, got %d", len(s.Description))
 	}
+	errs.Add("access", s.Access.validate(nil))
 	if q := s.Quota; q != nil {
 		errs.Add("quota.cpu", checkCPU(q.CPU))
 		errs.Add("quota.memory", checkMemory(q.Memory))

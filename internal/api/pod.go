@@ -49,6 +49,8 @@ type PodSpec struct {
 	Once      bool              `json:"once,omitempty" doc:"The main container is not restarted. The pod ends with it."`
 	Target    string            `json:"target,omitempty" doc:"The only node on which the pod may be placed, for pods of per_node apps."`
 	Node      string            `json:"node,omitempty" doc:"Node of the pod. The scheduler sets it once."`
+
+	Restricted bool `json:"restricted,omitempty" doc:"Access rules applied to the pod when it was created. Its node waits for them before it starts the pod."`
 }
 
 // Validate returns all violations.

@@ -36,6 +36,7 @@ var rules = map[string]rule{
 	"internal/api/origin":  {"internal/api", ""},
 	"internal/clone":       {"", ""},
 	"internal/quantity":    {"", ""},
+	"internal/netpolicy":   {"internal/api", ""},
 	"internal/explain":     {"internal/api", ""},
 	"internal/hclprint":    {"internal/api", "github.com/hashicorp/hcl"},
 	"internal/cron":        {"", "github.com/robfig/cron"},

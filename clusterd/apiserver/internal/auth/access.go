@@ -170,7 +170,7 @@ var readableByServers = []string{api.Nodes.Name, api.Servers.Name}
 
 // readableByNodes are the kinds of which every node may read all objects. None of them contains
 // the configuration of a workload, which only the node that runs it may read.
-var readableByNodes = []string{api.Nodes.Name, api.Servers.Name, api.Services.Name, api.EndpointSlices.Name, api.Images.Name, api.Namespaces.Name, api.Networks.Name, api.Routes.Name}
+var readableByNodes = []string{api.Nodes.Name, api.Servers.Name, api.Services.Name, api.EndpointSlices.Name, api.AccessGroups.Name, api.Images.Name, api.Namespaces.Name, api.Networks.Name, api.Routes.Name}
 
 // ReadAction returns the action of a list or watch. Nodes may list pods and volumes only with a
 // selector for their own.

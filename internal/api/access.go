@@ -1,0 +1,174 @@
+package api
+
+import (
+	"fmt"
+	"net/netip"
+	"strconv"
+	"strings"
+)
+
+// Access restricts the connections of pods. A nil list allows every peer, and an empty list none.
+type Access struct {
+	From []string `json:"from,omitzero" doc:"Who may connect to the pods: an app or job (api, billing/report), a namespace (billing/*), all pods (*/*), outside, nodes, or an address or network. An entry may end with a port, such as api:5432 or api:53/udp. An empty list allows nobody."`
+	To   []string `json:"to,omitzero" doc:"Where the pods may connect to: the same entries as in from, and DNS names such as api.stripe.com:443 or *.amazonaws.com. An empty list allows only the cluster's DNS."`
+}
+
+// MaxPeers is the maximum number of entries in one list of Access.
+const MaxPeers = 200
+
+// HasRules reports whether at least one list is set. a may be nil.
+func (a *Access) HasRules() bool { return a != nil && (a.From != nil || a.To != nil) }
+
+func (a *Access) validate(hostNetwork *bool) error {
+	if !a.HasRules() {
+		return nil
+	}
+	if Deref(hostNetwork) {
+		return fmt.Errorf("cannot be combined with host_network, whose pods have the address of their node: remove one of them")
+	}
+	var errs Errors
+	check := func(field string, entries []string, acceptsHosts bool) {
+		if len(entries) > MaxPeers {
+			errs.Addf(field, "must have at most %d entries, got %d", MaxPeers, len(entries))
+		}
+		for i, entry := range entries {
+			p, err := ParsePeer(entry, DefaultNamespace)
+			if err == nil && p.Type == PeerHost && !acceptsHosts {
+				err = fmt.Errorf("%q is a DNS name, which cannot identify a client: use its address, or namespace/name for an app", entry)
+			}
+			errs.Add(index(field, i), err)
+		}
+	}
+	check("from", a.From, false)
+	check("to", a.To, true)
+	return errs.Err()
+}
+
+// PeerType is the type of an entry of Access.
+type PeerType int
+
+const (
+	PeerWorkload  PeerType = iota + 1 // the app and the job with Namespace and Name
+	PeerNamespace                     // all pods in Namespace
+	PeerPods                          // all pods
+	PeerNodes                         // all nodes
+	PeerOutside                       // all addresses except those of pods and nodes
+	PeerNetwork                       // the outside addresses in Network; a single address may be a node's
+	PeerHost                          // the addresses of the DNS name or wildcard in Name
+)
+
+// Peer is a parsed entry of Access.
+type Peer struct {
+	Type            PeerType
+	Namespace, Name string
+	Network         netip.Prefix
+	Port            PeerPort // zero: all ports and protocols
+}
+
+// PeerPort is the destination port of a connection.
+type PeerPort struct {
+	Number uint16
+	IsUDP  bool
+}
+
+// ParsePeerPort parses a port such as 443, 443/tcp or 53/udp.
+func ParsePeerPort(s string) (PeerPort, error) {
+	number, protocol, _ := strings.Cut(s, "/")
+	n, err := strconv.ParseUint(number, 10, 16)
+	if err != nil || n == 0 || checkOneOf(protocol, "tcp", "udp") != nil {
+		return PeerPort{}, fmt.Errorf("port must be a number from 1 to 65535, such as 443 or 53/udp, got %q", s)
+	}
+	return PeerPort{uint16(n), protocol == "udp"}, nil
+}
+
+func (p PeerPort) String() string {
+	if p.IsUDP {
+		return fmt.Sprintf("%d/udp", p.Number)
+	}
+	return fmt.Sprint(p.Number)
+}
+
+var peerKeywords = map[string]PeerType{"outside": PeerOutside, "nodes": PeerNodes, "*/*": PeerPods}
+
+// ParsePeer parses an entry of an Access in the given namespace.
+func ParsePeer(entry, namespace string) (p Peer, err error) {
+	s, port, hasPort := entry, "", false
+	if rest, ok := strings.CutPrefix(entry, "["); ok && strings.Contains(rest, "]:") {
+		s, port, hasPort = strings.Cut(rest, "]:")
+	} else if strings.Count(entry, ":") == 1 && !strings.Contains(entry, "://") {
+		s, port, hasPort = strings.Cut(entry, ":")
+	}
+	if hasPort {
+		if p.Port, err = ParsePeerPort(port); err != nil {
+			return Peer{}, err
+		}
+	}
+	name := s
+	if before, after, ok := strings.Cut(s, "/"); ok {
+		namespace, name = before, after
+	}
+	p.Network, err = ParseAddressOrNetwork(s)
+	switch {
+	case err == nil:
+		p.Type = PeerNetwork
+	case peerKeywords[s] != 0:
+		p.Type = peerKeywords[s]
+	case CheckName(namespace) == nil && s == namespace+"/*":
+		p.Type, p.Namespace = PeerNamespace, namespace
+	case CheckName(namespace) == nil && CheckName(name) == nil:
+		p.Type, p.Namespace, p.Name = PeerWorkload, namespace, name
+	case strings.HasSuffix(s, "."+ClusterDomain):
+		return Peer{}, fmt.Errorf("%q is a DNS name of the cluster: name the app instead, such as db or billing/db", entry)
+	case checkHostPattern(s) == nil:
+		p.Type, p.Name = PeerHost, s
+	default:
+		return Peer{}, fmt.Errorf("%q is not a peer: use an entry such as api, billing/report, billing/*, */*, outside, nodes, 10.0.0.0/8 or api.example.com:443", entry)
+	}
+	return p, nil
+}
+
+// AccessGroups have what nodes need to enforce Access.
+var AccessGroups = &Kind[*AccessGroup]{
+	Name: "AccessGroup", Plural: "accessgroups", Aliases: []string{"accessgroup"}, Scope: Namespaced, Derived: true,
+	Doc: "Access rules and pod addresses of a workload, or the rules of a namespace. The access controller writes them for the nodes, but only if the cluster has a rule.",
+	Columns: []Column[*AccessGroup]{
+		{Name: "OF", Of: func(g *AccessGroup) string { return g.Spec.Of.String() }},
+		{Name: "PODS", Of: func(g *AccessGroup) string { return fmt.Sprint(len(g.Spec.Addresses)) }},
+		{Name: "AGE", Of: func(g *AccessGroup) string { return Age(g.Meta.CreatedAt) }},
+	},
+}
+
+// AccessGroup has at most MaxEndpoints pods of a workload. Its first group also has its rules.
+type AccessGroup = Derived[AccessGroupSpec, AccessGroupStatus]
+
+// AccessGroupSpec is written by the access controller.
+type AccessGroupSpec struct {
+	Of        Ref      `json:"of" doc:"The namespace, app or job, or a pod that belongs to neither."`
+	Access    *Access  `json:"access,omitempty" doc:"Its declared rules."`
+	Addresses []string `json:"addresses,omitempty" doc:"IPv4 addresses of its pods."`
+	Starting  []string `json:"starting,omitempty" doc:"UIDs of its restricted pods without an address. A node that finds a pod here has its rules, and may start it."`
+}
+
+// AccessGroupStatus is empty: access groups have only a spec.
+type AccessGroupStatus struct{}
+
+// Validate returns all violations.
+func (s AccessGroupSpec) Validate() error {
+	var errs Errors
+	errs.Add("access", s.Access.validate(nil))
+	return errs.Err()
+}
+
+// WithDefaults returns s, which has no defaults.
+func (s AccessGroupSpec) WithDefaults() AccessGroupSpec { return s }
+
+// WorkloadOf returns the app or job of a pod, or the pod itself if it has neither.
+func WorkloadOf(p *Pod) Ref {
+	switch {
+	case p.Spec.App != "":
+		return Apps.Ref(p.Meta.Namespace, p.Spec.App)
+	case p.Spec.Job != "":
+		return Jobs.Ref(p.Meta.Namespace, p.Spec.Job)
+	}
+	return Pods.Ref(p.Meta.Namespace, p.Meta.Name)
+}

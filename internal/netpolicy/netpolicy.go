@@ -1,0 +1,118 @@
+// Package netpolicy defines which connections the attribute access allows. All functions are
+// pure. The edge and clusterd why call them, and nodeagent/access programs the same decisions
+// in the kernel.
+//
+// Invariants:
+//   - A connection needs the permission of the client's list to, and of the server's list from.
+//   - A list of a workload replaces that of its namespace. Without either, every peer is allowed.
+//   - Pods of the same workload may always connect to each other.
+package netpolicy
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Direction selects a list of api.Access.
+type Direction string
+
+const (
+	From Direction = "from"
+	To   Direction = "to"
+)
+
+// Directions has both directions, in the order in which a connection is checked.
+var Directions = []Direction{To, From}
+
+// Entries returns the list for the direction. a may be nil.
+func (d Direction) Entries(a *api.Access) []string {
+	if d == From {
+		return api.Deref(a).From
+	}
+	return api.Deref(a).To
+}
+
+// List is a parsed list of api.Access. It is never changed. A nil list allows every peer.
+type List struct {
+	Owner api.Ref // the workload or namespace that declares it
+	Peers []api.Peer
+}
+
+// Parse returns the list of an owner, or nil if entries is nil. Entries that only a later version
+// understands allow nothing.
+func Parse(owner api.Ref, entries []string) *List {
+	if entries == nil {
+		return nil
+	}
+	l := &List{Owner: owner}
+	for _, entry := range entries {
+		if p, err := api.ParsePeer(entry, NamespaceOf(owner).Name); err == nil {
+			l.Peers = append(l.Peers, p)
+		}
+	}
+	return l
+}
+
+// NamespaceOf returns the namespace of a workload. A namespace is its own.
+func NamespaceOf(ref api.Ref) api.Ref {
+	if ref.Kind == api.Namespaces.Name {
+		return ref
+	}
+	return api.Namespaces.Ref("", ref.Namespace)
+}
+
+// Endpoint is one end of a connection: a pod, a node, or something outside of the cluster.
+type Endpoint struct {
+	Workload api.Ref // of a pod
+	IsNode   bool
+	Address  netip.Addr // not of a pod; optional
+	Host     string     // DNS name of the address; optional
+}
+
+// IsPod reports whether the endpoint is a pod with a network of its own.
+func (e Endpoint) IsPod() bool { return e.Workload != api.Ref{} }
+
+// Matches reports whether an entry names the endpoint, on whichever port.
+func (e Endpoint) Matches(p api.Peer) bool {
+	switch p.Type {
+	case api.PeerWorkload:
+		return p.Name == e.Workload.Name && p.Namespace == e.Workload.Namespace && e.Workload.Kind != api.Pods.Name
+	case api.PeerNamespace:
+		return p.Namespace == e.Workload.Namespace
+	case api.PeerPods:
+		return e.IsPod()
+	case api.PeerNodes:
+		return e.IsNode
+	case api.PeerOutside:
+		return !e.IsPod() && !e.IsNode
+	case api.PeerNetwork:
+		// Every pod has its node's address at the ports of other nodes. So a network that
+		// happens to contain nodes must not match them.
+		return p.Network.Contains(e.Address) && (!e.IsNode || p.Network.IsSingleIP())
+	case api.PeerHost:
+		return api.MatchesHost(p.Name, e.Host)
+	}
+	return false
+}
+
+// Allows reports whether the list, which applies to a workload, allows a connection with a peer.
+func (l *List) Allows(workload api.Ref, peer Endpoint, port api.PeerPort) bool {
+	return peer.Workload == workload || l.has(port, peer.Matches)
+}
+
+// IsExposed reports whether other nodes may forward connections to a port. They hide the address
+// of the client, so they check it themselves.
+func (l *List) IsExposed(port api.PeerPort) bool { return l.has(port, IsExternal) }
+
+// IsExternal reports whether an entry names something else than pods.
+func IsExternal(p api.Peer) bool {
+	return p.Type != api.PeerWorkload && p.Type != api.PeerNamespace && p.Type != api.PeerPods
+}
+
+func (l *List) has(port api.PeerPort, matches func(api.Peer) bool) bool {
+	return l == nil || slices.ContainsFunc(l.Peers, func(p api.Peer) bool {
+		return (p.Port == api.PeerPort{} || p.Port == port) && matches(p)
+	})
+}
