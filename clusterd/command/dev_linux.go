@@ -83,9 +83,9 @@ func runWithSudo() error {
 }
 
 func (c *devCommands) up() *cobra.Command {
-	var nodes, servers int
+	var size dev.Size
 	cmd := c.newCommand("up", "Start a local cluster, or any stopped parts of it", cobra.NoArgs, func(cmd *cobra.Command, d *dev.Cluster, _ []string) error {
-		if err := d.Up(cmd.Context(), nodes, servers); err != nil {
+		if err := d.Up(cmd.Context(), size); err != nil {
 			return err
 		}
 		nameFlag := ""
@@ -95,8 +95,9 @@ func (c *devCommands) up() *cobra.Command {
 		fmt.Fprintf(c.Err, "To use it: eval \"$(clusterd dev env%s)\"\n", nameFlag)
 		return nil
 	})
-	cmd.Flags().IntVar(&nodes, "nodes", 3, "number of nodes")
-	cmd.Flags().IntVar(&servers, "servers", 1, "number of servers")
+	cmd.Flags().IntVar(&size.Nodes, "nodes", 3, "number of nodes")
+	cmd.Flags().IntVar(&size.Servers, "servers", 1, "number of servers")
+	cmd.Flags().IntVar(&size.Networks, "networks", 0, "number of networks for the nodes of a new cluster, with a router between them (default 1)")
 	return cmd
 }
 

@@ -87,7 +87,10 @@ func (c *Cluster) Plan() (p Plan, err error) {
 
 // preparePlan creates the plan and the directories of a new cluster, or adds members to an
 // existing one. It never reduces the number of members.
-func (c *Cluster) preparePlan(nodes, servers int) (Plan, error) {
+func (c *Cluster) preparePlan(size Size) (Plan, error) {
+	if size.Networks < 0 || size.Networks > MaxNetworks {
+		return Plan{}, fmt.Errorf("--networks must be between 1 and %d, got %d", MaxNetworks, size.Networks)
+	}
 	p, err := c.Plan()
 	switch {
 	case errors.Is(err, ErrNotFound):
@@ -98,17 +101,26 @@ func (c *Cluster) preparePlan(nodes, servers int) (Plan, error) {
 		if err != nil {
 			return p, err
 		}
-		p = Plan{Name: c.name, Servers: servers}
+		p = Plan{Name: c.name}
 		if p.Subnet, err = findFreeSubnet(taken); err != nil {
 			return p, err
 		}
+		for len(p.networks()) < size.Networks {
+			next, err := findFreeSubnet(append(p.networks(), taken...))
+			if err != nil {
+				return p, err
+			}
+			p.Routed = append(p.Routed, next)
+		}
 	case err != nil:
 		return p, err
+	case size.Networks != 0 && size.Networks != len(p.networks()):
+		return p, fmt.Errorf("cluster %[1]s was created with --networks %[2]d, which cannot change: remove it first with clusterd dev down --name %[1]s", p.Name, len(p.networks()))
 	}
-	if p.Nodes > nodes {
+	if p.Nodes > size.Nodes {
 		c.cfg.Printf("cluster %s keeps its %d nodes: up does not remove nodes", p.Name, p.Nodes)
 	}
-	p.Nodes, p.Servers = max(p.Nodes, nodes), max(p.Servers, servers)
+	p.Nodes, p.Servers = max(p.Nodes, size.Nodes), max(p.Servers, size.Servers)
 	if err := p.Check(); err != nil {
 		return p, err
 	}
@@ -155,7 +167,7 @@ func (c *Cluster) listUsedNetworks() ([]netip.Prefix, error) {
 	for _, path := range others {
 		var p Plan
 		if b, err := os.ReadFile(path); err == nil && json.Unmarshal(b, &p) == nil && p.Subnet.IsValid() {
-			out = append(out, p.Subnet)
+			out = append(out, p.networks()...)
 		}
 	}
 	return out, nil

@@ -107,7 +107,7 @@ func TestDownKeepsMountedDisk(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.preparePlan(1, 1); err != nil {
+	if _, err := c.preparePlan(Size{Nodes: 1, Servers: 1}); err != nil {
 		t.Fatal(err)
 	}
 	tmpfs(filepath.Join(disk, "w1/volumes/data"))
@@ -140,7 +140,7 @@ func TestDownPurge(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.preparePlan(1, 1); err != nil {
+	if _, err := c.preparePlan(Size{Nodes: 1, Servers: 1}); err != nil {
 		t.Fatal(err)
 	}
 	if err := writeMirror(c.terraformDir(), os.Args[0]); err != nil {
@@ -170,7 +170,7 @@ func TestNewClusterNeedsEmptyDir(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.preparePlan(1, 1); err == nil || !strings.Contains(err.Error(), "thesis.tex") {
+	if _, err := c.preparePlan(Size{Nodes: 1, Servers: 1}); err == nil || !strings.Contains(err.Error(), "thesis.tex") {
 		t.Errorf("got error %v, want one that names the existing file", err)
 	}
 }

@@ -10,16 +10,21 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
 )
 
-const bridge = "br0"
+// bridgeOf returns the name of the hub's bridge for the network that contains an address.
+func (p Plan) bridgeOf(addr netip.Addr) string {
+	return fmt.Sprintf("br%d", slices.IndexFunc(p.networks(), func(n netip.Prefix) bool { return n.Contains(addr) }))
+}
 
-// createHub creates the hub: a network namespace with a bridge and a link to this machine.
+// createHub creates the hub: a network namespace with the bridges and a link to this machine.
 func createHub(hub netNamespace, p Plan) error {
 	if err := hub.create(); err != nil {
 		return err
@@ -29,17 +34,15 @@ func createHub(hub netNamespace, p Plan) error {
 		return err
 	}
 	defer in.Close()
-	br, err := in.LinkByName(bridge)
-	if err != nil {
-		if err := in.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: bridge}}); err != nil {
-			return fmt.Errorf("create the bridge of the hub: %w", err)
-		}
-		if br, err = in.LinkByName(bridge); err != nil {
-			return err
+	for _, network := range p.networks() {
+		if err := p.createBridge(in, network); err != nil {
+			return fmt.Errorf("create the bridge for %s: %w", network, err)
 		}
 	}
-	if err := in.LinkSetUp(br); err != nil {
-		return err
+	if len(p.Routed) > 0 {
+		if err := hub.run(enableForwarding); err != nil {
+			return err
+		}
 	}
 	if _, err := netlink.LinkByName(p.rootLink()); err == nil {
 		return nil
@@ -49,8 +52,35 @@ func createHub(hub netNamespace, p Plan) error {
 		return err
 	}
 	defer root.Close()
-	if err := createVeth(in, "root", root, p.rootLink(), netip.PrefixFrom(p.Gateway(), p.Subnet.Bits())); err != nil {
+	if err := p.createVeth(in, Member{Name: "root", Addr: p.Gateway()}, root, p.rootLink()); err != nil {
 		return fmt.Errorf("link this machine to the hub: %w", errors.Join(err, removeLink(in, "root")))
+	}
+	return nil
+}
+
+// createBridge creates the bridge of a network, unless it exists.
+func (p Plan) createBridge(hub *netlink.Handle, network netip.Prefix) error {
+	name := p.bridgeOf(network.Addr())
+	// Without a MAC address of its own, a bridge changes it when members come and go.
+	mac := append(net.HardwareAddr{0x0a, 0xc1}, routerIn(network).AsSlice()...)
+	err := hub.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name, HardwareAddr: mac, Flags: net.FlagUp}})
+	if err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	br, err := hub.LinkByName(name)
+	if err != nil || len(p.Routed) == 0 {
+		return err
+	}
+	return configureLink(hub, br, routerIn(network), nil)
+}
+
+// enableForwarding makes the network namespace of the calling thread a router.
+func enableForwarding() error {
+	for _, family := range []string{"ipv4", "ipv6"} {
+		err := os.WriteFile("/proc/sys/net/"+family+"/conf/all/forwarding", []byte("1"), 0)
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("make the hub a router: %w", err)
+		}
 	}
 	return nil
 }
@@ -73,20 +103,20 @@ func connectMember(hub, member netNamespace, p Plan, m Member) error {
 		return err
 	}
 	defer h.Close()
-	if err := createVeth(in, m.Name, h, "eth0", netip.PrefixFrom(m.Addr, p.Subnet.Bits())); err != nil {
+	if err := p.createVeth(in, m, h, "eth0"); err != nil {
 		return fmt.Errorf("link %s to the hub: %w", m.Name, err)
 	}
 	return nil
 }
 
-// createVeth creates a pair of devices: port on the hub's bridge, and name with an address
-// inside the namespace peer.
-func createVeth(hub *netlink.Handle, port string, peer netns.NsHandle, name string, addr netip.Prefix) error {
-	br, err := hub.LinkByName(bridge)
+// createVeth creates a pair of devices: a port with the member's name on the hub's bridge, and
+// name with the member's addresses inside the namespace peer.
+func (p Plan) createVeth(hub *netlink.Handle, m Member, peer netns.NsHandle, name string) error {
+	br, err := hub.LinkByName(p.bridgeOf(m.Addr))
 	if err != nil {
 		return err
 	}
-	veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: port, MasterIndex: br.Attrs().Index}, PeerName: name, PeerNamespace: netlink.NsFd(peer)}
+	veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: m.Name, MasterIndex: br.Attrs().Index}, PeerName: name, PeerNamespace: netlink.NsFd(peer)}
 	if err := hub.LinkAdd(veth); err != nil {
 		return err
 	}
@@ -102,11 +132,42 @@ func createVeth(hub *netlink.Handle, port string, peer netns.NsHandle, name stri
 	if err != nil {
 		return err
 	}
-	ip := &netlink.Addr{IPNet: &net.IPNet{IP: addr.Addr().AsSlice(), Mask: net.CIDRMask(addr.Bits(), 32)}}
-	if err := there.AddrAdd(end, ip); err != nil {
+	if err := there.LinkSetUp(end); err != nil {
 		return err
 	}
-	return there.LinkSetUp(end)
+	return configureLink(there, end, m.Addr, slices.DeleteFunc(p.networks(), func(n netip.Prefix) bool { return n.Contains(m.Addr) }))
+}
+
+// configureLink gives a link an address, and routes to other networks through the hub. It does
+// the same for IPv6, unless that is disabled.
+func configureLink(h *netlink.Handle, link netlink.Link, addr netip.Addr, others []netip.Prefix) error {
+	router := routerIn(netip.PrefixFrom(addr, subnetBits))
+	configure := func(convert func(netip.Addr) *net.IPNet) error {
+		if err := h.AddrReplace(link, &netlink.Addr{IPNet: convert(addr), Flags: unix.IFA_F_NODAD}); err != nil {
+			return err
+		}
+		for _, other := range others {
+			if err := h.RouteReplace(&netlink.Route{LinkIndex: link.Attrs().Index, Dst: convert(other.Addr()), Gw: convert(router).IP}); err != nil {
+				return fmt.Errorf("route to %s: %w", other, err)
+			}
+		}
+		return nil
+	}
+	if err := configure(toIPv4Net); err != nil {
+		return err
+	}
+	if err := configure(toIPv6Net); !errors.Is(err, unix.EACCES) && !errors.Is(err, errors.ErrUnsupported) {
+		return err
+	}
+	return nil
+}
+
+func toIPv4Net(a netip.Addr) *net.IPNet {
+	return &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(subnetBits, 32)}
+}
+
+func toIPv6Net(a netip.Addr) *net.IPNet {
+	return &net.IPNet{IP: IPv6Of(a).AsSlice(), Mask: net.CIDRMask(64, 128)}
 }
 
 // setLink enables or disables a member's link at the hub's end. While it is disabled, the

@@ -1,7 +1,8 @@
 // Package dev runs a whole cluster on one Linux machine, for tests and development. Each
 // server and node has a network namespace with its own processes and state. A bridge in
 // another namespace, the hub, connects them. One link connects the hub to this machine, so
-// that the command line, Terraform and browsers reach the cluster.
+// that the command line, Terraform and browsers reach the cluster. With several networks, the
+// hub has a bridge for each, and routes between them.
 //
 // Invariants:
 //   - Clusters with different names are independent of each other.
@@ -25,7 +26,21 @@ type Plan struct {
 	Subnet  netip.Prefix `json:"subnet"` // of the network between its members
 	Servers int          `json:"servers"`
 	Nodes   int          `json:"nodes"`
+
+	Routed []netip.Prefix `json:"routed,omitempty"` // further networks of nodes, behind a router
 }
+
+// Size is the requested size of a cluster.
+type Size struct {
+	Nodes, Servers int
+	Networks       int // 0: those of the existing cluster, or else one
+}
+
+// MaxNetworks is the maximum number of networks.
+const MaxNetworks = 8
+
+// networks returns all networks. The first has the servers and this machine.
+func (p Plan) networks() []netip.Prefix { return append([]netip.Prefix{p.Subnet}, p.Routed...) }
 
 // MaxNodes is the maximum number of nodes, limited by the addresses in a subnet.
 const MaxNodes = 100
@@ -61,14 +76,16 @@ type Member struct {
 	Server bool
 }
 
-// Members returns the servers s1, s2, … and then the nodes w1, w2, ….
+// Members returns the servers s1, s2, … and then the nodes w1, w2, …. Nodes are assigned to
+// the networks round-robin.
 func (p Plan) Members() []Member {
 	var out []Member
 	for i := range p.Servers {
-		out = append(out, Member{fmt.Sprintf("s%d", i+1), p.host(11 + i), true})
+		out = append(out, Member{fmt.Sprintf("s%d", i+1), hostIn(p.Subnet, 11+i), true})
 	}
+	networks := p.networks()
 	for i := range p.Nodes {
-		out = append(out, Member{fmt.Sprintf("w%d", i+1), p.host(101 + i), false})
+		out = append(out, Member{fmt.Sprintf("w%d", i+1), hostIn(networks[i%len(networks)], 101+i), false})
 	}
 	return out
 }
@@ -101,10 +118,20 @@ func (p Plan) Member(word string, server bool) (Member, error) {
 }
 
 // Gateway returns the address of this machine in the cluster's network.
-func (p Plan) Gateway() netip.Addr { return p.host(1) }
+func (p Plan) Gateway() netip.Addr { return hostIn(p.Subnet, 1) }
 
-func (p Plan) host(n int) netip.Addr {
-	a := p.Subnet.Addr().As4()
+// routerIn returns the address of the hub in one of several networks.
+func routerIn(network netip.Prefix) netip.Addr { return hostIn(network, 254) }
+
+// IPv6Of returns the IPv6 address of the member with an IPv4 address: 10.89.3.101 also has
+// fd89:0:0:3::101, unless IPv6 is disabled on this machine.
+func IPv6Of(ipv4 netip.Addr) netip.Addr {
+	a := ipv4.As4()
+	return netip.MustParseAddr(fmt.Sprintf("fd89:0:0:%d::%d", a[2], a[3]))
+}
+
+func hostIn(network netip.Prefix, n int) netip.Addr {
+	a := network.Addr().As4()
 	a[3] = byte(n)
 	return netip.AddrFrom4(a)
 }

@@ -22,12 +22,12 @@ import (
 )
 
 // Up creates the cluster, or starts its stopped members, and waits until all nodes are ready.
-func (c *Cluster) Up(ctx context.Context, nodes, servers int) error {
+func (c *Cluster) Up(ctx context.Context, size Size) error {
 	unlock, err := lock()
 	if err != nil {
 		return err
 	}
-	p, err := c.up(ctx, nodes, servers)
+	p, err := c.up(ctx, size)
 	unlock()
 	if err != nil {
 		return err
@@ -35,8 +35,8 @@ func (c *Cluster) Up(ctx context.Context, nodes, servers int) error {
 	return c.awaitNodes(ctx, p, p.Members())
 }
 
-func (c *Cluster) up(ctx context.Context, nodes, servers int) (Plan, error) {
-	p, err := c.preparePlan(nodes, servers)
+func (c *Cluster) up(ctx context.Context, size Size) (Plan, error) {
+	p, err := c.preparePlan(size)
 	if err != nil {
 		return p, err
 	}
