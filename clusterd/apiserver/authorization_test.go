@@ -83,10 +83,13 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbRead, "GET", one+"/drained", "")
 				try(api.VerbRead, "GET", "/v1/usage?namespace="+ns, "")
 				try(api.VerbLogs, "GET", one+"/logs", "")
+				try(api.VerbLogs, "GET", "/v1/namespaces/"+ns+"/routes/none/logs", "")
 				try(api.VerbExec, "POST", one+"/exec", "")
 				try(api.VerbConnect, "POST", one+"/connect", "")
 				try(api.VerbMove, "POST", "/v1/rebalance?namespace="+ns, "")
 				batch(api.VerbBind, `"bind":{"pod":"none","node":"none","namespace":"`+ns+`"}`)
+			case api.Routes.Name:
+				try(api.VerbRead, "GET", one+"/edges", "")
 			case api.Configs.Name:
 				try(api.VerbRead, "GET", one+"/versions/x", "")
 			case api.Nodes.Name:

@@ -84,6 +84,12 @@ func (s *Server) routes() []route {
 			summary: "Send a GET request to a port of a pod. Credentials, cookies and redirects do not pass", media: "*/*"}},
 		route{method: "GET", path: podPath + "/drained", kind: pods, permission: api.VerbRead, serve: s.nodes.ServeDrained, doc: doc{
 			summary: "Wait until no node sends new connections to the pod", out: reflect.TypeFor[api.DrainedAnswer](), query: []param{{"timeout", "Maximum time to wait. Defaults to 2s."}}}},
+		route{method: "GET", path: "/v1/namespaces/{namespace}/routes/{name}/edges", kind: state.Kinds["routes"], permission: api.VerbRead, serve: s.nodes.ServeEdges, doc: doc{
+			summary: "Wait until all edges serve the route, and list those that do not", out: reflect.TypeFor[api.RouteEdges](), query: []param{{"timeout", "Maximum time to wait. Defaults to 2s."}}}},
+		route{method: "GET", path: "/v1/namespaces/{namespace}/routes/{name}/logs", kind: state.Kinds["routes"], permission: api.VerbLogs, serve: s.nodes.ServeAccessLog, doc: doc{
+			summary: "Read the access log of the route on one node. It requires the permission to read the logs of pods", media: "text/plain", query: []param{
+				{"node", "Name of the node."}, {"follow", "true: continue with new lines."}, {"tail", "Number of last lines to return. Defaults to all lines."},
+				{"since", "Return only lines of this last duration, such as 10m."}, {"timestamps", "true: start each line with its time."}}}},
 		route{method: "POST", path: "/v1/nodes/{name}/applied", kind: nodes, permission: api.VerbStatus, routine: true, serve: s.nodes.ServeApplied, doc: doc{
 			summary: "Acknowledge the endpoint changes that a node's service proxy has applied", in: reflect.TypeFor[api.AppliedReport](), status: http.StatusNoContent}},
 		route{method: "POST", path: "/v1/nodes/{name}/lease", kind: nodes, permission: api.VerbStatus, routine: true, serve: s.leadership.ServeLease, doc: doc{

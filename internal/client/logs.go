@@ -24,8 +24,17 @@ type LogLine struct {
 // query has the parameters of the API. If the connection breaks, the error is api.Unready; connected
 // reports whether the server had answered. To resume, ask for the lines since the last one.
 func (c *Client) ReadLog(ctx context.Context, namespace, pod string, query url.Values, visit func(LogLine) error) (connected bool, err error) {
+	return c.readLog(ctx, api.Pods.Info(), namespace, pod, query, visit)
+}
+
+// ReadAccessLog is ReadLog for the access log of a route. The query must name a node.
+func (c *Client) ReadAccessLog(ctx context.Context, namespace, route string, query url.Values, visit func(LogLine) error) (connected bool, err error) {
+	return c.readLog(ctx, api.Routes.Info(), namespace, route, query, visit)
+}
+
+func (c *Client) readLog(ctx context.Context, kind api.Info, namespace, name string, query url.Values, visit func(LogLine) error) (connected bool, err error) {
 	query.Set("timestamps", "true")
-	resp, err := c.Do(ctx, Request{Method: http.MethodGet, Path: Path(api.Pods.Info(), namespace, pod) + "/logs", Query: query})
+	resp, err := c.Do(ctx, Request{Method: http.MethodGet, Path: Path(kind, namespace, name) + "/logs", Query: query})
 	if err != nil {
 		return false, err
 	}
@@ -43,7 +52,7 @@ func (c *Client) ReadLog(ctx context.Context, namespace, pod string, query url.V
 		case errors.Is(err, io.EOF):
 			return true, nil
 		case err != nil:
-			return true, api.Errorf(api.Unready, "log of pod %s: connection lost: %s", pod, err)
+			return true, api.Errorf(api.Unready, "log of %s %s: connection lost: %s", strings.ToLower(kind.Name), name, err)
 		}
 	}
 }

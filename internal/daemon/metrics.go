@@ -25,6 +25,6 @@ func NewMetrics() *prometheus.Registry {
 }
 
 // MetricsHandler serves reg in the Prometheus text format.
-func MetricsHandler(reg *prometheus.Registry) http.Handler {
+func MetricsHandler(reg prometheus.Gatherer) http.Handler {
 	return promhttp.HandlerFor(reg, promhttp.HandlerOpts{})
 }

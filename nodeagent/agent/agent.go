@@ -14,6 +14,8 @@
 //	GET    /v1/logs?namespace=shop&app=web                        lists pods whose logs the node has
 //	POST   /v1/pods/{uid}/exec?container=main&command=ls&command=-l&tty=true&stdin=true   Upgrade: clusterd-exec
 //	POST   /v1/pods/{uid}/connect?port=80   Upgrade: clusterd-exec
+//	GET    /v1/routes/{namespace}/{name}?revision=7&timeout=2s    waits until the edge serves it
+//	GET    /v1/routes/{namespace}/{name}/logs?created_at=…&follow=true&tail=10
 //	GET    /v1/usage
 //	GET    /v1/images
 //	GET    /v1/images/archive?reference=nginx:1&digest=sha256:…   returns an OCI layout tar
@@ -98,6 +100,8 @@ type Config struct {
 	// Keys returns the IDs of the cluster keys that the node has, for its status. May be
 	// nil.
 	Keys func() api.KeyIDs
+	// Edge answers questions about routes. May be nil.
+	Edge Edge
 	// Metrics serves the node's metrics. May be nil.
 	Metrics http.Handler
 	// Checks look for problems of the node. A node with a problem gets no new pods.

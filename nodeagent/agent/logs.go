@@ -169,6 +169,8 @@ type lineWriter struct {
 	flush  *http.ResponseController
 	stamps bool
 	within bool // the last line was sent in part
+
+	isSelected func(logfile.Line) bool // nil: all lines
 }
 
 // copy sends the lines of a log. It flushes only when no more lines are there: with a flush for each line, a client
@@ -181,6 +183,12 @@ func (l *lineWriter) copy(ctx context.Context, path string, q logfile.Query) err
 	for line, err := range logfile.Read(ctx, path, q) {
 		if err != nil {
 			return err
+		}
+		if l.isSelected != nil {
+			if !l.isSelected(line) {
+				continue
+			}
+			line.Partial = false // its other parts are not selected
 		}
 		text := line.Text
 		if !line.Partial {

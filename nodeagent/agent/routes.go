@@ -34,6 +34,10 @@ func (a *Agent) routes() http.Handler {
 	handle("GET /v1/images/archive", a.serveArchive)
 	handle("PUT /v1/images", a.serveImport)
 	handle("DELETE /v1/images", a.serveRemoveImage)
+	if a.cfg.Edge != nil {
+		handle("GET /v1/routes/{namespace}/{name}", a.serveRoute)
+		handle("GET /v1/routes/{namespace}/{name}/logs", a.serveAccessLog)
+	}
 	if a.cfg.Metrics != nil {
 		mux.Handle("GET /metrics", a.cfg.Metrics)
 	}

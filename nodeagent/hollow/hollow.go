@@ -3,7 +3,7 @@
 // them in virtual time.
 //
 // Invariants:
-//   - Only the runtime, the network, the storage and the health checks are simulated.
+//   - Only the runtime, the network, the storage, the edge and the health checks are simulated.
 //   - A Node outlives its agent, like a machine does. Calling Run again restarts the
 //     agent.
 package hollow
@@ -96,7 +96,7 @@ func (n *Node) Run(ctx context.Context) error { return n.Agent().Run(ctx) }
 func (n *Node) Agent() *agent.Agent {
 	return agent.New(agent.Config{
 		Name: n.cfg.Name, Client: n.cfg.Client, Leader: n.cfg.Leader, Runtime: n.Runtime, Network: n.Network, Storage: n.Storage, Prober: prober{n.Runtime},
-		Dial: n.dial, ImageDisk: n.cfg.Disk, ImageInodes: n.cfg.Inodes, Lease: agent.Lease{Path: n.cfg.Lease, Clock: n.clock},
+		Edge: edge{}, Dial: n.dial, ImageDisk: n.cfg.Disk, ImageInodes: n.cfg.Inodes, Lease: agent.Lease{Path: n.cfg.Lease, Clock: n.clock},
 		Store: n.Store, Logs: n.cfg.Logs, Contents: n.cfg.Contents, Idle: n.cfg.Idle, Servers: n.cfg.Servers, ServersChanged: n.cfg.ServersChanged, TLS: n.cfg.TLS, Log: n.cfg.Log,
 		Status: api.NodeStatus{
 			Address: n.cfg.Address, Capacity: n.cfg.Has, Allocatable: n.cfg.Has,
@@ -112,6 +112,15 @@ func (n *Node) Reboot() {
 	n.Runtime.Reboot()
 	n.Network.reboot()
 }
+
+// edge simulates an edge that serves every route at once.
+type edge struct{}
+
+func (edge) WaitForRoute(context.Context, string, string, int64) api.EdgeProblem {
+	return api.EdgeProblem{}
+}
+
+func (edge) AccessLogPath() string { return "" }
 
 // prober checks the health of simulated containers.
 type prober struct{ rt *fake.Runtime }

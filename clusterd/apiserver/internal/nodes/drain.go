@@ -76,20 +76,29 @@ func (m *Manager) ServeApplied(w http.ResponseWriter, r *httpapi.Request) error 
 
 // Limits for the query parameter timeout.
 const (
-	defaultDrainTimeout = 2 * time.Second
-	maxDrainTimeout     = 30 * time.Second
+	defaultTimeout = 2 * time.Second
+	maxTimeout     = 30 * time.Second
 )
+
+// parseTimeout returns how long a request may wait for nodes.
+func parseTimeout(r *httpapi.Request) (time.Duration, error) {
+	q := r.URL.Query().Get("timeout")
+	if q == "" {
+		return defaultTimeout, nil
+	}
+	d, err := time.ParseDuration(q)
+	if err != nil || d < 0 {
+		return 0, api.Errorf(api.BadRequest, "timeout must be a duration such as 2s, got %q", q)
+	}
+	return min(d, maxTimeout), nil
+}
 
 // ServeDrained answers GET …/pods/{name}/drained. It responds as soon as no node sends new connections to the
 // pod, or after the timeout.
 func (m *Manager) ServeDrained(w http.ResponseWriter, r *httpapi.Request) error {
-	wait := defaultDrainTimeout
-	if q := r.URL.Query().Get("timeout"); q != "" {
-		d, err := time.ParseDuration(q)
-		if err != nil || d < 0 {
-			return api.Errorf(api.BadRequest, "timeout must be a duration such as 2s, got %q", q)
-		}
-		wait = min(d, maxDrainTimeout)
+	wait, err := parseTimeout(r)
+	if err != nil {
+		return err
 	}
 	o, snap, err := m.pod(r, api.VerbRead)
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,9 +35,10 @@ func (c commands) logs() *cobra.Command {
 	var opts logOptions
 	var labels []string
 	cmd := &cobra.Command{
-		Use:   "logs <app, job or pod> | -l <key>=<value>",
-		Short: "Print the logs of apps, a job or a pod",
+		Use:   "logs <app, job, pod or route> | -l <key>=<value>",
+		Short: "Print the logs of apps, a job, a pod or a route",
 		Long: fmt.Sprintf(`Print the logs of all pods of an app, of the newest run of a job, or of one pod.
+For route/<name>, print its access log from all nodes.
 
 With --selector, print the logs of all apps that have the labels.
 
@@ -50,6 +52,7 @@ restarted, or else of the pod that was replaced. Nodes keep the logs of a pod fo
   clusterd logs --follow app/web
   clusterd logs --follow -l team=shop
   clusterd logs job/migrate
+  clusterd logs route/shop --tail 20
   clusterd logs pod/web-x7k2pa-1 -c sidecar --since 10m
   clusterd logs web --previous`,
 		Args: func(_ *cobra.Command, args []string) error {
@@ -61,13 +64,17 @@ restarted, or else of the pod that was replaced. Nodes keep the logs of a pod fo
 			}
 			return nil
 		},
-		ValidArgsFunction: c.CompleteObjects(api.Apps, api.Jobs, api.Pods),
+		ValidArgsFunction: c.CompleteObjects(api.Apps, api.Jobs, api.Pods, api.Routes),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var kind api.AnyKind
 			var name string
 			if len(args) > 0 {
+				kinds := []api.AnyKind{api.Apps, api.Jobs, api.Pods}
+				if strings.Contains(args[0], "/") { // a name alone would be ambiguous: routes often have that of their app
+					kinds = append(kinds, api.Routes)
+				}
 				var err error
-				if kind, name, err = c.FindObject(cmd.Context(), args, api.Apps, api.Jobs, api.Pods); err != nil {
+				if kind, name, err = c.FindObject(cmd.Context(), args, kinds...); err != nil {
 					return err
 				}
 			}
@@ -112,9 +119,11 @@ type logPrinter struct {
 	ended atomic.Bool
 }
 
-// print prints the logs of an app, a job or a pod.
+// print prints the logs of an app, a job, a pod or a route.
 func (l *logPrinter) print(ctx context.Context, kind api.Info, name string) error {
 	switch {
+	case kind.Name == api.Routes.Name:
+		return l.printRoute(ctx, name)
 	case l.opts.previous:
 		return l.printPrevious(ctx, kind, name)
 	case kind.Name == api.Apps.Name:
@@ -127,7 +136,7 @@ func (l *logPrinter) print(ctx context.Context, kind api.Info, name string) erro
 			return err
 		}
 	}
-	return l.printPod(ctx, logSource{pod: name}, "")
+	return l.printLog(ctx, logSource{pod: name}, "")
 }
 
 // printApp prints the logs of all pods of an app; with --follow, until it is deleted.
@@ -187,7 +196,7 @@ func (l *logPrinter) printPods(ctx context.Context, filter client.Filter, isIncl
 			return
 		}
 		wg.Go(func() {
-			switch err := l.printPod(ctx, logSource{pod: pod.Meta.Name}, "["+pod.Meta.Name+"] "); {
+			switch err := l.printLog(ctx, logSource{pod: pod.Meta.Name}, "["+pod.Meta.Name+"] "); {
 			case err == nil || ctx.Err() != nil:
 			case isAccessError(err): // all other pods would fail, too
 				cancel(err)
@@ -287,16 +296,16 @@ func (l *logPrinter) printErrorLocked(err error) {
 	}
 }
 
-// logSource is a log of one pod.
+// logSource is a log of one pod, or the access log of a route on one node.
 type logSource struct {
-	pod       string
-	uid, node string // only for a deleted pod
-	previous  bool   // the run before the last restart of the container
+	pod, route string
+	uid, node  string // only for a deleted pod or a route
+	previous   bool   // the run before the last restart of the container
 }
 
-// printPod prints the log of one pod, each line after prefix. With --follow, it resumes a
+// printLog prints one log, each line after prefix. With --follow, it resumes a
 // broken stream after the last line.
-func (l *logPrinter) printPod(ctx context.Context, source logSource, prefix string) error {
+func (l *logPrinter) printLog(ctx context.Context, source logSource, prefix string) error {
 	params := url.Values{}
 	setIf := func(condition bool, key, value string) {
 		if condition {
@@ -310,10 +319,14 @@ func (l *logPrinter) printPod(ctx context.Context, source logSource, prefix stri
 	setIf(source.uid != "", "uid", source.uid)
 	setIf(source.node != "", "node", source.node)
 	setIf(l.opts.since > 0, "since", l.opts.since.String())
+	read, name := l.client.ReadLog, source.pod
+	if source.route != "" {
+		read, name = l.client.ReadAccessLog, source.route
+	}
 	backoff := l.env.NewBackoff()
 	for everConnected := false; ; {
 		var last time.Time
-		connected, err := l.client.ReadLog(ctx, l.namespace, source.pod, params, func(line client.LogLine) error {
+		connected, err := read(ctx, l.namespace, name, params, func(line client.LogLine) error {
 			if !line.At.IsZero() {
 				last = line.At
 			}

@@ -24,11 +24,11 @@ func (l *logPrinter) printPrevious(ctx context.Context, kind api.Info, name stri
 		pod, err = client.Of(l.client, api.Pods).Get(ctx, l.namespace, name)
 		switch {
 		case api.Is(err, api.NotFound):
-			return l.printPod(ctx, logSource{pod: name, previous: true}, "")
+			return l.printLog(ctx, logSource{pod: name, previous: true}, "")
 		case err != nil:
 			return err
 		case l.hasRestarted(pod) || pod.Spec.App == "" && pod.Spec.Job == "":
-			return l.printPod(ctx, logSource{pod: name, previous: true}, "")
+			return l.printLog(ctx, logSource{pod: name, previous: true}, "")
 		case pod.Spec.App != "":
 			field, owner = "app", pod.Spec.App
 		default:
@@ -54,7 +54,7 @@ func (l *logPrinter) printPrevious(ctx context.Context, kind api.Info, name stri
 			return fmt.Errorf("%s has not restarted, and no log of a pod that it replaced is left", pod.Ref())
 		}
 		l.printNote(fmt.Sprintf("%s has not restarted. This is the log of pod/%s, which it replaced:", pod.Ref(), source.pod))
-		return l.printPod(ctx, source, "")
+		return l.printLog(ctx, source, "")
 	}
 	if len(found) == 0 {
 		// The object may not exist at all.
@@ -72,7 +72,7 @@ func (l *logPrinter) printSources(ctx context.Context, sources map[string]logSou
 	failed := 0 // guarded by l.mu
 	for _, source := range sources {
 		wg.Go(func() {
-			if err := l.printPod(ctx, source, "["+source.pod+"] "); err != nil {
+			if err := l.printLog(ctx, source, "["+source.pod+"] "); err != nil {
 				l.mu.Lock()
 				defer l.mu.Unlock()
 				failed++

@@ -1,0 +1,80 @@
+package agent
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/logfile"
+)
+
+// Edge is the node's proxy for routes.
+type Edge interface {
+	// WaitForRoute waits until the edge serves this revision of a route, or a later one. If that is
+	// impossible or ctx ends, it returns the reason.
+	WaitForRoute(ctx context.Context, namespace, name string, revision int64) api.EdgeProblem
+	// AccessLogPath returns the file with the access log of all routes, or "" if there is none.
+	AccessLogPath() string
+}
+
+// serveRoute responds with the reason why the edge does not serve a route. It is empty if it does.
+func (a *Agent) serveRoute(w http.ResponseWriter, r *http.Request) error {
+	revision, err := strconv.ParseInt(r.FormValue("revision"), 10, 64)
+	if err != nil {
+		return badQuery("revision", r.FormValue("revision"), "a number")
+	}
+	timeout, err := time.ParseDuration(r.FormValue("timeout"))
+	if err != nil {
+		return badQuery("timeout", r.FormValue("timeout"), "a duration such as 2s")
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	defer cancel()
+	w.Header().Set("Content-Type", "application/json")
+	return json.NewEncoder(w).Encode(a.cfg.Edge.WaitForRoute(ctx, r.PathValue("namespace"), r.PathValue("name"), revision))
+}
+
+// serveAccessLog streams the lines of the access log that belong to one route.
+func (a *Agent) serveAccessLog(w http.ResponseWriter, r *http.Request) error {
+	q, err := parseLogQuery(r)
+	if err != nil {
+		return err
+	}
+	createdAt, err := time.Parse(time.RFC3339, r.FormValue("created_at"))
+	if err != nil {
+		return badQuery("created_at", r.FormValue("created_at"), "a time such as 2026-01-02T15:04:05Z")
+	}
+	path := a.cfg.Edge.AccessLogPath()
+	if path == "" {
+		return api.Errorf(api.NotFound, "node %s does not keep logs", a.cfg.Name)
+	}
+	// Clients cannot forge these fields, because JSON escapes the quotes in their values.
+	namespace, route := `"namespace":`+strconv.Quote(r.PathValue("namespace")), `"route":`+strconv.Quote(r.PathValue("name"))
+	isSelected := func(l logfile.Line) bool {
+		return !l.At.Before(createdAt) && strings.Contains(l.Text, route) && strings.Contains(l.Text, namespace)
+	}
+	query := logfile.Query{Since: q.since, Follow: q.follow}
+	if q.tail == 0 {
+		query.Tail = -1
+	} else if q.tail > 0 {
+		query.Since = findTail(r.Context(), path, q, isSelected)
+	}
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	out := &lineWriter{w: w, flush: http.NewResponseController(w), stamps: q.timestamps, isSelected: isSelected}
+	_ = out.copy(r.Context(), path, query) // the response has started, so an error can only end the stream
+	return nil
+}
+
+// findTail returns the time since which a log has q.tail selected lines.
+func findTail(ctx context.Context, path string, q logQuery, isSelected func(logfile.Line) bool) time.Time {
+	times := []time.Time{q.since}
+	for line, err := range logfile.Read(ctx, path, logfile.Query{Since: q.since}) {
+		if err == nil && isSelected(line) {
+			times = append(times[max(0, len(times)-q.tail+1):], line.At)
+		}
+	}
+	return times[0]
+}
