@@ -96,6 +96,8 @@ var rules = map[string]rule{
 	"nodeagent/proxy":              {"internal/api internal/client nodeagent/proxy", log + " github.com/vishvananda github.com/google/nftables github.com/mdlayher " + sys},
 	"nodeagent/dns":                {"internal/api nodeagent/dns", log + " github.com/miekg/dns " + sys},
 	"nodeagent/volume":             {"internal/api internal/mounts nodeagent/volume", log + " " + sys},
+	"nodeagent/edge":               {"internal/api internal/netpolicy internal/quantity nodeagent/edge/internal", log + " github.com/prometheus github.com/quic-go/quic-go github.com/pires/go-proxyproto golang.org/x/net/http/httpguts golang.org/x/sync " + sys},
+	"nodeagent/edge/internal":      {"", sys},
 	"nodeagent/image":              {"internal/api internal/pki nodeagent/runtime", log},
 	"nodeagent/hollow":             {"internal nodeagent", log},
 	"nodeagent/clusterd-init":      {"", sys},

@@ -93,9 +93,10 @@ func encode(src reflect.Value, t tftypes.Type) tftypes.Value {
 	case reflect.Slice:
 		elems := make([]tftypes.Value, src.Len())
 		for i := range elems {
-			elems[i] = NewString(src.Index(i).String())
+			elems[i] = encode(src.Index(i), tftypes.DynamicPseudoType)
 		}
-		return tftypes.NewValue(tftypes.List{ElementType: tftypes.String}, elems)
+		elemType := encode(reflect.Zero(src.Type().Elem()), tftypes.DynamicPseudoType).Type()
+		return tftypes.NewValue(tftypes.List{ElementType: elemType}, elems)
 	case reflect.Map:
 		return encodeMap(src, t)
 	case reflect.Struct:

@@ -1,0 +1,52 @@
+package edge
+
+import (
+	"cmp"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func isPreflight(r *http.Request) bool {
+	return r.Method == http.MethodOptions && r.Header.Get("Origin") != "" && r.Header.Get("Access-Control-Request-Method") != ""
+}
+
+func isAllowedOrigin(cors *api.RouteCORS, origin string) bool {
+	return origin != "" && slices.ContainsFunc(cors.Origins, func(pattern string) bool {
+		scheme, domain, isWildcard := strings.Cut(pattern, "*")
+		return pattern == origin || isWildcard && strings.HasPrefix(origin, scheme) && strings.HasSuffix(origin, domain)
+	})
+}
+
+// setCORSHeaders replaces the CORS headers of the response.
+func (x *exchange) setCORSHeaders(cors *api.RouteCORS) {
+	h := x.w.Header()
+	maps.DeleteFunc(h, func(name string, _ []string) bool { return strings.HasPrefix(name, "Access-Control-") })
+	h.Add("Vary", "Origin")
+	if !isAllowedOrigin(cors, x.origin) {
+		return
+	}
+	set := func(name, value string) {
+		if value != "" {
+			h.Set("Access-Control-"+name, value)
+		}
+	}
+	set("Allow-Origin", x.origin)
+	set("Expose-Headers", strings.Join(cors.Expose, ", "))
+	if api.Deref(cors.Credentials) {
+		set("Allow-Credentials", "true")
+	}
+	if !isPreflight(x.in) {
+		return
+	}
+	h.Add("Vary", "Access-Control-Request-Method, Access-Control-Request-Headers")
+	set("Allow-Methods", cmp.Or(strings.Join(cors.Methods, ", "), x.in.Header.Get("Access-Control-Request-Method")))
+	set("Allow-Headers", cmp.Or(strings.Join(cors.Headers, ", "), x.in.Header.Get("Access-Control-Request-Headers")))
+	if cors.MaxAge != "" {
+		set("Max-Age", strconv.Itoa(int(cors.MaxAge.D().Seconds())))
+	}
+}

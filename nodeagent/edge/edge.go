@@ -1,0 +1,146 @@
+// Package edge is the reverse proxy that serves routes. It sends requests directly to ready
+// pods.
+//
+// Update compiles the cluster's objects into an immutable table, so a change touches no open
+// connection. A request passes through these files:
+//
+//	serve.go    listeners, TLS, connection limits, shutdown
+//	request.go  client address, host and path
+//	handler.go  route, rule, address lists, rate limit, redirect
+//	forward.go  service, pod, retries, mirrors
+//	stream.go   bodies and websockets
+//	observe.go  metrics and access log
+package edge
+
+import (
+	"cmp"
+	"io"
+	"net/netip"
+	"runtime/debug"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
+)
+
+// Config has the settings of a proxy. All fields are optional.
+type Config struct {
+	Log     hclog.Logger
+	Metrics prometheus.Registerer
+	// AccessLog gets batches of JSON lines. If it blocks, lines are dropped.
+	AccessLog io.Writer
+	// ShutdownTimeout is how long Serve waits for open requests and websockets. Default: 30 s.
+	ShutdownTimeout time.Duration
+	// MaxSockets bounds the connections of clients and to pods. The default depends on the
+	// limit of open files and the machine's memory.
+	MaxSockets int
+}
+
+// State is what a proxy serves. Objects must not change after Update has seen them.
+type State struct {
+	Routes    []*api.Route
+	Services  []*api.Service
+	Endpoints []*api.Endpoints
+	KeyPairs  map[string]api.KeyPair // by "namespace/name" of the route
+	Network   api.NetworkSpec
+	Access    *netpolicy.Gate // nil allows all clients
+}
+
+// Proxy serves routes.
+type Proxy struct {
+	config    Config
+	metrics   *metrics
+	accessLog *accessLog
+
+	updateMu sync.Mutex
+	table    atomic.Pointer[table]
+
+	buckets           *limit.Buckets
+	connections       *limit.Shares[netip.Addr]
+	namespaceRequests *limit.Shares[string]
+	backendRequests   *limit.Shares[*backend]
+	headerTimeout     time.Duration // for the TLS handshake, and for the headers of a request
+	stallTimeout      time.Duration // for each read or write of a client's body
+
+	altSvc     []string       // value of the header that announces HTTP/3
+	open       sync.WaitGroup // TCP connections of clients
+	isStopping atomic.Bool
+}
+
+// Percentages of the free connections or requests that one party can take.
+const (
+	clientShare    = 20
+	namespaceShare = 75
+	backendShare   = 50
+	mirrorShare    = 5
+)
+
+// New returns a proxy without routes.
+func New(config Config) *Proxy {
+	config.Log = cmp.Or(config.Log, hclog.NewNullLogger())
+	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, 30*time.Second)
+	// A tenth remains for idle connections to pods, and for files.
+	tenth := cmp.Or(config.MaxSockets, detectMaxSockets()) / 10
+	p := &Proxy{
+		config:            config,
+		metrics:           newMetrics(config.Metrics),
+		buckets:           limit.NewBuckets(),
+		connections:       limit.NewShares[netip.Addr](6 * tenth),
+		namespaceRequests: limit.NewShares[string](3 * tenth),
+		backendRequests:   limit.NewShares[*backend](3 * tenth),
+		headerTimeout:     10 * time.Second,
+		stallTimeout:      time.Minute,
+	}
+	p.accessLog = newAccessLog(config, p.metrics.droppedLines)
+	p.table.Store(&table{})
+	return p
+}
+
+// detectMaxSockets returns how many sockets the process may open, and can serve with a
+// quarter of the machine's memory, or within GOMEMLIMIT.
+func detectMaxSockets() int {
+	const bytesPerSocket = 48 << 10
+	var files unix.Rlimit
+	var machine unix.Sysinfo_t
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) != nil || unix.Sysinfo(&machine) != nil {
+		return 1024
+	}
+	memory := min(machine.Totalram*uint64(machine.Unit)/4, uint64(debug.SetMemoryLimit(-1)))
+	return int(min(files.Cur, memory/bytesPerSocket))
+}
+
+// Update replaces the state. When it returns, draining pods get no new requests. They have
+// begun to answer the earlier ones, or have had a second to read them.
+func (p *Proxy) Update(state State) {
+	p.updateMu.Lock()
+	defer p.updateMu.Unlock()
+	previous := p.table.Load()
+	next := buildTable(state, previous, p.config.Log)
+	// New backends need their pods before they get requests. Pods are only removed after
+	// that, so that a route can leave a service in the update that drains it.
+	services := indexServices(state)
+	for key, b := range next.backends {
+		if previous.backends[key] == nil {
+			b.update(services[key.service])
+		}
+	}
+	p.table.Store(next)
+	var removed []*upstream.Pod
+	for key, b := range previous.backends {
+		removed = append(removed, b.update(services[key.service])...)
+	}
+	for name := range previous.routes {
+		if next.routes[name] == nil {
+			p.metrics.removeRoute(name)
+		}
+	}
+	upstream.Drain(removed, time.Second)
+}

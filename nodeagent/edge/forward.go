@@ -1,0 +1,259 @@
+package edge
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
+)
+
+const (
+	cookiePrefix  = "clusterd-sticky-"
+	maxMirrorBody = 64 << 10
+	mirrorTimeout = 10 * time.Second
+)
+
+// forward sends the request to a pod, and its response to the client.
+func (x *exchange) forward() *failure {
+	stickyID := x.selectBackend()
+	if !x.proxy.acquire(x.backend, backendShare) {
+		return errOverloaded
+	}
+	defer x.proxy.release(x.backend)
+
+	ctx, stopTimeout := withTimeout(x.in.Context(), x.rule.timeout)
+	defer stopTimeout()
+	out := x.buildRequest()
+	if err := x.startMirrors(out); err != nil {
+		return errBadBody
+	}
+	resp, err := x.sendWithRetries(ctx, out, stickyID)
+	if err != nil {
+		return x.classify(ctx, err)
+	}
+	defer resp.Body.Close()
+
+	isUpgrade := resp.StatusCode == http.StatusSwitchingProtocols && x.isWebSocket && strings.EqualFold(resp.Header.Get("Upgrade"), "websocket")
+	if !isUpgrade && (resp.StatusCode < http.StatusOK || resp.StatusCode > 999) {
+		return errPodFailed
+	}
+	x.copyHeaders(resp)
+	if isUpgrade {
+		stopTimeout()
+		err = x.tunnel(resp.Body.(io.ReadWriteCloser))
+	} else {
+		err = x.copyResponse(resp)
+	}
+	return x.classify(ctx, err)
+}
+
+// withTimeout returns a context that ends with errTimeout, unless timeout is 0 or stop is
+// called in time. The context remains usable after stop, until the request ends.
+func withTimeout(ctx context.Context, timeout time.Duration) (_ context.Context, stop func() bool) {
+	if timeout == 0 {
+		return ctx, func() bool { return true }
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	return ctx, time.AfterFunc(timeout, func() { cancel(errTimeout) }).Stop
+}
+
+// selectBackend chooses the service, and returns the ID of the client's pod if it has one.
+func (x *exchange) selectBackend() (stickyID string) {
+	if x.rule.cookie != "" {
+		// The name of the cookie changes when the rule gets another service, so all count.
+		for _, cookie := range slices.Concat(x.in.CookiesNamed(x.rule.cookie), x.in.Cookies()) {
+			for _, s := range x.rule.services {
+				if b := x.table.backends[s.backend]; strings.HasPrefix(cookie.Name, cookiePrefix) && b.pods.Has(cookie.Value) {
+					x.backend = b
+					return cookie.Value
+				}
+			}
+		}
+	}
+	x.backend = x.table.backends[x.rule.pickService()]
+	return ""
+}
+
+// setStickyCookie names the pod that answered, unless the client's cookie does already.
+func (x *exchange) setStickyCookie() {
+	if cookie, err := x.in.Cookie(x.rule.cookie); err == nil && cookie.Value == x.pod.ID {
+		return
+	}
+	cookie := &http.Cookie{Name: x.rule.cookie, Value: x.pod.ID, Path: "/", HttpOnly: true, Secure: x.scheme == "https", SameSite: http.SameSiteLaxMode}
+	if cookie.Secure && api.Deref(api.Deref(x.rule.CORS).Credentials) {
+		cookie.SameSite = http.SameSiteNoneMode
+	}
+	http.SetCookie(x.w, cookie)
+}
+
+// pickPod returns a pod whose access rules allow the client.
+func (x *exchange) pickPod(b *backend, stickyID string, failed []*upstream.Pod) (*upstream.Pod, error) {
+	app := b.app.Load()
+	if app == nil {
+		return nil, errServiceMissing
+	}
+	pod := b.pods.Pick(stickyID, failed)
+	if pod == nil {
+		return nil, errNoReadyPods
+	}
+	if !x.table.access.Allows(x.client, b.service.namespace, *app, pod.Address.Port()) {
+		pod.Skip()
+		return nil, errAccessDenied
+	}
+	return pod, nil
+}
+
+// acquire takes a slot for a request to a backend. If it returns true, callers must call release.
+func (p *Proxy) acquire(b *backend, percent int) bool {
+	if !p.namespaceRequests.Acquire(b.service.namespace, namespaceShare) {
+		return false
+	}
+	if !p.backendRequests.Acquire(b, percent) {
+		p.namespaceRequests.Release(b.service.namespace)
+		return false
+	}
+	return true
+}
+
+func (p *Proxy) release(b *backend) {
+	p.backendRequests.Release(b)
+	p.namespaceRequests.Release(b.service.namespace)
+}
+
+// buildRequest returns the request for the pod. It has no trailers, because they would bypass
+// the checks of headers.
+func (x *exchange) buildRequest() *http.Request {
+	rewrite := api.Deref(x.rule.Rewrite)
+	x.rule.replacePath(&x.url, rewrite.Path, rewrite.Prefix)
+	out := &http.Request{Method: x.in.Method, URL: &x.url, Host: cmp.Or(rewrite.Host, x.in.Host), Header: x.in.Header}
+	if rewrite.Prefix == "/" && x.rule.prefix != "" {
+		out.Header.Set("X-Forwarded-Prefix", x.rule.prefix)
+	}
+	changeHeaders(out.Header, x.rule.RequestHeaders)
+	if out.Header["User-Agent"] == nil {
+		out.Header["User-Agent"] = nil // or net/http would add its own
+	}
+	// In HTTP/3, only a read shows that a GET has no body.
+	if x.body != nil && (x.in.ProtoMajor < 3 || !isSafeMethod(out.Method) || x.body.peek()) {
+		out.Body, out.ContentLength = x.body, x.in.ContentLength
+	}
+	return out
+}
+
+func (x *exchange) isH2C() bool {
+	return !x.isWebSocket && (x.rule.Protocol == api.ProtocolH2C || x.rule.Protocol == "" && isGRPC(x.in))
+}
+
+// sendWithRetries returns the first response that the rule accepts, or the last result.
+func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stickyID string) (*http.Response, error) {
+	var failed []*upstream.Pod
+	for ; ; x.retries++ {
+		var err error
+		if x.pod, err = x.pickPod(x.backend, stickyID, failed); err != nil {
+			return nil, err
+		}
+		resp, err := x.send(ctx, out)
+		if !x.shouldRetry(out, resp, err) || ctx.Err() != nil {
+			return resp, err
+		}
+		if err == nil {
+			resp.Body.Close()
+		}
+		failed = append(failed, x.pod)
+		select {
+		case <-time.After(x.rule.backoff):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// send makes one try.
+func (x *exchange) send(ctx context.Context, out *http.Request) (*http.Response, error) {
+	ctx, stopTimeout := withTimeout(ctx, x.rule.tryTimeout)
+	resp, err := x.pod.RoundTrip(ctx, out, x.isH2C())
+	if stopTimeout() {
+		return resp, err
+	}
+	if err == nil {
+		resp.Body.Close()
+	}
+	return nil, errors.Join(errTimeout, err)
+}
+
+func (x *exchange) shouldRetry(out *http.Request, resp *http.Response, err error) bool {
+	hasFailed := err != nil || x.rule.Retry != nil && slices.Contains(x.rule.Retry.Statuses, resp.StatusCode)
+	isSafe := errors.Is(err, upstream.ErrConnect) || out.Body == nil && isSafeMethod(out.Method)
+	return hasFailed && isSafe && x.retries < x.rule.retries
+}
+
+// classify returns the failure for an error of forwarding, or nil for none.
+func (x *exchange) classify(ctx context.Context, err error) *failure {
+	if err == nil {
+		return nil
+	}
+	if failed, ok := errors.AsType[*failure](errors.Join(context.Cause(ctx), err)); ok {
+		return failed
+	}
+	if x.body != nil && x.body.hasFailed.Load() {
+		return errBadBody
+	}
+	if ctx.Err() != nil {
+		return errClientClosed
+	}
+	if x.cause = err; errors.Is(err, upstream.ErrConnect) {
+		return errPodUnreachable
+	}
+	return errPodFailed
+}
+
+// startMirrors sends copies of the request in the background. It skips streams, large bodies
+// and busy mirrors, so that a mirror never delays the request.
+func (x *exchange) startMirrors(out *http.Request) (err error) {
+	if len(x.rule.mirrors) == 0 || x.isWebSocket || out.ContentLength < 0 || out.ContentLength > maxMirrorBody {
+		return nil
+	}
+	var body []byte
+	if out.Body != nil {
+		if body, err = io.ReadAll(out.Body); err != nil {
+			return err
+		}
+		out.Body = io.NopCloser(bytes.NewReader(body))
+	}
+	for _, mirror := range x.rule.mirrors {
+		b := x.table.backends[mirror.backend]
+		if rand.N(100) >= mirror.weight || !x.proxy.acquire(b, mirrorShare) {
+			continue
+		}
+		pod, err := x.pickPod(b, "", nil)
+		if err != nil {
+			x.proxy.release(b)
+			continue
+		}
+		req := out.Clone(context.Background())
+		if req.Body != nil {
+			req.Body = io.NopCloser(bytes.NewReader(body))
+		}
+		go x.proxy.sendMirror(b, pod, req, x.isH2C())
+	}
+	return nil
+}
+
+func (p *Proxy) sendMirror(b *backend, pod *upstream.Pod, req *http.Request, isH2C bool) {
+	defer p.release(b)
+	ctx, cancel := context.WithTimeout(req.Context(), mirrorTimeout)
+	defer cancel()
+	if resp, err := pod.RoundTrip(ctx, req, isH2C); err == nil {
+		_, _ = io.CopyN(io.Discard, resp.Body, 1<<20)
+		resp.Body.Close()
+	}
+}

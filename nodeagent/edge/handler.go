@@ -1,0 +1,193 @@
+package edge
+
+import (
+	"io"
+	"math"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
+)
+
+const challengePath = "/.well-known/acme-challenge/"
+
+// exchange is one request and its response.
+type exchange struct {
+	proxy   *Proxy
+	table   *table
+	in      *http.Request
+	w       http.ResponseWriter
+	control *http.ResponseController
+	start   time.Time
+
+	client             netip.Addr
+	scheme, host, port string
+	url                url.URL      // path and query
+	query              url.Values   // cache of getQuery
+	origin             string       // the Origin header before the rule changes it
+	body               *requestBody // nil if the request has none
+	isWebSocket        bool
+
+	route   *route
+	rule    *rule
+	backend *backend
+	pod     *upstream.Pod
+
+	status  int // 0 until the response has begun
+	bytes   int64
+	retries int
+	cause   error // details of a failure, for the access log
+}
+
+func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
+	x := &exchange{
+		proxy: p, table: p.table.Load(), in: r, w: w, control: http.NewResponseController(w), start: time.Now(),
+		url:    url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery, ForceQuery: r.URL.ForceQuery},
+		origin: r.Header.Get("Origin"),
+	}
+	x.client, x.scheme = identifyClient(r, x.table.trustedProxies)
+	x.host, x.port = parseHost(r.Host)
+	if r.ContentLength != 0 {
+		x.body = newRequestBody(x)
+		defer x.body.finish()
+	}
+	failed := x.serve()
+	isTruncated := failed != nil && x.status != 0
+	if failed != nil && !isTruncated {
+		w.Header().Set(errorHeader, failed.reason)
+		w.Header().Set("Cache-Control", "no-store")
+		x.respond(failed.status, failed.Error()+"\n")
+	}
+	p.observe(x, failed)
+	if isTruncated {
+		panic(http.ErrAbortHandler) // the client must not take the response for complete
+	}
+}
+
+// serve answers the request, or returns why it did not.
+func (x *exchange) serve() *failure {
+	if x.route = x.table.findRoute(x.host); x.route == nil {
+		return errNoRoute
+	}
+	if !hasValidRequestLine(x.in) {
+		return errBadRequest
+	}
+	// Browsers reuse a connection for all hosts of its certificate.
+	if x.in.TLS != nil && x.table.findTLSRoute(x.in.TLS.ServerName) != x.route {
+		return errMisdirected
+	}
+	if token, ok := strings.CutPrefix(x.url.Path, challengePath); ok {
+		if response, ok := x.route.source.Status.Challenges[token]; ok {
+			x.respond(http.StatusOK, response)
+			return nil
+		}
+	}
+	if x.scheme == "http" && x.route.source.Effective.HTTP == api.HTTPRedirect {
+		x.redirect(http.StatusPermanentRedirect, "https://"+x.host+x.url.RequestURI())
+		return nil
+	}
+	x.sanitizeHeaders()
+	if x.selectRule(); x.rule == nil {
+		return errNoRule
+	}
+	if failed := x.admitClient(); failed != nil {
+		return failed
+	}
+	switch {
+	case x.rule.CORS != nil && isPreflight(x.in):
+		x.respond(http.StatusNoContent, "")
+	case x.rule.Redirect != nil:
+		x.redirect(*x.rule.Redirect.Status, x.rule.buildLocation(x))
+	default:
+		return x.forward()
+	}
+	return nil
+}
+
+// selectRule finds the rule for the normalized path. If a pod could read the original as a
+// path of another rule, it gets the normalized one. Otherwise the path stays as it is,
+// because // and %2F have a meaning for some programs.
+func (x *exchange) selectRule() {
+	normalized, hasDotSegments := normalizePath(x.url.Path)
+	x.rule = x.findRule(normalized)
+	if strict := decodeSegments(&x.url); hasDotSegments || strict != normalized && x.findRule(strict) != x.rule {
+		x.url.Path, x.url.RawPath = normalized, ""
+	}
+}
+
+func (x *exchange) findRule(path string) *rule {
+	for _, r := range x.route.rules {
+		if r.matchesPath(path) && r.matchesConditions(x) {
+			return r
+		}
+	}
+	return nil
+}
+
+func (x *exchange) getQuery() url.Values {
+	if x.query == nil {
+		x.query = x.url.Query()
+	}
+	return x.query
+}
+
+// admitClient applies the address lists and the rate limit of the rule.
+func (x *exchange) admitClient() *failure {
+	r := x.rule
+	if r.deny.contains(x.client) || len(r.allow) > 0 && !r.allow.contains(x.client) {
+		return errAddressDenied
+	}
+	if r.rate.Count > 0 {
+		if wait := x.proxy.buckets.Take(r.rate, x.client); wait > 0 {
+			x.w.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(wait.Seconds()))))
+			return errRateLimited
+		}
+	}
+	return nil
+}
+
+func (x *exchange) redirect(status int, location string) {
+	x.w.Header().Set("Location", location)
+	x.respond(status, "")
+}
+
+// respond sends a response of the edge itself.
+func (x *exchange) respond(status int, text string) {
+	if text != "" {
+		x.w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	}
+	_ = x.control.SetWriteDeadline(time.Now().Add(x.proxy.stallTimeout))
+	x.writeHeader(status)
+	n, _ := io.WriteString(x.w, text)
+	x.bytes = int64(n)
+}
+
+// writeHeader adds the headers of the edge and the rule, and begins the response.
+func (x *exchange) writeHeader(status int) {
+	h := x.w.Header()
+	if x.in.TLS != nil && x.table.hasHTTP3 {
+		h["Alt-Svc"] = x.proxy.altSvc
+	}
+	if x.rule != nil {
+		if x.rule.CORS != nil {
+			x.setCORSHeaders(x.rule.CORS)
+		}
+		changeHeaders(h, x.rule.ResponseHeaders)
+	}
+	switch {
+	case status == http.StatusSwitchingProtocols:
+		h["Connection"], h["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
+	case x.in.ProtoMajor == 1 && x.body != nil && !x.body.isComplete.Load():
+		_ = x.control.EnableFullDuplex() // or the server would discard the rest of the body
+		h.Set("Connection", "close")
+	case x.in.ProtoMajor < 3 && x.proxy.isStopping.Load():
+		h.Set("Connection", "close") // GOAWAY in HTTP/2
+	}
+	x.status = status
+	x.w.WriteHeader(status)
+}

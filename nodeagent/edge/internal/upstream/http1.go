@@ -1,0 +1,137 @@
+package upstream
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"io"
+	"math"
+	"net/http"
+	"strings"
+	"time"
+)
+
+// http1Conn is an HTTP/1.1 connection to a pod. net/http writes and parses the messages, but
+// on the goroutine of the request. http.Transport passes each one through two more
+// goroutines, which costs a third of a proxy's CPU time.
+type http1Conn struct {
+	*socket
+	limit     io.LimitedReader // bounds the response headers
+	in        *bufio.Reader
+	out       *bufio.Writer
+	idleSince time.Time
+}
+
+func (p *Pod) connect(ctx context.Context) (*http1Conn, error) {
+	for c := p.takeIdle(); c != nil; c = p.takeIdle() {
+		if c.isQuiet() {
+			return c, nil
+		}
+		c.Close()
+	}
+	s, err := p.dial(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c := &http1Conn{socket: s, limit: io.LimitedReader{R: s}, out: bufio.NewWriter(s)}
+	c.in = bufio.NewReader(&c.limit)
+	return c, nil
+}
+
+func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Response, error) {
+	c, err := p.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	body := &responseBody{conn: c, detach: context.AfterFunc(ctx, func() { c.Close() })}
+	if req.Body == nil {
+		c.writeRequest(req)
+	} else {
+		// The pod may answer before it has read the body.
+		body.uploaded = make(chan bool, 1)
+		go func() { body.uploaded <- c.writeRequest(req) }()
+	}
+	resp, err := c.readResponse(req)
+	if err != nil {
+		body.Close()
+		return nil, err
+	}
+	body.reader = resp.Body
+	switch {
+	case resp.StatusCode == http.StatusSwitchingProtocols:
+		body.reader = c.in
+		c.relax()
+	case strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream"):
+		c.relax()
+	default:
+		body.isKeepAlive = !resp.Close
+	}
+	resp.Body = body
+	return resp, nil
+}
+
+// writeRequest reports whether it wrote the whole request. If not, readResponse returns the
+// pod's response or the error.
+func (c *http1Conn) writeRequest(req *http.Request) bool {
+	if req.Write(c.out) != nil || c.out.Flush() != nil {
+		_ = c.CloseWrite()
+		return false
+	}
+	return true
+}
+
+// readResponse skips informational responses and returns the final one.
+func (c *http1Conn) readResponse(req *http.Request) (*http.Response, error) {
+	c.limit.N = maxHeaderBytes
+	for {
+		// ReadResponse would replace the errors of the socket.
+		if _, err := c.in.Peek(1); err != nil {
+			return nil, err
+		}
+		resp, err := http.ReadResponse(c.in, req)
+		if err != nil || resp.StatusCode >= http.StatusOK || resp.StatusCode == http.StatusSwitchingProtocols {
+			c.limit.N = math.MaxInt64
+			return resp, err
+		}
+	}
+}
+
+// responseBody returns its connection to the pod if request and response were complete.
+type responseBody struct {
+	conn        *http1Conn
+	reader      io.Reader
+	detach      func() bool // from the context; false if that has closed the connection
+	uploaded    chan bool   // result of writeRequest; nil for a request without a body
+	isKeepAlive bool
+	isComplete  bool
+}
+
+func (b *responseBody) Read(p []byte) (int, error) {
+	n, err := b.reader.Read(p)
+	b.isComplete = errors.Is(err, io.EOF)
+	return n, err
+}
+
+func (b *responseBody) Write(p []byte) (int, error) { return b.conn.Write(p) }
+
+func (b *responseBody) Close() error {
+	if b.detach() && b.isKeepAlive && b.isComplete && b.conn.in.Buffered() == 0 && b.awaitUpload() {
+		b.conn.pod.putIdle(b.conn)
+		return nil
+	}
+	return b.conn.Close()
+}
+
+// awaitUpload reports whether the whole request was sent. A fast response can arrive before
+// the goroutine that sent the last byte runs again.
+func (b *responseBody) awaitUpload() bool {
+	if b.uploaded == nil {
+		return true
+	}
+	select {
+	case ok := <-b.uploaded:
+		return ok
+	case <-time.After(20 * time.Millisecond):
+		return false
+	}
+}

@@ -1,0 +1,143 @@
+package upstream
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+const (
+	// ejectionTime is how long an unreachable pod gets requests only if there is no other.
+	ejectionTime = 5 * time.Second
+	// idleTimeout is shorter than the keep-alive timeout of common servers (gunicorn has 2 s).
+	// A POST is lost if the pod closes the connection while the request is on its way.
+	idleTimeout    = time.Second
+	maxIdle        = 512
+	maxHeaderBytes = 128 << 10
+)
+
+// ErrConnect means that no byte of a request was sent.
+var ErrConnect = errors.New("connect to pod")
+
+// Pod sends requests to one port of a pod.
+type Pod struct {
+	Target
+	// ID names the pod in cookies. It is the same on all edges, and reveals nothing.
+	ID string
+
+	pending   atomic.Int64 // requests that wait for response headers
+	ejectedAt atomic.Pointer[time.Time]
+	isRemoved atomic.Bool
+
+	mu     sync.Mutex
+	idle   []*http1Conn // oldest first
+	expiry *time.Timer  // nil if no idle connection is due to expire
+	h2c    *http.Transport
+}
+
+// RoundTrip sends a request with HTTP/1.1 or h2c. Canceling ctx also ends the body of the
+// response. The body of a response with status 101 is an io.ReadWriteCloser.
+func (p *Pod) RoundTrip(ctx context.Context, req *http.Request, isH2C bool) (resp *http.Response, err error) {
+	defer p.pending.Add(-1)
+	if isH2C {
+		req = req.Clone(ctx)
+		req.URL.Scheme, req.URL.Host = "http", p.Address.String()
+		resp, err = p.getH2C().RoundTrip(req)
+	} else {
+		resp, err = p.roundTripHTTP1(ctx, req)
+	}
+	// Other errors eject nothing, because a client could cause them with a crafted request.
+	if err != nil && ctx.Err() == nil && (errors.Is(err, ErrConnect) || errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH)) {
+		p.eject()
+	}
+	return resp, err
+}
+
+// Skip ends a request that picked the pod, but is not sent.
+func (p *Pod) Skip() { p.pending.Add(-1) }
+
+func (p *Pod) eject() {
+	p.ejectedAt.Store(new(time.Now()))
+	p.closeIdle()
+}
+
+func (p *Pod) isEjected() bool {
+	at := p.ejectedAt.Load()
+	return at != nil && time.Since(*at) < ejectionTime
+}
+
+func (p *Pod) getH2C() *http.Transport {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.h2c == nil {
+		p.h2c = &http.Transport{
+			DialContext:            func(ctx context.Context, _, _ string) (net.Conn, error) { return p.dial(ctx) },
+			Protocols:              new(http.Protocols),
+			HTTP2:                  &http.HTTP2Config{MaxReceiveBufferPerStream: 256 << 10, MaxReadFrameSize: 16 << 10},
+			DisableCompression:     true,
+			IdleConnTimeout:        idleTimeout,
+			MaxResponseHeaderBytes: maxHeaderBytes,
+		}
+		p.h2c.Protocols.SetUnencryptedHTTP2(true)
+	}
+	return p.h2c
+}
+
+// takeIdle returns the connection that was used last, or nil.
+func (p *Pod) takeIdle() *http1Conn {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	last := len(p.idle) - 1
+	if last < 0 {
+		return nil
+	}
+	c := p.idle[last]
+	p.idle = slices.Delete(p.idle, last, last+1)
+	return c
+}
+
+func (p *Pod) putIdle(c *http1Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.isRemoved.Load() || len(p.idle) >= maxIdle {
+		c.Close()
+		return
+	}
+	c.idleSince = time.Now()
+	p.idle = append(p.idle, c)
+	if p.expiry == nil {
+		p.expiry = time.AfterFunc(idleTimeout, p.expireIdle)
+	}
+}
+
+func (p *Pod) expireIdle() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for len(p.idle) > 0 {
+		if left := idleTimeout - time.Since(p.idle[0].idleSince); left > 0 {
+			p.expiry.Reset(left)
+			return
+		}
+		p.idle[0].Close()
+		p.idle = slices.Delete(p.idle, 0, 1)
+	}
+	p.expiry = nil
+}
+
+func (p *Pod) closeIdle() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range p.idle {
+		c.Close()
+	}
+	p.idle = nil
+	if p.h2c != nil {
+		p.h2c.CloseIdleConnections()
+	}
+}

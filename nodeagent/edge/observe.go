@@ -1,0 +1,184 @@
+package edge
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"net/netip"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+)
+
+// metrics has no label whose values a client can choose.
+type metrics struct {
+	requests, errors, retries, bytes *prometheus.CounterVec
+	duration                         *prometheus.HistogramVec
+	connections                      prometheus.Gauge
+	refused, droppedLines            prometheus.Counter
+}
+
+func newMetrics(registerer prometheus.Registerer) *metrics {
+	f := promauto.With(registerer)
+	perRoute := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, append([]string{"namespace", "route"}, labels...))
+	}
+	return &metrics{
+		requests: perRoute("clusterd_edge_requests_total", "Requests, by service and status code.", "service", "code"),
+		errors:   perRoute("clusterd_edge_errors_total", "Requests that the edge refused or could not complete.", "reason"),
+		retries:  perRoute("clusterd_edge_retries_total", "Retries of requests."),
+		bytes:    perRoute("clusterd_edge_response_bytes_total", "Bytes of response bodies."),
+		duration: f.NewHistogramVec(prometheus.HistogramOpts{
+			Name: "clusterd_edge_request_duration_seconds", Help: "Time until a response is complete, without websockets.",
+		}, []string{"namespace", "route"}),
+		connections:  f.NewGauge(prometheus.GaugeOpts{Name: "clusterd_edge_connections", Help: "Open connections of clients."}),
+		refused:      f.NewCounter(prometheus.CounterOpts{Name: "clusterd_edge_connections_refused_total", Help: "Connections that were closed because the client or the edge had too many."}),
+		droppedLines: f.NewCounter(prometheus.CounterOpts{Name: "clusterd_edge_access_log_dropped_total", Help: "Lines that could not be written to the access log."}),
+	}
+}
+
+func (m *metrics) add(e *logEntry, isWebSocket bool) {
+	m.requests.WithLabelValues(e.Namespace, e.Route, e.Service, strconv.Itoa(e.Status)).Inc()
+	m.bytes.WithLabelValues(e.Namespace, e.Route).Add(float64(e.Bytes))
+	if !isWebSocket {
+		m.duration.WithLabelValues(e.Namespace, e.Route).Observe(e.Seconds)
+	}
+	if e.Reason != "" {
+		m.errors.WithLabelValues(e.Namespace, e.Route, e.Reason).Inc()
+	}
+	if e.Retries > 0 {
+		m.retries.WithLabelValues(e.Namespace, e.Route).Add(float64(e.Retries))
+	}
+}
+
+func (m *metrics) removeRoute(route objectName) {
+	for _, vec := range []*prometheus.MetricVec{m.requests.MetricVec, m.errors.MetricVec, m.retries.MetricVec, m.bytes.MetricVec, m.duration.MetricVec} {
+		vec.DeletePartialMatch(prometheus.Labels{"namespace": route.namespace, "route": route.name})
+	}
+}
+
+// logEntry is a line of the access log. It omits the query, which often contains tokens.
+type logEntry struct {
+	Time      string     `json:"time"`
+	Client    netip.Addr `json:"client"`
+	Protocol  string     `json:"protocol"`
+	Method    string     `json:"method"`
+	Scheme    string     `json:"scheme"`
+	Host      string     `json:"host"`
+	Path      string     `json:"path"`
+	Status    int        `json:"status"`
+	Bytes     int64      `json:"bytes"`
+	Seconds   float64    `json:"seconds"`
+	Namespace string     `json:"namespace,omitempty"`
+	Route     string     `json:"route,omitempty"`
+	Rule      string     `json:"rule,omitempty"`
+	Service   string     `json:"service,omitempty"`
+	Pod       string     `json:"pod,omitempty"`
+	Retries   int        `json:"retries,omitempty"`
+	Reason    string     `json:"reason,omitempty"`
+	Error     string     `json:"error,omitempty"`
+	UserAgent string     `json:"user_agent,omitempty"`
+}
+
+// observe records a request that has ended.
+func (p *Proxy) observe(x *exchange, failed *failure) {
+	clip := func(s string) string { return s[:min(len(s), 1024)] }
+	e := &logEntry{
+		Client: x.client, Protocol: x.in.Proto, Method: clip(x.in.Method), Scheme: x.scheme, Host: x.host,
+		Status: x.status, Bytes: x.bytes, Seconds: float64(time.Since(x.start).Microseconds()) / 1e6, Retries: x.retries,
+	}
+	if x.route != nil {
+		e.Namespace, e.Route = x.route.namespace, x.route.name
+	}
+	if x.rule != nil {
+		e.Rule = x.rule.key
+	}
+	if x.backend != nil {
+		e.Service = x.backend.service.name
+	}
+	if x.pod != nil {
+		e.Pod = x.pod.Name
+	}
+	if failed != nil {
+		e.Reason = failed.reason
+	}
+	if x.cause != nil {
+		e.Error = clip(x.cause.Error())
+	}
+	// A request that outlives its route must not create the route's series again.
+	if x.route == nil || p.table.Load().routes[x.route.objectName] != nil {
+		p.metrics.add(e, x.isWebSocket)
+	}
+	if x.table.hasAccessLog && p.config.AccessLog != nil {
+		e.Time, e.Path, e.UserAgent = x.start.UTC().Format(time.RFC3339Nano), clip(x.in.URL.EscapedPath()), clip(x.in.UserAgent())
+		p.accessLog.add(e)
+	}
+}
+
+const (
+	logInterval   = 50 * time.Millisecond
+	maxLogBacklog = 4 << 20
+)
+
+// accessLog writes lines in batches, so that no request waits for a disk.
+type accessLog struct {
+	out     io.Writer
+	log     hclog.Logger
+	dropped prometheus.Counter
+	added   chan struct{}
+
+	mu      sync.Mutex
+	backlog []byte
+}
+
+func newAccessLog(config Config, dropped prometheus.Counter) *accessLog {
+	return &accessLog{out: config.AccessLog, log: config.Log, dropped: dropped, added: make(chan struct{}, 1)}
+}
+
+func (l *accessLog) add(e *logEntry) { _ = json.NewEncoder(l).Encode(e) }
+
+// Write queues one line.
+func (l *accessLog) Write(line []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.backlog) < maxLogBacklog {
+		l.backlog = append(l.backlog, line...)
+	} else {
+		l.dropped.Inc()
+	}
+	select {
+	case l.added <- struct{}{}:
+	default:
+	}
+	return len(line), nil
+}
+
+// run writes the backlog until ctx ends, and once more after that.
+func (l *accessLog) run(ctx context.Context) {
+	var batch []byte
+	for isLast, wasFailing := false, false; !isLast; {
+		select {
+		case <-l.added:
+			time.Sleep(logInterval)
+		case <-ctx.Done():
+			isLast = true
+		}
+		l.mu.Lock()
+		batch, l.backlog = l.backlog, batch[:0]
+		l.mu.Unlock()
+		if len(batch) == 0 {
+			continue
+		}
+		n, err := l.out.Write(batch)
+		l.dropped.Add(float64(bytes.Count(batch[n:], []byte("\n"))))
+		if err != nil && !wasFailing {
+			l.log.Error("access log write failed", "error", err)
+		}
+		wasFailing = err != nil
+	}
+}

@@ -1,0 +1,180 @@
+package edge
+
+import (
+	"cmp"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+)
+
+// parseAddress parses an IP address with an optional port, or returns the zero address.
+func parseAddress(s string) netip.Addr {
+	withPort, err := netip.ParseAddrPort(s)
+	a := withPort.Addr()
+	if err != nil {
+		a, _ = netip.ParseAddr(s)
+	}
+	return a.Unmap().WithZone("")
+}
+
+// identifyClient returns the address and scheme of the client. Each proxy appends its peer to
+// X-Forwarded-For, so the client is the last address that is not a trusted proxy.
+func identifyClient(r *http.Request, trusted networks) (client netip.Addr, scheme string) {
+	client, scheme = parseAddress(r.RemoteAddr), "http"
+	if r.TLS != nil {
+		scheme = "https"
+	}
+	if !trusted.contains(client) {
+		return client, scheme
+	}
+	schemes := splitList(r.Header["X-Forwarded-Proto"])
+	if last := schemes[len(schemes)-1]; defaultPorts[last] != "" {
+		scheme = last
+	}
+	for _, hop := range slices.Backward(splitList(r.Header["X-Forwarded-For"])) {
+		a := parseAddress(hop)
+		if !a.IsValid() || !trusted.contains(client) {
+			break
+		}
+		client = a
+	}
+	return client, scheme
+}
+
+// splitList returns the elements of a header with a comma-separated list, at least one.
+func splitList(values []string) []string {
+	list := strings.Split(strings.Join(values, ","), ",")
+	for i := range list {
+		list[i] = strings.TrimSpace(list[i])
+	}
+	return list
+}
+
+// parseHost splits a Host header. The name is empty unless it is a DNS name, so that it is
+// safe in a redirect even if a wildcard matched it.
+func parseHost(header string) (name, port string) {
+	name, port, _ = strings.Cut(header, ":")
+	if port != "" {
+		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+			return "", ""
+		}
+	}
+	isInvalid := func(c rune) bool {
+		return !('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '.' || c == '_')
+	}
+	if len(name) > 254 || strings.HasPrefix(name, ".") || strings.ContainsFunc(name, isInvalid) {
+		return "", ""
+	}
+	return strings.ToLower(strings.TrimSuffix(name, ".")), port
+}
+
+// hasValidRequestLine reports whether method and URL have one meaning in HTTP/1.1. HTTP/2 and
+// HTTP/3 can carry bytes that would split the request line.
+func hasValidRequestLine(r *http.Request) bool {
+	u := r.URL
+	// Servers disagree about whether an encoded slash ends a path parameter.
+	isAmbiguous := strings.Contains(u.Path, ";") && (strings.Contains(u.Path, `\`) || decodeSegments(u) != u.Path)
+	return httpguts.ValidHeaderFieldName(r.Method) && r.Method != http.MethodConnect && r.Method == strings.ToUpper(r.Method) &&
+		strings.HasPrefix(u.Path, "/") && !strings.Contains(u.Path, "\x00") && !isAmbiguous &&
+		!strings.ContainsAny(u.RawQuery, " #")
+}
+
+var keepEncodedSlashes = strings.NewReplacer("%2F", "%252F", "%2f", "%252F")
+
+// decodeSegments returns the path as the strictest server reads it: only / separates segments.
+func decodeSegments(u *url.URL) string {
+	if u.RawPath == "" {
+		return u.Path
+	}
+	decoded, _ := url.PathUnescape(keepEncodedSlashes.Replace(u.EscapedPath())) // the encoding is valid
+	return decoded
+}
+
+// normalizePath returns a decoded path as the most lenient server reads it. Backslashes
+// separate segments, and parameters, empty segments and dot segments are removed.
+func normalizePath(decoded string) (normalized string, hasDotSegments bool) {
+	if !strings.ContainsAny(decoded, `;\`) && !strings.Contains(decoded, "//") && !strings.Contains(decoded, "/.") {
+		return decoded, false
+	}
+	segments := strings.Split(strings.ReplaceAll(decoded, `\`, "/"), "/")
+	isDirectory := false
+	for i := range segments {
+		segments[i], _, _ = strings.Cut(segments[i], ";")
+		isDot := segments[i] == "." || segments[i] == ".."
+		hasDotSegments, isDirectory = hasDotSegments || isDot, isDot || segments[i] == ""
+	}
+	normalized = path.Clean(strings.Join(segments, "/"))
+	if isDirectory && normalized != "/" {
+		normalized += "/"
+	}
+	return normalized, hasDotSegments
+}
+
+// removeHopHeaders removes the headers that apply to one connection (RFC 9110, 7.6.1).
+func removeHopHeaders(h http.Header) {
+	for _, list := range h["Connection"] {
+		for name := range strings.SplitSeq(list, ",") {
+			if name != "keep-alive" {
+				h.Del(strings.TrimSpace(name))
+			}
+		}
+	}
+	for name := range h {
+		switch name {
+		case "Connection", "Keep-Alive", "Proxy-Connection", "Proxy-Authenticate", "Proxy-Authorization", "Te", "Trailer", "Transfer-Encoding", "Upgrade":
+			delete(h, name)
+		}
+	}
+}
+
+// isReservedHeader reports whether programs trust a request header because they expect that
+// their proxy has set it.
+func isReservedHeader(name string) bool {
+	switch name = foldHeaderName(name); name {
+	case "Forwarded", "X-Real-Ip", "X-Client-Ip", "Client-Ip", "True-Client-Ip", "X-Original-Url", "X-Rewrite-Url", "Proxy", "Content-Length", "Transfer-Encoding":
+		return true
+	}
+	return strings.HasPrefix(name, "X-Forwarded-")
+}
+
+// sanitizeHeaders turns the client's headers into those for the pod.
+func (x *exchange) sanitizeHeaders() {
+	h := x.in.Header
+	// Other upgrades, such as h2c, would open a tunnel for requests that bypass the rules.
+	x.isWebSocket = x.in.ProtoMajor == 1 && x.in.Method == http.MethodGet && x.in.ContentLength == 0 &&
+		httpguts.HeaderValuesContainsToken(h["Connection"], "upgrade") && strings.EqualFold(h.Get("Upgrade"), "websocket")
+	acceptsTrailers := httpguts.HeaderValuesContainsToken(h["Te"], "trailers")
+	removeHopHeaders(h)
+	for name := range h {
+		if name == "Expect" || isReservedHeader(name) {
+			delete(h, name)
+		}
+	}
+	if x.isWebSocket {
+		h["Connection"], h["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
+	}
+	if acceptsTrailers {
+		h["Te"] = []string{"trailers"}
+	}
+	client := []string{x.client.String()}
+	h["X-Forwarded-For"], h["X-Real-Ip"] = client, client
+	h["X-Forwarded-Host"] = []string{x.in.Host}
+	h["X-Forwarded-Port"] = []string{cmp.Or(x.port, defaultPorts[x.scheme])}
+	h["X-Forwarded-Proto"] = []string{x.scheme}
+}
+
+// isGRPC reports whether a request needs HTTP/2 up to the pod. gRPC-Web does not.
+func isGRPC(r *http.Request) bool {
+	rest, ok := strings.CutPrefix(r.Header.Get("Content-Type"), "application/grpc")
+	return ok && !strings.HasPrefix(rest, "-")
+}
+
+func isSafeMethod(method string) bool {
+	return method == http.MethodGet || method == http.MethodHead || method == http.MethodOptions
+}

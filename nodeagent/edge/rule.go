@@ -1,0 +1,200 @@
+package edge
+
+import (
+	"cmp"
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+)
+
+const defaultRetries = 3
+
+// rule is a compiled api.RoutePath.
+type rule struct {
+	api.RoutePath
+	key    string
+	prefix string // the path without a slash at its end
+
+	services, mirrors []share
+	cookie            string // name of the cookie; empty if the rule is not sticky
+	allow, deny       networks
+	rate              limit.Rate
+
+	retries                      int
+	timeout, tryTimeout, backoff time.Duration
+}
+
+// share is a backend with its weight or percentage, which is above 0.
+type share struct {
+	backend backendKey
+	weight  int
+}
+
+// compileRules returns the rules of a route by precedence.
+func compileRules(route objectName, spec api.RouteSpec) []*rule {
+	var rules []*rule
+	for key, path := range spec.Rules() {
+		rules = append(rules, compileRule(route, key, path))
+	}
+	slices.SortFunc(rules, func(a, b *rule) int {
+		return cmp.Or(slices.Compare(b.computeRank(), a.computeRank()), cmp.Compare(a.key, b.key))
+	})
+	return rules
+}
+
+func compileRule(route objectName, key string, path api.RoutePath) *rule {
+	listShares := func(weights map[string]int) (shares []share) {
+		for service, weight := range weights {
+			if weight > 0 {
+				shares = append(shares, share{backendKey{objectName{route.namespace, service}, path.Port}, weight})
+			}
+		}
+		return shares
+	}
+	retry := api.Deref(path.Retry)
+	r := &rule{
+		RoutePath: path, key: key, prefix: strings.TrimSuffix(path.Path, "/"),
+		services: listShares(path.Weights()), mirrors: listShares(path.Mirror),
+		allow: parseNetworks(path.Allow), deny: parseNetworks(path.Deny),
+		retries: *cmp.Or(retry.Attempts, new(defaultRetries)),
+		timeout: path.Timeout.D(), tryTimeout: retry.Timeout.D(), backoff: retry.Backoff.D(),
+	}
+	if count, period, err := quantity.ParseRate(path.RateLimit); err == nil {
+		r.rate = limit.Rate{Name: route.String() + "/" + key, Count: count, Period: period}
+	}
+	if api.Deref(path.Sticky) {
+		// Rules with the same services share their cookie, and other rules do not overwrite it.
+		names := strings.Join(slices.Sorted(maps.Keys(path.Weights())), ",")
+		r.cookie = fmt.Sprintf("%s%08x", cookiePrefix, crc32.ChecksumIEEE([]byte(names)))
+	}
+	return r
+}
+
+// computeRank returns the criteria of precedence, in the order of the Gateway API.
+func (r *rule) computeRank() []int {
+	exact, when := 0, api.Deref(r.When)
+	if api.Deref(r.Exact) {
+		exact = 1
+	}
+	return []int{exact, len(r.prefix), min(len(when.Methods), 1), len(when.Headers), len(when.Query)}
+}
+
+func (r *rule) matchesPath(path string) bool {
+	if api.Deref(r.Exact) {
+		return path == r.Path
+	}
+	rest, ok := strings.CutPrefix(path, r.prefix)
+	return ok && (rest == "" || rest[0] == '/')
+}
+
+func (r *rule) matchesConditions(x *exchange) bool {
+	if r.When == nil {
+		return true
+	}
+	method := x.in.Method
+	if r.CORS != nil && isPreflight(x.in) {
+		method = x.in.Header.Get("Access-Control-Request-Method")
+	}
+	if len(r.When.Methods) > 0 && !slices.Contains(r.When.Methods, method) {
+		return false
+	}
+	for name, want := range r.When.Headers {
+		values := x.in.Header.Values(name)
+		if strings.EqualFold(name, "Host") {
+			values = []string{x.host}
+		}
+		if !slices.Contains(values, want) {
+			return false
+		}
+	}
+	for name, want := range r.When.Query {
+		if !slices.Contains(x.getQuery()[name], want) {
+			return false
+		}
+	}
+	return true
+}
+
+// pickService returns one of the rule's services, at random by weight.
+func (r *rule) pickService() (picked backendKey) {
+	total := 0
+	for _, s := range r.services {
+		if total += s.weight; rand.N(total) < s.weight {
+			picked = s.backend
+		}
+	}
+	return picked
+}
+
+// replacePath replaces the whole path of u, or the prefix that the rule matched. The rest
+// keeps its percent-encoding.
+func (r *rule) replacePath(u *url.URL, whole, prefix string) {
+	switch {
+	case whole != "":
+		u.Path, u.RawPath = whole, ""
+	case prefix != "":
+		matched := strings.Count(r.prefix, "/")
+		segments := strings.Split(u.EscapedPath(), "/")[matched:]
+		segments[0] = (&url.URL{Path: strings.TrimSuffix(prefix, "/")}).EscapedPath()
+		u.RawPath = cmp.Or(strings.Join(segments, "/"), "/")
+		u.Path, _ = url.PathUnescape(u.RawPath) // both parts are valid encodings
+	}
+}
+
+var defaultPorts = map[string]string{"http": "80", "https": "443"}
+
+// buildLocation returns the target of the rule's redirect.
+func (r *rule) buildLocation(x *exchange) string {
+	to, u, port := r.Redirect, x.url, x.port
+	u.Scheme, u.Host = cmp.Or(to.Scheme, x.scheme), cmp.Or(to.Host, x.host)
+	if to.Port != nil {
+		port = strconv.Itoa(*to.Port)
+	} else if to.Scheme != "" {
+		port = ""
+	}
+	if port != "" && port != defaultPorts[u.Scheme] {
+		u.Host += ":" + port
+	}
+	r.replacePath(&u, to.Path, to.Prefix)
+	return u.String()
+}
+
+func changeHeaders(h http.Header, changes *api.RouteHeaders) {
+	if changes == nil {
+		return
+	}
+	for _, name := range changes.Remove {
+		removeHeader(h, name)
+	}
+	for name, value := range changes.Set {
+		removeHeader(h, name)
+		h.Set(name, value)
+	}
+	for name, value := range changes.Add {
+		h.Add(name, value)
+	}
+}
+
+// removeHeader removes a header in all its spellings.
+func removeHeader(h http.Header, name string) {
+	maps.DeleteFunc(h, func(other string, _ []string) bool {
+		return len(other) == len(name) && foldHeaderName(other) == foldHeaderName(name)
+	})
+}
+
+// foldHeaderName returns the same name for X-User and X_user, which are the same variable in
+// CGI, PHP and WSGI.
+func foldHeaderName(name string) string {
+	return http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))
+}

@@ -1,0 +1,252 @@
+package edge
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/pires/go-proxyproto"
+	"github.com/quic-go/quic-go"
+	"github.com/quic-go/quic-go/http3"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+)
+
+const (
+	maxHeaderBytes = 64 << 10
+	idleTimeout    = 2 * time.Minute
+	// closeNotice is how long a stopping edge asks clients to close their connections. If it
+	// closed them at once, it would lose the requests that are on their way.
+	closeNotice = 3 * time.Second
+	// quicShutdownTimeout is short because the next process needs the UDP socket for itself.
+	quicShutdownTimeout = time.Second
+)
+
+// unverifiedHandshakes bounds the work that packets with forged addresses cause. Further QUIC
+// clients need one more round trip.
+var unverifiedHandshakes = limit.Rate{Name: "quic", Count: 20, Period: time.Second}
+
+// Listeners are the sockets of a proxy. Each is optional.
+type Listeners struct {
+	HTTP, HTTPS net.Listener
+	QUIC        net.PacketConn
+}
+
+// Serve answers requests until ctx ends or a listener fails. Then it closes the listeners and
+// waits for open requests, while another process can accept from the same sockets. Call it once.
+func (p *Proxy) Serve(ctx context.Context, l Listeners) error {
+	requests, abort := context.WithCancel(context.WithoutCancel(ctx))
+	var logging sync.WaitGroup
+	logging.Go(func() { p.accessLog.run(requests) })
+	defer logging.Wait()
+	defer abort()
+
+	server := &http.Server{
+		Handler:           http.HandlerFunc(p.serveHTTP),
+		BaseContext:       func(net.Listener) context.Context { return requests },
+		ReadHeaderTimeout: p.headerTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
+		Protocols:         new(http.Protocols),
+		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: 128, MaxReadFrameSize: 16 << 10, WriteByteTimeout: p.stallTimeout},
+		// Anyone can cause these messages, such as a failed handshake.
+		ErrorLog:                     p.config.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
+		DisableGeneralOptionsHandler: true,
+	}
+	server.Protocols.SetHTTP1(true)
+	server.Protocols.SetHTTP2(true)
+	server.Protocols.SetUnencryptedHTTP2(true)
+
+	group, ctx := errgroup.WithContext(ctx)
+	context.AfterFunc(ctx, func() { p.isStopping.Store(true) })
+	if l.QUIC != nil {
+		_, port, _ := net.SplitHostPort(l.QUIC.LocalAddr().String())
+		p.altSvc = []string{fmt.Sprintf("h3=%q; ma=3600", ":"+port)}
+		group.Go(func() error { return p.serveQUIC(ctx, l.QUIC) })
+	}
+	if l.HTTP != nil {
+		group.Go(func() error { return serveTCP(ctx, server, listener{l.HTTP, p}) })
+	}
+	if l.HTTPS != nil {
+		group.Go(func() error {
+			return serveTCP(ctx, server, tls.NewListener(listener{l.HTTPS, p}, p.newTLSConfig("h2", "http/1.1")))
+		})
+	}
+	<-ctx.Done()
+	err := group.Wait()
+	p.shutDown(requests, server)
+	return err
+}
+
+func serveTCP(ctx context.Context, server *http.Server, l net.Listener) error {
+	context.AfterFunc(ctx, func() { l.Close() })
+	if err := server.Serve(l); ctx.Err() == nil {
+		return fmt.Errorf("serve on %s: %w", l.Addr(), err)
+	}
+	return nil
+}
+
+// shutDown waits until all TCP connections are closed, or closes them after the timeout.
+func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
+	ctx, cancel := context.WithTimeout(ctx, p.config.ShutdownTimeout)
+	go func() {
+		defer cancel()
+		p.open.Wait()
+	}()
+	select {
+	case <-ctx.Done():
+	case <-time.After(closeNotice):
+		_ = server.Shutdown(ctx)
+		<-ctx.Done() // Shutdown does not wait for websockets
+	}
+	server.Close()
+}
+
+func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
+	defer socket.Close()
+	transport := &quic.Transport{
+		Conn:                socket,
+		VerifySourceAddress: func(net.Addr) bool { return p.buckets.Take(unverifiedHandshakes, netip.Addr{}) > 0 },
+		ConnContext:         p.admitQUIC,
+	}
+	defer transport.Close()
+	// There is no 0-RTT, because an attacker could replay its requests.
+	l, err := transport.Listen(p.newTLSConfig(http3.NextProtoH3), &quic.Config{
+		KeepAlivePeriod: 15 * time.Second, MaxStreamReceiveWindow: 1 << 20, MaxConnectionReceiveWindow: 2 << 20,
+	})
+	if err != nil {
+		return fmt.Errorf("listen for HTTP/3: %w", err)
+	}
+	server := &http3.Server{Handler: http.HandlerFunc(p.serveHTTP), ReadHeaderTimeout: p.headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes}
+	failed := make(chan error, 1)
+	go func() { failed <- server.ServeListener(l) }()
+	select {
+	case err := <-failed:
+		return fmt.Errorf("serve HTTP/3: %w", err)
+	case <-ctx.Done():
+	}
+	l.Close()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quicShutdownTimeout)
+	defer cancel()
+	_ = server.Shutdown(ctx)
+	return nil
+}
+
+func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context.Context, error) {
+	t, peer := p.table.Load(), parseAddress(client.RemoteAddr.String())
+	// A load balancer that needs the PROXY protocol would pass on forged X-Forwarded-For headers.
+	if !t.hasHTTP3 || t.expectsProxyHeader(peer) {
+		return nil, errors.New("HTTP/3 is disabled")
+	}
+	release := p.admitConnection(peer)
+	if release == nil {
+		return nil, errors.New("too many connections")
+	}
+	context.AfterFunc(ctx, release)
+	return ctx, nil
+}
+
+func (p *Proxy) newTLSConfig(protocols ...string) *tls.Config {
+	return &tls.Config{
+		MinVersion: tls.VersionTLS12,
+		NextProtos: protocols,
+		// Without a certificate, the client gets the alert "unrecognized name".
+		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+			return api.Deref(p.table.Load().findTLSRoute(hello.ServerName)).certificate, nil
+		},
+	}
+}
+
+// findTLSRoute returns the route that serves HTTPS for a server name, or nil.
+func (t *table) findTLSRoute(serverName string) *route {
+	const maxNameLength = 253
+	if len(serverName) > maxNameLength {
+		return nil
+	}
+	if r := t.findRoute(strings.ToLower(serverName)); r != nil && r.source.Effective.HTTP != api.HTTPOnly {
+		return r
+	}
+	return nil
+}
+
+func (t *table) expectsProxyHeader(peer netip.Addr) bool {
+	return t.hasProxyProtocol && t.trustedProxies.contains(peer)
+}
+
+// admitConnection takes a slot for a connection. It returns the function that releases the
+// slot, or nil if the peer has too many.
+func (p *Proxy) admitConnection(peer netip.Addr) (release func()) {
+	key, percent := limit.ClientKey(peer), clientShare
+	if p.table.Load().trustedProxies.contains(peer) {
+		percent = 100
+	}
+	if !p.connections.Acquire(key, percent) {
+		p.metrics.refused.Inc()
+		return nil
+	}
+	p.metrics.connections.Inc()
+	return func() {
+		p.metrics.connections.Dec()
+		p.connections.Release(key)
+	}
+}
+
+// listener limits the connections of each client, and reads the PROXY protocol.
+type listener struct {
+	net.Listener
+	proxy *Proxy
+}
+
+func (l listener) Accept() (net.Conn, error) {
+	for {
+		socket, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		peer := parseAddress(socket.RemoteAddr().String())
+		release := l.proxy.admitConnection(peer)
+		if release == nil {
+			socket.Close()
+			continue
+		}
+		l.proxy.open.Add(1)
+		c := &clientConn{Conn: socket, socket: socket, release: sync.OnceFunc(func() {
+			release()
+			l.proxy.open.Done()
+		})}
+		if l.proxy.table.Load().expectsProxyHeader(peer) {
+			c.Conn = proxyproto.NewConn(socket, proxyproto.WithPolicy(proxyproto.REQUIRE), proxyproto.SetReadHeaderTimeout(l.proxy.headerTimeout))
+		}
+		return c, nil
+	}
+}
+
+// clientConn releases its slot when it is closed.
+type clientConn struct {
+	net.Conn
+	socket  net.Conn
+	release func()
+}
+
+func (c *clientConn) Close() error {
+	defer c.release()
+	return c.Conn.Close()
+}
+
+// CloseWrite lets net/http end a response while the client still sends.
+func (c *clientConn) CloseWrite() error {
+	if tcp, ok := c.socket.(*net.TCPConn); ok {
+		return tcp.CloseWrite()
+	}
+	return nil
+}

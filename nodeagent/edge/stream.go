@@ -1,0 +1,189 @@
+package edge
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"maps"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// requestBody is the body of a client's request. Another goroutine sends it to the pod, and
+// must not touch the client's connection after the handler has returned.
+type requestBody struct {
+	reader  io.Reader
+	control *http.ResponseController
+	timeout time.Duration // of each read, or 0
+
+	hasStarted, isComplete, hasFailed atomic.Bool
+
+	mu         sync.Mutex
+	isFinished bool
+	reads      sync.WaitGroup
+	finishOnce sync.Once
+}
+
+func newRequestBody(x *exchange) *requestBody {
+	b := &requestBody{reader: x.in.Body, control: x.control, timeout: x.proxy.stallTimeout}
+	if x.in.ProtoMajor > 1 && isGRPC(x.in) {
+		b.timeout = 0 // a stream may be silent for hours
+	}
+	return b
+}
+
+func (b *requestBody) Read(p []byte) (int, error) {
+	if b.isComplete.Load() {
+		return 0, io.EOF
+	}
+	if !b.beginRead() {
+		return 0, http.ErrBodyReadAfterClose
+	}
+	n, err := b.reader.Read(p)
+	b.endRead(err)
+	return n, err
+}
+
+func (b *requestBody) beginRead() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.isFinished {
+		return false
+	}
+	b.hasStarted.Store(true)
+	b.reads.Add(1)
+	if b.timeout > 0 {
+		_ = b.control.SetReadDeadline(time.Now().Add(b.timeout))
+	}
+	return true
+}
+
+func (b *requestBody) endRead(err error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	defer b.reads.Done()
+	if errors.Is(err, io.EOF) {
+		b.isComplete.Store(true)
+	} else if err != nil && !b.isFinished {
+		b.hasFailed.Store(true)
+	}
+	if b.timeout > 0 {
+		_ = b.control.SetReadDeadline(time.Time{}) // the time that the pod takes does not count
+	}
+}
+
+// peek reports whether the body has any data, and consumes none.
+func (b *requestBody) peek() bool {
+	first, err := io.ReadAll(io.LimitReader(b, 1))
+	b.reader = io.MultiReader(bytes.NewReader(first), b.reader)
+	b.isComplete.Store(false)
+	b.hasStarted.Store(false)
+	return len(first) > 0 || err != nil
+}
+
+// Close leaves an unread body usable for a retry: http.Transport closes it even if it could
+// not connect.
+func (b *requestBody) Close() error {
+	if b.hasStarted.Load() {
+		b.finish()
+	}
+	return nil
+}
+
+// finish interrupts the current read, waits for it, and makes further reads fail.
+func (b *requestBody) finish() {
+	b.finishOnce.Do(func() {
+		b.mu.Lock()
+		b.isFinished = true
+		isComplete := b.isComplete.Load()
+		b.mu.Unlock()
+		if isComplete {
+			return
+		}
+		_ = b.control.SetReadDeadline(time.Unix(1, 0))
+		b.reads.Wait()
+		// The server discards some of the rest, so that no TCP reset destroys the response.
+		_ = b.control.SetReadDeadline(time.Now().Add(time.Second))
+	})
+}
+
+func (x *exchange) copyHeaders(resp *http.Response) {
+	removeHopHeaders(resp.Header)
+	h := x.w.Header()
+	h["Content-Type"] = nil // or net/http would guess one
+	maps.Copy(h, resp.Header)
+	if x.rule.cookie != "" {
+		x.setStickyCookie()
+	}
+}
+
+type buffer [32 << 10]byte
+
+var buffers = sync.Pool{New: func() any { return new(buffer) }}
+
+// copyResponse passes on each part of the response as soon as it arrives.
+func (x *exchange) copyResponse(resp *http.Response) error {
+	x.writeHeader(resp.StatusCode)
+	if resp.ContentLength < 0 && x.write(nil, false) != nil {
+		return errClientClosed
+	}
+	buf := buffers.Get().(*buffer)
+	defer buffers.Put(buf)
+	for isLast := false; !isLast; {
+		n, err := resp.Body.Read(buf[:])
+		isLast = errors.Is(err, io.EOF)
+		if x.write(buf[:n], isLast) != nil {
+			return errClientClosed
+		}
+		if err != nil && !isLast {
+			return err
+		}
+	}
+	for name, values := range resp.Trailer {
+		x.w.Header()[http.TrailerPrefix+name] = values
+	}
+	return nil
+}
+
+// write sends a part of the response. The server flushes the last one with the trailers.
+func (x *exchange) write(part []byte, isLast bool) error {
+	_ = x.control.SetWriteDeadline(time.Now().Add(x.proxy.stallTimeout))
+	if len(part) > 0 {
+		n, err := x.w.Write(part)
+		if x.bytes += int64(n); err != nil {
+			return err
+		}
+	}
+	if isLast {
+		return nil
+	}
+	return errors.Join(x.control.Flush(), x.control.SetWriteDeadline(time.Time{}))
+}
+
+// tunnel connects a websocket with the pod until one side closes it.
+func (x *exchange) tunnel(pod io.ReadWriteCloser) error {
+	x.writeHeader(http.StatusSwitchingProtocols)
+	client, buffered, err := x.control.Hijack()
+	if err != nil {
+		return err
+	}
+	var upload sync.WaitGroup
+	upload.Go(func() {
+		copyFrames(pod, buffered)
+		pod.Close()
+	})
+	x.bytes = copyFrames(client, pod)
+	client.Close()
+	pod.Close()
+	upload.Wait()
+	return nil
+}
+
+// copyFrames copies with a small buffer, because most websockets are idle. It hides ReadFrom
+// and WriteTo, which would allocate a larger one.
+func copyFrames(to io.Writer, from io.Reader) int64 {
+	n, _ := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, 8<<10))
+	return n
+}

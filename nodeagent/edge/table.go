@@ -1,0 +1,208 @@
+package edge
+
+import (
+	"cmp"
+	"crypto/tls"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
+)
+
+type objectName struct{ namespace, name string }
+
+func (n objectName) String() string { return n.namespace + "/" + n.name }
+
+// table is a compiled State. Only the pods of its backends change.
+type table struct {
+	routes   map[objectName]*route
+	hosts    map[string]*route // *.example.com has the key .example.com
+	backends map[backendKey]*backend
+	access   *netpolicy.Gate
+
+	trustedProxies   networks
+	hasProxyProtocol bool
+	hasHTTP3         bool
+	hasAccessLog     bool
+}
+
+// route is a compiled api.Route.
+type route struct {
+	objectName
+	source      *api.Route
+	rules       []*rule // by precedence
+	keyPair     api.KeyPair
+	certificate *tls.Certificate
+}
+
+// buildTable compiles the routes and key pairs that have changed since the previous table.
+func buildTable(state State, previous *table, log hclog.Logger) *table {
+	settings := api.Deref(state.Network.Edge)
+	t := &table{
+		routes:           make(map[objectName]*route, len(state.Routes)),
+		hosts:            make(map[string]*route, len(previous.hosts)),
+		backends:         make(map[backendKey]*backend, len(previous.backends)),
+		access:           state.Access,
+		trustedProxies:   parseNetworks(settings.TrustedProxies),
+		hasProxyProtocol: api.Deref(settings.ProxyProtocol),
+		hasHTTP3:         settings.HTTP3 == nil || *settings.HTTP3,
+		hasAccessLog:     settings.AccessLog == nil || *settings.AccessLog,
+	}
+	for _, source := range state.Routes {
+		name := objectName{source.Meta.Namespace, source.Meta.Name}
+		r := new(api.Deref(previous.routes[name]))
+		if !isSameRevision(r.source, source) {
+			r.objectName, r.source, r.rules = name, source, compileRules(name, source.Effective)
+		}
+		if err := r.setKeyPair(state.KeyPairs[name.String()]); err != nil {
+			log.Error("certificate is invalid", "namespace", name.namespace, "route", name.name, "error", err)
+		}
+		t.addRoute(r)
+		for _, rule := range r.rules {
+			t.addBackends(rule.services, previous)
+			t.addBackends(rule.mirrors, previous)
+		}
+	}
+	return t
+}
+
+// isSameRevision reports whether two objects are copies of one stored object, or both nil.
+func isSameRevision[T any, O interface {
+	*T
+	api.Any
+}](a, b O) bool {
+	if a == nil || b == nil || a.GetMeta().Revision == 0 {
+		return a == b
+	}
+	return a.GetMeta().UID == b.GetMeta().UID && a.GetMeta().Revision == b.GetMeta().Revision
+}
+
+func (t *table) addRoute(r *route) {
+	t.routes[r.objectName] = r
+	for _, host := range r.source.Effective.Hosts {
+		host = strings.TrimPrefix(host, "*")
+		// Admission gives a host to one route. If two have it anyway, all edges choose the older.
+		other := t.hosts[host]
+		if other == nil || cmp.Or(r.source.Meta.CreatedAt.Compare(other.source.Meta.CreatedAt), cmp.Compare(r.String(), other.String())) < 0 {
+			t.hosts[host] = r
+		}
+	}
+}
+
+func (t *table) addBackends(shares []share, previous *table) {
+	for _, s := range shares {
+		b := cmp.Or(t.backends[s.backend], previous.backends[s.backend])
+		if b == nil {
+			b = &backend{backendKey: s.backend}
+		}
+		t.backends[s.backend] = b
+	}
+}
+
+// findRoute returns the route with the host itself, or with the longest wildcard, or nil.
+func (t *table) findRoute(host string) *route {
+	for i := range len(host) {
+		if i == 0 || host[i] == '.' {
+			if r := t.hosts[host[i:]]; r != nil {
+				return r
+			}
+		}
+	}
+	return nil
+}
+
+// setKeyPair replaces the certificate, unless the pair is invalid.
+func (r *route) setKeyPair(pair api.KeyPair) error {
+	if pair == r.keyPair {
+		return nil
+	}
+	if r.keyPair = pair; pair == (api.KeyPair{}) {
+		r.certificate = nil
+		return nil
+	}
+	certificate, err := tls.X509KeyPair([]byte(pair.Chain), []byte(pair.Key))
+	if err == nil {
+		r.certificate = &certificate
+	}
+	return err
+}
+
+// serviceState has the objects of one service.
+type serviceState struct {
+	service   *api.Service // nil if it does not exist
+	endpoints []*api.Endpoints
+}
+
+func indexServices(state State) map[objectName]serviceState {
+	index := make(map[objectName]serviceState, len(state.Services))
+	for _, s := range state.Services {
+		index[objectName{s.Meta.Namespace, s.Meta.Name}] = serviceState{service: s}
+	}
+	for _, e := range state.Endpoints {
+		name := objectName{e.Meta.Namespace, e.Spec.Service}
+		if s, ok := index[name]; ok {
+			s.endpoints = append(s.endpoints, e)
+			index[name] = s
+		}
+	}
+	return index
+}
+
+type backendKey struct {
+	service objectName
+	port    string // as in the rule, so it may be empty
+}
+
+// backend is one port of a service. It outlives tables, and so do its connections.
+type backend struct {
+	backendKey
+	source serviceState
+	app    atomic.Pointer[string] // nil if the service or its port does not exist
+	pods   upstream.Pool
+}
+
+// update sets the ready pods, and returns those that it removed.
+func (b *backend) update(s serviceState) []*upstream.Pod {
+	if isSameRevision(s.service, b.source.service) && slices.EqualFunc(s.endpoints, b.source.endpoints, isSameRevision) {
+		return nil
+	}
+	b.source = s
+	port, err := api.RoutePath{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
+	if err != nil {
+		b.app.Store(nil)
+		return b.pods.Set(nil)
+	}
+	var targets []upstream.Target
+	for _, slice := range s.endpoints {
+		for _, e := range slice.Spec.Addresses {
+			ip, err := netip.ParseAddr(e.IP)
+			if number := e.Ports[port]; err == nil && number != 0 && !e.Draining {
+				targets = append(targets, upstream.Target{Name: e.Pod, UID: e.UID, Node: e.Node, Address: netip.AddrPortFrom(ip, uint16(number))})
+			}
+		}
+	}
+	b.app.Store(&s.service.Effective.App)
+	return b.pods.Set(targets)
+}
+
+// networks is an address list.
+type networks []netip.Prefix
+
+// parseNetworks parses an address list. An invalid entry contains no address.
+func parseNetworks(list []string) networks {
+	all := make(networks, len(list))
+	for i, s := range list {
+		all[i], _ = api.ParseAddressOrNetwork(s)
+	}
+	return all
+}
+
+func (n networks) contains(a netip.Addr) bool {
+	return slices.ContainsFunc(n, func(p netip.Prefix) bool { return p.Contains(a) })
+}
