@@ -99,6 +99,7 @@ var rules = map[string]rule{
 	"nodeagent/edge":               {"internal/api internal/netpolicy internal/quantity nodeagent/edge/internal", log + " github.com/prometheus github.com/quic-go/quic-go github.com/pires/go-proxyproto golang.org/x/net/http/httpguts golang.org/x/sync " + sys},
 	"nodeagent/edge/internal":      {"", sys},
 	"nodeagent/image":              {"internal/api internal/pki nodeagent/runtime", log},
+	"nodeagent/edgeproc":           {"internal/api internal/client internal/daemon internal/netpolicy internal/pki nodeagent/edge nodeagent/mirror nodeagent/runtime", log + " github.com/prometheus " + sys},
 	"nodeagent/hollow":             {"internal nodeagent", log},
 	"nodeagent/clusterd-init":      {"", sys},
 	"nodeagent/clusterd-shim":      {"nodeagent/runtime", "github.com/containerd github.com/opencontainers " + sys},

@@ -102,6 +102,9 @@ func (a *Agent) cleanLogs(now time.Time) {
 func (a *Agent) listOldLogs() (out []podLogDir) {
 	entries, _ := os.ReadDir(a.cfg.Logs) // a node without logs has no directory
 	inUse := map[string]bool{}
+	if a.cfg.Edge != nil {
+		inUse[filepath.Dir(filepath.Dir(a.cfg.Edge.AccessLogPath()))] = true
+	}
 	for uid, view := range a.pods.Views() {
 		inUse[pod.LogDir(a.cfg.Logs, view.Ref, uid)] = true
 	}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
@@ -118,11 +119,14 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	if err != nil {
 		return err
 	}
+	edge, routes := s.newEdge(c, status.Capacity.Memory, log), mirror.Open(c, api.Routes, s.DataDir, log)
+	routes.Subscribe(edge.SetRoutes)
+	networks.Subscribe(edge.SetNetwork)
 	reg := daemon.NewMetrics()
 	nodeMetrics := metrics.Node{Name: s.Name, Usage: rt.Usage, Volumes: storage.Usages, Capacity: status.Capacity}
 	nodeMetrics.Register(reg)
 	px, err := proxy.Open(proxy.Config{
-		Pods: m.Pods, Subnet: m.Subnet, Services: m.Services, Applied: servers.reportApplied,
+		Pods: m.Pods, Subnet: m.Subnet, Services: m.Services, Applied: edge.HoldBack(servers.reportApplied),
 		Programmed: nodeMetrics.ObserveProgrammed, Log: log,
 	})
 	if err != nil {
@@ -150,7 +154,8 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		},
 		ImageNotes: filepath.Join(s.DataDir, "images.json"), ImageDisk: func() (int64, int64, error) { return readDiskUsage(s.DataDir) },
 		ImageInodes: func() (int64, int64, error) { return readInodeUsage(s.DataDir) },
-		Nodes:       func(all []*api.Node) { nw.SetNodes(all); nodes.save(all) }, Servers: m.Servers, ServersChanged: servers.setServers, Keys: servers.keyIDs, Metrics: daemon.MetricsHandler(reg), Connected: servers.resendApplied, TLS: id.ClientTLS(), Log: log,
+		Nodes:       func(all []*api.Node) { nw.SetNodes(all); edge.SetNodes(all); nodes.save(all) }, Servers: m.Servers, ServersChanged: servers.setServers, Keys: servers.keyIDs, Metrics: daemon.MetricsHandler(prometheus.Gatherers{reg, edge}), Connected: servers.resendApplied, TLS: id.ClientTLS(), Log: log,
+		Edge:      edge,
 		ProbePods: nw.Probe,
 		Checks: newNodeChecks(nodeParts{
 			dataDir: s.DataDir, disk: statfs, cgroups: "/sys/fs/cgroup",
@@ -160,13 +165,15 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		Lease: agent.Lease{Path: filepath.Join(s.RunDir, "lease")},
 	})
 	nodeMetrics.Pods, nodeMetrics.Lease = a.Pods, a.Lease
-	feed := &proxy.Feed{Client: c, Path: filepath.Join(s.DataDir, "services.json"), Sinks: []proxy.Sink{px, resolver}, Log: log.Named("services")}
+	feed := &proxy.Feed{Client: c, Path: filepath.Join(s.DataDir, "services.json"), Sinks: []proxy.Sink{px, resolver, edge}, Log: log.Named("services")}
 	return daemon.Run(ctx,
 		daemon.WithName("network settings", networks),
 		daemon.WithName("network", nw),
 		daemon.WithName("proxy", px),
 		daemon.WithName("resolver", resolver),
 		daemon.WithName("services", feed),
+		daemon.WithName("routes", routes),
+		daemon.WithName("edge", edge),
 		daemon.WithName("pods", daemon.Func(func(ctx context.Context) error {
 			if err := waitForRuntime(ctx, rt, log); err != nil {
 				return err

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edgeproc"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/proxy"
 )
@@ -26,7 +27,8 @@ func newCleanCommand() *cobra.Command {
 		Use:   "clean",
 		Short: "Remove firewall rules, routes, mounts and control groups (run when the package is removed)",
 		Long: `Remove what the node has configured on this machine: the firewall table of its services,
-routes, network links, mounts and control groups. The data directory is kept.`,
+routes, network links, mounts and control groups. Stop the edge and delete its
+certificates. The rest of the data directory is kept.`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			if err := s.complete(); err != nil {
@@ -50,6 +52,9 @@ func (s *settings) clean() error {
 	}
 	if len(shims) > 0 {
 		return fmt.Errorf("pods are still running (%s processes %s): stop them with nodeagent stop-pods", filepath.Base(s.Shim), strings.Join(shims, ", "))
+	}
+	if err := edgeproc.Remove(s.edgeDirs()); err != nil {
+		return err
 	}
 	if _, err = mounts.Unmount(s.RunDir); err == nil {
 		err = os.RemoveAll(s.RunDir)

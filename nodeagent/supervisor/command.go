@@ -6,7 +6,7 @@
 //
 // Invariants:
 //   - A child that exits is restarted. Children die with the supervisor, but
-//     containers keep running without any of them.
+//     containers and the edge keep running without any of them.
 //   - Only the supervisor gossips, so other nodes can distinguish a crashed agent
 //     from a dead machine.
 //   - The supervisor holds the resolver's sockets, so DNS queries of pods are queued
@@ -48,7 +48,7 @@ func newRootCommand() *cobra.Command {
 		SilenceErrors: true,
 	}
 	cmd.SetVersionTemplate("{{.Version}}\n")
-	cmd.AddCommand(newRunCommand(), newLeaveCommand(), newStopPodsCommand(), newStartPodsCommand(), newCleanCommand(), newAgentCommand(), newContainerdCommand(), newHollowCommand(), newVersionCommand())
+	cmd.AddCommand(newRunCommand(), newLeaveCommand(), newStopPodsCommand(), newStartPodsCommand(), newCleanCommand(), newAgentCommand(), newEdgeCommand(), newContainerdCommand(), newHollowCommand(), newVersionCommand())
 	return cmd
 }
 

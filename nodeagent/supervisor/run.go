@@ -30,6 +30,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/dns"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edgeproc"
 )
 
 func newRunCommand() *cobra.Command {
@@ -175,6 +176,9 @@ func (s *settings) runChildren(ctx context.Context, g *gossip.Gossip, children [
 		}
 		if err := errors.Join(s.waitUntilLeft(), s.recordLeft()); err != nil {
 			log.Warn("the cluster has not confirmed yet that the node has left", "error", err)
+		}
+		if err := edgeproc.Remove(s.edgeDirs()); err != nil {
+			log.Warn("certificates of routes not deleted", "error", err)
 		}
 	}
 	stop(nil)

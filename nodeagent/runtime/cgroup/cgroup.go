@@ -38,6 +38,37 @@ func Check(root string) error {
 	return nil
 }
 
+// Enter creates a cgroup with a memory controller, and moves this process into it. The process leaves
+// its systemd unit.
+func Enter(root, group string) error {
+	hierarchies := []string{root}
+	_, err := os.Stat(filepath.Join(root, "cgroup.controllers"))
+	isUnified := err == nil
+	if !isUnified {
+		hierarchies = []string{filepath.Join(root, "memory"), filepath.Join(root, "systemd")}
+	}
+	for _, dir := range hierarchies {
+		if _, err := os.Stat(dir); err != nil {
+			continue // the machine has no systemd
+		}
+		if err := os.MkdirAll(filepath.Join(dir, group), 0o755); err != nil {
+			return err
+		}
+		for name := range strings.SplitSeq(strings.Trim(group, "/"), "/") {
+			if isUnified { // each parent must pass the controller on
+				if err := os.WriteFile(filepath.Join(dir, "cgroup.subtree_control"), []byte("+memory"), 0o644); err != nil {
+					return err
+				}
+			}
+			dir = filepath.Join(dir, name)
+		}
+		if err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte(strconv.Itoa(os.Getpid())), 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // LimitMemory sets the memory limit of a cgroup, in bytes, and lets it use no swap. With version 1, the
 // kernel refuses a limit that is below the current usage: the cgroup then keeps its previous limit.
 func LimitMemory(root, group, limit string, hasSwap bool) error {

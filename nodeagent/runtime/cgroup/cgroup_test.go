@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -75,5 +76,25 @@ func TestCheck(t *testing.T) {
 				t.Errorf("got %v", err)
 			}
 		})
+	}
+}
+
+// With version 2, all parents pass the memory controller on. The group itself must not, because it
+// could then have no processes.
+func TestEnterUnified(t *testing.T) {
+	root := t.TempDir()
+	if err := os.WriteFile(filepath.Join(root, "cgroup.controllers"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := Enter(root, "/w1/edge"); err != nil {
+		t.Fatal(err)
+	}
+	for file, want := range map[string]string{
+		"cgroup.subtree_control": "+memory", "w1/cgroup.subtree_control": "+memory",
+		"w1/edge/cgroup.subtree_control": "", "w1/edge/cgroup.procs": strconv.Itoa(os.Getpid()),
+	} {
+		if got, _ := os.ReadFile(filepath.Join(root, file)); string(got) != want {
+			t.Errorf("%s has %q, want %q", file, got, want)
+		}
 	}
 }

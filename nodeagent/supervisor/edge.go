@@ -1,0 +1,38 @@
+//go:build linux
+
+package supervisor
+
+import (
+	"path/filepath"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edgeproc"
+)
+
+func newEdgeCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:    "edge",
+		Short:  "Run the proxy for routes (started by the agent)",
+		Hidden: true,
+		Args:   cobra.ExactArgs(1),
+		RunE:   func(_ *cobra.Command, args []string) error { return edgeproc.Main(args[0]) },
+	}
+}
+
+// edgeDirs returns the directories of the edge.
+func (s *settings) edgeDirs() edgeproc.Config {
+	return edgeproc.Config{DataDir: filepath.Join(s.DataDir, "edge"), RunDir: filepath.Join(s.RunDir, "edge")}
+}
+
+// newEdge returns the manager of the edge on a machine with that much memory. The edge may use a quarter of it.
+func (s *settings) newEdge(c *client.Client, memory api.Memory, log hclog.Logger) *edgeproc.Manager {
+	cfg := s.edgeDirs()
+	cfg.Node, cfg.Client, cfg.Command, cfg.Log = s.Name, c, []string{"nodeagent", "edge"}, log.Named("edge")
+	cfg.Process = edgeproc.Settings{Cgroup: filepath.Join(s.Cgroup, "edge"), Memory: memory.Bytes() / 4, Log: s.Log}
+	cfg.LogDir = filepath.Join(s.DataDir, "logs")
+	return edgeproc.New(cfg)
+}
