@@ -65,6 +65,7 @@ type Proxy struct {
 
 	buckets           *limit.Buckets
 	connections       *limit.Shares[netip.Addr]
+	clientRequests    *limit.Shares[netip.Addr]
 	namespaceRequests *limit.Shares[string]
 	backendRequests   *limit.Shares[*backend]
 	headerTimeout     time.Duration // for the TLS handshake, and for the headers of a request
@@ -94,6 +95,7 @@ func New(config Config) *Proxy {
 		metrics:           newMetrics(config.Metrics),
 		buckets:           limit.NewBuckets(),
 		connections:       limit.NewShares[netip.Addr](6 * tenth),
+		clientRequests:    limit.NewShares[netip.Addr](3 * tenth),
 		namespaceRequests: limit.NewShares[string](3 * tenth),
 		backendRequests:   limit.NewShares[*backend](3 * tenth),
 		headerTimeout:     10 * time.Second,

@@ -27,6 +27,7 @@ var (
 	errNoRule         = &failure{http.StatusNotFound, "no_rule", "No rule of the route matches this request."}
 	errMisdirected    = &failure{http.StatusMisdirectedRequest, "misdirected", "The TLS connection is for another host. Open a new connection."}
 	errRateLimited    = &failure{http.StatusTooManyRequests, "rate_limited", "Your address has sent too many requests. Try again later."}
+	errTooManyOpen    = &failure{http.StatusTooManyRequests, "too_many_open", "Your address has too many open requests."}
 	errClientClosed   = &failure{statusClientClosed, "client_closed", "The client closed the connection, or stopped reading."}
 	errServiceMissing = &failure{http.StatusInternalServerError, "service_missing", "The service of the route, or its port, does not exist."}
 	errPodUnreachable = &failure{http.StatusBadGateway, "pod_unreachable", "No pod of the service accepted the connection."}

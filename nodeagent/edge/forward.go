@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
@@ -24,6 +25,11 @@ const (
 
 // forward sends the request to a pod, and its response to the client.
 func (x *exchange) forward() *failure {
+	client := limit.ClientKey(x.client)
+	if !x.proxy.clientRequests.Acquire(client, x.table.getClientShare(x.client)) {
+		return errTooManyOpen
+	}
+	defer x.proxy.clientRequests.Release(client)
 	stickyID := x.selectBackend()
 	if !x.proxy.acquire(x.backend, backendShare) {
 		return errOverloaded

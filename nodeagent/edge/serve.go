@@ -183,14 +183,19 @@ func (t *table) expectsProxyHeader(peer netip.Addr) bool {
 	return t.hasProxyProtocol && t.trustedProxies.contains(peer)
 }
 
+// getClientShare returns the percentage of connections and requests that an address can take.
+func (t *table) getClientShare(a netip.Addr) int {
+	if t.trustedProxies.contains(a) {
+		return 100
+	}
+	return clientShare
+}
+
 // admitConnection takes a slot for a connection. It returns the function that releases the
 // slot, or nil if the peer has too many.
 func (p *Proxy) admitConnection(peer netip.Addr) (release func()) {
-	key, percent := limit.ClientKey(peer), clientShare
-	if p.table.Load().trustedProxies.contains(peer) {
-		percent = 100
-	}
-	if !p.connections.Acquire(key, percent) {
+	key := limit.ClientKey(peer)
+	if !p.connections.Acquire(key, p.table.Load().getClientShare(peer)) {
 		p.metrics.refused.Inc()
 		return nil
 	}

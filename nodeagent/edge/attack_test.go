@@ -1,0 +1,276 @@
+package edge
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"path"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+)
+
+const rawGet = "GET / HTTP/1.1\r\nHost: shop.test\r\n"
+
+var trustLoopback = api.Edge{TrustedProxies: []string{"127.0.0.1", "10.89.0.0/16"}}
+
+var hostilePaths = map[string]string{
+	"//admin": "403", "/%61dmin": "403", "/a/../admin": "403", "/a/%2e%2E/admin": "403", "/a%2F..%2Fadmin": "403", "/./admin": "403",
+	"/admin;x/y": "403", "/a/..;/admin": "403", `/a\..\admin`: "403", "/admin%2Fx": "403", "/../admin": "403", "/admin/open/..": "403",
+	"http://shop.test/admin": "403", "/admin%00": "400", "/;x%2Fy/admin": "400", "*": "400",
+	"/admin/../a/":  "200 | Got-Uri: /a/",
+	"/admin//open":  "200 | Got-Uri: /admin/open",
+	"/admin#":       "200 | Got-Uri: /admin%23",
+	"/a/b%2Fc//d":   "200 | Got-Uri: /a/b%2Fc//d",
+	"/a;session=1":  "200 | Got-Uri: /a;session=1",
+	"/a/%252e%252e": "200 | Got-Uri: /a/%252e%252e",
+}
+
+const guardedPaths = `"/admin": {"allow": ["10.99.0.0/16"]}, "/admin/open": {}`
+
+func TestPathsCannotBypassRules(t *testing.T) {
+	f := start(t)
+	f.setPaths(guardedPaths)
+	f.startService("web", echo)
+	for target, want := range hostilePaths {
+		f.check(target, f.sendRaw("GET "+target+" HTTP/1.1\r\nHost: shop.test\r\n\r\n"), want)
+	}
+}
+
+// FuzzPath requires that each kind of server reads the forwarded path as one of the rule that
+// the edge applied.
+func FuzzPath(f *testing.F) {
+	for target := range hostilePaths {
+		f.Add(target)
+	}
+	source := putRoute(&State{KeyPairs: map[string]api.KeyPair{}}, "shop", `"service": "web", "paths": {`+guardedPaths+`}`)
+	shop := &route{rules: compileRules(objectName{}, source.Effective)}
+	parameters := regexp.MustCompile(`;[^/]*`)
+	f.Fuzz(func(t *testing.T, target string) {
+		u, err := url.ParseRequestURI(target)
+		in := &http.Request{Method: http.MethodGet, URL: u}
+		if err != nil || !hasValidRequestLine(in) {
+			return
+		}
+		x := &exchange{in: in, url: *u, route: shop}
+		x.selectRule()
+		sent := x.url.EscapedPath()
+		decoded := must(url.PathUnescape(sent))
+		for _, read := range []string{
+			decoded, path.Clean(decoded), path.Clean(strings.ReplaceAll(decoded, `\`, "/")),
+			path.Clean(must(url.PathUnescape(parameters.ReplaceAllString(sent, "")))),
+		} {
+			if x.findRule(read) != x.rule {
+				t.Errorf("%q matched the rule %s, but a pod can read it as %q", target, x.rule.key, read)
+			}
+		}
+		if x.rule.replacePath(&x.url, "", "/inner"); !strings.HasPrefix(path.Clean(x.url.Path)+"/", "/inner/") {
+			t.Errorf("%q was rewritten to %q", target, x.url.Path)
+		}
+	})
+}
+
+// FuzzHost requires that an accepted host cannot redirect to another one.
+func FuzzHost(f *testing.F) {
+	for _, host := range []string{"Shop.test.:80", "other.example/.test", "a.test:80@other.example", "[::1]:80"} {
+		f.Add(host)
+	}
+	f.Fuzz(func(t *testing.T, header string) {
+		if name, port := parseHost(header); must(url.Parse("https://"+name+":"+port)).Hostname() != name {
+			t.Errorf("%q has the name %q and the port %q", header, name, port)
+		}
+	})
+}
+
+func TestClientAddress(t *testing.T) {
+	f := start(t)
+	f.setPaths(`"/office": {"allow": ["10.99.0.0/16"], "deny": ["10.99.0.2"]}`)
+	f.startService("web", echo)
+	f.expect(
+		"GET / | X-Forwarded-For: 10.99.0.1 | X_Real_IP: 10.99.0.1 | Forwarded: for=a | X-Forwarded-Host: a | Connection: X-Real-Ip, Hop | Hop: a -> "+
+			"200 | Got-X-Forwarded-For: 127.0.0.1 | Got-X-Real-Ip: 127.0.0.1 | Got-X_real_ip: | Got-Forwarded: | Got-X-Forwarded-Host: shop.test | Got-Hop:",
+		"GET /office | X-Forwarded-For: 10.99.0.1 -> 403 | Clusterd-Error: address_denied")
+
+	f.setEdge(trustLoopback)
+	f.expect(
+		"GET http://shop.test/office | X-Forwarded-For: 10.99.0.1:123, 10.89.0.1 | X-Forwarded-Proto: https -> 200 | Got-X-Forwarded-For: 10.99.0.1 | Got-X-Forwarded-Proto: https",
+		"GET /office | X-Forwarded-For: 10.99.0.1 | X-Forwarded-For: 198.18.0.1 -> 403",
+		"GET /office | X-Forwarded-For: 10.99.0.1, unknown -> 403",
+		"GET /office | X-Forwarded-For: 10.99.0.2 -> 403")
+
+	const proxied = "PROXY TCP4 198.18.0.1 127.0.0.1 1234 80\r\n" + rawGet + "X-Forwarded-For: 10.99.0.1\r\n\r\n"
+	f.setEdge(api.Edge{TrustedProxies: []string{"127.0.0.1"}, ProxyProtocol: new(true)})
+	f.open("") // must not delay other connections
+	f.check("trusted", f.sendRaw(proxied), "200 | Got-X-Forwarded-For: 198.18.0.1")
+	if got := f.sendRaw(rawGet + "\r\n"); got.Get("Pod") != "" {
+		t.Errorf("a connection without a PROXY header was served: %v", got)
+	}
+	f.setEdge(api.Edge{TrustedProxies: []string{"10.89.0.1"}, ProxyProtocol: new(true)})
+	f.check("untrusted", f.sendRaw(proxied), "400")
+}
+
+func TestAccessRules(t *testing.T) {
+	f := start(t)
+	f.state.Access = &netpolicy.Gate{From: map[string]map[string]*netpolicy.List{
+		"team": {"web": netpolicy.Parse(api.Apps.Ref("team", "web"), []string{"10.99.0.0/16"})},
+	}}
+	f.setEdge(trustLoopback)
+	f.setPaths("")
+	f.startService("web", echo)
+	f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 200", "GET / | X-Forwarded-For: 198.18.0.1 -> 403 | Clusterd-Error: access_denied")
+}
+
+func TestRateLimit(t *testing.T) {
+	f := start(t)
+	f.setEdge(trustLoopback)
+	f.startService("web", echo)
+	f.setPaths(`"/login": {"rate_limit": "2/h"}`)
+	const from = "GET /login | X-Forwarded-For: "
+	f.expect(from+"fd00::1 -> 200", from+"fd00::2 -> 200")
+	f.setPaths(`"/login": {"rate_limit": "2/h"}, "/other": {"rate_limit": "2/h"}`)
+	f.expect(from+"fd00::3 -> 429 | Clusterd-Error: rate_limited", from+"fd00:1::1 -> 200", "GET /other | X-Forwarded-For: fd00::1 -> 200")
+}
+
+func TestRequestSmuggling(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	f.startService("web", echo)
+	const post = "POST / HTTP/1.1\r\nHost: shop.test\r\n"
+	for request, want := range map[string]string{
+		post + "Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n": "200 | Body: ab | Got-Content-Length:",
+		post + "Content-Length: 2\r\nConnection: Content-Length\r\n\r\nab":                   "200 | Body: ab",
+		post + "Content-Length: 1\r\nContent-Length: 2\r\n\r\nab":                            "400",
+		post + "Transfer-Encoding : chunked\r\n\r\n":                                         "400",
+		post + "Transfer_Encoding: chunked\r\n\r\n":                                          "200 | Got-Transfer_encoding:",
+		rawGet + "Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n":                               "200 | Got-Upgrade:",
+		"CONNECT shop.test:80 HTTP/1.1\r\nHost: shop.test\r\n\r\n":                           "400",
+	} {
+		f.check(request, f.sendRaw(request), want)
+	}
+	f.useProtocol(2)
+	f.expect("GET /?a HTTP/1.0 -> 400 | Clusterd-Error: bad_request", "post / -> 400")
+}
+
+// TestHostilePods sends two requests, so that the second would get what the first left behind.
+func TestHostilePods(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	const ok = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+	for response, want := range map[string]string{
+		ok + "HTTP/1.1 404 Extra\r\nContent-Length: 0\r\n\r\n":   "200 | Body: ok | Content-Type:",
+		"HTTP/1.1 103 Early Hints\r\n\r\n" + ok:                  "200 | Body: ok",
+		"HTTP/1.1 304 Not Modified\r\nContent-Length: 9\r\n\r\n": "304",
+		"HTTP/1.1 101 Switching\r\nUpgrade: websocket\r\n\r\n":   "502",
+		"HTTP/1.1 200 OK\r\nLong: " + large[:1<<18] + "\r\n\r\n": "502",
+		"SSH-2.0\r\n": "502 | Clusterd-Error: pod_failed",
+	} {
+		f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
+			c, buffered, err := http.NewResponseController(w).Hijack()
+			for ; err == nil; _, err = http.ReadRequest(buffered.Reader) {
+				io.WriteString(c, response)
+			}
+			c.Close()
+		})
+		f.expect("POST / -> "+want, "POST / -> "+want)
+	}
+}
+
+func TestPodClosesIdleConnection(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	answered, closed := make(chan bool, 1), make(chan error, 1)
+	f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
+		c, _, _ := http.NewResponseController(w).Hijack()
+		io.WriteString(c, "HTTP/1.1 204 No Content\r\n\r\n")
+		<-answered
+		closed <- c.Close()
+	})
+	for range 2 {
+		f.expect("POST / -> 204")
+		answered <- true
+		receive(t, closed)
+	}
+}
+
+func TestSlowSenders(t *testing.T) {
+	p := New(Config{})
+	p.headerTimeout, p.stallTimeout = 200*time.Millisecond, 200*time.Millisecond
+	f := startProxy(t, p)
+	f.setPaths("")
+	f.startService("web", echo)
+	for _, sent := range []string{"", rawGet, rawGet + "Content-Length: 9\r\n\r\na", "POST / HTTP/1.1\r\nHost: unknown\r\nContent-Length: 9\r\n\r\n"} {
+		if _, err := io.ReadAll(f.open(sent)); errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("the connection stays open after %q", sent)
+		}
+	}
+}
+
+func TestClientStopsReading(t *testing.T) {
+	forEachProtocol(t, func(t *testing.T, f *fixture) {
+		released := make(chan bool)
+		f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
+			for range 16 {
+				if _, err := io.WriteString(w, large); err != nil {
+					close(released)
+					return
+				}
+			}
+		})
+		f.client.Timeout = 0
+		if resp, err := f.client.Get("https://shop.test/"); err == nil {
+			defer resp.Body.Close()
+		}
+		receive(t, released)
+	}, func(p *Proxy) { p.stallTimeout = time.Second })
+}
+
+func TestOpenRequestsAreShared(t *testing.T) {
+	f := startProxy(t, New(Config{MaxSockets: 100})) // 30 requests
+	f.setEdge(trustLoopback)
+	f.setPaths(`"/api": {"service": "api"}`)
+	f.startService("api", echo)
+	arrived, resume := make(chan bool), make(chan bool)
+	f.startService("web", func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/slow" {
+			arrived <- true
+			<-resume
+		}
+	})
+	var clients sync.WaitGroup
+	occupy := func(client int) {
+		clients.Go(func() { f.expect(fmt.Sprintf("GET /slow | X-Forwarded-For: 10.99.0.%d -> 200", client)) })
+		receive(t, arrived)
+	}
+	for range 6 {
+		occupy(1)
+	}
+	f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 429 | Clusterd-Error: too_many_open", "GET / -> 200")
+	for i := range 9 {
+		occupy(2 + i)
+	}
+	f.expect("GET / -> 503 | Clusterd-Error: overloaded", "GET /api -> 200")
+	close(resume)
+	clients.Wait()
+	f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 200")
+}
+
+func TestConnectionsPerClient(t *testing.T) {
+	f := startProxy(t, New(Config{MaxSockets: 100})) // 60 connections
+	for range 12 {
+		f.check("within the limit", f.sendRaw(rawGet+"\r\n"), "404")
+	}
+	f.check("above the limit", f.sendRaw(rawGet+"\r\n"), "none")
+	other := dialFrom(2, f.listeners.HTTP.Addr().String())
+	defer other.Close()
+	io.WriteString(other, rawGet+"\r\n")
+	f.check("another client", flatten(http.ReadResponse(bufio.NewReader(other), nil)), "404")
+}

@@ -1,0 +1,372 @@
+package edge
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// large exceeds the buffers of all sockets between client and pod.
+var large = strings.Repeat("0123456789abcdef", 1<<19)
+
+func TestBodies(t *testing.T) {
+	forEachProtocol(t, func(t *testing.T, f *fixture) {
+		f.setService("web", f.startPod("good", echo), refusingPod)
+		f.setPaths(`"/h2": {"protocol": "h2c"}`)
+		text := large[:200_000]
+		for _, path := range []string{"/", "/h2"} {
+			f.expect("POST "+path+" | Body: "+text+" -> 200 | Body: "+text, "PUT "+path+" | Expect: 100-continue | Body: x -> 200 | Body: x",
+				"GET "+path+" | Body: x -> 200 | Body: x", "HEAD "+path+" -> 200", "POST "+path+" -> 200 | Body:")
+		}
+		f.setService("web", refusingPod)
+		f.expect("POST / | Body: x -> 502 | Clusterd-Error: pod_unreachable")
+	})
+}
+
+// TestStreams requires that data passes in both directions before either side has finished.
+func TestStreams(t *testing.T) {
+	forEachProtocol(t, func(t *testing.T, f *fixture) {
+		f.setPaths(`"/h2": {"protocol": "h2c"}`)
+		f.startService("web", func(w http.ResponseWriter, r *http.Request) {
+			control := http.NewResponseController(w)
+			control.EnableFullDuplex()
+			w.Header().Set("Content-Type", "text/event-stream")
+			for lines := bufio.NewScanner(r.Body); control.Flush() == nil && lines.Scan(); {
+				fmt.Fprintln(w, lines.Text())
+			}
+			w.Header().Set(http.TrailerPrefix+"Result", "done")
+		})
+		for _, path := range []string{"/", "/h2"} {
+			body, upload := io.Pipe()
+			resp := must(f.client.Post("https://shop.test"+path, "", body))
+			lines := bufio.NewScanner(resp.Body)
+			for _, line := range []string{"data: 1", "data: 2"} {
+				if fmt.Fprintln(upload, line); !lines.Scan() || lines.Text() != line {
+					t.Fatalf("%s: got %q, %v, want %q", path, lines.Text(), lines.Err(), line)
+				}
+			}
+			if upload.Close(); lines.Scan() || resp.Trailer.Get("Result") != "done" {
+				t.Errorf("%s: got trailers %v, %v", path, resp.Trailer, lines.Err())
+			}
+		}
+	})
+}
+
+func TestResponseBeforeEndOfUpload(t *testing.T) {
+	forEachProtocol(t, func(t *testing.T, f *fixture) {
+		f.setPaths(`"/h2": {"protocol": "h2c"}`)
+		f.startService("web", func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Connection", "close")
+			http.Error(w, "too large", http.StatusRequestEntityTooLarge)
+		})
+		for _, path := range []string{"/", "/h2"} {
+			body, upload := io.Pipe()
+			defer upload.Close()
+			f.check(path, flatten(f.client.Post("https://shop.test"+path, "", body)), "413")
+		}
+	})
+}
+
+func TestTruncatedResponse(t *testing.T) {
+	forEachProtocol(t, func(t *testing.T, f *fixture) {
+		f.startService("web", func(w http.ResponseWriter, r *http.Request) {
+			io.WriteString(w, large[:10_000])
+			abort(w, r)
+		})
+		if got := f.send("GET /").Get("Status"); got != "truncated" && got != "none" {
+			t.Errorf("the client got a complete response with status %s", got)
+		}
+	})
+}
+
+func TestOnlySafeRequestsAreRepeated(t *testing.T) {
+	forEachProtocol(t, func(t *testing.T, f *fixture) {
+		var tries atomic.Int64
+		f.startService("web", func(w http.ResponseWriter, r *http.Request) { tries.Add(1); abort(w, r) })
+		for request, want := range map[string]int64{"GET /": 4, "GET / | Body: x": 1, "POST /": 1, "POST / | Body: x": 1, "DELETE /": 1} {
+			if f.expect(request + " -> 502 | Clusterd-Error: pod_failed"); tries.Swap(0) != want {
+				t.Errorf("%s did not reach the pod %d times", request, want)
+			}
+		}
+	})
+}
+
+func TestPlainHTTP(t *testing.T) {
+	f := start(t)
+	f.startService("web", echo)
+	putRoute(&f.state, "shop", `"service": "web", "http": "redirect", "paths": {"/": {"allow": ["10.99.0.1"]}}`).Status.Challenges = map[string]string{"token": "proof"}
+	f.setRoute("plain", `"service": "web", "http": "only"`)
+	f.expect(
+		"GET http://shop.test/a%2Fb?q -> 308 | Location: https://shop.test/a%2Fb?q",
+		"GET http://shop.test/ | X-Forwarded-Proto: https -> 308",
+		"GET http://shop.test"+challengePath+"token -> 200 | Body: proof",
+		"GET http://plain.test"+challengePath+"token -> 200 | Pod: web | Alt-Svc:",
+		"GET https://plain.test/ -> none", "GET https://unknown.test/ -> none")
+}
+
+func TestCertificateChanges(t *testing.T) {
+	f := start(t)
+	f.setRoute("shop", `"service": "web"`)
+	for _, pair := range []api.KeyPair{newKeyPair("renewed.test"), {Chain: "invalid"}} {
+		f.state.KeyPairs["team/shop"] = pair
+		f.proxy.Update(f.state)
+		c := must(tls.Dial("tcp", f.listeners.HTTPS.Addr().String(), &tls.Config{ServerName: "Shop.test", InsecureSkipVerify: true}))
+		if err := c.ConnectionState().PeerCertificates[0].VerifyHostname("renewed.test"); err != nil {
+			t.Error(err)
+		}
+		c.Close()
+	}
+}
+
+func TestHTTP3Setting(t *testing.T) {
+	f := start(t)
+	f.setRoute("shop", `"service": "web"`)
+	f.startService("web", echo)
+	f.expect(fmt.Sprintf(`GET / -> 200 | Alt-Svc: h3=":%d"; ma=3600`, f.listeners.QUIC.LocalAddr().(*net.UDPAddr).Port))
+	f.setEdge(api.Edge{HTTP3: new(false)})
+	f.expect("GET / -> 200 | Alt-Svc:")
+	f.useProtocol(3)
+	f.expect("GET / -> none")
+}
+
+func TestStickySessions(t *testing.T) {
+	f := start(t)
+	f.setPaths(`"/": {"sticky": true}`)
+	f.setService("web", f.startPod("a", echo), f.startPod("b", echo))
+	first := f.send("GET /")
+	cookie := must(http.ParseSetCookie(first.Get("Set-Cookie")))
+	if !cookie.HttpOnly || !cookie.Secure {
+		t.Errorf("got the cookie %s", cookie)
+	}
+	request := "GET / | Cookie: " + cookie.Name + "=" + cookie.Value
+	f.expect(request + " -> 200 | Set-Cookie:")
+
+	// Another edge takes over, and the rule gets a second service.
+	f.proxy, f.listeners = New(f.proxy.config), Listeners{HTTPS: listen()}
+	serve(t, f.proxy, f.listeners)
+	f.useProtocol(1)
+	f.startService("next", echo)
+	f.setPaths(`"/": {"sticky": true, "services": {"web": 1, "next": 9}}`)
+	if got := f.count(20, request, "Pod"); got[first.Get("Pod")] != 20 {
+		t.Errorf("requests went to %v, want only %s", got, first.Get("Pod"))
+	}
+	f.setPaths(`"/": {"sticky": true, "services": {"web": 0, "next": 9}}`)
+	if got := f.send(request); got.Get("Pod") != "next" || got.Get("Set-Cookie") == "" {
+		t.Errorf("got %v, want a cookie for the pod next", got)
+	}
+}
+
+func TestWebSocketSurvivesChanges(t *testing.T) {
+	f := start(t)
+	f.setPaths(`"/": {"timeout": "2s"}`)
+	f.startService("web", echo)
+	ping := f.openWebSocket()
+	timedOut := time.After(2100 * time.Millisecond)
+	for i := range 100 {
+		f.setRoute(fmt.Sprint("other-", i), `"service": "web"`)
+		ping()
+	}
+	f.setPaths("")
+	f.setService("web")
+	<-timedOut
+	ping()
+}
+
+// underLoad calls step n times while four clients send requests, none of which may fail.
+func (f *fixture) underLoad(n int, step func(i int)) {
+	var clients sync.WaitGroup
+	var isDone atomic.Bool
+	answered := make(chan bool)
+	defer clients.Wait()
+	defer isDone.Store(true)
+	for range 4 {
+		clients.Go(func() {
+			for !isDone.Load() && !f.t.Failed() {
+				f.expect("GET / -> 200", "POST / | Body: text -> 200 | Body: text")
+				select {
+				case answered <- true:
+				case <-time.After(time.Millisecond):
+				}
+			}
+		})
+	}
+	for i := range n {
+		for range 8 {
+			receive(f.t, answered)
+		}
+		step(i)
+	}
+}
+
+// TestRollouts kills each pod as soon as Update has returned.
+func TestRollouts(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	slowEcho := func(w http.ResponseWriter, r *http.Request) { time.Sleep(2 * time.Millisecond); echo(w, r) }
+	pod, server := f.startPodOn(listen(), "first", slowEcho)
+	f.setService("web", pod)
+	f.underLoad(20, func(i int) {
+		old, oldServer := pod, server
+		old.Draining = true
+		pod, server = f.startPodOn(listen(), fmt.Sprint(i), slowEcho)
+		f.setService("web", old, pod)
+		oldServer.Close()
+	})
+}
+
+func TestRestarts(t *testing.T) {
+	t.Parallel()
+	for major := 1; major <= 2; major++ {
+		t.Run(fmt.Sprint("http", major), func(t *testing.T) {
+			f := start(t)
+			f.useProtocol(major)
+			f.setPaths("")
+			f.startService("web", echo)
+			socket := must(f.listeners.HTTPS.(*net.TCPListener).File())
+			defer socket.Close()
+			replace := func(int) {
+				next, stop := New(Config{}), f.stop
+				next.Update(f.state)
+				f.stop = serve(t, next, Listeners{HTTPS: must(net.FileListener(socket))})
+				stop()
+			}
+			replace(0)
+			f.underLoad(3, replace)
+			f.client.CloseIdleConnections()
+		})
+	}
+}
+
+func TestShutdownWaitsForRequests(t *testing.T) {
+	f := start(t)
+	f.proxy.config.ShutdownTimeout = patience
+	f.setPaths("")
+	f.startService("web", func(http.ResponseWriter, *http.Request) {
+		go f.stop()
+		time.Sleep(closeNotice + 300*time.Millisecond)
+	})
+	f.expect("POST / -> 200")
+}
+
+// node is a listener whose sockets can drop all packets, like a machine without power.
+type node struct {
+	net.Listener
+	sockets sync.Map
+}
+
+func (n *node) Accept() (net.Conn, error) {
+	c, err := n.Listener.Accept()
+	if err == nil {
+		n.sockets.Store(c, true)
+	}
+	return c, err
+}
+
+func (n *node) cutPower() {
+	n.sockets.Store(n.Listener, true)
+	for socket := range n.sockets.Range {
+		must(socket.(syscall.Conn).SyscallConn()).Control(func(fd uintptr) {
+			dropAll := &unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET}}
+			must(0, unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, dropAll))
+		})
+	}
+}
+
+func TestDeadNode(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"http1/before-connect", "http1/while-idle", "http1/during-request", "h2c/while-idle", "h2c/during-request"} {
+		t.Run(name, func(t *testing.T) {
+			protocol, when, _ := strings.Cut(name, "/")
+			f := start(t)
+			f.setPaths(`"/": {"protocol": "` + protocol + `"}`)
+			config := net.ListenConfig{KeepAlive: -1}
+			config.SetMultipathTCP(false) // it has no socket filters
+			dying := &node{Listener: must(config.Listen(t.Context(), "tcp", "127.0.0.1:0"))}
+			pod, _ := f.startPodOn(dying, "dying", func(w http.ResponseWriter, r *http.Request) {
+				if when == "during-request" {
+					dying.cutPower()
+					hang(w, r)
+				}
+			})
+			f.setService("web", pod, f.startPod("good", echo))
+			if when == "while-idle" {
+				f.count(2, "GET /", "")
+			}
+			if when != "during-request" {
+				dying.cutPower()
+			}
+			began := time.Now()
+			f.expect(twoGets...)
+			t.Logf("answered after %s", time.Since(began))
+			f.setPaths(`"/": {"retry": {"attempts": 0}}`)
+			f.expect(twoGets...) // the pod is ejected
+		})
+	}
+}
+
+// TestPodPausesUpload requires that a full TCP window counts neither as a dead node nor as a
+// slow client.
+func TestPodPausesUpload(t *testing.T) {
+	p := New(Config{})
+	p.stallTimeout = 3 * time.Second
+	f := startProxy(t, p)
+	f.useProtocol(2)
+	f.setPaths("")
+	f.startService("web", func(w http.ResponseWriter, r *http.Request) {
+		time.Sleep(5 * time.Second)
+		fmt.Fprint(w, must(io.Copy(io.Discard, r.Body)))
+	})
+	f.expect(fmt.Sprint("POST / | Body: ", large, " -> 200 | Body: ", len(large)))
+}
+
+func TestAccessLogAndMetrics(t *testing.T) {
+	var log bytes.Buffer
+	registry := prometheus.NewRegistry()
+	f := startProxy(t, New(Config{AccessLog: &log, Metrics: registry}))
+	f.setPaths(`"/private": {"deny": ["127.0.0.0/8"]}`)
+	f.startService("web", echo)
+	f.expect("POST /cart?token=secret | Body: text -> 200", "GET /private -> 403")
+	f.setEdge(api.Edge{AccessLog: new(false)})
+	f.expect("GET /secret -> 200")
+	f.stop()
+	gather := func() (text string) {
+		for _, family := range must(registry.Gather()) {
+			for _, m := range family.Metric {
+				text += family.GetName()
+				for _, label := range m.Label {
+					text += " " + label.GetValue()
+				}
+				text += fmt.Sprintln(" =", m.Counter.GetValue()+float64(m.Histogram.GetSampleCount()))
+			}
+		}
+		return text
+	}
+	got := log.String() + gather()
+	for _, want := range []string{
+		`"client":"127.0.0.1","protocol":"HTTP/1.1","method":"POST","scheme":"https","host":"shop.test","path":"/cart","status":200,"bytes":4,`,
+		`"namespace":"team","route":"shop","rule":"/","service":"web","pod":"web"`, `"rule":"/private","reason":"address_denied"`,
+		"requests_total 200 team shop web = 2", "errors_total team address_denied shop = 1", "duration_seconds team shop = 3",
+	} {
+		if !strings.Contains(got, want) || strings.Contains(got, "secret") {
+			t.Errorf("want %s and no secret in\n%s", want, got)
+		}
+	}
+	if f.proxy.Update(State{}); strings.Contains(gather(), "shop") {
+		t.Errorf("a deleted route has metrics:\n%s", gather())
+	}
+}

@@ -1,0 +1,50 @@
+package limit
+
+import (
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestSharesLeaveSlotsForOthers(t *testing.T) {
+	s := NewShares[int](64)
+	for key, want := range []int{32, 16, 8, 4, 2, 1, 1, 0} {
+		got := 0
+		for s.Acquire(key, 50) {
+			got++
+		}
+		if got != want {
+			t.Errorf("key %d got %d slots, want %d", key, got, want)
+		}
+	}
+	if s.Release(6); !s.Acquire(7, 50) || len(s.used) != 7 {
+		t.Errorf("slots in use after a release: %v", s.used)
+	}
+}
+
+func TestBucketsRefill(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBuckets()
+		for i, step := range []struct{ pause, wait int }{{0, 0}, {0, 0}, {0, 30}, {10, 20}, {20, 0}, {0, 30}, {999, 0}, {0, 0}, {0, 30}} {
+			time.Sleep(time.Duration(step.pause) * time.Second)
+			if got := b.Take(Rate{Count: 2, Period: time.Minute}, netip.IPv6Loopback()); got.Seconds() != float64(step.wait) {
+				t.Errorf("request %d must wait %s, want %ds", i, got, step.wait)
+			}
+		}
+	})
+}
+
+func TestBucketsAreBounded(t *testing.T) {
+	b, rate, other := NewBuckets(), Rate{Count: 1, Period: time.Hour}, netip.MustParseAddr("10.0.0.0")
+	b.Take(rate, netip.IPv6Loopback())
+	for i := range 3 * generationSize {
+		other = other.Next()
+		if b.Take(rate, other); i%10_000 == 0 && b.Take(rate, netip.IPv6Loopback()) == 0 {
+			t.Fatalf("%d other clients have reset the bucket of an active one", i)
+		}
+	}
+	if n := len(b.current) + len(b.previous); n > 2*generationSize {
+		t.Errorf("there are %d buckets", n)
+	}
+}
