@@ -45,6 +45,9 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 	if !ok {
 		return
 	}
+	if r.prepareWrite != nil {
+		r.prepareWrite(ctx, r.objects, o)
+	}
 	made, source, err := createOrTakeOver(ctx, r, o, plan)
 	if err != nil {
 		addCreateError(ctx, r, o, err, &resp.Diagnostics)
@@ -166,6 +169,9 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	}
 	was, _ := r.readObject(prior)
 	r.setIdentity(ctx, resp.Identity, o.GetMeta(), &resp.Diagnostics)
+	if r.prepareWrite != nil {
+		r.prepareWrite(ctx, r.objects, o)
+	}
 	now, err := r.replaceObject(ctx, o, was)
 	if err != nil {
 		r.addError(&resp.Diagnostics, "Cannot update "+r.formatObject(o.GetMeta()), err)

@@ -59,6 +59,8 @@ type kindResource[O api.Any] struct {
 	// awaitObject waits until the object exists, and returns it. It is set only for nodes,
 	// which the machines create.
 	awaitObject func(context.Context, *kindResource[O], O) (O, error)
+	// prepareWrite runs before an object is created or updated.
+	prepareWrite func(context.Context, *client.Kind[O], O)
 	// prepareDeletion runs before an object is deleted.
 	prepareDeletion func(context.Context, *kindResource[O], O) error
 	// dataLocation returns where an object stores data that a new object would not have,
@@ -93,6 +95,7 @@ type computedAttribute[O api.Any] struct {
 	value       func(O) string
 	setBy       string
 	changesWith []string
+	derivedFrom []string // attributes that must be known before value can be planned
 }
 
 // writeOnlyHandler plans and reads the write-only attributes of a kind.
@@ -161,7 +164,7 @@ func (r *kindResource[O]) Schema(_ context.Context, _ resource.SchemaRequest, re
 	maps.Copy(attrs, r.options)
 	if r.canResume() {
 		attrs[unfinished] = schema.StringAttribute{Computed: true,
-			MarkdownDescription: "A rollout or run that failed or has not ended, although the cluster has the declared configuration. The next apply retries it or waits for it, unless `wait = false`. Null if there is none."}
+			MarkdownDescription: "A rollout, run or setup of a route that failed or has not ended, although the cluster has the declared configuration. The next apply retries it or waits for it, unless `wait = false`. Null if there is none."}
 	}
 	for name, f := range r.computed {
 		attrs[name] = schema.StringAttribute{Computed: true, MarkdownDescription: f.doc}

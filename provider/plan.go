@@ -111,6 +111,8 @@ func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o O) {
 	for name, f := range r.computed {
 		now := f.value(o)
 		switch {
+		case slices.ContainsFunc(f.derivedFrom, func(from string) bool { return !plan[from].IsFullyKnown() }):
+			plan[name] = tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
 		case now != "":
 			plan[name] = hcl.NewString(now)
 		case prior != nil && !slices.ContainsFunc(f.changesWith, isChanged) && formatID(was.GetMeta()) == formatID(o.GetMeta()) && f.value(was) == "" && (f.setBy == "" || plan[f.setBy].IsKnown()):

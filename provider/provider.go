@@ -43,11 +43,11 @@ type clusterdProvider struct {
 const providerName = "clusterd"
 
 func (*clusterdProvider) Resources(context.Context) []func() resource.Resource {
-	return []func() resource.Resource{newNamespace, newNetwork, newNode, newApp, newJob, newService, newVolume, newConfig, newSecret, newRole, newToken}
+	return []func() resource.Resource{newNamespace, newNetwork, newNode, newApp, newJob, newService, newRoute, newVolume, newConfig, newSecret, newRole, newToken}
 }
 
 func (*clusterdProvider) DataSources(context.Context) []func() datasource.DataSource {
-	return []func() datasource.DataSource{newAppData, newAppsData, newClusterData, newEventsData, newLogsData, newNodesData, newPlacementData, newPodsData, newServiceData}
+	return []func() datasource.DataSource{newAppData, newAppsData, newClusterData, newEventsData, newLogsData, newNodesData, newPlacementData, newPodsData, newRouteCAData, newServiceData}
 }
 
 func (p *clusterdProvider) Metadata(_ context.Context, _ provider.MetadataRequest, resp *provider.MetadataResponse) {

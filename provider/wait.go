@@ -57,7 +57,7 @@ func (f *failure) formatDetail() string {
 	if f.object.Namespace != "" {
 		object += " -n " + f.object.Namespace
 	}
-	if f.object.Kind == api.Apps.Name || f.object.Kind == api.Jobs.Name {
+	if f.object.Kind == api.Apps.Name || f.object.Kind == api.Jobs.Name || f.object.Kind == api.Routes.Name {
 		return f.detail + "\n\nMore:\n  clusterd why " + object + "\n  clusterd logs " + object
 	}
 	return f.detail + "\n\nMore:\n  clusterd describe " + object

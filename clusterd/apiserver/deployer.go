@@ -6,6 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -33,6 +36,31 @@ func createDeployerRole(ctx context.Context, st store.Store, writes *admission.C
 		return nil
 	}
 	return err
+}
+
+// upgradeDeployerRole adds routes to the deployer role of an earlier version. It leaves a role alone
+// that a user has written.
+func upgradeDeployerRole(ctx context.Context, cache *state.Cache, writes *admission.Controller, log hclog.Logger) {
+	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "bootstrap"}}
+	isOutdated := func(get func(key string) *state.Object) bool {
+		role, _ := state.View[*api.Role](get(state.Kinds["roles"].Key("", api.Deployer))) // nil if it is damaged
+		return role != nil && role.Meta.WrittenBy == by.String() && !slices.Contains(role.Spec.Rules["deploy"].Kinds, api.Routes.Plural)
+	}
+	for ; ctx.Err() == nil; state.Pause(ctx, 10*time.Second) {
+		snap, err := cache.Stale(ctx)
+		if err == nil && isOutdated(snap.Get) {
+			_, err = writes.Commit(ctx, by, func(t *admission.Txn) error {
+				if !isOutdated(t.Read) {
+					return nil
+				}
+				return admission.WriteDeployerRole(t)
+			})
+		}
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		log.Warn("upgrade of the deployer role failed", "error", err)
+	}
 }
 
 // isDeployerTaken reports whether users have created a role with the name deployer, or tokens

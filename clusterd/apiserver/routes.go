@@ -94,6 +94,10 @@ func (s *Server) routes() []route {
 			summary: "Acknowledge the endpoint changes that a node's service proxy has applied", in: reflect.TypeFor[api.AppliedReport](), status: http.StatusNoContent}},
 		route{method: "POST", path: "/v1/nodes/{name}/lease", kind: nodes, permission: api.VerbStatus, routine: true, serve: s.leadership.ServeLease, doc: doc{
 			summary: "Renew the run lease of a node", out: reflect.TypeFor[api.LeaseAnswer]()}},
+		route{method: "GET", path: "/v1/namespaces/{namespace}/routes/{name}/certificate", kind: state.Kinds["routes"], permission: api.VerbRead, serve: s.Vault(0).ServeKeyPair, doc: doc{
+			summary: "Read the certificate of a route with its private key. Only nodes that serve routes may read it", out: reflect.TypeFor[api.KeyPair]()}},
+		route{method: "GET", path: api.RouteCAPath, permission: api.VerbRead, serve: s.Vault(0).ServeAuthority, doc: doc{
+			summary: "Read the certificate authority of routes with the issuer cluster", out: reflect.TypeFor[api.RouteCA]()}},
 		route{method: "POST", path: "/v1/rebalance", permission: api.VerbMove, serve: s.objects.ServeRebalance, doc: doc{
 			summary: "Move pods so that apps are spread over the nodes and the fullest nodes get less load", out: reflect.TypeFor[api.Rebalance](),
 			query: []param{{"namespace", "Only pods of this namespace."}, dryRunParam}}},

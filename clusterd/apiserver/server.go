@@ -51,6 +51,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/certificates"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/events"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
@@ -274,7 +275,7 @@ func (s *Server) init(ctx context.Context, networks ipam.Networks) error {
 	s.admission.Changes = s.changes
 	s.objects = &objects.Handler{
 		Store: s.store, Cache: s.cache, Keyring: s.keyring, Admission: s.admission, Idempotency: s.idempotency, Connections: s.connections,
-		Planner: s.cfg.Planner, Log: s.log, RecordListSize: s.recordListSize, Ended: s.stopped,
+		Planner: s.cfg.Planner, AskEdges: s.nodes.AskEdges, Log: s.log, RecordListSize: s.recordListSize, Ended: s.stopped,
 	}
 	s.monitoring = &monitoring.Handler{Cache: s.cache}
 	s.userQueue, s.adminQueue = flowcontrol.New(userLimits), flowcontrol.New(adminLimits)
@@ -350,6 +351,7 @@ func (s *Server) Run(ctx context.Context) error {
 	parts.Go(func() { s.space.Run(ctx) })
 	parts.Go(func() { s.idempotency.Run(ctx) })
 	parts.Go(func() { s.changes.Run(ctx) })
+	parts.Go(func() { upgradeDeployerRole(ctx, s.cache, s.admission, s.log) })
 	levelErr := make(chan error, 1)
 	parts.Go(func() {
 		if err := s.members.RunLevel(ctx); err != nil {
@@ -398,6 +400,11 @@ func (s *Server) LeaderTerms(ctx context.Context) iter.Seq[int64] { return s.lea
 
 // Leases returns the run leases that this server grants while it is the leader.
 func (s *Server) Leases() *leadership.Leases { return s.leadership.Leases() }
+
+// Vault returns the storage of the routes' private keys. Its writes carry fence, unless that is 0.
+func (s *Server) Vault(fence int64) *certificates.Vault {
+	return &certificates.Vault{Cache: s.cache, Committer: s.committer, Keyring: s.keyring, Fence: fence}
+}
 
 // Revision returns the newest store revision in the cache, or 0 before the first one.
 func (s *Server) Revision() int64 { return s.cache.Revision() }

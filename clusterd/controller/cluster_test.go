@@ -134,7 +134,7 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client) {
 	pods := scheduler.New(scheduler.Config{Client: c, Caches: caches, Log: log})
 	wg.Go(func() { pods.Run(ctx) })
 	wg.Go(func() {
-		Run(ctx, Config{Client: c, Caches: caches, Scheduler: pods, Signals: tc.signals, Leases: tc.server.Leases(), Now: tc.now, Log: log})
+		Run(ctx, Config{Client: c, Caches: caches, Scheduler: pods, Signals: tc.signals, Leases: tc.server.Leases(), Vault: tc.server.Vault(0), Now: tc.now, Log: log})
 	})
 	wg.Wait()
 }

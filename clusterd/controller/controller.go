@@ -1,5 +1,5 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
-// service, node, namespace, volume, content and token.
+// service, route, node, namespace, volume, content and token.
 //
 // Every controller is level-triggered. It reads the observed state from caches, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
@@ -23,6 +23,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/job"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/namespace"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/node"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/service"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/token"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/volume"
@@ -37,6 +38,7 @@ type Config struct {
 	Scheduler app.Scheduler     // if nil, pods are created without nodes
 	Signals   health.Source
 	Leases    node.Leases
+	Vault     route.Vault      // its writes must carry the fence of the leader
 	Now       func() time.Time // clock of the schedules; if nil, that of the machine
 	Log       hclog.Logger
 }
@@ -56,6 +58,7 @@ func Run(ctx context.Context, cfg Config) error {
 		node.NewLoop(node.Config{Client: c, Caches: caches, Signals: cfg.Signals, Leases: cfg.Leases, Log: log}),
 		node.NewDrainLoop(c, caches, log),
 	}
+	loops = append(loops, route.NewLoops(c, caches, cfg.Vault, log)...)
 	var wg sync.WaitGroup
 	for _, l := range loops {
 		wg.Go(func() { l.Run(ctx, log) })

@@ -58,7 +58,7 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 		daemon.Func(func(ctx context.Context) error { return s.metrics.observeCluster(ctx, caches) }),
 		daemon.WithName("scheduler", daemon.Func(pods.Run)),
 		daemon.WithName("controllers", daemon.Func(func(ctx context.Context) error {
-			return controller.Run(ctx, controller.Config{Client: system, Caches: caches, Scheduler: pods, Signals: s.signals, Leases: s.api.Leases(), Log: s.log})
+			return controller.Run(ctx, controller.Config{Client: system, Caches: caches, Scheduler: pods, Signals: s.signals, Leases: s.api.Leases(), Vault: s.api.Vault(fence), Log: s.log})
 		})),
 	}
 }

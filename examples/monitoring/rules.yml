@@ -88,3 +88,16 @@ groups:
         annotations:
           summary: Run {{ $labels.job_name }} in {{ $labels.namespace }} failed.
           fix: Run "clusterd get jobs -n {{ $labels.namespace }}", and "clusterd why" for the job.
+      - alert: RouteCertificatePending
+        expr: clusterd_route_certificate_pending == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: Route {{ $labels.route }} in {{ $labels.namespace }} does not get a new certificate.
+          fix: Run "clusterd why route/{{ $labels.route }} -n {{ $labels.namespace }}".
+      - alert: RouteCertificateExpiring
+        expr: clusterd_route_certificate_expiration_timestamp_seconds{issuer="secret"} - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: The certificate of route {{ $labels.route }} in {{ $labels.namespace }} expires within 14 days.
+          fix: Put a new certificate into the secret of the route.

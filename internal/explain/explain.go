@@ -1,4 +1,4 @@
-// Package explain explains why an app, job, pod or service is in its state, and how to fix
+// Package explain explains why an app, job, pod, service or route is in its state, and how to fix
 // problems. The API server, the controllers, the CLI and the Terraform provider use
 // it, so a problem has the same words everywhere.
 package explain
@@ -18,7 +18,7 @@ const maxCauses = 10
 
 // IsSupported reports whether objects of the kind have an explanation.
 func IsSupported(kind string) bool {
-	return slices.Contains([]string{api.Apps.Name, api.Jobs.Name, api.Pods.Name, api.Services.Name}, kind)
+	return slices.Contains([]string{api.Apps.Name, api.Jobs.Name, api.Pods.Name, api.Services.Name, api.Routes.Name}, kind)
 }
 
 // explanation collects the causes of one object's state.

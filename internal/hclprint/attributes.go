@@ -31,6 +31,8 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 		p.linkPod(m.Namespace, spec)
 	case *api.Service:
 		spec.replace("app", func(name string) any { return p.linkName(api.Apps.Ref(m.Namespace, name)) })
+	case *api.Route:
+		spec = p.linkRoute(o, spec)
 	case *api.Volume:
 		spec.replace("node", func(name string) any { return p.linkName(api.Nodes.Ref("", name)) })
 	case *api.Secret:
@@ -77,6 +79,28 @@ func (p *printer) linkKey(kind, namespace, text string) any {
 		return text
 	}
 	return expression(fmt.Sprintf(`"${%s.name}/%s"`, address, escape(key)))
+}
+
+// linkRoute replaces the names of services and of the secret by references. Services in the keys of
+// weights become dependencies, because apply waits for their pods.
+func (p *printer) linkRoute(r *api.Route, spec object) object {
+	namespace := r.Meta.Namespace
+	linkService := func(name string) any { return p.linkName(api.Services.Ref(namespace, name)) }
+	spec.replace("service", linkService)
+	spec.get("tls").replace("secret", func(name string) any { return p.linkName(api.Secrets.Ref(namespace, name)) })
+	var dependencies list
+	for _, rule := range spec.get("paths") {
+		rule.value.(object).replace("service", linkService)
+		for _, weight := range rule.value.(object).get("services") {
+			if address := expression(p.addresses[api.Services.Ref(namespace, weight.name)]); address != "" && !slices.Contains(dependencies, any(address)) {
+				dependencies = append(dependencies, address)
+			}
+		}
+	}
+	if len(dependencies) > 0 {
+		spec = append(spec, attribute{"depends_on", dependencies})
+	}
+	return spec
 }
 
 // linkPod replaces the names of other objects in a pod template by references.

@@ -114,11 +114,12 @@ type controller struct {
 }
 
 // NewLoop returns the controller of versions. It adds the index workload.ByContent to the caches of apps,
-// jobs and pods.
+// jobs, routes and pods.
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
 	caches.Apps.AddIndex(workload.ByContent, func(a *api.App) []string { return slices.Collect(maps.Keys(listVersions(a))) })
 	caches.Jobs.AddIndex(workload.ByContent, func(j *api.Job) []string { return listContents(j.Effective.PodTemplate) })
 	caches.Pods.AddIndex(workload.ByContent, func(p *api.Pod) []string { return slices.Collect(maps.Keys(p.Spec.Contents)) })
+	caches.Routes.AddIndex(workload.ByContent, workload.ListRouteContents)
 	refs := func(namespace string, contents []string) (refs []api.Ref) {
 		for _, of := range contents {
 			refs = append(refs, api.ContentRef(namespace, of))
@@ -133,6 +134,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 			caches.Contents.Refs(func(c *api.Content) []api.Ref { return refs(c.Meta.Namespace, []string{c.Spec.Of}) }),
 			caches.Pods.Refs(func(p *api.Pod) []api.Ref { return refs(p.Meta.Namespace, slices.Collect(maps.Keys(p.Spec.Contents))) }),
 			caches.Apps.Refs(func(a *api.App) []api.Ref { return refs(a.Meta.Namespace, slices.Collect(maps.Keys(listVersions(a)))) }),
+			caches.Routes.Refs(func(r *api.Route) []api.Ref { return refs(r.Meta.Namespace, workload.ListRouteContents(r)) }),
 			caches.Jobs.Refs(func(j *api.Job) []api.Ref { return refs(j.Meta.Namespace, listContents(j.Effective.PodTemplate)) }),
 		},
 		Reconcile: (&controller{client: c, caches: caches, log: log.Named("content")}).reconcile,
@@ -204,7 +206,7 @@ func (c *controller) observe(ref api.Ref) state {
 	return s
 }
 
-// findUsers adds the apps, jobs and pods that use a config or secret, and the versions that they need.
+// findUsers adds the apps, jobs, routes and pods that use a config or secret, and the versions that they need.
 func (c *controller) findUsers(namespace string, s *state) {
 	for _, app := range c.caches.Apps.By(workload.ByContent, namespace, s.Of) {
 		for _, hash := range listVersions(app)[s.Of] {
@@ -219,6 +221,9 @@ func (c *controller) findUsers(namespace string, s *state) {
 	}
 	if last := workload.DeletedVersion(s.Versions); last != nil && s.Hash == "" && len(s.UsedBy) > 0 {
 		s.Needed[last.Spec.Hash] = true
+	}
+	for _, route := range c.caches.Routes.By(workload.ByContent, namespace, s.Of) { // it has a copy, and needs no version
+		s.UsedBy = append(s.UsedBy, "route/"+route.Meta.Name)
 	}
 	for pod := range c.caches.Pods.AllBy(workload.ByContent, s.Of) {
 		if hash := pod.Spec.Contents[s.Of]; pod.Meta.Namespace == namespace && hash != "" && !pod.Status.Phase.HasEnded() {

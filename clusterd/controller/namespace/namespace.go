@@ -31,7 +31,7 @@ const (
 // deletionOrder has the kinds that are deleted first, in stages: workloads, and then what refers to them.
 // All other declared objects follow, such as the volumes and secrets that pods use. Derived objects are
 // deleted with the objects that they belong to.
-var deletionOrder = [][]string{{api.Apps.Name, api.Jobs.Name}, {api.Services.Name}}
+var deletionOrder = [][]string{{api.Apps.Name, api.Jobs.Name}, {api.Services.Name, api.Routes.Name}}
 
 // object is one object in a deleted namespace.
 type object struct {

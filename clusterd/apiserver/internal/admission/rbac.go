@@ -94,7 +94,7 @@ func newDeployerRole() api.RoleSpec {
 	return api.RoleSpec{
 		Description: "Deploys workloads with Terraform, and reads what runs. For one namespace only: <namespace>/" + api.Deployer + ".",
 		Rules: map[string]api.Rule{
-			"deploy": {Namespaces: every, Kinds: []string{api.Apps.Plural, api.Jobs.Plural, api.Services.Plural, api.Configs.Plural, api.Secrets.Plural, api.Volumes.Plural}, Verbs: []string{string(api.VerbRead), string(api.VerbWrite), string(api.VerbDelete)}},
+			"deploy": {Namespaces: every, Kinds: []string{api.Apps.Plural, api.Jobs.Plural, api.Services.Plural, api.Routes.Plural, api.Configs.Plural, api.Secrets.Plural, api.Volumes.Plural}, Verbs: []string{string(api.VerbRead), string(api.VerbWrite), string(api.VerbDelete)}},
 			"look":   {Namespaces: every, Kinds: []string{api.Namespaces.Plural, api.Pods.Plural, api.EndpointSlices.Plural, api.Contents.Plural, api.EventRings.Plural}, Verbs: []string{string(api.VerbRead)}},
 			"logs":   {Namespaces: every, Kinds: []string{api.Pods.Plural}, Verbs: []string{string(api.VerbLogs)}},
 		},

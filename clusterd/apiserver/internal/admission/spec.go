@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/hosts"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -152,6 +153,9 @@ func RecordWriter(t *Txn, o *state.Object) {
 // AdmitSpec checks a new spec, reserves the resources that it needs, and sets the effective
 // spec of o. old is the previous version of the object, or nil.
 func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
+	if err := t.Base().CheckLevel(in.Typed); err != nil {
+		return err
+	}
 	o.Kind.Default(in.Typed)
 	if err := applyNamespaceDefaults(t, o, in.Typed); err != nil {
 		return err
@@ -187,6 +191,8 @@ func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 			return err
 		}
 		return t.Controller.Networks.AllocateService(t.Txn, old, v)
+	case *api.Route:
+		return hosts.Admit(t.Txn, old, v)
 	case *api.Node:
 		return t.Controller.Networks.AllocateSubnet(t.Txn, old, v)
 	case *api.Role:

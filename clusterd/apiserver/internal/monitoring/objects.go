@@ -35,9 +35,10 @@ func (h *Handler) ServeObjects(w http.ResponseWriter, r *httpapi.Request) error 
 	apps, appErr := list[*api.App](v, "apps")
 	jobs, jobErr := list[*api.Job](v, "jobs")
 	volumes, volumeErr := list[*api.Volume](v, "volumes")
+	routes, routeErr := list[*api.Route](v, "routes")
 	nodes, nodeErr := list[*api.Node](v, "nodes")
 	namespaces, namespaceErr := list[*api.Namespace](v, "namespaces")
-	if err := errors.Join(decodeErr, appErr, jobErr, volumeErr, nodeErr, namespaceErr); err != nil {
+	if err := errors.Join(decodeErr, appErr, jobErr, volumeErr, routeErr, nodeErr, namespaceErr); err != nil {
 		return err
 	}
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
@@ -53,6 +54,7 @@ func (h *Handler) ServeObjects(w http.ResponseWriter, r *httpapi.Request) error 
 	writeMetrics(out, apps, func(a *api.App) []string { return []string{"namespace", a.Meta.Namespace, "app", a.Meta.Name} }, rolloutMetrics)
 	writeMetrics(out, listRuns(jobs), identifyRun, runMetrics)
 	writeMetrics(out, volumes, identifyVolume, volumeMetrics)
+	writeMetrics(out, routes, func(r *api.Route) []string { return []string{"namespace", r.Meta.Namespace, "route", r.Meta.Name} }, routeMetrics)
 	writeMetrics(out, nodes, func(n *api.Node) []string { return []string{"node", n.Meta.Name} }, nodeMetrics)
 	writeMetrics(out, namespaces, func(n *api.Namespace) []string { return []string{"namespace", n.Meta.Name} }, namespaceMetrics)
 	for _, kind := range []struct{ plural, name, label string }{
@@ -279,5 +281,20 @@ var namespaceMetrics = []metric[*api.Namespace]{
 		sendQuota("requests.storage", quota.Storage != "", float64(quota.Storage.Bytes()), float64(used.Storage.Bytes()))
 		sendQuota("pods", quota.Replicas != nil, float64(api.Deref(quota.Replicas)), float64(used.Replicas))
 		sendQuota("persistentvolumeclaims", quota.Volumes != nil, float64(api.Deref(quota.Volumes)), float64(used.Volumes))
+	}},
+}
+
+var routeMetrics = []metric[*api.Route]{
+	{"clusterd_route_certificate_expiration_timestamp_seconds", "When the certificate of the route expires.", func(r *api.Route, send sampler) {
+		if c := r.Status.Certificate; c != nil {
+			send(float64(c.NotAfter.Unix()), "issuer", c.Issuer)
+		}
+	}},
+	{"clusterd_route_certificate_pending", "1 while the route needs a new certificate and does not have it.", func(r *api.Route, send sampler) {
+		if r.Status.Issuance != nil {
+			send(1)
+		} else {
+			send(0)
+		}
 	}},
 }

@@ -121,13 +121,9 @@ func (m *Manager) AskEdges(ctx context.Context, snap *state.Snapshot, route *sta
 // listEdges returns the sorted names of the nodes that must serve routes. Nodes that are known to have no agent are
 // left out, so that one broken machine does not block the changes of all routes.
 func (m *Manager) listEdges(snap *state.Snapshot) (nodes []string, err error) {
-	var network api.NetworkSpec
-	if o := snap.Get(state.Kinds["networks"].Key("", api.NetworkName)); o != nil {
-		typed, err := o.Shared()
-		if err != nil {
-			return nil, err
-		}
-		network = typed.(*api.Network).Effective
+	network, err := snap.Network()
+	if err != nil {
+		return nil, err
 	}
 	snap.Each(state.Kinds["nodes"].Prefix(""), "", func(o *state.Object) bool {
 		var typed api.Any
@@ -135,7 +131,7 @@ func (m *Manager) listEdges(snap *state.Snapshot) (nodes []string, err error) {
 			return false
 		}
 		_, tunnelErr := m.Tunnels.Client(o.Meta.Name)
-		if network.IsEdge(o.Meta.Labels) && (tunnelErr == nil || typed.(*api.Node).Status.Health.Schedulable()) {
+		if network.Effective.IsEdge(o.Meta.Labels) && (tunnelErr == nil || typed.(*api.Node).Status.Health.Schedulable()) {
 			nodes = append(nodes, o.Meta.Name)
 		}
 		return true

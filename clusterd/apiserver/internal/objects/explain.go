@@ -37,7 +37,7 @@ func (h *Handler) ServeExplanation(w http.ResponseWriter, r *httpapi.Request) er
 	if err != nil {
 		return err
 	}
-	x, err := explainObject(snap, typed)
+	x, err := h.explainObject(r, snap, typed)
 	if err != nil {
 		return fmt.Errorf("explain %s: %w", o.Ref(), err)
 	}
@@ -52,8 +52,8 @@ func (h *Handler) ServeExplanation(w http.ResponseWriter, r *httpapi.Request) er
 	return nil
 }
 
-// explainObject returns the explanation of an app, job, service or pod.
-func explainObject(snap *state.Snapshot, o api.Any) (api.Explanation, error) {
+// explainObject returns the explanation of an app, job, service, route or pod.
+func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.Any) (api.Explanation, error) {
 	var depsErr error // first error of the dependencies
 	deps := explain.Dependencies{
 		Node: func(name string) *api.Node {
@@ -80,6 +80,10 @@ func explainObject(snap *state.Snapshot, o api.Any) (api.Explanation, error) {
 	case *api.Service:
 		pods, err = listPods(snap, "app", v.Meta.Namespace, v.Spec.App)
 		x = explain.Service(v, pods, deps)
+	case *api.Route:
+		var observed explain.RouteState
+		observed, err = h.observeRoute(r, snap, v)
+		x = explain.Route(v, observed, deps)
 	case *api.Pod:
 		x = explain.Pod(v, deps)
 	default:

@@ -3,6 +3,9 @@
 package objects
 
 import (
+	"context"
+	"time"
+
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
@@ -11,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // Handler serves the endpoints of objects.
@@ -24,6 +28,8 @@ type Handler struct {
 	Planner     Planner // may be nil: then plans contain no placement, and rebalancing is unavailable
 	Log         hclog.Logger
 
+	// AskEdges returns which nodes serve the current revision of a route.
+	AskEdges func(ctx context.Context, snap *state.Snapshot, route *state.Object, wait time.Duration) (api.RouteEdges, error)
 	// RecordListSize is called with the number of objects in each list without a limit.
 	RecordListSize func(k *state.Kind, n int)
 	// Ended is closed when the server stops. It ends all watches.

@@ -166,3 +166,33 @@ func (s *Snapshot) LoadOf(node string) Load {
 func (s *Snapshot) freeze() *Snapshot {
 	return &Snapshot{s.Revision, s.objects.Clone(), s.indexes.Clone(), s.loads.Clone()}
 }
+
+// View returns the typed form of an object, or nil for nil. Callers must not change it.
+func View[O api.Any](o *Object) (none O, err error) {
+	if o == nil {
+		return none, nil
+	}
+	typed, err := o.Shared()
+	if err != nil {
+		return none, err
+	}
+	return typed.(O), nil
+}
+
+// ViewAll returns the objects of a kind in all namespaces. Callers must not change them.
+func ViewAll[O api.Any](s *Snapshot, k *api.Kind[O]) (all []O, err error) {
+	s.Each(Kinds[k.Plural].Prefix(""), "", func(o *Object) bool {
+		var typed O
+		typed, err = View[O](o)
+		all = append(all, typed)
+		return err == nil
+	})
+	return all, err
+}
+
+// Network returns the network of the cluster, which is empty if none is declared. Callers must
+// not change it.
+func (s *Snapshot) Network() (api.Network, error) {
+	network, err := View[*api.Network](s.Get(Kinds["networks"].Key("", api.NetworkName)))
+	return api.Deref(network), err
+}

@@ -84,13 +84,22 @@ func checkEmpty(ctx context.Context, cl *client.Client, ref api.Ref) error {
 	return fmt.Errorf("%s is not empty. Deleting it also deletes %s: %s. To delete all of them, use --force", ref, count, names)
 }
 
-// listUsers returns the apps and jobs that use a config, secret or volume, and the namespace if
+// listUsers returns the apps, jobs and routes that use a config, secret or volume, and the namespace if
 // its pods use a secret by default.
 func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []string, err error) {
 	if ref.Kind == api.Secrets.Name {
 		ns, err := client.Of(cl, api.Namespaces).Get(ctx, "", ref.Namespace)
 		if err == nil && api.Deref(ns.Effective.Defaults).PullAuth == ref.Name {
 			users = append(users, "namespace/"+ref.Namespace)
+		}
+		routes, _, err := client.Of(cl, api.Routes).List(ctx, ref.Namespace, nil)
+		if err != nil && !api.Is(err, api.Denied) && !api.Is(err, api.NotFound) { // roles and servers may be older than routes
+			return nil, err
+		}
+		for _, r := range routes {
+			if api.Deref(r.Spec.TLS).Secret == ref.Name {
+				users = append(users, "route/"+r.Meta.Name)
+			}
 		}
 	}
 	apps, _, err := client.Of(cl, api.Apps).List(ctx, ref.Namespace, nil)

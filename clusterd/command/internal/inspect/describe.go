@@ -69,6 +69,8 @@ func (d *describer) describe(ctx context.Context, q cli.Query) error {
 		d.printPod(v)
 	case *api.Service:
 		err = d.printService(ctx, v)
+	case *api.Route:
+		err = d.printRoute(ctx, v)
 	case *api.Node:
 		err = d.printNode(ctx, v)
 	case *api.Namespace:

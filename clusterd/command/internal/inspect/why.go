@@ -19,10 +19,11 @@ import (
 func (c commands) why() *cobra.Command {
 	return &cobra.Command{
 		Use:   "why [kind] <name>",
-		Short: "Explain the state of an app, job, pod or service, and how to fix it",
+		Short: "Explain the state of an app, job, pod, service or route, and how to fix it",
 		Example: `  clusterd why web
   clusterd why app/web
   clusterd why job/report
+  clusterd why route/shop
   clusterd why pod/web-x7k2pa-1`,
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: c.CompleteObjects(),
@@ -44,7 +45,7 @@ func getExplanation(ctx context.Context, c *client.Client, ref api.Ref) (x api.E
 	}
 	if !explain.IsSupported(ref.Kind) {
 		kind := strings.ToLower(ref.Kind)
-		return x, fmt.Errorf("clusterd why supports apps, jobs, pods and services, not %s; use clusterd describe %s %s", k.Info().Plural, kind, ref.Name)
+		return x, fmt.Errorf("clusterd why supports apps, jobs, pods, services and routes, not %s; use clusterd describe %s %s", k.Info().Plural, kind, ref.Name)
 	}
 	err = c.Call(ctx, http.MethodGet, client.Path(k.Info(), ref.Namespace, ref.Name)+"/why", nil, nil, &x)
 	return x, err

@@ -1,5 +1,5 @@
 // Package workload has the commands that change apps and run jobs: run, rollout, restart,
-// scale and job.
+// scale, job and route.
 package workload
 
 import (
@@ -14,5 +14,5 @@ type commands struct{ *cli.Env }
 // Commands returns the commands of this package.
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
-	return cli.InGroup(cli.GroupChange, c.runImage(), c.rollout(), c.restart(), c.scale(), c.job())
+	return cli.InGroup(cli.GroupChange, c.runImage(), c.rollout(), c.restart(), c.scale(), c.job(), c.route())
 }

@@ -91,3 +91,11 @@ func IsVersionMissing(caches *reconcile.Caches, namespace string, t api.PodTempl
 		return declared.Hash != "" && declared.Keys == nil
 	})
 }
+
+// ListRouteContents returns the secret with the certificate of a route, if it has one.
+func ListRouteContents(r *api.Route) []string {
+	if name := api.Deref(r.Effective.TLS).Secret; name != "" {
+		return []string{"secret/" + name}
+	}
+	return nil
+}

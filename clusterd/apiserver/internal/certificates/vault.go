@@ -1,0 +1,192 @@
+// Package certificates stores the private keys of routes, and gives them to the edges.
+//
+// Invariants:
+//   - Keys are sealed like the values of secrets, so snapshots and key rotation include them.
+//   - A certificate and the status that describes it are written in one transaction.
+//   - Only nodes that serve routes can read the key of a route. The keys of the certificate
+//     authority and of ACME accounts never leave the servers.
+package certificates
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Keys in the store. No namespace starts with a dot, so no secret has one of them.
+const (
+	authorityKey  = keyring.SealedPrefix + ".route-ca"
+	accountPrefix = keyring.SealedPrefix + ".acme/"
+	recordPrefix  = keyring.SealedPrefix + ".certificates/"
+)
+
+func recordKey(namespace, id string) string { return recordPrefix + namespace + "/" + id }
+
+// Vault reads and writes the private keys of routes. Its reads are linearizable.
+type Vault struct {
+	Cache     *state.Cache
+	Committer *state.Committer
+	Keyring   *keyring.Keyring
+	Fence     int64 // fencing token of the writes; 0 for none
+}
+
+func (v *Vault) commit(ctx context.Context, plan func(*state.Txn) error) (int64, error) {
+	return v.Committer.Commit(ctx, state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "certificates"}, Fence: v.Fence}, plan)
+}
+
+// open decrypts the value at key into out. It leaves out unchanged if there is none.
+func (v *Vault) open(get func(key string) *state.Object, key string, out any) error {
+	sealed := get(key)
+	if sealed == nil {
+		return nil
+	}
+	set, err := v.Keyring.Open(get(keyring.Key))
+	if err != nil {
+		return err
+	}
+	plain, err := set.Secrets.Open(strings.TrimPrefix(key, keyring.SealedPrefix), sealed.Value)
+	if err == nil && json.Unmarshal(plain, out) != nil {
+		return fmt.Errorf("decode %s: invalid JSON", key) // without the cause, which may contain keys
+	}
+	return err
+}
+
+// seal stages an encrypted value.
+func (v *Vault) seal(t *state.Txn, key string, value any) error {
+	set, err := v.Keyring.Read(t)
+	if err != nil {
+		return err
+	}
+	t.Read(key)
+	t.Set(key, set.Secrets.Seal(strings.TrimPrefix(key, keyring.SealedPrefix), state.Marshal(value)))
+	return nil
+}
+
+// readOrCreate returns the value at key. Of concurrent first calls, all get the same value.
+func readOrCreate[T any](ctx context.Context, v *Vault, key string, create func() (T, error)) (value T, err error) {
+	_, err = v.commit(ctx, func(t *state.Txn) (err error) {
+		if t.Read(key) != nil {
+			return v.open(t.Read, key, &value)
+		}
+		if value, err = create(); err != nil {
+			return err
+		}
+		return v.seal(t, key, value)
+	})
+	return value, err
+}
+
+// ReadAuthority returns the cluster's certificate authority for routes. The first call creates it.
+func (v *Vault) ReadAuthority(ctx context.Context) (api.KeyPair, error) {
+	return readOrCreate(ctx, v, authorityKey, func() (api.KeyPair, error) { return routecert.NewAuthority(api.Now()) })
+}
+
+// ReadAccountKey returns the private key of an ACME account as PEM. The first call creates it.
+func (v *Vault) ReadAccountKey(ctx context.Context, id string) (string, error) {
+	return readOrCreate(ctx, v, accountPrefix+id, routecert.NewKey)
+}
+
+// ReadSecret returns the current values of a secret, decoded, or nil if it does not exist.
+func (v *Vault) ReadSecret(ctx context.Context, namespace, name string) (map[string]string, error) {
+	snap, err := v.Cache.Latest(ctx)
+	if err != nil {
+		return nil, err
+	}
+	secret, err := state.View[*api.Secret](snap.Get(state.Kinds["secrets"].Key(namespace, name)))
+	if secret == nil {
+		return nil, err
+	}
+	version := snap.Get(state.Kinds["contents"].Key(namespace, api.ContentName("secret/"+name, secret.Spec.Hash)))
+	if version == nil {
+		return nil, nil
+	}
+	content, values, err := v.Keyring.Contents(version, snap.Get)
+	if err != nil {
+		return nil, err
+	}
+	for _, key := range content.BinaryKeys {
+		decoded, err := base64.StdEncoding.DecodeString(values[key])
+		if err != nil {
+			return nil, fmt.Errorf("decode key %s of %s: %w", key, secret.Ref(), err)
+		}
+		values[key] = string(decoded)
+	}
+	return values, nil
+}
+
+// ReadRecord returns the record of a certificate, which is empty if there is none.
+func (v *Vault) ReadRecord(ctx context.Context, namespace, id string) (record routecert.Record, err error) {
+	snap, err := v.Cache.Latest(ctx)
+	if err == nil {
+		err = v.open(snap.Get, recordKey(namespace, id), &record)
+	}
+	return record, err
+}
+
+// Write stores the status of a route together with a record, which may be nil. It fails unless the
+// route still has its revision, and sets the new revision in route.
+func (v *Vault) Write(ctx context.Context, route *api.Route, id string, record *routecert.Record) error {
+	revision, err := v.commit(ctx, func(t *state.Txn) error {
+		old := t.Read(state.Kinds["routes"].Key(route.Meta.Namespace, route.Meta.Name))
+		if old == nil || old.Meta.Revision != route.Meta.Revision {
+			return state.Conflict(api.Precondition, route.Ref(), "changed since it was read")
+		}
+		o := old.Copy()
+		o.Status = state.Marshal(route.Status)
+		t.Put(o)
+		if record == nil {
+			return nil
+		}
+		return v.seal(t, recordKey(route.Meta.Namespace, id), record)
+	})
+	if err == nil {
+		route.Meta.Revision = revision
+	}
+	return err
+}
+
+// RemoveUnused removes the records that no route uses, once their KeepUntil has passed.
+func (v *Vault) RemoveUnused(ctx context.Context) error {
+	snap, err := v.Cache.Stale(ctx)
+	if err != nil {
+		return err
+	}
+	routes, err := state.ViewAll(snap, api.Routes)
+	if err != nil {
+		return err
+	}
+	isUsed := map[string]bool{}
+	for _, r := range routes {
+		isUsed[recordKey(r.Meta.Namespace, api.Deref(r.Status.Certificate).ID)] = true
+	}
+	snap.Each(recordPrefix, "", func(o *state.Object) bool {
+		if !isUsed[o.Key] {
+			err = v.removeExpired(ctx, snap, o)
+		}
+		return err == nil
+	})
+	return err
+}
+
+// removeExpired removes a record whose KeepUntil has passed, unless it was written after snap. A
+// route that starts to use a record writes it again.
+func (v *Vault) removeExpired(ctx context.Context, snap *state.Snapshot, sealed *state.Object) error {
+	var record routecert.Record
+	if err := v.open(snap.Get, sealed.Key, &record); err != nil || api.Now().Before(record.KeepUntil) {
+		return err
+	}
+	_, err := v.commit(ctx, func(t *state.Txn) error {
+		if now := t.Read(sealed.Key); now != nil && now.Meta.Revision == sealed.Meta.Revision {
+			t.Remove(sealed.Key)
+		}
+		return nil
+	})
+	return err
+}

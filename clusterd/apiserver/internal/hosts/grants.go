@@ -1,0 +1,75 @@
+// Package hosts decides which route may claim a host.
+//
+// Invariants:
+//   - No two routes have the same host.
+//   - A route takes no requests from a route of another namespace, unless the platform team has
+//     given the host to its namespace with a more specific entry in powers.hosts.
+package hosts
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Grants has powers.hosts by namespace.
+type Grants map[string][]string
+
+// ReadGrants returns the grants of all namespaces.
+func ReadGrants(snap *state.Snapshot) (Grants, error) {
+	namespaces, err := state.ViewAll(snap, api.Namespaces)
+	if err != nil {
+		return nil, err
+	}
+	return newGrants(namespaces), nil
+}
+
+func newGrants(namespaces []*api.Namespace) Grants {
+	g := Grants{}
+	for _, ns := range namespaces {
+		g[ns.Meta.Name] = api.Deref(ns.Effective.Powers).Hosts
+	}
+	return g
+}
+
+// Check returns an error if the routes of a namespace may not claim a host, which may be a wildcard.
+func (g Grants) Check(namespace, host string) error {
+	isImplicit := namespace == api.DefaultNamespace && len(g[namespace]) == 0
+	own := rankMatch(g[namespace], host)
+	if own == 0 && !isImplicit {
+		return fmt.Errorf("namespace %s may not claim %s: set powers = { hosts = [%[2]q] } on the namespace", namespace, host)
+	}
+	isCovered := func(pattern string) bool { return api.MatchesHost(host, pattern) }
+	for _, patterns := range g {
+		if rankMatch(patterns, host) > own || isImplicit && slices.ContainsFunc(patterns, isCovered) {
+			return fmt.Errorf("%s overlaps with powers.hosts of another namespace: choose another host, or add it to powers.hosts of namespace %s", host, namespace)
+		}
+	}
+	return nil
+}
+
+// rankMatch returns the number of fixed labels in the most specific pattern that matches host, or 0.
+func rankMatch(patterns []string, host string) (rank int) {
+	for _, pattern := range patterns {
+		if api.MatchesHost(pattern, host) {
+			rank = max(rank, 1+strings.Count(strings.TrimPrefix(pattern, "*."), "."))
+		}
+	}
+	return rank
+}
+
+// claim is a host of a route in a namespace.
+type claim struct{ namespace, host string }
+
+// hasConflict reports whether two routes cannot have these claims together. Edges prefer the more
+// specific host. So a wildcard conflicts with the hosts of other namespaces below it, except for
+// those that are not meant for its own namespace.
+func (g Grants) hasConflict(a, b claim) bool {
+	losesTo := func(wide, narrow claim) bool {
+		return api.MatchesHost(wide.host, narrow.host) && g.Check(wide.namespace, narrow.host) == nil
+	}
+	return a.host == b.host || a.namespace != b.namespace && (losesTo(a, b) || losesTo(b, a))
+}

@@ -1,0 +1,136 @@
+package route
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/mholt/acmez/v3/acme"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	requestTimeout  = 20 * time.Second
+	maxResponseSize = 1 << 20
+)
+
+// authority is a client of an ACME authority for one goroutine.
+type authority struct {
+	*acme.Client
+	account      acme.Account
+	transport    *http.Transport
+	limitedUntil time.Time // from the Retry-After of the last refusal
+}
+
+// newAuthority returns a client without an account. The caller must call Close.
+func newAuthority(settings *api.ACME) *authority {
+	config := &tls.Config{}
+	if settings.CA != "" {
+		config.RootCAs = x509.NewCertPool()
+		config.RootCAs.AppendCertsFromPEM([]byte(settings.CA))
+	}
+	a := &authority{transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config}}
+	a.Client = &acme.Client{Directory: settings.Directory, UserAgent: "clusterd", HTTPClient: &http.Client{Transport: a, Timeout: requestTimeout}}
+	return a
+}
+
+// Close closes the connections.
+func (a *authority) Close() { a.transport.CloseIdleConnections() }
+
+// RoundTrip records the end of rate limits, which the errors of acmez do not contain.
+func (a *authority) RoundTrip(r *http.Request) (*http.Response, error) {
+	resp, err := a.transport.RoundTrip(r)
+	if err != nil {
+		return nil, err
+	}
+	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode == http.StatusServiceUnavailable {
+		a.limitedUntil = parseRetryAfter(resp.Header.Get("Retry-After"), api.Now())
+	}
+	resp.Body = http.MaxBytesReader(nil, resp.Body, maxResponseSize)
+	return resp, nil
+}
+
+// parseRetryAfter returns the time in a Retry-After header, between now and a week later.
+func parseRetryAfter(header string, now time.Time) time.Time {
+	var delay time.Duration
+	if seconds, err := strconv.ParseUint(header, 10, 32); err == nil {
+		delay = time.Duration(seconds) * time.Second
+	} else if at, err := http.ParseTime(header); err == nil {
+		delay = at.Sub(now)
+	}
+	return now.Add(min(max(delay, 0), acmeRetention))
+}
+
+// accounts registers the cluster's ACME account once for all orders.
+type accounts struct {
+	vault Vault
+
+	mu       sync.Mutex
+	settings api.ACME // with which account was registered
+	account  acme.Account
+}
+
+// logIn sets the account of a.
+func (c *accounts) logIn(ctx context.Context, a *authority, settings api.ACME) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.settings != settings {
+		account, err := c.register(ctx, a, settings)
+		if err != nil {
+			return fmt.Errorf("register the account: %w", err)
+		}
+		c.settings, c.account = settings, account
+	}
+	a.account = c.account
+	return nil
+}
+
+// forget makes the next order register again, because the authority may have lost the account.
+func (c *accounts) forget() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.settings = api.ACME{}
+}
+
+// register finds the account of the stored key, or creates it.
+func (c *accounts) register(ctx context.Context, a *authority, settings api.ACME) (account acme.Account, err error) {
+	key, err := c.vault.ReadAccountKey(ctx, hash(settings.Directory, settings.ExternalAccount))
+	if err != nil {
+		return account, err
+	}
+	if account.PrivateKey, err = routecert.ParseKey(key); err != nil {
+		return account, err
+	}
+	contact := []string{"mailto:" + settings.Email}
+	found, err := a.GetAccount(ctx, account)
+	if err == nil && len(found.Contact) > 0 && !slices.Equal(found.Contact, contact) { // Let's Encrypt stores none
+		_, err = a.UpdateAccount(ctx, acme.Account{Location: found.Location, PrivateKey: found.PrivateKey, Contact: contact})
+	}
+	if findACMEProblem(err).Type != acme.ProblemTypeAccountDoesNotExist {
+		return found, err
+	}
+	account.Contact, account.TermsOfServiceAgreed = contact, true
+	if namespace, name, ok := strings.Cut(settings.ExternalAccount, "/"); ok {
+		values, err := c.vault.ReadSecret(ctx, namespace, name)
+		if err != nil {
+			return account, err
+		}
+		binding := acme.EAB{KeyID: strings.TrimSpace(values["key_id"]), MACKey: strings.TrimRight(values["hmac_key"], "=\r\n")}
+		if binding.KeyID == "" || binding.MACKey == "" {
+			return account, fmt.Errorf("secret %s must exist and have the keys key_id and hmac_key", settings.ExternalAccount)
+		}
+		if err := account.SetExternalAccountBinding(ctx, a.Client, binding); err != nil {
+			return account, err
+		}
+	}
+	return a.NewAccount(ctx, account)
+}

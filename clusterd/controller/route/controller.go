@@ -1,0 +1,235 @@
+// Package route issues and renews the certificates of routes, and reports their problems.
+//
+// Invariants:
+//   - A route keeps its certificate until the next one is stored.
+//   - An ACME order and its key are stored before the authority can issue the certificate. The next
+//     leader continues that order, so no certificate is issued twice.
+//   - The backoff after failed orders is stored, so restarts do not shorten it.
+package route
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
+)
+
+// Vault stores private keys. It is not part of the API, so that no token can be allowed to use it.
+type Vault interface {
+	ReadAuthority(ctx context.Context) (api.KeyPair, error)
+	ReadAccountKey(ctx context.Context, id string) (string, error)
+	// ReadSecret returns nil if the secret does not exist.
+	ReadSecret(ctx context.Context, namespace, name string) (map[string]string, error)
+	ReadRecord(ctx context.Context, namespace, id string) (routecert.Record, error)
+	// Write stores the status of a route with a record, if the route still has its revision. It
+	// sets the new revision in route.
+	Write(ctx context.Context, route *api.Route, id string, record *routecert.Record) error
+	RemoveUnused(ctx context.Context) error
+}
+
+const (
+	byService = "route-service" // index of routes
+	// cleanupInterval is how often the keys of deleted routes are removed.
+	cleanupInterval = time.Minute
+	// acmeRetention is how long an ACME certificate outlives its route. Let's Encrypt issues five
+	// certificates per week for the same hosts.
+	acmeRetention = 7 * 24 * time.Hour
+)
+
+type controller struct {
+	client   *client.Client
+	caches   *reconcile.Caches
+	vault    Vault
+	accounts *accounts
+	log      hclog.Logger
+}
+
+// NewLoops returns the controllers of routes. Routes with ACME have their own workers, so that a slow
+// authority delays no other route.
+func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclog.Logger) []reconcile.Loop {
+	c := &controller{client: cl, caches: caches, vault: vault, accounts: &accounts{vault: vault}, log: log.Named("route")}
+	caches.Routes.AddIndex(byService, func(r *api.Route) []string { return r.Effective.ServiceNames() })
+	caches.Routes.AddIndex(workload.ByContent, workload.ListRouteContents)
+	watch := []reconcile.Source{
+		caches.Routes.Each(),
+		caches.Networks.Refs(func(*api.Network) []api.Ref { return listRefs(caches.Routes.List()) }),
+		caches.Services.Refs(func(s *api.Service) []api.Ref {
+			return listRefs(caches.Routes.By(byService, s.Meta.Namespace, s.Meta.Name))
+		}),
+		caches.Secrets.Refs(func(s *api.Secret) []api.Ref {
+			return listRefs(caches.Routes.By(workload.ByContent, s.Meta.Namespace, "secret/"+s.Meta.Name))
+		}),
+	}
+	newLoop := func(name string, workers int, isACME bool) reconcile.Loop {
+		return reconcile.Loop{Name: name, Watch: watch, Workers: workers, Reconcile: func(ctx context.Context, ref api.Ref) (time.Duration, error) {
+			return c.reconcile(ctx, ref, isACME)
+		}}
+	}
+	start := make(chan struct{}, 1)
+	start <- struct{}{}
+	return []reconcile.Loop{newLoop("route", 4, false), newLoop("acme", 16, true), {
+		Name:  "certificate-cleanup",
+		Watch: []reconcile.Source{reconcile.Signal(start, api.Routes.Ref("", "*"))},
+		Reconcile: func(ctx context.Context, _ api.Ref) (time.Duration, error) {
+			return cleanupInterval, vault.RemoveUnused(ctx)
+		},
+	}}
+}
+
+func listRefs(routes []*api.Route) (refs []api.Ref) {
+	for _, r := range routes {
+		refs = append(refs, batch.RefOf(api.Routes, r))
+	}
+	return refs
+}
+
+// reconcile takes the next step for a route, if it belongs to the loop. Each write enqueues the
+// route again.
+func (c *controller) reconcile(ctx context.Context, ref api.Ref, isACME bool) (time.Duration, error) {
+	s, err := c.observe(ctx, ref)
+	if api.Is(err, api.NotFound) {
+		return 0, nil
+	}
+	if err != nil || isACME != (s.selectIssuer() == api.IssuerACME) {
+		return 0, err
+	}
+	now := api.Now()
+	p := computePlan(s, now)
+	u := &update{controller: c, state: s, storedStatus: s.Route.Status, storedRecord: s.Record}
+	status := &s.Route.Status
+	status.ObservedGeneration, status.ObservedRetry = s.Route.Meta.Generation, status.Intent.Retry
+	status.Certificate, status.Issuance = p.certificate, p.issuance
+	switch p.step {
+	case stepOrder:
+		return u.order(ctx)
+	case stepCheck:
+		u.checkRenewal(ctx)
+	case stepSign:
+		err = u.sign(ctx)
+	case stepCopy:
+		err = u.install(toKeyPair(s.Secret))
+	}
+	if err != nil {
+		return 0, err
+	}
+	return max(0, p.wakeAt.Sub(now)), u.save(ctx)
+}
+
+// observe reads the route and the network from the API: a cache that is behind could cause a
+// certificate from the wrong issuer.
+func (c *controller) observe(ctx context.Context, ref api.Ref) (s state, err error) {
+	if s.Route, err = client.Of(c.client, api.Routes).Get(ctx, ref.Namespace, ref.Name); err != nil {
+		return s, err
+	}
+	network, err := client.Of(c.client, api.Networks).Get(ctx, "", api.NetworkName)
+	if err != nil && !api.Is(err, api.NotFound) {
+		return s, err
+	}
+	s.ACME = api.Deref(network).Effective.ACME
+	if name := api.Deref(s.Route.Effective.TLS).Secret; name != "" {
+		if s.Secret, err = c.vault.ReadSecret(ctx, ref.Namespace, name); err != nil {
+			return s, err
+		}
+	}
+	s.Record, err = c.vault.ReadRecord(ctx, ref.Namespace, s.computeID())
+	return s, err
+}
+
+// update changes the status and the record of one route.
+type update struct {
+	*controller
+	state
+	storedStatus api.RouteStatus
+	storedRecord routecert.Record
+}
+
+func (u *update) sign(ctx context.Context) error {
+	authority, err := u.vault.ReadAuthority(ctx)
+	if err != nil {
+		return err
+	}
+	pair, err := routecert.Sign(authority, u.listHosts(), api.Now())
+	if err != nil {
+		return err
+	}
+	return u.install(pair)
+}
+
+// install makes pair the certificate of the route.
+func (u *update) install(pair api.KeyPair) error {
+	now := api.Now()
+	c, err := routecert.Check(pair, u.listHosts(), now)
+	if err != nil {
+		return err
+	}
+	c.ID, c.Issuer = u.computeID(), u.selectIssuer()
+	if c.Issuer == api.IssuerSecret {
+		c.RenewAt = time.Time{}
+	} else if half := now.Add(c.NotAfter.Sub(now) / 2); c.RenewAt.Before(half) {
+		c.RenewAt = half // a backdated certificate would be renewed in a loop
+	}
+	u.Record = routecert.Record{Pair: pair, Certificate: c}
+	u.Route.Status.Certificate, u.Route.Status.Issuance = c, nil
+	return nil
+}
+
+// save writes the status and the record, if they have changed.
+func (u *update) save(ctx context.Context) error {
+	status, id := &u.Route.Status, u.computeID()
+	status.Reason, status.Message = u.findProblem()
+	if api.Deref(status.Issuance).Reason != api.ReasonIssuing {
+		status.Challenges = nil
+	}
+	var record *routecert.Record
+	// Writing a record that the route starts to use prevents its concurrent removal.
+	startsUse := api.Deref(status.Certificate).ID == id && api.Deref(u.storedStatus.Certificate).ID != id
+	if startsUse || !reflect.DeepEqual(u.Record, u.storedRecord) {
+		if record = &u.Record; u.selectIssuer() == api.IssuerACME {
+			record.KeepUntil = api.Now().Add(acmeRetention)
+		}
+	} else if reflect.DeepEqual(*status, u.storedStatus) {
+		return nil
+	}
+	if err := u.vault.Write(ctx, u.Route, id, record); err != nil {
+		return err
+	}
+	batch.RecordEvents(ctx, u.client, u.log, u.Route.Ref(), listEvents(u.storedStatus, *status))
+	u.storedStatus, u.storedRecord = *status, u.Record
+	return nil
+}
+
+// findProblem returns the first problem of the certificate or the services.
+func (u *update) findProblem() (api.Reason, string) {
+	if i := u.Route.Status.Issuance; i != nil {
+		return i.Reason, i.Message
+	}
+	services := map[string]*api.Service{}
+	for _, name := range u.Route.Effective.ServiceNames() {
+		services[name] = u.caches.Services.Get(u.Route.Meta.Namespace, name)
+	}
+	if problems := explain.FindServiceProblems(u.Route, services); len(problems) > 0 {
+		return problems[0].Reason, problems[0].Message
+	}
+	return "", ""
+}
+
+// listEvents returns the events of a change of the status.
+func listEvents(was, is api.RouteStatus) (events []api.Event) {
+	if c := is.Certificate; c != nil && c.Fingerprint != api.Deref(was.Certificate).Fingerprint {
+		events = append(events, api.Event{Reason: "certificate_installed", Message: fmt.Sprintf("certificate %.12s (%s) is valid until %s", c.Fingerprint, c.Issuer, c.NotAfter.Format(time.RFC3339))})
+	}
+	if i := is.Issuance; i != nil && i.Reason != api.Deref(was.Issuance).Reason {
+		events = append(events, api.Event{Reason: i.Reason, Message: i.Message, Warning: i.Reason != api.ReasonIssuing})
+	}
+	return events
+}

@@ -1,0 +1,280 @@
+package route
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/mholt/acmez/v3/acme"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	// orderTimeout limits one attempt. The next attempt continues the order.
+	orderTimeout = 3 * time.Minute
+	// edgeWait is how long an order waits for all edges. Then it continues with those that have
+	// the route, so that one broken node cannot let certificates expire.
+	edgeWait = 20 * time.Second
+	// edgeRecheck is the delay before the next attempt, if no edge has the route.
+	edgeRecheck = 3 * time.Second
+	// checkInterval is how often the authority is asked when to renew, as Let's Encrypt recommends.
+	checkInterval = 6 * time.Hour
+
+	rateLimited = "a rate limit of the certificate authority is exceeded"
+)
+
+var errNoEdge = errors.New("the certificate is ordered as soon as a node serves the route")
+
+// order obtains a certificate by ACME, and stores it or the failure.
+func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err error) {
+	a := newAuthority(u.ACME)
+	defer a.Close()
+	limited, cancel := context.WithTimeout(ctx, orderTimeout)
+	defer cancel()
+	issuance := *u.Route.Status.Issuance
+	err = u.obtain(limited, a)
+	_, isOwn := errors.AsType[*api.Error](err)
+	switch {
+	case err == nil:
+		return 0, u.save(ctx)
+	case isOwn || ctx.Err() != nil: // the authority is not at fault
+		return 0, err
+	case errors.Is(err, errNoEdge):
+		issuance.Reason, issuance.Message, requeueAfter = api.ReasonNoEdge, err.Error(), edgeRecheck
+	default:
+		issuance.Reason, issuance.Message = explainFailure(err)
+		issuance.Failures++
+		issuance.RetryAt = api.Now().Add(computeBackoff(issuance.Failures))
+		if u.Record.LimitedUntil = a.limitedUntil; a.limitedUntil.After(issuance.RetryAt) {
+			issuance.RetryAt = a.limitedUntil
+		}
+		if issuance.Reason == api.ReasonACMEFailed {
+			u.accounts.forget()
+		}
+	}
+	u.Route.Status.Issuance = &issuance
+	return requeueAfter, u.save(ctx)
+}
+
+// obtain takes an order from any of its states (RFC 8555, section 7.1.6) to its certificate.
+func (u *update) obtain(ctx context.Context, a *authority) error {
+	if err := u.awaitEdges(ctx); err != nil {
+		return err
+	}
+	if err := u.save(ctx); err != nil {
+		return err
+	}
+	if err := u.accounts.logIn(ctx, a, *u.ACME); err != nil {
+		return err
+	}
+	order, err := u.openOrder(ctx, a)
+	for err == nil {
+		before := order.Status
+		switch order.Status {
+		case acme.StatusPending:
+			err = u.solveChallenges(ctx, a, order)
+		case acme.StatusReady:
+			err = u.finalize(ctx, a, order)
+		case acme.StatusProcessing:
+		case acme.StatusValid:
+			return u.download(ctx, a, order)
+		default:
+			return fmt.Errorf("the order is %s: %w", order.Status, api.Deref(order.Error))
+		}
+		if err != nil {
+			break
+		}
+		if order, err = a.GetOrder(ctx, a.account, order); err == nil && order.Status == before {
+			select {
+			case <-ctx.Done():
+				return fmt.Errorf("the order is still %s after %s", order.Status, orderTimeout)
+			case <-time.After(time.Second):
+			}
+		}
+	}
+	return err
+}
+
+// awaitEdges waits until the edges have the stored revision of the route.
+func (u *update) awaitEdges(ctx context.Context) error {
+	edges, err := u.client.RouteEdges(ctx, u.Route.Meta.Namespace, u.Route.Meta.Name, edgeWait)
+	if err == nil && len(edges.Serving) == 0 {
+		return errNoEdge
+	}
+	return err
+}
+
+// openOrder returns the stored order if it can still succeed. Otherwise it creates and stores one.
+func (u *update) openOrder(ctx context.Context, a *authority) (order acme.Order, err error) {
+	if url := u.Record.Order.URL; url != "" {
+		stored, err := a.GetOrder(ctx, a.account, acme.Order{Location: url})
+		if !isRejection(err) && stored.Status != acme.StatusInvalid {
+			return stored, err
+		}
+	}
+	for _, host := range u.listHosts() {
+		order.Identifiers = append(order.Identifiers, acme.Identifier{Type: "dns", Value: host})
+	}
+	order.Replaces = u.findReplaced(ctx, a)
+	created, err := a.NewOrder(ctx, a.account, order)
+	if isRejection(err) && order.Replaces != "" { // for example, an order that failed has replaced it
+		order.Replaces = ""
+		created, err = a.NewOrder(ctx, a.account, order)
+	}
+	if err != nil {
+		return created, err
+	}
+	key, err := routecert.NewKey()
+	if err != nil {
+		return created, err
+	}
+	u.Record.Order = routecert.Order{URL: created.Location, Key: key}
+	return created, u.save(ctx)
+}
+
+// findReplaced returns the ID of the certificate that an order renews (RFC 9773), or "". Such orders
+// are exempt from rate limits.
+func (u *update) findReplaced(ctx context.Context, a *authority) string {
+	leaf, err := routecert.ParseLeaf(u.Record.Pair)
+	if err != nil {
+		return ""
+	}
+	if directory, err := a.GetDirectory(ctx); err != nil || directory.RenewalInfo == "" {
+		return ""
+	}
+	id, _ := acme.ARIUniqueIdentifier(leaf) // empty on errors
+	return id
+}
+
+// solveChallenges publishes the responses to the HTTP-01 challenges, and asks for their validation
+// once the edges have them.
+func (u *update) solveChallenges(ctx context.Context, a *authority, order acme.Order) error {
+	var open []acme.Authorization
+	var unstarted []acme.Challenge
+	responses := map[string]string{}
+	for _, url := range order.Authorizations {
+		authz, err := a.GetAuthorization(ctx, a.account, url)
+		if err != nil {
+			return err
+		}
+		if authz.Status == acme.StatusValid {
+			continue
+		}
+		i := slices.IndexFunc(authz.Challenges, func(c acme.Challenge) bool { return c.Type == acme.ChallengeTypeHTTP01 })
+		if i < 0 {
+			return fmt.Errorf("the authority offers no HTTP-01 challenge for %s", authz.Identifier.Value)
+		}
+		challenge := authz.Challenges[i]
+		open, responses[challenge.Token] = append(open, authz), challenge.KeyAuthorization
+		if challenge.Status == acme.StatusPending {
+			unstarted = append(unstarted, challenge)
+		}
+	}
+	u.Route.Status.Challenges = responses
+	if err := u.save(ctx); err != nil {
+		return err
+	}
+	if err := u.awaitEdges(ctx); err != nil {
+		return err
+	}
+	for _, challenge := range unstarted {
+		if _, err := a.InitiateChallenge(ctx, a.account, challenge); err != nil {
+			return err
+		}
+	}
+	for _, authz := range open {
+		if _, err := a.PollAuthorization(ctx, a.account, authz); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finalize requests the certificate for the stored key.
+func (u *update) finalize(ctx context.Context, a *authority, order acme.Order) error {
+	key, err := routecert.ParseKey(u.Record.Order.Key)
+	if err != nil {
+		return err
+	}
+	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: u.listHosts()}, key)
+	if err == nil {
+		_, err = a.FinalizeOrder(ctx, a.account, order, request)
+	}
+	return err
+}
+
+// download installs the certificate of a valid order.
+func (u *update) download(ctx context.Context, a *authority, order acme.Order) error {
+	chains, err := a.GetCertificateChain(ctx, a.account, order.Certificate)
+	if err == nil {
+		err = u.install(api.KeyPair{Chain: string(chains[0].ChainPEM), Key: u.Record.Order.Key})
+	} else if !isRejection(err) {
+		return err // the next attempt downloads it again
+	}
+	u.Record.Order = routecert.Order{}
+	// The first check waits, so that an authority that always asks for renewals causes no loop.
+	u.Record.CheckAt = api.Now().Add(checkInterval)
+	return err
+}
+
+// checkRenewal moves the renewal into the window that the authority suggests (RFC 9773). It does so
+// before it revokes certificates. Without an answer, the time stays.
+func (u *update) checkRenewal(ctx context.Context) {
+	u.Record.CheckAt = api.Now().Add(checkInterval)
+	a := newAuthority(u.ACME)
+	defer a.Close()
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	var info acme.RenewalInfo
+	leaf, err := routecert.ParseLeaf(u.Record.Pair)
+	if err == nil {
+		info, err = a.GetRenewalInfo(ctx, leaf)
+	}
+	c, window := *u.Record.Certificate, info.SuggestedWindow
+	switch {
+	case errors.Is(err, acme.ErrUnsupported):
+	case err != nil:
+		u.log.Warn("renewal information unavailable", "ref", u.Route.Ref(), "error", err)
+	case (c.RenewAt.Before(window.Start) || c.RenewAt.After(window.End)) && window.End.Before(c.NotAfter):
+		c.RenewAt = info.SelectedTime
+		u.Record.Certificate, u.Route.Status.Certificate = &c, &c
+	}
+}
+
+// findACMEProblem returns the problem document in an error of the authority, or the zero value.
+func findACMEProblem(err error) acme.Problem {
+	problem, _ := errors.AsType[acme.Problem](err)
+	return problem
+}
+
+// isRejection reports whether the authority would refuse the same request again.
+func isRejection(err error) bool {
+	status := findACMEProblem(err).Status
+	return status/100 == 4 && status != http.StatusTooManyRequests
+}
+
+// explainFailure returns why an order failed. The authority's own text has the address that it tried.
+func explainFailure(err error) (api.Reason, string) {
+	problem := findACMEProblem(err)
+	authz, isValidation := problem.Resource.(acme.Authorization)
+	host, detail := authz.Identifier.Value, fmt.Sprintf(" (%.500s)", problem.Detail)
+	switch {
+	case problem.Type == acme.ProblemTypeRateLimited:
+		return api.ReasonRateLimited, rateLimited + detail
+	case !isValidation:
+	case problem.Type == acme.ProblemTypeDNS:
+		return api.ReasonHostUnresolved, "the certificate authority finds no address for " + host + detail
+	case problem.Type == acme.ProblemTypeConnection:
+		return api.ReasonHostUnreachable, "the certificate authority cannot connect to port 80 of " + host + detail
+	case slices.Contains([]string{acme.ProblemTypeUnauthorized, acme.ProblemTypeIncorrectResponse, acme.ProblemTypeTLS}, problem.Type):
+		return api.ReasonHostElsewhere, "DNS for " + host + " points to a server that is not this cluster" + detail
+	}
+	return api.ReasonACMEFailed, fmt.Sprintf("cannot order a certificate: %.700s", err)
+}

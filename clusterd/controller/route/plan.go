@@ -1,0 +1,160 @@
+package route
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// state is the observed state of one route.
+type state struct {
+	Route  *api.Route
+	ACME   *api.ACME         // nil if the network has no account
+	Record routecert.Record  // of the certificate that the route needs
+	Secret map[string]string // values of tls.secret; nil if it does not exist
+}
+
+// selectIssuer returns the source of the route's certificate, or "" if it needs none.
+func (s state) selectIssuer() string {
+	spec := s.Route.Effective
+	switch tls := api.Deref(spec.TLS); {
+	case spec.HTTP == api.HTTPOnly:
+		return ""
+	case tls.Secret != "":
+		return api.IssuerSecret
+	case tls.Issuer != "":
+		return tls.Issuer
+	case s.ACME != nil && !spec.HasWildcard(): // a route with a wildcard is older than the account
+		return api.IssuerACME
+	}
+	return api.IssuerCluster
+}
+
+func (s state) listHosts() []string { return slices.Sorted(slices.Values(s.Route.Effective.Hosts)) }
+
+// computeID returns the name of the certificate that the route needs. It does not depend on the
+// route's name, so a route that is replaced or renamed finds the certificate of its predecessor.
+func (s state) computeID() string {
+	source := s.selectIssuer()
+	if source == api.IssuerACME {
+		source = api.Deref(s.ACME).Directory
+	}
+	return hash(append(s.listHosts(), source)...)
+}
+
+func hash(parts ...string) string {
+	sum := sha256.Sum256([]byte(strings.Join(parts, "\x00")))
+	return hex.EncodeToString(sum[:16])
+}
+
+func hashAccount(a *api.ACME) string { return hash(a.Directory, a.Email, a.CA, a.ExternalAccount) }
+
+// step is work that needs keys, random numbers or the network.
+type step string
+
+const (
+	stepSign  step = "sign"  // issue a certificate with the cluster's authority
+	stepCopy  step = "copy"  // store the certificate of the secret
+	stepOrder step = "order" // start or continue an ACME order
+	stepCheck step = "check" // ask the ACME authority when to renew
+)
+
+// plan has the certificate that a route serves, and the next step towards the one that it needs.
+type plan struct {
+	certificate *api.Certificate
+	issuance    *api.Issuance
+	step        step      // empty if there is nothing to do
+	wakeAt      time.Time // when the plan changes by itself; zero for never
+}
+
+// computePlan keeps the current certificate of a route until the next one exists.
+func computePlan(s state, now time.Time) plan {
+	p := plan{certificate: s.Route.Status.Certificate}
+	issuer, stored := s.selectIssuer(), s.Record.Certificate
+	if stored != nil && now.Before(stored.NotAfter) && issuer != api.IssuerSecret {
+		p.certificate = stored
+	}
+	switch {
+	case issuer == "":
+		return plan{}
+	case issuer == api.IssuerSecret:
+		return planSecret(p, s, now)
+	case issuer == api.IssuerACME:
+		return planACME(p, s, now)
+	case hasOutlivedAccount(s, now):
+		p.certificate = s.Route.Status.Certificate
+		p.wakeAt = p.certificate.RenewAt
+	case stored != nil && now.Before(stored.RenewAt):
+		p.wakeAt = stored.RenewAt
+	default:
+		p.step = stepSign
+	}
+	return p
+}
+
+// hasOutlivedAccount reports whether a route without an issuer has a good certificate from an ACME
+// account that was removed. It keeps it, so that replacing the network breaks no browser.
+func hasOutlivedAccount(s state, now time.Time) bool {
+	c := api.Deref(s.Route.Status.Certificate)
+	return api.Deref(s.Route.Effective.TLS).Issuer == "" && c.Issuer == api.IssuerACME && now.Before(c.RenewAt) && slices.Equal(c.Hosts, s.listHosts())
+}
+
+func toKeyPair(secret map[string]string) api.KeyPair {
+	return api.KeyPair{Chain: secret["tls.crt"], Key: secret["tls.key"]}
+}
+
+func planSecret(p plan, s state, now time.Time) plan {
+	name, pair := s.Route.Effective.TLS.Secret, toKeyPair(s.Secret)
+	checked, err := routecert.Check(pair, s.listHosts(), now)
+	switch {
+	case s.Secret == nil:
+		p.issuance = &api.Issuance{Reason: api.MissingSecret, Message: "secret " + name + " does not exist"}
+	case pair.Chain == "" || pair.Key == "":
+		p.issuance = &api.Issuance{Reason: api.ReasonCertificateInvalid, Message: "secret " + name + " must have the keys tls.crt and tls.key"}
+	case err != nil:
+		p.issuance = &api.Issuance{Reason: api.ReasonCertificateInvalid, Message: fmt.Sprintf("secret %s cannot be used: %s", name, err)}
+		p.wakeAt = now.Add(time.Minute) // it may not be valid yet
+	case pair != s.Record.Pair:
+		p.step = stepCopy
+	default:
+		p.certificate, p.wakeAt = s.Record.Certificate, checked.NotAfter
+	}
+	return p
+}
+
+func planACME(p plan, s state, now time.Time) plan {
+	if s.ACME == nil {
+		p.issuance = &api.Issuance{Reason: api.ReasonNoACMEAccount, Message: "the network has no ACME account"}
+		return p
+	}
+	status, renewAt := s.Route.Status, api.Deref(s.Record.Certificate).RenewAt
+	last, account := api.Deref(status.Issuance), hashAccount(s.ACME)
+	if !api.IsRouteObserved(s.Route) || last.Account != account {
+		last = api.Issuance{} // a user may have fixed the cause
+	}
+	switch {
+	case now.Before(renewAt) && now.Before(s.Record.CheckAt) && status.ObservedRetry.Equal(status.Intent.Retry):
+		p.wakeAt = slices.MinFunc([]time.Time{renewAt, s.Record.CheckAt}, time.Time.Compare)
+	case now.Before(renewAt):
+		p.step = stepCheck
+	case now.Before(last.RetryAt):
+		p.issuance, p.wakeAt = &last, last.RetryAt
+	case now.Before(s.Record.LimitedUntil):
+		p.wakeAt = s.Record.LimitedUntil
+		p.issuance = &api.Issuance{Reason: api.ReasonRateLimited, Message: rateLimited, RetryAt: p.wakeAt, Account: account}
+	default:
+		p.step = stepOrder
+		p.issuance = &api.Issuance{Reason: api.ReasonIssuing, Message: "ordering a certificate from " + s.ACME.Directory, Failures: last.Failures, Account: account}
+	}
+	return p
+}
+
+// computeBackoff returns the delay after consecutive failed orders: 1, 4, 16, 64, and then 256
+// minutes. Let's Encrypt allows five failed validations per host and hour.
+func computeBackoff(failures int) time.Duration { return time.Minute << (2 * min(failures-1, 4)) }

@@ -1,0 +1,101 @@
+// Package routecert creates and checks the certificates of routes. The route controller decides
+// when, and the API server stores the results.
+package routecert
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/hex"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Record is the private state of one certificate. It is stored encrypted.
+type Record struct {
+	Pair api.KeyPair `json:"pair,omitzero"`
+	// Certificate describes Pair. It is nil until the first order has ended.
+	Certificate *api.Certificate `json:"certificate,omitempty"`
+	// Order is the last ACME order, until its certificate is stored.
+	Order Order `json:"order,omitzero"`
+	// CheckAt is when to ask the ACME authority for the time of the renewal.
+	CheckAt time.Time `json:"check_at,omitzero"`
+	// LimitedUntil is the end of a rate limit of the ACME authority.
+	LimitedUntil time.Time `json:"limited_until,omitzero"`
+	// KeepUntil is how long the record stays although no route uses it.
+	KeepUntil time.Time `json:"keep_until,omitzero"`
+}
+
+// Order has what another leader needs to continue an ACME order.
+type Order struct {
+	URL string `json:"url"`
+	Key string `json:"key"` // private key of the ordered certificate as PEM
+}
+
+// NewKey returns a new P-256 key as PEM.
+func NewKey() (string, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return "", fmt.Errorf("generate a key: %w", err)
+	}
+	der, err := x509.MarshalECPrivateKey(key)
+	return string(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der})), err
+}
+
+// ParseKey decodes a key from NewKey.
+func ParseKey(text string) (crypto.Signer, error) {
+	block, _ := pem.Decode([]byte(text))
+	if block == nil {
+		return nil, errors.New("the stored key is not in PEM format")
+	}
+	return x509.ParseECPrivateKey(block.Bytes)
+}
+
+// maxPairSize limits the memory that one route takes on every edge, in bytes.
+const maxPairSize = 64 << 10
+
+// ParseLeaf returns the first certificate of a pair, if the key belongs to it.
+func ParseLeaf(pair api.KeyPair) (*x509.Certificate, error) {
+	if size := len(pair.Chain) + len(pair.Key); size > maxPairSize {
+		return nil, fmt.Errorf("certificate and key must have at most %d bytes, got %d", maxPairSize, size)
+	}
+	parsed, err := tls.X509KeyPair([]byte(pair.Chain), []byte(pair.Key))
+	return parsed.Leaf, err
+}
+
+// clockSkew is how much the clocks of authorities, servers and clients may differ.
+const clockSkew = 5 * time.Minute
+
+// Check returns the description of a pair without its ID and issuer, or why the pair cannot serve
+// the hosts now. The renewal is due after two thirds of the lifetime.
+func Check(pair api.KeyPair, hosts []string, now time.Time) (*api.Certificate, error) {
+	leaf, err := ParseLeaf(pair)
+	switch {
+	case err != nil:
+		return nil, err
+	case !now.Before(leaf.NotAfter):
+		return nil, fmt.Errorf("the certificate expired at %s", leaf.NotAfter.Format(time.RFC3339))
+	case now.Add(clockSkew).Before(leaf.NotBefore):
+		return nil, fmt.Errorf("the certificate is not valid before %s", leaf.NotBefore.Format(time.RFC3339))
+	}
+	for _, host := range hosts {
+		if leaf.VerifyHostname(host) != nil { // a wildcard host must be one of the names itself
+			return nil, fmt.Errorf("the certificate is not valid for %s: its names are [%.500s]", host, strings.Join(leaf.DNSNames, ", "))
+		}
+	}
+	sum := sha256.Sum256(leaf.Raw)
+	return &api.Certificate{
+		Hosts: slices.Sorted(slices.Values(hosts)), Fingerprint: hex.EncodeToString(sum[:]),
+		NotAfter: leaf.NotAfter, RenewAt: leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3).Truncate(time.Second),
+	}, nil
+}

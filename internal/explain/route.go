@@ -1,0 +1,180 @@
+package explain
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// RouteState has what a route depends on.
+type RouteState struct {
+	Services map[string]*api.Service // by name; nil if one does not exist
+	Pods     []*api.Pod              // of the services without endpoints
+	Edges    api.RouteEdges
+	Network  api.Network
+	Revoked  error // why the namespace could not claim the hosts again, or nil
+}
+
+// Route explains whether a route answers. A healthy route can have causes that need attention, such
+// as one of several edges that does not serve it.
+func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
+	x := explain(api.Routes.Ref(r.Meta.Namespace, r.Meta.Name), s.Pods, deps)
+	addresses := describeAddresses(s, deps)
+	x.Summary = r.Effective.URL() + " is served at " + addresses
+	if c := r.Status.Certificate; c != nil {
+		x.Summary += fmt.Sprintf("; its certificate (%s) is valid until %s", c.Issuer, c.NotAfter.UTC().Format(time.DateOnly))
+	}
+	if !api.IsRouteObserved(r) {
+		x.State, x.Summary = api.StateProgressing, "the leader has not processed the last change yet"
+	} else if r.Status.Issuance != nil {
+		x.addIssuance(r.Status, addresses)
+	}
+	x.addEdges(s.Edges)
+	for _, problem := range FindServiceProblems(r, s.Services) {
+		state := api.StateWaiting
+		switch problem.Reason {
+		case api.ReasonPodsNotReady:
+			state = api.StateProgressing // unless addPods finds a problem
+		case api.ReasonNoReplicas:
+			state = api.StateHealthy // as declared
+		}
+		x.addProblem(state, problem)
+	}
+	x.addPods(s.Pods)
+	if s.Revoked != nil {
+		x.addProblem(api.StateHealthy, newCause(x.Ref, api.ReasonHostRevoked, s.Revoked.Error(), "The route keeps serving. Changes are refused until you remove the host, or the namespace may claim it again."))
+	}
+	return x.Explanation
+}
+
+func newCause(ref api.Ref, reason api.Reason, message, fix string) api.ObjectCause {
+	return api.ObjectCause{Ref: ref, Cause: api.Cause{Reason: reason, Message: message}, Fix: fix}
+}
+
+// addProblem adds a cause. If its state is the worst so far, it comes first and becomes the summary.
+func (x *explanation) addProblem(state string, c api.ObjectCause) {
+	severity := []string{api.StateHealthy, api.StateProgressing, api.StateWaiting, api.StateFailing}
+	at := len(x.Causes)
+	if slices.Index(severity, state) > slices.Index(severity, x.State) {
+		x.State, x.Summary, at = state, c.Message, 0
+	}
+	x.Causes = slices.Insert(x.Causes, at, c)
+	x.Causes = x.Causes[:min(len(x.Causes), maxCauses)]
+}
+
+// describeAddresses returns the addresses to which the hosts of a route must resolve.
+func describeAddresses(s RouteState, deps Dependencies) string {
+	const maxListed = 5
+	var addresses []string
+	for _, external := range s.Network.Status.External.Addresses() {
+		addresses = append(addresses, external.String())
+	}
+	if len(addresses) > 0 {
+		return strings.Join(addresses, ", ")
+	}
+	for _, name := range s.Edges.Serving[:min(len(s.Edges.Serving), maxListed)] {
+		status := api.Deref(deps.Node(name)).Status
+		addresses = append(addresses, cmp.Or(status.PublicAddress, status.Address, name))
+	}
+	if more := len(s.Edges.Serving) - maxListed; more > 0 {
+		addresses = append(addresses, fmt.Sprintf("and %d more nodes", more))
+	}
+	return cmp.Or(strings.Join(addresses, ", "), "the addresses of the edge nodes")
+}
+
+// addIssuance adds why a route does not have the certificate that it needs.
+func (x *explanation) addIssuance(status api.RouteStatus, addresses string) {
+	state, fix := api.StateFailing, ""
+	target := addresses + ", or to a load balancer in front of the edge"
+	switch status.Issuance.Reason {
+	case api.ReasonIssuing, api.ReasonNoEdge: // addEdges has the current state of the edges
+		state = api.StateProgressing
+	case api.MissingSecret, api.ReasonCertificateInvalid:
+		state, fix = api.StateWaiting, "Put a valid certificate for all hosts into the key tls.crt of the secret, and its private key into tls.key."
+	case api.ReasonNoACMEAccount:
+		state, fix = api.StateWaiting, `Set acme in clusterd_network, or set tls = { issuer = "cluster" }.`
+	case api.ReasonHostUnresolved:
+		fix = "Create a DNS record that points to " + target + "."
+	case api.ReasonHostElsewhere:
+		fix = "Point all A and AAAA records of the host to " + target + "."
+	case api.ReasonHostUnreachable:
+		fix = "Open TCP port 80 in the firewall, and check that DNS points to " + target + "."
+	case api.ReasonRateLimited:
+		fix = "Wait, or bring a certificate with tls.secret."
+	case api.ReasonACMEFailed:
+		fix = "Check acme in clusterd_network, and that the servers can reach its directory."
+	}
+	if at := status.Issuance.RetryAt; !at.IsZero() {
+		fix += " The next attempt is at " + at.UTC().Format(time.RFC3339) + "."
+		if status.Issuance.Reason != api.ReasonRateLimited {
+			fix += " To try now, apply again or run: " + inNamespace("clusterd route retry "+x.Ref.Name, x.Ref.Namespace)
+		}
+	}
+	message := status.Issuance.Message
+	if c := status.Certificate; c != nil {
+		message += "; the edges keep the previous certificate, which is valid until " + c.NotAfter.UTC().Format(time.RFC3339)
+	}
+	x.addProblem(state, newCause(x.Ref, status.Issuance.Reason, message, fix))
+}
+
+// addEdges adds the nodes that do not serve a route.
+func (x *explanation) addEdges(edges api.RouteEdges) {
+	add := func(state string, problems []api.EdgeProblem) {
+		for _, p := range problems[:min(len(problems), 3)] {
+			x.addProblem(state, newCause(api.Nodes.Ref("", p.Node), p.Reason, "node "+p.Node+" does not serve the route: "+p.Message, ""))
+		}
+	}
+	switch {
+	case len(edges.Serving)+len(edges.Pending) > 0:
+		add(api.StateProgressing, edges.Pending)
+		add(api.StateHealthy, edges.Failing)
+	case len(edges.Failing) > 0:
+		add(api.StateWaiting, edges.Failing)
+	default:
+		x.addProblem(api.StateWaiting, newCause(x.Ref, api.ReasonNoEdge, "no node serves routes", "Start a node, or give one the labels in edge.nodes of clusterd_network."))
+	}
+}
+
+// FindServiceProblems returns why services of a route cannot answer, at most once for each.
+// Services with the weight 0 get no requests and are left out.
+func FindServiceProblems(r *api.Route, services map[string]*api.Service) (problems []api.ObjectCause) {
+	rules := r.Effective.Rules()
+	for _, key := range slices.Sorted(maps.Keys(rules)) {
+		weights := rules[key].Weights()
+		for _, name := range slices.Sorted(maps.Keys(weights)) {
+			ref := api.Services.Ref(r.Meta.Namespace, name)
+			if weights[name] == 0 || slices.ContainsFunc(problems, func(p api.ObjectCause) bool { return p.Ref == ref }) {
+				continue
+			}
+			if problem := checkService(ref, services[name], rules[key]); problem.Reason != "" {
+				problems = append(problems, problem)
+			}
+		}
+	}
+	return problems
+}
+
+// checkService returns why a service cannot answer the requests of a rule, or the zero value.
+func checkService(ref api.Ref, service *api.Service, rule api.RoutePath) api.ObjectCause {
+	if service == nil {
+		return newCause(ref, api.ReasonServiceMissing, "service "+ref.Name+" does not exist",
+			"Create it. If the same configuration does, refer to it, so that it is created first: clusterd_service.NAME.name")
+	}
+	if _, err := rule.SelectPort(service.Effective); err != nil {
+		return newCause(ref, api.ReasonPortMissing, fmt.Sprintf("service %s %s", ref.Name, err), "")
+	}
+	status, details := service.Status, "Details: "+inNamespace("clusterd why service/"+ref.Name, ref.Namespace)
+	switch reason := cmp.Or(status.Reason, api.ReasonPodsNotReady); {
+	case status.Endpoints > 0:
+		return api.ObjectCause{}
+	case reason == api.ReasonPodsNotReady:
+		return newCause(ref, reason, "service "+ref.Name+" has no ready pod", details)
+	default:
+		return newCause(ref, reason, "service "+ref.Name+" has no endpoints: "+status.Message, details)
+	}
+}

@@ -1,0 +1,105 @@
+// Package routewait waits during an apply until a route answers, or finds out why it does not.
+package routewait
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/terraform-plugin-log/tflog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+const (
+	// parallelWait is how long another resource of the same apply may take to create what a route
+	// needs, or to release a host.
+	parallelWait = 10 * time.Second
+	// edgeWait is how long edges may take to serve a route.
+	edgeWait = time.Minute
+)
+
+// pause sleeps between two polls of a wait, longer as the wait goes on.
+func pause(ctx context.Context, began time.Time) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(min(50*time.Millisecond+time.Since(began)/10, 2*time.Second)):
+		return nil
+	}
+}
+
+// AwaitHosts waits for a moment while a host of route belongs to another route. Terraform does not
+// order the two changes that move a host. The write that follows reports all errors.
+func AwaitHosts(ctx context.Context, routes *client.Kind[*api.Route], route *api.Route) {
+	for began := time.Now(); time.Since(began) < parallelWait; {
+		_, err := routes.DryRun(ctx, route)
+		if e, ok := errors.AsType[*api.Error](err); !ok || e.Code != api.Conflict || len(e.Fields) == 0 || pause(ctx, began) != nil {
+			return
+		}
+	}
+}
+
+// Result is the state of a route at the end of a wait.
+type Result struct {
+	Answers  bool
+	Problems string // causes and fixes for people; a route that answers can have some, too
+}
+
+// Await waits until a route answers, or until only a user can help. With an error, it returns
+// the last known state.
+func Await(ctx context.Context, c *client.Client, route *api.Route, outages *client.Backoff) (result Result, err error) {
+	namespace, name := route.Meta.Namespace, route.Meta.Name
+	var state string
+	var waitsForEdges bool
+	for began, since := time.Now(), time.Now(); err == nil; {
+		var x api.Explanation
+		if err = c.Call(ctx, http.MethodGet, client.Path(api.Routes.Info(), namespace, name)+"/why", nil, nil, &x); err != nil {
+			err = outages.Wait(ctx, err)
+			continue
+		}
+		outages.Reset()
+		if problems := formatCauses(x); problems != result.Problems {
+			tflog.Info(ctx, "waiting for route", map[string]any{"route": namespace + "/" + name, "progress": x.Summary})
+			result.Problems = problems
+		}
+		if x.State != state || isWaitingForEdges(x) != waitsForEdges {
+			state, waitsForEdges, since = x.State, isWaitingForEdges(x), time.Now()
+		}
+		switch {
+		case state == api.StateHealthy:
+			return Result{Answers: true, Problems: strings.TrimSpace(result.Problems + "\n\n" + probeRoute(ctx, c, x))}, nil
+		case state == api.StateFailing, state == api.StateWaiting && time.Since(since) >= parallelWait:
+			return result, nil
+		case waitsForEdges && time.Since(since) >= edgeWait:
+			edges, err := c.RouteEdges(ctx, namespace, name, 0)
+			result.Answers = len(edges.Serving) > 0
+			return result, err
+		}
+		err = pause(ctx, began)
+	}
+	return result, err
+}
+
+// isWaitingForEdges reports whether edges are behind, and nothing else is in progress.
+func isWaitingForEdges(x api.Explanation) bool {
+	has := func(reasons ...api.Reason) bool {
+		return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return slices.Contains(reasons, c.Reason) })
+	}
+	return has(api.EdgeOutdated, api.EdgeUnreachable) && !has(api.ReasonIssuing, api.ReasonPodsNotReady)
+}
+
+func formatCauses(x api.Explanation) string {
+	if len(x.Causes) == 0 && x.State != api.StateHealthy {
+		return x.Summary
+	}
+	var paragraphs []string
+	for _, c := range x.Causes {
+		paragraphs = append(paragraphs, strings.TrimSpace("Cause: "+c.Message+".\n"+c.Fix))
+	}
+	return strings.Join(paragraphs, "\n\n")
+}

@@ -1,0 +1,84 @@
+package provider
+
+import (
+	"context"
+	"errors"
+
+	"github.com/hashicorp/terraform-plugin-framework/datasource"
+	"github.com/hashicorp/terraform-plugin-framework/diag"
+	"github.com/hashicorp/terraform-plugin-framework/resource"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/routewait"
+)
+
+// newRoute returns clusterd_route:
+//
+//	resource "clusterd_route" "shop" {
+//	  name    = "shop"
+//	  hosts   = ["shop.example.com"]
+//	  service = clusterd_service.web.name
+//	}
+func newRoute() resource.Resource {
+	return &routeResource{
+		kind: api.Routes,
+		options: map[string]schema.Attribute{"wait": schema.BoolAttribute{Optional: true,
+			MarkdownDescription: "Wait until the route has its certificate, the edges serve it and its services have ready pods. Otherwise fail with the cause. Default: `true`."}},
+		computed: map[string]computedAttribute[*api.Route]{"url": {
+			doc:         "Address of the first host that is not a wildcard, such as `https://shop.example.com`.",
+			value:       func(r *api.Route) string { return r.Spec.URL() },
+			derivedFrom: []string{"hosts", "http"},
+		}},
+		validatedWith: map[string][]string{"service": {"paths"}, "paths.*": {"service"}},
+		prepareWrite:  routewait.AwaitHosts,
+		follow:        followRoute,
+		findProblem:   findRouteProblem,
+		retry: func(ctx context.Context, r *routeResource, route *api.Route) (*api.Route, error) {
+			route.Status.Intent.Retry = api.Now()
+			return writeIntent(ctx, r, route, func(*api.Route) bool { return true }) // followRoute waits for it
+		},
+	}
+}
+
+type routeResource = kindResource[*api.Route]
+
+// followRoute waits until a route answers.
+func followRoute(ctx context.Context, r *routeResource, route *api.Route) *failure {
+	object := "Route " + formatID(&route.Meta)
+	result, err := routewait.Await(ctx, r.cluster.client, route, &client.Backoff{GiveUpAfter: outageLimit})
+	switch {
+	case err != nil && (result.Problems == "" || !errors.Is(err, context.DeadlineExceeded)):
+		return newWatchFailure(object, "the setup of the route", err)
+	case !result.Answers:
+		return &failure{object: route.Ref(), summary: object + " is not ready", detail: result.Problems}
+	case result.Problems != "":
+		return &failure{object: route.Ref(), summary: object + " needs attention", detail: result.Problems, pending: true}
+	}
+	return nil
+}
+
+// findRouteProblem returns the problem of a route's certificate or services. Apps report their pods.
+func findRouteProblem(route *api.Route) *failure {
+	switch route.Status.Reason {
+	case "", api.ReasonIssuing, api.ReasonPodsNotReady, api.ReasonNoReplicas:
+		return nil
+	}
+	return &failure{object: route.Ref(), summary: "Route " + formatID(&route.Meta) + ": " + route.Status.Reason.Words(), detail: toSentence(route.Status.Message), unfinished: true}
+}
+
+// newRouteCAData returns the data source clusterd_route_ca.
+func newRouteCAData() datasource.DataSource {
+	return &dataSource[api.RouteCA]{
+		name: "route_ca", doc: "Reads the certificate authority of routes with the issuer `cluster`. The API has another one.",
+		read: func(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.Diagnostics) *api.RouteCA {
+			var ca api.RouteCA
+			if err := c.client.Call(ctx, "GET", api.RouteCAPath, nil, nil, &ca); err != nil {
+				diags.AddError("Cannot read the certificate authority of routes", toSentence(err.Error()))
+			}
+			return &ca
+		},
+	}
+}
