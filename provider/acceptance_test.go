@@ -61,6 +61,8 @@ func TestAcceptance(t *testing.T) {
 		"DefaultNamespace":         testDefaultNamespace,
 		"ReplaceUnprotected":       testReplaceUnprotected,
 		"UnorderedPowers":          testUnorderedPowers,
+		"Routes":                   testRoutes,
+		"ACME":                     testACME,
 		"Actions":                  testActions,
 	} {
 		t.Run(name, func(t *testing.T) {

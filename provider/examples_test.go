@@ -61,9 +61,7 @@ func testExamples(t *testing.T, c *cluster) {
 			taken[e.namespace+n[1]+n[2]] = true
 		}
 		w.addExample(dir)
-		if _, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), &api.Namespace{Meta: api.Meta{Name: e.namespace}}); err != nil {
-			t.Fatal(err)
-		}
+		c.grantHosts(t, e.namespace, "*.example.com")
 	}
 	for _, examples := range [][]example{all, alone} {
 		w.write("main.tf", buildExamplesConfig(examples))
@@ -189,7 +187,7 @@ func testGuideExamples(t *testing.T, c *cluster) {
 	if err != nil || len(guides) == 0 {
 		t.Fatal("no guides found", err)
 	}
-	guides = append(guides, "../docs/guides/names.md", "../docs/guides/registries.md")
+	guides = append(guides, "../docs/guides/names.md", "../docs/guides/registries.md", "../docs/guides/routes.md")
 	for _, guide := range guides {
 		t.Run(strings.TrimSuffix(filepath.Base(guide), ".md"), func(t *testing.T) {
 			t.Parallel()
@@ -202,7 +200,9 @@ func testGuideExamples(t *testing.T, c *cluster) {
 			if hcl == "" {
 				t.Fatal("the guide has no HCL example")
 			}
-			apply(t, resource.TestStep{Config: c.buildConfig(c.createNamespace(t), "%s", hcl), ConfigPlanChecks: resource.ConfigPlanChecks{
+			ns := c.createNamespace(t)
+			c.grantHosts(t, ns, "*.example.com")
+			apply(t, resource.TestStep{Config: c.buildConfig(ns, "%s", hcl), ConfigPlanChecks: resource.ConfigPlanChecks{
 				PostApplyPostRefresh: []plancheck.PlanCheck{plancheck.ExpectEmptyPlan()},
 			}})
 		})

@@ -18,7 +18,7 @@ import (
 // modules has the variables for each module in examples/modules.
 var modules = map[string]string{
 	"team":     "  name        = \"module-team\"\n  description = \"Whoever is on call.\"\n  quota       = { cpu = \"2\", memory = \"2Gi\", replicas = 20 }\n",
-	"web-app":  "  name  = \"web\"\n  image = \"nginx:1.0\"\n",
+	"web-app":  "  hosts = [\"module.test\"]\n  name  = \"web\"\n  image = \"nginx:1.0\"\n",
 	"worker":   "  name  = \"worker\"\n  image = \"nginx:1.0\"\n",
 	"cron":     "  name     = \"cron\"\n  image    = \"nginx:1.0\"\n  schedule = \"15 2 * * *\"\n",
 	"logs":     "  to    = { loki = \"https://loki.example.com\" }\n  image = \"nginx:1.0\"\n",
@@ -82,6 +82,7 @@ func testModules(t *testing.T, c *cluster) {
 		w := &workspace{t: t, dir: caller.dir, env: maps.Clone(caller.env)}
 		w.env["CLUSTERD_NAMESPACE"] = c.createNamespace(t)
 		w.env["CLUSTERD_TOKEN"] = c.createDeployerToken(t, w.env["CLUSTERD_NAMESPACE"])
+		c.grantHosts(t, w.env["CLUSTERD_NAMESPACE"], "module.test")
 		w.write("main.tf", calls.String())
 		w.run(0, "get")
 		w.run(0, "apply", "-auto-approve")

@@ -178,6 +178,19 @@ tests:
             exp_annotations:
               summary: Volume data in shop has only 5% of its space left.
               fix: Increase the size of the volume. Its pods keep running.
+  - name: certificates
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_route_certificate_pending{route="stuck"}', values: '1x70' }
+      - { series: 'clusterd_route_certificate_pending{route="renewed"}', values: '1x5 0x65' }
+      - { series: 'clusterd_route_certificate_expiration_timestamp_seconds{route="old",issuer="secret"}', values: '86400x70' }
+      - { series: 'clusterd_route_certificate_expiration_timestamp_seconds{route="new",issuer="secret"}', values: '8640000x70' }
+    promql_expr_test:
+      - expr: count by (alertname, route) (ALERTS{alertname=~"RouteCertificate.*",alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{alertname="RouteCertificatePending",route="stuck"}', value: 1 }
+          - { labels: '{alertname="RouteCertificateExpiring",route="old"}', value: 1 }
   - name: healthy
     interval: 1m
     input_series:

@@ -56,6 +56,7 @@ var rules = map[string]rule{
 	"internal/golden":      {"", "golang.org/x/tools/txtar"},
 	"internal/arch":        {"", ""},
 	"internal/etcdtest":    {"", "go.etcd.io/etcd go.uber.org/zap"},
+	"internal/acmetest":    {"", "github.com/letsencrypt/pebble github.com/miekg/dns"},
 	"internal/guidetest":   {"", cli},
 	"internal/testbuild":   {"", ""},
 	"internal/vmtest":      {"internal/api internal/client internal/guidetest", ""},

@@ -65,6 +65,7 @@ type Node struct {
 	Network *Network
 	Storage *Storage
 	Store   *pod.CheckpointMemory // the node's disk
+	Edge    agent.Edge            // replaces the simulated edge when the agent starts next
 
 	cfg   Config
 	clock lease.Clock
@@ -96,7 +97,7 @@ func (n *Node) Run(ctx context.Context) error { return n.Agent().Run(ctx) }
 func (n *Node) Agent() *agent.Agent {
 	return agent.New(agent.Config{
 		Name: n.cfg.Name, Client: n.cfg.Client, Leader: n.cfg.Leader, Runtime: n.Runtime, Network: n.Network, Storage: n.Storage, Prober: prober{n.Runtime},
-		Edge: edge{}, Dial: n.dial, ImageDisk: n.cfg.Disk, ImageInodes: n.cfg.Inodes, Lease: agent.Lease{Path: n.cfg.Lease, Clock: n.clock},
+		Edge: cmp.Or[agent.Edge](n.Edge, edge{}), Dial: n.dial, ImageDisk: n.cfg.Disk, ImageInodes: n.cfg.Inodes, Lease: agent.Lease{Path: n.cfg.Lease, Clock: n.clock},
 		Store: n.Store, Logs: n.cfg.Logs, Contents: n.cfg.Contents, Idle: n.cfg.Idle, Servers: n.cfg.Servers, ServersChanged: n.cfg.ServersChanged, TLS: n.cfg.TLS, Log: n.cfg.Log,
 		Status: api.NodeStatus{
 			Address: n.cfg.Address, Capacity: n.cfg.Has, Allocatable: n.cfg.Has,

@@ -102,6 +102,9 @@ func (m *Member) serversChanged(all []*api.Server) {
 	}
 }
 
+// Client returns a client with the node's certificate.
+func (m *Member) Client() *client.Client { return m.client }
+
 // Close closes the node's connections. The node must not be running.
 func (m *Member) Close() { m.client.Close() }
 

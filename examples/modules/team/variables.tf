@@ -46,8 +46,9 @@ variable "defaults" {
 }
 
 variable "powers" {
-  description = "Additional permissions of the team's pods. Default: none."
+  description = "Additional permissions of the team's pods and routes. Default: none."
   type = object({
+    hosts        = optional(list(string))
     host_paths   = optional(list(string))
     capabilities = optional(list(string))
     node_ports   = optional(bool)

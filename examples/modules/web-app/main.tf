@@ -25,3 +25,11 @@ resource "clusterd_service" "this" {
   app       = clusterd_app.this.name
   ports     = { http = { port = 80, target = "http", node_port = var.node_port } }
 }
+
+resource "clusterd_route" "this" {
+  count     = length(var.hosts) > 0 ? 1 : 0
+  namespace = var.namespace
+  name      = var.name
+  hosts     = var.hosts
+  service   = clusterd_service.this.name
+}

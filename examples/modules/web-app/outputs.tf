@@ -12,3 +12,8 @@ output "virtual_ip" {
   description = "Virtual IP of the service."
   value       = clusterd_service.this.virtual_ip
 }
+
+output "url" {
+  description = "HTTPS address of the first host. Null without hosts."
+  value       = one(clusterd_route.this[*].url)
+}

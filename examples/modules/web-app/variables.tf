@@ -150,3 +150,10 @@ variable "node_port" {
   type        = number
   default     = null
 }
+
+variable "hosts" {
+  description = "Host names at which the app answers by HTTPS. The namespace must allow them. Default: none."
+  type        = list(string)
+  default     = []
+  nullable    = false
+}

@@ -1,0 +1,183 @@
+package apiserver
+
+import (
+	"bytes"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+func formatRoute(host string) string { return `{"spec":{"service":"web","hosts":["` + host + `"]}}` }
+
+// TestHostClaims creates routes one after the other, and checks which hosts they get.
+func TestHostClaims(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		for name, hosts := range map[string]string{"none": ``, "wide": `"*.corp.test"`, "shop": `"s.corp.test","*.shared.test"`, "blog": `"*.shared.test"`} {
+			put(t, s, "/v1/namespaces/"+name, `{"spec":{"powers":{"hosts":[`+hosts+`]}}}`, 201)
+		}
+		for i, c := range []struct {
+			namespace, host string
+			want            int
+		}{
+			{"shop", "s.corp.test", 201},
+			{"none", "free.test", 422},
+			{"default", "free.test", 201},
+			{"default", "free.test", 409},
+			{"default", "x.corp.test", 422},
+			{"default", "*.test", 422},
+			{"wide", "s.corp.test", 422},
+			{"wide", "corp.test", 422},
+			{"wide", "evilcorp.test", 422},
+			{"wide", "*.corp.test", 201},
+			{"wide", "x.corp.test", 201},
+			{"shop", "*.s.corp.test", 422},
+			{"shop", "*.a.shared.test", 201},
+			{"blog", "x.a.shared.test", 409},
+			{"blog", "*.shared.test", 409},
+			{"blog", "b.shared.test", 201},
+		} {
+			put(t, s, fmt.Sprintf("/v1/namespaces/%s/routes/r%d", c.namespace, i), formatRoute(c.host), c.want)
+		}
+
+		const revoked = "/v1/namespaces/shop/routes/r0"
+		put(t, s, "/v1/namespaces/shop", `{}`, 200)
+		put(t, s, revoked, `{"spec":{"service":"api","hosts":["s.corp.test"]}}`, 422)
+		if _, got := call(s, system, "GET", revoked+"/why", ""); !strings.Contains(got, string(api.ReasonHostRevoked)) {
+			t.Errorf("the explanation of a route with a revoked host is %s", got)
+		}
+		put(t, s, "/v1/namespaces/wide/routes/next", formatRoute("s.corp.test"), 409)
+		call(s, system, "DELETE", revoked, "")
+		put(t, s, "/v1/namespaces/wide/routes/next", formatRoute("s.corp.test"), 201)
+
+		const write = `{"put":{"kind":"Route","meta":{"namespace":"default","name":%q},"spec":{"service":"web","hosts":["twice.test"]}}}`
+		if code, got := call(s, system, "POST", "/v1/batch", fmt.Sprintf(`{"writes":[`+write+`,`+write+`]}`, "a", "b")); code != 409 {
+			t.Errorf("a batch with the same host twice: %d %s", code, got)
+		}
+		put(t, s, "/v1/networks/cluster", `{"spec":{"acme":{"email":"ops@example.com"}}}`, 201)
+		put(t, s, "/v1/namespaces/default/routes/wild", formatRoute("*.free.test"), 422)
+	})
+}
+
+// TestConcurrentHostClaims plans two claims of one host on the same state, as two servers would.
+func TestConcurrentHostClaims(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		snap := must(s.cache.Latest(t.Context()))(t)
+		for i, name := range []string{"a", "b"} {
+			txn := s.admission.Begin(snap, state.Caller{Identity: system})
+			in := must(admission.ParseSpec(state.Kinds["routes"], "default", name, []byte(formatRoute("one.test"))))(t)
+			if _, _, err := admission.PutSpec(txn, in, admission.Precondition{}); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := s.store.Commit(t.Context(), txn.Transaction()); (err == nil) != (i == 0) {
+				t.Errorf("commit of route %s: %v, want only the first to succeed", name, err)
+			}
+		}
+		var wg sync.WaitGroup // the writes of one server share a transaction
+		for i := range 20 {
+			wg.Go(func() {
+				call(s, system, "PUT", fmt.Sprint("/v1/namespaces/default/routes/r", i), formatRoute("two.test"))
+			})
+		}
+		wg.Wait()
+		if routes, _, err := client.Of(c, api.Routes).List(t.Context(), "", nil); len(routes) != 2 {
+			t.Errorf("%d routes for two hosts (%v)", len(routes), err)
+		}
+	})
+}
+
+// TestRouteKeys checks that only edges get private keys, and that those survive a key rotation.
+func TestRouteKeys(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const path = "/v1/namespaces/default/routes/shop"
+		put(t, s, path, formatRoute("shop.test"), 201)
+		put(t, s, "/v1/nodes/edge", `{"meta":{"labels":{"edge":"yes"}}}`, 201)
+		put(t, s, "/v1/nodes/inner", `{}`, 201)
+		put(t, s, "/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 201)
+		route := must(client.Of(c, api.Routes).Get(t.Context(), "default", "shop"))(t)
+		route.Status.Certificate = &api.Certificate{ID: "x", Issuer: api.IssuerCluster}
+		record, outdated := &routecert.Record{Pair: api.KeyPair{Key: "PRIVATE KEY"}, Certificate: route.Status.Certificate}, *route
+		if err := s.Vault(1<<40).Write(t.Context(), route, "x", record); err == nil {
+			t.Error("a former leader has written a certificate")
+		}
+		if err := s.Vault(0).Write(t.Context(), route, "x", record); err != nil {
+			t.Fatal(err)
+		}
+		wantCode(t, s.Vault(0).Write(t.Context(), &outdated, "x", record), api.Precondition)
+		_, authority := call(s, system, "GET", api.RouteCAPath, "")
+		if code, got := call(s, system, "POST", "/v1/keys/secrets?forget=true", ""); code != 200 {
+			t.Fatal(got)
+		}
+		if code, got := call(s, system, "GET", api.RouteCAPath, ""); code != 200 || got != authority || strings.Contains(got, "PRIVATE") {
+			t.Errorf("after a rotation, the authority is %s, want %s", got, authority)
+		}
+		for id, want := range map[state.Identity]int{
+			{Role: state.RoleNode, Name: "edge"}: 200, {Role: state.RoleNode, Name: "inner"}: 403, {Role: state.RoleUser, Name: "edge"}: 403, system: 403,
+		} {
+			if code, got := call(s, id, "GET", path+"/certificate", ""); code != want || strings.Contains(got, "PRIVATE KEY") != (want == 200) {
+				t.Errorf("%s gets %d %s, want %d", id, code, got, want)
+			}
+		}
+		for _, e := range must(s.store.List(t.Context(), store.Range{Prefix: state.Root}))(t).Entries {
+			if bytes.Contains(e.Value, []byte("PRIVATE KEY")) {
+				t.Errorf("%s has a key in plain text", e.Key)
+			}
+		}
+		if _, got := call(s, system, "GET", "/v1/metrics/objects", ""); !strings.Contains(got, `expiration_timestamp_seconds{namespace="default",route="shop",issuer="cluster"}`) {
+			t.Errorf("the metrics lack the certificate:\n%s", got)
+		}
+	})
+}
+
+func TestNetworkFeaturesNeedTheirLevel(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, stop := run(t, Config{Name: "s1", Level: 4})
+		defer s.Close()
+		defer stop()
+		for path, body := range map[string]string{
+			"namespaces/default/routes/a":   formatRoute("shop.test"),
+			"namespaces/default/apps/a":     `{"spec":{"image":"web:1","access":{"from":["api"]}}}`,
+			"namespaces/default/jobs/a":     `{"spec":{"image":"web:1","access":{"to":["api"]}}}`,
+			"namespaces/default/services/a": `{"spec":{"app":"a","ports":{"http":{"port":80}},"external":true}}`,
+			"namespaces/shop":               `{"spec":{"access":{"from":["api"]}}}`,
+			"networks/cluster":              `{}`,
+		} {
+			if code, got := call(s, system, "PUT", "/v1/"+path, body); code != 409 || !strings.Contains(got, "upgrade all servers") {
+				t.Errorf("%s: %d %s", path, code, got)
+			}
+		}
+	})
+}
+
+// TestDeployerRoleGainsRoutes checks that an upgrade changes the role only if no user has written it.
+func TestDeployerRoleGainsRoutes(t *testing.T) {
+	const role = "/v1/roles/" + api.Deployer
+	for writer, want := range map[string]bool{"bootstrap": true, "operator": false} {
+		synctest.Test(t, func(t *testing.T) {
+			cfg := Config{Name: "s1", Keys: must(keys.New("test"))(t), shared: store.NewMemory()}
+			defer cfg.shared.Close()
+			s, stop := run(t, cfg)
+			synctest.Wait()
+			if code, got := call(s, state.Identity{Role: state.RoleSystem, Name: writer}, "PUT", role, `{"spec":{"rules":{"deploy":{"namespaces":["*"],"kinds":["apps"],"verbs":["write"]}}}}`); code != 200 {
+				t.Error(got)
+			}
+			stop()
+			s, stop = run(t, cfg)
+			defer stop()
+			time.Sleep(time.Second)
+			if _, got := call(s, system, "GET", role, ""); strings.Contains(got, `"routes"`) != want {
+				t.Errorf("the role of %s is %s", writer, got)
+			}
+		})
+	}
+}

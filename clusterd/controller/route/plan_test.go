@@ -1,0 +1,77 @@
+package route
+
+import (
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// TestPlan starts each case with a certificate from ACME that is due in 60 days.
+func TestPlan(t *testing.T) {
+	const day = 24 * time.Hour
+	start := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	type change func(*state)
+	failed := func(s *state) {
+		s.Route.Status.Issuance = &api.Issuance{Failures: 1, RetryAt: start.Add(61 * day), Account: hashAccount(s.ACME)}
+	}
+	retried := func(s *state) { s.Route.Status.Intent.Retry = start }
+	limited := func(s *state) { s.Record.LimitedUntil = start.Add(62 * day) }
+	newEmail := func(s *state) { s.ACME.Email = "new@example.com" }
+	noAccount := func(s *state) { s.ACME, s.Record = nil, routecert.Record{} }
+	ownIssuer := func(s *state) { s.Route.Effective.TLS = &api.RouteTLS{Issuer: api.IssuerCluster} }
+	for name, c := range map[string]struct {
+		changes    []change
+		at, wakeAt time.Duration
+		want       step
+	}{
+		"valid":                        {nil, 0, checkInterval, ""},
+		"renewal information is old":   {nil, day, 0, stepCheck},
+		"due":                          {nil, 60 * day, 0, stepOrder},
+		"expired":                      {nil, 100 * day, 0, stepOrder},
+		"in the backoff":               {[]change{failed}, 60 * day, 61 * day, ""},
+		"after the backoff":            {[]change{failed}, 61 * day, 0, stepOrder},
+		"retry ends the backoff":       {[]change{failed, retried}, 60 * day, 0, stepOrder},
+		"new settings end the backoff": {[]change{failed, newEmail}, 60 * day, 0, stepOrder},
+		"retry respects a rate limit":  {[]change{failed, limited, retried}, 60 * day, 62 * day, ""},
+		"account removed":              {[]change{noAccount}, day, 60 * day, ""},
+		"account removed and due":      {[]change{noAccount}, 60 * day, 0, stepSign},
+		"cluster valid":                {[]change{ownIssuer}, day, 60 * day, ""},
+		"cluster due":                  {[]change{ownIssuer}, 60 * day, 0, stepSign},
+	} {
+		current := &api.Certificate{Issuer: api.IssuerACME, Hosts: []string{"shop.test"}, RenewAt: start.Add(60 * day), NotAfter: start.Add(90 * day)}
+		s := state{
+			Route: &api.Route{Effective: api.RouteSpec{Hosts: current.Hosts}, Status: api.RouteStatus{Certificate: current}},
+			ACME:  &api.ACME{}, Record: routecert.Record{Certificate: current, CheckAt: start.Add(checkInterval)},
+		}
+		for _, change := range c.changes {
+			change(&s)
+		}
+		if p := computePlan(s, start.Add(c.at)); p.step != c.want || max(0, p.wakeAt.Sub(start)) != c.wakeAt || p.certificate != current {
+			t.Errorf("%s: plan is %+v, want step %q, a wake-up after %s and the same certificate", name, p, c.want, c.wakeAt)
+		}
+	}
+}
+
+func TestBackoffStaysBelowFiveFailuresPerHour(t *testing.T) {
+	var fifth time.Duration
+	for failures := 1; failures < 5; failures++ {
+		fifth += computeBackoff(failures)
+	}
+	if longest := computeBackoff(1000); fifth < time.Hour || longest != 256*time.Minute {
+		t.Errorf("the fifth attempt is after %s, and the longest backoff is %s", fifth, longest)
+	}
+}
+
+func FuzzParseRetryAfter(f *testing.F) {
+	for _, header := range []string{"", "60", "-1", "4294967295", "Fri, 31 Dec 9999 23:59:59 GMT"} {
+		f.Add(header)
+	}
+	f.Fuzz(func(t *testing.T, header string) {
+		now := time.Now()
+		if d := parseRetryAfter(header, now).Sub(now); d < 0 || d > acmeRetention {
+			t.Errorf("%q waits %s", header, d)
+		}
+	})
+}

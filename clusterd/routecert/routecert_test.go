@@ -1,0 +1,45 @@
+package routecert
+
+import (
+	"crypto/x509"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func TestSignAndCheck(t *testing.T) {
+	now := time.Now()
+	authority, err := NewAuthority(now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	pair, err := Sign(authority, []string{"shop.test", "*.blog.test"}, now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	leaf, err := ParseLeaf(pair)
+	if err != nil {
+		t.Fatal(err)
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(authority.Chain))
+	for usage, want := range map[x509.ExtKeyUsage]bool{x509.ExtKeyUsageServerAuth: true, x509.ExtKeyUsageClientAuth: false} {
+		if _, err := leaf.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{usage}}); (err == nil) != want {
+			t.Errorf("usage %v: %v", usage, err)
+		}
+	}
+	for host, want := range map[string]bool{"shop.test": true, "*.blog.test": true, "a.blog.test": true, "a.b.blog.test": false, "blog.test": false, "*.test": false} {
+		if _, err := Check(pair, []string{host}, now); (err == nil) != want {
+			t.Errorf("%s: %v", host, err)
+		}
+	}
+	for _, offset := range []time.Duration{-time.Hour, leafLifetime} {
+		if _, err := Check(pair, nil, now.Add(offset)); err == nil {
+			t.Errorf("the certificate is accepted after %s", offset)
+		}
+	}
+	if _, err := Check(api.KeyPair{Chain: pair.Chain, Key: authority.Key}, nil, now); err == nil {
+		t.Error("the certificate is accepted with another key")
+	}
+}

@@ -1,0 +1,190 @@
+// Package acmetest runs Pebble, the ACME authority that Let's Encrypt provides for tests, with its
+// own DNS server. It validates challenges for real, and contacts only the addresses that a test sets.
+package acmetest
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/letsencrypt/pebble/v2/ca"
+	"github.com/letsencrypt/pebble/v2/db"
+	"github.com/letsencrypt/pebble/v2/va"
+	"github.com/letsencrypt/pebble/v2/wfe"
+	"github.com/miekg/dns"
+)
+
+// Endpoint is the first element of the path of a request to the authority.
+type Endpoint string
+
+// Endpoints that tests count or intercept.
+const (
+	NewOrder  Endpoint = "order-plz"
+	Challenge Endpoint = "chalZ"
+	Finalize  Endpoint = "finalize-order"
+)
+
+// The external account binding that the authority accepts.
+const (
+	KeyID   = "test"
+	HMACKey = "dGhlIGtleSBvZiBhbiBhY2NvdW50IGluIHRlc3RzIG9ubHk"
+)
+
+// Config configures an authority.
+type Config struct {
+	Address         string // IP address on which it listens
+	HTTPPort        int    // port at which it validates challenges
+	RequiresBinding bool   // accounts need KeyID and HMACKey
+}
+
+// Authority is a running ACME authority.
+type Authority struct {
+	Directory string         // URL
+	CA        string         // certificate of the directory as PEM
+	Roots     *x509.CertPool // verify the certificates that it issues
+
+	store  *db.MemoryStore
+	pebble http.Handler
+
+	mu         sync.Mutex
+	addresses  map[string][]string // by fully qualified host
+	counts     map[Endpoint]int
+	intercepts map[Endpoint]http.HandlerFunc // each for the next request
+}
+
+// Start runs an authority until the end of the test.
+func Start(t testing.TB, cfg Config) *Authority {
+	t.Helper()
+	// Pebble has no other way to turn off its random delays and refusals.
+	os.Setenv("PEBBLE_VA_NOSLEEP", "1")
+	os.Setenv("PEBBLE_WFE_NONCEREJECT", "0")
+	os.Setenv("PEBBLE_AUTHZREUSE", "0")
+	a := &Authority{
+		Roots: x509.NewCertPool(), store: db.NewMemoryStore(),
+		addresses: map[string][]string{}, counts: map[Endpoint]int{}, intercepts: map[Endpoint]http.HandlerFunc{},
+	}
+	if err := a.store.AddExternalAccountKeyByID(KeyID, HMACKey); err != nil {
+		t.Fatal(err)
+	}
+	resolver, quiet := listen(t, "127.0.0.1"), log.New(io.Discard, "", 0)
+	go dns.ActivateAndServe(resolver, nil, dns.HandlerFunc(a.serveDNS))
+	issuer := ca.New(quiet, a.store, "", "ecdsa", 0, 1, map[string]ca.Profile{"default": {ValidityPeriod: 90 * 24 * 3600}})
+	validator := va.New(quiet, cfg.HTTPPort, 0, true, resolver.Addr().String(), a.store)
+	front := wfe.New(quiet, a.store, validator, issuer, []string{"pebble.test"}, true, cfg.RequiresBinding, 0, 0)
+	a.pebble = front.Handler()
+	a.Roots.AddCert(issuer.GetRootCert(0).Cert)
+
+	own, l := newCertificate(t, cfg.Address), listen(t, cfg.Address)
+	server := &http.Server{Handler: a, ErrorLog: quiet}
+	go server.Serve(tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{own}}))
+	t.Cleanup(func() { server.Close() })
+	a.Directory = "https://" + l.Addr().String() + wfe.DirectoryPath
+	a.CA = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: own.Certificate[0]}))
+	return a
+}
+
+func listen(t testing.TB, address string) net.Listener {
+	l, err := net.Listen("tcp", net.JoinHostPort(address, "0"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	return l
+}
+
+// newCertificate returns a self-signed certificate for an IP address.
+func newCertificate(t testing.TB, address string) tls.Certificate {
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	template := &x509.Certificate{IPAddresses: []net.IP{net.ParseIP(address)}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour)}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+}
+
+// SetAddresses sets the IPv4 addresses of a host. Pebble validates a challenge three times, and
+// gets the addresses in turn.
+func (a *Authority) SetAddresses(host string, addresses ...string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.addresses[dns.Fqdn(host)] = addresses
+}
+
+func (a *Authority) serveDNS(w dns.ResponseWriter, query *dns.Msg) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	reply, q := new(dns.Msg).SetReply(query), query.Question[0]
+	if all := a.addresses[q.Name]; q.Qtype == dns.TypeA && len(all) > 0 {
+		reply.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(all[0])}}
+		a.addresses[q.Name] = slices.Concat(all[1:], all[:1])
+	}
+	w.WriteMsg(reply)
+}
+
+// ServeHTTP counts a request and passes it to Pebble, unless a test intercepts it.
+func (a *Authority) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	endpoint := Endpoint(strings.Split(r.URL.Path, "/")[1])
+	a.mu.Lock()
+	a.counts[endpoint]++
+	serve := a.intercepts[endpoint]
+	delete(a.intercepts, endpoint)
+	a.mu.Unlock()
+	if serve == nil {
+		serve = a.pebble.ServeHTTP
+	}
+	serve(w, r)
+}
+
+// Count returns the number of requests to an endpoint.
+func (a *Authority) Count(e Endpoint) int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.counts[e]
+}
+
+func (a *Authority) intercept(e Endpoint, serve http.HandlerFunc) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.intercepts[e] = serve
+}
+
+// DropResponse carries out the next request to an endpoint, closes the channel, and never responds.
+func (a *Authority) DropResponse(e Endpoint) <-chan struct{} {
+	done := make(chan struct{})
+	a.intercept(e, func(_ http.ResponseWriter, r *http.Request) {
+		a.pebble.ServeHTTP(httptest.NewRecorder(), r)
+		close(done)
+		<-r.Context().Done()
+	})
+	return done
+}
+
+// LimitNextOrder refuses the next order with a rate limit that lasts for d.
+func (a *Authority) LimitNextOrder(d time.Duration) {
+	a.intercept(NewOrder, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/problem+json")
+		w.Header().Set("Retry-After", fmt.Sprint(int(d.Seconds())))
+		w.WriteHeader(http.StatusTooManyRequests)
+		io.WriteString(w, `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates"}`)
+	})
+}
+
+// SuggestRenewal makes the authority suggest to renew a certificate in the two seconds after start.
+func (a *Authority) SuggestRenewal(leaf *x509.Certificate, start time.Time) error {
+	return a.store.SetARIResponse(leaf.SerialNumber, fmt.Sprintf(`{"suggestedWindow":{"start":%q,"end":%q}}`, start.Format(time.RFC3339), start.Add(2*time.Second).Format(time.RFC3339)))
+}

@@ -1,0 +1,76 @@
+//go:build !race
+
+package provider_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// grantHosts allows the routes of a namespace to claim hosts.
+func (c *cluster) grantHosts(t *testing.T, namespace string, hosts ...string) {
+	t.Helper()
+	ns := &api.Namespace{Meta: api.Meta{Name: namespace}, Spec: api.NamespaceSpec{Powers: &api.Powers{Hosts: hosts}}}
+	if _, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), ns); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// checkWords checks that an output contains the texts, whatever its line breaks are.
+func checkWords(t *testing.T, out string, texts ...string) {
+	t.Helper()
+	for _, text := range texts {
+		if !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
+			t.Errorf("the output does not contain %q:\n%s", text, out)
+		}
+	}
+}
+
+// testRoutes moves a host between routes, renames a route and makes mistakes, with the role deployer.
+func testRoutes(t *testing.T, c *cluster) {
+	ns := c.createNamespace(t)
+	c.grantHosts(t, ns, "*.team.test")
+	w := newWorkspace(t, c.provider(), c.Env())
+	w.env["CLUSTERD_NAMESPACE"], w.env["CLUSTERD_TOKEN"] = ns, c.createDeployerToken(t, ns)
+	w.write("web.tf", `
+resource "clusterd_app" "web" {
+  name   = "web"
+  image  = "nginx:1"
+  ports  = { http = 80 }
+  update = { healthy_for = "0s" }
+}
+resource "clusterd_service" "web" {
+  name  = "web"
+  app   = clusterd_app.web.name
+  ports = { http = { port = 80 } }
+}
+resource "terraform_data" "unknown" {
+  input = "only"
+}
+output "url" {
+  value = clusterd_route.plain.url
+}`)
+	route := func(name, hosts, more string) string {
+		return fmt.Sprintf("resource \"clusterd_route\" %[1]q {\nname = %[1]q\nhosts = [%s]\nservice = clusterd_service.web.name\n%s\n}\n", name, hosts, more)
+	}
+	const plain = "http = terraform_data.unknown.output"
+	w.write("main.tf", route("plain", `"other.test"`, ""))
+	checkWords(t, w.run(1, "plan"), `set powers = { hosts = ["other.test"] }`)
+
+	w.write("main.tf", route("plain", `"a.team.test", "b.team.test"`, plain)+route("old", `"c.team.test"`, ""))
+	checkWords(t, w.run(0, "apply", "-auto-approve"), `url = "http://a.team.test"`)
+
+	w.write("main.tf", route("plain", `"a.team.test"`, plain)+route("new", `"b.team.test", "c.team.test"`, `paths = { "/x" = { services = { web = 1 } } }`))
+	w.run(0, "apply", "-auto-approve")
+	checkWords(t, c.runCommand(t, "export hcl -n "+ns), "service = clusterd_service.web.name", "depends_on = [clusterd_service.web]")
+	checkWords(t, c.runCommand(t, "changes -n "+ns), "route/", "old")
+
+	w.write("main.tf", route("plain", `"a.team.test"`, `paths = { "/x" = { service = "typo" }, "/y" = { port = "admin" } }`))
+	checkWords(t, w.run(1, "apply", "-auto-approve"), "service typo does not exist", "service web has no TCP port admin", "clusterd why route/plain")
+	w.run(2, "plan", "-detailed-exitcode")
+	w.run(0, "destroy", "-auto-approve")
+}
