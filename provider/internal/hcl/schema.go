@@ -41,6 +41,8 @@ func buildAttribute(f field) schema.Attribute {
 		return schema.ListAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional, ElementType: types.StringType}
 	case t.Kind() == reflect.Map && t.Elem().Kind() == reflect.String:
 		return schema.MapAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional, ElementType: types.StringType}
+	case t == reflect.TypeFor[map[string][]string]():
+		return schema.MapAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional, ElementType: types.ListType{ElemType: types.StringType}}
 	case isNested(t):
 		return schema.DynamicAttribute{MarkdownDescription: doc + " " + DescribeKeys(t), Required: f.required, Optional: optional}
 	}
