@@ -127,8 +127,14 @@ test-vm: deps build images ## Test the packages and the operator's guide in a vi
 bench: build images ## Run the benchmarks of API, scheduler, plans and pod starts
 	go test -run '^$$' -bench . -benchtime 1s -timeout 10m ./clusterd/...
 	go test -run '^$$' -bench . -benchtime 3x -timeout 10m ./provider
-	go test -run '^$$' -bench . -skip 'PodStart/at-once=50' -benchtime 20x -timeout 10m $(ASROOT) ./nodeagent/...
+	go test -run '^$$' -bench . -skip 'BenchmarkProxy(CPU|Memory)|PodStart/at-once=50' -benchtime 20x -timeout 10m $(ASROOT) ./nodeagent/...
 	go test -run '^$$' -bench 'PodStart/at-once=50' -benchtime 3x -timeout 10m $(ASROOT) ./nodeagent/runtime/containerd
+	@$(MAKE) --no-print-directory bench-edge
+
+.PHONY: bench-edge
+bench-edge: ## Compare the edge with haproxy, nginx and Caddy, and measure its memory
+	@PROXIES=yes .ci/deps
+	$(GOTEST) -run '^$$' -bench Proxy -benchtime 5x -timeout 10m $(ASROOT) ./nodeagent/edge
 
 .PHONY: sim
 sim: build ## Measure a large cluster with simulated nodes (SERVERS=1 NODES=1000 PODS=10000 RUN_NODES=300 RUN_PODS=3000)

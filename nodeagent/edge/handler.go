@@ -1,11 +1,13 @@
 package edge
 
 import (
+	"errors"
 	"io"
 	"math"
 	"net/http"
 	"net/netip"
 	"net/url"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"time"
@@ -45,6 +47,7 @@ type exchange struct {
 }
 
 func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
+	defer p.logPanic()
 	x := &exchange{
 		proxy: p, table: p.table.Load(), in: r, w: w, control: http.NewResponseController(w), start: time.Now(),
 		url:    url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery, ForceQuery: r.URL.ForceQuery},
@@ -66,6 +69,16 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	p.observe(x, failed)
 	if isTruncated {
 		panic(http.ErrAbortHandler) // the client must not take the response for complete
+	}
+}
+
+// logPanic reports a bug. The server would log it at the debug level, like the errors of clients.
+func (p *Proxy) logPanic() {
+	if v := recover(); v != nil {
+		if err, _ := v.(error); !errors.Is(err, http.ErrAbortHandler) {
+			p.config.Log.Error("request handler panicked", "error", v, "stack", string(debug.Stack()))
+		}
+		panic(http.ErrAbortHandler)
 	}
 }
 

@@ -1,0 +1,55 @@
+package api
+
+import (
+	"encoding/json"
+	"errors"
+	"strings"
+	"testing"
+)
+
+func TestRoutePathViolations(t *testing.T) {
+	for paths, want := range map[string]string{
+		`"/a": {}, "b": {"path": "/a", "exact": true}`: "",
+		`"a": {}`:             "paths.a",
+		`"/a/*": {}`:          `paths["/a/*"]`,
+		`"/a": {}, "/a/": {}`: `paths["/a/"]`,
+	} {
+		checkPathViolations(t, paths, "", want)
+	}
+	for fields, want := range map[string]string{
+		`"path": "/a/../b"`: "path",
+		`"when": {"methods": ["get"], "headers": {"a b": ""}}`: `when.methods[0] when.headers["a b"]`,
+		`"service": "a", "services": {"b": 1}`:                 "services",
+		`"services": {"a": 0}`:                                 "services",
+		`"services": {"a": -1}, "mirror": {"b": 101}`:          "services.a mirror.b",
+		`"redirect": {"status": 301}`:                          "redirect",
+		`"redirect": {"path": "/b"}, "sticky": true`:           "redirect",
+		`"redirect": {"host": "https://a", "status": 200}`:     "redirect.host redirect.status",
+		`"rewrite": {"path": "/a", "prefix": "/b"}`:            "rewrite.prefix",
+		`"request_headers": {"set": {"a": "b\r\nc: d"}}`:       "request_headers.set.a",
+		`"response_headers": {"add": {"content-length": "1"}}`: "response_headers.add.content-length",
+		`"cors": {"origins": ["*", "a"], "credentials": true}`: "cors.origins[0] cors.origins[1]",
+		`"timeout": "5", "retry": {"statuses": [200]}`:         "timeout retry.statuses[0]",
+		`"rate_limit": "0/s"`:                                  "rate_limit",
+		`"allow": [], "deny": ["fd00::1", "10.0.0.0/33"]`:      "allow deny[1]",
+	} {
+		checkPathViolations(t, `"/": {`+fields+`}`, `paths["/"].`, want)
+	}
+}
+
+// checkPathViolations compares the invalid fields, without their common prefix.
+func checkPathViolations(t *testing.T, paths, prefix, want string) {
+	t.Helper()
+	spec := RouteSpec{Hosts: []string{"shop.test"}, Service: "web"}
+	if err := json.Unmarshal([]byte("{"+paths+"}"), &spec.Paths); err != nil {
+		t.Fatal(err)
+	}
+	errs, _ := errors.AsType[Errors](spec.Validate())
+	var got []string
+	for _, e := range errs {
+		got = append(got, strings.TrimPrefix(e.Path, prefix))
+	}
+	if strings.Join(got, " ") != want {
+		t.Errorf("%s: got %v, want violations of %s", paths, errs, want)
+	}
+}
