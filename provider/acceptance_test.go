@@ -73,6 +73,10 @@ func TestAcceptance(t *testing.T) {
 	for kind, s := range attributeCases {
 		t.Run("Attributes"+kind, func(t *testing.T) {
 			t.Parallel()
+			c := c
+			if s.needsOwnCluster {
+				c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
+			}
 			s.run(t, c)
 		})
 	}

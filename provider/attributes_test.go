@@ -32,6 +32,8 @@ type attributeCase struct {
 	prepare func(t *testing.T, c *cluster, namespace string)
 	// restore restores what was deleted together with the object.
 	restore func()
+	// needsOwnCluster is set if the test writes the network, of which a cluster has only one.
+	needsOwnCluster bool
 }
 
 // healthCheckTypes are the types of health checks.
@@ -177,13 +179,20 @@ var attributeCases = map[string]*attributeCase{
 		configOnly:   []string{"data_wo", "binary_data_wo", "hash"},
 	},
 	"Service": {
-		kind: api.Services.Info(), prepare: createServiceTargets,
+		kind: api.Services.Info(), needsOwnCluster: true,
+		prepare: func(t *testing.T, c *cluster, namespace string) {
+			createServiceTargets(t, c, namespace)
+			createPool(t, c, namespace)
+		},
 		base: `{"name": "web", "app": "web", "ports": {"http": {"port": 80}}}`,
 		changes: []string{
 			`{"app": "api"}`,
 			`{"ports": {"http": {"port": 8080, "target": 80, "node_port": 31907, "protocol": "tcp"}, "dns": {"port": 53, "target": "dns", "protocol": "udp"}}}`,
 			`{"affinity": "client_ip"}`,
 			`{"ip": "10.96.66.6"}`,
+			`{"external": true, "keep_client_address": true}`,
+			`{"external": true, "ipv6": true}`,
+			`{"external_ip": "198.18.0.12", "external_ipv6": "FD00:1::0012", "ipv6": true}`,
 			`{"labels": {"team": "shop"}}`,
 			`{"adopt": true}`, `{"timeouts": {"delete": "1m"}}`,
 		},
@@ -217,7 +226,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"description": "A team."}`,
 			`{"quota": {"cpu": 4, "memory": "8Gi", "replicas": 10, "volumes": 3, "storage": "10Gi"}}`,
 			`{"defaults": {"cpu": "50m", "memory": "64Mi", "pull_auth": "registry"}}`,
-			`{"powers": {"privileged": true, "host_network": true, "hosts": ["*.walked.test"], "host_paths": ["/srv"], "devices": ["/dev/fuse"], "capabilities": ["NET_ADMIN"], "sysctls": ["net.core.*"], "node_ports": false}}`,
+			`{"powers": {"privileged": true, "host_network": true, "hosts": ["*.walked.test"], "host_paths": ["/srv"], "devices": ["/dev/fuse"], "capabilities": ["NET_ADMIN"], "sysctls": ["net.core.*"], "node_ports": false, "external": true}}`,
 			`{"labels": {"team": "shop"}}`,
 			`{"adopt": true}`, `{"timeouts": {"delete": "1m"}}`,
 		},
@@ -226,6 +235,20 @@ var attributeCases = map[string]*attributeCase{
 			{`{"defaults": {"cpu": "50m", "memory": "64Mi"}}`, `{"defaults": {"cpu": 0.05, "memory": "65536Ki"}}`},
 		},
 		replacements: []string{`{"name": "walked2"}`},
+	},
+	"Network": {
+		kind: api.Networks.Info(), needsOwnCluster: true,
+		base: `{"name": "cluster"}`,
+		changes: []string{
+			`{"addresses": ["198.18.0.10-198.18.0.20", "fd00:1::10/124"], "edge": {"external": true}}`,
+			`{"addresses": ["198.18.0.10", "fd00:1::10"], "edge": {"external_ip": "198.18.0.10", "external_ipv6": "fd00:1::10"}}`,
+			`{"edge": {"nodes": {"edge": "yes"}, "trusted_proxies": ["198.18.0.0/24"], "proxy_protocol": true, "http3": false, "access_log": false}}`,
+			`{"node_ports": {"allow": [1883, "8000-8099"], "addresses": ["198.18.0.0/24"]}}`,
+			fmt.Sprintf(`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "ca": %q, "external_account": "default/acme"}}`, acmeCA),
+			`{"encrypt": true, "ipv6": "fd00:c1::/96", "dns": {"corp.example": ["198.18.0.2"]}}`,
+			`{"labels": {"team": "platform"}}`,
+			`{"adopt": true}`, `{"timeouts": {"delete": "1m"}}`,
+		},
 	},
 	"Role": {
 		kind: api.Roles.Info(),

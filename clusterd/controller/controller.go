@@ -1,5 +1,5 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
-// service, route, node, namespace, volume, content and token.
+// service, route, address, node, namespace, volume, content and token.
 //
 // Every controller is level-triggered. It reads the observed state from caches, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/address"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/app"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/content"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
@@ -51,6 +52,7 @@ func Run(ctx context.Context, cfg Config) error {
 		job.NewLoop(c, caches, cfg.Now, log),
 		service.NewLoop(c, caches, log),
 		service.NewHeadlessLoop(c, caches, log),
+		address.NewLoop(c, caches, log),
 		namespace.NewLoop(c, caches, log),
 		volume.NewLoop(c, caches, log),
 		content.NewLoop(c, caches, log),

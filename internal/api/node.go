@@ -119,7 +119,7 @@ type NodeStatus struct {
 	Health       NodeHealth    `json:"health,omitzero" doc:"Written only by the node controller."`
 	Off          NodeOff       `json:"off,omitzero" doc:"Written when an operator confirms that the machine is off."`
 
-	Networks          []string `json:"networks,omitempty" doc:"Networks of the node's Ethernet links. It can hold external addresses in them."`
+	Networks          []string `json:"networks,omitempty" doc:"Addresses of the node's Ethernet links with their prefix lengths, such as 10.0.0.5/24. It can hold external addresses in these networks."`
 	ExternalAddresses []string `json:"external_addresses,omitempty" doc:"External addresses that the node holds."`
 
 	PublicAddress string      `json:"public_address,omitempty" doc:"IP address for nodes that cannot reach its address, such as those in another cloud."`

@@ -19,40 +19,29 @@ type NodePortSettings struct {
 	Addresses []string `json:"addresses,omitempty" doc:"Networks such as 10.0.0.0/24. Node ports answer only at the addresses that nodes have in these networks. Defaults to all addresses."`
 }
 
-// PortRange has all ports from First to Last.
-type PortRange struct{ First, Last uint16 }
-
-func parsePortRange(text string) (PortRange, error) {
+func parsePortRange(text string) (first, last int, err error) {
 	from, to := splitRange(text)
-	first, firstErr := strconv.ParseUint(from, 10, 16)
-	last, lastErr := strconv.ParseUint(to, 10, 16)
-	if firstErr != nil || lastErr != nil || first == 0 || last < first {
-		return PortRange{}, fmt.Errorf("must be a port from 1 to 65535, or a range such as 8000-8099, got %q", text)
+	first, firstErr := strconv.Atoi(from)
+	last, lastErr := strconv.Atoi(to)
+	if firstErr != nil || lastErr != nil || first < 1 || last < first || last > 65535 {
+		return 0, 0, fmt.Errorf("must be a port from 1 to 65535, or a range such as 8000-8099, got %q", text)
 	}
-	return PortRange{uint16(first), uint16(last)}, nil
+	return first, last, nil
 }
 
-// Ranges returns the allowed ranges, including the default one.
-func (s NodePortSettings) Ranges() []PortRange {
-	all := []PortRange{{MinNodePort, MaxNodePort}}
-	for _, text := range s.Allow {
-		if r, err := parsePortRange(text); err == nil {
-			all = append(all, r)
-		}
-	}
-	return all
-}
-
-// Allows reports whether a port is in an allowed range.
+// Allows reports whether a port is in the default range or in an allowed one.
 func (s NodePortSettings) Allows(port int) bool {
-	return slices.ContainsFunc(s.Ranges(), func(r PortRange) bool { return int(r.First) <= port && port <= int(r.Last) })
+	return MinNodePort <= port && port <= MaxNodePort || slices.ContainsFunc(s.Allow, func(text string) bool {
+		first, last, err := parsePortRange(text)
+		return err == nil && first <= port && port <= last
+	})
 }
 
 // ParseNetworks returns the valid networks in a list.
 func ParseNetworks(texts []string) (valid []netip.Prefix) {
 	for _, text := range texts {
 		if p, err := netip.ParsePrefix(text); err == nil {
-			valid = append(valid, p.Masked())
+			valid = append(valid, p)
 		}
 	}
 	return valid
@@ -60,11 +49,10 @@ func ParseNetworks(texts []string) (valid []netip.Prefix) {
 
 func (s NodePortSettings) validate() error {
 	var errs Errors
-	errs.Add("allow", checkRangeCount(s.Allow))
 	for i, text := range s.Allow {
-		r, err := parsePortRange(text)
-		if err == nil && r.First == r.Last {
-			err = checkNodePort(int(r.First))
+		first, last, err := parsePortRange(text)
+		if err == nil && first == last {
+			err = checkNodePort(first)
 		}
 		errs.Add(index("allow", i), err)
 	}
@@ -82,7 +70,7 @@ func (s NodePortSettings) validate() error {
 var reservedPorts = map[int]string{
 	22: "SSH", 53: "DNS", 68: "DHCP", 546: "DHCP", 80: "routes", 443: "routes",
 	2379: "etcd", 2380: "etcd", 7443: "the API", 7444: "etcd", 7946: "gossip", 7947: "gossip",
-	4789: "VXLAN", 51820: "WireGuard",
+	VXLANPort: "VXLAN", WireGuardPort: "WireGuard",
 }
 
 func checkNodePort(port int) error {

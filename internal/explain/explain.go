@@ -149,6 +149,13 @@ func Service(s *api.Service, pods []*api.Pod, deps Dependencies) api.Explanation
 	case s.Status.Endpoints == 0:
 		x.State, x.Summary = api.StateWaiting, cmp.Or(s.Status.Message, "the app has no ready pod: connections are refused")
 	}
+	if external := s.Status.External; external.Reason != "" {
+		x.State = api.StateWaiting
+		x.Summary += "; its external address does not answer"
+		x.add(x.Ref, api.Cause{Reason: external.Reason, Node: external.Node, Message: external.Message}, time.Time{})
+	} else if external.Node != "" {
+		x.Summary += "; node " + external.Node + " holds " + external.FormatAddresses()
+	}
 	x.addPods(pods)
 	return x.Explanation
 }

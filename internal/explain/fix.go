@@ -68,6 +68,8 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "Look for a process that survives SIGKILL or a busy mount on the node. A reboot of the node stops the pod. If the machine is off: clusterd node confirm-off " + c.Node
 	case api.ReasonNodeDead, api.ReasonNodeLeft:
 		return "Start node " + c.Node + " again, or wait until its pods are replaced. Details: clusterd describe node " + c.Node
+	case api.ReasonNotAnnounced:
+		return "If this lasts longer than a few seconds, see the log of nodeagent on node " + c.Node + "."
 	case api.ReasonDeadline:
 		return "If it only needs more time, raise the deadline: update.deadline of an app, deadline of a job."
 	}

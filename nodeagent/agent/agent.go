@@ -102,6 +102,8 @@ type Config struct {
 	Keys func() api.KeyIDs
 	// Edge answers questions about routes. May be nil.
 	Edge Edge
+	// FillAddresses sets the networks and external addresses in the node's status. May be nil.
+	FillAddresses func(*api.NodeStatus)
 	// Metrics serves the node's metrics. May be nil.
 	Metrics http.Handler
 	// Checks look for problems of the node. A node with a problem gets no new pods.
@@ -264,6 +266,9 @@ func (a *Agent) status() api.NodeStatus {
 	st := a.cfg.Status
 	if a.cfg.Keys != nil {
 		st.Keys = a.cfg.Keys()
+	}
+	if a.cfg.FillAddresses != nil {
+		a.cfg.FillAddresses(&st)
 	}
 	st.Problems, st.Unreachable = a.checks.problems(), a.peers.unreachable()
 	return st

@@ -36,6 +36,9 @@ type zone struct {
 	headless  map[key]map[string]*api.Endpoints // of apps without a service, by slice name
 	vips      map[netip.Addr]key                // services by virtual IP
 	names     map[string]int                    // number of services by namespace
+
+	ipv6 netip.Prefix // not valid if pods have no IPv6 addresses
+	pods netip.Prefix
 }
 
 // Reset replaces all services and endpoints.
@@ -143,7 +146,7 @@ func (z *zone) putSlice(e *api.Endpoints) {
 func (z *zone) answer(q dns.Question, reply *dns.Msg) bool {
 	name := strings.ToLower(dns.Fqdn(q.Name))
 	inDomain := dns.IsSubDomain(Domain, name)
-	if !inDomain && !strings.HasSuffix(name, ".in-addr.arpa.") {
+	if !inDomain && !strings.HasSuffix(name, ".in-addr.arpa.") && !strings.HasSuffix(name, ".ip6.arpa.") {
 		return false
 	}
 	z.mu.RLock()
@@ -195,7 +198,8 @@ func (z *zone) lookup(name string, q dns.Question) (exists bool, records []dns.R
 		if svc == nil {
 			return false, nil
 		}
-		return z.lookupService(svc, labels[3:], q)
+		exists, records = z.lookupService(svc, labels[3:], q)
+		return exists, z.addIPv6(records, api.Deref(svc.Effective.IPv6))
 	case kind == "app" && len(labels) == 3:
 		if z.apps[k] == nil && z.headless[k] == nil {
 			return false, nil
@@ -204,7 +208,7 @@ func (z *zone) lookup(name string, q dns.Question) (exists bool, records []dns.R
 		for svc := range z.apps[k] {
 			endpoints = append(endpoints, z.endpoints[key{k.namespace, svc}])
 		}
-		return true, readyPods(q.Name, endpoints...)
+		return true, z.addIPv6(readyPods(q.Name, endpoints...), z.hasIPv6Service(k))
 	case kind == "app" && len(labels) == 4:
 		return z.lookupOrdinal(k, label(3), q)
 	}
@@ -222,7 +226,7 @@ func (z *zone) lookupOrdinal(app key, host string, q dns.Question) (exists bool,
 			}
 		}
 	}
-	return len(records) > 0, records
+	return len(records) > 0, z.addIPv6(records, z.hasIPv6Service(app))
 }
 
 // hasAppNames reports whether a namespace has names below app.
@@ -285,10 +289,8 @@ func readyPods(name string, endpoints ...map[string]*api.Endpoints) (records []d
 
 // answerReverse answers a query for the name of a virtual IP, or of a pod of a stateful app.
 func (z *zone) answerReverse(name string, q dns.Question, reply *dns.Msg) bool {
-	labels := strings.Split(strings.TrimSuffix(name, ".in-addr.arpa."), ".")
-	slices.Reverse(labels)
-	ip, err := netip.ParseAddr(strings.Join(labels, "."))
-	if err != nil {
+	ip := z.parseReverse(name)
+	if !ip.IsValid() {
 		return false
 	}
 	var target string

@@ -48,6 +48,14 @@ func (f Field) In(p netip.Prefix) []expr.Any { return f.compare(expr.CmpOpEq, p)
 // NotIn matches if the address is outside of a network.
 func (f Field) NotIn(p netip.Prefix) []expr.Any { return f.compare(expr.CmpOpNeq, p) }
 
+// Between matches if the address is from first to last.
+func (f Field) Between(first, last netip.Addr) []expr.Any {
+	if first == last { // nft cannot load a range of one address
+		return f.In(netip.PrefixFrom(first, first.BitLen()))
+	}
+	return append(f.Load(Reg(0)), &expr.Range{Op: expr.CmpOpEq, Register: Reg(0), FromData: first.AsSlice(), ToData: last.AsSlice()})
+}
+
 func (f Field) compare(op expr.CmpOp, p netip.Prefix) []expr.Any {
 	return append(f.Load(Reg(0)), Mask(Reg(0), net.CIDRMask(p.Bits(), p.Addr().BitLen())),
 		&expr.Cmp{Op: op, Register: Reg(0), Data: p.Masked().Addr().AsSlice()})

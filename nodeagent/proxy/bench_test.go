@@ -32,9 +32,9 @@ func manySlice(i, round int) *api.Endpoints {
 
 func benchProxy(b *testing.B, services int) (*Proxy, func()) {
 	m := networktest.New(b, 1)[0]
-	var k *nft
+	var k *netfilter
 	var err error
-	m.Do(func() { k, err = openNFT(testNode.ranges) })
+	m.Do(func() { k, err = openNetfilter(testNode.ranges) })
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -54,7 +54,7 @@ func BenchmarkProgram(b *testing.B) {
 	for _, n := range []int{1000, 10000} {
 		b.Run(fmt.Sprintf("services=%d", n), func(b *testing.B) {
 			p, program := benchProxy(b, n)
-			defer p.kernel.(*nft).close()
+			defer p.kernel.(*netfilter).close()
 			for b.Loop() {
 				program()
 			}
@@ -68,7 +68,7 @@ func BenchmarkChange(b *testing.B) {
 	for _, n := range []int{1000, 10000} {
 		b.Run(fmt.Sprintf("services=%d", n), func(b *testing.B) {
 			p, program := benchProxy(b, n)
-			defer p.kernel.(*nft).close()
+			defer p.kernel.(*netfilter).close()
 			program()
 			i := 0
 			for b.Loop() {
@@ -86,7 +86,7 @@ func BenchmarkChange(b *testing.B) {
 // BenchmarkIntact reads and compares the whole table, as after transactions of others.
 func BenchmarkIntact(b *testing.B) {
 	p, program := benchProxy(b, 1000)
-	defer p.kernel.(*nft).close()
+	defer p.kernel.(*netfilter).close()
 	program()
 	for b.Loop() {
 		if ok, err := p.kernel.intact(p.rules); !ok || err != nil {

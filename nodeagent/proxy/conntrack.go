@@ -30,7 +30,7 @@ func staleFlows(rules Ruleset) func(flow) bool {
 		}
 		b, ok := rules[Frontend{f.to.Addr(), f.protocol, f.to.Port()}]
 		if !ok && f.pod != f.to { // the address was translated, so this may be a node port
-			b, ok = rules[Frontend{netip.IPv4Unspecified(), f.protocol, f.to.Port()}]
+			b, ok = rules[Frontend{unspecifiedOf(f.to.Addr()), f.protocol, f.to.Port()}]
 		}
 		if f.protocol == TCP {
 			return ok && !slices.Contains(b.Slots, f.pod)
@@ -53,26 +53,29 @@ func openConntrack() (*conntrack, error) {
 func (c *conntrack) close() { c.nl.Close() }
 
 func (c *conntrack) sweep(stale func(flow) bool) (int, error) {
-	n, err := c.nl.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, filter(stale))
-	if err != nil {
-		return int(n), fmt.Errorf("conntrack: %w", err)
+	deleted := 0
+	for _, family := range []netlink.InetFamily{unix.AF_INET, unix.AF_INET6} {
+		n, err := c.nl.ConntrackDeleteFilters(netlink.ConntrackTable, family, filter(stale))
+		if deleted += int(n); err != nil {
+			return deleted, fmt.Errorf("conntrack: %w", err)
+		}
 	}
-	return int(n), nil
+	return deleted, nil
 }
 
 // filter adapts a function to the interface of package netlink.
 type filter func(flow) bool
 
 func (stale filter) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
-	to, ok1 := netip.AddrFromSlice(f.Forward.DstIP.To4())
-	pod, ok2 := netip.AddrFromSlice(f.Reverse.SrcIP.To4())
+	to, ok1 := netip.AddrFromSlice(f.Forward.DstIP)
+	pod, ok2 := netip.AddrFromSlice(f.Reverse.SrcIP)
 	if !ok1 || !ok2 {
 		return false
 	}
 	out := flow{
 		protocol: Protocol(f.Forward.Protocol),
-		to:       netip.AddrPortFrom(to, f.Forward.DstPort),
-		pod:      netip.AddrPortFrom(pod, f.Reverse.SrcPort),
+		to:       netip.AddrPortFrom(to.Unmap(), f.Forward.DstPort),
+		pod:      netip.AddrPortFrom(pod.Unmap(), f.Reverse.SrcPort),
 	}
 	switch out.protocol {
 	case TCP:

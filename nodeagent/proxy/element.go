@@ -6,46 +6,41 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/nft"
 )
 
 // Each part of a concatenated key or value is padded to four bytes. Fields of packets are
 // big-endian. Slot numbers, which the kernel generates, have the byte order of the machine.
 
 func frontendBytes(f Frontend) []byte {
-	ip := f.IP.As4()
-	b := make([]byte, 0, 16)
-	b = append(b, ip[:]...)
-	b = append(b, byte(f.Protocol), 0, 0, 0)
-	b = binary.BigEndian.AppendUint16(b, f.Port)
-	return append(b, 0, 0)
-}
-
-func frontendOf(b []byte) Frontend {
-	return Frontend{netip.AddrFrom4([4]byte(b[:4])), Protocol(b[4]), binary.BigEndian.Uint16(b[8:])}
+	b := append(f.IP.AsSlice(), byte(f.Protocol), 0, 0, 0)
+	return append(binary.BigEndian.AppendUint16(b, f.Port), 0, 0)
 }
 
 func podBytes(pod netip.AddrPort) []byte {
-	ip := pod.Addr().As4()
-	b := binary.BigEndian.AppendUint16(append(make([]byte, 0, 8), ip[:]...), pod.Port())
-	return append(b, 0, 0)
+	return append(binary.BigEndian.AppendUint16(pod.Addr().AsSlice(), pod.Port()), 0, 0)
 }
 
-func podOf(b []byte) netip.AddrPort {
-	return netip.AddrPortFrom(netip.AddrFrom4([4]byte(b[:4])), binary.BigEndian.Uint16(b[4:]))
+// parseSlotElement is the reverse of slotElement. ok is false for an element of another version.
+func parseSlotElement(e nftables.SetElement) (f Frontend, slot int, pod netip.AddrPort, ok bool) {
+	size := max(len(e.Key)-12, 0) // of an address
+	ip, ok := netip.AddrFromSlice(e.Key[:size])
+	if !ok || len(e.Val) < size+4 {
+		return f, 0, pod, false
+	}
+	podIP, _ := netip.AddrFromSlice(e.Val[:size])
+	f = Frontend{ip, Protocol(e.Key[size]), binary.BigEndian.Uint16(e.Key[size+4:])}
+	return f, int(binary.NativeEndian.Uint32(e.Key[size+8:])), netip.AddrPortFrom(podIP, binary.BigEndian.Uint16(e.Val[size:])), true
 }
 
 func slotElement(key []byte, slot int, pod netip.AddrPort) nftables.SetElement {
-	e := nftables.SetElement{Key: binary.NativeEndian.AppendUint32(append(make([]byte, 0, 16), key...), uint32(slot))}
+	e := nftables.SetElement{Key: binary.NativeEndian.AppendUint32(append(make([]byte, 0, len(key)+4), key...), uint32(slot))}
 	if pod.IsValid() {
 		e.Val = podBytes(pod)
 	}
 	return e
 }
-
-// elements has the elements that a transaction adds to or removes from each set.
-type elements map[string][]nftables.SetElement
-
-func (e elements) put(set string, el nftables.SetElement) { e[set] = append(e[set], el) }
 
 // change adds the elements that change a frontend from one balance to another. Nil means
 // that the frontend does not exist.
@@ -54,35 +49,35 @@ func (c *changes) change(f Frontend, from, to *Balance) {
 	before, after := placeOf(f, from), placeOf(f, to)
 	if before != after {
 		if before.set != "" {
-			c.remove.put(before.set, nftables.SetElement{Key: key})
+			c.remove.Put(before.set, nftables.SetElement{Key: key})
 		}
 		if after.set == setFrontends {
-			c.add.put(after.set, nftables.SetElement{Key: key, VerdictData: &expr.Verdict{Kind: expr.VerdictGoto, Chain: after.chain}})
+			c.add.Put(after.set, nftables.SetElement{Key: key, VerdictData: &expr.Verdict{Kind: expr.VerdictGoto, Chain: after.chain}})
 		} else if after.set != "" {
-			c.add.put(after.set, nftables.SetElement{Key: key})
+			c.add.Put(after.set, nftables.SetElement{Key: key})
 		}
 	}
 	same := before == after && before.slots != ""
 	if before.slots != "" {
 		for i, pod := range from.Slots {
 			if !same || to.Slots[i] != pod {
-				c.remove.put(before.slots, slotElement(key, i, netip.AddrPort{}))
+				c.remove.Put(before.slots, slotElement(key, i, netip.AddrPort{}))
 			}
 		}
 	}
 	if after.slots != "" {
 		for i, pod := range to.Slots {
 			if !same || from.Slots[i] != pod {
-				c.add.put(after.slots, slotElement(key, i, pod))
+				c.add.Put(after.slots, slotElement(key, i, pod))
 			}
 		}
 	}
 }
 
 // changes are the elements of one transaction. Removals come first.
-type changes struct{ remove, add elements }
+type changes struct{ remove, add nft.Elements }
 
-func newChanges() *changes { return &changes{elements{}, elements{}} }
+func newChanges() *changes { return &changes{nft.Elements{}, nft.Elements{}} }
 
 // place is where a frontend is in the table: its set, and the chain and map of its slots.
 type place struct{ set, chain, slots string }
@@ -97,4 +92,13 @@ func placeOf(f Frontend, b *Balance) place {
 	return place{setFrontends, chainOf(f, *b), slotMap(b.Sticky, len(b.Slots))}
 }
 
-func slotOf(key []byte) int { return int(binary.NativeEndian.Uint32(key[12:])) }
+// changesIn returns the changes of the table with the given ranges.
+func (d delta) changesIn(r ranges) *changes {
+	c := newChanges()
+	for _, l := range d {
+		if r.isOfFamily(l.f.IP) {
+			c.change(l.f, l.from, l.to)
+		}
+	}
+	return c
+}

@@ -32,7 +32,7 @@ var gone = netip.MustParseAddrPort("10.244.2.9:8080")
 
 func (k *fakeKernel) read() (Ruleset, bool, error) { return k.left, k.there, nil }
 
-func (k *fakeKernel) replace(rules Ruleset) error {
+func (k *fakeKernel) replace(rules Ruleset, _ settings) error {
 	if k.failing != nil {
 		return k.failing
 	}
@@ -42,12 +42,12 @@ func (k *fakeKernel) replace(rules Ruleset) error {
 	return nil
 }
 
-func (k *fakeKernel) update(c *changes) error {
+func (k *fakeKernel) update(d delta) error {
 	if k.failing != nil {
 		return k.failing
 	}
 	k.updated++
-	applyElements(nil, k.sets, c)
+	applyElements(nil, k.sets, d.changesIn(testNode.ranges))
 	return nil
 }
 
@@ -319,7 +319,7 @@ func TestRestartKeepsSlots(t *testing.T) {
 // the services on disk. They stay until a server sends the current services or another
 // program deletes them.
 func TestKernelRulesAreNewerThanSavedServices(t *testing.T) {
-	newer := planService(dnsService(), []*api.Endpoints{dnsEndpoints(pod1, pod2)}, nil)
+	newer := planner{}.planService(dnsService(), []*api.Endpoints{dnsEndpoints(pod1, pod2)}, nil)
 	left := func() *fakeKernel {
 		return &fakeKernel{there: true, left: newer, sets: elementsOf(contents(newer, testNode.ranges))}
 	}

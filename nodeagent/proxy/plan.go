@@ -28,6 +28,7 @@ func (p *Proxy) planServices() []servicePlan {
 			have = p.inherited
 		}
 	}
+	planner := planner{p.cfg.Node, p.cfg.Pods, p.settings.ipv6}
 	var plans []servicePlan
 	for ref := range p.dirty {
 		svc := p.services[ref]
@@ -36,7 +37,7 @@ func (p *Proxy) planServices() []servicePlan {
 			continue
 		}
 		eps := slices.Collect(maps.Values(p.endpoints[ref]))
-		plans = append(plans, servicePlan{ref: ref, want: planService(svc, eps, have)})
+		plans = append(plans, servicePlan{ref: ref, want: planner.planService(svc, eps, have)})
 	}
 	clear(p.dirty)
 	slices.SortFunc(plans, servicePlan.compare)

@@ -1,9 +1,9 @@
-// Package proxy distributes connections to a service's virtual IP or node port to the
-// service's pods. The kernel does the work: the proxy keeps one nftables table, called
-// clusterd, up to date with the services and their endpoints (see table.go).
+// Package proxy distributes connections to a service's virtual IP, external address or node
+// port to the service's pods. The kernel does the work: the proxy keeps an nftables table for
+// each version of IP up to date with the services and their endpoints (see table.go).
 //
 // Invariants:
-//   - Every change is one transaction, so a connection sees the rules before or after
+//   - Every change is one transaction per table, so a connection sees the rules before or after
 //     it.
 //   - The cost of a change depends on its size and not on the number of services.
 //   - Only slots move whose pod is gone or has too many.
@@ -30,6 +30,7 @@ import (
 
 // Config configures the proxy of a node.
 type Config struct {
+	Node     string       // name of this node
 	Pods     netip.Prefix // addresses of all pods of the cluster
 	Subnet   netip.Prefix // addresses of this node's pods
 	Services netip.Prefix // virtual IPs of services
@@ -61,6 +62,9 @@ type Proxy struct {
 	mustAck   bool    // a bookmark has completed the revision, so it must be passed to Applied
 	stale     Ruleset // frontends that have lost pods and may have stale connections
 
+	settings       settings
+	hasNewSettings bool // the tables must be replaced
+
 	wake    chan struct{}
 	applied chan int64
 	sweeps  chan struct{}
@@ -85,7 +89,7 @@ func Open(cfg Config) (*Proxy, error) {
 			return nil, fmt.Errorf("%s must be an IPv4 network, got %s", name, p)
 		}
 	}
-	k, err := openNFT(ranges{cfg.Pods, cfg.Subnet, cfg.Services})
+	k, err := openNetfilter(ranges{cfg.Pods, cfg.Subnet, cfg.Services})
 	if err != nil {
 		return nil, err
 	}
@@ -210,9 +214,7 @@ func (p *Proxy) inheritRules() error {
 	}
 	p.inherited, p.inheritedActive = rules, exists && err == nil
 	if !exists { // masquerades, and refuses connections to services
-		if err := p.kernel.replace(Ruleset{}); err != nil {
-			return fmt.Errorf("nftables table %s: %w", tableName, err)
-		}
+		return p.kernel.replace(Ruleset{}, settings{})
 	}
 	return nil
 }
@@ -305,7 +307,9 @@ func (p *Proxy) program(check bool) error {
 	p.inheritedActive = false
 	p.mu.Lock()
 	plans, revision, mustAck := p.planServices(), p.revision, p.mustAck
-	p.mustAck = false
+	settings := p.settings
+	p.ready = p.ready && !p.hasNewSettings
+	p.mustAck, p.hasNewSettings = false, false
 	p.mu.Unlock()
 	if p.ready && check {
 		if ok, err := p.checkTable(p.rules); err != nil || !ok {
@@ -317,7 +321,7 @@ func (p *Proxy) program(check bool) error {
 	startedAt := time.Now()
 	switch {
 	case !p.ready:
-		if err := p.kernel.replace(p.rules); err != nil {
+		if err := p.kernel.replace(p.rules, settings); err != nil {
 			return p.deferAck(mustAck, err)
 		}
 		p.ready, p.inherited = true, nil
@@ -325,11 +329,7 @@ func (p *Proxy) program(check bool) error {
 		p.observeDuration(time.Since(startedAt))
 		p.log.Info("services programmed", "frontends", len(p.rules), "took", time.Since(startedAt))
 	case len(d) > 0:
-		c := newChanges()
-		for _, l := range d {
-			c.change(l.f, l.from, l.to)
-		}
-		if err := p.kernel.update(c); err != nil {
+		if err := p.kernel.update(d); err != nil {
 			return p.deferAck(mustAck, err)
 		}
 		p.observeDuration(time.Since(startedAt))

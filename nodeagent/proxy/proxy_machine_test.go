@@ -567,8 +567,8 @@ func TestRestartKeepsServing(t *testing.T) {
 	stop := run(t, p.Run)
 	defer stop()
 	answers(t, client.Machine, "tcp", vip, 5)
-	var look *nft // the proxy's own socket is in use by its Run
-	n.Do(func() { look, err = openNFT(p.kernel.(*nft).ranges) })
+	var look *netfilter // the proxy's own socket is in use by its Run
+	n.Do(func() { look, err = openNetfilter(p.kernel.(*netfilter).ipv4.ranges) })
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -27,8 +27,8 @@ func (p Protocol) String() string {
 	return "tcp"
 }
 
-// Frontend is an address that clients connect to: a virtual IP and port, or a port of the
-// node if the IP is unspecified.
+// Frontend is an address that clients connect to: a port of a virtual IP or an external
+// address, or a port of the node if the IP is unspecified.
 type Frontend struct {
 	IP       netip.Addr
 	Protocol Protocol
@@ -36,10 +36,10 @@ type Frontend struct {
 }
 
 func (f Frontend) String() string {
-	if f.IP.IsUnspecified() {
+	if f.IP == netip.IPv4Unspecified() {
 		return fmt.Sprintf("node:%d/%s", f.Port, f.Protocol)
 	}
-	return fmt.Sprintf("%s:%d/%s", f.IP, f.Port, f.Protocol)
+	return fmt.Sprintf("%s/%s", netip.AddrPortFrom(f.IP, f.Port), f.Protocol)
 }
 
 func (f Frontend) compare(g Frontend) int {
@@ -107,44 +107,96 @@ func (b Balance) shares() map[netip.AddrPort]int {
 	return shares
 }
 
+// unspecifiedOf returns the address of node ports in the family of a.
+func unspecifiedOf(a netip.Addr) netip.Addr {
+	if a.Is6() {
+		return netip.IPv6Unspecified()
+	}
+	return netip.IPv4Unspecified()
+}
+
+// planner computes the frontends of one node.
+type planner struct {
+	node string
+	pods netip.Prefix
+	ipv6 netip.Prefix // not valid if pods have no IPv6 addresses
+}
+
 // planService returns the frontends of one service. have has the current ones: a slot
 // only moves if its pod is gone or has too many slots.
-func planService(svc *api.Service, eps []*api.Endpoints, have Ruleset) Ruleset {
-	want := Ruleset{}
-	vip, _ := netip.ParseAddr(svc.Effective.IP)
-	for _, name := range slices.Sorted(maps.Keys(svc.Effective.Ports)) {
-		p := svc.Effective.Ports[name]
-		ready, draining := backends(eps, name)
-		if len(ready) == 0 {
-			ready, draining = draining, nil // a draining pod is better than none
-		}
-		proto := TCP
-		if p.Protocol == "udp" {
+func (p planner) planService(svc *api.Service, eps []*api.Endpoints, have Ruleset) Ruleset {
+	want, spec := Ruleset{}, svc.Effective
+	isSticky := spec.Affinity == "client_ip"
+	for _, name := range slices.Sorted(maps.Keys(spec.Ports)) {
+		port, proto := spec.Ports[name], TCP
+		if port.Protocol == "udp" {
 			proto = UDP
 		}
-		stickySeed := svc.Effective.Affinity == "client_ip"
-		add := func(f Frontend) {
-			want[f] = Balance{stickySeed, assignSlots(have[f].Slots, ready, slotCountOf(len(ready), stickySeed), f), draining}
+		add := func(ip netip.Addr, number int, to targets) {
+			if ip.Is6() {
+				if !p.ipv6.IsValid() {
+					return
+				}
+				to = targets{p.toIPv6(to.ready), p.toIPv6(to.draining)}
+			}
+			f := Frontend{ip, proto, uint16(number)}
+			want[f] = Balance{isSticky, assignSlots(have[f].Slots, to.ready, slotCountOf(len(to.ready), isSticky), f), to.draining}
 		}
-		if vip.Is4() {
-			add(Frontend{vip, proto, uint16(p.Port)})
+		inside, outside := p.selectTargets(spec, eps, name)
+		if vip, _ := netip.ParseAddr(spec.IP); vip.Is4() {
+			add(vip, port.Port, inside)
+			add(api.EmbedIPv4(p.ipv6, vip), port.Port, inside)
 		}
-		if p.NodePort != nil {
-			add(Frontend{netip.IPv4Unspecified(), proto, uint16(*p.NodePort)})
+		for _, external := range spec.ExternalAddresses() {
+			add(external, port.Port, outside)
+		}
+		if port.NodePort != nil {
+			add(netip.IPv4Unspecified(), *port.NodePort, outside)
+			add(netip.IPv6Unspecified(), *port.NodePort, outside)
 		}
 	}
 	return want
 }
 
+// targets are the pods that get new connections, and those that only keep theirs.
+type targets struct{ ready, draining []netip.AddrPort }
+
+// selectTargets returns the targets of a port: inside for the virtual IP, and outside for node
+// ports and external addresses.
+func (p planner) selectTargets(spec api.ServiceSpec, eps []*api.Endpoints, port string) (inside, outside targets) {
+	inside.ready, inside.draining = backends(eps, port, "")
+	if len(inside.ready) == 0 {
+		inside = targets{ready: inside.draining} // a draining pod is better than none
+	}
+	if api.Deref(spec.KeepClientAddress) {
+		if local, _ := backends(eps, port, p.node); len(local) > 0 {
+			isLocal := func(pod netip.AddrPort) bool { return slices.Contains(local, pod) }
+			return inside, targets{local, slices.DeleteFunc(slices.Concat(inside.ready, inside.draining), isLocal)}
+		}
+	}
+	return inside, inside
+}
+
+// toIPv6 returns the IPv6 addresses of pods. Pods with host_network have none.
+func (p planner) toIPv6(pods []netip.AddrPort) (out []netip.AddrPort) {
+	for _, pod := range pods {
+		if p.pods.Contains(pod.Addr()) {
+			out = append(out, netip.AddrPortFrom(api.EmbedIPv4(p.ipv6, pod.Addr()), pod.Port()))
+		}
+	}
+	return out
+}
+
 // backends returns the addresses behind a service port, sorted. A pod that is in two
-// slices, because it moves from one to the other, is draining only if both say so.
-func backends(all []*api.Endpoints, port string) (ready, draining []netip.AddrPort) {
+// slices, because it moves from one to the other, is draining only if both say so. If node
+// is not empty, only its pods count.
+func backends(all []*api.Endpoints, port, node string) (ready, draining []netip.AddrPort) {
 	isDraining := map[netip.AddrPort]bool{}
 	for _, s := range all {
 		for _, e := range s.Spec.Addresses {
 			ip, err := netip.ParseAddr(e.IP)
 			n, ok := e.Ports[port]
-			if err != nil || !ip.Is4() || !ok || n < 1 || n > 65535 {
+			if err != nil || !ip.Is4() || !ok || n < 1 || n > 65535 || node != "" && e.Node != node {
 				continue
 			}
 			pod := netip.AddrPortFrom(ip, uint16(n))

@@ -269,7 +269,7 @@ func TestRulesFollow(t *testing.T) {
 				if uint16(port.Port) != f.Port || f.IP.IsUnspecified() {
 					continue
 				}
-				ready, draining := backends(slices.Collect(maps.Values(p.endpoints[p.owner[f]])), name)
+				ready, draining := backends(slices.Collect(maps.Values(p.endpoints[p.owner[f]])), name, "")
 				if len(ready) == 0 {
 					ready = draining
 				}

@@ -25,6 +25,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/announce"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/dns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/metrics"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
@@ -127,7 +128,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	nodeMetrics.Register(reg)
 	px, err := proxy.Open(proxy.Config{
 		Pods: m.Pods, Subnet: m.Subnet, Services: m.Services, Applied: edge.HoldBack(servers.reportApplied),
-		Programmed: nodeMetrics.ObserveProgrammed, Log: log,
+		Programmed: nodeMetrics.ObserveProgrammed, Node: s.Name, Log: log,
 	})
 	if err != nil {
 		return err
@@ -137,7 +138,18 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	if err != nil {
 		return err
 	}
-	networks.Subscribe(func(now mirror.Snapshot[*api.Network]) { resolver.SetDomains(mirror.NetworkOf(now).Effective.DNS) })
+	announcer, err := announce.Open(announce.Config{Node: s.Name, RunDir: s.RunDir, ReadHolder: announce.NewHolderReader(c), Log: log})
+	if err != nil {
+		return err
+	}
+	defer announcer.Close()
+	networks.Subscribe(func(now mirror.Snapshot[*api.Network]) {
+		n := mirror.NetworkOf(now)
+		px.SetNetwork(n.Effective)
+		resolver.SetDomains(n.Effective.DNS)
+		resolver.SetIPv6(n.Effective.IPv6Prefix(), m.Pods)
+		announcer.SetNetwork(n, now.Revision)
+	})
 	secrets := filepath.Join(s.RunDir, "secrets")
 	if err := mountMemory(secrets); err != nil {
 		return err
@@ -162,14 +174,16 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 			listContainers: func(ctx context.Context) error { _, err := rt.List(ctx); return err }, verifyRuntime: rt.Verify,
 			serviceRules: px.Failure, lookup: newLookup(resolverAddress.String()), serverTime: newServerTime(c),
 		}),
-		Lease: agent.Lease{Path: filepath.Join(s.RunDir, "lease")},
+		Lease: agent.Lease{Path: filepath.Join(s.RunDir, "lease")}, FillAddresses: announcer.FillStatus,
 	})
+	announcer.StatusChanged = a.StatusChanged
 	nodeMetrics.Pods, nodeMetrics.Lease = a.Pods, a.Lease
-	feed := &proxy.Feed{Client: c, Path: filepath.Join(s.DataDir, "services.json"), Sinks: []proxy.Sink{px, resolver, edge}, Log: log.Named("services")}
+	feed := &proxy.Feed{Client: c, Path: filepath.Join(s.DataDir, "services.json"), Sinks: []proxy.Sink{px, announcer, resolver, edge}, Log: log.Named("services")}
 	return daemon.Run(ctx,
 		daemon.WithName("network settings", networks),
 		daemon.WithName("network", nw),
 		daemon.WithName("proxy", px),
+		daemon.WithName("external addresses", announcer),
 		daemon.WithName("resolver", resolver),
 		daemon.WithName("services", feed),
 		daemon.WithName("routes", routes),

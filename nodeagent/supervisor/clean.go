@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edgeproc"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/announce"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/proxy"
 )
@@ -29,6 +30,7 @@ func newCleanCommand() *cobra.Command {
 		Long: `Remove what the node has configured on this machine: the firewall table of its services,
 routes, network links, mounts and control groups. Stop the edge and delete its
 certificates. The rest of the data directory is kept.`,
+routes, external addresses, network links, mounts and control groups. The data directory is kept.`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			if err := s.complete(); err != nil {
@@ -54,6 +56,7 @@ func (s *settings) clean() error {
 		return fmt.Errorf("pods are still running (%s processes %s): stop them with nodeagent stop-pods", filepath.Base(s.Shim), strings.Join(shims, ", "))
 	}
 	if err := edgeproc.Remove(s.edgeDirs()); err != nil {
+	if err := announce.Clean(s.RunDir); err != nil { // the run directory has the list of addresses
 		return err
 	}
 	if _, err = mounts.Unmount(s.RunDir); err == nil {

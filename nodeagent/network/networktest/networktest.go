@@ -136,11 +136,11 @@ func (m *Machine) Serve(t testing.TB, name string, port int) (stop func()) {
 		l          net.Listener
 		u          net.PacketConn
 		err1, err2 error
-		at         = fmt.Sprintf("0.0.0.0:%d", port)
+		at         = fmt.Sprintf(":%d", port)
 	)
 	m.Do(func() {
-		l, err1 = net.Listen("tcp4", at)
-		u, err2 = net.ListenPacket("udp4", at)
+		l, err1 = net.Listen("tcp", at)
+		u, err2 = net.ListenPacket("udp", at)
 	})
 	must(t, err1)
 	must(t, err2)

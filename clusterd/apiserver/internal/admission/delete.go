@@ -162,6 +162,10 @@ func releaseResources(t *Txn, k *state.Kind, old *state.Object) error {
 	switch v := typed.(type) {
 	case *api.Service:
 		ipam.ReleaseService(t.Txn, v)
+	case *api.Network:
+		if err := ipam.ReleaseNetwork(t.Txn); err != nil {
+			return err
+		}
 	case *api.Node:
 		ipam.ReleaseSubnet(t.Txn, v)
 		t.RemoveIfExists(NodeGuard(v.Meta.Name)) // exists if the cluster was ever below bindGuardLevel

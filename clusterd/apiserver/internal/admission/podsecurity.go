@@ -40,8 +40,8 @@ func checkPodSecurity(t *Txn, ref api.Ref, pod api.PodTemplate) error {
 	return c.err(ref)
 }
 
-// checkNodePortsAllowed refuses services with node ports in a namespace with node_ports = false.
-func checkNodePortsAllowed(t *Txn, s *api.Service) error {
+// checkServicePowers refuses node ports and external addresses that the namespace does not allow.
+func checkServicePowers(t *Txn, s *api.Service) error {
 	c, err := newPowersCheck(t, s.Meta.Namespace)
 	if err != nil {
 		return err
@@ -51,6 +51,9 @@ func checkNodePortsAllowed(t *Txn, s *api.Service) error {
 		if s.Spec.Ports[name].NodePort != nil {
 			c.require("ports."+name+".node_port", allowed, "node_ports = true")
 		}
+	}
+	if s.Spec.IsExternal() {
+		c.require("external", api.Deref(c.powers.External), "external = true")
 	}
 	return c.err(s.Ref())
 }

@@ -187,12 +187,14 @@ func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 	case *api.Volume:
 		return checkVolumeUpdate(old, v)
 	case *api.Service:
-		if err := checkNodePortsAllowed(t, v); err != nil {
+		if err := checkServicePowers(t, v); err != nil {
 			return err
 		}
 		return t.Controller.Networks.AllocateService(t.Txn, old, v)
 	case *api.Route:
 		return hosts.Admit(t.Txn, old, v)
+	case *api.Network:
+		return t.Controller.Networks.AllocateNetwork(t.Txn, v)
 	case *api.Node:
 		return t.Controller.Networks.AllocateSubnet(t.Txn, old, v)
 	case *api.Role:

@@ -2,7 +2,7 @@
 //
 // Each allocated address, port and subnet has a key in the store, and its value is the reference
 // of the owner. The transaction that writes the owner also writes the key, so nothing is
-// allocated twice.
+// allocated twice. External addresses have one guard key instead, because their pool can change.
 package ipam
 
 import (
@@ -87,6 +87,9 @@ func (n Networks) AllocateService(t *state.Txn, old *state.Object, svc *api.Serv
 		if err := json.Unmarshal(old.Effective, &previous); err != nil {
 			return fmt.Errorf("decode effective of %s: %w", ref, err)
 		}
+	}
+	if err := admitToNetwork(t, svc, previous.ExternalSpec); err != nil {
+		return err
 	}
 	eff := &svc.Effective
 	switch {

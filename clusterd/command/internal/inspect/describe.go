@@ -66,7 +66,7 @@ func (d *describer) describe(ctx context.Context, q cli.Query) error {
 	case *api.Job:
 		err = d.printJob(ctx, v)
 	case *api.Pod:
-		d.printPod(v)
+		d.printPod(ctx, v)
 	case *api.Service:
 		err = d.printService(ctx, v)
 	case *api.Route:

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/netip"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
@@ -15,9 +16,12 @@ import (
 func (d *describer) printService(ctx context.Context, s *api.Service) error {
 	d.printSection("Status", output.FormatFields(
 		"ip", s.Effective.IP,
+		"ipv6", d.findIPv6(ctx, s.Effective.IP),
+		"external", s.Status.External.FormatAddresses(),
+		"held by", s.Status.External.Node,
 		"dns", api.ServiceDNSName(s.Meta.Namespace, s.Meta.Name),
 		"endpoints", fmt.Sprint(s.Status.Endpoints),
-		"message", s.Status.Message))
+		"message", cmp.Or(s.Status.Message, s.Status.External.Message)))
 	slices, _, err := client.Of(d.client, api.EndpointSlices).List(ctx, s.Meta.Namespace, client.By("service", s.Meta.Name))
 	if api.Is(err, api.Denied) { // the right to read services does not include endpoints
 		d.printSection("Endpoints", []string{"not shown: " + cli.Message(err)})
@@ -46,6 +50,20 @@ func (d *describer) printService(ctx context.Context, s *api.Service) error {
 	return nil
 }
 
+// findIPv6 returns the IPv6 address of a pod or service. It returns "" if there is none, or if
+// the user may not read the network.
+func (d *describer) findIPv6(ctx context.Context, ipv4 string) string {
+	ip, err := netip.ParseAddr(ipv4)
+	if err != nil {
+		return ""
+	}
+	network, err := client.Of(d.client, api.Networks).Get(ctx, "", api.NetworkName)
+	if err != nil || network.Spec.IPv6 == "" {
+		return ""
+	}
+	return api.EmbedIPv4(network.Spec.IPv6Prefix(), ip).String()
+}
+
 func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 	s := n.Status
 	d.printSection("Status", output.FormatFields(
@@ -57,6 +75,8 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 		"refuses", n.Spec.Closed(),
 		"taints", output.FormatMap(n.Spec.Taints),
 		"address", s.Address,
+		"networks", strings.Join(s.Networks, ", "),
+		"external", strings.Join(s.ExternalAddresses, ", "),
 		"subnet", n.Effective.Subnet,
 		"capacity", formatResources(s.Capacity),
 		"allocatable", formatResources(s.Allocatable),

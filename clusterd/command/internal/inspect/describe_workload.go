@@ -129,13 +129,17 @@ func (d *describer) printPods(ctx context.Context, namespace string, filter clie
 	return nil
 }
 
-func (d *describer) printPod(p *api.Pod) {
-	s := p.Status
+func (d *describer) printPod(ctx context.Context, p *api.Pod) {
+	s, ipv6 := p.Status, ""
+	if !api.Deref(p.Spec.HostNetwork) {
+		ipv6 = d.findIPv6(ctx, s.IP)
+	}
 	d.printSection("Status", output.FormatFields(
 		"phase", string(s.Phase),
 		"ready", fmt.Sprint(s.Ready),
 		"node", cmp.Or(p.Spec.Node, "none yet"),
 		"ip", s.IP,
+		"ipv6", ipv6,
 		"reason", string(s.Reason),
 		"message", s.Message,
 		"started", output.FormatAge(s.StartedAt),

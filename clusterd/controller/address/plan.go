@@ -1,0 +1,166 @@
+package address
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// agentGrace is how long a running machine keeps its addresses without an agent. The kernel
+// serves them meanwhile, and a move would end all their connections.
+const agentGrace = 30 * time.Second
+
+// request is an object that has external addresses, or had them.
+type request struct {
+	owner    api.Ref
+	spec     api.ExternalSpec
+	status   api.ExternalStatus
+	network  *api.NetworkSpec // set for the addresses of routes, which need an edge node
+	podNodes map[string]bool  // preferred nodes; false if the node has only draining pods
+}
+
+// change is a new status of an object.
+type change struct {
+	owner    api.Ref
+	from, to api.ExternalStatus
+}
+
+type plan struct {
+	changes      []change
+	requeueAfter time.Duration
+}
+
+func (p plan) String() string {
+	var out strings.Builder
+	for _, c := range p.changes {
+		fmt.Fprintf(&out, "~ %s [%s] %q -> %q %s\n", c.owner, c.to.FormatAddresses(), c.from.Node, c.to.Node, cmp.Or(c.to.Reason, "ok"))
+	}
+	return out.String()
+}
+
+// fitness is how well a node can hold an address. Higher is better.
+type fitness int
+
+const (
+	unfit    fitness = iota // not in the network of the address
+	gone                    // keeps an address only until another node can take it
+	impaired                // runs, but is not ready
+	draining
+	ready
+	preferred // ready, and has a pod that must see the addresses of clients
+)
+
+type planner struct {
+	plan
+	nodes    []*api.Node
+	networks map[string][]netip.Prefix // by node
+	held     map[string]int            // number of requests by node
+	now      time.Time
+}
+
+// computePlan assigns the addresses to nodes.
+func computePlan(requests []request, nodes []*api.Node, now time.Time) plan {
+	p := planner{nodes: nodes, networks: map[string][]netip.Prefix{}, held: map[string]int{}, now: now}
+	for _, n := range nodes {
+		p.networks[n.Meta.Name] = api.ParseNetworks(n.Status.Networks)
+		if left := graceLeft(n, now); left > 0 {
+			p.requeueAfter = min(cmp.Or(p.requeueAfter, left), left)
+		}
+	}
+	for _, r := range requests {
+		p.held[r.status.Node]++
+	}
+	for _, r := range requests {
+		if next := p.computeStatus(r); next != r.status {
+			p.held[r.status.Node]--
+			p.held[next.Node]++
+			p.changes = append(p.changes, change{r.owner, r.status, next})
+		}
+	}
+	return p.plan
+}
+
+func (p *planner) computeStatus(r request) api.ExternalStatus {
+	s := api.ExternalStatus{IP: r.spec.ExternalIP, IPv6: r.spec.ExternalIPv6}
+	if !r.spec.IsExternal() {
+		return s
+	}
+	holder, fit := p.chooseHolder(r)
+	if holder != nil {
+		s.Node = holder.Meta.Name
+	}
+	isMissing := func(a netip.Addr) bool { return !slices.Contains(holder.Status.ExternalAddresses, a.String()) }
+	switch {
+	case fit <= gone:
+		nodes := "node"
+		if r.network != nil {
+			nodes = "edge node"
+		}
+		s.Reason, s.Message = api.ReasonNoHolder, fmt.Sprintf("no running %s is in the network of %s: start one there, or use addresses in a network that clusterd describe node shows", nodes, s.FormatAddresses())
+	case slices.ContainsFunc(s.Addresses(), isMissing):
+		s.Reason, s.Message = api.ReasonNotAnnounced, fmt.Sprintf("node %s has not announced %s yet", s.Node, s.FormatAddresses())
+	}
+	return s
+}
+
+// chooseHolder returns the fittest node, or nil. Among equals, the current holder comes first,
+// and then the node with the fewest addresses.
+func (p *planner) chooseHolder(r request) (best *api.Node, bestFit fitness) {
+	addresses, bestLoad := r.spec.ExternalAddresses(), 0
+	for _, n := range p.nodes {
+		if !isOnLink(p.networks[n.Meta.Name], addresses) || r.network != nil && !r.network.IsEdge(n.Meta.Labels) {
+			continue
+		}
+		fit, load := p.assessNode(n, r), p.held[n.Meta.Name]
+		if n.Meta.Name == r.status.Node {
+			load = -1
+		} else if fit == gone {
+			continue
+		}
+		if fit > bestFit || fit == bestFit && load < bestLoad {
+			best, bestFit, bestLoad = n, fit, load
+		}
+	}
+	return best, bestFit
+}
+
+func isOnLink(networks []netip.Prefix, addresses []netip.Addr) bool {
+	for _, a := range addresses {
+		if !slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) }) {
+			return false
+		}
+	}
+	return true
+}
+
+func (p *planner) assessNode(n *api.Node, r request) fitness {
+	isHolder, health := n.Meta.Name == r.status.Node, n.Status.Health
+	hasLostEdge := r.network != nil && health.Reason == api.NodeagentStopped
+	isReady := health.Verdict == api.VerdictReady || isHolder && !hasLostEdge && graceLeft(n, p.now) > 0
+	hasReadyPod, hasPod := r.podNodes[n.Meta.Name]
+	switch {
+	case !isReady && health.Gone():
+		return gone
+	case !isReady:
+		return impaired
+	case n.Spec.Drain != nil:
+		return draining
+	case hasReadyPod, hasPod && isHolder: // connections to a draining pod may finish
+		return preferred
+	}
+	return ready
+}
+
+// graceLeft returns how long a running machine without an agent still keeps its addresses.
+func graceLeft(n *api.Node, now time.Time) time.Duration {
+	switch h := n.Status.Health; h.Reason {
+	case api.AgentSilent, api.AgentsSilent, api.NodeagentStopped:
+		return h.Since.Add(agentGrace).Sub(now)
+	}
+	return 0
+}

@@ -1,0 +1,232 @@
+// Package announce holds the external addresses that the leader has assigned to this node. It
+// adds them to the node's links, and tells the neighbours with gratuitous ARP and unsolicited
+// neighbour advertisements. The proxy forwards their connections.
+//
+// Invariants:
+//   - The kernel answers for the addresses, so they work while the agent or all servers are down.
+//   - If another machine answers for an address, the node holds it only while a server confirms
+//     the assignment. So a node with outdated assignments does not take an address back.
+//   - Programs of the node cannot be reached at an external address, except the edge at its own.
+//   - Only addresses that this package has added are removed.
+//   - Everything happens in the network namespace of the thread that called Open.
+package announce
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	// repeatInterval is the average time between two announcements. A neighbour that has missed
+	// one would otherwise use the previous holder for minutes.
+	repeatInterval = 2 * time.Second
+	confirmTimeout = 2 * time.Second
+)
+
+// Config configures the announcer of a node.
+type Config struct {
+	Node   string
+	RunDir string // is empty after a reboot
+	// ReadHolder asks a server which node holds the addresses of a service or the network.
+	ReadHolder func(ctx context.Context, owner api.Ref) (node string, err error)
+	Log        hclog.Logger
+}
+
+// owners has the service or network that each address belongs to.
+type owners map[netip.Addr]api.Ref
+
+// Announcer holds the external addresses of one node. It is a proxy.Sink.
+type Announcer struct {
+	// StatusChanged is called when FillStatus has something new. Set it before Run.
+	StatusChanged func()
+
+	cfg      Config
+	log      hclog.Logger
+	machine  *machine
+	interval time.Duration
+	wake     chan struct{}
+
+	mu       sync.Mutex
+	assigned owners
+	isLive   map[string]bool // by kind: the assignments are from a server, not from disk
+	wanted   owners          // addresses to probe
+	networks []string
+	held     []string
+
+	// The following fields belong to the goroutine of Run.
+	mayHold   map[netip.Addr]bool // results of the last probe
+	isFailing bool
+}
+
+// Open returns the announcer for the network namespace of the calling thread. The addresses of
+// the previous agent stay.
+func Open(cfg Config) (*Announcer, error) {
+	m, err := openMachine(cfg.RunDir)
+	if err != nil {
+		return nil, err
+	}
+	a := &Announcer{
+		StatusChanged: func() {}, cfg: cfg, log: cfg.Log.Named("announce"), machine: m, interval: repeatInterval,
+		wake: make(chan struct{}, 1), assigned: owners{}, isLive: map[string]bool{},
+	}
+	if err := a.updateStatus(); err != nil {
+		m.close()
+		return nil, err
+	}
+	return a, nil
+}
+
+// Close releases the handles to the kernel. The addresses stay.
+func (a *Announcer) Close() { a.machine.close() }
+
+// FillStatus sets the networks and the external addresses in the status of the node.
+func (a *Announcer) FillStatus(s *api.NodeStatus) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	s.Networks, s.ExternalAddresses = a.networks, a.held
+}
+
+// Run holds the addresses until ctx ends.
+func (a *Announcer) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	probed := make(chan map[netip.Addr]bool)
+	wg.Go(func() { a.probeRegularly(ctx, probed) })
+	for {
+		shouldRepeat := false
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-a.wake:
+		case a.mayHold = <-probed:
+			shouldRepeat = true
+		}
+		err := a.reconcile(shouldRepeat)
+		if err != nil && !a.isFailing {
+			a.log.Warn("external addresses not configured; retrying", "error", err)
+		}
+		a.isFailing = err != nil
+	}
+}
+
+// planAddresses returns the addresses that may be this node's, and those of them to hold now.
+//
+// Assignments from disk may be outdated. They do not remove an address, and add one only after
+// a probe.
+func planAddresses(assigned, held owners, isLive map[string]bool, mayHold map[netip.Addr]bool) (wanted, hold owners) {
+	wanted, hold = maps.Clone(assigned), owners{}
+	for address, owner := range held {
+		if !isLive[owner.Kind] {
+			wanted[address] = owner
+		}
+	}
+	for address, owner := range wanted {
+		_, isHeld := held[address]
+		if may, isProbed := mayHold[address]; may || !isProbed && (isHeld || isLive[owner.Kind]) {
+			hold[address] = owner
+		}
+	}
+	return wanted, hold
+}
+
+// reconcile adds and removes addresses, and announces the new ones. With shouldRepeat, it also
+// announces those that passed the last probe.
+func (a *Announcer) reconcile(shouldRepeat bool) error {
+	before := maps.Clone(a.machine.held)
+	a.mu.Lock()
+	wanted, hold := planAddresses(a.assigned, before, a.isLive, a.mayHold)
+	a.wanted = wanted
+	a.mu.Unlock()
+	maps.DeleteFunc(a.mayHold, func(address netip.Addr, _ bool) bool { return wanted[address] == api.Ref{} })
+
+	links, err := a.machine.hold(hold)
+	for address, link := range links {
+		_, wasHeld := before[address]
+		if !wasHeld {
+			a.log.Info("external address taken", "address", address, "ref", hold[address])
+		}
+		if !wasHeld || shouldRepeat && a.mayHold[address] {
+			err = errors.Join(err, a.machine.neighbours.announce(address, link))
+		}
+	}
+	for address, owner := range before {
+		if _, isHeld := a.machine.held[address]; !isHeld {
+			a.log.Info("external address released", "address", address, "ref", owner)
+		}
+	}
+	return errors.Join(err, a.updateStatus())
+}
+
+func (a *Announcer) updateStatus() error {
+	networks, held, err := a.machine.readStatus()
+	if err != nil {
+		return err
+	}
+	a.mu.Lock()
+	isChanged := !slices.Equal(networks, a.networks) || !slices.Equal(held, a.held)
+	a.networks, a.held = networks, held
+	a.mu.Unlock()
+	if isChanged {
+		a.StatusChanged()
+	}
+	return nil
+}
+
+// probeRegularly finds out which of the wanted addresses the node may hold. It has its own
+// goroutine, so that waiting for answers does not delay a move. The interval varies, so that two
+// nodes do not keep taking and releasing an address at the same time.
+func (a *Announcer) probeRegularly(ctx context.Context, results chan<- map[netip.Addr]bool) {
+	var logged rivals
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(a.interval/2 + rand.N(a.interval)):
+		}
+		a.mu.Lock()
+		wanted := a.wanted
+		a.mu.Unlock()
+		found, err := a.machine.findRivals(wanted)
+		if err != nil {
+			a.log.Debug("external addresses not probed", "error", err)
+		}
+		for address, mac := range found {
+			if mac != nil && logged[address] == nil {
+				a.log.Warn("another machine answers for an external address", "address", address, "mac", mac)
+			}
+		}
+		logged = found
+		mayHold := a.resolveConflicts(ctx, wanted, found)
+		if ctx.Err() != nil { // the servers had no time to confirm
+			return
+		}
+		select {
+		case <-ctx.Done():
+		case results <- mayHold:
+		}
+	}
+}
+
+// resolveConflicts returns whether the node may hold each probed address.
+func (a *Announcer) resolveConflicts(ctx context.Context, wanted owners, found rivals) map[netip.Addr]bool {
+	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	mayHold := map[netip.Addr]bool{}
+	for address, mac := range found {
+		if mayHold[address] = mac == nil; mac != nil {
+			holder, err := a.cfg.ReadHolder(ctx, wanted[address])
+			mayHold[address] = err == nil && holder == a.cfg.Node
+		}
+	}
+	return mayHold
+}

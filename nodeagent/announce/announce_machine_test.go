@@ -1,0 +1,237 @@
+package announce
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
+)
+
+var (
+	ofEdge    = api.ExternalSpec{ExternalIP: "192.0.2.100", ExternalIPv6: "fd00:1::100"}
+	ofService = api.ExternalSpec{ExternalIP: "192.0.2.101", ExternalIPv6: "fd00:1::101"}
+)
+
+// Revisions of assignments.
+const fromDisk, fromServer = 0, 1
+
+// testNode is a machine that answers with its name on ports 22 and 80.
+type testNode struct {
+	*networktest.Machine
+	*Announcer
+	t         *testing.T
+	runDir    string
+	stop      func()
+	hasServer atomic.Bool  // which confirms that the node is the holder
+	conflicts atomic.Int64 // questions to the server
+}
+
+func newNetwork(t *testing.T) (a, b, client *testNode) {
+	t.Parallel()
+	var all []*testNode
+	for i, m := range networktest.New(t, 3) {
+		n := &testNode{Machine: m, t: t, runDir: t.TempDir()}
+		// Entries of neighbours do not expire, so only announcements change them.
+		n.shell(fmt.Sprintf(`ip addr add fd00:1::%d/64 dev eth0 nodad
+			for f in /proc/sys/net/ipv[46]/neigh/eth0/delay_first_probe_time; do echo 600 >$f; done`, i+1))
+		m.Serve(t, m.Name, 22)
+		m.Serve(t, m.Name, 80)
+		all = append(all, n)
+	}
+	all[0].start()
+	all[1].start()
+	return all[0], all[1], all[2]
+}
+
+func (n *testNode) shell(script string) string {
+	n.t.Helper()
+	var out []byte
+	var err error
+	if n.Do(func() { out, err = exec.Command("sh", "-ec", script).CombinedOutput() }); err != nil {
+		n.t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+	return string(out)
+}
+
+func (n *testNode) start() {
+	readHolder := func(context.Context, api.Ref) (string, error) {
+		if n.conflicts.Add(1); !n.hasServer.Load() {
+			return "", errors.New("no server answers")
+		}
+		return n.Name, nil
+	}
+	log := hclog.New(&hclog.LoggerOptions{Name: n.Name, Output: n.t.Output()})
+	var err error
+	if n.Do(func() {
+		n.Announcer, err = Open(Config{Node: n.Name, RunDir: n.runDir, ReadHolder: readHolder, Log: log})
+	}); err != nil {
+		n.t.Fatal(err)
+	}
+	n.interval = 50 * time.Millisecond
+	ctx, cancel := context.WithCancel(n.t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { n.Run(ctx) })
+	n.stop = sync.OnceFunc(func() { cancel(); wg.Wait(); n.Close() })
+	n.t.Cleanup(n.stop)
+}
+
+// setHolder tells the node who holds the addresses of the edge.
+func (n *testNode) setHolder(holder *testNode, revision int64) {
+	network := &api.Network{Effective: api.NetworkSpec{Edge: &api.Edge{ExternalSpec: ofEdge}}}
+	network.Status.External.Node = holder.Name
+	n.SetNetwork(network, revision)
+}
+
+func (n *testNode) setService(spec api.ExternalSpec) {
+	s := &api.Service{Meta: api.Meta{Name: "git"}, Effective: api.ServiceSpec{ExternalSpec: spec}}
+	s.Status.External.Node = n.Name
+	n.Reset([]*api.Service{s}, nil, fromServer)
+}
+
+func (n *testNode) await(what string, ok func() bool) {
+	n.t.Helper()
+	for deadline := time.Now().Add(20 * time.Second); !ok(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			n.t.Fatalf("%s: timeout until %s", n.Name, what)
+		}
+	}
+}
+
+func (n *testNode) countHeld() int {
+	var s api.NodeStatus
+	n.FillStatus(&s)
+	return len(s.ExternalAddresses)
+}
+
+func (n *testNode) awaitHeld(count int) {
+	n.t.Helper()
+	n.await(fmt.Sprintf("it holds %d addresses", count), func() bool { return n.countHeld() == count })
+}
+
+func (n *testNode) awaitAnswer(from *testNode) {
+	n.t.Helper()
+	for _, address := range ofEdge.ExternalAddresses() {
+		n.await(fmt.Sprintf("%s answers at %s", from.Name, address), func() bool {
+			name, _, _ := n.Ask("tcp", netip.AddrPortFrom(address, 80).String(), 200*time.Millisecond)
+			return name == from.Name
+		})
+	}
+}
+
+func TestAddressMoves(t *testing.T) {
+	a, b, client := newNetwork(t)
+	for _, holder := range []*testNode{a, b, a} {
+		a.setHolder(holder, fromServer)
+		b.setHolder(holder, fromServer)
+		client.awaitAnswer(holder)
+	}
+	b.awaitHeld(0)
+	// Repeated announcements correct a neighbour that has missed the first.
+	for _, address := range ofEdge.ExternalAddresses() {
+		client.shell(fmt.Sprintf("ip neigh replace %s dev eth0 lladdr 02:00:00:00:00:01 nud stale", address))
+	}
+	client.awaitAnswer(a)
+	for to, want := range map[string]string{"192.0.2.3:80": "192.0.2.1", "[fd00:1::3]:80": "fd00:1::1"} {
+		if _, source, err := a.Ask("tcp", to, 5*time.Second); source != want {
+			t.Errorf("the holder connects from %q (%v), want %s", source, err, want)
+		}
+	}
+}
+
+func TestOutdatedHolderYields(t *testing.T) {
+	a, b, client := newNetwork(t)
+	a.setHolder(a, fromServer)
+	client.awaitAnswer(a)
+	// a has lost the servers, and does not learn of the move.
+	b.hasServer.Store(true)
+	b.setHolder(b, fromServer)
+	a.awaitHeld(0)
+	client.awaitAnswer(b)
+
+	// a restarts with its outdated assignments, while all servers are down.
+	a.stop()
+	a.conflicts.Store(0)
+	a.start()
+	a.setHolder(a, fromDisk)
+	a.await("it has probed twice", func() bool {
+		if a.countHeld() > 0 {
+			t.Fatal("the previous holder took the address back")
+		}
+		return a.conflicts.Load() >= 4
+	})
+	// Without a rival, the saved assignment counts.
+	b.shell("ip link set eth0 down")
+	client.awaitAnswer(a)
+}
+
+func TestAddressesSurviveTheAgent(t *testing.T) {
+	a, b, client := newNetwork(t)
+	a.setHolder(a, fromServer)
+	a.awaitHeld(2)
+	a.stop()
+	client.awaitAnswer(a)
+	a.start()
+	a.setHolder(b, fromDisk) // saved before the move to a
+	a.setService(ofService)
+	a.awaitHeld(4)
+	a.setHolder(b, fromServer)
+	a.awaitHeld(2)
+
+	// The machine's own address is neither hidden nor removed.
+	a.setService(api.ExternalSpec{ExternalIP: a.IP.String(), ExternalIPv6: ofService.ExternalIPv6})
+	a.awaitHeld(1)
+	a.stop()
+	var err error
+	a.Do(func() { err = Clean(a.runDir) })
+	if left := a.shell("ip addr; nft list ruleset"); err != nil || strings.Contains(left, "::101") || strings.Contains(left, tableName) || !strings.Contains(left, "192.0.2.1/24") {
+		t.Errorf("after Clean (%v):\n%s", err, left)
+	}
+}
+
+func TestPortsOfTheNodeAreHidden(t *testing.T) {
+	a, _, client := newNetwork(t)
+	a.setHolder(a, fromServer)
+	a.setService(ofService)
+	a.awaitHeld(4)
+	a.shell("nft list ruleset | unshare -n nft -f -")
+	areRefused := func() bool {
+		return !slices.ContainsFunc([]string{"192.0.2.100:22", "[fd00:1::100]:22", "192.0.2.101:80", "[fd00:1::101]:80"}, func(address string) bool {
+			_, _, err := client.Ask("tcp", address, 5*time.Second)
+			return !errors.Is(err, syscall.ECONNREFUSED)
+		})
+	}
+	if !areRefused() {
+		t.Error("a port of the node is not refused at an external address")
+	}
+	if _, _, err := client.Ask("tcp", net.JoinHostPort(a.IP.String(), "22"), 5*time.Second); err != nil {
+		t.Errorf("the node's own address: %v", err)
+	}
+	a.shell("nft flush ruleset; ip addr del 192.0.2.100/32 dev eth0")
+	a.await("the address and the rules are restored", areRefused)
+}
+
+func FuzzParse(f *testing.F) {
+	f.Add(slices.Concat(arpHeader, make([]byte, 22)))
+	f.Add(slices.Concat([]byte{typeAdvertisement}, make([]byte, 23), []byte{optionTargetMAC}, make([]byte, 7)))
+	f.Fuzz(func(t *testing.T, packet []byte) {
+		for _, parse := range []func([]byte) (netip.Addr, net.HardwareAddr){parseARP, parseAdvertisement} {
+			if address, mac := parse(packet); address.IsValid() != (len(mac) == macSize) {
+				t.Errorf("got %s at %s", address, mac)
+			}
+		}
+	})
+}

@@ -1,0 +1,85 @@
+package announce
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+var networkRef = api.Networks.Ref("", api.NetworkName)
+
+// Reset replaces all services. revision is 0 if they were read from disk.
+func (a *Announcer) Reset(services []*api.Service, _ []*api.Endpoints, revision int64) {
+	a.changeAssignments(func() {
+		a.isLive[api.Services.Name] = revision > 0
+		maps.DeleteFunc(a.assigned, func(_ netip.Addr, owner api.Ref) bool { return owner != networkRef })
+		for _, s := range services {
+			a.assign(refOf(s), s.Effective.ExternalSpec, s.Status.External.Node)
+		}
+	})
+}
+
+// Service takes in a change of a service.
+func (a *Announcer) Service(ev api.WatchEvent[*api.Service]) {
+	if s := ev.Object; s != nil {
+		holder := s.Status.External.Node
+		if ev.Type == api.EventDelete {
+			holder = ""
+		}
+		a.changeAssignments(func() { a.assign(refOf(s), s.Effective.ExternalSpec, holder) })
+	}
+}
+
+// Endpoints does nothing, because the leader considers the endpoints.
+func (*Announcer) Endpoints(api.WatchEvent[*api.Endpoints]) {}
+
+// SetNetwork takes in the network, which has the addresses of routes. revision is 0 if it was
+// read from disk.
+func (a *Announcer) SetNetwork(n *api.Network, revision int64) {
+	a.changeAssignments(func() {
+		a.isLive[api.Networks.Name] = revision > 0
+		a.assign(networkRef, api.Deref(n.Effective.Edge).ExternalSpec, n.Status.External.Node)
+	})
+}
+
+func refOf(s *api.Service) api.Ref { return api.Services.Ref(s.Meta.Namespace, s.Meta.Name) }
+
+// changeAssignments calls change with the lock held, and wakes Run if it had an effect.
+func (a *Announcer) changeAssignments(change func()) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	assigned, isLive := maps.Clone(a.assigned), maps.Clone(a.isLive)
+	change()
+	if !maps.Equal(assigned, a.assigned) || !maps.Equal(isLive, a.isLive) {
+		select {
+		case a.wake <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// assign replaces the addresses of an owner. They come from its effective spec, because users
+// with the permission to write its status could put any address there.
+func (a *Announcer) assign(owner api.Ref, spec api.ExternalSpec, holder string) {
+	maps.DeleteFunc(a.assigned, func(_ netip.Addr, other api.Ref) bool { return other == owner })
+	if holder == a.cfg.Node {
+		for _, address := range spec.ExternalAddresses() {
+			a.assigned[address] = owner
+		}
+	}
+}
+
+// NewHolderReader returns the function for Config.ReadHolder.
+func NewHolderReader(c *client.Client) func(context.Context, api.Ref) (string, error) {
+	return func(ctx context.Context, owner api.Ref) (string, error) {
+		if owner == networkRef {
+			n, err := client.Of(c, api.Networks).Get(ctx, "", owner.Name)
+			return api.Deref(n).Status.External.Node, err
+		}
+		s, err := client.Of(c, api.Services).Get(ctx, owner.Namespace, owner.Name)
+		return api.Deref(s).Status.External.Node, err
+	}
+}
