@@ -2,10 +2,11 @@ package api
 
 import "net/netip"
 
-// UDP ports on which nodes receive the tunneled packets of pods.
+// UDP ports on which nodes receive the tunneled packets of pods. They are not the usual ones,
+// which Docker or a VPN on the same machine may use.
 const (
-	VXLANPort     = 4789
-	WireGuardPort = 7948 // not 51820, which the machine's own VPN may use
+	VXLANPort     = 7949
+	WireGuardPort = 7948
 )
 
 // Path is how the packets of pods travel from one node to another.

@@ -95,7 +95,7 @@ var rules = map[string]rule{
 	"nodeagent/nft":                {"", "github.com/vishvananda github.com/google/nftables github.com/mdlayher " + sys},
 	"nodeagent/runtime":            {"nodeagent/runtime", log + " " + sys},
 	"nodeagent/runtime/containerd": {"internal/mounts internal/registry nodeagent/runtime", log + " github.com/containerd github.com/opencontainers github.com/distribution/reference " + sys},
-	"nodeagent/network":            {"internal/api nodeagent/network", log + " github.com/vishvananda github.com/google/nftables github.com/mdlayher " + sys},
+	"nodeagent/network":            {"internal/api internal/pki nodeagent/network nodeagent/nft", log + " golang.zx2c4.com/wireguard github.com/vishvananda github.com/google/nftables github.com/mdlayher " + sys},
 	"nodeagent/proxy":              {"internal/api internal/client nodeagent/nft nodeagent/proxy", log + " github.com/vishvananda github.com/google/nftables github.com/mdlayher " + sys},
 	"nodeagent/announce":           {"internal/api internal/client internal/pki nodeagent/nft", log + " github.com/vishvananda github.com/google/nftables " + sys},
 	"nodeagent/dns":                {"internal/api nodeagent/dns", log + " github.com/miekg/dns " + sys},

@@ -34,7 +34,7 @@ func startCluster(t *testing.T, name string) *cluster {
 	return startClusterWith(t, name, 3, 1)
 }
 
-func startClusterWith(t *testing.T, name string, nodes, servers int) *cluster {
+func startClusterWith(t *testing.T, name string, nodes, servers int, flags ...string) *cluster {
 	t.Helper()
 	const bin = "../../bin"
 	for _, need := range []string{"clusterd", "nodeagent", "clusterd-shim", "clusterd-init", "terraform-provider-clusterd"} {
@@ -42,11 +42,11 @@ func startClusterWith(t *testing.T, name string, nodes, servers int) *cluster {
 			t.Skipf("needs %s in %s: run make build", need, bin)
 		}
 	}
-	return startClusterFrom(t, bin, name, nodes, servers)
+	return startClusterFrom(t, bin, name, nodes, servers, flags...)
 }
 
 // startClusterFrom is upWith with the programs in a directory.
-func startClusterFrom(t *testing.T, bin, name string, nodes, servers int) *cluster {
+func startClusterFrom(t *testing.T, bin, name string, nodes, servers int, flags ...string) *cluster {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: containers and network namespaces")
@@ -65,7 +65,7 @@ func startClusterFrom(t *testing.T, bin, name string, nodes, servers int) *clust
 		}
 		c.must(t, "dev", "down", "--name", name)
 	})
-	c.must(t, "dev", "up", "--name", name, "--nodes", fmt.Sprint(nodes), "--servers", fmt.Sprint(servers))
+	c.must(t, append([]string{"dev", "up", "--name", name, "--nodes", fmt.Sprint(nodes), "--servers", fmt.Sprint(servers)}, flags...)...)
 	c.readEnv(t)
 	return c
 }

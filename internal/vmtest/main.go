@@ -32,6 +32,7 @@ var steps = []struct {
 	{"containers", (*suite).containers},
 	{"host mounts", (*suite).hostMounts},
 	{"firewall", (*suite).firewall},
+	{"tunnels", (*suite).tunnels},
 	{"agent restart", (*suite).agentRestart},
 	{"late address", (*suite).lateAddress},
 	{"upgrade", (*suite).upgrade},

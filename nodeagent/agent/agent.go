@@ -104,6 +104,8 @@ type Config struct {
 	Edge Edge
 	// FillAddresses sets the networks and external addresses in the node's status. May be nil.
 	FillAddresses func(*api.NodeStatus)
+	// NetworkStatus returns how the node is connected to the other nodes. May be nil.
+	NetworkStatus func() api.NodeNetwork
 	// Metrics serves the node's metrics. May be nil.
 	Metrics http.Handler
 	// Checks look for problems of the node. A node with a problem gets no new pods.
@@ -269,6 +271,9 @@ func (a *Agent) status() api.NodeStatus {
 	}
 	if a.cfg.FillAddresses != nil {
 		a.cfg.FillAddresses(&st)
+	}
+	if a.cfg.NetworkStatus != nil {
+		st.Network = a.cfg.NetworkStatus()
 	}
 	st.Problems, st.Unreachable = a.checks.problems(), a.peers.unreachable()
 	return st

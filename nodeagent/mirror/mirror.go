@@ -59,6 +59,9 @@ func Open[O api.Any](c *client.Client, kind *api.Kind[O], dir string, log hclog.
 	return m
 }
 
+// Saved returns the copy that Open has read. Call it before Run.
+func (m *Mirror[O]) Saved() Snapshot[O] { return m.saved }
+
 // Subscribe calls f with the saved copy now, and with a new snapshot after each change.
 // Call it before Run. Calls of f do not overlap, and f must not block.
 func (m *Mirror[O]) Subscribe(f func(Snapshot[O])) {

@@ -7,10 +7,15 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"reflect"
+	"sync"
 	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
 )
 
 const (
@@ -18,9 +23,14 @@ const (
 	assertInterval = 30 * time.Second      // without events
 )
 
-// Run restores the network whenever a link, an address or a route changes, until ctx
-// ends.
+// Run restores the network whenever a link, an address, a route or the firewall changes. It
+// also probes the paths to other nodes. It returns when ctx ends.
 func (n *Network) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { n.mesh.prober.Run(ctx) })
+	wg.Go(func() { n.mesh.socket.receive(ctx, n.mesh.prober.Receive) })
+	wg.Go(func() { n.watchFirewall(ctx) })
 	for ctx.Err() == nil {
 		err := n.watch(ctx)
 		if ctx.Err() != nil {
@@ -35,6 +45,19 @@ func (n *Network) Run(ctx context.Context) error {
 		}
 	}
 	return ctx.Err()
+}
+
+func (n *Network) watchFirewall(ctx context.Context) {
+	err := n.mesh.firewall.table.Watch(ctx, func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if ctx.Err() == nil && !n.mesh.firewall.isIntact() {
+			n.requestAssert()
+		}
+	})
+	if ctx.Err() == nil {
+		n.log.Warn("firewall not watched; checking it periodically", "error", err)
+	}
 }
 
 func (n *Network) watch(ctx context.Context) error {
@@ -57,36 +80,62 @@ func (n *Network) watch(ctx context.Context) error {
 	defer ticker.Stop()
 	next := time.NewTimer(0)
 	defer next.Stop()
+	// Checking the tunnels takes longer with every node, so changes of pods do not cause it.
+	onlyPods := false
 	for {
-		ok := true
+		ok, isOfPod, delay := true, false, eventDelay
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case _, ok = <-links:
-			next.Reset(eventDelay)
-		case _, ok = <-addrs:
-			next.Reset(eventDelay)
-		case _, ok = <-routes:
-			next.Reset(eventDelay)
+		case e, isOpen := <-links:
+			ok, isOfPod = isOpen, isOpen && hostLinkRE.MatchString(e.Attrs().Name)
+		case e, isOpen := <-addrs:
+			ok, isOfPod = isOpen, e.LinkAddress.IP.IsLinkLocalUnicast()
+		case e, isOpen := <-routes:
+			ok, isOfPod = isOpen, e.Protocol == protocol || e.Family == unix.AF_INET6 // no influence on paths
 		case <-ticker.C:
-			next.Reset(0)
+			delay = 0
 		case <-n.wake:
-			next.Reset(0)
+			delay = 0
 		case <-next.C:
-			if err := n.Assert(); err != nil {
+			assert := n.Assert
+			if onlyPods {
+				assert = n.assertLocal
+			}
+			err := assert()
+			if onlyPods = err == nil; err != nil {
 				n.log.Warn("restoring the pod network failed; retrying", "error", err)
 				next.Reset(time.Second)
 			}
+			continue
 		}
 		if !ok {
 			return errors.New("subscription closed")
 		}
+		onlyPods = onlyPods && isOfPod
+		next.Reset(delay)
 	}
 }
 
-// Assert restores missing links, addresses and routes. It changes nothing if all of them
-// exist.
+// Assert restores missing links, addresses, routes and firewall rules. It changes nothing if
+// all of them exist.
 func (n *Network) Assert() error {
+	n.assertMesh()
+	return errors.Join(n.assertLocal(), n.Failure())
+}
+
+// assertMesh restores the tunnels and the firewall, and sets Failure.
+func (n *Network) assertMesh() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.hasPeers = n.peers.Load() != nil
+	peers := api.Deref(n.peers.Load())
+	err := runInNamespace(n.ns, func() error { return n.mesh.assert(peers, planSettings(n.spec.Load(), peers)) })
+	n.failure.Store(&err)
+}
+
+// assertLocal restores the links of pods and all routes, and sets Status.
+func (n *Network) assertLocal() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	lo, err := n.nl.LinkByName("lo")
@@ -100,10 +149,14 @@ func (n *Network) Assert() error {
 		// then changes their destination. The link does not matter.
 		want = append(want, route{dst: n.cfg.Services.Masked(), link: lo.Attrs().Index})
 	}
-	for subnet, via := range n.routes {
-		want = append(want, route{dst: subnet, via: via})
+	err = errors.Join(podErr, n.assertForwarding(), n.assertGateway(lo), n.assertRoutes(append(want, n.mesh.routes...)))
+	if !n.mesh.isEncrypted { // only now that no route needs it
+		err = errors.Join(err, removeLink(n.nl, wireguard.LinkName))
 	}
-	return errors.Join(podErr, n.assertForwarding(), n.assertGateway(lo), n.assertRoutes(want))
+	if status := n.mesh.status(); !reflect.DeepEqual(n.status.Swap(&status), &status) {
+		n.statusChanged()
+	}
+	return err
 }
 
 // assertPods reconnects pods that have lost their link, removes links without a pod, and
@@ -143,7 +196,17 @@ func (n *Network) assertPods() (want []route, err error) {
 			n.log.Info("network of a pod restored", "uid", uid, "ip", l.IP)
 			a = link.Attrs()
 		}
-		want = append(want, podRoute(l.IP, a.Index))
+		addresses := n.mesh.dualStack(hostPrefix(l.IP))
+		if has, ok := n.podIPv6[uid]; !ok || has != n.mesh.ipv6 {
+			// No error of the node: a pod with NET_ADMIN can cause it.
+			if err := n.configureIPv6(uid, l.IP, a); err != nil {
+				n.log.Warn("IPv6 of a pod not configured", "uid", uid, "error", err)
+				addresses = addresses[:1]
+			}
+		}
+		for _, p := range addresses {
+			want = append(want, podRoute(p.Addr(), a.Index))
+		}
 	}
 	for name, a := range podLinks { // a namespace outlives its sandbox while a process uses it
 		if err := n.nl.LinkDel(&netlink.GenericLink{LinkAttrs: *a}); err != nil && !notFound(err) {
@@ -198,12 +261,6 @@ func (n *Network) assertRoutes(want []route) error {
 	}
 	remove, add := planRoutes(have, want)
 	var errs []error
-	for _, h := range remove {
-		if h.via.IsValid() && n.routes == nil {
-			continue // a route to another node; a restarted agent does not know the nodes yet
-		}
-		errs = append(errs, n.removeRoute(h))
-	}
 	for _, h := range add {
 		err := n.replaceRoute(h)
 		if h.via.IsValid() && (errors.Is(err, unix.ENETUNREACH) || errors.Is(err, unix.EHOSTUNREACH)) {
@@ -217,6 +274,12 @@ func (n *Network) assertRoutes(want []route) error {
 		}
 		delete(n.warned, h.dst)
 		errs = append(errs, err)
+	}
+	for _, h := range remove {
+		if h.via.IsValid() && !n.hasPeers && !n.mesh.isEncrypted {
+			continue // a route to another node; a restarted agent does not know the nodes yet
+		}
+		errs = append(errs, n.removeRoute(h))
 	}
 	return errors.Join(errs...)
 }

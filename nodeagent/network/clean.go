@@ -4,21 +4,25 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/nft"
 )
 
-// Clean removes the routes, pod links and gateway address of a node from the machine. It
-// is for a machine that is no longer a node.
+// Clean removes the routes, links, firewall table and gateway address of a node from the
+// machine. It is for a machine that is no longer a node.
 func Clean() error {
 	filter := &netlink.Route{Table: unix.RT_TABLE_MAIN, Protocol: protocol}
-	routes, err := netlink.RouteListFiltered(netlink.FAMILY_V4, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
+	routes, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
 	if err != nil {
 		return fmt.Errorf("list routes: %w", err)
 	}
 	var errs []error
 	for _, r := range routes {
-		if err := netlink.RouteDel(&r); err != nil && !notFound(err) {
+		if err := netlink.RouteDel(&netlink.Route{Dst: r.Dst, Protocol: protocol, Scope: netlink.SCOPE_NOWHERE}); err != nil && !notFound(err) {
 			errs = append(errs, fmt.Errorf("remove route %s: %w", r.Dst, err))
 		}
 	}
@@ -27,11 +31,12 @@ func Clean() error {
 		return fmt.Errorf("list links: %w", err)
 	}
 	for _, l := range links {
-		if l.Type() != "veth" || !hostLinkRE.MatchString(l.Attrs().Name) {
+		name := l.Attrs().Name
+		if isPod := l.Type() == "veth" && hostLinkRE.MatchString(name); !isPod && name != vxlanLink && name != wireguard.LinkName {
 			continue
 		}
 		if err := netlink.LinkDel(l); err != nil && !notFound(err) {
-			errs = append(errs, fmt.Errorf("remove link %s: %w", l.Attrs().Name, err))
+			errs = append(errs, fmt.Errorf("remove link %s: %w", name, err))
 		}
 	}
 	lo, err := netlink.LinkByName("lo")
@@ -41,5 +46,5 @@ func Clean() error {
 	if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) {
 		errs = append(errs, fmt.Errorf("remove the gateway address of pods: %w", err))
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, nft.Remove(nftables.TableFamilyINet, tableName))...)
 }

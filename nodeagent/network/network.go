@@ -6,7 +6,11 @@
 // because replies between pods of the same node would bypass the address translation of
 // services. There is no pause process either: the namespaces are pinned as files.
 //
+// The pods of each other node are reached by a plain route, through VXLAN or through WireGuard.
+//
 // Invariants:
+//   - A pod can only send packets with its own source address.
+//   - With encryption, no packet between pods leaves or enters the node as plain text.
 //   - Setup and Teardown are idempotent, even if the agent dies in between.
 //   - A pod keeps its address from its first Setup to its Teardown, even if the node
 //     reboots.
@@ -22,7 +26,9 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/vishvananda/netlink"
@@ -45,6 +51,11 @@ type Config struct {
 	Gateway  netip.Addr   // gateway of the pods, the same on every node; default: DefaultGateway
 	Nodes    []*api.Node  // other nodes, as saved by an earlier agent; their routes stay
 	Log      hclog.Logger
+
+	Address       netip.Addr       // of this node
+	PublicAddress netip.Addr       // of this node; may be zero
+	Pods          netip.Prefix     // addresses of all pods; default: Subnet
+	Spec          *api.NetworkSpec // as saved by an earlier agent; nil: unknown
 }
 
 // SandboxSpec declares a sandbox.
@@ -71,12 +82,21 @@ type Network struct {
 	nl      *netlink.Handle
 	forward *os.File // net.ipv4.ip_forward of ns; the open file works from every thread
 
-	mu     sync.Mutex
-	leases *leases
-	routes map[netip.Prefix]netip.Addr // addresses of the other nodes by subnet; nil until SetNodes
-	warned map[netip.Prefix]bool       // subnets for which a missing route was logged
+	mu       sync.Mutex
+	leases   *leases
+	mesh     *mesh
+	hasPeers bool                    // the routes of mesh were computed after SetNodes
+	warned   map[netip.Prefix]bool   // subnets for which a missing route was logged
+	podIPv6  map[string]netip.Prefix // the IPv6 setting that each pod has, by UID
 
-	wake chan struct{}
+	// These are used without mu, so that callers do not wait for the kernel.
+	peers   atomic.Pointer[[]peer] // nil until SetNodes
+	spec    atomic.Pointer[api.NetworkSpec]
+	status  atomic.Pointer[api.NodeNetwork]
+	failure atomic.Pointer[error]
+
+	statusChanged func()
+	wake          chan struct{}
 }
 
 // Open creates the pod network of the node, and adopts what an earlier agent left.
@@ -90,14 +110,19 @@ func Open(cfg Config) (*Network, error) {
 	if !cfg.Subnet.IsValid() || !cfg.Subnet.Addr().Is4() {
 		return nil, fmt.Errorf("subnet %s is not an IPv4 network", cfg.Subnet)
 	}
+	if !cfg.Pods.IsValid() {
+		cfg.Pods = cfg.Subnet
+	}
 	leases, err := openLeases(filepath.Join(cfg.DataDir, "addresses.json"), cfg.Subnet)
 	if err != nil {
 		return nil, err
 	}
 	n := &Network{
 		cfg: cfg, log: cfg.Log.Named("network"), leases: leases,
-		warned: map[netip.Prefix]bool{}, wake: make(chan struct{}, 1),
+		warned: map[netip.Prefix]bool{}, podIPv6: map[string]netip.Prefix{}, wake: make(chan struct{}, 1),
+		statusChanged: func() {},
 	}
+	n.spec.Store(cfg.Spec)
 	if n.ns, err = netns.Get(); err != nil {
 		return nil, fmt.Errorf("network namespace: %w", err)
 	}
@@ -120,7 +145,12 @@ func Open(cfg Config) (*Network, error) {
 		n.Close()
 		return nil, err
 	}
-	if err := n.Assert(); err != nil {
+	if n.mesh, err = n.openMesh(); err != nil {
+		n.Close()
+		return nil, err
+	}
+	n.assertMesh() // the node starts without tunnels, too, and reports the Failure
+	if err := n.assertLocal(); err != nil {
 		n.Close()
 		return nil, err
 	}
@@ -131,6 +161,9 @@ func Open(cfg Config) (*Network, error) {
 func (n *Network) Close() error {
 	if n.forward != nil {
 		n.forward.Close()
+	}
+	if n.mesh != nil {
+		n.mesh.close()
 	}
 	n.nl.Close()
 	return n.ns.Close()
@@ -205,6 +238,7 @@ func (n *Network) Teardown(_ context.Context, uid string) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	delete(n.podIPv6, uid)
 	l, known := n.leases.Pods[uid]
 	if known && !l.isHostNetwork() {
 		if err := n.removePodRoute(l.IP); err != nil {
@@ -236,15 +270,33 @@ func (n *Network) Pods() map[string]netip.Addr {
 
 // SetNodes sets the other nodes. Run creates the routes to their pods.
 func (n *Network) SetNodes(nodes []*api.Node) {
-	routes, problems := planNodes(n.cfg.Node, n.cfg.Subnet, nodes)
+	peers, problems := planPeers(n.cfg.Node, n.cfg.Subnet, nodes)
 	for _, p := range problems {
 		n.log.Warn("no route to the pods of a node", "node", p.node, "problem", p.text)
 	}
-	n.mu.Lock()
-	n.routes = routes
-	n.mu.Unlock()
+	if previous := n.peers.Swap(&peers); previous == nil || !slices.Equal(*previous, peers) {
+		n.requestAssert()
+	}
+}
+
+// SetSpec sets the network settings of the cluster. Run applies them.
+func (n *Network) SetSpec(spec *api.NetworkSpec) {
+	n.spec.Store(spec)
+	n.requestAssert()
+}
+
+func (n *Network) requestAssert() {
 	select {
 	case n.wake <- struct{}{}:
 	default:
 	}
 }
+
+// Status returns how the node is connected to the other nodes.
+func (n *Network) Status() api.NodeNetwork { return *n.status.Load() }
+
+// OnStatusChange sets a function that is called after Status has changed. Set it before Run.
+func (n *Network) OnStatusChange(f func()) { n.statusChanged = f }
+
+// Failure returns why the tunnels that the node needs could not be configured, or nil.
+func (n *Network) Failure() error { return *n.failure.Load() }

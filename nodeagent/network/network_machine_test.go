@@ -28,27 +28,27 @@ type node struct {
 	cfg Config
 }
 
-// nodes opens the network on n machines.
+// nodes opens the network on n machines. They see each other as versions without tunnels.
 func nodes(t testing.TB, n int) []*node {
 	var all []*node
 	var objects []*api.Node
 	for i, m := range networktest.New(t, n) {
-		cfg := Config{
-			RunDir: t.TempDir(), DataDir: t.TempDir(), Node: m.Name,
-			Subnet: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 244, byte(i + 1), 0}), 24), Services: netip.MustParsePrefix("10.96.0.0/16"),
-		}
-		nd := &node{Machine: m, cfg: cfg}
+		nd := newNode(t, m, i)
 		nd.open(t)
-		all = append(all, nd)
-		o := &api.Node{Effective: api.NodeSpec{Subnet: cfg.Subnet.String()}, Status: api.NodeStatus{Address: m.IP.String()}}
-		o.Meta.Name = m.Name
-		objects = append(objects, o)
+		all, objects = append(all, nd), append(objects, newObject(m.Name, nd.cfg.Subnet.String(), m.IP.String()))
 	}
 	for _, nd := range all {
 		nd.SetNodes(objects)
 		must(t, nd.Assert())
 	}
 	return all
+}
+
+func newNode(t testing.TB, m *networktest.Machine, i int) *node {
+	return &node{Machine: m, cfg: Config{
+		RunDir: t.TempDir(), DataDir: t.TempDir(), Node: m.Name, Address: m.IP, Pods: netip.MustParsePrefix("10.244.0.0/16"),
+		Subnet: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 244, byte(i + 1), 0}), 24), Services: netip.MustParsePrefix("10.96.0.0/16"),
+	}}
 }
 
 func (n *node) open(t testing.TB) {

@@ -1,15 +1,20 @@
 package network
 
 import (
+	"fmt"
 	"maps"
 	"net/netip"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"testing"
+	"time"
 
+	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 	"pgregory.net/rapid"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/pathprobe"
 )
 
 // Addresses are acquired and released in any order. None is used twice, the network and
@@ -71,23 +76,60 @@ func TestFreedAddressIsLast(t *testing.T) {
 	}
 }
 
-func TestPlanNodes(t *testing.T) {
-	node := func(name, subnet, address string) *api.Node {
-		n := &api.Node{}
-		n.Meta.Name, n.Effective.Subnet, n.Status.Address = name, subnet, address
-		return n
+func newObject(name, subnet, address string) *api.Node {
+	n := &api.Node{}
+	n.Meta.Name, n.Effective.Subnet, n.Status.Address = name, subnet, address
+	return n
+}
+
+// newObjects returns nodes with tunnels, the oldest first.
+func newObjects(count int) (all []*api.Node) {
+	for i := range count {
+		n := newObject(fmt.Sprint("w", i), fmt.Sprintf("10.%d.%d.0/24", i/256, i%256), fmt.Sprintf("198.18.%d.%d", i/256, i%256))
+		n.Meta.CreatedAt, n.Status.Network.PublicKey = time.Unix(int64(i), 0), wgtypes.Key{1, byte(i / 256), byte(i)}.String()
+		all = append(all, n)
 	}
-	routes, problems := planNodes("w1", netip.MustParsePrefix("10.244.1.0/24"), []*api.Node{
-		node("w6", "10.244.2.0/24", "192.0.2.6"), // w2 has it
-		node("w1", "10.244.1.0/24", "192.0.2.1"),
-		node("w2", "10.244.2.0/24", "192.0.2.2:7946"),
-		node("w3", "10.244.3.0/24", ""), // joining
-		node("w4", "", "192.0.2.4"),
-		node("w5", "10.244.5.0/24", "w5.example.com"),
-		node("w7", "10.244.1.128/25", "192.0.2.7"), // ours
+	return all
+}
+
+func TestJoinsDoNotChangeStatus(t *testing.T) {
+	peers, _ := planPeers("", netip.Prefix{}, newObjects(1000))
+	if small, large := summarizePaths(peers[:10]), summarizePaths(peers); !reflect.DeepEqual(small, large) {
+		t.Errorf("10 peers: %v, 1,000 peers: %v", small, large)
+	}
+}
+
+// A new node does not know the settings yet. One peer encrypts, one has no tunnels, and one
+// claims the key of the first.
+func TestEncryptionHasNoFallback(t *testing.T) {
+	all := newObjects(3)
+	all[0].Status.Network.Encrypted = true
+	all[1].Status.Network, all[2].Status.Network = api.NodeNetwork{}, all[0].Status.Network
+	peers, _ := planPeers("", netip.Prefix{}, all)
+	s := planSettings(nil, peers)
+	var routes []route
+	for _, p := range peers {
+		p.IsOnLink = true
+		p.path, p.endpoint = planPath(p, pathprobe.Direct, s)
+		routes = append(routes, planPeerRoutes(p, s, tunnelLinks{vxlan: 1})...)
+	}
+	if got, want := fmt.Sprint(routes), "[10.0.0.0/24 blackhole]"; got != want {
+		t.Errorf("routes without a WireGuard link: %s, want %s", got, want)
+	}
+}
+
+func TestPlanPeers(t *testing.T) {
+	peers, problems := planPeers("w1", netip.MustParsePrefix("10.244.1.0/24"), []*api.Node{
+		newObject("w6", "10.244.2.0/24", "192.0.2.6"), // w2 has it
+		newObject("w1", "10.244.1.0/24", "192.0.2.1"),
+		newObject("w2", "10.244.2.0/24", "192.0.2.2:7946"),
+		newObject("w3", "10.244.3.0/24", ""), // joining
+		newObject("w4", "", "192.0.2.4"),
+		newObject("w5", "10.244.5.0/24", "w5.example.com"),
+		newObject("w7", "10.244.1.128/25", "192.0.2.7"), // ours
 	})
-	if len(routes) != 1 || routes[netip.MustParsePrefix("10.244.2.0/24")] != netip.MustParseAddr("192.0.2.2") {
-		t.Errorf("routes: %v", routes)
+	if len(peers) != 1 || peers[0].Subnet.String() != "10.244.2.0/24" || peers[0].Address.String() != "192.0.2.2" {
+		t.Errorf("peers: %v", peers)
 	}
 	var who []string
 	for _, p := range problems {

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"syscall"
@@ -61,13 +60,12 @@ func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.
 	results := make(chan result, len(addresses))
 	for _, address := range addresses {
 		go func() {
-			runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
-			if err := netns.Set(ns); err != nil {
-				results <- result{err: fmt.Errorf("enter the network namespace for probes: %w", err)}
-				return
-			}
-			reached := slices.ContainsFunc(probePorts, func(port int) bool { return isReachable(ctx, address, port) })
-			results <- result{address: address, reached: reached}
+			r := result{address: address}
+			r.err = runInNamespace(ns, func() error {
+				r.reached = slices.ContainsFunc(probePorts, func(port int) bool { return isReachable(ctx, address, port) })
+				return nil
+			})
+			results <- r
 		}()
 	}
 	reached := make(map[netip.Addr]bool, len(addresses))

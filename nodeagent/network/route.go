@@ -1,17 +1,12 @@
 package network
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
-	"slices"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // protocol marks the routes of this package in the main table, to distinguish them from
@@ -42,62 +37,20 @@ func (r route) String() string {
 	return fmt.Sprintf("%s dev %d", r.dst, r.link)
 }
 
-// problem is the reason why there is no route to a node's pods.
-type problem struct{ node, text string }
-
-// planNodes returns the routes to the pods of all other nodes.
-func planNodes(self string, own netip.Prefix, nodes []*api.Node) (map[netip.Prefix]netip.Addr, []problem) {
-	routes := map[netip.Prefix]netip.Addr{}
-	var problems []problem
-	nodes = slices.Clone(nodes)
-	slices.SortFunc(nodes, func(a, b *api.Node) int { return cmp.Compare(a.Meta.Name, b.Meta.Name) })
-	for _, node := range nodes {
-		name := node.Meta.Name
-		subnet := cmp.Or(node.Effective.Subnet, node.Spec.Subnet)
-		if name == self || subnet == "" || node.Status.Address == "" {
-			continue // this node, or one that has not reported its status yet
-		}
-		p, err := netip.ParsePrefix(subnet)
-		if err != nil {
-			problems = append(problems, problem{name, fmt.Sprintf("subnet %q: %s", subnet, err)})
-			continue
-		}
-		via, err := parseHost(node.Status.Address)
-		if err != nil {
-			problems = append(problems, problem{name, fmt.Sprintf("address must be an IPv4 address, got %q", node.Status.Address)})
-			continue
-		}
-		p = p.Masked()
-		if _, taken := routes[p]; taken || p.Overlaps(own) {
-			problems = append(problems, problem{name, fmt.Sprintf("subnet %s belongs to another node", p)})
-			continue
-		}
-		routes[p] = via
-	}
-	return routes, problems
-}
-
-// parseHost parses an IPv4 address with or without a port.
-func parseHost(s string) (netip.Addr, error) {
-	if ap, err := netip.ParseAddrPort(s); err == nil {
-		s = ap.Addr().String()
-	}
-	a, err := netip.ParseAddr(s)
-	if err == nil && !a.Is4() {
-		err = errors.New("not IPv4")
-	}
-	return a, err
-}
-
 // planRoutes returns the routes to remove and to add to get from have to want.
 func planRoutes(have, want []route) (remove, add []route) {
+	exists, isWanted := map[route]bool{}, map[netip.Prefix]bool{}
+	for _, w := range want {
+		isWanted[w.dst] = true
+	}
 	for _, h := range have {
-		if !slices.Contains(want, h) && !slices.ContainsFunc(want, func(w route) bool { return w.dst == h.dst }) {
+		exists[h] = true
+		if !isWanted[h.dst] {
 			remove = append(remove, h)
 		}
 	}
 	for _, w := range want {
-		if !slices.Contains(have, w) {
+		if !exists[w] {
 			add = append(add, w) // replaces another route to the same destination
 		}
 	}
@@ -107,7 +60,7 @@ func planRoutes(have, want []route) (remove, add []route) {
 // ownRoutes returns the kernel's routes that belong to this package.
 func (n *Network) ownRoutes() ([]route, error) {
 	filter := &netlink.Route{Table: unix.RT_TABLE_MAIN, Protocol: protocol}
-	list, err := n.nl.RouteListFiltered(netlink.FAMILY_V4, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
+	list, err := n.nl.RouteListFiltered(netlink.FAMILY_ALL, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
 	if err != nil {
 		return nil, fmt.Errorf("list routes: %w", err)
 	}
@@ -116,11 +69,10 @@ func (n *Network) ownRoutes() ([]route, error) {
 		if r.Dst == nil {
 			continue
 		}
-		a, _ := netip.AddrFromSlice(r.Dst.IP.To4())
 		bits, _ := r.Dst.Mask.Size()
-		h := route{dst: netip.PrefixFrom(a, bits), link: r.LinkIndex}
-		if via, ok := netip.AddrFromSlice(r.Gw.To4()); ok {
-			h.via, h.link = via, 0
+		h := route{dst: netip.PrefixFrom(addrOf(r.Dst.IP), bits), via: addrOf(r.Gw), link: r.LinkIndex}
+		if h.via.Is4() && r.Flags&unix.RTNH_F_ONLINK == 0 {
+			h.link = 0
 		}
 		if r.Type == unix.RTN_BLACKHOLE {
 			h.link = 0
@@ -136,6 +88,9 @@ func (n *Network) replaceRoute(h route) error {
 	switch {
 	case h.via.IsValid():
 		r.Gw = net.IP(h.via.AsSlice())
+		if h.via.Is4() && h.link != 0 {
+			r.Flags = unix.RTNH_F_ONLINK
+		}
 	case h.link == 0:
 		r.Type = unix.RTN_BLACKHOLE
 	default:
@@ -147,9 +102,14 @@ func (n *Network) replaceRoute(h route) error {
 	return nil
 }
 
-// removePodRoute removes the route to a pod, if it exists.
+// removePodRoute removes the routes to a pod, if they exist.
 func (n *Network) removePodRoute(ip netip.Addr) error {
-	return n.removeRoute(route{dst: hostPrefix(ip)})
+	for _, dst := range n.mesh.dualStack(hostPrefix(ip)) {
+		if err := n.removeRoute(route{dst: dst}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (n *Network) removeRoute(h route) error {

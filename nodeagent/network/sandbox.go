@@ -86,6 +86,20 @@ func unshare(dir, hostname string, network netns.NsHandle, sysctls map[string]st
 	return nil
 }
 
+// runInNamespace calls f on a thread in a network namespace.
+func runInNamespace(ns netns.NsHandle, f func() error) error {
+	done := make(chan error, 1)
+	go func() {
+		runtime.LockOSThread() // never unlocked, as in pin
+		if err := netns.Set(ns); err != nil {
+			done <- fmt.Errorf("enter network namespace: %w", err)
+			return
+		}
+		done <- f()
+	}()
+	return <-done
+}
+
 // SysctlError is a kernel parameter that the kernel refuses.
 type SysctlError struct{ Name, Reason string }
 

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -38,15 +39,11 @@ func hostLink(uid string) string {
 // connectPod connects a pod's network namespace to the node's. It keeps what is already
 // configured.
 func (n *Network) connectPod(uid string, ip netip.Addr) error {
-	ns, err := netns.GetFromPath(filepath.Join(n.dir(uid), "net"))
+	ns, pod, err := n.openPod(uid)
 	if err != nil {
 		return err
 	}
 	defer ns.Close()
-	pod, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
-	if err != nil {
-		return fmt.Errorf("netlink: %w", err)
-	}
 	defer pod.Close()
 
 	host, err := n.ensureVeth(pod, ns, hostLink(uid))
@@ -63,7 +60,24 @@ func (n *Network) connectPod(uid string, ip netip.Addr) error {
 	if err := n.replaceRoute(podRoute(ip, host.Attrs().Index)); err != nil {
 		return err
 	}
+	if err := n.configureIPv6(uid, ip, host.Attrs()); err != nil {
+		return err
+	}
 	return errors.Join(waitForLink(n.nl, host.Attrs().Name), waitForLink(pod, podLink))
+}
+
+// openPod opens the network namespace of a pod. Callers must close both results.
+func (n *Network) openPod(uid string) (netns.NsHandle, *netlink.Handle, error) {
+	ns, err := netns.GetFromPath(filepath.Join(n.dir(uid), "net"))
+	if err != nil {
+		return ns, nil, err
+	}
+	pod, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
+	if err != nil {
+		ns.Close()
+		return ns, nil, fmt.Errorf("netlink: %w", err)
+	}
+	return ns, pod, nil
 }
 
 // waitForLink waits until a link that was set up is operational. The kernel drops packets
@@ -148,17 +162,17 @@ func (n *Network) configurePod(pod *netlink.Handle, ip netip.Addr) error {
 	return nil
 }
 
-// mtu returns the smallest MTU of the node's links, except loopback and the links of
+// mtu returns the smallest MTU of the node's links, except loopback, tunnels and the links of
 // pods. Larger packets could not leave the node.
 func (n *Network) mtu() int {
 	links, err := n.nl.LinkList()
 	if err != nil {
-		return 1500
+		return ethernetMTU
 	}
 	least := 0
 	for _, l := range links {
 		a := l.Attrs()
-		if a.Flags&net.FlagLoopback != 0 || a.Flags&net.FlagUp == 0 || hostLinkRE.MatchString(a.Name) || a.MTU < 1280 {
+		if a.Flags&net.FlagLoopback != 0 || a.Flags&net.FlagUp == 0 || hostLinkRE.MatchString(a.Name) || strings.HasPrefix(a.Name, tunnelPrefix) || a.MTU < minMTU {
 			continue
 		}
 		if least == 0 || a.MTU < least {
@@ -166,7 +180,7 @@ func (n *Network) mtu() int {
 		}
 	}
 	if least == 0 {
-		return 1500
+		return ethernetMTU
 	}
 	return least
 }
@@ -180,6 +194,12 @@ func notFound(err error) bool {
 }
 
 func hostPrefix(ip netip.Addr) netip.Prefix { return netip.PrefixFrom(ip, ip.BitLen()) }
+
+// addrOf converts an address. The result is zero for nil.
+func addrOf(ip net.IP) netip.Addr {
+	a, _ := netip.AddrFromSlice(ip)
+	return a.Unmap()
+}
 
 func ipNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}

@@ -89,7 +89,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	if err != nil {
 		return err
 	}
-	status.Address, status.Gossip = s.Address, s.Gossip
+	status.Address, status.PublicAddress, status.Gossip = s.Address, s.PublicAddress, s.Gossip
 	if status.BootID, err = s.bootID(status.BootID); err != nil {
 		return err
 	}
@@ -100,10 +100,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	defer rt.Close()
 	networks := mirror.Open(c, api.Networks, s.DataDir, log)
 	nodes := nodeFile{path: filepath.Join(s.DataDir, "nodes.json"), log: log}
-	nw, err := network.Open(network.Config{
-		RunDir: filepath.Join(s.RunDir, "network"), DataDir: filepath.Join(s.DataDir, "network"),
-		Node: s.Name, Subnet: m.Subnet, Services: m.Services, Nodes: nodes.load(), Log: log,
-	})
+	nw, err := s.openNetwork(m, nodes.load(), networks, log)
 	if err != nil {
 		return err
 	}
@@ -168,15 +165,16 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		ImageInodes: func() (int64, int64, error) { return readInodeUsage(s.DataDir) },
 		Nodes:       func(all []*api.Node) { nw.SetNodes(all); edge.SetNodes(all); nodes.save(all) }, Servers: m.Servers, ServersChanged: servers.setServers, Keys: servers.keyIDs, Metrics: daemon.MetricsHandler(prometheus.Gatherers{reg, edge}), Connected: servers.resendApplied, TLS: id.ClientTLS(), Log: log,
 		Edge:      edge,
-		ProbePods: nw.Probe,
+		ProbePods: nw.Probe, NetworkStatus: nw.Status,
 		Checks: newNodeChecks(nodeParts{
 			dataDir: s.DataDir, disk: statfs, cgroups: "/sys/fs/cgroup",
 			listContainers: func(ctx context.Context) error { _, err := rt.List(ctx); return err }, verifyRuntime: rt.Verify,
-			serviceRules: px.Failure, lookup: newLookup(resolverAddress.String()), serverTime: newServerTime(c),
+			serviceRules: px.Failure, tunnels: nw.Failure, lookup: newLookup(resolverAddress.String()), serverTime: newServerTime(c),
 		}),
 		Lease: agent.Lease{Path: filepath.Join(s.RunDir, "lease")}, FillAddresses: announcer.FillStatus,
 	})
 	announcer.StatusChanged = a.StatusChanged
+	nw.OnStatusChange(a.StatusChanged)
 	nodeMetrics.Pods, nodeMetrics.Lease = a.Pods, a.Lease
 	feed := &proxy.Feed{Client: c, Path: filepath.Join(s.DataDir, "services.json"), Sinks: []proxy.Sink{px, announcer, resolver, edge}, Log: log.Named("services")}
 	return daemon.Run(ctx,

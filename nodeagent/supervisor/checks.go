@@ -28,6 +28,7 @@ type nodeParts struct {
 	listContainers func(ctx context.Context) error
 	verifyRuntime  func(ctx context.Context) error
 	serviceRules   func() error // returns why the rules of services could not be programmed
+	tunnels        func() error // returns why the tunnels to other nodes could not be configured
 	lookup         func(ctx context.Context, name string) error
 	serverTime     func(ctx context.Context) (time.Time, error)
 }
@@ -62,6 +63,12 @@ func newNodeChecks(p nodeParts) []agent.Check {
 		{Reason: api.ServiceRulesFailing, Run: func(context.Context) error {
 			if err := p.serviceRules(); err != nil {
 				return fmt.Errorf("the firewall rules of services cannot be programmed (%w), so pods on the node reach no service: check the nf_tables kernel module and nft list ruleset on the node", err)
+			}
+			return nil
+		}},
+		{Reason: api.TunnelFailing, Run: func(context.Context) error {
+			if err := p.tunnels(); err != nil {
+				return fmt.Errorf("the network to other nodes cannot be configured (%w): check that no other program uses the port, and that the kernel has the modules vxlan, wireguard and nft_fib_inet", err)
 			}
 			return nil
 		}},

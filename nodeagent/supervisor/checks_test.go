@@ -39,6 +39,7 @@ func TestNodeChecks(t *testing.T) {
 		api.InodesExhausted:     {disk(func(st *unix.Statfs_t) { st.Ffree = 3 }), "df -i"},
 		api.DiskReadOnly:        {disk(func(st *unix.Statfs_t) { st.Flags |= unix.ST_RDONLY }), "dmesg"},
 		api.CgroupsMissing:      {func(p *nodeParts) { p.cgroups = t.TempDir() }, "mount"},
+		api.TunnelFailing:       {func(p *nodeParts) { p.tunnels = func() error { return broken } }, "vxlan"},
 		api.ServiceRulesFailing: {func(p *nodeParts) { p.serviceRules = func() error { return broken } }, "nft"},
 		api.DNSUnavailable:      {func(p *nodeParts) { p.lookup = newLookup(closedPort(t)) }, "port 53"},
 		api.ClockSkew: {func(p *nodeParts) {
@@ -80,6 +81,7 @@ func healthyParts(t *testing.T) nodeParts {
 		disk: func(string) (unix.Statfs_t, error) {
 			return unix.Statfs_t{Bsize: 4096, Blocks: 1 << 20, Bavail: 1 << 19, Files: 1 << 20, Ffree: 1 << 19}, nil
 		},
+		tunnels:      func() error { return nil },
 		serviceRules: func() error { return nil },
 		lookup:       func(context.Context, string) error { return &net.DNSError{IsNotFound: true} },
 		serverTime:   func(context.Context) (time.Time, error) { return time.Now(), nil },

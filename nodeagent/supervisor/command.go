@@ -48,7 +48,7 @@ func newRootCommand() *cobra.Command {
 		SilenceErrors: true,
 	}
 	cmd.SetVersionTemplate("{{.Version}}\n")
-	cmd.AddCommand(newRunCommand(), newLeaveCommand(), newStopPodsCommand(), newStartPodsCommand(), newCleanCommand(), newAgentCommand(), newEdgeCommand(), newContainerdCommand(), newHollowCommand(), newVersionCommand())
+	cmd.AddCommand(newRunCommand(), newLeaveCommand(), newStopPodsCommand(), newStartPodsCommand(), newCleanCommand(), newAgentCommand(), newEdgeCommand(), newContainerdCommand(), newWireGuardCommand(), newHollowCommand(), newVersionCommand())
 	return cmd
 }
 

@@ -25,7 +25,7 @@ type nodeFile struct {
 	last []byte
 }
 
-// load returns the nodes with their names, subnets and addresses.
+// load returns the nodes with their names, subnets, addresses and keys.
 func (f *nodeFile) load() (nodes []*api.Node) {
 	b, err := os.ReadFile(f.path)
 	if err == nil {
@@ -43,6 +43,8 @@ func (f *nodeFile) save(all []*api.Node) {
 	for i, n := range all {
 		short[i] = &api.Node{}
 		short[i].Meta.Name, short[i].Effective.Subnet, short[i].Status.Address = n.Meta.Name, n.Effective.Subnet, n.Status.Address
+		short[i].Meta.CreatedAt, short[i].Status.PublicAddress = n.Meta.CreatedAt, n.Status.PublicAddress
+		short[i].Status.Network = api.NodeNetwork{PublicKey: n.Status.Network.PublicKey, Encrypted: n.Status.Network.Encrypted}
 	}
 	slices.SortFunc(short, func(a, b *api.Node) int { return strings.Compare(a.Meta.Name, b.Meta.Name) })
 	b, err := json.Marshal(short)

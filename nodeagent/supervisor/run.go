@@ -87,9 +87,13 @@ func (s *settings) supervise(ctx context.Context, log hclog.Logger) error {
 	case err != nil:
 		return err
 	}
+	bind := s.Address
+	if s.PublicAddress != "" {
+		bind = "0.0.0.0" // behind a NAT, packets to the public address arrive at another one
+	}
 	g, err := gossip.Open(gossip.Config{
 		Name: pki.ID{Role: pki.Node, Name: s.Name}.String(),
-		Bind: net.JoinHostPort(s.Address, strconv.Itoa(s.gossipPort)), Keys: m.GossipKeys,
+		Bind: net.JoinHostPort(bind, strconv.Itoa(s.gossipPort)), Advertise: s.PublicAddress, Keys: m.GossipKeys,
 		Seeds: s.seeds(ctx), Log: log,
 	})
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -36,6 +37,7 @@ type settings struct {
 	Gossip  string           `json:"gossip"` // host:port for the gossip of other members
 	Log     daemon.LogConfig `json:"log"`
 
+	PublicAddress string `json:"public_address,omitempty"`
 	RegistriesDir string `json:"registries_dir"` // settings for registries, see registry.DefaultDir
 
 	server, token, tokenFile string
@@ -61,6 +63,7 @@ func (s *settings) register(cmd *cobra.Command) {
 	f.StringVar(&s.tokenFile, "token-file", "", "file with the join token")
 	f.StringVar(&s.Name, "name", "", "name of the node (default: the machine's host name)")
 	f.StringVar(&s.Address, "address", "", "IPv4 address for connections from other nodes (default: the one used to reach the server)")
+	f.StringVar(&s.PublicAddress, "public-address", "", "IPv4 address for servers and nodes that cannot reach --address; a 1:1 NAT may translate it")
 	f.StringToStringVar(&s.labels, "labels", nil, "labels that the node gets when it joins, such as zone=a,disk=ssd")
 	f.StringVar(&s.DataDir, "data-dir", defaultData, "directory for data that survives a reboot: identity, images, volumes, checkpoints, logs")
 	f.StringVar(&s.RunDir, "run-dir", defaultRun, "directory for data until the next reboot: sockets, namespaces, secrets")
@@ -90,6 +93,9 @@ func (s *settings) complete() error {
 	}
 	if err := api.CheckName(s.Name); err != nil {
 		return fmt.Errorf("--name: %w", err)
+	}
+	if public, _ := netip.ParseAddr(s.PublicAddress); s.PublicAddress != "" && (!public.Is4() || !public.IsGlobalUnicast()) {
+		return fmt.Errorf("--public-address must be an IPv4 address at which other machines reach this one, got %q", s.PublicAddress)
 	}
 	s.Cgroup = cmp.Or(s.Cgroup, "/clusterd/"+s.Name)
 	exe, err := os.Executable()

@@ -12,6 +12,9 @@
 #name    = "w1"
 #address = "10.0.0.11"
 
+# For servers and nodes that cannot reach that address, such as those in another cloud.
+#public_address = "203.0.113.11"
+
 # Labels of the node when it joins the cluster.
 #labels = { zone = "a", disk = "ssd" }
 

@@ -49,8 +49,11 @@ func describeUnreachable(n *api.Node, peers []string, h api.NodeHealth, isMassFa
 	if others := len(peers) - limit; others > 0 {
 		list += fmt.Sprintf(" and %d more", others)
 	}
-	h.Message = fmt.Sprintf("packets between its pods (%s) and the pods of %s are lost. The machines' firewalls must allow forwarding; a cloud's network needs a route for %s to %s, or its source and destination check off",
-		n.Effective.Subnet, list, n.Effective.Subnet, n.Status.Address)
+	advice := fmt.Sprintf("Firewalls must allow forwarding on the machines, and UDP ports %d and %d between them", api.WireGuardPort, api.VXLANPort)
+	if n.Status.Network.PublicKey == "" {
+		advice = "The machines' firewalls must allow forwarding. For encryption, several networks or a cloud that checks source addresses, upgrade its nodeagent"
+	}
+	h.Message = fmt.Sprintf("packets between its pods (%s) and the pods of %s are lost. %s", n.Effective.Subnet, list, advice)
 	if isMassFailure {
 		h.Reason = api.PodNetworkDown
 		h.Message = "its pods are not moved, because most nodes do not reach each other's pods: " + h.Message

@@ -21,10 +21,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// The first thread must not enter another namespace. It would stay there, and the whole test
+// would count as a process of that machine.
+func init() { runtime.LockOSThread() }
+
 // Machine is a network namespace.
 type Machine struct {
 	Name string
 	IP   netip.Addr // address in the network of the switch
+	Hub  *Machine   // has the switch, with a port that is named like the machine
 	ns   netns.NsHandle
 }
 
@@ -48,6 +53,7 @@ func New(t testing.TB, n int) []*Machine {
 	var all []*Machine
 	for i := range n {
 		m := create(t, fmt.Sprintf("m%d", i+1))
+		m.Hub = hub
 		m.IP = netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)})
 		must(t, at.LinkAdd(&netlink.Veth{
 			LinkAttrs: netlink.LinkAttrs{Name: m.Name, MasterIndex: br.Attrs().Index, Flags: net.FlagUp},

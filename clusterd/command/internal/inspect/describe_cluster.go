@@ -75,6 +75,7 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 		"refuses", n.Spec.Closed(),
 		"taints", output.FormatMap(n.Spec.Taints),
 		"address", s.Address,
+		"public", s.PublicAddress,
 		"networks", strings.Join(s.Networks, ", "),
 		"external", strings.Join(s.ExternalAddresses, ", "),
 		"subnet", n.Effective.Subnet,
@@ -82,6 +83,7 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 		"allocatable", formatResources(s.Allocatable),
 		"platform", strings.Trim(s.OS+"/"+s.Arch, "/"),
 		"version", s.Version))
+	d.printSection("Paths to other nodes", formatPaths(s.Network.Paths))
 	if drain := s.Drain; drain != nil {
 		d.printSection("Drain", append([]string{drain.Summary(), "started " + output.FormatAge(drain.StartedAt)}, drain.Waits...))
 	}
@@ -89,6 +91,24 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 		return err
 	}
 	return d.printPods(ctx, "", client.By("node", n.Meta.Name))
+}
+
+func formatPaths(paths []api.NodePath) []string {
+	var fields []string
+	for _, p := range paths {
+		nodes := strings.Join(p.Nodes, ", ")
+		if p.More {
+			nodes += " and more"
+		}
+		switch {
+		case p.Public:
+			nodes += " (public address)"
+		case p.Path == api.PathNone:
+			nodes += " (needs a tunnel: upgrade nodeagent there)"
+		}
+		fields = append(fields, string(p.Path), nodes)
+	}
+	return output.FormatFields(fields...)
 }
 
 // printWaitingApps prints which apps cannot run elsewhere, because the node has the data of their volumes.

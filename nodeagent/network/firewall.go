@@ -1,0 +1,177 @@
+package network
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/nft"
+)
+
+// The table makes the source addresses of pods trustworthy, and adapts connections to the
+// tunnels. Its set has the addresses that may send VXLAN packets.
+const (
+	tableName = "clusterd_network"
+	setNodes  = "nodes"
+)
+
+// firewall programs the table.
+type firewall struct {
+	cfg   Config
+	table *nft.Table
+
+	// What the table has:
+	settings
+	nodes map[netip.Addr]bool
+}
+
+func openFirewall(cfg Config) (*firewall, error) {
+	table, err := nft.Open(nftables.TableFamilyINet, tableName)
+	return &firewall{cfg: cfg, table: table}, err
+}
+
+func (f *firewall) isIntact() bool {
+	ok, err := f.table.IsIntact(subtractNodes(f.nodes, nil))
+	return ok && err == nil && f.nodes != nil
+}
+
+func (f *firewall) assert(s settings, peers []peer) (err error) {
+	nodes := map[netip.Addr]bool{}
+	for _, p := range peers {
+		if p.hasTunnels() { // other nodes do not stop the VXLAN packets of their pods
+			nodes[p.Address], nodes[p.Public] = true, true
+		}
+	}
+	delete(nodes, netip.Addr{})
+	if s == f.settings && f.isIntact() {
+		err = f.table.Update(subtractNodes(f.nodes, nodes), subtractNodes(nodes, f.nodes))
+	} else {
+		f.settings = s
+		err = f.table.Replace(f.declare, subtractNodes(nodes, nil))
+	}
+	if f.nodes = nodes; err != nil {
+		f.nodes = nil
+	}
+	return err
+}
+
+// subtractNodes returns the elements for the addresses that are in a but not in b.
+func subtractNodes(a, b map[netip.Addr]bool) nft.Elements {
+	elements := nft.Elements{}
+	for address := range a {
+		if !b[address] {
+			elements.Put(setNodes, nftables.SetElement{Key: address.AsSlice()})
+		}
+	}
+	return elements
+}
+
+var (
+	accept = nft.Verdict(expr.VerdictAccept)
+	drop   = nft.Verdict(expr.VerdictDrop)
+
+	fromPod    = nft.MetaIs(expr.MetaKeyIIFNAME, []byte("pod")...)
+	fromTunnel = nft.MetaIs(expr.MetaKeyIIFNAME, []byte(tunnelPrefix)...)
+	toTunnel   = nft.MetaIs(expr.MetaKeyOIFNAME, []byte(tunnelPrefix)...)
+	isIPv4     = nft.MetaIs(expr.MetaKeyNFPROTO, unix.NFPROTO_IPV4)
+	isIPv6     = nft.MetaIs(expr.MetaKeyNFPROTO, unix.NFPROTO_IPV6)
+	isDNAT     = nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT)
+)
+
+func (f *firewall) declare(l *nft.Layout) {
+	l.AddSet(nftables.Set{Name: setNodes, KeyType: nftables.TypeIPAddr})
+	f.declareSourceChecks(l)
+	f.declareSNAT(l)
+
+	// A VXLAN packet can contain any source address, so only nodes may send one. Forwarded
+	// packets would get the node's address by masquerading.
+	isVXLAN := slices.Concat(isIPv4, matchUDPPort(api.VXLANPort))
+	input := l.AddBaseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, nftables.ChainPriorityMangle)
+	l.AddRule(input, isVXLAN, nft.IPv4.Source.Load(nft.Reg(0)), l.InSet(setNodes), accept)
+	l.AddRule(input, isVXLAN, drop)
+	forward := l.AddBaseChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityMangle)
+	for _, isMasqueraded := range [][]expr.Any{nft.IPv4.Source.In(f.cfg.Pods), isDNAT} {
+		l.AddRule(forward, isVXLAN, isMasqueraded, nft.IPv4.Destination.NotIn(f.cfg.Pods), drop)
+	}
+
+	// Pods keep their MTU. With these rules, TCP does not depend on ICMP to learn that of a tunnel.
+	l.AddRule(forward, toTunnel, clampMSS())
+	l.AddRule(forward, fromTunnel, clampMSS())
+}
+
+// declareSourceChecks drops packets that cannot come from the pod whose address they have.
+func (f *firewall) declareSourceChecks(l *nft.Layout) {
+	chain := l.AddBaseChain("prerouting", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
+	// fib saddr . iif oif 0: the route to the source does not use the link of the packet.
+	l.AddRule(chain, fromPod, matchFib(expr.Fib{FlagSADDR: true, FlagIIF: true, ResultOIF: true}, 0), drop)
+	tunnel := vxlanLink
+	if f.isEncrypted {
+		tunnel = wireguard.LinkName
+	}
+	for _, isTrusted := range [][]expr.Any{fromPod, matchInputLink("lo"), matchInputLink(tunnel)} {
+		l.AddRule(chain, isTrusted, accept)
+	}
+	if f.ipv6.IsValid() {
+		l.AddRule(chain, isIPv6, nft.IPv6.Source.In(f.toIPv6(f.cfg.Pods)), drop)
+	}
+	if f.isEncrypted {
+		l.AddRule(chain, isIPv4, nft.IPv4.Destination.In(hostPrefix(f.cfg.Subnet.Masked().Addr())), matchUDPPort(pathProbePort), accept)
+		l.AddRule(chain, fromTunnel, drop)
+		l.AddRule(chain, isIPv4, nft.IPv4.Source.In(f.cfg.Pods), drop)
+	}
+}
+
+// declareSNAT gives the node's tunnel address to its own connections through a tunnel, and to
+// those that it forwards for a service. Replies to another address would bypass the tunnel.
+// Unlike masquerading, this keeps the connections when the path changes.
+func (f *firewall) declareSNAT(l *nft.Layout) {
+	chain := l.AddBaseChain("postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, new(*nftables.ChainPriorityNATSource-1))
+	isLocal := matchFib(expr.Fib{FlagSADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
+	own := f.dualStack(hostPrefix(api.TunnelAddress(f.cfg.Subnet)))
+	for i, pods := range f.dualStack(f.cfg.Pods) {
+		family := []nft.Family{nft.IPv4, nft.IPv6}[i]
+		snat := []expr.Any{
+			&expr.Immediate{Register: nft.Reg(0), Data: own[i].Addr().AsSlice()},
+			&expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(family.Table), RegAddrMin: nft.Reg(0), FullyRandom: true},
+		}
+		for _, origin := range [][]expr.Any{isLocal, isDNAT} {
+			l.AddRule(chain, toTunnel, nft.MetaIs(expr.MetaKeyNFPROTO, byte(family.Table)), family.Source.NotIn(pods), origin, snat)
+		}
+	}
+}
+
+func matchInputLink(name string) []expr.Any {
+	padded := make([]byte, unix.IFNAMSIZ)
+	copy(padded, name)
+	return nft.MetaIs(expr.MetaKeyIIFNAME, padded...)
+}
+
+func matchUDPPort(port uint16) []expr.Any {
+	return append(nft.MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_UDP),
+		&expr.Payload{DestRegister: nft.Reg(0), Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
+		&expr.Cmp{Register: nft.Reg(0), Data: binaryutil.BigEndian.PutUint16(port)})
+}
+
+// matchFib matches if a lookup in the routing table has a result.
+func matchFib(lookup expr.Fib, result uint32) []expr.Any {
+	lookup.Register = nft.Reg(0)
+	return []expr.Any{&lookup, &expr.Cmp{Register: nft.Reg(0), Data: binaryutil.NativeEndian.PutUint32(result)}}
+}
+
+// clampMSS is: tcp flags syn tcp option maxseg size set rt mtu.
+func clampMSS() []expr.Any {
+	const flagsOffset, syn, maxseg = 13, 0x02, 2
+	reg := nft.Reg(0)
+	return append(nft.MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_TCP),
+		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1},
+		nft.Mask(reg, []byte{syn}), &expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: []byte{0}},
+		&expr.Rt{Register: reg, Key: expr.RtTCPMSS},
+		&expr.Byteorder{SourceRegister: reg, DestRegister: reg, Op: expr.ByteorderHton, Len: 2, Size: 2},
+		&expr.Exthdr{SourceRegister: reg, Op: expr.ExthdrOpTcpopt, Type: maxseg, Offset: 2, Len: 2})
+}

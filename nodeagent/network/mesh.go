@@ -1,0 +1,255 @@
+package network
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"slices"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/pathprobe"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
+)
+
+const (
+	tunnelPrefix = "clusterd-" // of the names of both tunnel links
+	keyFile      = "wireguard.key"
+
+	// Bytes that a tunnel adds to each packet.
+	vxlanOverhead     = 50
+	wireguardOverhead = 80
+
+	ethernetMTU = 1500
+	minMTU      = 1280 // of IPv6
+)
+
+// mesh connects the node to the other nodes.
+type mesh struct {
+	cfg       Config
+	log       hclog.Logger
+	nl        *netlink.Handle
+	firewall  *firewall
+	wireguard *wireguard.Device
+	socket    *probeSocket
+	prober    *pathprobe.Prober
+
+	// Results of the last assert:
+	settings
+	peers  []peer
+	routes []route
+}
+
+// openMesh changes nothing in the kernel. The namespace for probes must exist.
+func (n *Network) openMesh() (_ *mesh, err error) {
+	m := &mesh{cfg: n.cfg, log: n.log, nl: n.nl}
+	if m.wireguard, err = wireguard.Open(filepath.Join(n.cfg.DataDir, keyFile), filepath.Join(n.cfg.RunDir, "wg.sock")); err != nil {
+		return nil, err
+	}
+	if m.socket, err = openProbeSocket(filepath.Join(n.dir(ProbeUID), "net"), n.cfg.Subnet); err != nil {
+		return nil, fmt.Errorf("sockets for path probes: %w", err)
+	}
+	if m.firewall, err = openFirewall(n.cfg); err != nil {
+		m.socket.close()
+		return nil, err
+	}
+	m.prober = pathprobe.New(pathprobe.Config{File: filepath.Join(n.cfg.DataDir, "paths.json"), Send: m.socket.send, Changed: n.requestAssert, Log: n.log})
+	return m, nil
+}
+
+func (m *mesh) close() {
+	m.socket.close()
+	m.firewall.table.Close()
+}
+
+// assert configures the firewall and the tunnels, and computes the routes that the node needs.
+// These are valid even after an error. Call it in the node's network namespace.
+func (m *mesh) assert(peers []peer, s settings) error {
+	var ipv6Err error
+	if s.ipv6.IsValid() {
+		if err := enableIPv6Forwarding(); err != nil {
+			s.ipv6, ipv6Err = netip.Prefix{}, fmt.Errorf("enable IPv6, which the cluster's network requires: %w", err)
+		}
+	}
+	m.settings = s
+	m.choosePaths(slices.Clone(peers))
+	err := m.assertTunnels()
+
+	links := tunnelLinks{vxlan: m.findLink(vxlanLink), wireguard: m.findLink(wireguard.LinkName)}
+	m.routes = nil
+	for _, p := range m.peers {
+		m.routes = append(m.routes, planPeerRoutes(p, s, links)...)
+	}
+	if s.isEncrypted { // packets without a tunnel must not follow the default route
+		m.routes = append(m.routes, blackholeRoute(m.cfg.Pods))
+	}
+	if s.ipv6.IsValid() {
+		// Services need any link except lo, on which the kernel refuses IPv6 packets.
+		m.routes = append(m.routes, blackholeRoute(s.toIPv6(m.cfg.Pods)), route{dst: s.toIPv6(m.cfg.Services), link: links.vxlan})
+	}
+	return errors.Join(ipv6Err, err)
+}
+
+// findLink returns the index of a link that is up, or 0.
+func (m *mesh) findLink(name string) int {
+	if link, err := m.nl.LinkByName(name); err == nil && link.Attrs().Flags&net.FlagUp != 0 {
+		return link.Attrs().Index
+	}
+	return 0
+}
+
+// choosePaths asks the kernel and the prober for the path to each peer.
+func (m *mesh) choosePaths(peers []peer) {
+	var targets []pathprobe.Peer
+	for i, p := range peers {
+		r, err := m.nl.RouteGet(p.Address.AsSlice())
+		peers[i].IsOnLink = err == nil && len(r) == 1 && r[0].Type == unix.RTN_UNICAST && r[0].Gw == nil && r[0].Via == nil
+		if p.hasTunnels() {
+			targets = append(targets, peers[i].Peer)
+		}
+	}
+	choices := m.prober.SetPeers(targets, m.isEncrypted)
+	previous := map[string]peer{}
+	for _, p := range m.peers {
+		previous[p.name] = p
+	}
+	for i := range peers {
+		p := &peers[i]
+		p.path, p.endpoint = planPath(*p, choices[p.Subnet], m.settings)
+		switch was, isKnown := previous[p.name]; {
+		case was.path == p.path && was.endpoint == p.endpoint:
+		case p.path == api.PathNone:
+			m.log.Warn("no route to the pods of a node, because its version has no tunnels; upgrade it", "node", p.name)
+		case isKnown:
+			m.log.Info("path to a node changed", "node", p.name, "path", p.path, "address", p.endpoint)
+		}
+	}
+	m.peers = peers
+}
+
+func (m *mesh) assertTunnels() error {
+	// The firewall comes first, because a VXLAN link accepts packets from everybody.
+	if err := m.firewall.assert(m.settings, m.peers); err != nil {
+		return err
+	}
+	source, mtu, err := m.findUplink()
+	if err != nil {
+		return err
+	}
+	m.socket.source.Store(&source)
+	// The VXLAN link always exists, because it receives probes.
+	var errs []error
+	needsVXLAN := m.ipv6.IsValid() || slices.ContainsFunc(m.peers, func(p peer) bool { return p.path == api.PathVXLAN })
+	if err := m.assertVXLAN(source, mtu-vxlanOverhead); err != nil && needsVXLAN {
+		errs = append(errs, fmt.Errorf("VXLAN on UDP port %d: %w", api.VXLANPort, err))
+	}
+	if m.isEncrypted {
+		if err := m.assertWireGuard(mtu - wireguardOverhead); err != nil {
+			errs = append(errs, fmt.Errorf("WireGuard on UDP port %d: %w", api.WireGuardPort, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// findUplink returns the source address and the maximum size of encapsulated packets. Peers
+// only accept the node's address and its public one. If the machine has both, source is zero,
+// and the route decides. Jumbo frames are not used, because they rarely pass a router.
+func (m *mesh) findUplink() (source netip.Addr, mtu int, err error) {
+	addrs, err := m.nl.AddrList(nil, netlink.FAMILY_V4)
+	if err != nil {
+		return source, 0, fmt.Errorf("list addresses: %w", err)
+	}
+	source, mtu = m.cfg.Address, ethernetMTU
+	for _, a := range addrs {
+		ip := addrOf(a.IP)
+		if ip != m.cfg.Address && ip != m.cfg.PublicAddress {
+			continue
+		}
+		if ip != m.cfg.Address {
+			source = netip.Addr{}
+		}
+		if link, err := m.nl.LinkByIndex(a.LinkIndex); err == nil {
+			mtu = min(mtu, link.Attrs().MTU)
+		}
+	}
+	return source, mtu, nil
+}
+
+func (m *mesh) assertWireGuard(mtu int) error {
+	link, err := m.wireguard.EnsureLink()
+	if err != nil {
+		return err
+	}
+	if err := m.configureTunnel(link, mtu); err != nil {
+		return err
+	}
+	peers := map[wgtypes.Key]wireguard.Peer{}
+	for _, p := range m.peers {
+		if p.path == api.PathWireGuard {
+			peers[p.key] = wireguard.Peer{Address: p.endpoint, Subnets: m.dualStack(p.Subnet)}
+		}
+	}
+	return m.wireguard.Configure(link, peers)
+}
+
+// configureTunnel sets the MTU and the addresses of a tunnel link, and brings it up. The
+// addresses are in the node's subnet, so replies to the node return through the tunnel.
+func (m *mesh) configureTunnel(link netlink.Link, mtu int) error {
+	attrs := link.Attrs()
+	if mtu = max(mtu, minMTU); attrs.MTU != mtu {
+		if err := m.nl.LinkSetMTU(link, mtu); err != nil {
+			return fmt.Errorf("MTU of link %s: %w", attrs.Name, err)
+		}
+	}
+	// Probes arrive from peers whose route is still direct, so the reverse path filter must be loose.
+	if err := errors.Join(ensureSysctl("ipv4", attrs.Name, "rp_filter", "2"), setLinkIPv6(attrs.Name, m.ipv6.IsValid())); err != nil {
+		return err
+	}
+	if attrs.Flags&net.FlagUp == 0 {
+		if err := m.nl.LinkSetUp(link); err != nil {
+			return fmt.Errorf("link %s: %w", attrs.Name, err)
+		}
+	}
+	return setAddresses(m.nl, link, m.dualStack(hostPrefix(api.TunnelAddress(m.cfg.Subnet))), netip.Addr.IsGlobalUnicast)
+}
+
+// setAddresses adds the wanted addresses to a link, and removes the others for which isOwn is true.
+func setAddresses(h *netlink.Handle, link netlink.Link, want []netip.Prefix, isOwn func(netip.Addr) bool) error {
+	have, err := h.AddrList(link, netlink.FAMILY_ALL)
+	for _, a := range have {
+		if i := slices.Index(want, hostPrefix(addrOf(a.IP))); i >= 0 {
+			want = slices.Concat(want[:i], want[i+1:])
+		} else if isOwn(addrOf(a.IP)) {
+			err = errors.Join(err, h.AddrDel(link, &a))
+		}
+	}
+	for _, p := range want {
+		err = errors.Join(err, h.AddrReplace(link, &netlink.Addr{IPNet: ipNet(p), Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}))
+	}
+	if err != nil {
+		return fmt.Errorf("addresses of link %s: %w", link.Attrs().Name, err)
+	}
+	return nil
+}
+
+// removeLink removes a link if it exists.
+func removeLink(h *netlink.Handle, name string) error {
+	link, err := h.LinkByName(name)
+	if err == nil {
+		err = h.LinkDel(link)
+	}
+	if err != nil && !notFound(err) {
+		return fmt.Errorf("remove link %s: %w", name, err)
+	}
+	return nil
+}
+
+func (m *mesh) status() api.NodeNetwork {
+	return api.NodeNetwork{PublicKey: m.wireguard.PublicKey().String(), Encrypted: m.isEncrypted, Paths: summarizePaths(m.peers)}
+}

@@ -1,0 +1,203 @@
+// Package pathprobe chooses how a node reaches the pods of each other node. It sends a request
+// over every candidate path, and the peer replies over the same one. So both nodes get the
+// same results, whatever their routes are at that time.
+//
+// Invariants:
+//   - Probes only change a choice to a path that has worked several times in a row.
+//   - Choices survive restarts and reboots.
+package pathprobe
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"maps"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+)
+
+// A message has two bytes: one of these types, and the candidate over which it was sent.
+const (
+	typeRequest = iota + 1
+	typeRecheck // a request whose sender is about to change its choice: the receiver probes, too
+	typeReply
+)
+
+// maxPeersPerRound limits the burst of probes when a node of a large cluster starts.
+const maxPeersPerRound = 100
+
+// Config configures a Prober.
+type Config struct {
+	File    string                                           // for the choices
+	Send    func(to Peer, c Candidate, message []byte) error // must not block
+	Changed func()                                           // called after probes have changed a choice
+	Log     hclog.Logger
+}
+
+// Prober probes the paths to all peers. Peers are identified by the first address of their subnet.
+type Prober struct {
+	cfg Config
+
+	mu          sync.Mutex
+	targets     map[netip.Addr]*target
+	probed      map[netip.Addr]Candidate // the choices that probes have changed
+	isEncrypted bool
+}
+
+// target is a peer with the state of its probes.
+type target struct {
+	Peer
+	choice
+	replied   []Candidate
+	isWaiting bool      // for the replies of a round
+	due       time.Time // of the next round
+}
+
+// New returns a prober with the choices of the previous one.
+func New(cfg Config) *Prober {
+	p := &Prober{cfg: cfg, probed: map[netip.Addr]Candidate{}}
+	b, err := os.ReadFile(cfg.File)
+	if err == nil {
+		err = json.Unmarshal(b, &p.probed)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		cfg.Log.Warn("saved paths not read; probing them again", "error", err)
+	}
+	return p
+}
+
+// SetPeers replaces the peers, and returns the current choice for each, by subnet. With
+// isEncrypted, probes only decide between the private and the public address.
+func (p *Prober) SetPeers(peers []Peer, isEncrypted bool) map[netip.Prefix]Candidate {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	targets, choices := map[netip.Addr]*target{}, map[netip.Prefix]Candidate{}
+	for _, peer := range peers {
+		id := peer.Subnet.Addr()
+		t := p.targets[id]
+		if t == nil || t.Peer != peer || isEncrypted != p.isEncrypted {
+			t = &target{Peer: peer, choice: choice{current: peer.choose(p.probed[id])}}
+		}
+		targets[id], choices[peer.Subnet] = t, t.current
+	}
+	maps.DeleteFunc(p.probed, func(id netip.Addr, _ Candidate) bool { return targets[id] == nil })
+	p.targets, p.isEncrypted = targets, isEncrypted
+	return choices
+}
+
+// Run probes until ctx ends.
+func (p *Prober) Run(ctx context.Context) {
+	for {
+		if changed := p.endRound(); changed != nil {
+			p.cfg.Changed()
+			p.save(changed)
+		}
+		p.startRound()
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(roundTime):
+		}
+	}
+}
+
+// startRound sends requests to the peers that are due.
+func (p *Prober) startRound() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now, started := time.Now(), 0
+	for _, t := range p.targets {
+		if t.due.After(now) {
+			continue
+		}
+		candidates := slices.DeleteFunc(t.candidates(), func(c Candidate) bool { return !p.canSend(t, c) })
+		if len(candidates) < 2 { // nothing to choose
+			t.due = now.Add(t.delay(len(p.targets)))
+			continue
+		}
+		typ := byte(typeRequest)
+		if t.rounds > 0 {
+			typ = typeRecheck
+		}
+		for _, c := range candidates {
+			p.send(t, typ, c)
+		}
+		t.isWaiting = true
+		if started++; started == maxPeersPerRound {
+			return
+		}
+	}
+}
+
+// endRound evaluates the replies. If a choice has changed, it returns the choices to save.
+func (p *Prober) endRound() map[netip.Addr]Candidate {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now, hasChanged := time.Now(), false
+	for id, t := range p.targets {
+		if !t.isWaiting {
+			continue
+		}
+		if p.isEncrypted && t.current == Direct && slices.Contains(t.replied, Private) {
+			t.replied = append(t.replied, Direct) // both have the same endpoint
+		}
+		next := t.next(t.replied)
+		if next.current != t.current {
+			p.probed[id], hasChanged = next.current, true
+		}
+		t.choice, t.replied, t.isWaiting, t.due = next, nil, false, now.Add(next.delay(len(p.targets)))
+	}
+	if !hasChanged {
+		return nil
+	}
+	return maps.Clone(p.probed)
+}
+
+// Receive handles a message from the first address of a subnet. It ignores invalid ones.
+func (p *Prober) Receive(from netip.Addr, message []byte) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t := p.targets[from]
+	if t == nil || len(message) < 2 || !p.canSend(t, Candidate(message[1])) {
+		return
+	}
+	switch typ, c := message[0], Candidate(message[1]); typ {
+	case typeRequest, typeRecheck:
+		p.send(t, typeReply, c)
+		if typ == typeRecheck || t.silent > 0 {
+			t.due = time.Time{}
+		}
+	case typeReply:
+		if slices.Contains(t.candidates(), c) && !slices.Contains(t.replied, c) {
+			t.replied = append(t.replied, c)
+		}
+	}
+}
+
+func (p *Prober) canSend(t *target, c Candidate) bool {
+	return c == Private || c == Public || c == Direct && t.IsOnLink && !p.isEncrypted
+}
+
+func (p *Prober) send(t *target, typ byte, c Candidate) {
+	if err := p.cfg.Send(t.Peer, c, []byte{typ, byte(c)}); err != nil {
+		p.cfg.Log.Debug("path probe not sent", "address", t.Endpoint(c), "error", err)
+	}
+}
+
+func (p *Prober) save(probed map[netip.Addr]Candidate) {
+	b, err := json.Marshal(probed)
+	if err == nil {
+		err = pki.WriteFile(p.cfg.File, b)
+	}
+	if err != nil {
+		p.cfg.Log.Warn("paths not saved", "error", err)
+	}
+}

@@ -1,0 +1,167 @@
+package network
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/pathprobe"
+)
+
+// peer is another node.
+type peer struct {
+	pathprobe.Peer
+	name        string
+	key         wgtypes.Key
+	isEncrypted bool // as it reports
+
+	// Set by planPath:
+	path     api.Path
+	endpoint netip.Addr
+}
+
+// hasTunnels reports whether the peer's version supports VXLAN and WireGuard.
+func (p peer) hasTunnels() bool { return p.key != wgtypes.Key{} }
+
+// problem is the reason why there is no route to a node's pods.
+type problem struct{ node, text string }
+
+// planPeers returns all other nodes, the oldest first. A node cannot take the subnet or the
+// key of an older one.
+func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, problems []problem) {
+	nodes = slices.SortedFunc(slices.Values(nodes), func(a, b *api.Node) int {
+		return cmp.Or(a.Meta.CreatedAt.Compare(b.Meta.CreatedAt), cmp.Compare(a.Meta.Name, b.Meta.Name))
+	})
+	subnets, keys := map[netip.Prefix]bool{}, map[wgtypes.Key]bool{}
+	for _, node := range nodes {
+		subnet := cmp.Or(node.Effective.Subnet, node.Spec.Subnet)
+		if node.Meta.Name == self || subnet == "" || node.Status.Address == "" {
+			continue // this node, or one that has not reported its status yet
+		}
+		p, err := parsePeer(node, subnet)
+		switch {
+		case err != nil:
+			problems = append(problems, problem{p.name, err.Error()})
+		case subnets[p.Subnet] || p.Subnet.Overlaps(own):
+			problems = append(problems, problem{p.name, fmt.Sprintf("subnet %s belongs to another node", p.Subnet)})
+		case p.hasTunnels() && keys[p.key]:
+			problems = append(problems, problem{p.name, "its WireGuard key belongs to another node: delete network/" + keyFile + " in its data directory, and restart nodeagent"})
+		default:
+			peers, subnets[p.Subnet], keys[p.key] = append(peers, p), true, true
+		}
+	}
+	return peers, problems
+}
+
+func parsePeer(node *api.Node, subnet string) (p peer, err error) {
+	st := &node.Status
+	p.name, p.isEncrypted = node.Meta.Name, st.Network.Encrypted
+	if p.Subnet, err = netip.ParsePrefix(subnet); err != nil || !p.Subnet.Addr().Is4() {
+		return p, fmt.Errorf("subnet must be an IPv4 network, got %q", subnet)
+	}
+	p.Subnet = p.Subnet.Masked()
+	if p.Address, err = parseHost(st.Address); err != nil {
+		return p, fmt.Errorf("address must be an IPv4 address, got %q", st.Address)
+	}
+	if public, err := parseHost(st.PublicAddress); err == nil && public != p.Address {
+		p.Public = public
+	}
+	if key, err := wgtypes.ParseKey(st.Network.PublicKey); err == nil {
+		p.key = key
+	}
+	return p, nil
+}
+
+// parseHost parses an IPv4 address with or without a port.
+func parseHost(s string) (netip.Addr, error) {
+	if ap, err := netip.ParseAddrPort(s); err == nil {
+		s = ap.Addr().String()
+	}
+	a, err := netip.ParseAddr(s)
+	if err == nil && (!a.Is4() || a.IsUnspecified() || a.IsMulticast()) {
+		err = errors.New("not the IPv4 address of a machine")
+	}
+	return a, err
+}
+
+// settings are the parts of the cluster's network settings that this package implements.
+type settings struct {
+	isEncrypted bool
+	ipv6        netip.Prefix // zero: pods have only IPv4
+}
+
+// planSettings returns the settings. A new node may know the other nodes before spec. It must
+// not send them plain text in the meantime.
+func planSettings(spec *api.NetworkSpec, peers []peer) settings {
+	if spec == nil {
+		return settings{isEncrypted: slices.ContainsFunc(peers, func(p peer) bool { return p.isEncrypted })}
+	}
+	return settings{api.Deref(spec.Encrypt), spec.IPv6Prefix()}
+}
+
+// dualStack returns an IPv4 network, followed by its IPv6 counterpart if pods have IPv6.
+func (s settings) dualStack(p netip.Prefix) []netip.Prefix {
+	if !s.ipv6.IsValid() {
+		return []netip.Prefix{p.Masked()}
+	}
+	return []netip.Prefix{p.Masked(), s.toIPv6(p)}
+}
+
+func (s settings) toIPv6(p netip.Prefix) netip.Prefix {
+	return netip.PrefixFrom(api.EmbedIPv4(s.ipv6, p.Addr()), s.ipv6.Bits()+p.Bits()).Masked()
+}
+
+// planPath returns the path to a peer, and the address at which it ends.
+func planPath(p peer, probed pathprobe.Candidate, s settings) (api.Path, netip.Addr) {
+	switch {
+	case !p.hasTunnels() && (s.isEncrypted || !p.IsOnLink):
+		return api.PathNone, p.Address
+	case s.isEncrypted:
+		return api.PathWireGuard, p.Endpoint(probed)
+	case !p.hasTunnels() || probed == pathprobe.Direct:
+		return api.PathDirect, p.Address
+	}
+	return api.PathVXLAN, p.Endpoint(probed)
+}
+
+// tunnelLinks has the indexes of the tunnels. An index is 0 if the link does not exist.
+type tunnelLinks struct{ vxlan, wireguard int }
+
+// planPeerRoutes returns the routes to the pods of a peer. IPv6 always uses a tunnel, so the
+// network between the nodes only needs IPv4.
+func planPeerRoutes(p peer, s settings, links tunnelLinks) (routes []route) {
+	for _, dst := range s.dualStack(p.Subnet) {
+		switch {
+		case p.path == api.PathWireGuard:
+			routes = append(routes, route{dst: dst, link: links.wireguard}) // a blackhole without the link
+		case p.path == api.PathDirect && dst.Addr().Is4():
+			routes = append(routes, route{dst: dst, via: p.Address})
+		case p.hasTunnels() && links.vxlan != 0:
+			routes = append(routes, route{dst: dst, via: vxlanNextHop(p.Subnet, dst), link: links.vxlan})
+		}
+	}
+	return routes
+}
+
+// summarizePaths groups the peers by their path, for the node's status.
+func summarizePaths(peers []peer) (paths []api.NodePath) {
+	for _, p := range peers {
+		isPublic := p.endpoint != p.Address
+		i := slices.IndexFunc(paths, func(g api.NodePath) bool { return g.Path == p.path && g.Public == isPublic })
+		switch {
+		case i < 0:
+			paths = append(paths, api.NodePath{Path: p.path, Public: isPublic, Nodes: []string{p.name}})
+		case len(paths[i].Nodes) < api.MaxPathNodes:
+			paths[i].Nodes = append(paths[i].Nodes, p.name)
+			slices.Sort(paths[i].Nodes)
+		default:
+			paths[i].More = true
+		}
+	}
+	return paths
+}

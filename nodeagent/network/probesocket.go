@@ -1,0 +1,122 @@
+package network
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/pathprobe"
+)
+
+// UDP ports of path probes. They differ, so that a stateful firewall does not take one node's
+// probe for the reply to another's.
+const (
+	pathProbePort   = 7947
+	probeSourcePort = 49152
+)
+
+// probeSocket exchanges the messages of package pathprobe between the probe addresses of nodes.
+// It builds each packet itself, because the routes only have the current path. It receives in
+// the namespace for probes, so messages pass the same filters as packets to pods.
+type probeSocket struct {
+	subnet netip.Prefix
+	source atomic.Pointer[netip.Addr] // of VXLAN packets; zero: the kernel chooses
+	out    *net.IPConn
+	in     *net.UDPConn
+}
+
+func openProbeSocket(namespace string, subnet netip.Prefix) (*probeSocket, error) {
+	ns, err := netns.GetFromPath(namespace)
+	if err != nil {
+		return nil, err
+	}
+	defer ns.Close()
+	s := &probeSocket{subnet: subnet.Masked()}
+	if s.out, err = net.ListenIP("ip4:255", nil); err != nil { // IPPROTO_RAW: packets include their IP header
+		return nil, err
+	}
+	err = errors.Join(
+		// Packets to dead peers stay in the buffer until ARP gives up.
+		s.out.SetWriteBuffer(4<<20),
+		runInNamespace(ns, func() (err error) {
+			s.in, err = net.ListenUDP("udp4", &net.UDPAddr{Port: pathProbePort})
+			return err
+		}))
+	if err != nil {
+		s.out.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+func (s *probeSocket) close() {
+	s.in.Close()
+	s.out.Close()
+}
+
+// send sends a message over one candidate path. It fails instead of blocking.
+func (s *probeSocket) send(to pathprobe.Peer, c pathprobe.Candidate, message []byte) error {
+	packet := newUDPPacket(s.subnet.Addr(), to.Subnet.Addr(), pathProbePort, message)
+	if c != pathprobe.Direct {
+		packet = newUDPPacket(api.Deref(s.source.Load()), to.Endpoint(c), api.VXLANPort, newVXLANFrame(s.subnet, to.Subnet, packet))
+	}
+	raw, err := s.out.SyscallConn()
+	if err != nil {
+		return err
+	}
+	// The kernel routes by this address, and not by the one in the header.
+	next := &unix.SockaddrInet4{Addr: to.Endpoint(c).As4()}
+	if err := raw.Control(func(fd uintptr) { err = unix.Sendto(int(fd), packet, 0, next) }); err != nil {
+		return err
+	}
+	return err
+}
+
+// receive calls handle with each message until ctx ends.
+func (s *probeSocket) receive(ctx context.Context, handle func(from netip.Addr, message []byte)) {
+	defer context.AfterFunc(ctx, func() { s.in.SetReadDeadline(time.Unix(1, 0)) })()
+	for buf := make([]byte, 64); ; {
+		switch n, from, err := s.in.ReadFromUDPAddrPort(buf); {
+		case err == nil:
+			handle(from.Addr(), buf[:n])
+		case errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed):
+			return
+		}
+	}
+}
+
+// newVXLANFrame adds the headers of VXLAN (RFC 7348) and Ethernet to an IPv4 packet.
+func newVXLANFrame(from, to netip.Prefix, packet []byte) []byte {
+	header := []byte{0: 0x08, 6: vxlanID, 7: 0}
+	return slices.Concat(header, []byte(vxlanMAC(to)), []byte(vxlanMAC(from)), binary.BigEndian.AppendUint16(nil, unix.ETH_P_IP), packet)
+}
+
+// newUDPPacket adds the headers of IPv4 (RFC 791) and UDP to a payload.
+func newUDPPacket(from, to netip.Addr, port uint16, payload []byte) []byte {
+	const ipSize, udpSize, ttl = 20, 8, 64
+	b := append(make([]byte, ipSize+udpSize), payload...)
+	ip, udp := b[:ipSize], b[ipSize:]
+	ip[0], ip[8], ip[9] = 4<<4|ipSize/4, ttl, unix.IPPROTO_UDP
+	binary.BigEndian.PutUint16(ip[2:], uint16(len(b)))
+	copy(ip[12:], from.AsSlice())
+	copy(ip[16:], to.AsSlice())
+	sum := 0
+	for word := range slices.Chunk(ip, 2) {
+		sum += int(binary.BigEndian.Uint16(word))
+	}
+	binary.BigEndian.PutUint16(ip[10:], ^uint16(sum%0xffff))
+	binary.BigEndian.PutUint16(udp[0:], probeSourcePort)
+	binary.BigEndian.PutUint16(udp[2:], port)
+	binary.BigEndian.PutUint16(udp[4:], uint16(len(udp)))
+	return b
+}

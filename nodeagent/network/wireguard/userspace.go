@@ -1,0 +1,192 @@
+package wireguard
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.zx2c4.com/wireguard/conn"
+	"golang.zx2c4.com/wireguard/device"
+	"golang.zx2c4.com/wireguard/tun"
+	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+)
+
+// Command is the argument with which this program must call Serve.
+const Command = "wireguard"
+
+// callTimeout limits one request to the process, including its start.
+const callTimeout = 20 * time.Second
+
+// Serve runs WireGuard in this process, until its link is deleted or ctx ends. Standard input
+// is the listening socket for its configuration.
+func Serve(ctx context.Context) error {
+	listener, err := net.FileListener(os.Stdin)
+	if err != nil {
+		return fmt.Errorf("standard input: %w; use nodeagent run, which starts this command", err)
+	}
+	defer listener.Close()
+	link, err := tun.CreateTUN(LinkName, device.DefaultMTU)
+	if err != nil {
+		return fmt.Errorf("create link %s: %w", LinkName, err)
+	}
+	// The library would log each packet to an unreachable peer.
+	dev := device.NewDevice(alwaysUp{link}, conn.NewDefaultBind(), device.NewLogger(device.LogLevelSilent, ""))
+	defer dev.Close()
+	if err := dev.Up(); err != nil {
+		return err
+	}
+	failed := make(chan error, 1)
+	go func() {
+		for {
+			c, err := listener.Accept()
+			if err != nil {
+				failed <- err
+				return
+			}
+			go dev.IpcHandle(c)
+		}
+	}()
+	select {
+	case <-ctx.Done():
+	case <-dev.Wait():
+	case err = <-failed:
+	}
+	return err
+}
+
+// alwaysUp hides the state of a link. So the device opens its port when it is configured, and
+// the agent gets the error if the port is in use.
+type alwaysUp struct{ tun.Device }
+
+func (alwaysUp) Events() <-chan tun.Event { return nil }
+
+// userspace is the driver of the process that runs Serve. It uses the protocol in
+// https://www.wireguard.com/xplatform/. wgctrl does that only for sockets in one directory of
+// the machine, which the nodes of a local cluster share.
+type userspace struct{ socket string }
+
+// start starts the process in a session of its own, and waits until it has created the link.
+func (u userspace) start() error {
+	exe, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	if err := closeFilesOnExec(); err != nil {
+		return err
+	}
+	listener, err := u.listen()
+	if err != nil {
+		return err
+	}
+	cmd := exec.Command(exe, Command)
+	cmd.Stdin, cmd.Stderr, cmd.SysProcAttr = listener, os.Stderr, &syscall.SysProcAttr{Setsid: true}
+	if err := errors.Join(cmd.Start(), listener.Close()); err != nil {
+		return err
+	}
+	go cmd.Wait()
+	_, err = u.Device(LinkName)
+	return err
+}
+
+// listen creates the socket. Only root may connect, because the process returns its key.
+func (u userspace) listen() (*os.File, error) {
+	if err := os.Remove(u.socket); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	fd, err := syscall.Socket(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	f := os.NewFile(uintptr(fd), u.socket)
+	if err := cmp.Or(f.Chmod(0o600), syscall.Bind(fd, &syscall.SockaddrUnix{Name: u.socket}), syscall.Listen(fd, 8)); err != nil {
+		f.Close()
+		return nil, fmt.Errorf("listen at %s: %w", u.socket, err)
+	}
+	return f, nil
+}
+
+// closeFilesOnExec keeps the sockets that the agent has inherited from the new process. It
+// outlives the supervisor, and the next one could not open their ports.
+func closeFilesOnExec() error {
+	files, err := os.ReadDir("/proc/self/fd")
+	for _, f := range files {
+		if fd, _ := strconv.Atoi(f.Name()); fd > syscall.Stderr {
+			syscall.CloseOnExec(fd)
+		}
+	}
+	return err
+}
+
+// Device returns the port and the keys of the peers.
+func (u userspace) Device(string) (*wgtypes.Device, error) { return u.call("get=1\n") }
+
+// ConfigureDevice applies the settings that Configure uses.
+func (u userspace) ConfigureDevice(_ string, cfg wgtypes.Config) error {
+	var b strings.Builder
+	fmt.Fprintf(&b, "set=1\nprivate_key=%x\n", cfg.PrivateKey[:])
+	if cfg.ListenPort != nil {
+		fmt.Fprintf(&b, "listen_port=%d\n", *cfg.ListenPort)
+	}
+	for _, p := range cfg.Peers {
+		fmt.Fprintf(&b, "public_key=%x\n", p.PublicKey[:])
+		if p.Remove {
+			b.WriteString("remove=true\n")
+			continue
+		}
+		fmt.Fprintf(&b, "endpoint=%s\npersistent_keepalive_interval=%.0f\nreplace_allowed_ips=true\n", p.Endpoint, p.PersistentKeepaliveInterval.Seconds())
+		for _, subnet := range p.AllowedIPs {
+			fmt.Fprintf(&b, "allowed_ip=%s\n", &subnet)
+		}
+	}
+	_, err := u.call(b.String())
+	return err
+}
+
+func (u userspace) call(request string) (*wgtypes.Device, error) {
+	c, err := net.Dial("unix", u.socket)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	c.SetDeadline(time.Now().Add(callTimeout))
+	if _, err := io.WriteString(c, request+"\n"); err != nil {
+		return nil, err
+	}
+	return parseResponse(c)
+}
+
+// parseResponse reads lines of the form key=value. The last one has the error number.
+func parseResponse(r io.Reader) (*wgtypes.Device, error) {
+	var dev wgtypes.Device
+	lines := bufio.NewScanner(r)
+	for lines.Scan() {
+		key, value, _ := strings.Cut(lines.Text(), "=")
+		number, _ := strconv.Atoi(value)
+		switch key {
+		case "listen_port":
+			dev.ListenPort = number
+		case "public_key":
+			if b, _ := hex.DecodeString(value); len(b) == wgtypes.KeyLen {
+				dev.Peers = append(dev.Peers, wgtypes.Peer{PublicKey: wgtypes.Key(b)})
+			}
+		case "errno":
+			if number != 0 {
+				return nil, syscall.Errno(max(number, -number))
+			}
+			return &dev, nil
+		}
+	}
+	return nil, cmp.Or(lines.Err(), io.ErrUnexpectedEOF)
+}

@@ -1,0 +1,145 @@
+// Package wireguard runs the WireGuard link of a node: in the kernel if that supports it, and
+// otherwise in a process of its own.
+//
+// Invariants:
+//   - The link works without the agent, until it is deleted. That also ends the process.
+//   - Configure keeps the sessions with peers, also after a restart of the agent.
+//   - The private key never leaves the node.
+package wireguard
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.zx2c4.com/wireguard/wgctrl"
+	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+)
+
+// LinkName is the name of the link.
+const LinkName = "clusterd-wg"
+
+// keepalive also makes a new link start its handshakes immediately. Otherwise peers would use
+// the sessions of the previous link for 15 s.
+const keepalive = 25 * time.Second
+
+// Peer is another node.
+type Peer struct {
+	Address netip.Addr
+	Subnets []netip.Prefix // the source addresses that it may use
+}
+
+// Device is the WireGuard link. Call its methods in the network namespace of the node.
+type Device struct {
+	key     wgtypes.Key
+	process userspace
+	applied map[wgtypes.Key]Peer
+}
+
+// driver configures one implementation of WireGuard.
+type driver interface {
+	Device(name string) (*wgtypes.Device, error)
+	ConfigureDevice(name string, cfg wgtypes.Config) error
+}
+
+// Open reads the node's private key, or creates it. socket is the path at which the process
+// is configured.
+func Open(keyFile, socket string) (*Device, error) {
+	b, err := os.ReadFile(keyFile)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	key, err := wgtypes.ParseKey(string(b))
+	if err != nil { // missing or damaged; peers learn the new key from the node's status
+		if key, err = wgtypes.GeneratePrivateKey(); err == nil {
+			err = pki.WriteFile(keyFile, []byte(key.String()+"\n"))
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("create the WireGuard key: %w", err)
+	}
+	return &Device{key: key, process: userspace{socket}}, nil
+}
+
+// PublicKey returns the node's public key.
+func (d *Device) PublicKey() wgtypes.Key { return d.key.PublicKey() }
+
+// EnsureLink returns the link, and creates it if necessary.
+func (d *Device) EnsureLink() (netlink.Link, error) {
+	if link, err := netlink.LinkByName(LinkName); err == nil {
+		return link, nil
+	}
+	err := netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: LinkName, TxQLen: -1}})
+	if errors.Is(err, errors.ErrUnsupported) {
+		if err = d.process.start(); err != nil {
+			err = fmt.Errorf("the kernel has no module wireguard, and the replacement, which needs /dev/net/tun, did not start: %w", err)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return netlink.LinkByName(LinkName)
+}
+
+// Configure sets the key, the port and the peers of the link.
+func (d *Device) Configure(link netlink.Link, peers map[wgtypes.Key]Peer) error {
+	var drv driver = d.process
+	if link.Type() == "wireguard" {
+		kernel, err := wgctrl.New()
+		if err != nil {
+			return err
+		}
+		defer kernel.Close()
+		drv = kernel
+	}
+	have, err := drv.Device(LinkName)
+	if err != nil {
+		return err
+	}
+	cfg := wgtypes.Config{PrivateKey: &d.key, Peers: planPeers(have.Peers, d.applied, peers)}
+	if have.ListenPort != api.WireGuardPort {
+		cfg.ListenPort = new(api.WireGuardPort)
+	}
+	d.applied = nil // unknown after an error
+	if err := drv.ConfigureDevice(LinkName, cfg); err != nil {
+		return err
+	}
+	d.applied = peers
+	return nil
+}
+
+// planPeers returns the changes of peers. It compares with the applied settings, because
+// WireGuard itself changes the endpoint of a peer to the source of its packets.
+func planPeers(have []wgtypes.Peer, applied, want map[wgtypes.Key]Peer) (changes []wgtypes.PeerConfig) {
+	exists := map[wgtypes.Key]bool{}
+	for _, p := range have {
+		exists[p.PublicKey] = true
+		if _, ok := want[p.PublicKey]; !ok {
+			changes = append(changes, wgtypes.PeerConfig{PublicKey: p.PublicKey, Remove: true})
+		}
+	}
+	for key, p := range want {
+		if exists[key] && p.Address == applied[key].Address && slices.Equal(p.Subnets, applied[key].Subnets) {
+			continue
+		}
+		change := wgtypes.PeerConfig{
+			PublicKey: key, Endpoint: &net.UDPAddr{IP: p.Address.AsSlice(), Port: api.WireGuardPort},
+			PersistentKeepaliveInterval: new(keepalive), ReplaceAllowedIPs: true,
+		}
+		for _, s := range p.Subnets {
+			change.AllowedIPs = append(change.AllowedIPs, net.IPNet{IP: s.Addr().AsSlice(), Mask: net.CIDRMask(s.Bits(), s.Addr().BitLen())})
+		}
+		changes = append(changes, change)
+	}
+	slices.SortFunc(changes, func(a, b wgtypes.PeerConfig) int { return slices.Compare(a.PublicKey[:], b.PublicKey[:]) })
+	return changes
+}
