@@ -1,5 +1,5 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
-// service, route, address, node, namespace, volume, content and token.
+// service, route, address, access, node, namespace, volume, content and token.
 //
 // Every controller is level-triggered. It reads the observed state from caches, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/access"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/address"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/app"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/content"
@@ -57,6 +58,7 @@ func Run(ctx context.Context, cfg Config) error {
 		volume.NewLoop(c, caches, log),
 		content.NewLoop(c, caches, log),
 		token.NewLoop(c, caches, log),
+		access.NewLoop(c, caches, log),
 		node.NewLoop(node.Config{Client: c, Caches: caches, Signals: cfg.Signals, Leases: cfg.Leases, Log: log}),
 		node.NewDrainLoop(c, caches, log),
 	}

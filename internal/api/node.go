@@ -122,8 +122,9 @@ type NodeStatus struct {
 	Networks          []string `json:"networks,omitempty" doc:"Addresses of the node's Ethernet links with their prefix lengths, such as 10.0.0.5/24. It can hold external addresses in these networks."`
 	ExternalAddresses []string `json:"external_addresses,omitempty" doc:"External addresses that the node holds."`
 
-	PublicAddress string      `json:"public_address,omitempty" doc:"IP address for nodes that cannot reach its address, such as those in another cloud."`
-	Network       NodeNetwork `json:"network,omitzero" doc:"How the node is connected to the other nodes."`
+	PublicAddress  string      `json:"public_address,omitempty" doc:"IP address for nodes that cannot reach its address, such as those in another cloud."`
+	OtherAddresses []string    `json:"other_addresses,omitempty" doc:"Further IP addresses that the machine had when its agent started. Access rules count them as the node."`
+	Network        NodeNetwork `json:"network,omitzero" doc:"How the node is connected to the other nodes."`
 
 	Drain *DrainStatus `json:"drain,omitempty" doc:"Progress of a drain. Written only by the node controller."`
 }

@@ -116,3 +116,16 @@ func (l *List) has(port api.PeerPort, matches func(api.Peer) bool) bool {
 		return (p.Port == api.PeerPort{} || p.Port == port) && matches(p)
 	})
 }
+
+// AddressesOf returns the addresses that identify a node as the peer of a connection.
+func AddressesOf(n *api.Node) (all []netip.Addr) {
+	for _, text := range append([]string{n.Status.Address, n.Status.PublicAddress}, n.Status.OtherAddresses...) {
+		if a, err := netip.ParseAddr(text); err == nil {
+			all = append(all, a)
+		}
+	}
+	if subnet, err := netip.ParsePrefix(n.Effective.Subnet); err == nil {
+		all = append(all, api.TunnelAddress(subnet))
+	}
+	return all
+}

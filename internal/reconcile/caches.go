@@ -27,6 +27,8 @@ type Caches struct {
 	Contents   *Cache[*api.Content]
 	Tokens     *Cache[*api.Token]
 
+	AccessGroups *Cache[*api.AccessGroup]
+
 	runs []func(context.Context) error // Run of each cache
 }
 
@@ -48,6 +50,7 @@ func NewCaches(c *client.Client, log hclog.Logger) *Caches {
 	all.Secrets = addCache(all, c, api.Secrets, log)
 	all.Contents = addCache(all, c, api.Contents, log)
 	all.Tokens = addCache(all, c, api.Tokens, log)
+	all.AccessGroups = addCache(all, c, api.AccessGroups, log)
 	return all
 }
 

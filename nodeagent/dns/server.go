@@ -39,6 +39,10 @@ type Config struct {
 	Sockets   *Sockets         // bound to Address; nil: Listen creates them
 	Upstreams []netip.AddrPort // resolvers for names outside the cluster; see Upstreams
 	Log       hclog.Logger
+
+	// Resolved is called with the addresses of a name outside the cluster, before the client gets
+	// them. After an error, the answer is SERVFAIL. May be nil.
+	Resolved func(client netip.Addr, host string, addresses []netip.Addr, ttl time.Duration) error
 }
 
 // Server answers the DNS queries of one node's pods. It is a sink of the proxy's Feed.
@@ -129,6 +133,9 @@ func (s *Server) Run(ctx context.Context) error {
 // ServeDNS answers one query.
 func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	reply := s.answer(q, w.RemoteAddr().Network() == "tcp")
+	if s.reportResolved(w.RemoteAddr(), q, reply) != nil {
+		reply = new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)
+	}
 	if err := w.WriteMsg(reply); err != nil {
 		s.log.Debug("DNS answer not sent", "client", w.RemoteAddr(), "error", err)
 	}

@@ -8,7 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
-	"maps"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
@@ -78,10 +78,11 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 	defer wg.Wait()
 	defer close(unsaved)
 
-	objects, changed := map[api.Ref]O{}, false
+	var objects []O // sorted
+	changed := false
 	publish := func(revision int64) {
 		changed = false
-		all := slices.SortedFunc(maps.Values(objects), compareNames)
+		all := slices.Clone(objects)
 		select {
 		case <-unsaved: // outdated
 		default:
@@ -93,19 +94,13 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 	}
 	client.Of(m.client, m.kind).ListAndWatch(ctx, nil, client.Handlers[O]{
 		Listed: func(all []O, revision int64) {
-			clear(objects)
-			for _, o := range all {
-				objects[o.Ref()] = o
-			}
+			objects = slices.SortedFunc(slices.Values(all), compareNames)
 			publish(revision)
 		},
 		Changed: func(ev api.WatchEvent[O]) {
 			switch {
-			case ev.Type == api.EventPut:
-				objects[ev.Object.Ref()], changed = ev.Object, true
-			case ev.Type == api.EventDelete:
-				delete(objects, ev.Object.Ref())
-				changed = true
+			case ev.Type == api.EventPut || ev.Type == api.EventDelete:
+				objects, changed = applyEvent(objects, ev), true
 			case changed: // a bookmark completes the changes before it
 				publish(ev.Revision)
 			}
@@ -113,6 +108,50 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 		Failed: func(err error, _ bool) { m.log.Debug("objects not followed; retrying", "error", err) },
 	})
 	return ctx.Err()
+}
+
+// applyEvent puts or deletes an object in a sorted list.
+func applyEvent[O api.Any](objects []O, ev api.WatchEvent[O]) []O {
+	i, exists := slices.BinarySearchFunc(objects, ev.Object, compareNames)
+	end := i
+	if exists {
+		end++
+	}
+	if ev.Type == api.EventDelete {
+		return slices.Delete(objects, i, end)
+	}
+	return slices.Replace(objects, i, end, ev.Object)
+}
+
+// Diff yields the old and the new state of the objects that differ between two snapshots. One of
+// them is nil for a created or deleted object. An unchanged object costs one comparison of pointers.
+func Diff[O interface {
+	api.Any
+	comparable
+}](before, after []O) iter.Seq2[O, O] {
+	return func(yield func(was, is O) bool) {
+		for i, j := 0, 0; i < len(before) || j < len(after); {
+			order := 0
+			switch {
+			case i == len(before):
+				order = 1
+			case j == len(after):
+				order = -1
+			case before[i] != after[j]:
+				order = compareNames(before[i], after[j])
+			}
+			var was, is O
+			if order <= 0 {
+				was, i = before[i], i+1
+			}
+			if order >= 0 {
+				is, j = after[j], j+1
+			}
+			if was != is && !yield(was, is) {
+				return
+			}
+		}
+	}
 }
 
 // save writes the objects that it receives to the file, until the channel is closed.

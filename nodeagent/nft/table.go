@@ -50,6 +50,7 @@ func Open(family nftables.TableFamily, name string) (*Table, error) {
 
 // dial opens a new socket. After an error, the old one may have unread answers.
 func (t *Table) dial() error {
+	siblings.Delete(t.senderAt(t.port.Load()))
 	conn, err := nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(t.ns)), nftables.WithSockOptions(func(c *netlink.Conn) error {
 		// A transaction is one message, but the kernel answers each part of it. The default
 		// buffers overflow at about 200 parts.
@@ -78,6 +79,7 @@ func (t *Table) dial() error {
 
 // Close releases the handles to the kernel. The table keeps working.
 func (t *Table) Close() {
+	siblings.Delete(t.senderAt(t.port.Load()))
 	t.conn.CloseLasting()
 	t.ns.Close()
 }
@@ -138,6 +140,7 @@ func (t *Table) Replace(declare func(*Layout), elements Elements) (err error) {
 	if err := t.commit(errors.Join(l.err, l.queue(t.conn.SetAddElements, elements))); err != nil {
 		return err
 	}
+	siblings.Store(t.senderAt(t.port.Load()), nil)
 	t.layout, t.handles = l, map[string][]uint64{}
 	for chain := range l.rules {
 		if t.handles[chain], err = t.readHandles(chain); err != nil {

@@ -40,7 +40,7 @@ func (t *Table) Watch(ctx context.Context, changed func()) error {
 		case err != nil:
 			return fmt.Errorf("watch rules: %w", err)
 		}
-		if n >= unix.NLMSG_HDRLEN && binary.NativeEndian.Uint32(buf[12:]) != t.port.Load() {
+		if n >= unix.NLMSG_HDRLEN && t.isForeign(binary.NativeEndian.Uint32(buf[12:])) {
 			timer.Reset(eventDelay)
 		}
 	}

@@ -60,6 +60,10 @@ type SandboxSpec struct {
 	Hostname    string
 	HostNetwork bool              // the pod uses the network of the node
 	Sysctls     map[string]string // parameters of the new namespaces
+
+	Workload     api.Ref // whose access rules apply
+	IsRestricted bool    // see api.PodSpec
+	HadAddress   bool    // an earlier Setup for the pod has succeeded
 }
 
 // Sandbox is a pod's network namespace and what else its containers share.

@@ -77,6 +77,7 @@ func (w *worker) createSandbox(ctx context.Context) error {
 		w.mounted = mounted
 		sb, err = w.cfg.Network.Setup(ctx, w.pod.Meta.UID, SandboxSpec{
 			Hostname: w.pod.Spec.Hostname(w.pod.Meta.Name), HostNetwork: api.Deref(w.pod.Spec.HostNetwork), Sysctls: w.pod.Spec.Sysctls,
+			Workload: api.WorkloadOf(&w.pod), IsRestricted: w.pod.Spec.Restricted, HadAddress: w.observed.IP != "" || w.pod.Status.IP != "",
 		})
 	}
 	isRefused := errors.Is(err, runtime.ErrCannotStart)

@@ -24,6 +24,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/announce"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/dns"
@@ -120,9 +121,19 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	edge, routes := s.newEdge(c, status.Capacity.Memory, log), mirror.Open(c, api.Routes, s.DataDir, log)
 	routes.Subscribe(edge.SetRoutes)
 	networks.Subscribe(edge.SetNetwork)
+	if status.OtherAddresses, err = s.listOtherAddresses(); err != nil {
+		return err
+	}
+	groups := mirror.Open(c, api.AccessGroups, s.DataDir, log)
+	firewall, err := s.openFirewall(access.Config{Pods: m.Pods, Subnet: m.Subnet, Nodes: nodes.load(), GateChanged: edge.SetAccess, Log: log}, groups, networks)
+	if err != nil {
+		return err
+	}
+	defer firewall.Close()
 	reg := daemon.NewMetrics()
 	nodeMetrics := metrics.Node{Name: s.Name, Usage: rt.Usage, Volumes: storage.Usages, Capacity: status.Capacity}
 	nodeMetrics.Register(reg)
+	reg.MustRegister(metrics.Refusals(firewall.CountRefused))
 	px, err := proxy.Open(proxy.Config{
 		Pods: m.Pods, Subnet: m.Subnet, Services: m.Services, Applied: edge.HoldBack(servers.reportApplied),
 		Programmed: nodeMetrics.ObserveProgrammed, Node: s.Name, Log: log,
@@ -131,7 +142,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		return err
 	}
 	defer px.Close()
-	resolver, err := s.openResolver(log)
+	resolver, err := s.openResolver(firewall, log)
 	if err != nil {
 		return err
 	}
@@ -152,7 +163,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		return err
 	}
 	a := agent.New(agent.Config{
-		Name: s.Name, Status: status, Client: c, Leader: servers.lead, Runtime: rt, Network: nodeNetwork{nw, s.Address}, Storage: nodeStorage{storage}, Prober: probe.Dialer{},
+		Name: s.Name, Status: status, Client: c, Leader: servers.lead, Runtime: rt, Network: nodeNetwork{nw, firewall, s.Address}, Storage: nodeStorage{storage}, Prober: probe.Dialer{},
 		Store: pod.CheckpointDir(filepath.Join(s.DataDir, "pods")), Logs: filepath.Join(s.DataDir, "logs"),
 		Contents: filepath.Join(s.DataDir, "contents"),
 		Files: &pod.Files{
@@ -163,13 +174,13 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		},
 		ImageNotes: filepath.Join(s.DataDir, "images.json"), ImageDisk: func() (int64, int64, error) { return readDiskUsage(s.DataDir) },
 		ImageInodes: func() (int64, int64, error) { return readInodeUsage(s.DataDir) },
-		Nodes:       func(all []*api.Node) { nw.SetNodes(all); edge.SetNodes(all); nodes.save(all) }, Servers: m.Servers, ServersChanged: servers.setServers, Keys: servers.keyIDs, Metrics: daemon.MetricsHandler(prometheus.Gatherers{reg, edge}), Connected: servers.resendApplied, TLS: id.ClientTLS(), Log: log,
+		Nodes:       func(all []*api.Node) { firewall.SetNodes(all); nw.SetNodes(all); edge.SetNodes(all); nodes.save(all) }, Servers: m.Servers, ServersChanged: servers.setServers, Keys: servers.keyIDs, Metrics: daemon.MetricsHandler(prometheus.Gatherers{reg, edge}), Connected: servers.resendApplied, TLS: id.ClientTLS(), Log: log,
 		Edge:      edge,
 		ProbePods: nw.Probe, NetworkStatus: nw.Status,
 		Checks: newNodeChecks(nodeParts{
 			dataDir: s.DataDir, disk: statfs, cgroups: "/sys/fs/cgroup",
 			listContainers: func(ctx context.Context) error { _, err := rt.List(ctx); return err }, verifyRuntime: rt.Verify,
-			serviceRules: px.Failure, tunnels: nw.Failure, lookup: newLookup(resolverAddress.String()), serverTime: newServerTime(c),
+			serviceRules: func() error { return errors.Join(px.Failure(), firewall.Failure()) }, tunnels: nw.Failure, lookup: newLookup(resolverAddress.String()), serverTime: newServerTime(c),
 		}),
 		Lease: agent.Lease{Path: filepath.Join(s.RunDir, "lease")}, FillAddresses: announcer.FillStatus,
 	})
@@ -182,6 +193,8 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		daemon.WithName("network", nw),
 		daemon.WithName("proxy", px),
 		daemon.WithName("external addresses", announcer),
+		daemon.WithName("access groups", groups),
+		daemon.WithName("access", firewall),
 		daemon.WithName("resolver", resolver),
 		daemon.WithName("services", feed),
 		daemon.WithName("routes", routes),
@@ -275,7 +288,7 @@ var resolverAddress = netip.AddrPortFrom(network.DefaultGateway, 53)
 
 // openResolver returns the resolver for pods. It uses the sockets of the supervisor, and
 // forwards names outside the cluster to the machine's resolvers.
-func (s *settings) openResolver(log hclog.Logger) (*dns.Server, error) {
+func (s *settings) openResolver(firewall *access.Firewall, log hclog.Logger) (*dns.Server, error) {
 	up, err := dns.Upstreams("/etc/resolv.conf")
 	if err != nil {
 		log.Warn("resolvers of the machine not found; pods cannot resolve names outside the cluster", "error", err)
@@ -283,7 +296,7 @@ func (s *settings) openResolver(log hclog.Logger) (*dns.Server, error) {
 	up = slices.DeleteFunc(up, func(a netip.AddrPort) bool { return a.Addr() == network.DefaultGateway })
 	sockets := dns.Inherited(3)
 	defer sockets.Close()
-	return dns.Listen(dns.Config{Address: resolverAddress, Sockets: sockets, Upstreams: up, Log: log})
+	return dns.Listen(dns.Config{Address: resolverAddress, Sockets: sockets, Upstreams: up, Resolved: firewall.AllowResolved, Log: log})
 }
 
 // renderHosts returns /etc/hosts of a pod.
@@ -309,11 +322,18 @@ func (s nodeStorage) Mount(ctx context.Context, p *api.Pod) (map[string]string, 
 // nodeNetwork adapts the node's network to the interface of package pod.
 type nodeNetwork struct {
 	*network.Network
-	address string // of the node
+	firewall *access.Firewall
+	address  string // of the node
 }
 
 func (n nodeNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec) (pod.Sandbox, error) {
-	sb, err := n.Network.Setup(ctx, uid, network.SandboxSpec(spec))
+	member := access.Pod{UID: uid, Workload: spec.Workload}
+	if spec.IsRestricted {
+		if err := n.firewall.WaitForRules(ctx, member, spec.HadAddress); err != nil {
+			return pod.Sandbox{}, err
+		}
+	}
+	sb, err := n.Network.Setup(ctx, uid, network.SandboxSpec{Hostname: spec.Hostname, HostNetwork: spec.HostNetwork, Sysctls: spec.Sysctls})
 	if refused, ok := errors.AsType[*network.SysctlError](err); ok {
 		return pod.Sandbox{}, &runtime.SettingError{Field: fmt.Sprintf("sysctls[%q]", refused.Name), Message: refused.Reason, Advice: "change or remove the setting"}
 	}
@@ -323,11 +343,21 @@ func (n nodeNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec
 	ip := n.address
 	if sb.IP.IsValid() {
 		ip = sb.IP.String()
+		if err := n.firewall.AddPod(member, sb.IP); err != nil {
+			return pod.Sandbox{}, err
+		}
 	}
 	return pod.Sandbox{
 		Sandbox: runtime.Sandbox{Net: sb.Net, IPC: sb.IPC, UTS: sb.UTS, Hostname: sb.Hostname},
 		IP:      ip, Fresh: sb.Fresh,
 	}, nil
+}
+
+func (n nodeNetwork) Teardown(ctx context.Context, uid string) error {
+	if err := n.firewall.RemovePod(uid); err != nil {
+		return err
+	}
+	return n.Network.Teardown(ctx, uid)
 }
 
 func (n nodeNetwork) List(context.Context) ([]string, error) {

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edgeproc"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/announce"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
@@ -62,7 +63,7 @@ func (s *settings) clean() error {
 	if _, err = mounts.Unmount(s.RunDir); err == nil {
 		err = os.RemoveAll(s.RunDir)
 	}
-	return errors.Join(err, proxy.Clean(), network.Clean(), removeCgroup(filepath.Join(cgroupRoot, s.Cgroup)))
+	return errors.Join(err, proxy.Clean(), access.Clean(), network.Clean(), removeCgroup(filepath.Join(cgroupRoot, s.Cgroup)))
 }
 
 // findShims returns the IDs of the shim processes on this machine. Each pod has one.

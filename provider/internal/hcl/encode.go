@@ -23,7 +23,7 @@ func encodeFields(src reflect.Value, types map[string]tftypes.Type, prior Attrib
 	for _, f := range listFields(src.Type()) {
 		switch v := src.FieldByIndex(f.index); {
 		case types[f.name] == nil: // write-only, or an attribute with another name
-		case f.omitEmpty:
+		case f.omitEmpty && (!f.keepsEmpty || v.IsNil()):
 			out[f.name] = encodeOptional(v, types[f.name], prior[f.name])
 		case isEquivalent(prior[f.name], v):
 			out[f.name] = prior[f.name]
@@ -105,7 +105,7 @@ func encode(src reflect.Value, t tftypes.Type) tftypes.Value {
 		}
 		elems := Attributes{}
 		for _, f := range listFields(src.Type()) {
-			if v := src.FieldByIndex(f.index); !f.omitEmpty || !isEmpty(v) {
+			if v := src.FieldByIndex(f.index); !f.isOmitted(v) {
 				elems[f.name] = encode(v, t)
 			}
 		}

@@ -8,12 +8,13 @@ import (
 
 // field is one field of an API type. The attribute has the same name.
 type field struct {
-	name      string
-	index     []int
-	goType    reflect.Type
-	doc       string
-	required  bool
-	omitEmpty bool // omitted from JSON if it is zero
+	name       string
+	index      []int
+	goType     reflect.Type
+	doc        string
+	required   bool
+	omitEmpty  bool // omitted from JSON if it is zero
+	keepsEmpty bool // with omitzero, an empty list differs from none
 }
 
 // fieldCache has the results of listFields. A plan of many resources needs the same few
@@ -41,7 +42,7 @@ func listFields(t reflect.Type) []field {
 		}
 		sparse := strings.Contains(options, "omit")
 		out = append(out, field{
-			name: name, index: f.Index, goType: f.Type, omitEmpty: sparse, doc: describeField(f.Tag),
+			name: name, index: f.Index, goType: f.Type, omitEmpty: sparse, keepsEmpty: options == "omitzero" && f.Type.Kind() == reflect.Slice, doc: describeField(f.Tag),
 			required: !sparse || f.Tag.Get("required") == "true",
 		})
 	}
@@ -59,4 +60,12 @@ func describeField(tag reflect.StructTag) string {
 		doc += " Default: `" + def + "`."
 	}
 	return doc
+}
+
+// isOmitted reports whether JSON leaves out the field if it has the value v.
+func (f field) isOmitted(v reflect.Value) bool {
+	if f.keepsEmpty {
+		return v.IsNil()
+	}
+	return f.omitEmpty && isEmpty(v)
 }

@@ -216,6 +216,9 @@ func admitPod(t *Txn, old, o *state.Object, pod *api.Pod) error {
 	if err := checkPlacement(t, old, o, pod); err != nil || old != nil {
 		return err
 	}
+	if err := markRestricted(t, o, pod); err != nil {
+		return err
+	}
 	if err := setDefaultPullAuth(t, o, pod); err != nil {
 		return err
 	}

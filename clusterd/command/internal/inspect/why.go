@@ -17,25 +17,34 @@ import (
 )
 
 func (c commands) why() *cobra.Command {
-	return &cobra.Command{
+	var connection connectionFlags
+	return connection.addTo(&cobra.Command{
 		Use:   "why [kind] <name>",
 		Short: "Explain the state of an app, job, pod, service or route, and how to fix it",
 		Example: `  clusterd why web
   clusterd why app/web
   clusterd why job/report
   clusterd why route/shop
-  clusterd why pod/web-x7k2pa-1`,
+  clusterd why pod/web-x7k2pa-1
+  clusterd why app/db --from app/web --port 5432
+  clusterd why app/web --to api.example.com`,
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: c.CompleteObjects(),
 		RunE: c.RunForObject(c.FindOneObject, func(ctx context.Context, cl *client.Client, q cli.Query) error {
-			x, err := getExplanation(ctx, cl, api.Ref{Kind: q.Kind.Info().Name, Namespace: q.Namespace, Name: q.Name})
+			ref := api.Ref{Kind: q.Kind.Info().Name, Namespace: q.Namespace, Name: q.Name}
+			if connection != (connectionFlags{}) {
+				text, err := connection.explain(ctx, cl, ref)
+				fmt.Fprint(output.EscapeControls(c.Out), text)
+				return err
+			}
+			x, err := getExplanation(ctx, cl, ref)
 			if err != nil {
 				return err
 			}
 			printExplanation(output.EscapeControls(c.Out), x)
 			return nil
 		}),
-	}
+	})
 }
 
 func getExplanation(ctx context.Context, c *client.Client, ref api.Ref) (x api.Explanation, err error) {

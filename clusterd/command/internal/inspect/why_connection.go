@@ -1,0 +1,157 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+)
+
+// connectionFlags ask clusterd why about a connection instead of the state of an object.
+type connectionFlags struct{ from, to, port string }
+
+func (f *connectionFlags) addTo(cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().StringVar(&f.from, "from", "", "explain whether access rules let this client connect: app/web, job/billing/report, an address, outside or nodes")
+	cmd.Flags().StringVar(&f.to, "to", "", "explain whether access rules allow connections to this destination: as in --from, or a DNS name")
+	cmd.Flags().StringVar(&f.port, "port", "", "destination port for --from and --to, such as 5432 or 53/udp; for a service, that of its pods")
+	cmd.MarkFlagsMutuallyExclusive("from", "to")
+	return cmd
+}
+
+func (f connectionFlags) explain(ctx context.Context, c *client.Client, ref api.Ref) (string, error) {
+	if f.from == "" && f.to == "" {
+		return "", errors.New("--port needs --from or --to")
+	}
+	subject, err := readParty(ctx, c, ref)
+	if err != nil {
+		return "", err
+	}
+	peer, port, err := findPeer(ctx, c, cmp.Or(f.from, f.to), ref.Namespace)
+	if err == nil && f.port != "" {
+		port, err = api.ParsePeerPort(f.port)
+	}
+	switch {
+	case err != nil:
+		return "", err
+	case f.to != "":
+		return netpolicy.Explain(subject, peer, port), nil
+	case peer.Host != "":
+		return "", fmt.Errorf("--from must not be a DNS name, got %q: use the address of the client", f.from)
+	}
+	return netpolicy.Explain(peer, subject, port), nil
+}
+
+// findPeer returns the peer that a flag names: an entry as in access, which may follow a kind.
+func findPeer(ctx context.Context, c *client.Client, text, namespace string) (party netpolicy.Party, port api.PeerPort, err error) {
+	kind, entry := "", text
+	if word, rest, ok := strings.Cut(text, "/"); ok {
+		if k, err := api.Lookup(word); err == nil {
+			kind, entry = k.Info().Name, rest
+		}
+	}
+	p, err := api.ParsePeer(entry, namespace)
+	switch {
+	case err != nil:
+	case p.Type == api.PeerWorkload:
+		party, err = readParty(ctx, c, api.Ref{Kind: cmp.Or(kind, api.Apps.Name), Namespace: p.Namespace, Name: p.Name})
+		if kind == "" && api.Is(err, api.NotFound) {
+			if job, err := readParty(ctx, c, api.Jobs.Ref(p.Namespace, p.Name)); err == nil {
+				return job, p.Port, nil
+			}
+		}
+	case p.Network.IsSingleIP():
+		party, err = identifyAddress(ctx, c, p.Network.Addr())
+	case p.Type == api.PeerOutside || p.Type == api.PeerNodes || p.Type == api.PeerHost:
+		party.IsNode, party.Host = p.Type == api.PeerNodes, p.Name
+	default:
+		err = fmt.Errorf("%q names many peers: name one app, job or address", text)
+	}
+	return party, p.Port, err
+}
+
+// identifyAddress returns the node, pod or service with an address, as far as the user may read
+// them. Other addresses are outside.
+func identifyAddress(ctx context.Context, c *client.Client, a netip.Addr) (party netpolicy.Party, err error) {
+	nodes, _, err := client.Of(c, api.Nodes).List(ctx, "", nil)
+	if err != nil && !api.Is(err, api.Denied) {
+		return party, err
+	}
+	party.Address = a
+	for _, n := range nodes {
+		if party.IsNode = slices.Contains(netpolicy.AddressesOf(n), a); party.IsNode {
+			return party, nil
+		}
+		if subnet, _ := netip.ParsePrefix(n.Effective.Subnet); !subnet.Contains(a) {
+			continue
+		}
+		pods, _, err := client.Of(c, api.Pods).List(ctx, "", client.By("node", n.Meta.Name))
+		if i := slices.IndexFunc(pods, func(p *api.Pod) bool { return p.Status.IP == a.String() && !p.Status.Phase.HasEnded() }); i >= 0 {
+			return readParty(ctx, c, pods[i].Ref())
+		}
+		return party, cmp.Or(err, fmt.Errorf("no pod has the address %s: name its app or job", a))
+	}
+	services, _, err := client.Of(c, api.Services).List(ctx, "", nil)
+	if i := slices.IndexFunc(services, func(s *api.Service) bool { return s.Effective.IP == a.String() }); i >= 0 {
+		return readParty(ctx, c, services[i].Ref())
+	}
+	if api.Is(err, api.Denied) {
+		err = nil
+	}
+	return party, err
+}
+
+// readParty returns the workload of an app, job, pod or service with its rules.
+func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpolicy.Party, err error) {
+	var hostNetwork *bool
+	switch ref.Kind {
+	case api.Apps.Name:
+		var app *api.App
+		if app, err = client.Of(c, api.Apps).Get(ctx, ref.Namespace, ref.Name); err == nil {
+			party.Own, hostNetwork = app.Spec.Access, app.Spec.HostNetwork
+		}
+	case api.Jobs.Name:
+		var job *api.Job
+		if job, err = client.Of(c, api.Jobs).Get(ctx, ref.Namespace, ref.Name); err == nil {
+			party.Own, hostNetwork = job.Spec.Access, job.Spec.HostNetwork
+		}
+	case api.Pods.Name:
+		pod, err := client.Of(c, api.Pods).Get(ctx, ref.Namespace, ref.Name)
+		if err != nil {
+			return party, err
+		}
+		if workload := api.WorkloadOf(pod); workload != ref {
+			return readParty(ctx, c, workload)
+		}
+		hostNetwork = pod.Spec.HostNetwork
+	case api.Services.Name:
+		service, err := client.Of(c, api.Services).Get(ctx, ref.Namespace, ref.Name)
+		if err != nil {
+			return party, err
+		}
+		return readParty(ctx, c, api.Apps.Ref(ref.Namespace, service.Spec.App))
+	default:
+		return party, fmt.Errorf("%s has no access rules: name an app, job, pod or service", ref)
+	}
+	if party.IsNode = api.Deref(hostNetwork); party.IsNode {
+		return party, nil
+	}
+	party.Workload = ref
+	if err == nil {
+		var namespace *api.Namespace
+		namespace, err = client.Of(c, api.Namespaces).Get(ctx, "", ref.Namespace)
+		party.Defaults = api.Deref(namespace).Spec.Access
+	}
+	if party.IsHidden = api.Is(err, api.Denied); party.IsHidden {
+		return party, nil
+	}
+	return party, err
+}

@@ -1,0 +1,118 @@
+package access
+
+import (
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// observed is the state of one workload or namespace.
+type observed struct {
+	of       api.Ref
+	access   *api.Access // nil if it has no rules
+	pods     []*api.Pod
+	groups   []*api.AccessGroup
+	isActive bool // the cluster has a rule
+}
+
+// plan has the changes of its groups. The group with the rules comes first.
+type plan struct {
+	put, remove []*api.AccessGroup
+}
+
+// String returns the plan like a Terraform plan, for the debug log.
+func (p plan) String() string {
+	var b strings.Builder
+	for _, g := range p.put {
+		fmt.Fprintf(&b, "~ %s: %d addresses, %d starting\n", g.Meta.Name, len(g.Spec.Addresses), len(g.Spec.Starting))
+	}
+	for _, g := range p.remove {
+		fmt.Fprintf(&b, "- %s\n", g.Meta.Name)
+	}
+	return b.String()
+}
+
+// startsPods reports whether the plan lets nodes start restricted pods.
+func (p plan) startsPods() bool {
+	return slices.ContainsFunc(p.put, func(g *api.AccessGroup) bool { return len(g.Spec.Starting) > 0 })
+}
+
+// groupName returns the name of the nth group, such as web-app0.
+func groupName(of api.Ref, n int) string {
+	return api.Label(of.Name, fmt.Sprintf("-%s%d", strings.ToLower(of.Kind), n))
+}
+
+// computePlan returns the groups that must change. A pod stays in its group, so that the
+// change of one pod writes one group.
+func computePlan(o observed) (p plan) {
+	addresses, starting := listMembers(o)
+	existing, isListed := map[string]*api.AccessGroup{}, map[string]bool{}
+	for _, g := range o.groups {
+		existing[g.Meta.Name] = g
+		for _, member := range slices.Concat(g.Spec.Addresses, g.Spec.Starting) {
+			isListed[member] = true
+		}
+	}
+	for n := 0; n == 0 || len(addresses)+len(starting) > 0; n++ {
+		g := &api.AccessGroup{Meta: api.Meta{Namespace: namespaceOf(o.of), Name: groupName(o.of, n)}}
+		old := api.Deref(existing[g.Meta.Name]).Spec
+		if n > api.MaxReplicas/api.MaxEndpoints && old.Of != o.of {
+			clear(isListed) // the rest is in groups that this controller has not named
+		}
+		g.Spec = api.AccessGroupSpec{Of: o.of, Addresses: takeMembers(addresses, old.Addresses, isListed), Starting: takeMembers(starting, old.Starting, isListed)}
+		if n == 0 {
+			g.Spec.Access = o.access
+		}
+		if g.Spec.Access == nil && len(g.Spec.Addresses)+len(g.Spec.Starting) == 0 {
+			continue
+		}
+		delete(existing, g.Meta.Name)
+		if !reflect.DeepEqual(old, g.Spec) {
+			p.put = append(p.put, g)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(existing)) {
+		p.remove = append(p.remove, existing[name])
+	}
+	return p
+}
+
+// listMembers returns the addresses and the UIDs that the groups must have.
+func listMembers(o observed) (addresses, starting map[string]bool) {
+	addresses, starting = map[string]bool{}, map[string]bool{}
+	for _, pod := range o.pods {
+		switch {
+		case pod.Status.Phase.HasEnded() || api.Deref(pod.Spec.HostNetwork):
+		case pod.Status.IP == "" && pod.Spec.Restricted:
+			starting[pod.Meta.UID] = true
+		case pod.Status.IP != "" && (o.isActive || o.access != nil):
+			addresses[pod.Status.IP] = true
+		}
+	}
+	return addresses, starting
+}
+
+// takeMembers removes the members of one group from wanted, and returns them: those that it
+// had, and as many as fit of those that no group has.
+func takeMembers(wanted map[string]bool, had []string, isListed map[string]bool) (members []string) {
+	for _, member := range had {
+		if wanted[member] {
+			members = append(members, member)
+			delete(wanted, member)
+		}
+	}
+	if len(members) >= api.MaxEndpoints {
+		return members
+	}
+	unlisted := slices.DeleteFunc(slices.Collect(maps.Keys(wanted)), func(member string) bool { return isListed[member] })
+	slices.Sort(unlisted)
+	for _, member := range unlisted[:min(len(unlisted), api.MaxEndpoints-len(members))] {
+		members = append(members, member)
+		delete(wanted, member)
+	}
+	return members
+}

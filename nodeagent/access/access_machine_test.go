@@ -1,0 +1,271 @@
+//go:build linux
+
+package access
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
+)
+
+func (c *cluster) listOf(h *host, d netpolicy.Direction) *netpolicy.List {
+	namespace := netpolicy.NamespaceOf(h.Workload)
+	return cmp.Or(netpolicy.Parse(h.Workload, d.Entries(c.rules[h.Workload])), netpolicy.Parse(namespace, d.Entries(c.rules[namespace])))
+}
+
+// allows reports whether package netpolicy allows a connection.
+func (c *cluster) allows(from, to *host, port uint16) bool {
+	at := api.PeerPort{Number: port}
+	return c.listOf(from, netpolicy.To).Allows(from.Workload, to.Endpoint, at) && c.listOf(to, netpolicy.From).Allows(to.Workload, from.Endpoint, at)
+}
+
+var resultOf = map[bool]string{true: allowed, false: refused}
+
+func (c *cluster) changeRandomRule(r *rand.Rand) {
+	owners := []api.Ref{web, db, db, report, netpolicy.NamespaceOf(web), netpolicy.NamespaceOf(report)}
+	peers := []string{"web", "shop/db", "billing/report", "shop/*", "billing/*", "*/*", "outside", "nodes", "10.0.0.0/8",
+		c.outside.ip.String() + "/24", c.outside.ip.String() + "/29", c.outside.ip.String(), c.nodes[0].ip.String()}
+	list := func() []string {
+		if r.IntN(3) == 0 {
+			return nil
+		}
+		entries := []string{}
+		for range r.IntN(5) {
+			entries = append(entries, peers[r.IntN(len(peers))]+[]string{"", "", ":80", ":81", ":80/udp"}[r.IntN(5)])
+		}
+		return entries
+	}
+	c.rules[owners[r.IntN(len(owners))]] = &api.Access{From: list(), To: list()}
+	c.publish()
+}
+
+// After each random change, the kernels and the edge decide like package netpolicy, on every way
+// from a client to a server.
+func TestKernelFollowsPolicy(t *testing.T) {
+	c := newCluster(t)
+	server, serverNode, otherNode := c.startPod(1, db), c.nodes[1], c.nodes[0]
+	c.expose(server)
+	for i, workload := range []api.Ref{db, web, web, report, report} {
+		c.startPod(i%2, workload)
+	}
+	r := rand.New(rand.NewPCG(1, 2))
+	for range 60 {
+		c.changeRandomRule(r)
+		gate, isExposed := c.readGate(otherNode), c.listOf(server, netpolicy.From).IsExposed(api.PeerPort{Number: 80})
+		checkEdge := func(client *host) {
+			want := isExposed && c.listOf(server, netpolicy.From).Allows(db, client.Endpoint, api.PeerPort{Number: 80})
+			if got := gate.Allows(client.ip, db.Namespace, db.Name, 80); got != want {
+				t.Fatalf("the edge allows %s: got %t, want %t", client, got, want)
+			}
+		}
+		for _, from := range c.pods {
+			for _, to := range append([]*host{c.outside, serverNode.host, otherNode.host}, c.pods...) {
+				port := uint16(80 + r.IntN(2))
+				c.expect(resultOf[c.allows(from, to, port)], from, to.ip, port)
+			}
+			c.expect(resultOf[c.allows(from, server, 80)], from, virtualIP, 8000)
+			if otherNode.config.Subnet.Contains(from.ip) {
+				checkEdge(from)
+				c.expect(resultOf[c.allows(from, server, 80)], from, otherNode.ip, nodePort)
+				c.expect(resultOf[c.allows(from, serverNode.host, nodePort) && c.allows(otherNode.host, server, 80)], from, serverNode.ip, nodePort)
+			} else {
+				c.expect(resultOf[c.allows(from, otherNode.host, nodePort) && c.allows(serverNode.host, server, 80)], from, otherNode.ip, nodePort)
+			}
+		}
+		for _, n := range c.nodes {
+			c.expect(resultOf[c.allows(c.outside, server, 80)], c.outside, n.ip, nodePort)
+		}
+		checkEdge(c.outside)
+		checkEdge(serverNode.host)
+		c.expect(allowed, serverNode.host, server.ip, 80) // health checks
+		c.expect(resultOf[isExposed], otherNode.host, server.ip, 80)
+	}
+}
+
+// readGate returns the gate of a node as its edge receives it.
+func (c *cluster) readGate(n *node) (gate *netpolicy.Gate) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	b, err := json.Marshal(n.state.buildGate())
+	must(c, err)
+	must(c, json.Unmarshal(b, &gate))
+	return gate
+}
+
+func TestNoGapWhilePodsStart(t *testing.T) {
+	c := newCluster(t)
+	c.rules[db] = &api.Access{From: []string{"web"}, To: []string{}}
+	server, stranger := c.startPod(1, db), c.startPod(0, report)
+	c.publish()
+
+	newServer, newClient, newStranger := c.startPod(1, db), c.startPod(0, web), c.startPod(0, report)
+	c.expect(refused, newStranger, server.ip, 80)
+	c.expect(refused, stranger, newServer.ip, 80)
+	c.expect(refused, newServer, c.outside.ip, 80)
+	c.expect(dropped, newStranger, newServer.ip, 80)
+	c.expect(dropped, newClient, server.ip, 80)
+	c.publish()
+	c.expect(allowed, newClient, newServer.ip, 80)
+	if n, err := c.nodes[1].CountRefused(netpolicy.To); n != 1 {
+		t.Errorf("counted %d refusals by lists to (%v), want 1", n, err)
+	}
+}
+
+// The next pod with an address gets neither the permissions nor the connections of the previous
+// one, although the other node has not heard of the change.
+func TestReusedAddress(t *testing.T) {
+	c := newCluster(t)
+	client, server := c.startPod(0, web), c.startPod(1, db)
+	c.rules[db] = &api.Access{From: []string{"web:80/udp"}}
+	c.publish()
+	conn, err := client.Dial("udp", server.ip.String()+":80", patience)
+	must(t, err)
+	defer conn.Close()
+	_, _, err = networktest.Answer(conn, patience)
+	must(t, err)
+
+	must(t, c.nodes[0].RemovePod("pod0"))
+	must(t, c.nodes[0].AddPod(Pod{"next", report}, client.ip))
+	if _, _, err := networktest.Answer(conn, patience); describeResult(err) != refused {
+		t.Errorf("the connection of the previous pod is %s", describeResult(err))
+	}
+}
+
+func TestOpenConnectionsContinue(t *testing.T) {
+	c := newCluster(t)
+	client, server := c.startPod(0, web), c.startPod(1, db)
+	conn, err := client.Dial("udp", server.ip.String()+":80", patience)
+	must(t, err)
+	defer conn.Close()
+	for range 2 {
+		_, _, err = networktest.Answer(conn, patience)
+		must(t, err)
+		c.rules[db] = &api.Access{From: []string{}}
+		c.publish()
+	}
+	c.expect(refused, client, server.ip, 80)
+}
+
+func TestPodWaitsForItsRules(t *testing.T) {
+	n, pod := newCluster(t).nodes[0], Pod{"new", db}
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	if n.WaitForRules(ended, pod, true) == nil {
+		t.Error("a pod starts again on a node that knows no rules")
+	}
+	n.SetGroups(snapshotOf(api.AccessGroupSpec{Of: db, Starting: []string{"other"}}))
+	must(t, n.WaitForRules(ended, pod, true))
+	if n.WaitForRules(ended, pod, false) == nil {
+		t.Error("a new pod starts before it is listed")
+	}
+	go n.SetGroups(snapshotOf(api.AccessGroupSpec{Of: db, Starting: []string{pod.UID}}))
+	must(t, n.WaitForRules(t.Context(), pod, false))
+}
+
+func TestNames(t *testing.T) {
+	c := newCluster(t)
+	n, client, other := c.nodes[0], c.startPod(0, web), c.startPod(0, db)
+	c.rules[web], c.rules[db] = &api.Access{To: []string{"*.example.com:80"}}, &api.Access{To: []string{}}
+	c.publish()
+	n.Serve(t, "resolver", int(resolver.Port()))
+	c.expect(allowed, other, resolver.Addr(), resolver.Port())
+	c.expect(refused, other, resolver.Addr(), 80)
+	resolve := func(host string, a netip.Addr) { must(t, n.AllowResolved(client.ip, host, []netip.Addr{a}, time.Second)) }
+	expireAfter := func(d time.Duration) {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.state.expireResolved(time.Now().Add(d))
+		must(t, n.program())
+	}
+
+	resolve("badexample.com", c.outside.ip)
+	c.expect(refused, client, c.outside.ip, 80)
+	resolve("api.example.com", c.outside.ip)
+	c.expect(allowed, client, c.outside.ip, 80)
+	c.expect(refused, client, c.outside.ip, 81)
+	c.expect(refused, other, c.outside.ip, 80)
+
+	n.stop()
+	c.startFirewall(n)
+	expireAfter(minNameTTL / 2)
+	c.expect(allowed, client, c.outside.ip, 80)
+	expireAfter(2 * minNameTTL)
+	c.expect(refused, client, c.outside.ip, 80)
+
+	for i := range maxResolved + 10 {
+		resolve(fmt.Sprintf("a%d.example.com", i), c.outside.ip)
+	}
+	if got := len(n.state.resolved[web]); got != maxResolved {
+		t.Errorf("the node keeps %d names, want %d", got, maxResolved)
+	}
+	c.expect(allowed, client, c.outside.ip, 80)
+	c.rules[web] = &api.Access{To: []string{"other.example.com"}}
+	c.publish()
+	c.expect(refused, client, c.outside.ip, 80)
+}
+
+// nft runs a script of nft on a node.
+func (c *cluster) nft(n *node, script string) string {
+	c.Helper()
+	if _, err := exec.LookPath("nft"); err != nil {
+		c.Skip("needs nft")
+	}
+	cmd := exec.Command("nft", "-f", "-")
+	cmd.Stdin = strings.NewReader(script + "\n")
+	var out []byte
+	var err error
+	n.Do(func() { out, err = cmd.CombinedOutput() })
+	if err != nil {
+		c.Fatalf("nft: %v\n%s", err, out)
+	}
+	return string(out)
+}
+
+func TestRulesAreRestored(t *testing.T) {
+	c := newCluster(t)
+	n, server, client, stranger := c.nodes[0], c.startPod(0, db), c.startPod(0, web), c.startPod(0, report)
+	n.SetIPv6(netip.MustParsePrefix("fd00:c1::/96"))
+	c.rules[db] = &api.Access{From: []string{"web:80", "nodes:81", "10.99.0.0/17", "[fd00:99::/48]:80"}, To: []string{"*/*", "outside"}}
+	c.publish()
+	check := func() {
+		t.Helper()
+		c.expect(refused, stranger, server.ip, 80)
+		c.expect(allowed, client, server.ip, 80)
+	}
+	n.mu.Lock()
+	isIntact, err := n.kernel.isIntact()
+	n.mu.Unlock()
+	if !isIntact {
+		t.Errorf("the new tables count as damaged: %v", err)
+	}
+	for _, damage := range []string{"flush ruleset", "flush chain ip clusterd_access forward", "flush map ip clusterd_access from_owners"} {
+		c.nft(n, damage)
+		c.waitFor(refused, stranger, server.ip, 80)
+	}
+
+	n.stop()
+	c.nft(n, "flush ruleset\n"+c.nft(n, "list ruleset"))
+	check()
+	c.nft(n, "flush ruleset") // a reboot, before the groups were saved
+	c.startFirewall(n)
+	check()
+
+	clear(c.rules)
+	c.publish()
+	n.stop()
+	if _, err := os.Stat(n.config.Path); err == nil || strings.Contains(c.nft(n, "list tables"), tableName) {
+		t.Error("a node without rules has a checkpoint or a table")
+	}
+}

@@ -1,0 +1,92 @@
+package access
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"maps"
+	"net/netip"
+	"os"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+)
+
+// checkpoint is what only this node knows, and the lists of its pods. The saved copy of the
+// groups has the lists, too, but a pod may start before that is written.
+type checkpoint struct {
+	Pods  map[netip.Addr]Pod
+	Lists map[netpolicy.Direction][]*netpolicy.List
+	Names []savedName
+}
+
+type savedName struct {
+	resolvedName
+	Expiry time.Time
+}
+
+// buildCheckpoint returns nil if the cluster has no rules.
+func (s *state) buildCheckpoint() *checkpoint {
+	if !s.isActive() {
+		return nil
+	}
+	c := &checkpoint{Pods: maps.Clone(s.local), Lists: map[netpolicy.Direction][]*netpolicy.List{}}
+	isSaved := map[*netpolicy.List]bool{nil: true}
+	for _, workload := range s.localPods() {
+		for _, d := range netpolicy.Directions {
+			if list := s.findList(workload, d); !isSaved[list] {
+				c.Lists[d], isSaved[list] = append(c.Lists[d], list), true
+			}
+		}
+	}
+	for _, names := range s.resolved {
+		for name, expiry := range names {
+			c.Names = append(c.Names, savedName{name, expiry})
+		}
+	}
+	return c
+}
+
+// save writes the checkpoint. The caller must not hold mu.
+func (f *Firewall) save() error {
+	f.saving.Lock()
+	defer f.saving.Unlock()
+	f.mu.Lock()
+	c := f.state.buildCheckpoint()
+	f.mu.Unlock()
+	if c == nil {
+		return os.RemoveAll(f.cfg.Path)
+	}
+	b, err := json.Marshal(c)
+	if err != nil {
+		return err
+	}
+	return pki.WriteFile(f.cfg.Path, b)
+}
+
+// restore adds the checkpoint of the previous agent to the state, if there is one.
+func (s *state) restore(path string) error {
+	b, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	var c checkpoint
+	if err == nil {
+		err = json.Unmarshal(b, &c)
+	}
+	if err != nil {
+		return err
+	}
+	maps.Copy(s.local, c.Pods)
+	for d, lists := range c.Lists {
+		for _, list := range lists {
+			s.setList(listKey{list.Owner, d}, list)
+			s.restored = append(s.restored, list.Owner)
+		}
+	}
+	for _, name := range c.Names {
+		s.addResolved(name.resolvedName, name.Expiry)
+	}
+	return nil
+}

@@ -1,0 +1,248 @@
+// Package access enforces the access rules of apps, jobs and namespaces on one node, with
+// nftables (see table.go). Package netpolicy defines what the rules mean.
+//
+// Invariants:
+//   - The rules of a pod are in the kernel and on disk before its first container starts, and
+//     stay until its last one has ended.
+//   - Both nodes of a connection check both of its lists. A node always knows its own pods, so
+//     it refuses their connections even if the other node does not know them yet.
+//   - A pod that is not known yet gets no answer from a pod with a list, and tries again.
+//   - The cost of a change does not depend on the number of pods in the cluster.
+//   - Tables that others have changed are restored.
+//   - Without any rule in the cluster, there are no tables and no checkpoint.
+//   - Everything happens in the network namespace of the thread that called Open.
+package access
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
+)
+
+// Config configures the firewall of a node.
+type Config struct {
+	Node         string
+	Pods, Subnet netip.Prefix   // addresses of all pods, and of this node's
+	Resolver     netip.AddrPort // all pods may use it
+	Path         string         // of the checkpoint
+
+	// What the previous agent has saved.
+	Groups mirror.Snapshot[*api.AccessGroup]
+	Nodes  []*api.Node
+	IPv6   netip.Prefix
+
+	// GateChanged gets the rules for the edge: from Open, and after each change.
+	GateChanged func(*netpolicy.Gate)
+	Log         hclog.Logger
+}
+
+// Firewall enforces access rules. Its methods return when the kernel has their change.
+type Firewall struct {
+	cfg    Config
+	log    hclog.Logger
+	saving sync.Mutex // taken before mu
+
+	mu        sync.Mutex
+	state     state
+	kernel    *kernel
+	isKnown   bool          // the groups are from a server or from disk
+	newGroups chan struct{} // closed and replaced when the groups change
+	failure   error         // of the last attempt to program the kernel
+
+	unsaved, staleGate, suspect chan struct{} // work for Run
+}
+
+// Open enforces the saved rules. If nothing is saved, the kernel keeps the rules that it has.
+func Open(cfg Config) (*Firewall, error) {
+	k, err := openKernel(cfg.Resolver)
+	if err != nil {
+		return nil, err
+	}
+	f := &Firewall{
+		cfg: cfg, log: cfg.Log.Named("access"), kernel: k, isKnown: cfg.Groups.IsKnown, newGroups: make(chan struct{}),
+		unsaved: make(chan struct{}, 1), staleGate: make(chan struct{}, 1), suspect: make(chan struct{}, 1),
+		state: state{
+			pods: cfg.Pods, subnet: cfg.Subnet, ipv6: cfg.IPv6, nodes: indexNodes(cfg.Nodes, cfg.Node),
+			lists: map[listKey]*netpolicy.List{}, claims: map[netip.Addr][]api.Ref{}, local: map[netip.Addr]Pod{},
+			resolved: map[api.Ref]map[resolvedName]time.Time{}, changed: map[source]bool{},
+		},
+	}
+	f.state.setGroups(cfg.Groups.Objects)
+	f.cfg.Groups.Objects = nil // they will be replaced, and are many
+	if err := f.state.restore(cfg.Path); err != nil {
+		f.log.Warn("checkpoint of access rules not read", "error", err)
+	}
+	f.state.expireResolved(time.Now())
+	f.program()
+	f.publishGate()
+	return f, nil
+}
+
+// Close releases the handles to the kernel. The rules keep working.
+func (f *Firewall) Close() { f.kernel.close() }
+
+// program brings the kernel up to date. After an error, Run tries again. The caller holds mu.
+func (f *Firewall) program() error {
+	if f.failure != nil || !f.isKnown && !f.state.isActive() {
+		return f.failure
+	}
+	if f.failure = f.kernel.apply(&f.state); f.failure != nil {
+		f.log.Warn("programming the access rules failed; retrying", "error", f.failure)
+		time.AfterFunc(retryDelay, func() { notify(f.suspect) })
+	}
+	return f.failure
+}
+
+// Failure returns why the rules could not be programmed, or nil.
+func (f *Firewall) Failure() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.failure
+}
+
+// SetGroups takes in the groups from a server.
+func (f *Firewall) SetGroups(s mirror.Snapshot[*api.AccessGroup]) {
+	if s.Revision == 0 {
+		return // the saved copy, which Open has
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.isKnown = true
+	if f.state.setGroups(s.Objects) {
+		notify(f.unsaved)
+		notify(f.staleGate)
+	}
+	f.program()
+	close(f.newGroups)
+	f.newGroups = make(chan struct{})
+}
+
+// SetNodes takes in the addresses of all nodes.
+func (f *Firewall) SetNodes(all []*api.Node) {
+	nodes := indexNodes(all, f.cfg.Node)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !maps.Equal(nodes, f.state.nodes) {
+		f.state.nodes, f.state.changed[allNodes{}] = nodes, true
+		f.program()
+		notify(f.staleGate)
+	}
+}
+
+func indexNodes(nodes []*api.Node, own string) map[netip.Addr]bool {
+	isOwn := map[netip.Addr]bool{}
+	for _, n := range nodes {
+		for _, a := range netpolicy.AddressesOf(n) {
+			wasOwn, isShared := isOwn[a] // such as the public address of a NAT gateway
+			isOwn[a] = n.Meta.Name == own && (wasOwn || !isShared)
+		}
+	}
+	return isOwn
+}
+
+// SetIPv6 takes in the IPv6 network of the pods, which is invalid if they have none.
+func (f *Firewall) SetIPv6(prefix netip.Prefix) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if prefix != f.state.ipv6 {
+		f.state.ipv6 = prefix
+		f.kernel.invalidate()
+		f.program()
+		notify(f.staleGate)
+	}
+}
+
+// Pod is a pod on this node.
+type Pod struct {
+	UID      string
+	Workload api.Ref
+}
+
+// rulesTimeout is how long WaitForRules waits before the pod's status gets the reason.
+const rulesTimeout = 5 * time.Second
+
+var errNoRules = errors.New("waiting for the pod's access rules from the servers")
+
+// WaitForRules waits until the node has the rules of a restricted pod. A pod that has had an
+// address has waited before, so the saved rules are enough for it.
+func (f *Firewall) WaitForRules(ctx context.Context, p Pod, hadAddress bool) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, rulesTimeout, errNoRules)
+	defer cancel()
+	listsPod := func(g *api.AccessGroup) bool { return slices.Contains(g.Spec.Starting, p.UID) }
+	for {
+		f.mu.Lock()
+		hasRules := f.state.findAddress(p.UID).IsValid() || hadAddress && f.isKnown || slices.ContainsFunc(f.state.groups, listsPod)
+		changed := f.newGroups
+		f.mu.Unlock()
+		if hasRules {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-changed:
+		}
+	}
+}
+
+// AddPod applies the rules to the pod with an address. Its containers must not start before
+// this has succeeded.
+func (f *Firewall) AddPod(p Pod, address netip.Addr) error {
+	f.mu.Lock()
+	isNew := f.state.local[address] != p
+	f.state.local[address], f.state.changed[podAddress(address)] = p, true
+	err, isActive := f.program(), f.state.isActive()
+	f.mu.Unlock()
+	if isActive && isNew {
+		notify(f.staleGate)
+		f.saveOrRetry()
+	}
+	if err != nil {
+		return fmt.Errorf("access rules: %w", err)
+	}
+	return nil
+}
+
+// RemovePod forgets a pod whose processes have ended. It also forgets the pod's connections,
+// which the next pod with its address could continue.
+func (f *Firewall) RemovePod(uid string) error {
+	f.mu.Lock()
+	address := f.state.findAddress(uid)
+	addresses, isActive := f.state.withIPv6(address), f.state.isActive()
+	f.mu.Unlock()
+	if !address.IsValid() {
+		return nil
+	}
+	if isActive {
+		if err := f.kernel.deleteConnections(addresses); err != nil {
+			return err
+		}
+		defer notify(f.unsaved)
+		defer notify(f.staleGate)
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.state.local, address)
+	f.state.changed[podAddress(address)] = true
+	f.program()
+	return nil
+}
+
+// CountRefused returns the number of connections that lists of a direction have refused since
+// the tables were created.
+func (f *Firewall) CountRefused(d netpolicy.Direction) (uint64, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.kernel.countRefused(d)
+}

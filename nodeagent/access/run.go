@@ -1,0 +1,108 @@
+package access
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	retryDelay = time.Second
+	// restFactor limits each background task to a twentieth of the time. Others may change
+	// their own firewall rules all the time, and reading large tables is expensive.
+	restFactor = 20
+)
+
+// Run saves the checkpoint, updates the edge, repairs the tables and expires DNS names, until
+// ctx ends.
+func (f *Firewall) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	wg.Go(func() { serve(ctx, f.unsaved, f.saveOrRetry) })
+	wg.Go(func() { serve(ctx, f.staleGate, f.publishGate) })
+	wg.Go(func() { serve(ctx, f.suspect, func() { f.repair(f.kernel.isIntact) }) })
+	wg.Go(func() { f.watchTables(ctx) })
+	for sleep(ctx, expiryStep) {
+		f.mu.Lock()
+		f.state.expireResolved(time.Now())
+		f.program()
+		f.mu.Unlock()
+	}
+	wg.Wait()
+	f.saveOrRetry()
+	return ctx.Err()
+}
+
+func (f *Firewall) saveOrRetry() {
+	if err := f.save(); err != nil {
+		f.log.Warn("checkpoint of access rules not saved; retrying", "error", err)
+		time.AfterFunc(retryDelay, func() { notify(f.unsaved) })
+	}
+}
+
+func (f *Firewall) publishGate() {
+	f.mu.Lock()
+	gate := f.state.buildGate()
+	f.mu.Unlock()
+	f.cfg.GateChanged(gate)
+}
+
+// repair replaces the tables if they fail a check, or if programming them has failed.
+func (f *Firewall) repair(check func() (bool, error)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.kernel.isCurrent {
+		ok, err := check()
+		if ok && err == nil {
+			return
+		}
+		f.log.Warn("another program changed the access rules; restoring them", "error", err)
+		f.kernel.invalidate()
+	}
+	f.failure = nil
+	f.program()
+}
+
+func (f *Firewall) watchTables(ctx context.Context) {
+	for {
+		err := f.kernel.tables[ipv4].Watch(ctx, func() {
+			f.repair(f.kernel.hasTables) // cheap, so it need not wait for its turn
+			notify(f.suspect)
+		})
+		if !sleep(ctx, retryDelay) {
+			return
+		}
+		f.log.Warn("watching the firewall rules failed; retrying", "error", err)
+		notify(f.suspect)
+	}
+}
+
+// serve calls task after each request, until ctx ends.
+func serve(ctx context.Context, requests <-chan struct{}, task func()) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-requests:
+			startedAt := time.Now()
+			task()
+			sleep(ctx, restFactor*time.Since(startedAt))
+		}
+	}
+}
+
+// notify sends a request to serve, unless one is waiting.
+func notify(requests chan<- struct{}) {
+	select {
+	case requests <- struct{}{}:
+	default:
+	}
+}
+
+// sleep waits for d, and reports whether ctx is still alive.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,209 @@
+package access
+
+import (
+	"cmp"
+	"iter"
+	"net/netip"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
+)
+
+// state is what the node knows about rules and addresses. Addresses of pods are IPv4.
+type state struct {
+	pods, subnet netip.Prefix
+	ipv6         netip.Prefix // see api.EmbedIPv4; invalid without IPv6
+
+	groups []*api.AccessGroup
+	lists  map[listKey]*netpolicy.List
+	claims map[netip.Addr][]api.Ref // workloads whose groups have the address
+	local  map[netip.Addr]Pod       // pods that this node has started
+	nodes  map[netip.Addr]bool      // true for the addresses of this node
+
+	resolved map[api.Ref]map[resolvedName]time.Time // expiry, by the owner of the list
+
+	changed  map[source]bool // since the last plan
+	restored []api.Ref       // owners of lists from the checkpoint, which the next groups replace
+}
+
+// listKey identifies a list.
+type listKey struct {
+	Owner     api.Ref
+	Direction netpolicy.Direction
+}
+
+// setGroups takes in the groups that have changed. It reports whether a list has changed.
+func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
+	rules := map[api.Ref]*api.Access{}
+	for _, owner := range s.restored {
+		rules[owner] = nil
+	}
+	for was, is := range mirror.Diff(s.groups, groups) {
+		before, after := api.Deref(was).Spec, api.Deref(is).Spec
+		for a := range subtractAddresses(before, after) {
+			i := slices.Index(s.claims[a], before.Of)
+			if s.claims[a] = slices.Delete(s.claims[a], i, i+1); len(s.claims[a]) == 0 {
+				delete(s.claims, a)
+			}
+			s.changed[podAddress(a)] = true
+		}
+		for a := range subtractAddresses(after, before) {
+			s.claims[a] = append(s.claims[a], after.Of)
+			s.changed[podAddress(a)] = true
+		}
+		if before.Access != nil && rules[before.Of] == nil {
+			rules[before.Of] = nil
+		}
+		if after.Access != nil {
+			rules[after.Of] = after.Access
+		}
+	}
+	s.groups, s.restored = groups, nil
+	for owner, access := range rules {
+		for _, d := range netpolicy.Directions {
+			haveListsChanged = s.setList(listKey{owner, d}, netpolicy.Parse(owner, d.Entries(access))) || haveListsChanged
+		}
+	}
+	return haveListsChanged
+}
+
+// subtractAddresses yields each address once that a claims and b does not.
+func subtractAddresses(a, b api.AccessGroupSpec) iter.Seq[netip.Addr] {
+	return func(yield func(netip.Addr) bool) {
+		for i, text := range a.Addresses {
+			if a.Of == b.Of && slices.Contains(b.Addresses, text) || slices.Contains(a.Addresses[:i], text) {
+				continue
+			}
+			if address, _ := netip.ParseAddr(text); address.Is4() && !yield(address) {
+				return
+			}
+		}
+	}
+}
+
+// setList replaces or removes a list, and reports whether it has changed.
+func (s *state) setList(key listKey, list *netpolicy.List) bool {
+	old := s.lists[key]
+	if reflect.DeepEqual(old, list) {
+		return false
+	}
+	if s.lists[key] = list; list == nil {
+		delete(s.lists, key)
+	}
+	s.changed[key] = true
+	for name := range s.resolved[key.Owner] {
+		s.changed[name] = true
+	}
+	isSubject := func(workload api.Ref) bool {
+		return key.Owner == workload || key.Owner == netpolicy.NamespaceOf(workload)
+	}
+	peers := slices.Concat(api.Deref(old).Peers, api.Deref(list).Peers)
+	for a, workload := range s.localPods() {
+		if isSubject(workload) || slices.ContainsFunc(peers, netpolicy.Endpoint{Workload: workload}.Matches) {
+			s.changed[podAddress(a)] = true
+		}
+	}
+	if old != nil && list != nil {
+		return true // pods of other nodes refer only to the owner of their list
+	}
+	for _, g := range s.groups {
+		if isSubject(g.Spec.Of) {
+			for a := range subtractAddresses(g.Spec, api.AccessGroupSpec{}) {
+				s.changed[podAddress(a)] = true
+			}
+		}
+	}
+	return true
+}
+
+// findWorkload returns the workload of the pod with an address. It is unknown while the group of
+// the address's previous pod still has it, too.
+func (s *state) findWorkload(a netip.Addr) (workload api.Ref, isKnown bool) {
+	if p, ok := s.local[a]; ok {
+		return p.Workload, true
+	}
+	claims := s.claims[a]
+	if len(claims) == 0 || slices.ContainsFunc(claims, func(r api.Ref) bool { return r != claims[0] }) {
+		return api.Ref{}, false
+	}
+	return claims[0], true
+}
+
+// findAddress returns the address of a pod that this node has started, or the zero address.
+func (s *state) findAddress(uid string) netip.Addr {
+	for a, p := range s.local {
+		if p.UID == uid {
+			return a
+		}
+	}
+	return netip.Addr{}
+}
+
+// localPods yields the addresses and workloads of this node's pods.
+func (s *state) localPods() iter.Seq2[netip.Addr, api.Ref] {
+	return func(yield func(netip.Addr, api.Ref) bool) {
+		for a := s.subnet.Masked().Addr(); s.subnet.Contains(a); a = a.Next() {
+			if workload, ok := s.findWorkload(a); ok && !yield(a, workload) {
+				return
+			}
+		}
+	}
+}
+
+// findList returns the list that applies to a workload, or nil.
+func (s *state) findList(workload api.Ref, d netpolicy.Direction) *netpolicy.List {
+	return cmp.Or(s.lists[listKey{workload, d}], s.lists[listKey{netpolicy.NamespaceOf(workload), d}])
+}
+
+// isActive reports whether the cluster has a rule.
+func (s *state) isActive() bool { return len(s.lists) > 0 }
+
+// withIPv6 returns an address, followed by its IPv6 address if it is in the pod network and has one.
+func (s *state) withIPv6(a netip.Addr) []netip.Addr {
+	if s.ipv6.IsValid() && s.pods.Contains(a) {
+		return []netip.Addr{a, api.EmbedIPv4(s.ipv6, a)}
+	}
+	return []netip.Addr{a}
+}
+
+// toIPv6 returns the IPv6 addresses of a network of pods. The result is invalid without IPv6.
+func (s *state) toIPv6(p netip.Prefix) netip.Prefix {
+	if !s.ipv6.IsValid() {
+		return netip.Prefix{}
+	}
+	return netip.PrefixFrom(api.EmbedIPv4(s.ipv6, p.Addr()), s.ipv6.Bits()+p.Bits())
+}
+
+// buildGate returns the rules for the edge, or nil if there are none.
+func (s *state) buildGate() *netpolicy.Gate {
+	if !s.isActive() {
+		return nil
+	}
+	g := &netpolicy.Gate{
+		From: map[string]map[string]*netpolicy.List{}, Pods: map[netip.Addr]api.Ref{},
+		PodNetworks: []netip.Prefix{s.pods, s.toIPv6(s.pods)}, Nodes: s.nodes,
+	}
+	for key, list := range s.lists {
+		if key.Direction != netpolicy.From || key.Owner.Kind == api.Jobs.Name {
+			continue
+		}
+		namespace, app := key.Owner.Namespace, key.Owner.Name
+		if key.Owner.Kind == api.Namespaces.Name {
+			namespace, app = key.Owner.Name, ""
+		}
+		if g.From[namespace] == nil {
+			g.From[namespace] = map[string]*netpolicy.List{}
+		}
+		g.From[namespace][app] = list
+	}
+	for ipv4, workload := range s.localPods() {
+		for _, a := range s.withIPv6(ipv4) {
+			g.Pods[a] = workload
+		}
+	}
+	return g
+}

@@ -1,0 +1,42 @@
+//go:build linux
+
+package dns
+
+import (
+	"net"
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// reportResolved passes the addresses of a reply to Config.Resolved. They belong to the name in
+// the query, also if they are at the end of a chain of CNAME records.
+func (s *Server) reportResolved(client net.Addr, q, reply *dns.Msg) error {
+	var addresses []netip.Addr
+	var ttl uint32
+	for _, record := range reply.Answer {
+		var ip net.IP
+		switch r := record.(type) {
+		case *dns.A:
+			ip = r.A
+		case *dns.AAAA:
+			ip = r.AAAA
+		}
+		if a, ok := netip.AddrFromSlice(ip); ok {
+			addresses, ttl = append(addresses, a.Unmap()), max(ttl, record.Header().Ttl)
+		}
+	}
+	from, ok := client.(interface{ AddrPort() netip.AddrPort })
+	if !ok || len(addresses) == 0 || s.cfg.Resolved == nil {
+		return nil
+	}
+	host := strings.TrimSuffix(strings.ToLower(q.Question[0].Name), ".")
+	if strings.HasSuffix(host, "."+api.ClusterDomain) {
+		return nil
+	}
+	return s.cfg.Resolved(from.AddrPort().Addr().Unmap(), host, addresses, time.Duration(ttl)*time.Second)
+}
