@@ -57,7 +57,7 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 		}
 	}
 	for _, name := range []string{"shop", "data"} {
-		create(t, admin, api.Namespaces, &api.Namespace{Meta: api.Meta{Name: name}})
+		create(t, admin, api.Namespaces, &api.Namespace{Meta: api.Meta{Name: name}, Spec: api.NamespaceSpec{Powers: &api.Powers{Hosts: []string{name + ".example.com"}}}})
 	}
 	app := func(namespace, name, image string, replicas int, change func(*api.AppSpec)) *api.App {
 		a := &api.App{Meta: api.Meta{Namespace: namespace, Name: name, Labels: map[string]string{"team": namespace}}, Spec: api.AppSpec{
@@ -74,6 +74,7 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 	app("shop", "mailer", "acme/exit-1:1.0.0", 1, func(s *api.AppSpec) { s.Restart = &api.Restart{Backoff: "1s", MaxBackoff: "1s"} })
 	app("data", "search", "acme/search:8.2", 3, nil)
 	create(t, admin, api.Services, &api.Service{Meta: api.Meta{Namespace: "shop", Name: "web"}, Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80, Target: "http"}}}})
+	create(t, admin, api.Routes, &api.Route{Meta: api.Meta{Namespace: "shop", Name: "shop"}, Spec: api.RouteSpec{Hosts: []string{"shop.example.com"}, Service: "web"}})
 	create(t, admin, api.Volumes, &api.Volume{Meta: api.Meta{Namespace: "data", Name: "archive"}, Spec: api.VolumeSpec{Size: "1Gi"}})
 	create(t, admin, api.Jobs, &api.Job{Meta: api.Meta{Namespace: "data", Name: "report"}, Spec: api.JobSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "acme/report:1"}}, Schedule: "0 3 * * *"}})
 	awaitApp := func(name string, met func(*api.App) bool) {
@@ -122,6 +123,8 @@ func testPages(t *testing.T, r *runningConsole) {
 		{"node", "/nodes/w1", "Machine"},
 		{"services", "/services", "shop/web"},
 		{"service", "/services/shop/web", "Pods behind it"},
+		{"routes", "/routes", "shop.example.com"},
+		{"route", "/routes/shop/shop", "from the cluster's authority"},
 		{"volumes", "/volumes", "data/archive"},
 		{"volume", "/volumes/data/archive", "1.0Gi"},
 		{"changes", "/changes", "checkout"},
@@ -378,11 +381,11 @@ func clientWith(t *testing.T, c *testcluster.Cluster, role string) *client.Clien
 // testOneNamespace opens the console with a token that may read only one namespace.
 func testOneNamespace(t *testing.T, c *testcluster.Cluster) {
 	admin := c.Client()
-	create(t, admin, api.Roles, &api.Role{Meta: api.Meta{Name: "shop-reader"}, Spec: api.RoleSpec{Rules: map[string]api.Rule{"shop": {Namespaces: []string{"shop"}, Kinds: []string{"apps", "pods", "jobs", "services", "volumes"}, Verbs: []string{string(api.VerbRead), string(api.VerbLogs)}}}}})
+	create(t, admin, api.Roles, &api.Role{Meta: api.Meta{Name: "shop-reader"}, Spec: api.RoleSpec{Rules: map[string]api.Rule{"shop": {Namespaces: []string{"shop"}, Kinds: []string{"apps", "pods", "jobs", "services", "routes", "volumes"}, Verbs: []string{string(api.VerbRead), string(api.VerbLogs)}}}}})
 	r := startConsole(t, clientWith(t, c, "shop-reader"))
 	watchErrors(t, r.browser)
 	r.awaitText(t, "shop/web")
-	for _, path := range []string{"/", "/apps", "/apps/shop/mailer", "/apps/shop/mailer?tab=history", "/jobs", "/nodes", "/services/shop/web", "/volumes", "/changes"} {
+	for _, path := range []string{"/", "/apps", "/apps/shop/mailer", "/apps/shop/mailer?tab=history", "/jobs", "/nodes", "/services/shop/web", "/routes/shop/shop", "/volumes", "/changes"} {
 		r.open(t, path)
 		failures, err := chromedp.Run(r.browser, chromedp.Evaluate[int](`document.querySelectorAll('.failure, .banner').length`))
 		if text := r.text(t); strings.Contains(text, "data/") || failures > 0 || err != nil {
@@ -404,10 +407,28 @@ func testQuestions(t *testing.T, r *runningConsole, c *testcluster.Cluster) {
 	r.awaitText(t, "acme/checkout:2.9.0")
 	r.awaitText(t, "run-CZcmD7eagjhyX0vN by ")
 
-	c.Nodes["w2"].Kill()
+	create(t, c.Client(), api.Routes, &api.Route{Meta: api.Meta{Namespace: "data", Name: "reports"}, Spec: api.RouteSpec{Hosts: []string{"data.example.com"}, Service: "typo"}})
 	r.open(t, "/")
-	r.click(t, "node w2") // which apps suffer from the dead node?
+	r.click(t, "data/reports") // why does this route not answer?
+	r.awaitText(t, "service typo does not exist")
+
+	// This pod is not replaced when its node dies.
+	create(t, c.Client(), api.Apps, &api.App{Meta: api.Meta{Namespace: "data", Name: "ledger"}, Spec: api.AppSpec{
+		Container: api.Container{Image: "acme/ledger:1"}, Stateful: &api.Stateful{OnIsolation: "keep"},
+	}})
+	var node string
+	c.Await("the pod of ledger", func(ctx context.Context) (bool, error) {
+		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, "data", client.By("app", "ledger"))
+		if len(pods) == 1 && pods[0].Status.Ready {
+			node = pods[0].Spec.Node
+		}
+		return node != "", err
+	})
+	c.Nodes[node].Kill()
+	r.open(t, "/")
+	r.click(t, "node "+node) // which apps suffer from the dead node?
 	r.awaitText(t, "Affected apps")
+	r.awaitText(t, "data/ledger\t1 pod")
 }
 
 // TestReconnect checks that the console says when the cluster does not respond, and continues when it

@@ -61,6 +61,7 @@ func (f *feed) run(ctx context.Context) error {
 	start(api.Apps.Plural, func() error { return follow(ctx, f, api.Apps, me.Namespaces, nil, summarizeApp) })
 	start(api.Jobs.Plural, func() error { return follow(ctx, f, api.Jobs, me.Namespaces, nil, summarizeJob) })
 	start(api.Services.Plural, func() error { return follow(ctx, f, api.Services, me.Namespaces, nil, summarizeService) })
+	start(api.Routes.Plural, func() error { return follow(ctx, f, api.Routes, me.Namespaces, nil, summarizeRoute) })
 	start(api.Volumes.Plural, func() error { return follow(ctx, f, api.Volumes, me.Namespaces, nil, summarizeVolume) })
 	start(api.Pods.Plural, func() error {
 		return follow(ctx, f, api.Pods, me.Namespaces, client.Filter{"view": {"brief"}}, summarizePod)

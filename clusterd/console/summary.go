@@ -93,10 +93,22 @@ type serviceSummary struct {
 	IP        string                     `json:"ip"`
 	Ports     map[string]api.ServicePort `json:"ports"`
 	Endpoints int                        `json:"endpoints"`
+	External  api.ExternalStatus         `json:"external,omitzero"`
 }
 
 func summarizeService(s *api.Service) any {
-	return serviceSummary{newSummary(&s.Meta, s.Status.Reason, s.Status.Message), s.Spec.App, s.Effective.IP, s.Effective.Ports, s.Status.Endpoints}
+	return serviceSummary{newSummary(&s.Meta, s.Status.Reason, s.Status.Message), s.Spec.App, s.Effective.IP, s.Effective.Ports, s.Status.Endpoints, s.Status.External}
+}
+
+type routeSummary struct {
+	summary
+	Hosts       []string         `json:"hosts"`
+	Services    []string         `json:"services"`
+	Certificate *api.Certificate `json:"certificate,omitempty"`
+}
+
+func summarizeRoute(r *api.Route) any {
+	return routeSummary{newSummary(&r.Meta, r.Status.Reason, r.Status.Message), r.Spec.Hosts, r.Effective.ServiceNames(), r.Status.Certificate}
 }
 
 type volumeSummary struct {

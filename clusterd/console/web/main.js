@@ -5,16 +5,16 @@ import { get, login } from './lib/session.js'
 import { go, route } from './lib/ui.js'
 import { App } from './pages/app.js'
 import { Changes } from './pages/changes.js'
-import { Job, Node, Pod, Service, Volume } from './pages/details.js'
-import { AppList, JobList, NodeList, ServiceList, VolumeList } from './pages/lists.js'
+import { Job, Node, Pod, Route, Service, Volume } from './pages/details.js'
+import { AppList, JobList, NodeList, RouteList, ServiceList, VolumeList } from './pages/lists.js'
 import { Overview } from './pages/overview.js'
 import { PlanFile } from './pages/plan.js'
 import { Keys, Search, menu } from './pages/search.js'
 
 // Pages by the parts of the address.
 const pages = {
-  '': Overview, apps: AppList, jobs: JobList, nodes: NodeList, services: ServiceList, volumes: VolumeList, changes: Changes, plan: PlanFile,
-  'apps/': App, 'jobs/': Job, 'services/': Service, 'volumes/': Volume, 'pods/': Pod,
+  '': Overview, apps: AppList, jobs: JobList, nodes: NodeList, services: ServiceList, routes: RouteList, volumes: VolumeList, changes: Changes, plan: PlanFile,
+  'apps/': App, 'jobs/': Job, 'services/': Service, 'routes/': Route, 'volumes/': Volume, 'pods/': Pod,
 }
 
 function Page() {

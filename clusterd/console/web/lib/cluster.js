@@ -85,7 +85,7 @@ class Pods extends Table {
 
 // cluster is the state of the cluster that the user may see.
 export const cluster = {
-  apps: new Table(), jobs: new Table(), nodes: new Table(), services: new Table(), volumes: new Table(), namespaces: new Table(), pods: new Pods(),
+  apps: new Table(), jobs: new Table(), nodes: new Table(), services: new Table(), routes: new Table(), volumes: new Table(), namespaces: new Table(), pods: new Pods(),
   synced: signal(false), // all objects have arrived
   problem: signal(''), // why the cluster is not connected
   now: signal(Date.now()),
@@ -98,7 +98,7 @@ export const isNodeDown = node => !['ready', 'joining', 'left'].includes(node.ve
 // describeLastWrite returns a text that changes with each write of a declared object.
 export function describeLastWrite() {
   let last = '', count = 0
-  for (const table of [cluster.apps, cluster.jobs, cluster.services, cluster.volumes, cluster.namespaces]) {
+  for (const table of [cluster.apps, cluster.jobs, cluster.services, cluster.routes, cluster.volumes, cluster.namespaces]) {
     count += table.size
     for (const o of table.values()) if (o.written_at > last) last = o.written_at
   }

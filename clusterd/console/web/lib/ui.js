@@ -32,7 +32,7 @@ addEventListener('click', event => {
 
 // linkTo returns the address of an object's page.
 export function linkTo(kind, namespace, name) {
-  const plural = { App: 'apps', Job: 'jobs', Service: 'services', Node: 'nodes', Volume: 'volumes', Pod: 'pods' }[kind]
+  const plural = { App: 'apps', Job: 'jobs', Service: 'services', Route: 'routes', Node: 'nodes', Volume: 'volumes', Pod: 'pods' }[kind]
   if (!plural) return null
   return namespace ? `/${plural}/${namespace}/${name}` : `/${plural}/${name}`
 }
@@ -145,7 +145,7 @@ export function matchesText(row, filter) {
     if (isNot) word = word.slice(1)
     const [, field, value] = word.match(/^([a-z_]+):(.*)$/) ?? []
     const text = field ? String(row[field] ?? row.labels?.[field] ?? '') :
-      [row.namespace, row.name, row.app, row.node, row.state, row.verdict, row.reason, row.image, row.ready !== undefined && row.ready === row.desired && 'ready'].filter(Boolean).join(' ')
+      [row.name, row.hostsspace, row.name, row.app, row.node, row.state, row.verdict, row.reason, row.image, row.ready !== undefined && row.ready === row.desired && 'ready'].filter(Boolean).join(' ')
     return text.toLowerCase().includes(value ?? word) !== isNot
   })
 }

@@ -63,8 +63,28 @@ export function Service({ namespace, name }) {
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
     <div class="grid two"><${Panel} title="Address"><dl class="facts"><dt>App</dt><dd><a href=${`/apps/${namespace}/${service.spec.app}`}>${service.spec.app}</a></dd>
         <dt>Address</dt><dd><code>${service.effective?.ip}</code></dd><dt>Name</dt><dd><code>${name}.${namespace}</code></dd>
+        ${row?.external && html`<dt>External</dt><dd><code>${row.external.ip} ${row.external.ipv6}</code> on ${row.external.node || 'no node'}</dd>`}
         ${Object.entries(service.effective?.ports ?? {}).map(([key, p]) => html`<dt key=${key}>${key}</dt><dd>${p.port}${p.node_port && `, on every node ${p.node_port}`}</dd>`)}</dl></${Panel}><${Declared} object=${service} /></div>
     <${Pods} pods=${pods} namespace=${namespace} title="Pods behind it" />`
+}
+
+const issuers = { acme: 'ACME', cluster: "the cluster's authority", secret: 'a secret' }
+
+export function Route({ namespace, name }) {
+  const row = cluster.routes.find(namespace, name), path = objectPath('routes', namespace, name)
+  const { value: route, error } = useLoaded(() => get(path), [path, row]), { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+  if (!route) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
+  const certificate = route.status?.certificate, scheme = route.effective.http === 'only' ? 'http' : 'https'
+  const host = h => h.startsWith('*') ? h : html`<a href=${`${scheme}://${h}/`} target="_blank" rel="noreferrer">${h}</a>`
+  const readyPods = service => service && html`<span class=${service.endpoints ? 'soft' : 'bad'}>${plural(service.endpoints, 'ready pod')}</span>`
+  return html`<${Title} namespace=${namespace} name=${name} plural="routes" details=${splitSummary(why?.summary)[1]}>${why ? splitSummary(why.summary)[0] : name}</${Title}>
+    ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
+    <div class="grid two"><${Panel} title="Route"><dl class="facts">
+        <dt>Hosts</dt><dd>${route.spec.hosts.map(h => html`<div key=${h}>${host(h)}</div>`)}</dd>
+        <dt>Certificate</dt><dd>${certificate ? `from ${issuers[certificate.issuer]}, valid until ${new Date(certificate.not_after).toLocaleDateString()}` : 'none'}</dd>
+        <dt>Services</dt><dd>${row?.services.map(s => html`<div key=${s}><${ObjectLink} kind="Service" namespace=${namespace} name=${s} /> ${readyPods(cluster.services.find(namespace, s))}</div>`)}</dd>
+        <dt>Access log</dt><dd><code>clusterd logs route/${name} -n ${namespace}</code></dd></dl></${Panel}><${Declared} object=${route} /></div>
+    <${Events} events=${why?.events} />`
 }
 
 export function Volume({ namespace, name }) {

@@ -44,6 +44,11 @@ export const ServiceList = () => page(plural(cluster.services.size, 'service'), 
   ['Ready pods', s => html`<span class=${s.endpoints ? '' : 'bad'}>${s.endpoints}</span>`, s => s.endpoints], ['Address', s => html`<code>${s.ip}</code>`], ['Ports', ports], age,
 ], s => `/services/${s.namespace}/${s.name}`)
 
+export const RouteList = () => page(plural(cluster.routes.size, 'route'), cluster.routes.all(), 'No routes yet.', [
+  ['Name', name, full], ['Hosts', r => r.hosts.join(', '), r => r.hosts[0]], ['State', state, r => r.reason ?? ''], ['Services', r => r.services.join(', ')],
+  ['Certificate expires', r => r.certificate && new Date(r.certificate.not_after).toLocaleDateString(), r => r.certificate?.not_after ?? ''], age,
+], r => `/routes/${r.namespace}/${r.name}`)
+
 export const VolumeList = () => page(plural(cluster.volumes.size, 'volume'), cluster.volumes.all(), 'No volumes yet.', [
   ['Name', name, full], ['State', v => html`<span class=${v.phase === 'lost' ? 'bad' : 'soft'}>${v.phase}</span>`, v => v.phase], ['Size', v => bytes(v.size), v => v.size],
   ['Node', v => v.node && html`<a href=${`/nodes/${v.node}`}>${v.node}</a>`, v => v.node ?? ''], ['Used by', v => v.used_by?.join(', ')], age,

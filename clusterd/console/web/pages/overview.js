@@ -9,6 +9,7 @@ import { Age, Choice, Meter, ObjectLink, Origin, Panel, PodSquare, go, linkTo, p
 const isBroken = app => app.rolled_back || app.reason === 'rolling_out' && cluster.pods.of(`app/${app.namespace}/${app.name}`).some(p => p.state === 'failing') ||
   !!app.reason && !['rolling_out', 'deleting', 'canary_held', 'moved', 'node_drained', 'node_tainted'].includes(app.reason)
 const isFailed = job => ['run_failed', 'refused', 'quota', 'missing_config', 'missing_secret', 'run_blocked'].includes(job.reason)
+const hasProblem = route => !!route.reason && route.reason !== 'issuing'
 
 // listProblems returns the objects that need attention. Nodes come first, because they can be the cause of the others.
 export function listProblems() {
@@ -16,6 +17,7 @@ export function listProblems() {
     ...cluster.nodes.all().filter(isNodeDown).map(o => ({ kind: 'Node', o, since: o.since })),
     ...cluster.apps.all().filter(isBroken).map(o => ({ kind: 'App', o })),
     ...cluster.jobs.all().filter(isFailed).map(o => ({ kind: 'Job', o })),
+    ...cluster.routes.all().filter(hasProblem).map(o => ({ kind: 'Route', o })),
   ]
 }
 
@@ -23,7 +25,7 @@ function describeProblems(problems) {
   if (!cluster.synced.value) return 'Reading the cluster…'
   if (!problems.length) return cluster.apps.size || cluster.jobs.size ? 'Everything is healthy.' : 'No apps yet.'
   const count = (kind, one) => { const n = problems.filter(p => p.kind === kind).length; return n && plural(n, one) }
-  const parts = [count('App', 'app'), count('Job', 'job'), count('Node', 'node')].filter(Boolean)
+  const parts = [count('App', 'app'), count('Job', 'job'), count('Route', 'route'), count('Node', 'node')].filter(Boolean)
   const list = parts.length > 1 ? `${parts.slice(0, -1).join(', ')} and ${parts.at(-1)}` : parts[0]
   return `${list} ${problems.length === 1 ? 'needs' : 'need'} attention.`
 }
@@ -108,9 +110,9 @@ const Problems = ({ problems }) => html`
     <p class="rest">${problems.length > shownProblems ? html`<a href="/apps?sort=-State">${problems.length - shownProblems} more</a>` : !cluster.synced.value ? 'Reading the cluster…' : problems.length ? 'No other problems.' : 'No problems.'}</p>
   </${Panel}>`
 
-// Problem explains why an app or a job is not healthy, and how to fix it.
+// Problem explains why an app, a job or a route is not healthy, and how to fix it.
 function Problem({ kind, o }) {
-  const plurals = { App: 'apps', Job: 'jobs' }
+  const plurals = { App: 'apps', Job: 'jobs', Route: 'routes' }
   const { value: why, error } = useLoaded(() => get(objectPath(plurals[kind], o.namespace, o.name) + '/why'), [o.uid, o.reason, o.message])
   return html`<article><h3><i class="dot"></i><${ObjectLink} kind=${kind} namespace=${o.namespace} name=${o.name} />
     ${why?.causes?.[0]?.since && html`<${Age} at=${why.causes[0].since} />`}</h3>

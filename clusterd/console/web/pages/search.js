@@ -4,8 +4,8 @@ import { words } from '../lib/format.js'
 import { go, linkTo, matchesText } from '../lib/ui.js'
 
 // menu lists the pages: path, name, and the key that opens the page after "g".
-export const menu = [['', 'Overview', 'o'], ['apps', 'Apps', 'a'], ['jobs', 'Jobs', 'j'], ['nodes', 'Nodes', 'n'], ['services', 'Services', 's'], ['volumes', 'Volumes', 'v'], ['changes', 'Changes', 'c'], ['plan', 'Plan file', 'f']]
-const kinds = [['App', 'apps'], ['Job', 'jobs'], ['Service', 'services'], ['Node', 'nodes'], ['Volume', 'volumes'], ['Pod', 'pods']]
+export const menu = [['', 'Overview', 'o'], ['apps', 'Apps', 'a'], ['jobs', 'Jobs', 'j'], ['nodes', 'Nodes', 'n'], ['services', 'Services', 's'], ['routes', 'Routes', 'r'], ['volumes', 'Volumes', 'v'], ['changes', 'Changes', 'c'], ['plan', 'Plan file', 'f']]
+const kinds = [['App', 'apps'], ['Job', 'jobs'], ['Service', 'services'], ['Route', 'routes'], ['Node', 'nodes'], ['Volume', 'volumes'], ['Pod', 'pods']]
 const shown = 12
 
 function find(text) {
