@@ -20,7 +20,7 @@ say() { printf '\n%s== %s%s\n' "$bold" "$*" "$plain"; }
 down() {
 	"$clusterd" dev down --purge
 	cd "$here"
-	rm -rf .terraform .terraform.lock.hcl terraform.tfstate terraform.tfstate.backup .terraform.tfstate.lock.info
+	rm -rf route-ca.crt .terraform .terraform.lock.hcl terraform.tfstate terraform.tfstate.backup .terraform.tfstate.lock.info
 }
 
 up() {
@@ -44,11 +44,27 @@ up() {
 	"$clusterd" get pods -o wide
 	echo
 	"$clusterd" get services
+	echo
+	"$clusterd" get routes
 
 	say "Sending requests to the service until every replica has answered"
 	answers
 	say "What to try next"
 	next
+	say "The app answers at $("$terraform" output -raw url)"
+	request_route
+}
+
+# request_route prints and sends an HTTPS request. The host has no DNS record, so curl gets
+# the address of a node.
+request_route() {
+	local url address
+	url=$("$terraform" output -raw url) address=$("$terraform" output -raw address)
+	"$clusterd" route ca >route-ca.crt
+	set -- curl --cacert "$here/route-ca.crt" --connect-to "::$address:" "$url"
+	echo "  $*"
+	"$@" -fsS --noproxy '*' --max-time 5 -o /dev/null -w '  HTTP/%{http_version} %{http_code}\n'
+	echo "  For a browser, add \"$address ${url#https://}\" to /etc/hosts. It warns, because the cluster's own authority signed the certificate."
 }
 
 # answers sends requests to the service until every pod of the app has answered.

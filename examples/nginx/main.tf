@@ -26,4 +26,10 @@ resource "clusterd_service" "web" {
   ports = { http = { port = 80, node_port = var.node_port } }
 }
 
+resource "clusterd_route" "web" {
+  name    = "web"
+  hosts   = [var.host]
+  service = clusterd_service.web.name
+}
+
 data "clusterd_nodes" "all" {}

@@ -21,3 +21,9 @@ variable "node_port" {
   type        = number
   default     = 30080
 }
+
+variable "host" {
+  description = "Host name at which the app answers HTTPS requests."
+  type        = string
+  default     = "web.test"
+}
