@@ -145,7 +145,7 @@ export function matchesText(row, filter) {
     if (isNot) word = word.slice(1)
     const [, field, value] = word.match(/^([a-z_]+):(.*)$/) ?? []
     const text = field ? String(row[field] ?? row.labels?.[field] ?? '') :
-      [row.name, row.hostsspace, row.name, row.app, row.node, row.state, row.verdict, row.reason, row.image, row.ready !== undefined && row.ready === row.desired && 'ready'].filter(Boolean).join(' ')
+      [row.namespace, row.name, row.hosts, row.app, row.node, row.state, row.verdict, row.reason, row.image, row.ready !== undefined && row.ready === row.desired && 'ready'].filter(Boolean).join(' ')
     return text.toLowerCase().includes(value ?? word) !== isNot
   })
 }
