@@ -200,15 +200,15 @@ var attributeCases = map[string]*attributeCase{
 		replacements: []string{`{"name": "web2"}`, `{"namespace": "default"}`},
 	},
 	"Route": {
-		kind: api.Routes.Info(), prepare: func(t *testing.T, c *cluster, namespace string) { c.grantHosts(t, namespace, "*.walk.test") },
+		kind: api.Routes.Info(), prepare: createRouteTargets,
 		base: `{"name": "web", "hosts": ["a.walk.test"], "paths": {"/": {"redirect": {"host": "example.org"}}}}`,
 		changes: []string{
 			`{"hosts": ["*.walk.test", "b.walk.test"], "tls": {"issuer": "cluster"}}`,
 			`{"http": "only"}`,
-			`{"wait": false, "tls": {"secret": "tls"}}`,
-			`{"wait": false, "service": "web", "paths": {
+			`{"tls": {"secret": "tls"}}`, `{"wait": false}`,
+			`{"service": "web", "paths": {
 				"/old": {"redirect": {"scheme": "https", "port": 8443, "path": "/new", "status": 301}}, "/docs": {"redirect": {"prefix": "/help"}},
-				"/api": {"service": "api", "port": "grpc", "protocol": "h2c", "mirror": {"next": 10}, "rewrite": {"host": "api.test", "prefix": "/"},
+				"/api": {"service": "next", "port": "http", "protocol": "h2c", "mirror": {"next": 10}, "rewrite": {"host": "api.test", "prefix": "/"},
 					"timeout": "30s", "retry": {"attempts": 2, "statuses": [503], "timeout": "5s", "backoff": "10ms"}, "sticky": true,
 					"rate_limit": "50/s", "allow": ["10.0.0.0/8"], "deny": ["10.0.0.1"]},
 				"beta": {"path": "/", "exact": true, "when": {"methods": ["GET"], "headers": {"X-Beta": "1"}, "query": {"v": "2"}},

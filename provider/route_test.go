@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
@@ -18,6 +19,30 @@ func (c *cluster) grantHosts(t *testing.T, namespace string, hosts ...string) {
 	if _, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), ns); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// createRouteTargets creates the services and the certificate that routes refer to.
+func createRouteTargets(t *testing.T, c *cluster, namespace string) {
+	check := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.grantHosts(t, namespace, "*.walk.test")
+	app := &api.App{Meta: api.Meta{Namespace: namespace, Name: "web"}}
+	app.Spec.Image, app.Spec.Ports = "nginx:1", map[string]api.Port{"http": "80"}
+	check(client.Of(c.Client(), api.Apps).Create(t.Context(), app))
+	for _, name := range []string{"web", "next"} {
+		spec := api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}}
+		check(client.Of(c.Client(), api.Services).Create(t.Context(), &api.Service{Meta: api.Meta{Namespace: namespace, Name: name}, Spec: spec}))
+	}
+	authority, err := routecert.NewAuthority(api.Now())
+	check(nil, err)
+	pair, err := routecert.Sign(authority, []string{"*.walk.test"}, api.Now())
+	check(nil, err)
+	spec := api.SecretSpec{Data: map[string]string{"tls.crt": pair.Chain, "tls.key": pair.Key}}
+	check(client.Of(c.Client(), api.Secrets).Create(t.Context(), &api.Secret{Meta: api.Meta{Namespace: namespace, Name: "tls"}, Spec: spec}))
 }
 
 // checkWords checks that an output contains the texts, whatever its line breaks are.

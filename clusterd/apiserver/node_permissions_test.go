@@ -50,6 +50,7 @@ func startTwoNodes(t *testing.T) *twoNodes {
 	tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
 	p.tlsCluster = startTLS(t, Config{Tunnels: tunnels})
 	ctx := t.Context()
+	put(t, p.Server, "/v1/networks/"+api.NetworkName, `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 201) // neither node is an edge
 	tok := p.token(t, api.TokenSpec{MaxUses: 2})
 	for _, n := range []string{"w1", "w2"} {
 		res, err := pki.Join(ctx, p.addr, tok, pki.JoinRequest{Name: n, Address: "10.0.0.1:7946"})
@@ -65,12 +66,12 @@ func startTwoNodes(t *testing.T) *twoNodes {
 		must(client.Of(p.system, api.Nodes).PutStatus(ctx, o))(t)
 		for _, k := range api.Kinds { // an object of each kind, except those that are created below
 			i, name := k.Info(), "x-"+n
-			if slices.Contains([]string{"Node", "Pod", "Content", "Events"}, i.Name) {
+			if slices.Contains([]string{"Node", "Pod", "Content", "Events", "Network"}, i.Name) {
 				continue
 			}
 			spec := map[string]string{"Secret": `{"data":{"k":"hunter2 of ` + n + `"}}`, "Config": `{"data":{"k":"` + n + `"}}`}[i.Name]
 			if spec == "" {
-				spec = sample(i)
+				spec = strings.ReplaceAll(sample(i), "shop.test", n+".test")
 			}
 			put(t, p.Server, client.Path(i, api.DefaultNamespace, name), `{"spec":`+spec+`}`, 201)
 		}
@@ -141,6 +142,8 @@ func (p *twoNodes) buildRequest(rt route, node string) (path, body string) {
 	case rt.kind == nil:
 	case rt.kind.Info.Plural == "nodes":
 		name = node
+	case rt.kind.Info.Plural == "networks":
+		name = api.NetworkName
 	case rt.kind.Info.Plural == "contents":
 		name = api.ContentName("secret/x-"+node, p.hash["secret/x-"+node])
 	case rt.kind.Info.Plural == "events":
@@ -177,6 +180,8 @@ var allowedForNodes = []string{
 	"GET /v1/nodes", "GET /v1/nodes/{name}", "GET /v1/servers", "GET /v1/servers/{name}", "GET /v1/images", "GET /v1/images/{name}", "GET /v1/images/{name}/archive",
 	"GET /v1/namespaces", "GET /v1/namespaces/{name}", "GET /v1/services", "GET /v1/namespaces/{namespace}/services", "GET /v1/namespaces/{namespace}/services/{name}",
 	"GET /v1/endpoints", "GET /v1/namespaces/{namespace}/endpoints", "GET /v1/namespaces/{namespace}/endpoints/{name}",
+	"GET /v1/routes", "GET /v1/namespaces/{namespace}/routes", "GET /v1/namespaces/{namespace}/routes/{name}", "GET " + api.RouteCAPath,
+	"GET /v1/networks", "GET /v1/networks/{name}",
 	"GET /v1/openapi.json", "GET /metrics", "GET /healthz", "GET /readyz",
 	"GET /v1/me", "POST /v1/renew", "GET /v1/tunnel", // these concern only the caller
 	"POST /v1/join", // requires a join token

@@ -97,7 +97,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 			if i.Scope == api.Namespaced {
 				one = "/v1/namespaces/{namespace}/" + i.Plural + "/{name}"
 			}
-			path := strings.NewReplacer("{namespace}", "default", "{name}", "thing").Replace(one)
+			path := strings.NewReplacer("{namespace}", "default", "{name}", sampleName).Replace(one)
 			spec := sample(i)
 			if i.Name == api.EventRings.Name {
 				spec = `{"subject":{"kind":"Node","name":"w1"}}`
@@ -127,7 +127,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 			send("DELETE", one, path+"?final=true", "")
 		}
 		for pattern, item := range doc.Paths {
-			path := strings.NewReplacer("{namespace}", "default", "{name}", "thing").Replace(pattern)
+			path := strings.NewReplacer("{namespace}", "default", "{name}", sampleName).Replace(pattern)
 			switch {
 			case tested[pattern]:
 			case item.Get != nil:

@@ -26,7 +26,7 @@ func TestTakeover(t *testing.T) {
 			if i.Scope == api.Namespaced {
 				ns = "default"
 			}
-			path, body := client.Path(i, ns, "thing"), `{"spec":`+sample(i)+`}`
+			path, body := client.Path(i, ns, sampleName), `{"spec":`+sample(i)+`}`
 			put := func(query string, want int) api.Meta {
 				t.Helper()
 				return metaOf(t, s, "PUT", path+query, body, want)

@@ -20,6 +20,7 @@ var samples = map[string]string{
 	"Job":       `{"image":"nginx:1"}`,
 	"Pod":       `{"image":"nginx:1","app":"web"}`,
 	"Service":   `{"app":"web","ports":{"http":{"port":80}}}`,
+	"Route":     `{"hosts":["shop.test"],"service":"web"}`,
 	"Volume":    `{"size":"1Gi","deletion_protection":false}`,
 	"Endpoints": `{"service":"web"}`,
 	"Config":    `{"data":{"a":"1"}}`,
@@ -29,6 +30,9 @@ var samples = map[string]string{
 	"Role":      `{"rules":{"see":{"kinds":["nodes"],"verbs":["read"]}}}`,
 	"Token":     `{"role":"admin","hash":"` + strings.Repeat("0", 64) + `"}`,
 }
+
+// sampleName is a name that objects of every kind can have.
+const sampleName = api.NetworkName
 
 // sample returns a valid spec of a kind.
 func sample(k api.Info) string {
@@ -67,7 +71,7 @@ func TestLifecycleOfEachKind(t *testing.T) {
 			if i.Scope == api.Namespaced {
 				ns = "default"
 			}
-			path, collection := client.Path(i, ns, "thing"), client.Path(i, ns, "")
+			path, collection := client.Path(i, ns, sampleName), client.Path(i, ns, "")
 			step := func(name, method, path, body string, want int, has string, header ...string) {
 				t.Helper()
 				code, got := call(s, system, method, path, body, header...)
@@ -86,18 +90,18 @@ func TestLifecycleOfEachKind(t *testing.T) {
 			step("write without changes", "PUT", path, `{"spec":`+sample(i)+`}`, 200, `"generation":1`)
 			step("read", "GET", path, "", 200, `"spec":`+readSpec)
 			step("change labels", "PUT", path, `{"meta":{"labels":{"team":"a"}},"spec":`+sample(i)+`}`, 200, `"labels":{"team":"a"}`, "If-Match", "1")
-			step("list", "GET", collection+"?label=team=a", "", 200, `"name":"thing"`)
+			step("list", "GET", collection+"?label=team=a", "", 200, `"name":"`+sampleName+`"`)
 			step("list with another label", "GET", collection+"?label=team=b", "", 200, `"items":[]`)
 			step("unknown filter", "GET", collection+"?lable=team=b", "", 400, "did you mean label?")
 			step("status with an unknown field", "PUT", path+"/status", `{"status":{"future_field":{"a":1}}}`, 200, `"status":{"future_field":{"a":1}}`)
 			step("replace another generation", "PUT", path, `{"spec":`+sample(i)+`}`, 412, "generation is 1, not 7", "If-Match", "7")
 			step("unsupported method", "POST", path, "", 405, "")
 			step("delete another uid", "DELETE", path+"?uid=other", "", 412, "was deleted and created again")
-			step("delete", "DELETE", path, "", 200, `"name":"thing"`)
+			step("delete", "DELETE", path, "", 200, `"name":"`+sampleName+`"`)
 			if i.TwoStep {
 				step("read while deleting", "GET", path, "", 200, `"deleted_at"`)
 				step("write while deleting", "PUT", path, `{"spec":`+sample(i)+`}`, 409, "is being deleted")
-				step("finalize", "DELETE", path+"?final=true", "", 200, `"name":"thing"`)
+				step("finalize", "DELETE", path+"?final=true", "", 200, `"name":"`+sampleName+`"`)
 			}
 			step("read after deletion", "GET", path, "", 404, "not found")
 		}

@@ -37,10 +37,11 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	x.addEdges(s.Edges)
 	for _, problem := range FindServiceProblems(r, s.Services) {
 		state := api.StateWaiting
-		switch problem.Reason {
-		case api.ReasonPodsNotReady:
+		isPodOfService := func(p *api.Pod) bool { return p.Spec.App == s.Services[problem.Ref.Name].Spec.App }
+		switch {
+		case problem.Reason == api.ReasonPodsNotReady && slices.ContainsFunc(s.Pods, isPodOfService):
 			state = api.StateProgressing // unless addPods finds a problem
-		case api.ReasonNoReplicas:
+		case problem.Reason == api.ReasonNoReplicas:
 			state = api.StateHealthy // as declared
 		}
 		x.addProblem(state, problem)

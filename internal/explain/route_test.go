@@ -21,7 +21,7 @@ func TestRoute(t *testing.T) {
 		{api.RouteEdges{Failing: taken}, ready, &api.Issuance{Reason: api.ReasonNoEdge}, api.StateWaiting, "port 443 is in use"},
 		{api.RouteEdges{Serving: serving.Serving, Failing: taken}, ready, nil, api.StateHealthy, "port 443 is in use"},
 		{api.RouteEdges{Pending: []api.EdgeProblem{{Node: "w1"}}}, ready, nil, api.StateProgressing, "node w1"},
-		{serving, api.ServiceStatus{}, nil, api.StateProgressing, "service web has no ready pod"},
+		{serving, api.ServiceStatus{}, nil, api.StateWaiting, "service web has no ready pod"},
 		{serving, api.ServiceStatus{Reason: api.ReasonAppMissing}, nil, api.StateWaiting, "clusterd why service/web"},
 		{serving, api.ServiceStatus{Reason: api.ReasonNoReplicas}, nil, api.StateHealthy, "has no endpoints"},
 		{serving, ready, &api.Issuance{Reason: api.ReasonHostUnresolved}, api.StateFailing, "DNS record that points to 203.0.113.1"},

@@ -4,7 +4,7 @@
 // PutSpec, PutStatus, BindPod and DeleteObject stage a write. They call the checks in the
 // other files:
 //   - quota.go and namespace.go: quota and defaults of the namespace
-//   - podsecurity.go: permissions of the namespace for its pods and services
+//   - packages powers and hosts: permissions of the namespace for its pods, services and routes
 //   - rbac.go: nobody grants permissions that they do not have
 //   - bind.go and volume.go: free capacity, host ports and volumes of the pod's node
 //   - digest.go: tags of images become digests

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/hosts"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/powers"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -179,15 +180,15 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 	switch v := typed.(type) {
 	case *api.App:
-		return checkPodSecurity(t, v.Ref(), v.Effective.Template())
+		return powers.CheckPod(t.Txn, v.Ref(), v.Effective.Template())
 	case *api.Job:
-		return checkPodSecurity(t, v.Ref(), v.Effective.PodTemplate)
+		return powers.CheckPod(t.Txn, v.Ref(), v.Effective.PodTemplate)
 	case *api.Pod:
 		return admitPod(t, old, o, v)
 	case *api.Volume:
 		return checkVolumeUpdate(old, v)
 	case *api.Service:
-		if err := checkServicePowers(t, v); err != nil {
+		if err := powers.CheckService(t.Txn, v); err != nil {
 			return err
 		}
 		return t.Controller.Networks.AllocateService(t.Txn, old, v)
@@ -209,7 +210,7 @@ func admitPod(t *Txn, old, o *state.Object, pod *api.Pod) error {
 	// Controllers create pods from templates that were checked, but the namespace may have lost powers
 	// since. As in Kubernetes, that applies to new pods, and running ones stay.
 	if old == nil || t.By.Role == state.RoleUser {
-		if err := checkPodSecurity(t, pod.Ref(), pod.Spec.PodTemplate); err != nil {
+		if err := powers.CheckPod(t.Txn, pod.Ref(), pod.Spec.PodTemplate); err != nil {
 			return err
 		}
 	}

@@ -1,4 +1,6 @@
-package admission
+// Package powers refuses pods and services that need powers which their namespace does not have,
+// like Pod Security admission in Kubernetes.
+package powers
 
 import (
 	"fmt"
@@ -10,10 +12,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// checkPodSecurity refuses pods that need powers which their namespace does not have, such as
+// CheckPod refuses pods that need powers which their namespace does not have, such as
 // privileged containers or host networking. The write depends on the namespace, so a power
 // that is revoked at the same time cannot be used.
-func checkPodSecurity(t *Txn, ref api.Ref, pod api.PodTemplate) error {
+func CheckPod(t *state.Txn, ref api.Ref, pod api.PodTemplate) error {
 	c, err := newPowersCheck(t, ref.Namespace)
 	if err != nil {
 		return err
@@ -40,8 +42,8 @@ func checkPodSecurity(t *Txn, ref api.Ref, pod api.PodTemplate) error {
 	return c.err(ref)
 }
 
-// checkServicePowers refuses node ports and external addresses that the namespace does not allow.
-func checkServicePowers(t *Txn, s *api.Service) error {
+// CheckService refuses node ports and external addresses that the namespace does not allow.
+func CheckService(t *state.Txn, s *api.Service) error {
 	c, err := newPowersCheck(t, s.Meta.Namespace)
 	if err != nil {
 		return err
@@ -66,9 +68,9 @@ type powersCheck struct {
 	errs      api.Errors
 }
 
-func newPowersCheck(t *Txn, namespace string) (*powersCheck, error) {
-	ns, err := readNamespace(t, namespace)
-	return &powersCheck{namespace: namespace, powers: api.Deref(ns.Powers)}, err
+func newPowersCheck(t *state.Txn, namespace string) (*powersCheck, error) {
+	ns, err := state.View[*api.Namespace](t.Read(state.Kinds["namespaces"].Key("", namespace)))
+	return &powersCheck{namespace: namespace, powers: api.Deref(api.Deref(ns).Effective.Powers)}, err
 }
 
 // require adds an error for the field unless it is allowed. power is the setting of the
