@@ -182,6 +182,7 @@ var allowedForNodes = []string{
 	"GET /v1/endpoints", "GET /v1/namespaces/{namespace}/endpoints", "GET /v1/namespaces/{namespace}/endpoints/{name}",
 	"GET /v1/routes", "GET /v1/namespaces/{namespace}/routes", "GET /v1/namespaces/{namespace}/routes/{name}", "GET " + api.RouteCAPath,
 	"GET /v1/networks", "GET /v1/networks/{name}",
+	"GET /v1/accessgroups", "GET /v1/namespaces/{namespace}/accessgroups", "GET /v1/namespaces/{namespace}/accessgroups/{name}",
 	"GET /v1/openapi.json", "GET /metrics", "GET /healthz", "GET /readyz",
 	"GET /v1/me", "POST /v1/renew", "GET /v1/tunnel", // these concern only the caller
 	"POST /v1/join", // requires a join token

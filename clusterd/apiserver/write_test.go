@@ -16,19 +16,20 @@ import (
 
 // samples has a valid spec for each kind whose empty spec is invalid.
 var samples = map[string]string{
-	"App":       `{"image":"nginx:1"}`,
-	"Job":       `{"image":"nginx:1"}`,
-	"Pod":       `{"image":"nginx:1","app":"web"}`,
-	"Service":   `{"app":"web","ports":{"http":{"port":80}}}`,
-	"Route":     `{"hosts":["shop.test"],"service":"web"}`,
-	"Volume":    `{"size":"1Gi","deletion_protection":false}`,
-	"Endpoints": `{"service":"web"}`,
-	"Config":    `{"data":{"a":"1"}}`,
-	"Secret":    `{"data":{"a":"1"}}`,
-	"Server":    `{"address":"127.0.0.1:7443"}`,
-	"Image":     `{"reference":"docker.io/library/nginx:1","digest":"sha256:00"}`,
-	"Role":      `{"rules":{"see":{"kinds":["nodes"],"verbs":["read"]}}}`,
-	"Token":     `{"role":"admin","hash":"` + strings.Repeat("0", 64) + `"}`,
+	"App":         `{"image":"nginx:1"}`,
+	"Job":         `{"image":"nginx:1"}`,
+	"Pod":         `{"image":"nginx:1","app":"web"}`,
+	"Service":     `{"app":"web","ports":{"http":{"port":80}}}`,
+	"Route":       `{"hosts":["shop.test"],"service":"web"}`,
+	"AccessGroup": `{"of":"app/web"}`,
+	"Volume":      `{"size":"1Gi","deletion_protection":false}`,
+	"Endpoints":   `{"service":"web"}`,
+	"Config":      `{"data":{"a":"1"}}`,
+	"Secret":      `{"data":{"a":"1"}}`,
+	"Server":      `{"address":"127.0.0.1:7443"}`,
+	"Image":       `{"reference":"docker.io/library/nginx:1","digest":"sha256:00"}`,
+	"Role":        `{"rules":{"see":{"kinds":["nodes"],"verbs":["read"]}}}`,
+	"Token":       `{"role":"admin","hash":"` + strings.Repeat("0", 64) + `"}`,
 }
 
 // sampleName is a name that objects of every kind can have.

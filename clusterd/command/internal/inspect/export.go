@@ -97,7 +97,8 @@ func (e exporter) listExported(ctx context.Context, cl *client.Client, queries [
 	seen := map[api.Ref]bool{}
 	for _, q := range queries {
 		items, _, err := q.List(ctx, cl)
-		if skipDenied && api.Is(err, api.Denied) {
+		isUnknownKind := q.Name == "" && api.Is(err, api.NotFound) // to a server of the previous version
+		if skipDenied && (api.Is(err, api.Denied) || isUnknownKind) {
 			fmt.Fprintf(output.EscapeControls(e.Err), "Left out %s: %s\n", q.Kind.Info().Plural, cli.Message(err))
 			continue
 		}
