@@ -29,6 +29,20 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} is not ready.
           fix: Run "clusterd describe node {{ $labels.node }}".
+      - alert: EdgeDown
+        expr: clusterd_edge_up == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Node {{ $labels.instance }} does not serve routes.
+          fix: Run "clusterd why" for any route, or "journalctl -u nodeagent" on the node.
+      - alert: RouteErrors
+        expr: sum by (namespace, route) (rate(clusterd_edge_requests_total{route!="",code=~"5.."}[5m])) / sum by (namespace, route) (rate(clusterd_edge_requests_total[5m])) > 0.05
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Route {{ $labels.route }} in {{ $labels.namespace }} answers {{ $value | humanizePercentage }} of its requests with an error.
+          fix: Run "clusterd logs route/{{ $labels.route }} -n {{ $labels.namespace }} --tail 100".
       - alert: RolloutFailed
         expr: max by (namespace, app) (clusterd_app_rollout_phase{phase=~"failed|rolled_back"} or clusterd_app_rollout_rolled_back) == 1
         labels: { severity: warning }

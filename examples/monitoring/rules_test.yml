@@ -191,6 +191,30 @@ tests:
         exp_samples:
           - { labels: '{alertname="RouteCertificatePending",route="stuck"}', value: 1 }
           - { labels: '{alertname="RouteCertificateExpiring",route="old"}', value: 1 }
+  - name: edge
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_edge_up{instance="w1"}', values: '1x20' }
+      - { series: 'clusterd_edge_up{instance="w2"}', values: '0x20' }
+      - { series: 'clusterd_edge_requests_total{namespace="shop",route="web",code="200"}', values: '0+90x20' }
+      - { series: 'clusterd_edge_requests_total{namespace="shop",route="web",code="502"}', values: '0+10x20' }
+      - { series: 'clusterd_edge_requests_total{namespace="shop",route="api",code="404"}', values: '0+99x20' }
+      - { series: 'clusterd_edge_requests_total{namespace="shop",route="api",code="500"}', values: '0+1x20' }
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: EdgeDown
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: w2 }
+            exp_annotations:
+              summary: Node w2 does not serve routes.
+              fix: Run "clusterd why" for any route, or "journalctl -u nodeagent" on the node.
+      - eval_time: 15m
+        alertname: RouteErrors
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, route: web }
+            exp_annotations:
+              summary: Route web in shop answers 10% of its requests with an error.
+              fix: Run "clusterd logs route/web -n shop --tail 100".
   - name: healthy
     interval: 1m
     input_series:

@@ -250,14 +250,16 @@ type load struct {
 	sent, failed atomic.Int64
 	mu           sync.Mutex
 	errs         []failure
+	slowest      time.Duration
 	stop         context.CancelFunc
 	done         sync.WaitGroup
 }
 
 type failure struct {
-	at  time.Time
-	url string
-	err string
+	at     time.Time
+	method string
+	url    string
+	err    string
 }
 
 // startLoad sends about 100 requests per second, for at most five minutes.
@@ -287,19 +289,26 @@ func startLoadOf(strangers int, urls ...string) *load {
 
 func (l *load) request(client *http.Client, url string) {
 	start := time.Now()
-	l.sent.Add(1)
 	resp, err := client.Get(url)
 	if err == nil {
 		resp.Body.Close()
-		if resp.StatusCode == http.StatusOK {
-			return
+		if resp.StatusCode != http.StatusOK {
+			err = fmt.Errorf("status %s", resp.Status)
 		}
-		err = fmt.Errorf("status %s", resp.Status)
 	}
-	l.failed.Add(1)
+	l.record(start, http.MethodGet, url, err)
+}
+
+// record counts a request that has ended.
+func (l *load) record(start time.Time, method, url string, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.errs = append(l.errs, failure{start, url, err.Error()})
+	l.sent.Add(1)
+	l.slowest = max(l.slowest, time.Since(start))
+	if err != nil {
+		l.failed.Add(1)
+		l.errs = append(l.errs, failure{start, method, url, err.Error()})
+	}
 }
 
 // finish stops the load, and returns the failed requests.
@@ -313,11 +322,11 @@ func (l *load) mustBeClean(t testing.TB, during string) {
 	t.Helper()
 	errs := l.finish()
 	took := time.Since(l.began).Seconds()
-	t.Logf("%s: %d requests in %.0f s (%.0f/s), %d failed", during, l.sent.Load(), took, float64(l.sent.Load())/took, l.failed.Load())
+	t.Logf("%s: %d requests in %.0f s (%.0f/s), %d failed, the slowest took %s", during, l.sent.Load(), took, float64(l.sent.Load())/took, l.failed.Load(), l.slowest.Round(time.Millisecond))
 	if len(errs) > 0 {
 		t.Errorf("%s: %d of %d requests failed, the first ones:", during, len(errs), l.sent.Load())
 		for _, e := range errs[:min(len(errs), 10)] {
-			t.Logf("after %s: GET %s: %s", e.at.Sub(l.began).Round(time.Millisecond), e.url, e.err)
+			t.Logf("after %s: %s %s: %s", e.at.Sub(l.began).Round(time.Millisecond), e.method, e.url, e.err)
 		}
 	}
 }

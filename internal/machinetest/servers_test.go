@@ -23,10 +23,12 @@ import (
 // skipUnlessSoak skips tests that take minutes, unless they are enabled.
 func skipUnlessSoak(t *testing.T) {
 	t.Helper()
-	if os.Getenv("CLUSTERD_SOAK") == "" {
+	if !isSoak() {
 		t.Skip("a long campaign: run make soak")
 	}
 }
+
+func isSoak() bool { return os.Getenv("CLUSTERD_SOAK") != "" }
 
 // TestLeaders kills, disconnects and stops the leader of three servers, and fills its disk,
 // with about 200 writes per second. Each time the others must continue within seconds. At

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package edgeproc runs the edge, the proxy for routes, as a process of its own. Manager is the
+// Package edgeproc runs the edge, the proxy for routes, as a separate process. Manager is the
 // agent's side: it binds the ports, starts the process and sends it what it serves. Main is the
 // process.
 //

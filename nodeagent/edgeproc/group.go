@@ -13,6 +13,7 @@ import (
 const (
 	answerTimeout    = 15 * time.Second       // after which an edge that does not answer is killed
 	minStartInterval = 500 * time.Millisecond // so that an edge that crashes at once does not keep a CPU busy
+	maxFailedStarts  = 3                      // after which connections are refused instead of waiting
 )
 
 // group has the edge processes of a node, which share its sockets. One accepts connections, and the
@@ -22,10 +23,11 @@ type group struct {
 	changed func()        // called when a process stops accepting connections
 	timeout time.Duration // for each answer of a process
 
-	sockets   sockets // nil: the ports are not bound
-	processes []*process
-	startedAt time.Time
-	starts    atomic.Int64
+	sockets      sockets // nil: the ports are not bound
+	processes    []*process
+	startedAt    time.Time
+	starts       atomic.Int64
+	failedStarts int // in a row
 }
 
 // adopt takes over the processes and sockets of the previous agent.
@@ -105,9 +107,12 @@ func (g *group) start(ctx context.Context, wanted *objects, isFromDisk bool) (er
 		err = g.update(ctx, p, wanted, isFromDisk)
 	}
 	if err != nil {
-		g.closeUnusedSockets()
+		if g.failedStarts++; g.failedStarts >= maxFailedStarts {
+			g.closeUnusedSockets()
+		}
 		return fmt.Errorf("start the edge: %w", err)
 	}
+	g.failedStarts = 0
 	g.cfg.Log.Info("edge started", "pid", p.pid, "routes", len(wanted.Routes))
 	return nil
 }

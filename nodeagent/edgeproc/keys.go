@@ -39,7 +39,7 @@ func (p *keyPair) isCurrent(r *api.Route) bool {
 }
 
 // keyFile has the key pairs on disk, by route. The file exists exactly while the node serves routes,
-// so it also says whether to start the edge after a reboot without servers.
+// so it also decides whether to start the edge after a reboot without servers.
 type keyFile struct {
 	path  string
 	pairs map[string]*keyPair // nil: the file does not exist

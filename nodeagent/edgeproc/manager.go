@@ -43,7 +43,7 @@ type Manager struct {
 
 	mu      sync.Mutex
 	in      inputs
-	wanted  *objects // what the edge must serve; nil if the inputs have changed
+	wanted  *objects // objects that the edge must serve; nil if the inputs have changed
 	result  result
 	updated chan struct{} // closed and replaced with each result
 }

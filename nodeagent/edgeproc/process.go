@@ -41,7 +41,7 @@ type process struct {
 	isDraining   atomic.Bool // it accepts no connections, and exits when its requests have ended
 	terminatedAt time.Time   // when the agent sent SIGTERM
 	isOutdated   bool        // it has another program or other settings than the agent would start
-	has          *objects    // what it serves; nil if that is unknown
+	has          *objects    // objects that it serves; nil if they are unknown
 	hasFallback  bool        // it was offered the objects from disk
 }
 
