@@ -158,7 +158,7 @@ func (l *accessLog) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// run writes the backlog until ctx ends, and once more after that.
+// run writes the backlog until ctx ends, and then flushes it.
 func (l *accessLog) run(ctx context.Context) {
 	var batch []byte
 	for isLast, wasFailing := false, false; !isLast; {

@@ -25,6 +25,8 @@ import (
 const (
 	maxHeaderBytes = 64 << 10
 	idleTimeout    = 2 * time.Minute
+	// streamWindow is how much of an upload the edge holds while the pod does not read.
+	streamWindow = 256 << 10
 	// closeNotice is how long a stopping edge asks clients to close their connections. If it
 	// closed them at once, it would lose the requests that are on their way.
 	closeNotice = 3 * time.Second
@@ -58,7 +60,9 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) error {
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 		Protocols:         new(http.Protocols),
-		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: 128, MaxReadFrameSize: 16 << 10, WriteByteTimeout: p.stallTimeout},
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: 128, MaxReadFrameSize: 16 << 10, MaxReceiveBufferPerStream: streamWindow, WriteByteTimeout: p.stallTimeout,
+		},
 		// Anyone can cause these messages, such as a failed handshake.
 		ErrorLog:                     p.config.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 		DisableGeneralOptionsHandler: true,
@@ -122,7 +126,7 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 	defer transport.Close()
 	// There is no 0-RTT, because an attacker could replay its requests.
 	l, err := transport.Listen(p.newTLSConfig(http3.NextProtoH3), &quic.Config{
-		KeepAlivePeriod: 15 * time.Second, MaxStreamReceiveWindow: 1 << 20, MaxConnectionReceiveWindow: 2 << 20,
+		KeepAlivePeriod: 15 * time.Second, InitialStreamReceiveWindow: streamWindow, MaxStreamReceiveWindow: streamWindow, MaxConnectionReceiveWindow: 4 * streamWindow,
 	})
 	if err != nil {
 		return fmt.Errorf("listen for HTTP/3: %w", err)
