@@ -187,7 +187,7 @@ func testGuideExamples(t *testing.T, c *cluster) {
 	if err != nil || len(guides) == 0 {
 		t.Fatal("no guides found", err)
 	}
-	guides = append(guides, "../docs/guides/access.md", "../docs/guides/names.md", "../docs/guides/registries.md", "../docs/guides/routes.md")
+	guides = append(guides, "../docs/guides/access.md", "../docs/guides/names.md", "../docs/guides/registries.md", "../docs/guides/routes.md", "../docs/guides/route-rules.md")
 	for _, guide := range guides {
 		t.Run(strings.TrimSuffix(filepath.Base(guide), ".md"), func(t *testing.T) {
 			t.Parallel()

@@ -26,10 +26,11 @@ var large = strings.Repeat("0123456789abcdef", 1<<19)
 
 func TestBodies(t *testing.T) {
 	forEachProtocol(t, func(t *testing.T, f *fixture) {
-		f.setService("web", f.startPod("good", echo), refusingPod)
 		f.setPaths(`"/h2": {"protocol": "h2c"}`)
 		text := large[:200_000]
 		for _, path := range []string{"/", "/h2"} {
+			f.setService("web") // forgets which pod is ejected
+			f.setService("web", f.startPod("good", echo), refusingPod)
 			f.expect("POST "+path+" | Body: "+text+" -> 200 | Body: "+text, "PUT "+path+" | Expect: 100-continue | Body: x -> 200 | Body: x",
 				"GET "+path+" | Body: x -> 200 | Body: x", "HEAD "+path+" -> 200", "POST "+path+" -> 200 | Body:")
 		}

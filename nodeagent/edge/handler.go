@@ -57,7 +57,7 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	x.host, x.port = parseHost(r.Host)
 	if r.ContentLength != 0 {
 		x.body = newRequestBody(x)
-		defer x.body.finish()
+		defer x.body.Close()
 	}
 	failed := x.serve()
 	isTruncated := failed != nil && x.status != 0

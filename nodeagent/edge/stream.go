@@ -18,12 +18,12 @@ type requestBody struct {
 	control *http.ResponseController
 	timeout time.Duration // of each read, or 0
 
-	hasStarted, isComplete, hasFailed atomic.Bool
+	isComplete, hasFailed atomic.Bool
 
-	mu         sync.Mutex
-	isFinished bool
-	reads      sync.WaitGroup
-	finishOnce sync.Once
+	mu        sync.Mutex
+	isClosed  bool
+	reads     sync.WaitGroup
+	closeOnce sync.Once
 }
 
 func newRequestBody(x *exchange) *requestBody {
@@ -49,10 +49,9 @@ func (b *requestBody) Read(p []byte) (int, error) {
 func (b *requestBody) beginRead() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.isFinished {
+	if b.isClosed {
 		return false
 	}
-	b.hasStarted.Store(true)
 	b.reads.Add(1)
 	if b.timeout > 0 {
 		_ = b.control.SetReadDeadline(time.Now().Add(b.timeout))
@@ -66,7 +65,7 @@ func (b *requestBody) endRead(err error) {
 	defer b.reads.Done()
 	if errors.Is(err, io.EOF) {
 		b.isComplete.Store(true)
-	} else if err != nil && !b.isFinished {
+	} else if err != nil && !b.isClosed {
 		b.hasFailed.Store(true)
 	}
 	if b.timeout > 0 {
@@ -79,24 +78,14 @@ func (b *requestBody) peek() bool {
 	first, err := io.ReadAll(io.LimitReader(b, 1))
 	b.reader = io.MultiReader(bytes.NewReader(first), b.reader)
 	b.isComplete.Store(false)
-	b.hasStarted.Store(false)
 	return len(first) > 0 || err != nil
 }
 
-// Close leaves an unread body usable for a retry: http.Transport closes it even if it could
-// not connect.
+// Close interrupts the current read, waits for it, and makes further reads fail.
 func (b *requestBody) Close() error {
-	if b.hasStarted.Load() {
-		b.finish()
-	}
-	return nil
-}
-
-// finish interrupts the current read, waits for it, and makes further reads fail.
-func (b *requestBody) finish() {
-	b.finishOnce.Do(func() {
+	b.closeOnce.Do(func() {
 		b.mu.Lock()
-		b.isFinished = true
+		b.isClosed = true
 		isComplete := b.isComplete.Load()
 		b.mu.Unlock()
 		if isComplete {
@@ -107,6 +96,7 @@ func (b *requestBody) finish() {
 		// The server discards some of the rest, so that no TCP reset destroys the response.
 		_ = b.control.SetReadDeadline(time.Now().Add(time.Second))
 	})
+	return nil
 }
 
 func (x *exchange) copyHeaders(resp *http.Response) {

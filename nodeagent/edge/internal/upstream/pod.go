@@ -3,6 +3,7 @@ package upstream
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"net/http"
 	"slices"
@@ -22,7 +23,7 @@ const (
 	maxHeaderBytes = 128 << 10
 )
 
-// ErrConnect means that no byte of a request was sent.
+// ErrConnect means that no byte of a request was sent, and that its body is still open.
 var ErrConnect = errors.New("connect to pod")
 
 // Pod sends requests to one port of a pod.
@@ -42,12 +43,16 @@ type Pod struct {
 }
 
 // RoundTrip sends a request with HTTP/1.1 or h2c. Canceling ctx also ends the body of the
-// response. The body of a response with status 101 is an io.ReadWriteCloser.
+// response. The body of a response with status 101 is an io.ReadWriteCloser. Callers must
+// close the body of the request to end its upload.
 func (p *Pod) RoundTrip(ctx context.Context, req *http.Request, isH2C bool) (resp *http.Response, err error) {
 	defer p.pending.Add(-1)
 	if isH2C {
 		req = req.Clone(ctx)
 		req.URL.Scheme, req.URL.Host = "http", p.Address.String()
+		if req.Body != nil {
+			req.Body = newPipedBody(req.Body)
+		}
 		resp, err = p.getH2C().RoundTrip(req)
 	} else {
 		resp, err = p.roundTripHTTP1(ctx, req)
@@ -87,6 +92,29 @@ func (p *Pod) getH2C() *http.Transport {
 		p.h2c.Protocols.SetUnencryptedHTTP2(true)
 	}
 	return p.h2c
+}
+
+// pipedBody is a body that http.Transport can close without effect on the client's. It closes
+// bodies if it could not connect, when a retry needs them. It also closes them to interrupt a
+// read, which would cancel an HTTP/1 request before its response is complete.
+type pipedBody struct {
+	*io.PipeReader
+	start func()
+}
+
+func newPipedBody(body io.Reader) pipedBody {
+	r, w := io.Pipe()
+	return pipedBody{r, sync.OnceFunc(func() {
+		go func() {
+			_, err := io.CopyBuffer(w, body, make([]byte, 8<<10))
+			w.CloseWithError(err)
+		}()
+	})}
+}
+
+func (b pipedBody) Read(p []byte) (int, error) {
+	b.start()
+	return b.PipeReader.Read(p)
 }
 
 // takeIdle returns the connection that was used last, or nil.
