@@ -29,9 +29,8 @@ func newCleanCommand() *cobra.Command {
 		Use:   "clean",
 		Short: "Remove firewall rules, routes, mounts and control groups (run when the package is removed)",
 		Long: `Remove what the node has configured on this machine: the firewall table of its services,
-routes, network links, mounts and control groups. Stop the edge and delete its
+routes, external addresses, network links, mounts and control groups. Stop the edge and delete its
 certificates. The rest of the data directory is kept.`,
-routes, external addresses, network links, mounts and control groups. The data directory is kept.`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			if err := s.complete(); err != nil {
