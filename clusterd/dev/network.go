@@ -61,7 +61,7 @@ func createHub(hub netNamespace, p Plan) error {
 // createBridge creates the bridge of a network, unless it exists.
 func (p Plan) createBridge(hub *netlink.Handle, network netip.Prefix) error {
 	name := p.bridgeOf(network.Addr())
-	// Without a MAC address of its own, a bridge changes it when members come and go.
+	// Without a fixed MAC address, a bridge changes it when members come and go.
 	mac := append(net.HardwareAddr{0x0a, 0xc1}, routerIn(network).AsSlice()...)
 	err := hub.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name, HardwareAddr: mac, Flags: net.FlagUp}})
 	if err != nil && !errors.Is(err, os.ErrExist) {

@@ -26,7 +26,7 @@ type firewall struct {
 	cfg   Config
 	table *nft.Table
 
-	// What the table has:
+	// The contents of the table:
 	settings
 	nodes map[netip.Addr]bool
 }

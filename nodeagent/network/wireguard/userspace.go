@@ -77,7 +77,7 @@ func (alwaysUp) Events() <-chan tun.Event { return nil }
 // the machine, which the nodes of a local cluster share.
 type userspace struct{ socket string }
 
-// start starts the process in a session of its own, and waits until it has created the link.
+// start starts the process in a new session, and waits until it has created the link.
 func (u userspace) start() error {
 	exe, err := os.Executable()
 	if err != nil {

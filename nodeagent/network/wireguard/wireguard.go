@@ -1,5 +1,5 @@
 // Package wireguard runs the WireGuard link of a node: in the kernel if that supports it, and
-// otherwise in a process of its own.
+// otherwise in a separate process.
 //
 // Invariants:
 //   - The link works without the agent, until it is deleted. That also ends the process.
