@@ -14,8 +14,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/access"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edgeproc"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/announce"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edgeproc"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/proxy"
 )
@@ -56,6 +56,8 @@ func (s *settings) clean() error {
 		return fmt.Errorf("pods are still running (%s processes %s): stop them with nodeagent stop-pods", filepath.Base(s.Shim), strings.Join(shims, ", "))
 	}
 	if err := edgeproc.Remove(s.edgeDirs()); err != nil {
+		return err
+	}
 	if err := announce.Clean(s.RunDir); err != nil { // the run directory has the list of addresses
 		return err
 	}
