@@ -53,7 +53,7 @@ resource "clusterd_job" "early" {
   access  = { to = ["db"] }
   command = ["bash", "-c", ":"]
   init = { connect = { command = ["bash", "-c", <<-EOT
-    for to in %s/8080 ${clusterd_service.db.ip}/80; do
+    for to in %s/8080 ${clusterd_service.db.virtual_ip}/80; do
       [[ $( (: </dev/tcp/$to) 2>&1 ) == *refused* ]] || exit 1
     done
   EOT
@@ -67,6 +67,7 @@ resource "clusterd_job" "early" {
 func TestAccess(t *testing.T) {
 	t.Parallel()
 	c := startClusterWith(t, "access", 2, 1)
+	c.loadImages(t, "nginx-1.0.tar")
 	outside, outsideAddress := c.machine(t, "s1"), c.serverAddress(t, "s1")
 	outside.Serve(t, "outside", 8080)
 	m := c.terraform(t, formatAccessModule(`"friend", "outside"`, outsideAddress))

@@ -119,7 +119,7 @@ func (l *List) has(port api.PeerPort, matches func(api.Peer) bool) bool {
 
 // AddressesOf returns the addresses that identify a node as the peer of a connection.
 func AddressesOf(n *api.Node) (all []netip.Addr) {
-	for _, text := range append([]string{n.Status.Address, n.Status.PublicAddress}, n.Status.OtherAddresses...) {
+	for _, text := range slices.Concat([]string{n.Status.Address, n.Status.PublicAddress}, n.Status.OtherAddresses, n.Status.ExternalAddresses) {
 		if a, err := netip.ParseAddr(text); err == nil {
 			all = append(all, a)
 		}

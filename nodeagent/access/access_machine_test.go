@@ -10,7 +10,6 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"os"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -35,15 +34,22 @@ var resultOf = map[bool]string{true: allowed, false: refused}
 
 func (c *cluster) changeRandomRule(r *rand.Rand) {
 	owners := []api.Ref{web, db, db, report, netpolicy.NamespaceOf(web), netpolicy.NamespaceOf(report)}
+	around := func(hostBits int) string {
+		return fmt.Sprintf("%s/%d", c.outside.Address, c.outside.Address.BitLen()-hostBits)
+	}
 	peers := []string{"web", "shop/db", "billing/report", "shop/*", "billing/*", "*/*", "outside", "nodes", "10.0.0.0/8",
-		c.outside.ip.String() + "/24", c.outside.ip.String() + "/29", c.outside.ip.String(), c.nodes[0].ip.String()}
+		around(8), around(3), around(0), c.nodes[0].Address.String()}
 	list := func() []string {
 		if r.IntN(3) == 0 {
 			return nil
 		}
 		entries := []string{}
 		for range r.IntN(5) {
-			entries = append(entries, peers[r.IntN(len(peers))]+[]string{"", "", ":80", ":81", ":80/udp"}[r.IntN(5)])
+			peer, port := peers[r.IntN(len(peers))], []string{"", "", ":80", ":81", ":80/udp"}[r.IntN(5)]
+			if port != "" && strings.Contains(peer, ":") {
+				peer = "[" + peer + "]"
+			}
+			entries = append(entries, peer+port)
 		}
 		return entries
 	}
@@ -54,19 +60,24 @@ func (c *cluster) changeRandomRule(r *rand.Rand) {
 // After each random change, the kernels and the edge decide like package netpolicy, on every way
 // from a client to a server.
 func TestKernelFollowsPolicy(t *testing.T) {
-	c := newCluster(t)
+	for name, spec := range map[string]api.NetworkSpec{"IPv4": {}, "IPv6": {IPv6: ipv6Network.String()}} {
+		t.Run(name, func(t *testing.T) { testRandomRules(t, newClusterWith(t, spec)) })
+	}
+}
+
+func testRandomRules(t *testing.T, c *cluster) {
 	server, serverNode, otherNode := c.startPod(1, db), c.nodes[1], c.nodes[0]
 	c.expose(server)
 	for i, workload := range []api.Ref{db, web, web, report, report} {
 		c.startPod(i%2, workload)
 	}
 	r := rand.New(rand.NewPCG(1, 2))
-	for range 60 {
+	for range 40 {
 		c.changeRandomRule(r)
 		gate, isExposed := c.readGate(otherNode), c.listOf(server, netpolicy.From).IsExposed(api.PeerPort{Number: 80})
 		checkEdge := func(client *host) {
 			want := isExposed && c.listOf(server, netpolicy.From).Allows(db, client.Endpoint, api.PeerPort{Number: 80})
-			if got := gate.Allows(client.ip, db.Namespace, db.Name, 80); got != want {
+			if got := gate.Allows(c.translate(client.ip), db.Namespace, db.Name, 80); got != want {
 				t.Fatalf("the edge allows %s: got %t, want %t", client, got, want)
 			}
 		}
@@ -76,6 +87,7 @@ func TestKernelFollowsPolicy(t *testing.T) {
 				c.expect(resultOf[c.allows(from, to, port)], from, to.ip, port)
 			}
 			c.expect(resultOf[c.allows(from, server, 80)], from, virtualIP, 8000)
+			c.expect(resultOf[c.allows(from, server, 80)], from, externalIP, 8000)
 			if otherNode.config.Subnet.Contains(from.ip) {
 				checkEdge(from)
 				c.expect(resultOf[c.allows(from, server, 80)], from, otherNode.ip, nodePort)
@@ -87,6 +99,7 @@ func TestKernelFollowsPolicy(t *testing.T) {
 		for _, n := range c.nodes {
 			c.expect(resultOf[c.allows(c.outside, server, 80)], c.outside, n.ip, nodePort)
 		}
+		c.expect(resultOf[c.allows(c.outside, server, 80)], c.outside, externalIP, 8000)
 		checkEdge(c.outside)
 		checkEdge(serverNode.host)
 		c.expect(allowed, serverNode.host, server.ip, 80) // health checks
@@ -182,7 +195,9 @@ func TestNames(t *testing.T) {
 	n.Serve(t, "resolver", int(resolver.Port()))
 	c.expect(allowed, other, resolver.Addr(), resolver.Port())
 	c.expect(refused, other, resolver.Addr(), 80)
-	resolve := func(host string, a netip.Addr) { must(t, n.AllowResolved(client.ip, host, []netip.Addr{a}, time.Second)) }
+	resolve := func(host string, a netip.Addr) {
+		must(t, n.AllowResolved(client.ip, host, []netip.Addr{a}, time.Second))
+	}
 	expireAfter := func(d time.Duration) {
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -216,27 +231,22 @@ func TestNames(t *testing.T) {
 	c.expect(refused, client, c.outside.ip, 80)
 }
 
-// nft runs a script of nft on a node.
-func (c *cluster) nft(n *node, script string) string {
-	c.Helper()
-	if _, err := exec.LookPath("nft"); err != nil {
-		c.Skip("needs nft")
-	}
-	cmd := exec.Command("nft", "-f", "-")
-	cmd.Stdin = strings.NewReader(script + "\n")
-	var out []byte
-	var err error
-	n.Do(func() { out, err = cmd.CombinedOutput() })
-	if err != nil {
-		c.Fatalf("nft: %v\n%s", err, out)
-	}
-	return string(out)
+func TestLinkLocalIsNoBypass(t *testing.T) {
+	c := newClusterWith(t, api.NetworkSpec{IPv6: ipv6Network.String()})
+	pod := c.startPod(0, web)
+	c.nodes[0].Shell(t, "ip address add fe80::a/64 nodad dev $(ip route get %s | grep -o 'pod[0-9a-f]*')", pod.ip)
+	index := pod.Shell(t, "ip address add fe80::b/64 nodad dev eth0; ip -o link show eth0 | cut -d: -f1")
+	node := netip.MustParseAddr("fe80::a").WithZone(strings.TrimSpace(index))
+	c.waitFor(allowed, pod, node, 80)
+	c.rules[web] = &api.Access{To: []string{}}
+	c.publish()
+	c.expect(dropped, pod, node, 80)
 }
 
 func TestRulesAreRestored(t *testing.T) {
 	c := newCluster(t)
 	n, server, client, stranger := c.nodes[0], c.startPod(0, db), c.startPod(0, web), c.startPod(0, report)
-	n.SetIPv6(netip.MustParsePrefix("fd00:c1::/96"))
+	n.SetIPv6(ipv6Network)
 	c.rules[db] = &api.Access{From: []string{"web:80", "nodes:81", "10.99.0.0/17", "[fd00:99::/48]:80"}, To: []string{"*/*", "outside"}}
 	c.publish()
 	check := func() {
@@ -251,21 +261,21 @@ func TestRulesAreRestored(t *testing.T) {
 		t.Errorf("the new tables count as damaged: %v", err)
 	}
 	for _, damage := range []string{"flush ruleset", "flush chain ip clusterd_access forward", "flush map ip clusterd_access from_owners"} {
-		c.nft(n, damage)
+		n.Shell(t, "nft %s", damage)
 		c.waitFor(refused, stranger, server.ip, 80)
 	}
 
 	n.stop()
-	c.nft(n, "flush ruleset\n"+c.nft(n, "list ruleset"))
+	n.Shell(t, "(echo flush ruleset; nft list ruleset) | nft -f -")
 	check()
-	c.nft(n, "flush ruleset") // a reboot, before the groups were saved
+	n.Shell(t, "nft flush ruleset") // a reboot, before the groups were saved
 	c.startFirewall(n)
 	check()
 
 	clear(c.rules)
 	c.publish()
 	n.stop()
-	if _, err := os.Stat(n.config.Path); err == nil || strings.Contains(c.nft(n, "list tables"), tableName) {
+	if _, err := os.Stat(n.config.Path); err == nil || strings.Contains(n.Shell(t, "nft list tables"), tableName) {
 		t.Error("a node without rules has a checkpoint or a table")
 	}
 }

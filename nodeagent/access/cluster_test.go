@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -48,6 +47,7 @@ type cluster struct {
 	outside *host
 	pods    []*host
 	rules   map[api.Ref]*api.Access
+	isIPv6  bool // all connections use IPv6
 }
 
 // host is a pod or machine that accepts TCP connections on the ports 80 and 81.
@@ -73,21 +73,45 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func newCluster(t *testing.T) *cluster {
+var ipv6Network = netip.MustParsePrefix("fd00:c1::/96")
+
+// translate returns the address that connections to an IPv4 address use.
+func (c *cluster) translate(a netip.Addr) netip.Addr {
+	switch {
+	case !c.isIPv6 || a.Is6():
+		return a
+	case podNetwork.Contains(a) || serviceNetwork.Contains(a):
+		return api.EmbedIPv4(ipv6Network, a)
+	}
+	return api.EmbedIPv4(netip.MustParsePrefix("fd00:99::/96"), a)
+}
+
+func newCluster(t *testing.T) *cluster { return newClusterWith(t, api.NetworkSpec{}) }
+
+func newClusterWith(t *testing.T, spec api.NetworkSpec) *cluster {
 	t.Parallel()
 	machines := networktest.New(t, 3)
-	c := &cluster{T: t, rules: map[api.Ref]*api.Access{}}
-	c.outside = c.listen(machines[2], machines[2].IP, netpolicy.Endpoint{Address: machines[2].IP})
+	c := &cluster{T: t, rules: map[api.Ref]*api.Access{}, isIPv6: spec.IPv6 != ""}
+	for _, m := range machines {
+		if c.isIPv6 {
+			m.Shell(t, "ip address add %s/64 dev eth0 nodad", c.translate(m.IP))
+		}
+	}
+	c.outside = c.listen(machines[2], machines[2].IP, netpolicy.Endpoint{Address: c.translate(machines[2].IP)})
 	var objects []*api.Node
 	for i, m := range machines[:2] {
 		subnet := netip.MustParsePrefix(fmt.Sprintf("10.244.%d.0/24", i+1))
-		n := &node{host: c.listen(m, m.IP, netpolicy.Endpoint{Address: m.IP, IsNode: true}), config: newConfig(t, m.Name, subnet)}
+		n := &node{host: c.listen(m, m.IP, netpolicy.Endpoint{Address: c.translate(m.IP), IsNode: true}), config: newConfig(t, m.Name, subnet)}
 		var networkErr, proxyErr error
 		m.Do(func() {
-			n.network, networkErr = network.Open(network.Config{RunDir: t.TempDir(), DataDir: t.TempDir(), Node: m.Name, Subnet: subnet, Services: serviceNetwork})
+			n.network, networkErr = network.Open(network.Config{
+				RunDir: t.TempDir(), DataDir: t.TempDir(), Node: m.Name, Address: m.IP,
+				Pods: podNetwork, Subnet: subnet, Services: serviceNetwork, Spec: &spec,
+			})
 			n.proxy, proxyErr = proxy.Open(proxy.Config{Pods: podNetwork, Subnet: subnet, Services: serviceNetwork})
 		})
 		must(t, errors.Join(networkErr, proxyErr))
+		n.proxy.SetNetwork(spec)
 		c.run(n.proxy.Run, n.proxy.Close)
 		t.Cleanup(func() {
 			n.network.Teardown(context.Background(), network.ProbeUID)
@@ -95,12 +119,13 @@ func newCluster(t *testing.T) *cluster {
 		})
 		o := &api.Node{}
 		o.Meta.Name, o.Effective.Subnet, o.Status.Address = m.Name, subnet.String(), m.IP.String()
+		o.Status.Network, o.Status.OtherAddresses = n.network.Status(), []string{n.Address.String()}
 		c.nodes, objects = append(c.nodes, n), append(objects, o)
 	}
 	for _, n := range c.nodes {
 		n.network.SetNodes(objects)
 		must(t, n.network.Assert())
-		n.config.Nodes = objects
+		n.config.Nodes, n.config.IPv6 = objects, spec.IPv6Prefix()
 		c.startFirewall(n)
 	}
 	return c
@@ -133,11 +158,6 @@ func (c *cluster) run(part func(context.Context) error, release func()) (stop fu
 func (c *cluster) listen(m *networktest.Machine, ip netip.Addr, e netpolicy.Endpoint) *host {
 	for _, port := range []int{80, 81} {
 		m.Serve(c, e.Workload.Name+".", port)
-		var l net.Listener
-		var err error
-		m.Do(func() { l, err = net.Listen("tcp6", fmt.Sprint(":", port)) }) // the kernel completes the handshakes
-		must(c, err)
-		c.Cleanup(func() { l.Close() })
 	}
 	return &host{m, e, ip}
 }
@@ -179,14 +199,19 @@ func snapshotOf(specs ...api.AccessGroupSpec) mirror.Snapshot[*api.AccessGroup] 
 	return s
 }
 
-var virtualIP = netip.MustParseAddr("10.96.0.10")
+var virtualIP, externalIP = netip.MustParseAddr("10.96.0.10"), netip.MustParseAddr("198.18.0.1")
 
 const nodePort = 30080
 
-// expose makes port 80 of a pod available at port 8000 of virtualIP, and at nodePort.
+// expose makes port 80 of a pod available at port 8000 of virtualIP and externalIP, and at nodePort.
 func (c *cluster) expose(pod *host) {
 	s, e := &api.Service{}, &api.Endpoints{}
 	s.Meta.Name, s.Effective = "s", api.ServiceSpec{IP: virtualIP.String(), Ports: map[string]api.ServicePort{"p": {Port: 8000, NodePort: new(nodePort)}}}
+	s.Effective.External, s.Effective.ExternalIP = new(true), externalIP.String()
+	if c.isIPv6 {
+		s.Effective.IPv6, s.Effective.ExternalIPv6 = new(true), c.translate(externalIP).String()
+	}
+	c.outside.Shell(c, "ip route add %s via %s", c.translate(externalIP), c.nodes[0].Address)
 	e.Spec = api.EndpointsSpec{Service: "s", Addresses: []api.Endpoint{{IP: pod.ip.String(), Ports: map[string]int{"p": 80}}}}
 	for _, n := range c.nodes {
 		n.proxy.Reset([]*api.Service{s}, []*api.Endpoints{e}, 1)
@@ -227,7 +252,7 @@ func (c *cluster) expect(want string, from *host, to netip.Addr, port uint16) {
 	if want == dropped {
 		timeout = 300 * time.Millisecond
 	}
-	if got := from.connect(to, port, timeout); got != want {
+	if got := from.connect(c.translate(to), port, timeout); got != want {
 		for ref, access := range c.rules {
 			c.Logf("%s: %#v", ref, access)
 		}
@@ -237,7 +262,7 @@ func (c *cluster) expect(want string, from *host, to netip.Addr, port uint16) {
 
 func (c *cluster) waitFor(want string, from *host, to netip.Addr, port uint16) {
 	c.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end) && from.connect(to, port, time.Second) != want; {
+	for end := time.Now().Add(patience); time.Now().Before(end) && from.connect(c.translate(to), port, time.Second) != want; {
 		time.Sleep(10 * time.Millisecond)
 	}
 	c.expect(want, from, to, port)

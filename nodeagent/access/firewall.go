@@ -2,12 +2,12 @@
 // nftables (see table.go). Package netpolicy defines what the rules mean.
 //
 // Invariants:
-//   - The rules of a pod are in the kernel and on disk before its first container starts, and
+//   - The rules of a pod are in the kernel before its first container starts, and
 //     stay until its last one has ended.
 //   - Both nodes of a connection check both of its lists. A node always knows its own pods, so
 //     it refuses their connections even if the other node does not know them yet.
 //   - A pod that is not known yet gets no answer from a pod with a list, and tries again.
-//   - The cost of a change does not depend on the number of pods in the cluster.
+//   - A change of a pod or a list programs only the elements that it concerns.
 //   - Tables that others have changed are restored.
 //   - Without any rule in the cluster, there are no tables and no checkpoint.
 //   - Everything happens in the network namespace of the thread that called Open.

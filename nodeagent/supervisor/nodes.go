@@ -45,7 +45,7 @@ func (f *nodeFile) save(all []*api.Node) {
 		short[i].Meta.Name, short[i].Effective.Subnet, short[i].Status.Address = n.Meta.Name, n.Effective.Subnet, n.Status.Address
 		short[i].Meta.CreatedAt, short[i].Status.PublicAddress = n.Meta.CreatedAt, n.Status.PublicAddress
 		short[i].Status.Network = api.NodeNetwork{PublicKey: n.Status.Network.PublicKey, Encrypted: n.Status.Network.Encrypted}
-		short[i].Status.OtherAddresses = n.Status.OtherAddresses
+		short[i].Status.OtherAddresses, short[i].Status.ExternalAddresses = n.Status.OtherAddresses, n.Status.ExternalAddresses
 	}
 	slices.SortFunc(short, func(a, b *api.Node) int { return strings.Compare(a.Meta.Name, b.Meta.Name) })
 	b, err := json.Marshal(short)

@@ -81,6 +81,15 @@ func findPeer(ctx context.Context, c *client.Client, text, namespace string) (pa
 // identifyAddress returns the node, pod or service with an address, as far as the user may read
 // them. Other addresses are outside.
 func identifyAddress(ctx context.Context, c *client.Client, a netip.Addr) (party netpolicy.Party, err error) {
+	services, _, err := client.Of(c, api.Services).List(ctx, "", nil)
+	if err != nil && !api.Is(err, api.Denied) {
+		return party, err
+	}
+	for _, s := range services {
+		if s.Effective.IP == a.String() || slices.Contains(s.Effective.ExternalAddresses(), a) {
+			return readParty(ctx, c, s.Ref())
+		}
+	}
 	nodes, _, err := client.Of(c, api.Nodes).List(ctx, "", nil)
 	if err != nil && !api.Is(err, api.Denied) {
 		return party, err
@@ -99,14 +108,7 @@ func identifyAddress(ctx context.Context, c *client.Client, a netip.Addr) (party
 		}
 		return party, cmp.Or(err, fmt.Errorf("no pod has the address %s: name its app or job", a))
 	}
-	services, _, err := client.Of(c, api.Services).List(ctx, "", nil)
-	if i := slices.IndexFunc(services, func(s *api.Service) bool { return s.Effective.IP == a.String() }); i >= 0 {
-		return readParty(ctx, c, services[i].Ref())
-	}
-	if api.Is(err, api.Denied) {
-		err = nil
-	}
-	return party, err
+	return party, nil
 }
 
 // readParty returns the workload of an app, job, pod or service with its rules.
