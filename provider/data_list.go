@@ -120,6 +120,7 @@ type serviceView struct {
 	Namespace string                  `json:"namespace" doc:"Namespace of the service. Default: the provider's."`
 	App       string                  `json:"app" doc:"App whose ready pods are the endpoints."`
 	VirtualIP string                  `json:"virtual_ip" doc:"Virtual IP of the service."`
+	External  string                  `json:"external_address" doc:"External IPv4 address of the service, if it has one."`
 	DNSName   string                  `json:"dns_name" doc:"DNS name of the service in the cluster."`
 	Ports     map[string]portView     `json:"ports" doc:"Ports of the service by name."`
 	Endpoints map[string]endpointView `json:"endpoints" doc:"Endpoints by name of their pod."`
@@ -157,7 +158,7 @@ func readService(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag
 		return nil
 	}
 	v := &serviceView{
-		Namespace: namespace, App: s.Spec.App, VirtualIP: s.Effective.IP, DNSName: api.ServiceDNSName(namespace, name),
+		Namespace: namespace, App: s.Spec.App, VirtualIP: s.Effective.IP, External: s.Effective.ExternalIP, DNSName: api.ServiceDNSName(namespace, name),
 		Ports: map[string]portView{}, Endpoints: map[string]endpointView{}, Reason: string(s.Status.CurrentReason()), Message: s.Status.Message,
 	}
 	for port, p := range s.Effective.Ports {

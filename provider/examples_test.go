@@ -19,6 +19,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/testcluster"
 )
 
 // testExamples applies the examples of the registry documentation with the shipped binary. The
@@ -187,7 +188,7 @@ func testGuideExamples(t *testing.T, c *cluster) {
 	if err != nil || len(guides) == 0 {
 		t.Fatal("no guides found", err)
 	}
-	guides = append(guides, "../docs/guides/access.md", "../docs/guides/names.md", "../docs/guides/registries.md", "../docs/guides/routes.md", "../docs/guides/route-rules.md")
+	guides = append(guides, "../docs/guides/access.md", "../docs/guides/external-addresses.md", "../docs/guides/names.md", "../docs/guides/registries.md", "../docs/guides/routes.md", "../docs/guides/route-rules.md")
 	for _, guide := range guides {
 		t.Run(strings.TrimSuffix(filepath.Base(guide), ".md"), func(t *testing.T) {
 			t.Parallel()
@@ -199,6 +200,10 @@ func testGuideExamples(t *testing.T, c *cluster) {
 			}
 			if hcl == "" {
 				t.Fatal("the guide has no HCL example")
+			}
+			c := c
+			if strings.Contains(hcl, `resource "clusterd_network"`) { // a cluster has only one
+				c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 3})}
 			}
 			ns := c.createNamespace(t)
 			c.grantHosts(t, ns, "*.example.com")

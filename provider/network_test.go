@@ -64,6 +64,7 @@ resource "clusterd_service" "web" {
 		resource.TestStep{Config: config("198.18.0.10", 2), PlanOnly: true, ExpectError: regexp.MustCompile(`no free IPv4`)},
 		resource.TestStep{Config: config("198.18.0.11", 1), PlanOnly: true, ExpectError: regexp.MustCompile(`web0 still uses`)},
 		resource.TestStep{Config: config("198.18.0.10/31", 2), Check: resource.TestCheckResourceAttr("clusterd_service.web.1", "external_address", "198.18.0.11")},
-		resource.TestStep{Config: config("198.18.0.10", 1)},
+		// The pool is full, but each replaced service frees an address.
+		resource.TestStep{Config: mustReplace(t, config("198.18.0.10/31", 2), `"web${`, `"new${`)},
 	)
 }

@@ -202,7 +202,7 @@ func (a *Announcer) probeRegularly(ctx context.Context, results chan<- map[netip
 		}
 		for address, mac := range found {
 			if mac != nil && logged[address] == nil {
-				a.log.Warn("another machine answers for an external address", "address", address, "mac", mac)
+				a.log.Warn("another machine answers for an external address", "address", address, "mac", mac.String())
 			}
 		}
 		logged = found

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -46,8 +45,8 @@ func newNetwork(t *testing.T) (a, b, client *testNode) {
 	for i, m := range networktest.New(t, 3) {
 		n := &testNode{Machine: m, t: t, runDir: t.TempDir()}
 		// Entries of neighbours do not expire, so only announcements change them.
-		n.shell(fmt.Sprintf(`ip addr add fd00:1::%d/64 dev eth0 nodad
-			for f in /proc/sys/net/ipv[46]/neigh/eth0/delay_first_probe_time; do echo 600 >$f; done`, i+1))
+		n.Shell(t, `ip addr add fd00:1::%d/64 dev eth0 nodad
+			for f in /proc/sys/net/ipv[46]/neigh/eth0/delay_first_probe_time; do echo 600 >$f; done`, i+1)
 		m.Serve(t, m.Name, 22)
 		m.Serve(t, m.Name, 80)
 		all = append(all, n)
@@ -55,16 +54,6 @@ func newNetwork(t *testing.T) (a, b, client *testNode) {
 	all[0].start()
 	all[1].start()
 	return all[0], all[1], all[2]
-}
-
-func (n *testNode) shell(script string) string {
-	n.t.Helper()
-	var out []byte
-	var err error
-	if n.Do(func() { out, err = exec.Command("sh", "-ec", script).CombinedOutput() }); err != nil {
-		n.t.Fatalf("%s: %v\n%s", script, err, out)
-	}
-	return string(out)
 }
 
 func (n *testNode) start() {
@@ -142,7 +131,7 @@ func TestAddressMoves(t *testing.T) {
 	b.awaitHeld(0)
 	// Repeated announcements correct a neighbour that has missed the first.
 	for _, address := range ofEdge.ExternalAddresses() {
-		client.shell(fmt.Sprintf("ip neigh replace %s dev eth0 lladdr 02:00:00:00:00:01 nud stale", address))
+		client.Shell(t, "ip neigh replace %s dev eth0 lladdr 02:00:00:00:00:01 nud stale", address)
 	}
 	client.awaitAnswer(a)
 	for to, want := range map[string]string{"192.0.2.3:80": "192.0.2.1", "[fd00:1::3]:80": "fd00:1::1"} {
@@ -156,9 +145,11 @@ func TestOutdatedHolderYields(t *testing.T) {
 	a, b, client := newNetwork(t)
 	a.setHolder(a, fromServer)
 	client.awaitAnswer(a)
+	a.awaitHeld(2)
 	// a has lost the servers, and does not learn of the move.
 	b.hasServer.Store(true)
 	b.setHolder(b, fromServer)
+	b.awaitHeld(2)
 	a.awaitHeld(0)
 	client.awaitAnswer(b)
 
@@ -174,7 +165,7 @@ func TestOutdatedHolderYields(t *testing.T) {
 		return a.conflicts.Load() >= 4
 	})
 	// Without a rival, the saved assignment counts.
-	b.shell("ip link set eth0 down")
+	b.Shell(t, "ip link set eth0 down")
 	client.awaitAnswer(a)
 }
 
@@ -197,7 +188,7 @@ func TestAddressesSurviveTheAgent(t *testing.T) {
 	a.stop()
 	var err error
 	a.Do(func() { err = Clean(a.runDir) })
-	if left := a.shell("ip addr; nft list ruleset"); err != nil || strings.Contains(left, "::101") || strings.Contains(left, tableName) || !strings.Contains(left, "192.0.2.1/24") {
+	if left := a.Shell(t, "ip addr; nft list ruleset"); err != nil || strings.Contains(left, "::101") || strings.Contains(left, tableName) || !strings.Contains(left, "192.0.2.1/24") {
 		t.Errorf("after Clean (%v):\n%s", err, left)
 	}
 }
@@ -207,7 +198,7 @@ func TestPortsOfTheNodeAreHidden(t *testing.T) {
 	a.setHolder(a, fromServer)
 	a.setService(ofService)
 	a.awaitHeld(4)
-	a.shell("nft list ruleset | unshare -n nft -f -")
+	a.Shell(t, "nft list ruleset | unshare -n nft -f -")
 	areRefused := func() bool {
 		return !slices.ContainsFunc([]string{"192.0.2.100:22", "[fd00:1::100]:22", "192.0.2.101:80", "[fd00:1::101]:80"}, func(address string) bool {
 			_, _, err := client.Ask("tcp", address, 5*time.Second)
@@ -220,7 +211,7 @@ func TestPortsOfTheNodeAreHidden(t *testing.T) {
 	if _, _, err := client.Ask("tcp", net.JoinHostPort(a.IP.String(), "22"), 5*time.Second); err != nil {
 		t.Errorf("the node's own address: %v", err)
 	}
-	a.shell("nft flush ruleset; ip addr del 192.0.2.100/32 dev eth0")
+	a.Shell(t, "nft flush ruleset; ip addr del 192.0.2.100/32 dev eth0")
 	a.await("the address and the rules are restored", areRefused)
 }
 

@@ -55,7 +55,7 @@ func newCluster(t testing.TB, nodes int) *cluster {
 		n := &clusterNode{Machine: m, applied: make(chan int64, 100)}
 		n.cfg = Config{
 			Log:  hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: testWriter{t}}),
-			Pods: testNode.pods, Services: testNode.services, Subnet: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 244, byte(i + 1), 0}), 24),
+			Node: m.Name, Pods: testNode.pods, Services: testNode.services, Subnet: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 244, byte(i + 1), 0}), 24),
 			Applied: func(_ context.Context, revision int64) error { n.applied <- revision; return nil },
 		}
 		o := &api.Node{}
@@ -139,7 +139,7 @@ func (c *cluster) serveDraining(t testing.TB, spec api.ServiceSpec, pods, draini
 	e := &api.Endpoints{}
 	e.Meta.Namespace, e.Meta.Name, e.Spec.Service = "shop", spec.App+"-0", spec.App
 	for i, p := range append(pods[:len(pods):len(pods)], draining...) {
-		e.Spec.Addresses = append(e.Spec.Addresses, api.Endpoint{Pod: p.name, IP: p.ip.String(), Draining: i >= len(pods),
+		e.Spec.Addresses = append(e.Spec.Addresses, api.Endpoint{Pod: p.name, Node: p.node.Name, IP: p.ip.String(), Draining: i >= len(pods),
 			Ports: map[string]int{"http": 8080, "udp": 8080}})
 	}
 	_, known := c.services[spec.App]

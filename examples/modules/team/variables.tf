@@ -52,6 +52,7 @@ variable "powers" {
     host_paths   = optional(list(string))
     capabilities = optional(list(string))
     node_ports   = optional(bool)
+    external     = optional(bool)
   })
   default = null
   validation {
