@@ -21,8 +21,14 @@ type Edge interface {
 	AccessLogPath() string
 }
 
+// edgeHandler answers the requests of servers about routes.
+type edgeHandler struct {
+	node string
+	edge Edge
+}
+
 // serveRoute responds with the reason why the edge does not serve a route. It is empty if it does.
-func (a *Agent) serveRoute(w http.ResponseWriter, r *http.Request) error {
+func (h edgeHandler) serveRoute(w http.ResponseWriter, r *http.Request) error {
 	revision, err := strconv.ParseInt(r.FormValue("revision"), 10, 64)
 	if err != nil {
 		return badQuery("revision", r.FormValue("revision"), "a number")
@@ -34,11 +40,11 @@ func (a *Agent) serveRoute(w http.ResponseWriter, r *http.Request) error {
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	w.Header().Set("Content-Type", "application/json")
-	return json.NewEncoder(w).Encode(a.cfg.Edge.WaitForRoute(ctx, r.PathValue("namespace"), r.PathValue("name"), revision))
+	return json.NewEncoder(w).Encode(h.edge.WaitForRoute(ctx, r.PathValue("namespace"), r.PathValue("name"), revision))
 }
 
 // serveAccessLog streams the lines of the access log that belong to one route.
-func (a *Agent) serveAccessLog(w http.ResponseWriter, r *http.Request) error {
+func (h edgeHandler) serveAccessLog(w http.ResponseWriter, r *http.Request) error {
 	q, err := parseLogQuery(r)
 	if err != nil {
 		return err
@@ -47,9 +53,9 @@ func (a *Agent) serveAccessLog(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return badQuery("created_at", r.FormValue("created_at"), "a time such as 2026-01-02T15:04:05Z")
 	}
-	path := a.cfg.Edge.AccessLogPath()
+	path := h.edge.AccessLogPath()
 	if path == "" {
-		return api.Errorf(api.NotFound, "node %s does not keep logs", a.cfg.Name)
+		return api.Errorf(api.NotFound, "node %s does not keep logs", h.node)
 	}
 	// Clients cannot forge these fields, because JSON escapes the quotes in their values.
 	namespace, route := `"namespace":`+strconv.Quote(r.PathValue("namespace")), `"route":`+strconv.Quote(r.PathValue("name"))

@@ -35,8 +35,9 @@ func (a *Agent) routes() http.Handler {
 	handle("PUT /v1/images", a.serveImport)
 	handle("DELETE /v1/images", a.serveRemoveImage)
 	if a.cfg.Edge != nil {
-		handle("GET /v1/routes/{namespace}/{name}", a.serveRoute)
-		handle("GET /v1/routes/{namespace}/{name}/logs", a.serveAccessLog)
+		edge := edgeHandler{a.cfg.Name, a.cfg.Edge}
+		handle("GET /v1/routes/{namespace}/{name}", edge.serveRoute)
+		handle("GET /v1/routes/{namespace}/{name}/logs", edge.serveAccessLog)
 	}
 	if a.cfg.Metrics != nil {
 		mux.Handle("GET /metrics", a.cfg.Metrics)

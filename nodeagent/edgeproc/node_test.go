@@ -25,6 +25,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/mounttest"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
 
@@ -42,6 +43,7 @@ func TestMain(m *testing.M) {
 			err = syscall.Exec(thisProgram, os.Args, append(os.Environ(), isolated+"=1"))
 		}
 	default:
+		mounttest.Enter()
 		os.Exit(m.Run())
 	}
 	if err != nil {

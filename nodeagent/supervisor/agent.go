@@ -118,7 +118,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	if err != nil {
 		return err
 	}
-	edge, routes := s.newEdge(c, status.Capacity.Memory, log), mirror.Open(c, api.Routes, s.DataDir, log)
+	edge, routes := newEdge(s, c, status.Capacity.Memory, log), mirror.Open(c, api.Routes, s.DataDir, log)
 	routes.Subscribe(edge.SetRoutes)
 	networks.Subscribe(edge.SetNetwork)
 	if status.OtherAddresses, err = s.listOtherAddresses(); err != nil {

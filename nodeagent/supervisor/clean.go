@@ -55,7 +55,7 @@ func (s *settings) clean() error {
 	if len(shims) > 0 {
 		return fmt.Errorf("pods are still running (%s processes %s): stop them with nodeagent stop-pods", filepath.Base(s.Shim), strings.Join(shims, ", "))
 	}
-	if err := edgeproc.Remove(s.edgeDirs()); err != nil {
+	if err := edgeproc.Remove(edgeDirs(s)); err != nil {
 		return err
 	}
 	if err := announce.Clean(s.RunDir); err != nil { // the run directory has the list of addresses

@@ -24,13 +24,13 @@ func newEdgeCommand() *cobra.Command {
 }
 
 // edgeDirs returns the directories of the edge.
-func (s *settings) edgeDirs() edgeproc.Config {
+func edgeDirs(s *settings) edgeproc.Config {
 	return edgeproc.Config{DataDir: filepath.Join(s.DataDir, "edge"), RunDir: filepath.Join(s.RunDir, "edge")}
 }
 
 // newEdge returns the manager of the edge on a machine with that much memory. The edge may use a quarter of it.
-func (s *settings) newEdge(c *client.Client, memory api.Memory, log hclog.Logger) *edgeproc.Manager {
-	cfg := s.edgeDirs()
+func newEdge(s *settings, c *client.Client, memory api.Memory, log hclog.Logger) *edgeproc.Manager {
+	cfg := edgeDirs(s)
 	cfg.Node, cfg.Client, cfg.Command, cfg.Log = s.Name, c, []string{"nodeagent", "edge"}, log.Named("edge")
 	cfg.Process = edgeproc.Settings{Cgroup: filepath.Join(s.Cgroup, "edge"), Memory: memory.Bytes() / 4, Log: s.Log}
 	cfg.LogDir = filepath.Join(s.DataDir, "logs")

@@ -181,7 +181,7 @@ func (s *settings) runChildren(ctx context.Context, g *gossip.Gossip, children [
 		if err := errors.Join(s.waitUntilLeft(), s.recordLeft()); err != nil {
 			log.Warn("the cluster has not confirmed yet that the node has left", "error", err)
 		}
-		if err := edgeproc.Remove(s.edgeDirs()); err != nil {
+		if err := edgeproc.Remove(edgeDirs(s)); err != nil {
 			log.Warn("certificates of routes not deleted", "error", err)
 		}
 	}

@@ -27,7 +27,7 @@ func (m *Manager) ServeEdges(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role == state.RoleNode {
 		return api.Errorf(api.Denied, "a node cannot send requests to other nodes")
 	}
-	route, snap, err := m.findRoute(r, r.Action(api.VerbRead, nil))
+	route, snap, err := findRoute(m.Cache, r, r.Action(api.VerbRead, nil))
 	if err != nil {
 		return err
 	}
@@ -48,7 +48,7 @@ func (m *Manager) ServeEdges(w http.ResponseWriter, r *httpapi.Request) error {
 // read the logs of the namespace's pods, which get the same requests.
 func (m *Manager) ServeAccessLog(w http.ResponseWriter, r *httpapi.Request) error {
 	a := auth.Action{Verb: api.VerbLogs, Kind: state.Kinds["pods"], Namespace: r.PathValue("namespace")}
-	route, _, err := m.findRoute(r, a)
+	route, _, err := findRoute(m.Cache, r, a)
 	if err != nil {
 		return err
 	}
@@ -70,12 +70,12 @@ func (m *Manager) ServeAccessLog(w http.ResponseWriter, r *httpapi.Request) erro
 }
 
 // findRoute returns the route in the request's path if the caller may perform the action.
-func (m *Manager) findRoute(r *httpapi.Request, a auth.Action) (*state.Object, *state.Snapshot, error) {
+func findRoute(cache *state.Cache, r *httpapi.Request, a auth.Action) (*state.Object, *state.Snapshot, error) {
 	key, err := r.Key()
 	if err := cmp.Or(err, auth.Authorize(r.By, a)); err != nil {
 		return nil, nil, err
 	}
-	snap, err := r.Latest(m.Cache)
+	snap, err := r.Latest(cache)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -95,7 +95,7 @@ func (m *Manager) AskEdges(ctx context.Context, snap *state.Snapshot, route *sta
 	if m.Tunnels == nil {
 		return edges, nil
 	}
-	nodes, err := m.listEdges(snap)
+	nodes, err := listEdges(snap, m.Tunnels)
 	if err != nil {
 		return edges, err
 	}
@@ -120,7 +120,7 @@ func (m *Manager) AskEdges(ctx context.Context, snap *state.Snapshot, route *sta
 
 // listEdges returns the sorted names of the nodes that must serve routes. Nodes that are known to have no agent are
 // left out, so that one broken machine does not block the changes of all routes.
-func (m *Manager) listEdges(snap *state.Snapshot) (nodes []string, err error) {
+func listEdges(snap *state.Snapshot, tunnels Tunnels) (nodes []string, err error) {
 	network, err := snap.Network()
 	if err != nil {
 		return nil, err
@@ -130,7 +130,7 @@ func (m *Manager) listEdges(snap *state.Snapshot) (nodes []string, err error) {
 		if typed, err = o.Shared(); err != nil {
 			return false
 		}
-		_, tunnelErr := m.Tunnels.Client(o.Meta.Name)
+		_, tunnelErr := tunnels.Client(o.Meta.Name)
 		if network.Effective.IsEdge(o.Meta.Labels) && (tunnelErr == nil || typed.(*api.Node).Status.Health.Schedulable()) {
 			nodes = append(nodes, o.Meta.Name)
 		}
