@@ -21,7 +21,7 @@ var samples = map[string]string{
 	"Pod":         `{"image":"nginx:1","app":"web"}`,
 	"Service":     `{"app":"web","ports":{"http":{"port":80}}}`,
 	"Route":       `{"hosts":["shop.test"],"service":"web"}`,
-	"AccessGroup": `{"of":"app/web"}`,
+	"AccessGroup": `{"of":{"kind":"App","namespace":"default","name":"web"}}`,
 	"Volume":      `{"size":"1Gi","deletion_protection":false}`,
 	"Endpoints":   `{"service":"web"}`,
 	"Config":      `{"data":{"a":"1"}}`,

@@ -90,6 +90,7 @@ func TestRoutes(t *testing.T) {
 	nextBuild := t.TempDir() // is removed after the cluster
 	s := startShop(t)
 	_ = t.Run("HTTPS", s.testHTTPS) &&
+		t.Run("ACME", s.testACME) &&
 		t.Run("rollouts", func(t *testing.T) { s.testRollouts(t, rollouts) }) &&
 		t.Run("restarts", func(t *testing.T) { s.testRestarts(t, restarts) }) &&
 		t.Run("upgrade", func(t *testing.T) { s.testUpgrade(t, nextBuild) }) &&
