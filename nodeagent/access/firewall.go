@@ -37,7 +37,7 @@ type Config struct {
 	Resolver     netip.AddrPort // all pods may use it
 	Path         string         // of the checkpoint
 
-	// What the previous agent has saved.
+	// The state that the previous agent has saved.
 	Groups mirror.Snapshot[*api.AccessGroup]
 	Nodes  []*api.Node
 	IPv6   netip.Prefix
@@ -75,7 +75,7 @@ func Open(cfg Config) (*Firewall, error) {
 		state: state{
 			pods: cfg.Pods, subnet: cfg.Subnet, ipv6: cfg.IPv6, nodes: indexNodes(cfg.Nodes, cfg.Node),
 			lists: map[listKey]*netpolicy.List{}, claims: map[netip.Addr][]api.Ref{}, local: map[netip.Addr]Pod{},
-			resolved: map[api.Ref]map[resolvedName]time.Time{}, changed: map[source]bool{},
+			naming: map[string]map[listKey]*netpolicy.List{}, resolved: map[api.Ref]map[resolvedName]time.Time{}, changed: map[source]bool{},
 		},
 	}
 	f.state.setGroups(cfg.Groups.Objects)

@@ -163,9 +163,9 @@ func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 		}
 	}
 	self := netpolicy.Endpoint{Workload: workload}
-	for key, list := range p.lists {
-		for i := range list.Peers {
-			if peer := &list.Peers[i]; peer.Namespace == workload.Namespace && self.Matches(*peer) {
+	for key, list := range p.naming[workload.Namespace] {
+		for _, peer := range list.Peers {
+			if peer.Type != api.PeerPods && self.Matches(peer) {
 				permit(key.Direction, permitLocal, key.Owner, peer.Port)
 			}
 		}
@@ -220,7 +220,7 @@ func (allNodes) planElements(p *planner) (all []element) {
 }
 
 // encodeNumber returns the number of a workload or namespace. The first 65,535 are the same in both
-// byte orders. The library cannot tell nft the byte order of a map's values, so a ruleset that nft
+// byte orders. The library cannot declare the byte order of a map's values, so a ruleset that nft
 // has printed and loaded would otherwise refuse allowed connections until it is repaired.
 func (p *planner) encodeNumber(ref api.Ref) []byte {
 	if p.numbers[ref] == 0 {

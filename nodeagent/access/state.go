@@ -20,9 +20,10 @@ type state struct {
 
 	groups []*api.AccessGroup
 	lists  map[listKey]*netpolicy.List
-	claims map[netip.Addr][]api.Ref // workloads whose groups have the address
-	local  map[netip.Addr]Pod       // pods that this node has started
-	nodes  map[netip.Addr]bool      // true for the addresses of this node
+	naming map[string]map[listKey]*netpolicy.List // lists by the namespaces in their entries
+	claims map[netip.Addr][]api.Ref               // workloads whose groups have the address
+	local  map[netip.Addr]Pod                     // pods that this node has started
+	nodes  map[netip.Addr]bool                    // true for the addresses of this node
 
 	resolved map[api.Ref]map[resolvedName]time.Time // expiry, by the owner of the list
 
@@ -94,6 +95,7 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 	if s.lists[key] = list; list == nil {
 		delete(s.lists, key)
 	}
+	s.reindexList(key, old, list)
 	s.changed[key] = true
 	for name := range s.resolved[key.Owner] {
 		s.changed[name] = true
@@ -118,6 +120,20 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 		}
 	}
 	return true
+}
+
+func (s *state) reindexList(key listKey, old, list *netpolicy.List) {
+	for _, peer := range api.Deref(old).Peers {
+		if delete(s.naming[peer.Namespace], key); len(s.naming[peer.Namespace]) == 0 {
+			delete(s.naming, peer.Namespace)
+		}
+	}
+	for _, peer := range api.Deref(list).Peers {
+		if s.naming[peer.Namespace] == nil {
+			s.naming[peer.Namespace] = map[listKey]*netpolicy.List{}
+		}
+		s.naming[peer.Namespace][key] = list
+	}
 }
 
 // findWorkload returns the workload of the pod with an address. It is unknown while the group of

@@ -30,7 +30,7 @@ const (
 	setNodes      = "nodes"
 )
 
-// Sets of permissions, with their keys. Each exists for both directions, and once more with a
+// Sets of permissions, with their keys. Each exists for both directions, with and without a
 // protocol and port at the end of the key. One end of a connection between pods is on this
 // node, so a node needs only the permissions that concern its own pods.
 const (
