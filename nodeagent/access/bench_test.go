@@ -23,9 +23,13 @@ import (
 func BenchmarkChange(b *testing.B) {
 	address := func(node, n int) string { return fmt.Sprintf("10.244.%d.%d", node, n+1) }
 	for name, change := range map[string]func(s *api.AccessGroupSpec, i int){
-		"pod-replaced":           func(s *api.AccessGroupSpec, i int) { s.Addresses[1] = address(1, 100+i%100) },
-		"pod-replaced-this-node": func(s *api.AccessGroupSpec, i int) { s.Addresses[0] = address(0, 100+i%100) },
-		"rule":                   func(s *api.AccessGroupSpec, i int) { s.Access.From[0] = fmt.Sprint("app", 5+i%20) },
+		"pod-replaced": func(s *api.AccessGroupSpec, i int) { s.Addresses[1] = address(1, 100+i%100) },
+		"local-pod-starts-or-ends": func(s *api.AccessGroupSpec, i int) {
+			if s.Addresses = s.Addresses[:10]; i%2 == 0 {
+				s.Addresses = append(s.Addresses, address(0, 100+i%100))
+			}
+		},
+		"rule": func(s *api.AccessGroupSpec, i int) { s.Access.From[0] = fmt.Sprint("app", 5+i%20) },
 	} {
 		b.Run(name, func(b *testing.B) {
 			specs := make([]api.AccessGroupSpec, 1000)

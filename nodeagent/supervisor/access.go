@@ -12,7 +12,7 @@ import (
 )
 
 // openFirewall enforces the saved access rules, and follows the two mirrors once they run.
-func (s *settings) openFirewall(cfg access.Config, groups *mirror.Mirror[*api.AccessGroup], networks *mirror.Mirror[*api.Network]) (*access.Firewall, error) {
+func openFirewall(s *settings, cfg access.Config, groups *mirror.Mirror[*api.AccessGroup], networks *mirror.Mirror[*api.Network]) (*access.Firewall, error) {
 	cfg.Node, cfg.Resolver, cfg.Path = s.Name, resolverAddress, filepath.Join(s.DataDir, "access.json")
 	cfg.Groups, cfg.IPv6 = groups.Saved(), mirror.NetworkOf(networks.Saved()).Effective.IPv6Prefix()
 	firewall, err := access.Open(cfg)
@@ -29,11 +29,11 @@ func (s *settings) openFirewall(cfg access.Config, groups *mirror.Mirror[*api.Ac
 // maxOtherAddresses keeps the status of a node small, because all nodes watch it.
 const maxOtherAddresses = 16
 
-// listOtherAddresses returns the further addresses of the machine.
-func (s *settings) listOtherAddresses() (others []string, err error) {
+// listOtherAddresses returns the addresses of the machine besides its main one.
+func listOtherAddresses(main string) (others []string, err error) {
 	all, err := net.InterfaceAddrs()
 	for _, a := range all {
-		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() && n.IP.String() != s.Address && len(others) < maxOtherAddresses {
+		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() && n.IP.String() != main && len(others) < maxOtherAddresses {
 			others = append(others, n.IP.String())
 		}
 	}

@@ -121,11 +121,11 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	edge, routes := newEdge(s, c, status.Capacity.Memory, log), mirror.Open(c, api.Routes, s.DataDir, log)
 	routes.Subscribe(edge.SetRoutes)
 	networks.Subscribe(edge.SetNetwork)
-	if status.OtherAddresses, err = s.listOtherAddresses(); err != nil {
+	if status.OtherAddresses, err = listOtherAddresses(s.Address); err != nil {
 		return err
 	}
 	groups := mirror.Open(c, api.AccessGroups, s.DataDir, log)
-	firewall, err := s.openFirewall(access.Config{Pods: m.Pods, Subnet: m.Subnet, Nodes: nodes.load(), GateChanged: edge.SetAccess, Log: log}, groups, networks)
+	firewall, err := openFirewall(s, access.Config{Pods: m.Pods, Subnet: m.Subnet, Nodes: nodes.load(), GateChanged: edge.SetAccess, Log: log}, groups, networks)
 	if err != nil {
 		return err
 	}
