@@ -1,5 +1,5 @@
 // Package announce holds the external addresses that the leader has assigned to this node. It
-// adds them to the node's links, and tells the neighbours with gratuitous ARP and unsolicited
+// adds them to the node's links, and notifies the neighbours with gratuitous ARP and unsolicited
 // neighbour advertisements. The proxy forwards their connections.
 //
 // Invariants:

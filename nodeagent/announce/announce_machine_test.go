@@ -78,7 +78,7 @@ func (n *testNode) start() {
 	n.t.Cleanup(n.stop)
 }
 
-// setHolder tells the node who holds the addresses of the edge.
+// setHolder passes the holder of the edge's addresses to the node.
 func (n *testNode) setHolder(holder *testNode, revision int64) {
 	network := &api.Network{Effective: api.NetworkSpec{Edge: &api.Edge{ExternalSpec: ofEdge}}}
 	network.Status.External.Node = holder.Name

@@ -137,7 +137,7 @@ func (m *machine) readStatus() (networks, held []string, err error) {
 	return networks, held, err
 }
 
-// hold makes want the external addresses of the node. It returns the links of those that are
+// hold replaces the external addresses of the node. It returns the links of those that are
 // in a network of the node. An address only exists while the file and the firewall have it.
 func (m *machine) hold(want owners) (map[netip.Addr]link, error) {
 	o, err := m.observe()

@@ -441,7 +441,7 @@ func TestRemovedEndpointIsForgotten(t *testing.T) {
 		t.Fatalf("%q, %v", name, err)
 	}
 	// An address where nobody answers at all, as of a node without power.
-	dead := &clusterPod{name: "dead", ip: netip.MustParseAddr("10.244.1.200")}
+	dead := &clusterPod{node: c.nodes[0], name: "dead", ip: netip.MustParseAddr("10.244.1.200")}
 	c.serve(t, webSpec(), dead)
 	opened := make(chan error, 1)
 	go func() {
