@@ -100,7 +100,7 @@ func TestServerPermissions(t *testing.T) {
 		put(t, s, "/v1/servers/s1", `{"spec":{"address":"10.0.0.1:7443"}}`, 201)
 		put(t, s, "/v1/namespaces/default/configs/web", `{"spec":{"data":{"a":"b"}}}`, 201)
 		conn := newTLSState(t, useTestCA(t, s), pki.ID{Role: pki.Server, Name: "s1"})
-		allowed := []string{"GET /v1/nodes", "GET /v1/servers", "GET /v1/servers/{name}", "GET /v1/me", "GET /v1/openapi.json"}
+		allowed := []string{"GET /v1/nodes", "GET /v1/servers", "GET /v1/servers/{name}", "GET /v1/me", "GET " + api.RouteCAPath, "GET /v1/openapi.json"}
 		for _, rt := range s.routes() {
 			if rt.public {
 				continue

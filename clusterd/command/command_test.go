@@ -282,23 +282,40 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 			t.Errorf("%v:\n%s", args, out)
 		}
 	}
+	for path, spec := range map[string]string{
+		"/v1/networks/cluster":               `{"encrypt":false}`,
+		"/v1/namespaces/default/routes/shop": `{"hosts":["shop.test"],"service":"web"}`,
+		"/v1/namespaces/default/jobs/sealed": `{"image":"report:1","suspend":true,"access":{"from":["web"]}}`,
+	} {
+		if err := cl.Call(t.Context(), "PUT", path, nil, json.RawMessage(`{"spec":`+spec+`}`), nil); err != nil {
+			t.Fatal(err)
+		}
+		defer cl.Call(t.Context(), "DELETE", path, nil, nil, nil)
+	}
+	c.Await("the job has an access group", func(ctx context.Context) (bool, error) {
+		groups, _, err := client.Of(cl, api.AccessGroups).List(ctx, api.DefaultNamespace, nil)
+		return len(groups) > 0, err
+	})
 	want := map[string][]string{
-		"App":       {"Rollout"},
-		"Job":       {"suspended", "next"},
-		"Pod":       {"Container main"},
-		"Service":   {"web.default.svc.cluster.local", "STATE"},
-		"Endpoints": {"addresses = [", "    pod   = \"web-"},
-		"Volume":    {"16Mi", "phase", "pending"},
-		"Node":      {"allocatable"},
-		"Namespace": {"Spec"},
-		"Server":    {"leader", "version"},
-		"Image":     {"docker.io/library/web:1", `["w1"]`},
-		"Token":     {"role", "hash"},
-		"Role":      {"verbs", "read"},
-		"Event":     {"MESSAGE"},
-		"Config":    {"level", "debug"},
-		"Secret":    {"hash"},
-		"Content":   {"config/web"},
+		"Route":       {"https://shop.test", "serving"},
+		"Network":     {"encrypt"},
+		"AccessGroup": {"kind"},
+		"App":         {"Rollout"},
+		"Job":         {"suspended", "next"},
+		"Pod":         {"Container main"},
+		"Service":     {"web.default.svc.cluster.local", "STATE"},
+		"Endpoints":   {"addresses = [", "    pod   = \"web-"},
+		"Volume":      {"16Mi", "phase", "pending"},
+		"Node":        {"allocatable"},
+		"Namespace":   {"Spec"},
+		"Server":      {"leader", "version"},
+		"Image":       {"docker.io/library/web:1", `["w1"]`},
+		"Token":       {"role", "hash"},
+		"Role":        {"verbs", "read"},
+		"Event":       {"MESSAGE"},
+		"Config":      {"level", "debug"},
+		"Secret":      {"hash"},
+		"Content":     {"config/web"},
 	}
 	for _, k := range api.Kinds {
 		i := k.Info()

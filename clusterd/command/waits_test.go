@@ -40,6 +40,7 @@ var calls = map[string]struct {
 	"job run":     {args: []string{"web", "--wait"}},
 	"node cordon": {args: []string{"w1"}}, "node uncordon": {args: []string{"w1"}}, "node drain": {args: []string{"w1"}}, "node undrain": {args: []string{"w1"}},
 	"node label": {args: []string{"w1", "zone=a"}}, "node taint": {args: []string{"w1", "a=b:no_schedule"}}, "node confirm-off": {args: []string{"w1"}},
+	"route ca": {}, "route retry": {args: []string{"shop"}},
 	"rebalance":      {},
 	"rollout status": {args: []string{"app/web"}}, "rollout history": {args: []string{"app/web"}}, "rollout undo": {args: []string{"app/web"}},
 	"rollout abort": {args: []string{"app/web"}}, "rollout promote": {args: []string{"app/web"}},

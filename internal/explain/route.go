@@ -25,7 +25,7 @@ type RouteState struct {
 func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	x := explain(api.Routes.Ref(r.Meta.Namespace, r.Meta.Name), s.Pods, deps)
 	addresses := describeAddresses(s, deps)
-	x.Summary = r.Effective.URL() + " is served at " + addresses
+	x.Summary = "serves " + r.Effective.URL() + " at " + addresses
 	if c := r.Status.Certificate; c != nil {
 		x.Summary += fmt.Sprintf("; its certificate (%s) is valid until %s", c.Issuer, c.NotAfter.UTC().Format(time.DateOnly))
 	}
@@ -85,7 +85,7 @@ func describeAddresses(s RouteState, deps Dependencies) string {
 	if more := len(s.Edges.Serving) - maxListed; more > 0 {
 		addresses = append(addresses, fmt.Sprintf("and %d more nodes", more))
 	}
-	return cmp.Or(strings.Join(addresses, ", "), "the addresses of the edge nodes")
+	return cmp.Or(strings.Join(slices.Compact(addresses), ", "), "the addresses of the edge nodes")
 }
 
 // addIssuance adds why a route does not have the certificate that it needs.

@@ -16,7 +16,7 @@ func TestRoute(t *testing.T) {
 		issuance    *api.Issuance
 		state, text string
 	}{
-		{serving, ready, nil, api.StateHealthy, "https://shop.test is served at 203.0.113.1"},
+		{serving, ready, nil, api.StateHealthy, "serves https://shop.test at 203.0.113.1"},
 		{api.RouteEdges{}, ready, nil, api.StateWaiting, "no node serves routes"},
 		{api.RouteEdges{Failing: taken}, ready, &api.Issuance{Reason: api.ReasonNoEdge}, api.StateWaiting, "port 443 is in use"},
 		{api.RouteEdges{Serving: serving.Serving, Failing: taken}, ready, nil, api.StateHealthy, "port 443 is in use"},

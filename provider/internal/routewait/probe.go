@@ -43,7 +43,7 @@ func probeRoute(ctx context.Context, c *client.Client, x api.Explanation) string
 	}
 	wg.Wait()
 	if err := cmp.Or(errs...); err != nil {
-		return fmt.Sprintf("From this machine, %s. Check the DNS record and the firewall: %s.", err, x.Summary)
+		return fmt.Sprintf("From this machine, %s. Check the DNS record and the firewall. The cluster %s.", err, x.Summary)
 	}
 	return ""
 }
