@@ -107,7 +107,7 @@ func toHCL(v any, t tftypes.Type) tftypes.Value {
 		return newString(v)
 	case []any:
 		var list []tftypes.Value
-		var types []tftypes.Type
+		types := []tftypes.Type{} // a tuple with nil types equals no other
 		for _, e := range v {
 			list = append(list, toHCL(e, tftypes.DynamicPseudoType))
 			types = append(types, list[len(list)-1].Type())
