@@ -180,7 +180,7 @@ fmt: ## Format Go and Terraform
 
 .PHONY: generate
 generate: ## Generate openapi.json and the provider documentation in docs/; commit the result
-	go test ./clusterd/apiserver -run OpenAPI -update
+	$(GOTEST) ./clusterd/apiserver -run OpenAPI -update
 	provider/generate-docs.sh
 
 .PHONY: check

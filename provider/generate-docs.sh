@@ -8,7 +8,8 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 # Terraform runs the provider of this tree, without init and without network.
-go build -o "$work/bin/" ./provider/terraform-provider-clusterd
+# The flags are those of `make build`, so that both share the build cache.
+CGO_ENABLED=0 go build -trimpath -gcflags all=-dwarf=false -o "$work/bin/" ./provider/terraform-provider-clusterd
 cat >"$work/dev.tfrc" <<RC
 disable_checkpoint = true
 provider_installation {
