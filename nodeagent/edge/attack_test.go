@@ -274,3 +274,11 @@ func TestConnectionsPerClient(t *testing.T) {
 	io.WriteString(other, rawGet+"\r\n")
 	f.check("another client", flatten(http.ReadResponse(bufio.NewReader(other), nil)), "404")
 }
+
+func TestStatusLabelsAreBounded(t *testing.T) {
+	for status, want := range map[int]string{200: "200", 499: "499", 598: "5xx", 777: "7xx"} {
+		if got := formatCode(status); got != want {
+			t.Errorf("status %d has the label %q, want %q", status, got, want)
+		}
+	}
+}

@@ -5,6 +5,7 @@
 // connection. A request passes through these files:
 //
 //	serve.go    listeners, TLS, connection limits, shutdown
+//	overload.go load shedding
 //	request.go  client address, host and path
 //	handler.go  route, rule, address lists, rate limit, redirect
 //	forward.go  service, pod, retries, mirrors
@@ -42,6 +43,10 @@ type Config struct {
 	// MaxSockets bounds the connections of clients and to pods. The default depends on the
 	// limit of open files and the machine's memory.
 	MaxSockets int
+	// MaxMemory is the number of bytes in use above which the proxy closes connections.
+	MaxMemory int64
+	// SocketMemory returns the bytes in the kernel's buffers. It is required with MaxMemory.
+	SocketMemory func() int64
 }
 
 // State is what a proxy serves. Objects must not change after Update has seen them.
@@ -70,6 +75,9 @@ type Proxy struct {
 	backendRequests   *limit.Shares[*backend]
 	headerTimeout     time.Duration // for the TLS handshake, and for the headers of a request
 	stallTimeout      time.Duration // for each read or write of a client's body
+
+	clients limit.Connections
+	pause   atomic.Pointer[chan struct{}] // set while memory is freed, and closed afterwards
 
 	altSvc     []string       // value of the header that announces HTTP/3
 	open       sync.WaitGroup // TCP connections of clients

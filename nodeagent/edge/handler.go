@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
@@ -48,6 +49,9 @@ type exchange struct {
 
 func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	defer p.logPanic()
+	connection := r.Context().Value(connectionKey{}).(*limit.Connection)
+	connection.Requests.Add(1)
+	defer connection.Requests.Add(-1)
 	x := &exchange{
 		proxy: p, table: p.table.Load(), in: r, w: w, control: http.NewResponseController(w), start: time.Now(),
 		url:    url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery, ForceQuery: r.URL.ForceQuery},

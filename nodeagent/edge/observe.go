@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"io"
+	"net/http"
 	"net/netip"
 	"strconv"
 	"sync"
@@ -20,7 +21,7 @@ type metrics struct {
 	requests, errors, retries, bytes *prometheus.CounterVec
 	duration                         *prometheus.HistogramVec
 	connections                      prometheus.Gauge
-	refused, droppedLines            prometheus.Counter
+	refused, shed, droppedLines      prometheus.Counter
 }
 
 func newMetrics(registerer prometheus.Registerer) *metrics {
@@ -38,12 +39,13 @@ func newMetrics(registerer prometheus.Registerer) *metrics {
 		}, []string{"namespace", "route"}),
 		connections:  f.NewGauge(prometheus.GaugeOpts{Name: "clusterd_edge_connections", Help: "Open connections of clients."}),
 		refused:      f.NewCounter(prometheus.CounterOpts{Name: "clusterd_edge_connections_refused_total", Help: "Connections that were closed because the client or the edge had too many."}),
+		shed:         f.NewCounter(prometheus.CounterOpts{Name: "clusterd_edge_connections_shed_total", Help: "Open connections that were closed because the edge ran out of memory or connections."}),
 		droppedLines: f.NewCounter(prometheus.CounterOpts{Name: "clusterd_edge_access_log_dropped_total", Help: "Lines that could not be written to the access log."}),
 	}
 }
 
 func (m *metrics) add(e *logEntry, isWebSocket bool) {
-	m.requests.WithLabelValues(e.Namespace, e.Route, e.Service, strconv.Itoa(e.Status)).Inc()
+	m.requests.WithLabelValues(e.Namespace, e.Route, e.Service, formatCode(e.Status)).Inc()
 	m.bytes.WithLabelValues(e.Namespace, e.Route).Add(float64(e.Bytes))
 	if !isWebSocket {
 		m.duration.WithLabelValues(e.Namespace, e.Route).Observe(e.Seconds)
@@ -54,6 +56,15 @@ func (m *metrics) add(e *logEntry, isWebSocket bool) {
 	if e.Retries > 0 {
 		m.retries.WithLabelValues(e.Namespace, e.Route).Add(float64(e.Retries))
 	}
+}
+
+// formatCode returns the label of a status. Unregistered ones share a label such as 5xx, or a pod
+// could create 800 series for each of its services.
+func formatCode(status int) string {
+	if http.StatusText(status) == "" && status != statusClientClosed {
+		return strconv.Itoa(status/100) + "xx"
+	}
+	return strconv.Itoa(status)
 }
 
 func (m *metrics) removeRoute(route objectName) {

@@ -48,14 +48,16 @@ type Listeners struct {
 // waits for open requests, while another process can accept from the same sockets. Call it once.
 func (p *Proxy) Serve(ctx context.Context, l Listeners) error {
 	requests, abort := context.WithCancel(context.WithoutCancel(ctx))
-	var logging sync.WaitGroup
-	logging.Go(func() { p.accessLog.run(requests) })
-	defer logging.Wait()
+	var background sync.WaitGroup
+	background.Go(func() { p.shedLoad(requests) })
+	background.Go(func() { p.accessLog.run(requests) })
+	defer background.Wait()
 	defer abort()
 
 	server := &http.Server{
 		Handler:           http.HandlerFunc(p.serveHTTP),
 		BaseContext:       func(net.Listener) context.Context { return requests },
+		ConnContext:       p.withTCPConnection,
 		ReadHeaderTimeout: p.headerTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
@@ -131,7 +133,10 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 	if err != nil {
 		return fmt.Errorf("listen for HTTP/3: %w", err)
 	}
-	server := &http3.Server{Handler: http.HandlerFunc(p.serveHTTP), ReadHeaderTimeout: p.headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes}
+	server := &http3.Server{
+		Handler: http.HandlerFunc(p.serveHTTP), ConnContext: p.withQUICConnection,
+		ReadHeaderTimeout: p.headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
+	}
 	failed := make(chan error, 1)
 	go func() { failed <- server.ServeListener(l) }()
 	select {
@@ -151,6 +156,9 @@ func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context
 	// A load balancer that needs the PROXY protocol would pass on forged X-Forwarded-For headers.
 	if !t.hasHTTP3 || t.expectsProxyHeader(peer) {
 		return nil, errors.New("HTTP/3 is disabled")
+	}
+	if p.pause.Load() != nil {
+		return nil, errors.New("out of memory")
 	}
 	release := p.admitConnection(peer)
 	if release == nil {
@@ -228,11 +236,13 @@ func (l listener) Accept() (net.Conn, error) {
 			socket.Close()
 			continue
 		}
+		limit.BoundSendQueue(socket)
 		l.proxy.open.Add(1)
-		c := &clientConn{Conn: socket, socket: socket, release: sync.OnceFunc(func() {
+		c := &clientConn{Conn: socket, socket: socket, proxy: l.proxy, release: sync.OnceFunc(func() {
 			release()
 			l.proxy.open.Done()
 		})}
+		c.load.Peer, c.load.Abort = peer, c.abort
 		if l.proxy.table.Load().expectsProxyHeader(peer) {
 			c.Conn = proxyproto.NewConn(socket, proxyproto.WithPolicy(proxyproto.REQUIRE), proxyproto.SetReadHeaderTimeout(l.proxy.headerTimeout))
 		}
@@ -244,11 +254,37 @@ func (l listener) Accept() (net.Conn, error) {
 type clientConn struct {
 	net.Conn
 	socket  net.Conn
+	proxy   *Proxy
+	load    limit.Connection
 	release func()
+	cancel  context.CancelFunc // ends the requests, also those that wait for their pod
+	closed  <-chan struct{}    // closed by cancel
+}
+
+// Read holds data back while memory is freed. Clients could otherwise fill it faster.
+func (c *clientConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if resume := c.proxy.pause.Load(); resume != nil && n > 0 {
+		select {
+		case <-*resume:
+		case <-c.closed:
+		}
+	}
+	return n, err
+}
+
+// abort resets the connection, so that the kernel drops unsent data.
+func (c *clientConn) abort() {
+	if tcp, ok := c.socket.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0)
+	}
+	c.Close()
 }
 
 func (c *clientConn) Close() error {
 	defer c.release()
+	defer c.cancel()
+	c.proxy.clients.Remove(&c.load)
 	return c.Conn.Close()
 }
 

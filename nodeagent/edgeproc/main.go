@@ -64,6 +64,7 @@ func Main(settings string) error {
 	if err := s.limitResources(); err != nil {
 		return fmt.Errorf("limit the resources of the edge: %w", err)
 	}
+	socketMemory := cgroup.OpenSocketMemory(cgroup.Root, s.Cgroup)
 	if err := dropPrivileges(); err != nil {
 		return fmt.Errorf("drop the privileges of the edge: %w", err)
 	}
@@ -73,7 +74,10 @@ func Main(settings string) error {
 	}
 	metrics := prometheus.NewRegistry()
 	c := &controlServer{
-		proxy: edge.New(edge.Config{Log: log, Metrics: metrics, AccessLog: os.NewFile(fdAccessLog, "access log"), ShutdownTimeout: drainTimeout}),
+		proxy: edge.New(edge.Config{
+			Log: log, Metrics: metrics, AccessLog: os.NewFile(fdAccessLog, "access log"), ShutdownTimeout: drainTimeout,
+			MaxMemory: s.Memory / 2, SocketMemory: socketMemory, // the garbage collector needs the other half
+		}),
 		ready: make(chan struct{}),
 	}
 	done := make(chan error, 3)

@@ -86,6 +86,22 @@ func LimitMemory(root, group, limit string, hasSwap bool) error {
 	return err
 }
 
+// OpenSocketMemory returns a function that reads how many bytes of socket buffers count against
+// the memory limit of a cgroup. In version 1, none do. The function also works after chroot.
+func OpenSocketMemory(root, group string) (read func() int64) {
+	f, err := os.Open(filepath.Join(root, group, "memory.stat"))
+	if err != nil {
+		return func() int64 { return 0 }
+	}
+	return func() (size int64) {
+		var stat [1024]byte // the field is one of the first
+		n, _ := f.ReadAt(stat[:], 0)
+		_, rest, _ := strings.Cut(string(stat[:n]), "\nsock ")
+		_, _ = fmt.Sscan(rest, &size)
+		return size
+	}
+}
+
 // HasOOMKill reports whether the kernel has killed a process of a cgroup because memory ran out.
 func HasOOMKill(root, group string) bool {
 	events, err := readFields(filepath.Join(root, "memory", group, "memory.oom_control"))

@@ -98,3 +98,13 @@ func TestEnterUnified(t *testing.T) {
 		}
 	}
 }
+
+func TestOpenSocketMemory(t *testing.T) {
+	root := t.TempDir()
+	if err := os.WriteFile(filepath.Join(root, "memory.stat"), []byte("anon 1\nsock 4096\nshmem 2\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if read := OpenSocketMemory(root, ""); read() != 4096 || OpenSocketMemory(root, "missing")() != 0 {
+		t.Errorf("got %d, want 4096, and 0 without the file", read())
+	}
+}

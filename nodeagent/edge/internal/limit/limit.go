@@ -44,6 +44,13 @@ func (s *Shares[K]) Acquire(key K, percent int) bool {
 	return true
 }
 
+// IsFull reports whether all slots are taken.
+func (s *Shares[K]) IsFull() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.free == 0
+}
+
 // Release returns a slot.
 func (s *Shares[K]) Release(key K) {
 	s.mu.Lock()

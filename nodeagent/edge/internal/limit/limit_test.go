@@ -48,3 +48,21 @@ func TestBucketsAreBounded(t *testing.T) {
 		t.Errorf("there are %d buckets", n)
 	}
 }
+
+func TestShedTakesFromTheBusiestClient(t *testing.T) {
+	var all Connections
+	aborted := ""
+	add := func(name, peer string, requests int64) {
+		c := &Connection{Peer: netip.MustParseAddr(peer), Abort: func() { aborted += name }}
+		c.Requests.Store(requests)
+		all.Add(c)
+	}
+	add("a", "10.99.0.1", 5)
+	add("b", "fd00::1", 3)
+	add("c", "fd00::2", 4)
+	for _, want := range []string{"c", "ca", "ca"} {
+		if all.Shed(func(_ netip.Addr, load int64) bool { return load <= 4 }); aborted != want {
+			t.Errorf("aborted %q, want %q", aborted, want)
+		}
+	}
+}

@@ -43,7 +43,7 @@ func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Resp
 	if err != nil {
 		return nil, err
 	}
-	body := &responseBody{conn: c, detach: context.AfterFunc(ctx, func() { c.Close() })}
+	body := &responseBody{conn: c, detach: context.AfterFunc(ctx, func() { c.cancel(req) })}
 	if req.Body == nil {
 		c.writeRequest(req)
 	} else {
@@ -68,6 +68,15 @@ func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Resp
 	}
 	resp.Body = body
 	return resp, nil
+}
+
+// cancel closes the connection. It drops the rest of an upload, which would stay in the kernel
+// for as long as the pod does not read.
+func (c *http1Conn) cancel(req *http.Request) {
+	if req.Body != nil {
+		_ = c.SetLinger(0)
+	}
+	c.Close()
 }
 
 // writeRequest reports whether it wrote the whole request. If not, readResponse returns the

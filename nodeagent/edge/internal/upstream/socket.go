@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 
 const (
@@ -45,6 +47,7 @@ func (p *Pod) dial(ctx context.Context) (*socket, error) {
 	}
 	s := &socket{TCPConn: c.(*net.TCPConn), pod: p}
 	s.raw, _ = s.SyscallConn() // fails only for a nil connection
+	limit.BoundSendQueue(s)
 	time.AfterFunc(checkInterval, s.checkPeer)
 	return s, nil
 }

@@ -1,0 +1,70 @@
+package limit
+
+import (
+	"cmp"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// Connection is an open connection of a client.
+type Connection struct {
+	Peer     netip.Addr
+	Requests atomic.Int64 // that are open
+	Abort    func()       // closes the connection and frees its buffers
+}
+
+// Connections knows the load of each client: the sum of its connections and open requests. The
+// zero value is empty.
+type Connections struct{ open sync.Map }
+
+// Add adds a connection.
+func (s *Connections) Add(c *Connection) { s.open.Store(c, nil) }
+
+// Remove removes a connection.
+func (s *Connections) Remove(c *Connection) { s.open.Delete(c) }
+
+// Shed aborts connections with an eighth of all load, and returns their number. It always takes
+// the busiest connection of the client with the highest load, unless isSpared is true for it.
+func (s *Connections) Shed(isSpared func(client netip.Addr, load int64) bool) (aborted int) {
+	loads := map[*Connection]int64{}
+	for key := range s.open.Range {
+		c := key.(*Connection)
+		loads[c] = 1 + c.Requests.Load()
+	}
+	// The rank of a connection is the load that its client has without the busier ones.
+	all := slices.SortedFunc(maps.Keys(loads), func(a, b *Connection) int { return cmp.Compare(loads[a], loads[b]) })
+	byClient, ranks := map[netip.Addr]int64{}, map[*Connection]int64{}
+	var total, shed int64
+	for _, c := range all {
+		byClient[ClientKey(c.Peer)] += loads[c]
+		ranks[c] = byClient[ClientKey(c.Peer)]
+		total += loads[c]
+	}
+	slices.SortFunc(all, func(a, b *Connection) int { return cmp.Compare(ranks[b], ranks[a]) })
+	for _, c := range all {
+		if shed*8 < total && !isSpared(c.Peer, ranks[c]) {
+			s.Remove(c)
+			c.Abort()
+			shed += loads[c]
+			aborted++
+		}
+	}
+	return aborted
+}
+
+// BoundSendQueue keeps the kernel from queuing megabytes for a TCP peer that does not read. Unlike
+// a small send buffer, it does not slow down distant peers.
+func BoundSendQueue(c net.Conn) {
+	const maxUnsent = 128 << 10
+	if socket, ok := c.(syscall.Conn); ok {
+		raw, _ := socket.SyscallConn() // fails only for a nil connection
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent) })
+	}
+}

@@ -1,0 +1,110 @@
+package edge
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"net/netip"
+	"runtime"
+	runtimemetrics "runtime/metrics"
+	"time"
+
+	"github.com/quic-go/quic-go"
+	"github.com/quic-go/quic-go/http3"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
+)
+
+const (
+	overloadInterval = 50 * time.Millisecond
+	// modestLoad is the number of connections and requests that a client never loses to make room
+	// for other clients. Browsers open up to six connections.
+	modestLoad = 12
+)
+
+// shedLoad closes connections of the busiest clients while memory or connection slots run out,
+// until ctx ends. Counting is not enough: the limits assume average connections, but headers
+// and stalled bodies can make one a hundred times as large.
+func (p *Proxy) shedLoad(ctx context.Context) {
+	ticker := time.NewTicker(overloadInterval)
+	defer ticker.Stop()
+	var loggedAt time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		forMemory, forSlots := p.freeMemory(), p.freeSlots()
+		p.metrics.shed.Add(float64(forMemory + forSlots))
+		if forMemory+forSlots > 0 && time.Since(loggedAt) > time.Minute {
+			loggedAt = time.Now()
+			p.config.Log.Warn("edge overloaded; closing connections of the busiest clients", "out_of_memory", forMemory > 0)
+		}
+	}
+}
+
+// freeMemory closes connections until the proxy is within MaxMemory, and returns their number.
+func (p *Proxy) freeMemory() (closed int) {
+	if !p.isOutOfMemory() {
+		return 0
+	}
+	resume := make(chan struct{})
+	p.pause.Store(&resume)
+	defer close(resume)
+	defer p.pause.Store(nil)
+	for runtime.GC(); p.isOutOfMemory(); runtime.GC() {
+		n := p.clients.Shed(func(netip.Addr, int64) bool { return false })
+		if n == 0 {
+			break
+		}
+		closed += n
+		time.Sleep(10 * time.Millisecond) // their requests end
+	}
+	return closed
+}
+
+// freeSlots makes room for new clients if there is none, and returns how many connections it
+// closed. A few dozen addresses are enough to take all slots.
+func (p *Proxy) freeSlots() (closed int) {
+	if !p.connections.IsFull() {
+		return 0
+	}
+	proxies := p.table.Load().trustedProxies
+	return p.clients.Shed(func(client netip.Addr, load int64) bool { return load <= modestLoad || proxies.contains(client) })
+}
+
+func (p *Proxy) isOutOfMemory() bool {
+	return p.config.MaxMemory > 0 && readLiveMemory()+p.config.SocketMemory() > p.config.MaxMemory
+}
+
+// readLiveMemory returns the bytes that the last garbage collection could not free.
+func readLiveMemory() int64 {
+	samples := []runtimemetrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
+	runtimemetrics.Read(samples)
+	return int64(samples[0].Value.Uint64() + samples[1].Value.Uint64())
+}
+
+// connectionKey is the key of the *limit.Connection in the context of a request.
+type connectionKey struct{}
+
+func (p *Proxy) withTCPConnection(ctx context.Context, c net.Conn) context.Context {
+	if encrypted, ok := c.(*tls.Conn); ok {
+		c = encrypted.NetConn()
+	}
+	client := c.(*clientConn)
+	ctx, client.cancel = context.WithCancel(ctx)
+	client.closed = ctx.Done()
+	p.clients.Add(&client.load)
+	return context.WithValue(ctx, connectionKey{}, &client.load)
+}
+
+func (p *Proxy) withQUICConnection(ctx context.Context, c *quic.Conn) context.Context {
+	load := &limit.Connection{
+		Peer:  parseAddress(c.RemoteAddr().String()),
+		Abort: func() { _ = c.CloseWithError(quic.ApplicationErrorCode(http3.ErrCodeExcessiveLoad), "") },
+	}
+	p.clients.Add(load)
+	context.AfterFunc(c.Context(), func() { p.clients.Remove(load) })
+	return context.WithValue(ctx, connectionKey{}, load)
+}
