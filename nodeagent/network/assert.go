@@ -162,7 +162,7 @@ func (n *Network) assertLocal() error {
 // assertPods reconnects pods that have lost their link, removes links without a pod, and
 // returns the routes to the pods.
 func (n *Network) assertPods() (want []route, err error) {
-	links, err := n.nl.LinkList()
+	links, err := dump(n.nl.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list links: %w", err)
 	}
@@ -238,7 +238,7 @@ func (n *Network) assertGateway(lo netlink.Link) error {
 			return fmt.Errorf("link lo: %w", err)
 		}
 	}
-	addrs, err := n.nl.AddrList(lo, netlink.FAMILY_V4)
+	addrs, err := listAddresses(n.nl, lo, netlink.FAMILY_V4)
 	if err != nil {
 		return fmt.Errorf("addresses of lo: %w", err)
 	}

@@ -26,7 +26,7 @@ func Clean() error {
 			errs = append(errs, fmt.Errorf("remove route %s: %w", r.Dst, err))
 		}
 	}
-	links, err := netlink.LinkList()
+	links, err := dump(netlink.LinkList)
 	if err != nil {
 		return fmt.Errorf("list links: %w", err)
 	}

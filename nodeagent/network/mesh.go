@@ -161,7 +161,7 @@ func (m *mesh) assertTunnels() error {
 // only accept the node's address and its public one. If the machine has both, source is zero,
 // and the route decides. Jumbo frames are not used, because they rarely pass a router.
 func (m *mesh) findUplink() (source netip.Addr, mtu int, err error) {
-	addrs, err := m.nl.AddrList(nil, netlink.FAMILY_V4)
+	addrs, err := listAddresses(m.nl, nil, netlink.FAMILY_V4)
 	if err != nil {
 		return source, 0, fmt.Errorf("list addresses: %w", err)
 	}
@@ -219,9 +219,13 @@ func (m *mesh) configureTunnel(link netlink.Link, mtu int) error {
 	return setAddresses(m.nl, link, m.dualStack(hostPrefix(api.TunnelAddress(m.cfg.Subnet))), netip.Addr.IsGlobalUnicast)
 }
 
+func listAddresses(h *netlink.Handle, link netlink.Link, family int) ([]netlink.Addr, error) {
+	return dump(func() ([]netlink.Addr, error) { return h.AddrList(link, family) })
+}
+
 // setAddresses adds the wanted addresses to a link, and removes the others for which isOwn is true.
 func setAddresses(h *netlink.Handle, link netlink.Link, want []netip.Prefix, isOwn func(netip.Addr) bool) error {
-	have, err := h.AddrList(link, netlink.FAMILY_ALL)
+	have, err := listAddresses(h, link, netlink.FAMILY_ALL)
 	for _, a := range have {
 		if i := slices.Index(want, hostPrefix(addrOf(a.IP))); i >= 0 {
 			want = slices.Concat(want[:i], want[i+1:])

@@ -165,7 +165,7 @@ func (n *Network) configurePod(pod *netlink.Handle, ip netip.Addr) error {
 // mtu returns the smallest MTU of the node's links, except loopback, tunnels and the links of
 // pods. Larger packets could not leave the node.
 func (n *Network) mtu() int {
-	links, err := n.nl.LinkList()
+	links, err := dump(n.nl.LinkList)
 	if err != nil {
 		return ethernetMTU
 	}
@@ -183,6 +183,17 @@ func (n *Network) mtu() int {
 		return ethernetMTU
 	}
 	return least
+}
+
+// dump repeats a listing that the kernel has interrupted because of a concurrent change, such
+// as the end of a pod's namespace.
+func dump[T any](list func() ([]T, error)) (all []T, err error) {
+	for range 10 {
+		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+			break
+		}
+	}
+	return all, err
 }
 
 func notFound(err error) bool {

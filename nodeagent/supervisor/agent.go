@@ -101,7 +101,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	defer rt.Close()
 	networks := mirror.Open(c, api.Networks, s.DataDir, log)
 	nodes := nodeFile{path: filepath.Join(s.DataDir, "nodes.json"), log: log}
-	nw, err := s.openNetwork(m, nodes.load(), networks, log)
+	nw, err := openNetwork(s, m, nodes.load(), networks, log)
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ func newWireGuardCommand() *cobra.Command {
 }
 
 // openNetwork returns the pod network of the node. It follows the cluster's settings.
-func (s *settings) openNetwork(m membership, nodes []*api.Node, networks *mirror.Mirror[*api.Network], log hclog.Logger) (*network.Network, error) {
+func openNetwork(s *settings, m membership, nodes []*api.Node, networks *mirror.Mirror[*api.Network], log hclog.Logger) (*network.Network, error) {
 	specOf := func(now mirror.Snapshot[*api.Network]) *api.NetworkSpec {
 		if !now.IsKnown {
 			return nil

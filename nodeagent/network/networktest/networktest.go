@@ -21,10 +21,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The first thread must not enter another namespace. It would stay there, and the whole test
-// would count as a process of that machine.
-func init() { runtime.LockOSThread() }
-
 // Machine is a network namespace.
 type Machine struct {
 	Name string
@@ -119,6 +115,12 @@ func (m *Machine) Do(f func()) {
 	go func() {
 		defer close(done)
 		runtime.LockOSThread() // never unlocked, as above
+		if unix.Gettid() == os.Getpid() {
+			// The first thread never ends, so the test would count as a process of the machine.
+			defer runtime.UnlockOSThread()
+			m.Do(f)
+			return
+		}
 		if err := netns.Set(m.ns); err != nil {
 			panic(err)
 		}
