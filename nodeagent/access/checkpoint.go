@@ -1,16 +1,12 @@
 package access
 
 import (
-	"encoding/json"
-	"errors"
-	"io/fs"
 	"maps"
 	"net/netip"
-	"os"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // checkpoint is what only this node knows, and the lists of its pods. The saved copy of the
@@ -56,25 +52,14 @@ func (f *Firewall) save() error {
 	c := f.state.buildCheckpoint()
 	f.mu.Unlock()
 	if c == nil {
-		return os.RemoveAll(f.cfg.Path)
+		return statefile.Remove(f.cfg.Path)
 	}
-	b, err := json.Marshal(c)
-	if err != nil {
-		return err
-	}
-	return pki.WriteFile(f.cfg.Path, b)
+	return statefile.Write(f.cfg.Path, c)
 }
 
 // restore adds the checkpoint of the previous agent to the state, if there is one.
 func (s *state) restore(path string) error {
-	b, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	var c checkpoint
-	if err == nil {
-		err = json.Unmarshal(b, &c)
-	}
+	c, _, err := statefile.Read[checkpoint](path)
 	if err != nil {
 		return err
 	}

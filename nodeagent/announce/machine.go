@@ -1,15 +1,12 @@
 package announce
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"math"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 
@@ -17,8 +14,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/nft"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // machine configures the addresses and the firewall of the node. Only findRivals may run at
@@ -33,12 +30,9 @@ type machine struct {
 
 func openMachine(runDir string) (*machine, error) {
 	m := &machine{path: filepath.Join(runDir, "external-addresses.json")}
-	saved, err := os.ReadFile(m.path)
-	if err == nil {
-		err = json.Unmarshal(saved, &m.held)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read %s: %w", m.path, err)
+	var err error
+	if m.held, _, err = statefile.Read[owners](m.path); err != nil {
+		return nil, err
 	}
 	if m.netlink, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
 		return nil, fmt.Errorf("netlink: %w", err)
@@ -193,10 +187,7 @@ func (m *machine) save(held owners) error {
 	if maps.Equal(held, m.held) {
 		return nil
 	}
-	b, err := json.Marshal(held)
-	if err == nil {
-		err = pki.WriteFile(m.path, b)
-	}
+	err := statefile.Write(m.path, held)
 	if err == nil {
 		m.held = held
 	}

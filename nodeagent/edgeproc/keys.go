@@ -4,18 +4,14 @@ package edgeproc
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"net/http"
-	"os"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 const fetchTimeout = 5 * time.Second
@@ -45,40 +41,27 @@ type keyFile struct {
 	pairs map[string]*keyPair // nil: the file does not exist
 }
 
-func (f *keyFile) load() error {
-	b, err := os.ReadFile(f.path)
-	if err != nil {
-		return ignoreNotExist(err)
+func (f *keyFile) load() (err error) {
+	if f.pairs, _, err = statefile.Read[map[string]*keyPair](f.path); err != nil {
+		f.pairs = map[string]*keyPair{} // the file exists
 	}
-	f.pairs = map[string]*keyPair{}
-	return json.Unmarshal(b, &f.pairs)
+	return err
 }
 
 // save writes the pairs if they have changed. Nil removes the file.
 func (f *keyFile) save(pairs map[string]*keyPair) error {
 	if pairs == nil {
 		f.pairs = nil
-		return ignoreNotExist(os.Remove(f.path))
+		return statefile.Remove(f.path)
 	}
 	if f.pairs != nil && maps.Equal(pairs, f.pairs) {
 		return nil
 	}
-	b, err := json.Marshal(pairs)
-	if err != nil {
-		return err
-	}
-	if err := pki.WriteFile(f.path, b); err != nil {
+	if err := statefile.Write(f.path, pairs); err != nil {
 		return err
 	}
 	f.pairs = pairs
 	return nil
-}
-
-func ignoreNotExist(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
 }
 
 // fetchKeyPairs returns the pairs of the routes, or nil without routes. It fetches those that have

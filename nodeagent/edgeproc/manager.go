@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // checkInterval is the time between two checks of the edge, and between retries.
@@ -241,5 +242,5 @@ func Remove(cfg Config) error {
 		p.waitForExit(removeTimeout)
 		p.remove()
 	}
-	return ignoreNotExist(os.Remove(cfg.keyFile().path))
+	return statefile.Remove(cfg.keyFile().path)
 }

@@ -1,18 +1,15 @@
 package image
 
 import (
-	"encoding/json"
-	"errors"
-	"io/fs"
-	"os"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // note has what the node stores about one of its images.
@@ -53,14 +50,11 @@ func loadNotes(path string, log hclog.Logger) notes {
 	if path == "" {
 		return n
 	}
-	b, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(b, &n)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	saved, _, err := statefile.Read[notes](path)
+	if err != nil {
 		log.Error("image notes not read; all pods of this node may use images that were pulled with credentials", "error", err)
-		return notes{}
 	}
+	maps.Copy(n, saved)
 	return n
 }
 
@@ -117,11 +111,7 @@ func (s *Store) saveNotes() {
 	if s.cfg.Path == "" {
 		return
 	}
-	b, err := json.Marshal(s.notes)
-	if err == nil {
-		err = pki.WriteFile(s.cfg.Path, b)
-	}
-	if err != nil {
+	if err := statefile.Write(s.cfg.Path, s.notes); err != nil {
 		s.cfg.Log.Error("image notes not written", "error", err)
 	}
 }

@@ -5,11 +5,7 @@ package mirror
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
-	"io/fs"
 	"iter"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -19,7 +15,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // saveInterval is the shortest time between two writes of the file.
@@ -46,14 +42,8 @@ type Mirror[O api.Any] struct {
 // Open reads the copy that was saved in dir. A missing or damaged file counts as unknown.
 func Open[O api.Any](c *client.Client, kind *api.Kind[O], dir string, log hclog.Logger) *Mirror[O] {
 	m := &Mirror[O]{client: c, kind: kind, path: filepath.Join(dir, kind.Plural+".json"), log: log.With("kind", kind.Plural)}
-	var objects []O
-	b, err := os.ReadFile(m.path)
-	if err == nil {
-		err = json.Unmarshal(b, &objects)
-	}
-	if err == nil {
-		m.saved = Snapshot[O]{Objects: objects, IsKnown: true}
-	} else if !errors.Is(err, fs.ErrNotExist) {
+	var err error
+	if m.saved.Objects, m.saved.IsKnown, err = statefile.Read[[]O](m.path); err != nil {
 		m.log.Warn("saved objects not read; waiting for a server", "error", err)
 	}
 	return m
@@ -105,9 +95,18 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 				publish(ev.Revision)
 			}
 		},
-		Failed: func(err error, _ bool) { m.log.Debug("objects not followed; retrying", "error", err) },
+		Failed: m.logFailure,
 	})
 	return ctx.Err()
+}
+
+// logFailure logs a failed request. Servers of the previous version may not know the kind.
+func (m *Mirror[O]) logFailure(err error, isFirst bool) {
+	level := hclog.Debug
+	if isFirst && !api.Is(err, api.NotFound) {
+		level = hclog.Warn
+	}
+	m.log.Log(level, "watch ended; retrying", "error", err)
 }
 
 // applyEvent puts or deletes an object in a sorted list.
@@ -154,19 +153,24 @@ func Diff[O interface {
 	}
 }
 
-// save writes the objects that it receives to the file, until the channel is closed.
+// save writes the objects that it receives to the file, until the channel is closed. It retries a
+// failed write, because the next change may be months away.
 func (m *Mirror[O]) save(ctx context.Context, unsaved <-chan []O) {
+	hasFailed := false
 	for all := range unsaved {
-		b, err := json.Marshal(all)
-		if err == nil {
-			err = pki.WriteFile(m.path, b)
-		}
-		if err != nil {
-			m.log.Warn("objects not saved", "error", err)
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(saveInterval):
+		for {
+			err := statefile.Write(m.path, all)
+			if err != nil && !hasFailed {
+				m.log.Warn("objects not saved; retrying", "error", err)
+			}
+			hasFailed = err != nil
+			select {
+			case <-ctx.Done():
+			case <-time.After(saveInterval):
+			}
+			if isOutdated := len(unsaved) > 0; !hasFailed || isOutdated || ctx.Err() != nil {
+				break
+			}
 		}
 	}
 }

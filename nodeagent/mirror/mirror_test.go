@@ -63,3 +63,26 @@ func TestCopySurvivesRestart(t *testing.T) {
 		check(http.NotFound, "false 0 []")
 	})
 }
+
+func TestFailedSaveIsRetried(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		m := Open(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Query().Get("watch") != "" {
+				<-r.Context().Done()
+				return
+			}
+			io.WriteString(w, `{"items":[{"meta":{"name":"a"}}],"revision":4}`)
+		})), api.Routes, dir, hclog.NewNullLogger())
+		if err := os.Mkdir(m.path, 0o700); err != nil { // makes writes fail
+			t.Fatal(err)
+		}
+		time.AfterFunc(saveInterval/2, func() { os.Remove(m.path) })
+		ctx, cancel := context.WithTimeout(t.Context(), 2*saveInterval)
+		defer cancel()
+		m.Run(ctx)
+		if saved := Open(nil, api.Routes, dir, m.log).Saved(); len(saved.Objects) != 1 {
+			t.Errorf("got %d saved routes, want 1", len(saved.Objects))
+		}
+	})
+}

@@ -3,13 +3,7 @@ package proxy
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io/fs"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -18,6 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // Changes of services and endpoint slices.
@@ -26,8 +21,8 @@ type (
 	EndpointsEvent = api.WatchEvent[*api.Endpoints]
 )
 
-// Sink gets all services and endpoints of the cluster. The proxy and the resolver are
-// sinks.
+// Sink gets all services and endpoints of the cluster. The proxy, the resolver, the announcer
+// and the edge are sinks.
 type Sink interface {
 	// Reset replaces all services and endpoints. revision is that of the endpoints. It is 0
 	// if they were read from disk.
@@ -199,19 +194,11 @@ func (f *Feed) load() error {
 	if f.Path == "" {
 		return nil
 	}
-	b, err := os.ReadFile(f.Path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+	saved, ok, err := statefile.Read[savedServices](f.Path)
+	if ok {
+		f.reset(saved.Services, saved.Endpoints, 0)
 	}
-	if err != nil {
-		return err
-	}
-	var m savedServices
-	if err := json.Unmarshal(b, &m); err != nil {
-		return fmt.Errorf("%s: %w", f.Path, err)
-	}
-	f.reset(m.Services, m.Endpoints, 0)
-	return nil
+	return err
 }
 
 func (f *Feed) saveRegularly(ctx context.Context) {
@@ -226,7 +213,7 @@ func (f *Feed) saveRegularly(ctx context.Context) {
 		case <-t.C:
 		}
 		if err := f.save(); err != nil {
-			f.Log.Warn("services not saved", "error", err)
+			f.Log.Warn("services not saved; retrying", "error", err)
 		}
 		if ctx.Err() != nil {
 			return
@@ -243,16 +230,11 @@ func (f *Feed) save() error {
 	if !changed {
 		return nil
 	}
-	b, err := json.Marshal(m)
+	err := statefile.Write(f.Path, m)
 	if err != nil {
-		return err
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.changed = true
 	}
-	if err := os.MkdirAll(filepath.Dir(f.Path), 0o700); err != nil {
-		return err
-	}
-	tmp := f.Path + ".new"
-	if err := os.WriteFile(tmp, b, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(tmp, f.Path)
+	return err
 }

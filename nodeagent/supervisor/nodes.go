@@ -5,9 +5,6 @@ package supervisor
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
-	"io/fs"
-	"os"
 	"slices"
 	"strings"
 
@@ -15,6 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // nodeFile stores the other nodes on disk. So their pods can be reached after a restart
@@ -26,12 +24,9 @@ type nodeFile struct {
 }
 
 // load returns the nodes with their names, subnets, addresses and keys.
-func (f *nodeFile) load() (nodes []*api.Node) {
-	b, err := os.ReadFile(f.path)
-	if err == nil {
-		err = json.Unmarshal(b, &nodes)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+func (f *nodeFile) load() []*api.Node {
+	nodes, _, err := statefile.Read[[]*api.Node](f.path)
+	if err != nil {
 		f.log.Warn("list of nodes not read; waiting for a server", "error", err)
 	}
 	return nodes

@@ -17,8 +17,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // Before the machine shuts down, systemd stops nodeagent-pods.service, which runs
@@ -69,11 +69,7 @@ func (s *settings) answerStopRequest(ctx context.Context, a *agent.Agent) error 
 	if err != nil {
 		return err
 	}
-	b, err := json.Marshal(stopProgress{running, unreported})
-	if err != nil {
-		return err
-	}
-	return pki.WriteFile(s.stopProgressFile(), b)
+	return statefile.Write(s.stopProgressFile(), stopProgress{running, unreported})
 }
 
 // stopPods makes the agent stop all pods and waits until none is left. It prints the pods

@@ -9,19 +9,15 @@ package pathprobe
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"io/fs"
 	"maps"
 	"net/netip"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // A message has two bytes: one of these types, and the candidate over which it was sent.
@@ -64,13 +60,11 @@ type target struct {
 // New returns a prober with the choices of the previous one.
 func New(cfg Config) *Prober {
 	p := &Prober{cfg: cfg, probed: map[netip.Addr]Candidate{}}
-	b, err := os.ReadFile(cfg.File)
-	if err == nil {
-		err = json.Unmarshal(b, &p.probed)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	saved, _, err := statefile.Read[map[netip.Addr]Candidate](cfg.File)
+	if err != nil {
 		cfg.Log.Warn("saved paths not read; probing them again", "error", err)
 	}
+	maps.Copy(p.probed, saved)
 	return p
 }
 
@@ -193,11 +187,7 @@ func (p *Prober) send(t *target, typ byte, c Candidate) {
 }
 
 func (p *Prober) save(probed map[netip.Addr]Candidate) {
-	b, err := json.Marshal(probed)
-	if err == nil {
-		err = pki.WriteFile(p.cfg.File, b)
-	}
-	if err != nil {
+	if err := statefile.Write(p.cfg.File, probed); err != nil {
 		p.cfg.Log.Warn("paths not saved", "error", err)
 	}
 }
