@@ -72,7 +72,6 @@ func (f *Firewall) watchTables(ctx context.Context) {
 			return
 		}
 		f.log.Warn("watching the firewall rules failed; retrying", "error", err)
-		notify(f.suspect)
 	}
 }
 

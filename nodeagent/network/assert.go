@@ -51,7 +51,7 @@ func (n *Network) watchFirewall(ctx context.Context) {
 	err := n.mesh.firewall.table.Watch(ctx, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		if ctx.Err() == nil && !n.mesh.firewall.isIntact() {
+		if !n.mesh.firewall.isIntact() {
 			n.requestAssert()
 		}
 	})

@@ -13,11 +13,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// eventDelay is how long other transactions may follow before the table is checked.
+// eventDelay is how long Watch collects transactions before it reports them. Further ones do not
+// extend it, so a program that keeps changing its rules cannot prevent repairs.
 const eventDelay = 50 * time.Millisecond
 
-// Watch calls changed after nftables transactions of others, until ctx ends. The kernel
-// sends a message for every part of every transaction. A socket filter only passes the
+// Watch calls changed after nftables transactions of others, until ctx ends. It also calls it once
+// at the start, for earlier transactions. All calls are made on the caller's goroutine.
+//
+// The kernel sends a message for every part of every transaction. A socket filter only passes the
 // last one, which has the sender.
 func (t *Table) Watch(ctx context.Context, changed func()) error {
 	fd, err := listen(t.ns)
@@ -26,22 +29,23 @@ func (t *Table) Watch(ctx context.Context, changed func()) error {
 	}
 	f := os.NewFile(uintptr(fd), "nftables") // the socket is non-blocking, so reads wait in the poller of the Go runtime
 	defer f.Close()
-	defer context.AfterFunc(ctx, func() { f.SetReadDeadline(time.Unix(1, 0)) })()
-	timer := time.AfterFunc(time.Hour, changed)
-	defer timer.Stop()
+	defer context.AfterFunc(ctx, func() { f.Close() })()
+	due := time.Now().Add(eventDelay) // zero if there is nothing to report
 	for buf := make([]byte, 8192); ; {
+		f.SetReadDeadline(due)
 		n, err := f.Read(buf)
+		hasLostEvents := errors.Is(err, unix.ENOBUFS)
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.Is(err, unix.ENOBUFS): // events were lost
-			timer.Reset(eventDelay)
-			continue
-		case err != nil:
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			due = time.Time{}
+			changed()
+		case err != nil && !hasLostEvents:
 			return fmt.Errorf("watch rules: %w", err)
-		}
-		if n >= unix.NLMSG_HDRLEN && t.isForeign(binary.NativeEndian.Uint32(buf[12:])) {
-			timer.Reset(eventDelay)
+		case !due.IsZero():
+		case hasLostEvents, n >= unix.NLMSG_HDRLEN && t.isForeign(binary.NativeEndian.Uint32(buf[12:])):
+			due = time.Now().Add(eventDelay)
 		}
 	}
 }
