@@ -231,7 +231,6 @@ func (p *planner) encodeNumber(ref api.Ref) []byte {
 }
 
 // encodePermit returns an element of a set of permissions. The address and the port may be zero.
-// Each part of the key is padded to four bytes.
 func (p *planner) encodePermit(v version, set string, ref api.Ref, a netip.Addr, port api.PeerPort) element {
 	key := append(p.encodeNumber(ref), a.AsSlice()...)
 	if port.Number != 0 {
@@ -239,12 +238,10 @@ func (p *planner) encodePermit(v version, set string, ref api.Ref, a netip.Addr,
 		if port.IsUDP {
 			protocol = unix.IPPROTO_UDP
 		}
-		set, key = set+withPort, slices.Concat(key, []byte{protocol, 0, 0, 0}, encodePort(port.Number), []byte{0, 0})
+		set, key = set+withPort, append(key, nft.EncodePort(protocol, port.Number)...)
 	}
 	return element{version: v, set: set, key: string(key)}
 }
-
-func encodePort(port uint16) []byte { return binary.BigEndian.AppendUint16(nil, port) }
 
 // selectElements returns the elements for the table of one version.
 func selectElements(all iter.Seq[element], v version) nft.Elements {

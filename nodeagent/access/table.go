@@ -65,8 +65,8 @@ var (
 	accept = nft.Verdict(expr.VerdictAccept)
 	drop   = nft.Verdict(expr.VerdictDrop)
 
-	isOpen       = nft.CtHas(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)
-	isTranslated = nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT)
+	isEstablished = nft.CtHas(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)
+	isDNAT        = nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT)
 
 	loadNumber  = []expr.Any{&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg(0)}}
 	storeNumber = []expr.Any{&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg(0), SourceRegister: true}}
@@ -108,21 +108,18 @@ func (s shape) declare(l *nft.Layout) {
 	b.AddRuleTwice(relay, b.findNumber(mapWorkloads, destination), nft.Goto(b.allowed))
 	b.AddRule(relay, drop)
 
-	b.AddRule(forward, isOpen, accept)
-	b.AddRule(forward, isTranslated, source.NotIn(s.pods), destination.In(s.pods), destination.NotIn(s.subnet), nft.Jump(relay))
+	b.AddRule(forward, isEstablished, accept)
+	b.AddRule(forward, isDNAT, source.NotIn(s.pods), destination.In(s.pods), destination.NotIn(s.subnet), nft.Jump(relay))
 	b.AddRule(forward, nft.Jump(to))
 	b.AddRule(forward, nft.Jump(from))
-	b.AddRule(input, isOpen, accept)
+	b.AddRule(input, isEstablished, accept)
 	b.AddRuleTwice(input, b.findNumber(qualify(netpolicy.To, mapOwners), source), nft.Goto(toNode))
 }
 
 // acceptQueries lets all pods use the resolver.
 func (b builder) acceptQueries(input *nftables.Chain) {
 	for _, protocol := range []byte{unix.IPPROTO_UDP, unix.IPPROTO_TCP} {
-		b.AddRule(input, b.family.Destination.In(singleAddress(b.resolver.Addr())), nft.MetaIs(expr.MetaKeyL4PROTO, protocol), []expr.Any{
-			&expr.Payload{DestRegister: nft.Reg(0), Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
-			&expr.Cmp{Register: nft.Reg(0), Data: encodePort(b.resolver.Port())},
-		}, accept)
+		b.AddRule(input, b.family.Destination.In(singleAddress(b.resolver.Addr())), nft.PortIs(protocol, b.resolver.Port()), accept)
 	}
 }
 
@@ -185,7 +182,7 @@ func (c check) addNodeChain(denied *nftables.Chain) *nftables.Chain {
 	c.allow(chain, permitNodes, nil, nil)
 	c.allowNetworks(chain, c.lengths[0])
 	if c.direction == netpolicy.From {
-		c.AddRule(chain, isTranslated, nft.Goto(denied)) // at a node port, the other node is the client
+		c.AddRule(chain, isDNAT, nft.Goto(denied)) // at a node port, the other node is the client
 		c.addPermits(permitRelayed)
 		c.allow(chain, permitRelayed, nil, nil)
 	}

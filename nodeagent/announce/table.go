@@ -1,8 +1,6 @@
 package announce
 
 import (
-	"encoding/binary"
-
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
@@ -45,8 +43,7 @@ func protect(t *nft.Table, held owners) error {
 			continue
 		}
 		for _, p := range edgePorts {
-			key := binary.BigEndian.AppendUint16(append(address.AsSlice(), p.protocol, 0, 0, 0), p.number)
-			elements.Put("edge"+version, nftables.SetElement{Key: append(key, 0, 0)})
+			elements.Put("edge"+version, nftables.SetElement{Key: append(address.AsSlice(), nft.EncodePort(p.protocol, p.number)...)})
 		}
 	}
 	if isIntact, err := t.IsIntact(elements); err == nil && isIntact {

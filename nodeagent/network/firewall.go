@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
@@ -91,7 +90,7 @@ func (f *firewall) declare(l *nft.Layout) {
 
 	// A VXLAN packet can contain any source address, so only nodes may send one. Forwarded
 	// packets would get the node's address by masquerading.
-	isVXLAN := slices.Concat(isIPv4, matchUDPPort(api.VXLANPort))
+	isVXLAN := slices.Concat(isIPv4, nft.PortIs(unix.IPPROTO_UDP, api.VXLANPort))
 	input := l.AddBaseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, nftables.ChainPriorityMangle)
 	l.AddRule(input, isVXLAN, nft.IPv4.Source.Load(nft.Reg(0)), l.InSet(setNodes), accept)
 	l.AddRule(input, isVXLAN, drop)
@@ -109,7 +108,7 @@ func (f *firewall) declare(l *nft.Layout) {
 func (f *firewall) declareSourceChecks(l *nft.Layout) {
 	chain := l.AddBaseChain("prerouting", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
 	// fib saddr . iif oif 0: the route to the source does not use the link of the packet.
-	l.AddRule(chain, fromPod, matchFib(expr.Fib{FlagSADDR: true, FlagIIF: true, ResultOIF: true}, 0), drop)
+	l.AddRule(chain, fromPod, nft.FibIs(expr.Fib{FlagSADDR: true, FlagIIF: true, ResultOIF: true}, 0), drop)
 	tunnel := vxlanLink
 	if f.isEncrypted {
 		tunnel = wireguard.LinkName
@@ -121,7 +120,7 @@ func (f *firewall) declareSourceChecks(l *nft.Layout) {
 		l.AddRule(chain, isIPv6, nft.IPv6.Source.In(f.toIPv6(f.cfg.Pods)), drop)
 	}
 	if f.isEncrypted {
-		l.AddRule(chain, isIPv4, nft.IPv4.Destination.In(hostPrefix(f.cfg.Subnet.Masked().Addr())), matchUDPPort(pathProbePort), accept)
+		l.AddRule(chain, isIPv4, nft.IPv4.Destination.In(hostPrefix(f.cfg.Subnet.Masked().Addr())), nft.PortIs(unix.IPPROTO_UDP, pathProbePort), accept)
 		l.AddRule(chain, fromTunnel, drop)
 		l.AddRule(chain, isIPv4, nft.IPv4.Source.In(f.cfg.Pods), drop)
 	}
@@ -132,7 +131,7 @@ func (f *firewall) declareSourceChecks(l *nft.Layout) {
 // Unlike masquerading, this keeps the connections when the path changes.
 func (f *firewall) declareSNAT(l *nft.Layout) {
 	chain := l.AddBaseChain("postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, new(*nftables.ChainPriorityNATSource-1))
-	isLocal := matchFib(expr.Fib{FlagSADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
+	isLocal := nft.FibIs(expr.Fib{FlagSADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
 	own := f.dualStack(hostPrefix(api.TunnelAddress(f.cfg.Subnet)))
 	for i, pods := range f.dualStack(f.cfg.Pods) {
 		family := []nft.Family{nft.IPv4, nft.IPv6}[i]
@@ -150,18 +149,6 @@ func matchInputLink(name string) []expr.Any {
 	padded := make([]byte, unix.IFNAMSIZ)
 	copy(padded, name)
 	return nft.MetaIs(expr.MetaKeyIIFNAME, padded...)
-}
-
-func matchUDPPort(port uint16) []expr.Any {
-	return append(nft.MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_UDP),
-		&expr.Payload{DestRegister: nft.Reg(0), Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
-		&expr.Cmp{Register: nft.Reg(0), Data: binaryutil.BigEndian.PutUint16(port)})
-}
-
-// matchFib matches if a lookup in the routing table has a result.
-func matchFib(lookup expr.Fib, result uint32) []expr.Any {
-	lookup.Register = nft.Reg(0)
-	return []expr.Any{&lookup, &expr.Cmp{Register: nft.Reg(0), Data: binaryutil.NativeEndian.PutUint32(result)}}
 }
 
 // clampMSS is: tcp flags syn tcp option maxseg size set rt mtu.

@@ -79,6 +79,24 @@ func MetaIs(key expr.MetaKey, value ...byte) []expr.Any {
 	return []expr.Any{&expr.Meta{Key: key, Register: Reg(0)}, &expr.Cmp{Op: expr.CmpOpEq, Register: Reg(0), Data: value}}
 }
 
+// EncodePort returns the part of a key that LoadPort loads. Each value is padded to four bytes.
+func EncodePort(protocol byte, port uint16) []byte {
+	return []byte{protocol, 0, 0, 0, byte(port >> 8), byte(port), 0, 0}
+}
+
+// PortIs matches a protocol and a destination port.
+func PortIs(protocol byte, port uint16) []expr.Any {
+	return append(MetaIs(expr.MetaKeyL4PROTO, protocol),
+		&expr.Payload{DestRegister: Reg(0), Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
+		&expr.Cmp{Register: Reg(0), Data: binaryutil.BigEndian.PutUint16(port)})
+}
+
+// FibIs matches if a lookup in the routing table has the given result.
+func FibIs(lookup expr.Fib, result uint32) []expr.Any {
+	lookup.Register = Reg(0)
+	return []expr.Any{&lookup, &expr.Cmp{Register: Reg(0), Data: binaryutil.NativeEndian.PutUint32(result)}}
+}
+
 // StatusDNAT is IPS_DST_NAT of linux/netfilter/nf_conntrack_common.h.
 const StatusDNAT = 1 << 5
 

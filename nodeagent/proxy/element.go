@@ -14,8 +14,7 @@ import (
 // big-endian. Slot numbers, which the kernel generates, have the byte order of the machine.
 
 func frontendBytes(f Frontend) []byte {
-	b := append(f.IP.AsSlice(), byte(f.Protocol), 0, 0, 0)
-	return append(binary.BigEndian.AppendUint16(b, f.Port), 0, 0)
+	return append(f.IP.AsSlice(), nft.EncodePort(byte(f.Protocol), f.Port)...)
 }
 
 func podBytes(pod netip.AddrPort) []byte {

@@ -5,7 +5,6 @@ import (
 	"net/netip"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
@@ -110,7 +109,8 @@ func (l layout) addServices() {
 	follow := l.Find(setFrontends, unix.NFT_REG_VERDICT)
 	l.AddRuleTwice(services, l.loadFrontend(), follow)
 	l.addNodePortRule(services, nft.Goto(nodePorts))
-	l.AddRuleTwice(nodePorts, matchLocalDestination(), l.loadNodePort(), follow)
+	isLocal := nft.FibIs(expr.Fib{FlagDADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
+	l.AddRuleTwice(nodePorts, isLocal, l.loadNodePort(), follow)
 	l.AddRule(l.AddBaseChain("prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest), nft.Jump(services))
 	l.AddRule(l.AddBaseChain("output", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest), nft.Jump(services))
 }
@@ -205,12 +205,4 @@ func (l layout) chooseSlot(isSticky bool, slots int) []expr.Any {
 	}
 	return append(l.Source.Load(reg),
 		&expr.Hash{SourceRegister: reg, DestRegister: reg, Length: l.Address.Bytes, Modulus: uint32(slots), Seed: stickySeed, Type: expr.HashTypeJenkins}, store)
-}
-
-// matchLocalDestination matches packets to an address of the node.
-func matchLocalDestination() []expr.Any {
-	return []expr.Any{
-		&expr.Fib{Register: nft.Reg(0), FlagDADDR: true, ResultADDRTYPE: true},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: nft.Reg(0), Data: binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)},
-	}
 }
