@@ -5,6 +5,7 @@ package supervisor
 import (
 	"net"
 	"path/filepath"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/access"
@@ -29,13 +30,14 @@ func openFirewall(s *settings, cfg access.Config, groups *mirror.Mirror[*api.Acc
 // maxOtherAddresses keeps the status of a node small, because all nodes watch it.
 const maxOtherAddresses = 16
 
-// listOtherAddresses returns the addresses of the machine besides its main one.
-func listOtherAddresses(main string) (others []string, err error) {
-	all, err := net.InterfaceAddrs()
+// selectOtherAddresses returns the addresses of the machine besides its main one. It leaves out
+// external addresses, which would still count as this node after it has released them.
+func selectOtherAddresses(all []net.Addr, status api.NodeStatus) (others []string) {
+	known := append([]string{status.Address}, status.ExternalAddresses...)
 	for _, a := range all {
-		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() && n.IP.String() != main && len(others) < maxOtherAddresses {
+		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() && !slices.Contains(known, n.IP.String()) {
 			others = append(others, n.IP.String())
 		}
 	}
-	return others, err
+	return others[:min(len(others), maxOtherAddresses)]
 }

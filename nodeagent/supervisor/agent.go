@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -121,9 +122,6 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	edge, routes := newEdge(s, c, status.Capacity.Memory, log), mirror.Open(c, api.Routes, s.DataDir, log)
 	routes.Subscribe(edge.SetRoutes)
 	networks.Subscribe(edge.SetNetwork)
-	if status.OtherAddresses, err = listOtherAddresses(s.Address); err != nil {
-		return err
-	}
 	groups := mirror.Open(c, api.AccessGroups, s.DataDir, log)
 	firewall, err := openFirewall(s, access.Config{Pods: m.Pods, Subnet: m.Subnet, Nodes: nodes.load(), GateChanged: edge.SetAccess, Log: log}, groups, networks)
 	if err != nil {
@@ -151,6 +149,12 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		return err
 	}
 	defer announcer.Close()
+	announcer.FillStatus(&status)
+	addresses, err := net.InterfaceAddrs()
+	if err != nil {
+		return err
+	}
+	status.OtherAddresses = selectOtherAddresses(addresses, status)
 	networks.Subscribe(func(now mirror.Snapshot[*api.Network]) {
 		n := mirror.NetworkOf(now)
 		px.SetNetwork(n.Effective)

@@ -27,7 +27,7 @@ type nodeParts struct {
 
 	listContainers func(ctx context.Context) error
 	verifyRuntime  func(ctx context.Context) error
-	serviceRules   func() error // returns why the rules of services could not be programmed
+	serviceRules   func() error // returns why the rules for services or access could not be programmed
 	tunnels        func() error // returns why the tunnels to other nodes could not be configured
 	lookup         func(ctx context.Context, name string) error
 	serverTime     func(ctx context.Context) (time.Time, error)
@@ -62,7 +62,7 @@ func newNodeChecks(p nodeParts) []agent.Check {
 		{Reason: api.CgroupsMissing, Run: p.checkCgroups},
 		{Reason: api.ServiceRulesFailing, Run: func(context.Context) error {
 			if err := p.serviceRules(); err != nil {
-				return fmt.Errorf("the firewall rules of services cannot be programmed (%w), so pods on the node reach no service: check the nf_tables kernel module and nft list ruleset on the node", err)
+				return fmt.Errorf("the firewall rules for services or access cannot be programmed (%w), so pods on the node may not start or reach services: check the nf_tables kernel module and nft list ruleset on the node", err)
 			}
 			return nil
 		}},
