@@ -16,7 +16,7 @@ const guardKey = state.GuardPrefix + "hosts"
 // Admit checks the hosts of a route that is written. old is its previous version, or nil.
 func Admit(t *state.Txn, old *state.Object, route *api.Route) error {
 	t.Read(state.Kinds["namespaces"].Key("", route.Meta.Namespace)) // fails if a host is revoked meanwhile
-	namespaces, err := listWithStaged(t, api.Namespaces)
+	namespaces, err := state.ViewStaged(t, api.Namespaces)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func claimHosts(t *state.Txn, grants Grants, route *api.Route, held []string) er
 		return nil
 	}
 	t.Read(guardKey)
-	routes, err := listWithStaged(t, api.Routes)
+	routes, err := state.ViewStaged(t, api.Routes)
 	if err != nil {
 		return err
 	}
@@ -84,28 +84,4 @@ func describeHolder(by state.Caller, r *api.Route) string {
 		return "a route that you may not read"
 	}
 	return "route " + r.Meta.Namespace + "/" + r.Meta.Name
-}
-
-// listWithStaged returns all objects of a kind, with the earlier writes of the same batch.
-func listWithStaged[O api.Any](t *state.Txn, k *api.Kind[O]) ([]O, error) {
-	all, err := state.ViewAll(t.Snapshot(), k)
-	if err != nil || len(t.Staged) == 0 {
-		return all, err
-	}
-	kind := state.Kinds[k.Plural]
-	all = slices.DeleteFunc(all, func(o O) bool {
-		_, isStaged := t.Staged[kind.Key(o.GetMeta().Namespace, o.GetMeta().Name)]
-		return isStaged
-	})
-	for _, o := range t.Staged {
-		if o == nil || o.Kind != kind {
-			continue
-		}
-		typed, err := state.View[O](o)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, typed)
-	}
-	return all, nil
 }

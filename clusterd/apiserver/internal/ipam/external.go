@@ -122,7 +122,7 @@ func (n Networks) checkPool(spec api.NetworkSpec, used usage) error {
 // checkServicesFit refuses settings that lack something that a service uses.
 func checkServicesFit(t *state.Txn, spec api.NetworkSpec) error {
 	writeNetworkGuard(t)
-	services, err := list(t, api.Services, "")
+	services, err := state.ViewStaged(t, api.Services)
 	if err != nil {
 		return err
 	}

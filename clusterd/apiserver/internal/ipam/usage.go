@@ -2,9 +2,7 @@ package ipam
 
 import (
 	"errors"
-	"maps"
 	"net/netip"
-	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -28,20 +26,20 @@ func readUsage(t *state.Txn, self api.Ref) (usage, error) {
 			}
 		}
 	}
-	networks, networksErr := list(t, api.Networks, "")
+	networks, networksErr := state.ViewStaged(t, api.Networks)
 	for _, n := range networks {
 		u.network = n.Effective
 		addExternal(networkRef, api.Deref(n.Effective.Edge).ExternalSpec)
 	}
-	services, servicesErr := list(t, api.Services, "external")
+	services, servicesErr := state.ViewStaged(t, api.Services)
 	for _, s := range services {
 		addExternal(s.Ref(), s.Effective.ExternalSpec)
 	}
-	servers, serversErr := list(t, api.Servers, "")
+	servers, serversErr := state.ViewStaged(t, api.Servers)
 	for _, s := range servers {
 		u.addMachine(s.Ref(), s.Spec.Address, s.Spec.Gossip, s.Spec.Peer)
 	}
-	nodes, nodesErr := list(t, api.Nodes, "")
+	nodes, nodesErr := state.ViewStaged(t, api.Nodes)
 	for _, n := range nodes {
 		u.addNode(n)
 	}
@@ -71,31 +69,4 @@ func (u usage) addMachine(machine api.Ref, addresses ...string) {
 			u.machines[a], u.addresses[a] = machine, machine.String()
 		}
 	}
-}
-
-// list returns the objects of a kind with the changes that t has staged, sorted. If index is not
-// empty, it may leave out objects for which the index is not true.
-func list[O api.Any](t *state.Txn, kind *api.Kind[O], index string) (all []O, err error) {
-	k, keys := state.Kinds[kind.Plural], map[string]bool{}
-	add := func(o *state.Object) bool { keys[o.Key] = true; return true }
-	if index == "" {
-		t.Snapshot().Each(k.Prefix(""), "", add)
-	} else {
-		t.Snapshot().EachWhere(k, index, "true", add)
-	}
-	for _, o := range t.Staged {
-		if o != nil && o.Kind == k {
-			add(o)
-		}
-	}
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		if o := t.Peek(key); o != nil {
-			typed, err := o.Shared()
-			if err != nil {
-				return nil, err
-			}
-			all = append(all, typed.(O))
-		}
-	}
-	return all, nil
 }

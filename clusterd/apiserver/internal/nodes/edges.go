@@ -125,18 +125,17 @@ func listEdges(snap *state.Snapshot, tunnels Tunnels) (nodes []string, err error
 	if err != nil {
 		return nil, err
 	}
-	snap.Each(state.Kinds["nodes"].Prefix(""), "", func(o *state.Object) bool {
-		var typed api.Any
-		if typed, err = o.Shared(); err != nil {
-			return false
+	all, err := state.ViewAll(snap, api.Nodes)
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range all {
+		_, tunnelErr := tunnels.Client(n.Meta.Name)
+		if network.Effective.IsEdge(n.Meta.Labels) && (tunnelErr == nil || n.Status.Health.Schedulable()) {
+			nodes = append(nodes, n.Meta.Name)
 		}
-		_, tunnelErr := tunnels.Client(o.Meta.Name)
-		if network.Effective.IsEdge(o.Meta.Labels) && (tunnelErr == nil || typed.(*api.Node).Status.Health.Schedulable()) {
-			nodes = append(nodes, o.Meta.Name)
-		}
-		return true
-	})
-	return nodes, err
+	}
+	return nodes, nil
 }
 
 // waitForEdge asks a node until it serves the route, has a lasting problem, or the deadline has passed.

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"slices"
 	"strings"
 	"sync"
 
@@ -188,6 +189,31 @@ func ViewAll[O api.Any](s *Snapshot, k *api.Kind[O]) (all []O, err error) {
 		return err == nil
 	})
 	return all, err
+}
+
+// ViewStaged is like ViewAll, but includes the changes that t has staged. The transaction does not
+// depend on the result.
+func ViewStaged[O api.Any](t *Txn, k *api.Kind[O]) ([]O, error) {
+	all, err := ViewAll(t.Snapshot(), k)
+	if err != nil || len(t.Staged) == 0 {
+		return all, err
+	}
+	kind := Kinds[k.Plural]
+	all = slices.DeleteFunc(all, func(o O) bool {
+		_, isStaged := t.Staged[kind.Key(o.GetMeta().Namespace, o.GetMeta().Name)]
+		return isStaged
+	})
+	for _, o := range t.Staged {
+		if o == nil || o.Kind != kind {
+			continue
+		}
+		typed, err := View[O](o)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, typed)
+	}
+	return all, nil
 }
 
 // Network returns the network of the cluster, which is empty if none is declared. Callers must
