@@ -60,7 +60,10 @@ type Firewall struct {
 	newGroups chan struct{} // closed and replaced when the groups change
 	failure   error         // of the last attempt to program the kernel
 
-	unsaved, staleGate, suspect chan struct{} // work for Run
+	// Work for Run:
+	unsaved   chan struct{} // the checkpoint must be written
+	staleGate chan struct{} // the edge needs new rules
+	suspect   chan struct{} // the tables must be checked
 }
 
 // Open enforces the saved rules. If nothing is saved, the kernel keeps the rules that it has.
@@ -74,8 +77,8 @@ func Open(cfg Config) (*Firewall, error) {
 		unsaved: make(chan struct{}, 1), staleGate: make(chan struct{}, 1), suspect: make(chan struct{}, 1),
 		state: state{
 			pods: cfg.Pods, subnet: cfg.Subnet, ipv6: cfg.IPv6, nodes: indexNodes(cfg.Nodes, cfg.Node),
-			lists: map[listKey]*netpolicy.List{}, claims: map[netip.Addr][]api.Ref{}, local: map[netip.Addr]Pod{},
-			naming: map[string]map[listKey]*netpolicy.List{}, resolved: map[api.Ref]map[resolvedName]time.Time{}, changed: map[source]bool{},
+			lists: map[listKey]*netpolicy.List{}, published: map[netip.Addr][]api.Ref{}, local: map[netip.Addr]Pod{},
+			listsNaming: map[string]map[listKey]*netpolicy.List{}, resolved: map[api.Ref]map[resolvedName]time.Time{}, changed: map[source]bool{},
 		},
 	}
 	f.state.setGroups(cfg.Groups.Objects)

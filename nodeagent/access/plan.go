@@ -67,7 +67,7 @@ func newPlanner(s *state, resolver netip.AddrPort) *planner {
 			s.changed[name] = true
 		}
 	}
-	for a := range s.claims {
+	for a := range s.published {
 		s.changed[podAddress(a)] = true
 	}
 	for a := range s.local {
@@ -163,7 +163,7 @@ func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 		}
 	}
 	self := netpolicy.Endpoint{Workload: workload}
-	for key, list := range p.naming[workload.Namespace] {
+	for key, list := range p.listsNaming[workload.Namespace] {
 		for _, peer := range list.Peers {
 			if peer.Type != api.PeerPods && self.Matches(peer) {
 				permit(key.Direction, permitLocal, key.Owner, peer.Port)

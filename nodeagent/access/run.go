@@ -8,7 +8,7 @@ import (
 
 const (
 	retryDelay = time.Second
-	// restFactor limits each background task to a twentieth of the time. Others may change
+	// restFactor limits each background task to about 5% of a CPU. Other programs may change
 	// their own firewall rules all the time, and reading large tables is expensive.
 	restFactor = 20
 )
@@ -17,9 +17,9 @@ const (
 // ctx ends.
 func (f *Firewall) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
-	wg.Go(func() { serve(ctx, f.unsaved, f.saveOrRetry) })
-	wg.Go(func() { serve(ctx, f.staleGate, f.publishGate) })
-	wg.Go(func() { serve(ctx, f.suspect, func() { f.repair(f.kernel.isIntact) }) })
+	wg.Go(func() { runOnRequest(ctx, f.unsaved, f.saveOrRetry) })
+	wg.Go(func() { runOnRequest(ctx, f.staleGate, f.publishGate) })
+	wg.Go(func() { runOnRequest(ctx, f.suspect, func() { f.repair(f.kernel.isIntact) }) })
 	wg.Go(func() { f.watchTables(ctx) })
 	for sleep(ctx, expiryStep) {
 		f.mu.Lock()
@@ -75,8 +75,8 @@ func (f *Firewall) watchTables(ctx context.Context) {
 	}
 }
 
-// serve calls task after each request, until ctx ends.
-func serve(ctx context.Context, requests <-chan struct{}, task func()) {
+// runOnRequest calls task after each request, until ctx ends.
+func runOnRequest(ctx context.Context, requests <-chan struct{}, task func()) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -89,7 +89,7 @@ func serve(ctx context.Context, requests <-chan struct{}, task func()) {
 	}
 }
 
-// notify sends a request to serve, unless one is waiting.
+// notify sends a request to runOnRequest, unless one is waiting.
 func notify(requests chan<- struct{}) {
 	select {
 	case requests <- struct{}{}:

@@ -18,12 +18,12 @@ type state struct {
 	pods, subnet netip.Prefix
 	ipv6         netip.Prefix // see api.EmbedIPv4; invalid without IPv6
 
-	groups []*api.AccessGroup
-	lists  map[listKey]*netpolicy.List
-	naming map[string]map[listKey]*netpolicy.List // lists by the namespaces in their entries
-	claims map[netip.Addr][]api.Ref               // workloads whose groups have the address
-	local  map[netip.Addr]Pod                     // pods that this node has started
-	nodes  map[netip.Addr]bool                    // true for the addresses of this node
+	groups      []*api.AccessGroup
+	lists       map[listKey]*netpolicy.List
+	listsNaming map[string]map[listKey]*netpolicy.List // lists by the namespaces in their entries
+	published   map[netip.Addr][]api.Ref               // workloads whose groups have the address
+	local       map[netip.Addr]Pod                     // pods that this node has started
+	nodes       map[netip.Addr]bool                    // true for the addresses of this node
 
 	resolved map[api.Ref]map[resolvedName]time.Time // expiry, by the owner of the list
 
@@ -46,18 +46,18 @@ func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
 	for was, is := range mirror.Diff(s.groups, groups) {
 		before, after := api.Deref(was).Spec, api.Deref(is).Spec
 		for a := range subtractAddresses(before, after) {
-			i := slices.Index(s.claims[a], before.Of)
-			if s.claims[a] = slices.Delete(s.claims[a], i, i+1); len(s.claims[a]) == 0 {
-				delete(s.claims, a)
+			i := slices.Index(s.published[a], before.Of)
+			if s.published[a] = slices.Delete(s.published[a], i, i+1); len(s.published[a]) == 0 {
+				delete(s.published, a)
 			}
 			s.changed[podAddress(a)] = true
 		}
 		for a := range subtractAddresses(after, before) {
-			s.claims[a] = append(s.claims[a], after.Of)
+			s.published[a] = append(s.published[a], after.Of)
 			s.changed[podAddress(a)] = true
 		}
-		if before.Access != nil && rules[before.Of] == nil {
-			rules[before.Of] = nil
+		if _, isSet := rules[before.Of]; before.Access != nil && !isSet {
+			rules[before.Of] = nil // removed, unless another changed group has them
 		}
 		if after.Access != nil {
 			rules[after.Of] = after.Access
@@ -72,7 +72,7 @@ func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
 	return haveListsChanged
 }
 
-// subtractAddresses yields each address once that a claims and b does not.
+// subtractAddresses yields each address once that a has and b does not.
 func subtractAddresses(a, b api.AccessGroupSpec) iter.Seq[netip.Addr] {
 	return func(yield func(netip.Addr) bool) {
 		for i, text := range a.Addresses {
@@ -124,15 +124,15 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 
 func (s *state) reindexList(key listKey, old, list *netpolicy.List) {
 	for _, peer := range api.Deref(old).Peers {
-		if delete(s.naming[peer.Namespace], key); len(s.naming[peer.Namespace]) == 0 {
-			delete(s.naming, peer.Namespace)
+		if delete(s.listsNaming[peer.Namespace], key); len(s.listsNaming[peer.Namespace]) == 0 {
+			delete(s.listsNaming, peer.Namespace)
 		}
 	}
 	for _, peer := range api.Deref(list).Peers {
-		if s.naming[peer.Namespace] == nil {
-			s.naming[peer.Namespace] = map[listKey]*netpolicy.List{}
+		if s.listsNaming[peer.Namespace] == nil {
+			s.listsNaming[peer.Namespace] = map[listKey]*netpolicy.List{}
 		}
-		s.naming[peer.Namespace][key] = list
+		s.listsNaming[peer.Namespace][key] = list
 	}
 }
 
@@ -142,11 +142,11 @@ func (s *state) findWorkload(a netip.Addr) (workload api.Ref, isKnown bool) {
 	if p, ok := s.local[a]; ok {
 		return p.Workload, true
 	}
-	claims := s.claims[a]
-	if len(claims) == 0 || slices.ContainsFunc(claims, func(r api.Ref) bool { return r != claims[0] }) {
+	published := s.published[a]
+	if len(published) == 0 || slices.ContainsFunc(published, func(r api.Ref) bool { return r != published[0] }) {
 		return api.Ref{}, false
 	}
-	return claims[0], true
+	return published[0], true
 }
 
 // findAddress returns the address of a pod that this node has started, or the zero address.

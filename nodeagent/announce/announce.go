@@ -186,7 +186,7 @@ func (a *Announcer) updateStatus() error {
 // goroutine, so that waiting for answers does not delay a move. The interval varies, so that two
 // nodes do not keep taking and releasing an address at the same time.
 func (a *Announcer) probeRegularly(ctx context.Context, results chan<- map[netip.Addr]bool) {
-	var logged rivals
+	var logged conflicts
 	for {
 		select {
 		case <-ctx.Done():
@@ -196,7 +196,7 @@ func (a *Announcer) probeRegularly(ctx context.Context, results chan<- map[netip
 		a.mu.Lock()
 		wanted := a.wanted
 		a.mu.Unlock()
-		found, err := a.machine.findRivals(wanted)
+		found, err := a.machine.findConflicts(wanted)
 		if err != nil {
 			a.log.Debug("external addresses not probed", "error", err)
 		}
@@ -218,7 +218,7 @@ func (a *Announcer) probeRegularly(ctx context.Context, results chan<- map[netip
 }
 
 // resolveConflicts returns whether the node may hold each probed address.
-func (a *Announcer) resolveConflicts(ctx context.Context, wanted owners, found rivals) map[netip.Addr]bool {
+func (a *Announcer) resolveConflicts(ctx context.Context, wanted owners, found conflicts) map[netip.Addr]bool {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	mayHold := map[netip.Addr]bool{}

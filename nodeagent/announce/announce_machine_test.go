@@ -141,7 +141,7 @@ func TestAddressMoves(t *testing.T) {
 	}
 }
 
-func TestOutdatedHolderYields(t *testing.T) {
+func TestOutdatedHolderReleasesAddress(t *testing.T) {
 	a, b, client := newNetwork(t)
 	a.setHolder(a, fromServer)
 	client.awaitAnswer(a)
@@ -164,7 +164,7 @@ func TestOutdatedHolderYields(t *testing.T) {
 		}
 		return a.conflicts.Load() >= 4
 	})
-	// Without a rival, the saved assignment counts.
+	// Without a conflict, the saved assignment counts.
 	b.Shell(t, "ip link set eth0 down")
 	client.awaitAnswer(a)
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
-// machine configures the addresses and the firewall of the node. Only findRivals may run at
+// machine configures the addresses and the firewall of the node. Only findConflicts may run at
 // the same time as other methods.
 type machine struct {
 	netlink    *netlink.Handle
@@ -194,8 +194,8 @@ func (m *machine) save(held owners) error {
 	return err
 }
 
-// findRivals asks the neighbours for the addresses.
-func (m *machine) findRivals(addresses owners) (rivals, error) {
+// findConflicts asks the neighbours for the addresses.
+func (m *machine) findConflicts(addresses owners) (conflicts, error) {
 	if len(addresses) == 0 {
 		return nil, nil
 	}

@@ -34,8 +34,8 @@ var (
 	arpHeader = []byte{0, 1, 0x08, 0, macSize, 4}
 )
 
-// rivals has the MAC address of another machine that answers for each probed address, or nil.
-type rivals map[netip.Addr]net.HardwareAddr
+// conflicts has the MAC address of another machine that answers for each probed address, or nil.
+type conflicts map[netip.Addr]net.HardwareAddr
 
 // socket is a raw socket, or the reason why the machine has none. A machine without IPv6 only
 // gets an error when it has to use it.
@@ -93,8 +93,8 @@ func (n *neighbours) sendARP(l link, sender, target netip.Addr) error {
 }
 
 // probe asks for each address on its link, and waits for answers.
-func (n *neighbours) probe(links map[netip.Addr]link, isOwn func(net.HardwareAddr) bool) (found rivals, err error) {
-	found = rivals{}
+func (n *neighbours) probe(links map[netip.Addr]link, isOwn func(net.HardwareAddr) bool) (found conflicts, err error) {
+	found = conflicts{}
 	record := func(address netip.Addr, mac net.HardwareAddr, linkIndex int) {
 		// Only the link of the address counts, because pods can send anything on theirs.
 		if known, isProbed := found[address]; isProbed && known == nil && links[address].Index == linkIndex && !isOwn(mac) {

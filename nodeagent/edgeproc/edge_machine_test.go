@@ -134,7 +134,7 @@ func TestAccessRulesReachTheEdge(t *testing.T) {
 	n.startAgent("a", 1)
 	n.waitForProblem("", "")
 	n.SetAccess(&netpolicy.Gate{From: map[string]map[string]*netpolicy.List{"shop": {"web": {}}}})
-	eventually(t, "requests are refused", func() bool { return post() != "a" })
+	eventually(t, "requests are refused", func() bool { return strings.HasPrefix(post(), "access_denied") })
 	n.SetAccess(nil)
 	eventually(t, "requests are allowed again", func() bool { return post() == "a" })
 }

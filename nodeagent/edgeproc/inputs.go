@@ -28,7 +28,7 @@ type inputs struct {
 	hasLabels, hasNetwork, hasRoutes, hasKeys bool // a server has sent them
 }
 
-// routesToServe returns all routes, or none if this node is no edge.
+// routesToServe returns all routes, or none if this node is not an edge.
 func (in *inputs) routesToServe() map[string]*api.Route {
 	isEdge := in.wasEdge
 	if in.hasLabels && in.hasNetwork {

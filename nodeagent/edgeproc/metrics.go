@@ -20,8 +20,8 @@ const (
 	metricsTimeout   = 3 * time.Second
 )
 
-// Gather returns the metrics of the edge, or none if the node serves no routes. A broken edge is no
-// error, because that would hide the other metrics of the node.
+// Gather returns the metrics of the edge, or none if the node serves no routes. A broken edge is not
+// an error, because that would hide the other metrics of the node.
 func (m *Manager) Gather() ([]*dto.MetricFamily, error) {
 	m.mu.Lock()
 	r := m.result
@@ -50,7 +50,8 @@ func (m *Manager) Gather() ([]*dto.MetricFamily, error) {
 	return all, nil
 }
 
-// readMetrics returns the metrics of the proxy. It cannot report any under the names of others.
+// readMetrics returns the metrics of the proxy. It drops other names, so that a compromised edge
+// cannot forge metrics of the node.
 func (p *process) readMetrics() (families []*dto.MetricFamily, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), metricsTimeout)
 	defer cancel()

@@ -25,7 +25,7 @@ const (
 	udpBufferSize = 8 << 20 // QUIC loses packets with the default size
 )
 
-// sockets are the descriptors for HTTP, HTTPS and QUIC. They are no os.Files, because the agent's
+// sockets are the descriptors for HTTP, HTTPS and QUIC. They are not os.Files, because the agent's
 // poller would then wake up for each connection and packet.
 type sockets []int
 

@@ -198,7 +198,7 @@ func (n *Network) assertPods() (want []route, err error) {
 		}
 		addresses := n.mesh.dualStack(hostPrefix(l.IP))
 		if has, ok := n.podIPv6[uid]; !ok || has != n.mesh.ipv6 {
-			// No error of the node: a pod with NET_ADMIN can cause it.
+			// The node stays ready, because a pod with NET_ADMIN can cause it.
 			if err := n.configureIPv6(uid, l.IP, a); err != nil {
 				n.log.Warn("IPv6 of a pod not configured", "uid", uid, "error", err)
 				addresses = addresses[:1]

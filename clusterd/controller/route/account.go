@@ -23,31 +23,31 @@ const (
 	maxResponseSize = 1 << 20
 )
 
-// authority is a client of an ACME authority for one goroutine.
-type authority struct {
+// acmeClient is a client of an ACME authority for one goroutine.
+type acmeClient struct {
 	*acme.Client
 	account      acme.Account
 	transport    *http.Transport
 	limitedUntil time.Time // from the Retry-After of the last refusal
 }
 
-// newAuthority returns a client without an account. The caller must call Close.
-func newAuthority(settings *api.ACME) *authority {
+// newACMEClient returns a client without an account. The caller must call Close.
+func newACMEClient(settings *api.ACME) *acmeClient {
 	config := &tls.Config{}
 	if settings.CA != "" {
 		config.RootCAs = x509.NewCertPool()
 		config.RootCAs.AppendCertsFromPEM([]byte(settings.CA))
 	}
-	a := &authority{transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config}}
+	a := &acmeClient{transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config}}
 	a.Client = &acme.Client{Directory: settings.Directory, UserAgent: "clusterd", HTTPClient: &http.Client{Transport: a, Timeout: requestTimeout}}
 	return a
 }
 
 // Close closes the connections.
-func (a *authority) Close() { a.transport.CloseIdleConnections() }
+func (a *acmeClient) Close() { a.transport.CloseIdleConnections() }
 
 // RoundTrip records the end of rate limits, which the errors of acmez do not contain.
-func (a *authority) RoundTrip(r *http.Request) (*http.Response, error) {
+func (a *acmeClient) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := a.transport.RoundTrip(r)
 	if err != nil {
 		return nil, err
@@ -80,7 +80,7 @@ type accounts struct {
 }
 
 // logIn sets the account of a.
-func (c *accounts) logIn(ctx context.Context, a *authority, settings api.ACME) error {
+func (c *accounts) logIn(ctx context.Context, a *acmeClient, settings api.ACME) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.settings != settings {
@@ -102,7 +102,7 @@ func (c *accounts) forget() {
 }
 
 // register finds the account of the stored key, or creates it.
-func (c *accounts) register(ctx context.Context, a *authority, settings api.ACME) (account acme.Account, err error) {
+func (c *accounts) register(ctx context.Context, a *acmeClient, settings api.ACME) (account acme.Account, err error) {
 	key, err := c.vault.ReadAccountKey(ctx, hash(settings.Directory, settings.ExternalAccount))
 	if err != nil {
 		return account, err

@@ -34,7 +34,7 @@ var errNoEdge = errors.New("the certificate is ordered as soon as a node serves 
 
 // order obtains a certificate by ACME, and stores it or the failure.
 func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err error) {
-	a := newAuthority(u.ACME)
+	a := newACMEClient(u.ACME)
 	defer a.Close()
 	limited, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
@@ -64,7 +64,7 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 }
 
 // obtain takes an order from any of its states (RFC 8555, section 7.1.6) to its certificate.
-func (u *update) obtain(ctx context.Context, a *authority) error {
+func (u *update) obtain(ctx context.Context, a *acmeClient) error {
 	if err := u.awaitEdges(ctx); err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (u *update) awaitEdges(ctx context.Context) error {
 }
 
 // openOrder returns the stored order if it can still succeed. Otherwise it creates and stores one.
-func (u *update) openOrder(ctx context.Context, a *authority) (order acme.Order, err error) {
+func (u *update) openOrder(ctx context.Context, a *acmeClient) (order acme.Order, err error) {
 	if url := u.Record.Order.URL; url != "" {
 		stored, err := a.GetOrder(ctx, a.account, acme.Order{Location: url})
 		if !isRejection(err) && stored.Status != acme.StatusInvalid {
@@ -141,7 +141,7 @@ func (u *update) openOrder(ctx context.Context, a *authority) (order acme.Order,
 
 // findReplaced returns the ID of the certificate that an order renews (RFC 9773), or "". Such orders
 // are exempt from rate limits.
-func (u *update) findReplaced(ctx context.Context, a *authority) string {
+func (u *update) findReplaced(ctx context.Context, a *acmeClient) string {
 	leaf, err := routecert.ParseLeaf(u.Record.Pair)
 	if err != nil {
 		return ""
@@ -155,7 +155,7 @@ func (u *update) findReplaced(ctx context.Context, a *authority) string {
 
 // solveChallenges publishes the responses to the HTTP-01 challenges, and asks for their validation
 // once the edges have them.
-func (u *update) solveChallenges(ctx context.Context, a *authority, order acme.Order) error {
+func (u *update) solveChallenges(ctx context.Context, a *acmeClient, order acme.Order) error {
 	var open []acme.Authorization
 	var unstarted []acme.Challenge
 	responses := map[string]string{}
@@ -198,7 +198,7 @@ func (u *update) solveChallenges(ctx context.Context, a *authority, order acme.O
 }
 
 // finalize requests the certificate for the stored key.
-func (u *update) finalize(ctx context.Context, a *authority, order acme.Order) error {
+func (u *update) finalize(ctx context.Context, a *acmeClient, order acme.Order) error {
 	key, err := routecert.ParseKey(u.Record.Order.Key)
 	if err != nil {
 		return err
@@ -211,7 +211,7 @@ func (u *update) finalize(ctx context.Context, a *authority, order acme.Order) e
 }
 
 // download installs the certificate of a valid order.
-func (u *update) download(ctx context.Context, a *authority, order acme.Order) error {
+func (u *update) download(ctx context.Context, a *acmeClient, order acme.Order) error {
 	chains, err := a.GetCertificateChain(ctx, a.account, order.Certificate)
 	if err == nil {
 		err = u.install(api.KeyPair{Chain: string(chains[0].ChainPEM), Key: u.Record.Order.Key})
@@ -224,11 +224,11 @@ func (u *update) download(ctx context.Context, a *authority, order acme.Order) e
 	return err
 }
 
-// checkRenewal moves the renewal into the window that the authority suggests (RFC 9773). It does so
-// before it revokes certificates. Without an answer, the time stays.
+// checkRenewal moves the renewal into the window that the authority suggests (RFC 9773). An authority
+// suggests an early window before it revokes a certificate. Without an answer, nothing changes.
 func (u *update) checkRenewal(ctx context.Context) {
 	u.Record.CheckAt = api.Now().Add(checkInterval)
-	a := newAuthority(u.ACME)
+	a := newACMEClient(u.ACME)
 	defer a.Close()
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

@@ -70,7 +70,7 @@ type plan struct {
 	certificate *api.Certificate
 	issuance    *api.Issuance
 	step        step      // empty if there is nothing to do
-	wakeAt      time.Time // when the plan changes by itself; zero for never
+	wakeAt      time.Time // when to plan again; zero for never
 }
 
 // computePlan keeps the current certificate of a route until the next one exists.
