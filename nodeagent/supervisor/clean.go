@@ -28,8 +28,8 @@ func newCleanCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "clean",
 		Short: "Remove firewall rules, routes, mounts and control groups (run when the package is removed)",
-		Long: `Remove what the node has configured on this machine: the firewall table of its services,
-routes, external addresses, network links, mounts and control groups. Stop the edge and delete its
+		Long: `Remove what the node has configured on this machine: firewall tables,
+IP routes, external addresses, network links, mounts and control groups. Stop the edge and delete its
 certificates. The rest of the data directory is kept.`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
