@@ -104,7 +104,7 @@ var rules = map[string]rule{
 	"nodeagent/dns":                {"internal/api nodeagent/dns", log + " github.com/miekg/dns " + sys},
 	"nodeagent/volume":             {"internal/api internal/mounts nodeagent/volume", log + " " + sys},
 	"nodeagent/edge":               {"internal/api internal/netpolicy internal/quantity nodeagent/edge/internal", log + " github.com/prometheus github.com/quic-go/quic-go github.com/pires/go-proxyproto golang.org/x/net/http/httpguts golang.org/x/sync " + sys},
-	"nodeagent/edge/internal":      {"", sys},
+	"nodeagent/edge/internal":      {"nodeagent/edge/internal/limit", sys},
 	"nodeagent/image":              {"internal/api nodeagent/runtime nodeagent/statefile", log},
 	"nodeagent/edgeproc":           {"internal/api internal/client internal/daemon internal/netpolicy nodeagent/edge nodeagent/mirror nodeagent/runtime nodeagent/statefile", log + " github.com/prometheus " + sys},
 	"nodeagent/hollow":             {"internal nodeagent", log},
