@@ -157,6 +157,12 @@ func expandRules(rules []api.Rule) map[string]bool {
 			delete(granted, v)
 		}
 	}
+	for _, v := range []string{"write endpoints ", "write accessgroups ", "status pods "} { // only in all namespaces
+		if !granted[v+allNamespaces] {
+			delete(granted, v+"shop")
+			delete(granted, v+"other")
+		}
+	}
 	return granted
 }
 

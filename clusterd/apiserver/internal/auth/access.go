@@ -37,6 +37,8 @@ func Authorize(by state.Caller, a Action) error {
 		return api.Errorf(api.Denied, "versions cannot be written directly: write their config or secret instead")
 	case a.Verb == api.VerbStatus && kind == api.Tokens.Name && by.Role != state.RoleSystem:
 		return api.Errorf(api.Denied, "only servers can write the status of tokens")
+	case by.Role == state.RoleUser && a.canSetPodAddresses() && IsAllowed(by, a) && !IsAllowed(by, Action{Verb: a.Verb, Kind: a.Kind}):
+		return api.Errorf(api.Denied, "token %s may not %s %s: it needs this right in all namespaces, because nodes trust the addresses in them; change the app or service instead", by.Name, describeVerb(a.Verb), a.Kind.Info.Plural)
 	}
 	switch {
 	case IsAllowed(by, a):
@@ -108,6 +110,18 @@ func isAllowedForNode(node string, a Action) bool {
 		case api.Volumes.Name:
 			return a.Part == "data" && state.DataNode(a.Object) == node
 		}
+	}
+	return false
+}
+
+// canSetPodAddresses reports whether the action tells nodes which addresses belong to a workload.
+// With a forged one, a route reaches other namespaces and the node itself, as in CVE-2021-25740.
+func (a Action) canSetPodAddresses() bool {
+	switch a.Kind.Info.Name {
+	case api.EndpointSlices.Name, api.AccessGroups.Name:
+		return a.Verb == api.VerbWrite
+	case api.Pods.Name:
+		return a.Verb == api.VerbStatus
 	}
 	return false
 }
