@@ -194,11 +194,8 @@ func (s *state) toIPv6(p netip.Prefix) netip.Prefix {
 	return netip.PrefixFrom(api.EmbedIPv4(s.ipv6, p.Addr()), s.ipv6.Bits()+p.Bits())
 }
 
-// buildGate returns the rules for the edge, or nil if there are none.
+// buildGate returns the rules for the edge. Without any, the edge still needs to know the nodes.
 func (s *state) buildGate() *netpolicy.Gate {
-	if !s.isActive() {
-		return nil
-	}
 	g := &netpolicy.Gate{
 		From: map[string]map[string]*netpolicy.List{}, Pods: map[netip.Addr]api.Ref{},
 		PodNetworks: []netip.Prefix{s.pods, s.toIPv6(s.pods)}, Nodes: s.nodes,

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"os"
 	"path"
@@ -116,6 +117,22 @@ func TestClientAddress(t *testing.T) {
 	}
 	f.setEdge(api.Edge{TrustedProxies: []string{"10.89.0.1"}, ProxyProtocol: new(true)})
 	f.check("untrusted", f.sendRaw(proxied), "400")
+}
+
+func TestPodsAreNotTrustedByAccident(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	f.startService("web", echo)
+	for entry, gate := range map[string]*netpolicy.Gate{
+		"127.0.0.1":    {Nodes: map[netip.Addr]bool{netip.MustParseAddr("127.0.0.1"): false}},
+		"127.0.0.0/16": {PodNetworks: parseNetworks([]string{"127.0.0.0/16"})},
+	} {
+		f.state.Access = gate
+		f.setEdge(api.Edge{TrustedProxies: []string{"127.0.0.0/8"}})
+		f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 200 | Got-X-Real-Ip: 127.0.0.1")
+		f.setEdge(api.Edge{TrustedProxies: []string{entry}})
+		f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 200 | Got-X-Real-Ip: 10.99.0.1")
+	}
 }
 
 func TestAccessRules(t *testing.T) {

@@ -70,8 +70,8 @@ func (p *Proxy) freeSlots() (closed int) {
 	if !p.connections.IsFull() {
 		return 0
 	}
-	proxies := p.table.Load().trustedProxies
-	return p.clients.Shed(func(client netip.Addr, load int64) bool { return load <= modestLoad || proxies.contains(client) })
+	trusted := p.table.Load().trustedProxies
+	return p.clients.Shed(func(client netip.Addr, load int64) bool { return load <= modestLoad || trusted.contains(client) })
 }
 
 func (p *Proxy) isOutOfMemory() bool {

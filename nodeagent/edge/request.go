@@ -25,7 +25,7 @@ func parseAddress(s string) netip.Addr {
 
 // identifyClient returns the address and scheme of the client. Each proxy appends its peer to
 // X-Forwarded-For, so the client is the last address that is not a trusted proxy.
-func identifyClient(r *http.Request, trusted networks) (client netip.Addr, scheme string) {
+func identifyClient(r *http.Request, trusted proxies) (client netip.Addr, scheme string) {
 	client, scheme = parseAddress(r.RemoteAddr), "http"
 	if r.TLS != nil {
 		scheme = "https"

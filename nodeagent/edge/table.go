@@ -26,7 +26,7 @@ type table struct {
 	backends map[backendKey]*backend
 	access   *netpolicy.Gate
 
-	trustedProxies   networks
+	trustedProxies   proxies
 	hasProxyProtocol bool
 	hasHTTP3         bool
 	hasAccessLog     bool
@@ -49,7 +49,7 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 		hosts:            make(map[string]*route, len(previous.hosts)),
 		backends:         make(map[backendKey]*backend, len(previous.backends)),
 		access:           state.Access,
-		trustedProxies:   parseNetworks(settings.TrustedProxies),
+		trustedProxies:   proxies{parseNetworks(settings.TrustedProxies), api.Deref(state.Access)},
 		hasProxyProtocol: api.Deref(settings.ProxyProtocol),
 		hasHTTP3:         settings.HTTP3 == nil || *settings.HTTP3,
 		hasAccessLog:     settings.AccessLog == nil || *settings.AccessLog,
@@ -205,4 +205,25 @@ func parseNetworks(list []string) networks {
 
 func (n networks) contains(a netip.Addr) bool {
 	return slices.ContainsFunc(n, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// proxies are the addresses that may name another client.
+type proxies struct {
+	listed  networks
+	cluster netpolicy.Gate
+}
+
+// contains reports whether a is a trusted proxy. The network of a load balancer often contains the
+// nodes, and every pod has its node's address at other edges. So a node needs an entry of its own,
+// and a pod one within the network of pods.
+func (p proxies) contains(a netip.Addr) bool {
+	return slices.ContainsFunc(p.listed, func(entry netip.Prefix) bool {
+		if !entry.Contains(a) {
+			return false
+		}
+		if _, isNode := p.cluster.Nodes[a]; isNode {
+			return entry.IsSingleIP()
+		}
+		return !slices.ContainsFunc(p.cluster.PodNetworks, func(pods netip.Prefix) bool { return pods.Contains(a) && entry.Bits() < pods.Bits() })
+	})
 }
