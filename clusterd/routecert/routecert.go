@@ -7,6 +7,7 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/rsa"
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
@@ -64,10 +65,30 @@ func ParseKey(text string) (crypto.Signer, error) {
 // maxPairSize limits the memory that one route takes on every edge, in bytes.
 const maxPairSize = 64 << 10
 
+// maxRSABits limits the CPU time of a handshake, which grows with the cube of the key size. All
+// routes share the edge. Let's Encrypt has the same limit.
+const maxRSABits = 4096
+
+// checkKeySize refuses a chain whose first certificate has a larger RSA key.
+func checkKeySize(chain string) error {
+	block, rest := pem.Decode([]byte(chain))
+	for block != nil && block.Type != "CERTIFICATE" {
+		block, rest = pem.Decode(rest)
+	}
+	leaf, _ := x509.ParseCertificate(api.Deref(block).Bytes) // tls.X509KeyPair has better errors
+	if key, ok := api.Deref(leaf).PublicKey.(*rsa.PublicKey); ok && key.N.BitLen() > maxRSABits {
+		return fmt.Errorf("an RSA key must have at most %d bits, got %d: use a smaller key or ECDSA", maxRSABits, key.N.BitLen())
+	}
+	return nil
+}
+
 // ParseLeaf returns the first certificate of a pair, if the key belongs to it.
 func ParseLeaf(pair api.KeyPair) (*x509.Certificate, error) {
 	if size := len(pair.Chain) + len(pair.Key); size > maxPairSize {
 		return nil, fmt.Errorf("certificate and key must have at most %d bytes, got %d", maxPairSize, size)
+	}
+	if err := checkKeySize(pair.Chain); err != nil {
+		return nil, err
 	}
 	parsed, err := tls.X509KeyPair([]byte(pair.Chain), []byte(pair.Key))
 	return parsed.Leaf, err

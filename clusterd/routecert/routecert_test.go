@@ -1,7 +1,13 @@
 package routecert
 
 import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/rsa"
 	"crypto/x509"
+	"encoding/pem"
+	"math/big"
+	"strings"
 	"testing"
 	"time"
 
@@ -41,5 +47,20 @@ func TestSignAndCheck(t *testing.T) {
 	}
 	if _, err := Check(api.KeyPair{Chain: pair.Chain, Key: authority.Key}, nil, now); err == nil {
 		t.Error("the certificate is accepted with another key")
+	}
+}
+
+func TestHugeRSAKeyIsRefused(t *testing.T) {
+	signer := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	for bits, want := range map[uint]bool{4096: false, 16384: true} {
+		key := &rsa.PublicKey{N: new(big.Int).Lsh(big.NewInt(1), bits-1), E: 65537}
+		der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key, signer)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = ParseLeaf(api.KeyPair{Chain: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))})
+		if strings.Contains(err.Error(), "at most 4096 bits") != want {
+			t.Errorf("%d bits: %v", bits, err)
+		}
 	}
 }
