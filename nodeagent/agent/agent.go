@@ -102,8 +102,8 @@ type Config struct {
 	Keys func() api.KeyIDs
 	// Edge answers questions about routes. May be nil.
 	Edge Edge
-	// FillAddresses sets the networks and external addresses in the node's status. May be nil.
-	FillAddresses func(*api.NodeStatus)
+	// FillStatus sets the parts of the node's status that others own. May be nil.
+	FillStatus func(*api.NodeStatus)
 	// NetworkStatus returns how the node is connected to the other nodes. May be nil.
 	NetworkStatus func() api.NodeNetwork
 	// Metrics serves the node's metrics. May be nil.
@@ -269,8 +269,8 @@ func (a *Agent) status() api.NodeStatus {
 	if a.cfg.Keys != nil {
 		st.Keys = a.cfg.Keys()
 	}
-	if a.cfg.FillAddresses != nil {
-		a.cfg.FillAddresses(&st)
+	if a.cfg.FillStatus != nil {
+		a.cfg.FillStatus(&st)
 	}
 	if a.cfg.NetworkStatus != nil {
 		st.Network = a.cfg.NetworkStatus()

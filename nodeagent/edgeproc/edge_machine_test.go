@@ -120,13 +120,27 @@ func TestTakenPortIsReportedAndRetried(t *testing.T) {
 	defer other.Close()
 	n.startAgent("a", 1)
 	n.waitForProblem(api.EdgePortUnavailable, "TCP port 443")
+	n.wantFailure("TCP port 443")
 	if up := n.readMetric("clusterd_edge_up"); up != 0 {
 		t.Errorf("clusterd_edge_up is %v, want 0", up)
 	}
 	check(t, n.HoldBack(func(context.Context, int64) error { return nil })(t.Context(), 1))
 	other.Close()
 	n.waitForProblem("", "")
+	n.wantFailure("")
 	wantAnswer(t, "a")
+}
+
+func TestCrashLoopIsReported(t *testing.T) {
+	n := newNode(t)
+	n.startAgent("a", 1)
+	pid := n.waitForEdge(0)
+	for range maxCrashes {
+		n.wantFailure("")
+		check(t, syscall.Kill(pid, syscall.SIGKILL))
+		pid = n.waitForEdge(pid)
+	}
+	n.wantFailure("keeps crashing")
 }
 
 func TestAccessRulesReachTheEdge(t *testing.T) {

@@ -4,6 +4,7 @@ package edgeproc
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -14,6 +15,8 @@ const (
 	answerTimeout    = 15 * time.Second       // after which an edge that does not answer is killed
 	minStartInterval = 500 * time.Millisecond // so that an edge that crashes at once does not keep a CPU busy
 	maxFailedStarts  = 3                      // after which connections are refused instead of waiting
+	maxCrashes       = 3                      // within crashWindow, after which the edge counts as failing
+	crashWindow      = time.Minute
 )
 
 // group has the edge processes of a node, which share its sockets. One accepts connections, and the
@@ -27,7 +30,8 @@ type group struct {
 	processes    []*process
 	startedAt    time.Time
 	starts       atomic.Int64
-	failedStarts int // in a row
+	failedStarts int                   // in a row
+	crashes      [maxCrashes]time.Time // newest first
 }
 
 // adopt takes over the processes and sockets of the previous agent.
@@ -65,6 +69,8 @@ func (g *group) serve(ctx context.Context, wanted *objects, isFromDisk bool) (*p
 			return nil, ctx.Err()
 		} else if err != nil && !p.isDraining.Load() {
 			g.cfg.Log.Error("edge has crashed or does not answer; restarting it", "pid", p.pid, "error", err)
+			copy(g.crashes[1:], g.crashes[:])
+			g.crashes[0] = time.Now()
 		}
 	}
 	// An outdated process stays until a server answers, because its successor would get older objects.
@@ -77,6 +83,20 @@ func (g *group) serve(ctx context.Context, wanted *objects, isFromDisk bool) (*p
 	}
 	g.terminateAllBut(g.processes[i])
 	return g.processes[i], nil
+}
+
+// describeFailure returns why clients should use another node, or "". err is the result of serve.
+// A single crash does not count, because connections wait for the next process.
+func (g *group) describeFailure(err error) string {
+	switch {
+	case errors.As(err, new(portError)):
+		return err.Error()
+	case g.failedStarts >= maxFailedStarts:
+		return "the edge does not start; see journalctl -u nodeagent"
+	case time.Since(g.crashes[maxCrashes-1]) < crashWindow:
+		return "the edge keeps crashing; see journalctl -u nodeagent"
+	}
+	return ""
 }
 
 // update updates a process, or removes it if that fails.

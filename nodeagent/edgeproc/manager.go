@@ -37,6 +37,9 @@ type Config struct {
 
 // Manager keeps the edge of a node running and up to date. It is a sink of the feed of services.
 type Manager struct {
+	// StatusChanged is called when FillStatus has something new. Set it before Run.
+	StatusChanged func()
+
 	cfg            Config
 	keys           keyFile
 	group          *group
@@ -55,6 +58,7 @@ type result struct {
 	revision int64    // no request goes to a pod that was removed up to this revision
 	isWanted bool     // the node must serve routes
 	process  *process // that accepts connections; nil if there is none
+	failure  string   // for the status of the node
 	err      error
 }
 
@@ -91,7 +95,7 @@ func (t trigger) repeat(ctx context.Context, f func(context.Context) error, fail
 
 // New returns a Manager with the saved key pairs.
 func New(cfg Config) *Manager {
-	m := &Manager{cfg: cfg, keys: cfg.keyFile(), wake: make(trigger, 1), wakeKeys: make(trigger, 1), updated: make(chan struct{})}
+	m := &Manager{StatusChanged: func() {}, cfg: cfg, keys: cfg.keyFile(), wake: make(trigger, 1), wakeKeys: make(trigger, 1), updated: make(chan struct{})}
 	m.group = &group{cfg: cfg, changed: m.wake.notify, timeout: answerTimeout}
 	if err := m.keys.load(); err != nil {
 		cfg.Log.Warn("saved certificates not read; waiting for a server", "error", err)
@@ -156,6 +160,7 @@ func (m *Manager) updateEdge(ctx context.Context) error {
 	switch {
 	case r.isWanted && hasServices:
 		r.process, r.err = m.group.serve(ctx, wanted, isFromDisk)
+		r.failure = m.group.describeFailure(r.err)
 	case !isFromDisk:
 		m.group.stop()
 	}
@@ -170,10 +175,21 @@ func (m *Manager) updateEdge(ctx context.Context) error {
 		r.served = *wanted
 	}
 	m.mu.Lock()
-	defer m.mu.Unlock()
+	isChanged := r.failure != m.result.failure
 	close(m.updated)
 	m.result, m.updated = r, make(chan struct{})
+	m.mu.Unlock()
+	if isChanged {
+		m.StatusChanged()
+	}
 	return r.err
+}
+
+// FillStatus sets the failure of the edge in the status of the node.
+func (m *Manager) FillStatus(s *api.NodeStatus) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s.EdgeFailure = m.result.failure
 }
 
 // waitUntil calls isDone with the lock held, now and after each update, until it returns true.

@@ -150,6 +150,15 @@ func (n *node) waitForEdge(previous int) (pid int) {
 	return pid
 }
 
+// wantFailure checks that the status of the node has a failure with the text, or none for "".
+func (n *node) wantFailure(text string) {
+	n.t.Helper()
+	var s api.NodeStatus
+	if n.FillStatus(&s); !strings.Contains(s.EdgeFailure, text) || text == "" && s.EdgeFailure != "" {
+		n.t.Errorf("got the failure %q, want %q", s.EdgeFailure, text)
+	}
+}
+
 // readMetric returns the value of a gauge or counter, or -1 if it is missing.
 func (n *node) readMetric(name string) float64 {
 	families, err := n.Gather()

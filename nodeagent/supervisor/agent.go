@@ -186,9 +186,10 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 			listContainers: func(ctx context.Context) error { _, err := rt.List(ctx); return err }, verifyRuntime: rt.Verify,
 			serviceRules: func() error { return errors.Join(px.Failure(), firewall.Failure()) }, tunnels: nw.Failure, lookup: newLookup(resolverAddress.String()), serverTime: newServerTime(c),
 		}),
-		Lease: agent.Lease{Path: filepath.Join(s.RunDir, "lease")}, FillAddresses: announcer.FillStatus,
+		Lease:      agent.Lease{Path: filepath.Join(s.RunDir, "lease")},
+		FillStatus: func(s *api.NodeStatus) { announcer.FillStatus(s); edge.FillStatus(s) },
 	})
-	announcer.StatusChanged = a.StatusChanged
+	announcer.StatusChanged, edge.StatusChanged = a.StatusChanged, a.StatusChanged
 	nw.OnStatusChange(a.StatusChanged)
 	nodeMetrics.Pods, nodeMetrics.Lease = a.Pods, a.Lease
 	feed := &proxy.Feed{Client: c, Path: filepath.Join(s.DataDir, "services.json"), Sinks: []proxy.Sink{px, announcer, resolver, edge}, Log: log.Named("services")}

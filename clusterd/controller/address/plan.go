@@ -47,9 +47,10 @@ func (p plan) String() string {
 type fitness int
 
 const (
-	unfit    fitness = iota // not in the network of the address
-	gone                    // keeps an address only until another node can take it
-	impaired                // runs, but is not ready
+	unfit       fitness = iota // not in the network of the address
+	gone                       // keeps an address only until another node can take it
+	edgeFailing                // cannot serve the routes whose address this is
+	impaired                   // runs, but is not ready
 	draining
 	ready
 	preferred // ready, and has a pod that must see the addresses of clients
@@ -102,6 +103,8 @@ func (p *planner) computeStatus(r request) api.ExternalStatus {
 			nodes = "edge node"
 		}
 		s.Reason, s.Message = api.ReasonNoHolder, fmt.Sprintf("no running %s is in the network of %s: start one there, or use addresses in a network that clusterd describe node shows", nodes, s.FormatAddresses())
+	case fit == edgeFailing:
+		s.Reason, s.Message = api.ReasonNoHolder, fmt.Sprintf("no edge in the network of %s works; node %s: %s", s.FormatAddresses(), s.Node, holder.Status.EdgeFailure)
 	case slices.ContainsFunc(s.Addresses(), isMissing):
 		s.Reason, s.Message = api.ReasonNotAnnounced, fmt.Sprintf("node %s has not announced %s yet", s.Node, s.FormatAddresses())
 	}
@@ -146,6 +149,8 @@ func (p *planner) assessNode(n *api.Node, r request) fitness {
 	switch {
 	case !isReady && health.Gone():
 		return gone
+	case r.network != nil && n.Status.EdgeFailure != "":
+		return edgeFailing
 	case !isReady:
 		return impaired
 	case n.Spec.Drain != nil:

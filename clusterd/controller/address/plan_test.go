@@ -40,6 +40,11 @@ func TestComputePlan(t *testing.T) {
 		"edge stopped": {func(r *request, w1, _ *api.Node) {
 			r.network, w1.Status.Health = &api.NetworkSpec{}, silent(api.NodeagentStopped, 0)
 		}, moves},
+		"edge fails":      {func(r *request, w1, _ *api.Node) { r.network, w1.Status.EdgeFailure = &api.NetworkSpec{}, "crash" }, moves},
+		"edge not needed": {func(_ *request, w1, _ *api.Node) { w1.Status.EdgeFailure = "crash" }, stays},
+		"all edges fail": {func(r *request, w1, w2 *api.Node) {
+			r.network, w1.Status.EdgeFailure, w2.Status.EdgeFailure = &api.NetworkSpec{}, "crash", "crash"
+		}, "w1 no_holder"},
 		"no edge": {func(r *request, _, w2 *api.Node) {
 			w2.Meta.Labels = map[string]string{"edge": "yes"}
 			r.network = &api.NetworkSpec{Edge: &api.Edge{Nodes: w2.Meta.Labels}}

@@ -78,6 +78,7 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 		"public", s.PublicAddress,
 		"networks", strings.Join(s.Networks, ", "),
 		"external", strings.Join(s.ExternalAddresses, ", "),
+		"edge", s.EdgeFailure,
 		"subnet", n.Effective.Subnet,
 		"capacity", formatResources(s.Capacity),
 		"allocatable", formatResources(s.Allocatable),
