@@ -34,6 +34,10 @@ var hostilePaths = map[string]string{
 	"/a/b%2Fc//d":   "200 | Got-Uri: /a/b%2Fc//d",
 	"/a;session=1":  "200 | Got-Uri: /a;session=1",
 	"/a/%252e%252e": "200 | Got-Uri: /a/%252e%252e",
+
+	"/a;x%2F..%2Fadmin": "400", "/;x%2Fadmin": "400", "/admin/;x%2Fopen": "400", "/;|%2Fy/admin": "400", "/admin%2F|": "403",
+	"/login;next=%2Fadmin": "200 | Got-Uri: /login;next=%2Fadmin",
+	"/a%2Fb|[ü]\xff":       "200 | Got-Uri: /a%2Fb%7C[%C3%BC]%FF",
 }
 
 const guardedPaths = `"/admin": {"allow": ["10.99.0.0/16"]}, "/admin/open": {}`
@@ -62,7 +66,10 @@ func FuzzPath(f *testing.F) {
 		if err != nil || !hasValidRequestLine(in) {
 			return
 		}
-		x := &exchange{in: in, url: *u, route: shop}
+		x := &exchange{in: in, url: copyTarget(u), route: shop}
+		if hasAmbiguousParameter(&x.url, x.findRule) {
+			return
+		}
 		x.selectRule()
 		sent := x.url.EscapedPath()
 		decoded := must(url.PathUnescape(sent))
@@ -144,6 +151,17 @@ func TestAccessRules(t *testing.T) {
 	f.setPaths("")
 	f.startService("web", echo)
 	f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 200", "GET / | X-Forwarded-For: 198.18.0.1 -> 403 | Clusterd-Error: access_denied")
+}
+
+func TestAuthenticatedConnectionsAreNotShared(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	f.startService("web", func(w http.ResponseWriter, r *http.Request) { w.Header().Set("Peer", r.RemoteAddr) })
+	for _, scheme := range []string{"Negotiate", "ntlm", "Kerberos"} {
+		if f.send("GET / | Authorization: "+scheme+" alice").Get("Peer") == f.send("GET /").Get("Peer") {
+			t.Errorf("another request used a connection that %s has authenticated", scheme)
+		}
+	}
 }
 
 func TestRateLimit(t *testing.T) {

@@ -172,6 +172,25 @@ func TestStickySessions(t *testing.T) {
 	}
 }
 
+func TestWebSocketHeadersKeepTheirSpelling(t *testing.T) {
+	f, l := start(t), listen()
+	defer l.Close()
+	f.setPaths("")
+	f.setService("web", newEndpoint("web", l.Addr()))
+	const headers = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Protocol: chat\r\n\r\n"
+	client := f.open(rawGet + headers)
+	l.(*net.TCPListener).SetDeadline(time.Now().Add(patience))
+	pod := must(l.Accept())
+	defer pod.Close()
+	io.WriteString(pod, "HTTP/1.1 101 Switching Protocols\r\n"+headers)
+	pod.(*net.TCPConn).CloseWrite()
+	for _, c := range []net.Conn{client, pod} {
+		if got := string(must(io.ReadAll(c))); !strings.Contains(got, "Sec-WebSocket-Protocol: chat") {
+			t.Errorf("the spelling has changed: %q", got)
+		}
+	}
+}
+
 func TestWebSocketSurvivesChanges(t *testing.T) {
 	f := start(t)
 	f.setPaths(`"/": {"timeout": "2s"}`)

@@ -145,6 +145,9 @@ func (x *exchange) buildRequest() *http.Request {
 		out.Header.Set("X-Forwarded-Prefix", x.rule.prefix)
 	}
 	changeHeaders(out.Header, x.rule.RequestHeaders)
+	if x.isWebSocket {
+		respellWebSocketHeaders(out.Header)
+	}
 	if out.Header["User-Agent"] == nil {
 		out.Header["User-Agent"] = nil // or net/http would add its own
 	}

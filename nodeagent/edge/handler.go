@@ -54,7 +54,7 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	defer connection.Requests.Add(-1)
 	x := &exchange{
 		proxy: p, table: p.table.Load(), in: r, w: w, control: http.NewResponseController(w), start: time.Now(),
-		url:    url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery, ForceQuery: r.URL.ForceQuery},
+		url:    copyTarget(r.URL),
 		origin: r.Header.Get("Origin"),
 	}
 	x.client, x.scheme = identifyClient(r, x.table.trustedProxies)
@@ -109,6 +109,9 @@ func (x *exchange) serve() *failure {
 		return nil
 	}
 	x.sanitizeHeaders()
+	if hasAmbiguousParameter(&x.url, x.findRule) {
+		return errBadRequest
+	}
 	if x.selectRule(); x.rule == nil {
 		return errNoRule
 	}
@@ -199,6 +202,7 @@ func (x *exchange) writeHeader(status int) {
 	switch {
 	case status == http.StatusSwitchingProtocols:
 		h["Connection"], h["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
+		respellWebSocketHeaders(h)
 	case x.in.ProtoMajor == 1 && x.body != nil && !x.body.isComplete.Load():
 		_ = x.control.EnableFullDuplex() // or the server would discard the rest of the body
 		h.Set("Connection", "close")

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"net/url"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -78,11 +79,23 @@ func parseHost(header string) (name, port string) {
 // HTTP/3 can carry bytes that would split the request line.
 func hasValidRequestLine(r *http.Request) bool {
 	u := r.URL
-	// Servers disagree about whether an encoded slash ends a path parameter.
-	isAmbiguous := strings.Contains(u.Path, ";") && (strings.Contains(u.Path, `\`) || decodeSegments(u) != u.Path)
 	return httpguts.ValidHeaderFieldName(r.Method) && r.Method != http.MethodConnect && r.Method == strings.ToUpper(r.Method) &&
-		strings.HasPrefix(u.Path, "/") && !strings.Contains(u.Path, "\x00") && !isAmbiguous &&
-		!strings.ContainsAny(u.RawQuery, " #")
+		strings.HasPrefix(u.Path, "/") && !strings.Contains(u.Path, "\x00") && !strings.ContainsAny(u.RawQuery, " #")
+}
+
+var (
+	illegalInPath = regexp.MustCompile(`[^\w.~!$&'()*+,;=:@\[\]%/-]+`)
+	pathParameter = regexp.MustCompile(`;[^/]*`)
+)
+
+// copyTarget returns the path and the query of u. It encodes characters such as |, which clients
+// send as they are. Otherwise net/url would ignore the client's encoding, and turn %2F into /.
+func copyTarget(u *url.URL) url.URL {
+	target := url.URL{Path: u.Path, RawQuery: u.RawQuery, ForceQuery: u.ForceQuery}
+	if u.RawPath != "" {
+		target.RawPath = illegalInPath.ReplaceAllStringFunc(u.RawPath, url.PathEscape)
+	}
+	return target
 }
 
 var keepEncodedSlashes = strings.NewReplacer("%2F", "%252F", "%2f", "%252F")
@@ -116,6 +129,27 @@ func normalizePath(decoded string) (normalized string, hasDotSegments bool) {
 	return normalized, hasDotSegments
 }
 
+// hasAmbiguousParameter reports whether the rule of a path can depend on where a parameter ends.
+// Servers disagree about whether an encoded slash ends it, as in /login;next=%2Fcart.
+func hasAmbiguousParameter(u *url.URL, findRule func(path string) *rule) bool {
+	if !strings.Contains(u.Path, ";") {
+		return false
+	}
+	if strings.Contains(u.Path, `\`) {
+		return true
+	}
+	strict := decodeSegments(u)
+	if strict == u.Path {
+		return false
+	}
+	stripped, _ := url.PathUnescape(pathParameter.ReplaceAllString(u.EscapedPath(), "")) // the encoding is valid
+	want := findRule(strict)
+	return slices.ContainsFunc([]string{u.Path, strict, stripped}, func(read string) bool {
+		normalized, hasDotSegments := normalizePath(read)
+		return hasDotSegments || findRule(read) != want || findRule(normalized) != want
+	})
+}
+
 // removeHopHeaders removes the headers that apply to one connection (RFC 9110, 7.6.1).
 func removeHopHeaders(h http.Header) {
 	for _, list := range h["Connection"] {
@@ -129,6 +163,17 @@ func removeHopHeaders(h http.Header) {
 		switch name {
 		case "Connection", "Keep-Alive", "Proxy-Connection", "Proxy-Authenticate", "Proxy-Authorization", "Te", "Trailer", "Transfer-Encoding", "Upgrade":
 			delete(h, name)
+		}
+	}
+}
+
+// respellWebSocketHeaders restores the spelling of RFC 6455, which net/http changes to
+// Sec-Websocket. Some clients and servers accept no other.
+func respellWebSocketHeaders(h http.Header) {
+	for name, values := range h {
+		if rest, ok := strings.CutPrefix(name, "Sec-Websocket-"); ok {
+			delete(h, name)
+			h["Sec-WebSocket-"+rest] = values
 		}
 	}
 }

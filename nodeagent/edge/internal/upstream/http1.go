@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 )
@@ -64,7 +65,7 @@ func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Resp
 	case strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream"):
 		c.relax()
 	default:
-		body.isKeepAlive = !resp.Close
+		body.isKeepAlive = !resp.Close && !slices.ContainsFunc(req.Header["Authorization"], isConnectionAuth)
 	}
 	resp.Body = body
 	return resp, nil
@@ -77,6 +78,13 @@ func (c *http1Conn) cancel(req *http.Request) {
 		_ = c.SetLinger(0)
 	}
 	c.Close()
+}
+
+// isConnectionAuth reports whether credentials can authenticate the whole connection (RFC 4559).
+// The pod would then treat the next client on it as the same user.
+func isConnectionAuth(credentials string) bool {
+	scheme, _, _ := strings.Cut(credentials, " ")
+	return strings.EqualFold(scheme, "Negotiate") || strings.EqualFold(scheme, "NTLM") || strings.EqualFold(scheme, "Kerberos")
 }
 
 // writeRequest reports whether it wrote the whole request. If not, readResponse returns the
