@@ -87,6 +87,7 @@ func (f *firewall) declare(l *nft.Layout) {
 	l.AddSet(nftables.Set{Name: setNodes, KeyType: nftables.TypeIPAddr})
 	f.declareSourceChecks(l)
 	f.declareSNAT(l)
+	declareNoTrack(l)
 
 	// A VXLAN packet can contain any source address, so only nodes may send one. Forwarded
 	// packets would get the node's address by masquerading.
@@ -102,6 +103,17 @@ func (f *firewall) declare(l *nft.Layout) {
 	// Pods keep their MTU. With these rules, TCP does not depend on ICMP to learn that of a tunnel.
 	l.AddRule(forward, toTunnel, clampMSS())
 	l.AddRule(forward, fromTunnel, clampMSS())
+}
+
+// declareNoTrack keeps VXLAN packets between nodes out of the connection table. Their source
+// port depends on the inner connection, so each of those would take two more entries.
+func declareNoTrack(l *nft.Layout) {
+	addChain := func(name string, hook *nftables.ChainHook, peer nft.Field, match []expr.Any) {
+		chain := l.AddBaseChain(name, nftables.ChainTypeFilter, hook, nftables.ChainPriorityRaw)
+		l.AddRule(chain, isIPv4, nft.PortIs(unix.IPPROTO_UDP, api.VXLANPort), peer.Load(nft.Reg(0)), l.InSet(setNodes), match, []expr.Any{&expr.Notrack{}})
+	}
+	addChain("vxlan_in", nftables.ChainHookPrerouting, nft.IPv4.Source, nft.FibIs(expr.Fib{FlagDADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL))
+	addChain("vxlan_out", nftables.ChainHookOutput, nft.IPv4.Destination, nil)
 }
 
 // declareSourceChecks drops packets that cannot come from the pod whose address they have.

@@ -275,6 +275,19 @@ func TestEncryption(t *testing.T) {
 	})
 }
 
+func TestOnlyInnerConnectionsAreTracked(t *testing.T) {
+	t.Parallel()
+	all := startMembers(t, newRoutedMachines(t, 2))
+	for _, hook := range []string{"prerouting", "postrouting"} {
+		all[0].Shell(t, `nft 'table ip count { chain count_%[1]s { type filter hook %[1]s priority 0
+			udp dport %[2]d ct state != untracked counter; ip protocol tcp ct state untracked counter; }; }'`, hook, api.VXLANPort)
+	}
+	all.checkTraffic(t)
+	if got := all[0].Shell(t, "nft list table ip count"); strings.Count(got, "packets 0 ") != 4 {
+		t.Errorf("want no packets in\n%s", got)
+	}
+}
+
 func TestPortInUseIsReported(t *testing.T) {
 	t.Parallel()
 	m := startMembers(t, networktest.New(t, 1))[0]
