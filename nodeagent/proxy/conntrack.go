@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -16,12 +17,14 @@ type flow struct {
 	to       netip.AddrPort // destination before translation: the frontend
 	pod      netip.AddrPort // destination after translation
 	opening  bool           // TCP only: the SYN was not answered yet
+	isLocal  bool           // to is an address of this node
 }
 
 // staleFlows returns a function that reports whether a connection must be deleted from
 // the table. A UDP "connection" to a pod that no longer belongs to its frontend would
 // otherwise continue for as long as the client sends. A TCP connection whose SYN was not
 // answered is retried by the client after a second, and must then reach another pod.
+// A flow that began before its frontend existed has no pod, and is stale, too.
 // Established TCP connections are never deleted.
 func staleFlows(rules Ruleset) func(flow) bool {
 	return func(f flow) bool {
@@ -29,7 +32,7 @@ func staleFlows(rules Ruleset) func(flow) bool {
 			return false
 		}
 		b, ok := rules[Frontend{f.to.Addr(), f.protocol, f.to.Port()}]
-		if !ok && f.pod != f.to { // the address was translated, so this may be a node port
+		if !ok && (f.pod != f.to || f.isLocal) { // this may be a node port
 			b, ok = rules[Frontend{unspecifiedOf(f.to.Addr()), f.protocol, f.to.Port()}]
 		}
 		if f.protocol == TCP {
@@ -43,7 +46,7 @@ func staleFlows(rules Ruleset) func(flow) bool {
 type conntrack struct{ nl *netlink.Handle }
 
 func openConntrack() (*conntrack, error) {
-	h, err := netlink.NewHandle(unix.NETLINK_NETFILTER)
+	h, err := netlink.NewHandle(unix.NETLINK_NETFILTER, unix.NETLINK_ROUTE)
 	if err != nil {
 		return nil, fmt.Errorf("conntrack: %w", err)
 	}
@@ -53,9 +56,22 @@ func openConntrack() (*conntrack, error) {
 func (c *conntrack) close() { c.nl.Close() }
 
 func (c *conntrack) sweep(stale func(flow) bool) (int, error) {
+	addresses, err := c.nl.AddrList(nil, netlink.FAMILY_ALL)
+	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
+		return 0, fmt.Errorf("list addresses: %w", err)
+	}
+	local := map[netip.Addr]bool{}
+	for _, a := range addresses {
+		ip, _ := netip.AddrFromSlice(a.IP)
+		local[ip.Unmap()] = true
+	}
+	matches := filter(func(f flow) bool {
+		f.isLocal = local[f.to.Addr()]
+		return stale(f)
+	})
 	deleted := 0
 	for _, family := range []netlink.InetFamily{unix.AF_INET, unix.AF_INET6} {
-		n, err := c.nl.ConntrackDeleteFilters(netlink.ConntrackTable, family, filter(stale))
+		n, err := c.nl.ConntrackDeleteFilters(netlink.ConntrackTable, family, matches)
 		if deleted += int(n); err != nil {
 			return deleted, fmt.Errorf("conntrack: %w", err)
 		}

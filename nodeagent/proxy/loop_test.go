@@ -64,7 +64,7 @@ func (k *fakeKernel) intact(rules Ruleset) (bool, error) {
 }
 
 func (k *fakeKernel) sweep(stale func(flow) bool) (int, error) {
-	k.swept = append(k.swept, stale(flow{UDP, netip.MustParseAddrPort("10.96.0.10:53"), gone, false}))
+	k.swept = append(k.swept, stale(flow{UDP, netip.MustParseAddrPort("10.96.0.10:53"), gone, false, false}))
 	return 0, nil
 }
 

@@ -146,9 +146,9 @@ func (d delta) String() string {
 	return out.String()
 }
 
-// lostPods returns the frontends that have lost a pod, so that connections to it may be
-// stale. A frontend that was removed has no slots.
-func (d delta) lostPods() Ruleset {
+// listSweepTargets returns the frontends that may have stale connections: those that have lost
+// a pod, and new ones for UDP. A frontend that was removed has no slots.
+func (d delta) listSweepTargets() Ruleset {
 	out := Ruleset{}
 	for _, l := range d {
 		to := Balance{}
@@ -160,7 +160,7 @@ func (d delta) lostPods() Ruleset {
 			lost = slices.ContainsFunc(l.from.Slots, func(pod netip.AddrPort) bool { return !slices.Contains(to.Slots, pod) }) ||
 				slices.ContainsFunc(l.from.Draining, func(pod netip.AddrPort) bool { return !to.hasPod(pod) })
 		}
-		if lost {
+		if lost || l.from == nil && l.f.Protocol == UDP {
 			out[l.f] = to
 		}
 	}

@@ -333,7 +333,7 @@ func (p *Proxy) program(check bool) error {
 			return p.deferAck(mustAck, err)
 		}
 		p.observeDuration(time.Since(startedAt))
-		p.requestSweep(d.lostPods())
+		p.requestSweep(d.listSweepTargets())
 		if p.log.IsDebug() {
 			p.log.Debug("services changed", "plan", d.String())
 		}

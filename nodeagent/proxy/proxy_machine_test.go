@@ -628,3 +628,25 @@ func TestNamesResolveInPods(t *testing.T) {
 type testWriter struct{ t testing.TB }
 
 func (w testWriter) Write(b []byte) (int, error) { w.t.Log(string(b)); return len(b), nil }
+
+// Senders of syslog and NetFlow keep their port, and may start before the service exists.
+func TestEarlyUDPClientReachesNewNodePort(t *testing.T) {
+	c := newCluster(t, 2)
+	a := c.nodes[0].pod(t, "a")
+	c.serve(t, api.ServiceSpec{App: "other"}) // creates the table, which turns on connection tracking
+	u, err := c.nodes[1].Dial("udp", netip.AddrPortFrom(c.nodes[0].IP, 30080).String(), answerTimeout)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer u.Close()
+	if _, _, err := networktest.Answer(u, 200*time.Millisecond); err == nil {
+		t.Fatal("the node port answers before it exists")
+	}
+	c.serve(t, webSpec(), a)
+	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+		if _, _, err = networktest.Answer(u, 200*time.Millisecond); err == nil {
+			return
+		}
+	}
+	t.Errorf("the client did not reach the pod: %v", err)
+}

@@ -360,18 +360,19 @@ func TestStaleFlows(t *testing.T) {
 		f    flow
 		want bool
 	}{
-		{"udp to a pod that is gone", flow{UDP, vip, old, false}, true},
-		{"udp to a pod that serves", flow{UDP, vip, live, false}, false},
-		{"udp to a pod that drains", flow{UDP, vip, draining, false}, false},
-		{"open tcp to a pod that is gone", flow{TCP, vip, old, false}, false},
-		{"opening tcp to a pod that is gone", flow{TCP, vip, old, true}, true},
-		{"opening tcp to a pod that drains", flow{TCP, vip, draining, true}, true},
-		{"opening tcp to a pod that serves", flow{TCP, vip, live, true}, false},
-		{"udp by node port to a pod that is gone", flow{UDP, at("192.0.2.1:30080"), old, false}, true},
-		{"udp of a pod to a stranger's port of that number", flow{UDP, at("198.51.100.1:30080"), at("198.51.100.1:30080"), false}, false},
-		{"udp untranslated to a virtual IP", flow{UDP, vip, vip, false}, true},
-		{"udp to a service without pods", flow{UDP, at("10.96.0.10:53"), old, false}, true},
-		{"udp to anything else", flow{UDP, at("10.96.0.99:80"), old, false}, false},
+		{"udp to a pod that is gone", flow{UDP, vip, old, false, false}, true},
+		{"udp to a pod that serves", flow{UDP, vip, live, false, false}, false},
+		{"udp to a pod that drains", flow{UDP, vip, draining, false, false}, false},
+		{"open tcp to a pod that is gone", flow{TCP, vip, old, false, false}, false},
+		{"opening tcp to a pod that is gone", flow{TCP, vip, old, true, false}, true},
+		{"opening tcp to a pod that drains", flow{TCP, vip, draining, true, false}, true},
+		{"opening tcp to a pod that serves", flow{TCP, vip, live, true, false}, false},
+		{"udp by node port to a pod that is gone", flow{UDP, at("192.0.2.1:30080"), old, false, false}, true},
+		{"udp of a pod to a stranger's port of that number", flow{UDP, at("198.51.100.1:30080"), at("198.51.100.1:30080"), false, false}, false},
+		{"udp untranslated to a node port", flow{UDP, at("192.0.2.1:30080"), at("192.0.2.1:30080"), false, true}, true},
+		{"udp untranslated to a virtual IP", flow{UDP, vip, vip, false, false}, true},
+		{"udp to a service without pods", flow{UDP, at("10.96.0.10:53"), old, false, false}, true},
+		{"udp to anything else", flow{UDP, at("10.96.0.99:80"), old, false, false}, false},
 	} {
 		if got := stale(c.f); got != c.want {
 			t.Errorf("%s: stale is %v", c.what, got)
