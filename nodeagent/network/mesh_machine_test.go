@@ -288,6 +288,21 @@ func TestOnlyInnerConnectionsAreTracked(t *testing.T) {
 	}
 }
 
+func TestTunnelFollowsMTUOfLink(t *testing.T) {
+	t.Parallel()
+	all := startMembers(t, newRoutedMachines(t, 2))
+	for _, m := range all {
+		m.Hub.Shell(t, "ip link set %s mtu 1350", m.Name)
+		m.Shell(t, "ip link set eth0 mtu 1350")
+		await(t, "mtu 1300", func() string { return m.Shell(t, "ip link show %s", vxlanLink) })
+	}
+	hasFragments := countPackets(t, all[0].Hub, "ip frag-off & 0x3fff != 0")
+	all.checkTraffic(t)
+	if hasFragments() {
+		t.Error("the router has seen fragments")
+	}
+}
+
 func TestPortInUseIsReported(t *testing.T) {
 	t.Parallel()
 	m := startMembers(t, networktest.New(t, 1))[0]
