@@ -60,6 +60,7 @@ func TestWaitsEndWithExpiredToken(t *testing.T) {
 	}{
 		"clusterd_app follow":    {app, newFollow(newApp, app)},
 		"clusterd_job follow":    {&api.Job{Kind: "Job", Meta: meta}, newFollow(newJob, &api.Job{Meta: meta})},
+		"clusterd_route follow":  {&api.Route{Kind: "Route", Meta: meta}, newFollow(newRoute, &api.Route{Meta: meta})},
 		"clusterd_node follow":   {&api.Node{Kind: "Node", Meta: meta, Spec: api.NodeSpec{Drain: &api.Drain{}}}, newFollow(newNode, &api.Node{Meta: meta, Spec: api.NodeSpec{Drain: &api.Drain{}}})},
 		"clusterd_config follow": {app, newFollow(newConfig, &api.Config{Meta: meta, Spec: api.ConfigSpec{Data: data}, Status: api.VersionedStatus{Hash: api.ConfigSpec{Data: data}.Hash("config/web"), Keys: []string{"level"}}})},
 		"clusterd_secret follow": {app, newFollow(newSecret, &api.Secret{Meta: meta, Spec: api.SecretSpec{Hash: "0123"}, Status: api.VersionedStatus{Hash: "0123", Keys: []string{"level"}}})},

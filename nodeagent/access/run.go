@@ -11,15 +11,19 @@ const (
 	// restFactor limits each background task to about 5% of a CPU. Other programs may change
 	// their own firewall rules all the time, and reading large tables is expensive.
 	restFactor = 20
+	// maxUpdateRest and maxRepairRest limit that pause, because a task that has waited for the
+	// disk or a lock must not delay the next change of a rule.
+	maxUpdateRest = time.Second
+	maxRepairRest = 10 * time.Second
 )
 
 // Run saves the checkpoint, updates the edge, repairs the tables and expires DNS names, until
 // ctx ends.
 func (f *Firewall) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
-	wg.Go(func() { runOnRequest(ctx, f.unsaved, f.saveOrRetry) })
-	wg.Go(func() { runOnRequest(ctx, f.staleGate, f.publishGate) })
-	wg.Go(func() { runOnRequest(ctx, f.suspect, func() { f.repair(f.kernel.isIntact) }) })
+	wg.Go(func() { runOnRequest(ctx, f.unsaved, maxUpdateRest, f.saveOrRetry) })
+	wg.Go(func() { runOnRequest(ctx, f.staleGate, maxUpdateRest, f.publishGate) })
+	wg.Go(func() { runOnRequest(ctx, f.suspect, maxRepairRest, func() { f.repair(f.kernel.isIntact) }) })
 	wg.Go(func() { f.watchTables(ctx) })
 	for sleep(ctx, expiryStep) {
 		f.mu.Lock()
@@ -76,7 +80,7 @@ func (f *Firewall) watchTables(ctx context.Context) {
 }
 
 // runOnRequest calls task after each request, until ctx ends.
-func runOnRequest(ctx context.Context, requests <-chan struct{}, task func()) {
+func runOnRequest(ctx context.Context, requests <-chan struct{}, maxRest time.Duration, task func()) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -84,7 +88,7 @@ func runOnRequest(ctx context.Context, requests <-chan struct{}, task func()) {
 		case <-requests:
 			startedAt := time.Now()
 			task()
-			sleep(ctx, restFactor*time.Since(startedAt))
+			sleep(ctx, min(restFactor*time.Since(startedAt), maxRest))
 		}
 	}
 }
