@@ -109,10 +109,11 @@ testacc: ## Test the provider with the real Terraform and an in-process cluster
 test-machine: build images-test test-node test-e2e ## Run all tests with real containers and network namespaces; needs root
 	go test -timeout 10m -count 1 $(ASROOT) $(sort $(dir $(shell git ls-files '*_machine_test.go' | sed 's|^|./|')))
 
-# Tests a node with real containers and the race detector.
+# Tests a node with real containers and the race detector, and the memory limit of the edge without it.
 .PHONY: test-node
 test-node:
 	$(GORACE) -timeout 10m -count 1 $(ASROOT) ./nodeagent/supervisor
+	$(GOTEST) -count 1 -run TestOneClientCannotExhaustTheMemory $(ASROOT) ./nodeagent/edgeproc
 
 .PHONY: test-e2e
 test-e2e:

@@ -23,6 +23,9 @@ var Networks = &Kind[*Network]{
 // NetworkName is the name of the only network.
 const NetworkName = "cluster"
 
+// NetworkRef refers to the only network.
+var NetworkRef = Networks.Ref("", NetworkName)
+
 // Network has the network settings of the cluster.
 type Network = Declared[NetworkSpec, NetworkStatus]
 
@@ -112,6 +115,15 @@ func EmbedIPv4(prefix netip.Prefix, ipv4 netip.Addr) netip.Addr {
 	b := prefix.Addr().As16()
 	copy(b[12:], ipv4.AsSlice())
 	return netip.AddrFrom16(b)
+}
+
+// EmbedIPv4Network returns the IPv6 addresses of an IPv4 network of pods or services, like
+// EmbedIPv4. The result is invalid if prefix is.
+func EmbedIPv4Network(prefix, ipv4 netip.Prefix) netip.Prefix {
+	if !prefix.IsValid() {
+		return netip.Prefix{}
+	}
+	return netip.PrefixFrom(EmbedIPv4(prefix, ipv4.Addr()), prefix.Bits()+ipv4.Bits()).Masked()
 }
 
 // NetworkStatus is written by controllers.

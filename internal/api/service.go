@@ -12,8 +12,7 @@ var Services = &Kind[*Service]{
 	Name: "Service", Plural: "services", Aliases: []string{"service", "svc"}, Scope: Namespaced, Parts: []string{ExternalPart},
 	Doc: "A virtual IP address and a DNS name for the ready pods of an app. Node ports or an external address let clients outside the cluster connect.",
 	Indexes: map[string]func(*Service) string{
-		"app":      func(s *Service) string { return s.Spec.App },
-		"external": func(s *Service) string { return fmt.Sprint(s.Spec.IsExternal()) },
+		"app": func(s *Service) string { return s.Spec.App },
 	},
 	Columns: []Column[*Service]{
 		{Name: "APP", Of: func(s *Service) string { return s.Spec.App }},

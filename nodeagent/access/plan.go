@@ -59,7 +59,7 @@ type planner struct {
 func newPlanner(s *state, resolver netip.AddrPort) *planner {
 	p := &planner{state: s, numbers: map[api.Ref]uint32{}, elements: map[source][]element{}, uses: map[element]int{}}
 	p.shapes[ipv4] = shape{nft.IPv4, s.pods, s.subnet, resolver, []int{32, 0}}
-	p.shapes[ipv6] = shape{nft.IPv6, s.toIPv6(s.pods), s.toIPv6(s.subnet), resolver, []int{128, 0}}
+	p.shapes[ipv6] = shape{nft.IPv6, api.EmbedIPv4Network(s.ipv6, s.pods), api.EmbedIPv4Network(s.ipv6, s.subnet), resolver, []int{128, 0}}
 	s.changed[allNodes{}] = true
 	for key := range s.lists {
 		s.changed[key] = true

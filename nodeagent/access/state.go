@@ -186,19 +186,11 @@ func (s *state) withIPv6(a netip.Addr) []netip.Addr {
 	return []netip.Addr{a}
 }
 
-// toIPv6 returns the IPv6 addresses of a network of pods. The result is invalid without IPv6.
-func (s *state) toIPv6(p netip.Prefix) netip.Prefix {
-	if !s.ipv6.IsValid() {
-		return netip.Prefix{}
-	}
-	return netip.PrefixFrom(api.EmbedIPv4(s.ipv6, p.Addr()), s.ipv6.Bits()+p.Bits())
-}
-
 // buildGate returns the rules for the edge. Without any, the edge still needs to know the nodes.
 func (s *state) buildGate() *netpolicy.Gate {
 	g := &netpolicy.Gate{
 		From: map[string]map[string]*netpolicy.List{}, Pods: map[netip.Addr]api.Ref{},
-		PodNetworks: []netip.Prefix{s.pods, s.toIPv6(s.pods)}, Nodes: s.nodes,
+		PodNetworks: []netip.Prefix{s.pods, api.EmbedIPv4Network(s.ipv6, s.pods)}, Nodes: s.nodes,
 	}
 	for key, list := range s.lists {
 		if key.Direction != netpolicy.From || key.Owner.Kind == api.Jobs.Name {

@@ -9,13 +9,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-var networkRef = api.Networks.Ref("", api.NetworkName)
-
 // Reset replaces all services. revision is 0 if they were read from disk.
 func (a *Announcer) Reset(services []*api.Service, _ []*api.Endpoints, revision int64) {
 	a.changeAssignments(func() {
 		a.isLive[api.Services.Name] = revision > 0
-		maps.DeleteFunc(a.assigned, func(_ netip.Addr, owner api.Ref) bool { return owner != networkRef })
+		maps.DeleteFunc(a.assigned, func(_ netip.Addr, owner api.Ref) bool { return owner != api.NetworkRef })
 		for _, s := range services {
 			a.assign(refOf(s), s.Effective.ExternalSpec, s.Status.External.Node)
 		}
@@ -41,7 +39,7 @@ func (*Announcer) Endpoints(api.WatchEvent[*api.Endpoints]) {}
 func (a *Announcer) SetNetwork(n *api.Network, revision int64) {
 	a.changeAssignments(func() {
 		a.isLive[api.Networks.Name] = revision > 0
-		a.assign(networkRef, api.Deref(n.Effective.Edge).ExternalSpec, n.Status.External.Node)
+		a.assign(api.NetworkRef, api.Deref(n.Effective.Edge).ExternalSpec, n.Status.External.Node)
 	})
 }
 
@@ -75,7 +73,7 @@ func (a *Announcer) assign(owner api.Ref, spec api.ExternalSpec, holder string) 
 // NewHolderReader returns the function for Config.ReadHolder.
 func NewHolderReader(c *client.Client) func(context.Context, api.Ref) (string, error) {
 	return func(ctx context.Context, owner api.Ref) (string, error) {
-		if owner == networkRef {
+		if owner == api.NetworkRef {
 			n, err := client.Of(c, api.Networks).Get(ctx, "", owner.Name)
 			return api.Deref(n).Status.External.Node, err
 		}

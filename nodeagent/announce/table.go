@@ -5,6 +5,7 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/nft"
 )
 
@@ -39,7 +40,7 @@ func protect(t *nft.Table, held owners) error {
 			version = "6"
 		}
 		elements.Put("held"+version, nftables.SetElement{Key: address.AsSlice()})
-		if owner != networkRef {
+		if owner != api.NetworkRef {
 			continue
 		}
 		for _, p := range edgePorts {

@@ -113,7 +113,7 @@ func (s settings) dualStack(p netip.Prefix) []netip.Prefix {
 }
 
 func (s settings) toIPv6(p netip.Prefix) netip.Prefix {
-	return netip.PrefixFrom(api.EmbedIPv4(s.ipv6, p.Addr()), s.ipv6.Bits()+p.Bits()).Masked()
+	return api.EmbedIPv4Network(s.ipv6, p)
 }
 
 // planPath returns the path to a peer, and the address at which it ends.

@@ -23,9 +23,7 @@ func (r ranges) family() nft.Family {
 
 // embedIn returns the IPv6 ranges that belong to IPv4 ranges.
 func (r ranges) embedIn(ipv6 netip.Prefix) ranges {
-	embed := func(p netip.Prefix) netip.Prefix {
-		return netip.PrefixFrom(api.EmbedIPv4(ipv6, p.Addr()), ipv6.Bits()+p.Bits())
-	}
+	embed := func(p netip.Prefix) netip.Prefix { return api.EmbedIPv4Network(ipv6, p) }
 	return ranges{embed(r.pods), embed(r.subnet), embed(r.services)}
 }
 

@@ -22,8 +22,6 @@ import (
 // requestIndex has the services that have external addresses in their spec or status.
 const requestIndex = "external request"
 
-var networkRef = api.Networks.Ref("", api.NetworkName)
-
 type controller struct {
 	client *client.Client
 	caches *reconcile.Caches
@@ -41,7 +39,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 		if !isAffected {
 			return nil
 		}
-		return []api.Ref{networkRef}
+		return []api.Ref{api.NetworkRef}
 	}
 	return reconcile.Loop{
 		Name: "address",
@@ -92,7 +90,7 @@ func (c *controller) reconcile(ctx context.Context, _ api.Ref) (time.Duration, e
 func (c *controller) listRequests() (all []request) {
 	if n := c.caches.Networks.Get("", api.NetworkName); n != nil {
 		if spec := api.Deref(n.Effective.Edge).ExternalSpec; spec.IsExternal() || n.Status.External != (api.ExternalStatus{}) {
-			all = append(all, request{owner: networkRef, spec: spec, status: n.Status.External, network: &n.Effective})
+			all = append(all, request{owner: api.NetworkRef, spec: spec, status: n.Status.External, network: &n.Effective})
 		}
 	}
 	for _, s := range c.caches.Services.By(requestIndex, "", "true") {
@@ -112,7 +110,7 @@ func (c *controller) listRequests() (all []request) {
 
 func (c *controller) writeStatus(ctx context.Context, ch change) error {
 	meta := api.Meta{Namespace: ch.owner.Namespace, Name: ch.owner.Name}
-	if ch.owner == networkRef {
+	if ch.owner == api.NetworkRef {
 		return putPart(ctx, client.Of(c.client, api.Networks), &api.Network{Meta: meta, Status: api.NetworkStatus{External: ch.to}}, &c.wroteNetwork)
 	}
 	return putPart(ctx, client.Of(c.client, api.Services), &api.Service{Meta: meta, Status: api.ServiceStatus{External: ch.to}}, &c.wroteService)

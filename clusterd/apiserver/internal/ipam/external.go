@@ -20,8 +20,6 @@ func writeNetworkGuard(t *state.Txn) {
 	t.Set(networkGuard, []byte(`{}`))
 }
 
-var networkRef = api.Networks.Ref("", api.NetworkName)
-
 const dependsOnHint = "; if this configuration does that, add depends_on = [clusterd_network.NAME]"
 
 // refuse returns the error for a field that conflicts with the settings of the network.
@@ -77,7 +75,7 @@ func admitToNetwork(t *state.Txn, svc *api.Service, previous api.ExternalSpec) e
 // the edge: one of each family that the pool has.
 func (n Networks) AllocateNetwork(t *state.Txn, network *api.Network) error {
 	spec, pool := network.Effective, network.Effective.Pool()
-	used, err := readUsage(t, networkRef)
+	used, err := readUsage(t, api.NetworkRef)
 	if err != nil {
 		return err
 	}
@@ -85,7 +83,7 @@ func (n Networks) AllocateNetwork(t *state.Txn, network *api.Network) error {
 		return err
 	}
 	edge, previous := spec.Edge, api.Deref(used.network.Edge)
-	a := allocator{owner: networkRef, path: "spec.edge.", pool: pool, used: used}
+	a := allocator{owner: api.NetworkRef, path: "spec.edge.", pool: pool, used: used}
 	if edge.ExternalIP != "" || len(pool) == 0 || slices.ContainsFunc(pool, ipv4.has) {
 		err = a.allocate(ipv4, &edge.ExternalIP, previous.ExternalIP)
 	}
@@ -114,7 +112,7 @@ func (n Networks) checkPool(spec api.NetworkSpec, used usage) error {
 		}
 	}
 	if errs != nil {
-		return state.Invalid(networkRef, errs)
+		return state.Invalid(api.NetworkRef, errs)
 	}
 	return nil
 }
@@ -131,14 +129,14 @@ func checkServicesFit(t *state.Txn, spec api.NetworkSpec) error {
 	for _, s := range services {
 		for _, address := range s.Effective.ExternalAddresses() {
 			if !pool.Contains(address) {
-				return refuse(networkRef, "spec.addresses", "%s still uses the address %s"+fix, s.Ref(), address)
+				return refuse(api.NetworkRef, "spec.addresses", "%s still uses the address %s"+fix, s.Ref(), address)
 			}
 		}
 		if name := findUnallowedPort(s.Effective, spec.NodePorts); name != "" {
-			return refuse(networkRef, "spec.node_ports", "%s still uses node port %d"+fix, s.Ref(), *s.Effective.Ports[name].NodePort)
+			return refuse(api.NetworkRef, "spec.node_ports", "%s still uses node port %d"+fix, s.Ref(), *s.Effective.Ports[name].NodePort)
 		}
 		if api.Deref(s.Effective.IPv6) && spec.IPv6 == "" {
-			return refuse(networkRef, "spec.ipv6", "%s still has ipv6 = true"+fix, s.Ref())
+			return refuse(api.NetworkRef, "spec.ipv6", "%s still has ipv6 = true"+fix, s.Ref())
 		}
 	}
 	return nil

@@ -29,7 +29,7 @@ func readUsage(t *state.Txn, self api.Ref) (usage, error) {
 	networks, networksErr := state.ViewStaged(t, api.Networks)
 	for _, n := range networks {
 		u.network = n.Effective
-		addExternal(networkRef, api.Deref(n.Effective.Edge).ExternalSpec)
+		addExternal(api.NetworkRef, api.Deref(n.Effective.Edge).ExternalSpec)
 	}
 	services, servicesErr := state.ViewStaged(t, api.Services)
 	for _, s := range services {
