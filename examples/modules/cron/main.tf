@@ -18,4 +18,5 @@ resource "clusterd_job" "this" {
   files       = var.files
   mounts      = var.mounts
   pull_auth   = var.pull_auth
+  access      = var.access
 }

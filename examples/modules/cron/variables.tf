@@ -133,3 +133,12 @@ variable "pull_auth" {
   type        = string
   default     = null
 }
+
+variable "access" {
+  description = "Access rules: the peers that may connect (from), and those that the pods may connect to (to). Default: the namespace's."
+  type = object({
+    from = optional(list(string))
+    to   = optional(list(string))
+  })
+  default = null
+}

@@ -20,6 +20,7 @@ resource "clusterd_app" "this" {
   name      = var.name
   image     = var.image
   pull_auth = var.pull_auth
+  access    = var.access
   stateful  = { on_isolation = var.on_isolation }
   replicas  = 1
   cpu       = var.cpu

@@ -90,3 +90,12 @@ variable "deletion_protection" {
   default     = true
   nullable    = false
 }
+
+variable "access" {
+  description = "Access rules: the peers that may connect (from), and those that the pods may connect to (to). Default: the namespace's."
+  type = object({
+    from = optional(list(string))
+    to   = optional(list(string))
+  })
+  default = null
+}

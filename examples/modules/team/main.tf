@@ -4,4 +4,5 @@ resource "clusterd_namespace" "this" {
   quota       = var.quota
   defaults    = var.defaults
   powers      = var.powers
+  access      = var.access
 }

@@ -60,3 +60,12 @@ variable "powers" {
     error_message = "host_paths must not contain directories of the platform: /, /etc and /var/lib."
   }
 }
+
+variable "access" {
+  description = "Default access rules of the team's apps and jobs. A list that is not set allows every peer."
+  type = object({
+    from = optional(list(string))
+    to   = optional(list(string))
+  })
+  default = null
+}

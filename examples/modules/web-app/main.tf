@@ -13,6 +13,7 @@ resource "clusterd_app" "this" {
   configs   = var.configs
   files     = var.files
   pull_auth = var.pull_auth
+  access    = var.access
   ports     = { http = var.port }
   health    = { http = var.health_path }
   security  = { read_only_root = true, drop = ["ALL"] }

@@ -14,6 +14,7 @@ resource "clusterd_app" "this" {
   files     = var.files
   mounts    = var.mounts
   pull_auth = var.pull_auth
+  access    = var.access
   stop      = { grace_period = var.finish_within }
   update    = { strategy = var.overlap ? "rolling" : "recreate" }
 }

@@ -27,3 +27,14 @@ run "refuses_another_number_of_fields" {
   }
   expect_failures = [var.schedule]
 }
+
+run "passes_on_access" {
+  command = plan
+  variables {
+    access = { from = ["shop/api"] }
+  }
+  assert {
+    condition     = one(clusterd_job.this.access.from) == "shop/api" && clusterd_job.this.access.to == null
+    error_message = "The module changes the access rules."
+  }
+}

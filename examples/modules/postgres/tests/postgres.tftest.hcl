@@ -42,3 +42,14 @@ run "refuses_a_volume_that_is_too_small" {
   }
   expect_failures = [var.storage]
 }
+
+run "passes_on_access" {
+  command = plan
+  variables {
+    access = { from = ["shop/api"] }
+  }
+  assert {
+    condition     = one(clusterd_app.this.access.from) == "shop/api" && clusterd_app.this.access.to == null
+    error_message = "The module changes the access rules."
+  }
+}

@@ -49,3 +49,14 @@ run "refuses_a_quota_that_is_none" {
   }
   expect_failures = [var.quota]
 }
+
+run "passes_on_access" {
+  command = plan
+  variables {
+    access = { from = ["shop/api"] }
+  }
+  assert {
+    condition     = one(clusterd_namespace.this.access.from) == "shop/api" && clusterd_namespace.this.access.to == null
+    error_message = "The module changes the access rules."
+  }
+}

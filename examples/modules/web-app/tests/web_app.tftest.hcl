@@ -41,3 +41,14 @@ run "refuses_one_replica" {
   }
   expect_failures = [var.replicas]
 }
+
+run "passes_on_access" {
+  command = plan
+  variables {
+    access = { from = ["shop/api"] }
+  }
+  assert {
+    condition     = one(clusterd_app.this.access.from) == "shop/api" && clusterd_app.this.access.to == null
+    error_message = "The module changes the access rules."
+  }
+}

@@ -37,3 +37,14 @@ run "refuses_latest" {
   }
   expect_failures = [var.image]
 }
+
+run "passes_on_access" {
+  command = plan
+  variables {
+    access = { from = ["shop/api"] }
+  }
+  assert {
+    condition     = one(clusterd_app.this.access.from) == "shop/api" && clusterd_app.this.access.to == null
+    error_message = "The module changes the access rules."
+  }
+}
