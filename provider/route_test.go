@@ -67,11 +67,12 @@ resource "clusterd_app" "web" {
   image  = "nginx:1"
   ports  = { http = 80 }
   update = { healthy_for = "0s" }
+  access = { from = ["admin:8000"] }
 }
 resource "clusterd_service" "web" {
   name  = "web"
   app   = clusterd_app.web.name
-  ports = { http = { port = 80 } }
+  ports = { http = { port = 8000 } }
 }
 resource "terraform_data" "unknown" {
   input = "only"
@@ -84,10 +85,12 @@ output "url" {
 	}
 	const plain = "http = terraform_data.unknown.output"
 	w.write("main.tf", route("plain", `"other.test"`, ""))
-	checkWords(t, w.run(1, "plan"), `set powers = { hosts = ["other.test"] }`)
+	checkWords(t, w.run(1, "plan"), "may not claim other.test, only *.team.test: add it to powers.hosts")
 
 	w.write("main.tf", route("plain", `"a.team.test", "b.team.test"`, plain)+route("old", `"c.team.test"`, ""))
-	checkWords(t, w.run(0, "apply", "-auto-approve"), `url = "http://a.team.test"`)
+	checkWords(t, w.run(0, "apply", "-auto-approve"), `url = "http://a.team.test"`, "Service "+ns+"/web needs attention", "Route "+ns+"/old needs attention")
+	checkWords(t, c.runCommand(t, "why service/web -n "+ns), "Replace :8000 with :80")
+	checkWords(t, c.runCommand(t, "why app/web --from outside --port 8000 -n "+ns), "Service web forwards port 8000 to port 80")
 
 	w.write("main.tf", route("plain", `"a.team.test"`, plain)+route("new", `"b.team.test", "c.team.test"`, `paths = { "/x" = { services = { web = 1 } } }`))
 	w.run(0, "apply", "-auto-approve")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
 // newService returns clusterd_service:
@@ -52,7 +53,7 @@ func newService() resource.Resource {
 		},
 		findWarning: func(ctx context.Context, r *serviceResource, s *api.Service) *failure {
 			status := func(s *api.Service) api.ExternalStatus { return s.Status.External }
-			return cmp.Or(awaitExternal(ctx, r, s, s.Effective.ExternalSpec, status), findMissingTarget(ctx, r, s))
+			return cmp.Or(awaitExternal(ctx, r, s, s.Effective.ExternalSpec, status), findTargetProblem(ctx, r, s))
 		},
 		validatedWith: map[string][]string{
 			"external_ipv6":     {"ipv6"},
@@ -68,9 +69,9 @@ type serviceResource = kindResource[*api.Service]
 // change the app in parallel.
 const appWait = 5 * time.Second
 
-// findMissingTarget returns a warning if a new service has no endpoints because its app, or a
-// port of the app, does not exist. It is not an error, because both can be created later.
-func findMissingTarget(ctx context.Context, r *serviceResource, s *api.Service) *failure {
+// findTargetProblem returns a warning if the app of a service or its port does not exist, or if
+// access rules refuse its clients. It is not an error, because the app can change later.
+func findTargetProblem(ctx context.Context, r *serviceResource, s *api.Service) *failure {
 	for began := time.Now(); ; {
 		f := checkTarget(ctx, r, s)
 		if f == nil || time.Since(began) >= appWait {
@@ -95,10 +96,7 @@ func checkTarget(ctx context.Context, r *serviceResource, s *api.Service) *failu
 	if err != nil {
 		return &failure{summary: fmt.Sprintf("Service %s: cannot check the ports of app %s", formatID(&s.Meta), s.Effective.App), detail: toSentence(err.Error())}
 	}
-	ports := map[string]api.Port{}
-	for _, c := range app.Effective.Template().Containers() {
-		maps.Copy(ports, c.Ports)
-	}
+	ports := app.Effective.Template().AllPorts()
 	for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
 		if _, err := s.Effective.TargetPort(name, ports); err != nil {
 			return &failure{
@@ -106,6 +104,10 @@ func checkTarget(ctx context.Context, r *serviceResource, s *api.Service) *failu
 				detail:  fmt.Sprintf("App %s: %s.", s.Effective.App, err),
 			}
 		}
+	}
+	namespace, _ := client.Of(r.cluster.client, api.Namespaces).Get(ctx, "", s.Meta.Namespace) // without it, only the app's rules are checked
+	if problems := explain.FindAccessProblems(s, explain.Backend{App: app, Namespace: namespace}); len(problems) > 0 {
+		return &failure{summary: "Service " + formatID(&s.Meta) + " needs attention", detail: "Cause: " + problems[0].Message + ".\n" + problems[0].Fix}
 	}
 	return nil
 }

@@ -79,7 +79,7 @@ func (s RouteSpec) Validate() error {
 		}
 	}
 	if s.Service != "" {
-		errs.Add("service", CheckName(s.Service))
+		errs.Add("service", checkServiceName(s.Service))
 	} else if len(s.Paths) == 0 {
 		errs.Addf("service", "must name the service that gets the requests, unless paths has rules")
 	}
@@ -174,6 +174,8 @@ const (
 	ReasonServiceMissing     Reason = "service_missing"     // a service of the route does not exist
 	ReasonNoEdge             Reason = "no_edge"             // no node serves routes
 	ReasonHostRevoked        Reason = "host_revoked"        // the namespace may no longer claim a host
+	ReasonAccessDenied       Reason = "access_denied"       // access.from refuses the clients of a route or service
+	ReasonRedirectLoop       Reason = "redirect_loop"       // a rule matches the target of its own redirect
 	ReasonIssuing            Reason = "issuing"             // an ACME order is in progress
 	ReasonCertificateInvalid Reason = "certificate_invalid" // the certificate in the secret cannot be used
 	ReasonNoACMEAccount      Reason = "no_acme_account"     // the network has no ACME account

@@ -208,7 +208,7 @@ func (p RoutePath) validate() error {
 	errs.Add("when.methods", checkEach(Deref(p.When).Methods, checkMethod))
 	errs.Add("when.headers", checkHeaders(Deref(p.When).Headers, checkHeaderName))
 	if p.Service != "" {
-		errs.Add("service", CheckName(p.Service))
+		errs.Add("service", checkServiceName(p.Service))
 		if len(p.Services) > 0 {
 			errs.Addf("services", "cannot be combined with service: remove one of them")
 		}
@@ -217,8 +217,8 @@ func (p RoutePath) validate() error {
 	if names := sortedKeys(p.Services); len(names) > 0 && !slices.ContainsFunc(names, func(n string) bool { return p.Services[n] != 0 }) {
 		errs.Addf("services", "must have at least one weight above 0")
 	}
-	if p.Port != "" {
-		errs.Add("port", CheckName(p.Port))
+	if p.Port != "" && CheckName(p.Port) != nil {
+		errs.Addf("port", "must be the name of a port of the service, such as http, got %q", p.Port)
 	}
 	errs.Add("protocol", checkOneOf(p.Protocol, "http1", ProtocolH2C))
 	if p.Redirect != nil {
@@ -348,17 +348,27 @@ func checkEach[T any](list []T, check func(T) error) error {
 	return errs.Err()
 }
 
+func checkServiceName(name string) error {
+	if strings.ContainsAny(name, "/.:") {
+		return fmt.Errorf("must be the name of a service in the namespace of the route, without domain and port, got %q", name)
+	}
+	return CheckName(name)
+}
+
 // checkShares requires names of services with numbers from 0 to most.
 func checkShares(shares map[string]int, most int) error {
 	var errs Errors
 	for _, name := range sortedKeys(shares) {
-		errs.Add(keyPath(name), cmp.Or(CheckName(name), checkRange(new(shares[name]), 0, most)))
+		errs.Add(keyPath(name), cmp.Or(checkServiceName(name), checkRange(new(shares[name]), 0, most)))
 	}
 	return errs.Err()
 }
 
 // checkURLPath requires a normalized path without percent-encoding, or none.
 func checkURLPath(path string) error {
+	if strings.HasSuffix(path, "*") {
+		return fmt.Errorf("must not end with a wildcard, got %q: a prefix such as /api includes all paths below it", path)
+	}
 	if len(path) > 1024 || badURLPathRE.MatchString(path) {
 		return fmt.Errorf(`must be a path such as /api, with at most 1024 bytes, no empty or dot segments, and none of ?#%%*;\, got %q`, path)
 	}

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -162,6 +163,15 @@ func (t PodTemplate) validateNodePorts() error {
 		check("sidecars."+keyPath(name)+".ports", t.Sidecars[name].Ports)
 	}
 	return errs.Err()
+}
+
+// AllPorts returns the ports of all containers by name.
+func (t PodTemplate) AllPorts() map[string]Port {
+	ports := map[string]Port{}
+	for _, c := range t.Containers() {
+		maps.Copy(ports, c.Ports)
+	}
+	return ports
 }
 
 // NodePorts returns the sorted ports that the pod uses on its node: those of its containers if

@@ -37,7 +37,7 @@ var rules = map[string]rule{
 	"internal/clone":       {"", ""},
 	"internal/quantity":    {"", ""},
 	"internal/netpolicy":   {"internal/api", ""},
-	"internal/explain":     {"internal/api", ""},
+	"internal/explain":     {"internal/api internal/netpolicy", ""},
 	"internal/hclprint":    {"internal/api", "github.com/hashicorp/hcl"},
 	"internal/cron":        {"", "github.com/robfig/cron"},
 	"internal/wire":        {"", "github.com/go-json-experiment/json"},

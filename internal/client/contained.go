@@ -24,7 +24,8 @@ func ListContained(ctx context.Context, c *Client, namespace string) (refs []api
 				Items    []struct{ Meta api.Meta }
 				Continue string
 			}
-			if err := c.Call(ctx, http.MethodGet, Path(i, namespace, ""), q, nil, &page); err != nil {
+			err := c.Call(ctx, http.MethodGet, Path(i, namespace, ""), q, nil, &page)
+			if err != nil && !api.Is(err, api.NotFound) { // a server of the previous version may not have the kind
 				return nil, err
 			}
 			for _, o := range page.Items {

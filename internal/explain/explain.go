@@ -139,7 +139,7 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 }
 
 // Service explains whether a service accepts connections, from the pods of its app.
-func Service(s *api.Service, pods []*api.Pod, deps Dependencies) api.Explanation {
+func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Services.Ref(s.Meta.Namespace, s.Meta.Name), pods, deps)
 	x.Summary = fmt.Sprintf("forwards connections to %d pods", s.Status.Endpoints)
 	switch {
@@ -157,6 +157,9 @@ func Service(s *api.Service, pods []*api.Pod, deps Dependencies) api.Explanation
 		x.Summary += "; node " + external.Node + " holds " + external.FormatAddresses()
 	}
 	x.addPods(pods)
+	for _, problem := range FindAccessProblems(s, backend) {
+		x.addWarning(problem)
+	}
 	return x.Explanation
 }
 

@@ -14,6 +14,7 @@ import (
 // RouteState has what a route depends on.
 type RouteState struct {
 	Services map[string]*api.Service // by name; nil if one does not exist
+	Backends map[string]Backend      // by name of the service
 	Pods     []*api.Pod              // of the services without endpoints
 	Edges    api.RouteEdges
 	Network  api.Network
@@ -47,6 +48,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.addProblem(state, problem)
 	}
 	x.addPods(s.Pods)
+	x.addRuleWarnings(r.Effective, s)
 	if s.Revoked != nil {
 		x.addProblem(api.StateHealthy, newCause(x.Ref, api.ReasonHostRevoked, s.Revoked.Error(), "The route keeps serving. Changes are refused until you remove the host, or the namespace may claim it again."))
 	}
@@ -139,6 +141,44 @@ func (x *explanation) addEdges(edges api.RouteEdges) {
 	default:
 		x.addProblem(api.StateWaiting, newCause(x.Ref, api.ReasonNoEdge, "no node serves routes", "Start a node, or give one the labels in edge.nodes of clusterd_network."))
 	}
+}
+
+// addRuleWarnings adds the rules of a route that can serve no client.
+func (x *explanation) addRuleWarnings(spec api.RouteSpec, s RouteState) {
+	rules := spec.Rules()
+	for _, key := range slices.Sorted(maps.Keys(rules)) {
+		if isRedirectLoop(spec, key) {
+			x.addWarning(newCause(x.Ref, api.ReasonRedirectLoop, fmt.Sprintf("the rule %q redirects to itself", key),
+				"Limit it with exact = true or when.headers.Host. The redirect from HTTP to HTTPS needs no rule."))
+		}
+		weights := rules[key].Weights()
+		for _, name := range slices.Sorted(maps.Keys(weights)) {
+			service := s.Services[name]
+			if port, err := rules[key].SelectPort(api.Deref(service).Effective); err == nil && weights[name] > 0 {
+				x.addWarning(checkAccess(service, port, s.Backends[name], true))
+			}
+		}
+	}
+}
+
+// isRedirectLoop reports whether a rule matches the target of its redirect, and no other rule can
+// take precedence there.
+func isRedirectLoop(spec api.RouteSpec, key string) bool {
+	rule := spec.Paths[key]
+	to := rule.Redirect
+	if to == nil || rule.When != nil || to.Port != nil || to.Host != "" && !slices.Contains(spec.Hosts, to.Host) {
+		return false
+	}
+	target := cmp.Or(to.Path, to.Prefix, rule.Path)
+	matches := func(p api.RoutePath) bool {
+		return target == p.Path || !api.Deref(p.Exact) && strings.HasPrefix(target+"/", strings.TrimSuffix(p.Path, "/")+"/")
+	}
+	for otherKey, other := range spec.Paths {
+		if otherKey != key && matches(other) && len(other.Path) >= len(strings.TrimSuffix(rule.Path, "/")) {
+			return false
+		}
+	}
+	return matches(rule)
 }
 
 // FindServiceProblems returns why services of a route cannot answer, at most once for each.

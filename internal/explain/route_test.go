@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"encoding/json"
 	"strings"
 	"testing"
 
@@ -38,5 +39,26 @@ func TestRoute(t *testing.T) {
 		if x.State != c.state || !strings.Contains(text, c.text) {
 			t.Errorf("got %s: %s, want %s: %s", x.State, text, c.state, c.text)
 		}
+	}
+}
+
+func TestRedirectLoops(t *testing.T) {
+	for paths, want := range map[string]string{
+		`"/": {"redirect": {"scheme": "https"}}`:                                            "redirects to itself",
+		`"/": {"redirect": {"host": "shop.test"}}`:                                          "redirects to itself",
+		`"/": {"redirect": {"path": "/app"}}`:                                               "redirects to itself",
+		`"/a": {"redirect": {"prefix": "/a/v2"}}`:                                           "redirects to itself",
+		`"/a": {"redirect": {"prefix": "/ab"}}`:                                             "",
+		`"/": {"redirect": {"host": "new.test"}}`:                                           "",
+		`"/": {"redirect": {"port": 8443}}`:                                                 "",
+		`"/a": {"redirect": {"path": "/a/"}, "exact": true}`:                                "",
+		`"/": {"redirect": {"path": "/a"}}, "/a": {"redirect": {"host": "new.test"}}`:       "",
+		`"/": {"redirect": {"host": "shop.test"}, "when": {"headers": {"Host": "a.test"}}}`: "",
+	} {
+		spec := api.RouteSpec{Hosts: []string{"shop.test", "a.test"}}
+		if err := json.Unmarshal([]byte("{"+paths+"}"), &spec.Paths); err != nil {
+			t.Fatal(err)
+		}
+		checkWarning(t, Route(&api.Route{Effective: spec.WithDefaults()}, RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}}, noDependencies), want)
 	}
 }

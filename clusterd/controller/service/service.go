@@ -81,10 +81,7 @@ func isEndpoint(pod *api.Pod, isListed bool) bool {
 // newEndpoint returns the endpoint of a pod. problem names the first port of the service that the pod
 // does not have.
 func newEndpoint(svc *api.Service, pod *api.Pod) (e api.Endpoint, problem string) {
-	ports := map[string]api.Port{}
-	for _, c := range pod.Spec.Containers() {
-		maps.Copy(ports, c.Ports)
-	}
+	ports := pod.Spec.AllPorts()
 	e = api.Endpoint{Pod: pod.Meta.Name, UID: pod.Meta.UID, Node: pod.Spec.Node, IP: pod.Status.IP, Ports: map[string]int{}, Draining: isStopping(pod)}
 	for _, name := range slices.Sorted(maps.Keys(svc.Effective.Ports)) {
 		port, err := svc.Effective.TargetPort(name, ports)

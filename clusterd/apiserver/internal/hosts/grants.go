@@ -40,6 +40,9 @@ func (g Grants) Check(namespace, host string) error {
 	isImplicit := namespace == api.DefaultNamespace && len(g[namespace]) == 0
 	own := rankMatch(g[namespace], host)
 	if own == 0 && !isImplicit {
+		if granted := g[namespace]; len(granted) > 0 {
+			return fmt.Errorf("namespace %s may not claim %s, only %s: add it to powers.hosts of the namespace", namespace, host, strings.Join(granted, ", "))
+		}
 		return fmt.Errorf("namespace %s may not claim %s: set powers = { hosts = [%[2]q] } on the namespace", namespace, host)
 	}
 	isCovered := func(pattern string) bool { return api.MatchesHost(host, pattern) }

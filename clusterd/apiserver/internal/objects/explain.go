@@ -80,7 +80,9 @@ func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.
 		x = explain.Job(v, pods, deps)
 	case *api.Service:
 		pods, err = listPods(snap, "app", v.Meta.Namespace, v.Spec.App)
-		x = explain.Service(v, pods, deps)
+		var backend explain.Backend
+		backend, depsErr = readBackend(snap, v)
+		x = explain.Service(v, backend, pods, deps)
 	case *api.Route:
 		var observed explain.RouteState
 		observed, err = h.observeRoute(r, snap, v)
@@ -96,13 +98,19 @@ func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.
 // observeRoute collects what a route depends on, and asks the edges whether they serve it.
 func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *api.Route) (s explain.RouteState, err error) {
 	namespace := route.Meta.Namespace
-	s.Services = map[string]*api.Service{}
+	s.Services, s.Backends = map[string]*api.Service{}, map[string]explain.Backend{}
 	for _, name := range route.Effective.ServiceNames() {
 		service, err := state.View[*api.Service](snap.Get(state.Kinds["services"].Key(namespace, name)))
 		if err != nil {
 			return s, err
 		}
-		if s.Services[name] = service; service == nil || service.Status.Endpoints > 0 {
+		if s.Services[name] = service; service == nil {
+			continue
+		}
+		if s.Backends[name], err = readBackend(snap, service); err != nil {
+			return s, err
+		}
+		if service.Status.Endpoints > 0 {
 			continue
 		}
 		pods, err := listPods(snap, "app", namespace, service.Spec.App)
@@ -124,6 +132,13 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 	r.ReleaseSlots()
 	s.Edges, err = h.AskEdges(r.Context(), snap, snap.Get(r.Kind.Key(namespace, route.Meta.Name)), 0)
 	return s, err
+}
+
+// readBackend returns the objects with the access rules for the pods of a service.
+func readBackend(snap *state.Snapshot, s *api.Service) (explain.Backend, error) {
+	app, appErr := getTyped[*api.App](snap, state.Kinds["apps"].Key(s.Meta.Namespace, s.Spec.App))
+	namespace, err := getTyped[*api.Namespace](snap, state.Kinds["namespaces"].Key("", s.Meta.Namespace))
+	return explain.Backend{App: app, Namespace: namespace}, cmp.Or(appErr, err)
 }
 
 // getTyped returns the object at key, or nil if it does not exist.

@@ -28,6 +28,9 @@ func Message(err error) string {
 	for _, f := range e.Fields {
 		text += "\n  " + f.Error()
 	}
+	if errors.Is(errors.Unwrap(err), e) {
+		text = err.Error() // callers have added the failed step or the way out
+	}
 	switch {
 	case e.Code == api.Unauthenticated:
 		text += "\nIs CLUSTERD_TOKEN right? For a local cluster: " + devEnvHint

@@ -38,7 +38,7 @@ Objects that the cluster creates itself, such as pods, are left out. So are the 
 of secrets: the configuration has variables for them, which are optional.`,
 		Example: `  clusterd export hcl app/web service/web
   clusterd export hcl -n shop --import > shop.tf
-  clusterd export hcl nodes roles --import > cluster.tf`,
+  clusterd export hcl network nodes roles --import > cluster.tf`,
 		ValidArgsFunction: func(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			return complete(cmd, nil, prefix)
 		},

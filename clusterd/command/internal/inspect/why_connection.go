@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -43,11 +44,35 @@ func (f connectionFlags) explain(ctx context.Context, c *client.Client, ref api.
 	case err != nil:
 		return "", err
 	case f.to != "":
-		return netpolicy.Explain(subject, peer, port), nil
+		return netpolicy.Explain(subject, peer, port) + describeForwarding(ctx, c, peer.Workload, port), nil
 	case peer.Host != "":
 		return "", fmt.Errorf("--from must not be a DNS name, got %q: use the address of the client", f.from)
 	}
-	return netpolicy.Explain(peer, subject, port), nil
+	return netpolicy.Explain(peer, subject, port) + describeForwarding(ctx, c, subject.Workload, port), nil
+}
+
+// describeForwarding returns a note for each service that forwards a port to another port of an
+// app, because users confuse the two. A zero port selects all. The notes are left out if the
+// objects cannot be read.
+func describeForwarding(ctx context.Context, c *client.Client, server api.Ref, port api.PeerPort) (notes string) {
+	if server.Kind != api.Apps.Name {
+		return ""
+	}
+	app, appErr := client.Of(c, api.Apps).Get(ctx, server.Namespace, server.Name)
+	services, _, err := client.Of(c, api.Services).List(ctx, server.Namespace, nil)
+	if appErr != nil || err != nil {
+		return ""
+	}
+	for _, s := range slices.DeleteFunc(services, func(s *api.Service) bool { return s.Spec.App != server.Name }) {
+		for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
+			virtual := s.Effective.Ports[name].Port
+			target, err := s.Effective.TargetPort(name, app.Effective.Template().AllPorts())
+			if err == nil && target != virtual && (port.Number == 0 || int(port.Number) == virtual) {
+				notes += fmt.Sprintf("Service %s forwards port %d to port %d of the pods. Use %[3]d in access rules and in --port.\n", s.Meta.Name, virtual, target)
+			}
+		}
+	}
+	return notes
 }
 
 // findPeer returns the peer that a flag names: an entry as in access, which may follow a kind.

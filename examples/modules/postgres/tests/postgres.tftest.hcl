@@ -46,7 +46,8 @@ run "refuses_a_volume_that_is_too_small" {
 run "passes_on_access" {
   command = plan
   variables {
-    access = { from = ["shop/api"] }
+    storage = "2Gi"
+    access  = { from = ["shop/api"] }
   }
   assert {
     condition     = one(clusterd_app.this.access.from) == "shop/api" && clusterd_app.this.access.to == null

@@ -1,0 +1,44 @@
+package explain
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// checkWarning requires a healthy object with one cause that contains want, or with none for "".
+func checkWarning(t *testing.T, x api.Explanation, want string) {
+	t.Helper()
+	if x.State != api.StateHealthy || len(x.Causes) != min(len(want), 1) || !strings.Contains(x.Summary, want) {
+		t.Errorf("got %+v, want the warning %q", x, want)
+	}
+}
+
+func TestAccessWarnings(t *testing.T) {
+	for _, c := range []struct {
+		own, defaults    []string
+		internal, public string
+	}{
+		{nil, nil, "", ""},
+		{nil, []string{"shop/*:80"}, "", "namespace/shop refuses all clients"},
+		{[]string{}, []string{"outside"}, "", "app/shop/web refuses all clients"},
+		{[]string{"10.0.0.0/8:8080"}, []string{}, "", ""},
+		{[]string{"outside:80"}, nil, "forwards that to port 8080", "forwards that to port 8080"},
+	} {
+		meta := api.Meta{Namespace: "shop", Name: "web"}
+		b := Backend{&api.App{Meta: meta}, &api.Namespace{}}
+		b.App.Spec.Access, b.Namespace.Spec.Access = &api.Access{From: c.own}, &api.Access{From: c.defaults}
+		b.App.Effective.Ports = map[string]api.Port{"http": "8080"}
+		web := &api.Service{Meta: meta, Status: api.ServiceStatus{Endpoints: 1}}
+		web.Effective.Ports = map[string]api.ServicePort{"http": {Port: 80}}
+		checkWarning(t, Service(web, b, nil, noDependencies), c.internal)
+
+		route := &api.Route{Effective: api.RouteSpec{Service: "web", Paths: map[string]api.RoutePath{"/a": {Path: "/a"}}}}
+		state := RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}, Services: map[string]*api.Service{"web": web}, Backends: map[string]Backend{"web": b}}
+		checkWarning(t, Route(route, state, noDependencies), c.public)
+
+		web.Effective.Ports["http"] = api.ServicePort{Port: 80, NodePort: new(30080)}
+		checkWarning(t, Service(web, b, nil, noDependencies), c.public)
+	}
+}
