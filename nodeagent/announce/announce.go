@@ -71,12 +71,13 @@ type Announcer struct {
 // Open returns the announcer for the network namespace of the calling thread. The addresses of
 // the previous agent stay.
 func Open(cfg Config) (*Announcer, error) {
-	m, err := openMachine(cfg.RunDir)
+	log := cfg.Log.Named("announce")
+	m, err := openMachine(cfg.RunDir, log)
 	if err != nil {
 		return nil, err
 	}
 	a := &Announcer{
-		StatusChanged: func() {}, cfg: cfg, log: cfg.Log.Named("announce"), machine: m, interval: repeatInterval,
+		StatusChanged: func() {}, cfg: cfg, log: log, machine: m, interval: repeatInterval,
 		wake: make(chan struct{}, 1), assigned: owners{}, isLive: map[string]bool{},
 	}
 	if err := a.updateStatus(); err != nil {

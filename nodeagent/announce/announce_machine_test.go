@@ -193,6 +193,22 @@ func TestAddressesSurviveTheAgent(t *testing.T) {
 	}
 }
 
+func TestDamagedFileLeavesNoAddressBehind(t *testing.T) {
+	a, _, client := newNetwork(t)
+	a.setHolder(a, fromServer)
+	a.setService(ofService)
+	a.awaitHeld(4)
+	a.stop()
+	a.Shell(t, "echo '{' >%s", a.machine.path)
+	a.start()
+	a.setHolder(a, fromServer)
+	a.awaitHeld(2)
+	client.awaitAnswer(a)
+	if left := a.Shell(t, "ip addr"); strings.Contains(left, ofService.ExternalIP) || strings.Contains(left, ofService.ExternalIPv6) {
+		t.Errorf("the addresses of the service still exist:\n%s", left)
+	}
+}
+
 func TestPortsOfTheNodeAreHidden(t *testing.T) {
 	a, _, client := newNetwork(t)
 	a.setHolder(a, fromServer)

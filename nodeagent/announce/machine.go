@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
+	"github.com/hashicorp/go-hclog"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
@@ -28,12 +29,9 @@ type machine struct {
 	held       owners // addresses that we have added, or are about to add
 }
 
-func openMachine(runDir string) (*machine, error) {
+func openMachine(runDir string, log hclog.Logger) (*machine, error) {
 	m := &machine{path: filepath.Join(runDir, "external-addresses.json")}
 	var err error
-	if m.held, _, err = statefile.Read[owners](m.path); err != nil {
-		return nil, err
-	}
 	if m.netlink, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
 		return nil, fmt.Errorf("netlink: %w", err)
 	}
@@ -42,7 +40,22 @@ func openMachine(runDir string) (*machine, error) {
 		return nil, err
 	}
 	m.neighbours = openNeighbours()
+	if m.held, _, err = statefile.Read[owners](m.path); err != nil {
+		log.Warn("saved external addresses not read; taking them again", "error", errors.Join(err, m.reset()))
+	}
 	return m, nil
+}
+
+// reset removes the addresses of the previous agent without its file. Otherwise they would
+// count as addresses of the machine itself, stay forever, and lose their firewall.
+func (m *machine) reset() (err error) {
+	if m.held, err = listProtected(m.table); err != nil {
+		return err
+	}
+	if _, err := m.hold(nil); err != nil {
+		return err
+	}
+	return statefile.Remove(m.path)
 }
 
 func (m *machine) close() {
@@ -54,7 +67,7 @@ func (m *machine) close() {
 // Clean removes all external addresses and their firewall table. It is for a machine that is no
 // longer a node.
 func Clean(runDir string) error {
-	m, err := openMachine(runDir)
+	m, err := openMachine(runDir, hclog.Default())
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,9 @@
 package announce
 
 import (
+	"fmt"
+	"net/netip"
+
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
@@ -51,6 +54,26 @@ func protect(t *nft.Table, held owners) error {
 		return nil
 	}
 	return t.Replace(declareTable, elements)
+}
+
+// listProtected returns the addresses in the table, without their owners. Call it in the
+// network namespace of the node.
+func listProtected(t *nft.Table) (owners, error) {
+	if exists, err := t.Exists(); !exists {
+		return nil, err
+	}
+	held, table := owners{}, &nftables.Table{Family: nftables.TableFamilyINet, Name: tableName}
+	for _, set := range []string{"held4", "held6"} {
+		elements, err := new(nftables.Conn).GetSetElements(&nftables.Set{Table: table, Name: set})
+		if err != nil {
+			return nil, fmt.Errorf("list set %s: %w", set, err)
+		}
+		for _, e := range elements {
+			address, _ := netip.AddrFromSlice(e.Key)
+			held[address] = api.Ref{}
+		}
+	}
+	return held, nil
 }
 
 func declareTable(l *nft.Layout) {
