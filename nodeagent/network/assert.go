@@ -29,7 +29,8 @@ func (n *Network) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { n.mesh.prober.Run(ctx) })
-	wg.Go(func() { n.mesh.socket.receive(ctx, n.mesh.prober.Receive) })
+	wg.Go(func() { n.mesh.mtuProber.Run(ctx) })
+	wg.Go(func() { n.mesh.socket.receive(ctx, n.mesh.handleProbe) })
 	wg.Go(func() { n.watchFirewall(ctx) })
 	for ctx.Err() == nil {
 		err := n.watch(ctx)

@@ -39,11 +39,13 @@ type mesh struct {
 	wireguard *wireguard.Device
 	socket    *probeSocket
 	prober    *pathprobe.Prober
+	mtuProber *pathprobe.MTUProber
 
 	// Results of the last assert:
 	settings
 	peers  []peer
 	routes []route
+	mtus   map[netip.Addr]int // of the peers with a smaller MTU than the tunnel's link
 }
 
 // openMesh changes nothing in the kernel. The namespace for probes must exist.
@@ -60,7 +62,14 @@ func (n *Network) openMesh() (_ *mesh, err error) {
 		return nil, err
 	}
 	m.prober = pathprobe.New(pathprobe.Config{File: filepath.Join(n.cfg.DataDir, "paths.json"), Send: m.socket.send, Changed: n.requestAssert, Log: n.log})
+	m.mtuProber = pathprobe.NewMTUProber(pathprobe.MTUConfig{File: filepath.Join(n.cfg.DataDir, "path-mtus.json"), Send: m.socket.sendRouted, Changed: n.requestAssert, Log: n.log})
 	return m, nil
+}
+
+// handleProbe passes a message to both probers. Each ignores the types of the other.
+func (m *mesh) handleProbe(from netip.Addr, message []byte) {
+	m.prober.Receive(from, message)
+	m.mtuProber.Receive(from, message)
 }
 
 func (m *mesh) close() {
@@ -84,6 +93,7 @@ func (m *mesh) assert(peers []peer, s settings) error {
 	links := tunnelLinks{vxlan: m.findLink(vxlanLink), wireguard: m.findLink(wireguard.LinkName)}
 	m.routes = nil
 	for _, p := range m.peers {
+		p.mtu = m.mtus[p.Subnet.Addr()]
 		m.routes = append(m.routes, planPeerRoutes(p, s, links)...)
 	}
 	if s.isEncrypted { // packets without a tunnel must not follow the default route
@@ -133,6 +143,21 @@ func (m *mesh) choosePaths(peers []peer) {
 	m.peers = peers
 }
 
+// chooseMTUs asks the prober for the MTUs of the peers behind a tunnel.
+func (m *mesh) chooseMTUs(uplinkMTU int) {
+	path, overhead := api.PathVXLAN, vxlanOverhead
+	if m.isEncrypted {
+		path, overhead = api.PathWireGuard, wireguardOverhead
+	}
+	var targets []netip.Addr
+	for _, p := range m.peers {
+		if p.path == path {
+			targets = append(targets, p.Subnet.Addr())
+		}
+	}
+	m.mtus = m.mtuProber.SetPeers(targets, max(uplinkMTU-overhead, minMTU), overhead)
+}
+
 func (m *mesh) assertTunnels() error {
 	// The firewall comes first, because a VXLAN link accepts packets from everybody.
 	if err := m.firewall.assert(m.settings, m.peers); err != nil {
@@ -143,6 +168,7 @@ func (m *mesh) assertTunnels() error {
 		return err
 	}
 	m.socket.source.Store(&source)
+	m.chooseMTUs(mtu)
 	// The VXLAN link always exists, because it receives probes.
 	var errs []error
 	needsVXLAN := m.ipv6.IsValid() || slices.ContainsFunc(m.peers, func(p peer) bool { return p.path == api.PathVXLAN })

@@ -303,6 +303,38 @@ func TestTunnelFollowsMTUOfLink(t *testing.T) {
 	}
 }
 
+// The router drops large packets in one direction, without ICMP.
+func TestTunnelFollowsMTUOfPath(t *testing.T) {
+	t.Parallel()
+	for path, want := range map[api.Path]string{api.PathVXLAN: "1350", api.PathWireGuard: "1320"} {
+		t.Run(string(path), func(t *testing.T) {
+			t.Parallel()
+			machines := newRoutedMachines(t, 2)
+			for _, m := range machines { // the router must see single packets
+				m.Shell(t, "ip link set eth0 gso_max_segs 1")
+			}
+			machines[0].Hub.Shell(t, `nft 'table ip vpn { chain c { type filter hook forward priority 0; iifname m1 ip length > 1400 drop; }; }'`)
+			all := startMembers(t, machines)
+			all.setSpec(t, api.NetworkSpec{IPv6: "fd00:c1::/96", Encrypt: new(path == api.PathWireGuard)})
+			a, b := all[0], all[1]
+			routes := func() string { return a.Shell(t, "ip route; ip -6 route") }
+			await(t, "mtu lock "+want, routes)
+			all.checkTraffic(t)
+
+			b.stop() // so no probe can find the MTU again
+			before := routes()
+			a.restart(t)
+			if after := routes(); after != before || !strings.Contains(after, "mtu "+want) {
+				t.Errorf("want the MTU %s before and after a restart, got\n%sand\n%s", want, before, after)
+			}
+
+			a.Hub.Shell(t, "nft delete table ip vpn")
+			b.restart(t)
+			await(t, "false", func() string { return fmt.Sprint(strings.Contains(routes(), "mtu")) })
+		})
+	}
+}
+
 func TestPortInUseIsReported(t *testing.T) {
 	t.Parallel()
 	m := startMembers(t, networktest.New(t, 1))[0]

@@ -19,6 +19,7 @@ type peer struct {
 	name        string
 	key         wgtypes.Key
 	isEncrypted bool // as it reports
+	mtu         int  // of the tunnel to it; zero: that of the link
 
 	// Set by planPath:
 	path     api.Path
@@ -136,13 +137,19 @@ type tunnelLinks struct{ vxlan, wireguard int }
 // network between the nodes only needs IPv4.
 func planPeerRoutes(p peer, s settings, links tunnelLinks) (routes []route) {
 	for _, dst := range s.dualStack(p.Subnet) {
+		mtu := p.mtu
+		if mtu != 0 && dst.Addr().Is6() {
+			mtu = max(mtu, minMTU)
+		}
 		switch {
+		case p.path == api.PathWireGuard && links.wireguard == 0:
+			routes = append(routes, blackholeRoute(dst))
 		case p.path == api.PathWireGuard:
-			routes = append(routes, route{dst: dst, link: links.wireguard}) // a blackhole without the link
+			routes = append(routes, route{dst: dst, link: links.wireguard, mtu: mtu})
 		case p.path == api.PathDirect && dst.Addr().Is4():
 			routes = append(routes, route{dst: dst, via: p.Address})
 		case p.hasTunnels() && links.vxlan != 0:
-			routes = append(routes, route{dst: dst, via: vxlanNextHop(p.Subnet, dst), link: links.vxlan})
+			routes = append(routes, route{dst: dst, via: vxlanNextHop(p.Subnet, dst), link: links.vxlan, mtu: mtu})
 		}
 	}
 	return routes

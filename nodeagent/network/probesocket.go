@@ -48,6 +48,10 @@ func openProbeSocket(namespace string, subnet netip.Prefix) (*probeSocket, error
 	err = errors.Join(
 		// Packets to dead peers stay in the buffer until ARP gives up.
 		s.out.SetWriteBuffer(4<<20),
+		// Probes that exceed the MTU of their route must not be fragmented.
+		s.control(func(fd int) error {
+			return unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE)
+		}),
 		runInNamespace(ns, func() (err error) {
 			s.in, err = net.ListenUDP("udp4", &net.UDPAddr{Port: pathProbePort})
 			return err
@@ -70,13 +74,26 @@ func (s *probeSocket) send(to pathprobe.Peer, c pathprobe.Candidate, message []b
 	if c != pathprobe.Direct {
 		packet = newUDPPacket(api.Deref(s.source.Load()), to.Endpoint(c), api.VXLANPort, newVXLANFrame(s.subnet, to.Subnet, packet))
 	}
+	return s.write(to.Endpoint(c), packet)
+}
+
+// sendRouted sends a message to a probe address over the current path.
+func (s *probeSocket) sendRouted(to netip.Addr, message []byte) error {
+	return s.write(to, newUDPPacket(s.subnet.Addr(), to, pathProbePort, message))
+}
+
+// write sends a packet. The kernel routes it by next, and not by the address in its header.
+func (s *probeSocket) write(next netip.Addr, packet []byte) error {
+	return s.control(func(fd int) error { return unix.Sendto(fd, packet, 0, &unix.SockaddrInet4{Addr: next.As4()}) })
+}
+
+// control calls f with the sending socket.
+func (s *probeSocket) control(f func(fd int) error) error {
 	raw, err := s.out.SyscallConn()
 	if err != nil {
 		return err
 	}
-	// The kernel routes by this address, and not by the one in the header.
-	next := &unix.SockaddrInet4{Addr: to.Endpoint(c).As4()}
-	if err := raw.Control(func(fd uintptr) { err = unix.Sendto(int(fd), packet, 0, next) }); err != nil {
+	if err := raw.Control(func(fd uintptr) { err = f(int(fd)) }); err != nil {
 		return err
 	}
 	return err

@@ -18,6 +18,7 @@ type route struct {
 	dst  netip.Prefix
 	via  netip.Addr // zero: dst is directly on the link
 	link int        // zero: the kernel chooses the link to via; without via, packets are dropped
+	mtu  int        // zero: that of the link
 }
 
 // blackholeRoute drops packets to a subnet that match no other route. Packets to a pod
@@ -70,7 +71,7 @@ func (n *Network) ownRoutes() ([]route, error) {
 			continue
 		}
 		bits, _ := r.Dst.Mask.Size()
-		h := route{dst: netip.PrefixFrom(addrOf(r.Dst.IP), bits), via: addrOf(r.Gw), link: r.LinkIndex}
+		h := route{dst: netip.PrefixFrom(addrOf(r.Dst.IP), bits), via: addrOf(r.Gw), link: r.LinkIndex, mtu: r.MTU}
 		if h.via.Is4() && r.Flags&unix.RTNH_F_ONLINK == 0 {
 			h.link = 0
 		}
@@ -85,6 +86,7 @@ func (n *Network) ownRoutes() ([]route, error) {
 // replaceRoute adds a route, or replaces the one to the same destination.
 func (n *Network) replaceRoute(h route) error {
 	r := &netlink.Route{Dst: ipNet(h.dst), LinkIndex: h.link, Protocol: protocol, Table: unix.RT_TABLE_MAIN}
+	r.MTU, r.MTULock = h.mtu, h.mtu != 0 && h.dst.Addr().Is6() // IPv6 forwarding ignores an MTU without a lock
 	switch {
 	case h.via.IsValid():
 		r.Gw = net.IP(h.via.AsSlice())

@@ -96,14 +96,14 @@ func (c choice) next(replied []Candidate) choice {
 	return choice{current: c.current, pending: best, rounds: rounds}
 }
 
-// delay returns the time until the next round. In a stable cluster of any size, a node probes
-// at most ten peers per second.
-func (c choice) delay(peers int) time.Duration {
+// computeDelay returns the time until the next round. In a stable cluster of any size, a node
+// probes at most ten peers per second.
+func computeDelay(peers, rounds, silent int) time.Duration {
 	interval := max(5*time.Second, time.Duration(peers)*time.Second/10)
 	switch {
-	case c.silent > 0:
-		return min(interval, roundTime<<min(c.silent-1, 16))
-	case c.rounds > 0:
+	case silent > 0:
+		return min(interval, roundTime<<min(silent-1, 16))
+	case rounds > 0:
 		return 0
 	}
 	return interval

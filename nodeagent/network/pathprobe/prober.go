@@ -1,6 +1,6 @@
 // Package pathprobe chooses how a node reaches the pods of each other node. It sends a request
 // over every candidate path, and the peer replies over the same one. So both nodes get the
-// same results, whatever their routes are at that time.
+// same results, whatever their routes are at that time. It also finds the MTU of tunnels.
 //
 // Invariants:
 //   - Probes only change a choice to a path that has worked several times in a row.
@@ -20,11 +20,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
-// A message has two bytes: one of these types, and the candidate over which it was sent.
+// A message starts with one of these types. In path probes, the second byte is the candidate
+// over which it was sent.
 const (
 	typeRequest = iota + 1
 	typeRecheck // a request whose sender is about to change its choice: the receiver probes, too
 	typeReply
+	typeMTURequest
+	typeMTUReply
 )
 
 // maxPeersPerRound limits the burst of probes when a node of a large cluster starts.
@@ -89,12 +92,19 @@ func (p *Prober) SetPeers(peers []Peer, isEncrypted bool) map[netip.Prefix]Candi
 
 // Run probes until ctx ends.
 func (p *Prober) Run(ctx context.Context) {
-	for {
+	runRounds(ctx, func() {
 		if changed := p.endRound(); changed != nil {
 			p.cfg.Changed()
 			p.save(changed)
 		}
 		p.startRound()
+	})
+}
+
+// runRounds calls step once per round until ctx ends.
+func runRounds(ctx context.Context, step func()) {
+	for {
+		step()
 		select {
 		case <-ctx.Done():
 			return
@@ -114,7 +124,7 @@ func (p *Prober) startRound() {
 		}
 		candidates := slices.DeleteFunc(t.candidates(), func(c Candidate) bool { return !p.canSend(t, c) })
 		if len(candidates) < 2 { // nothing to choose
-			t.due = now.Add(t.delay(len(p.targets)))
+			t.due = now.Add(computeDelay(len(p.targets), t.rounds, t.silent))
 			continue
 		}
 		typ := byte(typeRequest)
@@ -147,7 +157,7 @@ func (p *Prober) endRound() map[netip.Addr]Candidate {
 		if next.current != t.current {
 			p.probed[id], hasChanged = next.current, true
 		}
-		t.choice, t.replied, t.isWaiting, t.due = next, nil, false, now.Add(next.delay(len(p.targets)))
+		t.choice, t.replied, t.isWaiting, t.due = next, nil, false, now.Add(computeDelay(len(p.targets), next.rounds, next.silent))
 	}
 	if !hasChanged {
 		return nil

@@ -1,0 +1,206 @@
+package pathprobe
+
+import (
+	"context"
+	"encoding/binary"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
+)
+
+// commonMTUs are the MTUs of VPNs, clouds and PPPoE, in ascending order.
+var commonMTUs = []int{1280, 1320, 1350, 1360, 1380, 1400, 1420, 1440, 1450, 1460, 1476, 1492}
+
+const (
+	// An MTU message has its type and the size of the request's packet. Requests are padded.
+	mtuMessageSize = 3
+	headersSize    = 28 // IPv4 and UDP
+	// controlSize passes every path. It distinguishes a small MTU from a peer that is down.
+	controlSize = headersSize + mtuMessageSize
+
+	searchRounds         = 8
+	maxMTUProbesPerRound = 100
+)
+
+// mtuSearch is what the probes have shown about the MTU of the tunnel to one peer.
+type mtuSearch struct {
+	current int
+	best    int // the largest size that has passed in this search
+	rounds  int // with replies in this search; 0: current is confirmed
+	silent  int // rounds in a row without a reply
+}
+
+// selectSizes returns the sizes to probe: all of them during a search, and otherwise the
+// current one and the next larger one.
+func (s mtuSearch) selectSizes(all []int) []int {
+	sizes := []int{controlSize, s.current}
+	if s.rounds > 0 && s.silent == 0 {
+		return append(sizes, all...)
+	}
+	if i := slices.IndexFunc(all, func(size int) bool { return size > s.current }); i >= 0 {
+		sizes = append(sizes, all[i])
+	}
+	return sizes
+}
+
+// next returns the state after a round. passed is the largest size with a reply, or 0. One
+// reply proves a size, so the MTU only falls if all probes of a search with that size are lost.
+func (s mtuSearch) next(passed int) mtuSearch {
+	if passed == 0 {
+		s.silent++
+		return s
+	}
+	s.best, s.rounds, s.silent = max(s.best, passed), s.rounds+1, 0
+	if s.best == s.current || s.rounds == searchRounds {
+		return mtuSearch{current: s.best}
+	}
+	return s
+}
+
+// MTUConfig configures an MTUProber.
+type MTUConfig struct {
+	File    string                                    // for the MTUs
+	Send    func(to netip.Addr, message []byte) error // through the tunnel; must not block
+	Changed func()                                    // called after probes have changed an MTU
+	Log     hclog.Logger
+}
+
+// MTUProber finds the largest packets that reach each peer through its tunnel. Like RFC 8899,
+// it needs no ICMP. Peers are identified by the first address of their subnet.
+type MTUProber struct {
+	cfg MTUConfig
+
+	mu      sync.Mutex
+	sizes   []int // ascending; the last one is the MTU of the tunnel's link
+	targets map[netip.Addr]*mtuTarget
+	reduced map[netip.Addr]int // the MTUs below that of the link
+}
+
+// mtuTarget is the state of the probes to one peer.
+type mtuTarget struct {
+	mtuSearch
+	passed    int       // the largest size with a reply in this round
+	isWaiting bool      // for the replies of a round
+	due       time.Time // of the next round
+}
+
+// NewMTUProber returns a prober with the results of the previous one.
+func NewMTUProber(cfg MTUConfig) *MTUProber {
+	saved, _, err := statefile.Read[map[netip.Addr]int](cfg.File)
+	if err != nil {
+		cfg.Log.Warn("saved path MTUs not read; probing them again", "error", err)
+	}
+	return &MTUProber{cfg: cfg, reduced: saved}
+}
+
+// SetPeers replaces the peers, and returns the MTUs that are below that of the tunnel's link.
+// overhead is the number of bytes that the tunnel adds to each packet.
+func (p *MTUProber) SetPeers(peers []netip.Addr, linkMTU, overhead int) map[netip.Addr]int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var sizes []int
+	for _, mtu := range commonMTUs {
+		if mtu-overhead < linkMTU {
+			sizes = append(sizes, mtu-overhead)
+		}
+	}
+	sizes = append(sizes, linkMTU)
+	targets, reduced := map[netip.Addr]*mtuTarget{}, map[netip.Addr]int{}
+	for _, id := range peers {
+		mtu := linkMTU
+		if saved, ok := p.reduced[id]; ok && saved < linkMTU {
+			mtu = max(saved, sizes[0])
+			reduced[id] = mtu
+		}
+		if targets[id] = p.targets[id]; targets[id] == nil || !slices.Equal(sizes, p.sizes) {
+			targets[id] = &mtuTarget{mtuSearch: mtuSearch{current: mtu}}
+		}
+	}
+	p.sizes, p.targets, p.reduced = sizes, targets, reduced
+	return maps.Clone(reduced)
+}
+
+// Run probes until ctx ends.
+func (p *MTUProber) Run(ctx context.Context) {
+	runRounds(ctx, func() {
+		if changed := p.endRound(); changed != nil {
+			p.cfg.Changed()
+			if err := statefile.Write(p.cfg.File, changed); err != nil {
+				p.cfg.Log.Warn("path MTUs not saved", "error", err)
+			}
+		}
+		p.startRound()
+	})
+}
+
+// startRound sends requests to the peers that are due.
+func (p *MTUProber) startRound() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now, sent := time.Now(), 0
+	for id, t := range p.targets {
+		if t.due.After(now) || sent >= maxMTUProbesPerRound {
+			continue
+		}
+		for _, size := range t.selectSizes(p.sizes) {
+			request := make([]byte, size-headersSize)
+			request[0] = typeMTURequest
+			binary.BigEndian.PutUint16(request[1:], uint16(size))
+			p.send(id, request)
+			sent++
+		}
+		t.isWaiting = true
+	}
+}
+
+// endRound evaluates the replies. If an MTU has changed, it returns the MTUs to save.
+func (p *MTUProber) endRound() map[netip.Addr]int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now, hasChanged := time.Now(), false
+	for id, t := range p.targets {
+		if !t.isWaiting {
+			continue
+		}
+		next := t.next(t.passed)
+		if next.current != t.current {
+			p.cfg.Log.Info("MTU of the tunnel to a node changed", "subnet", id, "mtu", next.current)
+			if p.reduced[id], hasChanged = next.current, true; next.current == slices.Max(p.sizes) {
+				delete(p.reduced, id)
+			}
+		}
+		*t = mtuTarget{mtuSearch: next, due: now.Add(computeDelay(len(p.targets), next.rounds, next.silent))}
+	}
+	if !hasChanged {
+		return nil
+	}
+	return maps.Clone(p.reduced)
+}
+
+// Receive handles a message from the first address of a subnet. It ignores invalid ones.
+func (p *MTUProber) Receive(from netip.Addr, message []byte) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t := p.targets[from]
+	if t == nil || len(message) < mtuMessageSize {
+		return
+	}
+	switch size := int(binary.BigEndian.Uint16(message[1:])); {
+	case message[0] == typeMTURequest:
+		p.send(from, []byte{typeMTUReply, message[1], message[2]})
+	case message[0] == typeMTUReply && size <= slices.Max(p.sizes):
+		t.passed = max(t.passed, size, p.sizes[0]) // the MTU never falls below the smallest size
+	}
+}
+
+func (p *MTUProber) send(to netip.Addr, message []byte) {
+	if err := p.cfg.Send(to, message); err != nil {
+		p.cfg.Log.Debug("MTU probe not sent", "subnet", to, "error", err)
+	}
+}

@@ -1,0 +1,70 @@
+package pathprobe
+
+import (
+	"math/rand/v2"
+	"net/netip"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+func TestMTUIsStableAndCheap(t *testing.T) {
+	for name, c := range map[string]struct{ peers, limit, lossPercent, want int }{
+		"large cluster":          {150, 1450, 0, 0},
+		"large cluster in a VPN": {150, 1355, 0, 1350},
+		"packet loss":            {1, 1450, 25, 0},
+		"packet loss in a VPN":   {1, 1355, 25, 1350},
+		"below all sizes":        {1, 1000, 0, 1230},
+		"peer is down":           {1, 0, 0, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var p *MTUProber
+			var sent, changes atomic.Int64
+			random := rand.New(rand.NewPCG(1, 1))
+			send := func(to netip.Addr, m []byte) error {
+				if sent.Add(1); len(m)+headersSize <= c.limit && random.IntN(100) >= c.lossPercent {
+					go p.Receive(to, []byte{typeMTUReply, m[1], m[2]})
+				}
+				return nil
+			}
+			p = NewMTUProber(MTUConfig{File: filepath.Join(t.TempDir(), "mtus.json"), Send: send, Changed: func() { changes.Add(1) }, Log: hclog.NewNullLogger()})
+			var peers []netip.Addr
+			for _, peer := range newPeers(c.peers) {
+				peers = append(peers, peer.Address)
+			}
+			p.SetPeers(peers, 1450, 50)
+			go p.Run(t.Context())
+			time.Sleep(time.Minute)
+			sent.Store(0)
+			changes.Store(0)
+			time.Sleep(600 * time.Second)
+			got, rate := NewMTUProber(p.cfg).SetPeers(peers, 1450, 50)[peers[0]], sent.Load()/600
+			if got != c.want || changes.Load() > 0 || rate > 30 {
+				t.Errorf("%s: got MTU %d, %d changes and %d requests per second, want %d, 0 and at most 30", name, got, changes.Load(), rate, c.want)
+			}
+		})
+	}
+}
+
+// No message selects an MTU outside of the probed range.
+func FuzzReceiveMTU(f *testing.F) {
+	for _, seed := range [][]byte{nil, {typeMTUReply, 0, 1}, {typeMTUReply, 255, 255}, {typeMTURequest, 5}} {
+		f.Add(seed)
+	}
+	f.Fuzz(func(t *testing.T, message []byte) {
+		p, peer := NewMTUProber(MTUConfig{Send: func(netip.Addr, []byte) error { return nil }, Log: hclog.NewNullLogger()}), newPeers(1)[0].Address
+		p.SetPeers([]netip.Addr{peer}, 1450, 50)
+		for range searchRounds {
+			p.startRound()
+			p.Receive(peer, message)
+			p.endRound()
+		}
+		if mtu := p.targets[peer].current; mtu < 1230 || mtu > 1450 {
+			t.Errorf("got MTU %d", mtu)
+		}
+	})
+}
