@@ -6,8 +6,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/nft"
 )
 
-// Clean removes the tables of services from the machine's firewall. It is for a machine
-// that is no longer a node.
+// Clean removes the tables of services from the machine's firewall.
 func Clean() error {
 	return errors.Join(nft.Remove(nft.IPv4.Table, tableName), nft.Remove(nft.IPv6.Table, tableName))
 }
