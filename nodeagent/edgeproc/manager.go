@@ -251,12 +251,17 @@ func (r result) findProblem(key string, revision int64, keyErr error) api.EdgePr
 	return api.EdgeProblem{Reason: api.EdgeOutdated, Message: "the edge has not received the certificate yet"}
 }
 
-// Remove stops the edge of a node whose agent does not run, and deletes its key pairs.
-func Remove(cfg Config) error {
+// Stop stops the edge of a node whose agent does not run.
+func Stop(cfg Config) {
 	for _, p := range findProcesses(cfg.RunDir) {
 		p.terminate()
 		p.waitForExit(removeTimeout)
 		p.remove()
 	}
+}
+
+// Remove is like Stop, and also deletes the key pairs.
+func Remove(cfg Config) error {
+	Stop(cfg)
 	return statefile.Remove(cfg.keyFile().path)
 }

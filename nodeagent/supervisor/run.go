@@ -185,6 +185,11 @@ func (s *settings) runChildren(ctx context.Context, g *gossip.Gossip, children [
 			log.Warn("certificates of routes not deleted", "error", err)
 		}
 	}
+	// At shutdown, systemd would signal the edge only after the network is gone. Its clients would
+	// hang, and it would wait for them.
+	if s.isStopRequested() {
+		edgeproc.Stop(edgeDirs(s))
+	}
 	stop(nil)
 	stopGossip()
 	wg.Wait()

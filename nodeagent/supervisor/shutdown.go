@@ -43,11 +43,15 @@ type stopProgress struct {
 func (s *settings) stopRequestFile() string  { return filepath.Join(s.RunDir, "stop-pods") }
 func (s *settings) stopProgressFile() string { return filepath.Join(s.RunDir, "stop-pods.json") }
 
+func (s *settings) isStopRequested() bool {
+	_, err := os.Stat(s.stopRequestFile())
+	return err == nil
+}
+
 // followStopRequest stops all pods while the request file exists.
 func (s *settings) followStopRequest(ctx context.Context, a *agent.Agent, log hclog.Logger) error {
 	for stopping := false; ; {
-		_, err := os.Stat(s.stopRequestFile())
-		if requested := err == nil; requested != stopping {
+		if requested := s.isStopRequested(); requested != stopping {
 			stopping = requested
 			a.SetNodeShutdown(stopping)
 		}
