@@ -8,31 +8,25 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// firewall checks that clusterd works with the machine's own firewall, and the other way
-// round.
-func (s *suite) firewall() error {
-	s.check("the saved firewall can be loaded at boot", s.succeeds("nft list ruleset >saved.nft && unshare -n nft -f saved.nft"))
-	for range 2 { // the second flush comes while the agent may still be in the delay after its first repair
-		if _, err := s.run("nft flush ruleset"); err != nil {
-			return err
-		}
-		s.check("services work after a flush of the firewall", s.serves)
-	}
-	return nil
-}
-
 // keepsContainers calls do, which affects the agent, and checks that the containers of the
-// first app keep running.
+// first app keep running and serving.
 func (s *suite) keepsContainers(what string, do func() error) error {
 	s.check("the first app runs before "+what, s.runs("default", "hello"))
 	before, err := s.mainProcesses("hello")
 	if err != nil {
 		return err
 	}
-	if err := do(); err != nil {
+	err = s.keepsServing(what, func() error {
+		if err := do(); err != nil {
+			return err
+		}
+		s.check("the new agent starts", s.prints("journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID nodeagent)", "node started"))
+		s.check("the node is ready after "+what, s.nodeIsReady)
+		return nil
+	})
+	if err != nil {
 		return err
 	}
-	s.check("the node is ready after "+what, s.nodeIsReady)
 	s.check("the first app runs after "+what, s.runs("default", "hello"))
 	after, err := s.mainProcesses("hello")
 	if err == nil && (after != before || before == "") {
@@ -76,7 +70,7 @@ func (s *suite) lateAddress() error {
 func (s *suite) upgrade() error {
 	return s.keepsContainers("an upgrade under load", func() error {
 		_, err := s.run(`
-for _ in 1 2; do (while :; do :; done) & done
+for _ in $(seq $(nproc)); do (while :; do :; done) & done
 trap 'kill $(jobs -p)' EXIT
 DEBIAN_FRONTEND=noninteractive apt-get install -qq -y /mnt/upgrade/*.deb
 sleep 10`) // so that the agent starts under load, too
@@ -116,6 +110,10 @@ func (s *suite) reboot() error {
 	if err != nil {
 		return err
 	}
+	edgeHasStopped, err := s.watchEdgeAtShutdown()
+	if err != nil {
+		return err
+	}
 	_, _ = s.run("systemctl reboot") // the connection may end before the command
 	if err := s.m.awaitBoot(s.ctx, strings.TrimSpace(boot)); err != nil {
 		return err
@@ -126,23 +124,40 @@ func (s *suite) reboot() error {
 		err = fmt.Errorf("the containers were stopped with %q", log)
 	}
 	s.checkNow("a reboot stops pods with their stop signals", err)
+	s.checkNow("a reboot stops the edge before the network", edgeHasStopped())
 	s.check("the node is ready after a reboot", s.nodeIsReady)
 	s.check("the first app runs after a reboot", s.runs("default", "hello"))
 	s.check("the first app serves after a reboot", s.serves)
 	s.check("the app with a stop signal runs after a reboot", s.runs("stops", "declared"))
+	s.checkNetwork("after a reboot")
+	s.checkEdgeIsConfined()
 	_, err = s.run("clusterd delete namespace stops --force")
 	return err
 }
 
-// powerCut checks that everything starts again after a power failure.
+// powerCut checks that everything starts again after a power failure. The server starts late.
 func (s *suite) powerCut() error {
+	newer := api.ServiceSpec{App: "hello", IP: "10.96.0.83", Ports: map[string]api.ServicePort{"http": {Port: 80}}}
+	if err := put(s, api.Services, &api.Service{Meta: api.Meta{Namespace: "default", Name: "newer"}, Spec: newer}); err != nil {
+		return err
+	}
+	s.check("the node saves a service that the saved firewall lacks", s.succeeds("grep -qF "+newer.IP+" /var/lib/clusterd/agent/services.json"))
+	if _, err := s.run("systemctl disable clusterd && sync"); err != nil {
+		return err
+	}
 	s.m.cutPower()
 	if err := s.m.boot(s.ctx); err != nil {
+		return err
+	}
+	s.check("the node replaces the saved firewall without a server", s.prints("nft list table ip clusterd", newer.IP))
+	s.check("the edge has its certificate without a server", s.succeeds(requestRoute(edgeAddress)+" --no-fail"))
+	if _, err := s.run("systemctl enable --now clusterd"); err != nil {
 		return err
 	}
 	s.check("the node is ready after a power cut", s.nodeIsReady)
 	s.check("the first app runs after a power cut", s.runs("default", "hello"))
 	s.check("the first app serves after a power cut", s.serves)
+	s.checkNetwork("after a power cut")
 	s.check("events report the power cut", s.prints("for pod in $(clusterd get pods | awk '/^hello/ { print $1 }'); do clusterd events pod/$pod; done", "lost power"))
 	return nil
 }
@@ -157,8 +172,10 @@ func (s *suite) removal() error {
 	}
 	s.checkNow("the packages can be removed from a machine with running pods", s.follow("Uninstall"))
 	s.checkNow("no container is left", s.succeeds("! pgrep -a 'nginx|clusterd-shim|containerd'")())
+	s.checkNow("no edge or cgroup is left", s.succeeds("! pgrep -a nodeagent && ! ls /sys/fs/cgroup/clusterd/s1")())
+	s.checkNow("no external address is left", s.succeeds("! ip address | grep -F -e "+edgeAddress+" -e "+serviceAddress)())
 	s.checkNow("no firewall table is left", s.succeeds("! nft list tables | grep clusterd")())
-	s.checkNow("no route, link or mount is left", s.succeeds("! { ip route; ip -brief link; findmnt -rn; } | grep -E '10\\.(244|96)\\.|clusterd'")())
+	s.checkNow("no route, link or mount is left", s.succeeds("! { ip route; ip -6 route; ip -brief link; findmnt -rn; } | grep -E '10\\.(244|96)\\.|fd00:c1:|clusterd'")())
 	s.checkNow("no key or secret is left", s.succeeds("! find /var/lib/clusterd /etc/clusterd -type f 2>/dev/null | grep .")())
 	return nil
 }

@@ -21,6 +21,10 @@ import (
 // may need the CPUs.
 const bootLimit = 10 * time.Minute
 
+// kernelOptions make emulation faster. With random addresses, qemu translates a program again
+// each time it starts. Without the TSC, reading the clock is an access to a device.
+const kernelOptions = "console=ttyS0 net.ifnames=0 norandmaps tsc=reliable mitigations=off cryptomgr.notests"
+
 // machine is a virtual machine with Debian 12. The host can reach its ssh and API ports.
 // The machine has no access to any network.
 type machine struct {
@@ -73,13 +77,14 @@ func (m *machine) port(service string) string {
 	return string(b)
 }
 
-// boot starts the machine, and waits until systemd has started all services.
+// boot starts the machine, and waits until systemd has started all services. The machine has
+// one simple CPU: newer instructions are slow to emulate, and on a busy host, CPUs wait for each other.
 func (m *machine) boot(ctx context.Context) error {
 	at := func(name string) string { return filepath.Join(m.dir, name) }
 	network := fmt.Sprintf("user,model=virtio-net-pci,restrict=on,hostfwd=tcp:127.0.0.1:%s-:22,hostfwd=tcp:127.0.0.1:%s-:7443", m.port("ssh"), m.port("api"))
 	out, err := exec.CommandContext(ctx, "qemu-system-x86_64", "-daemonize", "-display", "none", "-pidfile", at("pid"), "-serial", "file:"+at("console.log"),
-		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg,thread=multi"), "-cpu", "max", "-smp", "2", "-m", "3G",
-		"-kernel", filepath.Join(m.image, "vmlinuz"), "-initrd", filepath.Join(m.image, "initrd"), "-append", "console=ttyS0 net.ifnames=0",
+		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "Westmere", "-smp", "1", "-m", "3G",
+		"-kernel", filepath.Join(m.image, "vmlinuz"), "-initrd", filepath.Join(m.image, "initrd"), "-append", kernelOptions,
 		"-drive", "format=raw,if=virtio,discard=unmap,cache=unsafe,file="+at("disk.img"), "-drive", "format=raw,if=virtio,readonly=on,file="+at("media.img"),
 		"-device", "virtio-rng-pci", "-nic", network).CombinedOutput()
 	if err != nil {
