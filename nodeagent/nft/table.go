@@ -137,10 +137,10 @@ func (t *Table) Replace(declare func(*Layout), elements Elements) (err error) {
 	t.conn.AddTable(t.table)
 	l := &Layout{conn: t.conn, table: t.table, sets: map[string]*nftables.Set{}, rules: map[string]int{}}
 	declare(l)
+	siblings.Store(t.senderAt(t.port.Load()), nil) // first, because Watch may get the event before commit returns
 	if err := t.commit(errors.Join(l.err, l.queue(t.conn.SetAddElements, elements))); err != nil {
 		return err
 	}
-	siblings.Store(t.senderAt(t.port.Load()), nil)
 	t.layout, t.handles = l, map[string][]uint64{}
 	for chain := range l.rules {
 		if t.handles[chain], err = t.readHandles(chain); err != nil {

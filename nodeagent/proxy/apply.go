@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 
 	"github.com/google/nftables"
@@ -36,7 +37,7 @@ type table struct {
 type netfilter struct {
 	*conntrack
 	ipv4, ipv6 table
-	active     []table // without ipv6 if pods have no IPv6 addresses
+	active     []table // of the last replace; without ipv6 if pods have no IPv6 addresses
 }
 
 func openNetfilter(r ranges) (*netfilter, error) {
@@ -52,7 +53,6 @@ func openNetfilter(r ranges) (*netfilter, error) {
 		k.close()
 		return nil, err
 	}
-	k.active = []table{k.ipv4}
 	return k, nil
 }
 
@@ -126,12 +126,26 @@ func (k *netfilter) update(d delta) (err error) {
 }
 
 func (k *netfilter) intact(rules Ruleset) (bool, error) {
+	if k.active == nil {
+		return k.isAsInherited(rules)
+	}
 	for _, t := range k.active {
 		if ok, err := t.IsIntact(contents(rules, t.ranges).add); !ok {
 			return false, err
 		}
 	}
 	return true, nil
+}
+
+// isAsInherited reports whether the tables of the previous agent still have their pods and were not
+// flushed. Their layout is unknown, because that agent may have had another version.
+func (k *netfilter) isAsInherited(rules Ruleset) (bool, error) {
+	have, exists, err := k.read()
+	if err != nil || !exists {
+		return false, err
+	}
+	entry, err := k.ipv4.Rules("prerouting")
+	return len(entry) > 0 && maps.EqualFunc(have, rules, Balance.equal), err
 }
 
 // slotsOf parses the name of a slot map.

@@ -577,6 +577,12 @@ func TestRestartKeepsServing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if ok, err := look.intact(was); !ok {
+		t.Errorf("the rules of the previous agent count as damaged (%v), so older ones from disk would replace them", err)
+	}
+	if ok, _ := look.intact(Ruleset{}); ok {
+		t.Error("a change of the previous agent's rules is not noticed")
+	}
 	p.Reset([]*api.Service{c.services["web"]}, []*api.Endpoints{c.endpoints["web"]}, 77)
 	n.wait(t, 77)
 	is, _, err := look.read()
