@@ -92,7 +92,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		return err
 	}
 	status.Address, status.PublicAddress, status.Gossip = s.Address, s.PublicAddress, s.Gossip
-	if err := s.removeRulesOfEarlierBoot(); err != nil {
+	if err := removeRulesOfEarlierBoot(s.RunDir); err != nil {
 		return err
 	}
 	if status.BootID, err = s.bootID(status.BootID); err != nil {
@@ -258,12 +258,12 @@ func (s *settings) openRuntime(log hclog.Logger) (*containerd.Runtime, error) {
 	})
 }
 
-func (s *settings) bootIDFile() string { return filepath.Join(s.RunDir, "boot-id") }
+const bootIDFile = "boot-id" // in the run directory
 
 // removeRulesOfEarlierBoot removes the rules of services if no agent has run since the boot. They
 // come from a saved firewall then, and the proxy would prefer them to the newer services on disk.
-func (s *settings) removeRulesOfEarlierBoot() error {
-	if _, err := os.Stat(s.bootIDFile()); !errors.Is(err, os.ErrNotExist) {
+func removeRulesOfEarlierBoot(runDir string) error {
+	if _, err := os.Stat(filepath.Join(runDir, bootIDFile)); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return proxy.Clean()
@@ -273,7 +273,7 @@ func (s *settings) removeRulesOfEarlierBoot() error {
 // because several nodes may run on one machine and reboot separately. They then lose
 // their run directory, so the ID has a random part that is stored there.
 func (s *settings) bootID(kernel string) (string, error) {
-	path := s.bootIDFile()
+	path := filepath.Join(s.RunDir, bootIDFile)
 	b, err := os.ReadFile(path)
 	if id := strings.TrimSpace(string(b)); err == nil && strings.HasPrefix(id, kernel+".") {
 		return id, nil
