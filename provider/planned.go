@@ -74,7 +74,7 @@ func (p *plannedChanges) awaitNetworkChange(ctx context.Context, kind string, er
 		return false
 	}
 	return p.awaitPlanned(ctx, func() bool {
-		_, changes := p.writes.Load(api.Networks.Ref("", api.NetworkName))
+		_, changes := p.writes.Load(api.NetworkRef)
 		return changes && kind != api.Networks.Name || p.deletesService.Load()
 	})
 }

@@ -109,7 +109,7 @@ func addCreateError[O api.Any](ctx context.Context, r *kindResource[O], o O, err
 	now, e := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
 	switch {
 	case e == nil && errors.Is(err, errExists):
-		diags.AddAttributeError(path.Root("name"), capitalize(r.formatObject(o.GetMeta()))+" already exists", describeExisting(strings.ToLower(r.kind.Name), now.GetMeta()))
+		diags.AddAttributeError(path.Root("name"), capitalize(r.formatObject(o.GetMeta()))+" already exists", describeExisting(r.kind, now.GetMeta()))
 	case e != nil || !api.Is(err, api.Conflict) || r.dataLocation == nil || r.dataLocation(now) == "":
 		r.addError(diags, "Cannot create "+r.formatObject(o.GetMeta()), err)
 	default: // the existing object has data that the new one would not have
@@ -120,7 +120,11 @@ func addCreateError[O api.Any](ctx context.Context, r *kindResource[O], o O, err
 }
 
 // describeExisting returns who wrote an existing object, and how to manage it here.
-func describeExisting(kind string, m *api.Meta) string {
+func describeExisting[O api.Any](k *api.Kind[O], m *api.Meta) string {
+	kind, alternative := strings.ToLower(k.Name), "choose another name"
+	if k.OnlyName != "" {
+		alternative = "move these settings to the resource that manages it: a cluster has only one " + kind
+	}
 	return fmt.Sprintf(`It was last written by %s at %s, and was not touched. To manage it with this resource, import it:
 
   import {
@@ -128,8 +132,8 @@ func describeExisting(kind string, m *api.Meta) string {
     id = %q
   }
 
-Or set adopt = true to take it over as it is declared here, or choose another name.`,
-		m.WrittenBy, formatTime(m.WrittenAt), kind, formatID(m))
+Or set adopt = true to take it over as it is declared here, or %s.`,
+		m.WrittenBy, formatTime(m.WrittenAt), kind, formatID(m), alternative)
 }
 
 // refreshClaim compares the claim in the state with the claim of the object.
