@@ -217,6 +217,7 @@ func testGuideExamples(t *testing.T, c *cluster) {
 // testNginxExample applies the module of the demo with the changes that its README suggests.
 func testNginxExample(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
+	c.grantHosts(t, ns, "web.test")
 	config := mustReplace(t, readFile(t, "../examples/nginx/main.tf"), requiredProviders, "", "provider \"clusterd\" {}\n", c.buildConfig(ns, "")) +
 		readFile(t, "../examples/nginx/variables.tf") + readFile(t, "../examples/nginx/outputs.tf")
 	step := func(name, value string, action plancheck.ResourceActionType) resource.TestStep {

@@ -16,23 +16,32 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/testcluster"
 )
 
 // testExistingObjects imports objects of every kind with every attribute. Neither the configuration
 // that Terraform generates for them nor that of clusterd export plans changes, and both contain no
 // secret values.
 func testExistingObjects(t *testing.T, c *cluster) {
+	c = &cluster{testcluster.Start(t, testcluster.Config{Nodes: 3}), c.provider} // for a network of its own
+	checkNetworkExport(t, c)
 	ns := c.createNamespace(t)
 	prepareNamespace(t, c, ns)
+	createRouteTargets(t, c, ns)
+	createPool(t, c, ns)
 	var imports strings.Builder
-	clusterScoped := []string{"node/w1"}
+	clusterScoped := []string{"node/w1", "network/cluster"}
 	count := 0
 	add := func(kind, id string) {
 		count++
 		fmt.Fprintf(&imports, "import {\n  to = clusterd_%s.it%d\n  id = %q\n}\n", kind, count, id)
 	}
 	add("node", "w1")
+	add("network", "cluster")
 	for _, kind := range slices.Sorted(maps.Keys(attributeCases)) {
+		if kind == api.Networks.Name {
+			continue
+		}
 		s := attributeCases[kind]
 		for i, change := range append([]string{"{}"}, s.changes...) {
 			name := fmt.Sprintf("gen-%s-%d", strings.ToLower(kind), i)
@@ -73,9 +82,29 @@ func testExistingObjects(t *testing.T, c *cluster) {
 	w.write("namespace.tf", c.runCommand(t, "export hcl --import -n "+ns))
 	w.write("cluster.tf", c.runCommand(t, "export hcl --import "+strings.Join(clusterScoped, " ")))
 	w.run(0, "fmt", "-check", "-diff")
-	check(w, count+3, []string{"namespace.tf", "cluster.tf"}) // also the namespace, and what prepareNamespace creates
+	check(w, count+7, []string{"namespace.tf", "cluster.tf"}) // also the namespace, and the objects that were prepared in it
 	w.run(0, "apply", "-auto-approve")
 	w.run(0, "plan", "-detailed-exitcode")
+}
+
+// checkNetworkExport exports a network with the attributes of all cases, because a cluster has only one.
+func checkNetworkExport(t *testing.T, c *cluster) {
+	t.Helper()
+	network, s := &api.Network{Meta: api.Meta{Name: api.NetworkName}}, attributeCases[api.Networks.Name]
+	for _, change := range s.changes {
+		b, _ := json.Marshal(s.buildSpec(t, change, &network.Meta))
+		if err := json.Unmarshal(b, &network.Spec); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := client.Of(c.Client(), api.Networks).Put(t.Context(), network); err != nil {
+		t.Fatal(err)
+	}
+	w := newWorkspace(t, c.provider(), c.Env())
+	w.write("network.tf", c.runCommand(t, "export hcl --import network/cluster"))
+	if out, _ := w.terraform("plan"); !strings.Contains(out, "1 to import, 0 to add, 0 to change, 0 to destroy") {
+		t.Errorf("the plan for the exported network has changes:\n%s", out)
+	}
 }
 
 // buildSpec returns the API's spec for an object that is declared with a change. Attributes with other
@@ -84,8 +113,8 @@ func (s *attributeCase) buildSpec(t *testing.T, change string, meta *api.Meta) m
 	t.Helper()
 	fields := map[string]any{}
 	for _, text := range []string{s.base, change} {
-		// Other tests use the original values.
-		text = strings.NewReplacer("31907", "31917", "10.96.66.6", "10.96.66.16", `"looks", "walks"`, `"default/deployer"`, `"one"`, `"gen-value-one"`, `"two"`, `"gen-value-two"`).Replace(text)
+		// All objects exist at the same time, so each route needs its own host.
+		text = strings.NewReplacer("a.walk.test", meta.Name+".walk.test", `"looks", "walks"`, `"default/deployer"`, `"one"`, `"gen-value-one"`, `"two"`, `"gen-value-two"`).Replace(text)
 		var more map[string]any
 		if err := json.Unmarshal([]byte(text), &more); err != nil {
 			t.Fatal(err)
@@ -121,6 +150,10 @@ func toAPI(v any, t reflect.Type) any {
 	case float64:
 		if t.Kind() == reflect.String {
 			return fmt.Sprint(v)
+		}
+	case []any:
+		for i := range v {
+			v[i] = toAPI(v[i], t.Elem())
 		}
 	case map[string]any:
 		out := map[string]any{}

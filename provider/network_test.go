@@ -3,7 +3,6 @@
 package provider_test
 
 import (
-	"errors"
 	"regexp"
 	"testing"
 
@@ -29,13 +28,12 @@ BgMrZXADQQCh5JXrZKWl1E58PMqRbMiBJWW/20xo4tTB2BUz1iPeepOzT9BLpUy4
 // createPool lets the services of a namespace have external addresses.
 func createPool(t *testing.T, c *cluster, namespace string) {
 	t.Helper()
-	_, networkErr := client.Of(c.Client(), api.Networks).Put(t.Context(), &api.Network{Meta: api.Meta{Name: api.NetworkName},
+	_, err := client.Of(c.Client(), api.Networks).Put(t.Context(), &api.Network{Meta: api.Meta{Name: api.NetworkName},
 		Spec: api.NetworkSpec{Addresses: []string{"198.18.0.10-198.18.0.20", "fd00:1::10/124"}, IPv6: "fd00:c1::/96"}})
-	_, namespaceErr := client.Of(c.Client(), api.Namespaces).Put(t.Context(), &api.Namespace{Meta: api.Meta{Name: namespace},
-		Spec: api.NamespaceSpec{Powers: &api.Powers{External: new(true)}}})
-	if err := errors.Join(networkErr, namespaceErr); err != nil {
+	if err != nil {
 		t.Fatal(err)
 	}
+	c.changePowers(t, namespace, func(p *api.Powers) { p.External = new(true) })
 }
 
 // TestPoolInPlans requires that a plan fails if the pool is too small, unless it also enlarges it.

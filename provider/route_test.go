@@ -15,7 +15,18 @@ import (
 // grantHosts allows the routes of a namespace to claim hosts.
 func (c *cluster) grantHosts(t *testing.T, namespace string, hosts ...string) {
 	t.Helper()
-	ns := &api.Namespace{Meta: api.Meta{Name: namespace}, Spec: api.NamespaceSpec{Powers: &api.Powers{Hosts: hosts}}}
+	c.changePowers(t, namespace, func(p *api.Powers) { p.Hosts = hosts })
+}
+
+// changePowers changes some powers of a namespace, and keeps the others.
+func (c *cluster) changePowers(t *testing.T, namespace string, change func(*api.Powers)) {
+	t.Helper()
+	ns, err := client.Of(c.Client(), api.Namespaces).Get(t.Context(), "", namespace)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ns.Spec.Powers = new(api.Deref(ns.Spec.Powers))
+	change(ns.Spec.Powers)
 	if _, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), ns); err != nil {
 		t.Fatal(err)
 	}
