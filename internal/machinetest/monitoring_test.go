@@ -75,8 +75,8 @@ resource "clusterd_volume" "data" {
 	})
 }
 
-// run starts a program, and stops it at the end of the test.
-func run(t *testing.T, dir, program string, args ...string) {
+// startInBackground starts a program, and stops it at the end of the test.
+func startInBackground(t *testing.T, dir, program string, args ...string) {
 	t.Helper()
 	output, err := os.Create(filepath.Join(dir, program+".log"))
 	if err != nil {
@@ -116,7 +116,7 @@ input(type="imfile" file="%[2]s/*_*_*/*/*.log" tag="pods" addMetadata="on" rules
 	if err := os.WriteFile(path, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	run(t, dir, "rsyslogd", "-n", "-f", path, "-i", filepath.Join(dir, "rsyslog.pid"))
+	startInBackground(t, dir, "rsyslogd", "-n", "-f", path, "-i", filepath.Join(dir, "rsyslog.pid"))
 	return to
 }
 
@@ -154,7 +154,7 @@ func startPrometheus(t *testing.T, c *cluster, dir string) prometheus {
 	}
 	address := l.Addr().String()
 	l.Close()
-	run(t, dir, "prometheus", "--config.file="+path, "--storage.tsdb.path="+filepath.Join(dir, "data"), "--web.listen-address="+address)
+	startInBackground(t, dir, "prometheus", "--config.file="+path, "--storage.tsdb.path="+filepath.Join(dir, "data"), "--web.listen-address="+address)
 	p := prometheus{"http://" + address}
 	eventually(t, 20*time.Second, "Prometheus starts", func() bool {
 		resp, err := http.Get(p.url + "/-/ready")

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -178,7 +179,11 @@ func (s *shop) testRestarts(t *testing.T, count int) {
 
 // testUpgrade restarts nodeagent from another file, as the package does.
 func (s *shop) testUpgrade(t *testing.T, dir string) {
-	run(t, s.bin, "cp", "clusterd", "nodeagent", "clusterd-shim", "clusterd-init", dir)
+	cp := exec.Command("cp", "clusterd", "nodeagent", "clusterd-shim", "clusterd-init", dir)
+	cp.Dir = s.bin
+	if out, err := cp.CombinedOutput(); err != nil {
+		t.Fatalf("copy the programs: %v: %s", err, out)
+	}
 	next := &cluster{bin: dir}
 	l := s.startLoad(t, s.w1)
 	s.replaceEdge(t, func(int) {
