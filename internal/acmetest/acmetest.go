@@ -70,9 +70,9 @@ type Authority struct {
 func Start(t testing.TB, cfg Config) *Authority {
 	t.Helper()
 	// Pebble has no other way to turn off its random delays and refusals.
-	os.Setenv("PEBBLE_VA_NOSLEEP", "1")
-	os.Setenv("PEBBLE_WFE_NONCEREJECT", "0")
-	os.Setenv("PEBBLE_AUTHZREUSE", "0")
+	os.Setenv("PEBBLE_VA_NOSLEEP", "1")      //nolint:usetesting // parallel tests cannot call t.Setenv
+	os.Setenv("PEBBLE_WFE_NONCEREJECT", "0") //nolint:usetesting // parallel tests cannot call t.Setenv
+	os.Setenv("PEBBLE_AUTHZREUSE", "0")      //nolint:usetesting // parallel tests cannot call t.Setenv
 	a := &Authority{
 		Roots: x509.NewCertPool(), store: db.NewMemoryStore(),
 		addresses: map[string][]string{}, counts: map[Endpoint]int{}, intercepts: map[Endpoint]http.HandlerFunc{},

@@ -111,7 +111,7 @@ func (s Settings) limitResources() error {
 // dropPrivileges makes an empty directory the root of the process, and changes its user.
 func dropPrivileges() error {
 	_ = os.WriteFile("/proc/self/comm", []byte("nodeagent-edge"), 0) // top and ss would show "exe"
-	time.Now().Zone()                                                // reads the time zone, for the log
+	_, _ = time.Now().Zone()                                         // reads the time zone, for the log
 	const root = "empty"
 	if err := os.MkdirAll(root, 0o555); err != nil {
 		return err

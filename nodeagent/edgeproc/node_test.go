@@ -68,7 +68,7 @@ func newNode(t *testing.T) *node {
 		t.Skip("needs root: ports, cgroups and a network namespace")
 	}
 	check(t, netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
-	run, err := os.MkdirTemp("", "edge") // t.TempDir is too long for sockets
+	run, err := os.MkdirTemp("", "edge") //nolint:usetesting // t.TempDir is too long for sockets
 	check(t, err)
 	n := &node{t: t, timeout: answerTimeout, route: &api.Route{
 		Meta:      api.Meta{Namespace: "shop", Name: "web", UID: "r", Revision: 1},

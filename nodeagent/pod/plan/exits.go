@@ -91,8 +91,8 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		return
 	}
 	cause := p.newCause(name, reason, message)
-	switch {
-	case reason == api.ReasonCannotStart:
+	switch reason {
+	case api.ReasonCannotStart:
 		cause.Message += "; " + cmp.Or(p.observed.StartErrors[name].Advice, "check its command and image")
 	default:
 		cause.OOM, cause.ExitCode, cause.Log = exit.OOM, &exit.Code, p.observed.LogTails[name]

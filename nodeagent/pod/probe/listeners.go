@@ -18,8 +18,8 @@ func listListeners(pid int) (listeners []netip.AddrPort) {
 	if err != nil {
 		return nil
 	}
-	v4, _ := fs.NetTCP()
-	v6, _ := fs.NetTCP6()
+	v4, _ := fs.NetTCP()  //nolint:staticcheck // netlink would have to enter the pod's namespace
+	v6, _ := fs.NetTCP6() //nolint:staticcheck // netlink would have to enter the pod's namespace
 	for _, socket := range slices.Concat(v4, v6) {
 		if ip, ok := netip.AddrFromSlice(socket.LocalAddr); ok && socket.St == stateListen {
 			listeners = append(listeners, netip.AddrPortFrom(ip.Unmap(), uint16(socket.LocalPort)))
