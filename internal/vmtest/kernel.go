@@ -15,7 +15,7 @@ func (s *suite) tunnels() error {
 
 // neighbours runs the tests of ARP and neighbour discovery, which need a second node.
 func (s *suite) neighbours() error {
-	return s.runTests("announce", "TestAddressMoves", "TestOutdatedHolderYields")
+	return s.runTests("announce", "TestAddressMoves", "TestOutdatedHolderReleasesAddress")
 }
 
 // runTests runs tests of a package of nodeagent on the machine.
