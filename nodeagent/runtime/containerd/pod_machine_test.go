@@ -413,6 +413,24 @@ func TestRestartInPlace(t *testing.T) {
 	}
 }
 
+// On an overloaded node, a shim may be slow to answer a daemon that has restarted.
+func TestSlowShimSurvivesRestart(t *testing.T) {
+	p := newPod(t)
+	c := p.container("main", "forever")
+	before := p.start(c)
+	p.m.crash(t, p.m.runtime, func() {
+		for _, pid := range shims(p.m) {
+			if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+				t.Error(err)
+			}
+			time.AfterFunc(8*time.Second, func() { syscall.Kill(pid, syscall.SIGCONT) })
+		}
+	})
+	if now, err := p.m.runtime.Status(t.Context(), c.ID); err != nil || now.State != runtime.Running || now.PID != before.PID {
+		t.Errorf("got %+v (%v), want the running process %d", now, err, before.PID)
+	}
+}
+
 // If a shim dies, its containers die, and the runtime reports that.
 func TestShimDies(t *testing.T) {
 	p := newPod(t)

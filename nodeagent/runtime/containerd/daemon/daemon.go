@@ -104,6 +104,11 @@ root = %q
 state = %q
 imports = []
 
+[timeouts]
+  # At its start, containerd kills the containers of each shim that does not answer in this
+  # time. The default of 5 seconds is too short for an overloaded node.
+  "io.containerd.timeout.shim.load" = "1m"
+
 [plugins."io.containerd.server.v1.grpc"]
   address = %q
 [plugins."io.containerd.server.v1.ttrpc"]
