@@ -18,11 +18,13 @@ func (c *cluster) grantHosts(t *testing.T, namespace string, hosts ...string) {
 	c.changePowers(t, namespace, func(p *api.Powers) { p.Hosts = hosts })
 }
 
-// changePowers changes some powers of a namespace, and keeps the others.
+// changePowers changes some powers of a namespace, and keeps the others. It creates a missing namespace.
 func (c *cluster) changePowers(t *testing.T, namespace string, change func(*api.Powers)) {
 	t.Helper()
 	ns, err := client.Of(c.Client(), api.Namespaces).Get(t.Context(), "", namespace)
-	if err != nil {
+	if api.Is(err, api.NotFound) {
+		ns = &api.Namespace{Meta: api.Meta{Name: namespace}}
+	} else if err != nil {
 		t.Fatal(err)
 	}
 	ns.Spec.Powers = new(api.Deref(ns.Spec.Powers))
