@@ -14,8 +14,8 @@ func TestTwoDaemonsShareNothing(t *testing.T) {
 	b := c.toml()
 	paths := 0
 	for line := range strings.Lines(string(b)) {
-		_, value, _ := strings.Cut(line, ` = "`)
-		if value == "" {
+		key, value, _ := strings.Cut(line, ` = "`)
+		if value == "" || strings.Contains(key, ".timeout.") {
 			continue
 		}
 		paths++
