@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/planned"
 )
 
 // cluster is shared by the resources of one run. Terraform starts a new provider process for
@@ -18,8 +19,8 @@ type cluster struct {
 
 	namespaces sync.Map // *namespaceUsage by name
 	caches     sync.Map // *objectCache by kind and namespace
-	plannedChanges
-	problems sync.Map // api.Ref → *failure: problems of objects without changes
+	changes    planned.Changes
+	problems   sync.Map // api.Ref → *failure: problems of objects without changes
 
 	inventory inventory // objects in the state and the plan
 

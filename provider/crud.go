@@ -133,7 +133,6 @@ func (r *kindResource[O]) Read(ctx context.Context, req resource.ReadRequest, re
 	if r.cluster == nil || r.cluster.client == nil {
 		return // keep the state until the cluster is known
 	}
-	r.cluster.recordActivity()
 	o, err := getCache(r.cluster, r.kind, was.GetMeta().Namespace).get(ctx, was.GetMeta().Name)
 	switch {
 	case api.Is(err, api.NotFound):

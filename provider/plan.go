@@ -23,10 +23,9 @@ func (r *kindResource[O]) ModifyPlan(ctx context.Context, req resource.ModifyPla
 	if r.cluster == nil {
 		return
 	}
-	r.cluster.recordActivity()
 	if plan == nil {
 		was, _ := r.readObject(prior)
-		r.cluster.recordChange(r.getRef(was.GetMeta()), true)
+		r.cluster.changes.RecordDelete(r.getRef(was.GetMeta()))
 		planDestroy(ctx, r, prior, &resp.Diagnostics)
 		return
 	}
@@ -49,7 +48,7 @@ func (r *kindResource[O]) ModifyPlan(ctx context.Context, req resource.ModifyPla
 			addProtected(r, was.GetMeta(), true, &resp.Diagnostics)
 			return
 		}
-		r.cluster.recordChange(r.getRef(was.GetMeta()), true)
+		r.cluster.changes.RecordDelete(r.getRef(was.GetMeta()))
 		claim, _ := prior.GetString("claim")
 		was.GetMeta().Claim = api.Claim(claim)
 		checkContained(ctx, r, was.GetMeta(), &resp.Diagnostics)
@@ -64,7 +63,7 @@ func (r *kindResource[O]) ModifyPlan(ctx context.Context, req resource.ModifyPla
 	if spec, ok := o.GetSpec().(*api.NamespaceSpec); ok {
 		r.cluster.recordNamespace(ctx, o.GetMeta().Name, *spec, prior == nil)
 	}
-	r.cluster.recordChange(r.getRef(o.GetMeta()), false)
+	r.cluster.changes.RecordWrite(r.getRef(o.GetMeta()))
 	if prior == nil {
 		known := recordCreate(ctx, r, o, dec.Unknown)
 		switch {
@@ -151,11 +150,11 @@ func checkPlannedWrite[O api.Any](ctx context.Context, r *kindResource[O], o O, 
 	case r.hasWritePlan:
 		rejected = requestWritePlan(ctx, r, o, &found)
 	default:
-		if _, err := r.dryRun(ctx, o); err != nil && !r.cluster.awaitNetworkChange(ctx, r.kind.Name, err) {
+		if _, err := r.dryRun(ctx, o); err != nil && !r.cluster.changes.AwaitNetworkChange(ctx, r.kind.Name, err) {
 			rejected = r.addPlanError(&found, err)
 		}
 	}
-	if in != nil && found.HasError() && r.cluster.awaitNamespace(ctx, o.GetMeta().Namespace) {
+	if in != nil && found.HasError() && r.cluster.changes.AwaitNamespace(ctx, o.GetMeta().Namespace) {
 		addUnorderedNamespace(o.GetMeta().Namespace, found.Errors(), diags)
 		return
 	}
@@ -190,7 +189,7 @@ func requestWritePlan[O api.Any](ctx context.Context, r *kindResource[O], o O, d
 		rejected = r.addPlanError(diags, &api.Error{Code: api.Invalid, Message: "is not valid", Ref: &ref, Fields: p.Errors})
 	}
 	for _, w := range p.Warnings {
-		if r.cluster.awaitProvided(ctx, w) {
+		if r.cluster.changes.AwaitProvided(ctx, w) {
 			continue
 		}
 		switch w.Reason {

@@ -92,7 +92,7 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], m *api.M
 		warnAboutContained(ctx, r, m, isRenamed, diags)
 		return
 	}
-	if r.cluster.awaitPlanned(ctx, isRenamed) {
+	if r.cluster.changes.AwaitBeforeError(ctx, isRenamed) {
 		return // the resource at the new address takes over the namespace
 	}
 	diags.AddError("Cannot delete "+r.formatObject(m), toSentence(err.Error())+" Nothing was changed.")
@@ -117,13 +117,13 @@ func warnAboutContained[O api.Any](ctx context.Context, r *kindResource[O], m *a
 	}
 	unplanned := func() (refs []api.Ref) {
 		for _, ref := range held {
-			if _, planned := r.cluster.deletes.Load(ref); !planned {
+			if !r.cluster.changes.IsDeleted(ref) {
 				refs = append(refs, ref)
 			}
 		}
 		return refs
 	}
-	if r.cluster.awaitPlanned(ctx, func() bool { return len(unplanned()) == 0 || isRenamed() }) {
+	if r.cluster.changes.AwaitBeforeWarning(ctx, func() bool { return len(unplanned()) == 0 || isRenamed() }) {
 		return
 	}
 	count, names := client.CountObjects(unplanned())

@@ -58,20 +58,43 @@ func (s *Server) ConfigureProvider(ctx context.Context, req *tfprotov6.Configure
 // UpgradeResourceState satisfies tfprotov6.ProviderServer. Terraform calls it first for every
 // resource in the state.
 func (s *Server) UpgradeResourceState(ctx context.Context, req *tfprotov6.UpgradeResourceStateRequest) (*tfprotov6.UpgradeResourceStateResponse, error) {
+	defer s.beginRequest()()
 	if r, ok := s.planners[req.TypeName]; ok && req.RawState != nil {
 		r.recordManaged(ctx, req.RawState.JSON)
 	}
 	return s.ProviderServer.UpgradeResourceState(ctx, req)
 }
 
+// ReadResource satisfies tfprotov6.ProviderServer.
+func (s *Server) ReadResource(ctx context.Context, req *tfprotov6.ReadResourceRequest) (*tfprotov6.ReadResourceResponse, error) {
+	defer s.beginRequest()()
+	return s.ProviderServer.ReadResource(ctx, req)
+}
+
+// ValidateResourceConfig satisfies tfprotov6.ProviderServer. Terraform calls it again before it
+// plans a resource.
+func (s *Server) ValidateResourceConfig(ctx context.Context, req *tfprotov6.ValidateResourceConfigRequest) (*tfprotov6.ValidateResourceConfigResponse, error) {
+	defer s.beginRequest()()
+	return s.ProviderServer.ValidateResourceConfig(ctx, req)
+}
+
 // PlanResourceChange satisfies tfprotov6.ProviderServer.
 func (s *Server) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanResourceChangeRequest) (*tfprotov6.PlanResourceChangeResponse, error) {
+	defer s.beginRequest()()
 	if s.isUnchanged(req) {
 		return &tfprotov6.PlanResourceChangeResponse{
 			PlannedState: req.PriorState, PlannedPrivate: req.PriorPrivate, PlannedIdentity: cmp.Or(req.PriorIdentity, noIdentity),
 		}, nil
 	}
 	return s.ProviderServer.PlanResourceChange(ctx, req)
+}
+
+// beginRequest records that Terraform is working on a resource, until end is called.
+func (s *Server) beginRequest() (end func()) {
+	if s.provider.cluster == nil {
+		return func() {}
+	}
+	return s.provider.cluster.changes.BeginRequest()
 }
 
 // noIdentity is the identity of resources that Terraform before 1.12 created.

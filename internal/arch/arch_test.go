@@ -92,7 +92,7 @@ var rules = map[string]rule{
 	"nodeagent/pod/plan":           {"internal/api nodeagent/runtime", ""},
 	"nodeagent/pod/probe":          {"", "google.golang.org/grpc github.com/prometheus/procfs"},
 	"nodeagent/content":            {"internal/api internal/pki", ""},
-	"nodeagent/statefile":          {"internal/pki", ""},
+	"nodeagent/statefile":          {"internal/pki", log},
 	"nodeagent/mirror":             {"internal/api internal/client nodeagent/statefile", log},
 	"nodeagent/nft":                {"", "github.com/vishvananda github.com/google/nftables github.com/mdlayher " + sys},
 	"nodeagent/access":             {"internal/api internal/netpolicy nodeagent/mirror nodeagent/nft nodeagent/statefile", log + " github.com/vishvananda github.com/google/nftables " + sys},
@@ -113,6 +113,7 @@ var rules = map[string]rule{
 
 	"provider":                             {"internal/api internal/quantity internal/client internal/explain internal/pki provider/internal", "github.com/hashicorp/terraform-plugin golang.org/x/sync"},
 	"provider/internal/hcl":                {"internal/api internal/quantity", "github.com/hashicorp/terraform-plugin"},
+	"provider/internal/planned":            {"internal/api", ""},
 	"provider/terraform-provider-clusterd": {"provider internal/daemon", "github.com/hashicorp/terraform-plugin"},
 	"packaging":                            {"", ""},
 	"examples":                             {"", "github.com/google/go-containerregistry"},
