@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -17,19 +18,28 @@ type Handlers[O api.Any] struct {
 // a broken watch it continues at the last revision. If the server no longer has that revision,
 // it lists the objects again.
 func (k *Kind[O]) ListAndWatch(ctx context.Context, filter Filter, f Handlers[O]) {
-	listed, from := false, int64(0)
 	Retry(ctx, func(ctx context.Context) error {
-		if !listed {
-			items, revision, err := k.List(ctx, "", filter)
-			if err != nil {
-				return err
-			}
-			f.Listed(items, revision)
-			listed, from = true, revision
+		items, revision, err := k.List(ctx, "", filter)
+		if err != nil {
+			return err
 		}
+		f.Listed(items, revision)
+		return k.KeepWatching(ctx, filter, revision, f)
+	}, f.Failed)
+}
+
+// KeepWatching watches the matching objects of all namespaces after the revision from, and resumes
+// broken watches. It returns an api.Gone error if the server no longer has the last revision, and
+// otherwise the error of ctx. It does not call f.Listed.
+func (k *Kind[O]) KeepWatching(ctx context.Context, filter Filter, from int64, f Handlers[O]) error {
+	var gone error
+	Retry(ctx, func(ctx context.Context) error {
 		for ev, err := range k.Watch(ctx, "", filter, from) {
+			if api.Is(err, api.Gone) {
+				gone = err
+				return nil
+			}
 			if err != nil {
-				listed = !api.Is(err, api.Gone)
 				return err
 			}
 			from = max(from, ev.ResumeFrom())
@@ -37,4 +47,5 @@ func (k *Kind[O]) ListAndWatch(ctx context.Context, filter Filter, f Handlers[O]
 		}
 		return nil
 	}, f.Failed)
+	return cmp.Or(gone, ctx.Err())
 }

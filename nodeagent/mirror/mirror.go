@@ -8,7 +8,6 @@ import (
 	"iter"
 	"path/filepath"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -62,22 +61,15 @@ func (m *Mirror[O]) Subscribe(f func(Snapshot[O])) {
 // Run follows the objects until ctx ends.
 func (m *Mirror[O]) Run(ctx context.Context) error {
 	m.saved = Snapshot[O]{}
-	unsaved := make(chan []O, 1)
-	var wg sync.WaitGroup
-	wg.Go(func() { m.save(ctx, unsaved) })
-	defer wg.Wait()
-	defer close(unsaved)
+	saver := statefile.StartSaver[[]O](m.path, saveInterval, m.log)
+	defer saver.Close()
 
 	var objects []O // sorted
 	changed := false
 	publish := func(revision int64) {
 		changed = false
 		all := slices.Clone(objects)
-		select {
-		case <-unsaved: // outdated
-		default:
-		}
-		unsaved <- all
+		saver.Save(func() []O { return all })
 		for _, f := range m.subscribers {
 			f(Snapshot[O]{Objects: all, Revision: revision, IsKnown: true})
 		}
@@ -148,28 +140,6 @@ func Diff[O interface {
 			}
 			if was != is && !yield(was, is) {
 				return
-			}
-		}
-	}
-}
-
-// save writes the objects that it receives to the file, until the channel is closed. It retries a
-// failed write, because the next change may be months away.
-func (m *Mirror[O]) save(ctx context.Context, unsaved <-chan []O) {
-	hasFailed := false
-	for all := range unsaved {
-		for {
-			err := statefile.Write(m.path, all)
-			if err != nil && !hasFailed {
-				m.log.Warn("objects not saved; retrying", "error", err)
-			}
-			hasFailed = err != nil
-			select {
-			case <-ctx.Done():
-			case <-time.After(saveInterval):
-			}
-			if isOutdated := len(unsaved) > 0; !hasFailed || isOutdated || ctx.Err() != nil {
-				break
 			}
 		}
 	}

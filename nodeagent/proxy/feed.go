@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -38,14 +37,15 @@ type Sink interface {
 // answers.
 type Feed struct {
 	Client *client.Client
-	Path   string // file to save services in; empty: they are not saved
+	Path   string // file to save services in
 	Sinks  []Sink
 	Log    hclog.Logger
+
+	saver *statefile.Saver[savedServices]
 
 	mu        sync.Mutex
 	services  map[api.Ref]*api.Service
 	endpoints map[api.Ref]*api.Endpoints
-	changed   bool
 }
 
 const saveInterval = 5 * time.Second // a crash loses at most the changes of that time
@@ -55,13 +55,12 @@ func (f *Feed) Run(ctx context.Context) error {
 	if f.Log == nil {
 		f.Log = hclog.NewNullLogger()
 	}
+	f.saver = statefile.StartSaver[savedServices](f.Path, saveInterval, f.Log)
+	defer f.saver.Close()
 	if err := f.load(); err != nil {
 		f.Log.Warn("saved services not read; waiting for a server", "error", err)
 	}
-	var wg sync.WaitGroup
-	wg.Go(func() { f.saveRegularly(ctx) })
-	defer wg.Wait()
-	f.retry(ctx, "services", f.follow)
+	client.Retry(ctx, f.follow, func(err error, isFirst bool) { f.logFailure(api.Services.Plural, err, isFirst) })
 	return ctx.Err()
 }
 
@@ -77,6 +76,7 @@ func (f *Feed) follow(ctx context.Context) error {
 		return err
 	}
 	f.reset(services, endpoints, fromEP)
+	f.saver.Save(f.copyServices)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var wg sync.WaitGroup
@@ -93,47 +93,36 @@ func (f *Feed) follow(ctx context.Context) error {
 // watch passes every event to do. It continues a broken stream where it ended, and
 // returns an error if that is impossible.
 func watch[O api.Any](ctx context.Context, f *Feed, k *api.Kind[O], from int64, do func(api.WatchEvent[O])) error {
-	var expired error
-	f.retry(ctx, k.Plural, func(ctx context.Context) error {
-		passBookmark := true
-		for ev, err := range client.Of(f.Client, k).Watch(ctx, "", nil, from) {
-			if api.Is(err, api.Gone) {
-				expired = err
-				return nil
-			}
-			if err != nil {
-				return err
-			}
-			from = max(from, ev.ResumeFrom())
-			// A bookmark completes the changes before it. The first one of a stream is passed on
-			// in any case: the node then reports its applied revision, which a restarted server
-			// does not know.
+	// A bookmark completes the changes before it. The first one of a stream is passed on in any
+	// case: the node then reports its applied revision, which a restarted server does not know.
+	passBookmark := true
+	return client.Of(f.Client, k).KeepWatching(ctx, nil, from, client.Handlers[O]{
+		Changed: func(ev api.WatchEvent[O]) {
 			isBookmark := ev.Type == api.EventBookmark
 			if !isBookmark || passBookmark {
 				do(ev)
 			}
 			passBookmark = !isBookmark
-		}
-		return nil
+		},
+		Failed: func(err error, isFirst bool) {
+			passBookmark = true
+			f.logFailure(k.Plural, err, isFirst)
+		},
 	})
-	return cmp.Or(expired, ctx.Err())
 }
 
-// retry calls do until it succeeds or ctx ends.
-func (f *Feed) retry(ctx context.Context, what string, do func(context.Context) error) {
-	client.Retry(ctx, do, func(err error, first bool) {
-		level := hclog.Debug
-		if first {
-			level = hclog.Warn
-		}
-		f.Log.Log(level, "watch ended; retrying", "kind", what, "error", err)
-	})
+func (f *Feed) logFailure(kind string, err error, isFirst bool) {
+	level := hclog.Debug
+	if isFirst {
+		level = hclog.Warn
+	}
+	f.Log.Log(level, "watch ended; retrying", "kind", kind, "error", err)
 }
 
 func (f *Feed) reset(services []*api.Service, endpoints []*api.Endpoints, revision int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.services, f.endpoints, f.changed = byRef(services), byRef(endpoints), true
+	f.services, f.endpoints = byRef(services), byRef(endpoints)
 	for _, s := range f.Sinks {
 		s.Reset(services, endpoints, revision)
 	}
@@ -168,7 +157,9 @@ func applyEvent[O api.Any](m map[api.Ref]O, ev api.WatchEvent[O]) bool {
 func (f *Feed) service(ev ServiceEvent) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.changed = applyEvent(f.services, ev) || f.changed
+	if applyEvent(f.services, ev) {
+		f.saver.Save(f.copyServices)
+	}
 	for _, s := range f.Sinks {
 		s.Service(ev)
 	}
@@ -177,7 +168,9 @@ func (f *Feed) service(ev ServiceEvent) {
 func (f *Feed) endpoint(ev EndpointsEvent) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.changed = applyEvent(f.endpoints, ev) || f.changed
+	if applyEvent(f.endpoints, ev) {
+		f.saver.Save(f.copyServices)
+	}
 	for _, s := range f.Sinks {
 		s.Endpoints(ev)
 	}
@@ -191,9 +184,6 @@ type savedServices struct {
 
 // load passes the saved services to the sinks.
 func (f *Feed) load() error {
-	if f.Path == "" {
-		return nil
-	}
 	saved, ok, err := statefile.Read[savedServices](f.Path)
 	if ok {
 		f.reset(saved.Services, saved.Endpoints, 0)
@@ -201,40 +191,9 @@ func (f *Feed) load() error {
 	return err
 }
 
-func (f *Feed) saveRegularly(ctx context.Context) {
-	if f.Path == "" {
-		return
-	}
-	t := time.NewTicker(saveInterval)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-		case <-t.C:
-		}
-		if err := f.save(); err != nil {
-			f.Log.Warn("services not saved; retrying", "error", err)
-		}
-		if ctx.Err() != nil {
-			return
-		}
-	}
-}
-
-func (f *Feed) save() error {
+// copyServices returns the current content of the file.
+func (f *Feed) copyServices() savedServices {
 	f.mu.Lock()
-	changed := f.changed
-	f.changed = false
-	m := savedServices{slices.Collect(maps.Values(f.services)), slices.Collect(maps.Values(f.endpoints))}
-	f.mu.Unlock()
-	if !changed {
-		return nil
-	}
-	err := statefile.Write(f.Path, m)
-	if err != nil {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		f.changed = true
-	}
-	return err
+	defer f.mu.Unlock()
+	return savedServices{slices.Collect(maps.Values(f.services)), slices.Collect(maps.Values(f.endpoints))}
 }

@@ -105,7 +105,8 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	defer rt.Close()
 	networks := mirror.Open(c, api.Networks, s.DataDir, log)
 	nodes := nodeFile{path: filepath.Join(s.DataDir, "nodes.json"), log: log}
-	nw, err := openNetwork(s, m, nodes.load(), networks, log)
+	savedNodes := nodes.load()
+	nw, err := openNetwork(s, m, savedNodes, networks, log)
 	if err != nil {
 		return err
 	}
@@ -126,7 +127,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	routes.Subscribe(edge.SetRoutes)
 	networks.Subscribe(edge.SetNetwork)
 	groups := mirror.Open(c, api.AccessGroups, s.DataDir, log)
-	firewall, err := openFirewall(s, access.Config{Pods: m.Pods, Subnet: m.Subnet, Nodes: nodes.load(), GateChanged: edge.SetAccess, Log: log}, groups, networks)
+	firewall, err := openFirewall(s, access.Config{Pods: m.Pods, Subnet: m.Subnet, Nodes: savedNodes, GateChanged: edge.SetAccess, Log: log}, groups, networks)
 	if err != nil {
 		return err
 	}

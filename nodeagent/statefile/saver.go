@@ -1,0 +1,85 @@
+package statefile
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// Saver writes the newest state to a file in the background. It retries a failed write, because
+// the next change may be months away.
+type Saver[T any] struct {
+	path     string
+	interval time.Duration
+	log      hclog.Logger
+
+	unsaved         atomic.Pointer[func() T] // nil if the file is up to date
+	wake            chan struct{}
+	closing, closed chan struct{}
+	hasFailed       bool // the last write has failed
+}
+
+// StartSaver returns a Saver that writes at most once per interval. Callers must close it.
+func StartSaver[T any](path string, interval time.Duration, log hclog.Logger) *Saver[T] {
+	s := &Saver[T]{
+		path: path, interval: interval, log: log,
+		wake: make(chan struct{}, 1), closing: make(chan struct{}), closed: make(chan struct{}),
+	}
+	go s.run()
+	return s
+}
+
+// Save schedules a write, and does not block. Another goroutine calls getState when the write is
+// due, unless a later Save has replaced it.
+func (s *Saver[T]) Save(getState func() T) {
+	s.unsaved.Store(&getState)
+	s.schedule()
+}
+
+// Close writes unsaved state, without a retry.
+func (s *Saver[T]) Close() {
+	close(s.closing)
+	<-s.closed
+	s.write()
+}
+
+func (s *Saver[T]) schedule() {
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (s *Saver[T]) run() {
+	defer close(s.closed)
+	for {
+		select {
+		case <-s.closing:
+			return
+		case <-s.wake:
+		}
+		s.write()
+		select {
+		case <-s.closing:
+			return
+		case <-time.After(s.interval):
+		}
+	}
+}
+
+func (s *Saver[T]) write() {
+	getState := s.unsaved.Swap(nil)
+	if getState == nil {
+		return
+	}
+	err := Write(s.path, (*getState)())
+	if err != nil {
+		if !s.hasFailed {
+			s.log.Warn("state not saved; retrying", "path", s.path, "error", err)
+		}
+		s.unsaved.CompareAndSwap(nil, getState)
+		s.schedule()
+	}
+	s.hasFailed = err != nil
+}
