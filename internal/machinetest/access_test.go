@@ -144,16 +144,28 @@ func (c *cluster) enterPods(t *testing.T, app string) map[string]*networktest.Ma
 // waitForAccess waits until a request is answered, or until the kernel or the edge refuses it.
 func waitForAccess(t *testing.T, isAllowed bool, from *networktest.Machine, to string) {
 	t.Helper()
+	var last any
+	defer func() {
+		if t.Failed() {
+			t.Logf("last result from %s to %s: %v", from.Name, to, last)
+		}
+	}()
 	eventually(t, time.Minute, fmt.Sprintf("access from %s to %s is %t", from.Name, to, isAllowed), func() bool {
 		conn, err := from.Dial("tcp", to, 3*time.Second)
 		if err != nil {
+			last = err
 			return !isAllowed && errors.Is(err, syscall.ECONNREFUSED)
 		}
 		defer conn.Close()
 		conn.SetDeadline(time.Now().Add(10 * time.Second))
 		fmt.Fprint(conn, "HEAD / HTTP/1.1\r\nHost: db.example.test\r\n\r\n")
 		r, err := http.ReadResponse(bufio.NewReader(conn), nil)
-		return err == nil && r.StatusCode == map[bool]int{true: http.StatusOK, false: http.StatusForbidden}[isAllowed]
+		if err != nil {
+			last = err
+			return false
+		}
+		last = r.Status
+		return r.StatusCode == map[bool]int{true: http.StatusOK, false: http.StatusForbidden}[isAllowed]
 	})
 }
 

@@ -87,7 +87,10 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 				publish(ev.Revision)
 			}
 		},
-		Failed: m.logFailure,
+		Failed: func(err error, isFirst bool) {
+			saver.Flush()
+			m.logFailure(err, isFirst)
+		},
 	})
 	return ctx.Err()
 }

@@ -64,25 +64,27 @@ func TestCopySurvivesRestart(t *testing.T) {
 	})
 }
 
-func TestFailedSaveIsRetried(t *testing.T) {
+func TestCopyIsSavedWhenTheServerIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		m := Open(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Query().Get("watch") != "" {
-				<-r.Context().Done()
+			if r.URL.Query().Get("watch") == "" {
+				io.WriteString(w, `{"items":[],"revision":4}`)
 				return
 			}
-			io.WriteString(w, `{"items":[{"meta":{"name":"a"}}],"revision":4}`)
+			time.Sleep(time.Millisecond)
+			io.WriteString(w, `{"type":"put","revision":5,"object":{"meta":{"name":"a"}}}
+{"type":"bookmark","revision":5}
+`)
 		})), api.Routes, dir, hclog.NewNullLogger())
-		if err := os.Mkdir(m.path, 0o700); err != nil { // makes writes fail
-			t.Fatal(err)
-		}
-		time.AfterFunc(saveInterval/2, func() { os.Remove(m.path) })
-		ctx, cancel := context.WithTimeout(t.Context(), 2*saveInterval)
-		defer cancel()
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(saveInterval/2, func() {
+			defer cancel()
+			if saved := Open(nil, api.Routes, dir, m.log).Saved(); len(saved.Objects) != 1 {
+				t.Errorf("got %d saved routes, want 1", len(saved.Objects))
+			}
+		})
 		m.Run(ctx)
-		if saved := Open(nil, api.Routes, dir, m.log).Saved(); len(saved.Objects) != 1 {
-			t.Errorf("got %d saved routes, want 1", len(saved.Objects))
-		}
+		time.Sleep(time.Second) // the handler ends
 	})
 }

@@ -106,6 +106,7 @@ func watch[O api.Any](ctx context.Context, f *Feed, k *api.Kind[O], from int64, 
 		},
 		Failed: func(err error, isFirst bool) {
 			passBookmark = true
+			f.saver.Flush()
 			f.logFailure(k.Plural, err, isFirst)
 		},
 	})

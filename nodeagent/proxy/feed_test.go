@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // fakeServer serves lists and watches of services and endpoints like the API server. It
@@ -238,5 +239,22 @@ func TestFeed(t *testing.T) {
 		server.start()
 		expect("and then it is there", "bookmark endpoints at 7", "reset 1 services, 1 endpoints at 7")
 		stop()
+	})
+}
+
+func TestServicesAreSavedWhenTheServerIsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := newServer()
+		f := &Feed{Client: client.InProcess(server), Path: filepath.Join(t.TempDir(), "services.json")}
+		server.put("pods", "other", nil)
+		go f.Run(t.Context())
+		synctest.Wait()
+		server.put("services", "dns", dnsService())
+		synctest.Wait()
+		server.stop()
+		synctest.Wait()
+		if saved, _, err := statefile.Read[savedServices](f.Path); len(saved.Services) != 1 {
+			t.Errorf("got %d saved services (%v), want 1", len(saved.Services), err)
+		}
 	})
 }

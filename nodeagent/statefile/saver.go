@@ -15,7 +15,7 @@ type Saver[T any] struct {
 	log      hclog.Logger
 
 	unsaved         atomic.Pointer[func() T] // nil if the file is up to date
-	wake            chan struct{}
+	wake, hurry     chan struct{}
 	closing, closed chan struct{}
 	hasFailed       bool // the last write has failed
 }
@@ -24,7 +24,8 @@ type Saver[T any] struct {
 func StartSaver[T any](path string, interval time.Duration, log hclog.Logger) *Saver[T] {
 	s := &Saver[T]{
 		path: path, interval: interval, log: log,
-		wake: make(chan struct{}, 1), closing: make(chan struct{}), closed: make(chan struct{}),
+		wake: make(chan struct{}, 1), hurry: make(chan struct{}, 1),
+		closing: make(chan struct{}), closed: make(chan struct{}),
 	}
 	go s.run()
 	return s
@@ -34,7 +35,15 @@ func StartSaver[T any](path string, interval time.Duration, log hclog.Logger) *S
 // due, unless a later Save has replaced it.
 func (s *Saver[T]) Save(getState func() T) {
 	s.unsaved.Store(&getState)
-	s.schedule()
+	notify(s.wake)
+}
+
+// Flush makes a scheduled write start without waiting for the interval. It does not block. Call
+// it when the server is lost, because a restarted node then has only the file.
+func (s *Saver[T]) Flush() {
+	if s.unsaved.Load() != nil {
+		notify(s.hurry)
+	}
 }
 
 // Close writes unsaved state, without a retry.
@@ -44,9 +53,9 @@ func (s *Saver[T]) Close() {
 	s.write()
 }
 
-func (s *Saver[T]) schedule() {
+func notify(c chan<- struct{}) {
 	select {
-	case s.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -63,6 +72,7 @@ func (s *Saver[T]) run() {
 		select {
 		case <-s.closing:
 			return
+		case <-s.hurry:
 		case <-time.After(s.interval):
 		}
 	}
@@ -79,7 +89,7 @@ func (s *Saver[T]) write() {
 			s.log.Warn("state not saved; retrying", "path", s.path, "error", err)
 		}
 		s.unsaved.CompareAndSwap(nil, getState)
-		s.schedule()
+		notify(s.wake)
 	}
 	s.hasFailed = err != nil
 }
