@@ -60,10 +60,13 @@ dev: build ## Start a local cluster, or any stopped parts of it
 # The order matters for the total time: the longest packages start first, and packages that
 # mostly wait run beside ones that compute. Tests in virtual time (COMPUTING) need only CPU
 # time, and use what the others leave idle.
-COMPUTING  = ./clusterd/apiserver $(filter ./clusterd/controller% ./clusterd/scheduler%,$(TESTED)) ./internal/reconcile ./provider
+# Tests of pure functions and of the source (PURE) run without the race detector, which makes
+# them ten times slower. ./clusterd/controller runs the same controllers with it.
+PURE      := ./clusterd/controller/app ./clusterd/controller/job ./nodeagent/pod/plan ./provider/internal/hcl ./internal/arch ./internal/guidetest
+COMPUTING  = ./clusterd/apiserver $(filter-out $(PURE),$(filter ./clusterd/controller% ./clusterd/scheduler%,$(TESTED))) ./internal/reconcile ./provider
 LONGEST   := ./clusterd/console ./internal/testcluster ./nodeagent/runtime/containerd ./clusterd/apiserver/internal/store ./clusterd/command
 TESTED     = $(shell go list -f '{{if or .TestGoFiles .XTestGoFiles}}./{{slice .ImportPath (len "$(MODULE)/")}}{{end}}' ./...)
-WAITING    = $(LONGEST) $(filter-out $(LONGEST) $(COMPUTING) ./internal/machinetest ./examples/% ./nodeagent/supervisor,$(TESTED))
+WAITING    = $(LONGEST) $(filter-out $(LONGEST) $(COMPUTING) $(PURE) ./internal/machinetest ./examples/% ./nodeagent/supervisor,$(TESTED))
 
 # The garbage collector takes an eighth of the compiler's time, and a third of the time of
 # the campaigns. Use more memory instead.
@@ -86,7 +89,7 @@ lane-patient: images-test
 	@nice $(MAKE) --no-print-directory test-computing
 
 .PHONY: test-unit
-test-unit: test-waiting test-computing ## Run unit, controller, contract and cluster tests with the race detector
+test-unit: test-waiting test-computing ## Run unit, controller, contract and cluster tests, most of them with the race detector
 
 .PHONY: test-waiting
 test-waiting:
@@ -94,6 +97,7 @@ test-waiting:
 
 .PHONY: test-computing
 test-computing: test-campaigns
+	$(GOTEST) -timeout 15m $(PURE)
 	$(GORACE) -timeout 15m $(COMPUTING)
 
 # The race detector would be too slow for this many seeds, so these tests skip with it.
