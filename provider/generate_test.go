@@ -3,6 +3,7 @@
 package provider_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -60,6 +61,13 @@ func testExistingObjects(t *testing.T, c *cluster) {
 		}
 	}
 	c.awaitRollouts(t, ns) // the plan would change an app whose rollout is in progress
+	c.Await("no route has a problem that the plan would retry", func(ctx context.Context) (bool, error) {
+		routes, _, err := client.Of(c.Client(), api.Routes).List(ctx, ns, nil)
+		harmless := []api.Reason{"", api.ReasonIssuing, api.ReasonPodsNotReady, api.ReasonNoReplicas}
+		return !slices.ContainsFunc(routes, func(r *api.Route) bool {
+			return r.Status.ObservedGeneration < r.Meta.Generation || !slices.Contains(harmless, r.Status.Reason)
+		}), err
+	})
 	check := func(w *workspace, count int, files []string, args ...string) {
 		t.Helper()
 		out, _ := w.terraform(append([]string{"plan"}, args...)...)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/planned"
 )
 
 // ModifyPlan satisfies resource.ResourceWithModifyPlan. It sets computed attributes and
@@ -150,7 +151,12 @@ func checkPlannedWrite[O api.Any](ctx context.Context, r *kindResource[O], o O, 
 	case r.hasWritePlan:
 		rejected = requestWritePlan(ctx, r, o, &found)
 	default:
-		if _, err := r.dryRun(ctx, o); err != nil && !r.cluster.changes.AwaitNetworkChange(ctx, r.kind.Name, err) {
+		switch _, err := r.dryRun(ctx, o); {
+		case planned.IsNetworkRejection(err): // no change of the namespace resolves it
+			if !r.cluster.changes.AwaitNetworkChange(ctx, r.kind.Name) {
+				rejected = r.addPlanError(diags, err)
+			}
+		case err != nil:
 			rejected = r.addPlanError(&found, err)
 		}
 	}
@@ -189,7 +195,7 @@ func requestWritePlan[O api.Any](ctx context.Context, r *kindResource[O], o O, d
 		rejected = r.addPlanError(diags, &api.Error{Code: api.Invalid, Message: "is not valid", Ref: &ref, Fields: p.Errors})
 	}
 	for _, w := range p.Warnings {
-		if r.cluster.changes.AwaitProvided(ctx, w) {
+		if r.cluster.changes.AwaitWarningResolved(ctx, w) {
 			continue
 		}
 		switch w.Reason {

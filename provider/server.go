@@ -71,6 +71,18 @@ func (s *Server) ReadResource(ctx context.Context, req *tfprotov6.ReadResourceRe
 	return s.ProviderServer.ReadResource(ctx, req)
 }
 
+// ReadDataSource satisfies tfprotov6.ProviderServer.
+func (s *Server) ReadDataSource(ctx context.Context, req *tfprotov6.ReadDataSourceRequest) (*tfprotov6.ReadDataSourceResponse, error) {
+	defer s.beginRequest()()
+	return s.ProviderServer.ReadDataSource(ctx, req)
+}
+
+// ImportResourceState satisfies tfprotov6.ProviderServer.
+func (s *Server) ImportResourceState(ctx context.Context, req *tfprotov6.ImportResourceStateRequest) (*tfprotov6.ImportResourceStateResponse, error) {
+	defer s.beginRequest()()
+	return s.ProviderServer.ImportResourceState(ctx, req)
+}
+
 // ValidateResourceConfig satisfies tfprotov6.ProviderServer. Terraform calls it again before it
 // plans a resource.
 func (s *Server) ValidateResourceConfig(ctx context.Context, req *tfprotov6.ValidateResourceConfigRequest) (*tfprotov6.ValidateResourceConfigResponse, error) {

@@ -4,6 +4,9 @@
 // may resolve what it finds. Terraform plans independent resources in any order, and does not
 // tell a provider which of them will follow. So before the provider reports such a finding, it
 // waits until that change is planned or Terraform is idle.
+//
+// This cannot replace a reference between the resources. Waits are limited, and Terraform also
+// looks idle if waiting resources occupy all of its -parallelism, which is 10 by default.
 package planned
 
 import (
@@ -18,15 +21,16 @@ import (
 
 // Changes are the changes of one run. The zero value has none. It is safe for concurrent use.
 type Changes struct {
-	writes         sync.Map    // api.Ref of each object that the plan creates or changes
-	deletes        sync.Map    // api.Ref of each object that the plan deletes
-	freesResources atomic.Bool // the plan changes a node or removes pods
-	deletesService atomic.Bool // the plan frees the addresses and ports of a service
-	hasFailed      atomic.Bool // the plan has an error that no change has resolved
+	writes         sync.Map     // api.Ref of each object that the plan creates or changes
+	deletes        sync.Map     // api.Ref of each object that the plan deletes
+	freesResources atomic.Bool  // the plan changes a node or removes pods
+	deletesService atomic.Bool  // the plan frees the addresses and ports of a service
+	hasFailed      atomic.Bool  // the plan has an error that no change has resolved
+	waiting        atomic.Int64 // requests that wait for other changes
 
 	mu         sync.Mutex
-	active     int                         // requests in progress that do not wait for other changes
-	lastActive time.Time                   // when active last changed
+	requests   int                         // requests in progress
+	lastActive time.Time                   // when a request last began or ended
 	lastIdle   map[time.Duration]time.Time // when Terraform was last seen idle for a duration
 }
 
@@ -45,26 +49,26 @@ const pollInterval = 20 * time.Millisecond
 // BeginRequest records that Terraform is refreshing or planning a resource. Callers must call the
 // returned function when they have answered. Only such requests may call the Await methods.
 func (c *Changes) BeginRequest() (end func()) {
-	c.addActive(1)
-	return func() { c.addActive(-1) }
+	c.addRequests(1)
+	return func() { c.addRequests(-1) }
 }
 
-func (c *Changes) addActive(n int) {
+func (c *Changes) addRequests(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.active += n
+	c.requests += n
 	c.lastActive = time.Now()
 }
 
-// observeIdle returns when Terraform was last seen idle for d. All waiting requests end at that
-// time. Otherwise the response to the first would count as activity, and delay the next.
-func (c *Changes) observeIdle(d time.Duration) time.Time {
+// updateLastIdle returns the time at which Terraform was last seen idle for d. All waits end at
+// that time. Otherwise the response to the first would count as activity, and delay the next.
+func (c *Changes) updateLastIdle(d time.Duration) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.lastIdle == nil {
 		c.lastIdle = map[time.Duration]time.Time{}
 	}
-	if c.active == 0 && time.Since(c.lastActive) >= d {
+	if c.requests == int(c.waiting.Load()) && time.Since(c.lastActive) >= d {
 		c.lastIdle[d] = time.Now()
 	}
 	return c.lastIdle[d]
@@ -100,8 +104,8 @@ func (c *Changes) isWritten(ref api.Ref) bool {
 	return ok
 }
 
-// AwaitProvided reports whether another change in the plan resolves a warning.
-func (c *Changes) AwaitProvided(ctx context.Context, w api.PlanWarning) bool {
+// AwaitWarningResolved reports whether another change in the plan resolves a warning.
+func (c *Changes) AwaitWarningResolved(ctx context.Context, w api.PlanWarning) bool {
 	if w.Lacks == (api.Ref{}) && w.Reason != api.WarnNoRoom {
 		return false
 	}
@@ -115,13 +119,15 @@ func (c *Changes) AwaitNamespace(ctx context.Context, name string) bool {
 	return c.AwaitBeforeError(ctx, func() bool { return c.isWritten(api.Namespaces.Ref("", name)) })
 }
 
-// AwaitNetworkChange reports whether the cluster rejected an object of a kind because of the
-// network's settings, and another change in the plan may resolve that.
-func (c *Changes) AwaitNetworkChange(ctx context.Context, kind string, err error) bool {
+// IsNetworkRejection reports whether the cluster rejected a write because of the network's settings.
+func IsNetworkRejection(err error) bool {
 	e, ok := errors.AsType[*api.Error](err)
-	if !ok || len(e.Fields) == 0 || e.Fields[0].Reason != api.ReasonNetworkSettings {
-		return false
-	}
+	return ok && len(e.Fields) > 0 && e.Fields[0].Reason == api.ReasonNetworkSettings
+}
+
+// AwaitNetworkChange reports whether another change in the plan may resolve the rejection of an
+// object of a kind because of the network's settings.
+func (c *Changes) AwaitNetworkChange(ctx context.Context, kind string) bool {
 	return c.AwaitBeforeError(ctx, func() bool {
 		return c.isWritten(api.NetworkRef) && kind != api.Networks.Name || c.deletesService.Load()
 	})
@@ -145,10 +151,10 @@ func (c *Changes) AwaitBeforeError(ctx context.Context, isResolved func() bool) 
 
 func (c *Changes) await(ctx context.Context, l limits, isResolved func() bool) bool {
 	began := time.Now()
-	c.addActive(-1)
-	defer c.addActive(1)
+	c.waiting.Add(1)
+	defer c.waiting.Add(-1)
 	for !isResolved() {
-		if c.hasFailed.Load() || c.observeIdle(l.idle).After(began) || time.Since(began) >= l.total {
+		if c.hasFailed.Load() || !c.updateLastIdle(l.idle).Before(began) || time.Since(began) >= l.total {
 			return false
 		}
 		select {

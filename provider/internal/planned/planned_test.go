@@ -31,7 +31,7 @@ func TestAwaitSlowChange(t *testing.T) {
 				)
 				wg.Go(func() {
 					defer c.BeginRequest()()
-					warns = !c.AwaitProvided(t.Context(), api.PlanWarning{Lacks: shop})
+					warns = !c.AwaitWarningResolved(t.Context(), api.PlanWarning{Lacks: shop})
 				})
 				wg.Go(func() {
 					defer c.BeginRequest()()
@@ -70,6 +70,20 @@ func TestWarningsDoNotDelayEachOther(t *testing.T) {
 		wg.Wait()
 		if took := time.Since(began); took >= 2*warningLimits.idle {
 			t.Errorf("ten warnings took %s, want about %s", took, warningLimits.idle)
+		}
+	})
+}
+
+func TestResourceWaitsOnceForAllItsWarnings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c Changes
+		defer c.BeginRequest()()
+		began := time.Now()
+		for range 5 {
+			c.AwaitBeforeWarning(t.Context(), never)
+		}
+		if took := time.Since(began); took != warningLimits.idle {
+			t.Errorf("five warnings took %s, want %s", took, warningLimits.idle)
 		}
 	})
 }
