@@ -11,7 +11,7 @@ import (
 type Handlers[O api.Any] struct {
 	Listed  func(all []O, revision int64) // replaces everything that was received before
 	Changed func(api.WatchEvent[O])       // a put, delete or bookmark
-	Failed  func(err error, first bool)   // a request failed and will be repeated, as in Retry
+	Failed  func(err error, first bool)   // a request failed and will be repeated, as in Retry; lists and watches back off separately
 }
 
 // ListAndWatch lists the matching objects of all namespaces and watches them, until ctx ends. After

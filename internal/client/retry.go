@@ -14,7 +14,7 @@ const (
 
 // Retry calls do with exponential backoff until it succeeds or ctx ends. It calls failed
 // after each failure. first is true for the first failure of an outage, which is worth a
-// warning; do must have run for more than retryMost to end an outage.
+// warning; do must have run for more than maxRetryDelay to end an outage.
 func Retry(ctx context.Context, do func(context.Context) error, failed func(err error, first bool)) {
 	wait := minRetryDelay
 	for ctx.Err() == nil {

@@ -88,7 +88,7 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 			}
 		},
 		Failed: func(err error, isFirst bool) {
-			saver.Flush()
+			saver.RequestFlush()
 			m.logFailure(err, isFirst)
 		},
 	})

@@ -60,7 +60,7 @@ func (f *Feed) Run(ctx context.Context) error {
 	if err := f.load(); err != nil {
 		f.Log.Warn("saved services not read; waiting for a server", "error", err)
 	}
-	client.Retry(ctx, f.follow, func(err error, isFirst bool) { f.logFailure(api.Services.Plural, err, isFirst) })
+	client.Retry(ctx, f.follow, func(err error, isFirst bool) { f.handleFailure(api.Services.Plural, err, isFirst) })
 	return ctx.Err()
 }
 
@@ -106,13 +106,14 @@ func watch[O api.Any](ctx context.Context, f *Feed, k *api.Kind[O], from int64, 
 		},
 		Failed: func(err error, isFirst bool) {
 			passBookmark = true
-			f.saver.Flush()
-			f.logFailure(k.Plural, err, isFirst)
+			f.handleFailure(k.Plural, err, isFirst)
 		},
 	})
 }
 
-func (f *Feed) logFailure(kind string, err error, isFirst bool) {
+// handleFailure saves the last changes after a failed request, and logs the error.
+func (f *Feed) handleFailure(kind string, err error, isFirst bool) {
+	f.saver.RequestFlush()
 	level := hclog.Debug
 	if isFirst {
 		level = hclog.Warn

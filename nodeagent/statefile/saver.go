@@ -20,7 +20,8 @@ type Saver[T any] struct {
 	hasFailed       bool // the last write has failed
 }
 
-// StartSaver returns a Saver that writes at most once per interval. Callers must close it.
+// StartSaver returns a Saver that writes at most once per interval, unless a flush is requested.
+// Callers must close it.
 func StartSaver[T any](path string, interval time.Duration, log hclog.Logger) *Saver[T] {
 	s := &Saver[T]{
 		path: path, interval: interval, log: log,
@@ -38,9 +39,9 @@ func (s *Saver[T]) Save(getState func() T) {
 	notify(s.wake)
 }
 
-// Flush makes a scheduled write start without waiting for the interval. It does not block. Call
+// RequestFlush makes a scheduled write start without waiting for the interval. It does not block. Call
 // it when the server is lost, because a restarted node then has only the file.
-func (s *Saver[T]) Flush() {
+func (s *Saver[T]) RequestFlush() {
 	if s.unsaved.Load() != nil {
 		notify(s.hurry)
 	}

@@ -32,7 +32,7 @@ const (
 type mtuSearch struct {
 	current int
 	best    int // the largest size that has passed in this search
-	rounds  int // with replies in this search; 0: current is confirmed
+	rounds  int // rounds with replies in this search; 0: current is confirmed
 	silent  int // rounds in a row without a reply
 }
 
@@ -49,14 +49,14 @@ func (s mtuSearch) selectSizes(all []int) []int {
 	return sizes
 }
 
-// next returns the state after a round. passed is the largest size with a reply, or 0. One
+// next returns the state after a round. largestAcked is the largest size with a reply, or 0. One
 // reply proves a size, so the MTU only falls if all probes of a search with that size are lost.
-func (s mtuSearch) next(passed int) mtuSearch {
-	if passed == 0 {
+func (s mtuSearch) next(largestAcked int) mtuSearch {
+	if largestAcked == 0 {
 		s.silent++
 		return s
 	}
-	s.best, s.rounds, s.silent = max(s.best, passed), s.rounds+1, 0
+	s.best, s.rounds, s.silent = max(s.best, largestAcked), s.rounds+1, 0
 	if s.best == s.current || s.rounds == searchRounds {
 		return mtuSearch{current: s.best}
 	}
@@ -65,8 +65,8 @@ func (s mtuSearch) next(passed int) mtuSearch {
 
 // MTUConfig configures an MTUProber.
 type MTUConfig struct {
-	File    string                                    // for the MTUs
-	Send    func(to netip.Addr, message []byte) error // through the tunnel; must not block
+	File    string                                    // file in which the MTUs are saved
+	Send    func(to netip.Addr, message []byte) error // sends through the tunnel; must not block
 	Changed func()                                    // called after probes have changed an MTU
 	Log     hclog.Logger
 }
@@ -85,9 +85,9 @@ type MTUProber struct {
 // mtuTarget is the state of the probes to one peer.
 type mtuTarget struct {
 	mtuSearch
-	passed    int       // the largest size with a reply in this round
-	isWaiting bool      // for the replies of a round
-	due       time.Time // of the next round
+	largestAcked int       // the largest size with a reply in this round
+	isWaiting    bool      // requests were sent in this round
+	due          time.Time // start of the next round
 }
 
 // NewMTUProber returns a prober with the results of the previous one.
@@ -128,15 +128,9 @@ func (p *MTUProber) SetPeers(peers []netip.Addr, linkMTU, overhead int) map[neti
 
 // Run probes until ctx ends.
 func (p *MTUProber) Run(ctx context.Context) {
-	runRounds(ctx, func() {
-		if changed := p.endRound(); changed != nil {
-			p.cfg.Changed()
-			if err := statefile.Write(p.cfg.File, changed); err != nil {
-				p.cfg.Log.Warn("path MTUs not saved", "error", err)
-			}
-		}
-		p.startRound()
-	})
+	saver := statefile.StartSaver[map[netip.Addr]int](p.cfg.File, roundTime, p.cfg.Log)
+	defer saver.Close()
+	runRounds(ctx, p, saver, p.cfg.Changed)
 }
 
 // startRound sends requests to the peers that are due.
@@ -168,10 +162,11 @@ func (p *MTUProber) endRound() map[netip.Addr]int {
 		if !t.isWaiting {
 			continue
 		}
-		next := t.next(t.passed)
+		next := t.next(t.largestAcked)
 		if next.current != t.current {
 			p.cfg.Log.Info("MTU of the tunnel to a node changed", "subnet", id, "mtu", next.current)
-			if p.reduced[id], hasChanged = next.current, true; next.current == slices.Max(p.sizes) {
+			p.reduced[id], hasChanged = next.current, true
+			if next.current == slices.Max(p.sizes) {
 				delete(p.reduced, id)
 			}
 		}
@@ -195,7 +190,7 @@ func (p *MTUProber) Receive(from netip.Addr, message []byte) {
 	case message[0] == typeMTURequest:
 		p.send(from, []byte{typeMTUReply, message[1], message[2]})
 	case message[0] == typeMTUReply && size <= slices.Max(p.sizes):
-		t.passed = max(t.passed, size, p.sizes[0]) // the MTU never falls below the smallest size
+		t.largestAcked = max(t.largestAcked, size, p.sizes[0]) // the MTU never falls below the smallest size
 	}
 }
 

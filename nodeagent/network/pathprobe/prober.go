@@ -92,19 +92,25 @@ func (p *Prober) SetPeers(peers []Peer, isEncrypted bool) map[netip.Prefix]Candi
 
 // Run probes until ctx ends.
 func (p *Prober) Run(ctx context.Context) {
-	runRounds(ctx, func() {
-		if changed := p.endRound(); changed != nil {
-			p.cfg.Changed()
-			p.save(changed)
-		}
-		p.startRound()
-	})
+	saver := statefile.StartSaver[map[netip.Addr]Candidate](p.cfg.File, roundTime, p.cfg.Log)
+	defer saver.Close()
+	runRounds(ctx, p, saver, p.cfg.Changed)
 }
 
-// runRounds calls step once per round until ctx ends.
-func runRounds(ctx context.Context, step func()) {
+// roundProber sends probes in rounds, and has a result of type T for each peer.
+type roundProber[T any] interface {
+	startRound()
+	endRound() map[netip.Addr]T // nil if no result has changed
+}
+
+// runRounds probes until ctx ends. It saves new results and calls changed for them.
+func runRounds[T any](ctx context.Context, p roundProber[T], saver *statefile.Saver[map[netip.Addr]T], changed func()) {
 	for {
-		step()
+		if results := p.endRound(); results != nil {
+			saver.Save(func() map[netip.Addr]T { return results })
+			changed()
+		}
+		p.startRound()
 		select {
 		case <-ctx.Done():
 			return
@@ -193,11 +199,5 @@ func (p *Prober) canSend(t *target, c Candidate) bool {
 func (p *Prober) send(t *target, typ byte, c Candidate) {
 	if err := p.cfg.Send(t.Peer, c, []byte{typ, byte(c)}); err != nil {
 		p.cfg.Log.Debug("path probe not sent", "address", t.Endpoint(c), "error", err)
-	}
-}
-
-func (p *Prober) save(probed map[netip.Addr]Candidate) {
-	if err := statefile.Write(p.cfg.File, probed); err != nil {
-		p.cfg.Log.Warn("paths not saved", "error", err)
 	}
 }
