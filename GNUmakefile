@@ -62,11 +62,11 @@ dev: build ## Start a local cluster, or any stopped parts of it
 # time, and use what the others leave idle.
 # Tests of pure functions and of the source (PURE) run without the race detector, which makes
 # them ten times slower. ./clusterd/controller runs the same controllers with it.
-PURE      := ./clusterd/controller/app ./clusterd/controller/job ./nodeagent/pod/plan ./provider/internal/hcl ./internal/arch ./internal/guidetest
+PURE      := ./clusterd/controller/app ./clusterd/controller/job ./nodeagent/pod/plan ./provider/internal/hcl ./internal/test/arch ./internal/test/guidetest
 COMPUTING  = ./clusterd/apiserver $(filter-out $(PURE),$(filter ./clusterd/controller% ./clusterd/scheduler%,$(TESTED))) ./internal/reconcile ./provider
-LONGEST   := ./clusterd/console ./internal/testcluster ./nodeagent/runtime/containerd ./clusterd/apiserver/internal/store ./clusterd/command
+LONGEST   := ./clusterd/console ./internal/test/testcluster ./nodeagent/runtime/containerd ./clusterd/apiserver/internal/store ./clusterd/command
 TESTED     = $(shell go list -f '{{if or .TestGoFiles .XTestGoFiles}}./{{slice .ImportPath (len "$(MODULE)/")}}{{end}}' ./...)
-WAITING    = $(LONGEST) $(filter-out $(LONGEST) $(COMPUTING) $(PURE) ./internal/machinetest ./examples/% ./nodeagent/supervisor,$(TESTED))
+WAITING    = $(LONGEST) $(filter-out $(LONGEST) $(COMPUTING) $(PURE) ./internal/test/machinetest ./examples/% ./nodeagent/supervisor,$(TESTED))
 
 # The garbage collector takes an eighth of the compiler's time, and a third of the time of
 # the campaigns. Use more memory instead.
@@ -117,16 +117,16 @@ test-machine: build images-test test-node test-e2e ## Run all tests with real co
 .PHONY: test-node
 test-node:
 	$(GORACE) -timeout 10m -count 1 $(ASROOT) ./nodeagent/supervisor
-	$(GOTEST) -count 1 -run TestOneClientCannotExhaustTheMemory $(ASROOT) ./nodeagent/edgeproc
+	$(GOTEST) -count 1 -run TestOneClientCannotExhaustTheMemory $(ASROOT) ./nodeagent/edge/process
 
 .PHONY: test-e2e
 test-e2e:
-	$(GOTEST) -timeout 25m -count 1 $(ASROOT) ./internal/machinetest
+	$(GOTEST) -timeout 25m -count 1 $(ASROOT) ./internal/test/machinetest
 
 .PHONY: test-vm
 test-vm: export VM = yes
 test-vm: deps build images ## Test the packages and the operator's guide in a virtual machine with Debian 12 and systemd; needs root, but no KVM
-	@$(GORUN) $(ASROOT) ./internal/vmtest
+	@$(GORUN) $(ASROOT) ./internal/test/vmtest
 
 .PHONY: bench
 bench: build images ## Run the benchmarks of API, scheduler, plans and pod starts
@@ -144,17 +144,17 @@ bench-edge: ## Compare the edge with haproxy, nginx and Caddy, and measure its m
 .PHONY: sim
 sim: build ## Measure a large cluster with simulated nodes (SERVERS=1 NODES=1000 PODS=10000 RUN_NODES=300 RUN_PODS=3000)
 	go test -run '^$$' -bench BareBinds -benchtime 3s ./clusterd/apiserver/internal/store
-	go run ./internal/sim -bin bin -servers $(or $(SERVERS),1) -nodes $(or $(NODES),1000) -pods $(or $(PODS),10000) -run-nodes $(or $(RUN_NODES),300) -run-pods $(or $(RUN_PODS),3000)
+	go run ./internal/test/sim -bin bin -servers $(or $(SERVERS),1) -nodes $(or $(NODES),1000) -pods $(or $(PODS),10000) -run-nodes $(or $(RUN_NODES),300) -run-pods $(or $(RUN_PODS),3000)
 
 .PHONY: chaos
 chaos: build images ## Run long simulations of partitions and crashes (SEEDS=300), and kill real daemons (KILLS=30)
 	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 34 )) go test -count 1 -timeout 0 -run 'TestSimulation$$' ./clusterd/controller
 	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestChaos$$|TestCrashBetweenAnyTwoWrites$$' ./clusterd/controller
-	CLUSTERD_KILLS=$(or $(KILLS),30) go test -count 1 -timeout 0 -v -run 'TestKills$$' $(ASROOT) ./internal/machinetest
+	CLUSTERD_KILLS=$(or $(KILLS),30) go test -count 1 -timeout 0 -v -run 'TestKills$$' $(ASROOT) ./internal/test/machinetest
 
 .PHONY: soak
 soak: build images ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, and all servers stopped (OFF=5m)
-	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$' $(ASROOT) ./internal/machinetest
+	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$' $(ASROOT) ./internal/test/machinetest
 
 # The previous build: the last tag, or a commit some changes ago.
 PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~30)
@@ -164,7 +164,7 @@ test-upgrade: build images ## Test upgrades and downgrades of servers and nodes 
 	rm -rf .cache/previous && mkdir -p .cache/previous
 	git archive $(PREVIOUS) | tar x -C .cache/previous
 	$(MAKE) --no-print-directory -C .cache/previous build VERSION=$(PREVIOUS)
-	CLUSTERD_SOAK=1 CLUSTERD_PREVIOUS=$(CURDIR)/.cache/previous/bin go test -count 1 -timeout 0 -v -run 'TestTwoBuilds$$' $(ASROOT) ./internal/machinetest
+	CLUSTERD_SOAK=1 CLUSTERD_PREVIOUS=$(CURDIR)/.cache/previous/bin go test -count 1 -timeout 0 -v -run 'TestTwoBuilds$$' $(ASROOT) ./internal/test/machinetest
 
 .PHONY: fuzz
 fuzz: ## Run each fuzz test for a few seconds (FUZZTIME=10s)

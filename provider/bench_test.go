@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 )
 
 // BenchmarkPlan plans 1,000 unchanged apps or services with the provider in its own process. It

@@ -14,7 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/testbuild"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testbuild"
 )
 
 // workspace is a directory in which the real Terraform runs the real provider binary.

@@ -10,7 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 )
 
 // clusterdArgs is the environment variable that makes the test program run as clusterd. Its value are the arguments.

@@ -18,8 +18,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/guidetest"
-	"github.com/clusterd/terraform-provider-clusterd/internal/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 )
 
 // testExamples applies the examples of the registry documentation with the shipped binary. The

@@ -18,7 +18,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 )
 
 // TestSecretValuesDoNotLeak applies a secret, changes it, and fails a rollout because of its value, with

@@ -18,7 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/historytest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/historytest"
 )
 
 var ann = state.Identity{Role: state.RoleUser, Name: "ann"}

@@ -50,6 +50,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/certificates"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
@@ -57,7 +58,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/leadership"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/membership"

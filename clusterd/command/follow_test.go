@@ -8,7 +8,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 )
 
 // testFollowEnds checks that logs -f ends with the run or app that it follows, and reports

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
-	"github.com/clusterd/terraform-provider-clusterd/internal/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 )
 
 // otherPrograms are the commands in the guides that are not clusterd.

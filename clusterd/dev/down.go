@@ -13,7 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
 // Down removes the processes, mounts, namespaces and files of the cluster, and verifies

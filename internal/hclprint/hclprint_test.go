@@ -19,7 +19,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/golden"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
 )
 
 // TestPrint prints lists of objects with import blocks.

@@ -1,5 +1,5 @@
 // Package netpolicy defines which connections the attribute access allows. All functions are
-// pure. The edge and clusterd why call them, and nodeagent/access programs the same decisions
+// pure. The edge and clusterd why call them, and nodeagent/network/access programs the same decisions
 // in the kernel.
 //
 // Invariants:

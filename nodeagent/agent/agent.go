@@ -47,11 +47,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/content"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/image"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
 )
 
 // holdFor is how long a starting agent waits for the API server before it starts pods

@@ -9,8 +9,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/content"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/image"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
 )
 
 // control sends requests to the control plane.

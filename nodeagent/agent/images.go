@@ -7,8 +7,8 @@ import (
 	"net/http"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/image"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
 )
 
 func writeImages(w http.ResponseWriter, imgs []runtime.Image) error {

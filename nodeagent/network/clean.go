@@ -8,8 +8,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/nft"
 )
 
 // Clean removes the routes, links, firewall table and gateway address of a node from the

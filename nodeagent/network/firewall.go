@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/nft"
 )
 
 // The table makes the source addresses of pods trustworthy, and adapts connections to the

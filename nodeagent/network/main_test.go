@@ -7,7 +7,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
 )
 

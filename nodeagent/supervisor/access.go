@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
 )
 
 // openFirewall enforces the saved access rules, and follows the two mirrors once they run.

@@ -12,12 +12,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/access"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/announce"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edgeproc"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/proxy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
 )
 
 // cgroupRoot is where control groups are mounted.
@@ -55,7 +55,7 @@ func (s *settings) clean() error {
 	if len(shims) > 0 {
 		return fmt.Errorf("pods are still running (%s processes %s): stop them with nodeagent stop-pods", filepath.Base(s.Shim), strings.Join(shims, ", "))
 	}
-	if err := edgeproc.Remove(edgeDirs(s)); err != nil {
+	if err := process.Remove(edgeDirs(s)); err != nil {
 		return err
 	}
 	if err := announce.Clean(s.RunDir); err != nil { // the run directory has the list of addresses

@@ -12,7 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 )
 
 // Simulated nodes run pods like others, and one gossip member represents all of them.

@@ -26,11 +26,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/dns"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edgeproc"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
 )
 
 func newRunCommand() *cobra.Command {
@@ -181,14 +181,14 @@ func (s *settings) runChildren(ctx context.Context, g *gossip.Gossip, children [
 		if err := errors.Join(s.waitUntilLeft(), s.recordLeft()); err != nil {
 			log.Warn("the cluster has not confirmed yet that the node has left", "error", err)
 		}
-		if err := edgeproc.Remove(edgeDirs(s)); err != nil {
+		if err := process.Remove(edgeDirs(s)); err != nil {
 			log.Warn("certificates of routes not deleted", "error", err)
 		}
 	}
 	// At shutdown, systemd would signal the edge only after the network is gone. Its clients would
 	// hang, and it would wait for them.
 	if s.isStopRequested() {
-		edgeproc.Stop(edgeDirs(s))
+		process.Stop(edgeDirs(s))
 	}
 	stop(nil)
 	stopGossip()

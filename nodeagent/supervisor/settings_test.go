@@ -5,8 +5,8 @@ package supervisor
 import (
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/settings/settingstest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 )
 
 func TestSettingsExample(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
 // superblock has the fields of an ext4 superblock that determine the size of the file

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
 )
 
 // checkSize requires that the volume "data" has about as much space as Resize reports.

@@ -31,7 +31,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
 // Config has the directories of a node's storage.

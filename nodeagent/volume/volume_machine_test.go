@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
 )
 
 // node is a Store with a simulated API server that has some volumes.

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/golden"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 

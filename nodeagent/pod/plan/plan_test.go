@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/golden"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 

@@ -30,9 +30,9 @@ import (
 	"github.com/containerd/errdefs"
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cgroup"
 )
 
 // Config configures a Runtime. Paths must be absolute.

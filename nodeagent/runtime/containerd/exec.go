@@ -19,8 +19,8 @@ import (
 	"github.com/containerd/errdefs"
 	"github.com/containerd/errdefs/pkg/errgrpc"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cgroup"
 )
 
 const (

@@ -28,8 +28,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounttest"
-	"github.com/clusterd/terraform-provider-clusterd/internal/testbuild"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testbuild"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/daemon"

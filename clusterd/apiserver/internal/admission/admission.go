@@ -21,8 +21,8 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"

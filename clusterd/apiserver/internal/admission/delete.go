@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/hosts"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/hosts"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/powers"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"net/http"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/hosts"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/hosts"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"

@@ -15,7 +15,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store/storetest"
-	"github.com/clusterd/terraform-provider-clusterd/internal/etcdtest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/etcdtest"
 )
 
 func openExternal(t testing.TB, c store.ExternalConfig) *store.External {

@@ -19,7 +19,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store/storetest"
-	"github.com/clusterd/terraform-provider-clusterd/internal/etcdtest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/etcdtest"
 )
 
 func TestMain(m *testing.M) {

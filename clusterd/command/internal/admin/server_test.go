@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
-	"github.com/clusterd/terraform-provider-clusterd/internal/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/settings/settingstest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 )
 
 func newTestServerCommand() *cobra.Command {

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/golden"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
 )
 
 // TestObjectTable prints the objects of each kind as a normal table, a wide one, and one

@@ -11,7 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/golden"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
 )
 
 // Now is the time at which all plans of the tests are computed.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placementtest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/golden"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
 )
 
 // given describes a cluster and its pending pods in a golden file.

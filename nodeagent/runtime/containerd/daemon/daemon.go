@@ -22,7 +22,7 @@ import (
 	containerd "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/cmd/containerd/command"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
 // Config has the directories of a daemon. They must be absolute.

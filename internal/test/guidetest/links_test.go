@@ -1,0 +1,134 @@
+package guidetest
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"unicode"
+)
+
+// findPages returns the pages that people write: guides, decisions, and those in the root of
+// the repository. The other pages in docs are generated.
+func findPages(t *testing.T) (pages []string) {
+	t.Helper()
+	for _, pattern := range []string{"*.md", "docs/index.md", "docs/guides/*.md", "decisions/*.md"} {
+		found, err := filepath.Glob(filepath.Join("../../..", pattern))
+		if err != nil || len(found) == 0 {
+			t.Fatalf("no pages match %s (%v)", pattern, err)
+		}
+		pages = append(pages, found...)
+	}
+	return pages
+}
+
+// TestLinks checks that relative links in the documentation lead to an existing file and
+// heading.
+func TestLinks(t *testing.T) {
+	link := regexp.MustCompile(`\]\(([^)#:]*)(#[^)]*)?\)`)
+	for _, page := range findPages(t) {
+		b, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range link.FindAllStringSubmatch(string(b), -1) {
+			target := page
+			if m[1] != "" {
+				target = filepath.Join(filepath.Dir(page), m[1])
+			}
+			if _, err := os.Stat(target); err != nil {
+				t.Errorf("%s: broken link: %v", page, err)
+				continue
+			}
+			if m[2] == "" {
+				continue
+			}
+			if text, err := os.ReadFile(target); err != nil || !hasHeading(string(text), m[2][1:]) {
+				t.Errorf("%s: broken link: %s has no heading %s (%v)", page, target, m[2], err)
+			}
+		}
+	}
+}
+
+// TestSourcePaths checks that files and directories of the source code exist if a page names
+// them, such as `provider/app.go`. CONTRIBUTING.md describes how to add a kind named widget.
+func TestSourcePaths(t *testing.T) {
+	path := regexp.MustCompile("`((?:clusterd|decisions|docs|examples|internal|nodeagent|packaging|provider)/[\\w./-]*)`")
+	for _, page := range findPages(t) {
+		b, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range path.FindAllStringSubmatch(string(b), -1) {
+			if _, err := os.Stat(filepath.Join("../../..", m[1])); err != nil && !strings.Contains(m[1], "widget") {
+				t.Errorf("%s names %s, which does not exist", page, m[1])
+			}
+		}
+	}
+}
+
+// TestSourceNames checks that the code has the functions, types and fields that the documentation for
+// contributors names, such as `AppSpec.Template`. Names without an inner capital letter are too
+// similar to words of other languages to be checked.
+func TestSourceNames(t *testing.T) {
+	known := map[string]bool{}
+	word := regexp.MustCompile(`\w+`)
+	err := filepath.WalkDir("../../..", func(path string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && strings.HasPrefix(d.Name(), ".") && d.Name() != "..":
+			return filepath.SkipDir
+		case filepath.Ext(path) != ".go" || strings.HasSuffix(path, "links_test.go"):
+			return nil
+		}
+		b, err := os.ReadFile(path)
+		for _, w := range word.FindAll(b, -1) {
+			known[string(w)] = true
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	identifier := regexp.MustCompile("`([A-Za-z]+(?:\\.[A-Za-z]+)*)(?:\\(\\))?`")
+	inner := regexp.MustCompile(`[a-z][A-Z]`)
+	for _, page := range []string{"ARCHITECTURE.md", "CONTRIBUTING.md"} {
+		b, err := os.ReadFile(filepath.Join("../../..", page))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range identifier.FindAllStringSubmatch(string(b), -1) {
+			for _, name := range strings.Split(m[1], ".") {
+				if inner.MatchString(name) && !known[name] && !strings.Contains(name, "Widget") {
+					t.Errorf("%s names %s, which the code does not have", page, m[1])
+				}
+			}
+		}
+	}
+}
+
+// hasHeading reports whether a page has a heading with the anchor.
+func hasHeading(page, anchor string) bool {
+	for line := range strings.Lines(page) {
+		if heading, found := strings.CutPrefix(strings.TrimLeft(line, "#"), " "); found && line[0] == '#' && toAnchor(heading) == anchor {
+			return true
+		}
+	}
+	return false
+}
+
+// toAnchor returns the anchor that GitHub and the Terraform registry give a heading.
+func toAnchor(heading string) string {
+	return strings.Map(func(r rune) rune {
+		switch {
+		case r == ' ':
+			return '-'
+		case r == '-' || r == '_' || unicode.IsLetter(r) || unicode.IsDigit(r):
+			return unicode.ToLower(r)
+		}
+		return -1
+	}, strings.TrimSpace(heading))
+}

@@ -1,0 +1,97 @@
+package machinetest
+
+import (
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
+)
+
+// TestNetworks runs nodes in three networks. w1 and w4 share the first one.
+func TestNetworks(t *testing.T) {
+	t.Parallel()
+	c := startClusterWith(t, "networks", 4, 1, "--networks", "3")
+	c.must(t, "image", "load", filepath.Join(c.root, ".cache/images/nginx-1.0.tar"))
+	hcl := formatWebApp("nginx:1.0", 4, "")
+	m := c.terraform(t, hcl)
+	m.apply(t)
+	check := func(name, pathsOfW1, pathsOfW4 string) {
+		t.Run(name, func(t *testing.T) {
+			for node, paths := range map[string]string{"w1": pathsOfW1, "w4": pathsOfW4} {
+				eventually(t, time.Minute, node+" has the paths "+paths, func() bool {
+					return strings.Contains(strings.Join(strings.Fields(c.must(t, "describe", "node", node)), " "), paths)
+				})
+			}
+			checkAllPaths(t, c)
+		})
+	}
+	check("router", "direct w4", "direct w1")
+
+	c.machine(t, "hub").DropForeign(t, "10.89.0.0/16")
+	check("switch drops foreign addresses", "vxlan w2, w3, w4", "vxlan w1, w2, w3")
+
+	encrypted := hcl
+	for _, b := range guidetest.Blocks(t, "../../../docs/guides/networks.md") {
+		if b.Section == "Encryption" && b.Language == "hcl" {
+			encrypted += b.Text
+		}
+	}
+	m.write(t, encrypted)
+	m.apply(t)
+	check("encryption", "wireguard w2, w3, w4", "wireguard w1, w2, w3")
+
+	l := startLoad(c.nodePorts(t)...)
+	for _, pid := range c.supervisors(t, "w1") {
+		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+			t.Fatal(err)
+		}
+	}
+	eventually(t, time.Minute, "nodeagent has ended", func() bool { return len(c.supervisors(t, "w1")) == 0 })
+	c.must(t, "dev", "node", "start", "1", "--name", c.name)
+	eventually(t, time.Minute, "the new agent answers", func() bool {
+		return !slices.ContainsFunc(c.pods(t, "web"), func(p *api.Pod) bool {
+			return p.Spec.Node == "w1" && c.try("exec", "pod/"+p.Meta.Name, "--", "true") != ""
+		})
+	})
+	l.mustBeClean(t, "restart of nodeagent with encryption")
+
+	m.write(t, hcl)
+	m.apply(t)
+	check("encryption off", "vxlan w2, w3, w4", "vxlan w1, w2, w3")
+}
+
+// checkAllPaths requests every pod and the service from every pod and node. It then sends 60
+// requests to the node port of each node.
+func checkAllPaths(t *testing.T, c *cluster) {
+	urls := []string{"http://" + get(t, c, api.Services)[0].Effective.IP}
+	clients := map[string]*networktest.Machine{}
+	pods := c.pods(t, "web")
+	for _, p := range pods {
+		urls = append(urls, "http://"+p.Status.IP)
+		clients[p.Spec.Node] = c.machine(t, p.Spec.Node)
+		clients[p.Meta.Name] = networktest.At(t, fmt.Sprintf("/proc/%d/ns/net", p.Status.Containers[api.MainContainer].PID))
+	}
+	if len(clients) != 8 {
+		t.Fatalf("want one pod on each of the 4 nodes, got %v", slices.Sorted(maps.Keys(clients)))
+	}
+	for _, client := range clients {
+		client.Shell(t, "curl -sSf --fail-early --noproxy '*' --max-time 40 %s", strings.Join(urls, " "))
+	}
+	for _, url := range c.nodePorts(t) {
+		pages := map[string]bool{}
+		for range 60 {
+			pages[fetch(t, url)] = true
+		}
+		if len(pages) != len(pods) {
+			t.Errorf("%s returned the pages of %d pods, want %d", url, len(pages), len(pods))
+		}
+	}
+}

@@ -1,0 +1,70 @@
+package testcluster
+
+import (
+	"context"
+	"sync"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/historytest"
+)
+
+// TestHistoryIsLinearizable (properties P1 and P2) checks the history of many clients of
+// three servers while leaders are killed or suspended, and that watches return every
+// generation of every object.
+func TestHistoryIsLinearizable(t *testing.T) {
+	t.Parallel()
+	c := Start(t, Config{Servers: 3, Separate: true})
+	for _, name := range []string{"s1", "s2", "s3"} {
+		c.Await(name+" has a vote", func(ctx context.Context) (bool, error) {
+			role := serverRole(ctx, c.Client(), name)
+			return role == api.ServerVoter || role == api.ServerLeader, nil
+		})
+	}
+	checkLinearizable(t, c, 4, loseLeader(c))
+}
+
+// loseLeader kills or suspends the leader.
+func loseLeader(c *Cluster) func(round int) (string, func()) {
+	return func(round int) (string, func()) {
+		leader := c.Leader()
+		if round%2 == 0 {
+			leader.Kill()
+			return leader.name, leader.Start
+		}
+		leader.Pause()
+		return leader.name, leader.Resume
+	}
+}
+
+// checkLinearizable checks the history of clients of all servers. In each round, lose makes a
+// server unavailable, and find restores it.
+func checkLinearizable(t *testing.T, c *Cluster, rounds int, lose func(round int) (server string, find func())) {
+	t.Helper()
+	var history historytest.History
+	ctx, stop := context.WithCancel(t.Context())
+	var all sync.WaitGroup
+	for n := range 6 {
+		cl := c.Client()
+		urls := c.URLs()
+		first := n % len(urls)
+		if err := cl.SetAddresses(append(urls[first:], urls[:first]...)); err != nil {
+			t.Fatal(err)
+		}
+		all.Go(func() { history.RunClient(ctx, cl, n) })
+	}
+	all.Go(func() { historytest.Watch(ctx, t, c.Client()) })
+	for round := range rounds {
+		seen := history.Len()
+		c.Await("calls go on", func(context.Context) (bool, error) { return history.Len() > seen+100, nil })
+		server, find := lose(round)
+		seen = history.Len()
+		c.Await("clients continue without "+server, func(context.Context) (bool, error) { return history.Len() > seen+100, nil })
+		find()
+		history.NextRound()
+	}
+	stop()
+	all.Wait()
+	history.Check(t)
+	history.CheckKept(t, c.Client())
+}

@@ -1,0 +1,245 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// bootLimit is how long the machine may take to boot. It is emulated, and other programs
+// may need the CPUs.
+const bootLimit = 10 * time.Minute
+
+// kernelOptions make emulation faster. With random addresses, qemu translates a program again
+// each time it starts. Without the TSC, reading the clock is an access to a device.
+const kernelOptions = "console=ttyS0 net.ifnames=0 norandmaps tsc=reliable mitigations=off cryptomgr.notests"
+
+// machine is a virtual machine with Debian 12. The host can reach its ssh and API ports.
+// The machine has no access to any network.
+type machine struct {
+	image string // directory with the files from image.sh
+	dir   string // directory of this machine
+}
+
+// create creates the machine and boots it.
+func (m *machine) create(ctx context.Context) error {
+	m.remove()
+	build := exec.CommandContext(ctx, "internal/test/vmtest/image.sh", m.image)
+	build.Stdout, build.Stderr = os.Stderr, os.Stderr
+	if err := build.Run(); err != nil {
+		return fmt.Errorf("build the disk image: %w", err)
+	}
+	if err := os.MkdirAll(m.dir, 0o755); err != nil {
+		return err
+	}
+	if err := makeMedia(filepath.Join(m.dir, "media.img")); err != nil {
+		return err
+	}
+	if out, err := exec.Command("cp", "--sparse=always", filepath.Join(m.image, "disk.img"), filepath.Join(m.dir, "disk.img")).CombinedOutput(); err != nil {
+		return fmt.Errorf("copy the disk image: %w: %s", err, out)
+	}
+	for _, service := range []string{"ssh", "api"} {
+		port, err := freePort()
+		if err == nil {
+			err = os.WriteFile(filepath.Join(m.dir, service+".port"), []byte(port), 0o644)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return m.boot(ctx)
+}
+
+func freePort() (string, error) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return "", err
+	}
+	defer l.Close()
+	_, port, err := net.SplitHostPort(l.Addr().String())
+	return port, err
+}
+
+// port returns the port on the host that is forwarded to the machine's ssh or API port.
+func (m *machine) port(service string) string {
+	b, _ := os.ReadFile(filepath.Join(m.dir, service+".port"))
+	return string(b)
+}
+
+// boot starts the machine, and waits until systemd has started all services. The machine has
+// one simple CPU: newer instructions are slow to emulate, and on a busy host, CPUs wait for each other.
+func (m *machine) boot(ctx context.Context) error {
+	at := func(name string) string { return filepath.Join(m.dir, name) }
+	network := fmt.Sprintf("user,model=virtio-net-pci,restrict=on,hostfwd=tcp:127.0.0.1:%s-:22,hostfwd=tcp:127.0.0.1:%s-:7443", m.port("ssh"), m.port("api"))
+	out, err := exec.CommandContext(ctx, "qemu-system-x86_64", "-daemonize", "-display", "none", "-pidfile", at("pid"), "-serial", "file:"+at("console.log"),
+		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "Westmere", "-smp", "1", "-m", "3G",
+		"-kernel", filepath.Join(m.image, "vmlinuz"), "-initrd", filepath.Join(m.image, "initrd"), "-append", kernelOptions,
+		"-drive", "format=raw,if=virtio,discard=unmap,cache=unsafe,file="+at("disk.img"), "-drive", "format=raw,if=virtio,readonly=on,file="+at("media.img"),
+		"-device", "virtio-rng-pci", "-nic", network).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("start qemu: %w: %s", err, out)
+	}
+	return m.awaitBoot(ctx, "")
+}
+
+// awaitBoot waits until the machine has booted. before is the ID of the previous boot.
+func (m *machine) awaitBoot(ctx context.Context, before string) error {
+	ctx, cancel := context.WithTimeout(ctx, bootLimit)
+	defer cancel()
+	for {
+		m.disconnect()
+		out, err := m.run(ctx, "timeout 60 systemctl is-system-running --wait; cat /proc/sys/kernel/random/boot_id")
+		state, boot, _ := strings.Cut(strings.TrimSpace(out), "\n")
+		if err == nil && (state == "running" || state == "degraded") && boot != before {
+			return nil
+		}
+		if !m.isRunning() {
+			return fmt.Errorf("the machine has stopped, see %s", filepath.Join(m.dir, "console.log"))
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("the machine has not booted after %s, see %s", bootLimit, filepath.Join(m.dir, "console.log"))
+		case <-time.After(2 * time.Second):
+		}
+	}
+}
+
+// run runs a script as root in its home directory, and returns the output.
+func (m *machine) run(ctx context.Context, script string) (string, error) {
+	cmd := m.ssh(ctx, "bash", "-s")
+	var out, problems bytes.Buffer
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(script), &out, &problems
+	err := cmd.Run()
+	if err != nil {
+		err = fmt.Errorf("%w: %s", err, lastLines(out.String()+problems.String()))
+	}
+	return out.String(), err
+}
+
+func lastLines(text string) string {
+	const most = 600
+	text = strings.TrimSpace(text)
+	return text[max(0, len(text)-most):]
+}
+
+func (m *machine) ssh(ctx context.Context, command ...string) *exec.Cmd {
+	args := []string{"-q", "-i", filepath.Join(m.image, "key"), "-p", m.port("ssh"), "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
+		"-o", "ConnectTimeout=60", "-o", "ControlMaster=auto", "-o", "ControlPersist=yes", "-o", "ControlPath=" + m.control(), "root@127.0.0.1"}
+	return exec.CommandContext(ctx, "ssh", append(args, command...)...)
+}
+
+// control returns the path of the socket for the ssh connection that all commands share. It
+// must be short.
+func (m *machine) control() string { return filepath.Join(os.TempDir(), "vmtest-"+m.port("ssh")) }
+
+// disconnect closes the shared ssh connection, which would hang after a reboot.
+func (m *machine) disconnect() {
+	if _, err := os.Stat(m.control()); err == nil {
+		_ = exec.Command("ssh", "-q", "-o", "ControlPath="+m.control(), "-O", "exit", "127.0.0.1").Run()
+		os.Remove(m.control())
+	}
+}
+
+// pid returns the process ID of the machine's qemu, or 0 if it does not run.
+func (m *machine) pid() int {
+	b, _ := os.ReadFile(filepath.Join(m.dir, "pid"))
+	pid, _ := strconv.Atoi(strings.TrimSpace(string(b)))
+	command, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+	if pid == 0 || !bytes.Contains(command, []byte(m.dir)) { // another process may have got the same ID
+		return 0
+	}
+	return pid
+}
+
+func (m *machine) isRunning() bool { return m.pid() > 0 }
+
+// cutPower stops the machine immediately, and keeps its disk.
+func (m *machine) cutPower() {
+	m.disconnect()
+	if pid := m.pid(); pid > 0 {
+		_ = syscall.Kill(pid, syscall.SIGKILL)
+		for m.isRunning() {
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
+	os.Remove(filepath.Join(m.dir, "pid"))
+}
+
+// remove deletes the machine if it exists.
+func (m *machine) remove() {
+	m.cutPower()
+	os.RemoveAll(m.dir)
+}
+
+// makeMedia creates a file system with everything that an operator copies to a machine: the
+// packages, an image, Terraform and its provider. It contains a second, newer version of
+// the packages.
+func makeMedia(path string) error {
+	dir, err := os.MkdirTemp("", "vmtest")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	terraform, err := exec.LookPath("terraform")
+	if err != nil {
+		return err
+	}
+	plugin := filepath.Join(dir, "terraform.d/plugins/registry.terraform.io/clusterd/clusterd/0.1.0/linux_amd64/terraform-provider-clusterd_v0.1.0")
+	for from, to := range map[string]string{
+		terraform:                         filepath.Join(dir, "terraform"),
+		"bin/terraform-provider-clusterd": plugin,
+		".cache/images/nginx-1.0.tar":     filepath.Join(dir, "nginx.tar"),
+	} {
+		if err := copyFile(from, to); err != nil {
+			return err
+		}
+	}
+	for at, version := range map[string]string{"installed": "1.0.0", "upgrade": "1.0.1"} {
+		build := exec.Command("packaging/build", "bin", version, "amd64", filepath.Join(dir, at))
+		build.Env = append(os.Environ(), "GZIP_LEVEL=1")
+		if out, err := build.CombinedOutput(); err != nil {
+			return fmt.Errorf("build packages: %w: %s", err, out)
+		}
+	}
+	file, err := os.Create(path)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(file.Truncate(1<<30), file.Close()); err != nil {
+		return err
+	}
+	mkfs := exec.Command("mkfs.ext4", "-q", "-d", dir, path)
+	mkfs.Env = append(os.Environ(), "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin")
+	if out, err := mkfs.CombinedOutput(); err != nil {
+		return fmt.Errorf("mkfs.ext4: %w: %s", err, out)
+	}
+	return nil
+}
+
+func copyFile(from, to string) error {
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
+		return err
+	}
+	out, err := os.OpenFile(to, os.O_CREATE|os.O_WRONLY, 0o755)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	return errors.Join(err, out.Close())
+}

@@ -1,0 +1,95 @@
+// Command vmtest tests clusterd's packages on the platform of the operator's guide: Debian
+// 12 with systemd, cgroup v2, AppArmor and shared mounts. It boots an emulated virtual
+// machine, follows the guide there, and prints a line for each check. Run it with `make
+// test-vm`, which builds what it needs.
+//
+// To work on a check, keep the machine and repeat single steps:
+//
+//	go run ./internal/test/vmtest -keep -run 'install|first app'
+//	go run ./internal/test/vmtest -keep -run 'limits'
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"syscall"
+	"time"
+)
+
+// steps are executed in this order. Each step depends on the previous ones.
+var steps = []struct {
+	name string
+	do   func(*suite) error
+}{
+	{"install", (*suite).install},
+	{"first app", (*suite).firstApp},
+	{"limits", (*suite).limits},
+	{"containers", (*suite).containers},
+	{"host mounts", (*suite).hostMounts},
+	{"tunnels", (*suite).tunnels},
+	{"neighbours", (*suite).neighbours},
+	{"network", (*suite).network},
+	{"firewall", (*suite).firewall},
+	{"networkd", (*suite).networkd},
+	{"agent restart", (*suite).agentRestart},
+	{"late address", (*suite).lateAddress},
+	{"upgrade", (*suite).upgrade},
+	{"reboot", (*suite).reboot},
+	{"power cut", (*suite).powerCut},
+	{"removal", (*suite).removal},
+}
+
+func main() {
+	dir := flag.String("dir", ".cache/vm", "directory of the disk image and the machine")
+	only := flag.String("run", "", "run only the steps that match this regular expression")
+	keep := flag.Bool("keep", false, "keep the machine at the end, and use it again if it exists")
+	patience := flag.Duration("patience", defaultPatience, "how long a check is repeated before it fails")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	failed, err := run(ctx, *dir, regexp.MustCompile(*only), *keep, *patience)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "vmtest:", err)
+	}
+	if failed > 0 || err != nil {
+		stop()
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context, dir string, only *regexp.Regexp, keep bool, patience time.Duration) (failed int, err error) {
+	began := time.Now()
+	dir, err = filepath.Abs(dir)
+	if err != nil {
+		return 0, err
+	}
+	s := &suite{ctx: ctx, patience: patience, m: &machine{image: dir, dir: filepath.Join(dir, "s1")}}
+	if !keep {
+		defer s.m.remove()
+	}
+	if !keep || !s.m.isRunning() {
+		if err := s.m.create(ctx); err != nil {
+			return 0, err
+		}
+		fmt.Printf("      the machine has booted (%s)\n", time.Since(began).Round(time.Second))
+	}
+	for _, step := range steps {
+		if !only.MatchString(step.name) {
+			continue
+		}
+		fmt.Println(step.name)
+		if err := step.do(s); err != nil {
+			s.fail("the step can continue", err)
+		}
+		if ctx.Err() != nil {
+			break
+		}
+	}
+	fmt.Printf("%d passed, %d failed in %s\n", s.passed, s.failed, time.Since(began).Round(time.Second))
+	return s.failed, ctx.Err()
+}

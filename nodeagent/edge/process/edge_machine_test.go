@@ -1,0 +1,188 @@
+//go:build linux
+
+package process
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
+)
+
+func TestEdgeIsConfinedAndObservable(t *testing.T) {
+	n := newNode(t)
+	n.startAgent("a", 1)
+	proc := fmt.Sprintf("/proc/%d/", n.waitForEdge(0))
+	got := readFile(proc+"status") + readFile(proc+"cgroup")
+	for _, want := range []string{"Uid:\t65080\t65080\t65080", "Gid:\t65080\t65080\t65080", "CapPrm:\t0000000000000000", n.cfg.Process.Cgroup} {
+		if !strings.Contains(got, want) {
+			t.Errorf("the process does not have %q:\n%s", want, got)
+		}
+	}
+	if files, err := os.ReadDir(proc + "root"); err != nil || len(files) > 0 || readFile(proc+"environ") != "" {
+		t.Errorf("the process has an environment, or the files %v (%v)", files, err)
+	}
+	wantAnswer(t, "a")
+	eventually(t, "the metrics have the request", func() bool {
+		return n.readMetric("clusterd_edge_requests_total") == 1 && n.readMetric("clusterd_edge_up") == 1
+	})
+	eventually(t, "the access log has the request", func() bool {
+		return strings.Contains(readFile(n.AccessLogPath()), `"namespace":"shop","route":"web"`)
+	})
+}
+
+func TestRestartsLoseNoRequest(t *testing.T) {
+	n := newNode(t)
+	n.startAgent("a", 1)
+	pid := n.waitForEdge(0)
+	load, stop := context.WithTimeout(t.Context(), time.Minute)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer stop()
+	wg.Go(func() {
+		for ; load.Err() == nil && !t.Failed(); time.Sleep(time.Millisecond) {
+			wantAnswer(t, "a")
+		}
+	})
+	check(t, syscall.Kill(pid, syscall.SIGTERM))
+	pid = n.waitForEdge(pid)
+
+	n.stopAgent()
+	wantAnswer(t, "a")
+	n.startAgent("a", 2)
+	n.waitForProblem("", "")
+	if adopted := n.waitForEdge(0); adopted != pid {
+		t.Errorf("the next agent replaced edge %d by %d", pid, adopted)
+	}
+
+	n.stopAgent()
+	n.cfg.Process.Log.Level = "warn" // like an upgrade
+	n.startAgent("a", 3)
+	next := n.waitForEdge(pid)
+	eventually(t, "the outdated edge exits", func() bool { return syscall.Kill(pid, 0) != nil })
+	stop()
+	wg.Wait()
+
+	check(t, syscall.Kill(next, syscall.SIGKILL))
+	wantAnswer(t, "a") // waits in the backlog
+}
+
+func TestObjectsFromDiskAreOnlyForANewEdge(t *testing.T) {
+	n := newNode(t)
+	n.startAgent("current", 1)
+	n.waitForProblem("", "")
+	n.stopAgent()
+	n.cfg.Process.Log.Level = "warn" // not even an upgrade may bring them back
+	n.startAgent("saved", 0)
+	pid := n.waitForEdge(0)
+	wantAnswer(t, "current")
+	check(t, syscall.Kill(pid, syscall.SIGKILL))
+	n.waitForEdge(pid)
+	wantAnswer(t, "saved")
+	n.feed("next", 2)
+	n.waitForProblem("", "")
+	wantAnswer(t, "next")
+}
+
+func TestDrainBarrierWaitsUntilAHungEdgeIsReplaced(t *testing.T) {
+	n := newNode(t)
+	n.timeout = 2 * time.Second
+	n.startAgent("a", 1)
+	n.waitForProblem("", "")
+	pid := n.waitForEdge(0)
+	check(t, syscall.Kill(pid, syscall.SIGSTOP))
+	eventually(t, "the edge hangs", func() bool { return strings.Contains(readFile(fmt.Sprintf("/proc/%d/status", pid)), "(stopped)") })
+	n.feed("b", 2)
+	check(t, n.HoldBack(func(context.Context, int64) error {
+		if syscall.Kill(pid, 0) == nil {
+			t.Error("the endpoints were acknowledged while an edge did not have them")
+		}
+		return nil
+	})(t.Context(), 2))
+	n.waitForEdge(pid)
+	wantAnswer(t, "b")
+}
+
+func TestTakenPortIsReportedAndRetried(t *testing.T) {
+	n := newNode(t)
+	other, err := net.Listen("tcp", "127.0.0.1:443")
+	check(t, err)
+	defer other.Close()
+	n.startAgent("a", 1)
+	n.waitForProblem(api.EdgePortUnavailable, "TCP port 443")
+	n.wantFailure("TCP port 443")
+	if up := n.readMetric("clusterd_edge_up"); up != 0 {
+		t.Errorf("clusterd_edge_up is %v, want 0", up)
+	}
+	check(t, n.HoldBack(func(context.Context, int64) error { return nil })(t.Context(), 1))
+	other.Close()
+	n.waitForProblem("", "")
+	n.wantFailure("")
+	wantAnswer(t, "a")
+}
+
+func TestCrashLoopIsReported(t *testing.T) {
+	n := newNode(t)
+	n.startAgent("a", 1)
+	pid := n.waitForEdge(0)
+	for range maxCrashes {
+		n.wantFailure("")
+		check(t, syscall.Kill(pid, syscall.SIGKILL))
+		pid = n.waitForEdge(pid)
+	}
+	n.wantFailure("keeps crashing")
+}
+
+func TestAccessRulesReachTheEdge(t *testing.T) {
+	n := newNode(t)
+	n.startAgent("a", 1)
+	n.waitForProblem("", "")
+	n.SetAccess(&netpolicy.Gate{From: map[string]map[string]*netpolicy.List{"shop": {"web": {}}}})
+	eventually(t, "requests are refused", func() bool { return strings.HasPrefix(post(), "access_denied") })
+	n.SetAccess(nil)
+	eventually(t, "requests are allowed again", func() bool { return post() == "a" })
+}
+
+func TestKeysAreKeptOnlyWhileNeeded(t *testing.T) {
+	n := newNode(t)
+	n.startAgent("a", 1)
+	path := n.cfg.keyFile().path
+	issue := func(key string) {
+		n.key.Store(key)
+		n.route = new(*n.route)
+		n.route.Meta.Revision++
+		n.route.Status.Certificate = &api.Certificate{Fingerprint: fmt.Sprint(n.route.Meta.Revision)}
+		n.feed("a", n.route.Meta.Revision)
+	}
+	wantKey := func(key string) {
+		t.Helper()
+		if info, err := os.Stat(path); err != nil || info.Mode() != 0o600 || !strings.Contains(readFile(path), key) {
+			t.Errorf("got the file %q (%v), want mode 0600 and the key %s", readFile(path), err, key)
+		}
+	}
+	issue("first")
+	n.waitForProblem("", "")
+	issue("")
+	n.waitForProblem(api.EdgeOutdated, "fetch the certificate")
+	wantKey("first")
+	n.key.Store("second")
+	n.waitForProblem("", "")
+	wantKey("second")
+
+	others := &api.Network{Effective: api.NetworkSpec{Edge: &api.Edge{Nodes: map[string]string{"role": "edge"}}}}
+	n.SetNetwork(mirror.Snapshot[*api.Network]{Objects: []*api.Network{others}, Revision: 9})
+	eventually(t, "the keys are deleted, and the ports are free", func() bool {
+		s, err := bindSockets()
+		s.close()
+		return err == nil && readFile(path) == ""
+	})
+}

@@ -1,0 +1,177 @@
+//go:build linux
+
+package process
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	answerTimeout    = 15 * time.Second       // after which an edge that does not answer is killed
+	minStartInterval = 500 * time.Millisecond // so that an edge that crashes at once does not keep a CPU busy
+	maxFailedStarts  = 3                      // after which connections are refused instead of waiting
+	maxCrashes       = 3                      // within crashWindow, after which the edge counts as failing
+	crashWindow      = time.Minute
+)
+
+// group has the edge processes of a node, which share its sockets. One accepts connections, and the
+// others finish their requests.
+type group struct {
+	cfg     Config
+	changed func()        // called when a process stops accepting connections
+	timeout time.Duration // for each answer of a process
+
+	sockets      sockets // nil: the ports are not bound
+	processes    []*process
+	startedAt    time.Time
+	starts       atomic.Int64
+	failedStarts int                   // in a row
+	crashes      [maxCrashes]time.Time // newest first
+}
+
+// adopt takes over the processes and sockets of the previous agent.
+func (g *group) adopt(ctx context.Context) {
+	for _, p := range findProcesses(g.cfg.RunDir) {
+		p.isOutdated = !p.isStartedAs(g.cfg.commandLine())
+		g.add(ctx, p)
+		if g.sockets != nil {
+			continue
+		}
+		var err error
+		if g.sockets, err = copySockets(p); err != nil {
+			g.cfg.Log.Warn("sockets of the edge not copied; its next restart refuses connections until it has exited", "pid", p.pid, "error", err)
+		}
+	}
+}
+
+// add adds a process, and notices when it starts to drain or exits.
+func (g *group) add(ctx context.Context, p *process) {
+	g.processes = append(g.processes, p)
+	go func() {
+		if _, err := p.call(ctx, requestDraining, nil); err == nil {
+			p.isDraining.Store(true)
+		}
+		g.changed()
+	}()
+}
+
+// serve makes all processes serve wanted, and returns the one that accepts connections. It starts
+// one if necessary.
+func (g *group) serve(ctx context.Context, wanted *objects, isFromDisk bool) (*process, error) {
+	// Draining processes still get requests on open connections, so they need the endpoints, too.
+	for _, p := range slices.Clone(g.processes) {
+		if err := g.update(ctx, p, wanted, isFromDisk); ctx.Err() != nil {
+			return nil, ctx.Err()
+		} else if err != nil && !p.isDraining.Load() {
+			g.cfg.Log.Error("edge has crashed or does not answer; restarting it", "pid", p.pid, "error", err)
+			copy(g.crashes[1:], g.crashes[:])
+			g.crashes[0] = time.Now()
+		}
+	}
+	// An outdated process stays until a server answers, because its successor would get older objects.
+	i := slices.IndexFunc(g.processes, func(p *process) bool { return !p.isDraining.Load() && (!p.isOutdated || isFromDisk) })
+	if i < 0 {
+		if err := g.start(ctx, wanted, isFromDisk); err != nil {
+			return nil, err
+		}
+		i = len(g.processes) - 1
+	}
+	g.terminateAllBut(g.processes[i])
+	return g.processes[i], nil
+}
+
+// describeFailure returns why clients should use another node, or "". err is the result of serve.
+// A single crash does not count, because connections wait for the next process.
+func (g *group) describeFailure(err error) string {
+	switch {
+	case errors.As(err, new(portError)):
+		return err.Error()
+	case g.failedStarts >= maxFailedStarts:
+		return "the edge does not start; see journalctl -u nodeagent"
+	case time.Since(g.crashes[maxCrashes-1]) < crashWindow:
+		return "the edge keeps crashing; see journalctl -u nodeagent"
+	}
+	return ""
+}
+
+// update updates a process, or removes it if that fails.
+func (g *group) update(ctx context.Context, p *process, wanted *objects, isFromDisk bool) error {
+	limited, cancel := context.WithTimeout(ctx, g.timeout)
+	defer cancel()
+	err := p.update(limited, wanted, isFromDisk)
+	if err != nil && ctx.Err() == nil {
+		g.remove(p)
+	}
+	return err
+}
+
+// start starts a process and waits until it serves.
+func (g *group) start(ctx context.Context, wanted *objects, isFromDisk bool) (err error) {
+	if g.sockets == nil {
+		g.terminateAllBut(nil) // their sockets could not be copied
+		if g.sockets, err = bindSockets(); err != nil {
+			return err
+		}
+	}
+	time.Sleep(minStartInterval - time.Since(g.startedAt))
+	g.startedAt = time.Now()
+	g.starts.Add(1)
+	p, err := startProcess(g.cfg, g.sockets)
+	if err == nil {
+		g.add(ctx, p)
+		err = g.update(ctx, p, wanted, isFromDisk)
+	}
+	if err != nil {
+		if g.failedStarts++; g.failedStarts >= maxFailedStarts {
+			g.closeUnusedSockets()
+		}
+		return fmt.Errorf("start the edge: %w", err)
+	}
+	g.failedStarts = 0
+	g.cfg.Log.Info("edge started", "pid", p.pid, "routes", len(wanted.Routes))
+	return nil
+}
+
+// stop terminates all processes without waiting. A call after they have exited frees the ports.
+func (g *group) stop() {
+	g.terminateAllBut(nil)
+	for _, p := range slices.Clone(g.processes) {
+		if p.waitForExit(0) || time.Since(p.terminatedAt) > exitTimeout {
+			g.remove(p)
+		}
+	}
+	g.closeUnusedSockets()
+}
+
+func (g *group) terminateAllBut(keep *process) {
+	for _, p := range g.processes {
+		if p != keep {
+			p.terminate()
+		}
+	}
+}
+
+func (g *group) remove(p *process) {
+	p.remove()
+	g.processes = slices.DeleteFunc(g.processes, func(other *process) bool { return other == p })
+}
+
+// closeUnusedSockets frees the ports if no process runs, so that clients try another node.
+func (g *group) closeUnusedSockets() {
+	if len(g.processes) == 0 {
+		g.sockets.close()
+	}
+}
+
+// release closes all handles. The processes keep running.
+func (g *group) release() {
+	for _, p := range g.processes {
+		p.release()
+	}
+	g.sockets.close()
+}

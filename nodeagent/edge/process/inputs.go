@@ -1,0 +1,116 @@
+//go:build linux
+
+package process
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
+)
+
+// listTimeout is how long current endpoints are held back until the other objects have arrived, too.
+const listTimeout = 5 * time.Second
+
+// inputs are what the agent knows of the cluster. Each part is first read from disk, and then
+// replaced by the answer of a server.
+type inputs struct {
+	objects
+	labels    map[string]string // of this node
+	wasEdge   bool              // the previous agent served routes
+	keyErrors map[string]error  // by route
+	revision  int64             // up to which all changes of endpoints are known
+	listedAt  time.Time         // when a server first sent the endpoints
+
+	hasLabels, hasNetwork, hasRoutes, hasKeys bool // a server has sent them
+}
+
+// routesToServe returns all routes, or none if this node is not an edge.
+func (in *inputs) routesToServe() map[string]*api.Route {
+	isEdge := in.wasEdge
+	if in.hasLabels && in.hasNetwork {
+		isEdge = in.Network.IsEdge(in.labels)
+	}
+	if !isEdge {
+		return nil
+	}
+	return in.Routes
+}
+
+// isFromDisk reports whether a running edge may have newer objects than the agent.
+func (in *inputs) isFromDisk() bool {
+	return in.revision == 0 || !in.hasKeys && time.Since(in.listedAt) < listTimeout
+}
+
+// change changes the inputs, and schedules an update of the edge.
+func (m *Manager) change(f func(in *inputs)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	f(&m.in)
+	m.wanted = nil
+	m.wake.notify()
+}
+
+// SetRoutes replaces the routes.
+func (m *Manager) SetRoutes(s mirror.Snapshot[*api.Route]) {
+	m.change(func(in *inputs) { in.Routes, in.hasRoutes = indexByKey(s.Objects), s.Revision > 0 })
+	m.wakeKeys.notify()
+}
+
+// SetNetwork replaces the network settings.
+func (m *Manager) SetNetwork(s mirror.Snapshot[*api.Network]) {
+	m.change(func(in *inputs) { in.Network, in.hasNetwork = mirror.NetworkOf(s).Effective, s.Revision > 0 })
+	m.wakeKeys.notify()
+}
+
+// SetAccess replaces the access rules that the edge checks. Nil allows all clients.
+func (m *Manager) SetAccess(gate *netpolicy.Gate) {
+	m.change(func(in *inputs) { in.Access = gate })
+}
+
+// SetNodes takes the labels of this node from the list of all nodes.
+func (m *Manager) SetNodes(all []*api.Node) {
+	i := slices.IndexFunc(all, func(n *api.Node) bool { return n.Meta.Name == m.cfg.Node })
+	m.mu.Lock()
+	isUnchanged := i < 0 || m.in.hasLabels && maps.Equal(m.in.labels, all[i].Meta.Labels)
+	m.mu.Unlock()
+	if !isUnchanged {
+		m.change(func(in *inputs) { in.labels, in.hasLabels = all[i].Meta.Labels, true })
+		m.wakeKeys.notify()
+	}
+}
+
+// Reset replaces all services and endpoints. The revision is 0 if they were read from disk.
+func (m *Manager) Reset(services []*api.Service, endpoints []*api.Endpoints, revision int64) {
+	m.change(func(in *inputs) {
+		if in.revision == 0 {
+			in.listedAt = time.Now()
+		}
+		in.Services, in.Endpoints, in.revision = indexByKey(services), indexByKey(endpoints), revision
+	})
+}
+
+// Service takes in a change of a service.
+func (m *Manager) Service(ev api.WatchEvent[*api.Service]) {
+	m.change(func(in *inputs) { applyEvent(in.Services, ev) })
+}
+
+// Endpoints takes in a change of an endpoint slice.
+func (m *Manager) Endpoints(ev api.WatchEvent[*api.Endpoints]) {
+	m.change(func(in *inputs) {
+		applyEvent(in.Endpoints, ev)
+		in.revision = max(in.revision, ev.ResumeFrom())
+	})
+}
+
+func applyEvent[O api.Any](byKey map[string]O, ev api.WatchEvent[O]) {
+	switch ev.Type {
+	case api.EventPut:
+		byKey[keyOf(ev.Object)] = ev.Object
+	case api.EventDelete:
+		delete(byKey, keyOf(ev.Object))
+	}
+}

@@ -1,0 +1,189 @@
+//go:build linux
+
+package process
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/signal"
+	"runtime/debug"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge"
+)
+
+// Requests on the control socket. During an upgrade, the agent and the edge have different versions.
+const (
+	requestReplace  = "PUT /objects"
+	requestPatch    = "PATCH /objects"
+	requestFallback = "PUT /fallback" // objects for an edge that has none yet
+	requestDraining = "GET /draining" // responds when the edge stops accepting connections
+	requestHealth   = "GET /health"
+	requestMetrics  = "GET /metrics"
+)
+
+const (
+	// edgeUID is the user and group of the edge. Debian assigns no IDs from 65000 to 65533.
+	edgeUID      = 65080
+	drainTimeout = 30 * time.Second // for open requests after SIGTERM
+	exitTimeout  = drainTimeout + 10*time.Second
+)
+
+// Settings are the settings of the edge's process.
+type Settings struct {
+	Cgroup string           `json:"cgroup"`
+	Memory int64            `json:"memory"` // limit in bytes
+	Log    daemon.LogConfig `json:"log"`
+}
+
+// Main runs the edge until it gets SIGTERM. settings is the argument that the Manager has appended.
+func Main(settings string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
+	defer stop()
+	signal.Ignore(syscall.SIGPIPE) // the reader of standard error may end with the supervisor
+	var s Settings
+	if err := json.Unmarshal([]byte(settings), &s); err != nil {
+		return fmt.Errorf("read settings: %w; use nodeagent run, which starts the edge", err)
+	}
+	log, err := s.Log.New("edge", os.Stderr)
+	if err != nil {
+		return err
+	}
+	if err := s.limitResources(); err != nil {
+		return fmt.Errorf("limit the resources of the edge: %w", err)
+	}
+	socketMemory := cgroup.OpenSocketMemory(cgroup.Root, s.Cgroup)
+	if err := dropPrivileges(); err != nil {
+		return fmt.Errorf("drop the privileges of the edge: %w", err)
+	}
+	listeners, control, err := openInherited()
+	if err != nil {
+		return err
+	}
+	metrics := prometheus.NewRegistry()
+	c := &controlServer{
+		proxy: edge.New(edge.Config{
+			Log: log, Metrics: metrics, AccessLog: os.NewFile(fdAccessLog, "access log"), ShutdownTimeout: drainTimeout,
+			MaxMemory: s.Memory / 2, SocketMemory: socketMemory, // the garbage collector needs the other half
+		}),
+		ready: make(chan struct{}),
+	}
+	done := make(chan error, 3)
+	go func() { done <- http.Serve(control, c.newHandler(ctx.Done(), metrics)) }()
+	select {
+	case <-c.ready:
+	case <-ctx.Done():
+		return nil
+	case <-time.After(2 * answerTimeout):
+		return errors.New("the agent has not sent any routes")
+	}
+	go func() { done <- c.proxy.Serve(ctx, listeners) }()
+	// Without an agent, the last write of the access log may block.
+	context.AfterFunc(ctx, func() { time.Sleep(exitTimeout); done <- nil })
+	return <-done
+}
+
+// limitResources moves the process into its cgroup, and makes it stay below the cgroup's limit.
+func (s Settings) limitResources() error {
+	if err := cgroup.Enter(cgroup.Root, s.Cgroup); err != nil {
+		return err
+	}
+	if err := cgroup.LimitMemory(cgroup.Root, s.Cgroup, strconv.FormatInt(s.Memory, 10), false); err != nil {
+		return err
+	}
+	// The proxy derives its limit of connections from this. The rest is for the buffers of sockets.
+	debug.SetMemoryLimit(s.Memory * 3 / 4)
+	return nil
+}
+
+// dropPrivileges makes an empty directory the root of the process, and changes its user.
+func dropPrivileges() error {
+	_ = os.WriteFile("/proc/self/comm", []byte("nodeagent-edge"), 0) // top and ss would show "exe"
+	_, _ = time.Now().Zone()                                         // reads the time zone, for the log
+	const root = "empty"
+	if err := os.MkdirAll(root, 0o555); err != nil {
+		return err
+	}
+	return errors.Join(syscall.Chroot(root), os.Chdir("/"), syscall.Setgroups(nil), syscall.Setgid(edgeUID), syscall.Setuid(edgeUID))
+}
+
+// openInherited returns listeners for the inherited sockets.
+func openInherited() (l edge.Listeners, control net.Listener, err error) {
+	var errs [5]error
+	l.HTTP, errs[0] = openCopy(fdHTTP, net.FileListener)
+	l.HTTPS, errs[1] = openCopy(fdHTTPS, net.FileListener)
+	l.QUIC, errs[2] = openCopy(fdQUIC, net.FilePacketConn)
+	control, errs[3] = openCopy(fdControl, net.FileListener)
+	// SO_PEERCRED names the process that called listen last. That is how the next agent finds this one.
+	errs[4] = syscall.Listen(fdControl, backlog)
+	return l, control, errors.Join(errs[:]...)
+}
+
+// openCopy opens a copy of a socket. The descriptor itself stays open for the next agent.
+func openCopy[T any](fd int, open func(*os.File) (T, error)) (none T, err error) {
+	duplicate, err := syscall.Dup(fd)
+	if err != nil {
+		return none, err
+	}
+	f := os.NewFile(uintptr(duplicate), "inherited socket")
+	defer f.Close()
+	return open(f)
+}
+
+// controlServer answers the requests of the agent.
+type controlServer struct {
+	proxy *edge.Proxy
+	ready chan struct{} // closed when the proxy has objects
+
+	mu      sync.Mutex
+	objects *objects
+}
+
+func (c *controlServer) newHandler(draining <-chan struct{}, metrics prometheus.Gatherer) http.Handler {
+	mux := http.NewServeMux()
+	for _, pattern := range []string{requestReplace, requestPatch, requestFallback} {
+		mux.HandleFunc(pattern, c.serveUpdate)
+	}
+	mux.HandleFunc(requestDraining, func(_ http.ResponseWriter, r *http.Request) {
+		select {
+		case <-draining:
+		case <-r.Context().Done():
+		}
+	})
+	mux.HandleFunc(requestHealth, func(http.ResponseWriter, *http.Request) {})
+	mux.Handle(requestMetrics, daemon.MetricsHandler(metrics))
+	return mux
+}
+
+// serveUpdate responds when the proxy uses the new objects.
+func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var next objects
+	if err := json.NewDecoder(r.Body).Decode(&next); err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	switch {
+	case c.objects == nil:
+		defer close(c.ready)
+	case r.Pattern == requestFallback:
+		return
+	case r.Pattern == requestPatch:
+		next = c.objects.withPatch(next)
+	}
+	c.objects = &next
+	c.proxy.Update(next.toState())
+}

@@ -1,0 +1,267 @@
+//go:build linux
+
+package process
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
+)
+
+// checkInterval is the time between two checks of the edge, and between retries.
+const checkInterval = time.Second
+
+// Config configures the edge of a node.
+type Config struct {
+	Node    string
+	Client  *client.Client
+	DataDir string   // for key pairs
+	LogDir  string   // with the logs of pods
+	RunDir  string   // for the control sockets
+	Command []string // name and arguments with which this program calls Main; one more is appended
+	Process Settings
+	Log     hclog.Logger
+}
+
+// Manager keeps the edge of a node running and up to date. It is a sink of the feed of services.
+type Manager struct {
+	// StatusChanged is called when FillStatus has something new. Set it before Run.
+	StatusChanged func()
+
+	cfg            Config
+	keys           keyFile
+	group          *group
+	wake, wakeKeys trigger
+
+	mu      sync.Mutex
+	in      inputs
+	wanted  *objects // objects that the edge must serve; nil if the inputs have changed
+	result  result
+	updated chan struct{} // closed and replaced with each result
+}
+
+// result is the outcome of an update of the edge.
+type result struct {
+	served   objects
+	revision int64    // no request goes to a pod that was removed up to this revision
+	isWanted bool     // the node must serve routes
+	process  *process // that accepts connections; nil if there is none
+	failure  string   // for the status of the node
+	err      error
+}
+
+// trigger wakes a loop. Several notifications count as one.
+type trigger chan struct{}
+
+func (t trigger) notify() {
+	select {
+	case t <- struct{}{}:
+	default:
+	}
+}
+
+// repeat calls f after each notification, and after checkInterval without one, until ctx ends.
+// It passes an error to failed unless the previous call has failed, too.
+func (t trigger) repeat(ctx context.Context, f func(context.Context) error, failed func(error)) {
+	for hasFailed := false; ; {
+		err := f(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		if err != nil && !hasFailed {
+			failed(err)
+		}
+		hasFailed = err != nil
+		select {
+		case <-ctx.Done():
+			return
+		case <-t:
+		case <-time.After(checkInterval):
+		}
+	}
+}
+
+// New returns a Manager with the saved key pairs.
+func New(cfg Config) *Manager {
+	m := &Manager{StatusChanged: func() {}, cfg: cfg, keys: cfg.keyFile(), wake: make(trigger, 1), wakeKeys: make(trigger, 1), updated: make(chan struct{})}
+	m.group = &group{cfg: cfg, changed: m.wake.notify, timeout: answerTimeout}
+	if err := m.keys.load(); err != nil {
+		cfg.Log.Warn("saved certificates not read; waiting for a server", "error", err)
+	}
+	m.in.KeyPairs, m.in.wasEdge = m.keys.pairs, m.keys.pairs != nil
+	return m
+}
+
+func (c Config) keyFile() keyFile { return keyFile{path: filepath.Join(c.DataDir, "keys.json")} }
+
+// Run manages the edge until ctx ends. The edge keeps running after that.
+func (m *Manager) Run(ctx context.Context) error {
+	if err := os.MkdirAll(m.cfg.RunDir, 0o700); err != nil {
+		return err
+	}
+	pipe, err := m.cfg.createLogPipe()
+	if err != nil {
+		return err
+	}
+	defer m.group.release()
+	m.group.adopt(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { m.copyAccessLog(ctx, pipe) })
+	wg.Go(func() {
+		m.wakeKeys.repeat(ctx, m.updateKeys, func(err error) { m.cfg.Log.Warn("certificates not updated; retrying", "error", err) })
+	})
+	m.wake.repeat(ctx, m.updateEdge, func(err error) { m.cfg.Log.Error("routes not served; retrying", "error", err) })
+	return ctx.Err()
+}
+
+// updateKeys fetches and saves the key pairs that the edge needs, and removes all others. It has its
+// own goroutine, so that a slow server or disk does not delay changes of endpoints.
+func (m *Manager) updateKeys(ctx context.Context) error {
+	m.mu.Lock()
+	in := m.in
+	m.mu.Unlock()
+	if !in.hasLabels || !in.hasNetwork || !in.hasRoutes {
+		return nil
+	}
+	pairs, errs := fetchKeyPairs(ctx, m.cfg.Client, in.routesToServe(), in.KeyPairs)
+	err := m.keys.save(pairs)
+	if !in.hasKeys || len(errs) > 0 || !maps.Equal(pairs, in.KeyPairs) {
+		m.change(func(in *inputs) { in.KeyPairs, in.keyErrors, in.hasKeys = pairs, errs, true })
+	}
+	return errors.Join(slices.AppendSeq([]error{err}, maps.Values(errs))...)
+}
+
+// updateEdge starts, updates or stops the edge.
+func (m *Manager) updateEdge(ctx context.Context) error {
+	m.mu.Lock()
+	if m.wanted == nil {
+		m.wanted = &objects{}
+		if len(m.in.routesToServe()) > 0 {
+			*m.wanted = m.in.selectUsed(m.result.served.Routes)
+		}
+	}
+	wanted, revision, isFromDisk, hasServices := m.wanted, m.in.revision, m.in.isFromDisk(), m.in.Services != nil
+	m.mu.Unlock()
+
+	r := result{isWanted: len(wanted.Routes) > 0}
+	switch {
+	case r.isWanted && hasServices:
+		r.process, r.err = m.group.serve(ctx, wanted, isFromDisk)
+		r.failure = m.group.describeFailure(r.err)
+	case !isFromDisk:
+		m.group.stop()
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	// An error does not hold the revision back, because a process that missed the update was killed.
+	if !isFromDisk || len(m.group.processes) == 0 {
+		r.revision = revision
+	}
+	if !isFromDisk && r.err == nil {
+		r.served = *wanted
+	}
+	m.mu.Lock()
+	isChanged := r.failure != m.result.failure
+	close(m.updated)
+	m.result, m.updated = r, make(chan struct{})
+	m.mu.Unlock()
+	if isChanged {
+		m.StatusChanged()
+	}
+	return r.err
+}
+
+// FillStatus sets the failure of the edge in the status of the node.
+func (m *Manager) FillStatus(s *api.NodeStatus) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s.EdgeFailure = m.result.failure
+}
+
+// waitUntil calls isDone with the lock held, now and after each update, until it returns true.
+func (m *Manager) waitUntil(ctx context.Context, isDone func() bool) error {
+	for {
+		m.mu.Lock()
+		done, updated := isDone(), m.updated
+		m.mu.Unlock()
+		if done {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-updated:
+		}
+	}
+}
+
+// HoldBack returns a function that passes a revision of the endpoints to acknowledge as soon as the
+// edge has it, too. That makes the edge a part of the drain barrier. The function fails if the edge
+// is slow, and the caller then retries with its newest revision.
+func (m *Manager) HoldBack(acknowledge func(context.Context, int64) error) func(context.Context, int64) error {
+	return func(ctx context.Context, revision int64) error {
+		ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+		defer cancel()
+		if err := m.waitUntil(ctx, func() bool { return m.result.revision >= revision }); err != nil {
+			return fmt.Errorf("wait for the edge: %w", err)
+		}
+		return acknowledge(ctx, revision)
+	}
+}
+
+// WaitForRoute waits until the edge serves this revision of a route, or a later one. If that is
+// impossible or ctx ends, it returns the reason.
+func (m *Manager) WaitForRoute(ctx context.Context, namespace, name string, revision int64) (p api.EdgeProblem) {
+	key := namespace + "/" + name
+	_ = m.waitUntil(ctx, func() bool { // after a timeout, p has the reason
+		p = m.result.findProblem(key, revision, m.in.keyErrors[key])
+		return p.Reason == "" || p.IsLasting()
+	})
+	return p
+}
+
+// findProblem returns why a revision of a route is not served. The problem is empty if it is.
+func (r result) findProblem(key string, revision int64, keyErr error) api.EdgeProblem {
+	switch route := r.served.Routes[key]; {
+	case errors.As(r.err, new(portError)):
+		return api.EdgeProblem{Reason: api.EdgePortUnavailable, Message: r.err.Error()}
+	case r.err != nil:
+		return api.EdgeProblem{Reason: api.EdgeUnreachable, Message: r.err.Error() + "; see journalctl -u nodeagent"}
+	case route == nil || route.Meta.Revision < revision:
+		return api.EdgeProblem{Reason: api.EdgeOutdated, Message: "the edge has not received the last change of the route yet"}
+	case r.served.KeyPairs[key].isCurrent(route):
+		return api.EdgeProblem{}
+	case keyErr != nil:
+		return api.EdgeProblem{Reason: api.EdgeOutdated, Message: keyErr.Error()}
+	}
+	return api.EdgeProblem{Reason: api.EdgeOutdated, Message: "the edge has not received the certificate yet"}
+}
+
+// Stop stops the edge of a node whose agent does not run.
+func Stop(cfg Config) {
+	for _, p := range findProcesses(cfg.RunDir) {
+		p.terminate()
+		p.waitForExit(removeTimeout)
+		p.remove()
+	}
+}
+
+// Remove is like Stop, and also deletes the key pairs.
+func Remove(cfg Config) error {
+	Stop(cfg)
+	return statefile.Remove(cfg.keyFile().path)
+}

@@ -1,0 +1,130 @@
+//go:build linux
+
+package process
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge"
+)
+
+// objects are what an edge serves. The keys of the maps are "namespace/name". An object is never
+// changed, so equal pointers mean equal objects.
+type objects struct {
+	Network   api.NetworkSpec           `json:"network"`
+	Access    *netpolicy.Gate           `json:"access"`
+	Routes    map[string]*api.Route     `json:"routes"`
+	KeyPairs  map[string]*keyPair       `json:"key_pairs"` // by route
+	Services  map[string]*api.Service   `json:"services"`
+	Endpoints map[string]*api.Endpoints `json:"endpoints"`
+}
+
+func keyOf(o api.Any) string { return o.GetMeta().Namespace + "/" + o.GetMeta().Name }
+
+func indexByKey[O api.Any](all []O) map[string]O {
+	byKey := make(map[string]O, len(all))
+	for _, o := range all {
+		byKey[keyOf(o)] = o
+	}
+	return byKey
+}
+
+// selectUsed returns the routes, and only those other objects that they use. The services of the
+// previous routes stay for one more update, because open requests may still need their pods.
+func (o objects) selectUsed(previous map[string]*api.Route) objects {
+	used := objects{
+		Network: o.Network, Access: o.Access, Routes: o.Routes,
+		KeyPairs: map[string]*keyPair{}, Services: map[string]*api.Service{}, Endpoints: map[string]*api.Endpoints{},
+	}
+	for key, r := range o.Routes {
+		if pair := o.KeyPairs[key]; pair.isOf(r) {
+			used.KeyPairs[key] = pair
+		}
+	}
+	routes := slices.AppendSeq(slices.Collect(maps.Values(o.Routes)), maps.Values(diff(o.Routes, previous)))
+	for _, r := range slices.DeleteFunc(routes, (*api.Route).IsNil) {
+		for _, rule := range r.Effective.Rules() {
+			for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(rule.Weights())), maps.Keys(rule.Mirror)) {
+				if s := o.Services[r.Meta.Namespace+"/"+name]; s != nil {
+					used.Services[keyOf(s)] = s
+				}
+			}
+		}
+	}
+	for key, e := range o.Endpoints {
+		if used.Services[e.Meta.Namespace+"/"+e.Spec.Service] != nil {
+			used.Endpoints[key] = e
+		}
+	}
+	return used
+}
+
+// diffFrom returns the patch that turns old into o. It has nil for each deleted object.
+func (o objects) diffFrom(old objects) objects {
+	patch := objects{
+		Network: o.Network,
+		Routes:  diff(old.Routes, o.Routes), KeyPairs: diff(old.KeyPairs, o.KeyPairs),
+		Services: diff(old.Services, o.Services), Endpoints: diff(old.Endpoints, o.Endpoints),
+	}
+	if o.Access != old.Access {
+		patch.Access = cmp.Or(o.Access, &netpolicy.Gate{}) // nil would mean no change
+	}
+	return patch
+}
+
+// withPatch returns o with the changes of a patch.
+func (o objects) withPatch(p objects) objects {
+	return objects{
+		Network: p.Network, Access: cmp.Or(p.Access, o.Access),
+		Routes: merge(o.Routes, p.Routes), KeyPairs: merge(o.KeyPairs, p.KeyPairs),
+		Services: merge(o.Services, p.Services), Endpoints: merge(o.Endpoints, p.Endpoints),
+	}
+}
+
+// diff returns the values of to that from does not have, and nil for the keys that only from has.
+// The result is nil if the maps are equal.
+func diff[T any](from, to map[string]*T) map[string]*T {
+	if maps.Equal(from, to) {
+		return nil
+	}
+	patch := map[string]*T{}
+	for _, m := range []map[string]*T{from, to} {
+		for key := range m {
+			if from[key] != to[key] {
+				patch[key] = to[key]
+			}
+		}
+	}
+	return patch
+}
+
+func merge[T any](base, patch map[string]*T) map[string]*T {
+	merged := make(map[string]*T, len(base))
+	maps.Copy(merged, base)
+	maps.Copy(merged, patch)
+	maps.DeleteFunc(merged, func(_ string, v *T) bool { return v == nil })
+	return merged
+}
+
+// toState returns the objects in the form that the proxy takes.
+func (o objects) toState() edge.State {
+	s := edge.State{
+		Network: o.Network, Access: o.Access, KeyPairs: map[string]api.KeyPair{},
+		Routes: sortByKey(o.Routes), Services: sortByKey(o.Services), Endpoints: sortByKey(o.Endpoints),
+	}
+	for key, pair := range o.KeyPairs {
+		s.KeyPairs[key] = pair.KeyPair
+	}
+	return s
+}
+
+func sortByKey[T any](m map[string]T) (values []T) {
+	for _, key := range slices.Sorted(maps.Keys(m)) {
+		values = append(values, m[key])
+	}
+	return values
+}

@@ -1,0 +1,219 @@
+//go:build linux
+
+package process
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// thisProgram is the agent's own program, also after an upgrade has replaced the file.
+	thisProgram   = "/proc/self/exe"
+	removeTimeout = 5 * time.Second // for which a process may take to exit when it is removed
+	maxResponse   = 32 << 20
+)
+
+// process is an edge as the agent sees it. Each has its own control socket.
+type process struct {
+	pid, pidfd int
+	socket     string
+	client     *http.Client
+
+	isDraining   atomic.Bool // it accepts no connections, and exits when its requests have ended
+	terminatedAt time.Time   // when the agent sent SIGTERM
+	isOutdated   bool        // it has another program or other settings than the agent would start
+	has          *objects    // objects that it serves; nil if they are unknown
+	hasFallback  bool        // it was offered the objects from disk
+}
+
+func newProcess(pid, pidfd int, socket string) *process {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return (&net.Dialer{}).DialContext(ctx, "unix", socket)
+	}
+	return &process{pid: pid, pidfd: pidfd, socket: socket, client: &http.Client{Transport: &http.Transport{DialContext: dial, DisableCompression: true}}}
+}
+
+// commandLine returns the name and the arguments of an edge.
+func (c Config) commandLine() []string {
+	settings, _ := json.Marshal(c.Process) // has only strings and numbers
+	return append(slices.Clone(c.Command), string(settings))
+}
+
+// startProcess starts an edge in its own session. It accepts connections after its first update.
+func startProcess(cfg Config, s sockets) (*process, error) {
+	log, err := unix.Open(cfg.logPipePath(), unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open %s: %w", cfg.logPipePath(), err)
+	}
+	defer unix.Close(log)
+	_, _ = unix.FcntlInt(uintptr(log), unix.F_SETPIPE_SZ, logPipeSize) // the default size works, too
+	control, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(control)
+	socket := filepath.Join(cfg.RunDir, strings.ToLower(rand.Text()[:8])+".sock")
+	if err := cmp.Or(unix.Bind(control, &unix.SockaddrUnix{Name: socket}), unix.Listen(control, backlog)); err != nil {
+		return nil, fmt.Errorf("listen on %s: %w", socket, err)
+	}
+	const closed = ^uintptr(0)
+	var pidfd int
+	pid, err := syscall.ForkExec(thisProgram, cfg.commandLine(), &syscall.ProcAttr{
+		Files: []uintptr{closed, 2, 2, fdHTTP: uintptr(s[0]), fdHTTPS: uintptr(s[1]), fdQUIC: uintptr(s[2]), fdControl: uintptr(control), fdAccessLog: uintptr(log)},
+		Dir:   cfg.RunDir, Sys: &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd},
+	})
+	if err != nil {
+		return nil, errors.Join(err, os.Remove(socket))
+	}
+	return newProcess(pid, pidfd, socket), nil
+}
+
+// findProcesses returns the edges that earlier agents have started, and removes the sockets of
+// those that have exited.
+func findProcesses(dir string) (found []*process) {
+	sockets, _ := filepath.Glob(filepath.Join(dir, "*.sock")) // the pattern is valid
+	for _, socket := range sockets {
+		p, err := findProcess(socket)
+		// While an edge starts, its socket still names the agent that created it.
+		for deadline := time.Now().Add(removeTimeout); errors.Is(err, unix.ESRCH) && time.Now().Before(deadline); {
+			time.Sleep(50 * time.Millisecond)
+			p, err = findProcess(socket)
+		}
+		if err != nil {
+			os.Remove(socket)
+			continue
+		}
+		found = append(found, p)
+	}
+	return found
+}
+
+// findProcess returns the process that listens on a control socket.
+func findProcess(socket string) (*process, error) {
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(fd)
+	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: socket}); err != nil {
+		return nil, err
+	}
+	peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+	if err != nil {
+		return nil, err
+	}
+	if peer.Uid != edgeUID {
+		return nil, unix.ESRCH
+	}
+	pidfd, err := unix.PidfdOpen(int(peer.Pid), 0)
+	if err != nil {
+		return nil, err
+	}
+	return newProcess(int(peer.Pid), pidfd, socket), nil
+}
+
+// isStartedAs reports whether the process runs this program with the given arguments.
+func (p *process) isStartedAs(args []string) bool {
+	// After an error, the values differ.
+	ours, _ := os.Stat(thisProgram)
+	theirs, _ := os.Stat(fmt.Sprintf("/proc/%d/exe", p.pid))
+	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.pid))
+	return os.SameFile(ours, theirs) && string(line) == strings.Join(args, "\x00")+"\x00"
+}
+
+// call sends a request to the control socket, and returns the body of the response.
+func (p *process) call(ctx context.Context, request string, in *objects) ([]byte, error) {
+	var body bytes.Buffer
+	if in != nil {
+		if err := json.NewEncoder(&body).Encode(in); err != nil {
+			return nil, err
+		}
+	}
+	method, path, _ := strings.Cut(request, " ")
+	req, err := http.NewRequestWithContext(ctx, method, "http://edge"+path, &body)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := p.client.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	out, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s: %s: %.200s", request, resp.Status, out)
+	}
+	return out, err
+}
+
+// update sends the process what it lacks of wanted. If that is nothing, it checks that it answers.
+func (p *process) update(ctx context.Context, wanted *objects, isFromDisk bool) error {
+	request, body := requestHealth, (*objects)(nil)
+	switch {
+	case isFromDisk && p.hasFallback, p.has == wanted:
+	case isFromDisk:
+		request, body, p.hasFallback = requestFallback, wanted, true
+	case p.has == nil:
+		request, body, p.has = requestReplace, wanted, wanted
+	default:
+		if patch := wanted.diffFrom(*p.has); !reflect.DeepEqual(patch, objects{Network: p.has.Network}) {
+			request, body = requestPatch, &patch
+		}
+		p.has = wanted
+	}
+	_, err := p.call(ctx, request, body)
+	return err
+}
+
+// terminate makes the process drain its connections and exit.
+func (p *process) terminate() {
+	if p.terminatedAt.IsZero() {
+		p.terminatedAt = time.Now()
+		p.isDraining.Store(true)
+		_ = unix.PidfdSendSignal(p.pidfd, unix.SIGTERM, nil, 0) // fails if it has exited
+	}
+}
+
+// waitForExit reports whether the process has exited before the timeout.
+func (p *process) waitForExit(timeout time.Duration) bool {
+	for deadline := time.Now().Add(timeout); ; {
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(p.pidfd), Events: unix.POLLIN}}, int(max(0, time.Until(deadline).Milliseconds())))
+		if !errors.Is(err, unix.EINTR) {
+			return n > 0
+		}
+	}
+}
+
+// remove kills the process if it still runs, and removes its socket.
+func (p *process) remove() {
+	_ = unix.PidfdSendSignal(p.pidfd, unix.SIGKILL, nil, 0)
+	p.waitForExit(removeTimeout)
+	_ = unix.Waitid(unix.P_PIDFD, p.pidfd, nil, unix.WEXITED|unix.WNOHANG, nil) // fails if it was adopted
+	os.Remove(p.socket)
+	p.release()
+}
+
+// release closes the handles of the process.
+func (p *process) release() {
+	p.client.CloseIdleConnections()
+	unix.Close(p.pidfd)
+}

@@ -1,0 +1,166 @@
+package access
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
+)
+
+// kernel keeps the tables equal to a plan.
+type kernel struct {
+	resolver  netip.AddrPort
+	tables    []*nft.Table // by version
+	conntrack *netlink.Handle
+	planner   *planner // nil if there should be no tables
+	isCurrent bool     // the tables are as planned
+}
+
+func openKernel(resolver netip.AddrPort) (*kernel, error) {
+	conntrack, err := netlink.NewHandle(unix.NETLINK_NETFILTER)
+	if err != nil {
+		return nil, fmt.Errorf("conntrack: %w", err)
+	}
+	k := &kernel{resolver: resolver, conntrack: conntrack}
+	for _, family := range families {
+		t, err := nft.Open(family.Table, tableName)
+		if err != nil {
+			k.close()
+			return nil, err
+		}
+		k.tables = append(k.tables, t)
+	}
+	return k, nil
+}
+
+func (k *kernel) close() {
+	k.conntrack.Close()
+	for _, t := range k.tables {
+		t.Close()
+	}
+}
+
+// Clean removes the access rules from the firewall of a machine that is no longer a node.
+func Clean() error {
+	return errors.Join(nft.Remove(nft.IPv4.Table, tableName), nft.Remove(nft.IPv6.Table, tableName))
+}
+
+// invalidate makes the next apply replace the tables.
+func (k *kernel) invalidate() { k.isCurrent = false }
+
+// apply programs the changes of the state.
+func (k *kernel) apply(s *state) (err error) {
+	switch {
+	case !s.isActive():
+		s.changed = map[source]bool{}
+		if k.planner != nil || !k.isCurrent {
+			err = k.deleteTables()
+		}
+	case k.planner == nil || !k.isCurrent:
+		err = k.replaceTables(s)
+	default:
+		err = k.updateTables(s)
+	}
+	k.isCurrent = err == nil
+	return err
+}
+
+func (k *kernel) deleteTables() error {
+	k.planner = nil
+	if ok, err := k.hasTables(); ok || err != nil {
+		return err
+	}
+	return errors.Join(k.tables[ipv4].Delete(), k.tables[ipv6].Delete())
+}
+
+func (k *kernel) replaceTables(s *state) (err error) {
+	k.planner = newPlanner(s, k.resolver)
+	for v := range versions {
+		err = errors.Join(err, k.tables[v].Replace(k.planner.shapes[v].declare, selectElements(maps.Keys(k.planner.uses), v)))
+	}
+	return err
+}
+
+func (k *kernel) updateTables(s *state) error {
+	remove, add := k.planner.planChanges()
+	if k.planner.needsNewTables() {
+		return k.replaceTables(s)
+	}
+	for v := range versions {
+		if err := k.tables[v].Update(selectElements(slices.Values(remove), v), selectElements(slices.Values(add), v)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hasTables reports whether exactly the planned tables exist.
+func (k *kernel) hasTables() (bool, error) {
+	for _, t := range k.tables {
+		if exists, err := t.Exists(); err != nil || exists != (k.planner != nil) {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// isIntact reports whether all rules and elements are as planned.
+func (k *kernel) isIntact() (bool, error) {
+	if k.planner == nil {
+		return k.hasTables()
+	}
+	for v := range versions {
+		if ok, err := k.tables[v].IsIntact(selectElements(maps.Keys(k.planner.uses), v)); !ok {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+func (k *kernel) countRefused(d netpolicy.Direction) (n uint64, err error) {
+	for v, t := range k.tables {
+		if k.planner == nil || !k.planner.shapes[v].pods.IsValid() {
+			continue
+		}
+		rules, err := t.Rules(qualify(d, chainDenied))
+		if err != nil {
+			return 0, err
+		}
+		for _, r := range rules {
+			for _, e := range r.Exprs {
+				if counter, ok := e.(*expr.Counter); ok {
+					n += counter.Packets
+				}
+			}
+		}
+	}
+	return n, nil
+}
+
+// deleteConnections removes the connections of a pod from the kernel's connection table. It may
+// run at the same time as other methods.
+func (k *kernel) deleteConnections(addresses []netip.Addr) error {
+	for _, a := range addresses {
+		family := netlink.InetFamily(families[versionOf(a)].Table)
+		if _, err := k.conntrack.ConntrackDeleteFilters(netlink.ConntrackTable, family, connectionsOf(a)); err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
+			return fmt.Errorf("remove the connections of %s: %w", a, err)
+		}
+	}
+	return nil
+}
+
+// connectionsOf matches the connections that have the address at one end.
+type connectionsOf netip.Addr
+
+func (a connectionsOf) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
+	ip := netip.Addr(a).AsSlice()
+	return f.Forward.SrcIP.Equal(ip) || f.Reverse.SrcIP.Equal(ip)
+}

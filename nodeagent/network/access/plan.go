@@ -1,0 +1,255 @@
+package access
+
+import (
+	"encoding/binary"
+	"iter"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
+)
+
+// version is the index of a version of IP.
+type version int
+
+const (
+	ipv4 version = iota
+	ipv6
+	versions
+)
+
+var families = [versions]nft.Family{nft.IPv4, nft.IPv6}
+
+func versionOf(a netip.Addr) version {
+	if a.Is4() {
+		return ipv4
+	}
+	return ipv6
+}
+
+// element is an element of a set or map, with key and value as the kernel has them.
+type element struct {
+	version         version
+	set, key, value string
+}
+
+// source is a part of the state that needs elements. Only those of changed sources are
+// planned again.
+type source interface {
+	planElements(*planner) []element
+}
+
+// planner computes the contents of the tables from the state.
+type planner struct {
+	*state
+	shapes   [versions]shape
+	numbers  map[api.Ref]uint32 // of workloads and namespaces; never reused by one planner
+	elements map[source][]element
+	uses     map[element]int // number of times that sources need the element
+
+	hasNewShape bool // a network has a prefix length for which the tables have no set yet
+}
+
+// newPlanner plans all elements.
+func newPlanner(s *state, resolver netip.AddrPort) *planner {
+	p := &planner{state: s, numbers: map[api.Ref]uint32{}, elements: map[source][]element{}, uses: map[element]int{}}
+	p.shapes[ipv4] = shape{nft.IPv4, s.pods, s.subnet, resolver, []int{32, 0}}
+	p.shapes[ipv6] = shape{nft.IPv6, api.EmbedIPv4Network(s.ipv6, s.pods), api.EmbedIPv4Network(s.ipv6, s.subnet), resolver, []int{128, 0}}
+	s.changed[allNodes{}] = true
+	for key := range s.lists {
+		s.changed[key] = true
+		for name := range s.resolved[key.Owner] {
+			s.changed[name] = true
+		}
+	}
+	for a := range s.published {
+		s.changed[podAddress(a)] = true
+	}
+	for a := range s.local {
+		s.changed[podAddress(a)] = true
+	}
+	p.planChanges()
+	p.hasNewShape = false
+	return p
+}
+
+// planChanges returns the elements to remove and add since the last plan.
+func (p *planner) planChanges() (remove, add []element) {
+	deltas := map[element]int{}
+	for src := range p.changed {
+		want := slices.DeleteFunc(src.planElements(p), func(e element) bool { return !p.shapes[e.version].pods.IsValid() })
+		for _, e := range p.elements[src] {
+			deltas[e]--
+		}
+		for _, e := range want {
+			deltas[e]++
+		}
+		if p.elements[src] = want; len(want) == 0 {
+			delete(p.elements, src)
+		}
+	}
+	p.changed = map[source]bool{} // clear would keep the size of the largest change
+	for e, delta := range deltas {
+		if p.uses[e] == 0 {
+			add = append(add, e)
+		}
+		if p.uses[e] += delta; p.uses[e] == 0 {
+			delete(p.uses, e)
+			remove = append(remove, e)
+		}
+	}
+	return remove, add
+}
+
+// maxUnusedNumbers limits the memory for the numbers of deleted workloads.
+const maxUnusedNumbers = 10_000
+
+// needsNewTables reports whether the tables must be replaced instead of updated.
+func (p *planner) needsNewTables() bool {
+	return p.hasNewShape || len(p.numbers) > len(p.uses)+maxUnusedNumbers
+}
+
+// podAddress is the source for the pod with an IPv4 address.
+type podAddress netip.Addr
+
+func (pod podAddress) planElements(p *planner) (all []element) {
+	workload, ok := p.findWorkload(netip.Addr(pod))
+	if !ok || !p.pods.Contains(netip.Addr(pod)) {
+		return nil
+	}
+	for _, a := range p.withIPv6(netip.Addr(pod)) {
+		put := func(name string, ref api.Ref) {
+			all = append(all, element{versionOf(a), name, string(a.AsSlice()), string(p.encodeNumber(ref))})
+		}
+		put(mapWorkloads, workload)
+		put(mapNamespaces, netpolicy.NamespaceOf(workload))
+		for _, d := range netpolicy.Directions {
+			if list := p.findList(workload, d); list != nil {
+				put(qualify(d, mapOwners), list.Owner)
+			}
+		}
+		if p.subnet.Contains(netip.Addr(pod)) {
+			all = append(all, p.planLocalPod(a, workload)...)
+		}
+	}
+	return all
+}
+
+// planLocalPod returns the permissions that a pod of this node gives and gets.
+func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
+	permit := func(d netpolicy.Direction, set string, ref api.Ref, port api.PeerPort) {
+		all = append(all, p.encodePermit(versionOf(a), qualify(d, set), ref, a, port))
+	}
+	for _, d := range netpolicy.Directions {
+		list := p.findList(workload, d)
+		if list == nil {
+			continue
+		}
+		permit(d, permitLocal, workload, api.PeerPort{})
+		permit(d, permitRemote, workload, api.PeerPort{})
+		for _, peer := range list.Peers {
+			switch peer.Type {
+			case api.PeerWorkload:
+				permit(d, permitRemote, api.Apps.Ref(peer.Namespace, peer.Name), peer.Port)
+				permit(d, permitRemote, api.Jobs.Ref(peer.Namespace, peer.Name), peer.Port)
+			case api.PeerNamespace:
+				permit(d, permitRemote, api.Namespaces.Ref("", peer.Namespace), peer.Port)
+			}
+		}
+	}
+	self := netpolicy.Endpoint{Workload: workload}
+	for key, list := range p.listsNaming[workload.Namespace] {
+		for _, peer := range list.Peers {
+			if peer.Type != api.PeerPods && self.Matches(peer) {
+				permit(key.Direction, permitLocal, key.Owner, peer.Port)
+			}
+		}
+	}
+	return all
+}
+
+// planElements returns the permissions of a list that do not depend on single pods.
+func (key listKey) planElements(p *planner) (all []element) {
+	for _, peer := range api.Deref(p.lists[key]).Peers {
+		permit := func(set string) {
+			for v := range versions {
+				all = append(all, p.encodePermit(v, qualify(key.Direction, set), key.Owner, netip.Addr{}, peer.Port))
+			}
+		}
+		switch peer.Type {
+		case api.PeerPods:
+			permit(permitPods)
+		case api.PeerNodes:
+			permit(permitNodes)
+		case api.PeerOutside:
+			all = append(all, p.planNetwork(key, netip.PrefixFrom(netip.IPv4Unspecified(), 0), peer.Port))
+			all = append(all, p.planNetwork(key, netip.PrefixFrom(netip.IPv6Unspecified(), 0), peer.Port))
+		case api.PeerNetwork:
+			all = append(all, p.planNetwork(key, peer.Network, peer.Port))
+		}
+		if key.Direction == netpolicy.From && netpolicy.IsExternal(peer) {
+			permit(permitRelayed)
+		}
+	}
+	return all
+}
+
+func (p *planner) planNetwork(key listKey, network netip.Prefix, port api.PeerPort) element {
+	v := versionOf(network.Addr())
+	if s := &p.shapes[v]; !slices.Contains(s.lengths, network.Bits()) {
+		s.lengths, p.hasNewShape = append(s.lengths, network.Bits()), true
+	}
+	return p.encodePermit(v, qualify(key.Direction, permitNetworks(network.Bits())), key.Owner, network.Addr(), port)
+}
+
+// allNodes is the source for the addresses of nodes.
+type allNodes struct{}
+
+func (allNodes) planElements(p *planner) (all []element) {
+	for node := range p.nodes {
+		for _, a := range p.withIPv6(node) {
+			all = append(all, element{version: versionOf(a), set: setNodes, key: string(a.AsSlice())})
+		}
+	}
+	return all
+}
+
+// encodeNumber returns the number of a workload or namespace. The first 65,535 are the same in both
+// byte orders. The library cannot declare the byte order of a map's values, so a ruleset that nft
+// has printed and loaded would otherwise refuse allowed connections until it is repaired.
+func (p *planner) encodeNumber(ref api.Ref) []byte {
+	if p.numbers[ref] == 0 {
+		p.numbers[ref] = uint32(len(p.numbers) + 1)
+	}
+	b := binary.LittleEndian.AppendUint32(nil, p.numbers[ref])
+	return []byte{b[0], b[1], b[1] ^ b[2], b[0] ^ b[3]}
+}
+
+// encodePermit returns an element of a set of permissions. The address and the port may be zero.
+func (p *planner) encodePermit(v version, set string, ref api.Ref, a netip.Addr, port api.PeerPort) element {
+	key := append(p.encodeNumber(ref), a.AsSlice()...)
+	if port.Number != 0 {
+		protocol := byte(unix.IPPROTO_TCP)
+		if port.IsUDP {
+			protocol = unix.IPPROTO_UDP
+		}
+		set, key = set+withPort, append(key, nft.EncodePort(protocol, port.Number)...)
+	}
+	return element{version: v, set: set, key: string(key)}
+}
+
+// selectElements returns the elements for the table of one version.
+func selectElements(all iter.Seq[element], v version) nft.Elements {
+	selected := nft.Elements{}
+	for e := range all {
+		if e.version == v {
+			selected.Put(e.set, nftables.SetElement{Key: []byte(e.key), Val: []byte(e.value)})
+		}
+	}
+	return selected
+}

@@ -1,0 +1,237 @@
+package access
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
+)
+
+// tableName is the name of two tables with the same rules, one for each version of IP.
+//
+// The first packet of a connection is checked in both directions. The subject is the pod whose
+// list applies: the source for to, and the destination for from. The peer is the other end.
+// Workloads and namespaces have numbers. nft cannot print a key with the result of another
+// lookup, so the number is kept in the packet's priority until the check ends.
+const tableName = "clusterd_access"
+
+// Maps from the address of a pod to a number, and the set of the nodes' addresses.
+const (
+	mapWorkloads  = "workloads"
+	mapNamespaces = "namespaces"
+	mapOwners     = "owners" // of the pod's list; one map for each direction
+	setNodes      = "nodes"
+)
+
+// Sets of permissions, with their keys. Each exists for both directions, with and without a
+// protocol and port at the end of the key. One end of a connection between pods is on this
+// node, so a node needs only the permissions that concern its own pods.
+const (
+	permitPods    = "all_pods"     // owner
+	permitNodes   = "all_nodes"    // owner
+	permitRelayed = "relayed"      // owner; see netpolicy.List.IsExposed
+	permitLocal   = "local_peers"  // owner . peer on this node
+	permitRemote  = "remote_peers" // workload or namespace of the peer . subject on this node
+)
+
+// permitNetworks returns the set for networks of one prefix length: owner . network. In one set
+// of ranges they could not overlap, and the kernel would copy it for each change.
+func permitNetworks(bits int) string { return fmt.Sprint("networks", bits) }
+
+const withPort = "_by_port"
+
+// qualify returns the name of a set or chain for a direction.
+func qualify(d netpolicy.Direction, name string) string { return string(d) + "_" + name }
+
+// chainDenied counts the refused connections of a direction in its last rule.
+const chainDenied = "denied"
+
+// shape is what the rules of one table depend on.
+type shape struct {
+	family       nft.Family
+	pods, subnet netip.Prefix   // invalid if pods have no addresses of the family
+	resolver     netip.AddrPort // IPv4
+	lengths      []int          // prefix lengths of networks, first that of a single address
+}
+
+var (
+	accept = nft.Verdict(expr.VerdictAccept)
+	drop   = nft.Verdict(expr.VerdictDrop)
+
+	isEstablished = nft.CtHas(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)
+	isDNAT        = nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT)
+
+	loadNumber  = []expr.Any{&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg(0)}}
+	storeNumber = []expr.Any{&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg(0), SourceRegister: true}}
+)
+
+// builder declares a table.
+type builder struct {
+	*nft.Layout
+	shape
+	allowed, refuse *nftables.Chain
+}
+
+func (s shape) declare(l *nft.Layout) {
+	b := builder{l, s, l.AddChain("allowed"), l.AddRefuseChain()}
+	b.AddRule(b.allowed, []expr.Any{&expr.Immediate{Register: nft.Reg(0), Data: make([]byte, 4)}}, storeNumber)
+	forward := b.AddBaseChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityFilter)
+	input := b.AddBaseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, nftables.ChainPriorityFilter)
+	source, destination := s.family.Source, s.family.Destination
+	if s.family.Table == nftables.TableFamilyIPv6 {
+		b.AddRule(input, nft.MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_ICMPV6), accept) // neighbour discovery
+		b.dropUnknownAddresses(input, expr.MetaKeyIIFNAME, source)
+		b.dropUnknownAddresses(forward, expr.MetaKeyIIFNAME, source)
+		b.dropUnknownAddresses(forward, expr.MetaKeyOIFNAME, destination)
+	} else {
+		b.acceptQueries(input)
+	}
+	if !s.pods.IsValid() {
+		return
+	}
+	b.addMap(mapWorkloads)
+	b.addMap(mapNamespaces)
+	b.AddSet(nftables.Set{Name: setNodes, KeyType: s.family.Address})
+	to, toNode := check{b, netpolicy.To, source, destination}.declare()
+	from, _ := check{b, netpolicy.From, destination, source}.declare()
+
+	// The pod's node cannot check a client that this node masquerades. So the client waits until
+	// this node knows the pod.
+	relay := b.AddChain("relay")
+	b.AddRuleTwice(relay, b.findNumber(mapWorkloads, destination), nft.Goto(b.allowed))
+	b.AddRule(relay, drop)
+
+	b.AddRule(forward, isEstablished, accept)
+	b.AddRule(forward, isDNAT, source.NotIn(s.pods), destination.In(s.pods), destination.NotIn(s.subnet), nft.Jump(relay))
+	b.AddRule(forward, nft.Jump(to))
+	b.AddRule(forward, nft.Jump(from))
+	b.AddRule(input, isEstablished, accept)
+	b.AddRuleTwice(input, b.findNumber(qualify(netpolicy.To, mapOwners), source), nft.Goto(toNode))
+}
+
+// acceptQueries lets all pods use the resolver.
+func (b builder) acceptQueries(input *nftables.Chain) {
+	for _, protocol := range []byte{unix.IPPROTO_UDP, unix.IPPROTO_TCP} {
+		b.AddRule(input, b.family.Destination.In(singleAddress(b.resolver.Addr())), nft.PortIs(protocol, b.resolver.Port()), accept)
+	}
+}
+
+// dropUnknownAddresses drops packets on the links of pods whose IPv6 address does not identify
+// the pod, such as a link-local one.
+func (b builder) dropUnknownAddresses(chain *nftables.Chain, link expr.MetaKey, address nft.Field) {
+	match := append(nft.MetaIs(link, []byte("pod")...),
+		&expr.Meta{Key: link, Register: nft.Reg(0)}, &expr.Cmp{Op: expr.CmpOpNeq, Register: nft.Reg(0), Data: []byte("podman")})
+	if b.subnet.IsValid() {
+		match = append(match, address.NotIn(b.subnet)...)
+	}
+	b.AddRule(chain, match, drop)
+}
+
+func (b builder) addMap(name string) {
+	b.AddSet(nftables.Set{Name: name, IsMap: true, KeyType: b.family.Address, DataType: nftables.TypeClassID})
+}
+
+// findNumber matches if a map has the address, and stores its number for the next lookups.
+func (b builder) findNumber(name string, address nft.Field) []expr.Any {
+	return slices.Concat(address.Load(nft.Reg(0)), b.Find(name, nft.Reg(0)), storeNumber)
+}
+
+// check declares the sets and chains of one direction.
+type check struct {
+	builder
+	direction     netpolicy.Direction
+	subject, peer nft.Field
+}
+
+// declare returns the first chain, and the chain for peers that are nodes. Both return if the
+// connection is allowed.
+func (c check) declare() (first, node *nftables.Chain) {
+	owners := qualify(c.direction, mapOwners)
+	c.addMap(owners)
+	for _, bits := range c.lengths {
+		c.addPermits(permitNetworks(bits), c.family.Address)
+	}
+	denied := c.addChain(chainDenied)
+	c.AddRule(denied, nft.CtHas(expr.CtKeySTATE, expr.CtStateBitINVALID), drop) // a reset could end an allowed connection
+	c.AddRule(denied, []expr.Any{&expr.Counter{}}, nft.Goto(c.refuse))
+	node, pod := c.addNodeChain(denied), c.addPodChain(denied)
+
+	list := c.addChain("list")
+	c.AddRule(list, c.peer.Load(nft.Reg(0)), c.InSet(setNodes), nft.Goto(node))
+	c.AddRule(list, c.peer.In(c.pods), nft.Goto(pod))
+	for _, bits := range c.lengths {
+		c.allowNetworks(list, bits)
+	}
+	c.AddRule(list, nft.Goto(denied))
+
+	first = c.addChain("check")
+	c.AddRuleTwice(first, c.findNumber(owners, c.subject), nft.Goto(list))
+	return first, node
+}
+
+func (c check) addNodeChain(denied *nftables.Chain) *nftables.Chain {
+	chain := c.addChain("node")
+	c.addPermits(permitNodes)
+	c.allow(chain, permitNodes, nil, nil)
+	c.allowNetworks(chain, c.lengths[0])
+	if c.direction == netpolicy.From {
+		c.AddRule(chain, isDNAT, nft.Goto(denied)) // at a node port, the other node is the client
+		c.addPermits(permitRelayed)
+		c.allow(chain, permitRelayed, nil, nil)
+	}
+	c.AddRule(chain, nft.Goto(denied))
+	return chain
+}
+
+func (c check) addPodChain(denied *nftables.Chain) *nftables.Chain {
+	chain := c.addChain("pod")
+	c.addPermits(permitPods)
+	c.addPermits(permitLocal, c.family.Address)
+	c.addPermits(permitRemote, c.family.Address)
+	peer, subject := c.peer.Load(nft.Reg(1)), c.subject.Load(nft.Reg(1))
+	c.allow(chain, permitPods, nil, nil)
+	c.allow(chain, permitLocal, nil, peer)
+	c.allow(chain, permitLocal, c.findNumber(mapWorkloads, c.subject), peer) // the same workload, if the owner is a namespace
+
+	known := c.addChain("known_pod")
+	c.allow(known, permitRemote, nil, subject)
+	c.allow(known, permitRemote, c.findNumber(mapNamespaces, c.peer), subject)
+	c.AddRule(known, nft.Goto(denied))
+
+	c.AddRule(chain, c.findNumber(mapWorkloads, c.peer), nft.Goto(known))
+	c.AddRule(chain, drop) // a new pod on another node, which is known when the client repeats its packet
+	return chain
+}
+
+func (c check) addChain(name string) *nftables.Chain { return c.AddChain(qualify(c.direction, name)) }
+
+// addPermits adds the two sets of a permission. Their keys are a number and an optional address.
+func (c check) addPermits(name string, address ...nftables.SetDatatype) {
+	name, key := qualify(c.direction, name), append([]nftables.SetDatatype{nftables.TypeClassID}, address...)
+	c.AddSet(nftables.Set{Name: name, KeyType: nftables.MustConcatSetType(key...)})
+	c.AddSet(nftables.Set{Name: name + withPort, KeyType: nftables.MustConcatSetType(append(key, nftables.TypeInetProto, nftables.TypeInetService)...)})
+}
+
+// allow adds the rules that look up a permission. findNumber and loadAddress may be nil.
+func (c check) allow(chain *nftables.Chain, name string, findNumber, loadAddress []expr.Any) {
+	name, words := qualify(c.direction, name), 1
+	if loadAddress != nil {
+		words += c.family.Words
+	}
+	key := slices.Concat(findNumber, loadNumber, loadAddress)
+	c.AddRule(chain, key, c.InSet(name), nft.Goto(c.allowed))
+	c.AddRule(chain, key, nft.LoadPort(words), c.InSet(name+withPort), nft.Goto(c.allowed))
+}
+
+func (c check) allowNetworks(chain *nftables.Chain, bits int) {
+	c.allow(chain, permitNetworks(bits), nil, append(c.peer.Load(nft.Reg(1)), nft.Mask(nft.Reg(1), net.CIDRMask(bits, c.lengths[0]))))
+}
+
+func singleAddress(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }

@@ -1,0 +1,227 @@
+package announce
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/hashicorp/go-hclog"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
+)
+
+// machine configures the addresses and the firewall of the node. Only findConflicts may run at
+// the same time as other methods.
+type machine struct {
+	netlink    *netlink.Handle
+	table      *nft.Table
+	neighbours *neighbours
+	path       string // file with held, for the next agent
+	held       owners // addresses that we have added, or are about to add
+}
+
+func openMachine(runDir string, log hclog.Logger) (*machine, error) {
+	m := &machine{path: filepath.Join(runDir, "external-addresses.json")}
+	var err error
+	if m.netlink, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
+		return nil, fmt.Errorf("netlink: %w", err)
+	}
+	if m.table, err = nft.Open(nftables.TableFamilyINet, tableName); err != nil {
+		m.netlink.Close()
+		return nil, err
+	}
+	m.neighbours = openNeighbours()
+	if m.held, _, err = statefile.Read[owners](m.path); err != nil {
+		log.Warn("saved external addresses not read; taking them again", "error", errors.Join(err, m.reset()))
+	}
+	return m, nil
+}
+
+// reset removes the addresses of the previous agent without its file. Otherwise they would
+// count as addresses of the machine itself, stay forever, and lose their firewall.
+func (m *machine) reset() (err error) {
+	if m.held, err = listProtected(m.table); err != nil {
+		return err
+	}
+	if _, err := m.hold(nil); err != nil {
+		return err
+	}
+	return statefile.Remove(m.path)
+}
+
+func (m *machine) close() {
+	m.neighbours.close()
+	m.table.Close()
+	m.netlink.Close()
+}
+
+// Clean removes all external addresses and their firewall table. It is for a machine that is no
+// longer a node.
+func Clean(runDir string) error {
+	m, err := openMachine(runDir, hclog.Default())
+	if err != nil {
+		return err
+	}
+	defer m.close()
+	_, err = m.hold(nil)
+	return err
+}
+
+// link is an Ethernet link in one of its networks.
+type link struct {
+	*netlink.LinkAttrs
+	address netip.Prefix // of the node, with the length of the network
+}
+
+// observed is the state of the node's links.
+type observed struct {
+	addresses map[netip.Addr]netlink.Addr
+	links     []link
+}
+
+func (m *machine) observe() (observed, error) {
+	o := observed{addresses: map[netip.Addr]netlink.Addr{}}
+	all, err := m.netlink.AddrList(nil, netlink.FAMILY_ALL)
+	for attempt := 0; errors.Is(err, netlink.ErrDumpInterrupted) && attempt < 10; attempt++ { // pods start or stop
+		all, err = m.netlink.AddrList(nil, netlink.FAMILY_ALL)
+	}
+	if err != nil {
+		return o, fmt.Errorf("list addresses: %w", err)
+	}
+	for _, a := range all {
+		ip, _ := netip.AddrFromSlice(a.IP)
+		bits, _ := a.Mask.Size()
+		p := netip.PrefixFrom(ip.Unmap(), bits)
+		o.addresses[p.Addr()] = a
+		if isTemporary := p.Addr().Is6() && a.Flags&unix.IFA_F_TEMPORARY != 0; isTemporary || p.IsSingleIP() || !ip.IsGlobalUnicast() {
+			continue
+		}
+		l, err := m.netlink.LinkByIndex(a.LinkIndex)
+		if err != nil {
+			return o, fmt.Errorf("link of %s: %w", p, err)
+		}
+		const usable = unix.IFF_UP | unix.IFF_LOWER_UP | unix.IFF_BROADCAST
+		if attrs := l.Attrs(); attrs.RawFlags&(usable|unix.IFF_NOARP) == usable && len(attrs.HardwareAddr) == macSize {
+			o.links = append(o.links, link{attrs, p})
+		}
+	}
+	return o, nil
+}
+
+// findLinks returns the link of each address that is in a network of the node.
+func (o observed) findLinks(addresses owners) map[netip.Addr]link {
+	found := map[netip.Addr]link{}
+	for address := range addresses {
+		if i := slices.IndexFunc(o.links, func(l link) bool { return l.address.Contains(address) }); i >= 0 {
+			found[address] = o.links[i]
+		}
+	}
+	return found
+}
+
+// readStatus returns the networks of the node and its external addresses, both sorted.
+func (m *machine) readStatus() (networks, held []string, err error) {
+	o, err := m.observe()
+	for _, l := range o.links {
+		networks = append(networks, l.address.String())
+	}
+	for address := range m.held {
+		if _, exists := o.addresses[address]; exists {
+			held = append(held, address.String())
+		}
+	}
+	slices.Sort(networks)
+	slices.Sort(held)
+	return networks, held, err
+}
+
+// hold replaces the external addresses of the node. It returns the links of those that are
+// in a network of the node. An address only exists while the file and the firewall have it.
+func (m *machine) hold(want owners) (map[netip.Addr]link, error) {
+	o, err := m.observe()
+	if err != nil {
+		return nil, err
+	}
+	links, next := o.findLinks(want), owners{}
+	for address := range links {
+		_, isOurs := m.held[address]
+		if _, exists := o.addresses[address]; exists && !isOurs {
+			err = errors.Join(err, fmt.Errorf("%s is an address of the machine itself: remove it from the machine or from the pool", address))
+			delete(links, address)
+		} else {
+			next[address] = want[address]
+		}
+	}
+	for address := range m.held {
+		if _, isWanted := want[address]; isWanted {
+			next[address] = want[address] // even while its link is down
+		} else if a, exists := o.addresses[address]; exists {
+			if err := m.netlink.AddrDel(nil, newAddress(address, a.LinkIndex)); err != nil {
+				return nil, fmt.Errorf("remove address %s: %w", address, err)
+			}
+		}
+	}
+	if err := errors.Join(m.save(next), protect(m.table, next)); err != nil {
+		return nil, err
+	}
+	for address, l := range links {
+		if _, exists := o.addresses[address]; exists {
+			continue
+		}
+		if failure := m.netlink.AddrAdd(nil, newAddress(address, l.Index)); failure != nil {
+			err = errors.Join(err, fmt.Errorf("add address %s to %s: %w", address, l.Name, failure))
+			delete(links, address)
+		}
+	}
+	return links, err
+}
+
+// newAddress returns an address that the node does not choose for its own connections: it has
+// no network, and in IPv6 it is deprecated. It skips duplicate address detection, which takes a
+// second, and fails if the previous holder still answers.
+func newAddress(ip netip.Addr, linkIndex int) *netlink.Addr {
+	a := &netlink.Addr{IPNet: netlink.NewIPNet(net.IP(ip.AsSlice())), LinkIndex: linkIndex}
+	if ip.Is6() {
+		a.Flags, a.PreferedLft, a.ValidLft = unix.IFA_F_NODAD|unix.IFA_F_NOPREFIXROUTE, 0, math.MaxInt32
+	}
+	return a
+}
+
+func (m *machine) save(held owners) error {
+	if maps.Equal(held, m.held) {
+		return nil
+	}
+	err := statefile.Write(m.path, held)
+	if err == nil {
+		m.held = held
+	}
+	return err
+}
+
+// findConflicts asks the neighbours for the addresses.
+func (m *machine) findConflicts(addresses owners) (conflicts, error) {
+	if len(addresses) == 0 {
+		return nil, nil
+	}
+	o, err := m.observe()
+	if err != nil {
+		return nil, err
+	}
+	return m.neighbours.probe(o.findLinks(addresses), m.hasMAC)
+}
+
+// hasMAC reports whether a link of the node has the MAC address. A node with two links to one
+// switch answers its own probes.
+func (m *machine) hasMAC(mac net.HardwareAddr) bool {
+	all, _ := m.netlink.LinkList() // with an incomplete list, a server decides
+	return slices.ContainsFunc(all, func(l netlink.Link) bool { return slices.Equal(l.Attrs().HardwareAddr, mac) })
+}

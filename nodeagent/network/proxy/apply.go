@@ -1,0 +1,188 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/netip"
+
+	"github.com/google/nftables"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
+)
+
+// kernel programs the rules. netfilter is the real implementation.
+type kernel interface {
+	// read returns the existing rules, and whether the table exists.
+	read() (Ruleset, bool, error)
+	// replace replaces each table in one transaction.
+	replace(Ruleset, settings) error
+	// update applies changes to each table in one transaction.
+	update(delta) error
+	// exists reports whether the table exists. It is cheap.
+	exists() (bool, error)
+	// intact reports whether the table has exactly the given rules.
+	intact(Ruleset) (bool, error)
+	// sweep deletes stale connections and returns their number.
+	sweep(stale func(flow) bool) (int, error)
+}
+
+// table is the table of one family.
+type table struct {
+	*nft.Table
+	ranges
+}
+
+// netfilter programs the tables in the network namespace of the thread that opened it.
+type netfilter struct {
+	*conntrack
+	ipv4, ipv6 table
+	active     []table // of the last replace; without ipv6 if pods have no IPv6 addresses
+}
+
+func openNetfilter(r ranges) (*netfilter, error) {
+	ct, err := openConntrack()
+	if err != nil {
+		return nil, err
+	}
+	k := &netfilter{conntrack: ct, ipv4: table{ranges: r}}
+	if k.ipv4.Table, err = nft.Open(nft.IPv4.Table, tableName); err == nil {
+		k.ipv6.Table, err = nft.Open(nft.IPv6.Table, tableName)
+	}
+	if err != nil {
+		k.close()
+		return nil, err
+	}
+	return k, nil
+}
+
+func (k *netfilter) close() {
+	k.conntrack.close()
+	for _, t := range []table{k.ipv4, k.ipv6} {
+		if t.Table != nil {
+			t.Close()
+		}
+	}
+}
+
+// watch calls changed after transactions of others, until ctx ends.
+func (k *netfilter) watch(ctx context.Context, changed func()) error {
+	return k.ipv4.Watch(ctx, changed)
+}
+
+func (k *netfilter) exists() (bool, error) { return k.ipv4.Exists() }
+
+func (k *netfilter) read() (Ruleset, bool, error) {
+	if ok, err := k.exists(); !ok {
+		return nil, false, err
+	}
+	rules := Ruleset{}
+	hasIPv6, err := k.ipv6.Exists()
+	if hasIPv6 {
+		err = k.ipv6.readSlots(rules)
+	}
+	return rules, true, errors.Join(err, k.ipv4.readSlots(rules))
+}
+
+// readSlots adds the frontends of the table that have pods to rules.
+func (t table) readSlots(rules Ruleset) error {
+	all, err := t.Read(func(set string) bool { _, _, ok := slotsOf(set); return ok })
+	for name, elements := range all {
+		slots, isSticky, _ := slotsOf(name)
+		for _, e := range elements {
+			f, slot, pod, ok := parseSlotElement(e)
+			if ok && rules[f].IsClosed() {
+				rules[f] = Balance{Sticky: isSticky, Slots: make([]netip.AddrPort, slots)}
+			}
+			if ok && slot < len(rules[f].Slots) {
+				rules[f].Slots[slot] = pod
+			}
+		}
+	}
+	return err
+}
+
+func (k *netfilter) replace(rules Ruleset, s settings) error {
+	k.active = []table{k.ipv4}
+	hadIPv6, err := k.ipv6.Exists()
+	if s.ipv6.IsValid() {
+		k.active = append(k.active, table{k.ipv6.Table, k.ipv4.embedIn(s.ipv6)})
+	} else if hadIPv6 {
+		err = k.ipv6.Delete()
+	}
+	for _, t := range k.active {
+		declare := func(l *nft.Layout) { layout{l, t.family(), t.ranges, s}.declare() }
+		err = errors.Join(err, t.Replace(declare, contents(rules, t.ranges).add))
+	}
+	return err
+}
+
+func (k *netfilter) update(d delta) (err error) {
+	for _, t := range k.active {
+		c := d.changesIn(t.ranges)
+		err = errors.Join(err, t.Update(c.remove, c.add))
+	}
+	return err
+}
+
+func (k *netfilter) intact(rules Ruleset) (bool, error) {
+	if k.active == nil {
+		return k.isAsInherited(rules)
+	}
+	for _, t := range k.active {
+		if ok, err := t.IsIntact(contents(rules, t.ranges).add); !ok {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// isAsInherited reports whether the tables of the previous agent still have their pods and were not
+// flushed. Their layout is unknown, because that agent may have had another version.
+func (k *netfilter) isAsInherited(rules Ruleset) (bool, error) {
+	have, exists, err := k.read()
+	if err != nil || !exists {
+		return false, err
+	}
+	entry, err := k.ipv4.Rules("prerouting")
+	return len(entry) > 0 && maps.EqualFunc(have, rules, Balance.equal), err
+}
+
+// slotsOf parses the name of a slot map.
+func slotsOf(name string) (slots int, isSticky, ok bool) {
+	for _, slots := range slotCounts {
+		for _, isSticky := range []bool{false, true} {
+			if name == slotMap(isSticky, slots) {
+				return slots, isSticky, true
+			}
+		}
+	}
+	return 0, false, false
+}
+
+// contents returns the elements of a table with the given rules.
+func contents(rules Ruleset, r ranges) *changes {
+	all := newChanges()
+	for f, b := range rules {
+		if r.isOfFamily(f.IP) {
+			all.change(f, nil, &b)
+		}
+	}
+	for ip := range podsOf(r.subnet) {
+		all.add.Put(setHairpin, nftables.SetElement{Key: append(ip.AsSlice(), ip.AsSlice()...)})
+	}
+	return all
+}
+
+// podsOf yields the addresses of a subnet, at most the first 8192.
+func podsOf(subnet netip.Prefix) func(yield func(netip.Addr) bool) {
+	return func(yield func(netip.Addr) bool) {
+		ip := subnet.Masked().Addr()
+		for range min(1<<(subnet.Addr().BitLen()-subnet.Bits()), 1<<13) {
+			if !yield(ip) {
+				return
+			}
+			ip = ip.Next()
+		}
+	}
+}

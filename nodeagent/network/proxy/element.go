@@ -1,0 +1,103 @@
+package proxy
+
+import (
+	"encoding/binary"
+	"net/netip"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
+)
+
+// Each part of a concatenated key or value is padded to four bytes. Fields of packets are
+// big-endian. Slot numbers, which the kernel generates, have the byte order of the machine.
+
+func frontendBytes(f Frontend) []byte {
+	return append(f.IP.AsSlice(), nft.EncodePort(byte(f.Protocol), f.Port)...)
+}
+
+func podBytes(pod netip.AddrPort) []byte {
+	return append(binary.BigEndian.AppendUint16(pod.Addr().AsSlice(), pod.Port()), 0, 0)
+}
+
+// parseSlotElement is the reverse of slotElement. ok is false for an element of another version.
+func parseSlotElement(e nftables.SetElement) (f Frontend, slot int, pod netip.AddrPort, ok bool) {
+	size := max(len(e.Key)-12, 0) // of an address
+	ip, ok := netip.AddrFromSlice(e.Key[:size])
+	if !ok || len(e.Val) < size+4 {
+		return f, 0, pod, false
+	}
+	podIP, _ := netip.AddrFromSlice(e.Val[:size])
+	f = Frontend{ip, Protocol(e.Key[size]), binary.BigEndian.Uint16(e.Key[size+4:])}
+	return f, int(binary.NativeEndian.Uint32(e.Key[size+8:])), netip.AddrPortFrom(podIP, binary.BigEndian.Uint16(e.Val[size:])), true
+}
+
+func slotElement(key []byte, slot int, pod netip.AddrPort) nftables.SetElement {
+	e := nftables.SetElement{Key: binary.NativeEndian.AppendUint32(append(make([]byte, 0, len(key)+4), key...), uint32(slot))}
+	if pod.IsValid() {
+		e.Val = podBytes(pod)
+	}
+	return e
+}
+
+// change adds the elements that change a frontend from one balance to another. Nil means
+// that the frontend does not exist.
+func (c *changes) change(f Frontend, from, to *Balance) {
+	key := frontendBytes(f)
+	before, after := placeOf(f, from), placeOf(f, to)
+	if before != after {
+		if before.set != "" {
+			c.remove.Put(before.set, nftables.SetElement{Key: key})
+		}
+		if after.set == setFrontends {
+			c.add.Put(after.set, nftables.SetElement{Key: key, VerdictData: &expr.Verdict{Kind: expr.VerdictGoto, Chain: after.chain}})
+		} else if after.set != "" {
+			c.add.Put(after.set, nftables.SetElement{Key: key})
+		}
+	}
+	same := before == after && before.slots != ""
+	if before.slots != "" {
+		for i, pod := range from.Slots {
+			if !same || to.Slots[i] != pod {
+				c.remove.Put(before.slots, slotElement(key, i, netip.AddrPort{}))
+			}
+		}
+	}
+	if after.slots != "" {
+		for i, pod := range to.Slots {
+			if !same || from.Slots[i] != pod {
+				c.add.Put(after.slots, slotElement(key, i, pod))
+			}
+		}
+	}
+}
+
+// changes are the elements of one transaction. Removals come first.
+type changes struct{ remove, add nft.Elements }
+
+func newChanges() *changes { return &changes{nft.Elements{}, nft.Elements{}} }
+
+// place is where a frontend is in the table: its set, and the chain and map of its slots.
+type place struct{ set, chain, slots string }
+
+func placeOf(f Frontend, b *Balance) place {
+	switch {
+	case b == nil:
+		return place{}
+	case b.IsClosed():
+		return place{set: setClosed}
+	}
+	return place{setFrontends, chainOf(f, *b), slotMap(b.Sticky, len(b.Slots))}
+}
+
+// changesIn returns the changes of the table with the given ranges.
+func (d delta) changesIn(r ranges) *changes {
+	c := newChanges()
+	for _, l := range d {
+		if r.isOfFamily(l.f.IP) {
+			c.change(l.f, l.from, l.to)
+		}
+	}
+	return c
+}

@@ -1,0 +1,208 @@
+package proxy
+
+import (
+	"fmt"
+	"net/netip"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
+)
+
+// The table in the syntax of nft. N is a number of slots, KIND is random or sticky:
+//
+//	table ip clusterd {
+//	  map frontends { type ipv4_addr . inet_proto . inet_service : verdict }                 # → goto KINDN or node_KINDN
+//	  map KINDN     { type ipv4_addr . inet_proto . inet_service . classid : ipv4_addr . inet_service }
+//	  set closed    { type ipv4_addr . inet_proto . inet_service }                           # no pods: reject
+//	  set hairpin   { type ipv4_addr . ipv4_addr }                                           # every pod of this node, twice
+//	  chain prerouting  { type nat hook prerouting priority dstnat; jump services }
+//	  chain output      { type nat hook output priority dstnat; jump services }
+//	  chain services    { ip daddr . meta l4proto . th dport vmap @frontends
+//	                      ip daddr 127.0.0.0/8 return; ip daddr POOL return; ip daddr NODE_NETWORKS goto node_ports }
+//	  chain node_ports  { fib daddr type local NODE . meta l4proto . th dport vmap @frontends }
+//	  chain randomN     { meta priority set numgen random mod N
+//	                      dnat ip to ip daddr . meta l4proto . th dport . meta priority map @randomN }
+//	  chain node_randomN                                                                     # NODE instead of ip daddr
+//	  chain stickyN, node_stickyN                                                            # jhash ip saddr mod N
+//	  chain postrouting { type nat hook postrouting priority srcnat
+//	                      ip saddr . ip daddr @hairpin masquerade
+//	                      ct status dnat ip saddr != PODS ip daddr PODS ip daddr != SUBNET masquerade
+//	                      ip saddr SUBNET ip daddr != PODS masquerade }
+//	  chain forward     { type filter hook forward;  ct state invalid ip saddr PODS drop
+//	                      ip daddr SERVICES goto refuse; ct state new … @closed goto refuse }
+//	  chain local       { type filter hook output;   the same }
+//	  chain input       { type filter hook input;    ct state invalid ip saddr PODS drop; ct state new jump closed_ports }
+//	  chain closed_ports { … as in services; ip daddr NODE_NETWORKS NODE … @closed goto refuse }
+//	  chain refuse      { meta l4proto tcp reject with tcp reset; reject with icmp port-unreachable }
+//	}
+//
+// If pods have IPv6 addresses, the table ip6 clusterd has the same rules for them.
+//
+// One lookup finds out whether a connection is to a service, and a second one selects the
+// pod, regardless of the number of services. A connection from outside the pod network keeps
+// its source address if the pod is on this node. Otherwise it gets the node's address, so
+// that the answer returns through this node.
+//
+// Administrators save all firewall rules of a machine in a file and load them at boot. So nft
+// must be able to load what it prints:
+//   - No name may be a keyword of nft.
+//   - A key cannot have a constant, so NODE is `ip daddr & 0.0.0.0`.
+//   - A key cannot have a random number, whose type has no name. So the slot is stored in the
+//     packet's priority. Forwarding overwrites the priority. Only the first packet of a
+//     connection that the node itself opens keeps it.
+const tableName = "clusterd"
+
+const (
+	setFrontends = "frontends"
+	setClosed    = "closed"
+	setHairpin   = "hairpin"
+)
+
+// stickySeed is the seed of the hash that selects the slot of a client. It is the same on
+// every node.
+const stickySeed = 0x636c7573
+
+// slotMap returns the name of the map, and of the chain, for a number of slots.
+func slotMap(isSticky bool, slots int) string {
+	if isSticky {
+		return fmt.Sprintf("sticky%d", slots)
+	}
+	return fmt.Sprintf("random%d", slots)
+}
+
+// chainOf returns the chain that sends a frontend's connections to pods.
+func chainOf(f Frontend, b Balance) string {
+	name := slotMap(b.Sticky, len(b.Slots))
+	if f.IP.IsUnspecified() {
+		return "node_" + name
+	}
+	return name
+}
+
+// layout declares the table of one family.
+type layout struct {
+	*nft.Layout
+	nft.Family
+	ranges
+	settings
+}
+
+func (l layout) declare() {
+	frontend := nftables.MustConcatSetType(l.Address, nftables.TypeInetProto, nftables.TypeInetService)
+	l.AddSet(nftables.Set{Name: setFrontends, IsMap: true, KeyType: frontend, DataType: nftables.TypeVerdict})
+	l.AddSet(nftables.Set{Name: setClosed, KeyType: frontend})
+	l.AddSet(nftables.Set{Name: setHairpin, KeyType: nftables.MustConcatSetType(l.Address, l.Address)})
+	l.addServices()
+	for _, slots := range slotCounts {
+		l.addSlots(false, slots)
+		l.addSlots(true, slots)
+	}
+	l.addMasquerading()
+	l.addRefusals()
+}
+
+func (l layout) addServices() {
+	services, nodePorts := l.AddChain("services"), l.AddChain("node_ports")
+	follow := l.Find(setFrontends, unix.NFT_REG_VERDICT)
+	l.AddRuleTwice(services, l.loadFrontend(), follow)
+	l.addNodePortRule(services, nft.Goto(nodePorts))
+	isLocal := nft.FibIs(expr.Fib{FlagDADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
+	l.AddRuleTwice(nodePorts, isLocal, l.loadNodePort(), follow)
+	l.AddRule(l.AddBaseChain("prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest), nft.Jump(services))
+	l.AddRule(l.AddBaseChain("output", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest), nft.Jump(services))
+}
+
+// Packets from loopback addresses cannot leave the node, so these have no node ports.
+var (
+	loopback  = netip.MustParsePrefix("127.0.0.0/8")
+	loopback6 = netip.MustParsePrefix("::1/128")
+)
+
+// addNodePortRule ends a chain with a rule for the addresses that have node ports.
+func (l layout) addNodePortRule(chain *nftables.Chain, rule ...[]expr.Any) {
+	for _, p := range []netip.Prefix{loopback, loopback6} {
+		if l.isOfFamily(p.Addr()) {
+			l.AddRule(chain, l.Destination.In(p), nft.Verdict(expr.VerdictReturn))
+		}
+	}
+	for _, r := range l.pool {
+		if l.isOfFamily(r.First) {
+			l.AddRule(chain, l.Destination.Between(r.First, r.Last), nft.Verdict(expr.VerdictReturn))
+		}
+	}
+	for _, p := range l.nodeNetworks {
+		if l.isOfFamily(p.Addr()) {
+			l.AddRule(chain, append([][]expr.Any{l.Destination.In(p)}, rule...)...)
+		}
+	}
+	if len(l.nodeNetworks) == 0 {
+		l.AddRule(chain, rule...)
+	}
+}
+
+// addSlots adds the map and the chains that select a pod from a number of slots.
+func (l layout) addSlots(isSticky bool, slots int) {
+	name := slotMap(isSticky, slots)
+	l.AddSet(nftables.Set{
+		Name: name, IsMap: true,
+		KeyType:  nftables.MustConcatSetType(l.Address, nftables.TypeInetProto, nftables.TypeInetService, nftables.TypeClassID),
+		DataType: nftables.MustConcatSetType(l.Address, nftables.TypeInetService),
+	})
+	loadSlot := []expr.Any{&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg(l.Words + 2)}}
+	dnat := append(l.Find(name, nft.Reg(0)),
+		&expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(l.Table), RegAddrMin: nft.Reg(0), RegProtoMin: nft.Reg(l.Words), Specified: true})
+	l.AddRuleTwice(l.AddChain(name), l.chooseSlot(isSticky, slots), l.loadFrontend(), loadSlot, dnat)
+	l.AddRuleTwice(l.AddChain("node_"+name), l.chooseSlot(isSticky, slots), l.loadNodePort(), loadSlot, dnat)
+}
+
+func (l layout) addMasquerading() {
+	post := l.AddBaseChain("postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
+	from, to, masquerade := l.Source, l.Destination, []expr.Any{&expr.Masq{FullyRandom: true}}
+	l.AddRule(post, from.Load(nft.Reg(0)), to.Load(nft.Reg(l.Words)), l.InSet(setHairpin), masquerade)
+	l.AddRule(post, nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT), from.NotIn(l.pods), to.In(l.pods), to.NotIn(l.subnet), masquerade)
+	l.AddRule(post, from.In(l.subnet), to.NotIn(l.pods), masquerade)
+}
+
+func (l layout) addRefusals() {
+	refuse, isNew := nft.Goto(l.AddRefuseChain()), nft.CtHas(expr.CtKeySTATE, expr.CtStateBitNEW)
+	addFilter := func(name string, hook *nftables.ChainHook) *nftables.Chain {
+		chain := l.AddBaseChain(name, nftables.ChainTypeFilter, hook, nftables.ChainPriorityFilter)
+		// The kernel does not translate packets back that belong to no known connection. A client
+		// would receive them from the pod's own address and reset its connection.
+		l.AddRule(chain, nft.CtHas(expr.CtKeySTATE, expr.CtStateBitINVALID), l.Source.In(l.pods), nft.Verdict(expr.VerdictDrop))
+		return chain
+	}
+	for _, chain := range []*nftables.Chain{addFilter("forward", nftables.ChainHookForward), addFilter("local", nftables.ChainHookOutput)} {
+		l.AddRule(chain, l.Destination.In(l.services), refuse)
+		l.AddRule(chain, isNew, l.loadFrontend(), l.InSet(setClosed), refuse)
+	}
+	closedPorts := l.AddChain("closed_ports")
+	l.addNodePortRule(closedPorts, l.loadNodePort(), l.InSet(setClosed), refuse)
+	l.AddRule(addFilter("input", nftables.ChainHookInput), isNew, nft.Jump(closedPorts))
+}
+
+// loadFrontend loads the key of the frontend at the packet's destination.
+func (l layout) loadFrontend() []expr.Any {
+	return append(l.Destination.Load(nft.Reg(0)), nft.LoadPort(l.Words)...)
+}
+
+// loadNodePort loads the key of a node port, which has the unspecified address.
+func (l layout) loadNodePort() []expr.Any {
+	unspecified := append(l.Destination.Load(nft.Reg(0)), nft.Mask(nft.Reg(0), make([]byte, l.Address.Bytes)))
+	return append(unspecified, nft.LoadPort(l.Words)...)
+}
+
+// chooseSlot stores a slot number in the packet's priority: at random, or by the hash of
+// the client's address.
+func (l layout) chooseSlot(isSticky bool, slots int) []expr.Any {
+	reg := nft.Reg(0)
+	store := &expr.Meta{Key: expr.MetaKeyPRIORITY, SourceRegister: true, Register: reg}
+	if !isSticky {
+		return []expr.Any{&expr.Numgen{Register: reg, Modulus: uint32(slots), Type: unix.NFT_NG_RANDOM}, store}
+	}
+	return append(l.Source.Load(reg),
+		&expr.Hash{SourceRegister: reg, DestRegister: reg, Length: l.Address.Bytes, Modulus: uint32(slots), Seed: stickySeed, Type: expr.HashTypeJenkins}, store)
+}
