@@ -8,7 +8,6 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/types"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
 )
 
 // Functions satisfies provider.ProviderWithFunctions.
@@ -25,14 +24,14 @@ func (*clusterdProvider) Functions(context.Context) []func() function.Function {
 			return stringFunction{
 				name: "bytes", argument: "memory", result: function.Int64Return{},
 				doc:  "Converts an amount of memory or storage, such as `64Mi` or `1Gi`, to bytes.",
-				eval: func(s string) (any, error) { return quantity.ParseMemory(s) },
+				eval: func(s string) (any, error) { return api.ParseMemory(s) },
 			}
 		},
 		func() function.Function {
 			return stringFunction{
 				name: "millicpu", argument: "cpu", result: function.Int64Return{},
 				doc:  "Converts an amount of CPU, such as `250m` or `0.5`, to thousandths of a core.",
-				eval: func(s string) (any, error) { return quantity.ParseCPU(s) },
+				eval: func(s string) (any, error) { return api.ParseCPU(s) },
 			}
 		},
 	}

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/powers"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -21,7 +21,7 @@ func TestIsWithin(t *testing.T) {
 		{"/var", "/var/log", false},
 		{"/etc", "/", true},
 	} {
-		if got := powers.IsWithin(c.path, []string{"/opt", c.dir}); got != c.want {
+		if got := admission.IsWithin(c.path, []string{"/opt", c.dir}); got != c.want {
 			t.Errorf("IsWithin(%q, %q) = %v", c.path, c.dir, got)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
@@ -202,7 +203,7 @@ func (c *Cluster) createJoinToken(ctx context.Context, p Plan, role, proof strin
 	if _, err := client.Of(cl, api.Tokens).Create(ctx, o); err != nil {
 		return "", fmt.Errorf("create a join token: %w", err)
 	}
-	return path, pki.WriteFile(path, []byte(tok.Reveal()+"\n"))
+	return path, atomicfile.Write(path, []byte(tok.Reveal()+"\n"))
 }
 
 // joinTokenTTL is how long a join token is valid.

@@ -17,6 +17,7 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -55,7 +56,7 @@ func Load(path string) (*Set, error) {
 
 // Save writes the set to a file with mode 0600.
 func (s *Set) Save(path string) error {
-	if err := pki.WriteFile(path, s.Encode()); err != nil {
+	if err := atomicfile.Write(path, s.Encode()); err != nil {
 		return fmt.Errorf("write the cluster's keys: %w", err)
 	}
 	return nil

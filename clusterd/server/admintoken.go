@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
@@ -93,7 +94,7 @@ func (s *Server) createAdminToken(ctx context.Context, path string) (id string, 
 	if err := s.retryUntilReady(ctx, func() error { _, err := client.Of(s.system, api.Tokens).Create(ctx, o); return err }); err != nil {
 		return "", fmt.Errorf("create the admin token: %w", err)
 	}
-	if err := pki.WriteFile(path, []byte(tok.Reveal()+"\n")); err != nil {
+	if err := atomicfile.Write(path, []byte(tok.Reveal()+"\n")); err != nil {
 		return "", fmt.Errorf("write the admin token: %w", err)
 	}
 	return tok.ID, nil

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -58,7 +59,7 @@ func openCredentials(dir, name string, hosts []string, joined *keys.Set) (*crede
 			return nil, fmt.Errorf("%s has a store but no keys: restore %s from a backup; with new keys, no node could connect", dir, path)
 		}
 		if set = joined; set == nil { // this server creates a new cluster
-			if err = pki.WriteFile(filepath.Join(dir, adminTokenDueFile), nil); err != nil {
+			if err = atomicfile.Write(filepath.Join(dir, adminTokenDueFile), nil); err != nil {
 				return nil, err
 			}
 			set, err = keys.New(name)
@@ -99,7 +100,7 @@ func hasStore(dir string) bool {
 // writeCACert writes the CA certificate for clients.
 func (c *credentials) writeCACert(ca *pki.CA) error {
 	path := filepath.Join(c.dir, CACertFile)
-	if err := pki.WriteFile(path, ca.PEM()); err != nil {
+	if err := atomicfile.Write(path, ca.PEM()); err != nil {
 		return fmt.Errorf("write the CA certificate: %w", err)
 	}
 	// Users without access to the keys in the directory need this file.

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 // Etcd configures an external etcd cluster for the cluster's state.
@@ -145,5 +145,5 @@ func (s *Server) saveEtcdPrefix() error {
 	if len(s.cfg.Etcd.Endpoints) == 0 {
 		return nil
 	}
-	return pki.WriteFile(filepath.Join(s.cfg.DataDir, etcdPrefixFile), []byte(s.cfg.Etcd.Prefix+"\n"))
+	return atomicfile.Write(filepath.Join(s.cfg.DataDir, etcdPrefixFile), []byte(s.cfg.Etcd.Prefix+"\n"))
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
@@ -39,7 +40,7 @@ func (s *Server) saveStoreMembers(members map[string]string) error {
 	if err != nil {
 		return err
 	}
-	return pki.WriteFile(path, b)
+	return atomicfile.Write(path, b)
 }
 
 // loadStoreMembers returns the members that a failed start has saved, or nil. It ignores them

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 // removedFile in the data directory records that the server was removed from the cluster, and
@@ -41,7 +41,7 @@ func recordRemoval(dataDir, name string, err error) error {
 	}
 	b, noted := json.Marshal(gone)
 	if noted == nil {
-		noted = pki.WriteFile(filepath.Join(dataDir, removedFile), b)
+		noted = atomicfile.Write(filepath.Join(dataDir, removedFile), b)
 	}
 	return errors.Join(fmt.Errorf("%w; to join again: empty %s, and start with --join and a new token from clusterd token create --role server --uses 1 --ttl 1h --for %s", err, dataDir, name), noted)
 }

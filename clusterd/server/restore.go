@@ -10,7 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 // Snapshot is the metadata of a snapshot.
@@ -74,7 +74,7 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 		return head, err
 	}
 	return head, errors.Join(set.Save(filepath.Join(cfg.DataDir, keysFile)), markSingleMember(cfg.DataDir),
-		pki.WriteFile(filepath.Join(cfg.DataDir, adminTokenDueFile), nil), chownToDirOwner(cfg.DataDir))
+		atomicfile.Write(filepath.Join(cfg.DataDir, adminTokenDueFile), nil), chownToDirOwner(cfg.DataDir))
 }
 
 // root returns the key that decrypts the keys in the snapshot.
@@ -126,5 +126,5 @@ func markSingleMember(dir string) error {
 	if err := os.Remove(filepath.Join(dir, removedFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	return pki.WriteFile(filepath.Join(dir, singleMemberFile), nil)
+	return atomicfile.Write(filepath.Join(dir, singleMemberFile), nil)
 }

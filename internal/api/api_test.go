@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
 )
 
 // TestKinds requires that each kind is complete and that its objects survive JSON.
@@ -296,23 +294,23 @@ func TestPhaseNeverGoesBack(t *testing.T) {
 
 func TestUnits(t *testing.T) {
 	for in, want := range map[string]int64{"250m": 250, "0.5": 500, "2": 2000, "1.25": 1250} {
-		if got, err := quantity.ParseCPU(in); err != nil || got != want {
-			t.Errorf("quantity.ParseCPU(%q) = %d, %v; want %d", in, got, err, want)
+		if got, err := ParseCPU(in); err != nil || got != want {
+			t.Errorf("ParseCPU(%q) = %d, %v; want %d", in, got, err, want)
 		}
 	}
 	for in, want := range map[string]int64{"64Mi": 64 << 20, "1.5Gi": 3 << 29, "500M": 500e6, "1k": 1000, "4096": 4096} {
-		if got, err := quantity.ParseMemory(in); err != nil || got != want {
-			t.Errorf("quantity.ParseMemory(%q) = %d, %v; want %d", in, got, err, want)
+		if got, err := ParseMemory(in); err != nil || got != want {
+			t.Errorf("ParseMemory(%q) = %d, %v; want %d", in, got, err, want)
 		}
 	}
 	for _, in := range []string{"", "abc", "-1", "1e3", "m", "0x1", "NaN", "1.2345", " 1"} {
-		if n, err := quantity.ParseCPU(in); err == nil {
-			t.Errorf("quantity.ParseCPU(%q) = %d, want an error", in, n)
+		if n, err := ParseCPU(in); err == nil {
+			t.Errorf("ParseCPU(%q) = %d, want an error", in, n)
 		}
 	}
 	for _, in := range []string{"", "Mi", "-1Mi", "1MiB", "1 Gi", "inf", "9999999999999T"} {
-		if n, err := quantity.ParseMemory(in); err == nil {
-			t.Errorf("quantity.ParseMemory(%q) = %d, want an error", in, n)
+		if n, err := ParseMemory(in); err == nil {
+			t.Errorf("ParseMemory(%q) = %d, want an error", in, n)
 		}
 	}
 }
@@ -322,11 +320,11 @@ func FuzzUnits(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		if n, err := quantity.ParseCPU(s); err == nil && n < 0 {
-			t.Errorf("quantity.ParseCPU(%q) = %d, want no negative value", s, n)
+		if n, err := ParseCPU(s); err == nil && n < 0 {
+			t.Errorf("ParseCPU(%q) = %d, want no negative value", s, n)
 		}
-		if n, err := quantity.ParseMemory(s); err == nil && n < 0 {
-			t.Errorf("quantity.ParseMemory(%q) = %d, want no negative value", s, n)
+		if n, err := ParseMemory(s); err == nil && n < 0 {
+			t.Errorf("ParseMemory(%q) = %d, want no negative value", s, n)
 		}
 		if n, proto, err := Port(s).Parse(); err == nil && (n < 1 || n > 65535 || proto == "") {
 			t.Errorf("Port(%q).Parse() = %d, %q; want a valid port and protocol", s, n, proto)

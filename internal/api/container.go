@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
 )
 
 // Container declares a container of a pod.
@@ -63,14 +61,14 @@ func (c Container) validate() error {
 		errs.Add(join("env", keyPath(k)), checkText(c.Env[k]))
 	}
 	if c.CPU != "" {
-		if n, err := quantity.ParseCPU(string(c.CPU)); err != nil {
+		if n, err := ParseCPU(string(c.CPU)); err != nil {
 			errs.Add("cpu", err)
 		} else if n < 1 {
 			errs.Addf("cpu", "must be at least 1m (a thousandth of a core)")
 		}
 	}
 	if c.Memory != "" {
-		if n, err := quantity.ParseMemory(string(c.Memory)); err != nil {
+		if n, err := ParseMemory(string(c.Memory)); err != nil {
 			errs.Add("memory", err)
 		} else if n < 4<<20 {
 			errs.Addf("memory", "must be at least 4Mi: a container cannot start with less")
@@ -114,14 +112,14 @@ func checkWords(words []string) error {
 func (l Limits) validate(c Container) error {
 	var errs Errors
 	if l.CPU != "" {
-		if n, err := quantity.ParseCPU(string(l.CPU)); err != nil {
+		if n, err := ParseCPU(string(l.CPU)); err != nil {
 			errs.Add("cpu", err)
 		} else if n < cmp.Or(c.CPU, DefaultCPU).Milli() {
 			errs.Addf("cpu", "must be at least the reserved cpu (%s), got %s", cmp.Or(c.CPU, DefaultCPU), l.CPU)
 		}
 	}
 	if l.Memory != "" {
-		if n, err := quantity.ParseMemory(string(l.Memory)); err != nil {
+		if n, err := ParseMemory(string(l.Memory)); err != nil {
 			errs.Add("memory", err)
 		} else if n < cmp.Or(c.Memory, DefaultMemory).Bytes() {
 			errs.Addf("memory", "must be at least the reserved memory (%s), got %s", cmp.Or(c.Memory, DefaultMemory), l.Memory)

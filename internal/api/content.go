@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
 )
 
 // File is a file in a container.
@@ -198,7 +196,7 @@ func checkSize(m Memory) error {
 	if m == "" {
 		return nil
 	}
-	n, err := quantity.ParseMemory(string(m))
+	n, err := ParseMemory(string(m))
 	if err == nil && n < minSize {
 		return fmt.Errorf("must be at least 1Mi, got %s", m)
 	}

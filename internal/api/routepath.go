@@ -10,8 +10,6 @@ import (
 	"strings"
 	"time"
 	"unicode"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
 )
 
 // RoutePath is one rule of a route: which requests it matches, and what happens to them.
@@ -237,7 +235,7 @@ func (p RoutePath) validate() error {
 	errs.Add("timeout", p.Timeout.Check(time.Millisecond, 24*time.Hour))
 	errs.Add("retry", Deref(p.Retry).validate())
 	if p.RateLimit != "" {
-		_, _, err := quantity.ParseRate(p.RateLimit)
+		_, _, err := ParseRate(p.RateLimit)
 		errs.Add("rate_limit", err)
 	}
 	if p.Allow != nil && len(p.Allow) == 0 {

@@ -5,16 +5,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
-)
-
-// Amounts in specs.
-type (
-	CPU      = quantity.CPU
-	Memory   = quantity.Memory
-	Duration = quantity.Duration
-	Port     = quantity.Port
 )
 
 var nameRE = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
@@ -71,7 +61,7 @@ func checkCPU(c CPU) error {
 	if c == "" {
 		return nil
 	}
-	_, err := quantity.ParseCPU(string(c))
+	_, err := ParseCPU(string(c))
 	return err
 }
 
@@ -79,7 +69,7 @@ func checkMemory(m Memory) error {
 	if m == "" {
 		return nil
 	}
-	_, err := quantity.ParseMemory(string(m))
+	_, err := ParseMemory(string(m))
 	return err
 }
 

@@ -6,8 +6,6 @@ import (
 	"iter"
 	"slices"
 	"strings"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
 )
 
 // Volumes are storage that is kept when pods are deleted.
@@ -43,7 +41,7 @@ const minVolume = 16 << 20
 // Validate returns all violations.
 func (s VolumeSpec) Validate() error {
 	var errs Errors
-	if n, err := quantity.ParseMemory(string(s.Size)); s.Size == "" {
+	if n, err := ParseMemory(string(s.Size)); s.Size == "" {
 		errs.Add("size", ErrRequired)
 	} else if err != nil {
 		errs.Add("size", err)

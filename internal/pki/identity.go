@@ -15,6 +15,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 const identityFile = "identity.pem" // certificate and key
@@ -75,10 +77,10 @@ func (id *Identity) save(s *state) error {
 	if err != nil {
 		return err
 	}
-	if err := WriteFile(filepath.Join(id.dir, caFile), s.ca); err != nil {
+	if err := atomicfile.Write(filepath.Join(id.dir, caFile), s.ca); err != nil {
 		return fmt.Errorf("save the identity: %w", err)
 	}
-	if err := WriteFile(filepath.Join(id.dir, identityFile), append(s.chain, keyPEM...)); err != nil {
+	if err := atomicfile.Write(filepath.Join(id.dir, identityFile), append(s.chain, keyPEM...)); err != nil {
 		return fmt.Errorf("save the identity: %w", err)
 	}
 	return nil

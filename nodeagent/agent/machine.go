@@ -10,7 +10,6 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
 )
 
 // maxPods is the number of pods per node. The node's /24 subnet then has spare addresses,
@@ -29,11 +28,11 @@ func Machine(cpu, memory string) (api.NodeStatus, error) {
 		return api.NodeStatus{}, err
 	}
 	milli := int64(runtime.NumCPU()) * 1000
-	allocatableCPU, err := parseShare("--allocatable-cpu", cpu, milli, quantity.ParseCPU)
+	allocatableCPU, err := parseShare("--allocatable-cpu", cpu, milli, api.ParseCPU)
 	if err != nil {
 		return api.NodeStatus{}, err
 	}
-	allocatableMemory, err := parseShare("--allocatable-memory", memory, bytes, quantity.ParseMemory)
+	allocatableMemory, err := parseShare("--allocatable-memory", memory, bytes, api.ParseMemory)
 	if err != nil {
 		return api.NodeStatus{}, err
 	}

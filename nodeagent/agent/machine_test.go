@@ -4,17 +4,17 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 func TestParseShare(t *testing.T) {
 	for text, want := range map[string]int64{"100%": 4000, "50%": 2000, "33.3%": 1332, "500m": 500, "2": 2000} {
-		if got, err := parseShare("--allocatable-cpu", text, 4000, quantity.ParseCPU); err != nil || got != want {
+		if got, err := parseShare("--allocatable-cpu", text, 4000, api.ParseCPU); err != nil || got != want {
 			t.Errorf("%s of 4 cores is %dm, %v; want %dm", text, got, err, want)
 		}
 	}
 	for text, want := range map[string]string{"0%": "at most 100%", "101%": "at most 100%", "x%": "at most 100%", "abc": "or a percentage", "5": "exceeds what the machine has"} {
-		if _, err := parseShare("--allocatable-cpu", text, 4000, quantity.ParseCPU); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := parseShare("--allocatable-cpu", text, 4000, api.ParseCPU); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}

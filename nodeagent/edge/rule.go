@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 )
 
@@ -70,7 +69,7 @@ func compileRule(route objectName, key string, path api.RoutePath) *rule {
 		retries: *cmp.Or(retry.Attempts, new(defaultRetries)),
 		timeout: path.Timeout.D(), tryTimeout: retry.Timeout.D(), backoff: retry.Backoff.D(),
 	}
-	if count, period, err := quantity.ParseRate(path.RateLimit); err == nil {
+	if count, period, err := api.ParseRate(path.RateLimit); err == nil {
 		r.rate = limit.Rate{Name: route.String() + "/" + key, Count: count, Period: period}
 	}
 	if api.Deref(path.Sticky) {

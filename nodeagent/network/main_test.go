@@ -7,7 +7,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
 )
 
@@ -18,6 +18,6 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	mounttest.Enter()
+	testkit.Isolate()
 	os.Exit(m.Run())
 }

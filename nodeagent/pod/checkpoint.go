@@ -14,7 +14,7 @@ import (
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 )
 
@@ -106,7 +106,7 @@ func (d CheckpointDir) Load() (map[string][]byte, error) {
 
 // Save replaces a checkpoint atomically and syncs it to disk.
 func (d CheckpointDir) Save(uid string, checkpoint []byte) error {
-	return pki.WriteFile(d.path(uid), checkpoint)
+	return atomicfile.Write(d.path(uid), checkpoint)
 }
 
 // Delete removes a checkpoint.

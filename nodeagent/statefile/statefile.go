@@ -8,7 +8,7 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 // Read decodes a file. ok is false, and the value is zero, if the file is missing or damaged.
@@ -31,7 +31,7 @@ func Write(path string, value any) error {
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", path, err)
 	}
-	return pki.WriteFile(path, b)
+	return atomicfile.Write(path, b)
 }
 
 // Remove deletes a file if it exists.

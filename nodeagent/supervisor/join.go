@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
@@ -53,7 +54,7 @@ func (s *settings) saveMembership(m membership) error {
 	if err != nil {
 		return err
 	}
-	return pki.WriteFile(s.membershipFile(), b)
+	return atomicfile.Write(s.membershipFile(), b)
 }
 
 // join returns the node's membership. At the first start, it joins the cluster. It saves

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
@@ -45,7 +45,7 @@ func (f *nodeFile) save(all []*api.Node) {
 	slices.SortFunc(short, func(a, b *api.Node) int { return strings.Compare(a.Meta.Name, b.Meta.Name) })
 	b, err := json.Marshal(short)
 	if err == nil && !bytes.Equal(b, f.last) {
-		if err = pki.WriteFile(f.path, b); err == nil {
+		if err = atomicfile.Write(f.path, b); err == nil {
 			f.last = b
 		}
 	}

@@ -22,13 +22,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestMain lets the test program run as nodeagent, as one of its child processes, or as
 // the child of TestChildIsRestarted.
 func TestMain(m *testing.M) {
-	mounttest.Enter()
+	testkit.Isolate()
 	if len(os.Args) > 1 && slices.Contains([]string{"run", "agent", "containerd"}, os.Args[1]) {
 		os.Exit(Main())
 	}

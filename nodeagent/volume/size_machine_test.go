@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // checkSize requires that the volume "data" has about as much space as Resize reports.
@@ -115,7 +115,7 @@ func TestDamagedVolume(t *testing.T) {
 // Two users can share a file, such as a log that another container reads and truncates.
 func TestTwoUsersShareAFile(t *testing.T) {
 	n := newNode(t)
-	mounttest.Sysctl(t, "fs/protected_regular", "2")
+	testkit.Sysctl(t, "fs/protected_regular", "2")
 	n.volume("data", "16Mi")
 	for source, at := range n.mount(pod("a", map[string]api.Mount{"/data": {Volume: "data"}, "/tmp": {Scratch: "8Mi"}})) {
 		path := filepath.Join(at, "log")

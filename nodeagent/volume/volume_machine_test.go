@@ -13,7 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // node is a Store with a simulated API server that has some volumes.
@@ -26,7 +26,7 @@ type node struct {
 }
 
 func TestMain(m *testing.M) {
-	mounttest.Enter()
+	testkit.Isolate()
 	os.Exit(m.Run())
 }
 

@@ -14,11 +14,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestMain(m *testing.M) {
-	mounttest.Enter()
+	testkit.Isolate()
 	os.Exit(m.Run())
 }
 

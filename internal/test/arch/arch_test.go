@@ -34,8 +34,8 @@ var rules = map[string]rule{
 	"internal/api":              {"internal/clone internal/cron internal/quantity", ""},
 	"internal/api/diff":         {"internal/api", ""},
 	"internal/api/origin":       {"internal/api", ""},
-	"internal/clone":            {"", ""},
-	"internal/quantity":         {"", ""},
+	"internal/atomicfile":       {"", ""},
+	"internal/wait":             {"", "github.com/cenkalti/backoff"},
 	"internal/netpolicy":        {"internal/api", ""},
 	"internal/explain":          {"internal/api internal/netpolicy", ""},
 	"internal/hclprint":         {"internal/api", "github.com/hashicorp/hcl"},
@@ -61,7 +61,7 @@ var rules = map[string]rule{
 	"internal/test/testbuild":   {"", ""},
 	"internal/test/vmtest":      {"internal/api internal/client internal/test/guidetest", ""},
 	"internal/linux/mounts":     {"", sys + " github.com/moby/sys/mountinfo"},
-	"internal/test/mounttest":   {"", sys},
+	"internal/test/testkit":     {"", sys + " go.uber.org/goleak github.com/vishvananda/netlink"},
 
 	"clusterd":                               {"clusterd/command", ""},
 	"clusterd/command":                       {"internal clusterd/command/internal clusterd/dev", log + " " + cli},
@@ -299,7 +299,7 @@ func TestDependenciesHaveReasons(t *testing.T) {
 }
 
 // TestMachineTestsHaveOwnMounts checks that tests with real mounts and containers use
-// mounttest, which gives them the mounts of a machine with systemd, and protects those of
+// testkit.Isolate, which gives them the mounts of a machine with systemd, and protects those of
 // this machine.
 func TestMachineTestsHaveOwnMounts(t *testing.T) {
 	for _, p := range packages(t) {
@@ -316,10 +316,10 @@ func TestMachineTestsHaveOwnMounts(t *testing.T) {
 		}
 		enters := slices.ContainsFunc(tests, func(path string) bool {
 			b, err := os.ReadFile(path)
-			return err == nil && bytes.Contains(b, []byte("mounttest.Enter()"))
+			return err == nil && bytes.Contains(b, []byte("testkit.Isolate()"))
 		})
 		if !enters {
-			t.Errorf("%s has machine tests, so TestMain must call mounttest.Enter first", p.ImportPath)
+			t.Errorf("%s has machine tests, so TestMain must call testkit.Isolate first", p.ImportPath)
 		}
 	}
 }

@@ -25,7 +25,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
 
@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 			err = syscall.Exec(thisProgram, os.Args, append(os.Environ(), isolated+"=1"))
 		}
 	default:
-		mounttest.Enter()
+		testkit.Isolate()
 		os.Exit(m.Run())
 	}
 	if err != nil {

@@ -6,10 +6,10 @@ import (
 	"os"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestMain(m *testing.M) {
-	mounttest.Enter()
+	testkit.Isolate()
 	os.Exit(m.Run())
 }

@@ -10,12 +10,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
 func TestMain(m *testing.M) {
-	mounttest.Enter()
+	testkit.Isolate()
 	os.Exit(m.Run())
 }
 

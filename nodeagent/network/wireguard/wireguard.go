@@ -22,7 +22,7 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 // LinkName is the name of the link.
@@ -61,7 +61,7 @@ func Open(keyFile, socket string) (*Device, error) {
 	key, err := wgtypes.ParseKey(string(b))
 	if err != nil { // missing or damaged; peers learn the new key from the node's status
 		if key, err = wgtypes.GeneratePrivateKey(); err == nil {
-			err = pki.WriteFile(keyFile, []byte(key.String()+"\n"))
+			err = atomicfile.Write(keyFile, []byte(key.String()+"\n"))
 		}
 	}
 	if err != nil {

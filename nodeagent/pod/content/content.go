@@ -26,7 +26,7 @@ import (
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 // Values are the contents by object (config/web or secret/db) and by key.
@@ -122,7 +122,7 @@ func openKey(path string) ([]byte, error) {
 	}
 	key = make([]byte, 32)
 	rand.Read(key)
-	if err := pki.WriteFile(path, key); err != nil {
+	if err := atomicfile.Write(path, key); err != nil {
 		return nil, fmt.Errorf("write the node's encryption key: %w", err)
 	}
 	return key, nil
@@ -207,7 +207,7 @@ func (s *Store) save(uid string, v Values) error {
 	if err != nil {
 		return err
 	}
-	if err := pki.WriteFile(s.path(uid), g.Seal(nil, nil, plain, []byte(uid))); err != nil {
+	if err := atomicfile.Write(s.path(uid), g.Seal(nil, nil, plain, []byte(uid))); err != nil {
 		return fmt.Errorf("write configs and secrets of pod %s: %w", uid, err)
 	}
 	return nil

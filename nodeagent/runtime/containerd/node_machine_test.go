@@ -28,8 +28,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 	"golang.org/x/sys/unix"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/mounttest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testbuild"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/daemon"
@@ -40,7 +40,7 @@ const toolboxImage = "docker.io/library/toolbox:1"
 // TestMain runs the test program as containerd if its first argument is "containerd",
 // like nodeagent does.
 func TestMain(m *testing.M) {
-	mounttest.Enter()
+	testkit.Isolate()
 	if len(os.Args) > 1 && os.Args[1] == "containerd" {
 		if err := daemon.Main(context.Background(), os.Args[2:]); err != nil {
 			fmt.Fprintln(os.Stderr, "containerd:", err)

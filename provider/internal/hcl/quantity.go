@@ -8,13 +8,12 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/path"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/quantity"
 )
 
 // quantityParsers has the types with several notations for one quantity.
 var quantityParsers = map[reflect.Type]func(string) (int64, error){
-	reflect.TypeFor[api.CPU]():    quantity.ParseCPU,
-	reflect.TypeFor[api.Memory](): quantity.ParseMemory,
+	reflect.TypeFor[api.CPU]():    api.ParseCPU,
+	reflect.TypeFor[api.Memory](): api.ParseMemory,
 	reflect.TypeFor[api.Port](): func(s string) (int64, error) { // 80 equals 80/tcp
 		number, protocol, err := api.Port(s).Parse()
 		if protocol == "udp" {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/hosts"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/powers"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -180,15 +179,15 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 	switch v := typed.(type) {
 	case *api.App:
-		return powers.CheckPod(t.Txn, v.Ref(), v.Effective.Template())
+		return checkPodPowers(t.Txn, v.Ref(), v.Effective.Template())
 	case *api.Job:
-		return powers.CheckPod(t.Txn, v.Ref(), v.Effective.PodTemplate)
+		return checkPodPowers(t.Txn, v.Ref(), v.Effective.PodTemplate)
 	case *api.Pod:
 		return admitPod(t, old, o, v)
 	case *api.Volume:
 		return checkVolumeUpdate(old, v)
 	case *api.Service:
-		if err := powers.CheckService(t.Txn, v); err != nil {
+		if err := checkServicePowers(t.Txn, v); err != nil {
 			return err
 		}
 		return t.Controller.Networks.AllocateService(t.Txn, old, v)
@@ -210,7 +209,7 @@ func admitPod(t *Txn, old, o *state.Object, pod *api.Pod) error {
 	// Controllers create pods from templates that were checked, but the namespace may have lost powers
 	// since. As in Kubernetes, that applies to new pods, and running ones stay.
 	if old == nil || t.By.Role == state.RoleUser {
-		if err := powers.CheckPod(t.Txn, pod.Ref(), pod.Spec.PodTemplate); err != nil {
+		if err := checkPodPowers(t.Txn, pod.Ref(), pod.Spec.PodTemplate); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,4 @@
-// Package powers refuses pods and services that need powers which their namespace does not have,
-// like Pod Security admission in Kubernetes.
-package powers
+package admission
 
 import (
 	"fmt"
@@ -12,10 +10,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// CheckPod refuses pods that need powers which their namespace does not have, such as
+// checkPodPowers refuses pods that need powers which their namespace does not have, such as
 // privileged containers or host networking. The write depends on the namespace, so a power
 // that is revoked at the same time cannot be used.
-func CheckPod(t *state.Txn, ref api.Ref, pod api.PodTemplate) error {
+func checkPodPowers(t *state.Txn, ref api.Ref, pod api.PodTemplate) error {
 	c, err := newPowersCheck(t, ref.Namespace)
 	if err != nil {
 		return err
@@ -42,8 +40,8 @@ func CheckPod(t *state.Txn, ref api.Ref, pod api.PodTemplate) error {
 	return c.err(ref)
 }
 
-// CheckService refuses node ports and external addresses that the namespace does not allow.
-func CheckService(t *state.Txn, s *api.Service) error {
+// checkServicePowers refuses node ports and external addresses that the namespace does not allow.
+func checkServicePowers(t *state.Txn, s *api.Service) error {
 	c, err := newPowersCheck(t, s.Meta.Namespace)
 	if err != nil {
 		return err

@@ -1,6 +1,4 @@
-// Package quantity has the amounts that specs contain as text: CPU, memory, durations and
-// ports.
-package quantity
+package api
 
 import (
 	"fmt"

@@ -1,0 +1,107 @@
+// Package atomicfile replaces files so that readers see the old or the new content, and never a part of it.
+//
+// Write and File.Commit are also durable: after they return, the new content survives a power loss.
+// They sync the file and its directory. New files get mode 0600, and missing directories 0700.
+package atomicfile
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+)
+
+// Write replaces the file at path atomically and durably.
+func Write(path string, data []byte) error {
+	return write(path, data, (*File).Commit)
+}
+
+// WriteVolatile replaces the file at path atomically, without waiting for the disk. After a power loss
+// the file may be empty or outdated, so use it for state that a reboot discards.
+func WriteVolatile(path string, data []byte) error {
+	return write(path, data, (*File).CommitVolatile)
+}
+
+func write(path string, data []byte, commit func(*File) error) error {
+	file, err := Create(path)
+	if err != nil {
+		return err
+	}
+	defer file.Discard()
+
+	if _, err := file.Write(data); err != nil {
+		return fmt.Errorf("replace %s: %w", path, err)
+	}
+
+	return commit(file)
+}
+
+// File is the next content of a file. Until it is committed, it is a hidden file in the same directory.
+type File struct {
+	*os.File
+
+	target string
+}
+
+// Create starts to replace the file at path. Callers must defer Discard.
+func Create(path string) (*File, error) {
+	dir := filepath.Dir(path)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("replace %s: %w", path, err)
+	}
+
+	temporary, err := os.CreateTemp(dir, "."+filepath.Base(path)+"-*")
+	if err != nil {
+		return nil, fmt.Errorf("replace %s: %w", path, err)
+	}
+
+	return &File{File: temporary, target: path}, nil
+}
+
+// Commit closes the file, and makes it the content of its path atomically and durably.
+func (f *File) Commit() error {
+	if err := f.Sync(); err != nil {
+		return fmt.Errorf("replace %s: %w", f.target, err)
+	}
+
+	if err := f.CommitVolatile(); err != nil {
+		return err
+	}
+
+	return SyncDir(filepath.Dir(f.target))
+}
+
+// CommitVolatile is Commit without waiting for the disk. See WriteVolatile.
+func (f *File) CommitVolatile() error {
+	if err := f.Close(); err != nil {
+		return fmt.Errorf("replace %s: %w", f.target, err)
+	}
+
+	if err := os.Rename(f.Name(), f.target); err != nil {
+		return fmt.Errorf("replace %s: %w", f.target, err)
+	}
+
+	return nil
+}
+
+// Discard removes the new content. It does nothing after a successful commit.
+func (f *File) Discard() {
+	_ = f.Close()
+	_ = os.Remove(f.Name())
+}
+
+// SyncDir makes the creation, renaming and removal of the files in a directory durable.
+// It does nothing on Windows, which cannot sync directories.
+func SyncDir(path string) error {
+	if runtime.GOOS == "windows" {
+		return nil
+	}
+
+	dir, err := os.Open(path)
+	if err != nil {
+		return fmt.Errorf("sync a directory: %w", err)
+	}
+
+	return errors.Join(dir.Sync(), dir.Close())
+}

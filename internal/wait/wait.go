@@ -1,0 +1,64 @@
+// Package wait has the ways in which loops pause: for a time, until a signal, or with a growing delay.
+package wait
+
+import (
+	"context"
+	"time"
+
+	"github.com/cenkalti/backoff/v5"
+)
+
+// Sleep pauses for d. It returns the error of ctx if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) error {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-timer.C:
+		return nil
+	}
+}
+
+// Signal wakes one loop, which receives from it. Notifications that arrive while the loop is busy
+// are merged into one, and none is lost.
+type Signal chan struct{}
+
+// NewSignal returns a signal without a pending notification.
+func NewSignal() Signal { return make(Signal, 1) }
+
+// Notify wakes the loop. It never blocks.
+func (s Signal) Notify() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
+
+// Backoff is the delay between retries. It starts at Min, and doubles up to Max.
+// It is not safe for concurrent use.
+type Backoff struct {
+	Min time.Duration
+	Max time.Duration
+	// Jitter spreads each delay at random by this fraction in both directions: 0.5 gives 50 to 150 %.
+	Jitter float64
+
+	delays backoff.ExponentialBackOff
+}
+
+// Next returns the delay before the next retry.
+func (b *Backoff) Next() time.Duration {
+	b.delays.InitialInterval = b.Min
+	b.delays.MaxInterval = b.Max
+	b.delays.RandomizationFactor = b.Jitter
+	b.delays.Multiplier = 2
+
+	return b.delays.NextBackOff()
+}
+
+// Sleep pauses for the next delay. It returns the error of ctx if ctx ends first.
+func (b *Backoff) Sleep(ctx context.Context) error { return Sleep(ctx, b.Next()) }
+
+// Reset starts again at Min. Call it after a success.
+func (b *Backoff) Reset() { b.delays.Reset() }
