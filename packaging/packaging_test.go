@@ -17,10 +17,12 @@ var program = regexp.MustCompile(`/usr/bin/(clusterd|nodeagent)\b`)
 // start need not be installed.
 func verify(t *testing.T, units map[string]string) string {
 	t.Helper()
+
 	analyze, err := exec.LookPath("systemd-analyze")
 	if err != nil {
 		t.Skip("this test needs systemd-analyze: apt-get install systemd")
 	}
+
 	dir := t.TempDir()
 	args := []string{"verify", "--man=no"}
 	for name, text := range units {
@@ -28,21 +30,26 @@ func verify(t *testing.T, units map[string]string) string {
 		if err := os.WriteFile(path, []byte(program.ReplaceAllString(text, "/bin/true")), 0o644); err != nil {
 			t.Fatal(err)
 		}
+
 		args = append(args, path)
 	}
+
 	out, err := exec.Command(analyze, args...).CombinedOutput()
 	if err != nil {
 		return string(out) + err.Error()
 	}
+
 	return string(out)
 }
 
 func readFile(t *testing.T, path string) string {
 	t.Helper()
+
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return string(b)
 }
 
@@ -51,15 +58,19 @@ func TestUnitsAreValid(t *testing.T) {
 	if err != nil || len(paths) < 4 {
 		t.Fatalf("units %v, %v", paths, err)
 	}
+
 	units := map[string]string{}
 	for _, path := range paths {
 		units[filepath.Base(path)] = readFile(t, path)
 	}
+
 	if errs := verify(t, units); errs != "" {
 		t.Error(errs)
 	}
+
 	// Check that systemd-analyze reports unknown settings.
-	if errs := verify(t, map[string]string{"x.service": "[Service]\nExecStart=/bin/true\nKillMod=process\n"}); !strings.Contains(errs, "KillMod") {
+	errs := verify(t, map[string]string{"x.service": "[Service]\nExecStart=/bin/true\nKillMod=process\n"})
+	if !strings.Contains(errs, "KillMod") {
 		t.Errorf("systemd-analyze did not report an invalid setting: %q", errs)
 	}
 }
@@ -68,19 +79,27 @@ func TestUnitsAreValid(t *testing.T) {
 // that the unit has no setting that containers would inherit, or that gives it its own
 // mounts.
 func TestContainersSurviveAgent(t *testing.T) {
-	known := []string{"Type", "EnvironmentFile", "ExecStart", "Restart", "RestartSec", "TimeoutStopSec", "KillMode", "Delegate", "TasksMax"}
+	known := []string{
+		"Type", "EnvironmentFile", "ExecStart", "Restart", "RestartSec", "TimeoutStopSec", "KillMode", "Delegate",
+		"TasksMax",
+	}
+
 	text := readFile(t, "systemd/nodeagent.service")
 	for _, want := range []string{"\nKillMode=process\n", "\nDelegate=yes\n", "\nTasksMax=infinity\n"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("nodeagent.service does not contain %s", strings.TrimSpace(want))
 		}
 	}
+
 	_, service, _ := strings.Cut(text, "[Service]\n")
 	service, _, _ = strings.Cut(service, "[Install]")
 	for line := range strings.Lines(service) {
 		key, _, ok := strings.Cut(line, "=")
 		if ok && !strings.HasPrefix(line, "#") && !slices.Contains(known, key) {
-			t.Errorf("unknown setting %s: add it to this test if containers and their mounts survive a restart of the agent with it", strings.TrimSpace(line))
+			t.Errorf(
+				"unknown setting %s: add it to this test if containers and their mounts survive a restart of the agent with it",
+				strings.TrimSpace(line),
+			)
 		}
 	}
 }
@@ -92,18 +111,22 @@ func TestDaemonsAreAlwaysRestarted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	daemons := 0
 	for _, path := range paths {
 		text := readFile(t, path)
 		if !strings.Contains(text, "\nRestart=") {
 			continue
 		}
+
 		daemons++
+
 		unit, _, _ := strings.Cut(text, "[Service]")
 		if !strings.Contains(unit, "\nStartLimitIntervalSec=0\n") {
 			t.Errorf("%s has no StartLimitIntervalSec=0 in [Unit]", path)
 		}
 	}
+
 	if daemons < 2 {
 		t.Errorf("found only %d daemons", daemons)
 	}
@@ -119,10 +142,12 @@ func TestServerAndNodeShareAMachine(t *testing.T) {
 		if len(found) == 0 {
 			t.Errorf("%s contains no port", path)
 		}
+
 		for _, m := range found {
 			if other := user[m[2]]; other != "" {
 				t.Errorf("%s of %s uses port %s like %s", m[1], path, m[2], other)
 			}
+
 			user[m[2]] = m[1] + " of " + path
 		}
 	}
@@ -131,14 +156,19 @@ func TestServerAndNodeShareAMachine(t *testing.T) {
 // TestOnlyShutdownStopsPods checks that the unit which stops all pods starts with the agent
 // and stops before it, and that changes of the agent's unit do not stop it.
 func TestOnlyShutdownStopsPods(t *testing.T) {
-	agent, pods := readFile(t, "systemd/nodeagent.service"), readFile(t, "systemd/nodeagent-pods.service")
+	agent := readFile(t, "systemd/nodeagent.service")
+	pods := readFile(t, "systemd/nodeagent-pods.service")
 	if !regexp.MustCompile(`(?m)^Wants=.*\bnodeagent-pods\.service\b`).MatchString(agent) {
 		t.Error("nodeagent.service does not start nodeagent-pods.service")
 	}
-	if !strings.Contains(pods, "\nAfter=nodeagent.service\n") || !strings.Contains(pods, "\nExecStop=/usr/bin/nodeagent stop-pods ") {
+
+	if !strings.Contains(pods, "\nAfter=nodeagent.service\n") ||
+		!strings.Contains(pods, "\nExecStop=/usr/bin/nodeagent stop-pods ") {
 		t.Errorf("nodeagent-pods.service does not stop pods before the agent stops:\n%s", pods)
 	}
-	if tie := regexp.MustCompile(`(?m)^(Requires|Requisite|BindsTo|PartOf|Upholds|StopPropagatedFrom)=.*`).FindString(pods); tie != "" {
+
+	tie := regexp.MustCompile(`(?m)^(Requires|Requisite|BindsTo|PartOf|Upholds|StopPropagatedFrom)=.*`).FindString(pods)
+	if tie != "" {
 		t.Errorf("%s would stop all pods when the agent restarts", tie)
 	}
 }
@@ -154,34 +184,52 @@ type machine struct {
 
 func newMachine(t *testing.T, systemd bool) *machine {
 	t.Helper()
+
 	for _, tool := range []string{"dpkg", "dpkg-deb", "systemd-sysusers"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Skipf("this test needs %s", tool)
 		}
 	}
+
 	if os.Geteuid() != 0 {
 		t.Skip("this test needs root to install packages")
 	}
+
 	dir := t.TempDir()
-	m := &machine{t: t, root: filepath.Join(dir, "root"), log: filepath.Join(dir, "log"), bin: filepath.Join(dir, "bin")}
-	for _, d := range []string{m.bin, filepath.Join(dir, "path"), filepath.Join(m.root, "var/lib/dpkg/info"), filepath.Join(m.root, "var/lib/dpkg/updates"), filepath.Join(m.root, "etc")} {
+	m := &machine{
+		t:    t,
+		root: filepath.Join(dir, "root"),
+		log:  filepath.Join(dir, "log"),
+		bin:  filepath.Join(dir, "bin"),
+	}
+	for _, d := range []string{
+		m.bin,
+		filepath.Join(dir, "path"),
+		filepath.Join(m.root, "var/lib/dpkg/info"),
+		filepath.Join(m.root, "var/lib/dpkg/updates"),
+		filepath.Join(m.root, "etc"),
+	} {
 		if err := os.MkdirAll(d, 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if systemd {
 		if err := os.MkdirAll(filepath.Join(m.root, "run/systemd/system"), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	m.write(filepath.Join(m.root, "var/lib/dpkg/status"), "")
 	m.write(filepath.Join(dir, "path/systemctl"), "#!/bin/sh\necho \"$@\" >>"+m.log+"\n")
 	t.Setenv("PATH", filepath.Join(dir, "path")+":"+os.Getenv("PATH"))
+
 	return m
 }
 
 func (m *machine) write(path, text string) {
 	m.t.Helper()
+
 	if err := os.WriteFile(path, []byte(text), 0o755); err != nil {
 		m.t.Fatal(err)
 	}
@@ -190,17 +238,21 @@ func (m *machine) write(path, text string) {
 // build creates packages of programs that print their version, and returns the files.
 func (m *machine) build(version string) []string {
 	m.t.Helper()
+
 	for _, name := range []string{"clusterd", "nodeagent", "clusterd-shim", "clusterd-init"} {
 		m.write(filepath.Join(m.bin, name), "#!/bin/sh\necho "+version+"\necho "+name+" \"$@\" >>"+m.log+"\n")
 	}
+
 	out := m.t.TempDir()
 	if output, err := exec.Command("./build", m.bin, version, "all", out).CombinedOutput(); err != nil {
 		m.t.Fatalf("build: %v\n%s", err, output)
 	}
+
 	debs, err := filepath.Glob(filepath.Join(out, "*.deb"))
 	if err != nil || len(debs) != 2 {
 		m.t.Fatalf("packages %v, %v", debs, err)
 	}
+
 	return debs
 }
 
@@ -208,11 +260,19 @@ func (m *machine) build(version string) []string {
 func (m *machine) dpkg(args ...string) (calls string) {
 	m.t.Helper()
 	os.Remove(m.log)
-	args = append([]string{"--root=" + m.root, "--log=/dev/null", "--force-script-chrootless", "--force-depends", "--force-confold"}, args...)
+
+	args = append(
+		[]string{
+			"--root=" + m.root, "--log=/dev/null", "--force-script-chrootless", "--force-depends", "--force-confold",
+		},
+		args...,
+	)
 	if output, err := exec.Command("dpkg", args...).CombinedOutput(); err != nil {
 		m.t.Fatalf("dpkg %v: %v\n%s", args, err, output)
 	}
+
 	b, _ := os.ReadFile(m.log)
+
 	return string(b)
 }
 
@@ -225,21 +285,31 @@ func TestPackages(t *testing.T) {
 			t.Errorf("%s: Installed-Size is %q, %v", path, out, err)
 		}
 	}
+
 	calls := m.dpkg(append([]string{"--install"}, candidates...)...)
-	if strings.Contains(calls, "start") || strings.Contains(calls, "enable") || !strings.Contains(calls, "daemon-reload") {
+	if strings.Contains(calls, "start") || strings.Contains(calls, "enable") ||
+		!strings.Contains(calls, "daemon-reload") {
 		t.Errorf("the first installation must not start a service, but called:\n%s", calls)
 	}
+
 	for path, mode := range map[string]os.FileMode{
-		"usr/bin/clusterd": 0o755, "usr/bin/nodeagent": 0o755, "usr/bin/clusterd-shim": 0o755, "usr/bin/clusterd-init": 0o755,
-		"usr/lib/systemd/system/clusterd.service": 0o644, "usr/lib/systemd/system/nodeagent.service": 0o644,
-		"etc/clusterd/server.hcl": 0o644, "etc/clusterd/nodeagent.hcl": 0o644,
-		"etc/clusterd/server.env": 0o600, "etc/clusterd/nodeagent.env": 0o600,
+		"usr/bin/clusterd":                         0o755,
+		"usr/bin/nodeagent":                        0o755,
+		"usr/bin/clusterd-shim":                    0o755,
+		"usr/bin/clusterd-init":                    0o755,
+		"usr/lib/systemd/system/clusterd.service":  0o644,
+		"usr/lib/systemd/system/nodeagent.service": 0o644,
+		"etc/clusterd/server.hcl":                  0o644,
+		"etc/clusterd/nodeagent.hcl":               0o644,
+		"etc/clusterd/server.env":                  0o600,
+		"etc/clusterd/nodeagent.env":               0o600,
 	} {
 		info, err := os.Stat(filepath.Join(m.root, path))
 		if err != nil || info.Mode().Perm() != mode {
 			t.Errorf("%s: %v, %v", path, info, err)
 		}
 	}
+
 	if users := readFile(t, filepath.Join(m.root, "etc/passwd")); !strings.Contains(users, "clusterd:") {
 		t.Errorf("user clusterd is missing in %q", users)
 	}
@@ -247,18 +317,22 @@ func TestPackages(t *testing.T) {
 	// An upgrade, also from a release candidate, restarts running services, stops nothing,
 	// and keeps the settings.
 	m.write(filepath.Join(m.root, "etc/clusterd/server.hcl"), "name = \"s1\"\n")
+
 	calls = m.dpkg(append([]string{"--install"}, m.build("1.0.0")...)...)
 	for _, unit := range []string{"clusterd", "nodeagent"} {
 		if strings.Count(calls, "try-restart "+unit+".service") != 1 {
 			t.Errorf("the upgrade does not restart %s:\n%s", unit, calls)
 		}
 	}
+
 	if strings.Contains(calls, "stop") || strings.Contains(calls, "disable") {
 		t.Errorf("the upgrade stops something:\n%s", calls)
 	}
+
 	if got := readFile(t, filepath.Join(m.root, "etc/clusterd/server.hcl")); got != "name = \"s1\"\n" {
 		t.Errorf("the upgrade changed the settings: %s", got)
 	}
+
 	if got := readFile(t, filepath.Join(m.root, "usr/bin/nodeagent")); !strings.Contains(got, "echo 1.0.0\n") {
 		t.Errorf("the upgrade installed the wrong nodeagent: %s", got)
 	}
@@ -269,6 +343,7 @@ func TestPackages(t *testing.T) {
 // checkRemoval removes both packages, and then purges them.
 func (m *machine) checkRemoval() {
 	m.t.Helper()
+
 	files := map[string]bool{ // whether a purge keeps the file
 		"etc/clusterd/snapshot.env": false, "etc/clusterd/snapshot.passphrase": false,
 		"var/lib/clusterd/server/keys.json": false, "var/lib/clusterd/server/admin.token": false,
@@ -280,31 +355,43 @@ func (m *machine) checkRemoval() {
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			m.t.Fatal(err)
 		}
+
 		m.write(path, "content")
 	}
+
 	calls := m.dpkg("--remove", "clusterd", "nodeagent")
 	at := 0
-	for _, want := range []string{"nodeagent stop-pods --config ", "disable --now nodeagent.service", "nodeagent clean --config "} {
+	for _, want := range []string{
+		"nodeagent stop-pods --config ",
+		"disable --now nodeagent.service",
+		"nodeagent clean --config ",
+	} {
 		i := strings.Index(calls, want)
 		if i < at {
 			m.t.Errorf("the removal did not call %s, or in the wrong order:\n%s", want, calls)
 		}
+
 		at = i
 	}
+
 	if !strings.Contains(calls, "disable --now clusterd.service clusterd-snapshot.timer") {
 		m.t.Errorf("the removal did not stop the server:\n%s", calls)
 	}
+
 	for file := range files {
 		if _, err := os.Stat(filepath.Join(m.root, file)); err != nil {
 			m.t.Errorf("removal without purge deleted a file: %v", err)
 		}
 	}
+
 	m.dpkg("--purge", "clusterd", "nodeagent")
+
 	for file, stays := range files {
 		if _, err := os.Stat(filepath.Join(m.root, file)); (err == nil) != stays {
 			m.t.Errorf("after a purge, %s exists: %v, want %v", file, err == nil, stays)
 		}
 	}
+
 	if _, err := os.Stat(filepath.Join(m.root, "etc/clusterd")); err == nil {
 		m.t.Error("a purge did not delete the settings")
 	}
@@ -314,10 +401,12 @@ func (m *machine) checkRemoval() {
 // while an image is built.
 func TestPackagesWithoutSystemd(t *testing.T) {
 	m := newMachine(t, false)
-	for _, version := range []string{"8fa86a7", "1.0.0", "1.0.0-3-gabcdef1-dirty"} { // each version is newer than the previous one
+	// each version is newer than the previous one
+	for _, version := range []string{"8fa86a7", "1.0.0", "1.0.0-3-gabcdef1-dirty"} {
 		if calls := m.dpkg(append([]string{"--refuse-downgrade", "--install"}, m.build(version)...)...); calls != "" {
 			t.Errorf("unexpected calls: %s", calls)
 		}
+
 		if got := readFile(t, filepath.Join(m.root, "usr/bin/clusterd")); !strings.Contains(got, "echo "+version+"\n") {
 			t.Errorf("version %s was not installed over an older one: %s", version, got)
 		}

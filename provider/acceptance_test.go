@@ -24,7 +24,11 @@ import (
 // processes that take most of the time.
 func TestAcceptance(t *testing.T) {
 	skipIfShort(t)
-	c := &cluster{testcluster.Start(t, testcluster.Config{Nodes: 3}), sync.OnceValue(func() string { return buildProvider(t) })}
+
+	c := &cluster{
+		testcluster.Start(t, testcluster.Config{Nodes: 3}),
+		sync.OnceValue(func() string { return buildProvider(t) }),
+	}
 	for name, test := range map[string]func(*testing.T, *cluster){
 		"Scenarios":                testScenarios,
 		"ProtectedNamespace":       testProtectedNamespace,
@@ -70,13 +74,16 @@ func TestAcceptance(t *testing.T) {
 			test(t, c)
 		})
 	}
+
 	for kind, s := range attributeCases {
 		t.Run("Attributes"+kind, func(t *testing.T) {
 			t.Parallel()
+
 			c := c
 			if s.needsOwnCluster {
 				c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
 			}
+
 			s.run(t, c)
 		})
 	}
@@ -90,11 +97,14 @@ func TestEveryKindHasCasesAndExample(t *testing.T) {
 		if i.Derived {
 			continue
 		}
+
 		if attributeCases[i.Name] == nil && i.Name != api.Nodes.Name { // TestNodeAttributes has those of nodes
 			t.Errorf("attributeCases has no values for the attributes of kind %s", i.Name)
 		}
+
 		for _, file := range []string{"resource.tf", "import.sh"} {
-			if _, err := os.Stat(filepath.Join("../examples/resources/clusterd_"+strings.ToLower(i.Name), file)); err != nil {
+			_, err := os.Stat(filepath.Join("../examples/resources/clusterd_"+strings.ToLower(i.Name), file))
+			if err != nil {
 				t.Errorf("kind %s has no example: %v", i.Name, err)
 			}
 		}
@@ -104,6 +114,7 @@ func TestEveryKindHasCasesAndExample(t *testing.T) {
 // skipIfShort skips a test that runs the real Terraform in short mode.
 func skipIfShort(t *testing.T) {
 	t.Helper()
+
 	if testing.Short() {
 		t.Skip("runs Terraform (layer 5): use make testacc, or leave out -short")
 	}
@@ -111,7 +122,10 @@ func skipIfShort(t *testing.T) {
 
 // buildConfig returns a configuration with a provider block for the cluster.
 func (c *cluster) buildConfig(namespace, hcl string, args ...any) string {
-	return fmt.Sprintf("provider \"clusterd\" {\n  address   = %q\n  token     = %q\n  ca_file   = %q\n  namespace = %q\n}\n", c.URL(), c.Token(), c.CAFile(), namespace) +
+	return fmt.Sprintf(
+		"provider \"clusterd\" {\n  address   = %q\n  token     = %q\n  ca_file   = %q\n  namespace = %q\n}\n",
+		c.URL(), c.Token(), c.CAFile(), namespace,
+	) +
 		fmt.Sprintf(hcl, args...)
 }
 
@@ -143,12 +157,16 @@ func checkPlanErrors(t *testing.T, config string, want map[string]string) {
 			if m := at.FindStringSubmatch(e); m != nil {
 				address = m[1] + "." + m[2]
 			}
-			if errs[address] += e + "\n"; want[address] == "" {
+
+			errs[address] += e + "\n"
+			if want[address] == "" {
 				t.Errorf("%s has an unexpected error: %s", address, e)
 			}
 		}
+
 		return nil
 	}}, resource.TestStep{Config: config, PlanOnly: true})
+
 	for address, w := range want {
 		if !regexp.MustCompile("(?is)" + w).MatchString(errs[address]) {
 			t.Errorf("%s has the error %q, want %s", address, errs[address], w)
@@ -157,7 +175,9 @@ func checkPlanErrors(t *testing.T, config string, want map[string]string) {
 }
 
 // expectPlan checks the planned action for a resource, and that the plan after the step is empty.
-func expectPlan(address string, action plancheck.ResourceActionType, more ...plancheck.PlanCheck) resource.ConfigPlanChecks {
+func expectPlan(
+	address string, action plancheck.ResourceActionType, more ...plancheck.PlanCheck,
+) resource.ConfigPlanChecks {
 	return resource.ConfigPlanChecks{
 		PreApply:             append([]plancheck.PlanCheck{plancheck.ExpectResourceAction(address, action)}, more...),
 		PostApplyPostRefresh: []plancheck.PlanCheck{plancheck.ExpectEmptyPlan()},

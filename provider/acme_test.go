@@ -40,15 +40,24 @@ func (e *lazyEdge) WaitForRoute(ctx context.Context, namespace, name string, _ i
 	ctx = context.WithoutCancel(ctx)
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	var pair api.KeyPair
 	route, err := client.Of(e.client, api.Routes).Get(ctx, namespace, name)
 	if err == nil && route.Status.Certificate != nil {
-		err = e.client.Call(ctx, http.MethodGet, client.Path(api.Routes.Info(), namespace, name)+"/certificate", nil, nil, &pair)
+		err = e.client.Call(
+			ctx, http.MethodGet, client.Path(api.Routes.Info(), namespace, name)+"/certificate", nil, nil, &pair,
+		)
 	}
+
 	if err != nil || len(route.Status.Challenges) > 0 && !isAwaited {
 		return api.EdgeProblem{Reason: api.EdgeOutdated, Message: fmt.Sprint("not loaded: ", err)}
 	}
-	e.proxy.Update(edge.State{Routes: []*api.Route{route}, KeyPairs: map[string]api.KeyPair{namespace + "/" + name: pair}})
+
+	e.proxy.Update(edge.State{
+		Routes:   []*api.Route{route},
+		KeyPairs: map[string]api.KeyPair{namespace + "/" + name: pair},
+	})
+
 	return api.EdgeProblem{}
 }
 
@@ -67,28 +76,42 @@ var edgeAddresses = []string{"127.0.19.1", "127.0.19.2"}
 const foreignAddress, closedAddress = "127.0.19.3", "127.0.19.4"
 
 func startACMECluster(t *testing.T, provider func() string) *acmeCluster {
-	c := &acmeCluster{t: t, cluster: &cluster{testcluster.Start(t, testcluster.Config{Servers: 3, Nodes: 2, Separate: true}), provider}}
+	c := &acmeCluster{
+		t:       t,
+		cluster: &cluster{testcluster.Start(t, testcluster.Config{Servers: 3, Nodes: 2, Separate: true}), provider},
+	}
 	listen := func(address string, port int) net.Listener {
 		l, err := net.Listen("tcp", net.JoinHostPort(address, strconv.Itoa(port)))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Cleanup(func() { l.Close() })
+
 		return l
 	}
 	foreign := listen(foreignAddress, 0)
 	go http.Serve(foreign, http.NotFoundHandler())
+
 	port := foreign.Addr().(*net.TCPAddr).Port
 	for i, address := range edgeAddresses {
-		node, listeners := c.Nodes[fmt.Sprint("w", i+1)], edge.Listeners{HTTP: listen(address, port), HTTPS: listen(address, 0)}
-		e := &lazyEdge{proxy: edge.New(edge.Config{}), client: node.Hollow.Client(), https: listeners.HTTPS.Addr().String()}
+		node := c.Nodes[fmt.Sprint("w", i+1)]
+		listeners := edge.Listeners{HTTP: listen(address, port), HTTPS: listen(address, 0)}
+		e := &lazyEdge{
+			proxy:  edge.New(edge.Config{}),
+			client: node.Hollow.Client(),
+			https:  listeners.HTTPS.Addr().String(),
+		}
 		go e.proxy.Serve(t.Context(), listeners)
 		node.Agent.Stop()
-		node.Hollow.Edge, c.edges = e, append(c.edges, e)
+		node.Hollow.Edge = e
+		c.edges = append(c.edges, e)
 		node.Agent.Start()
 	}
+
 	c.authority = acmetest.Start(t, acmetest.Config{Address: "127.0.0.1", HTTPPort: port, RequiresBinding: true})
 	c.w = newWorkspace(t, provider(), c.Env())
+
 	return c
 }
 
@@ -114,27 +137,39 @@ resource "clusterd_route" "shop" {
 // fetchCertificate returns the trusted certificate with which both edges answer a request for host.
 func (c *acmeCluster) fetchCertificate(host string) (leaf *x509.Certificate) {
 	c.t.Helper()
+
 	for _, e := range c.edges {
-		transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: c.authority.Roots, ServerName: host}}
+		transport := &http.Transport{
+			DisableKeepAlives: true,
+			TLSClientConfig:   &tls.Config{RootCAs: c.authority.Roots, ServerName: host},
+		}
 		req, _ := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://"+e.https, nil)
 		req.Host = host
+
 		resp, err := transport.RoundTrip(req)
 		if err != nil {
 			c.t.Fatal(err)
 		}
+
 		resp.Body.Close()
+
 		got := resp.TLS.PeerCertificates[0]
 		if resp.StatusCode != http.StatusFound || leaf != nil && !leaf.Equal(got) {
-			c.t.Fatalf("%s answers %s, want a redirect, and the same certificate as the other edge", e.https, resp.Status)
+			c.t.Fatalf("%s answers %s, want a redirect, and the same certificate as the other edge",
+				e.https, resp.Status)
 		}
+
 		leaf = got
 	}
+
 	return leaf
 }
 
 func (c *acmeCluster) checkCounts(orders, certificates int) {
 	c.t.Helper()
-	if o, f := c.authority.Count(acmetest.NewOrder), c.authority.Count(acmetest.Finalize); o != orders || f != certificates {
+
+	o, f := c.authority.Count(acmetest.NewOrder), c.authority.Count(acmetest.Finalize)
+	if o != orders || f != certificates {
 		c.t.Fatalf("%d orders and %d certificates, want %d and %d", o, f, orders, certificates)
 	}
 }
@@ -142,7 +177,10 @@ func (c *acmeCluster) checkCounts(orders, certificates int) {
 // applyWithKills kills the leader after it has started a validation, and the next one after it has
 // requested the certificate.
 func (c *acmeCluster) applyWithKills() {
-	moments := []<-chan struct{}{c.authority.DropResponse(acmetest.Challenge), c.authority.DropResponse(acmetest.Finalize)}
+	moments := []<-chan struct{}{
+		c.authority.DropResponse(acmetest.Challenge),
+		c.authority.DropResponse(acmetest.Finalize),
+	}
 	var out string
 	var code int
 	ended := make(chan struct{})
@@ -150,18 +188,23 @@ func (c *acmeCluster) applyWithKills() {
 		defer close(ended)
 		out, code = c.w.terraform("apply", "-auto-approve")
 	}()
+
 	for _, moment := range moments {
 		select {
 		case <-moment:
 		case <-ended:
 			c.t.Fatalf("apply ended before the order:\n%s", out)
 		}
+
 		leader := c.Leader()
 		leader.Kill()
 		c.Leader()
 		leader.Start()
 	}
-	if <-ended; code != 0 {
+
+	<-ended
+
+	if code != 0 {
 		c.t.Fatal(out)
 	}
 }
@@ -182,9 +225,11 @@ func testACME(t *testing.T, shared *cluster) {
 	c.checkCounts(1, 1)
 
 	t.Log("the authority suggests a renewal")
+
 	if err := c.authority.SuggestRenewal(first, time.Now()); err != nil {
 		t.Fatal(err)
 	}
+
 	c.runCommand(t, "route retry shop")
 	admin := c.Client()
 	c.Await("the certificate is renewed", func(ctx context.Context) (bool, error) {
@@ -193,9 +238,12 @@ func testACME(t *testing.T, shared *cluster) {
 	})
 	checkWords(t, c.runCommand(t, "describe route shop"), "issuer acme", "serving w1, w2", "certificate_installed")
 	renewed := c.fetchCertificate(shop)
-	if c.checkCounts(2, 2); renewed.Equal(first) {
+	c.checkCounts(2, 2)
+
+	if renewed.Equal(first) {
 		t.Error("the edges still serve the first certificate")
 	}
+
 	c.w.run(0, "plan", "-detailed-exitcode")
 
 	t.Log("each apply tries once, and names the mistake")
@@ -203,10 +251,14 @@ func testACME(t *testing.T, shared *cluster) {
 	c.authority.SetAddresses(www, foreignAddress)
 	checkWords(t, c.w.run(1, "apply", "-auto-approve"), "DNS for "+www+" points to a server that is not this cluster")
 	c.authority.SetAddresses(www, closedAddress)
-	checkWords(t, c.w.run(1, "apply", "-auto-approve"), "cannot connect to port 80 of "+www, closedAddress, "Open TCP port 80")
+	checkWords(
+		t, c.w.run(1, "apply", "-auto-approve"), "cannot connect to port 80 of "+www, closedAddress, "Open TCP port 80",
+	)
+
 	if !c.fetchCertificate(shop).Equal(renewed) {
 		t.Error("failed orders have changed the certificate")
 	}
+
 	c.authority.SetAddresses(www, edgeAddresses...)
 	c.w.run(0, "apply", "-auto-approve")
 	c.fetchCertificate(www)
@@ -214,9 +266,11 @@ func testACME(t *testing.T, shared *cluster) {
 
 	t.Log("a rate limit also holds for a replaced route")
 	c.authority.LimitNextOrder(time.Hour)
+
 	for _, name := range []string{"shop", "again"} {
 		c.declare(name, www)
 		checkWords(t, c.w.run(1, "apply", "-auto-approve"), "rate limit", "The next attempt is at")
 	}
+
 	c.checkCounts(6, 3)
 }

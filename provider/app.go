@@ -27,8 +27,10 @@ func newApp() resource.Resource {
 	return &kindResource[*api.App]{
 		kind: api.Apps,
 		options: map[string]schema.Attribute{
-			"wait": schema.BoolAttribute{Optional: true,
-				MarkdownDescription: "Wait until the rollout has ended, and fail with its cause if it failed. Default: `true`."},
+			"wait": schema.BoolAttribute{
+				Optional:            true,
+				MarkdownDescription: "Wait until the rollout has ended, and fail with its cause if it failed. Default: `true`.",
+			},
 			"on_create_failure": newCreateFailureAttribute("app whose first rollout failed"),
 		},
 		renameDoc:    "To rename an app behind a service without downtime, set `lifecycle { create_before_destroy = true }`: the new app is then ready before the old one stops.",
@@ -54,13 +56,19 @@ func newApp() resource.Resource {
 
 // newCreateFailureAttribute returns the attribute on_create_failure.
 func newCreateFailureAttribute(of string) schema.Attribute {
-	return schema.StringAttribute{Optional: true,
-		MarkdownDescription: "What to do with a new " + of + ". `keep`: keep it with its logs; the next apply replaces it. `delete`: delete it immediately, for CI. Default: `keep`."}
+	return schema.StringAttribute{
+		Optional: true,
+		MarkdownDescription: "What to do with a new " + of +
+			". `keep`: keep it with its logs; the next apply replaces it. `delete`: delete it immediately, for CI. Default: `keep`.",
+	}
 }
 
 func checkCreateFailure(v hcl.Attributes) []hcl.AttributeError {
 	if s, ok := v.GetString("on_create_failure"); ok && s != "keep" && s != "delete" {
-		return []hcl.AttributeError{{Path: path.Root("on_create_failure"), Message: fmt.Sprintf("must be keep or delete, got %q", s)}}
+		return []hcl.AttributeError{
+			{Path: path.Root("on_create_failure"), Message: fmt.Sprintf("must be keep or delete, got %q", s)},
+		}
 	}
+
 	return nil
 }

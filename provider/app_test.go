@@ -29,8 +29,13 @@ resource "clusterd_app" "web" {
 }`, name, rest)
 	}
 	step := func(name, rest string, action plancheck.ResourceActionType, checks ...resource.TestCheckFunc) resource.TestStep {
-		return resource.TestStep{Config: app(name, rest), ConfigPlanChecks: expectPlan(web, action), Check: resource.ComposeTestCheckFunc(checks...)}
+		return resource.TestStep{
+			Config:           app(name, rest),
+			ConfigPlanChecks: expectPlan(web, action),
+			Check:            resource.ComposeTestCheckFunc(checks...),
+		}
 	}
+
 	return scenario{[]resource.TestStep{
 		step("web", "", plancheck.ResourceActionCreate,
 			resource.TestCheckResourceAttr(web, "id", ns+"/web"),
@@ -39,24 +44,38 @@ resource "clusterd_app" "web" {
 			resource.TestCheckNoResourceAttr(web, "cpu")),
 		{ResourceName: web, ImportState: true, ImportStateVerify: true},
 		{ResourceName: web, ImportState: true, ImportStateId: "web", ImportStateVerify: true},
-		{ResourceName: web, ImportState: true, ImportStateId: "no such thing", ExpectError: regexp.MustCompile("Invalid import ID")},
-		{ResourceName: web, ImportState: true, ImportStateId: ns + "/nobody", ExpectError: regexp.MustCompile("non-existent")},
+		{
+			ResourceName:  web,
+			ImportState:   true,
+			ImportStateId: "no such thing",
+			ExpectError:   regexp.MustCompile("Invalid import ID"),
+		},
+		{
+			ResourceName:  web,
+			ImportState:   true,
+			ImportStateId: ns + "/nobody",
+			ExpectError:   regexp.MustCompile("non-existent"),
+		},
 		step("web", `replicas = 3`, plancheck.ResourceActionUpdate,
 			func(*terraform.State) error {
 				if a := c.getApp(t, ns, "web"); a.Status.Ready != 3 {
 					t.Errorf("apply returned with %d of 3 pods ready", a.Status.Ready)
 				}
+
 				return nil
 			}),
 		step("web", `wait = false`, plancheck.ResourceActionUpdate),
 		step("web2", ``, plancheck.ResourceActionReplace,
 			func(*terraform.State) error { c.checkAppDeleted(t, ns, "web"); return nil }),
-		{Config: `
+		{
+			Config: `
 resource "clusterd_app" "web" {
   name      = "web2"
   namespace = "default"
   image     = "nginx:1.27"
-}`, ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionReplace)},
+}`,
+			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionReplace),
+		},
 	}, func() {
 		c.checkAppDeleted(t, ns, "web2")
 		c.checkAppDeleted(t, "default", "web2")
@@ -89,10 +108,17 @@ resource "clusterd_app" "all" {
 // appAllAttributes sets every attribute of an app. The second plan is empty.
 func appAllAttributes(t *testing.T, c *cluster, ns string) scenario {
 	const all = "clusterd_app.all"
+
 	return scenario{[]resource.TestStep{
-		{Config: fmt.Sprintf(allAppAttributes, "nginx:1"), ConfigPlanChecks: expectPlan(all, plancheck.ResourceActionCreate)},
+		{
+			Config:           fmt.Sprintf(allAppAttributes, "nginx:1"),
+			ConfigPlanChecks: expectPlan(all, plancheck.ResourceActionCreate),
+		},
 		{ResourceName: all, ImportState: true},
-		{Config: fmt.Sprintf(allAppAttributes, "nginx:2"), ConfigPlanChecks: expectPlan(all, plancheck.ResourceActionUpdate)},
+		{
+			Config:           fmt.Sprintf(allAppAttributes, "nginx:2"),
+			ConfigPlanChecks: expectPlan(all, plancheck.ResourceActionUpdate),
+		},
 	}, func() { c.checkAppDeleted(t, ns, "all") }}
 }
 
@@ -121,6 +147,7 @@ variable "scale" {
   default = null
 }`, rest)
 	}
+
 	return scenario{steps: []resource.TestStep{
 		{Config: empties(`cpu = "500m"`), ConfigPlanChecks: expectPlan(empty, plancheck.ResourceActionCreate)},
 		// another notation of the same quantity is no change
@@ -141,26 +168,48 @@ resource "clusterd_app" "web" {
   update   = { healthy_for = "0s"%s }
 }`, image, update)
 	}
-	again := resource.ConfigPlanChecks{PreApply: []plancheck.PlanCheck{plancheck.ExpectResourceAction(web, plancheck.ResourceActionUpdate)}}
+	again := resource.ConfigPlanChecks{
+		PreApply: []plancheck.PlanCheck{plancheck.ExpectResourceAction(web, plancheck.ResourceActionUpdate)},
+	}
 	serves := func(image string) {
 		t.Helper()
+
 		a := c.getApp(t, ns, "web")
 		if a.Spec.Image != image || a.Status.Ready < 1 {
-			t.Errorf("after a failed update the app has image %s and %d ready pods, want %s and at least one", a.Spec.Image, a.Status.Ready, image)
+			t.Errorf("after a failed update the app has image %s and %d ready pods, want %s and at least one",
+				a.Spec.Image, a.Status.Ready, image)
 		}
 	}
+
 	return scenario{steps: []resource.TestStep{
 		{Config: app("nginx:1", "")},
-		{Config: app("exit-1:1", ""), ConfigPlanChecks: again,
-			ExpectError: regexp.MustCompile(`(?s)rollout of exit-1:1 failed and (was|is\s+being)\s+rolled\s+back to\s+nginx:1.*[Pp]od web-.*on node\s+w\d.*exit code\s+1.*about to\s+exit with 1.*clusterd\s+why\s+app`)},
-		{PreConfig: func() { serves("nginx:1") }, Config: app("missing:1", ""), ConfigPlanChecks: again,
-			ExpectError: regexp.MustCompile(`(?s)rollout of missing:1 failed`)},
-		{PreConfig: func() { serves("nginx:1") }, Config: app("nginx:1", ""), ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionNoop)},
+		{
+			Config:           app("exit-1:1", ""),
+			ConfigPlanChecks: again,
+			ExpectError:      regexp.MustCompile(`(?s)rollout of exit-1:1 failed and (was|is\s+being)\s+rolled\s+back to\s+nginx:1.*[Pp]od web-.*on node\s+w\d.*exit code\s+1.*about to\s+exit with 1.*clusterd\s+why\s+app`),
+		},
+		{
+			PreConfig:        func() { serves("nginx:1") },
+			Config:           app("missing:1", ""),
+			ConfigPlanChecks: again,
+			ExpectError:      regexp.MustCompile(`(?s)rollout of missing:1 failed`),
+		},
+		{
+			PreConfig:        func() { serves("nginx:1") },
+			Config:           app("nginx:1", ""),
+			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionNoop),
+		},
 		{Config: app("nginx:2", ""), ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionUpdate)},
 		// paused: the cluster keeps the new configuration, whose pods fail
-		{Config: app("exit-2:1", `, on_failure = "pause"`), ExpectError: regexp.MustCompile(`(?s)exit-2:1\s+failed\s+and\s+is\s+paused`)},
-		{Config: app("exit-2:1", `, on_failure = "pause"`), ConfigPlanChecks: again, // the same apply retries
-			ExpectError: regexp.MustCompile(`(?s)exit-2:1\s+failed\s+and\s+is\s+paused`)},
+		{
+			Config:      app("exit-2:1", `, on_failure = "pause"`),
+			ExpectError: regexp.MustCompile(`(?s)exit-2:1\s+failed\s+and\s+is\s+paused`),
+		},
+		{
+			Config:           app("exit-2:1", `, on_failure = "pause"`),
+			ConfigPlanChecks: again, // the same apply retries
+			ExpectError:      regexp.MustCompile(`(?s)exit-2:1\s+failed\s+and\s+is\s+paused`),
+		},
 		{Config: app("nginx:3", ""), ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionUpdate)},
 	}}
 }
@@ -185,13 +234,24 @@ resource "clusterd_app" "canary" {
 		}
 	}
 	two := func(held bool) resource.TestCheckFunc { return c.checkCanary(t, ns, "canary", held) }
+
 	return scenario{steps: []resource.TestStep{
 		{Config: app("nginx:1", canaryUpdate+"replicas = 2"), Check: two(false)},
-		{Config: app("nginx:2", canaryUpdate+"replicas = 2"), ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate),
-			Check: resource.ComposeTestCheckFunc(two(true), resource.TestCheckResourceAttr(address, "image", "nginx:2"))},
-		{PreConfig: promote, Config: app("nginx:2", canaryUpdate+"scale = { min = 2, max = 4, cpu = 70 }"),
-			ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate)},
-		{Config: app("nginx:2", "per_node = true"), ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate)},
+		{
+			Config:           app("nginx:2", canaryUpdate+"replicas = 2"),
+			ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate),
+			Check: resource.ComposeTestCheckFunc(two(true),
+				resource.TestCheckResourceAttr(address, "image", "nginx:2")),
+		},
+		{
+			PreConfig:        promote,
+			Config:           app("nginx:2", canaryUpdate+"scale = { min = 2, max = 4, cpu = 70 }"),
+			ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate),
+		},
+		{
+			Config:           app("nginx:2", "per_node = true"),
+			ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate),
+		},
 	}}
 }
 
@@ -203,8 +263,10 @@ func (c *cluster) checkCanary(t *testing.T, namespace, name string, held bool) r
 	return func(*terraform.State) error {
 		a := c.getApp(t, namespace, name)
 		if a.Status.Desired != 2 || a.Status.Rollout.HeldSince.IsZero() == held {
-			t.Errorf("app %s has %d desired pods and rollout %+v, want 2 and a waiting canary: %v", name, a.Status.Desired, a.Status.Rollout, held)
+			t.Errorf("app %s has %d desired pods and rollout %+v, want 2 and a waiting canary: %v",
+				name, a.Status.Desired, a.Status.Rollout, held)
 		}
+
 		return nil
 	}
 }
@@ -226,9 +288,14 @@ resource "clusterd_app" "using" {
   %s
 }`, level, canaryUpdate)
 	}
+
 	return scenario{steps: []resource.TestStep{
 		{Config: using("info"), Check: c.checkCanary(t, ns, "using", false)},
-		{Config: using("debug"), ConfigPlanChecks: expectPlan("clusterd_config.canary", plancheck.ResourceActionUpdate), Check: c.checkCanary(t, ns, "using", true)},
+		{
+			Config:           using("debug"),
+			ConfigPlanChecks: expectPlan("clusterd_config.canary", plancheck.ResourceActionUpdate),
+			Check:            c.checkCanary(t, ns, "using", true),
+		},
 	}}
 }
 
@@ -245,19 +312,29 @@ resource "clusterd_app" "web" {
   %s
 }`, image, rest)
 	}
-	failed := regexp.MustCompile(`(?s)rollout of exit-1:1 failed.*about to exit with 1.*the\s+next\s+plan\s+replaces\s+the\s+app`)
+	failed := regexp.MustCompile(
+		`(?s)rollout of exit-1:1 failed.*about to exit with 1.*the\s+next\s+plan\s+replaces\s+the\s+app`,
+	)
 	var uid string
 	apply(t,
 		resource.TestStep{Config: app("exit-1:1", ""), ExpectError: failed},
-		resource.TestStep{PreConfig: func() { uid = c.getApp(t, ns, "web").Meta.UID }, Config: app("nginx:1", ""), ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionReplace),
+		resource.TestStep{
+			PreConfig:        func() { uid = c.getApp(t, ns, "web").Meta.UID },
+			Config:           app("nginx:1", ""),
+			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionReplace),
 			Check: func(*terraform.State) error {
 				if a := c.getApp(t, ns, "web"); a.Meta.UID == uid {
 					t.Error("the failed app was not replaced")
 				}
+
 				return nil
-			}},
+			},
+		},
 	)
-	apply(t, resource.TestStep{Config: app("exit-1:1", `on_create_failure = "delete"`), ExpectError: regexp.MustCompile("rollout of exit-1:1 failed")})
+	apply(t, resource.TestStep{
+		Config:      app("exit-1:1", `on_create_failure = "delete"`),
+		ExpectError: regexp.MustCompile("rollout of exit-1:1 failed"),
+	})
 	c.checkAppDeleted(t, ns, "web")
 }
 
@@ -272,28 +349,43 @@ resource "clusterd_app" "drift" {
   update   = { healthy_for = "0s" }
 }`
 	three := 3
+
 	return scenario{steps: []resource.TestStep{
 		{Config: config},
-		{PreConfig: func() {
-			c.writeApp(t, ns, "drift", func(a *api.App) {
-				a.Spec.Replicas, a.Spec.Env, a.Spec.Health = &three, map[string]string{"X": "1"}, &api.Health{TCP: new(true), Port: "80"}
-			})
-		}, Config: config, ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate)},
-		{PreConfig: func() { c.deleteApp(t, ns, "drift") }, Config: config, ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionCreate)},
+		{
+			PreConfig: func() {
+				c.writeApp(t, ns, "drift", func(a *api.App) {
+					a.Spec.Replicas = &three
+					a.Spec.Env = map[string]string{"X": "1"}
+					a.Spec.Health = &api.Health{TCP: new(true), Port: "80"}
+				})
+			},
+			Config:           config,
+			ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate),
+		},
+		{
+			PreConfig:        func() { c.deleteApp(t, ns, "drift") },
+			Config:           config,
+			ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionCreate),
+		},
 	}}
 }
 
 // deleteApp deletes an app without Terraform.
 func (c *cluster) deleteApp(t *testing.T, namespace, name string) {
 	t.Helper()
-	apps, from := client.Of(c.Client(), api.Apps), c.getApp(t, namespace, name).Meta.Revision
+
+	apps := client.Of(c.Client(), api.Apps)
+	from := c.getApp(t, namespace, name).Meta.Revision
 	if err := apps.Delete(t.Context(), namespace, name, ""); err != nil {
 		t.Fatal(err)
 	}
+
 	for ev, err := range apps.Watch(t.Context(), namespace, nil, from) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if ev.Type == api.EventDelete && ev.Object.Meta.Name == name {
 			return
 		}
@@ -302,10 +394,14 @@ func (c *cluster) deleteApp(t *testing.T, namespace, name string) {
 
 // appNameConflict checks that a create does not change an existing object, unless adopt is set.
 func appNameConflict(t *testing.T, c *cluster, ns string) scenario {
-	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), &api.App{Meta: api.Meta{Namespace: ns, Name: "clash"},
-		Spec: api.AppSpec{Container: api.Container{Image: "theirs:1"}, Update: &api.Update{HealthyFor: "0s"}}}); err != nil {
+	_, err := client.Of(c.Client(), api.Apps).Create(t.Context(), &api.App{
+		Meta: api.Meta{Namespace: ns, Name: "clash"},
+		Spec: api.AppSpec{Container: api.Container{Image: "theirs:1"}, Update: &api.Update{HealthyFor: "0s"}},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	app := func(rest string) string {
 		return fmt.Sprintf(`
 resource "clusterd_app" "clash" {
@@ -315,13 +411,25 @@ resource "clusterd_app" "clash" {
   %s
 }`, rest)
 	}
+
 	return scenario{steps: []resource.TestStep{
-		{Config: app(""), ExpectError: regexp.MustCompile(`(?s)App ` + ns + `/clash already exists.*written by user:.*testcluster.* at 20\d\d-.*import \{\s+to = clusterd_app.NAME.*id = "` + ns + `/clash".*adopt = true`)},
-		{PreConfig: func() {
-			if a := c.getApp(t, ns, "clash"); a.Spec.Image != "theirs:1" {
-				t.Errorf("a failed create changed the image to %s", a.Spec.Image)
-			}
-		}, Config: app("adopt = true"), ConfigPlanChecks: expectPlan("clusterd_app.clash", plancheck.ResourceActionCreate)},
+		{
+			Config: app(""),
+			ExpectError: regexp.MustCompile(
+				`(?s)App ` + ns +
+					`/clash already exists.*written by user:.*testcluster.* at 20\d\d-.*import \{\s+to = clusterd_app.NAME.*id = "` +
+					ns + `/clash".*adopt = true`,
+			),
+		},
+		{
+			PreConfig: func() {
+				if a := c.getApp(t, ns, "clash"); a.Spec.Image != "theirs:1" {
+					t.Errorf("a failed create changed the image to %s", a.Spec.Image)
+				}
+			},
+			Config:           app("adopt = true"),
+			ConfigPlanChecks: expectPlan("clusterd_app.clash", plancheck.ResourceActionCreate),
+		},
 	}}
 }
 
@@ -345,23 +453,36 @@ resource "clusterd_app" "web" {
 	}
 	applyCase(t, old,
 		resource.TestStep{Config: app("nginx:1")},
-		resource.TestStep{PreConfig: stale, Config: app("nginx:2"), ExpectError: regexp.MustCompile(`(?s)Cannot update app appconflict/web.*changed\s+by\s+user:.*plan\s+again`)},
-		resource.TestStep{PreConfig: func() {
-			if a := c.getApp(t, ns, "web"); a.Spec.Image != "nginx:1" {
-				t.Errorf("a stale plan was applied: the image is %s", a.Spec.Image)
-			}
-		}, RefreshState: true, ExpectNonEmptyPlan: true},
+		resource.TestStep{
+			PreConfig: stale,
+			Config:    app("nginx:2"),
+			ExpectError: regexp.MustCompile(
+				`(?s)Cannot update app appconflict/web.*changed\s+by\s+user:.*plan\s+again`,
+			),
+		},
+		resource.TestStep{
+			PreConfig: func() {
+				if a := c.getApp(t, ns, "web"); a.Spec.Image != "nginx:1" {
+					t.Errorf("a stale plan was applied: the image is %s", a.Spec.Image)
+				}
+			},
+			RefreshState:       true,
+			ExpectNonEmptyPlan: true,
+		},
 	)
 }
 
 // testAppNoWait checks that apply with wait = false does not wait for the rollout.
 func testAppNoWait(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
-	apply(t, resource.TestStep{Config: c.buildConfig(ns, `
+	apply(t, resource.TestStep{
+		Config: c.buildConfig(ns, `
 resource "clusterd_app" "web" {
   name  = "web"
   image = "exit-1:1"
   wait  = false
-}`), ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionCreate)})
+}`),
+		ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionCreate),
+	})
 	c.checkAppDeleted(t, ns, "web")
 }

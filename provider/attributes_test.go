@@ -41,11 +41,13 @@ var healthCheckTypes = [...]string{`"http": "/up"`, `"tcp": true`, `"exec": ["/u
 
 // buildHealthCheck returns the attributes of one check. health returns all checks of a container.
 func buildHealthCheck(i int) string {
-	return healthCheckTypes[i%len(healthCheckTypes)] + `, "port": 8080, "interval": "3s", "timeout": "2s", "threshold": 4`
+	return healthCheckTypes[i%len(healthCheckTypes)] +
+		`, "port": 8080, "interval": "3s", "timeout": "2s", "threshold": 4`
 }
 
 func buildHealthChecks(i int) string {
-	return fmt.Sprintf(`{%s, "grace_period": "7s", "start": {%s}, "ready": {%s}, "live": {%s}}`, buildHealthCheck(i), buildHealthCheck(i+1), buildHealthCheck(i+2), buildHealthCheck(i+3))
+	return fmt.Sprintf(`{%s, "grace_period": "7s", "start": {%s}, "ready": {%s}, "live": {%s}}`,
+		buildHealthCheck(i), buildHealthCheck(i+1), buildHealthCheck(i+2), buildHealthCheck(i+3))
 }
 
 // containerAttributes has the attributes that all types of containers have.
@@ -61,39 +63,71 @@ const containerAttributes = `
 // podTemplates has the attributes of the pods of apps and jobs, except for the main container.
 var podTemplates = []string{
 	`{"init_process": true, ` + containerAttributes + "}",
-	`{"health": ` + buildHealthChecks(0) + `}`, `{"health": ` + buildHealthChecks(1) + `}`, `{"health": ` + buildHealthChecks(2) + `}`, `{"health": ` + buildHealthChecks(3) + `}`,
+	`{"health": ` + buildHealthChecks(0) + `}`,
+	`{"health": ` + buildHealthChecks(1) + `}`,
+	`{"health": ` + buildHealthChecks(2) + `}`,
+	`{"health": ` + buildHealthChecks(3) + `}`,
 	`{"ports": {"http": 80, "dns": "53/udp"}}`,
 	`{"init": {"first": {"image": "setup:1", ` + containerAttributes + `}, "then": {}}}`,
-	`{"sidecars": {"log": {"image": "vector:1", "init_process": true, "ports": {"metrics": 9100}, "health": ` + buildHealthChecks(0) + `, ` + containerAttributes + `}}}`,
-	`{"sidecars": {"log": {"image": "vector:1", "health": ` + buildHealthChecks(1) + `}, "mesh": {"image": "mesh:1", "health": ` + strings.ReplaceAll(buildHealthChecks(2), "8080", "8081") + `}}}`,
+	`{"sidecars": {"log": {"image": "vector:1", "init_process": true, "ports": {"metrics": 9100}, "health": ` +
+		buildHealthChecks(0) + `, ` + containerAttributes + `}}}`,
+	`{"sidecars": {"log": {"image": "vector:1", "health": ` + buildHealthChecks(1) +
+		`}, "mesh": {"image": "mesh:1", "health": ` + strings.ReplaceAll(buildHealthChecks(2), "8080", "8081") +
+		`}}}`,
 	`{"sidecars": {"log": {"image": "vector:1", "health": ` + buildHealthChecks(3) + `}}}`,
 	`{"placement": {"require": {"disk": "ssd|nvme", "zone": "!b"}, "prefer": {"arch": "amd64"}, "spread": "zone", "max_skew": 1, "one_per": "node",
 		"affinity": {"cache": "node"}, "anti_affinity": {"batch": "zone"}, "tolerate": ["dedicated=shop", "spot"], "priority": 70}}`,
 	`{"restart": {"backoff": "2s", "max_backoff": "30s", "reset_after": "5m", "attempts": 3}}`,
 	`{"stop": {"signal": "SIGINT", "pre_stop": ["/bin/drain"], "grace_period": "2s"}}`,
 	`{"host_network": true}`,
-	`{"access": {"from": ["api:80", "billing/*"], "to": []}}`, `{"access": {"from": [], "to": ["*.example.com"]}}`,
+	`{"access": {"from": ["api:80", "billing/*"], "to": []}}`,
+	`{"access": {"from": [], "to": ["*.example.com"]}}`,
 	`{"sysctls": {"net.core.somaxconn": 1024, "kernel.shm_rmid_forced": "1"}}`,
 	`{"pull": "always", "pull_auth": "db"}`,
 	`{"labels": {"team": "shop"}}`,
 }
 
 // terraformOptions are attributes that only Terraform uses.
-var terraformOptions = []string{`{"adopt": true}`, `{"wait": false}`, `{"on_create_failure": "delete"}`, `{"timeouts": {"create": "2m", "update": "2m", "delete": "1m"}}`}
+var terraformOptions = []string{
+	`{"adopt": true}`,
+	`{"wait": false}`,
+	`{"on_create_failure": "delete"}`,
+	`{"timeouts": {"create": "2m", "update": "2m", "delete": "1m"}}`,
+}
 
 // prepareNamespace grants a namespace all permissions, and creates the configs, secrets and volumes that
 // containers refer to.
 func prepareNamespace(t *testing.T, c *cluster, namespace string) {
 	t.Helper()
-	_, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), &api.Namespace{Meta: api.Meta{Name: namespace}, Spec: api.NamespaceSpec{Powers: &api.Powers{
-		Privileged: new(true), HostNetwork: new(true), HostPaths: []string{"/var/log"}, Devices: []string{"/dev/fuse"}, Capabilities: []string{"NET_ADMIN"}, Sysctls: []string{"net.core.somaxconn"}}}})
+
+	_, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), &api.Namespace{
+		Meta: api.Meta{Name: namespace},
+		Spec: api.NamespaceSpec{Powers: &api.Powers{
+			Privileged:   new(true),
+			HostNetwork:  new(true),
+			HostPaths:    []string{"/var/log"},
+			Devices:      []string{"/dev/fuse"},
+			Capabilities: []string{"NET_ADMIN"},
+			Sysctls:      []string{"net.core.somaxconn"},
+		}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := client.Of(c.Client(), api.Configs).Create(t.Context(), &api.Config{Meta: api.Meta{Namespace: namespace, Name: "web"}, Spec: api.ConfigSpec{Data: map[string]string{"mode": "fast"}}}); err != nil {
+
+	_, err = client.Of(c.Client(), api.Configs).Create(t.Context(), &api.Config{
+		Meta: api.Meta{Namespace: namespace, Name: "web"},
+		Spec: api.ConfigSpec{Data: map[string]string{"mode": "fast"}},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := client.Of(c.Client(), api.Secrets).Create(t.Context(), &api.Secret{Meta: api.Meta{Namespace: namespace, Name: "db"}, Spec: api.SecretSpec{Data: map[string]string{"url": "one", "username": "me", "password": "mine"}}}); err != nil {
+
+	_, err = client.Of(c.Client(), api.Secrets).Create(t.Context(), &api.Secret{
+		Meta: api.Meta{Namespace: namespace, Name: "db"},
+		Spec: api.SecretSpec{Data: map[string]string{"url": "one", "username": "me", "password": "mine"}},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 }
@@ -102,9 +136,12 @@ func prepareNamespace(t *testing.T, c *cluster, namespace string) {
 // wait for its app.
 func createServiceTargets(t *testing.T, c *cluster, namespace string) {
 	t.Helper()
+
 	for _, name := range []string{"web", "api"} {
 		app := &api.App{Meta: api.Meta{Namespace: namespace, Name: name}}
-		app.Spec.Image, app.Spec.Replicas = "nginx:1", new(0)
+
+		app.Spec.Image = "nginx:1"
+		app.Spec.Replicas = new(0)
 		app.Spec.Ports = map[string]api.Port{"http": "80", "dns": "53/udp"}
 		if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 			t.Fatal(err)
@@ -115,8 +152,9 @@ func createServiceTargets(t *testing.T, c *cluster, namespace string) {
 // attributeCases has test values for all kinds except nodes.
 var attributeCases = map[string]*attributeCase{
 	"App": {
-		kind: api.Apps.Info(), prepare: prepareNamespace,
-		base: `{"name": "web", "image": "nginx:1", "replicas": 0, "update": {"healthy_for": "0s"}}`,
+		kind:    api.Apps.Info(),
+		prepare: prepareNamespace,
+		base:    `{"name": "web", "image": "nginx:1", "replicas": 0, "update": {"healthy_for": "0s"}}`,
 		changes: append(append([]string{
 			`{"image": "nginx:2"}`,
 			`{"replicas": 2}`,
@@ -133,16 +171,23 @@ var attributeCases = map[string]*attributeCase{
 		equivalent: [][2]string{
 			{`{"cpu": "1000m", "memory": "1Gi"}`, `{"cpu": 1, "memory": "1024Mi"}`},
 			{`{"limits": {"cpu": "500m", "memory": "1.5Gi"}}`, `{"limits": {"cpu": "0.5", "memory": "1536Mi"}}`},
-			{`{"stop": {"grace_period": "60s"}, "restart": {"backoff": "1500ms"}}`, `{"stop": {"grace_period": "1m"}, "restart": {"backoff": "1.5s"}}`},
+			{
+				`{"stop": {"grace_period": "60s"}, "restart": {"backoff": "1500ms"}}`,
+				`{"stop": {"grace_period": "1m"}, "restart": {"backoff": "1.5s"}}`,
+			},
 			{`{"ports": {"http": 80}}`, `{"ports": {"http": "80/tcp"}}`},
-			{`{"sidecars": {"log": {"image": "log:1", "cpu": "100m"}}}`, `{"sidecars": {"log": {"image": "log:1", "cpu": 0.1, "env": {}}}}`},
+			{
+				`{"sidecars": {"log": {"image": "log:1", "cpu": "100m"}}}`,
+				`{"sidecars": {"log": {"image": "log:1", "cpu": 0.1, "env": {}}}}`,
+			},
 			{`{"mounts": {"/tmp": {"scratch": "1Gi"}}}`, `{"mounts": {"/tmp": {"scratch": "1024Mi"}}}`},
 		},
 		replacements: []string{`{"name": "web2"}`, `{"namespace": "default"}`},
 	},
 	"Job": {
-		kind: api.Jobs.Info(), prepare: prepareNamespace,
-		base: `{"name": "mend", "image": "exit-0:1", "suspend": true}`,
+		kind:    api.Jobs.Info(),
+		prepare: prepareNamespace,
+		base:    `{"name": "mend", "image": "exit-0:1", "suspend": true}`,
 		changes: append(append([]string{
 			`{"image": "exit-0:2"}`,
 			`{"completions": 3, "parallelism": 2, "retries": 1, "deadline": "1h", "keep": 2}`,
@@ -180,7 +225,8 @@ var attributeCases = map[string]*attributeCase{
 		configOnly:   []string{"data_wo", "binary_data_wo", "hash"},
 	},
 	"Service": {
-		kind: api.Services.Info(), needsOwnCluster: true,
+		kind:            api.Services.Info(),
+		needsOwnCluster: true,
 		prepare: func(t *testing.T, c *cluster, namespace string) {
 			createServiceTargets(t, c, namespace)
 			createPool(t, c, namespace)
@@ -200,8 +246,9 @@ var attributeCases = map[string]*attributeCase{
 		replacements: []string{`{"name": "web2"}`, `{"namespace": "default"}`},
 	},
 	"Route": {
-		kind: api.Routes.Info(), prepare: createRouteTargets,
-		base: `{"name": "web", "hosts": ["a.walk.test"], "paths": {"/": {"redirect": {"host": "example.org"}}}}`,
+		kind:    api.Routes.Info(),
+		prepare: createRouteTargets,
+		base:    `{"name": "web", "hosts": ["a.walk.test"], "paths": {"/": {"redirect": {"host": "example.org"}}}}`,
 		changes: []string{
 			`{"hosts": ["*.walk.test", "b.walk.test"], "tls": {"issuer": "cluster"}}`,
 			`{"http": "only"}`,
@@ -228,9 +275,11 @@ var attributeCases = map[string]*attributeCase{
 			`{"quota": {"cpu": 4, "memory": "8Gi", "replicas": 10, "volumes": 3, "storage": "10Gi"}}`,
 			`{"defaults": {"cpu": "50m", "memory": "64Mi", "pull_auth": "registry"}}`,
 			`{"powers": {"privileged": true, "host_network": true, "hosts": ["*.walked.test"], "host_paths": ["/srv"], "devices": ["/dev/fuse"], "capabilities": ["NET_ADMIN"], "sysctls": ["net.core.*"], "node_ports": false, "external": true}}`,
-			`{"access": {"from": ["api:80", "billing/*"], "to": []}}`, `{"access": {"from": [], "to": ["*.example.com"]}}`,
+			`{"access": {"from": ["api:80", "billing/*"], "to": []}}`,
+			`{"access": {"from": [], "to": ["*.example.com"]}}`,
 			`{"labels": {"team": "shop"}}`,
-			`{"adopt": true}`, `{"timeouts": {"delete": "1m"}}`,
+			`{"adopt": true}`,
+			`{"timeouts": {"delete": "1m"}}`,
 		},
 		equivalent: [][2]string{
 			{`{"quota": {"cpu": 4, "memory": "8Gi"}}`, `{"quota": {"cpu": "4000m", "memory": "8192Mi"}}`},
@@ -239,14 +288,18 @@ var attributeCases = map[string]*attributeCase{
 		replacements: []string{`{"name": "walked2"}`},
 	},
 	"Network": {
-		kind: api.Networks.Info(), needsOwnCluster: true,
-		base: `{"name": "cluster"}`,
+		kind:            api.Networks.Info(),
+		needsOwnCluster: true,
+		base:            `{"name": "cluster"}`,
 		changes: []string{
 			`{"addresses": ["198.18.0.10-198.18.0.20", "fd00:1::10/124"], "edge": {"external": true}}`,
 			`{"addresses": ["198.18.0.10", "fd00:1::10"], "edge": {"external_ip": "198.18.0.10", "external_ipv6": "fd00:1::10"}}`,
 			`{"edge": {"nodes": {"edge": "yes"}, "trusted_proxies": ["198.18.0.0/24"], "proxy_protocol": true, "http3": false, "access_log": false}}`,
 			`{"node_ports": {"allow": [1883, "8000-8099"], "addresses": ["198.18.0.0/24"]}}`,
-			fmt.Sprintf(`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "ca": %q, "external_account": "default/acme"}}`, acmeCA),
+			fmt.Sprintf(
+				`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "ca": %q, "external_account": "default/acme"}}`,
+				acmeCA,
+			),
 			`{"encrypt": true, "ipv6": "fd00:c1::/96", "dns": {"corp.example": ["198.18.0.2"]}}`,
 			`{"labels": {"team": "platform"}}`,
 			`{"adopt": true}`, `{"timeouts": {"delete": "1m"}}`,
@@ -275,12 +328,19 @@ var attributeCases = map[string]*attributeCase{
 			`{"labels": {"team": "shop"}}`,
 			`{"adopt": true}`, `{"timeouts": {"delete": "1m"}}`,
 		},
-		equivalent:   [][2]string{{`{"expires_at": "2099-12-31T23:59:59+01:00"}`, `{"expires_at": "2099-12-31T22:59:59Z"}`}},
+		equivalent: [][2]string{
+			{`{"expires_at": "2099-12-31T23:59:59+01:00"}`, `{"expires_at": "2099-12-31T22:59:59Z"}`},
+		},
 		replacements: []string{`{"name": "walked2"}`},
 		configOnly:   []string{"secret_wo", "hash"},
 		prepare: func(t *testing.T, c *cluster, _ string) {
 			for _, name := range []string{"looks", "walks"} {
-				role := &api.Role{Meta: api.Meta{Name: name}, Spec: api.RoleSpec{Rules: map[string]api.Rule{"read": {Kinds: []string{"nodes"}, Verbs: []string{"read"}}}}}
+				role := &api.Role{
+					Meta: api.Meta{Name: name},
+					Spec: api.RoleSpec{
+						Rules: map[string]api.Rule{"read": {Kinds: []string{"nodes"}, Verbs: []string{"read"}}},
+					},
+				}
 				if _, err := client.Of(c.Client(), api.Roles).Create(t.Context(), role); err != nil {
 					t.Fatal(err)
 				}

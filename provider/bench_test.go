@@ -53,15 +53,21 @@ func benchmarkPlan(b *testing.B, hcl string) {
 	c := testcluster.Start(b, testcluster.Config{})
 	var requests atomic.Int64
 	front := startCountingProxy(b, c, &requests)
-	w := newWorkspace(b, buildProvider(b), map[string]string{"CLUSTERD_ADDR": front.URL, "CLUSTERD_TOKEN": c.Token(), "CLUSTERD_CACERT": string(encodeCertificate(front))})
+	w := newWorkspace(b, buildProvider(b), map[string]string{
+		"CLUSTERD_ADDR":   front.URL,
+		"CLUSTERD_TOKEN":  c.Token(),
+		"CLUSTERD_CACERT": string(encodeCertificate(front)),
+	})
 	delete(w.env, plainPlugin)
 	w.write("main.tf", hcl)
 	w.run(0, "apply", "-auto-approve", "-parallelism=20")
+
 	w.cpu = 0
 	for b.Loop() {
 		requests.Store(0)
 		w.run(0, "plan", "-detailed-exitcode")
 	}
+
 	b.ReportMetric(float64(requests.Load()), "requests/op")
 	b.ReportMetric(w.cpu.Seconds()/float64(b.N), "cpu-s/op")
 }
@@ -69,14 +75,17 @@ func benchmarkPlan(b *testing.B, hcl string) {
 // startCountingProxy starts a proxy in front of the cluster that counts requests.
 func startCountingProxy(b *testing.B, c *testcluster.Cluster, requests *atomic.Int64) *httptest.Server {
 	b.Helper()
+
 	target, err := url.Parse(c.URL())
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	roots, err := pki.LoadRoots(c.CAFile())
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	proxy := httputil.NewSingleHostReverseProxy(target)
 	proxy.Transport = &http.Transport{TLSClientConfig: roots, MaxIdleConnsPerHost: 32}
 	proxy.FlushInterval = -1
@@ -89,10 +98,12 @@ func startCountingProxy(b *testing.B, c *testcluster.Cluster, requests *atomic.I
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
+
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		proxy.ServeHTTP(w, r)
 	}))
 	b.Cleanup(front.Close)
+
 	return front
 }
 

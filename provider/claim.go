@@ -57,15 +57,19 @@ type record struct {
 func (i *inventory) update(ref api.Ref, change func(*record)) record {
 	i.mu.Lock()
 	defer i.mu.Unlock()
+
 	if i.objects == nil {
 		i.objects = map[api.Ref]*record{}
 	}
+
 	r := i.objects[ref]
 	if r == nil {
 		r = &record{announcing: &sync.Mutex{}}
 		i.objects[ref] = r
 	}
+
 	change(r)
+
 	return *r
 }
 
@@ -96,6 +100,7 @@ func (r *kindResource[O]) recordManaged(ctx context.Context, state []byte) {
 	if r.cluster == nil || json.Unmarshal(state, &s) != nil || s.Name == "" {
 		return
 	}
+
 	ref := r.kind.Ref(s.Namespace, s.Name)
 	r.cluster.inventory.update(ref, func(o *record) {
 		o.claims = append(o.claims, api.Claim(s.Claim))
@@ -107,8 +112,11 @@ func (r *kindResource[O]) recordManaged(ctx context.Context, state []byte) {
 // recordCreate records a resource that the plan creates.
 func recordCreate[O api.Any](ctx context.Context, r *kindResource[O], o O, unknown []path.Path) record {
 	ref := r.getRef(o.GetMeta())
-	known := r.cluster.inventory.update(ref, func(n *record) { n.created = computeFingerprint(r, o, listUnknownFields(unknown)) })
+	known := r.cluster.inventory.update(ref, func(n *record) {
+		n.created = computeFingerprint(r, o, listUnknownFields(unknown))
+	})
 	announceReplacement(ctx, r, ref)
+
 	return known
 }
 
@@ -118,8 +126,13 @@ func announceReplacement[O api.Any](ctx context.Context, r *kindResource[O], ref
 	lock := r.cluster.inventory.get(ref).announcing
 	lock.Lock()
 	defer lock.Unlock()
+
 	if known := r.cluster.inventory.get(ref); known.created != "" && len(known.claims) > 0 && known.taken == nil {
-		writeSuccessor(ctx, r, ref, api.Successor{Claim: slices.MaxFunc(known.claims, api.Claim.Compare), Config: known.created, Moves: known.destroyed})
+		writeSuccessor(ctx, r, ref, api.Successor{
+			Claim:  slices.MaxFunc(known.claims, api.Claim.Compare),
+			Config: known.created,
+			Moves:  known.destroyed,
+		})
 	}
 }
 
@@ -127,6 +140,7 @@ func writeSuccessor[O api.Any](ctx context.Context, r *kindResource[O], ref api.
 	if r.objects == nil {
 		return
 	}
+
 	err := r.cluster.callForPlan(ctx, func(ctx context.Context) error {
 		_, err := r.objects.AnnounceSuccessor(ctx, ref.Namespace, ref.Name, s)
 		return err
@@ -145,7 +159,9 @@ func recordDestroy[O api.Any](ctx context.Context, r *kindResource[O], now O) re
 	if s := m.Successor; known.created == "" && s != nil && s.Moves {
 		writeSuccessor(ctx, r, ref, api.Successor{Claim: m.Claim})
 	}
+
 	announceReplacement(ctx, r, ref)
+
 	return known
 }
 
@@ -165,13 +181,17 @@ func recordDestroyOfPrevious[O api.Any](ctx context.Context, r *kindResource[O],
 	lock := r.cluster.inventory.get(ref).announcing
 	lock.Lock()
 	defer lock.Unlock()
+
 	known := r.cluster.inventory.get(ref)
-	if !claim.IsRelated(m.Claim) || !hasSuccessor(m) || m.Successor.Claim == m.Claim || known.created != "" || known.hasClaim(m.Claim) {
+	if !claim.IsRelated(m.Claim) || !hasSuccessor(m) || m.Successor.Claim == m.Claim || known.created != "" ||
+		known.hasClaim(m.Claim) {
 		return
 	}
+
 	if m.Successor.Moves {
 		writeSuccessor(ctx, r, ref, api.Successor{Claim: claim}) // otherwise the next announcement keeps Moves
 	}
+
 	writeSuccessor(ctx, r, ref, api.Successor{Claim: claim, Config: orphaned})
 }
 
@@ -196,19 +216,24 @@ func computeFingerprint[O api.Any](r *kindResource[O], o O, unknown []string) st
 	if err != nil || json.Unmarshal(spec, &fields) != nil {
 		return ""
 	}
+
 	fields["labels"], _ = json.Marshal(o.GetMeta().Labels)
 	for _, name := range unknown {
 		delete(fields, name)
 	}
+
 	if r.writeOnly != nil { // known only during apply
 		delete(fields, "data")
 		delete(fields, "hash")
 	}
+
 	all, err := json.Marshal(fields)
 	if err != nil {
 		return ""
 	}
+
 	sum := sha256.Sum256(all)
+
 	return strings.Join(unknown, ",") + ":" + hex.EncodeToString(sum[:])
 }
 
@@ -219,7 +244,9 @@ func listUnknownFields(unknown []path.Path) (names []string) {
 			names = append(names, string(name))
 		}
 	}
+
 	slices.Sort(names)
+
 	return slices.Compact(names)
 }
 
@@ -230,14 +257,17 @@ func isSuccessor[O api.Any](r *kindResource[O], o, now O) bool {
 	if r.cluster.inventory.get(r.getRef(m)).isRelated(m.Claim) {
 		return true
 	}
+
 	if !hasSuccessor(m) {
 		return false
 	}
+
 	unknown, _, _ := strings.Cut(m.Successor.Config, ":")
 	var names []string
 	if unknown != "" {
 		names = strings.Split(unknown, ",")
 	}
+
 	return m.Successor.Config == computeFingerprint(r, o, names)
 }
 
@@ -248,6 +278,7 @@ func planClaim(prior hcl.Attributes) tftypes.Value {
 	if prior == nil || was != "" && api.Claim(was) == api.Claim(was).Superseded() {
 		return tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
 	}
+
 	return prior["claim"]
 }
 
@@ -256,5 +287,6 @@ func newClaimValue(m *api.Meta) tftypes.Value {
 	if m.Claim == "" {
 		return tftypes.NewValue(tftypes.String, nil)
 	}
+
 	return hcl.NewString(string(m.Claim))
 }

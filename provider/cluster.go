@@ -37,20 +37,25 @@ func (c *cluster) callForPlan(ctx context.Context, request func(context.Context)
 	c.mu.Lock()
 	err := c.unreachable
 	c.mu.Unlock()
+
 	if err != nil {
 		return err
 	}
+
 	limited, cancel := context.WithTimeout(ctx, planTimeout)
 	defer cancel()
+
 	err = request(limited)
 	if err != nil && ctx.Err() == nil && limited.Err() != nil {
 		err = api.Errorf(api.Unready, "no response within %s", planTimeout)
 	}
+
 	if api.Is(err, api.Unready) {
 		c.mu.Lock()
 		c.unreachable = err
 		c.mu.Unlock()
 	}
+
 	return err
 }
 
@@ -71,7 +76,12 @@ const readsBeforeList = 3
 
 // getCache returns the cache for a kind in a namespace.
 func getCache[O api.Any](c *cluster, k *api.Kind[O], namespace string) *objectCache[O] {
-	s, _ := c.caches.LoadOrStore(k.Plural+"/"+namespace, &objectCache[O]{objects: client.Of(c.client, k), namespace: namespace, dirty: map[string]bool{}})
+	s, _ := c.caches.LoadOrStore(k.Plural+"/"+namespace, &objectCache[O]{
+		objects:   client.Of(c.client, k),
+		namespace: namespace,
+		dirty:     map[string]bool{},
+	})
+
 	return s.(*objectCache[O])
 }
 
@@ -80,6 +90,7 @@ func (oc *objectCache[O]) get(ctx context.Context, name string) (O, error) {
 	if o := oc.getListed(ctx, name); !o.IsNil() {
 		return o, nil
 	}
+
 	return oc.objects.Get(ctx, oc.namespace, name)
 }
 
@@ -88,21 +99,25 @@ func (oc *objectCache[O]) get(ctx context.Context, name string) (O, error) {
 func (oc *objectCache[O]) getListed(ctx context.Context, name string) (o O) {
 	oc.mu.Lock()
 	defer oc.mu.Unlock()
+
 	oc.reads++
 	if oc.reads <= readsBeforeList || oc.listFailed || oc.dirty[name] {
 		return o
 	}
+
 	if oc.items == nil {
 		all, _, err := oc.objects.List(ctx, oc.namespace, nil)
 		if err != nil {
 			oc.listFailed = ctx.Err() == nil
 			return o
 		}
+
 		oc.items = make(map[string]O, len(all))
 		for _, o := range all {
 			oc.items[o.GetMeta().Name] = o
 		}
 	}
+
 	return oc.items[name]
 }
 

@@ -20,11 +20,16 @@ func TestMain(m *testing.M) {
 	if args := os.Getenv(clusterdArgs); args != "" {
 		os.Exit(command.Main(strings.Fields(args), os.Stdin, os.Stdout, os.Stderr))
 	}
+
 	os.Setenv("CHECKPOINT_DISABLE", "1")
 	os.Setenv("BUILD_URL", "https://ci.test/42") // plans after an apply are empty although objects have an origin
-	for _, name := range []string{"CLUSTERD_ADDR", "CLUSTERD_TOKEN", "CLUSTERD_CACERT", "CLUSTERD_NAMESPACE", "TF_CLI_CONFIG_FILE"} {
+
+	for _, name := range []string{
+		"CLUSTERD_ADDR", "CLUSTERD_TOKEN", "CLUSTERD_CACERT", "CLUSTERD_NAMESPACE", "TF_CLI_CONFIG_FILE",
+	} {
 		os.Unsetenv(name)
 	}
+
 	testcluster.Main(m)
 }
 
@@ -40,39 +45,50 @@ func (c *cluster) createNamespace(t *testing.T) string {
 	t.Helper()
 	_, name, _ := strings.Cut(t.Name(), "/")
 	name = strings.ToLower(strings.ReplaceAll(name, "/", "-"))
-	if _, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: name}}); err != nil {
+
+	_, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: name}})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	return name
 }
 
 // getApp returns an app.
 func (c *cluster) getApp(t *testing.T, namespace, name string) *api.App {
 	t.Helper()
+
 	a, err := client.Of(c.Client(), api.Apps).Get(t.Context(), namespace, name)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return a
 }
 
 // awaitRollouts waits until no rollout of a namespace is in progress, for at most a minute.
 func (c *cluster) awaitRollouts(t *testing.T, namespace string) {
 	t.Helper()
+
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
 		apps, _, err := client.Of(c.Client(), api.Apps).List(t.Context(), namespace, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		i := slices.IndexFunc(apps, func(a *api.App) bool {
 			r := a.Status.RolloutOf(a.Meta.Generation)
-			return a.Status.ObservedGeneration < a.Meta.Generation || r == nil || !r.Phase.Terminal() && r.HeldSince.IsZero()
+
+			return a.Status.ObservedGeneration < a.Meta.Generation || r == nil ||
+				!r.Phase.Terminal() && r.HeldSince.IsZero()
 		})
 		if i < 0 {
 			return
 		}
+
 		if time.Now().After(deadline) {
-			t.Fatalf("the rollout of app %s is still in progress after a minute: %s", apps[i].Meta.Name, apps[i].Status.Message)
+			t.Fatalf("the rollout of app %s is still in progress after a minute: %s",
+				apps[i].Meta.Name, apps[i].Status.Message)
 		}
 	}
 }
@@ -82,6 +98,7 @@ func (c *cluster) writeApp(t *testing.T, namespace, name string, change func(*ap
 	t.Helper()
 	a := c.getApp(t, namespace, name)
 	change(a)
+
 	if _, err := client.Of(c.Client(), api.Apps).Put(t.Context(), a); err != nil {
 		t.Fatal(err)
 	}
@@ -90,9 +107,11 @@ func (c *cluster) writeApp(t *testing.T, namespace, name string, change func(*ap
 // checkAppDeleted checks that an app and its pods no longer exist.
 func (c *cluster) checkAppDeleted(t *testing.T, namespace, name string) {
 	t.Helper()
+
 	if _, err := client.Of(c.Client(), api.Apps).Get(t.Context(), namespace, name); !api.Is(err, api.NotFound) {
 		t.Errorf("app %s/%s still exists after destroy (%v)", namespace, name, err)
 	}
+
 	pods, _, err := client.Of(c.Client(), api.Pods).List(t.Context(), namespace, client.By("app", name))
 	if err != nil || len(pods) > 0 {
 		t.Errorf("app %s/%s still has %d pods after destroy (%v)", namespace, name, len(pods), err)

@@ -37,33 +37,67 @@ resource "clusterd_app" "configured" {
 	rolledOut := func(level string) resource.TestCheckFunc {
 		return func(*terraform.State) error {
 			ro := c.getApp(t, ns, "configured").Status.Rollout
-			if want := (api.ConfigSpec{Data: map[string]string{"level": level}}).Hash("config/web"); ro.Phase != api.RolloutComplete || ro.Contents["config/web"] != want {
+			want := (api.ConfigSpec{Data: map[string]string{"level": level}}).Hash("config/web")
+			if ro.Phase != api.RolloutComplete || ro.Contents["config/web"] != want {
 				return fmt.Errorf("the app has the rollout %+v, want version %s to be complete", ro, want)
 			}
+
 			return nil
 		}
 	}
+
 	return scenario{[]resource.TestStep{
-		{Config: config("info"), ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionCreate), Check: rolledOut("info")},
-		{Config: config("debug"), ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionUpdate,
-			plancheck.ExpectResourceAction("clusterd_app.configured", plancheck.ResourceActionNoop)), Check: rolledOut("debug")},
-		{Config: config("bad"), ExpectError: regexp.MustCompile(`(?s)Config ` + ns + `/web: the change broke app\s+` + ns + `/configured\s+and\s+(was|is\s+being)\s+rolled\s+back.*will not run with LEVEL=bad`)},
-		{Config: config("debug"), ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionNoop), Check: rolledOut("debug")},
-		{PreConfig: func() { // drift
-			o, err := configs.Get(t.Context(), ns, "web")
-			if err != nil {
-				t.Fatal(err)
-			}
-			o.Spec.Data = map[string]string{"level": "trace"}
-			if _, err := configs.Put(t.Context(), o); err != nil {
-				t.Fatal(err)
-			}
-		}, Config: config("debug"), ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionUpdate), Check: rolledOut("debug")},
-		{PreConfig: func() { // disappears
-			if err := configs.Delete(t.Context(), ns, "web", ""); err != nil {
-				t.Fatal(err)
-			}
-		}, Config: config("debug"), ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionCreate), Check: rolledOut("debug")},
+		{
+			Config:           config("info"),
+			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionCreate),
+			Check:            rolledOut("info"),
+		},
+		{
+			Config: config("debug"),
+			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionUpdate,
+				plancheck.ExpectResourceAction(
+					"clusterd_app.configured", plancheck.ResourceActionNoop,
+				)),
+			Check: rolledOut("debug"),
+		},
+		{
+			Config: config("bad"),
+			ExpectError: regexp.MustCompile(
+				`(?s)Config ` + ns + `/web: the change broke app\s+` + ns +
+					`/configured\s+and\s+(was|is\s+being)\s+rolled\s+back.*will not run with LEVEL=bad`,
+			),
+		},
+		{
+			Config:           config("debug"),
+			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionNoop),
+			Check:            rolledOut("debug"),
+		},
+		{
+			PreConfig: func() { // drift
+				o, err := configs.Get(t.Context(), ns, "web")
+				if err != nil {
+					t.Fatal(err)
+				}
+
+				o.Spec.Data = map[string]string{"level": "trace"}
+				if _, err := configs.Put(t.Context(), o); err != nil {
+					t.Fatal(err)
+				}
+			},
+			Config:           config("debug"),
+			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionUpdate),
+			Check:            rolledOut("debug"),
+		},
+		{
+			PreConfig: func() { // disappears
+				if err := configs.Delete(t.Context(), ns, "web", ""); err != nil {
+					t.Fatal(err)
+				}
+			},
+			Config:           config("debug"),
+			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionCreate),
+			Check:            rolledOut("debug"),
+		},
 	}, func() {
 		if _, err := configs.Get(t.Context(), ns, "web"); !api.Is(err, api.NotFound) {
 			t.Errorf("the config still exists after destroy (%v)", err)
@@ -100,39 +134,80 @@ resource "clusterd_app" "trusted" {
 				if err != nil || o.Spec.Hash != v || o.Spec.Data != nil {
 					return fmt.Errorf("the state has hash %s, and the cluster has %+v: %v", v, o, err)
 				}
+
 				if n := len(hashes); n > 0 && (hashes[n-1] == v) != same {
 					return fmt.Errorf("the hash is %s after %v; expected no change: %v", v, hashes, same)
 				}
+
 				hashes = append(hashes, v)
 				ro := c.getApp(t, ns, "trusted").Status.Rollout
 				if ro.Phase != api.RolloutComplete || ro.Contents["secret/db"] != v {
 					return fmt.Errorf("the app has the rollout %+v, want version %s to be complete", ro, v)
 				}
+
 				return nil
 			}))
 	}
+
 	return scenario{[]resource.TestStep{
-		{Config: config("hunter2-one", ""), ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionCreate), Check: hash(false)},
-		{Config: config("hunter2-one", "length = 32"), ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate), Check: hash(true)},
-		{Config: config("hunter2-two", "length = 32"), ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate), Check: hash(false)},
-		{Config: config("hunter2-two", "length = 40"), ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate), Check: hash(false)},
-		{Config: config("hunter2-broken", "length = 40"), ExpectError: regexp.MustCompile(`(?s)Secret ` + ns + `/db: the change broke app\s+` + ns + `/trusted\s+and\s+(was|is\s+being)\s+rolled\s+back.*will not run with URL=\(secret\)`)},
-		{Config: config("hunter2-two", "length = 40"), ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionNoop), Check: hash(true)},
-		{PreConfig: func() { // drift
-			o, err := secrets.Get(t.Context(), ns, "db")
-			if err != nil {
-				t.Fatal(err)
-			}
-			o.Spec = api.SecretSpec{Data: map[string]string{"url": "hunter2-theirs"}, Generate: o.Spec.Generate}
-			if _, err := secrets.Put(t.Context(), o); err != nil {
-				t.Fatal(err)
-			}
-		}, Config: config("hunter2-two", "length = 40"), ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate), Check: hash(true)},
-		{PreConfig: func() { // disappears
-			if err := secrets.Delete(t.Context(), ns, "db", ""); err != nil {
-				t.Fatal(err)
-			}
-		}, Config: config("hunter2-two", "length = 40"), ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionCreate), Check: hash(false)},
+		{
+			Config:           config("hunter2-one", ""),
+			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionCreate),
+			Check:            hash(false),
+		},
+		{
+			Config:           config("hunter2-one", "length = 32"),
+			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate),
+			Check:            hash(true),
+		},
+		{
+			Config:           config("hunter2-two", "length = 32"),
+			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate),
+			Check:            hash(false),
+		},
+		{
+			Config:           config("hunter2-two", "length = 40"),
+			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate),
+			Check:            hash(false),
+		},
+		{
+			Config: config("hunter2-broken", "length = 40"),
+			ExpectError: regexp.MustCompile(
+				`(?s)Secret ` + ns + `/db: the change broke app\s+` + ns +
+					`/trusted\s+and\s+(was|is\s+being)\s+rolled\s+back.*will not run with URL=\(secret\)`,
+			),
+		},
+		{
+			Config:           config("hunter2-two", "length = 40"),
+			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionNoop),
+			Check:            hash(true),
+		},
+		{
+			PreConfig: func() { // drift
+				o, err := secrets.Get(t.Context(), ns, "db")
+				if err != nil {
+					t.Fatal(err)
+				}
+
+				o.Spec = api.SecretSpec{Data: map[string]string{"url": "hunter2-theirs"}, Generate: o.Spec.Generate}
+				if _, err := secrets.Put(t.Context(), o); err != nil {
+					t.Fatal(err)
+				}
+			},
+			Config:           config("hunter2-two", "length = 40"),
+			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate),
+			Check:            hash(true),
+		},
+		{
+			PreConfig: func() { // disappears
+				if err := secrets.Delete(t.Context(), ns, "db", ""); err != nil {
+					t.Fatal(err)
+				}
+			},
+			Config:           config("hunter2-two", "length = 40"),
+			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionCreate),
+			Check:            hash(false),
+		},
 	}, func() {
 		if _, err := secrets.Get(t.Context(), ns, "db"); !api.Is(err, api.NotFound) {
 			t.Errorf("the secret still exists after destroy (%v)", err)
@@ -152,6 +227,7 @@ resource "clusterd_secret" "db" {
   data_wo_version = %d
 }`, url, url, version)
 	}
+
 	return scenario{steps: []resource.TestStep{
 		{Config: config(1, "hunter2-one"), ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionCreate)},
 		{Config: config(1, "hunter2-two"), ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionNoop)},

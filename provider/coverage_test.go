@@ -15,26 +15,32 @@ import (
 // buildConfig returns the configuration always with a change. Null removes an attribute.
 func (w *attributeTest) buildConfig(change string) attrs {
 	w.Helper()
+
 	types := w.getBlock().ValueType().(tftypes.Object).AttributeTypes
 	out := attrs{}
 	for name, t := range types {
 		out[name] = tftypes.NewValue(t, nil)
 	}
+
 	for _, text := range []string{w.base, change} {
 		given := map[string]any{}
 		d := json.NewDecoder(strings.NewReader(text))
 		d.UseNumber()
+
 		if err := d.Decode(&given); err != nil {
 			w.Fatalf("%s: %v", text, err)
 		}
+
 		for name, v := range given {
 			if types[name] == nil {
 				w.Fatalf("%s has no attribute %s", w.getResourceType(), name)
 			}
+
 			out[name] = toHCL(v, types[name])
 			w.recordCovered(name, v)
 		}
 	}
+
 	return out
 }
 
@@ -60,7 +66,9 @@ func (w *attributeTest) listAttributes() (out []string) {
 			out = append(out, a.Name)
 		}
 	}
+
 	slices.Sort(out)
+
 	return out
 }
 
@@ -68,17 +76,20 @@ func listLeaves(at string, t reflect.Type) (out []string) {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
+
 	switch {
 	case t.Kind() == reflect.Map && t.Elem().Kind() == reflect.Struct:
 		return listLeaves(at+".*", t.Elem())
 	case t.Kind() != reflect.Struct, t == reflect.TypeFor[time.Time]():
 		return []string{at}
 	}
+
 	for _, f := range reflect.VisibleFields(t) {
 		if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); name != "" && name != "-" {
 			out = append(out, listLeaves(at+"."+name, f.Type)...)
 		}
 	}
+
 	return out
 }
 
@@ -88,6 +99,7 @@ func findJSONField(t reflect.Type, name string) (reflect.StructField, bool) {
 			return f, true
 		}
 	}
+
 	return reflect.StructField{}, false
 }
 
@@ -101,7 +113,9 @@ func toHCL(v any, t tftypes.Type) tftypes.Value {
 		if !free && t.Is(tftypes.String) {
 			return newString(v.String())
 		}
+
 		n, _ := v.Float64()
+
 		return tftypes.NewValue(tftypes.Number, n)
 	case string:
 		return newString(v)
@@ -112,24 +126,31 @@ func toHCL(v any, t tftypes.Type) tftypes.Value {
 			list = append(list, toHCL(e, tftypes.DynamicPseudoType))
 			types = append(types, list[len(list)-1].Type())
 		}
+
 		if free {
 			return tftypes.NewValue(tftypes.Tuple{ElementTypes: types}, list)
 		}
+
 		return tftypes.NewValue(t, list)
 	case map[string]any:
-		m, types := map[string]tftypes.Value{}, map[string]tftypes.Type{}
+		m := map[string]tftypes.Value{}
+		types := map[string]tftypes.Type{}
 		for k, e := range v {
 			if free {
 				m[k] = toHCL(e, tftypes.DynamicPseudoType)
 			} else {
 				m[k] = toHCL(e, t.(tftypes.Map).ElementType)
 			}
+
 			types[k] = m[k].Type()
 		}
+
 		if free {
 			return tftypes.NewValue(tftypes.Object{AttributeTypes: types}, m)
 		}
+
 		return tftypes.NewValue(t, m)
 	}
+
 	return tftypes.NewValue(t, nil)
 }

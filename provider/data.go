@@ -43,13 +43,17 @@ func (d *dataSource[V]) Read(ctx context.Context, req datasource.ReadRequest, re
 	if d.cluster == nil || d.cluster.client == nil {
 		resp.Diagnostics.AddError("The cluster is not known yet",
 			"This data source is read during plan, while the provider's address, token or CA certificate is unknown. Set its depends_on to the resources that create the cluster, so that it is read during apply.")
+
 		return
 	}
+
 	in := hcl.GetAttributes(req.Config.Raw)
+
 	v := d.read(ctx, d.cluster, in, &resp.Diagnostics)
 	if resp.Diagnostics.HasError() {
 		return
 	}
+
 	t := resp.State.Schema.Type().TerraformType(ctx)
 	out := maps.Clone(in)
 	maps.Copy(out, hcl.EncodeFields(v, t.(tftypes.Object).AttributeTypes, nil))

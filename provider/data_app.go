@@ -70,7 +70,8 @@ func newAppData() datasource.DataSource {
 		name: "app",
 		doc:  "Reads the current state of an app: its pods, their nodes and its last rollout.",
 		inputs: map[string]schema.Attribute{
-			"name": inputName, "namespace": inputNamespace,
+			"name":      inputName,
+			"namespace": inputNamespace,
 		},
 		read: readApp,
 	}
@@ -79,57 +80,84 @@ func newAppData() datasource.DataSource {
 func readApp(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Diagnostics) *appView {
 	name, _ := in.GetString("name")
 	namespace := c.getNamespace(in)
+
 	a, err := client.Of(c.client, api.Apps).Get(ctx, namespace, name)
 	if err != nil {
 		at := "name"
 		if in, e := c.findNamespace(ctx, namespace); e == nil && in == nil {
 			at = "namespace"
 		}
+
 		diags.AddAttributeError(path.Root(at), "Cannot read app "+namespace+"/"+name, toSentence(err.Error()))
+
 		return nil
 	}
+
 	pods, _, err := client.Of(c.client, api.Pods).List(ctx, namespace, client.By("app", name))
 	if err != nil {
 		diags.AddError("Cannot list the pods of app "+namespace+"/"+name, toSentence(err.Error()))
 		return nil
 	}
+
 	return viewApp(a, pods)
 }
 
 func viewApp(a *api.App, pods []*api.Pod) *appView {
 	v := &appView{
-		Namespace: a.Meta.Namespace, Image: a.Spec.Image, Replicas: api.Desired(a),
-		Ready: a.Status.Ready, Updated: a.Status.Updated, Reason: string(a.Status.CurrentReason()), Message: a.Status.Message,
-		Rollout: viewRollout(&a.Status.Rollout), Pods: map[string]podView{},
+		Namespace: a.Meta.Namespace,
+		Image:     a.Spec.Image,
+		Replicas:  api.Desired(a),
+		Ready:     a.Status.Ready,
+		Updated:   a.Status.Updated,
+		Reason:    string(a.Status.CurrentReason()),
+		Message:   a.Status.Message,
+		Rollout:   viewRollout(&a.Status.Rollout),
+		Pods:      map[string]podView{},
 	}
 	nodes := map[string]bool{}
 	for _, p := range pods {
 		if p.Status.Phase.HasEnded() {
 			continue
 		}
+
 		if p.Spec.Node != "" {
 			nodes[p.Spec.Node] = true
 		}
+
 		v.Pods[p.Meta.Name] = viewPod(p)
 	}
+
 	v.Nodes = slices.Sorted(maps.Keys(nodes))
+
 	return v
 }
 
 func viewPod(p *api.Pod) podView {
 	return podView{
-		Node: p.Spec.Node, IP: p.Status.IP, Phase: string(cmp.Or(p.Status.Phase, api.PhasePending)), Ready: p.Status.Ready,
-		Restarts: p.Status.Restarts(), Revision: p.Spec.Revision, Reason: string(p.Status.Reason), Message: p.Status.Message,
+		Node:     p.Spec.Node,
+		IP:       p.Status.IP,
+		Phase:    string(cmp.Or(p.Status.Phase, api.PhasePending)),
+		Ready:    p.Status.Ready,
+		Restarts: p.Status.Restarts(),
+		Revision: p.Spec.Revision,
+		Reason:   string(p.Status.Reason),
+		Message:  p.Status.Message,
 	}
 }
 
 func viewRollout(r *api.Rollout) rolloutView {
 	v := rolloutView{
-		Phase: string(r.Phase), Revision: r.Revision, Generation: int(r.Generation), Image: r.Image, Reason: r.Reason,
-		StartedAt: formatRFC3339(r.StartedAt), EndedAt: formatRFC3339(r.EndedAt),
+		Phase:      string(r.Phase),
+		Revision:   r.Revision,
+		Generation: int(r.Generation),
+		Image:      r.Image,
+		Reason:     r.Reason,
+		StartedAt:  formatRFC3339(r.StartedAt),
+		EndedAt:    formatRFC3339(r.EndedAt),
 	}
 	if c := r.Cause; c != nil {
 		v.Cause = &causeView{string(c.Reason), c.Message, c.Pod, c.Node, c.Container, c.ExitCode, c.OOM, c.Log}
 	}
+
 	return v
 }

@@ -46,7 +46,8 @@ func (a resourceSum) toView() resourcesView {
 // newClusterData returns the data source clusterd_cluster.
 func newClusterData() datasource.DataSource {
 	return &dataSource[clusterView]{
-		name: "cluster", doc: "Reads the state of the cluster: its servers and the resources of its nodes.",
+		name: "cluster",
+		doc:  "Reads the state of the cluster: its servers and the resources of its nodes.",
 		read: readCluster,
 	}
 }
@@ -56,29 +57,45 @@ func readCluster(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.
 	for _, s := range listAll(ctx, c, api.Servers, "", nil, diags) {
 		v.Servers[s.Meta.Name] = serverView{s.Spec.Address, string(s.Status.Role), s.Status.Version}
 		if s.Status.Role == api.ServerLeader {
-			v.Leader, v.Version = s.Meta.Name, s.Status.Version
+			v.Leader = s.Meta.Name
+			v.Version = s.Status.Version
 		}
 	}
+
 	var capacity, reserved resourceSum
 	ready := map[string]bool{}
 	for _, n := range listAll(ctx, c, api.Nodes, "", nil, diags) {
 		v.Nodes++
+
 		if !n.Status.Health.Schedulable() || n.Spec.Cordoned || n.Spec.Drain != nil {
 			continue
 		}
+
 		total := n.Status.Allocatable
 		ready[n.Meta.Name] = true
 		v.Ready++
-		capacity = resourceSum{capacity.cpu + total.CPU.Milli(), capacity.memory + total.Memory.Bytes(), capacity.pods + int64(total.Pods)}
+		capacity = resourceSum{
+			capacity.cpu + total.CPU.Milli(),
+			capacity.memory + total.Memory.Bytes(),
+			capacity.pods + int64(total.Pods),
+		}
 	}
+
 	for _, p := range listAll(ctx, c, api.Pods, "", nil, diags) {
 		if ready[p.Spec.Node] && !p.Status.Phase.HasEnded() {
 			cpu, memory := p.Spec.Requests()
 			reserved = resourceSum{reserved.cpu + cpu, reserved.memory + memory, reserved.pods + 1}
 		}
 	}
-	v.Capacity, v.Reserved = capacity.toView(), reserved.toView()
-	v.Free = resourceSum{capacity.cpu - reserved.cpu, capacity.memory - reserved.memory, capacity.pods - reserved.pods}.toView()
+
+	v.Capacity = capacity.toView()
+	v.Reserved = reserved.toView()
+	v.Free = resourceSum{
+		capacity.cpu - reserved.cpu,
+		capacity.memory - reserved.memory,
+		capacity.pods - reserved.pods,
+	}.toView()
 	v.Version = strings.TrimPrefix(v.Version, "v")
+
 	return v
 }

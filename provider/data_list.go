@@ -20,8 +20,16 @@ import (
 // Inputs of several data sources.
 var (
 	inputName      = schema.StringAttribute{Required: true, MarkdownDescription: "Name of the object."}
-	inputNamespace = schema.StringAttribute{Optional: true, Computed: true, MarkdownDescription: "Namespace of the object. Default: the provider's."}
-	inputLabels    = schema.MapAttribute{Optional: true, ElementType: types.StringType, MarkdownDescription: "Return only objects that have all of these labels."}
+	inputNamespace = schema.StringAttribute{
+		Optional:            true,
+		Computed:            true,
+		MarkdownDescription: "Namespace of the object. Default: the provider's.",
+	}
+	inputLabels = schema.MapAttribute{
+		Optional:            true,
+		ElementType:         types.StringType,
+		MarkdownDescription: "Return only objects that have all of these labels.",
+	}
 )
 
 // getNamespace returns the namespace that a data source reads.
@@ -34,19 +42,29 @@ func (c *cluster) getNamespace(in hcl.Attributes) string {
 func buildLabelFilter(in hcl.Attributes) client.Filter {
 	var labels map[string]string
 	new(hcl.Decoder).Decode(in["labels"], &labels, path.Root("labels"))
+
 	filter := client.Filter{}
 	for k, v := range labels {
 		filter.Add("label", k+"="+v)
 	}
+
 	return filter
 }
 
 // listAll lists the objects of a kind in a namespace, and adds an error if that fails.
-func listAll[O api.Any](ctx context.Context, c *cluster, k *api.Kind[O], namespace string, filter client.Filter, diags *diag.Diagnostics) []O {
+func listAll[O api.Any](
+	ctx context.Context,
+	c *cluster,
+	k *api.Kind[O],
+	namespace string,
+	filter client.Filter,
+	diags *diag.Diagnostics,
+) []O {
 	all, _, err := client.Of(c.client, k).List(ctx, namespace, filter)
 	if err != nil {
 		diags.AddError("Cannot list the "+k.Plural, toSentence(err.Error()))
 	}
+
 	return all
 }
 
@@ -70,16 +88,24 @@ type appListView struct {
 // newAppsData returns the data source clusterd_apps.
 func newAppsData() datasource.DataSource {
 	return &dataSource[appsView]{
-		name: "apps", doc: "Lists the apps of a namespace with their current state.",
+		name:   "apps",
+		doc:    "Lists the apps of a namespace with their current state.",
 		inputs: map[string]schema.Attribute{"namespace": inputNamespace, "labels": inputLabels},
 		read: func(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Diagnostics) *appsView {
 			v := &appsView{Namespace: c.getNamespace(in), Apps: map[string]appListView{}}
 			for _, a := range listAll(ctx, c, api.Apps, v.Namespace, buildLabelFilter(in), diags) {
 				v.Apps[a.Meta.Name] = appListView{
-					Image: a.Spec.Image, Replicas: api.Deref(a.Effective.Replicas), Ready: a.Status.Ready,
-					Phase: string(a.Status.Rollout.Phase), Revision: a.Status.Rollout.Revision, Reason: string(a.Status.CurrentReason()), Message: a.Status.Message, Labels: a.Meta.Labels,
+					Image:    a.Spec.Image,
+					Replicas: api.Deref(a.Effective.Replicas),
+					Ready:    a.Status.Ready,
+					Phase:    string(a.Status.Rollout.Phase),
+					Revision: a.Status.Rollout.Revision,
+					Reason:   string(a.Status.CurrentReason()),
+					Message:  a.Status.Message,
+					Labels:   a.Meta.Labels,
 				}
 			}
+
 			return v
 		},
 	}
@@ -94,22 +120,27 @@ type podsView struct {
 // newPodsData returns the data source clusterd_pods.
 func newPodsData() datasource.DataSource {
 	return &dataSource[podsView]{
-		name: "pods", doc: "Lists the pods of a namespace, an app or a node with their current state.",
+		name: "pods",
+		doc:  "Lists the pods of a namespace, an app or a node with their current state.",
 		inputs: map[string]schema.Attribute{
-			"namespace": inputNamespace, "labels": inputLabels,
-			"app":  schema.StringAttribute{Optional: true, MarkdownDescription: "Return only pods of this app."},
-			"node": schema.StringAttribute{Optional: true, MarkdownDescription: "Return only pods on this node."},
+			"namespace": inputNamespace,
+			"labels":    inputLabels,
+			"app":       schema.StringAttribute{Optional: true, MarkdownDescription: "Return only pods of this app."},
+			"node":      schema.StringAttribute{Optional: true, MarkdownDescription: "Return only pods on this node."},
 		},
 		read: func(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Diagnostics) *podsView {
-			v, filter := &podsView{Namespace: c.getNamespace(in), Pods: map[string]podView{}}, buildLabelFilter(in)
+			v := &podsView{Namespace: c.getNamespace(in), Pods: map[string]podView{}}
+			filter := buildLabelFilter(in)
 			for _, by := range []string{"app", "node"} {
 				if s, ok := in.GetString(by); ok {
 					filter.Add(by, s)
 				}
 			}
+
 			for _, p := range listAll(ctx, c, api.Pods, v.Namespace, filter, diags) {
 				v.Pods[p.Meta.Name] = viewPod(p)
 			}
+
 			return v
 		},
 	}
@@ -143,7 +174,8 @@ type endpointView struct {
 // newServiceData returns the data source clusterd_service.
 func newServiceData() datasource.DataSource {
 	return &dataSource[serviceView]{
-		name: "service", doc: "Reads the current state of a service: its virtual IP, ports and endpoints.",
+		name:   "service",
+		doc:    "Reads the current state of a service: its virtual IP, ports and endpoints.",
 		inputs: map[string]schema.Attribute{"name": inputName, "namespace": inputNamespace},
 		read:   readService,
 	}
@@ -152,23 +184,34 @@ func newServiceData() datasource.DataSource {
 func readService(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Diagnostics) *serviceView {
 	name, _ := in.GetString("name")
 	namespace := c.getNamespace(in)
+
 	s, err := client.Of(c.client, api.Services).Get(ctx, namespace, name)
 	if err != nil {
 		diags.AddAttributeError(path.Root("name"), "Cannot read service "+namespace+"/"+name, toSentence(err.Error()))
 		return nil
 	}
+
 	v := &serviceView{
-		Namespace: namespace, App: s.Spec.App, VirtualIP: s.Effective.IP, External: s.Effective.ExternalIP, DNSName: api.ServiceDNSName(namespace, name),
-		Ports: map[string]portView{}, Endpoints: map[string]endpointView{}, Reason: string(s.Status.CurrentReason()), Message: s.Status.Message,
+		Namespace: namespace,
+		App:       s.Spec.App,
+		VirtualIP: s.Effective.IP,
+		External:  s.Effective.ExternalIP,
+		DNSName:   api.ServiceDNSName(namespace, name),
+		Ports:     map[string]portView{},
+		Endpoints: map[string]endpointView{},
+		Reason:    string(s.Status.CurrentReason()),
+		Message:   s.Status.Message,
 	}
 	for port, p := range s.Effective.Ports {
 		v.Ports[port] = portView{p.Port, p.NodePort, p.Protocol}
 	}
+
 	for _, slice := range listAll(ctx, c, api.EndpointSlices, namespace, client.By("service", name), diags) {
 		for _, e := range slice.Spec.Addresses {
 			v.Endpoints[e.Pod] = endpointView{e.IP, e.Node, e.Draining}
 		}
 	}
+
 	return v
 }
 
@@ -190,9 +233,13 @@ type eventView struct {
 // newEventsData returns the data source clusterd_events.
 func newEventsData() datasource.DataSource {
 	return &dataSource[eventsView]{
-		name: "events", doc: "Reads the recent events of an object.",
+		name: "events",
+		doc:  "Reads the recent events of an object.",
 		inputs: map[string]schema.Attribute{
-			"kind":      schema.StringAttribute{Required: true, MarkdownDescription: "Kind of the object, such as `app`, `pod` or `node`."},
+			"kind": schema.StringAttribute{
+				Required:            true,
+				MarkdownDescription: "Kind of the object, such as `app`, `pod` or `node`.",
+			},
 			"name":      inputName,
 			"namespace": inputNamespace,
 		},
@@ -203,17 +250,21 @@ func newEventsData() datasource.DataSource {
 func readEvents(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Diagnostics) *eventsView {
 	kind, _ := in.GetString("kind")
 	name, _ := in.GetString("name")
+
 	k, err := api.Lookup(kind)
 	if err != nil {
 		diags.AddAttributeError(path.Root("kind"), "Invalid kind", toSentence(err.Error()))
 		return nil
 	}
+
 	v := &eventsView{Namespace: c.getNamespace(in), Events: map[string]eventView{}}
 	subject := api.Ref{Kind: k.Info().Name, Name: name}
 	if k.Info().Scope == api.Namespaced {
 		subject.Namespace = v.Namespace
 	}
+
 	at := api.EventsOf(subject)
+
 	ring, err := client.Of(c.client, api.EventRings).Get(ctx, at.Namespace, at.Name)
 	switch {
 	case api.Is(err, api.NotFound):
@@ -222,8 +273,12 @@ func readEvents(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.
 		diags.AddError("Cannot read the events of "+strings.ToLower(k.Info().Name)+" "+name, toSentence(err.Error()))
 		return nil
 	}
+
 	for i, e := range ring.Spec.Entries {
-		v.Events[fmt.Sprintf("%02d", i+1)] = eventView{e.Warning, string(e.Reason), e.Message, e.By, max(e.Count, 1), formatRFC3339(e.Last)}
+		v.Events[fmt.Sprintf("%02d", i+1)] = eventView{
+			e.Warning, string(e.Reason), e.Message, e.By, max(e.Count, 1), formatRFC3339(e.Last),
+		}
 	}
+
 	return v
 }

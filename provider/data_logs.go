@@ -39,13 +39,23 @@ const (
 // newLogsData returns the data source clusterd_logs.
 func newLogsData() datasource.DataSource {
 	return &dataSource[logsView]{
-		name: "logs", doc: "Reads the last lines of the logs of an app's pods. The state will contain them, so do not read logs with secrets.",
+		name: "logs",
+		doc:  "Reads the last lines of the logs of an app's pods. The state will contain them, so do not read logs with secrets.",
 		inputs: map[string]schema.Attribute{
 			"app":       schema.StringAttribute{Required: true, MarkdownDescription: "Name of the app."},
 			"namespace": inputNamespace,
-			"container": schema.StringAttribute{Optional: true, MarkdownDescription: "Name of the container. Default: the main container."},
-			"tail":      schema.NumberAttribute{Optional: true, MarkdownDescription: "Number of lines per pod, at most 1000. Default: `20`."},
-			"previous":  schema.BoolAttribute{Optional: true, MarkdownDescription: "Read the log of the container's previous run. Default: `false`."},
+			"container": schema.StringAttribute{
+				Optional:            true,
+				MarkdownDescription: "Name of the container. Default: the main container.",
+			},
+			"tail": schema.NumberAttribute{
+				Optional:            true,
+				MarkdownDescription: "Number of lines per pod, at most 1000. Default: `20`.",
+			},
+			"previous": schema.BoolAttribute{
+				Optional:            true,
+				MarkdownDescription: "Read the log of the container's previous run. Default: `false`.",
+			},
 		},
 		read: readLogs,
 	}
@@ -58,39 +68,53 @@ func readLogs(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Di
 		diags.AddAttributeError(path.Root("app"), "Cannot read app "+v.Namespace+"/"+app, toSentence(err.Error()))
 		return nil
 	}
+
 	tail := in.GetInt("tail", defaultTail)
 	if tail < 0 || tail > maxTail {
-		diags.AddAttributeError(path.Root("tail"), "Invalid tail", fmt.Sprintf("Must be between 0 and %d, got %d.", maxTail, tail))
+		diags.AddAttributeError(path.Root("tail"), "Invalid tail",
+			fmt.Sprintf("Must be between 0 and %d, got %d.", maxTail, tail))
+
 		return nil
 	}
+
 	q := url.Values{"tail": {strconv.Itoa(tail)}}
 	if container, ok := in.GetString("container"); ok {
 		q.Set("container", container)
 	}
+
 	if in.GetBool("previous", false) {
 		q.Set("previous", "true")
 	}
+
 	for _, p := range listAll(ctx, c, api.Pods, v.Namespace, client.By("app", app), diags) {
 		lines, err := c.readLogLines(ctx, &p.Meta, q)
 		log := logView{Lines: lines}
 		if err != nil {
 			log.Error = err.Error()
 		}
+
 		v.Pods[p.Meta.Name] = log
 	}
+
 	return v
 }
 
 func (c *cluster) readLogLines(ctx context.Context, pod *api.Meta, q url.Values) (lines []string, err error) {
-	resp, err := c.client.Do(ctx, client.Request{Method: http.MethodGet, Path: client.Path(api.Pods.Info(), pod.Namespace, pod.Name) + "/logs", Query: q})
+	resp, err := c.client.Do(ctx, client.Request{
+		Method: http.MethodGet,
+		Path:   client.Path(api.Pods.Info(), pod.Namespace, pod.Name) + "/logs",
+		Query:  q,
+	})
 	if err != nil {
 		return nil, err
 	}
 	defer resp.Body.Close()
 	s := bufio.NewScanner(resp.Body)
 	s.Buffer(nil, 1<<20)
+
 	for s.Scan() {
 		lines = append(lines, strings.ToValidUTF8(s.Text(), "\u00b7"))
 	}
+
 	return slices.Clip(lines), s.Err()
 }

@@ -50,10 +50,21 @@ func readNodes(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.D
 	for _, n := range listAll(ctx, c, api.Nodes, "", buildLabelFilter(in), diags) {
 		allocatable := n.Status.Allocatable
 		v.Nodes[n.Meta.Name] = nodeView{
-			Health: string(cmp.Or(n.Status.Health.Verdict, api.VerdictJoining)), Reason: string(n.Status.Health.Reason), Message: n.Status.Health.Message, Cordoned: n.Spec.Cordoned,
-			Address: n.Status.Address, Subnet: n.Effective.Subnet, CPU: string(allocatable.CPU), Memory: string(allocatable.Memory), Pods: allocatable.Pods,
-			Version: n.Status.Version, OS: n.Status.OS, Arch: n.Status.Arch, Labels: n.Meta.Labels,
+			Health:   string(cmp.Or(n.Status.Health.Verdict, api.VerdictJoining)),
+			Reason:   string(n.Status.Health.Reason),
+			Message:  n.Status.Health.Message,
+			Cordoned: n.Spec.Cordoned,
+			Address:  n.Status.Address,
+			Subnet:   n.Effective.Subnet,
+			CPU:      string(allocatable.CPU),
+			Memory:   string(allocatable.Memory),
+			Pods:     allocatable.Pods,
+			Version:  n.Status.Version,
+			OS:       n.Status.OS,
+			Arch:     n.Status.Arch,
+			Labels:   n.Meta.Labels,
 		}
 	}
+
 	return v
 }

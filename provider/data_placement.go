@@ -38,13 +38,24 @@ type nodeFits struct {
 // newPlacementData returns the data source clusterd_placement.
 func newPlacementData() datasource.DataSource {
 	return &dataSource[placementView]{
-		name: "placement", doc: "Asks the scheduler where pods would run now, and why they do not fit on other nodes. It reserves no resources.",
+		name: "placement",
+		doc:  "Asks the scheduler where pods would run now, and why they do not fit on other nodes. It reserves no resources.",
 		inputs: map[string]schema.Attribute{
 			"namespace": inputNamespace,
 			"replicas":  schema.NumberAttribute{Optional: true, MarkdownDescription: "Number of pods. Default: `1`."},
-			"cpu":       schema.StringAttribute{Optional: true, MarkdownDescription: "CPU request of each pod, such as `500m`. Default: the namespace's."},
-			"memory":    schema.StringAttribute{Optional: true, MarkdownDescription: "Memory request of each pod, such as `256Mi`. Default: the namespace's."},
-			"placement": schema.DynamicAttribute{Optional: true, MarkdownDescription: "Placement rules, as in `clusterd_app`. " + hcl.DescribeKeys(reflect.TypeFor[api.Placement]())},
+			"cpu": schema.StringAttribute{
+				Optional:            true,
+				MarkdownDescription: "CPU request of each pod, such as `500m`. Default: the namespace's.",
+			},
+			"memory": schema.StringAttribute{
+				Optional:            true,
+				MarkdownDescription: "Memory request of each pod, such as `256Mi`. Default: the namespace's.",
+			},
+			"placement": schema.DynamicAttribute{
+				Optional: true,
+				MarkdownDescription: "Placement rules, as in `clusterd_app`. " +
+					hcl.DescribeKeys(reflect.TypeFor[api.Placement]()),
+			},
 		},
 		read: readPlacement,
 	}
@@ -54,17 +65,24 @@ func readPlacement(ctx context.Context, c *cluster, in hcl.Attributes, diags *di
 	var input placementInput
 	var d hcl.Decoder
 	d.DecodeFields(in, &input, nil)
+
 	for _, e := range d.Errors {
 		addAttributeError(e, diags)
 	}
+
 	if diags.HasError() {
 		return nil
 	}
+
 	v := &placementView{Namespace: c.getNamespace(in), Nodes: map[string]nodeFits{}}
 	// Ask for the plan of an app that is never created.
 	app := &api.App{Kind: api.Apps.Name, Meta: api.Meta{Name: "placement-is-asked", Namespace: v.Namespace}}
 	app.Spec.Image = "any"
-	app.Spec.Replicas, app.Spec.CPU, app.Spec.Memory, app.Spec.Placement = input.Replicas, input.CPU, input.Memory, input.Placement
+	app.Spec.Replicas = input.Replicas
+	app.Spec.CPU = input.CPU
+	app.Spec.Memory = input.Memory
+
+	app.Spec.Placement = input.Placement
 	p, err := client.Of(c.client, api.Apps).Plan(ctx, app, url.Values{"nodes": {"true"}})
 	switch {
 	case err != nil:
@@ -72,18 +90,27 @@ func readPlacement(ctx context.Context, c *cluster, in hcl.Attributes, diags *di
 		return nil
 	case len(p.Errors) > 0:
 		for _, e := range p.Errors {
-			diags.AddAttributeError(toVisiblePath(hcl.ToAttributePath(e.Path, reflect.TypeFor[api.AppSpec]())), "Invalid value", toSentence(e.Message))
+			diags.AddAttributeError(
+				toVisiblePath(hcl.ToAttributePath(e.Path, reflect.TypeFor[api.AppSpec]())),
+				"Invalid value",
+				toSentence(e.Message),
+			)
 		}
+
 		return nil
 	case p.Placement == nil: // the cluster rejected the app before it planned the placement
 		for _, w := range p.Warnings {
 			v.Message = w.Message
 		}
+
 		return v
 	}
-	v.Fits, v.Message = p.Placement.Fits, p.Placement.Message
+
+	v.Fits = p.Placement.Fits
+	v.Message = p.Placement.Message
 	for name, why := range p.Placement.Nodes {
 		v.Nodes[name] = nodeFits{why == "", why}
 	}
+
 	return v
 }

@@ -51,50 +51,78 @@ data "clusterd_placement" "all" {
 }
 data "clusterd_placement" "nowhere" { cpu = "900" }
 `
+
 	return scenario{steps: []resource.TestStep{
 		{Config: workload},
-		{Config: data, Check: resource.ComposeTestCheckFunc(
-			check("data.clusterd_apps.of_shop", "apps.web.ready", "2"),
-			check("data.clusterd_apps.of_shop", "apps.web.phase", "complete"),
-			check("data.clusterd_apps.none", "apps.%", "0"),
-			check("data.clusterd_pods.of_web", "pods.%", "2"),
-			check("data.clusterd_service.of_web", "ports.http.port", "8080"),
-			check("data.clusterd_service.of_web", "endpoints.%", "2"),
-			resource.TestCheckResourceAttrPair("data.clusterd_service.of_web", "virtual_ip", "clusterd_service.web", "virtual_ip"),
-			check("data.clusterd_cluster.all", "nodes", "3"),
-			check("data.clusterd_cluster.all", "servers.s1.role", "leader"),
-			resource.TestMatchResourceAttr("data.clusterd_cluster.all", "free.millicpu", regexp.MustCompile(`^[1-9]\d+$`)),
-			check("data.clusterd_events.of_web", "events.01.reason", "rollout_started"),
-			check("data.clusterd_events.quiet", "events.%", "0"),
-			check("data.clusterd_logs.of_web", "pods.%", "2"),
-			check("data.clusterd_placement.all", "fits", "3"),
-			check("data.clusterd_placement.all", "nodes.w2.fits", "true"),
-			check("data.clusterd_placement.nowhere", "fits", "0"),
-			resource.TestMatchResourceAttr("data.clusterd_placement.nowhere", "nodes.w1.reason", regexp.MustCompile(`^needs 900 cpu and has `)),
-			resource.TestMatchResourceAttr("data.clusterd_placement.nowhere", "message", regexp.MustCompile(`^no node fits: 3 need 900 cpu`)),
-		)},
-		{Config: data + `data "clusterd_events" "no" {
+		{
+			Config: data,
+			Check: resource.ComposeTestCheckFunc(
+				check("data.clusterd_apps.of_shop", "apps.web.ready", "2"),
+				check("data.clusterd_apps.of_shop", "apps.web.phase", "complete"),
+				check("data.clusterd_apps.none", "apps.%", "0"),
+				check("data.clusterd_pods.of_web", "pods.%", "2"),
+				check("data.clusterd_service.of_web", "ports.http.port", "8080"),
+				check("data.clusterd_service.of_web", "endpoints.%", "2"),
+				resource.TestCheckResourceAttrPair(
+					"data.clusterd_service.of_web", "virtual_ip", "clusterd_service.web", "virtual_ip",
+				),
+				check("data.clusterd_cluster.all", "nodes", "3"),
+				check("data.clusterd_cluster.all", "servers.s1.role", "leader"),
+				resource.TestMatchResourceAttr(
+					"data.clusterd_cluster.all", "free.millicpu", regexp.MustCompile(`^[1-9]\d+$`),
+				),
+				check("data.clusterd_events.of_web", "events.01.reason", "rollout_started"),
+				check("data.clusterd_events.quiet", "events.%", "0"),
+				check("data.clusterd_logs.of_web", "pods.%", "2"),
+				check("data.clusterd_placement.all", "fits", "3"),
+				check("data.clusterd_placement.all", "nodes.w2.fits", "true"),
+				check("data.clusterd_placement.nowhere", "fits", "0"),
+				resource.TestMatchResourceAttr("data.clusterd_placement.nowhere", "nodes.w1.reason",
+					regexp.MustCompile(`^needs 900 cpu and has `)),
+				resource.TestMatchResourceAttr("data.clusterd_placement.nowhere", "message",
+					regexp.MustCompile(`^no node fits: 3 need 900 cpu`)),
+			),
+		},
+		{
+			Config: data + `data "clusterd_events" "no" {
   kind = "nonsense"
   name = "web"
-}`, ExpectError: regexp.MustCompile(`(?s)Invalid kind.*nonsense`)},
-		{Config: data + `data "clusterd_logs" "no" { app = "nobody" }`, ExpectError: regexp.MustCompile(`Cannot read app`)},
-		{Config: data + `data "clusterd_placement" "no" { placement = { one_pair = "node" } }`, ExpectError: regexp.MustCompile(`Unsupported\s+attribute`)},
-		{Config: data + `data "clusterd_service" "no" { name = "nobody" }`, ExpectError: regexp.MustCompile(`Cannot read service`)},
+}`,
+			ExpectError: regexp.MustCompile(`(?s)Invalid kind.*nonsense`),
+		},
+		{
+			Config:      data + `data "clusterd_logs" "no" { app = "nobody" }`,
+			ExpectError: regexp.MustCompile(`Cannot read app`),
+		},
+		{
+			Config:      data + `data "clusterd_placement" "no" { placement = { one_pair = "node" } }`,
+			ExpectError: regexp.MustCompile(`Unsupported\s+attribute`),
+		},
+		{
+			Config:      data + `data "clusterd_service" "no" { name = "nobody" }`,
+			ExpectError: regexp.MustCompile(`Cannot read service`),
+		},
 	}}
 }
 
 // functions calls the provider's functions.
 func functions(*testing.T, *cluster, string) scenario {
 	return scenario{steps: []resource.TestStep{
-		{Config: `
+		{
+			Config: `
 output "repository_of_image" { value = provider::clusterd::parse_image("localhost:5000/shop/api:2").repository }
 output "tag_of_image" { value = provider::clusterd::parse_image("nginx").tag }
 output "bytes_of_amount" { value = tostring(provider::clusterd::bytes("1.5Gi")) }
-output "millicpu_of_amount" { value = tostring(provider::clusterd::millicpu("0.25")) }`, Check: resource.ComposeTestCheckFunc(
-			resource.TestCheckOutput("repository_of_image", "shop/api"),
-			resource.TestCheckOutput("tag_of_image", "latest"),
-			resource.TestCheckOutput("bytes_of_amount", "1610612736"),
-			resource.TestCheckOutput("millicpu_of_amount", "250"))},
-		{Config: `output "it" { value = provider::clusterd::bytes("lots") }`, ExpectError: regexp.MustCompile(`"lots"`)},
+output "millicpu_of_amount" { value = tostring(provider::clusterd::millicpu("0.25")) }`,
+			Check: resource.ComposeTestCheckFunc(
+				resource.TestCheckOutput("repository_of_image", "shop/api"),
+				resource.TestCheckOutput("tag_of_image", "latest"),
+				resource.TestCheckOutput("bytes_of_amount", "1610612736"),
+				resource.TestCheckOutput("millicpu_of_amount", "250")),
+		},
+		{
+			Config:      `output "it" { value = provider::clusterd::bytes("lots") }`,
+			ExpectError: regexp.MustCompile(`"lots"`),
+		},
 	}}
 }

@@ -36,7 +36,9 @@ type joinModel struct {
 	Token       types.String `tfsdk:"token"`
 }
 
-func (*ephemeralJoinToken) Metadata(_ context.Context, req ephemeral.MetadataRequest, resp *ephemeral.MetadataResponse) {
+func (*ephemeralJoinToken) Metadata(
+	_ context.Context, req ephemeral.MetadataRequest, resp *ephemeral.MetadataResponse,
+) {
 	resp.TypeName = req.ProviderTypeName + "_join_token"
 }
 
@@ -44,33 +46,62 @@ func (*ephemeralJoinToken) Schema(_ context.Context, _ ephemeral.SchemaRequest, 
 	resp.Schema = schema.Schema{
 		MarkdownDescription: "Creates a token with which a machine joins the cluster. Pass it to a write-only attribute of the resource that creates the machine. Plan and state do not contain it. It expires after `ttl` or when it was used `uses` times, and not at the end of the run, because the machine starts later. Terraform creates one token per plan and per apply.",
 		Attributes: map[string]schema.Attribute{
-			"role": schema.StringAttribute{Optional: true,
-				MarkdownDescription: "Role of the machine: `" + api.RoleNode + "` or `" + api.RoleServer + "`. A server gets all keys of the cluster. Default: `" + api.RoleNode + "`."},
-			"ttl": schema.StringAttribute{Optional: true,
-				MarkdownDescription: "Lifetime of the token. Default: `" + string(joinTTL) + "`."},
-			"uses": schema.Int64Attribute{Optional: true,
-				MarkdownDescription: "Number of machines that can join with the token. Default: `1`."},
-			"machine":     schema.StringAttribute{Optional: true, MarkdownDescription: "Name of the only machine that can join with the token. Default: any machine."},
+			"role": schema.StringAttribute{
+				Optional: true,
+				MarkdownDescription: "Role of the machine: `" + api.RoleNode + "` or `" + api.RoleServer +
+					"`. A server gets all keys of the cluster. Default: `" + api.RoleNode + "`.",
+			},
+			"ttl": schema.StringAttribute{
+				Optional:            true,
+				MarkdownDescription: "Lifetime of the token. Default: `" + string(joinTTL) + "`.",
+			},
+			"uses": schema.Int64Attribute{
+				Optional:            true,
+				MarkdownDescription: "Number of machines that can join with the token. Default: `1`.",
+			},
+			"machine": schema.StringAttribute{
+				Optional:            true,
+				MarkdownDescription: "Name of the only machine that can join with the token. Default: any machine.",
+			},
 			"description": schema.StringAttribute{Optional: true, MarkdownDescription: "Purpose of the token."},
-			"name":        schema.StringAttribute{Computed: true, MarkdownDescription: "Name of the token in the cluster."},
-			"token":       schema.StringAttribute{Computed: true, Sensitive: true, MarkdownDescription: "The join token, for `nodeagent run` or `clusterd server`."},
+			"name": schema.StringAttribute{
+				Computed:            true,
+				MarkdownDescription: "Name of the token in the cluster.",
+			},
+			"token": schema.StringAttribute{
+				Computed:            true,
+				Sensitive:           true,
+				MarkdownDescription: "The join token, for `nodeagent run` or `clusterd server`.",
+			},
 		},
 	}
 }
 
 // ValidateConfig satisfies ephemeral.EphemeralResourceWithValidateConfig.
-func (*ephemeralJoinToken) ValidateConfig(ctx context.Context, req ephemeral.ValidateConfigRequest, resp *ephemeral.ValidateConfigResponse) {
+func (*ephemeralJoinToken) ValidateConfig(
+	ctx context.Context, req ephemeral.ValidateConfigRequest, resp *ephemeral.ValidateConfigResponse,
+) {
 	var m joinModel
 	resp.Diagnostics.Append(req.Config.Get(ctx, &m)...)
 	checkTTL(m.TTL, &resp.Diagnostics)
+
 	if role := m.Role.ValueString(); role != "" && role != api.RoleNode && role != api.RoleServer {
-		resp.Diagnostics.AddAttributeError(path.Root("role"), "Invalid role", fmt.Sprintf("Must be %s or %s, got %q. For tokens of users, use clusterd_token.", api.RoleNode, api.RoleServer, role))
+		resp.Diagnostics.AddAttributeError(
+			path.Root("role"),
+			"Invalid role",
+			fmt.Sprintf("Must be %s or %s, got %q. For tokens of users, use clusterd_token.",
+				api.RoleNode, api.RoleServer, role),
+		)
 	}
+
 	if !m.Uses.IsNull() && !m.Uses.IsUnknown() && m.Uses.ValueInt64() < 1 {
-		resp.Diagnostics.AddAttributeError(path.Root("uses"), "Invalid uses", fmt.Sprintf("Must be at least 1, got %d.", m.Uses.ValueInt64()))
+		resp.Diagnostics.AddAttributeError(path.Root("uses"), "Invalid uses",
+			fmt.Sprintf("Must be at least 1, got %d.", m.Uses.ValueInt64()))
 	}
+
 	if machine := m.Machine.ValueString(); machine != "" && api.CheckName(machine) != nil {
-		resp.Diagnostics.AddAttributeError(path.Root("machine"), "Invalid machine", toSentence(api.CheckName(machine).Error()))
+		resp.Diagnostics.AddAttributeError(path.Root("machine"), "Invalid machine",
+			toSentence(api.CheckName(machine).Error()))
 	}
 }
 
@@ -79,32 +110,52 @@ func (e *ephemeralJoinToken) Open(ctx context.Context, req ephemeral.OpenRequest
 	var m joinModel
 	resp.Diagnostics.Append(req.Config.Get(ctx, &m)...)
 	e.cluster.requireClient(&resp.Diagnostics)
+
 	if resp.Diagnostics.HasError() {
 		return
 	}
+
 	if len(e.cluster.ca) == 0 {
-		resp.Diagnostics.AddError("Cannot create a join token without the cluster's CA certificate", "Machines identify the cluster by the hash of its CA certificate, which is part of the token. Set ca_certificate or ca_file in the provider block, or CLUSTERD_CACERT. The certificate is the file ca.crt in the data directory of a server.")
+		resp.Diagnostics.AddError(
+			"Cannot create a join token without the cluster's CA certificate",
+			"Machines identify the cluster by the hash of its CA certificate, which is part of the token. Set ca_certificate or ca_file in the provider block, or CLUSTERD_CACERT. The certificate is the file ca.crt in the data directory of a server.",
+		)
+
 		return
 	}
+
 	pin, err := pki.ReadPin(e.cluster.ca)
 	if err != nil {
 		resp.Diagnostics.AddError("Invalid CA certificate", toSentence(err.Error()))
 		return
 	}
+
 	tok := pki.NewJoinToken(pin)
+
 	uses := joinUses
 	if !m.Uses.IsNull() {
 		uses = int(m.Uses.ValueInt64())
 	}
+
 	ttl := cmp.Or(api.Duration(m.TTL.ValueString()), joinTTL)
-	_, err = client.Of(e.cluster.client, api.Tokens).Create(ctx, &api.Token{Meta: api.Meta{Name: tok.ID}, Spec: api.TokenSpec{
-		Role: cmp.Or(m.Role.ValueString(), api.RoleNode), Hash: tok.Hash(), MaxUses: uses, Name: m.Machine.ValueString(),
-		Description: m.Description.ValueString(), ExpiresAt: api.Now().Add(ttl.D()),
-	}})
+
+	_, err = client.Of(e.cluster.client, api.Tokens).Create(ctx, &api.Token{
+		Meta: api.Meta{Name: tok.ID},
+		Spec: api.TokenSpec{
+			Role:        cmp.Or(m.Role.ValueString(), api.RoleNode),
+			Hash:        tok.Hash(),
+			MaxUses:     uses,
+			Name:        m.Machine.ValueString(),
+			Description: m.Description.ValueString(),
+			ExpiresAt:   api.Now().Add(ttl.D()),
+		},
+	})
 	if err != nil {
 		resp.Diagnostics.AddError("Cannot create a join token", toSentence(err.Error()))
 		return
 	}
-	m.Name, m.Token = types.StringValue(tok.ID), types.StringValue(tok.Reveal())
+
+	m.Name = types.StringValue(tok.ID)
+	m.Token = types.StringValue(tok.Reveal())
 	resp.Diagnostics.Append(resp.Result.Set(ctx, m)...)
 }

@@ -61,13 +61,26 @@ func (*ephemeralToken) Schema(_ context.Context, _ ephemeral.SchemaRequest, resp
 	resp.Schema = schema.Schema{
 		MarkdownDescription: "Creates a token for one run of Terraform. Plan and state do not contain it. It is revoked at the end of the run; after a failed run it expires after `ttl`. You can only grant permissions that you have.",
 		Attributes: map[string]schema.Attribute{
-			"roles": schema.ListAttribute{Required: true, ElementType: types.StringType,
-				MarkdownDescription: "Names of roles whose permissions the token gets. With a prefix, such as `shop/deployer`, a role applies only in that namespace."},
-			"ttl": schema.StringAttribute{Optional: true,
-				MarkdownDescription: "Lifetime of the token after a failed run. Longer runs renew it. Default: `" + string(tokenTTL) + "`."},
+			"roles": schema.ListAttribute{
+				Required:            true,
+				ElementType:         types.StringType,
+				MarkdownDescription: "Names of roles whose permissions the token gets. With a prefix, such as `shop/deployer`, a role applies only in that namespace.",
+			},
+			"ttl": schema.StringAttribute{
+				Optional: true,
+				MarkdownDescription: "Lifetime of the token after a failed run. Longer runs renew it. Default: `" +
+					string(tokenTTL) + "`.",
+			},
 			"description": schema.StringAttribute{Optional: true, MarkdownDescription: "Purpose of the token."},
-			"name":        schema.StringAttribute{Computed: true, MarkdownDescription: "Name of the token in the cluster."},
-			"token":       schema.StringAttribute{Computed: true, Sensitive: true, MarkdownDescription: "The bearer token."},
+			"name": schema.StringAttribute{
+				Computed:            true,
+				MarkdownDescription: "Name of the token in the cluster.",
+			},
+			"token": schema.StringAttribute{
+				Computed:            true,
+				Sensitive:           true,
+				MarkdownDescription: "The bearer token.",
+			},
 		},
 	}
 }
@@ -79,7 +92,9 @@ func (e *tokenCreator) Configure(_ context.Context, req ephemeral.ConfigureReque
 }
 
 // ValidateConfig satisfies ephemeral.EphemeralResourceWithValidateConfig.
-func (*ephemeralToken) ValidateConfig(ctx context.Context, req ephemeral.ValidateConfigRequest, resp *ephemeral.ValidateConfigResponse) {
+func (*ephemeralToken) ValidateConfig(
+	ctx context.Context, req ephemeral.ValidateConfigRequest, resp *ephemeral.ValidateConfigResponse,
+) {
 	var m tokenModel
 	resp.Diagnostics.Append(req.Config.Get(ctx, &m)...)
 	checkTTL(m.TTL, &resp.Diagnostics)
@@ -88,14 +103,18 @@ func (*ephemeralToken) ValidateConfig(ctx context.Context, req ephemeral.Validat
 // requireClient adds an error if the provider has no cluster.
 func (c *cluster) requireClient(diags *diag.Diagnostics) {
 	if c == nil || c.client == nil {
-		diags.AddError("The cluster is not known yet", "A token can be created only when the provider's address, token and CA certificate are known. First apply the resources that create the cluster.")
+		diags.AddError(
+			"The cluster is not known yet",
+			"A token can be created only when the provider's address, token and CA certificate are known. First apply the resources that create the cluster.",
+		)
 	}
 }
 
 // checkTTL adds an error if ttl is not a valid lifetime.
 func checkTTL(ttl types.String, diags *diag.Diagnostics) {
 	if d := api.Duration(ttl.ValueString()); d != "" && d.D() < time.Minute {
-		diags.AddAttributeError(path.Root("ttl"), "Invalid ttl", fmt.Sprintf("Must be a duration of at least 1m, such as 15m or 1h, got %q.", d))
+		diags.AddAttributeError(path.Root("ttl"), "Invalid ttl",
+			fmt.Sprintf("Must be a duration of at least 1m, such as 15m or 1h, got %q.", d))
 	}
 }
 
@@ -106,30 +125,43 @@ func (e *ephemeralToken) Open(ctx context.Context, req ephemeral.OpenRequest, re
 	var roles []string
 	resp.Diagnostics.Append(m.Roles.ElementsAs(ctx, &roles, false)...)
 	e.cluster.requireClient(&resp.Diagnostics)
+
 	if resp.Diagnostics.HasError() {
 		return
 	}
+
 	open := openToken{TTL: tokenTTL}
 	if ttl := m.TTL.ValueString(); ttl != "" {
 		open.TTL = api.Duration(ttl)
 	}
+
 	tok := pki.NewUserToken()
 	open.Name = tok.ID
-	_, err := client.Of(e.cluster.client, api.Tokens).Create(ctx, &api.Token{Meta: api.Meta{Name: tok.ID}, Spec: api.TokenSpec{
-		Roles: roles, Hash: tok.Hash(), Description: m.Description.ValueString(), ExpiresAt: api.Now().Add(open.TTL.D()),
-	}})
+
+	_, err := client.Of(e.cluster.client, api.Tokens).Create(ctx, &api.Token{
+		Meta: api.Meta{Name: tok.ID},
+		Spec: api.TokenSpec{
+			Roles:       roles,
+			Hash:        tok.Hash(),
+			Description: m.Description.ValueString(),
+			ExpiresAt:   api.Now().Add(open.TTL.D()),
+		},
+	})
 	if err != nil {
 		resp.Diagnostics.AddAttributeError(path.Root("roles"), "Cannot create a token", toSentence(err.Error()))
 		return
 	}
+
 	private, err := json.Marshal(open)
 	if err != nil {
 		resp.Diagnostics.AddError("Cannot store the name of the token", err.Error())
 		return
 	}
+
 	resp.Diagnostics.Append(resp.Private.SetKey(ctx, openTokenKey, private)...)
 	resp.RenewAt = time.Now().Add(open.TTL.D() / 2)
-	m.Name, m.Token = types.StringValue(tok.ID), types.StringValue(tok.Reveal())
+	m.Name = types.StringValue(tok.ID)
+	m.Token = types.StringValue(tok.Reveal())
 	resp.Diagnostics.Append(resp.Result.Set(ctx, m)...)
 }
 
@@ -139,16 +171,20 @@ func (e *ephemeralToken) Renew(ctx context.Context, req ephemeral.RenewRequest, 
 	if resp.Diagnostics.HasError() {
 		return
 	}
+
 	tokens := client.Of(e.cluster.client, api.Tokens)
+
 	o, err := tokens.Get(ctx, "", open.Name)
 	if err == nil {
 		o.Spec.ExpiresAt = api.Now().Add(open.TTL.D())
 		_, err = tokens.Replace(ctx, o, o.Meta.Generation)
 	}
+
 	if err != nil {
 		resp.Diagnostics.AddError("Cannot renew token "+open.Name, toSentence(err.Error()))
 		return
 	}
+
 	resp.RenewAt = time.Now().Add(open.TTL.D() / 2)
 }
 
@@ -158,8 +194,14 @@ func (e *ephemeralToken) Close(ctx context.Context, req ephemeral.CloseRequest, 
 	if resp.Diagnostics.HasError() {
 		return
 	}
-	if err := client.Of(e.cluster.client, api.Tokens).Delete(ctx, "", open.Name, ""); err != nil && !api.Is(err, api.NotFound) {
-		resp.Diagnostics.AddWarning("Cannot revoke token "+open.Name, toSentence(err.Error())+" It expires in at most "+string(open.TTL)+". To revoke it now: clusterd delete token "+open.Name)
+
+	err := client.Of(e.cluster.client, api.Tokens).Delete(ctx, "", open.Name, "")
+	if err != nil && !api.Is(err, api.NotFound) {
+		resp.Diagnostics.AddWarning(
+			"Cannot revoke token "+open.Name,
+			toSentence(err.Error())+" It expires in at most "+string(open.TTL)+
+				". To revoke it now: clusterd delete token "+open.Name,
+		)
 	}
 }
 
@@ -169,8 +211,10 @@ func readOpenToken(ctx context.Context, private interface {
 }, diags *diag.Diagnostics) (open openToken) {
 	b, more := private.GetKey(ctx, openTokenKey)
 	diags.Append(more...)
+
 	if err := json.Unmarshal(b, &open); err != nil {
 		diags.AddError("Cannot read the name of the token", err.Error())
 	}
+
 	return open
 }

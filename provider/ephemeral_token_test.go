@@ -17,14 +17,26 @@ import (
 // not close the resources of a run that failed. Each alias of the provider has its own process.
 func testEphemeralToken(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
-	roles, tokens := client.Of(c.Client(), api.Roles), client.Of(c.Client(), api.Tokens)
-	role := &api.Role{Meta: api.Meta{Name: "looker"}, Spec: api.RoleSpec{Rules: map[string]api.Rule{
-		"look": {Namespaces: []string{ns}, Kinds: []string{"apps", "namespaces"}, Verbs: []string{"read"}},
-	}}}
+	roles := client.Of(c.Client(), api.Roles)
+	tokens := client.Of(c.Client(), api.Tokens)
+
+	role := &api.Role{
+		Meta: api.Meta{Name: "looker"},
+		Spec: api.RoleSpec{Rules: map[string]api.Rule{
+			"look": {Namespaces: []string{ns}, Kinds: []string{"apps", "namespaces"}, Verbs: []string{"read"}},
+		}},
+	}
 	if _, err := roles.Create(t.Context(), role); err != nil {
 		t.Fatal(err)
 	}
-	env := map[string]string{"CLUSTERD_ADDR": c.URL(), "CLUSTERD_TOKEN": c.Token(), "CLUSTERD_CACERT": c.CAFile(), "CLUSTERD_NAMESPACE": ns}
+
+	env := map[string]string{
+		"CLUSTERD_ADDR":      c.URL(),
+		"CLUSTERD_TOKEN":     c.Token(),
+		"CLUSTERD_CACERT":    c.CAFile(),
+		"CLUSTERD_NAMESPACE": ns,
+	}
+
 	w := newWorkspace(t, c.provider(), env)
 	example := readFile(t, "../examples/ephemeral-resources/clusterd_token/ephemeral-resource.tf")
 	for _, step := range []struct {
@@ -33,19 +45,30 @@ func testEphemeralToken(t *testing.T, c *cluster) {
 		says                 string
 	}{
 		{"reads", "", "", "", 0, "Apply complete"},
-		{"may not write", "", "", "resource \"clusterd_config\" \"no\" {\n  provider = clusterd.looker\n  name     = \"no\"\n  data     = { a = \"b\" }\n}\n", 1, "needs a role with the rule"},
+		{
+			"may not write",
+			"",
+			"",
+			"resource \"clusterd_config\" \"no\" {\n  provider = clusterd.looker\n  name     = \"no\"\n  data     = { a = \"b\" }\n}\n",
+			1,
+			"needs a role with the rule",
+		},
 		{"no such role", `roles = ["looker"]`, `roles = ["nobody"]`, "", 1, "role nobody does not exist"},
 		{"invalid ttl", `roles = ["looker"]`, "roles = [\"looker\"]\n  ttl = \"soon\"", "", 1, "Invalid ttl"},
 	} {
 		w.write("main.tf", strings.Replace(example, step.from, step.to, 1)+step.more)
+
 		out := w.run(step.code, "apply", "-auto-approve")
-		if flat := strings.Join(strings.Fields(strings.ReplaceAll(out, "│", "")), " "); !strings.Contains(flat, step.says) {
+		flat := strings.Join(strings.Fields(strings.ReplaceAll(out, "│", "")), " ")
+		if !strings.Contains(flat, step.says) {
 			t.Errorf("%s: the output does not contain %q:\n%s", step.name, step.says, out)
 		}
+
 		all, _, err := tokens.List(t.Context(), "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, tok := range all {
 			switch {
 			case !slices.Contains(tok.Spec.Roles, "looker"): // another token
@@ -53,8 +76,10 @@ func testEphemeralToken(t *testing.T, c *cluster) {
 			case step.code == 0:
 				t.Errorf("%s: token %s still exists after its run", step.name, tok.Meta.Name)
 			case tok.Spec.ExpiresAt.IsZero() || time.Until(tok.Spec.ExpiresAt) > 5*time.Minute:
-				t.Errorf("%s: token %s expires at %s, want within 5 minutes", step.name, tok.Meta.Name, tok.Spec.ExpiresAt)
+				t.Errorf("%s: token %s expires at %s, want within 5 minutes",
+					step.name, tok.Meta.Name, tok.Spec.ExpiresAt)
 			}
+
 			if err := tokens.Delete(t.Context(), "", tok.Meta.Name, ""); err != nil {
 				t.Error(err)
 			}

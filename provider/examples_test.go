@@ -29,27 +29,35 @@ import (
 // creates the same namespace.
 func testExamples(t *testing.T, c *cluster) {
 	nodes := client.Of(c.Client(), api.Nodes)
+
 	w1, err := nodes.Get(t.Context(), "", "w1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w1.Meta.Labels = map[string]string{"disk": "ssd", "zone": "a"}
 	if _, err := nodes.Put(t.Context(), w1); err != nil {
 		t.Fatal(err)
 	}
+
 	dirs, err := filepath.Glob("../examples/resources/*")
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no examples found", err)
 	}
+
 	w := newWorkspace(t, c.provider(), c.Env())
-	named, taken := regexp.MustCompile(`(?m)^resource "(\w+)" "\w+" \{\n  name +=( ".*")$`), map[string]bool{}
+
+	named := regexp.MustCompile(`(?m)^resource "(\w+)" "\w+" \{\n  name +=( ".*")$`)
+	taken := map[string]bool{}
 	var all, alone []example
 	for _, dir := range dirs {
 		e := example{filepath.Base(dir), ""}
 		names := named.FindAllStringSubmatch(readFile(t, filepath.Join(dir, "resource.tf")), -1)
-		for i := 0; e.namespace == "" || slices.ContainsFunc(names, func(n []string) bool { return taken[e.namespace+n[1]+n[2]] }); i++ {
+		for i := 0; e.namespace == "" ||
+			slices.ContainsFunc(names, func(n []string) bool { return taken[e.namespace+n[1]+n[2]] }); i++ {
 			e.namespace = fmt.Sprintf("examples-%d", i)
 		}
+
 		switch e.kind {
 		case "clusterd_node": // TestNode applies it in its own cluster, because it removes a node
 			continue
@@ -58,22 +66,27 @@ func testExamples(t *testing.T, c *cluster) {
 		default:
 			all = append(all, e)
 		}
+
 		for _, n := range names {
 			taken[e.namespace+n[1]+n[2]] = true
 		}
+
 		w.addExample(dir)
 		c.grantHosts(t, e.namespace, "*.example.com")
 	}
+
 	for _, examples := range [][]example{all, alone} {
 		w.write("main.tf", buildExamplesConfig(examples))
 		w.run(0, "get")
 		w.run(0, "apply", "-auto-approve")
 		w.run(0, "plan", "-detailed-exitcode")
+
 		for _, e := range examples {
 			words := strings.Fields(readFile(t, filepath.Join("../examples/resources", e.kind, "import.sh")))
 			id := strings.Replace(words[len(words)-1], "default/", e.namespace+"/", 1)
 			checkImportable(t, c, e.kind, id)
 		}
+
 		w.run(0, "destroy", "-auto-approve")
 	}
 }
@@ -85,17 +98,21 @@ func dataSourceExamples(t *testing.T, _ *cluster, _ string) scenario {
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no examples found", err)
 	}
+
 	var data string
 	for _, dir := range dirs {
 		data += readFile(t, filepath.Join(dir, "data-source.tf"))
 	}
+
 	dirs, err = filepath.Glob("../examples/functions/*")
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no examples found", err)
 	}
+
 	for _, dir := range dirs {
 		data += readFile(t, filepath.Join(dir, "function.tf"))
 	}
+
 	return scenario{steps: []resource.TestStep{{}, {Config: data}}}
 }
 
@@ -105,10 +122,12 @@ type example struct{ kind, namespace string }
 // addExample copies an example to the workspace as a module.
 func (w *workspace) addExample(dir string) {
 	w.t.Helper()
+
 	kind := filepath.Base(dir)
 	if err := os.CopyFS(filepath.Join(w.dir, kind), os.DirFS(dir)); err != nil {
 		w.t.Fatal(err)
 	}
+
 	w.write(filepath.Join(kind, "versions.tf"), requiredProviders)
 }
 
@@ -121,23 +140,33 @@ func buildExamplesConfig(examples []example) string {
 			aliases = append(aliases, e.namespace)
 			fmt.Fprintf(&b, "provider \"clusterd\" {\n  alias     = %[1]q\n  namespace = %[1]q\n}\n", e.namespace)
 		}
-		fmt.Fprintf(&b, "module %[1]q {\n  source    = \"./%[1]s\"\n  providers = { clusterd = clusterd.%[2]s }\n}\n", e.kind, e.namespace)
+
+		fmt.Fprintf(&b, "module %[1]q {\n  source    = \"./%[1]s\"\n  providers = { clusterd = clusterd.%[2]s }\n}\n",
+			e.kind, e.namespace)
 	}
+
 	return b.String()
 }
 
 // checkImportable checks that an object can be imported by an ID.
 func checkImportable(t *testing.T, c *cluster, kind, id string) {
 	t.Helper()
+
 	p, _ := newPlugin(t, c.buildSettings())
-	resp, err := p.server.ImportResourceState(t.Context(), &tfprotov6.ImportResourceStateRequest{TypeName: kind, ID: id})
+	resp, err := p.server.ImportResourceState(t.Context(),
+		&tfprotov6.ImportResourceStateRequest{TypeName: kind, ID: id})
 	if err != nil || len(resp.Diagnostics) > 0 || len(resp.ImportedResources) != 1 {
 		t.Fatalf("import of %s %s: %s (%v)", kind, id, formatDiagnostics(resp.Diagnostics), err)
 	}
-	there, err := p.server.ReadResource(t.Context(), &tfprotov6.ReadResourceRequest{TypeName: kind, CurrentState: resp.ImportedResources[0].State})
+
+	there, err := p.server.ReadResource(t.Context(), &tfprotov6.ReadResourceRequest{
+		TypeName:     kind,
+		CurrentState: resp.ImportedResources[0].State,
+	})
 	if err != nil || len(there.Diagnostics) > 0 {
 		t.Fatalf("read of the imported %s %s: %s (%v)", kind, id, formatDiagnostics(there.Diagnostics), err)
 	}
+
 	if state, err := there.NewState.Unmarshal(p.getSchema(kind).ValueType()); err != nil || state.IsNull() {
 		t.Errorf("%s %s was imported, but does not exist (%v)", kind, id, err)
 	}
@@ -165,6 +194,7 @@ func testProviderExample(t *testing.T, c *cluster) {
 	if first < 0 {
 		t.Fatal("the operations guide has no first app")
 	}
+
 	hello := mustReplace(t, guide[first].Text, requiredProviders, "", "provider \"clusterd\" {}\n", "")
 	apply(t, resource.TestStep{
 		Config:          config + hello + "data \"clusterd_nodes\" \"all\" {}\n",
@@ -176,40 +206,59 @@ func testProviderExample(t *testing.T, c *cluster) {
 // testGuideExamples applies the examples of the guides for users of other orchestrators, and about names and registries.
 func testGuideExamples(t *testing.T, c *cluster) {
 	nodes := client.Of(c.Client(), api.Nodes)
+
 	w2, err := nodes.Get(t.Context(), "", "w2")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w2.Meta.Labels = map[string]string{"disk": "ssd"}
 	if _, err := nodes.Put(t.Context(), w2); err != nil {
 		t.Fatal(err)
 	}
+
 	guides, err := filepath.Glob("../docs/guides/from-*.md")
 	if err != nil || len(guides) == 0 {
 		t.Fatal("no guides found", err)
 	}
-	guides = append(guides, "../docs/guides/access.md", "../docs/guides/external-addresses.md", "../docs/guides/names.md", "../docs/guides/registries.md", "../docs/guides/routes.md", "../docs/guides/route-rules.md")
+
+	guides = append(
+		guides,
+		"../docs/guides/access.md",
+		"../docs/guides/external-addresses.md",
+		"../docs/guides/names.md",
+		"../docs/guides/registries.md",
+		"../docs/guides/routes.md",
+		"../docs/guides/route-rules.md",
+	)
 	for _, guide := range guides {
 		t.Run(strings.TrimSuffix(filepath.Base(guide), ".md"), func(t *testing.T) {
 			t.Parallel()
+
 			var hcl string
 			for _, b := range guidetest.Blocks(t, guide) {
 				if b.Language == "hcl" {
 					hcl += b.Text
 				}
 			}
+
 			if hcl == "" {
 				t.Fatal("the guide has no HCL example")
 			}
+
 			c := c
 			if strings.Contains(hcl, `resource "clusterd_network"`) { // a cluster has only one
 				c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 3})}
 			}
+
 			ns := c.createNamespace(t)
 			c.grantHosts(t, ns, "*.example.com")
-			apply(t, resource.TestStep{Config: c.buildConfig(ns, "%s", hcl), ConfigPlanChecks: resource.ConfigPlanChecks{
-				PostApplyPostRefresh: []plancheck.PlanCheck{plancheck.ExpectEmptyPlan()},
-			}})
+			apply(t, resource.TestStep{
+				Config: c.buildConfig(ns, "%s", hcl),
+				ConfigPlanChecks: resource.ConfigPlanChecks{
+					PostApplyPostRefresh: []plancheck.PlanCheck{plancheck.ExpectEmptyPlan()},
+				},
+			})
 		})
 	}
 }
@@ -218,14 +267,25 @@ func testGuideExamples(t *testing.T, c *cluster) {
 func testNginxExample(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
 	c.grantHosts(t, ns, "web.test")
-	config := mustReplace(t, readFile(t, "../examples/nginx/main.tf"), requiredProviders, "", "provider \"clusterd\" {}\n", c.buildConfig(ns, "")) +
+	config := mustReplace(
+		t,
+		readFile(t, "../examples/nginx/main.tf"),
+		requiredProviders,
+		"",
+		"provider \"clusterd\" {}\n",
+		c.buildConfig(ns, ""),
+	) +
 		readFile(t, "../examples/nginx/variables.tf") + readFile(t, "../examples/nginx/outputs.tf")
 	step := func(name, value string, action plancheck.ResourceActionType) resource.TestStep {
 		// Another test uses the default port of the module.
 		variables := tfconfig.Variables{"node_port": tfconfig.StringVariable("31702")}
 		variables[name] = tfconfig.StringVariable(value)
-		return resource.TestStep{Config: config, ConfigVariables: variables,
-			ConfigPlanChecks: expectPlan("clusterd_app.web", action)}
+
+		return resource.TestStep{
+			Config:           config,
+			ConfigVariables:  variables,
+			ConfigPlanChecks: expectPlan("clusterd_app.web", action),
+		}
 	}
 	apply(t,
 		step("node_port", "31702", plancheck.ResourceActionCreate),
@@ -236,20 +296,25 @@ func testNginxExample(t *testing.T, c *cluster) {
 // mustReplace replaces strings that text must contain: pairs of old and new.
 func mustReplace(t *testing.T, text string, pairs ...string) string {
 	t.Helper()
+
 	for i := 0; i < len(pairs); i += 2 {
 		if !strings.Contains(text, pairs[i]) {
 			t.Fatalf("the example does not contain %s", pairs[i])
 		}
+
 		text = strings.ReplaceAll(text, pairs[i], pairs[i+1])
 	}
+
 	return text
 }
 
 func readFile(t testing.TB, file string) string {
 	t.Helper()
+
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return string(b)
 }

@@ -39,10 +39,12 @@ func testExistingObjects(t *testing.T, c *cluster) {
 	}
 	add("node", "w1")
 	add("network", "cluster")
+
 	for _, kind := range slices.Sorted(maps.Keys(attributeCases)) {
 		if kind == api.Networks.Name {
 			continue
 		}
+
 		s := attributeCases[kind]
 		for i, change := range append([]string{"{}"}, s.changes...) {
 			name := fmt.Sprintf("gen-%s-%d", strings.ToLower(kind), i)
@@ -52,31 +54,48 @@ func testExistingObjects(t *testing.T, c *cluster) {
 			} else {
 				clusterScoped = append(clusterScoped, kind+"/"+name)
 			}
+
 			spec := s.buildSpec(t, change, &meta)
-			if err := c.Client().Call(t.Context(), http.MethodPut, client.Path(s.kind, meta.Namespace, name), nil, map[string]any{"kind": s.kind.Name, "meta": meta, "spec": spec}, nil); err != nil {
+
+			err := c.Client().Call(
+				t.Context(),
+				http.MethodPut,
+				client.Path(s.kind, meta.Namespace, name),
+				nil,
+				map[string]any{"kind": s.kind.Name, "meta": meta, "spec": spec},
+				nil,
+			)
+			if err != nil {
 				t.Errorf("%s %s: %v", kind, change, err)
 				continue
 			}
+
 			add(strings.ToLower(kind), strings.TrimPrefix(meta.Namespace+"/"+name, "/"))
 		}
 	}
+
 	c.awaitRollouts(t, ns) // the plan would change an app whose rollout is in progress
 	c.Await("no route has a problem that the plan would retry", func(ctx context.Context) (bool, error) {
 		routes, _, err := client.Of(c.Client(), api.Routes).List(ctx, ns, nil)
 		harmless := []api.Reason{"", api.ReasonIssuing, api.ReasonPodsNotReady, api.ReasonNoReplicas}
+
 		return !slices.ContainsFunc(routes, func(r *api.Route) bool {
 			return r.Status.ObservedGeneration < r.Meta.Generation || !slices.Contains(harmless, r.Status.Reason)
 		}), err
 	})
 	check := func(w *workspace, count int, files []string, args ...string) {
 		t.Helper()
+
 		out, _ := w.terraform(append([]string{"plan"}, args...)...)
-		if want := fmt.Sprintf("%d to import, 0 to add, 0 to change, 0 to destroy", count); !strings.Contains(out, want) {
+		want := fmt.Sprintf("%d to import, 0 to add, 0 to change, 0 to destroy", count)
+		if !strings.Contains(out, want) {
 			t.Errorf("the plan for existing objects does not contain %q:\n%s", want, out)
 		}
+
 		for _, file := range files {
 			for _, value := range []string{"gen-value-one", "gen-value-two"} {
-				if text := readFile(t, filepath.Join(w.dir, file)); strings.Contains(text, value) || strings.Contains(out, value) {
+				text := readFile(t, filepath.Join(w.dir, file))
+				if strings.Contains(text, value) || strings.Contains(out, value) {
 					t.Errorf("%s contains a secret value", file)
 				}
 			}
@@ -90,7 +109,8 @@ func testExistingObjects(t *testing.T, c *cluster) {
 	w.write("namespace.tf", c.runCommand(t, "export hcl --import -n "+ns))
 	w.write("cluster.tf", c.runCommand(t, "export hcl --import "+strings.Join(clusterScoped, " ")))
 	w.run(0, "fmt", "-check", "-diff")
-	check(w, count+7, []string{"namespace.tf", "cluster.tf"}) // also the namespace, and the objects that were prepared in it
+	// also the namespace, and the objects that were prepared in it
+	check(w, count+7, []string{"namespace.tf", "cluster.tf"})
 	w.run(0, "apply", "-auto-approve")
 	w.run(0, "plan", "-detailed-exitcode")
 }
@@ -98,18 +118,23 @@ func testExistingObjects(t *testing.T, c *cluster) {
 // checkNetworkExport exports a network with the attributes of all cases, because a cluster has only one.
 func checkNetworkExport(t *testing.T, c *cluster) {
 	t.Helper()
-	network, s := &api.Network{Meta: api.Meta{Name: api.NetworkName}}, attributeCases[api.Networks.Name]
+
+	network := &api.Network{Meta: api.Meta{Name: api.NetworkName}}
+	s := attributeCases[api.Networks.Name]
 	for _, change := range s.changes {
 		b, _ := json.Marshal(s.buildSpec(t, change, &network.Meta))
 		if err := json.Unmarshal(b, &network.Spec); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if _, err := client.Of(c.Client(), api.Networks).Put(t.Context(), network); err != nil {
 		t.Fatal(err)
 	}
+
 	w := newWorkspace(t, c.provider(), c.Env())
 	w.write("network.tf", c.runCommand(t, "export hcl --import network/cluster"))
+
 	if out, _ := w.terraform("plan"); !strings.Contains(out, "1 to import, 0 to add, 0 to change, 0 to destroy") {
 		t.Errorf("the plan for the exported network has changes:\n%s", out)
 	}
@@ -119,32 +144,43 @@ func checkNetworkExport(t *testing.T, c *cluster) {
 // names are translated, and those that only Terraform uses are removed.
 func (s *attributeCase) buildSpec(t *testing.T, change string, meta *api.Meta) map[string]any {
 	t.Helper()
+
 	fields := map[string]any{}
 	for _, text := range []string{s.base, change} {
 		// All objects exist at the same time, so each route needs its own host.
-		text = strings.NewReplacer("a.walk.test", meta.Name+".walk.test", `"looks", "walks"`, `"default/deployer"`, `"one"`, `"gen-value-one"`, `"two"`, `"gen-value-two"`).Replace(text)
+		text = strings.NewReplacer(
+			"a.walk.test", meta.Name+".walk.test", `"looks", "walks"`, `"default/deployer"`, `"one"`,
+			`"gen-value-one"`, `"two"`, `"gen-value-two"`,
+		).Replace(text)
 		var more map[string]any
 		if err := json.Unmarshal([]byte(text), &more); err != nil {
 			t.Fatal(err)
 		}
+
 		maps.Copy(fields, more)
 	}
+
 	if labels, ok := fields["labels"].(map[string]any); ok {
 		meta.Labels = map[string]string{}
 		for k, v := range labels {
 			meta.Labels[k] = v.(string)
 		}
 	}
+
 	if data, ok := fields["data_wo"]; ok {
 		fields["data"] = data
 	}
+
 	if binary, ok := fields["binary_data_wo"]; ok {
 		fields["binary_data"] = binary
 	}
+
 	if secret, ok := fields["secret_wo"].(string); ok {
 		fields["hash"] = pki.HashSecret(secret)
 	}
+
 	delete(fields, "name") // in the spec of a token, name is for join tokens
+
 	return toAPI(fields, s.kind.Spec).(map[string]any)
 }
 
@@ -154,6 +190,7 @@ func toAPI(v any, t reflect.Type) any {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
+
 	switch v := v.(type) {
 	case float64:
 		if t.Kind() == reflect.String {
@@ -175,11 +212,14 @@ func toAPI(v any, t reflect.Type) any {
 				f, known = findJSONField(t, name)
 				elem = f.Type
 			}
+
 			if known && value != nil {
 				out[name] = toAPI(value, elem)
 			}
 		}
+
 		return out
 	}
+
 	return v
 }

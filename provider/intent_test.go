@@ -33,18 +33,22 @@ resource "clusterd_job" "report" {
   schedule  = "0 3 * * *"
 }`, ns, image))
 	}
-	apps, jobs := client.Of(c.Client(), api.Apps), client.Of(c.Client(), api.Jobs)
+	apps := client.Of(c.Client(), api.Apps)
+	jobs := client.Of(c.Client(), api.Jobs)
 	act := func(what string, change func(*api.App), started func(api.Rollout) bool) {
 		t.Helper()
 		a := c.getApp(t, ns, "web")
 		change(a)
+
 		if _, err := apps.PutPart(t.Context(), a, "intent"); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Await("the controller has not noticed "+what, func(context.Context) (bool, error) {
 			return started(c.getApp(t, ns, "web").Status.Rollout), nil
 		})
 		c.awaitRollouts(t, ns)
+
 		if out, code := w.terraform("plan", "-detailed-exitcode"); code != 0 {
 			t.Errorf("after %s the plan is not empty:\n%s", what, out)
 		}
@@ -52,20 +56,28 @@ resource "clusterd_job" "report" {
 	declare("web:1")
 	w.run(0, "apply", "-auto-approve")
 	restart := api.Now()
-	act("a restart", func(a *api.App) { a.Status.Intent.Restart = restart }, func(r api.Rollout) bool { return r.Restarted.Equal(restart) })
+	act("a restart", func(a *api.App) { a.Status.Intent.Restart = restart }, func(r api.Rollout) bool {
+		return r.Restarted.Equal(restart)
+	})
 	declare("web:2")
+
 	if out := w.run(0, "apply", "-auto-approve"); !strings.Contains(out, "canary") {
 		t.Errorf("no canary waits:\n%s", out)
 	}
-	act("a promotion", func(a *api.App) { a.Status.Intent.Promote = a.Status.Rollout.Number }, func(r api.Rollout) bool { return r.HeldSince.IsZero() })
+
+	act("a promotion", func(a *api.App) { a.Status.Intent.Promote = a.Status.Rollout.Number },
+		func(r api.Rollout) bool { return r.HeldSince.IsZero() })
+
 	j, err := jobs.Get(t.Context(), ns, "report")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	j.Status.Intent = api.NewJobIntent()
 	if _, err := jobs.PutPart(t.Context(), j, "intent"); err != nil {
 		t.Fatal(err)
 	}
+
 	w.run(0, "plan", "-detailed-exitcode")
 	w.run(0, "destroy", "-auto-approve")
 }

@@ -29,8 +29,10 @@ func newJob() resource.Resource {
 	return &kindResource[*api.Job]{
 		kind: api.Jobs,
 		options: map[string]schema.Attribute{
-			"wait": schema.BoolAttribute{Optional: true,
-				MarkdownDescription: "Wait until the run has ended, and fail with its cause if it failed. Has no effect for a job with a `schedule`. Default: `true`."},
+			"wait": schema.BoolAttribute{
+				Optional:            true,
+				MarkdownDescription: "Wait until the run has ended, and fail with its cause if it failed. Has no effect for a job with a `schedule`. Default: `true`.",
+			},
 			"on_create_failure": newCreateFailureAttribute("job whose first run failed"),
 		},
 		checkOptions: checkCreateFailure,
@@ -61,8 +63,10 @@ func followRun(ctx context.Context, r *jobResource, written *api.Job) *failure {
 	if written.Spec.Schedule != "" || api.Deref(written.Spec.Suspend) {
 		return nil
 	}
+
 	last, f := awaitEnd(ctx, r, written, process[*api.Job]{
-		name: "the run", progress: formatRunProgress,
+		name:     "the run",
+		progress: formatRunProgress,
 		hasEnded: func(now *api.Job) bool {
 			run := findRunOfChange(now)
 			return now.Meta.Generation > written.Meta.Generation || run != nil && run.Phase.HasEnded()
@@ -75,6 +79,7 @@ func followRun(ctx context.Context, r *jobResource, written *api.Job) *failure {
 	case last.Meta.Generation > written.Meta.Generation:
 		return newSupersededFailure("Job "+formatID(&written.Meta), written.Meta.Generation, &last.Meta)
 	}
+
 	return explainRun(last, findRunOfChange(last))
 }
 
@@ -86,9 +91,11 @@ func findRunOfChange(j *api.Job) *api.Run {
 	if j.Status.ObservedGeneration < j.Meta.Generation {
 		return nil
 	}
+
 	if run := j.Status.LastRun(); run.Name != "" {
 		return &run
 	}
+
 	return nil
 }
 
@@ -96,18 +103,25 @@ func findRunOfChange(j *api.Job) *api.Run {
 // job that runs once, the failure is unfinished: resources that depend on the job must wait
 // until a run has succeeded.
 func findRunProblem(j *api.Job) (f *failure) {
-	run, once := findRunOfChange(j), j.Spec.Schedule == "" && !api.Deref(j.Spec.Suspend)
+	run := findRunOfChange(j)
+	once := j.Spec.Schedule == "" && !api.Deref(j.Spec.Suspend)
 	switch {
 	case run != nil && (run.Phase.HasEnded() || !once):
 		if once || run.Phase != api.RunCancelled {
 			f = explainRun(j, run)
 		}
 	case once:
-		f = &failure{object: j.Ref(), summary: "Job " + formatID(&j.Meta) + ": the run has not ended", detail: "Current state: " + formatRunProgress(j) + "."}
+		f = &failure{
+			object:  j.Ref(),
+			summary: "Job " + formatID(&j.Meta) + ": the run has not ended",
+			detail:  "Current state: " + formatRunProgress(j) + ".",
+		}
 	}
+
 	if f != nil {
 		f.unfinished = once
 	}
+
 	return f
 }
 
@@ -116,9 +130,13 @@ func retryRun(ctx context.Context, r *jobResource, j *api.Job) (*api.Job, error)
 	if run := findRunOfChange(j); run == nil || run.Phase != api.RunFailed && run.Phase != api.RunCancelled {
 		return j, nil // it is still in progress, or was restarted in the meantime
 	}
+
 	next := *j
 	next.Status.Intent = api.NewJobIntent()
-	return writeIntent(ctx, r, &next, func(now *api.Job) bool { return now.Status.LastIntent == next.Status.Intent.Run })
+
+	return writeIntent(ctx, r, &next, func(now *api.Job) bool {
+		return now.Status.LastIntent == next.Status.Intent.Run
+	})
 }
 
 // explainRun describes a run that failed or was cancelled. It returns nil for other runs.
@@ -128,18 +146,27 @@ func explainRun(j *api.Job, run *api.Run) *failure {
 	case api.RunCancelled:
 		f.summary += " was cancelled"
 		f.detail = toSentence(run.Message)
+
 		return f
 	case api.RunFailed:
 		f.summary += " failed"
 	default:
 		return nil
 	}
+
 	if run.Cause != nil {
 		f.detail = strings.Join(explain.CauseLines(run.Cause), "\n") + "\n\n"
 	}
-	f.detail += fmt.Sprintf("%d of %d pods succeeded, %d failed, in %s.", run.Succeeded, api.Deref(j.Effective.Completions), run.Failed, run.EndedAt.Sub(run.StartedAt).Round(time.Second))
+
+	f.detail += fmt.Sprintf("%d of %d pods succeeded, %d failed, in %s.",
+		run.Succeeded, api.Deref(j.Effective.Completions), run.Failed,
+		run.EndedAt.Sub(run.StartedAt).Round(time.Second))
 	if j.Spec.Schedule == "" {
-		f.detail += fmt.Sprintf("\nThe pods and their logs are kept. The next apply runs the job again, unless wait = false. To run it now: clusterd job run %s -n %s", j.Meta.Name, j.Meta.Namespace)
+		f.detail += fmt.Sprintf(
+			"\nThe pods and their logs are kept. The next apply runs the job again, unless wait = false. To run it now: clusterd job run %s -n %s",
+			j.Meta.Name, j.Meta.Namespace,
+		)
 	}
+
 	return f
 }

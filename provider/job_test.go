@@ -20,10 +20,12 @@ const mend = "clusterd_job.mend"
 
 func (c *cluster) getJob(t *testing.T, namespace, name string) *api.Job {
 	t.Helper()
+
 	j, err := client.Of(c.Client(), api.Jobs).Get(t.Context(), namespace, name)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return j
 }
 
@@ -36,20 +38,33 @@ func jobLifecycle(t *testing.T, c *cluster, ns string) scenario {
 			if len(st.Runs) != want || st.Runs[0].Name != name || st.Runs[0].Phase != api.RunSucceeded {
 				t.Errorf("apply returned with the runs %+v, want %d, and %s succeeded", st.Runs, want, name)
 			}
+
 			return nil
 		}
 	}
 	step := func(rest string, action plancheck.ResourceActionType, checks ...resource.TestCheckFunc) resource.TestStep {
-		return resource.TestStep{Config: fmt.Sprintf("resource \"clusterd_job\" \"mend\" {\n  name  = \"mend\"\n  image = \"exit-0:1\"\n  %s\n}", rest),
-			ConfigPlanChecks: expectPlan(mend, action), Check: resource.ComposeTestCheckFunc(checks...)}
+		return resource.TestStep{
+			Config: fmt.Sprintf(
+				"resource \"clusterd_job\" \"mend\" {\n  name  = \"mend\"\n  image = \"exit-0:1\"\n  %s\n}",
+				rest,
+			),
+			ConfigPlanChecks: expectPlan(mend, action),
+			Check:            resource.ComposeTestCheckFunc(checks...),
+		}
 	}
+
 	return scenario{steps: []resource.TestStep{
-		step("", plancheck.ResourceActionCreate, runs(1, "mend-1"), resource.TestCheckResourceAttr(mend, "id", ns+"/mend")),
+		step("", plancheck.ResourceActionCreate, runs(1, "mend-1"),
+			resource.TestCheckResourceAttr(mend, "id", ns+"/mend")),
 		{ResourceName: mend, ImportState: true, ImportStateVerify: true},
 		step("keep = 3", plancheck.ResourceActionUpdate, runs(1, "mend-1")),
 		step("keep = 3\n  triggers = { schema = 1 }", plancheck.ResourceActionUpdate, runs(2, "mend-3")),
 		step("keep = 3\n  triggers = { schema = 2 }", plancheck.ResourceActionUpdate, runs(3, "mend-4")),
-		step("keep = 3\n  triggers = { schema = 2 }\n  env = { A = 1 }\n  completions = 3\n  parallelism = 2", plancheck.ResourceActionUpdate, runs(3, "mend-5")),
+		step(
+			"keep = 3\n  triggers = { schema = 2 }\n  env = { A = 1 }\n  completions = 3\n  parallelism = 2",
+			plancheck.ResourceActionUpdate,
+			runs(3, "mend-5"),
+		),
 	}}
 }
 
@@ -58,7 +73,13 @@ func jobLifecycle(t *testing.T, c *cluster, ns string) scenario {
 func jobAllAttributes(t *testing.T, c *cluster, ns string) scenario {
 	const all = "clusterd_job.all"
 	step := func(rest string, action plancheck.ResourceActionType) resource.TestStep {
-		return resource.TestStep{Config: fmt.Sprintf("resource \"clusterd_job\" \"all\" {\n  name  = \"all\"\n  image = \"exit-0:1\"\n  %s\n}", rest), ConfigPlanChecks: expectPlan(all, action)}
+		return resource.TestStep{
+			Config: fmt.Sprintf(
+				"resource \"clusterd_job\" \"all\" {\n  name  = \"all\"\n  image = \"exit-0:1\"\n  %s\n}",
+				rest,
+			),
+			ConfigPlanChecks: expectPlan(all, action),
+		}
 	}
 	drifts := step(`schedule = "0 0 1 1 *"`, plancheck.ResourceActionUpdate)
 	drifts.PreConfig = func() {
@@ -73,11 +94,13 @@ func jobAllAttributes(t *testing.T, c *cluster, ns string) scenario {
 		if err := client.Of(c.Client(), api.Jobs).Delete(t.Context(), ns, "all", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Await("the job no longer exists", func(ctx context.Context) (bool, error) {
 			_, err := client.Of(c.Client(), api.Jobs).Get(ctx, ns, "all")
 			return api.Is(err, api.NotFound), nil
 		})
 	}
+
 	return scenario{[]resource.TestStep{
 		step("suspend = true", plancheck.ResourceActionCreate),
 		step(`command     = ["/mend"]
@@ -119,7 +142,8 @@ func jobAllAttributes(t *testing.T, c *cluster, ns string) scenario {
 func testJobFails(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
 	job := func(image, rest string) string {
-		return c.buildConfig(ns, "resource \"clusterd_job\" \"mend\" {\n  name  = \"mend\"\n  image = %q\n  %s\n}", image, rest)
+		return c.buildConfig(ns, "resource \"clusterd_job\" \"mend\" {\n  name  = \"mend\"\n  image = %q\n  %s\n}",
+			image, rest)
 	}
 	const dependent = `
 resource "clusterd_config" "after" {
@@ -130,21 +154,48 @@ resource "clusterd_config" "after" {
 	failed := regexp.MustCompile(`(?s)run mend-1 failed.*[Pp]od\s+mend-1-0-0\s+on\s+node\s+w\d.*exit code\s+3.*about to\s+exit with 3.*clusterd\s+why\s+job`)
 	apply(t,
 		resource.TestStep{Config: job("exit-3:1", "retries = 0"), ExpectError: failed},
-		resource.TestStep{Config: job("exit-0:1", ""), ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionReplace)},
-		resource.TestStep{Config: job("exit-3:1", "retries = 0"), ExpectError: regexp.MustCompile(`(?s)run\s+mend-2\s+failed`)},
+		resource.TestStep{
+			Config:           job("exit-0:1", ""),
+			ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionReplace),
+		},
+		resource.TestStep{
+			Config:      job("exit-3:1", "retries = 0"),
+			ExpectError: regexp.MustCompile(`(?s)run\s+mend-2\s+failed`),
+		},
 		// The same apply starts another run, and fails before resources that depend on the job.
-		resource.TestStep{Config: job("exit-3:1", "retries = 0") + dependent, ExpectError: regexp.MustCompile(`(?s)run\s+mend-m\w+\s+failed`),
-			ConfigPlanChecks: resource.ConfigPlanChecks{PreApply: []plancheck.PlanCheck{plancheck.ExpectResourceAction(mend, plancheck.ResourceActionUpdate)}}},
-		resource.TestStep{PreConfig: func() {
-			if _, err := client.Of(c.Client(), api.Configs).Get(t.Context(), ns, "after"); !api.Is(err, api.NotFound) {
-				t.Errorf("a resource that depends on a failed run was created (%v)", err)
-			}
-		}, Config: job("exit-3:1", "retries = 0\n  wait = false"), ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionUpdate)},
-		resource.TestStep{Config: job("exit-0:1", ""), ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionUpdate)},
-		resource.TestStep{Config: job("never-ready:1", "deadline = \"2s\""), ExpectError: regexp.MustCompile(`(?s)run\s+mend-\w+\s+failed.*2s`)},
+		resource.TestStep{
+			Config:      job("exit-3:1", "retries = 0") + dependent,
+			ExpectError: regexp.MustCompile(`(?s)run\s+mend-m\w+\s+failed`),
+			ConfigPlanChecks: resource.ConfigPlanChecks{
+				PreApply: []plancheck.PlanCheck{plancheck.ExpectResourceAction(mend, plancheck.ResourceActionUpdate)},
+			},
+		},
+		resource.TestStep{
+			PreConfig: func() {
+				if _, err := client.Of(c.Client(), api.Configs).Get(t.Context(), ns, "after"); !api.Is(
+					err, api.NotFound,
+				) {
+					t.Errorf("a resource that depends on a failed run was created (%v)", err)
+				}
+			},
+			Config:           job("exit-3:1", "retries = 0\n  wait = false"),
+			ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionUpdate),
+		},
+		resource.TestStep{
+			Config:           job("exit-0:1", ""),
+			ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionUpdate),
+		},
+		resource.TestStep{
+			Config:      job("never-ready:1", "deadline = \"2s\""),
+			ExpectError: regexp.MustCompile(`(?s)run\s+mend-\w+\s+failed.*2s`),
+		},
 		resource.TestStep{Config: job("exit-0:2", "")},
 	)
-	apply(t, resource.TestStep{Config: job("exit-3:1", "retries = 0\n  on_create_failure = \"delete\""), ExpectError: failed})
+	apply(t, resource.TestStep{
+		Config:      job("exit-3:1", "retries = 0\n  on_create_failure = \"delete\""),
+		ExpectError: failed,
+	})
+
 	if _, err := client.Of(c.Client(), api.Jobs).Get(t.Context(), ns, "mend"); !api.Is(err, api.NotFound) {
 		t.Errorf("the job still exists after its failed create (%v)", err)
 	}
@@ -156,7 +207,12 @@ func testRetry(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
 	level := func(value string) {
 		t.Helper()
-		if _, err := client.Of(c.Client(), api.Configs).Put(t.Context(), &api.Config{Meta: api.Meta{Namespace: ns, Name: "mode"}, Spec: api.ConfigSpec{Data: map[string]string{"level": value}}}); err != nil {
+
+		_, err := client.Of(c.Client(), api.Configs).Put(t.Context(), &api.Config{
+			Meta: api.Meta{Namespace: ns, Name: "mode"},
+			Spec: api.ConfigSpec{Data: map[string]string{"level": value}},
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -180,18 +236,30 @@ resource "clusterd_app" "web" {
 	failing := config(`args = ["exit-if=LEVEL=bad", "exit=0"]`, `placement = { require = { rack = "later" } }`)
 	apply(t,
 		resource.TestStep{Config: config(`args = ["exit=0"]`, "")},
-		resource.TestStep{Config: failing, ExpectError: regexp.MustCompile(`(?s)(run\s+mend-2\s+failed.*is\s+paused|is\s+paused.*run\s+mend-2\s+failed)`)},
-		resource.TestStep{PreConfig: func() {
-			level("good")
-			nodes := client.Of(c.Client(), api.Nodes)
-			n, err := nodes.Get(t.Context(), "", "w3")
-			if err != nil {
-				t.Fatal(err)
-			}
-			n.Meta.Labels = map[string]string{"rack": "later"}
-			if _, err := nodes.Put(t.Context(), n); err != nil {
-				t.Fatal(err)
-			}
-		}, Config: failing, ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionUpdate, plancheck.ExpectResourceAction(web, plancheck.ResourceActionUpdate))},
+		resource.TestStep{
+			Config: failing,
+			ExpectError: regexp.MustCompile(
+				`(?s)(run\s+mend-2\s+failed.*is\s+paused|is\s+paused.*run\s+mend-2\s+failed)`,
+			),
+		},
+		resource.TestStep{
+			PreConfig: func() {
+				level("good")
+				nodes := client.Of(c.Client(), api.Nodes)
+
+				n, err := nodes.Get(t.Context(), "", "w3")
+				if err != nil {
+					t.Fatal(err)
+				}
+
+				n.Meta.Labels = map[string]string{"rack": "later"}
+				if _, err := nodes.Put(t.Context(), n); err != nil {
+					t.Fatal(err)
+				}
+			},
+			Config: failing,
+			ConfigPlanChecks: expectPlan(mend, plancheck.ResourceActionUpdate,
+				plancheck.ExpectResourceAction(web, plancheck.ResourceActionUpdate)),
+		},
 	)
 }

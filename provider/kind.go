@@ -120,6 +120,7 @@ func formatID(m *api.Meta) string {
 	if m.Namespace == "" {
 		return m.Name
 	}
+
 	return m.Namespace + "/" + m.Name
 }
 
@@ -136,39 +137,78 @@ func (r *kindResource[O]) Metadata(_ context.Context, req resource.MetadataReque
 // Schema satisfies resource.Resource.
 func (r *kindResource[O]) Schema(_ context.Context, _ resource.SchemaRequest, resp *resource.SchemaResponse) {
 	keep := []planmodifier.String{stringplanmodifier.UseStateForUnknown()}
+
 	attrs := hcl.BuildAttributes(r.getSpecType())
 	for field := range r.hclNames {
 		delete(attrs, field) // the options define it under its other name
 	}
-	attrs["id"] = schema.StringAttribute{Computed: true, PlanModifiers: keep, MarkdownDescription: "ID for `terraform import`."}
+
+	attrs["id"] = schema.StringAttribute{
+		Computed:            true,
+		PlanModifiers:       keep,
+		MarkdownDescription: "ID for `terraform import`.",
+	}
+
 	unique := "Unique among all objects of this kind"
 	if r.isNamespaced() {
 		unique = "Unique among the objects of this kind in the namespace"
 	}
-	attrs["name"] = schema.StringAttribute{Required: true, PlanModifiers: []planmodifier.String{stringplanmodifier.RequiresReplace()},
-		MarkdownDescription: strings.TrimSpace(unique + ": lower-case letters, digits and dashes. Changing it replaces the object. " + r.renameDoc)}
+
+	attrs["name"] = schema.StringAttribute{
+		Required:      true,
+		PlanModifiers: []planmodifier.String{stringplanmodifier.RequiresReplace()},
+		MarkdownDescription: strings.TrimSpace(
+			unique + ": lower-case letters, digits and dashes. Changing it replaces the object. " + r.renameDoc,
+		),
+	}
 	if only := r.kind.OnlyName; only != "" {
-		attrs["name"] = schema.StringAttribute{Optional: true, Computed: true, Default: stringdefault.StaticString(only), MarkdownDescription: "Always `" + only + "`."}
+		attrs["name"] = schema.StringAttribute{
+			Optional:            true,
+			Computed:            true,
+			Default:             stringdefault.StaticString(only),
+			MarkdownDescription: "Always `" + only + "`.",
+		}
 	}
+
 	if r.isNamespaced() {
-		attrs["namespace"] = schema.StringAttribute{Optional: true, Computed: true,
-			MarkdownDescription: "Namespace of the object. Default: the provider's. Changing it replaces the object."}
+		attrs["namespace"] = schema.StringAttribute{
+			Optional:            true,
+			Computed:            true,
+			MarkdownDescription: "Namespace of the object. Default: the provider's. Changing it replaces the object.",
+		}
 	}
-	attrs["labels"] = schema.MapAttribute{Optional: true, ElementType: types.StringType, MarkdownDescription: "Key/value pairs by which objects can be selected."}
-	attrs["adopt"] = schema.BoolAttribute{Optional: true,
-		MarkdownDescription: "Take over an existing object of this name that another configuration manages, instead of failing. The other configuration can then no longer delete it. A resource that replaces another one of the same state does not need this. Default: `false`."}
-	attrs["claim"] = schema.StringAttribute{Computed: true,
-		MarkdownDescription: "Identifies this resource as the manager of the object. Destroying the resource deletes the object only while the object has this claim, so a replacement can take over from its predecessor."}
-	attrs["timeouts"] = schema.DynamicAttribute{Optional: true,
-		MarkdownDescription: "How long apply waits, as durations such as `45s` or `10m`. " + hcl.DescribeKeys(r.getTimeoutsType())}
+
+	attrs["labels"] = schema.MapAttribute{
+		Optional:            true,
+		ElementType:         types.StringType,
+		MarkdownDescription: "Key/value pairs by which objects can be selected.",
+	}
+	attrs["adopt"] = schema.BoolAttribute{
+		Optional:            true,
+		MarkdownDescription: "Take over an existing object of this name that another configuration manages, instead of failing. The other configuration can then no longer delete it. A resource that replaces another one of the same state does not need this. Default: `false`.",
+	}
+	attrs["claim"] = schema.StringAttribute{
+		Computed:            true,
+		MarkdownDescription: "Identifies this resource as the manager of the object. Destroying the resource deletes the object only while the object has this claim, so a replacement can take over from its predecessor.",
+	}
+	attrs["timeouts"] = schema.DynamicAttribute{
+		Optional: true,
+		MarkdownDescription: "How long apply waits, as durations such as `45s` or `10m`. " +
+			hcl.DescribeKeys(r.getTimeoutsType()),
+	}
 	maps.Copy(attrs, r.options)
+
 	if r.canResume() {
-		attrs[unfinished] = schema.StringAttribute{Computed: true,
-			MarkdownDescription: "A rollout, run or setup of a route that failed or has not ended, although the cluster has the declared configuration. The next apply retries it or waits for it, unless `wait = false`. Null if there is none."}
+		attrs[unfinished] = schema.StringAttribute{
+			Computed:            true,
+			MarkdownDescription: "A rollout, run or setup of a route that failed or has not ended, although the cluster has the declared configuration. The next apply retries it or waits for it, unless `wait = false`. Null if there is none.",
+		}
 	}
+
 	for name, f := range r.computed {
 		attrs[name] = schema.StringAttribute{Computed: true, MarkdownDescription: f.doc}
 	}
+
 	resp.Schema = schema.Schema{MarkdownDescription: r.kind.Doc, Attributes: attrs}
 }
 
@@ -189,18 +229,23 @@ func (r *kindResource[O]) getTimeoutsType() reflect.Type {
 	if r.customTimeouts != nil {
 		return r.customTimeouts
 	}
+
 	if r.follow != nil {
 		return reflect.TypeFor[followTimeouts]()
 	}
+
 	return reflect.TypeFor[deleteTimeouts]()
 }
 
 // IdentitySchema satisfies resource.ResourceWithIdentity.
-func (r *kindResource[O]) IdentitySchema(_ context.Context, _ resource.IdentitySchemaRequest, resp *resource.IdentitySchemaResponse) {
+func (r *kindResource[O]) IdentitySchema(
+	_ context.Context, _ resource.IdentitySchemaRequest, resp *resource.IdentitySchemaResponse,
+) {
 	attrs := map[string]identityschema.Attribute{"name": identityschema.StringAttribute{RequiredForImport: true}}
 	if r.isNamespaced() {
 		attrs["namespace"] = identityschema.StringAttribute{OptionalForImport: true}
 	}
+
 	resp.IdentitySchema = identityschema.Schema{Attributes: attrs}
 }
 
@@ -217,13 +262,15 @@ func (r *kindResource[O]) Configure(_ context.Context, req resource.ConfigureReq
 // readObject converts the attributes of a resource to an API object. The decoder lists
 // the unknown values and the errors.
 func (r *kindResource[O]) readObject(v hcl.Attributes) (O, *hcl.Decoder) {
-	o, dec := r.kind.Make(), &hcl.Decoder{}
+	o := r.kind.Make()
+	dec := &hcl.Decoder{}
 	m := o.GetMeta()
 	dec.Decode(v["name"], &m.Name, path.Root("name"))
 	m.Name = cmp.Or(m.Name, r.kind.OnlyName)
 	dec.Decode(v["namespace"], &m.Namespace, path.Root("namespace"))
 	dec.Decode(v["labels"], &m.Labels, path.Root("labels"))
 	dec.DecodeFields(v, o.GetSpec(), r.hclNames)
+
 	return o, dec
 }
 
@@ -233,49 +280,67 @@ func (r *kindResource[O]) buildState(o O, prior hcl.Attributes, t tftypes.Type) 
 	attrs := t.(tftypes.Object).AttributeTypes
 	out := maps.Clone(prior)
 	maps.Copy(out, hcl.EncodeFields(o.GetSpec(), attrs, prior))
+
 	out["id"], out["name"] = hcl.NewString(formatID(o.GetMeta())), hcl.NewString(o.GetMeta().Name)
 	if r.isNamespaced() {
 		out["namespace"] = hcl.NewString(o.GetMeta().Namespace)
 	}
+
 	out["labels"] = hcl.EncodeMap(o.GetMeta().Labels, attrs["labels"], prior["labels"])
 	for name, f := range r.computed {
 		out[name] = hcl.NewString(f.value(o))
 	}
+
 	if imported := prior["id"].IsNull(); imported || !prior["claim"].IsKnown() {
 		out["claim"] = newClaimValue(o.GetMeta())
 	}
+
 	return tftypes.NewValue(t, map[string]tftypes.Value(out))
 }
 
 // ImportState satisfies resource.ResourceWithImportState. The ID is namespace/name, or a
 // name in the provider's namespace. An identity works, too.
-func (r *kindResource[O]) ImportState(ctx context.Context, req resource.ImportStateRequest, resp *resource.ImportStateResponse) {
+func (r *kindResource[O]) ImportState(
+	ctx context.Context, req resource.ImportStateRequest, resp *resource.ImportStateResponse,
+) {
 	namespace, name, qualified := strings.Cut(req.ID, "/")
 	if !qualified || !r.isNamespaced() {
-		namespace, name = "", req.ID
+		namespace = ""
+		name = req.ID
 	}
+
 	if req.ID == "" && req.Identity != nil {
 		var n, ns types.String
 		resp.Diagnostics.Append(req.Identity.GetAttribute(ctx, path.Root("name"), &n)...)
+
 		if r.isNamespaced() {
 			resp.Diagnostics.Append(req.Identity.GetAttribute(ctx, path.Root("namespace"), &ns)...)
 		}
-		namespace, name = ns.ValueString(), n.ValueString()
+
+		namespace = ns.ValueString()
+		name = n.ValueString()
 	}
+
 	if r.isNamespaced() && namespace == "" && r.cluster != nil {
 		namespace = r.cluster.namespace
 	}
+
 	if api.CheckName(name) != nil || r.isNamespaced() && api.CheckName(namespace) != nil {
 		want := "name"
 		if r.isNamespaced() {
 			want = "namespace/name, such as default/web"
 		}
+
 		resp.Diagnostics.AddError("Invalid import ID", fmt.Sprintf("The ID must be %s, got %q.", want, req.ID))
+
 		return
 	}
+
 	resp.Diagnostics.Append(resp.State.SetAttribute(ctx, path.Root("name"), name)...)
+
 	if r.isNamespaced() {
 		resp.Diagnostics.Append(resp.State.SetAttribute(ctx, path.Root("namespace"), namespace)...)
 	}
+
 	r.setIdentity(ctx, resp.Identity, &api.Meta{Namespace: namespace, Name: name}, &resp.Diagnostics)
 }

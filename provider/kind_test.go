@@ -24,9 +24,11 @@ func getSchema(t *testing.T, r resource.Resource) schema.Schema {
 	t.Helper()
 	var resp resource.SchemaResponse
 	r.Schema(t.Context(), resource.SchemaRequest{}, &resp)
+
 	if d := resp.Schema.ValidateImplementation(t.Context()); d.HasError() {
 		t.Fatal(d)
 	}
+
 	return resp.Schema
 }
 
@@ -59,6 +61,7 @@ func TestEveryKindHasAResource(t *testing.T) {
 		newResource().Metadata(context.Background(), resource.MetadataRequest{ProviderTypeName: "clusterd"}, &resp)
 		have[resp.TypeName] = true
 	}
+
 	for _, k := range api.Kinds {
 		if i := k.Info(); !i.Derived && !have["clusterd_"+strings.ToLower(i.Name)] {
 			t.Errorf("kind %s has no resource", i.Name)
@@ -74,41 +77,77 @@ var apps = rapid.Custom(func(t *rapid.T) *api.App {
 		if !maybe("no " + name) {
 			return nil
 		}
+
 		n := rapid.IntRange(1, 5).Draw(t, name)
+
 		return &n
 	}
 	words := rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b c", ""}), 0, 3)
 	env := rapid.MapOfN(rapid.SampledFrom([]string{"A", "B", "C"}), rapid.String(), 0, 3)
 	container := func() api.Container {
 		return api.Container{
-			Image: pick("image", "nginx", "nginx:1.27"), Command: words.Draw(t, "command"), Args: words.Draw(t, "args"), Env: env.Draw(t, "env"),
-			CPU: api.CPU(pick("cpu", "", "100m", "0.5")), Memory: api.Memory(pick("memory", "", "64Mi")),
+			Image:   pick("image", "nginx", "nginx:1.27"),
+			Command: words.Draw(t, "command"),
+			Args:    words.Draw(t, "args"),
+			Env:     env.Draw(t, "env"),
+			CPU:     api.CPU(pick("cpu", "", "100m", "0.5")),
+			Memory:  api.Memory(pick("memory", "", "64Mi")),
 		}
 	}
-	a := &api.App{Kind: "App", Meta: api.Meta{Namespace: "shop", Name: "web"}, Spec: api.AppSpec{Container: container(), Replicas: number("replicas")}}
+
+	a := &api.App{
+		Kind: "App",
+		Meta: api.Meta{Namespace: "shop", Name: "web"},
+		Spec: api.AppSpec{Container: container(), Replicas: number("replicas")},
+	}
 	if maybe("labels") {
 		a.Meta.Labels = map[string]string{"team": "shop"}
 	}
+
 	a.Spec.Ports = map[string]api.Port{"http": "80"}
 	if maybe("health") {
-		a.Spec.Health = &api.Health{HTTP: "/", Port: pick("port", "", "http", "80"), Interval: api.Duration(pick("interval", "", "5s")), Threshold: number("threshold")}
+		a.Spec.Health = &api.Health{
+			HTTP:      "/",
+			Port:      pick("port", "", "http", "80"),
+			Interval:  api.Duration(pick("interval", "", "5s")),
+			Threshold: number("threshold"),
+		}
 	}
+
 	if maybe("sidecars") {
 		a.Spec.Sidecars = map[string]api.Container{"log": container()}
 	}
+
 	if maybe("init") {
 		c := container()
-		a.Spec.Init = map[string]api.Init{"first": {Image: pick("first", "", "setup"), Command: c.Command, Args: c.Args, Env: c.Env, CPU: c.CPU, Memory: c.Memory}}
+		a.Spec.Init = map[string]api.Init{
+			"first": {
+				Image:   pick("first", "", "setup"),
+				Command: c.Command,
+				Args:    c.Args,
+				Env:     c.Env,
+				CPU:     c.CPU,
+				Memory:  c.Memory,
+			},
+		}
 	}
+
 	if maybe("placement") {
 		a.Spec.Placement = &api.Placement{Spread: pick("spread", "", "zone"), Require: map[string]string{"disk": "ssd"}}
 	}
+
 	if maybe("update") {
-		a.Spec.Update = &api.Update{MaxParallel: number("max_parallel"), Surge: number("surge"), OnFailure: pick("on_failure", "", "pause")}
+		a.Spec.Update = &api.Update{
+			MaxParallel: number("max_parallel"),
+			Surge:       number("surge"),
+			OnFailure:   pick("on_failure", "", "pause"),
+		}
 	}
+
 	if maybe("stop") {
 		a.Spec.Stop = &api.Stop{Signal: pick("signal", "", "SIGQUIT")}
 	}
+
 	return a
 })
 
@@ -120,27 +159,33 @@ func newNullAttributes(t tftypes.Type) hcl.Attributes {
 	for name, at := range t.(tftypes.Object).AttributeTypes {
 		v[name] = tftypes.NewValue(at, nil)
 	}
+
 	return v
 }
 
 // TestStateRoundTrip checks that storing an app in the state and reading it back does not
 // change it, and that a refresh keeps the state. Otherwise every plan would show a change.
 func TestStateRoundTrip(t *testing.T) {
-	r, typ := newAppResource(), getSchema(t, newApp()).Type().TerraformType(t.Context())
+	r := newAppResource()
+	typ := getSchema(t, newApp()).Type().TerraformType(t.Context())
 	rapid.Check(t, func(t *rapid.T) {
 		a := apps.Draw(t, "app")
 		state := r.buildState(a, newNullAttributes(typ), typ)
+
 		decoded, dec := r.readObject(hcl.GetAttributes(state))
 		if len(dec.Errors)+len(dec.Unknown) > 0 {
 			t.Fatalf("the state cannot be decoded: %+v", dec)
 		}
+
 		want, _ := json.Marshal(a)
 		if got, _ := json.Marshal(decoded); string(got) != string(want) {
 			t.Fatalf("the decoded app differs:\ngot  %s\nwant %s", got, want)
 		}
+
 		if refreshed := r.buildState(a, hcl.GetAttributes(state), typ); !refreshed.Equal(state) {
 			t.Fatalf("the refresh changed the state:\ngot  %s\nwant %s", refreshed, state)
 		}
+
 		if errs := r.validate(hcl.GetAttributes(state)); len(errs) > 0 && a.Spec.Validate() == nil {
 			t.Fatalf("a valid app has errors: %v", errs)
 		}
@@ -150,21 +195,25 @@ func TestStateRoundTrip(t *testing.T) {
 // TestUnknownValuesAreValid checks that a valid app has no errors while some of its values are
 // unknown.
 func TestUnknownValuesAreValid(t *testing.T) {
-	r, typ := newAppResource(), getSchema(t, newApp()).Type().TerraformType(t.Context())
+	r := newAppResource()
+	typ := getSchema(t, newApp()).Type().TerraformType(t.Context())
 	rapid.Check(t, func(t *rapid.T) {
 		a := apps.Filter(func(a *api.App) bool { return a.Spec.Validate() == nil }).Draw(t, "app")
 		config := hcl.GetAttributes(r.buildState(a, newNullAttributes(typ), typ))
 		config["id"] = tftypes.NewValue(tftypes.String, nil)
 		seed := rapid.String().Draw(t, "seed")
+
 		partial, err := tftypes.Transform(tftypes.NewValue(typ, map[string]tftypes.Value(config)), func(at *tftypes.AttributePath, v tftypes.Value) (tftypes.Value, error) {
 			if hash := sha256.Sum256([]byte(at.String() + seed)); v.IsNull() || len(at.Steps()) == 0 || hash[0]%5 > 0 {
 				return v, nil
 			}
+
 			return tftypes.NewValue(v.Type(), tftypes.UnknownValue), nil
 		})
 		if err != nil {
 			t.Skip(err) // the type does not allow an unknown value there
 		}
+
 		if errs := r.validate(hcl.GetAttributes(partial)); len(errs) > 0 {
 			t.Fatalf("a valid app has errors: %v\n%s", errs, partial)
 		}
@@ -174,16 +223,45 @@ func TestUnknownValuesAreValid(t *testing.T) {
 // TestErrorsHaveAttributes checks that each validation error of the API has the path of an
 // existing attribute.
 func TestErrorsHaveAttributes(t *testing.T) {
-	n, five := -1, 5
-	a := &api.App{Meta: api.Meta{Name: "X", Namespace: "Y", Labels: map[string]string{"b ad": "?"}}, Spec: api.AppSpec{
-		Container: api.Container{Image: "Not An Image", CPU: "abc", Memory: "64Q", Env: map[string]string{"1X": ""}, Ports: map[string]api.Port{"http": "70000", "Bad": "80"}, Command: []string{""},
-			Health: &api.Health{HTTP: "healthz", Port: "nope", Interval: "often", Timeout: "x", GracePeriod: "x", Threshold: &n}},
-		Replicas:  &n,
-		Sidecars:  map[string]api.Container{"main": {Image: "x"}, "log": {CPU: "1x", Ports: map[string]api.Port{"a": "x"}}},
-		Placement: &api.Placement{Require: map[string]string{"?": "?"}, Spread: "?"},
-		Update:    &api.Update{MaxParallel: &n, Surge: &n, MinAvailable: &five, HealthyFor: "x", Deadline: "-1s", OnFailure: "shrug"},
-		Stop:      &api.Stop{Signal: "TERM", GracePeriod: "x"},
-	}}
+	n := -1
+	five := 5
+	a := &api.App{
+		Meta: api.Meta{Name: "X", Namespace: "Y", Labels: map[string]string{"b ad": "?"}},
+		Spec: api.AppSpec{
+			Container: api.Container{
+				Image:   "Not An Image",
+				CPU:     "abc",
+				Memory:  "64Q",
+				Env:     map[string]string{"1X": ""},
+				Ports:   map[string]api.Port{"http": "70000", "Bad": "80"},
+				Command: []string{""},
+				Health: &api.Health{
+					HTTP:        "healthz",
+					Port:        "nope",
+					Interval:    "often",
+					Timeout:     "x",
+					GracePeriod: "x",
+					Threshold:   &n,
+				},
+			},
+			Replicas: &n,
+			Sidecars: map[string]api.Container{
+				"main": {Image: "x"},
+				"log":  {CPU: "1x", Ports: map[string]api.Port{"a": "x"}},
+			},
+			Placement: &api.Placement{Require: map[string]string{"?": "?"}, Spread: "?"},
+			Update: &api.Update{
+				MaxParallel:  &n,
+				Surge:        &n,
+				MinAvailable: &five,
+				HealthyFor:   "x",
+				Deadline:     "-1s",
+				OnFailure:    "shrug",
+			},
+			Stop: &api.Stop{Signal: "TERM", GracePeriod: "x"},
+		},
+	}
+
 	s := getSchema(t, newApp())
 	found, _ := errors.AsType[api.Errors](api.Apps.Check(a))
 	dotted := strings.NewReplacer("[", ".[", "..[", ".[") // a.["b c"] instead of a["b c"]
@@ -192,11 +270,13 @@ func TestErrorsHaveAttributes(t *testing.T) {
 		if !strings.HasSuffix(dotted.Replace("."+f.Path), dotted.Replace("."+formatPath(at))) {
 			t.Errorf("the error at %s has the attribute %s", f.Path, at)
 		}
+
 		top, _ := at.Steps()[0].(path.PathStepAttributeName)
 		if s.Attributes[string(top)] == nil {
 			t.Errorf("the attribute %s of the error at %s does not exist", at, f.Path)
 		}
 	}
+
 	if len(found) < 25 {
 		t.Errorf("found only %d errors, want at least 25: %v", len(found), found)
 	}

@@ -12,6 +12,7 @@ func capitalize(s string) string {
 	if len(r) > 0 {
 		r[0] = unicode.ToUpper(r[0])
 	}
+
 	return string(r)
 }
 
@@ -20,9 +21,11 @@ func toSentence(s string) string {
 	if first, _, _ := strings.Cut(s, " "); !strings.Contains(first, "://") {
 		s = capitalize(s)
 	}
+
 	if strings.HasSuffix(s, "?") || strings.HasSuffix(s, ".") {
 		return s
 	}
+
 	return s + "."
 }
 
@@ -34,5 +37,6 @@ func formatRFC3339(t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}
+
 	return t.UTC().Format(time.RFC3339)
 }

@@ -47,13 +47,23 @@ resource "clusterd_app" "both" {
 			if st.Rollout.Phase != api.RolloutComplete || st.Rollout.Contents[of] == "" || st.Missing != nil {
 				return fmt.Errorf("the app has the rollout %+v, and misses %+v", st.Rollout, st.Missing)
 			}
+
 			return nil
 		}
 	}
 	const renamed = "clusterd_config.renamed"
+
 	return scenario{steps: []resource.TestStep{
-		{Config: config("one", "k1"), ConfigPlanChecks: expectPlan(renamed, plancheck.ResourceActionCreate), Check: complete("config/one")},
-		{Config: config("two", "k2"), ConfigPlanChecks: expectPlan(renamed, plancheck.ResourceActionDestroyBeforeCreate), Check: complete("config/two")},
+		{
+			Config:           config("one", "k1"),
+			ConfigPlanChecks: expectPlan(renamed, plancheck.ResourceActionCreate),
+			Check:            complete("config/one"),
+		},
+		{
+			Config:           config("two", "k2"),
+			ConfigPlanChecks: expectPlan(renamed, plancheck.ResourceActionDestroyBeforeCreate),
+			Check:            complete("config/two"),
+		},
 	}}
 }
 
@@ -75,14 +85,24 @@ resource "clusterd_app" "shrinks" {
 }`, data, uses)
 	}
 	const shrinks = "clusterd_config.shrinks"
+
 	return scenario{steps: []resource.TestStep{
-		{Config: config(`a = "1", b = "2"`, `A = "shrinks/a", B = "shrinks/b"`), ConfigPlanChecks: expectPlan(shrinks, plancheck.ResourceActionCreate)},
-		{Config: config(`a = "1"`, `A = "shrinks/a"`), ConfigPlanChecks: expectPlan(shrinks, plancheck.ResourceActionUpdate), Check: func(*terraform.State) error {
-			if st := c.getApp(t, ns, "shrinks").Status; st.Rollout.Phase != api.RolloutComplete || st.Missing != nil {
-				return fmt.Errorf("the app has the rollout %+v, and misses %+v", st.Rollout, st.Missing)
-			}
-			return nil
-		}},
+		{
+			Config:           config(`a = "1", b = "2"`, `A = "shrinks/a", B = "shrinks/b"`),
+			ConfigPlanChecks: expectPlan(shrinks, plancheck.ResourceActionCreate),
+		},
+		{
+			Config:           config(`a = "1"`, `A = "shrinks/a"`),
+			ConfigPlanChecks: expectPlan(shrinks, plancheck.ResourceActionUpdate),
+			Check: func(*terraform.State) error {
+				if st := c.getApp(t, ns, "shrinks").Status; st.Rollout.Phase != api.RolloutComplete ||
+					st.Missing != nil {
+					return fmt.Errorf("the app has the rollout %+v, and misses %+v", st.Rollout, st.Missing)
+				}
+
+				return nil
+			},
+		},
 	}}
 }
 
@@ -116,7 +136,11 @@ resource "clusterd_app" "held" {
 }`
 	volumes := client.Of(c.Client(), api.Volumes)
 	protect := func(name string, is bool) error {
-		_, err := volumes.Put(t.Context(), &api.Volume{Meta: api.Meta{Name: name, Namespace: "holds"}, Spec: api.VolumeSpec{Size: "16Mi", DeletionProtection: &is}})
+		_, err := volumes.Put(t.Context(), &api.Volume{
+			Meta: api.Meta{Name: name, Namespace: "holds"},
+			Spec: api.VolumeSpec{Size: "16Mi", DeletionProtection: &is},
+		})
+
 		return err
 	}
 	unprotect := func(name string) func() {
@@ -127,8 +151,11 @@ resource "clusterd_app" "held" {
 		}
 	}
 	refused := func(volume string) *regexp.Regexp {
-		return regexp.MustCompile(`(?s)Cannot delete namespace holds.*volume\s+` + volume + `\s+is\s+protected\s+from\s+deletion`)
+		return regexp.MustCompile(
+			`(?s)Cannot delete namespace holds.*volume\s+` + volume + `\s+is\s+protected\s+from\s+deletion`,
+		)
 	}
+
 	return scenario{steps: []resource.TestStep{
 		{Config: config("holds", stateful), Check: func(*terraform.State) error { return protect("db", true) }},
 		{PlanOnly: true, ExpectError: refused("data-0")},
@@ -153,17 +180,30 @@ resource "clusterd_config" "ours" {
 	}
 	w.write("main.tf", config("shared"))
 	w.run(0, "apply", "-auto-approve")
+
 	if out := w.run(0, "plan", "-destroy"); strings.Contains(out, "also deletes") {
 		t.Errorf("the plan warns although it destroys all objects in the namespace:\n%s", out)
 	}
-	if _, err := client.Of(c.Client(), api.Configs).Create(t.Context(), &api.Config{Meta: api.Meta{Namespace: "shared", Name: "theirs"},
-		Spec: api.ConfigSpec{Data: map[string]string{"a": "1"}}}); err != nil {
+
+	_, err := client.Of(c.Client(), api.Configs).Create(t.Context(), &api.Config{
+		Meta: api.Meta{
+			Namespace: "shared",
+			Name:      "theirs",
+		},
+		Spec: api.ConfigSpec{Data: map[string]string{"a": "1"}},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	warns := func(what string, names string, args ...string) {
 		t.Helper()
-		out := strings.Join(strings.Fields(strings.NewReplacer("│", "", "╷", "", "╵", "").Replace(w.run(0, args...))), " ")
-		if !strings.Contains(out, "Deleting namespace shared also deletes "+what) || !strings.Contains(out, "It contains "+names+". ") {
+
+		out := strings.Join(
+			strings.Fields(strings.NewReplacer("│", "", "╷", "", "╵", "").Replace(w.run(0, args...))), " ",
+		)
+		if !strings.Contains(out, "Deleting namespace shared also deletes "+what) ||
+			!strings.Contains(out, "It contains "+names+". ") {
 			t.Errorf("terraform %v has no warning about %s:\n%s", args, names, out)
 		}
 	}
@@ -186,19 +226,24 @@ resource "clusterd_app" "kept" {
 }`)
 	replace := []string{"apply", "-auto-approve", "-replace=clusterd_app.kept"}
 	w.run(0, "apply", "-auto-approve")
+
 	out := strings.Join(strings.Fields(strings.ReplaceAll(w.run(1, replace...), "│", "")), " ")
 	if !strings.Contains(out, "run clusterd unprotect app/replace-unprotected -n default and plan again") {
 		t.Errorf("the error does not say how to replace the app:\n%s", out)
 	}
+
 	path := client.Path(api.Apps.Info(), api.DefaultNamespace, "replace-unprotected")
 	if err := c.Client().Call(t.Context(), http.MethodDelete, path+"/protection", nil, nil, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	w.run(0, replace...)
 	w.run(0, "plan", "-detailed-exitcode")
+
 	if err := c.Client().Call(t.Context(), http.MethodDelete, path+"/protection", nil, nil, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	w.run(0, "destroy", "-auto-approve")
 }
 
@@ -212,25 +257,35 @@ resource "clusterd_namespace" "default" {
   powers = { capabilities = ["NET_ADMIN"] }
 }`)
 	namespaces := client.Of(c.Client(), api.Namespaces)
+
 	configs := client.Of(c.Client(), api.Configs)
-	kept := &api.Config{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "kept"}, Spec: api.ConfigSpec{Data: map[string]string{"a": "1"}}}
+	kept := &api.Config{
+		Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "kept"},
+		Spec: api.ConfigSpec{Data: map[string]string{"a": "1"}},
+	}
 	if _, err := configs.Create(t.Context(), kept); err != nil {
 		t.Fatal(err)
 	}
+
 	for range 2 { // it can be managed again after it was destroyed
 		w.run(0, "apply", "-auto-approve")
 		w.run(0, "plan", "-detailed-exitcode")
+
 		if n, err := namespaces.Get(t.Context(), "", api.DefaultNamespace); err != nil || n.Spec.Powers == nil {
 			t.Fatalf("after apply: %+v, %v", n, err)
 		}
-		if out := w.run(0, "destroy", "-auto-approve"); strings.Contains(out, "also deletes") || strings.Contains(out, "was not deleted") {
+
+		out := w.run(0, "destroy", "-auto-approve")
+		if strings.Contains(out, "also deletes") || strings.Contains(out, "was not deleted") {
 			t.Errorf("destroy warns:\n%s", out)
 		}
+
 		n, err := namespaces.Get(t.Context(), "", api.DefaultNamespace)
 		if err != nil || n.Spec.Powers != nil || n.Meta.Claim != "" || n.Meta.IsDeleting() {
 			t.Fatalf("after destroy: %+v, %v", n, err)
 		}
 	}
+
 	if err := configs.Delete(t.Context(), api.DefaultNamespace, "kept", ""); err != nil {
 		t.Errorf("the config in the namespace: %v", err)
 	}

@@ -32,11 +32,15 @@ func createsNamespace(module string) bool { return module == "team" || module ==
 func (c *cluster) createDeployerToken(t *testing.T, namespace string) string {
 	t.Helper()
 	user := pki.NewUserToken()
-	_, err := client.Of(c.Client(), api.Tokens).Create(t.Context(), &api.Token{Meta: api.Meta{Name: user.ID},
-		Spec: api.TokenSpec{Roles: []string{namespace + "/" + api.Deployer}, Hash: user.Hash()}})
+
+	_, err := client.Of(c.Client(), api.Tokens).Create(t.Context(), &api.Token{
+		Meta: api.Meta{Name: user.ID},
+		Spec: api.TokenSpec{Roles: []string{namespace + "/" + api.Deployer}, Hash: user.Hash()},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return user.Reveal()
 }
 
@@ -48,35 +52,47 @@ func testModules(t *testing.T, c *cluster) {
 	if err != nil || len(dirs) != len(modules) {
 		t.Fatalf("there are test variables for %d modules, and the modules %v (%v)", len(modules), dirs, err)
 	}
+
 	caller := newWorkspace(t, c.provider(), c.Env())
 	var calls strings.Builder
 	for name, variables := range modules {
-		if err := os.CopyFS(filepath.Join(caller.dir, name), os.DirFS(filepath.Join("../examples/modules", name))); err != nil {
+		err := os.CopyFS(filepath.Join(caller.dir, name), os.DirFS(filepath.Join("../examples/modules", name)))
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		if createsNamespace(name) {
 			variables += "  providers = { clusterd = clusterd.platform }\n"
 		}
+
 		fmt.Fprintf(&calls, "module %[1]q {\n  source = \"./%[1]s\"\n%[2]s}\n", name, variables)
 	}
+
 	fmt.Fprintf(&calls, "provider \"clusterd\" {\n  alias = \"platform\"\n  token = %q\n}\n", c.Token())
+
 	for name := range modules {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+
 			own := &workspace{t: t, dir: filepath.Join(caller.dir, name), env: maps.Clone(caller.env)}
 			own.env["CLUSTERD_NAMESPACE"] = c.createNamespace(t)
 			if !createsNamespace(name) {
 				own.env["CLUSTERD_TOKEN"] = c.createDeployerToken(t, own.env["CLUSTERD_NAMESPACE"])
 			}
+
 			own.run(0, "get") // the modules of its tests
+
 			if out := own.run(0, "test"); !strings.Contains(out, "Success!") || strings.Contains(out, " 0 passed") {
 				t.Errorf("terraform test ran no tests:\n%s", out)
 			}
-			if left, _, err := client.Of(c.Client(), api.Volumes).List(t.Context(), own.env["CLUSTERD_NAMESPACE"], nil); err != nil || len(left) > 0 {
+
+			left, _, err := client.Of(c.Client(), api.Volumes).List(t.Context(), own.env["CLUSTERD_NAMESPACE"], nil)
+			if err != nil || len(left) > 0 {
 				t.Errorf("volumes still exist after terraform test: %v (%v)", left, err)
 			}
 		})
 	}
+
 	t.Run("called", func(t *testing.T) {
 		t.Parallel()
 		w := &workspace{t: t, dir: caller.dir, env: maps.Clone(caller.env)}

@@ -17,6 +17,7 @@ func newNamespace() resource.Resource {
 			if len(n.Status.Blockers) == 0 {
 				return n.Status.Message
 			}
+
 			return "it still contains " + strings.Join(n.Status.Blockers, ", ") + " (" + n.Status.Message + ")"
 		},
 	}

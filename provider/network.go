@@ -21,18 +21,23 @@ func newNetwork() resource.Resource {
 		kind: api.Networks,
 		computed: map[string]computedAttribute[*api.Network]{
 			"external_address": {
-				doc:         "External IPv4 address of routes, for the A records of their hosts. It requires `edge.external`.",
-				value:       func(n *api.Network) string { return api.Deref(cmp.Or(n.Effective.Edge, n.Spec.Edge)).ExternalIP },
+				doc: "External IPv4 address of routes, for the A records of their hosts. It requires `edge.external`.",
+				value: func(n *api.Network) string {
+					return api.Deref(cmp.Or(n.Effective.Edge, n.Spec.Edge)).ExternalIP
+				},
 				changesWith: []string{"addresses", "edge"},
 			},
 			"external_address_ipv6": {
-				doc:         "External IPv6 address of routes, for the AAAA records of their hosts. It requires `edge.external`, and IPv6 addresses in the pool.",
-				value:       func(n *api.Network) string { return api.Deref(cmp.Or(n.Effective.Edge, n.Spec.Edge)).ExternalIPv6 },
+				doc: "External IPv6 address of routes, for the AAAA records of their hosts. It requires `edge.external`, and IPv6 addresses in the pool.",
+				value: func(n *api.Network) string {
+					return api.Deref(cmp.Or(n.Effective.Edge, n.Spec.Edge)).ExternalIPv6
+				},
 				changesWith: []string{"addresses", "edge"},
 			},
 		},
 		findWarning: func(ctx context.Context, r *kindResource[*api.Network], n *api.Network) *failure {
-			return awaitExternal(ctx, r, n, api.Deref(n.Effective.Edge).ExternalSpec, func(n *api.Network) api.ExternalStatus { return n.Status.External })
+			return awaitExternal(ctx, r, n, api.Deref(n.Effective.Edge).ExternalSpec,
+				func(n *api.Network) api.ExternalStatus { return n.Status.External })
 		},
 	}
 }
@@ -42,22 +47,35 @@ const announceWait = 30 * time.Second
 
 // awaitExternal waits until a node holds the external addresses of o, and returns a warning if
 // none does. It is not an error, because a node in their network can join later.
-func awaitExternal[O api.Any](ctx context.Context, r *kindResource[O], o O, want api.ExternalSpec, status func(O) api.ExternalStatus) *failure {
+func awaitExternal[O api.Any](
+	ctx context.Context,
+	r *kindResource[O],
+	o O,
+	want api.ExternalSpec,
+	status func(O) api.ExternalStatus,
+) *failure {
 	if !want.IsExternal() {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, announceWait)
 	defer cancel()
+
 	last, f := awaitEnd(ctx, r, o, process[O]{
 		name:     "the announcement of its external address",
 		progress: func(o O) string { return cmp.Or(status(o).Message, "the leader chooses a node") },
 		hasEnded: func(o O) bool {
-			return slices.Equal(status(o).Addresses(), want.ExternalAddresses()) && status(o).Reason != api.ReasonNotAnnounced
+			return slices.Equal(status(o).Addresses(), want.ExternalAddresses()) &&
+				status(o).Reason != api.ReasonNotAnnounced
 		},
 		advice: "See the log of nodeagent on the node.",
 	})
 	if f != nil || status(last).Reason == "" {
 		return f
 	}
-	return &failure{summary: capitalize(r.formatObject(o.GetMeta())) + ": its external address does not answer", detail: toSentence(status(last).Message)}
+
+	return &failure{
+		summary: capitalize(r.formatObject(o.GetMeta())) + ": its external address does not answer",
+		detail:  toSentence(status(last).Message),
+	}
 }

@@ -28,11 +28,15 @@ BgMrZXADQQCh5JXrZKWl1E58PMqRbMiBJWW/20xo4tTB2BUz1iPeepOzT9BLpUy4
 // createPool lets the services of a namespace have external addresses.
 func createPool(t *testing.T, c *cluster, namespace string) {
 	t.Helper()
-	_, err := client.Of(c.Client(), api.Networks).Put(t.Context(), &api.Network{Meta: api.Meta{Name: api.NetworkName},
-		Spec: api.NetworkSpec{Addresses: []string{"198.18.0.10-198.18.0.20", "fd00:1::10/124"}, IPv6: "fd00:c1::/96"}})
+
+	_, err := client.Of(c.Client(), api.Networks).Put(t.Context(), &api.Network{
+		Meta: api.Meta{Name: api.NetworkName},
+		Spec: api.NetworkSpec{Addresses: []string{"198.18.0.10-198.18.0.20", "fd00:1::10/124"}, IPv6: "fd00:c1::/96"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.changePowers(t, namespace, func(p *api.Powers) { p.External = new(true) })
 }
 
@@ -59,9 +63,20 @@ resource "clusterd_service" "web" {
 	}
 	apply(t,
 		resource.TestStep{Config: config("198.18.0.10", 1)},
-		resource.TestStep{Config: config("198.18.0.10", 2), PlanOnly: true, ExpectError: regexp.MustCompile(`no free IPv4`)},
-		resource.TestStep{Config: config("198.18.0.11", 1), PlanOnly: true, ExpectError: regexp.MustCompile(`web0 still uses`)},
-		resource.TestStep{Config: config("198.18.0.10/31", 2), Check: resource.TestCheckResourceAttr("clusterd_service.web.1", "external_address", "198.18.0.11")},
+		resource.TestStep{
+			Config:      config("198.18.0.10", 2),
+			PlanOnly:    true,
+			ExpectError: regexp.MustCompile(`no free IPv4`),
+		},
+		resource.TestStep{
+			Config:      config("198.18.0.11", 1),
+			PlanOnly:    true,
+			ExpectError: regexp.MustCompile(`web0 still uses`),
+		},
+		resource.TestStep{
+			Config: config("198.18.0.10/31", 2),
+			Check:  resource.TestCheckResourceAttr("clusterd_service.web.1", "external_address", "198.18.0.11"),
+		},
 		// The pool is full, but each replaced service frees an address.
 		resource.TestStep{Config: mustReplace(t, config("198.18.0.10/31", 2), `"web${`, `"new${`)},
 	)

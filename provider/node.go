@@ -26,7 +26,10 @@ func newNode() resource.Resource {
 		kind:           api.Nodes,
 		customTimeouts: reflect.TypeFor[nodeTimeouts](),
 		computed: map[string]computedAttribute[*api.Node]{
-			"address": {doc: "Address at which other nodes reach the node.", value: func(n *api.Node) string { return n.Status.Address }},
+			"address": {
+				doc:   "Address at which other nodes reach the node.",
+				value: func(n *api.Node) string { return n.Status.Address },
+			},
 		},
 		awaitObject: awaitNode,
 		follow:      awaitDrained,
@@ -34,7 +37,13 @@ func newNode() resource.Resource {
 			if isDrained(n) {
 				return nil
 			}
-			return &failure{object: n.Ref(), unfinished: true, summary: "Node " + n.Meta.Name + ": the drain has not ended", detail: "It continues in the cluster: " + formatDrainProgress(n) + "."}
+
+			return &failure{
+				object:     n.Ref(),
+				unfinished: true,
+				summary:    "Node " + n.Meta.Name + ": the drain has not ended",
+				detail:     "It continues in the cluster: " + formatDrainProgress(n) + ".",
+			}
 		},
 		prepareDeletion: drainBeforeDeletion,
 	}
@@ -42,26 +51,35 @@ func newNode() resource.Resource {
 
 // awaitNode waits until the machine has joined and is ready.
 func awaitNode(ctx context.Context, r *kindResource[*api.Node], o *api.Node) (*api.Node, error) {
-	last, ready := "no machine with this name has joined; run nodeagent join on it", false
+	last := "no machine with this name has joined; run nodeagent join on it"
+
+	ready := false
 	var node *api.Node
 	var err error
 	for err == nil && !ready { // the watch of a node that does not exist ends without an error
 		err = r.watch(ctx, &api.Node{Meta: api.Meta{Name: o.Meta.Name}}, func(now *api.Node) bool {
-			if node = now; now != nil && now.Meta.UID != "" {
-				last, ready = fmt.Sprintf("it is %s", now.Status.Health.Verdict), now.Status.Health.Schedulable()
+			node = now
+			if now != nil && now.Meta.UID != "" {
+				last = fmt.Sprintf("it is %s", now.Status.Health.Verdict)
+				ready = now.Status.Health.Schedulable()
 			}
+
 			if ready && now.Status.Address == "" { // the health signal can arrive before the first report
-				last, ready = "nodeagent has not reported its address", false
+				last = "nodeagent has not reported its address"
+				ready = false
 			}
+
 			return ready
 		})
 	}
+
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, fmt.Errorf("the node was not ready in time: %s", last)
 	case err != nil:
 		return nil, err
 	}
+
 	return node, nil
 }
 
@@ -75,13 +93,25 @@ func awaitDrained(ctx context.Context, r *kindResource[*api.Node], n *api.Node) 
 	if n.Spec.Drain == nil {
 		return nil
 	}
-	last, f := awaitEnd(ctx, r, n, process[*api.Node]{name: "the drain", progress: formatDrainProgress, hasEnded: isDrained, advice: "To continue waiting, apply again, or increase timeouts."})
+
+	last, f := awaitEnd(ctx, r, n, process[*api.Node]{
+		name:     "the drain",
+		progress: formatDrainProgress,
+		hasEnded: isDrained,
+		advice:   "To continue waiting, apply again, or increase timeouts.",
+	})
 	switch {
 	case f != nil && f.deleted:
 		return nil
 	case f == nil && last.Spec.Drain == nil:
-		return &failure{pending: true, summary: "The drain of node " + n.Meta.Name + " was cancelled", detail: "By " + last.Meta.WrittenBy + " at " + formatTime(last.Meta.WrittenAt) + ". The node accepts pods again."}
+		return &failure{
+			pending: true,
+			summary: "The drain of node " + n.Meta.Name + " was cancelled",
+			detail: "By " + last.Meta.WrittenBy + " at " + formatTime(last.Meta.WrittenAt) +
+				". The node accepts pods again.",
+		}
 	}
+
 	return f
 }
 
@@ -90,15 +120,19 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 	for n.Spec.Drain == nil {
 		next := *n
 		next.Spec.Drain = &api.Drain{}
+
 		now, err := r.objects.Replace(ctx, &next, n.Meta.Generation)
 		if api.Is(err, api.Precondition) {
 			now, err = r.objects.Get(ctx, "", n.Meta.Name)
 		}
+
 		if err != nil {
 			return err
 		}
+
 		n = now
 	}
+
 	f := awaitDrained(ctx, r, n)
 	switch {
 	case f == nil:
@@ -106,6 +140,7 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 	case f.pending && ctx.Err() == nil:
 		return fmt.Errorf("%s: %s The node was not deleted; apply again to drain and delete it", f.summary, f.detail)
 	}
+
 	return fmt.Errorf("%s: %s", f.summary, f.detail)
 }
 
@@ -113,5 +148,6 @@ func formatDrainProgress(n *api.Node) string {
 	if n.Status.Drain == nil {
 		return "the cluster has not started it"
 	}
+
 	return strings.Join(append([]string{n.Status.Drain.Summary()}, n.Status.Drain.Waits...), "\n  ")
 }

@@ -24,41 +24,60 @@ func TestNode(t *testing.T) {
 	nodes := client.Of(c.Client(), api.Nodes)
 	const w9 = "clusterd_node.w9"
 	step := func(rest string, action plancheck.ResourceActionType, checks ...resource.TestCheckFunc) resource.TestStep {
-		return resource.TestStep{Config: c.buildConfig("default", "resource \"clusterd_node\" \"w9\" {\n  name = \"w9\"\n%s\n}\n", rest),
-			ConfigPlanChecks: expectPlan(w9, action), Check: resource.ComposeTestCheckFunc(checks...)}
+		return resource.TestStep{
+			Config: c.buildConfig("default",
+				"resource \"clusterd_node\" \"w9\" {\n  name = \"w9\"\n%s\n}\n", rest),
+			ConfigPlanChecks: expectPlan(w9, action),
+			Check:            resource.ComposeTestCheckFunc(checks...),
+		}
 	}
 	node := func() *api.Node {
 		n, err := nodes.Get(t.Context(), "", "w9")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return n
 	}
-	late := resource.TestStep{Config: step(`timeouts = { create = "1s" }`, plancheck.ResourceActionCreate).Config,
-		ExpectError: regexp.MustCompile(`(?s)no\s+machine\s+with\s+this\s+name`)}
+	late := resource.TestStep{
+		Config:      step(`timeouts = { create = "1s" }`, plancheck.ResourceActionCreate).Config,
+		ExpectError: regexp.MustCompile(`(?s)no\s+machine\s+with\s+this\s+name`),
+	}
 	apply(t, late)
 	c.AddNode("w9") // it becomes ready shortly after
 	example := readFile(t, filepath.Join("../examples/resources/clusterd_node", "resource.tf"))
 	apply(t,
-		resource.TestStep{Config: c.buildConfig("default", "%s", example), ConfigPlanChecks: expectPlan(w9, plancheck.ResourceActionCreate), Check: resource.ComposeTestCheckFunc(
-			resource.TestCheckResourceAttr(w9, "id", "w9"),
-			resource.TestCheckResourceAttrSet(w9, "address"))},
-		resource.TestStep{ResourceName: w9, ImportState: true, ImportStateVerify: true, ImportStateVerifyIgnore: []string{"timeouts"}},
+		resource.TestStep{
+			Config:           c.buildConfig("default", "%s", example),
+			ConfigPlanChecks: expectPlan(w9, plancheck.ResourceActionCreate),
+			Check: resource.ComposeTestCheckFunc(
+				resource.TestCheckResourceAttr(w9, "id", "w9"),
+				resource.TestCheckResourceAttrSet(w9, "address")),
+		},
+		resource.TestStep{
+			ResourceName:            w9,
+			ImportState:             true,
+			ImportStateVerify:       true,
+			ImportStateVerifyIgnore: []string{"timeouts"},
+		},
 		step(`  labels   = { zone = "b" }
   cordoned = true`, plancheck.ResourceActionUpdate),
 		step(`  drain = { deadline = "1m" }`, plancheck.ResourceActionUpdate, func(*terraform.State) error {
 			if d := node().Status.Drain; d == nil || d.Phase != api.DrainDone {
 				t.Errorf("apply returned before the end of the drain: %+v", d)
 			}
+
 			return nil
 		}),
 		step(``, plancheck.ResourceActionUpdate, func(*terraform.State) error {
 			if n := node(); n.Spec.Drain != nil || n.Spec.Cordoned || len(n.Meta.Labels) > 0 {
 				t.Errorf("the node still has %+v and labels %v", n.Spec, n.Meta.Labels)
 			}
+
 			return nil
 		}),
 	)
+
 	if _, err := nodes.Get(t.Context(), "", "w9"); !api.Is(err, api.NotFound) {
 		t.Errorf("the node still exists after destroy (%v)", err)
 	}
@@ -70,10 +89,12 @@ func TestNodeAttributes(t *testing.T) {
 	skipIfShort(t)
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
 	c.AddNode("w9")
+
 	n, err := client.Of(c.Client(), api.Nodes).Get(t.Context(), "", "w9")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := &attributeCase{
 		kind: api.Nodes.Info(),
 		base: `{"name": "w9"}`,

@@ -15,6 +15,7 @@ func toVisiblePath(p path.Path) path.Path {
 	if len(steps) < 2 {
 		return p
 	}
+
 	name, _ := steps[0].(path.PathStepAttributeName)
 	top := path.Root(string(name))
 	switch s := steps[1].(type) {
@@ -23,6 +24,7 @@ func toVisiblePath(p path.Path) path.Path {
 	case path.PathStepElementKeyString:
 		return top.AtMapKey(string(s))
 	}
+
 	return top
 }
 
@@ -43,6 +45,7 @@ func formatPath(p path.Path) string {
 			b.WriteString(s.String())
 		}
 	}
+
 	return cmp.Or(strings.TrimPrefix(b.String(), "."), "configuration")
 }
 
@@ -50,7 +53,9 @@ var identifierPattern = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]*$`)
 
 // isWithin reports whether p equals top or is below it.
 func isWithin(p, top path.Path) bool {
-	steps, want := p.Steps(), top.Steps()
+	steps := p.Steps()
+	want := top.Steps()
+
 	return len(steps) >= len(want) && steps[:len(want)].Equal(want)
 }
 
@@ -64,5 +69,6 @@ func toPathPattern(p path.Path) string {
 			out = append(out, "*")
 		}
 	}
+
 	return strings.Join(out, ".")
 }

@@ -18,22 +18,28 @@ import (
 // from deletion. The default depends on the kind, and some kinds do not have the field.
 func isProtectedWith[O api.Any](r *kindResource[O], set *bool) bool {
 	o := r.kind.Make()
+
 	field := reflect.ValueOf(o.GetSpec()).Elem().FieldByName("DeletionProtection")
 	if !field.IsValid() {
 		return false
 	}
+
 	field.Set(reflect.ValueOf(set))
+
 	return isProtected(r.kind, o)
 }
 
 // isProtected reports whether the spec of o protects it from deletion.
 func isProtected[O api.Any](k *api.Kind[O], o O) bool {
 	k.Default(o)
+
 	field := reflect.ValueOf(o.GetEffective()).Elem().FieldByName("DeletionProtection")
 	if !field.IsValid() {
 		return false
 	}
+
 	on, _ := field.Interface().(*bool)
+
 	return api.Deref(on)
 }
 
@@ -44,7 +50,9 @@ func isUnprotected[O api.Any](ctx context.Context, r *kindResource[O], m *api.Me
 	if r.cluster.client == nil {
 		return false
 	}
+
 	now, err := getCache(r.cluster, r.kind, m.Namespace).get(ctx, m.Name)
+
 	return api.Is(err, api.NotFound) || err == nil && now.GetMeta().IsUnprotected(time.Now())
 }
 
@@ -54,25 +62,31 @@ func planDestroy[O api.Any](ctx context.Context, r *kindResource[O], prior hcl.A
 	o, _ := r.readObject(prior)
 	m := o.GetMeta()
 	claim, _ := prior.GetString("claim")
-	if isProtected(r.kind, o) && !isUnprotected(ctx, r, m) && !r.cluster.inventory.get(r.getRef(m)).isTakenFrom(api.Claim(claim)) {
+	if isProtected(r.kind, o) && !isUnprotected(ctx, r, m) &&
+		!r.cluster.inventory.get(r.getRef(m)).isTakenFrom(api.Claim(claim)) {
 		addProtected(r, m, false, diags)
 		return
 	}
+
 	if r.cluster.client == nil {
 		return
 	}
+
 	now, err := getCache(r.cluster, r.kind, m.Namespace).get(ctx, m.Name)
 	if err != nil {
 		return // the object does not exist, or apply will report the error
 	}
+
 	if now.GetMeta().Claim != api.Claim(claim) {
 		recordDestroyOfPrevious(ctx, r, api.Claim(claim), now)
 		return
 	}
+
 	if known := recordDestroy(ctx, r, now); known.created != "" {
 		checkRename(ctx, r, m, diags)
 		return
 	}
+
 	checkContained(ctx, r, now.GetMeta(), diags)
 }
 
@@ -84,6 +98,7 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], m *api.M
 	if r.kind.Name != api.Namespaces.Name || r.cluster.client == nil || isDefaultNamespace(r.getRef(m)) {
 		return
 	}
+
 	err := r.cluster.callForPlan(ctx, func(ctx context.Context) error {
 		return r.objects.CheckDelete(ctx, m.Namespace, m.Name, m.UID, m.Claim)
 	})
@@ -92,9 +107,11 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], m *api.M
 		warnAboutContained(ctx, r, m, isRenamed, diags)
 		return
 	}
+
 	if r.cluster.changes.AwaitBeforeError(ctx, isRenamed) {
 		return // the resource at the new address takes over the namespace
 	}
+
 	diags.AddError("Cannot delete "+r.formatObject(m), toSentence(err.Error())+" Nothing was changed.")
 }
 
@@ -102,33 +119,47 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], m *api.M
 // as those of other configurations. It waits for the rest of the plan, because Terraform plans
 // resources that refer to a renamed namespace later. With -replace there is no warning, because
 // Terraform drops it.
-func warnAboutContained[O api.Any](ctx context.Context, r *kindResource[O], m *api.Meta, isRenamed func() bool, diags *diag.Diagnostics) {
+func warnAboutContained[O api.Any](
+	ctx context.Context,
+	r *kindResource[O],
+	m *api.Meta,
+	isRenamed func() bool,
+	diags *diag.Diagnostics,
+) {
 	if r.kind.Name != api.Namespaces.Name || r.cluster.client == nil {
 		return
 	}
+
 	var held []api.Ref
+
 	err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
 		held, err = client.ListContained(ctx, r.cluster.client, m.Name)
 		return err
 	})
 	if err != nil {
-		diags.AddWarning("Cannot list the objects in namespace "+m.Name, toSentence(err.Error())+" All of them are deleted with it.")
+		diags.AddWarning("Cannot list the objects in namespace "+m.Name,
+			toSentence(err.Error())+" All of them are deleted with it.")
+
 		return
 	}
+
 	unplanned := func() (refs []api.Ref) {
 		for _, ref := range held {
 			if !r.cluster.changes.IsDeleted(ref) {
 				refs = append(refs, ref)
 			}
 		}
+
 		return refs
 	}
 	if r.cluster.changes.AwaitBeforeWarning(ctx, func() bool { return len(unplanned()) == 0 || isRenamed() }) {
 		return
 	}
+
 	count, names := client.CountObjects(unplanned())
 	diags.AddWarning("Deleting namespace "+m.Name+" also deletes "+count,
-		"It contains "+names+". Objects that this plan does not show belong to other configurations, users or apps, and will be lost. To keep them, keep the namespace.")
+		"It contains "+names+
+			". Objects that this plan does not show belong to other configurations, users or apps, and will be lost. To keep them, keep the namespace.")
 }
 
 // checkRename adds an error if a plan destroys a resource and creates another one for the same
@@ -137,22 +168,29 @@ func checkRename[O api.Any](ctx context.Context, r *kindResource[O], m *api.Meta
 	if r.dataLocation == nil {
 		return
 	}
+
 	now, err := getCache(r.cluster, r.kind, m.Namespace).get(ctx, m.Name)
 	if err != nil || r.dataLocation(now) == "" {
 		return
 	}
+
 	diags.AddError(capitalize(r.formatObject(m))+" has data, and its resource was renamed",
-		"This plan destroys the resource at its previous address and creates it at a new one. To keep the data on "+r.dataLocation(now)+", add a moved block:\n\n"+
-			"  moved {\n    from = "+r.getResourceType()+".PREVIOUS\n    to   = "+r.getResourceType()+".NEW\n  }\n\nTo delete the data, first apply without the resource.")
+		"This plan destroys the resource at its previous address and creates it at a new one. To keep the data on "+
+			r.dataLocation(now)+", add a moved block:\n\n"+
+			"  moved {\n    from = "+r.getResourceType()+".PREVIOUS\n    to   = "+r.getResourceType()+
+			".NEW\n  }\n\nTo delete the data, first apply without the resource.")
 }
 
 // addProtected adds the error that a protected object cannot be deleted, or replaced.
 func addProtected[O api.Any](r *kindResource[O], m *api.Meta, replaced bool, diags *diag.Diagnostics) {
 	unprotect := fmt.Sprintf("clusterd unprotect %s/%s -n %s", strings.ToLower(r.kind.Name), m.Name, m.Namespace)
-	advice := "Nothing was changed. To delete it, set deletion_protection = false in its resource and apply that first, or run " + unprotect + " and plan again. If the resource was only renamed, add a moved block instead."
+	advice := "Nothing was changed. To delete it, set deletion_protection = false in its resource and apply that first, or run " +
+		unprotect + " and plan again. If the resource was only renamed, add a moved block instead."
 	if replaced { // Terraform always replaces a tainted resource, so an apply could not change its deletion_protection
 		advice = "This plan replaces it. Nothing was changed. If its creation failed, run terraform untaint for the resource: the next apply then updates the object in place. " +
-			"To replace it anyway, run " + unprotect + " and plan again. If the resource was only renamed, add a moved block instead."
+			"To replace it anyway, run " + unprotect +
+			" and plan again. If the resource was only renamed, add a moved block instead."
 	}
+
 	diags.AddError(capitalize(r.formatObject(m))+" is protected from deletion: set deletion_protection = false", advice)
 }

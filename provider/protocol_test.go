@@ -29,31 +29,41 @@ func newString(s string) tftypes.Value { return tftypes.NewValue(tftypes.String,
 
 func newPlugin(t *testing.T, config attrs) (*plugin, []*tfprotov6.Diagnostic) {
 	t.Helper()
+
 	server := newServer(t)
 	schema, err := server.GetProviderSchema(t.Context(), &tfprotov6.GetProviderSchemaRequest{})
 	if err != nil || len(schema.Diagnostics) > 0 {
 		t.Fatal(err, schema.Diagnostics)
 	}
+
 	p := &plugin{t, server, schema}
-	resp, err := server.ConfigureProvider(t.Context(), &tfprotov6.ConfigureProviderRequest{Config: p.newValue(schema.Provider.ValueType(), config)})
+
+	resp, err := server.ConfigureProvider(t.Context(), &tfprotov6.ConfigureProviderRequest{
+		Config: p.newValue(schema.Provider.ValueType(), config),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return p, resp.Diagnostics
 }
 
 // newValue returns an object with the given attributes. All others are null.
 func (p *plugin) newValue(t tftypes.Type, given attrs) *tfprotov6.DynamicValue {
 	p.t.Helper()
+
 	all := attrs{}
 	for name, at := range t.(tftypes.Object).AttributeTypes {
 		all[name] = tftypes.NewValue(at, nil)
 	}
+
 	maps.Copy(all, given)
+
 	v, err := tfprotov6.NewDynamicValue(t, tftypes.NewValue(t, map[string]tftypes.Value(all)))
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	return &v
 }
 
@@ -62,6 +72,7 @@ func (p *plugin) newNull(t tftypes.Type) *tfprotov6.DynamicValue {
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	return &v
 }
 
@@ -69,12 +80,17 @@ func (p *plugin) newNull(t tftypes.Type) *tfprotov6.DynamicValue {
 func (p *plugin) plan(kind string, config attrs) *tfprotov6.PlanResourceChangeResponse {
 	p.t.Helper()
 	t := p.schema.ResourceSchemas[kind].ValueType()
+
 	resp, err := p.server.PlanResourceChange(p.t.Context(), &tfprotov6.PlanResourceChangeRequest{
-		TypeName: kind, PriorState: p.newNull(t), ProposedNewState: p.newValue(t, config), Config: p.newValue(t, config),
+		TypeName:         kind,
+		PriorState:       p.newNull(t),
+		ProposedNewState: p.newValue(t, config),
+		Config:           p.newValue(t, config),
 	})
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	return resp
 }
 
@@ -83,12 +99,18 @@ func (p *plugin) create(kind string, config attrs) *tfprotov6.ApplyResourceChang
 	p.t.Helper()
 	t := p.schema.ResourceSchemas[kind].ValueType()
 	planned := p.plan(kind, config)
+
 	resp, err := p.server.ApplyResourceChange(p.t.Context(), &tfprotov6.ApplyResourceChangeRequest{
-		TypeName: kind, PriorState: p.newNull(t), PlannedState: planned.PlannedState, Config: p.newValue(t, config), PlannedPrivate: planned.PlannedPrivate,
+		TypeName:       kind,
+		PriorState:     p.newNull(t),
+		PlannedState:   planned.PlannedState,
+		Config:         p.newValue(t, config),
+		PlannedPrivate: planned.PlannedPrivate,
 	})
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	return resp
 }
 
@@ -97,11 +119,14 @@ func formatDiagnostics(diags []*tfprotov6.Diagnostic) string {
 	var b strings.Builder
 	for _, d := range diags {
 		b.WriteString(strings.ToLower(d.Severity.String()) + " ")
+
 		if d.Attribute != nil {
 			b.WriteString(d.Attribute.String() + ": ")
 		}
+
 		b.WriteString(d.Summary + ": " + d.Detail + "\n")
 	}
+
 	return b.String()
 }
 
@@ -115,18 +140,31 @@ func testPlanWarnings(t *testing.T, c *cluster) {
 	if len(diags) > 0 {
 		t.Fatal(formatDiagnostics(diags))
 	}
+
 	app := attrs{"name": newString("web"), "image": newString("nginx:1"), "namespace": newString("later")}
-	if got := formatDiagnostics(p.plan("clusterd_app", app).Diagnostics); !strings.HasPrefix(got, `warning AttributeName("namespace"): Namespace later does not exist yet: `) {
+
+	got := formatDiagnostics(p.plan("clusterd_app", app).Diagnostics)
+	if !strings.HasPrefix(got, `warning AttributeName("namespace"): Namespace later does not exist yet: `) {
 		t.Errorf("warning for a missing namespace: %q", got)
 	}
-	large := attrs{"name": newString("web"), "image": newString("nginx:1"), "namespace": newString("default"), "cpu": newString("1000")}
-	if got := formatDiagnostics(p.plan("clusterd_app", large).Diagnostics); !strings.HasPrefix(got, `warning AttributeName("image"): 0 of 1 pods fit now: No node fits: 3 need 1000 cpu`) {
+
+	large := attrs{
+		"name":      newString("web"),
+		"image":     newString("nginx:1"),
+		"namespace": newString("default"),
+		"cpu":       newString("1000"),
+	}
+	if got := formatDiagnostics(p.plan("clusterd_app", large).Diagnostics); !strings.HasPrefix(got,
+		`warning AttributeName("image"): 0 of 1 pods fit now: No node fits: 3 need 1000 cpu`) {
 		t.Errorf("warning for an app that fits no node: %q", got)
 	}
+
 	p.plan("clusterd_namespace", attrs{"name": newString("later")})
+
 	if got := formatDiagnostics(p.plan("clusterd_app", app).Diagnostics); got != "" {
 		t.Errorf("the plan creates the namespace, but warns: %q", got)
 	}
+
 	c.checkPlanWarnings(t)
 }
 
@@ -137,37 +175,69 @@ func (c *cluster) checkPlanWarnings(t *testing.T) {
 		for i := 0; i < len(kv); i += 2 {
 			m[kv[i]] = newString(kv[i+1])
 		}
+
 		return tftypes.NewValue(tftypes.Map{ElementType: tftypes.String}, m)
 	}
 	tape := pairs("disk", "tape")
-	disk := tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"require": tape.Type()}}, map[string]tftypes.Value{"require": tape})
+	disk := tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"require": tape.Type()}},
+		map[string]tftypes.Value{"require": tape})
 	for name, test := range map[string]struct {
 		app     attrs
 		says    string // warning if only the app is planned
 		kind    string // resource that resolves the warning; "" if none does
 		provide attrs
 	}{
-		"config":      {attrs{"configs": pairs("LEVEL", "flags/level")}, "Config flags does not exist yet: Pods wait until it exists. ", "clusterd_config", attrs{"name": newString("flags"), "data": pairs("level", "debug")}},
-		"secret":      {attrs{"secrets": pairs("URL", "db/url")}, "Secret db does not exist yet: ", "clusterd_secret", attrs{"name": newString("db"), "data_wo": pairs("url", "x")}},
-		"pull secret": {attrs{"image": newString("private:1"), "pull_auth": newString("hub")}, "No digest for image private:1: ", "clusterd_secret", attrs{"name": newString("hub"), "data_wo": pairs("username", "me", "password", "sesame")}},
-		"node label":  {attrs{"placement": disk}, "0 of 1 pods fit now: No node fits", "clusterd_node", attrs{"name": newString("w1"), "labels": tape}},
-		"image":       {attrs{"image": newString("missing:1")}, "Image missing:1 does not exist: Its registry does not have it", "", nil},
+		"config": {
+			attrs{"configs": pairs("LEVEL", "flags/level")},
+			"Config flags does not exist yet: Pods wait until it exists. ",
+			"clusterd_config",
+			attrs{"name": newString("flags"), "data": pairs("level", "debug")},
+		},
+		"secret": {
+			attrs{"secrets": pairs("URL", "db/url")},
+			"Secret db does not exist yet: ",
+			"clusterd_secret",
+			attrs{"name": newString("db"), "data_wo": pairs("url", "x")},
+		},
+		"pull secret": {
+			attrs{"image": newString("private:1"), "pull_auth": newString("hub")},
+			"No digest for image private:1: ",
+			"clusterd_secret",
+			attrs{"name": newString("hub"), "data_wo": pairs("username", "me", "password", "sesame")},
+		},
+		"node label": {
+			attrs{"placement": disk},
+			"0 of 1 pods fit now: No node fits",
+			"clusterd_node",
+			attrs{"name": newString("w1"), "labels": tape},
+		},
+		"image": {
+			attrs{"image": newString("missing:1")},
+			"Image missing:1 does not exist: Its registry does not have it",
+			"",
+			nil,
+		},
 	} {
 		app := attrs{"name": newString("web"), "image": newString("nginx:1"), "namespace": newString("default")}
 		maps.Copy(app, test.app)
+
 		p, _ := newPlugin(t, c.buildSettings())
 		if got := formatDiagnostics(p.plan("clusterd_app", app).Diagnostics); !strings.Contains(got, test.says) {
 			t.Errorf("%s: the warning for the app alone is %q, want %q", name, got, test.says)
 		}
+
 		if test.kind == "" {
 			continue
 		}
+
 		if test.kind != "clusterd_node" {
 			test.provide["namespace"] = newString("default")
 		}
+
 		for _, appFirst := range []bool{true, false} {
 			p, _ := newPlugin(t, c.buildSettings())
 			said := make(chan string, 1)
+
 			plan := func() { said <- formatDiagnostics(p.plan("clusterd_app", app).Diagnostics) }
 			if appFirst {
 				go plan()
@@ -176,6 +246,7 @@ func (c *cluster) checkPlanWarnings(t *testing.T) {
 				p.plan(test.kind, test.provide)
 				go plan()
 			}
+
 			if got := <-said; got != "" {
 				t.Errorf("%s: the plan resolves the warning, but still has %q", name, got)
 			}
@@ -189,7 +260,9 @@ func newPorts(http attrs) tftypes.Value {
 	for name, v := range http {
 		types[name] = v.Type()
 	}
+
 	one := tftypes.Object{AttributeTypes: types}
+
 	return tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"http": one}},
 		map[string]tftypes.Value{"http": tftypes.NewValue(one, map[string]tftypes.Value(http))})
 }
@@ -200,21 +273,37 @@ func newNumber(n int) tftypes.Value { return tftypes.NewValue(tftypes.Number, n)
 // created with a warning.
 func testServiceWithoutEndpoints(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
-	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), &api.App{Meta: api.Meta{Namespace: ns, Name: "web"},
-		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1", Ports: map[string]api.Port{"http": "80"}}}}); err != nil {
+
+	_, err := client.Of(c.Client(), api.Apps).Create(t.Context(), &api.App{
+		Meta: api.Meta{Namespace: ns, Name: "web"},
+		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1", Ports: map[string]api.Port{"http": "80"}}},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	p, _ := newPlugin(t, c.buildSettings())
 	for name, want := range map[string]string{
 		"nope": "warning Service " + ns + "/nope has no endpoints: app nope does not exist in namespace " + ns,
 		"web":  "warning Service " + ns + "/web: port http has no endpoints",
 	} {
-		config := attrs{"name": newString(name), "namespace": newString(ns), "app": newString(name), "ports": newPorts(attrs{"port": newNumber(80), "target": newString("metrics")})}
+		config := attrs{
+			"name":      newString(name),
+			"namespace": newString(ns),
+			"app":       newString(name),
+			"ports":     newPorts(attrs{"port": newNumber(80), "target": newString("metrics")}),
+		}
 		if got := formatDiagnostics(p.create("clusterd_service", config).Diagnostics); !strings.HasPrefix(got, want) {
 			t.Errorf("%s: %q, want %q", name, got, want)
 		}
 	}
-	config := attrs{"name": newString("good"), "namespace": newString(ns), "app": newString("web"), "ports": newPorts(attrs{"port": newNumber(80)})}
+
+	config := attrs{
+		"name":      newString("good"),
+		"namespace": newString(ns),
+		"app":       newString("web"),
+		"ports":     newPorts(attrs{"port": newNumber(80)}),
+	}
 	if got := formatDiagnostics(p.create("clusterd_service", config).Diagnostics); got != "" {
 		t.Errorf("a service with its app has the warning %q", got)
 	}
@@ -224,22 +313,42 @@ func testServiceWithoutEndpoints(t *testing.T, c *cluster) {
 func testDryRun(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
 	services := client.Of(c.Client(), api.Services)
-	if _, err := services.Create(t.Context(), &api.Service{Meta: api.Meta{Namespace: ns, Name: "first"},
-		Spec: api.ServiceSpec{App: "web", IP: "10.96.55.5", Ports: map[string]api.ServicePort{"http": {Port: 80}}}}); err != nil {
+	if _, err := services.Create(t.Context(), &api.Service{
+		Meta: api.Meta{Namespace: ns, Name: "first"},
+		Spec: api.ServiceSpec{
+			App:   "web",
+			IP:    "10.96.55.5",
+			Ports: map[string]api.ServicePort{"http": {Port: 80}},
+		},
+	}); err != nil {
 		t.Fatal(err)
 	}
+
 	p, _ := newPlugin(t, c.buildSettings())
-	got := formatDiagnostics(p.plan("clusterd_service", attrs{"name": newString("second"), "namespace": newString(ns), "app": newString("web"), "ip": newString("10.96.55.5"), "ports": newPorts(attrs{"port": newNumber(80)})}).Diagnostics)
+	got := formatDiagnostics(
+		p.plan("clusterd_service", attrs{
+			"name":      newString("second"),
+			"namespace": newString(ns),
+			"app":       newString("web"),
+			"ip":        newString("10.96.55.5"),
+			"ports":     newPorts(attrs{"port": newNumber(80)}),
+		}).Diagnostics,
+	)
 	if !strings.HasPrefix(got, "warning ") || !strings.Contains(got, "10.96.55.5") {
 		t.Errorf("warning for an IP address that is in use: %q", got)
 	}
+
 	if _, err := services.Get(t.Context(), ns, "second"); !api.Is(err, api.NotFound) {
 		t.Errorf("the plan created the service (%v)", err)
 	}
+
 	wrong := c.buildSettings()
+
 	wrong["token"] = newString("ct_nobody_0000")
 	p, _ = newPlugin(t, wrong)
-	if got := formatDiagnostics(p.plan("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")}).Diagnostics); !strings.HasPrefix(got, "error ") {
+	if got := formatDiagnostics(
+		p.plan("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")}).Diagnostics,
+	); !strings.HasPrefix(got, "error ") {
 		t.Errorf("error for an invalid token: %q", got)
 	}
 }
@@ -250,22 +359,35 @@ func testInterruptedCreate(t *testing.T, c *cluster) {
 	p, _ := newPlugin(t, c.buildSettings())
 	done := make(chan *tfprotov6.ApplyResourceChangeResponse, 1)
 	go func() {
-		done <- p.create("clusterd_app", attrs{"name": newString("web"), "namespace": newString(ns), "image": newString("ready-after-10m:1"),
-			"ports":  tftypes.NewValue(tftypes.Map{ElementType: tftypes.String}, map[string]tftypes.Value{"http": newString("80")}),
-			"health": tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"http": tftypes.String}}, map[string]tftypes.Value{"http": newString("/")})})
+		done <- p.create("clusterd_app", attrs{
+			"name":      newString("web"),
+			"namespace": newString(ns),
+			"image":     newString("ready-after-10m:1"),
+			"ports": tftypes.NewValue(tftypes.Map{ElementType: tftypes.String},
+				map[string]tftypes.Value{"http": newString("80")}),
+			"health": tftypes.NewValue(
+				tftypes.Object{AttributeTypes: map[string]tftypes.Type{"http": tftypes.String}},
+				map[string]tftypes.Value{"http": newString("/")},
+			),
+		})
 	}()
 	c.Await("the app exists", func(ctx context.Context) (bool, error) {
 		_, err := client.Of(c.Client(), api.Apps).Get(ctx, ns, "web")
 		return err == nil, nil
 	})
+
 	if _, err := p.server.StopProvider(t.Context(), &tfprotov6.StopProviderRequest{}); err != nil {
 		t.Fatal(err)
 	}
+
 	select {
 	case resp := <-done:
-		if got := formatDiagnostics(resp.Diagnostics); !strings.HasPrefix(got, "warning ") || !strings.Contains(got, "interrupted") { // an error would taint the resource
+		// an error would taint the resource
+		if got := formatDiagnostics(resp.Diagnostics); !strings.HasPrefix(got, "warning ") ||
+			!strings.Contains(got, "interrupted") {
 			t.Errorf("an interrupted create has the diagnostics %q", got)
 		}
+
 		state, err := resp.NewState.Unmarshal(p.schema.ResourceSchemas["clusterd_app"].ValueType())
 		if err != nil || state.IsNull() {
 			t.Errorf("an interrupted create did not save the state (%v)", err)
@@ -285,35 +407,54 @@ func testEndedToken(t *testing.T, c *cluster) {
 		"he token expired on": func(tok *api.Token) error {
 			tok.Spec.ExpiresAt = api.Now().Add(time.Second)
 			_, err := tokens.Put(t.Context(), tok)
+
 			return err
 		},
 	}
-	for reason, kind := range map[string]string{"it was revoked": "clusterd_app", "he token expired on": "clusterd_job"} {
+	for reason, kind := range map[string]string{
+		"it was revoked":      "clusterd_app",
+		"he token expired on": "clusterd_job",
+	} {
 		user := pki.NewUserToken()
-		tok, err := tokens.Create(t.Context(), &api.Token{Meta: api.Meta{Name: user.ID}, Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: user.Hash()}})
+
+		tok, err := tokens.Create(t.Context(), &api.Token{
+			Meta: api.Meta{Name: user.ID},
+			Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: user.Hash()},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		settings := c.buildSettings()
 		settings["token"] = newString(user.Reveal())
 		p, _ := newPlugin(t, settings)
 		done := make(chan *tfprotov6.ApplyResourceChangeResponse, 1)
 		go func() {
-			done <- p.create(kind, attrs{"name": newString("web"), "namespace": newString(ns), "image": newString("ready-after-10m:1")})
+			done <- p.create(kind, attrs{
+				"name":      newString("web"),
+				"namespace": newString(ns),
+				"image":     newString("ready-after-10m:1"),
+			})
 		}()
 		c.Await("the object has a pod", func(ctx context.Context) (bool, error) {
-			pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, ns, client.By(strings.TrimPrefix(kind, "clusterd_"), "web"))
+			pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, ns,
+				client.By(strings.TrimPrefix(kind, "clusterd_"), "web"))
+
 			return len(pods) == 1, err
 		})
+
 		if err := ends[reason](tok); err != nil {
 			t.Fatal(err)
 		}
+
 		select {
 		case resp := <-done:
 			got := formatDiagnostics(resp.Diagnostics)
-			if !strings.HasPrefix(got, "error ") || !strings.Contains(got, ": cannot follow the ") || !strings.Contains(got, reason) || !strings.Contains(got, "terraform untaint "+kind) {
+			if !strings.HasPrefix(got, "error ") || !strings.Contains(got, ": cannot follow the ") ||
+				!strings.Contains(got, reason) || !strings.Contains(got, "terraform untaint "+kind) {
 				t.Errorf("%s: the diagnostics are %q, want %s", kind, got, reason)
 			}
+
 			state, err := resp.NewState.Unmarshal(p.schema.ResourceSchemas[kind].ValueType())
 			if err != nil || state.IsNull() {
 				t.Errorf("%s: the state was not saved (%v)", kind, err)
@@ -327,15 +468,22 @@ func testEndedToken(t *testing.T, c *cluster) {
 // TestFractionIsOneError checks that replicas = 1.5 is a single error.
 func TestFractionIsOneError(t *testing.T) {
 	p, _ := newPlugin(t, attrs{"address": newString("https://127.0.0.1:1"), "token": newString("ct_nobody_0000")})
+
 	resp, err := p.server.ValidateResourceConfig(t.Context(), &tfprotov6.ValidateResourceConfigRequest{
 		TypeName: "clusterd_app",
 		Config: p.newValue(p.schema.ResourceSchemas["clusterd_app"].ValueType(),
-			attrs{"name": newString("web"), "image": newString("nginx:1"), "replicas": tftypes.NewValue(tftypes.Number, 1.5)}),
+			attrs{
+				"name":     newString("web"),
+				"image":    newString("nginx:1"),
+				"replicas": tftypes.NewValue(tftypes.Number, 1.5),
+			}),
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := formatDiagnostics(resp.Diagnostics), "error AttributeName(\"replicas\"): Invalid replicas: Must be a whole number, got \"1.5\".\n"; got != want {
+
+	got, want := formatDiagnostics(resp.Diagnostics), "error AttributeName(\"replicas\"): Invalid replicas: Must be a whole number, got \"1.5\".\n"
+	if got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -348,21 +496,55 @@ func TestConfigure(t *testing.T) {
 		config attrs
 		want   string // prefix of the diagnostics
 	}{
-		"nothing":       {nil, nil, `error AttributeName("address"): Missing cluster address`},
-		"no token":      {nil, attrs{"address": newString("https://c:1")}, `error AttributeName("token"): Missing token`},
-		"plain http":    {nil, attrs{"address": newString("http://c:1"), "token": newString("t")}, `error AttributeName("address"): Invalid cluster address: `},
-		"several":       {nil, attrs{"address": newString("https://c:1, https://d:1"), "token": newString("t")}, ``},
-		"environment":   {map[string]string{"CLUSTERD_ADDR": "https://c:1", "CLUSTERD_TOKEN": "t"}, nil, ``},
-		"no file":       {map[string]string{"CLUSTERD_CACERT": "/nowhere"}, attrs{"address": newString("https://c:1"), "token": newString("t")}, `error AttributeName("ca_file"): Invalid CA certificate`},
-		"no pem":        {nil, attrs{"address": newString("https://c:1"), "token": newString("t"), "ca_certificate": newString("x")}, `error AttributeName("ca_certificate"): Invalid CA certificate`},
-		"both":          {nil, attrs{"address": newString("https://c:1"), "token": newString("t"), "ca_certificate": newString("x"), "ca_file": newString("y")}, `error AttributeName("ca_certificate")`},
-		"bad namespace": {nil, attrs{"address": newString("https://c:1"), "token": newString("t"), "namespace": newString("Shop")}, `error AttributeName("namespace"): Invalid namespace: `},
-		"not known yet": {nil, attrs{"address": unknown}, `warning AttributeName("address"): The cluster is not known yet`},
+		"nothing": {nil, nil, `error AttributeName("address"): Missing cluster address`},
+		"no token": {
+			nil,
+			attrs{"address": newString("https://c:1")},
+			`error AttributeName("token"): Missing token`,
+		},
+		"plain http": {
+			nil,
+			attrs{"address": newString("http://c:1"), "token": newString("t")},
+			`error AttributeName("address"): Invalid cluster address: `,
+		},
+		"several":     {nil, attrs{"address": newString("https://c:1, https://d:1"), "token": newString("t")}, ``},
+		"environment": {map[string]string{"CLUSTERD_ADDR": "https://c:1", "CLUSTERD_TOKEN": "t"}, nil, ``},
+		"no file": {
+			map[string]string{"CLUSTERD_CACERT": "/nowhere"},
+			attrs{"address": newString("https://c:1"), "token": newString("t")},
+			`error AttributeName("ca_file"): Invalid CA certificate`,
+		},
+		"no pem": {
+			nil,
+			attrs{"address": newString("https://c:1"), "token": newString("t"), "ca_certificate": newString("x")},
+			`error AttributeName("ca_certificate"): Invalid CA certificate`,
+		},
+		"both": {
+			nil,
+			attrs{
+				"address":        newString("https://c:1"),
+				"token":          newString("t"),
+				"ca_certificate": newString("x"),
+				"ca_file":        newString("y"),
+			},
+			`error AttributeName("ca_certificate")`,
+		},
+		"bad namespace": {
+			nil,
+			attrs{"address": newString("https://c:1"), "token": newString("t"), "namespace": newString("Shop")},
+			`error AttributeName("namespace"): Invalid namespace: `,
+		},
+		"not known yet": {
+			nil,
+			attrs{"address": unknown},
+			`warning AttributeName("address"): The cluster is not known yet`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for k, v := range test.env {
 				t.Setenv(k, v)
 			}
+
 			_, diags := newPlugin(t, test.config)
 			if got := formatDiagnostics(diags); test.want == "" && got != "" || !strings.HasPrefix(got, test.want) {
 				t.Errorf("the diagnostics are %q, want %q", got, test.want)
@@ -375,11 +557,15 @@ func TestConfigure(t *testing.T) {
 func TestUnreachable(t *testing.T) {
 	p, _ := newPlugin(t, attrs{"address": newString("https://127.0.0.1:1"), "token": newString("t")})
 	for range 3 {
-		got := formatDiagnostics(p.plan("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")}).Diagnostics)
-		if !strings.HasPrefix(got, "warning The cluster did not check this plan: ") || !strings.Contains(got, "https://127.0.0.1:1") {
+		got := formatDiagnostics(
+			p.plan("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")}).Diagnostics,
+		)
+		if !strings.HasPrefix(got, "warning The cluster did not check this plan: ") ||
+			!strings.Contains(got, "https://127.0.0.1:1") {
 			t.Errorf("the diagnostics of the plan are %q", got)
 		}
 	}
+
 	resp := p.create("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")})
 	if got := formatDiagnostics(resp.Diagnostics); !strings.HasPrefix(got, "error Cannot create app default/web: ") {
 		t.Errorf("the diagnostics of apply are %q", got)
@@ -392,10 +578,18 @@ func TestServerRestart(t *testing.T) {
 	p, _ := newPlugin(t, c.buildSettings())
 	done := make(chan *tfprotov6.ApplyResourceChangeResponse, 1)
 	go func() {
-		done <- p.create("clusterd_app", attrs{"name": newString("web"), "image": newString("ready-after-2s:1"),
-			"ports":  tftypes.NewValue(tftypes.Map{ElementType: tftypes.String}, map[string]tftypes.Value{"http": newString("80")}),
-			"health": tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"http": tftypes.String}}, map[string]tftypes.Value{"http": newString("/")}),
-			"update": tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"healthy_for": tftypes.String}}, map[string]tftypes.Value{"healthy_for": newString("0s")})})
+		done <- p.create("clusterd_app", attrs{
+			"name":  newString("web"),
+			"image": newString("ready-after-2s:1"),
+			"ports": tftypes.NewValue(tftypes.Map{ElementType: tftypes.String},
+				map[string]tftypes.Value{"http": newString("80")}),
+			"health": tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"http": tftypes.String}},
+				map[string]tftypes.Value{"http": newString("/")}),
+			"update": tftypes.NewValue(
+				tftypes.Object{AttributeTypes: map[string]tftypes.Type{"healthy_for": tftypes.String}},
+				map[string]tftypes.Value{"healthy_for": newString("0s")},
+			),
+		})
 	}()
 	c.Await("the rollout is in progress", func(ctx context.Context) (bool, error) {
 		a, err := client.Of(c.Client(), api.Apps).Get(ctx, "default", "web")
@@ -403,6 +597,7 @@ func TestServerRestart(t *testing.T) {
 	})
 	c.Server.Stop()
 	c.Server.Start()
+
 	select {
 	case resp := <-done:
 		if got := formatDiagnostics(resp.Diagnostics); got != "" {
@@ -411,6 +606,7 @@ func TestServerRestart(t *testing.T) {
 	case <-time.After(time.Minute):
 		t.Fatal("apply still runs a minute after the restart")
 	}
+
 	a := c.getApp(t, "default", "web")
 	for _, o := range []*api.Origin{a.Meta.Origin, a.Status.Rollout.Origin} {
 		if o == nil || o.URL != "https://ci.test/42" {

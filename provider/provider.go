@@ -43,15 +43,22 @@ type clusterdProvider struct {
 const providerName = "clusterd"
 
 func (*clusterdProvider) Resources(context.Context) []func() resource.Resource {
-	return []func() resource.Resource{newNamespace, newNetwork, newNode, newApp, newJob, newService, newRoute, newVolume, newConfig, newSecret, newRole, newToken}
+	return []func() resource.Resource{
+		newNamespace, newNetwork, newNode, newApp, newJob, newService, newRoute, newVolume, newConfig, newSecret,
+		newRole, newToken,
+	}
 }
 
 func (*clusterdProvider) DataSources(context.Context) []func() datasource.DataSource {
-	return []func() datasource.DataSource{newAppData, newAppsData, newClusterData, newEventsData, newLogsData, newNodesData, newPlacementData, newPodsData, newRouteCAData, newServiceData}
+	return []func() datasource.DataSource{
+		newAppData, newAppsData, newClusterData, newEventsData, newLogsData, newNodesData, newPlacementData,
+		newPodsData, newRouteCAData, newServiceData,
+	}
 }
 
 func (p *clusterdProvider) Metadata(_ context.Context, _ provider.MetadataRequest, resp *provider.MetadataResponse) {
-	resp.TypeName, resp.Version = providerName, p.version
+	resp.TypeName = providerName
+	resp.Version = p.version
 }
 
 // settings is the configuration in the provider block.
@@ -67,29 +74,47 @@ func (*clusterdProvider) Schema(_ context.Context, _ provider.SchemaRequest, res
 	resp.Schema = schema.Schema{
 		MarkdownDescription: "Runs workloads on a clusterd cluster. The same configuration may create the cluster: checks that need the cluster then run during apply.",
 		Attributes: map[string]schema.Attribute{
-			"address": schema.StringAttribute{Optional: true,
-				MarkdownDescription: "URL of the API, `https://host:port`. Separate several servers with commas. Required here or in the environment variable `CLUSTERD_ADDR`."},
-			"token": schema.StringAttribute{Optional: true, Sensitive: true,
-				MarkdownDescription: "Bearer token. Required here or in the environment variable `CLUSTERD_TOKEN`."},
-			"ca_certificate": schema.StringAttribute{Optional: true,
-				MarkdownDescription: "The cluster's CA certificate in PEM format. Environment variable: `CLUSTERD_CACERT`, with a file name or the certificate itself. Default: the system's certificate authorities."},
-			"ca_file": schema.StringAttribute{Optional: true,
-				MarkdownDescription: "File with the cluster's CA certificate in PEM format. Conflicts with `ca_certificate`."},
-			"namespace": schema.StringAttribute{Optional: true,
-				MarkdownDescription: "Namespace for resources and data sources that do not set `namespace`. Environment variable: `CLUSTERD_NAMESPACE`. Default: `default`."},
+			"address": schema.StringAttribute{
+				Optional:            true,
+				MarkdownDescription: "URL of the API, `https://host:port`. Separate several servers with commas. Required here or in the environment variable `CLUSTERD_ADDR`.",
+			},
+			"token": schema.StringAttribute{
+				Optional:            true,
+				Sensitive:           true,
+				MarkdownDescription: "Bearer token. Required here or in the environment variable `CLUSTERD_TOKEN`.",
+			},
+			"ca_certificate": schema.StringAttribute{
+				Optional:            true,
+				MarkdownDescription: "The cluster's CA certificate in PEM format. Environment variable: `CLUSTERD_CACERT`, with a file name or the certificate itself. Default: the system's certificate authorities.",
+			},
+			"ca_file": schema.StringAttribute{
+				Optional:            true,
+				MarkdownDescription: "File with the cluster's CA certificate in PEM format. Conflicts with `ca_certificate`.",
+			},
+			"namespace": schema.StringAttribute{
+				Optional:            true,
+				MarkdownDescription: "Namespace for resources and data sources that do not set `namespace`. Environment variable: `CLUSTERD_NAMESPACE`. Default: `default`.",
+			},
 		},
 	}
 }
 
-func (p *clusterdProvider) Configure(ctx context.Context, req provider.ConfigureRequest, resp *provider.ConfigureResponse) {
+func (p *clusterdProvider) Configure(
+	ctx context.Context, req provider.ConfigureRequest, resp *provider.ConfigureResponse,
+) {
 	var s settings
 	resp.Diagnostics.Append(req.Config.Get(ctx, &s)...)
+
 	if resp.Diagnostics.HasError() {
 		return
 	}
+
 	c := &cluster{}
 	p.cluster = c
-	resp.ResourceData, resp.DataSourceData, resp.EphemeralResourceData = c, c, c
+
+	resp.ResourceData = c
+	resp.DataSourceData = c
+	resp.EphemeralResourceData = c
 	if !s.Namespace.IsUnknown() {
 		c.namespace = cmp.Or(s.Namespace.ValueString(), os.Getenv("CLUSTERD_NAMESPACE"), api.DefaultNamespace)
 		if err := api.CheckName(c.namespace); err != nil {
@@ -97,13 +122,22 @@ func (p *clusterdProvider) Configure(ctx context.Context, req provider.Configure
 			return
 		}
 	}
-	for name, v := range map[string]types.String{"address": s.Address, "token": s.Token, "ca_certificate": s.CACertificate, "ca_file": s.CAFile} {
+
+	for name, v := range map[string]types.String{
+		"address":        s.Address,
+		"token":          s.Token,
+		"ca_certificate": s.CACertificate,
+		"ca_file":        s.CAFile,
+	} {
 		if v.IsUnknown() {
 			resp.Diagnostics.AddAttributeWarning(path.Root(name), "The cluster is not known yet",
-				"The provider's "+name+" is known only during apply. This plan was made without the cluster: the state was not refreshed, and checks that need the cluster run during apply.")
+				"The provider's "+name+
+					" is known only during apply. This plan was made without the cluster: the state was not refreshed, and checks that need the cluster run during apply.")
+
 			return
 		}
 	}
+
 	c.connect(s, "terraform-provider-clusterd/"+p.version, resp)
 }
 
@@ -111,14 +145,17 @@ func (p *clusterdProvider) Configure(ctx context.Context, req provider.Configure
 func (c *cluster) connect(s settings, userAgent string, resp *provider.ConfigureResponse) {
 	address := cmp.Or(s.Address.ValueString(), os.Getenv("CLUSTERD_ADDR"))
 	token := cmp.Or(s.Token.ValueString(), os.Getenv("CLUSTERD_TOKEN"))
+
 	if address == "" {
 		resp.Diagnostics.AddAttributeError(path.Root("address"), "Missing cluster address",
 			"Set address in the provider block, or the environment variable CLUSTERD_ADDR, to https://host:port of a server. For a local cluster, clusterd dev env prints it.")
 	}
+
 	if token == "" {
 		resp.Diagnostics.AddAttributeError(path.Root("token"), "Missing token",
 			"Set token in the provider block, or the environment variable CLUSTERD_TOKEN. For a local cluster, clusterd dev env prints it.")
 	}
+
 	pem, at, err := readCACertificates(s)
 	roots := x509.NewCertPool()
 	switch {
@@ -128,21 +165,29 @@ func (c *cluster) connect(s settings, userAgent string, resp *provider.Configure
 	case !roots.AppendCertsFromPEM(pem):
 		err = errors.New("it contains no certificate in PEM format, which starts with -----BEGIN CERTIFICATE-----")
 	}
+
 	if err != nil {
 		summary := "Invalid CA certificate"
 		if api.Is(err, api.Denied) { // client.DevClusterGone
 			summary = "The local cluster is not running"
 		}
+
 		resp.Diagnostics.AddAttributeError(at, summary, toSentence(err.Error()))
 	}
+
 	if resp.Diagnostics.HasError() {
 		return
 	}
+
 	c.ca = pem
+
 	c.client, err = client.New(client.Config{
-		Addresses: strings.Split(address, ","), Token: token, UserAgent: userAgent, DevCluster: findDevCluster(s),
-		Origin: writeorigin.Detect(os.Getenv, readSelectedWorkspace()),
-		TLS:    &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: roots},
+		Addresses:  strings.Split(address, ","),
+		Token:      token,
+		UserAgent:  userAgent,
+		DevCluster: findDevCluster(s),
+		Origin:     writeorigin.Detect(os.Getenv, readSelectedWorkspace()),
+		TLS:        &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: roots},
 	})
 	if err != nil {
 		resp.Diagnostics.AddAttributeError(path.Root("address"), "Invalid cluster address", toSentence(err.Error()))
@@ -156,13 +201,15 @@ func readSelectedWorkspace() string {
 	if err != nil {
 		return ""
 	}
+
 	return strings.TrimSpace(string(b))
 }
 
 // readCACertificates returns the trusted CA certificates in PEM format, and the
 // attribute they come from. An empty result means the system's certificate authorities.
 func readCACertificates(s settings) (ca []byte, at path.Path, err error) {
-	pem, file := s.CACertificate.ValueString(), s.CAFile.ValueString()
+	pem := s.CACertificate.ValueString()
+	file := s.CAFile.ValueString()
 	at = path.Root("ca_certificate")
 	switch env := os.Getenv("CLUSTERD_CACERT"); {
 	case pem != "" && file != "":
@@ -172,14 +219,18 @@ func readCACertificates(s settings) (ca []byte, at path.Path, err error) {
 	case pem == "" && file == "":
 		file = env
 	}
+
 	if file != "" {
 		at = path.Root("ca_file")
+
 		b, err := os.ReadFile(file)
 		if errors.Is(err, fs.ErrNotExist) && s.CAFile.ValueString() == "" && findDevCluster(s) != "" {
 			err = client.DevClusterGone(findDevCluster(s)) // the file was removed with the cluster
 		}
+
 		return b, at, err
 	}
+
 	return []byte(pem), at, nil
 }
 
@@ -189,5 +240,6 @@ func findDevCluster(s settings) string {
 	if s.Address.ValueString() != "" {
 		return ""
 	}
+
 	return os.Getenv(client.EnvDevCluster)
 }

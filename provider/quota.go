@@ -35,6 +35,7 @@ func (c *cluster) findNamespace(ctx context.Context, name string) (*namespaceUsa
 	if s, ok := c.namespaces.Load(name); ok {
 		return s.(*namespaceUsage), nil
 	}
+
 	n, err := client.Of(c.client, api.Namespaces).Get(ctx, "", name)
 	switch {
 	case api.Is(err, api.NotFound):
@@ -42,12 +43,19 @@ func (c *cluster) findNamespace(ctx context.Context, name string) (*namespaceUsa
 	case err != nil:
 		return nil, err
 	}
+
 	s, _ := c.namespaces.LoadOrStore(name, newNamespaceUsage(n.Spec, n.Status.Used.Charge()))
+
 	return s.(*namespaceUsage), nil
 }
 
 func newNamespaceUsage(spec api.NamespaceSpec, used api.Charge) *namespaceUsage {
-	return &namespaceUsage{quota: api.Deref(spec.Quota), defaults: spec.Defaults, used: used, adds: map[string]api.Charge{}}
+	return &namespaceUsage{
+		quota:    api.Deref(spec.Quota),
+		defaults: spec.Defaults,
+		used:     used,
+		adds:     map[string]api.Charge{},
+	}
 }
 
 // recordNamespace records that the plan creates or changes a namespace.
@@ -58,8 +66,10 @@ func (c *cluster) recordNamespace(ctx context.Context, name string, spec api.Nam
 			used = n.Status.Used.Charge()
 		}
 	}
+
 	s := newNamespaceUsage(spec, used)
-	s.planned, s.isNew = true, fresh
+	s.planned = true
+	s.isNew = fresh
 	c.namespaces.Store(name, s)
 }
 
@@ -69,11 +79,14 @@ func (u *namespaceUsage) add(object string, c api.Charge) []api.QuotaEffect {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	delete(u.adds, object)
+
 	before := u.used
 	for _, name := range slices.Sorted(maps.Keys(u.adds)) {
 		before = before.Plus(u.adds[name])
 	}
+
 	u.adds[object] = c
+
 	return u.quota.Effect(before, before.Plus(c))
 }
 
@@ -88,17 +101,27 @@ func computeCharge(spec any, d *api.Defaults) (api.Charge, func(resource string)
 	case *api.VolumeSpec:
 		return s.WithDefaults().Charge(), s.QuotaField
 	}
+
 	return api.Charge{}, nil
 }
 
 // checkQuota warns if the planned changes exceed a quota. It ignores objects whose requests are
 // not known yet.
-func checkQuota[O api.Any](ctx context.Context, r *kindResource[O], in *namespaceUsage, o O, unknown []path.Path, diags *diag.Diagnostics) {
+func checkQuota[O api.Any](
+	ctx context.Context,
+	r *kindResource[O],
+	in *namespaceUsage,
+	o O,
+	unknown []path.Path,
+	diags *diag.Diagnostics,
+) {
 	meta := o.GetMeta()
+
 	is, field := computeCharge(o.GetSpec(), in.defaults)
 	if field == nil || in.quota == (api.Quota{}) || slices.ContainsFunc(unknown, affectsQuota) {
 		return
 	}
+
 	if !in.isNew { // the object may exist: subtract its current usage
 		switch live, err := getCache(r.cluster, r.kind, meta.Namespace).get(ctx, meta.Name); {
 		case err == nil:
@@ -108,10 +131,14 @@ func checkQuota[O api.Any](ctx context.Context, r *kindResource[O], in *namespac
 			return
 		}
 	}
+
 	for _, e := range in.add(r.kind.Name+" "+meta.Name, is) {
 		if e.Exceeded {
-			diags.AddAttributeWarning(toVisiblePath(r.toAttributePath(field(e.Resource))), "This plan exceeds the quota of namespace "+meta.Namespace,
-				"With this change, the namespace would use "+e.After+" of "+e.Limit+" "+e.Resource+", so the cluster will reject the last changes of this plan. Request less, or increase quota."+e.Resource+" of the namespace.")
+			diags.AddAttributeWarning(toVisiblePath(r.toAttributePath(field(e.Resource))), "This plan exceeds the quota of namespace "+
+				meta.Namespace,
+				"With this change, the namespace would use "+e.After+" of "+e.Limit+" "+e.Resource+
+					", so the cluster will reject the last changes of this plan. Request less, or increase quota."+
+					e.Resource+" of the namespace.")
 		}
 	}
 }
@@ -119,5 +146,11 @@ func checkQuota[O api.Any](ctx context.Context, r *kindResource[O], in *namespac
 // affectsQuota reports whether the attribute at p determines what an object requests of a quota.
 func affectsQuota(p path.Path) bool {
 	top, _ := p.Steps()[0].(path.PathStepAttributeName)
-	return slices.Contains([]string{"replicas", "scale", "per_node", "completions", "parallelism", "cpu", "memory", "sidecars", "init", "size"}, string(top))
+
+	return slices.Contains(
+		[]string{
+			"replicas", "scale", "per_node", "completions", "parallelism", "cpu", "memory", "sidecars", "init", "size",
+		},
+		string(top),
+	)
 }

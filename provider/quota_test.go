@@ -37,17 +37,25 @@ resource "clusterd_app" "stall" {
 	}
 	const stall = "clusterd_namespace.stall"
 	tooMany := regexp.MustCompile(`(?is)namespace\s+stall\s+has\s+only\s+3\s+of\s+3\s+pods\s+left`)
+
 	return scenario{steps: []resource.TestStep{
-		{Config: config("3", "2"), ConfigPlanChecks: expectPlan(stall, plancheck.ResourceActionCreate), Check: func(*terraform.State) error {
-			if a := c.getApp(t, "stall", "web"); a.Effective.CPU != "50m" || a.Effective.Memory != "48Mi" {
-				t.Errorf("the app has cpu %s and memory %s, want the defaults of the namespace", a.Effective.CPU, a.Effective.Memory)
-			}
-			c.Await("the namespace reports its usage", func(ctx context.Context) (bool, error) {
-				n, err := client.Of(c.Client(), api.Namespaces).Get(ctx, "", "stall")
-				return err == nil && n.Status.Used == api.Used{CPU: "100m", Memory: "96Mi", Replicas: 2}, err
-			})
-			return nil
-		}},
+		{
+			Config:           config("3", "2"),
+			ConfigPlanChecks: expectPlan(stall, plancheck.ResourceActionCreate),
+			Check: func(*terraform.State) error {
+				if a := c.getApp(t, "stall", "web"); a.Effective.CPU != "50m" || a.Effective.Memory != "48Mi" {
+					t.Errorf("the app has cpu %s and memory %s, want the defaults of the namespace",
+						a.Effective.CPU, a.Effective.Memory)
+				}
+
+				c.Await("the namespace reports its usage", func(ctx context.Context) (bool, error) {
+					n, err := client.Of(c.Client(), api.Namespaces).Get(ctx, "", "stall")
+					return err == nil && n.Status.Used == api.Used{CPU: "100m", Memory: "96Mi", Replicas: 2}, err
+				})
+
+				return nil
+			},
+		},
 		{Config: config("3", "5"), ExpectError: tooMany},
 		{Config: config("5", "5"), ConfigPlanChecks: expectPlan(stall, plancheck.ResourceActionUpdate)},
 	}}
@@ -56,18 +64,33 @@ resource "clusterd_app" "stall" {
 // testQuota checks that a plan warns once about an app that exceeds the quota.
 func testQuota(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
-	if _, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), &api.Namespace{Meta: api.Meta{Name: ns}, Spec: api.NamespaceSpec{Quota: &api.Quota{CPU: "1"}}}); err != nil {
+
+	_, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), &api.Namespace{
+		Meta: api.Meta{Name: ns},
+		Spec: api.NamespaceSpec{Quota: &api.Quota{CPU: "1"}},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	p, _ := newPlugin(t, c.buildSettings())
 	const want = `warning AttributeName("replicas"): The cluster would currently reject this: `
-	got := formatDiagnostics(p.plan("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1"), "namespace": newString(ns), "replicas": newNumber(11)}).Diagnostics)
+	got := formatDiagnostics(
+		p.plan("clusterd_app", attrs{
+			"name":      newString("web"),
+			"image":     newString("nginx:1"),
+			"namespace": newString(ns),
+			"replicas":  newNumber(11),
+		}).Diagnostics,
+	)
 	if !strings.HasPrefix(got, want) || !strings.Contains(got, "namespace "+ns+" has only 1 of 1 cpu left") {
 		t.Errorf("warning for an app that exceeds the quota: %q", got)
 	}
+
 	if strings.Count(got, "quota.cpu") != 1 {
 		t.Errorf("the warning appears more than once: %q", got)
 	}
+
 	testQuotaOfPlan(t, c, ns)
 }
 
@@ -76,47 +99,77 @@ func testQuota(t *testing.T, c *cluster) {
 func testQuotaOfPlan(t *testing.T, c *cluster, there string) {
 	app := func(p *plugin, namespace, name string, replicas tftypes.Value) string {
 		t.Helper()
-		return formatDiagnostics(p.plan("clusterd_app", attrs{"name": newString(name), "image": newString("nginx:1"), "namespace": newString(namespace), "replicas": replicas}).Diagnostics)
+
+		return formatDiagnostics(
+			p.plan("clusterd_app", attrs{
+				"name":      newString(name),
+				"image":     newString("nginx:1"),
+				"namespace": newString(namespace),
+				"replicas":  replicas,
+			}).Diagnostics,
+		)
 	}
 	for namespace, quota := range map[string]string{"not-yet": "replicas", there: "cpu"} {
 		p, _ := newPlugin(t, c.buildSettings())
 		if namespace == "not-yet" {
 			all := tftypes.Object{AttributeTypes: map[string]tftypes.Type{"replicas": tftypes.Number}}
-			p.plan("clusterd_namespace", attrs{"name": newString(namespace), "quota": tftypes.NewValue(all, map[string]tftypes.Value{"replicas": newNumber(10)})})
+			p.plan("clusterd_namespace", attrs{
+				"name":  newString(namespace),
+				"quota": tftypes.NewValue(all, map[string]tftypes.Value{"replicas": newNumber(10)}),
+			})
 		}
-		for name, replicas := range map[string]tftypes.Value{"a": newNumber(5), "b": newNumber(5), "late": tftypes.NewValue(tftypes.Number, tftypes.UnknownValue)} {
+
+		for name, replicas := range map[string]tftypes.Value{
+			"a":    newNumber(5),
+			"b":    newNumber(5),
+			"late": tftypes.NewValue(tftypes.Number, tftypes.UnknownValue),
+		} {
 			if got := app(p, namespace, name, replicas); got != "" {
 				t.Errorf("%s: an app within the quota has the warning %q", namespace, got)
 			}
 		}
-		want := `warning AttributeName("replicas"): This plan exceeds the quota of namespace ` + namespace + ": With this change, the namespace would use "
+
+		want := `warning AttributeName("replicas"): This plan exceeds the quota of namespace ` + namespace +
+			": With this change, the namespace would use "
 		if got := app(p, namespace, "c", newNumber(1)); !strings.HasPrefix(got, want) || !strings.Contains(got, quota) {
 			t.Errorf("%s: an app that exceeds the quota has the warning %q", namespace, got)
 		}
+
 		// Apply plans an app again. It counts only once.
 		if got := app(p, namespace, "b", newNumber(4)) + app(p, namespace, "c", newNumber(1)); got != "" {
 			t.Errorf("%s: after a reduction, an app within the quota has the warning %q", namespace, got)
 		}
 	}
+
 	// The usage of an existing app counts, too.
 	apps := client.Of(c.Client(), api.Apps)
-	if _, err := apps.Create(t.Context(), &api.App{Meta: api.Meta{Namespace: there, Name: "a"}, Spec: api.AppSpec{Container: api.Container{Image: "nginx:1"}, Replicas: new(5)}}); err != nil {
+
+	_, err := apps.Create(t.Context(), &api.App{
+		Meta: api.Meta{Namespace: there, Name: "a"},
+		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1"}, Replicas: new(5)},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.Await("the namespace reports its usage", func(ctx context.Context) (bool, error) {
 		n, err := client.Of(c.Client(), api.Namespaces).Get(ctx, "", there)
 		return err == nil && n.Status.Used.Replicas == 5, err
 	})
+
 	p, _ := newPlugin(t, c.buildSettings())
 	if got := app(p, there, "a", newNumber(6)) + app(p, there, "b", newNumber(4)); got != "" {
 		t.Errorf("apps within the remaining quota have the warning %q", got)
 	}
+
 	if got := app(p, there, "c", newNumber(1)); !strings.Contains(got, "would use 1.1 of 1 cpu") {
 		t.Errorf("an app that exceeds the remaining quota has the warning %q", got)
 	}
+
 	if err := apps.Delete(t.Context(), there, "a", ""); err != nil {
 		t.Fatal(err)
 	}
+
 	c.Await("the app no longer exists", func(ctx context.Context) (bool, error) {
 		_, err := apps.Get(ctx, there, "a")
 		return api.Is(err, api.NotFound), nil
@@ -128,10 +181,15 @@ func testQuotaOfPlan(t *testing.T, c *cluster, there string) {
 func quotaPerNamespace(t *testing.T, c *cluster, _ string) scenario {
 	const greedy, other = "greedy", "other"
 	for _, name := range []string{greedy, other} {
-		if _, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: name}, Spec: api.NamespaceSpec{Quota: &api.Quota{CPU: "1"}}}); err != nil {
+		_, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), &api.Namespace{
+			Meta: api.Meta{Name: name},
+			Spec: api.NamespaceSpec{Quota: &api.Quota{CPU: "1"}},
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	app := func(namespace, name string, replicas int) string {
 		return fmt.Sprintf(`
 resource "clusterd_app" %q {
@@ -142,7 +200,11 @@ resource "clusterd_app" %q {
   update    = { healthy_for = "0s" }
 }`, name, name, namespace, replicas)
 	}
-	refused := regexp.MustCompile(`(?is)11\s+pods\s+with\s+100m\s+cpu\s+request\s+1\.1,\s+but\s+namespace\s+` + greedy + `\s+has\s+only\s+0m?\s+of\s+1\s+cpu\s+left`)
+	refused := regexp.MustCompile(
+		`(?is)11\s+pods\s+with\s+100m\s+cpu\s+request\s+1\.1,\s+but\s+namespace\s+` + greedy +
+			`\s+has\s+only\s+0m?\s+of\s+1\s+cpu\s+left`,
+	)
+
 	return scenario{steps: []resource.TestStep{
 		{Config: app(greedy, "full", 10)},
 		{Config: app(greedy, "full", 10) + app(greedy, "more", 11), ExpectError: refused},

@@ -22,14 +22,17 @@ type appResource = kindResource[*api.App]
 // followRollout waits until the rollout of the app's generation has ended.
 func followRollout(ctx context.Context, r *appResource, written *api.App) *failure {
 	generation := written.Meta.Generation
+
 	last, f := awaitEnd(ctx, r, written, process[*api.App]{
-		name: "the rollout", progress: formatProgress,
+		name:     "the rollout",
+		progress: formatProgress,
 		hasEnded: func(now *api.App) bool { ended, _ := findOutcome(now, generation); return ended },
 		advice:   "To wait longer, increase timeouts. To give up earlier, reduce update.deadline.",
 	})
 	if f != nil {
 		return f
 	}
+
 	_, rollout := findOutcome(last, generation)
 	switch {
 	case rollout == nil:
@@ -39,11 +42,13 @@ func followRollout(ctx context.Context, r *appResource, written *api.App) *failu
 	case isAwaitingPromotion(rollout):
 		return newPromotionNotice(last)
 	}
+
 	// After a change of a config or secret, a rollback does not change the spec.
 	keepsSpec := last.Status.Rollout.IsRollback() && last.Status.Rollout.Generation == generation
 	if rollout.Phase == api.RolloutRolledBack && last.Meta.Generation == generation && !keepsSpec {
 		last = awaitReverted(ctx, r, last)
 	}
+
 	return explainRollout(last, rollout)
 }
 
@@ -53,6 +58,7 @@ func findOutcome(a *api.App, generation int64) (ended bool, rollout *api.Rollout
 	if a.Status.ObservedGeneration < generation {
 		return false, nil
 	}
+
 	rollout = a.Status.RolloutOf(generation)
 	switch {
 	case rollout == nil:
@@ -60,6 +66,7 @@ func findOutcome(a *api.App, generation int64) (ended bool, rollout *api.Rollout
 	case rollout.Phase == api.RolloutSuperseded:
 		return true, nil
 	}
+
 	return rollout.Phase.Terminal() || isAwaitingPromotion(rollout), rollout
 }
 
@@ -70,8 +77,14 @@ func isAwaitingPromotion(r *api.Rollout) bool {
 
 // newPromotionNotice returns the notice that the canary of an app has to be promoted.
 func newPromotionNotice(a *api.App) *failure {
-	return &failure{object: a.Ref(), pending: true, awaitsPromotion: true, summary: "App " + formatID(&a.Meta) + ": the canary is waiting for promotion",
-		detail: capitalize(a.Status.Message) + ".\n\nThe Terraform state has the new configuration. Until the canary is promoted, the previous pods keep running."}
+	return &failure{
+		object:          a.Ref(),
+		pending:         true,
+		awaitsPromotion: true,
+		summary:         "App " + formatID(&a.Meta) + ": the canary is waiting for promotion",
+		detail: capitalize(a.Status.Message) +
+			".\n\nThe Terraform state has the new configuration. Until the canary is promoted, the previous pods keep running.",
+	}
 }
 
 // findRolloutProblem returns why an app does not run as declared although the cluster has its
@@ -83,21 +96,39 @@ func findRolloutProblem(a *api.App) *failure {
 	switch {
 	case ended && rollout != nil && isAwaitingPromotion(rollout):
 		return newPromotionNotice(a)
-	case ended && rollout != nil && rollout.Phase == api.RolloutRolledBack && a.Status.Rollout.Generation == rollout.Generation && a.Status.Rollout.HasOutdatedContents():
+	case ended && rollout != nil && rollout.Phase == api.RolloutRolledBack &&
+		a.Status.Rollout.Generation == rollout.Generation && a.Status.Rollout.HasOutdatedContents():
 		// The rollback restored earlier contents of configs or secrets, not an earlier spec.
-		return &failure{object: a.Ref(), unfinished: true, summary: app + ": rollout after a " + cmp.Or(rollout.Reason, "change of its contents") + " failed and " + describeRollback(a, rollout),
-			detail: strings.Join(explain.CauseLines(rollout.Cause), "\n") + "\n\nThe previous version keeps running until the contents change or an apply retries the rollout."}
+		return &failure{
+			object:     a.Ref(),
+			unfinished: true,
+			summary: app + ": rollout after a " + cmp.Or(rollout.Reason, "change of its contents") +
+				" failed and " + describeRollback(a, rollout),
+			detail: strings.Join(explain.CauseLines(rollout.Cause), "\n") +
+				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout.",
+		}
 	case !ended:
 		// The apply of a config or secret waits for the rollout of its change.
 		own := rollout == nil || rollout.Reason == "" || rollout.Reason == api.ReasonRestart
-		return &failure{object: a.Ref(), unfinished: own, summary: app + ": the rollout is still in progress", detail: "Current state: " + formatProgress(a) + "."}
+
+		return &failure{
+			object:     a.Ref(),
+			unfinished: own,
+			summary:    app + ": the rollout is still in progress",
+			detail:     "Current state: " + formatProgress(a) + ".",
+		}
 	case rollout != nil && (rollout.Phase == api.RolloutPaused || rollout.Phase == api.RolloutFailed):
 		f := explainRollout(a, rollout)
 		f.unfinished = true
+
 		return f
 	case a.Status.Missing != nil:
-		return &failure{summary: app + " refers to a missing config or secret", detail: toSentence(a.Status.Missing.Message)}
+		return &failure{
+			summary: app + " refers to a missing config or secret",
+			detail:  toSentence(a.Status.Missing.Message),
+		}
 	}
+
 	return nil
 }
 
@@ -107,9 +138,13 @@ func retryRollout(ctx context.Context, r *appResource, a *api.App) (*api.App, er
 	if ended, _ := findOutcome(a, a.Meta.Generation); !ended || f == nil || !f.unfinished {
 		return a, nil // it is still in progress, or was corrected in the meantime
 	}
+
 	next := *a
 	next.Status.Intent.Restart = api.Now()
-	return writeIntent(ctx, r, &next, func(now *api.App) bool { return now.Status.RolloutOfRestart(next.Status.Intent.Restart) != nil })
+
+	return writeIntent(ctx, r, &next, func(now *api.App) bool {
+		return now.Status.RolloutOfRestart(next.Status.Intent.Restart) != nil
+	})
 }
 
 // awaitReverted waits until the cluster has restored the previous spec.
@@ -117,16 +152,20 @@ func awaitReverted(ctx context.Context, r *appResource, a *api.App) *api.App {
 	ctx, cancel := context.WithTimeout(ctx, revertTimeout)
 	defer cancel()
 	last := a
+
 	err := r.watch(ctx, a, func(now *api.App) bool {
 		if now == nil {
 			return true
 		}
+
 		last = now
+
 		return now.Meta.Generation > a.Meta.Generation
 	})
 	if err != nil {
 		tflog.Warn(ctx, "previous spec is not restored yet", map[string]any{"ref": a.Ref().String()})
 	}
+
 	return last
 }
 
@@ -136,6 +175,7 @@ func formatProgress(a *api.App) string {
 	if a.Status.CurrentReason() != "" {
 		s += " (" + a.Status.Message + ")"
 	}
+
 	return s
 }
 
@@ -146,6 +186,7 @@ func formatReadyPods(a *api.App) string {
 	if extra := a.Status.Ready - desired; extra > 0 {
 		return fmt.Sprintf("%d of %d pods ready and %d more", desired, desired, extra)
 	}
+
 	return fmt.Sprintf("%d of %d pods ready", a.Status.Ready, desired)
 }
 
@@ -161,6 +202,7 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 		if a.Spec.Image != failed.Image {
 			f.summary += " to " + a.Spec.Image
 		}
+
 		next += " Until then each plan shows this change."
 	case api.RolloutPaused:
 		f.summary += " and is paused"
@@ -174,15 +216,19 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 			next += " The app and its logs are kept until then, and the next plan replaces the app."
 		}
 	}
+
 	cause := "The cluster recorded no cause."
 	if failed.Cause != nil {
 		cause = strings.Join(explain.CauseLines(failed.Cause), "\n")
 	}
+
 	now := formatReadyPods(a)
 	if r := a.Status.Rollout; f.reverted && r.IsRollback() && !r.Phase.Terminal() && a.Status.Updated < a.Status.Ready {
 		now += fmt.Sprintf(", %d of them with the previous version; the others follow", a.Status.Updated)
 	}
+
 	f.detail = fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, next)
+
 	return f
 }
 
@@ -193,5 +239,6 @@ func describeRollback(a *api.App, failed *api.Rollout) string {
 	if decided || r.IsRollback() && !r.Phase.Terminal() {
 		return "is being rolled back"
 	}
+
 	return "was rolled back"
 }

@@ -24,21 +24,41 @@ func TestExplain(t *testing.T) {
 	three := 3
 	app := func(image string, generation int64) *api.App {
 		return &api.App{
-			Kind: "App", Meta: api.Meta{Namespace: "shop", Name: "web", Generation: generation},
+			Kind:      "App",
+			Meta:      api.Meta{Namespace: "shop", Name: "web", Generation: generation},
 			Spec:      api.AppSpec{Container: api.Container{Image: image}},
 			Effective: api.AppSpec{Replicas: &three},
 			Status:    api.AppStatus{Ready: 3, Updated: 1},
 		}
 	}
-	crash := &api.Cause{Reason: "crash_loop", Message: "main exited with code 137 after 2s, 3 times in a row", Pod: "web-abc123-0", Node: "w2",
-		Container: "main", ExitCode: new(137), OOM: true, Log: []string{"listening on :80", "panic: missing DATABASE_URL"}}
-	sidecar := &api.Cause{Reason: "cannot_start", Message: "log cannot start: no such program: /bin/v", Pod: "web-abc123-1", Node: "w1", Container: "log"}
-	nowhere := &api.Cause{Reason: "unschedulable", Message: "no node fits web-abc123-0: 2 have less than 4 cores free, 1 is cordoned"}
+	crash := &api.Cause{
+		Reason:    "crash_loop",
+		Message:   "main exited with code 137 after 2s, 3 times in a row",
+		Pod:       "web-abc123-0",
+		Node:      "w2",
+		Container: "main",
+		ExitCode:  new(137),
+		OOM:       true,
+		Log:       []string{"listening on :80", "panic: missing DATABASE_URL"},
+	}
+	sidecar := &api.Cause{
+		Reason:    "cannot_start",
+		Message:   "log cannot start: no such program: /bin/v",
+		Pod:       "web-abc123-1",
+		Node:      "w1",
+		Container: "log",
+	}
+	nowhere := &api.Cause{
+		Reason:  "unschedulable",
+		Message: "no node fits web-abc123-0: 2 have less than 4 cores free, 1 is cordoned",
+	}
 	back := func(image string, phase api.RolloutPhase) *api.App {
 		a := app(image, 3)
 		a.Status.Rollout = api.Rollout{Generation: 3, Phase: phase, Reason: api.RollbackReason(2)}
+
 		return a
 	}
+
 	protected := app("nginx:crash", 1)
 	protected.Spec.DeletionProtection = new(true)
 	golden := &txtar.Archive{}
@@ -47,18 +67,44 @@ func TestExplain(t *testing.T) {
 		app  *api.App
 		r    *api.Rollout
 	}{
-		{"rolled back", back("nginx:1.28", api.RolloutComplete), &api.Rollout{Generation: 2, Phase: api.RolloutRolledBack, Image: "nginx:crash", Cause: crash}},
-		{"being rolled back", back("nginx:1.28", api.RolloutInProgress), &api.Rollout{Generation: 2, Phase: api.RolloutRolledBack, Image: "nginx:crash", Cause: crash}},
-		{"rolled back, same image", back("nginx:1.28", api.RolloutComplete), &api.Rollout{Generation: 2, Phase: api.RolloutRolledBack, Image: "nginx:1.28", Cause: sidecar}},
-		{"first rollout", app("nginx:crash", 1), &api.Rollout{Generation: 1, Phase: api.RolloutFailed, Image: "nginx:crash", Cause: crash}},
-		{"first rollout of a protected app", protected, &api.Rollout{Generation: 1, Phase: api.RolloutFailed, Image: "nginx:crash", Cause: crash}},
-		{"nothing to roll back to", app("nginx:2", 2), &api.Rollout{Generation: 2, Phase: api.RolloutFailed, Image: "nginx:2", Cause: nowhere}},
+		{
+			"rolled back",
+			back("nginx:1.28", api.RolloutComplete),
+			&api.Rollout{Generation: 2, Phase: api.RolloutRolledBack, Image: "nginx:crash", Cause: crash},
+		},
+		{
+			"being rolled back",
+			back("nginx:1.28", api.RolloutInProgress),
+			&api.Rollout{Generation: 2, Phase: api.RolloutRolledBack, Image: "nginx:crash", Cause: crash},
+		},
+		{
+			"rolled back, same image",
+			back("nginx:1.28", api.RolloutComplete),
+			&api.Rollout{Generation: 2, Phase: api.RolloutRolledBack, Image: "nginx:1.28", Cause: sidecar},
+		},
+		{
+			"first rollout",
+			app("nginx:crash", 1),
+			&api.Rollout{Generation: 1, Phase: api.RolloutFailed, Image: "nginx:crash", Cause: crash},
+		},
+		{
+			"first rollout of a protected app",
+			protected,
+			&api.Rollout{Generation: 1, Phase: api.RolloutFailed, Image: "nginx:crash", Cause: crash},
+		},
+		{
+			"nothing to roll back to",
+			app("nginx:2", 2),
+			&api.Rollout{Generation: 2, Phase: api.RolloutFailed, Image: "nginx:2", Cause: nowhere},
+		},
 		{"paused", app("nginx:2", 2), &api.Rollout{Generation: 2, Phase: api.RolloutPaused, Image: "nginx:2"}},
 	} {
 		f := explainRollout(test.app, test.r)
-		text := fmt.Sprintf("Error: %s\n\n%s\n\nstate: %s\n", f.summary, f.formatDetail(), map[bool]string{true: "prior", false: "new"}[f.reverted])
+		text := fmt.Sprintf("Error: %s\n\n%s\n\nstate: %s\n",
+			f.summary, f.formatDetail(), map[bool]string{true: "prior", false: "new"}[f.reverted])
 		golden.Files = append(golden.Files, txtar.File{Name: test.name, Data: []byte(text)})
 	}
+
 	const file = "testdata/explain.txtar"
 	got := txtar.Format(golden)
 	if *update {
@@ -66,6 +112,7 @@ func TestExplain(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if want, err := os.ReadFile(file); err != nil || string(want) != string(got) {
 		t.Errorf("%s differs (%v); run the test with -update to rewrite it; got\n%s", file, err, got)
 	}
@@ -88,12 +135,33 @@ func TestFindOutcome(t *testing.T) {
 		"in progress":             {status(2, two(api.RolloutInProgress)), false, api.RolloutInProgress},
 		"complete":                {status(2, two(api.RolloutComplete)), true, api.RolloutComplete},
 		"canary awaits promotion": {status(2, canary), true, api.RolloutInProgress},
-		"contents were restored":  {status(2, api.Rollout{Generation: 2, Phase: api.RolloutComplete, Reason: api.RollbackReason(2)}, two(api.RolloutRolledBack), two(api.RolloutComplete)), true, api.RolloutRolledBack},
-		"a later restart":         {status(2, two(api.RolloutInProgress), two(api.RolloutComplete)), false, api.RolloutInProgress},
-		"rolled back":             {status(2, two(api.RolloutRolledBack)), true, api.RolloutRolledBack},
-		"rollback in progress":    {status(3, api.Rollout{Generation: 3, Phase: api.RolloutInProgress}, two(api.RolloutRolledBack)), true, api.RolloutRolledBack},
-		"superseded":              {status(3, api.Rollout{Generation: 3, Phase: api.RolloutInProgress}, two(api.RolloutSuperseded)), true, ""},
-		"removed from history":    {status(30, api.Rollout{Generation: 30, Phase: api.RolloutInProgress}), true, ""},
+		"contents were restored": {
+			status(
+				2,
+				api.Rollout{Generation: 2, Phase: api.RolloutComplete, Reason: api.RollbackReason(2)},
+				two(api.RolloutRolledBack),
+				two(api.RolloutComplete),
+			),
+			true,
+			api.RolloutRolledBack,
+		},
+		"a later restart": {
+			status(2, two(api.RolloutInProgress), two(api.RolloutComplete)),
+			false,
+			api.RolloutInProgress,
+		},
+		"rolled back": {status(2, two(api.RolloutRolledBack)), true, api.RolloutRolledBack},
+		"rollback in progress": {
+			status(3, api.Rollout{Generation: 3, Phase: api.RolloutInProgress}, two(api.RolloutRolledBack)),
+			true,
+			api.RolloutRolledBack,
+		},
+		"superseded": {
+			status(3, api.Rollout{Generation: 3, Phase: api.RolloutInProgress}, two(api.RolloutSuperseded)),
+			true,
+			"",
+		},
+		"removed from history": {status(30, api.Rollout{Generation: 30, Phase: api.RolloutInProgress}), true, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			ended, how := findOutcome(test.app, 2)
@@ -101,6 +169,7 @@ func TestFindOutcome(t *testing.T) {
 			if how != nil {
 				phase = how.Phase
 			}
+
 			if ended != test.ended || phase != test.phase {
 				t.Errorf("ended is %v and the phase %q, want %v and %q", ended, phase, test.ended, test.phase)
 			}
@@ -116,22 +185,40 @@ func TestRolloutProblem(t *testing.T) {
 			Meta:      api.Meta{Namespace: "shop", Name: "web", Generation: 2},
 			Spec:      api.AppSpec{Container: api.Container{Image: "nginx:2"}},
 			Effective: api.AppSpec{Replicas: new(3)},
-			Status:    api.AppStatus{ObservedGeneration: observed, Rollout: api.Rollout{Generation: observed, Phase: phase}},
+			Status: api.AppStatus{
+				ObservedGeneration: observed,
+				Rollout:            api.Rollout{Generation: observed, Phase: phase},
+			},
 		}
 	}
-	earlier, later := map[string]string{"config/web": "a"}, map[string]string{"config/web": "b"}
+
+	earlier := map[string]string{"config/web": "a"}
+	later := map[string]string{"config/web": "b"}
 	back := func(declared map[string]string) *api.App {
 		a := app(2, api.RolloutComplete)
-		a.Status.History = []api.Rollout{{Generation: 2, Phase: api.RolloutRolledBack, Reason: "change of config/web", Cause: &api.Cause{}, Contents: later, ContentsHash: api.HashContents(later, time.Time{})}}
+		a.Status.History = []api.Rollout{
+			{
+				Generation:   2,
+				Phase:        api.RolloutRolledBack,
+				Reason:       "change of config/web",
+				Cause:        &api.Cause{},
+				Contents:     later,
+				ContentsHash: api.HashContents(later, time.Time{}),
+			},
+		}
 		a.Status.Rollout.Reason, a.Status.Rollout.Contents, a.Status.Rollout.ContentsHash = api.RollbackReason(2), earlier, api.HashContents(declared, time.Time{})
+
 		return a
 	}
 	for name, test := range map[string]struct {
 		app  *api.App
 		want string
 	}{
-		"contents restored":   {back(earlier), ""},
-		"contents unchanged":  {back(later), "App shop/web: rollout after a change of config/web failed and was rolled back"},
+		"contents restored": {back(earlier), ""},
+		"contents unchanged": {
+			back(later),
+			"App shop/web: rollout after a change of config/web failed and was rolled back",
+		},
 		"paused":              {app(2, api.RolloutPaused), "App shop/web: rollout of nginx:2 failed and is paused"},
 		"failed":              {app(2, api.RolloutFailed), "App shop/web: rollout of nginx:2 failed"},
 		"complete":            {app(2, api.RolloutComplete), ""},
@@ -144,6 +231,7 @@ func TestRolloutProblem(t *testing.T) {
 		if f := findRolloutProblem(test.app); f != nil {
 			got = f.summary
 		}
+
 		if got != test.want {
 			t.Errorf("%s: the problem is %q, want %q", name, got, test.want)
 		}
@@ -159,9 +247,11 @@ func TestRunProblem(t *testing.T) {
 		if phase != "" {
 			j.Status.Runs = []api.Run{{Name: "migrate-1", Phase: phase}}
 		}
+
 		return j
 	}
-	nightly, suspended := api.JobSpec{Schedule: "0 0 * * *"}, api.JobSpec{Suspend: new(true)}
+	nightly := api.JobSpec{Schedule: "0 0 * * *"}
+	suspended := api.JobSpec{Suspend: new(true)}
 	for name, test := range map[string]struct {
 		job        *api.Job
 		warns      bool
@@ -178,7 +268,8 @@ func TestRunProblem(t *testing.T) {
 		"suspended, failed":   {job(api.RunFailed, suspended), true, false},
 	} {
 		if f := findRunProblem(test.job); (f != nil) != test.warns || f != nil && f.unfinished != test.unfinished {
-			t.Errorf("%s: the problem is %+v; expected a problem: %v, unfinished: %v", name, f, test.warns, test.unfinished)
+			t.Errorf("%s: the problem is %+v; expected a problem: %v, unfinished: %v",
+				name, f, test.warns, test.unfinished)
 		}
 	}
 }
@@ -187,7 +278,12 @@ func TestRunProblem(t *testing.T) {
 func TestVolumeProblem(t *testing.T) {
 	volume := func(phase api.VolumePhase, message string) *api.Volume {
 		v := &api.Volume{Meta: api.Meta{Namespace: "shop", Name: "db"}, Effective: api.VolumeSpec{Size: "2Gi"}}
-		v.Status = api.VolumeStatus{Phase: phase, Message: "node w1 is dead", Data: api.VolumeData{Size: "1Gi", Message: message}}
+		v.Status = api.VolumeStatus{
+			Phase:   phase,
+			Message: "node w1 is dead",
+			Data:    api.VolumeData{Size: "1Gi", Message: message},
+		}
+
 		return v
 	}
 	for want, v := range map[string]*api.Volume{
@@ -199,6 +295,7 @@ func TestVolumeProblem(t *testing.T) {
 		if f := findVolumeProblem(v); f != nil {
 			got = f.summary
 		}
+
 		if got != want {
 			t.Errorf("the problem is %q, want %q", got, want)
 		}
@@ -214,9 +311,11 @@ func TestObjectCache(t *testing.T) {
 		case !single:
 			lists.Add(1)
 			fmt.Fprint(w, `{"items":[`)
+
 			for i := range 100 {
 				fmt.Fprintf(w, `%s{"meta":{"name":"svc-%d","namespace":"shop"}}`, []string{"", ","}[min(i, 1)], i)
 			}
+
 			fmt.Fprint(w, `],"revision":7}`)
 		case name == "late":
 			gets.Add(1)
@@ -229,27 +328,35 @@ func TestObjectCache(t *testing.T) {
 			fmt.Fprint(w, `{"status":404,"detail":"not found"}`)
 		}
 	}))
+
 	run := &cluster{client: c}
 	var all sync.WaitGroup
 	for i := range 100 {
 		all.Go(func() {
-			if o, err := getCache(run, api.Services, "shop").get(t.Context(), fmt.Sprintf("svc-%d", i)); err != nil || o.Meta.Name != fmt.Sprintf("svc-%d", i) {
+			o, err := getCache(run, api.Services, "shop").get(t.Context(), fmt.Sprintf("svc-%d", i))
+			if err != nil || o.Meta.Name != fmt.Sprintf("svc-%d", i) {
 				t.Errorf("svc-%d: %v %v", i, o, err)
 			}
 		})
 	}
+
 	all.Wait()
+
 	if lists.Load() != 1 || gets.Load() != readsBeforeList {
 		t.Errorf("100 reads needed %d lists and %d gets, want 1 and %d", lists.Load(), gets.Load(), readsBeforeList)
 	}
+
 	s := getCache(run, api.Services, "shop")
 	s.invalidate("svc-5")
+
 	if o, err := s.get(t.Context(), "svc-5"); err != nil || o.Meta.Generation != 2 {
 		t.Errorf("a read after a write returned %v %v, want generation 2", o, err)
 	}
+
 	if o, err := s.get(t.Context(), "late"); err != nil || o.Meta.Name != "late" {
 		t.Errorf("a read of an object that is not in the list returned %v %v", o, err)
 	}
+
 	if _, err := s.get(t.Context(), "nobody"); !api.Is(err, api.NotFound) {
 		t.Errorf("a read of an object that does not exist returned %v, want not found", err)
 	}
@@ -261,10 +368,13 @@ func TestObjectCacheWithoutList(t *testing.T) {
 		if strings.HasSuffix(r.URL.Path, "/services") {
 			w.WriteHeader(http.StatusForbidden)
 			fmt.Fprint(w, `{"status":403,"detail":"no lists"}`)
+
 			return
 		}
+
 		fmt.Fprint(w, `{"meta":{"name":"web","namespace":"shop"}}`)
 	}))
+
 	s := getCache(&cluster{client: c}, api.Services, "shop")
 	for range 6 {
 		if _, err := s.get(t.Context(), "web"); err != nil {

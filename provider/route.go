@@ -25,8 +25,10 @@ import (
 func newRoute() resource.Resource {
 	return &routeResource{
 		kind: api.Routes,
-		options: map[string]schema.Attribute{"wait": schema.BoolAttribute{Optional: true,
-			MarkdownDescription: "Wait until the route has its certificate, the edges serve it and its services have ready pods. Otherwise fail with the cause. Default: `true`."}},
+		options: map[string]schema.Attribute{"wait": schema.BoolAttribute{
+			Optional:            true,
+			MarkdownDescription: "Wait until the route has its certificate, the edges serve it and its services have ready pods. Otherwise fail with the cause. Default: `true`.",
+		}},
 		computed: map[string]computedAttribute[*api.Route]{"url": {
 			doc:         "Address of the first host that is not a wildcard, such as `https://shop.example.com`.",
 			value:       func(r *api.Route) string { return r.Spec.URL() },
@@ -55,8 +57,14 @@ func followRoute(ctx context.Context, r *routeResource, route *api.Route) *failu
 	case !result.Answers:
 		return &failure{object: route.Ref(), summary: object + " is not ready", detail: result.Problems}
 	case result.Problems != "":
-		return &failure{object: route.Ref(), summary: object + " needs attention", detail: result.Problems, pending: true}
+		return &failure{
+			object:  route.Ref(),
+			summary: object + " needs attention",
+			detail:  result.Problems,
+			pending: true,
+		}
 	}
+
 	return nil
 }
 
@@ -66,18 +74,26 @@ func findRouteProblem(route *api.Route) *failure {
 	case "", api.ReasonIssuing, api.ReasonPodsNotReady, api.ReasonNoReplicas:
 		return nil
 	}
-	return &failure{object: route.Ref(), summary: "Route " + formatID(&route.Meta) + ": " + route.Status.Reason.Words(), detail: toSentence(route.Status.Message), unfinished: true}
+
+	return &failure{
+		object:     route.Ref(),
+		summary:    "Route " + formatID(&route.Meta) + ": " + route.Status.Reason.Words(),
+		detail:     toSentence(route.Status.Message),
+		unfinished: true,
+	}
 }
 
 // newRouteCAData returns the data source clusterd_route_ca.
 func newRouteCAData() datasource.DataSource {
 	return &dataSource[api.RouteCA]{
-		name: "route_ca", doc: "Reads the certificate authority of routes with the issuer `cluster`. The API has another one.",
+		name: "route_ca",
+		doc:  "Reads the certificate authority of routes with the issuer `cluster`. The API has another one.",
 		read: func(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.Diagnostics) *api.RouteCA {
 			var ca api.RouteCA
 			if err := c.client.Call(ctx, "GET", api.RouteCAPath, nil, nil, &ca); err != nil {
 				diags.AddError("Cannot read the certificate authority of routes", toSentence(err.Error()))
 			}
+
 			return &ca
 		},
 	}

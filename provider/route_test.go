@@ -21,14 +21,17 @@ func (c *cluster) grantHosts(t *testing.T, namespace string, hosts ...string) {
 // changePowers changes some powers of a namespace, and keeps the others. It creates a missing namespace.
 func (c *cluster) changePowers(t *testing.T, namespace string, change func(*api.Powers)) {
 	t.Helper()
+
 	ns, err := client.Of(c.Client(), api.Namespaces).Get(t.Context(), "", namespace)
 	if api.Is(err, api.NotFound) {
 		ns = &api.Namespace{Meta: api.Meta{Name: namespace}}
 	} else if err != nil {
 		t.Fatal(err)
 	}
+
 	ns.Spec.Powers = new(api.Deref(ns.Spec.Powers))
 	change(ns.Spec.Powers)
+
 	if _, err := client.Of(c.Client(), api.Namespaces).Put(t.Context(), ns); err != nil {
 		t.Fatal(err)
 	}
@@ -38,29 +41,40 @@ func (c *cluster) changePowers(t *testing.T, namespace string, change func(*api.
 func createRouteTargets(t *testing.T, c *cluster, namespace string) {
 	check := func(_ any, err error) {
 		t.Helper()
+
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	c.grantHosts(t, namespace, "*.walk.test")
 	app := &api.App{Meta: api.Meta{Namespace: namespace, Name: "web"}}
-	app.Spec.Image, app.Spec.Ports = "nginx:1", map[string]api.Port{"http": "80"}
+	app.Spec.Image = "nginx:1"
+	app.Spec.Ports = map[string]api.Port{"http": "80"}
 	check(client.Of(c.Client(), api.Apps).Create(t.Context(), app))
+
 	for _, name := range []string{"web", "next"} {
 		spec := api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}}
-		check(client.Of(c.Client(), api.Services).Create(t.Context(), &api.Service{Meta: api.Meta{Namespace: namespace, Name: name}, Spec: spec}))
+		check(client.Of(c.Client(), api.Services).Create(t.Context(), &api.Service{
+			Meta: api.Meta{Namespace: namespace, Name: name},
+			Spec: spec,
+		}))
 	}
+
 	authority, err := routecert.NewAuthority(api.Now())
 	check(nil, err)
 	pair, err := routecert.Sign(authority, []string{"*.walk.test"}, api.Now())
 	check(nil, err)
 	spec := api.SecretSpec{Data: map[string]string{"tls.crt": pair.Chain, "tls.key": pair.Key}}
-	check(client.Of(c.Client(), api.Secrets).Create(t.Context(), &api.Secret{Meta: api.Meta{Namespace: namespace, Name: "tls"}, Spec: spec}))
+	check(client.Of(c.Client(), api.Secrets).Create(t.Context(), &api.Secret{
+		Meta: api.Meta{Namespace: namespace, Name: "tls"},
+		Spec: spec,
+	}))
 }
 
 // checkWords checks that an output contains the texts, whatever its line breaks are.
 func checkWords(t *testing.T, out string, texts ...string) {
 	t.Helper()
+
 	for _, text := range texts {
 		if !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
 			t.Errorf("the output does not contain %q:\n%s", text, out)
@@ -94,24 +108,50 @@ output "url" {
   value = clusterd_route.plain.url
 }`)
 	route := func(name, hosts, more string) string {
-		return fmt.Sprintf("resource \"clusterd_route\" %[1]q {\nname = %[1]q\nhosts = [%s]\nservice = clusterd_service.web.name\n%s\n}\n", name, hosts, more)
+		return fmt.Sprintf(
+			"resource \"clusterd_route\" %[1]q {\nname = %[1]q\nhosts = [%s]\nservice = clusterd_service.web.name\n%s\n}\n",
+			name, hosts, more,
+		)
 	}
 	const plain = "http = terraform_data.unknown.output"
 	w.write("main.tf", route("plain", `"other.test"`, ""))
 	checkWords(t, w.run(1, "plan"), "may not claim other.test, only *.team.test: add it to powers.hosts")
 
 	w.write("main.tf", route("plain", `"a.team.test", "b.team.test"`, plain)+route("old", `"c.team.test"`, ""))
-	checkWords(t, w.run(0, "apply", "-auto-approve"), `url = "http://a.team.test"`, "Service "+ns+"/web needs attention", "Route "+ns+"/old needs attention")
+	checkWords(
+		t,
+		w.run(0, "apply", "-auto-approve"),
+		`url = "http://a.team.test"`,
+		"Service "+ns+"/web needs attention",
+		"Route "+ns+"/old needs attention",
+	)
 	checkWords(t, c.runCommand(t, "why service/web -n "+ns), "Replace :8000 with :80")
-	checkWords(t, c.runCommand(t, "why app/web --from outside --port 8000 -n "+ns), "Service web forwards port 8000 to port 80")
+	checkWords(t, c.runCommand(t, "why app/web --from outside --port 8000 -n "+ns),
+		"Service web forwards port 8000 to port 80")
 
-	w.write("main.tf", route("plain", `"a.team.test"`, plain)+route("new", `"b.team.test", "c.team.test"`, `paths = { "/x" = { services = { web = 1 } } }`))
+	w.write(
+		"main.tf",
+		route("plain", `"a.team.test"`, plain)+
+			route("new", `"b.team.test", "c.team.test"`, `paths = { "/x" = { services = { web = 1 } } }`),
+	)
 	w.run(0, "apply", "-auto-approve")
-	checkWords(t, c.runCommand(t, "export hcl -n "+ns), "service = clusterd_service.web.name", "depends_on = [clusterd_service.web]")
+	checkWords(
+		t,
+		c.runCommand(t, "export hcl -n "+ns),
+		"service = clusterd_service.web.name",
+		"depends_on = [clusterd_service.web]",
+	)
 	checkWords(t, c.runCommand(t, "changes -n "+ns), "route/", "old")
 
-	w.write("main.tf", route("plain", `"a.team.test"`, `paths = { "/x" = { service = "typo" }, "/y" = { port = "admin" } }`))
-	checkWords(t, w.run(1, "apply", "-auto-approve"), "service typo does not exist", "service web has no TCP port admin", "clusterd why route/plain")
+	w.write("main.tf",
+		route("plain", `"a.team.test"`, `paths = { "/x" = { service = "typo" }, "/y" = { port = "admin" } }`))
+	checkWords(
+		t,
+		w.run(1, "apply", "-auto-approve"),
+		"service typo does not exist",
+		"service web has no TCP port admin",
+		"clusterd why route/plain",
+	)
 	w.run(2, "plan", "-detailed-exitcode")
 	w.run(0, "destroy", "-auto-approve")
 }

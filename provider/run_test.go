@@ -21,11 +21,14 @@ func testKeepRun(t *testing.T, c *cluster) {
 	} {
 		w.write(file, c.runCommand(t, "run -n "+ns+" "+args))
 	}
+
 	w.run(0, "fmt", "-check", "-diff")
+
 	out := w.run(0, "plan")
 	if !strings.Contains(out, "5 to import, 0 to add, 0 to change, 0 to destroy") {
 		t.Errorf("the configuration of clusterd run plans changes:\n%s", out)
 	}
+
 	w.run(0, "apply", "-auto-approve")
 	w.run(0, "plan", "-detailed-exitcode")
 	w.run(0, "destroy", "-auto-approve")
@@ -34,19 +37,25 @@ func testKeepRun(t *testing.T, c *cluster) {
 // runCommand runs clusterd with arguments that are separated by spaces, and returns its output.
 func (c *cluster) runCommand(t *testing.T, args string) string {
 	t.Helper()
+
 	program, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var errOut bytes.Buffer
+
 	cmd := exec.CommandContext(t.Context(), program)
-	cmd.Stderr, cmd.Env = &errOut, append(os.Environ(), clusterdArgs+"="+args)
+	cmd.Stderr = &errOut
+	cmd.Env = append(os.Environ(), clusterdArgs+"="+args)
 	for k, v := range c.Env() {
 		cmd.Env = append(cmd.Env, k+"="+v)
 	}
+
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("clusterd %s: %v\n%s", args, err, errOut.String())
 	}
+
 	return string(out)
 }

@@ -25,7 +25,8 @@ type scenario struct {
 // testScenarios runs scenarios that do not expect failed rollouts.
 func testScenarios(t *testing.T, c *cluster) {
 	runScenarios(t, c, appLifecycle, appAllAttributes, appEmptyValues, appCanary, appCanaryOfConfig, appDrift, appNameConflict, appAllowedSecurity,
-		jobLifecycle, jobAllAttributes, serviceLifecycle, volumeLifecycle, namespaceLifecycle, namespaceQuota, quotaPerNamespace, secretVersion, renamedConfig, removedConfigKey, tokenLifecycle, refreshManyObjects)
+		jobLifecycle, jobAllAttributes, serviceLifecycle, volumeLifecycle, namespaceLifecycle, namespaceQuota,
+		quotaPerNamespace, secretVersion, renamedConfig, removedConfigKey, tokenLifecycle, refreshManyObjects)
 }
 
 // testFailedUpdates runs scenarios with failed updates. Only the last one may leave changes in the plan
@@ -51,13 +52,16 @@ func runScenarios(t *testing.T, c *cluster, builders ...func(t *testing.T, c *cl
 	for _, newScenario := range builders {
 		scenarios = append(scenarios, newScenario(t, c, ns))
 	}
+
 	configs := make([]string, len(scenarios))
 	join := func(configs []string) string { return c.buildConfig(ns, "%s", strings.Join(configs, "\n")) }
+
 	alone := func(s resource.TestStep) bool { return s.ImportState || s.ExpectError != nil }
 	left := make([][]resource.TestStep, len(scenarios))
 	for i, s := range scenarios {
 		left[i] = s.steps
 	}
+
 	var steps []resource.TestStep
 	for slices.ContainsFunc(left, func(s []resource.TestStep) bool { return len(s) > 0 }) {
 		var before []func()
@@ -67,38 +71,49 @@ func runScenarios(t *testing.T, c *cluster, builders ...func(t *testing.T, c *cl
 			if len(s) == 0 || alone(s[0]) {
 				continue
 			}
-			configs[i], left[i] = s[0].Config, s[1:]
+
+			configs[i] = s[0].Config
+			left[i] = s[1:]
 			planned = append(planned, s[0].ConfigPlanChecks.PreApply...)
 			if s[0].PreConfig != nil {
 				before = append(before, s[0].PreConfig)
 			}
+
 			if s[0].Check != nil {
 				checks = append(checks, s[0].Check)
 			}
 		}
+
 		steps = append(steps, resource.TestStep{
 			PreConfig: func() {
 				for _, do := range before {
 					do()
 				}
 			},
-			Config:           join(configs),
-			ConfigPlanChecks: resource.ConfigPlanChecks{PreApply: planned, PostApplyPostRefresh: []plancheck.PlanCheck{plancheck.ExpectEmptyPlan()}},
-			Check:            resource.ComposeAggregateTestCheckFunc(checks...),
+			Config: join(configs),
+			ConfigPlanChecks: resource.ConfigPlanChecks{
+				PreApply:             planned,
+				PostApplyPostRefresh: []plancheck.PlanCheck{plancheck.ExpectEmptyPlan()},
+			},
+			Check: resource.ComposeAggregateTestCheckFunc(checks...),
 		})
 		for i := range left {
 			for len(left[i]) > 0 && alone(left[i][0]) {
 				s := left[i][0]
-				if left[i] = left[i][1:]; !s.ImportState {
+				left[i] = left[i][1:]
+				if !s.ImportState {
 					others := slices.Clone(configs)
 					others[i] = s.Config
 					s.Config = join(others)
 				}
+
 				steps = append(steps, s)
 			}
 		}
 	}
+
 	apply(t, steps...)
+
 	for _, s := range scenarios {
 		if s.after != nil {
 			s.after()

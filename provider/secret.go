@@ -32,14 +32,26 @@ func newSecret() resource.Resource {
 		hclNames: map[string]string{"data": dataWO, "binary_data": binaryDataWO},
 		options: map[string]schema.Attribute{
 			"wait": waitForApps,
-			dataWO: schema.MapAttribute{Optional: true, WriteOnly: true, ElementType: types.StringType,
-				MarkdownDescription: "All values by key; other keys are removed. Plan and state do not contain them. Each plan detects values that differ from those in the cluster. An imported secret keeps its values if this is omitted. Requires Terraform 1.11."},
-			binaryDataWO: schema.MapAttribute{Optional: true, WriteOnly: true, ElementType: types.StringType,
-				MarkdownDescription: "Binary values by key, as base64 text, such as `filebase64(\"key.jks\")`. Containers get the decoded bytes, and only as files. They belong to the same version as `data_wo`: a change of one writes both."},
-			dataWO + "_version": schema.NumberAttribute{Optional: true,
-				MarkdownDescription: "Any number. If it is set, `data_wo` and `binary_data_wo` are written only when the number changes. Use it for values that differ on every run."},
-			"hash": schema.StringAttribute{Computed: true,
-				MarkdownDescription: "Identifies the version of the values without revealing them."},
+			dataWO: schema.MapAttribute{
+				Optional:            true,
+				WriteOnly:           true,
+				ElementType:         types.StringType,
+				MarkdownDescription: "All values by key; other keys are removed. Plan and state do not contain them. Each plan detects values that differ from those in the cluster. An imported secret keeps its values if this is omitted. Requires Terraform 1.11.",
+			},
+			binaryDataWO: schema.MapAttribute{
+				Optional:            true,
+				WriteOnly:           true,
+				ElementType:         types.StringType,
+				MarkdownDescription: "Binary values by key, as base64 text, such as `filebase64(\"key.jks\")`. Containers get the decoded bytes, and only as files. They belong to the same version as `data_wo`: a change of one writes both.",
+			},
+			dataWO + "_version": schema.NumberAttribute{
+				Optional:            true,
+				MarkdownDescription: "Any number. If it is set, `data_wo` and `binary_data_wo` are written only when the number changes. Use it for values that differ on every run.",
+			},
+			"hash": schema.StringAttribute{
+				Computed:            true,
+				MarkdownDescription: "Identifies the version of the values without revealing them.",
+			},
 		},
 		writeOnly: secretData{},
 		assumeKept: func(s *api.Secret) {
@@ -60,20 +72,33 @@ const (
 type secretData struct{}
 
 // plan keeps the hash if neither the values nor generate have changed.
-func (secretData) plan(ctx context.Context, r *kindResource[*api.Secret], plan, prior, config hcl.Attributes, diags *diag.Diagnostics) { //nolint:unused // used as a hidden; the linter does not follow it through generics
+//
+//nolint:unused // used as a hidden; the linter does not follow it through generics
+func (secretData) plan(
+	ctx context.Context, r *kindResource[*api.Secret], plan, prior, config hcl.Attributes, diags *diag.Diagnostics,
+) {
 	unknown := tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
 	plan["hash"] = unknown
 	was, _ := r.readObject(prior)
+
 	o, dec := r.readObject(config)
 	o.Meta.Namespace = was.Meta.Namespace
 	moved := prior == nil || was.Meta.Name != o.Meta.Name || !plan["namespace"].Equal(prior["namespace"])
 	if moved && len(o.Spec.Data)+len(o.Spec.BinaryData)+len(o.Spec.Generate)+len(dec.Unknown) == 0 {
-		addAttributeError(hcl.AttributeError{Path: path.Root(dataWO), Message: "must have at least one value, unless binary_data_wo or generate is set"}, diags)
+		addAttributeError(
+			hcl.AttributeError{
+				Path:    path.Root(dataWO),
+				Message: "must have at least one value, unless binary_data_wo or generate is set",
+			},
+			diags,
+		)
 	}
+
 	switch {
 	case moved || !hcl.IsSet(prior["hash"]) || len(dec.Unknown) > 0:
 	case !maps.EqualFunc(was.Spec.Generate, o.Spec.Generate, api.Generate.Same):
-	case !hcl.IsSet(config[dataWO]) && !hcl.IsSet(config[binaryDataWO]), hcl.IsSet(config[dataWO+"_version"]) && config[dataWO+"_version"].Equal(prior[dataWO+"_version"]):
+	case !hcl.IsSet(config[dataWO]) && !hcl.IsSet(config[binaryDataWO]),
+		hcl.IsSet(config[dataWO+"_version"]) && config[dataWO+"_version"].Equal(prior[dataWO+"_version"]):
 		plan["hash"] = prior["hash"]
 	case hcl.IsSet(config[dataWO+"_version"]) && hcl.IsSet(prior[dataWO+"_version"]), r.cluster.client == nil:
 	default:
@@ -81,6 +106,7 @@ func (secretData) plan(ctx context.Context, r *kindResource[*api.Secret], plan, 
 		if err != nil {
 			r.addPlanError(diags, err)
 		}
+
 		if err != nil || stored.Spec.Hash == was.Spec.Hash {
 			plan["hash"] = prior["hash"]
 		}
@@ -88,14 +114,18 @@ func (secretData) plan(ctx context.Context, r *kindResource[*api.Secret], plan, 
 }
 
 // complete adds the values.
-func (secretData) complete(o *api.Secret, plan, prior, config hcl.Attributes) { //nolint:unused // used as a hidden; the linter does not follow it through generics
+//
+//nolint:unused // used as a hidden; the linter does not follow it through generics
+func (secretData) complete(o *api.Secret, plan, prior, config hcl.Attributes) {
 	if hcl.IsSet(plan["hash"]) {
 		return // the version stays
 	}
+
 	o.Spec.Hash = ""
 	dec := &hcl.Decoder{}
 	dec.Decode(config[dataWO], &o.Spec.Data, path.Root(dataWO))
 	dec.Decode(config[binaryDataWO], &o.Spec.BinaryData, path.Root(binaryDataWO))
+
 	if len(o.Spec.Data)+len(o.Spec.BinaryData) == 0 {
 		o.Spec.Hash, _ = prior.GetString("hash") // only generated values change
 	}

@@ -26,12 +26,17 @@ import (
 // API responses, in the logs of servers and agents, in the store, or on the disk of a node.
 func TestSecretValuesDoNotLeak(t *testing.T) {
 	skipIfShort(t)
+
 	logs, err := os.Create(filepath.Join(t.TempDir(), "cluster.log"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer logs.Close()
-	c := testcluster.Start(t, testcluster.Config{Nodes: 2, Etcd: true, Log: hclog.New(&hclog.LoggerOptions{Level: hclog.Trace, Output: logs})})
+	c := testcluster.Start(t, testcluster.Config{
+		Nodes: 2,
+		Etcd:  true,
+		Log:   hclog.New(&hclog.LoggerOptions{Level: hclog.Trace, Output: logs}),
+	})
 	w := newWorkspace(t, buildProvider(t), c.Env())
 	w.env["TF_LOG"], w.env["TF_LOG_PATH"] = "TRACE", filepath.Join(w.dir, "trace.log")
 	w.write("main.tf", `
@@ -52,6 +57,7 @@ resource "clusterd_app" "api" {
   files   = { "/run/url" = { secret = "${clusterd_secret.db.name}/url" } }
   update  = { healthy_for = "0s" }
 }`)
+
 	var said strings.Builder
 	values := []string{"hunter2-first-swordfish", "hunter2-second-swordfish", "hunter2-broken-swordfish"}
 	for i, v := range values {
@@ -59,23 +65,31 @@ resource "clusterd_app" "api" {
 		out, _ := w.terraform("plan", "-out=plan"+string(rune('0'+i)))
 		said.WriteString(out)
 		out, code := w.terraform("apply", "-auto-approve")
-		if said.WriteString(out); (code == 0) != (i < 2) {
+		said.WriteString(out)
+
+		if (code == 0) != (i < 2) {
 			t.Fatalf("apply %d exits with %d, want success: %v\n%s", i, code, i < 2, out)
 		}
 	}
+
 	for _, k := range api.Kinds {
 		path := "/v1/" + k.Info().Plural
+
 		resp, err := c.Client().Do(t.Context(), client.Request{Method: http.MethodGet, Path: path})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		b, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		said.Write(b)
 	}
+
 	clean := func(where string, b []byte) {
 		for _, v := range values {
 			for _, form := range []string{v, base64.StdEncoding.EncodeToString([]byte(v))} {
@@ -96,26 +110,33 @@ resource "clusterd_app" "api" {
 			if err != nil || !d.Type().IsRegular() || skip(path) {
 				return err
 			}
+
 			b, err := os.ReadFile(path)
 			if err != nil {
 				return err
 			}
+
 			files++
 			clean(path, own(b))
+
 			if z, err := zip.NewReader(bytes.NewReader(b), int64(len(b))); err == nil { // a plan
 				for _, f := range z.File {
 					r, err := f.Open()
 					if err != nil {
 						return err
 					}
+
 					b, err := io.ReadAll(r)
 					r.Close()
+
 					if err != nil {
 						return err
 					}
+
 					clean(path+" "+f.Name, own(b))
 				}
 			}
+
 			return nil
 		})
 		if err != nil {
@@ -130,13 +151,17 @@ resource "clusterd_app" "api" {
 		if !strings.Contains(path, "/logs/") {
 			return false
 		}
+
 		b, err := os.ReadFile(path)
 		delivered = delivered || err == nil && bytes.Contains(b, []byte(values[1]))
+
 		return true
 	})
+
 	if !delivered {
 		t.Error("the app did not receive the value")
 	}
+
 	if files < 20 {
 		t.Errorf("only %d files were searched, want at least 20", files)
 	}

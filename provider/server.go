@@ -47,57 +47,78 @@ func NewServer(version string) *Server {
 
 // ConfigureProvider satisfies tfprotov6.ProviderServer. Terraform plans resources only after
 // its response.
-func (s *Server) ConfigureProvider(ctx context.Context, req *tfprotov6.ConfigureProviderRequest) (*tfprotov6.ConfigureProviderResponse, error) {
+func (s *Server) ConfigureProvider(
+	ctx context.Context, req *tfprotov6.ConfigureProviderRequest,
+) (*tfprotov6.ConfigureProviderResponse, error) {
 	resp, err := s.ProviderServer.ConfigureProvider(ctx, req)
 	if s.provider.cluster != nil {
 		s.planners = s.provider.listPlanners(ctx)
 	}
+
 	return resp, err
 }
 
 // UpgradeResourceState satisfies tfprotov6.ProviderServer. Terraform calls it first for every
 // resource in the state.
-func (s *Server) UpgradeResourceState(ctx context.Context, req *tfprotov6.UpgradeResourceStateRequest) (*tfprotov6.UpgradeResourceStateResponse, error) {
+func (s *Server) UpgradeResourceState(
+	ctx context.Context, req *tfprotov6.UpgradeResourceStateRequest,
+) (*tfprotov6.UpgradeResourceStateResponse, error) {
 	defer s.beginRequest()()
+
 	if r, ok := s.planners[req.TypeName]; ok && req.RawState != nil {
 		r.recordManaged(ctx, req.RawState.JSON)
 	}
+
 	return s.ProviderServer.UpgradeResourceState(ctx, req)
 }
 
 // ReadResource satisfies tfprotov6.ProviderServer.
-func (s *Server) ReadResource(ctx context.Context, req *tfprotov6.ReadResourceRequest) (*tfprotov6.ReadResourceResponse, error) {
+func (s *Server) ReadResource(
+	ctx context.Context, req *tfprotov6.ReadResourceRequest,
+) (*tfprotov6.ReadResourceResponse, error) {
 	defer s.beginRequest()()
 	return s.ProviderServer.ReadResource(ctx, req)
 }
 
 // ReadDataSource satisfies tfprotov6.ProviderServer.
-func (s *Server) ReadDataSource(ctx context.Context, req *tfprotov6.ReadDataSourceRequest) (*tfprotov6.ReadDataSourceResponse, error) {
+func (s *Server) ReadDataSource(
+	ctx context.Context, req *tfprotov6.ReadDataSourceRequest,
+) (*tfprotov6.ReadDataSourceResponse, error) {
 	defer s.beginRequest()()
 	return s.ProviderServer.ReadDataSource(ctx, req)
 }
 
 // ImportResourceState satisfies tfprotov6.ProviderServer.
-func (s *Server) ImportResourceState(ctx context.Context, req *tfprotov6.ImportResourceStateRequest) (*tfprotov6.ImportResourceStateResponse, error) {
+func (s *Server) ImportResourceState(
+	ctx context.Context, req *tfprotov6.ImportResourceStateRequest,
+) (*tfprotov6.ImportResourceStateResponse, error) {
 	defer s.beginRequest()()
 	return s.ProviderServer.ImportResourceState(ctx, req)
 }
 
 // ValidateResourceConfig satisfies tfprotov6.ProviderServer. Terraform calls it again before it
 // plans a resource.
-func (s *Server) ValidateResourceConfig(ctx context.Context, req *tfprotov6.ValidateResourceConfigRequest) (*tfprotov6.ValidateResourceConfigResponse, error) {
+func (s *Server) ValidateResourceConfig(
+	ctx context.Context, req *tfprotov6.ValidateResourceConfigRequest,
+) (*tfprotov6.ValidateResourceConfigResponse, error) {
 	defer s.beginRequest()()
 	return s.ProviderServer.ValidateResourceConfig(ctx, req)
 }
 
 // PlanResourceChange satisfies tfprotov6.ProviderServer.
-func (s *Server) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanResourceChangeRequest) (*tfprotov6.PlanResourceChangeResponse, error) {
+func (s *Server) PlanResourceChange(
+	ctx context.Context, req *tfprotov6.PlanResourceChangeRequest,
+) (*tfprotov6.PlanResourceChangeResponse, error) {
 	defer s.beginRequest()()
+
 	if s.isUnchanged(req) {
 		return &tfprotov6.PlanResourceChangeResponse{
-			PlannedState: req.PriorState, PlannedPrivate: req.PriorPrivate, PlannedIdentity: cmp.Or(req.PriorIdentity, noIdentity),
+			PlannedState:    req.PriorState,
+			PlannedPrivate:  req.PriorPrivate,
+			PlannedIdentity: cmp.Or(req.PriorIdentity, noIdentity),
 		}, nil
 	}
+
 	return s.ProviderServer.PlanResourceChange(ctx, req)
 }
 
@@ -106,6 +127,7 @@ func (s *Server) beginRequest() (end func()) {
 	if s.provider.cluster == nil {
 		return func() {}
 	}
+
 	return s.provider.cluster.changes.BeginRequest()
 }
 
@@ -121,11 +143,15 @@ func (s *Server) isUnchanged(req *tfprotov6.PlanResourceChangeRequest) bool {
 	if !ok || req.PriorState == nil || req.ProposedNewState == nil || req.Config == nil {
 		return false
 	}
-	if same := bytes.Equal(req.PriorState.MsgPack, req.ProposedNewState.MsgPack); !same || len(req.PriorState.MsgPack) == 0 {
+
+	same := bytes.Equal(req.PriorState.MsgPack, req.ProposedNewState.MsgPack)
+	if !same || len(req.PriorState.MsgPack) == 0 {
 		return false
 	}
+
 	prior, err1 := req.PriorState.Unmarshal(r.schemaType)
 	config, err2 := req.Config.Unmarshal(r.schemaType)
+
 	return err1 == nil && err2 == nil && r.isUnchanged(hcl.GetAttributes(prior), hcl.GetAttributes(config))
 }
 
@@ -134,11 +160,15 @@ func (p *clusterdProvider) listPlanners(ctx context.Context) map[string]unchange
 	all := map[string]unchangedPlanner{}
 	for _, newResource := range p.Resources(ctx) {
 		r := newResource()
+
 		known, ok := r.(changeDetector)
 		if !ok {
 			continue
 		}
-		r.(resource.ResourceWithConfigure).Configure(ctx, resource.ConfigureRequest{ProviderData: p.cluster}, &resource.ConfigureResponse{})
+
+		r.(resource.ResourceWithConfigure).Configure(
+			ctx, resource.ConfigureRequest{ProviderData: p.cluster}, &resource.ConfigureResponse{},
+		)
 		var (
 			name   resource.MetadataResponse
 			schema resource.SchemaResponse
@@ -147,6 +177,7 @@ func (p *clusterdProvider) listPlanners(ctx context.Context) map[string]unchange
 		r.Schema(ctx, resource.SchemaRequest{}, &schema)
 		all[name.TypeName] = unchangedPlanner{known, schema.Schema.Type().TerraformType(ctx)}
 	}
+
 	return all
 }
 
@@ -154,12 +185,16 @@ func (r *kindResource[O]) isUnchanged(prior, config hcl.Attributes) bool {
 	if prior == nil || r.writeOnly != nil { // write-only values cannot be compared with the state
 		return false
 	}
+
 	plan := maps.Clone(prior)
 	r.setNamespace(plan, prior, config)
+
 	o, _ := r.readObject(plan)
 	if _, found := r.cluster.problems.Load(r.getRef(o.GetMeta())); found {
 		return false // the plan has a warning
 	}
+
 	r.planComputed(plan, prior, o)
+
 	return maps.EqualFunc(plan, prior, tftypes.Value.Equal)
 }

@@ -20,24 +20,31 @@ type server struct {
 
 func newServer(t testing.TB) *server { return &server{provider.NewServer("test"), t} }
 
-func (s *server) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanResourceChangeRequest) (*tfprotov6.PlanResourceChangeResponse, error) {
+func (s *server) PlanResourceChange(
+	ctx context.Context, req *tfprotov6.PlanResourceChangeRequest,
+) (*tfprotov6.PlanResourceChangeResponse, error) {
 	resp, err := s.Server.PlanResourceChange(ctx, req)
 	if err != nil || resp.PlannedState != req.PriorState {
 		return resp, err
 	}
+
 	want, err := s.ProviderServer.PlanResourceChange(ctx, req)
 	if err != nil {
 		return nil, err
 	}
+
 	schema, err := s.GetProviderSchema(ctx, &tfprotov6.GetProviderSchemaRequest{})
 	if err != nil {
 		return nil, err
 	}
+
 	identities, err := s.GetResourceIdentitySchemas(ctx, &tfprotov6.GetResourceIdentitySchemasRequest{})
 	if err != nil {
 		return nil, err
 	}
-	state, identity := schema.ResourceSchemas[req.TypeName].ValueType(), identities.IdentitySchemas[req.TypeName].ValueType()
+
+	state := schema.ResourceSchemas[req.TypeName].ValueType()
+	identity := identities.IdentitySchemas[req.TypeName].ValueType()
 	switch {
 	case !isEqual(s.t, state, resp.PlannedState, want.PlannedState),
 		!isEqual(s.t, identity, resp.PlannedIdentity.IdentityData, want.PlannedIdentity.IdentityData),
@@ -45,6 +52,7 @@ func (s *server) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanReso
 		len(want.Diagnostics)+len(want.RequiresReplace) > 0, want.Deferred != nil:
 		s.t.Errorf("%s: the plan without the framework differs from its plan: %+v", req.TypeName, want)
 	}
+
 	return resp, nil
 }
 
@@ -54,5 +62,6 @@ func isEqual(t testing.TB, of tftypes.Type, a, b *tfprotov6.DynamicValue) bool {
 	if err1 != nil || err2 != nil {
 		t.Error(err1, err2)
 	}
+
 	return x.Equal(y)
 }

@@ -37,8 +37,10 @@ func newService() resource.Resource {
 				changesWith: []string{"external", "external_ip", "external_ipv6"},
 			},
 			"external_address_ipv6": {
-				doc:         "External IPv6 address of the service. It requires `external` and `ipv6`.",
-				value:       func(s *api.Service) string { return cmp.Or(s.Effective.ExternalIPv6, s.Spec.ExternalIPv6) },
+				doc: "External IPv6 address of the service. It requires `external` and `ipv6`.",
+				value: func(s *api.Service) string {
+					return cmp.Or(s.Effective.ExternalIPv6, s.Spec.ExternalIPv6)
+				},
 				changesWith: []string{"external", "external_ip", "external_ipv6", "ipv6"},
 			},
 			"dns_name": {
@@ -47,6 +49,7 @@ func newService() resource.Resource {
 					if s.Meta.Name == "" || s.Meta.Namespace == "" {
 						return ""
 					}
+
 					return api.ServiceDNSName(s.Meta.Namespace, s.Meta.Name)
 				},
 			},
@@ -77,6 +80,7 @@ func findTargetProblem(ctx context.Context, r *serviceResource, s *api.Service) 
 		if f == nil || time.Since(began) >= appWait {
 			return f
 		}
+
 		select {
 		case <-ctx.Done():
 			return f
@@ -89,13 +93,20 @@ func checkTarget(ctx context.Context, r *serviceResource, s *api.Service) *failu
 	app, err := client.Of(r.cluster.client, api.Apps).Get(ctx, s.Meta.Namespace, s.Effective.App)
 	if api.Is(err, api.NotFound) {
 		return &failure{
-			summary: fmt.Sprintf("Service %s has no endpoints: app %s does not exist in namespace %s", formatID(&s.Meta), s.Effective.App, s.Meta.Namespace),
-			detail:  "The service works once the app exists. If this configuration creates the app, refer to it: app = clusterd_app." + s.Effective.App + ".name.",
+			summary: fmt.Sprintf("Service %s has no endpoints: app %s does not exist in namespace %s",
+				formatID(&s.Meta), s.Effective.App, s.Meta.Namespace),
+			detail: "The service works once the app exists. If this configuration creates the app, refer to it: app = clusterd_app." +
+				s.Effective.App + ".name.",
 		}
 	}
+
 	if err != nil {
-		return &failure{summary: fmt.Sprintf("Service %s: cannot check the ports of app %s", formatID(&s.Meta), s.Effective.App), detail: toSentence(err.Error())}
+		return &failure{
+			summary: fmt.Sprintf("Service %s: cannot check the ports of app %s", formatID(&s.Meta), s.Effective.App),
+			detail:  toSentence(err.Error()),
+		}
 	}
+
 	ports := app.Effective.Template().AllPorts()
 	for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
 		if _, err := s.Effective.TargetPort(name, ports); err != nil {
@@ -105,9 +116,15 @@ func checkTarget(ctx context.Context, r *serviceResource, s *api.Service) *failu
 			}
 		}
 	}
-	namespace, _ := client.Of(r.cluster.client, api.Namespaces).Get(ctx, "", s.Meta.Namespace) // without it, only the app's rules are checked
+
+	// without it, only the app's rules are checked
+	namespace, _ := client.Of(r.cluster.client, api.Namespaces).Get(ctx, "", s.Meta.Namespace)
 	if problems := explain.FindAccessProblems(s, explain.Backend{App: app, Namespace: namespace}); len(problems) > 0 {
-		return &failure{summary: "Service " + formatID(&s.Meta) + " needs attention", detail: "Cause: " + problems[0].Message + ".\n" + problems[0].Fix}
+		return &failure{
+			summary: "Service " + formatID(&s.Meta) + " needs attention",
+			detail:  "Cause: " + problems[0].Message + ".\n" + problems[0].Fix,
+		}
 	}
+
 	return nil
 }

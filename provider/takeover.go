@@ -31,24 +31,32 @@ const predecessorTimeout = 60 * time.Second
 var errExists = errors.New("it already exists")
 
 // createOrTakeOver creates the object, or takes over an existing object of the same name.
-func createOrTakeOver[O api.Any](ctx context.Context, r *kindResource[O], o O, plan hcl.Attributes) (made O, source origin, err error) {
+func createOrTakeOver[O api.Any](
+	ctx context.Context, r *kindResource[O], o O, plan hcl.Attributes,
+) (made O, source origin, err error) {
 	defer r.cluster.inventory.update(r.getRef(o.GetMeta()), func(n *record) { n.created = "" })
+
 	if r.awaitObject != nil {
 		limited, done := context.WithTimeout(ctx, getTimeout(plan, "create", rolloutTimeout))
 		defer done()
+
 		now, err := r.awaitObject(limited, r, o)
 		if err != nil {
 			return now, created, err
 		}
+
 		return takeOver(ctx, r, o, now, plan)
 	}
+
 	limited, done := context.WithTimeout(ctx, predecessorTimeout)
 	defer done()
+
 	for vanished := false; ; {
 		made, err = completeWrite(ctx, func(ctx context.Context) (O, error) { return r.objects.CreateClaimed(ctx, o) })
 		if !api.Is(err, api.Conflict) {
 			return made, created, err
 		}
+
 		now, e := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
 		switch {
 		case api.Is(e, api.NotFound) && !vanished:
@@ -58,10 +66,13 @@ func createOrTakeOver[O api.Any](ctx context.Context, r *kindResource[O], o O, p
 			return made, created, err
 		case now.GetMeta().IsDeleting():
 			if e := awaitGone(limited, r, now); e != nil && !errors.Is(e, errDeletionCancelled) {
-				return made, created, fmt.Errorf("the previous %s was not deleted within %s: %w", r.formatObject(now.GetMeta()), predecessorTimeout, e)
+				return made, created, fmt.Errorf("the previous %s was not deleted within %s: %w",
+					r.formatObject(now.GetMeta()), predecessorTimeout, e)
 			}
+
 			continue
 		}
+
 		made, source, err = takeOver(ctx, r, o, now, plan)
 		if !api.Is(err, api.Precondition) || limited.Err() != nil {
 			return made, source, err
@@ -71,9 +82,12 @@ func createOrTakeOver[O api.Any](ctx context.Context, r *kindResource[O], o O, p
 
 // takeOver makes the resource that declares o the manager of an existing object: as the
 // successor of the resource that manages it, or with adopt = true.
-func takeOver[O api.Any](ctx context.Context, r *kindResource[O], o, now O, plan hcl.Attributes) (made O, source origin, err error) {
+func takeOver[O api.Any](
+	ctx context.Context, r *kindResource[O], o, now O, plan hcl.Attributes,
+) (made O, source origin, err error) {
 	m := now.GetMeta()
-	ref, err := r.getRef(m), errExists
+	ref := r.getRef(m)
+	err = errExists
 	if isSuccessor(r, o, now) {
 		r.cluster.inventory.update(ref, func(n *record) { n.taken = new(m.Claim.Next()) })
 		made, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
@@ -81,19 +95,26 @@ func takeOver[O api.Any](ctx context.Context, r *kindResource[O], o, now O, plan
 		})
 		source = replaced
 	}
+
 	unmanaged := m.Claim == "" && (r.awaitObject != nil || isDefaultNamespace(ref))
 	if (errors.Is(err, errExists) || api.Is(err, api.Conflict)) && (plan.GetBool("adopt", false) || unmanaged) {
-		made, err = completeWrite(ctx, func(ctx context.Context) (O, error) { return r.objects.Adopt(ctx, o, m.Generation) })
-		if source = adopted; unmanaged {
+		made, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
+			return r.objects.Adopt(ctx, o, m.Generation)
+		})
+
+		source = adopted
+		if unmanaged {
 			source = created // nobody else declared it
 		}
 	}
+
 	r.cluster.inventory.update(ref, func(n *record) {
 		n.taken = nil
 		if err == nil {
 			n.taken = new(made.GetMeta().Claim)
 		}
 	})
+
 	return made, source, err
 }
 
@@ -109,22 +130,29 @@ func addCreateError[O api.Any](ctx context.Context, r *kindResource[O], o O, err
 	now, e := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
 	switch {
 	case e == nil && errors.Is(err, errExists):
-		diags.AddAttributeError(path.Root("name"), capitalize(r.formatObject(o.GetMeta()))+" already exists", describeExisting(r.kind, now.GetMeta()))
+		diags.AddAttributeError(
+			path.Root("name"),
+			capitalize(r.formatObject(o.GetMeta()))+" already exists",
+			describeExisting(r.kind, now.GetMeta()),
+		)
 	case e != nil || !api.Is(err, api.Conflict) || r.dataLocation == nil || r.dataLocation(now) == "":
 		r.addError(diags, "Cannot create "+r.formatObject(o.GetMeta()), err)
 	default: // the existing object has data that the new one would not have
 		diags.AddAttributeError(path.Root("name"), "Cannot replace "+r.formatObject(o.GetMeta())+" while it exists",
-			toSentence(err.Error())+"\n\nNothing was changed. To keep the data, undo what replaces the resource (-replace or terraform taint), or set adopt = true. "+
+			toSentence(err.Error())+
+				"\n\nNothing was changed. To keep the data, undo what replaces the resource (-replace or terraform taint), or set adopt = true. "+
 				"To start without the data, remove create_before_destroy from this resource and from resources that depend on it, or choose another name.")
 	}
 }
 
 // describeExisting returns who wrote an existing object, and how to manage it here.
 func describeExisting[O api.Any](k *api.Kind[O], m *api.Meta) string {
-	kind, alternative := strings.ToLower(k.Name), "choose another name"
+	kind := strings.ToLower(k.Name)
+	alternative := "choose another name"
 	if k.OnlyName != "" {
 		alternative = "move these settings to the resource that manages it: a cluster has only one " + kind
 	}
+
 	return fmt.Sprintf(`It was last written by %s at %s, and was not touched. To manage it with this resource, import it:
 
   import {
@@ -145,6 +173,7 @@ Or set adopt = true to take it over as it is declared here, or %s.`,
 // and that update stores the claim of the object.
 func refreshClaim[O api.Any](r *kindResource[O], prior hcl.Attributes, m *api.Meta, diags *diag.Diagnostics) {
 	r.cluster.inventory.update(r.getRef(m), func(n *record) { n.current = new(m.Claim) })
+
 	was, ok := prior.GetString("claim")
 	switch claim := api.Claim(was); {
 	case !ok || claim == m.Claim:
@@ -153,6 +182,7 @@ func refreshClaim[O api.Any](r *kindResource[O], prior hcl.Attributes, m *api.Me
 	default:
 		diags.AddWarning(capitalize(r.formatObject(m))+" is managed by another configuration",
 			fmt.Sprintf("A resource in another Terraform state has adopted it. It was last written by %s at %s. Remove it from this configuration: destroying it here does not delete the object. "+
-				"To take it back, run terraform state rm for this resource, and apply with adopt = true.", m.WrittenBy, formatTime(m.WrittenAt)))
+				"To take it back, run terraform state rm for this resource, and apply with adopt = true.", m.WrittenBy,
+				formatTime(m.WrittenAt)))
 	}
 }

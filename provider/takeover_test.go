@@ -42,6 +42,7 @@ func getObjectName(kind string) string {
 	if kind == "node" {
 		return "w2"
 	}
+
 	return "thing"
 }
 
@@ -50,27 +51,36 @@ func getObjectName(kind string) string {
 func (w *workspace) declareResources(label, extra string) (addresses []string) {
 	var b strings.Builder
 	b.WriteString("resource \"terraform_data\" \"name\" {\n  input = { thing = \"thing\", w2 = \"w2\" }\n}\n")
+
 	for _, kind := range slices.Sorted(maps.Keys(everyResource)) {
-		fmt.Fprintf(&b, "resource \"clusterd_%s\" %q {\n  for_each = toset([%q])\n  name     = terraform_data.name.output[each.key]\n  %s\n  %s\n}\n", kind, label, getObjectName(kind), everyResource[kind], extra)
+		fmt.Fprintf(&b,
+			"resource \"clusterd_%s\" %q {\n  for_each = toset([%q])\n  name     = terraform_data.name.output[each.key]\n  %s\n  %s\n}\n",
+			kind, label, getObjectName(kind), everyResource[kind], extra)
 		addresses = append(addresses, fmt.Sprintf("clusterd_%s.%s[%q]", kind, label, getObjectName(kind)))
 	}
+
 	w.write("main.tf", b.String())
+
 	return addresses
 }
 
 // getUIDs returns the UIDs of the objects in everyResource that exist.
 func (c *cluster) getUIDs(t *testing.T) map[string]string {
 	t.Helper()
+
 	out := map[string]string{}
 	for kind := range everyResource {
 		k, err := api.Lookup(kind)
 		if err != nil {
 			t.Fatal(err)
 		}
-		i, namespace := k.Info(), ""
+
+		i := k.Info()
+		namespace := ""
 		if i.Scope == api.Namespaced {
 			namespace = "default"
 		}
+
 		var o struct{ Meta api.Meta }
 		err = c.Client().Call(t.Context(), http.MethodGet, client.Path(i, namespace, getObjectName(kind)), nil, nil, &o)
 		if err == nil && !o.Meta.IsDeleting() {
@@ -79,6 +89,7 @@ func (c *cluster) getUIDs(t *testing.T) map[string]string {
 			t.Fatal(err)
 		}
 	}
+
 	return out
 }
 
@@ -92,20 +103,25 @@ func TestTakeover(t *testing.T) {
 		for _, a := range addresses {
 			args = append(args, "-replace="+a)
 		}
+
 		return args
 	}
 	before := "lifecycle { create_before_destroy = true }"
 	all := w.declareResources("a", before)
 	w.run(0, "apply", "-auto-approve")
+
 	first := c.getUIDs(t)
 	if len(first) != len(everyResource) {
 		t.Fatalf("apply created only %v", first)
 	}
+
 	keeps := func(what string) {
 		t.Helper()
+
 		if now := c.getUIDs(t); !maps.Equal(now, first) {
 			t.Errorf("%s: the objects are %v, want %v", what, now, first)
 		}
+
 		w.run(0, "plan", "-detailed-exitcode")
 	}
 
@@ -117,20 +133,25 @@ func TestTakeover(t *testing.T) {
 	keeps("-replace with a saved plan that was not refreshed")
 
 	w.declareResources("b", "")
+
 	out := w.run(0, "apply", "-auto-approve", "-parallelism=1")
 	if now := c.getUIDs(t); len(now) != len(first) {
 		t.Errorf("after a rename without a moved block the objects are %v:\n%s", now, out)
 	}
+
 	w.run(0, "plan", "-detailed-exitcode")
 
 	w.declareResources("c", "")
+
 	out = w.run(0, "apply", "-auto-approve")
 	if now := c.getUIDs(t); len(now) != len(first) {
 		t.Errorf("after a rename without a moved block the objects are %v:\n%s", now, out)
 	}
+
 	w.run(0, "plan", "-detailed-exitcode")
 
 	w.run(0, "destroy", "-auto-approve")
+
 	if left := c.getUIDs(t); len(left) > 0 {
 		t.Errorf("after destroy these objects still exist: %v", left)
 	}
@@ -155,6 +176,7 @@ resource "clusterd_config" "web" {
 	w.run(0, "apply", "-auto-approve")
 	exists := func(what string) {
 		t.Helper()
+
 		if _, err := client.Of(c.Client(), api.Configs).Get(t.Context(), "default", "web"); err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
@@ -166,9 +188,11 @@ resource "clusterd_config" "web" {
 
 	// Killed after the takeover, before the state was saved.
 	w.write("terraform.tfstate", before)
+
 	if out := w.run(0, "apply", "-auto-approve"); !strings.Contains(out, "0 added, 1 changed, 0 destroyed") {
 		t.Errorf("apply did not correct the state:\n%s", out)
 	}
+
 	w.run(0, "plan", "-detailed-exitcode")
 	w.write("terraform.tfstate", before)
 	w.run(0, "apply", "-auto-approve", "-replace=clusterd_config.web")
@@ -186,31 +210,43 @@ resource "clusterd_config" "web" {
 	// A resource in another state needs adopt. Afterwards only that resource can delete the object.
 	other := newWorkspace(t, folder, c.Env())
 	other.write("main.tf", fmt.Sprintf(config, ""))
+
 	if out := other.run(1, "apply", "-auto-approve"); !strings.Contains(out, "already exists") {
 		t.Errorf("another state took the object over without adopt:\n%s", out)
 	}
+
 	other.write("main.tf", fmt.Sprintf(config, "adopt = true"))
 	other.run(0, "apply", "-auto-approve")
+
 	if out := w.run(0, "plan", "-detailed-exitcode"); !strings.Contains(out, "is managed by another configuration") {
 		t.Errorf("the plan of the previous owner does not warn of the adoption:\n%s", out)
 	}
+
 	if out := w.run(0, "destroy", "-auto-approve"); !strings.Contains(out, "was not deleted") {
 		t.Errorf("destroy kept the object without a warning:\n%s", out)
 	}
+
 	exists("the previous owner was destroyed")
 	other.run(0, "destroy", "-auto-approve")
+
 	configs := client.Of(c.Client(), api.Configs)
 	if _, err := configs.Get(t.Context(), "default", "web"); !api.Is(err, api.NotFound) {
 		t.Errorf("the new owner did not delete the object: %v", err)
 	}
 
 	// Earlier versions of the provider create objects without a claim, and a state without one.
-	if _, err := configs.Create(t.Context(), &api.Config{Meta: api.Meta{Name: "web", Namespace: "default"}, Spec: api.ConfigSpec{Data: map[string]string{"mode": "fast"}}}); err != nil {
+	_, err := configs.Create(t.Context(), &api.Config{
+		Meta: api.Meta{Name: "web", Namespace: "default"},
+		Spec: api.ConfigSpec{Data: map[string]string{"mode": "fast"}},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	w.write("terraform.tfstate", regexp.MustCompile(`"claim": "[^"]*"`).ReplaceAllString(before, `"claim": null`))
 	w.run(0, "plan", "-detailed-exitcode")
 	w.run(0, "destroy", "-auto-approve")
+
 	if _, err := configs.Get(t.Context(), "default", "web"); !api.Is(err, api.NotFound) {
 		t.Errorf("an object without a claim was not deleted: %v", err)
 	}
@@ -223,6 +259,7 @@ func TestDestroyAfterInterruption(t *testing.T) {
 	skipIfShort(t)
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 1})}
 	w := newWorkspace(t, buildProvider(t), c.Env())
+
 	state := filepath.Join(w.dir, "terraform.tfstate")
 	declare := func(label string) {
 		w.write("main.tf", fmt.Sprintf(`
@@ -235,10 +272,12 @@ resource "clusterd_config" %q {
 	}
 	exists := func() bool {
 		t.Helper()
+
 		_, err := client.Of(c.Client(), api.Configs).Get(t.Context(), "default", "web")
 		if err != nil && !api.Is(err, api.NotFound) {
 			t.Fatal(err)
 		}
+
 		return err == nil
 	}
 	for name, killed := range map[string]func(before string) string{
@@ -249,12 +288,14 @@ resource "clusterd_config" %q {
 		"renamed": func(before string) string {
 			declare("b")
 			w.run(0, "apply", "-auto-approve")
+
 			return before
 		},
 	} {
 		declare("a")
 		w.run(0, "apply", "-auto-approve")
 		w.write("terraform.tfstate", killed(readFile(t, state)))
+
 		if out := w.run(0, "destroy", "-auto-approve"); exists() {
 			t.Fatalf("%s: the object still exists after\n%s", name, out)
 		}
@@ -267,9 +308,11 @@ resource "clusterd_config" %q {
 	w.run(0, "apply", "-auto-approve", "-replace=clusterd_config.a")
 	w.run(0, "plan", "-replace=clusterd_config.a")
 	w.write("terraform.tfstate", addDeposed(t, readFile(t, state), before))
+
 	if out := w.run(0, "apply", "-auto-approve"); !exists() || strings.Contains(out, "was not deleted") {
 		t.Errorf("the object exists: %v, want true without a warning:\n%s", exists(), out)
 	}
+
 	w.run(0, "plan", "-detailed-exitcode")
 }
 
@@ -277,16 +320,20 @@ resource "clusterd_config" %q {
 // the new one is missing.
 func deposeObject(t *testing.T, state string) string {
 	t.Helper()
+
 	var now map[string]any
 	if err := json.Unmarshal([]byte(state), &now); err != nil {
 		t.Fatal(err)
 	}
+
 	resource := now["resources"].([]any)[0].(map[string]any)
 	resource["instances"].([]any)[0].(map[string]any)["deposed"] = "0a1b2c3d"
+
 	b, err := json.Marshal(now)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return string(b)
 }
 
@@ -299,20 +346,25 @@ func addDeposed(t *testing.T, state, previous string) string {
 	}
 	var now map[string]any
 	var was struct{ Resources []instances }
+
 	if err := json.Unmarshal([]byte(state), &now); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := json.Unmarshal([]byte(previous), &was); err != nil {
 		t.Fatal(err)
 	}
+
 	deposed := was.Resources[0].Instances[0]
 	deposed["deposed"] = "0a1b2c3d"
 	resource := now["resources"].([]any)[0].(map[string]any)
 	resource["instances"] = append(resource["instances"].([]any), deposed)
+
 	b, err := json.Marshal(now)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return string(b)
 }
 
@@ -320,19 +372,29 @@ func addDeposed(t *testing.T, state, previous string) string {
 func testCreateAwaitsDeletion(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
 	p, _ := newPlugin(t, c.buildSettings())
-	config := attrs{"name": newString("web"), "namespace": newString(ns), "image": newString("nginx:1"),
-		"update": tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"healthy_for": tftypes.String}}, map[string]tftypes.Value{"healthy_for": newString("0s")})}
+	config := attrs{
+		"name":      newString("web"),
+		"namespace": newString(ns),
+		"image":     newString("nginx:1"),
+		"update": tftypes.NewValue(
+			tftypes.Object{AttributeTypes: map[string]tftypes.Type{"healthy_for": tftypes.String}},
+			map[string]tftypes.Value{"healthy_for": newString("0s")},
+		),
+	}
 	if got := formatDiagnostics(p.create("clusterd_app", config).Diagnostics); got != "" {
 		t.Fatal(got)
 	}
+
 	old := c.getApp(t, ns, "web")
 	if err := client.Of(c.Client(), api.Apps).Delete(t.Context(), ns, "web", ""); err != nil {
 		t.Fatal(err)
 	}
+
 	p, _ = newPlugin(t, c.buildSettings())
 	if got := formatDiagnostics(p.create("clusterd_app", config).Diagnostics); got != "" {
 		t.Errorf("a create during the deletion of the previous app has the diagnostics %s", got)
 	}
+
 	if now := c.getApp(t, ns, "web"); now.Meta.UID == old.Meta.UID || now.Meta.IsDeleting() {
 		t.Errorf("the previous app still exists: %+v", now.Meta)
 	}
@@ -342,6 +404,7 @@ func testCreateAwaitsDeletion(t *testing.T, c *cluster) {
 // dependent resource makes Terraform create the replacement first.
 func testFailedCreate(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
+
 	config := func(image, rest string) resource.TestStep {
 		return resource.TestStep{Config: c.buildConfig(ns, `
 resource "clusterd_app" "web" {
@@ -358,6 +421,7 @@ resource "terraform_data" "release" {
 	fails := func(rest string) resource.TestStep {
 		s := config("exit-3:1", rest)
 		s.ExpectError = regexp.MustCompile(`rollout\s+of\s+exit-3:1\s+failed`)
+
 		return s
 	}
 	mended := func(rest string) resource.TestStep {
@@ -367,8 +431,10 @@ resource "terraform_data" "release" {
 			if a := c.getApp(t, ns, "web"); a.Status.Ready != 1 || a.Meta.IsDeleting() {
 				return fmt.Errorf("the app has the status %+v, want one ready pod", a.Status)
 			}
+
 			return nil
 		}
+
 		return s
 	}
 	for _, rest := range []string{"", "adopt = true"} {

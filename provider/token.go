@@ -32,13 +32,24 @@ func newToken() resource.Resource {
 		// These fields are only for join tokens and have no attributes.
 		hclNames: map[string]string{"name": "-", "max_uses": "-"},
 		options: map[string]schema.Attribute{
-			"role": schema.StringAttribute{Optional: true,
-				MarkdownDescription: "`" + api.RoleAdmin + "` for all permissions. Omit it if `roles` is set. For tokens with which machines join, use the ephemeral resource `clusterd_join_token`."},
-			secretWO: schema.StringAttribute{Optional: true, WriteOnly: true,
-				MarkdownDescription: "Secret of the token, which is `ct_NAME_SECRET`: 40 to 128 random letters and digits, for example from a password generator. Plan, state and cluster store only its hash. Each plan detects a new secret, which replaces the previous one immediately. Required for a new token; an imported token keeps its secret if this is omitted. Requires Terraform 1.11."},
-			secretWO + "_version": schema.NumberAttribute{Optional: true,
-				MarkdownDescription: "Any number. If it is set, the secret is updated only when the number changes. Use it for secrets that differ on every run."},
-			"hash": schema.StringAttribute{Computed: true, MarkdownDescription: "SHA-256 hash of the secret, in hexadecimal."},
+			"role": schema.StringAttribute{
+				Optional: true,
+				MarkdownDescription: "`" + api.RoleAdmin +
+					"` for all permissions. Omit it if `roles` is set. For tokens with which machines join, use the ephemeral resource `clusterd_join_token`.",
+			},
+			secretWO: schema.StringAttribute{
+				Optional:            true,
+				WriteOnly:           true,
+				MarkdownDescription: "Secret of the token, which is `ct_NAME_SECRET`: 40 to 128 random letters and digits, for example from a password generator. Plan, state and cluster store only its hash. Each plan detects a new secret, which replaces the previous one immediately. Required for a new token; an imported token keeps its secret if this is omitted. Requires Terraform 1.11.",
+			},
+			secretWO + "_version": schema.NumberAttribute{
+				Optional:            true,
+				MarkdownDescription: "Any number. If it is set, the secret is updated only when the number changes. Use it for secrets that differ on every run.",
+			},
+			"hash": schema.StringAttribute{
+				Computed:            true,
+				MarkdownDescription: "SHA-256 hash of the secret, in hexadecimal.",
+			},
 		},
 		writeOnly:     tokenSecret{},
 		checkOptions:  checkUserToken,
@@ -51,13 +62,21 @@ const secretWO = "secret_wo"
 // checkUserToken rejects roles of join tokens and invalid secrets.
 func checkUserToken(v hcl.Attributes) (errs []hcl.AttributeError) {
 	if role, ok := v.GetString("role"); ok && role != api.RoleAdmin {
-		errs = append(errs, hcl.AttributeError{Path: path.Root("role"), Message: fmt.Sprintf("must be %s or omitted, got %q; for tokens with which machines join, use the ephemeral resource clusterd_join_token", api.RoleAdmin, role)})
+		errs = append(errs, hcl.AttributeError{
+			Path: path.Root("role"),
+			Message: fmt.Sprintf(
+				"must be %s or omitted, got %q; for tokens with which machines join, use the ephemeral resource clusterd_join_token",
+				api.RoleAdmin, role,
+			),
+		})
 	}
+
 	if secret, ok := v.GetString(secretWO); ok {
 		if err := pki.CheckSecret(secret); err != nil {
 			errs = append(errs, hcl.AttributeError{Path: path.Root(secretWO), Message: err.Error()})
 		}
 	}
+
 	return errs
 }
 
@@ -65,7 +84,11 @@ func checkUserToken(v hcl.Attributes) (errs []hcl.AttributeError) {
 type tokenSecret struct{}
 
 // plan keeps the hash if the secret has not changed.
-func (tokenSecret) plan(_ context.Context, _ *kindResource[*api.Token], plan, prior, config hcl.Attributes, diags *diag.Diagnostics) { //nolint:unused // used as a hidden; the linter does not follow it through generics
+//
+//nolint:unused // used as a hidden; the linter does not follow it through generics
+func (tokenSecret) plan(
+	_ context.Context, _ *kindResource[*api.Token], plan, prior, config hcl.Attributes, diags *diag.Diagnostics,
+) {
 	was, stays := prior.GetString("hash")
 	stays = stays && plan["name"].Equal(prior["name"])
 	if version := secretWO + "_version"; hcl.IsSet(config[version]) && hcl.IsSet(prior[version]) {
@@ -74,21 +97,31 @@ func (tokenSecret) plan(_ context.Context, _ *kindResource[*api.Token], plan, pr
 		secret, known := config.GetString(secretWO)
 		stays = stays && (config[secretWO].IsNull() || known && pki.HashSecret(secret) == was)
 	}
+
 	plan["hash"] = tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
 	if stays {
 		plan["hash"] = prior["hash"]
 	} else if config[secretWO].IsNull() {
 		addAttributeError(hcl.AttributeError{Path: path.Root(secretWO), Reason: api.ReasonRequired}, diags)
 	}
+
 	if ends, ok := plan.GetString("expires_at"); ok && prior == nil {
 		if t, err := time.Parse(time.RFC3339, ends); err == nil && !t.After(time.Now()) {
-			addAttributeError(hcl.AttributeError{Path: path.Root("expires_at"), Message: fmt.Sprintf("must be in the future, got %s", ends)}, diags)
+			addAttributeError(
+				hcl.AttributeError{
+					Path:    path.Root("expires_at"),
+					Message: fmt.Sprintf("must be in the future, got %s", ends),
+				},
+				diags,
+			)
 		}
 	}
 }
 
 // complete adds the hash of the secret.
-func (tokenSecret) complete(o *api.Token, plan, _, config hcl.Attributes) { //nolint:unused // used as a hidden; the linter does not follow it through generics
+//
+//nolint:unused // used as a hidden; the linter does not follow it through generics
+func (tokenSecret) complete(o *api.Token, plan, _, config hcl.Attributes) {
 	if secret, ok := config.GetString(secretWO); ok && !hcl.IsSet(plan["hash"]) {
 		o.Spec.Hash = pki.HashSecret(secret)
 	}

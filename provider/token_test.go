@@ -38,24 +38,32 @@ resource "clusterd_token" "it" {
 	}
 	checkSecret := func(n int, want bool) {
 		t.Helper()
+
 		_, err := client.Of(c.newClient(t, "ct_accepted_"+secret(n)), api.Nodes).Get(t.Context(), "", "w1")
 		if (err == nil) != want || err != nil && !api.Is(err, api.Unauthenticated) {
 			t.Errorf("secret %d is accepted: %v, want %v (%v)", n, err == nil, want, err)
 		}
 	}
 	step := func(n int, more string, action plancheck.ResourceActionType) resource.TestStep {
-		return resource.TestStep{Config: config(n, more), ConfigPlanChecks: expectPlan("clusterd_token.it", action), Check: resource.ComposeTestCheckFunc(
-			resource.TestCheckNoResourceAttr("clusterd_token.it", "secret_wo"))}
+		return resource.TestStep{
+			Config:           config(n, more),
+			ConfigPlanChecks: expectPlan("clusterd_token.it", action),
+			Check: resource.ComposeTestCheckFunc(
+				resource.TestCheckNoResourceAttr("clusterd_token.it", "secret_wo")),
+		}
 	}
 	after := func(s resource.TestStep, valid1, valid2, valid3 bool) resource.TestStep {
 		s.Check = resource.ComposeTestCheckFunc(s.Check, func(*terraform.State) error {
 			checkSecret(1, valid1)
 			checkSecret(2, valid2)
 			checkSecret(3, valid3)
+
 			return nil
 		})
+
 		return s
 	}
+
 	return scenario{[]resource.TestStep{
 		after(step(1, "", plancheck.ResourceActionCreate), true, false, false),
 		after(step(1, `description = "same"`, plancheck.ResourceActionUpdate), true, false, false),
@@ -63,22 +71,29 @@ resource "clusterd_token" "it" {
 		after(step(2, "secret_wo_version = 1", plancheck.ResourceActionUpdate), false, true, false),
 		after(step(3, "secret_wo_version = 1", plancheck.ResourceActionNoop), false, true, false),
 		after(step(3, "secret_wo_version = 2", plancheck.ResourceActionUpdate), false, false, true),
-		{Config: config(1, `expires_at = "2020-01-01T00:00:00Z"`), ExpectError: regexp.MustCompile(`(?s)Invalid expires_at.*in\s+the\s+future`)},
+		{
+			Config:      config(1, `expires_at = "2020-01-01T00:00:00Z"`),
+			ExpectError: regexp.MustCompile(`(?s)Invalid expires_at.*in\s+the\s+future`),
+		},
 	}, func() { checkSecret(3, false) }}
 }
 
 // newClient returns a client with the given token.
 func (c *cluster) newClient(t *testing.T, token string) *client.Client {
 	t.Helper()
+
 	roots, err := pki.LoadRoots(c.CAFile())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cl, err := client.New(client.Config{Addresses: c.URLs(), Token: token, TLS: roots})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(cl.Close)
+
 	return cl
 }
 
@@ -86,37 +101,52 @@ func (c *cluster) newClient(t *testing.T, token string) *client.Client {
 // the token, and only once. Terraform writes the token to no file.
 func testJoinToken(t *testing.T, c *cluster) {
 	w := newWorkspace(t, c.provider(), c.Env())
-	example := strings.ReplaceAll(readFile(t, "../examples/ephemeral-resources/clusterd_join_token/ephemeral-resource.tf"), "w9", "guest")
+	example := strings.ReplaceAll(
+		readFile(t, "../examples/ephemeral-resources/clusterd_join_token/ephemeral-resource.tf"), "w9", "guest",
+	)
+
 	mistakes := map[string]string{"role": `"admin"`, "ttl": `"1s"`, "uses": "0", "machine": `"W9!"`}
 	var bad strings.Builder
 	for attribute, value := range mistakes {
 		fmt.Fprintf(&bad, "ephemeral \"clusterd_join_token\" %q {\n  %s = %s\n}\n", attribute, attribute, value)
 	}
+
 	w.write("main.tf", bad.String())
+
 	out := w.run(1, "plan")
 	for attribute := range mistakes {
-		if !regexp.MustCompile("Invalid " + attribute + `\n[^╷]*in ephemeral "clusterd_join_token" "` + attribute + `"`).MatchString(out) {
+		if !regexp.MustCompile(
+			"Invalid " + attribute + `\n[^╷]*in ephemeral "clusterd_join_token" "` + attribute + `"`,
+		).MatchString(out) {
 			t.Errorf("there is no error for an invalid %s: %s", attribute, out)
 		}
 	}
+
 	w.write("main.tf", example)
 	w.run(0, "apply", "-auto-approve")
+
 	file := filepath.Join(w.dir, "guest.token")
 	given := readFile(t, file)
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
+
 	tok, err := pki.ParseJoinToken(given)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	o, err := client.Of(c.Client(), api.Tokens).Get(t.Context(), "", tok.ID)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s := o.Spec; s.Role != api.RoleNode || s.MaxUses != 1 || s.Name != "guest" || time.Until(s.ExpiresAt) > time.Hour || time.Until(s.ExpiresAt) < 50*time.Minute {
+
+	s := o.Spec
+	if s.Role != api.RoleNode || s.MaxUses != 1 || s.Name != "guest" || time.Until(s.ExpiresAt) > time.Hour ||
+		time.Until(s.ExpiresAt) < 50*time.Minute {
 		t.Errorf("the token has the spec %+v", s)
 	}
+
 	for _, try := range []struct {
 		name string
 		code int // 0 if the machine can join
@@ -127,16 +157,20 @@ func testJoinToken(t *testing.T, c *cluster) {
 			t.Errorf("join of %s: %v, want status %d", try.name, err, try.code)
 		}
 	}
+
 	if err := client.Of(c.Client(), api.Nodes).Delete(t.Context(), "", "guest", ""); err != nil {
 		t.Error(err)
 	}
+
 	err = filepath.WalkDir(w.dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() {
 			return err
 		}
+
 		if strings.Contains(readFile(t, path), tok.Secret) {
 			t.Errorf("%s contains the secret", path)
 		}
+
 		return nil
 	})
 	if err != nil {

@@ -19,7 +19,9 @@ import (
 
 // ValidateConfig satisfies resource.ResourceWithValidateConfig. It runs the validation of the
 // API on all known values, so that plan shows every error at its attribute.
-func (r *kindResource[O]) ValidateConfig(_ context.Context, req resource.ValidateConfigRequest, resp *resource.ValidateConfigResponse) {
+func (r *kindResource[O]) ValidateConfig(
+	_ context.Context, req resource.ValidateConfigRequest, resp *resource.ValidateConfigResponse,
+) {
 	for _, f := range r.validate(hcl.GetAttributes(req.Config.Raw)) {
 		addAttributeError(f, &resp.Diagnostics)
 	}
@@ -31,23 +33,31 @@ func (r *kindResource[O]) validate(config hcl.Attributes) []hcl.AttributeError {
 	if r.isNamespaced() && config["namespace"].IsNull() {
 		o.GetMeta().Namespace = api.DefaultNamespace // a valid placeholder; the plan sets the real one
 	}
+
 	if r.assumeKept != nil {
 		r.assumeKept(o)
 	}
+
 	errs := dec.Errors
 	timeouts := &hcl.Decoder{}
 	timeouts.Decode(config["timeouts"], reflect.New(r.getTimeoutsType()).Interface(), path.Root("timeouts"))
+
 	errs = append(errs, timeouts.Errors...)
 	for _, operation := range []string{"create", "update", "delete"} {
 		if s, ok := hcl.GetAttributes(config["timeouts"]).GetString(operation); ok {
 			if _, err := time.ParseDuration(s); err != nil {
-				errs = append(errs, hcl.AttributeError{Path: path.Root("timeouts").AtName(operation), Message: fmt.Sprintf("must be a duration with a unit, such as 45s or 10m, got %q", s)})
+				errs = append(errs, hcl.AttributeError{
+					Path:    path.Root("timeouts").AtName(operation),
+					Message: fmt.Sprintf("must be a duration with a unit, such as 45s or 10m, got %q", s),
+				})
 			}
 		}
 	}
+
 	if r.checkOptions != nil {
 		errs = append(errs, r.checkOptions(config)...)
 	}
+
 	found, _ := errors.AsType[api.Errors](r.kind.Check(o))
 	for _, f := range found {
 		at := r.toAttributePath(f.Path)
@@ -56,6 +66,7 @@ func (r *kindResource[O]) validate(config hcl.Attributes) []hcl.AttributeError {
 			errs = append(errs, hcl.AttributeError{Path: at, Message: f.Message, Reason: f.Reason})
 		}
 	}
+
 	return errs
 }
 
@@ -65,8 +76,10 @@ func isReadOnly[O api.Any](r *kindResource[O], p path.Path) bool {
 	if len(steps) == 0 {
 		return false
 	}
+
 	name, _ := steps[0].(path.PathStepAttributeName)
 	a := r.options[string(name)]
+
 	return a != nil && a.IsComputed() && !a.IsOptional()
 }
 
@@ -78,7 +91,9 @@ func isUndecided[O api.Any](r *kindResource[O], p path.Path, unknown []path.Path
 		if len(p.Steps()) == 0 || p.Steps()[0].Equal(u.Steps()[0]) {
 			return true
 		}
+
 		at := toPathPattern(u)
+
 		return slices.ContainsFunc(r.validatedWith[toPathPattern(p)], func(need string) bool {
 			return strings.HasPrefix(need+".", at+".") || strings.HasPrefix(at+".", need+".")
 		})
@@ -91,17 +106,21 @@ func (r *kindResource[O]) toAttributePath(at string) path.Path {
 	if len(steps) == 0 || strings.HasPrefix(at, "meta.") { // hclNames has only fields of the spec
 		return p
 	}
+
 	top, _ := steps[0].(path.PathStepAttributeName)
+
 	name := r.hclNames[string(top)]
 	if name == "" {
 		return p
 	}
+
 	p = path.Root(name)
 	for _, s := range steps[1:] {
 		if key, ok := s.(path.PathStepElementKeyString); ok {
 			p = p.AtMapKey(string(key))
 		}
 	}
+
 	return p
 }
 
@@ -111,6 +130,7 @@ func addAttributeError(f hcl.AttributeError, diags *diag.Diagnostics) {
 		diags.AddAttributeError(toVisiblePath(f.Path), "Missing "+formatPath(f.Path), "This attribute is required.")
 		return
 	}
+
 	diags.AddAttributeError(toVisiblePath(f.Path), "Invalid "+formatPath(f.Path), toSentence(f.Message))
 }
 
@@ -121,6 +141,7 @@ func (r *kindResource[O]) addError(diags *diag.Diagnostics, summary string, err 
 		diags.AddError(summary, toSentence(err.Error()))
 		return
 	}
+
 	for _, f := range e.Fields {
 		at := r.toAttributePath(f.Path)
 		if e.Code == api.Invalid {

@@ -26,46 +26,67 @@ type version struct {
 func followVersion[O api.Any](hash func(O) string) func(context.Context, *kindResource[O], O) *failure {
 	return func(ctx context.Context, r *kindResource[O], written O) *failure {
 		m := written.GetMeta()
-		v := version{object: r.formatObject(m), content: strings.ToLower(r.kind.Name) + "/" + m.Name, hash: hash(written), writtenAt: m.WrittenAt}
+		v := version{
+			object:    r.formatObject(m),
+			content:   strings.ToLower(r.kind.Name) + "/" + m.Name,
+			hash:      hash(written),
+			writtenAt: m.WrittenAt,
+		}
 		apps := &appResource{kind: api.Apps, objects: client.Of(r.cluster.client, api.Apps)}
+
 		all, _, err := apps.objects.List(ctx, m.Namespace, nil)
 		all = slices.DeleteFunc(all, func(a *api.App) bool { return !v.isUsedBy(a) })
 		if err == nil && len(all) == 0 {
 			return nil
 		}
+
 		var stored api.ContentCandidate
 		current := false
 		if err == nil {
 			stored, current, err = awaitKeys(ctx, r, written, hash)
 		}
+
 		if err != nil {
 			return newWatchFailure(capitalize(v.object), "the rollouts of its apps", err)
 		}
+
 		versionCtx, done := watchVersion(ctx, r, written, hash)
 		defer done()
+
 		var pending, superseded *failure
 		for _, app := range all {
 			if at := v.findUnusableKey(app, stored); current && at != "" {
 				// This is only a warning, because the same apply may change the app next.
-				pending = &failure{pending: true, summary: fmt.Sprintf("%s: app %s needs a key that was removed", capitalize(v.object), formatID(&app.Meta)),
-					detail: fmt.Sprintf("The pods of the app use the previous version until the app is changed. If this apply does not change it, add the key again, or correct %s of the app.", at)}
+				pending = &failure{
+					pending: true,
+					summary: fmt.Sprintf("%s: app %s needs a key that was removed",
+						capitalize(v.object), formatID(&app.Meta)),
+					detail: fmt.Sprintf(
+						"The pods of the app use the previous version until the app is changed. If this apply does not change it, add the key again, or correct %s of the app.",
+						at,
+					),
+				}
 				continue
 			}
+
 			f := v.followApp(versionCtx, apps, app)
 			switch {
 			case f == nil:
 			case f.awaitsPromotion:
 				pending = f // a user has to promote it; continue with the other apps
 			case f.superseded:
-				superseded = explainSuperseded(ctx, r, app, m) // report the failure of another app first, if there is one
+				// report the failure of another app first, if there is one
+				superseded = explainSuperseded(ctx, r, app, m)
 			default:
 				if f.reverted {
 					now, err := r.objects.Get(ctx, m.Namespace, m.Name)
 					f.reverted = err == nil && hash(now) != v.hash
 				}
+
 				return f
 			}
 		}
+
 		return cmp.Or(superseded, pending)
 	}
 }
@@ -76,49 +97,64 @@ var errSuperseded = errors.New("superseded by a newer version")
 
 // watchVersion returns a context that ends with errSuperseded once the object has another
 // version than the written one. Callers must call done.
-func watchVersion[O api.Any](ctx context.Context, r *kindResource[O], written O, hash func(O) string) (current context.Context, done func()) {
+func watchVersion[O api.Any](
+	ctx context.Context, r *kindResource[O], written O, hash func(O) string,
+) (current context.Context, done func()) {
 	current, end := context.WithCancelCause(ctx)
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
+
 		isOther := func(now O) bool { return now.IsNil() || hash(now) != hash(written) }
 		if r.watch(current, written, isOther) == nil {
 			end(errSuperseded)
 		}
 	}()
+
 	return current, func() { end(nil); <-watched }
 }
 
 // explainSuperseded returns who wrote the newer version.
 func explainSuperseded[O api.Any](ctx context.Context, r *kindResource[O], app *api.App, m *api.Meta) *failure {
-	f := &failure{superseded: true, summary: capitalize(r.formatObject(m)) + ": superseded by a newer version",
-		detail: "It was deleted before app " + formatID(&app.Meta) + " rolled this version out."}
+	f := &failure{
+		superseded: true,
+		summary:    capitalize(r.formatObject(m)) + ": superseded by a newer version",
+		detail:     "It was deleted before app " + formatID(&app.Meta) + " rolled this version out.",
+	}
 	if now, err := r.objects.Get(ctx, m.Namespace, m.Name); err == nil {
 		f.detail = fmt.Sprintf("%s wrote another version at %s, before app %s had rolled this one out. The app uses the newer one. Plan again to see the current state.",
 			now.GetMeta().WrittenBy, formatTime(now.GetMeta().WrittenAt), formatID(&app.Meta))
 	}
+
 	return f
 }
 
 // awaitKeys waits until the cluster reports the keys of the written version, and returns the
 // version with them. current is false if another version has replaced it.
-func awaitKeys[O api.Any](ctx context.Context, r *kindResource[O], written O, hash func(O) string) (stored api.ContentCandidate, current bool, err error) {
+func awaitKeys[O api.Any](
+	ctx context.Context, r *kindResource[O], written O, hash func(O) string,
+) (stored api.ContentCandidate, current bool, err error) {
 	err = r.watch(ctx, written, func(now O) bool {
 		if now.IsNil() || hash(now) != hash(written) {
 			current = false
 			return true
 		}
+
 		status, _ := now.GetStatus().(*api.VersionedStatus)
 		// The cluster may publish the version shortly before its keys.
 		stored = api.ContentCandidate{Hash: status.Hash, Keys: status.Keys, BinaryKeys: status.BinaryKeys}
 		current = status.Hash == hash(written) && len(status.Keys) > 0
+
 		return current
 	})
+
 	return stored, current, err
 }
 
 func (v version) isUsedBy(a *api.App) bool {
-	return slices.ContainsFunc(a.Effective.Template().ContentUses(), func(u api.ContentUse) bool { return u.Of == v.content })
+	return slices.ContainsFunc(a.Effective.Template().ContentUses(), func(u api.ContentUse) bool {
+		return u.Of == v.content
+	})
 }
 
 // findUnusableKey returns the attribute by which an app refers to a key that the version does
@@ -129,6 +165,7 @@ func (v version) findUnusableKey(a *api.App, stored api.ContentCandidate) string
 			return u.At
 		}
 	}
+
 	return ""
 }
 
@@ -136,28 +173,35 @@ func (v version) findUnusableKey(a *api.App, stored api.ContentCandidate) string
 // ctx ended with errSuperseded before that.
 func (v version) followApp(ctx context.Context, apps *appResource, app *api.App) *failure {
 	last, f := awaitEnd(ctx, apps, app, process[*api.App]{
-		name: "the rollout of " + v.object, progress: formatProgress,
+		name:     "the rollout of " + v.object,
+		progress: formatProgress,
 		hasEnded: func(now *api.App) bool { ended, _ := v.findOutcome(now); return ended || !v.isUsedBy(now) },
 		advice:   "To wait longer, increase timeouts.",
 	})
 	if f != nil && errors.Is(context.Cause(ctx), errSuperseded) {
 		ctx, done := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
 		defer done()
+
 		now, err := apps.objects.Get(ctx, app.Meta.Namespace, app.Meta.Name)
 		if err != nil {
 			return &failure{superseded: true}
 		}
+
 		if ended, _ := v.findOutcome(now); !ended {
 			return &failure{superseded: true}
 		}
-		last, f = now, nil
+
+		last = now
+		f = nil
 	}
+
 	switch {
 	case f != nil && f.deleted, !v.isUsedBy(last):
 		return nil
 	case f != nil:
 		return f
 	}
+
 	_, rollout := v.findOutcome(last)
 	switch {
 	case rollout.Phase == api.RolloutComplete:
@@ -165,11 +209,13 @@ func (v version) followApp(ctx context.Context, apps *appResource, app *api.App)
 	case isAwaitingPromotion(rollout):
 		return newPromotionNotice(last)
 	}
+
 	f = explainRollout(last, rollout)
 	f.summary = capitalize(v.object) + ": the change broke app " + formatID(&app.Meta)
 	if f.reverted {
 		f.summary += " and " + describeRollback(last, rollout)
 	}
+
 	return f
 }
 
@@ -180,12 +226,15 @@ func (v version) findOutcome(a *api.App) (ended bool, rollout *api.Rollout) {
 		if ro.Contents[v.content] != v.hash || ro.Phase == api.RolloutSuperseded {
 			continue
 		}
+
 		if !ro.StartedAt.Before(v.writtenAt) {
 			return ro.Phase.Terminal() || isAwaitingPromotion(&ro), &ro
 		}
 	}
+
 	if ro := a.Status.Rollout; ro.Contents[v.content] == v.hash && ro.Phase == api.RolloutComplete {
 		return true, &ro
 	}
+
 	return false, nil
 }

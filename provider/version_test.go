@@ -35,10 +35,12 @@ func TestSupersededVersion(t *testing.T) {
 
 func testSupersededVersion(t *testing.T, next string, known bool, says string) {
 	ctx, cancel := context.WithCancel(t.Context())
+
 	server, err := apiserver.Open(ctx, apiserver.Config{PodsCIDR: "10.128.0.0/9", Log: hclog.NewNullLogger()})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ended := make(chan struct{})
 	go func() { server.Run(ctx); close(ended) }()
 	defer func() { cancel(); <-ended; server.Close(); synctest.Wait() }()
@@ -47,18 +49,25 @@ func testSupersededVersion(t *testing.T, next string, known bool, says string) {
 
 	configs := client.Of(user, api.Configs)
 	write := func(level string) *api.Config {
-		c, err := configs.Put(ctx, &api.Config{Meta: api.Meta{Namespace: "default", Name: "web"}, Spec: api.ConfigSpec{Data: map[string]string{"level": level}}})
+		c, err := configs.Put(ctx, &api.Config{
+			Meta: api.Meta{Namespace: "default", Name: "web"},
+			Spec: api.ConfigSpec{Data: map[string]string{"level": level}},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return c
 	}
 	write("info")
+
 	app := &api.App{Meta: api.Meta{Namespace: "default", Name: "web"}}
-	app.Spec.Image, app.Spec.Configs = "nginx:1", map[string]string{"LEVEL": "web/level"}
+	app.Spec.Image = "nginx:1"
+	app.Spec.Configs = map[string]string{"LEVEL": "web/level"}
 	if _, err := client.Of(user, api.Apps).Create(ctx, app); err != nil {
 		t.Fatal(err)
 	}
+
 	written := write("debug")
 	if known {
 		now := *written
@@ -67,9 +76,11 @@ func testSupersededVersion(t *testing.T, next string, known bool, says string) {
 			t.Fatal(err)
 		}
 	}
+
 	wrote := make(chan struct{})
 	time.AfterFunc(time.Minute, func() {
 		defer close(wrote)
+
 		if next != "" {
 			write(next)
 		} else if err := configs.Delete(ctx, "default", "web", ""); err != nil {
@@ -82,9 +93,11 @@ func testSupersededVersion(t *testing.T, next string, known bool, says string) {
 	r := newConfiguredResource[*api.Config](newConfig, &cluster{client: user})
 	f := r.follow(limited, r, written)
 	<-wrote
+
 	if f == nil || !f.superseded || !strings.Contains(f.detail, says) {
 		t.Errorf("the failure is %+v, want %q", f, says)
 	}
+
 	if took := time.Since(began); took > time.Minute+5*time.Second {
 		t.Errorf("the wait took %s, want about a minute", took)
 	}

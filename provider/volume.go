@@ -9,11 +9,21 @@ import (
 // findVolumeProblem returns that a volume is lost or smaller than declared, or nil.
 func findVolumeProblem(v *api.Volume) *failure {
 	if v.Status.Phase == api.VolumeLost {
-		return &failure{object: v.Ref(), summary: "Volume " + formatID(&v.Meta) + ": its data is not available", detail: toSentence(v.Status.Message)}
+		return &failure{
+			object:  v.Ref(),
+			summary: "Volume " + formatID(&v.Meta) + ": its data is not available",
+			detail:  toSentence(v.Status.Message),
+		}
 	}
+
 	if problem := api.VolumeSizeProblem(v); problem != "" {
-		return &failure{object: v.Ref(), summary: "Volume " + formatID(&v.Meta) + " has not grown", detail: toSentence("it "+problem) + " The node will retry."}
+		return &failure{
+			object:  v.Ref(),
+			summary: "Volume " + formatID(&v.Meta) + " has not grown",
+			detail:  toSentence("it "+problem) + " The node will retry.",
+		}
 	}
+
 	return nil
 }
 
@@ -25,6 +35,7 @@ func newVolume() resource.Resource {
 			if v.Status.Node == "" {
 				return ""
 			}
+
 			return "node " + v.Status.Node
 		},
 		findProblem: findVolumeProblem,
@@ -32,6 +43,7 @@ func newVolume() resource.Resource {
 			if v.Status.Data.HasProblem() {
 				return v.Status.Data.Message
 			}
+
 			return v.Status.Message
 		},
 	}

@@ -36,31 +36,67 @@ resource "clusterd_app" "db" {
 }`
 	volumes := client.Of(c.Client(), api.Volumes)
 	home := ""
+
 	return scenario{[]resource.TestStep{
-		{Config: config(`size = "64Mi"`, ""), ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionCreate),
-			Check: resource.TestCheckNoResourceAttr(data, "deletion_protection")},
-		{Config: config(`size = "64Mi"`, app), ConfigPlanChecks: expectPlan("clusterd_app.db", plancheck.ResourceActionCreate)},
-		{PreConfig: func() {
-			v, err := volumes.Get(t.Context(), ns, "data")
-			if err != nil || v.Status.Node == "" || v.Status.Phase != api.VolumeBound {
-				t.Fatalf("the volume is not bound to a node: %+v %v", v, err)
-			}
-			home = v.Status.Node
-		}, Config: config(`size = "128Mi"`, app), ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate)},
+		{
+			Config:           config(`size = "64Mi"`, ""),
+			ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionCreate),
+			Check:            resource.TestCheckNoResourceAttr(data, "deletion_protection"),
+		},
+		{
+			Config:           config(`size = "64Mi"`, app),
+			ConfigPlanChecks: expectPlan("clusterd_app.db", plancheck.ResourceActionCreate),
+		},
+		{
+			PreConfig: func() {
+				v, err := volumes.Get(t.Context(), ns, "data")
+				if err != nil || v.Status.Node == "" || v.Status.Phase != api.VolumeBound {
+					t.Fatalf("the volume is not bound to a node: %+v %v", v, err)
+				}
+
+				home = v.Status.Node
+			},
+			Config:           config(`size = "128Mi"`, app),
+			ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate),
+		},
 		{Config: config(`size = "32Mi"`, app), ExpectError: regexp.MustCompile(`(?is)Invalid size.*128Mi.*32Mi`)},
-		{Config: config("size = \"128Mi\"\n  node = \"w9\"", app), ExpectError: regexp.MustCompile(`(?is)Invalid node.*node\s+w\d`)},
-		{ExpectError: regexp.MustCompile(`(?is)is\s+protected\s+from\s+deletion:\s+set\s+deletion_protection\s+=\s+false`)},
-		{Config: config("size = \"128Mi\"\n  deletion_protection = false", app), ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate)},
-		{Config: strings.NewReplacer(`"clusterd_volume" "data"`, `"clusterd_volume" "renamed"`, "clusterd_volume.data.", "clusterd_volume.renamed.").
-			Replace(config("size = \"128Mi\"\n  deletion_protection = false", app)), ExpectError: regexp.MustCompile(`(?is)has\s+data,\s+and\s+its\s+resource\s+was\s+renamed.*moved\s+\{`)},
-		{PreConfig: func() {
-			if v, err := volumes.Get(t.Context(), ns, "data"); err != nil || v.Status.Node != home {
-				t.Errorf("the volume moved from node %s: %+v %v", home, v, err)
-			}
-			if err := volumes.Delete(t.Context(), ns, "data", ""); !api.Is(err, api.Conflict) {
-				t.Errorf("the deletion of a volume in use returned %v, want a conflict", err)
-			}
-		}, Config: config("size = \"128Mi\"\n  deletion_protection = false", app)},
+		{
+			Config:      config("size = \"128Mi\"\n  node = \"w9\"", app),
+			ExpectError: regexp.MustCompile(`(?is)Invalid node.*node\s+w\d`),
+		},
+		{
+			ExpectError: regexp.MustCompile(
+				`(?is)is\s+protected\s+from\s+deletion:\s+set\s+deletion_protection\s+=\s+false`,
+			),
+		},
+		{
+			Config:           config("size = \"128Mi\"\n  deletion_protection = false", app),
+			ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate),
+		},
+		{
+			Config: strings.NewReplacer(
+				`"clusterd_volume" "data"`,
+				`"clusterd_volume" "renamed"`,
+				"clusterd_volume.data.",
+				"clusterd_volume.renamed.",
+			).
+				Replace(config(
+					"size = \"128Mi\"\n  deletion_protection = false", app,
+				)),
+			ExpectError: regexp.MustCompile(`(?is)has\s+data,\s+and\s+its\s+resource\s+was\s+renamed.*moved\s+\{`),
+		},
+		{
+			PreConfig: func() {
+				if v, err := volumes.Get(t.Context(), ns, "data"); err != nil || v.Status.Node != home {
+					t.Errorf("the volume moved from node %s: %+v %v", home, v, err)
+				}
+
+				if err := volumes.Delete(t.Context(), ns, "data", ""); !api.Is(err, api.Conflict) {
+					t.Errorf("the deletion of a volume in use returned %v, want a conflict", err)
+				}
+			},
+			Config: config("size = \"128Mi\"\n  deletion_protection = false", app),
+		},
 	}, func() {
 		if _, err := volumes.Get(t.Context(), ns, "data"); !api.Is(err, api.NotFound) {
 			t.Errorf("the volume still exists after destroy (%v)", err)
@@ -79,9 +115,11 @@ func testDeniedPowers(t *testing.T, c *cluster) {
 		"network":    {`host_network = true`, "host_network"},
 		"logs":       {`mounts = { "/logs" = { host = "/var/log" } }`, "mounts"},
 	} {
-		config += fmt.Sprintf("resource \"clusterd_app\" %q {\n  name = %q\n  image = \"nginx:1\"\n  %s\n}\n", name, name, denied[0])
+		config += fmt.Sprintf("resource \"clusterd_app\" %q {\n  name = %q\n  image = \"nginx:1\"\n  %s\n}\n",
+			name, name, denied[0])
 		want["clusterd_app."+name] = denied[1] + `.*namespace\s+` + ns + `\s+does\s+not\s+allow\s+it`
 	}
+
 	checkPlanErrors(t, c.buildConfig(ns, "%s", config), want)
 }
 
@@ -96,6 +134,7 @@ func testUnorderedPowers(t *testing.T, c *cluster) {
 `
 	w.write("main.tf", fmt.Sprintf(namespace, ""))
 	w.run(0, "apply", "-auto-approve")
+
 	config := fmt.Sprintf(namespace, `powers = { capabilities = ["NET_ADMIN"] }`)
 	for i := range 8 {
 		config += fmt.Sprintf(`resource "clusterd_app" "a%d" {
@@ -106,23 +145,30 @@ func testUnorderedPowers(t *testing.T, c *cluster) {
 }
 `, i)
 	}
+
 	w.write("main.tf", config)
+
 	for range 3 {
 		out := strings.Join(strings.Fields(strings.NewReplacer("│", "").Replace(w.run(0, "plan"))), " ")
-		if strings.Contains(out, "does not allow it") && !strings.Contains(out, "namespace = clusterd_namespace.unordered.name") {
+		if strings.Contains(out, "does not allow it") &&
+			!strings.Contains(out, "namespace = clusterd_namespace.unordered.name") {
 			t.Errorf("the warning does not say how to order the changes:\n%s", out)
 		}
 	}
+
 	w.write("main.tf", fmt.Sprintf(namespace, ""))
 	w.run(0, "destroy", "-auto-approve")
 }
 
 // appAllowedSecurity sets security attributes that every namespace allows.
 func appAllowedSecurity(*testing.T, *cluster, string) scenario {
-	return scenario{steps: []resource.TestStep{{Config: `
+	return scenario{steps: []resource.TestStep{{
+		Config: `
 resource "clusterd_app" "modest" {
   name     = "modest"
   image    = "nginx:1"
   security = { drop = ["ALL"], add = ["CHOWN"], read_only_root = true, user = "10001" }
-}`, ConfigPlanChecks: expectPlan("clusterd_app.modest", plancheck.ResourceActionCreate)}}}
+}`,
+		ConfigPlanChecks: expectPlan("clusterd_app.modest", plancheck.ResourceActionCreate),
+	}}}
 }

@@ -53,13 +53,16 @@ func (f *failure) formatDetail() string {
 	if f.object.Name == "" {
 		return f.detail
 	}
+
 	object := strings.ToLower(f.object.Kind) + "/" + f.object.Name
 	if f.object.Namespace != "" {
 		object += " -n " + f.object.Namespace
 	}
+
 	if f.object.Kind == api.Apps.Name || f.object.Kind == api.Jobs.Name || f.object.Kind == api.Routes.Name {
 		return f.detail + "\n\nMore:\n  clusterd why " + object + "\n  clusterd logs " + object
 	}
+
 	return f.detail + "\n\nMore:\n  clusterd describe " + object
 }
 
@@ -72,9 +75,16 @@ const outageLimit = 5 * time.Minute
 // the cluster. It returns an error if ctx ends, or if the cluster rejects the request, for
 // example because the token has expired.
 func (r *kindResource[O]) watch(ctx context.Context, o O, handle func(O) (done bool)) error {
-	outages := &client.Backoff{GiveUpAfter: outageLimit, Report: func(why error) {
-		tflog.Warn(ctx, "cluster is not responding", map[string]any{"waits_for": r.formatObject(o.GetMeta()), "error": why.Error()})
-	}}
+	outages := &client.Backoff{
+		GiveUpAfter: outageLimit,
+		Report: func(why error) {
+			tflog.Warn(ctx, "cluster is not responding", map[string]any{
+				"waits_for": r.formatObject(o.GetMeta()),
+				"error":     why.Error(),
+			})
+		},
+	}
+
 	return r.objects.Follow(ctx, o, outages, handle)
 }
 
@@ -90,30 +100,43 @@ type process[O api.Any] struct {
 // of the object, and a failure if the wait ended early.
 func awaitEnd[O api.Any](ctx context.Context, r *kindResource[O], o O, p process[O]) (last O, f *failure) {
 	last = o
-	logged, deleted := "", false
+	logged := ""
+
+	deleted := false
 	err := r.watch(ctx, o, func(now O) bool {
-		if deleted = now.IsNil() || now.GetMeta().UID != o.GetMeta().UID || now.GetMeta().IsDeleting(); deleted {
+		deleted = now.IsNil() || now.GetMeta().UID != o.GetMeta().UID || now.GetMeta().IsDeleting()
+		if deleted {
 			return true
 		}
+
 		last = now
 		if s := p.progress(now); s != logged {
 			tflog.Info(ctx, "waiting for "+r.formatObject(o.GetMeta()), map[string]any{"progress": s})
 			logged = s
 		}
+
 		return p.hasEnded(now)
 	})
 	object := capitalize(r.formatObject(o.GetMeta()))
 	switch {
 	case deleted:
-		return last, &failure{deleted: true, summary: object + ": deleted during " + p.name,
-			detail: "Another client deleted it. Plan again to see its current state."}
+		return last, &failure{
+			deleted: true,
+			summary: object + ": deleted during " + p.name,
+			detail:  "Another client deleted it. Plan again to see its current state.",
+		}
 	case errors.Is(err, context.DeadlineExceeded):
-		return last, &failure{object: r.getRef(o.GetMeta()), summary: object + ": " + p.name + " has not ended in time",
-			detail: "It continues in the cluster: " + p.progress(last) + ".\n\n" + p.advice}
+		return last, &failure{
+			object:  r.getRef(o.GetMeta()),
+			summary: object + ": " + p.name + " has not ended in time",
+			detail:  "It continues in the cluster: " + p.progress(last) + ".\n\n" + p.advice,
+		}
 	case err != nil:
 		f = newWatchFailure(object, p.name, err)
-		f.object, f.detail = r.getRef(o.GetMeta()), f.detail+" Last known state: "+p.progress(last)+"."
+		f.object = r.getRef(o.GetMeta())
+		f.detail = f.detail + " Last known state: " + p.progress(last) + "."
 	}
+
 	return last, f
 }
 
@@ -122,34 +145,54 @@ func awaitEnd[O api.Any](ctx context.Context, r *kindResource[O], o O, p process
 func newWatchFailure(object, process string, err error) *failure {
 	const continues = "It continues in the cluster, and the Terraform state has the new configuration."
 	if errors.Is(err, context.Canceled) {
-		return &failure{pending: true, summary: object + ": interrupted while waiting for " + process, detail: continues}
+		return &failure{
+			pending: true,
+			summary: object + ": interrupted while waiting for " + process,
+			detail:  continues,
+		}
 	}
-	return &failure{unknownOutcome: true, summary: object + ": cannot follow " + process, detail: toSentence(err.Error()) + "\n\n" + continues}
+
+	return &failure{
+		unknownOutcome: true,
+		summary:        object + ": cannot follow " + process,
+		detail:         toSentence(err.Error()) + "\n\n" + continues,
+	}
 }
 
 // newSupersededFailure returns the failure of a write that another one replaced too early. now
 // is the current object.
 func newSupersededFailure(object string, generation int64, now *api.Meta) *failure {
-	return &failure{summary: object + ": superseded by another change",
-		detail: fmt.Sprintf("%s wrote generation %d at %s, before generation %d was complete. Plan again to see the current state.", now.WrittenBy, now.Generation, formatTime(now.WrittenAt), generation)}
+	return &failure{
+		summary: object + ": superseded by another change",
+		detail: fmt.Sprintf(
+			"%s wrote generation %d at %s, before generation %d was complete. Plan again to see the current state.",
+			now.WrittenBy, now.Generation, formatTime(now.WrittenAt), generation,
+		),
+	}
 }
 
 // writeIntent writes the intent in the status of next, such as a restart. It returns the
 // object once the controllers have started to act on it.
 func writeIntent[O api.Any](ctx context.Context, r *kindResource[O], next O, hasStarted func(O) bool) (O, error) {
-	last, err := completeWrite(ctx, func(ctx context.Context) (O, error) { return r.objects.PutPart(ctx, next, "intent") })
+	last, err := completeWrite(ctx, func(ctx context.Context) (O, error) {
+		return r.objects.PutPart(ctx, next, "intent")
+	})
 	if err != nil {
 		return last, err
 	}
+
 	err = r.watch(ctx, last, func(now O) bool {
 		if now.IsNil() {
 			return true // the caller reports the deletion
 		}
+
 		last = now
+
 		return hasStarted(now)
 	})
 	if err != nil {
 		return last, fmt.Errorf("the cluster has not started the retry: %w", err)
 	}
+
 	return last, nil
 }

@@ -22,28 +22,39 @@ import (
 // minute.
 func newExpiringHandler(o api.Any) http.HandlerFunc {
 	began := time.Now()
+
 	return func(w http.ResponseWriter, r *http.Request) {
 		left := time.Minute - time.Since(began)
 		watch := r.URL.Query().Has("watch")
 		if watch && left > 0 {
 			w.WriteHeader(http.StatusOK)
+
 			select {
 			case <-time.After(left):
 			case <-r.Context().Done():
 			}
-			_ = json.NewEncoder(w).Encode(map[string]any{"type": api.EventError, "error": api.Errorf(api.Unauthenticated, "the token expired")})
+
+			_ = json.NewEncoder(w).Encode(map[string]any{
+				"type":  api.EventError,
+				"error": api.Errorf(api.Unauthenticated, "the token expired"),
+			})
+
 			return
 		}
+
 		if left <= 0 {
 			w.WriteHeader(http.StatusUnauthorized)
 			_ = json.NewEncoder(w).Encode(api.Errorf(api.Unauthenticated, "the token expired"))
+
 			return
 		}
+
 		b, _ := json.Marshal(o)
 		if strings.HasSuffix(r.URL.Path, "s") {
 			io.WriteString(w, `{"items":[`+string(b)+`]}`)
 			return
 		}
+
 		w.Write(b)
 	}
 }
@@ -53,27 +64,67 @@ func newExpiringHandler(o api.Any) http.HandlerFunc {
 func TestWaitsEndWithExpiredToken(t *testing.T) {
 	meta := api.Meta{Namespace: "shop", Name: "web", UID: "u1", Revision: 3, Generation: 1}
 	data := map[string]string{"level": "info"}
-	app := &api.App{Kind: "App", Meta: meta, Effective: api.AppSpec{Container: api.Container{Configs: map[string]string{"LEVEL": "web/level"}, Secrets: map[string]string{"URL": "web/level"}}}}
+	app := &api.App{
+		Kind: "App",
+		Meta: meta,
+		Effective: api.AppSpec{
+			Container: api.Container{
+				Configs: map[string]string{"LEVEL": "web/level"},
+				Secrets: map[string]string{"URL": "web/level"},
+			},
+		},
+	}
+
 	waits := map[string]struct { // by resource type and the operation that waits
 		there api.Any
 		run   func(context.Context, *cluster) error
 	}{
-		"clusterd_app follow":    {app, newFollow(newApp, app)},
-		"clusterd_job follow":    {&api.Job{Kind: "Job", Meta: meta}, newFollow(newJob, &api.Job{Meta: meta})},
-		"clusterd_route follow":  {&api.Route{Kind: "Route", Meta: meta}, newFollow(newRoute, &api.Route{Meta: meta})},
-		"clusterd_node follow":   {&api.Node{Kind: "Node", Meta: meta, Spec: api.NodeSpec{Drain: &api.Drain{}}}, newFollow(newNode, &api.Node{Meta: meta, Spec: api.NodeSpec{Drain: &api.Drain{}}})},
-		"clusterd_config follow": {app, newFollow(newConfig, &api.Config{Meta: meta, Spec: api.ConfigSpec{Data: data}, Status: api.VersionedStatus{Hash: api.ConfigSpec{Data: data}.Hash("config/web"), Keys: []string{"level"}}})},
-		"clusterd_secret follow": {app, newFollow(newSecret, &api.Secret{Meta: meta, Spec: api.SecretSpec{Hash: "0123"}, Status: api.VersionedStatus{Hash: "0123", Keys: []string{"level"}}})},
-		"clusterd_node awaitObject": {&api.Node{Kind: "Node", Meta: api.Meta{Name: "web"}}, func(ctx context.Context, c *cluster) error {
-			r := newConfiguredResource[*api.Node](newNode, c)
-			_, err := r.awaitObject(ctx, r, &api.Node{Meta: api.Meta{Name: "web"}})
-			return err
-		}},
-		"clusterd_app delete":       {app, newDelete[*api.App](newApp)},
-		"clusterd_job delete":       {&api.Job{Kind: "Job", Meta: meta}, newDelete[*api.Job](newJob)},
-		"clusterd_namespace delete": {&api.Namespace{Kind: "Namespace", Meta: meta}, newDelete[*api.Namespace](newNamespace)},
-		"clusterd_volume delete":    {&api.Volume{Kind: "Volume", Meta: meta}, newDelete[*api.Volume](newVolume)},
-		"clusterd_node delete":      {&api.Node{Kind: "Node", Meta: meta, Spec: api.NodeSpec{Drain: &api.Drain{}}}, newDelete[*api.Node](newNode)},
+		"clusterd_app follow":   {app, newFollow(newApp, app)},
+		"clusterd_job follow":   {&api.Job{Kind: "Job", Meta: meta}, newFollow(newJob, &api.Job{Meta: meta})},
+		"clusterd_route follow": {&api.Route{Kind: "Route", Meta: meta}, newFollow(newRoute, &api.Route{Meta: meta})},
+		"clusterd_node follow": {
+			&api.Node{Kind: "Node", Meta: meta, Spec: api.NodeSpec{Drain: &api.Drain{}}},
+			newFollow(newNode, &api.Node{Meta: meta, Spec: api.NodeSpec{Drain: &api.Drain{}}}),
+		},
+		"clusterd_config follow": {
+			app,
+			newFollow(newConfig, &api.Config{
+				Meta: meta,
+				Spec: api.ConfigSpec{Data: data},
+				Status: api.VersionedStatus{
+					Hash: api.ConfigSpec{Data: data}.Hash("config/web"),
+					Keys: []string{"level"},
+				},
+			}),
+		},
+		"clusterd_secret follow": {
+			app,
+			newFollow(newSecret, &api.Secret{
+				Meta:   meta,
+				Spec:   api.SecretSpec{Hash: "0123"},
+				Status: api.VersionedStatus{Hash: "0123", Keys: []string{"level"}},
+			}),
+		},
+		"clusterd_node awaitObject": {
+			&api.Node{Kind: "Node", Meta: api.Meta{Name: "web"}},
+			func(ctx context.Context, c *cluster) error {
+				r := newConfiguredResource[*api.Node](newNode, c)
+				_, err := r.awaitObject(ctx, r, &api.Node{Meta: api.Meta{Name: "web"}})
+
+				return err
+			},
+		},
+		"clusterd_app delete": {app, newDelete[*api.App](newApp)},
+		"clusterd_job delete": {&api.Job{Kind: "Job", Meta: meta}, newDelete[*api.Job](newJob)},
+		"clusterd_namespace delete": {
+			&api.Namespace{Kind: "Namespace", Meta: meta},
+			newDelete[*api.Namespace](newNamespace),
+		},
+		"clusterd_volume delete": {&api.Volume{Kind: "Volume", Meta: meta}, newDelete[*api.Volume](newVolume)},
+		"clusterd_node delete": {
+			&api.Node{Kind: "Node", Meta: meta, Spec: api.NodeSpec{Drain: &api.Drain{}}},
+			newDelete[*api.Node](newNode),
+		},
 	}
 	known := listWaits()
 	for _, name := range known {
@@ -81,19 +132,24 @@ func TestWaitsEndWithExpiredToken(t *testing.T) {
 			t.Errorf("%s waits, but has no test: add it to the table", name)
 		}
 	}
+
 	for name, wait := range waits {
 		if !slices.Contains(known, name) {
 			t.Errorf("no resource type waits for %q", name)
 		}
+
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), rolloutTimeout)
 				defer cancel()
 				began := time.Now()
+
 				err := wait.run(ctx, &cluster{client: client.InProcess(newExpiringHandler(wait.there))})
-				if err == nil || !strings.Contains(strings.ToLower(err.Error()), "the token expired") || strings.Contains(err.Error(), "interrupted") {
+				if err == nil || !strings.Contains(strings.ToLower(err.Error()), "the token expired") ||
+					strings.Contains(err.Error(), "interrupted") {
 					t.Errorf("the wait ended with %v, want the expired token", err)
 				}
+
 				if took := time.Since(began); took < time.Minute || took > time.Minute+10*time.Second {
 					t.Errorf("the wait took %s, want about a minute", took)
 				}
@@ -108,22 +164,27 @@ func listWaits() (waits []string) {
 		r := newResource()
 		var is resource.MetadataResponse
 		r.Metadata(context.Background(), resource.MetadataRequest{ProviderTypeName: "clusterd"}, &is)
+
 		v := reflect.ValueOf(r).Elem()
 		for _, operation := range []string{"follow", "awaitObject"} {
 			if !v.FieldByName(operation).IsNil() {
 				waits = append(waits, is.TypeName+" "+operation)
 			}
 		}
+
 		if v.FieldByName("kind").Elem().FieldByName("TwoStep").Bool() || !v.FieldByName("prepareDeletion").IsNil() {
 			waits = append(waits, is.TypeName+" delete")
 		}
 	}
+
 	return waits
 }
 
 func newConfiguredResource[O api.Any](of func() resource.Resource, c *cluster) *kindResource[O] {
 	r := of().(*kindResource[O])
-	r.cluster, r.objects = c, client.Of(c.client, r.kind)
+	r.cluster = c
+	r.objects = client.Of(c.client, r.kind)
+
 	return r
 }
 
@@ -135,13 +196,16 @@ func (f failureError) Error() string { return f.summary + ": " + f.detail }
 func newFollow[O api.Any](of func() resource.Resource, written O) func(context.Context, *cluster) error {
 	return func(ctx context.Context, c *cluster) error {
 		r := newConfiguredResource[O](of, c)
+
 		f := r.follow(ctx, r, written)
 		if f == nil {
 			return nil
 		}
+
 		if !f.unknownOutcome || f.pending {
 			return context.Canceled // not the failure that the test expects
 		}
+
 		return failureError{f}
 	}
 }
@@ -157,13 +221,18 @@ func newDelete[O api.Any](of func() resource.Resource) func(context.Context, *cl
 // response to that, and now afterwards.
 func newChangingHandler(was, marked, now api.Any) http.HandlerFunc {
 	written := false
+
 	return func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.Method != http.MethodGet:
 			written = true
 			_ = json.NewEncoder(w).Encode(marked)
 		case r.URL.Query().Has("watch"):
-			_ = json.NewEncoder(w).Encode(map[string]any{"type": api.EventPut, "revision": now.GetMeta().Revision, "object": now})
+			_ = json.NewEncoder(w).Encode(map[string]any{
+				"type":     api.EventPut,
+				"revision": now.GetMeta().Revision,
+				"object":   now,
+			})
 		case written:
 			_ = json.NewEncoder(w).Encode(now)
 		default:
@@ -176,30 +245,55 @@ func newChangingHandler(was, marked, now api.Any) http.HandlerFunc {
 // when a new object has the same name.
 func TestDeleteEndsWhenCancelled(t *testing.T) {
 	meta := func(uid string, revision int64, deleted *time.Time) api.Meta {
-		return api.Meta{Name: "web", UID: uid, Revision: revision, Generation: revision, DeletedAt: deleted, WrittenBy: "user:ann"}
+		return api.Meta{
+			Name:       "web",
+			UID:        uid,
+			Revision:   revision,
+			Generation: revision,
+			DeletedAt:  deleted,
+			WrittenBy:  "user:ann",
+		}
 	}
 	namespace := func(m api.Meta) api.Any { return &api.Namespace{Kind: "Namespace", Meta: m} }
 	node := func(m api.Meta, drain *api.Drain) api.Any {
 		return &api.Node{Kind: "Node", Meta: m, Spec: api.NodeSpec{Drain: drain}}
 	}
+
 	now := api.Now()
-	was, marked := namespace(meta("u1", 3, nil)), namespace(meta("u1", 4, &now))
+	was := namespace(meta("u1", 3, nil))
+	marked := namespace(meta("u1", 4, &now))
 	for name, c := range map[string]struct {
 		cluster http.HandlerFunc
 		run     func(context.Context, *cluster) error
 		want    string
 	}{
-		"cancelled":       {newChangingHandler(was, marked, namespace(meta("u1", 5, nil))), newDelete[*api.Namespace](newNamespace), "the deletion was cancelled"},
-		"created again":   {newChangingHandler(was, marked, namespace(meta("u2", 6, nil))), newDelete[*api.Namespace](newNamespace), ""},
-		"drain cancelled": {newChangingHandler(node(meta("u1", 3, nil), nil), node(meta("u1", 4, nil), &api.Drain{}), node(meta("u1", 5, nil), nil)), newDelete[*api.Node](newNode), "The drain of node web was cancelled: By user:ann"},
+		"cancelled": {
+			newChangingHandler(was, marked, namespace(meta("u1", 5, nil))),
+			newDelete[*api.Namespace](newNamespace),
+			"the deletion was cancelled",
+		},
+		"created again": {
+			newChangingHandler(was, marked, namespace(meta("u2", 6, nil))),
+			newDelete[*api.Namespace](newNamespace),
+			"",
+		},
+		"drain cancelled": {
+			newChangingHandler(
+				node(meta("u1", 3, nil), nil), node(meta("u1", 4, nil), &api.Drain{}), node(meta("u1", 5, nil), nil),
+			),
+			newDelete[*api.Node](newNode),
+			"The drain of node web was cancelled: By user:ann",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
+
 				err := c.run(t.Context(), &cluster{client: client.InProcess(c.cluster)})
 				if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 					t.Errorf("destroy ended with %v, want %q", err, c.want)
 				}
+
 				if took := time.Since(began); took > time.Second {
 					t.Errorf("destroy took %s, want less than a second", took)
 				}

@@ -41,19 +41,29 @@ type attributeTest struct {
 //
 // An attribute that no change sets fails the test.
 func (s *attributeCase) run(t *testing.T, c *cluster) {
-	w := &attributeTest{T: t, attributeCase: s, c: c, namespace: c.createNamespace(t), covered: map[string]bool{}, validated: map[string]bool{}}
+	w := &attributeTest{
+		T:             t,
+		attributeCase: s,
+		c:             c,
+		namespace:     c.createNamespace(t),
+		covered:       map[string]bool{},
+		validated:     map[string]bool{},
+	}
 	if s.prepare != nil {
 		s.prepare(t, c, w.namespace)
 	}
+
 	first, _ := newPlugin(t, c.buildSettings())
 	w.schema = first.schema
 	w.state = tftypes.NewValue(w.getBlock().ValueType(), nil)
 	w.applyChange(s.base, "create")
 	base := w.getObject()
 	w.checkImports()
+
 	for name := range w.config {
 		w.checkValidWhileUnknown(w.startPlugin(), w.config, name)
 	}
+
 	for _, change := range s.changes {
 		w.checkUnknown(change)
 		w.applyChange(change, "update")
@@ -61,30 +71,40 @@ func (s *attributeCase) run(t *testing.T, c *cluster) {
 		w.checkDrift(base, change)
 		w.applyChange(s.base, "update")
 	}
+
 	for _, pair := range s.equivalent {
 		w.applyChange(pair[0], "update")
+
 		if _, action := w.plan(w.state, w.buildConfig(pair[1])); action != "none" {
 			t.Errorf("%s after %s: the planned action is %s, but both mean the same", pair[1], pair[0], action)
 		}
+
 		w.applyChange(s.base, "update")
 	}
+
 	for _, change := range s.replacements {
 		if _, action := w.plan(w.state, w.buildConfig(change)); action != "replace" {
 			t.Errorf("%s: the planned action is %s, want replace", change, action)
 		}
 	}
+
 	if len(s.changes) > 0 {
 		w.checkConflict(base, s.changes[0])
 	}
+
 	for _, change := range s.irreversible {
 		w.applyChange(change, "update")
 	}
+
 	w.checkRecreate()
+
 	if s.restore != nil {
 		s.restore()
 	}
+
 	w.applyChange(s.base, "create")
 	w.destroy()
+
 	for _, leaf := range w.listAttributes() {
 		if w.covered[leaf] == slices.Contains(s.unsupported, leaf) {
 			t.Errorf("attribute %s is set: %t, but its kind accepts it: %t", leaf, w.covered[leaf], !w.covered[leaf])
@@ -98,12 +118,16 @@ func (s *attributeCase) getResourceType() string { return "clusterd_" + strings.
 func (w *attributeTest) startPlugin() *plugin {
 	w.Helper()
 	settings := w.c.buildSettings()
+
 	settings["namespace"] = newString(w.namespace)
 	p := &plugin{w.T, newServer(w), w.schema}
-	resp, err := p.server.ConfigureProvider(w.Context(), &tfprotov6.ConfigureProviderRequest{Config: p.newValue(w.schema.Provider.ValueType(), settings)})
+	resp, err := p.server.ConfigureProvider(w.Context(), &tfprotov6.ConfigureProviderRequest{
+		Config: p.newValue(w.schema.Provider.ValueType(), settings),
+	})
 	if err != nil || len(resp.Diagnostics) > 0 {
 		w.Fatal(formatDiagnostics(resp.Diagnostics), err)
 	}
+
 	return p
 }
 
@@ -117,20 +141,26 @@ func (p *plugin) getSchema(kind string) *tfprotov6.Schema { return p.schema.Reso
 // applyChange plans and applies a change, and checks the action. Afterwards the plan must be empty.
 func (w *attributeTest) applyChange(change, action string) {
 	w.Helper()
+
 	config := w.buildConfig(change)
 	foreseen, planned := w.plan(w.state, config)
 	if planned != action {
 		w.Fatalf("%s: the planned action is %s, want %s", change, planned, action)
 	}
+
 	state, diags := w.apply(w.state, config)
 	if diags != "" {
 		w.Fatalf("%s: apply failed: %s", change, diags)
 	}
+
 	w.checkPlanned("apply of "+change, foreseen, state)
-	w.state, w.config = state, config
+
+	w.state = state
+	w.config = config
 	if fresh := w.refresh(); !fresh.Equal(state) {
 		w.Fatalf("%s: the refresh after apply shows changes: %v", change, diffStates(state, fresh))
 	}
+
 	if next, again := w.plan(w.state, config); again != "none" {
 		w.Fatalf("%s: the planned action after apply is %s: %v", change, again, diffStates(state, next))
 	}
@@ -144,32 +174,42 @@ func (w *attributeTest) plan(state tftypes.Value, config attrs) (planned tftypes
 
 func (w *attributeTest) planWith(p *plugin, state tftypes.Value, config attrs) (planned tftypes.Value, action string) {
 	w.Helper()
+
 	planned, action, diags := p.planChange(w.getResourceType(), state, config)
 	if strings.Contains(diags, "error ") {
 		w.Fatalf("plan failed: %s", diags)
 	}
+
 	return planned, action
 }
 
 // planChange plans a change and checks that the plan follows Terraform's rules.
-func (p *plugin) planChange(kind string, state tftypes.Value, config attrs) (planned tftypes.Value, action, diags string) {
+func (p *plugin) planChange(
+	kind string, state tftypes.Value, config attrs,
+) (planned tftypes.Value, action, diags string) {
 	p.t.Helper()
 	resp, _ := p.requestPlan(kind, state, config)
 	t := p.getSchema(kind).ValueType()
+
 	planned, err := resp.PlannedState.Unmarshal(t)
 	if err != nil {
 		return planned, "fail", formatDiagnostics(resp.Diagnostics)
 	}
-	have, was := getAttributes(planned), getAttributes(state)
+
+	have := getAttributes(planned)
+	was := getAttributes(state)
 	for _, a := range p.getSchema(kind).Block.Attributes {
 		want := config[a.Name]
-		if !a.WriteOnly && !want.IsNull() && want.IsFullyKnown() && !have[a.Name].Equal(want) && !have[a.Name].Equal(was[a.Name]) {
+		if !a.WriteOnly && !want.IsNull() && want.IsFullyKnown() && !have[a.Name].Equal(want) &&
+			!have[a.Name].Equal(was[a.Name]) {
 			p.t.Errorf("%s: the plan has %s, which is neither the configured nor the prior value", a.Name, have[a.Name])
 		}
+
 		if want.IsNull() && !a.Computed && !have[a.Name].IsNull() {
 			p.t.Errorf("%s: the plan has %s, but the configuration has no value", a.Name, have[a.Name])
 		}
 	}
+
 	switch {
 	case state.IsNull():
 		action = "create"
@@ -180,15 +220,20 @@ func (p *plugin) planChange(kind string, state tftypes.Value, config attrs) (pla
 	default:
 		action = "update"
 	}
+
 	return planned, action, formatDiagnostics(resp.Diagnostics)
 }
 
 // requestPlan requests a plan. Like Terraform, it proposes the configuration with the prior values of
 // computed attributes.
-func (p *plugin) requestPlan(kind string, state tftypes.Value, config attrs) (*tfprotov6.PlanResourceChangeResponse, *tfprotov6.DynamicValue) {
+func (p *plugin) requestPlan(
+	kind string, state tftypes.Value, config attrs,
+) (*tfprotov6.PlanResourceChangeResponse, *tfprotov6.DynamicValue) {
 	p.t.Helper()
+
 	t := p.getSchema(kind).ValueType()
-	was, proposed := getAttributes(state), maps.Clone(config)
+	was := getAttributes(state)
+	proposed := maps.Clone(config)
 	for _, a := range p.getSchema(kind).Block.Attributes {
 		switch {
 		case a.WriteOnly:
@@ -199,12 +244,17 @@ func (p *plugin) requestPlan(kind string, state tftypes.Value, config attrs) (*t
 			proposed[a.Name] = tftypes.NewValue(a.Type, tftypes.UnknownValue)
 		}
 	}
+
 	resp, err := p.server.PlanResourceChange(p.t.Context(), &tfprotov6.PlanResourceChangeRequest{
-		TypeName: kind, PriorState: p.encode(t, state), ProposedNewState: p.newValue(t, proposed), Config: p.newValue(t, config),
+		TypeName:         kind,
+		PriorState:       p.encode(t, state),
+		ProposedNewState: p.newValue(t, proposed),
+		Config:           p.newValue(t, config),
 	})
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	return resp, p.newValue(t, config)
 }
 
@@ -213,6 +263,7 @@ func (p *plugin) encode(t tftypes.Type, v tftypes.Value) *tfprotov6.DynamicValue
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	return &d
 }
 
@@ -221,6 +272,7 @@ func getAttributes(v tftypes.Value) attrs {
 	if v.IsNull() || v.As(&m) != nil {
 		return nil
 	}
+
 	return m
 }
 
@@ -229,36 +281,50 @@ func (w *attributeTest) apply(state tftypes.Value, config attrs) (tftypes.Value,
 	w.Helper()
 	p := w.startPlugin()
 	planned, given := p.requestPlan(w.getResourceType(), state, config)
+
 	return w.applyPlan(p, state, planned, given)
 }
 
-func (w *attributeTest) applyPlan(p *plugin, state tftypes.Value, planned *tfprotov6.PlanResourceChangeResponse, config *tfprotov6.DynamicValue) (tftypes.Value, string) {
+func (w *attributeTest) applyPlan(
+	p *plugin, state tftypes.Value, planned *tfprotov6.PlanResourceChangeResponse, config *tfprotov6.DynamicValue,
+) (tftypes.Value, string) {
 	w.Helper()
 	t := p.getSchema(w.getResourceType()).ValueType()
+
 	resp, err := p.server.ApplyResourceChange(w.Context(), &tfprotov6.ApplyResourceChangeRequest{
-		TypeName: w.getResourceType(), PriorState: p.encode(t, state), PlannedState: planned.PlannedState, Config: config, PlannedPrivate: planned.PlannedPrivate,
+		TypeName:       w.getResourceType(),
+		PriorState:     p.encode(t, state),
+		PlannedState:   planned.PlannedState,
+		Config:         config,
+		PlannedPrivate: planned.PlannedPrivate,
 	})
 	if err != nil {
 		w.Fatal(err)
 	}
+
 	next, err := resp.NewState.Unmarshal(t)
 	if err != nil {
 		w.Fatal(err)
 	}
+
 	if !next.IsNull() && resp.NewIdentity == nil {
 		w.Error("apply returned no identity")
 	}
+
 	return next, formatErrors(resp.Diagnostics)
 }
 
 // formatErrors returns the errors in diags without the warnings.
 func formatErrors(diags []*tfprotov6.Diagnostic) string {
-	return formatDiagnostics(slices.DeleteFunc(slices.Clone(diags), func(d *tfprotov6.Diagnostic) bool { return d.Severity != tfprotov6.DiagnosticSeverityError }))
+	return formatDiagnostics(slices.DeleteFunc(slices.Clone(diags), func(d *tfprotov6.Diagnostic) bool {
+		return d.Severity != tfprotov6.DiagnosticSeverityError
+	}))
 }
 
 // checkPlanned checks that the known values of a plan are the values after apply.
 func (w *attributeTest) checkPlanned(what string, planned, got tftypes.Value) {
 	w.Helper()
+
 	came := getAttributes(got)
 	for name, v := range getAttributes(planned) {
 		if v.IsFullyKnown() && !v.Equal(came[name]) {
@@ -269,12 +335,14 @@ func (w *attributeTest) checkPlanned(what string, planned, got tftypes.Value) {
 
 // diffStates returns the attributes that differ between two states.
 func diffStates(a, b tftypes.Value) (out []string) {
-	x, y := getAttributes(a), getAttributes(b)
+	x := getAttributes(a)
+	y := getAttributes(b)
 	for name := range x {
 		if !x[name].Equal(y[name]) {
 			out = append(out, fmt.Sprintf("%s: %s, not %s", name, y[name], x[name]))
 		}
 	}
+
 	return out
 }
 
@@ -286,15 +354,21 @@ func (w *attributeTest) refresh() tftypes.Value {
 
 func (w *attributeTest) refreshWith(p *plugin, state tftypes.Value) tftypes.Value {
 	w.Helper()
+
 	t := p.getSchema(w.getResourceType()).ValueType()
-	resp, err := p.server.ReadResource(w.Context(), &tfprotov6.ReadResourceRequest{TypeName: w.getResourceType(), CurrentState: p.encode(t, state)})
+	resp, err := p.server.ReadResource(w.Context(), &tfprotov6.ReadResourceRequest{
+		TypeName:     w.getResourceType(),
+		CurrentState: p.encode(t, state),
+	})
 	if err != nil || formatErrors(resp.Diagnostics) != "" {
 		w.Fatalf("refresh failed: %s (%v)", formatDiagnostics(resp.Diagnostics), err)
 	}
+
 	fresh, err := resp.NewState.Unmarshal(t)
 	if err != nil {
 		w.Fatal(err)
 	}
+
 	return fresh
 }
 
@@ -302,6 +376,7 @@ func (w *attributeTest) refreshWith(p *plugin, state tftypes.Value) tftypes.Valu
 // succeed, and its known values must be correct.
 func (w *attributeTest) checkUnknown(change string) {
 	w.Helper()
+
 	config := w.buildConfig(change)
 	p := w.startPlugin()
 	certain, _ := w.planWith(p, w.state, config)
@@ -309,15 +384,18 @@ func (w *attributeTest) checkUnknown(change string) {
 		if v.IsNull() || name == "name" || v.Equal(w.config[name]) {
 			continue
 		}
+
 		w.checkValidWhileUnknown(p, config, name)
 		late := maps.Clone(config)
 		late[name] = tftypes.NewValue(v.Type(), tftypes.UnknownValue)
 		planned, _ := w.planWith(p, w.state, late)
 		w.checkPlanned("unknown "+name, planned, certain)
+
 		var keys map[string]tftypes.Value
 		if !v.Type().Is(tftypes.Object{}) || v.As(&keys) != nil {
 			continue
 		}
+
 		for k, e := range keys {
 			some := maps.Clone(keys)
 			some[k] = tftypes.NewValue(e.Type(), tftypes.UnknownValue)
@@ -333,28 +411,40 @@ func (w *attributeTest) checkUnknown(change string) {
 func (w *attributeTest) checkValidWhileUnknown(p *plugin, config attrs, name string) {
 	w.Helper()
 	t := w.getBlock().ValueType()
+
 	if config[name].IsNull() {
 		return
 	}
+
 	for part, v := range listUnknownParts(name, config[name]) {
 		if w.validated[part] {
 			continue
 		}
+
 		w.validated[part] = true
 		late := maps.Clone(config)
 		late[name] = v
-		resp, err := p.server.ValidateResourceConfig(w.Context(), &tfprotov6.ValidateResourceConfigRequest{TypeName: w.getResourceType(), Config: p.newValue(t, late),
-			ClientCapabilities: &tfprotov6.ValidateResourceConfigClientCapabilities{WriteOnlyAttributesAllowed: true}})
+
+		resp, err := p.server.ValidateResourceConfig(w.Context(), &tfprotov6.ValidateResourceConfigRequest{
+			TypeName:           w.getResourceType(),
+			Config:             p.newValue(t, late),
+			ClientCapabilities: &tfprotov6.ValidateResourceConfigClientCapabilities{WriteOnlyAttributesAllowed: true},
+		})
 		if err != nil || formatErrors(resp.Diagnostics) != "" {
-			w.Errorf("the configuration is invalid while %s is unknown: %s (%v)", part, formatDiagnostics(resp.Diagnostics), err)
+			w.Errorf("the configuration is invalid while %s is unknown: %s (%v)",
+				part, formatDiagnostics(resp.Diagnostics), err)
 		}
 	}
+
 	if name != "name" {
 		return // the method unknown plans the other attributes
 	}
+
 	late := maps.Clone(config)
+
 	late[name] = tftypes.NewValue(config[name].Type(), tftypes.UnknownValue)
-	if _, _, diags := p.planChange(w.getResourceType(), tftypes.NewValue(t, nil), late); strings.Contains(diags, "error ") {
+	_, _, diags := p.planChange(w.getResourceType(), tftypes.NewValue(t, nil), late)
+	if strings.Contains(diags, "error ") {
 		w.Errorf("a new resource cannot be planned while %s is unknown: %s", name, diags)
 	}
 }
@@ -365,6 +455,7 @@ func listUnknownParts(at string, v tftypes.Value) map[string]tftypes.Value {
 	if v.IsNull() || !v.IsKnown() {
 		return out
 	}
+
 	out[at] = tftypes.NewValue(v.Type(), tftypes.UnknownValue)
 	var list []tftypes.Value
 	var fields map[string]tftypes.Value
@@ -386,6 +477,7 @@ func listUnknownParts(at string, v tftypes.Value) map[string]tftypes.Value {
 			}
 		}
 	}
+
 	return out
 }
 
@@ -394,9 +486,12 @@ func (w *attributeTest) getObject() map[string]json.RawMessage {
 	w.Helper()
 	name, namespace := w.getNames()
 	var o map[string]json.RawMessage
-	if err := w.c.Client().Call(w.Context(), http.MethodGet, client.Path(w.kind, namespace, name), nil, nil, &o); err != nil {
+
+	err := w.c.Client().Call(w.Context(), http.MethodGet, client.Path(w.kind, namespace, name), nil, nil, &o)
+	if err != nil {
 		w.Fatal(err)
 	}
+
 	return o
 }
 
@@ -405,12 +500,14 @@ func (w *attributeTest) getNames() (name, namespace string) {
 	if v, ok := getAttributes(w.state)["namespace"]; ok {
 		_ = v.As(&namespace)
 	}
+
 	return name, namespace
 }
 
 // revertAsOtherClient restores an earlier spec and labels like another client would.
 func (w *attributeTest) revertAsOtherClient(before map[string]json.RawMessage) (changed bool) {
 	w.Helper()
+
 	now := w.getObject()
 	var was, is struct {
 		Labels map[string]string `json:"labels"`
@@ -418,27 +515,39 @@ func (w *attributeTest) revertAsOtherClient(before map[string]json.RawMessage) (
 	if json.Unmarshal(before["meta"], &was) != nil || json.Unmarshal(now["meta"], &is) != nil {
 		w.Fatal("the object has no meta")
 	}
+
 	if bytes.Equal(before["spec"], now["spec"]) && maps.Equal(was.Labels, is.Labels) {
 		return false
 	}
+
 	name, namespace := w.getNames()
-	body := map[string]any{"kind": w.kind.Name, "meta": map[string]any{"name": name, "namespace": namespace, "labels": was.Labels}, "spec": before["spec"]}
-	if err := w.c.Client().Call(w.Context(), http.MethodPut, client.Path(w.kind, namespace, name), nil, body, nil); err != nil {
+	body := map[string]any{
+		"kind": w.kind.Name,
+		"meta": map[string]any{"name": name, "namespace": namespace, "labels": was.Labels},
+		"spec": before["spec"],
+	}
+
+	err := w.c.Client().Call(w.Context(), http.MethodPut, client.Path(w.kind, namespace, name), nil, body, nil)
+	if err != nil {
 		w.Fatal(err)
 	}
+
 	return true
 }
 
 // checkDrift checks that a refresh shows the change of another client, and that the plan reverts it.
 func (w *attributeTest) checkDrift(base map[string]json.RawMessage, change string) {
 	w.Helper()
+
 	if !w.revertAsOtherClient(base) {
 		return
 	}
+
 	fresh := w.refresh()
 	if fresh.Equal(w.state) {
 		w.Fatalf("%s: the refresh does not show the change of another client", change)
 	}
+
 	w.state = fresh
 	w.applyChange(change, "update")
 }
@@ -447,18 +556,23 @@ func (w *attributeTest) checkDrift(base map[string]json.RawMessage, change strin
 func (w *attributeTest) checkConflict(base map[string]json.RawMessage, change string) {
 	w.Helper()
 	w.applyChange(change, "update")
+
 	p := w.startPlugin()
 	planned, config := p.requestPlan(w.getResourceType(), w.state, w.buildConfig(`{"labels": {"mine": "yes"}}`))
 	if !w.revertAsOtherClient(base) {
 		w.Fatalf("%s does not change the object in the cluster", change)
 	}
+
 	state, diags := w.applyPlan(p, w.state, planned, config)
 	if !strings.Contains(diags, "after the plan was made") || !state.Equal(w.state) {
-		w.Errorf("apply after a change by another client returned %q, and changed the state: %v", diags, diffStates(w.state, state))
+		w.Errorf("apply after a change by another client returned %q, and changed the state: %v",
+			diags, diffStates(w.state, state))
 	}
+
 	if got := w.getObject(); !bytes.Equal(got["spec"], base["spec"]) {
 		w.Errorf("a failed apply changed the spec to %s", got["spec"])
 	}
+
 	w.state = w.refresh()
 }
 
@@ -467,12 +581,16 @@ func (w *attributeTest) checkImports() {
 	w.Helper()
 	p := w.startPlugin()
 	name, namespace := w.getNames()
+
 	id := map[string]tftypes.Value{"name": newString(name)}
-	given, types := name, map[string]tftypes.Type{"name": tftypes.String}
+	given := name
+	types := map[string]tftypes.Type{"name": tftypes.String}
 	if _, namespaced := getAttributes(w.state)["namespace"]; namespaced {
 		given = namespace + "/" + name
-		id["namespace"], types["namespace"] = newString(namespace), tftypes.String
+		id["namespace"] = newString(namespace)
+		types["namespace"] = tftypes.String
 	}
+
 	it := tftypes.Object{AttributeTypes: types}
 	for how, req := range map[string]*tfprotov6.ImportResourceStateRequest{
 		"id":       {ID: given},
@@ -483,13 +601,17 @@ func (w *attributeTest) checkImports() {
 		if err != nil || len(resp.Diagnostics) > 0 || len(resp.ImportedResources) != 1 {
 			w.Fatalf("import by %s failed: %s (%v)", how, formatDiagnostics(resp.Diagnostics), err)
 		}
+
 		state, err := resp.ImportedResources[0].State.Unmarshal(p.getSchema(w.getResourceType()).ValueType())
 		if err != nil {
 			w.Fatal(err)
 		}
+
 		state = w.refreshWith(w.startPlugin(), state)
+
 		planned, _ := w.plan(state, w.config)
-		was, will := getAttributes(state), getAttributes(planned)
+		was := getAttributes(state)
+		will := getAttributes(planned)
 		for _, a := range p.getSchema(w.getResourceType()).Block.Attributes {
 			_, declared := findJSONField(w.kind.Spec, a.Name)
 			if (declared || a.Computed) && !slices.Contains(w.configOnly, a.Name) && !will[a.Name].Equal(was[a.Name]) {
@@ -504,14 +626,20 @@ func (w *attributeTest) checkRecreate() {
 	w.Helper()
 	old := w.state
 	w.destroy()
-	p, protected := w.startPlugin(), getAttributes(old)
+	p := w.startPlugin()
+
+	protected := getAttributes(old)
 	if v, ok := protected["deletion_protection"]; ok {
 		protected["deletion_protection"] = tftypes.NewValue(v.Type(), true)
 	}
+
 	p.sendState(w.getResourceType(), tftypes.NewValue(old.Type(), map[string]tftypes.Value(protected)))
-	if w.state = w.refreshWith(p, old); !w.state.IsNull() {
+
+	w.state = w.refreshWith(p, old)
+	if !w.state.IsNull() {
 		w.Errorf("the refresh returns a deleted object: %s", w.state)
 	}
+
 	if _, action := w.planWith(p, w.state, w.config); action != "create" {
 		w.Errorf("the planned action for a deleted object is %s, want create", action)
 	}
@@ -520,19 +648,27 @@ func (w *attributeTest) checkRecreate() {
 // checkProtection checks that the plan to delete or replace a protected object fails, and how to proceed.
 func (w *attributeTest) checkProtection() {
 	w.Helper()
+
 	var on bool
 	if v, ok := w.config["deletion_protection"]; !ok || v.As(&on) != nil || !on {
 		return
 	}
+
 	t := w.getBlock().ValueType()
 	none := tftypes.NewValue(t, nil)
 	plan := func(p *plugin, prior, next tftypes.Value) string {
 		w.Helper()
+
 		resp, err := p.server.PlanResourceChange(w.Context(), &tfprotov6.PlanResourceChangeRequest{
-			TypeName: w.getResourceType(), PriorState: p.encode(t, prior), ProposedNewState: p.encode(t, next), Config: p.encode(t, next)})
+			TypeName:         w.getResourceType(),
+			PriorState:       p.encode(t, prior),
+			ProposedNewState: p.encode(t, next),
+			Config:           p.encode(t, next),
+		})
 		if err != nil {
 			w.Fatal(err)
 		}
+
 		return formatErrors(resp.Diagnostics)
 	}
 	renamed := maps.Clone(w.config)
@@ -541,6 +677,7 @@ func (w *attributeTest) checkProtection() {
 		w.Helper()
 		tainted := w.startPlugin()
 		tainted.sendState(w.getResourceType(), w.state)
+
 		for what, diags := range map[string]string{
 			"destroy":  plan(w.startPlugin(), w.state, none),
 			"rename":   plan(w.startPlugin(), w.state, tftypes.NewValue(t, map[string]tftypes.Value(renamed))),
@@ -553,15 +690,21 @@ func (w *attributeTest) checkProtection() {
 	}
 	check(true)
 	name, namespace := w.getNames()
-	if err := w.c.Client().Call(w.Context(), http.MethodDelete, client.Path(w.kind, namespace, name)+"/protection", nil, nil, nil); err != nil {
+
+	err := w.c.Client().Call(
+		w.Context(), http.MethodDelete, client.Path(w.kind, namespace, name)+"/protection", nil, nil, nil,
+	)
+	if err != nil {
 		w.Fatal(err)
 	}
+
 	check(false)
 }
 
 // sendState sends a resource of the state to the provider, as Terraform does before it plans.
 func (p *plugin) sendState(kind string, state tftypes.Value) {
 	p.t.Helper()
+
 	attributes := map[string]any{}
 	for _, name := range []string{"name", "namespace", "claim"} {
 		var s string
@@ -569,14 +712,20 @@ func (p *plugin) sendState(kind string, state tftypes.Value) {
 			attributes[name] = s
 		}
 	}
+
 	var on bool
 	if v := getAttributes(state)["deletion_protection"]; v.Type() != nil && !v.IsNull() && v.As(&on) == nil {
 		attributes["deletion_protection"] = on
 	}
+
 	raw, err := json.Marshal(attributes)
 	if err == nil {
-		_, err = p.server.UpgradeResourceState(p.t.Context(), &tfprotov6.UpgradeResourceStateRequest{TypeName: kind, RawState: &tfprotov6.RawState{JSON: raw}})
+		_, err = p.server.UpgradeResourceState(p.t.Context(), &tfprotov6.UpgradeResourceStateRequest{
+			TypeName: kind,
+			RawState: &tfprotov6.RawState{JSON: raw},
+		})
 	}
+
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -585,20 +734,28 @@ func (p *plugin) sendState(kind string, state tftypes.Value) {
 // destroy destroys the object and checks that it no longer exists.
 func (w *attributeTest) destroy() {
 	w.Helper()
+
 	p := w.startPlugin()
 	t := p.getSchema(w.getResourceType()).ValueType()
 	resp, err := p.server.PlanResourceChange(w.Context(), &tfprotov6.PlanResourceChangeRequest{
-		TypeName: w.getResourceType(), PriorState: p.encode(t, w.state), ProposedNewState: p.newNull(t), Config: p.newNull(t)})
+		TypeName:         w.getResourceType(),
+		PriorState:       p.encode(t, w.state),
+		ProposedNewState: p.newNull(t),
+		Config:           p.newNull(t),
+	})
 	if err != nil || formatErrors(resp.Diagnostics) != "" {
 		w.Fatalf("plan to destroy failed: %s (%v)", formatDiagnostics(resp.Diagnostics), err)
 	}
+
 	name, namespace := w.getNames()
 	state, diags := w.applyPlan(p, w.state, resp, p.newNull(t))
 	if diags != "" || !state.IsNull() {
 		w.Fatalf("destroy returned %q and the state %s", diags, state)
 	}
+
 	w.state = state
-	if err := w.c.Client().Call(w.Context(), http.MethodGet, client.Path(w.kind, namespace, name), nil, nil, nil); !api.Is(err, api.NotFound) {
+	err = w.c.Client().Call(w.Context(), http.MethodGet, client.Path(w.kind, namespace, name), nil, nil, nil)
+	if !api.Is(err, api.NotFound) {
 		w.Errorf("%s %s still exists after destroy (%v)", w.kind.Name, name, err)
 	}
 }

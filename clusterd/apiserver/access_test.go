@@ -26,7 +26,9 @@ func TestNodesReadOnlyTheirPods(t *testing.T) {
 			makePod(t, c, "on-"+n, "100m", "16Mi")
 			bindPod(t, c, "on-"+n, n)
 		}
+
 		must(client.Of(c, api.Apps).Create(t.Context(), newApp("web")))(t)
+
 		node := state.Identity{Role: state.RoleNode, Name: "w1"}
 		withPrecondition := func(ref string) string {
 			return `{"preconditions":[{"ref":` + ref + `}],"writes":[` + nodeStatus + `]}`
@@ -72,6 +74,7 @@ func TestNodesReportOnlyOwnEvents(t *testing.T) {
 			makePod(t, c, "on-"+n, "100m", "16Mi")
 			bindPod(t, c, "on-"+n, n)
 		}
+
 		node := state.Identity{Role: state.RoleNode, Name: "w1"}
 		for subject, want := range map[string]int{
 			`{"kind":"Node","name":"w1"}`:                          202,
@@ -89,11 +92,14 @@ func TestNodesReportOnlyOwnEvents(t *testing.T) {
 				t.Errorf("event about %s: got %d %s, want %d", subject, code, got, want)
 			}
 		}
+
 		time.Sleep(2 * time.Second)
+
 		_, got := call(s, system, "GET", "/v1/events", "")
 		if !strings.Contains(got, `"by":"node:w1"`) || strings.Contains(got, "alice") {
 			t.Errorf("events must name node:w1 as their reporter, got %s", got)
 		}
+
 		long := `{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"` + strings.Repeat("x", 200) + `"}}`
 		if code, got := call(s, node, "POST", "/v1/events", long); code != 422 {
 			t.Errorf("event with a reason of 200 bytes: got %d %s, want 422", code, got)
@@ -106,9 +112,12 @@ func TestNodesReportOnlyOwnEvents(t *testing.T) {
 func TestNodeCannotSetHealth(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		call(s, system, "PUT", "/v1/nodes/w1", `{}`)
-		_, got := call(s, state.Identity{Role: state.RoleNode, Name: "w1"}, "PUT", "/v1/nodes/w1/status", `{"status":{"address":"10.0.0.1","Health":{"verdict":"ready"}}}`)
+
+		_, got := call(s, state.Identity{Role: state.RoleNode, Name: "w1"}, "PUT", "/v1/nodes/w1/status",
+			`{"status":{"address":"10.0.0.1","Health":{"verdict":"ready"}}}`)
 		var n api.Node
-		if err := json.Unmarshal([]byte(got), &n); err != nil || n.Status.Health.Verdict != "" || strings.Contains(got, "verdict") {
+		err := json.Unmarshal([]byte(got), &n)
+		if err != nil || n.Status.Health.Verdict != "" || strings.Contains(got, "verdict") {
 			t.Errorf("a node has set its own health: %s, %v", got, err)
 		}
 	})
@@ -122,15 +131,18 @@ func TestAllRoutesAuthenticate(t *testing.T) {
 			if rt.public != slices.Contains(open, rt.path) {
 				t.Errorf("%s %s: route without authentication: %v, want the opposite", rt.method, rt.path, rt.public)
 			}
+
 			if rt.public {
 				continue
 			}
+
 			path := strings.NewReplacer("{namespace}", "default", "{name}", "x").Replace(rt.path)
 			for _, auth := range []string{"", "Bearer", "Bearer x", "Basic YTpi", "bearer ct_a_b"} {
 				r := httptest.NewRequest(rt.method, path, strings.NewReader("{}"))
 				r.Header.Set("Authorization", auth)
 				w := httptest.NewRecorder()
 				s.ServeHTTP(w, r)
+
 				if w.Code != 401 {
 					t.Errorf("%s %s with Authorization %q: got %d %s, want 401", rt.method, path, auth, w.Code, w.Body)
 				}
@@ -147,6 +159,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		s.members.Issuer = testIssuer{ca}
 		w := &deadlineRecorder{ResponseRecorder: httptest.NewRecorder()}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -154,6 +167,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 		r := httptest.NewRequest("POST", "/v1/join", &slowBody{w: w, ctx: ctx}).WithContext(ctx)
 		began := time.Now()
 		s.ServeHTTP(w, r)
+
 		if took := time.Since(began); w.Code != 400 || took > httpapi.BodyTimeout+time.Second {
 			t.Errorf("got %d after %s, want 400 after %s", w.Code, took, httpapi.BodyTimeout)
 		}
@@ -180,9 +194,12 @@ func (d *slowBody) Read(b []byte) (int, error) {
 	case <-d.ctx.Done():
 		return 0, d.ctx.Err()
 	}
+
 	if u := d.w.until; u.IsZero() || time.Now().After(u) {
 		return 0, io.ErrUnexpectedEOF
 	}
+
 	b[0] = ' '
+
 	return 1, nil
 }

@@ -18,7 +18,11 @@ func newService(name string, nodePort int) *api.Service {
 	if nodePort != 0 {
 		p.NodePort = &nodePort
 	}
-	return &api.Service{Meta: api.Meta{Namespace: "default", Name: name}, Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": p}}}
+
+	return &api.Service{
+		Meta: api.Meta{Namespace: "default", Name: name},
+		Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": p}},
+	}
 }
 
 // allocationKeys returns the keys of all allocated addresses, ports and subnets.
@@ -27,49 +31,64 @@ func allocationKeys(s *Server) (keys []string) {
 		keys = append(keys, strings.TrimPrefix(o.Key, state.AllocPrefix))
 		return true
 	})
+
 	return keys
 }
 
 func TestServiceAddresses(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		ctx, services := t.Context(), client.Of(c, api.Services)
+		ctx := t.Context()
+
+		services := client.Of(c, api.Services)
 		web := must(services.Create(ctx, newService("web", 30080)))(t)
 		ip, err := netip.ParseAddr(web.Effective.IP)
 		if err != nil || !s.admission.Networks.Services.Contains(ip) || web.Spec.IP != "" {
-			t.Fatalf("effective address is %q, want one of the service range; address in the spec is %q, want none", web.Effective.IP, web.Spec.IP)
+			t.Fatalf("effective address is %q, want one of the service range; address in the spec is %q, want none",
+				web.Effective.IP, web.Spec.IP)
 		}
+
 		// The conflict error has the field, and the service that uses the port.
 		_, err = services.Create(ctx, newService("other", 30080))
 		e, ok := errors.AsType[*api.Error](err)
-		if !ok || e.Code != api.Conflict || e.Fields[0].Path != "spec.ports.http.node_port" || !strings.Contains(e.Message, "node port 30080/tcp is used by service/default/web") {
+		if !ok || e.Code != api.Conflict || e.Fields[0].Path != "spec.ports.http.node_port" ||
+			!strings.Contains(e.Message, "node port 30080/tcp is used by service/default/web") {
 			t.Errorf("got %v", err)
 		}
+
 		// The same port number is free for another protocol.
 		udp := newService("dns", 30080)
-		udp.Spec.Ports = map[string]api.ServicePort{"http": {Port: 53, Protocol: "udp", NodePort: udp.Spec.Ports["http"].NodePort}}
+		udp.Spec.Ports = map[string]api.ServicePort{
+			"http": {Port: 53, Protocol: "udp", NodePort: udp.Spec.Ports["http"].NodePort},
+		}
 		must(services.Create(ctx, udp))(t)
 		// A change of the node port keeps the address.
 		moved := must(services.Put(ctx, newService("web", 30081)))(t)
 		if moved.Effective.IP != web.Effective.IP {
 			t.Errorf("the address changed from %s to %s", web.Effective.IP, moved.Effective.IP)
 		}
+
 		must(services.Create(ctx, newService("other", 30080)))(t)
 		fixed := newService("fixed", 0)
 		fixed.Spec.IP = "10.96.0.5"
 		must(services.Create(ctx, fixed))(t)
 		fixed.Meta.Name = "fixed2"
 		_, err = services.Create(ctx, fixed)
-		if wantCode(t, err, api.Conflict); !strings.Contains(err.Error(), "service/default/fixed") {
+		wantCode(t, err, api.Conflict)
+
+		if !strings.Contains(err.Error(), "service/default/fixed") {
 			t.Error(err)
 		}
+
 		fixed.Spec.IP = "10.97.0.5"
 		_, err = services.Create(ctx, fixed)
 		wantCode(t, err, api.Invalid)
+
 		for _, name := range []string{"web", "dns", "other", "fixed"} {
 			if err := services.Delete(ctx, "default", name, ""); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if _, err := services.Get(ctx, "default", "web"); !api.Is(err, api.NotFound) || len(allocationKeys(s)) != 0 {
 			t.Errorf("allocations after all services were deleted: %v", allocationKeys(s))
 		}
@@ -83,7 +102,10 @@ func TestConcurrentAllocations(t *testing.T) {
 		ctx := t.Context()
 		const n = 40
 		var mu sync.Mutex
-		ips, subnets, port := map[string]string{}, map[string]string{}, 0
+		ips := map[string]string{}
+
+		subnets := map[string]string{}
+		port := 0
 		var wg sync.WaitGroup
 		for i := range n {
 			wg.Go(func() {
@@ -92,11 +114,14 @@ func TestConcurrentAllocations(t *testing.T) {
 					t.Error(err)
 					return
 				}
+
 				mu.Lock()
 				defer mu.Unlock()
+
 				if other := ips[svc.Effective.IP]; other != "" {
 					t.Errorf("%s and %s both have %s", other, svc.Meta.Name, svc.Effective.IP)
 				}
+
 				ips[svc.Effective.IP] = svc.Meta.Name
 			})
 			wg.Go(func() {
@@ -105,17 +130,21 @@ func TestConcurrentAllocations(t *testing.T) {
 					t.Error(err)
 					return
 				}
+
 				mu.Lock()
 				defer mu.Unlock()
+
 				if other := subnets[node.Effective.Subnet]; other != "" {
 					t.Errorf("%s and %s both have %s", other, node.Meta.Name, node.Effective.Subnet)
 				}
+
 				subnets[node.Effective.Subnet] = node.Meta.Name
 			})
 			wg.Go(func() {
 				_, err := client.Of(c, api.Services).Create(ctx, newService(fmt.Sprint("p", i), 31000))
 				mu.Lock()
 				defer mu.Unlock()
+
 				if err == nil {
 					port++
 				} else if !api.Is(err, api.Conflict) {
@@ -123,39 +152,54 @@ func TestConcurrentAllocations(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
+
 		if len(ips) != n || len(subnets) != n || port != 1 {
-			t.Errorf("got %d addresses, %d subnets and %d services with the port, want %d, %d and 1", len(ips), len(subnets), port, n, n)
+			t.Errorf("got %d addresses, %d subnets and %d services with the port, want %d, %d and 1",
+				len(ips), len(subnets), port, n, n)
 		}
 	})
 }
 
 func TestNodeSubnet(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		ctx, nodes := t.Context(), client.Of(c, api.Nodes)
+		ctx := t.Context()
+		nodes := client.Of(c, api.Nodes)
+
 		a := must(nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: "a"}}))(t)
 		b := must(nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: "b"}}))(t)
 		if a.Effective.Subnet != "10.244.0.0/24" || b.Effective.Subnet != "10.244.1.0/24" {
-			t.Errorf("subnets are %s and %s, want 10.244.0.0/24 and 10.244.1.0/24", a.Effective.Subnet, b.Effective.Subnet)
+			t.Errorf("subnets are %s and %s, want 10.244.0.0/24 and 10.244.1.0/24",
+				a.Effective.Subnet, b.Effective.Subnet)
 		}
+
 		a.Spec.Cordoned = true
-		if a = must(nodes.Put(ctx, a))(t); a.Effective.Subnet != "10.244.0.0/24" || !a.Effective.Cordoned {
+		a = must(nodes.Put(ctx, a))(t)
+		if a.Effective.Subnet != "10.244.0.0/24" || !a.Effective.Cordoned {
 			t.Errorf("node after it was cordoned: %+v, want the same subnet", a.Effective)
 		}
+
 		for _, bad := range []string{"10.244.7.0/25", "10.245.0.0/24", "10.244.7.1/24", "10.244.1.0/24"} {
-			if _, err := nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: "c"}, Spec: api.NodeSpec{Subnet: bad}}); err == nil {
+			_, err := nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: "c"}, Spec: api.NodeSpec{Subnet: bad}})
+			if err == nil {
 				t.Errorf("subnet %s was accepted", bad)
 			}
 		}
+
 		a.Spec.Subnet = "10.244.9.0/24"
 		_, err := nodes.Put(ctx, a)
 		wantCode(t, err, api.Invalid)
+
 		if err := nodes.Delete(ctx, "", "a", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		_, err = nodes.Get(ctx, "", "a") // wait for the cache, which has the free subnets
 		wantCode(t, err, api.NotFound)
-		if again := must(nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: "d"}}))(t); again.Effective.Subnet != "10.244.0.0/24" {
+
+		again := must(nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: "d"}}))(t)
+		if again.Effective.Subnet != "10.244.0.0/24" {
 			t.Errorf("new node has subnet %s, want the one of the deleted node", again.Effective.Subnet)
 		}
 	})
@@ -165,9 +209,12 @@ func TestNodeSubnet(t *testing.T) {
 func TestSubnetsInOrder(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		s.admission.Networks.Pods = netip.MustParsePrefix("10.244.0.0/20")
-		ctx, nodes := t.Context(), client.Of(c, api.Nodes)
+		ctx := t.Context()
+		nodes := client.Of(c, api.Nodes)
+
 		create := func(name string, i int) {
 			t.Helper()
+
 			n := must(nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: name}}))(t)
 			if want := fmt.Sprintf("10.244.%d.0/24", i); n.Effective.Subnet != want {
 				t.Errorf("%s has %s, want %s", name, n.Effective.Subnet, want)
@@ -176,11 +223,13 @@ func TestSubnetsInOrder(t *testing.T) {
 		for i := range 16 {
 			create(fmt.Sprint("w", i), i)
 		}
+
 		for _, i := range []int{12, 0, 5} {
 			name := fmt.Sprint("w", i)
 			if err := nodes.Delete(ctx, "", name, ""); err != nil {
 				t.Fatal(err)
 			}
+
 			_, err := nodes.Get(ctx, "", name) // see TestNodeSubnet
 			wantCode(t, err, api.NotFound)
 			create(fmt.Sprint("again", i), i)
@@ -195,17 +244,23 @@ func TestPodRangeExhausted(t *testing.T) {
 	}
 	defer s.Close()
 	go s.Run(t.Context())
+
 	c := client.InProcess(s.InProcess(system))
 	for i, want := range []bool{true, true, false} {
 		_, err := client.Of(c, api.Nodes).Create(t.Context(), &api.Node{Meta: api.Meta{Name: fmt.Sprint("w", i)}})
 		if (err == nil) != want {
 			t.Errorf("node %d: %v", i, err)
 		}
+
 		if err != nil && !strings.Contains(err.Error(), "the pod range 10.0.0.0/23 has no free /24") {
 			t.Error(err)
 		}
 	}
-	for _, bad := range []Config{{PodsCIDR: "10.0.0.0/25"}, {PodsCIDR: "x"}, {PodsCIDR: "10.96.0.0/12"}, {ServicesCIDR: "10.96.0.1/16"}, {ServicesCIDR: "fd00::/64"}} {
+
+	for _, bad := range []Config{
+		{PodsCIDR: "10.0.0.0/25"}, {PodsCIDR: "x"}, {PodsCIDR: "10.96.0.0/12"}, {ServicesCIDR: "10.96.0.1/16"},
+		{ServicesCIDR: "fd00::/64"},
+	} {
 		if _, err := Open(t.Context(), bad); err == nil {
 			t.Errorf("Open accepted the ranges %q and %q", bad.PodsCIDR, bad.ServicesCIDR)
 		}

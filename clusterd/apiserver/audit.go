@@ -47,23 +47,40 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 	if s.cfg.Audit == nil || r.Audited || !denied && !isAudited(r) {
 		return
 	}
-	e := AuditEntry{At: api.Now(), Who: r.By.Identity.String(), With: clip(r.Credential), From: r.RemoteAddr,
-		Program: clip(r.UserAgent()), Outcome: OutcomeDone, RequestID: clip(r.Header.Get(api.HeaderRequestID))}
+
+	e := AuditEntry{
+		At:        api.Now(),
+		Who:       r.By.Identity.String(),
+		With:      clip(r.Credential),
+		From:      r.RemoteAddr,
+		Program:   clip(r.UserAgent()),
+		Outcome:   OutcomeDone,
+		RequestID: clip(r.Header.Get(api.HeaderRequestID)),
+	}
 	if err != nil {
-		e.Outcome, e.Code = OutcomeFailed, int(code)
+		e.Outcome = OutcomeFailed
+		e.Code = int(code)
 	}
+
 	if apiErr, ok := errors.AsType[*api.Error](err); denied && ok {
-		e.Outcome, e.Reason = OutcomeDenied, apiErr.Message
+		e.Outcome = OutcomeDenied
+		e.Reason = apiErr.Message
 	}
+
 	if r.AuditedActions == nil {
 		ref := api.Ref{Namespace: r.PathValue("namespace"), Name: r.PathValue("name")}
 		if r.Kind != nil {
 			ref.Kind = r.Kind.Info.Name
 		}
+
 		r.AddAuditedAction(r.Permission, ref)
 	}
+
 	for _, action := range r.AuditedActions {
-		e.Verb, e.Kind, e.Namespace, e.Name = action.Verb, clip(action.Ref.Kind), clip(action.Ref.Namespace), clip(action.Ref.Name)
+		e.Verb = action.Verb
+		e.Kind = clip(action.Ref.Kind)
+		e.Namespace = clip(action.Ref.Namespace)
+		e.Name = clip(action.Ref.Name)
 		s.cfg.Audit.Record(e)
 	}
 }
@@ -78,6 +95,7 @@ func isAudited(r *request) bool {
 	case r.By.Role == state.RoleNode:
 		return !r.Routine
 	}
+
 	return true
 }
 

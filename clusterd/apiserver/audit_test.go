@@ -31,12 +31,15 @@ func (a *testAuditor) Record(e AuditEntry) {
 func (a *testAuditor) take() (lines, whole string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for _, e := range a.entries {
 		lines += fmt.Sprintf("%s %s %s/%s/%s %s %d\n", e.Who, e.Verb, e.Kind, e.Namespace, e.Name, e.Outcome, e.Code)
 		b, _ := json.Marshal(e)
 		whole += string(b) + "\n"
 	}
+
 	a.entries = nil
+
 	return lines, whole
 }
 
@@ -58,9 +61,12 @@ func TestAudit(t *testing.T) {
 		makeNode(t, c, "w2", "1", "1Gi")
 		makePod(t, c, "web-1", "10m", "16Mi")
 		bindPod(t, c, "web-1", "w1")
-		ann, w1 := state.Identity{Role: state.RoleUser, Name: "ann"}, state.Identity{Role: state.RoleNode, Name: "w1"}
+		ann := state.Identity{Role: state.RoleUser, Name: "ann"}
+
+		w1 := state.Identity{Role: state.RoleNode, Name: "w1"}
 		const secret = "hunter2"
-		batch := `{"writes":[{"create":{"kind":"App","meta":{"name":"b1","namespace":"default"},"spec":{"image":"` + secret + `"}}},
+		batch := `{"writes":[{"create":{"kind":"App","meta":{"name":"b1","namespace":"default"},"spec":{"image":"` +
+			secret + `"}}},
 			{"delete":{"ref":{"kind":"Service","namespace":"default","name":"none"},"uid":"x"}}]}`
 		for _, tc := range []struct {
 			who                state.Identity
@@ -69,48 +75,104 @@ func TestAudit(t *testing.T) {
 		}{
 			{system, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"image":"nginx"}}`, ""},
 			{ann, "GET", "/v1/apps", "", ""},
-			{ann, "PUT", "/v1/namespaces/default/secrets/db", `{"spec":{"data":{"k":"` + secret + `"}}}`, "user:ann write Secret/default/db done 0\n"},
+			{
+				ann,
+				"PUT",
+				"/v1/namespaces/default/secrets/db",
+				`{"spec":{"data":{"k":"` + secret + `"}}}`,
+				"user:ann write Secret/default/db done 0\n",
+			},
 			{ann, "PUT", "/v1/namespaces/default/secrets/db?dry_run=true", `{"spec":{"data":{"k":"x"}}}`, ""},
-			{ann, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"` + secret + `":1}}`, "user:ann write App/default/web failed 422\n"},
+			{
+				ann,
+				"PUT",
+				"/v1/namespaces/default/apps/web",
+				`{"spec":{"` + secret + `":1}}`,
+				"user:ann write App/default/web failed 422\n",
+			},
 			{ann, "POST", "/v1/namespaces/default/apps/web/plan", `{"spec":{"image":"nginx"}}`, ""},
-			{ann, "PUT", "/v1/namespaces/default/apps/web/intent", `{"status":{}}`, "user:ann write App/default/web done 0\n"},
+			{
+				ann,
+				"PUT",
+				"/v1/namespaces/default/apps/web/intent",
+				`{"status":{}}`,
+				"user:ann write App/default/web done 0\n",
+			},
 			{ann, "PUT", "/v1/nodes/w1/status", `{"status":{}}`, "user:ann status Node//w1 done 0\n"},
 			{ann, "DELETE", "/v1/namespaces/default/apps/web", "", "user:ann delete App/default/web done 0\n"},
-			{ann, "POST", "/v1/batch", batch, "user:ann write App/default/b1 done 0\nuser:ann delete Service/default/none done 0\n"},
+			{
+				ann,
+				"POST",
+				"/v1/batch",
+				batch,
+				"user:ann write App/default/b1 done 0\nuser:ann delete Service/default/none done 0\n",
+			},
 			{ann, "POST", "/v1/batch", `{"writes":[{"put":"` + secret + `"}]}`, "user:ann write // failed 400\n"},
 			{ann, "POST", "/v1/snapshot?dry_run=true", `{}`, "user:ann snapshot // failed 409\n"}, // this route has no dry run
-			{ann, "POST", "/v1/namespaces/default/pods/web-1/exec?command=" + secret, "", "user:ann exec Pod/default/web-1 done 0\n"},
+			{
+				ann,
+				"POST",
+				"/v1/namespaces/default/pods/web-1/exec?command=" + secret,
+				"",
+				"user:ann exec Pod/default/web-1 done 0\n",
+			},
 			{w1, "PUT", "/v1/nodes/w1/status", `{"status":{}}`, ""},
 			{w1, "POST", "/v1/batch", `{"writes":[` + nodeStatus + `]}`, ""},
-			{w1, "POST", "/v1/events", `{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"r","message":"m"}}`, ""},
+			{
+				w1,
+				"POST",
+				"/v1/events",
+				`{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"r","message":"m"}}`,
+				"",
+			},
 			{w1, "PUT", "/v1/nodes/w2/status", `{"status":{}}`, "node:w1 status Node//w2 denied 403\n"},
 			{w1, "GET", "/v1/namespaces/default/secrets/db", "", "node:w1 read Secret/default/db denied 403\n"},
 			{w1, "GET", "/v1/apps", "", "node:w1 read App// denied 403\n"},
 		} {
 			call(s, tc.who, tc.method, tc.path, tc.body)
+
 			got, whole := auditor.take()
 			if got != tc.want || strings.Contains(whole, secret) {
-				t.Errorf("%s %s %s: logged\n%s, want\n%s, in full:\n%s", tc.who, tc.method, tc.path, got, tc.want, whole)
+				t.Errorf("%s %s %s: logged\n%s, want\n%s, in full:\n%s",
+					tc.who, tc.method, tc.path, got, tc.want, whole)
 			}
 		}
+
 		// A request with an unknown token.
 		u := pki.NewUserToken()
 		sendRequest(s, nil, u.Reveal(), "GET", "/v1/apps")
-		if got, whole := auditor.take(); got != " read App// denied 401\n" || !strings.Contains(whole, `"with":"user:`+u.ID+`"`) || strings.Contains(whole, u.Secret) {
+
+		got, whole := auditor.take()
+		if got != " read App// denied 401\n" || !strings.Contains(whole, `"with":"user:`+u.ID+`"`) ||
+			strings.Contains(whole, u.Secret) {
 			t.Errorf("request with an unknown token: logged %s%s", got, whole)
 		}
+
 		// A successful and a rejected join.
 		s.members.Issuer = testIssuer{useTestCA(t, s)}
 		tok := pki.NewJoinToken("")
-		must(client.Of(c, api.Tokens).Create(t.Context(), &api.Token{Meta: api.Meta{Name: tok.ID}, Spec: api.TokenSpec{Role: api.RoleNode, Hash: tok.Hash(), MaxUses: 1}}))(t)
+		must(client.Of(c, api.Tokens).Create(t.Context(), &api.Token{
+			Meta: api.Meta{Name: tok.ID},
+			Spec: api.TokenSpec{Role: api.RoleNode, Hash: tok.Hash(), MaxUses: 1},
+		}))(t)
+
 		for i, want := range []string{"node:w8 join Node//w8 done 0\n", " join Node//w9 denied 401\n"} {
 			csr, err := signingRequest()
 			if err != nil {
 				t.Fatal(err)
 			}
-			body, _ := json.Marshal(pki.JoinRequest{ID: tok.ID, Secret: tok.Secret, Name: fmt.Sprint("w", 8+i), CSR: string(csr)})
+
+			body, _ := json.Marshal(pki.JoinRequest{
+				ID:     tok.ID,
+				Secret: tok.Secret,
+				Name:   fmt.Sprint("w", 8+i),
+				CSR:    string(csr),
+			})
 			call(s, system, "POST", "/v1/join", string(body))
-			if got, whole := auditor.take(); got != want || !strings.Contains(whole, `"with":"token:`+tok.ID+`"`) || strings.Contains(whole, tok.Secret) {
+
+			got, whole := auditor.take()
+			if got != want || !strings.Contains(whole, `"with":"token:`+tok.ID+`"`) ||
+				strings.Contains(whole, tok.Secret) {
 				t.Errorf("join: logged %s%s, want %s", got, whole, want)
 			}
 		}
@@ -123,7 +185,11 @@ func TestAuditLimitsEntries(t *testing.T) {
 		auditor := &testAuditor{}
 		s.cfg.Audit = auditor
 		long := strings.Repeat("x", 1<<16)
-		call(s, state.Identity{Role: state.RoleNode, Name: "w1"}, "PUT", "/v1/namespaces/"+long+"/apps/"+long, "", "User-Agent", long, api.HeaderRequestID, long)
+		call(
+			s, state.Identity{Role: state.RoleNode, Name: "w1"}, "PUT", "/v1/namespaces/"+long+"/apps/"+long, "",
+			"User-Agent", long, api.HeaderRequestID, long,
+		)
+
 		if _, whole := auditor.take(); len(whole) == 0 || len(whole) > 2000 {
 			t.Errorf("the entry has %d bytes, want 1 to 2000", len(whole))
 		}

@@ -35,45 +35,63 @@ func listAttempts(s *Server) (all []attempt) {
 		if k.Namespaced() {
 			namespaces = []string{"shop", "other"}
 		}
+
 		for _, ns := range namespaces {
-			one, meta := "/v1/"+k.Info.Plural+"/none", `"meta":{"name":"none"}`
+			one := "/v1/" + k.Info.Plural + "/none"
+			meta := `"meta":{"name":"none"}`
 			if ns != "" {
-				one, meta = "/v1/namespaces/"+ns+"/"+k.Info.Plural+"/none", `"meta":{"name":"none","namespace":"`+ns+`"}`
+				one = "/v1/namespaces/" + ns + "/" + k.Info.Plural + "/none"
+				meta = `"meta":{"name":"none","namespace":"` + ns + `"}`
 			}
+
 			ref := fmt.Sprintf(`{"kind":%q,"namespace":%q,"name":"none"}`, k.Info.Name, ns)
 			object := `{"kind":"` + k.Info.Name + `",` + meta + `,"spec":{"none":1}}`
 			try := func(verb api.Verb, method, path, body string) {
 				all = append(all, attempt{k.Info.Plural, ns, verb, method, path, body})
 			}
 			batch := func(verb api.Verb, op string) { try(verb, "POST", "/v1/batch", `{"writes":[{`+op+`}]}`) }
+
 			if k.Info.Name == api.Namespaces.Name { // reading a namespace requires a right in it, see below
 				try(api.VerbWrite, "PUT", one, object)
 			} else {
 				try(api.VerbRead, "GET", one, "")
-				try(api.VerbRead, "POST", "/v1/batch", `{"preconditions":[{"uid":"x","ref":`+ref+`}],"writes":[{"status":{"kind":"Node","meta":{"name":"none"}}}]}`)
+				try(
+					api.VerbRead,
+					"POST",
+					"/v1/batch",
+					`{"preconditions":[{"uid":"x","ref":`+ref+
+						`}],"writes":[{"status":{"kind":"Node","meta":{"name":"none"}}}]}`,
+				)
 			}
+
 			try(api.VerbPlan, "PUT", one+"?dry_run=true", object)
 			try(api.VerbWrite, "PUT", one, object)
 			batch(api.VerbWrite, `"put":`+object)
 			batch(api.VerbWrite, `"create":`+object)
 			try(api.VerbDelete, "DELETE", one, "")
 			batch(api.VerbDelete, `"delete":{"ref":`+ref+`}`)
+
 			if k.Info.TwoStep {
 				try(api.VerbFinalize, "DELETE", one+"?final=true", "")
 				batch(api.VerbFinalize, `"delete":{"final":true,"ref":`+ref+`}`)
 			}
+
 			try(api.VerbStatus, "PUT", one+"/status", `{}`)
 			batch(api.VerbStatus, `"status":`+strings.Replace(object, `,"spec":{"none":1}`, "", 1))
+
 			for _, part := range k.Info.Parts {
 				verb := map[string]api.Verb{"intent": api.VerbWrite, "off": api.VerbWrite, "move": api.VerbMove}[part]
 				if verb == "" {
 					verb = api.VerbStatus
 				}
+
 				try(verb, "PUT", one+"/"+part, `{}`)
 			}
+
 			try(api.VerbReport, "POST", "/v1/events", `{"subject":`+ref+`,"event":{"reason":"r"}}`)
 			list := strings.TrimSuffix(one, "/none")
 			try(api.VerbRead, "GET", list, "")
+
 			switch k.Info.Name {
 			case api.Apps.Name, api.Jobs.Name:
 				try(api.VerbPlan, "POST", one+"/plan", object)
@@ -110,10 +128,12 @@ func listAttempts(s *Server) (all []attempt) {
 				}
 			}
 		}
+
 		if k.Namespaced() {
 			all = append(all, attempt{k.Info.Plural, allNamespaces, api.VerbRead, "GET", "/v1/" + k.Info.Plural, ""})
 		}
 	}
+
 	return append(all,
 		attempt{"pods", allNamespaces, api.VerbRead, "GET", "/v1/usage", ""},
 		attempt{"pods", allNamespaces, api.VerbMove, "POST", "/v1/rebalance", ""})
@@ -127,8 +147,10 @@ func expandRules(rules []api.Rule) map[string]bool {
 		if slices.Contains(words, "*") {
 			return append(all, words...)
 		}
+
 		return words
 	}
+
 	var kinds, verbs []string
 	for _, k := range api.Kinds {
 		kinds = append(kinds, k.Info().Plural)
@@ -136,11 +158,13 @@ func expandRules(rules []api.Rule) map[string]bool {
 			verbs = append(verbs, string(v))
 		}
 	}
+
 	for _, r := range rules {
 		namespaces := expand(r.Namespaces, "shop", "other", allNamespaces, "")
 		if len(r.Namespaces) == 0 {
 			namespaces = []string{""}
 		}
+
 		for _, ns := range namespaces {
 			for _, k := range expand(r.Kinds, kinds...) {
 				for _, v := range expand(r.Verbs, verbs...) {
@@ -152,17 +176,20 @@ func expandRules(rules []api.Rule) map[string]bool {
 			}
 		}
 	}
+
 	for v := range granted { // no rule can grant these
 		if v == "write contents " || strings.HasPrefix(v, "write contents ") || strings.HasPrefix(v, "status tokens ") {
 			delete(granted, v)
 		}
 	}
+
 	for _, v := range []string{"write endpoints ", "write accessgroups ", "status pods "} { // only in all namespaces
 		if !granted[v+allNamespaces] {
 			delete(granted, v+"shop")
 			delete(granted, v+"other")
 		}
 	}
+
 	return granted
 }
 
@@ -172,15 +199,20 @@ func createToken(s *Server, name string, rules []api.Rule) (string, error) {
 	for _, o := range []struct {
 		path string
 		spec any
-	}{{"/v1/roles/" + name, api.RoleSpec{Rules: nameRules(rules)}}, {"/v1/tokens/" + name, api.TokenSpec{Roles: []string{name}, Hash: u.Hash()}}} {
+	}{
+		{"/v1/roles/" + name, api.RoleSpec{Rules: nameRules(rules)}},
+		{"/v1/tokens/" + name, api.TokenSpec{Roles: []string{name}, Hash: u.Hash()}},
+	} {
 		body, err := json.Marshal(map[string]any{"spec": o.spec})
 		if err != nil {
 			return "", err
 		}
+
 		if code, got := call(s, system, "PUT", o.path, string(body)); code >= 300 {
 			return "", fmt.Errorf("%s: %d %s", o.path, code, got)
 		}
 	}
+
 	return u.Reveal(), nil
 }
 
@@ -190,6 +222,7 @@ func nameRules(rules []api.Rule) map[string]api.Rule {
 	for i, r := range rules {
 		out[fmt.Sprint("r", i)] = r
 	}
+
 	return out
 }
 
@@ -198,25 +231,31 @@ func (a attempt) send(s *Server, token string) *httptest.ResponseRecorder {
 	r.Header.Set("Authorization", "Bearer "+token)
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, r)
+
 	return w
 }
 
 // checkAttempts sends each attempt with the token, and compares the result with its rules. It returns
 // the differences, and how many attempts should be allowed and denied.
-func checkAttempts(s *Server, token string, rules []api.Rule, attempts []attempt) (wrong []string, allowed, denied int) {
+func checkAttempts(
+	s *Server, token string, rules []api.Rule, attempts []attempt,
+) (wrong []string, allowed, denied int) {
 	granted := expandRules(rules)
 	for _, a := range attempts {
 		want := granted[fmt.Sprint(a.verb, " ", a.kind, " ", a.ns)]
 		w := a.send(s, token)
 		if got := w.Code != http.StatusForbidden; got != want {
-			wrong = append(wrong, fmt.Sprintf("%s %s in namespace %q with %s %s %s: got %d %s, want it allowed: %v", a.verb, a.kind, a.ns, a.method, a.path, a.body, w.Code, w.Body, want))
+			wrong = append(wrong, fmt.Sprintf("%s %s in namespace %q with %s %s %s: got %d %s, want it allowed: %v",
+				a.verb, a.kind, a.ns, a.method, a.path, a.body, w.Code, w.Body, want))
 		}
+
 		if want {
 			allowed++
 		} else {
 			denied++
 		}
 	}
+
 	return wrong, allowed, denied
 }
 
@@ -227,10 +266,13 @@ func rule(namespaces, kinds, verbs string) api.Rule {
 // TestAuthorizationTable checks typical roles with every kind, verb and namespace.
 func TestAuthorizationTable(t *testing.T) {
 	for name, rules := range map[string][]api.Rule{
-		"auditor":     {rule("*", "*", "read")},
-		"everything":  {rule("*", "*", "*")},
-		"shop":        {rule("shop", "*", "*")},
-		"deployer":    {rule("shop", "apps services configs secrets", "read write delete"), rule("shop", "pods", "read logs")},
+		"auditor":    {rule("*", "*", "read")},
+		"everything": {rule("*", "*", "*")},
+		"shop":       {rule("shop", "*", "*")},
+		"deployer": {
+			rule("shop", "apps services configs secrets", "read write delete"),
+			rule("shop", "pods", "read logs"),
+		},
 		"planner":     {rule("*", "apps jobs", "plan")},
 		"writer":      {rule("shop other", "apps", "write")},
 		"operator":    {rule("", "*", "*")},
@@ -250,14 +292,17 @@ func TestAuthorizationTable(t *testing.T) {
 			bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 				put(t, s, "/v1/namespaces/shop", `{}`, 201)
 				put(t, s, "/v1/namespaces/other", `{}`, 201)
+
 				token, err := createToken(s, "ci", rules)
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				wrong, allowed, denied := checkAttempts(s, token, rules, listAttempts(s))
 				for _, w := range wrong {
 					t.Error(w)
 				}
+
 				if allowed == 0 || denied == 0 && name != "everything" {
 					t.Errorf("%d attempts are allowed and %d are denied, want some of each", allowed, denied)
 				}
@@ -280,18 +325,26 @@ func TestRandomRoles(t *testing.T) {
 		for range rapid.IntRange(1, 3).Draw(t, "rules") {
 			rules = append(rules, api.Rule{
 				Namespaces: draw(t, "namespaces", 0, "shop", "other", "*"),
-				Kinds:      draw(t, "kinds", 1, "apps", "pods", "secrets", "namespaces", "nodes", "tokens", "images", "*"),
-				Verbs:      draw(t, "verbs", 1, "read", "plan", "write", "delete", "status", "logs", "exec", "move", "load", "*"),
+				Kinds: draw(
+					t, "kinds", 1, "apps", "pods", "secrets", "namespaces", "nodes", "tokens", "images", "*",
+				),
+				Verbs: draw(
+					t, "verbs", 1, "read", "plan", "write", "delete", "status", "logs", "exec", "move", "load", "*",
+				),
 			})
 		}
+
 		if err := (api.RoleSpec{Rules: nameRules(rules)}).Validate(); err != nil {
 			t.Skip(err)
 		}
+
 		token, err := createToken(s, "any", rules)
 		if err != nil {
 			t.Fatal(err)
 		}
-		wrong, _, _ := checkAttempts(s, token, rules, rapid.SliceOfN(rapid.SampledFrom(all), 20, 20).Draw(t, "attempts"))
+
+		wrong, _, _ := checkAttempts(s, token, rules,
+			rapid.SliceOfN(rapid.SampledFrom(all), 20, 20).Draw(t, "attempts"))
 		for _, w := range wrong {
 			t.Error(w)
 		}

@@ -17,10 +17,15 @@ import (
 // adminToken makes a user's token.
 func (c *tlsCluster) adminToken(ctx context.Context, fatal func(...any)) string {
 	u := pki.NewUserToken()
-	_, err := client.Of(c.system, api.Tokens).Create(ctx, &api.Token{Meta: api.Meta{Name: u.ID}, Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: u.Hash()}})
+
+	_, err := client.Of(c.system, api.Tokens).Create(ctx, &api.Token{
+		Meta: api.Meta{Name: u.ID},
+		Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: u.Hash()},
+	})
 	if err != nil {
 		fatal(err)
 	}
+
 	return u.Reveal()
 }
 
@@ -37,6 +42,7 @@ func benchApp(i int) *api.App {
 	a.Spec.Image = fmt.Sprint("docker.io/library/nginx:", i)
 	a.Spec.Env = map[string]string{"A": "b", "LONGER_NAME": "and a longer value"}
 	a.Spec.Ports = map[string]api.Port{"http": "80"}
+
 	return a
 }
 
@@ -44,6 +50,7 @@ func BenchmarkAPIPut(b *testing.B) {
 	benches(b, func(b *testing.B, c *client.Client) {
 		apps := client.Of(c, api.Apps)
 		b.ReportAllocs()
+
 		for i := 0; b.Loop(); i++ {
 			if _, err := apps.Put(b.Context(), benchApp(i)); err != nil {
 				b.Fatal(err)
@@ -76,7 +83,9 @@ func BenchmarkAPIGet(b *testing.B) {
 		if _, err := apps.Put(b.Context(), benchApp(0)); err != nil {
 			b.Fatal(err)
 		}
+
 		b.ReportAllocs()
+
 		for b.Loop() {
 			if _, err := apps.Get(b.Context(), "default", "bench"); err != nil {
 				b.Fatal(err)
@@ -95,6 +104,7 @@ func BenchmarkAPIList1000(b *testing.B) {
 				b.Fatal(err)
 			}
 		}
+
 		for b.Loop() {
 			items, _, err := apps.List(b.Context(), "", nil)
 			if err != nil || len(items) < 1000 {
@@ -111,40 +121,51 @@ func BenchmarkWatchFanOut(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
 	defer func() { cancel(); <-done; s.Close() }()
+
 	c := client.InProcess(s.InProcess(system))
 	pod := &api.Pod{Meta: api.Meta{Namespace: "default", Name: "p"}}
 	pod.Spec.Image = "n:1"
 	if _, err := client.Of(c, api.Pods).Create(ctx, pod); err != nil {
 		b.Fatal(err)
 	}
+
 	snap, err := s.cache.Latest(ctx)
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	watch := func(field, value string) *state.Watcher {
-		w, ok := s.cache.Watch(state.Selector{Kind: state.Kinds["pods"], Fields: map[string]string{field: value}}, snap.Revision, false)
+		w, ok := s.cache.Watch(
+			state.Selector{Kind: state.Kinds["pods"], Fields: map[string]string{field: value}}, snap.Revision, false,
+		)
 		if !ok {
 			b.Fatal("gone")
 		}
+
 		return w
 	}
+
 	var interested []*state.Watcher
 	for range 100 {
 		w, _ := s.cache.Watch(state.Selector{Kind: state.Kinds["pods"], Namespace: "default"}, snap.Revision, false)
 		interested = append(interested, w)
 	}
+
 	for i := range 5000 {
 		watch("node", fmt.Sprint("w", i))
 	}
+
 	for i := 0; b.Loop(); i++ {
 		pod.Status.Message = fmt.Sprint(i)
 		if _, err := client.Of(c, api.Pods).PutStatus(ctx, pod); err != nil {
 			b.Fatal(err)
 		}
+
 		for _, w := range interested {
 			<-w.Ready
 			w.Take()
@@ -159,36 +180,52 @@ func BenchmarkColdCache(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer s.Close()
-	p := &api.Pod{Kind: "Pod", Meta: api.Meta{Namespace: "default", UID: api.NewUID(), Labels: map[string]string{"app": "web"}}}
+
+	p := &api.Pod{
+		Kind: "Pod",
+		Meta: api.Meta{Namespace: "default", UID: api.NewUID(), Labels: map[string]string{"app": "web"}},
+	}
 	p.Spec.Container = benchApp(1).Spec.Container
-	p.Status = api.PodStatus{Phase: api.PhaseRunning, IP: "10.244.3.7", Containers: map[string]api.ContainerStatus{"main": {State: "running", Image: "sha256:0123456789abcdef"}}}
+	p.Status = api.PodStatus{
+		Phase:      api.PhaseRunning,
+		IP:         "10.244.3.7",
+		Containers: map[string]api.ContainerStatus{"main": {State: "running", Image: "sha256:0123456789abcdef"}},
+	}
 	for i := range 10_000 {
-		p.Meta.Name, p.Spec.Node = fmt.Sprintf("web-%05d", i), fmt.Sprint("w", i%100)
+		p.Meta.Name = fmt.Sprintf("web-%05d", i)
+		p.Spec.Node = fmt.Sprint("w", i%100)
+
 		put := store.Txn{Then: []store.Op{store.Put(state.Kinds["pods"].Key("default", p.Meta.Name), state.Marshal(p))}}
 		if _, err := s.store.Commit(b.Context(), put); err != nil {
 			b.Fatal(err)
 		}
 	}
+
 	heap := func() uint64 {
 		runtime.GC()
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
+
 		return m.HeapAlloc
 	}
 	before := heap()
 	var c *state.Cache
 	b.ReportAllocs()
+
 	for b.Loop() {
 		ctx, stop := context.WithCancel(b.Context())
 		c = state.NewCache(s.store, s.log)
 		var running sync.WaitGroup
 		running.Go(func() { c.Run(ctx) })
+
 		if _, err := c.Stale(ctx); err != nil {
 			b.Fatal(err)
 		}
+
 		stop()
 		running.Wait()
 	}
+
 	b.ReportMetric(float64(heap()-before)/10_000, "heap-B/pod")
 	runtime.KeepAlive(c)
 }
@@ -199,13 +236,18 @@ func BenchmarkObjectMetrics(b *testing.B) {
 	pods := client.Of(c.system, api.Pods)
 	for i := range 10000 {
 		p := &api.Pod{Meta: api.Meta{Namespace: "default", Name: fmt.Sprint("web-", i)}}
-		p.Spec.Container, p.Spec.App, p.Spec.Revision = benchApp(0).Spec.Container, "web", "r1"
+
+		p.Spec.Container = benchApp(0).Spec.Container
+		p.Spec.App = "web"
+		p.Spec.Revision = "r1"
 		if _, err := pods.Create(b.Context(), p); err != nil {
 			b.Fatal(err)
 		}
 	}
+
 	token := c.adminToken(b.Context(), b.Fatal)
 	b.ReportAllocs()
+
 	for b.Loop() {
 		got := sendRequest(c.Server, nil, token, "GET", "/v1/metrics/objects")
 		b.ReportMetric(float64(got.Body.Len())/1e6, "MB")
@@ -218,17 +260,38 @@ func BenchmarkPodViews(b *testing.B) {
 	pods := client.Of(c.system, api.Pods)
 	for i := range 10000 {
 		p := &api.Pod{Meta: api.Meta{Namespace: "default", Name: fmt.Sprint("web-", i)}}
-		p.Spec.Container, p.Spec.App, p.Spec.Revision = benchApp(0).Spec.Container, "web", "r1"
-		p.Spec.CPU, p.Spec.Memory = "100m", "64Mi"
+		p.Spec.Container = benchApp(0).Spec.Container
+		p.Spec.App = "web"
+
+		p.Spec.Revision = "r1"
+		p.Spec.CPU = "100m"
+		p.Spec.Memory = "64Mi"
 		if _, err := pods.Create(b.Context(), p); err != nil {
 			b.Fatal(err)
 		}
-		p.Status = api.PodStatus{Phase: api.PhaseRunning, Ready: true, ReadyAt: api.Now(), StartedAt: api.Now(), IP: "10.244.3.7",
-			Containers: map[string]api.ContainerStatus{"main": {State: "running", Ready: true, Restarts: i % 2, PID: 4711, StartedAt: api.Now(), Image: "sha256:0123456789abcdef"}}}
+
+		p.Status = api.PodStatus{
+			Phase:     api.PhaseRunning,
+			Ready:     true,
+			ReadyAt:   api.Now(),
+			StartedAt: api.Now(),
+			IP:        "10.244.3.7",
+			Containers: map[string]api.ContainerStatus{
+				"main": {
+					State:     "running",
+					Ready:     true,
+					Restarts:  i % 2,
+					PID:       4711,
+					StartedAt: api.Now(),
+					Image:     "sha256:0123456789abcdef",
+				},
+			},
+		}
 		if _, err := pods.PutStatus(b.Context(), p); err != nil {
 			b.Fatal(err)
 		}
 	}
+
 	token := c.adminToken(b.Context(), b.Fatal)
 	remote := client.Of(c.client(b, token, nil), api.Pods)
 	for name, filter := range map[string]client.Filter{"whole": {}, "brief": client.By("view", "brief")} {

@@ -18,6 +18,7 @@ func makeNode(t *testing.T, c *client.Client, name string, cpu api.CPU, memory a
 	nodes := client.Of(c, api.Nodes)
 	n := must(nodes.Create(t.Context(), &api.Node{Meta: api.Meta{Name: name}}))(t)
 	n.Status.Allocatable = api.Resources{CPU: cpu, Memory: memory, Pods: 100}
+
 	return must(nodes.PutStatus(t.Context(), n))(t)
 }
 
@@ -26,11 +27,13 @@ func makePod(t *testing.T, c *client.Client, name string, cpu api.CPU, memory ap
 	t.Helper()
 	p := &api.Pod{Meta: api.Meta{Namespace: "default", Name: name}}
 	p.Spec.Container = api.Container{Image: "nginx:1", CPU: cpu, Memory: memory}
+
 	return must(client.Of(c, api.Pods).Create(t.Context(), p))(t)
 }
 
 func bindPod(t *testing.T, c *client.Client, pod, node string) {
 	t.Helper()
+
 	if err := tryBind(t, c, pod, node); err != nil {
 		t.Fatal(err)
 	}
@@ -51,23 +54,33 @@ func TestBind(t *testing.T) {
 		makePod(t, c, "b", "600m", "64Mi")
 		bindPod(t, c, "a", "w1")
 		bindPod(t, c, "a", "w1") // a repeated bind succeeds
-		if err := tryBind(t, c, "b", ""); !api.Is(err, api.Invalid) || !strings.Contains(err.Error(), "name of a node") {
+
+		if err := tryBind(t, c, "b", ""); !api.Is(err, api.Invalid) ||
+			!strings.Contains(err.Error(), "name of a node") {
 			t.Errorf("bind without a node: %v", err)
 		}
-		if err := tryBind(t, c, "a", "w2"); !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "already bound to node w1") {
+
+		if err := tryBind(t, c, "a", "w2"); !api.Is(err, api.Conflict) ||
+			!strings.Contains(err.Error(), "already bound to node w1") {
 			t.Errorf("bind a bound pod to another node: %v", err)
 		}
-		if err := tryBind(t, c, "b", "w1"); !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "needs 600m cpu and 400m are free") {
+
+		if err := tryBind(t, c, "b", "w1"); !api.Is(err, api.Conflict) ||
+			!strings.Contains(err.Error(), "needs 600m cpu and 400m are free") {
 			t.Errorf("bind to a node without enough cpu: %v", err)
 		}
+
 		if err := tryBind(t, c, "b", "w9"); !api.Is(err, api.Conflict) {
 			t.Errorf("bind to a missing node: %v", err)
 		}
+
 		pods := client.Of(c, api.Pods)
+
 		p := must(pods.Get(ctx, "default", "a"))(t)
 		if p.Spec.Node != "w1" || p.Spec.Image != "nginx:1" || p.Meta.Generation != 2 {
 			t.Errorf("pod after the bind: %+v", p)
 		}
+
 		p.Spec.Node = "w2"
 		_, err := pods.Put(ctx, p)
 		wantCode(t, err, api.Invalid)
@@ -76,13 +89,16 @@ func TestBind(t *testing.T) {
 		p.Status.Phase = api.PhaseFailed
 		must(pods.PutStatus(ctx, p))(t)
 		bindPod(t, c, "b", "w1")
+
 		items, _, err := pods.List(ctx, "", client.By("node", "w1"))
 		if err != nil || len(items) != 2 {
 			t.Errorf("pods on w1: %v, %v; want 2", items, err)
 		}
+
 		// The creation of a pod with a node checks the resources, too.
 		q := &api.Pod{Meta: api.Meta{Namespace: "default", Name: "q"}}
-		q.Spec.Container, q.Spec.Node = api.Container{Image: "nginx:1", CPU: "600m", Memory: "64Mi"}, "w1"
+		q.Spec.Container = api.Container{Image: "nginx:1", CPU: "600m", Memory: "64Mi"}
+		q.Spec.Node = "w1"
 		_, err = pods.Create(ctx, q)
 		wantCode(t, err, api.Conflict)
 	})
@@ -94,13 +110,16 @@ func TestBindRejectsUnhealthyNodes(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		n := makeNode(t, c, "w1", "1", "1Gi")
 		makePod(t, c, "a", "100m", "64Mi")
+
 		for _, v := range []api.Verdict{api.VerdictDead, api.VerdictLeft} {
 			n.Status.Health.Verdict = v
 			n = must(client.Of(c, api.Nodes).PutPart(t.Context(), n, "health"))(t)
-			if err := tryBind(t, c, "a", "w1"); !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "node w1 is "+string(v)) {
+			err := tryBind(t, c, "a", "w1")
+			if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "node w1 is "+string(v)) {
 				t.Errorf("bind to a node that is %s: %v", v, err)
 			}
 		}
+
 		n.Status.Health.Verdict = api.VerdictReady
 		must(client.Of(c, api.Nodes).PutPart(t.Context(), n, "health"))(t)
 		bindPod(t, c, "a", "w1")
@@ -113,38 +132,54 @@ func TestBatchIsAtomic(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		ctx := t.Context()
 		makeNode(t, c, "w1", "1", "1Gi")
+
 		var ops []api.BatchWrite
 		for i := range 3 {
 			makePod(t, c, fmt.Sprint("p", i), "400m", "64Mi")
-			ops = append(ops, api.BatchWrite{Bind: &api.Binding{Namespace: "default", Pod: fmt.Sprint("p", i), Node: "w1"}})
+			ops = append(ops, api.BatchWrite{
+				Bind: &api.Binding{Namespace: "default", Pod: fmt.Sprint("p", i), Node: "w1"},
+			})
 		}
+
 		_, err := c.Batch(ctx, ops)
 		e, ok := errors.AsType[*api.Error](err)
 		if !ok || e.Code != api.Conflict || len(e.Fields) != 1 || e.Fields[0].Path != "writes[2]" {
 			t.Fatalf("batch with a pod too many: %v, want a conflict at writes[2]", err)
 		}
+
 		items, _, _ := client.Of(c, api.Pods).List(ctx, "", client.By("node", "w1"))
 		if len(items) != 0 {
 			t.Fatalf("the failed batch bound %d pods", len(items))
 		}
+
 		if _, err := c.Batch(ctx, ops[:2]); err != nil {
 			t.Fatal(err)
 		}
+
 		// Each write sees those before it, so a batch can create a namespace and an app in it.
 		raw := func(v string) json.RawMessage { return json.RawMessage(v) }
+
 		_, err = c.Batch(ctx, []api.BatchWrite{
 			{Create: raw(`{"kind":"Namespace","meta":{"name":"shop"}}`)},
 			{Create: raw(`{"kind":"App","meta":{"name":"web","namespace":"shop"},"spec":{"image":"n:1"}}`)},
 			{Put: raw(`{"kind":"App","meta":{"name":"web","namespace":"shop"},"spec":{"image":"n:2"}}`)},
-			{Delete: &api.BatchDelete{Ref: api.Ref{Kind: "Pod", Namespace: "default", Name: "p0"}, UID: "previous", Final: true}},
+			{
+				Delete: &api.BatchDelete{
+					Ref:   api.Ref{Kind: "Pod", Namespace: "default", Name: "p0"},
+					UID:   "previous",
+					Final: true,
+				},
+			},
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		a := must(client.Of(c, api.Apps).Get(ctx, "shop", "web"))(t)
 		if a.Spec.Image != "n:2" || a.Meta.Generation != 2 {
 			t.Errorf("app after the batch: %+v", a)
 		}
+
 		_, err = c.BatchIf(ctx, []api.BatchPrecondition{{Ref: a.Ref(), Generation: 1}}, ops[:1])
 		wantCode(t, err, api.Precondition)
 		// Resources of a deleted pod are available to the writes after it, and are counted once.
@@ -155,9 +190,12 @@ func TestBatchIsAtomic(t *testing.T) {
 		_, err = c.Batch(ctx, []api.BatchWrite{ops[2], deleteUID, bind}) // ops[2] comes before the deletion
 		wantCode(t, err, api.Conflict)
 		deleteAny := api.BatchWrite{Delete: &api.BatchDelete{Ref: p0.Ref(), Final: true}}
-		create := api.BatchWrite{Create: raw(`{"kind":"Pod","meta":{"name":"p0","namespace":"default"},"spec":{"image":"n:1"}}`)}
+		create := api.BatchWrite{
+			Create: raw(`{"kind":"Pod","meta":{"name":"p0","namespace":"default"},"spec":{"image":"n:1"}}`),
+		}
 		_, err = c.Batch(ctx, []api.BatchWrite{deleteAny, create, deleteAny, ops[2], bind})
 		wantCode(t, err, api.Conflict)
+
 		if _, err := c.Batch(ctx, []api.BatchWrite{deleteUID, deleteUID, ops[2]}); err != nil {
 			t.Error(err)
 		}
@@ -171,11 +209,13 @@ func TestConcurrentBindsNeverOvercommit(t *testing.T) {
 		for n := range nodes {
 			makeNode(t, c, fmt.Sprint("w", n), "1", "10Gi")
 		}
+
 		for r := range schedulers {
 			for i := range podsEach {
 				makePod(t, c, fmt.Sprintf("p%d-%d", r, i), "100m", "16Mi")
 			}
 		}
+
 		var wg sync.WaitGroup
 		var mu sync.Mutex
 		bound := 0
@@ -186,6 +226,7 @@ func TestConcurrentBindsNeverOvercommit(t *testing.T) {
 					if err != nil && !api.Is(err, api.Conflict) {
 						t.Error(err)
 					}
+
 					if err == nil {
 						mu.Lock()
 						bound++
@@ -194,10 +235,13 @@ func TestConcurrentBindsNeverOvercommit(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
+
 		if bound != nodes*10 {
 			t.Errorf("%d pods of 100m were bound to %d nodes of 1 cpu, want %d", bound, nodes, nodes*10)
 		}
+
 		for n := range nodes {
 			items, _, err := client.Of(c, api.Pods).List(t.Context(), "", client.By("node", fmt.Sprint("w", n)))
 			if err != nil || len(items) != 10 {
@@ -213,31 +257,44 @@ func TestHostPortConflict(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		makeNode(t, c, "w1", "4", "4Gi")
 		makeNode(t, c, "w2", "4", "4Gi")
-		must(client.Of(c, api.Namespaces).Put(t.Context(), &api.Namespace{Meta: api.Meta{Name: "default"}, Spec: api.NamespaceSpec{Powers: &api.Powers{HostNetwork: new(true)}}}))(t)
+		must(client.Of(c, api.Namespaces).Put(t.Context(), &api.Namespace{
+			Meta: api.Meta{Name: "default"},
+			Spec: api.NamespaceSpec{Powers: &api.Powers{HostNetwork: new(true)}},
+		}))(t)
+
 		pods := client.Of(c, api.Pods)
 		newPod := func(name, node string, ports map[string]api.Port) *api.Pod {
 			p := &api.Pod{Meta: api.Meta{Namespace: "default", Name: name}}
-			p.Spec.Container, p.Spec.HostNetwork = api.Container{Image: "nginx:1", Ports: ports}, new(true)
+			p.Spec.Container = api.Container{Image: "nginx:1", Ports: ports}
+			p.Spec.HostNetwork = new(true)
 			p.Spec.Node = node
+
 			return p
 		}
 		for _, name := range []string{"a", "b"} {
 			must(pods.Create(t.Context(), newPod(name, "", map[string]api.Port{"dns": "53/udp"})))(t)
 		}
-		must(pods.Create(t.Context(), newPod("c", "", map[string]api.Port{"dns": "53"})))(t) // TCP does not conflict with UDP
+
+		// TCP does not conflict with UDP
+		must(pods.Create(t.Context(), newPod("c", "", map[string]api.Port{"dns": "53"})))(t)
 		bind := func(pod, node string) api.BatchWrite {
 			return api.BatchWrite{Bind: &api.Binding{Namespace: "default", Pod: pod, Node: node}}
 		}
+
 		_, err := c.Batch(t.Context(), []api.BatchWrite{bind("a", "w1"), bind("b", "w1")})
 		if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "uses host port 53/udp") {
 			t.Errorf("bind two pods with the same port in one batch: %v", err)
 		}
+
 		if _, err := c.Batch(t.Context(), []api.BatchWrite{bind("a", "w1"), bind("c", "w1")}); err != nil {
 			t.Error(err)
 		}
-		if err := tryBind(t, c, "b", "w1"); !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "default/a uses host port 53/udp") {
+
+		if err := tryBind(t, c, "b", "w1"); !api.Is(err, api.Conflict) ||
+			!strings.Contains(err.Error(), "default/a uses host port 53/udp") {
 			t.Errorf("bind a second pod with the same port: %v", err)
 		}
+
 		_, err = pods.Create(t.Context(), newPod("d", "w1", map[string]api.Port{"dns": "53/udp"}))
 		wantCode(t, err, api.Conflict)
 		bindPod(t, c, "b", "w2")
@@ -261,9 +318,14 @@ func TestLargestBatch(t *testing.T) {
 		}{{"Config", 200, "revision"}, {"Secret", 413, "split the batch"}} {
 			writes := make([]string, api.MaxBatchWrites)
 			for i := range writes {
-				writes[i] = fmt.Sprintf(`{"create":{"kind":%q,"meta":{"name":"c%d","namespace":"default"},"spec":{"data":{"a":"b"}}}}`, test.kind, i)
+				writes[i] = fmt.Sprintf(
+					`{"create":{"kind":%q,"meta":{"name":"c%d","namespace":"default"},"spec":{"data":{"a":"b"}}}}`,
+					test.kind, i,
+				)
 			}
-			if code, got := call(s, ann, "POST", "/v1/batch", `{"writes":[`+strings.Join(writes, ",")+`]}`); code != test.code || !strings.Contains(got, test.want) {
+
+			code, got := call(s, ann, "POST", "/v1/batch", `{"writes":[`+strings.Join(writes, ",")+`]}`)
+			if code != test.code || !strings.Contains(got, test.want) {
 				t.Errorf("%s: got %d %.300s, want %d %s", test.kind, code, got, test.code, test.want)
 			}
 		}

@@ -29,13 +29,17 @@ func (r *slowReader) SetWriteDeadline(t time.Time) error { r.deadline = t; retur
 
 func (r *slowReader) Write(b []byte) (int, error) {
 	r.maxWrite = max(r.maxWrite, len(b))
-	duration, timeout := 24*time.Hour, make(<-chan time.Time)
+	duration := 24 * time.Hour
+	timeout := make(<-chan time.Time)
+
 	if r.rate > 0 {
 		duration = time.Duration(len(b)) * time.Second / time.Duration(r.rate)
 	}
+
 	if !r.deadline.IsZero() {
 		timeout = time.After(time.Until(r.deadline))
 	}
+
 	select {
 	case <-time.After(duration):
 		r.received += len(b)
@@ -54,31 +58,48 @@ func TestSlowClients(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const objects, size = 50, 100_000
 		for i := range objects {
-			put(t, s, fmt.Sprint("/v1/namespaces/default/configs/c", i), fmt.Sprintf(`{"spec":{"data":{"k":%q}}}`, strings.Repeat("x", size)), http.StatusCreated)
+			put(
+				t,
+				s,
+				fmt.Sprint("/v1/namespaces/default/configs/c", i),
+				fmt.Sprintf(`{"spec":{"data":{"k":%q}}}`, strings.Repeat("x", size)),
+				http.StatusCreated,
+			)
 		}
+
 		for _, query := range []string{"", "?watch=true"} {
-			for rate, limit := range map[int]time.Duration{50_000: 2 * objects * size / 50_000 * time.Second, 0: httpapi.WriteTimeout + time.Second} {
+			for rate, limit := range map[int]time.Duration{
+				50_000: 2 * objects * size / 50_000 * time.Second,
+				0:      httpapi.WriteTimeout + time.Second,
+			} {
 				ctx, cancel := context.WithTimeout(t.Context(), limit)
 				w := &slowReader{ResponseWriter: httptest.NewRecorder(), ctx: ctx, rate: rate}
 				served := make(chan struct{})
 				go func() {
 					defer close(served)
-					s.InProcess(ann).ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, "/v1/configs"+query, nil))
+					s.InProcess(ann).ServeHTTP(w,
+						httptest.NewRequestWithContext(ctx, http.MethodGet, "/v1/configs"+query, nil))
 				}()
 				time.Sleep(2 * time.Second)
+
 				if taken := s.adminQueue.Stats().InUse; taken > 0 {
 					t.Errorf("%q at %d bytes/s: uses %d slots of flow control after 2 s, want 0", query, rate, taken)
 				}
+
 				<-served
+
 				if rate > 0 && w.received < objects*size {
 					t.Errorf("%q at %d bytes/s: received only %d bytes", query, rate, w.received)
 				}
+
 				if rate == 0 && ctx.Err() != nil {
 					t.Errorf("%q: the connection of a client that reads nothing is still open after %s", query, limit)
 				}
+
 				if w.maxWrite > 2*size {
 					t.Errorf("%q: a single write has %d bytes, want less than two objects", query, w.maxWrite)
 				}
+
 				cancel()
 			}
 		}

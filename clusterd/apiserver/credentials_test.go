@@ -24,48 +24,120 @@ func TestInvalidCredentials(t *testing.T) {
 	ctx := t.Context()
 	join := func(tok pki.JoinToken, name string) *pki.Identity {
 		t.Helper()
+
 		res, err := pki.Join(ctx, c.addr, tok, pki.JoinRequest{Name: name, Address: "10.0.0.1:7946"})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return res.Identity
 	}
 	tok := c.token(t, api.TokenSpec{MaxUses: 9})
-	member, deleted := join(tok, "w1"), join(tok, "w2")
+	member := join(tok, "w1")
+	deleted := join(tok, "w2")
+
 	if err := client.Of(c.system, api.Nodes).Delete(ctx, "", "w2", ""); err != nil {
 		t.Fatal(err)
 	}
+
 	put(t, c.Server, "/v1/servers/s1", `{"spec":{"address":"10.0.0.1:7443"}}`, 201)
 	w1 := pki.ID{Role: pki.Node, Name: "w1"}
 	other := must(pki.NewCA("test"))(t)
 	// A node of another cluster, which accepts the servers of this one.
 	foreign := newIdentity(t, other, 0, w1).ClientTLS()
 	foreign.VerifyConnection = member.ClientTLS().VerifyConnection
-	user, expired, unknown := pki.NewUserToken(), pki.NewUserToken(), pki.NewUserToken()
+	user := pki.NewUserToken()
+	expired := pki.NewUserToken()
+	unknown := pki.NewUserToken()
+
 	for u, ends := range map[pki.UserToken]time.Time{user: {}, expired: time.Now().Add(-time.Minute)} {
-		must(client.Of(c.system, api.Tokens).Create(ctx, &api.Token{Meta: api.Meta{Name: u.ID}, Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: u.Hash(), ExpiresAt: ends}}))(t)
+		must(client.Of(c.system, api.Tokens).Create(ctx, &api.Token{
+			Meta: api.Meta{Name: u.ID},
+			Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: u.Hash(), ExpiresAt: ends},
+		}))(t)
 	}
+
 	for name, tc := range map[string]struct {
 		token string
 		conf  *tls.Config
 		code  api.Code
 		want  string
 	}{
-		"no credentials":                    {"", nil, api.Unauthenticated, "no token: send the header Authorization"},
-		"a join token as a bearer token":    {tok.Reveal(), nil, api.Unauthenticated, "this is a join token (CJ1.…); a user token starts with ct_"},
-		"the secret of a join token":        {pki.UserToken{ID: tok.ID, Secret: tok.Secret}.Reveal(), nil, api.Unauthenticated, "this is a join token"},
-		"a token that has expired":          {expired.Reveal(), nil, api.Unauthenticated, "the token expired on"},
-		"a token of another cluster":        {unknown.Reveal(), nil, api.Unauthenticated, "it was revoked, mistyped, or belongs to another cluster"},
-		"ID and secret of different tokens": {pki.UserToken{ID: user.ID, Secret: expired.Secret}.Reveal(), nil, api.Unauthenticated, "it was revoked, mistyped, or belongs to another cluster"},
-		"a deleted node":                    {"", deleted.ClientTLS(), api.Unauthenticated, "node w2 was deleted: join it again with a new token"},
-		"a deleted node with a valid token": {user.Reveal(), deleted.ClientTLS(), api.Unauthenticated, "node w2 was deleted: join it again with a new token"},
-		"a node that never joined":          {"", newIdentity(t, c.ca, 0, pki.ID{Role: pki.Node, Name: "w9"}).ClientTLS(), api.Unauthenticated, "node w9 was deleted"},
-		"a server that never joined":        {"", newIdentity(t, c.ca, 0, pki.ID{Role: pki.Server, Name: "w1"}).ClientTLS(), api.Unauthenticated, "server w1 was deleted"},
-		"a server as a node":                {"", newIdentity(t, c.ca, 0, pki.ID{Role: pki.Server, Name: "s1"}).ClientTLS(), api.Denied, "server:s1 may not write the status of nodes"},
-		"the node itself":                   {"", member.ClientTLS(), 0, ""},
-		"a certificate that has expired":    {"", newIdentity(t, c.ca, time.Nanosecond, w1).ClientTLS(), api.Unready, "rejected this machine's certificate (tls: expired certificate)"},
-		"a certificate of another cluster":  {"", foreign, api.Unready, "rejected this machine's certificate (tls: unknown certificate authority)"},
-		"a client of another cluster":       {"", newIdentity(t, other, 0, w1).ClientTLS(), api.Unready, "does not belong to a server of this cluster"},
+		"no credentials": {"", nil, api.Unauthenticated, "no token: send the header Authorization"},
+		"a join token as a bearer token": {
+			tok.Reveal(),
+			nil,
+			api.Unauthenticated,
+			"this is a join token (CJ1.…); a user token starts with ct_",
+		},
+		"the secret of a join token": {
+			pki.UserToken{ID: tok.ID, Secret: tok.Secret}.Reveal(),
+			nil,
+			api.Unauthenticated,
+			"this is a join token",
+		},
+		"a token that has expired": {expired.Reveal(), nil, api.Unauthenticated, "the token expired on"},
+		"a token of another cluster": {
+			unknown.Reveal(),
+			nil,
+			api.Unauthenticated,
+			"it was revoked, mistyped, or belongs to another cluster",
+		},
+		"ID and secret of different tokens": {
+			pki.UserToken{ID: user.ID, Secret: expired.Secret}.Reveal(),
+			nil,
+			api.Unauthenticated,
+			"it was revoked, mistyped, or belongs to another cluster",
+		},
+		"a deleted node": {
+			"",
+			deleted.ClientTLS(),
+			api.Unauthenticated,
+			"node w2 was deleted: join it again with a new token",
+		},
+		"a deleted node with a valid token": {
+			user.Reveal(),
+			deleted.ClientTLS(),
+			api.Unauthenticated,
+			"node w2 was deleted: join it again with a new token",
+		},
+		"a node that never joined": {
+			"",
+			newIdentity(t, c.ca, 0, pki.ID{Role: pki.Node, Name: "w9"}).ClientTLS(),
+			api.Unauthenticated,
+			"node w9 was deleted",
+		},
+		"a server that never joined": {
+			"",
+			newIdentity(t, c.ca, 0, pki.ID{Role: pki.Server, Name: "w1"}).ClientTLS(),
+			api.Unauthenticated,
+			"server w1 was deleted",
+		},
+		"a server as a node": {
+			"",
+			newIdentity(t, c.ca, 0, pki.ID{Role: pki.Server, Name: "s1"}).ClientTLS(),
+			api.Denied,
+			"server:s1 may not write the status of nodes",
+		},
+		"the node itself": {"", member.ClientTLS(), 0, ""},
+		"a certificate that has expired": {
+			"",
+			newIdentity(t, c.ca, time.Nanosecond, w1).ClientTLS(),
+			api.Unready,
+			"rejected this machine's certificate (tls: expired certificate)",
+		},
+		"a certificate of another cluster": {
+			"",
+			foreign,
+			api.Unready,
+			"rejected this machine's certificate (tls: unknown certificate authority)",
+		},
+		"a client of another cluster": {
+			"",
+			newIdentity(t, other, 0, w1).ClientTLS(),
+			api.Unready,
+			"does not belong to a server of this cluster",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cl := c.client(t, tc.token, tc.conf)
@@ -73,6 +145,7 @@ func TestInvalidCredentials(t *testing.T) {
 			if tc.code == 0 {
 				status.Address = "10.0.0.1"
 			}
+
 			// With TLS 1.3, the client has finished the handshake before the server verifies its
 			// certificate. So the client may see a closed connection instead of the reason.
 			var err error
@@ -82,11 +155,13 @@ func TestInvalidCredentials(t *testing.T) {
 					break
 				}
 			}
+
 			if api.CodeOf(err) != tc.code || err != nil && !strings.Contains(err.Error(), tc.want) {
 				t.Errorf("got %v, want code %d and %q", err, tc.code, tc.want)
 			}
 		})
 	}
+
 	if got := must(client.Of(c.system, api.Nodes).Get(ctx, "", "w1"))(t); got.Status.Address != "10.0.0.1" {
 		t.Errorf("the address of w1 is %q, but a rejected request must not change it", got.Status.Address)
 	}
@@ -97,6 +172,7 @@ func newIdentity(t *testing.T, ca *pki.CA, life time.Duration, id pki.ID) *pki.I
 	t.Helper()
 	ca.Lifetime = life
 	defer func() { ca.Lifetime = 0 }()
+
 	return must(ca.NewIdentity(id))(t)
 }
 
@@ -104,12 +180,14 @@ func newIdentity(t *testing.T, ca *pki.CA, life time.Duration, id pki.ID) *pki.I
 // the address of a server, but no valid server certificate.
 func TestInvalidServers(t *testing.T) {
 	t.Parallel()
-	ca, other := must(pki.NewCA("test"))(t), must(pki.NewCA("test"))(t)
+	ca := must(pki.NewCA("test"))(t)
+	other := must(pki.NewCA("test"))(t)
 	w1 := pki.ID{Role: pki.Node, Name: "w1"}
 	s1 := pki.ID{Role: pki.Server, Name: "s1"}
 	agent := newIdentity(t, ca, 0, w1)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca.PEM())
+
 	for name, id := range map[string]*pki.Identity{
 		"a server of another cluster": newIdentity(t, other, 0, s1),
 		"a node":                      newIdentity(t, ca, 0, pki.ID{Role: pki.Node, Name: "w2"}),
@@ -118,11 +196,14 @@ func TestInvalidServers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			srv := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-				t.Errorf("the client sent %s %s with the credentials %q", r.Method, r.URL, r.Header.Get("Authorization"))
+				t.Errorf("the client sent %s %s with the credentials %q",
+					r.Method, r.URL, r.Header.Get("Authorization"))
 			}))
-			srv.TLS, srv.Config.ErrorLog = id.ServerTLS(), log.New(io.Discard, "", 0)
+			srv.TLS = id.ServerTLS()
+			srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 			srv.StartTLS()
 			defer srv.Close()
+
 			for _, cfg := range []client.Config{
 				{TLS: agent.ClientTLS()},
 				{TLS: &tls.Config{RootCAs: roots}, Token: pki.NewUserToken().Reveal()},
@@ -130,8 +211,12 @@ func TestInvalidServers(t *testing.T) {
 				cfg.Addresses = []string{srv.URL}
 				cl := must(client.New(cfg))(t)
 				defer cl.Close()
+
 				err := cl.Call(t.Context(), http.MethodGet, "/v1/nodes", nil, nil, nil)
-				want := map[bool]string{false: "does not belong to a server of this cluster", true: "is not signed by this cluster's CA"}[cfg.Token != ""]
+				want := map[bool]string{
+					false: "does not belong to a server of this cluster",
+					true:  "is not signed by this cluster's CA",
+				}[cfg.Token != ""]
 				if err == nil || !strings.Contains(err.Error(), want) {
 					t.Errorf("got %v, want %q", err, want)
 				}
@@ -148,13 +233,16 @@ func TestBearerTokens(t *testing.T) {
 		u := pki.NewUserToken()
 		spec.Hash = u.Hash()
 		must(client.Of(c.system, api.Tokens).Create(ctx, &api.Token{Meta: api.Meta{Name: u.ID}, Spec: spec}))(t)
+
 		return u
 	}
+
 	good := issue(api.TokenSpec{Role: api.RoleAdmin})
 	a := must(client.Of(c.client(t, good.Reveal(), nil), api.Apps).Create(ctx, newApp("web")))(t)
 	if !strings.HasPrefix(a.Meta.WrittenBy, "user:"+good.ID) {
 		t.Errorf("the app was written by %s, want the user of the token", a.Meta.WrittenBy)
 	}
+
 	wrong := good
 	wrong.Secret = strings.Repeat("0", len(good.Secret))
 	for token, want := range map[string]string{
@@ -162,20 +250,26 @@ func TestBearerTokens(t *testing.T) {
 		"nonsense":                  "it does not start with ct_",
 		wrong.Reveal():              "the token is not valid",
 		pki.NewUserToken().Reveal(): "the token is not valid",
-		issue(api.TokenSpec{Role: api.RoleAdmin, ExpiresAt: time.Now().Add(-time.Minute)}).Reveal(): "the token expired on",
-		issue(api.TokenSpec{Role: api.RoleNode}).Reveal():                                           "this is a join token",
+		issue(api.TokenSpec{
+			Role:      api.RoleAdmin,
+			ExpiresAt: time.Now().Add(-time.Minute),
+		}).Reveal(): "the token expired on",
+		issue(api.TokenSpec{Role: api.RoleNode}).Reveal(): "this is a join token",
 	} {
 		_, err := client.Of(c.client(t, token, nil), api.Apps).Get(ctx, "default", "web")
 		if !api.Is(err, api.Unauthenticated) || !strings.Contains(err.Error(), want) {
 			t.Errorf("token %q: got %v, want %q", token, err, want)
 		}
+
 		if err != nil && len(token) > 20 && strings.Contains(err.Error(), token[len(token)-20:]) {
 			t.Errorf("the error contains the secret: %v", err)
 		}
 	}
+
 	if err := client.Of(c.system, api.Tokens).Delete(ctx, "", good.ID, ""); err != nil {
 		t.Fatal(err)
 	}
+
 	_, err := client.Of(c.client(t, good.Reveal(), nil), api.Apps).Get(ctx, "default", "web")
 	wantCode(t, err, api.Unauthenticated)
 }

@@ -21,20 +21,26 @@ func createDeployerRole(ctx context.Context, st store.Store, writes *admission.C
 	if _, err := st.Get(ctx, admission.DeployerKey); !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
-	t := writes.Begin(state.NewSnapshot(0), state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "bootstrap"}})
+
+	t := writes.Begin(state.NewSnapshot(0), state.Caller{
+		Identity: state.Identity{Role: state.RoleSystem, Name: "bootstrap"},
+	})
 	taken, err := isDeployerTaken(ctx, st)
 	if err == nil && taken {
 		admission.MarkDeployerRole(t)
 	} else if err == nil {
 		err = admission.WriteDeployerRole(t)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	_, err = st.Commit(ctx, t.Transaction())
 	if _, exists := errors.AsType[*store.ConflictError](err); exists { // another server has created it
 		return nil
 	}
+
 	return err
 }
 
@@ -44,7 +50,9 @@ func upgradeDeployerRole(ctx context.Context, cache *state.Cache, writes *admiss
 	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "bootstrap"}}
 	isOutdated := func(get func(key string) *state.Object) bool {
 		role, _ := state.View[*api.Role](get(state.Kinds["roles"].Key("", api.Deployer))) // nil if it is damaged
-		return role != nil && role.Meta.WrittenBy == by.String() && !slices.Contains(role.Spec.Rules["deploy"].Kinds, api.Routes.Plural)
+
+		return role != nil && role.Meta.WrittenBy == by.String() &&
+			!slices.Contains(role.Spec.Rules["deploy"].Kinds, api.Routes.Plural)
 	}
 	for ; ctx.Err() == nil; state.Pause(ctx, 10*time.Second) {
 		snap, err := cache.Stale(ctx)
@@ -53,12 +61,15 @@ func upgradeDeployerRole(ctx context.Context, cache *state.Cache, writes *admiss
 				if !isOutdated(t.Read) {
 					return nil
 				}
+
 				return admission.WriteDeployerRole(t)
 			})
 		}
+
 		if err == nil || ctx.Err() != nil {
 			return
 		}
+
 		log.Warn("upgrade of the deployer role failed", "error", err)
 	}
 }
@@ -70,22 +81,27 @@ func isDeployerTaken(ctx context.Context, st store.Store) (bool, error) {
 	if !errors.Is(err, store.ErrNotFound) {
 		return err == nil, err
 	}
+
 	tokens, err := st.List(ctx, store.Range{Prefix: state.Kinds["tokens"].Prefix("")})
 	if err != nil {
 		return false, err
 	}
+
 	for _, e := range tokens.Entries {
 		o, err := state.Decode(e)
 		if err != nil {
 			return false, err
 		}
+
 		var spec api.TokenSpec
 		if err := json.Unmarshal(o.Spec, &spec); err != nil {
 			return false, fmt.Errorf("decode %s: %w", o.Ref(), err)
 		}
+
 		if slices.Contains(spec.Roles, api.Deployer) {
 			return true, nil
 		}
 	}
+
 	return false, nil
 }

@@ -26,10 +26,12 @@ type fakeRegistry struct {
 func (s *fakeRegistry) Digest(_ context.Context, ref, username, password string) (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.asked = append(s.asked, strings.TrimRight(ref+" "+username+" "+password, " "))
 	if s.has[ref] == "" {
 		return "", api.Errorf(api.NotFound, "the registry has no such image")
 	}
+
 	return s.has[ref], nil
 }
 
@@ -45,13 +47,16 @@ func (s *fakeRegistry) log() string {
 	defer s.mu.Unlock()
 	out := strings.Join(s.asked, ", ")
 	s.asked = nil
+
 	return out
 }
 
 // sha is the n-th digest.
 func sha(n int) string { return fmt.Sprintf("sha256:%064x", n) }
 
-func withRegistry(t *testing.T, has map[string]string, f func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry)) {
+func withRegistry(
+	t *testing.T, has map[string]string, f func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry),
+) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		r := &fakeRegistry{has: has}
 		s.admission.Registry = r
@@ -63,9 +68,19 @@ func withRegistry(t *testing.T, has map[string]string, f func(t *testing.T, s *S
 func writeApp(t *testing.T, c *client.Client, spec string) *api.App {
 	t.Helper()
 	a := new(api.App)
-	if err := c.Call(t.Context(), http.MethodPut, client.Path(api.Apps.Info(), "default", "web"), nil, json.RawMessage(`{"spec":`+spec+`}`), a); err != nil {
+
+	err := c.Call(
+		t.Context(),
+		http.MethodPut,
+		client.Path(api.Apps.Info(), "default", "web"),
+		nil,
+		json.RawMessage(`{"spec":`+spec+`}`),
+		a,
+	)
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	return a
 }
 
@@ -74,22 +89,35 @@ func writeApp(t *testing.T, c *client.Client, spec string) *api.App {
 func TestWriteUsesPlannedDigests(t *testing.T) {
 	withRegistry(t, map[string]string{"nginx:1": sha(1), "log:1": sha(2)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
 		const spec = `{"image":"nginx:1","sidecars":{"log":{"image":"log:1"}},"init":{"first":{"command":["x"]}}}`
+
 		p := planOf(t, c, spec)
 		if len(p.Warnings) > 0 || p.Images["nginx:1"] != sha(1) || p.Images["log:1"] != sha(2) || len(p.Images) != 2 {
 			t.Errorf("%+v", p)
 		}
+
 		r.set("nginx:1", sha(3))
+
 		p = planOf(t, c, spec) // Terraform plans again during apply
-		if p.Images["nginx:1"] != sha(1) || len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.image" || !strings.Contains(p.Warnings[0].Message, "declare nginx:1@"+sha(3)) {
+		if p.Images["nginx:1"] != sha(1) || len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.image" ||
+			!strings.Contains(p.Warnings[0].Message, "declare nginx:1@"+sha(3)) {
 			t.Errorf("after the tag moved: %+v", p)
 		}
+
 		r.log()
+
 		a := writeApp(t, c, spec)
-		if a.Spec.Image != "nginx:1" || a.Effective.Image != "nginx:1@"+sha(1) || a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) || a.Effective.Init["first"].Image != "nginx:1@"+sha(1) {
+		if a.Spec.Image != "nginx:1" || a.Effective.Image != "nginx:1@"+sha(1) ||
+			a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) ||
+			a.Effective.Init["first"].Image != "nginx:1@"+sha(1) {
 			t.Errorf("%+v\n%+v", a.Spec, a.Effective)
 		}
+
 		left := 0
-		must(s.cache.Latest(t.Context()))(t).Each(admission.PlannedDigestsPrefix, "", func(*state.Object) bool { left++; return true })
+		must(s.cache.Latest(t.Context()))(t).Each(admission.PlannedDigestsPrefix, "", func(*state.Object) bool {
+			left++
+			return true
+		})
+
 		if left != 0 {
 			t.Errorf("%d plans are still stored after the write", left)
 		}
@@ -103,26 +131,39 @@ func TestUnchangedReferenceKeepsDigest(t *testing.T) {
 		was := writeApp(t, c, `{"image":"nginx:1"}`)
 		r.set("nginx:1", sha(9))
 		r.log()
+
 		is := writeApp(t, c, `{"image":"nginx:1","replicas":3}`)
-		if was.Effective.Revision(nil, time.Time{}) != is.Effective.Revision(nil, time.Time{}) || is.Meta.Generation != 2 {
+		if was.Effective.Revision(nil, time.Time{}) != is.Effective.Revision(nil, time.Time{}) ||
+			is.Meta.Generation != 2 {
 			t.Errorf("%+v", is.Effective)
 		}
-		if is = writeApp(t, c, `{"image":"nginx:1","env":{"A":"b"}}`); is.Effective.Image != "nginx:1@"+sha(1) {
+
+		is = writeApp(t, c, `{"image":"nginx:1","env":{"A":"b"}}`)
+		if is.Effective.Image != "nginx:1@"+sha(1) {
 			t.Errorf("another part of the template changed: %s", is.Effective.Image)
 		}
+
 		if p := planOf(t, c, `{"image":"nginx:1","replicas":5}`); len(p.Warnings) > 0 || p.Images["nginx:1"] != sha(1) {
 			t.Errorf("%+v", p)
 		}
+
 		if asked := r.log(); asked != "" {
 			t.Errorf("registries were queried: %s", asked)
 		}
-		if is = writeApp(t, c, `{"image":"nginx:2"}`); is.Effective.Image != "nginx:2@"+sha(2) {
+
+		is = writeApp(t, c, `{"image":"nginx:2"}`)
+		if is.Effective.Image != "nginx:2@"+sha(2) {
 			t.Errorf("%s", is.Effective.Image)
 		}
-		if is = writeApp(t, c, `{"image":"nginx:1"}`); is.Effective.Image != "nginx:1@"+sha(9) {
-			t.Errorf("a reference that was removed and added again has the digest %s, want the current one", is.Effective.Image)
+
+		is = writeApp(t, c, `{"image":"nginx:1"}`)
+		if is.Effective.Image != "nginx:1@"+sha(9) {
+			t.Errorf("a reference that was removed and added again has the digest %s, want the current one",
+				is.Effective.Image)
 		}
-		if is = writeApp(t, c, `{"image":"nginx:1","pull":"always"}`); is.Effective.Image != "nginx:1" {
+
+		is = writeApp(t, c, `{"image":"nginx:1","pull":"always"}`)
+		if is.Effective.Image != "nginx:1" {
 			t.Errorf("image with pull = always: %s, want no digest", is.Effective.Image)
 		}
 	})
@@ -133,18 +174,23 @@ func TestUnchangedReferenceKeepsDigest(t *testing.T) {
 func TestUnknownImageHasNoDigest(t *testing.T) {
 	withRegistry(t, map[string]string{"nginx:1": sha(1)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
 		p := planOf(t, c, `{"image":"nginx:1","sidecars":{"log":{"image":"log:1"}}}`)
-		if len(p.Errors) > 0 || len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.sidecars.log.image" || !strings.Contains(p.Warnings[0].Message, "has no such image") {
+		if len(p.Errors) > 0 || len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.sidecars.log.image" ||
+			!strings.Contains(p.Warnings[0].Message, "has no such image") {
 			t.Errorf("%+v", p)
 		}
+
 		a := writeApp(t, c, `{"image":"nginx:1","sidecars":{"log":{"image":"log:1"}}}`)
 		if a.Effective.Image != "nginx:1@"+sha(1) || a.Effective.Sidecars["log"].Image != "log:1" {
 			t.Errorf("%+v", a.Effective)
 		}
+
 		r.set("log:1", sha(2))
+
 		a = writeApp(t, c, `{"image":"nginx:1","replicas":2,"sidecars":{"log":{"image":"log:1"}}}`)
 		if a.Effective.Sidecars["log"].Image != "log:1" {
 			t.Error("scaling the app resolved the image, which replaces all pods")
 		}
+
 		a = writeApp(t, c, `{"image":"nginx:1","replicas":2,"env":{"A":"b"},"sidecars":{"log":{"image":"log:1"}}}`)
 		if a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) {
 			t.Errorf("%+v", a.Effective)
@@ -156,11 +202,16 @@ func TestUnknownImageHasNoDigest(t *testing.T) {
 // no registry is queried for it.
 func TestLoadedImageHasPriority(t *testing.T) {
 	withRegistry(t, map[string]string{"team/web:2": sha(8)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
-		img := &api.Image{Meta: api.Meta{Name: api.ImageName("docker.io/team/web:2")}, Spec: api.ImageSpec{Reference: "docker.io/team/web:2", Digest: sha(7), Nodes: []string{"w1"}}}
+		img := &api.Image{
+			Meta: api.Meta{Name: api.ImageName("docker.io/team/web:2")},
+			Spec: api.ImageSpec{Reference: "docker.io/team/web:2", Digest: sha(7), Nodes: []string{"w1"}},
+		}
 		must(client.Of(c, api.Images).Create(t.Context(), img))(t)
+
 		if a := writeApp(t, c, `{"image":"team/web:2"}`); a.Effective.Image != "team/web:2@"+sha(7) || r.log() != "" {
 			t.Errorf("%s", a.Effective.Image)
 		}
+
 		if a := writeApp(t, c, `{"image":"other","pull":"never"}`); a.Effective.Image != "other" || r.log() != "" {
 			t.Errorf("%s", a.Effective.Image)
 		}
@@ -172,15 +223,25 @@ func TestLoadedImageHasPriority(t *testing.T) {
 func TestRegistryGetsPullSecret(t *testing.T) {
 	withRegistry(t, map[string]string{"r.example/web:1": sha(1)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
 		p := planOf(t, c, `{"image":"r.example/web:1","pull_auth":"hub"}`)
-		if len(p.Warnings) != 2 || !strings.Contains(p.Warnings[0].Message, "pull secret hub (pull_auth) does not exist") || p.Warnings[1].Summary != "Secret hub does not exist yet" || r.log() != "" {
+		if len(p.Warnings) != 2 ||
+			!strings.Contains(p.Warnings[0].Message, "pull secret hub (pull_auth) does not exist") ||
+			p.Warnings[1].Summary != "Secret hub does not exist yet" || r.log() != "" {
 			t.Errorf("without its secret: %+v", p)
 		}
-		must(client.Of(c, api.Secrets).Create(t.Context(), &api.Secret{Meta: api.Meta{Name: "hub", Namespace: "default"},
-			Spec: api.SecretSpec{Data: map[string]string{"username": "ada", "password": "sesame"}}}))(t)
+
+		must(client.Of(c, api.Secrets).Create(t.Context(), &api.Secret{
+			Meta: api.Meta{
+				Name:      "hub",
+				Namespace: "default",
+			},
+			Spec: api.SecretSpec{Data: map[string]string{"username": "ada", "password": "sesame"}},
+		}))(t)
+
 		a := writeApp(t, c, `{"image":"r.example/web:1","pull_auth":"hub"}`)
 		if asked := r.log(); asked != "r.example/web:1 ada sesame" || a.Effective.Image != "r.example/web:1@"+sha(1) {
 			t.Errorf("queried %q, image %s", asked, a.Effective.Image)
 		}
+
 		p = planOf(t, c, `{"image":"r.example/web:2","pull_auth":"hub"}`)
 		if text := string(state.Marshal(p)); strings.Contains(text, "sesame") || len(p.Warnings) != 1 {
 			t.Error(text)
@@ -192,34 +253,62 @@ func TestRegistryGetsPullSecret(t *testing.T) {
 // without their own, and does not become part of them. Only the registry that the secret names gets
 // the credentials.
 func TestRegistryGetsDefaultPullSecret(t *testing.T) {
-	withRegistry(t, map[string]string{"r.example/web:1": sha(1), "r.example/web:2": sha(2), "nginx:1": sha(3), "nginx:2": sha(4)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
+	withRegistry(t, map[string]string{
+		"r.example/web:1": sha(1),
+		"r.example/web:2": sha(2),
+		"nginx:1":         sha(3),
+		"nginx:2":         sha(4),
+	}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
 		before := writeApp(t, c, `{"image":"r.example/web:1"}`)
 		makeNamespace(t, c, "default", api.NamespaceSpec{Defaults: &api.Defaults{PullAuth: "hub"}})
+
 		for name, user := range map[string]string{"hub": "ada", "own": "eve"} {
-			must(client.Of(c, api.Secrets).Create(t.Context(), &api.Secret{Meta: api.Meta{Name: name, Namespace: "default"},
-				Spec: api.SecretSpec{Data: map[string]string{"registry": "r.example", "username": user, "password": "sesame"}}}))(t)
+			must(client.Of(c, api.Secrets).Create(t.Context(), &api.Secret{
+				Meta: api.Meta{
+					Name:      name,
+					Namespace: "default",
+				},
+				Spec: api.SecretSpec{
+					Data: map[string]string{"registry": "r.example", "username": user, "password": "sesame"},
+				},
+			}))(t)
 		}
+
 		r.log()
+
 		a := writeApp(t, c, `{"image":"r.example/web:1","replicas":2}`)
-		if a.Effective.PullAuth != "" || a.Effective.Revision(nil, time.Time{}) != before.Effective.Revision(nil, time.Time{}) {
+		if a.Effective.PullAuth != "" ||
+			a.Effective.Revision(nil, time.Time{}) != before.Effective.Revision(nil, time.Time{}) {
 			t.Errorf("the default changes the app: %+v", a.Effective)
 		}
+
 		writeApp(t, c, `{"image":"r.example/web:2"}`)
+
 		if asked := r.log(); asked != "r.example/web:2 ada sesame" {
 			t.Errorf("queried %q", asked)
 		}
+
 		writeApp(t, c, `{"image":"r.example/web:1","pull_auth":"own"}`)
+
 		if asked := r.log(); asked != "r.example/web:1 eve sesame" {
 			t.Errorf("queried %q", asked)
 		}
+
 		writeApp(t, c, `{"image":"nginx:1"}`)
 		writeApp(t, c, `{"image":"nginx:2","pull_auth":"own"}`)
+
 		if asked := r.log(); asked != "nginx:1, nginx:2" {
 			t.Errorf("queried %q, want no credentials for another registry", asked)
 		}
-		must(client.Of(c, api.Secrets).Put(t.Context(), &api.Secret{Meta: api.Meta{Name: "hub", Namespace: "default"},
-			Spec: api.SecretSpec{Data: map[string]string{"username": "ada", "password": "sesame"}}}))(t)
-		if p := planOf(t, c, `{"image":"r.example/web:2"}`); len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0].Message, "secret hub has no key registry") || r.log() != "" {
+
+		must(client.Of(c, api.Secrets).Put(t.Context(), &api.Secret{
+			Meta: api.Meta{Name: "hub", Namespace: "default"},
+			Spec: api.SecretSpec{Data: map[string]string{"username": "ada", "password": "sesame"}},
+		}))(t)
+
+		p := planOf(t, c, `{"image":"r.example/web:2"}`)
+		if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0].Message, "secret hub has no key registry") ||
+			r.log() != "" {
 			t.Errorf("with a default secret for any registry: %+v", p)
 		}
 	})
@@ -230,27 +319,49 @@ func TestRegistryGetsDefaultPullSecret(t *testing.T) {
 func TestRestoredRolloutKeepsDigests(t *testing.T) {
 	withRegistry(t, map[string]string{"nginx:1": sha(1), "nginx:2": sha(2)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
 		a := writeApp(t, c, `{"image":"nginx:1"}`)
-		a.Status.Rollout = api.Rollout{Number: 4, Generation: 1, Images: api.DigestsOf(a.Spec.Template(), a.Effective.Template())}
+		a.Status.Rollout = api.Rollout{
+			Number:     4,
+			Generation: 1,
+			Images:     api.DigestsOf(a.Spec.Template(), a.Effective.Template()),
+		}
 		must(client.Of(c, api.Apps).PutStatus(t.Context(), a))(t)
 		writeApp(t, c, `{"image":"nginx:2"}`)
 		r.set("nginx:1", sha(9))
+
 		back := func(rollout int64) error {
-			body := state.Marshal(client.Declared{Kind: "App", Meta: api.Meta{Name: "web", Namespace: "default"}, Spec: json.RawMessage(`{"image":"nginx:1"}`)})
-			return c.Call(t.Context(), http.MethodPost, "/v1/batch", nil, api.Batch{Writes: []api.BatchWrite{{Put: body, Rollout: rollout}}}, nil)
+			body := state.Marshal(client.Declared{
+				Kind: "App",
+				Meta: api.Meta{Name: "web", Namespace: "default"},
+				Spec: json.RawMessage(`{"image":"nginx:1"}`),
+			})
+
+			return c.Call(
+				t.Context(),
+				http.MethodPost,
+				"/v1/batch",
+				nil,
+				api.Batch{Writes: []api.BatchWrite{{Put: body, Rollout: rollout}}},
+				nil,
+			)
 		}
 		if err := back(4); err != nil {
 			t.Fatal(err)
 		}
+
 		a = must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t)
 		if a.Effective.Image != "nginx:1@"+sha(1) || a.Meta.Generation != 3 {
 			t.Errorf("%s at generation %d", a.Effective.Image, a.Meta.Generation)
 		}
+
 		if err := back(4); err != nil {
 			t.Fatal(err)
 		}
-		if a = must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t); a.Meta.Generation != 3 {
+
+		a = must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t)
+		if a.Meta.Generation != 3 {
 			t.Errorf("restoring the current rollout created generation %d, want 3", a.Meta.Generation)
 		}
+
 		wantCode(t, back(5), api.Precondition)
 	})
 }
@@ -261,25 +372,36 @@ func TestRefreshImages(t *testing.T) {
 	withRegistry(t, map[string]string{"nginx:1": sha(1), "log:1": sha(2)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
 		const spec = `{"image":"nginx:1","sidecars":{"log":{"image":"log:1"}}}`
 		writeApp(t, c, spec)
+
 		refresh := func() (*api.App, error) {
 			was := must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t)
 			d := &client.Declared{Meta: api.Meta{Namespace: "default", Name: "web"}, Spec: json.RawMessage(spec)}
+
 			return client.Of(c, api.Apps).RefreshImages(t.Context(), d, was.Meta.Generation)
 		}
 		if a := must(refresh())(t); a.Meta.Generation != 1 {
 			t.Errorf("refreshing unchanged images created generation %d, want 1", a.Meta.Generation)
 		}
+
 		r.set("nginx:1", sha(9))
-		if a := must(refresh())(t); a.Meta.Generation != 2 || a.Effective.Image != "nginx:1@"+sha(9) || a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) {
+
+		a := must(refresh())(t)
+		if a.Meta.Generation != 2 || a.Effective.Image != "nginx:1@"+sha(9) ||
+			a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) {
 			t.Errorf("generation %d runs %+v", a.Meta.Generation, a.Effective)
 		}
+
 		r.set("log:1", "")
 		_, err := refresh()
 		wantCode(t, err, api.Precondition)
+
 		if !strings.Contains(err.Error(), "cannot resolve the digest of image log:1: the registry has no such image") {
 			t.Error(err)
 		}
-		if a := must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t); a.Meta.Generation != 2 || a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) {
+
+		if a := must(
+			client.Of(c, api.Apps).Get(t.Context(), "default", "web"),
+		)(t); a.Meta.Generation != 2 || a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) {
 			t.Errorf("generation %d runs %+v", a.Meta.Generation, a.Effective)
 		}
 	})
@@ -291,30 +413,50 @@ func TestPlannedDigestsExpire(t *testing.T) {
 		planOf(t, c, `{"image":"nginx:1"}`)
 		r.set("nginx:1", sha(9))
 		time.Sleep(admission.PlannedDigestsTTL + time.Minute)
+
 		if a := writeApp(t, c, `{"image":"nginx:1"}`); a.Effective.Image != "nginx:1@"+sha(9) {
 			t.Errorf("a day later: %s", a.Effective.Image)
 		}
+
 		count := func() (n int) {
-			must(s.cache.Latest(t.Context()))(t).Each(admission.PlannedDigestsPrefix, "", func(*state.Object) bool { n++; return true })
+			must(s.cache.Latest(t.Context()))(t).Each(admission.PlannedDigestsPrefix, "", func(*state.Object) bool {
+				n++
+				return true
+			})
+
 			return n
 		}
+
 		plan := func(name string) {
 			t.Helper()
 			path := client.Path(api.Apps.Info(), "default", name) + "/plan"
-			if err := c.Call(t.Context(), http.MethodPost, path, nil, json.RawMessage(`{"spec":{"image":"nginx:2"}}`), &api.WritePlan{}); err != nil {
+
+			err := c.Call(
+				t.Context(),
+				http.MethodPost,
+				path,
+				nil,
+				json.RawMessage(`{"spec":{"image":"nginx:2"}}`),
+				&api.WritePlan{},
+			)
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
 		for i := range 70 {
 			plan(fmt.Sprintf("a%d", i))
 		}
+
 		if n := count(); n != 70 {
 			t.Fatalf("%d plans are stored, want 70", n)
 		}
+
 		time.Sleep(admission.PlannedDigestsTTL + time.Minute)
+
 		for i := range 64 {
 			plan(fmt.Sprintf("b%d", i))
 		}
+
 		if n := count(); n != 64 {
 			t.Errorf("%d plans are stored, want only the 64 that have not expired", n)
 		}
@@ -326,15 +468,22 @@ func TestPlannedDigestsExpire(t *testing.T) {
 func TestSilentRegistryDelaysWritesBriefly(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		s.admission.Registry = silence{}
+
 		var b api.Batch
 		for i := range 40 {
-			b.Writes = append(b.Writes, api.BatchWrite{Create: state.Marshal(client.Declared{Kind: "App", Meta: api.Meta{Name: fmt.Sprintf("web%d", i), Namespace: "default"},
-				Spec: json.RawMessage(fmt.Sprintf(`{"image":"r%d.example/web:1"}`, i))})})
+			b.Writes = append(b.Writes, api.BatchWrite{Create: state.Marshal(client.Declared{
+				Kind: "App",
+				Meta: api.Meta{Name: fmt.Sprintf("web%d", i), Namespace: "default"},
+				Spec: json.RawMessage(fmt.Sprintf(`{"image":"r%d.example/web:1"}`, i)),
+			})})
 		}
+
 		began := time.Now()
+
 		if err := c.Call(t.Context(), http.MethodPost, "/v1/batch", nil, b, nil); err != nil {
 			t.Fatal(err)
 		}
+
 		if took := time.Since(began); took > admission.DigestTimeout+100*time.Millisecond {
 			t.Errorf("the batch took %s", took)
 		}

@@ -16,19 +16,37 @@ import (
 // TestRouteEdges checks which nodes are asked for a route, and that the request waits only for pending ones.
 func TestRouteEdges(t *testing.T) {
 	tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
-	c, ctx := startTLS(t, Config{Tunnels: tunnels}).system, t.Context()
+	c := startTLS(t, Config{Tunnels: tunnels}).system
+	ctx := t.Context()
 	edge := map[string]string{"role": "edge"}
-	must(client.Of(c, api.Networks).Create(ctx, &api.Network{Meta: api.Meta{Name: api.NetworkName}, Spec: api.NetworkSpec{Edge: &api.Edge{Nodes: edge}}}))(t)
+	must(client.Of(c, api.Networks).Create(ctx, &api.Network{
+		Meta: api.Meta{Name: api.NetworkName},
+		Spec: api.NetworkSpec{Edge: &api.Edge{Nodes: edge}},
+	}))(t)
+
 	route := must(client.Of(c, api.Routes).Create(ctx, &api.Route{
-		Meta: api.Meta{Namespace: "default", Name: "shop"}, Spec: api.RouteSpec{Hosts: []string{"shop.example.com"}, Service: "web"},
+		Meta: api.Meta{Namespace: "default", Name: "shop"},
+		Spec: api.RouteSpec{Hosts: []string{"shop.example.com"}, Service: "web"},
 	}))(t)
 	setHealth := func(node string, v api.Verdict) {
-		must(client.Of(c, api.Nodes).PutPart(ctx, &api.Node{Meta: api.Meta{Name: node}, Status: api.NodeStatus{Health: api.NodeHealth{Verdict: v}}}, "health"))(t)
+		must(client.Of(c, api.Nodes).PutPart(
+			ctx,
+			&api.Node{Meta: api.Meta{Name: node}, Status: api.NodeStatus{Health: api.NodeHealth{Verdict: v}}},
+			"health",
+		))(t)
 	}
-	for name, labels := range map[string]map[string]string{"fast": edge, "slow": edge, "old": edge, "taken": edge, "silent": edge, "inner": nil} {
+	for name, labels := range map[string]map[string]string{
+		"fast":   edge,
+		"slow":   edge,
+		"old":    edge,
+		"taken":  edge,
+		"silent": edge,
+		"inner":  nil,
+	} {
 		must(client.Of(c, api.Nodes).Create(ctx, &api.Node{Meta: api.Meta{Name: name, Labels: labels}}))(t)
 		setHealth(name, api.VerdictReady)
 	}
+
 	// The agent gives the reasons in order, and repeats the last one.
 	connect := func(node string, reasons ...api.Reason) {
 		var requests atomic.Int64
@@ -36,7 +54,11 @@ func TestRouteEdges(t *testing.T) {
 			if r.URL.Path != "/v1/routes/default/shop" || r.FormValue("revision") != fmt.Sprint(route.Meta.Revision) {
 				t.Errorf("node %s got the request %s", node, r.URL)
 			}
-			json.NewEncoder(w).Encode(api.EdgeProblem{Node: "forged", Reason: reasons[min(int(requests.Add(1)), len(reasons))-1]})
+
+			json.NewEncoder(w).Encode(api.EdgeProblem{
+				Node:   "forged",
+				Reason: reasons[min(int(requests.Add(1)), len(reasons))-1],
+			})
 		}))
 	}
 	connect("fast", "")
@@ -46,15 +68,19 @@ func TestRouteEdges(t *testing.T) {
 	tunnels.connect(t, "old", http.NotFoundHandler())
 	check := func(wait time.Duration, want ...string) {
 		t.Helper()
+
 		edges := must(c.RouteEdges(ctx, "default", "shop", wait))(t)
 		got := edges.Serving
 		for _, p := range edges.Pending {
 			got = append(got, p.Node+" pending: "+string(p.Reason))
 		}
+
 		for _, p := range edges.Failing {
 			got = append(got, p.Node+" failing: "+string(p.Reason))
 		}
-		if want = append(want, "old failing: edge_unsupported", "taken failing: port_unavailable"); !slices.Equal(got, want) {
+
+		want = append(want, "old failing: edge_unsupported", "taken failing: port_unavailable")
+		if !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

@@ -20,19 +20,24 @@ import (
 // etcdConfig returns the configuration of an embedded etcd with its data in dir.
 func etcdConfig(t testing.TB, dir string) *EtcdConfig {
 	t.Helper()
+
 	ca, err := pki.NewCA("test")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	id, err := ca.NewIdentity(pki.ID{Role: pki.Server, Name: "s1"}, "127.0.0.1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	files := filepath.Join(t.TempDir(), "identity")
 	if err := id.Save(files); err != nil {
 		t.Fatal(err)
 	}
+
 	cert, key, pem := pki.FilePaths(files)
+
 	return &EtcdConfig{Dir: dir, Name: "s1", PeerCert: cert, PeerKey: key, PeerCA: pem}
 }
 
@@ -49,6 +54,7 @@ func runEtcd(t testing.TB, dir string) *runningServer {
 
 func runEtcdWith(t testing.TB, dir string, change func(*EtcdConfig)) *runningServer {
 	t.Helper()
+
 	path := filepath.Join(dir, "keys.json")
 	set, err := keys.Load(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -56,25 +62,31 @@ func runEtcdWith(t testing.TB, dir string, change func(*EtcdConfig)) *runningSer
 			err = set.Save(path)
 		}
 	}
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	conf := etcdConfig(t, dir)
 	change(conf)
+
 	s, err := Open(t.Context(), Config{Etcd: conf, Keys: set})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
 	stop := sync.OnceFunc(func() {
 		cancel()
+
 		if err := errors.Join(<-done, s.Close()); err != nil {
 			t.Error(err)
 		}
 	})
 	t.Cleanup(stop)
+
 	return &runningServer{s, client.InProcess(s.InProcess(system)), stop}
 }
 
@@ -84,12 +96,14 @@ func runEtcdWith(t testing.TB, dir string, change func(*EtcdConfig)) *runningSer
 func TestEtcdRestart(t *testing.T) {
 	dir := t.TempDir()
 	s := runEtcd(t, dir)
+
 	ctx := t.Context()
 	apps := client.Of(s.c, api.Apps)
 	var fence int64
 	for fence = range s.LeaderTerms(ctx) {
 		break
 	}
+
 	var wg sync.WaitGroup
 	for w := range 4 {
 		wg.Go(func() {
@@ -101,44 +115,58 @@ func TestEtcdRestart(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
+
 	before, rev, err := apps.List(ctx, "", nil)
 	if err != nil || len(before) != 100 {
 		t.Fatalf("got %d apps, want 100: %v", len(before), err)
 	}
+
 	s.stop()
 	s = runEtcd(t, dir)
 	apps = client.Of(s.c, api.Apps)
+
 	after, rev2, err := apps.List(ctx, "", nil)
 	if err != nil || len(after) != 100 || rev2 < rev {
-		t.Fatalf("after the restart: got %d apps at revision %d, want 100 at %d or later: %v", len(after), rev2, rev, err)
+		t.Fatalf("after the restart: got %d apps at revision %d, want 100 at %d or later: %v",
+			len(after), rev2, rev, err)
 	}
+
 	for i := range after {
 		if after[i].Meta.UID != before[i].Meta.UID || after[i].Meta.Revision != before[i].Meta.Revision {
 			t.Errorf("%s changed during the restart: %+v", before[i].Meta.Name, after[i].Meta)
 		}
 	}
+
 	for newFence := range s.LeaderTerms(ctx) {
 		if newFence <= fence {
 			t.Errorf("fence token after the restart: got %d, want more than %d", newFence, fence)
 		}
+
 		break
 	}
+
 	_, err = client.Of(s.c.WithFence(func() int64 { return fence }), api.Apps).Create(ctx, newApp("late"))
 	wantCode(t, err, api.Precondition)
+
 	for _, err := range apps.Watch(ctx, "", nil, 1) {
 		wantCode(t, err, api.Gone)
 		break
 	}
+
 	must(apps.Create(ctx, newApp("new")))(t)
+
 	for ev, err := range apps.Watch(ctx, "", nil, rev2) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if ev.Type == api.EventPut {
 			if ev.Object.Meta.Name != "new" {
 				t.Errorf("first event is for %+v, want app new", ev.Object.Meta)
 			}
+
 			break
 		}
 	}
@@ -151,9 +179,11 @@ func TestEtcdConcurrency(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	makeNode(t, s.c, "w1", "1", "10Gi")
+
 	for i := range 40 {
 		makePod(t, s.c, fmt.Sprint("p", i), "100m", "16Mi")
 	}
+
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	bound := 0
@@ -169,10 +199,13 @@ func TestEtcdConcurrency(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
+
 	if bound != 10 {
 		t.Errorf("%d pods with 100m were bound to a node with 1 CPU, want 10", bound)
 	}
+
 	// A read returns every write that was acknowledged before.
 	apps := client.Of(s.c, api.Apps)
 	for w := range 4 {
@@ -180,11 +213,13 @@ func TestEtcdConcurrency(t *testing.T) {
 			a := newApp(fmt.Sprint("w", w))
 			for i := range 50 {
 				a.Spec.Image = fmt.Sprint("n:", i)
+
 				put, err := apps.Put(ctx, a)
 				if err != nil {
 					t.Error(err)
 					return
 				}
+
 				got, err := apps.Get(ctx, "default", a.Meta.Name)
 				if err != nil || got.Meta.Revision < put.Meta.Revision {
 					t.Errorf("read returned %+v after the write %+v: %v", got, put.Meta, err)
@@ -192,5 +227,6 @@ func TestEtcdConcurrency(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 }

@@ -35,10 +35,12 @@ func (s *Server) acquireSlots(r *request) error {
 	case id.Role == state.RoleUser && r.By.Rights.Allows(adminRight):
 		queue = s.adminQueue
 	}
+
 	release, err := queue.Acquire(r.Context(), r.By.Identity.String(), s.slotsFor(r))
 	if err == nil {
 		r.Release = sync.OnceFunc(release)
 	}
+
 	return err
 }
 
@@ -48,10 +50,12 @@ func (s *Server) slotsFor(r *request) int {
 	if r.Operation != "list" || r.URL.Query().Get("from") != "" {
 		return 1
 	}
+
 	n := int(s.listSize(r.Kind).Load())
 	if limit, err := strconv.Atoi(r.URL.Query().Get("limit")); err == nil && limit > 0 {
 		n = min(n, limit)
 	}
+
 	return 1 + n/objectsPerSlot
 }
 

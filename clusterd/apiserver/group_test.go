@@ -35,11 +35,13 @@ type pacedStore struct {
 func (p *pacedStore) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 	p.commits.Add(1)
 	time.Sleep(5*time.Millisecond + p.extra)
+
 	if p.refuse != nil {
 		if err := p.refuse(ctx, txn); err != nil {
 			return 0, err
 		}
 	}
+
 	return p.Store.Commit(ctx, txn)
 }
 
@@ -62,11 +64,14 @@ func together(n int, f func(i int) (code int, body string)) map[int]int {
 	for i := range n {
 		wg.Go(func() { codes[i], _ = f(i) })
 	}
+
 	wg.Wait()
+
 	sum := map[int]int{}
 	for _, code := range codes {
 		sum[code]++
 	}
+
 	return sum
 }
 
@@ -77,15 +82,18 @@ const configBody = `{"spec":{"data":{"k":"v"}}}`
 func TestWritesAreCommittedTogether(t *testing.T) {
 	inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
 		before := st.commits.Load()
+
 		codes := together(100, func(i int) (int, string) {
 			return call(s, ann, "PUT", fmt.Sprintf("/v1/namespaces/default/configs/c%d", i), configBody)
 		})
 		if codes[http.StatusCreated] != 100 {
 			t.Errorf("answers: %v", codes)
 		}
+
 		if n := st.commits.Load() - before; n > 5 {
 			t.Errorf("100 writes took %d transactions", n)
 		}
+
 		if _, n := s.committer.Transactions(); n > 0 {
 			t.Errorf("%d conflicts", n)
 		}
@@ -103,13 +111,20 @@ func TestGroupedWritesSeeEachOther(t *testing.T) {
 		"quota of a namespace": {
 			[]string{"PUT", "/v1/namespaces/small", `{"spec":{"quota":{"replicas":3}}}`},
 			func(s *Server, i int) (int, string) {
-				return call(s, ann, "PUT", fmt.Sprintf("/v1/namespaces/small/apps/a%d", i), `{"spec":{"image":"a:1","replicas":1}}`)
+				return call(
+					s,
+					ann,
+					"PUT",
+					fmt.Sprintf("/v1/namespaces/small/apps/a%d", i),
+					`{"spec":{"image":"a:1","replicas":1}}`,
+				)
 			}, 3,
 		},
 		"node port": {
 			nil,
 			func(s *Server, i int) (int, string) {
-				return call(s, ann, "PUT", fmt.Sprintf("/v1/namespaces/default/services/s%d", i), `{"spec":{"app":"a","ports":{"http":{"port":80,"node_port":30080}}}}`)
+				return call(s, ann, "PUT", fmt.Sprintf("/v1/namespaces/default/services/s%d", i),
+					`{"spec":{"app":"a","ports":{"http":{"port":80,"node_port":30080}}}}`)
 			}, 1,
 		},
 		"name": {
@@ -126,6 +141,7 @@ func TestGroupedWritesSeeEachOther(t *testing.T) {
 						t.Fatal(code, body)
 					}
 				}
+
 				codes := together(20, func(i int) (int, string) { return tc.write(s, i) })
 				if codes[http.StatusCreated] != tc.fit || codes[http.StatusConflict] != 20-tc.fit {
 					t.Errorf("answers: %v, want %d created and the others in conflict", codes, tc.fit)
@@ -149,9 +165,11 @@ func TestGroupedWritesHideNothing(t *testing.T) {
 					if err != nil {
 						return
 					}
+
 					if ev.Type == api.EventBookmark {
 						continue
 					}
+
 					m := ev.Object.Meta
 					was, known := seen[m.Name]
 					switch {
@@ -159,11 +177,14 @@ func TestGroupedWritesHideNothing(t *testing.T) {
 						delete(seen, m.Name)
 						continue
 					case known && (m.UID != was.UID || m.Generation > was.Generation+1), !known && m.Generation != 1:
-						t.Errorf("%s is %s at generation %d after %s at %d", m.Name, m.UID, m.Generation, was.UID, was.Generation)
+						t.Errorf("%s is %s at generation %d after %s at %d",
+							m.Name, m.UID, m.Generation, was.UID, was.Generation)
 					}
+
 					seen[m.Name] = m
 				}
 			})
+
 			var writers sync.WaitGroup
 			for w := range uint64(8) {
 				writers.Go(func() {
@@ -178,6 +199,7 @@ func TestGroupedWritesHideNothing(t *testing.T) {
 					}
 				})
 			}
+
 			writers.Wait()
 			synctest.Wait()
 			cancel()
@@ -191,23 +213,29 @@ func TestGroupedWritesHideNothing(t *testing.T) {
 func TestAnswersMatchTheirRevision(t *testing.T) {
 	inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
 		put(t, s, "/v1/nodes/w1", `{"spec":{}}`, http.StatusCreated)
+
 		bodies := make([]string, 20)
 		codes := together(len(bodies), func(i int) (code int, _ string) {
-			code, bodies[i] = call(s, system, "PUT", "/v1/nodes/w1/status", fmt.Sprintf(`{"status":{"allocatable":{"cpu":"%d"}}}`, i+1))
+			code, bodies[i] = call(s, system, "PUT", "/v1/nodes/w1/status",
+				fmt.Sprintf(`{"status":{"allocatable":{"cpu":"%d"}}}`, i+1))
+
 			return code, bodies[i]
 		})
 		if codes[http.StatusOK] != len(bodies) {
 			t.Fatalf("answers: %v", codes)
 		}
+
 		at := map[int64]string{}
 		for _, body := range bodies {
 			var n api.Node
 			if err := json.Unmarshal([]byte(body), &n); err != nil {
 				t.Fatal(err)
 			}
+
 			if other := at[n.Meta.Revision]; other != "" {
 				t.Errorf("two states at one revision:\n%s%s", other, body)
 			}
+
 			at[n.Meta.Revision] = body
 		}
 	})
@@ -219,12 +247,16 @@ func TestRetriesInOneGroupWriteOnce(t *testing.T) {
 	inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
 		bodies := make([]string, 20)
 		codes := together(len(bodies), func(i int) (code int, _ string) {
-			code, bodies[i] = call(s, ann, "PUT", "/v1/namespaces/default/configs/c", configBody, api.HeaderRequestID, "r1")
+			code, bodies[i] = call(
+				s, ann, "PUT", "/v1/namespaces/default/configs/c", configBody, api.HeaderRequestID, "r1",
+			)
+
 			return code, bodies[i]
 		})
 		if codes[http.StatusCreated] != len(bodies) {
 			t.Errorf("answers: %v", codes)
 		}
+
 		for _, body := range bodies {
 			if body != bodies[0] {
 				t.Errorf("two answers:\n%s%s", body, bodies[0])
@@ -241,17 +273,27 @@ func TestFailureOfOneWriteIsItsOwn(t *testing.T) {
 	}{
 		"its plan panics": {fail: func(s *Server) (failed bool) {
 			defer func() { failed = strings.Contains(fmt.Sprint(recover()), "a bug") }()
-			s.admission.Commit(context.Background(), state.Caller{Identity: ann}, func(*admission.Txn) error { panic("a bug") })
+			s.admission.Commit(context.Background(), state.Caller{Identity: ann}, func(*admission.Txn) error {
+				panic("a bug")
+			})
+
 			return false
 		}},
 		"its client leaves": {fail: func(s *Server) bool {
 			ctx, cancel := context.WithCancel(context.Background())
 			cancel()
-			_, err := s.admission.Commit(ctx, state.Caller{Identity: ann}, func(t *admission.Txn) error { t.Set(state.GuardPrefix+"x", nil); return nil })
+			_, err := s.admission.Commit(ctx, state.Caller{Identity: ann}, func(t *admission.Txn) error {
+				t.Set(state.GuardPrefix+"x", nil)
+				return nil
+			})
+
 			return err != nil
 		}},
 		"its fence does not exist": {fail: func(s *Server) bool {
-			code, _ := call(s, ann, "PUT", "/v1/namespaces/default/configs/fenced", configBody, api.HeaderFence, "1000000")
+			code, _ := call(
+				s, ann, "PUT", "/v1/namespaces/default/configs/fenced", configBody, api.HeaderFence, "1000000",
+			)
+
 			return code == http.StatusPreconditionFailed
 		}},
 		"the store has no room for it": {
@@ -261,6 +303,7 @@ func TestFailureOfOneWriteIsItsOwn(t *testing.T) {
 						return fmt.Errorf("commit: %w", store.ErrFull)
 					}
 				}
+
 				return nil
 			},
 			fail: func(s *Server) bool {
@@ -272,12 +315,14 @@ func TestFailureOfOneWriteIsItsOwn(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
 				st.refuse = tc.refuse
+
 				failed := false
 				codes := together(20, func(i int) (int, string) {
 					if i == 7 {
 						failed = tc.fail(s)
 						return 0, ""
 					}
+
 					return call(s, ann, "PUT", fmt.Sprintf("/v1/namespaces/default/configs/c%d", i), configBody)
 				})
 				if codes[http.StatusCreated] != 19 || !failed {
@@ -292,11 +337,16 @@ func TestFailureOfOneWriteIsItsOwn(t *testing.T) {
 // same keys all the time. Writes that have nothing to do with these do not wait.
 func TestContestedWritesDelayNobodyElse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		memory, set := store.NewMemory(), must(keys.New("test"))(t)
+		memory := store.NewMemory()
+		set := must(keys.New("test"))(t)
 		defer memory.Close()
 		near, stop := run(t, Config{Name: "s1", Keys: set, shared: &pacedStore{Store: memory}})
 		defer stop()
-		far, stop := run(t, Config{Name: "s2", Keys: set, shared: &pacedStore{Store: memory, extra: 15 * time.Millisecond}})
+		far, stop := run(t, Config{
+			Name:   "s2",
+			Keys:   set,
+			shared: &pacedStore{Store: memory, extra: 15 * time.Millisecond},
+		})
 		defer stop()
 		synctest.Wait()
 		put(t, near, "/v1/namespaces/small", `{"spec":{"quota":{"replicas":1000000}}}`, http.StatusCreated)
@@ -305,14 +355,17 @@ func TestContestedWritesDelayNobodyElse(t *testing.T) {
 		scale := func(s *Server, app string) {
 			contest.Go(func() {
 				for i := 1; ctx.Err() == nil; i++ {
-					call(s, ann, "PUT", "/v1/namespaces/small/apps/"+app, fmt.Sprintf(`{"spec":{"image":"a:1","replicas":%d}}`, i))
+					call(s, ann, "PUT", "/v1/namespaces/small/apps/"+app,
+						fmt.Sprintf(`{"spec":{"image":"a:1","replicas":%d}}`, i))
 				}
 			})
 		}
 		scale(near, "near")
+
 		for i := range 5 {
 			scale(far, fmt.Sprint("far", i))
 		}
+
 		const bound = 500 * time.Millisecond
 		var slowest atomic.Int64
 		together(5, func(w int) (code int, _ string) {
@@ -321,12 +374,15 @@ func TestContestedWritesDelayNobodyElse(t *testing.T) {
 				call(far, ann, "PUT", fmt.Sprintf("/v1/namespaces/default/configs/c%d-%d", w, i), configBody)
 				slowest.Store(max(slowest.Load(), int64(time.Since(began))))
 			}
+
 			return 0, ""
 		})
 		cancel()
 		contest.Wait()
 		took := time.Duration(slowest.Load())
-		if t.Logf("the slowest uncontested write took %s", took); took > bound {
+		t.Logf("the slowest uncontested write took %s", took)
+
+		if took > bound {
 			t.Errorf("a write that nobody contests took %s", took)
 		}
 	})
@@ -336,35 +392,52 @@ func TestContestedWritesDelayNobodyElse(t *testing.T) {
 // writes before those of a distant one. That one must still write the same keys soon.
 func TestDistantServersWriteContestedKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		memory, set := store.NewMemory(), must(keys.New("test"))(t)
+		memory := store.NewMemory()
+		set := must(keys.New("test"))(t)
 		defer memory.Close()
+
 		var servers []*Server
 		for i, extra := range []time.Duration{0, 15 * time.Millisecond, 40 * time.Millisecond} {
-			s, stop := run(t, Config{Name: fmt.Sprint("s", i+1), Keys: set, shared: &pacedStore{Store: memory, extra: extra}})
+			s, stop := run(t, Config{
+				Name:   fmt.Sprint("s", i+1),
+				Keys:   set,
+				shared: &pacedStore{Store: memory, extra: extra},
+			})
 			defer stop()
 			servers = append(servers, s)
 		}
+
 		synctest.Wait()
 		put(t, servers[0], "/v1/namespaces/small", `{"spec":{"quota":{"replicas":1000000}}}`, http.StatusCreated)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
+
 		var contest sync.WaitGroup
 		for _, s := range servers {
 			contest.Go(func() {
-				written, slowest := 0, time.Duration(0)
+				written := 0
+				slowest := time.Duration(0)
 				for i := 1; ctx.Err() == nil; i++ {
 					began := time.Now()
-					code, body := call(s, ann, "PUT", "/v1/namespaces/small/apps/"+s.cfg.Name, fmt.Sprintf(`{"spec":{"image":"a:1","replicas":%d}}`, i))
+
+					code, body := call(s, ann, "PUT", "/v1/namespaces/small/apps/"+s.cfg.Name,
+						fmt.Sprintf(`{"spec":{"image":"a:1","replicas":%d}}`, i))
 					if code >= 300 {
 						t.Errorf("%s: %d %s", s.cfg.Name, code, body)
 					}
-					written, slowest = written+1, max(slowest, time.Since(began))
+
+					written = written + 1
+					slowest = max(slowest, time.Since(began))
 				}
-				if t.Logf("%s: %d writes, the slowest took %s", s.cfg.Name, written, slowest); slowest > time.Second {
+
+				t.Logf("%s: %d writes, the slowest took %s", s.cfg.Name, written, slowest)
+
+				if slowest > time.Second {
 					t.Errorf("a write of %s took %s", s.cfg.Name, slowest)
 				}
 			})
 		}
+
 		contest.Wait()
 	})
 }
@@ -378,7 +451,9 @@ func TestLostTransactionDelaysNobodyElse(t *testing.T) {
 			if !isLost.CompareAndSwap(false, true) {
 				return nil
 			}
+
 			<-ctx.Done()
+
 			return ctx.Err()
 		}
 		lost := make(chan int, 1)
@@ -388,12 +463,16 @@ func TestLostTransactionDelaysNobodyElse(t *testing.T) {
 		}()
 		synctest.Wait()
 		began := time.Now()
-		if code, body := call(s, ann, "PUT", "/v1/namespaces/default/configs/next", configBody); code != http.StatusCreated {
+
+		code, body := call(s, ann, "PUT", "/v1/namespaces/default/configs/next", configBody)
+		if code != http.StatusCreated {
 			t.Errorf("%d %s", code, body)
 		}
+
 		if took := time.Since(began); took > time.Second {
 			t.Errorf("the next write took %s", took)
 		}
+
 		if code := <-lost; code != http.StatusServiceUnavailable {
 			t.Errorf("the lost write is answered with %d", code)
 		}

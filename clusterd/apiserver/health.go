@@ -25,10 +25,13 @@ const readyTimeout = 2 * time.Second
 func (s *Server) serveReady(w http.ResponseWriter, r *request) error {
 	ctx, cancel := context.WithTimeout(r.Context(), readyTimeout)
 	defer cancel()
+
 	if _, err := s.cache.Latest(ctx); err != nil {
 		return api.Errorf(api.Unready, "the store does not respond yet")
 	}
+
 	w.Write([]byte("ok\n"))
+
 	return nil
 }
 
@@ -41,10 +44,13 @@ func (s *Server) serveMetrics(w http.ResponseWriter, r *request) error {
 	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Kinds["servers"]}); err != nil {
 		return err
 	}
+
 	if s.cfg.Metrics == nil {
 		return api.Errorf(api.NotFound, "metrics are not enabled on this server")
 	}
+
 	s.cfg.Metrics.ServeHTTP(w, r.Request)
+
 	return nil
 }
 
@@ -60,10 +66,12 @@ func (s *Server) measure(rt route, r *http.Request, code int, took time.Duration
 	if s.cfg.Meter == nil || rt.operation == "" || (&request{Request: r}).Flag("watch") {
 		return
 	}
+
 	kind := ""
 	if rt.kind != nil {
 		kind = rt.kind.Info.Name
 	}
+
 	s.cfg.Meter.ObserveRequest(rt.operation, kind, code, took)
 }
 
@@ -93,17 +101,23 @@ func (s *Server) Stats(ctx context.Context) Stats {
 		stats.Requests.Queued += load.Queued
 		stats.Requests.Rejected += load.Rejected
 	}
+
 	if snap := s.cache.Current(); snap != nil {
 		stats.Revision = snap.Revision
 		if level, err := snap.ClusterLevel(); err == nil {
 			stats.Level = level.Level
 		}
 	}
+
 	if newest, err := s.store.Revision(ctx); err == nil {
 		stats.Behind = max(0, newest-stats.Revision)
 	}
+
 	if usage := s.space.Last(); usage != nil {
-		stats.StoreSize, stats.StoreInUse, stats.StoreQuota = usage.Size, usage.InUse, usage.Quota
+		stats.StoreSize = usage.Size
+		stats.StoreInUse = usage.InUse
+		stats.StoreQuota = usage.Quota
 	}
+
 	return stats
 }

@@ -24,13 +24,35 @@ import (
 // large, or with unexpected types.
 func hostileBodies() []string {
 	deep := func(open, end string, n int) string { return strings.Repeat(open, n) + strings.Repeat(end, n) }
+
 	return []string{
-		"", "{", "null", "[]", "0", `"x"`, `{"spec":null}`, `{"spec":[]}`, `{"spec":{}}`, `{"spec":{"a":1}}`, "{}{}", "\x00", "\xff\xfe{}", `{"spec":{"name":"` + "\xed\xa0\x80" + `"}}`,
-		deep("[", "]", 100_000), `{"spec":` + deep(`{"a":`, "}", 20_000) + `}`, `{"spec":` + strings.Repeat(`{"env":`, 9_999),
-		`{"meta":{"name":"x","name":"y"},"spec":{}}`, `{"meta":{"revision":-1,"generation":9223372036854775808}}`, `{"spec":{"replicas":1e999}}`,
-		`{"spec":{"image":"` + strings.Repeat("a", 1<<20) + `"}}`, strings.Repeat(" ", 1<<20+1),
+		"",
+		"{",
+		"null",
+		"[]",
+		"0",
+		`"x"`,
+		`{"spec":null}`,
+		`{"spec":[]}`,
+		`{"spec":{}}`,
+		`{"spec":{"a":1}}`,
+		"{}{}",
+		"\x00",
+		"\xff\xfe{}",
+		`{"spec":{"name":"` + "\xed\xa0\x80" + `"}}`,
+		deep("[", "]", 100_000),
+		`{"spec":` + deep(`{"a":`, "}", 20_000) + `}`,
+		`{"spec":` + strings.Repeat(`{"env":`, 9_999),
+		`{"meta":{"name":"x","name":"y"},"spec":{}}`,
+		`{"meta":{"revision":-1,"generation":9223372036854775808}}`,
+		`{"spec":{"replicas":1e999}}`,
+		`{"spec":{"image":"` + strings.Repeat("a", 1<<20) + `"}}`,
+		strings.Repeat(" ", 1<<20+1),
 		`{"kind":"Node","meta":{"namespace":"../..","name":"/etc/passwd"},"spec":{}}`,
-		`{"writes":[` + strings.Repeat(`{},`, 501) + `{}]}`, `{"writes":[{"put":{"kind":"Nope"}}]}`, `{"writes":[null]}`, `{"csr":"-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----"}`,
+		`{"writes":[` + strings.Repeat(`{},`, 501) + `{}]}`,
+		`{"writes":[{"put":{"kind":"Nope"}}]}`,
+		`{"writes":[null]}`,
+		`{"csr":"-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----"}`,
 	}
 }
 
@@ -44,24 +66,30 @@ type hostileTarget struct {
 
 func newHostileTarget(t testing.TB) *hostileTarget {
 	ctx, cancel := context.WithCancel(context.Background())
+
 	ca, err := pki.NewCA("test")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	tunnels := &fakeTunnels{nodes: map[string]*http.Client{"w1": {Transport: failingAgent{}}}}
+
 	s, err := Open(ctx, Config{Issuer: testIssuer{ca}, Tunnels: tunnels})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var parts sync.WaitGroup
 	parts.Go(func() { s.cache.Run(ctx) })
 	parts.Go(func() { s.committer.Run(ctx) })
 	parts.Go(func() { s.leadership.Run(ctx) })
 	t.Cleanup(func() { cancel(); parts.Wait(); s.Close() })
+
 	c := client.InProcess(s.InProcess(system))
 	if _, err := client.Of(c, api.Nodes).Create(ctx, &api.Node{Meta: api.Meta{Name: "w1"}}); err != nil {
 		t.Fatal(err)
 	}
+
 	return &hostileTarget{s: s, routes: s.routes(), keys: s.cfg.Keys}
 }
 
@@ -72,16 +100,23 @@ func (b *hostileTarget) cleanUp(t testing.TB, rt route) {
 	if err := b.s.events.Flush(ctx); err != nil {
 		t.Error(err)
 	}
+
 	if rt.permission != api.VerbRotate {
 		return
 	}
+
 	if code, got := call(b.s, system, "POST", "/v1/keys/secrets?forget=true", ""); code != http.StatusOK {
 		t.Errorf("remove previous encryption keys of secrets: %d %s", code, got)
 	}
-	if _, err := b.s.rotation.UpdateKeys(ctx, state.Caller{Identity: system}, func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) {
-		set.CA, set.Gossip, set.NextGossip = b.keys.CA, b.keys.Gossip, b.keys.NextGossip
+
+	_, err := b.s.rotation.UpdateKeys(ctx, state.Caller{Identity: system}, func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) {
+		set.CA = b.keys.CA
+		set.Gossip = b.keys.Gossip
+		set.NextGossip = b.keys.NextGossip
+
 		return set, nil
-	}); err != nil {
+	})
+	if err != nil {
 		t.Error(err)
 	}
 }
@@ -92,19 +127,24 @@ func (b *hostileTarget) changedKeys(t testing.TB, from int64) (all []string) {
 	if err != nil || from == to {
 		return nil
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
 	for batch, err := range b.s.store.Watch(ctx, state.Root, from) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, e := range batch.Events {
 			all = append(all, e.Key)
 		}
+
 		if batch.Revision >= to {
 			break
 		}
 	}
+
 	return all
 }
 
@@ -113,18 +153,25 @@ func (b *hostileTarget) changedKeys(t testing.TB, from int64) (all []string) {
 // caller: a stranger, a node or an admin.
 func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body string) {
 	t.Helper()
+
 	before, err := b.s.store.Revision(context.Background())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond) // ends streams
 	defer cancel()
-	path := strings.NewReplacer("{namespace}", "default", "{name}", url.PathEscape(name), "{hash}", "ab", "{what}", url.PathEscape(name)).Replace(rt.path)
+
+	path := strings.NewReplacer(
+		"{namespace}", "default", "{name}", url.PathEscape(name), "{hash}", "ab", "{what}", url.PathEscape(name),
+	).Replace(rt.path)
 	r := httptest.NewRequest(rt.method, "/v1/nodes", strings.NewReader(body)).WithContext(ctx)
 	r.URL = &url.URL{Path: path, RawQuery: query}
 	if unescaped, err := url.PathUnescape(path); err == nil {
-		r.URL.Path, r.URL.RawPath = unescaped, path
+		r.URL.Path = unescaped
+		r.URL.RawPath = path
 	}
+
 	w := httptest.NewRecorder()
 	var allowedKeys []string // keys of the store
 	switch who % 3 {
@@ -136,26 +183,33 @@ func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body 
 	case 2: // an admin
 		b.s.InProcess(state.Identity{Role: state.RoleUser, Name: "ada"}).ServeHTTP(w, r)
 	}
+
 	after, err := b.s.store.Revision(context.Background())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	shortBody := body[:min(len(body), 200)]
 	switch {
 	case w.Code == int(api.Internal):
 		t.Errorf("%s %s?%s %q: %s", rt.method, path, query, shortBody, w.Body)
 	case w.Code >= 300 && after != before:
-		t.Errorf("%s %s?%s %q: rejected with %d %s, but the store has changed", rt.method, path, query, shortBody, w.Code, w.Body)
+		t.Errorf("%s %s?%s %q: rejected with %d %s, but the store has changed",
+			rt.method, path, query, shortBody, w.Code, w.Body)
 	case who%3 == 0 && !rt.public && w.Code < 300:
 		t.Errorf("%s %s?%s: got %d %s without authentication, want an error", rt.method, path, query, w.Code, w.Body)
 	}
+
 	if w.Code >= 300 {
 		return
 	}
+
 	b.cleanUp(t, rt)
+
 	for _, key := range b.changedKeys(t, before) {
 		if who%3 != 2 && !slices.Contains(allowedKeys, key) {
-			t.Errorf("%s %s?%s %q from caller %d: changed the key %s without permission", rt.method, path, query, shortBody, who%3, key)
+			t.Errorf("%s %s?%s %q from caller %d: changed the key %s without permission",
+				rt.method, path, query, shortBody, who%3, key)
 		}
 	}
 }
@@ -163,16 +217,19 @@ func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body 
 // TestHostileRequests sends every hostile body to every route that writes, from every caller.
 func TestHostileRequests(t *testing.T) {
 	t.Parallel()
+
 	b := newHostileTarget(t)
 	for r, rt := range b.routes {
 		if rt.method == "GET" {
 			continue
 		}
+
 		for i, body := range hostileBodies() {
 			for who := range 3 {
 				if large := len(body) >= 1<<16; large && who != (i+r)%3 {
 					continue // large bodies are slow: only one caller sends each
 				}
+
 				b.send(t, who, rt, "x", "", body)
 			}
 		}
@@ -185,25 +242,40 @@ func TestHostileSnapshots(t *testing.T) {
 	t.Parallel()
 	s := runEtcd(t, t.TempDir())
 	must(client.Of(s.c, api.Nodes).Create(t.Context(), &api.Node{Meta: api.Meta{Name: "w1"}}))(t)
+
 	before := must(s.store.Revision(t.Context()))(t)
-	bodies := append(hostileBodies(), `{"passphrase":7}`, `{"passphrase":"a","passphrase":"b"}`, `{"passphrase":"`+strings.Repeat("a", 5<<10)+`"}`, `{"passphrase":"\u0000\ud800"}`)
+	bodies := append(
+		hostileBodies(),
+		`{"passphrase":7}`,
+		`{"passphrase":"a","passphrase":"b"}`,
+		`{"passphrase":"`+strings.Repeat("a", 5<<10)+`"}`,
+		`{"passphrase":"\u0000\ud800"}`,
+	)
 	saved := 0
 	for _, body := range bodies {
-		for who, want := range map[state.Identity]int{{}: 401, {Role: state.RoleNode, Name: "w1"}: 403, {Role: state.RoleUser, Name: "ada"}: 200} {
+		for who, want := range map[state.Identity]int{
+			{}:                                  401,
+			{Role: state.RoleNode, Name: "w1"}:  403,
+			{Role: state.RoleUser, Name: "ada"}: 200,
+		} {
 			var code int
 			var got string
 			if who == (state.Identity{}) {
 				w := attempt{method: "POST", path: "/v1/snapshot", body: body}.send(s.Server, "")
-				code, got = w.Code, w.Body.String()
+				code = w.Code
+				got = w.Body.String()
 			} else {
 				code, got = call(s.Server, who, "POST", "/v1/snapshot", body)
 			}
+
 			switch path := filepath.Join(t.TempDir(), "s"); {
 			case code == 200 && want == 200:
 				saved++
+
 				if err := os.WriteFile(path, []byte(got), 0o600); err != nil {
 					t.Fatal(err)
 				}
+
 				if head, err := OpenSnapshot(path, ""); err != nil || head.Revision != before {
 					t.Errorf("%.80q: invalid snapshot: %+v, %v", body, head, err)
 				}
@@ -212,8 +284,10 @@ func TestHostileSnapshots(t *testing.T) {
 			}
 		}
 	}
+
 	if after := must(s.store.Revision(t.Context()))(t); after != before || saved == 0 || saved == len(bodies) {
-		t.Errorf("%d of %d requests returned a snapshot, want some; revision is %d, was %d", saved, len(bodies), after, before)
+		t.Errorf("%d of %d requests returned a snapshot, want some; revision is %d, was %d",
+			saved, len(bodies), after, before)
 	}
 }
 
@@ -225,18 +299,28 @@ func FuzzRequest(f *testing.F) {
 			f.Add(i, uint16(i), "x", "dry_run=true", body)
 		}
 	}
-	for path, name := range map[string]string{"/v1/events": "", "/v1/keys/{what}": "secrets", "/v1/snapshot": "", "/v1/join": "", "/v1/renew": ""} {
+
+	for path, name := range map[string]string{
+		"/v1/events":      "",
+		"/v1/keys/{what}": "secrets",
+		"/v1/snapshot":    "",
+		"/v1/join":        "",
+		"/v1/renew":       "",
+	} {
 		at := slices.IndexFunc(b.routes, func(rt route) bool { return rt.path == path && rt.method == http.MethodPost })
 		for who := range 3 {
 			for _, body := range []string{
-				`{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"r","message":"m","by":"user:ada","count":9}}`, `{"passphrase":""}`,
+				`{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"r","message":"m","by":"user:ada","count":9}}`,
+				`{"passphrase":""}`,
 				`{"id":"t1","secret":"s","role":"server","name":"s2","address":"10.0.0.9:7443","gossip":"10.0.0.9:7946","peer":"10.0.0.9:7444","csr":"x","labels":{"a":"b"},"level":1}`,
 			} {
 				f.Add(who, uint16(at), name, "forget=true", body)
 			}
 		}
 	}
-	f.Add(2, uint16(3), "..%2f", "limit=-1&continue=AAAA&from=9223372036854775807", `{"spec":{"image":"nginx","replicas":-1}}`)
+
+	f.Add(2, uint16(3), "..%2f",
+		"limit=-1&continue=AAAA&from=9223372036854775807", `{"spec":{"image":"nginx","replicas":-1}}`)
 	f.Fuzz(func(t *testing.T, who int, at uint16, name, query, body string) {
 		b.send(t, who&0xff, b.routes[int(at)%len(b.routes)], name, query, body)
 	})

@@ -31,16 +31,21 @@ func TestRepeatedWriteIsNotExecuted(t *testing.T) {
 		value := func(v string) string { return `{"spec":{"data":{"k":"` + v + `"}}}` }
 		request := func(caller state.Identity, id, method, path, body string, want int, header ...string) (config api.Config) {
 			t.Helper()
+
 			code, got := call(s, caller, method, path, body, append(header, api.HeaderRequestID, id)...)
 			if code != want {
 				t.Fatalf("%s %s with request ID %q: %d %s, want %d", method, path, id, code, got, want)
 			}
+
 			_ = json.Unmarshal([]byte(got), &config)
+
 			return config
 		}
 		checkEqual := func(name string, a, b api.Config) {
 			t.Helper()
-			if a.Meta.UID != b.Meta.UID || a.Meta.Generation != b.Meta.Generation || a.Meta.Revision != b.Meta.Revision || a.Spec.Data["k"] != b.Spec.Data["k"] {
+
+			if a.Meta.UID != b.Meta.UID || a.Meta.Generation != b.Meta.Generation ||
+				a.Meta.Revision != b.Meta.Revision || a.Spec.Data["k"] != b.Spec.Data["k"] {
 				t.Errorf("%s: first response %+v, repeated %+v", name, a, b)
 			}
 		}
@@ -67,11 +72,17 @@ func TestRepeatedWriteIsNotExecuted(t *testing.T) {
 		third := replace()
 		request(ann, "other", "PUT", path, value("4"), 200)
 		checkEqual("replace after another replace", third, replace())
-		if last := read(200); last.Meta.UID != second.Meta.UID || last.Meta.Generation != 3 || last.Spec.Data["k"] != "4" {
+
+		last := read(200)
+		if last.Meta.UID != second.Meta.UID || last.Meta.Generation != 3 || last.Spec.Data["k"] != "4" {
 			t.Errorf("the repeated requests changed the object: %+v", last)
 		}
 
-		request(state.Identity{Role: state.RoleUser, Name: "bob"}, "create", "PUT", path, value("1"), 409, "If-None-Match", "*") // request IDs are separate for each user
+		// request IDs are separate for each user
+		request(
+			state.Identity{Role: state.RoleUser, Name: "bob"}, "create", "PUT", path, value("1"), 409,
+			"If-None-Match", "*",
+		)
 		request(ann, "create", "PUT", path+"b", value("1"), 201, "If-None-Match", "*")
 	})
 }
@@ -86,23 +97,29 @@ func TestRepeatedBatchIsNotExecuted(t *testing.T) {
 		for i := range responses {
 			all.Go(func() {
 				var code int
-				if code, responses[i] = call(s, ann, "POST", "/v1/batch", body, api.HeaderRequestID, "x"); code != 200 {
+				code, responses[i] = call(s, ann, "POST", "/v1/batch", body, api.HeaderRequestID, "x")
+				if code != 200 {
 					t.Errorf("concurrent batch: %d %s", code, responses[i])
 				}
 			})
 		}
+
 		all.Wait()
+
 		for _, r := range responses {
 			if r != responses[0] {
 				t.Errorf("concurrent batches got different responses: %s and %s", responses[0], r)
 			}
 		}
+
 		if err := client.Of(c, api.Configs).Delete(t.Context(), "default", "a", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		if _, got := call(s, ann, "POST", "/v1/batch", body, api.HeaderRequestID, "x"); got != responses[0] {
 			t.Errorf("first response %s, repeated %s", responses[0], got)
 		}
+
 		_, err := client.Of(c, api.Configs).Get(t.Context(), "default", "a")
 		wantCode(t, err, api.NotFound)
 	})
@@ -118,34 +135,60 @@ func TestIdempotencyRecordsExpire(t *testing.T) {
 			return call(s, ann, "PUT", path, configBody, api.HeaderRequestID, "x", "If-None-Match", "*")
 		}
 		countRecords := func() (n int) {
-			must(s.cache.Latest(t.Context()))(t).Each(idempotency.Prefix, "", func(*state.Object) bool { n++; return true })
+			must(s.cache.Latest(t.Context()))(t).Each(idempotency.Prefix, "", func(*state.Object) bool {
+				n++
+				return true
+			})
+
 			return n
 		}
+
 		if code, got := put(); code != 201 {
 			t.Fatal(code, got)
 		}
+
 		if err := client.Of(c, api.Configs).Delete(t.Context(), "default", "a", ""); err != nil {
 			t.Fatal(err)
 		}
-		must(client.Of(c, api.Configs).Create(t.Context(), &api.Config{Meta: api.Meta{Namespace: "default", Name: "b"}, Spec: api.ConfigSpec{Data: map[string]string{"k": "1"}}}))(t)
+
+		must(client.Of(c, api.Configs).Create(t.Context(), &api.Config{
+			Meta: api.Meta{Namespace: "default", Name: "b"},
+			Spec: api.ConfigSpec{Data: map[string]string{"k": "1"}},
+		}))(t)
+
 		if err := s.store.Compact(t.Context(), must(s.store.Revision(t.Context()))(t)); err != nil {
 			t.Fatal(err)
 		}
+
 		if code, got := put(); code != 409 || !strings.Contains(got, "was already executed at revision") {
 			t.Errorf("repeated request whose response was compacted: %d %s, want 409", code, got)
 		}
+
 		for i := range 2*500 + 1 {
-			if code, got := call(s, ann, "PUT", fmt.Sprintf("/v1/namespaces/default/configs/c%d", i), configBody, api.HeaderRequestID, "x"); code != 201 {
+			code, got := call(
+				s,
+				ann,
+				"PUT",
+				fmt.Sprintf("/v1/namespaces/default/configs/c%d", i),
+				configBody,
+				api.HeaderRequestID,
+				"x",
+			)
+			if code != 201 {
 				t.Fatal(code, got)
 			}
 		}
+
 		if n := countRecords(); n != 2*500+2 {
 			t.Errorf("%d records, want %d", n, 2*500+2)
 		}
+
 		time.Sleep(7 * time.Minute)
+
 		if n := countRecords(); n != 0 {
 			t.Errorf("%d records are left after 7 minutes, want 0", n)
 		}
+
 		if code, got := put(); code != 201 {
 			t.Errorf("same request after its record expired: %d %s, want 201", code, got)
 		}
@@ -165,11 +208,14 @@ func TestRetriesAreLinearizable(t *testing.T) {
 				cl := client.InProcess(network)
 				all.Go(func() { history.RunClient(ctx, cl, id) })
 			}
+
 			all.Go(func() { historytest.Watch(ctx, t, c) })
+
 			for range 8 {
 				time.Sleep(500 * time.Millisecond)
 				history.NextRound()
 			}
+
 			stop()
 			all.Wait()
 			network.delayed.Wait()
@@ -193,7 +239,10 @@ type unreliableNetwork struct {
 
 func (n *unreliableNetwork) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	n.mu.Lock()
-	isLost, isDelayed, delay := n.random.IntN(3) == 0, n.random.IntN(2) == 0, time.Duration(n.random.IntN(300))*time.Millisecond
+	isLost := n.random.IntN(3) == 0
+
+	isDelayed := n.random.IntN(2) == 0
+	delay := time.Duration(n.random.IntN(300)) * time.Millisecond
 	isLost = isLost && r.Method != http.MethodGet
 	if isLost {
 		n.lost++
@@ -201,12 +250,16 @@ func (n *unreliableNetwork) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			n.lostDelayed++
 		}
 	}
+
 	n.mu.Unlock()
+
 	if !isLost {
 		n.server.ServeHTTP(w, r)
 		return
 	}
+
 	body, _ := io.ReadAll(r.Body)
+
 	sent := r.Clone(context.WithoutCancel(r.Context()))
 	sent.Body = io.NopCloser(bytes.NewReader(body))
 	if isDelayed {
@@ -217,5 +270,6 @@ func (n *unreliableNetwork) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	} else {
 		n.server.ServeHTTP(httptest.NewRecorder(), sent)
 	}
+
 	http.Error(w, "the response was lost", http.StatusServiceUnavailable)
 }

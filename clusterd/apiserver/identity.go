@@ -39,43 +39,60 @@ type identityKey struct{}
 // degraded, the last known state decides when the store does not respond in time.
 func (a *authenticator) identify(r *http.Request, degraded bool) (by state.Caller, err error) {
 	if id, ok := r.Context().Value(identityKey{}).(state.Identity); ok {
-		by.Identity, by.GetRights = id, a.memberRights(id, nil)
+		by.Identity = id
+		by.GetRights = a.memberRights(id, nil)
 		if id.Role == state.RoleUser { // the operating system has authenticated users of the local socket
 			by.Rights = api.AllRights()
 		}
+
 		return by, a.checkMember(r.Context(), by.GetRights)
 	}
+
 	if a.peer != nil && r.TLS != nil {
-		if role, name, ok := a.peer(r.TLS); ok && (state.Role(role) == state.RoleNode || state.Role(role) == state.RoleServer) {
+		role, name, ok := a.peer(r.TLS)
+		if ok && (state.Role(role) == state.RoleNode || state.Role(role) == state.RoleServer) {
 			by.Identity = state.Identity{Role: state.Role(role), Name: name}
 			by.GetRights = a.memberRights(by.Identity, r.TLS)
+
 			return by, a.checkMember(r.Context(), by.GetRights)
 		}
 	}
+
 	scheme, bearer, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	if !strings.EqualFold(scheme, "Bearer") {
-		return by, api.Errorf(api.Unauthenticated, "no token: send the header Authorization: Bearer ct_<id>_<secret>, or use a client certificate (the CLI reads CLUSTERD_TOKEN)")
+		return by, api.Errorf(
+			api.Unauthenticated,
+			"no token: send the header Authorization: Bearer ct_<id>_<secret>, or use a client certificate (the CLI reads CLUSTERD_TOKEN)",
+		)
 	}
+
 	user, err := pki.ParseUserToken(strings.TrimSpace(bearer))
 	if err != nil {
 		return by, api.Errorf(api.Unauthenticated, "%s", err)
 	}
+
 	by.Identity = state.Identity{Role: state.RoleUser, Name: user.ID}
 	by.GetRights = func(snap *state.Snapshot) (api.Rights, error) { return a.tokenRights(snap, user) }
+
 	ctx := r.Context()
 	if degraded {
 		timeoutCtx, cancel := context.WithTimeout(ctx, degradedTimeout)
 		defer cancel()
 		ctx = timeoutCtx
 	}
+
 	snap, err := a.cache.Latest(ctx) // the newest state, so that a revoked token is rejected at once
 	if last := a.cache.Current(); err != nil && degraded && last != nil {
-		snap, err = last, nil
+		snap = last
+		err = nil
 	}
+
 	if err != nil {
 		return by, err
 	}
+
 	by.Rights, err = by.GetRights(snap)
+
 	return by, err
 }
 
@@ -85,16 +102,20 @@ func (a *authenticator) checkMember(ctx context.Context, getRights state.GetRigh
 	if getRights == nil {
 		return nil
 	}
+
 	if snap := a.cache.Current(); snap != nil {
 		if _, err := getRights(snap); err == nil {
 			return nil
 		}
 	}
+
 	snap, err := a.cache.Latest(ctx) // it may have just joined through another server
 	if err != nil {
 		return err
 	}
+
 	_, err = getRights(snap)
+
 	return err
 }
 
@@ -109,14 +130,20 @@ func (a *authenticator) memberRights(id state.Identity, conn *tls.ConnectionStat
 	if !ok {
 		return nil
 	}
+
 	return func(snap *state.Snapshot) (api.Rights, error) {
 		o := snap.Get(state.Kinds[plural].Key("", id.Name))
 		switch {
-		case o == nil, conn != nil && len(conn.PeerCertificates) > 0 && pki.IssuedAt(conn.PeerCertificates[0]).Before(o.Meta.CreatedAt.Add(-maxJoinTime)):
-			return nil, api.Errorf(api.Unauthenticated, "%s %s was deleted: join it again with a new token", id.Role, id.Name)
+		case o == nil,
+			conn != nil && len(conn.PeerCertificates) > 0 &&
+				pki.IssuedAt(conn.PeerCertificates[0]).Before(o.Meta.CreatedAt.Add(-maxJoinTime)):
+			return nil, api.Errorf(api.Unauthenticated, "%s %s was deleted: join it again with a new token",
+				id.Role, id.Name)
 		case isCertificateExpired(conn):
-			return nil, api.Errorf(api.Unready, "the certificate of %s expired during this connection: reconnect with the renewed certificate", id)
+			return nil, api.Errorf(api.Unready,
+				"the certificate of %s expired during this connection: reconnect with the renewed certificate", id)
 		}
+
 		return nil, nil
 	}
 }
@@ -133,12 +160,16 @@ func (a *authenticator) tokenRights(snap *state.Snapshot, user pki.UserToken) (a
 	match := pki.HashMatches(t.Spec.Hash, user.Secret)
 	switch {
 	case !match:
-		return nil, api.Errorf(api.Unauthenticated, "the token is not valid: it was revoked, mistyped, or belongs to another cluster")
+		return nil, api.Errorf(api.Unauthenticated,
+			"the token is not valid: it was revoked, mistyped, or belongs to another cluster")
 	case auth.IsExpired(t, time.Now()):
-		return nil, api.Errorf(api.Unauthenticated, "the token expired on %s: ask for a new one", t.Spec.ExpiresAt.UTC().Format(time.RFC3339))
+		return nil, api.Errorf(api.Unauthenticated, "the token expired on %s: ask for a new one",
+			t.Spec.ExpiresAt.UTC().Format(time.RFC3339))
 	case t.Spec.Joins():
-		return nil, api.Errorf(api.Unauthenticated, "this is a join token, which gives no access to the API: use a user token")
+		return nil, api.Errorf(api.Unauthenticated,
+			"this is a join token, which gives no access to the API: use a user token")
 	}
+
 	return auth.TokenRights(t.Spec, snap.Get)
 }
 
@@ -150,5 +181,6 @@ func (a *authenticator) token(snap *state.Snapshot, id string) *api.Token {
 			return &api.Token{}
 		}
 	}
+
 	return &t
 }

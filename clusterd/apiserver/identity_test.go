@@ -25,26 +25,32 @@ import (
 // useTestCA makes s accept client certificates from the CA that it returns.
 func useTestCA(t *testing.T, s *Server) *pki.CA {
 	t.Helper()
+
 	ca, err := pki.NewCA("test")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ca.Lifetime = time.Hour
 	s.authenticator.peer = func(cs *tls.ConnectionState) (string, string, bool) {
 		role, name, ok := pki.IdentifyPeer(cs)
 		return string(role), name, ok
 	}
+
 	return ca
 }
 
 // newTLSState returns the state of a connection whose client has a new certificate for id.
 func newTLSState(t *testing.T, ca *pki.CA, id pki.ID) *tls.ConnectionState {
 	t.Helper()
+
 	own, err := ca.NewIdentity(id)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	chain := []*x509.Certificate{own.Leaf()}
+
 	return &tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}
 }
 
@@ -55,8 +61,10 @@ func sendRequest(s *Server, conn *tls.ConnectionState, token, method, path strin
 	if token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
+
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, r)
+
 	return w
 }
 
@@ -70,14 +78,17 @@ func TestDeletedMemberCertificate(t *testing.T) {
 			want := func(what string, conn *tls.ConnectionState, code int) {
 				t.Helper()
 				synctest.Wait() // until the cache has the last write
+
 				if w := sendRequest(s, conn, "", "GET", path+"m1"); w.Code != code {
 					t.Errorf("certificate of %s: got %d %s, want %d", what, w.Code, w.Body, code)
 				}
 			}
+
 			body := `{"spec":{}}`
 			if role == pki.Server {
 				body = `{"spec":{"address":"10.0.0.1:7443"}}`
 			}
+
 			old := newTLSState(t, ca, id)
 			want("a member that does not exist", old, 401)
 			put(t, s, path+"m1", body, 201)
@@ -99,12 +110,17 @@ func TestServerPermissions(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		put(t, s, "/v1/servers/s1", `{"spec":{"address":"10.0.0.1:7443"}}`, 201)
 		put(t, s, "/v1/namespaces/default/configs/web", `{"spec":{"data":{"a":"b"}}}`, 201)
+
 		conn := newTLSState(t, useTestCA(t, s), pki.ID{Role: pki.Server, Name: "s1"})
-		allowed := []string{"GET /v1/nodes", "GET /v1/servers", "GET /v1/servers/{name}", "GET /v1/me", "GET " + api.RouteCAPath, "GET /v1/openapi.json"}
+		allowed := []string{
+			"GET /v1/nodes", "GET /v1/servers", "GET /v1/servers/{name}", "GET /v1/me", "GET " + api.RouteCAPath,
+			"GET /v1/openapi.json",
+		}
 		for _, rt := range s.routes() {
 			if rt.public {
 				continue
 			}
+
 			path := strings.NewReplacer("{namespace}", "default", "{name}", "s1").Replace(rt.path)
 			w := sendRequest(s, conn, "", rt.method, path)
 			if want := slices.Contains(allowed, rt.method+" "+rt.path); (w.Code < 300) != want {
@@ -120,7 +136,9 @@ type laggingStore struct{ store.Store }
 func (l laggingStore) Watch(ctx context.Context, prefix string, after int64) iter.Seq2[store.Batch, error] {
 	return func(yield func(store.Batch, error) bool) {
 		for b, err := range l.Store.Watch(ctx, prefix, after) {
-			if time.Sleep(10 * time.Millisecond); !yield(b, err) {
+			time.Sleep(10 * time.Millisecond)
+
+			if !yield(b, err) {
 				return
 			}
 		}
@@ -134,18 +152,23 @@ func TestDeletedMemberReadsNothing(t *testing.T) {
 		s, stop := run(t, Config{shared: laggingStore{store.NewMemory()}})
 		defer s.Close()
 		defer stop()
-		c, ca := client.InProcess(s.InProcess(system)), useTestCA(t, s)
+
+		c := client.InProcess(s.InProcess(system))
+		ca := useTestCA(t, s)
 		for i, path := range []string{"/v1/nodes", "/v1/nodes/w1", "/v1/pods?node=w2", "/v1/nodes?watch=true"} {
 			name := fmt.Sprint("w", i)
 			makeNode(t, c, name, "1", "1Gi")
 			conn := newTLSState(t, ca, pki.ID{Role: pki.Node, Name: name})
 			time.Sleep(time.Second)
+
 			if err := client.Of(c, api.Nodes).Delete(t.Context(), "", name, ""); err != nil {
 				t.Fatal(err)
 			}
+
 			if o := s.cache.Current().Get(state.Kinds["nodes"].Key("", name)); o == nil || o.Meta.IsDeleting() {
 				t.Fatal("the cache has the deletion already")
 			}
+
 			if w := sendRequest(s, conn, "", "GET", path); w.Code != 401 {
 				t.Errorf("GET %s: got %d %s, want 401", path, w.Code, w.Body)
 			}
@@ -160,13 +183,17 @@ func TestCertificateExpiresDuringConnection(t *testing.T) {
 	t.Parallel()
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		makeNode(t, c, "w1", "1", "1Gi")
+
 		conn := newTLSState(t, useTestCA(t, s), pki.ID{Role: pki.Node, Name: "w1"})
 		if w := sendRequest(s, conn, "", "GET", "/v1/nodes"); w.Code != 200 || w.Header().Get("Connection") != "" {
 			t.Errorf("before it expires: got %d, Connection: %q", w.Code, w.Header().Get("Connection"))
 		}
+
 		time.Sleep(time.Until(conn.PeerCertificates[0].NotAfter) + time.Second)
+
 		if w := sendRequest(s, conn, "", "GET", "/v1/nodes"); w.Code != 503 || w.Header().Get("Connection") != "close" {
-			t.Errorf("after it has expired: got %d %s, Connection: %q, want 503 and close", w.Code, w.Body, w.Header().Get("Connection"))
+			t.Errorf("after it has expired: got %d %s, Connection: %q, want 503 and close",
+				w.Code, w.Body, w.Header().Get("Connection"))
 		}
 	})
 }
@@ -190,7 +217,9 @@ func (blockingAgent) RoundTrip(r *http.Request) (*http.Response, error) {
 // caller has lost access.
 func TestRevocationEndsConnections(t *testing.T) {
 	t.Parallel()
-	nodes, users := []string{"/v1/nodes?watch=true", "/v1/tunnel"}, []string{"/v1/apps?watch=true", "/v1/namespaces/default/pods/web/logs?follow=true"}
+
+	nodes := []string{"/v1/nodes?watch=true", "/v1/tunnel"}
+	users := []string{"/v1/apps?watch=true", "/v1/namespaces/default/pods/web/logs?follow=true"}
 	for name, tc := range map[string]struct {
 		open   []string
 		revoke func(ctx context.Context, c *client.Client) error
@@ -198,7 +227,10 @@ func TestRevocationEndsConnections(t *testing.T) {
 		"a node is deleted": {nodes, func(ctx context.Context, c *client.Client) error {
 			return client.Of(c, api.Nodes).Delete(ctx, "", "w1", "")
 		}},
-		"a certificate expires": {nodes, func(context.Context, *client.Client) error { time.Sleep(time.Hour); return nil }},
+		"a certificate expires": {
+			nodes,
+			func(context.Context, *client.Client) error { time.Sleep(time.Hour); return nil },
+		},
 		"a token is revoked": {users, func(ctx context.Context, c *client.Client) error {
 			return client.Of(c, api.Tokens).Delete(ctx, "", "ci", "")
 		}},
@@ -210,16 +242,22 @@ func TestRevocationEndsConnections(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-				s.nodes.Tunnels = &blockingTunnels{fakeTunnels{nodes: map[string]*http.Client{"w1": {Transport: blockingAgent{}}}}}
+				s.nodes.Tunnels = &blockingTunnels{
+					fakeTunnels{nodes: map[string]*http.Client{"w1": {Transport: blockingAgent{}}}},
+				}
 				makeNode(t, c, "w1", "1", "1Gi")
 				makePod(t, c, "web", "10m", "16Mi")
 				bindPod(t, c, "web", "w1")
 				u := pki.UserToken{ID: "ci", Secret: pki.NewUserToken().Secret}
 				must(client.Of(c, api.Tokens).Create(t.Context(), newUserToken("ci", u.Hash())))(t)
-				conn, token := newTLSState(t, useTestCA(t, s), pki.ID{Role: pki.Node, Name: "w1"}), ""
+
+				conn := newTLSState(t, useTestCA(t, s), pki.ID{Role: pki.Node, Name: "w1"})
+				token := ""
 				if tc.open[0] == users[0] {
-					conn, token = nil, u.Reveal()
+					conn = nil
+					token = u.Reveal()
 				}
+
 				ended := make(chan string, len(tc.open))
 				for _, path := range tc.open {
 					go func() {
@@ -227,16 +265,21 @@ func TestRevocationEndsConnections(t *testing.T) {
 						ended <- fmt.Sprint(path, w.Code)
 					}()
 				}
+
 				time.Sleep(time.Minute)
 				synctest.Wait()
+
 				if len(ended) != 0 {
 					t.Fatalf("%s ended before the revocation", <-ended)
 				}
+
 				if err := tc.revoke(t.Context(), c); err != nil {
 					t.Fatal(err)
 				}
+
 				time.Sleep(2 * reviewInterval)
 				synctest.Wait()
+
 				if len(ended) != len(tc.open) {
 					t.Errorf("%d of %d connections ended after the revocation", len(ended), len(tc.open))
 				}
@@ -255,6 +298,7 @@ func (streamingAgent) RoundTrip(r *http.Request) (*http.Response, error) {
 		<-r.Context().Done()
 		w.Close()
 	}()
+
 	return &http.Response{StatusCode: http.StatusOK, ContentLength: -1, Body: body}, nil
 }
 
@@ -274,9 +318,11 @@ func TestRevokedStreamIsAborted(t *testing.T) {
 			sendRequest(s, nil, u.Reveal(), "GET", "/v1/namespaces/default/pods/web/logs?follow=true")
 		}()
 		time.Sleep(time.Minute)
+
 		if err := client.Of(c, api.Tokens).Delete(t.Context(), "", "ci", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		if got := <-panicked; got != http.ErrAbortHandler {
 			t.Errorf("the handler ended with %v, want http.ErrAbortHandler", got)
 		}
@@ -285,5 +331,8 @@ func TestRevokedStreamIsAborted(t *testing.T) {
 
 // newUserToken returns an admin token that expires after an hour.
 func newUserToken(id, hash string) *api.Token {
-	return &api.Token{Meta: api.Meta{Name: id}, Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: hash, ExpiresAt: time.Now().Add(time.Hour)}}
+	return &api.Token{
+		Meta: api.Meta{Name: id},
+		Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: hash, ExpiresAt: time.Now().Add(time.Hour)},
+	}
 }

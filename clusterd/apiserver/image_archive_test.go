@@ -30,18 +30,25 @@ func TestNodeFetchesLoadedImage(t *testing.T) {
 				http.Error(w, `{"detail":"not found"}`, http.StatusNotFound)
 				return
 			}
+
 			fmt.Fprint(w, "the image ", r.URL.RawQuery)
+
 			if isInterrupted.Load() {
 				http.NewResponseController(w).Flush()
 				panic(http.ErrAbortHandler)
 			}
 		})
+
 		return mux
 	}
 	tunnels.connect(t, "w1", agent(&isMissing))
 	tunnels.connect(t, "w2", agent(new(atomic.Bool)))
 	user := c.client(t, c.newUserToken(t), nil)
-	resp := must(user.Do(t.Context(), client.Request{Method: "POST", Path: "/v1/images", Stream: bytes.NewReader(ociTar("nginx:1.27"))}))(t)
+	resp := must(user.Do(t.Context(), client.Request{
+		Method: "POST",
+		Path:   "/v1/images",
+		Stream: bytes.NewReader(ociTar("nginx:1.27")),
+	}))(t)
 	io.Copy(io.Discard, resp.Body)
 	resp.Body.Close()
 	image := func() *api.Image {
@@ -49,26 +56,37 @@ func TestNodeFetchesLoadedImage(t *testing.T) {
 		if err != nil || len(images) != 1 {
 			t.Fatal(images, err)
 		}
+
 		return images[0]
 	}
 	path := "/v1/images/" + image().Meta.Name + "/archive"
 	w3 := state.Identity{Role: state.RoleNode, Name: "w3"}
 	makeNode(t, c.system, "w3", "1", "1Gi")
 	makeNode(t, c.system, "w4", "1", "1Gi")
-	if code, got := call(c.Server, state.Identity{Role: state.RoleUser, Name: "ann"}, "GET", path, ""); code != 403 || !strings.Contains(got, "only nodes") {
+
+	if code, got := call(
+		c.Server, state.Identity{Role: state.RoleUser, Name: "ann"}, "GET", path, "",
+	); code != 403 || !strings.Contains(got, "only nodes") {
 		t.Errorf("request of a user: %d %s, want 403", code, got)
 	}
+
 	if code, got := call(c.Server, w3, "GET", "/v1/images/absent/archive", ""); code != 404 {
 		t.Errorf("image that was never loaded: %d %s, want 404", code, got)
 	}
+
 	isMissing.Store(true)
+
 	code, got := call(c.Server, w3, "GET", path, "")
-	if code != 200 || !strings.HasPrefix(got, "the image ") || !strings.Contains(got, "reference=docker.io%2Flibrary%2Fnginx%3A1.27") || !strings.Contains(got, "digest="+strings.ReplaceAll(image().Spec.Digest, ":", "%3A")) {
+	if code != 200 || !strings.HasPrefix(got, "the image ") ||
+		!strings.Contains(got, "reference=docker.io%2Flibrary%2Fnginx%3A1.27") ||
+		!strings.Contains(got, "digest="+strings.ReplaceAll(image().Spec.Digest, ":", "%3A")) {
 		t.Errorf("request of a node: %d %s, want the image", code, got)
 	}
+
 	if nodes := image().Spec.Nodes; !slices.Equal(nodes, []string{"w1", "w2", "w3"}) {
 		t.Errorf("nodes with the image: %v, want w1, w2 and w3", nodes)
 	}
+
 	isInterrupted.Store(true)
 	func() {
 		defer func() {
@@ -78,13 +96,17 @@ func TestNodeFetchesLoadedImage(t *testing.T) {
 		}()
 		call(c.Server, state.Identity{Role: state.RoleNode, Name: "w4"}, "GET", path, "")
 	}()
+
 	if nodes := image().Spec.Nodes; slices.Contains(nodes, "w4") {
 		t.Errorf("nodes with the image after an interrupted transfer to w4: %v", nodes)
 	}
+
 	tunnels.mu.Lock()
 	clear(tunnels.nodes)
 	tunnels.mu.Unlock()
-	if code, got := call(c.Server, w3, "GET", path, ""); code != 409 || !strings.Contains(got, "was loaded into w1, w2, and none of them is available now") {
+
+	if code, got := call(c.Server, w3, "GET", path, ""); code != 409 ||
+		!strings.Contains(got, "was loaded into w1, w2, and none of them is available now") {
 		t.Errorf("no node with the image is connected: %d %s, want 409", code, got)
 	}
 }

@@ -15,16 +15,23 @@ import (
 // for their namespace, and that nodes without a response are named.
 func TestLogsOfDeletedPods(t *testing.T) {
 	tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
+
 	c := startTLS(t, Config{Tunnels: tunnels})
 	for _, ns := range []string{"shop", "other"} {
 		put(t, c.Server, "/v1/namespaces/"+ns, `{}`, 201)
 	}
+
 	for _, node := range []string{"w1", "w2", "w3"} {
 		makeNode(t, c.system, node, "2", "1Gi")
 	}
+
 	now := time.Now().Add(time.Second)
+
 	kept := map[string][]api.PodLog{
-		"w1": {{Namespace: "shop", Pod: "web-1", UID: "older", App: "web", CreatedAt: now}, {Namespace: "other", Pod: "api-1", UID: "api", App: "api", CreatedAt: now}},
+		"w1": {
+			{Namespace: "shop", Pod: "web-1", UID: "older", App: "web", CreatedAt: now},
+			{Namespace: "other", Pod: "api-1", UID: "api", App: "api", CreatedAt: now},
+		},
 		"w2": {
 			{Namespace: "shop", Pod: "web-1", UID: "newer", App: "web", CreatedAt: now.Add(time.Minute)},
 			{Namespace: "shop", Pod: "web-9", UID: "previous-namespace", App: "web", CreatedAt: now.Add(-time.Hour)},
@@ -35,10 +42,13 @@ func TestLogsOfDeletedPods(t *testing.T) {
 		mux.HandleFunc("GET /v1/logs", func(w http.ResponseWriter, r *http.Request) {
 			out := api.PodLogs{}
 			for _, l := range logs {
-				if q := r.URL.Query(); l.Namespace == q.Get("namespace") && (!q.Has("pod") || q.Get("pod") == l.Pod) && (!q.Has("uid") || q.Get("uid") == l.UID) {
+				q := r.URL.Query()
+				if l.Namespace == q.Get("namespace") && (!q.Has("pod") || q.Get("pod") == l.Pod) &&
+					(!q.Has("uid") || q.Get("uid") == l.UID) {
 					out.Items = append(out.Items, l)
 				}
 			}
+
 			if err := json.NewEncoder(w).Encode(out); err != nil {
 				t.Error(err)
 			}
@@ -48,6 +58,7 @@ func TestLogsOfDeletedPods(t *testing.T) {
 		})
 		tunnels.connect(t, node, mux)
 	}
+
 	shop := must(createToken(c.Server, "shop", []api.Rule{rule("shop", "pods", "logs")}))(t)
 	reader := must(createToken(c.Server, "reader", []api.Rule{rule("*", "*", "read")}))(t)
 	for _, test := range []struct {
@@ -73,11 +84,16 @@ func TestLogsOfDeletedPods(t *testing.T) {
 			t.Errorf("%s: %d %s, want %d %s", test.path, got.Code, got.Body, test.code, test.want)
 		}
 	}
+
 	var list api.PodLogs
-	if err := json.Unmarshal(sendRequest(c.Server, nil, shop, "GET", "/v1/namespaces/shop/logs").Body.Bytes(), &list); err != nil {
+
+	err := json.Unmarshal(sendRequest(c.Server, nil, shop, "GET", "/v1/namespaces/shop/logs").Body.Bytes(), &list)
+	if err != nil {
 		t.Fatal(err)
 	}
-	if len(list.Items) != 2 || list.Items[0].UID != "newer" || list.Items[0].Node != "w2" || list.Items[1].UID != "older" {
+
+	if len(list.Items) != 2 || list.Items[0].UID != "newer" || list.Items[0].Node != "w2" ||
+		list.Items[1].UID != "older" {
 		t.Errorf("the list of logs is %+v, want those of newer and older", list.Items)
 	}
 }

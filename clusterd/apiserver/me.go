@@ -15,8 +15,11 @@ func (a *authenticator) serveMe(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
+
 	me := api.Me{
-		Name: r.By.Name, Identity: r.By.String(), Rules: append(api.Rights{}, r.By.Rights...),
+		Name:         r.By.Name,
+		Identity:     r.By.String(),
+		Rules:        append(api.Rights{}, r.By.Rights...),
 		Admin:        r.By.Role == state.RoleSystem || r.By.Rights.Allows(adminRight),
 		Namespaces:   auth.ReadableNamespaces(r.By, snap),
 		ClusterScope: auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Kinds["nodes"]}),
@@ -28,7 +31,9 @@ func (a *authenticator) serveMe(w http.ResponseWriter, r *request) error {
 	case r.By.Role != state.RoleUser && r.TLS != nil && len(r.TLS.PeerCertificates) > 0:
 		me.ExpiresAt = r.TLS.PeerCertificates[0].NotAfter
 	}
+
 	w.Header().Set("Cache-Control", "no-store")
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(me))
+
 	return nil
 }

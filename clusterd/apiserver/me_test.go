@@ -25,11 +25,20 @@ func TestMe(t *testing.T) {
 		expires := api.Now().Add(time.Hour)
 		u := pki.NewUserToken()
 		u.ID = "boss"
-		put(t, s, "/v1/tokens/boss", `{"spec":{"role":"admin","expires_at":"`+expires.Format(time.RFC3339Nano)+`","hash":"`+u.Hash()+`"}}`, 201)
+		put(
+			t,
+			s,
+			"/v1/tokens/boss",
+			`{"spec":{"role":"admin","expires_at":"`+expires.Format(time.RFC3339Nano)+`","hash":"`+u.Hash()+`"}}`,
+			201,
+		)
 		synctest.Wait() // until the cache has the node and the server
 		all := []string{"default", "shop"}
-		shop, later := rule("shop", "apps pods", "read logs"), rule("later", "apps", "read")
-		writer, operator := rule("*", "apps", "write"), api.Rule{Kinds: []string{"nodes"}, Verbs: []string{"read"}}
+		shop := rule("shop", "apps pods", "read logs")
+
+		later := rule("later", "apps", "read")
+		writer := rule("*", "apps", "write")
+		operator := api.Rule{Kinds: []string{"nodes"}, Verbs: []string{"read"}}
 		for name, test := range map[string]struct {
 			rules []api.Rule
 			want  api.Me
@@ -41,25 +50,58 @@ func TestMe(t *testing.T) {
 			"operator": {[]api.Rule{operator}, api.Me{Namespaces: []string{}, ClusterScope: true}},
 		} {
 			token := must(createToken(s, name, test.rules))(t)
-			test.want.Name, test.want.Identity, test.want.Rules = name, "user:"+name, test.rules
+			test.want.Name = name
+			test.want.Identity = "user:" + name
+			test.want.Rules = test.rules
 			checkMe(t, test.want, attempt{method: "GET", path: "/v1/me"}.send(s, token).Body.Bytes())
 		}
+
 		none := must(createToken(s, "none", []api.Rule{shop}))(t)
 		call(s, system, "DELETE", "/v1/roles/none", "")
-		checkMe(t, api.Me{Name: "none", Identity: "user:none", Rules: api.Rights{}, Namespaces: []string{}}, attempt{method: "GET", path: "/v1/me"}.send(s, none).Body.Bytes())
-		checkMe(t, api.Me{Name: "boss", Identity: "user:boss", ExpiresAt: expires, Admin: true, Rules: api.AllRights(), Namespaces: all, ClusterScope: true},
+		checkMe(t, api.Me{Name: "none", Identity: "user:none", Rules: api.Rights{}, Namespaces: []string{}},
+			attempt{method: "GET", path: "/v1/me"}.send(s, none).Body.Bytes())
+		checkMe(t, api.Me{
+			Name:         "boss",
+			Identity:     "user:boss",
+			ExpiresAt:    expires,
+			Admin:        true,
+			Rules:        api.AllRights(),
+			Namespaces:   all,
+			ClusterScope: true,
+		},
 			attempt{method: "GET", path: "/v1/me"}.send(s, u.Reveal()).Body.Bytes())
 
 		_, socket := call(s, state.Identity{Role: state.RoleUser, Name: "root"}, "GET", "/v1/me", "")
-		checkMe(t, api.Me{Name: "root", Identity: "user:root", Admin: true, Rules: api.AllRights(), Namespaces: all, ClusterScope: true}, []byte(socket))
+		checkMe(
+			t,
+			api.Me{
+				Name:         "root",
+				Identity:     "user:root",
+				Admin:        true,
+				Rules:        api.AllRights(),
+				Namespaces:   all,
+				ClusterScope: true,
+			},
+			[]byte(socket),
+		)
+
 		for _, id := range []pki.ID{{Role: pki.Node, Name: "w1"}, {Role: pki.Server, Name: "s1"}} {
 			conn := newTLSState(t, ca, id)
-			want := api.Me{Name: id.Name, Identity: string(id.Role) + ":" + id.Name, ExpiresAt: conn.PeerCertificates[0].NotAfter, Rules: api.Rights{}, Namespaces: all, ClusterScope: true}
+			want := api.Me{
+				Name:         id.Name,
+				Identity:     string(id.Role) + ":" + id.Name,
+				ExpiresAt:    conn.PeerCertificates[0].NotAfter,
+				Rules:        api.Rights{},
+				Namespaces:   all,
+				ClusterScope: true,
+			}
 			if id.Role == pki.Server {
 				want.Namespaces = []string{}
 			}
+
 			checkMe(t, want, sendRequest(s, conn, "", "GET", "/v1/me").Body.Bytes())
 		}
+
 		if w := (attempt{method: "GET", path: "/v1/me"}).send(s, pki.NewUserToken().Reveal()); w.Code != 401 {
 			t.Errorf("unknown token: got %d %s, want 401", w.Code, w.Body)
 		}
@@ -68,6 +110,7 @@ func TestMe(t *testing.T) {
 
 func checkMe(t *testing.T, want api.Me, body []byte) {
 	t.Helper()
+
 	want.Cluster = api.MyCluster{Name: "prod", Version: "1.2.3"}
 	var got api.Me
 	if err := json.Unmarshal(body, &got); err != nil || !reflect.DeepEqual(got, want) {

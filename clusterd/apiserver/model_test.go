@@ -26,6 +26,7 @@ func TestAgainstModel(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ctx, cancel := context.WithCancel(context.Background())
 		done := make(chan error, 1)
 		go func() { done <- s.Run(ctx) }()
@@ -48,11 +49,13 @@ func TestAgainstModel(t *testing.T) {
 					expectCode(err, api.Conflict)
 					return
 				}
+
 				expectCode(err, 0)
 				model[a.Meta.Name] = &modelApp{generation: 1, image: a.Spec.Image}
 			},
 			"replace": func(t *rapid.T) {
 				a := newApp(name.Draw(t, "name"))
+
 				a.Spec.Image = image.Draw(t, "image")
 				gen := rapid.Int64Range(1, 4).Draw(t, "generation")
 				_, err := apps.Replace(ctx, a, gen)
@@ -65,20 +68,24 @@ func TestAgainstModel(t *testing.T) {
 					expectCode(err, api.Conflict)
 				default:
 					expectCode(err, 0)
+
 					if m.image != a.Spec.Image {
-						m.generation, m.image = gen+1, a.Spec.Image
+						m.generation = gen + 1
+						m.image = a.Spec.Image
 					}
 				}
 			},
 			"status": func(t *rapid.T) {
 				a := newApp(name.Draw(t, "name"))
 				a.Status.Ready = rapid.IntRange(0, 5).Draw(t, "ready")
+
 				_, err := apps.PutStatus(ctx, a)
 				m := model[a.Meta.Name]
 				if m == nil {
 					expectCode(err, api.NotFound)
 					return
 				}
+
 				expectCode(err, 0)
 				m.ready = a.Status.Ready
 			},
@@ -89,6 +96,7 @@ func TestAgainstModel(t *testing.T) {
 					expectCode(err, api.NotFound)
 					return
 				}
+
 				expectCode(err, 0)
 				model[n].deleting = true
 			},
@@ -108,12 +116,15 @@ func TestAgainstModel(t *testing.T) {
 			"": func(t *rapid.T) { // after each step
 				items, _, err := apps.List(ctx, "", nil)
 				expectCode(err, 0)
+
 				if len(items) != len(model) {
 					t.Fatalf("%d apps, want %d", len(items), len(model))
 				}
+
 				for _, a := range items {
 					m := model[a.Meta.Name]
-					if m == nil || *m != (modelApp{a.Meta.Generation, a.Spec.Image, a.Status.Ready, a.Meta.IsDeleting()}) {
+					if m == nil ||
+						*m != (modelApp{a.Meta.Generation, a.Spec.Image, a.Status.Ready, a.Meta.IsDeleting()}) {
 						t.Fatalf("%s is %+v, want %+v", a.Meta.Name, a, m)
 					}
 				}
@@ -136,17 +147,22 @@ func TestStaleReads(t *testing.T) {
 	call(s, system, http.MethodPut, "/v1/nodes/w1", `{}`)
 	call(s, system, http.MethodGet, "/v1/nodes/w1", "")
 	cancel()
+
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
+
 	if _, err := s.store.Commit(t.Context(), s.leadership.NewFenceTxn()); err != nil { // the cache is no longer updated
 		t.Fatal(err)
 	}
+
 	if code, _ := call(s, system, http.MethodGet, "/v1/nodes/w1?stale=true", ""); code != 200 {
 		t.Errorf("read with stale=true: got %d, want 200", code)
 	}
+
 	late, stop := context.WithCancel(t.Context())
 	stop()
+
 	if _, err := s.cache.Latest(late); err == nil {
 		t.Error("a consistent read did not wait for the cache")
 	}

@@ -24,21 +24,54 @@ func makeShop(t *testing.T, s *Server, c *client.Client) {
 	node.Status.Address = "10.0.0.5"
 	must(client.Of(c, api.Nodes).PutStatus(t.Context(), node))(t)
 	put(t, s, "/v1/nodes/w1/health", `{"status":{"health":{"verdict":"ready"}}}`, 200)
-	put(t, s, "/v1/namespaces/shop/apps/web", `{"meta":{"labels":{"team":"shop","app.kubernetes.io/name":"web"}},"spec":{"image":"nginx:1","replicas":3}}`, 201)
+	put(
+		t,
+		s,
+		"/v1/namespaces/shop/apps/web",
+		`{"meta":{"labels":{"team":"shop","app.kubernetes.io/name":"web"}},"spec":{"image":"nginx:1","replicas":3}}`,
+		201,
+	)
+
 	pods := client.Of(c, api.Pods)
 	for i, phase := range []api.Phase{api.PhaseRunning, api.PhasePending, api.PhaseFailed} {
-		p := &api.Pod{Meta: api.Meta{Namespace: "shop", Name: fmt.Sprintf("web-%d", i), Labels: map[string]string{"team": "shop", "metrics_path": "actuator/prometheus"}}}
-		p.Spec.Container = api.Container{Image: "nginx:1", CPU: "250m", Memory: "64Mi", Limits: &api.Limits{CPU: "1", Memory: "128Mi"}, Ports: map[string]api.Port{"http": "80", "dns": "53/udp"}}
-		p.Spec.Sidecars = map[string]api.Container{"exporter": {Image: "exporter:1", Ports: map[string]api.Port{"metrics": "9102"}}}
-		p.Spec.App, p.Spec.Revision, p.Spec.Node = "web", "r1", "w1"
+		p := &api.Pod{
+			Meta: api.Meta{
+				Namespace: "shop",
+				Name:      fmt.Sprintf("web-%d", i),
+				Labels:    map[string]string{"team": "shop", "metrics_path": "actuator/prometheus"},
+			},
+		}
+		p.Spec.Container = api.Container{
+			Image:  "nginx:1",
+			CPU:    "250m",
+			Memory: "64Mi",
+			Limits: &api.Limits{CPU: "1", Memory: "128Mi"},
+			Ports:  map[string]api.Port{"http": "80", "dns": "53/udp"},
+		}
+		p.Spec.Sidecars = map[string]api.Container{
+			"exporter": {Image: "exporter:1", Ports: map[string]api.Port{"metrics": "9102"}},
+		}
+		p.Spec.App = "web"
+		p.Spec.Revision = "r1"
+
+		p.Spec.Node = "w1"
 		p = must(pods.Create(t.Context(), p))(t)
-		p.Status = api.PodStatus{Phase: phase, IP: fmt.Sprintf("10.244.0.%d", i+2), Ready: phase == api.PhaseRunning, Containers: map[string]api.ContainerStatus{
-			"main": {State: api.ContainerRunning, Ready: true, Restarts: 2, Last: &api.Exit{Code: 137, OOM: true}},
-		}}
+		p.Status = api.PodStatus{
+			Phase: phase,
+			IP:    fmt.Sprintf("10.244.0.%d", i+2),
+			Ready: phase == api.PhaseRunning,
+			Containers: map[string]api.ContainerStatus{
+				"main": {State: api.ContainerRunning, Ready: true, Restarts: 2, Last: &api.Exit{Code: 137, OOM: true}},
+			},
+		}
 		if phase == api.PhasePending {
 			p.Status.IP = ""
-			p.Status.Containers["main"] = api.ContainerStatus{State: api.ContainerWaiting, Reason: api.ReasonImageUnavailable}
+			p.Status.Containers["main"] = api.ContainerStatus{
+				State:  api.ContainerWaiting,
+				Reason: api.ReasonImageUnavailable,
+			}
 		}
+
 		must(pods.PutStatus(t.Context(), p))(t)
 	}
 }
@@ -55,8 +88,12 @@ func TestObjectMetrics(t *testing.T) {
 			if got.Code != 200 {
 				t.Fatalf("%d %s", got.Code, got.Body)
 			}
-			return strings.Split(regexp.MustCompile(`uid="[^"]+",?`).ReplaceAllString(strings.TrimSpace(got.Body.String()), ""), "\n")
+
+			return strings.Split(
+				regexp.MustCompile(`uid="[^"]+",?`).ReplaceAllString(strings.TrimSpace(got.Body.String()), ""), "\n",
+			)
 		}
+
 		all := read(must(createToken(s, "reader", []api.Rule{rule("*", "*", "read"), rule("", "*", "read")}))(t))
 		for _, want := range []string{
 			`kube_pod_info{namespace="shop",pod="web-0",node="w1",host_ip="10.0.0.5",pod_ip="10.244.0.2",created_by_kind="ReplicaSet",created_by_name="web-r1",host_network="false"} 1`,
@@ -82,14 +119,20 @@ func TestObjectMetrics(t *testing.T) {
 				t.Errorf("no line %s", want)
 			}
 		}
+
 		checkTextFormat(t, all)
+
 		if t.Failed() {
 			t.Log(strings.Join(all, "\n"))
 		}
+
 		shop := read(must(createToken(s, "shop", []api.Rule{rule("shop", "pods apps", "read")}))(t))
-		if text := strings.Join(shop, "\n"); !strings.Contains(text, `pod="web-0"`) || strings.Contains(text, `"other"`) || strings.Contains(text, "kube_node_info{") || strings.Contains(text, "kube_configmap_info{") {
+		text := strings.Join(shop, "\n")
+		if !strings.Contains(text, `pod="web-0"`) || strings.Contains(text, `"other"`) ||
+			strings.Contains(text, "kube_node_info{") || strings.Contains(text, "kube_configmap_info{") {
 			t.Errorf("a token for pods and apps of one namespace reads\n%s", text)
 		}
+
 		none := must(createToken(s, "none", []api.Rule{rule("shop", "services", "read")}))(t)
 		if got := sendRequest(s, nil, none, "GET", "/v1/metrics/objects"); got.Code != 403 {
 			t.Errorf("a token without pods: %d %s, want 403", got.Code, got.Body)
@@ -102,24 +145,31 @@ func TestObjectMetrics(t *testing.T) {
 func checkTextFormat(t *testing.T, lines []string) {
 	t.Helper()
 	sample := regexp.MustCompile(`^([a-z_]+)(\{([a-zA-Z_][a-zA-Z0-9_]*="([^"\\]|\\.)*",?)*\}) [0-9.e+-]+$`)
-	described, seen, current := map[string]bool{}, map[string]bool{}, ""
+
+	described := map[string]bool{}
+	seen := map[string]bool{}
+	current := ""
 	for _, line := range lines {
 		if rest, ok := strings.CutPrefix(line, "# HELP "); ok {
 			current, _, _ = strings.Cut(rest, " ")
 			if described[current] {
 				t.Errorf("metric %s is described twice", current)
 			}
+
 			described[current] = true
 			continue
 		}
+
 		if strings.HasPrefix(line, "# TYPE "+current+" ") {
 			continue
 		}
+
 		m := sample.FindStringSubmatch(line)
 		if m == nil || m[1] != current || seen[m[1]+m[2]] {
 			t.Errorf("invalid, misplaced or repeated: %s", line)
 			continue
 		}
+
 		seen[m[1]+m[2]] = true
 	}
 }
@@ -128,54 +178,88 @@ func checkTextFormat(t *testing.T, lines []string) {
 func TestScrapeTargets(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		reader := must(createToken(s, "reader", []api.Rule{rule("*", "*", "read"), rule("", "*", "read")}))(t)
+
 		shop := must(createToken(s, "shop", []api.Rule{rule("shop", "pods", "read")}))(t)
 		other := must(createToken(s, "other", []api.Rule{rule("other", "services", "read")}))(t)
 		read := func(token, query string) (targets []monitoring.ScrapeTarget) {
 			t.Helper()
+
 			got := sendRequest(s, nil, token, "GET", "/v1/prometheus/targets"+query)
 			if err := json.Unmarshal(got.Body.Bytes(), &targets); got.Code != 200 || err != nil || targets == nil {
 				t.Fatalf("%d %s: %v", got.Code, got.Body, err)
 			}
+
 			return targets
 		}
 		if got := read(reader, ""); len(got) != 0 {
 			t.Errorf("an empty cluster has the targets %v", got)
 		}
+
 		makeShop(t, s, c)
-		want := monitoring.ScrapeTarget{Targets: []string{"10.244.0.2:9102"}, Labels: map[string]string{
-			"instance": "10.244.0.2:9102", "__metrics_path__": "/actuator/prometheus",
-			"__meta_clusterd_namespace": "shop", "__meta_clusterd_pod": "web-0", "__meta_clusterd_container": "exporter", "__meta_clusterd_port": "metrics",
-			"__meta_clusterd_node": "w1", "__meta_clusterd_app": "web", "__meta_clusterd_revision": "r1", "__meta_clusterd_ready": "true",
-			"__meta_clusterd_label_team": "shop", "__meta_clusterd_label_metrics_path": "actuator/prometheus",
-		}}
+
+		want := monitoring.ScrapeTarget{
+			Targets: []string{"10.244.0.2:9102"},
+			Labels: map[string]string{
+				"instance":                           "10.244.0.2:9102",
+				"__metrics_path__":                   "/actuator/prometheus",
+				"__meta_clusterd_namespace":          "shop",
+				"__meta_clusterd_pod":                "web-0",
+				"__meta_clusterd_container":          "exporter",
+				"__meta_clusterd_port":               "metrics",
+				"__meta_clusterd_node":               "w1",
+				"__meta_clusterd_app":                "web",
+				"__meta_clusterd_revision":           "r1",
+				"__meta_clusterd_ready":              "true",
+				"__meta_clusterd_label_team":         "shop",
+				"__meta_clusterd_label_metrics_path": "actuator/prometheus",
+			},
+		}
 		for _, token := range []string{reader, shop} { // the other pods do not run, and the other port is UDP
 			if got := read(token, ""); len(got) != 2 || !reflect.DeepEqual(got[0], want) {
 				t.Errorf("got the targets %v, want %v and the port http", got, want)
 			}
 		}
+
 		want.Targets = []string{"example.com"}
 		want.Labels["__scheme__"], want.Labels["__metrics_path__"] = "https", "/v1/namespaces/shop/pods/web-0/proxy/9102/actuator/prometheus"
 		if got := read(reader, "?through=api"); len(got) != 2 || !reflect.DeepEqual(got[0], want) {
 			t.Errorf("got the targets %v through the API, want %v and the port http", got, want)
 		}
+
 		pods := client.Of(c, api.Pods)
 		pod := must(pods.Get(t.Context(), "shop", "web-0"))(t)
 		pod.Meta.Labels["metrics_path"] = "a/../../../../../../../nodes/w1/metrics"
 		must(pods.Put(t.Context(), pod))(t)
-		if got := read(reader, "?through=api")[0].Labels["__metrics_path__"]; got != "/v1/namespaces/shop/pods/web-0/proxy/9102/nodes/w1/metrics" {
+
+		got := read(reader, "?through=api")[0].Labels["__metrics_path__"]
+		if got != "/v1/namespaces/shop/pods/web-0/proxy/9102/nodes/w1/metrics" {
 			t.Errorf("the label of a pod leads Prometheus to %s, which is not the pod", got)
 		}
-		node := monitoring.ScrapeTarget{Targets: []string{"example.com"}, Labels: map[string]string{
-			"instance": "w1", "__scheme__": "https", "__metrics_path__": "/v1/nodes/w1/metrics", "__meta_clusterd_node": "w1"}}
+
+		node := monitoring.ScrapeTarget{
+			Targets: []string{"example.com"},
+			Labels: map[string]string{
+				"instance":             "w1",
+				"__scheme__":           "https",
+				"__metrics_path__":     "/v1/nodes/w1/metrics",
+				"__meta_clusterd_node": "w1",
+			},
+		}
 		if got := read(reader, "?role=node"); len(got) != 1 || !reflect.DeepEqual(got[0], node) {
 			t.Errorf("got the nodes %v, want %v", got, node)
 		}
+
 		for _, test := range []struct {
 			token, query string
 			code         int
-		}{{other, "", 403}, {shop, "?role=node", 403}, {reader, "?role=pods", 400}, {reader, "?through=API", 400}, {reader, "?namespace=shop", 400}, {"", "", 401}} {
-			if got := sendRequest(s, nil, test.token, "GET", "/v1/prometheus/targets"+test.query); got.Code != test.code {
-				t.Errorf("%q with another token or parameter: %d %s, want %d", test.query, got.Code, got.Body, test.code)
+		}{
+			{other, "", 403}, {shop, "?role=node", 403}, {reader, "?role=pods", 400}, {reader, "?through=API", 400},
+			{reader, "?namespace=shop", 400}, {"", "", 401},
+		} {
+			got := sendRequest(s, nil, test.token, "GET", "/v1/prometheus/targets"+test.query)
+			if got.Code != test.code {
+				t.Errorf("%q with another token or parameter: %d %s, want %d",
+					test.query, got.Code, got.Body, test.code)
 			}
 		}
 	})
@@ -194,12 +278,21 @@ func TestPodProxy(t *testing.T) {
 	requests := make(chan *http.Request, 1)
 	tunnels.connect(t, "w1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		requests <- r
-		for name, value := range map[string]string{"Set-Cookie": "a=b", "Location": "/v1/secrets", "Clusterd-Revision": "1", "Content-Type": "text/html", "Service-Worker-Allowed": "/"} {
+
+		for name, value := range map[string]string{
+			"Set-Cookie":             "a=b",
+			"Location":               "/v1/secrets",
+			"Clusterd-Revision":      "1",
+			"Content-Type":           "text/html",
+			"Service-Worker-Allowed": "/",
+		} {
 			w.Header().Set(name, value)
 		}
+
 		w.WriteHeader(302)
 		fmt.Fprint(w, "<script>")
 	}))
+
 	path := "/v1/namespaces/proxy/pods/web/proxy/9102/"
 	for _, verb := range []string{"read", "logs", "exec"} {
 		token := must(createToken(c.Server, verb, []api.Rule{rule("proxy", "pods", verb)}))(t)
@@ -207,32 +300,58 @@ func TestPodProxy(t *testing.T) {
 			t.Errorf("with the permission to %s: %d %s, want 403", verb, got.Code, got.Body)
 		}
 	}
+
 	r := httptest.NewRequest("GET", path+"a%2Fb/metrics?x=1&port=22", nil)
 	r.Header = http.Header{
-		"Authorization": {"Bearer " + must(createToken(c.Server, "connect", []api.Rule{rule("proxy", "pods", "connect")}))(t)},
-		"Cookie":        {"session=1"}, "Proxy-Authorization": {"Basic x"}, "X-Api-Key": {"x"}, "Connection": {"Upgrade, X-Api-Key"}, "Upgrade": {"websocket"}, "Te": {"trailers"},
-		"Accept": {"text/plain"}, "User-Agent": {"Prometheus/2.42.0"}, "X-Prometheus-Scrape-Timeout-Seconds": {"10"}, "Accept-Encoding": {"gzip"},
+		"Authorization": {
+			"Bearer " + must(createToken(c.Server, "connect", []api.Rule{rule("proxy", "pods", "connect")}))(t),
+		},
+		"Cookie":                              {"session=1"},
+		"Proxy-Authorization":                 {"Basic x"},
+		"X-Api-Key":                           {"x"},
+		"Connection":                          {"Upgrade, X-Api-Key"},
+		"Upgrade":                             {"websocket"},
+		"Te":                                  {"trailers"},
+		"Accept":                              {"text/plain"},
+		"User-Agent":                          {"Prometheus/2.42.0"},
+		"X-Prometheus-Scrape-Timeout-Seconds": {"10"},
+		"Accept-Encoding":                     {"gzip"},
 	}
 	w := httptest.NewRecorder()
 	c.ServeHTTP(w, r)
+
 	if w.Code != 302 || w.Body.String() != "<script>" {
 		t.Fatalf("got %d %s", w.Code, w.Body)
 	}
+
 	got := <-requests
-	if q := got.URL.Query(); got.URL.Path != "/v1/pods/"+pod.Meta.UID+"/proxy" || q.Get("port") != "9102" || q.Get("path") != "/a%2Fb/metrics?x=1&port=22" || len(q["port"]) != 1 {
+	q := got.URL.Query()
+	if got.URL.Path != "/v1/pods/"+pod.Meta.UID+"/proxy" || q.Get("port") != "9102" ||
+		q.Get("path") != "/a%2Fb/metrics?x=1&port=22" || len(q["port"]) != 1 {
 		t.Errorf("the agent received %s", got.URL)
 	}
-	want := http.Header{"Accept": {"text/plain"}, "User-Agent": {"Prometheus/2.42.0"}, "X-Prometheus-Scrape-Timeout-Seconds": {"10"}, "Accept-Encoding": {"gzip"}}
+
+	want := http.Header{
+		"Accept":                              {"text/plain"},
+		"User-Agent":                          {"Prometheus/2.42.0"},
+		"X-Prometheus-Scrape-Timeout-Seconds": {"10"},
+		"Accept-Encoding":                     {"gzip"},
+	}
 	got.Header.Del("Connection") // of the tunnel
+
 	if !reflect.DeepEqual(got.Header, want) {
 		t.Errorf("the agent received the headers %v, want %v", got.Header, want)
 	}
+
 	for _, name := range []string{"Set-Cookie", "Location", "Service-Worker-Allowed"} {
 		if value := w.Header().Get(name); value != "" {
 			t.Errorf("the caller received the header %s: %s", name, value)
 		}
 	}
-	if h := w.Header(); h.Get("Content-Security-Policy") != "sandbox" || h.Get("Content-Type") != "text/html" || h.Get("Clusterd-Revision") == "1" {
+
+	h := w.Header()
+	if h.Get("Content-Security-Policy") != "sandbox" || h.Get("Content-Type") != "text/html" ||
+		h.Get("Clusterd-Revision") == "1" {
 		t.Errorf("the caller received the headers %v", h)
 	}
 }

@@ -41,22 +41,34 @@ type countingAgent struct{ atomic.Int32 }
 
 func (a *countingAgent) RoundTrip(r *http.Request) (*http.Response, error) {
 	a.Add(1)
-	return &http.Response{StatusCode: 200, Header: http.Header{}, Body: io.NopCloser(strings.NewReader("{}")), Request: r}, nil
+
+	return &http.Response{
+		StatusCode: 200,
+		Header:     http.Header{},
+		Body:       io.NopCloser(strings.NewReader("{}")),
+		Request:    r,
+	}, nil
 }
 
 func startTwoNodes(t *testing.T) *twoNodes {
 	t.Helper()
-	p := &twoNodes{clients: map[string]*http.Client{}, hash: map[string]string{}, agents: map[string]*countingAgent{"w1": {}, "w2": {}}}
+	p := &twoNodes{
+		clients: map[string]*http.Client{},
+		hash:    map[string]string{},
+		agents:  map[string]*countingAgent{"w1": {}, "w2": {}},
+	}
 	tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
 	p.tlsCluster = startTLS(t, Config{Tunnels: tunnels})
 	ctx := t.Context()
 	put(t, p.Server, "/v1/networks/"+api.NetworkName, `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 201) // neither node is an edge
+
 	tok := p.token(t, api.TokenSpec{MaxUses: 2})
 	for _, n := range []string{"w1", "w2"} {
 		res, err := pki.Join(ctx, p.addr, tok, pki.JoinRequest{Name: n, Address: "10.0.0.1:7946"})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		tunnels.nodes[n] = &http.Client{Transport: p.agents[n]}
 		tr := &http.Transport{TLSClientConfig: res.Identity.ClientTLS(), ForceAttemptHTTP2: true}
 		t.Cleanup(tr.CloseIdleConnections)
@@ -64,31 +76,51 @@ func startTwoNodes(t *testing.T) *twoNodes {
 		o := must(client.Of(p.system, api.Nodes).Get(ctx, "", n))(t)
 		o.Status.Allocatable = api.Resources{CPU: "2", Memory: "1Gi", Pods: 100}
 		must(client.Of(p.system, api.Nodes).PutStatus(ctx, o))(t)
+
 		for _, k := range api.Kinds { // an object of each kind, except those that are created below
-			i, name := k.Info(), "x-"+n
+			i := k.Info()
+			name := "x-" + n
+
 			if slices.Contains([]string{"Node", "Pod", "Content", "Events", "Network"}, i.Name) {
 				continue
 			}
-			spec := map[string]string{"Secret": `{"data":{"k":"hunter2 of ` + n + `"}}`, "Config": `{"data":{"k":"` + n + `"}}`}[i.Name]
+
+			spec := map[string]string{
+				"Secret": `{"data":{"k":"hunter2 of ` + n + `"}}`,
+				"Config": `{"data":{"k":"` + n + `"}}`,
+			}[i.Name]
 			if spec == "" {
 				spec = strings.ReplaceAll(sample(i), "shop.test", n+".test")
 			}
+
 			put(t, p.Server, client.Path(i, api.DefaultNamespace, name), `{"spec":`+spec+`}`, 201)
 		}
+
 		pod := &api.Pod{Meta: api.Meta{Name: "x-" + n, Namespace: "default"}}
-		pod.Spec.Container = api.Container{Image: "nginx:1", CPU: "10m", Memory: "16Mi", Mounts: map[string]api.Mount{"/d": {Volume: "x-" + n}}}
+		pod.Spec.Container = api.Container{
+			Image:  "nginx:1",
+			CPU:    "10m",
+			Memory: "16Mi",
+			Mounts: map[string]api.Mount{"/d": {Volume: "x-" + n}},
+		}
 		p.hash["secret/x-"+n] = must(client.Of(p.system, api.Secrets).Get(ctx, "default", "x-"+n))(t).Spec.Hash
 		p.hash["config/x-"+n] = api.ConfigSpec{Data: map[string]string{"k": n}}.Hash("config/x-" + n)
-		pod.Spec.Contents = map[string]string{"secret/x-" + n: p.hash["secret/x-"+n], "config/x-" + n: p.hash["config/x-"+n]}
+		pod.Spec.Contents = map[string]string{
+			"secret/x-" + n: p.hash["secret/x-"+n],
+			"config/x-" + n: p.hash["config/x-"+n],
+		}
 		must(client.Of(p.system, api.Pods).Create(ctx, pod))(t)
 		bindPod(t, p.system, "x-"+n, n)
+
 		if err := p.system.RecordEvent(ctx, api.Pods.Ref("default", "x-"+n), api.Event{Reason: "test"}); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := p.events.Flush(ctx); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return p
 }
 
@@ -98,22 +130,27 @@ func (p *twoNodes) sendAs(t *testing.T, node, method, path, body string) (int, s
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
+
 	r, err := http.NewRequestWithContext(ctx, method, "https://"+p.addr+path, strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	resp, err := p.clients[node].Do(r)
 	if err != nil {
 		t.Fatalf("%s %s: %v", method, path, err)
 	}
 	defer resp.Body.Close()
+
 	if strings.Contains(path, "watch=true") && resp.StatusCode == http.StatusOK {
 		return resp.StatusCode, ""
 	}
+
 	b, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Errorf("%s %s: %v", method, path, err)
 	}
+
 	return resp.StatusCode, string(b)
 }
 
@@ -121,23 +158,27 @@ func (p *twoNodes) sendAs(t *testing.T, node, method, path, body string) (int, s
 // suffix.
 func (p *twoNodes) readRevisions(t *testing.T, except string) map[string]int64 {
 	t.Helper()
+
 	page, err := p.store.List(t.Context(), store.Range{Prefix: state.Root})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all := map[string]int64{}
 	for _, e := range page.Entries {
 		if !strings.HasSuffix(e.Key, except) && !strings.HasPrefix(e.Key, state.Root+".") {
 			all[e.Key] = e.Revision
 		}
 	}
+
 	return all
 }
 
 // buildRequest returns a valid request to rt for an object that belongs to node. Lists of pods and volumes
 // select those of the node.
 func (p *twoNodes) buildRequest(rt route, node string) (path, body string) {
-	name, of := "x-"+node, ""
+	name := "x-" + node
+	of := ""
 	switch {
 	case rt.kind == nil:
 	case rt.kind.Info.Plural == "nodes":
@@ -151,7 +192,10 @@ func (p *twoNodes) buildRequest(rt route, node string) (path, body string) {
 	default:
 		of = strings.ToLower(rt.kind.Info.Name) + "/x-" + node
 	}
-	path = strings.NewReplacer("{namespace}", "default", "{name}", name, "{hash}", p.hash[of], "{what}", "secrets").Replace(rt.path)
+
+	path = strings.NewReplacer(
+		"{namespace}", "default", "{name}", name, "{hash}", p.hash[of], "{what}", "secrets",
+	).Replace(rt.path)
 	switch {
 	case rt.operation == "list" && slices.Contains(rt.kind.Info.Indexes, "node"):
 		path += "?node=" + node
@@ -160,9 +204,11 @@ func (p *twoNodes) buildRequest(rt route, node string) (path, body string) {
 	case rt.path == "/v1/images" && rt.method == "DELETE":
 		path += "?reference=nginx:1"
 	}
+
 	switch {
 	case rt.path == "/v1/batch":
-		body = `{"writes":[{"status":{"kind":"Pod","meta":{"name":"x-` + node + `","namespace":"default"},"status":{"phase":"running"}}}]}`
+		body = `{"writes":[{"status":{"kind":"Pod","meta":{"name":"x-` + node +
+			`","namespace":"default"},"status":{"phase":"running"}}}]}`
 	case rt.path == "/v1/events":
 		body = `{"subject":{"kind":"Pod","namespace":"default","name":"x-` + node + `"},"event":{"reason":"r"}}`
 	case rt.operation == "put" || rt.operation == "plan":
@@ -172,34 +218,72 @@ func (p *twoNodes) buildRequest(rt route, node string) (path, body string) {
 	case rt.doc.in != nil:
 		body = `{}`
 	}
+
 	return path, body
 }
 
 // allowedForNodes are the routes that a node may use for all objects.
 var allowedForNodes = []string{
-	"GET /v1/nodes", "GET /v1/nodes/{name}", "GET /v1/servers", "GET /v1/servers/{name}", "GET /v1/images", "GET /v1/images/{name}", "GET /v1/images/{name}/archive",
-	"GET /v1/namespaces", "GET /v1/namespaces/{name}", "GET /v1/services", "GET /v1/namespaces/{namespace}/services", "GET /v1/namespaces/{namespace}/services/{name}",
-	"GET /v1/endpoints", "GET /v1/namespaces/{namespace}/endpoints", "GET /v1/namespaces/{namespace}/endpoints/{name}",
-	"GET /v1/routes", "GET /v1/namespaces/{namespace}/routes", "GET /v1/namespaces/{namespace}/routes/{name}", "GET " + api.RouteCAPath,
-	"GET /v1/networks", "GET /v1/networks/{name}",
-	"GET /v1/accessgroups", "GET /v1/namespaces/{namespace}/accessgroups", "GET /v1/namespaces/{namespace}/accessgroups/{name}",
-	"GET /v1/openapi.json", "GET /metrics", "GET /healthz", "GET /readyz",
-	"GET /v1/me", "POST /v1/renew", "GET /v1/tunnel", // these concern only the caller
-	"POST /v1/join", // requires a join token
+	"GET /v1/nodes",
+	"GET /v1/nodes/{name}",
+	"GET /v1/servers",
+	"GET /v1/servers/{name}",
+	"GET /v1/images",
+	"GET /v1/images/{name}",
+	"GET /v1/images/{name}/archive",
+	"GET /v1/namespaces",
+	"GET /v1/namespaces/{name}",
+	"GET /v1/services",
+	"GET /v1/namespaces/{namespace}/services",
+	"GET /v1/namespaces/{namespace}/services/{name}",
+	"GET /v1/endpoints",
+	"GET /v1/namespaces/{namespace}/endpoints",
+	"GET /v1/namespaces/{namespace}/endpoints/{name}",
+	"GET /v1/routes",
+	"GET /v1/namespaces/{namespace}/routes",
+	"GET /v1/namespaces/{namespace}/routes/{name}",
+	"GET " + api.RouteCAPath,
+	"GET /v1/networks",
+	"GET /v1/networks/{name}",
+	"GET /v1/accessgroups",
+	"GET /v1/namespaces/{namespace}/accessgroups",
+	"GET /v1/namespaces/{namespace}/accessgroups/{name}",
+	"GET /v1/openapi.json",
+	"GET /metrics",
+	"GET /healthz",
+	"GET /readyz",
+	"GET /v1/me",
+	"POST /v1/renew",
+	"GET /v1/tunnel", // these concern only the caller
+	"POST /v1/join",  // requires a join token
 }
 
 // allowedForOwnObjects are the routes that a node may use only for itself, its pods and its volumes.
 var allowedForOwnObjects = []string{
-	"GET /v1/pods", "GET /v1/namespaces/{namespace}/pods", "GET " + podPath, "GET " + podPath + "/usage", "GET " + podPath + "/drained", "PUT " + podPath + "/status",
-	"GET /v1/volumes", "GET /v1/namespaces/{namespace}/volumes", "GET /v1/namespaces/{namespace}/volumes/{name}", "PUT /v1/namespaces/{namespace}/volumes/{name}/data",
-	"GET /v1/namespaces/{namespace}/secrets/{name}/versions/{hash}", "GET /v1/namespaces/{namespace}/configs/{name}/versions/{hash}",
-	"PUT /v1/nodes/{name}/status", "POST /v1/nodes/{name}/applied", "POST /v1/nodes/{name}/lease", "POST /v1/batch", "POST /v1/events",
+	"GET /v1/pods",
+	"GET /v1/namespaces/{namespace}/pods",
+	"GET " + podPath,
+	"GET " + podPath + "/usage",
+	"GET " + podPath + "/drained",
+	"PUT " + podPath + "/status",
+	"GET /v1/volumes",
+	"GET /v1/namespaces/{namespace}/volumes",
+	"GET /v1/namespaces/{namespace}/volumes/{name}",
+	"PUT /v1/namespaces/{namespace}/volumes/{name}/data",
+	"GET /v1/namespaces/{namespace}/secrets/{name}/versions/{hash}",
+	"GET /v1/namespaces/{namespace}/configs/{name}/versions/{hash}",
+	"PUT /v1/nodes/{name}/status",
+	"POST /v1/nodes/{name}/applied",
+	"POST /v1/nodes/{name}/lease",
+	"POST /v1/batch",
+	"POST /v1/events",
 }
 
 // expectedFailures are the HTTP statuses of allowed requests that fail in this test for other reasons.
 var expectedFailures = map[string]int{
 	"POST /v1/join": 422, "POST /v1/renew": 422, // the request has no CSR
-	"POST /v1/nodes/{name}/lease": 503, "GET /metrics": 404, "GET /v1/images/{name}/archive": 409, // no leader, no metrics, no archive
+	// no leader, no metrics, no archive
+	"POST /v1/nodes/{name}/lease": 503, "GET /metrics": 404, "GET /v1/images/{name}/archive": 409,
 }
 
 // TestNodePermissionsOnAllRoutes checks every route with the certificate of a node. The node can use its
@@ -207,12 +291,15 @@ var expectedFailures = map[string]int{
 // node receives no request.
 func TestNodePermissionsOnAllRoutes(t *testing.T) {
 	t.Parallel()
+
 	p := startTwoNodes(t)
 	before := p.readRevisions(t, "w1")
 	for _, node := range []string{"w2", "w1"} { // the objects of the other node first
 		for _, rt := range p.routes() {
 			pattern := rt.method + " " + rt.path
-			allowed := slices.Contains(allowedForNodes, pattern) || node == "w1" && slices.Contains(allowedForOwnObjects, pattern)
+
+			allowed := slices.Contains(allowedForNodes, pattern) ||
+				node == "w1" && slices.Contains(allowedForOwnObjects, pattern)
 			path, body := p.buildRequest(rt, node)
 			paths := []string{path}
 			if rt.operation == "list" {
@@ -220,19 +307,25 @@ func TestNodePermissionsOnAllRoutes(t *testing.T) {
 				if strings.Contains(path, "?") {
 					separator = "&"
 				}
+
 				paths = append(paths, path+separator+"watch=true")
 			}
+
 			for _, path := range paths {
 				code, got := p.sendAs(t, "w1", rt.method, path, body)
-				if ok := code < 300 || code == expectedFailures[pattern]; allowed && !ok || !allowed && code != http.StatusForbidden || !strings.Contains(path, "/versions/") && strings.Contains(got, "hunter2") {
+				ok := code < 300 || code == expectedFailures[pattern]
+				if allowed && !ok || !allowed && code != http.StatusForbidden ||
+					!strings.Contains(path, "/versions/") && strings.Contains(got, "hunter2") {
 					t.Errorf("%s %s: got %d %s, want it allowed: %v", rt.method, path, code, got, allowed)
 				}
 			}
 		}
+
 		if n := p.agents["w2"].Load(); node == "w2" && n > 0 {
 			t.Errorf("the agent of w2 received %d requests, want none", n)
 		}
 	}
+
 	if after := p.readRevisions(t, "w1"); !maps.Equal(before, after) {
 		t.Errorf("the store has changed: revisions are %v, were %v", after, before)
 	}
@@ -245,10 +338,13 @@ func TestNodeForgesRequests(t *testing.T) {
 	p := startTwoNodes(t)
 	const pods = "/v1/namespaces/default/pods/"
 	status := func(name, node string) string {
-		return `{"status":{"kind":"Pod","meta":{"name":"` + name + `","namespace":"default"},"status":{"phase":"running","message":"of ` + node + `"}}}`
+		return `{"status":{"kind":"Pod","meta":{"name":"` + name +
+			`","namespace":"default"},"status":{"phase":"running","message":"of ` + node + `"}}}`
 	}
 	batch := func(writes string) string { return `{"writes":[` + writes + `]}` }
-	own, others := "/versions/"+p.hash["secret/x-w1"], "/versions/"+p.hash["secret/x-w2"]
+
+	own := "/versions/" + p.hash["secret/x-w1"]
+	others := "/versions/" + p.hash["secret/x-w2"]
 	before := p.readRevisions(t, "none")
 	for _, tc := range []struct {
 		method, path, body string
@@ -258,19 +354,64 @@ func TestNodeForgesRequests(t *testing.T) {
 		{"PUT", pods + "x-w1/status", `{"meta":{"name":"x-w2"},"status":{"phase":"failed"}}`, 422},
 		{"PUT", pods + "x-w1/../x-w2/status", `{"status":{"phase":"failed"}}`, 403},
 		{"PUT", pods + "x-w1%2f..%2fx-w2/status", `{"status":{"phase":"failed"}}`, 404},
-		{"PUT", pods + "x-w2/status?node=w1", `{"meta":{"labels":{"node":"w1"}},"spec":{"node":"w1"},"status":{"phase":"failed"}}`, 403},
+		{
+			"PUT",
+			pods + "x-w2/status?node=w1",
+			`{"meta":{"labels":{"node":"w1"}},"spec":{"node":"w1"},"status":{"phase":"failed"}}`,
+			403,
+		},
 		{"PATCH", pods + "x-w2/status", `{"status":{"phase":"failed"}}`, 405},
 		{"PATCH", "/v1/nodes/w2", `{"status":{}}`, 405},
 		{"POST", "/v1/batch", batch(status("x-w1", "w1") + "," + status("x-w2", "w1")), 403},
-		{"POST", "/v1/batch", batch(`{"status":{"kind":"Node","meta":{"name":"w2"},"status":{"address":"10.9.9.9"}}}`), 403},
+		{
+			"POST",
+			"/v1/batch",
+			batch(`{"status":{"kind":"Node","meta":{"name":"w2"},"status":{"address":"10.9.9.9"}}}`),
+			403,
+		},
 		{"POST", "/v1/batch", batch(`{"bind":{"namespace":"default","pod":"x-w2","node":"w1"}}`), 403},
 		{"POST", "/v1/batch", batch(`{"put":{"kind":"Node","meta":{"name":"w1"},"spec":{}}}`), 403},
-		{"POST", "/v1/batch", batch(`{"create":{"kind":"Pod","meta":{"name":"mine","namespace":"default"},"spec":{"image":"nginx:1","node":"w1","contents":{"secret/x-w2":"` + p.hash["secret/x-w2"] + `"}}}}`), 403},
-		{"POST", "/v1/batch", batch(`{"put":{"kind":"Token","meta":{"name":"t"},"spec":` + samples["Token"] + `}}`), 403},
-		{"POST", "/v1/batch", batch(`{"delete":{"ref":{"kind":"Pod","namespace":"default","name":"x-w1"},"final":true}}`), 403},
-		{"POST", "/v1/batch", `{"preconditions":[{"ref":{"kind":"Secret","namespace":"default","name":"x-w1"},"generation":1}],` + batch(status("x-w1", "w1"))[1:], 403},
-		{"POST", "/v1/batch", `{"preconditions":[{"ref":{"kind":"Pod","namespace":"default","name":"x-w2"},"generation":1}],` + batch(status("x-w1", "w1"))[1:], 403},
-		{"POST", "/v1/events", `{"subject":{"kind":"Secret","namespace":"default","name":"x-w1"},"event":{"reason":"r"}}`, 403},
+		{
+			"POST",
+			"/v1/batch",
+			batch(
+				`{"create":{"kind":"Pod","meta":{"name":"mine","namespace":"default"},"spec":{"image":"nginx:1","node":"w1","contents":{"secret/x-w2":"` +
+					p.hash["secret/x-w2"] + `"}}}}`,
+			),
+			403,
+		},
+		{
+			"POST",
+			"/v1/batch",
+			batch(`{"put":{"kind":"Token","meta":{"name":"t"},"spec":` + samples["Token"] + `}}`),
+			403,
+		},
+		{
+			"POST",
+			"/v1/batch",
+			batch(`{"delete":{"ref":{"kind":"Pod","namespace":"default","name":"x-w1"},"final":true}}`),
+			403,
+		},
+		{
+			"POST",
+			"/v1/batch",
+			`{"preconditions":[{"ref":{"kind":"Secret","namespace":"default","name":"x-w1"},"generation":1}],` +
+				batch(status("x-w1", "w1"))[1:],
+			403,
+		},
+		{
+			"POST",
+			"/v1/batch",
+			`{"preconditions":[{"ref":{"kind":"Pod","namespace":"default","name":"x-w2"},"generation":1}],` +
+				batch(status("x-w1", "w1"))[1:],
+			403,
+		},
+		{
+			"POST",
+			"/v1/events",
+			`{"subject":{"kind":"Secret","namespace":"default","name":"x-w1"},"event":{"reason":"r"}}`,
+			403,
+		},
 		{"GET", "/v1/pods", "", 403},
 		{"GET", "/v1/pods?watch=true", "", 403},
 		{"GET", "/v1/pods?node=w2&node=w1", "", 403},
@@ -292,44 +433,65 @@ func TestNodeForgesRequests(t *testing.T) {
 		{"DELETE", "/v1/nodes/w2", "", 403},
 		{"DELETE", "/v1/nodes/w1", "", 403},
 	} {
-		if code, got := p.sendAs(t, "w1", tc.method, tc.path, tc.body); code != tc.want || strings.Contains(got, "hunter2") {
+		code, got := p.sendAs(t, "w1", tc.method, tc.path, tc.body)
+		if code != tc.want || strings.Contains(got, "hunter2") {
 			t.Errorf("%s %s %s: got %d %s, want %d", tc.method, tc.path, tc.body, code, got, tc.want)
 		}
 	}
+
 	if after := p.readRevisions(t, "none"); !maps.Equal(before, after) {
 		t.Errorf("the store has changed: revisions are %v, were %v", after, before)
 	}
+
 	// The next page of a list that somebody else started, with a selector for its own pods.
 	_, got := call(p.Server, system, "GET", "/v1/pods?limit=1", "")
 	var page struct{ Continue string }
 	if err := json.Unmarshal([]byte(got), &page); err != nil || page.Continue == "" {
 		t.Fatal(got, err)
 	}
-	if code, got := p.sendAs(t, "w1", "GET", "/v1/pods?node=w1&node=w2&continue="+url.QueryEscape(page.Continue), ""); strings.Contains(got, "x-w2") {
+
+	if code, got := p.sendAs(
+		t, "w1", "GET", "/v1/pods?node=w1&node=w2&continue="+url.QueryEscape(page.Continue), "",
+	); strings.Contains(got, "x-w2") {
 		t.Errorf("the next page contains a pod of w2: %d %s", code, got)
 	}
+
 	// The certificate has the name of the caller, regardless of the names in the CSR.
 	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))(t)
 	der := must(x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{
-		Subject: pkix.Name{CommonName: "server:s1"}, DNSNames: []string{"s1", "w2"}, IPAddresses: []net.IP{net.IPv4(10, 0, 0, 9)},
+		Subject:     pkix.Name{CommonName: "server:s1"},
+		DNSNames:    []string{"s1", "w2"},
+		IPAddresses: []net.IP{net.IPv4(10, 0, 0, 9)},
 	}, key))(t)
 	csr := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
-	code, got := p.sendAs(t, "w1", "POST", "/v1/renew", string(must(json.Marshal(pki.RenewRequest{CSR: string(csr)}))(t)))
+
+	code, got := p.sendAs(t, "w1", "POST", "/v1/renew",
+		string(must(json.Marshal(pki.RenewRequest{CSR: string(csr)}))(t)))
 	var renewed pki.JoinResponse
 	if err := json.Unmarshal([]byte(got), &renewed); err != nil || code != 200 {
 		t.Fatal(code, got, err)
 	}
-	if c := parseCertificate(t, renewed.Certificate); c.Subject.CommonName != "node:w1" || len(c.DNSNames)+len(c.IPAddresses) > 0 || c.IsCA {
-		t.Errorf("the new certificate has the subject %s and the names %v %v, want only node:w1", c.Subject, c.DNSNames, c.IPAddresses)
+
+	c := parseCertificate(t, renewed.Certificate)
+	if c.Subject.CommonName != "node:w1" || len(c.DNSNames)+len(c.IPAddresses) > 0 || c.IsCA {
+		t.Errorf("the new certificate has the subject %s and the names %v %v, want only node:w1",
+			c.Subject, c.DNSNames, c.IPAddresses)
 	}
+
 	// A node can read the secrets of its pods only until these have ended.
-	if code, got := p.sendAs(t, "w1", "GET", "/v1/namespaces/default/secrets/x-w1"+own, ""); code != 200 || !strings.Contains(got, "hunter2 of w1") {
+	if code, got := p.sendAs(
+		t, "w1", "GET", "/v1/namespaces/default/secrets/x-w1"+own, "",
+	); code != 200 || !strings.Contains(got, "hunter2 of w1") {
 		t.Errorf("secret of a running pod: got %d %s, want 200", code, got)
 	}
+
 	if code, got := p.sendAs(t, "w1", "PUT", pods+"x-w1/status", `{"status":{"phase":"failed"}}`); code != 200 {
 		t.Fatal(code, got)
 	}
-	if code, got := p.sendAs(t, "w1", "GET", "/v1/namespaces/default/secrets/x-w1"+own, ""); code != 403 || strings.Contains(got, "hunter2") {
+
+	if code, got := p.sendAs(
+		t, "w1", "GET", "/v1/namespaces/default/secrets/x-w1"+own, "",
+	); code != 403 || strings.Contains(got, "hunter2") {
 		t.Errorf("secret of an ended pod: got %d %s, want 403", code, got)
 	}
 }

@@ -22,6 +22,7 @@ func OpenAPI() ([]byte, error) {
 	s := &Server{}
 	doc := s.describe()
 	b, err := json.MarshalIndent(doc, "", "  ")
+
 	return append(b, '\n'), err
 }
 
@@ -31,8 +32,10 @@ func (s *Server) serveOpenAPI(w http.ResponseWriter, _ *request) error {
 	if err != nil {
 		return err
 	}
+
 	w.Header().Set("Content-Type", "application/json")
 	w.Write(b)
+
 	return nil
 }
 
@@ -51,32 +54,43 @@ func (s *Server) describe() *huma.OpenAPI {
 		d.names[k.Info.Object] = k.Info.Name
 		taken[k.Info.Name] = true
 	}
+
 	d.registry = huma.NewMapRegistry("#/components/schemas/", func(t reflect.Type, hint string) string {
 		if name, ok := d.names[t]; ok {
 			return name
 		}
+
 		name := huma.DefaultSchemaNamer(t, hint)
 		name = strings.ToUpper(name[:1]) + name[1:]
 		if taken[name] {
 			name += "Entry" // the type Event is an entry of the kind Event
 		}
+
 		return name
 	})
 	d.problem = d.registry.Schema(reflect.TypeFor[api.Error](), true, "")
+
 	doc := &huma.OpenAPI{
 		OpenAPI: "3.1.0",
-		Info: &huma.Info{Title: "clusterd", Version: "v1",
-			Description: "All objects have kind, meta, spec, effective and status, and all kinds have the same operations. Errors have the media type application/problem+json (RFC 9457). Their field errors lists the violations with the paths of the fields."},
+		Info: &huma.Info{
+			Title:       "clusterd",
+			Version:     "v1",
+			Description: "All objects have kind, meta, spec, effective and status, and all kinds have the same operations. Errors have the media type application/problem+json (RFC 9457). Their field errors lists the violations with the paths of the fields.",
+		},
 		Paths: map[string]*huma.PathItem{},
-		Components: &huma.Components{Schemas: d.registry, SecuritySchemes: map[string]*huma.SecurityScheme{
-			"token":       {Type: "http", Scheme: "bearer", Description: "Token of a user: ct_<id>_<secret>."},
-			"certificate": {Type: "mutualTLS", Description: "Client certificate of a node or server."},
-		}},
+		Components: &huma.Components{
+			Schemas: d.registry,
+			SecuritySchemes: map[string]*huma.SecurityScheme{
+				"token":       {Type: "http", Scheme: "bearer", Description: "Token of a user: ct_<id>_<secret>."},
+				"certificate": {Type: "mutualTLS", Description: "Client certificate of a node or server."},
+			},
+		},
 		Security: []map[string][]string{{"token": {}}, {"certificate": {}}},
 	}
 	for _, k := range api.Kinds {
 		doc.Tags = append(doc.Tags, &huma.Tag{Name: k.Info().Plural, Description: k.Info().Doc})
 	}
+
 	for _, rt := range s.routes() {
 		rt.path = strings.Replace(rt.path, "...}", "}", 1) // OpenAPI has no parameters for the rest of a path
 		item := doc.Paths[rt.path]
@@ -84,6 +98,7 @@ func (s *Server) describe() *huma.OpenAPI {
 			item = &huma.PathItem{}
 			doc.Paths[rt.path] = item
 		}
+
 		op := d.operation(rt)
 		switch rt.method {
 		case http.MethodGet:
@@ -96,6 +111,7 @@ func (s *Server) describe() *huma.OpenAPI {
 			item.Delete = op
 		}
 	}
+
 	return doc
 }
 
@@ -106,22 +122,41 @@ func (d *describer) operation(rt route) *huma.Operation {
 	if rt.kind != nil {
 		op.Tags = []string{rt.kind.Info.Plural}
 	}
+
 	if rt.public {
 		op.Security = []map[string][]string{{}}
 	}
+
 	text := func() *huma.Schema { return &huma.Schema{Type: huma.TypeString} }
 	for _, m := range pathParam.FindAllStringSubmatch(rt.path, -1) {
 		op.Parameters = append(op.Parameters, &huma.Param{Name: m[1], In: "path", Required: true, Schema: text()})
 	}
+
 	for _, q := range rt.doc.query {
-		op.Parameters = append(op.Parameters, &huma.Param{Name: q.name, In: "query", Description: q.doc, Schema: text()})
+		op.Parameters = append(op.Parameters, &huma.Param{
+			Name:        q.name,
+			In:          "query",
+			Description: q.doc,
+			Schema:      text(),
+		})
 	}
+
 	for _, h := range rt.doc.header {
-		op.Parameters = append(op.Parameters, &huma.Param{Name: h.name, In: "header", Description: h.doc, Schema: text()})
+		op.Parameters = append(op.Parameters, &huma.Param{
+			Name:        h.name,
+			In:          "header",
+			Description: h.doc,
+			Schema:      text(),
+		})
 	}
+
 	if rt.doc.in != nil || rt.doc.body != "" {
-		op.RequestBody = &huma.RequestBody{Required: true, Content: d.content(rt.doc.in, cmp.Or(rt.doc.body, "application/json"))}
+		op.RequestBody = &huma.RequestBody{
+			Required: true,
+			Content:  d.content(rt.doc.in, cmp.Or(rt.doc.body, "application/json")),
+		}
 	}
+
 	success := &huma.Response{Description: "Success"}
 	switch {
 	case rt.doc.list:
@@ -132,17 +167,27 @@ func (d *describer) operation(rt route) *huma.Operation {
 	case rt.doc.out != nil || rt.doc.media != "":
 		success.Content = d.content(rt.doc.out, cmp.Or(rt.doc.media, "application/json"))
 	}
+
 	op.Responses[strconv.Itoa(cmp.Or(rt.doc.status, http.StatusOK))] = success
 	if slices.Contains(rt.doc.header, ifAbsent) {
-		op.Responses[strconv.Itoa(http.StatusCreated)] = &huma.Response{Description: "Created", Content: success.Content}
-	}
-	op.Responses["default"] = &huma.Response{Description: "Description of the error, and how to fix it",
-		Content: map[string]*huma.MediaType{"application/problem+json": {Schema: d.problem}}}
-	if !rt.public {
-		for _, r := range op.Responses {
-			r.Headers = map[string]*huma.Param{api.HeaderRevision: {Description: "Store revision of the state in the response.", Schema: text()}}
+		op.Responses[strconv.Itoa(http.StatusCreated)] = &huma.Response{
+			Description: "Created",
+			Content:     success.Content,
 		}
 	}
+
+	op.Responses["default"] = &huma.Response{
+		Description: "Description of the error, and how to fix it",
+		Content:     map[string]*huma.MediaType{"application/problem+json": {Schema: d.problem}},
+	}
+	if !rt.public {
+		for _, r := range op.Responses {
+			r.Headers = map[string]*huma.Param{
+				api.HeaderRevision: {Description: "Store revision of the state in the response.", Schema: text()},
+			}
+		}
+	}
+
 	return op
 }
 
@@ -151,27 +196,52 @@ func (d *describer) content(t reflect.Type, media string) map[string]*huma.Media
 	if t != nil {
 		m.Schema = d.registry.Schema(t, true, "")
 	}
+
 	return map[string]*huma.MediaType{media: m}
 }
 
 // listOf returns the schema of a list.
 func (d *describer) listOf(t reflect.Type) *huma.Schema {
-	return &huma.Schema{Type: huma.TypeObject, Required: []string{"items", "revision"}, Properties: map[string]*huma.Schema{
-		"items":    {Type: huma.TypeArray, Items: d.registry.Schema(t, true, "")},
-		"revision": {Type: huma.TypeInteger, Format: "int64", Description: "Store revision of the list. A watch from this revision misses no change."},
-		"continue": {Type: huma.TypeString, Description: "Value of the parameter continue for the next page. Missing on the last page."},
-	}}
+	return &huma.Schema{
+		Type:     huma.TypeObject,
+		Required: []string{"items", "revision"},
+		Properties: map[string]*huma.Schema{
+			"items": {Type: huma.TypeArray, Items: d.registry.Schema(t, true, "")},
+			"revision": {
+				Type:        huma.TypeInteger,
+				Format:      "int64",
+				Description: "Store revision of the list. A watch from this revision misses no change.",
+			},
+			"continue": {
+				Type:        huma.TypeString,
+				Description: "Value of the parameter continue for the next page. Missing on the last page.",
+			},
+		},
+	}
 }
 
 // changeOf returns the schema of one line of a watch.
 func (d *describer) changeOf(t reflect.Type) *huma.Schema {
-	return &huma.Schema{Type: huma.TypeObject, Required: []string{"type", "revision"}, Properties: map[string]*huma.Schema{
-		"type": {Type: huma.TypeString, Enum: []any{string(api.EventPut), string(api.EventDelete), string(api.EventBookmark), string(api.EventError)},
-			Description: "put: the object was created or changed. delete: it was deleted. bookmark: all changes up to the revision have been sent. error: the watch ends."},
-		"revision": {Type: huma.TypeInteger, Format: "int64", Description: "Store revision of the change. One transaction may change several objects at the same revision. To continue an interrupted watch, use the revision of the last bookmark, or the revision of the last change minus one."},
-		"object":   d.registry.Schema(t, true, ""),
-		"error":    d.problem,
-	}}
+	return &huma.Schema{
+		Type:     huma.TypeObject,
+		Required: []string{"type", "revision"},
+		Properties: map[string]*huma.Schema{
+			"type": {
+				Type: huma.TypeString,
+				Enum: []any{
+					string(api.EventPut), string(api.EventDelete), string(api.EventBookmark), string(api.EventError),
+				},
+				Description: "put: the object was created or changed. delete: it was deleted. bookmark: all changes up to the revision have been sent. error: the watch ends.",
+			},
+			"revision": {
+				Type:        huma.TypeInteger,
+				Format:      "int64",
+				Description: "Store revision of the change. One transaction may change several objects at the same revision. To continue an interrupted watch, use the revision of the last bookmark, or the revision of the last change minus one.",
+			},
+			"object": d.registry.Schema(t, true, ""),
+			"error":  d.problem,
+		},
+	}
 }
 
 // operationID returns a unique and stable ID, such as put-namespaced-apps-one-status.
@@ -189,5 +259,6 @@ func operationID(rt route) string {
 			id += "-" + strings.ReplaceAll(part, ".", "-")
 		}
 	}
+
 	return id
 }

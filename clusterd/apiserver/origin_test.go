@@ -18,9 +18,21 @@ func TestOrigin(t *testing.T) {
 			{"create", path, `{"spec":{"image":"nginx:1"}}`, "workspace=prod&run=1", `{"workspace":"prod","run":"1"}`},
 			{"write without a change", path, `{"spec":{"image":"nginx:1"}}`, "run=2", `{"workspace":"prod","run":"1"}`},
 			{"write a status", path + "/status", `{"status":{"desired":1}}`, "run=3", `{"workspace":"prod","run":"1"}`},
-			{"change", path, `{"spec":{"image":"nginx:2"}}`, "run=4&url=https%3A%2F%2Fci.test%2F4", `{"run":"4","url":"https://ci.test/4"}`},
+			{
+				"change",
+				path,
+				`{"spec":{"image":"nginx:2"}}`,
+				"run=4&url=https%3A%2F%2Fci.test%2F4",
+				`{"run":"4","url":"https://ci.test/4"}`,
+			},
 			{"change without an origin", path, `{"spec":{"image":"nginx:3"}}`, "", ``},
-			{"write back what was read", path, `{"meta":{"name":"web","origin":{"run":"4"}},"spec":{"image":"nginx:4"}}`, "", ``},
+			{
+				"write back what was read",
+				path,
+				`{"meta":{"name":"web","origin":{"run":"4"}},"spec":{"image":"nginx:4"}}`,
+				"",
+				``,
+			},
 		} {
 			code, got := call(s, ann, "PUT", step.path, step.body, api.HeaderOrigin, step.header)
 			var o struct {
@@ -30,7 +42,11 @@ func TestOrigin(t *testing.T) {
 				t.Errorf("%s: %d %s, want the origin %s", step.name, code, got, step.want)
 			}
 		}
-		if code, got := call(s, ann, "PUT", path, `{"spec":{"image":"nginx:5"}}`, api.HeaderOrigin, "url=javascript%3Aalert(1)"); code != 400 || !strings.Contains(got, api.HeaderOrigin+": url must start with") {
+
+		code, got := call(
+			s, ann, "PUT", path, `{"spec":{"image":"nginx:5"}}`, api.HeaderOrigin, "url=javascript%3Aalert(1)",
+		)
+		if code != 400 || !strings.Contains(got, api.HeaderOrigin+": url must start with") {
 			t.Errorf("invalid origin: %d %s", code, got)
 		}
 	})
@@ -43,7 +59,11 @@ func TestNoOriginDuringUpgrade(t *testing.T) {
 		s, stop := run(t, Config{Level: 3})
 		defer s.Close()
 		defer stop()
-		if code, got := call(s, ann, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"image":"nginx:1"}}`, api.HeaderOrigin, "run=1"); code != 201 || strings.Contains(got, `"origin"`) {
+
+		code, got := call(
+			s, ann, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"image":"nginx:1"}}`, api.HeaderOrigin, "run=1",
+		)
+		if code != 201 || strings.Contains(got, `"origin"`) {
 			t.Errorf("got %d %s, want an app without an origin", code, got)
 		}
 	})

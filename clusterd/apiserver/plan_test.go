@@ -25,13 +25,16 @@ func (n fakePlanner) Place(_ context.Context, o api.Any, nodes bool) (*api.PlanP
 	case *api.Job:
 		wanted = v.Effective.Width()
 	}
+
 	p := &api.PlanPlacement{Wanted: wanted, Fits: min(wanted, int(n))}
 	if p.Fits < wanted {
 		p.Message = "no node fits: 1 needs 2 cpu and has 1 free"
 	}
+
 	if nodes {
 		p.Nodes = map[string]string{"w1": "is cordoned"}
 	}
+
 	return p, nil
 }
 
@@ -44,9 +47,12 @@ func (fakePlanner) Rebalance(context.Context, func(*api.Pod) bool) (*api.Rebalan
 func planOf(t *testing.T, c *client.Client, spec string) (p api.WritePlan) {
 	t.Helper()
 	body := json.RawMessage(`{"spec":` + spec + `}`)
-	if err := c.Call(t.Context(), http.MethodPost, client.Path(api.Apps.Info(), "default", "web")+"/plan", nil, body, &p); err != nil {
+
+	err := c.Call(t.Context(), http.MethodPost, client.Path(api.Apps.Info(), "default", "web")+"/plan", nil, body, &p)
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	return p
 }
 
@@ -55,42 +61,69 @@ func TestPlanOfApp(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		s.objects.Planner = fakePlanner(2)
 		apps := client.Of(c, api.Apps)
+
 		p := planOf(t, c, `{"image":"nginx:1","replicas":3}`)
-		if len(p.Errors) > 0 || len(p.Changes) != 2 || p.Rolls != nil || p.Placement.Fits != 2 || p.Placement.Wanted != 3 {
+		if len(p.Errors) > 0 || len(p.Changes) != 2 || p.Rolls != nil || p.Placement.Fits != 2 ||
+			p.Placement.Wanted != 3 {
 			t.Errorf("plan of a new app: %+v", p)
 		}
+
 		var perNode api.WritePlan
 		body := json.RawMessage(`{"spec":{"image":"nginx:1"}}`)
-		if err := c.Call(t.Context(), http.MethodPost, client.Path(api.Apps.Info(), "default", "web")+"/plan", url.Values{"nodes": {"true"}}, body, &perNode); err != nil || perNode.Placement.Nodes["w1"] != "is cordoned" || p.Placement.Nodes != nil {
-			t.Errorf("placement with nodes=true: %+v, without: %+v (%v); only the first must list nodes", perNode.Placement, p.Placement, err)
+
+		err := c.Call(
+			t.Context(),
+			http.MethodPost,
+			client.Path(api.Apps.Info(), "default", "web")+"/plan",
+			url.Values{"nodes": {"true"}},
+			body,
+			&perNode,
+		)
+		if err != nil || perNode.Placement.Nodes["w1"] != "is cordoned" || p.Placement.Nodes != nil {
+			t.Errorf("placement with nodes=true: %+v, without: %+v (%v); only the first must list nodes",
+				perNode.Placement, p.Placement, err)
 		}
-		if len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.replicas" || p.Warnings[0].Summary != "2 of 3 pods fit now" {
+
+		if len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.replicas" ||
+			p.Warnings[0].Summary != "2 of 3 pods fit now" {
 			t.Errorf("warnings without enough room: %+v", p.Warnings)
 		}
+
 		if _, err := apps.Get(t.Context(), "default", "web"); !api.Is(err, api.NotFound) {
 			t.Fatalf("the app after its plan: %v, want not found", err)
 		}
+
 		p = planOf(t, c, `{"image":"","replicas":-1,"repicas":2}`)
-		if len(p.Errors) == 0 || !slices.ContainsFunc(p.Errors, func(f api.FieldError) bool { return strings.HasPrefix(f.Path, "spec.") }) {
+		if len(p.Errors) == 0 ||
+			!slices.ContainsFunc(p.Errors, func(f api.FieldError) bool { return strings.HasPrefix(f.Path, "spec.") }) {
 			t.Errorf("plan of an invalid app has no errors at its fields: %+v", p)
 		}
+
 		a := must(apps.Create(t.Context(), newApp("web")))(t)
 		a.Status.Replicas = 2
 		must(apps.PutStatus(t.Context(), a))(t)
+
 		p = planOf(t, c, `{"image":"nginx:2","update":{"strategy":"recreate"}}`)
-		if p.Rolls == nil || p.Rolls.Pods != 2 || !p.Rolls.Outage || len(p.Warnings) != 1 || !strings.HasPrefix(p.Warnings[0].Summary, "Replaces 2 pods: all stop before") {
+		if p.Rolls == nil || p.Rolls.Pods != 2 || !p.Rolls.Outage || len(p.Warnings) != 1 ||
+			!strings.HasPrefix(p.Warnings[0].Summary, "Replaces 2 pods: all stop before") {
 			t.Errorf("plan with strategy recreate: %+v, warnings %+v", p.Rolls, p.Warnings)
 		}
+
 		p = planOf(t, c, `{"image":"nginx:2"}`)
-		if p.Rolls == nil || p.Rolls.Outage || len(p.Warnings) != 0 || len(p.Changes) != 1 || p.Changes[0].String() != `~ spec.image = "nginx:1" -> "nginx:2"` {
+		if p.Rolls == nil || p.Rolls.Outage || len(p.Warnings) != 0 || len(p.Changes) != 1 ||
+			p.Changes[0].String() != `~ spec.image = "nginx:1" -> "nginx:2"` {
 			t.Errorf("plan of a rolling update: %+v", p)
 		}
-		if p = planOf(t, c, `{"image":"nginx:1"}`); p.Rolls != nil || p.Changes != nil {
+
+		p = planOf(t, c, `{"image":"nginx:1"}`)
+		if p.Rolls != nil || p.Changes != nil {
 			t.Errorf("plan without changes: %+v", p)
 		}
+
 		if err := apps.Delete(t.Context(), "default", "web", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		p = planOf(t, c, `{"image":"nginx:2"}`)
 		if len(p.Errors) > 0 || len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0].Message, "is being deleted") {
 			t.Errorf("plan of an app that is being deleted: %+v", p)
@@ -107,25 +140,43 @@ func TestPlanOfJob(t *testing.T) {
 		ns := must(namespaces.Get(t.Context(), "", "default"))(t)
 		ns.Spec.Quota = &api.Quota{CPU: "2", Replicas: new(10)}
 		must(namespaces.Put(t.Context(), ns))(t)
+
 		plan := func(spec string) (p api.WritePlan) {
 			t.Helper()
-			if err := c.Call(t.Context(), http.MethodPost, client.Path(api.Jobs.Info(), "default", "report")+"/plan", nil, json.RawMessage(`{"spec":`+spec+`}`), &p); err != nil {
+
+			err := c.Call(
+				t.Context(),
+				http.MethodPost,
+				client.Path(api.Jobs.Info(), "default", "report")+"/plan",
+				nil,
+				json.RawMessage(`{"spec":`+spec+`}`),
+				&p,
+			)
+			if err != nil {
 				t.Fatal(err)
 			}
+
 			return p
 		}
 		p := plan(`{"image":"report:1","cpu":"500m","completions":3,"parallelism":3}`)
-		if !p.Runs || p.Placement == nil || p.Placement.Wanted != 3 || len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.parallelism" {
+		if !p.Runs || p.Placement == nil || p.Placement.Wanted != 3 || len(p.Warnings) != 1 ||
+			p.Warnings[0].Path != "spec.parallelism" {
 			t.Errorf("plan of a job with 3 pods and room for 2: %+v", p)
 		}
-		if len(p.Quota) != 2 || p.Quota[0].String() != "cpu: 0 -> 1.5 of 2" || p.Quota[1].String() != "replicas: 0 -> 3 of 10" {
+
+		if len(p.Quota) != 2 || p.Quota[0].String() != "cpu: 0 -> 1.5 of 2" ||
+			p.Quota[1].String() != "replicas: 0 -> 3 of 10" {
 			t.Errorf("effect on the quota: %+v", p.Quota)
 		}
+
 		p = plan(`{"image":"report:1","cpu":"500m","completions":5,"parallelism":5}`)
-		if len(p.Errors) > 0 || len(p.Warnings) == 0 || len(p.Quota) != 2 || !p.Quota[0].Exceeded || p.Quota[1].Exceeded {
+		if len(p.Errors) > 0 || len(p.Warnings) == 0 || len(p.Quota) != 2 || !p.Quota[0].Exceeded ||
+			p.Quota[1].Exceeded {
 			t.Errorf("plan of a job that exceeds the quota of cpu: %+v", p)
 		}
-		if p = plan(`{"image":"report:1","schedule":"0 1 * * *"}`); p.Runs || p.Placement == nil {
+
+		p = plan(`{"image":"report:1","schedule":"0 1 * * *"}`)
+		if p.Runs || p.Placement == nil {
 			t.Errorf("plan of a job with a schedule: %+v, want a placement and no immediate run", p)
 		}
 	})
@@ -140,25 +191,44 @@ func TestExplanationIsDeniedToNodes(t *testing.T) {
 		pod := makePod(t, c, "web-1", "100m", "64Mi")
 		pod.Spec.App = "web"
 		pod = must(client.Of(c, api.Pods).Put(t.Context(), pod))(t)
-		pod.Status.Phase, pod.Status.Fatal = api.PhaseRunning, &api.Cause{Reason: "crash_loop", Message: "main exited with code 7 three times", Log: []string{"no such file"}}
+		pod.Status.Phase = api.PhaseRunning
+		pod.Status.Fatal = &api.Cause{
+			Reason:  "crash_loop",
+			Message: "main exited with code 7 three times",
+			Log:     []string{"no such file"},
+		}
 		must(client.Of(c, api.Pods).PutStatus(t.Context(), pod))(t)
-		if err := c.RecordEvent(t.Context(), pod.Ref(), api.Event{Reason: "crash_loop", Message: "exited with code 7"}); err != nil {
+
+		err := c.RecordEvent(t.Context(), pod.Ref(), api.Event{Reason: "crash_loop", Message: "exited with code 7"})
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		var x api.Explanation
 		for _, k := range []api.Info{api.Apps.Info(), api.Pods.Info()} {
 			name := map[string]string{"App": "web", "Pod": "web-1"}[k.Name]
+
 			path := client.Path(k, "default", name) + "/why"
 			if err := c.Call(t.Context(), http.MethodGet, path, nil, nil, &x); err != nil {
 				t.Fatal(err)
 			}
-			if x.State == api.StateHealthy || len(x.Causes) != 1 || x.Causes[0].Log[0] != "no such file" || x.Causes[0].Fix == "" {
+
+			if x.State == api.StateHealthy || len(x.Causes) != 1 || x.Causes[0].Log[0] != "no such file" ||
+				x.Causes[0].Fix == "" {
 				t.Errorf("explanation of %s %s: %+v", k.Name, name, x)
 			}
+
 			node := client.InProcess(s.InProcess(state.Identity{Role: state.RoleNode, Name: "w1"}))
 			wantCode(t, node.Call(t.Context(), http.MethodGet, path, nil, nil, &x), api.Denied)
 		}
-		wantCode(t, c.Call(t.Context(), http.MethodGet, client.Path(api.Apps.Info(), "default", "missing")+"/why", nil, nil, &x), api.NotFound)
+
+		wantCode(
+			t,
+			c.Call(
+				t.Context(), http.MethodGet, client.Path(api.Apps.Info(), "default", "missing")+"/why", nil, nil, &x,
+			),
+			api.NotFound,
+		)
 	})
 }
 
@@ -167,15 +237,27 @@ func TestExplanationIsDeniedToNodes(t *testing.T) {
 func TestPlanWarnsAboutMissingConfigs(t *testing.T) {
 	bubble(t, func(t *testing.T, _ *Server, c *client.Client) {
 		configs := client.Of(c, api.Configs)
-		if _, err := configs.Create(t.Context(), &api.Config{Meta: api.Meta{Namespace: "default", Name: "web"}, Spec: api.ConfigSpec{Data: map[string]string{"level": "info"}}}); err != nil {
+
+		_, err := configs.Create(t.Context(), &api.Config{
+			Meta: api.Meta{Namespace: "default", Name: "web"},
+			Spec: api.ConfigSpec{Data: map[string]string{"level": "info"}},
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := configs.Delete(t.Context(), "default", "web", ""); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := configs.Create(t.Context(), &api.Config{Meta: api.Meta{Namespace: "default", Name: "trust"}, Spec: api.ConfigSpec{BinaryData: map[string]string{"jks": "/u3+7Q=="}}}); err != nil {
+
+		_, err = configs.Create(t.Context(), &api.Config{
+			Meta: api.Meta{Namespace: "default", Name: "trust"},
+			Spec: api.ConfigSpec{BinaryData: map[string]string{"jks": "/u3+7Q=="}},
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		for use, want := range map[string]string{
 			"web/level":   "Config web was deleted: Pods use its last version until it is created again.",
 			"web/other":   "Config web does not exist yet: Pods wait until it exists.",
@@ -183,7 +265,9 @@ func TestPlanWarnsAboutMissingConfigs(t *testing.T) {
 			"trust/jks":   "Config trust has binary data in key jks: Only files can have binary data. Use the key in files, or declare it in data.",
 		} {
 			p := planOf(t, c, `{"image":"nginx:1","configs":{"LEVEL":"`+use+`"}}`)
-			if !slices.ContainsFunc(p.Warnings, func(w api.PlanWarning) bool { return w.Summary+": "+w.Message == want }) {
+			if !slices.ContainsFunc(p.Warnings, func(w api.PlanWarning) bool {
+				return w.Summary+": "+w.Message == want
+			}) {
 				t.Errorf("app that uses %s: warnings %+v, want %q", use, p.Warnings, want)
 			}
 		}

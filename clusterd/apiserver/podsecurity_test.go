@@ -33,7 +33,9 @@ func TestPodSecurity(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		set := func(powers string) {
 			t.Helper()
-			if code, got := call(s, system, "PUT", "/v1/namespaces/default", `{"spec":{"powers":`+powers+`}}`); code >= 300 {
+
+			code, got := call(s, system, "PUT", "/v1/namespaces/default", `{"spec":{"powers":`+powers+`}}`)
+			if code >= 300 {
 				t.Fatal(got)
 			}
 		}
@@ -44,37 +46,72 @@ func TestPodSecurity(t *testing.T) {
 			{`"security":{"add":["CHOWN","CAP_NET_ADMIN"]}`, "spec.security.add[1]", `{"capabilities":["NET_ADMIN"]}`},
 			{`"security":{"devices":["/dev/fuse"]}`, "spec.security.devices[0]", `{"devices":["/dev/fuse"]}`},
 			{`"host_network":true`, "spec.host_network", `{"host_network":true}`},
-			{`"sysctls":{"net.ipv4.tcp_syncookies":"1","net.core.somaxconn":"1024"}`, `spec.sysctls[\"net.core.somaxconn\"]`, `{"sysctls":["net.core.*"]}`},
-			{`"ulimits":{"nofile":"1000000","memlock":"-1","rtprio":"99"}`, "spec.ulimits.rtprio", `{"capabilities":["SYS_NICE"]}`},
-			{`"mounts":{"/logs":{"host":"/var/log/web"}}`, `spec.mounts[\"/logs\"].host`, `{"host_paths":["/var/log"]}`},
-			{`"sidecars":{"log":{"image":"log:1","security":{"privileged":true}}}`, "spec.sidecars.log.security.privileged", `{"privileged":true}`},
-			{`"init":{"log":{"mounts":{"/logs":{"host":"/var/logs"}}}}`, `spec.init.log.mounts[\"/logs\"].host`, `{"host_paths":["/var/logs"]}`},
+			{
+				`"sysctls":{"net.ipv4.tcp_syncookies":"1","net.core.somaxconn":"1024"}`,
+				`spec.sysctls[\"net.core.somaxconn\"]`,
+				`{"sysctls":["net.core.*"]}`,
+			},
+			{
+				`"ulimits":{"nofile":"1000000","memlock":"-1","rtprio":"99"}`,
+				"spec.ulimits.rtprio",
+				`{"capabilities":["SYS_NICE"]}`,
+			},
+			{
+				`"mounts":{"/logs":{"host":"/var/log/web"}}`,
+				`spec.mounts[\"/logs\"].host`,
+				`{"host_paths":["/var/log"]}`,
+			},
+			{
+				`"sidecars":{"log":{"image":"log:1","security":{"privileged":true}}}`,
+				"spec.sidecars.log.security.privileged",
+				`{"privileged":true}`,
+			},
+			{
+				`"init":{"log":{"mounts":{"/logs":{"host":"/var/logs"}}}}`,
+				`spec.init.log.mounts[\"/logs\"].host`,
+				`{"host_paths":["/var/logs"]}`,
+			},
 		} {
 			set(`{"host_paths":["/var/lib"]}`)
 			write := func() (int, string) {
-				return call(s, system, "PUT", "/v1/namespaces/default/apps/web?dry_run=true", `{"spec":{"image":"nginx:1",`+one.spec+`}}`)
+				return call(s, system, "PUT", "/v1/namespaces/default/apps/web?dry_run=true",
+					`{"spec":{"image":"nginx:1",`+one.spec+`}}`)
 			}
-			if code, got := write(); code != 422 || !strings.Contains(got, `"path":"`+one.path+`"`) || !strings.Contains(got, "namespace default does not allow it") || !strings.Contains(got, "set powers = {") {
+
+			code, got := write()
+			if code != 422 || !strings.Contains(got, `"path":"`+one.path+`"`) ||
+				!strings.Contains(got, "namespace default does not allow it") ||
+				!strings.Contains(got, "set powers = {") {
 				t.Errorf("%s: %d %s", one.spec, code, got)
 			}
+
 			set(one.powers)
+
 			if code, got := write(); code >= 300 {
 				t.Errorf("%s with %s: %d %s", one.spec, one.powers, code, got)
 			}
 		}
+
 		service := func() (int, string) {
-			return call(s, system, "PUT", "/v1/namespaces/default/services/web", `{"spec":{"app":"web","ports":{"http":{"port":80,"node_port":30080}}}}`)
+			return call(s, system, "PUT", "/v1/namespaces/default/services/web",
+				`{"spec":{"app":"web","ports":{"http":{"port":80,"node_port":30080}}}}`)
 		}
 		set(`{"node_ports":false}`)
+
 		if code, got := service(); code != 422 || !strings.Contains(got, `"path":"spec.ports.http.node_port"`) {
 			t.Errorf("service with a node port: %d %s", code, got)
 		}
+
 		set(`{}`)
+
 		if code, got := service(); code >= 300 {
 			t.Errorf("service with a node port: %d %s", code, got)
 		}
+
 		pod := &api.Pod{Meta: api.Meta{Namespace: "default", Name: "own"}}
-		pod.Spec.Container, pod.Spec.HostNetwork = api.Container{Image: "nginx:1"}, new(bool)
+		pod.Spec.Container = api.Container{Image: "nginx:1"}
+
+		pod.Spec.HostNetwork = new(bool)
 		*pod.Spec.HostNetwork = true
 		user := client.InProcess(s.InProcess(state.Identity{Role: state.RoleUser, Name: "ada"}))
 		if _, err := client.Of(user, api.Pods).Create(t.Context(), pod); !api.Is(err, api.Invalid) {

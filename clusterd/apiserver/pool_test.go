@@ -53,7 +53,11 @@ func TestServicesFitTheNetwork(t *testing.T) {
 			{b, port + `8000}}`, `"effective"`},
 			{networkPath, pool + ipv6, "still uses node port 8000"},
 			{networkPath, pool + ports, "still has ipv6"},
-			{networkPath, `"addresses":["10.0.0.1"]` + ports + ipv6, "service/default/a still uses the address 10.0.0.2"},
+			{
+				networkPath,
+				`"addresses":["10.0.0.1"]` + ports + ipv6,
+				"service/default/a still uses the address 10.0.0.2",
+			},
 			{networkPath, "", "still uses the address"},
 			{a, web + `"external":false`, `"effective"`},
 			{b, web + `"external":true`, `"external_ip":"10.0.0.2"`},
@@ -61,10 +65,13 @@ func TestServicesFitTheNetwork(t *testing.T) {
 			{networkPath, `"addresses":["10.0.0.2"],"edge":{"external":true}`, "10.0.0.1 is in use"},
 			{networkPath, "", `"effective"`},
 		} {
-			method, body := "PUT", `{"spec":{`+step.spec+`}}`
+			method := "PUT"
+			body := `{"spec":{` + step.spec + `}}`
 			if step.spec == "" {
-				method, body = "DELETE", ""
+				method = "DELETE"
+				body = ""
 			}
+
 			if code, got := call(s, system, method, step.path, body); !strings.Contains(got, step.want) {
 				t.Fatalf("step %d, %s %s %s: got %d %s, want %s", i, method, step.path, body, code, got, step.want)
 			}
@@ -76,18 +83,23 @@ func TestConcurrentServicesGetDifferentAddresses(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		call(s, system, "PUT", "/v1/namespaces/default", `{"spec":{"powers":{"external":true}}}`)
 		call(s, system, "PUT", networkPath, `{"spec":{"addresses":["10.0.0.16/29"]}}`)
+
 		var wg sync.WaitGroup
 		for i := range 20 {
 			wg.Go(func() {
-				call(s, system, "PUT", fmt.Sprint(servicesPath, "s", i), `{"spec":{"app":"web","ports":{"http":{"port":80}},"external":true}}`)
+				call(s, system, "PUT", fmt.Sprint(servicesPath, "s", i),
+					`{"spec":{"app":"web","ports":{"http":{"port":80}},"external":true}}`)
 			})
 		}
+
 		wg.Wait()
+
 		services, _, err := client.Of(c, api.Services).List(t.Context(), "", nil)
 		addresses := map[string]bool{}
 		for _, svc := range services {
 			addresses[svc.Effective.ExternalIP] = true
 		}
+
 		if err != nil || len(services) != 8 || len(addresses) != 8 {
 			t.Errorf("%d services have the addresses %v (%v), want 8 different ones", len(services), addresses, err)
 		}

@@ -28,6 +28,7 @@ func (s *stalledStore) Commit(ctx context.Context, txn store.Txn) (int64, error)
 		<-ctx.Done()
 		return 0, ctx.Err()
 	}
+
 	return s.Store.Commit(ctx, txn)
 }
 
@@ -36,6 +37,7 @@ func (s *stalledStore) Revision(ctx context.Context) (int64, error) {
 		<-ctx.Done()
 		return 0, ctx.Err()
 	}
+
 	return s.Store.Revision(ctx)
 }
 
@@ -44,25 +46,38 @@ func (s *stalledStore) Revision(ctx context.Context) (int64, error) {
 func TestMetricsWithoutQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := &stalledStore{Store: store.NewMemory()}
-		s, stop := run(t, Config{shared: st, Metrics: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "clusterd_store_up 0\n") })})
+		s, stop := run(t, Config{
+			shared: st,
+			Metrics: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				io.WriteString(w, "clusterd_store_up 0\n")
+			}),
+		})
 		defer s.Close()
 		defer stop()
 		c := client.InProcess(s.InProcess(system))
 		u := pki.NewUserToken()
 		must(client.Of(c, api.Tokens).Create(t.Context(), newUserToken(u.ID, u.Hash())))(t)
 		st.isStalled.Store(true)
+
 		began := time.Now()
-		if w := sendRequest(s, nil, u.Reveal(), "GET", "/metrics"); w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "store_up 0") || time.Since(began) > degradedTimeout {
+		w := sendRequest(s, nil, u.Reveal(), "GET", "/metrics")
+		if w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "store_up 0") ||
+			time.Since(began) > degradedTimeout {
 			t.Errorf("metrics: got %d %s after %s", w.Code, w.Body, time.Since(began))
 		}
+
 		if w := sendRequest(s, nil, pki.NewUserToken().Reveal(), "GET", "/metrics"); w.Code != http.StatusUnauthorized {
 			t.Errorf("metrics with an unknown token: got %d %s, want 401", w.Code, w.Body)
 		}
-		if w := sendRequest(s, nil, u.Reveal(), "GET", "/v1/nodes"); w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "no majority of the servers") {
+
+		if w := sendRequest(s, nil, u.Reveal(), "GET", "/v1/nodes"); w.Code != http.StatusServiceUnavailable ||
+			!strings.Contains(w.Body.String(), "no majority of the servers") {
 			t.Errorf("nodes: got %d %s, want 503 and the reason", w.Code, w.Body)
 		}
+
 		s.cfg.External = &store.ExternalConfig{Endpoints: []string{"https://10.0.0.254:2379"}}
-		if w := sendRequest(s, nil, u.Reveal(), "GET", "/v1/nodes"); w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "the etcd at https://10.0.0.254:2379 does not respond") {
+		if w := sendRequest(s, nil, u.Reveal(), "GET", "/v1/nodes"); w.Code != http.StatusServiceUnavailable ||
+			!strings.Contains(w.Body.String(), "the etcd at https://10.0.0.254:2379 does not respond") {
 			t.Errorf("nodes with an external etcd: got %d %s, want 503 and the endpoint", w.Code, w.Body)
 		}
 	})
@@ -76,18 +91,24 @@ func TestRequestsWithoutQuorum(t *testing.T) {
 		s, stop := run(t, Config{shared: st})
 		defer s.Close()
 		defer stop()
-		ctx, apps := t.Context(), client.Of(client.InProcess(s.InProcess(system)), api.Apps)
+		ctx := t.Context()
+		apps := client.Of(client.InProcess(s.InProcess(system)), api.Apps)
 		synctest.Wait()
 		st.isStalled.Store(true)
+
 		_, writeErr := apps.Create(ctx, newApp("web"))
 		_, readErr := apps.Get(ctx, "default", "web")
 		for what, err := range map[string]error{"write": writeErr, "read": readErr} {
-			if wantCode(t, err, api.Unready); !strings.Contains(err.Error(), "majority") {
+			wantCode(t, err, api.Unready)
+
+			if !strings.Contains(err.Error(), "majority") {
 				t.Errorf("%s: got %v, want an error about the missing majority", what, err)
 			}
 		}
+
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
+
 		if _, err := apps.Create(short, newApp("web")); err == nil || strings.Contains(err.Error(), "majority") {
 			t.Errorf("write with a short timeout: got %v, want only the timeout", err)
 		}

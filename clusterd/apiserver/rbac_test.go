@@ -21,10 +21,21 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		put(t, s, "/v1/namespaces/shop", `{}`, 201)
 		hash := strings.Repeat("0", 64)
-		token := must(createToken(s, "lead", []api.Rule{rule("", "roles tokens", "*"), rule("shop", "apps services", "read write"), rule("shop", "pods", "read logs")}))(t)
-		put(t, s, "/v1/roles/strong", `{"spec":{"rules":{"r0":{"namespaces":["*"],"kinds":["apps"],"verbs":["read"]}}}}`, 201)
+		token := must(createToken(s, "lead", []api.Rule{
+			rule("", "roles tokens", "*"),
+			rule("shop", "apps services", "read write"),
+			rule("shop", "pods", "read logs"),
+		}))(t)
+		put(
+			t,
+			s,
+			"/v1/roles/strong",
+			`{"spec":{"rules":{"r0":{"namespaces":["*"],"kinds":["apps"],"verbs":["read"]}}}}`,
+			201,
+		)
 		put(t, s, "/v1/tokens/boss", `{"spec":{"role":"admin","hash":"`+hash+`"}}`, 201)
 		put(t, s, "/v1/tokens/strong", `{"spec":{"roles":["strong"],"hash":"`+hash+`"}}`, 201)
+
 		role := func(rules ...api.Rule) string {
 			b, _ := json.Marshal(map[string]any{"spec": api.RoleSpec{Rules: nameRules(rules)}})
 			return string(b)
@@ -33,7 +44,11 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 		for _, tc := range []struct{ path, body, want string }{
 			{"/v1/roles/dev", role(rule("shop", "apps", "read")), ""},
 			{"/v1/roles/dev", role(rule("shop", "apps services", "read write plan"), rule("shop", "pods", "logs")), ""},
-			{"/v1/roles/dev", role(rule("shop", "apps", "delete")), `{ namespaces = ["shop"], kinds = ["apps"], verbs = ["delete"] }`},
+			{
+				"/v1/roles/dev",
+				role(rule("shop", "apps", "delete")),
+				`{ namespaces = ["shop"], kinds = ["apps"], verbs = ["delete"] }`,
+			},
 			{"/v1/roles/dev", role(rule("shop", "apps pods", "write")), `kinds = ["pods"], verbs = ["write"]`},
 			{"/v1/roles/dev", role(rule("other", "apps", "read")), `namespaces = ["other"]`},
 			{"/v1/roles/dev", role(rule("*", "apps", "read")), `namespaces = ["*"]`},
@@ -47,15 +62,25 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 			{"/v1/tokens/t1", tok(`"role":"node"`), `kinds = ["nodes"], verbs = ["join"]`},
 			{"/v1/tokens/t1", tok(`"role":"server"`), `kinds = ["servers"], verbs = ["join"]`},
 			// With a new secret for another token, the caller could use the permissions of that token.
-			{"/v1/tokens/boss", tok(`"role":"admin","description":"mine"`), "cannot grant permissions it does not have"},
+			{
+				"/v1/tokens/boss",
+				tok(`"role":"admin","description":"mine"`),
+				"cannot grant permissions it does not have",
+			},
 			{"/v1/tokens/boss", tok(`"roles":["lead"]`), "cannot grant permissions it does not have"},
-			{"/v1/tokens/strong", tok(`"roles":["strong"],"description":"mine"`), "cannot grant permissions it does not have"},
+			{
+				"/v1/tokens/strong",
+				tok(`"roles":["strong"],"description":"mine"`),
+				"cannot grant permissions it does not have",
+			},
 		} {
 			w := attempt{method: "PUT", path: tc.path, body: tc.body}.send(s, token)
-			if denied := w.Code == http.StatusForbidden; denied != (tc.want != "") || !strings.Contains(w.Body.String(), strings.ReplaceAll(tc.want, `"`, `\"`)) {
+			denied := w.Code == http.StatusForbidden
+			if denied != (tc.want != "") || !strings.Contains(w.Body.String(), strings.ReplaceAll(tc.want, `"`, `\"`)) {
 				t.Errorf("%s %s: %d %s, want %q", tc.path, tc.body, w.Code, w.Body, tc.want)
 			}
 		}
+
 		for path, body := range map[string]string{
 			"/v1/roles/admin": role(rule("shop", "apps", "read")),
 			"/v1/tokens/t2":   tok(`"roles":["none"]`),
@@ -77,7 +102,10 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 // namespaces that the token can access.
 func TestDeniedErrorsNameTheRule(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
-		token := must(createToken(s, "ci", []api.Rule{rule("shop other", "apps", "read"), rule("shop", "pods", "read")}))(t)
+		token := must(createToken(s, "ci", []api.Rule{
+			rule("shop other", "apps", "read"),
+			rule("shop", "pods", "read"),
+		}))(t)
 		for path, want := range map[string]string{
 			"/v1/namespaces/shop/secrets/db": `token ci may not read secrets in shop: it needs a role with the rule { namespaces = ["shop"], kinds = ["secrets"], verbs = ["read"] }`,
 			"/v1/apps":                       `token ci may not read apps of all namespaces, only those of other, shop: ask for one namespace, or get a role with the rule { namespaces = ["*"], kinds = ["apps"], verbs = ["read"] }`,
@@ -91,7 +119,9 @@ func TestDeniedErrorsNameTheRule(t *testing.T) {
 		} {
 			w := attempt{method: "GET", path: path}.send(s, token)
 			var p struct{ Detail string }
-			if err := json.Unmarshal(w.Body.Bytes(), &p); err != nil || w.Code != map[bool]int{true: 200, false: 403}[want == ""] || !strings.Contains(p.Detail, want) {
+			err := json.Unmarshal(w.Body.Bytes(), &p)
+			if err != nil || w.Code != map[bool]int{true: 200, false: 403}[want == ""] ||
+				!strings.Contains(p.Detail, want) {
 				t.Errorf("%s: %d %s, want %s", path, w.Code, p.Detail, want)
 			}
 		}
@@ -109,22 +139,41 @@ func TestRoleChangesApplyImmediately(t *testing.T) {
 		go func() { attempt{method: "GET", path: list.path + "?watch=true"}.send(s, token); ended <- true }()
 		time.Sleep(time.Minute)
 		// A change that still allows the watch does not end it.
-		put(t, s, "/v1/roles/ci", `{"spec":{"rules":{"r0":{"namespaces":["*"],"kinds":["apps"],"verbs":["read"]}}}}`, 200)
+		put(
+			t,
+			s,
+			"/v1/roles/ci",
+			`{"spec":{"rules":{"r0":{"namespaces":["*"],"kinds":["apps"],"verbs":["read"]}}}}`,
+			200,
+		)
 		time.Sleep(time.Minute)
 		synctest.Wait()
+
 		if w := list.send(s, token); w.Code != 200 || len(ended) != 0 {
 			t.Fatalf("with more rights: %d, %d watches ended", w.Code, len(ended))
 		}
+
 		call(s, system, "DELETE", "/v1/roles/ci", "")
+
 		if w := list.send(s, token); w.Code != 403 {
 			t.Errorf("without the role: %d %s", w.Code, w.Body)
 		}
+
 		time.Sleep(2 * reviewInterval)
 		synctest.Wait()
+
 		if len(ended) != 1 {
 			t.Error("the watch did not end when the role was deleted")
 		}
-		put(t, s, "/v1/roles/ci", `{"spec":{"rules":{"r0":{"namespaces":["shop"],"kinds":["apps"],"verbs":["read"]}}}}`, 201)
+
+		put(
+			t,
+			s,
+			"/v1/roles/ci",
+			`{"spec":{"rules":{"r0":{"namespaces":["shop"],"kinds":["apps"],"verbs":["read"]}}}}`,
+			201,
+		)
+
 		if w := list.send(s, token); w.Code != 200 {
 			t.Errorf("with the role again: %d %s", w.Code, w.Body)
 		}
@@ -138,13 +187,23 @@ func TestRoleInANamespace(t *testing.T) {
 		for _, ns := range []string{"shop", "other"} {
 			put(t, s, "/v1/namespaces/"+ns, `{}`, 201)
 		}
-		put(t, s, "/v1/roles/auditor", `{"spec":{"rules":{"all":{"namespaces":["*"],"kinds":["*"],"verbs":["read"]},"nodes":{"kinds":["nodes"],"verbs":["read"]}}}}`, 201)
+
+		put(
+			t,
+			s,
+			"/v1/roles/auditor",
+			`{"spec":{"rules":{"all":{"namespaces":["*"],"kinds":["*"],"verbs":["read"]},"nodes":{"kinds":["nodes"],"verbs":["read"]}}}}`,
+			201,
+		)
 		tokenOf := func(role string) string {
 			u := pki.NewUserToken()
 			put(t, s, "/v1/tokens/"+u.ID, `{"spec":{"roles":["`+role+`"],"hash":"`+u.Hash()+`"}}`, 201)
+
 			return u.Reveal()
 		}
-		deployer, auditor := tokenOf("shop/"+api.Deployer), tokenOf("shop/auditor")
+
+		deployer := tokenOf("shop/" + api.Deployer)
+		auditor := tokenOf("shop/auditor")
 		const app = `{"spec":{"image":"nginx:1"}}`
 		for _, tc := range []struct {
 			token, method, path, body string
@@ -166,12 +225,25 @@ func TestRoleInANamespace(t *testing.T) {
 				t.Errorf("%s %s: %d %s, want %d", tc.method, tc.path, w.Code, w.Body, tc.want)
 			}
 		}
+
 		// Users can grant a role only for the namespaces in which they have it.
 		put(t, s, "/v1/roles/lead", `{"spec":{"rules":{"r":{"kinds":["tokens"],"verbs":["read","write"]}}}}`, 201)
 		u := pki.NewUserToken()
 		put(t, s, "/v1/tokens/"+u.ID, `{"spec":{"roles":["lead","shop/deployer"],"hash":"`+u.Hash()+`"}}`, 201)
-		for role, want := range map[string]int{"shop/deployer": 201, "other/deployer": 403, "deployer": 403, "shop/nobody": 422, "Shop/deployer": 422, "/deployer": 422} {
-			w := attempt{method: "PUT", path: "/v1/tokens/ci" + strings.ToLower(strings.ReplaceAll(role, "/", "-")), body: `{"spec":{"roles":["` + role + `"],"hash":"` + strings.Repeat("0", 64) + `"}}`}.send(s, u.Reveal())
+
+		for role, want := range map[string]int{
+			"shop/deployer":  201,
+			"other/deployer": 403,
+			"deployer":       403,
+			"shop/nobody":    422,
+			"Shop/deployer":  422,
+			"/deployer":      422,
+		} {
+			w := attempt{
+				method: "PUT",
+				path:   "/v1/tokens/ci" + strings.ToLower(strings.ReplaceAll(role, "/", "-")),
+				body:   `{"spec":{"roles":["` + role + `"],"hash":"` + strings.Repeat("0", 64) + `"}}`,
+			}.send(s, u.Reveal())
 			if w.Code != want {
 				t.Errorf("grant role %s: %d %s, want %d", role, w.Code, w.Body, want)
 			}
@@ -192,7 +264,13 @@ func TestDeployerRoleIsCreatedOnce(t *testing.T) {
 		"deleted": {func(_ *testing.T, s *Server) { call(s, system, "DELETE", role, "") }, 404},
 		"cluster created before the role existed": {func(t *testing.T, s *Server) { forgetDeployer(t, s) }, 200},
 		"deleted before an upgrade": {func(t *testing.T, s *Server) {
-			put(t, s, "/v1/tokens/ci", `{"spec":{"roles":["`+api.Deployer+`"],"hash":"`+strings.Repeat("0", 64)+`"}}`, 201)
+			put(
+				t,
+				s,
+				"/v1/tokens/ci",
+				`{"spec":{"roles":["`+api.Deployer+`"],"hash":"`+strings.Repeat("0", 64)+`"}}`,
+				201,
+			)
 			forgetDeployer(t, s)
 		}, 404},
 	} {
@@ -205,6 +283,7 @@ func TestDeployerRoleIsCreatedOnce(t *testing.T) {
 				stop()
 				s, stop = run(t, Config{Name: "s1", Keys: set, shared: memory})
 				defer stop()
+
 				if code, got := call(s, system, "GET", role, ""); code != tc.want {
 					t.Errorf("after a restart: %d %s, want %d", code, got, tc.want)
 				}
@@ -216,7 +295,9 @@ func TestDeployerRoleIsCreatedOnce(t *testing.T) {
 // forgetDeployer restores the state of a cluster that never had the deployer role.
 func forgetDeployer(t *testing.T, s *Server) {
 	call(s, system, "DELETE", "/v1/roles/"+api.Deployer, "")
-	if _, err := s.store.Commit(t.Context(), store.Txn{Then: []store.Op{store.Delete(admission.DeployerKey)}}); err != nil {
+
+	_, err := s.store.Commit(t.Context(), store.Txn{Then: []store.Op{store.Delete(admission.DeployerKey)}})
+	if err != nil {
 		t.Fatal(err)
 	}
 }

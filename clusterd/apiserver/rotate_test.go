@@ -20,9 +20,11 @@ func TestRotationSteps(t *testing.T) {
 		nodes := client.Of(c, api.Nodes)
 		n := must(nodes.Create(t.Context(), &api.Node{Meta: api.Meta{Name: "w1"}}))(t)
 		getKeys := func() (k api.Keys) {
-			if code, got := call(s, system, "GET", "/v1/keys", ""); code != 200 || json.Unmarshal([]byte(got), &k) != nil {
+			code, got := call(s, system, "GET", "/v1/keys", "")
+			if code != 200 || json.Unmarshal([]byte(got), &k) != nil {
 				t.Fatalf("%d %s", code, got)
 			}
+
 			return k
 		}
 		reportKeys := func(ids api.KeyIDs) {
@@ -37,38 +39,53 @@ func TestRotationSteps(t *testing.T) {
 			if code != want {
 				t.Fatalf("rotate %s: got %d %s, want %d", what, code, got, want)
 			}
+
 			return got
 		}
-		if code, _ := call(s, state.Identity{Role: state.RoleNode, Name: "w1"}, "POST", "/v1/keys/gossip", ""); code != 403 {
+
+		code, _ := call(s, state.Identity{Role: state.RoleNode, Name: "w1"}, "POST", "/v1/keys/gossip", "")
+		if code != 403 {
 			t.Errorf("rotation by a node: got %d, want 403", code)
 		}
+
 		rotate("frob", 422)
 		rotate("gossip?forget=true", 422)
 		rotate("gossip", 200)
+
 		for step := range 2 {
 			waiting := getKeys()
 			time.Sleep(10 * rotation.StepDelay)
+
 			if again := getKeys(); again.Gossip != waiting.Gossip {
 				t.Fatalf("step %d began before node w1 had the keys", step)
 			}
+
 			if len(waiting.Waits) != 1 || !strings.Contains(waiting.Waits[0], "node w1") {
 				t.Errorf("step %d waits for %q, want node w1", step, waiting.Waits)
 			}
+
 			reportKeys(waiting.KeyIDs)
 			time.Sleep(2 * rotation.StepDelay)
 		}
+
 		if end := getKeys(); end.Next != "" || strings.Contains(end.Gossip, ",") || end.Gossip == start.Gossip {
 			t.Errorf("keys after the rotation: %+v, want one new gossip key", end)
 		}
+
 		if got := rotate("authorities?forget=true", 409); !strings.Contains(got, "only one authority") {
 			t.Errorf("got %s, want the reason why the old authority is still needed", got)
 		}
+
 		rotate("authorities", 200)
-		if got := rotate("authorities?forget=true", 409); !strings.Contains(got, "node w1 does not have the new keys yet") {
+
+		got := rotate("authorities?forget=true", 409)
+		if !strings.Contains(got, "node w1 does not have the new keys yet") {
 			t.Errorf("got %s, want the reason why the old authority is still needed", got)
 		}
+
 		reportKeys(getKeys().KeyIDs)
 		rotate("authorities?forget=true", 200)
+
 		if end := getKeys(); strings.Contains(end.Authorities, ",") || end.Authorities == start.Authorities {
 			t.Errorf("authorities after the rotation: %s, want one new authority", end.Authorities)
 		}

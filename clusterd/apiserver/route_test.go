@@ -23,9 +23,15 @@ func formatRoute(host string) string { return `{"spec":{"service":"web","hosts":
 // TestHostClaims creates routes one after the other, and checks which hosts they get.
 func TestHostClaims(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
-		for name, hosts := range map[string]string{"none": ``, "wide": `"*.corp.test"`, "shop": `"s.corp.test","*.shared.test"`, "blog": `"*.shared.test"`} {
+		for name, hosts := range map[string]string{
+			"none": ``,
+			"wide": `"*.corp.test"`,
+			"shop": `"s.corp.test","*.shared.test"`,
+			"blog": `"*.shared.test"`,
+		} {
 			put(t, s, "/v1/namespaces/"+name, `{"spec":{"powers":{"hosts":[`+hosts+`]}}}`, 201)
 		}
+
 		for i, c := range []struct {
 			namespace, host string
 			want            int
@@ -53,17 +59,22 @@ func TestHostClaims(t *testing.T) {
 		const revoked = "/v1/namespaces/shop/routes/r0"
 		put(t, s, "/v1/namespaces/shop", `{}`, 200)
 		put(t, s, revoked, `{"spec":{"service":"api","hosts":["s.corp.test"]}}`, 422)
+
 		if _, got := call(s, system, "GET", revoked+"/why", ""); !strings.Contains(got, string(api.ReasonHostRevoked)) {
 			t.Errorf("the explanation of a route with a revoked host is %s", got)
 		}
+
 		put(t, s, "/v1/namespaces/wide/routes/next", formatRoute("s.corp.test"), 409)
 		call(s, system, "DELETE", revoked, "")
 		put(t, s, "/v1/namespaces/wide/routes/next", formatRoute("s.corp.test"), 201)
 
 		const write = `{"put":{"kind":"Route","meta":{"namespace":"default","name":%q},"spec":{"service":"web","hosts":["twice.test"]}}}`
-		if code, got := call(s, system, "POST", "/v1/batch", fmt.Sprintf(`{"writes":[`+write+`,`+write+`]}`, "a", "b")); code != 409 {
+
+		code, got := call(s, system, "POST", "/v1/batch", fmt.Sprintf(`{"writes":[`+write+`,`+write+`]}`, "a", "b"))
+		if code != 409 {
 			t.Errorf("a batch with the same host twice: %d %s", code, got)
 		}
+
 		put(t, s, "/v1/networks/cluster", `{"spec":{"acme":{"email":"ops@example.com"}}}`, 201)
 		put(t, s, "/v1/namespaces/default/routes/wild", formatRoute("*.free.test"), 422)
 	})
@@ -79,17 +90,21 @@ func TestConcurrentHostClaims(t *testing.T) {
 			if _, _, err := admission.PutSpec(txn, in, admission.Precondition{}); err != nil {
 				t.Fatal(err)
 			}
+
 			if _, err := s.store.Commit(t.Context(), txn.Transaction()); (err == nil) != (i == 0) {
 				t.Errorf("commit of route %s: %v, want only the first to succeed", name, err)
 			}
 		}
+
 		var wg sync.WaitGroup // the writes of one server share a transaction
 		for i := range 20 {
 			wg.Go(func() {
 				call(s, system, "PUT", fmt.Sprint("/v1/namespaces/default/routes/r", i), formatRoute("two.test"))
 			})
 		}
+
 		wg.Wait()
+
 		if routes, _, err := client.Of(c, api.Routes).List(t.Context(), "", nil); len(routes) != 2 {
 			t.Errorf("%d routes for two hosts (%v)", len(routes), err)
 		}
@@ -105,35 +120,50 @@ func TestRouteKeys(t *testing.T) {
 		put(t, s, "/v1/nodes/inner", `{}`, 201)
 		put(t, s, "/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 201)
 		route := must(client.Of(c, api.Routes).Get(t.Context(), "default", "shop"))(t)
+
 		route.Status.Certificate = &api.Certificate{ID: "x", Issuer: api.IssuerCluster}
-		record, outdated := &routecert.Record{Pair: api.KeyPair{Key: "PRIVATE KEY"}, Certificate: route.Status.Certificate}, *route
+		record := &routecert.Record{Pair: api.KeyPair{Key: "PRIVATE KEY"}, Certificate: route.Status.Certificate}
+		outdated := *route
 		if err := s.Vault(1<<40).Write(t.Context(), route, "x", record); err == nil {
 			t.Error("a former leader has written a certificate")
 		}
+
 		if err := s.Vault(0).Write(t.Context(), route, "x", record); err != nil {
 			t.Fatal(err)
 		}
+
 		wantCode(t, s.Vault(0).Write(t.Context(), &outdated, "x", record), api.Precondition)
+
 		_, authority := call(s, system, "GET", api.RouteCAPath, "")
 		if code, got := call(s, system, "POST", "/v1/keys/secrets?forget=true", ""); code != 200 {
 			t.Fatal(got)
 		}
-		if code, got := call(s, system, "GET", api.RouteCAPath, ""); code != 200 || got != authority || strings.Contains(got, "PRIVATE") {
+
+		code, got := call(s, system, "GET", api.RouteCAPath, "")
+		if code != 200 || got != authority || strings.Contains(got, "PRIVATE") {
 			t.Errorf("after a rotation, the authority is %s, want %s", got, authority)
 		}
+
 		for id, want := range map[state.Identity]int{
-			{Role: state.RoleNode, Name: "edge"}: 200, {Role: state.RoleNode, Name: "inner"}: 403, {Role: state.RoleUser, Name: "edge"}: 403, system: 403,
+			{Role: state.RoleNode, Name: "edge"}:  200,
+			{Role: state.RoleNode, Name: "inner"}: 403,
+			{Role: state.RoleUser, Name: "edge"}:  403,
+			system:                                403,
 		} {
-			if code, got := call(s, id, "GET", path+"/certificate", ""); code != want || strings.Contains(got, "PRIVATE KEY") != (want == 200) {
+			code, got := call(s, id, "GET", path+"/certificate", "")
+			if code != want || strings.Contains(got, "PRIVATE KEY") != (want == 200) {
 				t.Errorf("%s gets %d %s, want %d", id, code, got, want)
 			}
 		}
+
 		for _, e := range must(s.store.List(t.Context(), store.Range{Prefix: state.Root}))(t).Entries {
 			if bytes.Contains(e.Value, []byte("PRIVATE KEY")) {
 				t.Errorf("%s has a key in plain text", e.Key)
 			}
 		}
-		if _, got := call(s, system, "GET", "/v1/metrics/objects", ""); !strings.Contains(got, `expiration_timestamp_seconds{namespace="default",route="shop",issuer="cluster"}`) {
+
+		if _, got := call(s, system, "GET", "/v1/metrics/objects", ""); !strings.Contains(got,
+			`expiration_timestamp_seconds{namespace="default",route="shop",issuer="cluster"}`) {
 			t.Errorf("the metrics lack the certificate:\n%s", got)
 		}
 	})
@@ -144,6 +174,7 @@ func TestNetworkFeaturesNeedTheirLevel(t *testing.T) {
 		s, stop := run(t, Config{Name: "s1", Level: 4})
 		defer s.Close()
 		defer stop()
+
 		for path, body := range map[string]string{
 			"namespaces/default/routes/a":   formatRoute("shop.test"),
 			"namespaces/default/apps/a":     `{"spec":{"image":"web:1","access":{"from":["api"]}}}`,
@@ -152,7 +183,8 @@ func TestNetworkFeaturesNeedTheirLevel(t *testing.T) {
 			"namespaces/shop":               `{"spec":{"access":{"from":["api"]}}}`,
 			"networks/cluster":              `{}`,
 		} {
-			if code, got := call(s, system, "PUT", "/v1/"+path, body); code != 409 || !strings.Contains(got, "upgrade all servers") {
+			code, got := call(s, system, "PUT", "/v1/"+path, body)
+			if code != 409 || !strings.Contains(got, "upgrade all servers") {
 				t.Errorf("%s: %d %s", path, code, got)
 			}
 		}
@@ -168,13 +200,18 @@ func TestDeployerRoleGainsRoutes(t *testing.T) {
 			defer cfg.shared.Close()
 			s, stop := run(t, cfg)
 			synctest.Wait()
-			if code, got := call(s, state.Identity{Role: state.RoleSystem, Name: writer}, "PUT", role, `{"spec":{"rules":{"deploy":{"namespaces":["*"],"kinds":["apps"],"verbs":["write"]}}}}`); code != 200 {
+
+			code, got := call(s, state.Identity{Role: state.RoleSystem, Name: writer}, "PUT", role,
+				`{"spec":{"rules":{"deploy":{"namespaces":["*"],"kinds":["apps"],"verbs":["write"]}}}}`)
+			if code != 200 {
 				t.Error(got)
 			}
+
 			stop()
 			s, stop = run(t, cfg)
 			defer stop()
 			time.Sleep(time.Second)
+
 			if _, got := call(s, system, "GET", role, ""); strings.Contains(got, `"routes"`) != want {
 				t.Errorf("the role of %s is %s", writer, got)
 			}

@@ -41,18 +41,34 @@ func (s *Server) mux() http.Handler {
 	mux := http.NewServeMux()
 	for _, rt := range s.routes() {
 		mux.HandleFunc(rt.method+" "+rt.path, func(w http.ResponseWriter, r *http.Request) {
-			began, code := time.Now(), api.Code(http.StatusOK)
-			canDryRun := slices.ContainsFunc(rt.doc.query, func(p param) bool { return p == dryRunParam || p == checkOnlyParam })
-			req := &request{Request: r, Kind: rt.kind, Operation: rt.operation, Permission: rt.permission, Routine: rt.routine, CanDryRun: canDryRun}
+			began := time.Now()
+			code := api.Code(http.StatusOK)
+			canDryRun := slices.ContainsFunc(rt.doc.query, func(p param) bool {
+				return p == dryRunParam || p == checkOnlyParam
+			})
+			req := &request{
+				Request:    r,
+				Kind:       rt.kind,
+				Operation:  rt.operation,
+				Permission: rt.permission,
+				Routine:    rt.routine,
+				CanDryRun:  canDryRun,
+			}
+
 			err := s.serveRoute(w, req, rt)
 			if err != nil {
 				code = s.writeError(w, r, err)
 			}
+
 			s.audit(req, code, err)
 			s.measure(rt, r, int(code), time.Since(began))
 		})
 	}
-	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { s.writeError(w, r, s.explainNotFound(mux, w, r)) })
+
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		s.writeError(w, r, s.explainNotFound(mux, w, r))
+	})
+
 	return mux
 }
 
@@ -62,36 +78,46 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *request, rt route) error {
 		if isCertificateExpired(r.TLS) {
 			w.Header().Set("Connection", "close") // the client reconnects with its renewed certificate
 		}
+
 		by, err := s.authenticator.identify(r.Request, rt.degraded)
 		if err != nil {
 			r.Credential = by.Identity.String()
 			return err
 		}
+
 		s.setRevision(w)
+
 		r.By = by
 		r.By.Program, r.By.RequestID = r.UserAgent(), r.Header.Get(api.HeaderRequestID)
 		if len(r.By.RequestID) > 128 {
 			return api.Errorf(api.BadRequest, "%s is longer than 128 bytes", api.HeaderRequestID)
 		}
+
 		if r.By.Origin, err = origin.Parse(r.Header.Get(api.HeaderOrigin)); err != nil {
 			return api.Errorf(api.BadRequest, "%s: %s", api.HeaderOrigin, err)
 		}
+
 		if f := r.Header.Get(api.HeaderFence); f != "" {
 			if r.By.Fence, err = strconv.ParseInt(f, 10, 64); err != nil || r.By.Fence <= 0 {
-				return api.Errorf(api.BadRequest, "%s must be the revision of the leader's fencing key, got %q", api.HeaderFence, f)
+				return api.Errorf(api.BadRequest, "%s must be the revision of the leader's fencing key, got %q",
+					api.HeaderFence, f)
 			}
 		}
 	}
+
 	if !rt.public {
 		if err := s.acquireSlots(r); err != nil {
 			return err
 		}
+
 		defer r.ReleaseSlots()
 	}
+
 	err := rt.serve(w, r)
 	if err != nil && !rt.public {
 		s.setRevision(w) // the cache may have been empty before
 	}
+
 	return err
 }
 
@@ -108,7 +134,9 @@ func (s *Server) explainNotFound(mux *http.ServeMux, w http.ResponseWriter, r *h
 	if _, err := s.authenticator.identify(r, false); err != nil {
 		return err
 	}
+
 	s.setRevision(w)
+
 	var allowed []string
 	for _, m := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
 		other := r.Clone(r.Context())
@@ -117,24 +145,34 @@ func (s *Server) explainNotFound(mux *http.ServeMux, w http.ResponseWriter, r *h
 			allowed = append(allowed, m)
 		}
 	}
+
 	if allowed != nil {
 		w.Header().Set("Allow", strings.Join(allowed, ", "))
-		return &api.Error{Code: http.StatusMethodNotAllowed, Message: fmt.Sprintf("method %s is not supported by this path: use %s", r.Method, strings.Join(allowed, ", "))}
+
+		return &api.Error{
+			Code: http.StatusMethodNotAllowed,
+			Message: fmt.Sprintf("method %s is not supported by this path: use %s",
+				r.Method, strings.Join(allowed, ", ")),
+		}
 	}
+
 	parts := strings.Split(strings.Trim(r.URL.Path, "/"), "/")
 	if len(parts) > 1 && parts[0] == "v1" {
 		word := parts[1]
 		if word == "namespaces" && len(parts) > 3 {
 			word = parts[3]
 		}
+
 		var known []string
 		for plural := range state.Kinds {
 			known = append(known, plural)
 		}
+
 		if !slices.Contains(known, word) {
 			return api.Errorf(api.NotFound, "there is no kind %q%s", word, strictjson.DidYouMean(word, known))
 		}
 	}
+
 	return api.Errorf(api.NotFound, "the API has no path %s: see /v1/openapi.json", r.URL.Path)
 }
 
@@ -145,7 +183,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			if err, ok := p.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 				panic(p)
 			}
-			s.log.Error("request panicked", "method", r.Method, "path", r.URL.Path, "panic", p, "stack", string(debug.Stack()))
+
+			s.log.Error("request panicked",
+				"method", r.Method, "path", r.URL.Path, "panic", p, "stack", string(debug.Stack()))
 			s.writeError(w, r, api.Errorf(api.Internal, "internal error: see the log of the server"))
 		}
 	}()
@@ -170,7 +210,10 @@ func (s *Server) toAPIError(r *http.Request, err error) *api.Error {
 		copied := *e
 		e = &copied
 	case errors.Is(err, store.ErrFull) && s.cfg.External != nil:
-		e = api.Errorf(space.Exhausted, "the external etcd is full and accepts no writes, not even deletions: compact and defragment it, or raise its quota, then run etcdctl alarm disarm")
+		e = api.Errorf(
+			space.Exhausted,
+			"the external etcd is full and accepts no writes, not even deletions: compact and defragment it, or raise its quota, then run etcdctl alarm disarm",
+		)
 	case errors.Is(err, store.ErrFull):
 		e = api.Errorf(space.Exhausted, "%s", store.ErrFull)
 	case errors.Is(err, store.ErrCompacted):
@@ -186,9 +229,11 @@ func (s *Server) toAPIError(r *http.Request, err error) *api.Error {
 		s.log.Error("request failed", "method", r.Method, "path", r.URL.Path, "error", err)
 		e = api.Errorf(api.Internal, "internal error: see the log of the server")
 	}
+
 	if e.Title == "" {
 		e.Title = http.StatusText(int(e.Code))
 	}
+
 	return e
 }
 
@@ -198,17 +243,21 @@ func (s *Server) writeError(w http.ResponseWriter, r *http.Request, err error) a
 	h := w.Header()
 	h.Set("Content-Type", "application/problem+json")
 	h.Set("Cache-Control", "no-store")
+
 	if h.Get(api.HeaderRevision) != "" { // only authenticated callers may see it
 		s.setRevision(w)
 	}
+
 	switch e.Code {
 	case api.Unauthenticated:
 		h.Set("WWW-Authenticate", `Bearer realm="clusterd"`)
 	case api.Unready, api.TooMany:
 		h.Set("Retry-After", "1")
 	}
+
 	w.WriteHeader(int(e.Code))
 	json.NewEncoder(w).Encode(e)
+
 	return e.Code
 }
 
@@ -221,12 +270,16 @@ const storeWarningInterval = time.Minute
 func (s *Server) storeTimeoutError() *api.Error {
 	timeout := *state.ErrStoreTimeout
 	if c := s.cfg.External; c != nil {
-		timeout = *api.Errorf(api.Unready, "the etcd at %s does not respond: running pods keep running, but nothing can be changed until it responds again", strings.Join(c.Endpoints, ", "))
+		timeout = *api.Errorf(api.Unready,
+			"the etcd at %s does not respond: running pods keep running, but nothing can be changed until it responds again",
+			strings.Join(c.Endpoints, ", "))
 	}
+
 	now := time.Now()
 	if last := s.storeWarnedAt.Load(); last == nil || now.Sub(*last) > storeWarningInterval {
 		s.storeWarnedAt.Store(&now)
 		s.log.Warn("the store does not respond", "error", timeout.Message)
 	}
+
 	return &timeout
 }

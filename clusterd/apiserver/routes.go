@@ -33,15 +33,30 @@ var (
 	staleParam  = param{"stale", "true: respond from the cache of this server, which may be older than the last write."}
 	dryRunParam = param{"dry_run", "true: validate the request and return its result, but change nothing."}
 	// A client whose connection broke uses it to find out whether it can connect again.
-	checkOnlyParam  = param{"dry_run", "true: only check whether the request is allowed and possible, and respond with 204."}
-	ifMatch         = param{"If-Match", "Generation that the object must have, or the request fails with 412."}
-	ifAbsent        = param{"If-None-Match", "*: only create the object. The request fails if it exists."}
-	requestID       = param{api.HeaderRequestID, "Idempotency key of the write. A repeated request with the same key returns the result of the first one."}
-	fence           = param{api.HeaderFence, "Revision of the leader's fencing key. The write fails if another server has become the leader."}
-	originParam     = param{api.HeaderOrigin, "Run that makes the write, stored as meta.origin: workspace, run, commit and url in the form of a query string, such as run=42&commit=3f2c1d0."}
+	checkOnlyParam = param{
+		"dry_run",
+		"true: only check whether the request is allowed and possible, and respond with 204.",
+	}
+	ifMatch   = param{"If-Match", "Generation that the object must have, or the request fails with 412."}
+	ifAbsent  = param{"If-None-Match", "*: only create the object. The request fails if it exists."}
+	requestID = param{
+		api.HeaderRequestID,
+		"Idempotency key of the write. A repeated request with the same key returns the result of the first one.",
+	}
+	fence = param{
+		api.HeaderFence,
+		"Revision of the leader's fencing key. The write fails if another server has become the leader.",
+	}
+	originParam = param{
+		api.HeaderOrigin,
+		"Run that makes the write, stored as meta.origin: workspace, run, commit and url in the form of a query string, such as run=42&commit=3f2c1d0.",
+	}
 	writeHeaders    = []param{requestID, fence}
 	ownershipParams = []param{
-		{"replaces", "Claim that the object must have. The writer replaces the resource with this claim: the object gets the next claim, apps restart, jobs run again, and secrets are generated again."},
+		{
+			"replaces",
+			"Claim that the object must have. The writer replaces the resource with this claim: the object gets the next claim, apps restart, jobs run again, and secrets are generated again.",
+		},
 		{"adopt", "true: take over an existing object from the resource that manages it. The object gets a new claim."},
 	}
 )
@@ -54,163 +69,680 @@ func (s *Server) routes() []route {
 	for _, k := range api.Kinds {
 		all = append(all, s.kindRoutes(state.Kinds[k.Info().Plural])...)
 	}
+
 	for _, plural := range []string{"configs", "secrets"} {
-		all = append(all, route{method: "GET", path: "/v1/namespaces/{namespace}/" + plural + "/{name}/versions/{hash}", kind: state.Kinds[plural], permission: api.VerbRead,
-			serve: s.objects.ServeVersion, doc: doc{summary: "Read the values of one version. Only nodes with a pod that uses the version may read it", out: reflect.TypeFor[api.ContentVersion]()}})
+		all = append(all, route{
+			method:     "GET",
+			path:       "/v1/namespaces/{namespace}/" + plural + "/{name}/versions/{hash}",
+			kind:       state.Kinds[plural],
+			permission: api.VerbRead,
+			serve:      s.objects.ServeVersion,
+			doc: doc{
+				summary: "Read the values of one version. Only nodes with a pod that uses the version may read it",
+				out:     reflect.TypeFor[api.ContentVersion](),
+			},
+		})
 	}
-	pods, nodes := state.Kinds["pods"], state.Kinds["nodes"]
+
+	pods := state.Kinds["pods"]
+	nodes := state.Kinds["nodes"]
+
 	return append(all,
-		route{method: "DELETE", path: "/v1/namespaces/{name}/deletion", operation: "undelete", kind: state.Kinds["namespaces"], permission: api.VerbDelete, serve: s.objects.ServeCancelDeletion, doc: doc{
-			summary: "Cancel the deletion of a namespace. Objects that still exist are kept", out: reflect.TypeFor[api.Namespace](), header: writeHeaders}},
-		route{method: "GET", path: podPath + "/logs", kind: pods, permission: api.VerbLogs, serve: s.nodes.ServeLogs, doc: doc{
-			summary: "Read the logs of a container. They remain for up to 24h after the pod was deleted", media: "text/plain", query: []param{
-				{"container", "Name of the container. Defaults to the main container."}, {"follow", "true: continue with new lines."},
-				{"tail", "Number of last lines to return. Defaults to all lines."}, {"since", "Return only lines of this last duration, such as 10m."}, {"previous", "true: return the logs of the run before the last restart."},
-				{"timestamps", "true: start each line with its time."}, {"uid", "UID of the pod, if another one has its name now."}, {"node", "Node that has the logs of a deleted pod. By default, all nodes are asked."}}}},
-		route{method: "GET", path: "/v1/namespaces/{namespace}/logs", kind: pods, permission: api.VerbLogs, serve: s.nodes.ServeLogList, doc: doc{
-			summary: "List the pods whose logs can be read, including deleted pods", out: reflect.TypeFor[api.PodLogs](), query: []param{
-				{"app", "Only pods of this app."}, {"job", "Only pods of this job."}}}},
-		route{method: "GET", path: podPath + "/usage", kind: pods, permission: api.VerbRead, serve: s.nodes.ServePodUsage, doc: doc{
-			summary: "Measure the resource usage of a pod", out: reflect.TypeFor[api.UsageAnswer]()}},
-		route{method: "GET", path: "/v1/usage", permission: api.VerbRead, serve: s.nodes.ServeUsage, doc: doc{
-			summary: "Measure the resource usage of pods", out: reflect.TypeFor[api.UsageAnswer](), query: []param{{"namespace", "Only pods of this namespace."}, {"node", "Only pods on this node."}}}},
-		route{method: "POST", path: podPath + "/exec", kind: pods, permission: api.VerbExec, serve: s.nodes.ServePodStream("exec"), doc: doc{
-			summary: "Run a command in a container, over a connection that is upgraded to clusterd-exec", status: http.StatusSwitchingProtocols, query: []param{
-				{"container", "Name of the container. Defaults to the main container."}, {"command", "Program and arguments, one parameter for each."}, {"tty", "true: allocate a terminal."}, {"stdin", "true: send input to the command."}, checkOnlyParam}}},
-		route{method: "POST", path: podPath + "/connect", kind: pods, permission: api.VerbConnect, serve: s.nodes.ServePodStream("connect"), doc: doc{
-			summary: "Connect to a port of a pod, over a connection that is upgraded to clusterd-exec", status: http.StatusSwitchingProtocols, query: []param{
-				{"port", "Port number."}, checkOnlyParam}}},
-		route{method: "GET", path: podPath + "/proxy/{port}/{path...}", kind: pods, permission: api.VerbConnect, serve: s.nodes.ServePodProxy, doc: doc{
-			summary: "Send a GET request to a port of a pod. Credentials, cookies and redirects do not pass", media: "*/*"}},
-		route{method: "GET", path: podPath + "/drained", kind: pods, permission: api.VerbRead, serve: s.nodes.ServeDrained, doc: doc{
-			summary: "Wait until no node sends new connections to the pod", out: reflect.TypeFor[api.DrainedAnswer](), query: []param{{"timeout", "Maximum time to wait. Defaults to 2s."}}}},
-		route{method: "GET", path: "/v1/namespaces/{namespace}/routes/{name}/edges", kind: state.Kinds["routes"], permission: api.VerbRead, serve: s.nodes.ServeEdges, doc: doc{
-			summary: "Wait until all edges serve the route, and list those that do not", out: reflect.TypeFor[api.RouteEdges](), query: []param{{"timeout", "Maximum time to wait. Defaults to 2s."}}}},
-		route{method: "GET", path: "/v1/namespaces/{namespace}/routes/{name}/logs", kind: state.Kinds["routes"], permission: api.VerbLogs, serve: s.nodes.ServeAccessLog, doc: doc{
-			summary: "Read the access log of the route on one node. It requires the permission to read the logs of pods", media: "text/plain", query: []param{
-				{"node", "Name of the node."}, {"follow", "true: continue with new lines."}, {"tail", "Number of last lines to return. Defaults to all lines."},
-				{"since", "Return only lines of this last duration, such as 10m."}, {"timestamps", "true: start each line with its time."}}}},
-		route{method: "POST", path: "/v1/nodes/{name}/applied", kind: nodes, permission: api.VerbStatus, routine: true, serve: s.nodes.ServeApplied, doc: doc{
-			summary: "Acknowledge the endpoint changes that a node's service proxy has applied", in: reflect.TypeFor[api.AppliedReport](), status: http.StatusNoContent}},
-		route{method: "POST", path: "/v1/nodes/{name}/lease", kind: nodes, permission: api.VerbStatus, routine: true, serve: s.leadership.ServeLease, doc: doc{
-			summary: "Renew the run lease of a node", out: reflect.TypeFor[api.LeaseAnswer]()}},
-		route{method: "GET", path: "/v1/namespaces/{namespace}/routes/{name}/certificate", kind: state.Kinds["routes"], permission: api.VerbRead, serve: s.Vault(0).ServeKeyPair, doc: doc{
-			summary: "Read the certificate of a route with its private key. Only nodes that serve routes may read it", out: reflect.TypeFor[api.KeyPair]()}},
-		route{method: "GET", path: api.RouteCAPath, permission: api.VerbRead, serve: s.Vault(0).ServeAuthority, doc: doc{
-			summary: "Read the certificate authority of routes with the issuer cluster", out: reflect.TypeFor[api.RouteCA]()}},
-		route{method: "POST", path: "/v1/rebalance", permission: api.VerbMove, serve: s.objects.ServeRebalance, doc: doc{
-			summary: "Move pods so that apps are spread over the nodes and the fullest nodes get less load", out: reflect.TypeFor[api.Rebalance](),
-			query: []param{{"namespace", "Only pods of this namespace."}, dryRunParam}}},
-		route{method: "POST", path: "/v1/batch", operation: "batch", permission: api.VerbWrite, routine: true, serve: s.objects.ServeBatch, doc: doc{
-			summary: "Make several writes in one transaction", in: reflect.TypeFor[api.Batch](), out: reflect.TypeFor[api.BatchAnswer](), header: writeHeaders}},
-		route{method: "POST", path: "/v1/events", permission: api.VerbReport, routine: true, serve: s.events.ServeEvent, doc: doc{
-			summary: "Report an event of an object", in: reflect.TypeFor[api.EventReport](), status: http.StatusAccepted}},
-		route{method: "POST", path: "/v1/images", permission: api.VerbLoad, serve: s.nodes.ServeImages, doc: doc{
-			summary: "Load an image archive in OCI layout onto all connected nodes", body: "application/x-tar", media: "application/x-ndjson", out: reflect.TypeFor[api.ImageProgress]()}},
-		route{method: "DELETE", path: "/v1/images", permission: api.VerbLoad, serve: s.nodes.ServeRemoveImage, doc: doc{
-			summary: "Remove an image from all connected nodes without a pod that uses it", media: "application/x-ndjson", out: reflect.TypeFor[api.ImageProgress](),
-			query: []param{{"reference", "Reference of the image."}}}},
-		route{method: "GET", path: "/v1/images/{name}/archive", kind: state.Kinds["images"], permission: api.VerbRead, serve: s.nodes.ServeArchive, doc: doc{
-			summary: "Download a loaded image from a node that has it", media: "application/x-tar"}},
-		route{method: "GET", path: "/v1/nodes/{name}/images", kind: nodes, permission: api.VerbRead, serve: s.nodes.ForwardToNode("/v1/images"), doc: doc{
-			summary: "List the images on a node", out: reflect.TypeFor[api.NodeImages]()}},
-		route{method: "GET", path: "/v1/nodes/{name}/metrics", kind: nodes, permission: api.VerbRead, serve: s.nodes.ForwardToNode("/metrics"), doc: doc{
-			summary: "Read the Prometheus metrics of a node", media: "text/plain"}},
-		route{method: "GET", path: "/v1/metrics/objects", permission: api.VerbRead, serve: s.monitoring.ServeObjects, doc: doc{
-			summary: "Read Prometheus metrics of pods, apps, jobs, volumes, nodes and namespaces, under the names of kube-state-metrics", media: "text/plain", query: []param{staleParam}}},
-		route{method: "GET", path: "/v1/prometheus/targets", permission: api.VerbRead, serve: s.monitoring.ServeTargets, doc: doc{
-			summary: "List what Prometheus can scrape, in the format of http_sd_configs", out: reflect.TypeFor[monitoring.ScrapeTargets](), query: []param{
-				{"role", "pod: TCP ports of running pods. node: metrics of nodes and their containers. server: metrics of servers. Defaults to pod."},
-				{"through", "api: scrape pods through the API, from outside the cluster. The token of Prometheus needs the permission to connect to pods."}, staleParam}}},
-		route{method: "GET", path: "/v1/keys", permission: api.VerbRotate, serve: s.rotation.ServeKeys, doc: doc{
-			summary: "List the IDs of the shared keys, and the progress of a rotation", out: reflect.TypeFor[api.Keys]()}},
-		route{method: "POST", path: "/v1/keys/{what}", permission: api.VerbRotate, serve: s.rotation.ServeRotate, doc: doc{
-			summary: "Rotate the gossip keys, the certificate authorities or the encryption keys of secrets", out: reflect.TypeFor[api.Keys](), query: []param{
-				{"forget", "true: trust only the newest certificate authority, or remove the previous encryption keys of secrets. Earlier backups can then no longer be read."}}}},
-		route{method: "POST", path: "/v1/snapshot", permission: api.VerbSnapshot, serve: s.serveSnapshot, doc: doc{
-			summary: "Download a snapshot of the cluster", in: reflect.TypeFor[api.SnapshotRequest](), media: "application/x-tar"}},
-		route{method: "POST", path: "/v1/join", public: true, permission: api.VerbJoin, serve: s.members.ServeJoin, doc: doc{
-			summary: "Join a machine to the cluster with a join token", in: reflect.TypeFor[pki.JoinRequest](), out: reflect.TypeFor[pki.JoinResponse]()}},
-		route{method: "POST", path: "/v1/renew", permission: api.VerbJoin, serve: s.members.ServeRenew, doc: doc{
-			summary: "Renew the certificate of the calling node", in: reflect.TypeFor[pki.RenewRequest](), out: reflect.TypeFor[pki.JoinResponse]()}},
-		route{method: "GET", path: "/v1/tunnel", permission: api.VerbConnect, serve: s.nodes.ServeTunnel, doc: doc{
-			summary: "Connect the agent of a node, over a connection that is upgraded to clusterd-tunnel", status: http.StatusSwitchingProtocols}},
-		route{method: "GET", path: "/v1/changes", permission: api.VerbRead, serve: s.changes.ServeChanges, doc: doc{
-			summary: "List who changed which declared object in the last 30 days, newest first. Only objects that the caller may read are included", out: reflect.TypeFor[api.RecordedChanges](), query: []param{
-				{"namespace", "Only objects of this namespace, and the namespace itself."}, {"kind", "Only objects of this kind, such as apps."}, {"name", "Only objects with this name."},
-				{"since", "Only changes of this last duration, such as 24h, or after this time."}, {"limit", "Number of changes, from 1 to 1000. Defaults to 100. The changes of one transaction are never split, so there may be more."},
-				{"continue", "The value continue of the previous page."}}}},
-		route{method: "GET", path: "/v1/me", permission: api.VerbRead, serve: s.authenticator.serveMe, doc: doc{
-			summary: "Read who the caller is, and what it may do", out: reflect.TypeFor[api.Me]()}},
-		route{method: "GET", path: "/v1/openapi.json", permission: api.VerbRead, serve: s.serveOpenAPI, doc: doc{summary: "Read this document", media: "application/json"}},
-		route{method: "GET", path: "/metrics", permission: api.VerbRead, degraded: true, serve: s.serveMetrics, doc: doc{summary: "Read the Prometheus metrics of this server", media: "text/plain"}},
-		route{method: "GET", path: "/healthz", public: true, permission: api.VerbRead, serve: s.serveHealth, doc: doc{summary: "Check that the server process responds", media: "text/plain"}},
-		route{method: "GET", path: "/readyz", public: true, permission: api.VerbRead, serve: s.serveReady, doc: doc{summary: "Check that the server can read and write", media: "text/plain"}},
+		route{
+			method:     "DELETE",
+			path:       "/v1/namespaces/{name}/deletion",
+			operation:  "undelete",
+			kind:       state.Kinds["namespaces"],
+			permission: api.VerbDelete,
+			serve:      s.objects.ServeCancelDeletion,
+			doc: doc{
+				summary: "Cancel the deletion of a namespace. Objects that still exist are kept",
+				out:     reflect.TypeFor[api.Namespace](),
+				header:  writeHeaders,
+			},
+		},
+		route{
+			method:     "GET",
+			path:       podPath + "/logs",
+			kind:       pods,
+			permission: api.VerbLogs,
+			serve:      s.nodes.ServeLogs,
+			doc: doc{
+				summary: "Read the logs of a container. They remain for up to 24h after the pod was deleted",
+				media:   "text/plain",
+				query: []param{
+					{"container", "Name of the container. Defaults to the main container."},
+					{"follow", "true: continue with new lines."},
+					{"tail", "Number of last lines to return. Defaults to all lines."},
+					{"since", "Return only lines of this last duration, such as 10m."},
+					{"previous", "true: return the logs of the run before the last restart."},
+					{"timestamps", "true: start each line with its time."},
+					{"uid", "UID of the pod, if another one has its name now."},
+					{"node", "Node that has the logs of a deleted pod. By default, all nodes are asked."},
+				},
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/namespaces/{namespace}/logs",
+			kind:       pods,
+			permission: api.VerbLogs,
+			serve:      s.nodes.ServeLogList,
+			doc: doc{
+				summary: "List the pods whose logs can be read, including deleted pods",
+				out:     reflect.TypeFor[api.PodLogs](),
+				query: []param{
+					{"app", "Only pods of this app."}, {"job", "Only pods of this job."}},
+			},
+		},
+		route{
+			method:     "GET",
+			path:       podPath + "/usage",
+			kind:       pods,
+			permission: api.VerbRead,
+			serve:      s.nodes.ServePodUsage,
+			doc: doc{
+				summary: "Measure the resource usage of a pod",
+				out:     reflect.TypeFor[api.UsageAnswer](),
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/usage",
+			permission: api.VerbRead,
+			serve:      s.nodes.ServeUsage,
+			doc: doc{
+				summary: "Measure the resource usage of pods",
+				out:     reflect.TypeFor[api.UsageAnswer](),
+				query:   []param{{"namespace", "Only pods of this namespace."}, {"node", "Only pods on this node."}},
+			},
+		},
+		route{
+			method:     "POST",
+			path:       podPath + "/exec",
+			kind:       pods,
+			permission: api.VerbExec,
+			serve:      s.nodes.ServePodStream("exec"),
+			doc: doc{
+				summary: "Run a command in a container, over a connection that is upgraded to clusterd-exec",
+				status:  http.StatusSwitchingProtocols,
+				query: []param{
+					{"container", "Name of the container. Defaults to the main container."},
+					{"command", "Program and arguments, one parameter for each."},
+					{"tty", "true: allocate a terminal."},
+					{"stdin", "true: send input to the command."},
+					checkOnlyParam,
+				},
+			},
+		},
+		route{
+			method:     "POST",
+			path:       podPath + "/connect",
+			kind:       pods,
+			permission: api.VerbConnect,
+			serve:      s.nodes.ServePodStream("connect"),
+			doc: doc{
+				summary: "Connect to a port of a pod, over a connection that is upgraded to clusterd-exec",
+				status:  http.StatusSwitchingProtocols,
+				query: []param{
+					{"port", "Port number."}, checkOnlyParam},
+			},
+		},
+		route{
+			method:     "GET",
+			path:       podPath + "/proxy/{port}/{path...}",
+			kind:       pods,
+			permission: api.VerbConnect,
+			serve:      s.nodes.ServePodProxy,
+			doc: doc{
+				summary: "Send a GET request to a port of a pod. Credentials, cookies and redirects do not pass",
+				media:   "*/*",
+			},
+		},
+		route{
+			method:     "GET",
+			path:       podPath + "/drained",
+			kind:       pods,
+			permission: api.VerbRead,
+			serve:      s.nodes.ServeDrained,
+			doc: doc{
+				summary: "Wait until no node sends new connections to the pod",
+				out:     reflect.TypeFor[api.DrainedAnswer](),
+				query:   []param{{"timeout", "Maximum time to wait. Defaults to 2s."}},
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/namespaces/{namespace}/routes/{name}/edges",
+			kind:       state.Kinds["routes"],
+			permission: api.VerbRead,
+			serve:      s.nodes.ServeEdges,
+			doc: doc{
+				summary: "Wait until all edges serve the route, and list those that do not",
+				out:     reflect.TypeFor[api.RouteEdges](),
+				query:   []param{{"timeout", "Maximum time to wait. Defaults to 2s."}},
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/namespaces/{namespace}/routes/{name}/logs",
+			kind:       state.Kinds["routes"],
+			permission: api.VerbLogs,
+			serve:      s.nodes.ServeAccessLog,
+			doc: doc{
+				summary: "Read the access log of the route on one node. It requires the permission to read the logs of pods",
+				media:   "text/plain",
+				query: []param{
+					{"node", "Name of the node."},
+					{"follow", "true: continue with new lines."},
+					{"tail", "Number of last lines to return. Defaults to all lines."},
+					{"since", "Return only lines of this last duration, such as 10m."},
+					{"timestamps", "true: start each line with its time."},
+				},
+			},
+		},
+		route{
+			method:     "POST",
+			path:       "/v1/nodes/{name}/applied",
+			kind:       nodes,
+			permission: api.VerbStatus,
+			routine:    true,
+			serve:      s.nodes.ServeApplied,
+			doc: doc{
+				summary: "Acknowledge the endpoint changes that a node's service proxy has applied",
+				in:      reflect.TypeFor[api.AppliedReport](),
+				status:  http.StatusNoContent,
+			},
+		},
+		route{
+			method:     "POST",
+			path:       "/v1/nodes/{name}/lease",
+			kind:       nodes,
+			permission: api.VerbStatus,
+			routine:    true,
+			serve:      s.leadership.ServeLease,
+			doc: doc{
+				summary: "Renew the run lease of a node",
+				out:     reflect.TypeFor[api.LeaseAnswer](),
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/namespaces/{namespace}/routes/{name}/certificate",
+			kind:       state.Kinds["routes"],
+			permission: api.VerbRead,
+			serve:      s.Vault(0).ServeKeyPair,
+			doc: doc{
+				summary: "Read the certificate of a route with its private key. Only nodes that serve routes may read it",
+				out:     reflect.TypeFor[api.KeyPair](),
+			},
+		},
+		route{
+			method:     "GET",
+			path:       api.RouteCAPath,
+			permission: api.VerbRead,
+			serve:      s.Vault(0).ServeAuthority,
+			doc: doc{
+				summary: "Read the certificate authority of routes with the issuer cluster",
+				out:     reflect.TypeFor[api.RouteCA](),
+			},
+		},
+		route{
+			method:     "POST",
+			path:       "/v1/rebalance",
+			permission: api.VerbMove,
+			serve:      s.objects.ServeRebalance,
+			doc: doc{
+				summary: "Move pods so that apps are spread over the nodes and the fullest nodes get less load",
+				out:     reflect.TypeFor[api.Rebalance](),
+				query:   []param{{"namespace", "Only pods of this namespace."}, dryRunParam},
+			},
+		},
+		route{
+			method:     "POST",
+			path:       "/v1/batch",
+			operation:  "batch",
+			permission: api.VerbWrite,
+			routine:    true,
+			serve:      s.objects.ServeBatch,
+			doc: doc{
+				summary: "Make several writes in one transaction",
+				in:      reflect.TypeFor[api.Batch](),
+				out:     reflect.TypeFor[api.BatchAnswer](),
+				header:  writeHeaders,
+			},
+		},
+		route{
+			method:     "POST",
+			path:       "/v1/events",
+			permission: api.VerbReport,
+			routine:    true,
+			serve:      s.events.ServeEvent,
+			doc: doc{
+				summary: "Report an event of an object",
+				in:      reflect.TypeFor[api.EventReport](),
+				status:  http.StatusAccepted,
+			},
+		},
+		route{
+			method:     "POST",
+			path:       "/v1/images",
+			permission: api.VerbLoad,
+			serve:      s.nodes.ServeImages,
+			doc: doc{
+				summary: "Load an image archive in OCI layout onto all connected nodes",
+				body:    "application/x-tar",
+				media:   "application/x-ndjson",
+				out:     reflect.TypeFor[api.ImageProgress](),
+			},
+		},
+		route{
+			method:     "DELETE",
+			path:       "/v1/images",
+			permission: api.VerbLoad,
+			serve:      s.nodes.ServeRemoveImage,
+			doc: doc{
+				summary: "Remove an image from all connected nodes without a pod that uses it",
+				media:   "application/x-ndjson",
+				out:     reflect.TypeFor[api.ImageProgress](),
+				query:   []param{{"reference", "Reference of the image."}},
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/images/{name}/archive",
+			kind:       state.Kinds["images"],
+			permission: api.VerbRead,
+			serve:      s.nodes.ServeArchive,
+			doc: doc{
+				summary: "Download a loaded image from a node that has it",
+				media:   "application/x-tar",
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/nodes/{name}/images",
+			kind:       nodes,
+			permission: api.VerbRead,
+			serve:      s.nodes.ForwardToNode("/v1/images"),
+			doc: doc{
+				summary: "List the images on a node",
+				out:     reflect.TypeFor[api.NodeImages](),
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/nodes/{name}/metrics",
+			kind:       nodes,
+			permission: api.VerbRead,
+			serve:      s.nodes.ForwardToNode("/metrics"),
+			doc: doc{
+				summary: "Read the Prometheus metrics of a node",
+				media:   "text/plain",
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/metrics/objects",
+			permission: api.VerbRead,
+			serve:      s.monitoring.ServeObjects,
+			doc: doc{
+				summary: "Read Prometheus metrics of pods, apps, jobs, volumes, nodes and namespaces, under the names of kube-state-metrics",
+				media:   "text/plain",
+				query:   []param{staleParam},
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/prometheus/targets",
+			permission: api.VerbRead,
+			serve:      s.monitoring.ServeTargets,
+			doc: doc{
+				summary: "List what Prometheus can scrape, in the format of http_sd_configs",
+				out:     reflect.TypeFor[monitoring.ScrapeTargets](),
+				query: []param{
+					{
+						"role",
+						"pod: TCP ports of running pods. node: metrics of nodes and their containers. server: metrics of servers. Defaults to pod.",
+					},
+					{
+						"through",
+						"api: scrape pods through the API, from outside the cluster. The token of Prometheus needs the permission to connect to pods.",
+					},
+					staleParam,
+				},
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/keys",
+			permission: api.VerbRotate,
+			serve:      s.rotation.ServeKeys,
+			doc: doc{
+				summary: "List the IDs of the shared keys, and the progress of a rotation",
+				out:     reflect.TypeFor[api.Keys](),
+			},
+		},
+		route{
+			method:     "POST",
+			path:       "/v1/keys/{what}",
+			permission: api.VerbRotate,
+			serve:      s.rotation.ServeRotate,
+			doc: doc{
+				summary: "Rotate the gossip keys, the certificate authorities or the encryption keys of secrets",
+				out:     reflect.TypeFor[api.Keys](),
+				query: []param{
+					{
+						"forget",
+						"true: trust only the newest certificate authority, or remove the previous encryption keys of secrets. Earlier backups can then no longer be read.",
+					}},
+			},
+		},
+		route{
+			method:     "POST",
+			path:       "/v1/snapshot",
+			permission: api.VerbSnapshot,
+			serve:      s.serveSnapshot,
+			doc: doc{
+				summary: "Download a snapshot of the cluster",
+				in:      reflect.TypeFor[api.SnapshotRequest](),
+				media:   "application/x-tar",
+			},
+		},
+		route{
+			method:     "POST",
+			path:       "/v1/join",
+			public:     true,
+			permission: api.VerbJoin,
+			serve:      s.members.ServeJoin,
+			doc: doc{
+				summary: "Join a machine to the cluster with a join token",
+				in:      reflect.TypeFor[pki.JoinRequest](),
+				out:     reflect.TypeFor[pki.JoinResponse](),
+			},
+		},
+		route{
+			method:     "POST",
+			path:       "/v1/renew",
+			permission: api.VerbJoin,
+			serve:      s.members.ServeRenew,
+			doc: doc{
+				summary: "Renew the certificate of the calling node",
+				in:      reflect.TypeFor[pki.RenewRequest](),
+				out:     reflect.TypeFor[pki.JoinResponse](),
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/tunnel",
+			permission: api.VerbConnect,
+			serve:      s.nodes.ServeTunnel,
+			doc: doc{
+				summary: "Connect the agent of a node, over a connection that is upgraded to clusterd-tunnel",
+				status:  http.StatusSwitchingProtocols,
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/changes",
+			permission: api.VerbRead,
+			serve:      s.changes.ServeChanges,
+			doc: doc{
+				summary: "List who changed which declared object in the last 30 days, newest first. Only objects that the caller may read are included",
+				out:     reflect.TypeFor[api.RecordedChanges](),
+				query: []param{
+					{"namespace", "Only objects of this namespace, and the namespace itself."},
+					{"kind", "Only objects of this kind, such as apps."},
+					{"name", "Only objects with this name."},
+					{"since", "Only changes of this last duration, such as 24h, or after this time."},
+					{
+						"limit",
+						"Number of changes, from 1 to 1000. Defaults to 100. The changes of one transaction are never split, so there may be more.",
+					},
+					{"continue", "The value continue of the previous page."},
+				},
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/me",
+			permission: api.VerbRead,
+			serve:      s.authenticator.serveMe,
+			doc: doc{
+				summary: "Read who the caller is, and what it may do",
+				out:     reflect.TypeFor[api.Me](),
+			},
+		},
+		route{
+			method:     "GET",
+			path:       "/v1/openapi.json",
+			permission: api.VerbRead,
+			serve:      s.serveOpenAPI,
+			doc:        doc{summary: "Read this document", media: "application/json"},
+		},
+		route{
+			method:     "GET",
+			path:       "/metrics",
+			permission: api.VerbRead,
+			degraded:   true,
+			serve:      s.serveMetrics,
+			doc:        doc{summary: "Read the Prometheus metrics of this server", media: "text/plain"},
+		},
+		route{
+			method:     "GET",
+			path:       "/healthz",
+			public:     true,
+			permission: api.VerbRead,
+			serve:      s.serveHealth,
+			doc:        doc{summary: "Check that the server process responds", media: "text/plain"},
+		},
+		route{
+			method:     "GET",
+			path:       "/readyz",
+			public:     true,
+			permission: api.VerbRead,
+			serve:      s.serveReady,
+			doc:        doc{summary: "Check that the server can read and write", media: "text/plain"},
+		},
 	)
 }
 
 // kindRoutes returns the routes of a kind.
 func (s *Server) kindRoutes(k *state.Kind) []route {
-	all, one := "/v1/"+k.Info.Plural, "/v1/"+k.Info.Plural+"/{name}"
-	list := doc{summary: "List or watch " + k.Info.Plural, list: true, query: []param{
-		{"label", "Only objects with this label, as key=value. It can be repeated."},
-		{"limit", "Maximum number of objects. The response has a value for continue if there are more."},
-		{"continue", "The value continue of the previous page."},
-		{"watch", "true: stream changes as lines of JSON."},
-		{"from", "Only with watch: stream changes after this revision. Without it, the stream starts with all objects."},
-		staleParam,
-	}}
-	if k.Info.Name == api.Pods.Name {
-		list.query = append(list.query, param{"view", "brief: return only what an overview of many pods needs: name, namespace, uid, created_at, app, job, node, revision, phase, ready, reason, restarts, and the sums of the requested cpu and memory."})
+	all := "/v1/" + k.Info.Plural
+	one := "/v1/" + k.Info.Plural + "/{name}"
+	list := doc{
+		summary: "List or watch " + k.Info.Plural,
+		list:    true,
+		query: []param{
+			{"label", "Only objects with this label, as key=value. It can be repeated."},
+			{"limit", "Maximum number of objects. The response has a value for continue if there are more."},
+			{"continue", "The value continue of the previous page."},
+			{"watch", "true: stream changes as lines of JSON."},
+			{
+				"from",
+				"Only with watch: stream changes after this revision. Without it, the stream starts with all objects.",
+			},
+			staleParam,
+		},
 	}
+	if k.Info.Name == api.Pods.Name {
+		list.query = append(list.query, param{
+			"view",
+			"brief: return only what an overview of many pods needs: name, namespace, uid, created_at, app, job, node, revision, phase, ready, reason, restarts, and the sums of the requested cpu and memory.",
+		})
+	}
+
 	for _, name := range k.Info.Indexes {
 		list.query = append(list.query, param{name, "Only objects with this " + name + "."})
 	}
+
 	var rows []route
 	if k.Namespaced() {
 		one = "/v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}"
-		rows = append(rows, route{method: "GET", path: "/v1/namespaces/{namespace}/" + k.Info.Plural, operation: "list", permission: api.VerbRead, serve: s.objects.ServeList, doc: list})
+		rows = append(rows, route{
+			method:     "GET",
+			path:       "/v1/namespaces/{namespace}/" + k.Info.Plural,
+			operation:  "list",
+			permission: api.VerbRead,
+			serve:      s.objects.ServeList,
+			doc:        list,
+		})
 	}
+
 	remove := "Delete one object"
-	query := []param{{"uid", "Delete only the object with this UID."}, {"claim", "Delete the object only if it has this claim, or no claim if the value is empty. Otherwise the object is returned unchanged."}, dryRunParam}
+	query := []param{
+		{"uid", "Delete only the object with this UID."},
+		{
+			"claim",
+			"Delete the object only if it has this claim, or no claim if the value is empty. Otherwise the object is returned unchanged.",
+		},
+		dryRunParam,
+	}
 	if k.Info.TwoStep {
 		remove = "Request the deletion of one object. It is removed when nothing depends on it any more"
-		query = append(query, param{"final", "true: remove an object whose deletion was requested. Only controllers may use it."})
+		query = append(query, param{
+			"final",
+			"true: remove an object whose deletion was requested. Only controllers may use it.",
+		})
 	}
+
 	rows = append(rows,
-		route{method: "GET", path: all, operation: "list", permission: api.VerbRead, serve: s.objects.ServeList, doc: list},
-		route{method: "GET", path: one, operation: "get", permission: api.VerbRead, serve: s.objects.ServeGet, doc: doc{summary: "Read one object", query: []param{staleParam}}},
-		route{method: "PUT", path: one, operation: "put", permission: api.VerbWrite, serve: s.objects.ServePut, doc: doc{summary: "Create one object, or replace its spec and labels",
-			in: k.Info.Object, query: append([]param{dryRunParam}, ownershipParams...), header: append([]param{ifAbsent, ifMatch, originParam}, writeHeaders...)}},
-		route{method: "DELETE", path: one, operation: "delete", permission: api.VerbDelete, serve: s.objects.ServeDelete, doc: doc{summary: remove, query: query, header: append([]param{ifMatch, originParam}, writeHeaders...)}},
-		route{method: "PUT", path: one + "/status", operation: "status", permission: api.VerbStatus, routine: true, serve: s.statusHandler(""), doc: doc{summary: "Replace the status of one object", in: k.Info.Object, header: writeHeaders}},
+		route{
+			method:     "GET",
+			path:       all,
+			operation:  "list",
+			permission: api.VerbRead,
+			serve:      s.objects.ServeList,
+			doc:        list,
+		},
+		route{
+			method:     "GET",
+			path:       one,
+			operation:  "get",
+			permission: api.VerbRead,
+			serve:      s.objects.ServeGet,
+			doc:        doc{summary: "Read one object", query: []param{staleParam}},
+		},
+		route{
+			method:     "PUT",
+			path:       one,
+			operation:  "put",
+			permission: api.VerbWrite,
+			serve:      s.objects.ServePut,
+			doc: doc{
+				summary: "Create one object, or replace its spec and labels",
+				in:      k.Info.Object,
+				query:   append([]param{dryRunParam}, ownershipParams...),
+				header:  append([]param{ifAbsent, ifMatch, originParam}, writeHeaders...),
+			},
+		},
+		route{
+			method:     "DELETE",
+			path:       one,
+			operation:  "delete",
+			permission: api.VerbDelete,
+			serve:      s.objects.ServeDelete,
+			doc: doc{
+				summary: remove,
+				query:   query,
+				header:  append([]param{ifMatch, originParam}, writeHeaders...),
+			},
+		},
+		route{
+			method:     "PUT",
+			path:       one + "/status",
+			operation:  "status",
+			permission: api.VerbStatus,
+			routine:    true,
+			serve:      s.statusHandler(""),
+			doc:        doc{summary: "Replace the status of one object", in: k.Info.Object, header: writeHeaders},
+		},
 	)
 	if !k.Info.Derived {
-		rows = append(rows, route{method: "PUT", path: one + "/successor", operation: "successor", permission: api.VerbPlan, serve: s.objects.ServeSuccessor, doc: doc{
-			summary: "Announce that a plan will replace the resource that manages the object", in: reflect.TypeFor[api.Successor](), header: writeHeaders}})
+		rows = append(rows, route{
+			method:     "PUT",
+			path:       one + "/successor",
+			operation:  "successor",
+			permission: api.VerbPlan,
+			serve:      s.objects.ServeSuccessor,
+			doc: doc{
+				summary: "Announce that a plan will replace the resource that manages the object",
+				in:      reflect.TypeFor[api.Successor](),
+				header:  writeHeaders,
+			},
+		})
 	}
+
 	if k.Info.HasProtection() {
-		rows = append(rows, route{method: "DELETE", path: one + "/protection", operation: "unprotect", permission: api.VerbWrite, serve: s.objects.ServeUnprotect, doc: doc{
-			summary: "Allow the deletion of the object for an hour, despite its deletion_protection", out: k.Info.Object, header: writeHeaders}})
+		rows = append(rows, route{
+			method:     "DELETE",
+			path:       one + "/protection",
+			operation:  "unprotect",
+			permission: api.VerbWrite,
+			serve:      s.objects.ServeUnprotect,
+			doc: doc{
+				summary: "Allow the deletion of the object for an hour, despite its deletion_protection",
+				out:     k.Info.Object,
+				header:  writeHeaders,
+			},
+		})
 	}
+
 	if slices.Contains(objects.PlannedKinds, k.Info.Name) {
-		rows = append(rows, route{method: "POST", path: one + "/plan", operation: "plan", permission: api.VerbPlan, serve: s.objects.ServePlan, doc: doc{
-			summary: "Compute the effects of a write without writing", in: k.Info.Object, out: reflect.TypeFor[api.WritePlan](), query: []param{{"nodes", "true: also return for each node whether a pod could run there."}}}})
+		rows = append(rows, route{
+			method:     "POST",
+			path:       one + "/plan",
+			operation:  "plan",
+			permission: api.VerbPlan,
+			serve:      s.objects.ServePlan,
+			doc: doc{
+				summary: "Compute the effects of a write without writing",
+				in:      k.Info.Object,
+				out:     reflect.TypeFor[api.WritePlan](),
+				query:   []param{{"nodes", "true: also return for each node whether a pod could run there."}},
+			},
+		})
 	}
+
 	if explain.IsSupported(k.Info.Name) {
-		rows = append(rows, route{method: "GET", path: one + "/why", operation: "why", permission: api.VerbRead, serve: s.objects.ServeExplanation, doc: doc{
-			summary: "Explain the state of the object, and how to fix problems", out: reflect.TypeFor[api.Explanation](), query: []param{staleParam}}})
+		rows = append(rows, route{
+			method:     "GET",
+			path:       one + "/why",
+			operation:  "why",
+			permission: api.VerbRead,
+			serve:      s.objects.ServeExplanation,
+			doc: doc{
+				summary: "Explain the state of the object, and how to fix problems",
+				out:     reflect.TypeFor[api.Explanation](),
+				query:   []param{staleParam},
+			},
+		})
 	}
+
 	for _, part := range k.Info.Parts {
-		rows = append(rows, route{method: "PUT", path: one + "/" + part, operation: "status", permission: admission.VerbOfPart(part), routine: true, serve: s.statusHandler(part), doc: doc{
-			summary: "Replace the " + part + " in the status of one object", in: k.Info.Object, header: writeHeaders}})
+		rows = append(rows, route{
+			method:     "PUT",
+			path:       one + "/" + part,
+			operation:  "status",
+			permission: admission.VerbOfPart(part),
+			routine:    true,
+			serve:      s.statusHandler(part),
+			doc: doc{
+				summary: "Replace the " + part + " in the status of one object",
+				in:      k.Info.Object,
+				header:  writeHeaders,
+			},
+		})
 	}
+
 	for i := range rows {
 		rows[i].kind = k
 		if rows[i].doc.out == nil {
 			rows[i].doc.out = k.Info.Object
 		}
 	}
+
 	return rows
 }
 

@@ -23,33 +23,40 @@ const (
 // values returns the decrypted values of a secret.
 func values(t *testing.T, s *Server, name string) map[string]string {
 	t.Helper()
+
 	snap, err := s.cache.Latest(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	o := snap.Get(state.Kinds["secrets"].Key("default", name))
 	var spec api.SecretSpec
 	if o == nil || json.Unmarshal(o.Spec, &spec) != nil {
 		t.Fatalf("secret %s does not exist", name)
 	}
+
 	_, v, err := admission.ReadContent(s.admission.Begin(snap, state.Caller{}), "default", "secret/"+name, spec.Hash)
 	if err != nil || v == nil {
 		t.Fatalf("no values of %s: %v", name, err)
 	}
+
 	return v
 }
 
 func put(t *testing.T, s *Server, path, body string, want int) (o api.Secret) {
 	t.Helper()
+
 	code, got := call(s, system, "PUT", path, body)
 	if code != want || strings.Contains(got, cred) {
 		t.Fatalf("PUT %s: %d %s, want %d and no secret value", path, code, got, want)
 	}
+
 	if code < 300 {
 		if err := json.Unmarshal([]byte(got), &o); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return o
 }
 
@@ -73,34 +80,56 @@ func TestSecretIsWriteOnly(t *testing.T) {
 			{"PUT", db, `{"spec":{"data":{"url":"` + cred + `"},"datum":{"x":"` + cred + `"}}}`, 422},
 			{"PUT", db, `{"spec":{"data":{"url":"` + cred + `"` + "\x01" + `}}}`, 422},
 			{"PUT", db, `{"spec":{"data":{"url":"` + cred + `"},"hash":"0123456789abcdef"}}`, 422},
-			{"POST", "/v1/batch", `{"writes":[{"put":{"kind":"Secret","meta":{"namespace":"default","name":"two"},"spec":{"data":{"a":"` + cred + `"}}}},{"put":{"kind":"App","meta":{"namespace":"default","name":"x"},"spec":{}}}]}`, 422},
-			{"POST", "/v1/batch", `{"writes":[{"put":{"kind":"Secret","meta":{"namespace":"default","name":"two"},"spec":{"data":{"a":"` + cred + `"}}}}]}`, 200},
+			{
+				"POST",
+				"/v1/batch",
+				`{"writes":[{"put":{"kind":"Secret","meta":{"namespace":"default","name":"two"},"spec":{"data":{"a":"` +
+					cred + `"}}}},{"put":{"kind":"App","meta":{"namespace":"default","name":"x"},"spec":{}}}]}`,
+				422,
+			},
+			{
+				"POST",
+				"/v1/batch",
+				`{"writes":[{"put":{"kind":"Secret","meta":{"namespace":"default","name":"two"},"spec":{"data":{"a":"` +
+					cred + `"}}}}]}`,
+				200,
+			},
 			{"GET", db, "", 200},
 			{"GET", "/v1/secrets", "", 200},
 			{"GET", "/v1/contents", "", 200},
 			{"GET", "/v1/events", "", 200},
 			{"DELETE", "/v1/namespaces/default/secrets/two", "", 200},
 		} {
-			if code, got := call(s, system, tc.method, tc.path, tc.body); code != tc.want || strings.Contains(got, cred) {
+			code, got := call(s, system, tc.method, tc.path, tc.body)
+			if code != tc.want || strings.Contains(got, cred) {
 				t.Errorf("%s %s: %d %s, want %d and no value", tc.method, tc.path, code, got, tc.want)
 			}
 		}
+
 		v := values(t, s, "db")
 		if v["url"] != cred || len(v["key"]) != 32 {
 			t.Fatalf("the values are %v", v)
 		}
+
 		snap, err := s.cache.Latest(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		snap.Each(state.Root, "", func(o *state.Object) bool {
 			if strings.Contains(string(o.Value)+string(o.Body), cred) || strings.Contains(string(o.Value), v["key"]) {
 				t.Errorf("%s contains a secret value in plain text", o.Key)
 			}
+
 			return true
 		})
 		put(t, s, "/v1/servers/s1", `{"spec":{"address":"10.0.0.1:7443"}}`, 201)
-		for _, who := range []state.Identity{system, {Role: state.RoleUser, Name: "ada"}, {Role: state.RoleServer, Name: "s1"}} {
+
+		for _, who := range []state.Identity{
+			system,
+			{Role: state.RoleUser, Name: "ada"},
+			{Role: state.RoleServer, Name: "s1"},
+		} {
 			hash := must(client.Of(c, api.Secrets).Get(t.Context(), "default", "db"))(t).Spec.Hash
 			if code, got := call(s, who, "GET", db+"/versions/"+hash, ""); code != 403 || strings.Contains(got, cred) {
 				t.Errorf("%s reads a version: %d %s", who, code, got)
@@ -119,24 +148,31 @@ func TestSecretUpdates(t *testing.T) {
 		if same.Spec.Hash != one.Spec.Hash || same.Meta.Generation != 1 {
 			t.Errorf("writing the same values: generation %d, hash %s", same.Meta.Generation, same.Spec.Hash)
 		}
+
 		back := put(t, s, db, `{"spec":`+string(state.Marshal(one.Spec))+`}`, 200)
 		if back.Meta.Generation != 1 {
 			t.Errorf("writing the spec that was read: generation %d, want 1", back.Meta.Generation)
 		}
+
 		two := put(t, s, db, `{"spec":{"data":{"a":"3"},"generate":{"key":{}}}}`, 200)
 		v2 := values(t, s, "db")
 		if _, b := v2["b"]; b || v2["a"] != "3" || v2["key"] != v1["key"] || two.Meta.Generation != 2 {
 			t.Errorf("after new data: %v, before: %v; want only the new data and the generated value", v2, v1)
 		}
+
 		put(t, s, db, `{"spec":{"hash":"`+two.Spec.Hash+`","generate":{"key":{"version":1}}}}`, 200)
+
 		v3 := values(t, s, "db")
 		if v3["a"] != "3" || v3["key"] == v1["key"] || len(v3["key"]) != 32 {
 			t.Errorf("after a change of generate: %v, want another generated value and the same data", v3)
 		}
+
 		put(t, s, db, `{"spec":`+string(state.Marshal(one.Spec))+`}`, 200)
+
 		if v := values(t, s, "db"); v["a"] != "1" || v["b"] != "2" || v["key"] != v1["key"] {
 			t.Errorf("restored %v, want %v", v, v1)
 		}
+
 		put(t, s, db, `{"spec":{"hash":"ffffffffffffffff"}}`, 422)
 		put(t, s, db, `{"spec":{}}`, 422)
 	})
@@ -150,17 +186,25 @@ func TestBinarySecret(t *testing.T) {
 		if one.Spec.BinaryData != nil {
 			t.Errorf("the response has binary data: %v", one.Spec.BinaryData)
 		}
+
 		same := put(t, s, db, `{"spec":{"data":{"a":"1"},"binary_data":{"jks":"/u3+7Q=="}}}`, 200)
 		text := put(t, s, db, `{"spec":{"data":{"a":"1","jks":"/u3+7Q=="}}}`, 200)
 		if same.Spec.Hash != one.Spec.Hash || text.Spec.Hash == one.Spec.Hash {
 			t.Errorf("versions: %s, the same again: %s, as text: %s", one.Spec.Hash, same.Spec.Hash, text.Spec.Hash)
 		}
+
 		restored := put(t, s, db, `{"spec":{"hash":"`+one.Spec.Hash+`"}}`, 200)
 		if v := values(t, s, "db"); restored.Spec.Hash != one.Spec.Hash || v["jks"] != "/u3+7Q==" || v["a"] != "1" {
 			t.Errorf("restored %s with %v, want %s", restored.Spec.Hash, v, one.Spec.Hash)
 		}
-		call(s, system, "PUT", "/v1/namespaces/default/configs/web", `{"spec":{"data":{"a":"1"},"binary_data":{"jks":"/u3+7Q=="}}}`)
-		hash := api.ConfigSpec{Data: map[string]string{"a": "1"}, BinaryData: map[string]string{"jks": "/u3+7Q=="}}.Hash("config/web")
+
+		call(s, system, "PUT", "/v1/namespaces/default/configs/web",
+			`{"spec":{"data":{"a":"1"},"binary_data":{"jks":"/u3+7Q=="}}}`)
+		hash := api.ConfigSpec{
+			Data:       map[string]string{"a": "1"},
+			BinaryData: map[string]string{"jks": "/u3+7Q=="},
+		}.Hash("config/web")
+
 		code, got := call(s, system, "GET", "/v1/namespaces/default/configs/web/versions/"+hash, "")
 		if want := `"data":{"a":"1"},"binary_data":{"jks":"/u3+7Q=="}`; code != 200 || !strings.Contains(got, want) {
 			t.Errorf("the version of a config: %d %s, want %s", code, got, want)
@@ -177,9 +221,11 @@ func TestNodesReadOnlyContentsOfTheirPods(t *testing.T) {
 		secret = put(t, s, db, `{"spec":{"data":{"url":"`+cred+`"}}}`, 200)
 		call(s, system, "PUT", "/v1/namespaces/default/configs/web", `{"spec":{"data":{"level":"debug"}}}`)
 		config := api.ConfigSpec{Data: map[string]string{"level": "debug"}}.Hash("config/web")
+
 		for _, n := range []string{"w1", "w2"} {
 			makeNode(t, c, n, "2", "1Gi")
 		}
+
 		p := &api.Pod{Meta: api.Meta{Namespace: "default", Name: "user"}}
 		p.Spec.Container = api.Container{Image: "nginx:1"}
 		p.Spec.Contents = map[string]string{"secret/db": secret.Spec.Hash, "config/web": config}
@@ -187,7 +233,9 @@ func TestNodesReadOnlyContentsOfTheirPods(t *testing.T) {
 		node := func(name string) state.Identity { return state.Identity{Role: state.RoleNode, Name: name} }
 		checkRead := func(caller state.Identity, path string, want int, has string) {
 			t.Helper()
-			if code, got := call(s, caller, "GET", "/v1/namespaces/default/"+path, ""); code != want || !strings.Contains(got, has) || code != 200 && strings.Contains(got, cred) {
+
+			code, got := call(s, caller, "GET", "/v1/namespaces/default/"+path, "")
+			if code != want || !strings.Contains(got, has) || code != 200 && strings.Contains(got, cred) {
 				t.Errorf("%s reads %s: %d %s, want %d with %q", caller, path, code, got, want, has)
 			}
 		}
@@ -207,11 +255,16 @@ func TestNodesReadOnlyContentsOfTheirPods(t *testing.T) {
 		p.Status.Phase = api.PhaseSucceeded
 		must(client.Of(c, api.Pods).PutStatus(t.Context(), p))(t)
 		checkRead(node("w1"), current, 403, "no pod on the node uses this version")
-		for _, path := range []string{"/v1/namespaces/default/contents/x", "/v1/namespaces/default/contents/" + api.ContentName("secret/db", old)} {
+
+		for _, path := range []string{
+			"/v1/namespaces/default/contents/x",
+			"/v1/namespaces/default/contents/" + api.ContentName("secret/db", old),
+		} {
 			if code, _ := call(s, system, "PUT", path, `{"spec":{"of":"secret/db","hash":"x"}}`); code != 403 {
 				t.Errorf("a user wrote a version directly: %d", code)
 			}
 		}
+
 		if code, _ := call(s, node("w1"), "POST", "/v1/keys/secrets", ""); code != 403 {
 			t.Errorf("a node rotates keys: %d", code)
 		}
@@ -225,7 +278,9 @@ func TestPodNeedsItsContents(t *testing.T) {
 		p := &api.Pod{Meta: api.Meta{Namespace: "default", Name: "late"}}
 		p.Spec.Container = api.Container{Image: "nginx:1"}
 		p.Spec.Contents = map[string]string{"secret/db": "0123456789abcdef"}
-		if _, err := client.Of(c, api.Pods).Create(t.Context(), p); !api.Is(err, api.Precondition) || !strings.Contains(err.Error(), "no longer exists") {
+
+		_, err := client.Of(c, api.Pods).Create(t.Context(), p)
+		if !api.Is(err, api.Precondition) || !strings.Contains(err.Error(), "no longer exists") {
 			t.Errorf("created: %v", err)
 		}
 	})
@@ -237,8 +292,11 @@ func TestRotateKeys(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		before := map[string]string{}
 		for _, name := range []string{"a", "b", "c"} {
-			before[name] = put(t, s, "/v1/namespaces/default/secrets/"+name, `{"spec":{"data":{"k":"`+name+`-value"}}}`, 201).Spec.Hash
+			before[name] = put(
+				t, s, "/v1/namespaces/default/secrets/"+name, `{"spec":{"data":{"k":"`+name+`-value"}}}`, 201,
+			).Spec.Hash
 		}
+
 		var r api.Keys
 		for i, query := range []string{"", "?forget=true"} {
 			code, got := call(s, system, "POST", "/v1/keys/secrets"+query, "")
@@ -246,23 +304,30 @@ func TestRotateKeys(t *testing.T) {
 				t.Fatalf("rotation %d: %d %s", i, code, got)
 			}
 		}
+
 		snap, _ := s.cache.Latest(t.Context())
+
 		set, err := s.keyring.Open(snap.Get(keyring.Key))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		current := set.Secrets.CurrentID()
 		if len(r.Removed) != 2 || !slices.Equal(r.Secrets, []string{current}) || slices.Contains(r.Removed, current) {
 			t.Errorf("removed keys %v, remaining %v, current %s", r.Removed, r.Secrets, current)
 		}
+
 		for name, hash := range before {
 			if v := values(t, s, name); v["k"] != name+"-value" {
 				t.Errorf("%s is %v", name, v)
 			}
-			if o := put(t, s, "/v1/namespaces/default/secrets/"+name, `{"spec":{"data":{"k":"`+name+`-value"}}}`, 200); o.Spec.Hash != hash || o.Meta.Generation != 1 {
+
+			o := put(t, s, "/v1/namespaces/default/secrets/"+name, `{"spec":{"data":{"k":"`+name+`-value"}}}`, 200)
+			if o.Spec.Hash != hash || o.Meta.Generation != 1 {
 				t.Errorf("the same values of %s have another hash after a rotation", name)
 			}
 		}
+
 		snap, _ = s.cache.Latest(t.Context())
 		for _, key := range rotation.ListSealedKeys(snap) {
 			if keys.KeyIDOf(snap.Get(key).Value) != current {

@@ -204,19 +204,24 @@ func Open(ctx context.Context, cfg Config) (*Server, error) {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
+
 	s := &Server{cfg: cfg, log: cfg.Log.Named("api"), stopped: make(chan struct{})}
+
 	networks, err := ipam.ParseNetworks(cmp.Or(cfg.PodsCIDR, DefaultPods), cmp.Or(cfg.ServicesCIDR, DefaultServices))
 	if err != nil {
 		return nil, err
 	}
+
 	if s.store, err = cfg.openStore(ctx); errors.Is(err, store.ErrRemoved) {
 		return nil, &membership.RemovedError{}
 	} else if err != nil {
 		return nil, err
 	}
+
 	if err := s.init(ctx, networks); err != nil {
 		return nil, errors.Join(err, s.store.Close())
 	}
+
 	return s, nil
 }
 
@@ -226,14 +231,17 @@ func (c Config) openStore(ctx context.Context) (store.Store, error) {
 	case c.Etcd != nil:
 		etcd := *c.Etcd
 		etcd.Log = c.Log.Named("etcd")
+
 		return store.OpenEtcd(ctx, etcd)
 	case c.External != nil:
 		etcd := *c.External
 		etcd.Log = c.Log.Named("etcd")
+
 		return store.OpenExternal(ctx, etcd)
 	case c.shared != nil:
 		return c.shared, nil
 	}
+
 	return store.NewMemory(), nil
 }
 
@@ -246,41 +254,105 @@ func (s *Server) init(ctx context.Context, networks ipam.Networks) error {
 		if err != nil {
 			return err
 		}
+
 		s.cfg.Keys = set
 	}
+
 	s.connections = &auth.Connections{Cache: s.cache}
 	s.leadership = leadership.New(s.cfg.Name, s.store, s.cache, cmp.Or(s.cfg.Lease, LeaseDefault), s.log)
 	s.keyring = &keyring.Keyring{Root: s.cfg.Keys.Root}
 	s.space = &space.Monitor{Server: s.cfg.Name, Store: s.store, Committer: s.committer, Log: s.log}
-	s.admission = &admission.Controller{Committer: s.committer, Networks: networks, Keys: s.keyring, Space: s.space, Registry: s.cfg.Registry}
-	s.authenticator = &authenticator{s.cache, s.cfg.Peer, api.MyCluster{Name: s.cfg.ClusterName, Version: s.cfg.Version}}
+	s.admission = &admission.Controller{
+		Committer: s.committer,
+		Networks:  networks,
+		Keys:      s.keyring,
+		Space:     s.space,
+		Registry:  s.cfg.Registry,
+	}
+	s.authenticator = &authenticator{
+		s.cache,
+		s.cfg.Peer,
+		api.MyCluster{Name: s.cfg.ClusterName, Version: s.cfg.Version},
+	}
 	s.events = events.New(s.cache, s.space, s.admission, s.log)
 	s.nodes = nodes.New(nodes.Config{
-		Tunnels: s.cfg.Tunnels, Cache: s.cache, Admission: s.admission, Connections: s.connections, Spool: spool.Dir(s.cfg.SpoolDir), Log: s.log,
-		Refuse: s.writeError, Problem: s.toAPIError, Audit: s.auditStream,
+		Tunnels:     s.cfg.Tunnels,
+		Cache:       s.cache,
+		Admission:   s.admission,
+		Connections: s.connections,
+		Spool:       spool.Dir(s.cfg.SpoolDir),
+		Log:         s.log,
+		Refuse:      s.writeError,
+		Problem:     s.toAPIError,
+		Audit:       s.auditStream,
 	})
 	s.members = &membership.Manager{
-		Server: s.cfg.Name, Version: s.cfg.Version, Level: cmp.Or(s.cfg.Level, api.Level),
-		Store: s.store, External: s.cfg.External, Cache: s.cache, Keyring: s.keyring, Admission: s.admission, Leadership: s.leadership,
-		Issuer: s.cfg.Issuer, IsDead: s.cfg.IsDead, ConnectedNodes: s.nodes.Connected, Log: s.log,
+		Server:         s.cfg.Name,
+		Version:        s.cfg.Version,
+		Level:          cmp.Or(s.cfg.Level, api.Level),
+		Store:          s.store,
+		External:       s.cfg.External,
+		Cache:          s.cache,
+		Keyring:        s.keyring,
+		Admission:      s.admission,
+		Leadership:     s.leadership,
+		Issuer:         s.cfg.Issuer,
+		IsDead:         s.cfg.IsDead,
+		ConnectedNodes: s.nodes.Connected,
+		Log:            s.log,
 	}
-	s.space.StepDown, s.admission.RemoveServer = s.members.StepDown, s.members.RemoveServer
+	s.space.StepDown = s.members.StepDown
+	s.admission.RemoveServer = s.members.RemoveServer
 	_, hasPeers := s.store.(store.Membership)
 	s.rotation = &rotation.Manager{
-		Server: s.cfg.Name, Initial: s.cfg.Keys, ClusterExists: s.cfg.ClusterExists, HasPeers: hasPeers,
-		Store: s.store, Cache: s.cache, Keyring: s.keyring, Admission: s.admission, Leadership: s.leadership, Log: s.log,
+		Server:        s.cfg.Name,
+		Initial:       s.cfg.Keys,
+		ClusterExists: s.cfg.ClusterExists,
+		HasPeers:      hasPeers,
+		Store:         s.store,
+		Cache:         s.cache,
+		Keyring:       s.keyring,
+		Admission:     s.admission,
+		Leadership:    s.leadership,
+		Log:           s.log,
 	}
-	s.idempotency = &idempotency.Recorder{Store: s.store, Cache: s.cache, Space: s.space, Admission: s.admission, Leadership: s.leadership, Log: s.log}
-	s.changes = changes.NewLog(changes.Config{Store: s.store, Cache: s.cache, Committer: s.committer, IsLeader: s.leadership.IsLeader, Log: s.log, Retention: changesRetention, MaxBytes: maxChangesSize})
+	s.idempotency = &idempotency.Recorder{
+		Store:      s.store,
+		Cache:      s.cache,
+		Space:      s.space,
+		Admission:  s.admission,
+		Leadership: s.leadership,
+		Log:        s.log,
+	}
+	s.changes = changes.NewLog(changes.Config{
+		Store:     s.store,
+		Cache:     s.cache,
+		Committer: s.committer,
+		IsLeader:  s.leadership.IsLeader,
+		Log:       s.log,
+		Retention: changesRetention,
+		MaxBytes:  maxChangesSize,
+	})
 	s.admission.Changes = s.changes
 	s.objects = &objects.Handler{
-		Store: s.store, Cache: s.cache, Keyring: s.keyring, Admission: s.admission, Idempotency: s.idempotency, Connections: s.connections,
-		Planner: s.cfg.Planner, AskEdges: s.nodes.AskEdges, Log: s.log, RecordListSize: s.recordListSize, Ended: s.stopped,
+		Store:          s.store,
+		Cache:          s.cache,
+		Keyring:        s.keyring,
+		Admission:      s.admission,
+		Idempotency:    s.idempotency,
+		Connections:    s.connections,
+		Planner:        s.cfg.Planner,
+		AskEdges:       s.nodes.AskEdges,
+		Log:            s.log,
+		RecordListSize: s.recordListSize,
+		Ended:          s.stopped,
 	}
 	s.monitoring = &monitoring.Handler{Cache: s.cache}
-	s.userQueue, s.adminQueue = flowcontrol.New(userLimits), flowcontrol.New(adminLimits)
+	s.userQueue = flowcontrol.New(userLimits)
+	s.adminQueue = flowcontrol.New(adminLimits)
 	s.handler = s.mux()
 	spool.Dir(s.cfg.SpoolDir).Clean(s.log)
+
 	s.openapi = sync.OnceValues(OpenAPI)
 	steps := []func(context.Context) error{s.members.CheckLevel}
 	if s.cfg.ResetServers {
@@ -288,12 +360,16 @@ func (s *Server) init(ctx context.Context, networks ipam.Networks) error {
 	} else {
 		steps = append(steps, s.members.CheckNotRemoved, s.rotation.Init)
 	}
-	steps = append(steps, s.bootstrap, func(ctx context.Context) error { return createDeployerRole(ctx, s.store, s.admission) })
+
+	steps = append(steps, s.bootstrap, func(ctx context.Context) error {
+		return createDeployerRole(ctx, s.store, s.admission)
+	})
 	for _, step := range steps {
 		if err := retryWithoutLeader(ctx, s.log, step); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -305,6 +381,7 @@ func retryWithoutLeader(ctx context.Context, log hclog.Logger, step func(context
 		if !errors.Is(err, store.ErrNoLeader) || ctx.Err() != nil {
 			return err
 		}
+
 		log.Warn("waiting for a majority of the servers", "error", err)
 		state.Pause(ctx, time.Second)
 	}
@@ -313,22 +390,33 @@ func retryWithoutLeader(ctx context.Context, log hclog.Logger, step func(context
 // bootstrap creates the default namespace and the deployer role in a new store, and sets the level of
 // the cluster. The default namespace cannot be deleted, so it shows that the cluster exists.
 func (s *Server) bootstrap(ctx context.Context) error {
-	t := s.admission.Begin(state.NewSnapshot(0), state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "bootstrap"}})
+	t := s.admission.Begin(state.NewSnapshot(0), state.Caller{
+		Identity: state.Identity{Role: state.RoleSystem, Name: "bootstrap"},
+	})
 	if err := admission.WriteDefaultNamespace(t); err != nil {
 		return err
 	}
+
 	if err := admission.WriteDeployerRole(t); err != nil {
 		return err
 	}
+
 	t.Read(state.LevelKey)
-	t.Set(state.LevelKey, state.Marshal(state.Level{Level: s.members.Level, Server: s.cfg.Name, Version: s.cfg.Version}))
+	t.Set(state.LevelKey, state.Marshal(state.Level{
+		Level:   s.members.Level,
+		Server:  s.cfg.Name,
+		Version: s.cfg.Version,
+	}))
+
 	_, err := s.store.Commit(ctx, t.Transaction())
 	if _, exists := errors.AsType[*store.ConflictError](err); exists {
 		return nil
 	}
+
 	if err != nil {
 		return fmt.Errorf("create namespace %s: %w", api.DefaultNamespace, err)
 	}
+
 	return nil
 }
 
@@ -358,6 +446,7 @@ func (s *Server) Run(ctx context.Context) error {
 			levelErr <- err
 		}
 	})
+
 	var err error
 	select {
 	case <-ctx.Done():
@@ -365,10 +454,12 @@ func (s *Server) Run(ctx context.Context) error {
 	case <-s.store.Stopped():
 		err = s.members.ExplainStop()
 	}
+
 	cancel()
 	parts.Wait()
 	stop()
 	base.Wait()
+
 	return err
 }
 

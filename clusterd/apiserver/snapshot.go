@@ -54,23 +54,28 @@ func (s *Server) serveSnapshot(w http.ResponseWriter, r *request) error {
 	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbSnapshot, Kind: state.Kinds["servers"]}); err != nil {
 		return err
 	}
+
 	req, err := httpapi.DecodeBody[api.SnapshotRequest](w, r, 4<<10, strictjson.Check)
 	if err != nil {
 		return err
 	}
+
 	r.ReleaseSlots() // the download may take long
+
 	begun := false
 	err = s.Snapshot(r.Context(), req.Passphrase, func() io.Writer {
 		begun = true
 		s.auditStream(r)
 		w.Header().Set("Content-Type", "application/x-tar")
 		w.Header().Set("Cache-Control", "no-store")
+
 		return w
 	})
 	if begun && err != nil {
 		s.log.Warn("snapshot failed", "error", err)
 		panic(http.ErrAbortHandler) // the client must not mistake a part for a complete snapshot
 	}
+
 	return err
 }
 
@@ -81,61 +86,78 @@ func (s *Server) Snapshot(ctx context.Context, passphrase string, begin func() i
 		Snapshot(context.Context, io.Writer) error
 	})
 	if at := s.cfg.External; at != nil {
-		return api.Errorf(api.Conflict, "the state of this cluster is in an external etcd, below the prefix %s: save it with etcdctl snapshot save, and keep the keys.json of a server with it", at.Prefix)
+		return api.Errorf(api.Conflict,
+			"the state of this cluster is in an external etcd, below the prefix %s: save it with etcdctl snapshot save, and keep the keys.json of a server with it",
+			at.Prefix)
 	}
+
 	if !ok {
 		return api.Errorf(api.Conflict, "this server keeps its state in memory, so it cannot create a snapshot")
 	}
+
 	f, err := spool.Dir(s.cfg.SpoolDir).Create()
 	if err != nil {
 		return err
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
+
 	sum := sha256.New()
 	if err := etcd.Snapshot(ctx, io.MultiWriter(f, sum)); err != nil {
 		return err
 	}
+
 	head := Snapshot{Server: s.cfg.Name, CreatedAt: api.Now(), SHA256: hex.EncodeToString(sum.Sum(nil))}
 	if head.Revision, head.Keys, err = store.InspectSnapshot(f.Name()); err != nil {
 		return err
 	}
+
 	if head.Size, err = f.Seek(0, io.SeekEnd); err != nil {
 		return err
 	}
+
 	snap, err := s.cache.Latest(ctx)
 	if err != nil {
 		return err
 	}
+
 	set, err := s.keyring.Open(snap.Get(keyring.Key))
 	if err != nil {
 		return err
 	}
+
 	head.Sealed = set.Seal()
 	if passphrase != "" {
 		wrapped := keys.Wrap(passphrase, set.Root)
 		head.Root = &wrapped
 	}
+
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
+
 	out := tar.NewWriter(begin())
+
 	b, err := json.MarshalIndent(head, "", "  ")
 	if err != nil {
 		return err
 	}
+
 	for _, part := range []struct {
 		name string
 		size int64
 		from io.Reader
 	}{{snapshotHeader, int64(len(b)), bytes.NewReader(b)}, {snapshotStore, head.Size, f}} {
-		if err := out.WriteHeader(&tar.Header{Name: part.name, Mode: 0o600, Size: part.size, ModTime: head.CreatedAt}); err != nil {
+		err := out.WriteHeader(&tar.Header{Name: part.name, Mode: 0o600, Size: part.size, ModTime: head.CreatedAt})
+		if err != nil {
 			return err
 		}
+
 		if _, err := io.Copy(out, part.from); err != nil {
 			return err
 		}
 	}
+
 	return out.Close()
 }
 
@@ -148,39 +170,49 @@ func OpenSnapshot(path, db string) (head Snapshot, err error) {
 	}
 	defer f.Close()
 	in := tar.NewReader(f)
+
 	next := func(name string) error {
 		h, err := in.Next()
 		if err == nil && h.Name != name {
 			err = fmt.Errorf("found %s instead", h.Name)
 		}
+
 		if err != nil {
 			return fmt.Errorf("%s is not a clusterd snapshot, or is incomplete: read %s: %w", path, name, err)
 		}
+
 		return nil
 	}
 	if err := next(snapshotHeader); err != nil {
 		return head, err
 	}
+
 	if err := json.NewDecoder(io.LimitReader(in, 1<<20)).Decode(&head); err != nil {
 		return head, fmt.Errorf("%s: decode %s: %w", path, snapshotHeader, err)
 	}
+
 	if err := next(snapshotStore); err != nil {
 		return head, err
 	}
+
 	out := io.Discard
 	if db != "" {
 		o, err := os.OpenFile(db, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 		if err != nil {
 			return head, err
 		}
+
 		defer func() { err = errors.Join(err, o.Close()) }()
 		out = o
 	}
+
 	sum := sha256.New()
 	n, err := io.Copy(io.MultiWriter(out, sum), in)
 	if err != nil || n != head.Size || hex.EncodeToString(sum.Sum(nil)) != head.SHA256 {
-		return head, fmt.Errorf("%s is damaged: read %d of %d bytes of the store, or the hash differs (%v)", path, n, head.Size, err)
+		return head, fmt.Errorf("%s is damaged: read %d of %d bytes of the store, or the hash differs (%v)",
+			path, n, head.Size, err)
 	}
+
 	return head, nil
 }
 

@@ -20,53 +20,73 @@ func TestFullStore(t *testing.T) {
 	s := runEtcdWith(t, dir, func(c *EtcdConfig) { c.Quota = 16 << 20 })
 	configs := client.Of(s.c, api.Configs)
 	st := s.store.(store.SpaceManager)
+
 	big := strings.Repeat("x", 500<<10)
 	var err error
 	created := 0
 	for ; created < 60; created++ { // the monitor may notice it, or the store refuses a write
-		c := &api.Config{Meta: api.Meta{Name: fmt.Sprint("c", created), Namespace: "default"}, Spec: api.ConfigSpec{Data: map[string]string{"big": fmt.Sprint(created, big)}}}
+		c := &api.Config{
+			Meta: api.Meta{Name: fmt.Sprint("c", created), Namespace: "default"},
+			Spec: api.ConfigSpec{Data: map[string]string{"big": fmt.Sprint(created, big)}},
+		}
 		if _, err = configs.Create(t.Context(), c); err != nil {
 			break
 		}
 	}
-	if api.CodeOf(err) != space.Exhausted || !strings.Contains(err.Error(), "only deletions and status updates are accepted") {
+
+	if api.CodeOf(err) != space.Exhausted ||
+		!strings.Contains(err.Error(), "only deletions and status updates are accepted") {
 		t.Fatalf("error after %d configs: got %v, want one that the store is full", created, err)
 	}
+
 	me := &api.Server{Meta: api.Meta{Name: "s1"}}
 	if _, err := client.Of(s.c, api.Servers).PutStatus(t.Context(), me); err != nil && !api.Is(err, api.NotFound) {
 		t.Errorf("status update in a full store: %v", err)
 	}
+
 	for i := range created {
 		if err := configs.Delete(t.Context(), "default", fmt.Sprint("c", i), ""); err != nil {
 			t.Fatalf("delete: %v", err)
 		}
 	}
+
 	contents, _, err := client.Of(s.c, api.Contents).List(t.Context(), "default", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range contents {
 		if err := client.Of(s.c, api.Contents).Delete(t.Context(), "default", c.Meta.Name, ""); err != nil {
 			t.Fatalf("delete: %v", err)
 		}
 	}
+
 	rev, err := s.store.Revision(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := s.store.Compact(t.Context(), rev); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := st.Defragment(t.Context()); err != nil { // the server itself may only do it minutes later
 		t.Fatal(err)
 	}
+
 	for until := time.Now().Add(20 * time.Second); s.space.IsFull() && time.Now().Before(until); {
 		if err := s.space.Measure(t.Context(), st); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(50 * time.Millisecond)
 	}
-	if _, err := configs.Create(t.Context(), &api.Config{Meta: api.Meta{Name: "small", Namespace: "default"}, Spec: api.ConfigSpec{Data: map[string]string{"k": "v"}}}); err != nil {
+
+	_, err = configs.Create(t.Context(), &api.Config{
+		Meta: api.Meta{Name: "small", Namespace: "default"},
+		Spec: api.ConfigSpec{Data: map[string]string{"k": "v"}},
+	})
+	if err != nil {
 		t.Errorf("create after space was freed: %v", err)
 	}
 }

@@ -16,9 +16,12 @@ const reviewInterval = 5 * time.Second
 // reviewStreams sends bookmarks to watches and ends streams without permission, until ctx ends.
 func reviewStreams(ctx context.Context, cache *state.Cache, connections *auth.Connections) {
 	for {
-		if state.Pause(ctx, reviewInterval); ctx.Err() != nil {
+		state.Pause(ctx, reviewInterval)
+
+		if ctx.Err() != nil {
 			return
 		}
+
 		cache.ScheduleBookmarks()
 		connections.Review()
 	}

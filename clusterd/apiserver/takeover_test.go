@@ -22,39 +22,53 @@ func TestTakeover(t *testing.T) {
 			if i.Derived {
 				continue
 			}
+
 			ns := ""
 			if i.Scope == api.Namespaced {
 				ns = "default"
 			}
-			path, body := client.Path(i, ns, sampleName), `{"spec":`+sample(i)+`}`
+
+			path := client.Path(i, ns, sampleName)
+			body := `{"spec":` + sample(i) + `}`
 			put := func(query string, want int) api.Meta {
 				t.Helper()
 				return metaOf(t, s, "PUT", path+query, body, want)
 			}
+
 			first := put("?adopt=true", http.StatusCreated)
 			if first.Claim == "" {
 				t.Fatalf("%s: a new object has no claim", i.Name)
 			}
+
 			put("?replaces=someone.1", http.StatusPreconditionFailed)
+
 			second := put("?replaces="+string(first.Claim), http.StatusOK)
-			if second.Claim != first.Claim.Next() || second.UID != first.UID || second.Generation != first.Generation+1 {
+			if second.Claim != first.Claim.Next() || second.UID != first.UID ||
+				second.Generation != first.Generation+1 {
 				t.Errorf("%s: meta before the replacement: %+v, after it: %+v", i.Name, first, second)
 			}
+
 			third := put("?adopt=true", http.StatusOK)
 			if third.Claim.IsRelated(second.Claim) || third.Claim == "" {
-				t.Errorf("%s: claim before the adoption: %q, after it: %q, want a new lineage", i.Name, second.Claim, third.Claim)
+				t.Errorf("%s: claim before the adoption: %q, after it: %q, want a new lineage",
+					i.Name, second.Claim, third.Claim)
 			}
+
 			if kept := put("", http.StatusOK); kept.Claim != third.Claim {
 				t.Errorf("%s: a normal write changed the claim %s to %s", i.Name, third.Claim, kept.Claim)
 			}
+
 			for _, claim := range []api.Claim{first.Claim, second.Claim, ""} {
 				if m := metaOf(t, s, "DELETE", path+"?claim="+string(claim), "", http.StatusOK); m.IsDeleting() {
 					t.Errorf("%s: a delete with the previous claim %q was not ignored", i.Name, claim)
 				}
+
 				metaOf(t, s, "GET", path, "", http.StatusOK)
 			}
+
 			m := metaOf(t, s, "DELETE", path+"?claim="+string(third.Claim), "", http.StatusOK)
-			if code, _ := call(s, system, "GET", path, ""); m.IsDeleting() != i.TwoStep || code == http.StatusOK && !i.TwoStep {
+			code, _ := call(s, system, "GET", path, "")
+			if m.IsDeleting() != i.TwoStep || code == http.StatusOK && !i.TwoStep {
 				t.Errorf("%s: a delete with the current claim was ignored", i.Name)
 			}
 		}
@@ -70,7 +84,9 @@ func TestObjectsWithoutClaim(t *testing.T) {
 			if m := metaOf(t, s, "PUT", path, body, http.StatusCreated); m.Claim != "" {
 				t.Errorf("an object that was created without a claim has the claim %s", m.Claim)
 			}
+
 			metaOf(t, s, "DELETE", path+query, "", http.StatusOK)
+
 			if code, _ := call(s, system, "GET", path, ""); code != http.StatusNotFound {
 				t.Errorf("a delete with query %q was ignored", query)
 			}
@@ -81,14 +97,17 @@ func TestObjectsWithoutClaim(t *testing.T) {
 // metaOf sends a request as a user and returns the meta of the object in the response.
 func metaOf(t *testing.T, s *Server, method, path, body string, want int) api.Meta {
 	t.Helper()
+
 	code, got := call(s, ann, method, path, body)
 	if code != want {
 		t.Fatalf("%s %s: %d %s, want %d", method, path, code, got, want)
 	}
+
 	var o struct{ Meta api.Meta }
 	if err := json.Unmarshal([]byte(got), &o); err != nil {
 		t.Fatal(err)
 	}
+
 	return o.Meta
 }
 
@@ -103,14 +122,20 @@ func TestReplacementActsLikeNewObject(t *testing.T) {
 			_, before = call(s, system, "GET", path, "")
 			metaOf(t, s, "PUT", path+"?replaces="+string(m.Claim), body, http.StatusOK)
 			_, after = call(s, system, "GET", path, "")
+
 			return before, after
 		}
-		if _, app := replace("/v1/namespaces/default/apps/web", `{"image":"nginx:1"}`); !strings.Contains(app, `"intent":{"restart":"`) {
+
+		_, app := replace("/v1/namespaces/default/apps/web", `{"image":"nginx:1"}`)
+		if !strings.Contains(app, `"intent":{"restart":"`) {
 			t.Errorf("the replacement does not restart the app: %s", app)
 		}
-		if _, job := replace("/v1/namespaces/default/jobs/report", `{"image":"nginx:1"}`); !strings.Contains(job, `"revision":""`) {
+
+		_, job := replace("/v1/namespaces/default/jobs/report", `{"image":"nginx:1"}`)
+		if !strings.Contains(job, `"revision":""`) {
 			t.Errorf("the replacement does not run the job again: %s", job)
 		}
+
 		before, after := replace("/v1/namespaces/default/secrets/db", `{"generate":{"password":{"length":20}}}`)
 		if hash := hashPattern.FindString(before); hash == "" || strings.Contains(after, hash) {
 			t.Errorf("the replacement has the generated password of the previous secret: %s", after)
@@ -125,13 +150,19 @@ var hashPattern = regexp.MustCompile(`"hash":"[^"]+"`)
 func TestReplacementOfVolumeWithData(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const path, body = "/v1/namespaces/default/volumes/data", `{"spec":{"size":"1Gi"}}`
+
 		m := metaOf(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
-		if code, got := call(s, system, "PUT", path+"/status", `{"status":{"phase":"bound","node":"w1"}}`); code != http.StatusOK {
+		code, got := call(s, system, "PUT", path+"/status", `{"status":{"phase":"bound","node":"w1"}}`)
+		if code != http.StatusOK {
 			t.Fatal(code, got)
 		}
-		if code, got := call(s, ann, "PUT", path+"?replaces="+string(m.Claim), body); code != http.StatusConflict || !strings.Contains(got, "has data on node w1") {
+
+		if code, got := call(
+			s, ann, "PUT", path+"?replaces="+string(m.Claim), body,
+		); code != http.StatusConflict || !strings.Contains(got, "has data on node w1") {
 			t.Errorf("replace a volume with data: %d %s", code, got)
 		}
+
 		if now := metaOf(t, s, "PUT", path+"?adopt=true", body, http.StatusOK); now.Claim == m.Claim {
 			t.Error("the volume was not adopted")
 		}
@@ -143,17 +174,28 @@ func TestReplacementOfVolumeWithData(t *testing.T) {
 func TestSuccessor(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const path, body = "/v1/namespaces/default/configs/web", `{"spec":{"data":{"a":"1"}}}`
+
 		m := metaOf(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
 		planner := must(createToken(s, "planner", []api.Rule{rule("default", "configs", "plan")}))(t)
-		if w := (attempt{method: "PUT", path: path + "/successor", body: `{"claim":"` + string(m.Claim) + `"}`}).send(s, planner); w.Code != http.StatusForbidden {
+		w := (attempt{
+			method: "PUT",
+			path:   path + "/successor",
+			body:   `{"claim":"` + string(m.Claim) + `"}`,
+		}).send(s, planner)
+		if w.Code != http.StatusForbidden {
 			t.Errorf("announcement with permission to plan, but not to read: %d %s, want 403", w.Code, w.Body)
 		}
+
 		metaOf(t, s, "PUT", path+"/successor", `{"claim":"someone.1","config":"x"}`, http.StatusPreconditionFailed)
+
 		now := metaOf(t, s, "PUT", path+"/successor", `{"claim":"`+string(m.Claim)+`","config":"x"}`, http.StatusOK)
-		if now.Successor == nil || now.Successor.Config != "x" || now.Successor.At.IsZero() || now.Generation != m.Generation || now.Claim != m.Claim {
+		if now.Successor == nil || now.Successor.Config != "x" || now.Successor.At.IsZero() ||
+			now.Generation != m.Generation || now.Claim != m.Claim {
 			t.Errorf("meta after the announcement: %+v, before: %+v", now, m)
 		}
-		if now = metaOf(t, s, "PUT", path+"?replaces="+string(m.Claim), body, http.StatusOK); now.Successor != nil {
+
+		now = metaOf(t, s, "PUT", path+"?replaces="+string(m.Claim), body, http.StatusOK)
+		if now.Successor != nil {
 			t.Errorf("the takeover did not remove the successor: %+v", now.Successor)
 		}
 	})
@@ -166,16 +208,21 @@ func TestNoClaimsDuringUpgrade(t *testing.T) {
 		s, stop := run(t, Config{Level: admission.ClaimsLevel - 1})
 		defer s.Close()
 		defer stop()
+
 		const path, body = "/v1/namespaces/default/configs/web", `{"spec":{"data":{"a":"1"}}}`
 		if m := metaOf(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated); m.Claim != "" {
 			t.Errorf("an object has the claim %s during the upgrade", m.Claim)
 		}
+
 		for _, query := range []string{"?adopt=true", "?replaces="} {
-			if code, got := call(s, ann, "PUT", path+query, body); code != http.StatusConflict || !strings.Contains(got, "upgrade") {
+			code, got := call(s, ann, "PUT", path+query, body)
+			if code != http.StatusConflict || !strings.Contains(got, "upgrade") {
 				t.Errorf("takeover with %s: %d %s", query, code, got)
 			}
 		}
+
 		metaOf(t, s, "DELETE", path+"?claim=", "", http.StatusOK)
+
 		if code, _ := call(s, system, "GET", path, ""); code != http.StatusNotFound {
 			t.Error("the delete of an object without a claim was ignored")
 		}

@@ -37,18 +37,22 @@ func (a *fakeTunnels) ServeUpgrade(w http.ResponseWriter, _ *http.Request, node 
 func (a *fakeTunnels) Client(node string) (*http.Client, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if c := a.nodes[node]; c != nil {
 		return c, nil
 	}
+
 	return nil, errors.New("not connected")
 }
 
 func (a *fakeTunnels) Connected() (out []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for n := range a.nodes {
 		out = append(out, n)
 	}
+
 	return out
 }
 
@@ -59,9 +63,12 @@ func (a *fakeTunnels) connect(t *testing.T, node string, h http.Handler) {
 	addr := srv.Listener.Addr().String()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.nodes[node] = &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "tcp", addr)
-	}}}
+	a.nodes[node] = &http.Client{Transport: &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+		},
+	}}
 }
 
 // TestPodStreams checks that logs, exec and port forwarding reach the agent of a pod's node, and the
@@ -73,19 +80,30 @@ func TestPodStreams(t *testing.T) {
 	makeNode(t, c.system, "w1", "2", "1Gi")
 	p := makePod(t, c.system, "web-1", "10m", "16Mi")
 	user := c.client(t, c.newUserToken(t), nil)
-	logs := client.Request{Method: "GET", Path: "/v1/namespaces/default/pods/web-1/logs", Query: map[string][]string{"follow": {"true"}, "container": {"main"}}}
+	logs := client.Request{
+		Method: "GET",
+		Path:   "/v1/namespaces/default/pods/web-1/logs",
+		Query:  map[string][]string{"follow": {"true"}, "container": {"main"}},
+	}
+
 	_, err := user.Do(ctx, logs)
 	if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "has not started yet") {
 		t.Errorf("logs of a pod without a node: %v", err)
 	}
+
 	bindPod(t, c.system, "web-1", "w1")
+
 	code, got := call(c.Server, system, "GET", logs.Path, "")
 	if code != 503 || !strings.Contains(got, "node w1 is not connected") {
 		t.Errorf("logs of a pod on a disconnected node: %d %s, want 503", code, got)
 	}
-	if code, got := call(c.Server, system, "POST", "/v1/namespaces/default/pods/web-1/connect?dry_run=true", ""); code != 503 {
+
+	if code, got := call(
+		c.Server, system, "POST", "/v1/namespaces/default/pods/web-1/connect?dry_run=true", "",
+	); code != 503 {
 		t.Errorf("dry run of connect to a pod on a disconnected node: %d %s, want 503", code, got)
 	}
+
 	release := make(chan struct{})
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /v1/pods/{uid}/logs", func(w http.ResponseWriter, r *http.Request) {
@@ -93,6 +111,7 @@ func TestPodStreams(t *testing.T) {
 			http.Error(w, `{"detail":"wrong pod, or the credentials of the user were forwarded"}`, 400)
 			return
 		}
+
 		fmt.Fprintln(w, "first", r.URL.RawQuery)
 		http.NewResponseController(w).Flush()
 		<-release
@@ -105,44 +124,62 @@ func TestPodStreams(t *testing.T) {
 			return
 		}
 		defer conn.Close()
-		fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", r.Header.Get("Upgrade"))
+		fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n",
+			r.Header.Get("Upgrade"))
 		line, _ := rw.ReadString('\n')
 		fmt.Fprint(conn, strings.ToUpper(line))
 	})
 	tunnels.connect(t, "w1", mux)
-	if code, got := call(c.Server, system, "GET", "/v1/nodes/w9/metrics", ""); code != 404 || !strings.Contains(got, "not found") {
+
+	if code, got := call(
+		c.Server, system, "GET", "/v1/nodes/w9/metrics", "",
+	); code != 404 || !strings.Contains(got, "not found") {
 		t.Errorf("metrics of a missing node: %d %s, want 404", code, got)
 	}
+
 	for _, action := range []string{"exec", "connect"} { // a dry run sends nothing to the agent
-		if code, got := call(c.Server, system, "POST", "/v1/namespaces/default/pods/web-1/"+action+"?dry_run=true", ""); code != 204 || got != "" {
+		code, got := call(c.Server, system, "POST", "/v1/namespaces/default/pods/web-1/"+action+"?dry_run=true", "")
+		if code != 204 || got != "" {
 			t.Errorf("dry run of %s: %d %s, want 204", action, code, got)
 		}
 	}
+
 	resp := must(user.Do(ctx, logs))(t)
 	defer resp.Body.Close()
+
 	lines := bufio.NewScanner(resp.Body)
 	if !lines.Scan() || lines.Text() != "first container=main&follow=true" { // sent before the agent has finished
 		t.Fatalf("first log line is %q", lines.Text())
 	}
+
 	close(release)
+
 	if !lines.Scan() || lines.Text() != "second" {
 		t.Fatalf("second log line is %q", lines.Text())
 	}
 
 	conf := c.id.ClientTLS().Clone()
-	conf.GetClientCertificate, conf.NextProtos, conf.ServerName = nil, []string{"http/1.1"}, "127.0.0.1"
+	conf.GetClientCertificate = nil
+	conf.NextProtos = []string{"http/1.1"}
+	conf.ServerName = "127.0.0.1"
+
 	conn, err := tls.Dial("tcp", c.addr, conf)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	fmt.Fprintf(conn, "POST /v1/namespaces/default/pods/web-1/exec?command=cat HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer %s\r\nConnection: Upgrade\r\nUpgrade: clusterd-exec\r\n\r\n", c.newUserToken(t))
+	fmt.Fprintf(conn,
+		"POST /v1/namespaces/default/pods/web-1/exec?command=cat HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer %s\r\nConnection: Upgrade\r\nUpgrade: clusterd-exec\r\n\r\n",
+		c.newUserToken(t))
 	br := bufio.NewReader(conn)
+
 	up, err := http.ReadResponse(br, nil)
 	if err != nil || up.StatusCode != 101 || up.Header.Get("Upgrade") != "clusterd-exec" {
 		t.Fatalf("exec: %+v, %v", up, err)
 	}
+
 	fmt.Fprintln(conn, "hello")
+
 	if line, err := br.ReadString('\n'); line != "HELLO\n" {
 		t.Errorf("exec returned %q (%v), want HELLO", line, err)
 	}
@@ -161,11 +198,14 @@ func TestTunnelRequiresNode(t *testing.T) {
 		if code, _ := call(s, system, "GET", "/v1/tunnel", ""); code != 403 {
 			t.Errorf("tunnel of a caller that is no node: %d, want 403", code)
 		}
+
 		node := state.Identity{Role: state.RoleNode, Name: "w1"}
 		if code, got := call(s, node, "GET", "/v1/tunnel", ""); code != 401 || !strings.Contains(got, "was deleted") {
 			t.Errorf("tunnel of a missing node: %d %s, want 401", code, got)
 		}
+
 		makeNode(t, c, "w1", "1", "1Gi")
+
 		if code, got := call(s, node, "GET", "/v1/tunnel", ""); code != 200 || got != "tunnel of w1" {
 			t.Errorf("tunnel of a node: %d %s", code, got)
 		}
@@ -175,10 +215,16 @@ func TestTunnelRequiresNode(t *testing.T) {
 // ociTar returns a minimal OCI archive that contains images with these names.
 func ociTar(names ...string) []byte {
 	index := map[string]any{"schemaVersion": 2}
+
 	var ms []map[string]any
 	for i, n := range names {
-		ms = append(ms, map[string]any{"digest": fmt.Sprintf("sha256:%064d", i), "size": 1, "annotations": map[string]string{"org.opencontainers.image.ref.name": n}})
+		ms = append(ms, map[string]any{
+			"digest":      fmt.Sprintf("sha256:%064d", i),
+			"size":        1,
+			"annotations": map[string]string{"org.opencontainers.image.ref.name": n},
+		})
 	}
+
 	index["manifests"] = ms
 	b, _ := json.Marshal(index)
 	var out bytes.Buffer
@@ -188,6 +234,7 @@ func ociTar(names ...string) []byte {
 	tw.WriteHeader(&tar.Header{Name: "index.json", Size: int64(len(b)), Mode: 0o644})
 	tw.Write(b)
 	tw.Close()
+
 	return out.Bytes()
 }
 
@@ -196,6 +243,7 @@ func ociTar(names ...string) []byte {
 func TestLoadImage(t *testing.T) {
 	tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
 	c := startTLS(t, Config{Tunnels: tunnels, SpoolDir: t.TempDir()})
+
 	upload := ociTar("nginx:1.27")
 	var mu sync.Mutex
 	got := map[string]int{}
@@ -203,47 +251,66 @@ func TestLoadImage(t *testing.T) {
 		tunnels.connect(t, n, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			b, _ := io.ReadAll(r.Body)
 			if r.Method != "PUT" || r.URL.Path != "/v1/images" || !bytes.Equal(b, upload) {
-				t.Errorf("%s received %s %s with %d bytes, want PUT /v1/images with the archive", n, r.Method, r.URL.Path, len(b))
+				t.Errorf("%s received %s %s with %d bytes, want PUT /v1/images with the archive",
+					n, r.Method, r.URL.Path, len(b))
 			}
+
 			mu.Lock()
 			got[n] = len(b)
 			mu.Unlock()
+
 			if n == "w3" {
 				w.WriteHeader(500)
 				fmt.Fprint(w, `{"detail":"no space left on device"}`)
 			}
 		}))
 	}
+
 	user := c.client(t, c.newUserToken(t), nil)
 	load := func(body []byte) (lines []api.ImageProgress, err error) {
-		resp, err := user.Do(t.Context(), client.Request{Method: "POST", Path: "/v1/images", Stream: bytes.NewReader(body)})
+		resp, err := user.Do(t.Context(), client.Request{
+			Method: "POST",
+			Path:   "/v1/images",
+			Stream: bytes.NewReader(body),
+		})
 		if err != nil {
 			return nil, err
 		}
 		defer resp.Body.Close()
+
 		for d := json.NewDecoder(resp.Body); ; {
 			var l api.ImageProgress
 			if err := d.Decode(&l); err != nil {
 				return lines, nil
 			}
+
 			lines = append(lines, l)
 		}
 	}
+
 	lines := must(load(upload))(t)
 	end := lines[len(lines)-1]
 	if len(got) != 3 || end.Status != api.ImageFailed || end.Message != "on 2 of 3 connected nodes" {
 		t.Errorf("bytes received by node: %v; last progress line: %+v", got, end)
 	}
+
 	if !slices.ContainsFunc(lines, func(l api.ImageProgress) bool {
 		return l.Node == "w3" && l.Status == api.ImageFailed && l.Message == "no space left on device"
 	}) {
 		t.Errorf("progress does not contain the failure of w3: %+v", lines)
 	}
+
 	images, _, err := client.Of(c.system, api.Images).List(t.Context(), "", nil)
-	if err != nil || len(images) != 1 || images[0].Spec.Reference != "docker.io/library/nginx:1.27" || !slices.Equal(images[0].Spec.Nodes, []string{"w1", "w2"}) {
+	if err != nil || len(images) != 1 || images[0].Spec.Reference != "docker.io/library/nginx:1.27" ||
+		!slices.Equal(images[0].Spec.Nodes, []string{"w1", "w2"}) {
 		t.Errorf("images are %+v: %v", images, err)
 	}
-	for want, archive := range map[string][]byte{"it is not a tar archive": []byte("<html>"), "has no image with a name": ociTar("1.27"), "it has no index.json": {}} {
+
+	for want, archive := range map[string][]byte{
+		"it is not a tar archive":  []byte("<html>"),
+		"has no image with a name": ociTar("1.27"),
+		"it has no index.json":     {},
+	} {
 		if _, err := load(archive); !api.Is(err, api.BadRequest) || !strings.Contains(err.Error(), want) {
 			t.Errorf("upload of an invalid archive: %v, want %q", err, want)
 		}
@@ -260,38 +327,69 @@ func TestWaitUntilDrained(t *testing.T) {
 		makeNode(t, c, "w2", "1", "1Gi")
 		pod := makePod(t, c, "web-1", "10m", "16Mi")
 		pod.Spec.App = "web"
+
 		pod = must(client.Of(c, api.Pods).Put(ctx, pod))(t)
 		drained := func(timeout string) (ans api.DrainedAnswer, took time.Duration) {
 			start := time.Now()
-			err := c.Call(ctx, "GET", "/v1/namespaces/default/pods/web-1/drained", map[string][]string{"timeout": {timeout}}, nil, &ans)
+
+			err := c.Call(
+				ctx,
+				"GET",
+				"/v1/namespaces/default/pods/web-1/drained",
+				map[string][]string{"timeout": {timeout}},
+				nil,
+				&ans,
+			)
 			if err != nil {
 				t.Error(err)
 			}
+
 			return ans, time.Since(start)
 		}
 		if ans, took := drained("2s"); !ans.Drained || took != 0 {
 			t.Errorf("pod without a service: %+v after %s, want drained immediately", ans, took)
 		}
+
 		must(client.Of(c, api.Services).Create(ctx, newService("web", 0)))(t)
-		eps := &api.Endpoints{Meta: api.Meta{Namespace: "default", Name: "web-0"}, Spec: api.EndpointsSpec{Service: "web",
-			Addresses: []api.Endpoint{{Pod: "web-1", UID: pod.Meta.UID, Node: "w1", IP: "10.244.0.2", Ports: map[string]int{"http": 80}}}}}
+		eps := &api.Endpoints{
+			Meta: api.Meta{Namespace: "default", Name: "web-0"},
+			Spec: api.EndpointsSpec{
+				Service: "web",
+				Addresses: []api.Endpoint{
+					{Pod: "web-1", UID: pod.Meta.UID, Node: "w1", IP: "10.244.0.2", Ports: map[string]int{"http": 80}},
+				},
+			},
+		}
 		must(client.Of(c, api.EndpointSlices).Put(ctx, eps))(t)
+
 		if ans, took := drained("2s"); ans.Drained || took != 2*time.Second {
 			t.Errorf("pod that is a ready endpoint: %+v after %s, want a timeout after 2s", ans, took)
 		}
+
 		eps.Spec.Addresses[0].Draining = true
 		revision := must(client.Of(c, api.EndpointSlices).Put(ctx, eps))(t).Meta.Revision
 		apply := func(node string, revision int64) {
-			if code, got := call(s, state.Identity{Role: state.RoleNode, Name: node}, "POST", "/v1/nodes/"+node+"/applied", fmt.Sprintf(`{"revision":%d}`, revision)); code != 204 {
+			code, got := call(
+				s,
+				state.Identity{Role: state.RoleNode, Name: node},
+				"POST",
+				"/v1/nodes/"+node+"/applied",
+				fmt.Sprintf(`{"revision":%d}`, revision),
+			)
+			if code != 204 {
 				t.Errorf("%s reports applied endpoints: %d %s", node, code, got)
 			}
 		}
 		apply("w1", revision)
 		apply("w2", revision-1)
-		if ans, took := drained("2s"); ans.Drained || took != 2*time.Second || !slices.Equal(ans.Waiting, []string{"w2"}) {
+
+		ans, took := drained("2s")
+		if ans.Drained || took != 2*time.Second || !slices.Equal(ans.Waiting, []string{"w2"}) {
 			t.Errorf("w2 has not applied the endpoints: %+v after %s, want a timeout that names w2", ans, took)
 		}
+
 		time.AfterFunc(300*time.Millisecond, func() { apply("w2", revision) })
+
 		if ans, took := drained("2s"); !ans.Drained || took != 300*time.Millisecond {
 			t.Errorf("w2 applies the endpoints after 300ms: %+v after %s, want drained then", ans, took)
 		}

@@ -18,9 +18,11 @@ func TestUsageAsksOnlySelectedNodes(t *testing.T) {
 		makePod(t, c.system, pod, "10m", "16Mi")
 		bindPod(t, c.system, pod, node)
 	}
+
 	for query, want := range map[string][]string{"": {"w1", "w2"}, "?node=w2": {"w2"}, "?namespace=other": nil} {
 		var got api.UsageAnswer
-		if code, body := call(c.Server, system, "GET", "/v1/usage"+query, ""); code != 200 || json.Unmarshal([]byte(body), &got) != nil || !slices.Equal(got.Mute, want) {
+		code, body := call(c.Server, system, "GET", "/v1/usage"+query, "")
+		if code != 200 || json.Unmarshal([]byte(body), &got) != nil || !slices.Equal(got.Mute, want) {
 			t.Errorf("%q asked %v, want %v: %d %s", query, got.Mute, want, code, body)
 		}
 	}

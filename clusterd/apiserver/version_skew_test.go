@@ -16,10 +16,12 @@ import (
 // given keys, whose keys are names and not fields.
 func addUnknownFields(t *testing.T, raw string, maps ...string) string {
 	t.Helper()
+
 	var v any
 	if err := json.Unmarshal([]byte(raw), &v); err != nil {
 		t.Fatal(err)
 	}
+
 	var extend func(v any)
 	extend = func(v any) {
 		switch v := v.(type) {
@@ -33,10 +35,12 @@ func addUnknownFields(t *testing.T, raw string, maps ...string) string {
 					extend(e)
 				}
 			}
+
 			v["later"] = map[string]any{"it": []any{1, "is"}}
 		}
 	}
 	extend(v)
+
 	return string(must(json.Marshal(v))(t))
 }
 
@@ -52,64 +56,153 @@ func TestNewerMachines(t *testing.T) {
 		makeUser(t, c, "web", map[string]api.Mount{"/d": {Volume: "data"}})
 		bindPod(t, c, "web", "w1")
 		tok := pki.NewJoinToken(ca.Pin())
-		must(client.Of(c, api.Tokens).Create(t.Context(), &api.Token{Meta: api.Meta{Name: tok.ID}, Spec: api.TokenSpec{Role: api.RoleNode, Hash: tok.Hash()}}))(t)
+		must(client.Of(c, api.Tokens).Create(t.Context(), &api.Token{
+			Meta: api.Meta{Name: tok.ID},
+			Spec: api.TokenSpec{Role: api.RoleNode, Hash: tok.Hash()},
+		}))(t)
 		csr := string(must(signingRequest())(t))
 		encode := func(v any) string { return string(must(json.Marshal(v))(t)) }
-		join := encode(pki.JoinRequest{ID: tok.ID, Secret: tok.Secret, Name: "w2", Address: "10.0.0.2", CSR: csr, Labels: map[string]string{"zone": "a"}})
+
+		join := encode(pki.JoinRequest{
+			ID:      tok.ID,
+			Secret:  tok.Secret,
+			Name:    "w2",
+			Address: "10.0.0.2",
+			CSR:     csr,
+			Labels:  map[string]string{"zone": "a"},
+		})
 		const pod = `{"kind":"Pod","meta":{"name":"web","namespace":"default"},"status":{"phase":"running","containers":{"main":{"state":"running"}}}}`
 		covered := []string{"/v1/batch"} // tested below
 		for _, tc := range []struct {
 			method, route, path, body string
 			want, wantUser            int
 		}{
-			{"POST", "/v1/join", "/v1/join", addUnknownFields(t, join, "labels"), 200, 200}, // callers are not authenticated yet
+			// callers are not authenticated yet
+			{"POST", "/v1/join", "/v1/join", addUnknownFields(t, join, "labels"), 200, 200},
 			{"POST", "/v1/renew", "/v1/renew", addUnknownFields(t, encode(pki.RenewRequest{CSR: csr})), 200, 403},
-			{"POST", "/v1/events", "/v1/events", addUnknownFields(t, `{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"r","message":"m"}}`), 202, 422},
-			{"POST", "/v1/nodes/{name}/applied", "/v1/nodes/w1/applied", addUnknownFields(t, `{"revision":7}`), 204, 422},
-			{"PUT", "/v1/nodes/{name}/status", "/v1/nodes/w1/status", addUnknownFields(t, `{"kind":"Node","meta":{"name":"w1"},"status":{"address":"10.0.0.1","allocatable":{"cpu":"2"}}}`), 200, 422},
-			{"PUT", podPath + "/status", "/v1/namespaces/default/pods/web/status", addUnknownFields(t, pod, "containers"), 200, 422},
-			{"PUT", "/v1/namespaces/{namespace}/volumes/{name}/data", "/v1/namespaces/default/volumes/data/data", addUnknownFields(t, `{"status":{"data":{"size":"1Gi"}}}`), 200, 422},
+			{
+				"POST",
+				"/v1/events",
+				"/v1/events",
+				addUnknownFields(t, `{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"r","message":"m"}}`),
+				202,
+				422,
+			},
+			{
+				"POST",
+				"/v1/nodes/{name}/applied",
+				"/v1/nodes/w1/applied",
+				addUnknownFields(t, `{"revision":7}`),
+				204,
+				422,
+			},
+			{
+				"PUT",
+				"/v1/nodes/{name}/status",
+				"/v1/nodes/w1/status",
+				addUnknownFields(t,
+					`{"kind":"Node","meta":{"name":"w1"},"status":{"address":"10.0.0.1","allocatable":{"cpu":"2"}}}`),
+				200,
+				422,
+			},
+			{
+				"PUT",
+				podPath + "/status",
+				"/v1/namespaces/default/pods/web/status",
+				addUnknownFields(t, pod, "containers"),
+				200,
+				422,
+			},
+			{
+				"PUT",
+				"/v1/namespaces/{namespace}/volumes/{name}/data",
+				"/v1/namespaces/default/volumes/data/data",
+				addUnknownFields(t, `{"status":{"data":{"size":"1Gi"}}}`),
+				200,
+				422,
+			},
 		} {
 			covered = append(covered, tc.route)
-			for who, want := range map[state.Identity]int{{Role: state.RoleNode, Name: "w1"}: tc.want, {Role: state.RoleUser, Name: "ada"}: tc.wantUser} {
+			for who, want := range map[state.Identity]int{
+				{Role: state.RoleNode, Name: "w1"}:  tc.want,
+				{Role: state.RoleUser, Name: "ada"}: tc.wantUser,
+			} {
 				code, got := call(s, who, tc.method, tc.path, tc.body)
 				if code != want || code == 422 && !strings.Contains(got, "unknown field") {
 					t.Errorf("%s: %s %s %s: got %d %s, want %d", who, tc.method, tc.path, tc.body, code, got, want)
 				}
 			}
 		}
+
 		for _, kept := range []struct{ path, want string }{
-			{"/v1/nodes/w1", `"address":"10.0.0.1"`}, {"/v1/namespaces/default/pods/web", `"phase":"running"`}, {"/v1/namespaces/default/volumes/data", `"size":"1Gi"`},
+			{"/v1/nodes/w1", `"address":"10.0.0.1"`},
+			{"/v1/namespaces/default/pods/web", `"phase":"running"`},
+			{"/v1/namespaces/default/volumes/data", `"size":"1Gi"`},
 		} {
 			_, got := call(s, system, "GET", kept.path, "")
-			if _, status, _ := strings.Cut(got, `"status":`); !strings.Contains(status, kept.want) || !strings.Contains(status, `"later"`) {
+			_, status, _ := strings.Cut(got, `"status":`)
+			if !strings.Contains(status, kept.want) || !strings.Contains(status, `"later"`) {
 				t.Errorf("%s: got %s, want a status with %s and the unknown field", kept.path, got, kept.want)
 			}
 		}
-		if s.nodes.AppliedRevision("w1") != 7 || must(client.Of(c, api.Nodes).Get(t.Context(), "", "w2"))(t).Meta.Labels["zone"] != "a" {
+
+		if s.nodes.AppliedRevision("w1") != 7 ||
+			must(client.Of(c, api.Nodes).Get(t.Context(), "", "w2"))(t).Meta.Labels["zone"] != "a" {
 			t.Error("known fields of a body with unknown fields were lost")
 		}
+
 		for _, tc := range []struct {
 			who        state.Identity
 			path, body string
 			want       int
 		}{
-			{state.Identity{Role: state.RoleNode, Name: "w1"}, "/v1/batch", `{"writes":[{"status":` + addUnknownFields(t, pod, "containers") + `}]}`, 200},
-			{state.Identity{Role: state.RoleUser, Name: "ada"}, "/v1/batch", `{"writes":[{"status":` + addUnknownFields(t, pod, "containers") + `}]}`, 422},
-			{state.Identity{Role: state.RoleNode, Name: "w1"}, "/v1/batch", `{"writes":[{"status":` + pod + `,"later":1}]}`, 422},
-			{state.Identity{Role: state.RoleNode, Name: "w1"}, "/v1/batch", `{"preconditions":[{"ref":{"kind":"Node","name":"w1"},"later":1}],"writes":[{"status":` + pod + `}]}`, 422},
-			{system, "/v1/batch", `{"writes":[{"put":{"kind":"Namespace","meta":{"name":"shop"},"spec":{"later":1}}}]}`, 422},
+			{
+				state.Identity{Role: state.RoleNode, Name: "w1"},
+				"/v1/batch",
+				`{"writes":[{"status":` + addUnknownFields(t, pod, "containers") + `}]}`,
+				200,
+			},
+			{
+				state.Identity{Role: state.RoleUser, Name: "ada"},
+				"/v1/batch",
+				`{"writes":[{"status":` + addUnknownFields(t, pod, "containers") + `}]}`,
+				422,
+			},
+			{
+				state.Identity{Role: state.RoleNode, Name: "w1"},
+				"/v1/batch",
+				`{"writes":[{"status":` + pod + `,"later":1}]}`,
+				422,
+			},
+			{
+				state.Identity{Role: state.RoleNode, Name: "w1"},
+				"/v1/batch",
+				`{"preconditions":[{"ref":{"kind":"Node","name":"w1"},"later":1}],"writes":[{"status":` + pod + `}]}`,
+				422,
+			},
+			{
+				system,
+				"/v1/batch",
+				`{"writes":[{"put":{"kind":"Namespace","meta":{"name":"shop"},"spec":{"later":1}}}]}`,
+				422,
+			},
 		} {
-			if code, got := call(s, tc.who, "POST", tc.path, tc.body); code != tc.want || code == 422 && !strings.Contains(got, `later","message":"`+"unknown field") {
+			code, got := call(s, tc.who, "POST", tc.path, tc.body)
+			if code != tc.want || code == 422 && !strings.Contains(got, `later","message":"`+"unknown field") {
 				t.Errorf("%s: %s: got %d %s, want %d", tc.who, tc.body, code, got, tc.want)
 			}
 		}
+
 		for _, rt := range s.routes() {
 			forMachines := rt.permission == api.VerbJoin || rt.permission == api.VerbReport || rt.routine
-			if rt.kind != nil && rt.operation == "status" { // machines write only some statuses; controllers and users write the others
+			// machines write only some statuses; controllers and users write the others
+			if rt.kind != nil && rt.operation == "status" {
 				_, part, _ := strings.Cut(rt.path, "{name}/")
-				forMachines = rt.kind.Info.Plural == "nodes" && part == "status" || rt.kind.Info.Plural == "pods" && part == "status" || rt.kind.Info.Plural == "volumes" && part == "data"
+				forMachines = rt.kind.Info.Plural == "nodes" && part == "status" ||
+					rt.kind.Info.Plural == "pods" && part == "status" ||
+					rt.kind.Info.Plural == "volumes" && part == "data"
 			}
+
 			if forMachines && rt.doc.in != nil && !slices.Contains(covered, rt.path) {
 				t.Errorf("machines use %s %s: add a test case with an unknown field", rt.method, rt.path)
 			}

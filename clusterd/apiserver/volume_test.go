@@ -13,7 +13,10 @@ import (
 
 func makeVolume(t *testing.T, c *client.Client, name string, spec api.VolumeSpec) {
 	t.Helper()
-	must(client.Of(c, api.Volumes).Create(t.Context(), &api.Volume{Meta: api.Meta{Namespace: "default", Name: name}, Spec: spec}))(t)
+	must(client.Of(c, api.Volumes).Create(t.Context(), &api.Volume{
+		Meta: api.Meta{Namespace: "default", Name: name},
+		Spec: spec,
+	}))(t)
 }
 
 func makeUser(t *testing.T, c *client.Client, name string, mounts map[string]api.Mount) {
@@ -25,6 +28,7 @@ func makeUser(t *testing.T, c *client.Client, name string, mounts map[string]api
 
 func refusedWith(t *testing.T, err error, code api.Code, words string) {
 	t.Helper()
+
 	if !api.Is(err, code) || !strings.Contains(err.Error(), words) {
 		t.Errorf("got error %v, want %q", err, words)
 	}
@@ -34,12 +38,14 @@ func refusedWith(t *testing.T, err error, code api.Code, words string) {
 // that only one pod writes to it, and that it cannot be deleted while it is protected or in use.
 func TestVolumeLifecycle(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		ctx, volumes := t.Context(), client.Of(c, api.Volumes)
+		ctx := t.Context()
+		volumes := client.Of(c, api.Volumes)
 		makeNode(t, c, "w1", "1", "1Gi")
 		makeNode(t, c, "w2", "1", "1Gi")
 		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi"})
 		makeVolume(t, c, "pinned", api.VolumeSpec{Size: "1Gi", Node: "w2"})
-		write, read := map[string]api.Mount{"/d": {Volume: "data"}}, map[string]api.Mount{"/d": {Volume: "data", ReadOnly: new(bool)}}
+		write := map[string]api.Mount{"/d": {Volume: "data"}}
+		read := map[string]api.Mount{"/d": {Volume: "data", ReadOnly: new(bool)}}
 		*read["/d"].ReadOnly = true
 		makeUser(t, c, "a", write)
 		makeUser(t, c, "b", write)
@@ -47,10 +53,12 @@ func TestVolumeLifecycle(t *testing.T) {
 		makeUser(t, c, "p", map[string]api.Mount{"/d": {Volume: "pinned"}})
 		makeUser(t, c, "n", map[string]api.Mount{"/d": {Volume: "none"}})
 		bindPod(t, c, "a", "w1")
+
 		v := must(volumes.Get(ctx, "default", "data"))(t)
 		if v.Status.Node != "w1" || v.Status.Phase != api.VolumeBound {
 			t.Errorf("after the bind: %+v", v.Status)
 		}
+
 		refusedWith(t, tryBind(t, c, "b", "w1"), api.Conflict, "volume data is used by pod a")
 		refusedWith(t, tryBind(t, c, "b", "w2"), api.Conflict, "volume data is on node w1")
 		refusedWith(t, tryBind(t, c, "p", "w1"), api.Conflict, "volume pinned is on node w2")
@@ -75,28 +83,36 @@ func TestVolumeLifecycle(t *testing.T) {
 			p.Status.Phase = api.PhaseFailed
 			must(pods.PutStatus(ctx, p))(t)
 		}
+
 		bindPod(t, c, "b", "w1") // a has ended
 		p := must(pods.Get(ctx, "default", "b"))(t)
 		p.Status.Phase = api.PhaseFailed
 		must(pods.PutStatus(ctx, p))(t)
+
 		if err := volumes.Delete(ctx, "default", "data", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		makeUser(t, c, "late", write)
 		refusedWith(t, tryBind(t, c, "late", "w1"), api.Conflict, "volume data is being deleted")
+
 		force := client.Path(api.Volumes.Info(), "default", "data") + "?force=true"
 		if code, got := call(s, system, "DELETE", force, ""); code != 200 || !strings.Contains(got, `"deleted_at"`) {
 			t.Errorf("force: %d %s", code, got)
 		}
+
 		if _, err := volumes.Get(ctx, "default", "data"); err != nil {
 			t.Errorf("the volume was removed before its node has deleted the data: %v", err)
 		}
+
 		v = must(volumes.Get(ctx, "default", "data"))(t)
 		v.Status.Phase = api.VolumeLost
 		must(volumes.PutStatus(ctx, v))(t)
+
 		if code, got := call(s, system, "DELETE", force, ""); code != 200 {
 			t.Errorf("force: %d %s", code, got)
 		}
+
 		if _, err := volumes.Get(ctx, "default", "data"); !api.Is(err, api.NotFound) {
 			t.Error(err)
 		}
@@ -112,18 +128,29 @@ func TestForcedDeletionStopsPods(t *testing.T) {
 		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi", DeletionProtection: &off})
 		makeUser(t, c, "mounts", map[string]api.Mount{"/d": {Volume: "data"}})
 		makeUser(t, c, "other", nil)
+
 		for _, pod := range []string{"mounts", "other"} {
 			bindPod(t, c, pod, "w1")
 		}
-		refusedWith(t, client.Of(c, api.Volumes).Delete(t.Context(), "default", "data", ""), api.Conflict, "is used by pod mounts")
-		if code, got := call(s, system, "DELETE", client.Path(api.Volumes.Info(), "default", "data")+"?force=true", ""); code != 200 {
+
+		refusedWith(
+			t,
+			client.Of(c, api.Volumes).Delete(t.Context(), "default", "data", ""),
+			api.Conflict,
+			"is used by pod mounts",
+		)
+
+		code, got := call(s, system, "DELETE", client.Path(api.Volumes.Info(), "default", "data")+"?force=true", "")
+		if code != 200 {
 			t.Fatalf("with force: %d %s", code, got)
 		}
+
 		for pod, stops := range map[string]bool{"mounts": true, "other": false} {
 			if p := must(client.Of(c, api.Pods).Get(t.Context(), "default", pod))(t); p.Meta.IsDeleting() != stops {
 				t.Errorf("pod %s is being deleted: %v, want %v", pod, p.Meta.IsDeleting(), stops)
 			}
 		}
+
 		if v := must(client.Of(c, api.Volumes).Get(t.Context(), "default", "data"))(t); !v.Meta.IsDeleting() {
 			t.Error("the volume is not being deleted")
 		}
@@ -137,20 +164,25 @@ func TestVolumeHasOneWriter(t *testing.T) {
 		makeNode(t, c, "w1", "1", "1Gi")
 		makeNode(t, c, "w2", "1", "1Gi")
 		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi"})
+
 		var batch []api.BatchWrite
 		for i := range 8 {
 			name := fmt.Sprintf("p%d", i)
 			makeUser(t, c, name, map[string]api.Mount{"/d": {Volume: "data"}})
 			batch = append(batch, api.BatchWrite{Bind: &api.Binding{Namespace: "default", Pod: name, Node: "w1"}})
 		}
+
 		if _, err := c.Batch(t.Context(), batch[:2]); !api.Is(err, api.Conflict) {
 			t.Errorf("bind two writers in one batch: %v", err)
 		}
+
 		var wg sync.WaitGroup
 		for i := range 8 {
 			wg.Go(func() { tryBind(t, c, fmt.Sprintf("p%d", i), []string{"w1", "w2"}[i%2]) })
 		}
+
 		wg.Wait()
+
 		all, _, err := client.Of(c, api.Pods).List(t.Context(), "default", nil)
 		bound := 0
 		for _, p := range all {
@@ -158,6 +190,7 @@ func TestVolumeHasOneWriter(t *testing.T) {
 				bound++
 			}
 		}
+
 		if err != nil || bound != 1 {
 			t.Errorf("%d pods are bound: %v", bound, err)
 		}
@@ -173,22 +206,29 @@ func TestNodeAccessesOnlyItsVolumes(t *testing.T) {
 		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi"})
 		makeUser(t, c, "a", map[string]api.Mount{"/d": {Volume: "data"}})
 		bindPod(t, c, "a", "w1")
+
 		for name, may := range map[string]bool{"w1": true, "w2": false} {
-			own := client.Of(client.InProcess(s.InProcess(state.Identity{Role: state.RoleNode, Name: name})), api.Volumes)
+			own := client.Of(
+				client.InProcess(s.InProcess(state.Identity{Role: state.RoleNode, Name: name})), api.Volumes,
+			)
 			v, err := own.Get(t.Context(), "default", "data")
 			if (err == nil) != may {
 				t.Errorf("node %s reads the volume of w1: %v", name, err)
 			}
+
 			if v == nil {
 				v = &api.Volume{Meta: api.Meta{Namespace: "default", Name: "data"}}
 			}
+
 			v.Status.Data.Size = "1Gi"
 			if _, err := own.PutPart(t.Context(), v, "data"); (err == nil) != may {
 				t.Errorf("node %s writes the data status of the volume: %v", name, err)
 			}
+
 			if _, err := own.PutStatus(t.Context(), v); err == nil {
 				t.Errorf("node %s writes the whole status of the volume", name)
 			}
+
 			list, _, err := own.List(t.Context(), "", client.By("node", name))
 			if err != nil || (len(list) == 1) != may {
 				t.Errorf("node %s lists %d volumes: %v", name, len(list), err)

@@ -22,12 +22,15 @@ import (
 // none of them.
 func TestWatchReturnsEveryWrite(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		ctx, apps := t.Context(), client.Of(c, api.Apps)
+		ctx := t.Context()
+		apps := client.Of(c, api.Apps)
 		const writers, writesEach = 6, 30
+
 		_, from, err := apps.List(ctx, "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var writing, watching sync.WaitGroup
 		for w := range writers {
 			writing.Go(func() {
@@ -40,6 +43,7 @@ func TestWatchReturnsEveryWrite(t *testing.T) {
 				}
 			})
 		}
+
 		watch := func(from int64) {
 			last := map[string]int64{}
 			previous := from
@@ -48,17 +52,22 @@ func TestWatchReturnsEveryWrite(t *testing.T) {
 					t.Error(err)
 					return
 				}
+
 				if ev.Revision < previous {
 					t.Errorf("an event with revision %d follows one with revision %d", ev.Revision, previous)
 				}
+
 				previous = ev.Revision
 				if ev.Type != api.EventPut {
 					continue
 				}
-				name, gen := ev.Object.Meta.Name, ev.Object.Meta.Generation
+
+				name := ev.Object.Meta.Name
+				gen := ev.Object.Meta.Generation
 				if was, ok := last[name]; ok && gen != was+1 || from == 1 && !ok && gen != 1 {
 					t.Errorf("%s: generation %d follows generation %d", name, gen, was)
 				}
+
 				last[name] = gen
 				if name == "end" {
 					return
@@ -68,15 +77,18 @@ func TestWatchReturnsEveryWrite(t *testing.T) {
 		for range 3 {
 			watching.Go(func() { watch(from) })
 		}
+
 		for range 5 { // clients that list and then watch during the writes
 			watching.Go(func() {
 				_, rev, err := apps.List(ctx, "", nil)
 				if err != nil {
 					t.Error(err)
 				}
+
 				watch(rev)
 			})
 		}
+
 		writing.Wait()
 		must(apps.Create(ctx, newApp("end")))(t)
 		watching.Wait()
@@ -87,7 +99,8 @@ func TestWatchReturnsEveryWrite(t *testing.T) {
 // and a delete event when it no longer does.
 func TestWatchFilters(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		ctx, pods := t.Context(), client.Of(c, api.Pods)
+		ctx := t.Context()
+		pods := client.Of(c, api.Pods)
 		makeNode(t, c, "w1", "2", "1Gi")
 		_, from, _ := pods.List(ctx, "", nil)
 		byNode := make(chan string, 100)
@@ -96,6 +109,7 @@ func TestWatchFilters(t *testing.T) {
 				if err != nil {
 					return
 				}
+
 				if ev.Type != api.EventBookmark {
 					byNode <- fmt.Sprint(ev.Type, " ", ev.Object.Meta.Name)
 				}
@@ -107,6 +121,7 @@ func TestWatchFilters(t *testing.T) {
 				if err != nil {
 					return
 				}
+
 				if ev.Type != api.EventBookmark {
 					byLabel <- fmt.Sprint(ev.Type, " ", ev.Object.Meta.Name)
 				}
@@ -120,20 +135,25 @@ func TestWatchFilters(t *testing.T) {
 		p = must(pods.Put(ctx, p))(t)
 		p.Meta.Labels = nil
 		must(pods.Put(ctx, p))(t)
+
 		if err := pods.Finalize(ctx, "default", "here", p.Meta.UID); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, want := range []string{"put here", "put here", "put here", "delete here"} {
 			if got := <-byNode; got != want {
 				t.Errorf("event of the watch by node: %s, want %s", got, want)
 			}
 		}
+
 		for _, want := range []string{"put here", "delete here"} {
 			if got := <-byLabel; got != want {
 				t.Errorf("event of the watch by label: %s, want %s", got, want)
 			}
 		}
+
 		synctest.Wait()
+
 		if len(byNode)+len(byLabel) > 0 {
 			t.Errorf("unexpected further events: %d by node, %d by label", len(byNode), len(byLabel))
 		}
@@ -144,23 +164,28 @@ func TestWatchFilters(t *testing.T) {
 // object and a bookmark, and that bookmarks follow regularly while nothing changes.
 func TestWatchWithoutFrom(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		ctx, apps := t.Context(), client.Of(c, api.Apps)
+		ctx := t.Context()
+		apps := client.Of(c, api.Apps)
 		must(apps.Create(ctx, newApp("a")))(t)
 		b := must(apps.Create(ctx, newApp("b")))(t)
 		start := time.Now()
+
 		var got []string
 		for ev, err := range apps.Watch(ctx, "", nil, 0) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			got = append(got, fmt.Sprint(ev.Type, " ", ev.Revision >= b.Meta.Revision))
 			if len(got) == 5 {
 				break
 			}
 		}
+
 		if want := "[put false put true bookmark true bookmark true bookmark true]"; fmt.Sprint(got) != want {
 			t.Errorf("events are %v, want %s", got, want)
 		}
+
 		if d := time.Since(start); d != 2*reviewInterval {
 			t.Errorf("two bookmarks took %s, want %s", d, 2*reviewInterval)
 		}
@@ -171,22 +196,31 @@ func TestWatchWithoutFrom(t *testing.T) {
 // does not block writes.
 func TestSlowWatchEnds(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		ctx, apps := t.Context(), client.Of(c, api.Apps)
+		ctx := t.Context()
+		apps := client.Of(c, api.Apps)
 		must(apps.Create(ctx, newApp("web")))(t)
-		resp := must(c.Do(ctx, client.Request{Method: "GET", Path: "/v1/apps", Query: map[string][]string{"watch": {"true"}}}))(t)
+		resp := must(c.Do(ctx, client.Request{
+			Method: "GET",
+			Path:   "/v1/apps",
+			Query:  map[string][]string{"watch": {"true"}},
+		}))(t)
 		defer resp.Body.Close()
 		s.cache.LimitWatches(100, 20)
+
 		for i := range 20 + 10 { // the client does not read the response yet
 			a := newApp("web")
 			a.Status.Ready = i + 1
 			must(apps.PutStatus(ctx, a))(t)
 		}
+
 		last := ""
 		for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
 			last = lines.Text()
 		}
+
 		var ev api.WatchEvent[*api.App]
-		if err := json.Unmarshal([]byte(last), &ev); err != nil || ev.Type != api.EventError || ev.Error.Code != api.Gone {
+		err := json.Unmarshal([]byte(last), &ev)
+		if err != nil || ev.Type != api.EventError || ev.Error.Code != api.Gone {
 			t.Errorf("last event of the watch: %s (%v), want the error Gone", last, err)
 		}
 	})
@@ -196,6 +230,7 @@ func TestSlowWatchEnds(t *testing.T) {
 func TestWatchFromOldRevision(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		s.cache.LimitWatches(10, 100)
+
 		for i := range 30 {
 			a := newApp("web")
 			a.Spec.Image = fmt.Sprint("n:", i)
@@ -203,6 +238,7 @@ func TestWatchFromOldRevision(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		code, got := call(s, system, "GET", "/v1/apps?watch=true&from=3", "")
 		if code != 410 || !strings.Contains(got, "list again") {
 			t.Errorf("watch from an old revision: %d %s, want 410", code, got)
@@ -224,12 +260,14 @@ func TestWatchFromFutureRevision(t *testing.T) {
 // although objects on earlier and later pages change in between.
 func TestListPages(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		ctx, apps := t.Context(), client.Of(c, api.Apps)
+		ctx := t.Context()
+		apps := client.Of(c, api.Apps)
 		for i := range 25 {
 			a := newApp(fmt.Sprintf("web-%02d", i))
 			a.Meta.Labels = map[string]string{"even": fmt.Sprint(i%2 == 0)}
 			must(apps.Create(ctx, a))(t)
 		}
+
 		var names []string
 		var revision int64
 		next := ""
@@ -239,39 +277,51 @@ func TestListPages(t *testing.T) {
 			if err := json.Unmarshal([]byte(got), &l); err != nil || code != 200 || len(l.Items) > 4 {
 				t.Fatalf("%d %s: %v", code, got, err)
 			}
+
 			if revision == 0 {
 				revision = l.Revision
 			}
+
 			if l.Revision != revision {
 				t.Errorf("a page has revision %d, the first page %d", l.Revision, revision)
 			}
+
 			for _, a := range l.Items {
 				if a.Spec.Image != "nginx:1" {
 					t.Errorf("%s has image %s, which was written after the first page", a.Meta.Name, a.Spec.Image)
 				}
+
 				names = append(names, a.Meta.Name)
 			}
+
 			for _, a := range l.Items {
 				b := newApp(a.Meta.Name)
 				b.Spec.Image = "nginx:2"
 				must(apps.Put(ctx, b))(t)
 			}
+
 			if err := apps.Finalize(ctx, "default", "web-24", ""); len(names) == 4 {
 				wantCode(t, err, api.Conflict) // the app is not marked as deleting
+
 				if err := apps.Delete(ctx, "default", "web-24", ""); err != nil {
 					t.Fatal(err)
 				}
+
 				if err := apps.Finalize(ctx, "default", "web-24", ""); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if next = l.Continue; next == "" {
+
+			next = l.Continue
+			if next == "" {
 				break
 			}
 		}
+
 		if len(names) != 13 || names[0] != "web-00" || names[12] != "web-24" {
 			t.Errorf("the pages contain %v, want the 13 even names", names)
 		}
+
 		code, _ := call(s, system, "GET", "/v1/pods?continue="+next+"Zm9v", "")
 		if code != 400 {
 			t.Errorf("invalid continue token: %d, want 400", code)
@@ -315,7 +365,9 @@ func (d *writeDeadlineRecorder) Flush() {}
 func (d *writeDeadlineRecorder) SetWriteDeadline(t time.Time) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.deadline, d.wasSet = t, d.wasSet || !t.IsZero()
+	d.deadline = t
+	d.wasSet = d.wasSet || !t.IsZero()
+
 	return nil
 }
 
@@ -331,6 +383,7 @@ func TestIdleWatchHasNoDeadline(t *testing.T) {
 			r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/v1/pods?watch=true", nil)
 			s.InProcess(state.Identity{Role: state.RoleSystem, Name: "test"}).ServeHTTP(w, r)
 		}()
+
 		for range 3 {
 			time.Sleep(state.BookmarkIntervals * reviewInterval)
 			synctest.Wait()
@@ -338,8 +391,10 @@ func TestIdleWatchHasNoDeadline(t *testing.T) {
 			if !w.wasSet || !w.deadline.IsZero() {
 				t.Errorf("write deadline of an idle watch: %s (set during writes: %v), want none", w.deadline, w.wasSet)
 			}
+
 			w.mu.Unlock()
 		}
+
 		cancel()
 		<-done
 	})

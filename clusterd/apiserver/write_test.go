@@ -40,6 +40,7 @@ func sample(k api.Info) string {
 	if s := samples[k.Name]; s != "" {
 		return s
 	}
+
 	return `{}`
 }
 
@@ -50,8 +51,10 @@ func call(s *Server, caller state.Identity, method, path, body string, header ..
 	for i := 0; i < len(header); i += 2 {
 		r.Header.Set(header[i], header[i+1])
 	}
+
 	w := httptest.NewRecorder()
 	s.InProcess(caller).ServeHTTP(w, r)
+
 	return w.Code, w.Body.String()
 }
 
@@ -64,17 +67,22 @@ func TestLifecycleOfEachKind(t *testing.T) {
 			if i.Name == api.Contents.Name {
 				continue // only the API server writes them: see secret_test.go
 			}
+
 			readSpec := sample(i)
 			if i.Name == api.Secrets.Name {
 				readSpec = `{"hash":"` // secrets are write-only
 			}
+
 			ns := ""
 			if i.Scope == api.Namespaced {
 				ns = "default"
 			}
-			path, collection := client.Path(i, ns, sampleName), client.Path(i, ns, "")
+
+			path := client.Path(i, ns, sampleName)
+			collection := client.Path(i, ns, "")
 			step := func(name, method, path, body string, want int, has string, header ...string) {
 				t.Helper()
+
 				code, got := call(s, system, method, path, body, header...)
 				if code != want || !strings.Contains(got, has) {
 					t.Fatalf("%s: %s: %d %s, want %d with %s", i.Name, name, code, got, want, has)
@@ -87,23 +95,41 @@ func TestLifecycleOfEachKind(t *testing.T) {
 			step("wrong name", "PUT", path, `{"meta":{"name":"other"},"spec":`+sample(i)+`}`, 422, `"path":"meta.name"`)
 			step("replace a missing object", "PUT", path, `{"spec":`+sample(i)+`}`, 404, "", "If-Match", "1")
 			step("create", "PUT", path, `{"spec":`+sample(i)+`}`, 201, `"generation":1`, "If-None-Match", "*")
-			step("create again", "PUT", path, `{"spec":`+sample(i)+`}`, 409, "already exists: last written by system:test", "If-None-Match", "*")
+			step(
+				"create again", "PUT", path, `{"spec":`+sample(i)+`}`, 409,
+				"already exists: last written by system:test", "If-None-Match", "*",
+			)
 			step("write without changes", "PUT", path, `{"spec":`+sample(i)+`}`, 200, `"generation":1`)
 			step("read", "GET", path, "", 200, `"spec":`+readSpec)
-			step("change labels", "PUT", path, `{"meta":{"labels":{"team":"a"}},"spec":`+sample(i)+`}`, 200, `"labels":{"team":"a"}`, "If-Match", "1")
+			step(
+				"change labels", "PUT", path, `{"meta":{"labels":{"team":"a"}},"spec":`+sample(i)+`}`, 200,
+				`"labels":{"team":"a"}`, "If-Match", "1",
+			)
 			step("list", "GET", collection+"?label=team=a", "", 200, `"name":"`+sampleName+`"`)
 			step("list with another label", "GET", collection+"?label=team=b", "", 200, `"items":[]`)
 			step("unknown filter", "GET", collection+"?lable=team=b", "", 400, "did you mean label?")
-			step("status with an unknown field", "PUT", path+"/status", `{"status":{"future_field":{"a":1}}}`, 200, `"status":{"future_field":{"a":1}}`)
-			step("replace another generation", "PUT", path, `{"spec":`+sample(i)+`}`, 412, "generation is 1, not 7", "If-Match", "7")
+			step(
+				"status with an unknown field",
+				"PUT",
+				path+"/status",
+				`{"status":{"future_field":{"a":1}}}`,
+				200,
+				`"status":{"future_field":{"a":1}}`,
+			)
+			step(
+				"replace another generation", "PUT", path, `{"spec":`+sample(i)+`}`, 412, "generation is 1, not 7",
+				"If-Match", "7",
+			)
 			step("unsupported method", "POST", path, "", 405, "")
 			step("delete another uid", "DELETE", path+"?uid=other", "", 412, "was deleted and created again")
 			step("delete", "DELETE", path, "", 200, `"name":"`+sampleName+`"`)
+
 			if i.TwoStep {
 				step("read while deleting", "GET", path, "", 200, `"deleted_at"`)
 				step("write while deleting", "PUT", path, `{"spec":`+sample(i)+`}`, 409, "is being deleted")
 				step("finalize", "DELETE", path+"?final=true", "", 200, `"name":"`+sampleName+`"`)
 			}
+
 			step("read after deletion", "GET", path, "", 404, "not found")
 		}
 	})
@@ -116,21 +142,33 @@ func TestRoutesRequireAuthentication(t *testing.T) {
 			if rt.public {
 				continue
 			}
+
 			path := strings.NewReplacer("{namespace}", "default", "{name}", "x").Replace(rt.path)
-			for _, auth := range []string{"", "Bearer", "Bearer x", "Basic YTpi", "Bearer ct_tabc_" + strings.Repeat("0", 48)} {
+			for _, auth := range []string{
+				"",
+				"Bearer",
+				"Bearer x",
+				"Basic YTpi",
+				"Bearer ct_tabc_" + strings.Repeat("0", 48),
+			} {
 				r := httptest.NewRequest(rt.method, path, nil)
 				if auth != "" {
 					r.Header.Set("Authorization", auth)
 				}
+
 				w := httptest.NewRecorder()
 				s.ServeHTTP(w, r)
-				if w.Code != 401 || w.Header().Get("WWW-Authenticate") == "" || w.Header().Get("Content-Type") != "application/problem+json" {
+
+				if w.Code != 401 || w.Header().Get("WWW-Authenticate") == "" ||
+					w.Header().Get("Content-Type") != "application/problem+json" {
 					t.Errorf("%s %s with Authorization %q: %d %s, want 401", rt.method, path, auth, w.Code, w.Body)
 				}
 			}
 		}
+
 		w := httptest.NewRecorder()
 		s.ServeHTTP(w, httptest.NewRequest("GET", "/anything/else", nil))
+
 		if w.Code != 401 {
 			t.Errorf("unknown path without authentication: %d, want 401", w.Code)
 		}
@@ -146,22 +184,27 @@ func TestErrorsNameFields(t *testing.T) {
 		if code != 422 {
 			t.Fatalf("%d %s", code, got)
 		}
+
 		var e api.Error
 		if err := json.Unmarshal([]byte(got), &e); err != nil {
 			t.Fatal(err)
 		}
+
 		if strings.Contains(got, "hunter2") {
 			t.Errorf("the response contains a value of the request: %s", got)
 		}
+
 		if len(e.Fields) != 1 || e.Fields[0].Path != "meta.lables" {
 			t.Errorf("errors outside the spec: %v, want only meta.lables", e.Fields)
 		}
+
 		_, got = call(s, system, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"image":7,"replicsa":3,"health":{"htpp":"/","interval":false},
 			"env":{"PASSWORD":["hunter2"]},"ports":"80","sidecars":{"log":{"immage":"x"}}}}`)
 		e = api.Error{}
 		if err := json.Unmarshal([]byte(got), &e); err != nil {
 			t.Fatal(err)
 		}
+
 		want := []string{
 			"spec.image: must be a string, got a number",
 			"spec.replicsa: unknown field: did you mean replicas?",
@@ -176,18 +219,26 @@ func TestErrorsNameFields(t *testing.T) {
 				t.Fatalf("errors at fields: %v, want %v", e.Fields, want)
 			}
 		}
-		_, got = call(s, system, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"image":"n:1","cpu":"abc","replicas":-1,"env":{"1A":"hunter2"}}}`)
-		if !strings.Contains(got, `"spec.cpu"`) || !strings.Contains(got, `"spec.replicas"`) || !strings.Contains(got, `spec.env`) || strings.Contains(got, "hunter2") {
+
+		_, got = call(s, system, "PUT", "/v1/namespaces/default/apps/web",
+			`{"spec":{"image":"n:1","cpu":"abc","replicas":-1,"env":{"1A":"hunter2"}}}`)
+		if !strings.Contains(got, `"spec.cpu"`) || !strings.Contains(got, `"spec.replicas"`) ||
+			!strings.Contains(got, `spec.env`) || strings.Contains(got, "hunter2") {
 			t.Errorf("errors of invalid values: %s", got)
 		}
+
 		code, got = call(s, system, "PUT", "/v1/namespaces/nowhere/apps/web", `{"spec":{"image":"n:1"}}`)
-		if code != 404 || !strings.Contains(got, "namespace nowhere does not exist") || !strings.Contains(got, "create it first") || !strings.Contains(got, `"meta.namespace"`) {
+		if code != 404 || !strings.Contains(got, "namespace nowhere does not exist") ||
+			!strings.Contains(got, "create it first") || !strings.Contains(got, `"meta.namespace"`) {
 			t.Errorf("write to a missing namespace: %d %s", code, got)
 		}
-		code, got = call(s, system, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"image":"`+strings.Repeat("x", 2<<20)+`"}}`)
+
+		code, got = call(s, system, "PUT", "/v1/namespaces/default/apps/web",
+			`{"spec":{"image":"`+strings.Repeat("x", 2<<20)+`"}}`)
 		if code != 413 {
 			t.Errorf("spec that is too large: %d %.200s, want 413", code, got)
 		}
+
 		code, got = call(s, system, "GET", "/v1/namespaces/default/appps", "")
 		if code != 404 || !strings.Contains(got, "did you mean apps?") {
 			t.Errorf("misspelled kind in the path: %d %s", code, got)
@@ -201,26 +252,39 @@ func TestErrorsNameFields(t *testing.T) {
 func TestSpecIsStoredVerbatim(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const path = "/v1/namespaces/default/apps/web"
+
 		spec := `{"ports":{"http":"80"},"image":"a/b:1","command":["sh","-c","a < b && c > d"],"update":{"surge":0}}`
 		code, got := call(s, system, "PUT", path, `{"spec": `+strings.ReplaceAll(spec, `,"image"`, `, "image"`)+`}`)
 		if code != 201 || !strings.Contains(got, `"spec":`+spec) {
 			t.Fatalf("response to the write: %d %s, want the spec %s", code, got, spec)
 		}
-		if !strings.Contains(got, `"effective":{`) || !strings.Contains(got, `"deadline":"5m"`) || !strings.Contains(got, `a < b && c > d`) {
+
+		if !strings.Contains(got, `"effective":{`) || !strings.Contains(got, `"deadline":"5m"`) ||
+			!strings.Contains(got, `a < b && c > d`) {
 			t.Errorf("the response has no effective spec with defaults: %s", got)
 		}
+
 		_, read := call(s, system, "GET", path, "")
 		if read != got {
 			t.Errorf("GET returned\n%s, PUT returned\n%s", read, got)
 		}
-		code, got = call(s, system, "PUT", path, `{"spec":{"update":{"surge":0},"command":["sh","-c","a < b && c > d"],"image":"a/b:1","ports":{"http":"80"}}}`)
+
+		code, got = call(
+			s,
+			system,
+			"PUT",
+			path,
+			`{"spec":{"update":{"surge":0},"command":["sh","-c","a < b && c > d"],"image":"a/b:1","ports":{"http":"80"}}}`,
+		)
 		if code != 200 || !strings.Contains(got, `"generation":1`) {
 			t.Errorf("a write that only reorders keys: %d %s, want generation 1", code, got)
 		}
+
 		_, got = call(s, system, "PUT", path+"/status", `{"status":{"ready":2},"spec":{"image":"other"}}`)
 		if !strings.Contains(got, `"spec":`+spec) || !strings.Contains(got, `"generation":1`) {
 			t.Errorf("a status write changed the spec: %s", got)
 		}
+
 		_, got = call(s, system, "PUT", path, `{"spec":{"image":"a/b:2"},"status":{"ready":9}}`)
 		if !strings.Contains(got, `"status":{"ready":2}`) || !strings.Contains(got, `"generation":2`) {
 			t.Errorf("a spec write changed the status: %s", got)
@@ -234,19 +298,26 @@ func TestStatusParts(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		call(s, system, "PUT", "/v1/nodes/w1", `{}`)
 		node := state.Identity{Role: state.RoleNode, Name: "w1"}
-		code, got := call(s, node, "PUT", "/v1/nodes/w1/status", `{"status":{"address":"10.0.0.1","health":{"verdict":"ready"}}}`)
+
+		code, got := call(s, node, "PUT", "/v1/nodes/w1/status",
+			`{"status":{"address":"10.0.0.1","health":{"verdict":"ready"}}}`)
 		if code != 200 || strings.Contains(got, "verdict") {
 			t.Errorf("a status write of a node changed its health: %d %s", code, got)
 		}
+
 		code, got = call(s, node, "PUT", "/v1/nodes/w1/health", `{"status":{"health":{"verdict":"ready"}}}`)
 		if code != 403 {
 			t.Errorf("a node writes its own health: %d %s, want 403", code, got)
 		}
-		_, got = call(s, system, "PUT", "/v1/nodes/w1/health", `{"status":{"address":"overwritten","health":{"verdict":"ready"}}}`)
+
+		_, got = call(s, system, "PUT", "/v1/nodes/w1/health",
+			`{"status":{"address":"overwritten","health":{"verdict":"ready"}}}`)
 		if !strings.Contains(got, `"address":"10.0.0.1"`) || !strings.Contains(got, `"verdict":"ready"`) {
 			t.Errorf("after a write of the health: %s", got)
 		}
-		_, got = call(s, node, "PUT", "/v1/nodes/w1/status", `{"status":{"address":"10.0.0.2","health":{"verdict":"dead"}}}`)
+
+		_, got = call(s, node, "PUT", "/v1/nodes/w1/status",
+			`{"status":{"address":"10.0.0.2","health":{"verdict":"dead"}}}`)
 		if !strings.Contains(got, `"address":"10.0.0.2"`) || !strings.Contains(got, `"verdict":"ready"`) {
 			t.Errorf("after a write of the status: %s", got)
 		}
@@ -261,6 +332,7 @@ func TestNodePermissions(t *testing.T) {
 			makePod(t, c, "on-"+n, "100m", "16Mi")
 			bindPod(t, c, "on-"+n, n)
 		}
+
 		node := state.Identity{Role: state.RoleNode, Name: "w1"}
 		for _, tc := range []struct {
 			method, path, body string
@@ -278,12 +350,27 @@ func TestNodePermissions(t *testing.T) {
 			{"PUT", "/v1/namespaces/default/apps/x", `{"spec":{"image":"x:1"}}`, 403},
 			{"DELETE", "/v1/namespaces/default/pods/on-w1", "", 403},
 			{"DELETE", "/v1/namespaces/default/pods/on-w1?final=true", "", 403},
-			{"POST", "/v1/batch", `{"writes":[{"bind":{"namespace":"default","pod":"on-w1","uid":"","node":"w1"}}]}`, 403},
+			{
+				"POST",
+				"/v1/batch",
+				`{"writes":[{"bind":{"namespace":"default","pod":"on-w1","uid":"","node":"w1"}}]}`,
+				403,
+			},
 			{"POST", "/v1/batch", `{"writes":[{"put":{"kind":"Namespace","meta":{"name":"mine"}}}]}`, 403},
-			{"POST", "/v1/batch", `{"writes":[{"delete":{"ref":{"kind":"Pod","namespace":"default","name":"on-w1"}}}]}`, 403},
+			{
+				"POST",
+				"/v1/batch",
+				`{"writes":[{"delete":{"ref":{"kind":"Pod","namespace":"default","name":"on-w1"}}}]}`,
+				403,
+			},
 			{"POST", "/v1/nodes/w1/applied", `{"revision":3}`, 204},
 			{"POST", "/v1/nodes/w2/applied", `{"revision":3}`, 403},
-			{"POST", "/v1/events", `{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"booted","message":"up"}}`, 202},
+			{
+				"POST",
+				"/v1/events",
+				`{"subject":{"kind":"Node","name":"w1"},"event":{"reason":"booted","message":"up"}}`,
+				202,
+			},
 			{"GET", "/v1/namespaces/default/pods/on-w2/logs", "", 403},
 			{"POST", "/v1/images", "", 403},
 		} {
@@ -301,14 +388,25 @@ func TestPodPhaseNeverGoesBack(t *testing.T) {
 		makeNode(t, c, "w1", "2", "1Gi")
 		makePod(t, c, "p", "100m", "16Mi")
 		bindPod(t, c, "p", "w1")
+
 		put := func(phase string) int {
-			code, _ := call(s, state.Identity{Role: state.RoleNode, Name: "w1"}, "PUT", "/v1/namespaces/default/pods/p/status", `{"status":{"phase":"`+phase+`"}}`)
+			code, _ := call(
+				s,
+				state.Identity{Role: state.RoleNode, Name: "w1"},
+				"PUT",
+				"/v1/namespaces/default/pods/p/status",
+				`{"status":{"phase":"`+phase+`"}}`,
+			)
+
 			return code
 		}
 		for _, tc := range []struct {
 			phase string
 			want  int
-		}{{"running", 200}, {"starting", 409}, {"stopping", 200}, {"running", 409}, {"lost", 200}, {"running", 409}, {"failed", 409}, {"lost", 200}} {
+		}{
+			{"running", 200}, {"starting", 409}, {"stopping", 200}, {"running", 409}, {"lost", 200}, {"running", 409},
+			{"failed", 409}, {"lost", 200},
+		} {
 			if code := put(tc.phase); code != tc.want {
 				t.Errorf("write of phase %s: %d, want %d", tc.phase, code, tc.want)
 			}
@@ -322,24 +420,34 @@ func TestRepeatedRequestReturnsFirstResult(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const path = "/v1/namespaces/default/apps/web"
 		create := func() (int, string) {
-			return call(s, system, "PUT", path, `{"spec":{"image":"n:1"}}`, "If-None-Match", "*", api.HeaderRequestID, "r1")
+			return call(
+				s, system, "PUT", path, `{"spec":{"image":"n:1"}}`, "If-None-Match", "*", api.HeaderRequestID, "r1",
+			)
 		}
+
 		_, first := create()
 		code, repeated := create()
 		if code != 200 || repeated != first {
 			t.Errorf("repeated create: %d %s, first response %s", code, repeated, first)
 		}
+
 		call(s, system, "PUT", path+"/status", `{"status":{"ready":1}}`, api.HeaderRequestID, "s1")
+
 		if code, got := create(); code != 200 || !strings.Contains(got, `"generation":1`) {
 			t.Errorf("repeated create after a status write: %d %s", code, got)
 		}
+
 		replace := func() int {
-			code, _ := call(s, system, "PUT", path, `{"spec":{"image":"n:2"}}`, "If-Match", "1", api.HeaderRequestID, "r2")
+			code, _ := call(
+				s, system, "PUT", path, `{"spec":{"image":"n:2"}}`, "If-Match", "1", api.HeaderRequestID, "r2",
+			)
+
 			return code
 		}
 		if first, repeated := replace(), replace(); first != 200 || repeated != 200 {
 			t.Errorf("replace: %d, repeated: %d, want 200", first, repeated)
 		}
+
 		if code, _ := create(); code != 409 {
 			t.Errorf("repeated create after a replace: %d, want 409", code)
 		}
@@ -350,17 +458,21 @@ func TestRepeatedRequestReturnsFirstResult(t *testing.T) {
 // neither creates it again nor changes a new object of the same name.
 func TestStaleWriteDoesNotRecreate(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		ctx, services := t.Context(), client.Of(c, api.Services)
+		ctx := t.Context()
+		services := client.Of(c, api.Services)
 		svc := must(services.Create(ctx, newService("web", 0)))(t)
 		if err := services.Delete(ctx, "default", "web", svc.Meta.UID); err != nil {
 			t.Fatal(err)
 		}
+
 		_, err := services.Put(ctx, svc)
 		wantCode(t, err, api.NotFound)
+
 		created := must(services.Create(ctx, svc))(t) // an explicit create ignores the previous UID
 		if created.Meta.UID == svc.Meta.UID {
 			t.Error("the new object has the UID of the deleted one")
 		}
+
 		_, err = services.Put(ctx, svc)
 		wantCode(t, err, api.Precondition)
 		_, err = services.PutStatus(ctx, svc)
@@ -375,7 +487,9 @@ func TestDryRunChangesNothing(t *testing.T) {
 		if code != 201 || !strings.Contains(got, `"effective"`) {
 			t.Errorf("dry run of a create: %d %s", code, got)
 		}
-		if code, _ = call(s, system, "GET", "/v1/namespaces/default/apps/web", ""); code != 404 {
+
+		code, _ = call(s, system, "GET", "/v1/namespaces/default/apps/web", "")
+		if code != 404 {
 			t.Errorf("the app after a dry run: %d, want 404", code)
 		}
 	})
@@ -384,8 +498,10 @@ func TestDryRunChangesNothing(t *testing.T) {
 // TestConcurrentReplaces checks that exactly one of many concurrent replaces of a generation succeeds.
 func TestConcurrentReplaces(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		ctx, apps := t.Context(), client.Of(c, api.Apps)
+		ctx := t.Context()
+		apps := client.Of(c, api.Apps)
 		must(apps.Create(ctx, newApp("web")))(t)
+
 		for gen := int64(1); gen < 10; gen++ {
 			var mu sync.Mutex
 			succeeded := 0
@@ -397,6 +513,7 @@ func TestConcurrentReplaces(t *testing.T) {
 					_, err := apps.Replace(ctx, a, gen)
 					mu.Lock()
 					defer mu.Unlock()
+
 					if err == nil {
 						succeeded++
 					} else if !api.Is(err, api.Precondition) {
@@ -404,11 +521,14 @@ func TestConcurrentReplaces(t *testing.T) {
 					}
 				})
 			}
+
 			wg.Wait()
+
 			if succeeded != 1 {
 				t.Fatalf("%d replaces of generation %d succeeded, want 1", succeeded, gen)
 			}
 		}
+
 		// Writes without a precondition and status writes all succeed, because the server retries them.
 		var wg sync.WaitGroup
 		for i := range 8 {
@@ -427,6 +547,7 @@ func TestConcurrentReplaces(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 	})
 }
@@ -436,33 +557,43 @@ func TestConcurrentReplaces(t *testing.T) {
 func TestNamespaceDeletion(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		ctx := context.WithoutCancel(t.Context())
-		namespaces, apps := client.Of(c, api.Namespaces), client.Of(c, api.Apps)
+		namespaces := client.Of(c, api.Namespaces)
+		apps := client.Of(c, api.Apps)
 		must(namespaces.Create(ctx, &api.Namespace{Meta: api.Meta{Name: "shop"}}))(t)
 		a := newApp("web")
 		a.Meta.Namespace = "shop"
 		must(apps.Create(ctx, a))(t)
 		wantCode(t, namespaces.Finalize(ctx, "", "shop", ""), api.Conflict)
+
 		if err := namespaces.Delete(ctx, "", "shop", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		b := newApp("late")
 		b.Meta.Namespace = "shop"
 		_, err := apps.Create(ctx, b)
 		wantCode(t, err, api.Conflict)
 		err = namespaces.Finalize(ctx, "", "shop", "")
-		if wantCode(t, err, api.Conflict); !strings.Contains(err.Error(), "app/shop/web still exists") {
+		wantCode(t, err, api.Conflict)
+
+		if !strings.Contains(err.Error(), "app/shop/web still exists") {
 			t.Error(err)
 		}
+
 		wantCode(t, apps.Finalize(ctx, "shop", "web", ""), api.Conflict)
+
 		if err := apps.Delete(ctx, "shop", "web", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := apps.Finalize(ctx, "shop", "web", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := namespaces.Finalize(ctx, "", "shop", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		_, err = apps.Create(ctx, b)
 		wantCode(t, err, api.NotFound)
 		wantCode(t, namespaces.Delete(ctx, "", "default", ""), api.Conflict)

@@ -29,17 +29,22 @@ import (
 func Main(args []string, in io.Reader, out, errOut io.Writer) int {
 	ctx, stop := daemon.WithSignals(context.Background())
 	defer stop()
+
 	err := execute(ctx, cli.New(in, out, errOut), args)
 	if code, ok := errors.AsType[cli.ExitCode](err); ok {
 		return int(code)
 	}
+
 	if err == nil {
 		return 0
 	}
+
 	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
 		return 130 // shells report SIGINT like this
 	}
+
 	fmt.Fprintln(output.EscapeControls(errOut), "Error:", cli.Message(err))
+
 	return 1
 }
 
@@ -48,6 +53,7 @@ func execute(ctx context.Context, env *cli.Env, args []string) error {
 	defer env.Close()
 	root := newRoot(env)
 	root.SetArgs(args)
+
 	return root.ExecuteContext(ctx)
 }
 
@@ -87,9 +93,11 @@ is enough where only one kind is possible.`,
 	root.AddCommand(admin.Commands(env)...)
 	root.AddCommand(cli.InGroup(cli.GroupOperate, newDevCommand(env))...)
 	root.AddCommand(newVersionCommand(env))
+
 	for _, cmd := range root.Commands() {
 		reportUsageErrors(cmd)
 	}
+
 	return root
 }
 
@@ -101,22 +109,28 @@ func reportUsageErrors(cmd *cobra.Command) {
 			if err := check(cmd, args); err != nil {
 				return fmt.Errorf("%w; usage: %s", err, cmd.UseLine())
 			}
+
 			return nil
 		}
 	}
+
 	var names []string
 	for _, sub := range cmd.Commands() {
 		reportUsageErrors(sub)
 		names = append(names, sub.Name())
 	}
+
 	if len(names) == 0 {
 		return
 	}
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return cmd.Help()
 		}
-		return fmt.Errorf("unknown command %q for %q: available commands are %s", args[0], cmd.CommandPath(), strings.Join(names, ", "))
+
+		return fmt.Errorf("unknown command %q for %q: available commands are %s",
+			args[0], cmd.CommandPath(), strings.Join(names, ", "))
 	}
 }
 
@@ -127,16 +141,22 @@ func newVersionCommand(env *cli.Env) *cobra.Command {
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			fmt.Fprintln(env.Out, "clusterd", daemon.Version())
+
 			if !env.Cluster.HasAddress() {
 				return nil
 			}
+
 			servers, err := cli.ListAll(cmd.Context(), &env.Cluster, api.Servers)
 			if err != nil { // not an error of the command, which has printed its own version
-				fmt.Fprintln(output.EscapeControls(env.Err), "cannot get the versions of the servers:", cli.Message(err))
+				fmt.Fprintln(
+					output.EscapeControls(env.Err), "cannot get the versions of the servers:", cli.Message(err),
+				)
 			}
+
 			for _, s := range servers {
 				fmt.Fprintf(env.Out, "server %s %s\n", s.Meta.Name, s.Status.Version)
 			}
+
 			return nil
 		},
 	}

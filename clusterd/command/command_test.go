@@ -29,26 +29,31 @@ type result struct {
 func clusterd(stdin string, args ...string) result {
 	var out, errOut bytes.Buffer
 	code := Main(args, strings.NewReader(stdin), &out, &errOut)
+
 	return result{code, out.String(), errOut.String()}
 }
 
 // ok runs a command that must succeed, and returns what it printed.
 func ok(t *testing.T, args ...string) string {
 	t.Helper()
+
 	r := clusterd("", args...)
 	if r.code != 0 {
 		t.Fatalf("clusterd %s: exit code %d\n%s%s", strings.Join(args, " "), r.code, r.out, r.err)
 	}
+
 	return r.out
 }
 
 // refused runs a command that must fail with an error that contains want.
 func refused(t *testing.T, want string, args ...string) {
 	t.Helper()
+
 	r := clusterd("", args...)
 	if r.code != 1 || !strings.Contains(r.err, want) {
 		t.Errorf("clusterd %s: got exit code %d, want 1 and %q in\n%s", strings.Join(args, " "), r.code, want, r.err)
 	}
+
 	if r.out != "" {
 		t.Errorf("clusterd %s failed and printed to stdout: %q", strings.Join(args, " "), r.out)
 	}
@@ -58,10 +63,13 @@ func TestUsageErrors(t *testing.T) {
 	for _, name := range []string{"CLUSTERD_ADDR", "CLUSTERD_TOKEN", "CLUSTERD_CACERT", "CLUSTERD_NAMESPACE"} {
 		t.Setenv(name, "")
 	}
+
 	refused(t, "CLUSTERD_ADDR is not set", "get", "pods")
 	refused(t, `unknown kind "ports": use one of`, "get", "ports")
 	refused(t, "--output must be table, wide or json, got", "get", "pods", "-o", "yaml")
-	refused(t, "use app/<name>, job/<name>, pod/<name> or route/<name>", "logs", "node/w1", "--addr", "https://127.0.0.1:1")
+	refused(
+		t, "use app/<name>, job/<name>, pod/<name> or route/<name>", "logs", "node/w1", "--addr", "https://127.0.0.1:1",
+	)
 	t.Setenv("CLUSTERD_ADDR", "https://127.0.0.1:1")
 	refused(t, "CLUSTERD_TOKEN is not set", "get", "pods")
 	t.Setenv("CLUSTERD_TOKEN", pki.NewJoinToken(strings.Repeat("a", 64)).Reveal())
@@ -74,12 +82,22 @@ func TestUsageErrors(t *testing.T) {
 	refused(t, "no command to run", "exec", "pod/web")
 	refused(t, "--role", "token", "create")
 	refused(t, "usage: clusterd get <kind> [name]", "get")
-	refused(t, `unknown command "drian" for "clusterd node": available commands are confirm-off, cordon, drain`, "node", "drian", "w1")
+	refused(
+		t,
+		`unknown command "drian" for "clusterd node": available commands are confirm-off, cordon, drain`,
+		"node",
+		"drian",
+		"w1",
+	)
 	refused(t, `"zone": use <key>=<value> to set a key, or <key>- to remove it`, "node", "label", "w1", "zone")
+
 	if out := ok(t, "node"); !strings.Contains(out, "uncordon") {
 		t.Errorf("clusterd node: %s", out)
 	}
-	if r := clusterd("", "version"); r.code != 0 || !strings.HasPrefix(r.out, "clusterd ") || !strings.HasPrefix(r.err, "cannot get the versions of the servers: ") {
+
+	r := clusterd("", "version")
+	if r.code != 0 || !strings.HasPrefix(r.out, "clusterd ") ||
+		!strings.HasPrefix(r.err, "cannot get the versions of the servers: ") {
 		t.Errorf("version without a reachable cluster: %+v", r)
 	}
 }
@@ -91,12 +109,18 @@ func TestCluster(t *testing.T) {
 	for k, v := range c.Env() {
 		t.Setenv(k, v)
 	}
+
 	t.Setenv("CLUSTERD_NAMESPACE", "")
 	replicas := 2
-	app := &api.App{Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace}, Spec: api.AppSpec{Container: api.Container{Image: "nginx:1.27"}, Replicas: &replicas}}
+
+	app := &api.App{
+		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
+		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1.27"}, Replicas: &replicas},
+	}
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
+
 	c.Await("two pods serve", func(ctx context.Context) (bool, error) {
 		a, err := client.Of(c.Client(), api.Apps).Get(ctx, api.DefaultNamespace, "web")
 		return err == nil && a.Status.Ready == 2 && a.Status.Rollout.Phase == api.RolloutComplete, err
@@ -139,16 +163,20 @@ func TestCluster(t *testing.T) {
 // podNames returns the names of the pods, from the output of -o json.
 func podNames(t *testing.T) (names []string) {
 	t.Helper()
+
 	var list struct{ Items []*api.Pod }
 	if err := json.Unmarshal([]byte(ok(t, "get", "pods", "-o", "json")), &list); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, p := range list.Items {
 		if p.Spec.Node == "" || p.Status.Phase != api.PhaseRunning || !p.Status.Ready {
 			t.Errorf("pod %s: node %q, phase %q, ready %v", p.Meta.Name, p.Spec.Node, p.Status.Phase, p.Status.Ready)
 		}
+
 		names = append(names, p.Meta.Name)
 	}
+
 	return names
 }
 
@@ -156,26 +184,35 @@ func testGet(t *testing.T) {
 	if names := podNames(t); len(names) != 2 {
 		t.Errorf("pods: %v", names)
 	}
+
 	for _, want := range []string{"NAME", "HEALTH", "w1", "w2", "ready"} {
 		if out := ok(t, "get", "nodes"); !strings.Contains(out, want) {
 			t.Errorf("get nodes lacks %q:\n%s", want, out)
 		}
 	}
+
 	if out := ok(t, "get", "app", "web"); !strings.Contains(out, "2/2") || strings.Contains(out, "NAMESPACE") {
 		t.Errorf("get app web:\n%s", out)
 	}
-	if out := ok(t, "get", "app/web", "-o", "json"); !strings.Contains(out, `"items": [`) || !strings.Contains(out, `"image": "nginx:1.27"`) {
+
+	if out := ok(t, "get", "app/web", "-o", "json"); !strings.Contains(out, `"items": [`) ||
+		!strings.Contains(out, `"image": "nginx:1.27"`) {
 		t.Errorf("one object as JSON:\n%s", out)
 	}
+
 	if out := ok(t, "get", "apps", "-A"); !strings.Contains(out, "NAMESPACE") {
 		t.Errorf("get apps -A:\n%s", out)
 	}
+
 	if out := ok(t, "get", "services", "-o", "json"); strings.Join(strings.Fields(out), "") != `{"items":[]}` {
 		t.Errorf("none, as JSON: %s", out)
 	}
-	if r := clusterd("", "get", "services"); r.code != 0 || r.out != "" || !strings.Contains(r.err, "No services in namespace default") {
+
+	r := clusterd("", "get", "services")
+	if r.code != 0 || r.out != "" || !strings.Contains(r.err, "No services in namespace default") {
 		t.Errorf("none, as a table: %+v", r)
 	}
+
 	refused(t, "app/default/nope", "get", "app", "nope")
 }
 
@@ -187,6 +224,7 @@ func testWatch(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- execute(ctx, env, []string{"get", "namespaces", "-w", "-o", "json"}); pw.Close() }()
 	lines := json.NewDecoder(pr)
+
 	next := func() (ev struct {
 		Type   api.EventType
 		Object struct{ Meta api.Meta }
@@ -194,25 +232,32 @@ func testWatch(t *testing.T) {
 		if err := lines.Decode(&ev); err != nil {
 			t.Fatal(err)
 		}
+
 		return ev
 	}
 	if ev := next(); ev.Type != api.EventPut || ev.Object.Meta.Name != "default" {
 		t.Errorf("first change is %+v, want the existing namespace", ev)
 	}
+
 	cl, err := env.Cluster.NewClient()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer cl.Close()
-	if _, err := client.Of(cl, api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: "shop"}}); err != nil {
+
+	_, err = client.Of(cl, api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: "shop"}})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	if ev := next(); ev.Type != api.EventPut || ev.Object.Meta.Name != "shop" {
 		t.Errorf("second change is %+v, want the new namespace", ev)
 	}
+
 	go io.Copy(io.Discard, pr)
 	ok(t, "delete", "namespace", "shop")
 	cancel()
+
 	if err := <-done; err != nil {
 		t.Errorf("watch ended with %v", err)
 	}
@@ -220,11 +265,15 @@ func testWatch(t *testing.T) {
 
 func testDescribe(t *testing.T) {
 	out := ok(t, "describe", "app", "web")
-	for _, want := range []string{"app/default/web", `image    = "nginx:1.27"`, "2 of 2", "complete", "REFERENCE", "nginx:1.27   sha256:", "Pods", "web-", "Events", "rollout_complete"} {
+	for _, want := range []string{
+		"app/default/web", `image    = "nginx:1.27"`, "2 of 2", "complete", "REFERENCE", "nginx:1.27   sha256:",
+		"Pods", "web-", "Events", "rollout_complete",
+	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("describe app lacks %q:\n%s", want, out)
 		}
 	}
+
 	pod := podNames(t)[0]
 	out = ok(t, "describe", "pod/"+pod)
 	for _, want := range []string{"Container main", "phase        running", "node         w"} {
@@ -232,43 +281,73 @@ func testDescribe(t *testing.T) {
 			t.Errorf("describe pod lacks %q:\n%s", want, out)
 		}
 	}
-	if out := ok(t, "describe", "node", "w1"); !strings.Contains(out, "health       ready") || !strings.Contains(out, "default/web-") || !strings.Contains(out, "by node:w1 (nodeagent/") {
+
+	if out := ok(t, "describe", "node", "w1"); !strings.Contains(out, "health       ready") ||
+		!strings.Contains(out, "default/web-") || !strings.Contains(out, "by node:w1 (nodeagent/") {
 		t.Errorf("describe node:\n%s", out)
 	}
 }
 
 // testDescribeEveryKind checks that describe works for each kind in api.Kinds.
 func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
-	ctx, cl := t.Context(), c.Client()
-	web := &api.Service{Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace}, Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}}}
+	ctx := t.Context()
+	cl := c.Client()
+	web := &api.Service{
+		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
+		Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}},
+	}
 	if _, err := client.Of(cl, api.Services).Create(ctx, web); err != nil {
 		t.Fatal(err)
 	}
-	volume := &api.Volume{Meta: api.Meta{Name: "data", Namespace: api.DefaultNamespace}, Spec: api.VolumeSpec{Size: "16Mi"}}
+
+	volume := &api.Volume{
+		Meta: api.Meta{Name: "data", Namespace: api.DefaultNamespace},
+		Spec: api.VolumeSpec{Size: "16Mi"},
+	}
 	if _, err := client.Of(cl, api.Volumes).Create(ctx, volume); err != nil {
 		t.Fatal(err)
 	}
-	config := &api.Config{Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace}, Spec: api.ConfigSpec{Data: map[string]string{"level": "debug"}}}
+
+	config := &api.Config{
+		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
+		Spec: api.ConfigSpec{Data: map[string]string{"level": "debug"}},
+	}
 	if _, err := client.Of(cl, api.Configs).Create(ctx, config); err != nil {
 		t.Fatal(err)
 	}
-	secret := &api.Secret{Meta: api.Meta{Name: "db", Namespace: api.DefaultNamespace}, Spec: api.SecretSpec{Data: map[string]string{"url": "hunter2-swordfish"}}}
+
+	secret := &api.Secret{
+		Meta: api.Meta{Name: "db", Namespace: api.DefaultNamespace},
+		Spec: api.SecretSpec{Data: map[string]string{"url": "hunter2-swordfish"}},
+	}
 	if _, err := client.Of(cl, api.Secrets).Create(ctx, secret); err != nil {
 		t.Fatal(err)
 	}
-	if out := ok(t, "keys", "rotate", "secrets"); !strings.Contains(out, "re-encrypted 1 secret versions\n") || !strings.Contains(out, "(the last one encrypts)") {
+
+	out := ok(t, "keys", "rotate", "secrets")
+	if !strings.Contains(out, "re-encrypted 1 secret versions\n") || !strings.Contains(out, "(the last one encrypts)") {
 		t.Errorf("keys rotate secrets:\n%s", out)
 	}
-	image := &api.Image{Meta: api.Meta{Name: api.ImageName("docker.io/library/web:1")}, Spec: api.ImageSpec{Reference: "docker.io/library/web:1", Nodes: []string{"w1"}}}
+
+	image := &api.Image{
+		Meta: api.Meta{Name: api.ImageName("docker.io/library/web:1")},
+		Spec: api.ImageSpec{Reference: "docker.io/library/web:1", Nodes: []string{"w1"}},
+	}
 	if _, err := client.Of(cl, api.Images).Create(ctx, image); err != nil {
 		t.Fatal(err)
 	}
+
 	ok(t, "role", "set", "auditor", "--rule", "read * in *")
-	job := &api.Job{Meta: api.Meta{Name: "report", Namespace: api.DefaultNamespace}, Spec: api.JobSpec{Schedule: "0 0 1 1 *", Suspend: new(true)}}
+
+	job := &api.Job{
+		Meta: api.Meta{Name: "report", Namespace: api.DefaultNamespace},
+		Spec: api.JobSpec{Schedule: "0 0 1 1 *", Suspend: new(true)},
+	}
 	job.Spec.Image = "report:1"
 	if _, err := client.Of(cl, api.Jobs).Create(t.Context(), job); err != nil {
 		t.Fatal(err)
 	}
+
 	c.Await("the job has its next tick", func(ctx context.Context) (bool, error) {
 		j, err := client.Of(cl, api.Jobs).Get(ctx, api.DefaultNamespace, "report")
 		return err == nil && !j.Status.Next.IsZero(), err
@@ -277,11 +356,13 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		s, err := client.Of(cl, api.EndpointSlices).Get(ctx, api.DefaultNamespace, "web-0")
 		return err == nil && len(s.Spec.Addresses) == 2, nil
 	})
+
 	for _, args := range [][]string{{"describe", "image", "web:1"}, {"get", "image/docker.io/library/web:1"}} {
 		if out := ok(t, args...); !strings.Contains(out, "library/web:1") {
 			t.Errorf("%v:\n%s", args, out)
 		}
 	}
+
 	for path, spec := range map[string]string{
 		"/v1/networks/cluster":               `{"encrypt":false}`,
 		"/v1/namespaces/default/routes/shop": `{"hosts":["shop.test"],"service":"web"}`,
@@ -290,12 +371,15 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		if err := cl.Call(t.Context(), "PUT", path, nil, json.RawMessage(`{"spec":`+spec+`}`), nil); err != nil {
 			t.Fatal(err)
 		}
+
 		defer cl.Call(t.Context(), "DELETE", path, nil, nil, nil)
 	}
+
 	c.Await("the job has an access group", func(ctx context.Context) (bool, error) {
 		groups, _, err := client.Of(cl, api.AccessGroups).List(ctx, api.DefaultNamespace, nil)
 		return len(groups) > 0, err
 	})
+
 	want := map[string][]string{
 		"Route":       {"https://shop.test", "serving"},
 		"Network":     {"encrypt"},
@@ -320,20 +404,24 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 	for _, k := range api.Kinds {
 		i := k.Info()
 		var list struct{ Items []struct{ Meta api.Meta } }
-		if err := json.Unmarshal([]byte(ok(t, "get", i.Plural, "-o", "json")), &list); err != nil || len(list.Items) == 0 {
+		err := json.Unmarshal([]byte(ok(t, "get", i.Plural, "-o", "json")), &list)
+		if err != nil || len(list.Items) == 0 {
 			t.Errorf("no %s to describe (%v)", i.Plural, err)
 			continue
 		}
+
 		name := list.Items[0].Meta.Name
 		out := ok(t, "describe", strings.ToLower(i.Name), name)
 		if len(want[i.Name]) == 0 {
 			t.Errorf("add a row for %s to want, to check this output:\n%s", i.Name, out)
 		}
+
 		for _, want := range append(want[i.Name], name) {
 			if !strings.Contains(out, want) {
 				t.Errorf("describe %s lacks %q:\n%s", i.Name, want, out)
 			}
 		}
+
 		ok(t, "get", i.Plural, "-o", "wide")
 	}
 }
@@ -359,6 +447,7 @@ func testComplete(t *testing.T) {
 			t.Errorf("%v completes to\n%swant %s", try.words, out, try.want)
 		}
 	}
+
 	for _, none := range [][]string{{"logs", "node/"}, {"get", "node", "w1", ""}, {"get", "bogus", ""}} {
 		if out := ok(t, append([]string{"__complete"}, none...)...); !strings.HasPrefix(out, ":") {
 			t.Errorf("%v completes to\n%s", none, out)
@@ -374,16 +463,21 @@ func testLogs(t *testing.T) {
 			t.Errorf("logs of the app lack %s:\n%s", name, out)
 		}
 	}
+
 	if out := ok(t, "logs", "pod/"+names[0], "--tail", "1"); out != "listening\n" {
 		t.Errorf("logs of a pod: %q", out)
 	}
+
 	if out := ok(t, "logs", "pod/"+names[0], "--tail", "0"); out != "" {
 		t.Errorf("logs --tail 0: %q", out)
 	}
+
 	refused(t, "it has main", "logs", "pod/"+names[0], "-c", "nope")
+
 	if r := clusterd("", "logs", "app/web", "-c", "nope"); r.code != 1 || strings.Count(r.err, "it has main") != 1 {
 		t.Errorf("logs of an app without the container: %+v", r)
 	}
+
 	refused(t, "app/default/nope", "logs", "app/nope")
 }
 
@@ -392,16 +486,20 @@ func testExec(t *testing.T) {
 	if out := ok(t, "exec", pod, "--", "echo", "hello"); out != "hello\n" {
 		t.Errorf("exec printed %q", out)
 	}
+
 	if out := ok(t, "exec", "app/web", "--", "echo", "-n"); out != "-n\n" {
 		t.Errorf("exec in an app printed %q", out)
 	}
+
 	t.Run("flags after the name", func(t *testing.T) {
 		if out := ok(t, "exec", pod, "-c", "main", "-n", "default", "--", "echo", "-n"); out != "-n\n" {
 			t.Errorf("exec printed %q", out)
 		}
+
 		if out := ok(t, "exec", pod, "echo", "-c"); out != "-c\n" {
 			t.Errorf("exec without dashes printed %q", out)
 		}
+
 		refused(t, "nope", "exec", pod, "-c", "nope", "--", "true")
 		refused(t, "unknown flag: --nope", "exec", pod, "--nope", "--", "true")
 		refused(t, "no command to run", "exec", pod, "-t")
@@ -425,11 +523,13 @@ func testFollow(t *testing.T, c *testcluster.Cluster) {
 		for s := bufio.NewScanner(pr); s.Scan(); {
 			lines <- s.Text()
 		}
+
 		close(lines)
 	}()
 	seen := map[string]int{}
 	await := func(n int) {
 		t.Helper()
+
 		for deadline := time.After(20 * time.Second); len(seen) < n; {
 			select {
 			case l := <-lines:
@@ -452,12 +552,15 @@ func testFollow(t *testing.T, c *testcluster.Cluster) {
 	ok(t, "delete", "pod", podNames(t)[0])
 	await(3)
 	cancel()
+
 	for l := range lines {
 		seen[l]++
 	}
+
 	if err := <-done; err != nil {
 		t.Errorf("logs -f ended with %v", err)
 	}
+
 	for line, n := range seen {
 		if n != 1 {
 			t.Errorf("%d times: %s", n, line)
@@ -470,30 +573,39 @@ func testCordon(t *testing.T) {
 		if out := ok(t, "node", verb, "w1"); out != "node/w1 "+verb+"ed\n" {
 			t.Errorf("node %s: %q", verb, out)
 		}
+
 		if out := ok(t, "get", "node", "w1"); strings.Contains(out, "cordoned") != (verb == "cordon") {
 			t.Errorf("after %s:\n%s", verb, out)
 		}
 	}
+
 	refused(t, "nope", "node", "cordon", "nope")
 }
 
 func testToken(t *testing.T, c *testcluster.Cluster) {
-	refused(t, "--ttl must be positive, or 0 for no expiry, got -1h0m0s", "token", "create", "--role", "admin", "--ttl=-1h")
+	refused(
+		t, "--ttl must be positive, or 0 for no expiry, got -1h0m0s", "token", "create", "--role", "admin", "--ttl=-1h",
+	)
+
 	join, err := pki.ParseJoinToken(ok(t, "token", "create", "--role", "node", "--ttl", "1h", "--uses", "2"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if out := ok(t, "get", "token", join.ID); !strings.Contains(out, " 0/2 ") {
 		t.Errorf("want 0 of 2 uses:\n%s", out)
 	}
+
 	tok, err := client.Of(c.Client(), api.Tokens).Get(t.Context(), "", join.ID)
 	if err != nil || tok.Spec.MaxUses != 2 || time.Until(tok.Spec.ExpiresAt) > time.Hour {
 		t.Errorf("token %+v: %v", tok, err)
 	}
+
 	t.Setenv("CLUSTERD_TOKEN", strings.TrimSpace(ok(t, "token", "create", "--role", "admin")))
 	ok(t, "get", "nodes")
 	t.Setenv("CLUSTERD_TOKEN", pki.NewUserToken().Reveal())
 	refused(t, "CLUSTERD_TOKEN", "get", "nodes")
+
 	if pem, err := os.ReadFile(c.CAFile()); err != nil {
 		t.Error(err)
 	} else {
@@ -505,34 +617,58 @@ func testToken(t *testing.T, c *testcluster.Cluster) {
 
 // testRole checks the permissions of a token with a role, and the errors about missing ones.
 func testRole(t *testing.T) {
-	if out := ok(t, "role", "set", "looker", "--rule", "read,logs pods in default", "--rule", "read nodes"); out != "role looker allows read,logs pods in default; read nodes\n" {
+	if out := ok(
+		t, "role", "set", "looker", "--rule", "read,logs pods in default", "--rule", "read nodes",
+	); out != "role looker allows read,logs pods in default; read nodes\n" {
 		t.Errorf("role set: %q", out)
 	}
+
 	if out := ok(t, "get", "roles", "-o", "wide"); !strings.Contains(out, "read,logs pods in default; read nodes") {
 		t.Errorf("roles:\n%s", out)
 	}
+
 	refused(t, "nodes are cluster-scoped", "role", "set", "looker", "--rule", "read nodes in default")
 	refused(t, "cannot be combined with other roles", "token", "create", "--role", "admin", "--role", "looker")
 	refused(t, "role none does not exist", "token", "create", "--role", "none")
 	refused(t, "--role is required", "token", "create")
+
 	secret := strings.TrimSpace(ok(t, "token", "create", "ci", "--role", "looker", "--ttl", "1h"))
 	if !strings.HasPrefix(secret, "ct_ci_") {
 		t.Errorf("token ci is %.6s…", secret)
 	}
+
 	if out := ok(t, "get", "tokens"); !strings.Contains(out, "looker") {
 		t.Errorf("tokens:\n%s", out)
 	}
+
 	t.Setenv("CLUSTERD_TOKEN", secret)
+
 	if out := ok(t, "whoami"); !regexp.MustCompile(`^identity     user:ci\nexpires      2\d{3}-.*Z\ncluster      https://.*\nversion      .*\nnamespaces   default\nmay          read,logs pods in default\n             read nodes\n$`).MatchString(out) {
 		t.Errorf("whoami:\n%s", out)
 	}
+
 	ok(t, "get", "pods")
 	ok(t, "get", "nodes")
-	refused(t, `token ci may not read secrets in default: it needs a role with the rule { namespaces = ["default"], kinds = ["secrets"], verbs = ["read"] }`, "get", "secrets")
+	refused(
+		t,
+		`token ci may not read secrets in default: it needs a role with the rule { namespaces = ["default"], kinds = ["secrets"], verbs = ["read"] }`,
+		"get",
+		"secrets",
+	)
 	refused(t, "only those of default", "get", "pods", "-A")
-	refused(t, "token ci has rights only in namespace default: use -n default or set CLUSTERD_NAMESPACE=default", "get", "pods", "-n", "shop")
+	refused(
+		t,
+		"token ci has rights only in namespace default: use -n default or set CLUSTERD_NAMESPACE=default",
+		"get",
+		"pods",
+		"-n",
+		"shop",
+	)
 	refused(t, "token ci may not write roles", "role", "set", "mine", "--rule", "* * in *")
-	if r := clusterd("", "version"); r.code != 0 || !strings.HasPrefix(r.out, "clusterd ") || strings.Contains(r.out, "server ") || !strings.Contains(r.err, "token ci may not read servers") {
+
+	r := clusterd("", "version")
+	if r.code != 0 || !strings.HasPrefix(r.out, "clusterd ") || strings.Contains(r.out, "server ") ||
+		!strings.Contains(r.err, "token ci may not read servers") {
 		t.Errorf("version without the right to read servers: %+v", r)
 	}
 }
@@ -542,16 +678,24 @@ func testChanges(t *testing.T) {
 	ok(t, "role", "set", "brief", "--rule", "read,logs pods in default")
 	ok(t, "delete", "role", "brief")
 	const row = `(?m)^\w{3} [ \d]\d \d\d:\d\d:\d\d +\S+ +- +`
-	want := regexp.MustCompile(`^TIME +BY +RUN +CHANGE +OBJECT +FIELDS\n` + row + `delete +role/brief\n` + row + `update +role/brief +rules\.rule-1\.verbs: \["read"\] -> \["read","logs"\]\n` + row + `create +role/brief\n$`)
+
+	want := regexp.MustCompile(
+		`^TIME +BY +RUN +CHANGE +OBJECT +FIELDS\n` + row + `delete +role/brief\n` + row +
+			`update +role/brief +rules\.rule-1\.verbs: \["read"\] -> \["read","logs"\]\n` + row +
+			`create +role/brief\n$`,
+	)
 	if out := ok(t, "changes", "role/brief"); !want.MatchString(out) {
 		t.Errorf("changes of a deleted role:\n%s", out)
 	}
+
 	if out := ok(t, "changes", "web", "--since", "1h"); !regexp.MustCompile(row + `create +app/default/web\n`).MatchString(out) {
 		t.Errorf("changes of the app:\n%s", out)
 	}
+
 	if r := clusterd("", "changes", "-n", "none"); r.code != 0 || r.out != "" || r.err != "No changes.\n" {
 		t.Errorf("changes of a namespace without any: %+v", r)
 	}
+
 	refused(t, "--since", "changes", "--since", "yesterday")
 }
 
@@ -560,6 +704,7 @@ func testDelete(t *testing.T) {
 	if r.code != 0 || r.out != "app/default/web deleted\n" {
 		t.Fatalf("delete: %+v", r)
 	}
+
 	refused(t, "app/default/web", "get", "app", "web")
 	refused(t, "app/default/web", "delete", "app/web")
 	refused(t, "--force", "delete", "node", "w1")
@@ -570,20 +715,36 @@ func testDelete(t *testing.T) {
 // with --force, and that `why` and `describe` of the app then name it.
 func testDeleteUsed(t *testing.T, c *testcluster.Cluster) {
 	off := false
+
 	objects := []struct {
 		of   string
 		make func() error
 	}{
 		{"config/conf-a", func() error {
-			_, err := client.Of(c.Client(), api.Configs).Create(t.Context(), &api.Config{Meta: api.Meta{Name: "conf-a", Namespace: "default"}, Spec: api.ConfigSpec{Data: map[string]string{"level": "info"}}})
+			_, err := client.Of(c.Client(), api.Configs).Create(t.Context(), &api.Config{
+				Meta: api.Meta{Name: "conf-a", Namespace: "default"},
+				Spec: api.ConfigSpec{Data: map[string]string{"level": "info"}},
+			})
+
 			return err
 		}},
 		{"secret/used", func() error {
-			_, err := client.Of(c.Client(), api.Secrets).Create(t.Context(), &api.Secret{Meta: api.Meta{Name: "used", Namespace: "default"}, Spec: api.SecretSpec{Data: map[string]string{"url": "x"}, Generate: map[string]api.Generate{"password": {}}}})
+			_, err := client.Of(c.Client(), api.Secrets).Create(t.Context(), &api.Secret{
+				Meta: api.Meta{Name: "used", Namespace: "default"},
+				Spec: api.SecretSpec{
+					Data:     map[string]string{"url": "x"},
+					Generate: map[string]api.Generate{"password": {}},
+				},
+			})
+
 			return err
 		}},
 		{"volume/kept", func() error {
-			_, err := client.Of(c.Client(), api.Volumes).Create(t.Context(), &api.Volume{Meta: api.Meta{Name: "kept", Namespace: "default"}, Spec: api.VolumeSpec{Size: "16Mi", DeletionProtection: &off}})
+			_, err := client.Of(c.Client(), api.Volumes).Create(t.Context(), &api.Volume{
+				Meta: api.Meta{Name: "kept", Namespace: "default"},
+				Spec: api.VolumeSpec{Size: "16Mi", DeletionProtection: &off},
+			})
+
 			return err
 		}},
 	}
@@ -592,26 +753,40 @@ func testDeleteUsed(t *testing.T, c *testcluster.Cluster) {
 			t.Fatal(err)
 		}
 	}
-	app := &api.App{Meta: api.Meta{Name: "renamed", Namespace: "default"}, Spec: api.AppSpec{Container: api.Container{
-		Image: "nginx:1.27", Configs: map[string]string{"LEVEL": "conf-a/level"}, Secrets: map[string]string{"URL": "used/url"}, Mounts: map[string]api.Mount{"/data": {Volume: "kept"}}}}}
+
+	app := &api.App{
+		Meta: api.Meta{Name: "renamed", Namespace: "default"},
+		Spec: api.AppSpec{Container: api.Container{
+			Image:   "nginx:1.27",
+			Configs: map[string]string{"LEVEL": "conf-a/level"},
+			Secrets: map[string]string{"URL": "used/url"},
+			Mounts:  map[string]api.Mount{"/data": {Volume: "kept"}},
+		}},
+	}
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
+
 	ok(t, "rollout", "status", "app/renamed")
+
 	for _, o := range objects {
 		refused(t, "is used by app/renamed", "delete", o.of)
 	}
+
 	refused(t, "its generated values (password) would be lost", "delete", "secret/used")
 	ok(t, "delete", "config/conf-a", "--force")
+
 	r := clusterd("", "restart", "app/renamed")
 	if r.code != 0 || !strings.Contains(r.err, "config conf-a does not exist") {
 		t.Errorf("restart without the config: %+v", r)
 	}
+
 	for _, about := range []string{"why", "describe"} {
 		if out := ok(t, about, "app/renamed"); !strings.Contains(out, "config conf-a does not exist") {
 			t.Errorf("%s does not name the config:\n%s", about, out)
 		}
 	}
+
 	ok(t, "delete", "volume/kept", "--force")
 	c.Await("why names the volume", func(context.Context) (bool, error) {
 		return strings.Contains(ok(t, "why", "app/renamed"), "volume kept does not exist"), nil
@@ -622,14 +797,21 @@ func testDeleteUsed(t *testing.T, c *testcluster.Cluster) {
 
 // testDeleteNamespace checks that a namespace that is not empty is deleted only with --force.
 func testDeleteNamespace(t *testing.T, c *testcluster.Cluster) {
-	if _, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: "team"}}); err != nil {
+	_, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: "team"}})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range []string{"one", "two"} {
-		if _, err := client.Of(c.Client(), api.Configs).Create(t.Context(), &api.Config{Meta: api.Meta{Name: name, Namespace: "team"}, Spec: api.ConfigSpec{Data: map[string]string{"a": "1"}}}); err != nil {
+		_, err := client.Of(c.Client(), api.Configs).Create(t.Context(), &api.Config{
+			Meta: api.Meta{Name: name, Namespace: "team"},
+			Spec: api.ConfigSpec{Data: map[string]string{"a": "1"}},
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	refused(t, "also deletes 2 configs: config/one, config/two", "delete", "namespace", "team")
 	ok(t, "delete", "namespace", "team", "--force")
 }
@@ -642,23 +824,30 @@ func testConfirmOff(t *testing.T, c *testcluster.Cluster) {
 		n, err := client.Of(c.Client(), api.Nodes).Get(ctx, "", "w2")
 		return err == nil && n.Status.Health.Gone(), err
 	})
-	if out := ok(t, "node", "confirm-off", "w2"); out != "node/w2 confirmed off: its pods may run on other nodes now\n" {
+
+	out := ok(t, "node", "confirm-off", "w2")
+	if out != "node/w2 confirmed off: its pods may run on other nodes now\n" {
 		t.Error(out)
 	}
 }
 
 func testDrain(t *testing.T) {
 	ok(t, "node", "drain", "w1", "--no-wait")
+
 	if out := ok(t, "get", "node", "w1"); !strings.Contains(out, "ready,drain") {
 		t.Error(out)
 	}
+
 	if out := ok(t, "describe", "node", "w1"); !strings.Contains(out, "draining") {
 		t.Error(out)
 	}
+
 	ok(t, "node", "undrain", "w1")
+
 	if out := ok(t, "get", "node", "w1"); strings.Contains(out, "drain") {
 		t.Error(out)
 	}
+
 	refused(t, "nope", "node", "drain", "nope")
 }
 
@@ -666,17 +855,24 @@ func testLabelAndTaint(t *testing.T) {
 	if out := ok(t, "node", "label", "w1", "disk=ssd", "tmp=x"); !strings.Contains(out, "disk=ssd") {
 		t.Error(out)
 	}
+
 	if out := ok(t, "node", "label", "w1", "tmp-", "disk-"); strings.Contains(out, "disk") {
 		t.Error(out)
 	}
-	if out := ok(t, "node", "taint", "w1", "dedicated=shop:no_schedule"); !strings.Contains(out, "dedicated=shop:no_schedule") {
+
+	out := ok(t, "node", "taint", "w1", "dedicated=shop:no_schedule")
+	if !strings.Contains(out, "dedicated=shop:no_schedule") {
 		t.Error(out)
 	}
-	if out := ok(t, "get", "nodes", "-o", "wide"); !strings.Contains(out, "TAINTS") || !strings.Contains(out, "dedicated=shop:no_schedule") {
+
+	if out := ok(t, "get", "nodes", "-o", "wide"); !strings.Contains(out, "TAINTS") ||
+		!strings.Contains(out, "dedicated=shop:no_schedule") {
 		t.Error(out)
 	}
+
 	refused(t, "no_execute", "node", "taint", "w1", "dedicated=shop:never")
 	refused(t, "use dedicated=shop:no_schedule", "node", "taint", "w1", "dedicated=shop")
+
 	if out := ok(t, "node", "taint", "w1", "dedicated-"); out != "node/w1 has no taints\n" {
 		t.Error(out)
 	}
@@ -687,19 +883,27 @@ func testPlan(t *testing.T) {
 	if out := clusterd(spec, "plan", "-f", "-"); out.code != 0 || !strings.Contains(out.out, "no changes") {
 		t.Errorf("%+v", out)
 	}
+
 	more := strings.Replace(spec, `"spec": {`, `"spec": {"cpu": "900", `, 1)
-	if out := clusterd(more, "plan", "-f", "-"); out.code != 0 || !strings.Contains(out.out, `+ spec.cpu = "900"`) || !strings.Contains(out.out, "no node fits") {
+	if out := clusterd(more, "plan", "-f", "-"); out.code != 0 || !strings.Contains(out.out, `+ spec.cpu = "900"`) ||
+		!strings.Contains(out.out, "no node fits") {
 		t.Errorf("%+v", out)
 	}
+
 	if out := clusterd(more, "diff", "-f", "-"); out.code != 0 || strings.TrimSpace(out.out) != `+ spec.cpu = "900"` {
 		t.Errorf("%+v", out)
 	}
+
 	job := `{"kind":"Job","meta":{"name":"once"},"spec":{"image":"report:1","completions":2}}`
-	if out := clusterd(job, "plan", "-f", "-"); out.code != 0 || !strings.Contains(out.out, "The job runs.") || !strings.Contains(out.out, "Images\n  report:1 is sha256:") || !strings.Contains(out.out, "All 1 pods fit.") {
+	if out := clusterd(job, "plan", "-f", "-"); out.code != 0 || !strings.Contains(out.out, "The job runs.") ||
+		!strings.Contains(out.out, "Images\n  report:1 is sha256:") || !strings.Contains(out.out, "All 1 pods fit.") {
 		t.Errorf("%+v", out)
 	}
+
 	wrong := strings.Replace(spec, `"spec": {`, `"spec": {"cpu": "much", `, 1)
-	if out := clusterd(wrong, "plan", "-f", "-"); out.code != 1 || !strings.Contains(out.err, "spec.cpu") || out.out != "" {
+
+	out := clusterd(wrong, "plan", "-f", "-")
+	if out.code != 1 || !strings.Contains(out.err, "spec.cpu") || out.out != "" {
 		t.Errorf("%+v", out)
 	}
 }
@@ -709,12 +913,17 @@ func testPlan(t *testing.T) {
 func testRebalance(t *testing.T, c *testcluster.Cluster) {
 	c.Await("pods that were drained are gone", func(ctx context.Context) (bool, error) {
 		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, "", nil)
-		return !slices.ContainsFunc(pods, func(p *api.Pod) bool { return p.Meta.IsDeleting() || p.Spec.App == "web" && !p.Status.Ready }), err
+
+		return !slices.ContainsFunc(pods, func(p *api.Pod) bool {
+			return p.Meta.IsDeleting() || p.Spec.App == "web" && !p.Status.Ready
+		}), err
 	})
+
 	plan := ok(t, "rebalance", "--plan")
 	if out := ok(t, "rebalance", "-n", "default"); !strings.HasPrefix(out, plan) {
 		t.Errorf("planned\n%s\ngot\n%s", plan, out)
 	}
+
 	if out := ok(t, "rebalance", "--plan"); !strings.HasPrefix(out, "Nothing to move: the fullest node has ") {
 		t.Error(out)
 	}
@@ -724,9 +933,11 @@ func testWhy(t *testing.T) {
 	if out := ok(t, "why", "app/web"); !strings.HasPrefix(out, "app/default/web is healthy: ") {
 		t.Error(out)
 	}
+
 	if out := ok(t, "why", "job/report"); !strings.HasPrefix(out, "job/default/report is waiting: ") {
 		t.Error(out)
 	}
+
 	refused(t, "nope", "why", "pod/nope")
 	refused(t, "clusterd describe node w1", "why", "node/w1")
 }

@@ -23,12 +23,17 @@ func TestDescribeReportsDeniedSections(t *testing.T) {
 		case strings.HasSuffix(r.URL.Path, "/why"):
 			_ = json.NewEncoder(w).Encode(api.Explanation{})
 		case strings.HasSuffix(r.URL.Path, "/services/web"):
-			_ = json.NewEncoder(w).Encode(&api.Service{Kind: "Service", Meta: api.Meta{Namespace: "default", Name: "web"}})
+			_ = json.NewEncoder(w).Encode(&api.Service{
+				Kind: "Service",
+				Meta: api.Meta{Namespace: "default", Name: "web"},
+			})
 		default:
 			w.WriteHeader(http.StatusNotFound)
 		}
 	})
-	if out := ok(t, "describe", "service", "web", "-n", "default"); !strings.Contains(out, "not shown: token ci may not read endpoints") {
+
+	out := ok(t, "describe", "service", "web", "-n", "default")
+	if !strings.Contains(out, "not shown: token ci may not read endpoints") {
 		t.Errorf("describe does not report the endpoints as not shown:\n%s", out)
 	}
 }
@@ -47,10 +52,13 @@ func TestExportReportsDeniedKinds(t *testing.T) {
 			_ = json.NewEncoder(w).Encode(api.List[*api.App]{})
 		}
 	})
+
 	r := clusterd("", "export", "hcl", "-n", "shop")
-	if r.code != 0 || !strings.Contains(r.out, `resource "clusterd_namespace" "shop"`) || r.err != "Left out secrets: token ci may not read secrets\n" {
+	if r.code != 0 || !strings.Contains(r.out, `resource "clusterd_namespace" "shop"`) ||
+		r.err != "Left out secrets: token ci may not read secrets\n" {
 		t.Errorf("export: %+v", r)
 	}
+
 	refused(t, "may not read secrets", "export", "hcl", "-n", "shop", "secrets")
 }
 
@@ -60,6 +68,9 @@ func serve(t *testing.T, handle http.HandlerFunc) {
 	server := httptest.NewTLSServer(handle)
 	t.Cleanup(server.Close)
 	t.Setenv("CLUSTERD_ADDR", server.URL)
-	t.Setenv("CLUSTERD_CACERT", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})))
+	t.Setenv("CLUSTERD_CACERT", string(pem.EncodeToMemory(&pem.Block{
+		Type:  "CERTIFICATE",
+		Bytes: server.Certificate().Raw,
+	})))
 	t.Setenv("CLUSTERD_TOKEN", pki.NewUserToken().Reveal())
 }

@@ -42,28 +42,39 @@ and state. This needs Linux and root; the commands call sudo if necessary.`,
 	f.StringVar(&c.name, "name", defaultDevName, "name of the local cluster; several can run at the same time")
 	f.StringVar(&c.dir, "dir", "", "directory of the cluster's state, for up (default "+dev.Root+"/<name>)")
 	cmd.AddCommand(c.up(), c.down(), c.status(), c.env(), c.node(), c.server(), c.link())
+
 	return cmd
 }
 
 // newCommand returns a command that runs as root on the local cluster.
-func (c *devCommands) newCommand(use, short string, args cobra.PositionalArgs, run func(*cobra.Command, *dev.Cluster, []string) error) *cobra.Command {
+func (c *devCommands) newCommand(
+	use, short string, args cobra.PositionalArgs, run func(*cobra.Command, *dev.Cluster, []string) error,
+) *cobra.Command {
 	return &cobra.Command{
-		Use: use, Short: short, Args: args,
+		Use:   use,
+		Short: short,
+		Args:  args,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if os.Geteuid() != 0 {
 				return runWithSudo()
 			}
+
 			exe, err := os.Executable()
 			if err != nil {
 				return err
 			}
+
 			d, err := dev.Open(dev.Config{
-				Name: c.name, Dir: c.dir, Exe: exe, Bin: filepath.Dir(exe),
+				Name:   c.name,
+				Dir:    c.dir,
+				Exe:    exe,
+				Bin:    filepath.Dir(exe),
 				Printf: func(format string, args ...any) { fmt.Fprintf(c.Err, format+"\n", args...) },
 			})
 			if err != nil {
 				return err
 			}
+
 			return run(cmd, d, args)
 		},
 	}
@@ -75,11 +86,17 @@ func runWithSudo() error {
 	if err != nil {
 		return err
 	}
+
 	sudo, err := exec.LookPath("sudo")
 	if err != nil {
-		return errors.New("a local cluster needs root, and sudo is not installed: run as root: clusterd " + strings.Join(os.Args[1:], " "))
+		return errors.New(
+			"a local cluster needs root, and sudo is not installed: run as root: clusterd " +
+				strings.Join(os.Args[1:], " "),
+		)
 	}
-	return fmt.Errorf("run sudo: %w", syscall.Exec(sudo, append([]string{"sudo", "--", exe}, os.Args[1:]...), os.Environ()))
+
+	return fmt.Errorf("run sudo: %w",
+		syscall.Exec(sudo, append([]string{"sudo", "--", exe}, os.Args[1:]...), os.Environ()))
 }
 
 func (c *devCommands) up() *cobra.Command {
@@ -88,16 +105,21 @@ func (c *devCommands) up() *cobra.Command {
 		if err := d.Up(cmd.Context(), size); err != nil {
 			return err
 		}
+
 		nameFlag := ""
 		if c.name != defaultDevName {
 			nameFlag = " --name " + c.name
 		}
+
 		fmt.Fprintf(c.Err, "To use it: eval \"$(clusterd dev env%s)\"\n", nameFlag)
+
 		return nil
 	})
 	cmd.Flags().IntVar(&size.Nodes, "nodes", 3, "number of nodes")
 	cmd.Flags().IntVar(&size.Servers, "servers", 1, "number of servers")
-	cmd.Flags().IntVar(&size.Networks, "networks", 0, "number of networks for the nodes of a new cluster, with a router between them (default 1)")
+	cmd.Flags().IntVar(&size.Networks, "networks", 0,
+		"number of networks for the nodes of a new cluster, with a router between them (default 1)")
+
 	return cmd
 }
 
@@ -107,6 +129,7 @@ func (c *devCommands) down() *cobra.Command {
 		return d.Down(purge)
 	})
 	cmd.Flags().BoolVar(&purge, "purge", false, "also remove the Terraform provider that clusterd dev env selects")
+
 	return cmd
 }
 
@@ -116,10 +139,12 @@ func (c *devCommands) status() *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		t := output.Table{Header: []string{"NAME", "ADDRESS", "PROCESS", "LINK", "HEALTH", "LOG"}}
 		for _, s := range states {
 			t.Rows = append(t.Rows, []string{s.Name, s.Addr.String(), s.Process, s.Link, s.Health, s.Log})
 		}
+
 		return t.Print(c.Out)
 	})
 }
@@ -130,9 +155,11 @@ func (c *devCommands) env() *cobra.Command {
 		if err == nil {
 			_, err = fmt.Fprint(c.Out, env)
 		}
+
 		return err
 	})
 	cmd.Example = `  eval "$(clusterd dev env)"`
+
 	return cmd
 }
 
@@ -145,6 +172,7 @@ func (c *devCommands) node() *cobra.Command {
 		c.newCommand("start <n>", "Start a node, and wait until it is ready", cobra.ExactArgs(1), func(cmd *cobra.Command, d *dev.Cluster, args []string) error {
 			return d.StartNode(cmd.Context(), args[0])
 		}))
+
 	return cmd
 }
 
@@ -157,6 +185,7 @@ func (c *devCommands) server() *cobra.Command {
 		c.newCommand("start <n>", "Start a server, and wait until it answers", cobra.ExactArgs(1), func(cmd *cobra.Command, d *dev.Cluster, args []string) error {
 			return d.StartServer(cmd.Context(), args[0])
 		}))
+
 	return cmd
 }
 
@@ -165,9 +194,11 @@ func (c *devCommands) link() *cobra.Command {
 		if args[1] != "up" && args[1] != "down" {
 			return fmt.Errorf("the state of a link must be up or down, got %q", args[1])
 		}
+
 		return d.Link(args[0], args[1] == "up")
 	})
 	cmd.Example = `  clusterd dev link 2 down     # node w2
   clusterd dev link s1 down    # server s1`
+
 	return cmd
 }

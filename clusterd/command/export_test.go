@@ -17,12 +17,18 @@ func testExport(t *testing.T) {
 	if out := ok(t, "export", "hcl", "app/web"); out != web {
 		t.Errorf("export of an app:\n%s", out)
 	}
-	if out := ok(t, "export", "hcl", "--import"); out != "import {\n  to = clusterd_app.web\n  id = \"default/web\"\n}\n\n"+web {
+
+	out := ok(t, "export", "hcl", "--import")
+	if out != "import {\n  to = clusterd_app.web\n  id = \"default/web\"\n}\n\n"+web {
 		t.Errorf("export of a namespace:\n%s", out)
 	}
-	if out := ok(t, "export", "hcl", "roles", "role/deployer", "nodes"); strings.Count(out, `"clusterd_role" "deployer"`) != 1 || strings.Count(out, `"clusterd_node"`) != 2 {
+
+	if out := ok(
+		t, "export", "hcl", "roles", "role/deployer", "nodes",
+	); strings.Count(out, `"clusterd_role" "deployer"`) != 1 || strings.Count(out, `"clusterd_node"`) != 2 {
 		t.Errorf("export of kinds:\n%s", out)
 	}
+
 	refused(t, "the cluster creates pods", "export", "hcl", "pod/"+podNames(t)[0])
 	refused(t, "app/default/nope", "export", "hcl", "app/web", "app/nope")
 }

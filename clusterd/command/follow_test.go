@@ -18,17 +18,26 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 	job := func(name string, spec api.JobSpec, args ...string) {
 		t.Helper()
 		spec.Container = api.Container{Image: "toolbox", Args: args}
-		if _, err := jobs.Create(t.Context(), &api.Job{Meta: api.Meta{Name: name, Namespace: api.DefaultNamespace}, Spec: spec}); err != nil {
+
+		_, err := jobs.Create(t.Context(), &api.Job{
+			Meta: api.Meta{Name: name, Namespace: api.DefaultNamespace},
+			Spec: spec,
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	job("good", api.JobSpec{}, "print=hello", "wait=500ms", "exit=0")
 	job("bad", api.JobSpec{Retries: new(1)}, "print=hello", "exit=3")
 	job("nightly", api.JobSpec{Schedule: "0 0 1 1 *"}, "print=hello", "wait=500ms", "exit=3")
-	if out := ok(t, "job", "run", "nightly", "-n", "default"); !strings.HasSuffix(out, " running; to see its logs: clusterd logs -f job/nightly -n default\n") {
+
+	if out := ok(t, "job", "run", "nightly", "-n", "default"); !strings.HasSuffix(out,
+		" running; to see its logs: clusterd logs -f job/nightly -n default\n") {
 		t.Errorf("job run: %q", out)
 	}
+
 	job("late", api.JobSpec{Suspend: new(true)}, "print=hello", "exit=0")
+
 	for _, want := range []struct {
 		name        string
 		code, lines int
@@ -49,10 +58,15 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 	// While there is no pod, the command reports what it waits for. It ends when the job or
 	// app is deleted.
 	deleted := map[string]int{"job/late": 1, "app/short": 0}
-	app := &api.App{Meta: api.Meta{Name: "short", Namespace: api.DefaultNamespace}, Spec: api.AppSpec{Container: api.Container{Image: "toolbox", CPU: "9999"}, Replicas: new(1)}}
+
+	app := &api.App{
+		Meta: api.Meta{Name: "short", Namespace: api.DefaultNamespace},
+		Spec: api.AppSpec{Container: api.Container{Image: "toolbox", CPU: "9999"}, Replicas: new(1)},
+	}
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
+
 	type end struct {
 		what string
 		result
@@ -65,14 +79,17 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 			w.Close()
 			ends <- end{what, result{code: code}}
 		}()
+
 		buf := make([]byte, 1000)
 		n, err := errOut.Read(buf)
 		if text := string(buf[:n]); err != nil || !strings.HasPrefix(text, "waiting for ") {
 			t.Errorf("logs -f %s printed %q (%v), want the reason why it waits", what, text, err)
 		}
+
 		go io.Copy(io.Discard, errOut)
 		ok(t, "delete", what)
 	}
+
 	for range deleted {
 		select {
 		case e := <-ends:
@@ -83,6 +100,7 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 			t.Fatal("logs -f did not end after the deletion")
 		}
 	}
+
 	ok(t, "delete", "job/good")
 	ok(t, "delete", "job/bad")
 	ok(t, "delete", "job/nightly")

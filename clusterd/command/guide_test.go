@@ -27,6 +27,7 @@ func TestGuideCommands(t *testing.T) {
 	if err != nil || len(guides) < 6 {
 		t.Fatalf("found only the guides %v (%v)", guides, err)
 	}
+
 	found := map[string]bool{}
 	for _, guide := range guides {
 		for _, c := range guidetest.Commands(t, guide) {
@@ -34,30 +35,44 @@ func TestGuideCommands(t *testing.T) {
 				if !slices.Contains(otherPrograms, c.Words[0]) {
 					t.Errorf("%s:%d: unknown program %s: add it to otherPrograms", guide, c.Line, c.Words[0])
 				}
+
 				continue
 			}
+
 			path, err := checkCommand(c.Words)
 			if err != nil {
 				t.Errorf("%s:%d: %s: %v", guide, c.Line, strings.Join(c.Words, " "), err)
 			}
+
 			found[path] = true
 		}
+
 		for _, c := range guidetest.InlineCommands(t, guide, "clusterd") {
 			// The text may name a command without its arguments.
-			if cmd, _, err := newTestRoot().Find(c.Words[1:]); err == nil && len(c.Words) == len(strings.Fields(cmd.CommandPath())) {
+			cmd, _, err := newTestRoot().Find(c.Words[1:])
+			if err == nil && len(c.Words) == len(strings.Fields(cmd.CommandPath())) {
 				continue
 			}
+
 			if _, err := checkCommand(c.Words); err != nil {
 				t.Errorf("%s:%d: %s: %v", guide, c.Line, strings.Join(c.Words, " "), err)
 			}
 		}
 	}
-	for _, path := range []string{"token create", "snapshot save", "snapshot inspect", "snapshot restore", "recover", "keys show", "keys rotate", "delete", "why", "node drain"} {
+
+	for _, path := range []string{
+		"token create", "snapshot save", "snapshot inspect", "snapshot restore", "recover", "keys show",
+		"keys rotate", "delete", "why", "node drain",
+	} {
 		if !found["clusterd "+path] {
 			t.Errorf("the guides do not mention clusterd %s", path)
 		}
 	}
-	for _, wrong := range []string{"clusterd snapshot", "clusterd snapshot save", "clusterd get nodes --wide", "clusterd frob", "clusterd recover now", "clusterd why frob/web"} {
+
+	for _, wrong := range []string{
+		"clusterd snapshot", "clusterd snapshot save", "clusterd get nodes --wide", "clusterd frob",
+		"clusterd recover now", "clusterd why frob/web",
+	} {
 		if _, err := checkCommand(strings.Fields(wrong)); err == nil {
 			t.Errorf("checkCommand accepts %q, which is not a valid command", wrong)
 		}
@@ -70,8 +85,10 @@ func checkCommand(words []string) (path string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	if slices.Contains([]string{"get", "describe", "delete", "why", "events"}, cmd.Name()) && cmd.Flags().NArg() > 0 {
 		_, _, err = cli.ParseObject(cmd.Flags().Args())
 	}
+
 	return cmd.CommandPath(), err
 }

@@ -43,6 +43,7 @@ func testNames(t *testing.T) {
 			if r.code != 1 {
 				t.Errorf("clusterd %s for the missing object %s: exit code %d", path, name, r.code)
 			}
+
 			return r.err
 		}
 		kinds := strings.Fields(commandsForKinds[path].kinds)
@@ -51,31 +52,41 @@ func testNames(t *testing.T) {
 				t.Errorf("clusterd %s %s/nope: %s", path, kind, got)
 			}
 		}
+
 		want := kinds[0] + `/(default/)?nope: not found`
 		if len(kinds) > 1 {
-			want = `no ` + strings.Join(kinds[:len(kinds)-1], ", ") + ` or ` + kinds[len(kinds)-1] + ` is named "nope" in namespace default`
+			want = `no ` + strings.Join(kinds[:len(kinds)-1], ", ") + ` or ` + kinds[len(kinds)-1] +
+				` is named "nope" in namespace default`
 		}
+
 		if got := run("nope"); !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("clusterd %s nope: %swant %s", path, got, want)
 		}
+
 		if got := run("config/nope"); path != "cp" && !strings.Contains(got, "use "+kinds[0]+"/<name>") {
 			t.Errorf("clusterd %s config/nope: %s", path, got)
 		}
 	}
+
 	if out := ok(t, "exec", "web", "--", "echo", "hello"); out != "hello\n" {
 		t.Errorf("exec web: %q", out)
 	}
+
 	if out := ok(t, "logs", "web", "--tail", "1"); strings.Count(out, "] listening\n") != 2 {
 		t.Errorf("logs web:\n%s", out)
 	}
+
 	refused(t, `"web" is ambiguous: use app/web or service/web`, "port-forward", "web", "0:80")
+
 	for _, path := range []string{"why", "describe", "events"} { // these also work with other kinds
 		if out := ok(t, path, "web"); !strings.Contains(out, "app/default/web") {
 			t.Errorf("clusterd %s web does not name app/default/web:\n%s", path, out)
 		}
+
 		refused(t, `no app, job or pod is named "nope" in namespace default`, path, "nope")
 		refused(t, `"node" has no name: use clusterd `+path+` node/<name>`, path, "node")
 	}
+
 	refused(t, `unknown kind "web"`, "delete", "web")
 }
 
@@ -88,6 +99,7 @@ func TestCommandsForKinds(t *testing.T) {
 		if _, ok := commandsForKinds[path]; !ok && object.MatchString(cmd.Use) {
 			t.Errorf("commandsForKinds has no row for %s", cmd.UseLine())
 		}
+
 		for _, sub := range cmd.Commands() {
 			visit(sub)
 		}

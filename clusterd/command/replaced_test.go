@@ -24,7 +24,9 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 	if err != nil || len(pods) == 0 {
 		t.Fatalf("pods %v: %v", pods, err)
 	}
-	old, uid := pods[0].Meta.Name, pods[0].Meta.UID
+
+	old := pods[0].Meta.Name
+	uid := pods[0].Meta.UID
 	ok(t, "delete", "pod", old)
 	c.Await("the pod is replaced", func(ctx context.Context) (bool, error) {
 		pods, err := listReady(ctx)
@@ -34,9 +36,11 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 	if out := ok(t, "logs", "pod/"+old, "--tail", "1"); out != "listening\n" {
 		t.Errorf("log of a pod that was replaced: %q", out)
 	}
+
 	if out := ok(t, "logs", "web", "--previous", "--since", "1h"); !strings.Contains(out, "["+old+"] listening\n") {
 		t.Errorf("previous logs of the app lack those of %s:\n%s", old, out)
 	}
+
 	refused(t, "not found, and no node has its log", "logs", "pod/nope")
 	refused(t, "app/default/nope: not found", "logs", "app/nope", "--previous")
 }
@@ -45,6 +49,7 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 func testLabelledLogs(t *testing.T, c *testcluster.Cluster) {
 	create := func(name string, labels map[string]string) {
 		t.Helper()
+
 		app := &api.App{Meta: api.Meta{Name: name, Namespace: api.DefaultNamespace, Labels: labels}}
 		app.Spec.Image = "nginx:1.27"
 		if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
@@ -56,11 +61,14 @@ func testLabelledLogs(t *testing.T, c *testcluster.Cluster) {
 	create("other", map[string]string{"team": "other"})
 	ok(t, "rollout", "status", "front")
 	ok(t, "rollout", "status", "other")
+
 	for _, args := range []string{"-l team=shop", "-l team=shop,tier=front", "-l team=shop -l tier=front"} {
-		if out := ok(t, append([]string{"logs"}, strings.Fields(args)...)...); !strings.HasPrefix(out, "[front-") || strings.Count(out, "\n") != 1 {
+		out := ok(t, append([]string{"logs"}, strings.Fields(args)...)...)
+		if !strings.HasPrefix(out, "[front-") || strings.Count(out, "\n") != 1 {
 			t.Errorf("logs %s:\n%s", args, out)
 		}
 	}
+
 	refused(t, "no app in namespace default has the labels team=shop,tier=back", "logs", "-l", "team=shop,tier=back")
 	refused(t, `invalid --selector "team"`, "logs", "-l", "team")
 	refused(t, "cannot be combined with --selector", "logs", "web", "-l", "team=shop")
@@ -73,21 +81,28 @@ func testLabelledLogs(t *testing.T, c *testcluster.Cluster) {
 		done <- execute(ctx, cli.New(strings.NewReader(""), pw, io.Discard), []string{"logs", "-f", "-l", "team=shop"})
 		pw.Close()
 	}()
+
 	lines := bufio.NewScanner(pr)
 	if !lines.Scan() || !strings.HasPrefix(lines.Text(), "[front-") {
 		t.Errorf("first line: %q", lines.Text())
 	}
+
 	create("back", shop)
+
 	if !lines.Scan() || !strings.HasPrefix(lines.Text(), "[back-") {
 		t.Errorf("line of the new app: %q", lines.Text())
 	}
+
 	cancel()
+
 	for lines.Scan() {
 		t.Errorf("another line: %q", lines.Text())
 	}
+
 	if err := <-done; err != nil {
 		t.Errorf("logs -f ended with %v", err)
 	}
+
 	for _, name := range []string{"front", "other", "back"} {
 		ok(t, "delete", "app", name)
 	}

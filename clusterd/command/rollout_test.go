@@ -22,11 +22,16 @@ func steered(c *testcluster.Cluster, ok func(*api.App) bool) func(context.Contex
 // testTop checks the usage that servers get from the nodes.
 func testTop(t *testing.T, c *testcluster.Cluster) {
 	a := &api.App{Meta: api.Meta{Name: "busy", Namespace: api.DefaultNamespace}}
-	a.Spec.Image, a.Spec.CPU, a.Spec.Memory = "uses-300:1", "600m", "128Mi"
+
+	a.Spec.Image = "uses-300:1"
+	a.Spec.CPU = "600m"
+	a.Spec.Memory = "128Mi"
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), a); err != nil {
 		t.Fatal(err)
 	}
+
 	ok(t, "rollout", "status", "app/busy")
+
 	out := ok(t, "top", "pods")
 	line := ""
 	for l := range strings.Lines(out) {
@@ -34,12 +39,16 @@ func testTop(t *testing.T, c *testcluster.Cluster) {
 			line = l
 		}
 	}
-	if f := strings.Fields(line); len(f) != 7 || f[5] != "64Mi" || f[6] != "50%" || !slices.Contains([]string{"49%", "50%", "51%"}, f[4]) {
+
+	f := strings.Fields(line)
+	if len(f) != 7 || f[5] != "64Mi" || f[6] != "50%" || !slices.Contains([]string{"49%", "50%", "51%"}, f[4]) {
 		t.Errorf("top pods:\n%s", out)
 	}
+
 	if out := ok(t, "top", "nodes"); !strings.Contains(out, "64Mi") || !strings.Contains(out, "w2") {
 		t.Errorf("top nodes:\n%s", out)
 	}
+
 	ok(t, "delete", "app/busy")
 }
 
@@ -47,6 +56,7 @@ func testTop(t *testing.T, c *testcluster.Cluster) {
 func testRollout(t *testing.T, c *testcluster.Cluster) {
 	put := func(spec string) {
 		t.Helper()
+
 		apps := client.Of(c.Client(), api.Apps)
 		d, err := apps.GetDeclared(t.Context(), api.DefaultNamespace, "steered")
 		if api.Is(err, api.NotFound) {
@@ -54,65 +64,86 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 			if err := json.Unmarshal([]byte(spec), &a.Spec); err != nil {
 				t.Fatal(err)
 			}
+
 			_, err = apps.Create(t.Context(), a)
 		} else if err == nil {
 			d.Spec = json.RawMessage(spec)
 			_, err = apps.ReplaceDeclared(t.Context(), d, d.Meta.Generation)
 		}
+
 		if err != nil && !api.Is(err, api.NotFound) {
 			t.Fatal(err)
 		}
 	}
 	const fast = `,"cpu":"10m","memory":"8Mi","update":{"healthy_for":"0s","canary":1}}`
 	put(`{"image":"nginx:1.0","replicas":2` + fast)
+
 	if out := ok(t, "rollout", "status", "app/steered"); !strings.Contains(out, "generation 1 is complete") {
 		t.Errorf("status: %s", out)
 	}
+
 	refused(t, "no canary waits for a promotion", "rollout", "promote", "app/steered")
 	refused(t, "no rollout to abort", "rollout", "abort", "app/steered")
 	refused(t, "no other healthy generation", "rollout", "undo", "app/steered")
 	refused(t, "use app/<name>", "rollout", "status", "node/w1")
 
 	put(`{"image":"nginx:2.0","replicas":2` + fast)
-	if out := ok(t, "rollout", "status", "app/steered"); !strings.Contains(out, "canary of 1 is healthy since") || !strings.Contains(out, "clusterd rollout promote app/steered") {
+
+	out := ok(t, "rollout", "status", "app/steered")
+	if !strings.Contains(out, "canary of 1 is healthy since") ||
+		!strings.Contains(out, "clusterd rollout promote app/steered") {
 		t.Errorf("status of a held canary: %s", out)
 	}
+
 	if out := ok(t, "rollout", "promote", "app/steered"); !strings.Contains(out, "generation 2 is complete") {
 		t.Errorf("promote: %s", out)
 	}
+
 	put(`{"image":"nginx:3.0","replicas":2` + fast)
 	ok(t, "rollout", "status", "app/steered")
 	ok(t, "rollout", "abort", "app/steered")
 	c.Await("the old spec is back", steered(c, func(a *api.App) bool {
 		return a.Meta.Generation == 4 && a.Status.Rollout.Phase == api.RolloutComplete
 	}))
-	if out := ok(t, "rollout", "history", "app/steered"); !strings.Contains(out, "aborted: aborted by a user") || !strings.Contains(out, "~ image nginx:1.0 -> nginx:2.0") {
+
+	if out := ok(t, "rollout", "history", "app/steered"); !strings.Contains(out, "aborted: aborted by a user") ||
+		!strings.Contains(out, "~ image nginx:1.0 -> nginx:2.0") {
 		t.Errorf("history: %s", out)
 	}
+
 	if out := ok(t, "restart", "app/steered", "--pull"); !strings.Contains(out, "are up to date") {
 		t.Errorf("restart --pull with unchanged images: %s", out)
 	}
+
 	if out := ok(t, "restart", "app/steered"); !strings.Contains(out, "canary of 1") {
 		t.Errorf("restart of an app with a canary: %s", out)
 	}
+
 	if out := ok(t, "rollout", "promote", "app/steered"); !strings.Contains(out, "generation 4 is complete") {
 		t.Errorf("promote: %s", out)
 	}
+
 	if out := ok(t, "scale", "app/steered", "1"); !strings.Contains(out, "1 of 1 pods are ready") {
 		t.Errorf("scale: %s", out)
 	}
+
 	if out := ok(t, "rollout", "undo", "app/steered", "--to", "4"); !strings.Contains(out, "2 of 2 pods are ready") {
 		t.Errorf("undo: %s", out)
 	}
+
 	// Without --to, undo keeps the number of replicas.
 	ok(t, "scale", "app/steered", "1")
+
 	back := clusterd("", "rollout", "undo", "app/steered")
 	if back.code != 0 || !strings.Contains(back.err, "restoring generation 1\n  ~ image nginx:2.0 -> nginx:1.0\n") {
 		t.Errorf("undo: %+v", back)
 	}
-	if a, err := client.Of(c.Client(), api.Apps).Get(t.Context(), api.DefaultNamespace, "steered"); err != nil || *a.Spec.Replicas != 1 || a.Spec.Image != "nginx:1.0" {
+
+	a, err := client.Of(c.Client(), api.Apps).Get(t.Context(), api.DefaultNamespace, "steered")
+	if err != nil || *a.Spec.Replicas != 1 || a.Spec.Image != "nginx:1.0" {
 		t.Errorf("after undo: %+v (%v)", a, err)
 	}
+
 	refused(t, "must be a whole number", "scale", "app/steered", "many")
 	ok(t, "delete", "app/steered")
 }

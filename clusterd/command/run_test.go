@@ -12,18 +12,27 @@ import (
 // testRun checks that clusterd run prints only HCL on stdout, and how a failure is reported.
 func testRun(t *testing.T, c *testcluster.Cluster) {
 	r := clusterd("", "run", "ghcr.io/shop/hello_world:1", "--port", "80", "-e", "A=1=2", "--", "-x", "--port")
-	for _, want := range []string{"1 of 1 pods are ready", "hello-world.default.svc.cluster.local:80", "clusterd port-forward app/hello-world 8080:80", "clusterd delete app/hello-world && clusterd delete service/hello-world"} {
+	for _, want := range []string{
+		"1 of 1 pods are ready",
+		"hello-world.default.svc.cluster.local:80",
+		"clusterd port-forward app/hello-world 8080:80",
+		"clusterd delete app/hello-world && clusterd delete service/hello-world",
+	} {
 		if !strings.Contains(r.err, want) {
 			t.Errorf("run does not print %q: %+v", want, r)
 		}
 	}
+
 	if r.code != 0 || !strings.HasPrefix(r.out, "import {\n  to = clusterd_app.hello_world\n") {
 		t.Errorf("run: %+v", r)
 	}
+
 	app, err := client.Of(c.Client(), api.Apps).Get(t.Context(), api.DefaultNamespace, "hello-world")
-	if err != nil || strings.Join(app.Spec.Args, " ") != "-x --port" || app.Spec.Env["A"] != "1=2" || app.Spec.Replicas != nil {
+	if err != nil || strings.Join(app.Spec.Args, " ") != "-x --port" || app.Spec.Env["A"] != "1=2" ||
+		app.Spec.Replicas != nil {
 		t.Errorf("the app is %+v: %v", app, err)
 	}
+
 	refused(t, "app/default/hello-world", "run", "nginx", "--name", "hello-world")
 	ok(t, "delete", "app/hello-world")
 	// Nothing is created if the service exists.

@@ -31,43 +31,55 @@ func start(t *testing.T, args ...string) *bufio.Scanner {
 		r.Close()
 		<-done
 	})
+
 	return bufio.NewScanner(r)
 }
 
 // testPortForward sends data through a forwarded port to a pod that echoes it, twice.
 func testPortForward(t *testing.T, c *testcluster.Cluster) {
-	front := &api.Service{Meta: api.Meta{Name: "front", Namespace: api.DefaultNamespace}, Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 8080, Target: "80"}}}}
+	front := &api.Service{
+		Meta: api.Meta{Name: "front", Namespace: api.DefaultNamespace},
+		Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 8080, Target: "80"}}},
+	}
 	if _, err := client.Of(c.Client(), api.Services).Create(t.Context(), front); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { ok(t, "delete", "service", "front") })
+
 	lines := start(t, "port-forward", "app/web", "0:80")
 	if !lines.Scan() {
 		t.Fatal(lines.Err())
 	}
+
 	address, _, ok := strings.Cut(lines.Text(), " -> app/web port 80")
 	if !ok {
 		t.Fatalf("printed %q", lines.Text())
 	}
+
 	for _, text := range []string{"hello", strings.Repeat("0123456789", 50_000)} {
 		conn, err := net.Dial("tcp", address)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		go func() {
 			io.WriteString(conn, text)
 			conn.(*net.TCPConn).CloseWrite()
 		}()
 		got, err := io.ReadAll(conn)
 		conn.Close()
+
 		if err != nil || string(got) != text {
 			t.Errorf("received %d bytes of %d (%v)", len(got), len(text), err)
 		}
 	}
+
 	service := start(t, "port-forward", "service/front", "0:8080")
 	if !service.Scan() || !strings.HasSuffix(service.Text(), " -> app/web port 80") {
 		t.Errorf("port-forward of a service printed %q (%v)", service.Text(), service.Err())
 	}
+
 	refused(t, "service front has no port 80: its ports are 8080", "port-forward", "service/front", "80")
 	refused(t, "invalid port", "port-forward", "app/web", "80:x")
 	refused(t, "app/default/nope", "port-forward", "app/nope", "80")
@@ -78,9 +90,11 @@ func testPortForward(t *testing.T, c *testcluster.Cluster) {
 // token is revoked or its role loses the permission, and that the error names the reason.
 func testRevokedPermissions(t *testing.T, c *testcluster.Cluster) {
 	ok(t, "role", "set", "narrow", "--rule", "read apps,pods in default")
+
 	for _, role := range []string{"kept", "narrowed"} {
 		ok(t, "role", "set", role, "--rule", "read apps,pods in default", "--rule", "logs,exec,connect pods in default")
 	}
+
 	type running struct {
 		*bufio.Scanner
 		what, want string
@@ -89,9 +103,15 @@ func testRevokedPermissions(t *testing.T, c *testcluster.Cluster) {
 	pod := "pod/" + podNames(t)[0]
 	for _, of := range []struct{ role, logs, exec, connect string }{
 		{"kept", "it was revoked", "it was revoked", "it was revoked"},
-		{"narrowed", "token narrowed may not read the logs of pods in default", "token narrowed may not run commands in pods in default", "token narrowed may not connect to ports of pods in default"},
+		{
+			"narrowed",
+			"token narrowed may not read the logs of pods in default",
+			"token narrowed may not run commands in pods in default",
+			"token narrowed may not connect to ports of pods in default",
+		},
 	} {
 		t.Setenv("CLUSTERD_TOKEN", strings.TrimSpace(ok(t, "token", "create", of.role, "--role", of.role)))
+
 		for _, cmd := range []struct {
 			want string
 			args []string
@@ -106,12 +126,15 @@ func testRevokedPermissions(t *testing.T, c *testcluster.Cluster) {
 		} {
 			r := running{start(t, cmd.args...), strings.Join(cmd.args, " "), cmd.want}
 			all = append(all, r)
+
 			if cmd.idle && cmd.args[0] == "logs" {
 				continue
 			}
+
 			if !r.Scan() {
 				t.Fatalf("%s: %v", r.what, r.Err())
 			}
+
 			if address, _, is := strings.Cut(r.Text(), " -> "); is && !cmd.idle {
 				conn, err := net.Dial("tcp", address)
 				if err != nil {
@@ -119,24 +142,31 @@ func testRevokedPermissions(t *testing.T, c *testcluster.Cluster) {
 				}
 				defer conn.Close()
 				fmt.Fprintln(conn, "hello")
+
 				if line, err := bufio.NewReader(conn).ReadString('\n'); err != nil || line != "hello\n" {
 					t.Fatalf("received %q (%v), want hello", line, err)
 				}
 			}
 		}
+
 		t.Setenv("CLUSTERD_TOKEN", c.Token())
 	}
+
 	ok(t, "delete", "token", "kept")
 	ok(t, "role", "set", "narrowed", "--rule", "read apps,pods in default")
+
 	for _, r := range all {
 		for r.Scan() {
 		}
+
 		if err := r.Err(); err == nil || !strings.Contains(cli.Message(err), r.want) {
 			t.Errorf("%s ended with %v, want %s", r.what, err, r.want)
 		}
 	}
+
 	t.Setenv("CLUSTERD_TOKEN", strings.TrimSpace(ok(t, "token", "create", "narrow", "--role", "narrow")))
 	refused(t, "token narrow may not connect to ports of pods in default", "port-forward", "app/web", "0:80")
+
 	if r := clusterd("", "logs", "app/web"); r.code != 1 || strings.Count(r.err, "may not read the logs") != 1 {
 		t.Errorf("logs of two pods: %+v", r)
 	}
@@ -146,18 +176,23 @@ func testEvents(t *testing.T) {
 	if out := ok(t, "events"); !strings.Contains(out, "app/default/web") || !strings.Contains(out, "rollout_complete") {
 		t.Errorf("events: %s", out)
 	}
-	if out := ok(t, "events", "app/web"); strings.Contains(out, "pod/default/") || !strings.Contains(out, "rollout_started") {
+
+	out := ok(t, "events", "app/web")
+	if strings.Contains(out, "pod/default/") || !strings.Contains(out, "rollout_started") {
 		t.Errorf("events of the app: %s", out)
 	}
+
 	if out := ok(t, "events", "app/nope"); out != "" {
 		t.Errorf("events of nothing: %s", out)
 	}
+
 	lines := start(t, "events", "-f", "app/web")
 	for lines.Scan() {
 		if strings.Contains(lines.Text(), "rollout_complete") {
 			return
 		}
 	}
+
 	t.Errorf("no rollout_complete: %v", lines.Err())
 }
 
@@ -167,14 +202,20 @@ func testImages(t *testing.T) {
 	if out := ok(t, "image", "list"); !strings.Contains(out, nginx) || !strings.Contains(out, "w1,w2") {
 		t.Errorf("image list: %s", out)
 	}
-	if r := clusterd("", "image", "rm", "nginx:1.27"); r.code != 1 || !strings.Contains(r.err, "in use by a pod") || !strings.Contains(r.err, "removed from 0 of 2") {
+
+	r := clusterd("", "image", "rm", "nginx:1.27")
+	if r.code != 1 || !strings.Contains(r.err, "in use by a pod") || !strings.Contains(r.err, "removed from 0 of 2") {
 		t.Errorf("image rm of an image in use: %+v", r)
 	}
+
 	if out := ok(t, "image", "rm", "nobody:1"); !strings.Contains(out, "no connected node has it") {
 		t.Errorf("image rm of an unknown image: %s", out)
 	}
-	if r := clusterd("", "image", "rm", "nobody:1"); strings.Contains(r.err, "loading") || !strings.Contains(r.err, "removing") {
+
+	if r := clusterd("", "image", "rm", "nobody:1"); strings.Contains(r.err, "loading") ||
+		!strings.Contains(r.err, "removing") {
 		t.Errorf("image rm: %s", r.err)
 	}
+
 	refused(t, "not an image reference", "image", "rm", "No!")
 }

@@ -21,6 +21,7 @@ func (s stuck) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if path[0] == "namespaces" && len(path) > 2 {
 		path = path[2:]
 	}
+
 	o := s[path[0]]
 	last := path[len(path)-1]
 	switch {
@@ -29,9 +30,12 @@ func (s stuck) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(http.StatusOK)
 			w.(http.Flusher).Flush()
 		}
+
 		<-r.Context().Done()
 	case path[0] == "rebalance":
-		_ = json.NewEncoder(w).Encode(api.Rebalance{Moves: []api.PodMove{{Namespace: "default", Pod: "web-1", UID: "u1", From: "w1"}}})
+		_ = json.NewEncoder(w).Encode(api.Rebalance{
+			Moves: []api.PodMove{{Namespace: "default", Pod: "web-1", UID: "u1", From: "w1"}},
+		})
 	case len(path) == 1 && o == nil:
 		_ = json.NewEncoder(w).Encode(map[string]any{"items": []any{}, "revision": 3})
 	case len(path) == 1:
@@ -51,18 +55,45 @@ func TestWaitReportsStuckObject(t *testing.T) {
 	pod := func(phase api.Phase, message string) *api.Pod {
 		m := meta
 		m.Name = "web-1"
-		return &api.Pod{Kind: "Pod", Meta: m, Spec: api.PodSpec{Node: "w1", App: "web"}, Status: api.PodStatus{Phase: phase, Message: message}}
+
+		return &api.Pod{
+			Kind:   "Pod",
+			Meta:   m,
+			Spec:   api.PodSpec{Node: "w1", App: "web"},
+			Status: api.PodStatus{Phase: phase, Message: message},
+		}
 	}
 	app := func(status api.AppStatus) *api.App { return &api.App{Kind: "App", Meta: meta, Status: status} }
 	rolling := func(message string) api.AppStatus {
-		return api.AppStatus{ObservedGeneration: 1, Replicas: 1, Message: message, Rollout: api.Rollout{Generation: 1, Number: 1, Phase: api.RolloutInProgress}}
+		return api.AppStatus{
+			ObservedGeneration: 1,
+			Replicas:           1,
+			Message:            message,
+			Rollout:            api.Rollout{Generation: 1, Number: 1, Phase: api.RolloutInProgress},
+		}
 	}
 	job := &api.Job{Kind: "Job", Meta: meta}
-	scheduled := &api.Job{Kind: "Job", Meta: meta, Spec: api.JobSpec{Schedule: "0 2 * * *"}, Status: api.JobStatus{ObservedGeneration: 1,
-		Next: time.Date(2030, 5, 1, 2, 0, 0, 0, time.UTC), Runs: []api.Run{{Name: "web-1", Phase: api.RunSucceeded}}}}
-	node := &api.Node{Kind: "Node", Meta: api.Meta{Name: "w1", UID: "u1", Revision: 3, Generation: 1}, Spec: api.NodeSpec{Drain: &api.Drain{}}}
+	scheduled := &api.Job{
+		Kind: "Job",
+		Meta: meta,
+		Spec: api.JobSpec{Schedule: "0 2 * * *"},
+		Status: api.JobStatus{
+			ObservedGeneration: 1,
+			Next:               time.Date(2030, 5, 1, 2, 0, 0, 0, time.UTC),
+			Runs:               []api.Run{{Name: "web-1", Phase: api.RunSucceeded}},
+		},
+	}
+	node := &api.Node{
+		Kind: "Node",
+		Meta: api.Meta{Name: "w1", UID: "u1", Revision: 3, Generation: 1},
+		Spec: api.NodeSpec{Drain: &api.Drain{}},
+	}
 	draining := *node
-	draining.Status.Drain = &api.DrainStatus{Phase: "draining", Left: 1, Waits: []string{"default/web-1: no other node has room"}}
+	draining.Status.Drain = &api.DrainStatus{
+		Phase: "draining",
+		Left:  1,
+		Waits: []string{"default/web-1: no other node has room"},
+	}
 
 	const noImage, noNode, silentNode = "pulling nginx:nope: not found", "no node fits", "node w1 is unreachable"
 	running := pod(api.PhaseRunning, silentNode)
@@ -72,23 +103,59 @@ func TestWaitReportsStuckObject(t *testing.T) {
 		want    string
 	}{
 		{"job run web", stuck{"jobs": job}, "waiting for the leading server to start the run of job/default/web"},
-		{"job run web --wait", stuck{"jobs": job}, "waiting for the leading server to start the run of job/default/web"},
+		{
+			"job run web --wait",
+			stuck{"jobs": job},
+			"waiting for the leading server to start the run of job/default/web",
+		},
 		{"rollout status app/web", stuck{"apps": app(rolling(noImage))}, noImage},
 		{"rollout status app/web", stuck{"apps": app(rolling(noNode))}, noNode},
-		{"rollout status app/web", stuck{"apps": app(rolling(""))}, "waiting for the rollout of app/default/web: 0 of 0 pods are ready"},
-		{"rollout status app/web", stuck{"apps": app(api.AppStatus{})}, "waiting for the leading server to start the rollout of app/default/web"},
-		{"restart app/web", stuck{"apps": app(api.AppStatus{ObservedGeneration: 1})}, "waiting for the leading server to start the rollout of app/default/web"},
+		{
+			"rollout status app/web",
+			stuck{"apps": app(rolling(""))},
+			"waiting for the rollout of app/default/web: 0 of 0 pods are ready",
+		},
+		{
+			"rollout status app/web",
+			stuck{"apps": app(api.AppStatus{})},
+			"waiting for the leading server to start the rollout of app/default/web",
+		},
+		{
+			"restart app/web",
+			stuck{"apps": app(api.AppStatus{ObservedGeneration: 1})},
+			"waiting for the leading server to start the rollout of app/default/web",
+		},
 		{"node drain w1", stuck{"nodes": node}, "waiting for the leading server to start the drain of node/w1"},
 		{"node drain w1", stuck{"nodes": &draining}, "no other node has room"},
-		{"delete app/web", stuck{"apps": app(api.AppStatus{}), "pods": running}, "pod/web-1 to stop on node w1 (" + silentNode + ")"},
+		{
+			"delete app/web",
+			stuck{"apps": app(api.AppStatus{}), "pods": running},
+			"pod/web-1 to stop on node w1 (" + silentNode + ")",
+		},
 		{"delete app/web", stuck{"apps": app(api.AppStatus{})}, "waiting for the leading server to remove it"},
 		{"delete job/web", stuck{"jobs": job, "pods": running}, "pod/web-1 to stop on node w1 (" + silentNode + ")"},
 		{"delete pod/web-1", stuck{"pods": running}, "pod/web-1 to stop on node w1 (" + silentNode + ")"},
-		{"logs -f app/web", stuck{"apps": app(api.AppStatus{Message: noNode})}, "waiting for a pod of app/default/web: " + noNode},
-		{"logs -f app/web", stuck{"apps": app(rolling("")), "pods": pod(api.PhasePending, noNode)}, "waiting for pod/web-1 to start: " + noNode},
+		{
+			"logs -f app/web",
+			stuck{"apps": app(api.AppStatus{Message: noNode})},
+			"waiting for a pod of app/default/web: " + noNode,
+		},
+		{
+			"logs -f app/web",
+			stuck{"apps": app(rolling("")), "pods": pod(api.PhasePending, noNode)},
+			"waiting for pod/web-1 to start: " + noNode,
+		},
 		{"logs -f job/web", stuck{"jobs": job}, "waiting for a run of job/default/web"},
-		{"logs -f job/web", stuck{"jobs": scheduled}, "waiting for the next run of job/default/web, scheduled for 2030-05-01 02:00 UTC"},
-		{"logs -f pod/web-1", stuck{"pods": pod(api.PhaseStarting, noImage)}, "waiting for pod/web-1 to start: " + noImage},
+		{
+			"logs -f job/web",
+			stuck{"jobs": scheduled},
+			"waiting for the next run of job/default/web, scheduled for 2030-05-01 02:00 UTC",
+		},
+		{
+			"logs -f pod/web-1",
+			stuck{"pods": pod(api.PhaseStarting, noImage)},
+			"waiting for pod/web-1 to start: " + noImage,
+		},
 		{"exec pod/web-1 -- true", stuck{"pods": running}, "waiting for node w1 to answer for pod/web-1"},
 		{"cp pod/web-1:/etc/hosts /tmp", stuck{"pods": running}, "waiting for node w1 to answer for pod/web-1"},
 		{"rebalance", stuck{"pods": running}, "waiting for default/web-1 to leave w1"},
@@ -108,6 +175,7 @@ func TestWaitReportsStuckObject(t *testing.T) {
 				s := &httptest.Server{Listener: network, Config: &http.Server{Handler: c.objects}, EnableHTTP2: true}
 				s.StartTLS()
 				defer s.Close()
+
 				printed := runFor(t, network.dial, 4*time.Second, strings.Fields(c.args))
 				if !strings.Contains(printed, c.want) || strings.Contains(printed, "ended") {
 					t.Errorf("clusterd %s printed %q, want %q", c.args, printed, c.want)
@@ -125,7 +193,10 @@ func TestDeleteEndsWhenCancelled(t *testing.T) {
 		after api.Meta
 		want  string
 	}{
-		"cancelled":     {api.Meta{Name: "shop", UID: "u1", Revision: 5}, "ended: namespace/shop was not deleted: the deletion was cancelled"},
+		"cancelled": {
+			api.Meta{Name: "shop", UID: "u1", Revision: 5},
+			"ended: namespace/shop was not deleted: the deletion was cancelled",
+		},
 		"created again": {api.Meta{Name: "shop", UID: "u2", Revision: 6}, "ended"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -137,17 +208,25 @@ func TestDeleteEndsWhenCancelled(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				network := newPipes()
 				o := api.Namespace{Kind: "Namespace", Meta: api.Meta{Name: "shop", UID: "u1", Revision: 3}}
-				s := &httptest.Server{Listener: network, EnableHTTP2: true, Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-					answer := o
-					if r.Method == http.MethodDelete {
-						answer.Meta.Revision, answer.Meta.DeletedAt = 4, &now
-						o.Meta = c.after
-					}
-					_ = json.NewEncoder(w).Encode(answer)
-				})}}
+				s := &httptest.Server{
+					Listener:    network,
+					EnableHTTP2: true,
+					Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+						answer := o
+						if r.Method == http.MethodDelete {
+							answer.Meta.Revision = 4
+							answer.Meta.DeletedAt = &now
+							o.Meta = c.after
+						}
+
+						_ = json.NewEncoder(w).Encode(answer)
+					})},
+				}
 				s.StartTLS()
 				defer s.Close()
-				if printed := runFor(t, network.dial, time.Second, []string{"delete", "namespace", "shop"}); printed != c.want {
+
+				printed := runFor(t, network.dial, time.Second, []string{"delete", "namespace", "shop"})
+				if printed != c.want {
 					t.Errorf("clusterd delete printed %q, want %q", printed, c.want)
 				}
 			})

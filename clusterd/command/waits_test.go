@@ -31,28 +31,66 @@ var calls = map[string]struct {
 	args  []string
 	local string
 }{
-	"get": {args: []string{"pods"}}, "describe": {args: []string{"app/web"}}, "why": {args: []string{"app/web"}}, "ui": {args: []string{"--no-browser"}},
-	"logs": {args: []string{"-f", "app/web"}}, "plan": {args: []string{"-f", appFile}}, "diff": {args: []string{"-f", appFile}},
-	"export hcl": {}, "changes": {}, "whoami": {}, "events": {args: []string{"-f"}}, "top pods": {}, "top nodes": {},
-	"run": {args: []string{"nginx:1.0"}}, "exec": {args: []string{"pod/web", "--", "true"}}, "cp": {args: []string{"pod/web:/etc/hosts", "/tmp"}},
-	"port-forward": {args: []string{"pod/web", "0:80"}}, "delete": {args: []string{"app/web"}}, "undelete": {args: []string{"namespace/web"}}, "unprotect": {args: []string{"app/web"}},
-	"image list": {}, "image load": {args: []string{appFile}}, "image rm": {args: []string{"nginx:1.0"}},
-	"job run":     {args: []string{"web", "--wait"}},
-	"node cordon": {args: []string{"w1"}}, "node uncordon": {args: []string{"w1"}}, "node drain": {args: []string{"w1"}}, "node undrain": {args: []string{"w1"}},
-	"node label": {args: []string{"w1", "zone=a"}}, "node taint": {args: []string{"w1", "a=b:no_schedule"}}, "node confirm-off": {args: []string{"w1"}},
-	"route ca": {}, "route retry": {args: []string{"shop"}},
-	"rebalance":      {},
-	"rollout status": {args: []string{"app/web"}}, "rollout history": {args: []string{"app/web"}}, "rollout undo": {args: []string{"app/web"}},
-	"rollout abort": {args: []string{"app/web"}}, "rollout promote": {args: []string{"app/web"}},
-	"scale": {args: []string{"app/web", "2"}}, "restart": {args: []string{"app/web"}},
-	"keys show": {}, "keys rotate": {args: []string{"gossip"}}, "role set": {args: []string{"r", "--rule", "read apps in default"}},
-	"token create": {args: []string{"--role", "reader"}}, "version": {},
-	"snapshot save": {args: []string{"-"}}, "snapshot restore": {local: "files"}, "snapshot inspect": {local: "files"},
-	"server": {local: "it is the server"}, "recover": {local: "files"},
-	"dev up": {local: "it names each machine that it waits for"}, "dev down": {local: "processes and files"}, "dev status": {local: "it asks for 3 seconds"},
-	"dev env": {local: "files"}, "dev link": {local: "network devices"},
-	"dev node stop": {local: "processes"}, "dev node start": {local: "it names the machine that it waits for"},
-	"dev server stop": {local: "processes"}, "dev server start": {local: "it names the machine that it waits for"},
+	"get":              {args: []string{"pods"}},
+	"describe":         {args: []string{"app/web"}},
+	"why":              {args: []string{"app/web"}},
+	"ui":               {args: []string{"--no-browser"}},
+	"logs":             {args: []string{"-f", "app/web"}},
+	"plan":             {args: []string{"-f", appFile}},
+	"diff":             {args: []string{"-f", appFile}},
+	"export hcl":       {},
+	"changes":          {},
+	"whoami":           {},
+	"events":           {args: []string{"-f"}},
+	"top pods":         {},
+	"top nodes":        {},
+	"run":              {args: []string{"nginx:1.0"}},
+	"exec":             {args: []string{"pod/web", "--", "true"}},
+	"cp":               {args: []string{"pod/web:/etc/hosts", "/tmp"}},
+	"port-forward":     {args: []string{"pod/web", "0:80"}},
+	"delete":           {args: []string{"app/web"}},
+	"undelete":         {args: []string{"namespace/web"}},
+	"unprotect":        {args: []string{"app/web"}},
+	"image list":       {},
+	"image load":       {args: []string{appFile}},
+	"image rm":         {args: []string{"nginx:1.0"}},
+	"job run":          {args: []string{"web", "--wait"}},
+	"node cordon":      {args: []string{"w1"}},
+	"node uncordon":    {args: []string{"w1"}},
+	"node drain":       {args: []string{"w1"}},
+	"node undrain":     {args: []string{"w1"}},
+	"node label":       {args: []string{"w1", "zone=a"}},
+	"node taint":       {args: []string{"w1", "a=b:no_schedule"}},
+	"node confirm-off": {args: []string{"w1"}},
+	"route ca":         {},
+	"route retry":      {args: []string{"shop"}},
+	"rebalance":        {},
+	"rollout status":   {args: []string{"app/web"}},
+	"rollout history":  {args: []string{"app/web"}},
+	"rollout undo":     {args: []string{"app/web"}},
+	"rollout abort":    {args: []string{"app/web"}},
+	"rollout promote":  {args: []string{"app/web"}},
+	"scale":            {args: []string{"app/web", "2"}},
+	"restart":          {args: []string{"app/web"}},
+	"keys show":        {},
+	"keys rotate":      {args: []string{"gossip"}},
+	"role set":         {args: []string{"r", "--rule", "read apps in default"}},
+	"token create":     {args: []string{"--role", "reader"}},
+	"version":          {},
+	"snapshot save":    {args: []string{"-"}},
+	"snapshot restore": {local: "files"},
+	"snapshot inspect": {local: "files"},
+	"server":           {local: "it is the server"},
+	"recover":          {local: "files"},
+	"dev up":           {local: "it names each machine that it waits for"},
+	"dev down":         {local: "processes and files"},
+	"dev status":       {local: "it asks for 3 seconds"},
+	"dev env":          {local: "files"},
+	"dev link":         {local: "network devices"},
+	"dev node stop":    {local: "processes"},
+	"dev node start":   {local: "it names the machine that it waits for"},
+	"dev server stop":  {local: "processes"},
+	"dev server start": {local: "it names the machine that it waits for"},
 }
 
 // forEachCommand calls do with each command that has no subcommands, and its path.
@@ -61,10 +99,12 @@ func forEachCommand(cmd *cobra.Command, words string, do func(*cobra.Command, st
 		if sub.Name() == "help" || sub.Name() == "completion" {
 			continue
 		}
+
 		path := strings.TrimSpace(words + " " + sub.Name())
 		if !sub.HasSubCommands() {
 			do(sub, path)
 		}
+
 		forEachCommand(sub, path, do)
 	}
 }
@@ -111,18 +151,22 @@ type syncBuffer struct {
 func (o *syncBuffer) Write(b []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	return o.b.Write(b)
 }
 
 func (o *syncBuffer) String() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	return o.b.String()
 }
 
 // runFor runs a command for some time. It returns the output to stderr, followed by "ended"
 // and the error if the command has ended by then.
-func runFor(t *testing.T, dial func(context.Context, string, string) (net.Conn, error), duration time.Duration, args []string) string {
+func runFor(
+	t *testing.T, dial func(context.Context, string, string) (net.Conn, error), duration time.Duration, args []string,
+) string {
 	ctx, cancel := context.WithCancel(t.Context())
 	var errOut syncBuffer
 	env := cli.New(strings.NewReader(""), io.Discard, &errOut)
@@ -131,6 +175,7 @@ func runFor(t *testing.T, dial func(context.Context, string, string) (net.Conn, 
 	go func() { done <- execute(ctx, env, args) }()
 	time.Sleep(duration)
 	synctest.Wait()
+
 	printed := errOut.String()
 	select {
 	case err := <-done:
@@ -139,11 +184,13 @@ func runFor(t *testing.T, dial func(context.Context, string, string) (net.Conn, 
 		} else {
 			printed += "ended"
 		}
+
 		cancel()
 	default:
 		cancel()
 		<-done
 	}
+
 	return printed
 }
 
@@ -163,19 +210,28 @@ func TestCommandsReportOutages(t *testing.T) {
 		if !ok {
 			t.Errorf("clusterd %s: add a row to calls, so that its waits are tested", path)
 		}
+
 		if !ok || call.local != "" {
 			return
 		}
+
 		args := append(strings.Fields(path), call.args...)
 		for name, cause := range map[string]struct {
 			serve func(w http.ResponseWriter, r *http.Request)
 			want  string
 		}{
-			"no server":                   {nil, "cannot reach"},
-			"a server that never answers": {func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, "https://127.0.0.1:7443"},
+			"no server": {nil, "cannot reach"},
+			"a server that never answers": {
+				func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() },
+				"https://127.0.0.1:7443",
+			},
 			"no leader": {func(w http.ResponseWriter, _ *http.Request) {
 				w.WriteHeader(http.StatusServiceUnavailable)
-				_ = json.NewEncoder(w).Encode(&api.Error{Code: api.Unready, Title: "Not ready", Message: "there is no leader"})
+				_ = json.NewEncoder(w).Encode(&api.Error{
+					Code:    api.Unready,
+					Title:   "Not ready",
+					Message: "there is no leader",
+				})
 			}, "there is no leader"},
 		} {
 			t.Run(path+"/"+name, func(t *testing.T) {
@@ -184,10 +240,15 @@ func TestCommandsReportOutages(t *testing.T) {
 					if cause.serve == nil {
 						network.Close()
 					} else {
-						s := &httptest.Server{Listener: network, Config: &http.Server{Handler: http.HandlerFunc(cause.serve)}, EnableHTTP2: true}
+						s := &httptest.Server{
+							Listener:    network,
+							Config:      &http.Server{Handler: http.HandlerFunc(cause.serve)},
+							EnableHTTP2: true,
+						}
 						s.StartTLS()
 						defer s.Close()
 					}
+
 					if printed := runFor(t, network.dial, 4*time.Second, args); !strings.Contains(printed, cause.want) {
 						t.Errorf("clusterd %s printed %q, want %q", strings.Join(args, " "), printed, cause.want)
 					}
@@ -195,6 +256,7 @@ func TestCommandsReportOutages(t *testing.T) {
 			})
 		}
 	})
+
 	for path := range calls {
 		if !known[path] {
 			t.Errorf("calls has a row for %q, which is not a command", path)
@@ -206,5 +268,6 @@ func TestCommandsReportOutages(t *testing.T) {
 func localServer(t *testing.T, h http.Handler) string {
 	s := httptest.NewTLSServer(h)
 	defer s.Close()
+
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}))
 }

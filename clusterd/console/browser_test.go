@@ -31,17 +31,26 @@ type runningConsole struct {
 // startConsole serves a console with the credentials of a client, and opens it.
 func startConsole(t testing.TB, c *client.Client) *runningConsole {
 	t.Helper()
+
 	if _, err := exec.LookPath("chromium"); err != nil {
 		t.Fatal("chromium is missing: run make deps")
 	}
+
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	ui, err := console.New(console.Config{Client: c, Host: listener.Addr().String(), OpenExec: echoShell, Log: hclog.NewNullLogger()})
+
+	ui, err := console.New(console.Config{
+		Client:   c,
+		Host:     listener.Addr().String(),
+		OpenExec: echoShell,
+		Log:      hclog.NewNullLogger(),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server := &http.Server{Handler: ui.Handler()}
 	go server.Serve(listener)
 	t.Cleanup(func() { server.Close() })
@@ -54,21 +63,26 @@ func startConsole(t testing.TB, c *client.Client) *runningConsole {
 	})
 	r := &runningConsole{ui, "http://" + listener.Addr().String(), newBrowser(t), ended}
 	r.open(t, ui.Link())
+
 	return r
 }
 
 // newBrowser starts a browser with a profile of its own. Errors on its pages fail the test.
 func newBrowser(t testing.TB) context.Context {
 	t.Helper()
-	ctx, cancel := chromedp.NewExecAllocator(context.Background(), chromedp.ExecPath("chromium"), chromedp.NoSandbox, chromedp.Headless, chromedp.DisableGPU)
+	ctx, cancel := chromedp.NewExecAllocator(
+		context.Background(), chromedp.ExecPath("chromium"), chromedp.NoSandbox, chromedp.Headless, chromedp.DisableGPU,
+	)
 	t.Cleanup(cancel)
 	ctx, cancel = chromedp.NewContext(ctx)
 	t.Cleanup(cancel)
 	ctx, cancel = context.WithTimeout(ctx, 5*time.Minute)
 	t.Cleanup(cancel)
+
 	if err := chromedp.Do(ctx, chromedp.EmulateViewport(1400, 900)); err != nil {
 		t.Fatalf("start the browser: %v", err)
 	}
+
 	return ctx
 }
 
@@ -87,10 +101,12 @@ func watchErrors(t testing.TB, browser context.Context, allowed ...string) {
 			if err != nil {
 				return
 			}
+
 			isAllowed := false
 			for _, text := range allowed {
 				isAllowed = isAllowed || strings.Contains(m.Text, text)
 			}
+
 			if (m.Type == "error" || m.Type == chromedp.ConsoleException) && !isAllowed {
 				t.Errorf("the page logs an error: %s %s", m.Text, m.URL)
 			}
@@ -101,13 +117,19 @@ func watchErrors(t testing.TB, browser context.Context, allowed ...string) {
 // open shows an address and waits until the page has content.
 func (r *runningConsole) open(t testing.TB, address string) {
 	t.Helper()
+
 	if strings.HasPrefix(address, "/") {
 		address = r.url + address
 	}
+
 	if err := chromedp.Do(r.browser, chromedp.Navigate(address)); err != nil {
 		t.Fatalf("open %s: %v", address, err)
 	}
-	r.await(t, `document.querySelector('h1')?.textContent && !/^(Loading|Reading)/.test(document.querySelector('h1').textContent)`)
+
+	r.await(
+		t,
+		`document.querySelector('h1')?.textContent && !/^(Loading|Reading)/.test(document.querySelector('h1').textContent)`,
+	)
 }
 
 // await waits until a JavaScript expression is true.
@@ -115,7 +137,9 @@ func (r *runningConsole) await(t testing.TB, expression string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(r.browser, 30*time.Second)
 	defer cancel()
-	if _, err := chromedp.Run(ctx, chromedp.Poll[any](expression, chromedp.WithPollingInterval(50*time.Millisecond))); err != nil {
+
+	_, err := chromedp.Run(ctx, chromedp.Poll[any](expression, chromedp.WithPollingInterval(50*time.Millisecond)))
+	if err != nil {
 		text, _ := chromedp.Run(r.browser, chromedp.Evaluate[string]("document.body.innerText"))
 		t.Fatalf("waiting for %s: %v; the page shows:\n%s", expression, err, text)
 	}
@@ -130,18 +154,22 @@ func (r *runningConsole) awaitText(t testing.TB, text string) {
 // text returns what the page shows.
 func (r *runningConsole) text(t testing.TB) string {
 	t.Helper()
+
 	text, err := chromedp.Run(r.browser, chromedp.Evaluate[string]("document.body.innerText"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return text
 }
 
 // click clicks the first link or button whose text contains the given one.
 func (r *runningConsole) click(t testing.TB, text string) {
 	t.Helper()
-	find := fmt.Sprintf(`[...document.querySelectorAll('main a, main button')].find(e => e.textContent.includes(%q))`, text)
+	find := fmt.Sprintf(`[...document.querySelectorAll('main a, main button')].find(e => e.textContent.includes(%q))`,
+		text)
 	r.await(t, find)
+
 	if _, err := chromedp.Run(r.browser, chromedp.Evaluate[any](find+".click()")); err != nil {
 		t.Fatalf("click on %q: %v", text, err)
 	}
@@ -150,6 +178,7 @@ func (r *runningConsole) click(t testing.TB, text string) {
 // press presses keys.
 func (r *runningConsole) press(t testing.TB, keys string) {
 	t.Helper()
+
 	if err := chromedp.Do(r.browser, chromedp.KeyEvent(keys)); err != nil {
 		t.Fatal(err)
 	}

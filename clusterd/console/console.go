@@ -36,6 +36,7 @@ func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err) // a mistake in this file
 	}
+
 	return v
 }
 
@@ -62,6 +63,7 @@ func New(cfg Config) (*Console, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &Console{cfg: cfg, session: newSession(cfg.Host), feed: newFeed(cfg.Client, cfg.Log), files: files}, nil
 }
 
@@ -80,6 +82,7 @@ func (c *Console) Handler() http.Handler {
 	mux.Handle("GET /console/exec", c.requireSession(c.serveExec))
 	mux.Handle("POST /console/hcl", c.requireSession(serveHCL))
 	mux.Handle("POST /console/parse", c.requireSession(serveParse))
+
 	for _, allowed := range []string{
 		"GET /v1/", "POST /v1/namespaces/{namespace}/{kind}/{name}/plan",
 		// Restart, promote and run. They change no declared spec, so the next Terraform plan is empty.
@@ -87,9 +90,11 @@ func (c *Console) Handler() http.Handler {
 	} {
 		mux.Handle(allowed, c.requireSession(c.forward))
 	}
+
 	// Content of pods must never run as a page of the console.
 	mux.Handle("GET /v1/namespaces/{namespace}/pods/{pod}/proxy/", http.NotFoundHandler())
 	mux.HandleFunc("GET /", c.serveFile)
+
 	return c.protect(http.NewCrossOriginProtection().Handler(mux))
 }
 
@@ -109,6 +114,7 @@ func (c *Console) protect(next http.Handler) http.Handler {
 			http.Error(w, "wrong host: open http://"+c.cfg.Host, http.StatusMisdirectedRequest)
 			return
 		}
+
 		h := w.Header()
 		h.Set("Content-Security-Policy", contentPolicy)
 		h.Set("X-Content-Type-Options", "nosniff")
@@ -129,32 +135,41 @@ type file struct {
 // loadFiles compresses the embedded files, by their path in URLs.
 func loadFiles() (map[string]file, error) {
 	files := map[string]file{}
+
 	err := fs.WalkDir(web, ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
+
 		plain, err := fs.ReadFile(web, name)
 		if err != nil {
 			return err
 		}
+
 		var b bytes.Buffer
+
 		z := gzip.NewWriter(&b)
 		if _, err := z.Write(plain); err != nil {
 			return err
 		}
+
 		if err := z.Close(); err != nil {
 			return err
 		}
+
 		mediaType := mime.TypeByExtension(path.Ext(name))
 		if isScript(name) { // systems have different tables of media types
 			mediaType = "text/javascript; charset=utf-8"
 		}
+
 		files["/"+name] = file{mediaType, b.Bytes(), plain}
+
 		return nil
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read the pages of the console: %w", err)
 	}
+
 	return files, nil
 }
 
@@ -169,19 +184,25 @@ func (c *Console) serveFile(w http.ResponseWriter, r *http.Request) {
 			http.NotFound(w, r)
 			return
 		}
+
 		f = c.files["/index.html"]
 	}
+
 	if r.URL.Path == "/terminal.html" {
 		w.Header().Set("Content-Security-Policy", terminalPolicy)
 	}
+
 	w.Header().Set("Content-Type", f.mediaType)
 	w.Header().Set("Cache-Control", "no-cache") // another version may serve the next request
 	w.Header().Set("Vary", "Accept-Encoding")
+
 	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
 		w.Header().Set("Content-Encoding", "gzip")
 		w.Write(f.gzipped)
+
 		return
 	}
+
 	w.Write(f.plain)
 }
 
@@ -195,7 +216,13 @@ func (c *Console) forward(w http.ResponseWriter, r *http.Request) {
 		respondError(w, err)
 		return
 	}
-	resp, err := c.cfg.Client.Do(r.Context(), client.Request{Method: r.Method, Path: r.URL.EscapedPath(), Query: r.URL.Query(), Body: body})
+
+	resp, err := c.cfg.Client.Do(r.Context(), client.Request{
+		Method: r.Method,
+		Path:   r.URL.EscapedPath(),
+		Query:  r.URL.Query(),
+		Body:   body,
+	})
 	if err != nil {
 		respondError(w, err)
 		return

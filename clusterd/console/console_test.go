@@ -45,38 +45,75 @@ func TestConsole(t *testing.T) {
 // createShop fills a cluster.
 func createShop(t *testing.T, c *testcluster.Cluster) {
 	t.Helper()
+
 	admin := c.ClientFrom(api.Origin{Workspace: "shop-prod", Run: "run-CZcmD7eagjhyX0vN"})
 	for name, zone := range map[string]string{"w1": "eu-a", "w2": "eu-a", "w3": "eu-b", "w4": "eu-b"} {
 		n, err := client.Of(admin, api.Nodes).Get(t.Context(), "", name)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		n.Meta.Labels = map[string]string{"zone": zone}
 		if _, err := client.Of(admin, api.Nodes).Put(t.Context(), n); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	for _, name := range []string{"shop", "data"} {
-		create(t, admin, api.Namespaces, &api.Namespace{Meta: api.Meta{Name: name}, Spec: api.NamespaceSpec{Powers: &api.Powers{Hosts: []string{name + ".example.com"}}}})
+		create(t, admin, api.Namespaces, &api.Namespace{
+			Meta: api.Meta{Name: name},
+			Spec: api.NamespaceSpec{Powers: &api.Powers{Hosts: []string{name + ".example.com"}}},
+		})
 	}
+
 	app := func(namespace, name, image string, replicas int, change func(*api.AppSpec)) *api.App {
-		a := &api.App{Meta: api.Meta{Namespace: namespace, Name: name, Labels: map[string]string{"team": namespace}}, Spec: api.AppSpec{
-			Container: api.Container{Image: image, CPU: "100m", Memory: "64Mi", Ports: map[string]api.Port{"http": "8080"}}, Replicas: &replicas, Update: &api.Update{HealthyFor: "0s"},
-		}}
+		a := &api.App{
+			Meta: api.Meta{Namespace: namespace, Name: name, Labels: map[string]string{"team": namespace}},
+			Spec: api.AppSpec{
+				Container: api.Container{
+					Image:  image,
+					CPU:    "100m",
+					Memory: "64Mi",
+					Ports:  map[string]api.Port{"http": "8080"},
+				},
+				Replicas: &replicas,
+				Update:   &api.Update{HealthyFor: "0s"},
+			},
+		}
 		if change != nil {
 			change(&a.Spec)
 		}
+
 		return create(t, admin, api.Apps, a)
 	}
 	app("shop", "web", "acme/web:1.4.0", 6, nil)
 	app("shop", "cart", "acme/cart:3.1.2", 4, nil)
-	checkout := app("shop", "checkout", "acme/checkout:2.8.1", 4, func(s *api.AppSpec) { s.Env = map[string]string{"CACHE_TTL": "10s"} })
-	app("shop", "mailer", "acme/exit-1:1.0.0", 1, func(s *api.AppSpec) { s.Restart = &api.Restart{Backoff: "1s", MaxBackoff: "1s"} })
+	checkout := app("shop", "checkout", "acme/checkout:2.8.1", 4, func(s *api.AppSpec) {
+		s.Env = map[string]string{"CACHE_TTL": "10s"}
+	})
+	app("shop", "mailer", "acme/exit-1:1.0.0", 1, func(s *api.AppSpec) {
+		s.Restart = &api.Restart{Backoff: "1s", MaxBackoff: "1s"}
+	})
 	app("data", "search", "acme/search:8.2", 3, nil)
-	create(t, admin, api.Services, &api.Service{Meta: api.Meta{Namespace: "shop", Name: "web"}, Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80, Target: "http"}}}})
-	create(t, admin, api.Routes, &api.Route{Meta: api.Meta{Namespace: "shop", Name: "shop"}, Spec: api.RouteSpec{Hosts: []string{"shop.example.com"}, Service: "web"}})
-	create(t, admin, api.Volumes, &api.Volume{Meta: api.Meta{Namespace: "data", Name: "archive"}, Spec: api.VolumeSpec{Size: "1Gi"}})
-	create(t, admin, api.Jobs, &api.Job{Meta: api.Meta{Namespace: "data", Name: "report"}, Spec: api.JobSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "acme/report:1"}}, Schedule: "0 3 * * *"}})
+	create(t, admin, api.Services, &api.Service{
+		Meta: api.Meta{Namespace: "shop", Name: "web"},
+		Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80, Target: "http"}}},
+	})
+	create(t, admin, api.Routes, &api.Route{
+		Meta: api.Meta{Namespace: "shop", Name: "shop"},
+		Spec: api.RouteSpec{Hosts: []string{"shop.example.com"}, Service: "web"},
+	})
+	create(t, admin, api.Volumes, &api.Volume{
+		Meta: api.Meta{Namespace: "data", Name: "archive"},
+		Spec: api.VolumeSpec{Size: "1Gi"},
+	})
+	create(t, admin, api.Jobs, &api.Job{
+		Meta: api.Meta{Namespace: "data", Name: "report"},
+		Spec: api.JobSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "acme/report:1"}},
+			Schedule:    "0 3 * * *",
+		},
+	})
 	awaitApp := func(name string, met func(*api.App) bool) {
 		c.Await(name, func(ctx context.Context) (bool, error) {
 			a, err := client.Of(admin, api.Apps).Get(ctx, "shop", name)
@@ -85,12 +122,17 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 	}
 	awaitApp("checkout", func(a *api.App) bool { return a.Status.Rollout.Phase == api.RolloutComplete })
 	next := *checkout
+
 	next.Spec.Health = &api.Health{Exec: []string{"/app/is-ready"}} // which does not exist
-	next.Spec.Image, next.Spec.Env = "acme/checkout:2.9.0", map[string]string{"CACHE_TTL": "30s"}
+	next.Spec.Image = "acme/checkout:2.9.0"
+	next.Spec.Env = map[string]string{"CACHE_TTL": "30s"}
 	if _, err := client.Of(admin, api.Apps).Put(t.Context(), &next); err != nil {
 		t.Fatal(err)
 	}
-	awaitApp("checkout", func(a *api.App) bool { return a.Status.Rollout.Phase == api.RolloutInProgress && a.Status.Updated > 0 })
+
+	awaitApp("checkout", func(a *api.App) bool {
+		return a.Status.Rollout.Phase == api.RolloutInProgress && a.Status.Updated > 0
+	})
 	awaitApp("mailer", func(a *api.App) bool {
 		return a.Status.Rollout.Phase == api.RolloutFailed || a.Status.Reason == api.ReasonCrashLoop
 	})
@@ -98,10 +140,12 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 
 func create[O api.Any](t *testing.T, c *client.Client, k *api.Kind[O], o O) O {
 	t.Helper()
+
 	made, err := client.Of(c, k).Create(t.Context(), o)
 	if err != nil {
 		t.Fatalf("create %s: %v", o.Ref(), err)
 	}
+
 	return made
 }
 
@@ -109,6 +153,7 @@ func create[O api.Any](t *testing.T, c *client.Client, k *api.Kind[O], o O) O {
 // documentation into that directory.
 func testPages(t *testing.T, r *runningConsole) {
 	watchErrors(t, r.browser)
+
 	for _, view := range []struct{ name, path, shows string }{
 		{"overview", "/", "exited with code 1"},
 		{"app", "/apps/shop/checkout", "Rolling out"},
@@ -134,28 +179,38 @@ func testPages(t *testing.T, r *runningConsole) {
 		if imageDir != "" {
 			themes = []string{"light", "dark"}
 		}
+
 		for _, theme := range themes {
 			t.Run(view.name+" "+theme, func(t *testing.T) {
-				if _, err := chromedp.Run(r.browser, chromedp.Evaluate[any](fmt.Sprintf("localStorage.setItem('theme', %q)", theme))); err != nil {
+				_, err := chromedp.Run(r.browser,
+					chromedp.Evaluate[any](fmt.Sprintf("localStorage.setItem('theme', %q)", theme)))
+				if err != nil {
 					t.Fatal(err)
 				}
+
 				r.open(t, view.path)
 				r.awaitText(t, view.shows)
+
 				if theme == "dark" {
 					checkAccess(t, r)
 				}
+
 				if imageDir != "" {
 					time.Sleep(700 * time.Millisecond) // details arrive after the first words
 				}
+
 				shot, err := chromedp.Run(r.browser, chromedp.FullScreenshot(100))
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				if conf, err := png.DecodeConfig(bytes.NewReader(shot)); err != nil || conf.Height < 300 {
 					t.Errorf("screenshot with %d bytes: %+v, %v", len(shot), conf, err)
 				}
+
 				if imageDir != "" {
-					if err := os.WriteFile(filepath.Join(imageDir, view.name+"-"+theme+".png"), shot, 0o644); err != nil {
+					err := os.WriteFile(filepath.Join(imageDir, view.name+"-"+theme+".png"), shot, 0o644)
+					if err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -170,17 +225,21 @@ func checkAccess(t *testing.T, r *runningConsole) {
 	t.Helper()
 	const unnamed = `[...document.querySelectorAll('button, a, input, select, textarea, canvas')].filter(e =>
 		!(e.textContent.trim() || e.getAttribute('aria-label') || e.title || e.querySelector('img[alt]'))).map(e => e.outerHTML.slice(0, 200)).join('\n')`
+
 	text, err := chromedp.Run(r.browser, chromedp.Evaluate[string](unnamed))
 	if err != nil || text != "" {
 		t.Errorf("controls without a name: %s (%v)", text, err)
 	}
+
 	if err := chromedp.Do(r.browser, chromedp.EmulateViewport(375, 800)); err != nil {
 		t.Fatal(err)
 	}
+
 	const tooWide = `document.documentElement.scrollWidth <= 375 ? '' : [...document.querySelectorAll('body *')].filter(e => e.getBoundingClientRect().right > 376).map(e => e.outerHTML.slice(0, 80)).join('\n')`
 	if wide, err := chromedp.Run(r.browser, chromedp.Evaluate[string](tooWide)); err != nil || wide != "" {
 		t.Errorf("on a phone, these elements are too wide (%v):\n%s", err, wide)
 	}
+
 	if err := chromedp.Do(r.browser, chromedp.EmulateViewport(1400, 900)); err != nil {
 		t.Fatal(err)
 	}
@@ -192,62 +251,110 @@ func testSession(t *testing.T, r *runningConsole) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client := &http.Client{Jar: jar}
 	send := func(method, path, key string, change func(*http.Request), body string) (int, string) {
 		t.Helper()
+
 		req, err := http.NewRequest(method, r.url+path, strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if key != "" {
 			req.Header.Set("Clusterd-Console", key)
 		}
+
 		if change != nil {
 			change(req)
 		}
+
 		resp, err := client.Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer resp.Body.Close()
+
 		text, err := io.ReadAll(resp.Body)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return resp.StatusCode, string(text)
 	}
+
 	link, err := url.Parse(r.Link())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if code, _ := send("GET", "/v1/apps", "", nil, ""); code != http.StatusUnauthorized {
 		t.Errorf("without a login: %d", code)
 	}
+
 	code, answer := send("POST", "/login", "", nil, link.Fragment)
 	_, key, _ := strings.Cut(strings.TrimRight(answer, "\"}\n"), `:"`)
 	if code != http.StatusOK || key == "" {
 		t.Fatalf("login: %d %s", code, answer)
 	}
+
 	if code, _ := send("POST", "/login", "", nil, link.Fragment); code != http.StatusForbidden {
 		t.Errorf("a link that was used before: %d", code)
 	}
+
 	for name, tc := range map[string]struct {
 		method, path, key string
 		change            func(*http.Request)
 		want              int
 	}{
-		"both halves":                   {"GET", "/v1/apps", key, nil, http.StatusOK},
-		"only the cookie":               {"GET", "/v1/apps", "", nil, http.StatusUnauthorized},
-		"another key":                   {"GET", "/v1/apps", strings.Repeat("A", 26), nil, http.StatusUnauthorized},
-		"another host (DNS rebinding)":  {"GET", "/v1/apps", key, func(r *http.Request) { r.Host = "evil.example:" + r.URL.Port() }, http.StatusMisdirectedRequest},
-		"a page on another port writes": {"PUT", "/v1/namespaces/shop/apps/web/intent", key, func(r *http.Request) { r.Header.Set("Sec-Fetch-Site", "same-site") }, http.StatusForbidden},
-		"a declared spec is written":    {"PUT", "/v1/namespaces/shop/apps/web", key, nil, http.StatusMethodNotAllowed},
-		"an object is deleted":          {"DELETE", "/v1/namespaces/shop/apps/web", key, nil, http.StatusMethodNotAllowed},
-		"a page of a pod":               {"GET", "/v1/namespaces/shop/pods/web/proxy/80/", key, nil, http.StatusNotFound},
-		"the feed without the key":      {"GET", "/console/feed", "", nil, http.StatusUnauthorized},
-		"the shell without the key":     {"GET", "/console/exec?namespace=shop&pod=web", "", nil, http.StatusUnauthorized},
+		"both halves":     {"GET", "/v1/apps", key, nil, http.StatusOK},
+		"only the cookie": {"GET", "/v1/apps", "", nil, http.StatusUnauthorized},
+		"another key":     {"GET", "/v1/apps", strings.Repeat("A", 26), nil, http.StatusUnauthorized},
+		"another host (DNS rebinding)": {
+			"GET",
+			"/v1/apps",
+			key,
+			func(r *http.Request) { r.Host = "evil.example:" + r.URL.Port() },
+			http.StatusMisdirectedRequest,
+		},
+		"a page on another port writes": {
+			"PUT",
+			"/v1/namespaces/shop/apps/web/intent",
+			key,
+			func(r *http.Request) { r.Header.Set("Sec-Fetch-Site", "same-site") },
+			http.StatusForbidden,
+		},
+		"a declared spec is written": {"PUT", "/v1/namespaces/shop/apps/web", key, nil, http.StatusMethodNotAllowed},
+		"an object is deleted": {
+			"DELETE",
+			"/v1/namespaces/shop/apps/web",
+			key,
+			nil,
+			http.StatusMethodNotAllowed,
+		},
+		"a page of a pod": {
+			"GET",
+			"/v1/namespaces/shop/pods/web/proxy/80/",
+			key,
+			nil,
+			http.StatusNotFound,
+		},
+		"the feed without the key": {"GET", "/console/feed", "", nil, http.StatusUnauthorized},
+		"the shell without the key": {
+			"GET",
+			"/console/exec?namespace=shop&pod=web",
+			"",
+			nil,
+			http.StatusUnauthorized,
+		},
 		"the feed from another origin": {"GET", "/console/feed", key, func(r *http.Request) {
-			for name, value := range map[string]string{"Origin": "http://127.0.0.1:1", "Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ=="} {
+			for name, value := range map[string]string{
+				"Origin":                "http://127.0.0.1:1",
+				"Connection":            "Upgrade",
+				"Upgrade":               "websocket",
+				"Sec-WebSocket-Version": "13",
+				"Sec-WebSocket-Key":     "dGhlIHNhbXBsZSBub25jZQ==",
+			} {
 				r.Header.Set(name, value)
 			}
 		}, http.StatusForbidden},
@@ -256,10 +363,12 @@ func testSession(t *testing.T, r *runningConsole) {
 			t.Errorf("%s: got %d, want %d: %s", name, code, tc.want, answer)
 		}
 	}
+
 	cookie, err := chromedp.Run(r.browser, chromedp.Evaluate[string]("document.cookie"))
 	if err != nil || cookie != "" {
 		t.Errorf("a script reads the cookie: %q, %v", cookie, err)
 	}
+
 	r.open(t, "/")
 	r.openPlain(t, "/#"+link.Fragment) // the browser still has its session
 	r.await(t, `document.querySelector('.live')`)
@@ -267,6 +376,7 @@ func testSession(t *testing.T, r *runningConsole) {
 
 func (r *runningConsole) openPlain(t testing.TB, path string) {
 	t.Helper()
+
 	if err := chromedp.Do(r.browser, chromedp.Navigate(r.url+path)); err != nil {
 		t.Fatal(err)
 	}
@@ -298,24 +408,32 @@ func testPlan(t *testing.T, r *runningConsole) {
 	watchErrors(t, r.browser)
 	r.open(t, "/apps/shop/web?tab=plan")
 	r.await(t, `document.querySelector('textarea')?.value.includes('acme/web:1.4.0')`)
+
 	const edit = `(() => { const t = document.querySelector('textarea'); t.value = t.value.replace('1.4.0', '1.5.0'); t.dispatchEvent(new Event('input', { bubbles: true })) })()`
 	if _, err := chromedp.Run(r.browser, chromedp.Evaluate[any](edit)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := chromedp.Run(r.browser, chromedp.Evaluate[any](`document.querySelector('form').requestSubmit()`)); err != nil {
+
+	_, err := chromedp.Run(r.browser, chromedp.Evaluate[any](`document.querySelector('form').requestSubmit()`))
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	r.awaitText(t, "Replaces 6 pods")
+
 	plan := `{"resource_changes":[{"address":"clusterd_app.cart","mode":"managed","type":"clusterd_app","change":{"actions":["update"],"before":{},
 		"after":{"id":"shop/cart","claim":"x.1","name":"cart","namespace":"shop","image":"acme/cart:4.0.0","replicas":4,"command":null}}}]}`
 	file := filepath.Join(t.TempDir(), "plan.json")
 	if err := os.WriteFile(file, []byte(plan), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	r.open(t, "/plan")
+
 	if err := chromedp.Do(r.browser, chromedp.SendKeys("input[type=file]", file)); err != nil {
 		t.Fatal(err)
 	}
+
 	r.awaitText(t, "4 pods would be replaced")
 	r.awaitText(t, "acme/cart:4.0.0")
 }
@@ -324,19 +442,28 @@ func testPlan(t *testing.T, r *runningConsole) {
 func testActions(t *testing.T, r *runningConsole, c *client.Client) {
 	watchErrors(t, r.browser)
 	r.open(t, "/apps/data/search")
+
 	if _, err := chromedp.Run(r.browser, chromedp.Evaluate[any](`window.confirm = () => true, 0`)); err != nil {
 		t.Fatal(err)
 	}
+
 	before, err := client.Of(c, api.Apps).Get(t.Context(), "data", "search")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r.click(t, "Restart")
-	r.await(t, `fetch('/v1/namespaces/data/apps/search', { headers: { 'Clusterd-Console': localStorage.getItem('clusterd-console') } }).then(r => r.json()).then(a => !!a.status.intent?.restart)`)
+	r.await(
+		t,
+		`fetch('/v1/namespaces/data/apps/search', { headers: { 'Clusterd-Console': localStorage.getItem('clusterd-console') } }).then(r => r.json()).then(a => !!a.status.intent?.restart)`,
+	)
+
 	after, err := client.Of(c, api.Apps).Get(t.Context(), "data", "search")
 	if err != nil || after.Status.Intent.Restart.IsZero() || after.Meta.Generation != before.Meta.Generation {
-		t.Errorf("after a restart: %+v, generation %d, before %d, %v", after.Status.Intent, after.Meta.Generation, before.Meta.Generation, err)
+		t.Errorf("after a restart: %+v, generation %d, before %d, %v",
+			after.Status.Intent, after.Meta.Generation, before.Meta.Generation, err)
 	}
+
 	r.open(t, "/jobs/data/report")
 	r.click(t, "Run now")
 	r.awaitText(t, "succeeded")
@@ -347,16 +474,22 @@ func testTabs(t *testing.T, r *runningConsole) {
 	for range 8 {
 		tab, cancel := chromedp.NewContext(r.browser)
 		defer cancel()
+
 		if err := chromedp.Do(tab, chromedp.Navigate(r.url+"/apps/shop/mailer?tab=logs")); err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := chromedp.Call(tab, page.BringToFront, cdp.Empty{}); err != nil { // browsers slow hidden tabs down
 			t.Fatal(err)
 		}
-		if _, err := chromedp.Run(tab, chromedp.Poll[any](`document.body.innerText.includes('about to exit')`, chromedp.WithPollingInterval(50*time.Millisecond))); err != nil {
+
+		_, err := chromedp.Run(tab, chromedp.Poll[any](`document.body.innerText.includes('about to exit')`,
+			chromedp.WithPollingInterval(50*time.Millisecond)))
+		if err != nil {
 			t.Fatalf("a tab shows no logs: %v", err)
 		}
 	}
+
 	r.open(t, "/apps")
 	r.awaitText(t, "shop/web")
 }
@@ -365,29 +498,53 @@ func testTabs(t *testing.T, r *runningConsole) {
 func clientWith(t *testing.T, c *testcluster.Cluster, role string) *client.Client {
 	t.Helper()
 	token := pki.NewUserToken()
-	create(t, c.Client(), api.Tokens, &api.Token{Meta: api.Meta{Name: token.ID}, Spec: api.TokenSpec{Roles: []string{role}, Hash: token.Hash()}})
+	create(t, c.Client(), api.Tokens, &api.Token{
+		Meta: api.Meta{Name: token.ID},
+		Spec: api.TokenSpec{Roles: []string{role}, Hash: token.Hash()},
+	})
+
 	roots, err := pki.LoadRoots(c.CAFile())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cl, err := client.New(client.Config{Addresses: c.URLs(), Token: token.Reveal(), TLS: roots})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(cl.Close)
+
 	return cl
 }
 
 // testOneNamespace opens the console with a token that may read only one namespace.
 func testOneNamespace(t *testing.T, c *testcluster.Cluster) {
 	admin := c.Client()
-	create(t, admin, api.Roles, &api.Role{Meta: api.Meta{Name: "shop-reader"}, Spec: api.RoleSpec{Rules: map[string]api.Rule{"shop": {Namespaces: []string{"shop"}, Kinds: []string{"apps", "pods", "jobs", "services", "routes", "volumes"}, Verbs: []string{string(api.VerbRead), string(api.VerbLogs)}}}}})
+	create(t, admin, api.Roles, &api.Role{
+		Meta: api.Meta{Name: "shop-reader"},
+		Spec: api.RoleSpec{
+			Rules: map[string]api.Rule{
+				"shop": {
+					Namespaces: []string{"shop"},
+					Kinds:      []string{"apps", "pods", "jobs", "services", "routes", "volumes"},
+					Verbs:      []string{string(api.VerbRead), string(api.VerbLogs)},
+				},
+			},
+		},
+	})
 	r := startConsole(t, clientWith(t, c, "shop-reader"))
 	watchErrors(t, r.browser)
 	r.awaitText(t, "shop/web")
-	for _, path := range []string{"/", "/apps", "/apps/shop/mailer", "/apps/shop/mailer?tab=history", "/jobs", "/nodes", "/services/shop/web", "/routes/shop/shop", "/volumes", "/changes"} {
+
+	for _, path := range []string{
+		"/", "/apps", "/apps/shop/mailer", "/apps/shop/mailer?tab=history", "/jobs", "/nodes", "/services/shop/web",
+		"/routes/shop/shop", "/volumes", "/changes",
+	} {
 		r.open(t, path)
-		failures, err := chromedp.Run(r.browser, chromedp.Evaluate[int](`document.querySelectorAll('.failure, .banner').length`))
+
+		failures, err := chromedp.Run(r.browser,
+			chromedp.Evaluate[int](`document.querySelectorAll('.failure, .banner').length`))
 		if text := r.text(t); strings.Contains(text, "data/") || failures > 0 || err != nil {
 			t.Errorf("%s shows an error or another namespace (%v):\n%s", path, err, text)
 		}
@@ -407,21 +564,29 @@ func testQuestions(t *testing.T, r *runningConsole, c *testcluster.Cluster) {
 	r.awaitText(t, "acme/checkout:2.9.0")
 	r.awaitText(t, "run-CZcmD7eagjhyX0vN by ")
 
-	create(t, c.Client(), api.Routes, &api.Route{Meta: api.Meta{Namespace: "data", Name: "reports"}, Spec: api.RouteSpec{Hosts: []string{"data.example.com"}, Service: "typo"}})
+	create(t, c.Client(), api.Routes, &api.Route{
+		Meta: api.Meta{Namespace: "data", Name: "reports"},
+		Spec: api.RouteSpec{Hosts: []string{"data.example.com"}, Service: "typo"},
+	})
 	r.open(t, "/")
 	r.click(t, "data/reports") // why does this route not answer?
 	r.awaitText(t, "service typo does not exist")
 
 	// This pod is not replaced when its node dies.
-	create(t, c.Client(), api.Apps, &api.App{Meta: api.Meta{Namespace: "data", Name: "ledger"}, Spec: api.AppSpec{
-		Container: api.Container{Image: "acme/ledger:1"}, Stateful: &api.Stateful{OnIsolation: "keep"},
-	}})
+	create(t, c.Client(), api.Apps, &api.App{
+		Meta: api.Meta{Namespace: "data", Name: "ledger"},
+		Spec: api.AppSpec{
+			Container: api.Container{Image: "acme/ledger:1"},
+			Stateful:  &api.Stateful{OnIsolation: "keep"},
+		},
+	})
 	var node string
 	c.Await("the pod of ledger", func(ctx context.Context) (bool, error) {
 		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, "data", client.By("app", "ledger"))
 		if len(pods) == 1 && pods[0].Status.Ready {
 			node = pods[0].Spec.Node
 		}
+
 		return node != "", err
 	})
 	c.Nodes[node].Kill()
@@ -444,7 +609,10 @@ func TestReconnect(t *testing.T) {
 	t.Logf("shown after %s", time.Since(began))
 	c.Server.Start()
 	r.awaitText(t, "Live")
-	create(t, c.Client(), api.Apps, &api.App{Meta: api.Meta{Namespace: "default", Name: "later"}, Spec: api.AppSpec{Container: api.Container{Image: "web:1"}}})
+	create(t, c.Client(), api.Apps, &api.App{
+		Meta: api.Meta{Namespace: "default", Name: "later"},
+		Spec: api.AppSpec{Container: api.Container{Image: "web:1"}},
+	})
 	r.open(t, "/apps")
 	r.awaitText(t, "default/later")
 }

@@ -13,9 +13,11 @@ import (
 // in both directions unchanged.
 func (c *Console) serveExec(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
-	namespace, pod := query.Get("namespace"), query.Get("pod")
+	namespace := query.Get("namespace")
+	pod := query.Get("pod")
 	query.Del("namespace")
 	query.Del("pod")
+
 	conn, err := c.cfg.OpenExec(r.Context(), namespace, pod, query)
 	if err != nil {
 		// A page cannot read the answer to a WebSocket that was refused, so the error is its first output.
@@ -24,6 +26,7 @@ func (c *Console) serveExec(w http.ResponseWriter, r *http.Request) {
 	}
 	defer conn.Close()
 	upgrader := websocket.Upgrader{Subprotocols: []string{tunnel.ExecProtocol}} // checks the origin
+
 	ws, err := upgrader.Upgrade(w, r, nil)
 	if err != nil {
 		return // the upgrader has answered
@@ -31,21 +34,25 @@ func (c *Console) serveExec(w http.ResponseWriter, r *http.Request) {
 	defer ws.Close()
 	go func() {
 		defer conn.Close()
+
 		for {
 			_, b, err := ws.ReadMessage()
 			if err != nil {
 				return
 			}
+
 			// A write fails if the program has ended. The connection must stay open until the reason is read.
 			_, _ = conn.Write(b)
 		}
 	}()
+
 	buffer := make([]byte, tunnel.MaxFrame)
 	for {
 		n, err := conn.Read(buffer)
 		if n > 0 && ws.WriteMessage(websocket.BinaryMessage, buffer[:n]) != nil {
 			return
 		}
+
 		if err != nil {
 			return
 		}
@@ -55,15 +62,18 @@ func (c *Console) serveExec(w http.ResponseWriter, r *http.Request) {
 // refuseExec accepts the connection and sends the error as the end of the program.
 func (c *Console) refuseExec(w http.ResponseWriter, r *http.Request, reason error) {
 	upgrader := websocket.Upgrader{Subprotocols: []string{tunnel.ExecProtocol}}
+
 	ws, err := upgrader.Upgrade(w, r, nil)
 	if err != nil {
 		return
 	}
 	defer ws.Close()
+
 	out, err := ws.NextWriter(websocket.BinaryMessage)
 	if err != nil {
 		return
 	}
+
 	frames := tunnel.NewFrames(struct {
 		io.Reader
 		io.Writer
@@ -71,5 +81,6 @@ func (c *Console) refuseExec(w http.ResponseWriter, r *http.Request, reason erro
 	if err := frames.WriteJSON(tunnel.FrameExit, tunnel.Exit{Code: 1, Error: reason.Error()}); err != nil {
 		c.cfg.Log.Debug("error not sent", "error", err)
 	}
+
 	out.Close()
 }

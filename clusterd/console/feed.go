@@ -32,7 +32,14 @@ type feed struct {
 type rowKey struct{ kind, id string } // such as {"pods", UID}
 
 func newFeed(c *client.Client, log hclog.Logger) *feed {
-	return &feed{client: c, log: log, rows: map[rowKey]json.RawMessage{}, tabs: map[*tab]bool{}, pending: map[string]bool{startup: true}, lost: map[string]string{}}
+	return &feed{
+		client:  c,
+		log:     log,
+		rows:    map[rowKey]json.RawMessage{},
+		tabs:    map[*tab]bool{},
+		pending: map[string]bool{startup: true},
+		lost:    map[string]string{},
+	}
 }
 
 // startup is pending until run has started all watches.
@@ -45,6 +52,7 @@ func (f *feed) run(ctx context.Context) error {
 	if err := f.client.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var wg sync.WaitGroup
@@ -60,7 +68,9 @@ func (f *feed) run(ctx context.Context) error {
 	start(api.Namespaces.Plural, func() error { return follow(ctx, f, api.Namespaces, nil, nil, summarizeNamespace) })
 	start(api.Apps.Plural, func() error { return follow(ctx, f, api.Apps, me.Namespaces, nil, summarizeApp) })
 	start(api.Jobs.Plural, func() error { return follow(ctx, f, api.Jobs, me.Namespaces, nil, summarizeJob) })
-	start(api.Services.Plural, func() error { return follow(ctx, f, api.Services, me.Namespaces, nil, summarizeService) })
+	start(api.Services.Plural, func() error {
+		return follow(ctx, f, api.Services, me.Namespaces, nil, summarizeService)
+	})
 	start(api.Routes.Plural, func() error { return follow(ctx, f, api.Routes, me.Namespaces, nil, summarizeRoute) })
 	start(api.Volumes.Plural, func() error { return follow(ctx, f, api.Volumes, me.Namespaces, nil, summarizeVolume) })
 	start(api.Pods.Plural, func() error {
@@ -69,23 +79,35 @@ func (f *feed) run(ctx context.Context) error {
 	f.setConnected(startup)
 	<-ctx.Done() // also if the user may read none of these objects: other pages work
 	wg.Wait()
+
 	if err := context.Cause(ctx); !errors.Is(err, context.Canceled) {
 		return err
 	}
+
 	return nil
 }
 
 // follow watches the objects of a kind: all of them, or those in the namespaces if the user may not read
 // all. Objects that the user may not read are missing.
-func follow[O api.Any](ctx context.Context, f *feed, k *api.Kind[O], namespaces []string, filter client.Filter, summarize func(O) any) error {
+func follow[O api.Any](
+	ctx context.Context,
+	f *feed,
+	k *api.Kind[O],
+	namespaces []string,
+	filter client.Filter,
+	summarize func(O) any,
+) error {
 	err := watch(ctx, f, k, "", filter, summarize)
 	if !api.Is(err, api.Denied) {
 		return err
 	}
+
 	for _, ns := range namespaces {
 		f.setPending(watchName(k.Plural, ns))
 	}
+
 	f.setConnected(watchName(k.Plural, ""))
+
 	errs := make(chan error, len(namespaces))
 	for _, ns := range namespaces {
 		go func() {
@@ -93,15 +115,18 @@ func follow[O api.Any](ctx context.Context, f *feed, k *api.Kind[O], namespaces 
 			errs <- watch(ctx, f, k, ns, filter, summarize)
 		}()
 	}
+
 	for range namespaces {
 		if e := <-errs; !api.Is(e, api.Denied) {
 			err = e
 		}
 	}
+
 	if api.Is(err, api.Denied) {
 		f.log.Debug("the user may not read these objects", "kind", k.Plural)
 		return nil
 	}
+
 	return err
 }
 
@@ -109,9 +134,18 @@ func watchName(plural, namespace string) string { return plural + "/" + namespac
 
 // watch keeps the summaries of one kind up to date, in one namespace or in all. It returns an error that
 // no retry can fix. If the user may no longer read the objects, it removes them.
-func watch[O api.Any](ctx context.Context, f *feed, k *api.Kind[O], namespace string, filter client.Filter, summarize func(O) any) error {
-	name, isConnected := watchName(k.Plural, namespace), false
+func watch[O api.Any](
+	ctx context.Context,
+	f *feed,
+	k *api.Kind[O],
+	namespace string,
+	filter client.Filter,
+	summarize func(O) any,
+) error {
+	name := watchName(k.Plural, namespace)
+	isConnected := false
 	objects := client.Of(f.client, k)
+
 	backoff := client.Backoff{}
 	setConnected := func() {
 		if !isConnected {
@@ -133,19 +167,24 @@ func watch[O api.Any](ctx context.Context, f *feed, k *api.Kind[O], namespace st
 					known[id] = true
 					f.put(rowKey{k.Plural, id}, summarize(o))
 				}
+
 				for id := range left {
 					delete(known, id)
 					f.put(rowKey{k.Plural, id}, nil)
 				}
+
 				setConnected()
 			}
 		}
+
 		if err == nil {
 			for ev, e := range objects.Watch(ctx, namespace, filter, revision) {
 				if err = e; err != nil {
 					break
 				}
+
 				setConnected() // a watch begins with a bookmark
+
 				revision = max(revision, ev.ResumeFrom())
 				switch id := getRowID(ev.Object); ev.Type {
 				case api.EventPut:
@@ -157,6 +196,7 @@ func watch[O api.Any](ctx context.Context, f *feed, k *api.Kind[O], namespace st
 				}
 			}
 		}
+
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -164,12 +204,15 @@ func watch[O api.Any](ctx context.Context, f *feed, k *api.Kind[O], namespace st
 			for id := range known {
 				f.put(rowKey{k.Plural, id}, nil)
 			}
+
 			return err
 		case api.Is(err, api.Gone): // the revision was compacted
 			revision = 0
 		}
+
 		isConnected = false
 		f.setLost(name, err)
+
 		if err := backoff.Wait(ctx, err); err != nil {
 			return err
 		}
@@ -180,6 +223,7 @@ func getRowID(o api.Any) string {
 	if o.IsNil() {
 		return "" // a bookmark
 	}
+
 	return o.GetMeta().UID
 }
 
@@ -193,16 +237,20 @@ func (f *feed) put(key rowKey, row any) {
 			return
 		}
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if text == nil {
 		delete(f.rows, key)
 	} else {
 		if string(f.rows[key]) == string(text) {
 			return
 		}
+
 		f.rows[key] = text
 	}
+
 	for t := range f.tabs {
 		t.changed[key] = true
 		t.notify()
@@ -240,9 +288,11 @@ func (f *feed) notifyAll() {
 func (f *feed) add(t *tab) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	for key := range f.rows {
 		t.changed[key] = true
 	}
+
 	f.tabs[t] = true
 	t.notify()
 }
@@ -268,22 +318,29 @@ type message struct {
 func (f *feed) take(t *tab) (m message, more bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	m = message{Rows: map[string][]json.RawMessage{}, Gone: map[string][]string{}}
 	if names := slices.Sorted(maps.Keys(f.lost)); len(names) > 0 {
 		m.Lost = f.lost[names[0]]
 	}
+
 	taken := 0
 	for key := range t.changed {
-		if taken++; taken > maxRows {
+		taken++
+		if taken > maxRows {
 			return m, true
 		}
+
 		delete(t.changed, key)
+
 		if row, exists := f.rows[key]; exists {
 			m.Rows[key.kind] = append(m.Rows[key.kind], row)
 		} else {
 			m.Gone[key.kind] = append(m.Gone[key.kind], key.id)
 		}
 	}
+
 	m.Synced = len(f.pending) == 0
+
 	return m, false
 }

@@ -24,12 +24,15 @@ func TestOutageIsShown(t *testing.T) {
 	var f *feed
 	var shown message
 	watches := 0
+
 	f = newFeed(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !r.URL.Query().Has("watch") {
 			fmt.Fprint(w, oneNode)
 			return
 		}
-		if watches++; watches == 2 { // the first one has ended
+
+		watches++
+		if watches == 2 { // the first one has ended
 			shown, _ = f.take(&tab{})
 			cancel()
 		}
@@ -37,6 +40,7 @@ func TestOutageIsShown(t *testing.T) {
 	if err := watch(ctx, f, api.Nodes, "", nil, summarizeNode); err != nil {
 		t.Fatal(err)
 	}
+
 	if !strings.Contains(shown.Lost, "watch of nodes ended") {
 		t.Errorf("before the feed has reconnected, it reports %q", shown.Lost)
 	}
@@ -44,14 +48,18 @@ func TestOutageIsShown(t *testing.T) {
 
 // TestDeniedObjectsAreRemoved checks that objects disappear when the user may no longer read them.
 func TestDeniedObjectsAreRemoved(t *testing.T) {
-	watches, rows := 0, 0
+	watches := 0
+	rows := 0
+
 	var f *feed
 	f = newFeed(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !r.URL.Query().Has("watch") {
 			fmt.Fprint(w, oneNode)
 			return
 		}
-		if watches++; watches == 2 {
+
+		watches++
+		if watches == 2 {
 			f.mu.Lock()
 			rows = len(f.rows)
 			f.mu.Unlock()
@@ -61,6 +69,7 @@ func TestDeniedObjectsAreRemoved(t *testing.T) {
 	if err := watch(t.Context(), f, api.Nodes, "", nil, summarizeNode); !api.Is(err, api.Denied) {
 		t.Fatal(err)
 	}
+
 	if rows != 1 || len(f.rows) != 0 {
 		t.Errorf("%d nodes before and %d after the permission was removed, want 1 and 0", rows, len(f.rows))
 	}
@@ -68,19 +77,28 @@ func TestDeniedObjectsAreRemoved(t *testing.T) {
 
 // TestDeniedLogs checks that a user without the permission to read logs learns of it.
 func TestDeniedLogs(t *testing.T) {
-	c := &Console{cfg: Config{Log: hclog.NewNullLogger(), Client: client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch {
-		case strings.HasSuffix(r.URL.Path, "/logs"):
-			respondError(w, api.Errorf(api.Denied, "ann may not read logs"))
-		case r.URL.Query().Has("watch"):
-			w.WriteHeader(http.StatusOK)
-			<-r.Context().Done()
-		default:
-			json.NewEncoder(w).Encode(api.List[*api.Pod]{Revision: 1, Items: []*api.Pod{{Meta: api.Meta{Name: "web-1", UID: "u1"}, Status: api.PodStatus{Phase: api.PhaseRunning}}}})
-		}
-	}))}}
+	c := &Console{cfg: Config{
+		Log: hclog.NewNullLogger(),
+		Client: client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case strings.HasSuffix(r.URL.Path, "/logs"):
+				respondError(w, api.Errorf(api.Denied, "ann may not read logs"))
+			case r.URL.Query().Has("watch"):
+				w.WriteHeader(http.StatusOK)
+				<-r.Context().Done()
+			default:
+				json.NewEncoder(w).Encode(api.List[*api.Pod]{
+					Revision: 1,
+					Items: []*api.Pod{
+						{Meta: api.Meta{Name: "web-1", UID: "u1"}, Status: api.PodStatus{Phase: api.PhaseRunning}},
+					},
+				})
+			}
+		})),
+	}}
 	out := make(chan *logLines, 1)
 	c.followLogs(t.Context(), logRequest{ID: 1, Namespace: "shop", App: "web"}, out)
+
 	if lines := <-out; !strings.Contains(lines.Error, "may not read logs") {
 		t.Errorf("got %+v, want the error", lines)
 	}
@@ -90,32 +108,50 @@ func TestDeniedLogs(t *testing.T) {
 // because browsers send the same cookies to all ports.
 func TestConsolesOnOneMachine(t *testing.T) {
 	cookies := map[string]*http.Cookie{}
+
 	send := func(c *Console, method, path, key, body string) *httptest.ResponseRecorder {
-		r, w := httptest.NewRequest(method, "http://"+c.cfg.Host+path, strings.NewReader(body)), httptest.NewRecorder()
+		r := httptest.NewRequest(method, "http://"+c.cfg.Host+path, strings.NewReader(body))
+		w := httptest.NewRecorder()
 		r.Header.Set(keyHeader, key)
+
 		for _, cookie := range cookies {
 			r.AddCookie(cookie)
 		}
+
 		c.Handler().ServeHTTP(w, r)
+
 		for _, cookie := range w.Result().Cookies() {
 			cookies[cookie.Name] = cookie
 		}
+
 		return w
 	}
 	var all []*Console
 	var keys []string
 	for _, host := range []string{"127.0.0.1:7440", "127.0.0.1:40123"} {
-		c, err := New(Config{Host: host, Log: hclog.NewNullLogger(), Client: client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{}`) }))})
+		c, err := New(Config{
+			Host: host,
+			Log:  hclog.NewNullLogger(),
+			Client: client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				fmt.Fprint(w, `{}`)
+			})),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_, code, _ := strings.Cut(c.Link(), "#")
+
 		var answer struct{ Key string }
-		if w := send(c, "POST", "/login", "", code); json.Unmarshal(w.Body.Bytes(), &answer) != nil || answer.Key == "" {
+		w := send(c, "POST", "/login", "", code)
+		if json.Unmarshal(w.Body.Bytes(), &answer) != nil || answer.Key == "" {
 			t.Fatalf("login at %s: %d %s", host, w.Code, w.Body)
 		}
-		all, keys = append(all, c), append(keys, answer.Key)
+
+		all = append(all, c)
+		keys = append(keys, answer.Key)
 	}
+
 	for i, c := range all {
 		if w := send(c, "GET", "/v1/me", keys[i], ""); w.Code != http.StatusOK {
 			t.Errorf("%s after both logins: %d %s", c.cfg.Host, w.Code, w.Body)

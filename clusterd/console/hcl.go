@@ -24,6 +24,7 @@ func serveHCL(w http.ResponseWriter, r *http.Request) {
 		respondError(w, err)
 		return
 	}
+
 	blocks := make([]string, len(objects))
 	for i, text := range objects {
 		o, err := decodeObject(text)
@@ -31,8 +32,10 @@ func serveHCL(w http.ResponseWriter, r *http.Request) {
 			respondError(w, err)
 			return
 		}
+
 		blocks[i] = hclprint.FormatResource(o)
 	}
+
 	respond(w, blocks)
 }
 
@@ -41,6 +44,7 @@ func readBody(w http.ResponseWriter, r *http.Request, to any) error {
 	if err != nil {
 		return err
 	}
+
 	return json.Unmarshal(b, to)
 }
 
@@ -51,14 +55,17 @@ func decodeObject(text []byte) (api.Any, error) {
 	if err := json.Unmarshal(text, &head); err != nil {
 		return nil, err
 	}
+
 	k, err := api.Lookup(head.Kind)
 	if err != nil {
 		return nil, err
 	}
+
 	o := k.New()
 	if err := json.Unmarshal(text, o); err != nil {
 		return nil, err
 	}
+
 	return o, hclprint.CheckDeclarable(o)
 }
 
@@ -67,8 +74,17 @@ var metaAttributes = map[string]bool{"name": true, "namespace": true, "labels": 
 
 // terraformAttributes of a resource only matter to Terraform.
 var terraformAttributes = map[string]bool{
-	"id": true, "claim": true, "adopt": true, "wait": true, "timeouts": true, "on_create_failure": true, "unfinished": true,
-	"depends_on": true, "count": true, "for_each": true, "provider": true,
+	"id":                true,
+	"claim":             true,
+	"adopt":             true,
+	"wait":              true,
+	"timeouts":          true,
+	"on_create_failure": true,
+	"unfinished":        true,
+	"depends_on":        true,
+	"count":             true,
+	"for_each":          true,
+	"provider":          true,
 }
 
 // serveParse answers with the object that a resource block declares.
@@ -78,11 +94,13 @@ func serveParse(w http.ResponseWriter, r *http.Request) {
 		respondError(w, err)
 		return
 	}
+
 	o, err := parseResource(text)
 	if err != nil {
 		respondError(w, err)
 		return
 	}
+
 	respond(w, o)
 }
 
@@ -98,50 +116,64 @@ const maxBrackets = 10_000
 
 // parseResource returns the object that a resource block declares. All values must be literal.
 func parseResource(text string) (*declaredObject, error) {
-	if strings.Count(text, "[")+strings.Count(text, "{")+strings.Count(text, "(") > maxBrackets { // each may be inside of the one before
+	// each may be inside of the one before
+	if strings.Count(text, "[")+strings.Count(text, "{")+strings.Count(text, "(") > maxBrackets {
 		return nil, fmt.Errorf("the block has more than %d brackets", maxBrackets)
 	}
+
 	parsed, diags := hclsyntax.ParseConfig([]byte(text), "resource", hcl.InitialPos)
 	if diags.HasErrors() {
 		return nil, describeDiagnostic(diags)
 	}
+
 	body, ok := parsed.Body.(*hclsyntax.Body)
 	if !ok || len(body.Blocks) != 1 || body.Blocks[0].Type != "resource" || len(body.Blocks[0].Labels) != 2 {
 		return nil, errors.New(`one block is needed, such as resource "clusterd_app" "web" { … }`)
 	}
+
 	block := body.Blocks[0]
 	kind, isOurs := strings.CutPrefix(block.Labels[0], "clusterd_")
 	k, err := api.Lookup(kind)
 	if !isOurs || err != nil {
 		return nil, fmt.Errorf("%s is not a resource of clusterd", block.Labels[0])
 	}
+
 	for _, nested := range block.Body.Blocks {
 		if nested.Type != "lifecycle" {
 			return nil, fmt.Errorf("%s is an attribute, not a block: write %s = { … }", nested.Type, nested.Type)
 		}
 	}
+
 	o := &declaredObject{k.Info().Name, map[string]json.RawMessage{}, map[string]json.RawMessage{}}
 	spec := reflect.TypeOf(k.New().GetSpec()).Elem()
 	for name, attribute := range block.Body.Attributes {
 		if terraformAttributes[name] {
 			continue
 		}
+
 		value, diags := attribute.Expr.Value(nil)
 		if diags.HasErrors() {
-			return nil, fmt.Errorf("%s: write the value itself instead of a reference: %w", name, describeDiagnostic(diags))
+			return nil, fmt.Errorf("%s: write the value itself instead of a reference: %w",
+				name, describeDiagnostic(diags))
 		}
-		to, field := o.Spec, findField(spec, name)
+
+		to := o.Spec
+		field := findField(spec, name)
 		if metaAttributes[name] {
-			to, field = o.Meta, nil
+			to = o.Meta
+			field = nil
 		}
+
 		encoded, err := json.Marshal(ctyjson.SimpleJSONValue{Value: value})
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
+
 		if to[name], err = quoteStrings(encoded, field); err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 	}
+
 	return o, nil
 }
 
@@ -151,9 +183,11 @@ func quoteStrings(value json.RawMessage, t reflect.Type) (json.RawMessage, error
 	for t != nil && t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
+
 	if t == nil {
 		return value, nil
 	}
+
 	isText := len(value) > 0 && value[0] == '"'
 	switch t.Kind() {
 	case reflect.String:
@@ -165,30 +199,36 @@ func quoteStrings(value json.RawMessage, t reflect.Type) (json.RawMessage, error
 		if json.Unmarshal(value, &fields) != nil {
 			return value, nil // the API reports the wrong type
 		}
+
 		for name := range fields {
 			field := findField(t, name)
 			if t.Kind() == reflect.Map {
 				field = t.Elem()
 			}
+
 			var err error
 			if fields[name], err = quoteStrings(fields[name], field); err != nil {
 				return nil, err
 			}
 		}
+
 		return json.Marshal(fields)
 	case reflect.Slice:
 		var items []json.RawMessage
 		if isText || json.Unmarshal(value, &items) != nil {
 			return value, nil
 		}
+
 		for i := range items {
 			var err error
 			if items[i], err = quoteStrings(items[i], t.Elem()); err != nil {
 				return nil, err
 			}
 		}
+
 		return json.Marshal(items)
 	}
+
 	return value, nil
 }
 
@@ -197,11 +237,13 @@ func findField(t reflect.Type, name string) reflect.Type {
 	if t.Kind() != reflect.Struct {
 		return nil
 	}
+
 	for _, f := range reflect.VisibleFields(t) {
 		if tag, _, _ := strings.Cut(f.Tag.Get("json"), ","); tag == name {
 			return f.Type
 		}
 	}
+
 	return nil
 }
 
@@ -210,5 +252,6 @@ func describeDiagnostic(diags hcl.Diagnostics) error {
 	if first, ok := errors.AsType[*hcl.Diagnostic](d); ok && first.Subject != nil {
 		return fmt.Errorf("line %d: %s: %s", first.Subject.Start.Line, first.Summary, first.Detail)
 	}
+
 	return d
 }

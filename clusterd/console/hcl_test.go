@@ -26,12 +26,21 @@ func TestParseResource(t *testing.T) {
 			name = "web"
 			lifecycle { ignore_changes = [replicas] }
 		}`, `{"kind":"App","meta":{"name":"web"},"spec":{}}`},
-		"a reference":     {`resource "clusterd_app" "web" { name = clusterd_app.old.name }`, "error: name: write the value itself instead of a reference: line 1"},
+		"a reference": {
+			`resource "clusterd_app" "web" { name = clusterd_app.old.name }`,
+			"error: name: write the value itself instead of a reference: line 1",
+		},
 		"another product": {`resource "aws_instance" "web" {}`, "error: aws_instance is not a resource of clusterd"},
 		"no HCL":          {`{`, "error: line 1"},
-		"two blocks":      {"resource \"clusterd_app\" \"a\" {}\nresource \"clusterd_app\" \"b\" {}", "error: one block is needed"},
-		"endless nesting": {"resource \"clusterd_app\" \"a\" { x = " + strings.Repeat("[", 100_000), "error: the block has more than"},
-		"nothing":         {"", "error: one block is needed"},
+		"two blocks": {
+			"resource \"clusterd_app\" \"a\" {}\nresource \"clusterd_app\" \"b\" {}",
+			"error: one block is needed",
+		},
+		"endless nesting": {
+			"resource \"clusterd_app\" \"a\" { x = " + strings.Repeat("[", 100_000),
+			"error: the block has more than",
+		},
+		"nothing": {"", "error: one block is needed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o, err := parseResource(tc.block)
@@ -39,6 +48,7 @@ func TestParseResource(t *testing.T) {
 			if err != nil {
 				got = []byte("error: " + err.Error())
 			}
+
 			if !strings.HasPrefix(string(got), tc.want) {
 				t.Errorf("got %s, want %s", got, tc.want)
 			}

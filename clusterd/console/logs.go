@@ -48,12 +48,14 @@ type logMerger struct {
 func (c *Console) followLogs(ctx context.Context, r logRequest, out chan<- *logLines) {
 	m := &logMerger{client: c.cfg.Client, log: r, ready: make(chan struct{}, 1)}
 	go m.send(ctx, out)
+
 	var err error
 	if r.Pod != "" {
 		err = m.followPod(ctx, r.Pod)
 	} else {
 		err = m.followPods(ctx)
 	}
+
 	if err != nil && ctx.Err() == nil {
 		select {
 		case out <- &logLines{ID: r.ID, Error: err.Error()}:
@@ -66,15 +68,18 @@ func (c *Console) followLogs(ctx context.Context, r logRequest, out chan<- *logL
 // error. Other errors of single pods do not end it.
 func (m *logMerger) followPods(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
+
 	filter := client.By("app", m.log.App)
 	if m.log.Job != "" {
 		filter = client.By("job", m.log.Job)
 	}
+
 	pods := client.Of(m.client, api.Pods)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel(nil)
 	started := map[string]bool{}
+
 	follow := func(p *api.Pod) {
 		if client.HasLog(p) && !started[p.Meta.UID] {
 			started[p.Meta.UID] = true
@@ -90,17 +95,21 @@ func (m *logMerger) followPods(ctx context.Context) error {
 		for _, p := range items {
 			follow(p)
 		}
+
 		if err == nil {
 			backoff.Reset()
+
 			for ev, e := range pods.Watch(ctx, m.log.Namespace, filter, revision) {
 				if err = e; err != nil {
 					break
 				}
+
 				if ev.Type == api.EventPut {
 					follow(ev.Object)
 				}
 			}
 		}
+
 		if err := backoff.Wait(ctx, err); err != nil {
 			return cmp.Or(context.Cause(ctx), err)
 		}
@@ -113,20 +122,25 @@ func (m *logMerger) followPod(ctx context.Context, pod string) error {
 	if m.log.Container != "" {
 		query.Set("container", m.log.Container)
 	}
+
 	for backoff := (client.Backoff{}); ; {
 		connected, err := m.client.ReadLog(ctx, m.log.Namespace, pod, query, func(line client.LogLine) error {
 			if !line.At.IsZero() {
 				client.ResumeLog(query, line.At)
 			}
+
 			m.add([3]string{pod, line.Stamp, line.Text})
+
 			return ctx.Err()
 		})
 		if err == nil {
 			return nil // the pod has ended
 		}
+
 		if connected {
 			backoff.Reset()
 		}
+
 		if err := backoff.Wait(ctx, err); err != nil {
 			return err
 		}
@@ -139,10 +153,13 @@ const maxWaitingLines = 10_000
 func (m *logMerger) add(line [3]string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.lines = append(m.lines, line); len(m.lines) > maxWaitingLines {
+
+	m.lines = append(m.lines, line)
+	if len(m.lines) > maxWaitingLines {
 		m.lines = append(m.lines[:0:0], m.lines[len(m.lines)/2:]...)
 		m.lines[0][2] = "… lines were left out, because the program writes faster than they can be shown"
 	}
+
 	select {
 	case m.ready <- struct{}{}:
 	default:
@@ -156,11 +173,13 @@ func (m *logMerger) send(ctx context.Context, out chan<- *logLines) {
 			return
 		case <-m.ready:
 		}
+
 		time.Sleep(logBatch)
 		m.mu.Lock()
 		lines := m.lines
 		m.lines = nil
 		m.mu.Unlock()
+
 		select {
 		case out <- &logLines{ID: m.log.ID, Lines: lines}:
 		case <-ctx.Done():

@@ -17,10 +17,12 @@ func isForeignUser(remote, local string) bool {
 
 // findUser returns the ID of the user who has opened a connection on this machine, or "" if it is unknown.
 func findUser(remote, local string) string {
-	from, to := formatAddress(remote), formatAddress(local)
+	from := formatAddress(remote)
+	to := formatAddress(local)
 	if from == "" || to == "" {
 		return ""
 	}
+
 	for _, table := range []struct{ path, prefix string }{
 		{"/proc/net/tcp", ""},
 		{"/proc/net/tcp6", "0000000000000000FFFF0000"}, // a socket for IPv6 can also connect to an IPv4 address
@@ -29,6 +31,7 @@ func findUser(remote, local string) string {
 		if err != nil {
 			continue // a kernel without IPv6
 		}
+
 		for line := range strings.Lines(string(b)) {
 			// sl, local_address, rem_address, st, tx_queue:rx_queue, tr:tm->when, retrnsmt, uid
 			if f := strings.Fields(line); len(f) >= 8 && f[1] == table.prefix+from && f[2] == table.prefix+to {
@@ -36,6 +39,7 @@ func findUser(remote, local string) string {
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -45,6 +49,8 @@ func formatAddress(text string) string {
 	if err != nil || !address.Addr().Is4() {
 		return ""
 	}
+
 	a := address.Addr().As4()
+
 	return fmt.Sprintf("%02X%02X%02X%02X:%04X", a[3], a[2], a[1], a[0], address.Port())
 }

@@ -37,7 +37,13 @@ const (
 // because browsers send a cookie to all ports of a host, and each cluster can have a console.
 func newSession(host string) *session {
 	_, port, _ := strings.Cut(host, ":")
-	return &session{cookieName: "clusterd-console-" + port, cookie: rand.Text(), key: rand.Text(), codes: map[string]bool{}}
+
+	return &session{
+		cookieName: "clusterd-console-" + port,
+		cookie:     rand.Text(),
+		key:        rand.Text(),
+		codes:      map[string]bool{},
+	}
 }
 
 // newCode returns a code with which a browser can log in once.
@@ -46,6 +52,7 @@ func (s *session) newCode() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.codes[code] = true
+
 	return code
 }
 
@@ -56,19 +63,29 @@ func (s *session) serveLogin(w http.ResponseWriter, r *http.Request) {
 		respondError(w, err)
 		return
 	}
+
 	if isForeignUser(r.RemoteAddr, r.Host) {
 		respondError(w, api.Errorf(api.Denied, "clusterd ui runs as another user: run it yourself"))
 		return
 	}
+
 	s.mu.Lock()
 	isValid := s.codes[string(code)]
 	delete(s.codes, string(code))
 	s.mu.Unlock()
+
 	if !isValid {
 		respondError(w, api.Errorf(api.Denied, "this link was already used: run clusterd ui again"))
 		return
 	}
-	http.SetCookie(w, &http.Cookie{Name: s.cookieName, Value: s.cookie, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode})
+
+	http.SetCookie(w, &http.Cookie{
+		Name:     s.cookieName,
+		Value:    s.cookie,
+		Path:     "/",
+		HttpOnly: true,
+		SameSite: http.SameSiteStrictMode,
+	})
 	respond(w, map[string]string{"key": s.key})
 }
 
@@ -80,7 +97,9 @@ func (s *session) includes(r *http.Request) bool {
 			key = k
 		}
 	}
+
 	cookie, err := r.Cookie(s.cookieName)
+
 	return err == nil && isEqual(cookie.Value, s.cookie) && isEqual(key, s.key)
 }
 
@@ -92,6 +111,7 @@ func (c *Console) requireSession(next http.HandlerFunc) http.Handler {
 			respondError(w, api.Errorf(api.Unauthenticated, "not logged in: open the link that clusterd ui prints"))
 			return
 		}
+
 		next(w, r)
 	})
 }
@@ -108,6 +128,7 @@ func respondError(w http.ResponseWriter, err error) {
 	if !ok {
 		e = api.Errorf(api.BadRequest, "%s", err)
 	}
+
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(int(e.Code))
 	json.NewEncoder(w).Encode(e)

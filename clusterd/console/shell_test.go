@@ -15,28 +15,34 @@ func echoShell(_ context.Context, _, pod string, _ url.Values) (net.Conn, error)
 	if pod == "gone" {
 		return nil, errNoPod
 	}
+
 	ours, theirs := net.Pipe()
 	go func() {
 		defer ours.Close()
+
 		frames := tunnel.NewFrames(ours)
 		if pod == "distroless" {
 			frames.WriteJSON(tunnel.FrameExit, tunnel.Exit{Code: 127, Error: "cannot start", MissingProgram: true})
 			return
 		}
+
 		for {
 			kind, data, err := frames.Read()
 			if err != nil {
 				return
 			}
+
 			if kind == tunnel.FrameStdin {
 				if data[0] == 'q' {
 					frames.WriteJSON(tunnel.FrameExit, tunnel.Exit{Code: 3})
 					return
 				}
+
 				frames.Write(tunnel.FrameStdout, append([]byte("echo "), data...))
 			}
 		}
 	}()
+
 	return theirs, nil
 }
 

@@ -26,8 +26,17 @@ type summary struct {
 
 func newSummary(m *api.Meta, reason api.Reason, text string) summary {
 	return summary{
-		UID: m.UID, Namespace: m.Namespace, Name: m.Name, Labels: m.Labels, CreatedAt: m.CreatedAt, Deleting: m.IsDeleting(),
-		Origin: m.Origin, WrittenBy: m.WrittenBy, WrittenAt: m.WrittenAt, Reason: reason, Message: text,
+		UID:       m.UID,
+		Namespace: m.Namespace,
+		Name:      m.Name,
+		Labels:    m.Labels,
+		CreatedAt: m.CreatedAt,
+		Deleting:  m.IsDeleting(),
+		Origin:    m.Origin,
+		WrittenBy: m.WrittenBy,
+		WrittenAt: m.WrittenAt,
+		Reason:    reason,
+		Message:   text,
 	}
 }
 
@@ -58,14 +67,22 @@ type rolloutSummary struct {
 func summarizeApp(a *api.App) any {
 	st := &a.Status
 	s := appSummary{
-		summary: newSummary(&a.Meta, st.Reason, st.Message),
-		Image:   a.Spec.Image, Desired: api.Desired(a), Ready: st.Ready, Updated: st.Updated, Stateful: a.Spec.Stateful != nil,
-		Rollout: rolloutSummary{st.Rollout.Number, st.Rollout.Revision, st.Rollout.Phase, st.Rollout.StartedAt, st.Rollout.EndedAt, st.Rollout.HeldSince, st.Rollout.Origin},
+		summary:  newSummary(&a.Meta, st.Reason, st.Message),
+		Image:    a.Spec.Image,
+		Desired:  api.Desired(a),
+		Ready:    st.Ready,
+		Updated:  st.Updated,
+		Stateful: a.Spec.Stateful != nil,
+		Rollout: rolloutSummary{
+			st.Rollout.Number, st.Rollout.Revision, st.Rollout.Phase, st.Rollout.StartedAt, st.Rollout.EndedAt,
+			st.Rollout.HeldSince, st.Rollout.Origin,
+		},
 	}
 	s.RolledBack = st.HasRolledBack()
 	if len(st.History) > 0 {
 		s.Previous = st.History[0].Image
 	}
+
 	return s
 }
 
@@ -78,12 +95,20 @@ type jobSummary struct {
 }
 
 func summarizeJob(j *api.Job) any {
-	s := jobSummary{summary: newSummary(&j.Meta, j.Status.Reason, j.Status.Message), Image: j.Spec.Image, Schedule: j.Spec.Schedule, Next: j.Status.Next}
+	s := jobSummary{
+		summary:  newSummary(&j.Meta, j.Status.Reason, j.Status.Message),
+		Image:    j.Spec.Image,
+		Schedule: j.Spec.Schedule,
+		Next:     j.Status.Next,
+	}
 	if len(j.Status.Runs) > 0 {
 		last := j.Status.Runs[0]
-		last.Pods, last.FailedPods, last.Cause = nil, nil, nil
+		last.Pods = nil
+		last.FailedPods = nil
+		last.Cause = nil
 		s.Last = &last
 	}
+
 	return s
 }
 
@@ -97,7 +122,14 @@ type serviceSummary struct {
 }
 
 func summarizeService(s *api.Service) any {
-	return serviceSummary{newSummary(&s.Meta, s.Status.Reason, s.Status.Message), s.Spec.App, s.Effective.IP, s.Effective.Ports, s.Status.Endpoints, s.Status.External}
+	return serviceSummary{
+		newSummary(&s.Meta, s.Status.Reason, s.Status.Message),
+		s.Spec.App,
+		s.Effective.IP,
+		s.Effective.Ports,
+		s.Status.Endpoints,
+		s.Status.External,
+	}
 }
 
 type routeSummary struct {
@@ -108,7 +140,12 @@ type routeSummary struct {
 }
 
 func summarizeRoute(r *api.Route) any {
-	return routeSummary{newSummary(&r.Meta, r.Status.Reason, r.Status.Message), r.Spec.Hosts, r.Effective.ServiceNames(), r.Status.Certificate}
+	return routeSummary{
+		newSummary(&r.Meta, r.Status.Reason, r.Status.Message),
+		r.Spec.Hosts,
+		r.Effective.ServiceNames(),
+		r.Status.Certificate,
+	}
 }
 
 type volumeSummary struct {
@@ -120,7 +157,13 @@ type volumeSummary struct {
 }
 
 func summarizeVolume(v *api.Volume) any {
-	return volumeSummary{newSummary(&v.Meta, v.Status.Reason, v.Status.Message), v.Status.Phase, v.Status.Node, v.Effective.Size.Bytes(), v.Status.UsedBy}
+	return volumeSummary{
+		newSummary(&v.Meta, v.Status.Reason, v.Status.Message),
+		v.Status.Phase,
+		v.Status.Node,
+		v.Effective.Size.Bytes(),
+		v.Status.UsedBy,
+	}
 }
 
 type namespaceSummary struct {
@@ -146,8 +189,21 @@ type nodeSummary struct {
 }
 
 func summarizeNode(n *api.Node) any {
-	h, room := n.Status.Health, n.Status.Allocatable
-	return nodeSummary{newSummary(&n.Meta, h.Reason, h.Message), h.Verdict, h.Since, n.Spec.Cordoned, n.Status.Drain, n.Status.Address, n.Status.Version, room.CPU.Milli(), room.Memory.Bytes(), room.Pods}
+	h := n.Status.Health
+	room := n.Status.Allocatable
+
+	return nodeSummary{
+		newSummary(&n.Meta, h.Reason, h.Message),
+		h.Verdict,
+		h.Since,
+		n.Spec.Cordoned,
+		n.Status.Drain,
+		n.Status.Address,
+		n.Status.Version,
+		room.CPU.Milli(),
+		room.Memory.Bytes(),
+		room.Pods,
+	}
 }
 
 // Pod states, as the pages colour them.
@@ -165,8 +221,10 @@ const (
 // in thousandths of a core, requested memory in bytes.
 func summarizePod(p *api.Pod) any {
 	cpu, memory := p.Spec.Requests()
+
 	return []any{
-		p.Meta.UID, p.Meta.Namespace, p.Meta.Name, p.Spec.App, p.Spec.Job, p.Spec.Node, getPodState(p), p.Status.Reason, p.Spec.Revision,
+		p.Meta.UID, p.Meta.Namespace, p.Meta.Name, p.Spec.App, p.Spec.Job, p.Spec.Node, getPodState(p),
+		p.Status.Reason, p.Spec.Revision,
 		p.Meta.CreatedAt.Unix(), p.Status.Restarts(), cpu, memory,
 	}
 }
@@ -180,8 +238,10 @@ func getPodState(p *api.Pod) string {
 	case api.PhaseStopping:
 		return podDraining
 	}
+
 	switch p.Status.Reason {
-	case api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonCannotStart, api.ReasonImageUnavailable, api.ReasonPullRefused,
+	case api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonCannotStart, api.ReasonImageUnavailable,
+		api.ReasonPullRefused,
 		api.ReasonNodeDead, api.ReasonNodeSilent, api.ReasonDiskUsage, api.ReasonUnkillable, api.Unreachable:
 		return podFailing
 	case api.ReasonUnhealthy:
@@ -189,11 +249,13 @@ func getPodState(p *api.Pod) string {
 			return podFailing
 		}
 	}
+
 	switch {
 	case p.Status.Ready:
 		return podReady
 	case p.Spec.Node == "":
 		return podPending
 	}
+
 	return podStarting
 }

@@ -40,6 +40,7 @@ type request struct {
 // serveTab connects a page: it gets all summaries, their changes, and the logs that it asks for.
 func (c *Console) serveTab(w http.ResponseWriter, r *http.Request) {
 	upgrader := websocket.Upgrader{Subprotocols: []string{feedProtocol}, EnableCompression: false} // checks the origin
+
 	ws, err := upgrader.Upgrade(w, r, nil)
 	if err != nil {
 		return // the upgrader has answered
@@ -54,6 +55,7 @@ func (c *Console) serveTab(w http.ResponseWriter, r *http.Request) {
 		defer cancel()
 		c.readRequests(ctx, ws, t)
 	}()
+
 	if err := c.sendMessages(ctx, ws, t); err != nil && ctx.Err() == nil {
 		c.cfg.Log.Debug("connection to a browser lost", "error", err)
 	}
@@ -63,10 +65,12 @@ func (c *Console) serveTab(w http.ResponseWriter, r *http.Request) {
 func (c *Console) sendMessages(ctx context.Context, ws *websocket.Conn, t *tab) error {
 	ping := time.NewTicker(pingInterval)
 	defer ping.Stop()
+
 	send := func(m any) error {
 		if err := ws.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 			return err
 		}
+
 		return ws.WriteJSON(m)
 	}
 	var last time.Time       // when the last changes were sent
@@ -89,14 +93,17 @@ func (c *Console) sendMessages(ctx context.Context, ws *websocket.Conn, t *tab) 
 			}
 		case <-due:
 			due = nil
+
 			m, more := c.feed.take(t)
 			if err := send(m); err != nil {
 				return err
 			}
+
 			if more {
 				t.notify()
 				continue
 			}
+
 			last = time.Now()
 		}
 	}
@@ -105,21 +112,25 @@ func (c *Console) sendMessages(ctx context.Context, ws *websocket.Conn, t *tab) 
 // readRequests opens and closes logs as the page asks, until the connection ends.
 func (c *Console) readRequests(ctx context.Context, ws *websocket.Conn, t *tab) {
 	ws.SetReadLimit(64 << 10)
+
 	open := map[int]context.CancelFunc{}
 	for {
 		_, text, err := ws.ReadMessage()
 		if err != nil {
 			return
 		}
+
 		var r request
 		if err := json.Unmarshal(text, &r); err != nil {
 			c.cfg.Log.Debug("unknown request of a page", "error", err)
 			return
 		}
+
 		if stop := open[r.Close]; stop != nil {
 			stop()
 			delete(open, r.Close)
 		}
+
 		if r.Log != nil && open[r.Log.ID] == nil {
 			logCtx, stop := context.WithCancel(ctx)
 			open[r.Log.ID] = stop

@@ -36,14 +36,17 @@ func TestVendored(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if len(files) != len(vendored) {
 		t.Errorf("%d third-party files, want %d", len(files), len(vendored))
 	}
+
 	for _, f := range files {
 		b, err := fs.ReadFile(embedded, "web/vendor/"+f.Name())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		sum := sha256.Sum256(b)
 		if want, known := vendored[f.Name()]; !known || !strings.HasPrefix(hex.EncodeToString(sum[:]), want) {
 			t.Errorf("%s is not the file that was published: its hash is %x", f.Name(), sum)
@@ -58,12 +61,14 @@ func TestFirstPageIsSmall(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	size := 0
 	for name, f := range files {
 		if strings.HasSuffix(name, ".js") && !strings.HasPrefix(name, "/terminal") {
 			size += len(f.gzipped)
 		}
 	}
+
 	if size > 60_000 {
 		t.Errorf("the scripts of the first page have %d bytes, want at most 60,000", size)
 	}

@@ -15,11 +15,14 @@ func TestAccessGroups(t *testing.T) {
 		want := func(groups ...string) {
 			t.Helper()
 			time.Sleep(time.Minute)
+
 			all, _, err := client.Of(tc.client, api.AccessGroups).List(tc.ctx, "", nil)
 			var got []string
 			for _, g := range all {
-				got = append(got, fmt.Sprintf("%s pods=%d rules=%t", g.Meta.Name, len(g.Spec.Addresses), g.Spec.Access.HasRules()))
+				got = append(got,
+					fmt.Sprintf("%s pods=%d rules=%t", g.Meta.Name, len(g.Spec.Addresses), g.Spec.Access.HasRules()))
 			}
+
 			if err != nil || !slices.Equal(got, groups) {
 				t.Fatalf("got the groups %q (%v), want %q", got, err, groups)
 			}
@@ -31,21 +34,32 @@ func TestAccessGroups(t *testing.T) {
 
 		tc.applyApp("db", `{"image": "good:1", "replicas": 2, "access": {"from": []}}`)
 		want("db-app0 pods=2 rules=true", "web-app0 pods=1 rules=false")
+
 		old := slices.DeleteFunc(tc.listPods(), func(p *api.Pod) bool { return p.Spec.Restricted })
 		if !slices.EqualFunc(old, before, func(a, b *api.Pod) bool { return a.Meta.UID == b.Meta.UID }) {
 			t.Error("the previous pods must stay, and only the new one must be restricted")
 		}
+
 		tc.applyApp("db", `{"image": "good:1"}`)
 		want()
 
 		namespaces := client.Of(tc.client, api.Namespaces)
-		if _, err := namespaces.Create(tc.ctx, &api.Namespace{Meta: api.Meta{Name: "team"}, Spec: api.NamespaceSpec{Access: &api.Access{To: []string{}}}}); err != nil {
+
+		_, err := namespaces.Create(tc.ctx, &api.Namespace{
+			Meta: api.Meta{Name: "team"},
+			Spec: api.NamespaceSpec{Access: &api.Access{To: []string{}}},
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		want("db-app0 pods=1 rules=false", "web-app0 pods=1 rules=false", "team-namespace0 pods=0 rules=true")
-		if err := tc.client.Call(tc.ctx, "DELETE", client.Path(api.Namespaces.Info(), "", "team"), nil, nil, nil); err != nil {
+
+		err = tc.client.Call(tc.ctx, "DELETE", client.Path(api.Namespaces.Info(), "", "team"), nil, nil, nil)
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		want()
 	})
 }

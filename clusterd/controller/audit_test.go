@@ -48,8 +48,18 @@ type entry struct {
 }
 
 func newAuditor(fail func(format string, args ...any)) *auditor {
-	return &auditor{fail: fail, seen: map[string]int64{}, pods: map[string]*api.Pod{}, apps: map[string]*api.App{}, jobs: map[string]*api.Job{},
-		nodes: map[string]*api.Node{}, spaces: map[string]*api.Namespace{}, volumes: map[string]*api.Volume{}, took: map[string]api.Charge{}, known: map[string]*api.Pod{}}
+	return &auditor{
+		fail:    fail,
+		seen:    map[string]int64{},
+		pods:    map[string]*api.Pod{},
+		apps:    map[string]*api.App{},
+		jobs:    map[string]*api.Job{},
+		nodes:   map[string]*api.Node{},
+		spaces:  map[string]*api.Namespace{},
+		volumes: map[string]*api.Volume{},
+		took:    map[string]api.Charge{},
+		known:   map[string]*api.Pod{},
+	}
 }
 
 // follow watches all kinds until ctx ends.
@@ -66,10 +76,19 @@ func (l *auditor) follow(ctx context.Context, c *client.Client) {
 		watchKind(ctx, l, c, api.Nodes, func(o *api.Node) entry { return entry{apply: keep(l.nodes, o)} }, l.nodes)
 	})
 	wg.Go(func() {
-		watchKind(ctx, l, c, api.Namespaces, func(o *api.Namespace) entry { return entry{apply: keep(l.spaces, o)} }, l.spaces)
+		watchKind(
+			ctx,
+			l,
+			c,
+			api.Namespaces,
+			func(o *api.Namespace) entry { return entry{apply: keep(l.spaces, o)} },
+			l.spaces,
+		)
 	})
 	wg.Go(func() {
-		watchKind(ctx, l, c, api.Volumes, func(o *api.Volume) entry { return entry{apply: keep(l.volumes, o)} }, l.volumes)
+		watchKind(
+			ctx, l, c, api.Volumes, func(o *api.Volume) entry { return entry{apply: keep(l.volumes, o)} }, l.volumes,
+		)
 	})
 	wg.Go(func() { watchKind(ctx, l, c, api.Pods, l.pod, l.pods) })
 }
@@ -81,17 +100,27 @@ func keep[O api.Any](in map[string]O, o O) func() {
 }
 
 // watchKind records the changes of one kind.
-func watchKind[O api.Any](ctx context.Context, l *auditor, c *client.Client, k *api.Kind[O], put func(O) entry, in map[string]O) {
+func watchKind[O api.Any](
+	ctx context.Context,
+	l *auditor,
+	c *client.Client,
+	k *api.Kind[O],
+	put func(O) entry,
+	in map[string]O,
+) {
 	l.mu.Lock()
 	l.seen[k.Plural] = 0
 	l.mu.Unlock()
+
 	for ev, err := range client.Of(c, k).Watch(ctx, "", nil, 0) {
 		if err != nil {
 			if ctx.Err() == nil {
 				l.fail("watch %s: %s", k.Plural, err)
 			}
+
 			return
 		}
+
 		l.mu.Lock()
 		switch ev.Type {
 		case api.EventPut:
@@ -103,6 +132,7 @@ func watchKind[O api.Any](ctx context.Context, l *auditor, c *client.Client, k *
 		case api.EventBookmark:
 			l.seen[k.Plural] = ev.Revision
 		}
+
 		l.mu.Unlock()
 	}
 }
@@ -122,6 +152,7 @@ func (l *auditor) pod(p *api.Pod) entry {
 			l.fail("%s went from node %s to %q", p.Meta.Name, was.Spec.Node, p.Spec.Node)
 		}
 	}
+
 	return e
 }
 
@@ -131,6 +162,7 @@ func (l *auditor) settle() {
 	defer l.mu.Unlock()
 	known := slices.Min(slices.Collect(maps.Values(l.seen)))
 	slices.SortStableFunc(l.entries, func(a, b entry) int { return cmp.Compare(a.revision, b.revision) })
+
 	for len(l.entries) > 0 && l.entries[0].revision <= known {
 		revision := l.entries[0].revision
 		var made []*api.Pod
@@ -138,13 +170,16 @@ func (l *auditor) settle() {
 			e := l.entries[0]
 			l.entries = l.entries[1:]
 			e.apply()
+
 			if p := e.made; p != nil {
 				if was := l.pods[key(p)]; was == nil || was.Meta.UID != p.Meta.UID {
 					made = append(made, p)
 				}
+
 				l.pods[key(p)] = p
 			}
 		}
+
 		l.check(made)
 	}
 }
@@ -158,6 +193,7 @@ func (l *auditor) check(made []*api.Pod) {
 			l.checkJob(p)
 		}
 	}
+
 	l.checkNodes()
 	l.checkQuotas()
 }
@@ -173,11 +209,14 @@ func (l *auditor) mates(at time.Time, is func(*api.Pod) bool) (all, alive []*api
 		if workload.HasEnded(p) || !is(p) {
 			continue
 		}
+
 		all = append(all, p)
-		if n := l.nodes["/"+p.Spec.Node]; p.Spec.Node == "" || n != nil && !n.Status.Health.Gone() && at.Sub(n.Status.Health.Since) > blind {
+		n := l.nodes["/"+p.Spec.Node]
+		if p.Spec.Node == "" || n != nil && !n.Status.Health.Gone() && at.Sub(n.Status.Health.Since) > blind {
 			alive = append(alive, p)
 		}
 	}
+
 	return all, alive
 }
 
@@ -190,7 +229,10 @@ func (l *auditor) checkApp(p *api.Pod) {
 		l.fail("%s was created for an app that does not exist", p.Meta.Name)
 		return
 	}
-	all, alive := l.mates(p.Meta.CreatedAt, func(o *api.Pod) bool { return o.Meta.Namespace == p.Meta.Namespace && o.Spec.App == p.Spec.App })
+
+	all, alive := l.mates(p.Meta.CreatedAt, func(o *api.Pod) bool {
+		return o.Meta.Namespace == p.Meta.Namespace && o.Spec.App == p.Spec.App
+	})
 	s := app.Effective
 	most := api.Desired(app) + max(api.Deref(s.Update.Surge), api.Deref(s.Update.Canary))
 	switch {
@@ -200,6 +242,7 @@ func (l *auditor) checkApp(p *api.Pod) {
 				l.fail("%s was created while %s runs on %s", p.Meta.Name, o.Meta.Name, nodeOf(p))
 			}
 		}
+
 		return
 	case s.Stateful != nil:
 		for _, o := range all {
@@ -207,10 +250,13 @@ func (l *auditor) checkApp(p *api.Pod) {
 				l.fail("%s was created while %s has its ordinal", p.Meta.Name, o.Meta.Name)
 			}
 		}
+
 		most = api.Desired(app)
 	}
+
 	if len(alive) > most {
-		l.fail("%s was created as pod number %d of app %s on nodes that are not dead, the limit is %d: %s", p.Meta.Name, len(alive), p.Spec.App, most, workload.Names(alive))
+		l.fail("%s was created as pod number %d of app %s on nodes that are not dead, the limit is %d: %s",
+			p.Meta.Name, len(alive), p.Spec.App, most, workload.Names(alive))
 	}
 }
 
@@ -220,9 +266,13 @@ func (l *auditor) checkJob(p *api.Pod) {
 		l.fail("%s was created for a job that does not exist", p.Meta.Name)
 		return
 	}
-	_, alive := l.mates(p.Meta.CreatedAt, func(o *api.Pod) bool { return o.Meta.Namespace == p.Meta.Namespace && o.Spec.Run == p.Spec.Run })
+
+	_, alive := l.mates(p.Meta.CreatedAt, func(o *api.Pod) bool {
+		return o.Meta.Namespace == p.Meta.Namespace && o.Spec.Run == p.Spec.Run
+	})
 	if most := api.Deref(job.Effective.Parallelism); len(alive) > most {
-		l.fail("%s was created as active pod number %d of run %s, the limit is %d", p.Meta.Name, len(alive), p.Spec.Run, most)
+		l.fail("%s was created as active pod number %d of run %s, the limit is %d",
+			p.Meta.Name, len(alive), p.Spec.Run, most)
 	}
 }
 
@@ -236,17 +286,21 @@ func (l *auditor) checkNodes() {
 		if p.Spec.Node == "" || p.Status.Phase.HasEnded() {
 			continue
 		}
+
 		cpu, memory := p.Spec.Requests()
 		u := used[p.Spec.Node]
 		used[p.Spec.Node] = use{u.cpu + cpu, u.memory + memory, u.pods + 1}
 	}
+
 	for name, u := range used {
 		n := l.nodes["/"+name]
 		if n == nil {
 			continue // the node was deleted, and its pods will be marked as lost
 		}
+
 		if has := n.Status.Allocatable; u.cpu > has.CPU.Milli() || u.memory > has.Memory.Bytes() || u.pods > has.Pods {
-			l.fail("pods request %dm cpu, %d bytes and %d places on %s, its capacity is %+v", u.cpu, u.memory, u.pods, name, has)
+			l.fail("pods request %dm cpu, %d bytes and %d places on %s, its capacity is %+v",
+				u.cpu, u.memory, u.pods, name, has)
 		}
 	}
 }
@@ -258,12 +312,16 @@ func (l *auditor) checkQuotas() {
 		if q == nil {
 			continue
 		}
+
 		sum := l.taken(ns.Meta.Name)
+
 		was := l.took[name]
 		l.took[name] = sum
 		exceeds := func(limit, now, before int64) bool { return now > limit && now > before }
-		if q.CPU != "" && exceeds(q.CPU.Milli(), sum.CPU, was.CPU) || q.Memory != "" && exceeds(q.Memory.Bytes(), sum.Memory, was.Memory) ||
-			q.Replicas != nil && exceeds(int64(*q.Replicas), sum.Replicas, was.Replicas) || q.Volumes != nil && exceeds(int64(*q.Volumes), sum.Volumes, was.Volumes) ||
+		if q.CPU != "" && exceeds(q.CPU.Milli(), sum.CPU, was.CPU) ||
+			q.Memory != "" && exceeds(q.Memory.Bytes(), sum.Memory, was.Memory) ||
+			q.Replicas != nil && exceeds(int64(*q.Replicas), sum.Replicas, was.Replicas) ||
+			q.Volumes != nil && exceeds(int64(*q.Volumes), sum.Volumes, was.Volumes) ||
 			q.Storage != "" && exceeds(q.Storage.Bytes(), sum.Storage, was.Storage) {
 			l.fail("namespace %s uses %+v, its quota is %+v", ns.Meta.Name, sum.Used(), *q)
 		}
@@ -280,6 +338,7 @@ func (l *auditor) taken(namespace string) (sum api.Charge) {
 				live = live.Plus(p.Spec.Charge())
 			}
 		}
+
 		sum = sum.Plus(declared.Max(live))
 	}
 	for _, a := range l.apps {
@@ -287,16 +346,19 @@ func (l *auditor) taken(namespace string) (sum api.Charge) {
 			add(a.Effective.Charge(), a.Effective.Elastic(), func(p *api.Pod) bool { return p.Spec.App == a.Meta.Name })
 		}
 	}
+
 	for _, j := range l.jobs {
 		if j.Meta.Namespace == namespace {
 			add(j.Effective.Charge(), j.Effective.Elastic(), func(p *api.Pod) bool { return p.Spec.Job == j.Meta.Name })
 		}
 	}
+
 	for _, v := range l.volumes {
 		if v.Meta.Namespace == namespace {
 			sum = sum.Plus(v.Effective.Charge())
 		}
 	}
+
 	return sum
 }
 
@@ -308,6 +370,7 @@ func (tc *testCluster) startAudit(machines []*simulatedNode) (stop func()) {
 	l := newAuditor(func(format string, args ...any) { // reports each failure once
 		mu.Lock()
 		defer mu.Unlock()
+
 		if m := fmt.Sprintf(format, args...); !told[m] {
 			told[m] = true
 			tc.t.Error(m)
@@ -322,22 +385,28 @@ func (tc *testCluster) startAudit(machines []*simulatedNode) (stop func()) {
 			l.settle()
 		}
 	})
+
 	for _, h := range machines {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				l.look(machines)
+
 				changes, err := h.Runtime.Events(ctx)
 				for err == nil {
 					if _, ok := <-changes; !ok {
 						break
 					}
+
 					l.look(machines)
 				}
+
 				sleep(ctx, 250*time.Millisecond)
 			}
 		})
 	}
+
 	synctest.Wait() // the watches start with the current objects, not with their history
+
 	return func() {
 		time.Sleep(10 * time.Second) // enough for two bookmarks of each watch
 		cancel()
@@ -350,21 +419,26 @@ func (tc *testCluster) startAudit(machines []*simulatedNode) (stop func()) {
 func (l *auditor) look(machines []*simulatedNode) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	holders := map[string]holder{}
 	for _, h := range machines {
 		runs, err := h.Runtime.List(context.Background())
 		if err != nil {
 			continue
 		}
+
 		for _, r := range runs {
 			p := l.known[r.Labels[plan.LabelUID]]
 			if r.State != runtime.Running || p == nil || p.Spec.Ordinal == nil {
 				continue
 			}
-			ordinal, me := fmt.Sprintf("%d of %s", *p.Spec.Ordinal, p.Spec.App), holder{h, r, p.Meta.Name}
+
+			ordinal := fmt.Sprintf("%d of %s", *p.Spec.Ordinal, p.Spec.App)
+			me := holder{h, r, p.Meta.Name}
 			if other, ok := holders[ordinal]; ok && other.pod != me.pod && other.overlaps(me) {
 				l.fail("two pods of ordinal %s run: %s, and %s", ordinal, other, me)
 			}
+
 			holders[ordinal] = me
 		}
 	}
@@ -388,10 +462,12 @@ func (h holder) overlaps(other holder) bool {
 	if err != nil {
 		return false
 	}
+
 	for _, r := range runs {
 		if r.ID == h.is.ID && r.StartedAt.Equal(h.is.StartedAt) {
 			return r.State == runtime.Running || r.Exit.At.After(other.is.StartedAt)
 		}
 	}
+
 	return false
 }

@@ -22,46 +22,63 @@ func TestAppFollowsItsLoad(t *testing.T) {
 				h.ServeHTTP(rw, r)
 				return
 			}
+
 			var answer api.UsageAnswer
 			for _, p := range tc.listPods() {
 				if p.Status.Ready {
 					answer.Items = append(answer.Items, api.PodUsage{UID: p.Meta.UID, CPU: percent.Load()})
 				}
 			}
+
 			rw.Header().Set("Content-Type", "application/json")
 			json.NewEncoder(rw).Encode(answer)
 		})
 	}
 	runCluster(t, 3, measure, func(tc *testCluster) {
 		const spec = `{"image":"good:%d","cpu":"100m","scale":{"min":2,"max":5,"cpu":50}}`
+
 		g := tc.applyApp("web", fmt.Sprintf(spec, 1))
-		if ro := tc.waitForRollout("web", g, 20*time.Second); ro.Phase != api.RolloutComplete || tc.countReady("") != 2 {
+		ro := tc.waitForRollout("web", g, 20*time.Second)
+		if ro.Phase != api.RolloutComplete || tc.countReady("") != 2 {
 			t.Fatalf("%+v", ro)
 		}
+
 		time.Sleep(time.Minute)
 		revision := tc.getApp("web").Meta.Revision
 		time.Sleep(10 * time.Minute)
+
 		if a := tc.getApp("web"); a.Meta.Revision != revision {
 			t.Errorf("constant usage changes the app: revision %d after %d", a.Meta.Revision, revision)
 		}
+
 		percent.Store(100)
-		tc.waitFor("more pods", time.Minute, func() bool { return tc.countReady("") == 4 && tc.getApp("web").Status.Desired == 4 })
+		tc.waitFor("more pods", time.Minute, func() bool {
+			return tc.countReady("") == 4 && tc.getApp("web").Status.Desired == 4
+		})
 		percent.Store(50)
 		time.Sleep(10 * time.Minute)
+
 		if n := tc.countReady(""); n != 4 {
 			t.Errorf("%d pods at the target, want 4", n)
 		}
+
 		percent.Store(5)
 		time.Sleep(4 * time.Minute)
+
 		if n := tc.countReady(""); n != 4 {
 			t.Errorf("%d pods before the window has passed, want 4", n)
 		}
+
 		tc.waitFor("fewer pods", 3*time.Minute, func() bool { return tc.countReady("") == 2 })
+
 		a := tc.getApp("web")
 		if a.Meta.Generation != g || a.Status.Rollout.Number != 1 || a.Spec.Replicas != nil {
 			t.Errorf("the autoscaler changed the spec: %+v", a)
 		}
-		if ro := tc.waitForRollout("web", tc.applyApp("web", fmt.Sprintf(spec, 2)), 2*time.Minute); ro.Phase != api.RolloutComplete {
+
+		if ro := tc.waitForRollout(
+			"web", tc.applyApp("web", fmt.Sprintf(spec, 2)), 2*time.Minute,
+		); ro.Phase != api.RolloutComplete {
 			t.Errorf("the rollout of a scaled app is %+v", ro)
 		}
 	})

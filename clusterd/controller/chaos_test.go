@@ -26,11 +26,19 @@ import (
 // make chaos runs many seeds.
 func TestChaos(t *testing.T) {
 	skipIfRacing(t)
+
 	first, n := getSeeds(t, 3)
 	for seed := first; seed < first+n; seed++ {
 		ok := t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 11))
-			s := &faults{rng: rand.New(rand.NewPCG(seed, 1)), delay: time.Duration(rng.IntN(1500)) * time.Millisecond, cutEvery: 5 + rng.IntN(20), forgets: true, loseEvery: 9 + rng.IntN(20), killEvery: 25 + rng.IntN(40)}
+			s := &faults{
+				rng:       rand.New(rand.NewPCG(seed, 1)),
+				delay:     time.Duration(rng.IntN(1500)) * time.Millisecond,
+				cutEvery:  5 + rng.IntN(20),
+				forgets:   true,
+				loseEvery: 9 + rng.IntN(20),
+				killEvery: 25 + rng.IntN(40),
+			}
 			wrap := func(tc *testCluster, h http.Handler) http.Handler { s.next = h; return s }
 			runFaultyCluster(t, 0, s, wrap, func(tc *testCluster) { runChaos(tc, rng) })
 		})
@@ -54,6 +62,7 @@ func (tc *testCluster) startNode(name string, n int) *simulatedNode {
 	if _, err := client.Of(tc.client, api.Nodes).Create(tc.ctx, &api.Node{Meta: api.Meta{Name: name}}); err != nil {
 		tc.t.Fatal(err)
 	}
+
 	h := &simulatedNode{tc: tc, name: name}
 	inner := tc.server.InProcess(apiserver.Identity{Role: apiserver.RoleNode, Name: name})
 	gate := http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
@@ -61,13 +70,20 @@ func (tc *testCluster) startNode(name string, n int) *simulatedNode {
 			http.Error(rw, `{"status":503,"detail":"cannot reach the server"}`, http.StatusServiceUnavailable)
 			return
 		}
+
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
 		inner.ServeHTTP(&cuttable{rw, h, cancel}, r.WithContext(ctx))
 	})
-	h.Node = hollow.New(hollow.Config{Name: name, Client: client.InProcess(gate), Subnet: netip.MustParsePrefix(fmt.Sprintf("10.244.%d.0/24", n)),
-		Has: api.Resources{CPU: "550m", Memory: "2Gi", Pods: 6}, Lease: filepath.Join(tc.t.TempDir(), "lease")})
+	h.Node = hollow.New(hollow.Config{
+		Name:   name,
+		Client: client.InProcess(gate),
+		Subnet: netip.MustParsePrefix(fmt.Sprintf("10.244.%d.0/24", n)),
+		Has:    api.Resources{CPU: "550m", Memory: "2Gi", Pods: 6},
+		Lease:  filepath.Join(tc.t.TempDir(), "lease"),
+	})
 	h.start()
+
 	return h
 }
 
@@ -83,6 +99,7 @@ func (c *cuttable) Write(b []byte) (int, error) {
 		c.stop()
 		return 0, fmt.Errorf("disconnected")
 	}
+
 	return c.ResponseWriter.Write(b)
 }
 
@@ -101,15 +118,18 @@ func (h *simulatedNode) kill() {
 		h.stop()
 		h.stop = nil
 	}
+
 	h.seen()
 }
 
 // back repairs everything on the node.
 func (h *simulatedNode) back() {
 	h.cut.Store(false)
+
 	if h.stop == nil {
 		h.start()
 	}
+
 	h.seen()
 }
 
@@ -129,6 +149,7 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 	for i := range 3 {
 		nodes = append(nodes, tc.startNode(fmt.Sprintf("w%d", i+1), i+1))
 	}
+
 	defer func() {
 		for _, h := range nodes {
 			h.kill()
@@ -144,29 +165,43 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 		if rng.IntN(5) == 0 {
 			return "exit-1-after-2s"
 		}
+
 		return fmt.Sprintf("%s:%d", name, rng.IntN(3))
 	}
 	specs := map[string]func() string{
 		"web": func() string {
-			return fmt.Sprintf(`{"image":%q,"replicas":%d,"cpu":"100m","memory":"64Mi","update":{"deadline":"2m","surge":%d%s}}`, image("web"), 1+rng.IntN(4), surge, canary)
+			return fmt.Sprintf(
+				`{"image":%q,"replicas":%d,"cpu":"100m","memory":"64Mi","update":{"deadline":"2m","surge":%d%s}}`,
+				image("web"), 1+rng.IntN(4), surge, canary,
+			)
 		},
 		"db": func() string {
-			return fmt.Sprintf(`{"image":%q,"replicas":%d,"stateful":{"order":%q},"cpu":"200m","memory":"64Mi","update":{"deadline":"2m"},"stop":{"grace_period":"5s"}}`, image("db"), 1+rng.IntN(3), order)
+			return fmt.Sprintf(
+				`{"image":%q,"replicas":%d,"stateful":{"order":%q},"cpu":"200m","memory":"64Mi","update":{"deadline":"2m"},"stop":{"grace_period":"5s"}}`,
+				image("db"), 1+rng.IntN(3), order,
+			)
 		},
 		"log": func() string {
-			return fmt.Sprintf(`{"image":%q,"per_node":true,"cpu":"20m","memory":"16Mi","update":{"deadline":"2m"}}`, image("log"))
+			return fmt.Sprintf(`{"image":%q,"per_node":true,"cpu":"20m","memory":"16Mi","update":{"deadline":"2m"}}`,
+				image("log"))
 		},
 	}
+
 	names := slices.Sorted(maps.Keys(specs))
 	declare := func(name string) {
-		if _, err := tc.tryApplyApp(name, specs[name]()); err != nil && !api.Is(err, api.Conflict) { // the quota has no room
+		_, err := tc.tryApplyApp(name, specs[name]())
+		if err != nil && !api.Is(err, api.Conflict) { // the quota has no room
 			tc.t.Fatal(err)
 		}
 	}
 	for _, name := range names {
 		declare(name)
 	}
-	tc.applyJob("tick", fmt.Sprintf(`{"image":"report","schedule":"* * * * *","concurrency":%q,"completions":3,"parallelism":2,"cpu":"50m","memory":"16Mi"}`, overlap))
+
+	tc.applyJob("tick", fmt.Sprintf(
+		`{"image":"report","schedule":"* * * * *","concurrency":%q,"completions":3,"parallelism":2,"cpu":"50m","memory":"16Mi"}`,
+		overlap,
+	))
 	var story []string
 	began := time.Now()
 	note := func(format string, args ...any) {
@@ -177,8 +212,10 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 			tc.t.Logf("what happened: %s", strings.Join(story, "; "))
 		}
 	}()
+
 	for range 25 {
 		time.Sleep(time.Duration(500+rng.IntN(12000)) * time.Millisecond)
+
 		h := nodes[rng.IntN(len(nodes))]
 		switch rng.IntN(8) {
 		case 0, 1:
@@ -201,25 +238,32 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 			declare(name)
 			note("%s changes", name)
 		}
+
 		if tc.t.Failed() {
 			tc.dump()
 			return
 		}
 	}
+
 	for _, h := range nodes {
 		h.back()
 	}
+
 	tc.waitFor("all workloads are as declared", 15*time.Minute, func() bool {
 		all := true
 		for _, name := range names {
 			a := tc.getApp(name)
-			if a == nil || a.Status.Rollout.Phase.Terminal() && strings.HasPrefix(a.Effective.Image, "exit") { // the quota had no room, or there was nothing to roll back to
+			// the quota had no room, or there was nothing to roll back to
+			if a == nil || a.Status.Rollout.Phase.Terminal() && strings.HasPrefix(a.Effective.Image, "exit") {
 				declare(name)
 				all = false
 				continue
 			}
-			all = all && a.Status.Rollout.Phase.Terminal() && (a.Status.Ready == api.Desired(a) || a.Status.Refused != nil)
+
+			all = all && a.Status.Rollout.Phase.Terminal() &&
+				(a.Status.Ready == api.Desired(a) || a.Status.Refused != nil)
 		}
+
 		return all
 	})
 	audited()

@@ -48,16 +48,28 @@ func runCluster(t *testing.T, nodes int, wrap func(*testCluster, http.Handler) h
 }
 
 // runFaultyCluster does the same, and starts another leader when the faults have killed one.
-func runFaultyCluster(t *testing.T, nodes int, s *faults, wrap func(*testCluster, http.Handler) http.Handler, f func(tc *testCluster)) {
+func runFaultyCluster(
+	t *testing.T,
+	nodes int,
+	s *faults,
+	wrap func(*testCluster, http.Handler) http.Handler,
+	f func(tc *testCluster),
+) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		s.deaths = make(chan struct{}, 1) // belongs to the bubble of this test
 		images := new(registry)
-		server, err := apiserver.Open(ctx, apiserver.Config{PodsCIDR: "10.128.0.0/9", Log: hclog.NewNullLogger(), Registry: images})
+
+		server, err := apiserver.Open(ctx, apiserver.Config{
+			PodsCIDR: "10.128.0.0/9",
+			Log:      hclog.NewNullLogger(),
+			Registry: images,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		serverEnded := make(chan struct{})
 		serverCtx, stopServer := context.WithCancel(context.WithoutCancel(ctx))
 		go func() { server.Run(serverCtx); close(serverEnded) }()
@@ -71,13 +83,25 @@ func runFaultyCluster(t *testing.T, nodes int, s *faults, wrap func(*testCluster
 		}()
 		handler := server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "loops"})
 		user := client.InProcess(server.InProcess(apiserver.Identity{Role: apiserver.RoleUser, Name: "ada"}))
-		tc := &testCluster{t: t, ctx: ctx, client: user, server: server, signals: newFakeSignals(), machine: map[string]*machine{}, ns: api.DefaultNamespace, registry: images}
+
+		tc := &testCluster{
+			t:        t,
+			ctx:      ctx,
+			client:   user,
+			server:   server,
+			signals:  newFakeSignals(),
+			machine:  map[string]*machine{},
+			ns:       api.DefaultNamespace,
+			registry: images,
+		}
 		for i := range nodes {
 			tc.addNode(fmt.Sprintf("w%d", i+1), "2", "2Gi")
 		}
+
 		if wrap != nil {
 			handler = wrap(tc, handler)
 		}
+
 		wg.Go(func() {
 			for ctx.Err() == nil { // another leader follows
 				term, end := context.WithCancel(ctx)
@@ -94,9 +118,11 @@ func runFaultyCluster(t *testing.T, nodes int, s *faults, wrap func(*testCluster
 				end()
 			}
 		})
+
 		for _, m := range tc.machine {
 			wg.Go(func() { m.run(ctx) })
 		}
+
 		tc.waitForNodes()
 		f(tc)
 	})
@@ -108,9 +134,11 @@ func (tc *testCluster) followLeadership(ctx context.Context, handler http.Handle
 	for fence := range tc.server.LeaderTerms(ctx) {
 		end()
 		end = func() {}
+
 		if fence == 0 {
 			continue
 		}
+
 		term, stop := context.WithCancel(ctx)
 		done := make(chan struct{})
 		go func() {
@@ -119,6 +147,7 @@ func (tc *testCluster) followLeadership(ctx context.Context, handler http.Handle
 		}()
 		end = func() { stop(); <-done }
 	}
+
 	end()
 }
 
@@ -128,13 +157,23 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client) {
 	if os.Getenv("CLUSTERD_TEST_LOG") != "" {
 		log = hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: os.Stderr, TimeFormat: "05.000"})
 	}
+
 	caches := reconcile.NewCaches(c, log)
 	var wg sync.WaitGroup
 	wg.Go(func() { caches.Run(ctx) })
 	pods := scheduler.New(scheduler.Config{Client: c, Caches: caches, Log: log})
 	wg.Go(func() { pods.Run(ctx) })
 	wg.Go(func() {
-		Run(ctx, Config{Client: c, Caches: caches, Scheduler: pods, Signals: tc.signals, Leases: tc.server.Leases(), Vault: tc.server.Vault(0), Now: tc.now, Log: log})
+		Run(ctx, Config{
+			Client:    c,
+			Caches:    caches,
+			Scheduler: pods,
+			Signals:   tc.signals,
+			Leases:    tc.server.Leases(),
+			Vault:     tc.server.Vault(0),
+			Now:       tc.now,
+			Log:       log,
+		})
 	})
 	wg.Wait()
 }
@@ -146,16 +185,24 @@ func (tc *testCluster) now() time.Time { return api.Now().Add(time.Duration(tc.c
 func (tc *testCluster) addNode(name, cpu, memory string) {
 	nodes := client.Of(tc.client, api.Nodes)
 	n := &api.Node{Meta: api.Meta{Name: name, Labels: map[string]string{"zone": "z" + name[1:]}}}
+
 	n, err := nodes.Create(tc.ctx, n)
 	if err != nil {
 		tc.t.Fatal(err)
 	}
+
 	n.Status.Allocatable = api.Resources{CPU: api.CPU(cpu), Memory: api.Memory(memory), Pods: 20}
 	if _, err := nodes.PutStatus(tc.ctx, n); err != nil {
 		tc.t.Fatal(err)
 	}
+
 	system := client.InProcess(tc.server.InProcess(apiserver.Identity{Role: apiserver.RoleNode, Name: name}))
-	tc.machine[name] = &machine{name: name, pods: client.Of(system, api.Pods), started: map[string]bool{}, badVersions: &tc.badVersions}
+	tc.machine[name] = &machine{
+		name:        name,
+		pods:        client.Of(system, api.Pods),
+		started:     map[string]bool{},
+		badVersions: &tc.badVersions,
+	}
 	tc.signals.set(name, health.GossipAlive, true)
 }
 
@@ -163,16 +210,21 @@ func (tc *testCluster) addNode(name, cpu, memory string) {
 // the test after the timeout.
 func (tc *testCluster) waitFor(what string, within time.Duration, ok func() bool) time.Duration {
 	tc.t.Helper()
+
 	start := time.Now()
 	for time.Since(start) <= within {
 		synctest.Wait()
+
 		if ok() {
 			return time.Since(start)
 		}
+
 		time.Sleep(100 * time.Millisecond)
 	}
+
 	tc.dump()
 	tc.t.Fatalf("timeout after %s: %s", within, what)
+
 	return 0
 }
 
@@ -181,9 +233,11 @@ func (tc *testCluster) dump() {
 	for _, a := range apps {
 		tc.t.Logf("app %s gen %d: %+v", a.Meta.Name, a.Meta.Generation, a.Status)
 	}
+
 	for _, p := range tc.listPods() {
 		tc.t.Logf("pod %s on %q deleting=%v %+v", p.Meta.Name, p.Spec.Node, p.Meta.IsDeleting(), p.Status)
 	}
+
 	nodes, _, _ := client.Of(tc.client, api.Nodes).List(tc.ctx, "", nil)
 	for _, n := range nodes {
 		tc.t.Logf("node %s %+v", n.Meta.Name, n.Status.Health)
@@ -195,6 +249,7 @@ func (tc *testCluster) listPods() []*api.Pod {
 	if err != nil {
 		tc.t.Fatal(err)
 	}
+
 	return pods
 }
 
@@ -203,6 +258,7 @@ func (tc *testCluster) getApp(name string) *api.App {
 	if err != nil && !api.Is(err, api.NotFound) {
 		tc.t.Fatal(err)
 	}
+
 	return a
 }
 
@@ -210,10 +266,12 @@ func (tc *testCluster) getApp(name string) *api.App {
 // those of good:1 become ready. See machine for the others.
 func (tc *testCluster) applyApp(name, spec string) int64 {
 	tc.t.Helper()
+
 	generation, err := tc.tryApplyApp(name, spec)
 	if err != nil {
 		tc.t.Fatal(err)
 	}
+
 	return generation
 }
 
@@ -222,12 +280,14 @@ func (tc *testCluster) tryApplyApp(name, spec string) (generation int64, err err
 	a := new(api.App)
 	body := json.RawMessage(fmt.Sprintf(`{"spec":%s}`, spec))
 	err = tc.client.Call(tc.ctx, http.MethodPut, client.Path(api.Apps.Info(), tc.ns, name), nil, body, a)
+
 	return a.Meta.Generation, err
 }
 
 // setQuota sets the quota of the namespace.
 func (tc *testCluster) setQuota(q api.Quota) {
 	tc.t.Helper()
+
 	ns := &api.Namespace{Meta: api.Meta{Name: tc.ns}, Spec: api.NamespaceSpec{Quota: &q}}
 	if _, err := client.Of(tc.client, api.Namespaces).Put(tc.ctx, ns); err != nil {
 		tc.t.Fatal(err)
@@ -242,6 +302,7 @@ func (tc *testCluster) waitForRollout(name string, generation int64, within time
 		ro = tc.getApp(name).Status.RolloutOf(generation)
 		return ro != nil && ro.Phase.Terminal()
 	})
+
 	return ro
 }
 
@@ -252,6 +313,7 @@ func (tc *testCluster) countReady(revision string) (n int) {
 			n++
 		}
 	}
+
 	return n
 }
 
@@ -265,30 +327,39 @@ type fakeSignals struct {
 }
 
 func newFakeSignals() *fakeSignals {
-	return &fakeSignals{gossip: map[string]health.Gossip{}, machines: map[string]health.Machine{}, streams: map[string]time.Time{}, changed: make(chan struct{}, 1)}
+	return &fakeSignals{
+		gossip:   map[string]health.Gossip{},
+		machines: map[string]health.Machine{},
+		streams:  map[string]time.Time{},
+		changed:  make(chan struct{}, 1),
+	}
 }
 
 func (h *fakeSignals) set(node string, state health.GossipState, connected bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.gossip[node] = health.Gossip{State: state, Since: time.Now()}
 	if _, was := h.streams[node]; connected && !was {
 		h.streams[node] = time.Now()
 	} else if !connected {
 		delete(h.streams, node)
 	}
+
 	h.signal()
 }
 
 func (h *fakeSignals) Gossip() map[string]health.Gossip {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	return maps.Clone(h.gossip)
 }
 
 func (h *fakeSignals) Connections() map[string]time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	return maps.Clone(h.streams)
 }
 
@@ -296,6 +367,7 @@ func (h *fakeSignals) Connections() map[string]time.Time {
 func (h *fakeSignals) Machines(silent map[string]string) map[string]health.Machine {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	out := map[string]health.Machine{}
 	for node := range silent {
 		out[node] = health.Machine{State: health.MachineSilent}
@@ -303,6 +375,7 @@ func (h *fakeSignals) Machines(silent map[string]string) map[string]health.Machi
 			out[node] = m
 		}
 	}
+
 	return out
 }
 
@@ -359,22 +432,27 @@ func (m *machine) setPower(on bool) {
 func (m *machine) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	for ctx.Err() == nil {
 		for ev, err := range m.pods.Watch(ctx, "", client.By("node", m.name), 0) {
 			if err != nil {
 				break
 			}
+
 			if ev.Type != api.EventPut {
 				continue
 			}
+
 			pod := ev.Object
 			if m.startOnce(pod.Meta.UID) {
 				wg.Go(func() { m.start(ctx, pod) })
 			}
+
 			if pod.Meta.IsDeleting() && m.startOnce(pod.Meta.UID+"/stop") {
 				wg.Go(func() { m.stop(ctx, pod) })
 			}
 		}
+
 		sleep(ctx, time.Second)
 	}
 }
@@ -382,10 +460,13 @@ func (m *machine) run(ctx context.Context) {
 func (m *machine) startOnce(what string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.off || m.started[what] {
 		return false
 	}
+
 	m.started[what] = true
+
 	return true
 }
 
@@ -395,25 +476,36 @@ func (m *machine) start(ctx context.Context, pod *api.Pod) {
 	node, _ := strconv.Atoi(m.name[1:])
 	ip := fmt.Sprintf("10.%d.%d.%d", 244+node>>8, node&255, m.ip)
 	m.mu.Unlock()
-	m.report(ctx, pod, func(st *api.PodStatus) { st.Phase, st.IP, st.Reason, st.Message = api.PhaseRunning, ip, "", "" })
+	m.report(ctx, pod, func(st *api.PodStatus) {
+		st.Phase = api.PhaseRunning
+		st.IP = ip
+		st.Reason = ""
+		st.Message = ""
+	})
+
 	image, tag, _ := strings.Cut(pod.Spec.Image, ":")
 	if strings.HasSuffix(tag, "@"+badDigest) {
 		image = "bad"
 	}
+
 	for _, hash := range pod.Spec.Contents {
 		if _, bad := m.badVersions.Load(hash); bad {
 			image = "bad"
 		}
 	}
+
 	m.mu.Lock()
 	if image == m.badImage {
 		image = "bad"
 	}
+
 	m.mu.Unlock()
+
 	if pod.Spec.Once {
 		m.finish(ctx, pod, image)
 		return
 	}
+
 	switch image {
 	case "good", "stuck":
 		sleep(ctx, time.Second)
@@ -423,7 +515,13 @@ func (m *machine) start(ctx context.Context, pod *api.Pod) {
 		code := 7
 		m.report(ctx, pod, func(st *api.PodStatus) {
 			st.Reason = "crash_loop"
-			st.Fatal = &api.Cause{Reason: "crash_loop", Message: "main exited with code 7 three times", Container: "main", ExitCode: &code, Log: []string{"no such file"}}
+			st.Fatal = &api.Cause{
+				Reason:    "crash_loop",
+				Message:   "main exited with code 7 three times",
+				Container: "main",
+				ExitCode:  &code,
+				Log:       []string{"no such file"},
+			}
 		})
 	case "absent":
 		sleep(ctx, time.Second)
@@ -432,7 +530,10 @@ func (m *machine) start(ctx context.Context, pod *api.Pod) {
 		})
 	case "dies":
 		sleep(ctx, 2*time.Second)
-		m.report(ctx, pod, func(st *api.PodStatus) { st.Phase, st.EndedAt = api.PhaseFailed, time.Now().UTC() })
+		m.report(ctx, pod, func(st *api.PodStatus) {
+			st.Phase = api.PhaseFailed
+			st.EndedAt = time.Now().UTC()
+		})
 	}
 }
 
@@ -447,53 +548,79 @@ func (m *machine) finish(ctx context.Context, pod *api.Pod, image string) {
 		sleep(ctx, time.Second)
 		code := 7
 		m.report(ctx, pod, func(st *api.PodStatus) {
-			st.Phase, st.EndedAt = api.PhaseFailed, time.Now().UTC()
-			st.Fatal = &api.Cause{Reason: "exited", Message: "main exited with code 7", Container: "main", ExitCode: &code, Log: []string{"no such table"}}
+			st.Phase = api.PhaseFailed
+			st.EndedAt = time.Now().UTC()
+			st.Fatal = &api.Cause{
+				Reason:    "exited",
+				Message:   "main exited with code 7",
+				Container: "main",
+				ExitCode:  &code,
+				Log:       []string{"no such table"},
+			}
 		})
+
 		return
 	default:
 		return
 	}
-	m.report(ctx, pod, func(st *api.PodStatus) { st.Phase, st.EndedAt = api.PhaseSucceeded, time.Now().UTC() })
+
+	m.report(ctx, pod, func(st *api.PodStatus) {
+		st.Phase = api.PhaseSucceeded
+		st.EndedAt = time.Now().UTC()
+	})
 }
 
 func (m *machine) stop(ctx context.Context, pod *api.Pod) {
-	m.report(ctx, pod, func(st *api.PodStatus) { st.Phase, st.Ready = api.PhaseStopping, false })
+	m.report(ctx, pod, func(st *api.PodStatus) {
+		st.Phase = api.PhaseStopping
+		st.Ready = false
+	})
+
 	if strings.HasPrefix(pod.Spec.Image, "stuck:") {
 		m.report(ctx, pod, func(st *api.PodStatus) { st.Message = "its volume is busy" })
 		return
 	}
+
 	sleep(ctx, time.Second)
-	m.report(ctx, pod, func(st *api.PodStatus) { st.Phase, st.EndedAt = api.PhaseSucceeded, time.Now().UTC() })
+	m.report(ctx, pod, func(st *api.PodStatus) {
+		st.Phase = api.PhaseSucceeded
+		st.EndedAt = time.Now().UTC()
+	})
 }
 
 // report writes the status of a pod as an agent does, which has its own copy of the pod.
 func (m *machine) report(ctx context.Context, pod *api.Pod, change func(*api.PodStatus)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.off || pod.Status.Phase.HasEnded() || pod.Status.Phase == api.PhaseStopping && pod.Status.Ready {
 		return
 	}
+
 	next := *pod
 	now, err := m.pods.Get(ctx, pod.Meta.Namespace, pod.Meta.Name)
 	if err != nil || now.Meta.UID != pod.Meta.UID {
 		return
 	}
+
 	next.Status = now.Status
 	stopping := next.Status.Phase == api.PhaseStopping
 	change(&next.Status)
+
 	if stopping {
 		next.Status.Ready = false
 		if !next.Status.Phase.HasEnded() {
 			next.Status.Phase = api.PhaseStopping
 		}
 	}
+
 	m.pods.PutStatus(ctx, &next)
 }
 
 func sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
+
 	select {
 	case <-ctx.Done():
 	case <-t.C:

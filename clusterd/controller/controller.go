@@ -47,7 +47,10 @@ type Config struct {
 
 // Run runs all controllers until ctx ends, and then returns nil.
 func Run(ctx context.Context, cfg Config) error {
-	c, caches, log := cfg.Client, cfg.Caches, cfg.Log
+	c := cfg.Client
+	caches := cfg.Caches
+	log := cfg.Log
+
 	loops := []reconcile.Loop{
 		app.NewLoop(c, caches, cfg.Scheduler, log),
 		job.NewLoop(c, caches, cfg.Now, log),
@@ -67,6 +70,8 @@ func Run(ctx context.Context, cfg Config) error {
 	for _, l := range loops {
 		wg.Go(func() { l.Run(ctx, log) })
 	}
+
 	wg.Wait()
+
 	return nil
 }

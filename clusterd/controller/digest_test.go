@@ -28,6 +28,7 @@ func (r *registry) Digest(_ context.Context, ref, _, _ string) (string, error) {
 	if !ok {
 		return "", errors.New("the registry has no such image")
 	}
+
 	return digest.(string), nil
 }
 
@@ -39,6 +40,7 @@ func (tc *testCluster) countImages() map[string]int {
 			out[p.Spec.Image]++
 		}
 	}
+
 	return out
 }
 
@@ -48,21 +50,29 @@ func TestRollbackRestoresDigest(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		tc.registry.push("good:1", goodDigest)
 		tc.completeApp("web", `{"image":"good:1","replicas":3}`)
+
 		was := tc.getApp("web").Status.Rollout
 		if was.Image != "good:1" || was.Images["good:1"] != goodDigest || tc.countImages()["good:1@"+goodDigest] != 3 {
 			t.Fatalf("%+v, pods %v", was, tc.countImages())
 		}
+
 		tc.registry.push("good:1", otherDigest)
+
 		g2 := tc.applyApp("web", `{"image":"bad:1","replicas":3}`)
 		if ro := tc.waitForRollout("web", g2, time.Minute); ro.Phase != api.RolloutRolledBack {
 			t.Fatalf("%+v", ro)
 		}
+
 		back := tc.waitForRollout("web", g2+1, time.Minute)
 		a := tc.getApp("web")
-		if back.Phase != api.RolloutComplete || back.Revision != was.Revision || a.Effective.Image != "good:1@"+goodDigest || a.Spec.Image != "good:1" {
+		if back.Phase != api.RolloutComplete || back.Revision != was.Revision ||
+			a.Effective.Image != "good:1@"+goodDigest || a.Spec.Image != "good:1" {
 			t.Errorf("%+v, %s", back, a.Effective.Image)
 		}
-		tc.waitFor("all pods run the previous digest", 20*time.Second, func() bool { return tc.countImages()["good:1@"+goodDigest] == 3 && len(tc.listPods()) == 3 })
+
+		tc.waitFor("all pods run the previous digest", 20*time.Second, func() bool {
+			return tc.countImages()["good:1@"+goodDigest] == 3 && len(tc.listPods()) == 3
+		})
 	})
 }
 
@@ -81,19 +91,27 @@ func TestTagIsResolvedAgain(t *testing.T) {
 			return ro.Number == 2 && ro.Phase == api.RolloutComplete
 		})
 		tc.completeApp("web", `{"image":"good:1","replicas":3}`)
+
 		if tc.countImages()["good:1@"+goodDigest] != 3 {
 			t.Fatalf("%v", tc.countImages())
 		}
+
 		tc.applyApp("web", `{"image":"never:1","replicas":3}`)
 		time.Sleep(2 * time.Second)
 		g := tc.applyApp("web", `{"image":"good:1","replicas":3}`)
-		if ro := tc.waitForRollout("web", g, time.Minute); ro.Phase != api.RolloutRolledBack || ro.Images["good:1"] != badDigest {
+
+		ro := tc.waitForRollout("web", g, time.Minute)
+		if ro.Phase != api.RolloutRolledBack || ro.Images["good:1"] != badDigest {
 			t.Fatalf("%+v", ro)
 		}
+
 		back := tc.waitForRollout("web", g+1, time.Minute)
 		if a := tc.getApp("web"); back.Phase != api.RolloutComplete || a.Effective.Image != "good:1@"+goodDigest {
 			t.Errorf("%+v, %s", back, a.Effective.Image)
 		}
-		tc.waitFor("all pods run the digest that was healthy", 20*time.Second, func() bool { return tc.countImages()["good:1@"+goodDigest] == 3 && len(tc.listPods()) == 3 })
+
+		tc.waitFor("all pods run the digest that was healthy", 20*time.Second, func() bool {
+			return tc.countImages()["good:1@"+goodDigest] == 3 && len(tc.listPods()) == 3
+		})
 	})
 }

@@ -13,19 +13,30 @@ import (
 // and that a cancelled drain leaves no status.
 func TestDrainEndsAtItsDeadline(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
-		nodes, pods := client.Of(tc.client, api.Nodes), client.Of(tc.client, api.Pods)
+		nodes := client.Of(tc.client, api.Nodes)
+		pods := client.Of(tc.client, api.Pods)
 		bare := &api.Pod{Meta: api.Meta{Namespace: tc.ns, Name: "bare"}}
-		bare.Spec.Image, bare.Spec.Placement = "good:1", &api.Placement{Require: map[string]string{"zone": "z1"}}
-		system := client.Of(client.InProcess(tc.server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"})), api.Pods)
+
+		bare.Spec.Image = "good:1"
+		bare.Spec.Placement = &api.Placement{Require: map[string]string{"zone": "z1"}}
+		system := client.Of(
+			client.InProcess(tc.server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"})),
+			api.Pods,
+		)
 		if _, err := system.Create(tc.ctx, bare); err != nil {
 			t.Fatal(err)
 		}
-		tc.waitFor("the pod runs", time.Minute, func() bool { p, _ := pods.Get(tc.ctx, tc.ns, "bare"); return p != nil && p.Status.Ready })
+
+		tc.waitFor("the pod runs", time.Minute, func() bool {
+			p, _ := pods.Get(tc.ctx, tc.ns, "bare")
+			return p != nil && p.Status.Ready
+		})
 		set := func(d *api.Drain) {
 			n, err := nodes.Get(tc.ctx, "", "w1")
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			n.Spec.Drain = d
 			if _, err := nodes.Put(tc.ctx, n); err != nil {
 				t.Fatal(err)
@@ -36,6 +47,7 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			return n.Status.Drain
 		}
 		set(&api.Drain{Deadline: "1m"})
@@ -43,9 +55,12 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 			d := drain()
 			return d != nil && d.Phase == api.DrainRunning && d.Left == 1 && len(d.Waits) == 1
 		})
-		if took := tc.waitFor("the drain is over", 2*time.Minute, func() bool { return drain().Phase == api.DrainDone }); took < 50*time.Second {
+
+		took := tc.waitFor("the drain is over", 2*time.Minute, func() bool { return drain().Phase == api.DrainDone })
+		if took < 50*time.Second {
 			t.Errorf("the drain ended after %s, want a minute", took)
 		}
+
 		set(nil)
 		tc.waitFor("the status has no drain", 10*time.Second, func() bool { return drain() == nil })
 	})
@@ -63,22 +78,28 @@ func TestDrainFollowsTheApps(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			return n
 		}
+
 		n := node()
 		n.Spec.Drain = &api.Drain{}
 		if _, err := nodes.Put(tc.ctx, n); err != nil {
 			t.Fatal(err)
 		}
+
 		waited := false
 		tc.waitFor("the drain is over", time.Minute, func() bool {
 			if tc.countReady("") == 0 {
 				t.Error("no pod is ready")
 			}
+
 			d := node().Status.Drain
 			waited = waited || d != nil && d.Phase == api.DrainRunning && len(d.Waits) == 1
+
 			return d != nil && d.Phase == api.DrainDone
 		})
+
 		if pods := tc.listPods(); !waited || len(pods) != 1 || pods[0].Spec.Node == on {
 			t.Errorf("the status reported a wait: %v; %d pods exist, want one on another node", waited, len(pods))
 		}

@@ -22,6 +22,7 @@ func TestDeposedLeaderChangesNothing(t *testing.T) {
 			next, stop := iter.Pull(tc.server.LeaderTerms(tc.ctx))
 			defer stop()
 			fence, _ := next()
+
 			return fence
 		}
 		old := token()
@@ -33,24 +34,32 @@ func TestDeposedLeaderChangesNothing(t *testing.T) {
 		count := http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 			code := &statusWriter{ResponseWriter: rw}
 			s.ServeHTTP(code, r)
+
 			if code.code == http.StatusPreconditionFailed {
 				refused.Add(1)
 			}
 		})
+
 		if now := token(); now <= old {
 			t.Fatalf("fence %d after %d", now, old)
 		}
+
 		go tc.runLeader(tc.ctx, client.InProcess(count).WithFence(func() int64 { return old }))
 
 		stop := watchLimits(tc, "web", 3, 1, 2)
-		if ro := tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:2","replicas":3}`), 10*time.Minute); ro.Phase != api.RolloutComplete {
+
+		ro := tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:2","replicas":3}`), 10*time.Minute)
+		if ro.Phase != api.RolloutComplete {
 			t.Fatalf("%+v", ro)
 		}
+
 		time.Sleep(time.Minute)
 		stop()
+
 		if refused.Load() == 0 {
 			t.Error("the previous leader sent no writes, so the test proves nothing")
 		}
+
 		// Requests that change nothing succeed, but are no writes.
 		for _, p := range tc.listPods() {
 			if strings.Contains(p.Meta.WrittenBy, "deposed") {

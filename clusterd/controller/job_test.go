@@ -20,6 +20,7 @@ func (tc *testCluster) getJob(name string) *api.Job {
 	if err != nil && !api.Is(err, api.NotFound) {
 		tc.t.Fatal(err)
 	}
+
 	return j
 }
 
@@ -28,9 +29,12 @@ func (tc *testCluster) applyJob(name, spec string) *api.Job {
 	tc.t.Helper()
 	j := new(api.Job)
 	body := json.RawMessage(fmt.Sprintf(`{"spec":%s}`, spec))
-	if err := tc.client.Call(tc.ctx, http.MethodPut, client.Path(api.Jobs.Info(), tc.ns, name), nil, body, j); err != nil {
+
+	err := tc.client.Call(tc.ctx, http.MethodPut, client.Path(api.Jobs.Info(), tc.ns, name), nil, body, j)
+	if err != nil {
 		tc.t.Fatal(err)
 	}
+
 	return j
 }
 
@@ -43,9 +47,12 @@ func (tc *testCluster) waitForRun(name string, generation int64, within time.Dur
 		if st.ObservedGeneration < generation || len(st.Runs) == 0 {
 			return false
 		}
+
 		run = st.Runs[0]
+
 		return run.Phase.HasEnded() && run.Active == 0
 	})
+
 	return run
 }
 
@@ -55,34 +62,53 @@ func (tc *testCluster) listPodsOfJob(job string) (out []*api.Pod) {
 			out = append(out, p)
 		}
 	}
+
 	return out
 }
 
 func TestLifeOfAJob(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		run := tc.waitForRun("mend", tc.applyJob("mend", `{"image":"good:1","completions":5,"parallelism":2}`).Meta.Generation, time.Minute)
-		if run.Name != "mend-1" || run.Phase != api.RunSucceeded || run.Succeeded != 5 || run.Failed != 0 || len(run.Pods) != 5 {
+		run := tc.waitForRun(
+			"mend",
+			tc.applyJob("mend", `{"image":"good:1","completions":5,"parallelism":2}`).Meta.Generation,
+			time.Minute,
+		)
+		if run.Name != "mend-1" || run.Phase != api.RunSucceeded || run.Succeeded != 5 || run.Failed != 0 ||
+			len(run.Pods) != 5 {
 			t.Fatalf("%+v", run)
 		}
+
 		for _, p := range tc.listPodsOfJob("mend") {
 			if !p.Spec.Once || p.Spec.Env[api.IndexEnv] == "" || p.Status.Phase != api.PhaseSucceeded {
 				t.Errorf("%s: %+v", p.Meta.Name, p.Spec)
 			}
 		}
+
 		// Only a changed template or trigger starts another run.
 		tc.applyJob("mend", `{"image":"good:1","completions":5,"parallelism":2,"keep":1}`)
 		time.Sleep(time.Hour)
+
 		if st := tc.getJob("mend").Status; len(st.Runs) != 1 || st.ObservedGeneration != 2 {
 			t.Fatalf("%+v", st)
 		}
-		run = tc.waitForRun("mend", tc.applyJob("mend", `{"image":"good:1","triggers":{"schema":"2"},"keep":1}`).Meta.Generation, time.Minute)
+
+		run = tc.waitForRun(
+			"mend",
+			tc.applyJob("mend", `{"image":"good:1","triggers":{"schema":"2"},"keep":1}`).Meta.Generation,
+			time.Minute,
+		)
 		if run.Name != "mend-3" || run.Phase != api.RunSucceeded {
 			t.Fatalf("%+v", run)
 		}
-		tc.waitFor("only the pods of the last run are kept", time.Minute, func() bool { return len(tc.listPodsOfJob("mend")) == 1 })
+
+		tc.waitFor("only the pods of the last run are kept", time.Minute, func() bool {
+			return len(tc.listPodsOfJob("mend")) == 1
+		})
+
 		if err := client.Of(tc.client, api.Jobs).Delete(tc.ctx, tc.ns, "mend", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("gone", 10*time.Second, func() bool { return tc.getJob("mend") == nil && len(tc.listPods()) == 0 })
 	})
 }
@@ -92,17 +118,24 @@ func TestLifeOfAJob(t *testing.T) {
 func TestFailedJob(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		tc.applyJob("mend", `{"image":"bad:1"}`)
+
 		run := tc.waitForRun("mend", 1, 20*time.Second)
 		c := run.Cause
-		if run.Phase != api.RunFailed || run.Failed != 3 || c == nil || c.Pod != "mend-1-0-2" || c.Node == "" || *c.ExitCode != 7 || len(c.Log) != 1 {
+		if run.Phase != api.RunFailed || run.Failed != 3 || c == nil || c.Pod != "mend-1-0-2" || c.Node == "" ||
+			*c.ExitCode != 7 || len(c.Log) != 1 {
 			t.Fatalf("%+v %+v", run, c)
 		}
+
 		if len(tc.listPodsOfJob("mend")) != 3 {
 			t.Error("the pods of a failed run were removed with their logs")
 		}
-		if run := tc.waitForRun("mend", tc.applyJob("mend", `{"image":"bad:1","retries":0}`).Meta.Generation, 20*time.Second); run.Name != "mend-2" || run.Failed != 1 {
+
+		if run := tc.waitForRun(
+			"mend", tc.applyJob("mend", `{"image":"bad:1","retries":0}`).Meta.Generation, 20*time.Second,
+		); run.Name != "mend-2" || run.Failed != 1 {
 			t.Fatalf("%+v", run)
 		}
+
 		if !hasEvent(tc, "Job", "mend", "run_failed") || !hasEvent(tc, "Job", "mend", "pod_failed") {
 			t.Error("event run_failed or pod_failed is missing")
 		}
@@ -129,10 +162,12 @@ func testNodeOfJobDies(t *testing.T, retries int, want api.Run) {
 				node = p.Spec.Node
 				return p.Status.Phase == api.PhaseRunning
 			}
+
 			return false
 		})
 		tc.machine[node].setPower(false)
 		tc.signals.set(node, health.GossipDead, false)
+
 		run := tc.waitForRun("mend", 1, 5*time.Minute)
 		if run.Phase != want.Phase || run.Failed != want.Failed || !slices.Equal(run.Pods, want.Pods) {
 			t.Fatalf("the run is %+v, want %+v", run, want)
@@ -147,10 +182,13 @@ func TestJobPodIsAskedToStop(t *testing.T) {
 		tc.waitFor("it runs", 10*time.Second, func() bool {
 			return len(tc.listPodsOfJob("mend")) == 1 && tc.listPods()[0].Status.Phase == api.PhaseRunning
 		})
+
 		if err := client.Of(tc.client, api.Pods).Delete(tc.ctx, tc.ns, "mend-1-0-0", ""); err != nil {
 			t.Fatal(err)
 		}
-		if run := tc.waitForRun("mend", 1, 5*time.Minute); run.Phase != api.RunSucceeded || run.Failed != 0 || len(run.Pods) != 2 {
+
+		run := tc.waitForRun("mend", 1, 5*time.Minute)
+		if run.Phase != api.RunSucceeded || run.Failed != 0 || len(run.Pods) != 2 {
 			t.Fatalf("%+v", run)
 		}
 	})
@@ -162,6 +200,7 @@ func TestJobIsAskedToRun(t *testing.T) {
 		tc.applyJob("mend", `{"image":"good:1","schedule":"0 0 1 1 *"}`)
 		ask := func(word string) {
 			t.Helper()
+
 			j := tc.getJob("mend")
 			j.Status.Intent = api.JobIntent{Run: word, At: api.Now()}
 			if _, err := jobs.PutPart(tc.ctx, j, "intent"); err != nil {
@@ -169,13 +208,16 @@ func TestJobIsAskedToRun(t *testing.T) {
 			}
 		}
 		ask("now")
+
 		if run := tc.waitForRun("mend", 1, time.Minute); run.Name != "mend-now" || run.Phase != api.RunSucceeded {
 			t.Fatalf("%+v", run)
 		}
+
 		ask("now") // the same suffix requests no other run
 		time.Sleep(time.Minute)
 		ask("NOT A NAME")
 		time.Sleep(time.Minute)
+
 		if st := tc.getJob("mend").Status; len(st.Runs) != 1 || st.LastIntent != "NOT A NAME" {
 			t.Fatalf("%+v", st)
 		}
@@ -184,27 +226,43 @@ func TestJobIsAskedToRun(t *testing.T) {
 
 // runJobScenario runs, fails, replaces and deletes a job.
 func runJobScenario(tc *testCluster) {
-	if run := tc.waitForRun("mend", tc.applyJob("mend", `{"image":"good:1","completions":4,"parallelism":2}`).Meta.Generation, 10*time.Minute); run.Phase != api.RunSucceeded || run.Succeeded != 4 {
+	run := tc.waitForRun(
+		"mend",
+		tc.applyJob("mend", `{"image":"good:1","completions":4,"parallelism":2}`).Meta.Generation,
+		10*time.Minute,
+	)
+	if run.Phase != api.RunSucceeded || run.Succeeded != 4 {
 		tc.t.Fatalf("%+v", run)
 	}
-	if run := tc.waitForRun("mend", tc.applyJob("mend", `{"image":"bad:1","retries":1}`).Meta.Generation, 10*time.Minute); run.Phase != api.RunFailed || run.Failed != 2 || run.Cause == nil {
+
+	if run := tc.waitForRun(
+		"mend", tc.applyJob("mend", `{"image":"bad:1","retries":1}`).Meta.Generation, 10*time.Minute,
+	); run.Phase != api.RunFailed || run.Failed != 2 || run.Cause == nil {
 		tc.t.Fatalf("%+v", run)
 	}
+
 	tc.applyJob("mend", `{"image":"slow:1"}`)
 	time.Sleep(20 * time.Second)
-	if run := tc.waitForRun("mend", tc.applyJob("mend", `{"image":"good:2","keep":2}`).Meta.Generation, 10*time.Minute); run.Phase != api.RunSucceeded || run.Generation != 4 {
+
+	if run := tc.waitForRun(
+		"mend", tc.applyJob("mend", `{"image":"good:2","keep":2}`).Meta.Generation, 10*time.Minute,
+	); run.Phase != api.RunSucceeded || run.Generation != 4 {
 		tc.t.Fatalf("%+v", run)
 	}
+
 	tc.waitFor("two runs and their pods are kept", 5*time.Minute, func() bool {
 		runs := map[string]bool{}
 		for _, p := range tc.listPodsOfJob("mend") {
 			runs[p.Spec.Run] = true
 		}
+
 		return len(tc.getJob("mend").Status.Runs) <= 2 && len(runs) <= 2
 	})
+
 	if err := client.Of(tc.client, api.Jobs).Delete(tc.ctx, tc.ns, "mend", ""); err != nil {
 		tc.t.Fatal(err)
 	}
+
 	tc.waitFor("gone", 5*time.Minute, func() bool { return tc.getJob("mend") == nil && len(tc.listPods()) == 0 })
 }
 
@@ -212,10 +270,15 @@ func runJobScenario(tc *testCluster) {
 // tick must have exactly one run with one pod, or a reason why it was skipped.
 func TestEachTickOnce(t *testing.T) {
 	skipIfRacing(t)
+
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 7))
-			s := &faults{rng: rand.New(rand.NewPCG(seed, 8)), killEvery: 3 + int(seed%5), delay: time.Duration(seed%3) * 300 * time.Millisecond}
+			s := &faults{
+				rng:       rand.New(rand.NewPCG(seed, 8)),
+				killEvery: 3 + int(seed%5),
+				delay:     time.Duration(seed%3) * 300 * time.Millisecond,
+			}
 			concurrency := []string{"forbid", "allow", "replace"}[seed%3]
 			wrap := func(tc *testCluster, h http.Handler) http.Handler { s.next = h; return s }
 			runFaultyCluster(t, 3, s, wrap, func(tc *testCluster) { checkEachTick(tc, rng, concurrency) })
@@ -226,22 +289,28 @@ func TestEachTickOnce(t *testing.T) {
 func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 	t := tc.t
 	image := []string{"good:1", "slow:1", "bad:1"}[rng.IntN(3)]
-	job := tc.applyJob("tick", fmt.Sprintf(`{"image":%q,"schedule":"* * * * *","concurrency":%q,"keep":100,"retries":0,"catch_up":"90s"}`, image, concurrency))
+	job := tc.applyJob("tick", fmt.Sprintf(
+		`{"image":%q,"schedule":"* * * * *","concurrency":%q,"keep":100,"retries":0,"catch_up":"90s"}`,
+		image, concurrency,
+	))
 	created := map[string]int{} // how often each pod was created
 	uids := map[string]string{}
 	stop := make(chan struct{})
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
+
 		pods := client.Of(tc.client, api.Pods)
 		for ev, err := range pods.Watch(tc.ctx, tc.ns, client.By("job", "tick"), 0) {
 			if err != nil {
 				return
 			}
+
 			if p := ev.Object; ev.Type == api.EventPut && p.Meta.Generation == 1 && uids[p.Meta.Name] != p.Meta.UID {
 				uids[p.Meta.Name] = p.Meta.UID
 				created[p.Meta.Name]++
 			}
+
 			select {
 			case <-stop:
 				return
@@ -249,8 +318,10 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 			}
 		}
 	}()
+
 	for range 25 {
 		time.Sleep(time.Duration(20+rng.IntN(60)) * time.Second)
+
 		switch rng.IntN(6) {
 		case 0: // ahead
 			tc.clockSkew.Store(int64(time.Duration(rng.IntN(600)) * time.Second))
@@ -260,21 +331,28 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 			tc.clockSkew.Store(0)
 		}
 	}
+
 	tc.clockSkew.Store(0)
 	// After the largest difference between the clocks, all ticks are decided normally again.
 	time.Sleep(15 * time.Minute)
 	close(stop)
-	tc.applyJob("tick", fmt.Sprintf(`{"image":%q,"schedule":"* * * * *","concurrency":%q,"keep":100,"retries":0,"catch_up":"90s","suspend":true}`, image, concurrency))
+	tc.applyJob("tick", fmt.Sprintf(
+		`{"image":%q,"schedule":"* * * * *","concurrency":%q,"keep":100,"retries":0,"catch_up":"90s","suspend":true}`,
+		image, concurrency,
+	))
 	<-ended
 	st := tc.getJob("tick").Status
 	ticks := map[time.Time]string{}
+
 	account := func(at time.Time, what string) {
 		if was, twice := ticks[at]; twice {
 			t.Errorf("tick %s has two results: %s and %s", at.Format(time.TimeOnly), was, what)
 		}
+
 		ticks[at] = what
 	}
-	skipped, ran := 0, 0
+	skipped := 0
+	ran := 0
 	for _, run := range st.Runs {
 		if run.Phase == api.RunSkipped {
 			at := run.ScheduledFor
@@ -283,35 +361,45 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 				at = at.Add(time.Minute)
 				skipped++
 			}
+
 			if run.Reason == "" || !at.Add(-time.Minute).Equal(run.Until) {
 				t.Errorf("%+v", run)
 			}
+
 			continue
 		}
+
 		account(run.ScheduledFor, run.Name)
 		ran++
+
 		if want := "tick-" + run.ScheduledFor.Format("200601021504"); run.Name != want {
 			t.Errorf("run %s of tick %s", run.Name, run.ScheduledFor)
 		}
 	}
+
 	first := job.Meta.WrittenAt.Truncate(time.Minute).Add(time.Minute)
 	for at := first; !at.After(st.Ticked); at = at.Add(time.Minute) {
 		if ticks[at] == "" {
 			t.Errorf("tick %s has no result", at.Format(time.TimeOnly))
 		}
+
 		delete(ticks, at)
 	}
+
 	for at, what := range ticks {
 		t.Errorf("%s is not a tick, but has the result %s", at, what)
 	}
+
 	for pod, n := range created {
 		if n > 1 {
 			t.Errorf("pod %s was created %d times", pod, n)
 		}
+
 		if !strings.HasSuffix(pod, "-0-0") {
 			t.Errorf("a tick ran twice: %s", pod)
 		}
 	}
+
 	if st.Ticked.Before(time.Now().Add(-2*time.Minute)) || ran == 0 {
 		t.Errorf("ticks are decided up to %s only: %d ran, %d were skipped", st.Ticked, ran, skipped)
 	}

@@ -16,12 +16,14 @@ import (
 // deleteContent deletes a config or secret, such as config/web.
 func (tc *testCluster) deleteContent(of string) {
 	tc.t.Helper()
+
 	var err error
 	if ref := api.ContentRef(tc.ns, of); ref.Kind == api.Configs.Name {
 		err = client.Of(tc.client, api.Configs).Delete(tc.ctx, tc.ns, ref.Name, "")
 	} else {
 		err = client.Of(tc.client, api.Secrets).Delete(tc.ctx, tc.ns, ref.Name, "")
 	}
+
 	if err != nil {
 		tc.t.Fatal(err)
 	}
@@ -30,11 +32,13 @@ func (tc *testCluster) deleteContent(of string) {
 // restartApp requests new pods of an app.
 func (tc *testCluster) restartApp(name string) time.Time {
 	tc.t.Helper()
+
 	a := tc.getApp(name)
 	a.Status.Intent.Restart = api.Now()
 	if _, err := client.Of(tc.client, api.Apps).PutPart(tc.ctx, a, "intent"); err != nil {
 		tc.t.Fatal(err)
 	}
+
 	return a.Status.Intent.Restart
 }
 
@@ -51,13 +55,16 @@ func TestSecretChangesWithoutConfig(t *testing.T) {
 		tc.deleteContent("config/web")
 		two := tc.putSecret(map[string]string{"url": "postgres://two"})
 		tc.waitForVersion("api", "secret/db", two.Spec.Hash)
+
 		st := tc.getApp("api").Status
 		if st.Rollout.Contents["config/web"] != level {
 			t.Errorf("the rollout has %v, want the last version %s of the config", st.Rollout.Contents, level)
 		}
+
 		if st.Missing == nil || !strings.Contains(st.Missing.Message, "config web does not exist") {
 			t.Errorf("the app does not name the config: %+v", st.Missing)
 		}
+
 		at := tc.restartApp("api")
 		tc.waitFor("the restart is complete", time.Minute, func() bool {
 			ro := tc.getApp("api").Status.Rollout
@@ -65,6 +72,7 @@ func TestSecretChangesWithoutConfig(t *testing.T) {
 		})
 		generation := tc.applyApp("api", strings.Replace(usesBoth, `"configs":{"LEVEL":"web/level"},`, "", 1))
 		tc.waitForRollout("api", generation, time.Minute)
+
 		if st := tc.getApp("api").Status; st.Missing != nil {
 			t.Errorf("an app that names no config misses %+v", st.Missing)
 		}
@@ -80,10 +88,12 @@ func TestSecretChangesAfterRollback(t *testing.T) {
 		tc.applyApp("api", usesBoth)
 		tc.waitForVersion("api", "secret/db", one.Spec.Hash)
 		tc.deleteContent("config/web")
+
 		generation := tc.applyApp("api", `{"image":"bad:2","secrets":{"URL":"db/url"},"update":{"healthy_for":"2s"}}`)
 		if ro := tc.waitForRollout("api", generation, time.Minute); ro.Phase != api.RolloutRolledBack {
 			t.Fatalf("the rollout is %+v", ro)
 		}
+
 		tc.waitForVersion("api", "secret/db", one.Spec.Hash)
 		time.Sleep(2 * time.Minute)
 		two := tc.putSecret(map[string]string{"url": "postgres://two"})
@@ -99,14 +109,21 @@ func TestKeyIsTakenAway(t *testing.T) {
 		one := tc.putSecret(map[string]string{"url": "postgres://one"})
 		tc.applyApp("api", usesBoth)
 		tc.waitForVersion("api", "secret/db", one.Spec.Hash)
-		c := &api.Config{Meta: api.Meta{Name: "web", Namespace: tc.ns}, Spec: api.ConfigSpec{Data: map[string]string{"other": "x"}}}
+
+		c := &api.Config{
+			Meta: api.Meta{Name: "web", Namespace: tc.ns},
+			Spec: api.ConfigSpec{Data: map[string]string{"other": "x"}},
+		}
 		if _, err := client.Of(tc.client, api.Configs).Put(tc.ctx, c); err != nil {
 			t.Fatal(err)
 		}
+
 		two := tc.putSecret(map[string]string{"url": "postgres://two"})
 		tc.waitForVersion("api", "secret/db", two.Spec.Hash)
+
 		st := tc.getApp("api").Status
-		if st.Rollout.Contents["config/web"] != level || st.Missing == nil || !strings.Contains(st.Missing.Message, "config web has no key level") {
+		if st.Rollout.Contents["config/web"] != level || st.Missing == nil ||
+			!strings.Contains(st.Missing.Message, "config web has no key level") {
 			t.Errorf("the app has %v and misses %+v", st.Rollout.Contents, st.Missing)
 		}
 	})
@@ -149,11 +166,15 @@ func testJobUsesLastVersion(t *testing.T, disturb func(*testCluster, http.Handle
 		last := tc.putSecret(map[string]string{"username": "ada", "password": "x"}).Spec.Hash
 		jobs := client.Of(tc.client, api.Jobs)
 		job := &api.Job{Meta: api.Meta{Name: "tidy", Namespace: tc.ns}}
-		job.Spec.Image, job.Spec.PullAuth, job.Spec.Schedule = "good:1", "db", "* * * * *"
+		job.Spec.Image = "good:1"
+		job.Spec.PullAuth = "db"
+		job.Spec.Schedule = "* * * * *"
+
 		job, err := jobs.Create(tc.ctx, job)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("the job is seen to use the secret", 30*time.Second, func() bool {
 			s, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "db")
 			return err == nil && len(s.Status.UsedBy) == 1 && s.Status.UsedBy[0] == "job/tidy"
@@ -161,16 +182,21 @@ func testJobUsesLastVersion(t *testing.T, disturb func(*testCluster, http.Handle
 		tc.deleteContent("secret/db")
 		tc.waitFor("a run succeeds with the last version", 2*time.Minute, func() bool {
 			j, err := jobs.Get(tc.ctx, tc.ns, "tidy")
-			return err == nil && len(j.Status.Runs) > 0 && j.Status.Runs[0].Phase == api.RunSucceeded && j.Status.Missing != nil
+
+			return err == nil && len(j.Status.Runs) > 0 && j.Status.Runs[0].Phase == api.RunSucceeded &&
+				j.Status.Missing != nil
 		})
+
 		for _, p := range tc.listPods() {
 			if p.Spec.Contents["secret/db"] != last {
 				t.Errorf("%s has %v, want %s", p.Meta.Name, p.Spec.Contents, last)
 			}
 		}
+
 		if err := jobs.Delete(tc.ctx, tc.ns, "tidy", job.Meta.UID); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("no version is kept", time.Minute, func() bool {
 			versions, _, err := client.Of(tc.client, api.Contents).List(tc.ctx, tc.ns, nil)
 			return err == nil && len(versions) == 0
@@ -184,7 +210,10 @@ func testJobUsesLastVersion(t *testing.T, disturb func(*testCluster, http.Handle
 func TestDefaultPullAuth(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		setDefault := func(secret string) {
-			ns := &api.Namespace{Meta: api.Meta{Name: tc.ns}, Spec: api.NamespaceSpec{Defaults: &api.Defaults{PullAuth: secret}}}
+			ns := &api.Namespace{
+				Meta: api.Meta{Name: tc.ns},
+				Spec: api.NamespaceSpec{Defaults: &api.Defaults{PullAuth: secret}},
+			}
 			if _, err := client.Of(tc.client, api.Namespaces).Put(tc.ctx, ns); err != nil {
 				t.Fatal(err)
 			}
@@ -195,8 +224,12 @@ func TestDefaultPullAuth(t *testing.T) {
 		generation := tc.applyApp("web", spec)
 		job := tc.applyJob("once", `{"image":"good:1"}`)
 		tc.waitFor("app and job name the missing secret", 5*time.Second, func() bool {
-			app, job := tc.getApp("web").Status.Refused, tc.getJob("once").Status.Refused
-			return app != nil && app.Reason == api.MissingSecret && strings.Contains(app.Message, "secret db does not exist; create it, or correct pull_auth in the defaults of namespace "+tc.ns) &&
+			app := tc.getApp("web").Status.Refused
+			job := tc.getJob("once").Status.Refused
+
+			return app != nil && app.Reason == api.MissingSecret &&
+				strings.Contains(app.Message,
+					"secret db does not exist; create it, or correct pull_auth in the defaults of namespace "+tc.ns) &&
 				job != nil && job.Reason == api.MissingSecret
 		})
 		tc.putSecret(map[string]string{"username": "ada", "password": "one"})
@@ -205,22 +238,29 @@ func TestDefaultPullAuth(t *testing.T) {
 		})
 		one := tc.putSecret(map[string]string{"registry": "r.example", "username": "ada", "password": "one"})
 		tc.waitFor("the pods start at once", 5*time.Second, func() bool { return tc.getApp("web").Status.Ready == 1 })
+
 		if run := tc.waitForRun("once", job.Meta.Generation, time.Minute); run.Phase != api.RunSucceeded {
 			t.Errorf("the run is %+v", run)
 		}
+
 		ro := tc.waitForRollout("web", generation, time.Minute)
 		if ro.Phase != api.RolloutComplete || ro.Revision != before.Revision {
-			t.Errorf("the rollout is %+v, want revision %s, which the same app has without the default", ro, before.Revision)
+			t.Errorf("the rollout is %+v, want revision %s, which the same app has without the default",
+				ro, before.Revision)
 		}
+
 		tc.putSecret(map[string]string{"registry": "r.example", "username": "ada", "password": "two"})
 		setDefault("")
 		time.Sleep(time.Minute)
+
 		for _, p := range tc.listPods() {
 			want := map[string]string{"web": "db"}[p.Spec.App]
-			if p.Spec.App != "" && (p.Spec.PullAuth != want || want != "" && p.Spec.Contents["secret/db"] != one.Spec.Hash) {
+			if p.Spec.App != "" &&
+				(p.Spec.PullAuth != want || want != "" && p.Spec.Contents["secret/db"] != one.Spec.Hash) {
 				t.Errorf("%s has pull_auth %q and contents %v", p.Meta.Name, p.Spec.PullAuth, p.Spec.Contents)
 			}
 		}
+
 		if n := len(tc.getApp("old").Status.History) + len(tc.getApp("web").Status.History); n != 0 {
 			t.Errorf("the default caused %d rollouts", n)
 		}

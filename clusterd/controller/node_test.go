@@ -24,6 +24,7 @@ func (tc *testCluster) getVerdict(name string) api.Verdict {
 	if err != nil {
 		tc.t.Fatal(err)
 	}
+
 	return n.Status.Health.Verdict
 }
 
@@ -35,6 +36,7 @@ func (tc *testCluster) waitForNodes() {
 				return false
 			}
 		}
+
 		return true
 	})
 }
@@ -57,24 +59,29 @@ func TestPowerCut(t *testing.T) {
 		tc.waitForNodes()
 		time.Sleep(health.StartupGrace)
 		tc.cutPower("w2")
+
 		took := tc.waitFor("dead", 10*time.Second, func() bool { return tc.getVerdict("w2") == api.VerdictDead })
 		if took > 5*time.Second {
 			t.Errorf("dead after %s", took)
 		}
+
 		took += tc.waitFor("replaced", 10*time.Second, func() bool {
 			for _, p := range tc.listPods() {
 				if p.Spec.Node == "w2" {
 					return false
 				}
 			}
+
 			return tc.countReady("") == 3
 		})
 		if took > 10*time.Second {
 			t.Errorf("replaced after %s", took)
 		}
+
 		if a := tc.getApp("web"); a.Status.Rollout.Phase != api.RolloutComplete || len(a.Status.History) != 0 {
 			t.Errorf("a dead node started a rollout: %+v", a.Status)
 		}
+
 		tc.machine["w2"].setPower(true)
 		tc.signals.set("w2", health.GossipAlive, true)
 		tc.waitFor("ready again", time.Second, func() bool { return tc.getVerdict("w2") == api.VerdictReady })
@@ -88,14 +95,20 @@ func TestAgentDownKeepsPodsForAMinute(t *testing.T) {
 		time.Sleep(health.StartupGrace)
 		tc.machine["w1"].setPower(false)
 		tc.signals.set("w1", health.GossipAlive, false)
-		took := tc.waitFor("agent_down", 10*time.Second, func() bool { return tc.getVerdict("w1") == api.VerdictAgentDown })
+
+		took := tc.waitFor("agent_down", 10*time.Second, func() bool {
+			return tc.getVerdict("w1") == api.VerdictAgentDown
+		})
 		if took < health.AgentDownDelay/2 {
 			t.Errorf("the node is agent_down after %s, which a restart of the agent takes as well", took)
 		}
+
 		time.Sleep(time.Minute - 5*time.Second)
+
 		if n := tc.countReady(""); n != 3 {
 			t.Fatalf("%d pods are ready", n)
 		}
+
 		tc.waitFor("replaced", 30*time.Second, func() bool {
 			on := 0
 			for _, p := range tc.listPods() {
@@ -103,6 +116,7 @@ func TestAgentDownKeepsPodsForAMinute(t *testing.T) {
 					on++
 				}
 			}
+
 			return on == 0 && tc.countReady("") == 3
 		})
 	})
@@ -116,6 +130,7 @@ func TestStoppedNodeagentKeepsPods(t *testing.T) {
 		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3}`), 20*time.Second)
 		tc.waitForNodes()
 		time.Sleep(health.StartupGrace)
+
 		before := tc.listUIDs()
 		for range 2 {
 			tc.machine["w1"].setPower(false)
@@ -123,13 +138,16 @@ func TestStoppedNodeagentKeepsPods(t *testing.T) {
 			tc.signals.set("w1", health.GossipDead, false)
 			tc.waitFor("agent_down", 5*time.Second, func() bool { return tc.getVerdict("w1") == api.VerdictAgentDown })
 			time.Sleep(time.Minute / 2)
+
 			if after := tc.listUIDs(); !maps.Equal(before, after) || tc.countReady("") != 3 {
 				t.Fatalf("the pods are %v, before they were %v; %d are ready", after, before, tc.countReady(""))
 			}
+
 			tc.machine["w1"].setPower(true)
 			tc.signals.set("w1", health.GossipAlive, true)
 			tc.waitFor("ready", time.Second, func() bool { return tc.getVerdict("w1") == api.VerdictReady })
 		}
+
 		tc.machine["w1"].setPower(false)
 		tc.signals.set("w1", health.GossipDead, false)
 		time.Sleep(time.Minute / 2)
@@ -147,6 +165,7 @@ func (tc *testCluster) listUIDs() map[string]bool {
 	for _, p := range tc.listPods() {
 		out[p.Meta.UID] = true
 	}
+
 	return out
 }
 
@@ -157,6 +176,7 @@ func TestPartitioned(t *testing.T) {
 		tc.signals.set("w1", health.GossipDead, true)
 		tc.waitFor("partitioned", time.Second, func() bool { return tc.getVerdict("w1") == api.VerdictPartitioned })
 		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":2}`), 20*time.Second)
+
 		for _, p := range tc.listPods() {
 			if p.Spec.Node != "w2" {
 				t.Errorf("%s is on %s", p.Meta.Name, p.Spec.Node)
@@ -172,30 +192,38 @@ func TestMassFailureKeepsPods(t *testing.T) {
 		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":5}`), 30*time.Second)
 		tc.waitForNodes()
 		time.Sleep(health.StartupGrace)
+
 		for i := range 4 {
 			tc.signals.set(fmt.Sprintf("w%d", i+1), health.GossipDead, false)
 		}
+
 		time.Sleep(time.Hour)
+
 		for i := range 4 {
 			if v := tc.getVerdict(fmt.Sprintf("w%d", i+1)); v == api.VerdictDead {
 				t.Errorf("w%d is %s", i+1, v)
 			}
 		}
+
 		if n := tc.countReady(""); n != 5 {
 			t.Fatalf("%d pods are ready, want 5", n)
 		}
+
 		revision := func() int64 {
 			n, _ := client.Of(tc.client, api.Nodes).Get(tc.ctx, "", "w1")
 			return n.Meta.Revision
 		}
 		before := revision()
 		time.Sleep(time.Hour)
+
 		if revision() != before {
 			t.Error("an unchanged verdict is written again")
 		}
+
 		for i := range 4 {
 			tc.signals.set(fmt.Sprintf("w%d", i+1), health.GossipAlive, true)
 		}
+
 		tc.waitForNodes()
 	})
 }
@@ -204,15 +232,18 @@ func TestDeletedNodeLosesItsPods(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":2}`), 20*time.Second)
 		tc.machine["w1"].setPower(false)
+
 		if err := client.Of(tc.client, api.Nodes).Delete(tc.ctx, "", "w1", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("all on w2", 10*time.Second, func() bool {
 			for _, p := range tc.listPods() {
 				if p.Spec.Node != "w2" {
 					return false
 				}
 			}
+
 			return tc.countReady("") == 2
 		})
 	})
@@ -220,43 +251,59 @@ func TestDeletedNodeLosesItsPods(t *testing.T) {
 
 func TestServiceFollowsItsPods(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":2,"ports":{"http":"80"}}`), 20*time.Second)
+		tc.waitForRollout(
+			"web", tc.applyApp("web", `{"image":"good:1","replicas":2,"ports":{"http":"80"}}`), 20*time.Second,
+		)
+
 		services := client.Of(tc.client, api.Services)
-		svc := &api.Service{Meta: api.Meta{Name: "web", Namespace: tc.ns}, Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 8080}}}}
+		svc := &api.Service{
+			Meta: api.Meta{Name: "web", Namespace: tc.ns},
+			Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 8080}}},
+		}
 		if _, err := services.Create(tc.ctx, svc); err != nil {
 			t.Fatal(err)
 		}
+
 		slices := client.Of(tc.client, api.EndpointSlices)
 		addresses := func() []api.Endpoint {
 			synctest.Wait()
+
 			items, _, err := slices.List(tc.ctx, tc.ns, client.By("service", "web"))
 			if err != nil || len(items) > 1 {
 				t.Fatal(items, err)
 			}
+
 			if len(items) == 0 {
 				return nil
 			}
+
 			return items[0].Spec.Addresses
 		}
+
 		got := addresses()
 		if len(got) != 2 || got[0].Ports["http"] != 80 || got[0].Draining || got[0].IP == "" {
 			t.Fatalf("%+v", got)
 		}
+
 		// A deleted pod is draining at once, and is removed when it has ended.
 		pods := client.Of(tc.client, api.Pods)
 		if err := pods.Delete(tc.ctx, tc.ns, got[0].Pod, ""); err != nil {
 			t.Fatal(err)
 		}
+
 		if now := addresses(); len(now) != 2 || !now[0].Draining || now[1].Draining {
 			t.Fatalf("%+v", now)
 		}
+
 		tc.waitFor("replaced", 10*time.Second, func() bool {
 			now := addresses()
 			return len(now) == 2 && !now[0].Draining && now[0].UID != got[0].UID && now[1].UID != got[0].UID
 		})
+
 		if err := services.Delete(tc.ctx, tc.ns, "web", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		if left := addresses(); left != nil {
 			t.Errorf("endpoint slices exist after their service was deleted: %+v", left)
 		}
@@ -270,21 +317,32 @@ func TestNamespaceEmptiesInOrder(t *testing.T) {
 		if _, err := namespaces.Create(tc.ctx, &api.Namespace{Meta: api.Meta{Name: "shop"}}); err != nil {
 			t.Fatal(err)
 		}
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":2,"ports":{"http":"80"}}`), 20*time.Second)
-		svc := &api.Service{Meta: api.Meta{Name: "web", Namespace: "shop"}, Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}}}
+
+		tc.waitForRollout(
+			"web", tc.applyApp("web", `{"image":"good:1","replicas":2,"ports":{"http":"80"}}`), 20*time.Second,
+		)
+
+		svc := &api.Service{
+			Meta: api.Meta{Name: "web", Namespace: "shop"},
+			Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}},
+		}
 		if _, err := client.Of(tc.client, api.Services).Create(tc.ctx, svc); err != nil {
 			t.Fatal(err)
 		}
+
 		synctest.Wait()
+
 		if err := namespaces.Delete(tc.ctx, "", "shop", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		said := ""
 		took := tc.waitFor("gone", 30*time.Second, func() bool {
 			ns, err := namespaces.Get(tc.ctx, "", "shop")
 			if err == nil && ns.Status.Message != "" {
 				said = ns.Status.Message
 			}
+
 			return api.Is(err, api.NotFound)
 		})
 		if said == "" || took > 5*time.Second {
@@ -299,55 +357,90 @@ func TestNamespaceEmptiesInOrder(t *testing.T) {
 func TestNamespaceKeepsWhatIsProtected(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
 		tc.ns = "shop"
-		namespaces, volumes, pods := client.Of(tc.client, api.Namespaces), client.Of(tc.client, api.Volumes), client.Of(tc.client, api.Pods)
+
+		namespaces := client.Of(tc.client, api.Namespaces)
+		volumes := client.Of(tc.client, api.Volumes)
+		pods := client.Of(tc.client, api.Pods)
 		if _, err := namespaces.Create(tc.ctx, &api.Namespace{Meta: api.Meta{Name: "shop"}}); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1"}`), 20*time.Second)
-		data, err := volumes.Create(tc.ctx, &api.Volume{Meta: api.Meta{Name: "data", Namespace: "shop"}, Spec: api.VolumeSpec{Size: "1Gi"}})
+
+		data, err := volumes.Create(tc.ctx, &api.Volume{
+			Meta: api.Meta{Name: "data", Namespace: "shop"},
+			Spec: api.VolumeSpec{Size: "1Gi"},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := namespaces.Delete(tc.ctx, "", "shop", ""); !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "volume data is protected from deletion") {
+
+		err = namespaces.Delete(tc.ctx, "", "shop", "")
+		if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "volume data is protected from deletion") {
 			t.Fatalf("the deletion returns %v, want a conflict that names the volume", err)
 		}
+
 		protect := func(is bool) *api.Volume {
 			v := *data
 			v.Spec.DeletionProtection = &is
+
 			return &v
 		}
 		if _, err := volumes.Put(tc.ctx, protect(false)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := tc.client.Batch(tc.ctx, []api.BatchWrite{batch.Delete(api.Namespaces.Ref("", "shop"), "").Op, batch.Put(api.Volumes, protect(true)).Op}); err != nil {
+
+		_, err = tc.client.Batch(tc.ctx, []api.BatchWrite{
+			batch.Delete(api.Namespaces.Ref("", "shop"), "").Op,
+			batch.Put(api.Volumes, protect(true)).Op,
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("the status names the protected volume", time.Minute, func() bool {
 			ns, err := namespaces.Get(tc.ctx, "", "shop")
-			return err == nil && ns.Meta.IsDeleting() && ns.Status.Reason == api.ReasonDeletionProtected && slices.Equal(ns.Status.Blockers, []string{data.Ref().String()}) && strings.Contains(ns.Status.Message, data.Ref().String())
+
+			return err == nil && ns.Meta.IsDeleting() && ns.Status.Reason == api.ReasonDeletionProtected &&
+				slices.Equal(ns.Status.Blockers, []string{data.Ref().String()}) &&
+				strings.Contains(ns.Status.Message, data.Ref().String())
 		})
+
 		before := tc.listPods()[0]
 		if err := pods.Delete(tc.ctx, "shop", before.Meta.Name, ""); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("a pod is replaced", time.Minute, func() bool {
 			all := tc.listPods()
-			return len(all) == 1 && all[0].Meta.UID != before.Meta.UID && all[0].Status.Ready && tc.getApp("web").Status.Ready == 1
+
+			return len(all) == 1 && all[0].Meta.UID != before.Meta.UID && all[0].Status.Ready &&
+				tc.getApp("web").Status.Ready == 1
 		})
-		if err := tc.client.Call(tc.ctx, http.MethodDelete, client.Path(api.Namespaces.Info(), "", "shop")+"/deletion", nil, nil, nil); err != nil {
+
+		err = tc.client.Call(
+			tc.ctx, http.MethodDelete, client.Path(api.Namespaces.Info(), "", "shop")+"/deletion", nil, nil, nil,
+		)
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("the deletion is cancelled", time.Minute, func() bool {
 			ns, err := namespaces.Get(tc.ctx, "", "shop")
-			return err == nil && !ns.Meta.IsDeleting() && ns.Status.Reason == "" && ns.Status.Message == "" && len(ns.Status.Blockers) == 0
+
+			return err == nil && !ns.Meta.IsDeleting() && ns.Status.Reason == "" && ns.Status.Message == "" &&
+				len(ns.Status.Blockers) == 0
 		})
 		tc.waitForRollout("late", tc.applyApp("late", `{"image":"good:1"}`), 20*time.Second)
+
 		if _, err := volumes.Put(tc.ctx, protect(false)); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := namespaces.Delete(tc.ctx, "", "shop", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("gone", 30*time.Second, func() bool {
 			_, err := namespaces.Get(tc.ctx, "", "shop")
 			return api.Is(err, api.NotFound)
@@ -366,34 +459,54 @@ func TestCancelledDeletionRemovesNothing(t *testing.T) {
 				if err != nil {
 					t.Error(err)
 				}
+
 				if strings.Contains(string(body), `"delete":{"ref":{"kind":"Config"`) {
 					cancel.Do(func() {
-						if err := tc.client.Call(tc.ctx, http.MethodDelete, client.Path(api.Namespaces.Info(), "", "shop")+"/deletion", nil, nil, nil); err != nil {
+						err := tc.client.Call(
+							tc.ctx,
+							http.MethodDelete,
+							client.Path(api.Namespaces.Info(), "", "shop")+"/deletion",
+							nil,
+							nil,
+							nil,
+						)
+						if err != nil {
 							t.Error(err)
 						}
 					})
 				}
+
 				r.Body = io.NopCloser(bytes.NewReader(body))
 			}
+
 			next.ServeHTTP(rw, r)
 		})
 	}
 	runCluster(t, 0, wrap, func(tc *testCluster) {
-		namespaces, configs := client.Of(tc.client, api.Namespaces), client.Of(tc.client, api.Configs)
+		namespaces := client.Of(tc.client, api.Namespaces)
+		configs := client.Of(tc.client, api.Configs)
 		if _, err := namespaces.Create(tc.ctx, &api.Namespace{Meta: api.Meta{Name: "shop"}}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := configs.Create(tc.ctx, &api.Config{Meta: api.Meta{Name: "web", Namespace: "shop"}, Spec: api.ConfigSpec{Data: map[string]string{"a": "1"}}}); err != nil {
+
+		_, err := configs.Create(tc.ctx, &api.Config{
+			Meta: api.Meta{Name: "web", Namespace: "shop"},
+			Spec: api.ConfigSpec{Data: map[string]string{"a": "1"}},
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := namespaces.Delete(tc.ctx, "", "shop", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("the deletion is cancelled", time.Minute, func() bool {
 			ns, err := namespaces.Get(tc.ctx, "", "shop")
 			return err == nil && !ns.Meta.IsDeleting()
 		})
 		time.Sleep(time.Minute)
+
 		if _, err := configs.Get(tc.ctx, "shop", "web"); err != nil {
 			t.Errorf("after the deletion was cancelled: %v", err)
 		}
@@ -409,9 +522,11 @@ func TestMostAgentsSilentMovesNothing(t *testing.T) {
 		tc.signals.set("w1", health.GossipAlive, false)
 		tc.signals.set("w2", health.GossipAlive, false)
 		time.Sleep(time.Hour)
+
 		if tc.getVerdict("w1") != api.VerdictAgentDown || tc.countReady("") != 3 {
 			t.Fatalf("%s, %d pods serve", tc.getVerdict("w1"), tc.countReady(""))
 		}
+
 		tc.signals.set("w2", health.GossipAlive, true)
 		tc.waitFor("only one agent is silent, and its pods are replaced", 2*time.Minute, func() bool {
 			for _, p := range tc.listPods() {
@@ -419,6 +534,7 @@ func TestMostAgentsSilentMovesNothing(t *testing.T) {
 					return false
 				}
 			}
+
 			return tc.countReady("") == 3
 		})
 	})
@@ -430,12 +546,18 @@ func TestMostAgentsSilentMovesNothing(t *testing.T) {
 func TestThirdOfManyFreezesEvictions(t *testing.T) {
 	const nodes, vanish = 300, 100
 	runCluster(t, nodes, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", fmt.Sprintf(`{"image":"good:1","replicas":%d,"placement":{"one_per":"node"}}`, nodes)), 2*time.Minute)
+		tc.waitForRollout(
+			"web",
+			tc.applyApp("web", fmt.Sprintf(`{"image":"good:1","replicas":%d,"placement":{"one_per":"node"}}`, nodes)),
+			2*time.Minute,
+		)
 		time.Sleep(health.StartupGrace)
+
 		before := map[string]bool{}
 		for _, p := range tc.listPods() {
 			before[p.Meta.UID] = true
 		}
+
 		name := func(i int) string { return fmt.Sprintf("w%d", nodes-i) }
 		for i := range vanish {
 			tc.machine[name(i)].setPower(false)
@@ -446,11 +568,14 @@ func TestThirdOfManyFreezesEvictions(t *testing.T) {
 				tc.signals.set(name(i), health.GossipDead, false)
 			}()
 		}
+
 		time.Sleep(10 * time.Minute)
+
 		all, _, err := client.Of(tc.client, api.Nodes).List(tc.ctx, "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		frozenNodes := 0
 		for _, n := range all {
 			switch h := n.Status.Health; {
@@ -460,29 +585,38 @@ func TestThirdOfManyFreezesEvictions(t *testing.T) {
 				t.Errorf("%s is %s: %s", n.Meta.Name, h.Verdict, h.Message)
 			}
 		}
+
 		if frozenNodes != vanish {
 			t.Errorf("%d nodes have the reason mass_failure", frozenNodes)
 		}
+
 		events, _, err := client.Of(tc.client, api.EventRings).List(tc.ctx, "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		says := func(e api.Event) bool {
 			return strings.Contains(e.Message, fmt.Sprintf("%d of %d nodes became silent at once", vanish, nodes))
 		}
-		if !slices.ContainsFunc(events, func(of *api.Events) bool { return slices.ContainsFunc(of.Spec.Entries, says) }) {
+		if !slices.ContainsFunc(events, func(of *api.Events) bool {
+			return slices.ContainsFunc(of.Spec.Entries, says)
+		}) {
 			t.Error("no event has the reason")
 		}
+
 		for _, p := range tc.listPods() {
 			if !before[p.Meta.UID] || p.Status.Phase != api.PhaseRunning || p.Meta.IsDeleting() {
 				t.Fatalf("%s on %s is %s", p.Meta.Name, p.Spec.Node, p.Status.Phase)
 			}
 		}
+
 		for i := range vanish {
 			tc.machine[name(i)].setPower(true)
 			tc.signals.set(name(i), health.GossipAlive, true)
 		}
+
 		tc.waitForNodes()
+
 		if n := tc.countReady(""); n != nodes {
 			t.Errorf("%d pods are ready", n)
 		}
@@ -493,26 +627,37 @@ func TestThirdOfManyFreezesEvictions(t *testing.T) {
 // requests, that its pods are replaced, and that it is used again when the network works.
 func TestUnreachablePodsAreReplaced(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3,"ports":{"http":"80"}}`), 20*time.Second)
-		svc := &api.Service{Meta: api.Meta{Name: "web", Namespace: tc.ns}, Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}}}
+		tc.waitForRollout(
+			"web", tc.applyApp("web", `{"image":"good:1","replicas":3,"ports":{"http":"80"}}`), 20*time.Second,
+		)
+
+		svc := &api.Service{
+			Meta: api.Meta{Name: "web", Namespace: tc.ns},
+			Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}},
+		}
 		if _, err := client.Of(tc.client, api.Services).Create(tc.ctx, svc); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitForNodes()
 		time.Sleep(health.StartupGrace)
 		tc.reportUnreachable("w1", "w3")
 		tc.reportUnreachable("w2", "w3")
 		synctest.Wait()
+
 		if v := tc.getVerdict("w3"); v != api.VerdictNotReady {
 			t.Fatalf("w3 is %s", v)
 		}
+
 		endpoints, _, err := client.Of(tc.client, api.EndpointSlices).List(tc.ctx, tc.ns, client.By("service", "web"))
 		if err != nil || len(endpoints) != 1 || len(endpoints[0].Spec.Addresses) != 2 ||
 			slices.ContainsFunc(endpoints[0].Spec.Addresses, func(e api.Endpoint) bool { return e.Node == "w3" }) {
 			t.Errorf("the service has endpoints %+v, want none on w3 (error: %v)", endpoints, err)
 		}
+
 		tc.waitFor("replaced", 30*time.Second, func() bool {
-			return tc.countReady("") == 3 && !slices.ContainsFunc(tc.listPods(), func(p *api.Pod) bool { return p.Spec.Node == "w3" })
+			return tc.countReady("") == 3 &&
+				!slices.ContainsFunc(tc.listPods(), func(p *api.Pod) bool { return p.Spec.Node == "w3" })
 		})
 		tc.reportUnreachable("w1")
 		tc.reportUnreachable("w2")
@@ -524,11 +669,13 @@ func TestUnreachablePodsAreReplaced(t *testing.T) {
 func (tc *testCluster) reportUnreachable(node string, peers ...string) {
 	tc.t.Helper()
 	nodes := client.Of(tc.client, api.Nodes)
+
 	n, err := nodes.Get(tc.ctx, "", node)
 	if err == nil {
 		n.Status.Unreachable = peers
 		_, err = nodes.PutStatus(tc.ctx, n)
 	}
+
 	if err != nil {
 		tc.t.Fatal(err)
 	}

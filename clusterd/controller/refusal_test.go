@@ -17,6 +17,7 @@ import (
 // setPowers sets what the namespace allows its pods.
 func (tc *testCluster) setPowers(p api.Powers) {
 	tc.t.Helper()
+
 	ns := &api.Namespace{Meta: api.Meta{Name: tc.ns}, Spec: api.NamespaceSpec{Powers: &p}}
 	if _, err := client.Of(tc.client, api.Namespaces).Put(tc.ctx, ns); err != nil {
 		tc.t.Fatal(err)
@@ -38,7 +39,10 @@ func TestRollbackIsNotAllowed(t *testing.T) {
 				tc.setPowers(c.has)
 				tc.completeApp("web", `{"image":"good:1","update":{"healthy_for":"1s"},`+c.asks+`}`)
 				tc.setPowers(api.Powers{})
-				ro := tc.waitForRollout("web", tc.applyApp("web", `{"image":"bad:2","update":{"healthy_for":"1s"}}`), time.Minute)
+
+				ro := tc.waitForRollout(
+					"web", tc.applyApp("web", `{"image":"bad:2","update":{"healthy_for":"1s"}}`), time.Minute,
+				)
 				if ro.Phase != api.RolloutPaused || !strings.Contains(ro.Cause.Message, c.refers) {
 					t.Errorf("the rollout is %s: %+v", ro.Phase, ro.Cause)
 				}
@@ -62,24 +66,32 @@ func TestRevokedPowers(t *testing.T) {
 		tc.waitFor("the restart fails and names the power", 5*time.Second, func() bool {
 			st := tc.getApp("web").Status
 			ro := st.RolloutOfRestart(at)
-			return ro != nil && ro.Phase == api.RolloutRolledBack && strings.Contains(ro.Cause.Message, power) && strings.Contains(st.Message, power)
+
+			return ro != nil && ro.Phase == api.RolloutRolledBack && strings.Contains(ro.Cause.Message, power) &&
+				strings.Contains(st.Message, power)
 		})
 		time.Sleep(2 * time.Minute)
+
 		if pods := tc.listPods(); len(pods) != 1 || pods[0].Meta.Name != before || !pods[0].Status.Ready {
 			t.Errorf("%d pods exist, want only the one that ran before", len(pods))
 		}
+
 		if st := tc.getJob("report").Status; !strings.Contains(st.Message, power) {
 			t.Errorf("the job does not name the power: %+v", st)
 		}
+
 		if err := client.Of(tc.client, api.Pods).Delete(tc.ctx, tc.ns, before, ""); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("the app names the power that its next pod needs", time.Minute, func() bool {
 			st := tc.getApp("web").Status
 			return st.Ready == 0 && st.Refused != nil && strings.Contains(st.Message, power)
 		})
 		tc.setPowers(api.Powers{Capabilities: []string{"NET_ADMIN"}})
-		tc.waitFor("the pod is created when the power is back", 30*time.Second, func() bool { return tc.getApp("web").Status.Ready == 1 })
+		tc.waitFor("the pod is created when the power is back", 30*time.Second, func() bool {
+			return tc.getApp("web").Status.Ready == 1
+		})
 	})
 }
 
@@ -94,16 +106,22 @@ func refusePods(code api.Code) func(*testCluster, http.Handler) http.Handler {
 				next.ServeHTTP(w, r)
 				return
 			}
+
 			refusal := api.Error{Code: code, Message: "nothing was written"}
 			for i, op := range batch.Writes {
 				if op.CreatePods != nil || bytes.Contains(op.Create, []byte(`"kind":"Pod"`)) {
-					refusal.Fields = append(refusal.Fields, api.FieldError{Path: fmt.Sprintf("writes[%d]", i), Message: "pods are not taken today"})
+					refusal.Fields = append(refusal.Fields, api.FieldError{
+						Path:    fmt.Sprintf("writes[%d]", i),
+						Message: "pods are not taken today",
+					})
 				}
 			}
+
 			if len(refusal.Fields) == 0 {
 				next.ServeHTTP(w, r)
 				return
 			}
+
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(int(code))
 			json.NewEncoder(w).Encode(refusal)
@@ -120,12 +138,16 @@ func TestPodsAreRefused(t *testing.T) {
 			"all": `{"image":"good:1","per_node":true}`,
 			"db":  `{"image":"good:1","stateful":{}}`,
 		} {
-			if ro := tc.waitForRollout(name, tc.applyApp(name, spec), 5*time.Second); ro.Phase != api.RolloutFailed || !strings.Contains(ro.Cause.Message, "not taken today") {
+			ro := tc.waitForRollout(name, tc.applyApp(name, spec), 5*time.Second)
+			if ro.Phase != api.RolloutFailed || !strings.Contains(ro.Cause.Message, "not taken today") {
 				t.Errorf("the rollout of %s is %s: %+v", name, ro.Phase, ro.Cause)
 			}
 		}
+
 		job := tc.applyJob("report", `{"image":"good:1"}`)
-		if run := tc.waitForRun("report", job.Meta.Generation, 5*time.Second); run.Phase != api.RunFailed || !strings.Contains(run.Message, "not taken today") {
+
+		run := tc.waitForRun("report", job.Meta.Generation, 5*time.Second)
+		if run.Phase != api.RunFailed || !strings.Contains(run.Message, "not taken today") {
 			t.Errorf("the run is %+v", run)
 		}
 	})
@@ -140,9 +162,12 @@ func TestStoreIsFull(t *testing.T) {
 		tc.waitFor("app and job report the full store", 5*time.Second, func() bool {
 			j, err := client.Of(tc.client, api.Jobs).Get(tc.ctx, tc.ns, "report")
 			c := tc.getApp("web").Status.Refused
+
 			return err == nil && j.Status.Refused != nil && c != nil && c.Reason == api.ReasonStoreFull
 		})
-		if ro := tc.waitForRollout("web", generation, 2*time.Minute); ro.Phase != api.RolloutFailed || !strings.Contains(ro.Cause.Message, "not taken today") {
+
+		ro := tc.waitForRollout("web", generation, 2*time.Minute)
+		if ro.Phase != api.RolloutFailed || !strings.Contains(ro.Cause.Message, "not taken today") {
 			t.Errorf("the rollout is %s: %+v", ro.Phase, ro.Cause)
 		}
 	})

@@ -17,20 +17,28 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 	runCluster(t, 0, nil, func(tc *testCluster) {
 		check := func(_ any, err error) {
 			t.Helper()
+
 			if err != nil {
 				tc.t.Fatal(err)
 			}
 		}
-		meta, hosts := api.Meta{Namespace: "team", Name: "shop"}, []string{"shop.test"}
-		routes, secrets, namespaces := client.Of(tc.client, api.Routes), client.Of(tc.client, api.Secrets), client.Of(tc.client, api.Namespaces)
+		meta := api.Meta{Namespace: "team", Name: "shop"}
+		hosts := []string{"shop.test"}
+		routes := client.Of(tc.client, api.Routes)
+		secrets := client.Of(tc.client, api.Secrets)
+		namespaces := client.Of(tc.client, api.Namespaces)
 		authority, err := routecert.NewAuthority(api.Now())
 		check(nil, err)
 		putSecret := func(host string, left time.Duration) {
 			pair, err := routecert.Sign(authority, []string{host}, api.Now().Add(left-90*24*time.Hour))
 			check(nil, err)
-			check(secrets.Put(tc.ctx, &api.Secret{Meta: meta, Spec: api.SecretSpec{
-				Data: map[string]string{"tls.crt": pair.Chain}, BinaryData: map[string]string{"tls.key": base64.StdEncoding.EncodeToString([]byte(pair.Key))},
-			}}))
+			check(secrets.Put(tc.ctx, &api.Secret{
+				Meta: meta,
+				Spec: api.SecretSpec{
+					Data:       map[string]string{"tls.crt": pair.Chain},
+					BinaryData: map[string]string{"tls.key": base64.StdEncoding.EncodeToString([]byte(pair.Key))},
+				},
+			}))
 		}
 		var last api.Certificate
 		expect := func(after time.Duration, reason api.Reason, isNew bool) {
@@ -38,17 +46,26 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 			time.Sleep(after)
 			r, err := routes.Get(tc.ctx, meta.Namespace, meta.Name)
 			check(nil, err)
+
 			c := api.Deref(r.Status.Certificate)
 			if r.Status.Reason != reason || (c.Fingerprint != last.Fingerprint) != isNew {
 				t.Errorf("status is %+v, want the reason %s and a new certificate: %v", r.Status, reason, isNew)
 			}
+
 			if time.Since(r.Meta.CreatedAt) < time.Minute && r.Meta.Revision > 100 {
 				t.Errorf("revision %d: the controller writes in a loop", r.Meta.Revision)
 			}
+
 			last = c
 		}
-		check(namespaces.Create(tc.ctx, &api.Namespace{Meta: api.Meta{Name: meta.Namespace}, Spec: api.NamespaceSpec{Powers: &api.Powers{Hosts: hosts}}}))
-		check(routes.Create(tc.ctx, &api.Route{Meta: meta, Spec: api.RouteSpec{Hosts: hosts, Service: "web", TLS: &api.RouteTLS{Secret: meta.Name}}}))
+		check(namespaces.Create(tc.ctx, &api.Namespace{
+			Meta: api.Meta{Name: meta.Namespace},
+			Spec: api.NamespaceSpec{Powers: &api.Powers{Hosts: hosts}},
+		}))
+		check(routes.Create(tc.ctx, &api.Route{
+			Meta: meta,
+			Spec: api.RouteSpec{Hosts: hosts, Service: "web", TLS: &api.RouteTLS{Secret: meta.Name}},
+		}))
 		expect(time.Second, api.MissingSecret, false)
 		putSecret("shop.test", time.Hour)
 		expect(time.Second, api.ReasonServiceMissing, true)
@@ -57,7 +74,9 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 		putSecret("shop.test", 2*time.Minute)
 		expect(time.Second, api.ReasonServiceMissing, true)
 		expect(3*time.Minute, api.ReasonCertificateInvalid, false)
-		if s, err := secrets.Get(tc.ctx, meta.Namespace, meta.Name); err != nil || !slices.Equal(s.Status.UsedBy, []string{"route/shop"}) {
+
+		s, err := secrets.Get(tc.ctx, meta.Namespace, meta.Name)
+		if err != nil || !slices.Equal(s.Status.UsedBy, []string{"route/shop"}) {
 			t.Errorf("the secret is %+v (%v), want it to be used by the route", s, err)
 		}
 
@@ -68,6 +87,7 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 		if isRemoved() {
 			t.Error("a key that is in use was removed")
 		}
+
 		check(nil, namespaces.Delete(tc.ctx, "", meta.Namespace, ""))
 		tc.waitFor("the key is removed", 2*time.Minute, isRemoved)
 	})

@@ -38,20 +38,24 @@ var scenarios = map[string]scenario{
 // completeApp applies an app and waits until its rollout is complete.
 func (tc *testCluster) completeApp(name, spec string) *api.Rollout {
 	tc.t.Helper()
+
 	ro := tc.waitForRollout(name, tc.applyApp(name, spec), 10*time.Minute)
 	if ro.Phase != api.RolloutComplete {
 		tc.t.Fatalf("the rollout of %s is %s, want complete: %+v", name, ro.Phase, api.Deref(ro.Cause))
 	}
+
 	return ro
 }
 
 // deleteAndWait deletes an object and waits until it does not exist any more.
 func deleteAndWait[O api.Any](tc *testCluster, k *api.Kind[O], namespace, name string) {
 	tc.t.Helper()
+
 	objects := client.Of(tc.client, k)
 	if err := objects.Delete(tc.ctx, namespace, name, ""); err != nil {
 		tc.t.Fatal(err)
 	}
+
 	tc.waitFor(name+" is gone", 5*time.Minute, func() bool {
 		_, err := objects.Get(tc.ctx, namespace, name)
 		return api.Is(err, api.NotFound)
@@ -61,31 +65,41 @@ func deleteAndWait[O api.Any](tc *testCluster, k *api.Kind[O], namespace, name s
 func runStatefulScenario(tc *testCluster) {
 	audited := tc.startAudit(nil)
 	spec := func(image string, replicas int, size string) string {
-		return fmt.Sprintf(`{"image":%q,"replicas":%d,"stateful":{},"mounts":{"/data":{"volume":"data","size":%q}}}`, image, replicas, size)
+		return fmt.Sprintf(`{"image":%q,"replicas":%d,"stateful":{},"mounts":{"/data":{"volume":"data","size":%q}}}`,
+			image, replicas, size)
 	}
 	tc.completeApp("db", spec("good:1", 2, "1Gi"))
 	tc.completeApp("db", spec("good:2", 3, "2Gi"))
+
 	g := tc.applyApp("db", spec("bad:1", 3, "2Gi"))
 	if ro := tc.waitForRollout("db", g, 10*time.Minute); ro.Phase != api.RolloutRolledBack {
 		tc.t.Fatalf("bad update: %+v", ro)
 	}
+
 	if ro := tc.waitForRollout("db", g+1, 10*time.Minute); ro.Phase != api.RolloutComplete {
 		tc.t.Fatalf("rollback: %+v", ro)
 	}
+
 	tc.completeApp("db", spec("good:2", 1, "2Gi"))
 	tc.waitFor("one pod", 5*time.Minute, func() bool { return len(tc.listPods()) == 1 && tc.countReady("") == 1 })
 	before := tc.listPods()[0].Spec.Epoch
 	deleteAndWait(tc, api.Apps, tc.ns, "db")
 	tc.completeApp("db", spec("good:3", 1, "2Gi"))
+
 	if p := tc.listPods()[0]; p.Spec.Epoch <= before {
 		tc.t.Errorf("epoch %d after %d", p.Spec.Epoch, before)
 	}
+
 	tc.waitFor("the volumes exist with their last size, and are bound", time.Minute, func() bool {
 		all, _, err := client.Of(tc.client, api.Volumes).List(tc.ctx, tc.ns, nil)
 		if err != nil {
 			tc.t.Fatal(err)
 		}
-		return len(all) == 3 && !slices.ContainsFunc(all, func(v *api.Volume) bool { return v.Status.Phase != api.VolumeBound || v.Spec.Size != "2Gi" })
+
+		return len(all) == 3 &&
+			!slices.ContainsFunc(all, func(v *api.Volume) bool {
+				return v.Status.Phase != api.VolumeBound || v.Spec.Size != "2Gi"
+			})
 	})
 	audited()
 }
@@ -96,9 +110,14 @@ func runPerNodeScenario(tc *testCluster) {
 	tc.completeApp("log", spec("good:1"))
 	tc.completeApp("log", spec("good:2"))
 	tc.changeNode("w2", func(n *api.Node) { n.Spec.Taints = map[string]string{"dedicated": "shop:no_execute"} })
-	tc.waitFor("the tainted node has no pod", 5*time.Minute, func() bool { on := tc.countPerNode(""); return len(on) == 2 && on["w2"] == 0 })
+	tc.waitFor("the tainted node has no pod", 5*time.Minute, func() bool {
+		on := tc.countPerNode("")
+		return len(on) == 2 && on["w2"] == 0
+	})
 	tc.changeNode("w2", func(*api.Node) {})
-	tc.waitFor("each node has one pod", 5*time.Minute, func() bool { return len(tc.countPerNode("good:2")) == 3 && len(tc.listPods()) == 3 })
+	tc.waitFor("each node has one pod", 5*time.Minute, func() bool {
+		return len(tc.countPerNode("good:2")) == 3 && len(tc.listPods()) == 3
+	})
 	deleteAndWait(tc, api.Apps, tc.ns, "log")
 	audited()
 }
@@ -110,12 +129,17 @@ func fakeUsage(tc *testCluster, h http.Handler) http.Handler {
 			h.ServeHTTP(rw, r)
 			return
 		}
+
 		var said api.UsageAnswer
 		for _, p := range tc.listPods() {
 			if p.Status.Ready {
-				said.Items = append(said.Items, api.PodUsage{UID: p.Meta.UID, CPU: map[bool]int64{false: 50, true: 100}[p.Spec.Image == "good:2"]})
+				said.Items = append(said.Items, api.PodUsage{
+					UID: p.Meta.UID,
+					CPU: map[bool]int64{false: 50, true: 100}[p.Spec.Image == "good:2"],
+				})
 			}
 		}
+
 		rw.Header().Set("Content-Type", "application/json")
 		json.NewEncoder(rw).Encode(said)
 	})
@@ -129,12 +153,18 @@ func runScaleScenario(tc *testCluster) {
 		return fmt.Sprintf(`{"image":%q,"cpu":"100m","scale":{"min":2,"max":4,"cpu":50}}`, image)
 	}
 	g := tc.waitForRollout("web", tc.applyApp("web", spec("good:1")), 10*time.Minute).Generation
-	tc.waitFor("two pods are ready", 5*time.Minute, func() bool { return tc.countReady("") == 2 && tc.getApp("web").Status.Desired == 2 })
+	tc.waitFor("two pods are ready", 5*time.Minute, func() bool {
+		return tc.countReady("") == 2 && tc.getApp("web").Status.Desired == 2
+	})
 	tc.completeApp("web", spec("good:2"))
-	tc.waitFor("four pods are ready", 5*time.Minute, func() bool { return tc.countReady("") == 4 && tc.getApp("web").Status.Desired == 4 })
+	tc.waitFor("four pods are ready", 5*time.Minute, func() bool {
+		return tc.countReady("") == 4 && tc.getApp("web").Status.Desired == 4
+	})
+
 	if a := tc.getApp("web"); a.Spec.Replicas != nil || a.Meta.Generation != g+1 {
 		tc.t.Errorf("the autoscaler changed the spec: generation %d, %+v", a.Meta.Generation, a.Spec)
 	}
+
 	audited()
 }
 
@@ -142,16 +172,20 @@ func runCronScenario(tc *testCluster) {
 	audited := tc.startAudit(nil)
 	tc.applyJob("tick", `{"image":"good:1","schedule":"* * * * *","keep":50,"catch_up":"5m"}`)
 	time.Sleep(10*time.Minute + 30*time.Second)
+
 	runs := map[time.Time]bool{}
 	for _, r := range tc.getJob("tick").Status.Runs {
 		if runs[r.ScheduledFor] || r.Phase == api.RunFailed || r.Phase == api.RunCancelled {
 			tc.t.Errorf("%+v", r)
 		}
+
 		runs[r.ScheduledFor] = true
 	}
+
 	if len(runs) < 8 { // skipped ticks share one entry
 		tc.t.Errorf("%d runs within ten minutes", len(runs))
 	}
+
 	deleteAndWait(tc, api.Jobs, tc.ns, "tick")
 	tc.waitFor("no pods", time.Minute, func() bool { return len(tc.listPods()) == 0 })
 	audited()
@@ -162,10 +196,15 @@ func runServiceScenario(tc *testCluster) {
 		return fmt.Sprintf(`{"image":%q,"replicas":%d,"ports":{"http":"80"}}`, image, n)
 	}
 	tc.completeApp("web", spec("good:1", 2))
-	svc := &api.Service{Meta: api.Meta{Name: "shop", Namespace: tc.ns}, Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 8080}}}}
+
+	svc := &api.Service{
+		Meta: api.Meta{Name: "shop", Namespace: tc.ns},
+		Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 8080}}},
+	}
 	if _, err := client.Of(tc.client, api.Services).Create(tc.ctx, svc); err != nil {
 		tc.t.Fatal(err)
 	}
+
 	slicesOf := client.Of(tc.client, api.EndpointSlices)
 	// named reports whether the slices have exactly the pods of the namespace.
 	named := func(by string, name string) bool {
@@ -173,21 +212,27 @@ func runServiceScenario(tc *testCluster) {
 		if err != nil {
 			tc.t.Fatal(err)
 		}
+
 		in := map[string]bool{}
 		for _, s := range all {
 			for _, e := range s.Spec.Addresses {
 				if in[e.UID] || e.Draining {
 					return false
 				}
+
 				in[e.UID] = true
 			}
 		}
+
 		pods := tc.listPods()
+
 		return len(in) == len(pods) && !slices.ContainsFunc(pods, func(p *api.Pod) bool { return !in[p.Meta.UID] })
 	}
 	tc.waitFor("the service has two endpoints", time.Minute, func() bool { return named("service", "shop") })
 	tc.completeApp("web", spec("good:2", 4))
-	tc.waitFor("the service has four endpoints", 5*time.Minute, func() bool { return len(tc.listPods()) == 4 && named("service", "shop") })
+	tc.waitFor("the service has four endpoints", 5*time.Minute, func() bool {
+		return len(tc.listPods()) == 4 && named("service", "shop")
+	})
 	deleteAndWait(tc, api.Services, tc.ns, "shop")
 	tc.waitFor("the name of the app resolves to its pods", 5*time.Minute, func() bool {
 		left, _, err := slicesOf.List(tc.ctx, tc.ns, client.By("service", "shop"))
@@ -202,22 +247,32 @@ func runServiceScenario(tc *testCluster) {
 
 func runNamespaceScenario(tc *testCluster) {
 	tc.ns = "team"
-	if _, err := client.Of(tc.client, api.Namespaces).Create(tc.ctx, &api.Namespace{Meta: api.Meta{Name: tc.ns}}); err != nil {
+
+	_, err := client.Of(tc.client, api.Namespaces).Create(tc.ctx, &api.Namespace{Meta: api.Meta{Name: tc.ns}})
+	if err != nil {
 		tc.t.Fatal(err)
 	}
+
 	tc.setQuota(api.Quota{CPU: "1"})
 	tc.putConfig("info")
-	tc.completeApp("web", `{"image":"good:1","replicas":2,"cpu":"100m","ports":{"http":"80"},"configs":{"LEVEL":"web/level"}}`)
+	tc.completeApp("web",
+		`{"image":"good:1","replicas":2,"cpu":"100m","ports":{"http":"80"},"configs":{"LEVEL":"web/level"}}`)
 	tc.applyJob("mend", `{"image":"slow:1","cpu":"100m"}`)
-	svc := &api.Service{Meta: api.Meta{Name: "web", Namespace: tc.ns}, Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}}}
+
+	svc := &api.Service{
+		Meta: api.Meta{Name: "web", Namespace: tc.ns},
+		Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}},
+	}
 	if _, err := client.Of(tc.client, api.Services).Create(tc.ctx, svc); err != nil {
 		tc.t.Fatal(err)
 	}
+
 	tc.waitFor("the status reports the usage", 5*time.Minute, func() bool {
 		ns, err := client.Of(tc.client, api.Namespaces).Get(tc.ctx, "", tc.ns)
 		return err == nil && ns.Status.Used.CPU.Milli() == 300 && ns.Status.Used.Replicas == 3
 	})
 	deleteAndWait(tc, api.Namespaces, "", tc.ns)
+
 	if left := tc.listPods(); len(left) > 0 {
 		tc.t.Errorf("%d pods exist after their namespace was deleted", len(left))
 	}
@@ -230,11 +285,18 @@ func runVolumeScenario(tc *testCluster) {
 		if err != nil {
 			tc.t.Fatal(err)
 		}
+
 		return v
 	}
-	if _, err := volumes.Create(tc.ctx, &api.Volume{Meta: api.Meta{Name: "files", Namespace: tc.ns}, Spec: api.VolumeSpec{Size: "1Gi", DeletionProtection: new(false)}}); err != nil {
+
+	_, err := volumes.Create(tc.ctx, &api.Volume{
+		Meta: api.Meta{Name: "files", Namespace: tc.ns},
+		Spec: api.VolumeSpec{Size: "1Gi", DeletionProtection: new(false)},
+	})
+	if err != nil {
 		tc.t.Fatal(err)
 	}
+
 	tc.waitFor("the volume is pending", time.Minute, func() bool { return volume().Status.Phase == api.VolumePending })
 	tc.completeApp("web", `{"image":"good:1","mounts":{"/files":{"volume":"files"}},"update":{"strategy":"recreate"}}`)
 	tc.waitFor("the volume is bound and used", time.Minute, func() bool {
@@ -246,14 +308,22 @@ func runVolumeScenario(tc *testCluster) {
 	home := volume().Status.Node
 	tc.machine[home].setPower(false)
 	tc.signals.set(home, health.GossipDead, false)
-	tc.waitFor("the volume is lost with its dead node", 10*time.Minute, func() bool { return volume().Status.Phase == api.VolumeLost })
+	tc.waitFor("the volume is lost with its dead node", 10*time.Minute, func() bool {
+		return volume().Status.Phase == api.VolumeLost
+	})
 	tc.machine[home].setPower(true)
 	tc.signals.set(home, health.GossipAlive, true)
-	tc.waitFor("the volume is bound when its node is back", 10*time.Minute, func() bool { return volume().Status.Phase == api.VolumeBound })
+	tc.waitFor("the volume is bound when its node is back", 10*time.Minute, func() bool {
+		return volume().Status.Phase == api.VolumeBound
+	})
+
 	if err := client.Of(tc.client, api.Nodes).Delete(tc.ctx, "", home, ""); err != nil {
 		tc.t.Fatal(err)
 	}
-	tc.waitFor("the volume is lost with its deleted node", 5*time.Minute, func() bool { return volume().Status.Phase == api.VolumeLost })
+
+	tc.waitFor("the volume is lost with its deleted node", 5*time.Minute, func() bool {
+		return volume().Status.Phase == api.VolumeLost
+	})
 	deleteAndWait(tc, api.Volumes, tc.ns, "files")
 }
 
@@ -262,16 +332,19 @@ func runVolumeScenario(tc *testCluster) {
 func runContentScenario(tc *testCluster) {
 	tc.putConfig("one")
 	tc.completeApp("api", usesConfig)
+
 	hashes := func() (out []string) {
 		all, _, err := client.Of(tc.client, api.Contents).List(tc.ctx, tc.ns, nil)
 		if err != nil {
 			tc.t.Fatal(err)
 		}
+
 		for _, c := range all {
 			if c.Spec.Of == "config/web" {
 				out = append(out, c.Spec.Hash)
 			}
 		}
+
 		return out
 	}
 	hash := ""
@@ -281,25 +354,32 @@ func runContentScenario(tc *testCluster) {
 			if !slices.Contains(hashes(), hash) {
 				tc.t.Fatalf("the current version %s does not exist", level)
 			}
+
 			ro := tc.getApp("api").Status.Rollout
+
 			return ro.Phase == api.RolloutComplete && ro.Contents["config/web"] == hash
 		})
 	}
+
 	tc.badVersions.Store(api.ConfigSpec{Data: map[string]string{"level": "loud"}}.Hash("config/web"), true)
 	tc.putConfig("loud")
 	tc.waitFor("the version is reverted", 10*time.Minute, func() bool {
 		c, err := client.Of(tc.client, api.Configs).Get(tc.ctx, tc.ns, "web")
 		ro := tc.getApp("api").Status.Rollout
-		return err == nil && c.Spec.Data["level"] == "three" && ro.Phase == api.RolloutComplete && ro.Contents["config/web"] == hash
+
+		return err == nil && c.Spec.Data["level"] == "three" && ro.Phase == api.RolloutComplete &&
+			ro.Contents["config/web"] == hash
 	})
 	deleteAndWait(tc, api.Apps, tc.ns, "api")
 	tc.waitFor("only the current version is left", 10*time.Minute, func() bool {
 		left := hashes()
 		return len(left) == 1 && left[0] == hash
 	})
+
 	if err := client.Of(tc.client, api.Configs).Delete(tc.ctx, tc.ns, "web", ""); err != nil {
 		tc.t.Fatal(err)
 	}
+
 	tc.waitFor("no version is left", 10*time.Minute, func() bool { return len(hashes()) == 0 })
 }
 
@@ -322,13 +402,18 @@ func runNodeScenario(tc *testCluster) {
 	tc.signals.set("w1", health.GossipAlive, false)
 	tc.waitFor("without its agent", 10*time.Minute, func() bool { return tc.getVerdict("w1") == api.VerdictAgentDown })
 	tc.waitFor("replaced", 10*time.Minute, elsewhere("w1"))
+
 	if err := client.Of(tc.client, api.Nodes).Delete(tc.ctx, "", "w1", ""); err != nil {
 		tc.t.Fatal(err)
 	}
+
 	if err := client.Of(tc.client, api.Nodes).Delete(tc.ctx, "", "w3", ""); err != nil {
 		tc.t.Fatal(err)
 	}
-	tc.waitFor("all pods run on the remaining node", 10*time.Minute, func() bool { return tc.countPerNode("")["w2"] == 3 && len(tc.listPods()) == 3 })
+
+	tc.waitFor("all pods run on the remaining node", 10*time.Minute, func() bool {
+		return tc.countPerNode("")["w2"] == 3 && len(tc.listPods()) == 3
+	})
 	audited()
 }
 
@@ -337,12 +422,14 @@ func runDrainScenario(tc *testCluster) {
 	audited := tc.startAudit(nil)
 	tc.completeApp("web", `{"image":"good:1","replicas":3}`)
 	tc.completeApp("one", `{"image":"good:1"}`)
-	stop, stopOne := watchLimits(tc, "web", 3, 1, 2), watchLimits(tc, "one", 1, 1, 1)
+	stop := watchLimits(tc, "web", 3, 1, 2)
+	stopOne := watchLimits(tc, "one", 1, 1, 1)
 	drain := func() *api.DrainStatus {
 		n, err := client.Of(tc.client, api.Nodes).Get(tc.ctx, "", "w1")
 		if err != nil {
 			tc.t.Fatal(err)
 		}
+
 		return n.Status.Drain
 	}
 	tc.changeNode("w1", func(n *api.Node) { n.Spec.Drain = &api.Drain{Deadline: "30m"} })
@@ -355,9 +442,11 @@ func runDrainScenario(tc *testCluster) {
 	stop()
 	stopOne()
 	tc.completeApp("web", `{"image":"good:2","replicas":6}`)
+
 	if tc.countPerNode("")["w1"] == 0 {
 		tc.t.Error("the node gets no pods after the drain was cancelled")
 	}
+
 	audited()
 }
 
@@ -365,7 +454,8 @@ func runDrainScenario(tc *testCluster) {
 // back when there is room.
 func runPreemptScenario(tc *testCluster) {
 	audited := tc.startAudit(nil)
-	tc.completeApp("low", `{"image":"good:1","replicas":6,"cpu":"900m","placement":{"priority":10},"update":{"min_available":0}}`)
+	tc.completeApp("low",
+		`{"image":"good:1","replicas":6,"cpu":"900m","placement":{"priority":10},"update":{"min_available":0}}`)
 	tc.completeApp("high", `{"image":"good:1","replicas":2,"cpu":"900m","placement":{"priority":90}}`)
 	ready := func(app string) (n int) {
 		for _, p := range tc.listPods() {
@@ -373,9 +463,12 @@ func runPreemptScenario(tc *testCluster) {
 				n++
 			}
 		}
+
 		return n
 	}
-	tc.waitFor("two pods of high priority and four others are ready", 10*time.Minute, func() bool { return ready("high") == 2 && ready("low") == 4 })
+	tc.waitFor("two pods of high priority and four others are ready", 10*time.Minute, func() bool {
+		return ready("high") == 2 && ready("low") == 4
+	})
 	deleteAndWait(tc, api.Apps, tc.ns, "high")
 	tc.waitFor("all pods of low priority are ready again", 10*time.Minute, func() bool { return ready("low") == 6 })
 	audited()

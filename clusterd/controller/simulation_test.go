@@ -33,25 +33,30 @@ func getSeeds(t *testing.T, everyDay int) (first, n uint64) {
 		if v == "" {
 			return otherwise
 		}
+
 		n, err := strconv.ParseUint(v, 10, 64)
 		if err != nil {
 			t.Fatalf("%s must be a number, got %q", name, v)
 		}
+
 		return n
 	}
 	if os.Getenv("CLUSTERD_SEED") != "" {
 		return number("CLUSTERD_SEED", 0), 1
 	}
+
 	return 0, number("CLUSTERD_SEEDS", uint64(everyDay))
 }
 
 func TestSimulation(t *testing.T) {
 	skipIfRacing(t)
+
 	first, n := getSeeds(t, 2_000)
 	for seed := first; seed < first+n; seed++ {
 		if simulate(seed, apiserver.LeaseMargin, false).broken != "" {
 			s := simulate(seed, apiserver.LeaseMargin, true) // the same run with a trace
-			t.Fatalf("seed %d: %s\n%s\nreplay: CLUSTERD_SEED=%d go test ./clusterd/controller -run TestSimulation", seed, s.broken, strings.Join(s.trace, "\n"), seed)
+			t.Fatalf("seed %d: %s\n%s\nreplay: CLUSTERD_SEED=%d go test ./clusterd/controller -run TestSimulation",
+				seed, s.broken, strings.Join(s.trace, "\n"), seed)
 		}
 	}
 }
@@ -60,6 +65,7 @@ func TestSimulation(t *testing.T) {
 // runs them again without it.
 func skipIfRacing(t *testing.T) {
 	t.Helper()
+
 	if isRacing {
 		t.Skip("too slow with the race detector; make test-unit also runs it without")
 	}
@@ -74,6 +80,7 @@ func TestSimulationFindsBrokenLease(t *testing.T) {
 			return
 		}
 	}
+
 	t.Fatal("no run has two pods of one ordinal")
 }
 
@@ -125,22 +132,45 @@ const (
 )
 
 func simulate(seed uint64, margin time.Duration, hasTrace bool) *sim {
-	s := &sim{hasTrace: hasTrace, rng: rand.New(rand.NewPCG(seed, 7)), now: plantest.Now, pods: map[string]*api.Pod{}, ends: map[int64]api.RolloutPhase{}, epochs: map[int]int64{}, signals: map[string]health.Signals{}}
+	s := &sim{
+		hasTrace: hasTrace,
+		rng:      rand.New(rand.NewPCG(seed, 7)),
+		now:      plantest.Now,
+		pods:     map[string]*api.Pod{},
+		ends:     map[int64]api.RolloutPhase{},
+		epochs:   map[int]int64{},
+		signals:  map[string]health.Signals{},
+	}
 	s.leases = apiserver.LeaseTable{Length: apiserver.LeaseDefault, Margin: margin}
 	for i := range simNodes {
 		name := fmt.Sprintf("w%d", i+1)
-		s.machines = append(s.machines, &simMachine{name: name, power: true, linked: true, agent: true, since: plantest.Now, models: map[string]*plan.Model{}, pods: map[string]*api.Pod{}})
-		s.nodes = append(s.nodes, &api.Node{Meta: api.Meta{Name: name}, Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictReady, Since: plantest.Now}}})
+		s.machines = append(s.machines, &simMachine{
+			name:   name,
+			power:  true,
+			linked: true,
+			agent:  true,
+			since:  plantest.Now,
+			models: map[string]*plan.Model{},
+			pods:   map[string]*api.Pod{},
+		})
+		s.nodes = append(s.nodes, &api.Node{
+			Meta:   api.Meta{Name: name},
+			Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictReady, Since: plantest.Now}},
+		})
 	}
+
 	s.app = &api.App{Kind: "App", Meta: api.Meta{Name: "db", Namespace: "default", UID: "u"}}
 	s.startTerm()
 	s.declare()
+
 	for range 90 {
 		if s.broken != "" {
 			break
 		}
+
 		s.step()
 	}
+
 	return s
 }
 
@@ -148,11 +178,13 @@ func (s *sim) log(format string, args ...any) {
 	if !s.hasTrace {
 		return
 	}
+
 	for i, a := range args {
 		if plan, ok := a.(fmt.Stringer); ok {
 			args[i] = strings.ReplaceAll(strings.TrimSpace(plan.String()), "\n", " | ")
 		}
 	}
+
 	s.trace = append(s.trace, fmt.Sprintf("%6.1fs ", s.now.Sub(plantest.Now).Seconds())+fmt.Sprintf(format, args...))
 }
 
@@ -170,10 +202,15 @@ func (s *sim) declare() {
 	spec.Image = fmt.Sprintf("db:%d", s.rng.IntN(3))
 	spec.Stateful = s.app.Spec.Stateful
 	if s.app.Meta.Generation == 0 && !s.chance(5) {
-		spec.Stateful = &api.Stateful{Order: []string{"ordered", "parallel"}[s.rng.IntN(2)], OnIsolation: []string{"stop", "stop", "stop", "keep"}[s.rng.IntN(4)]}
+		spec.Stateful = &api.Stateful{
+			Order:       []string{"ordered", "parallel"}[s.rng.IntN(2)],
+			OnIsolation: []string{"stop", "stop", "stop", "keep"}[s.rng.IntN(4)],
+		}
 	}
+
 	app := *s.app
-	app.Spec, app.Effective = spec, api.Clone(spec).WithDefaults()
+	app.Spec = spec
+	app.Effective = api.Clone(spec).WithDefaults()
 	app.Meta.Generation++
 	s.commit(&app)
 	s.log("declare generation %d: %d of %s", app.Meta.Generation, *spec.Replicas, spec.Image)
@@ -202,7 +239,9 @@ func (s *sim) step() {
 	for _, m := range s.machines {
 		m.enforceLease(s.now)
 	}
+
 	s.injectFault()
+
 	for _, do := range s.rng.Perm(7) {
 		switch {
 		case do < simNodes:
@@ -216,6 +255,7 @@ func (s *sim) step() {
 		case do == 6:
 			s.bind()
 		}
+
 		s.check()
 	}
 }
@@ -227,7 +267,8 @@ func (s *sim) injectFault() {
 	switch s.rng.IntN(26) {
 	case 0, 1:
 		if m.linked && s.chance(2) {
-			m.linked, m.since = false, s.now
+			m.linked = false
+			m.since = s.now
 			s.log("%s is cut off", m.name)
 		}
 	case 2:
@@ -237,7 +278,8 @@ func (s *sim) injectFault() {
 		}
 	case 3:
 		if well {
-			m.agent, m.since = false, s.now
+			m.agent = false
+			m.since = s.now
 			s.log("the agent of %s freezes", m.name)
 		}
 	case 4:
@@ -245,6 +287,7 @@ func (s *sim) injectFault() {
 			for _, model := range m.models {
 				model.RestartAgent()
 			}
+
 			s.log("the agent of %s restarts", m.name)
 		}
 	case 5:
@@ -255,7 +298,10 @@ func (s *sim) injectFault() {
 		}
 	case 7, 8:
 		if !well && s.now.Sub(m.since) > 5*time.Second {
-			m.power, m.linked, m.agent, m.since = true, true, true, s.now
+			m.power = true
+			m.linked = true
+			m.agent = true
+			m.since = s.now
 			s.log("%s is back", m.name)
 		}
 	}
@@ -263,7 +309,11 @@ func (s *sim) injectFault() {
 
 // cutPower turns off the machine: all containers end, and the lease is lost.
 func (m *simMachine) cutPower(now time.Time) {
-	m.power, m.agent, m.since, m.until = false, false, now, time.Time{}
+	m.power = false
+
+	m.agent = false
+	m.since = now
+	m.until = time.Time{}
 	for _, model := range m.models {
 		model.KillContainers(now)
 		model.RestartAgent()
@@ -276,6 +326,7 @@ func (m *simMachine) enforceLease(now time.Time) {
 	if now.Before(m.until.Add(500 * time.Millisecond)) {
 		return
 	}
+
 	for uid, model := range m.models {
 		if m.pods[uid].Spec.Isolation == api.StopIsolated {
 			model.KillContainers(now)
@@ -288,6 +339,7 @@ func (s *sim) runAgent(m *simMachine) {
 	if !m.power || !m.agent {
 		return
 	}
+
 	if m.linked && !s.chance(4) {
 		// The lease counts from the time of the request.
 		asked := s.now.Add(-time.Duration(s.rng.IntN(1500)) * time.Millisecond)
@@ -295,21 +347,29 @@ func (s *sim) runAgent(m *simMachine) {
 			if !m.until.After(s.now) {
 				m.leaseTerm = s.now.UnixNano()
 			}
+
 			if until := asked.Add(s.leases.Length); until.After(m.until) {
 				m.until = until
 			}
 		}
 	}
+
 	if m.linked && !s.chance(3) {
 		s.readPods(m)
 	}
+
 	for _, uid := range slices.Sorted(maps.Keys(m.models)) {
 		for range 2 { // an accepted status may allow the next step
-			st, done := m.models[uid].Step(s.now, plan.LeaseState{Term: m.leaseTerm, Remaining: max(0, m.until.Sub(s.now))})
+			st, done := m.models[uid].Step(s.now, plan.LeaseState{
+				Term:      m.leaseTerm,
+				Remaining: max(0, m.until.Sub(s.now)),
+			})
 			s.checkOrdinals() // before the API can refuse the status
+
 			if m.linked {
 				s.writeStatus(m, uid, st)
 			}
+
 			if done {
 				delete(m.models, uid)
 				delete(m.pods, uid)
@@ -328,18 +388,22 @@ func (s *sim) readPods(m *simMachine) {
 			all[p.Meta.UID] = p
 		}
 	}
+
 	stale := m.shown != nil && s.chance(3)
 	if !stale {
 		m.shown = all
 	}
+
 	for uid, p := range m.shown {
 		if m.models[uid] == nil && !p.Status.Phase.HasEnded() {
 			m.models[uid], m.pods[uid] = plan.NewModel(*p), p
 		}
+
 		if !stale {
 			m.pods[uid] = p
 		}
 	}
+
 	for uid, model := range m.models {
 		if !stale {
 			model.Observe(all[uid])
@@ -354,6 +418,7 @@ func (s *sim) writeStatus(m *simMachine, uid string, st api.PodStatus) {
 		m.models[uid].AckStatus(nil)
 		return
 	}
+
 	next := *p
 	next.Status = st
 	s.commit(nil)
@@ -363,58 +428,75 @@ func (s *sim) writeStatus(m *simMachine, uid string, st api.PodStatus) {
 
 // view returns the pods that a controller sees, which may be outdated.
 func (s *sim) view(own bool) []*api.Pod {
-	now := slices.SortedFunc(maps.Values(s.pods), func(a, b *api.Pod) int { return strings.Compare(a.Meta.Name, b.Meta.Name) })
+	now := slices.SortedFunc(maps.Values(s.pods), func(a, b *api.Pod) int {
+		return strings.Compare(a.Meta.Name, b.Meta.Name)
+	})
 	if !own && s.podsOld != nil && s.chance(3) {
 		now = s.podsOld
 	}
+
 	s.podsOld = now
+
 	return now
 }
 
 func (s *sim) planApp() {
 	a := s.app // a plan for another revision of the app would fail
 	pods := s.view(true)
+
 	p := app.ComputePlan(a, workload.State{Pods: pods, Now: s.now})
 	if len(p.Writes(a.Ref(), a)) == 0 {
 		return
 	}
+
 	for _, x := range p.Finalize {
 		delete(s.pods, x.Meta.Name)
 	}
+
 	for _, r := range p.Stop {
 		next := *s.pods[r.Pod.Meta.Name]
 		at := s.now
 		next.Meta.DeletedAt = &at
 		s.pods[next.Meta.Name] = &next
 	}
+
 	for _, x := range p.Create {
 		if s.pods[x.Meta.Name] != nil {
 			s.fail("pod %s was created twice", x.Meta.Name)
 		}
+
 		s.uid++
 		next := *x
-		next.Meta.UID, next.Meta.CreatedAt = fmt.Sprint("uid-", s.uid), s.now
+
+		next.Meta.UID = fmt.Sprint("uid-", s.uid)
+		next.Meta.CreatedAt = s.now
 		s.pods[x.Meta.Name] = &next
 		if n := x.Spec.Ordinal; n != nil {
 			if x.Spec.Epoch <= s.epochs[*n] {
 				s.fail("epoch %d of ordinal %d after %d", x.Spec.Epoch, *n, s.epochs[*n])
 			}
+
 			s.epochs[*n] = x.Spec.Epoch
 		}
 	}
+
 	next := *a
 	if p.StartsRollout {
 		p.Status.Rollout.Spec, _ = json.Marshal(a.Spec)
 	}
+
 	next.Status = p.Status
 	if p.Rollback != nil {
 		var spec api.AppSpec
 		if err := json.Unmarshal(p.Rollback, &spec); err != nil {
 			s.fail("rollback: %s", err)
 		}
-		next.Spec, next.Effective = spec, api.Clone(spec).WithDefaults()
+
+		next.Spec = spec
+		next.Effective = api.Clone(spec).WithDefaults()
 		next.Meta.Generation++
 	}
+
 	s.commit(&next)
 	s.podsOld = nil
 	s.log("app: %s", p)
@@ -428,18 +510,25 @@ func (s *sim) planNodes() {
 		case !known:
 			t = health.Signals{Since: s.started, Connected: connected}
 		case t.Connected != connected:
-			t.Connected, t.Since = connected, s.now
+			t.Connected = connected
+			t.Since = s.now
 		}
+
 		t.Gossip = health.Gossip{State: health.GossipAlive, Since: m.since}
 		if (!m.power || !m.linked) && s.now.Sub(m.since) > 3*time.Second {
-			t.Gossip, t.Machine = health.Gossip{State: health.GossipDead, Since: m.since}, health.Machine{State: health.MachineSilent, Since: m.since}
+			t.Gossip = health.Gossip{State: health.GossipDead, Since: m.since}
+			t.Machine = health.Machine{State: health.MachineSilent, Since: m.since}
 		}
+
 		s.signals[m.name] = t
 	}
-	podsOf, pods := map[string][]*api.Pod{}, s.view(false)
+
+	podsOf := map[string][]*api.Pod{}
+	pods := s.view(false)
 	for _, p := range pods {
 		podsOf[p.Spec.Node] = append(podsOf[p.Spec.Node], p)
 	}
+
 	left := map[string]time.Duration{}
 	for _, n := range s.nodes {
 		if node.MayBeIsolated(n.Status.Health) && slices.ContainsFunc(podsOf[n.Meta.Name], node.DependsOnLease) {
@@ -448,28 +537,44 @@ func (s *sim) planNodes() {
 			s.leases.AllowLeases(n.Meta.Name)
 		}
 	}
-	p := node.ComputePlan(node.State{Nodes: s.nodes, PodsOf: func(n string) []*api.Pod { return podsOf[n] }, Signals: s.signals, Leases: left, StartedAt: s.started, Now: s.now})
+
+	p := node.ComputePlan(node.State{
+		Nodes:     s.nodes,
+		PodsOf:    func(n string) []*api.Pod { return podsOf[n] },
+		Signals:   s.signals,
+		Leases:    left,
+		StartedAt: s.started,
+		Now:       s.now,
+	})
 	if p.IsEmpty() {
 		return
 	}
+
 	for _, v := range p.Verdicts {
 		i := slices.Index(s.nodes, v.Node)
 		n := *v.Node
 		n.Status.Health = v.Health
 		s.nodes[i] = &n
 	}
+
 	for _, x := range slices.Concat(p.Waiting, p.Lost) {
 		now := s.pods[x.Pod.Meta.Name]
 		if now == nil || now.Meta.UID != x.Pod.Meta.UID || now.Status.Phase.HasEnded() {
 			continue
 		}
+
 		next := *now
-		next.Status.Ready, next.Status.Reason, next.Status.Message = false, x.Reason, x.Message
+
+		next.Status.Ready = false
+		next.Status.Reason = x.Reason
+		next.Status.Message = x.Message
 		if slices.Contains(p.Lost, x) {
 			next.Status.Phase = api.PhaseLost
 		}
+
 		s.pods[next.Meta.Name] = &next
 	}
+
 	s.commit(nil)
 	s.log("nodes: %s", p)
 }
@@ -482,11 +587,13 @@ func (s *sim) bind() {
 			on[p.Spec.Node]++
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(s.pods)) {
 		p := s.pods[name]
 		if p.Spec.Node != "" || p.Meta.IsDeleting() {
 			continue
 		}
+
 		for _, i := range s.rng.Perm(simNodes) {
 			n := s.nodes[i]
 			if n.Status.Health.Schedulable() && on[n.Meta.Name] < simRoom {
@@ -505,33 +612,41 @@ func (s *sim) bind() {
 // check checks what must always be true.
 func (s *sim) check() {
 	s.checkOrdinals()
+
 	dead := map[string]bool{}
 	for _, n := range s.nodes {
 		dead[n.Meta.Name] = n.Status.Health.Gone()
 	}
-	on, alive := map[string]int{}, 0
+
+	on := map[string]int{}
+	alive := 0
 	for _, p := range s.pods {
 		if p.Status.Phase.HasEnded() || p.Meta.IsDeleting() && p.Spec.Node == "" {
 			continue
 		}
+
 		on[p.Spec.Node]++
 		if !dead[p.Spec.Node] {
 			alive++
 		}
 	}
+
 	for n, count := range on {
 		if n != "" && count > simRoom {
 			s.fail("%d pods on %s, which has room for %d", count, n, simRoom)
 		}
 	}
+
 	if most := simReplicas + *s.app.Effective.Update.Surge; alive > most {
 		s.fail("%d pods run on nodes that are not dead, want at most %d", alive, most)
 	}
+
 	st := s.app.Status
 	for _, r := range append(slices.Clone(st.History), st.Rollout) {
 		if was, ended := s.ends[r.Number]; ended && was != r.Phase {
 			s.fail("rollout %d ended as %s, and is %s later", r.Number, was, r.Phase)
 		}
+
 		if r.Phase.Terminal() {
 			s.ends[r.Number] = r.Phase
 		}
@@ -547,10 +662,12 @@ func (s *sim) checkOrdinals() {
 			if p.Spec.Ordinal == nil || !m.models[uid].IsRunning() {
 				continue
 			}
+
 			me := p.Meta.Name + " on " + m.name
 			if other := holder[*p.Spec.Ordinal]; other != "" {
 				s.fail("two pods of ordinal %d run: %s and %s", *p.Spec.Ordinal, other, me)
 			}
+
 			holder[*p.Spec.Ordinal] = me
 		}
 	}

@@ -13,38 +13,52 @@ import (
 func TestOrdinalsHaveVolumes(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		spec := func(size string) string {
-			return `{"image":"good:1","replicas":2,"stateful":{},"mounts":{"/data":{"volume":"data","size":"` + size + `"}}}`
+			return `{"image":"good:1","replicas":2,"stateful":{},"mounts":{"/data":{"volume":"data","size":"` + size +
+				`"}}}`
 		}
-		if ro := tc.waitForRollout("db", tc.applyApp("db", spec("1Gi")), 5*time.Minute); ro.Phase != api.RolloutComplete {
+
+		ro := tc.waitForRollout("db", tc.applyApp("db", spec("1Gi")), 5*time.Minute)
+		if ro.Phase != api.RolloutComplete {
 			t.Fatalf("%+v", ro)
 		}
+
 		for _, p := range tc.listPods() {
 			want := api.OrdinalName("data", *p.Spec.Ordinal)
 			if uses := p.Spec.Uses(); len(uses) != 1 || uses[0].Name != want {
 				t.Errorf("%s mounts %v, want %s", p.Meta.Name, uses, want)
 			}
 		}
-		if ro := tc.waitForRollout("db", tc.applyApp("db", spec("2Gi")), 5*time.Minute); ro.Phase != api.RolloutComplete {
+
+		if ro := tc.waitForRollout(
+			"db", tc.applyApp("db", spec("2Gi")), 5*time.Minute,
+		); ro.Phase != api.RolloutComplete {
 			t.Fatalf("%+v", ro)
 		}
+
 		volumes := client.Of(tc.client, api.Volumes)
+
 		sizes := func() (out []string) {
 			all, _, err := volumes.List(tc.ctx, tc.ns, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for _, v := range all {
 				out = append(out, v.Meta.Name+"="+string(v.Spec.Size))
 			}
+
 			return out
 		}
 		if got := sizes(); len(got) != 2 || got[0] != "data-0=2Gi" || got[1] != "data-1=2Gi" {
 			t.Errorf("volumes are %v", got)
 		}
+
 		if err := client.Of(tc.client, api.Apps).Delete(tc.ctx, tc.ns, "db", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("the app is gone", 5*time.Minute, func() bool { return tc.getApp("db") == nil })
+
 		if got := sizes(); len(got) != 2 {
 			t.Errorf("the volumes are %v after the app was deleted, want both", got)
 		}

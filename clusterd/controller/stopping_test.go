@@ -18,13 +18,20 @@ func TestRolloutEndsWhenPodsDoNot(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, 2, nil, func(tc *testCluster) {
-				spec := func(image string) string { return `{"image":"` + image + `","stop":{"grace_period":"5s"},` + how + `}` }
+				spec := func(image string) string {
+					return `{"image":"` + image + `","stop":{"grace_period":"5s"},` + how + `}`
+				}
 				tc.waitForRollout("web", tc.applyApp("web", spec("stuck:1")), time.Minute)
+
 				ro := tc.waitForRollout("web", tc.applyApp("web", spec("good:2")), 80*time.Second)
-				if ro.Phase != api.RolloutRolledBack || ro.Cause.Reason != api.ReasonNotStopping || ro.Cause.Pod == "" || !strings.Contains(ro.Cause.Message, "its volume is busy") {
+				if ro.Phase != api.RolloutRolledBack || ro.Cause.Reason != api.ReasonNotStopping ||
+					ro.Cause.Pod == "" || !strings.Contains(ro.Cause.Message, "its volume is busy") {
 					t.Fatalf("the rollout is %s: %+v", ro.Phase, ro.Cause)
 				}
-				tc.waitFor("the rollback ends", 3*time.Minute, func() bool { return tc.getApp("web").Status.Rollout.Phase.Terminal() })
+
+				tc.waitFor("the rollback ends", 3*time.Minute, func() bool {
+					return tc.getApp("web").Status.Rollout.Phase.Terminal()
+				})
 			})
 		})
 	}

@@ -13,6 +13,7 @@ func (tc *testCluster) changeIntent(name string, change func(*api.App, *api.Inte
 	tc.t.Helper()
 	a := tc.getApp(name)
 	change(a, &a.Status.Intent)
+
 	if _, err := client.Of(tc.client, api.Apps).PutPart(tc.ctx, a, "intent"); err != nil {
 		tc.t.Fatal(err)
 	}
@@ -22,12 +23,15 @@ func (tc *testCluster) changeIntent(name string, change func(*api.App, *api.Inte
 func (tc *testCluster) changeNode(name string, change func(*api.Node)) {
 	tc.t.Helper()
 	nodes := client.Of(tc.client, api.Nodes)
+
 	n, err := nodes.GetDeclared(tc.ctx, "", name)
 	if err != nil {
 		tc.t.Fatal(err)
 	}
+
 	node := &api.Node{Meta: n.Meta}
 	change(node)
+
 	if _, err := nodes.Put(tc.ctx, node); err != nil {
 		tc.t.Fatal(err)
 	}
@@ -41,6 +45,7 @@ func (tc *testCluster) countPerNode(image string) map[string]int {
 			on[p.Spec.Node]++
 		}
 	}
+
 	return on
 }
 
@@ -54,37 +59,50 @@ func TestCanaryHoldsPromotesAborts(t *testing.T) {
 
 		g2 := tc.applyApp("web", spec("good:2"))
 		tc.waitFor("canary is held", 20*time.Second, held)
+
 		for range 600 { // far beyond the deadline
 			if n := tc.countReady(""); n != 4 {
 				t.Fatalf("%d pods are ready, want 3 and a canary", n)
 			}
+
 			time.Sleep(time.Second)
 		}
+
 		revision := tc.getApp("web").Meta.Revision
 		time.Sleep(10 * time.Minute)
+
 		if a := tc.getApp("web"); a.Meta.Revision != revision || a.Status.Rollout.Phase != api.RolloutInProgress {
-			t.Fatalf("a held rollout changes the app: revision %d after %d, %+v", a.Meta.Revision, revision, a.Status.Rollout)
+			t.Fatalf("a held rollout changes the app: revision %d after %d, %+v",
+				a.Meta.Revision, revision, a.Status.Rollout)
 		}
+
 		tc.changeIntent("web", func(a *api.App, in *api.Intent) { in.Promote = a.Status.Rollout.Number })
-		if ro := tc.waitForRollout("web", g2, 2*time.Minute); ro.Phase != api.RolloutComplete || tc.countReady(ro.Revision) != 3 {
+
+		ro := tc.waitForRollout("web", g2, 2*time.Minute)
+		if ro.Phase != api.RolloutComplete || tc.countReady(ro.Revision) != 3 {
 			t.Fatalf("promoted: %+v", ro)
 		}
 
 		g3 := tc.applyApp("web", spec("good:3"))
 		tc.waitFor("canary is held", 20*time.Second, held)
 		tc.changeIntent("web", func(a *api.App, in *api.Intent) { in.Abort = a.Status.Rollout.Number })
-		if ro := tc.waitForRollout("web", g3, 10*time.Second); ro.Phase != api.RolloutRolledBack || ro.Cause.Reason != api.Aborted {
+
+		if ro := tc.waitForRollout("web", g3, 10*time.Second); ro.Phase != api.RolloutRolledBack ||
+			ro.Cause.Reason != api.Aborted {
 			t.Fatalf("aborted: %+v", ro)
 		}
+
 		if ro := tc.waitForRollout("web", g3+1, time.Minute); ro.Phase != api.RolloutComplete || !ro.IsRollback() {
 			t.Fatalf("after the abort: %+v", ro)
 		}
+
 		tc.waitFor("only the old pods are left", 10*time.Second, func() bool {
 			return len(tc.listPods()) == 3 && tc.countPerNode("good:3") != nil && len(tc.countPerNode("good:2")) == 3
 		})
 
 		g5 := tc.applyApp("web", spec("bad:1"))
-		if ro := tc.waitForRollout("web", g5, 20*time.Second); ro.Phase != api.RolloutRolledBack || ro.Cause.Reason != "crash_loop" {
+		if ro := tc.waitForRollout("web", g5, 20*time.Second); ro.Phase != api.RolloutRolledBack ||
+			ro.Cause.Reason != "crash_loop" {
 			t.Fatalf("bad canary: %+v", ro)
 		}
 	})
@@ -97,14 +115,20 @@ func TestCanaryPromotesItself(t *testing.T) {
 		}
 		tc.waitForRollout("web", tc.applyApp("web", spec("good:1")), 20*time.Second)
 		g := tc.applyApp("web", spec("good:2"))
-		tc.waitFor("canary is held", 20*time.Second, func() bool { return !tc.getApp("web").Status.Rollout.HeldSince.IsZero() })
+		tc.waitFor("canary is held", 20*time.Second, func() bool {
+			return !tc.getApp("web").Status.Rollout.HeldSince.IsZero()
+		})
+
 		if n := tc.countReady(""); n != 5 {
 			t.Errorf("%d pods serve", n)
 		}
+
 		time.Sleep(110 * time.Second)
+
 		if ro := tc.getApp("web").Status.Rollout; ro.Promoted {
 			t.Fatal("promoted too early")
 		}
+
 		if ro := tc.waitForRollout("web", g, time.Minute); ro.Phase != api.RolloutComplete {
 			t.Fatalf("%+v", ro)
 		}
@@ -117,6 +141,7 @@ func TestRecreateNeverRunsTwoRevisions(t *testing.T) {
 			return `{"image":"` + image + `","replicas":3,"update":{"strategy":"recreate"}}`
 		}
 		tc.waitForRollout("web", tc.applyApp("web", spec("good:1")), 20*time.Second)
+
 		check := func(generation int64) *api.Rollout {
 			var ro *api.Rollout
 			tc.waitFor("the rollout has ended", time.Minute, func() bool {
@@ -126,21 +151,27 @@ func TestRecreateNeverRunsTwoRevisions(t *testing.T) {
 						images[p.Spec.Image] = true
 					}
 				}
+
 				if len(images) > 1 {
 					t.Fatalf("pods of two revisions exist: %v", images)
 				}
+
 				ro = tc.getApp("web").Status.RolloutOf(generation)
+
 				return ro != nil && ro.Phase.Terminal()
 			})
+
 			return ro
 		}
 		if ro := check(tc.applyApp("web", spec("good:2"))); ro.Phase != api.RolloutComplete {
 			t.Fatalf("%+v", ro)
 		}
+
 		g := tc.applyApp("web", spec("bad:1"))
 		if ro := check(g); ro.Phase != api.RolloutRolledBack {
 			t.Fatalf("%+v", ro)
 		}
+
 		if ro := check(g + 1); ro.Phase != api.RolloutComplete || tc.countReady(ro.Revision) != 3 {
 			t.Fatalf("%+v", ro)
 		}
@@ -155,29 +186,41 @@ func TestOnePodPerNode(t *testing.T) {
 		pool := func(n *api.Node) { n.Meta.Labels = map[string]string{"pool": "a"} }
 		tc.changeNode("w1", pool)
 		tc.changeNode("w2", pool)
+
 		ro := tc.waitForRollout("log", tc.applyApp("log", spec("good:1")), 20*time.Second)
-		if on := tc.countPerNode(""); ro.Phase != api.RolloutComplete || len(on) != 2 || on["w1"] != 1 || on["w2"] != 1 {
+		on := tc.countPerNode("")
+		if ro.Phase != api.RolloutComplete || len(on) != 2 || on["w1"] != 1 || on["w2"] != 1 {
 			t.Fatalf("%+v on %v", ro, on)
 		}
+
 		if a := tc.getApp("log"); a.Status.Desired != 2 {
 			t.Errorf("desired %d", a.Status.Desired)
 		}
+
 		var lowest = 2
 		g := tc.applyApp("log", spec("good:2"))
 		tc.waitFor("update", 2*time.Minute, func() bool {
 			lowest = min(lowest, tc.countReady(""))
 			ro = tc.getApp("log").Status.RolloutOf(g)
+
 			return ro != nil && ro.Phase.Terminal()
 		})
+
 		if ro.Phase != api.RolloutComplete || lowest != 1 || len(tc.countPerNode("good:2")) != 2 {
 			t.Fatalf("the rollout is %+v, and at least %d pods were ready, want 1", ro, lowest)
 		}
 
 		tc.changeNode("w1", func(n *api.Node) { n.Spec.Cordoned = true })
 		tc.changeNode("w3", pool)
-		tc.waitFor("the new node has a pod, and so has the cordoned one", 20*time.Second, func() bool { return len(tc.countPerNode("good:2")) == 3 })
+		tc.waitFor("the new node has a pod, and so has the cordoned one", 20*time.Second, func() bool {
+			return len(tc.countPerNode("good:2")) == 3
+		})
 		tc.changeNode("w2", func(n *api.Node) { n.Spec.Taints = map[string]string{"dedicated": "shop:no_execute"} })
-		tc.waitFor("the tainted node has no pod", 20*time.Second, func() bool { on := tc.countPerNode(""); return len(on) == 2 && on["w2"] == 0 })
+		tc.waitFor("the tainted node has no pod", 20*time.Second, func() bool {
+			on := tc.countPerNode("")
+			return len(on) == 2 && on["w2"] == 0
+		})
+
 		if a := tc.getApp("log"); a.Status.Desired != 2 || a.Meta.Generation != g {
 			t.Errorf("desired %d, generation %d", a.Status.Desired, a.Meta.Generation)
 		}
@@ -196,26 +239,36 @@ func TestRestartRollsOutAndBack(t *testing.T) {
 			ro = tc.getApp("web").Status.RolloutOf(g)
 			return ro.Number == 2 && ro.Phase.Terminal()
 		})
-		if ro.Phase != api.RolloutComplete || ro.Revision == first.Revision || tc.countReady(ro.Revision) != 3 || ro.Reason != "restart" {
+
+		if ro.Phase != api.RolloutComplete || ro.Revision == first.Revision || tc.countReady(ro.Revision) != 3 ||
+			ro.Reason != "restart" {
 			t.Fatalf("%+v", ro)
 		}
+
 		healthy := *ro
+
 		for _, m := range tc.machine {
 			m.breakImage("good")
 		}
+
 		tc.changeIntent("web", func(_ *api.App, in *api.Intent) { in.Restart = api.Now() })
 		tc.waitFor("rolled back", 2*time.Minute, func() bool {
 			ro = &tc.getApp("web").Status.Rollout
 			return ro.Number == 4 && ro.Phase.Terminal()
 		})
+
 		a := tc.getApp("web")
-		if ro.Phase != api.RolloutComplete || ro.Revision != healthy.Revision || ro.Reason != api.RollbackReason(g) || a.Meta.Generation != g {
+		if ro.Phase != api.RolloutComplete || ro.Revision != healthy.Revision || ro.Reason != api.RollbackReason(g) ||
+			a.Meta.Generation != g {
 			t.Fatalf("%+v at generation %d", ro, a.Meta.Generation)
 		}
+
 		if how := a.Status.RolloutOf(g); how.Phase != api.RolloutRolledBack || how.Cause == nil {
 			t.Fatalf("the rollout of generation %d is %+v, want it rolled back with a cause", g, how)
 		}
+
 		time.Sleep(time.Hour)
+
 		if now := tc.getApp("web"); now.Status.Rollout.Number != 4 || tc.countReady(healthy.Revision) != 3 {
 			t.Fatalf("another rollout followed: %+v", now.Status.Rollout)
 		}
@@ -226,16 +279,21 @@ func TestDrainReplacesBeforeItStops(t *testing.T) {
 	for name, surge := range map[string]string{"surge": "1", "without": "0"} {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, 2, nil, func(tc *testCluster) {
-				tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","update":{"surge":`+surge+`}}`), 20*time.Second)
+				tc.waitForRollout(
+					"web", tc.applyApp("web", `{"image":"good:1","update":{"surge":`+surge+`}}`), 20*time.Second,
+				)
 				node := tc.listPods()[0].Spec.Node
 				tc.changeNode(node, func(n *api.Node) { n.Spec.Drain = &api.Drain{Deadline: "10m"} })
 				tc.waitFor("the pod runs on another node", 30*time.Second, func() bool {
 					if n := tc.countReady(""); n < 1 {
 						t.Fatal("no pod is ready")
 					}
+
 					pods := tc.listPods()
+
 					return len(pods) == 1 && pods[0].Spec.Node != node
 				})
+
 				if ro := tc.getApp("web").Status.Rollout; ro.Number != 1 || ro.Phase != api.RolloutComplete {
 					t.Errorf("the drain started a rollout: %+v", ro)
 				}
@@ -250,13 +308,16 @@ func TestDrainWaitsUntilItsDeadline(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
 		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1"}`), 20*time.Second)
 		tc.changeNode("w1", func(n *api.Node) { n.Spec.Drain = &api.Drain{Deadline: "5m"} })
+
 		start := time.Now()
 		for time.Since(start) < 5*time.Minute-time.Second {
 			if tc.countReady("") != 1 {
 				t.Fatalf("the pod stopped after %s, want 5m", time.Since(start))
 			}
+
 			time.Sleep(time.Second)
 		}
+
 		tc.waitFor("the pod stops at the deadline", 10*time.Second, func() bool { return tc.countReady("") == 0 })
 	})
 }
@@ -267,10 +328,12 @@ func TestFailureBudget(t *testing.T) {
 		tc.machine["w1"].breakImage("good")
 		spec := `{"image":"good:2","replicas":3,"update":{"failure_budget":2}}`
 		g := tc.applyApp("web", spec)
+
 		ro := tc.waitForRollout("web", g, 5*time.Minute)
 		if ro.Phase != api.RolloutRolledBack && ro.Failed == 0 {
 			t.Fatalf("no failed pod was replaced: %+v", ro)
 		}
+
 		if ro.Phase == api.RolloutRolledBack && ro.Failed != 2 {
 			t.Fatalf("%+v", ro)
 		}

@@ -13,19 +13,29 @@ import (
 // putConfig writes config web, and returns the hash of its version.
 func (tc *testCluster) putConfig(level string) string {
 	tc.t.Helper()
-	c := &api.Config{Meta: api.Meta{Name: "web", Namespace: tc.ns}, Spec: api.ConfigSpec{Data: map[string]string{"level": level}}}
+
+	c := &api.Config{
+		Meta: api.Meta{Name: "web", Namespace: tc.ns},
+		Spec: api.ConfigSpec{Data: map[string]string{"level": level}},
+	}
 	if _, err := client.Of(tc.client, api.Configs).Put(tc.ctx, c); err != nil {
 		tc.t.Fatal(err)
 	}
+
 	return c.Spec.Hash("config/web")
 }
 
 func (tc *testCluster) putSecret(data map[string]string) *api.Secret {
 	tc.t.Helper()
-	s, err := client.Of(tc.client, api.Secrets).Put(tc.ctx, &api.Secret{Meta: api.Meta{Name: "db", Namespace: tc.ns}, Spec: api.SecretSpec{Data: data}})
+
+	s, err := client.Of(tc.client, api.Secrets).Put(tc.ctx, &api.Secret{
+		Meta: api.Meta{Name: "db", Namespace: tc.ns},
+		Spec: api.SecretSpec{Data: data},
+	})
 	if err != nil {
 		tc.t.Fatal(err)
 	}
+
 	return s
 }
 
@@ -50,15 +60,19 @@ func TestConfigRollsItsApps(t *testing.T) {
 		tc.waitForVersion("api", "config/web", one)
 		two := tc.putConfig("debug")
 		tc.waitForVersion("api", "config/web", two)
+
 		st := tc.getApp("api").Status
-		if st.Rollout.Generation != generation || st.Rollout.Reason != "change of config/web" || st.History[0].Contents["config/web"] != one {
+		if st.Rollout.Generation != generation || st.Rollout.Reason != "change of config/web" ||
+			st.History[0].Contents["config/web"] != one {
 			t.Errorf("the rollout is %+v after %+v", st.Rollout, st.History[0])
 		}
+
 		for _, p := range tc.listPods() {
 			if p.Spec.App == "api" && !p.Meta.IsDeleting() && p.Spec.Contents["config/web"] != two {
 				t.Errorf("%s has %v", p.Meta.Name, p.Spec.Contents)
 			}
 		}
+
 		if other := tc.getApp("other").Status; other.Rollout.Number != 1 {
 			t.Errorf("an app that does not use it rolled out %d times", other.Rollout.Number)
 		}
@@ -83,22 +97,29 @@ func TestConfigRollsBackWithItsApp(t *testing.T) {
 		tc.waitForVersion("api", "config/web", one)
 		tc.waitForVersion("batch", "config/web", one)
 		time.Sleep(2 * time.Minute)
+
 		c, err := client.Of(tc.client, api.Configs).Get(tc.ctx, tc.ns, "web")
-		if err != nil || c.Meta.Generation != 3 || c.Status.Hash != one || !strings.Contains(c.Status.Message, two) || !strings.Contains(c.Status.Message, "exited with code 7") {
+		if err != nil || c.Meta.Generation != 3 || c.Status.Hash != one || !strings.Contains(c.Status.Message, two) ||
+			!strings.Contains(c.Status.Message, "exited with code 7") {
 			t.Errorf("the config is %+v: %v", c, err)
 		}
+
 		failed := 0
 		for _, app := range []string{"api", "batch"} {
 			st := tc.getApp(app).Status
-			if st.Rollout.Phase != api.RolloutComplete || st.Rollout.Contents["config/web"] != one || st.Rollout.Number > 4 {
+			if st.Rollout.Phase != api.RolloutComplete || st.Rollout.Contents["config/web"] != one ||
+				st.Rollout.Number > 4 {
 				t.Errorf("%s is at %+v", app, st.Rollout)
 			}
+
 			for _, ro := range st.History {
-				if ro.Phase == api.RolloutRolledBack && ro.Contents["config/web"] == two && ro.Cause.Reason == "crash_loop" {
+				if ro.Phase == api.RolloutRolledBack && ro.Contents["config/web"] == two &&
+					ro.Cause.Reason == "crash_loop" {
 					failed++
 				}
 			}
 		}
+
 		if failed == 0 {
 			t.Error("no app has a rollout that failed with the version")
 		}
@@ -140,17 +161,24 @@ func TestFailedReleaseKeepsSecret(t *testing.T) {
 				tc.waitForVersion("other", "secret/db", one.Spec.Hash)
 				generation := tc.applyApp("other", strings.Replace(spec, "good:1", image, 1))
 				two := tc.putSecret(map[string]string{"url": "postgres://two"})
-				if ro := tc.waitForRollout("other", generation, time.Minute); ro.Phase != api.RolloutRolledBack && ro.Phase != api.RolloutSuperseded {
+
+				ro := tc.waitForRollout("other", generation, time.Minute)
+				if ro.Phase != api.RolloutRolledBack && ro.Phase != api.RolloutSuperseded {
 					t.Errorf("the rollout of %s is %+v", image, ro)
 				}
+
 				time.Sleep(2 * time.Minute)
+
 				s, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "db")
 				if err != nil || s.Spec.Hash != two.Spec.Hash {
 					t.Errorf("the secret has version %s, want %s: %v", s.Spec.Hash, two.Spec.Hash, err)
 				}
+
 				for _, name := range []string{"good", "other"} {
 					app := tc.getApp(name)
-					if ro := app.Status.Rollout; app.Spec.Image != "good:1" || ro.Phase != api.RolloutComplete || ro.Contents["secret/db"] != two.Spec.Hash || ro.Number > 5 {
+					ro := app.Status.Rollout
+					if app.Spec.Image != "good:1" || ro.Phase != api.RolloutComplete ||
+						ro.Contents["secret/db"] != two.Spec.Hash || ro.Number > 5 {
 						t.Errorf("%s has image %s and rollout %+v", name, app.Spec.Image, ro)
 					}
 				}
@@ -163,34 +191,48 @@ func TestFailedReleaseKeepsSecret(t *testing.T) {
 // continues when the secret is written, and that running pods do not depend on it.
 func TestMissingSecret(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
-		generation := tc.applyApp("api", `{"image":"good:1","secrets":{"DATABASE_URL":"db/url"},"update":{"healthy_for":"0s"}}`)
+		generation := tc.applyApp("api",
+			`{"image":"good:1","secrets":{"DATABASE_URL":"db/url"},"update":{"healthy_for":"0s"}}`)
+
 		ro := tc.waitForRollout("api", generation, workload.ContentGrace+5*time.Second)
-		if ro.Phase != api.RolloutFailed || ro.Cause.Reason != "missing_secret" || ro.Cause.Message != "secret db does not exist; create it, or correct secrets.DATABASE_URL" {
+		if ro.Phase != api.RolloutFailed || ro.Cause.Reason != "missing_secret" ||
+			ro.Cause.Message != "secret db does not exist; create it, or correct secrets.DATABASE_URL" {
 			t.Fatalf("the rollout is %+v: %+v", ro, ro.Cause)
 		}
+
 		if m := tc.getApp("api").Status.Message; !strings.Contains(m, ro.Cause.Message) {
 			t.Errorf("the status message is %q, want the cause of the rollout", m)
 		}
+
 		tc.putSecret(map[string]string{"user": "x"})
 		time.Sleep(time.Minute)
+
 		if pods := tc.listPods(); len(pods) > 0 {
 			t.Errorf("%d pods exist without their secret", len(pods))
 		}
+
 		hash := tc.putSecret(map[string]string{"url": "postgres://x"}).Spec.Hash
 		tc.waitForVersion("api", "secret/db", hash)
+
 		if err := client.Of(tc.client, api.Secrets).Delete(tc.ctx, tc.ns, "db", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(3 * time.Minute)
+
 		if st := tc.getApp("api").Status; st.Rollout.Phase != api.RolloutComplete || st.Ready != 1 {
 			t.Errorf("without the secret the app is %+v", st)
 		}
+
 		for _, p := range tc.listPods() {
 			if err := client.Of(tc.client, api.Pods).Delete(tc.ctx, tc.ns, p.Meta.Name, ""); err != nil {
 				t.Fatal(err)
 			}
 		}
-		tc.waitFor("the deleted pod is replaced with the previous version", time.Minute, func() bool { return tc.countReady("") == 1 })
+
+		tc.waitFor("the deleted pod is replaced with the previous version", time.Minute, func() bool {
+			return tc.countReady("") == 1
+		})
 	})
 }
 
@@ -198,16 +240,22 @@ func TestMissingSecret(t *testing.T) {
 func TestMissingSecretOfJob(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
 		jobs := client.Of(tc.client, api.Jobs)
+
 		job := &api.Job{Meta: api.Meta{Name: "tidy", Namespace: tc.ns}}
-		job.Spec.Image, job.Spec.Secrets = "good:1", map[string]string{"URL": "db/url"}
+		job.Spec.Image = "good:1"
+		job.Spec.Secrets = map[string]string{"URL": "db/url"}
 		if _, err := jobs.Create(tc.ctx, job); err != nil {
 			t.Fatal(err)
 		}
+
 		tc.waitFor("the run fails", workload.ContentGrace+5*time.Second, func() bool {
 			j, err := jobs.Get(tc.ctx, tc.ns, "tidy")
+
 			return err == nil && len(j.Status.Runs) == 1 && j.Status.Runs[0].Phase == api.RunFailed &&
-				j.Status.Runs[0].Cause.Reason == "missing_secret" && j.Status.Runs[0].Cause.Message == "secret db does not exist; create it, or correct secrets.URL"
+				j.Status.Runs[0].Cause.Reason == "missing_secret" &&
+				j.Status.Runs[0].Cause.Message == "secret db does not exist; create it, or correct secrets.URL"
 		})
+
 		if pods := tc.listPods(); len(pods) > 0 {
 			t.Errorf("%d pods exist without their secret", len(pods))
 		}

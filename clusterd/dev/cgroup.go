@@ -27,6 +27,7 @@ func (t processScope) killAll() (killed int, err error) {
 		if err != nil {
 			return len(seen), err
 		}
+
 		if len(pids) > 0 {
 			none = 0
 		} else if none++; none == 3 {
@@ -34,12 +35,14 @@ func (t processScope) killAll() (killed int, err error) {
 			// if the parent has ended since.
 			return len(seen), nil
 		}
+
 		for _, pid := range pids {
 			seen[pid] = true
 			if err := unix.Kill(pid, unix.SIGKILL); err != nil && !errors.Is(err, unix.ESRCH) {
 				return len(seen), fmt.Errorf("kill %d: %w", pid, err)
 			}
 		}
+
 		if time.Now().After(deadline) {
 			return len(seen), fmt.Errorf("processes %v are still running %s after SIGKILL", pids, killTimeout)
 		}
@@ -56,6 +59,7 @@ func findCgroupDirs(group string) (dirs []string) {
 			dirs = append(dirs, d)
 		}
 	}
+
 	return dirs
 }
 
@@ -70,9 +74,11 @@ func removeCgroups(group string) (n int, err error) {
 				if err == nil && d.IsDir() {
 					all = append(all, path)
 				}
+
 				return nil
 			})
 			slices.Reverse(all) // children before parents
+
 			for _, d := range all {
 				if err := unix.Rmdir(d); err == nil {
 					n++
@@ -81,6 +87,7 @@ func removeCgroups(group string) (n int, err error) {
 				}
 			}
 		}
+
 		if last == nil || time.Now().After(deadline) {
 			return n, last
 		}

@@ -50,6 +50,7 @@ func Open(cfg Config) (*Cluster, error) {
 	if !nameRE.MatchString(cfg.Name) {
 		return nil, Plan{Name: cfg.Name}.Check()
 	}
+
 	run := filepath.Join(runRoot, cfg.Name)
 	if cfg.Dir == "" {
 		cfg.Dir = filepath.Join(Root, cfg.Name)
@@ -57,14 +58,21 @@ func Open(cfg Config) (*Cluster, error) {
 			cfg.Dir = d
 		}
 	}
+
 	var err error
 	if cfg.Dir, err = filepath.Abs(cfg.Dir); err != nil {
 		return nil, err
 	}
+
 	if cfg.Printf == nil {
 		cfg.Printf = func(string, ...any) {}
 	}
-	return &Cluster{layout: layout{name: cfg.Name, dir: cfg.Dir, run: run}, cfg: cfg, previousBoot: map[string]string{}}, nil
+
+	return &Cluster{
+		layout:       layout{name: cfg.Name, dir: cfg.Dir, run: run},
+		cfg:          cfg,
+		previousBoot: map[string]string{},
+	}, nil
 }
 
 // ErrNotFound reports that no cluster has the name.
@@ -76,12 +84,15 @@ func (c *Cluster) Plan() (p Plan, err error) {
 	if errors.Is(err, os.ErrNotExist) {
 		return p, fmt.Errorf("cluster %[1]s: %[2]w; to create it: clusterd dev up --name %[1]s", c.name, ErrNotFound)
 	}
+
 	if err != nil {
 		return p, err
 	}
+
 	if err := json.Unmarshal(b, &p); err != nil {
 		return p, fmt.Errorf("%s: %w", c.planFile(), err)
 	}
+
 	return p, p.Check()
 }
 
@@ -91,50 +102,65 @@ func (c *Cluster) preparePlan(size Size) (Plan, error) {
 	if size.Networks < 0 || size.Networks > MaxNetworks {
 		return Plan{}, fmt.Errorf("--networks must be between 1 and %d, got %d", MaxNetworks, size.Networks)
 	}
+
 	p, err := c.Plan()
 	switch {
 	case errors.Is(err, ErrNotFound):
 		if err := c.checkDirEmpty(); err != nil {
 			return p, err
 		}
+
 		taken, err := c.listUsedNetworks()
 		if err != nil {
 			return p, err
 		}
+
 		p = Plan{Name: c.name}
 		if p.Subnet, err = findFreeSubnet(taken); err != nil {
 			return p, err
 		}
+
 		for len(p.networks()) < size.Networks {
 			next, err := findFreeSubnet(append(p.networks(), taken...))
 			if err != nil {
 				return p, err
 			}
+
 			p.Routed = append(p.Routed, next)
 		}
 	case err != nil:
 		return p, err
 	case size.Networks != 0 && size.Networks != len(p.networks()):
-		return p, fmt.Errorf("cluster %[1]s was created with --networks %[2]d, which cannot change: remove it first with clusterd dev down --name %[1]s", p.Name, len(p.networks()))
+		return p, fmt.Errorf(
+			"cluster %[1]s was created with --networks %[2]d, which cannot change: remove it first with clusterd dev down --name %[1]s",
+			p.Name, len(p.networks()),
+		)
 	}
+
 	if p.Nodes > size.Nodes {
 		c.cfg.Printf("cluster %s keeps its %d nodes: up does not remove nodes", p.Name, p.Nodes)
 	}
-	p.Nodes, p.Servers = max(p.Nodes, size.Nodes), max(p.Servers, size.Servers)
+
+	p.Nodes = max(p.Nodes, size.Nodes)
+	p.Servers = max(p.Servers, size.Servers)
 	if err := p.Check(); err != nil {
 		return p, err
 	}
+
 	if err := errors.Join(os.MkdirAll(c.dir, 0o755), os.MkdirAll(c.run, 0o755)); err != nil {
 		return p, err
 	}
+
 	link := filepath.Join(c.run, dirLinkName)
 	if err := errors.Join(removeFile(link), os.Symlink(c.dir, link)); err != nil {
 		return p, err
 	}
+
 	b, err := json.MarshalIndent(p, "", "  ")
 	if err != nil {
 		return p, err
 	}
+
 	return p, os.WriteFile(c.planFile(), append(b, '\n'), 0o644)
 }
 
@@ -144,15 +170,21 @@ func (c *Cluster) checkDirEmpty() error {
 	if filepath.Dir(c.dir) == Root {
 		return nil // may contain the rest of a cluster that was not removed completely
 	}
+
 	files, err := os.ReadDir(c.dir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
+
 	for _, f := range files {
 		if f.Name() != "lost+found" { // exists in an empty ext4 file system
-			return fmt.Errorf("--dir must be a new or empty directory, because dev down removes its contents: %s contains %s", c.dir, f.Name())
+			return fmt.Errorf(
+				"--dir must be a new or empty directory, because dev down removes its contents: %s contains %s",
+				c.dir, f.Name(),
+			)
 		}
 	}
+
 	return nil
 }
 
@@ -163,6 +195,7 @@ func (c *Cluster) listUsedNetworks() ([]netip.Prefix, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	others, _ := filepath.Glob(filepath.Join(Root, "*", "cluster.json"))
 	for _, path := range others {
 		var p Plan
@@ -170,6 +203,7 @@ func (c *Cluster) listUsedNetworks() ([]netip.Prefix, error) {
 			out = append(out, p.networks()...)
 		}
 	}
+
 	return out, nil
 }
 
@@ -178,24 +212,30 @@ func lock() (unlock func(), err error) {
 	if err := os.MkdirAll(runRoot, 0o755); err != nil {
 		return nil, err
 	}
+
 	d, err := os.Open(runRoot)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := unix.Flock(int(d.Fd()), unix.LOCK_EX); err != nil {
 		d.Close()
 		return nil, fmt.Errorf("lock %s: %w", runRoot, err)
 	}
+
 	return func() { d.Close() }, nil
 }
 
 // readCredentials returns the addresses, the admin token and the CA file of the cluster.
 func (c *Cluster) readCredentials(p Plan) (addr, token, cacert string, err error) {
 	s := p.Members()[0]
+
 	b, err := os.ReadFile(filepath.Join(c.dataDir(s), "admin.token"))
 	if err != nil {
-		return "", "", "", fmt.Errorf("read the admin token of cluster %s, which its first server creates: %w", p.Name, err)
+		return "", "", "", fmt.Errorf("read the admin token of cluster %s, which its first server creates: %w",
+			p.Name, err)
 	}
+
 	return strings.Join(p.addresses(), ","), strings.TrimSpace(string(b)), filepath.Join(c.dataDir(s), "ca.crt"), nil
 }
 
@@ -205,9 +245,16 @@ func (c *Cluster) client(p Plan) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	roots, err := pki.LoadRoots(cacert)
 	if err != nil {
 		return nil, err
 	}
-	return client.New(client.Config{Addresses: strings.Split(addr, ","), Token: token, TLS: roots, UserAgent: "clusterd-dev"})
+
+	return client.New(client.Config{
+		Addresses: strings.Split(addr, ","),
+		Token:     token,
+		TLS:       roots,
+		UserAgent: "clusterd-dev",
+	})
 }

@@ -24,6 +24,7 @@ func (c *Cluster) Down(purge bool) error {
 	if err != nil {
 		return err
 	}
+
 	r, err := c.down()
 	// A process that was being started may have been missed. The next attempt finds it.
 	for attempt := 1; err != nil && attempt < 3; attempt++ {
@@ -32,24 +33,32 @@ func (c *Cluster) Down(purge bool) error {
 		again, err = c.down()
 		r.add(again)
 	}
+
 	if purge {
 		err = errors.Join(err, os.RemoveAll(c.terraformDir()))
 		_ = os.Remove(filepath.Dir(c.terraformDir())) // fails while another cluster has a provider there
 	}
+
 	unlock()
+
 	if err != nil {
 		return err
 	}
+
 	for _, dir := range []string{runRoot, filepath.Dir(runRoot), Root, filepath.Dir(Root)} {
 		_ = os.Remove(dir) // fails unless it is empty
 	}
+
 	removeEmptyCgroup("/clusterd")
+
 	if r == (Removed{}) {
 		c.cfg.Printf("cluster %s does not exist, nothing to remove", c.name)
 		return nil
 	}
+
 	c.cfg.Printf("cluster %s: removed %d processes, %d mounts, %d network namespaces with their nft tables, %d cgroups, and its files",
 		c.name, r.Processes, r.Mounts, r.Namespaces, r.Cgroups)
+
 	return nil
 }
 
@@ -59,14 +68,17 @@ func (c *Cluster) down() (r Removed, err error) {
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		c.cfg.Printf("%s", err)
 	}
+
 	var failed []error
 	for _, m := range c.findMembers(p) {
 		one, err := c.removeMember(m)
 		r.add(one)
+
 		if err != nil {
 			failed = append(failed, fmt.Errorf("remove %s: %w", m.Name, err))
 		}
 	}
+
 	if p.Subnet.IsValid() {
 		if link, err := netlink.LinkByName(p.rootLink()); err == nil {
 			if err := netlink.LinkDel(link); err != nil {
@@ -74,10 +86,12 @@ func (c *Cluster) down() (r Removed, err error) {
 			}
 		}
 	}
+
 	hub := c.namespaceOf("hub")
 	if hub.exists() {
 		r.Namespaces++
 	}
+
 	failed = append(failed, hub.remove())
 	n, err := removeCgroups(c.cgroupOf(""))
 	r.Cgroups += n
@@ -85,10 +99,12 @@ func (c *Cluster) down() (r Removed, err error) {
 	// The slash keeps the directory itself mounted: it may be a disk of the user.
 	n, err = mounts.Unmount(c.run, c.dir+"/")
 	r.Mounts += n
+
 	failed = append(failed, err)
 	if err == nil { // otherwise the files in the remaining mounts would be removed, too
 		failed = append(failed, os.RemoveAll(c.run), c.removeDir())
 	}
+
 	return r, errors.Join(append(failed, c.checkRemoved())...)
 }
 
@@ -100,6 +116,7 @@ func (c *Cluster) removeDir() error {
 		c.cfg.Printf("cluster %s: kept the empty directory %s, because a disk is mounted there", c.name, c.dir)
 		return nil
 	}
+
 	return err
 }
 
@@ -109,6 +126,7 @@ func isEmptyDisk(dir string) bool {
 	if err != nil || len(files) > 0 {
 		return false
 	}
+
 	return mounts.IsPoint(dir)
 }
 
@@ -120,39 +138,48 @@ func (c *Cluster) findMembers(p Plan) []Member {
 	for _, m := range members {
 		known[m.Name] = true
 	}
+
 	pins, _ := filepath.Glob(filepath.Join(c.run, "netns", "*"))
 	for _, path := range pins {
 		if name := filepath.Base(path); !known[name] {
 			members = append(members, Member{Name: name, Server: strings.HasPrefix(name, "s")})
 		}
 	}
+
 	return members
 }
 
 // checkRemoved returns an error if a part of the cluster is left.
 func (c *Cluster) checkRemoved() error {
 	var left []string
+
 	pids, err := processScope{cgroup: c.cgroupOf("")}.listProcesses()
 	if err != nil {
 		return err
 	}
+
 	for _, pid := range pids {
 		left = append(left, fmt.Sprintf("process %d", pid))
 	}
+
 	mounted, err := mounts.Below(c.run, c.dir+"/")
 	if err != nil {
 		return err
 	}
+
 	for _, m := range mounted {
 		left = append(left, "mount "+m.Mountpoint)
 	}
+
 	for _, dir := range append(findCgroupDirs(c.cgroupOf("")), c.run, c.dir) {
 		if _, err := os.Lstat(dir); err == nil && !(dir == c.dir && isEmptyDisk(c.dir)) {
 			left = append(left, dir)
 		}
 	}
+
 	if len(left) > 0 {
 		return fmt.Errorf("cluster %s was not removed completely; left: %s", c.name, strings.Join(left, ", "))
 	}
+
 	return nil
 }

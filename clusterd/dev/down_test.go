@@ -28,21 +28,26 @@ import (
 // namespaces, and reports whether this is that process.
 func inOwnNamespaces(t *testing.T) bool {
 	t.Helper()
+
 	if os.Getenv("CLUSTERD_TEST_INSIDE") == t.Name() {
 		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 			t.Fatal(err)
 		}
+
 		return true
 	}
+
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: namespaces")
 	}
+
 	cmd := exec.Command(os.Args[0], "-test.run", "^"+t.Name()+"$", "-test.v")
 	cmd.Env = append(os.Environ(), "CLUSTERD_TEST_INSIDE="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
+
 	return false
 }
 
@@ -53,19 +58,30 @@ func TestClientOfRemovedCluster(t *testing.T) {
 	if !inOwnNamespaces(t) {
 		return
 	}
+
 	// A default route to a peer that does not answer.
 	nowhere := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "nowhere"}, PeerName: "end"}
+
 	lo, err := netlink.LinkByName("lo")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	err = errors.Join(netlink.LinkSetUp(lo), netlink.LinkAdd(nowhere), netlink.LinkSetUp(nowhere),
-		netlink.AddrAdd(nowhere, &netlink.Addr{IPNet: &net.IPNet{IP: net.IPv4(192, 0, 2, 1), Mask: net.CIDRMask(24, 32)}}),
-		netlink.NeighAdd(&netlink.Neigh{LinkIndex: nowhere.Index, State: netlink.NUD_PERMANENT, IP: net.IPv4(192, 0, 2, 2), HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 2}}),
+		netlink.AddrAdd(nowhere, &netlink.Addr{
+			IPNet: &net.IPNet{IP: net.IPv4(192, 0, 2, 1), Mask: net.CIDRMask(24, 32)},
+		}),
+		netlink.NeighAdd(&netlink.Neigh{
+			LinkIndex:    nowhere.Index,
+			State:        netlink.NUD_PERMANENT,
+			IP:           net.IPv4(192, 0, 2, 2),
+			HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 2},
+		}),
 		netlink.RouteAdd(&netlink.Route{LinkIndex: nowhere.Index, Gw: net.IPv4(192, 0, 2, 2)}))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		address, cluster string
 		want             string
@@ -73,14 +89,21 @@ func TestClientOfRemovedCluster(t *testing.T) {
 		{"https://10.89.0.11:7443", "demo", "clusterd dev up --name demo"},
 		{"https://127.0.0.1:1", "demo", "cannot reach"}, // an address of this machine
 	} {
-		cl, err := client.New(client.Config{Addresses: []string{c.address}, Token: "t", TLS: &tls.Config{MinVersion: tls.VersionTLS13}, DevCluster: c.cluster})
+		cl, err := client.New(client.Config{
+			Addresses:  []string{c.address},
+			Token:      "t",
+			TLS:        &tls.Config{MinVersion: tls.VersionTLS13},
+			DevCluster: c.cluster,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 		began := time.Now()
 		_, err = client.Of(cl, api.Apps).Get(ctx, "default", "web")
 		cancel()
+
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s after %s: %v, want %q", c.address, time.Since(began), err, c.want)
 		}
@@ -93,8 +116,10 @@ func TestDownKeepsMountedDisk(t *testing.T) {
 	if !inOwnNamespaces(t) {
 		return
 	}
+
 	tmpfs := func(dir string) {
 		t.Helper()
+
 		if err := errors.Join(os.MkdirAll(dir, 0o755), unix.Mount("tmpfs", dir, "tmpfs", 0, "")); err != nil {
 			t.Fatal(err)
 		}
@@ -103,24 +128,31 @@ func TestDownKeepsMountedDisk(t *testing.T) {
 	tmpfs("/var/lib")
 	disk := t.TempDir()
 	tmpfs(disk)
+
 	c, err := Open(Config{Name: "mounts", Dir: disk, Printf: t.Logf})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := c.preparePlan(Size{Nodes: 1, Servers: 1}); err != nil {
 		t.Fatal(err)
 	}
+
 	tmpfs(filepath.Join(disk, "w1/volumes/data"))
 	tmpfs(filepath.Join(disk, "w1")) // covers the previous mount
 	tmpfs(filepath.Join(c.run, "w1/pods"))
+
 	if err := c.Down(false); err != nil {
 		t.Fatal(err)
 	}
+
 	defer unix.Unmount(disk, unix.MNT_DETACH)
+
 	left, err := mounts.Below(disk, c.run)
 	if err != nil || len(left) != 1 || left[0].Mountpoint != disk {
 		t.Errorf("mounts after Down: %v (%v)", left, err)
 	}
+
 	if files, err := os.ReadDir(disk); err != nil || len(files) > 0 {
 		t.Errorf("files on the disk: %v (%v)", files, err)
 	}
@@ -131,29 +163,36 @@ func TestDownPurge(t *testing.T) {
 	if !inOwnNamespaces(t) {
 		return
 	}
+
 	for _, dir := range []string{"/run", "/var/lib"} {
 		if err := unix.Mount("tmpfs", dir, "tmpfs", 0, ""); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	c, err := Open(Config{Name: "purged", Printf: t.Logf})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := c.preparePlan(Size{Nodes: 1, Servers: 1}); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := writeMirror(c.terraformDir(), os.Args[0]); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, purge := range []bool{false, true} {
 		if err := c.Down(purge); err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := os.Stat(c.terraformDir()); errors.Is(err, os.ErrNotExist) != purge {
 			t.Errorf("provider after Down(%t): %v", purge, err)
 		}
 	}
+
 	if left, err := os.ReadDir("/var/lib"); err != nil || len(left) > 0 {
 		t.Errorf("left in /var/lib: %v (%v)", left, err)
 	}
@@ -166,10 +205,12 @@ func TestNewClusterNeedsEmptyDir(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "thesis.tex"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	c, err := Open(Config{Name: "files", Dir: dir})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := c.preparePlan(Size{Nodes: 1, Servers: 1}); err == nil || !strings.Contains(err.Error(), "thesis.tex") {
 		t.Errorf("got error %v, want one that names the existing file", err)
 	}

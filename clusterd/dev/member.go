@@ -25,12 +25,15 @@ func (c *Cluster) lockMember(word string, server bool) (p Plan, m Member, unlock
 	if unlock, err = lock(); err != nil {
 		return p, m, nil, err
 	}
+
 	if p, err = c.Plan(); err == nil {
 		m, err = p.Member(word, server)
 	}
+
 	if err != nil {
 		unlock()
 	}
+
 	return p, m, unlock, err
 }
 
@@ -40,27 +43,35 @@ func (c *Cluster) stop(word string, server bool) error {
 		return err
 	}
 	defer unlock()
+
 	if !c.namespaceOf(m.Name).exists() {
 		c.cfg.Printf("%s is already stopped", m.Name)
 		return nil
 	}
+
 	if server { // the network namespace of a server remains
 		t, err := c.scopeOf(m)
 		if err != nil {
 			return err
 		}
+
 		_, err = t.killAll()
 		c.cfg.Printf("server %s: killed", m.Name)
+
 		return err
 	}
+
 	if err := setLink(c.namespaceOf("hub"), m, false); err != nil {
 		return err
 	}
+
 	n, err := c.removeMember(m)
 	if err != nil {
 		return fmt.Errorf("stop %s: %w", m.Name, err)
 	}
+
 	c.cfg.Printf("node %s: stopped, killed %d processes", m.Name, n.Processes)
+
 	return nil
 }
 
@@ -79,9 +90,11 @@ func (c *Cluster) restart(ctx context.Context, word string, server bool) error {
 	if err != nil {
 		return err
 	}
+
 	if server {
 		return c.awaitServer(ctx, p, m)
 	}
+
 	return c.awaitNodes(ctx, p, []Member{m})
 }
 
@@ -91,13 +104,16 @@ func (c *Cluster) startOne(ctx context.Context, word string, server bool) (p Pla
 		return p, m, err
 	}
 	defer unlock()
+
 	if !c.namespaceOf("hub").exists() {
 		return p, m, fmt.Errorf("cluster %s is not running; to start it: clusterd dev up --name %s", p.Name, p.Name)
 	}
+
 	if _, ok := c.findProcess(m); ok {
 		c.cfg.Printf("%s is already running", m.Name)
 		return p, m, nil
 	}
+
 	return p, m, c.startMember(ctx, p, m)
 }
 
@@ -109,10 +125,13 @@ func (c *Cluster) Link(word string, up bool) error {
 		return err
 	}
 	defer unlock()
+
 	if err := setLink(c.namespaceOf("hub"), m, up); err != nil {
 		return err
 	}
+
 	c.cfg.Printf("%s: link %s", m.Name, map[bool]string{true: "up", false: "down"}[up])
+
 	return nil
 }
 
@@ -123,10 +142,12 @@ func (c *Cluster) scopeOf(m Member) (processScope, error) {
 	if ino, err := c.namespaceOf(m.Name).getInode(); err == nil {
 		t.namespaces[ino] = true
 	}
+
 	pinned, err := mounts.Below(c.runDir(m))
 	if err != nil {
 		return t, err
 	}
+
 	for _, mnt := range pinned {
 		var ino uint64
 		if strings.HasPrefix(mnt.Root, "net:[") {
@@ -135,6 +156,7 @@ func (c *Cluster) scopeOf(m Member) (processScope, error) {
 			}
 		}
 	}
+
 	// Never include the namespace of this machine, even if the mounts are wrong.
 	for _, pid := range []string{"self", "1"} {
 		var st unix.Stat_t
@@ -142,6 +164,7 @@ func (c *Cluster) scopeOf(m Member) (processScope, error) {
 			delete(t.namespaces, st.Ino)
 		}
 	}
+
 	return t, nil
 }
 
@@ -161,23 +184,30 @@ func (c *Cluster) removeMember(m Member) (r Removed, err error) {
 	if err != nil {
 		return r, err
 	}
+
 	if r.Processes, err = t.killAll(); err != nil {
 		return r, err
 	}
+
 	if err := disconnectMember(c.namespaceOf("hub"), m.Name); err != nil {
 		return r, err
 	}
+
 	if r.Mounts, err = mounts.Unmount(c.runDir(m), c.dataDir(m)); err != nil {
 		return r, err
 	}
+
 	if c.namespaceOf(m.Name).exists() {
 		r.Namespaces = 1
 	}
+
 	if err := c.namespaceOf(m.Name).remove(); err != nil {
 		return r, err
 	}
+
 	if r.Cgroups, err = removeCgroups(c.cgroupOf(m.Name)); err != nil {
 		return r, err
 	}
+
 	return r, errors.Join(os.RemoveAll(c.runDir(m)), removeFile(c.pidFile(m)))
 }

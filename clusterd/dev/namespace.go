@@ -31,29 +31,36 @@ func (s netNamespace) create() error {
 	if s.exists() {
 		return nil
 	}
+
 	dir := filepath.Dir(s.path)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
+
 	// Pods may mount directories of this machine. These mounts must not include the namespace.
 	if err := mounts.Isolate(dir); err != nil && !errors.Is(err, mounts.ErrInUse) {
 		return err
 	}
+
 	if err := os.WriteFile(s.path, nil, 0o444); err != nil {
 		return err
 	}
+
 	return runOnNewThread(func() error {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return fmt.Errorf("create a network namespace: %w", err)
 		}
+
 		self := fmt.Sprintf("/proc/self/task/%d/ns/net", unix.Gettid())
 		if err := unix.Mount(self, s.path, "", unix.MS_BIND, ""); err != nil {
 			return fmt.Errorf("mount the network namespace on %s: %w", s.path, err)
 		}
+
 		lo, err := netlink.LinkByName("lo")
 		if err != nil {
 			return err
 		}
+
 		return netlink.LinkSetUp(lo)
 	})
 }
@@ -65,10 +72,12 @@ func (s netNamespace) run(f func() error) error {
 		return fmt.Errorf("open network namespace %s: %w", s.path, err)
 	}
 	defer h.Close()
+
 	return runOnNewThread(func() error {
 		if err := netns.Set(h); err != nil {
 			return fmt.Errorf("enter network namespace %s: %w", s.path, err)
 		}
+
 		return f()
 	})
 }
@@ -81,6 +90,7 @@ func runOnNewThread(f func() error) error {
 		runtime.LockOSThread()
 		done <- f()
 	}()
+
 	return <-done
 }
 
@@ -89,10 +99,12 @@ func (s netNamespace) getInode() (uint64, error) {
 	if !s.exists() {
 		return 0, os.ErrNotExist
 	}
+
 	var st unix.Stat_t
 	if err := unix.Stat(s.path, &st); err != nil {
 		return 0, err
 	}
+
 	return st.Ino, nil
 }
 
@@ -103,9 +115,11 @@ func (s netNamespace) remove() error {
 			return fmt.Errorf("unmount network namespace %s: %w", s.path, err)
 		}
 	}
+
 	if err := os.Remove(s.path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 
@@ -116,5 +130,6 @@ func (s netNamespace) openNetlink() (*netlink.Handle, error) {
 		return nil, fmt.Errorf("open network namespace %s: %w", s.path, err)
 	}
 	defer h.Close()
+
 	return netlink.NewHandleAt(h)
 }

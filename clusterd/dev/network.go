@@ -29,32 +29,39 @@ func createHub(hub netNamespace, p Plan) error {
 	if err := hub.create(); err != nil {
 		return err
 	}
+
 	in, err := hub.openNetlink()
 	if err != nil {
 		return err
 	}
 	defer in.Close()
+
 	for _, network := range p.networks() {
 		if err := p.createBridge(in, network); err != nil {
 			return fmt.Errorf("create the bridge for %s: %w", network, err)
 		}
 	}
+
 	if len(p.Routed) > 0 {
 		if err := hub.run(enableForwarding); err != nil {
 			return err
 		}
 	}
+
 	if _, err := netlink.LinkByName(p.rootLink()); err == nil {
 		return nil
 	}
+
 	root, err := netns.Get()
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+
 	if err := p.createVeth(in, Member{Name: "root", Addr: p.Gateway()}, root, p.rootLink()); err != nil {
 		return fmt.Errorf("link this machine to the hub: %w", errors.Join(err, removeLink(in, "root")))
 	}
+
 	return nil
 }
 
@@ -63,14 +70,17 @@ func (p Plan) createBridge(hub *netlink.Handle, network netip.Prefix) error {
 	name := p.bridgeOf(network.Addr())
 	// Without a fixed MAC address, a bridge changes it when members come and go.
 	mac := append(net.HardwareAddr{0x0a, 0xc1}, routerIn(network).AsSlice()...)
+
 	err := hub.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name, HardwareAddr: mac, Flags: net.FlagUp}})
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
+
 	br, err := hub.LinkByName(name)
 	if err != nil || len(p.Routed) == 0 {
 		return err
 	}
+
 	return configureLink(hub, br, routerIn(network), nil)
 }
 
@@ -82,6 +92,7 @@ func enableForwarding() error {
 			return fmt.Errorf("make the hub a router: %w", err)
 		}
 	}
+
 	return nil
 }
 
@@ -90,22 +101,27 @@ func connectMember(hub, member netNamespace, p Plan, m Member) error {
 	if err := member.create(); err != nil {
 		return err
 	}
+
 	in, err := hub.openNetlink()
 	if err != nil {
 		return err
 	}
 	defer in.Close()
+
 	if _, err := in.LinkByName(m.Name); err == nil {
 		return nil
 	}
+
 	h, err := netns.GetFromPath(member.path)
 	if err != nil {
 		return err
 	}
 	defer h.Close()
+
 	if err := p.createVeth(in, m, h, "eth0"); err != nil {
 		return fmt.Errorf("link %s to the hub: %w", m.Name, err)
 	}
+
 	return nil
 }
 
@@ -116,49 +132,71 @@ func (p Plan) createVeth(hub *netlink.Handle, m Member, peer netns.NsHandle, nam
 	if err != nil {
 		return err
 	}
-	veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: m.Name, MasterIndex: br.Attrs().Index}, PeerName: name, PeerNamespace: netlink.NsFd(peer)}
+
+	veth := &netlink.Veth{
+		LinkAttrs:     netlink.LinkAttrs{Name: m.Name, MasterIndex: br.Attrs().Index},
+		PeerName:      name,
+		PeerNamespace: netlink.NsFd(peer),
+	}
 	if err := hub.LinkAdd(veth); err != nil {
 		return err
 	}
+
 	if err := hub.LinkSetUp(veth); err != nil {
 		return err
 	}
+
 	there, err := netlink.NewHandleAt(peer)
 	if err != nil {
 		return err
 	}
 	defer there.Close()
+
 	end, err := there.LinkByName(name)
 	if err != nil {
 		return err
 	}
+
 	if err := there.LinkSetUp(end); err != nil {
 		return err
 	}
-	return configureLink(there, end, m.Addr, slices.DeleteFunc(p.networks(), func(n netip.Prefix) bool { return n.Contains(m.Addr) }))
+
+	return configureLink(there, end, m.Addr, slices.DeleteFunc(p.networks(), func(n netip.Prefix) bool {
+		return n.Contains(m.Addr)
+	}))
 }
 
 // configureLink gives a link an address, and routes to other networks through the hub. It does
 // the same for IPv6, unless that is disabled.
 func configureLink(h *netlink.Handle, link netlink.Link, addr netip.Addr, others []netip.Prefix) error {
 	router := routerIn(netip.PrefixFrom(addr, subnetBits))
+
 	configure := func(convert func(netip.Addr) *net.IPNet) error {
 		if err := h.AddrReplace(link, &netlink.Addr{IPNet: convert(addr), Flags: unix.IFA_F_NODAD}); err != nil {
 			return err
 		}
+
 		for _, other := range others {
-			if err := h.RouteReplace(&netlink.Route{LinkIndex: link.Attrs().Index, Dst: convert(other.Addr()), Gw: convert(router).IP}); err != nil {
+			err := h.RouteReplace(&netlink.Route{
+				LinkIndex: link.Attrs().Index,
+				Dst:       convert(other.Addr()),
+				Gw:        convert(router).IP,
+			})
+			if err != nil {
 				return fmt.Errorf("route to %s: %w", other, err)
 			}
 		}
+
 		return nil
 	}
 	if err := configure(toIPv4Net); err != nil {
 		return err
 	}
+
 	if err := configure(toIPv6Net); !errors.Is(err, unix.EACCES) && !errors.Is(err, errors.ErrUnsupported) {
 		return err
 	}
+
 	return nil
 }
 
@@ -178,13 +216,16 @@ func setLink(hub netNamespace, m Member, up bool) error {
 		return err
 	}
 	defer in.Close()
+
 	port, err := in.LinkByName(m.Name)
 	if err != nil {
 		return fmt.Errorf("%s is stopped and has no link; start it first: %w", m.Name, err)
 	}
+
 	if up {
 		return in.LinkSetUp(port)
 	}
+
 	return in.LinkSetDown(port)
 }
 
@@ -196,6 +237,7 @@ func isLinkUp(hub netNamespace, m Member) bool {
 	}
 	defer in.Close()
 	port, err := in.LinkByName(m.Name)
+
 	return err == nil && port.Attrs().Flags&net.FlagUp != 0
 }
 
@@ -204,11 +246,13 @@ func disconnectMember(hub netNamespace, name string) error {
 	if !hub.exists() {
 		return nil
 	}
+
 	in, err := hub.openNetlink()
 	if err != nil {
 		return err
 	}
 	defer in.Close()
+
 	return removeLink(in, name)
 }
 
@@ -217,9 +261,11 @@ func removeLink(in *netlink.Handle, name string) error {
 	if _, gone := errors.AsType[netlink.LinkNotFoundError](err); gone {
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	return in.LinkDel(link)
 }
 
@@ -229,6 +275,7 @@ func listRoutedNetworks() ([]netip.Prefix, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list the routes of this machine: %w", err)
 	}
+
 	return parseRoutes(string(table)), nil
 }
 
@@ -240,14 +287,17 @@ func parseRoutes(table string) (out []netip.Prefix) {
 		if len(f) < 8 {
 			continue
 		}
+
 		dst, err1 := strconv.ParseUint(f[1], 16, 32)
 		mask, err2 := strconv.ParseUint(f[7], 16, 32)
 		if err1 != nil || err2 != nil {
 			continue // header
 		}
+
 		var ip [4]byte
 		binary.NativeEndian.PutUint32(ip[:], uint32(dst))
 		out = append(out, netip.PrefixFrom(netip.AddrFrom4(ip), bits.OnesCount32(uint32(mask))))
 	}
+
 	return out
 }

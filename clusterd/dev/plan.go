@@ -52,14 +52,21 @@ const MaxServers = 7
 func (p Plan) Check() error {
 	switch {
 	case !nameRE.MatchString(p.Name):
-		return fmt.Errorf("--name must have at most 30 lower-case letters, digits and dashes, and start with a letter, got %q", p.Name)
+		return fmt.Errorf(
+			"--name must have at most 30 lower-case letters, digits and dashes, and start with a letter, got %q",
+			p.Name,
+		)
 	case p.Nodes < 1 || p.Nodes > MaxNodes:
 		return fmt.Errorf("--nodes must be between 1 and %d, got %d", MaxNodes, p.Nodes)
 	case len(p.Name) > p.maxName():
-		return fmt.Errorf("--name must have at most %d characters for a cluster with %d nodes, because of the length of socket paths, got %q", p.maxName(), p.Nodes, p.Name)
+		return fmt.Errorf(
+			"--name must have at most %d characters for a cluster with %d nodes, because of the length of socket paths, got %q",
+			p.maxName(), p.Nodes, p.Name,
+		)
 	case p.Servers < 1 || p.Servers > MaxServers:
 		return fmt.Errorf("--servers must be between 1 and %d, got %d", MaxServers, p.Servers)
 	}
+
 	return nil
 }
 
@@ -83,10 +90,12 @@ func (p Plan) Members() []Member {
 	for i := range p.Servers {
 		out = append(out, Member{fmt.Sprintf("s%d", i+1), hostIn(p.Subnet, 11+i), true})
 	}
+
 	networks := p.networks()
 	for i := range p.Nodes {
 		out = append(out, Member{fmt.Sprintf("w%d", i+1), hostIn(networks[i%len(networks)], 101+i), false})
 	}
+
 	return out
 }
 
@@ -100,20 +109,27 @@ func (p Plan) addresses() (out []string) {
 			out = append(out, m.url())
 		}
 	}
+
 	return out
 }
 
 // Member returns a server or a node by its number or name, such as 2 or w2.
 func (p Plan) Member(word string, server bool) (Member, error) {
-	letter, what, most := "w", "node", p.Nodes
+	letter := "w"
+	what := "node"
+	most := p.Nodes
 	if server {
-		letter, what, most = "s", "server", p.Servers
+		letter = "s"
+		what = "server"
+		most = p.Servers
 	}
+
 	for _, m := range p.Members() {
 		if m.Server == server && (m.Name == word || m.Name == letter+word) {
 			return m, nil
 		}
 	}
+
 	return Member{}, fmt.Errorf("cluster %s has no %s %q: its numbers are 1 to %d", p.Name, what, word, most)
 }
 
@@ -133,6 +149,7 @@ func IPv6Of(ipv4 netip.Addr) netip.Addr {
 func hostIn(network netip.Prefix, n int) netip.Addr {
 	a := network.Addr().As4()
 	a[3] = byte(n)
+
 	return netip.AddrFrom4(a)
 }
 
@@ -148,7 +165,10 @@ func findFreeSubnet(taken []netip.Prefix) (netip.Prefix, error) {
 			}
 		}
 	}
-	return netip.Prefix{}, errors.New("no free network in 10.89.0.0/16 on this machine: remove a cluster with clusterd dev down --name <name>")
+
+	return netip.Prefix{}, errors.New(
+		"no free network in 10.89.0.0/16 on this machine: remove a cluster with clusterd dev down --name <name>",
+	)
 }
 
 // subnetBits is the prefix length of a cluster's network.

@@ -25,6 +25,7 @@ func TestPlanCheck(t *testing.T) {
 			t.Errorf("%+v: %v, want %q", p, err, want)
 		}
 	}
+
 	if err := (Plan{Name: "demo", Nodes: 3, Servers: 1}).Check(); err != nil {
 		t.Error(err)
 	}
@@ -42,16 +43,20 @@ func TestAddresses(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			taken = append(taken, subnet)
+
 			p := Plan{Name: name, Subnet: subnet, Servers: 1, Nodes: rapid.IntRange(1, MaxNodes).Draw(t, "nodes")}
 			if links[p.rootLink()] || len(p.rootLink()) > 15 {
 				t.Fatalf("link %s", p.rootLink())
 			}
+
 			links[p.rootLink()] = true
 			for _, m := range append(p.Members(), Member{Name: "gateway", Addr: p.Gateway()}) {
 				if other, dup := seen[m.Addr]; dup || !subnet.Contains(m.Addr) {
 					t.Fatalf("%s/%s has %s: other %q, subnet %s", name, m.Name, m.Addr, other, subnet)
 				}
+
 				seen[m.Addr] = name + "/" + m.Name
 			}
 		}
@@ -63,6 +68,7 @@ func TestFindFreeSubnet(t *testing.T) {
 	for i := range 256 {
 		everySubnet = append(everySubnet, fmt.Sprintf("10.89.%d.0/24", i))
 	}
+
 	for _, c := range []struct {
 		taken []string
 		want  string
@@ -81,6 +87,7 @@ func TestFindFreeSubnet(t *testing.T) {
 		for _, s := range c.taken {
 			taken = append(taken, netip.MustParsePrefix(s))
 		}
+
 		got, err := findFreeSubnet(taken)
 		if (err == nil) != (c.want != "") || err == nil && got.String() != c.want {
 			t.Errorf("used networks %v: got %s, %v; want %s", c.taken, got, err, c.want)
@@ -90,12 +97,22 @@ func TestFindFreeSubnet(t *testing.T) {
 
 func TestFindMember(t *testing.T) {
 	p := Plan{Name: "demo", Subnet: netip.MustParsePrefix("10.89.0.0/24"), Servers: 1, Nodes: 12}
-	for word, want := range map[string]string{"1": "w1", "w12": "w12", "12": "w12", "0": "", "13": "", "s1": "", "w": "", "": ""} {
+	for word, want := range map[string]string{
+		"1":   "w1",
+		"w12": "w12",
+		"12":  "w12",
+		"0":   "",
+		"13":  "",
+		"s1":  "",
+		"w":   "",
+		"":    "",
+	} {
 		m, err := p.Member(word, false)
 		if m.Name != want || (err == nil) != (want != "") {
 			t.Errorf("node %q: %q %v, want %q", word, m.Name, err, want)
 		}
 	}
+
 	if m, err := p.Member("1", true); err != nil || m.Name != "s1" {
 		t.Errorf("server 1: %v %v", m, err)
 	}
@@ -121,38 +138,57 @@ func TestFormatExports(t *testing.T) {
 // Terraform must run the newest build.
 func TestLockFileStaysValid(t *testing.T) {
 	module := t.TempDir()
-	if err := os.WriteFile(filepath.Join(module, "main.tf"), []byte("terraform {\n  required_providers {\n    clusterd = { source = \"clusterd/clusterd\" }\n  }\n}\n"), 0o644); err != nil {
+
+	err := os.WriteFile(
+		filepath.Join(module, "main.tf"),
+		[]byte("terraform {\n  required_providers {\n    clusterd = { source = \"clusterd/clusterd\" }\n  }\n}\n"),
+		0o644,
+	)
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, build := range []string{"first", "second"} {
 		cluster := t.TempDir()
-		provider, mirror, config := filepath.Join(cluster, build), filepath.Join(cluster, "mirror"), filepath.Join(cluster, "terraform.tfrc")
+		provider := filepath.Join(cluster, build)
+		mirror := filepath.Join(cluster, "mirror")
+		config := filepath.Join(cluster, "terraform.tfrc")
+
 		err := errors.Join(os.WriteFile(provider, []byte("#!/bin/sh\necho "+build+" $1"), 0o755),
-			writeMirror(mirror, provider), writeMirror(mirror, provider), os.WriteFile(config, []byte(formatCLIConfig(mirror)), 0o644))
+			writeMirror(mirror, provider), writeMirror(mirror, provider),
+			os.WriteFile(config, []byte(formatCLIConfig(mirror)), 0o644))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		init := exec.Command("terraform", "-chdir="+module, "init", "-input=false", "-no-color")
 		init.Env = append(os.Environ(), "TF_CLI_CONFIG_FILE="+config)
 		if out, err := init.CombinedOutput(); err != nil {
 			t.Fatalf("init with the %s build: %v\n%s", build, err, out)
 		}
-		installed, _ := filepath.Glob(filepath.Join(module, ".terraform/providers/registry.terraform.io/clusterd/clusterd/*/*/terraform-provider-clusterd*"))
+
+		installed, _ := filepath.Glob(filepath.Join(module,
+			".terraform/providers/registry.terraform.io/clusterd/clusterd/*/*/terraform-provider-clusterd*"))
 		if len(installed) != 1 {
 			t.Fatalf("installed: %v", installed)
 		}
-		if out, err := exec.Command(installed[0], "argument").CombinedOutput(); err != nil || string(out) != build+" argument\n" {
+
+		out, err := exec.Command(installed[0], "argument").CombinedOutput()
+		if err != nil || string(out) != build+" argument\n" {
 			t.Errorf("the %s build: terraform runs %q (%v)", build, out, err)
 		}
+
 		if err := os.RemoveAll(cluster); err != nil { // as dev down does
 			t.Fatal(err)
 		}
 	}
+
 	lock, err := os.ReadFile(filepath.Join(module, ".terraform.lock.hcl"))
 	// Changing this hash makes the lock file of every user of clusterd dev invalid.
 	if err != nil || !strings.Contains(string(lock), "h1:tYK1x7j8XLrOnuxtL1ifx2CYggnVBzeHYelU5Vrp1KA=") {
 		t.Errorf("lock file: %v\n%s", err, lock)
 	}
+
 	if err := writeMirror(t.TempDir(), "/nonexistent"); err == nil || !strings.Contains(err.Error(), "make build") {
 		t.Errorf("no provider: %v", err)
 	}

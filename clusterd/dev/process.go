@@ -31,9 +31,11 @@ func (c *Cluster) startProcess(m Member, program string, args ...string) error {
 	if _, err := os.Stat(path); err != nil {
 		return fmt.Errorf("%s is not in the directory of clusterd: run make build (%w)", program, err)
 	}
+
 	if err := os.MkdirAll(c.logDir(), 0o755); err != nil {
 		return err
 	}
+
 	log, err := os.OpenFile(c.logFile(m), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
@@ -43,22 +45,30 @@ func (c *Cluster) startProcess(m Member, program string, args ...string) error {
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		return fmt.Errorf("start %s of %s: %w", program, m.Name, err)
 	}
+
 	cmd := exec.Command(path, args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", log, log
+	cmd.Dir = "/"
+	cmd.Stdout = log
+
+	cmd.Stderr = log
 	cmd.Env = newEnvironment()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // keeps running after the terminal is closed
 	if err := c.namespaceOf(m.Name).run(cmd.Start); err != nil {
 		return fmt.Errorf("start %s of %s: %w", program, m.Name, err)
 	}
+
 	go cmd.Wait() // avoids a zombie while this process runs
+
 	stat, err := readStat(cmd.Process.Pid)
 	if err != nil {
 		return fmt.Errorf("%s of %s ended immediately; see its log %s", program, m.Name, c.logFile(m))
 	}
+
 	b, err := json.Marshal(processRecord{cmd.Process.Pid, stat.start})
 	if err != nil {
 		return err
 	}
+
 	return os.WriteFile(c.pidFile(m), b, 0o644)
 }
 
@@ -67,10 +77,12 @@ func (c *Cluster) startProcess(m Member, program string, args ...string) error {
 // which some root shells leave out.
 func newEnvironment() (env []string) {
 	for _, kv := range os.Environ() {
-		if !strings.HasPrefix(kv, "CLUSTERD_") && !strings.HasPrefix(kv, "SUDO_") && !strings.HasPrefix(kv, "TF_") && !strings.HasPrefix(kv, "PATH=") {
+		if !strings.HasPrefix(kv, "CLUSTERD_") && !strings.HasPrefix(kv, "SUDO_") && !strings.HasPrefix(kv, "TF_") &&
+			!strings.HasPrefix(kv, "PATH=") {
 			env = append(env, kv)
 		}
 	}
+
 	return append(env, "PATH="+os.Getenv("PATH")+":/usr/local/sbin:/usr/sbin:/sbin")
 }
 
@@ -80,11 +92,14 @@ func (c *Cluster) findProcess(m Member) (pid int, ok bool) {
 	if err != nil {
 		return 0, false
 	}
+
 	var r processRecord
 	if json.Unmarshal(b, &r) != nil {
 		return 0, false
 	}
+
 	s, err := readStat(r.PID)
+
 	return r.PID, err == nil && s.start == r.Start && s.state != 'Z' && s.state != 'X'
 }
 
@@ -99,6 +114,7 @@ func readStat(pid int) (s stat, err error) {
 	if err != nil {
 		return s, err
 	}
+
 	return parseStat(b)
 }
 
@@ -110,8 +126,10 @@ func parseStat(b []byte) (s stat, err error) {
 	if i < 0 || len(f) < 20 {
 		return s, errors.New("invalid format of /proc/PID/stat")
 	}
+
 	s.state = f[0][0]
 	s.start, err = strconv.ParseUint(f[19], 10, 64)
+
 	return s, err
 }
 
@@ -127,23 +145,28 @@ func (t processScope) listProcesses() (pids []int, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, d := range dirs {
 		pid, err := strconv.Atoi(d.Name())
 		if err != nil || pid == os.Getpid() {
 			continue
 		}
+
 		var st unix.Stat_t
 		if unix.Stat(fmt.Sprintf("/proc/%d/ns/net", pid), &st) != nil {
 			// The main thread has ended. Other threads may still change files.
 			if threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid)); len(threads) > 1 && t.hasInCgroup(pid) {
 				pids = append(pids, pid)
 			}
+
 			continue
 		}
+
 		if t.namespaces[st.Ino] || t.hasInCgroup(pid) {
 			pids = append(pids, pid)
 		}
 	}
+
 	return pids, nil
 }
 
@@ -156,10 +179,12 @@ func (t processScope) hasInCgroup(pid int) bool {
 func inCgroup(file, group string) bool {
 	for line := range strings.Lines(file) {
 		_, rest, _ := strings.Cut(line, ":")
+
 		_, path, _ := strings.Cut(strings.TrimSpace(rest), ":")
 		if path == group || strings.HasPrefix(path, group+"/") {
 			return true
 		}
 	}
+
 	return false
 }

@@ -13,9 +13,11 @@ func TestParseStat(t *testing.T) {
 	if err != nil || s.state != 'S' || s.start != 987654 {
 		t.Errorf("%+v %v", s, err)
 	}
+
 	if _, err := parseStat([]byte("nothing")); err == nil {
 		t.Error("parseStat accepted invalid input")
 	}
+
 	if s, err := readStat(os.Getpid()); err != nil || s.state == 'Z' || s.start == 0 {
 		t.Errorf("stat of this process: %+v %v", s, err)
 	}
@@ -40,14 +42,17 @@ func TestScopeExcludesThisMachine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	terr, err := c.scopeOf(Member{Name: "w1"})
 	if err != nil || len(terr.namespaces) != 0 {
 		t.Errorf("%+v %v", terr, err)
 	}
+
 	pids, err := terr.listProcesses()
 	if err != nil || len(pids) != 0 {
 		t.Errorf("processes of a cluster that does not exist: %v (%v)", pids, err)
 	}
+
 	if _, err := c.Plan(); err == nil || !strings.Contains(err.Error(), "clusterd dev up") {
 		t.Errorf("plan: %v", err)
 	}

@@ -31,12 +31,15 @@ func writeMirror(dir, provider string) error {
 	if _, err := os.Stat(provider); err != nil {
 		return fmt.Errorf("the provider is not in the directory of clusterd: run make build (%w)", err)
 	}
+
 	for _, host := range registries {
 		home := filepath.Join(dir, host, "clusterd", "clusterd")
+
 		versions, err := os.ReadDir(home)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
+
 		for _, v := range versions { // previous versions of clusterd created one per build
 			if v.Name() != mirrorVersion {
 				if err := os.RemoveAll(filepath.Join(home, v.Name())); err != nil {
@@ -44,21 +47,27 @@ func writeMirror(dir, provider string) error {
 				}
 			}
 		}
-		file := filepath.Join(home, mirrorVersion, runtime.GOOS+"_"+runtime.GOARCH, "terraform-provider-clusterd_v"+mirrorVersion)
+
+		file := filepath.Join(home, mirrorVersion, runtime.GOOS+"_"+runtime.GOARCH,
+			"terraform-provider-clusterd_v"+mirrorVersion)
 		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 			return err
 		}
+
 		if have, err := os.ReadFile(file); err == nil && string(have) == launcher {
 			continue // writing would fail while it runs
 		}
+
 		if err := os.WriteFile(file, []byte(launcher), 0o755); err != nil {
 			return err
 		}
 	}
+
 	link := filepath.Join(dir, "terraform-provider-clusterd")
 	if to, err := os.Readlink(link); err == nil && to == provider {
 		return nil
 	}
+
 	return errors.Join(removeFile(link), os.Symlink(provider, link))
 }
 
@@ -66,6 +75,7 @@ func removeFile(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 
@@ -76,7 +86,9 @@ func formatCLIConfig(mirror string) string {
 	for _, host := range registries {
 		ours = append(ours, strconv.Quote(host+"/clusterd/*"))
 	}
+
 	list := "[" + strings.Join(ours, ", ") + "]"
+
 	return fmt.Sprintf(`# Created by clusterd dev. Terraform uses the local build of the provider.
 disable_checkpoint = true
 
@@ -98,5 +110,6 @@ func formatExports(namesAndValues ...string) string {
 	for i := 0; i < len(namesAndValues); i += 2 {
 		fmt.Fprintf(&b, "export %s='%s'\n", namesAndValues[i], strings.ReplaceAll(namesAndValues[i+1], "'", `'\''`))
 	}
+
 	return b.String()
 }

@@ -28,11 +28,14 @@ func (c *Cluster) Up(ctx context.Context, size Size) error {
 	if err != nil {
 		return err
 	}
+
 	p, err := c.up(ctx, size)
 	unlock()
+
 	if err != nil {
 		return err
 	}
+
 	return c.awaitNodes(ctx, p, p.Members())
 }
 
@@ -41,41 +44,51 @@ func (c *Cluster) up(ctx context.Context, size Size) (Plan, error) {
 	if err != nil {
 		return p, err
 	}
+
 	if err := c.configureTerraform(); err != nil {
 		return p, err
 	}
+
 	if err := createHub(c.namespaceOf("hub"), p); err != nil {
 		return p, err
 	}
+
 	// Existing servers need a majority of each other to start. New servers join afterwards.
 	var back []Member
 	for _, m := range p.Members() {
 		if !m.Server || !c.isMember(m) {
 			continue
 		}
+
 		if err := c.startMember(ctx, p, m); err != nil {
 			return p, err
 		}
+
 		back = append(back, m)
 	}
+
 	for _, m := range back {
 		if err := c.awaitServer(ctx, p, m); err != nil {
 			return p, err
 		}
 	}
+
 	for _, m := range p.Members() {
 		if m.Server && c.isMember(m) {
 			continue
 		}
+
 		if err := c.startMember(ctx, p, m); err != nil {
 			return p, err
 		}
+
 		if m.Server {
 			if err := c.awaitServer(ctx, p, m); err != nil {
 				return p, err
 			}
 		}
 	}
+
 	return p, nil
 }
 
@@ -86,27 +99,36 @@ func (c *Cluster) startMember(ctx context.Context, p Plan, m Member) error {
 	if _, ok := c.findProcess(m); ok {
 		return nil
 	}
+
 	if !c.namespaceOf(m.Name).exists() {
 		if _, err := c.removeMember(m); err != nil {
 			return fmt.Errorf("clean up after %s: %w", m.Name, err)
 		}
+
 		boot, err := c.getBootID(ctx, p, m)
 		if err != nil {
 			return err
 		}
+
 		c.previousBoot[m.Name] = boot
 	}
+
 	if err := connectMember(c.namespaceOf("hub"), c.namespaceOf(m.Name), p, m); err != nil {
 		return err
 	}
+
 	if m.Server {
 		c.cfg.Printf("server %s: starting at %s", m.Name, m.Addr)
-		args := []string{"server", "--name", m.Name, "--cluster", p.Name, "--data-dir", c.dataDir(m), "--advertise", m.Addr.String()}
+
+		args := []string{
+			"server", "--name", m.Name, "--cluster", p.Name, "--data-dir", c.dataDir(m), "--advertise", m.Addr.String(),
+		}
 		if m != p.Members()[0] { // the first server creates the cluster
 			token, err := c.createJoinToken(ctx, p, api.RoleServer, c.keysFile(m))
 			if err != nil {
 				return err
 			}
+
 			args = append(args, "--token-file", token)
 			for _, o := range p.Members() {
 				if o.Server && c.isMember(o) {
@@ -114,13 +136,17 @@ func (c *Cluster) startMember(ctx context.Context, p Plan, m Member) error {
 				}
 			}
 		}
+
 		return c.startProcess(m, filepath.Base(c.cfg.Exe), args...)
 	}
+
 	c.cfg.Printf("node %s: starting at %s", m.Name, m.Addr)
+
 	args, err := c.newNodeArgs(ctx, p, m)
 	if err != nil {
 		return err
 	}
+
 	return c.startProcess(m, "nodeagent", args...)
 }
 
@@ -131,9 +157,11 @@ func (c *Cluster) getBootID(ctx context.Context, p Plan, m Member) (string, erro
 	if err != nil || m.Server {
 		return "", nil // the control plane has not started yet
 	}
+
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
+
 	n, err := client.Of(cl, api.Nodes).Get(ctx, "", m.Name)
 	switch {
 	case api.Is(err, api.NotFound):
@@ -141,6 +169,7 @@ func (c *Cluster) getBootID(ctx context.Context, p Plan, m Member) (string, erro
 	case err != nil:
 		return "", nil // the control plane does not answer
 	}
+
 	return n.Status.BootID, nil
 }
 
@@ -149,12 +178,16 @@ func (c *Cluster) newNodeArgs(ctx context.Context, p Plan, m Member) ([]string, 
 	if err := unix.Sysinfo(&info); err != nil {
 		return nil, fmt.Errorf("get the size of the memory: %w", err)
 	}
+
 	cpu, mem := divideResources(runtime.NumCPU(), info.Totalram*uint64(info.Unit), p.Nodes)
+
 	token, err := c.createNodeToken(ctx, p, m)
 	if err != nil {
 		return nil, err
 	}
+
 	server := p.Members()[0]
+
 	return []string{"run", "--name", m.Name, "--address", m.Addr.String(), "--server", server.Addr.String() + ":7443",
 		"--token-file", token, "--data-dir", c.dataDir(m), "--run-dir", c.runDir(m), "--cgroup", c.cgroupOf(m.Name),
 		"--allocatable-cpu", cpu, "--allocatable-memory", mem}, nil
@@ -166,6 +199,7 @@ func (c *Cluster) createNodeToken(ctx context.Context, p Plan, m Member) (path s
 	if id, err := pki.LoadIdentity(c.identityDir(m)); err == nil && time.Now().Before(id.Leaf().NotAfter) {
 		return c.tokenFile(api.RoleNode), nil
 	}
+
 	return c.createJoinToken(ctx, p, api.RoleNode, "")
 }
 
@@ -176,33 +210,47 @@ func (c *Cluster) createJoinToken(ctx context.Context, p Plan, role, proof strin
 	if _, err := os.Stat(proof); err == nil {
 		return path, nil
 	}
+
 	if fi, err := os.Stat(path); err == nil && time.Since(fi.ModTime()) < joinTokenTTL/2 {
 		return path, nil
 	}
+
 	cl, err := c.client(p)
 	if err != nil {
 		return "", err
 	}
 	defer cl.Close()
+
 	_, _, cacert, err := c.readCredentials(p)
 	if err != nil {
 		return "", err
 	}
+
 	ca, err := os.ReadFile(cacert)
 	if err != nil {
 		return "", err
 	}
+
 	pin, err := pki.ReadPin(ca)
 	if err != nil {
 		return "", err
 	}
+
 	tok := pki.NewJoinToken(pin)
-	o := &api.Token{Meta: api.Meta{Name: tok.ID}, Spec: api.TokenSpec{
-		Role: role, Hash: tok.Hash(), Description: "clusterd dev", ExpiresAt: time.Now().Add(joinTokenTTL).UTC().Truncate(time.Second),
-	}}
+
+	o := &api.Token{
+		Meta: api.Meta{Name: tok.ID},
+		Spec: api.TokenSpec{
+			Role:        role,
+			Hash:        tok.Hash(),
+			Description: "clusterd dev",
+			ExpiresAt:   time.Now().Add(joinTokenTTL).UTC().Truncate(time.Second),
+		},
+	}
 	if _, err := client.Of(cl, api.Tokens).Create(ctx, o); err != nil {
 		return "", fmt.Errorf("create a join token: %w", err)
 	}
+
 	return path, atomicfile.Write(path, []byte(tok.Reveal()+"\n"))
 }
 
@@ -221,32 +269,43 @@ const (
 func (c *Cluster) awaitServer(ctx context.Context, p Plan, m Member) error {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
+
 	var last error
 	for {
 		if _, ok := c.findProcess(m); !ok {
 			return newExitError(m, c.logFile(m))
 		}
+
 		cl, err := c.client(p)
 		if err == nil {
 			err = cl.SetAddresses([]string{m.url()})
 		}
+
 		if err == nil {
 			try, done := context.WithTimeout(ctx, 2*time.Second)
 			_, err = client.Of(cl, api.Servers).Get(try, "", m.Name)
 			done()
 			cl.Close()
 		}
+
 		if err == nil {
 			c.cfg.Printf("server %s: ready", m.Name)
 			return nil
 		}
+
 		if ctx.Err() == nil || last == nil {
 			last = err
 		}
+
 		if up, all := c.countServers(p); all > 1 && up <= all/2 {
-			c.cfg.Printf("server %s: running; %d of %d servers are no majority yet, start another one with clusterd dev server start", m.Name, up, all)
+			c.cfg.Printf(
+				"server %s: running; %d of %d servers are no majority yet, start another one with clusterd dev server start",
+				m.Name, up, all,
+			)
+
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("server %s does not answer: %w; see its log %s", m.Name, last, c.logFile(m))
@@ -261,11 +320,14 @@ func (c *Cluster) countServers(p Plan) (up, all int) {
 		if !m.Server || !c.isMember(m) {
 			continue
 		}
+
 		all++
+
 		if _, ok := c.findProcess(m); ok {
 			up++
 		}
 	}
+
 	return up, all
 }
 
@@ -273,11 +335,13 @@ func (c *Cluster) countServers(p Plan) (up, all int) {
 func (c *Cluster) awaitNodes(ctx context.Context, p Plan, members []Member) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
+
 	cl, err := c.client(p)
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
+
 	said := map[string]bool{}
 	silent := time.Now().Add(silenceTimeout)
 	for {
@@ -286,29 +350,35 @@ func (c *Cluster) awaitNodes(ctx context.Context, p Plan, members []Member) erro
 			if m.Server || said[m.Name] {
 				continue
 			}
+
 			if _, ok := c.findProcess(m); !ok {
 				return newExitError(m, c.logFile(m))
 			}
+
 			n, err := client.Of(cl, api.Nodes).Get(ctx, "", m.Name)
 			if api.Is(err, api.Unready) && time.Now().After(silent) {
 				c.cfg.Printf("node %s: running, health unknown because the control plane does not answer", m.Name)
 				said[m.Name] = true
 				continue
 			}
+
 			booted := err == nil && (n.Status.BootID != c.previousBoot[m.Name] || n.Status.BootID == "")
 			if booted && n.Status.Health.Verdict == api.VerdictReady {
 				said[m.Name] = true
 				c.cfg.Printf("node %s: ready", m.Name)
 				continue
 			}
+
 			waiting = "node " + m.Name + " is " + formatHealth(n, err)
 			if err == nil && !booted {
 				waiting = "node " + m.Name + " has not reported since it started"
 			}
 		}
+
 		if waiting == "" {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%s; see its log in %s", waiting, c.logDir())
@@ -329,6 +399,7 @@ func formatHealth(n *api.Node, err error) string {
 	case n.Status.Health.Verdict == "":
 		return string(api.VerdictJoining)
 	}
+
 	return string(n.Status.Health.Verdict)
 }
 
@@ -338,6 +409,9 @@ func newExitError(m Member, logFile string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s is not running", m.Name)
 	}
+
 	lines := strings.Split(string(bytes.TrimSpace(b)), "\n")
-	return fmt.Errorf("%s ended; last lines of its log %s:\n  %s", m.Name, logFile, strings.Join(lines[max(0, len(lines)-8):], "\n  "))
+
+	return fmt.Errorf("%s ended; last lines of its log %s:\n  %s",
+		m.Name, logFile, strings.Join(lines[max(0, len(lines)-8):], "\n  "))
 }

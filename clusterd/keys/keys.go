@@ -38,6 +38,7 @@ func New(cluster string) (*Set, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &Set{Root: random(), CA: []pki.Authority{a}, Gossip: [][]byte{random()}, Secrets: NewRing()}, nil
 }
 
@@ -47,10 +48,12 @@ func Load(path string) (*Set, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's keys: %w", err)
 	}
+
 	s, err := Parse(b)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w; restore the file from a backup", path, err)
 	}
+
 	return s, nil
 }
 
@@ -59,6 +62,7 @@ func (s *Set) Save(path string) error {
 	if err := atomicfile.Write(path, s.Encode()); err != nil {
 		return fmt.Errorf("write the cluster's keys: %w", err)
 	}
+
 	return nil
 }
 
@@ -68,6 +72,7 @@ func (s *Set) Encode() []byte {
 	if err != nil {
 		panic(err) // the type can always be encoded
 	}
+
 	return append(b, '\n')
 }
 
@@ -77,6 +82,7 @@ func Parse(b []byte) (*Set, error) {
 	if json.Unmarshal(b, &s) != nil {
 		return nil, errors.New("invalid format of the cluster's keys")
 	}
+
 	return &s, s.check()
 }
 
@@ -87,14 +93,17 @@ func (s *Set) check() error {
 	case len(s.Gossip) == 0:
 		return errors.New("the gossip keys are missing")
 	}
+
 	for _, k := range s.GossipKeys() {
 		if len(k) != keySize {
 			return errors.New("a gossip key has a wrong length")
 		}
 	}
+
 	if _, err := pki.OpenCA(s.CA); err != nil {
 		return err
 	}
+
 	return s.Secrets.check()
 }
 
@@ -105,10 +114,12 @@ const sealedFor = "clusterd keys"
 func (s *Set) Seal() []byte {
 	open := *s
 	open.Root = nil
+
 	b, err := json.Marshal(open)
 	if err != nil {
 		panic(err) // the type can always be encoded
 	}
+
 	return encrypt(s.Root, b, sealedFor)
 }
 
@@ -117,14 +128,18 @@ func Open(root, sealed []byte) (*Set, error) {
 	if len(root) != keySize {
 		return nil, errors.New("the root key of the cluster is missing")
 	}
+
 	b, err := decrypt(root, sealed, sealedFor)
 	if err != nil {
 		return nil, errors.New("cannot decrypt the keys in the store with the root key of this server: the server belongs to another cluster, or its keys.json and the store are from different backups")
 	}
+
 	var s Set
 	if json.Unmarshal(b, &s) != nil {
 		return nil, errors.New("invalid format of the keys in the store")
 	}
+
 	s.Root = bytes.Clone(root)
+
 	return &s, s.check()
 }

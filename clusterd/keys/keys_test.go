@@ -16,37 +16,46 @@ func TestSaveAndSeal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	path := filepath.Join(t.TempDir(), "keys.json")
 	if _, err := Load(path); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("missing file: %v", err)
 	}
+
 	if err := set.Save(path); err != nil {
 		t.Fatal(err)
 	}
+
 	if st, err := os.Stat(path); err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("the file is %v: %v", st.Mode(), err)
 	}
+
 	loaded, err := Load(path)
 	if err != nil || !bytes.Equal(loaded.Encode(), set.Encode()) {
 		t.Errorf("the loaded set differs: %v", err)
 	}
+
 	sealed := set.Seal()
 	for _, secret := range [][]byte{set.Root, set.Gossip[0], []byte("PRIVATE KEY"), set.Secrets.Keys[0].Secret} {
 		if bytes.Contains(sealed, secret) {
 			t.Error("the sealed set contains a key in plain text")
 		}
 	}
+
 	opened, err := Open(set.Root, sealed)
 	if err != nil || !bytes.Equal(opened.Encode(), set.Encode()) {
 		t.Errorf("the opened set differs: %v", err)
 	}
+
 	other, err := New("other")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := Open(other.Root, sealed); err == nil || !strings.Contains(err.Error(), "another cluster") {
 		t.Errorf("Open with the root key of another cluster: %v", err)
 	}
+
 	sealed[len(sealed)/2] ^= 1
 	if _, err := Open(set.Root, sealed); err == nil {
 		t.Error("Open accepts a changed set")
@@ -59,6 +68,7 @@ func TestParseIncompleteSet(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, damage := range map[string]func(*Set){
 		"root key is missing":            func(s *Set) { s.Root = nil },
 		"gossip keys are missing":        func(s *Set) { s.Gossip = nil },
@@ -69,10 +79,12 @@ func TestParseIncompleteSet(t *testing.T) {
 	} {
 		half := *set
 		damage(&half)
+
 		if _, err := Parse(half.Encode()); err == nil || !strings.Contains(err.Error(), name) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+
 	if _, err := Parse([]byte("{")); err == nil {
 		t.Error("Parse accepts half a file")
 	}

@@ -43,22 +43,29 @@ func (r Ring) check() error {
 	if len(r.Hash) != keySize || len(r.Keys) == 0 {
 		return errors.New("the keys for secrets are missing")
 	}
+
 	for _, k := range r.Keys {
 		if len(k.Secret) != keySize || k.ID == "" {
 			return fmt.Errorf("key %s for secrets has a wrong length", k.ID)
 		}
 	}
+
 	return nil
 }
 
 func random() []byte {
 	b := make([]byte, keySize)
 	rand.Read(b)
+
 	return b
 }
 
 func newKey() Key {
-	return Key{ID: strings.ToLower(rand.Text()[:8]), Secret: random(), CreatedAt: time.Now().UTC().Truncate(time.Second)}
+	return Key{
+		ID:        strings.ToLower(rand.Text()[:8]),
+		Secret:    random(),
+		CreatedAt: time.Now().UTC().Truncate(time.Second),
+	}
 }
 
 // Add returns the ring with a new key, which becomes the current one.
@@ -72,6 +79,7 @@ func (r Ring) OlderIDs() (ids []string) {
 	for _, k := range r.Keys[:len(r.Keys)-1] {
 		ids = append(ids, k.ID)
 	}
+
 	return ids
 }
 
@@ -86,6 +94,7 @@ func (r Ring) RemoveUnused(inUse func(id string) bool) (next Ring, ids []string)
 			ids = append(ids, k.ID)
 		}
 	}
+
 	return next, ids
 }
 
@@ -96,9 +105,11 @@ func (r Ring) HashValues(secret string, values map[string]string) string {
 	if err != nil {
 		panic(err) // strings can always be encoded
 	}
+
 	m := hmac.New(sha256.New, r.Hash)
 	m.Write([]byte(secret + "\x00"))
 	m.Write(b)
+
 	return hex.EncodeToString(m.Sum(nil)[:8])
 }
 
@@ -117,10 +128,12 @@ func (r Ring) Seal(name string, plain []byte) []byte {
 
 func (r Ring) wrap(name string, own, data []byte) []byte {
 	k := r.Keys[len(r.Keys)-1]
+
 	b, err := json.Marshal(envelope{k.ID, encrypt(k.Secret, own, k.ID+"\x00"+name), data})
 	if err != nil {
 		panic(err) // bytes can always be encoded
 	}
+
 	return b
 }
 
@@ -130,10 +143,12 @@ func (r Ring) Open(name string, sealed []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	plain, err := decrypt(own, e.Data, name)
 	if err != nil {
 		return nil, fmt.Errorf("%s: cannot decrypt the values: they are damaged or belong to another secret", name)
 	}
+
 	return plain, nil
 }
 
@@ -143,6 +158,7 @@ func (r Ring) Reseal(name string, sealed []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return r.wrap(name, own, e.Data), nil
 }
 
@@ -152,6 +168,7 @@ func KeyIDOf(sealed []byte) string {
 	if json.Unmarshal(sealed, &e) != nil {
 		return ""
 	}
+
 	return e.Key
 }
 
@@ -159,13 +176,19 @@ func (r Ring) unwrap(name string, sealed []byte) (e envelope, own []byte, err er
 	if err := json.Unmarshal(sealed, &e); err != nil {
 		return e, nil, fmt.Errorf("%s: the encrypted values have an invalid format", name)
 	}
+
 	i := slices.IndexFunc(r.Keys, func(k Key) bool { return k.ID == e.Key })
 	if i < 0 {
-		return e, nil, fmt.Errorf("%s is encrypted with key %s, which was removed from the cluster: restore an older backup", name, e.Key)
+		return e, nil, fmt.Errorf(
+			"%s is encrypted with key %s, which was removed from the cluster: restore an older backup",
+			name, e.Key,
+		)
 	}
+
 	if own, err = decrypt(r.Keys[i].Secret, e.Own, e.Key+"\x00"+name); err != nil {
 		return e, nil, fmt.Errorf("%s: cannot decrypt the values: they are damaged or belong to another secret", name)
 	}
+
 	return e, own, nil
 }
 
@@ -184,9 +207,11 @@ func aead(key []byte) cipher.AEAD {
 	if err != nil {
 		panic(err) // only for a wrong key size
 	}
+
 	g, err := cipher.NewGCMWithRandomNonce(b)
 	if err != nil {
 		panic(err)
 	}
+
 	return g
 }

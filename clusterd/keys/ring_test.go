@@ -17,14 +17,17 @@ func TestSealAndOpen(t *testing.T) {
 		if got, err := ring.Open("shop/secret/db/1", sealed); err != nil || !bytes.Equal(got, plain) {
 			t.Fatalf("opened to %q: %v", got, err)
 		}
+
 		if len(plain) > 3 && bytes.Contains(sealed, plain) {
 			t.Fatal("the envelope contains the plain text")
 		}
+
 		for _, name := range []string{"shop/secret/db/2", "shop/secret/web/1", "bank/secret/db/1", ""} {
 			if _, err := ring.Open(name, sealed); err == nil {
 				t.Fatalf("opened as %q", name)
 			}
 		}
+
 		i := rapid.IntRange(0, len(sealed)-1).Draw(t, "byte")
 		broken := bytes.Clone(sealed)
 		broken[i] ^= 1
@@ -41,27 +44,34 @@ func TestRotation(t *testing.T) {
 	first := ring.CurrentID()
 	old := ring.Seal("n", []byte("v"))
 	ring = ring.Add()
+
 	second := ring.CurrentID()
 	if second == first {
 		t.Fatalf("key %s after itself", second)
 	}
+
 	if got, err := ring.Open("n", old); err != nil || string(got) != "v" {
 		t.Fatalf("the old envelope: %q %v", got, err)
 	}
+
 	next, err := ring.Reseal("n", old)
 	if err != nil || KeyIDOf(old) != first || KeyIDOf(next) != second {
 		t.Fatalf("Reseal used key %s: %v", KeyIDOf(next), err)
 	}
+
 	if _, gone := ring.RemoveUnused(func(id string) bool { return id == first }); len(gone) > 0 {
 		t.Fatalf("a key in use was forgotten: %v", gone)
 	}
+
 	ring, gone := ring.RemoveUnused(func(string) bool { return false })
 	if len(gone) != 1 || gone[0] != first {
 		t.Fatalf("forgot %v", gone)
 	}
+
 	if got, err := ring.Open("n", next); err != nil || string(got) != "v" {
 		t.Fatalf("the new envelope: %q %v", got, err)
 	}
+
 	if _, err := ring.Open("n", old); err == nil || !strings.Contains(err.Error(), "restore an older backup") {
 		t.Errorf("Open without the key of the envelope: %v", err)
 	}
@@ -70,12 +80,16 @@ func TestRotation(t *testing.T) {
 // TestHashValues checks that equal values have the same hash in one cluster, and another one in
 // the next.
 func TestHashValues(t *testing.T) {
-	a, b := NewRing(), NewRing()
+	a := NewRing()
+	b := NewRing()
+
 	values := map[string]string{"url": "postgres://x", "user": "y"}
 	if a.HashValues("s", values) != a.HashValues("s", map[string]string{"user": "y", "url": "postgres://x"}) {
 		t.Error("equal values have different hashes")
 	}
-	if a.HashValues("s", values) == b.HashValues("s", values) || a.HashValues("s", values) == a.HashValues("t", values) {
+
+	if a.HashValues("s", values) == b.HashValues("s", values) ||
+		a.HashValues("s", values) == a.HashValues("t", values) {
 		t.Error("the hash does not depend on the ring or on the secret")
 	}
 }

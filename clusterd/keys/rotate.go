@@ -12,6 +12,7 @@ func (s *Set) GossipKeys() [][]byte {
 	if s.NextGossip == nil {
 		return s.Gossip
 	}
+
 	return append([][]byte{s.NextGossip}, s.Gossip...)
 }
 
@@ -20,17 +21,23 @@ func (s *Set) GossipKeys() [][]byte {
 // when all encrypt with it, RemoveOldGossipKeys.
 func (s *Set) AddGossipKey() (*Set, error) {
 	if s.NextGossip != nil || len(s.Gossip) > 1 {
-		return nil, errors.New("a rotation of the gossip keys is already in progress; to see what it waits for: clusterd keys show")
+		return nil, errors.New(
+			"a rotation of the gossip keys is already in progress; to see what it waits for: clusterd keys show",
+		)
 	}
+
 	next := *s
 	next.NextGossip = random()
+
 	return &next, nil
 }
 
 // PromoteGossipKey returns a set that encrypts gossip with the new key.
 func (s *Set) PromoteGossipKey() *Set {
 	next := *s
-	next.Gossip, next.NextGossip = append(slices.Clone(s.Gossip), s.NextGossip), nil
+	next.Gossip = append(slices.Clone(s.Gossip), s.NextGossip)
+	next.NextGossip = nil
+
 	return &next
 }
 
@@ -38,6 +45,7 @@ func (s *Set) PromoteGossipKey() *Set {
 func (s *Set) RemoveOldGossipKeys() *Set {
 	next := *s
 	next.Gossip = s.Gossip[len(s.Gossip)-1:]
+
 	return &next
 }
 
@@ -48,8 +56,10 @@ func (s *Set) AddAuthority(cluster string) (*Set, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	next := *s
 	next.CA = append(slices.Clone(s.CA), a)
+
 	return &next, nil
 }
 
@@ -60,5 +70,6 @@ func (s *Set) RemoveOldAuthorities() *Set {
 	last := s.CA[len(s.CA)-1]
 	last.Cross = ""
 	next.CA = []pki.Authority{last}
+
 	return &next
 }

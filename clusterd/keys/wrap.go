@@ -20,6 +20,7 @@ const iterations = 600_000
 func Wrap(passphrase string, root []byte) Wrapped {
 	w := Wrapped{Salt: random(), Iterations: iterations}
 	w.Sealed = encrypt(w.key(passphrase), root, "clusterd root")
+
 	return w
 }
 
@@ -28,10 +29,12 @@ func (w Wrapped) Unwrap(passphrase string) ([]byte, error) {
 	if w.Iterations < 1 || w.Iterations > 100*iterations {
 		return nil, errors.New("invalid format of the encrypted root key")
 	}
+
 	root, err := decrypt(w.key(passphrase), w.Sealed, "clusterd root")
 	if err != nil {
 		return nil, errors.New("wrong passphrase for this snapshot")
 	}
+
 	return root, nil
 }
 
@@ -40,5 +43,6 @@ func (w Wrapped) key(passphrase string) []byte {
 	if err != nil {
 		panic(err) // only for an invalid key length
 	}
+
 	return k
 }

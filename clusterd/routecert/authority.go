@@ -23,9 +23,13 @@ const (
 func NewAuthority(now time.Time) (api.KeyPair, error) {
 	return create(&x509.Certificate{
 		// Trust stores find authorities by their subject, so each cluster needs another one.
-		Subject:   pkix.Name{CommonName: "clusterd routes " + api.NewUID()[:8]},
-		NotBefore: now.Add(-clockSkew), NotAfter: now.Add(authorityLifetime),
-		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
+		Subject:               pkix.Name{CommonName: "clusterd routes " + api.NewUID()[:8]},
+		NotBefore:             now.Add(-clockSkew),
+		NotAfter:              now.Add(authorityLifetime),
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		MaxPathLenZero:        true,
+		KeyUsage:              x509.KeyUsageCertSign,
 	}, nil)
 }
 
@@ -35,10 +39,14 @@ func Sign(authority api.KeyPair, hosts []string, now time.Time) (api.KeyPair, er
 	if err != nil {
 		return api.KeyPair{}, fmt.Errorf("decode the certificate authority of routes: %w", err)
 	}
+
 	return create(&x509.Certificate{
-		Subject: pkix.Name{Organization: []string{"clusterd route"}}, DNSNames: hosts,
-		NotBefore: now.Add(-clockSkew), NotAfter: now.Add(leafLifetime),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		Subject:     pkix.Name{Organization: []string{"clusterd route"}},
+		DNSNames:    hosts,
+		NotBefore:   now.Add(-clockSkew),
+		NotAfter:    now.Add(leafLifetime),
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}, &parent)
 }
 
@@ -47,17 +55,22 @@ func create(template *x509.Certificate, parent *tls.Certificate) (pair api.KeyPa
 	if pair.Key, err = NewKey(); err != nil {
 		return pair, err
 	}
+
 	key, err := ParseKey(pair.Key)
 	if err != nil {
 		return pair, err
 	}
+
 	if parent == nil {
 		parent = &tls.Certificate{Leaf: template, PrivateKey: key}
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, template, parent.Leaf, key.Public(), parent.PrivateKey)
 	if err != nil {
 		return pair, fmt.Errorf("sign a certificate: %w", err)
 	}
+
 	pair.Chain = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+
 	return pair, nil
 }

@@ -49,7 +49,9 @@ func NewKey() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("generate a key: %w", err)
 	}
+
 	der, err := x509.MarshalECPrivateKey(key)
+
 	return string(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der})), err
 }
 
@@ -59,6 +61,7 @@ func ParseKey(text string) (crypto.Signer, error) {
 	if block == nil {
 		return nil, errors.New("the stored key is not in PEM format")
 	}
+
 	return x509.ParseECPrivateKey(block.Bytes)
 }
 
@@ -75,10 +78,13 @@ func checkKeySize(chain string) error {
 	for block != nil && block.Type != "CERTIFICATE" {
 		block, rest = pem.Decode(rest)
 	}
+
 	leaf, _ := x509.ParseCertificate(api.Deref(block).Bytes) // tls.X509KeyPair has better errors
 	if key, ok := api.Deref(leaf).PublicKey.(*rsa.PublicKey); ok && key.N.BitLen() > maxRSABits {
-		return fmt.Errorf("an RSA key must have at most %d bits, got %d: use a smaller key or ECDSA", maxRSABits, key.N.BitLen())
+		return fmt.Errorf("an RSA key must have at most %d bits, got %d: use a smaller key or ECDSA",
+			maxRSABits, key.N.BitLen())
 	}
+
 	return nil
 }
 
@@ -87,10 +93,13 @@ func ParseLeaf(pair api.KeyPair) (*x509.Certificate, error) {
 	if size := len(pair.Chain) + len(pair.Key); size > maxPairSize {
 		return nil, fmt.Errorf("certificate and key must have at most %d bytes, got %d", maxPairSize, size)
 	}
+
 	if err := checkKeySize(pair.Chain); err != nil {
 		return nil, err
 	}
+
 	parsed, err := tls.X509KeyPair([]byte(pair.Chain), []byte(pair.Key))
+
 	return parsed.Leaf, err
 }
 
@@ -109,14 +118,20 @@ func Check(pair api.KeyPair, hosts []string, now time.Time) (*api.Certificate, e
 	case now.Add(clockSkew).Before(leaf.NotBefore):
 		return nil, fmt.Errorf("the certificate is not valid before %s", leaf.NotBefore.Format(time.RFC3339))
 	}
+
 	for _, host := range hosts {
 		if leaf.VerifyHostname(host) != nil { // a wildcard host must be one of the names itself
-			return nil, fmt.Errorf("the certificate is not valid for %s: its names are [%.500s]", host, strings.Join(leaf.DNSNames, ", "))
+			return nil, fmt.Errorf("the certificate is not valid for %s: its names are [%.500s]",
+				host, strings.Join(leaf.DNSNames, ", "))
 		}
 	}
+
 	sum := sha256.Sum256(leaf.Raw)
+
 	return &api.Certificate{
-		Hosts: slices.Sorted(slices.Values(hosts)), Fingerprint: hex.EncodeToString(sum[:]),
-		NotAfter: leaf.NotAfter, RenewAt: leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3).Truncate(time.Second),
+		Hosts:       slices.Sorted(slices.Values(hosts)),
+		Fingerprint: hex.EncodeToString(sum[:]),
+		NotAfter:    leaf.NotAfter,
+		RenewAt:     leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3).Truncate(time.Second),
 	}, nil
 }

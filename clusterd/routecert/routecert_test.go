@@ -16,35 +16,54 @@ import (
 
 func TestSignAndCheck(t *testing.T) {
 	now := time.Now()
+
 	authority, err := NewAuthority(now)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pair, err := Sign(authority, []string{"shop.test", "*.blog.test"}, now)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	leaf, err := ParseLeaf(pair)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(authority.Chain))
-	for usage, want := range map[x509.ExtKeyUsage]bool{x509.ExtKeyUsageServerAuth: true, x509.ExtKeyUsageClientAuth: false} {
-		if _, err := leaf.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{usage}}); (err == nil) != want {
+
+	for usage, want := range map[x509.ExtKeyUsage]bool{
+		x509.ExtKeyUsageServerAuth: true,
+		x509.ExtKeyUsageClientAuth: false,
+	} {
+		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{usage}})
+		if (err == nil) != want {
 			t.Errorf("usage %v: %v", usage, err)
 		}
 	}
-	for host, want := range map[string]bool{"shop.test": true, "*.blog.test": true, "a.blog.test": true, "a.b.blog.test": false, "blog.test": false, "*.test": false} {
+
+	for host, want := range map[string]bool{
+		"shop.test":     true,
+		"*.blog.test":   true,
+		"a.blog.test":   true,
+		"a.b.blog.test": false,
+		"blog.test":     false,
+		"*.test":        false,
+	} {
 		if _, err := Check(pair, []string{host}, now); (err == nil) != want {
 			t.Errorf("%s: %v", host, err)
 		}
 	}
+
 	for _, offset := range []time.Duration{-time.Hour, leafLifetime} {
 		if _, err := Check(pair, nil, now.Add(offset)); err == nil {
 			t.Errorf("the certificate is accepted after %s", offset)
 		}
 	}
+
 	if _, err := Check(api.KeyPair{Chain: pair.Chain, Key: authority.Key}, nil, now); err == nil {
 		t.Error("the certificate is accepted with another key")
 	}
@@ -54,10 +73,12 @@ func TestHugeRSAKeyIsRefused(t *testing.T) {
 	signer := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	for bits, want := range map[uint]bool{4096: false, 16384: true} {
 		key := &rsa.PublicKey{N: new(big.Int).Lsh(big.NewInt(1), bits-1), E: 65537}
+
 		der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key, signer)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_, err = ParseLeaf(api.KeyPair{Chain: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))})
 		if strings.Contains(err.Error(), "at most 4096 bits") != want {
 			t.Errorf("%d bits: %v", bits, err)

@@ -32,23 +32,33 @@ func (s *Scheduler) bind(ctx context.Context, decisions placement.Decisions) err
 	for attempt := 1; len(decisions) > 0; attempt++ {
 		writes := make([]api.BatchWrite, len(decisions))
 		for i, d := range decisions {
-			writes[i].Bind = &api.Binding{Namespace: d.Pod.Meta.Namespace, Pod: d.Pod.Meta.Name, UID: d.Pod.Meta.UID, Node: d.Node}
+			writes[i].Bind = &api.Binding{
+				Namespace: d.Pod.Meta.Namespace,
+				Pod:       d.Pod.Meta.Name,
+				UID:       d.Pod.Meta.UID,
+				Node:      d.Node,
+			}
 		}
+
 		revision, err := s.client.Batch(ctx, writes)
 		if err == nil {
 			s.recordBinds(decisions, revision)
 			return nil
 		}
+
 		isRefused := findRefused(err, decisions)
 		refused, others := split(decisions, func(d placement.Decision) bool { return isRefused[d.Pod.Meta.UID] })
 		if len(refused) == 0 || attempt == maxBindAttempts {
 			s.releaseNodes(decisions)
 			return fmt.Errorf("bind pods: %w", err)
 		}
-		s.log.Info("API refused node", "ref", refused[0].Pod.Ref(), "node", refused[0].Node, "pods", len(refused), "error", err)
+
+		s.log.Info("API refused node",
+			"ref", refused[0].Pod.Ref(), "node", refused[0].Node, "pods", len(refused), "error", err)
 		s.postpone(refused)
 		decisions = others
 	}
+
 	return nil
 }
 
@@ -56,6 +66,7 @@ func (s *Scheduler) bind(ctx context.Context, decisions placement.Decisions) err
 func (s *Scheduler) recordBinds(decisions placement.Decisions, revision int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, d := range decisions {
 		uid := d.Pod.Meta.UID
 		if _, ok := s.queue.all[uid]; ok { // otherwise the cache already shows the node
@@ -69,6 +80,7 @@ func (s *Scheduler) recordBinds(decisions placement.Decisions, revision int64) {
 func (s *Scheduler) releaseNodes(decisions placement.Decisions) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, d := range decisions {
 		if _, ok := s.queue.all[d.Pod.Meta.UID]; ok {
 			s.activate(s.state.RemovePod(d.Pod.Meta.UID))
@@ -82,18 +94,21 @@ func (s *Scheduler) postpone(decisions placement.Decisions) {
 	s.releaseNodes(decisions)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delay := minRetry
 	for _, d := range decisions {
 		c, ok := s.queue.all[d.Pod.Meta.UID]
 		if !ok {
 			continue
 		}
+
 		s.state.AvoidNode(d.Pod, d.Node, time.Now().Add(refusalMemory))
 		delay = max(delay, min(minRetry<<min(c.Refused, 10), maxRetry))
 		c.Refused++
 		c.WaitsFor = placement.RetryDue
 		s.queue.put(c)
 	}
+
 	time.AfterFunc(delay, func() {
 		s.reactivate(decisions)
 		s.notify()
@@ -106,30 +121,43 @@ func (s *Scheduler) preempt(ctx context.Context, decisions placement.Decisions) 
 		if len(d.Preempted) == 0 {
 			continue
 		}
+
 		writes := make([]api.BatchWrite, len(d.Preempted))
 		for i, pod := range d.Preempted {
 			writes[i].Delete = &api.BatchDelete{Ref: pod.Ref(), UID: pod.Meta.UID}
 		}
+
 		if _, err := s.client.Batch(ctx, writes); err != nil {
 			return fmt.Errorf("preempt pods for %s: %w", d.Pod.Ref(), err)
 		}
+
 		s.mu.Lock()
 		for _, pod := range d.Preempted {
 			s.state.MarkEvicted(pod.Meta.UID)
 		}
+
 		s.mu.Unlock()
+
 		for _, pod := range d.Preempted {
 			s.recordPreemption(ctx, pod, d.Pod)
 		}
 	}
+
 	return nil
 }
 
 // recordPreemption records an event with a preempted pod and its app.
 func (s *Scheduler) recordPreemption(ctx context.Context, pod, by *api.Pod) {
 	s.log.Info("pod preempted", "ref", pod.Ref(), "node", pod.Spec.Node, "for", by.Ref())
-	e := api.Event{Warning: true, Reason: "preempted", By: "scheduler", Message: fmt.Sprintf("%s of priority %d makes room on node %s for %s/%s of priority %d",
-		pod.Meta.Name, placement.NewCandidate(pod).Priority(), pod.Spec.Node, by.Meta.Namespace, by.Meta.Name, placement.NewCandidate(by).Priority())}
+
+	e := api.Event{
+		Warning: true,
+		Reason:  "preempted",
+		By:      "scheduler",
+		Message: fmt.Sprintf("%s of priority %d makes room on node %s for %s/%s of priority %d",
+			pod.Meta.Name, placement.NewCandidate(pod).Priority(), pod.Spec.Node, by.Meta.Namespace, by.Meta.Name,
+			placement.NewCandidate(by).Priority()),
+	}
 	_ = s.client.RecordEvent(ctx, pod.Ref(), e)
 	if pod.Spec.App != "" {
 		_ = s.client.RecordEvent(ctx, api.Apps.Ref(pod.Meta.Namespace, pod.Spec.App), e)
@@ -138,48 +166,74 @@ func (s *Scheduler) recordPreemption(ctx context.Context, pod, by *api.Pod) {
 
 // reportPending writes into the status of pods why they have no node, if that has changed. Pods that it skips for now are
 // planned again.
-func (s *Scheduler) reportPending(ctx context.Context, decisions placement.Decisions) (requeueAfter time.Duration, err error) {
-	now, written := time.Now(), 0
+func (s *Scheduler) reportPending(
+	ctx context.Context, decisions placement.Decisions,
+) (requeueAfter time.Duration, err error) {
+	now := time.Now()
+	written := 0
 	for i, d := range decisions {
 		pod := *d.Pod
 		st := &pod.Status
+
 		reason := api.Unschedulable
 		if d.Nominated != "" {
 			reason = api.MakingRoom
 		}
-		if st.Reason == reason && st.Message == d.Message && st.Crowded == d.Crowded && st.AwaitsNode == d.AwaitsNode && st.DataNode == d.DataNode {
+
+		if st.Reason == reason && st.Message == d.Message && st.Crowded == d.Crowded && st.AwaitsNode == d.AwaitsNode &&
+			st.DataNode == d.DataNode {
 			continue
 		}
+
 		isNew := st.Reason != reason
 		s.mu.Lock()
 		wait := reportInterval - now.Sub(s.reportedAt[pod.Meta.UID])
 		s.mu.Unlock()
+
 		if !isNew && wait > 0 {
 			requeueAfter = min(wait, cmp.Or(requeueAfter, wait))
 			s.reactivate(decisions[i : i+1])
 			continue
 		}
-		if written++; written > maxReports {
+
+		written++
+		if written > maxReports {
 			s.reactivate(decisions[i:])
 			return minRetry, nil
 		}
-		st.Phase, st.Reason, st.Message = api.PhasePending, reason, d.Message
-		st.Crowded, st.AwaitsNode, st.DataNode = d.Crowded, d.AwaitsNode, d.DataNode
+
+		st.Phase = api.PhasePending
+		st.Reason = reason
+		st.Message = d.Message
+		st.Crowded = d.Crowded
+		st.AwaitsNode = d.AwaitsNode
+		st.DataNode = d.DataNode
+
 		if _, err := s.pods.PutStatus(ctx, &pod); err != nil {
 			if api.Is(err, api.NotFound) || api.Is(err, api.Precondition) || api.Is(err, api.Conflict) {
 				continue // it was deleted or bound in the meantime
 			}
+
 			s.reactivate(decisions[i:])
+
 			return 0, fmt.Errorf("write the status of %s: %w", pod.Ref(), err)
 		}
+
 		s.mu.Lock()
 		s.reportedAt[pod.Meta.UID] = now
 		s.mu.Unlock()
+
 		if isNew {
 			s.log.Info("pod fits no node", "ref", pod.Ref(), "message", d.Message)
-			_ = s.client.RecordEvent(ctx, pod.Ref(), api.Event{Warning: true, Reason: reason, Message: d.Message, By: "scheduler"})
+			_ = s.client.RecordEvent(ctx, pod.Ref(), api.Event{
+				Warning: true,
+				Reason:  reason,
+				Message: d.Message,
+				By:      "scheduler",
+			})
 		}
 	}
+
 	return requeueAfter, nil
 }
 
@@ -190,11 +244,13 @@ func findRefused(err error, decisions placement.Decisions) map[string]bool {
 	if !ok {
 		return refused
 	}
+
 	for _, f := range e.Fields {
 		var i int
 		if _, err := fmt.Sscanf(strings.TrimPrefix(f.Path, "/"), "writes[%d]", &i); err == nil && i < len(decisions) {
 			refused[decisions[i].Pod.Meta.UID] = true
 		}
 	}
+
 	return refused
 }

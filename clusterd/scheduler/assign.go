@@ -18,10 +18,13 @@ const reservationTime = time.Minute
 func (s *Scheduler) AssignNodes(pods []*api.Pod) (done func(created bool)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if !s.isSynced || s.queue.ordered.Len() > 0 {
 		return func(bool) {}
 	}
+
 	assigned := s.state.AssignNodes(pods)
+
 	return func(created bool) { s.confirmAssigned(assigned, created) }
 }
 
@@ -32,10 +35,12 @@ func (s *Scheduler) confirmAssigned(assigned []string, created bool) {
 	if len(assigned) == 0 {
 		return
 	}
+
 	if !created {
 		s.releaseUnseen(assigned)
 		return
 	}
+
 	time.AfterFunc(reservationTime, func() { s.releaseUnseen(assigned) })
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -47,12 +52,14 @@ func (s *Scheduler) confirmAssigned(assigned []string, created bool) {
 func (s *Scheduler) releaseUnseen(pods []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	var changes placement.Changes
 	for _, uid := range pods {
 		if !s.state.IsBound(uid) {
 			changes |= s.state.RemovePod(uid)
 		}
 	}
+
 	s.activate(changes)
 }
 

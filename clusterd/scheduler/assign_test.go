@@ -13,10 +13,17 @@ import (
 
 // newTestScheduler returns a Scheduler that knows n nodes with one core each, and has no client.
 func newTestScheduler(n int) *Scheduler {
-	s := &Scheduler{wake: make(chan struct{}, 1), state: placement.NewState(true), queue: newQueue(), boundAt: map[string]int64{}, isSynced: true}
+	s := &Scheduler{
+		wake:     make(chan struct{}, 1),
+		state:    placement.NewState(true),
+		queue:    newQueue(),
+		boundAt:  map[string]int64{},
+		isSynced: true,
+	}
 	for i := range n {
 		s.state.SetNode(placementtest.NewNode(fmt.Sprint("w", i), "1", "64Gi"))
 	}
+
 	return s
 }
 
@@ -25,6 +32,7 @@ func newPods(app string, n int) (pods []*api.Pod) {
 	for i := range n {
 		pods = append(pods, placementtest.NewPod(fmt.Sprint(app, "-", i), app, "300m", "64Mi", nil))
 	}
+
 	return pods
 }
 
@@ -34,27 +42,34 @@ func countAssigned(pods []*api.Pod) (n int) {
 			n++
 		}
 	}
+
 	return n
 }
 
 func TestAssignNodes(t *testing.T) {
 	s := newTestScheduler(2)
+
 	first := newPods("a", 4)
 	done := s.AssignNodes(first)
 	if n := countAssigned(first); n != 4 {
 		t.Fatalf("%d of 4 pods have a node, want all", n)
 	}
+
 	second := newPods("b", 4)
 	s.AssignNodes(second)(false)
+
 	if n := countAssigned(second); n != 2 {
 		t.Errorf("%d of 4 pods have a node beside 4 that are being created, want 2", n)
 	}
+
 	for _, pod := range first {
 		s.onPod(nil, pod)
 	}
+
 	done(false) // the answer was lost, but the pods exist
 	third := newPods("c", 4)
 	s.AssignNodes(third)(true)
+
 	if n := countAssigned(third); n != 2 {
 		t.Errorf("%d of 4 pods have a node beside 4 existing ones, want 2", n)
 	}
@@ -63,24 +78,32 @@ func TestAssignNodes(t *testing.T) {
 // TestAssignNodesAfterPendingPods checks that new pods get no nodes while older or more important ones are pending.
 func TestAssignNodesAfterPendingPods(t *testing.T) {
 	for name, set := range map[string]func(*placement.Candidate){
-		"new pod":              func(*placement.Candidate) {},
-		"pod with a nominated": func(c *placement.Candidate) { c.WaitsFor, c.Nominated = placement.RoomFreed, "w0" },
+		"new pod": func(*placement.Candidate) {},
+		"pod with a nominated": func(c *placement.Candidate) {
+			c.WaitsFor = placement.RoomFreed
+			c.Nominated = "w0"
+		},
 	} {
 		s := newTestScheduler(2)
 		pending := placement.NewCandidate(placementtest.NewPod("old", "old", "300m", "64Mi", nil))
 		set(&pending)
 		s.queue.put(pending)
 		pods := newPods("a", 1)
-		if s.AssignNodes(pods)(true); countAssigned(pods) > 0 {
+		s.AssignNodes(pods)(true)
+
+		if countAssigned(pods) > 0 {
 			t.Errorf("%s is pending, and another one gets a node", name)
 		}
 	}
+
 	s := newTestScheduler(2)
 	large := placement.NewCandidate(placementtest.NewPod("large", "large", "9", "64Mi", nil))
 	large.WaitsFor = placement.RoomFreed
 	s.queue.put(large)
 	pods := newPods("a", 1)
-	if s.AssignNodes(pods)(true); countAssigned(pods) != 1 {
+	s.AssignNodes(pods)(true)
+
+	if countAssigned(pods) != 1 {
 		t.Error("a pod that fits no node prevents others from getting one")
 	}
 }
@@ -101,10 +124,13 @@ func TestAssignNodesReleasesUnseenPods(t *testing.T) {
 		if !s.queue.hasActive() {
 			t.Error("a pod that waits for room is not planned again")
 		}
+
 		s.queue.remove(pending.Pod.Meta.UID)
 		s.mu.Unlock()
 		pods := newPods("c", 3)
-		if s.AssignNodes(pods)(true); countAssigned(pods) != 3 {
+		s.AssignNodes(pods)(true)
+
+		if countAssigned(pods) != 3 {
 			t.Errorf("%d of 3 pods have a node, want all", countAssigned(pods))
 		}
 	})
@@ -117,23 +143,34 @@ func TestNodeJoinsAgain(t *testing.T) {
 	node := placementtest.NewNode("w0", "1", "64Gi")
 	first := newPods("a", 3)
 	s.AssignNodes(first)(true)
+
 	for _, pod := range first {
 		s.onPod(nil, pod)
 	}
+
 	s.onNode(node, nil)
 	others := newPods("b", 3)
-	if s.AssignNodes(others)(true); countAssigned(others) != 0 {
+	s.AssignNodes(others)(true)
+
+	if countAssigned(others) != 0 {
 		t.Errorf("%d pods are assigned to a deleted node", countAssigned(others))
 	}
+
 	s.onNode(nil, placementtest.NewNode("w1", "100m", "64Gi"))
 	s.onNode(nil, node)
-	if s.AssignNodes(others)(true); countAssigned(others) != 0 {
+	s.AssignNodes(others)(true)
+
+	if countAssigned(others) != 0 {
 		t.Errorf("%d pods are assigned to a full node", countAssigned(others))
 	}
+
 	for _, pod := range first {
 		s.onPod(pod, nil)
 	}
-	if s.AssignNodes(others)(true); countAssigned(others) != 3 {
+
+	s.AssignNodes(others)(true)
+
+	if countAssigned(others) != 3 {
 		t.Errorf("%d of 3 pods are assigned to an empty node, want all", countAssigned(others))
 	}
 }

@@ -30,6 +30,7 @@ func NewForecast(nodes *reconcile.Cache[*api.Node], pods *reconcile.Cache[*api.P
 	nodes.OnChange(func(previous, current *api.Node) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
+
 		if current == nil {
 			f.state.DeleteNode(previous.Meta.Name)
 		} else {
@@ -39,15 +40,18 @@ func NewForecast(nodes *reconcile.Cache[*api.Node], pods *reconcile.Cache[*api.P
 	pods.OnChange(func(previous, current *api.Pod) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
+
 		if previous != nil && (current == nil || current.Meta.UID != previous.Meta.UID) {
 			f.state.RemovePod(previous.Meta.UID)
 			f.removePod(previous)
 		}
+
 		if current != nil {
 			f.state.SetPod(current)
 			f.setPod(current)
 		}
 	})
+
 	return f
 }
 
@@ -56,16 +60,20 @@ func (f *Forecast) setPod(pod *api.Pod) {
 		f.removePod(pod)
 		return
 	}
+
 	owner := placement.OwnerOf(pod)
 	if f.podsOf[owner] == nil {
 		f.podsOf[owner] = map[string]*api.Pod{}
 	}
+
 	f.podsOf[owner][pod.Meta.UID] = pod
 }
 
 func (f *Forecast) removePod(pod *api.Pod) {
 	owner := placement.OwnerOf(pod)
-	if delete(f.podsOf[owner], pod.Meta.UID); len(f.podsOf[owner]) == 0 {
+	delete(f.podsOf[owner], pod.Meta.UID)
+
+	if len(f.podsOf[owner]) == 0 {
 		delete(f.podsOf, owner)
 	}
 }
@@ -82,11 +90,14 @@ func (f *Forecast) Place(ctx context.Context, o api.Any, perNode bool) (*api.Pla
 	if err != nil {
 		return nil, err
 	}
+
 	if err := f.awaitSync(ctx); err != nil {
 		return nil, err
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	return f.state.Forecast(w, f.podsOf[w.Owner()], perNode), nil
 }
 
@@ -96,8 +107,10 @@ func (f *Forecast) Rebalance(ctx context.Context, mayMove func(*api.Pod) bool) (
 	if err := f.awaitSync(ctx); err != nil {
 		return nil, err
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	plan := placement.PlanRebalance(f.state, mayMove, maxMoves)
+
 	return &plan.Rebalance, nil
 }

@@ -19,21 +19,29 @@ func TestForecastExplainsNodes(t *testing.T) {
 		for name, cpu := range map[string]string{"big": "4", "closed": "4", "small": "1"} {
 			addNode(t, ctx, c, name, cpu)
 		}
+
 		nodes := client.Of(c, api.Nodes)
+
 		closed, err := nodes.Get(ctx, "", "closed")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		closed.Spec.Cordoned = true
 		if _, err := nodes.Put(ctx, closed); err != nil {
 			t.Fatal(err)
 		}
-		app, err := client.Of(c, api.Apps).Create(ctx, &api.App{Meta: api.Meta{Namespace: "default", Name: "web"},
-			Spec: api.AppSpec{Container: api.Container{Image: "nginx:1", CPU: "2"}}})
+
+		app, err := client.Of(c, api.Apps).Create(ctx, &api.App{
+			Meta: api.Meta{Namespace: "default", Name: "web"},
+			Spec: api.AppSpec{Container: api.Container{Image: "nginx:1", CPU: "2"}},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		nodeCache, pods := reconcile.NewCache(c, api.Nodes, hclog.NewNullLogger()), reconcile.NewCache(c, api.Pods, hclog.NewNullLogger())
+
+		nodeCache := reconcile.NewCache(c, api.Nodes, hclog.NewNullLogger())
+		pods := reconcile.NewCache(c, api.Pods, hclog.NewNullLogger())
 		f := NewForecast(nodeCache, pods)
 		cacheCtx, stop := context.WithCancel(ctx)
 		var wg sync.WaitGroup
@@ -41,14 +49,17 @@ func TestForecastExplainsNodes(t *testing.T) {
 		wg.Go(func() { pods.Run(cacheCtx) })
 		defer wg.Wait()
 		defer stop()
+
 		got, err := f.Place(ctx, app, true)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		want := map[string]string{"big": "", "closed": "is cordoned", "small": "needs 2 cpu and has 1"}
 		if got.Fits != 1 || !maps.Equal(got.Nodes, want) {
 			t.Errorf("the forecast is %+v, want 1 pod and nodes %v", got, want)
 		}
+
 		if got, err := f.Place(ctx, app, false); err != nil || got.Nodes != nil {
 			t.Errorf("without a request for nodes the forecast is %+v: %v", got, err)
 		}

@@ -17,7 +17,11 @@ type queue struct {
 }
 
 func newQueue() *queue {
-	return &queue{map[string]placement.Candidate{}, btree.NewG(32, func(a, b placement.Candidate) bool { return placement.Compare(a, b) < 0 }), map[string]bool{}}
+	return &queue{
+		map[string]placement.Candidate{},
+		btree.NewG(32, func(a, b placement.Candidate) bool { return placement.Compare(a, b) < 0 }),
+		map[string]bool{},
+	}
 }
 
 // put adds or updates a pod. Its place in the order never changes.
@@ -29,6 +33,7 @@ func (q *queue) put(c placement.Candidate) {
 	} else {
 		q.waiting[uid] = true
 	}
+
 	if c.WaitsFor == 0 || c.Nominated != "" {
 		q.ordered.ReplaceOrInsert(c)
 	} else {
@@ -53,6 +58,7 @@ func (q *queue) activate(changes placement.Changes) (found bool) {
 			found = true
 		}
 	}
+
 	return found
 }
 

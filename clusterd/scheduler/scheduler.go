@@ -59,29 +59,41 @@ type Scheduler struct {
 // New returns a Scheduler.
 func New(cfg Config) *Scheduler {
 	return &Scheduler{
-		client: cfg.Client, caches: cfg.Caches, pods: client.Of(cfg.Client, api.Pods), log: cfg.Log.Named("scheduler"), wake: make(chan struct{}, 1),
-		state: placement.NewState(true), queue: newQueue(), boundAt: map[string]int64{}, reportedAt: map[string]time.Time{},
+		client:     cfg.Client,
+		caches:     cfg.Caches,
+		pods:       client.Of(cfg.Client, api.Pods),
+		log:        cfg.Log.Named("scheduler"),
+		wake:       make(chan struct{}, 1),
+		state:      placement.NewState(true),
+		queue:      newQueue(),
+		boundAt:    map[string]int64{},
+		reportedAt: map[string]time.Time{},
 	}
 }
 
 // Run schedules pods until ctx ends, and then returns nil. It can be called once.
 func (s *Scheduler) Run(ctx context.Context) error {
-	for _, awaitSync := range []func(context.Context) error{s.caches.Nodes.WaitForSync, s.caches.Pods.WaitForSync, s.caches.Apps.WaitForSync, s.caches.Volumes.WaitForSync} {
+	for _, awaitSync := range []func(context.Context) error{
+		s.caches.Nodes.WaitForSync, s.caches.Pods.WaitForSync, s.caches.Apps.WaitForSync, s.caches.Volumes.WaitForSync,
+	} {
 		if awaitSync(ctx) != nil {
 			return nil
 		}
 	}
+
 	defer s.caches.Volumes.OnChange(s.onVolume)()
 	defer s.caches.Nodes.OnChange(s.onNode)()
 	defer s.caches.Pods.OnChange(s.onPod)()
 	s.setSynced(true)
 	defer s.setSynced(false)
+
 	retry := time.Duration(0)
 	for {
 		again, err := s.schedule(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		retry = min(max(2*retry, minRetry), maxRetry)
 		if err == nil {
 			retry = 0
@@ -89,6 +101,7 @@ func (s *Scheduler) Run(ctx context.Context) error {
 			s.log.Warn("scheduling failed", "retry_in", retry, "error", err)
 			again = retry
 		}
+
 		if !s.pause(ctx, again, err != nil) {
 			return nil
 		}
@@ -102,17 +115,21 @@ func (s *Scheduler) pause(ctx context.Context, delay time.Duration, hasFailed bo
 	if hasFailed {
 		wake = nil
 	}
+
 	if delay <= 0 {
 		delay = time.Hour
 	}
+
 	t := time.NewTimer(delay)
 	defer t.Stop()
+
 	select {
 	case <-ctx.Done():
 		return false
 	case <-wake:
 	case <-t.C:
 	}
+
 	return true
 }
 
@@ -133,6 +150,7 @@ func (s *Scheduler) activate(changes placement.Changes) {
 func (s *Scheduler) onNode(previous, current *api.Node) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if current == nil {
 		s.activate(s.state.DeleteNode(previous.Meta.Name))
 	} else {
@@ -143,6 +161,7 @@ func (s *Scheduler) onNode(previous, current *api.Node) {
 func (s *Scheduler) onVolume(previous, current *api.Volume) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if current == nil {
 		s.state.DeleteVolume(previous)
 	} else {
@@ -153,26 +172,33 @@ func (s *Scheduler) onVolume(previous, current *api.Volume) {
 func (s *Scheduler) onPod(previous, current *api.Pod) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if previous != nil && (current == nil || current.Meta.UID != previous.Meta.UID) {
 		s.activate(s.removePending(previous.Meta.UID) | s.state.RemovePod(previous.Meta.UID))
 	}
+
 	if current == nil {
 		return
 	}
+
 	s.recordFailure(previous, current)
+
 	uid := current.Meta.UID
 	if !isPending(current) {
 		s.activate(s.removePending(uid) | s.state.SetPod(current))
 		return
 	}
+
 	if revision, isBound := s.boundAt[uid]; isBound && current.Meta.Revision < revision {
 		return // the cache shows the bind soon
 	}
+
 	c, isKnown := s.queue.all[uid]
 	if !isKnown {
 		c = placement.NewCandidate(current)
 		s.notify()
 	}
+
 	c.Pod = current // the request of a pod never changes
 	s.queue.put(c)
 }
@@ -187,9 +213,11 @@ func (s *Scheduler) removePending(uid string) (changes placement.Changes) {
 	if s.queue.all[uid].Nominated != "" {
 		changes = placement.RoomFreed
 	}
+
 	s.queue.remove(uid)
 	delete(s.boundAt, uid)
 	delete(s.reportedAt, uid)
+
 	return changes
 }
 
@@ -198,9 +226,11 @@ func (s *Scheduler) recordFailure(previous, current *api.Pod) {
 	hasFailed := func(pod *api.Pod) bool {
 		return pod != nil && (pod.Status.Phase == api.PhaseFailed || pod.Status.Fatal != nil)
 	}
-	if current.Spec.Node == "" || !hasFailed(current) || previous != nil && previous.Meta.UID == current.Meta.UID && hasFailed(previous) {
+	if current.Spec.Node == "" || !hasFailed(current) ||
+		previous != nil && previous.Meta.UID == current.Meta.UID && hasFailed(previous) {
 		return
 	}
+
 	s.state.AvoidNode(current, current.Spec.Node, time.Now().Add(failureMemory))
 }
 
@@ -210,30 +240,37 @@ func (s *Scheduler) schedule(ctx context.Context) (requeueAfter time.Duration, e
 	if len(plan) == 0 {
 		return 0, nil
 	}
+
 	if s.log.IsDebug() {
 		s.log.Debug("plan", "decisions", plan.String())
 	}
+
 	binds, pending := split(plan, func(d placement.Decision) bool { return d.Node != "" })
 	for chunk := range slices.Chunk(binds, maxBinds) {
 		if failed := s.bind(ctx, chunk); failed != nil {
 			err = failed
 		}
 	}
+
 	if err == nil {
 		err = s.preempt(ctx, pending)
 	}
+
 	if err != nil {
 		s.reactivate(pending)
 		return 0, err
 	}
+
 	if len(binds) > 0 {
 		s.mu.Lock()
 		s.activate(placement.PodsChanged) // other pods may have an affinity for the new ones
 		s.mu.Unlock()
 	}
+
 	if len(binds) == planSize {
 		s.notify()
 	}
+
 	return s.reportPending(ctx, pending)
 }
 
@@ -242,16 +279,20 @@ func (s *Scheduler) plan() placement.Decisions {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.state.ExpireFailures(time.Now())
+
 	if !s.queue.hasActive() {
 		return nil
 	}
+
 	plan := s.state.Plan(s.queue.inOrder(), planSize, s.countPreemptible)
 	for _, d := range plan {
 		if c := s.queue.all[d.Pod.Meta.UID]; d.Node == "" {
-			c.WaitsFor, c.Nominated = d.WaitsFor, d.Nominated
+			c.WaitsFor = d.WaitsFor
+			c.Nominated = d.Nominated
 			s.queue.put(c)
 		}
 	}
+
 	return plan
 }
 
@@ -259,14 +300,17 @@ func (s *Scheduler) plan() placement.Decisions {
 // min_available.
 func (s *Scheduler) countPreemptible(app string, ready int) int {
 	namespace, name, _ := strings.Cut(app, "/")
+
 	a := s.caches.Apps.Get(namespace, name)
 	if a == nil {
 		return ready
 	}
+
 	update := api.Deref(a.Effective.Update)
 	if update.MinAvailable == nil {
 		return max(api.Deref(update.MaxParallel), 1)
 	}
+
 	return ready - *update.MinAvailable
 }
 
@@ -274,6 +318,7 @@ func (s *Scheduler) countPreemptible(app string, ready int) int {
 func (s *Scheduler) reactivate(decisions placement.Decisions) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, d := range decisions {
 		if c, ok := s.queue.all[d.Pod.Meta.UID]; ok {
 			c.WaitsFor = 0
@@ -291,5 +336,6 @@ func split(decisions placement.Decisions, isFirst func(placement.Decision) bool)
 			others = append(others, d)
 		}
 	}
+
 	return first, others
 }

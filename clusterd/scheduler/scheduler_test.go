@@ -29,18 +29,22 @@ import (
 func runScheduler(t *testing.T, wrap func(http.Handler) http.Handler, f func(ctx context.Context, c *client.Client)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
+
 		server, err := apiserver.Open(ctx, apiserver.Config{})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var loops, api sync.WaitGroup
 		serverCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 		api.Go(func() { server.Run(serverCtx) })
+
 		h := server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "scheduler"})
 		c := client.InProcess(h)
 		if wrap != nil {
 			h = wrap(h)
 		}
+
 		schedulerClient := client.InProcess(h)
 		caches := reconcile.NewCaches(schedulerClient, hclog.NewNullLogger())
 		loops.Go(func() { caches.Run(ctx) })
@@ -57,14 +61,17 @@ func runScheduler(t *testing.T, wrap func(http.Handler) http.Handler, f func(ctx
 func addNode(t *testing.T, ctx context.Context, c *client.Client, name, cpu string) {
 	t.Helper()
 	nodes := client.Of(c, api.Nodes)
+
 	n, err := nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: name}})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	n.Status.Allocatable = api.Resources{CPU: api.CPU(cpu), Memory: "64Gi", Pods: 200}
 	if _, err = nodes.PutStatus(ctx, n); err != nil {
 		t.Fatal(err)
 	}
+
 	n.Status.Health = api.NodeHealth{Verdict: api.VerdictReady}
 	if _, err = nodes.PutPart(ctx, n, "health"); err != nil {
 		t.Fatal(err)
@@ -73,8 +80,10 @@ func addNode(t *testing.T, ctx context.Context, c *client.Client, name, cpu stri
 
 func addPod(t *testing.T, ctx context.Context, c *client.Client, name, cpu string) {
 	t.Helper()
+
 	pod := placementtest.NewPod(name, "web", cpu, "64Mi", nil)
-	pod.Meta.UID, pod.Spec.Image = "", "nginx:1"
+	pod.Meta.UID = ""
+	pod.Spec.Image = "nginx:1"
 	if _, err := client.Of(c, api.Pods).Create(ctx, pod); err != nil {
 		t.Fatal(err)
 	}
@@ -83,10 +92,12 @@ func addPod(t *testing.T, ctx context.Context, c *client.Client, name, cpu strin
 func listPods(t *testing.T, ctx context.Context, c *client.Client) []*api.Pod {
 	t.Helper()
 	synctest.Wait()
+
 	pods, _, err := client.Of(c, api.Pods).List(ctx, "", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return pods
 }
 
@@ -95,28 +106,39 @@ func TestPendingPodIsScheduled(t *testing.T) {
 	runScheduler(t, nil, func(ctx context.Context, c *client.Client) {
 		addPod(t, ctx, c, "web-0", "600m")
 		addPod(t, ctx, c, "web-1", "600m")
-		if p := listPods(t, ctx, c)[0]; p.Status.Reason != api.Unschedulable || p.Status.Message != "no node fits: the cluster has no nodes; join one" {
+
+		p := listPods(t, ctx, c)[0]
+		if p.Status.Reason != api.Unschedulable ||
+			p.Status.Message != "no node fits: the cluster has no nodes; join one" {
 			t.Fatalf("%+v", p.Status)
 		}
+
 		addNode(t, ctx, c, "w1", "1")
+
 		pods := listPods(t, ctx, c)
 		if pods[0].Spec.Node != "w1" || pods[1].Spec.Node != "" {
 			t.Fatalf("the pods are on nodes %q and %q, want the first on w1", pods[0].Spec.Node, pods[1].Spec.Node)
 		}
+
 		time.Sleep(reportInterval)
+
 		if p := listPods(t, ctx, c)[1]; p.Status.Message != "no node fits: 1 needs 600m cpu and has 400m free" {
 			t.Fatalf("%+v", p.Status)
 		}
+
 		revision := listPods(t, ctx, c)[1].Meta.Revision
 		time.Sleep(time.Hour)
+
 		if got := listPods(t, ctx, c)[1].Meta.Revision; got != revision {
 			t.Error("an unchanged status is written again")
 		}
+
 		first := listPods(t, ctx, c)[0]
 		first.Status.Phase = api.PhaseFailed // its resources are free
 		if _, err := client.Of(c, api.Pods).PutStatus(ctx, first); err != nil {
 			t.Fatal(err)
 		}
+
 		if p := listPods(t, ctx, c)[1]; p.Spec.Node != "w1" {
 			t.Fatalf("%+v", p)
 		}
@@ -131,29 +153,47 @@ func TestNodeIsAvoidedAfterFailure(t *testing.T) {
 		pods := client.Of(c, api.Pods)
 		schedule := func(name string) *api.Pod {
 			t.Helper()
-			if _, err := pods.Create(ctx, &api.Pod{Meta: api.Meta{Name: name, Namespace: "default"}, Spec: api.PodSpec{App: "web", Revision: "r1",
-				PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1", CPU: "100m", Memory: "64Mi"}}}}); err != nil {
+
+			_, err := pods.Create(ctx, &api.Pod{
+				Meta: api.Meta{Name: name, Namespace: "default"},
+				Spec: api.PodSpec{
+					App:      "web",
+					Revision: "r1",
+					PodTemplate: api.PodTemplate{
+						Container: api.Container{Image: "nginx:1", CPU: "100m", Memory: "64Mi"},
+					},
+				},
+			})
+			if err != nil {
 				t.Fatal(err)
 			}
+
 			time.Sleep(time.Second)
+
 			p, err := pods.Get(ctx, "default", name)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			return p
 		}
+
 		first := schedule("web-1")
 		first.Status.Phase = api.PhaseFailed
 		if _, err := pods.PutStatus(ctx, first); err != nil {
 			t.Fatal(err)
 		}
+
 		if p := schedule("web-2"); first.Spec.Node != "w1" || p.Spec.Node != "w2" {
 			t.Fatalf("the pod is on %q after one has failed on %q, want w2 after w1", p.Spec.Node, first.Spec.Node)
 		}
+
 		if err := pods.Delete(ctx, "default", "web-2", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(failureMemory)
+
 		if p := schedule("web-3"); p.Spec.Node != "w1" {
 			t.Fatalf("the pod is on %q long after the failure, want w1", p.Spec.Node)
 		}
@@ -171,6 +211,7 @@ func TestConcurrentSchedulersRespectCapacity(t *testing.T) {
 				h.ServeHTTP(w, r)
 				return
 			}
+
 			switch i := n.Add(1); i % 4 {
 			case 1:
 				bindRival(i)
@@ -185,23 +226,32 @@ func TestConcurrentSchedulersRespectCapacity(t *testing.T) {
 	runScheduler(t, wrap, func(ctx context.Context, c *client.Client) {
 		bindRival = func(i int64) {
 			pod := placementtest.NewPod(fmt.Sprintf("rival-%d", i), "rival", "500m", "64Mi", nil)
-			pod.Meta.UID, pod.Spec.Image = "", "nginx:1"
+			pod.Meta.UID = ""
+			pod.Spec.Image = "nginx:1"
+
 			p, err := client.Of(c, api.Pods).Create(ctx, pod)
 			if err == nil {
-				c.Batch(ctx, []api.BatchWrite{{Bind: &api.Binding{Namespace: p.Meta.Namespace, Pod: p.Meta.Name, UID: p.Meta.UID, Node: "w1"}}})
+				c.Batch(ctx, []api.BatchWrite{
+					{Bind: &api.Binding{Namespace: p.Meta.Namespace, Pod: p.Meta.Name, UID: p.Meta.UID, Node: "w1"}},
+				})
 			}
 		}
 		for i := range 5 {
 			addNode(t, ctx, c, fmt.Sprintf("w%d", i+1), "2")
 		}
+
 		for i := range 40 {
 			addPod(t, ctx, c, fmt.Sprintf("web-%d", i), "500m")
+
 			if i%5 == 0 {
 				synctest.Wait()
 			}
 		}
+
 		time.Sleep(time.Minute)
-		used, placed := map[string]int64{}, 0
+
+		used := map[string]int64{}
+		placed := 0
 		for _, p := range listPods(t, ctx, c) {
 			if p.Spec.Node != "" {
 				placed++
@@ -209,9 +259,11 @@ func TestConcurrentSchedulersRespectCapacity(t *testing.T) {
 				used[p.Spec.Node] += cpu
 			}
 		}
+
 		if placed != 20 {
 			t.Errorf("%d pods have a node, want 20", placed)
 		}
+
 		for node, cpu := range used {
 			if cpu > 2000 {
 				t.Errorf("pods on %s request %dm, its capacity is 2000m", node, cpu)
@@ -227,6 +279,7 @@ func TestBindsShareTransactions(t *testing.T) {
 			if r.URL.Path == "/v1/batch" {
 				batches.Add(1)
 			}
+
 			h.ServeHTTP(w, r)
 		})
 	}
@@ -234,16 +287,21 @@ func TestBindsShareTransactions(t *testing.T) {
 		for i := range 400 {
 			addPod(t, ctx, c, fmt.Sprintf("web-%d", i), "10m")
 		}
+
 		listPods(t, ctx, c)
+
 		for i := range 4 {
 			addNode(t, ctx, c, fmt.Sprintf("w%d", i+1), "64")
 		}
+
 		time.Sleep(time.Minute)
+
 		for _, p := range listPods(t, ctx, c) {
 			if p.Spec.Node == "" {
 				t.Fatalf("%s has no node: %s", p.Meta.Name, p.Status.Message)
 			}
 		}
+
 		if n := batches.Load(); n > 30 {
 			t.Errorf("400 binds use %d transactions, want at most 30", n)
 		}
@@ -257,32 +315,43 @@ func TestPreemption(t *testing.T) {
 		pods := client.Of(c, api.Pods)
 		addNode(t, ctx, c, "w1", "1")
 		addPod(t, ctx, c, "low-0", "1")
+
 		low := listPods(t, ctx, c)[0]
 		if low.Spec.Node != "w1" {
 			t.Fatalf("%+v", low)
 		}
+
 		high := placementtest.NewPod("high-0", "high", "900m", "64Mi", &api.Placement{Priority: new(80)})
-		high.Meta.UID, high.Spec.Image = "", "nginx:1"
+		high.Meta.UID = ""
+		high.Spec.Image = "nginx:1"
 		if _, err := pods.Create(ctx, high); err != nil {
 			t.Fatal(err)
 		}
+
 		addPod(t, ctx, c, "low-1", "800m") // the app controller replaces the preempted pod
+
 		all := listPods(t, ctx, c)
 		if !all[1].Meta.IsDeleting() || all[0].Status.Reason != api.MakingRoom || all[0].Spec.Node != "" {
 			t.Fatalf("%+v\n%+v", all[0].Status, all[1])
 		}
+
 		time.Sleep(2 * time.Second) // events are written once a second
+
 		ring, err := client.Of(c, api.EventRings).Get(ctx, "default", "pod-low-0")
 		if err != nil || ring.Spec.Entries[len(ring.Spec.Entries)-1].Reason != "preempted" {
 			t.Errorf("%v %+v", err, ring)
 		}
+
 		if err := pods.Finalize(ctx, "default", "low-0", low.Meta.UID); err != nil { // its node has stopped it
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Minute)
+
 		all = listPods(t, ctx, c)
 		if all[0].Spec.Node != "w1" || all[1].Spec.Node != "" {
-			t.Fatalf("the pod of high priority is on %q, the other one on %q, want only the first on w1", all[0].Spec.Node, all[1].Spec.Node)
+			t.Fatalf("the pod of high priority is on %q, the other one on %q, want only the first on w1",
+				all[0].Spec.Node, all[1].Spec.Node)
 		}
 	})
 }
@@ -293,37 +362,53 @@ func TestPodsWaitForChanges(t *testing.T) {
 		pods := client.Of(c, api.Pods)
 		addNode(t, ctx, c, "w1", "1")
 		synctest.Wait() // the scheduler knows that it is ready
-		near := placementtest.NewPod("near", "near", "100m", "64Mi", &api.Placement{Affinity: map[string]string{"web": "node"}})
-		near.Meta.UID, near.Spec.Image = "", "nginx:1"
+
+		near := placementtest.NewPod("near", "near", "100m", "64Mi", &api.Placement{
+			Affinity: map[string]string{"web": "node"},
+		})
+		near.Meta.UID = ""
+		near.Spec.Image = "nginx:1"
 		if _, err := pods.Create(ctx, near); err != nil {
 			t.Fatal(err)
 		}
+
 		if p := listPods(t, ctx, c)[0]; p.Status.Message != "no node fits: 1 has no pod of app web (affinity)" {
 			t.Fatalf("%+v", p.Status)
 		}
+
 		addPod(t, ctx, c, "web-0", "100m")
+
 		if p := listPods(t, ctx, c)[0]; p.Spec.Node != "w1" {
 			t.Fatalf("%+v", p)
 		}
 	})
+
 	s := &Scheduler{wake: make(chan struct{}, 1), queue: newQueue()}
-	for name, changes := range map[string]placement.Changes{"label": placement.NodeChanged, "room": placement.RoomFreed | placement.NodeChanged, "app": placement.PodsChanged | placement.NodeChanged} {
+	for name, changes := range map[string]placement.Changes{
+		"label": placement.NodeChanged,
+		"room":  placement.RoomFreed | placement.NodeChanged,
+		"app":   placement.PodsChanged | placement.NodeChanged,
+	} {
 		c := placement.NewCandidate(placementtest.NewPod(name, "web", "1m", "1Mi", nil))
 		c.WaitsFor = changes
 		s.queue.put(c)
 	}
+
 	for _, step := range []struct {
 		changes placement.Changes
 		active  string
 	}{{placement.RoomFreed, "room"}, {placement.NodeChanged, "app label room"}} {
 		s.activate(step.changes)
+
 		var active []string
 		for _, c := range s.queue.all {
 			if c.WaitsFor == 0 {
 				active = append(active, c.Pod.Meta.Name)
 			}
 		}
+
 		slices.Sort(active)
+
 		if got := strings.Join(active, " "); got != step.active {
 			t.Errorf("after changes %b the pods %q are active, want %q", step.changes, got, step.active)
 		}
@@ -335,20 +420,26 @@ func refuseBinds(node string) func(http.Handler) http.Handler {
 	return func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			body, _ := io.ReadAll(r.Body)
+
 			r.Body = io.NopCloser(bytes.NewReader(body))
 			var batch api.Batch
 			e := api.Error{Code: api.Conflict, Message: "nothing was written"}
 			if r.URL.Path == "/v1/batch" && json.Unmarshal(body, &batch) == nil {
 				for i, op := range batch.Writes {
 					if op.Bind != nil && op.Bind.Node == node {
-						e.Fields = append(e.Fields, api.FieldError{Path: fmt.Sprintf("writes[%d]", i), Message: "does not fit"})
+						e.Fields = append(e.Fields, api.FieldError{
+							Path:    fmt.Sprintf("writes[%d]", i),
+							Message: "does not fit",
+						})
 					}
 				}
 			}
+
 			if len(e.Fields) == 0 {
 				next.ServeHTTP(w, r)
 				return
 			}
+
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(int(e.Code))
 			json.NewEncoder(w).Encode(e)
@@ -364,10 +455,12 @@ func TestRefusedNode(t *testing.T) {
 		addNode(t, ctx, c, "w2", "2")
 		addPod(t, ctx, c, "web-large", "4")
 		time.Sleep(time.Minute)
+
 		for i := range 5 {
 			name := fmt.Sprint("web-", i)
 			addPod(t, ctx, c, name, "100m")
 			time.Sleep(time.Second)
+
 			p, err := client.Of(c, api.Pods).Get(ctx, "default", name)
 			if err != nil || p.Spec.Node != "w2" {
 				t.Errorf("%s is on node %q after a second, want w2 (error: %v)", name, p.Spec.Node, err)

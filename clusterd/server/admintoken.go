@@ -30,35 +30,48 @@ func (s *Server) ensureAdminToken(ctx context.Context) error {
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("check whether an admin token is due: %w", err)
 	}
+
 	tokens := client.Of(s.system, api.Tokens)
 	var all []*api.Token
-	if err := s.retryUntilReady(ctx, func() (err error) { all, _, err = tokens.List(ctx, "", nil); return err }); err != nil {
+
+	err := s.retryUntilReady(ctx, func() (err error) { all, _, err = tokens.List(ctx, "", nil); return err })
+	if err != nil {
 		return fmt.Errorf("list admin tokens: %w", err)
 	}
+
 	path := filepath.Join(s.cfg.DataDir, AdminTokenFile)
+
 	valid, err := findValidToken(path, all)
 	if err != nil {
 		return err
 	}
+
 	if valid == "" {
 		if valid, err = s.createAdminToken(ctx, path); err != nil {
 			return err
 		}
 	}
+
 	s.log.Info("admin token ready", "path", path, "token", valid)
+
 	for _, t := range all {
-		if t.Meta.Name == valid || t.Spec.Role != api.RoleAdmin || !strings.HasPrefix(t.Meta.WrittenBy, string(apiserver.RoleSystem)+":") {
+		if t.Meta.Name == valid || t.Spec.Role != api.RoleAdmin ||
+			!strings.HasPrefix(t.Meta.WrittenBy, string(apiserver.RoleSystem)+":") {
 			continue // keep tokens that users have created
 		}
+
 		err := s.retryUntilReady(ctx, func() error { return tokens.Delete(ctx, "", t.Meta.Name, t.Meta.UID) })
 		if err != nil && !api.Is(err, api.NotFound) {
 			return fmt.Errorf("revoke the previous admin token: %w", err)
 		}
+
 		s.log.Info("revoked the previous admin token", "token", t.Meta.Name, "description", t.Spec.Description)
 	}
+
 	if err := os.Remove(due); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 
@@ -69,33 +82,45 @@ func findValidToken(path string, all []*api.Token) (id string, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
+
 	if err != nil {
 		return "", fmt.Errorf("read the admin token: %w", err)
 	}
+
 	tok, err := pki.ParseUserToken(string(b))
 	if err != nil {
 		return "", nil // the file is damaged: replace it
 	}
+
 	for _, t := range all {
 		if t.Meta.Name == tok.ID && t.Spec.Hash == tok.Hash() && t.Spec.Role == api.RoleAdmin {
 			return tok.ID, nil
 		}
 	}
+
 	return "", nil
 }
 
 // createAdminToken creates an admin token and writes it to a file.
 func (s *Server) createAdminToken(ctx context.Context, path string) (id string, err error) {
 	tok := pki.NewUserToken()
-	o := &api.Token{Meta: api.Meta{Name: tok.ID}, Spec: api.TokenSpec{
-		Role: api.RoleAdmin, Hash: tok.Hash(), Description: AdminTokenFile + " of server " + s.cfg.Name,
-	}}
+	o := &api.Token{
+		Meta: api.Meta{Name: tok.ID},
+		Spec: api.TokenSpec{
+			Role:        api.RoleAdmin,
+			Hash:        tok.Hash(),
+			Description: AdminTokenFile + " of server " + s.cfg.Name,
+		},
+	}
 	// Create the object first, so that the token in the file is always valid.
-	if err := s.retryUntilReady(ctx, func() error { _, err := client.Of(s.system, api.Tokens).Create(ctx, o); return err }); err != nil {
+	err = s.retryUntilReady(ctx, func() error { _, err := client.Of(s.system, api.Tokens).Create(ctx, o); return err })
+	if err != nil {
 		return "", fmt.Errorf("create the admin token: %w", err)
 	}
+
 	if err := atomicfile.Write(path, []byte(tok.Reveal()+"\n")); err != nil {
 		return "", fmt.Errorf("write the admin token: %w", err)
 	}
+
 	return tok.ID, nil
 }

@@ -35,7 +35,12 @@ func openAudit(path, server string, log hclog.Logger) *auditLog {
 	if path == "" {
 		return nil
 	}
-	return &auditLog{file: lumberjack.Logger{Filename: path, MaxSize: maxAuditFileMB, MaxBackups: maxAuditFiles}, server: server, log: log}
+
+	return &auditLog{
+		file:   lumberjack.Logger{Filename: path, MaxSize: maxAuditFileMB, MaxBackups: maxAuditFiles},
+		server: server,
+		log:    log,
+	}
 }
 
 // Record implements apiserver.Auditor.
@@ -47,6 +52,7 @@ func (a *auditLog) Record(e apiserver.AuditEntry) {
 	if err == nil {
 		_, err = a.file.Write(append(line, '\n'))
 	}
+
 	if was := a.broken.Swap(err != nil); err != nil && !was {
 		a.log.Error("audit log write failed", "path", a.file.Filename, "error", err)
 	} else if err == nil && was {

@@ -18,36 +18,51 @@ import (
 // the current one, and that only the owner can read them.
 func TestAuditLogRotation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "deep", "audit.log")
+
 	a := openAudit(path, "s1", hclog.NewNullLogger())
 	a.file.MaxSize = 1
 	reason := strings.Repeat("x", 1<<18)
 	for range 9 {
-		a.Record(apiserver.AuditEntry{At: api.Now(), Who: "user:ci", Verb: api.VerbWrite, Outcome: apiserver.OutcomeDone, Reason: reason})
+		a.Record(apiserver.AuditEntry{
+			At:      api.Now(),
+			Who:     "user:ci",
+			Verb:    api.VerbWrite,
+			Outcome: apiserver.OutcomeDone,
+			Reason:  reason,
+		})
 	}
+
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	files, err := filepath.Glob(filepath.Join(filepath.Dir(path), "audit*.log"))
 	if err != nil || len(files) != 3 {
 		t.Fatalf("files %v, %v", files, err)
 	}
+
 	lines := 0
 	for _, f := range files {
 		if fi, err := os.Stat(f); err != nil || fi.Mode().Perm() != 0o600 || fi.Size() > 1<<20 {
 			t.Errorf("%s: %v, %v", f, fi, err)
 		}
+
 		b, err := os.ReadFile(f)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for line := range bytes.Lines(b) {
 			var e struct{ Who, Verb, Outcome, Server string }
-			if err := json.Unmarshal(line, &e); err != nil || e.Who != "user:ci" || e.Verb != "write" || e.Outcome != "done" || e.Server != "s1" {
+			err := json.Unmarshal(line, &e)
+			if err != nil || e.Who != "user:ci" || e.Verb != "write" || e.Outcome != "done" || e.Server != "s1" {
 				t.Errorf("%+v: %v", e, err)
 			}
+
 			lines++
 		}
 	}
+
 	if lines != 9 {
 		t.Errorf("got %d lines, want 9", lines)
 	}
@@ -60,20 +75,26 @@ func TestAuditLogWriteFailure(t *testing.T) {
 	if err := os.WriteFile(dir, nil, 0o600); err != nil { // a file instead of the directory
 		t.Fatal(err)
 	}
+
 	var log bytes.Buffer
 	a := openAudit(filepath.Join(dir, "audit.log"), "s1", hclog.New(&hclog.LoggerOptions{Output: &log}))
 	a.Record(apiserver.AuditEntry{})
 	a.Record(apiserver.AuditEntry{})
+
 	if n := strings.Count(log.String(), "audit log write failed"); n != 1 {
 		t.Errorf("logged %d times, want once: %s", n, &log)
 	}
+
 	if err := os.Remove(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	a.Record(apiserver.AuditEntry{})
+
 	if !strings.Contains(log.String(), "audit log works again") {
 		t.Errorf("log: %s", &log)
 	}
+
 	a.Close()
 }
 
@@ -84,6 +105,7 @@ func TestAuditLogPath(t *testing.T) {
 			t.Errorf("AuditLog %q: got %q, %v; want %q", set, cfg.AuditLog, err, want)
 		}
 	}
+
 	if openAudit("", "s1", hclog.NewNullLogger()) != nil {
 		t.Error("openAudit returns a log for an empty path")
 	}

@@ -82,49 +82,64 @@ func (c Config) withDefaults() (Config, error) {
 	if c.DataDir == "" {
 		return c, errors.New("--data-dir is required")
 	}
+
 	if c.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {
 			return c, fmt.Errorf("--name is required: %w", err)
 		}
+
 		c.Name, _, _ = strings.Cut(strings.ToLower(host), ".")
 	}
+
 	if !nameRE.MatchString(c.Name) {
-		return c, fmt.Errorf("--name must have lower-case letters, digits and dashes, and start with a letter, got %q", c.Name)
+		return c, fmt.Errorf("--name must have lower-case letters, digits and dashes, and start with a letter, got %q",
+			c.Name)
 	}
+
 	var err error
 	if c.Listen, err = hostPort("--listen", c.Listen, DefaultPort); err != nil {
 		return c, err
 	}
+
 	if c.Gossip, err = hostPort("--gossip", c.Gossip, DefaultGossipPort); err != nil {
 		return c, err
 	}
+
 	if !c.Pods.IsValid() {
 		c.Pods = netip.MustParsePrefix(DefaultPods)
 	}
+
 	if !c.Services.IsValid() {
 		c.Services = netip.MustParsePrefix(DefaultServices)
 	}
+
 	c.Etcd.Prefix = cmp.Or(c.Etcd.Prefix, DefaultEtcdPrefix)
 	if err := c.Etcd.check(); err != nil {
 		return c, err
 	}
+
 	if c.Pods.Overlaps(c.Services) {
 		return c, fmt.Errorf("--pods %s and --services %s must not overlap", c.Pods, c.Services)
 	}
-	if c.Lease = cmp.Or(c.Lease, apiserver.LeaseDefault); c.Lease < 5*time.Second || c.Lease > time.Hour {
+
+	c.Lease = cmp.Or(c.Lease, apiserver.LeaseDefault)
+	if c.Lease < 5*time.Second || c.Lease > time.Hour {
 		return c, fmt.Errorf("--lease must be between 5s and 1h, got %s", c.Lease)
 	}
+
 	switch c.AuditLog {
 	case "":
 		c.AuditLog = filepath.Join(c.DataDir, auditFile)
 	case AuditOff:
 		c.AuditLog = ""
 	}
+
 	c.Level = cmp.Or(c.Level, api.Level)
 	if c.Log == nil {
 		c.Log = hclog.NewNullLogger()
 	}
+
 	return c, nil
 }
 
@@ -141,6 +156,7 @@ func hostPort(flag, addr, port string) (string, error) {
 	case net.ParseIP(addr) != nil || !strings.Contains(addr, ":"):
 		return net.JoinHostPort(addr, port), nil
 	}
+
 	return "", fmt.Errorf("%s must be host:port, got %q", flag, addr)
 }
 
@@ -151,17 +167,22 @@ func (c Config) getAdvertised(bound string) (addr, host string, err error) {
 	if err != nil {
 		return "", "", err
 	}
+
 	host = c.Advertise
 	if h, p, err := net.SplitHostPort(c.Advertise); err == nil {
-		host, port = h, p
+		host = h
+		port = p
 	}
+
 	if host == "" {
-		if host = listenHost; net.ParseIP(host).IsUnspecified() {
+		host = listenHost
+		if net.ParseIP(host).IsUnspecified() {
 			if host, err = findAddress(); err != nil {
 				return "", "", err
 			}
 		}
 	}
+
 	return net.JoinHostPort(host, port), host, nil
 }
 
@@ -171,11 +192,13 @@ func findAddress() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("--advertise is required: %w", err)
 	}
+
 	for _, a := range addrs {
 		if n, ok := a.(*net.IPNet); ok && n.IP.To4() != nil && n.IP.IsGlobalUnicast() {
 			return n.IP.String(), nil
 		}
 	}
+
 	return "", errors.New("--advertise is required: this machine has only loopback IPv4 addresses")
 }
 
@@ -185,12 +208,15 @@ func (c Config) getPeerAddress(host string) (string, error) {
 	if c.Peer == "" {
 		return net.JoinHostPort(host, DefaultPeerPort), nil
 	}
+
 	if !strings.Contains(c.Peer, ":") {
 		return net.JoinHostPort(host, c.Peer), nil
 	}
+
 	if h, p, err := net.SplitHostPort(c.Peer); err != nil || h == "" || p == "" {
 		return "", fmt.Errorf("--peer must be a port or host:port, got %q", c.Peer)
 	}
+
 	return c.Peer, nil
 }
 
@@ -206,5 +232,6 @@ func (c Config) getCertificateHosts(advertised string) []string {
 	out := append([]string{advertised, "localhost", "127.0.0.1", "::1", c.Name}, c.Hosts...)
 	out = slices.DeleteFunc(out, func(h string) bool { return h == "" })
 	slices.Sort(out)
+
 	return slices.Compact(out)
 }

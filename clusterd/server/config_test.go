@@ -15,6 +15,7 @@ func TestAddresses(t *testing.T) {
 			t.Errorf("hostPort of %q: got %q (%v), want %q", in, got, err, want)
 		}
 	}
+
 	bound := &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 7443}
 	for in, want := range map[string]string{
 		"": "10.0.0.1:7443", "api.example": "api.example:7443", "api.example:443": "api.example:443",
@@ -24,11 +25,16 @@ func TestAddresses(t *testing.T) {
 		if err != nil || addr != want {
 			t.Errorf("getAdvertised with %q: got %q (%v), want %q", in, addr, err, want)
 		}
-		if hosts := c.getCertificateHosts(host); !slices.Contains(hosts, host) || !slices.Contains(hosts, "127.0.0.1") || !slices.Contains(hosts, "localhost") {
+
+		hosts := c.getCertificateHosts(host)
+		if !slices.Contains(hosts, host) || !slices.Contains(hosts, "127.0.0.1") ||
+			!slices.Contains(hosts, "localhost") {
 			t.Errorf("the certificate has the hosts %v", hosts)
 		}
 	}
-	if addr, host, err := (Config{}).getAdvertised((&net.TCPAddr{IP: net.IPv4zero, Port: 7443}).String()); err == nil && (net.ParseIP(host).IsLoopback() || net.ParseIP(host).IsUnspecified()) {
+
+	addr, host, err := (Config{}).getAdvertised((&net.TCPAddr{IP: net.IPv4zero, Port: 7443}).String())
+	if err == nil && (net.ParseIP(host).IsLoopback() || net.ParseIP(host).IsUnspecified()) {
 		t.Errorf("getAdvertised of a listener on all addresses: %s", addr)
 	}
 }

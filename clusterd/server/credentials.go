@@ -56,34 +56,48 @@ func openCredentials(dir, name string, hosts []string, joined *keys.Set) (*crede
 	set, err := keys.Load(path)
 	if errors.Is(err, os.ErrNotExist) {
 		if hasStore(dir) {
-			return nil, fmt.Errorf("%s has a store but no keys: restore %s from a backup; with new keys, no node could connect", dir, path)
+			return nil, fmt.Errorf(
+				"%s has a store but no keys: restore %s from a backup; with new keys, no node could connect",
+				dir, path,
+			)
 		}
-		if set = joined; set == nil { // this server creates a new cluster
+
+		set = joined
+		if set == nil { // this server creates a new cluster
 			if err = atomicfile.Write(filepath.Join(dir, adminTokenDueFile), nil); err != nil {
 				return nil, err
 			}
+
 			set, err = keys.New(name)
 		}
+
 		if set != nil {
 			err = set.Save(path)
 		}
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	c := &credentials{dir: dir, hosts: hosts}
+
 	ca, err := pki.OpenCA(set.CA)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
+
 	// Each start creates a new certificate, because the addresses may have changed.
 	if c.identity, err = ca.NewIdentity(pki.ID{Role: pki.Server, Name: name}, hosts...); err != nil {
 		return nil, err
 	}
+
 	if err := c.identity.Save(filepath.Join(dir, identityDir)); err != nil {
 		return nil, err
 	}
+
 	c.current.Store(newKeySet(set, ca))
+
 	return c, c.writeCACert(ca)
 }
 
@@ -94,6 +108,7 @@ func hasStore(dir string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -103,6 +118,7 @@ func (c *credentials) writeCACert(ca *pki.CA) error {
 	if err := atomicfile.Write(path, ca.PEM()); err != nil {
 		return fmt.Errorf("write the CA certificate: %w", err)
 	}
+
 	// Users without access to the keys in the directory need this file.
 	return os.Chmod(path, 0o644)
 }
@@ -113,17 +129,22 @@ func (c *credentials) replaceKeys(set *keys.Set) error {
 	if string(before.set.Encode()) == string(set.Encode()) {
 		return nil
 	}
+
 	ca, err := pki.OpenCA(set.CA)
 	if err != nil {
 		return err
 	}
+
 	if err := set.Save(filepath.Join(c.dir, keysFile)); err != nil {
 		return err
 	}
+
 	c.current.Store(newKeySet(set, ca))
+
 	if slices.Equal(before.set.CA, set.CA) {
 		return nil
 	}
+
 	return errors.Join(c.writeCACert(ca), c.reissueCertificate())
 }
 
@@ -140,10 +161,12 @@ func (s *Server) followKeys(ctx context.Context) error {
 		if err := s.creds.replaceKeys(set); err != nil {
 			s.log.Error("update of the cluster's keys failed", "error", err)
 		}
+
 		if err := s.gossip.SetKeys(set.GossipKeys()); err != nil {
 			s.log.Error("update of the gossip keys failed", "error", err)
 		}
 	}
+
 	return nil
 }
 

@@ -32,32 +32,40 @@ func (e Etcd) check() error {
 	case e.Username == "" && e.PasswordFile != "":
 		return errors.New("--etcd-password-file needs --etcd-username")
 	}
+
 	return nil
 }
 
 // password reads the password. Each login calls it, so that a changed password takes effect.
 func (e Etcd) password() (string, error) {
 	const flag = "--etcd-password-file"
+
 	f, err := os.Open(e.PasswordFile)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", flag, err)
 	}
 	defer f.Close()
+
 	is, err := f.Stat()
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", flag, err)
 	}
+
 	if is.Mode().Perm()&0o007 != 0 {
-		return "", fmt.Errorf("%s: %s must not be accessible for other users, got mode %04o; run chmod 600 %[2]s", flag, e.PasswordFile, is.Mode().Perm())
+		return "", fmt.Errorf("%s: %s must not be accessible for other users, got mode %04o; run chmod 600 %[2]s",
+			flag, e.PasswordFile, is.Mode().Perm())
 	}
+
 	b, err := io.ReadAll(f)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", flag, err)
 	}
+
 	password := strings.TrimRight(string(b), "\r\n")
 	if password == "" {
 		return "", fmt.Errorf("%s: %s must contain the password of %s, but is empty", flag, e.PasswordFile, e.Username)
 	}
+
 	return password, nil
 }
 
@@ -74,9 +82,16 @@ func (s *Server) newExternalConfig() *apiserver.ExternalConfig {
 	if len(e.Endpoints) == 0 {
 		return nil
 	}
+
 	return &apiserver.ExternalConfig{
-		Endpoints: e.Endpoints, Prefix: e.Prefix, CAFile: e.CAFile, CertFile: e.CertFile, KeyFile: e.KeyFile,
-		Username: e.Username, Password: e.password, Name: s.cfg.Name,
+		Endpoints: e.Endpoints,
+		Prefix:    e.Prefix,
+		CAFile:    e.CAFile,
+		CertFile:  e.CertFile,
+		KeyFile:   e.KeyFile,
+		Username:  e.Username,
+		Password:  e.password,
+		Name:      s.cfg.Name,
 	}
 }
 
@@ -87,6 +102,7 @@ func readEtcdPrefix(dir string) (string, error) {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", fmt.Errorf("read the prefix of the cluster in etcd: %w", err)
 	}
+
 	return strings.TrimSpace(string(b)), nil
 }
 
@@ -96,6 +112,7 @@ func checkEmbedded(dir, advice string) error {
 	if err == nil && prefix != "" {
 		err = fmt.Errorf("the state of the server in %s is in an external etcd, below %s: %s", dir, prefix, advice)
 	}
+
 	return err
 }
 
@@ -103,40 +120,65 @@ func checkEmbedded(dir, advice string) error {
 // cluster. It runs before anything is written. exists reports whether an external etcd
 // already contains the cluster.
 func (s *Server) checkStoreLocation(ctx context.Context) (exists bool, err error) {
-	e, dir := s.cfg.Etcd, s.cfg.DataDir
+	e := s.cfg.Etcd
+	dir := s.cfg.DataDir
+
 	prefix, err := readEtcdPrefix(dir)
 	if err != nil {
 		return false, err
 	}
+
 	if len(e.Endpoints) == 0 {
-		return false, checkEmbedded(dir, "start the server with --etcd-endpoints, or use another --data-dir for another cluster")
+		return false, checkEmbedded(dir,
+			"start the server with --etcd-endpoints, or use another --data-dir for another cluster")
 	}
+
 	if _, err := os.Stat(filepath.Join(dir, storeDir)); err == nil {
-		return false, fmt.Errorf("%s already has a store, which --etcd-endpoints would not use: remove --etcd-endpoints, or use another --data-dir", dir)
+		return false, fmt.Errorf(
+			"%s already has a store, which --etcd-endpoints would not use: remove --etcd-endpoints, or use another --data-dir",
+			dir,
+		)
 	}
+
 	if prefix != "" && prefix != e.Prefix {
-		return false, fmt.Errorf("--etcd-prefix %s: the cluster of %s has the prefix %s; for another cluster, use another --data-dir", e.Prefix, dir, prefix)
+		return false, fmt.Errorf(
+			"--etcd-prefix %s: the cluster of %s has the prefix %s; for another cluster, use another --data-dir",
+			e.Prefix, dir, prefix,
+		)
 	}
+
 	if e.Username != "" {
 		if _, err := e.password(); err != nil {
 			return false, err
 		}
 	}
+
 	exists, err = apiserver.HasCluster(ctx, *s.newExternalConfig())
 	if err != nil {
 		return false, fmt.Errorf("--etcd-endpoints: %w", err)
 	}
+
 	_, keysErr := os.Stat(filepath.Join(dir, keysFile))
 	switch {
 	case prefix != "" && !exists:
-		return false, fmt.Errorf("the etcd at %s has no cluster below %s, but the cluster of %s was there: check --etcd-endpoints, or restore the data of etcd first", strings.Join(e.Endpoints, ", "), e.Prefix, dir)
+		return false, fmt.Errorf(
+			"the etcd at %s has no cluster below %s, but the cluster of %s was there: check --etcd-endpoints, or restore the data of etcd first",
+			strings.Join(e.Endpoints, ", "), e.Prefix, dir,
+		)
 	case prefix != "":
 		return true, nil
 	case len(s.cfg.Join) > 0 && !exists:
-		return false, fmt.Errorf("--join: the etcd at %s has no cluster below %s: use the etcd and the prefix of the other servers", strings.Join(e.Endpoints, ", "), e.Prefix)
+		return false, fmt.Errorf(
+			"--join: the etcd at %s has no cluster below %s: use the etcd and the prefix of the other servers",
+			strings.Join(e.Endpoints, ", "), e.Prefix,
+		)
 	case len(s.cfg.Join) == 0 && exists && keysErr != nil:
-		return false, fmt.Errorf("the etcd already has a cluster below %s: to join it, use --join and a token; for a new cluster, use another --etcd-prefix", e.Prefix)
+		return false, fmt.Errorf(
+			"the etcd already has a cluster below %s: to join it, use --join and a token; for a new cluster, use another --etcd-prefix",
+			e.Prefix,
+		)
 	}
+
 	return exists, nil
 }
 
@@ -145,5 +187,6 @@ func (s *Server) saveEtcdPrefix() error {
 	if len(s.cfg.Etcd.Endpoints) == 0 {
 		return nil
 	}
+
 	return atomicfile.Write(filepath.Join(s.cfg.DataDir, etcdPrefixFile), []byte(s.cfg.Etcd.Prefix+"\n"))
 }

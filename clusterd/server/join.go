@@ -34,12 +34,15 @@ func (s *Server) saveStoreMembers(members map[string]string) error {
 		if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
+
 		return nil
 	}
+
 	b, err := json.Marshal(members)
 	if err != nil {
 		return err
 	}
+
 	return atomicfile.Write(path, b)
 }
 
@@ -50,15 +53,19 @@ func (s *Server) loadStoreMembers() (members map[string]string, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	if _, err := os.Stat(filepath.Join(s.cfg.DataDir, keysFile)); err != nil {
 		return nil, nil
 	}
+
 	if err := json.Unmarshal(b, &members); err != nil {
 		return nil, fmt.Errorf("decode %s: %w", storeMembersFile, err)
 	}
+
 	return members, nil
 }
 
@@ -69,28 +76,45 @@ func (s *Server) join(ctx context.Context, gossipAddr string) (j joined, err err
 	if j.members, err = s.loadStoreMembers(); err != nil || j.members != nil {
 		return j, err
 	}
+
 	if hasStore(s.cfg.DataDir) {
 		return j, nil
 	}
+
 	if len(s.cfg.Join) == 0 {
 		if s.cfg.JoinToken != "" {
-			return j, errors.New("a join token needs --join with a server of the cluster; to create a new cluster, remove the token")
+			return j, errors.New(
+				"a join token needs --join with a server of the cluster; to create a new cluster, remove the token",
+			)
 		}
+
 		return j, nil
 	}
+
 	token, err := pki.ParseJoinToken(s.cfg.JoinToken)
 	if err != nil {
 		return j, fmt.Errorf("--join needs a token of role server in --token-file or CLUSTERD_JOIN_TOKEN: %w", err)
 	}
-	req := pki.JoinRequest{Role: pki.Server, Name: s.cfg.Name, Address: s.addr, Gossip: gossipAddr, Peer: s.peer, Level: s.cfg.Level, Program: daemon.UserAgent("clusterd")}
+
+	req := pki.JoinRequest{
+		Role:    pki.Server,
+		Name:    s.cfg.Name,
+		Address: s.addr,
+		Gossip:  gossipAddr,
+		Peer:    s.peer,
+		Level:   s.cfg.Level,
+		Program: daemon.UserAgent("clusterd"),
+	}
 	for i := 0; ; i++ {
 		address, err := hostPort("--join", s.cfg.Join[i%len(s.cfg.Join)], DefaultPort)
 		if err != nil {
 			return j, err
 		}
+
 		requestCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
 		res, err := pki.Join(requestCtx, address, token, req)
 		cancel()
+
 		_, isRefused := errors.AsType[*pki.RejectedError](err)
 		_, isWrongCA := errors.AsType[*pki.PinError](err)
 		switch {
@@ -100,16 +124,21 @@ func (s *Server) join(ctx context.Context, gossipAddr string) (j joined, err err
 			if j.keys, err = keys.Parse(res.Server.Keys); err != nil {
 				return j, fmt.Errorf("join %s: %w", address, err)
 			}
+
 			j.members = res.Server.Members
 			s.log.Info("joined the cluster", "server", address, "members", len(j.members))
+
 			if j.members != nil {
 				err = s.saveStoreMembers(j.members)
 			}
+
 			return j, err
 		case isRefused || isWrongCA || ctx.Err() != nil:
 			return j, err
 		}
+
 		s.log.Warn("join failed, retrying", "error", err)
+
 		select {
 		case <-ctx.Done():
 			return j, err

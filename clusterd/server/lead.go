@@ -15,21 +15,27 @@ import (
 func (s *Server) lead(ctx context.Context) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+
 	end := func() {}
 	for fence := range s.api.LeaderTerms(ctx) {
 		end()
 		end = func() {}
+
 		if fence == 0 {
 			s.log.Info("lost leadership")
 			continue
 		}
+
 		s.log.Info("became leader", "fence", fence)
 		end = s.startLeaderLoops(ctx, fence, fail)
 	}
+
 	end()
+
 	if err := context.Cause(ctx); !errors.Is(err, context.Canceled) {
 		return err
 	}
+
 	return nil
 }
 
@@ -40,10 +46,12 @@ func (s *Server) startLeaderLoops(ctx context.Context, fence int64, fail context
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		if err := daemon.Run(ctx, s.newLeaderLoops(fence)...); err != nil {
 			fail(err)
 		}
 	}()
+
 	return func() { stop(); <-done }
 }
 
@@ -53,12 +61,21 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 	system := s.system.WithFence(func() int64 { return fence })
 	caches := reconcile.NewCaches(system, s.log)
 	pods := scheduler.New(scheduler.Config{Client: system, Caches: caches, Log: s.log})
+
 	return []daemon.Runner{
 		caches,
 		daemon.Func(func(ctx context.Context) error { return s.metrics.observeCluster(ctx, caches) }),
 		daemon.WithName("scheduler", daemon.Func(pods.Run)),
 		daemon.WithName("controllers", daemon.Func(func(ctx context.Context) error {
-			return controller.Run(ctx, controller.Config{Client: system, Caches: caches, Scheduler: pods, Signals: s.signals, Leases: s.api.Leases(), Vault: s.api.Vault(fence), Log: s.log})
+			return controller.Run(ctx, controller.Config{
+				Client:    system,
+				Caches:    caches,
+				Scheduler: pods,
+				Signals:   s.signals,
+				Leases:    s.api.Leases(),
+				Vault:     s.api.Vault(fence),
+				Log:       s.log,
+			})
 		})),
 	}
 }

@@ -17,13 +17,20 @@ func lockDataDir(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("lock the data directory: %w", err)
 	}
+
 	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if err == nil {
 		return f, nil
 	}
+
 	f.Close()
+
 	if errors.Is(err, syscall.EWOULDBLOCK) {
-		return nil, fmt.Errorf("the data directory %s is in use by another clusterd server: stop that server, or use another --data-dir", dir)
+		return nil, fmt.Errorf(
+			"the data directory %s is in use by another clusterd server: stop that server, or use another --data-dir",
+			dir,
+		)
 	}
+
 	return nil, fmt.Errorf("lock the data directory %s: %w", dir, err)
 }

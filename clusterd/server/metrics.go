@@ -34,20 +34,37 @@ var (
 
 func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
-		requests: prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "clusterd_api_request_seconds", Buckets: fastBuckets,
-			Help: "Duration of API requests, by verb, kind and class of the status code. Excludes watches and other streams."}, []string{"verb", "kind", "class"}),
-		scheduling: prometheus.NewHistogram(prometheus.HistogramOpts{Name: "clusterd_pod_scheduling_seconds", Buckets: slowBuckets,
-			Help: "Time from the creation of a pod until it has a node. Only on the leader."}),
-		startup: prometheus.NewHistogram(prometheus.HistogramOpts{Name: "clusterd_pod_startup_seconds", Buckets: slowBuckets,
-			Help: "Time from the creation of a pod until it is ready for the first time. Only on the leader."}),
-		rollouts: prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "clusterd_rollout_seconds", Buckets: slowBuckets,
-			Help: "Duration of rollouts, by outcome. Only on the leader."}, []string{"outcome"}),
-		pending: prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "clusterd_pods_pending",
-			Help: "Pods that are not running yet, by reason. Only on the leader."}, []string{"reason"}),
-		nodes: prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "clusterd_nodes",
-			Help: "Nodes by health verdict. Only on the leader."}, []string{"verdict"}),
+		requests: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "clusterd_api_request_seconds",
+			Buckets: fastBuckets,
+			Help:    "Duration of API requests, by verb, kind and class of the status code. Excludes watches and other streams.",
+		}, []string{"verb", "kind", "class"}),
+		scheduling: prometheus.NewHistogram(prometheus.HistogramOpts{
+			Name:    "clusterd_pod_scheduling_seconds",
+			Buckets: slowBuckets,
+			Help:    "Time from the creation of a pod until it has a node. Only on the leader.",
+		}),
+		startup: prometheus.NewHistogram(prometheus.HistogramOpts{
+			Name:    "clusterd_pod_startup_seconds",
+			Buckets: slowBuckets,
+			Help:    "Time from the creation of a pod until it is ready for the first time. Only on the leader.",
+		}),
+		rollouts: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "clusterd_rollout_seconds",
+			Buckets: slowBuckets,
+			Help:    "Duration of rollouts, by outcome. Only on the leader.",
+		}, []string{"outcome"}),
+		pending: prometheus.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "clusterd_pods_pending",
+			Help: "Pods that are not running yet, by reason. Only on the leader.",
+		}, []string{"reason"}),
+		nodes: prometheus.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "clusterd_nodes",
+			Help: "Nodes by health verdict. Only on the leader.",
+		}, []string{"verdict"}),
 	}
 	reg.MustRegister(m.requests, m.scheduling, m.startup, m.rollouts, m.pending, m.nodes, vitalsCollector{m})
+
 	return m
 }
 
@@ -59,9 +76,12 @@ func (m *metrics) ObserveRequest(verb, kind string, code int, took time.Duration
 // observeCluster updates the metrics of pods, rollouts and nodes while this server is the
 // leader.
 func (m *metrics) observeCluster(ctx context.Context, caches *reconcile.Caches) error {
-	pending, nodes, timer := newTally(m.pending), newTally(m.nodes), newPodTimer(m, time.Now())
+	pending := newTally(m.pending)
+	nodes := newTally(m.nodes)
+	timer := newPodTimer(m, time.Now())
 	defer m.pending.Reset() // after the callbacks have ended
 	defer m.nodes.Reset()
+
 	for _, stop := range []func(){
 		caches.Pods.OnChange(func(was, is *api.Pod) {
 			pending.move(getPendingReason(was), getPendingReason(is))
@@ -72,7 +92,9 @@ func (m *metrics) observeCluster(ctx context.Context, caches *reconcile.Caches) 
 	} {
 		defer stop()
 	}
+
 	<-ctx.Done()
+
 	return nil
 }
 
@@ -93,9 +115,11 @@ func (t podTimer) observe(was, is *api.Pod) {
 	if was != nil && (is == nil || is.Meta.UID != was.Meta.UID) {
 		delete(t.placed, was.Meta.UID)
 	}
+
 	if is == nil {
 		return
 	}
+
 	uid := is.Meta.UID
 	placed, known := t.placed[uid]
 	isNew := (was == nil || was.Meta.UID != uid) && !is.Meta.CreatedAt.Before(t.since)
@@ -103,6 +127,7 @@ func (t podTimer) observe(was, is *api.Pod) {
 		known = true
 		t.placed[uid] = false
 	}
+
 	switch {
 	case is.Status.Phase.HasEnded():
 		delete(t.placed, uid)
@@ -110,10 +135,12 @@ func (t podTimer) observe(was, is *api.Pod) {
 	case !known || is.Spec.Node == "":
 		return
 	}
+
 	if !placed {
 		t.metrics.scheduling.Observe(is.Meta.WrittenAt.Sub(is.Meta.CreatedAt).Seconds())
 		t.placed[uid] = true
 	}
+
 	if is.Status.Ready {
 		t.metrics.startup.Observe(is.Status.ReadyAt.Sub(is.Meta.CreatedAt).Seconds())
 		delete(t.placed, uid)
@@ -125,6 +152,7 @@ func (m *metrics) observeRollout(was, is *api.App) {
 	if was == nil || is == nil {
 		return
 	}
+
 	if r := is.Status.Rollout; r.Phase.Terminal() && !was.Status.Rollout.Phase.Terminal() && !r.EndedAt.IsZero() {
 		m.rollouts.WithLabelValues(string(r.Phase)).Observe(r.EndedAt.Sub(r.StartedAt).Seconds())
 	}
@@ -135,17 +163,21 @@ func getPendingReason(p *api.Pod) string {
 	if p == nil || p.Meta.IsDeleting() {
 		return ""
 	}
+
 	switch p.Status.Phase {
 	case "", api.PhasePending, api.PhaseStarting:
 	default:
 		return ""
 	}
+
 	if p.Status.Reason != "" {
 		return string(p.Status.Reason)
 	}
+
 	if p.Spec.Node == "" {
 		return "unplaced"
 	}
+
 	return "starting"
 }
 
@@ -154,6 +186,7 @@ func getVerdict(n *api.Node) string {
 	if n == nil {
 		return ""
 	}
+
 	return string(cmp.Or(n.Status.Health.Verdict, api.VerdictJoining))
 }
 
@@ -170,14 +203,17 @@ func (t *tally) move(from, to string) {
 	if from == to {
 		return
 	}
+
 	if from != "" {
-		if t.n[from]--; t.n[from] == 0 { // remove labels that are no longer used
+		t.n[from]--
+		if t.n[from] == 0 { // remove labels that are no longer used
 			delete(t.n, from)
 			t.gauge.DeleteLabelValues(from)
 		} else {
 			t.gauge.WithLabelValues(from).Set(float64(t.n[from]))
 		}
 	}
+
 	if to != "" {
 		t.n[to]++
 		t.gauge.WithLabelValues(to).Set(float64(t.n[to]))
@@ -188,25 +224,60 @@ func (t *tally) move(from, to string) {
 type vitalsCollector struct{ *metrics }
 
 var (
-	leaderDesc   = prometheus.NewDesc("clusterd_leader", "1 if this server is the leader.", nil, nil)
-	levelDesc    = prometheus.NewDesc("clusterd_level", "Level of the stored format that all servers support.", nil, nil)
-	watchesDesc  = prometheus.NewDesc("clusterd_watches", "Open watches on this server.", nil, nil)
-	slotsDesc    = prometheus.NewDesc("clusterd_api_slots_in_use", "Slots of flow control that requests in progress use: one each, and one more for every 250 objects of a list.", nil, nil)
-	waitingDesc  = prometheus.NewDesc("clusterd_api_requests_waiting", "Requests that wait for a slot.", nil, nil)
-	refusedDesc  = prometheus.NewDesc("clusterd_api_requests_refused_total", "Requests that flow control answered with 429, because their client had too many waiting or they waited too long.", nil, nil)
-	commitsDesc  = prometheus.NewDesc("clusterd_store_transactions_total", "Committed transactions of this server.", nil, nil)
-	conflictDesc = prometheus.NewDesc("clusterd_store_conflicts_total", "Transactions of this server that conflicted with another write. The server retries them.", nil, nil)
-	revisionDesc = prometheus.NewDesc("clusterd_cache_revision", "Revision of the store up to which the cache of this server is complete.", nil, nil)
-	behindDesc   = prometheus.NewDesc("clusterd_cache_revisions_behind", "How many revisions the cache is behind the store. Absent while the store does not answer.", nil, nil)
-	reachedDesc  = prometheus.NewDesc("clusterd_store_up", "1 if the store answers, which needs a majority of the servers.", nil, nil)
-	sizeDesc     = prometheus.NewDesc("clusterd_store_bytes", "Size of this server's store in bytes.", nil, nil)
-	inUseDesc    = prometheus.NewDesc("clusterd_store_in_use_bytes", "Size of the data in this server's store in bytes.", nil, nil)
-	quotaDesc    = prometheus.NewDesc("clusterd_store_quota_bytes", "Size in bytes at which the store accepts only deletes.", nil, nil)
+	leaderDesc = prometheus.NewDesc("clusterd_leader", "1 if this server is the leader.", nil, nil)
+	levelDesc  = prometheus.NewDesc(
+		"clusterd_level", "Level of the stored format that all servers support.", nil, nil,
+	)
+	watchesDesc = prometheus.NewDesc("clusterd_watches", "Open watches on this server.", nil, nil)
+	slotsDesc   = prometheus.NewDesc(
+		"clusterd_api_slots_in_use",
+		"Slots of flow control that requests in progress use: one each, and one more for every 250 objects of a list.",
+		nil,
+		nil,
+	)
+	waitingDesc = prometheus.NewDesc("clusterd_api_requests_waiting", "Requests that wait for a slot.", nil, nil)
+	refusedDesc = prometheus.NewDesc(
+		"clusterd_api_requests_refused_total",
+		"Requests that flow control answered with 429, because their client had too many waiting or they waited too long.",
+		nil,
+		nil,
+	)
+	commitsDesc = prometheus.NewDesc(
+		"clusterd_store_transactions_total", "Committed transactions of this server.", nil, nil,
+	)
+	conflictDesc = prometheus.NewDesc(
+		"clusterd_store_conflicts_total",
+		"Transactions of this server that conflicted with another write. The server retries them.",
+		nil,
+		nil,
+	)
+	revisionDesc = prometheus.NewDesc(
+		"clusterd_cache_revision", "Revision of the store up to which the cache of this server is complete.", nil, nil,
+	)
+	behindDesc = prometheus.NewDesc(
+		"clusterd_cache_revisions_behind",
+		"How many revisions the cache is behind the store. Absent while the store does not answer.",
+		nil,
+		nil,
+	)
+	reachedDesc = prometheus.NewDesc(
+		"clusterd_store_up", "1 if the store answers, which needs a majority of the servers.", nil, nil,
+	)
+	sizeDesc  = prometheus.NewDesc("clusterd_store_bytes", "Size of this server's store in bytes.", nil, nil)
+	inUseDesc = prometheus.NewDesc(
+		"clusterd_store_in_use_bytes", "Size of the data in this server's store in bytes.", nil, nil,
+	)
+	quotaDesc = prometheus.NewDesc(
+		"clusterd_store_quota_bytes", "Size in bytes at which the store accepts only deletes.", nil, nil,
+	)
 )
 
 // Describe implements prometheus.Collector.
 func (vitalsCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{leaderDesc, levelDesc, watchesDesc, slotsDesc, waitingDesc, refusedDesc, commitsDesc, conflictDesc, revisionDesc, behindDesc, reachedDesc, sizeDesc, inUseDesc, quotaDesc} {
+	for _, d := range []*prometheus.Desc{
+		leaderDesc, levelDesc, watchesDesc, slotsDesc, waitingDesc, refusedDesc, commitsDesc, conflictDesc,
+		revisionDesc, behindDesc, reachedDesc, sizeDesc, inUseDesc, quotaDesc,
+	} {
 		ch <- d
 	}
 }
@@ -219,6 +290,7 @@ func (s vitalsCollector) Collect(ch chan<- prometheus.Metric) {
 	if s.vitals == nil {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
 	now := s.vitals(ctx)
@@ -239,9 +311,11 @@ func (s vitalsCollector) Collect(ch chan<- prometheus.Metric) {
 	count(conflictDesc, now.Conflicts)
 	send(revisionDesc, now.Revision)
 	send(reachedDesc, is[now.Behind >= 0])
+
 	if now.Behind >= 0 {
 		send(behindDesc, now.Behind)
 	}
+
 	if now.StoreQuota > 0 {
 		send(sizeDesc, now.StoreSize)
 		send(inUseDesc, now.StoreInUse)

@@ -22,13 +22,19 @@ func TestMetrics(t *testing.T) {
 	s, _ := start(t, dir, etcd)
 	c := admin(t, s, dir)
 	one := 1
-	app := &api.App{Meta: api.Meta{Name: "web", Namespace: "default"}, Spec: api.AppSpec{Container: api.Container{Image: "fake/run"}, Replicas: &one}}
+
+	app := &api.App{
+		Meta: api.Meta{Name: "web", Namespace: "default"},
+		Spec: api.AppSpec{Container: api.Container{Image: "fake/run"}, Replicas: &one},
+	}
 	if _, err := client.Of(c, api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := client.Of(c, api.Apps).Get(t.Context(), "default", "none"); !api.Is(err, api.NotFound) {
 		t.Fatal(err)
 	}
+
 	for _, want := range []string{
 		"clusterd_leader 1",
 		"clusterd_store_up 1",
@@ -41,7 +47,9 @@ func TestMetrics(t *testing.T) {
 	} {
 		await(t, s, want)
 	}
-	if text := scrapeMetrics(t, s); strings.Contains(text, "\nclusterd_watches 0\n") || !strings.Contains(text, "\nclusterd_watches ") {
+
+	text := scrapeMetrics(t, s)
+	if strings.Contains(text, "\nclusterd_watches 0\n") || !strings.Contains(text, "\nclusterd_watches ") {
 		t.Errorf("want watches of the controllers in clusterd_watches:\n%s", text)
 	}
 }
@@ -49,11 +57,13 @@ func TestMetrics(t *testing.T) {
 // await waits until the metrics have a line that begins with want.
 func await(t *testing.T, s *Server, want string) {
 	t.Helper()
+
 	for end := time.Now().Add(20 * time.Second); ; time.Sleep(50 * time.Millisecond) {
 		text := scrapeMetrics(t, s)
 		if strings.Contains(text, "\n"+want) {
 			return
 		}
+
 		if time.Now().After(end) {
 			t.Fatalf("no %s in\n%s", want, text)
 		}
@@ -62,10 +72,15 @@ func await(t *testing.T, s *Server, want string) {
 
 // pod returns a pod that was created at the time createdAt. ready is the time until it was ready.
 func pod(uid, node string, phase api.Phase, reason api.Reason, ready time.Duration) *api.Pod {
-	p := &api.Pod{Meta: api.Meta{UID: uid, CreatedAt: createdAt}, Spec: api.PodSpec{Node: node}, Status: api.PodStatus{Phase: phase, Reason: reason}}
+	p := &api.Pod{
+		Meta:   api.Meta{UID: uid, CreatedAt: createdAt},
+		Spec:   api.PodSpec{Node: node},
+		Status: api.PodStatus{Phase: phase, Reason: reason},
+	}
 	if ready > 0 {
 		p.Status.Ready, p.Status.ReadyAt = true, createdAt.Add(ready)
 	}
+
 	return p
 }
 
@@ -80,21 +95,43 @@ func TestPodTimer(t *testing.T) {
 	later := func(p *api.Pod) *api.Pod {
 		p.Meta.CreatedAt = createdAt.Add(2 * time.Second)
 		p.Meta.WrittenAt = p.Meta.CreatedAt
+
 		return p
 	}
+
 	lives := [][]*api.Pod{
 		{ // created with its node
-			later(pod("g", "n1", "", "", 0)), later(pod("g", "n1", "running", "", 3*time.Second)), later(pod("g", "n1", "running", "", 0)),
-			later(pod("g", "n1", "running", "", 9*time.Second)), nil,
+			later(pod("g", "n1", "", "", 0)),
+			later(pod("g", "n1", "running", "", 3*time.Second)),
+			later(pod("g", "n1", "running", "", 0)),
+			later(pod("g", "n1", "running", "", 9*time.Second)),
+			nil,
 		},
 		{ // scheduled after its creation; then not ready for a while
-			pod("a", "", "", "", 0), pod("a", "", "pending", "unschedulable", 0), pod("a", "n1", "pending", "", 0), pod("a", "n1", "starting", "pulling", 0),
-			pod("a", "n1", "running", "", 0), pod("a", "n1", "running", "", 3*time.Second), pod("a", "n1", "running", "", 0), pod("a", "n1", "running", "", 9*time.Second), nil,
+			pod("a", "", "", "", 0),
+			pod("a", "", "pending", "unschedulable", 0),
+			pod("a", "n1", "pending", "", 0),
+			pod("a", "n1", "starting", "pulling", 0),
+			pod("a", "n1", "running", "", 0),
+			pod("a", "n1", "running", "", 3*time.Second),
+			pod("a", "n1", "running", "", 0),
+			pod("a", "n1", "running", "", 9*time.Second),
+			nil,
 		},
-		{pod("b", "n1", "running", "", 0), pod("b", "n1", "running", "", 3*time.Second), nil},                                // before this server became the leader
-		{pod("c", "", "", "", 0), pod("c", "n1", "pending", "", 0), pod("c", "n1", "failed", "", 0)},                         // never ready
-		{pod("d", "", "", "", 0), pod("e", "", "", "", 0), pod("e", "n1", "pending", "", 0), nil},                            // replaced by a new pod of the same name
-		{pod("f", "", "", "", 0), pod("f", "n1", "running", "", 0), pod("f", "n1", "running", "", 30*time.Second), nil, nil}, // slow
+		// before this server became the leader
+		{pod("b", "n1", "running", "", 0), pod("b", "n1", "running", "", 3*time.Second), nil},
+		// never ready
+		{pod("c", "", "", "", 0), pod("c", "n1", "pending", "", 0), pod("c", "n1", "failed", "", 0)},
+		// replaced by a new pod of the same name
+		{pod("d", "", "", "", 0), pod("e", "", "", "", 0), pod("e", "n1", "pending", "", 0), nil},
+		// slow
+		{
+			pod("f", "", "", "", 0),
+			pod("f", "n1", "running", "", 0),
+			pod("f", "n1", "running", "", 30*time.Second),
+			nil,
+			nil,
+		},
 	}
 	for _, life := range lives {
 		var was *api.Pod
@@ -103,12 +140,15 @@ func TestPodTimer(t *testing.T) {
 			was = is
 		}
 	}
+
 	if len(timer.placed) != 0 {
 		t.Errorf("state left for pods %v", timer.placed)
 	}
+
 	if n := count(t, reg, "clusterd_pod_scheduling_seconds"); n != 5 {
 		t.Errorf("%d scheduling durations, want those of a, c, e, f and g", n)
 	}
+
 	if n := count(t, reg, "clusterd_pod_startup_seconds"); n != 3 {
 		t.Errorf("%d startup durations, want those of a, f and g", n)
 	}
@@ -116,6 +156,7 @@ func TestPodTimer(t *testing.T) {
 
 func TestRolloutDurations(t *testing.T) {
 	reg := prometheus.NewRegistry()
+
 	m := newMetrics(reg)
 	app := func(phase api.RolloutPhase) *api.App {
 		a := &api.App{}
@@ -123,15 +164,21 @@ func TestRolloutDurations(t *testing.T) {
 		if phase.Terminal() {
 			a.Status.Rollout.EndedAt = createdAt.Add(time.Second)
 		}
+
 		return a
 	}
 	var was *api.App
-	for _, phase := range []api.RolloutPhase{api.RolloutComplete, api.RolloutComplete, api.RolloutInProgress, api.RolloutComplete, api.RolloutComplete, api.RolloutInProgress, api.RolloutRolledBack} {
+	for _, phase := range []api.RolloutPhase{
+		api.RolloutComplete, api.RolloutComplete, api.RolloutInProgress, api.RolloutComplete, api.RolloutComplete,
+		api.RolloutInProgress, api.RolloutRolledBack,
+	} {
 		is := app(phase)
 		m.observeRollout(was, is)
 		was = is
 	}
+
 	m.observeRollout(was, nil)
+
 	if n := count(t, reg, "clusterd_rollout_seconds"); n != 2 {
 		t.Errorf("%d rollouts, want one complete and one rolled_back", n)
 	}
@@ -140,6 +187,7 @@ func TestRolloutDurations(t *testing.T) {
 // TestTallyRemovesLabels checks that labels without objects are removed from the gauge.
 func TestTallyRemovesLabels(t *testing.T) {
 	reg := prometheus.NewRegistry()
+
 	tally := newTally(newMetrics(reg).pending)
 	for _, step := range [][2]*api.Pod{
 		{nil, pod("a", "", "pending", "unschedulable", 0)},
@@ -150,28 +198,36 @@ func TestTallyRemovesLabels(t *testing.T) {
 	} {
 		tally.move(getPendingReason(step[0]), getPendingReason(step[1]))
 	}
+
 	all, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, family := range all {
 		if family.GetName() == "clusterd_pods_pending" {
-			if text := family.String(); len(family.GetMetric()) != 1 || !strings.Contains(text, `"unschedulable"`) || family.GetMetric()[0].GetGauge().GetValue() != 1 {
+			text := family.String()
+			if len(family.GetMetric()) != 1 || !strings.Contains(text, `"unschedulable"`) ||
+				family.GetMetric()[0].GetGauge().GetValue() != 1 {
 				t.Errorf("want one pod with reason unschedulable: %s", text)
 			}
+
 			return
 		}
 	}
+
 	t.Error("clusterd_pods_pending has no values")
 }
 
 // count returns the number of observations of a histogram, over all labels.
 func count(t *testing.T, reg *prometheus.Registry, name string) (n uint64) {
 	t.Helper()
+
 	all, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, family := range all {
 		if family.GetName() == name {
 			for _, one := range family.GetMetric() {
@@ -179,6 +235,7 @@ func count(t *testing.T, reg *prometheus.Registry, name string) (n uint64) {
 			}
 		}
 	}
+
 	return n
 }
 
@@ -188,6 +245,7 @@ func scrapeMetrics(t *testing.T, s *Server) string {
 	h := s.api.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"})
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+
 	return w.Body.String()
 }
 
@@ -198,24 +256,32 @@ func TestGuideListsMetrics(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	listed := map[string]bool{}
 	for _, m := range regexp.MustCompile("`(clusterd_[a-z_]+)`").FindAllStringSubmatch(string(b), -1) {
 		listed[m[1]] = true
 	}
+
 	m := newMetrics(prometheus.NewRegistry())
 	descs := make(chan *prometheus.Desc, 64)
-	for _, c := range []prometheus.Collector{m.requests, m.scheduling, m.startup, m.rollouts, m.pending, m.nodes, vitalsCollector{m}} {
+	for _, c := range []prometheus.Collector{
+		m.requests, m.scheduling, m.startup, m.rollouts, m.pending, m.nodes, vitalsCollector{m},
+	} {
 		c.Describe(descs)
 	}
+
 	close(descs)
+
 	name := regexp.MustCompile(`fqName: "([a-z_]+)"`)
 	for d := range descs {
 		is := name.FindStringSubmatch(d.String())[1]
 		if !listed[is] && is != "clusterd_cache_revision" { // only useful to compare servers
 			t.Errorf("the guide does not list %s", is)
 		}
+
 		delete(listed, is)
 	}
+
 	for left := range listed {
 		t.Errorf("the guide lists %s, which does not exist", left)
 	}

@@ -16,14 +16,17 @@ func chownToDirOwner(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	owner, ok := of.Sys().(*syscall.Stat_t)
 	if !ok || os.Geteuid() != 0 {
 		return nil
 	}
+
 	return filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
+
 		return os.Lchown(path, int(owner.Uid), int(owner.Gid))
 	})
 }

@@ -15,22 +15,28 @@ import (
 // TestStoreRejectsNodes checks that only servers can connect to the peer port of the store. The
 // same CA signs the certificates of nodes.
 func TestStoreRejectsNodes(t *testing.T) {
-	dir, at := t.TempDir(), freeAddr(t)
+	dir := t.TempDir()
+	at := freeAddr(t)
+
 	creds, err := openCredentials(dir, "s1", []string{"127.0.0.1"}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	conf := (&Server{cfg: Config{Name: "s1", DataDir: dir, NoSync: true, Peer: at}, peer: at}).newStoreConfig(nil)
+
 	s, err := apiserver.Open(t.Context(), apiserver.Config{Name: "s1", Etcd: conf})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	for role, hosts := range map[pki.Role][]string{pki.Server: {"127.0.0.1"}, pki.Node: nil} {
 		id, err := creds.current.Load().ca.NewIdentity(pki.ID{Role: role, Name: "x1"}, hosts...)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := request(t.Context(), at, id.ClientTLS()); (err == nil) != (role == pki.Server) {
 			t.Errorf("certificate of a %s: %v", role, err)
 		}
@@ -39,11 +45,13 @@ func TestStoreRejectsNodes(t *testing.T) {
 
 func freeAddr(t *testing.T) string {
 	t.Helper()
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	return l.Addr().String()
 }
 
@@ -56,9 +64,12 @@ func request(ctx context.Context, addr string, conf *tls.Config) error {
 	}
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(10 * time.Second))
+
 	if _, err := io.WriteString(conn, "GET /version HTTP/1.0\r\n\r\n"); err != nil {
 		return err
 	}
+
 	_, err = io.ReadFull(conn, make([]byte, len("HTTP/1.0")))
+
 	return err
 }

@@ -25,7 +25,12 @@ type planner struct {
 }
 
 func newPlanner(system func() *client.Client, log hclog.Logger) *planner {
-	return &planner{system: system, log: log.Named("planner"), requested: make(chan struct{}), ready: make(chan struct{})}
+	return &planner{
+		system:    system,
+		log:       log.Named("planner"),
+		requested: make(chan struct{}),
+		ready:     make(chan struct{}),
+	}
 }
 
 // Run updates the caches of the forecast until ctx ends.
@@ -35,14 +40,17 @@ func (p *planner) Run(ctx context.Context) error {
 		return nil
 	case <-p.requested:
 	}
+
 	c := p.system()
-	nodes, pods := reconcile.NewCache(c, api.Nodes, p.log), reconcile.NewCache(c, api.Pods, p.log)
+	nodes := reconcile.NewCache(c, api.Nodes, p.log)
+	pods := reconcile.NewCache(c, api.Pods, p.log)
 	p.forecast = scheduler.NewForecast(nodes, pods)
 	close(p.ready)
 	var wg sync.WaitGroup
 	wg.Go(func() { nodes.Run(ctx) })
 	wg.Go(func() { pods.Run(ctx) })
 	wg.Wait()
+
 	return nil
 }
 
@@ -51,6 +59,7 @@ func (p *planner) Place(ctx context.Context, o api.Any, nodes bool) (*api.PlanPl
 	if err := p.awaitForecast(ctx); err != nil {
 		return nil, err
 	}
+
 	return p.forecast.Place(ctx, o, nodes)
 }
 
@@ -59,12 +68,14 @@ func (p *planner) Rebalance(ctx context.Context, movable func(*api.Pod) bool) (*
 	if err := p.awaitForecast(ctx); err != nil {
 		return nil, err
 	}
+
 	return p.forecast.Rebalance(ctx, movable)
 }
 
 // awaitForecast waits until the forecast exists.
 func (p *planner) awaitForecast(ctx context.Context) error {
 	p.once.Do(func() { close(p.requested) })
+
 	select {
 	case <-ctx.Done():
 		return ctx.Err()

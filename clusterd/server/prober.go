@@ -43,7 +43,12 @@ type machineProbe struct {
 }
 
 func newMachineProber(dial func(context.Context, string) error) *machineProber {
-	return &machineProber{dial: dial, changed: make(chan struct{}, 1), wake: make(chan struct{}, 1), probed: map[string]*machineProbe{}}
+	return &machineProber{
+		dial:    dial,
+		changed: make(chan struct{}, 1),
+		wake:    make(chan struct{}, 1),
+		probed:  map[string]*machineProbe{},
+	}
 }
 
 // setTargets replaces the machines to probe, as host:port by node, and returns their current
@@ -51,6 +56,7 @@ func newMachineProber(dial func(context.Context, string) error) *machineProber {
 func (m *machineProber) setTargets(addresses map[string]string) map[string]health.Machine {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.updatedAt = time.Now()
 	out := make(map[string]health.Machine, len(addresses))
 	for node := range m.probed {
@@ -58,6 +64,7 @@ func (m *machineProber) setTargets(addresses map[string]string) map[string]healt
 			delete(m.probed, node)
 		}
 	}
+
 	for node, address := range addresses {
 		p := m.probed[node]
 		if p == nil || p.address != address {
@@ -65,8 +72,10 @@ func (m *machineProber) setTargets(addresses map[string]string) map[string]healt
 			m.probed[node] = p
 			notify(m.wake)
 		}
+
 		out[node] = p.health
 	}
+
 	return out
 }
 
@@ -74,6 +83,7 @@ func (m *machineProber) setTargets(addresses map[string]string) map[string]healt
 func (m *machineProber) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	slots := make(chan struct{}, maxMachineProbes)
 	for {
 		due, next := m.takeDue(time.Now())
@@ -83,11 +93,13 @@ func (m *machineProber) run(ctx context.Context) {
 			case <-ctx.Done():
 				return
 			}
+
 			wg.Go(func() {
 				m.update(ctx, p)
 				<-slots
 			})
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -102,18 +114,22 @@ func (m *machineProber) run(ctx context.Context) {
 func (m *machineProber) takeDue(now time.Time) (due []*machineProbe, next <-chan time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if now.Sub(m.updatedAt) > health.ProbeExpiry {
 		clear(m.probed)
 	}
+
 	if len(m.probed) > 0 {
 		next = time.After(machineInterval / 4)
 	}
+
 	for _, p := range m.probed {
 		if !p.busy && !now.Before(p.next) {
 			p.busy = true
 			due = append(due, p)
 		}
 	}
+
 	return due, next
 }
 
@@ -122,10 +138,13 @@ func (m *machineProber) update(ctx context.Context, p *machineProbe) {
 	if ctx.Err() != nil {
 		return
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	now := time.Now()
-	p.busy, p.next = false, now.Add(machineInterval)
+	p.busy = false
+	p.next = now.Add(machineInterval)
 	if p.health.State != state {
 		p.health = health.Machine{State: state, Since: now}
 		notify(m.changed)
@@ -141,6 +160,7 @@ func probeMachine(ctx context.Context, dial func(context.Context, string) error,
 	go connect()
 	retry := time.AfterFunc(machineRetry, connect)
 	defer retry.Stop()
+
 	for range 2 {
 		select {
 		case err := <-results:
@@ -151,6 +171,7 @@ func probeMachine(ctx context.Context, dial func(context.Context, string) error,
 			return health.MachineSilent
 		}
 	}
+
 	return health.MachineSilent
 }
 
@@ -163,6 +184,7 @@ func classifyDialError(err error) health.MachineState {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ECONNRESET):
 		return health.MachineRefused
 	}
+
 	return health.MachineSilent
 }
 
@@ -171,6 +193,7 @@ func dialMachine(ctx context.Context, address string) error {
 	if err != nil {
 		return err
 	}
+
 	return conn.Close()
 }
 

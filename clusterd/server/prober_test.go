@@ -32,6 +32,7 @@ func TestClassifyDialError(t *testing.T) {
 		if err != nil {
 			err = &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", err)}
 		}
+
 		if got := classifyDialError(err); got != row.want {
 			t.Errorf("%s: %s, want %s", row.name, got, row.want)
 		}
@@ -44,11 +45,14 @@ func TestProbeRealPorts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	address := l.Addr().String()
 	if got := probeMachine(t.Context(), dialMachine, address); got != health.MachineOpen {
 		t.Errorf("with a listener: %s", got)
 	}
+
 	l.Close()
+
 	if got := probeMachine(t.Context(), dialMachine, address); got != health.MachineRefused {
 		t.Errorf("without a listener: %s", got)
 	}
@@ -61,15 +65,20 @@ func TestProber(t *testing.T) {
 		var refuses atomic.Bool
 		var dials atomic.Int64
 		m := newMachineProber(func(ctx context.Context, _ string) error {
-			if dials.Add(1); refuses.Load() {
+			dials.Add(1)
+
+			if refuses.Load() {
 				return syscall.ECONNREFUSED
 			}
+
 			<-ctx.Done()
+
 			return ctx.Err()
 		})
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan struct{})
 		go func() { defer close(ended); m.run(ctx) }()
+
 		getState := func() health.MachineState {
 			synctest.Wait()
 			return m.setTargets(map[string]string{"w1": "10.0.0.1:7947"})["w1"].State
@@ -77,21 +86,28 @@ func TestProber(t *testing.T) {
 		if got := getState(); got != health.MachineUnknown {
 			t.Errorf("before the first probe: %q", got)
 		}
+
 		time.Sleep(time.Second)
+
 		if got := getState(); got != health.MachineSilent {
 			t.Errorf("machine without an answer: %q after a second", got)
 		}
+
 		refuses.Store(true)
 		time.Sleep(2 * time.Second)
+
 		if got := getState(); got != health.MachineRefused {
 			t.Errorf("machine that refuses connections: %q", got)
 		}
+
 		time.Sleep(2 * health.ProbeExpiry)
 		before := dials.Load()
 		time.Sleep(time.Hour)
+
 		if more := dials.Load() - before; more > 0 {
 			t.Errorf("%d connections after the targets expired", more)
 		}
+
 		cancel()
 		<-ended
 	})
@@ -102,6 +118,7 @@ func TestProbeRetries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first := make(chan struct{}, 1)
 		first <- struct{}{}
+
 		got := probeMachine(t.Context(), func(ctx context.Context, _ string) error {
 			select {
 			case <-first:

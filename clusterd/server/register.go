@@ -15,6 +15,7 @@ func (s *Server) register(ctx context.Context) error {
 	if err := s.ensureAdminToken(ctx); err != nil {
 		return err
 	}
+
 	servers := client.Of(s.system, api.Servers)
 	me := &api.Server{
 		Meta:   api.Meta{Name: s.cfg.Name},
@@ -24,14 +25,17 @@ func (s *Server) register(ctx context.Context) error {
 	if err := s.retryUntilReady(ctx, func() error { _, err := servers.Put(ctx, me); return err }); err != nil {
 		return err
 	}
+
 	close(s.ready)
 	t := time.NewTicker(time.Second)
 	defer t.Stop()
+
 	var seen serverList
 	for {
 		if err := s.updateServers(ctx, me, &seen); err != nil {
 			s.log.Debug("update of server status failed", "error", err)
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -53,38 +57,49 @@ func (s *Server) updateServers(ctx context.Context, me *api.Server, seen *server
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	role := s.api.Role()
-	me.Status.Role, me.Status.StoreUsed, me.Status.Keys = role, s.api.StoreUsed(), s.creds.getKeyIDs()
+	me.Status.Role = role
+
+	me.Status.StoreUsed = s.api.StoreUsed()
+	me.Status.Keys = s.creds.getKeyIDs()
 	me.Status.Message = ""
 	if role == api.ServerLearner {
 		me.Status.Message = "copying the store; becomes a voter automatically afterwards"
 	}
+
 	servers := client.Of(s.system, api.Servers)
 	if s.api.Revision() != seen.revision {
 		all, revision, err := servers.List(ctx, "", client.Filter{"stale": {"true"}})
 		if err != nil {
 			return err
 		}
+
 		*seen = serverList{all, revision}
 	}
+
 	for _, listed := range seen.all {
 		changed := *listed // the list is used again
+
 		other := &changed
 		switch {
 		case other.Meta.Name == s.cfg.Name && other.Status != me.Status:
 			other.Status = me.Status
-		case other.Meta.Name != s.cfg.Name && role == api.ServerLeader && other.Status.Role != api.ServerDead && s.signals.isDead(other.Meta.Name, other.Meta.CreatedAt):
+		case other.Meta.Name != s.cfg.Name && role == api.ServerLeader && other.Status.Role != api.ServerDead &&
+			s.signals.isDead(other.Meta.Name, other.Meta.CreatedAt):
 			s.log.Warn("server unreachable", "server", other.Meta.Name, "address", other.Spec.Address)
 			other.Status.Role = api.ServerDead
-			other.Status.Message = "unreachable for the other servers: start it again, or remove it with clusterd delete server " + other.Meta.Name
+			other.Status.Message = "unreachable for the other servers: start it again, or remove it with clusterd delete server " +
+				other.Meta.Name
 		case other.Meta.Name != s.cfg.Name && role == api.ServerLeader && other.Status.Role == api.ServerLeader:
 			other.Status.Role = s.getFollowerRole() // the previous leader may be unable to update its status
 		default:
 			continue
 		}
+
 		if _, err := servers.PutStatus(ctx, other); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -93,6 +108,7 @@ func (s *Server) getFollowerRole() api.ServerRole {
 	if len(s.cfg.Etcd.Endpoints) > 0 {
 		return api.ServerStandby
 	}
+
 	return api.ServerVoter
 }
 
@@ -103,7 +119,9 @@ func (s *Server) retryUntilReady(ctx context.Context, f func() error) error {
 		if !api.Is(err, api.Unready) {
 			return err
 		}
+
 		s.log.Warn("store not ready, retrying", "error", err)
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()

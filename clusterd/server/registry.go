@@ -37,11 +37,14 @@ func newRegistries(dir string) (*registries, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &registries{resolve: c.ResolveDigest, settingsTime: c.SettingsTime, outages: map[string]outage{}}, nil
 }
 
 // errLocalRegistry is the error for registries on localhost.
-var errLocalRegistry = errors.New("cannot resolve images of a registry on localhost: it is a different one on each node")
+var errLocalRegistry = errors.New(
+	"cannot resolve images of a registry on localhost: it is a different one on each node",
+)
 
 // Digest returns the digest of an image. During an outage of the registry, it returns the
 // error of the last request.
@@ -50,30 +53,36 @@ func (r *registries) Digest(ctx context.Context, reference, username, password s
 	if err != nil {
 		return "", err
 	}
+
 	if isLocalRegistry(ref.Registry) {
 		return "", errLocalRegistry
 	}
+
 	settings := r.settingsTime(ref.Registry)
 	if why := r.getOutage(ref.Registry, settings, time.Now()); why != "" {
 		return "", errors.New(why)
 	}
+
 	digest, err := r.resolve(ctx, reference, registry.Credentials{Username: username, Password: password})
 	t, ok := errors.AsType[*registry.Error](err)
 	if err == nil || !ok {
 		return digest, err
 	}
+
 	why := ref.Registry + ": " + t.Message
 	if t.Unreachable {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.outages[ref.Registry] = outage{time.Now().Add(outageDuration), settings, why}
 	}
+
 	switch {
 	case t.NotFound:
 		return "", api.Errorf(api.NotFound, "%s", why)
 	case t.Denied:
 		return "", api.Errorf(api.Denied, "%s", why)
 	}
+
 	return "", errors.New(why)
 }
 
@@ -82,14 +91,17 @@ func (r *registries) Digest(ctx context.Context, reference, username, password s
 func (r *registries) getOutage(host string, settings, now time.Time) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for h, s := range r.outages {
 		if !now.Before(s.until) {
 			delete(r.outages, h)
 		}
 	}
+
 	if o := r.outages[host]; o.settings.Equal(settings) {
 		return o.why
 	}
+
 	return ""
 }
 
@@ -98,6 +110,8 @@ func isLocalRegistry(host string) bool {
 	if h, _, err := net.SplitHostPort(host); err == nil {
 		host = h
 	}
+
 	ip := net.ParseIP(host)
+
 	return host == "localhost" || ip != nil && (ip.IsLoopback() || ip.IsUnspecified())
 }

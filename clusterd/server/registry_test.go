@@ -15,27 +15,36 @@ import (
 // registry that returned an error does, so does one with new settings, and one on localhost never gets any.
 func TestRegistryOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		requests, settings := 0, time.Time{}
-		r := &registries{outages: map[string]outage{}, settingsTime: func(string) time.Time { return settings }, resolve: func(ctx context.Context, ref string, as registry.Credentials) (string, error) {
-			requests++
-			switch {
-			case strings.HasPrefix(ref, "away.example/"):
-				<-ctx.Done()
-				return "", registry.ClassifyError(ctx.Err())
-			case strings.HasPrefix(ref, "no.example/"):
-				return "", &registry.Error{Message: "the registry has no such image"}
-			}
-			return "sha256:1 for " + as.Username, nil
-		}}
+		requests := 0
+		settings := time.Time{}
+		r := &registries{
+			outages:      map[string]outage{},
+			settingsTime: func(string) time.Time { return settings },
+			resolve: func(ctx context.Context, ref string, as registry.Credentials) (string, error) {
+				requests++
+
+				switch {
+				case strings.HasPrefix(ref, "away.example/"):
+					<-ctx.Done()
+					return "", registry.ClassifyError(ctx.Err())
+				case strings.HasPrefix(ref, "no.example/"):
+					return "", &registry.Error{Message: "the registry has no such image"}
+				}
+
+				return "sha256:1 for " + as.Username, nil
+			},
+		}
 		resolve := func(ref, want string, calls int) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 			defer cancel()
 			requests = 0
+
 			digest, err := r.Digest(ctx, ref, "ada", "sesame")
 			if err == nil {
 				err = errors.New(digest)
 			}
+
 			if err.Error() != want || requests != calls {
 				t.Errorf("%s: got %v after %d requests, want %s after %d", ref, err, requests, want, calls)
 			}
@@ -51,7 +60,10 @@ func TestRegistryOutage(t *testing.T) {
 		settings = time.Now() // the operator has corrected them
 		resolve("away.example/web:1", away, 1)
 		resolve("away.example/web:1", away, 0)
-		for _, local := range []string{"localhost/web", "localhost:5000/web", "127.0.0.1:5000/web", "0.0.0.0:5000/web"} {
+
+		for _, local := range []string{
+			"localhost/web", "localhost:5000/web", "127.0.0.1:5000/web", "0.0.0.0:5000/web",
+		} {
 			resolve(local, errLocalRegistry.Error(), 0)
 		}
 	})

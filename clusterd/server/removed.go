@@ -22,13 +22,16 @@ func checkRemoved(dataDir string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	gone := &apiserver.RemovedError{}
 	if err := json.Unmarshal(b, gone); err != nil {
 		return fmt.Errorf("decode %s: %w", removedFile, err)
 	}
+
 	return gone
 }
 
@@ -39,9 +42,17 @@ func recordRemoval(dataDir, name string, err error) error {
 	if !ok {
 		return err
 	}
+
 	b, noted := json.Marshal(gone)
 	if noted == nil {
 		noted = atomicfile.Write(filepath.Join(dataDir, removedFile), b)
 	}
-	return errors.Join(fmt.Errorf("%w; to join again: empty %s, and start with --join and a new token from clusterd token create --role server --uses 1 --ttl 1h --for %s", err, dataDir, name), noted)
+
+	return errors.Join(
+		fmt.Errorf(
+			"%w; to join again: empty %s, and start with --join and a new token from clusterd token create --role server --uses 1 --ttl 1h --for %s",
+			err, dataDir, name,
+		),
+		noted,
+	)
 }

@@ -39,40 +39,54 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 	if err != nil {
 		return head, err
 	}
-	if err := checkEmbedded(cfg.DataDir, "restore the etcd cluster, with etcdutl snapshot restore --bump-revision 1000000000 --mark-compacted"); err != nil {
+
+	if err := checkEmbedded(
+		cfg.DataDir,
+		"restore the etcd cluster, with etcdutl snapshot restore --bump-revision 1000000000 --mark-compacted",
+	); err != nil {
 		return head, err
 	}
+
 	if _, err := os.Stat(filepath.Join(cfg.DataDir, storeDir)); err == nil {
 		return head, fmt.Errorf("%s already has a store: move it away first, or use another --data-dir", cfg.DataDir)
 	}
+
 	// Validate everything before creating the directory.
 	if head, err = OpenSnapshot(c.Snapshot, ""); err != nil {
 		return head, err
 	}
+
 	root, err := c.root(head)
 	if err != nil {
 		return head, err
 	}
+
 	set, err := keys.Open(root, head.Sealed)
 	if err != nil {
 		return head, fmt.Errorf("open the keys of the snapshot: %w", err)
 	}
+
 	s := &Server{cfg: cfg, log: cfg.Log}
 	if _, err := s.setAddresses(cfg.Listen); err != nil {
 		return head, err
 	}
+
 	if err := os.MkdirAll(cfg.DataDir, 0o755); err != nil {
 		return head, err
 	}
+
 	db := filepath.Join(cfg.DataDir, "restore.db")
 	defer os.Remove(db)
 	os.Remove(db) // from an interrupted restore
+
 	if head, err = OpenSnapshot(c.Snapshot, db); err != nil {
 		return head, err
 	}
+
 	if err := apiserver.RestoreStore(db, *s.newStoreConfig(nil)); err != nil {
 		return head, err
 	}
+
 	return head, errors.Join(set.Save(filepath.Join(cfg.DataDir, keysFile)), markSingleMember(cfg.DataDir),
 		atomicfile.Write(filepath.Join(cfg.DataDir, adminTokenDueFile), nil), chownToDirOwner(cfg.DataDir))
 }
@@ -85,12 +99,16 @@ func (c RestoreConfig) root(head Snapshot) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		return set.Root, nil
 	case head.Root == nil:
-		return nil, errors.New("the snapshot was saved without a passphrase: use --keys with the keys.json of a server of that cluster")
+		return nil, errors.New(
+			"the snapshot was saved without a passphrase: use --keys with the keys.json of a server of that cluster",
+		)
 	case c.Passphrase == "":
 		return nil, errors.New("the keys in the snapshot are encrypted: use --passphrase-file with its passphrase, or --keys with the keys.json of a server")
 	}
+
 	return head.Root.Unwrap(c.Passphrase)
 }
 
@@ -101,23 +119,32 @@ func Recover(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
+
 	if err := checkEmbedded(cfg.DataDir, "recover the etcd cluster as described in its documentation"); err != nil {
 		return err
 	}
+
 	if _, err := os.Stat(filepath.Join(cfg.DataDir, storeDir)); err != nil {
 		return fmt.Errorf("--data-dir %s has no store: %w", cfg.DataDir, err)
 	}
+
 	s := &Server{cfg: cfg, log: cfg.Log}
 	if _, err := s.setAddresses(cfg.Listen); err != nil {
 		return err
 	}
+
 	err = apiserver.RecoverStore(ctx, *s.newStoreConfig(nil), cfg.Log.Named("etcd"))
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("the port of the store is in use: stop the server first, for example with systemctl stop clusterd: %w", err)
+		return fmt.Errorf(
+			"the port of the store is in use: stop the server first, for example with systemctl stop clusterd: %w",
+			err,
+		)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	return errors.Join(markSingleMember(cfg.DataDir), chownToDirOwner(cfg.DataDir))
 }
 
@@ -126,5 +153,6 @@ func markSingleMember(dir string) error {
 	if err := os.Remove(filepath.Join(dir, removedFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
+
 	return atomicfile.Write(filepath.Join(dir, singleMemberFile), nil)
 }

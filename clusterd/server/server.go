@@ -62,11 +62,13 @@ func Open(ctx context.Context, cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Server{cfg: cfg, log: cfg.Log, ready: make(chan struct{})}
 	if err := s.open(ctx); err != nil {
 		s.close()
 		return nil, recordRemoval(s.cfg.DataDir, s.cfg.Name, err)
 	}
+
 	return s, nil
 }
 
@@ -74,44 +76,59 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if err := os.MkdirAll(s.cfg.DataDir, 0o755); err != nil {
 		return fmt.Errorf("create the data directory: %w", err)
 	}
+
 	if err := checkRemoved(s.cfg.DataDir); err != nil {
 		return err
 	}
+
 	founded, err := s.checkStoreLocation(ctx)
 	if err != nil {
 		return err
 	}
+
 	if s.listener, err = net.Listen("tcp", s.cfg.Listen); err != nil {
 		return fmt.Errorf("listen for the API: %w", err)
 	}
+
 	host, err := s.setAddresses(s.listener.Addr().String())
 	if err != nil {
 		return err
 	}
+
 	_, gossipPort, err := net.SplitHostPort(s.cfg.Gossip)
 	if err != nil {
 		return err
 	}
+
 	joined, err := s.join(ctx, net.JoinHostPort(host, gossipPort))
 	if err != nil {
 		return err
 	}
-	if s.creds, err = openCredentials(s.cfg.DataDir, s.cfg.Name, s.cfg.getCertificateHosts(host), joined.keys); err != nil {
+
+	s.creds, err = openCredentials(s.cfg.DataDir, s.cfg.Name, s.cfg.getCertificateHosts(host), joined.keys)
+	if err != nil {
 		return err
 	}
+
 	// Gossip opens before the API server, which gets from it which servers are dead.
 	s.gossip, err = gossip.Open(gossip.Config{
-		Name: pki.ID{Role: pki.Server, Name: s.cfg.Name}.String(), Bind: s.cfg.Gossip, Advertise: getIP(host),
-		Keys: s.creds.current.Load().set.GossipKeys(), Seeds: s.listGossipSeeds, Log: s.log.Named("gossip"),
+		Name:      pki.ID{Role: pki.Server, Name: s.cfg.Name}.String(),
+		Bind:      s.cfg.Gossip,
+		Advertise: getIP(host),
+		Keys:      s.creds.current.Load().set.GossipKeys(),
+		Seeds:     s.listGossipSeeds,
+		Log:       s.log.Named("gossip"),
 	})
 	if err != nil {
 		return err
 	}
+
 	s.hub = tunnel.NewHub(s.log.Named("tunnel"))
 	s.signals = newSignals(s.gossip, s.hub)
 	s.planner = newPlanner(func() *client.Client { return s.system }, s.log)
 	s.audit = openAudit(s.cfg.AuditLog, s.cfg.Name, s.log.Named("audit"))
 	reg := daemon.NewMetrics()
+
 	s.metrics = newMetrics(reg)
 	images := s.cfg.Registry
 	if images == nil {
@@ -119,47 +136,74 @@ func (s *Server) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
+
 	conf := apiserver.Config{
-		Name: s.cfg.Name, ClusterName: s.cfg.Cluster, PodsCIDR: s.cfg.Pods.String(), ServicesCIDR: s.cfg.Services.String(),
-		Version: daemon.Version(), Level: s.cfg.Level,
-		Lease: s.cfg.Lease, IsDead: s.signals.isDead,
-		Peer: getPeer, Issuer: issuer{s.creds}, Tunnels: tunnels{s.hub}, Planner: s.planner, Registry: images,
-		Keys:     s.creds.current.Load().set,
-		SpoolDir: filepath.Join(s.cfg.DataDir, spoolDir), Log: s.log,
-		Metrics: daemon.MetricsHandler(reg), Meter: s.metrics,
+		Name:         s.cfg.Name,
+		ClusterName:  s.cfg.Cluster,
+		PodsCIDR:     s.cfg.Pods.String(),
+		ServicesCIDR: s.cfg.Services.String(),
+		Version:      daemon.Version(),
+		Level:        s.cfg.Level,
+		Lease:        s.cfg.Lease,
+		IsDead:       s.signals.isDead,
+		Peer:         getPeer,
+		Issuer:       issuer{s.creds},
+		Tunnels:      tunnels{s.hub},
+		Planner:      s.planner,
+		Registry:     images,
+		Keys:         s.creds.current.Load().set,
+		SpoolDir:     filepath.Join(s.cfg.DataDir, spoolDir),
+		Log:          s.log,
+		Metrics:      daemon.MetricsHandler(reg),
+		Meter:        s.metrics,
 	}
 	if s.audit != nil {
 		conf.Audit = s.audit
 	}
-	conf.External, conf.ClusterExists = s.newExternalConfig(), founded
+
+	conf.External = s.newExternalConfig()
+	conf.ClusterExists = founded
 	if conf.External == nil && !s.cfg.InMemory {
 		if s.lock, err = lockDataDir(s.cfg.DataDir); err != nil {
 			return err
 		}
+
 		conf.Etcd = s.newStoreConfig(joined.members)
 	}
+
 	marker := filepath.Join(s.cfg.DataDir, singleMemberFile)
 	_, missing := os.Stat(marker)
+
 	conf.ResetServers = missing == nil
 	if s.api, err = apiserver.Open(ctx, conf); err != nil {
 		if _, sure := errors.AsType[*apiserver.RemovedError](err); joined.members != nil && !sure {
-			err = fmt.Errorf("%w; if this server was removed from the cluster in the meantime, empty %s and join with a new token", err, s.cfg.DataDir)
+			err = fmt.Errorf(
+				"%w; if this server was removed from the cluster in the meantime, empty %s and join with a new token",
+				err, s.cfg.DataDir,
+			)
 		}
+
 		return err
 	}
+
 	if err := s.saveStoreMembers(nil); err != nil {
 		return err
 	}
+
 	if err := s.saveEtcdPrefix(); err != nil {
 		return err
 	}
+
 	s.metrics.vitals = s.api.Stats
+
 	if conf.ResetServers {
 		if err := os.Remove(marker); err != nil {
 			return err
 		}
 	}
+
 	s.system = client.InProcess(s.api.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: s.cfg.Name}))
+
 	return nil
 }
 
@@ -169,9 +213,11 @@ func (s *Server) setAddresses(bound string) (host string, err error) {
 	if s.addr, host, err = s.cfg.getAdvertised(bound); err != nil {
 		return "", err
 	}
+
 	if len(s.cfg.Etcd.Endpoints) == 0 {
 		s.peer, err = s.cfg.getPeerAddress(host)
 	}
+
 	return host, err
 }
 
@@ -182,34 +228,50 @@ func (s *Server) newStoreConfig(members map[string]string) *apiserver.EtcdConfig
 	if _, port, err := net.SplitHostPort(s.peer); err == nil && !s.cfg.isPeerLocal() {
 		listen = net.JoinHostPort("0.0.0.0", port)
 	}
+
 	return &apiserver.EtcdConfig{
-		Dir: filepath.Join(s.cfg.DataDir, storeDir), Name: s.cfg.Name, Members: members, Join: members != nil,
-		PeerAddress: s.peer, PeerListen: listen,
-		PeerCert: cert, PeerKey: key, PeerCA: ca, PeerName: pki.ServerName, NoSync: s.cfg.NoSync,
+		Dir:         filepath.Join(s.cfg.DataDir, storeDir),
+		Name:        s.cfg.Name,
+		Members:     members,
+		Join:        members != nil,
+		PeerAddress: s.peer,
+		PeerListen:  listen,
+		PeerCert:    cert,
+		PeerKey:     key,
+		PeerCA:      ca,
+		PeerName:    pki.ServerName,
+		NoSync:      s.cfg.NoSync,
 	}
 }
 
 // close releases all resources, also after open has failed.
 func (s *Server) close() error {
 	var errs []error
+
 	if s.listener != nil {
 		s.listener.Close()
 	}
+
 	if s.gossip != nil {
 		errs = append(errs, s.gossip.Close())
 	}
+
 	if s.hub != nil {
 		s.hub.Close()
 	}
+
 	if s.api != nil {
 		errs = append(errs, s.api.Close())
 	}
+
 	if s.audit != nil {
 		errs = append(errs, s.audit.Close())
 	}
+
 	if s.lock != nil {
 		errs = append(errs, s.lock.Close())
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -229,7 +291,8 @@ func (s *Server) Run(ctx context.Context) error {
 	var apiErr error
 	apiEnded := make(chan struct{})
 	go func() { defer close(apiEnded); apiErr = s.api.Run(behind) }()
-	s.log.Info("server started", "name", s.cfg.Name, "address", s.addr, "gossip", s.gossip.Addr(), "version", daemon.Version())
+	s.log.Info("server started",
+		"name", s.cfg.Name, "address", s.addr, "gossip", s.gossip.Addr(), "version", daemon.Version())
 	err := daemon.Run(ctx,
 		daemon.Func(func(ctx context.Context) error { // ends the other parts if the API server fails
 			select {
@@ -251,11 +314,15 @@ func (s *Server) Run(ctx context.Context) error {
 	)
 	s.transferLeadership()
 	stop()
-	if <-apiEnded; err == nil {
+	<-apiEnded
+
+	if err == nil {
 		err = apiErr
 	}
+
 	err = errors.Join(recordRemoval(s.cfg.DataDir, s.cfg.Name, err), s.close())
 	s.log.Info("server stopped")
+
 	return err
 }
 
@@ -264,6 +331,7 @@ func (s *Server) Run(ctx context.Context) error {
 func (s *Server) transferLeadership() {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
+
 	if err := s.api.TransferLeadership(ctx); err != nil {
 		s.log.Warn("leadership transfer failed", "error", err)
 	}
@@ -289,16 +357,21 @@ func (s *Server) serve(ctx context.Context) error {
 		defer close(stopped)
 		wait, cancel := context.WithTimeout(requests, shutdownTimeout)
 		defer cancel()
+
 		if h.Shutdown(wait) != nil { // watches do not end on their own
 			cut()
 			h.Close()
 		}
+
 		s.hub.Close()
 	})()
+
 	if err := h.ServeTLS(s.listener, "", ""); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
+
 	<-stopped
+
 	return nil
 }
 
@@ -306,24 +379,29 @@ func (s *Server) serve(ctx context.Context) error {
 func (s *Server) listGossipSeeds() []string {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
+
 	servers, _, err := client.Of(s.system, api.Servers).List(ctx, "", nil)
 	if err != nil {
 		return nil
 	}
+
 	nodes, _, err := client.Of(s.system, api.Nodes).List(ctx, "", nil)
 	if err != nil {
 		return nil
 	}
+
 	_, port, err := net.SplitHostPort(s.gossip.Addr())
 	if err != nil {
 		return nil
 	}
+
 	var out []string
 	for _, other := range servers {
 		if other.Meta.Name != s.cfg.Name {
 			out = append(out, other.Spec.Gossip)
 		}
 	}
+
 	for _, n := range nodes {
 		switch {
 		case n.Status.Gossip != "":
@@ -332,6 +410,7 @@ func (s *Server) listGossipSeeds() []string {
 			out = append(out, net.JoinHostPort(n.Status.Address, port))
 		}
 	}
+
 	return out
 }
 
@@ -341,6 +420,7 @@ func getIP(host string) string {
 	if net.ParseIP(host) == nil {
 		return ""
 	}
+
 	return host
 }
 

@@ -25,14 +25,17 @@ import (
 // start runs a server with its data in dir until stop is called.
 func start(t *testing.T, dir string, change ...func(*Config)) (s *Server, stop func()) {
 	t.Helper()
+
 	cfg := Config{Name: "s1", DataDir: dir, Listen: "127.0.0.1:0", Gossip: "127.0.0.1:0", InMemory: true}
 	for _, f := range change {
 		f(&cfg)
 	}
+
 	s, err := Open(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
@@ -41,13 +44,16 @@ func start(t *testing.T, dir string, change ...func(*Config)) (s *Server, stop f
 		if stopped {
 			return
 		}
+
 		stopped = true
 		cancel()
+
 		if err := <-done; err != nil {
 			t.Errorf("server ended with: %v", err)
 		}
 	}
 	t.Cleanup(stop)
+
 	select {
 	case <-s.Ready():
 	case err := <-done:
@@ -55,36 +61,52 @@ func start(t *testing.T, dir string, change ...func(*Config)) (s *Server, stop f
 	case <-time.After(30 * time.Second):
 		t.Fatal("server does not become ready")
 	}
+
 	return s, stop
 }
 
 func admin(t *testing.T, s *Server, dir string) *client.Client {
 	t.Helper()
+
 	token, err := os.ReadFile(filepath.Join(dir, AdminTokenFile))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	roots, err := pki.LoadRoots(filepath.Join(dir, CACertFile))
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := client.New(client.Config{Addresses: []string{"https://" + s.Addr()}, Token: strings.TrimSpace(string(token)), TLS: roots})
+
+	c, err := client.New(client.Config{
+		Addresses: []string{"https://" + s.Addr()},
+		Token:     strings.TrimSpace(string(token)),
+		TLS:       roots,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(c.Close)
+
 	return c
 }
 
-func etcd(c *Config) { c.InMemory, c.NoSync = false, true }
+func etcd(c *Config) {
+	c.InMemory = false
+	c.NoSync = true
+}
 
 func TestDataDirectoryInUse(t *testing.T) {
 	dir := t.TempDir()
 	_, stop := start(t, dir, etcd)
 	second := Config{Name: "s1", DataDir: dir, Listen: "127.0.0.1:0", Gossip: "127.0.0.1:0"}
-	if _, err := Open(t.Context(), second); err == nil || !strings.Contains(err.Error(), "is in use by another clusterd server") {
+
+	_, err := Open(t.Context(), second)
+	if err == nil || !strings.Contains(err.Error(), "is in use by another clusterd server") {
 		t.Errorf("second server with the same data directory: %v", err)
 	}
+
 	stop()
 	start(t, dir, etcd)
 }
@@ -93,21 +115,27 @@ func TestRestartKeepsCluster(t *testing.T) {
 	dir := t.TempDir()
 	s, stop := start(t, dir, etcd)
 	c := admin(t, s, dir)
+
 	me, err := client.Of(c, api.Servers).Get(t.Context(), "", "s1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if me.Spec.Address != s.Addr() || me.Spec.Gossip == "" {
 		t.Errorf("registered as %+v", me.Spec)
 	}
+
 	for _, f := range []string{AdminTokenFile, keysFile, filepath.Join(identityDir, "identity.pem")} {
 		if st, err := os.Stat(filepath.Join(dir, f)); err != nil || st.Mode().Perm() != 0o600 {
 			t.Errorf("%s: %v %v", f, st, err)
 		}
 	}
-	if _, err := client.Of(c, api.Namespaces).Create(t.Context(), &api.Namespace{Meta: api.Meta{Name: "shop"}}); err != nil {
+
+	if _, err := client.Of(c, api.Namespaces).Create(t.Context(),
+		&api.Namespace{Meta: api.Meta{Name: "shop"}}); err != nil {
 		t.Fatal(err)
 	}
+
 	stop()
 
 	s, _ = start(t, dir, etcd)
@@ -115,6 +143,7 @@ func TestRestartKeepsCluster(t *testing.T) {
 	if _, err := client.Of(c, api.Namespaces).Get(t.Context(), "", "shop"); err != nil {
 		t.Error(err)
 	}
+
 	tokens, _, err := client.Of(c, api.Tokens).List(t.Context(), "", nil)
 	if err != nil || len(tokens) != 1 {
 		t.Errorf("%d tokens after a restart: %v", len(tokens), err)
@@ -129,72 +158,102 @@ func TestAdminToken(t *testing.T) {
 	s, stop := start(t, dir, etcd)
 	first := admin(t, s, dir)
 	own := pki.NewUserToken()
-	if _, err := client.Of(first, api.Tokens).Create(t.Context(), &api.Token{Meta: api.Meta{Name: own.ID}, Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: own.Hash()}}); err != nil {
+
+	_, err := client.Of(first, api.Tokens).Create(t.Context(), &api.Token{
+		Meta: api.Meta{Name: own.ID},
+		Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: own.Hash()},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	path := filepath.Join(dir, AdminTokenFile)
+
 	was, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	admins := func(s *Server, want ...string) {
 		t.Helper()
+
 		tokens, _, err := client.Of(s.system, api.Tokens).List(t.Context(), "", nil)
 		var got []string
 		for _, tok := range tokens {
 			got = append(got, tok.Meta.Name)
 		}
+
 		slices.Sort(want)
-		if slices.Sort(got); err != nil || !slices.Equal(got, want) {
+		slices.Sort(got)
+
+		if err != nil || !slices.Equal(got, want) {
 			t.Errorf("tokens are %v, want %v: %v", got, want, err)
 		}
 	}
 	id := func() string {
 		t.Helper()
+
 		b, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		tok, err := pki.ParseUserToken(string(b))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return tok.ID
 	}
 	old := id()
 	stop()
+
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
+
 	s, stop = start(t, dir, etcd)
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("deleted admin.token after a restart: %v", err)
 	}
+
 	admins(s, old, own.ID)
 
 	for _, there := range []string{"", string(was), pki.NewUserToken().Reveal(), "no token"} {
 		stop()
-		if err := errors.Join(os.WriteFile(path, []byte(there), 0o600), os.WriteFile(filepath.Join(dir, adminTokenDueFile), nil, 0o600)); err != nil {
+
+		err := errors.Join(os.WriteFile(path, []byte(there), 0o600),
+			os.WriteFile(filepath.Join(dir, adminTokenDueFile), nil, 0o600))
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		s, stop = start(t, dir, etcd)
 		if _, err := client.Of(admin(t, s, dir), api.Servers).Get(t.Context(), "", "s1"); err != nil {
 			t.Error(err)
 		}
+
 		if id() == old {
 			t.Error("the previous token was not replaced")
 		}
+
 		admins(s, id(), own.ID)
 	}
+
 	stop()
 	valid := id()
+
 	if err := os.WriteFile(filepath.Join(dir, adminTokenDueFile), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	s, stop = start(t, dir, etcd)
-	if admins(s, valid, own.ID); id() != valid {
+	admins(s, valid, own.ID)
+
+	if id() != valid {
 		t.Error("a valid token was replaced")
 	}
+
 	stop()
 	s, _ = start(t, dir, etcd)
 	admins(s, valid, own.ID)
@@ -206,22 +265,28 @@ func TestAPIRequiresTLSAndToken(t *testing.T) {
 	if resp, err := http.Get("http://" + s.Addr() + "/v1/nodes"); err == nil && resp.StatusCode < 400 {
 		t.Errorf("plain HTTP: got status %s", resp.Status)
 	}
+
 	insecure := &tls.Config{InsecureSkipVerify: true}
 	for name, cfg := range map[string]client.Config{
 		"no token":    {TLS: insecure},
 		"wrong token": {TLS: insecure, Token: pki.NewUserToken().Reveal()},
 	} {
 		cfg.Addresses = []string{"https://" + s.Addr()}
+
 		c, err := client.New(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if _, _, err = client.Of(c, api.Nodes).List(t.Context(), "", nil); !api.Is(err, api.Unauthenticated) {
 			t.Errorf("%s: %v", name, err)
 		}
+
 		c.Close()
 	}
-	if _, err := tls.Dial("tcp", s.Addr(), &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}); err == nil {
+
+	_, err := tls.Dial("tcp", s.Addr(), &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12})
+	if err == nil {
 		t.Error("TLS 1.2 was accepted")
 	}
 }
@@ -229,17 +294,22 @@ func TestAPIRequiresTLSAndToken(t *testing.T) {
 func TestMetricsRequireToken(t *testing.T) {
 	dir := t.TempDir()
 	s, _ := start(t, dir)
+
 	resp, err := admin(t, s, dir).Do(t.Context(), client.Request{Method: http.MethodGet, Path: "/metrics"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	if b, err := io.ReadAll(resp.Body); err != nil || !strings.Contains(string(b), "clusterd_build_info") {
 		t.Errorf("got %.200s %v", b, err)
 	}
+
 	anonymous := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	defer anonymous.CloseIdleConnections()
-	if resp, err := anonymous.Get("https://" + s.Addr() + "/metrics"); err != nil || resp.StatusCode != http.StatusUnauthorized {
+
+	if resp, err := anonymous.Get("https://" + s.Addr() + "/metrics"); err != nil ||
+		resp.StatusCode != http.StatusUnauthorized {
 		t.Errorf("without a token: got %v, %v", resp, err)
 	}
 }
@@ -248,15 +318,18 @@ func TestStopEndsWatches(t *testing.T) {
 	dir := t.TempDir()
 	s, stop := start(t, dir)
 	c := admin(t, s, dir)
-	watching, ended := make(chan struct{}), make(chan struct{})
+	watching := make(chan struct{})
+	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
+
 		first := true
 		for _, err := range client.Of(c, api.Nodes).Watch(t.Context(), "", nil, 0) {
 			if first {
 				close(watching)
 				first = false
 			}
+
 			if err != nil {
 				return
 			}
@@ -265,9 +338,11 @@ func TestStopEndsWatches(t *testing.T) {
 	<-watching
 	began := time.Now()
 	stop()
+
 	if took := time.Since(began); took > 10*time.Second {
 		t.Errorf("stopping took %s", took)
 	}
+
 	<-ended
 }
 
@@ -276,7 +351,12 @@ func TestConfigErrorsNameTheFlag(t *testing.T) {
 		"--data-dir is required":                  {},
 		`start with a letter, got "Not a name"`:   {DataDir: "x", Name: "Not a name"},
 		`--listen must be host:port, got "a:b:c"`: {DataDir: "x", Name: "s1", Listen: "a:b:c"},
-		"must not overlap":                        {DataDir: "x", Name: "s1", Pods: netip.MustParsePrefix("10.0.0.0/8"), Services: netip.MustParsePrefix("10.96.0.0/16")},
+		"must not overlap": {
+			DataDir:  "x",
+			Name:     "s1",
+			Pods:     netip.MustParsePrefix("10.0.0.0/8"),
+			Services: netip.MustParsePrefix("10.96.0.0/16"),
+		},
 	} {
 		if _, err := c.withDefaults(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
@@ -288,9 +368,11 @@ func TestLostKeysAreNotReplaced(t *testing.T) {
 	dir := t.TempDir()
 	_, stop := start(t, dir, etcd)
 	stop()
+
 	if err := os.Remove(filepath.Join(dir, keysFile)); err != nil {
 		t.Fatal(err)
 	}
+
 	_, err := Open(t.Context(), Config{Name: "s1", DataDir: dir, Listen: "127.0.0.1:0", Gossip: "127.0.0.1:0"})
 	if err == nil || !strings.Contains(err.Error(), "restore") {
 		t.Errorf("got %v", err)
@@ -301,15 +383,22 @@ func TestLostKeysAreNotReplaced(t *testing.T) {
 // token, and that no keys are written.
 func TestJoinVerifiesCA(t *testing.T) {
 	s, _ := start(t, t.TempDir())
+
 	dir := t.TempDir()
 	began := time.Now()
 	_, err := Open(t.Context(), Config{
-		Name: "s2", DataDir: dir, Listen: "127.0.0.1:0", Gossip: "127.0.0.1:0", Peer: freeAddr(t),
-		Join: []string{s.Addr()}, JoinToken: pki.NewJoinToken(strings.Repeat("0", 64)).Reveal(),
+		Name:      "s2",
+		DataDir:   dir,
+		Listen:    "127.0.0.1:0",
+		Gossip:    "127.0.0.1:0",
+		Peer:      freeAddr(t),
+		Join:      []string{s.Addr()},
+		JoinToken: pki.NewJoinToken(strings.Repeat("0", 64)).Reveal(),
 	})
 	if _, isPinError := errors.AsType[*pki.PinError](err); !isPinError || time.Since(began) > 20*time.Second {
 		t.Errorf("after %s: %v", time.Since(began), err)
 	}
+
 	if _, err := os.Stat(filepath.Join(dir, keysFile)); err == nil {
 		t.Error("the keys file exists")
 	}
@@ -320,28 +409,49 @@ func TestJoinVerifiesCA(t *testing.T) {
 func TestFailedJoinContinues(t *testing.T) {
 	first, _ := start(t, t.TempDir(), etcd)
 	tok := pki.NewJoinToken(first.creds.current.Load().ca.Pin())
-	if _, err := client.Of(first.system, api.Tokens).Create(t.Context(), &api.Token{Meta: api.Meta{Name: tok.ID}, Spec: api.TokenSpec{Role: api.RoleServer, Hash: tok.Hash(), MaxUses: 1}}); err != nil {
+
+	_, err := client.Of(first.system, api.Tokens).Create(t.Context(), &api.Token{
+		Meta: api.Meta{Name: tok.ID},
+		Spec: api.TokenSpec{Role: api.RoleServer, Hash: tok.Hash(), MaxUses: 1},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir := t.TempDir()
-	cfg := Config{Name: "s2", DataDir: dir, Listen: "127.0.0.1:0", Gossip: "127.0.0.1:0", Peer: taken.Addr().String(), JoinToken: tok.Reveal()}
+	cfg := Config{
+		Name:      "s2",
+		DataDir:   dir,
+		Listen:    "127.0.0.1:0",
+		Gossip:    "127.0.0.1:0",
+		Peer:      taken.Addr().String(),
+		JoinToken: tok.Reveal(),
+	}
 	if _, err := Open(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "needs --join") {
 		t.Errorf("token without --join: %v", err)
 	}
+
 	cfg.Join = []string{first.Addr()}
 	if _, err := Open(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "empty "+dir) {
 		t.Fatalf("start while the peer port is in use: %v", err)
 	}
+
 	taken.Close()
-	second, stop := start(t, dir, etcd, func(c *Config) { c.Name, c.Peer = "s2", cfg.Peer })
+	second, stop := start(t, dir, etcd, func(c *Config) {
+		c.Name = "s2"
+		c.Peer = cfg.Peer
+	})
 	defer stop()
+
 	if _, err := client.Of(second.system, api.Tokens).Get(t.Context(), "", tok.ID); err != nil {
 		t.Errorf("the server does not have the state of the joined cluster: %v", err)
 	}
+
 	if _, err := os.Stat(filepath.Join(dir, storeMembersFile)); err == nil {
 		t.Error("the saved store members were not removed after the start")
 	}
@@ -351,12 +461,15 @@ func TestFailedJoinContinues(t *testing.T) {
 func TestUnchangedStatusIsNotWritten(t *testing.T) {
 	s, _ := start(t, t.TempDir())
 	written := regexp.MustCompile(`clusterd_api_request_seconds_count\{[^}]*kind="Server",verb="status"\} (\d+)`)
+
 	count := func() string { return strings.Join(written.FindStringSubmatch(scrapeMetrics(t, s)), " ") }
 	for count() == "" {
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	before := count()
 	time.Sleep(2500 * time.Millisecond) // more than two intervals
+
 	if after := count(); after != before {
 		t.Errorf("status writes of an idle server: %s, before %s", after, before)
 	}

@@ -24,7 +24,13 @@ type signals struct {
 }
 
 func newSignals(g gossip.Source, hub *tunnel.Hub) *signals {
-	return &signals{gossip: g, hub: hub, machines: newMachineProber(dialMachine), changed: make(chan struct{}, 1), startedAt: time.Now()}
+	return &signals{
+		gossip:    g,
+		hub:       hub,
+		machines:  newMachineProber(dialMachine),
+		changed:   make(chan struct{}, 1),
+		startedAt: time.Now(),
+	}
 }
 
 // Gossip returns the gossip state of each node. A process with many hollow nodes is one gossip
@@ -37,11 +43,13 @@ func (s *signals) Gossip() map[string]health.Gossip {
 			out[node] = newGossipHealth(m)
 		}
 	}
+
 	for _, m := range members {
 		if node, ok := getNodeName(m); ok {
 			out[node] = newGossipHealth(m)
 		}
 	}
+
 	return out
 }
 
@@ -61,22 +69,31 @@ func (s *signals) Machines(silent map[string]string) map[string]health.Machine {
 	if len(silent) == 0 {
 		return s.machines.setTargets(nil)
 	}
+
 	addresses := maps.Clone(silent)
 	for _, m := range s.gossip.Members() {
-		if node, ok := getNodeName(m); ok && silent[node] == "" { // nodes of earlier versions do not report their address
+		node, ok := getNodeName(m)
+		if ok && silent[node] == "" { // nodes of earlier versions do not report their address
 			addresses[node] = m.Addr
 		}
+
 		for _, node := range m.GroupNodes() {
 			delete(addresses, node)
 		}
 	}
-	maps.DeleteFunc(addresses, func(node, address string) bool { _, asked := silent[node]; return !asked || address == "" })
+
+	maps.DeleteFunc(addresses, func(node, address string) bool {
+		_, asked := silent[node]
+		return !asked || address == ""
+	})
+
 	out := s.machines.setTargets(addresses)
 	for node := range silent {
 		if _, probed := addresses[node]; !probed {
 			out[node] = health.Machine{State: health.MachineSilent, Since: s.startedAt}
 		}
 	}
+
 	return out
 }
 
@@ -95,6 +112,7 @@ func (s *signals) isDead(server string, joined time.Time) bool {
 			return true
 		}
 	}
+
 	return time.Since(s.startedAt) > newServerGrace && time.Since(joined) > newServerGrace
 }
 
@@ -111,6 +129,7 @@ func (s *signals) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { s.machines.run(ctx) })
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -119,6 +138,7 @@ func (s *signals) Run(ctx context.Context) error {
 		case <-s.hub.Changes():
 		case <-s.machines.changed:
 		}
+
 		select {
 		case s.changed <- struct{}{}:
 		default:

@@ -27,12 +27,19 @@ func TestGossipOfHollowNodes(t *testing.T) {
 	g.Set("node:h-2", gossip.Dead)
 	g.Set("node:w1", gossip.Alive)
 	g.Set("server:s1", gossip.Alive)
+
 	got := newSignals(crewed{g}, tunnel.NewHub(nil)).Gossip()
-	for name, want := range map[string]health.GossipState{"h-1": health.GossipAlive, "h-2": health.GossipDead, "h-3": health.GossipAlive, "w1": health.GossipAlive} {
+	for name, want := range map[string]health.GossipState{
+		"h-1": health.GossipAlive,
+		"h-2": health.GossipDead,
+		"h-3": health.GossipAlive,
+		"w1":  health.GossipAlive,
+	} {
 		if got[name].State != want {
 			t.Errorf("%s: got %q, want %q", name, got[name].State, want)
 		}
 	}
+
 	if len(got) != 4 {
 		t.Errorf("got %v, want 4 nodes", got)
 	}
@@ -52,10 +59,15 @@ func TestMachinesOfSilentNodes(t *testing.T) {
 	go func() { defer close(ended); s.Run(ctx) }()
 	defer func() { cancel(); <-ended }()
 	silent := map[string]string{"h-1": l.Addr().String(), "w1": l.Addr().String(), "w2": ""}
-	if got := s.Machines(silent); got["h-1"].State != health.MachineSilent || got["w1"].State != health.MachineUnknown || got["w2"].State != health.MachineSilent {
+
+	got := s.Machines(silent)
+	if got["h-1"].State != health.MachineSilent || got["w1"].State != health.MachineUnknown ||
+		got["w2"].State != health.MachineSilent {
 		t.Errorf("before the probe: %v", got)
 	}
+
 	<-s.Changes()
+
 	if got := s.Machines(silent); got["w1"].State != health.MachineOpen {
 		t.Errorf("after the probe: %v", got)
 	}
@@ -72,6 +84,7 @@ func TestNewServerIsNotDead(t *testing.T) {
 		joined := time.Now()
 		check := func(when string, want ...bool) {
 			t.Helper()
+
 			for i, name := range []string{"s2", "s3"} {
 				if got := w.isDead(name, joined); got != want[i] {
 					t.Errorf("%s: isDead(%s) = %v, want %v", when, name, got, want[i])
@@ -88,6 +101,7 @@ func TestNewServerIsNotDead(t *testing.T) {
 		joined = time.Now().Add(time.Minute)
 		time.Sleep(time.Minute + newServerGrace + time.Second)
 		g.Set("server:s3", gossip.Alive)
+
 		if !w.isDead("s2", joined) || !w.isDead("s4", joined) || w.isDead("s3", joined) {
 			t.Error("want unknown servers to be dead after newServerGrace, and known ones not")
 		}

@@ -24,12 +24,15 @@ const SocketFile = "admin.sock"
 // name. The server keeps running if the socket fails.
 func (s *Server) serveSocket(ctx context.Context) error {
 	path := filepath.Join(s.cfg.DataDir, SocketFile)
+
 	l, err := listenSocket(path)
 	if err != nil {
 		s.log.Warn("admin socket unavailable", "path", path, "error", err)
 		<-ctx.Done()
+
 		return nil
 	}
+
 	h := &http.Server{
 		Handler:           s.api.InProcess(apiserver.Identity{Role: apiserver.RoleUser, Name: "root@" + s.cfg.Name}),
 		ReadHeaderTimeout: 10 * time.Second,
@@ -37,9 +40,11 @@ func (s *Server) serveSocket(ctx context.Context) error {
 		ErrorLog:          s.log.Named("socket").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
 	defer context.AfterFunc(ctx, func() { h.Close() })()
+
 	if err := h.Serve(rootListener{l, s.log}); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
+
 	return nil
 }
 
@@ -50,14 +55,17 @@ func listenSocket(path string) (*net.UnixListener, error) {
 			return nil, err
 		}
 	}
+
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
 		return nil, err
 	}
+
 	if err := os.Chmod(path, 0o600); err != nil {
 		l.Close()
 		return nil, err
 	}
+
 	return l, nil
 }
 
@@ -75,13 +83,16 @@ func (l rootListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		uid, err := getPeerUID(c)
 		if err == nil && !isTrusted(uid, os.Geteuid()) {
 			err = fmt.Errorf("user %d is not root", uid)
 		}
+
 		if err == nil {
 			return c, nil
 		}
+
 		l.log.Warn("connection to the admin socket rejected", "error", err)
 		c.Close()
 	}

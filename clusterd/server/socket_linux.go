@@ -11,6 +11,7 @@ func getPeerUID(c *net.UnixConn) (uint32, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	var cred *syscall.Ucred
 	var credErr error
 	if err := raw.Control(func(fd uintptr) {
@@ -18,8 +19,10 @@ func getPeerUID(c *net.UnixConn) (uint32, error) {
 	}); err != nil {
 		return 0, err
 	}
+
 	if credErr != nil {
 		return 0, credErr
 	}
+
 	return cred.Uid, nil
 }

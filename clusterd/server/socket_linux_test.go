@@ -21,53 +21,70 @@ import (
 // that the audit log has this request, and that the socket works after a restart.
 func TestAdminSocket(t *testing.T) {
 	dir := t.TempDir()
+
 	s, stop := start(t, dir, etcd)
 	all := client.Of(admin(t, s, dir), api.Tokens)
 	there, _, err := all.List(t.Context(), "", nil)
 	if err != nil || len(there) != 1 {
 		t.Fatalf("%d tokens (%v)", len(there), err)
 	}
+
 	if err := all.Delete(t.Context(), "", there[0].Meta.Name, ""); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, _, err := all.List(t.Context(), "", nil); !api.Is(err, api.Unauthenticated) {
 		t.Errorf("request with a deleted token: %v", err)
 	}
+
 	path := filepath.Join(dir, SocketFile)
 	local := func() *client.Kind[*api.Token] {
 		c, err := client.New(client.Config{Socket: path})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Cleanup(c.Close)
+
 		return client.Of(c, api.Tokens)
 	}
+
 	fi, err := os.Lstat(path)
 	if err != nil || fi.Mode().Perm() != 0o600 {
 		t.Fatalf("the socket is %v (%v)", fi, err)
 	}
+
 	tok := pki.NewUserToken()
-	if _, err := local().Create(t.Context(), &api.Token{Meta: api.Meta{Name: tok.ID}, Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: tok.Hash()}}); err != nil {
+	if _, err := local().Create(t.Context(), &api.Token{
+		Meta: api.Meta{Name: tok.ID},
+		Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: tok.Hash()},
+	}); err != nil {
 		t.Fatal(err)
 	}
+
 	roots, err := pki.LoadRoots(filepath.Join(dir, CACertFile))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c, err := client.New(client.Config{Addresses: []string{"https://" + s.Addr()}, Token: tok.Reveal(), TLS: roots})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	if _, _, err := client.Of(c, api.Tokens).List(t.Context(), "", nil); err != nil {
 		t.Errorf("with the new token: %v", err)
 	}
+
 	log, err := os.ReadFile(filepath.Join(dir, auditFile))
 	if err != nil || !strings.Contains(string(log), `"who":"user:root@s1"`) || !strings.Contains(string(log), tok.ID) {
 		t.Errorf("audit log: %s (%v)", log, err)
 	}
+
 	stop()
 	start(t, dir, etcd)
+
 	if _, _, err := local().List(t.Context(), "", nil); err != nil {
 		t.Errorf("after a restart: %v", err)
 	}
@@ -79,6 +96,7 @@ func TestAdminSocketRejectsUsers(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to connect as another user")
 	}
+
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: "@" + t.Name(), Net: "unix"}) // abstract sockets have no mode
 	if err != nil {
 		t.Fatal(err)
@@ -90,20 +108,26 @@ func TestAdminSocketRejectsUsers(t *testing.T) {
 			if err != nil {
 				return
 			}
+
 			c.Write([]byte("in"))
 			c.Close()
 		}
 	}()
+
 	connectAs := func(uid int) string {
 		received := make(chan string)
 		go func() {
 			runtime.LockOSThread() // never unlocked, so the thread ends with the goroutine
+
 			if uid != 0 {
 				const unchanged = ^uintptr(0)
-				if _, _, err := syscall.RawSyscall(syscall.SYS_SETRESUID, unchanged, uintptr(uid), unchanged); err != 0 {
+
+				_, _, err := syscall.RawSyscall(syscall.SYS_SETRESUID, unchanged, uintptr(uid), unchanged)
+				if err != 0 {
 					t.Error(err)
 				}
 			}
+
 			c, err := net.Dial("unix", "@"+t.Name())
 			if err != nil {
 				received <- err.Error()
@@ -115,19 +139,23 @@ func TestAdminSocketRejectsUsers(t *testing.T) {
 			n, _ := c.Read(b)
 			received <- string(b[:n])
 		}()
+
 		return <-received
 	}
 	if got := connectAs(65534); got != "" {
 		t.Errorf("user nobody received %q, want a closed connection", got)
 	}
+
 	if got := connectAs(0); got != "in" {
 		t.Errorf("root received %q, want in", got)
 	}
+
 	for uid, own := range map[uint32]int{1000: 0, 65534: 1000, 1: -1} {
 		if isTrusted(uid, own) {
 			t.Errorf("isTrusted(%d, %d) = true", uid, own)
 		}
 	}
+
 	if !isTrusted(0, 1000) || !isTrusted(1000, 1000) {
 		t.Error("root and the user of the server must be trusted")
 	}

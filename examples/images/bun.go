@@ -32,27 +32,37 @@ func installBun(root string) error {
 	if !ok {
 		return fmt.Errorf("bun does not exist for %s", runtime.GOARCH)
 	}
+
 	dir, err := os.MkdirTemp("", "bun-*")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	if _, err := run(dir, "npm", "pack", "--silent", pkg+"@"+bunVersion); err != nil {
 		return err
 	}
+
 	archives, err := filepath.Glob(filepath.Join(dir, "*.tgz"))
 	if err != nil {
 		return err
 	}
+
 	if len(archives) != 1 {
 		return fmt.Errorf("npm pack %s created %d archives, want 1", pkg, len(archives))
 	}
+
 	bin := filepath.Join(root, "usr/local/bin")
 	if err := os.MkdirAll(bin, 0o755); err != nil {
 		return err
 	}
-	if _, err := run(dir, "tar", "-xzf", archives[0], "--no-same-owner", "--strip-components=2", "-C", bin, "package/bin/bun"); err != nil {
+
+	_, err = run(
+		dir, "tar", "-xzf", archives[0], "--no-same-owner", "--strip-components=2", "-C", bin, "package/bin/bun",
+	)
+	if err != nil {
 		return err
 	}
+
 	return os.Chmod(filepath.Join(bin, "bun"), 0o755)
 }

@@ -24,30 +24,42 @@ func unpack(debs, root string, packages ...string) error {
 	if err := os.MkdirAll(debs, 0o755); err != nil {
 		return err
 	}
+
 	all, err := closure(packages)
 	if err != nil {
 		return err
 	}
+
 	// Current Debian has links instead of these directories. Create them before the packages do.
 	for _, d := range []string{"bin", "sbin", "lib", "lib64"} {
 		if err := os.MkdirAll(filepath.Join(root, "usr", d), 0o755); err != nil {
 			return err
 		}
+
 		if err := os.Symlink("usr/"+d, filepath.Join(root, d)); err != nil {
 			return err
 		}
 	}
+
 	files, err := download(debs, all)
 	if err != nil {
 		return err
 	}
+
 	for _, deb := range files {
 		// Keep the links that were created above.
-		cmd := exec.Command("sh", "-c", `dpkg-deb --fsys-tarfile "$0" | tar -x --keep-directory-symlink --no-same-owner -C "$1"`, deb, root)
+		cmd := exec.Command(
+			"sh",
+			"-c",
+			`dpkg-deb --fsys-tarfile "$0" | tar -x --keep-directory-symlink --no-same-owner -C "$1"`,
+			deb,
+			root,
+		)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("unpack %s: %w: %s", filepath.Base(deb), err, out)
 		}
 	}
+
 	return nil
 }
 
@@ -55,19 +67,26 @@ func unpack(debs, root string, packages ...string) error {
 func closure(packages []string) ([]string, error) {
 	all := slices.Clone(packages)
 	for asked := 0; asked < len(all); { // ask for many packages at once: apt reads its lists each time
-		args := []string{"depends", "--no-recommends", "--no-suggests", "--no-conflicts", "--no-breaks", "--no-replaces", "--no-enhances"}
+		args := []string{
+			"depends", "--no-recommends", "--no-suggests", "--no-conflicts", "--no-breaks", "--no-replaces",
+			"--no-enhances",
+		}
+
 		out, err := run("", "apt-cache", append(args, all[asked:]...)...)
 		if err != nil {
 			return nil, fmt.Errorf("%w: run apt-get update if the package lists are missing", err)
 		}
+
 		asked = len(all)
 		for line := range strings.Lines(out) {
 			_, dep, ok := strings.Cut(strings.TrimSpace(line), "Depends: ")
-			if ok && library.MatchString(dep) && !needless.MatchString(dep) && !strings.Contains(dep, ":") && !slices.Contains(all, dep) {
+			if ok && library.MatchString(dep) && !needless.MatchString(dep) && !strings.Contains(dep, ":") &&
+				!slices.Contains(all, dep) {
 				all = append(all, dep)
 			}
 		}
 	}
+
 	return all, nil
 }
 
@@ -78,31 +97,39 @@ func download(debs string, names []string) (files []string, err error) {
 		if len(found) == 0 {
 			return ""
 		}
+
 		return found[len(found)-1]
 	}
+
 	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return find(name) != "" })
 	if len(missing) > 0 {
 		if _, err := run(debs, "apt-get", append([]string{"download", "-q"}, missing...)...); err != nil {
 			return nil, err
 		}
 	}
+
 	for _, name := range names {
 		deb := find(name)
 		if deb == "" {
 			return nil, fmt.Errorf("apt-get download %s created no file in %s", name, debs)
 		}
+
 		files = append(files, deb)
 	}
+
 	return files, nil
 }
 
 func run(dir, name string, args ...string) (string, error) {
 	cmd := exec.Command(name, args...)
 	cmd.Dir = dir
+
 	var out, errOut bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errOut
+	cmd.Stdout = &out
+	cmd.Stderr = &errOut
 	if err := cmd.Run(); err != nil {
 		return "", fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, strings.TrimSpace(errOut.String()))
 	}
+
 	return out.String(), nil
 }

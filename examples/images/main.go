@@ -33,12 +33,14 @@ var recipes = map[string]recipe{"nginx": nginx, "postgres": postgres, "bun": bun
 func main() {
 	out := flag.String("out", ".cache/images", "directory for the images and the downloaded packages")
 	flag.Parse()
+
 	for _, name := range flag.Args() {
 		r, ok := recipes[name]
 		err := fmt.Errorf("unknown image: use nginx, postgres or bun")
 		if ok {
 			err = r.build(*out, name)
 		}
+
 		if err != nil {
 			fmt.Fprintf(os.Stderr, "images: %s: %s\n", name, err)
 			os.Exit(1)
@@ -53,36 +55,48 @@ func (r recipe) build(out, name string) error {
 		_, err := os.Stat(tarOf(out, name, tag))
 		missing = missing || err != nil
 	}
+
 	if !missing {
 		fmt.Printf("images: %s exists; delete %s to build it again\n", name, out)
 		return nil
 	}
+
 	root, err := os.MkdirTemp("", "rootfs-*")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(root)
 	fmt.Println("images: downloading the Debian packages for", name)
+
 	if err := unpack(filepath.Join(out, "debs"), root, append(r.packages, "bash", "busybox-static")...); err != nil {
 		return err
 	}
+
 	if err := furnish(root); err != nil {
 		return err
 	}
+
 	if err := r.furnish(root); err != nil {
 		return err
 	}
+
 	for _, tag := range r.tags {
 		if r.change != nil {
 			if err := r.change(root, tag); err != nil {
 				return err
 			}
 		}
-		if err := writeImage(root, "docker.io/"+cmp.Or(r.owner, "library")+"/"+name+":"+tag, tarOf(out, name, tag), r.config); err != nil {
+
+		err := writeImage(
+			root, "docker.io/"+cmp.Or(r.owner, "library")+"/"+name+":"+tag, tarOf(out, name, tag), r.config,
+		)
+		if err != nil {
 			return fmt.Errorf("%s: %w", tag, err)
 		}
+
 		fmt.Println("images: built", tarOf(out, name, tag))
 	}
+
 	return nil
 }
 

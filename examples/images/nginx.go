@@ -28,6 +28,7 @@ var nginx = recipe{
 				return err
 			}
 		}
+
 		return os.WriteFile(filepath.Join(root, "etc/nginx/nginx.conf"), nginxConf, 0o644)
 	},
 	change: func(root, tag string) error {
@@ -35,6 +36,7 @@ var nginx = recipe{
 		if err := os.WriteFile(filepath.Join(root, "srv/www/index.html"), []byte(html), 0o644); err != nil {
 			return fmt.Errorf("write the page: %w", err)
 		}
+
 		return nil
 	},
 	config: v1.Config{

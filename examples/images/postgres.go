@@ -20,11 +20,14 @@ var postgres = recipe{
 				return err
 			}
 		}
+
 		return os.WriteFile(filepath.Join(root, "usr/local/bin/postgres-entrypoint"), postgresEntrypoint, 0o755)
 	},
 	config: v1.Config{
-		Entrypoint:   []string{"/usr/local/bin/postgres-entrypoint"},
-		Env:          []string{"PATH=/usr/lib/postgresql/15/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"},
+		Entrypoint: []string{"/usr/local/bin/postgres-entrypoint"},
+		Env: []string{
+			"PATH=/usr/lib/postgresql/15/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+		},
 		ExposedPorts: map[string]struct{}{"5432/tcp": {}},
 		StopSignal:   "SIGINT", // close sessions and write a checkpoint
 	},

@@ -29,14 +29,17 @@ func furnish(root string) error {
 			return err
 		}
 	}
+
 	if err := os.Chmod(filepath.Join(root, "tmp"), 0o1777); err != nil {
 		return err
 	}
+
 	for _, d := range []string{"doc", "man", "locale", "lintian", "info", "bug", "bash-completion", "menu"} {
 		if err := os.RemoveAll(filepath.Join(root, "usr/share", d)); err != nil {
 			return err
 		}
 	}
+
 	for path, content := range map[string]string{
 		"etc/passwd":        passwd,
 		"etc/group":         group,
@@ -46,24 +49,31 @@ func furnish(root string) error {
 			return err
 		}
 	}
+
 	// Add busybox for the usual tools that no package contains.
 	busybox := filepath.Join(root, "usr/bin/busybox")
+
 	applets, err := run("", busybox, "--list")
 	if err != nil {
 		return err
 	}
+
 	for _, name := range strings.Fields(applets) {
 		taken := false
 		for _, d := range []string{"usr/bin", "usr/sbin"} {
 			_, err := os.Lstat(filepath.Join(root, d, name))
 			taken = taken || err == nil
 		}
+
 		if taken {
 			continue
 		}
-		if err := os.Symlink("busybox", filepath.Join(root, "usr/bin", name)); err != nil && !errors.Is(err, os.ErrExist) {
+
+		err := os.Symlink("busybox", filepath.Join(root, "usr/bin", name))
+		if err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -23,24 +23,34 @@ func (a *Access) validate(hostNetwork *bool) error {
 	if !a.HasRules() {
 		return nil
 	}
+
 	if Deref(hostNetwork) {
-		return fmt.Errorf("cannot be combined with host_network, whose pods have the address of their node: remove one of them")
+		return fmt.Errorf(
+			"cannot be combined with host_network, whose pods have the address of their node: remove one of them",
+		)
 	}
+
 	var errs Errors
 	check := func(field string, entries []string, acceptsHosts bool) {
 		if len(entries) > MaxPeers {
 			errs.Addf(field, "must have at most %d entries, got %d", MaxPeers, len(entries))
 		}
+
 		for i, entry := range entries {
 			p, err := ParsePeer(entry, DefaultNamespace)
 			if err == nil && p.Type == PeerHost && !acceptsHosts {
-				err = fmt.Errorf("%q is a DNS name, which cannot identify a client: use its address, or namespace/name for an app", entry)
+				err = fmt.Errorf(
+					"%q is a DNS name, which cannot identify a client: use its address, or namespace/name for an app",
+					entry,
+				)
 			}
+
 			errs.Add(index(field, i), err)
 		}
 	}
 	check("from", a.From, false)
 	check("to", a.To, true)
+
 	return errs.Err()
 }
 
@@ -78,6 +88,7 @@ func ParsePeerPort(s string) (PeerPort, error) {
 	if err != nil || n == 0 || checkOneOf(protocol, "tcp", "udp") != nil {
 		return PeerPort{}, fmt.Errorf("port must be a number from 1 to 65535, such as 443 or 53/udp, got %q", s)
 	}
+
 	return PeerPort{uint16(n), protocol == "udp"}, nil
 }
 
@@ -85,6 +96,7 @@ func (p PeerPort) String() string {
 	if p.IsUDP {
 		return fmt.Sprintf("%d/udp", p.Number)
 	}
+
 	return fmt.Sprint(p.Number)
 }
 
@@ -92,21 +104,27 @@ var peerKeywords = map[string]PeerType{"outside": PeerOutside, "nodes": PeerNode
 
 // ParsePeer parses an entry of an Access in the given namespace.
 func ParsePeer(entry, namespace string) (p Peer, err error) {
-	s, port, hasPort := entry, "", false
+	s := entry
+	port := ""
+	hasPort := false
 	if rest, ok := strings.CutPrefix(entry, "["); ok && strings.Contains(rest, "]:") {
 		s, port, hasPort = strings.Cut(rest, "]:")
 	} else if strings.Count(entry, ":") == 1 && !strings.Contains(entry, "://") {
 		s, port, hasPort = strings.Cut(entry, ":")
 	}
+
 	if hasPort {
 		if p.Port, err = ParsePeerPort(port); err != nil {
 			return Peer{}, err
 		}
 	}
+
 	name := s
 	if before, after, ok := strings.Cut(s, "/"); ok {
-		namespace, name = before, after
+		namespace = before
+		name = after
 	}
+
 	p.Network, err = ParseAddressOrNetwork(s)
 	switch {
 	case err == nil:
@@ -114,23 +132,36 @@ func ParsePeer(entry, namespace string) (p Peer, err error) {
 	case peerKeywords[s] != 0:
 		p.Type = peerKeywords[s]
 	case CheckName(namespace) == nil && s == namespace+"/*":
-		p.Type, p.Namespace = PeerNamespace, namespace
+		p.Type = PeerNamespace
+		p.Namespace = namespace
 	case CheckName(namespace) == nil && CheckName(name) == nil:
-		p.Type, p.Namespace, p.Name = PeerWorkload, namespace, name
+		p.Type = PeerWorkload
+		p.Namespace = namespace
+		p.Name = name
 	case strings.HasSuffix(s, "."+ClusterDomain):
-		return Peer{}, fmt.Errorf("%q is a DNS name of the cluster: name the app instead, such as db or billing/db", entry)
+		return Peer{}, fmt.Errorf("%q is a DNS name of the cluster: name the app instead, such as db or billing/db",
+			entry)
 	case checkHostPattern(s) == nil:
-		p.Type, p.Name = PeerHost, s
+		p.Type = PeerHost
+		p.Name = s
 	default:
-		return Peer{}, fmt.Errorf("%q is not a peer: use an entry such as api, billing/report, billing/*, */*, outside, nodes, 10.0.0.0/8 or api.example.com:443", entry)
+		return Peer{}, fmt.Errorf(
+			"%q is not a peer: use an entry such as api, billing/report, billing/*, */*, outside, nodes, 10.0.0.0/8 or api.example.com:443",
+			entry,
+		)
 	}
+
 	return p, nil
 }
 
 // AccessGroups have what nodes need to enforce Access.
 var AccessGroups = &Kind[*AccessGroup]{
-	Name: "AccessGroup", Plural: "accessgroups", Aliases: []string{"accessgroup"}, Scope: Namespaced, Derived: true,
-	Doc: "Access rules and pod addresses of a workload, or the rules of a namespace. The access controller writes them for the nodes, but only if the cluster has a rule.",
+	Name:    "AccessGroup",
+	Plural:  "accessgroups",
+	Aliases: []string{"accessgroup"},
+	Scope:   Namespaced,
+	Derived: true,
+	Doc:     "Access rules and pod addresses of a workload, or the rules of a namespace. The access controller writes them for the nodes, but only if the cluster has a rule.",
 	Columns: []Column[*AccessGroup]{
 		{Name: "OF", Of: func(g *AccessGroup) string { return g.Spec.Of.String() }},
 		{Name: "PODS", Of: func(g *AccessGroup) string { return fmt.Sprint(len(g.Spec.Addresses)) }},
@@ -156,6 +187,7 @@ type AccessGroupStatus struct{}
 func (s AccessGroupSpec) Validate() error {
 	var errs Errors
 	errs.Add("access", s.Access.validate(nil))
+
 	return errs.Err()
 }
 
@@ -170,5 +202,6 @@ func WorkloadOf(p *Pod) Ref {
 	case p.Spec.Job != "":
 		return Jobs.Ref(p.Meta.Namespace, p.Spec.Job)
 	}
+
 	return Pods.Ref(p.Meta.Namespace, p.Meta.Name)
 }

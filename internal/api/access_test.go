@@ -15,10 +15,14 @@ var validPeers = map[string]Peer{
 	"*/*":                 {Type: PeerPods},
 	"outside":             {Type: PeerOutside},
 	"nodes":               {Type: PeerNodes},
-	"10.1.2.3/8:80/tcp":   {Type: PeerNetwork, Network: netip.MustParsePrefix("10.0.0.0/8"), Port: PeerPort{Number: 80}},
-	"fd00::1":             {Type: PeerNetwork, Network: netip.MustParsePrefix("fd00::1/128")},
-	"[fd00::/8]:443":      {Type: PeerNetwork, Network: netip.MustParsePrefix("fd00::/8"), Port: PeerPort{Number: 443}},
-	"*.example.com":       {Type: PeerHost, Name: "*.example.com"},
+	"10.1.2.3/8:80/tcp": {
+		Type:    PeerNetwork,
+		Network: netip.MustParsePrefix("10.0.0.0/8"),
+		Port:    PeerPort{Number: 80},
+	},
+	"fd00::1":        {Type: PeerNetwork, Network: netip.MustParsePrefix("fd00::1/128")},
+	"[fd00::/8]:443": {Type: PeerNetwork, Network: netip.MustParsePrefix("fd00::/8"), Port: PeerPort{Number: 443}},
+	"*.example.com":  {Type: PeerHost, Name: "*.example.com"},
 }
 
 func TestParsePeer(t *testing.T) {
@@ -27,7 +31,11 @@ func TestParsePeer(t *testing.T) {
 			t.Errorf("%s: got %+v (%v), want %+v", entry, got, err, want)
 		}
 	}
-	for _, entry := range []string{"", "*", "*/api", "a/b/c", "api:", "api:0", "api:http", "api:1/sctp", "10.0.0.256", "10.0.0.0/33", "https://example.com", "a.*.com", "db.shop.svc.cluster.local"} {
+
+	for _, entry := range []string{
+		"", "*", "*/api", "a/b/c", "api:", "api:0", "api:http", "api:1/sctp", "10.0.0.256", "10.0.0.0/33",
+		"https://example.com", "a.*.com", "db.shop.svc.cluster.local",
+	} {
 		if got, err := ParsePeer(entry, "shop"); err == nil {
 			t.Errorf("%q is accepted as %+v", entry, got)
 		}
@@ -38,6 +46,7 @@ func FuzzParsePeer(f *testing.F) {
 	for entry := range validPeers {
 		f.Add(entry)
 	}
+
 	f.Fuzz(func(t *testing.T, entry string) {
 		p, err := ParsePeer(entry, "shop")
 		if (err == nil) != (p.Type != 0) || p.Network.IsValid() != (p.Type == PeerNetwork) {

@@ -23,9 +23,11 @@ func TestKinds(t *testing.T) {
 					t.Errorf("Lookup(%q) = %v, %v; want %s", word, got, err, i.Name)
 				}
 			}
+
 			if names[i.Plural] || i.Doc == "" || i.Scope == 0 || len(k.Header(true)) == 0 {
 				t.Errorf("kind lacks a doc, scope or columns, or its plural is already used: %+v", i)
 			}
+
 			names[i.Plural] = true
 			checkFields(t, i.Name+".spec", i.Spec, map[reflect.Type]bool{})
 
@@ -33,14 +35,17 @@ func TestKinds(t *testing.T) {
 			if len(k.Row(o, true)) != len(k.Header(true)) {
 				t.Error("Row and Header return different numbers of columns")
 			}
+
 			b, err := json.Marshal(o)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			back := k.New()
 			if err := json.Unmarshal(b, back); err != nil || !reflect.DeepEqual(o, back) {
 				t.Errorf("object differs after encoding and decoding %s (%v)", b, err)
 			}
+
 			errs, ok := k.Check(o).(Errors)
 			if !ok || !slices.ContainsFunc(errs, func(f FieldError) bool { return f.Path == "meta.name" }) {
 				t.Errorf("Check of an empty object returned %v, want an error at meta.name", errs)
@@ -54,22 +59,27 @@ func checkFields(t *testing.T, path string, typ reflect.Type, seen map[reflect.T
 	for typ.Kind() == reflect.Pointer || typ.Kind() == reflect.Map || typ.Kind() == reflect.Slice {
 		typ = typ.Elem()
 	}
+
 	if typ.Kind() != reflect.Struct || seen[typ] || typ.PkgPath() != reflect.TypeFor[Meta]().PkgPath() {
 		return
 	}
+
 	seen[typ] = true
 	for f := range typ.Fields() {
 		if f.Anonymous {
 			checkFields(t, path, f.Type, seen)
 			continue
 		}
+
 		if f.Tag.Get("json") == "-" {
 			continue
 		}
+
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		if name == "" || name != strings.ToLower(name) || strings.Contains(name, "-") {
 			t.Errorf("%s.%s: json name %q is not snake_case", path, f.Name, name)
 		}
+
 		checkFields(t, path+"."+name, f.Type, seen)
 	}
 }
@@ -87,16 +97,20 @@ func checkDocs(t *testing.T, path string, typ reflect.Type) {
 	for typ.Kind() == reflect.Pointer || typ.Kind() == reflect.Map || typ.Kind() == reflect.Slice {
 		typ = typ.Elem()
 	}
+
 	if typ.Kind() != reflect.Struct || typ.PkgPath() != reflect.TypeFor[Meta]().PkgPath() {
 		return
 	}
+
 	for f := range typ.Fields() {
 		if f.Tag.Get("json") == "-" {
 			continue
 		}
+
 		if !f.Anonymous && f.Tag.Get("doc") == "" {
 			t.Errorf("%s.%s has no doc", path, f.Name)
 		}
+
 		checkDocs(t, path+"."+f.Name, f.Type)
 	}
 }
@@ -129,14 +143,19 @@ func TestAppHasTemplateFields(t *testing.T) {
 			t.Errorf("AppSpec lacks the field %s of PodTemplate, or declares it differently", f.Name)
 			continue
 		}
+
 		var spec AppSpec
 		reflect.ValueOf(&spec).Elem().FieldByName(f.Name).Set(newNonZero(f.Type))
+
 		template := spec.Template()
 		if reflect.ValueOf(template).FieldByName(f.Name).IsZero() {
 			t.Errorf("AppSpec.Template does not copy %s, so pods would not get it", f.Name)
 		}
+
 		var back AppSpec
-		if back.setTemplate(template); !reflect.DeepEqual(back, spec) {
+		back.setTemplate(template)
+
+		if !reflect.DeepEqual(back, spec) {
 			t.Errorf("AppSpec.setTemplate does not copy %s, so it would lose its default", f.Name)
 		}
 	}
@@ -155,19 +174,24 @@ func newNonZero(typ reflect.Type) reflect.Value {
 	case reflect.Struct:
 		v.Field(0).Set(newNonZero(typ.Field(0).Type))
 	}
+
 	return v
 }
 
 // TestDefaultKeepsSpec requires that Default does not change the declared spec, and that the
 // effective spec shares no memory with it.
 func TestDefaultKeepsSpec(t *testing.T) {
-	app := &App{Spec: AppSpec{Container: Container{Image: "nginx"}, Sidecars: map[string]Container{"log": {Image: "vector"}}}}
+	app := &App{
+		Spec: AppSpec{Container: Container{Image: "nginx"}, Sidecars: map[string]Container{"log": {Image: "vector"}}},
+	}
 	before, _ := json.Marshal(app.Spec)
 	Apps.Default(app)
+
 	app.Effective.Sidecars["more"] = Container{}
 	if after, _ := json.Marshal(app.Spec); string(after) != string(before) {
 		t.Errorf("Default changed the spec from %s to %s", before, after)
 	}
+
 	if app.Effective.Sidecars["log"].CPU != DefaultCPU {
 		t.Errorf("cpu of a sidecar is %q, want the default %s", app.Effective.Sidecars["log"].CPU, DefaultCPU)
 	}
@@ -175,22 +199,35 @@ func TestDefaultKeepsSpec(t *testing.T) {
 
 // TestAppValidationPaths requires an error at the path of each invalid field.
 func TestAppValidationPaths(t *testing.T) {
-	n, five := -1, 5
+	n := -1
+	five := 5
 	spec := AppSpec{
-		Container: Container{Image: "Not An Image", CPU: "abc", Memory: "64Q", Env: map[string]string{"1X": ""}, Ports: map[string]Port{"http": "70000", "Bad": "80"}, Health: &Health{HTTP: "healthz", Port: "nope", Interval: "often"}},
-		Replicas:  &n,
-		Sidecars:  map[string]Container{"main": {Image: "x"}, "log": {Image: "", CPU: "1x"}},
-		Update:    &Update{MaxParallel: &n, Surge: &n, MinAvailable: &five, Deadline: "-1s", OnFailure: "shrug"},
-		Stop:      &Stop{Signal: "TERM"},
+		Container: Container{
+			Image:  "Not An Image",
+			CPU:    "abc",
+			Memory: "64Q",
+			Env:    map[string]string{"1X": ""},
+			Ports:  map[string]Port{"http": "70000", "Bad": "80"},
+			Health: &Health{HTTP: "healthz", Port: "nope", Interval: "often"},
+		},
+		Replicas: &n,
+		Sidecars: map[string]Container{"main": {Image: "x"}, "log": {Image: "", CPU: "1x"}},
+		Update:   &Update{MaxParallel: &n, Surge: &n, MinAvailable: &five, Deadline: "-1s", OnFailure: "shrug"},
+		Stop:     &Stop{Signal: "TERM"},
 	}
+
 	errs, _ := spec.Validate().(Errors)
 	var got []string
 	for _, e := range errs {
 		got = append(got, e.Path)
 	}
-	for _, want := range []string{"image", "cpu", "memory", "env[\"1X\"]", "ports.http", "ports.Bad", "replicas", "health.http", "health.port",
-		"health.interval", "sidecars.main", "sidecars.log.image", "sidecars.log.cpu", "update.max_parallel", "update.surge",
-		"update.min_available", "update.deadline", "update.on_failure", "stop.signal"} {
+
+	for _, want := range []string{
+		"image", "cpu", "memory", "env[\"1X\"]", "ports.http", "ports.Bad", "replicas", "health.http", "health.port",
+		"health.interval", "sidecars.main", "sidecars.log.image", "sidecars.log.cpu", "update.max_parallel",
+		"update.surge",
+		"update.min_available", "update.deadline", "update.on_failure", "stop.signal",
+	} {
 		if !slices.Contains(got, want) {
 			t.Errorf("no error at %s, only at %v", want, got)
 		}
@@ -200,12 +237,18 @@ func TestAppValidationPaths(t *testing.T) {
 // TestInvalidZoneAndSchedule requires that an invalid time zone and an invalid schedule are
 // reported together.
 func TestInvalidZoneAndSchedule(t *testing.T) {
-	err := JobSpec{PodTemplate: PodTemplate{Container: Container{Image: "tool:1"}}, Schedule: "61 * * * *", TimeZone: "Mars/Olympus"}.Validate()
+	err := JobSpec{
+		PodTemplate: PodTemplate{Container: Container{Image: "tool:1"}},
+		Schedule:    "61 * * * *",
+		TimeZone:    "Mars/Olympus",
+	}.Validate()
+
 	errs, _ := err.(Errors)
 	var at []string
 	for _, e := range errs {
 		at = append(at, e.Path)
 	}
+
 	if want := []string{"time_zone", "schedule"}; !slices.Equal(at, want) {
 		t.Errorf("errors at %v, want %v: %v", at, want, err)
 	}
@@ -217,10 +260,15 @@ func TestNULBytesAreRejected(t *testing.T) {
 	bad := []string{"sh", "a\x00b"}
 	spec := AppSpec{
 		Container: Container{
-			Image: "nginx:1", Command: bad, Args: bad, Env: map[string]string{"A": "a\x00b", "B": "fine"}, Health: &Health{Live: &Check{Exec: bad}},
+			Image:   "nginx:1",
+			Command: bad,
+			Args:    bad,
+			Env:     map[string]string{"A": "a\x00b", "B": "fine"},
+			Health:  &Health{Live: &Check{Exec: bad}},
 		},
 		Stop: &Stop{PreStop: bad},
 	}
+
 	var got []string
 	errs, _ := spec.Validate().(Errors)
 	for _, e := range errs {
@@ -228,7 +276,9 @@ func TestNULBytesAreRejected(t *testing.T) {
 			got = append(got, e.Path)
 		}
 	}
-	if want := []string{"command[1]", "args[1]", "env.A", "health.live.exec[1]", "stop.pre_stop[1]"}; !slices.Equal(got, want) {
+
+	want := []string{"command[1]", "args[1]", "env.A", "health.live.exec[1]", "stop.pre_stop[1]"}
+	if !slices.Equal(got, want) {
 		t.Errorf("errors at %q, want %q", got, want)
 	}
 }
@@ -238,15 +288,21 @@ func TestNULBytesAreRejected(t *testing.T) {
 func TestNodePortsAreReserved(t *testing.T) {
 	for _, hostNetwork := range []bool{true, false} {
 		spec := AppSpec{
-			Container: Container{Image: "nginx:1", Ports: map[string]Port{"low": "29999", "first": "30000"}}, HostNetwork: &hostNetwork,
-			Sidecars: map[string]Container{"log": {Image: "vector:1", Ports: map[string]Port{"last": "32767/udp", "high": "32768"}}},
+			Container:   Container{Image: "nginx:1", Ports: map[string]Port{"low": "29999", "first": "30000"}},
+			HostNetwork: &hostNetwork,
+			Sidecars: map[string]Container{
+				"log": {Image: "vector:1", Ports: map[string]Port{"last": "32767/udp", "high": "32768"}},
+			},
 		}
+
 		var got []string
 		errs, _ := spec.Validate().(Errors)
 		for _, e := range errs {
 			got = append(got, e.Path)
 		}
-		if want := []string{"ports.first", "sidecars.log.ports.last"}; hostNetwork && !slices.Equal(got, want) || !hostNetwork && got != nil {
+
+		want := []string{"ports.first", "sidecars.log.ports.last"}
+		if hostNetwork && !slices.Equal(got, want) || !hostNetwork && got != nil {
 			t.Errorf("host_network = %v: errors at %v, want %v only if it is true", hostNetwork, got, want)
 		}
 	}
@@ -256,16 +312,20 @@ func TestNodePortsAreReserved(t *testing.T) {
 // no other field.
 func TestRevisionFollowsTemplate(t *testing.T) {
 	base := AppSpec{Container: Container{Image: "nginx:1"}}
+
 	rev := func(change func(*AppSpec)) string {
 		s := Clone(base)
 		change(&s)
+
 		return s.WithDefaults().Revision(nil, time.Time{})
 	}
 	same := rev(func(*AppSpec) {})
 	three := 3
-	if rev(func(s *AppSpec) { s.Replicas = &three }) != same || rev(func(s *AppSpec) { s.Update = &Update{Surge: &three} }) != same {
+	if rev(func(s *AppSpec) { s.Replicas = &three }) != same ||
+		rev(func(s *AppSpec) { s.Update = &Update{Surge: &three} }) != same {
 		t.Error("a change of replicas or update changes the revision")
 	}
+
 	for name, change := range map[string]func(*AppSpec){
 		"image":   func(s *AppSpec) { s.Image = "nginx:2" },
 		"env":     func(s *AppSpec) { s.Env = map[string]string{"A": "1"} },
@@ -281,11 +341,16 @@ func TestRevisionFollowsTemplate(t *testing.T) {
 // TestPhaseNeverGoesBack requires that a pod cannot return to an earlier phase.
 func TestPhaseNeverGoesBack(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		all := []Phase{"", PhasePending, PhaseStarting, PhaseRunning, PhaseStopping, PhaseSucceeded, PhaseFailed, PhaseLost}
-		a, b := rapid.SampledFrom(all).Draw(t, "a"), rapid.SampledFrom(all).Draw(t, "b")
+		all := []Phase{
+			"", PhasePending, PhaseStarting, PhaseRunning, PhaseStopping, PhaseSucceeded, PhaseFailed, PhaseLost,
+		}
+
+		a := rapid.SampledFrom(all).Draw(t, "a")
+		b := rapid.SampledFrom(all).Draw(t, "b")
 		if a.MayBecome(b) && b.MayBecome(a) && phaseOrder[a] != phaseOrder[b] {
 			t.Fatalf("%q can change to %q and back", a, b)
 		}
+
 		if a.HasEnded() && a != b && a.MayBecome(b) {
 			t.Fatalf("final phase %q can change to %q", a, b)
 		}
@@ -298,16 +363,25 @@ func TestUnits(t *testing.T) {
 			t.Errorf("ParseCPU(%q) = %d, %v; want %d", in, got, err, want)
 		}
 	}
-	for in, want := range map[string]int64{"64Mi": 64 << 20, "1.5Gi": 3 << 29, "500M": 500e6, "1k": 1000, "4096": 4096} {
+
+	for in, want := range map[string]int64{
+		"64Mi":  64 << 20,
+		"1.5Gi": 3 << 29,
+		"500M":  500e6,
+		"1k":    1000,
+		"4096":  4096,
+	} {
 		if got, err := ParseMemory(in); err != nil || got != want {
 			t.Errorf("ParseMemory(%q) = %d, %v; want %d", in, got, err, want)
 		}
 	}
+
 	for _, in := range []string{"", "abc", "-1", "1e3", "m", "0x1", "NaN", "1.2345", " 1"} {
 		if n, err := ParseCPU(in); err == nil {
 			t.Errorf("ParseCPU(%q) = %d, want an error", in, n)
 		}
 	}
+
 	for _, in := range []string{"", "Mi", "-1Mi", "1MiB", "1 Gi", "inf", "9999999999999T"} {
 		if n, err := ParseMemory(in); err == nil {
 			t.Errorf("ParseMemory(%q) = %d, want an error", in, n)
@@ -319,13 +393,16 @@ func FuzzUnits(f *testing.F) {
 	for _, s := range []string{"250m", "0.5", "64Mi", "1.5Gi", "53/udp", "80", ""} {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, s string) {
 		if n, err := ParseCPU(s); err == nil && n < 0 {
 			t.Errorf("ParseCPU(%q) = %d, want no negative value", s, n)
 		}
+
 		if n, err := ParseMemory(s); err == nil && n < 0 {
 			t.Errorf("ParseMemory(%q) = %d, want no negative value", s, n)
 		}
+
 		if n, proto, err := Port(s).Parse(); err == nil && (n < 1 || n > 65535 || proto == "") {
 			t.Errorf("Port(%q).Parse() = %d, %q; want a valid port and protocol", s, n, proto)
 		}
@@ -333,7 +410,9 @@ func FuzzUnits(f *testing.F) {
 }
 
 func TestClone(t *testing.T) {
-	a := AppSpec{Container: Container{Command: []string{"a"}, Env: map[string]string{"k": "v"}, Health: &Health{HTTP: "/"}}}
+	a := AppSpec{
+		Container: Container{Command: []string{"a"}, Env: map[string]string{"k": "v"}, Health: &Health{HTTP: "/"}},
+	}
 	b := Clone(a)
 	b.Command[0], b.Env["k"], b.Health.HTTP = "b", "w", "/x"
 	if a.Command[0] != "a" || a.Env["k"] != "v" || a.Health.HTTP != "/" {
@@ -348,6 +427,7 @@ func TestDrainSummary(t *testing.T) {
 	if got := d.Summary(); got != "draining: 2 pods left" {
 		t.Errorf("summary is %q", got)
 	}
+
 	d.StopsAt = time.Date(2026, 1, 1, 12, 30, 0, 0, time.UTC)
 	if got := d.Summary(); got != "draining: 2 pods left; deadline at 12:30:00 UTC" {
 		t.Errorf("summary is %q", got)

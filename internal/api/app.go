@@ -12,8 +12,13 @@ import (
 
 // Apps run pods of one template.
 var Apps = &Kind[*App]{
-	Name: "App", Plural: "apps", Aliases: []string{"app"}, Scope: Namespaced, TwoStep: true, Parts: []string{"intent"},
-	Doc: "Runs identical pods, replaces those that fail, scales them and rolls out changes.",
+	Name:    "App",
+	Plural:  "apps",
+	Aliases: []string{"app"},
+	Scope:   Namespaced,
+	TwoStep: true,
+	Parts:   []string{"intent"},
+	Doc:     "Runs identical pods, replaces those that fail, scales them and rolls out changes.",
 	Columns: []Column[*App]{
 		{Name: "READY", Of: func(a *App) string { return fmt.Sprintf("%d/%d", a.Status.Ready, Desired(a)) }},
 		{Name: "UPDATED", Of: func(a *App) string { return fmt.Sprint(a.Status.Updated) }},
@@ -60,13 +65,16 @@ func Desired(a *App) int {
 	if a.Effective.Replicas != nil {
 		return *a.Effective.Replicas
 	}
+
 	return a.Status.Desired
 }
 
 // MinAvailable returns the number of ready pods below which only failures may take an app:
 // min_available, or its default for the current number of pods.
 func MinAvailable(a *App) int {
-	u, want := Deref(a.Effective.Update), Desired(a)
+	u := Deref(a.Effective.Update)
+	want := Desired(a)
+
 	return min(*or(u.MinAvailable, max(0, want-max(Deref(u.MaxParallel), 1))), want)
 }
 
@@ -80,24 +88,36 @@ func (s AppSpec) Validate() error {
 	errs.Add("", s.validateCount())
 	errs.Add("", s.Template().validateParts())
 	errs.Add("access", s.Access.validate(s.HostNetwork))
+
 	if s.Stateful != nil {
 		errs.Add("stateful", s.Stateful.validate())
 	}
+
 	for _, at := range sortedKeys(s.Mounts) {
 		if s.Mounts[at].Size != "" && s.Stateful == nil {
-			errs.Addf(join("mounts", keyPath(at))+".size", "only stateful apps create volumes: remove size and name an existing volume, or set stateful = {}")
+			errs.Addf(join("mounts", keyPath(at))+".size",
+				"only stateful apps create volumes: remove size and name an existing volume, or set stateful = {}")
 		}
 	}
+
 	if name := s.Template().Writes(); name != "" && s.Stateful == nil {
-		for field, many := range map[string]bool{"replicas": Deref(s.Replicas) > 1, "scale": s.Scale != nil, "per_node": Deref(s.PerNode)} {
+		for field, many := range map[string]bool{
+			"replicas": Deref(s.Replicas) > 1,
+			"scale":    s.Scale != nil,
+			"per_node": Deref(s.PerNode),
+		} {
 			if many {
-				errs.Addf(field, "only one pod at a time can write to volume %s: run one pod, mount the volume with read_only = true, or set stateful = {} to give each pod its own volume", name)
+				errs.Addf(field,
+					"only one pod at a time can write to volume %s: run one pod, mount the volume with read_only = true, or set stateful = {} to give each pod its own volume",
+					name)
 			}
 		}
 	}
+
 	if u := s.Update; u != nil {
 		errs.Add("update", u.validate(s))
 	}
+
 	return errs.Err()
 }
 
@@ -105,34 +125,44 @@ func (s AppSpec) Validate() error {
 func (s AppSpec) validateCount() error {
 	var errs Errors
 	errs.Add("replicas", checkRange(s.Replicas, 0, MaxReplicas))
+
 	if s.Scale != nil {
 		errs.Add("scale", s.Scale.validate())
+
 		if s.Replicas != nil {
 			errs.Addf("replicas", "cannot be combined with scale, which sets the number of pods: remove one of them")
 		}
 	}
+
 	if Deref(s.PerNode) {
 		if s.Replicas != nil || s.Scale != nil {
 			errs.Addf("per_node", "cannot be combined with replicas or scale: remove one of them")
 		}
+
 		if s.Stateful != nil {
 			errs.Addf("per_node", "cannot be combined with stateful: remove one of them")
 		}
 	}
+
 	return errs.Err()
 }
 
 // WithDefaults returns the spec with its defaults.
 func (s AppSpec) WithDefaults() AppSpec {
 	s.setTemplate(s.Template().withDefaults())
+
 	if s.Stateful != nil {
 		in := *s.Stateful
-		in.OnIsolation, in.Order = cmp.Or(in.OnIsolation, "stop"), cmp.Or(in.Order, "ordered")
+		in.OnIsolation = cmp.Or(in.OnIsolation, "stop")
+		in.Order = cmp.Or(in.Order, "ordered")
 		s.Stateful = &in
 	}
+
 	u := Deref(s.Update)
+
 	u.Strategy = cmp.Or(u.Strategy, "rolling")
-	u.MaxParallel, u.Surge = or(u.MaxParallel, 1), or(u.Surge, s.defaultSurge())
+	u.MaxParallel = or(u.MaxParallel, 1)
+	u.Surge = or(u.Surge, s.defaultSurge())
 	switch {
 	case s.Scale != nil:
 		in := s.Scale.withDefaults()
@@ -142,10 +172,13 @@ func (s AppSpec) WithDefaults() AppSpec {
 		s.Replicas = or(s.Replicas, 1)
 		u.MinAvailable = or(u.MinAvailable, max(0, *s.Replicas-*u.MaxParallel))
 	}
-	u.HealthyFor, u.Deadline = cmp.Or(u.HealthyFor, "5s"), cmp.Or(u.Deadline, "5m")
+
+	u.HealthyFor = cmp.Or(u.HealthyFor, "5s")
+	u.Deadline = cmp.Or(u.Deadline, "5m")
 	u.FailureBudget = or(u.FailureBudget, 0)
 	u.OnFailure = cmp.Or(u.OnFailure, "rollback")
 	s.Update = &u
+
 	return s
 }
 
@@ -155,19 +188,33 @@ func (s AppSpec) defaultSurge() int {
 	if s.Stateful != nil || Deref(s.PerNode) || s.Template().Writes() != "" {
 		return 0
 	}
+
 	return 1
 }
 
 // Template returns the pod template of the app. Call it on an effective spec.
 func (s AppSpec) Template() PodTemplate {
 	return PodTemplate{
-		Container: s.Container, Init: s.Init, Sidecars: s.Sidecars, Placement: s.Placement, Restart: s.Restart, Stop: s.Stop,
-		HostNetwork: s.HostNetwork, Sysctls: s.Sysctls, Pull: s.Pull, PullAuth: s.PullAuth,
+		Container:   s.Container,
+		Init:        s.Init,
+		Sidecars:    s.Sidecars,
+		Placement:   s.Placement,
+		Restart:     s.Restart,
+		Stop:        s.Stop,
+		HostNetwork: s.HostNetwork,
+		Sysctls:     s.Sysctls,
+		Pull:        s.Pull,
+		PullAuth:    s.PullAuth,
 	}
 }
 
 func (s *AppSpec) setTemplate(t PodTemplate) {
-	s.Container, s.Init, s.Sidecars, s.Placement, s.Restart, s.Stop = t.Container, t.Init, t.Sidecars, t.Placement, t.Restart, t.Stop
+	s.Container = t.Container
+	s.Init = t.Init
+	s.Sidecars = t.Sidecars
+	s.Placement = t.Placement
+	s.Restart = t.Restart
+	s.Stop = t.Stop
 	s.HostNetwork, s.Sysctls, s.Pull, s.PullAuth = t.HostNetwork, t.Sysctls, t.Pull, t.PullAuth
 }
 
@@ -180,6 +227,7 @@ func (s AppSpec) Revision(contents map[string]string, restarted time.Time) strin
 	if s.Stateful != nil {
 		t = t.unsized()
 	}
+
 	return shortHash(struct {
 		PodTemplate
 		Contents  map[string]string `json:"contents,omitempty"`
@@ -198,6 +246,7 @@ func (t PodTemplate) unsized() PodTemplate {
 			}
 		}
 	}
+
 	return t
 }
 
@@ -207,6 +256,8 @@ func shortHash(v any) string {
 	if err != nil {
 		panic(err) // all types of this package can be marshaled
 	}
+
 	sum := sha256.Sum256(b)
+
 	return strings.ToLower(base32.StdEncoding.EncodeToString(sum[:]))[:6]
 }

@@ -47,18 +47,26 @@ func (a *ACME) validate() error {
 	if a == nil {
 		return nil
 	}
+
 	var errs Errors
 	if !emailRE.MatchString(a.Email) {
 		errs.Addf("email", "must be one address, such as ops@example.com, got %q", a.Email)
 	}
+
 	if u, err := url.Parse(a.Directory); a.Directory != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
-		errs.Addf("directory", "must be an HTTPS URL, such as https://ca.example.com/acme/directory, got %q", a.Directory)
+		errs.Addf("directory", "must be an HTTPS URL, such as https://ca.example.com/acme/directory, got %q",
+			a.Directory)
 	}
+
 	if block, _ := pem.Decode([]byte(a.CA)); a.CA != "" && (block == nil || block.Type != "CERTIFICATE") {
 		errs.Addf("ca", `must be certificates as PEM, such as file("ca.crt")`)
 	}
-	if namespace, name, _ := strings.Cut(a.ExternalAccount, "/"); a.ExternalAccount != "" && (CheckName(namespace) != nil || CheckName(name) != nil) {
-		errs.Addf("external_account", "must be a secret as namespace/name, such as platform/acme, got %q", a.ExternalAccount)
+
+	namespace, name, _ := strings.Cut(a.ExternalAccount, "/")
+	if a.ExternalAccount != "" && (CheckName(namespace) != nil || CheckName(name) != nil) {
+		errs.Addf("external_account", "must be a secret as namespace/name, such as platform/acme, got %q",
+			a.ExternalAccount)
 	}
+
 	return errs.Err()
 }

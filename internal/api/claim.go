@@ -23,6 +23,7 @@ func (c Claim) Next() Claim {
 func (c Claim) number() int {
 	_, number, _ := strings.Cut(string(c), ".")
 	n, _ := strconv.Atoi(number)
+
 	return n
 }
 
@@ -42,6 +43,7 @@ func (c Claim) Superseded() Claim {
 func (c Claim) IsRelated(other Claim) bool {
 	a, _, _ := strings.Cut(string(c), ".")
 	b, _, _ := strings.Cut(string(other), ".")
+
 	return a == b
 }
 

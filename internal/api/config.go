@@ -16,8 +16,11 @@ import (
 
 // Configs are texts and binary data that containers get as environment variables or files.
 var Configs = &Kind[*Config]{
-	Name: "Config", Plural: "configs", Aliases: []string{"config", "cfg"}, Scope: Namespaced,
-	Doc: "Texts for containers, by key. Containers get them as environment variables (configs) or files (files). A change rolls out the apps that use the config. If that rollout fails, they get the previous texts back.",
+	Name:    "Config",
+	Plural:  "configs",
+	Aliases: []string{"config", "cfg"},
+	Scope:   Namespaced,
+	Doc:     "Texts for containers, by key. Containers get them as environment variables (configs) or files (files). A change rolls out the apps that use the config. If that rollout fails, they get the previous texts back.",
 	Columns: []Column[*Config]{
 		{Name: "KEYS", Of: func(c *Config) string { return dash(strings.Join(c.Effective.Keys(), ",")) }},
 		{Name: "HASH", Of: func(c *Config) string { return dash(c.Status.Hash) }},
@@ -47,20 +50,30 @@ func (s ConfigSpec) Hash(of string) string {
 	if len(s.BinaryData) > 0 {
 		hashed["binary_data"] = s.BinaryData
 	}
+
 	if len(s.Data) > 0 || len(s.BinaryData) == 0 {
 		hashed[of] = s.Data
 	}
+
 	b, err := json.Marshal(hashed)
 	if err != nil {
 		panic(err) // maps of strings can be marshaled
 	}
+
 	sum := sha256.Sum256(b)
+
 	return hex.EncodeToString(sum[:8])
 }
 
 // Content returns the version of a config such as config/web with this spec.
 func (s ConfigSpec) Content(of string) ContentSpec {
-	return ContentSpec{Of: of, Hash: s.Hash(of), Keys: s.Keys(), BinaryKeys: sortedKeys(s.BinaryData), Data: MergeData(s.Data, s.BinaryData)}
+	return ContentSpec{
+		Of:         of,
+		Hash:       s.Hash(of),
+		Keys:       s.Keys(),
+		BinaryKeys: sortedKeys(s.BinaryData),
+		Data:       MergeData(s.Data, s.BinaryData),
+	}
 }
 
 // MergeData returns one map with texts and binary data. ContentSpec.SplitData reverses it.
@@ -68,8 +81,10 @@ func MergeData(data, binary map[string]string) map[string]string {
 	if len(binary) == 0 {
 		return data
 	}
+
 	all := maps.Clone(binary)
 	maps.Copy(all, data)
+
 	return all
 }
 
@@ -95,7 +110,9 @@ func (s ConfigSpec) Validate() error {
 	if len(s.Data)+len(s.BinaryData) == 0 {
 		errs.Addf("data", "must have at least one key, unless binary_data has one")
 	}
+
 	errs.Add("", checkData(s.Data, s.BinaryData))
+
 	return errs.Err()
 }
 
@@ -107,29 +124,41 @@ func checkData(data, binary map[string]string) error {
 	for _, k := range sortedKeys(data) {
 		at := join("data", keyPath(k))
 		errs.Add(at, checkKey(k))
+
 		size += len(k) + len(data[k])
 		if strings.ContainsRune(data[k], 0) {
-			errs.Addf(at, "contains a NUL byte, which environment variables and text cannot have: move the key to binary_data, which takes base64 text such as from filebase64")
+			errs.Addf(
+				at,
+				"contains a NUL byte, which environment variables and text cannot have: move the key to binary_data, which takes base64 text such as from filebase64",
+			)
 		}
 	}
+
 	for _, k := range sortedKeys(binary) {
 		at := join("binary_data", keyPath(k))
 		errs.Add(at, checkKey(k))
+
 		decoded, err := base64.StdEncoding.DecodeString(binary[k])
 		if position, ok := errors.AsType[base64.CorruptInputError](err); ok {
-			errs.Addf(at, "must be base64 text, such as from filebase64, but is invalid at byte %d: use data for other text", int64(position))
+			errs.Addf(at,
+				"must be base64 text, such as from filebase64, but is invalid at byte %d: use data for other text",
+				int64(position))
 		}
+
 		size += len(k) + len(decoded)
 		if _, dup := data[k]; dup {
 			errs.Addf(at, "data also has this key: remove one of them")
 		}
 	}
+
 	if size > MaxContent {
 		errs.Addf("data", "total size must be at most %d bytes, got %d", MaxContent, size)
 	}
+
 	if n := len(data) + len(binary); n > MaxContentKeys {
 		errs.Addf("data", "must have at most %d keys, got %d", MaxContentKeys, n)
 	}
+
 	return errs.Err()
 }
 
@@ -137,6 +166,7 @@ func checkKey(k string) error {
 	if !contentRE.MatchString("x/" + k) {
 		return fmt.Errorf("key must be 1 to 253 letters, digits, dots, dashes and underscores")
 	}
+
 	return nil
 }
 
@@ -145,7 +175,11 @@ func (s ConfigSpec) WithDefaults() ConfigSpec { return s }
 
 // Contents are the versions of configs and secrets.
 var Contents = &Kind[*Content]{
-	Name: "Content", Plural: "contents", Aliases: []string{"content"}, Scope: Namespaced, Derived: true,
+	Name:    "Content",
+	Plural:  "contents",
+	Aliases: []string{"content"},
+	Scope:   Namespaced,
+	Derived: true,
 	Doc:     "One version of a config or secret. The cluster keeps it while it is the current version, in use, or needed for a rollback.",
 	Indexes: map[string]func(*Content) string{"of": func(c *Content) string { return c.Spec.Of }},
 	Columns: []Column[*Content]{
@@ -174,7 +208,9 @@ func (s ContentSpec) SplitData(values map[string]string) (data, binary map[strin
 	if len(s.BinaryKeys) == 0 {
 		return values, nil
 	}
-	data, binary = map[string]string{}, map[string]string{}
+
+	data = map[string]string{}
+	binary = map[string]string{}
 	for k, v := range values {
 		if slices.Contains(s.BinaryKeys, k) {
 			binary[k] = v
@@ -182,6 +218,7 @@ func (s ContentSpec) SplitData(values map[string]string) (data, binary map[strin
 			data[k] = v
 		}
 	}
+
 	return data, binary
 }
 
@@ -191,9 +228,11 @@ func (s ContentSpec) Validate() error {
 	if s.Of == "" {
 		errs.Add("of", ErrRequired)
 	}
+
 	if s.Hash == "" {
 		errs.Add("hash", ErrRequired)
 	}
+
 	return errs.Err()
 }
 
@@ -219,6 +258,7 @@ func ContentRef(namespace, of string) Ref {
 	if kind == "secret" {
 		return Secrets.Ref(namespace, name)
 	}
+
 	return Configs.Ref(namespace, name)
 }
 
@@ -243,9 +283,11 @@ func (t PodTemplate) ContentUses() (uses []ContentUse) {
 		for _, k := range sortedKeys(c.Secrets) {
 			add("secret", c.Secrets[k], join(at, join("secrets", keyPath(k))), false)
 		}
+
 		for _, k := range sortedKeys(c.Configs) {
 			add("config", c.Configs[k], join(at, join("configs", keyPath(k))), false)
 		}
+
 		for _, p := range sortedKeys(c.Files) {
 			switch f, at := c.Files[p], join(at, join("files", keyPath(p))); {
 			case f.Secret != "":
@@ -256,16 +298,20 @@ func (t PodTemplate) ContentUses() (uses []ContentUse) {
 		}
 	}
 	of("", t.Container)
+
 	for _, name := range sortedKeys(t.Init) {
 		of("init."+name, Container(t.Init[name]))
 	}
+
 	for _, name := range sortedKeys(t.Sidecars) {
 		of("sidecars."+name, t.Sidecars[name])
 	}
+
 	if t.PullAuth != "" {
 		add("secret", t.PullAuth+"/username", "pull_auth", false)
 		add("secret", t.PullAuth+"/password", "pull_auth", false)
 	}
+
 	return uses
 }
 
@@ -308,43 +354,63 @@ func ResolveContents(t PodTemplate, candidates func(of string) []ContentCandidat
 		if slices.ContainsFunc(uses[:i], func(earlier ContentUse) bool { return earlier.Of == u.Of }) {
 			continue
 		}
+
 		found := candidates(u.Of)
 		lacking := func(c ContentCandidate) int {
-			return slices.IndexFunc(uses, func(other ContentUse) bool { return other.Of == u.Of && !c.Satisfies(other) })
+			return slices.IndexFunc(uses, func(other ContentUse) bool {
+				return other.Of == u.Of && !c.Satisfies(other)
+			})
 		}
-		blamed, problem, fix := u, "does not exist", "create it"
+		blamed := u
+
+		problem := "does not exist"
+		fix := "create it"
 		exists := len(found) > 0 && found[0].Declared
 		if exists {
 			if at := lacking(found[0]); at >= 0 {
 				blamed = uses[at]
-				problem, fix = "has no key "+blamed.Key, "add the key"
+				problem = "has no key " + blamed.Key
+				fix = "add the key"
 				if slices.Contains(found[0].BinaryKeys, blamed.Key) {
-					problem, fix = "has binary data in key "+blamed.Key+", which can only be used in files", "declare the key in data"
+					problem = "has binary data in key " + blamed.Key + ", which can only be used in files"
+					fix = "declare the key in data"
 				}
 			}
 		}
+
 		chosen := slices.IndexFunc(found, func(c ContentCandidate) bool { return lacking(c) < 0 })
 		if chosen < 0 {
-			r.Missing = cmp.Or(r.Missing, &Cause{Reason: missingReason(u.Of), Message: fmt.Sprintf("%s %s; %s, or correct %s", blamed.Noun(), problem, fix, blamed.At)})
+			r.Missing = cmp.Or(r.Missing, &Cause{
+				Reason:  missingReason(u.Of),
+				Message: fmt.Sprintf("%s %s; %s, or correct %s", blamed.Noun(), problem, fix, blamed.At),
+			})
 			continue
 		}
+
 		if r.Contents == nil {
 			r.Contents = map[string]string{}
 		}
+
 		r.Contents[u.Of] = found[chosen].Hash
 		if !found[chosen].Declared {
 			if r.Undeclared == nil {
 				r.Undeclared = map[string]bool{}
 			}
+
 			r.Undeclared[u.Of] = true
+
 			used := "an earlier version"
 			if !exists {
-				used, fix = "its last version", "create it again"
+				used = "its last version"
+				fix = "create it again"
 			}
-			message := fmt.Sprintf("%s %s: pods use %s; %s, or correct %s", blamed.Noun(), problem, used, fix, blamed.At)
+
+			message := fmt.Sprintf("%s %s: pods use %s; %s, or correct %s",
+				blamed.Noun(), problem, used, fix, blamed.At)
 			r.Outdated = cmp.Or(r.Outdated, &Cause{Reason: PreviousVersion, Message: message})
 		}
 	}
+
 	return r
 }
 
@@ -352,5 +418,6 @@ func missingReason(of string) Reason {
 	if strings.HasPrefix(of, "secret/") {
 		return MissingSecret
 	}
+
 	return MissingConfig
 }

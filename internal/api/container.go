@@ -49,17 +49,23 @@ const (
 func (c Container) validate() error {
 	var errs Errors
 	errs.Add("image", checkImage(c.Image))
+
 	if len(c.Command) > 0 && c.Command[0] == "" {
 		errs.Addf("command", "must start with the name of a program, got an empty string")
 	}
+
 	errs.Add("command", checkWords(c.Command))
 	errs.Add("args", checkWords(c.Args))
+
 	for _, k := range sortedKeys(c.Env) {
 		if !envRE.MatchString(k) {
-			errs.Addf(join("env", keyPath(k)), "not a valid variable name: use letters, digits, _, . and -, and do not start with a digit")
+			errs.Addf(join("env", keyPath(k)),
+				"not a valid variable name: use letters, digits, _, . and -, and do not start with a digit")
 		}
+
 		errs.Add(join("env", keyPath(k)), checkText(c.Env[k]))
 	}
+
 	if c.CPU != "" {
 		if n, err := ParseCPU(string(c.CPU)); err != nil {
 			errs.Add("cpu", err)
@@ -67,6 +73,7 @@ func (c Container) validate() error {
 			errs.Addf("cpu", "must be at least 1m (a thousandth of a core)")
 		}
 	}
+
 	if c.Memory != "" {
 		if n, err := ParseMemory(string(c.Memory)); err != nil {
 			errs.Add("memory", err)
@@ -74,22 +81,29 @@ func (c Container) validate() error {
 			errs.Addf("memory", "must be at least 4Mi: a container cannot start with less")
 		}
 	}
+
 	for _, name := range sortedKeys(c.Ports) {
 		errs.Add(join("ports", keyPath(name)), CheckName(name))
 		_, _, err := c.Ports[name].Parse()
 		errs.Add(join("ports", keyPath(name)), err)
 	}
+
 	if c.Limits != nil {
 		errs.Add("limits", c.Limits.validate(c))
 	}
+
 	if c.Health != nil {
 		errs.Add("health", c.Health.validate(c.Ports))
 	}
+
 	errs.Add("", validateContent(c.Env, c.Secrets, c.Configs, c.Files, c.Mounts))
+
 	if c.Security != nil {
 		errs.Add("security", c.Security.validate())
 	}
+
 	errs.Add("ulimits", validateUlimits(c.Ulimits))
+
 	return errs.Err()
 }
 
@@ -98,6 +112,7 @@ func checkText(s string) error {
 	if strings.ContainsRune(s, 0) {
 		return errors.New("contains a NUL byte, which arguments and environment variables cannot have: remove it, or pass the value in a file")
 	}
+
 	return nil
 }
 
@@ -106,6 +121,7 @@ func checkWords(words []string) error {
 	for i, w := range words {
 		errs.Add(index("", i), checkText(w))
 	}
+
 	return errs.Err()
 }
 
@@ -118,28 +134,37 @@ func (l Limits) validate(c Container) error {
 			errs.Addf("cpu", "must be at least the reserved cpu (%s), got %s", cmp.Or(c.CPU, DefaultCPU), l.CPU)
 		}
 	}
+
 	if l.Memory != "" {
 		if n, err := ParseMemory(string(l.Memory)); err != nil {
 			errs.Add("memory", err)
 		} else if n < cmp.Or(c.Memory, DefaultMemory).Bytes() {
-			errs.Addf("memory", "must be at least the reserved memory (%s), got %s", cmp.Or(c.Memory, DefaultMemory), l.Memory)
+			errs.Addf("memory", "must be at least the reserved memory (%s), got %s",
+				cmp.Or(c.Memory, DefaultMemory), l.Memory)
 		}
 	}
+
 	errs.Add("pids", checkRange(l.PIDs, 1, 1<<22))
+
 	return errs.Err()
 }
 
 func (c Container) withDefaults() Container {
-	c.CPU, c.Memory = cmp.Or(c.CPU, DefaultCPU), cmp.Or(c.Memory, DefaultMemory)
+	c.CPU = cmp.Or(c.CPU, DefaultCPU)
+	c.Memory = cmp.Or(c.Memory, DefaultMemory)
 	l := Deref(c.Limits)
-	l.Memory, l.PIDs = cmp.Or(l.Memory, c.Memory), or(l.PIDs, DefaultPIDs)
+	l.Memory = cmp.Or(l.Memory, c.Memory)
+	l.PIDs = or(l.PIDs, DefaultPIDs)
+
 	c.Limits = &l
 	if c.Health != nil {
 		c.Health = c.Health.withDefaults()
 	}
+
 	c.Files = defaultFiles(c.Files)
 	sec := Deref(c.Security).withDefaults()
 	c.Security = &sec
+
 	return c
 }
 
@@ -161,5 +186,6 @@ func checkImage(ref string) error {
 	case len(ref) > maxImage || !imageRE.MatchString(ref):
 		return fmt.Errorf("%q is not an image reference: use [registry/]name[:tag][@sha256:digest]", ref)
 	}
+
 	return nil
 }

@@ -53,79 +53,105 @@ func validateContent(env, secrets, configs map[string]string, files map[string]F
 		for _, k := range sortedKeys(from.refs) {
 			at := join(from.field, keyPath(k))
 			if !envRE.MatchString(k) {
-				errs.Addf(at, "not a valid variable name: use letters, digits, _, . and -, and do not start with a digit")
+				errs.Addf(at,
+					"not a valid variable name: use letters, digits, _, . and -, and do not start with a digit")
 			}
+
 			if !contentRE.MatchString(from.refs[k]) {
-				errs.Addf(at, "%q is not valid: use the name and a key of one of the namespace's %s, such as db/url", from.refs[k], from.field)
+				errs.Addf(at, "%q is not valid: use the name and a key of one of the namespace's %s, such as db/url",
+					from.refs[k], from.field)
 			}
+
 			if _, dup := env[k]; dup {
 				errs.Addf(at, "env also sets %s: remove one of them", k)
 			}
+
 			if _, dup := secrets[k]; dup && from.field == "configs" {
 				errs.Addf(at, "secrets also sets %s: remove one of them", k)
 			}
 		}
 	}
+
 	for _, p := range sortedKeys(files) {
-		f, at := files[p], join("files", keyPath(p))
+		f := files[p]
+		at := join("files", keyPath(p))
 		errs.Add(at, checkContainerPath(p))
+
 		set := 0
 		for _, v := range []string{f.Config, f.Secret} {
 			if v != "" {
 				set++
+
 				if !contentRE.MatchString(v) {
 					errs.Addf(at, "%q is not valid: use a name and a key, such as web/nginx.conf", v)
 				}
 			}
 		}
+
 		if set > 1 || set == 1 && f.Content != "" {
 			errs.Addf(at, "set only one of content, config and secret")
 		}
+
 		if f.Mode != "" && !modeRE.MatchString(f.Mode) {
 			errs.Addf(at+".mode", "%q is not valid: use three octal digits, such as 0644", f.Mode)
 		}
+
 		if _, dup := mounts[p]; dup {
 			errs.Addf(at, "mounts uses the same path: change one of them")
 		}
+
 		for _, outer := range listParents(p) {
 			if _, isFile := files[outer]; isFile {
-				errs.Addf(at, "files also has %s, which therefore cannot be a directory: change one of the paths", outer)
+				errs.Addf(at, "files also has %s, which therefore cannot be a directory: change one of the paths",
+					outer)
 			}
 		}
 	}
+
 	for _, p := range sortedKeys(mounts) {
-		m, at := mounts[p], join("mounts", keyPath(p))
+		m := mounts[p]
+		at := join("mounts", keyPath(p))
 		errs.Add(at, checkContainerPath(p))
+
 		for _, outer := range listParents(p) {
 			if _, isFile := files[outer]; isFile {
 				errs.Addf(at, "files has %s, which therefore cannot be a directory: change one of the paths", outer)
 			}
 		}
+
 		set := 0
 		for _, v := range []string{m.Volume, string(m.Scratch), m.Host} {
 			if v != "" {
 				set++
 			}
 		}
+
 		if set != 1 {
 			errs.Addf(at, "set exactly one of volume, scratch and host")
 		}
+
 		if m.Volume != "" {
 			errs.Add(at+".volume", CheckName(m.Volume))
 		}
+
 		errs.Add(at+".scratch", checkSize(m.Scratch))
 		errs.Add(at+".size", checkSize(m.Size))
+
 		if m.Size != "" && m.Volume == "" {
 			errs.Addf(at+".size", "requires volume, which names the volumes")
 		}
+
 		if m.Host != "" {
 			errs.Add(at+".host", checkHostPath(m.Host))
 		}
+
 		if Deref(m.Memory) && m.Scratch == "" {
 			errs.Addf(at+".memory", "requires scratch, which sets the size")
 		}
+
 		errs.Add(at, m.checkOwner())
 	}
+
 	return errs.Err()
 }
 
@@ -136,17 +162,23 @@ func (m Mount) checkOwner() error {
 		switch {
 		case f.value == "":
 		case m.Host != "":
-			errs.Addf(f.name, "cannot be set for a directory of the node: change the directory on the node, or use a volume")
+			errs.Addf(f.name,
+				"cannot be set for a directory of the node: change the directory on the node, or use a volume")
 		case Deref(m.ReadOnly):
-			errs.Addf(f.name, "cannot be set for a read-only mount: remove read_only, or set %s where the volume is mounted writable", f.name)
+			errs.Addf(f.name,
+				"cannot be set for a read-only mount: remove read_only, or set %s where the volume is mounted writable",
+				f.name)
 		}
 	}
+
 	if m.Owner != "" {
 		errs.Add("owner", checkUser(m.Owner))
 	}
+
 	if m.Mode != "" && (!dirModeRE.MatchString(m.Mode) || strings.Trim(m.Mode, "0") == "") {
 		errs.Addf("mode", "%q is not valid: use octal digits, such as 0700", m.Mode)
 	}
+
 	return errs.Err()
 }
 
@@ -156,6 +188,7 @@ func (m Mount) Permissions() uint32 {
 	if err != nil {
 		return 0
 	}
+
 	return uint32(n)
 }
 
@@ -168,6 +201,7 @@ func listParents(p string) (parents []string) {
 	for p = path.Dir(p); p != "/" && p != "."; p = path.Dir(p) {
 		parents = append(parents, p)
 	}
+
 	return parents
 }
 
@@ -179,6 +213,7 @@ func checkContainerPath(p string) error {
 	case slices.Contains(kernelPaths, p) || strings.HasPrefix(p, "/proc/") || strings.HasPrefix(p, "/sys/"):
 		return fmt.Errorf("%s is reserved for the kernel: choose another path", p)
 	}
+
 	return nil
 }
 
@@ -187,6 +222,7 @@ func checkHostPath(p string) error {
 	if !path.IsAbs(p) || path.Clean(p) != p {
 		return fmt.Errorf("%q is not valid: use an absolute path without . and .., such as /var/log", p)
 	}
+
 	return nil
 }
 
@@ -196,10 +232,12 @@ func checkSize(m Memory) error {
 	if m == "" {
 		return nil
 	}
+
 	n, err := ParseMemory(string(m))
 	if err == nil && n < minSize {
 		return fmt.Errorf("must be at least 1Mi, got %s", m)
 	}
+
 	return err
 }
 
@@ -209,8 +247,10 @@ func defaultFiles(files map[string]File) map[string]File {
 		if f.Secret != "" {
 			mode = "0400"
 		}
+
 		f.Mode = cmp.Or(f.Mode, mode)
 		files[p] = f
 	}
+
 	return files
 }

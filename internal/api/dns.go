@@ -16,9 +16,14 @@ func ParseDNSServer(s string) (netip.AddrPort, error) {
 		ip, err = netip.ParseAddr(s)
 		server = netip.AddrPortFrom(ip, 53)
 	}
+
 	if err != nil || server.Port() == 0 || server.Addr().IsUnspecified() || server.Addr().IsMulticast() {
-		return netip.AddrPort{}, fmt.Errorf("%q is not the address of a DNS server: use an IP address with an optional port, such as 10.0.0.2 or 10.0.0.2:8600", s)
+		return netip.AddrPort{}, fmt.Errorf(
+			"%q is not the address of a DNS server: use an IP address with an optional port, such as 10.0.0.2 or 10.0.0.2:8600",
+			s,
+		)
 	}
+
 	return server, nil
 }
 
@@ -26,21 +31,27 @@ func ParseDNSServer(s string) (netip.AddrPort, error) {
 func checkDNS(domains map[string][]string) error {
 	var errs Errors
 	for _, domain := range sortedKeys(domains) {
-		at, servers := keyPath(domain), domains[domain]
+		at := keyPath(domain)
+		servers := domains[domain]
 		switch {
 		case domain == ".":
 		case checkHostPattern(domain) != nil || domain[0] == '*':
-			errs.Addf(at, "%q is not a domain: use lower case without * and without a dot at the end, such as corp.example; it includes all names below it", domain)
+			errs.Addf(at,
+				"%q is not a domain: use lower case without * and without a dot at the end, such as corp.example; it includes all names below it",
+				domain)
 		case MatchesHost("*."+ClusterDomain, "."+domain):
 			errs.Addf(at, "the cluster itself resolves %s: use another domain", ClusterDomain)
 		}
+
 		if len(servers) == 0 || len(servers) > maxDNSServers {
 			errs.Addf(at, "must have between 1 and %d servers, got %d", maxDNSServers, len(servers))
 		}
+
 		for i, server := range servers {
 			_, err := ParseDNSServer(server)
 			errs.Add(index(at, i), err)
 		}
 	}
+
 	return errs.Err()
 }

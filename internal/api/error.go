@@ -57,10 +57,13 @@ func (e *Error) Error() string {
 	if e.Ref != nil {
 		b.WriteString(e.Ref.String() + ": ")
 	}
+
 	b.WriteString(e.Message)
+
 	for i, f := range e.Fields {
 		b.WriteString([]string{": ", "; "}[min(i, 1)] + f.Error())
 	}
+
 	return b.String()
 }
 
@@ -77,9 +80,11 @@ func CodeOf(err error) Code {
 	if err == nil {
 		return 0
 	}
+
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Code
 	}
+
 	return Internal
 }
 
@@ -102,6 +107,7 @@ func (e Errors) Error() string {
 	for i, f := range e {
 		parts[i] = f.Error()
 	}
+
 	return strings.Join(parts, "; ")
 }
 
@@ -110,16 +116,20 @@ func (e *Errors) Add(path string, err error) {
 	if err == nil {
 		return
 	}
+
 	if nested, ok := errors.AsType[Errors](err); ok {
 		for _, f := range nested {
 			*e = append(*e, FieldError{join(path, f.Path), f.Message, f.Reason})
 		}
+
 		return
 	}
+
 	f := FieldError{Path: path, Message: err.Error()}
 	if errors.Is(err, ErrRequired) {
 		f.Reason = ReasonRequired
 	}
+
 	*e = append(*e, f)
 }
 
@@ -133,6 +143,7 @@ func (e Errors) Err() error {
 	if len(e) == 0 {
 		return nil
 	}
+
 	return e
 }
 
@@ -143,6 +154,7 @@ func join(a, b string) string {
 	case strings.HasPrefix(b, "["):
 		return a + b
 	}
+
 	return a + "." + b
 }
 

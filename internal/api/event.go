@@ -9,8 +9,12 @@ import (
 
 // EventRings hold the recent events of objects, one ring per object.
 var EventRings = &Kind[*Events]{
-	Name: "Event", Plural: "events", Aliases: []string{"event", "ev"}, Scope: Namespaced, Derived: true,
-	Doc: "Recent events of one object, newest last. Events of cluster-scoped objects are in the namespace default.",
+	Name:    "Event",
+	Plural:  "events",
+	Aliases: []string{"event", "ev"},
+	Scope:   Namespaced,
+	Derived: true,
+	Doc:     "Recent events of one object, newest last. Events of cluster-scoped objects are in the namespace default.",
 	Columns: []Column[*Events]{
 		{Name: "SUBJECT", Of: func(e *Events) string { return e.Spec.Subject.String() }},
 		{Name: "LAST", Of: func(e *Events) string { return Age(e.Spec.last().Last) }},
@@ -57,8 +61,11 @@ type EventReport struct {
 // Validate returns all violations.
 func (s EventsSpec) Validate() error {
 	if len(s.Entries) > MaxEvents {
-		return Errors{{Path: "entries", Message: fmt.Sprintf("must have at most %d events, got %d", MaxEvents, len(s.Entries))}}
+		return Errors{
+			{Path: "entries", Message: fmt.Sprintf("must have at most %d events, got %d", MaxEvents, len(s.Entries))},
+		}
 	}
+
 	return nil
 }
 
@@ -69,6 +76,7 @@ func (s EventsSpec) last() Event {
 	if len(s.Entries) == 0 {
 		return Event{}
 	}
+
 	return s.Entries[len(s.Entries)-1]
 }
 

@@ -30,12 +30,15 @@ func (s ExternalSpec) validate() error {
 	if a, _ := netip.ParseAddr(s.ExternalIP); s.ExternalIP != "" && !a.Is4() {
 		errs.Addf("external_ip", "%q is not an IPv4 address", s.ExternalIP)
 	}
+
 	if a, _ := netip.ParseAddr(s.ExternalIPv6); s.ExternalIPv6 != "" && (!a.Is6() || !isUnicast(a)) {
 		errs.Addf("external_ipv6", "%q is not an IPv6 unicast address", s.ExternalIPv6)
 	}
+
 	if s.External != nil && !*s.External && s.IsExternal() {
 		errs.Addf("external", "cannot be false with a fixed external address: remove one of them")
 	}
+
 	return errs.Err()
 }
 
@@ -72,6 +75,7 @@ func parseAddresses(texts ...string) (valid []netip.Addr) {
 			valid = append(valid, a)
 		}
 	}
+
 	return valid
 }
 
@@ -84,12 +88,15 @@ type AddressRange struct{ First, Last netip.Addr }
 func ParseAddressRange(text string) (r AddressRange, err error) {
 	if p, err := netip.ParsePrefix(text); err == nil {
 		if p != p.Masked() {
-			return r, fmt.Errorf("%q is not the start of its network: use %s for the network, or %s for the address", text, p.Masked(), p.Addr())
+			return r, fmt.Errorf("%q is not the start of its network: use %s for the network, or %s for the address",
+				text, p.Masked(), p.Addr())
 		}
+
 		last := p.Addr().AsSlice()
 		for bit := p.Bits(); bit < p.Addr().BitLen(); bit++ {
 			last[bit/8] |= 0x80 >> (bit % 8)
 		}
+
 		r.First = p.Addr()
 		r.Last, _ = netip.AddrFromSlice(last)
 	} else {
@@ -97,9 +104,14 @@ func ParseAddressRange(text string) (r AddressRange, err error) {
 		r.First, _ = netip.ParseAddr(first)
 		r.Last, _ = netip.ParseAddr(last)
 	}
+
 	if !isUnicast(r.First) || !isUnicast(r.Last) || r.First.Is4() != r.Last.Is4() || r.Last.Less(r.First) {
-		return r, fmt.Errorf("must be a unicast address, a range such as 203.0.113.10-203.0.113.20, or a network such as 203.0.113.16/28, got %q", text)
+		return r, fmt.Errorf(
+			"must be a unicast address, a range such as 203.0.113.10-203.0.113.20, or a network such as 203.0.113.16/28, got %q",
+			text,
+		)
 	}
+
 	return r, nil
 }
 
@@ -108,6 +120,7 @@ func splitRange(text string) (first, last string) {
 	if first, last, ok := strings.Cut(text, "-"); ok {
 		return first, last
 	}
+
 	return text, text
 }
 
@@ -134,6 +147,7 @@ func (s NetworkSpec) Pool() (pool Pool) {
 			pool = append(pool, r)
 		}
 	}
+
 	return pool
 }
 
@@ -144,6 +158,7 @@ func checkRangeCount(list []string) error {
 	if len(list) > maxRanges {
 		return fmt.Errorf("must have at most %d entries, got %d: combine adjacent ones", maxRanges, len(list))
 	}
+
 	return nil
 }
 
@@ -151,10 +166,13 @@ func checkRangeCount(list []string) error {
 func (s NetworkSpec) validateAddresses() error {
 	var errs Errors
 	errs.Add("addresses", checkRangeCount(s.Addresses))
+
 	for i, text := range s.Addresses {
 		_, err := ParseAddressRange(text)
 		errs.Add(index("addresses", i), err)
 	}
+
 	errs.Add("edge", Deref(s.Edge).ExternalSpec.validate())
+
 	return errs.Err()
 }

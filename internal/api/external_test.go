@@ -7,9 +7,21 @@ import (
 
 func TestParseAddressRange(t *testing.T) {
 	for text, want := range map[string]string{
-		"10.0.0.5": "10.0.0.5 10.0.0.5", "10.0.0.5-10.0.1.2": "10.0.0.5 10.0.1.2", "10.0.0.16/28": "10.0.0.16 10.0.0.31", "fd00::/119": "fd00:: fd00::1ff",
-		"": "", "10.0.0.5-9": "", "10.0.0.9-10.0.0.5": "", "10.0.0.5-fd00::1": "", "10.0.0.5/24": "", "0.0.0.0/0": "",
-		"127.0.0.1": "", "169.254.1.1": "", "224.0.0.1": "", "::ffff:10.0.0.1": "", "fd00::1%eth0": "",
+		"10.0.0.5":          "10.0.0.5 10.0.0.5",
+		"10.0.0.5-10.0.1.2": "10.0.0.5 10.0.1.2",
+		"10.0.0.16/28":      "10.0.0.16 10.0.0.31",
+		"fd00::/119":        "fd00:: fd00::1ff",
+		"":                  "",
+		"10.0.0.5-9":        "",
+		"10.0.0.9-10.0.0.5": "",
+		"10.0.0.5-fd00::1":  "",
+		"10.0.0.5/24":       "",
+		"0.0.0.0/0":         "",
+		"127.0.0.1":         "",
+		"169.254.1.1":       "",
+		"224.0.0.1":         "",
+		"::ffff:10.0.0.1":   "",
+		"fd00::1%eth0":      "",
 	} {
 		r, err := ParseAddressRange(text)
 		if (err != nil) != (want == "") || err == nil && r.First.String()+" "+r.Last.String() != want {
@@ -19,12 +31,20 @@ func TestParseAddressRange(t *testing.T) {
 }
 
 func TestNetworkAddressErrors(t *testing.T) {
-	err := Networks.Check(&Network{Meta: Meta{Name: "other"}, Spec: NetworkSpec{
-		Addresses: []string{"10.0.0.5", "x"},
-		NodePorts: &NodePortSettings{Allow: []string{"22", "9-8", "65536"}, Addresses: []string{"eth0"}},
-		Edge:      &Edge{ExternalSpec: ExternalSpec{External: new(false), ExternalIP: "fd00::1", ExternalIPv6: "10.0.0.5"}},
-	}})
-	for _, path := range []string{"meta.name", "spec.addresses[1]", "allow[0]", "allow[1]", "allow[2]", "node_ports.addresses[0]", "edge.external", "edge.external_ip", "edge.external_ipv6"} {
+	err := Networks.Check(&Network{
+		Meta: Meta{Name: "other"},
+		Spec: NetworkSpec{
+			Addresses: []string{"10.0.0.5", "x"},
+			NodePorts: &NodePortSettings{Allow: []string{"22", "9-8", "65536"}, Addresses: []string{"eth0"}},
+			Edge: &Edge{
+				ExternalSpec: ExternalSpec{External: new(false), ExternalIP: "fd00::1", ExternalIPv6: "10.0.0.5"},
+			},
+		},
+	})
+	for _, path := range []string{
+		"meta.name", "spec.addresses[1]", "allow[0]", "allow[1]", "allow[2]", "node_ports.addresses[0]",
+		"edge.external", "edge.external_ip", "edge.external_ipv6",
+	} {
 		if err == nil || !strings.Contains(err.Error(), path+":") {
 			t.Errorf("no error at %s: %v", path, err)
 		}
@@ -39,7 +59,9 @@ func FuzzParseAddressRange(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again, err := ParseAddressRange(r.First.String() + "-" + r.Last.String()); err != nil || again != r || !r.Contains(r.Last) || r.Contains(r.Last.Next()) {
+
+		again, err := ParseAddressRange(r.First.String() + "-" + r.Last.String())
+		if err != nil || again != r || !r.Contains(r.Last) || r.Contains(r.Last.Next()) {
 			t.Errorf("%q is %v, and then %v (%v)", text, r, again, err)
 		}
 	})

@@ -41,7 +41,16 @@ type Check struct {
 
 // check returns the health's own check.
 func (h Health) check() Check {
-	return Check{HTTP: h.HTTP, TCP: h.TCP, Exec: h.Exec, GRPC: h.GRPC, Port: h.Port, Interval: h.Interval, Timeout: h.Timeout, Threshold: h.Threshold}
+	return Check{
+		HTTP:      h.HTTP,
+		TCP:       h.TCP,
+		Exec:      h.Exec,
+		GRPC:      h.GRPC,
+		Port:      h.Port,
+		Interval:  h.Interval,
+		Timeout:   h.Timeout,
+		Threshold: h.Threshold,
+	}
 }
 
 // asks reports whether a check method is set.
@@ -55,7 +64,9 @@ func (h Health) validate(ports map[string]Port) error {
 	if own.asks() || h.Ready == nil && h.Live == nil && h.Start == nil {
 		errs.Add("", own.validate(ports))
 	}
+
 	errs.Add("grace_period", h.GracePeriod.Check(0, 24*time.Hour))
+
 	for name, c := range map[string]*Check{"start": h.Start, "ready": h.Ready, "live": h.Live} {
 		if c != nil {
 			in := *c
@@ -63,19 +74,23 @@ func (h Health) validate(ports map[string]Port) error {
 			errs.Add(name, in.validate(ports))
 		}
 	}
+
 	slices.SortStableFunc(errs, func(a, b FieldError) int { return strings.Compare(a.Path, b.Path) })
+
 	return errs.Err()
 }
 
 func (c Check) validate(ports map[string]Port) error {
 	var errs Errors
 	errs.Add("exec", checkWords(c.Exec))
+
 	ways := 0
 	for _, set := range []bool{c.HTTP != "", Deref(c.TCP), len(c.Exec) > 0, c.GRPC != nil} {
 		if set {
 			ways++
 		}
 	}
+
 	switch {
 	case ways > 1:
 		errs.Addf("http", "set only one of http, tcp, exec and grpc")
@@ -86,14 +101,17 @@ func (c Check) validate(ports map[string]Port) error {
 	case len(c.Exec) > 0 && c.Exec[0] == "":
 		errs.Addf("exec", "must start with the name of a program, got an empty string")
 	}
+
 	if len(c.Exec) == 0 {
 		if _, err := c.PortOf(ports); err != nil {
 			errs.Add("port", err)
 		}
 	}
+
 	errs.Add("interval", c.Interval.Check(100*time.Millisecond, time.Hour))
 	errs.Add("timeout", c.Timeout.Check(10*time.Millisecond, time.Hour))
 	errs.Add("threshold", checkMin(c.Threshold, 1))
+
 	return errs.Err()
 }
 
@@ -103,6 +121,7 @@ func (h Health) withDefaults() *Health {
 	h.GracePeriod = cmp.Or(h.GracePeriod, "10s")
 	h.Threshold = or(h.Threshold, 3)
 	h.Start, h.Ready, h.Live = h.Start.withDefaults(h, 30), h.Ready.withDefaults(h, 3), h.Live.withDefaults(h, 3)
+
 	return &h
 }
 
@@ -110,10 +129,13 @@ func (c *Check) withDefaults(around Health, threshold int) *Check {
 	if c == nil {
 		return nil
 	}
+
 	in := *c
 	in.Port = cmp.Or(in.Port, around.Port)
-	in.Interval, in.Timeout = cmp.Or(in.Interval, around.Interval), cmp.Or(in.Timeout, around.Timeout)
+	in.Interval = cmp.Or(in.Interval, around.Interval)
+	in.Timeout = cmp.Or(in.Timeout, around.Timeout)
 	in.Threshold = or(in.Threshold, threshold)
+
 	return &in
 }
 
@@ -123,9 +145,11 @@ func (h *Health) Readiness() *Check {
 	if h == nil {
 		return nil
 	}
+
 	if own := h.check(); h.Ready == nil && own.asks() {
 		return &own
 	}
+
 	return h.Ready
 }
 
@@ -135,10 +159,12 @@ func (h *Health) Liveness() *Check {
 	if h == nil {
 		return nil
 	}
+
 	if own := h.check(); h.Live == nil && own.asks() {
 		own.Threshold = or(nil, 3*Deref(own.Threshold))
 		return &own
 	}
+
 	return h.Live
 }
 
@@ -150,14 +176,18 @@ func (c Check) PortOf(ports map[string]Port) (int, error) {
 				return p.Number(), nil
 			}
 		}
+
 		if p, ok := ports["http"]; ok {
 			return p.Number(), nil
 		}
+
 		if len(ports) == 0 {
 			return 0, errors.New("must be set, because the container declares no ports")
 		}
+
 		return 0, fmt.Errorf("must be set, because the container has %d ports and none is named http", len(ports))
 	}
+
 	return ResolvePort(c.Port, ports)
 }
 
@@ -169,11 +199,14 @@ func ResolvePort(port string, ports map[string]Port) (int, error) {
 	if p, ok := ports[port]; ok {
 		return p.Number(), nil
 	}
+
 	if n, proto, err := Port(port).Parse(); err == nil && proto == "tcp" {
 		return n, nil
 	}
+
 	if len(ports) == 0 {
 		return 0, fmt.Errorf("no port %q: the container declares no ports", port)
 	}
+
 	return 0, fmt.Errorf("no port %q: use a number or one of %s", port, strings.Join(sortedKeys(ports), ", "))
 }

@@ -4,8 +4,12 @@ import "fmt"
 
 // Images are images that were loaded onto nodes without a registry.
 var Images = &Kind[*Image]{
-	Name: "Image", Plural: "images", Aliases: []string{"image"}, Scope: Cluster, Derived: true,
-	Doc: "A container image that was loaded onto nodes with clusterd image load, without a registry.",
+	Name:    "Image",
+	Plural:  "images",
+	Aliases: []string{"image"},
+	Scope:   Cluster,
+	Derived: true,
+	Doc:     "A container image that was loaded onto nodes with clusterd image load, without a registry.",
 	Columns: []Column[*Image]{
 		{Name: "REFERENCE", Of: func(i *Image) string { return i.Spec.Reference }},
 		{Name: "DIGEST", Of: func(i *Image) string { return short(i.Spec.Digest) }},
@@ -29,6 +33,7 @@ type ImageSpec struct {
 func (s ImageSpec) Validate() error {
 	var errs Errors
 	errs.Add("reference", checkImage(s.Reference))
+
 	return errs.Err()
 }
 

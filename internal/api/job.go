@@ -12,15 +12,23 @@ import (
 
 // Jobs run pods of one template to completion.
 var Jobs = &Kind[*Job]{
-	Name: "Job", Plural: "jobs", Aliases: []string{"job"}, Scope: Namespaced, TwoStep: true, Parts: []string{"intent"},
-	Doc: "Runs pods to completion, once for each change or on a schedule, with retries and a history of runs.",
+	Name:    "Job",
+	Plural:  "jobs",
+	Aliases: []string{"job"},
+	Scope:   Namespaced,
+	TwoStep: true,
+	Parts:   []string{"intent"},
+	Doc:     "Runs pods to completion, once for each change or on a schedule, with retries and a history of runs.",
 	Columns: []Column[*Job]{
 		{Name: "SCHEDULE", Of: func(j *Job) string { return dash(scheduleColumn(j)) }},
 		{Name: "LAST RUN", Of: func(j *Job) string { return dash(j.Status.LastRun().Name) }},
 		{Name: "PHASE", Of: func(j *Job) string { return dash(string(j.Status.LastRun().Phase)) }},
-		{Name: "SUCCEEDED", Of: func(j *Job) string {
-			return fmt.Sprintf("%d/%d", j.Status.LastRun().Succeeded, Deref(j.Effective.Completions))
-		}},
+		{
+			Name: "SUCCEEDED",
+			Of: func(j *Job) string {
+				return fmt.Sprintf("%d/%d", j.Status.LastRun().Succeeded, Deref(j.Effective.Completions))
+			},
+		},
 		{Name: "NEXT", Of: nextColumn},
 		{Name: "IMAGE", Wide: true, Of: func(j *Job) string { return j.Spec.Image }},
 		{Name: "DIGEST", Wide: true, Of: func(j *Job) string { return digestColumn(j.Effective.Image) }},
@@ -78,17 +86,21 @@ func (s JobSpec) Validate() error {
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.validateParts())
 	errs.Add("access", s.Access.validate(s.HostNetwork))
+
 	for _, at := range sortedKeys(s.Mounts) {
 		if s.Mounts[at].Size != "" {
-			errs.Addf(join("mounts", keyPath(at))+".size", "is only for stateful apps: remove it and name an existing volume")
+			errs.Addf(join("mounts", keyPath(at))+".size",
+				"is only for stateful apps: remove it and name an existing volume")
 		}
 	}
+
 	errs.Add("completions", checkRange(s.Completions, 1, MaxCompletions))
 	errs.Add("parallelism", checkRange(s.Parallelism, 1, MaxCompletions))
 	errs.Add("retries", checkRange(s.Retries, 0, MaxRetries))
 	errs.Add("keep", checkRange(s.Keep, 1, MaxKeep))
 	errs.Add("deadline", s.Deadline.Check(time.Second, 365*24*time.Hour))
 	errs.Add("", s.validateSchedule())
+
 	return errs.Err()
 }
 
@@ -96,36 +108,51 @@ func (s JobSpec) validateSchedule() error {
 	var errs Errors
 	errs.Add("concurrency", checkOneOf(s.Concurrency, ConcurrencyAllow, ConcurrencyForbid, ConcurrencyReplace))
 	errs.Add("catch_up", s.CatchUp.Check(time.Second, 7*24*time.Hour))
+
 	if s.Schedule == "" {
-		for field, set := range map[string]bool{"time_zone": s.TimeZone != "", "concurrency": s.Concurrency != "", "catch_up": s.CatchUp != ""} {
+		for field, set := range map[string]bool{
+			"time_zone":   s.TimeZone != "",
+			"concurrency": s.Concurrency != "",
+			"catch_up":    s.CatchUp != "",
+		} {
 			if set {
 				errs.Addf(field, "requires schedule")
 			}
 		}
+
 		return errs.Err()
 	}
+
 	zone := s.TimeZone
 	if _, err := cron.LoadZone(zone); err != nil {
 		errs.Add("time_zone", err)
 		zone = "" // check the schedule even if the time zone is wrong
 	}
+
 	_, err := cron.Parse(s.Schedule, zone)
 	errs.Add("schedule", err)
+
 	if len(s.Triggers) > 0 {
 		errs.Addf("triggers", "cannot be combined with schedule: remove one of them")
 	}
+
 	return errs.Err()
 }
 
 // WithDefaults returns the spec with its defaults. deadline has none.
 func (s JobSpec) WithDefaults() JobSpec {
 	s.PodTemplate = s.withDefaults()
-	s.Completions, s.Parallelism = or(s.Completions, 1), or(s.Parallelism, 1)
-	s.Retries, s.Keep = or(s.Retries, 2), or(s.Keep, 5)
+	s.Completions = or(s.Completions, 1)
+
+	s.Parallelism = or(s.Parallelism, 1)
+	s.Retries = or(s.Retries, 2)
+	s.Keep = or(s.Keep, 5)
 	if s.Schedule != "" {
-		s.TimeZone, s.Concurrency = cmp.Or(s.TimeZone, "UTC"), cmp.Or(s.Concurrency, ConcurrencyForbid)
+		s.TimeZone = cmp.Or(s.TimeZone, "UTC")
+		s.Concurrency = cmp.Or(s.Concurrency, ConcurrencyForbid)
 		s.CatchUp = cmp.Or(s.CatchUp, "1m")
 	}
+
 	return s
 }
 
@@ -144,6 +171,7 @@ func (s JobSpec) Ticks() cron.Schedule {
 	if err != nil {
 		panic(err) // Validate accepted it
 	}
+
 	return ticks
 }
 
@@ -221,6 +249,7 @@ func (s *JobStatus) RunOf(name string) *Run {
 			return &s.Runs[i]
 		}
 	}
+
 	return nil
 }
 
@@ -231,6 +260,7 @@ func (s *JobStatus) LastRun() Run {
 			return r
 		}
 	}
+
 	return Run{}
 }
 
@@ -239,6 +269,7 @@ func scheduleColumn(j *Job) string {
 	if s != "" && Deref(j.Spec.Suspend) {
 		s += " (suspended)"
 	}
+
 	return s
 }
 
@@ -246,5 +277,6 @@ func nextColumn(j *Job) string {
 	if j.Status.Next.IsZero() {
 		return "-"
 	}
+
 	return j.Status.Next.Format("2006-01-02 15:04 MST")
 }

@@ -14,9 +14,17 @@ import (
 // only the pod itself.
 var SafeSysctls = []string{
 	"kernel.shm_rmid_forced",
-	"net.ipv4.ip_local_port_range", "net.ipv4.ip_local_reserved_ports", "net.ipv4.ip_unprivileged_port_start", "net.ipv4.ping_group_range",
-	"net.ipv4.tcp_fin_timeout", "net.ipv4.tcp_keepalive_intvl", "net.ipv4.tcp_keepalive_probes", "net.ipv4.tcp_keepalive_time",
-	"net.ipv4.tcp_rmem", "net.ipv4.tcp_syncookies", "net.ipv4.tcp_wmem",
+	"net.ipv4.ip_local_port_range",
+	"net.ipv4.ip_local_reserved_ports",
+	"net.ipv4.ip_unprivileged_port_start",
+	"net.ipv4.ping_group_range",
+	"net.ipv4.tcp_fin_timeout",
+	"net.ipv4.tcp_keepalive_intvl",
+	"net.ipv4.tcp_keepalive_probes",
+	"net.ipv4.tcp_keepalive_time",
+	"net.ipv4.tcp_rmem",
+	"net.ipv4.tcp_syncookies",
+	"net.ipv4.tcp_wmem",
 }
 
 var (
@@ -34,8 +42,12 @@ func checkSysctl(name string) error {
 	case !sysctlRE.MatchString(name):
 		return fmt.Errorf("%q is not a kernel parameter: use a name such as net.core.somaxconn", name)
 	case !podSysctlRE.MatchString(name):
-		return fmt.Errorf("pods have no kernel parameter %s of their own, only net.*, fs.mqueue.*, kernel.shm*, kernel.msg* and kernel.sem: set it on the node", name)
+		return fmt.Errorf(
+			"pods have no kernel parameter %s of their own, only net.*, fs.mqueue.*, kernel.shm*, kernel.msg* and kernel.sem: set it on the node",
+			name,
+		)
 	}
+
 	return nil
 }
 
@@ -43,15 +55,20 @@ func checkSysctl(name string) error {
 func (t PodTemplate) validateSysctls() error {
 	var errs Errors
 	for _, name := range sortedKeys(t.Sysctls) {
-		at, value := keyPath(name), t.Sysctls[name]
+		at := keyPath(name)
+		value := t.Sysctls[name]
 		errs.Add(at, checkSysctl(name))
+
 		if value == "" || len(value) > maxSysctl || strings.ContainsAny(value, "\x00\n") {
 			errs.Addf(at, "must be one line with at most %d bytes, got %q", maxSysctl, value)
 		}
+
 		if Deref(t.HostNetwork) && strings.HasPrefix(name, "net.") {
-			errs.Addf(at, "pods with host_network use the network of their node: set it on the node, or remove host_network")
+			errs.Addf(at,
+				"pods with host_network use the network of their node: set it on the node, or remove host_network")
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -72,16 +89,30 @@ func (p Powers) validateSysctls() error {
 			errs.Add(index("", i), checkSysctl(prefix+"x"))
 			continue
 		}
+
 		errs.Add(index("", i), checkSysctl(pattern))
 	}
+
 	return errs.Err()
 }
 
 // Ulimits are the limits for processes that containers can set, with their names in Linux.
 var Ulimits = map[string]string{
-	"core": "RLIMIT_CORE", "cpu": "RLIMIT_CPU", "data": "RLIMIT_DATA", "fsize": "RLIMIT_FSIZE", "locks": "RLIMIT_LOCKS",
-	"memlock": "RLIMIT_MEMLOCK", "msgqueue": "RLIMIT_MSGQUEUE", "nice": "RLIMIT_NICE", "nofile": "RLIMIT_NOFILE", "nproc": "RLIMIT_NPROC",
-	"rss": "RLIMIT_RSS", "rtprio": "RLIMIT_RTPRIO", "rttime": "RLIMIT_RTTIME", "sigpending": "RLIMIT_SIGPENDING", "stack": "RLIMIT_STACK",
+	"core":       "RLIMIT_CORE",
+	"cpu":        "RLIMIT_CPU",
+	"data":       "RLIMIT_DATA",
+	"fsize":      "RLIMIT_FSIZE",
+	"locks":      "RLIMIT_LOCKS",
+	"memlock":    "RLIMIT_MEMLOCK",
+	"msgqueue":   "RLIMIT_MSGQUEUE",
+	"nice":       "RLIMIT_NICE",
+	"nofile":     "RLIMIT_NOFILE",
+	"nproc":      "RLIMIT_NPROC",
+	"rss":        "RLIMIT_RSS",
+	"rtprio":     "RLIMIT_RTPRIO",
+	"rttime":     "RLIMIT_RTTIME",
+	"sigpending": "RLIMIT_SIGPENDING",
+	"stack":      "RLIMIT_STACK",
 }
 
 // PriorityUlimits need the power for the capability SYS_NICE, because processes with a higher
@@ -99,14 +130,18 @@ func ParseUlimit(s string) (soft, hard uint64, err error) {
 	if soft, err = parseRlimit(first); err != nil {
 		return 0, 0, err
 	}
-	if hard = soft; both {
+
+	hard = soft
+	if both {
 		if hard, err = parseRlimit(second); err != nil {
 			return 0, 0, err
 		}
 	}
+
 	if soft > hard {
 		return 0, 0, fmt.Errorf("the soft limit must be at most the hard limit, got %s", s)
 	}
+
 	return soft, hard, nil
 }
 
@@ -114,10 +149,15 @@ func parseRlimit(s string) (uint64, error) {
 	if s == "unlimited" || s == "-1" {
 		return math.MaxUint64, nil
 	}
+
 	n, err := strconv.ParseUint(s, 10, 63)
 	if err != nil {
-		return 0, fmt.Errorf("%q is not a limit: use a number, unlimited, or a soft and a hard limit such as \"1024:65536\"", s)
+		return 0, fmt.Errorf(
+			"%q is not a limit: use a number, unlimited, or a soft and a hard limit such as \"1024:65536\"",
+			s,
+		)
 	}
+
 	return n, nil
 }
 
@@ -125,17 +165,23 @@ func validateUlimits(ulimits map[string]string) error {
 	var errs Errors
 	for _, name := range sortedKeys(ulimits) {
 		if Ulimits[name] == "" {
-			errs.Addf(keyPath(name), "must be one of %s, got %q", strings.Join(slices.Sorted(maps.Keys(Ulimits)), ", "), name)
+			errs.Addf(keyPath(name), "must be one of %s, got %q",
+				strings.Join(slices.Sorted(maps.Keys(Ulimits)), ", "), name)
 		}
+
 		soft, _, err := ParseUlimit(ulimits[name])
 		errs.Add(keyPath(name), err)
+
 		switch {
 		case err != nil:
 		case name == "nofile" && soft < MinOpenFiles:
-			errs.Addf(keyPath(name), "must be at least %d, got %s: a container cannot start with less", MinOpenFiles, ulimits[name])
+			errs.Addf(keyPath(name), "must be at least %d, got %s: a container cannot start with less",
+				MinOpenFiles, ulimits[name])
 		case name == "cpu" && soft == 0:
-			errs.Addf(keyPath(name), "must be at least 1 (second), got %s: a container cannot start with less", ulimits[name])
+			errs.Addf(keyPath(name), "must be at least 1 (second), got %s: a container cannot start with less",
+				ulimits[name])
 		}
 	}
+
 	return errs.Err()
 }

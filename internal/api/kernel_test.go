@@ -28,8 +28,14 @@ func TestSysctls(t *testing.T) {
 		{"net.core.somaxconn", "", false, "must be one line"},
 		{"net.core.somaxconn", "1\n2", false, "must be one line"},
 	} {
-		err := AppSpec{Container: Container{Image: "nginx:1"}, HostNetwork: &c.hostNetwork, Sysctls: map[string]string{c.name: c.value}}.Validate()
-		if (err == nil) != (c.want == "") || err != nil && (!strings.Contains(err.Error(), c.want) || !strings.HasPrefix(err.Error(), `sysctls["`+c.name+`"]: `)) {
+		err := AppSpec{
+			Container:   Container{Image: "nginx:1"},
+			HostNetwork: &c.hostNetwork,
+			Sysctls:     map[string]string{c.name: c.value},
+		}.Validate()
+		if (err == nil) != (c.want == "") ||
+			err != nil &&
+				(!strings.Contains(err.Error(), c.want) || !strings.HasPrefix(err.Error(), `sysctls["`+c.name+`"]: `)) {
 			t.Errorf("%s = %q with host_network = %v: %v, want %q", c.name, c.value, c.hostNetwork, err, c.want)
 		}
 	}
@@ -47,7 +53,16 @@ func TestAllowedSysctls(t *testing.T) {
 			t.Errorf("AllowsSysctl(%s) = %v, want %v", name, got, want)
 		}
 	}
-	for pattern, valid := range map[string]bool{"net.*": true, "net.ipv4.tcp_*": true, "kernel.shm*": true, "*": false, "kernel.*": false, "vm.max_map_count": false, "net.*.x": false} {
+
+	for pattern, valid := range map[string]bool{
+		"net.*":            true,
+		"net.ipv4.tcp_*":   true,
+		"kernel.shm*":      true,
+		"*":                false,
+		"kernel.*":         false,
+		"vm.max_map_count": false,
+		"net.*.x":          false,
+	} {
 		if err := (NamespaceSpec{Powers: &Powers{Sysctls: []string{pattern}}}).Validate(); (err == nil) != valid {
 			t.Errorf("pattern %s: %v, want valid = %v", pattern, err, valid)
 		}
@@ -56,23 +71,41 @@ func TestAllowedSysctls(t *testing.T) {
 
 func TestUlimits(t *testing.T) {
 	for in, want := range map[string][2]uint64{
-		"65536": {65536, 65536}, "1024:65536": {1024, 65536}, "0:unlimited": {0, math.MaxUint64}, "-1": {math.MaxUint64, math.MaxUint64},
+		"65536":       {65536, 65536},
+		"1024:65536":  {1024, 65536},
+		"0:unlimited": {0, math.MaxUint64},
+		"-1":          {math.MaxUint64, math.MaxUint64},
 	} {
 		if soft, hard, err := ParseUlimit(in); err != nil || soft != want[0] || hard != want[1] {
 			t.Errorf("ParseUlimit(%q) = %d, %d, %v; want %v", in, soft, hard, err, want)
 		}
 	}
+
 	spec := AppSpec{
-		Container: Container{Image: "nginx:1", Ulimits: map[string]string{"nofile": "2048:1024", "files": "1", "memlock": "-1"}},
-		Sidecars:  map[string]Container{"log": {Image: "log:1", Ulimits: map[string]string{"core": "-2", "cpu": "0", "data": "0", "nofile": "0:1024"}}},
-		Init:      map[string]Init{"first": {Ulimits: map[string]string{"nproc": "1:"}}},
+		Container: Container{
+			Image:   "nginx:1",
+			Ulimits: map[string]string{"nofile": "2048:1024", "files": "1", "memlock": "-1"},
+		},
+		Sidecars: map[string]Container{
+			"log": {
+				Image:   "log:1",
+				Ulimits: map[string]string{"core": "-2", "cpu": "0", "data": "0", "nofile": "0:1024"},
+			},
+		},
+		Init: map[string]Init{"first": {Ulimits: map[string]string{"nproc": "1:"}}},
 	}
+
 	var got []string
 	errs, _ := spec.Validate().(Errors)
 	for _, e := range errs {
 		got = append(got, e.Path)
 	}
-	if want := []string{"ulimits.files", "ulimits.nofile", "init.first.ulimits.nproc", "sidecars.log.ulimits.core", "sidecars.log.ulimits.cpu", "sidecars.log.ulimits.nofile"}; !slices.Equal(got, want) {
+
+	want := []string{
+		"ulimits.files", "ulimits.nofile", "init.first.ulimits.nproc", "sidecars.log.ulimits.core",
+		"sidecars.log.ulimits.cpu", "sidecars.log.ulimits.nofile",
+	}
+	if !slices.Equal(got, want) {
 		t.Errorf("errors at %q, want %q", got, want)
 	}
 }

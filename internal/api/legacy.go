@@ -17,6 +17,7 @@ func (r Reason) Current() Reason {
 	if r == reasonOOM {
 		return ReasonOutOfMemory
 	}
+
 	return r
 }
 
@@ -42,6 +43,7 @@ func (c Cause) WithLegacyFacts() Cause {
 			c.DataNode, _, _ = strings.Cut(node, " ")
 		}
 	}
+
 	return c
 }
 
@@ -51,6 +53,7 @@ func currentReason(reason Reason, message string) Reason {
 	if reason == "" && message != "" {
 		return ReasonUnspecified
 	}
+
 	return reason
 }
 

@@ -13,9 +13,11 @@ func TestEarlierVersionsAreRead(t *testing.T) {
 			t.Errorf("IsRollback of a rollout with reason %q is %t, want %t", reason, !want, want)
 		}
 	}
+
 	if r := (Rollout{RollbackOf: 7, Reason: "any other text"}); !r.IsRollback() {
 		t.Error("IsRollback depends on the text of the reason")
 	}
+
 	if !wasRollback(&Rollout{Reason: RollbackReason(7)}) {
 		t.Error("servers of level 3 do not recognize our rollbacks")
 	}
@@ -31,6 +33,7 @@ func TestStatusesWithoutReason(t *testing.T) {
 	} {
 		var app AppStatus
 		var service ServiceStatus
+
 		var namespace NamespaceStatus
 		var config VersionedStatus
 		var data VolumeData
@@ -39,11 +42,18 @@ func TestStatusesWithoutReason(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for kind, got := range map[string]Reason{"app": app.CurrentReason(), "service": service.CurrentReason(), "namespace": namespace.CurrentReason(), "config": config.CurrentReason()} {
+
+		for kind, got := range map[string]Reason{
+			"app":       app.CurrentReason(),
+			"service":   service.CurrentReason(),
+			"namespace": namespace.CurrentReason(),
+			"config":    config.CurrentReason(),
+		} {
 			if got != want {
 				t.Errorf("%s with status %s has reason %q, want %q", kind, stored, got, want)
 			}
 		}
+
 		if data.HasProblem() != (want != "") {
 			t.Errorf("HasProblem of volume data %s is %t", stored, data.HasProblem())
 		}

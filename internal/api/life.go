@@ -17,17 +17,21 @@ var signals = []string{"SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIG
 func (s Stop) validate() error {
 	var errs Errors
 	errs.Add("signal", checkOneOf(s.Signal, signals...))
+
 	if len(s.PreStop) > 0 && s.PreStop[0] == "" {
 		errs.Addf("pre_stop", "must start with the name of a program, got an empty string")
 	}
+
 	errs.Add("pre_stop", checkWords(s.PreStop))
 	errs.Add("grace_period", s.GracePeriod.Check(0, time.Hour))
+
 	return errs.Err()
 }
 
 func (s *Stop) withDefaults() *Stop {
 	in := Deref(s)
 	in.GracePeriod = cmp.Or(in.GracePeriod, "10s")
+
 	return &in
 }
 
@@ -45,6 +49,7 @@ func (r Restart) validate() error {
 	errs.Add("max_backoff", r.MaxBackoff.Check(100*time.Millisecond, time.Hour))
 	errs.Add("reset_after", r.ResetAfter.Check(time.Second, 24*time.Hour))
 	errs.Add("attempts", checkMin(r.Attempts, 1))
+
 	return errs.Err()
 }
 
@@ -53,7 +58,10 @@ func (r *Restart) OrDefault() Restart { return *r.withDefaults() }
 
 func (r *Restart) withDefaults() *Restart {
 	in := Deref(r)
-	in.Backoff, in.MaxBackoff = cmp.Or(in.Backoff, "1s"), cmp.Or(in.MaxBackoff, "60s")
-	in.ResetAfter, in.Attempts = cmp.Or(in.ResetAfter, "10m"), or(in.Attempts, 6)
+	in.Backoff = cmp.Or(in.Backoff, "1s")
+	in.MaxBackoff = cmp.Or(in.MaxBackoff, "60s")
+	in.ResetAfter = cmp.Or(in.ResetAfter, "10m")
+	in.Attempts = or(in.Attempts, 6)
+
 	return &in
 }

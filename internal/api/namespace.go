@@ -2,16 +2,28 @@ package api
 
 // Namespaces separate the objects of teams.
 var Namespaces = &Kind[*Namespace]{
-	Name: "Namespace", Plural: "namespaces", Aliases: []string{"namespace", "ns"}, Scope: Cluster, TwoStep: true,
-	Doc: "A space for the objects of one team, with a quota, defaults and permissions for its pods. Every cluster has the namespace default: a resource for it manages its settings, and destroying the resource resets them and keeps the objects.",
+	Name:    "Namespace",
+	Plural:  "namespaces",
+	Aliases: []string{"namespace", "ns"},
+	Scope:   Cluster,
+	TwoStep: true,
+	Doc:     "A space for the objects of one team, with a quota, defaults and permissions for its pods. Every cluster has the namespace default: a resource for it manages its settings, and destroying the resource resets them and keeps the objects.",
 	Columns: []Column[*Namespace]{
-		{Name: "PHASE", Of: func(n *Namespace) string {
-			if n.Meta.IsDeleting() {
-				return "deleting"
-			}
-			return "active"
-		}},
-		{Name: "USED/QUOTA", Wide: true, Of: func(n *Namespace) string { return Deref(n.Spec.Quota).column(n.Status.Used) }},
+		{
+			Name: "PHASE",
+			Of: func(n *Namespace) string {
+				if n.Meta.IsDeleting() {
+					return "deleting"
+				}
+
+				return "active"
+			},
+		},
+		{
+			Name: "USED/QUOTA",
+			Wide: true,
+			Of:   func(n *Namespace) string { return Deref(n.Spec.Quota).column(n.Status.Used) },
+		},
 		{Name: "AGE", Of: func(n *Namespace) string { return Age(n.Meta.CreatedAt) }},
 		{Name: "MESSAGE", Wide: true, Of: func(n *Namespace) string { return n.Status.Message }},
 	},
@@ -75,7 +87,9 @@ func (s NamespaceSpec) Validate() error {
 	if len(s.Description) > 1000 {
 		errs.Addf("description", "must be at most 1000 bytes, got %d", len(s.Description))
 	}
+
 	errs.Add("access", s.Access.validate(nil))
+
 	if q := s.Quota; q != nil {
 		errs.Add("quota.cpu", checkCPU(q.CPU))
 		errs.Add("quota.memory", checkMemory(q.Memory))
@@ -83,24 +97,30 @@ func (s NamespaceSpec) Validate() error {
 		errs.Add("quota.replicas", checkMin(q.Replicas, 0))
 		errs.Add("quota.volumes", checkMin(q.Volumes, 0))
 	}
+
 	if d := s.Defaults; d != nil {
 		errs.Add("defaults", Container{Image: "any", CPU: d.CPU, Memory: d.Memory}.validate())
+
 		if d.PullAuth != "" {
 			errs.Add("defaults.pull_auth", CheckName(d.PullAuth))
 		}
 	}
+
 	if p := s.Powers; p != nil {
 		for i, dir := range p.HostPaths {
 			if err := checkHostPath(dir); err != nil {
 				errs.Add("powers."+index("host_paths", i), err)
 			}
 		}
+
 		for i, host := range p.Hosts {
 			errs.Add("powers."+index("hosts", i), checkHostPattern(host))
 		}
+
 		errs.Add("powers.sysctls", p.validateSysctls())
 		errs.Add("powers", Security{Add: p.Capabilities, Devices: p.Devices}.validate())
 	}
+
 	return errs.Err()
 }
 
@@ -109,6 +129,7 @@ func (s NamespaceSpec) WithDefaults() NamespaceSpec {
 	p := Deref(s.Powers)
 	p.NodePorts = or(p.NodePorts, true)
 	s.Powers = &p
+
 	return s
 }
 

@@ -9,9 +9,13 @@ import (
 
 // Networks has the network settings of the cluster in at most one object, named NetworkName.
 var Networks = &Kind[*Network]{
-	Name: "Network", Plural: "networks", Aliases: []string{"network", "net"}, Scope: Cluster,
-	OnlyName: NetworkName, Parts: []string{ExternalPart},
-	Doc: "Network settings of the whole cluster: external addresses, the ACME account, encryption, DNS upstreams and IPv6. A cluster has at most one, and works without it.",
+	Name:     "Network",
+	Plural:   "networks",
+	Aliases:  []string{"network", "net"},
+	Scope:    Cluster,
+	OnlyName: NetworkName,
+	Parts:    []string{ExternalPart},
+	Doc:      "Network settings of the whole cluster: external addresses, the ACME account, encryption, DNS upstreams and IPv6. A cluster has at most one, and works without it.",
 	Columns: []Column[*Network]{
 		{Name: "ADDRESSES", Of: func(n *Network) string { return dash(strings.Join(n.Spec.Addresses, ",")) }},
 		{Name: "ENCRYPT", Of: func(n *Network) string { return fmt.Sprint(Deref(n.Spec.Encrypt)) }},
@@ -75,9 +79,12 @@ func (s NetworkSpec) Validate() error {
 	errs.Add("edge.nodes", checkLabels(Deref(s.Edge).Nodes))
 	errs.Add("edge", Deref(s.Edge).validateProxies())
 	errs.Add("dns", checkDNS(s.DNS))
+
 	if s.IPv6 != "" && !s.IPv6Prefix().IsValid() {
-		errs.Addf("ipv6", "must be an IPv6 network with a prefix length of at most 96, such as fd00:c1::/96, got %q", s.IPv6)
+		errs.Addf("ipv6", "must be an IPv6 network with a prefix length of at most 96, such as fd00:c1::/96, got %q",
+			s.IPv6)
 	}
+
 	return errs.Err()
 }
 
@@ -86,6 +93,7 @@ func (s NetworkSpec) WithDefaults() NetworkSpec {
 	if s.ACME != nil {
 		s.ACME.Directory = cmp.Or(s.ACME.Directory, "https://acme-v02.api.letsencrypt.org/directory")
 	}
+
 	return s
 }
 
@@ -96,6 +104,7 @@ func (s NetworkSpec) IsEdge(labels map[string]string) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -106,6 +115,7 @@ func (s NetworkSpec) IPv6Prefix() netip.Prefix {
 	if err != nil || !p.Addr().Is6() || p.Addr().Is4In6() || p.Bits() > 96 {
 		return netip.Prefix{}
 	}
+
 	return netip.PrefixFrom(p.Masked().Addr(), 96)
 }
 
@@ -114,6 +124,7 @@ func (s NetworkSpec) IPv6Prefix() netip.Prefix {
 func EmbedIPv4(prefix netip.Prefix, ipv4 netip.Addr) netip.Addr {
 	b := prefix.Addr().As16()
 	copy(b[12:], ipv4.AsSlice())
+
 	return netip.AddrFrom16(b)
 }
 
@@ -123,6 +134,7 @@ func EmbedIPv4Network(prefix, ipv4 netip.Prefix) netip.Prefix {
 	if !prefix.IsValid() {
 		return netip.Prefix{}
 	}
+
 	return netip.PrefixFrom(EmbedIPv4(prefix, ipv4.Addr()), prefix.Bits()+ipv4.Bits()).Masked()
 }
 

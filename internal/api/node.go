@@ -10,8 +10,12 @@ import (
 
 // Nodes are the machines on which pods run.
 var Nodes = &Kind[*Node]{
-	Name: "Node", Plural: "nodes", Aliases: []string{"node", "no"}, Scope: Cluster, Parts: []string{"health", "drain", "off"},
-	Doc: "A machine that runs pods, with its capacity, labels and health.",
+	Name:    "Node",
+	Plural:  "nodes",
+	Aliases: []string{"node", "no"},
+	Scope:   Cluster,
+	Parts:   []string{"health", "drain", "off"},
+	Doc:     "A machine that runs pods, with its capacity, labels and health.",
 	Columns: []Column[*Node]{
 		{Name: "HEALTH", Of: func(n *Node) string { return nodeHealthColumn(n) }},
 		{Name: "ADDRESS", Of: func(n *Node) string { return dash(n.Status.Address) }},
@@ -44,15 +48,20 @@ func (s NodeSpec) Validate() error {
 			errs.Addf("subnet", "%q is not an IPv4 network: use a prefix such as 10.244.3.0/24", s.Subnet)
 		}
 	}
+
 	for _, k := range sortedKeys(s.Taints) {
 		value, effect := SplitTaint(s.Taints[k])
-		if !labelRE.MatchString(k) || value != "" && !labelRE.MatchString(value) || effect != NoSchedule && effect != NoExecute {
-			errs.Addf("taints."+keyPath(k), "%q is not a taint: use a value and an effect, such as shop:%s or shop:%s", s.Taints[k], NoSchedule, NoExecute)
+		if !labelRE.MatchString(k) || value != "" && !labelRE.MatchString(value) ||
+			effect != NoSchedule && effect != NoExecute {
+			errs.Addf("taints."+keyPath(k), "%q is not a taint: use a value and an effect, such as shop:%s or shop:%s",
+				s.Taints[k], NoSchedule, NoExecute)
 		}
 	}
+
 	if s.Drain != nil {
 		errs.Add("drain.deadline", s.Drain.Deadline.Check(time.Second, 7*24*time.Hour))
 	}
+
 	return errs.Err()
 }
 
@@ -65,6 +74,7 @@ func (s NodeSpec) Closed() string {
 	case s.Cordoned:
 		return "cordoned"
 	}
+
 	return ""
 }
 
@@ -88,6 +98,7 @@ func SplitTaint(taint string) (value, effect string) {
 	if !ok {
 		effect = NoSchedule
 	}
+
 	return value, effect
 }
 
@@ -99,6 +110,7 @@ func (s NodeSpec) WithDefaults() NodeSpec {
 		d.Deadline = cmp.Or(d.Deadline, "10m")
 		s.Drain = &d
 	}
+
 	return s
 }
 
@@ -155,10 +167,12 @@ func (d DrainStatus) Summary() string {
 	case DrainDeadline:
 		return "deadline passed: stopping the remaining " + countOf(d.Left, "pod")
 	}
+
 	summary := "draining: " + countOf(d.Left, "pod") + " left"
 	if !d.StopsAt.IsZero() { // leaders of earlier versions do not set it
 		summary += "; deadline at " + d.StopsAt.UTC().Format(time.TimeOnly+" MST")
 	}
+
 	return summary
 }
 
@@ -185,6 +199,7 @@ func nodeHealthColumn(n *Node) string {
 	if n.Status.Health.Reason != "" {
 		h += "," + string(n.Status.Health.Reason)
 	}
+
 	switch {
 	case n.Spec.Drain != nil && n.Status.Drain != nil:
 		h += "," + n.Status.Drain.Phase
@@ -193,6 +208,7 @@ func nodeHealthColumn(n *Node) string {
 	case n.Spec.Cordoned:
 		h += ",cordoned"
 	}
+
 	return h
 }
 
@@ -202,7 +218,9 @@ func labelsColumn(m map[string]string) string {
 		if i > 0 {
 			out += ","
 		}
+
 		out += fmt.Sprintf("%s=%s", k, m[k])
 	}
+
 	return dash(out)
 }

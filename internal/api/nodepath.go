@@ -46,5 +46,6 @@ func TunnelAddress(subnet netip.Prefix) netip.Addr {
 	for bit := subnet.Bits(); bit < 32; bit++ {
 		b[bit/8] |= 0x80 >> (bit % 8)
 	}
+
 	return netip.AddrFrom4(b)
 }

@@ -26,6 +26,7 @@ func parsePortRange(text string) (first, last int, err error) {
 	if firstErr != nil || lastErr != nil || first < 1 || last < first || last > 65535 {
 		return 0, 0, fmt.Errorf("must be a port from 1 to 65535, or a range such as 8000-8099, got %q", text)
 	}
+
 	return first, last, nil
 }
 
@@ -44,6 +45,7 @@ func ParseNetworks(texts []string) (valid []netip.Prefix) {
 			valid = append(valid, p)
 		}
 	}
+
 	return valid
 }
 
@@ -54,28 +56,47 @@ func (s NodePortSettings) validate() error {
 		if err == nil && first == last {
 			err = checkNodePort(first)
 		}
+
 		errs.Add(index("allow", i), err)
 	}
+
 	errs.Add("addresses", checkRangeCount(s.Addresses))
+
 	for i, text := range s.Addresses {
 		if _, err := netip.ParsePrefix(text); err != nil {
 			errs.Addf(index("addresses", i), "must be a network such as 10.0.0.0/24, got %q", text)
 		}
 	}
+
 	return errs.Err()
 }
 
 // reservedPorts are the ports that machines of a cluster need, with their purpose. A node port
 // would take their connections.
 var reservedPorts = map[int]string{
-	22: "SSH", 53: "DNS", 68: "DHCP", 546: "DHCP", 80: "routes", 443: "routes",
-	2379: "etcd", 2380: "etcd", 7443: "the API", 7444: "etcd", 7946: "gossip", 7947: "gossip",
-	VXLANPort: "VXLAN", WireGuardPort: "WireGuard",
+	22:            "SSH",
+	53:            "DNS",
+	68:            "DHCP",
+	546:           "DHCP",
+	80:            "routes",
+	443:           "routes",
+	2379:          "etcd",
+	2380:          "etcd",
+	7443:          "the API",
+	7444:          "etcd",
+	7946:          "gossip",
+	7947:          "gossip",
+	VXLANPort:     "VXLAN",
+	WireGuardPort: "WireGuard",
 }
 
 func checkNodePort(port int) error {
 	if purpose := reservedPorts[port]; purpose != "" {
-		return fmt.Errorf("nodes need port %d for %s: use a port from %d to %d, or external = true for an address on which all ports are free", port, purpose, MinNodePort, MaxNodePort)
+		return fmt.Errorf(
+			"nodes need port %d for %s: use a port from %d to %d, or external = true for an address on which all ports are free",
+			port, purpose, MinNodePort, MaxNodePort,
+		)
 	}
+
 	return checkRange(&port, 1, 65535)
 }

@@ -26,6 +26,7 @@ func (r Ref) String() string {
 	if r.Namespace == "" {
 		return strings.ToLower(r.Kind) + "/" + r.Name
 	}
+
 	return strings.ToLower(r.Kind) + "/" + r.Namespace + "/" + r.Name
 }
 
@@ -117,6 +118,7 @@ func (o *Object[S, E, T]) GetStatus() any { return &o.Status }
 func (o *Object[S, E, T]) WithKind(name string) Any {
 	c := *o
 	c.Kind = name
+
 	return &c
 }
 
@@ -227,7 +229,11 @@ func (k *Kind[O]) Info() Info {
 	object := reflect.TypeFor[O]().Elem()
 	spec, _ := object.FieldByName("Spec")
 	status, _ := object.FieldByName("Status")
-	return Info{k.Name, k.Plural, k.Doc, k.Aliases, k.Scope, k.Derived, k.TwoStep, k.Parts, sortedKeys(k.Indexes), object, spec.Type, status.Type}
+
+	return Info{
+		k.Name, k.Plural, k.Doc, k.Aliases, k.Scope, k.Derived, k.TwoStep, k.Parts, sortedKeys(k.Indexes), object,
+		spec.Type, status.Type,
+	}
 }
 
 // New returns an empty object of the kind.
@@ -237,6 +243,7 @@ func (k *Kind[O]) New() Any { return k.Make() }
 func (k *Kind[O]) Make() O {
 	o := reflect.New(reflect.TypeFor[O]().Elem()).Interface().(O)
 	o.setKind(k.Name)
+
 	return o
 }
 
@@ -245,17 +252,21 @@ func (k *Kind[O]) Check(o Any) error {
 	var errs Errors
 	m := o.GetMeta()
 	if k.OnlyName != "" && m.Name != k.OnlyName {
-		errs.Addf("meta.name", "must be %q, got %q: a cluster has only one %s", k.OnlyName, m.Name, strings.ToLower(k.Name))
+		errs.Addf("meta.name", "must be %q, got %q: a cluster has only one %s",
+			k.OnlyName, m.Name, strings.ToLower(k.Name))
 	} else {
 		errs.Add("meta.name", CheckName(m.Name))
 	}
+
 	if k.Scope == Namespaced {
 		errs.Add("meta.namespace", CheckName(m.Namespace))
 	} else if m.Namespace != "" {
 		errs.Addf("meta.namespace", "must be empty: %s objects are cluster-scoped", k.Name)
 	}
+
 	errs.Add("meta.labels", checkLabels(m.Labels))
 	errs.Add("spec", o.checkSpec())
+
 	return errs.Err()
 }
 
@@ -271,6 +282,7 @@ func (k *Kind[O]) Index(name string, o Any) string {
 	if f := k.Indexes[name]; f != nil {
 		return f(o.(O))
 	}
+
 	return ""
 }
 
@@ -282,6 +294,7 @@ func (k *Kind[O]) Header(wide bool) []string {
 			out = append(out, c.Name)
 		}
 	}
+
 	return out
 }
 
@@ -293,6 +306,7 @@ func (k *Kind[O]) Row(o Any, wide bool) []string {
 			out = append(out, c.Of(o.(O)))
 		}
 	}
+
 	return out
 }
 
@@ -328,6 +342,7 @@ func (e WatchEvent[O]) ResumeFrom() int64 {
 	if e.Type == EventBookmark {
 		return e.Revision
 	}
+
 	return e.Revision - 1
 }
 
@@ -340,13 +355,16 @@ func Lookup(word string) (AnyKind, error) {
 		if w == strings.ToLower(i.Name) || w == i.Plural {
 			return k, nil
 		}
+
 		for _, a := range i.Aliases {
 			if w == a {
 				return k, nil
 			}
 		}
+
 		known = append(known, i.Plural)
 	}
+
 	return nil, fmt.Errorf("unknown kind %q: use one of %s", word, strings.Join(known, ", "))
 }
 

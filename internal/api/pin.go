@@ -20,10 +20,12 @@ func DigestsOf(declared, effective PodTemplate) map[string]string {
 		if ref == "" { // an init container with the image of the main container
 			ref = declared.Image
 		}
+
 		if digest, ok := strings.CutPrefix(c.Image, ref+"@"); ok {
 			out[ref] = digest
 		}
 	}
+
 	return out
 }
 
@@ -33,12 +35,15 @@ func (t PodTemplate) Floating() (refs []string) {
 	if t.Pull == PullAlways {
 		return nil
 	}
+
 	for _, c := range t.All() {
 		if r, err := ParseImage(c.Image); err == nil && r.Digest == "" {
 			refs = append(refs, c.Image)
 		}
 	}
+
 	slices.Sort(refs)
+
 	return slices.Compact(refs)
 }
 
@@ -53,9 +58,11 @@ func (t PodTemplate) ImagePaths() []ImagePath {
 			paths = append(paths, ImagePath{"init." + keyPath(name) + ".image", ref})
 		}
 	}
+
 	for _, name := range sortedKeys(t.Sidecars) {
 		paths = append(paths, ImagePath{"sidecars." + keyPath(name) + ".image", t.Sidecars[name].Image})
 	}
+
 	return paths
 }
 
@@ -65,18 +72,23 @@ func (t PodTemplate) Pinned(images map[string]string) PodTemplate {
 		if digest := images[ref]; digest != "" && len(ref)+1+len(digest) <= maxImage {
 			return ref + "@" + digest
 		}
+
 		return ref
 	}
+
 	t.Image = pin(t.Image)
-	t.Init, t.Sidecars = maps.Clone(t.Init), maps.Clone(t.Sidecars)
+	t.Init = maps.Clone(t.Init)
+	t.Sidecars = maps.Clone(t.Sidecars)
 	for name, c := range t.Init {
 		c.Image = pin(c.Image)
 		t.Init[name] = c
 	}
+
 	for name, c := range t.Sidecars {
 		c.Image = pin(c.Image)
 		t.Sidecars[name] = c
 	}
+
 	return t
 }
 
@@ -98,6 +110,7 @@ func ShortImage(ref string) string {
 	if !ok {
 		return ref
 	}
+
 	return name + "@" + short(digest)
 }
 

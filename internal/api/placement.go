@@ -29,16 +29,21 @@ func (p Placement) validate() error {
 	var errs Errors
 	errs.Add("require", checkSelector(p.Require))
 	errs.Add("prefer", checkSelector(p.Prefer))
+
 	if p.Spread != "" && !labelRE.MatchString(p.Spread) {
 		errs.Addf("spread", "%q is not a valid label key", p.Spread)
 	}
+
 	errs.Add("max_skew", checkMin(p.MaxSkew, 1))
+
 	if p.MaxSkew != nil && p.Spread == "" {
 		errs.Addf("max_skew", "requires spread: set the node label to spread over")
 	}
+
 	if p.OnePer != "" && !labelRE.MatchString(p.OnePer) {
 		errs.Addf("one_per", "%q is not valid: use \"node\" or a node label", p.OnePer)
 	}
+
 	for _, rel := range []struct {
 		field string
 		to    map[string]string
@@ -46,24 +51,30 @@ func (p Placement) validate() error {
 		for _, app := range sortedKeys(rel.to) {
 			at := join(rel.field, keyPath(app))
 			errs.Add(at, CheckName(app))
+
 			if !labelRE.MatchString(rel.to[app]) {
 				errs.Addf(at, "%q is not valid: use \"node\" or a node label", rel.to[app])
 			}
 		}
 	}
+
 	for i, t := range p.Tolerate {
 		key, value, _ := strings.Cut(t, "=")
 		if !labelRE.MatchString(key) || value != "" && !labelRE.MatchString(value) {
-			errs.Addf(index("tolerate", i), "%q is not a taint: use key=value, or only the key to tolerate any value", t)
+			errs.Addf(index("tolerate", i), "%q is not a taint: use key=value, or only the key to tolerate any value",
+				t)
 		}
 	}
+
 	errs.Add("priority", checkRange(p.Priority, 0, 100))
+
 	return errs.Err()
 }
 
 func (p *Placement) withDefaults() *Placement {
 	in := Deref(p)
 	in.Priority = or(in.Priority, DefaultPriority)
+
 	return &in
 }
 
@@ -75,6 +86,7 @@ func SelectsAll(want, labels map[string]string) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -84,6 +96,7 @@ func SelectorText(want map[string]string) string {
 	for _, k := range sortedKeys(want) {
 		out = append(out, k+"="+want[k])
 	}
+
 	return strings.Join(out, ", ")
 }
 
@@ -91,15 +104,19 @@ func SelectorText(want map[string]string) string {
 // dedicated=shop", or "". It ignores the node's health and free capacity.
 func (s NodeSpec) Refuses(labels map[string]string, p *Placement) string {
 	want := Deref(p)
+
 	if why := s.Closed(); why != "" {
 		return why
 	}
+
 	if taint := Untolerated(s.Taints, want.Tolerate); taint != "" {
 		return "tainted " + taint
 	}
+
 	if !SelectsAll(want.Require, labels) {
 		return "not labelled " + SelectorText(want.Require)
 	}
+
 	return ""
 }
 
@@ -111,10 +128,12 @@ func Untolerated(taints map[string]string, tolerate []string) string {
 		if value != "" {
 			taint += "=" + value
 		}
+
 		if !slices.Contains(tolerate, taint) && !slices.Contains(tolerate, key) {
 			return taint
 		}
 	}
+
 	return ""
 }
 
@@ -123,14 +142,22 @@ func checkSelector(m map[string]string) error {
 	var errs Errors
 	for _, k := range sortedKeys(m) {
 		if !labelRE.MatchString(k) {
-			errs.Addf(keyPath(k), "key must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit")
+			errs.Addf(
+				keyPath(k),
+				"key must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit",
+			)
 		}
+
 		for v := range strings.SplitSeq(strings.TrimPrefix(m[k], "!"), "|") {
 			if v != "" && !labelRE.MatchString(v) {
-				errs.Addf(keyPath(k), "value must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit")
+				errs.Addf(
+					keyPath(k),
+					"value must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit",
+				)
 			}
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -140,13 +167,16 @@ func Selects(want, have string, present bool) bool {
 	if not, ok := strings.CutPrefix(want, "!"); ok {
 		return !present || !Selects(not, have, present)
 	}
+
 	if !present {
 		return false
 	}
+
 	for v := range strings.SplitSeq(want, "|") {
 		if v == have {
 			return true
 		}
 	}
+
 	return false
 }

@@ -58,6 +58,7 @@ func (c Change) String() string {
 	case c.To == nil:
 		return fmt.Sprintf("- %s = %s", c.Path, c.From)
 	}
+
 	return fmt.Sprintf("~ %s = %s -> %s", c.Path, c.From, c.To)
 }
 
@@ -73,6 +74,7 @@ func (r Rolls) String() string {
 	if r.Strategy == "recreate" {
 		return "Replaces " + countOf(r.Pods, "pod") + ": all stop before new ones start"
 	}
+
 	return fmt.Sprintf("Replaces %s, %d at a time", countOf(r.Pods, "pod"), r.MaxParallel)
 }
 
@@ -90,6 +92,7 @@ func (q QuotaEffect) String() string {
 	if q.Exceeded {
 		s += ", which exceeds the quota"
 	}
+
 	return s
 }
 

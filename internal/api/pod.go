@@ -11,8 +11,14 @@ const MainContainer = "main"
 
 // Pods are instances of apps and jobs.
 var Pods = &Kind[*Pod]{
-	Name: "Pod", Plural: "pods", Aliases: []string{"pod", "po"}, Scope: Namespaced, Derived: true, TwoStep: true, Parts: []string{"move"},
-	Doc: "One instance of an app or job: containers that share a network on one node.",
+	Name:    "Pod",
+	Plural:  "pods",
+	Aliases: []string{"pod", "po"},
+	Scope:   Namespaced,
+	Derived: true,
+	TwoStep: true,
+	Parts:   []string{"move"},
+	Doc:     "One instance of an app or job: containers that share a network on one node.",
 	Indexes: map[string]func(*Pod) string{
 		"node": func(p *Pod) string { return p.Spec.Node },
 		"app":  func(p *Pod) string { return p.Spec.App },
@@ -58,6 +64,7 @@ func (s PodSpec) Validate() error {
 	var errs Errors
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.PodTemplate.validateParts())
+
 	return errs.Err()
 }
 
@@ -70,6 +77,7 @@ func (s PodSpec) Hostname(name string) string {
 	if s.Ordinal == nil {
 		return name
 	}
+
 	return OrdinalName(s.App, *s.Ordinal)
 }
 
@@ -86,7 +94,16 @@ const (
 	PhaseLost      Phase = "lost"      // ended because its node died or shut down
 )
 
-var phaseOrder = map[Phase]int{"": 0, PhasePending: 0, PhaseStarting: 1, PhaseRunning: 2, PhaseStopping: 3, PhaseSucceeded: 4, PhaseFailed: 4, PhaseLost: 4}
+var phaseOrder = map[Phase]int{
+	"":             0,
+	PhasePending:   0,
+	PhaseStarting:  1,
+	PhaseRunning:   2,
+	PhaseStopping:  3,
+	PhaseSucceeded: 4,
+	PhaseFailed:    4,
+	PhaseLost:      4,
+}
 
 // HasEnded reports whether the pod has ended and uses no resources of its node.
 func (p Phase) HasEnded() bool { return phaseOrder[p] == 4 }
@@ -153,20 +170,26 @@ func (s PodStatus) Restarts() (n int) {
 	for _, c := range s.Containers {
 		n += c.Restarts
 	}
+
 	return n
 }
 
 // readyColumn returns the ready and total numbers of containers, without init containers.
 func readyColumn(p *Pod) string {
-	ready, all := 0, 0
+	ready := 0
+	all := 0
 	for name, c := range p.Status.Containers {
 		if _, init := p.Spec.Init[name]; init {
 			continue
 		}
-		if all++; c.Ready {
+
+		all++
+
+		if c.Ready {
 			ready++
 		}
 	}
+
 	return fmt.Sprintf("%d/%d", ready, all)
 }
 
@@ -175,5 +198,6 @@ func phaseColumn(p *Pod) string {
 	if p.Status.Reason != "" && !p.Status.Phase.HasEnded() {
 		phase += " (" + string(p.Status.Reason) + ")"
 	}
+
 	return phase
 }

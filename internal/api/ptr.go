@@ -5,6 +5,7 @@ func or[T any](p *T, v T) *T {
 	if p == nil {
 		return &v
 	}
+
 	return p
 }
 
@@ -13,5 +14,6 @@ func Deref[T any](p *T) (v T) {
 	if p != nil {
 		v = *p
 	}
+
 	return v
 }

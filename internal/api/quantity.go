@@ -25,7 +25,11 @@ func ParseCPU(s string) (int64, error) {
 			return int64(f*1000 + 0.5), nil
 		}
 	}
-	return 0, fmt.Errorf("%q is not an amount of CPU: use cores such as \"2\" or \"0.5\", or thousandths of a core such as \"250m\"", s)
+
+	return 0, fmt.Errorf(
+		"%q is not an amount of CPU: use cores such as \"2\" or \"0.5\", or thousandths of a core such as \"250m\"",
+		s,
+	)
 }
 
 var decimalRE = regexp.MustCompile(`^\d{1,7}(\.\d{1,3})?$`)
@@ -40,7 +44,10 @@ func (m Memory) Bytes() int64 { n, _ := ParseMemory(string(m)); return n }
 var memoryUnits = []struct {
 	suffix string
 	bytes  int64
-}{{"Ki", 1 << 10}, {"Mi", 1 << 20}, {"Gi", 1 << 30}, {"Ti", 1 << 40}, {"k", 1e3}, {"K", 1e3}, {"M", 1e6}, {"G", 1e9}, {"T", 1e12}, {"", 1}}
+}{
+	{"Ki", 1 << 10}, {"Mi", 1 << 20}, {"Gi", 1 << 30}, {"Ti", 1 << 40}, {"k", 1e3}, {"K", 1e3}, {"M", 1e6},
+	{"G", 1e9}, {"T", 1e12}, {"", 1},
+}
 
 // ParseMemory parses an amount such as "64Mi", "1.5Gi", "500M" or "1048576" and returns bytes.
 func ParseMemory(s string) (int64, error) {
@@ -49,12 +56,15 @@ func ParseMemory(s string) (int64, error) {
 		if !ok || !decimalOrInt(num) {
 			continue
 		}
+
 		f, err := strconv.ParseFloat(num, 64)
 		if err != nil || f*float64(u.bytes) > 1<<60 {
 			break
 		}
+
 		return int64(f * float64(u.bytes)), nil
 	}
+
 	return 0, fmt.Errorf("%q is not an amount of memory: use a number with a unit, such as \"64Mi\" or \"1Gi\"", s)
 }
 
@@ -73,13 +83,17 @@ func (d Duration) Check(least, most time.Duration) error {
 	if d == "" {
 		return nil
 	}
+
 	v, err := time.ParseDuration(string(d))
 	if err != nil {
-		return fmt.Errorf("%q is not a duration: use a number with a unit, such as \"500ms\", \"5s\" or \"1m30s\"", string(d))
+		return fmt.Errorf("%q is not a duration: use a number with a unit, such as \"500ms\", \"5s\" or \"1m30s\"",
+			string(d))
 	}
+
 	if v < least || v > most {
 		return fmt.Errorf("must be between %s and %s, got %s", least, most, v)
 	}
+
 	return nil
 }
 
@@ -98,6 +112,7 @@ func (p Port) Parse() (number int, protocol string, err error) {
 	if !ok {
 		proto = "tcp"
 	}
+
 	n, err := strconv.Atoi(num)
 	switch {
 	case err != nil || strconv.Itoa(n) != num:
@@ -107,5 +122,6 @@ func (p Port) Parse() (number int, protocol string, err error) {
 	case proto != "tcp" && proto != "udp":
 		return 0, "", fmt.Errorf("protocol must be tcp or udp, got %q", proto)
 	}
+
 	return n, proto, nil
 }

@@ -26,17 +26,24 @@ type Used struct {
 
 // Plus returns the sum of c and d.
 func (c Charge) Plus(d Charge) Charge {
-	return Charge{c.CPU + d.CPU, c.Memory + d.Memory, c.Replicas + d.Replicas, c.Volumes + d.Volumes, c.Storage + d.Storage}
+	return Charge{
+		c.CPU + d.CPU, c.Memory + d.Memory, c.Replicas + d.Replicas, c.Volumes + d.Volumes, c.Storage + d.Storage,
+	}
 }
 
 // Minus returns c minus d.
 func (c Charge) Minus(d Charge) Charge {
-	return Charge{c.CPU - d.CPU, c.Memory - d.Memory, c.Replicas - d.Replicas, c.Volumes - d.Volumes, c.Storage - d.Storage}
+	return Charge{
+		c.CPU - d.CPU, c.Memory - d.Memory, c.Replicas - d.Replicas, c.Volumes - d.Volumes, c.Storage - d.Storage,
+	}
 }
 
 // Max returns the larger value for each resource.
 func (c Charge) Max(d Charge) Charge {
-	return Charge{max(c.CPU, d.CPU), max(c.Memory, d.Memory), max(c.Replicas, d.Replicas), max(c.Volumes, d.Volumes), max(c.Storage, d.Storage)}
+	return Charge{
+		max(c.CPU, d.CPU), max(c.Memory, d.Memory), max(c.Replicas, d.Replicas), max(c.Volumes, d.Volumes),
+		max(c.Storage, d.Storage),
+	}
 }
 
 // Exceeds reports whether c has more of any resource than was.
@@ -48,18 +55,27 @@ func (c Charge) Used() Used {
 	if c.CPU > 0 {
 		u.CPU = CPU(Cores(c.CPU))
 	}
+
 	if c.Memory > 0 {
 		u.Memory = Memory(Size(c.Memory))
 	}
+
 	if c.Storage > 0 {
 		u.Storage = Memory(Size(c.Storage))
 	}
+
 	return u
 }
 
 // Charge returns u as numbers.
 func (u Used) Charge() Charge {
-	return Charge{CPU: u.CPU.Milli(), Memory: u.Memory.Bytes(), Replicas: u.Replicas, Volumes: u.Volumes, Storage: u.Storage.Bytes()}
+	return Charge{
+		CPU:      u.CPU.Milli(),
+		Memory:   u.Memory.Bytes(),
+		Replicas: u.Replicas,
+		Volumes:  u.Volumes,
+		Storage:  u.Storage.Bytes(),
+	}
 }
 
 // Effect returns the effect of a change on the quota, for each resource that the quota limits
@@ -76,6 +92,7 @@ func (q Quota) Effect(before, after Charge) (out []QuotaEffect) {
 	add("replicas", q.Replicas != nil, int64(Deref(q.Replicas)), before.Replicas, after.Replicas, count)
 	add("volumes", q.Volumes != nil, int64(Deref(q.Volumes)), before.Volumes, after.Volumes, count)
 	add("storage", q.Storage != "", q.Storage.Bytes(), before.Storage, after.Storage, Size)
+
 	return out
 }
 
@@ -85,24 +102,29 @@ func (q Quota) column(u Used) string {
 		if n == nil {
 			return ""
 		}
+
 		return "/" + strconv.Itoa(*n)
 	}
 	of := func(amount string) string {
 		if amount == "" {
 			return ""
 		}
+
 		return "/" + amount
 	}
 	var parts []string
 	for _, r := range []struct{ name, used, limit string }{
-		{"cpu", string(u.CPU), of(string(q.CPU))}, {"memory", string(u.Memory), of(string(q.Memory))},
+		{"cpu", string(u.CPU), of(string(q.CPU))},
+		{"memory", string(u.Memory), of(string(q.Memory))},
 		{"replicas", strconv.FormatInt(u.Replicas, 10), limit(q.Replicas)},
-		{"volumes", strconv.FormatInt(u.Volumes, 10), limit(q.Volumes)}, {"storage", string(u.Storage), of(string(q.Storage))},
+		{"volumes", strconv.FormatInt(u.Volumes, 10), limit(q.Volumes)},
+		{"storage", string(u.Storage), of(string(q.Storage))},
 	} {
 		if used := cmp.Or(r.used, "0"); used != "0" || r.limit != "" {
 			parts = append(parts, r.name+" "+used+r.limit)
 		}
 	}
+
 	return dash(strings.Join(parts, ", "))
 }
 
@@ -111,6 +133,7 @@ func Cores(milli int64) string {
 	if milli != 0 && milli < 1000 && milli > -1000 {
 		return fmt.Sprintf("%dm", milli)
 	}
+
 	return strconv.FormatFloat(float64(milli)/1000, 'f', -1, 64)
 }
 
@@ -124,6 +147,7 @@ func Size(bytes int64) string {
 			return fmt.Sprintf("%d%s", bytes/u.size, u.name)
 		}
 	}
+
 	return fmt.Sprint(bytes)
 }
 
@@ -141,6 +165,7 @@ func (s AppSpec) Charge() Charge {
 	if s.Scale != nil {
 		n = max(n, s.Scale.Max)
 	}
+
 	return s.Template().pods(n)
 }
 
@@ -171,6 +196,7 @@ func (s AppSpec) QuotaField(resource string) string {
 	case s.Replicas == nil && (resource == "cpu" || resource == "memory"):
 		return "spec." + resource
 	}
+
 	return "spec.replicas"
 }
 
@@ -179,6 +205,7 @@ func (s JobSpec) QuotaField(resource string) string {
 	if s.Parallelism == nil && (resource == "cpu" || resource == "memory") {
 		return "spec." + resource
 	}
+
 	return "spec.parallelism"
 }
 
@@ -203,22 +230,27 @@ func (t PodTemplate) in(d *Defaults) PodTemplate {
 	if d == nil {
 		return t
 	}
+
 	fill := func(cpu *CPU, memory *Memory) {
 		if *cpu == "" {
 			*cpu = d.CPU
 		}
+
 		if *memory == "" {
 			*memory = d.Memory
 		}
 	}
 	fill(&t.CPU, &t.Memory)
+
 	for name, c := range t.Sidecars {
 		fill(&c.CPU, &c.Memory)
 		t.Sidecars[name] = c
 	}
+
 	for name, c := range t.Init {
 		fill(&c.CPU, &c.Memory)
 		t.Init[name] = c
 	}
+
 	return t
 }

@@ -16,5 +16,6 @@ func ParseRate(s string) (count int, period time.Duration, err error) {
 	if err != nil || count < 1 || count > 1_000_000 || ratePeriods[unit] == 0 {
 		return 0, 0, fmt.Errorf("must be between 1 and 1000000 per s, m or h, such as 50/s, got %q", s)
 	}
+
 	return count, ratePeriods[unit], nil
 }

@@ -26,22 +26,29 @@ func ParseImage(ref string) (ImageRef, error) {
 	if err := checkImage(ref); err != nil {
 		return ImageRef{}, err
 	}
+
 	var r ImageRef
 	rest, digest, _ := strings.Cut(ref, "@")
 	r.Digest = digest
 	if at := strings.LastIndex(rest, ":"); at > strings.LastIndex(rest, "/") {
 		rest, r.Tag = rest[:at], rest[at+1:]
 	}
+
 	if r.Tag == "" && digest == "" {
 		r.Tag = DefaultTag
 	}
-	r.Registry, r.Repository = DefaultRegistry, rest
+
+	r.Registry = DefaultRegistry
+	r.Repository = rest
 	if host, path, ok := strings.Cut(rest, "/"); ok && (strings.ContainsAny(host, ".:") || host == "localhost") {
-		r.Registry, r.Repository = host, path
+		r.Registry = host
+		r.Repository = path
 	}
+
 	if r.Registry == DefaultRegistry && !strings.Contains(r.Repository, "/") {
 		r.Repository = "library/" + r.Repository
 	}
+
 	return r, nil
 }
 
@@ -51,9 +58,11 @@ func (r ImageRef) String() string {
 	if r.Tag != "" {
 		s += ":" + r.Tag
 	}
+
 	if r.Digest != "" {
 		s += "@" + r.Digest
 	}
+
 	return s
 }
 
@@ -67,7 +76,9 @@ func ImageName(ref string) string {
 		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
 			return r
 		}
+
 		return '-'
 	}, strings.ToLower(base[:min(len(base), 48)]))
+
 	return fmt.Sprintf("i-%s-%08x", strings.Trim(base, "-"), h.Sum32())
 }

@@ -22,10 +22,12 @@ func TestParseImage(t *testing.T) {
 		if err != nil || r.String() != want {
 			t.Errorf("ParseImage(%q) = %s, %v; want %s", ref, r, err, want)
 		}
+
 		if again, err := ParseImage(want); err != nil || again != r {
 			t.Errorf("ParseImage(%q) = %+v, %v; want %+v", want, again, err, r)
 		}
 	}
+
 	for _, ref := range []string{"", "No", "a b", "nginx:", "nginx@sha256:12", "/nginx"} {
 		if r, err := ParseImage(ref); err == nil {
 			t.Errorf("ParseImage(%q) = %s, want an error", ref, r)

@@ -8,17 +8,25 @@ import (
 
 // Roles grant permissions to tokens.
 var Roles = &Kind[*Role]{
-	Name: "Role", Plural: "roles", Aliases: []string{"role"}, Scope: Cluster,
-	Doc: "A set of permissions for tokens. Everything that no rule allows is denied.",
+	Name:    "Role",
+	Plural:  "roles",
+	Aliases: []string{"role"},
+	Scope:   Cluster,
+	Doc:     "A set of permissions for tokens. Everything that no rule allows is denied.",
 	Columns: []Column[*Role]{
 		{Name: "RULES", Of: func(r *Role) string { return fmt.Sprint(len(r.Spec.Rules)) }},
-		{Name: "GIVES", Wide: true, Of: func(r *Role) string {
-			var all []string
-			for _, rule := range r.Spec.Rights() {
-				all = append(all, rule.String())
-			}
-			return strings.Join(all, "; ")
-		}},
+		{
+			Name: "GIVES",
+			Wide: true,
+			Of: func(r *Role) string {
+				var all []string
+				for _, rule := range r.Spec.Rights() {
+					all = append(all, rule.String())
+				}
+
+				return strings.Join(all, "; ")
+			},
+		},
 		{Name: "AGE", Of: func(r *Role) string { return Age(r.Meta.CreatedAt) }},
 	},
 }
@@ -41,6 +49,7 @@ func SplitRole(role string) (namespace, name string) {
 	if namespace, name, ok := strings.Cut(role, "/"); ok {
 		return namespace, name
 	}
+
 	return "", role
 }
 
@@ -53,6 +62,7 @@ func (r Rights) In(namespace string) (bound Rights) {
 			bound = append(bound, rule)
 		}
 	}
+
 	return bound
 }
 
@@ -76,6 +86,7 @@ func (r Rule) String() string {
 	if len(r.Namespaces) > 0 {
 		text += " in " + strings.Join(r.Namespaces, ",")
 	}
+
 	return text
 }
 
@@ -83,12 +94,17 @@ func (r Rule) String() string {
 func ParseRule(text string) (Rule, error) {
 	words := strings.Fields(text)
 	if len(words) != 2 && (len(words) != 4 || words[2] != "in") {
-		return Rule{}, fmt.Errorf("%q is not a rule: use verbs, kinds and namespaces, such as \"read,logs pods in shop\", or \"read nodes\"", text)
+		return Rule{}, fmt.Errorf(
+			"%q is not a rule: use verbs, kinds and namespaces, such as \"read,logs pods in shop\", or \"read nodes\"",
+			text,
+		)
 	}
+
 	r := Rule{Verbs: strings.Split(words[0], ","), Kinds: strings.Split(words[1], ",")}
 	if len(words) == 4 {
 		r.Namespaces = strings.Split(words[3], ",")
 	}
+
 	return r, r.validate()
 }
 
@@ -99,12 +115,14 @@ func (r Rule) HCL() string {
 		for i, w := range words {
 			quoted[i] = fmt.Sprintf("%q", w)
 		}
+
 		return name + " = [" + strings.Join(quoted, ", ") + "]"
 	}
 	parts := []string{list("kinds", r.Kinds), list("verbs", r.Verbs)}
 	if len(r.Namespaces) > 0 {
 		parts = slices.Insert(parts, 0, list("namespaces", r.Namespaces))
 	}
+
 	return "{ " + strings.Join(parts, ", ") + " }"
 }
 
@@ -121,6 +139,7 @@ func (r Right) Rule() Rule {
 	if r.Namespace != "" {
 		rule.Namespaces = []string{r.Namespace}
 	}
+
 	return rule
 }
 
@@ -135,6 +154,7 @@ func RightTo(verb Verb, k Info, namespace, name string) Right {
 	case k.Name == Namespaces.Name && verb == VerbRead && name != "":
 		namespace = name
 	}
+
 	return Right{namespace, k.Plural, verb}
 }
 
@@ -145,7 +165,9 @@ func (r Rule) Allows(right Right) bool {
 		return slices.Contains(words, want) || slices.Contains(words, Every)
 	}
 	verbs := has(r.Verbs, string(right.Verb)) || right.Verb == VerbPlan && has(r.Verbs, string(VerbWrite))
-	return verbs && has(r.Kinds, right.Kind) && (right.Namespace == "" && len(r.Namespaces) == 0 || has(r.Namespaces, right.Namespace))
+
+	return verbs && has(r.Kinds, right.Kind) &&
+		(right.Namespace == "" && len(r.Namespaces) == 0 || has(r.Namespaces, right.Namespace))
 }
 
 // Rights are the rules of one or more roles.
@@ -169,6 +191,7 @@ func (r Rights) FirstMissing(others Rights) (Right, bool) {
 		if len(where) == 0 {
 			where = []string{""}
 		}
+
 		for _, ns := range where {
 			for _, kind := range rule.Kinds {
 				for _, verb := range rule.Verbs {
@@ -179,6 +202,7 @@ func (r Rights) FirstMissing(others Rights) (Right, bool) {
 			}
 		}
 	}
+
 	return Right{}, false
 }
 
@@ -187,7 +211,9 @@ func (r Rights) Namespaces() (all []string) {
 	for _, rule := range r {
 		all = append(all, rule.Namespaces...)
 	}
+
 	slices.Sort(all)
+
 	return slices.DeleteFunc(slices.Compact(all), func(ns string) bool { return ns == Every })
 }
 
@@ -206,11 +232,13 @@ func (s RoleSpec) Validate() error {
 	if len(s.Rules) == 0 {
 		errs.Addf("rules", "must have at least one rule")
 	}
+
 	for _, name := range sortedKeys(s.Rules) {
 		at := join("rules", keyPath(name))
 		errs.Add(at, CheckName(name))
 		errs.Add(at, s.Rules[name].validate())
 	}
+
 	return errs.Err()
 }
 
@@ -219,6 +247,7 @@ func (s RoleSpec) Rights() (all Rights) {
 	for _, name := range sortedKeys(s.Rules) {
 		all = append(all, s.Rules[name])
 	}
+
 	return all
 }
 
@@ -232,34 +261,44 @@ func (r Rule) validate() error {
 			errs.Add(fmt.Sprintf("namespaces[%d]", i), CheckName(ns))
 		}
 	}
+
 	if len(r.Kinds) == 0 {
 		errs.Addf("kinds", "must have at least one plural name such as apps, or \"*\"")
 	}
+
 	if len(r.Verbs) == 0 {
 		errs.Addf("verbs", "must have at least one verb such as read, or \"*\"")
 	}
+
 	var kinds []Info
 	for i, word := range r.Kinds {
 		k := kindCalled(word)
 		if k == nil {
 			if word != Every {
-				errs.Addf(fmt.Sprintf("kinds[%d]", i), "unknown kind %q: use one of %s", word, strings.Join(plurals(), ", "))
+				errs.Addf(fmt.Sprintf("kinds[%d]", i), "unknown kind %q: use one of %s",
+					word, strings.Join(plurals(), ", "))
 			}
+
 			continue
 		}
+
 		kinds = append(kinds, *k)
 		errs.Add(fmt.Sprintf("kinds[%d]", i), r.reaches(*k))
 	}
+
 	for i, word := range r.Verbs {
 		verb := Verb(word)
 		switch {
 		case word == Every:
 		case !slices.Contains(verbs, verb):
 			errs.Addf(fmt.Sprintf("verbs[%d]", i), "unknown verb %q: use one of %s", word, joined(verbs))
-		case len(kinds) == len(r.Kinds) && !slices.ContainsFunc(kinds, func(k Info) bool { return slices.Contains(VerbsOf(k), verb) }):
-			errs.Addf(fmt.Sprintf("verbs[%d]", i), "verb %s does not apply to %s: remove it", word, strings.Join(r.Kinds, " or "))
+		case len(kinds) == len(r.Kinds) &&
+			!slices.ContainsFunc(kinds, func(k Info) bool { return slices.Contains(VerbsOf(k), verb) }):
+			errs.Addf(fmt.Sprintf("verbs[%d]", i), "verb %s does not apply to %s: remove it",
+				word, strings.Join(r.Kinds, " or "))
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -269,11 +308,16 @@ func (r Rule) reaches(k Info) error {
 	switch {
 	case k.Scope == Namespaced && len(r.Namespaces) == 0:
 		return fmt.Errorf("%s are in namespaces: set namespaces to their names, or to \"*\"", k.Plural)
-	case k.Name == Namespaces.Name && !all && len(r.Namespaces) > 0 && !slices.Contains(r.Verbs, string(VerbRead)) && !slices.Contains(r.Verbs, Every):
-		return fmt.Errorf("a rule for certain namespaces allows only read on the namespaces themselves: remove namespaces to allow %s", strings.Join(r.Verbs, ", "))
+	case k.Name == Namespaces.Name && !all && len(r.Namespaces) > 0 && !slices.Contains(r.Verbs, string(VerbRead)) &&
+		!slices.Contains(r.Verbs, Every):
+		return fmt.Errorf(
+			"a rule for certain namespaces allows only read on the namespaces themselves: remove namespaces to allow %s",
+			strings.Join(r.Verbs, ", "),
+		)
 	case k.Scope == Cluster && k.Name != Namespaces.Name && !all && len(r.Namespaces) > 0:
 		return fmt.Errorf("%s are cluster-scoped: put them into a rule without namespaces", k.Plural)
 	}
+
 	return nil
 }
 
@@ -283,6 +327,7 @@ func kindCalled(plural string) *Info {
 			return &i
 		}
 	}
+
 	return nil
 }
 
@@ -290,5 +335,6 @@ func plurals() (all []string) {
 	for _, k := range Kinds {
 		all = append(all, k.Info().Plural)
 	}
+
 	return all
 }

@@ -12,12 +12,18 @@ import (
 // TestParseRule requires that ParseRule accepts what String returns, and rejects invalid
 // rules with a helpful error.
 func TestParseRule(t *testing.T) {
-	for _, text := range []string{"read nodes", "read,logs pods in shop", "* * in *", "read,write apps,services in shop,other"} {
+	for _, text := range []string{
+		"read nodes",
+		"read,logs pods in shop",
+		"* * in *",
+		"read,write apps,services in shop,other",
+	} {
 		r, err := ParseRule(text)
 		if err != nil || r.String() != text {
 			t.Errorf("ParseRule(%q) = %q, %v", text, r, err)
 		}
 	}
+
 	for text, want := range map[string]string{
 		"":                    "use verbs, kinds and namespaces",
 		"read":                "use verbs, kinds and namespaces",
@@ -44,12 +50,18 @@ func TestFirstMissing(t *testing.T) {
 		}
 		var all Rights
 		for range rapid.IntRange(1, 3).Draw(t, "n") {
-			all = append(all, Rule{some("namespaces", 0, "a", "b", "*"), some("kinds", 1, "apps", "pods", "*"), some("verbs", 1, "read", "write", "*")})
+			all = append(all, Rule{
+				some("namespaces", 0, "a", "b", "*"),
+				some("kinds", 1, "apps", "pods", "*"),
+				some("verbs", 1, "read", "write", "*"),
+			})
 		}
+
 		return all
 	})
 	rapid.Check(t, func(t *rapid.T) {
-		has, gives := rules.Draw(t, "has"), rules.Draw(t, "gives")
+		has := rules.Draw(t, "has")
+		gives := rules.Draw(t, "gives")
 		// No rule names c, jobs or bind, so only "*" grants them.
 		more := false
 		for _, ns := range []string{"", "a", "b", "c"} {
@@ -60,13 +72,16 @@ func TestFirstMissing(t *testing.T) {
 				}
 			}
 		}
+
 		lack, lacks := has.FirstMissing(gives)
 		if lacks != more {
 			t.Fatalf("FirstMissing returned %v, %t; want a right: %t", lack, lacks, more)
 		}
+
 		if _, lacks := has.FirstMissing(has); lacks {
 			t.Fatal("FirstMissing returned a right for the same rules")
 		}
+
 		if _, lacks := AllRights().FirstMissing(gives); lacks {
 			t.Fatal("FirstMissing returned a right for an admin")
 		}
@@ -80,6 +95,7 @@ func TestVerbs(t *testing.T) {
 		if !slices.ContainsFunc(Kinds, func(k AnyKind) bool { return slices.Contains(VerbsOf(k.Info()), v) }) {
 			t.Errorf("verb %s applies to no kind", v)
 		}
+
 		if !strings.Contains(field.Tag.Get("doc"), string(v)+",") {
 			t.Errorf("the doc of Rule.Verbs does not list %s", v)
 		}

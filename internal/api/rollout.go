@@ -94,6 +94,7 @@ func HashContents(contents map[string]string, restart time.Time) string {
 	if len(contents) == 0 && restart.IsZero() {
 		return ""
 	}
+
 	return shortHash(struct {
 		Contents map[string]string
 		Restart  time.Time
@@ -105,9 +106,11 @@ func (s *AppStatus) LastHealthy() *Rollout {
 	if s.Rollout.Phase == RolloutComplete {
 		return &s.Rollout
 	}
+
 	if i := slices.IndexFunc(s.History, func(r Rollout) bool { return r.Phase == RolloutComplete }); i >= 0 {
 		return &s.History[i]
 	}
+
 	return nil
 }
 
@@ -119,6 +122,7 @@ func (s *AppStatus) RolloutOfRestart(at time.Time) *Rollout {
 			return &r
 		}
 	}
+
 	return nil
 }
 
@@ -131,16 +135,20 @@ func (s *AppStatus) RolloutOf(generation int64) (ro *Rollout) {
 		if i >= 0 {
 			r = &s.History[i]
 		}
+
 		if r.Generation != generation {
 			continue
 		}
+
 		if !r.IsRollback() {
 			return r
 		}
+
 		if ro == nil {
 			ro = r
 		}
 	}
+
 	return ro
 }
 

@@ -13,18 +13,27 @@ import (
 
 // Routes make services reachable by HTTPS.
 var Routes = &Kind[*Route]{
-	Name: "Route", Plural: "routes", Aliases: []string{"route"}, Scope: Namespaced, Parts: []string{"intent"},
-	Doc: "Sends HTTPS requests for host names to services, with an automatic certificate.",
+	Name:    "Route",
+	Plural:  "routes",
+	Aliases: []string{"route"},
+	Scope:   Namespaced,
+	Parts:   []string{"intent"},
+	Doc:     "Sends HTTPS requests for host names to services, with an automatic certificate.",
 	Columns: []Column[*Route]{
 		{Name: "HOSTS", Of: func(r *Route) string { return strings.Join(r.Spec.Hosts, ",") }},
 		{Name: "SERVICES", Of: func(r *Route) string { return dash(strings.Join(r.Effective.ServiceNames(), ",")) }},
 		{Name: "ISSUER", Of: func(r *Route) string { return dash(Deref(r.Status.Certificate).Issuer) }},
-		{Name: "EXPIRES", Wide: true, Of: func(r *Route) string {
-			if r.Status.Certificate == nil {
-				return "-"
-			}
-			return r.Status.Certificate.NotAfter.UTC().Format(time.DateOnly)
-		}},
+		{
+			Name: "EXPIRES",
+			Wide: true,
+			Of: func(r *Route) string {
+				if r.Status.Certificate == nil {
+					return "-"
+				}
+
+				return r.Status.Certificate.NotAfter.UTC().Format(time.DateOnly)
+			},
+		},
 		{Name: "REASON", Of: func(r *Route) string { return dash(string(r.Status.Reason)) }},
 		{Name: "AGE", Of: func(r *Route) string { return Age(r.Meta.CreatedAt) }},
 		{Name: "MESSAGE", Wide: true, Of: func(r *Route) string { return r.Status.Message }},
@@ -72,20 +81,25 @@ func (s RouteSpec) Validate() error {
 	if n := len(s.Hosts); n == 0 || n > maxRouteHosts {
 		errs.Addf("hosts", "must have between 1 and %d host names, such as shop.example.com, got %d", maxRouteHosts, n)
 	}
+
 	for i, host := range s.Hosts[:min(len(s.Hosts), maxRouteHosts)] {
 		errs.Add(index("hosts", i), checkHostPattern(host))
+
 		if slices.Contains(s.Hosts[:i], host) {
 			errs.Addf(index("hosts", i), "%s is listed twice: remove one", host)
 		}
 	}
+
 	if s.Service != "" {
 		errs.Add("service", checkServiceName(s.Service))
 	} else if len(s.Paths) == 0 {
 		errs.Addf("service", "must name the service that gets the requests, unless paths has rules")
 	}
+
 	errs.Add("tls", s.validateTLS())
 	errs.Add("paths", s.validatePaths())
 	errs.Add("http", checkOneOf(s.HTTP, HTTPRedirect, HTTPAllow, HTTPOnly))
+
 	return errs.Err()
 }
 
@@ -102,11 +116,14 @@ func (s RouteSpec) validateTLS() error {
 	case tls.Issuer == IssuerACME && s.HasWildcard():
 		return ErrACMEWildcard
 	}
+
 	var errs Errors
 	errs.Add("issuer", checkOneOf(tls.Issuer, IssuerACME, IssuerCluster))
+
 	if tls.Secret != "" {
 		errs.Add("secret", CheckName(tls.Secret))
 	}
+
 	return errs.Err()
 }
 
@@ -125,6 +142,7 @@ func (s RouteSpec) URL() string {
 	case s.HTTP == HTTPOnly:
 		return "http://" + s.Hosts[i]
 	}
+
 	return "https://" + s.Hosts[i]
 }
 
@@ -134,6 +152,7 @@ func (s RouteSpec) WithDefaults() RouteSpec {
 	for key, p := range s.Paths {
 		s.Paths[key] = p.withDefaults(key)
 	}
+
 	return s
 }
 
@@ -143,6 +162,7 @@ func (s RouteSpec) ServiceNames() []string {
 	for _, p := range s.Rules() {
 		maps.Copy(all, p.Weights())
 	}
+
 	return sortedKeys(all)
 }
 
@@ -183,16 +203,23 @@ const (
 	ReasonHostUnreachable    Reason = "host_unreachable"    // it cannot connect to port 80 of the address
 	ReasonHostElsewhere      Reason = "host_elsewhere"      // another server answers at the address
 	ReasonRateLimited        Reason = "rate_limited"        // a rate limit of the authority is exceeded
-	ReasonACMEFailed         Reason = "acme_failed"         // the authority is unavailable, or refuses for another reason
+	// the authority is unavailable, or refuses for another reason
+	ReasonACMEFailed Reason = "acme_failed"
 )
 
-var hostPatternRE = regexp.MustCompile(`^(\*\.)?([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
+var hostPatternRE = regexp.MustCompile(
+	`^(\*\.)?([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`,
+)
 
 // checkHostPattern accepts a DNS name in lower case, whose first label may be *.
 func checkHostPattern(host string) error {
 	if len(host) > 253 || !hostPatternRE.MatchString(host) {
-		return fmt.Errorf("%q is not a host name: use lower-case letters, digits, dashes and dots, such as shop.example.com or *.example.com", host)
+		return fmt.Errorf(
+			"%q is not a host name: use lower-case letters, digits, dashes and dots, such as shop.example.com or *.example.com",
+			host,
+		)
 	}
+
 	return nil
 }
 

@@ -96,6 +96,7 @@ func (p RoutePath) withDefaults(key string) RoutePath {
 	if p.Redirect != nil {
 		p.Redirect.Status = or(p.Redirect.Status, 302)
 	}
+
 	return p
 }
 
@@ -108,6 +109,7 @@ func (p RoutePath) matchKey() string {
 	if Deref(p.Exact) {
 		return fmt.Sprintf("exact %q %q", p.Path, Deref(p.When))
 	}
+
 	return fmt.Sprintf("prefix %q %q", strings.TrimSuffix(p.Path, "/"), Deref(p.When))
 }
 
@@ -116,20 +118,27 @@ func (p RoutePath) matchKey() string {
 // in use. Call it on an effective spec.
 func (s RouteSpec) Rules() map[string]RoutePath {
 	rules := map[string]RoutePath{}
-	fallback, fallbackKey, needsFallback := RoutePath{Path: "/", Service: s.Service}, "/", s.Service != ""
+
+	fallback := RoutePath{Path: "/", Service: s.Service}
+	fallbackKey := "/"
+	needsFallback := s.Service != ""
 	for key, p := range s.Paths {
 		if !p.hasTarget() {
 			p.Service = s.Service
 		}
+
 		if key == "/" {
 			fallbackKey = "*"
 		}
+
 		needsFallback = needsFallback && p.matchKey() != fallback.matchKey()
 		rules[key] = p
 	}
+
 	if needsFallback {
 		rules[fallbackKey] = fallback
 	}
+
 	return rules
 }
 
@@ -138,6 +147,7 @@ func (p RoutePath) Weights() map[string]int {
 	if p.Service != "" {
 		return map[string]int{p.Service: 1}
 	}
+
 	return p.Services
 }
 
@@ -150,17 +160,21 @@ func (p RoutePath) SelectPort(service ServiceSpec) (string, error) {
 		if service.Ports[name].Protocol == "udp" {
 			continue
 		}
+
 		if name == want {
 			return name, nil
 		}
+
 		names = append(names, name)
 	}
+
 	switch {
 	case len(names) == 0:
 		return "", fmt.Errorf("has no TCP port: add one, such as %s = { port = 80 }", want)
 	case len(names) == 1 && p.Port == "":
 		return names[0], nil
 	}
+
 	return "", fmt.Errorf("has no TCP port %s: set port to one of %s", want, strings.Join(names, ", "))
 }
 
@@ -175,10 +189,12 @@ func (s RouteSpec) validatePaths() error {
 	if len(s.Paths) > maxRules {
 		return fmt.Errorf("must have at most %d rules, got %d", maxRules, len(s.Paths))
 	}
+
 	var errs Errors
 	seen := map[string]string{}
 	for _, key := range sortedKeys(s.Paths) {
-		p, at := s.Paths[key], keyPath(key)
+		p := s.Paths[key]
+		at := keyPath(key)
 		switch {
 		case strings.HasPrefix(key, "/"):
 			errs.Add(at, checkURLPath(key))
@@ -187,16 +203,21 @@ func (s RouteSpec) validatePaths() error {
 		default:
 			errs.Add(at, CheckName(key))
 		}
+
 		if !p.hasTarget() && s.Service == "" {
 			errs.Addf(at, "has no target: set service, services or redirect, or the service of the route")
 		}
+
 		errs.Add(at, p.validate())
+
 		p.Path = cmp.Or(p.Path, key)
 		if other, dup := seen[p.matchKey()]; dup {
 			errs.Addf(at, "matches the same requests as the rule %q: remove one, or set when", other)
 		}
+
 		seen[p.matchKey()] = key
 	}
+
 	return errs.Err()
 }
 
@@ -205,69 +226,98 @@ func (p RoutePath) validate() error {
 	errs.Add("path", checkURLPath(p.Path))
 	errs.Add("when.methods", checkEach(Deref(p.When).Methods, checkMethod))
 	errs.Add("when.headers", checkHeaders(Deref(p.When).Headers, checkHeaderName))
+
 	if p.Service != "" {
 		errs.Add("service", checkServiceName(p.Service))
+
 		if len(p.Services) > 0 {
 			errs.Addf("services", "cannot be combined with service: remove one of them")
 		}
 	}
+
 	errs.Add("services", checkShares(p.Services, 1_000_000))
-	if names := sortedKeys(p.Services); len(names) > 0 && !slices.ContainsFunc(names, func(n string) bool { return p.Services[n] != 0 }) {
+
+	names := sortedKeys(p.Services)
+	if len(names) > 0 && !slices.ContainsFunc(names, func(n string) bool { return p.Services[n] != 0 }) {
 		errs.Addf("services", "must have at least one weight above 0")
 	}
+
 	if p.Port != "" && CheckName(p.Port) != nil {
 		errs.Addf("port", "must be the name of a port of the service, such as http, got %q", p.Port)
 	}
+
 	errs.Add("protocol", checkOneOf(p.Protocol, "http1", ProtocolH2C))
+
 	if p.Redirect != nil {
 		errs.Add("redirect", p.validateRedirect())
 	}
+
 	errs.Add("mirror", checkShares(p.Mirror, 100))
+
 	if len(p.Mirror) > maxMirrors {
 		errs.Addf("mirror", "must have at most %d services, got %d", maxMirrors, len(p.Mirror))
 	}
+
 	errs.Add("rewrite", Deref(p.Rewrite).validate())
 	errs.Add("request_headers", Deref(p.RequestHeaders).validate())
 	errs.Add("response_headers", Deref(p.ResponseHeaders).validate())
+
 	if p.CORS != nil {
 		errs.Add("cors", p.CORS.validate())
 	}
+
 	errs.Add("timeout", p.Timeout.Check(time.Millisecond, 24*time.Hour))
 	errs.Add("retry", Deref(p.Retry).validate())
+
 	if p.RateLimit != "" {
 		_, _, err := ParseRate(p.RateLimit)
 		errs.Add("rate_limit", err)
 	}
+
 	if p.Allow != nil && len(p.Allow) == 0 {
 		errs.Addf("allow", "must not be empty: remove it to serve all clients")
 	}
+
 	errs.Add("allow", checkEach(p.Allow, checkAddressOrNetwork))
 	errs.Add("deny", checkEach(p.Deny, checkAddressOrNetwork))
+
 	return errs.Err()
 }
 
 func (p RoutePath) validateRedirect() error {
 	r := *p.Redirect
+
 	isSet := map[string]bool{
-		"service": p.Service != "", "services": len(p.Services) > 0, "port": p.Port != "", "protocol": p.Protocol != "",
-		"mirror": len(p.Mirror) > 0, "rewrite": p.Rewrite != nil, "request_headers": p.RequestHeaders != nil,
-		"timeout": p.Timeout != "", "retry": p.Retry != nil, "sticky": Deref(p.Sticky),
+		"service":         p.Service != "",
+		"services":        len(p.Services) > 0,
+		"port":            p.Port != "",
+		"protocol":        p.Protocol != "",
+		"mirror":          len(p.Mirror) > 0,
+		"rewrite":         p.Rewrite != nil,
+		"request_headers": p.RequestHeaders != nil,
+		"timeout":         p.Timeout != "",
+		"retry":           p.Retry != nil,
+		"sticky":          Deref(p.Sticky),
 	}
 	for _, name := range sortedKeys(isSet) {
 		if isSet[name] {
 			return fmt.Errorf("cannot be combined with %s: remove one of them", name)
 		}
 	}
+
 	if r == (RouteRedirect{Status: r.Status}) {
 		return errors.New("leads to the same URL: set scheme, host, port, path or prefix")
 	}
+
 	var errs Errors
 	errs.Add("scheme", checkOneOf(r.Scheme, "http", "https"))
 	errs.Add("port", checkRange(r.Port, 1, 65535))
 	errs.Add("", RouteRewrite{Host: r.Host, Path: r.Path, Prefix: r.Prefix}.validate())
+
 	if r.Status != nil && !slices.Contains([]int{301, 302, 303, 307, 308}, *r.Status) {
 		errs.Addf("status", "must be 301, 302, 303, 307 or 308, got %d", *r.Status)
 	}
+
 	return errs.Err()
 }
 
@@ -276,11 +326,14 @@ func (r RouteRewrite) validate() error {
 	if r.Host != "" && (checkHostPattern(r.Host) != nil || r.Host[0] == '*') {
 		errs.Addf("host", "must be a host name in lower case, such as shop.example.com, got %q", r.Host)
 	}
+
 	errs.Add("path", checkURLPath(r.Path))
 	errs.Add("prefix", checkURLPath(r.Prefix))
+
 	if r.Path != "" && r.Prefix != "" {
 		errs.Addf("prefix", "cannot be combined with path: remove one of them")
 	}
+
 	return errs.Err()
 }
 
@@ -289,6 +342,7 @@ func (h RouteHeaders) validate() error {
 	errs.Add("set", checkHeaders(h.Set, checkChangeableHeader))
 	errs.Add("add", checkHeaders(h.Add, checkChangeableHeader))
 	errs.Add("remove", checkEach(h.Remove, checkChangeableHeader))
+
 	return errs.Err()
 }
 
@@ -297,17 +351,21 @@ func (c RouteCORS) validate() error {
 	if len(c.Origins) == 0 {
 		errs.Addf("origins", "must have at least one origin, such as https://app.example.com")
 	}
+
 	for i, origin := range c.Origins {
 		if origin == "*" && Deref(c.Credentials) {
 			errs.Addf(index("origins", i), "* with credentials lets every site act as your users: list the origins")
 		} else if origin != "*" && !corsOriginRE.MatchString(origin) {
-			errs.Addf(index("origins", i), "must be a scheme and host without a path, such as https://app.example.com, got %q", origin)
+			errs.Addf(index("origins", i),
+				"must be a scheme and host without a path, such as https://app.example.com, got %q", origin)
 		}
 	}
+
 	errs.Add("methods", checkEach(c.Methods, checkMethod))
 	errs.Add("headers", checkEach(c.Headers, checkHeaderName))
 	errs.Add("expose", checkEach(c.Expose, checkHeaderName))
 	errs.Add("max_age", c.MaxAge.Check(time.Second, 24*time.Hour))
+
 	return errs.Err()
 }
 
@@ -317,6 +375,7 @@ func (r RouteRetry) validate() error {
 	errs.Add("statuses", checkEach(r.Statuses, func(status int) error { return checkRange(&status, 400, 599) }))
 	errs.Add("timeout", r.Timeout.Check(time.Millisecond, 24*time.Hour))
 	errs.Add("backoff", r.Backoff.Check(0, time.Minute))
+
 	return errs.Err()
 }
 
@@ -324,9 +383,11 @@ func (r RouteRetry) validate() error {
 func (e Edge) validateProxies() error {
 	var errs Errors
 	errs.Add("trusted_proxies", checkEach(e.TrustedProxies, checkAddressOrNetwork))
+
 	if Deref(e.ProxyProtocol) && len(e.TrustedProxies) == 0 {
 		errs.Addf("proxy_protocol", "needs trusted_proxies: set it to the addresses of your load balancers")
 	}
+
 	return errs.Err()
 }
 
@@ -343,13 +404,18 @@ func checkEach[T any](list []T, check func(T) error) error {
 	for i, v := range list {
 		errs.Add(index("", i), check(v))
 	}
+
 	return errs.Err()
 }
 
 func checkServiceName(name string) error {
 	if strings.ContainsAny(name, "/.:") {
-		return fmt.Errorf("must be the name of a service in the namespace of the route, without domain and port, got %q", name)
+		return fmt.Errorf(
+			"must be the name of a service in the namespace of the route, without domain and port, got %q",
+			name,
+		)
 	}
+
 	return CheckName(name)
 }
 
@@ -359,17 +425,24 @@ func checkShares(shares map[string]int, most int) error {
 	for _, name := range sortedKeys(shares) {
 		errs.Add(keyPath(name), cmp.Or(checkServiceName(name), checkRange(new(shares[name]), 0, most)))
 	}
+
 	return errs.Err()
 }
 
 // checkURLPath requires a normalized path without percent-encoding, or none.
 func checkURLPath(path string) error {
 	if strings.HasSuffix(path, "*") {
-		return fmt.Errorf("must not end with a wildcard, got %q: a prefix such as /api includes all paths below it", path)
+		return fmt.Errorf("must not end with a wildcard, got %q: a prefix such as /api includes all paths below it",
+			path)
 	}
+
 	if len(path) > 1024 || badURLPathRE.MatchString(path) {
-		return fmt.Errorf(`must be a path such as /api, with at most 1024 bytes, no empty or dot segments, and none of ?#%%*;\, got %q`, path)
+		return fmt.Errorf(
+			`must be a path such as /api, with at most 1024 bytes, no empty or dot segments, and none of ?#%%*;\, got %q`,
+			path,
+		)
 	}
+
 	return nil
 }
 
@@ -377,6 +450,7 @@ func checkMethod(method string) error {
 	if !methodRE.MatchString(method) {
 		return fmt.Errorf("must be a method in upper case, such as GET, got %q", method)
 	}
+
 	return nil
 }
 
@@ -384,10 +458,12 @@ func checkHeaders(headers map[string]string, checkName func(string) error) error
 	var errs Errors
 	for _, name := range sortedKeys(headers) {
 		errs.Add(keyPath(name), checkName(name))
+
 		if len(headers[name]) > 8192 || strings.ContainsFunc(headers[name], unicode.IsControl) {
 			errs.Addf(keyPath(name), "must be one line of at most 8192 bytes")
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -395,6 +471,7 @@ func checkHeaderName(name string) error {
 	if !headerNameRE.MatchString(name) {
 		return fmt.Errorf("%q is not a header name: use letters, digits and dashes", name)
 	}
+
 	return nil
 }
 
@@ -406,6 +483,7 @@ func checkChangeableHeader(name string) error {
 	case "connection", "content-length", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade":
 		return fmt.Errorf("%s is managed by the edge, also for websockets: remove it", name)
 	}
+
 	return checkHeaderName(name)
 }
 
@@ -415,9 +493,11 @@ func ParseAddressOrNetwork(s string) (netip.Prefix, error) {
 	if a, addrErr := netip.ParseAddr(s); addrErr == nil {
 		p, err = a.Prefix(a.BitLen())
 	}
+
 	if err != nil || p.Addr().Is4In6() {
 		return netip.Prefix{}, fmt.Errorf("must be an address or a network, such as 10.0.0.0/8, got %q", s)
 	}
+
 	return p.Masked(), nil
 }
 

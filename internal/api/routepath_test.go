@@ -16,6 +16,7 @@ func TestRoutePathViolations(t *testing.T) {
 	} {
 		checkPathViolations(t, paths, "", want)
 	}
+
 	for fields, want := range map[string]string{
 		`"path": "/a/../b"`: "path",
 		`"when": {"methods": ["get"], "headers": {"a b": ""}}`: `when.methods[0] when.headers["a b"]`,
@@ -40,15 +41,18 @@ func TestRoutePathViolations(t *testing.T) {
 // checkPathViolations compares the invalid fields, without their common prefix.
 func checkPathViolations(t *testing.T, paths, prefix, want string) {
 	t.Helper()
+
 	spec := RouteSpec{Hosts: []string{"shop.test"}, Service: "web"}
 	if err := json.Unmarshal([]byte("{"+paths+"}"), &spec.Paths); err != nil {
 		t.Fatal(err)
 	}
+
 	errs, _ := errors.AsType[Errors](spec.Validate())
 	var got []string
 	for _, e := range errs {
 		got = append(got, strings.TrimPrefix(e.Path, prefix))
 	}
+
 	if strings.Join(got, " ") != want {
 		t.Errorf("%s: got %v, want violations of %s", paths, errs, want)
 	}

@@ -9,8 +9,11 @@ import (
 
 // Secrets are confidential values for containers.
 var Secrets = &Kind[*Secret]{
-	Name: "Secret", Plural: "secrets", Aliases: []string{"secret"}, Scope: Namespaced,
-	Doc: "Confidential values for containers, by key. Containers get them as environment variables (secrets) or files in memory (files). They are stored encrypted, only nodes with a pod that uses them can read them, and the API never returns them. A change rolls out the apps that use the secret. If that rollout fails because of it, they get the previous values back, unless another app runs with the new ones.",
+	Name:    "Secret",
+	Plural:  "secrets",
+	Aliases: []string{"secret"},
+	Scope:   Namespaced,
+	Doc:     "Confidential values for containers, by key. Containers get them as environment variables (secrets) or files in memory (files). They are stored encrypted, only nodes with a pod that uses them can read them, and the API never returns them. A change rolls out the apps that use the secret. If that rollout fails because of it, they get the previous values back, unless another app runs with the new ones.",
 	Columns: []Column[*Secret]{
 		{Name: "KEYS", Of: func(s *Secret) string { return dash(strings.Join(s.Status.Keys, ",")) }},
 		{Name: "HASH", Of: func(s *Secret) string { return dash(s.Spec.Hash) }},
@@ -55,25 +58,33 @@ func (s SecretSpec) Validate() error {
 	if !hasValues && len(s.Generate) == 0 && s.Hash == "" {
 		errs.Addf("data", "must have at least one value, unless generate creates one")
 	}
+
 	if hasValues && s.Hash != "" {
 		errs.Addf("hash", "cannot be combined with data and binary_data: remove one of them")
 	}
+
 	errs.Add("", checkData(s.Data, s.BinaryData))
+
 	for _, k := range sortedKeys(s.Generate) {
-		at, g := join("generate", keyPath(k)), s.Generate[k].withDefaults()
+		at := join("generate", keyPath(k))
+		g := s.Generate[k].withDefaults()
 		errs.Add(at, checkKey(k))
 		errs.Add(at+".length", checkRange(g.Length, minGenerated, maxGenerated))
 		errs.Add(at+".charset", checkOneOf(g.Charset, slices.Sorted(maps.Keys(Charsets))...))
+
 		if _, dup := s.Data[k]; dup {
 			errs.Addf(at, "data also has this key: remove one of them")
 		}
+
 		if _, dup := s.BinaryData[k]; dup {
 			errs.Addf(at, "binary_data also has this key: remove one of them")
 		}
 	}
+
 	if len(s.Generate) > MaxContentKeys {
 		errs.Addf("generate", "must have at most %d keys, got %d", MaxContentKeys, len(s.Generate))
 	}
+
 	return errs.Err()
 }
 
@@ -82,18 +93,23 @@ func (s SecretSpec) WithDefaults() SecretSpec {
 	for k, g := range s.Generate {
 		s.Generate[k] = g.withDefaults()
 	}
+
 	return s
 }
 
 func (g Generate) withDefaults() Generate {
-	g.Length, g.Version = or(g.Length, 32), or(g.Version, 0)
+	g.Length = or(g.Length, 32)
+	g.Version = or(g.Version, 0)
 	g.Charset = cmp.Or(g.Charset, "alnum")
+
 	return g
 }
 
 // Same reports whether a value that was generated for g also satisfies h.
 func (g Generate) Same(h Generate) bool {
-	g, h = g.withDefaults(), h.withDefaults()
+	g = g.withDefaults()
+	h = h.withDefaults()
+
 	return *g.Length == *h.Length && *g.Version == *h.Version && g.Charset == h.Charset
 }
 
@@ -113,8 +129,10 @@ func PullCredentials(image string, value func(key string) (v string, exists bool
 			return "", ""
 		}
 	}
+
 	username, _ = value("username")
 	password, _ = value("password")
+
 	return username, password
 }
 
@@ -125,12 +143,15 @@ func registryHost(address string) string {
 	if _, after, ok := strings.Cut(host, "://"); ok {
 		host = after
 	}
+
 	for _, end := range []string{"/", "/v1", "/v2"} {
 		host = strings.TrimSuffix(host, end)
 	}
+
 	if host == "index.docker.io" || host == "registry-1.docker.io" {
 		return DefaultRegistry
 	}
+
 	return host
 }
 

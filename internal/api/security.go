@@ -32,18 +32,27 @@ var (
 )
 
 // DefaultCapabilities are the capabilities of a container without add and drop.
-var DefaultCapabilities = []string{"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW", "SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT"}
+var DefaultCapabilities = []string{
+	"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW",
+	"SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
+}
 
 // checkUser accepts a user and an optional group, each a name or a number that the runtime accepts.
 func checkUser(user string) error {
 	if !userRE.MatchString(user) {
-		return fmt.Errorf("%q is not a user: use a name or number, with a group after a colon if needed, such as 10001:10001", user)
+		return fmt.Errorf(
+			"%q is not a user: use a name or number, with a group after a colon if needed, such as 10001:10001",
+			user,
+		)
 	}
+
 	for part := range strings.SplitSeq(user, ":") {
-		if n, err := strconv.ParseUint(part, 10, 64); err == nil && n > math.MaxInt32 || errors.Is(err, strconv.ErrRange) {
+		n, err := strconv.ParseUint(part, 10, 64)
+		if err == nil && n > math.MaxInt32 || errors.Is(err, strconv.ErrRange) {
 			return fmt.Errorf("number of a user or group must be at most %d, got %s", math.MaxInt32, part)
 		}
 	}
+
 	return nil
 }
 
@@ -52,30 +61,37 @@ func (s Security) validate() error {
 	if s.User != "" {
 		errs.Add("user", checkUser(s.User))
 	}
+
 	for field, caps := range map[string][]string{"add": s.Add, "drop": s.Drop} {
 		for i, c := range caps {
 			if !capabilityRE.MatchString(strings.TrimPrefix(c, "CAP_")) {
 				errs.Addf(index(field, i), "%q is not a capability: use a name such as NET_ADMIN", c)
 			}
+
 			if c == "ALL" && field == "add" {
 				errs.Addf(index(field, i), "ALL is not accepted here: list the capabilities, or set privileged = true")
 			}
 		}
 	}
+
 	errs.Add("seccomp", checkOneOf(s.Seccomp, "default", "unconfined"))
 	errs.Add("apparmor", checkOneOf(s.AppArmor, "default", "unconfined"))
+
 	for i, d := range s.Devices {
 		if !strings.HasPrefix(d, "/dev/") || path.Clean(d) != d {
 			errs.Addf(index("devices", i), "%q is not a device: use a path such as /dev/fuse", d)
 		}
 	}
+
 	slices.SortStableFunc(errs, func(a, b FieldError) int { return strings.Compare(a.Path, b.Path) })
+
 	return errs.Err()
 }
 
 func (s Security) withDefaults() Security {
 	s.NoNewPrivileges = or(s.NoNewPrivileges, !Deref(s.Privileged))
 	s.Seccomp = cmp.Or(s.Seccomp, "default")
+
 	return s
 }
 
@@ -85,20 +101,26 @@ func (s Security) Capabilities() []string {
 		for _, c := range caps {
 			out = append(out, strings.TrimPrefix(c, "CAP_"))
 		}
+
 		return out
 	}
-	drop, add := plain(s.Drop), plain(s.Add)
+	drop := plain(s.Drop)
+	add := plain(s.Add)
+
 	var out []string
 	for _, c := range DefaultCapabilities {
 		if !slices.Contains(drop, c) && !slices.Contains(drop, "ALL") {
 			out = append(out, c)
 		}
 	}
+
 	for _, c := range add {
 		if !slices.Contains(out, c) {
 			out = append(out, c)
 		}
 	}
+
 	slices.Sort(out)
+
 	return out
 }

@@ -9,17 +9,25 @@ import (
 
 // Servers are the members of the control plane.
 var Servers = &Kind[*Server]{
-	Name: "Server", Plural: "servers", Aliases: []string{"server"}, Scope: Cluster, Derived: true,
-	Doc: "A server of the control plane.",
+	Name:    "Server",
+	Plural:  "servers",
+	Aliases: []string{"server"},
+	Scope:   Cluster,
+	Derived: true,
+	Doc:     "A server of the control plane.",
 	Columns: []Column[*Server]{
 		{Name: "ADDRESS", Of: func(s *Server) string { return s.Spec.Address }},
 		{Name: "ROLE", Of: func(s *Server) string { return string(s.Status.Role) }},
-		{Name: "STORE", Of: func(s *Server) string {
-			if s.Spec.Peer == "" {
-				return "-" // the store is an external etcd
-			}
-			return fmt.Sprintf("%d%%", s.Status.StoreUsed*10)
-		}},
+		{
+			Name: "STORE",
+			Of: func(s *Server) string {
+				if s.Spec.Peer == "" {
+					return "-" // the store is an external etcd
+				}
+
+				return fmt.Sprintf("%d%%", s.Status.StoreUsed*10)
+			},
+		},
 		{Name: "PEER", Wide: true, Of: func(s *Server) string { return s.Spec.Peer }},
 		{Name: "VERSION", Of: func(s *Server) string { return s.Status.Version }},
 		{Name: "LEVEL", Wide: true, Of: func(s *Server) string { return strconv.Itoa(max(s.Status.Level, 1)) }},
@@ -44,11 +52,13 @@ func (s ServerSpec) Validate() error {
 	if s.Address == "" {
 		errs.Add("address", ErrRequired)
 	}
+
 	for path, a := range map[string]string{"address": s.Address, "gossip": s.Gossip, "peer": s.Peer} {
 		if _, _, err := net.SplitHostPort(a); a != "" && err != nil {
 			errs.Addf(path, "%q is not an address: use host:port", a)
 		}
 	}
+
 	return errs.Err()
 }
 

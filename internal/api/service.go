@@ -9,8 +9,12 @@ import (
 
 // Services are stable addresses for the ready pods of an app.
 var Services = &Kind[*Service]{
-	Name: "Service", Plural: "services", Aliases: []string{"service", "svc"}, Scope: Namespaced, Parts: []string{ExternalPart},
-	Doc: "A virtual IP address and a DNS name for the ready pods of an app. Node ports or an external address let clients outside the cluster connect.",
+	Name:    "Service",
+	Plural:  "services",
+	Aliases: []string{"service", "svc"},
+	Scope:   Namespaced,
+	Parts:   []string{ExternalPart},
+	Doc:     "A virtual IP address and a DNS name for the ready pods of an app. Node ports or an external address let clients outside the cluster connect.",
 	Indexes: map[string]func(*Service) string{
 		"app": func(s *Service) string { return s.Spec.App },
 	},
@@ -52,45 +56,58 @@ type ServicePort struct {
 func (s ServiceSpec) Validate() error {
 	var errs Errors
 	errs.Add("app", CheckName(s.App))
+
 	if len(s.Ports) == 0 {
 		errs.Addf("ports", "must have at least one port, such as http = { port = 80 }")
 	}
+
 	seen := map[string]string{}
 	for _, name := range sortedKeys(s.Ports) {
-		p, at := s.Ports[name], join("ports", keyPath(name))
+		p := s.Ports[name]
+		at := join("ports", keyPath(name))
 		errs.Add(at, CheckName(name))
 		errs.Add(at+".port", checkRange(&p.Port, 1, 65535))
 		errs.Add(at+".protocol", checkOneOf(p.Protocol, "tcp", "udp"))
+
 		proto := cmp.Or(p.Protocol, "tcp")
 		if n := p.NodePort; n != nil {
 			errs.Add(at+".node_port", checkNodePort(*n))
+
 			key := fmt.Sprintf("node port %d/%s", *n, proto)
 			if other, dup := seen[key]; dup {
 				errs.Addf(at+".node_port", "%s is already used by port %s", key, other)
 			}
+
 			seen[key] = name
 		}
+
 		key := fmt.Sprintf("port %d/%s", p.Port, proto)
 		if other, dup := seen[key]; dup {
 			errs.Addf(at+".port", "%s is already used by port %s", key, other)
 		}
+
 		seen[key] = name
+
 		if p.Target != "" && CheckName(p.Target) != nil {
 			if _, _, err := Port(p.Target).Parse(); err != nil {
 				errs.Addf(at+".target", "%q is not a port: use a port name of the app, or a number", p.Target)
 			}
 		}
 	}
+
 	errs.Add("affinity", checkOneOf(s.Affinity, "none", "client_ip"))
 	errs.Add("", s.ExternalSpec.validate())
+
 	if s.ExternalIPv6 != "" && !Deref(s.IPv6) {
 		errs.Addf("external_ipv6", "requires ipv6 = true")
 	}
+
 	if s.IP != "" {
 		if a, err := netip.ParseAddr(s.IP); err != nil || !a.Is4() {
 			errs.Addf("ip", "%q is not an IPv4 address", s.IP)
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -102,6 +119,7 @@ func (s ServiceSpec) WithDefaults() ServiceSpec {
 		p.Protocol = cmp.Or(p.Protocol, "tcp")
 		s.Ports[name] = p
 	}
+
 	return s
 }
 
@@ -113,8 +131,10 @@ func (s ServiceSpec) portsColumn() string {
 		if p.NodePort != nil {
 			text = fmt.Sprintf("%d:%d/%s", p.Port, *p.NodePort, p.Protocol)
 		}
+
 		out = append(out, text)
 	}
+
 	return strings.Join(out, ",")
 }
 
@@ -124,9 +144,11 @@ func (s ServiceSpec) TargetPort(name string, ports map[string]Port) (int, error)
 	if p.Target != "" {
 		return ResolvePort(p.Target, ports)
 	}
+
 	if q, ok := ports[name]; ok {
 		return q.Number(), nil
 	}
+
 	return p.Port, nil
 }
 
@@ -149,8 +171,12 @@ func ServiceDNSName(namespace, name string) string {
 
 // EndpointSlices are the addresses behind services.
 var EndpointSlices = &Kind[*Endpoints]{
-	Name: "Endpoints", Plural: "endpoints", Aliases: []string{"endpoint", "ep"}, Scope: Namespaced, Derived: true,
-	Doc: "Addresses of the pods behind a service, at most 100 per object. The service controller writes them.",
+	Name:    "Endpoints",
+	Plural:  "endpoints",
+	Aliases: []string{"endpoint", "ep"},
+	Scope:   Namespaced,
+	Derived: true,
+	Doc:     "Addresses of the pods behind a service, at most 100 per object. The service controller writes them.",
 	Indexes: map[string]func(*Endpoints) string{
 		"service": func(e *Endpoints) string { return e.Spec.Service },
 		"app":     func(e *Endpoints) string { return e.Spec.App },
@@ -199,17 +225,21 @@ func (s EndpointsSpec) Validate() error {
 	} else {
 		errs.Add("app", CheckName(s.App))
 	}
+
 	if s.App != "" && s.Service != "" {
 		errs.Addf("app", "cannot be combined with service %s: remove one of them", s.Service)
 	}
+
 	if len(s.Addresses) > MaxEndpoints {
 		errs.Addf("addresses", "must be at most %d, got %d", MaxEndpoints, len(s.Addresses))
 	}
+
 	for i, a := range s.Addresses {
 		if ip, err := netip.ParseAddr(a.IP); err != nil || !ip.Is4() {
 			errs.Addf(fmt.Sprintf("addresses[%d].ip", i), "%q is not an IPv4 address", a.IP)
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -223,7 +253,9 @@ func (s EndpointsSpec) addressesColumn() string {
 		if a.Draining {
 			text += " (draining)"
 		}
+
 		out = append(out, text)
 	}
+
 	return dash(strings.Join(out, ","))
 }

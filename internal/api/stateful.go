@@ -12,8 +12,10 @@ func Label(name, suffix string) string {
 	if len(name)+len(suffix) <= most {
 		return name + suffix
 	}
+
 	h := fnv.New32a()
 	h.Write([]byte(name))
+
 	return fmt.Sprintf("%s-%06x%s", name[:most-len(suffix)-7], h.Sum32()&0xffffff, suffix)
 }
 

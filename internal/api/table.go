@@ -10,6 +10,7 @@ func Age(t time.Time) string {
 	if t.IsZero() {
 		return "-"
 	}
+
 	switch d := time.Since(t); {
 	case d < 2*time.Minute:
 		return fmt.Sprintf("%ds", int(max(d, 0).Seconds()))
@@ -26,6 +27,7 @@ func dash(s string) string {
 	if s == "" {
 		return "-"
 	}
+
 	return s
 }
 
@@ -34,5 +36,6 @@ func countOf(n int, noun string) string {
 	if n != 1 {
 		noun += "s"
 	}
+
 	return fmt.Sprintf("%d %s", n, noun)
 }

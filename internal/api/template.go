@@ -60,52 +60,71 @@ func (i Init) withDefaults(image string) Init {
 // validateParts checks everything except the main container.
 func (t PodTemplate) validateParts() error {
 	var errs Errors
+
 	seen := map[Port]string{}
 	for _, name := range sortedKeys(t.Ports) {
 		seen[t.Ports[name]] = "ports." + name
 	}
+
 	for _, name := range sortedKeys(t.Init) {
-		at, c := "init."+keyPath(name), Container(t.Init[name])
+		at := "init." + keyPath(name)
+		c := Container(t.Init[name])
 		errs.Add(at, CheckName(name))
+
 		if c.Image == "" {
 			c.Image = t.Image
 		}
+
 		if _, dup := t.Sidecars[name]; dup || name == MainContainer {
 			errs.Addf(at, "another container of the pod has the name %s: choose another name", name)
 		}
+
 		errs.Add(at, c.validate())
 	}
+
 	for _, name := range sortedKeys(t.Sidecars) {
 		at := "sidecars." + keyPath(name)
 		errs.Add(at, CheckName(name))
+
 		if name == MainContainer {
 			errs.Addf(at, "%q is reserved for the main container: choose another name", name)
 		}
+
 		c := t.Sidecars[name]
 		errs.Add(at, c.validate())
+
 		for _, port := range sortedKeys(c.Ports) {
 			if other, dup := seen[c.Ports[port]]; dup {
-				errs.Addf(join(at+".ports", keyPath(port)), "port %s is already used by %s: containers of a pod share one network", c.Ports[port], other)
+				errs.Addf(join(at+".ports", keyPath(port)),
+					"port %s is already used by %s: containers of a pod share one network", c.Ports[port], other)
 			}
+
 			seen[c.Ports[port]] = at + ".ports." + port
 		}
 	}
+
 	errs.Add("", t.validateNodePorts())
 	errs.Add("", t.validateSharedMounts())
 	errs.Add("sysctls", t.validateSysctls())
+
 	if t.Placement != nil {
 		errs.Add("placement", t.Placement.validate())
 	}
+
 	if t.Restart != nil {
 		errs.Add("restart", t.Restart.validate())
 	}
+
 	if t.Stop != nil {
 		errs.Add("stop", t.Stop.validate())
 	}
+
 	errs.Add("pull", checkOneOf(t.Pull, PullIfAbsent, PullAlways, PullNever))
+
 	if t.PullAuth != "" {
 		errs.Add("pull_auth", CheckName(t.PullAuth))
 	}
+
 	return errs.Err()
 }
 
@@ -115,13 +134,16 @@ func (t PodTemplate) withDefaults() PodTemplate {
 	for name, c := range t.Init {
 		t.Init[name] = c.withDefaults(t.Image)
 	}
+
 	for name, c := range t.Sidecars {
 		t.Sidecars[name] = c.withDefaults()
 	}
+
 	t.Placement, t.Restart, t.Stop = t.Placement.withDefaults(), t.Restart.withDefaults(), t.Stop.withDefaults()
 	if t.Pull == "" {
 		t.Pull = PullIfAbsent
 	}
+
 	return t
 }
 
@@ -132,6 +154,7 @@ func (t PodTemplate) Containers() map[string]Container {
 	for name, c := range t.Sidecars {
 		all[name] = c
 	}
+
 	return all
 }
 
@@ -141,6 +164,7 @@ func (t PodTemplate) All() map[string]Container {
 	for name, c := range t.Init {
 		all[name] = Container(c)
 	}
+
 	return all
 }
 
@@ -150,18 +174,23 @@ func (t PodTemplate) validateNodePorts() error {
 	if !Deref(t.HostNetwork) {
 		return nil
 	}
+
 	var errs Errors
 	check := func(at string, ports map[string]Port) {
 		for _, name := range sortedKeys(ports) {
 			if n, _, err := ports[name].Parse(); err == nil && n >= MinNodePort && n <= MaxNodePort {
-				errs.Addf(join(at, keyPath(name)), "ports %d to %d are reserved for services on nodes: choose another port, or remove host_network", MinNodePort, MaxNodePort)
+				errs.Addf(join(at, keyPath(name)),
+					"ports %d to %d are reserved for services on nodes: choose another port, or remove host_network",
+					MinNodePort, MaxNodePort)
 			}
 		}
 	}
 	check("ports", t.Ports)
+
 	for _, name := range sortedKeys(t.Sidecars) {
 		check("sidecars."+keyPath(name)+".ports", t.Sidecars[name].Ports)
 	}
+
 	return errs.Err()
 }
 
@@ -171,6 +200,7 @@ func (t PodTemplate) AllPorts() map[string]Port {
 	for _, c := range t.Containers() {
 		maps.Copy(ports, c.Ports)
 	}
+
 	return ports
 }
 
@@ -180,6 +210,7 @@ func (t PodTemplate) NodePorts() (ports []Port) {
 	if !Deref(t.HostNetwork) {
 		return nil
 	}
+
 	for _, c := range t.Containers() {
 		for _, p := range c.Ports {
 			if n, protocol, err := p.Parse(); err == nil {
@@ -187,7 +218,9 @@ func (t PodTemplate) NodePorts() (ports []Port) {
 			}
 		}
 	}
+
 	slices.Sort(ports)
+
 	return slices.Compact(ports)
 }
 
@@ -195,13 +228,17 @@ func (t PodTemplate) NodePorts() (ports []Port) {
 // Init containers run alone, so only the largest of them counts, if it needs more than the
 // other containers together.
 func (t PodTemplate) Requests() (milliCPU, memory int64) {
-	milliCPU, memory = t.CPU.Milli(), t.Memory.Bytes()
+	milliCPU = t.CPU.Milli()
+	memory = t.Memory.Bytes()
 	for _, c := range t.Sidecars {
 		milliCPU += c.CPU.Milli()
 		memory += c.Memory.Bytes()
 	}
+
 	for _, c := range t.Init {
-		milliCPU, memory = max(milliCPU, c.CPU.Milli()), max(memory, c.Memory.Bytes())
+		milliCPU = max(milliCPU, c.CPU.Milli())
+		memory = max(memory, c.Memory.Bytes())
 	}
+
 	return milliCPU, memory
 }

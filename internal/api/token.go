@@ -9,22 +9,33 @@ import (
 
 // Tokens authenticate users, and machines that join.
 var Tokens = &Kind[*Token]{
-	Name: "Token", Plural: "tokens", Aliases: []string{"token"}, Scope: Cluster,
-	Doc: "A bearer token of a user, or a join token for machines. The cluster stores only a hash of its secret.",
+	Name:    "Token",
+	Plural:  "tokens",
+	Aliases: []string{"token"},
+	Scope:   Cluster,
+	Doc:     "A bearer token of a user, or a join token for machines. The cluster stores only a hash of its secret.",
 	Columns: []Column[*Token]{
 		{Name: "ROLE", Of: func(t *Token) string { return strings.Join(t.Spec.Named(), ", ") }},
-		{Name: "USES", Of: func(t *Token) string {
-			if t.Spec.MaxUses == 0 {
-				return fmt.Sprint(t.Status.Uses)
-			}
-			return fmt.Sprintf("%d/%d", t.Status.Uses, t.Spec.MaxUses)
-		}},
-		{Name: "EXPIRES", Of: func(t *Token) string {
-			if t.Spec.ExpiresAt.IsZero() {
-				return "never"
-			}
-			return t.Spec.ExpiresAt.UTC().Format(time.RFC3339)
-		}},
+		{
+			Name: "USES",
+			Of: func(t *Token) string {
+				if t.Spec.MaxUses == 0 {
+					return fmt.Sprint(t.Status.Uses)
+				}
+
+				return fmt.Sprintf("%d/%d", t.Status.Uses, t.Spec.MaxUses)
+			},
+		},
+		{
+			Name: "EXPIRES",
+			Of: func(t *Token) string {
+				if t.Spec.ExpiresAt.IsZero() {
+					return "never"
+				}
+
+				return t.Spec.ExpiresAt.UTC().Format(time.RFC3339)
+			},
+		},
 		{Name: "AGE", Of: func(t *Token) string { return Age(t.Meta.CreatedAt) }},
 		{Name: "FOR", Wide: true, Of: func(t *Token) string { return cmp.Or(t.Spec.Description, t.Spec.Name) }},
 	},
@@ -60,24 +71,34 @@ func (s TokenSpec) Validate() error {
 	case s.Role != "" && len(s.Roles) > 0:
 		errs.Addf("roles", "cannot be combined with role %s: remove one of them", s.Role)
 	case s.Role != "" && !BuiltIn(s.Role):
-		errs.Addf("role", "must be %s, %s or %s, got %q; set other roles in roles", RoleAdmin, RoleNode, RoleServer, s.Role)
+		errs.Addf("role", "must be %s, %s or %s, got %q; set other roles in roles",
+			RoleAdmin, RoleNode, RoleServer, s.Role)
 	}
+
 	for i, role := range s.Roles {
 		at := fmt.Sprintf("roles[%d]", i)
 		namespace, name := SplitRole(role)
-		if errs.Add(at, CheckName(name)); strings.Contains(role, "/") {
+		errs.Add(at, CheckName(name))
+
+		if strings.Contains(role, "/") {
 			errs.Add(at, CheckName(namespace))
 		}
 	}
+
 	if s.Name != "" {
-		if errs.Add("name", CheckName(s.Name)); !s.Joins() {
+		errs.Add("name", CheckName(s.Name))
+
+		if !s.Joins() {
 			errs.Addf("name", "requires a join token, with role %s or %s", RoleNode, RoleServer)
 		}
 	}
+
 	if len(s.Hash) != 64 {
 		errs.Addf("hash", "must be the SHA-256 hash of the secret, as 64 hexadecimal digits")
 	}
+
 	errs.Add("max_uses", checkMin(&s.MaxUses, 0))
+
 	return errs.Err()
 }
 
@@ -92,6 +113,7 @@ func (s TokenSpec) Named() []string {
 	if s.Role != "" {
 		return []string{s.Role}
 	}
+
 	return s.Roles
 }
 

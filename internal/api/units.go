@@ -14,9 +14,14 @@ func CheckName(s string) error {
 	if s == "" {
 		return ErrRequired
 	}
+
 	if !nameRE.MatchString(s) {
-		return fmt.Errorf("%q is not a valid name: use at most 63 lower-case letters, digits and dashes, starting with a letter", s)
+		return fmt.Errorf(
+			"%q is not a valid name: use at most 63 lower-case letters, digits and dashes, starting with a letter",
+			s,
+		)
 	}
+
 	return nil
 }
 
@@ -26,12 +31,20 @@ func checkLabels(m map[string]string) error {
 	var errs Errors
 	for _, k := range sortedKeys(m) {
 		if !labelRE.MatchString(k) {
-			errs.Addf(keyPath(k), "key must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit")
+			errs.Addf(
+				keyPath(k),
+				"key must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit",
+			)
 		}
+
 		if v := m[k]; v != "" && !labelRE.MatchString(v) {
-			errs.Addf(keyPath(k), "value must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit")
+			errs.Addf(
+				keyPath(k),
+				"value must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit",
+			)
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -42,6 +55,7 @@ func keyPath(k string) string {
 	if plainKeyRE.MatchString(k) {
 		return k
 	}
+
 	return fmt.Sprintf("[%q]", k)
 }
 
@@ -53,7 +67,9 @@ func sortedKeys[V any](m map[string]V) []string {
 	for k := range m {
 		keys = append(keys, k)
 	}
+
 	slices.Sort(keys)
+
 	return keys
 }
 
@@ -61,7 +77,9 @@ func checkCPU(c CPU) error {
 	if c == "" {
 		return nil
 	}
+
 	_, err := ParseCPU(string(c))
+
 	return err
 }
 
@@ -69,7 +87,9 @@ func checkMemory(m Memory) error {
 	if m == "" {
 		return nil
 	}
+
 	_, err := ParseMemory(string(m))
+
 	return err
 }
 
@@ -78,6 +98,7 @@ func checkRange(n *int, least, most int) error {
 	if n != nil && (*n < least || *n > most) {
 		return fmt.Errorf("must be between %d and %d, got %d", least, most, *n)
 	}
+
 	return nil
 }
 
@@ -86,6 +107,7 @@ func checkMin(n *int, least int) error {
 	if n != nil && *n < least {
 		return fmt.Errorf("must be at least %d, got %d", least, *n)
 	}
+
 	return nil
 }
 
@@ -94,6 +116,8 @@ func checkOneOf(value string, accepted ...string) error {
 	if value == "" || slices.Contains(accepted, value) {
 		return nil
 	}
+
 	last := len(accepted) - 1
+
 	return fmt.Errorf("must be %s or %s, got %q", strings.Join(accepted[:last], ", "), accepted[last], value)
 }

@@ -27,18 +27,26 @@ const FirstHealthyFor = time.Second
 func (u Update) validate(s AppSpec) error {
 	var errs Errors
 	errs.Add("strategy", checkOneOf(u.Strategy, "rolling", "recreate"))
+
 	replicas := *or(s.Replicas, 1)
 	if s.Scale != nil {
 		replicas = *or(s.Scale.Min, 1)
 	}
+
 	errs.Add("max_parallel", checkMin(u.MaxParallel, 1))
 	errs.Add("surge", checkMin(u.Surge, 0))
+
 	if n := u.Surge; n != nil && *n > 0 && (s.Stateful != nil || Deref(s.PerNode)) {
-		errs.Addf("surge", "must be 0 for stateful and per_node apps, which cannot run a second pod beside the first: remove it")
+		errs.Addf("surge",
+			"must be 0 for stateful and per_node apps, which cannot run a second pod beside the first: remove it")
 	} else if volume := s.Template().Writes(); n != nil && *n > 0 && volume != "" {
-		errs.Addf("surge", "only one pod at a time can write to volume %s: remove surge, or mount the volume with read_only = true", volume)
+		errs.Addf("surge",
+			"only one pod at a time can write to volume %s: remove surge, or mount the volume with read_only = true",
+			volume)
 	}
+
 	errs.Add("min_available", checkMin(u.MinAvailable, 0))
+
 	if m := u.MinAvailable; m != nil {
 		surge := *or(u.Surge, s.defaultSurge())
 		switch {
@@ -46,26 +54,34 @@ func (u Update) validate(s AppSpec) error {
 		case *m > replicas:
 			errs.Addf("min_available", "must be at most replicas (%d), got %d", replicas, *m)
 		case *m == replicas && replicas > 0 && surge == 0:
-			errs.Addf("min_available", "must be less than replicas (%d) if surge is 0, or a rollout cannot replace any pod: lower it, or raise surge", replicas)
+			errs.Addf("min_available",
+				"must be less than replicas (%d) if surge is 0, or a rollout cannot replace any pod: lower it, or raise surge",
+				replicas)
 		}
 	}
+
 	errs.Add("canary", checkMin(u.Canary, 1))
+
 	if u.Canary != nil {
 		switch {
 		case u.Strategy == "recreate":
 			errs.Addf("canary", "cannot be combined with strategy = \"recreate\", which stops all old pods first")
 		case s.Stateful != nil || Deref(s.PerNode):
-			errs.Addf("canary", "cannot be used for stateful and per_node apps, which cannot run a second pod beside the first")
+			errs.Addf("canary",
+				"cannot be used for stateful and per_node apps, which cannot run a second pod beside the first")
 		}
 	}
+
 	if u.AutoPromote != "" && u.Canary == nil {
 		errs.Addf("auto_promote", "requires canary: set the number of pods to test")
 	}
+
 	errs.Add("auto_promote", u.AutoPromote.Check(time.Second, 7*24*time.Hour))
 	errs.Add("healthy_for", u.HealthyFor.Check(0, 24*time.Hour))
 	errs.Add("deadline", u.Deadline.Check(time.Second, 24*time.Hour))
 	errs.Add("failure_budget", checkMin(u.FailureBudget, 0))
 	errs.Add("on_failure", checkOneOf(u.OnFailure, "rollback", "pause"))
+
 	return errs.Err()
 }
 
@@ -85,19 +101,24 @@ func (s Scale) validate() error {
 	low := *or(s.Min, 1)
 	errs.Add("min", checkMin(s.Min, 1))
 	errs.Add("max", checkRange(&s.Max, max(low, 1), MaxReplicas))
+
 	if s.CPU == nil && s.Memory == nil {
 		errs.Addf("cpu", "set cpu or memory, in percent of the reserved amount")
 	}
+
 	errs.Add("cpu", checkRange(s.CPU, 1, 1000))
 	errs.Add("memory", checkRange(s.Memory, 1, 1000))
 	errs.Add("down_window", s.DownWindow.Check(0, 24*time.Hour))
 	errs.Add("up_window", s.UpWindow.Check(0, time.Hour))
+
 	return errs.Err()
 }
 
 func (s Scale) withDefaults() Scale {
 	s.Min = or(s.Min, 1)
-	s.DownWindow, s.UpWindow = cmp.Or(s.DownWindow, "5m"), cmp.Or(s.UpWindow, "15s")
+	s.DownWindow = cmp.Or(s.DownWindow, "5m")
+	s.UpWindow = cmp.Or(s.UpWindow, "15s")
+
 	return s
 }
 
@@ -111,5 +132,6 @@ func (s Stateful) validate() error {
 	var errs Errors
 	errs.Add("on_isolation", checkOneOf(s.OnIsolation, "stop", "keep"))
 	errs.Add("order", checkOneOf(s.Order, "ordered", "parallel"))
+
 	return errs.Err()
 }

@@ -44,6 +44,7 @@ func VerbsOf(k Info) []Verb {
 	case Servers.Name:
 		all = append(all, VerbJoin, VerbRotate, VerbSnapshot)
 	}
+
 	return all
 }
 
@@ -52,5 +53,6 @@ func joined(all []Verb) string {
 	for i, v := range all {
 		words[i] = string(v)
 	}
+
 	return strings.Join(words, ", ")
 }

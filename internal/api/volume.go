@@ -10,8 +10,13 @@ import (
 
 // Volumes are storage that is kept when pods are deleted.
 var Volumes = &Kind[*Volume]{
-	Name: "Volume", Plural: "volumes", Aliases: []string{"volume", "vol"}, Scope: Namespaced, TwoStep: true, Parts: []string{"data"},
-	Doc: "Persistent storage: a filesystem of a fixed size on the disk of one node.",
+	Name:    "Volume",
+	Plural:  "volumes",
+	Aliases: []string{"volume", "vol"},
+	Scope:   Namespaced,
+	TwoStep: true,
+	Parts:   []string{"data"},
+	Doc:     "Persistent storage: a filesystem of a fixed size on the disk of one node.",
 	Indexes: map[string]func(*Volume) string{
 		"node": func(v *Volume) string { return v.Status.Node },
 	},
@@ -21,7 +26,11 @@ var Volumes = &Kind[*Volume]{
 		{Name: "NODE", Of: func(v *Volume) string { return dash(v.Status.Node) }},
 		{Name: "USED BY", Of: func(v *Volume) string { return dash(strings.Join(v.Status.UsedBy, ",")) }},
 		{Name: "AGE", Of: func(v *Volume) string { return Age(v.Meta.CreatedAt) }},
-		{Name: "MESSAGE", Wide: true, Of: func(v *Volume) string { return cmp.Or(v.Status.Message, v.Status.Data.Message) }},
+		{
+			Name: "MESSAGE",
+			Wide: true,
+			Of:   func(v *Volume) string { return cmp.Or(v.Status.Message, v.Status.Data.Message) },
+		},
 	},
 }
 
@@ -48,9 +57,11 @@ func (s VolumeSpec) Validate() error {
 	} else if n < minVolume {
 		errs.Addf("size", "must be at least 16Mi, got %s", s.Size)
 	}
+
 	if s.Node != "" {
 		errs.Add("node", CheckName(s.Node))
 	}
+
 	return errs.Err()
 }
 
@@ -94,6 +105,7 @@ func VolumeSizeProblem(v *Volume) string {
 	if !is.HasProblem() || is.Size == "" || v.Meta.IsDeleting() || is.Size.Bytes() >= v.Effective.Size.Bytes() {
 		return ""
 	}
+
 	return fmt.Sprintf("has size %s instead of %s: %s", is.Size, v.Effective.Size, is.Message)
 }
 
@@ -101,6 +113,7 @@ func volumePhaseColumn(v *Volume) string {
 	if v.Meta.IsDeleting() {
 		return "deleting"
 	}
+
 	return string(cmp.Or(v.Status.Phase, VolumePending))
 }
 
@@ -122,14 +135,17 @@ func (t PodTemplate) Uses() []VolumeUse {
 		if m.Volume == "" {
 			return
 		}
+
 		i := slices.IndexFunc(out, func(u VolumeUse) bool { return u.Name == m.Volume })
 		if i < 0 {
 			out = append(out, VolumeUse{m.Volume, true})
 			i = len(out) - 1
 		}
+
 		out[i].ReadOnly = out[i].ReadOnly && Deref(m.ReadOnly)
 	})
 	slices.SortFunc(out, func(a, b VolumeUse) int { return strings.Compare(a.Name, b.Name) })
+
 	return out
 }
 
@@ -140,11 +156,13 @@ func (t PodTemplate) AllMounts() iter.Seq2[string, map[string]Mount] {
 		if !yield("", t.Mounts) {
 			return
 		}
+
 		for _, name := range sortedKeys(t.Init) {
 			if !yield("init."+keyPath(name), t.Init[name].Mounts) {
 				return
 			}
 		}
+
 		for _, name := range sortedKeys(t.Sidecars) {
 			if !yield("sidecars."+keyPath(name), t.Sidecars[name].Mounts) {
 				return
@@ -175,27 +193,39 @@ func (t PodTemplate) validateSharedMounts() error {
 			first[source] = m
 			return
 		}
+
 		if m.Scratch != "" {
 			if seen.Scratch.Bytes() != m.Scratch.Bytes() {
-				errs.Addf(at+".scratch", "must be %s as in another container of the pod, which shares the scratch space", seen.Scratch)
+				errs.Addf(at+".scratch",
+					"must be %s as in another container of the pod, which shares the scratch space", seen.Scratch)
 			}
+
 			if Deref(seen.Memory) != Deref(m.Memory) {
-				errs.Addf(at+".memory", "must be %t as in another container of the pod, which shares the scratch space", Deref(seen.Memory))
+				errs.Addf(at+".memory", "must be %t as in another container of the pod, which shares the scratch space",
+					Deref(seen.Memory))
 			}
 		}
+
 		switch {
 		case m.Owner == "" || seen.Owner == "":
 		case m.Owner != seen.Owner:
-			errs.Addf(at+".owner", "must be %s as in another container of the pod, which shares the storage", seen.Owner)
+			errs.Addf(at+".owner", "must be %s as in another container of the pod, which shares the storage",
+				seen.Owner)
 		case strings.Trim(m.Owner, "0123456789:") != "":
-			errs.Addf(at+".owner", "must be a number such as 999:999, because several containers of the pod set it, and their images can have different numbers for %s", m.Owner)
+			errs.Addf(at+".owner",
+				"must be a number such as 999:999, because several containers of the pod set it, and their images can have different numbers for %s",
+				m.Owner)
 		}
+
 		if m.Mode != "" && seen.Mode != "" && m.Permissions() != seen.Permissions() {
 			errs.Addf(at+".mode", "must be %s as in another container of the pod, which shares the storage", seen.Mode)
 		}
-		seen.Owner, seen.Mode = cmp.Or(seen.Owner, m.Owner), cmp.Or(seen.Mode, m.Mode)
+
+		seen.Owner = cmp.Or(seen.Owner, m.Owner)
+		seen.Mode = cmp.Or(seen.Mode, m.Mode)
 		first[source] = seen
 	})
+
 	return errs.Err()
 }
 
@@ -206,6 +236,7 @@ func (t PodTemplate) MountMode(source string) (mode uint32) {
 			mode = cmp.Or(mode, m.Permissions())
 		}
 	})
+
 	return mode
 }
 
@@ -226,6 +257,7 @@ func (t PodTemplate) OwnsMount(container, source string) bool {
 			}
 		}
 	}
+
 	return owner == container || owner != "" && haveSameUser(all[owner], all[container])
 }
 
@@ -244,6 +276,7 @@ func (m Mount) Source(target string) string {
 	case m.Host != "":
 		return "host:" + m.Host
 	}
+
 	return "scratch:" + target
 }
 
@@ -254,5 +287,6 @@ func (t PodTemplate) Writes() string {
 			return u.Name
 		}
 	}
+
 	return ""
 }

@@ -30,7 +30,11 @@ const (
 )
 
 // Reset ends the current outage. Call it after each response.
-func (b *Backoff) Reset() { b.wait, b.since, b.reported = 0, time.Time{}, false }
+func (b *Backoff) Reset() {
+	b.wait = 0
+	b.since = time.Time{}
+	b.reported = false
+}
 
 // Wait sleeps and returns nil if the caller should retry. Otherwise it returns the reason
 // not to: err itself, or the error of ctx, combined with err during an outage.
@@ -43,14 +47,17 @@ func (b *Backoff) Wait(ctx context.Context, err error) error {
 	case b.since.IsZero():
 		b.since = time.Now()
 	}
+
 	outage := time.Since(b.since)
 	if b.GiveUpAfter > 0 && outage >= b.GiveUpAfter {
 		return fmt.Errorf("no response from the cluster for %s: %w", outage.Round(time.Second), err)
 	}
+
 	if outage >= reportAfter && !b.reported && b.Report != nil {
 		b.reported = true
 		b.Report(err)
 	}
+
 	b.wait = min(max(2*b.wait, minPollDelay), maxPollDelay)
 	select {
 	case <-ctx.Done():
@@ -66,7 +73,9 @@ func (b *Backoff) endError(ctx context.Context, err error) error {
 	if b.since.IsZero() || time.Since(b.since) < reportAfter || api.CodeOf(err) == api.Internal {
 		return ctx.Err()
 	}
-	return fmt.Errorf("%w; no response from the cluster since %s: %w", ctx.Err(), b.since.UTC().Format("15:04:05 MST"), err)
+
+	return fmt.Errorf("%w; no response from the cluster since %s: %w",
+		ctx.Err(), b.since.UTC().Format("15:04:05 MST"), err)
 }
 
 // Follow calls visit with each state of one object, beginning with o, until visit returns
@@ -76,6 +85,7 @@ func (r *Kind[O]) Follow(ctx context.Context, o O, b *Backoff, visit func(O) boo
 	if visit(o) {
 		return nil
 	}
+
 	var none O
 	meta := o.GetMeta()
 	for from := meta.Revision; ; {
@@ -85,22 +95,28 @@ func (r *Kind[O]) Follow(ctx context.Context, o O, b *Backoff, visit func(O) boo
 				broke = err
 				break
 			}
+
 			b.Reset()
+
 			from = max(from, ev.ResumeFrom())
 			if ev.Object.IsNil() || ev.Object.GetMeta().Name != meta.Name {
 				continue
 			}
+
 			now := ev.Object
 			if ev.Type == api.EventDelete {
 				now = none
 			}
+
 			if visit(now) {
 				return nil
 			}
 		}
+
 		if err := b.Wait(ctx, broke); err != nil {
 			return err
 		}
+
 		now, err := r.Get(ctx, meta.Namespace, meta.Name)
 		switch {
 		case api.Is(err, api.NotFound):
@@ -110,10 +126,15 @@ func (r *Kind[O]) Follow(ctx context.Context, o O, b *Backoff, visit func(O) boo
 			if err := b.Wait(ctx, err); err != nil {
 				return err
 			}
+
 			continue
 		}
-		b.since, b.reported = time.Time{}, false // b.wait keeps growing while only the watch fails
-		if from = now.GetMeta().Revision; visit(now) {
+
+		b.since = time.Time{}
+		b.reported = false // b.wait keeps growing while only the watch fails
+
+		from = now.GetMeta().Revision
+		if visit(now) {
 			return nil
 		}
 	}

@@ -18,7 +18,10 @@ import (
 // TestFollowStopsOnFinalErrors checks that Follow returns a final error within seconds,
 // retries after transient errors, and reports each outage once.
 func TestFollowStopsOnFinalErrors(t *testing.T) {
-	for _, code := range []api.Code{api.BadRequest, api.Unauthenticated, api.Denied, api.Invalid, api.Gone, api.TooMany, api.Internal, 502, api.Unready, 504} {
+	for _, code := range []api.Code{
+		api.BadRequest, api.Unauthenticated, api.Denied, api.Invalid, api.Gone, api.TooMany, api.Internal, 502,
+		api.Unready, 504,
+	} {
 		t.Run(fmt.Sprint(int(code)), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
@@ -29,22 +32,32 @@ func TestFollowStopsOnFinalErrors(t *testing.T) {
 						w.WriteHeader(int(code))
 						_ = json.NewEncoder(w).Encode(api.Errorf(code, "no luck"))
 					case watch:
-						io.WriteString(w, `{"type":"put","revision":4,"object":{"kind":"App","meta":{"name":"web","revision":4}}}`+"\n")
+						io.WriteString(
+							w,
+							`{"type":"put","revision":4,"object":{"kind":"App","meta":{"name":"web","revision":4}}}`+
+								"\n",
+						)
 					default:
 						io.WriteString(w, `{"kind":"App","meta":{"name":"web","revision":3}}`)
 					}
 				}))
 				reported := 0
 				b := &Backoff{Report: func(error) { reported++ }}
-				err := Of(c, api.Apps).Follow(t.Context(), &api.App{Meta: api.Meta{Name: "web"}}, b, func(now *api.App) bool { return now.Meta.Revision == 4 })
+
+				err := Of(c, api.Apps).Follow(t.Context(), &api.App{Meta: api.Meta{Name: "web"}}, b,
+					func(now *api.App) bool { return now.Meta.Revision == 4 })
 				if code < api.Internal && code != api.Gone && code != api.TooMany {
-					if !api.Is(err, code) || !strings.Contains(err.Error(), "no luck") || time.Since(began) > 5*time.Second {
+					if !api.Is(err, code) || !strings.Contains(err.Error(), "no luck") ||
+						time.Since(began) > 5*time.Second {
 						t.Errorf("code %d: returned after %s with %v", code, time.Since(began), err)
 					}
+
 					return
 				}
+
 				if err != nil || time.Since(began) > 2*time.Minute || reported != 1 {
-					t.Errorf("code %d: returned after %s with %v and %d reports", code, time.Since(began), err, reported)
+					t.Errorf("code %d: returned after %s with %v and %d reports",
+						code, time.Since(began), err, reported)
 				}
 			})
 		})
@@ -54,17 +67,27 @@ func TestFollowStopsOnFinalErrors(t *testing.T) {
 // TestFollowReportsOutage checks that the error names the outage when ctx ends, and that
 // GiveUpAfter ends the wait earlier.
 func TestFollowReportsOutage(t *testing.T) {
-	c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }))
+	c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}))
 	for limit, want := range map[time.Duration]time.Duration{0: 10 * time.Minute, time.Minute: time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 			defer cancel()
+
 			began := time.Now()
-			err := Of(c, api.Apps).Follow(ctx, &api.App{Meta: api.Meta{Name: "web"}}, &Backoff{GiveUpAfter: limit}, func(*api.App) bool { return false })
+			err := Of(c, api.Apps).Follow(
+				ctx,
+				&api.App{Meta: api.Meta{Name: "web"}},
+				&Backoff{GiveUpAfter: limit},
+				func(*api.App) bool { return false },
+			)
 			if took := time.Since(began); took < want || took > want+30*time.Second {
 				t.Errorf("limit %s: returned after %s", limit, took)
 			}
-			if !strings.Contains(err.Error(), "no response from the cluster") || errors.Is(err, context.DeadlineExceeded) != (limit == 0) {
+
+			if !strings.Contains(err.Error(), "no response from the cluster") ||
+				errors.Is(err, context.DeadlineExceeded) != (limit == 0) {
 				t.Errorf("limit %s: returned %v", limit, err)
 			}
 		})

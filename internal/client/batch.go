@@ -19,11 +19,15 @@ func (c *Client) Batch(ctx context.Context, writes []api.BatchWrite) (revision i
 
 // BatchIf is Batch with preconditions. If one of them fails, the error has the code
 // api.Precondition.
-func (c *Client) BatchIf(ctx context.Context, preconditions []api.BatchPrecondition, writes []api.BatchWrite) (revision int64, err error) {
+func (c *Client) BatchIf(
+	ctx context.Context, preconditions []api.BatchPrecondition, writes []api.BatchWrite,
+) (revision int64, err error) {
 	if len(writes) > api.MaxBatchWrites {
 		return 0, fmt.Errorf("batch has %d writes, at most %d are allowed", len(writes), api.MaxBatchWrites)
 	}
+
 	var out api.BatchAnswer
 	err = c.Call(ctx, http.MethodPost, batchPath, nil, api.Batch{Preconditions: preconditions, Writes: writes}, &out)
+
 	return out.Revision, err
 }

@@ -21,23 +21,29 @@ func TestRetryBusyServer(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			requests := 0
 			c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-				if requests++; requests > refusals {
+				requests++
+				if requests > refusals {
 					w.Write([]byte("{}"))
 					return
 				}
+
 				w.WriteHeader(http.StatusTooManyRequests)
 				_ = json.NewEncoder(w).Encode(api.Errorf(api.TooMany, "too many"))
 			}))
 			began := time.Now()
+
 			err := c.Call(t.Context(), http.MethodPut, "/v1/nodes/w1", nil, struct{}{}, nil)
 			if api.CodeOf(err) != want {
 				t.Errorf("after %d rejections: %v", refusals, err)
 			}
+
 			if e, ok := errors.AsType[*api.Error](err); ok && e.Uncertain {
 				t.Error("a rejected write is marked as uncertain")
 			}
+
 			tries := min(refusals, maxAttempts-1)
-			if requests != min(refusals+1, maxAttempts) || time.Since(began) < time.Duration(tries)*busyDelay || time.Since(began) > time.Duration(tries)*2*busyDelay {
+			if requests != min(refusals+1, maxAttempts) || time.Since(began) < time.Duration(tries)*busyDelay ||
+				time.Since(began) > time.Duration(tries)*2*busyDelay {
 				t.Errorf("%d requests within %s", requests, time.Since(began))
 			}
 		})
@@ -54,15 +60,19 @@ func TestServerAnswerIsPreferred(t *testing.T) {
 	defer s.Close()
 	gone := httptest.NewTLSServer(nil)
 	gone.Close()
+
 	c, err := New(Config{Addresses: []string{s.URL, gone.URL}, TLS: &tls.Config{InsecureSkipVerify: true}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	for range 2 { // so that each server is the last one once
-		if err := c.Call(t.Context(), http.MethodGet, "/v1/nodes", nil, nil, nil); !api.Is(err, api.Unready) || !strings.Contains(err.Error(), "no majority") {
+		err := c.Call(t.Context(), http.MethodGet, "/v1/nodes", nil, nil, nil)
+		if !api.Is(err, api.Unready) || !strings.Contains(err.Error(), "no majority") {
 			t.Errorf("got %v", err)
 		}
+
 		c.servers.failOver(c.Address())
 	}
 }

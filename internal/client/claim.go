@@ -11,13 +11,17 @@ import (
 // CreateClaimed is Create for a Terraform resource. The resource manages the object from
 // then on, and the object gets a claim.
 func (r *Kind[O]) CreateClaimed(ctx context.Context, o O) (O, error) {
-	return r.send(ctx, o.GetMeta(), "", http.Header{"If-None-Match": {"*"}}, url.Values{"adopt": {"true"}}, o.WithKind(r.k.Name))
+	return r.send(
+		ctx, o.GetMeta(), "", http.Header{"If-None-Match": {"*"}}, url.Values{"adopt": {"true"}}, o.WithKind(r.k.Name),
+	)
 }
 
 // ReplaceResource replaces spec and labels for a resource that replaces the holder of a
 // claim. The object gets the next claim, and its history starts again.
 func (r *Kind[O]) ReplaceResource(ctx context.Context, o O, generation int64, claim api.Claim) (O, error) {
-	return r.send(ctx, o.GetMeta(), "", ifMatch(generation), url.Values{"replaces": {string(claim)}}, o.WithKind(r.k.Name))
+	return r.send(
+		ctx, o.GetMeta(), "", ifMatch(generation), url.Values{"replaces": {string(claim)}}, o.WithKind(r.k.Name),
+	)
 }
 
 // Adopt replaces spec and labels, and makes another resource the manager of the object.
@@ -35,7 +39,10 @@ func (r *Kind[O]) AnnounceSuccessor(ctx context.Context, namespace, name string,
 // object: if that has another claim, nothing was deleted.
 func (r *Kind[O]) DeleteClaimed(ctx context.Context, namespace, name, uid string, claim api.Claim) (O, error) {
 	o := r.k.Make()
-	err := r.c.Call(ctx, http.MethodDelete, r.path(namespace, name), url.Values{"uid": {uid}, "claim": {string(claim)}}, nil, o)
+	err := r.c.Call(
+		ctx, http.MethodDelete, r.path(namespace, name), url.Values{"uid": {uid}, "claim": {string(claim)}}, nil, o,
+	)
+
 	return resultOrZero(o, err)
 }
 

@@ -66,15 +66,24 @@ type Client struct {
 
 // New returns a Client. It does not connect.
 func New(cfg Config) (*Client, error) {
-	c := &Client{servers: &servers{}, token: cfg.Token, userAgent: cmp.Or(cfg.UserAgent, "clusterd"), origin: origin.Format(cfg.Origin), devCluster: cfg.DevCluster, waiting: cfg.Waiting}
+	c := &Client{
+		servers:    &servers{},
+		token:      cfg.Token,
+		userAgent:  cmp.Or(cfg.UserAgent, "clusterd"),
+		origin:     origin.Format(cfg.Origin),
+		devCluster: cfg.DevCluster,
+		waiting:    cfg.Waiting,
+	}
 	dialer := net.Dialer{Timeout: 3 * time.Second, KeepAlive: 5 * time.Second}
 	if cfg.DevCluster != "" {
 		dialer.Timeout = devConnectTimeout
 	}
+
 	dial := dialer.DialContext
 	if cfg.Dial != nil {
 		dial = cfg.Dial
 	}
+
 	if cfg.Socket != "" {
 		c.servers.bases = []string{"http://" + socketHost}
 		dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -83,15 +92,20 @@ func New(cfg Config) (*Client, error) {
 	} else if err := c.SetAddresses(cfg.Addresses); err != nil {
 		return nil, err
 	}
-	c.http = &http.Client{CheckRedirect: refuseRedirect, Transport: &http.Transport{
-		TLSClientConfig:     cfg.TLS,
-		ForceAttemptHTTP2:   true,
-		MaxIdleConnsPerHost: 16,
-		IdleConnTimeout:     90 * time.Second,
-		DialContext:         dial,
-		TLSHandshakeTimeout: 5 * time.Second,
-		HTTP2:               &http.HTTP2Config{SendPingTimeout: 5 * time.Second, PingTimeout: 3 * time.Second},
-	}}
+
+	c.http = &http.Client{
+		CheckRedirect: refuseRedirect,
+		Transport: &http.Transport{
+			TLSClientConfig:     cfg.TLS,
+			ForceAttemptHTTP2:   true,
+			MaxIdleConnsPerHost: 16,
+			IdleConnTimeout:     90 * time.Second,
+			DialContext:         dial,
+			TLSHandshakeTimeout: 5 * time.Second,
+			HTTP2:               &http.HTTP2Config{SendPingTimeout: 5 * time.Second, PingTimeout: 3 * time.Second},
+		},
+	}
+
 	return c, nil
 }
 
@@ -105,7 +119,10 @@ func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLa
 // InProcess returns a Client that calls a handler in this process directly, without a
 // network.
 func InProcess(h http.Handler) *Client {
-	return &Client{http: &http.Client{Transport: transport{h}}, servers: &servers{bases: []string{"https://in-process"}}}
+	return &Client{
+		http:    &http.Client{Transport: transport{h}},
+		servers: &servers{bases: []string{"https://in-process"}},
+	}
 }
 
 // WithFence returns a copy of c for the controllers' leader. Its writes fail as soon as
@@ -113,6 +130,7 @@ func InProcess(h http.Handler) *Client {
 func (c *Client) WithFence(rev func() int64) *Client {
 	d := *c
 	d.fence = rev
+
 	return &d
 }
 
@@ -121,6 +139,7 @@ func (c *Client) WithFence(rev func() int64) *Client {
 func (c *Client) WithAddresses(addresses []string) (*Client, error) {
 	d := *c
 	d.servers = &servers{}
+
 	return &d, d.SetAddresses(addresses)
 }
 
@@ -141,19 +160,26 @@ func (c *Client) SetAddresses(addresses []string) error {
 		if err != nil || u.Scheme != "https" || u.Host == "" {
 			return fmt.Errorf("address %q is not a URL of the form https://host:port", a)
 		}
+
 		bases = append(bases, u.String())
 	}
+
 	if len(bases) == 0 {
 		return errors.New("no server address: set address, or CLUSTERD_ADDR")
 	}
+
 	s := c.servers
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	at := 0
 	if len(s.bases) > 0 {
 		at = max(slices.Index(bases, s.bases[s.current]), 0)
 	}
-	s.bases, s.current = bases, at
+
+	s.bases = bases
+	s.current = at
+
 	return nil
 }
 
@@ -161,6 +187,7 @@ func (c *Client) SetAddresses(addresses []string) error {
 func (c *Client) Address() string {
 	c.servers.mu.Lock()
 	defer c.servers.mu.Unlock()
+
 	return c.servers.bases[c.servers.current]
 }
 
@@ -168,6 +195,7 @@ func (c *Client) Address() string {
 func (s *servers) failOver(base string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.bases[s.current] == base {
 		s.current = (s.current + 1) % len(s.bases)
 	}
@@ -206,9 +234,14 @@ func (c *Client) Do(ctx context.Context, r Request) (*http.Response, error) {
 	if write {
 		id = rand.Text()
 	}
-	wait, began, leaderless, sent := firstBackoff, time.Now(), false, false
+
+	wait := firstBackoff
+	began := time.Now()
+	leaderless := false
+	sent := false
 	var unreachable []string // servers without a response
 	var answer error         // the last error that a server returned
+
 	var last atomic.Pointer[error]
 	if c.waiting != nil {
 		defer time.AfterFunc(waitingAfter, func() {
@@ -216,26 +249,34 @@ func (c *Client) Do(ctx context.Context, r Request) (*http.Response, error) {
 			if p := last.Load(); p != nil {
 				err = *p
 			}
+
 			c.waiting(c.Address(), err)
 		}).Stop()
 	}
+
 	for try := 1; ; try++ {
 		at := c.Address()
+
 		resp, err := c.doOnce(ctx, r, at, id)
 		if err == nil {
 			return resp, nil
 		}
+
 		last.Store(&err)
+
 		if e, ok := errors.AsType[*api.Error](err); ok && sent {
 			e.Uncertain = true
 		}
+
 		busy := api.Is(err, api.TooMany) // a busy server rejects a request without executing it
 		sent = sent || write && !busy
+
 		leaderless = leaderless || isLeaderless(err)
 		retry := (busy || api.Is(err, api.Unready)) && r.Stream == nil && ctx.Err() == nil
 		if !retry || try >= maxAttempts && !(leaderless && time.Since(began) < electionTimeout) {
 			return nil, chooseError(err, answer, unreachable)
 		}
+
 		switch {
 		case busy:
 		case !isUnreached(err):
@@ -243,17 +284,20 @@ func (c *Client) Do(ctx context.Context, r Request) (*http.Response, error) {
 		case !slices.Contains(unreachable, at):
 			unreachable = append(unreachable, at)
 		}
+
 		pause := wait
 		if busy {
 			pause = busyDelay + mathrand.N(busyDelay) // jitter, so that clients do not return together
 		} else {
 			c.servers.failOver(at)
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil, chooseError(err, answer, unreachable)
 		case <-time.After(pause):
 		}
+
 		wait = min(2*wait, maxBackoff)
 	}
 }
@@ -274,49 +318,63 @@ func (c *Client) doOnce(ctx context.Context, r Request, base, id string) (*http.
 	case r.Body != nil:
 		body = bytes.NewReader(r.Body)
 	}
+
 	target := base + r.Path
 	if len(r.Query) > 0 {
 		target += "?" + r.Query.Encode()
 	}
+
 	req, err := http.NewRequestWithContext(ctx, r.Method, target, body)
 	if err != nil {
 		return nil, fmt.Errorf("%s %s: %w", r.Method, r.Path, err)
 	}
+
 	for k, v := range r.Header {
 		req.Header[k] = v
 	}
+
 	if body != nil && req.Header.Get("Content-Type") == "" {
 		req.Header.Set("Content-Type", "application/json")
 	}
+
 	if c.userAgent != "" {
 		req.Header.Set("User-Agent", c.userAgent)
 	}
+
 	if c.token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
+
 	if id != "" {
 		req.Header.Set(api.HeaderRequestID, id)
+
 		if c.origin != "" {
 			req.Header.Set(api.HeaderOrigin, c.origin)
 		}
+
 		if c.fence != nil {
 			req.Header.Set(api.HeaderFence, fmt.Sprint(c.fence()))
 		}
 	}
+
 	resp, err := c.http.Do(req)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
+
 		if c.devCluster != "" && isUnreachableHere(base, err) {
 			return nil, DevClusterGone(c.devCluster)
 		}
+
 		return nil, connectError(base, err)
 	}
+
 	if resp.StatusCode >= 300 {
 		defer resp.Body.Close()
 		return nil, decodeError(resp)
 	}
+
 	return resp, nil
 }
 
@@ -327,17 +385,27 @@ func (c *Client) doOnce(ctx context.Context, r Request, base, id string) (*http.
 func connectError(base string, err error) error {
 	err = unwrapURL(err)
 	if _, bad := errors.AsType[*tls.CertificateVerificationError](err); bad {
-		return api.Errorf(api.Denied, "the certificate of %s is not signed by this cluster's CA: check the address and CLUSTERD_CACERT (%s)", base, err)
+		return api.Errorf(api.Denied,
+			"the certificate of %s is not signed by this cluster's CA: check the address and CLUSTERD_CACERT (%s)",
+			base, err)
 	}
-	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" && strings.Contains(alert.Err.Error(), "certificate") {
-		return api.Errorf(api.Unready, "%s rejected this machine's certificate (%s): if it has expired or belongs to another cluster, join the node again with a new token", base, alert.Err)
+
+	alert, ok := errors.AsType[*net.OpError](err)
+	if ok && alert.Op == "remote error" && strings.Contains(alert.Err.Error(), "certificate") {
+		return api.Errorf(api.Unready,
+			"%s rejected this machine's certificate (%s): if it has expired or belongs to another cluster, join the node again with a new token",
+			base, alert.Err)
 	}
+
 	_, unknown := errors.AsType[x509.UnknownAuthorityError](err)
 	_, another := errors.AsType[x509.HostnameError](err)
 	_, invalid := errors.AsType[x509.CertificateInvalidError](err)
 	if unknown || another || invalid {
-		return api.Errorf(api.Unready, "the certificate of %s does not belong to a server of this cluster (%s): check the address and this machine's clock", base, err)
+		return api.Errorf(api.Unready,
+			"the certificate of %s does not belong to a server of this cluster (%s): check the address and this machine's clock",
+			base, err)
 	}
+
 	return &api.Error{Code: api.Unready, Message: fmt.Sprintf("cannot reach %s: %s", base, err), Unreached: true}
 }
 
@@ -354,15 +422,19 @@ func chooseError(err, answer error, unreachable []string) error {
 	if !isUnreached(err) || answer == nil && len(unreachable) < 2 {
 		return err
 	}
+
 	e, _ := errors.AsType[*api.Error](err)
 	if a, ok := errors.AsType[*api.Error](answer); ok {
 		chosen := *a
 		chosen.Uncertain = chosen.Uncertain || e.Uncertain
+
 		return &chosen
 	}
+
 	slices.Sort(unreachable)
 	all := *e
 	all.Message = "cannot reach any of " + strings.Join(unreachable, ", ") + "; last error: " + e.Message
+
 	return &all
 }
 
@@ -370,6 +442,7 @@ func unwrapURL(err error) error {
 	if u, ok := errors.AsType[*url.Error](err); ok {
 		return u.Err
 	}
+
 	return err
 }
 
@@ -379,6 +452,7 @@ func decodeError(resp *http.Response) error {
 	_ = json.Unmarshal(b, e) // a proxy may respond with another format
 	e.Message = cmp.Or(e.Message, strings.TrimSpace(string(b[:min(len(b), 300)])), resp.Status)
 	e.Code = api.Code(resp.StatusCode)
+
 	return e
 }
 
@@ -389,33 +463,42 @@ func (c *Client) call(ctx context.Context, r Request, in, out any) error {
 		if err != nil {
 			return fmt.Errorf("encode %s: %w", r.Path, err)
 		}
+
 		// Check the size here: a server that closes the connection on a large request looks
 		// like one that is down.
 		most := api.MaxObject
 		if r.Path == batchPath {
 			most = api.MaxBatch
 		}
+
 		if len(b) > most {
-			return api.Errorf(api.TooLarge, "%s %s: the object has %d KiB, at most %d are allowed: keep large contents in images, volumes, or several configs", r.Method, r.Path, len(b)>>10, most>>10)
+			return api.Errorf(api.TooLarge,
+				"%s %s: the object has %d KiB, at most %d are allowed: keep large contents in images, volumes, or several configs",
+				r.Method, r.Path, len(b)>>10, most>>10)
 		}
+
 		r.Body = b
 	}
+
 	resp, err := c.Do(ctx, r)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
+
 	if out == nil {
 		_, err = io.Copy(io.Discard, resp.Body)
 	} else {
 		err = wire.Read(resp.Body, out)
 	}
+
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return ctx.Err()
 	case err != nil:
 		return api.Errorf(api.Unready, "read response of %s %s: %s", r.Method, r.Path, err)
 	}
+
 	return nil
 }
 

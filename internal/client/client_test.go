@@ -22,11 +22,13 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 	defer srv.Close()
 	roots := x509.NewCertPool()
 	roots.AddCert(srv.Certificate())
+
 	c, err := New(Config{Addresses: []string{srv.URL}, Token: "ct_a_b", TLS: &tls.Config{RootCAs: roots}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	if resp, err := c.Do(t.Context(), Request{Method: "GET", Path: "/v1/apps"}); err == nil || followed {
 		t.Errorf("got %v, %v, followed: %v", resp, err, followed)
 	}
@@ -38,6 +40,7 @@ func TestTooLargeObjectIsNotSent(t *testing.T) {
 	requests := 0
 	s := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { requests++ }))
 	defer s.Close()
+
 	c, err := New(Config{Addresses: []string{s.URL}})
 	if err != nil {
 		t.Fatal(err)
@@ -45,7 +48,9 @@ func TestTooLargeObjectIsNotSent(t *testing.T) {
 	defer c.Close()
 	app := &api.App{Meta: api.Meta{Namespace: "default", Name: "web"}}
 	app.Spec.Env = map[string]string{"A": strings.Repeat("x", api.MaxObject)}
-	if _, err := Of(c, api.Apps).Create(t.Context(), app); !api.Is(err, api.TooLarge) || !strings.Contains(err.Error(), "apps/web") || requests > 0 {
+
+	_, err = Of(c, api.Apps).Create(t.Context(), app)
+	if !api.Is(err, api.TooLarge) || !strings.Contains(err.Error(), "apps/web") || requests > 0 {
 		t.Errorf("%d requests, %v", requests, err)
 	}
 }
@@ -58,18 +63,22 @@ func TestUnreachableServersAreListed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		all = append(all, "https://"+l.Addr().String())
 		l.Close()
 	}
+
 	c, err := New(Config{Addresses: all})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	_, err = c.Do(t.Context(), Request{Method: http.MethodGet, Path: "/v1/nodes"})
 	if !api.Is(err, api.Unready) {
 		t.Fatalf("got %v", err)
 	}
+
 	for _, at := range all {
 		if !strings.Contains(err.Error(), at) {
 			t.Errorf("the error does not name %s: %v", at, err)

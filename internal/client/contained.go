@@ -15,28 +15,35 @@ import (
 // deleted already.
 func ListContained(ctx context.Context, c *Client, namespace string) (refs []api.Ref, err error) {
 	for _, k := range api.Kinds {
-		i, q := k.Info(), url.Values{}
+		i := k.Info()
+		q := url.Values{}
+
 		if i.Scope != api.Namespaced || i.Derived {
 			continue
 		}
+
 		for more := true; more; {
 			var page struct {
 				Items    []struct{ Meta api.Meta }
 				Continue string
 			}
+
 			err := c.Call(ctx, http.MethodGet, Path(i, namespace, ""), q, nil, &page)
 			if err != nil && !api.Is(err, api.NotFound) { // a server of the previous version may not have the kind
 				return nil, err
 			}
+
 			for _, o := range page.Items {
 				if !o.Meta.IsDeleting() {
 					refs = append(refs, api.Ref{Kind: i.Name, Namespace: namespace, Name: o.Meta.Name})
 				}
 			}
+
 			q.Set("continue", page.Continue)
 			more = page.Continue != ""
 		}
 	}
+
 	return refs, nil
 }
 
@@ -46,16 +53,20 @@ func CountObjects(refs []api.Ref) (count, names string) {
 	const most = 20
 	var counts, first []string
 	for _, k := range api.Kinds {
-		n, i := 0, k.Info()
+		n := 0
+		i := k.Info()
 		for _, ref := range refs {
 			if ref.Kind != i.Name {
 				continue
 			}
+
 			n++
+
 			if len(first) < most {
 				first = append(first, strings.ToLower(ref.Kind)+"/"+ref.Name)
 			}
 		}
+
 		switch n {
 		case 0:
 		case 1:
@@ -64,9 +75,11 @@ func CountObjects(refs []api.Ref) (count, names string) {
 			counts = append(counts, fmt.Sprintf("%d %s", n, i.Plural))
 		}
 	}
+
 	names = strings.Join(first, ", ")
 	if more := len(refs) - len(first); more > 0 {
 		names += fmt.Sprintf(" and %d more", more)
 	}
+
 	return strings.Join(counts, ", "), names
 }

@@ -15,23 +15,31 @@ import (
 // TestListContainedOnPreviousVersion checks that a kind that the server does not have counts as
 // empty, unlike one that the user may not read.
 func TestListContainedOnPreviousVersion(t *testing.T) {
-	for status, refusal := range map[int]*api.Error{http.StatusNotFound: {Code: api.NotFound}, http.StatusForbidden: {Code: api.Denied}} {
+	for status, refusal := range map[int]*api.Error{
+		http.StatusNotFound:  {Code: api.NotFound},
+		http.StatusForbidden: {Code: api.Denied},
+	} {
 		s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if path.Base(r.URL.Path) != "routes" {
 				io.WriteString(w, `{"items": [{"meta": {"name": "web"}}]}`)
 				return
 			}
+
 			w.WriteHeader(status)
 			_ = json.NewEncoder(w).Encode(refusal)
 		}))
 		t.Cleanup(s.Close)
+
 		c, err := New(Config{Addresses: []string{s.URL}, TLS: &tls.Config{InsecureSkipVerify: true}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if refs, err := ListContained(t.Context(), c, "shop"); (err == nil && len(refs) > 0) != (refusal.Code == api.NotFound) {
+
+		refs, err := ListContained(t.Context(), c, "shop")
+		if (err == nil && len(refs) > 0) != (refusal.Code == api.NotFound) {
 			t.Errorf("status %d: got %v, %v", status, refs, err)
 		}
+
 		c.Close()
 	}
 }

@@ -24,6 +24,7 @@ func (r *Kind[O]) GetDeclared(ctx context.Context, namespace, name string) (*Dec
 	if err := r.c.Call(ctx, http.MethodGet, r.path(namespace, name), nil, nil, o); err != nil {
 		return nil, err
 	}
+
 	return o, nil
 }
 

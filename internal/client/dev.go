@@ -32,22 +32,27 @@ func isUnreachableHere(base string, err error) bool {
 	if !ok || op.Op != "dial" {
 		return false
 	}
+
 	u, err := url.Parse(base)
 	if err != nil {
 		return false
 	}
+
 	addr, err := netip.ParseAddr(u.Hostname())
 	if err != nil {
 		return false
 	}
+
 	networks, err := net.InterfaceAddrs()
 	if err != nil {
 		return false
 	}
+
 	for _, a := range networks {
 		if n, ok := a.(*net.IPNet); ok && n.Contains(addr.AsSlice()) {
 			return false
 		}
 	}
+
 	return true
 }

@@ -15,8 +15,10 @@ func watched(ctx context.Context, h http.HandlerFunc) (events []api.WatchEvent[*
 		if err != nil {
 			return events, err
 		}
+
 		events = append(events, ev)
 	}
+
 	return events, nil
 }
 
@@ -28,14 +30,22 @@ func TestWatchInProcess(t *testing.T) {
 		if r.Header.Get("Accept") != MediaTypeObjects {
 			t.Error("the watch does not accept Go objects")
 		}
-		w.(EventWriter).WriteEvents([]SharedEvent{{Type: api.EventPut, Revision: 3, Object: app}, {Type: api.EventBookmark, Revision: 3}})
+
+		w.(EventWriter).WriteEvents([]SharedEvent{
+			{Type: api.EventPut, Revision: 3, Object: app},
+			{Type: api.EventBookmark, Revision: 3},
+		})
 		io.WriteString(w, "late")
 	})
-	if !api.Is(err, api.Unready) || len(events) != 2 || events[0].Object != app || events[1].Type != api.EventBookmark || events[1].Revision != 3 {
+	if !api.Is(err, api.Unready) || len(events) != 2 || events[0].Object != app ||
+		events[1].Type != api.EventBookmark || events[1].Revision != 3 {
 		t.Errorf("%+v, then %v", events, err)
 	}
+
 	_, err = watched(t.Context(), func(w http.ResponseWriter, _ *http.Request) {
-		w.(EventWriter).WriteEvents([]SharedEvent{{Type: api.EventError, Revision: 3, Error: api.Errorf(api.Gone, "list again")}})
+		w.(EventWriter).WriteEvents([]SharedEvent{
+			{Type: api.EventError, Revision: 3, Error: api.Errorf(api.Gone, "list again")},
+		})
 	})
 	if !api.Is(err, api.Gone) {
 		t.Errorf("after an error: %v", err)
@@ -63,6 +73,7 @@ func TestClosedWatchDoesNotBlockHandler(t *testing.T) {
 				left <- err
 				return
 			}
+
 			cancel()
 		}
 	})

@@ -31,10 +31,12 @@ func Path(i api.Info, namespace, name string) string {
 	if i.Scope == api.Namespaced && namespace != "" {
 		p += "namespaces/" + url.PathEscape(namespace) + "/"
 	}
+
 	p += i.Plural
 	if name != "" {
 		p += "/" + url.PathEscape(name)
 	}
+
 	return p
 }
 
@@ -44,6 +46,7 @@ func (r *Kind[O]) path(namespace, name string) string { return Path(r.k.Info(), 
 func (r *Kind[O]) Get(ctx context.Context, namespace, name string) (O, error) {
 	o := r.k.Make()
 	err := r.c.Call(ctx, http.MethodGet, r.path(namespace, name), nil, nil, o)
+
 	return resultOrZero(o, err)
 }
 
@@ -61,16 +64,19 @@ func (r *Kind[O]) List(ctx context.Context, namespace string, filter Filter) ([]
 	for k, v := range filter {
 		q[k] = v
 	}
+
 	var items []O
 	for {
 		var page api.List[O]
 		if err := r.c.Call(ctx, http.MethodGet, r.path(namespace, ""), q, nil, &page); err != nil {
 			return nil, 0, err
 		}
+
 		items = append(items, page.Items...)
 		if page.Continue == "" {
 			return items, page.Revision, nil
 		}
+
 		q.Set("continue", page.Continue)
 	}
 }
@@ -85,14 +91,23 @@ func resultOrZero[O any](result O, err error) (O, error) {
 		var none O
 		return none, err
 	}
+
 	return result, nil
 }
 
 // send writes body to the object that meta names, or to a subresource of it.
-func (r *Kind[O]) send(ctx context.Context, meta *api.Meta, sub string, h http.Header, query url.Values, body any) (O, error) {
+func (r *Kind[O]) send(
+	ctx context.Context,
+	meta *api.Meta,
+	sub string,
+	h http.Header,
+	query url.Values,
+	body any,
+) (O, error) {
 	out := r.k.Make()
 	req := Request{Method: http.MethodPut, Path: r.path(meta.Namespace, meta.Name) + sub, Header: h, Query: query}
 	err := r.c.call(ctx, req, body, out)
+
 	return resultOrZero(out, err)
 }
 
@@ -126,14 +141,18 @@ func (r *Kind[O]) PutStatus(ctx context.Context, o O) (O, error) {
 func (r *Kind[O]) PutPart(ctx context.Context, o O, part string) (O, error) {
 	var status map[string]json.RawMessage
 	meta := o.GetMeta()
+
 	b, err := json.Marshal(o.GetStatus())
 	if err == nil {
 		err = json.Unmarshal(b, &status)
 	}
+
 	if err != nil {
 		return resultOrZero(o, fmt.Errorf("encode the %s of %s: %w", part, r.k.Ref(meta.Namespace, meta.Name), err))
 	}
+
 	maps.DeleteFunc(status, func(key string, _ json.RawMessage) bool { return key != part })
+
 	return r.send(ctx, meta, "/"+part, nil, nil, struct {
 		Kind   string                     `json:"kind"`
 		Meta   *api.Meta                  `json:"meta"`
@@ -148,35 +167,49 @@ func (r *Kind[O]) Delete(ctx context.Context, namespace, name, uid string) error
 	if uid != "" {
 		q.Set("uid", uid)
 	}
+
 	return r.c.Call(ctx, http.MethodDelete, r.path(namespace, name), q, nil, nil)
 }
 
 // Finalize removes an object that is marked as deleted.
 func (r *Kind[O]) Finalize(ctx context.Context, namespace, name, uid string) error {
-	return r.c.Call(ctx, http.MethodDelete, r.path(namespace, name), url.Values{"final": {"true"}, "uid": {uid}}, nil, nil)
+	return r.c.Call(
+		ctx, http.MethodDelete, r.path(namespace, name), url.Values{"final": {"true"}, "uid": {uid}}, nil, nil,
+	)
 }
 
 // Watch yields all changes after revision from, and bookmarks. It ends with an error when
 // the stream breaks. After api.Gone, list again. Events of unknown types, which newer
 // servers send, are skipped.
-func (r *Kind[O]) Watch(ctx context.Context, namespace string, filter Filter, from int64) iter.Seq2[api.WatchEvent[O], error] {
+func (r *Kind[O]) Watch(
+	ctx context.Context, namespace string, filter Filter, from int64,
+) iter.Seq2[api.WatchEvent[O], error] {
 	return func(yield func(api.WatchEvent[O], error) bool) {
 		q := url.Values{"watch": {"true"}, "from": {strconv.FormatInt(from, 10)}}
 		for k, v := range filter {
 			q[k] = v
 		}
+
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		resp, err := r.c.Do(ctx, Request{Method: http.MethodGet, Path: r.path(namespace, ""), Query: q, Header: http.Header{"Accept": {MediaTypeObjects}}})
+
+		resp, err := r.c.Do(ctx, Request{
+			Method: http.MethodGet,
+			Path:   r.path(namespace, ""),
+			Query:  q,
+			Header: http.Header{"Accept": {MediaTypeObjects}},
+		})
 		if err != nil {
 			yield(api.WatchEvent[O]{}, err)
 			return
 		}
 		defer resp.Body.Close()
+
 		read := decodeEvents[O](resp.Body)
 		if b, ok := resp.Body.(*body); ok && resp.Header.Get("Content-Type") == MediaTypeObjects {
 			read = receiveEvents[O](b)
 		}
+
 		for {
 			ev, err := read()
 			switch {
@@ -189,11 +222,14 @@ func (r *Kind[O]) Watch(ctx context.Context, namespace string, filter Filter, fr
 			case ev.Type == api.EventError:
 				err = ev.Error
 			}
+
 			if err != nil {
 				yield(api.WatchEvent[O]{}, err)
 				return
 			}
-			known := ev.Type == api.EventBookmark || !ev.Object.IsNil() && (ev.Type == api.EventPut || ev.Type == api.EventDelete)
+
+			known := ev.Type == api.EventBookmark ||
+				!ev.Object.IsNil() && (ev.Type == api.EventPut || ev.Type == api.EventDelete)
 			if known && !yield(ev, nil) {
 				return
 			}
@@ -210,15 +246,18 @@ func decodeEvents[O api.Any](from io.Reader) func() (api.WatchEvent[O], error) {
 // receiveEvents returns a function that returns the next event of a watch in this process.
 func receiveEvents[O api.Any](by *body) func() (api.WatchEvent[O], error) {
 	var shown []SharedEvent
+
 	return func() (ev api.WatchEvent[O], err error) {
 		for len(shown) == 0 {
 			if shown, err = by.receive(); err != nil {
 				return ev, err
 			}
 		}
+
 		next := shown[0]
 		shown = shown[1:]
 		o, _ := next.Object.(O)
+
 		return api.WatchEvent[O]{Type: next.Type, Revision: next.Revision, Object: o, Error: next.Error}, nil
 	}
 }

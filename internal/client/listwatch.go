@@ -11,7 +11,8 @@ import (
 type Handlers[O api.Any] struct {
 	Listed  func(all []O, revision int64) // replaces everything that was received before
 	Changed func(api.WatchEvent[O])       // a put, delete or bookmark
-	Failed  func(err error, first bool)   // a request failed and will be repeated, as in Retry; lists and watches back off separately
+	// a request failed and will be repeated, as in Retry; lists and watches back off separately
+	Failed func(err error, first bool)
 }
 
 // ListAndWatch lists the matching objects of all namespaces and watches them, until ctx ends. After
@@ -23,7 +24,9 @@ func (k *Kind[O]) ListAndWatch(ctx context.Context, filter Filter, f Handlers[O]
 		if err != nil {
 			return err
 		}
+
 		f.Listed(items, revision)
+
 		return k.KeepWatching(ctx, filter, revision, f)
 	}, f.Failed)
 }
@@ -39,13 +42,17 @@ func (k *Kind[O]) KeepWatching(ctx context.Context, filter Filter, from int64, f
 				gone = err
 				return nil
 			}
+
 			if err != nil {
 				return err
 			}
+
 			from = max(from, ev.ResumeFrom())
 			f.Changed(ev)
 		}
+
 		return nil
 	}, f.Failed)
+
 	return cmp.Or(gone, ctx.Err())
 }

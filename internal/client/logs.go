@@ -23,22 +23,34 @@ type LogLine struct {
 // ReadLog calls visit with each line of a pod's log, until the log ends or visit returns an error. The
 // query has the parameters of the API. If the connection breaks, the error is api.Unready; connected
 // reports whether the server had answered. To resume, ask for the lines since the last one.
-func (c *Client) ReadLog(ctx context.Context, namespace, pod string, query url.Values, visit func(LogLine) error) (connected bool, err error) {
+func (c *Client) ReadLog(
+	ctx context.Context, namespace, pod string, query url.Values, visit func(LogLine) error,
+) (connected bool, err error) {
 	return c.readLog(ctx, api.Pods.Info(), namespace, pod, query, visit)
 }
 
 // ReadAccessLog is ReadLog for the access log of a route. The query must name a node.
-func (c *Client) ReadAccessLog(ctx context.Context, namespace, route string, query url.Values, visit func(LogLine) error) (connected bool, err error) {
+func (c *Client) ReadAccessLog(
+	ctx context.Context, namespace, route string, query url.Values, visit func(LogLine) error,
+) (connected bool, err error) {
 	return c.readLog(ctx, api.Routes.Info(), namespace, route, query, visit)
 }
 
-func (c *Client) readLog(ctx context.Context, kind api.Info, namespace, name string, query url.Values, visit func(LogLine) error) (connected bool, err error) {
+func (c *Client) readLog(
+	ctx context.Context,
+	kind api.Info,
+	namespace, name string,
+	query url.Values,
+	visit func(LogLine) error,
+) (connected bool, err error) {
 	query.Set("timestamps", "true")
+
 	resp, err := c.Do(ctx, Request{Method: http.MethodGet, Path: Path(kind, namespace, name) + "/logs", Query: query})
 	if err != nil {
 		return false, err
 	}
 	defer resp.Body.Close()
+
 	r := bufio.NewReaderSize(resp.Body, 64<<10)
 	for {
 		text, err := r.ReadString('\n')
@@ -48,11 +60,13 @@ func (c *Client) readLog(ctx context.Context, kind api.Info, namespace, name str
 				return true, err
 			}
 		}
+
 		switch {
 		case errors.Is(err, io.EOF):
 			return true, nil
 		case err != nil:
-			return true, api.Errorf(api.Unready, "log of %s %s: connection lost: %s", strings.ToLower(kind.Name), name, err)
+			return true, api.Errorf(api.Unready, "log of %s %s: connection lost: %s",
+				strings.ToLower(kind.Name), name, err)
 		}
 	}
 }
@@ -63,6 +77,7 @@ func parseLogLine(text string) LogLine {
 			return LogLine{at, stamp, rest}
 		}
 	}
+
 	return LogLine{Text: text}
 }
 
@@ -80,5 +95,6 @@ func HasLog(p *api.Pod) bool {
 	case api.PhaseLost: // its node may be back
 		return !p.Status.StartedAt.IsZero()
 	}
+
 	return p.Status.Restarts() > 0
 }

@@ -50,6 +50,7 @@ func TestReadLogResumes(t *testing.T) {
 	defer s.Close()
 	roots := x509.NewCertPool()
 	roots.AddCert(s.Certificate())
+
 	c, err := New(Config{Addresses: []string{s.URL}, TLS: &tls.Config{RootCAs: roots}})
 	if err != nil {
 		t.Fatal(err)
@@ -57,17 +58,21 @@ func TestReadLogResumes(t *testing.T) {
 	defer c.Close()
 	var got []string
 	query := url.Values{}
+
 	read := func() error {
 		_, err := c.ReadLog(t.Context(), "shop", "web-1", query, func(line LogLine) error {
 			got = append(got, line.Text)
 			ResumeLog(query, line.At)
+
 			return nil
 		})
+
 		return err
 	}
 	if err := read(); !api.Is(err, api.Unready) {
 		t.Fatalf("after the connection broke: %v", err)
 	}
+
 	if err := read(); err != nil || !slices.Equal(got, []string{"one", "two"}) {
 		t.Errorf("got %q, %v", got, err)
 	}

@@ -19,18 +19,23 @@ func Retry(ctx context.Context, do func(context.Context) error, failed func(err 
 	wait := minRetryDelay
 	for ctx.Err() == nil {
 		began := time.Now()
+
 		err := do(ctx)
 		if err == nil || ctx.Err() != nil {
 			return
 		}
+
 		if time.Since(began) > maxRetryDelay {
 			wait = minRetryDelay
 		}
+
 		failed(err, wait == minRetryDelay)
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(wait/2 + rand.N(wait/2)): // jitter, so that agents do not return together
 		}
+
 		wait = min(2*wait, maxRetryDelay)
 	}
 }

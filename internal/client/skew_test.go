@@ -23,6 +23,7 @@ func fill(v reflect.Value, deep int) {
 			v.Set(reflect.ValueOf(time.Unix(1, 0).UTC()))
 			return
 		}
+
 		for i := range v.NumField() {
 			if v.Field(i).CanSet() {
 				fill(v.Field(i), deep)
@@ -32,7 +33,9 @@ func fill(v reflect.Value, deep int) {
 		if deep == 0 {
 			return
 		}
-		k, e := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
+
+		k := reflect.New(v.Type().Key()).Elem()
+		e := reflect.New(v.Type().Elem()).Elem()
 		fill(k, deep-1)
 		fill(e, deep-1)
 		v.Set(reflect.MakeMap(v.Type()))
@@ -64,6 +67,7 @@ func addFields(raw []byte, t reflect.Type, n *int) json.RawMessage {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
+
 	switch {
 	case len(raw) == 0 || raw[0] != '{' && raw[0] != '[' || t == reflect.TypeFor[json.RawMessage]():
 		return raw
@@ -73,9 +77,12 @@ func addFields(raw []byte, t reflect.Type, n *int) json.RawMessage {
 		for i := range all {
 			all[i] = addFields(all[i], t.Elem(), n)
 		}
+
 		b, _ := json.Marshal(all)
+
 		return b
 	}
+
 	var all map[string]json.RawMessage
 	_ = json.Unmarshal(raw, &all)
 	if t.Kind() == reflect.Map {
@@ -88,10 +95,13 @@ func addFields(raw []byte, t reflect.Type, n *int) json.RawMessage {
 				all[name] = addFields(all[name], f.Type, n)
 			}
 		}
+
 		all["later"] = json.RawMessage(`{"it":[1,"is"]}`)
 		*n++
 	}
+
 	b, _ := json.Marshal(all)
+
 	return b
 }
 
@@ -104,30 +114,48 @@ func answerWith(body []byte) *Client {
 // nothing in the decoded object, and that unknown enum values do not break tables.
 func TestUnknownFieldsAreIgnored(t *testing.T) {
 	answers := map[string]any{
-		"problem": &api.Error{}, "batch": &api.BatchAnswer{}, "drained": &api.DrainedAnswer{}, "lease": &api.LeaseAnswer{}, "version": &api.ContentVersion{},
-		"usage": &api.UsageAnswer{}, "images": &api.NodeImages{}, "progress": &api.ImageProgress{}, "why": &api.Explanation{}, "plan": &api.WritePlan{},
-		"keys": &api.Keys{}, "rebalance": &api.Rebalance{}, "pods": &api.List[*api.Pod]{},
+		"problem":   &api.Error{},
+		"batch":     &api.BatchAnswer{},
+		"drained":   &api.DrainedAnswer{},
+		"lease":     &api.LeaseAnswer{},
+		"version":   &api.ContentVersion{},
+		"usage":     &api.UsageAnswer{},
+		"images":    &api.NodeImages{},
+		"progress":  &api.ImageProgress{},
+		"why":       &api.Explanation{},
+		"plan":      &api.WritePlan{},
+		"keys":      &api.Keys{},
+		"rebalance": &api.Rebalance{},
+		"pods":      &api.List[*api.Pod]{},
 	}
 	for _, k := range api.Kinds {
 		answers[k.Info().Plural+"/x"] = k.New()
 	}
+
 	for path, empty := range answers {
 		of := reflect.TypeOf(empty)
 		full := reflect.New(of.Elem())
 		fill(full.Elem(), 4)
+
 		today, err := json.Marshal(full.Interface())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		more := 0
 		later := addFields(today, of, &more)
-		was, is := reflect.New(of.Elem()).Interface(), reflect.New(of.Elem()).Interface()
+		was := reflect.New(of.Elem()).Interface()
+		is := reflect.New(of.Elem()).Interface()
+
 		if err := json.Unmarshal(today, was); err != nil {
 			t.Fatal(err)
 		}
-		if err := answerWith(later).Call(t.Context(), http.MethodGet, "/v1/"+path, nil, nil, is); err != nil || more == 0 || !reflect.DeepEqual(was, is) {
+
+		err = answerWith(later).Call(t.Context(), http.MethodGet, "/v1/"+path, nil, nil, is)
+		if err != nil || more == 0 || !reflect.DeepEqual(was, is) {
 			t.Errorf("%s with %d more fields: %v\n%+v, was\n%+v", path, more, err, is, was)
 		}
+
 		if o, ok := is.(api.Any); ok {
 			k, err := api.Lookup(strings.TrimSuffix(path, "/x"))
 			if err != nil || len(k.Row(o, true)) != len(k.Header(true)) {
@@ -141,9 +169,14 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 // clients know.
 func TestWatchSkipsUnknownEvents(t *testing.T) {
 	const pod = `"object":{"kind":"Pod","meta":{"name":"web","later":1},"later":{}}`
+
 	lines := []string{
-		`{"type":"hint","revision":3}`, `{"type":"moved",` + pod + `,"revision":4}`, `{"type":"put",` + pod + `,"revision":5,"later":1}`, `{"type":"put","revision":6}`,
-		`{"type":"bookmark","revision":7,"later":1}`, `{"type":"delete",` + pod + `,"revision":8}`,
+		`{"type":"hint","revision":3}`,
+		`{"type":"moved",` + pod + `,"revision":4}`,
+		`{"type":"put",` + pod + `,"revision":5,"later":1}`,
+		`{"type":"put","revision":6}`,
+		`{"type":"bookmark","revision":7,"later":1}`,
+		`{"type":"delete",` + pod + `,"revision":8}`,
 	}
 	var got []string
 	for ev, err := range Of(answerWith([]byte(strings.Join(lines, "\n"))), api.Pods).Watch(t.Context(), "", nil, 1) {
@@ -151,9 +184,12 @@ func TestWatchSkipsUnknownEvents(t *testing.T) {
 			got = append(got, err.Error())
 			break
 		}
+
 		got = append(got, fmt.Sprint(ev.Type, ev.Revision, ev.Object != nil && ev.Object.Meta.Name == "web"))
 	}
-	if want := []string{"put5 true", "bookmark7 false", "delete8 true", "watch of pods ended"}; !reflect.DeepEqual(got, want) {
+
+	want := []string{"put5 true", "bookmark7 false", "delete8 true", "watch of pods ended"}
+	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -167,16 +203,22 @@ func TestPutPartSendsOnlyThatPart(t *testing.T) {
 			Meta   api.Meta
 			Status json.RawMessage
 		}
+
 		c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if err := json.NewDecoder(r.Body).Decode(&sent); err != nil || r.URL.Path != "/v1/nodes/w1/"+part {
 				t.Errorf("%s: %v", r.URL.Path, err)
 			}
+
 			w.Write([]byte("{}"))
 		}))
-		n := &api.Node{Meta: api.Meta{Name: "w1", UID: "u"}, Status: api.NodeStatus{Address: "10.0.0.1", Health: api.NodeHealth{Verdict: api.VerdictReady}}}
+		n := &api.Node{
+			Meta:   api.Meta{Name: "w1", UID: "u"},
+			Status: api.NodeStatus{Address: "10.0.0.1", Health: api.NodeHealth{Verdict: api.VerdictReady}},
+		}
 		if _, err := Of(c, api.Nodes).PutPart(t.Context(), n, part); err != nil {
 			t.Fatal(err)
 		}
+
 		if string(sent.Status) != want || sent.Kind != "Node" || sent.Meta.UID != "u" {
 			t.Errorf("%s: sent %+v with status %s, want %s", part, sent, sent.Status, want)
 		}

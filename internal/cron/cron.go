@@ -30,25 +30,33 @@ const everyHour = 1<<24 - 1
 // an IANA time zone name, or "" for UTC.
 func Parse(fields, zone string) (Schedule, error) {
 	if n := len(strings.Fields(fields)); n != 5 {
-		return Schedule{}, fmt.Errorf("schedule %q has %d fields, not 5: minute, hour, day of month, month and day of week, such as \"15 2 * * *\"", fields, n)
+		return Schedule{}, fmt.Errorf(
+			"schedule %q has %d fields, not 5: minute, hour, day of month, month and day of week, such as \"15 2 * * *\"",
+			fields, n,
+		)
 	}
+
 	loc, err := LoadZone(zone)
 	if err != nil {
 		return Schedule{}, err
 	}
+
 	p, err := parser.NewParser(parser.Minute | parser.Hour | parser.Dom | parser.Month | parser.Dow).Parse(fields)
 	if err != nil {
 		return Schedule{}, fmt.Errorf("%q: %w", fields, err)
 	}
+
 	s := Schedule{fields: p.(*parser.SpecSchedule), zone: loc}
 	s.hourly = s.fields.Hour&everyHour == everyHour
 	s.fields.Location = time.UTC
 	if s.hourly {
 		s.fields.Location = loc
 	}
+
 	if s.Next(time.Date(2001, 1, 1, 0, 0, 0, 0, time.UTC)).IsZero() {
 		return Schedule{}, fmt.Errorf("schedule %q never runs: none of its months has such a day", fields)
 	}
+
 	return s, nil
 }
 
@@ -57,10 +65,12 @@ func LoadZone(name string) (*time.Location, error) {
 	if name == "Local" { // differs between machines
 		return nil, errors.New("time zone \"Local\" is not allowed: use an IANA name such as Europe/Berlin")
 	}
+
 	loc, err := time.LoadLocation(name)
 	if err != nil {
 		return nil, fmt.Errorf("unknown time zone %q: use an IANA name such as Europe/Berlin", name)
 	}
+
 	return loc, nil
 }
 
@@ -71,12 +81,16 @@ func (s Schedule) Next(t time.Time) time.Time {
 		if next.IsZero() {
 			return next
 		}
+
 		return next.UTC()
 	}
+
 	for wall := toWallClock(t.In(s.zone)); ; {
-		if wall = s.fields.Next(wall); wall.IsZero() {
+		wall = s.fields.Next(wall)
+		if wall.IsZero() {
 			return wall
 		}
+
 		if at := s.fromWallClock(wall); at.After(t) {
 			return at
 		}
@@ -106,5 +120,6 @@ func (s Schedule) fromWallClock(wall time.Time) time.Time {
 			at = first
 		}
 	}
+
 	return at.UTC()
 }

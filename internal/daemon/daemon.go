@@ -35,6 +35,7 @@ func WithName(name string, r Runner) Runner {
 		if err := r.Run(ctx); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
+
 		return nil
 	})
 }
@@ -44,6 +45,7 @@ func WithName(name string, r Runner) Runner {
 func Run(ctx context.Context, tasks ...Runner) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+
 	var wg sync.WaitGroup
 	for _, r := range tasks {
 		wg.Go(func() {
@@ -52,10 +54,13 @@ func Run(ctx context.Context, tasks ...Runner) error {
 			}
 		})
 	}
+
 	wg.Wait()
+
 	if err := context.Cause(ctx); err != nil && !errors.Is(err, context.Canceled) {
 		return err
 	}
+
 	return nil
 }
 
@@ -64,5 +69,6 @@ func Run(ctx context.Context, tasks ...Runner) error {
 func WithSignals(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // restores the default action for the second signal
+
 	return ctx, stop
 }

@@ -18,13 +18,18 @@ func until(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 func TestFirstErrorStopsAllAndWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slowEnd := false
+
 		err := Run(t.Context(),
 			Func(until),
-			WithName("gossip", Func(func(context.Context) error { time.Sleep(time.Second); return errors.New("port taken") })),
+			WithName("gossip", Func(func(context.Context) error {
+				time.Sleep(time.Second)
+				return errors.New("port taken")
+			})),
 			Func(func(ctx context.Context) error {
 				<-ctx.Done()
 				time.Sleep(time.Minute)
 				slowEnd = true
+
 				return errors.New("later")
 			}),
 			Func(func(context.Context) error { return nil }), // ending early does not stop the others
@@ -32,6 +37,7 @@ func TestFirstErrorStopsAllAndWaits(t *testing.T) {
 		if err == nil || err.Error() != "gossip: port taken" {
 			t.Errorf("got %v", err)
 		}
+
 		if !slowEnd {
 			t.Error("Run did not wait for a slow task")
 		}
@@ -41,6 +47,7 @@ func TestFirstErrorStopsAllAndWaits(t *testing.T) {
 func TestCancelIsNoError(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
+
 	if err := Run(ctx, WithName("a", Func(until)), Func(until)); err != nil {
 		t.Errorf("got %v", err)
 	}
@@ -49,9 +56,11 @@ func TestCancelIsNoError(t *testing.T) {
 func TestSignalsCancel(t *testing.T) {
 	ctx, stop := WithSignals(t.Context())
 	defer stop()
+
 	if err := syscall.Kill(syscall.Getpid(), syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
+
 	<-ctx.Done()
 }
 
@@ -59,18 +68,24 @@ func TestLogConfig(t *testing.T) {
 	var c LogConfig
 	fs := flag.NewFlagSet("", flag.ContinueOnError)
 	c.Register(fs)
+
 	if err := fs.Parse([]string{"-log-level", "debug", "-log-format", "json"}); err != nil {
 		t.Fatal(err)
 	}
+
 	var out bytes.Buffer
+
 	log, err := c.New("clusterd", &out)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	log.Debug("plan", "ref", "app/shop/web")
+
 	if !strings.Contains(out.String(), `"ref":"app/shop/web"`) {
 		t.Errorf("logged %s", &out)
 	}
+
 	for _, bad := range []LogConfig{{Level: "loud"}, {Format: "xml"}} {
 		if _, err := bad.New("", &out); err == nil || !strings.Contains(err.Error(), "must be ") {
 			t.Errorf("%+v: %v", bad, err)
@@ -81,6 +96,7 @@ func TestLogConfig(t *testing.T) {
 func TestMetrics(t *testing.T) {
 	w := httptest.NewRecorder()
 	MetricsHandler(NewMetrics()).ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
+
 	for _, want := range []string{"go_goroutines", "process_resident_memory_bytes", `clusterd_build_info{version="`} {
 		if !strings.Contains(w.Body.String(), want) {
 			t.Errorf("the metrics do not contain %s", want)

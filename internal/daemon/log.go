@@ -28,12 +28,15 @@ func (c *LogConfig) Register(f flags) {
 func (c LogConfig) New(name string, w io.Writer) (hclog.Logger, error) {
 	level := hclog.Info
 	if c.Level != "" {
-		if level = hclog.LevelFromString(c.Level); level == hclog.NoLevel {
+		level = hclog.LevelFromString(c.Level)
+		if level == hclog.NoLevel {
 			return nil, fmt.Errorf("--log-level must be error, warn, info, debug or trace, got %q", c.Level)
 		}
 	}
+
 	if c.Format != "" && c.Format != "text" && c.Format != "json" {
 		return nil, fmt.Errorf("--log-format must be text or json, got %q", c.Format)
 	}
+
 	return hclog.New(&hclog.LoggerOptions{Name: name, Level: level, Output: w, JSONFormat: c.Format == "json"}), nil
 }

@@ -21,6 +21,7 @@ func NewMetrics() *prometheus.Registry {
 			ConstLabels: prometheus.Labels{"version": Version()},
 		}, func() float64 { return 1 }),
 	)
+
 	return reg
 }
 

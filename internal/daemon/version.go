@@ -10,6 +10,7 @@ func Version() string {
 	if version != "" {
 		return version
 	}
+
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, s := range info.Settings {
 			if s.Key == "vcs.revision" && len(s.Value) >= 12 {
@@ -17,6 +18,7 @@ func Version() string {
 			}
 		}
 	}
+
 	return "dev"
 }
 

@@ -10,6 +10,7 @@ import (
 // checkWarning requires a healthy object with one cause that contains want, or with none for "".
 func checkWarning(t *testing.T, x api.Explanation, want string) {
 	t.Helper()
+
 	if x.State != api.StateHealthy || len(x.Causes) != min(len(want), 1) || !strings.Contains(x.Summary, want) {
 		t.Errorf("got %+v, want the warning %q", x, want)
 	}
@@ -34,8 +35,14 @@ func TestAccessWarnings(t *testing.T) {
 		web.Effective.Ports = map[string]api.ServicePort{"http": {Port: 80}}
 		checkWarning(t, Service(web, b, nil, noDependencies), c.internal)
 
-		route := &api.Route{Effective: api.RouteSpec{Service: "web", Paths: map[string]api.RoutePath{"/a": {Path: "/a"}}}}
-		state := RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}, Services: map[string]*api.Service{"web": web}, Backends: map[string]Backend{"web": b}}
+		route := &api.Route{
+			Effective: api.RouteSpec{Service: "web", Paths: map[string]api.RoutePath{"/a": {Path: "/a"}}},
+		}
+		state := RouteState{
+			Edges:    api.RouteEdges{Serving: []string{"w1"}},
+			Services: map[string]*api.Service{"web": web},
+			Backends: map[string]Backend{"web": b},
+		}
 		checkWarning(t, Route(route, state, noDependencies), c.public)
 
 		web.Effective.Ports["http"] = api.ServicePort{Port: 80, NodePort: new(30080)}

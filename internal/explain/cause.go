@@ -21,29 +21,35 @@ func CauseLines(c *api.Cause) []string {
 	case c.Node != "":
 		where = "Node " + c.Node
 	}
+
 	facts := []string{where}
 	if c.Container != "" && c.Container != api.MainContainer {
 		facts = append(facts, "container "+c.Container)
 	}
+
 	if c.ExitCode != nil {
 		facts = append(facts, fmt.Sprintf("exit code %d", *c.ExitCode))
 		if c.OOM {
 			facts = append(facts, "out of memory")
 		}
 	}
+
 	if where == "" {
 		facts = facts[1:]
 	}
+
 	if len(facts) > 0 {
 		line := strings.Join(facts, ", ")
 		lines = append(lines, strings.ToUpper(line[:1])+line[1:]+".")
 	}
+
 	if len(c.Log) > 0 {
 		lines = append(lines, "", "Last log lines:")
 		for _, line := range c.Log {
 			lines = append(lines, "  "+strings.Map(dropControl, line))
 		}
 	}
+
 	return lines
 }
 
@@ -55,5 +61,6 @@ func dropControl(r rune) rune {
 	case unicode.IsControl(r):
 		return -1
 	}
+
 	return r
 }

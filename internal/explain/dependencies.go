@@ -23,6 +23,7 @@ func (x *explanation) addDependencies(pods []*api.Pod) {
 	for _, p := range pods {
 		x.addOOMKills(p)
 	}
+
 	for _, p := range pods {
 		switch {
 		case p.Meta.IsDeleting() || p.Status.Phase.HasEnded():
@@ -32,6 +33,7 @@ func (x *explanation) addDependencies(pods []*api.Pod) {
 			x.addUnusableVolumes(p)
 		}
 	}
+
 	hasCause := func(reason api.Reason) bool {
 		return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Reason == reason })
 	}
@@ -47,16 +49,26 @@ func (x *explanation) addDependencies(pods []*api.Pod) {
 func (x *explanation) addNode(p *api.Pod) {
 	n := x.deps.Node(p.Spec.Node)
 	if n != nil && n.Effective.Drain != nil {
-		x.add(api.Nodes.Ref("", n.Meta.Name), api.Cause{Reason: api.ReasonDraining, Node: n.Meta.Name,
-			Message: "node " + n.Meta.Name + " is draining: each pod moves to another node when its replacement is ready"}, api.Deref(n.Status.Drain).StartedAt)
+		x.add(api.Nodes.Ref("", n.Meta.Name), api.Cause{
+			Reason: api.ReasonDraining,
+			Node:   n.Meta.Name,
+			Message: "node " + n.Meta.Name +
+				" is draining: each pod moves to another node when its replacement is ready",
+		}, api.Deref(n.Status.Drain).StartedAt)
 	}
+
 	x.addVolumeSizes(p)
+
 	if n == nil {
 		return
 	}
+
 	if reason := nodeReason(n.Status.Health); reason != "" {
-		x.add(api.Nodes.Ref("", n.Meta.Name), api.Cause{Reason: reason, Node: n.Meta.Name,
-			Message: "node " + n.Meta.Name + ": " + n.Status.Health.Message}, n.Status.Health.Since)
+		x.add(api.Nodes.Ref("", n.Meta.Name), api.Cause{
+			Reason:  reason,
+			Node:    n.Meta.Name,
+			Message: "node " + n.Meta.Name + ": " + n.Status.Health.Message,
+		}, n.Status.Health.Since)
 	}
 }
 
@@ -69,6 +81,7 @@ func nodeReason(h api.NodeHealth) api.Reason {
 	case api.VerdictLeft:
 		return cmp.Or(h.Reason, api.ReasonNodeLeft)
 	}
+
 	return h.Reason
 }
 
@@ -79,8 +92,17 @@ func (x *explanation) addVolumeSizes(p *api.Pod) {
 		if v == nil {
 			continue
 		}
+
 		if problem := api.VolumeSizeProblem(v); problem != "" {
-			x.add(api.Volumes.Ref(p.Meta.Namespace, u.Name), api.Cause{Reason: api.ReasonVolumeSize, Node: v.Status.Node, Message: "volume " + u.Name + " " + problem}, time.Time{})
+			x.add(
+				api.Volumes.Ref(p.Meta.Namespace, u.Name),
+				api.Cause{
+					Reason:  api.ReasonVolumeSize,
+					Node:    v.Status.Node,
+					Message: "volume " + u.Name + " " + problem,
+				},
+				time.Time{},
+			)
 		}
 	}
 }
@@ -89,14 +111,17 @@ func (x *explanation) addVolumeSizes(p *api.Pod) {
 func (x *explanation) addUnusableVolumes(p *api.Pod) {
 	for _, u := range p.Spec.Uses() {
 		v := x.deps.Volume(p.Meta.Namespace, u.Name)
+
 		problem := mountProblem(v, u.Name)
 		if problem == "" {
 			continue
 		}
+
 		c := api.Cause{Reason: api.ReasonVolume, Message: problem}
 		if v != nil && !v.Meta.IsDeleting() {
 			c.Node = v.Status.Node
 		}
+
 		x.add(api.Volumes.Ref(p.Meta.Namespace, u.Name), c, p.Meta.CreatedAt)
 	}
 }
@@ -109,8 +134,10 @@ func mountProblem(v *api.Volume, name string) string {
 	case v.Meta.IsDeleting():
 		return "volume " + name + " is being deleted"
 	case v.Status.Phase == api.VolumeLost:
-		return fmt.Sprintf("volume %s is unavailable: %s", name, cmp.Or(v.Status.Message, "its node "+v.Status.Node+" is dead or was removed"))
+		return fmt.Sprintf("volume %s is unavailable: %s",
+			name, cmp.Or(v.Status.Message, "its node "+v.Status.Node+" is dead or was removed"))
 	}
+
 	return ""
 }
 
@@ -122,9 +149,17 @@ func (x *explanation) addOOMKills(p *api.Pod) {
 		if c.OOMKills == 0 || !c.Ready || p.Meta.IsDeleting() {
 			continue
 		}
+
 		x.add(api.Pods.Ref(p.Meta.Namespace, p.Meta.Name), api.Cause{
-			Reason: api.ReasonOutOfMemory, OOM: true, Pod: p.Meta.Name, Node: p.Spec.Node, Container: name,
-			Message: fmt.Sprintf("the kernel killed processes in container %s for exceeding its memory: %d since the pod started", name, c.OOMKills),
+			Reason:    api.ReasonOutOfMemory,
+			OOM:       true,
+			Pod:       p.Meta.Name,
+			Node:      p.Spec.Node,
+			Container: name,
+			Message: fmt.Sprintf(
+				"the kernel killed processes in container %s for exceeding its memory: %d since the pod started",
+				name, c.OOMKills,
+			),
 		}, c.OOMKilledAt)
 	}
 }

@@ -18,7 +18,9 @@ const maxCauses = 10
 
 // IsSupported reports whether objects of the kind have an explanation.
 func IsSupported(kind string) bool {
-	return slices.Contains([]string{api.Apps.Name, api.Jobs.Name, api.Pods.Name, api.Services.Name, api.Routes.Name}, kind)
+	return slices.Contains(
+		[]string{api.Apps.Name, api.Jobs.Name, api.Pods.Name, api.Services.Name, api.Routes.Name}, kind,
+	)
 }
 
 // explanation collects the causes of one object's state.
@@ -35,6 +37,7 @@ func explain(ref api.Ref, pods []*api.Pod, deps Dependencies) *explanation {
 // Pod explains the state of a pod.
 func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Pods.Ref(p.Meta.Namespace, p.Meta.Name), []*api.Pod{p}, deps)
+
 	st := p.Status
 	problem, state := podProblem(p)
 	x.State = state
@@ -42,8 +45,10 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 	case problem != nil:
 		x.Summary = problem.Message
 		x.add(x.Ref, *problem, cmp.Or(st.EndedAt, p.Meta.CreatedAt))
+
 		if p.Spec.Job != "" && isNodeLoss(problem.Reason) { // the retries of the job decide that
-			x.Causes[0].Fix = "To see whether another pod replaces it: " + inNamespace("clusterd why job/"+p.Spec.Job, p.Meta.Namespace)
+			x.Causes[0].Fix = "To see whether another pod replaces it: " +
+				inNamespace("clusterd why job/"+p.Spec.Job, p.Meta.Namespace)
 		}
 	case state == api.StateDeleting:
 		x.Summary = "stopping since " + p.Meta.DeletedAt.UTC().Format(time.RFC3339)
@@ -57,17 +62,22 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 	default:
 		x.Summary = cmp.Or(st.Message, "the pod is "+string(cmp.Or(st.Phase, api.PhasePending)))
 	}
+
 	x.addDependencies(x.pods)
+
 	return x.Explanation
 }
 
 // App explains the state of an app from its rollout and its pods.
 func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Apps.Ref(a.Meta.Namespace, a.Meta.Name), pods, deps)
-	st, wanted := a.Status, api.Deref(a.Effective.Replicas)
+
+	st := a.Status
+	wanted := api.Deref(a.Effective.Replicas)
 	if wanted == 0 {
 		wanted = st.Replicas
 	}
+
 	ready := fmt.Sprintf("%d of %d pods are ready", st.Ready, wanted)
 	addRollout := func(r *api.Rollout) {
 		if r.Cause != nil {
@@ -76,65 +86,91 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	}
 	switch ro := st.Rollout; {
 	case a.Meta.IsDeleting():
-		x.State, x.Summary = api.StateDeleting, cmp.Or(st.Message, "the app is being deleted")
+		x.State = api.StateDeleting
+		x.Summary = cmp.Or(st.Message, "the app is being deleted")
+
 		return x.Explanation
 	case st.ObservedGeneration < a.Meta.Generation:
-		x.State, x.Summary = api.StateProgressing, fmt.Sprintf("the rollout of generation %d has not started yet", a.Meta.Generation)
+		x.State = api.StateProgressing
+		x.Summary = fmt.Sprintf("the rollout of generation %d has not started yet", a.Meta.Generation)
 	case ro.Phase == api.RolloutFailed || ro.Phase == api.RolloutPaused:
 		failed := "failed"
 		if ro.Phase == api.RolloutPaused {
 			failed = "failed and is paused"
 		}
-		x.State, x.Summary = api.StateFailing, fmt.Sprintf("the rollout of generation %d %s; %s", ro.Generation, failed, ready)
+
+		x.State = api.StateFailing
+		x.Summary = fmt.Sprintf("the rollout of generation %d %s; %s", ro.Generation, failed, ready)
 		addRollout(&st.Rollout)
 	case ro.Phase == api.RolloutInProgress:
-		x.State, x.Summary = api.StateProgressing, fmt.Sprintf("rolling out generation %d: %s", ro.Generation, cmp.Or(st.Message, ready))
+		x.State = api.StateProgressing
+		x.Summary = fmt.Sprintf("rolling out generation %d: %s", ro.Generation, cmp.Or(st.Message, ready))
 	case st.Ready < wanted:
-		x.State, x.Summary = api.StateProgressing, cmp.Or(st.Message, ready)
+		x.State = api.StateProgressing
+		x.Summary = cmp.Or(st.Message, ready)
 	default:
 		x.Summary = ready
 	}
+
 	if st.HasRolledBack() {
 		x.Summary += fmt.Sprintf("; generation %d failed and was rolled back", st.History[0].Generation)
 		addRollout(&st.History[0])
 	}
+
 	x.addMissing(st.Missing)
 	x.addCanary(a)
 	x.addRefused(st.Refused)
 	x.addPods(pods)
+
 	return x.Explanation
 }
 
 // Job explains the state of a job from its runs and its pods.
 func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Jobs.Ref(j.Meta.Namespace, j.Meta.Name), pods, deps)
-	st, run := j.Status, j.Status.LastRun()
+	st := j.Status
+	run := j.Status.LastRun()
 	switch {
 	case j.Meta.IsDeleting():
-		x.State, x.Summary = api.StateDeleting, cmp.Or(st.Message, "the job is being deleted")
+		x.State = api.StateDeleting
+		x.Summary = cmp.Or(st.Message, "the job is being deleted")
+
 		return x.Explanation
 	case run.Phase == api.RunRunning:
-		x.State, x.Summary = api.StateProgressing, fmt.Sprintf("run %s is in progress: %d of %d pods succeeded", run.Name, run.Succeeded, api.Deref(j.Effective.Completions))
+		x.State = api.StateProgressing
+		x.Summary = fmt.Sprintf("run %s is in progress: %d of %d pods succeeded",
+			run.Name, run.Succeeded, api.Deref(j.Effective.Completions))
 	case run.Phase == api.RunFailed:
-		x.State, x.Summary = api.StateFailing, fmt.Sprintf("run %s failed: %s", run.Name, cmp.Or(run.Message, string(run.Reason)))
+		x.State = api.StateFailing
+		x.Summary = fmt.Sprintf("run %s failed: %s", run.Name, cmp.Or(run.Message, string(run.Reason)))
 	case run.Name == "":
-		x.State, x.Summary = api.StateWaiting, cmp.Or(st.Message, "the job has not run yet")
+		x.State = api.StateWaiting
+		x.Summary = cmp.Or(st.Message, "the job has not run yet")
 	default:
-		x.State, x.Summary = api.StateEnded, fmt.Sprintf("run %s %s", run.Name, run.Phase)
+		x.State = api.StateEnded
+		x.Summary = fmt.Sprintf("run %s %s", run.Name, run.Phase)
 	}
+
 	if !st.Next.IsZero() {
 		x.Summary += "; next run at " + st.Next.UTC().Format(time.RFC3339)
 	}
+
 	if run.Cause != nil {
 		x.add(x.Ref, *run.Cause, run.EndedAt)
+
 		if run.Phase == api.RunFailed && isNodeLoss(run.Cause.Reason) {
-			x.Causes[0].Fix = "Nothing repeats the run. If the program may run again, start it with " + inNamespace("clusterd job run "+j.Meta.Name, j.Meta.Namespace)
+			x.Causes[0].Fix = "Nothing repeats the run. If the program may run again, start it with " +
+				inNamespace("clusterd job run "+j.Meta.Name, j.Meta.Namespace)
 		}
 	}
+
 	x.addMissing(st.Missing)
 	x.addRefused(st.Refused)
 	// The run's cause covers pods that ended, or other pods have replaced them.
-	x.addPods(slices.DeleteFunc(slices.Clone(pods), func(p *api.Pod) bool { return p.Status.Phase.HasEnded() || p.Spec.Run != run.Name }))
+	x.addPods(slices.DeleteFunc(slices.Clone(pods), func(p *api.Pod) bool {
+		return p.Status.Phase.HasEnded() || p.Spec.Run != run.Name
+	}))
+
 	return x.Explanation
 }
 
@@ -144,11 +180,15 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 	x.Summary = fmt.Sprintf("forwards connections to %d pods", s.Status.Endpoints)
 	switch {
 	case s.Meta.IsDeleting():
-		x.State, x.Summary = api.StateDeleting, "the service is being deleted"
+		x.State = api.StateDeleting
+		x.Summary = "the service is being deleted"
+
 		return x.Explanation
 	case s.Status.Endpoints == 0:
-		x.State, x.Summary = api.StateWaiting, cmp.Or(s.Status.Message, "the app has no ready pod: connections are refused")
+		x.State = api.StateWaiting
+		x.Summary = cmp.Or(s.Status.Message, "the app has no ready pod: connections are refused")
 	}
+
 	if external := s.Status.External; external.Reason != "" {
 		x.State = api.StateWaiting
 		x.Summary += "; its external address does not answer"
@@ -156,10 +196,13 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 	} else if external.Node != "" {
 		x.Summary += "; node " + external.Node + " holds " + external.FormatAddresses()
 	}
+
 	x.addPods(pods)
+
 	for _, problem := range FindAccessProblems(s, backend) {
 		x.addWarning(problem)
 	}
+
 	return x.Explanation
 }
 
@@ -182,30 +225,38 @@ func (x *explanation) addPods(pods []*api.Pod) {
 			waiting = append(waiting, problem{p, cause, state})
 		}
 	}
+
 	oldestFirst := func(a, b problem) int {
-		return cmp.Or(a.pod.Meta.CreatedAt.Compare(b.pod.Meta.CreatedAt), strings.Compare(a.pod.Meta.Name, b.pod.Meta.Name))
+		return cmp.Or(a.pod.Meta.CreatedAt.Compare(b.pod.Meta.CreatedAt),
+			strings.Compare(a.pod.Meta.Name, b.pod.Meta.Name))
 	}
 	slices.SortFunc(failing, oldestFirst)
 	slices.SortFunc(waiting, oldestFirst)
+
 	all := append(failing, waiting...)
 	for _, p := range all {
 		x.add(api.Pods.Ref(p.pod.Meta.Namespace, p.pod.Meta.Name), *p.cause, p.pod.Meta.CreatedAt)
 	}
+
 	if len(all) > 0 && (x.State == api.StateProgressing || x.State == api.StateHealthy) {
 		x.State = all[0].state
 	}
+
 	x.addDependencies(pods)
 }
 
 // addMissing adds a config, secret or key that the object names and that does not exist.
 func (x *explanation) addMissing(missing *api.Cause) {
-	if missing == nil || slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Message == missing.Message }) {
+	if missing == nil ||
+		slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Message == missing.Message }) {
 		return
 	}
+
 	blocks := missing.Reason != api.PreviousVersion
 	if blocks && (x.State == api.StateHealthy || x.State == api.StateEnded || x.State == api.StateProgressing) {
 		x.State = api.StateWaiting
 	}
+
 	x.Summary += "; " + missing.Message
 	x.add(x.Ref, *missing, time.Time{})
 }
@@ -216,8 +267,16 @@ func (x *explanation) addCanary(a *api.App) {
 	if ro.HeldSince.IsZero() || ro.Phase != api.RolloutInProgress {
 		return
 	}
+
 	x.State = api.StateWaiting
-	x.add(x.Ref, api.Cause{Reason: api.ReasonCanaryHeld, Message: cmp.Or(a.Status.Message, "the canary is healthy and waits to be promoted")}, ro.HeldSince)
+	x.add(
+		x.Ref,
+		api.Cause{
+			Reason:  api.ReasonCanaryHeld,
+			Message: cmp.Or(a.Status.Message, "the canary is healthy and waits to be promoted"),
+		},
+		ro.HeldSince,
+	)
 }
 
 // addRefused adds why the API refuses to create what the object needs.
@@ -225,13 +284,16 @@ func (x *explanation) addRefused(refused *api.Cause) {
 	if refused == nil {
 		return
 	}
+
 	about := x.Ref
 	if refused.Reason == api.ReasonQuota {
 		about = api.Namespaces.Ref("", x.Ref.Namespace)
 	}
+
 	if x.State != api.StateFailing {
 		x.State = api.StateWaiting
 	}
+
 	x.add(about, *refused, time.Time{})
 }
 
@@ -245,9 +307,11 @@ func (x *explanation) add(ref api.Ref, c api.Cause, since time.Time) {
 	if len(x.Causes) == maxCauses || slices.ContainsFunc(x.Causes, isSame) {
 		return
 	}
+
 	var pod *api.Pod
 	if i := slices.IndexFunc(x.pods, func(p *api.Pod) bool { return p.Meta.Name == c.Pod }); i >= 0 {
 		pod = x.pods[i]
 	}
+
 	x.Causes = append(x.Causes, api.ObjectCause{Ref: ref, Cause: c, Since: since, Fix: fixOf(c, pod)})
 }

@@ -21,50 +21,199 @@ func TestPod(t *testing.T) {
 		state  string
 		want   string // reason, message and a part of the fix
 	}{
-		"oom":           {"w1", api.PodStatus{Phase: api.PhaseRunning, Containers: container(api.ContainerStatus{State: api.ContainerWaiting, Last: &api.Exit{Code: 137, OOM: true}})}, api.StateFailing, "out_of_memory: main was killed for exceeding its memory limit: Raise memory"},
-		"crash loop":    {"w1", api.PodStatus{Phase: api.PhaseRunning, Fatal: &api.Cause{Reason: "crash_loop", Message: "main exited with code 7 three times", ExitCode: new(7)}, Containers: container(api.ContainerStatus{Restarts: 2})}, api.StateFailing, "crash_loop: main exited with code 7 three times: clusterd logs pod/web-1 -n shop --previous"},
-		"sidecar":       {"w1", api.PodStatus{Phase: api.PhaseRunning, Fatal: &api.Cause{Reason: "crash_loop", Message: "proxy exited", Container: "proxy"}}, api.StateFailing, "crash_loop: proxy exited: clusterd logs pod/web-1 -n shop -c proxy"},
-		"failed":        {"w1", api.PodStatus{Phase: api.PhaseFailed, Fatal: &api.Cause{Reason: "exited", Message: "main exited with code 3"}}, api.StateFailing, "exited: main exited with code 3: clusterd logs pod/web-1 -n shop"},
-		"full scratch":  {"w1", api.PodStatus{Phase: api.PhaseRunning, Fatal: &api.Cause{Reason: "crash_loop", Message: "main exited with code 1 with its scratch space at /tmp (16Mi) full", StorageFull: true, ExitCode: new(1)}}, api.StateFailing, "crash_loop: main exited with code 1 with its scratch space at /tmp (16Mi) full: Enlarge the volume"},
-		"exited":        {"w1", api.PodStatus{Phase: api.PhaseRunning, Containers: container(api.ContainerStatus{State: api.ContainerWaiting, Last: &api.Exit{Code: 3}})}, api.StateFailing, "exited: main exited with code 3: clusterd logs pod/web-1 -n shop"},
-		"probe":         {"w1", api.PodStatus{Phase: api.PhaseRunning, Reason: "unhealthy", Message: "GET / answers 500"}, api.StateFailing, "unhealthy: GET / answers 500: health"},
-		"unschedulable": {"", api.PodStatus{Phase: api.PhasePending, Reason: api.Unschedulable, Message: "no node fits: 1 is cordoned"}, api.StateWaiting, "unschedulable: no node fits: 1 is cordoned: Add a node"},
-		"secret":        {"w1", api.PodStatus{Phase: api.PhaseStarting, Reason: "missing_secret", Message: "secret db does not exist"}, api.StateWaiting, "missing_secret: secret db does not exist: Create it"},
-		"image":         {"w1", api.PodStatus{Phase: api.PhaseStarting, Fatal: &api.Cause{Reason: "image_unavailable", Message: "nginx:9 is not there"}}, api.StateFailing, "image_unavailable: nginx:9 is not there: registry"},
-		"refused":       {"w1", api.PodStatus{Phase: api.PhaseStarting, Reason: "pull_refused", Message: "the registry wants a login"}, api.StateWaiting, "pull_refused: the registry wants a login: pull_auth"},
-		"disk":          {"w1", api.PodStatus{Phase: api.PhaseStarting, Reason: "disk_full", Message: "no space left on w1"}, api.StateWaiting, "disk_full: no space left on w1: disk"},
-		"volume":        {"", api.PodStatus{Phase: api.PhasePending, Reason: api.Unschedulable, DataNode: "w2", Message: "no node fits: volume data is on node w2 and not on 2 others, 1 is dead"}, api.StateWaiting, "unschedulable: no node fits: volume data is on node w2 and not on 2 others, 1 is dead: bring the node back"},
-		"room":          {"", api.PodStatus{Phase: api.PhasePending, Reason: api.MakingRoom, Message: "waits for room on node w1"}, api.StateWaiting, "making_room: waits for room on node w1: No action needed"},
-		"lost":          {"w1", api.PodStatus{Phase: api.PhaseLost, Reason: "node_dead", Message: "node w1 is dead"}, api.StateFailing, "node_dead: node w1 is dead: "},
-		"pulling":       {"w1", api.PodStatus{Phase: api.PhaseStarting, Reason: "pulling", Message: "pulling nginx:1"}, api.StateProgressing, ""},
-		"new":           {"", api.PodStatus{}, api.StateProgressing, ""},
-		"ready":         {"w1", api.PodStatus{Phase: api.PhaseRunning, Ready: true, Containers: container(api.ContainerStatus{Ready: true, Last: &api.Exit{Code: 1}})}, api.StateHealthy, ""},
-		"killed worker": {"w1", api.PodStatus{Phase: api.PhaseRunning, Ready: true, Containers: container(api.ContainerStatus{Ready: true, OOMKills: 12})}, api.StateHealthy, "out_of_memory: the kernel killed processes in container main for exceeding its memory: 12 since the pod started: Raise memory"},
-		"done":          {"w1", api.PodStatus{Phase: api.PhaseSucceeded}, api.StateEnded, ""},
+		"oom": {
+			"w1",
+			api.PodStatus{
+				Phase: api.PhaseRunning,
+				Containers: container(api.ContainerStatus{
+					State: api.ContainerWaiting,
+					Last:  &api.Exit{Code: 137, OOM: true},
+				}),
+			},
+			api.StateFailing,
+			"out_of_memory: main was killed for exceeding its memory limit: Raise memory",
+		},
+		"crash loop": {
+			"w1",
+			api.PodStatus{
+				Phase: api.PhaseRunning,
+				Fatal: &api.Cause{
+					Reason:   "crash_loop",
+					Message:  "main exited with code 7 three times",
+					ExitCode: new(7),
+				},
+				Containers: container(api.ContainerStatus{Restarts: 2}),
+			},
+			api.StateFailing,
+			"crash_loop: main exited with code 7 three times: clusterd logs pod/web-1 -n shop --previous",
+		},
+		"sidecar": {
+			"w1",
+			api.PodStatus{
+				Phase: api.PhaseRunning,
+				Fatal: &api.Cause{Reason: "crash_loop", Message: "proxy exited", Container: "proxy"},
+			},
+			api.StateFailing,
+			"crash_loop: proxy exited: clusterd logs pod/web-1 -n shop -c proxy",
+		},
+		"failed": {
+			"w1",
+			api.PodStatus{
+				Phase: api.PhaseFailed,
+				Fatal: &api.Cause{Reason: "exited", Message: "main exited with code 3"},
+			},
+			api.StateFailing,
+			"exited: main exited with code 3: clusterd logs pod/web-1 -n shop",
+		},
+		"full scratch": {
+			"w1",
+			api.PodStatus{
+				Phase: api.PhaseRunning,
+				Fatal: &api.Cause{
+					Reason:      "crash_loop",
+					Message:     "main exited with code 1 with its scratch space at /tmp (16Mi) full",
+					StorageFull: true,
+					ExitCode:    new(1),
+				},
+			},
+			api.StateFailing,
+			"crash_loop: main exited with code 1 with its scratch space at /tmp (16Mi) full: Enlarge the volume",
+		},
+		"exited": {
+			"w1",
+			api.PodStatus{
+				Phase:      api.PhaseRunning,
+				Containers: container(api.ContainerStatus{State: api.ContainerWaiting, Last: &api.Exit{Code: 3}}),
+			},
+			api.StateFailing,
+			"exited: main exited with code 3: clusterd logs pod/web-1 -n shop",
+		},
+		"probe": {
+			"w1",
+			api.PodStatus{Phase: api.PhaseRunning, Reason: "unhealthy", Message: "GET / answers 500"},
+			api.StateFailing,
+			"unhealthy: GET / answers 500: health",
+		},
+		"unschedulable": {
+			"",
+			api.PodStatus{Phase: api.PhasePending, Reason: api.Unschedulable, Message: "no node fits: 1 is cordoned"},
+			api.StateWaiting,
+			"unschedulable: no node fits: 1 is cordoned: Add a node",
+		},
+		"secret": {
+			"w1",
+			api.PodStatus{Phase: api.PhaseStarting, Reason: "missing_secret", Message: "secret db does not exist"},
+			api.StateWaiting,
+			"missing_secret: secret db does not exist: Create it",
+		},
+		"image": {
+			"w1",
+			api.PodStatus{
+				Phase: api.PhaseStarting,
+				Fatal: &api.Cause{Reason: "image_unavailable", Message: "nginx:9 is not there"},
+			},
+			api.StateFailing,
+			"image_unavailable: nginx:9 is not there: registry",
+		},
+		"refused": {
+			"w1",
+			api.PodStatus{Phase: api.PhaseStarting, Reason: "pull_refused", Message: "the registry wants a login"},
+			api.StateWaiting,
+			"pull_refused: the registry wants a login: pull_auth",
+		},
+		"disk": {
+			"w1",
+			api.PodStatus{Phase: api.PhaseStarting, Reason: "disk_full", Message: "no space left on w1"},
+			api.StateWaiting,
+			"disk_full: no space left on w1: disk",
+		},
+		"volume": {
+			"",
+			api.PodStatus{
+				Phase:    api.PhasePending,
+				Reason:   api.Unschedulable,
+				DataNode: "w2",
+				Message:  "no node fits: volume data is on node w2 and not on 2 others, 1 is dead",
+			},
+			api.StateWaiting,
+			"unschedulable: no node fits: volume data is on node w2 and not on 2 others, 1 is dead: bring the node back",
+		},
+		"room": {
+			"",
+			api.PodStatus{Phase: api.PhasePending, Reason: api.MakingRoom, Message: "waits for room on node w1"},
+			api.StateWaiting,
+			"making_room: waits for room on node w1: No action needed",
+		},
+		"lost": {
+			"w1",
+			api.PodStatus{Phase: api.PhaseLost, Reason: "node_dead", Message: "node w1 is dead"},
+			api.StateFailing,
+			"node_dead: node w1 is dead: ",
+		},
+		"pulling": {
+			"w1",
+			api.PodStatus{Phase: api.PhaseStarting, Reason: "pulling", Message: "pulling nginx:1"},
+			api.StateProgressing,
+			"",
+		},
+		"new": {"", api.PodStatus{}, api.StateProgressing, ""},
+		"ready": {
+			"w1",
+			api.PodStatus{
+				Phase:      api.PhaseRunning,
+				Ready:      true,
+				Containers: container(api.ContainerStatus{Ready: true, Last: &api.Exit{Code: 1}}),
+			},
+			api.StateHealthy,
+			"",
+		},
+		"killed worker": {
+			"w1",
+			api.PodStatus{
+				Phase:      api.PhaseRunning,
+				Ready:      true,
+				Containers: container(api.ContainerStatus{Ready: true, OOMKills: 12}),
+			},
+			api.StateHealthy,
+			"out_of_memory: the kernel killed processes in container main for exceeding its memory: 12 since the pod started: Raise memory",
+		},
+		"done": {"w1", api.PodStatus{Phase: api.PhaseSucceeded}, api.StateEnded, ""},
 	} {
-		p := &api.Pod{Meta: api.Meta{Name: "web-1", Namespace: "shop"}, Spec: api.PodSpec{Node: c.node}, Status: c.status}
+		p := &api.Pod{
+			Meta:   api.Meta{Name: "web-1", Namespace: "shop"},
+			Spec:   api.PodSpec{Node: c.node},
+			Status: c.status,
+		}
 		x := Pod(p, noDependencies)
 		if x.State != c.state || x.Summary == "" {
 			t.Errorf("%s: state is %s with summary %q, want state %s and a summary", name, x.State, x.Summary, c.state)
 		}
+
 		if c.want == "" {
 			if len(x.Causes) > 0 {
 				t.Errorf("%s: causes are %+v, want none", name, x.Causes)
 			}
+
 			continue
 		}
+
 		if len(x.Causes) != 1 {
 			t.Errorf("%s: got %d causes, want 1", name, len(x.Causes))
 			continue
 		}
+
 		b := x.Causes[0]
 		cut := strings.LastIndex(c.want, ": ")
-		if fmt.Sprintf("%s: %s", b.Reason, b.Message) != c.want[:cut] || !strings.Contains(b.Fix, c.want[cut+2:]) || b.Pod != "web-1" {
+		if fmt.Sprintf("%s: %s", b.Reason, b.Message) != c.want[:cut] || !strings.Contains(b.Fix, c.want[cut+2:]) ||
+			b.Pod != "web-1" {
 			t.Errorf("%s: cause is %+v, want %q", name, b, c.want)
 		}
-		if previous := strings.Contains(b.Fix, "--previous"); previous != (c.status.Containers[api.MainContainer].Restarts > 0) {
+
+		previous := strings.Contains(b.Fix, "--previous")
+		if previous != (c.status.Containers[api.MainContainer].Restarts > 0) {
 			t.Errorf("%s: fix is %q: --previous must be there only for a restarted container", name, b.Fix)
 		}
+
 		if text := strings.Join(CauseLines(&b.Cause), "\n"); !strings.Contains(text, b.Message) {
 			t.Errorf("%s: CauseLines returned %q, want the message %q in it", name, text, b.Message)
 		}
@@ -75,17 +224,36 @@ func TestPod(t *testing.T) {
 // and each cause once.
 func TestApp(t *testing.T) {
 	fatal := &api.Cause{Reason: "crash_loop", Message: "main exited with code 7 three times", Pod: "web-2"}
-	failing := &api.Pod{Meta: api.Meta{Name: "web-2", Namespace: "shop"}, Spec: api.PodSpec{Node: "w1"}, Status: api.PodStatus{Phase: api.PhaseRunning, Fatal: fatal}}
-	unplaced := &api.Pod{Meta: api.Meta{Name: "web-1", Namespace: "shop"}, Status: api.PodStatus{Reason: api.Unschedulable, Message: "no node fits: 1 is draining"}}
-	leaving := &api.Pod{Meta: api.Meta{Name: "web-0", Namespace: "shop", DeletedAt: new(time.Time)}, Status: api.PodStatus{Fatal: fatal}}
+	failing := &api.Pod{
+		Meta:   api.Meta{Name: "web-2", Namespace: "shop"},
+		Spec:   api.PodSpec{Node: "w1"},
+		Status: api.PodStatus{Phase: api.PhaseRunning, Fatal: fatal},
+	}
+	unplaced := &api.Pod{
+		Meta:   api.Meta{Name: "web-1", Namespace: "shop"},
+		Status: api.PodStatus{Reason: api.Unschedulable, Message: "no node fits: 1 is draining"},
+	}
+	leaving := &api.Pod{
+		Meta:   api.Meta{Name: "web-0", Namespace: "shop", DeletedAt: new(time.Time)},
+		Status: api.PodStatus{Fatal: fatal},
+	}
+
 	app := func(phase api.RolloutPhase, cause *api.Cause, ready int, history ...api.Rollout) *api.App {
 		a := &api.App{Meta: api.Meta{Name: "web", Namespace: "shop", Generation: 2}}
 		a.Effective.Replicas = new(2)
-		a.Status = api.AppStatus{ObservedGeneration: 2, Ready: ready, Rollout: api.Rollout{Generation: 2, Phase: phase, Cause: cause}, History: history}
+		a.Status = api.AppStatus{
+			ObservedGeneration: 2,
+			Ready:              ready,
+			Rollout:            api.Rollout{Generation: 2, Phase: phase, Cause: cause},
+			History:            history,
+		}
+
 		return a
 	}
 	lastConfig := app(api.RolloutComplete, nil, 2)
-	lastConfig.Status.Missing = api.ResolveContents(api.PodTemplate{Container: api.Container{Configs: map[string]string{"LEVEL": "web/level"}}},
+	lastConfig.Status.Missing = api.ResolveContents(api.PodTemplate{
+		Container: api.Container{Configs: map[string]string{"LEVEL": "web/level"}},
+	},
 		func(string) []api.ContentCandidate {
 			return []api.ContentCandidate{{Hash: "a", Keys: []string{"level"}}}
 		}).Outdated
@@ -96,11 +264,35 @@ func TestApp(t *testing.T) {
 		summary string
 		causes  []api.Reason
 	}{
-		"healthy":     {app(api.RolloutComplete, nil, 2), nil, api.StateHealthy, "2 of 2 pods are ready", nil},
-		"failed":      {app(api.RolloutFailed, fatal, 0), []*api.Pod{unplaced, failing, leaving}, api.StateFailing, "generation 2 failed", []api.Reason{"crash_loop", api.Unschedulable}},
-		"rolled back": {app(api.RolloutComplete, nil, 2, api.Rollout{Generation: 1, Phase: api.RolloutRolledBack, Cause: fatal}), nil, api.StateHealthy, "generation 1 failed and was rolled back", []api.Reason{"crash_loop"}},
-		"waits":       {app(api.RolloutInProgress, nil, 1), []*api.Pod{unplaced}, api.StateWaiting, "rolling out generation 2", []api.Reason{api.Unschedulable}},
-		"last config": {lastConfig, nil, api.StateHealthy, "2 of 2 pods are ready; config web does not exist: pods use its last version", []api.Reason{api.PreviousVersion}},
+		"healthy": {app(api.RolloutComplete, nil, 2), nil, api.StateHealthy, "2 of 2 pods are ready", nil},
+		"failed": {
+			app(api.RolloutFailed, fatal, 0),
+			[]*api.Pod{unplaced, failing, leaving},
+			api.StateFailing,
+			"generation 2 failed",
+			[]api.Reason{"crash_loop", api.Unschedulable},
+		},
+		"rolled back": {
+			app(api.RolloutComplete, nil, 2, api.Rollout{Generation: 1, Phase: api.RolloutRolledBack, Cause: fatal}),
+			nil,
+			api.StateHealthy,
+			"generation 1 failed and was rolled back",
+			[]api.Reason{"crash_loop"},
+		},
+		"waits": {
+			app(api.RolloutInProgress, nil, 1),
+			[]*api.Pod{unplaced},
+			api.StateWaiting,
+			"rolling out generation 2",
+			[]api.Reason{api.Unschedulable},
+		},
+		"last config": {
+			lastConfig,
+			nil,
+			api.StateHealthy,
+			"2 of 2 pods are ready; config web does not exist: pods use its last version",
+			[]api.Reason{api.PreviousVersion},
+		},
 		"in progress": {app(api.RolloutInProgress, nil, 1), nil, api.StateProgressing, "1 of 2 pods are ready", nil},
 	} {
 		x := App(c.app, c.pods, noDependencies)
@@ -108,12 +300,16 @@ func TestApp(t *testing.T) {
 		for _, b := range x.Causes {
 			got = append(got, b.Reason)
 		}
+
 		if x.State != c.state || !strings.Contains(x.Summary, c.summary) || fmt.Sprint(got) != fmt.Sprint(c.causes) {
-			t.Errorf("%s: state %s, summary %q, causes %v; want state %s, summary with %q, causes %v", name, x.State, x.Summary, got, c.state, c.summary, c.causes)
+			t.Errorf("%s: state %s, summary %q, causes %v; want state %s, summary with %q, causes %v",
+				name, x.State, x.Summary, got, c.state, c.summary, c.causes)
 		}
+
 		// A fix refers to logs only if the pod still exists.
 		for _, b := range x.Causes {
-			if there := slices.ContainsFunc(c.pods, func(p *api.Pod) bool { return p.Meta.Name == b.Pod }); strings.Contains(b.Fix, "clusterd logs pod/"+b.Pod) != (there && b.Reason == "crash_loop") {
+			there := slices.ContainsFunc(c.pods, func(p *api.Pod) bool { return p.Meta.Name == b.Pod })
+			if strings.Contains(b.Fix, "clusterd logs pod/"+b.Pod) != (there && b.Reason == "crash_loop") {
 				t.Errorf("%s: fix of %s is %q, pod exists: %t", name, b.Reason, b.Fix, there)
 			}
 		}
@@ -122,16 +318,29 @@ func TestApp(t *testing.T) {
 
 // TestJobOnDeadNode checks that nobody is told to wait for another pod if the run has failed.
 func TestJobOnDeadNode(t *testing.T) {
-	pod := &api.Pod{Meta: api.Meta{Name: "once-1", Namespace: "shop"}, Spec: api.PodSpec{Node: "w1", Job: "once", Run: "once-1"}, Status: api.PodStatus{Phase: api.PhaseLost, Reason: api.ReasonNodeDead, Message: "node w1 is dead"}}
-	job := &api.Job{Meta: api.Meta{Name: "once", Namespace: "shop"}, Status: api.JobStatus{Runs: []api.Run{{Name: "once-1", Phase: api.RunFailed, Cause: PodFailure(pod)}}}}
-	if fix := Job(job, []*api.Pod{pod}, noDependencies).Causes[0].Fix; !strings.HasSuffix(fix, "clusterd job run once -n shop") {
+	pod := &api.Pod{
+		Meta:   api.Meta{Name: "once-1", Namespace: "shop"},
+		Spec:   api.PodSpec{Node: "w1", Job: "once", Run: "once-1"},
+		Status: api.PodStatus{Phase: api.PhaseLost, Reason: api.ReasonNodeDead, Message: "node w1 is dead"},
+	}
+	job := &api.Job{
+		Meta:   api.Meta{Name: "once", Namespace: "shop"},
+		Status: api.JobStatus{Runs: []api.Run{{Name: "once-1", Phase: api.RunFailed, Cause: PodFailure(pod)}}},
+	}
+
+	fix := Job(job, []*api.Pod{pod}, noDependencies).Causes[0].Fix
+	if !strings.HasSuffix(fix, "clusterd job run once -n shop") {
 		t.Errorf("the fix of the failed run is %q", fix)
 	}
+
 	if fix := Pod(pod, noDependencies).Causes[0].Fix; !strings.HasSuffix(fix, "clusterd why job/once -n shop") {
 		t.Errorf("the fix of its pod is %q", fix)
 	}
+
 	job.Status.Runs[0].Phase = api.RunRunning
-	if fix := Job(job, []*api.Pod{pod}, noDependencies).Causes[0].Fix; !strings.Contains(fix, "wait until its pods are replaced") {
+	if fix := Job(job, []*api.Pod{pod}, noDependencies).Causes[0].Fix; !strings.Contains(
+		fix, "wait until its pods are replaced",
+	) {
 		t.Errorf("the fix of a run that tries again is %q", fix)
 	}
 }
@@ -140,17 +349,35 @@ func TestJobOnDeadNode(t *testing.T) {
 // the rollout and the pod report different counts. Another container has its own cause.
 func TestRepeatedExitsAreOneCause(t *testing.T) {
 	loop := func(container string, times int) *api.Cause {
-		return &api.Cause{Reason: "crash_loop", Message: fmt.Sprintf("%s exited with code 7, %d times in a row", container, times), Pod: "web-1", Container: container, ExitCode: new(7)}
+		return &api.Cause{
+			Reason:    "crash_loop",
+			Message:   fmt.Sprintf("%s exited with code 7, %d times in a row", container, times),
+			Pod:       "web-1",
+			Container: container,
+			ExitCode:  new(7),
+		}
 	}
-	app := &api.App{Meta: api.Meta{Name: "web", Namespace: "shop"}, Status: api.AppStatus{Rollout: api.Rollout{Phase: api.RolloutFailed, Cause: loop("main", 3)}}}
-	pod := &api.Pod{Meta: api.Meta{Name: "web-1", Namespace: "shop"}, Status: api.PodStatus{Phase: api.PhaseRunning, Fatal: loop("main", 6)}}
-	other := &api.Pod{Meta: api.Meta{Name: "web-1", Namespace: "shop"}, Status: api.PodStatus{Phase: api.PhaseRunning, Fatal: loop("log", 3)}}
+	app := &api.App{
+		Meta:   api.Meta{Name: "web", Namespace: "shop"},
+		Status: api.AppStatus{Rollout: api.Rollout{Phase: api.RolloutFailed, Cause: loop("main", 3)}},
+	}
+	pod := &api.Pod{
+		Meta:   api.Meta{Name: "web-1", Namespace: "shop"},
+		Status: api.PodStatus{Phase: api.PhaseRunning, Fatal: loop("main", 6)},
+	}
+	other := &api.Pod{
+		Meta:   api.Meta{Name: "web-1", Namespace: "shop"},
+		Status: api.PodStatus{Phase: api.PhaseRunning, Fatal: loop("log", 3)},
+	}
+
 	x := App(app, []*api.Pod{pod, other}, noDependencies)
 	var got []string
 	for _, b := range x.Causes {
 		got = append(got, b.Message)
 	}
-	if want := "main exited with code 7, 3 times in a row; log exited with code 7, 3 times in a row"; strings.Join(got, "; ") != want {
+
+	want := "main exited with code 7, 3 times in a row; log exited with code 7, 3 times in a row"
+	if strings.Join(got, "; ") != want {
 		t.Errorf("causes are %q, want %q", got, want)
 	}
 }

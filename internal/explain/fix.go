@@ -10,7 +10,8 @@ import (
 // the cause, or nil if it no longer exists and has no logs to read.
 func fixOf(c api.Cause, pod *api.Pod) string {
 	c = c.WithLegacyFacts()
-	logs, lastLogs := "", "" // of the current run, and of the run that ended
+	logs := ""
+	lastLogs := "" // of the current run, and of the run that ended
 	if pod != nil {
 		logs = " Logs: " + logsCommand(pod, cmp.Or(c.Container, api.MainContainer))
 		lastLogs = logs
@@ -18,17 +19,21 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 			lastLogs += " --previous"
 		}
 	}
+
 	if c.OOM || c.Reason == api.ReasonOutOfMemory {
 		if c.OOM && c.ExitCode == nil { // the kernel killed one process, and the container kept running
 			lastLogs = logs
 		}
+
 		return "Raise memory, or reduce what the program uses." + lastLogs
 	}
+
 	switch c.Reason {
 	case api.ReasonCrashLoop, api.ReasonExited, api.ReasonCannotStart:
 		if c.StorageFull {
 			return "Enlarge the volume or scratch space that is full, or write less to it." + lastLogs
 		}
+
 		return "Correct command, env or image." + lastLogs
 	case api.ReasonUnhealthy:
 		return "Check that the program answers the health check, and that health has the right port and path." + logs
@@ -40,8 +45,11 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "Create it, or remove the reference to it."
 	case api.Unschedulable:
 		if c.DataNode != "" {
-			return "Only node " + c.DataNode + " has the data of the pod's volume: bring the node back, or free capacity on it. Details: " + volumesCommand(pod)
+			return "Only node " + c.DataNode +
+				" has the data of the pod's volume: bring the node back, or free capacity on it. Details: " +
+				volumesCommand(pod)
 		}
+
 		return "Add a node, free capacity, or lower the pod's requirements: cpu, memory and placement."
 	case api.MakingRoom:
 		return "No action needed: the pod starts when the pods that it displaces have stopped."
@@ -54,25 +62,31 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	case api.ReasonRefused:
 		return "Correct the refused field, or allow it in the namespace. The next apply tries again."
 	case api.ReasonDraining:
-		return "No action needed. Progress: clusterd describe node " + c.Node + ". To cancel the drain: clusterd node undrain " + c.Node
+		return "No action needed. Progress: clusterd describe node " + c.Node +
+			". To cancel the drain: clusterd node undrain " + c.Node
 	case api.ReasonVolume:
 		if c.Node != "" {
 			return "Bring node " + c.Node + " back: it has the data of the volume."
 		}
+
 		return "Create the volume."
 	case api.ReasonVolumeSize:
-		return "If a running pod prevents the change, no action is needed: the volume grows when the pod stops. Otherwise free space on the disk of node " + c.Node + "; the node tries again."
+		return "If a running pod prevents the change, no action is needed: the volume grows when the pod stops. Otherwise free space on the disk of node " +
+			c.Node + "; the node tries again."
 	case api.DiskFull:
 		return "Free space on the disk of the node. Unused images are removed automatically, logs and scratch volumes are not."
 	case api.ReasonNotStopping:
-		return "Look for a process that survives SIGKILL or a busy mount on the node. A reboot of the node stops the pod. If the machine is off: clusterd node confirm-off " + c.Node
+		return "Look for a process that survives SIGKILL or a busy mount on the node. A reboot of the node stops the pod. If the machine is off: clusterd node confirm-off " +
+			c.Node
 	case api.ReasonNodeDead, api.ReasonNodeLeft:
-		return "Start node " + c.Node + " again, or wait until its pods are replaced. Details: clusterd describe node " + c.Node
+		return "Start node " + c.Node +
+			" again, or wait until its pods are replaced. Details: clusterd describe node " + c.Node
 	case api.ReasonNotAnnounced:
 		return "If this lasts longer than a few seconds, see the log of nodeagent on node " + c.Node + "."
 	case api.ReasonDeadline:
 		return "If it only needs more time, raise the deadline: update.deadline of an app, deadline of a job."
 	}
+
 	return ""
 }
 
@@ -82,6 +96,7 @@ func isNodeLoss(r api.Reason) bool {
 	case api.ReasonNodeDead, api.ReasonNodeSilent, api.ReasonNodeDeleted, api.ReasonNodeLeft, api.ReasonAgentDown:
 		return true
 	}
+
 	return false
 }
 
@@ -90,6 +105,7 @@ func volumesCommand(pod *api.Pod) string {
 	if pod == nil {
 		return "clusterd get volumes -A -o wide"
 	}
+
 	return inNamespace("clusterd get volumes -o wide", pod.Meta.Namespace)
 }
 
@@ -98,6 +114,7 @@ func inNamespace(command, namespace string) string {
 	if namespace != api.DefaultNamespace {
 		command += " -n " + namespace
 	}
+
 	return command
 }
 
@@ -107,5 +124,6 @@ func logsCommand(pod *api.Pod, container string) string {
 	if container != api.MainContainer {
 		command += " -c " + container
 	}
+
 	return command
 }

@@ -22,9 +22,11 @@ func PodMessage(p *api.Pod) string {
 	case st.Reason != "":
 		return "waiting: " + st.Reason.Words()
 	}
+
 	if name, container := blockingContainer(p); container.Last != nil {
 		return name + " " + ExitMessage(*container.Last)
 	}
+
 	switch {
 	case st.Ready:
 		return "ready"
@@ -37,6 +39,7 @@ func PodMessage(p *api.Pod) string {
 	case st.Phase == "" || st.Phase == api.PhasePending:
 		return fmt.Sprintf("node %s has not started it yet", p.Spec.Node)
 	}
+
 	return string(st.Phase)
 }
 
@@ -45,13 +48,22 @@ func PodMessage(p *api.Pod) string {
 func PodCause(p *api.Pod, reason api.Reason, message string) *api.Cause {
 	c := &api.Cause{Reason: reason, Message: message, Pod: p.Meta.Name, Node: p.Spec.Node, DataNode: p.Status.DataNode}
 	if fatal := p.Status.Fatal; fatal != nil {
-		c.Container, c.ExitCode, c.OOM, c.Log, c.StorageFull = fatal.Container, fatal.ExitCode, fatal.OOM, fatal.Log, fatal.StorageFull
+		c.Container = fatal.Container
+		c.ExitCode = fatal.ExitCode
+		c.OOM = fatal.OOM
+		c.Log = fatal.Log
+		c.StorageFull = fatal.StorageFull
+
 		return c
 	}
+
 	if name, container := blockingContainer(p); container.Last != nil {
 		code := container.Last.Code
-		c.Container, c.ExitCode, c.OOM = name, &code, container.Last.OOM
+		c.Container = name
+		c.ExitCode = &code
+		c.OOM = container.Last.OOM
 	}
+
 	return c
 }
 
@@ -60,6 +72,7 @@ func PodFailure(p *api.Pod) *api.Cause {
 	if fatal := p.Status.Fatal; fatal != nil {
 		return PodCause(p, fatal.Reason, fatal.Message)
 	}
+
 	return PodCause(p, cmp.Or(p.Status.Reason, api.ReasonFailed), PodMessage(p))
 }
 
@@ -82,31 +95,39 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 	case p.Spec.Node == "":
 		return PodCause(p, st.Reason, PodMessage(p)), api.StateWaiting
 	}
+
 	name, container := blockingContainer(p)
-	reason, message := cmp.Or(container.Reason, st.Reason), cmp.Or(container.Message, st.Message)
+	reason := cmp.Or(container.Reason, st.Reason)
+	message := cmp.Or(container.Message, st.Message)
 	if exit := container.Last; exit != nil && message == "" {
 		message = name + " " + ExitMessage(*exit)
 		if exit.OOM {
 			reason = api.ReasonOutOfMemory
 		}
+
 		reason = cmp.Or(reason, api.ReasonExited)
 	}
+
 	switch reason {
 	case "", api.ReasonPulling, api.ReasonStarting:
 		return nil, api.StateProgressing
 	}
+
 	c := PodCause(p, reason, cmp.Or(message, "waiting: "+reason.Words()))
 	c.Container = name
 	if c.ExitCode != nil || reason == api.ReasonUnhealthy {
 		return c, api.StateFailing
 	}
+
 	return c, api.StateWaiting
 }
 
 // blockingContainer returns the container that keeps a pod from serving: in start order,
 // the first that ended and is not ready again, else the first that has a reason.
 func blockingContainer(p *api.Pod) (name string, status api.ContainerStatus) {
-	startOrder := slices.Concat(slices.Sorted(maps.Keys(p.Spec.Init)), slices.Sorted(maps.Keys(p.Spec.Sidecars)), []string{api.MainContainer})
+	startOrder := slices.Concat(
+		slices.Sorted(maps.Keys(p.Spec.Init)), slices.Sorted(maps.Keys(p.Spec.Sidecars)), []string{api.MainContainer},
+	)
 	for _, candidate := range startOrder {
 		c := p.Status.Containers[candidate]
 		_, isInit := p.Spec.Init[candidate]
@@ -116,9 +137,11 @@ func blockingContainer(p *api.Pod) (name string, status api.ContainerStatus) {
 		case c.Last != nil:
 			return candidate, c
 		case c.Reason != "" && name == "":
-			name, status = candidate, c
+			name = candidate
+			status = c
 		}
 	}
+
 	return name, status
 }
 
@@ -132,5 +155,6 @@ func ExitMessage(e api.Exit) string {
 	case e.At.IsZero() && e.Code == 0: // the container runtime has no record of it
 		return "ended with an unknown exit code"
 	}
+
 	return fmt.Sprintf("exited with code %d", e.Code)
 }

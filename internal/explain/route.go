@@ -26,16 +26,22 @@ type RouteState struct {
 func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	x := explain(api.Routes.Ref(r.Meta.Namespace, r.Meta.Name), s.Pods, deps)
 	addresses := describeAddresses(s, deps)
+
 	x.Summary = "serves " + r.Effective.URL() + " at " + addresses
 	if c := r.Status.Certificate; c != nil {
-		x.Summary += fmt.Sprintf("; its certificate (%s) is valid until %s", c.Issuer, c.NotAfter.UTC().Format(time.DateOnly))
+		x.Summary += fmt.Sprintf("; its certificate (%s) is valid until %s",
+			c.Issuer, c.NotAfter.UTC().Format(time.DateOnly))
 	}
+
 	if !api.IsRouteObserved(r) {
-		x.State, x.Summary = api.StateProgressing, "the leader has not processed the last change yet"
+		x.State = api.StateProgressing
+		x.Summary = "the leader has not processed the last change yet"
 	} else if r.Status.Issuance != nil {
 		x.addIssuance(r.Status, addresses)
 	}
+
 	x.addEdges(s.Edges)
+
 	for _, problem := range FindServiceProblems(r, s.Services) {
 		state := api.StateWaiting
 		isPodOfService := func(p *api.Pod) bool { return p.Spec.App == s.Services[problem.Ref.Name].Spec.App }
@@ -45,13 +51,22 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		case problem.Reason == api.ReasonNoReplicas:
 			state = api.StateHealthy // as declared
 		}
+
 		x.addProblem(state, problem)
 	}
+
 	x.addPods(s.Pods)
 	x.addRuleWarnings(r.Effective, s)
+
 	if s.Revoked != nil {
-		x.addProblem(api.StateHealthy, newCause(x.Ref, api.ReasonHostRevoked, s.Revoked.Error(), "The route keeps serving. Changes are refused until you remove the host, or the namespace may claim it again."))
+		x.addProblem(api.StateHealthy, newCause(
+			x.Ref,
+			api.ReasonHostRevoked,
+			s.Revoked.Error(),
+			"The route keeps serving. Changes are refused until you remove the host, or the namespace may claim it again.",
+		))
 	}
+
 	return x.Explanation
 }
 
@@ -64,8 +79,11 @@ func (x *explanation) addProblem(state string, c api.ObjectCause) {
 	severity := []string{api.StateHealthy, api.StateProgressing, api.StateWaiting, api.StateFailing}
 	at := len(x.Causes)
 	if slices.Index(severity, state) > slices.Index(severity, x.State) {
-		x.State, x.Summary, at = state, c.Message, 0
+		x.State = state
+		x.Summary = c.Message
+		at = 0
 	}
+
 	x.Causes = slices.Insert(x.Causes, at, c)
 	x.Causes = x.Causes[:min(len(x.Causes), maxCauses)]
 }
@@ -73,34 +91,42 @@ func (x *explanation) addProblem(state string, c api.ObjectCause) {
 // describeAddresses returns the addresses to which the hosts of a route must resolve.
 func describeAddresses(s RouteState, deps Dependencies) string {
 	const maxListed = 5
+
 	var addresses []string
 	for _, external := range s.Network.Status.External.Addresses() {
 		addresses = append(addresses, external.String())
 	}
+
 	if len(addresses) > 0 {
 		return strings.Join(addresses, ", ")
 	}
+
 	for _, name := range s.Edges.Serving[:min(len(s.Edges.Serving), maxListed)] {
 		status := api.Deref(deps.Node(name)).Status
 		addresses = append(addresses, cmp.Or(status.PublicAddress, status.Address, name))
 	}
+
 	if more := len(s.Edges.Serving) - maxListed; more > 0 {
 		addresses = append(addresses, fmt.Sprintf("and %d more nodes", more))
 	}
+
 	return cmp.Or(strings.Join(slices.Compact(addresses), ", "), "the addresses of the edge nodes")
 }
 
 // addIssuance adds why a route does not have the certificate that it needs.
 func (x *explanation) addIssuance(status api.RouteStatus, addresses string) {
-	state, fix := api.StateFailing, ""
+	state := api.StateFailing
+	fix := ""
 	target := addresses + ", or to a load balancer in front of the edge"
 	switch status.Issuance.Reason {
 	case api.ReasonIssuing, api.ReasonNoEdge: // addEdges has the current state of the edges
 		state = api.StateProgressing
 	case api.MissingSecret, api.ReasonCertificateInvalid:
-		state, fix = api.StateWaiting, "Put a valid certificate for all hosts into the key tls.crt of the secret, and its private key into tls.key."
+		state = api.StateWaiting
+		fix = "Put a valid certificate for all hosts into the key tls.crt of the secret, and its private key into tls.key."
 	case api.ReasonNoACMEAccount:
-		state, fix = api.StateWaiting, `Set acme in clusterd_network, or set tls = { issuer = "cluster" }.`
+		state = api.StateWaiting
+		fix = `Set acme in clusterd_network, or set tls = { issuer = "cluster" }.`
 	case api.ReasonHostUnresolved:
 		fix = "Create a DNS record that points to " + target + "."
 	case api.ReasonHostElsewhere:
@@ -112,16 +138,21 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string) {
 	case api.ReasonACMEFailed:
 		fix = "Check acme in clusterd_network, and that the servers can reach its directory."
 	}
+
 	if at := status.Issuance.RetryAt; !at.IsZero() {
 		fix += " The next attempt is at " + at.UTC().Format(time.RFC3339) + "."
 		if status.Issuance.Reason != api.ReasonRateLimited {
-			fix += " To try now, apply again or run: " + inNamespace("clusterd route retry "+x.Ref.Name, x.Ref.Namespace)
+			fix += " To try now, apply again or run: " +
+				inNamespace("clusterd route retry "+x.Ref.Name, x.Ref.Namespace)
 		}
 	}
+
 	message := status.Issuance.Message
 	if c := status.Certificate; c != nil {
-		message += "; the edges keep the previous certificate, which is valid until " + c.NotAfter.UTC().Format(time.RFC3339)
+		message += "; the edges keep the previous certificate, which is valid until " +
+			c.NotAfter.UTC().Format(time.RFC3339)
 	}
+
 	x.addProblem(state, newCause(x.Ref, status.Issuance.Reason, message, fix))
 }
 
@@ -129,7 +160,9 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string) {
 func (x *explanation) addEdges(edges api.RouteEdges) {
 	add := func(state string, problems []api.EdgeProblem) {
 		for _, p := range problems[:min(len(problems), 3)] {
-			x.addProblem(state, newCause(api.Nodes.Ref("", p.Node), p.Reason, "node "+p.Node+" does not serve the route: "+p.Message, ""))
+			x.addProblem(state, newCause(
+				api.Nodes.Ref("", p.Node), p.Reason, "node "+p.Node+" does not serve the route: "+p.Message, "",
+			))
 		}
 	}
 	switch {
@@ -139,7 +172,8 @@ func (x *explanation) addEdges(edges api.RouteEdges) {
 	case len(edges.Failing) > 0:
 		add(api.StateWaiting, edges.Failing)
 	default:
-		x.addProblem(api.StateWaiting, newCause(x.Ref, api.ReasonNoEdge, "no node serves routes", "Start a node, or give one the labels in edge.nodes of clusterd_network."))
+		x.addProblem(api.StateWaiting, newCause(x.Ref, api.ReasonNoEdge, "no node serves routes",
+			"Start a node, or give one the labels in edge.nodes of clusterd_network."))
 	}
 }
 
@@ -151,6 +185,7 @@ func (x *explanation) addRuleWarnings(spec api.RouteSpec, s RouteState) {
 			x.addWarning(newCause(x.Ref, api.ReasonRedirectLoop, fmt.Sprintf("the rule %q redirects to itself", key),
 				"Limit it with exact = true or when.headers.Host. The redirect from HTTP to HTTPS needs no rule."))
 		}
+
 		weights := rules[key].Weights()
 		for _, name := range slices.Sorted(maps.Keys(weights)) {
 			service := s.Services[name]
@@ -169,15 +204,18 @@ func isRedirectLoop(spec api.RouteSpec, key string) bool {
 	if to == nil || rule.When != nil || to.Port != nil || to.Host != "" && !slices.Contains(spec.Hosts, to.Host) {
 		return false
 	}
+
 	target := cmp.Or(to.Path, to.Prefix, rule.Path)
 	matches := func(p api.RoutePath) bool {
-		return target == p.Path || !api.Deref(p.Exact) && strings.HasPrefix(target+"/", strings.TrimSuffix(p.Path, "/")+"/")
+		return target == p.Path ||
+			!api.Deref(p.Exact) && strings.HasPrefix(target+"/", strings.TrimSuffix(p.Path, "/")+"/")
 	}
 	for otherKey, other := range spec.Paths {
 		if otherKey != key && matches(other) && len(other.Path) >= len(strings.TrimSuffix(rule.Path, "/")) {
 			return false
 		}
 	}
+
 	return matches(rule)
 }
 
@@ -189,14 +227,17 @@ func FindServiceProblems(r *api.Route, services map[string]*api.Service) (proble
 		weights := rules[key].Weights()
 		for _, name := range slices.Sorted(maps.Keys(weights)) {
 			ref := api.Services.Ref(r.Meta.Namespace, name)
-			if weights[name] == 0 || slices.ContainsFunc(problems, func(p api.ObjectCause) bool { return p.Ref == ref }) {
+			if weights[name] == 0 ||
+				slices.ContainsFunc(problems, func(p api.ObjectCause) bool { return p.Ref == ref }) {
 				continue
 			}
+
 			if problem := checkService(ref, services[name], rules[key]); problem.Reason != "" {
 				problems = append(problems, problem)
 			}
 		}
 	}
+
 	return problems
 }
 
@@ -206,10 +247,13 @@ func checkService(ref api.Ref, service *api.Service, rule api.RoutePath) api.Obj
 		return newCause(ref, api.ReasonServiceMissing, "service "+ref.Name+" does not exist",
 			"Create it. If the same configuration does, refer to it, so that it is created first: clusterd_service.NAME.name")
 	}
+
 	if _, err := rule.SelectPort(service.Effective); err != nil {
 		return newCause(ref, api.ReasonPortMissing, fmt.Sprintf("service %s %s", ref.Name, err), "")
 	}
-	status, details := service.Status, "Details: "+inNamespace("clusterd why service/"+ref.Name, ref.Namespace)
+
+	status := service.Status
+	details := "Details: " + inNamespace("clusterd why service/"+ref.Name, ref.Namespace)
 	switch reason := cmp.Or(status.Reason, api.ReasonPodsNotReady); {
 	case status.Endpoints > 0:
 		return api.ObjectCause{}

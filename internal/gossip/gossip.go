@@ -90,39 +90,57 @@ func Open(c Config) (*Gossip, error) {
 	if len(c.Meta) > MaxMeta {
 		return nil, fmt.Errorf("gossip: the metadata has %d bytes, at most %d are allowed", len(c.Meta), MaxMeta)
 	}
+
 	if err := checkKeys(c.Keys); err != nil {
 		return nil, err
 	}
+
 	host, p, err := net.SplitHostPort(c.Bind)
 	if err != nil {
 		return nil, fmt.Errorf("gossip: bind address: %w", err)
 	}
+
 	port, err := strconv.ParseUint(p, 10, 16)
 	if err != nil {
 		return nil, fmt.Errorf("gossip: bind address %s: the port must be a number from 0 to 65535", c.Bind)
 	}
+
 	log := c.Log
 	if log == nil {
 		log = hclog.NewNullLogger()
 	}
+
 	ring, err := memberlist.NewKeyring(c.Keys, c.Keys[len(c.Keys)-1])
 	if err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
-	v := &view{members: map[string]Member{}, suspected: map[string]*time.Timer{}, meta: c.Meta, changed: make(chan struct{}, 1), log: log}
+
+	v := &view{
+		members:   map[string]Member{},
+		suspected: map[string]*time.Timer{},
+		meta:      c.Meta,
+		changed:   make(chan struct{}, 1),
+		log:       log,
+	}
 
 	conf := memberlist.DefaultLANConfig()
 	conf.Name = c.Name
-	conf.BindAddr, conf.BindPort = cmp.Or(host, "0.0.0.0"), int(port)
-	conf.AdvertiseAddr, conf.AdvertisePort = c.Advertise, int(port)
+	conf.BindAddr = cmp.Or(host, "0.0.0.0")
+	conf.BindPort = int(port)
+	conf.AdvertiseAddr = c.Advertise
+	conf.AdvertisePort = int(port)
 	conf.Keyring = ring
-	conf.Delegate, conf.Events = v, v
+	conf.Delegate = v
+	conf.Events = v
 	// With these values a dead machine is detected in about 4 s instead of 10.
-	conf.ProbeInterval, conf.ProbeTimeout = 500*time.Millisecond, 250*time.Millisecond
-	conf.SuspicionMult, conf.SuspicionMaxTimeoutMult = 3, 4
+	conf.ProbeInterval = 500 * time.Millisecond
+	conf.ProbeTimeout = 250 * time.Millisecond
+	conf.SuspicionMult = 3
+	conf.SuspicionMaxTimeoutMult = 4
 	// Every round costs CPU even without changes, so rounds are rare, and each one reaches
 	// more members than memberlist's default of 3.
-	conf.GossipInterval, conf.GossipNodes = 200*time.Millisecond, 8
+	conf.GossipInterval = 200 * time.Millisecond
+	conf.GossipNodes = 8
 	conf.AwarenessMaxMultiplier = 4
 	conf.PushPullInterval = 15 * time.Second
 	conf.TCPTimeout = 3 * time.Second
@@ -132,14 +150,17 @@ func Open(c Config) (*Gossip, error) {
 	// memberlist logs single packets as warnings and errors, so log everything at debug
 	// level.
 	conf.Logger = log.Named("memberlist").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
+
 	list, err := memberlist.Create(conf)
 	if err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
+
 	seeds := c.Seeds
 	if seeds == nil {
 		seeds = func() []string { return nil }
 	}
+
 	return &Gossip{list: list, ring: ring, seeds: seeds, log: log, view: v}, nil
 }
 
@@ -147,11 +168,13 @@ func checkKeys(keys [][]byte) error {
 	if len(keys) == 0 {
 		return errors.New("gossip: there is no key")
 	}
+
 	for _, k := range keys {
 		if len(k) != 32 {
 			return fmt.Errorf("gossip: a key must have 32 bytes, got %d", len(k))
 		}
 	}
+
 	return nil
 }
 
@@ -162,14 +185,17 @@ func (g *Gossip) SetKeys(keys [][]byte) error {
 	if err := checkKeys(keys); err != nil {
 		return err
 	}
+
 	for _, k := range keys {
 		if err := g.ring.AddKey(k); err != nil {
 			return fmt.Errorf("gossip: %w", err)
 		}
 	}
+
 	if err := g.ring.UseKey(keys[len(keys)-1]); err != nil {
 		return fmt.Errorf("gossip: %w", err)
 	}
+
 	for _, k := range g.ring.GetKeys() {
 		if !slices.ContainsFunc(keys, func(kept []byte) bool { return bytes.Equal(k, kept) }) {
 			if err := g.ring.RemoveKey(k); err != nil {
@@ -177,6 +203,7 @@ func (g *Gossip) SetKeys(keys [][]byte) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -203,12 +230,15 @@ func (g *Gossip) Run(ctx context.Context) error {
 			return nil
 		case <-time.After(wait):
 		}
+
 		// Failed probes may mean that this member was disconnected. The others then
 		// consider it dead, and it finds out only when it joins again.
 		if g.list.GetHealthScore() > 0 {
 			lastFailure = time.Now()
 		}
-		if wait = 2*time.Second + rand.N(2*time.Second); !g.join(try < 2 || time.Since(lastFailure) < 15*time.Second) {
+
+		wait = 2*time.Second + rand.N(2*time.Second)
+		if !g.join(try < 2 || time.Since(lastFailure) < 15*time.Second) {
 			wait = time.Second + rand.N(time.Second)
 		}
 	}
@@ -227,25 +257,33 @@ func (g *Gossip) join(all bool) bool {
 			alive[m.Addr] = true
 		}
 	}
+
 	missing := func() []string {
-		return slices.DeleteFunc(slices.Clone(g.lastSeeds), func(s string) bool { return s == g.Addr() || !all && alive[s] })
+		return slices.DeleteFunc(slices.Clone(g.lastSeeds), func(s string) bool {
+			return s == g.Addr() || !all && alive[s]
+		})
 	}
 	// Seeds may need a request to an API server, so skip it while all seeds are alive.
 	if all || len(g.lastSeeds) == 0 || len(missing()) > 0 || time.Since(g.seedsAt) > 15*time.Second {
 		if known := g.seeds(); len(known) > 0 { // if there is no response, keep the previous seeds
 			g.lastSeeds = known
 		}
+
 		g.seedsAt = time.Now()
 	}
+
 	seeds := missing()
 	if len(seeds) == 0 {
 		return true
 	}
+
 	rand.Shuffle(len(seeds), func(i, j int) { seeds[i], seeds[j] = seeds[j], seeds[i] })
+
 	n, err := g.list.Join(seeds[:min(len(seeds), 3)])
 	if err != nil {
 		g.log.Debug("some seeds did not respond", "joined", n, "error", err)
 	}
+
 	return n > 0 || len(alive) > 1
 }
 
@@ -256,6 +294,7 @@ func (g *Gossip) Leave(timeout time.Duration) error {
 	// memberlist reports failed and leaving members in the same way, so announce the
 	// difference in the metadata first.
 	err := g.list.UpdateNode(timeout / 2)
+
 	return errors.Join(err, g.list.Leave(timeout/2))
 }
 
@@ -275,6 +314,7 @@ type view struct {
 func (v *view) list() []Member {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	return slices.SortedFunc(maps.Values(v.members), func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 }
 
@@ -293,10 +333,12 @@ const (
 func (v *view) NodeMeta(int) []byte {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	flag := staying
 	if v.leaving {
 		flag = leaving
 	}
+
 	return append([]byte{flag}, v.meta...)
 }
 
@@ -311,6 +353,7 @@ func (v *view) NotifyLeave(n *memberlist.Node) {
 		v.set(n.Name, newMember(n, Left))
 		return
 	}
+
 	m := newMember(n, Dead)
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -322,27 +365,32 @@ func newMember(n *memberlist.Node, s State) Member {
 	if len(n.Meta) > 1 {
 		m.Meta = slices.Clone(n.Meta[1:])
 	}
+
 	return m
 }
 
 func (v *view) set(name string, m Member) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	if t := v.suspected[name]; t != nil {
 		t.Stop()
 		delete(v.suspected, name)
 	} else if m.State == Dead {
 		return // refuted while the timer waited for the lock
 	}
+
 	old, known := v.members[name]
 	m.Since = time.Now()
 	if known && old.State == m.State {
 		m.Since = old.Since
 	}
+
 	v.members[name] = m
 	if !known || old.State != m.State {
 		v.log.Info("member state changed", "member", name, "state", m.State, "address", m.Addr)
 	}
+
 	select {
 	case v.changed <- struct{}{}:
 	default:

@@ -17,32 +17,44 @@ type member struct {
 
 func start(t *testing.T, name string, key []byte, seeds ...string) member {
 	t.Helper()
-	return run(t, Config{Name: name, Bind: "127.0.0.1:0", Keys: [][]byte{key}, Meta: []byte("m-" + name), Seeds: func() []string { return seeds }})
+
+	return run(t, Config{
+		Name:  name,
+		Bind:  "127.0.0.1:0",
+		Keys:  [][]byte{key},
+		Meta:  []byte("m-" + name),
+		Seeds: func() []string { return seeds },
+	})
 }
 
 func run(t *testing.T, c Config) member {
 	t.Helper()
+
 	g, err := Open(c)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); g.Run(ctx) }()
 	kill := func() { cancel(); <-done }
 	t.Cleanup(kill)
+
 	return member{g, kill}
 }
 
 // await waits until the members in g have the wanted states, such as "a=alive b=dead".
 func await(t *testing.T, g Source, want string) {
 	t.Helper()
+
 	limit := time.After(30 * time.Second)
 	for {
 		got := states(g)
 		if got == want {
 			return
 		}
+
 		select {
 		case <-g.Changes():
 		case <-limit:
@@ -56,6 +68,7 @@ func states(g Source) string {
 	for _, m := range g.Members() {
 		out = append(out, fmt.Sprintf("%s=%s", m.Name, m.State))
 	}
+
 	return strings.Join(out, " ")
 }
 
@@ -67,6 +80,7 @@ func TestMemberStates(t *testing.T) {
 	d := start(t, "d", key, a.Addr())
 	await(t, a, "a=alive b=alive c=alive d=alive")
 	await(t, b, "a=alive b=alive c=alive d=alive")
+
 	if m := a.Members()[1]; string(m.Meta) != "m-b" || m.Addr != b.Addr() {
 		t.Errorf("unexpected member b: %+v", m)
 	}
@@ -80,6 +94,7 @@ func TestMemberStates(t *testing.T) {
 	if err := d.Leave(2 * time.Second); err != nil {
 		t.Errorf("leave: %v", err)
 	}
+
 	d.kill()
 	await(t, a, "a=alive b=alive c=dead d=left")
 	await(t, b, "a=alive b=alive c=dead d=left")
@@ -95,12 +110,18 @@ func TestRestartedMemberJoinsAgain(t *testing.T) {
 	a := start(t, "a", key)
 	addr := a.Addr()
 	var dead atomic.Bool
-	b := run(t, Config{Name: "b", Bind: "127.0.0.1:0", Keys: [][]byte{key}, Seeds: func() []string {
-		if dead.Load() {
-			return nil
-		}
-		return []string{addr}
-	}})
+	b := run(t, Config{
+		Name: "b",
+		Bind: "127.0.0.1:0",
+		Keys: [][]byte{key},
+		Seeds: func() []string {
+			if dead.Load() {
+				return nil
+			}
+
+			return []string{addr}
+		},
+	})
 	await(t, b, "a=alive b=alive")
 	dead.Store(true)
 	a.kill()
@@ -112,14 +133,17 @@ func TestRestartedMemberJoinsAgain(t *testing.T) {
 
 func TestWrongKeyCannotJoin(t *testing.T) {
 	a := start(t, "a", bytes.Repeat([]byte{7}, 32))
+
 	b, err := Open(Config{Name: "b", Bind: "127.0.0.1:0", Keys: [][]byte{bytes.Repeat([]byte{8}, 32)}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer b.list.Shutdown()
+
 	if n, err := b.list.Join([]string{a.Addr()}); err == nil || n != 0 {
 		t.Errorf("joined %d members: %v", n, err)
 	}
+
 	if got := states(a); got != "a=alive" {
 		t.Errorf("members of a: %s", got)
 	}

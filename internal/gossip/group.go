@@ -32,9 +32,11 @@ func (m Member) GroupNodes() []string {
 	if !is || err != nil || n < 0 || n > MaxGroupNodes {
 		return nil
 	}
+
 	nodes := make([]string, n)
 	for i := range nodes {
 		nodes[i] = GroupNodeName(name, i+1)
 	}
+
 	return nodes
 }

@@ -10,6 +10,7 @@ func TestGroupNodes(t *testing.T) {
 	if got := (Member{Name: name, Meta: meta}).GroupNodes(); !slices.Equal(got, []string{"h-1", "h-2", "h-3"}) {
 		t.Errorf("got nodes %q", got)
 	}
+
 	for _, m := range []Member{
 		{Name: "node:h", Meta: []byte("3")}, {Name: "crew:h"}, {Name: "crew:h", Meta: []byte("-1")},
 		{Name: "crew:h", Meta: []byte("20001")}, {Name: "crew:h", Meta: []byte("many")},

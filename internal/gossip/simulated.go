@@ -28,7 +28,9 @@ func (f *Simulated) Set(name string, s State) {
 	if f.members[name].State != s {
 		f.members[name] = Member{Name: name, State: s, Since: time.Now()}
 	}
+
 	f.mu.Unlock()
+
 	select {
 	case f.changed <- struct{}{}:
 	default:
@@ -39,6 +41,7 @@ func (f *Simulated) Set(name string, s State) {
 func (f *Simulated) Members() []Member {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	return slices.SortedFunc(maps.Values(f.members), func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 }
 

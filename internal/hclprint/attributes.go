@@ -12,7 +12,8 @@ import (
 // firstAttributes are the attributes at the beginning of a resource. The others follow in the
 // order of the API.
 var firstAttributes = []string{
-	"name", "namespace", "description", "app", "image", "command", "args", "schedule", "time_zone", "replicas", "scale", "per_node", "stateful",
+	"name", "namespace", "description", "app", "image", "command", "args", "schedule", "time_zone", "replicas",
+	"scale", "per_node", "stateful",
 	"cpu", "memory", "limits", "ports", "env", "secrets", "configs", "files", "mounts", "health",
 }
 
@@ -23,7 +24,9 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 	if err != nil {
 		panic(err) // all types of the API can be marshaled
 	}
-	m, spec := o.GetMeta(), parse(raw)
+
+	m := o.GetMeta()
+	spec := parse(raw)
 	switch o := o.(type) {
 	case *api.App:
 		p.linkPod(m.Namespace, spec)
@@ -40,19 +43,24 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 	case *api.Token:
 		spec, variables = p.replaceTokenSecret(o, spec)
 	}
+
 	attributes = object{{"name", m.Name}}
 	if m.Namespace != "" {
 		attributes = append(attributes, attribute{"namespace", p.linkName(api.Namespaces.Ref("", m.Namespace))})
 	}
+
 	attributes = append(attributes, spec...)
 	slices.SortStableFunc(attributes, func(a, b attribute) int { return rankAttribute(a.name) - rankAttribute(b.name) })
+
 	if len(m.Labels) > 0 {
 		labels, err := json.Marshal(m.Labels)
 		if err != nil {
 			panic(err) // strings can be marshaled
 		}
+
 		attributes = append(attributes, attribute{"labels", parse(labels)})
 	}
+
 	return attributes, variables
 }
 
@@ -60,6 +68,7 @@ func rankAttribute(name string) int {
 	if i := slices.Index(firstAttributes, name); i >= 0 {
 		return i
 	}
+
 	return len(firstAttributes)
 }
 
@@ -68,6 +77,7 @@ func (p *printer) linkName(ref api.Ref) any {
 	if address := p.addresses[ref]; address != "" {
 		return expression(address + ".name")
 	}
+
 	return ref.Name
 }
 
@@ -78,6 +88,7 @@ func (p *printer) linkKey(kind, namespace, text string) any {
 	if address == "" {
 		return text
 	}
+
 	return expression(fmt.Sprintf(`"${%s.name}/%s"`, address, escape(key)))
 }
 
@@ -88,18 +99,23 @@ func (p *printer) linkRoute(r *api.Route, spec object) object {
 	linkService := func(name string) any { return p.linkName(api.Services.Ref(namespace, name)) }
 	spec.replace("service", linkService)
 	spec.get("tls").replace("secret", func(name string) any { return p.linkName(api.Secrets.Ref(namespace, name)) })
+
 	var dependencies list
 	for _, rule := range spec.get("paths") {
 		rule.value.(object).replace("service", linkService)
+
 		for _, weight := range rule.value.(object).get("services") {
-			if address := expression(p.addresses[api.Services.Ref(namespace, weight.name)]); address != "" && !slices.Contains(dependencies, any(address)) {
+			address := expression(p.addresses[api.Services.Ref(namespace, weight.name)])
+			if address != "" && !slices.Contains(dependencies, any(address)) {
 				dependencies = append(dependencies, address)
 			}
 		}
 	}
+
 	if len(dependencies) > 0 {
 		spec = append(spec, attribute{"depends_on", dependencies})
 	}
+
 	return spec
 }
 
@@ -107,6 +123,7 @@ func (p *printer) linkRoute(r *api.Route, spec object) object {
 func (p *printer) linkPod(namespace string, template object) {
 	template.replace("pull_auth", func(name string) any { return p.linkName(api.Secrets.Ref(namespace, name)) })
 	p.linkContainer(namespace, template)
+
 	for _, kind := range []string{"init", "sidecars"} {
 		for _, container := range template.get(kind) {
 			p.linkContainer(namespace, container.value.(object))
@@ -119,10 +136,12 @@ func (p *printer) linkContainer(namespace string, container object) {
 	configKey := func(text string) any { return p.linkKey(api.Configs.Name, namespace, text) }
 	container.get("secrets").replaceAll(secretKey)
 	container.get("configs").replaceAll(configKey)
+
 	for _, file := range container.get("files") {
 		file.value.(object).replace("secret", secretKey)
 		file.value.(object).replace("config", configKey)
 	}
+
 	for _, mount := range container.get("mounts") {
 		if m := mount.value.(object); !m.has("size") { // otherwise it names the volumes of the ordinals
 			m.replace("volume", func(name string) any { return p.linkName(api.Volumes.Ref(namespace, name)) })
@@ -143,15 +162,19 @@ func (p *printer) replaceValues(s *api.Secret, spec object) (_ object, variables
 			texts = append(texts, key)
 		}
 	}
+
 	spec = spec.without("data", "binary_data", "hash")
+
 	keep := ". Null keeps the current values."
 	if len(texts) > 0 && len(binaries) > 0 {
 		keep = ". Set the texts and the binary data, or neither: null for both keeps the current values."
 	}
+
 	add := func(attributeName, suffix, what string, keys []string) {
 		if len(keys) > 0 {
 			what += ": " + strings.Join(keys, ", ")
 		}
+
 		name := p.chooseAddress("var", toLabel(s.Meta.Name)+suffix)
 		spec = append(spec, attribute{attributeName, expression(name)})
 		variables = append(variables, formatVariable(name, "map(string)", what+keep))
@@ -160,9 +183,11 @@ func (p *printer) replaceValues(s *api.Secret, spec object) (_ object, variables
 	if len(texts) > 0 || areUnknown {
 		add("data_wo", "_secret", "Texts of secret "+s.Meta.Name, texts)
 	}
+
 	if len(binaries) > 0 {
 		add("binary_data_wo", "_secret_binary", "Binary data of secret "+s.Meta.Name+" in base64", binaries)
 	}
+
 	return spec, variables
 }
 
@@ -176,7 +201,10 @@ func (p *printer) replaceTokenSecret(t *api.Token, spec object) (_ object, varia
 			spec[i].value.(list)[j] = p.linkRole(role)
 		}
 	}
-	return spec, []string{formatVariable(name, "string", "Secret of token "+t.Meta.Name+". Null keeps the current one.")}
+
+	return spec, []string{
+		formatVariable(name, "string", "Secret of token "+t.Meta.Name+". Null keeps the current one."),
+	}
 }
 
 // linkRole returns a role of a token, such as shop/viewer, with a reference to the role's name.
@@ -193,5 +221,6 @@ func (p *printer) linkRole(role string) any {
 }
 
 func formatVariable(address, typeName, description string) string {
-	return fmt.Sprintf("variable %q {\ndescription = %s\ntype = %s\nephemeral = true\ndefault = null\n}\n", strings.TrimPrefix(address, "var."), quote(description), typeName)
+	return fmt.Sprintf("variable %q {\ndescription = %s\ntype = %s\nephemeral = true\ndefault = null\n}\n",
+		strings.TrimPrefix(address, "var."), quote(description), typeName)
 }

@@ -33,13 +33,17 @@ func Print(w io.Writer, objects []api.Any, o Options) error {
 	var imports, variables, resources []string
 	for _, object := range objects {
 		if o.Imports {
-			imports = append(imports, fmt.Sprintf("import {\nto = %s\nid = %s\n}\n", p.addresses[object.Ref()], quote(importID(object.GetMeta()))))
+			imports = append(imports, fmt.Sprintf("import {\nto = %s\nid = %s\n}\n",
+				p.addresses[object.Ref()], quote(importID(object.GetMeta()))))
 		}
+
 		resource, needs := p.formatResource(object)
 		resources = append(resources, resource)
 		variables = append(variables, needs...)
 	}
+
 	_, err := w.Write(hclwrite.Format([]byte(strings.Join(slices.Concat(imports, variables, resources), "\n"))))
+
 	return err
 }
 
@@ -56,6 +60,7 @@ func CheckDeclarable(o api.Any) error {
 	if err != nil {
 		return err
 	}
+
 	token, isToken := o.(*api.Token)
 	switch owner := o.GetMeta().Owner; {
 	case k.Info().Derived:
@@ -65,6 +70,7 @@ func CheckDeclarable(o api.Any) error {
 	case isToken && token.Spec.Joins():
 		return fmt.Errorf("%s is a join token: use the ephemeral resource clusterd_join_token", o.Ref())
 	}
+
 	return nil
 }
 
@@ -72,6 +78,7 @@ func importID(m *api.Meta) string {
 	if m.Namespace == "" {
 		return m.Name
 	}
+
 	return m.Namespace + "/" + m.Name
 }
 
@@ -85,8 +92,11 @@ func newPrinter(objects []api.Any) *printer {
 	p := &printer{map[api.Ref]string{}, map[string]bool{}}
 	for _, o := range objects {
 		ref := o.Ref()
-		p.addresses[ref] = p.chooseAddress(resourceType(ref.Kind), toLabel(ref.Name), toLabel(ref.Namespace+"_"+ref.Name))
+		p.addresses[ref] = p.chooseAddress(
+			resourceType(ref.Kind), toLabel(ref.Name), toLabel(ref.Namespace+"_"+ref.Name),
+		)
 	}
+
 	return p
 }
 
@@ -103,6 +113,7 @@ func (p *printer) chooseAddress(prefix string, labels ...string) string {
 		if i >= len(labels) {
 			label = fmt.Sprintf("%s_%d", label, i-len(labels)+2)
 		}
+
 		if address := prefix + "." + label; !p.taken[address] {
 			p.taken[address] = true
 			return address
@@ -116,6 +127,7 @@ func (p *printer) formatResource(o api.Any) (resource string, variables []string
 	kind, label, _ := strings.Cut(p.addresses[o.Ref()], ".")
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "resource %q %q {\n", kind, label)
+
 	separate := false
 	for i, a := range attributes {
 		text := formatAttribute(a, 1)
@@ -124,9 +136,12 @@ func (p *printer) formatResource(o api.Any) (resource string, variables []string
 		if i > 0 && (isLong || separate) {
 			b.WriteByte('\n')
 		}
+
 		separate = isLong
 		b.WriteString(text + "\n")
 	}
+
 	b.WriteString("}\n")
+
 	return b.String(), variables
 }

@@ -29,26 +29,32 @@ func TestPrint(t *testing.T) {
 		if err := json.Unmarshal(in, &items); err != nil {
 			t.Fatal(err)
 		}
+
 		var objects []api.Any
 		for _, item := range items {
 			var head struct{ Kind string }
 			if err := json.Unmarshal(item, &head); err != nil {
 				t.Fatal(err)
 			}
+
 			kind, err := api.Lookup(head.Kind)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			o := kind.New()
 			if err := json.Unmarshal(item, o); err != nil {
 				t.Fatal(err)
 			}
+
 			objects = append(objects, o)
 		}
+
 		var b bytes.Buffer
 		if err := Print(&b, objects, Options{Imports: true}); err != nil {
 			t.Fatal(err)
 		}
+
 		return b.String()
 	})
 }
@@ -64,14 +70,25 @@ func TestCheckDeclarable(t *testing.T) {
 	owner := api.Apps.Ref("shop", "db")
 	for want, o := range map[string]api.Any{
 		"": &api.Volume{Kind: "Volume", Meta: api.Meta{Namespace: "shop", Name: "data"}},
-		"volume/shop/data-0 has no configuration of its own: the cluster created it for app/shop/db": &api.Volume{Kind: "Volume", Meta: api.Meta{Namespace: "shop", Name: "data-0", Owner: &owner}},
-		"pod/shop/db-0 has no configuration: the cluster creates pods":                               &api.Pod{Kind: "Pod", Meta: api.Meta{Namespace: "shop", Name: "db-0"}},
-		"token/w is a join token: use the ephemeral resource clusterd_join_token":                    &api.Token{Kind: "Token", Meta: api.Meta{Name: "w"}, Spec: api.TokenSpec{Role: api.RoleNode}},
+		"volume/shop/data-0 has no configuration of its own: the cluster created it for app/shop/db": &api.Volume{
+			Kind: "Volume",
+			Meta: api.Meta{Namespace: "shop", Name: "data-0", Owner: &owner},
+		},
+		"pod/shop/db-0 has no configuration: the cluster creates pods": &api.Pod{
+			Kind: "Pod",
+			Meta: api.Meta{Namespace: "shop", Name: "db-0"},
+		},
+		"token/w is a join token: use the ephemeral resource clusterd_join_token": &api.Token{
+			Kind: "Token",
+			Meta: api.Meta{Name: "w"},
+			Spec: api.TokenSpec{Role: api.RoleNode},
+		},
 	} {
 		got := ""
 		if err := CheckDeclarable(o); err != nil {
 			got = err.Error()
 		}
+
 		if got != want {
 			t.Errorf("%s: got %q, want %q", o.Ref(), got, want)
 		}
@@ -87,6 +104,7 @@ func TestPrintedConfigurationIsComplete(t *testing.T) {
 			kinds = append(kinds, k.Info().Name)
 		}
 	}
+
 	rapid.Check(t, func(t *rapid.T) {
 		var objects []api.Any
 		seen := map[api.Ref]bool{}
@@ -95,31 +113,39 @@ func TestPrintedConfigurationIsComplete(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			o := k.New()
 			m := o.GetMeta()
 			m.Name = rapid.SampledFrom(names).Draw(t, "name")
 			if k.Info().Scope == api.Namespaced {
 				m.Namespace = rapid.SampledFrom(names).Draw(t, "namespace")
 			}
+
 			m.Labels = map[string]string{}
 			fill(t, reflect.ValueOf(&m.Labels).Elem())
 			fill(t, reflect.ValueOf(o.GetSpec()).Elem())
+
 			if secret, ok := o.(*api.Secret); ok {
 				fill(t, reflect.ValueOf(&secret.Status).Elem())
 			}
+
 			if !seen[o.Ref()] {
 				seen[o.Ref()] = true
 				objects = append(objects, o)
 			}
 		}
+
 		var b bytes.Buffer
 		if err := Print(&b, objects, Options{Imports: true}); err != nil {
 			t.Fatal(err)
 		}
+
 		if again := hclwrite.Format(b.Bytes()); !bytes.Equal(again, b.Bytes()) {
 			t.Fatalf("terraform fmt changes\n%s\nto\n%s", b.Bytes(), again)
 		}
+
 		checkConfiguration(t, objects, b.Bytes())
+
 		if one := FormatResource(objects[0]); len(objects) == 1 && !strings.HasSuffix(b.String(), one) {
 			t.Fatalf("the resource alone is\n%s\nnot that of\n%s", one, b.Bytes())
 		}
@@ -130,8 +156,51 @@ func TestPrintedConfigurationIsComplete(t *testing.T) {
 var names = []string{"web", "db", "a-b", "a-b-2", "b", "a", "web-web", "db-secret"}
 
 // texts are texts that are hard to quote.
-var texts = []string{"", "0", "80", "080", "-1", "1e3", "null", "true", "a b", "\"", "\\", "\\n", "${x}", "$${x}", "$$${x}", "%{x}", "%%{x}", "$", "%", "{", "\n", "\r", "\t", " ", "\x00", "\u2028", "🦀", "ż", "\u0320",
-	"EOT", "EOT\n", "a\n", "b\nc", "  indented\n", "\n\n", "server {\n  listen 80;\n}\n", "web", "web/mode", "db/url", "#", "//", "/*", "<<EOT\n", "long enough for a line of its own in every list and object ",
+var texts = []string{
+	"",
+	"0",
+	"80",
+	"080",
+	"-1",
+	"1e3",
+	"null",
+	"true",
+	"a b",
+	"\"",
+	"\\",
+	"\\n",
+	"${x}",
+	"$${x}",
+	"$$${x}",
+	"%{x}",
+	"%%{x}",
+	"$",
+	"%",
+	"{",
+	"\n",
+	"\r",
+	"\t",
+	" ",
+	"\x00",
+	"\u2028",
+	"🦀",
+	"ż",
+	"\u0320",
+	"EOT",
+	"EOT\n",
+	"a\n",
+	"b\nc",
+	"  indented\n",
+	"\n\n",
+	"server {\n  listen 80;\n}\n",
+	"web",
+	"web/mode",
+	"db/url",
+	"#",
+	"//",
+	"/*",
+	"<<EOT\n",
+	"long enough for a line of its own in every list and object ",
 }
 
 // fill sets the fields of an API type to random values.
@@ -150,13 +219,16 @@ func fill(t *rapid.T, v reflect.Value) {
 		}
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), rapid.IntRange(0, 3).Draw(t, "length"), 3))
+
 		for i := range v.Len() {
 			fill(t, v.Index(i))
 		}
 	case reflect.Map:
 		v.Set(reflect.MakeMap(v.Type()))
+
 		for range rapid.IntRange(0, 2).Draw(t, "length") {
-			key, value := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
+			key := reflect.New(v.Type().Key()).Elem()
+			value := reflect.New(v.Type().Elem()).Elem()
 			fill(t, key)
 			fill(t, value)
 			v.SetMapIndex(key, value)
@@ -166,6 +238,7 @@ func fill(t *rapid.T, v reflect.Value) {
 			v.Set(reflect.ValueOf(time.Unix(int64(rapid.IntRange(0, 1<<32).Draw(t, "time")), 0).UTC()))
 			return
 		}
+
 		for i := range v.NumField() {
 			if f := v.Type().Field(i); f.Anonymous || rapid.IntRange(0, 3).Draw(t, f.Name) == 0 {
 				fill(t, v.Field(i))
@@ -180,14 +253,19 @@ func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 	if diags.HasErrors() {
 		t.Fatalf("%s\n%s", diags, text)
 	}
-	resources, variables := map[string]map[string]cty.Value{}, map[string]cty.Value{}
-	imported, bodies := map[string]string{}, map[string]*hclsyntax.Body{}
+
+	resources := map[string]map[string]cty.Value{}
+
+	variables := map[string]cty.Value{}
+	imported := map[string]string{}
+	bodies := map[string]*hclsyntax.Body{}
 	for _, block := range file.Body.(*hclsyntax.Body).Blocks {
 		evaluate := func(name string) cty.Value {
 			v, diags := block.Body.Attributes[name].Expr.Value(nil)
 			if diags.HasErrors() {
 				t.Fatalf("%s\n%s", diags, text)
 			}
+
 			return v
 		}
 		switch block.Type {
@@ -198,51 +276,68 @@ func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 		case "variable":
 			variables[block.Labels[0]] = cty.NullVal(cty.String)
 		case "resource":
-			kind, label := block.Labels[0], block.Labels[1]
+			kind := block.Labels[0]
+			label := block.Labels[1]
+
 			if resources[kind] == nil {
 				resources[kind] = map[string]cty.Value{}
 			}
+
 			if _, dup := resources[kind][label]; dup {
 				t.Fatalf("two resources are named %s.%s\n%s", kind, label, text)
 			}
+
 			resources[kind][label] = cty.ObjectVal(map[string]cty.Value{"name": evaluate("name")})
 			bodies[kind+"."+label] = block.Body
 		}
 	}
-	ctx := &hcl.EvalContext{Variables: map[string]cty.Value{"var": cty.ObjectVal(variables)}, Functions: map[string]function.Function{"chomp": stdlib.ChompFunc}}
+
+	ctx := &hcl.EvalContext{
+		Variables: map[string]cty.Value{"var": cty.ObjectVal(variables)},
+		Functions: map[string]function.Function{"chomp": stdlib.ChompFunc},
+	}
 	for kind, all := range resources {
 		ctx.Variables[kind] = cty.ObjectVal(all)
 	}
+
 	if len(bodies) != len(objects) {
 		t.Fatalf("%d resources for %d objects\n%s", len(bodies), len(objects), text)
 	}
+
 	for _, o := range objects {
 		body := bodies[imported["clusterd_"+strings.ToLower(o.Ref().Kind)+" "+importID(o.GetMeta())]]
 		if body == nil {
 			t.Fatalf("%s is not imported\n%s", o.Ref(), text)
 		}
+
 		got := map[string]any{}
 		for name, a := range body.Attributes {
 			v, diags := a.Expr.Value(ctx)
 			if diags.HasErrors() {
 				t.Fatalf("%s\n%s", diags, text)
 			}
+
 			if strings.HasSuffix(name, "_wo") {
 				if !v.IsNull() {
 					t.Fatalf("%s is %#v\n%s", name, v, text)
 				}
+
 				continue
 			}
+
 			raw, err := ctyjson.SimpleJSONValue{Value: v}.MarshalJSON()
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			got[name] = decode(t, raw)
 		}
+
 		raw, err := json.Marshal(o.GetSpec())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		want := decode(t, raw).(map[string]any)
 		switch o.(type) {
 		case *api.Secret:
@@ -254,15 +349,18 @@ func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 				delete(want, name)
 			}
 		}
+
 		m := o.GetMeta()
 		want["name"] = m.Name
 		if m.Namespace != "" {
 			want["namespace"] = m.Namespace
 		}
+
 		if len(m.Labels) > 0 {
 			raw, _ := json.Marshal(m.Labels)
 			want["labels"] = decode(t, raw)
 		}
+
 		if !reflect.DeepEqual(got, want) {
 			t.Fatalf("%s is declared as\n%q\nnot\n%q\n%s", o.Ref(), got, want, text)
 		}
@@ -273,10 +371,12 @@ func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 func decode(t *rapid.T, raw []byte) any {
 	d := json.NewDecoder(bytes.NewReader(raw))
 	d.UseNumber()
+
 	var v any
 	if err := d.Decode(&v); err != nil {
 		t.Fatal(err)
 	}
+
 	return formatNumbers(v)
 }
 
@@ -293,5 +393,6 @@ func formatNumbers(v any) any {
 			v[k] = formatNumbers(v[k])
 		}
 	}
+
 	return v
 }

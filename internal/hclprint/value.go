@@ -31,10 +31,12 @@ func FormatAttributes(raw json.RawMessage) (lines []string) {
 	for _, a := range parse(raw) {
 		b.WriteString(formatAttribute(a, 0) + "\n")
 	}
+
 	text := strings.TrimSuffix(string(hclwrite.Format([]byte(b.String()))), "\n")
 	if text == "" {
 		return nil
 	}
+
 	return strings.Split(text, "\n")
 }
 
@@ -43,6 +45,7 @@ func parse(raw json.RawMessage) object {
 	d := json.NewDecoder(bytes.NewReader(raw))
 	d.UseNumber()
 	fields, _ := parseValue(d).(object)
+
 	return fields
 }
 
@@ -51,6 +54,7 @@ func parseValue(d *json.Decoder) any {
 	if err != nil {
 		return nil
 	}
+
 	switch t := t.(type) {
 	case string:
 		return t
@@ -62,17 +66,23 @@ func parseValue(d *json.Decoder) any {
 			for d.More() {
 				items = append(items, parseValue(d))
 			}
+
 			d.Token() // closing bracket
+
 			return items
 		}
+
 		fields := object{}
 		for d.More() {
 			name, _ := d.Token()
 			fields = append(fields, attribute{fmt.Sprint(name), parseValue(d)})
 		}
+
 		d.Token() // closing brace
+
 		return fields
 	}
+
 	return expression(fmt.Sprint(t))
 }
 
@@ -88,6 +98,7 @@ func (o object) get(name string) object {
 		fields, _ := o[i].value.(object)
 		return fields
 	}
+
 	return nil
 }
 
@@ -124,6 +135,7 @@ func formatAttribute(a attribute, depth int) string {
 	if !hclsyntax.ValidIdentifier(name) {
 		name = quote(name)
 	}
+
 	if line, values := formatLine(a.value); line != "" {
 		_, isList := a.value.(list)
 		_, isObject := a.value.(object)
@@ -131,6 +143,7 @@ func formatAttribute(a attribute, depth int) string {
 			return name + " = " + line
 		}
 	}
+
 	return name + " = " + formatLines(a.value, depth)
 }
 
@@ -144,6 +157,7 @@ func formatLine(v any) (line string, values int) {
 		if hasLines(v) {
 			return "", 1
 		}
+
 		return formatText(v), 1
 	case list:
 		var items []string
@@ -152,8 +166,10 @@ func formatLine(v any) (line string, values int) {
 			if _, isObject := item.(object); isObject || text == "" {
 				return "", 1
 			}
+
 			items = append(items, text)
 		}
+
 		return "[" + strings.Join(items, ", ") + "]", 1
 	case object:
 		var fields []string
@@ -162,14 +178,18 @@ func formatLine(v any) (line string, values int) {
 			if text == "" {
 				return "", n
 			}
+
 			values += n
 			fields = append(fields, formatAttribute(attribute{a.name, expression(text)}, 0))
 		}
+
 		if len(fields) == 0 {
 			return "{}", 1
 		}
+
 		return "{ " + strings.Join(fields, ", ") + " }", values
 	}
+
 	return "null", 1
 }
 
@@ -180,6 +200,7 @@ func formatItem(v any) string {
 	if s, ok := v.(string); ok && line != "" {
 		return quote(s)
 	}
+
 	return line
 }
 
@@ -191,24 +212,31 @@ func formatLines(v any, depth int) string {
 		return formatHeredoc(v, depth)
 	case list:
 		b.WriteString("[\n")
+
 		for _, item := range v {
 			text := formatItem(item)
 			if _, isObject := item.(object); text == "" || isObject && 2*depth+len(text) > maxLine {
 				text = formatLines(item, depth+1)
 			}
+
 			if strings.HasPrefix(text, "<<") {
 				text += "\n" // the line of the end marker must have nothing else
 			}
+
 			b.WriteString(text + ",\n")
 		}
+
 		b.WriteString("]")
 	case object:
 		b.WriteString("{\n")
+
 		for _, a := range v {
 			b.WriteString(formatAttribute(a, depth+1) + "\n")
 		}
+
 		b.WriteString("}")
 	}
+
 	return b.String()
 }
 
@@ -220,6 +248,7 @@ func formatText(s string) string {
 	if wholeNumber.MatchString(s) {
 		return s
 	}
+
 	return quote(s)
 }
 
@@ -250,6 +279,7 @@ func escape(s string) string {
 			fmt.Fprintf(&b, `\U%08x`, r)
 		}
 	}
+
 	return b.String()
 }
 
@@ -263,6 +293,7 @@ func hasLines(s string) bool {
 	if breaks == 0 || breaks == 1 && len(s) <= maxQuoted {
 		return false
 	}
+
 	for line := range strings.Lines(s) {
 		for i, r := range strings.TrimLeftFunc(line, unicode.IsSpace) {
 			// A mark would combine with the indentation.
@@ -271,6 +302,7 @@ func hasLines(s string) bool {
 			}
 		}
 	}
+
 	// A heredoc has no escapes for other characters.
 	return !strings.Contains(s, "$${") && !strings.Contains(s, "%%{") &&
 		!strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) && r != '\n' && r != '\t' })
@@ -282,24 +314,29 @@ func formatHeredoc(s string, depth int) string {
 	for strings.Contains(s, marker) {
 		marker += "_"
 	}
+
 	end := strings.Repeat("  ", depth)
 	s = strings.NewReplacer("${", "$${", "%{", "%%{").Replace(s)
 	var b strings.Builder
 	// <<- removes the indentation that all lines have. If the text itself has one, it must stay.
 	if canIndent(s) {
 		b.WriteString("<<-" + marker + "\n")
+
 		for line := range strings.Lines(s) {
 			if strings.TrimSpace(line) != "" {
 				b.WriteString(end + "  ")
 			}
+
 			b.WriteString(line)
 		}
 	} else {
 		b.WriteString("<<" + marker + "\n" + s)
 	}
+
 	if strings.HasSuffix(s, "\n") {
 		return b.String() + end + marker
 	}
+
 	return "chomp(" + b.String() + "\n" + end + marker + "\n)"
 }
 
@@ -310,5 +347,6 @@ func canIndent(s string) bool {
 			return true
 		}
 	}
+
 	return false
 }

@@ -26,6 +26,7 @@ func (e Endpoint) String() string {
 	case e.Address.IsValid():
 		return e.Address.String()
 	}
+
 	return cmp.Or(e.Host, "outside")
 }
 
@@ -40,7 +41,10 @@ const (
 )
 
 var verdictTexts = map[verdict]string{
-	allowed: "are allowed", dependsOnPort: "depend on the port", unknown: "depend on rules that you may not read", refused: "are refused",
+	allowed:       "are allowed",
+	dependsOnPort: "depend on the port",
+	unknown:       "depend on rules that you may not read",
+	refused:       "are refused",
 }
 
 // Explain returns for people whether a client may connect to a server, why, and the HCL that
@@ -52,14 +56,19 @@ func Explain(client, server Party, port api.PeerPort) string {
 	if port.Number != 0 {
 		target = fmt.Sprintf("port %s of %s", port, server)
 	}
-	return fmt.Sprintf("Connections from %s to %s %s.\n\n%s%s", client, target, verdictTexts[max(toVerdict, fromVerdict)], toText, fromText)
+
+	return fmt.Sprintf("Connections from %s to %s %s.\n\n%s%s",
+		client, target, verdictTexts[max(toVerdict, fromVerdict)], toText, fromText)
 }
 
 func explainList(d Direction, subject Party, peer Endpoint, port api.PeerPort) (verdict, string) {
-	entries, name := d.Entries(subject.Own), fmt.Sprintf("access.%s of %s", d, subject)
+	entries := d.Entries(subject.Own)
+	name := fmt.Sprintf("access.%s of %s", d, subject)
 	if entries == nil && d.Entries(subject.Defaults) != nil {
-		entries, name = d.Entries(subject.Defaults), name+" is the default of its namespace. It"
+		entries = d.Entries(subject.Defaults)
+		name = name + " is the default of its namespace. It"
 	}
+
 	list := Parse(subject.Workload, entries)
 	switch {
 	case !subject.IsPod():
@@ -71,6 +80,7 @@ func explainList(d Direction, subject Party, peer Endpoint, port api.PeerPort) (
 	case subject.Workload == peer.Workload:
 		return allowed, name + " does not apply to its own pods.\n"
 	}
+
 	matching := slices.DeleteFunc(slices.Clone(entries), func(entry string) bool {
 		p, err := api.ParsePeer(entry, subject.Workload.Namespace)
 		return err != nil || !peer.Matches(p)
@@ -81,14 +91,18 @@ func explainList(d Direction, subject Party, peer Endpoint, port api.PeerPort) (
 	case len(matching) > 0 && port.Number == 0:
 		return dependsOnPort, fmt.Sprintf("%s has only %s.\n", name, quote(matching))
 	}
+
 	text := fmt.Sprintf("%s has no entry for %s.\n", name, peer)
 	if len(matching) > 0 {
 		text = fmt.Sprintf("%s has only %s.\n", name, quote(matching))
 	}
+
 	if peer.Host != "" && list.has(port, func(p api.Peer) bool { return p.Type == api.PeerNetwork }) {
 		text += "One of its networks may still have the address of the name. Ask about the address to check that.\n"
 	}
+
 	entries = append(slices.Clone(entries), formatEntry(peer, subject.Workload.Namespace, port))
+
 	return refused, text + fmt.Sprintf("Fix: set this in %s:\n\n%s\n", subject, formatAccess(subject.Own, d, entries))
 }
 
@@ -106,9 +120,11 @@ func formatEntry(peer Endpoint, namespace string, port api.PeerPort) string {
 	case peer.Address.Is6() && port.Number != 0:
 		entry = "[" + entry + "]"
 	}
+
 	if port.Number != 0 {
 		entry += ":" + port.String()
 	}
+
 	return entry
 }
 
@@ -119,6 +135,7 @@ func formatAccess(own *api.Access, changed Direction, entries []string) string {
 	if lists[From] == nil || lists[To] == nil {
 		return fmt.Sprintf("  access = { %s = [%s] }\n", changed, quote(entries))
 	}
+
 	return fmt.Sprintf("  access = {\n    from = [%s]\n    to   = [%s]\n  }\n", quote(lists[From]), quote(lists[To]))
 }
 
@@ -127,5 +144,6 @@ func quote(entries []string) string {
 	for i, entry := range entries {
 		quoted[i] = strconv.Quote(entry)
 	}
+
 	return strings.Join(quoted, ", ")
 }

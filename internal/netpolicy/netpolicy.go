@@ -31,6 +31,7 @@ func (d Direction) Entries(a *api.Access) []string {
 	if d == From {
 		return api.Deref(a).From
 	}
+
 	return api.Deref(a).To
 }
 
@@ -46,12 +47,14 @@ func Parse(owner api.Ref, entries []string) *List {
 	if entries == nil {
 		return nil
 	}
+
 	l := &List{Owner: owner}
 	for _, entry := range entries {
 		if p, err := api.ParsePeer(entry, NamespaceOf(owner).Name); err == nil {
 			l.Peers = append(l.Peers, p)
 		}
 	}
+
 	return l
 }
 
@@ -60,6 +63,7 @@ func NamespaceOf(ref api.Ref) api.Ref {
 	if ref.Kind == api.Namespaces.Name {
 		return ref
 	}
+
 	return api.Namespaces.Ref("", ref.Namespace)
 }
 
@@ -94,6 +98,7 @@ func (e Endpoint) Matches(p api.Peer) bool {
 	case api.PeerHost:
 		return api.MatchesHost(p.Name, e.Host)
 	}
+
 	return false
 }
 
@@ -119,13 +124,17 @@ func (l *List) has(port api.PeerPort, matches func(api.Peer) bool) bool {
 
 // AddressesOf returns the addresses that identify a node as the peer of a connection.
 func AddressesOf(n *api.Node) (all []netip.Addr) {
-	for _, text := range slices.Concat([]string{n.Status.Address, n.Status.PublicAddress}, n.Status.OtherAddresses, n.Status.ExternalAddresses) {
+	for _, text := range slices.Concat(
+		[]string{n.Status.Address, n.Status.PublicAddress}, n.Status.OtherAddresses, n.Status.ExternalAddresses,
+	) {
 		if a, err := netip.ParseAddr(text); err == nil {
 			all = append(all, a)
 		}
 	}
+
 	if subnet, err := netip.ParsePrefix(n.Effective.Subnet); err == nil {
 		all = append(all, api.TunnelAddress(subnet))
 	}
+
 	return all
 }

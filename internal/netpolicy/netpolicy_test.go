@@ -20,13 +20,26 @@ var (
 
 func TestAllows(t *testing.T) {
 	for entry, want := range map[string][]Endpoint{
-		"web": {web}, "web:80": {web}, "web:81": {}, "web:80/udp": {}, "report": {}, "billing/report": {report},
-		"shop/*": {web}, "*/*": {web, report}, "outside": {printer, stripe}, "nodes": {node},
-		"10.0.0.0/8": {printer}, "10.0.0.1": {node}, "*.stripe.com": {stripe}, "stripe.com": {}, "from a later version": {},
+		"web":                  {web},
+		"web:80":               {web},
+		"web:81":               {},
+		"web:80/udp":           {},
+		"report":               {},
+		"billing/report":       {report},
+		"shop/*":               {web},
+		"*/*":                  {web, report},
+		"outside":              {printer, stripe},
+		"nodes":                {node},
+		"10.0.0.0/8":           {printer},
+		"10.0.0.1":             {node},
+		"*.stripe.com":         {stripe},
+		"stripe.com":           {},
+		"from a later version": {},
 	} {
 		list := Parse(NamespaceOf(db.Workload), []string{entry})
 		for _, peer := range []Endpoint{db, web, report, node, printer, stripe} {
-			if got := list.Allows(db.Workload, peer, api.PeerPort{Number: 80}); got != (peer == db || slices.Contains(want, peer)) {
+			got := list.Allows(db.Workload, peer, api.PeerPort{Number: 80})
+			if got != (peer == db || slices.Contains(want, peer)) {
 				t.Errorf("%q allows %s: got %t", entry, peer, got)
 			}
 		}
@@ -34,7 +47,11 @@ func TestAllows(t *testing.T) {
 }
 
 func TestExplain(t *testing.T) {
-	server := Party{Endpoint: db, Own: &api.Access{To: []string{}}, Defaults: &api.Access{From: []string{"shop/*:5432"}, To: []string{"outside"}}}
+	server := Party{
+		Endpoint: db,
+		Own:      &api.Access{To: []string{}},
+		Defaults: &api.Access{From: []string{"shop/*:5432"}, To: []string{"outside"}},
+	}
 	for _, c := range []struct {
 		client, server Party
 		port           uint16
@@ -46,7 +63,12 @@ func TestExplain(t *testing.T) {
 		{Party{Endpoint: report}, server, 0, []string{"are refused", `"billing/report"]`}},
 		{Party{Endpoint: node}, server, 0, []string{"are refused", `"nodes"]`}},
 		{server, Party{Endpoint: stripe}, 443, []string{"are refused", `access = { to = ["api.stripe.com:443"] }`}},
-		{Party{Endpoint: web}, Party{Endpoint: report, IsHidden: true}, 0, []string{"may not read", "namespace billing"}},
+		{
+			Party{Endpoint: web},
+			Party{Endpoint: report, IsHidden: true},
+			0,
+			[]string{"may not read", "namespace billing"},
+		},
 	} {
 		got := Explain(c.client, c.server, api.PeerPort{Number: c.port})
 		for _, want := range c.want {

@@ -70,6 +70,7 @@ func NewCA(cluster string) (*CA, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return OpenCA([]Authority{a})
 }
 
@@ -80,6 +81,7 @@ func NewAuthority(cluster string, previous *Authority) (a Authority, err error) 
 	if err != nil {
 		return a, err
 	}
+
 	now := time.Now()
 	tmpl := &x509.Certificate{
 		SerialNumber:          newSerial(),
@@ -91,28 +93,36 @@ func NewAuthority(cluster string, previous *Authority) (a Authority, err error) 
 		MaxPathLen:            1, // the authority that replaces this one
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
 	if err != nil {
 		return a, fmt.Errorf("sign the CA certificate: %w", err)
 	}
+
 	keyPEM, err := encodeKey(key)
 	if err != nil {
 		return a, err
 	}
-	a.Certificate, a.Key = string(encodeCert(der)), string(keyPEM)
+
+	a.Certificate = string(encodeCert(der))
+	a.Key = string(keyPEM)
 	if previous == nil {
 		return a, nil
 	}
+
 	old, err := OpenCA([]Authority{*previous})
 	if err != nil {
 		return a, err
 	}
+
 	tmpl.SerialNumber = newSerial()
 	tmpl.MaxPathLen, tmpl.MaxPathLenZero = 0, true
 	if der, err = x509.CreateCertificate(rand.Reader, tmpl, old.cert, key.Public(), old.key); err != nil {
 		return a, fmt.Errorf("sign the CA certificate with the previous CA: %w", err)
 	}
+
 	a.Cross = string(encodeCert(der))
+
 	return a, nil
 }
 
@@ -121,28 +131,35 @@ func OpenCA(all []Authority) (*CA, error) {
 	if len(all) == 0 {
 		return nil, errors.New("open the CA: there is no authority")
 	}
+
 	ca := &CA{}
 	for i := len(all) - 1; i >= 0; i-- {
 		cert, err := parseCert([]byte(all[i].Certificate))
 		if err != nil {
 			return nil, fmt.Errorf("open the CA: %w", err)
 		}
+
 		ca.all = append(ca.all, encodeCert(cert.Raw)...)
 		if i < len(all)-1 {
 			continue
 		}
+
 		key, err := parseKey([]byte(all[i].Key))
 		if err != nil {
 			return nil, fmt.Errorf("open the CA: %w", err)
 		}
+
 		if pub, ok := cert.PublicKey.(*ecdsa.PublicKey); !ok || !pub.Equal(key.Public()) {
 			return nil, errors.New("open the CA: the certificate does not match the key")
 		}
-		ca.cert, ca.key = cert, key
+
+		ca.cert = cert
+		ca.key = key
 		if len(all) > 1 {
 			ca.cross = []byte(all[i].Cross)
 		}
 	}
+
 	return ca, nil
 }
 
@@ -170,16 +187,20 @@ func (ca *CA) Issue(csr []byte, id ID, hosts ...string) ([]byte, error) {
 	if block == nil || block.Type != "CERTIFICATE REQUEST" {
 		return nil, errors.New("csr: not a PEM certificate request")
 	}
+
 	req, err := x509.ParseCertificateRequest(block.Bytes)
 	if err != nil {
 		return nil, fmt.Errorf("csr: %w", err)
 	}
+
 	if err := req.CheckSignature(); err != nil {
 		return nil, fmt.Errorf("csr: %w", err)
 	}
+
 	if pub, ok := req.PublicKey.(*ecdsa.PublicKey); !ok || pub.Curve != elliptic.P256() {
 		return nil, errors.New("csr: the key must be ECDSA P-256")
 	}
+
 	return ca.sign(req.PublicKey, id, hosts)
 }
 
@@ -187,11 +208,14 @@ func (ca *CA) sign(pub crypto.PublicKey, id ID, hosts []string) ([]byte, error) 
 	if err := id.Validate(); err != nil {
 		return nil, err
 	}
+
 	life := ca.Lifetime
 	if life == 0 {
 		life = LeafLifetime
 	}
+
 	now := time.Now()
+
 	tmpl := &x509.Certificate{
 		SerialNumber: newSerial(),
 		Subject:      pkix.Name{CommonName: id.String()},
@@ -216,10 +240,12 @@ func (ca *CA) sign(pub crypto.PublicKey, id ID, hosts []string) ([]byte, error) 
 			return nil, fmt.Errorf("issue a certificate for %s: a node's certificate cannot have hosts", id)
 		}
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, ca.cert, pub, ca.key)
 	if err != nil {
 		return nil, fmt.Errorf("issue a certificate for %s: %w", id, err)
 	}
+
 	return append(encodeCert(der), ca.cross...), nil
 }
 
@@ -230,11 +256,14 @@ func (ca *CA) NewIdentity(id ID, hosts ...string) (*Identity, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	cert, err := ca.sign(key.Public(), id, hosts)
 	if err != nil {
 		return nil, err
 	}
+
 	out := &Identity{}
+
 	return out, out.install(key, cert, ca.PEM())
 }
 
@@ -244,6 +273,7 @@ func (ca *CA) Reissue(id *Identity, hosts ...string) error {
 	if err != nil {
 		return err
 	}
+
 	return id.replace(fresh)
 }
 
@@ -254,6 +284,7 @@ func newSerial() *big.Int {
 	if err != nil {
 		panic(err) // crypto/rand does not fail
 	}
+
 	return n
 }
 
@@ -266,6 +297,7 @@ func encodeKey(key crypto.Signer) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), nil
 }
 
@@ -274,6 +306,7 @@ func parseCert(b []byte) (*x509.Certificate, error) {
 	if block == nil {
 		return nil, errors.New("no PEM certificate found")
 	}
+
 	return x509.ParseCertificate(block.Bytes)
 }
 
@@ -281,9 +314,11 @@ func parseCert(b []byte) (*x509.Certificate, error) {
 func splitCerts(b []byte) (all [][]byte) {
 	for rest := b; ; {
 		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
+		block, rest = pem.Decode(rest)
+		if block == nil {
 			return all
 		}
+
 		if block.Type == "CERTIFICATE" {
 			all = append(all, block.Bytes)
 		}
@@ -295,14 +330,17 @@ func parseKey(b []byte) (*ecdsa.PrivateKey, error) {
 	if block == nil {
 		return nil, errors.New("no PEM private key found")
 	}
+
 	k, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
 		return nil, err
 	}
+
 	key, ok := k.(*ecdsa.PrivateKey)
 	if !ok {
 		return nil, fmt.Errorf("the key must be ECDSA, got %T", k)
 	}
+
 	return key, nil
 }
 
@@ -312,6 +350,7 @@ func findBlock(b []byte, kind string) *pem.Block {
 		if block == nil || block.Type == kind {
 			return block
 		}
+
 		b = rest
 	}
 }
@@ -322,5 +361,6 @@ func ReadPin(ca []byte) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("CA certificate: %w", err)
 	}
+
 	return hashPublicKey(c), nil
 }

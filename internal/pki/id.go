@@ -36,17 +36,20 @@ func (id ID) Validate() error {
 	default:
 		return fmt.Errorf("identity %s: the role must be server or node, got %q", id, id.Role)
 	}
+
 	if id.Name == "" || len(id.Name) > 63 || strings.ContainsFunc(id.Name, func(r rune) bool {
 		return r != '-' && r != '.' && (r < 'a' || r > 'z') && (r < '0' || r > '9')
 	}) {
 		return fmt.Errorf("identity %s: the name must have 1 to 63 characters of a-z, 0-9, '-' and '.'", id)
 	}
+
 	return nil
 }
 
 func parseID(c *x509.Certificate) (ID, bool) {
 	role, name, ok := strings.Cut(c.Subject.CommonName, ":")
 	id := ID{Role(role), name}
+
 	return id, ok && id.Validate() == nil
 }
 
@@ -63,9 +66,11 @@ func IdentifyPeer(cs *tls.ConnectionState) (role Role, name string, ok bool) {
 	if cs == nil || len(cs.VerifiedChains) == 0 {
 		return "", "", false
 	}
+
 	id, ok := parseID(cs.VerifiedChains[0][0])
 	if !ok {
 		return "", "", false
 	}
+
 	return id.Role, id.Name, true
 }

@@ -48,18 +48,22 @@ func LoadIdentity(dir string) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load the identity: %w", err)
 	}
+
 	ca, err := os.ReadFile(filepath.Join(dir, caFile))
 	if err != nil {
 		return nil, fmt.Errorf("load the identity: %w", err)
 	}
+
 	key, err := parseKey(own)
 	if err != nil {
 		return nil, fmt.Errorf("load the identity: %s: %w", filepath.Join(dir, identityFile), err)
 	}
+
 	id := &Identity{dir: dir}
 	if err := id.install(key, own, ca); err != nil {
 		return nil, fmt.Errorf("load the identity: %s: %w", filepath.Join(dir, identityFile), err)
 	}
+
 	return id, nil
 }
 
@@ -69,6 +73,7 @@ func (id *Identity) Save(dir string) error {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	id.dir = dir
+
 	return id.save(id.cur.Load())
 }
 
@@ -77,12 +82,15 @@ func (id *Identity) save(s *state) error {
 	if err != nil {
 		return err
 	}
+
 	if err := atomicfile.Write(filepath.Join(id.dir, caFile), s.ca); err != nil {
 		return fmt.Errorf("save the identity: %w", err)
 	}
+
 	if err := atomicfile.Write(filepath.Join(id.dir, identityFile), append(s.chain, keyPEM...)); err != nil {
 		return fmt.Errorf("save the identity: %w", err)
 	}
+
 	return nil
 }
 
@@ -136,12 +144,14 @@ func verifyServer(cs tls.ConnectionState, roots *x509.CertPool) error {
 	for _, c := range cs.PeerCertificates[1:] {
 		mid.AddCert(c)
 	}
+
 	_, err := cs.PeerCertificates[0].Verify(x509.VerifyOptions{
 		Roots:         roots,
 		Intermediates: mid,
 		DNSName:       ServerName,
 		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	})
+
 	return err
 }
 
@@ -151,32 +161,46 @@ func (id *Identity) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	if err != nil {
 		return err
 	}
+
 	if pub, ok := leaf.PublicKey.(*ecdsa.PublicKey); !ok || !pub.Equal(key.Public()) {
 		return errors.New("the certificate does not match the key")
 	}
+
 	member, ok := parseID(leaf)
 	if !ok {
 		return fmt.Errorf("the certificate has an invalid common name %q", leaf.Subject.CommonName)
 	}
+
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(ca) {
 		return errors.New("the CA bundle contains no certificate")
 	}
+
 	// Send the CA certificate with the leaf: a joining machine knows only the CA's pin, and
 	// needs the certificate to verify it.
 	chain := append(splitCerts(cert), splitCerts(ca)...)
 	c := &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}
+
 	var own []byte
 	for _, der := range splitCerts(cert) {
 		own = append(own, encodeCert(der)...)
 	}
-	id.cur.Store(&state{id: member, cert: c, chain: own, ca: ca, roots: roots, serverConfig: &tls.Config{
-		MinVersion:   tls.VersionTLS13,
-		NextProtos:   protocols,
-		Certificates: []tls.Certificate{*c},
-		ClientAuth:   tls.VerifyClientCertIfGiven,
-		ClientCAs:    roots,
-	}})
+
+	id.cur.Store(&state{
+		id:    member,
+		cert:  c,
+		chain: own,
+		ca:    ca,
+		roots: roots,
+		serverConfig: &tls.Config{
+			MinVersion:   tls.VersionTLS13,
+			NextProtos:   protocols,
+			Certificates: []tls.Certificate{*c},
+			ClientAuth:   tls.VerifyClientCertIfGiven,
+			ClientCAs:    roots,
+		},
+	})
+
 	return nil
 }
 
@@ -184,16 +208,20 @@ func (id *Identity) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 func (id *Identity) replace(fresh *Identity) error {
 	id.mu.Lock()
 	defer id.mu.Unlock()
+
 	s := fresh.cur.Load()
 	if s.id != id.ID() {
 		return fmt.Errorf("renew %s: the new certificate is for %s", id.ID(), s.id)
 	}
+
 	if id.dir != "" {
 		if err := id.save(s); err != nil {
 			return err
 		}
 	}
+
 	id.cur.Store(s)
+
 	return nil
 }
 
@@ -202,22 +230,29 @@ func (id *Identity) replace(fresh *Identity) error {
 // minutes.
 func (id *Identity) KeepRenewed(ctx context.Context, renew func(context.Context) error, report func(error)) error {
 	const first, most = time.Second, 5 * time.Minute
-	wait, failed := time.Until(computeRenewalTime(id.Leaf(), mathrand.Float64())), first
+	wait := time.Until(computeRenewalTime(id.Leaf(), mathrand.Float64()))
+	failed := first
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(max(wait, 0)):
 		}
+
 		if err := renew(ctx); err != nil {
 			if ctx.Err() != nil {
 				return nil
 			}
-			report(fmt.Errorf("renew the certificate of %s, valid until %s: %w", id.ID(), id.Leaf().NotAfter.Format(time.RFC3339), err))
-			wait, failed = failed, min(2*failed, most)
+
+			report(fmt.Errorf("renew the certificate of %s, valid until %s: %w",
+				id.ID(), id.Leaf().NotAfter.Format(time.RFC3339), err))
+			wait = failed
+			failed = min(2*failed, most)
 			continue
 		}
-		wait, failed = time.Until(computeRenewalTime(id.Leaf(), mathrand.Float64())), first
+
+		wait = time.Until(computeRenewalTime(id.Leaf(), mathrand.Float64()))
+		failed = first
 	}
 }
 
@@ -235,10 +270,12 @@ func newRequest() (*ecdsa.PrivateKey, []byte, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	return key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der}), nil
 }
 
@@ -249,9 +286,14 @@ func LoadRoots(path string) (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the CA certificate: %w", err)
 	}
+
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(b) {
-		return nil, fmt.Errorf("read the CA certificate: %s contains no certificate: use ca.crt from a server's data directory", path)
+		return nil, fmt.Errorf(
+			"read the CA certificate: %s contains no certificate: use ca.crt from a server's data directory",
+			path,
+		)
 	}
+
 	return &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: roots}, nil
 }

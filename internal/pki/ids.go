@@ -19,6 +19,7 @@ func AuthorityIDs(bundle []byte) string {
 			ids = append(ids, hashPublicKey(c)[:idLength])
 		}
 	}
+
 	return strings.Join(ids, ",")
 }
 
@@ -30,5 +31,6 @@ func KeyIDs(secrets [][]byte) string {
 		sum := sha256.Sum256(k)
 		ids[i] = hex.EncodeToString(sum[:])[:idLength]
 	}
+
 	return strings.Join(ids, ",")
 }

@@ -89,7 +89,10 @@ func (e *RejectedError) Error() string { return fmt.Sprintf("rejected (%d): %s",
 type PinError struct{ Want, Have string }
 
 func (e *PinError) Error() string {
-	return fmt.Sprintf("the server's CA does not match the token's pin: the token has %.16s…, the server has %.16s…: check that the address and the token belong to the same cluster", e.Want, e.Have)
+	return fmt.Sprintf(
+		"the server's CA does not match the token's pin: the token has %.16s…, the server has %.16s…: check that the address and the token belong to the same cluster",
+		e.Want, e.Have,
+	)
 }
 
 // Join lets a machine join the cluster at the server addr (host:port). It sends the secret
@@ -100,20 +103,27 @@ func Join(ctx context.Context, addr string, token JoinToken, req JoinRequest) (*
 	if err != nil {
 		return nil, err
 	}
+
 	var resp JoinResponse
 	name := req.Name
-	req.ID, req.Secret, req.CSR = token.ID, token.Secret, string(csr)
+
+	req.ID = token.ID
+	req.Secret = token.Secret
+	req.CSR = string(csr)
 	if err := post(ctx, pinnedTLS(token.Pin), "https://"+addr+"/v1/join", req.Program, req, &resp); err != nil {
 		return nil, fmt.Errorf("join %s as %s: %w", addr, name, err)
 	}
+
 	err = checkPin([]byte(resp.CA), token.Pin)
 	id := &Identity{}
 	if err == nil {
 		err = id.install(key, []byte(resp.Certificate), []byte(resp.CA))
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("join %s as %s: invalid response: %w", addr, name, err)
 	}
+
 	return &JoinResult{Identity: id, JoinResponse: resp}, nil
 }
 
@@ -124,14 +134,19 @@ func Renew(ctx context.Context, addr, program string, id *Identity) (*JoinRespon
 	if err != nil {
 		return nil, err
 	}
+
 	var resp JoinResponse
-	if err := post(ctx, id.ClientTLS(), "https://"+addr+"/v1/renew", program, RenewRequest{CSR: string(csr)}, &resp); err != nil {
+
+	err = post(ctx, id.ClientTLS(), "https://"+addr+"/v1/renew", program, RenewRequest{CSR: string(csr)}, &resp)
+	if err != nil {
 		return nil, fmt.Errorf("renew at %s: %w", addr, err)
 	}
+
 	fresh := &Identity{}
 	if err := fresh.install(key, []byte(resp.Certificate), []byte(resp.CA)); err != nil {
 		return nil, fmt.Errorf("renew at %s: invalid response: %w", addr, err)
 	}
+
 	return &resp, id.replace(fresh)
 }
 
@@ -146,8 +161,10 @@ func pinnedTLS(want string) *tls.Config {
 			if ca == nil {
 				return &PinError{Want: want, Have: hashPublicKey(cs.PeerCertificates[len(cs.PeerCertificates)-1])}
 			}
+
 			roots := x509.NewCertPool()
 			roots.AddCert(ca)
+
 			return verifyServer(cs, roots)
 		},
 	}
@@ -160,6 +177,7 @@ func findPinned(chain []*x509.Certificate, want string) *x509.Certificate {
 			return c
 		}
 	}
+
 	return nil
 }
 
@@ -171,10 +189,13 @@ func checkPin(bundle []byte, want string) error {
 		if err != nil {
 			return fmt.Errorf("CA certificate: %w", err)
 		}
-		if have = hashPublicKey(c); have == want {
+
+		have = hashPublicKey(c)
+		if have == want {
 			return nil
 		}
 	}
+
 	return &PinError{Want: want, Have: have}
 }
 
@@ -183,46 +204,61 @@ func post(ctx context.Context, conf *tls.Config, url, program string, in, out an
 	if err != nil {
 		return err
 	}
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
+
 	req.Header.Set("Content-Type", "application/json")
+
 	if program != "" {
 		req.Header.Set("User-Agent", program)
 	}
+
 	tr := &http.Transport{TLSClientConfig: conf, TLSHandshakeTimeout: 10 * time.Second}
 	defer tr.CloseIdleConnections()
 	// Do not follow redirects: the token's secret must not reach another server.
 	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+
 	resp, err := (&http.Client{Transport: tr, CheckRedirect: stay}).Do(req)
 	if err != nil {
 		// Drop the URL of *url.Error: the caller adds the address.
 		if p, ok := errors.AsType[*PinError](err); ok {
 			return p
 		}
+
 		return err
 	}
 	defer resp.Body.Close()
+
 	b, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if err != nil {
 		return err
 	}
+
 	if resp.StatusCode >= 300 {
 		var problem struct{ Title, Detail string }
-		if json.Unmarshal(b, &problem); problem.Detail == "" {
+		json.Unmarshal(b, &problem)
+
+		if problem.Detail == "" {
 			problem.Detail = problem.Title
 		}
+
 		if problem.Detail == "" {
 			problem.Detail = http.StatusText(resp.StatusCode)
 		}
+
 		if resp.StatusCode >= 500 || resp.StatusCode == http.StatusTooManyRequests {
 			return fmt.Errorf("%d: %s", resp.StatusCode, problem.Detail)
 		}
+
 		return &RejectedError{Status: resp.StatusCode, Detail: problem.Detail}
 	}
+
 	if err := json.Unmarshal(b, out); err != nil {
 		return fmt.Errorf("read the response: %w", err)
 	}
+
 	return nil
 }

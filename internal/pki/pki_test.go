@@ -18,20 +18,24 @@ import (
 
 func newTestCA(t testing.TB) *CA {
 	t.Helper()
+
 	ca, err := NewCA("test")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return ca
 }
 
 // serve starts a minimal server that implements join and renew.
 func serve(t *testing.T, ca *CA, token JoinToken) (addr string) {
 	t.Helper()
+
 	own, err := ca.NewIdentity(ID{Server, "s1"}, "127.0.0.1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	mux := http.NewServeMux()
 	answer := func(w http.ResponseWriter, csr string, id ID) {
 		cert, err := ca.Issue([]byte(csr), id)
@@ -39,18 +43,23 @@ func serve(t *testing.T, ca *CA, token JoinToken) (addr string) {
 			problem(w, http.StatusBadRequest, err.Error())
 			return
 		}
+
 		json.NewEncoder(w).Encode(JoinResponse{
-			Certificate: string(cert), CA: string(ca.PEM()), GossipKeys: [][]byte{[]byte("key")},
-			Node: JoinNode{Name: id.Name, Subnet: "10.244.0.0/24"},
+			Certificate: string(cert),
+			CA:          string(ca.PEM()),
+			GossipKeys:  [][]byte{[]byte("key")},
+			Node:        JoinNode{Name: id.Name, Subnet: "10.244.0.0/24"},
 		})
 	}
 	mux.HandleFunc("POST /v1/join", func(w http.ResponseWriter, r *http.Request) {
 		var req JoinRequest
 		json.NewDecoder(r.Body).Decode(&req)
+
 		if req.ID != token.ID || !HashMatches(token.Hash(), req.Secret) {
 			problem(w, http.StatusUnauthorized, "unknown join token")
 			return
 		}
+
 		answer(w, req.CSR, ID{Node, req.Name})
 	})
 	mux.HandleFunc("POST /v1/renew", func(w http.ResponseWriter, r *http.Request) {
@@ -59,6 +68,7 @@ func serve(t *testing.T, ca *CA, token JoinToken) (addr string) {
 			problem(w, http.StatusUnauthorized, "renew requires a client certificate")
 			return
 		}
+
 		var req RenewRequest
 		json.NewDecoder(r.Body).Decode(&req)
 		answer(w, req.CSR, ID{role, name})
@@ -67,6 +77,7 @@ func serve(t *testing.T, ca *CA, token JoinToken) (addr string) {
 	srv.TLS = own.ServerTLS()
 	srv.StartTLS()
 	t.Cleanup(srv.Close)
+
 	return srv.Listener.Addr().String()
 }
 
@@ -84,21 +95,27 @@ func TestJoinAndRenew(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := res.Identity.ID(); got != (ID{Node, "w1"}) || string(res.GossipKeys[0]) != "key" || res.Node.Subnet != "10.244.0.0/24" {
+
+	got := res.Identity.ID()
+	if got != (ID{Node, "w1"}) || string(res.GossipKeys[0]) != "key" || res.Node.Subnet != "10.244.0.0/24" {
 		t.Fatalf("got identity %s and response %+v", got, res.JoinResponse)
 	}
+
 	dir := t.TempDir()
 	if err := res.Identity.Save(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	old := res.Identity.Leaf().SerialNumber
 	if _, err := Renew(t.Context(), addr, "nodeagent/1", res.Identity); err != nil {
 		t.Fatal(err)
 	}
+
 	loaded, err := LoadIdentity(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if now := loaded.Leaf().SerialNumber; now.Cmp(old) == 0 || now.Cmp(res.Identity.Leaf().SerialNumber) != 0 {
 		t.Error("the certificate on disk is not the renewed one")
 	}
@@ -112,6 +129,7 @@ func TestJoinRejections(t *testing.T) {
 	t.Run("wrong secret", func(t *testing.T) {
 		bad := token
 		bad.Secret = NewJoinToken(ca.Pin()).Secret
+
 		_, err := Join(t.Context(), addr, bad, JoinRequest{Name: "w1"})
 		refused, ok := errors.AsType[*RejectedError](err)
 		if !ok || refused.Status != 401 || !strings.Contains(err.Error(), "unknown join token") {
@@ -120,9 +138,11 @@ func TestJoinRejections(t *testing.T) {
 	})
 	t.Run("wrong pin", func(t *testing.T) {
 		bad := token
+
 		bad.Pin = newTestCA(t).Pin()
 		_, err := Join(t.Context(), addr, bad, JoinRequest{Name: "w1"})
-		if _, ok := errors.AsType[*PinError](err); !ok || !strings.Contains(err.Error(), "the server's CA does not match the token's pin: ") {
+		_, ok := errors.AsType[*PinError](err)
+		if !ok || !strings.Contains(err.Error(), "the server's CA does not match the token's pin: ") {
 			t.Errorf("got %v", err)
 		}
 	})
@@ -131,17 +151,20 @@ func TestJoinRejections(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		srv := httptest.NewUnstartedServer(http.NotFoundHandler())
 		srv.Config.ErrorLog = discard()
 		srv.TLS = node.ServerTLS()
 		srv.StartTLS()
 		defer srv.Close()
+
 		if _, err := Join(t.Context(), srv.Listener.Addr().String(), token, JoinRequest{Name: "w1"}); err == nil {
 			t.Error("the join succeeded")
 		}
 	})
 	t.Run("renew without a certificate", func(t *testing.T) {
 		var out JoinResponse
+
 		err := post(t.Context(), pinnedTLS(ca.Pin()), "https://"+addr+"/v1/renew", "", RenewRequest{}, &out)
 		if refused, ok := errors.AsType[*RejectedError](err); !ok || refused.Status != 401 {
 			t.Errorf("got %v", err)
@@ -152,6 +175,7 @@ func TestJoinRejections(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := Renew(t.Context(), addr, "", other); err == nil {
 			t.Error("the renewal succeeded")
 		}
@@ -166,24 +190,31 @@ func TestJoinRejections(t *testing.T) {
 
 func TestIssueUsesOnlyTheRequestKey(t *testing.T) {
 	ca := newTestCA(t)
+
 	_, csr, err := newRequest()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b, err := ca.Issue(csr, ID{Server, "s1"}, "10.0.0.1", "api.example")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c, err := parseCert(b)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.Subject.CommonName != "server:s1" || c.IsCA || len(c.IPAddresses) != 1 || !c.IPAddresses[0].Equal(net.IPv4(10, 0, 0, 1)) {
+
+	if c.Subject.CommonName != "server:s1" || c.IsCA || len(c.IPAddresses) != 1 ||
+		!c.IPAddresses[0].Equal(net.IPv4(10, 0, 0, 1)) {
 		t.Errorf("got %s, CA %v, IPs %v", c.Subject, c.IsCA, c.IPAddresses)
 	}
+
 	if _, err := ca.Issue(csr, ID{"admin", "x"}); err == nil {
 		t.Error("issued a certificate for an unknown role")
 	}
+
 	if _, err := ca.Issue([]byte("junk"), ID{Node, "x"}); err == nil {
 		t.Error("issued a certificate for an invalid request")
 	}
@@ -196,11 +227,14 @@ func TestStandardVerification(t *testing.T) {
 	roots.AppendCertsFromPEM(ca.PEM())
 	c := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true}}
 	defer c.CloseIdleConnections()
+
 	resp, err := c.Get("https://" + addr + "/")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	resp.Body.Close()
+
 	if resp.ProtoMajor != 2 || resp.TLS.Version != tls.VersionTLS13 {
 		t.Errorf("got %s over TLS %x", resp.Proto, resp.TLS.Version)
 	}
@@ -214,25 +248,34 @@ func TestAuthorityRotation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	second, err := NewAuthority("test", &first)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	open := func(all ...Authority) *CA {
 		t.Helper()
+
 		ca, err := OpenCA(all)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return ca
 	}
-	before, during, after := open(first), open(first, second), open(second)
+	before := open(first)
+
+	during := open(first, second)
+	after := open(second)
 	identity := func(ca *CA, id ID) *Identity {
 		t.Helper()
+
 		out, err := ca.NewIdentity(id)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return out
 	}
 	for _, tc := range []struct {
@@ -247,11 +290,13 @@ func TestAuthorityRotation(t *testing.T) {
 		{"server after rotation, old client", after, before, false},
 		{"old server, client after rotation", before, after, false},
 	} {
-		server, client := identity(tc.server, ID{Server, "s1"}), identity(tc.client, ID{Node, "w1"})
+		server := identity(tc.server, ID{Server, "s1"})
+		client := identity(tc.client, ID{Node, "w1"})
 		a, b := net.Pipe()
 		done := make(chan error, 1)
 		go func() {
 			srv := tls.Server(b, server.ServerTLS())
+
 			err := srv.Handshake()
 			if err == nil {
 				cs := srv.ConnectionState()
@@ -259,15 +304,18 @@ func TestAuthorityRotation(t *testing.T) {
 					err = fmt.Errorf("the peer is %s %s", role, name)
 				}
 			}
+
 			b.Close()
 			done <- err
 		}()
 		cerr := tls.Client(a, client.ClientTLS()).Handshake()
 		a.Close()
+
 		if serr := <-done; (cerr == nil && serr == nil) != tc.want {
 			t.Errorf("%s: client %v, server %v", tc.name, cerr, serr)
 		}
 	}
+
 	for _, pin := range []string{before.Pin(), during.Pin()} {
 		tok := NewJoinToken(pin)
 		addr := serve(t, during, tok)
@@ -275,11 +323,13 @@ func TestAuthorityRotation(t *testing.T) {
 			t.Errorf("join with a token for pin %.8s: %v", pin, err)
 		}
 	}
+
 	dir := t.TempDir()
 	id := identity(during, ID{Node, "w1"})
 	if err := id.Save(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	again, err := LoadIdentity(dir)
 	if err != nil || len(again.cur.Load().cert.Certificate) != len(id.cur.Load().cert.Certificate) {
 		t.Errorf("the loaded identity has no certificate chain: %v", err)
@@ -290,14 +340,17 @@ func TestExpiredClientCertificate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newTestCA(t)
 		ca.Lifetime = time.Hour
+
 		node, err := ca.NewIdentity(ID{Node, "w1"})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		server, err := ca.NewIdentity(ID{Server, "s1"})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		dial := func() error {
 			a, b := net.Pipe()
 			defer a.Close()
@@ -308,21 +361,26 @@ func TestExpiredClientCertificate(t *testing.T) {
 			err := srv.Handshake()
 			b.Close()
 			<-done
+
 			if err == nil {
 				cs := srv.ConnectionState()
 				if role, name, ok := IdentifyPeer(&cs); !ok || role != Node || name != "w1" {
 					t.Errorf("peer is %s:%s (%v)", role, name, ok)
 				}
 			}
+
 			return err
 		}
 		if err := dial(); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(2 * time.Hour)
+
 		if err := ca.Reissue(server); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := dial(); err == nil {
 			t.Error("an expired certificate was accepted")
 		}
@@ -332,30 +390,40 @@ func TestExpiredClientCertificate(t *testing.T) {
 func TestKeepRenewedRetries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newTestCA(t)
+
 		id, err := ca.NewIdentity(ID{Node, "w1"})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
-		renewed, reports, fail := 0, 0, 3
+		renewed := 0
+		reports := 0
+		fail := 3
 		done := make(chan error, 1)
 		go func() {
 			done <- id.KeepRenewed(ctx, func(context.Context) error {
 				if left := time.Until(id.Leaf().NotAfter); left < LeafLifetime/5 || left > LeafLifetime/3+time.Minute {
 					t.Errorf("renewed %s before expiry", left)
 				}
-				if fail--; fail >= 0 {
+
+				fail--
+				if fail >= 0 {
 					return errors.New("no response")
 				}
+
 				renewed++
+
 				return ca.Reissue(id)
 			}, func(error) { reports++ })
 		}()
 		time.Sleep(30 * 24 * time.Hour)
 		cancel()
+
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
+
 		if renewed < 5 || renewed > 7 || reports != 3 {
 			t.Errorf("%d renewals in 30 days, %d reported failures", renewed, reports)
 		}
@@ -364,14 +432,17 @@ func TestKeepRenewedRetries(t *testing.T) {
 
 func TestReplaceRejectsOtherName(t *testing.T) {
 	ca := newTestCA(t)
+
 	id, err := ca.NewIdentity(ID{Node, "w1"})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	other, err := ca.NewIdentity(ID{Node, "w2"})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := id.replace(other); err == nil || id.ID().Name != "w1" {
 		t.Errorf("the identity is now %s (%v)", id.ID(), err)
 	}

@@ -15,10 +15,12 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	id, err := ca.NewIdentity(ID{Server, "s1"}, "127.0.0.1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	followed := false
 	plain := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { followed = true }))
 	defer plain.Close()
@@ -26,6 +28,7 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 	srv.TLS = id.ServerTLS()
 	srv.StartTLS()
 	defer srv.Close()
+
 	_, err = Join(t.Context(), srv.Listener.Addr().String(), NewJoinToken(ca.Pin()), JoinRequest{Name: "w1"})
 	if r, ok := errors.AsType[*RejectedError](err); !ok || r.Status != 307 || followed {
 		t.Errorf("got %v, followed the redirect: %v", err, followed)
@@ -40,11 +43,14 @@ func TestIssuedAt(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ca.Lifetime = life
+
 		id, err := ca.NewIdentity(ID{Node, "w1"})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if off := time.Since(IssuedAt(id.Leaf())); off < -time.Second || off > 3*time.Second {
 			t.Errorf("lifetime %s: Issued is off by %s", life, off)
 		}

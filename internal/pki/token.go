@@ -37,24 +37,33 @@ func ParseJoinToken(s string) (JoinToken, error) {
 	parts := strings.Split(s, ".")
 	switch {
 	case s == "":
-		return JoinToken{}, errors.New("the join token is empty: create one on a server with: clusterd token create --role node")
+		return JoinToken{}, errors.New(
+			"the join token is empty: create one on a server with: clusterd token create --role node",
+		)
 	case strings.HasPrefix(s, userPrefix+"_"):
 		return JoinToken{}, errors.New("invalid join token: this is a user token (ct_…); a join token starts with CJ1.")
 	case parts[0] != joinPrefix:
 		return JoinToken{}, errors.New("invalid join token: it does not start with CJ1.")
 	case len(parts) != 4:
-		return JoinToken{}, fmt.Errorf("invalid join token: it must have 4 parts, CJ1.<pin>.<id>.<secret>, got %d: copy the whole token", len(parts))
+		return JoinToken{}, fmt.Errorf(
+			"invalid join token: it must have 4 parts, CJ1.<pin>.<id>.<secret>, got %d: copy the whole token",
+			len(parts),
+		)
 	}
+
 	t := JoinToken{Pin: parts[1], ID: parts[2], Secret: parts[3]}
 	if err := checkHex("pin", t.Pin, sha256.Size); err != nil {
 		return JoinToken{}, fmt.Errorf("invalid join token: %w", err)
 	}
+
 	if err := checkID(t.ID); err != nil {
 		return JoinToken{}, fmt.Errorf("invalid join token: %w", err)
 	}
+
 	if err := checkHex("secret", t.Secret, secretBytes); err != nil {
 		return JoinToken{}, fmt.Errorf("invalid join token: %w", err)
 	}
+
 	return t, nil
 }
 
@@ -86,21 +95,29 @@ func ParseUserToken(s string) (UserToken, error) {
 	parts := strings.Split(s, "_")
 	switch {
 	case s == "":
-		return UserToken{}, errors.New("the token is empty: set CLUSTERD_TOKEN; the admin token is in <data-dir>/admin.token on the first server")
+		return UserToken{}, errors.New(
+			"the token is empty: set CLUSTERD_TOKEN; the admin token is in <data-dir>/admin.token on the first server",
+		)
 	case strings.HasPrefix(s, joinPrefix+"."):
 		return UserToken{}, errors.New("invalid token: this is a join token (CJ1.…); a user token starts with ct_")
 	case parts[0] != userPrefix:
 		return UserToken{}, errors.New("invalid token: it does not start with ct_")
 	case len(parts) != 3:
-		return UserToken{}, fmt.Errorf("invalid token: it must have 3 parts, ct_<id>_<secret>, got %d: copy the whole token", len(parts))
+		return UserToken{}, fmt.Errorf(
+			"invalid token: it must have 3 parts, ct_<id>_<secret>, got %d: copy the whole token",
+			len(parts),
+		)
 	}
+
 	t := UserToken{ID: parts[1], Secret: parts[2]}
 	if err := checkID(t.ID); err != nil {
 		return UserToken{}, fmt.Errorf("invalid token: %w", err)
 	}
+
 	if err := CheckSecret(t.Secret); err != nil {
 		return UserToken{}, fmt.Errorf("invalid token: its secret %w: copy the whole token", err)
 	}
+
 	return t, nil
 }
 
@@ -120,6 +137,7 @@ func CheckSecret(s string) error {
 	if invalid || len(s) < minSecretLength || len(s) > maxSecretLength {
 		return fmt.Errorf("must be %d to %d letters and digits", minSecretLength, maxSecretLength)
 	}
+
 	return nil
 }
 
@@ -149,8 +167,11 @@ func checkID(s string) error {
 	if s == "" || len(s) > 63 || s[0] < 'a' || s[0] > 'z' || strings.ContainsFunc(s, func(r rune) bool {
 		return r != '-' && (r < '0' || r > '9') && (r < 'a' || r > 'z')
 	}) {
-		return errors.New("its id must be the name of a token: lower-case letters, digits and dashes, starting with a letter")
+		return errors.New(
+			"its id must be the name of a token: lower-case letters, digits and dashes, starting with a letter",
+		)
 	}
+
 	return nil
 }
 
@@ -159,15 +180,18 @@ func checkHex(part, s string, size int) error {
 	invalid := strings.ContainsFunc(s, func(r rune) bool { return (r < '0' || r > '9') && (r < 'a' || r > 'f') })
 	switch {
 	case len(s) != 2*size:
-		return fmt.Errorf("its %s must have %d characters of 0-9 and a-f, got %d: copy the whole token", part, 2*size, len(s))
+		return fmt.Errorf("its %s must have %d characters of 0-9 and a-f, got %d: copy the whole token",
+			part, 2*size, len(s))
 	case invalid:
 		return fmt.Errorf("its %s must have %d characters of 0-9 and a-f, in lower case", part, 2*size)
 	}
+
 	return nil
 }
 
 func randomHex(n int) string {
 	b := make([]byte, n)
 	rand.Read(b) // never returns an error
+
 	return hex.EncodeToString(b)
 }

@@ -15,22 +15,27 @@ func TestParseTokens(t *testing.T) {
 	if got, err := ParseJoinToken(" " + j.Reveal() + "\n"); err != nil || got != j {
 		t.Errorf("join token: %v %v", got, err)
 	}
+
 	u := NewUserToken()
 	if got, err := ParseUserToken(u.Reveal() + "\n"); err != nil || got != u {
 		t.Errorf("user token: %v %v", got, err)
 	}
+
 	for _, s := range []string{fmt.Sprint(j), fmt.Sprint(u), fmt.Sprintf("%+v %s", u, j)} {
 		if strings.Contains(s, j.Secret) || strings.Contains(s, u.Secret) {
 			t.Errorf("%q contains a secret", s)
 		}
 	}
+
 	if !HashMatches(u.Hash(), u.Secret) || HashMatches(u.Hash(), "other") || HashMatches("", u.Secret) {
 		t.Error("HashMatches returned the wrong result")
 	}
 }
 
 func TestTokenErrors(t *testing.T) {
-	pin, id, secret := strings.Repeat("ab", 32), "t123", strings.Repeat("c", 48)
+	pin := strings.Repeat("ab", 32)
+	id := "t123"
+	secret := strings.Repeat("c", 48)
 	for in, want := range map[string]string{
 		"":                                   "token is empty",
 		"hello":                              "does not start with CJ1.",
@@ -44,6 +49,7 @@ func TestTokenErrors(t *testing.T) {
 			t.Errorf("%q: got %v, want %q", in, err, want)
 		}
 	}
+
 	for in, want := range map[string]string{
 		"":                              "token is empty",
 		"CJ1.a.b.c":                     "this is a join token",
@@ -68,6 +74,7 @@ func FuzzParseToken(f *testing.F) {
 		if j, err := ParseJoinToken(s); err == nil && j.Reveal() != strings.TrimSpace(s) {
 			t.Errorf("%q became %q", s, j.Reveal())
 		}
+
 		if u, err := ParseUserToken(s); err == nil && u.Reveal() != strings.TrimSpace(s) {
 			t.Errorf("%q became %q", s, u.Reveal())
 		}

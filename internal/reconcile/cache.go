@@ -58,7 +58,10 @@ func (a id) compare(b id) int {
 // NewCache returns an empty cache of kind k. Run fills it.
 func NewCache[O api.Any](c *client.Client, k *api.Kind[O], log hclog.Logger) *Cache[O] {
 	x := &Cache[O]{
-		kind: k, client: client.Of(c, k), log: log.Named(k.Plural), synced: make(chan struct{}),
+		kind:     k,
+		client:   client.Of(c, k),
+		log:      log.Named(k.Plural),
+		synced:   make(chan struct{}),
 		handlers: map[int]func(was, is O){},
 		objects:  map[id]O{},
 		indexed:  map[string]func(O) []string{},
@@ -67,6 +70,7 @@ func NewCache[O api.Any](c *client.Client, k *api.Kind[O], log hclog.Logger) *Ca
 	for name := range k.Indexes {
 		x.indexes[name] = map[string]map[id]O{}
 	}
+
 	return x
 }
 
@@ -84,6 +88,7 @@ func (c *Cache[O]) WaitForSync(ctx context.Context) error {
 func (c *Cache[O]) Get(namespace, name string) O {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	return c.objects[id{namespace, name}]
 }
 
@@ -97,6 +102,7 @@ func (c *Cache[O]) ByName() map[string]O { return c.list().byName() }
 func (c *Cache[O]) list() *sortedObjects[O] {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	l := c.listed.Load()
 	if l == nil {
 		l = &sortedObjects[O]{all: sorted(c.objects, nil)}
@@ -105,10 +111,12 @@ func (c *Cache[O]) list() *sortedObjects[O] {
 			for _, o := range l.all {
 				m[o.GetMeta().Name] = o
 			}
+
 			return m
 		})
 		c.listed.Store(l)
 	}
+
 	return l
 }
 
@@ -118,6 +126,7 @@ func (c *Cache[O]) All() iter.Seq[O] {
 	return func(yield func(O) bool) {
 		c.mu.RLock()
 		defer c.mu.RUnlock()
+
 		for _, o := range c.objects {
 			if !yield(o) {
 				return
@@ -131,8 +140,10 @@ func (c *Cache[O]) All() iter.Seq[O] {
 func (c *Cache[O]) getIndex(name string) map[string]map[id]O {
 	index, ok := c.indexes[name]
 	if !ok {
-		panic(fmt.Sprintf("cache of %s has no index %q: add it to Indexes of the kind, or call AddIndex first", c.kind.Plural, name))
+		panic(fmt.Sprintf("cache of %s has no index %q: add it to Indexes of the kind, or call AddIndex first",
+			c.kind.Plural, name))
 	}
+
 	return index
 }
 
@@ -141,6 +152,7 @@ func (c *Cache[O]) getIndex(name string) map[string]map[id]O {
 func (c *Cache[O]) By(index, namespace, value string) []O {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	return sorted(c.getIndex(index)[value], func(k id) bool { return namespace == "" || k.namespace == namespace })
 }
 
@@ -149,6 +161,7 @@ func (c *Cache[O]) By(index, namespace, value string) []O {
 func (c *Cache[O]) AddIndex(name string, values func(O) []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.indexed[name], c.indexes[name] = values, map[string]map[id]O{}
 	for k, o := range c.objects {
 		c.updateIndex(name, k, nil, values(o), o)
@@ -160,6 +173,7 @@ func (c *Cache[O]) AllBy(index, value string) iter.Seq[O] {
 	return func(yield func(O) bool) {
 		c.mu.RLock()
 		defer c.mu.RUnlock()
+
 		for _, o := range c.getIndex(index)[value] {
 			if !yield(o) {
 				return
@@ -172,6 +186,7 @@ func (c *Cache[O]) AllBy(index, value string) iter.Seq[O] {
 func (c *Cache[O]) Values(index string) []string {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+
 	return slices.Sorted(maps.Keys(c.getIndex(index)))
 }
 
@@ -182,11 +197,14 @@ func sorted[V any](m map[id]V, want func(id) bool) []V {
 			keys = append(keys, k)
 		}
 	}
+
 	slices.SortFunc(keys, id.compare)
+
 	out := make([]V, len(keys))
 	for i, k := range keys {
 		out[i] = m[k]
 	}
+
 	return out
 }
 
@@ -199,11 +217,14 @@ func (c *Cache[O]) WaitForRevision(ctx context.Context, revision int64) error {
 			c.mu.Unlock()
 			return nil
 		}
+
 		if c.waiting == nil {
 			c.waiting = make(chan struct{})
 		}
+
 		advanced := c.waiting
 		c.mu.Unlock()
+
 		select {
 		case <-advanced:
 		case <-ctx.Done():
@@ -219,12 +240,14 @@ func (c *Cache[O]) OnChange(f func(was, is O)) (stop func()) {
 	c.feed.Lock()
 	defer c.feed.Unlock()
 	n := c.next
+
 	c.next++
 	c.handlers[n] = f
 	var none O
 	for _, o := range c.List() {
 		f(none, o)
 	}
+
 	return func() {
 		c.feed.Lock()
 		defer c.feed.Unlock()
@@ -255,25 +278,31 @@ func (c *Cache[O]) Each() Source {
 
 // Run keeps the cache up to date until ctx ends, and then returns nil.
 func (c *Cache[O]) Run(ctx context.Context) error {
-	wait, from := minBackoff, int64(0)
+	wait := minBackoff
+	from := int64(0)
 	for ctx.Err() == nil {
 		err := c.watch(ctx, &wait, from)
 		if ctx.Err() != nil {
 			break
 		}
+
 		c.mu.RLock()
 		from = c.revision
 		c.mu.RUnlock()
+
 		if api.Is(err, api.Gone) {
 			from = 0
 		}
+
 		if from == 0 {
 			c.log.Warn("watch failed, listing all objects", "error", err, "retry_in", wait)
 		} else {
 			c.log.Debug("watch ended", "error", err, "retry_in", wait)
 		}
+
 		c.sleep(ctx, &wait)
 	}
+
 	return nil
 }
 
@@ -283,6 +312,7 @@ func (c *Cache[O]) sleep(ctx context.Context, wait *time.Duration) error {
 	t := time.NewTimer(*wait)
 	defer t.Stop()
 	*wait = min(2**wait, maxRelist)
+
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
@@ -299,25 +329,31 @@ func (c *Cache[O]) replace(items []O, revision int64) error {
 	c.mu.RLock()
 	behind := revision < c.revision
 	c.mu.RUnlock()
+
 	if behind {
 		return api.Errorf(api.Unready, "the server's data is older than the cache")
 	}
+
 	seen := make(map[id]bool, len(items))
 	for _, o := range items {
 		seen[idOf(o)] = true
 		c.apply(o)
 	}
+
 	for _, o := range c.List() {
 		if k := idOf(o); !seen[k] {
 			c.remove(k)
 		}
 	}
+
 	c.advance(revision)
+
 	select {
 	case <-c.synced:
 	default:
 		close(c.synced)
 	}
+
 	return nil
 }
 
@@ -330,7 +366,9 @@ func (c *Cache[O]) watch(ctx context.Context, wait *time.Duration, from int64) e
 		if err != nil {
 			return err
 		}
+
 		*wait = minBackoff
+
 		if listing {
 			switch ev.Type {
 			case api.EventPut:
@@ -341,10 +379,14 @@ func (c *Cache[O]) watch(ctx context.Context, wait *time.Duration, from int64) e
 				if err := c.replace(listed, ev.Revision); err != nil {
 					return err
 				}
-				listing, listed = false, nil
+
+				listing = false
+				listed = nil
 			}
+
 			continue
 		}
+
 		c.feed.Lock()
 		switch ev.Type {
 		case api.EventPut:
@@ -352,9 +394,11 @@ func (c *Cache[O]) watch(ctx context.Context, wait *time.Duration, from int64) e
 		case api.EventDelete:
 			c.remove(idOf(ev.Object))
 		}
+
 		c.advance(ev.ResumeFrom())
 		c.feed.Unlock()
 	}
+
 	return api.Errorf(api.Unready, "watch of %s ended", c.kind.Plural)
 }
 
@@ -362,11 +406,13 @@ func (c *Cache[O]) watch(ctx context.Context, wait *time.Duration, from int64) e
 func (c *Cache[O]) apply(o O) {
 	k := idOf(o)
 	c.mu.Lock()
+
 	was := c.objects[k]
 	if !was.IsNil() && was.GetMeta().Revision >= o.GetMeta().Revision {
 		c.mu.Unlock()
 		return // a list after an interrupted watch contains many unchanged objects
 	}
+
 	c.reindex(k, was, o)
 	c.objects[k] = o
 	c.mu.Unlock()
@@ -375,13 +421,16 @@ func (c *Cache[O]) apply(o O) {
 
 func (c *Cache[O]) remove(k id) {
 	c.mu.Lock()
+
 	was, had := c.objects[k]
 	var none O
 	if had {
 		c.reindex(k, was, none)
 		delete(c.objects, k)
 	}
+
 	c.mu.Unlock()
+
 	if had {
 		c.notify(was, none)
 	}
@@ -389,24 +438,30 @@ func (c *Cache[O]) remove(k id) {
 
 func (c *Cache[O]) reindex(k id, was, is O) {
 	c.listed.Store(nil)
+
 	for name, of := range c.kind.Indexes {
 		var before, after []string
 		if !was.IsNil() {
 			before = []string{of(was)}
 		}
+
 		if !is.IsNil() {
 			after = []string{of(is)}
 		}
+
 		c.updateIndex(name, k, before, after, is)
 	}
+
 	for name, of := range c.indexed {
 		var before, after []string
 		if !was.IsNil() {
 			before = of(was)
 		}
+
 		if !is.IsNil() {
 			after = of(is)
 		}
+
 		c.updateIndex(name, k, before, after, is)
 	}
 }
@@ -416,14 +471,18 @@ func (c *Cache[O]) reindex(k id, was, is O) {
 func (c *Cache[O]) updateIndex(name string, k id, before, after []string, is O) {
 	values := c.indexes[name]
 	for _, v := range before {
-		if delete(values[v], k); len(values[v]) == 0 {
+		delete(values[v], k)
+
+		if len(values[v]) == 0 {
 			delete(values, v)
 		}
 	}
+
 	for _, v := range after {
 		if values[v] == nil {
 			values[v] = map[id]O{}
 		}
+
 		values[v][k] = is
 	}
 }
@@ -439,6 +498,7 @@ func (c *Cache[O]) notify(was, is O) {
 func (c *Cache[O]) advance(revision int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if revision > c.revision {
 		c.revision = revision
 		if c.waiting != nil {

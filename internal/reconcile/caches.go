@@ -51,6 +51,7 @@ func NewCaches(c *client.Client, log hclog.Logger) *Caches {
 	all.Contents = addCache(all, c, api.Contents, log)
 	all.Tokens = addCache(all, c, api.Tokens, log)
 	all.AccessGroups = addCache(all, c, api.AccessGroups, log)
+
 	return all
 }
 
@@ -58,6 +59,7 @@ func NewCaches(c *client.Client, log hclog.Logger) *Caches {
 func addCache[O api.Any](all *Caches, c *client.Client, k *api.Kind[O], log hclog.Logger) *Cache[O] {
 	cache := NewCache(c, k, log)
 	all.runs = append(all.runs, cache.Run)
+
 	return cache
 }
 
@@ -67,7 +69,9 @@ func (c *Caches) Run(ctx context.Context) error {
 	for _, run := range c.runs {
 		wg.Go(func() { run(ctx) })
 	}
+
 	wg.Wait()
+
 	return nil
 }
 
@@ -82,9 +86,11 @@ type Written struct {
 func (w *Written) Note(ref api.Ref, revision int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.at == nil {
 		w.at = map[api.Ref]int64{}
 	}
+
 	w.at[ref] = max(w.at[ref], revision)
 }
 
@@ -92,6 +98,7 @@ func (w *Written) Note(ref api.Ref, revision int64) {
 func (w *Written) Of(ref api.Ref) int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	return w.at[ref]
 }
 

@@ -43,11 +43,14 @@ func (q *queue) schedule(r api.Ref, due time.Time) {
 		it = &item{ref: r, index: -1}
 		q.items[r] = it
 	}
+
 	switch {
 	case it.busy:
 		if !it.dirty || due.Before(it.due) {
-			it.dirty, it.due = true, due
+			it.dirty = true
+			it.due = due
 		}
+
 		return
 	case it.index < 0:
 		q.due.seq++
@@ -59,6 +62,7 @@ func (q *queue) schedule(r api.Ref, due time.Time) {
 	default:
 		return
 	}
+
 	q.wakeWorker()
 }
 
@@ -73,20 +77,27 @@ func (q *queue) wakeWorker() {
 func (q *queue) next(ctx context.Context) (api.Ref, error) {
 	for {
 		q.mu.Lock()
+
 		wait := time.Hour
 		if len(q.due.items) > 0 {
 			first := q.due.items[0]
-			if wait = time.Until(first.due); wait <= 0 {
+			wait = time.Until(first.due)
+			if wait <= 0 {
 				heap.Pop(&q.due)
 				first.busy = true
+
 				if len(q.due.items) > 0 {
 					q.wakeWorker() // wake another worker for the next item
 				}
+
 				q.mu.Unlock()
+
 				return first.ref, ctx.Err()
 			}
 		}
+
 		q.mu.Unlock()
+
 		t := time.NewTimer(wait)
 		select {
 		case <-ctx.Done():
@@ -95,6 +106,7 @@ func (q *queue) next(ctx context.Context) (api.Ref, error) {
 		case <-q.wake:
 		case <-t.C:
 		}
+
 		t.Stop()
 	}
 }
@@ -104,15 +116,19 @@ func (q *queue) next(ctx context.Context) (api.Ref, error) {
 func (q *queue) done(r api.Ref, requeueAfter time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	it := q.items[r]
-	it.busy, it.backoff = false, 0
+	it.busy = false
+	it.backoff = 0
 	if it.dirty {
 		it.dirty = false
 		q.schedule(r, it.due)
 	}
+
 	if requeueAfter > 0 {
 		q.schedule(r, time.Now().Add(requeueAfter))
 	}
+
 	if it.index < 0 {
 		delete(q.items, r)
 	}
@@ -125,9 +141,11 @@ func (q *queue) backOff(r api.Ref) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	it := q.items[r]
-	it.busy, it.dirty = false, false
+	it.busy = false
+	it.dirty = false
 	it.backoff = min(max(2*it.backoff, minBackoff), maxBackoff)
 	q.schedule(r, time.Now().Add(it.backoff))
+
 	return it.backoff
 }
 
@@ -138,7 +156,9 @@ type dueHeap struct {
 
 func (h *dueHeap) Len() int { return len(h.items) }
 func (h *dueHeap) Less(i, j int) bool {
-	a, b := h.items[i], h.items[j]
+	a := h.items[i]
+	b := h.items[j]
+
 	return a.due.Before(b.due) || a.due.Equal(b.due) && a.seq < b.seq
 }
 func (h *dueHeap) Swap(i, j int) {
@@ -156,6 +176,7 @@ func (h *dueHeap) Pop() any {
 	h.items[n] = nil
 	h.items = h.items[:n]
 	it.index = -1
+
 	return it
 }
 

@@ -49,9 +49,11 @@ func Signal(c <-chan struct{}, ref api.Ref) Source {
 	return Source{
 		synced: func(context.Context) error { return nil },
 		subscribe: func(enqueue func(api.Ref)) func() {
-			end, ended := make(chan struct{}), make(chan struct{})
+			end := make(chan struct{})
+			ended := make(chan struct{})
 			go func() {
 				defer close(ended)
+
 				for {
 					select {
 					case <-end:
@@ -61,6 +63,7 @@ func Signal(c <-chan struct{}, ref api.Ref) Source {
 					}
 				}
 			}()
+
 			return func() { close(end); <-ended }
 		},
 	}
@@ -79,16 +82,20 @@ func (l Loop) Run(ctx context.Context, log hclog.Logger) error {
 			return nil
 		}
 	}
+
 	q := newQueue()
 	for _, src := range l.Watch {
 		stop := src.subscribe(func(r api.Ref) { q.add(r, time.Now()) })
 		defer stop()
 	}
+
 	var wg sync.WaitGroup
 	for range max(l.Workers, 1) {
 		wg.Go(func() { l.runWorker(ctx, q, log) })
 	}
+
 	wg.Wait()
+
 	return nil
 }
 
@@ -98,14 +105,17 @@ func (l Loop) runWorker(ctx context.Context, q *queue, log hclog.Logger) {
 		if err != nil {
 			return
 		}
+
 		requeueAfter, err := l.reconcileOnce(ctx, ref)
 		if ctx.Err() != nil {
 			return
 		}
+
 		if err == nil {
 			q.done(ref, requeueAfter)
 			continue
 		}
+
 		d := q.backOff(ref)
 		// Expected: another writer was faster, or the cache was old.
 		if api.Is(err, api.Precondition) || api.Is(err, api.Conflict) {
@@ -124,5 +134,6 @@ func (l Loop) reconcileOnce(ctx context.Context, ref api.Ref) (requeueAfter time
 			err = errors.Join(err, fmt.Errorf("panic: %v\n%s", p, stack()))
 		}
 	}()
+
 	return l.Reconcile(ctx, ref)
 }

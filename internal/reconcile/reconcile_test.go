@@ -26,10 +26,12 @@ var nullLog = hclog.NewNullLogger()
 func bubble(t *testing.T, f func(ctx context.Context, h http.Handler)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
+
 		s, err := apiserver.Open(ctx, apiserver.Config{})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ended := make(chan struct{})
 		go func() { s.Run(ctx); close(ended) }()
 		f(ctx, s.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"}))
@@ -41,7 +43,9 @@ func bubble(t *testing.T, f func(ctx context.Context, h http.Handler)) {
 
 func newPod(name string) *api.Pod {
 	p := &api.Pod{Meta: api.Meta{Name: name, Namespace: "default"}}
-	p.Spec.App, p.Spec.Image = "web", "nginx:1"
+	p.Spec.App = "web"
+	p.Spec.Image = "nginx:1"
+
 	return p
 }
 
@@ -49,6 +53,7 @@ func names(pods []*api.Pod) (out []string) {
 	for _, p := range pods {
 		out = append(out, p.Meta.Name)
 	}
+
 	return out
 }
 
@@ -61,6 +66,7 @@ func TestCacheFollows(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			return p
 		}
 		create("a")
@@ -79,37 +85,48 @@ func TestCacheFollows(t *testing.T) {
 		run, stop := context.WithCancel(ctx)
 		done := make(chan struct{})
 		go func() { cache.Run(run); close(done) }()
+
 		if err := cache.WaitForSync(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		b := create("b")
 		if err := cache.WaitForRevision(ctx, b.Meta.Revision); err != nil {
 			t.Fatal(err)
 		}
+
 		if got := names(cache.By("app", "default", "web")); !slices.Equal(got, []string{"a", "b"}) {
 			t.Errorf("By returned %v", got)
 		}
+
 		if got := cache.By("app", "other", "web"); len(got) != 0 {
 			t.Errorf("By returned objects of another namespace: %v", names(got))
 		}
+
 		b.Status.Phase = api.PhaseRunning
 		pods.PutStatus(ctx, b)
 		pods.Finalize(ctx, "default", "a", "")
 		synctest.Wait()
-		if cache.Get("default", "a") != nil || cache.Get("default", "b").Status.Phase != api.PhaseRunning || len(cache.List()) != 1 {
+
+		if cache.Get("default", "a") != nil || cache.Get("default", "b").Status.Phase != api.PhaseRunning ||
+			len(cache.List()) != 1 {
 			t.Errorf("List returned %v", names(cache.List()))
 		}
+
 		if want := []string{"+a", "+b", "~b", "-a"}; !slices.Equal(calls, want) {
 			t.Errorf("handler calls: %v, want %v", calls, want)
 		}
+
 		// A new handler gets all existing objects.
 		late := 0
 		cache.OnChange(func(was, is *api.Pod) { late++ })()
 		create("c")
 		synctest.Wait()
+
 		if late != 1 {
 			t.Errorf("a removed handler was called %d times", late)
 		}
+
 		stop()
 		<-done
 	})
@@ -122,22 +139,29 @@ func TestIndexWithManyValues(t *testing.T) {
 		for _, r := range p.Meta.Labels["letters"] {
 			out = append(out, string(r))
 		}
+
 		return out
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		cache := NewCache(client.InProcess(http.NotFoundHandler()), api.Pods, nullLog)
 		cache.AddIndex("early", letters)
+
 		for i := range rapid.IntRange(1, 30).Draw(t, "changes") {
 			p := newPod(rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "name"))
 			if rapid.Bool().Draw(t, "remove") {
 				cache.remove(id{p.Meta.Namespace, p.Meta.Name})
 				continue
 			}
+
 			p.Meta.Revision = int64(i + 1)
-			p.Meta.Labels = map[string]string{"letters": rapid.SampledFrom([]string{"", "x", "y", "xy", "yy"}).Draw(t, "letters")}
+			p.Meta.Labels = map[string]string{
+				"letters": rapid.SampledFrom([]string{"", "x", "y", "xy", "yy"}).Draw(t, "letters"),
+			}
 			cache.apply(p)
 		}
+
 		cache.AddIndex("late", letters)
+
 		for _, letter := range []string{"x", "y"} {
 			var want []*api.Pod
 			for _, p := range cache.List() {
@@ -145,10 +169,12 @@ func TestIndexWithManyValues(t *testing.T) {
 					want = append(want, p)
 				}
 			}
+
 			for _, index := range []string{"early", "late"} {
 				if got := cache.By(index, "", letter); !slices.Equal(got, want) {
 					t.Fatalf("%s index of %s: %v, want %v", index, letter, names(got), names(want))
 				}
+
 				if got := slices.Collect(cache.AllBy(index, letter)); len(got) != len(want) {
 					t.Fatalf("%s index yields %v for %s, want %v", index, names(got), letter, names(want))
 				}
@@ -172,14 +198,18 @@ func TestUnknownIndexPanics(t *testing.T) {
 
 func TestCacheRejectsOlderList(t *testing.T) {
 	cache := NewCache(client.InProcess(http.NotFoundHandler()), api.Pods, nullLog)
-	a, b := newPod("a"), newPod("b")
+
+	a := newPod("a")
+	b := newPod("b")
 	a.Meta.Revision, b.Meta.Revision = 3, 7
 	if err := cache.replace([]*api.Pod{a, b}, 8); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := cache.replace([]*api.Pod{a}, 5); !api.Is(err, api.Unready) {
 		t.Errorf("an older list was accepted: %v", err)
 	}
+
 	if got := names(cache.List()); !slices.Equal(got, []string{"a", "b"}) {
 		t.Errorf("the cache contains %v", got)
 	}
@@ -198,22 +228,27 @@ func TestCacheListsAgain(t *testing.T) {
 					http.Error(w, "gone", http.StatusGone)
 					return
 				}
+
 				ctx, cancel := context.WithCancel(r.Context())
 				mu.Lock()
 				cut = cancel
 				mu.Unlock()
 				r = r.WithContext(ctx)
 			}
+
 			if broken.Load() && r.Method == http.MethodGet {
 				http.Error(w, "down", http.StatusServiceUnavailable)
 				return
 			}
+
 			h.ServeHTTP(w, r)
 		}))
+
 		pods := client.Of(c, api.Pods)
 		for _, name := range []string{"a", "b"} {
 			pods.Create(ctx, newPod(name))
 		}
+
 		cache := NewCache(c, api.Pods, nullLog)
 		calls := map[string]int{}
 		cache.OnChange(func(was, is *api.Pod) {
@@ -235,17 +270,22 @@ func TestCacheListsAgain(t *testing.T) {
 		pods.Finalize(ctx, "default", "a", "")
 		pods.Create(ctx, newPod("c"))
 		time.Sleep(time.Minute)
+
 		if cache.Get("default", "c") != nil {
 			t.Fatal("the cache is up to date without a watch")
 		}
+
 		broken.Store(false)
 		time.Sleep(3 * time.Second)
+
 		if got := names(cache.List()); !slices.Equal(got, []string{"b", "c"}) {
 			t.Errorf("the cache contains %v", got)
 		}
+
 		if fmt.Sprint(calls) != "map[-a:1 a:1 b:1 c:1]" {
 			t.Errorf("handler calls: %v", calls)
 		}
+
 		stop()
 		<-done
 	})
@@ -255,6 +295,7 @@ func TestWaitForRevisionStopsWithContext(t *testing.T) {
 	cache := NewCache(client.InProcess(http.NotFoundHandler()), api.Pods, nullLog)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
+
 	if err := cache.WaitForRevision(ctx, 5); !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
@@ -285,24 +326,30 @@ func runLoop(t *testing.T, workers int, f Func, drive func(enqueue func(api.Ref)
 
 func TestLoopRunsObjectOnlyOnceAtATime(t *testing.T) {
 	var mu sync.Mutex
-	running, runs, most := map[api.Ref]int{}, map[api.Ref]int{}, 0
+	running := map[api.Ref]int{}
+	runs := map[api.Ref]int{}
+	most := 0
 	runLoop(t, 3, func(ctx context.Context, r api.Ref) (time.Duration, error) {
 		mu.Lock()
+
 		running[r]++
 		runs[r]++
 		if running[r] > 1 {
 			t.Errorf("%s is reconciled twice at the same time", r)
 		}
+
 		total := 0
 		for _, n := range running {
 			total += n
 		}
+
 		most = max(most, total)
 		mu.Unlock()
 		time.Sleep(time.Second)
 		mu.Lock()
 		running[r]--
 		mu.Unlock()
+
 		return 0, nil
 	}, func(enqueue func(api.Ref)) {
 		for range 10 {
@@ -310,10 +357,13 @@ func TestLoopRunsObjectOnlyOnceAtATime(t *testing.T) {
 				enqueue(ref(name))
 				enqueue(ref(name))
 			}
+
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		time.Sleep(time.Minute)
 	})
+
 	for _, name := range []string{"a", "b", "c", "d"} {
 		// Each object runs at least once after it was last enqueued. Earlier requests are
 		// merged.
@@ -321,6 +371,7 @@ func TestLoopRunsObjectOnlyOnceAtATime(t *testing.T) {
 			t.Errorf("%s ran %d times", name, n)
 		}
 	}
+
 	if most != 3 {
 		t.Errorf("%d objects at the same time, want 3", most)
 	}
@@ -334,9 +385,11 @@ func TestLoopBackoff(t *testing.T) {
 		if len(at) == 4 {
 			panic("a bug")
 		}
+
 		if len(at) < 6 {
 			return 0, errors.New("not yet")
 		}
+
 		return 10 * time.Second, nil
 	}, func(enqueue func(api.Ref)) {
 		start = time.Now()
@@ -344,7 +397,9 @@ func TestLoopBackoff(t *testing.T) {
 		time.Sleep(30 * time.Second)
 	})
 	ms := func(n int) time.Duration { return time.Duration(n) * time.Millisecond }
-	if want := []time.Duration{0, ms(50), ms(150), ms(350), ms(750), ms(1550), ms(11550), ms(21550)}; !slices.Equal(at, want) {
+
+	want := []time.Duration{0, ms(50), ms(150), ms(350), ms(750), ms(1550), ms(11550), ms(21550)}
+	if !slices.Equal(at, want) {
 		t.Errorf("ran at %v, want %v", at, want)
 	}
 }
@@ -357,16 +412,20 @@ func TestQueueKeepsEarliestTime(t *testing.T) {
 		q.add(ref("soon"), now.Add(2*time.Second))
 		q.add(ref("late"), now.Add(time.Second)) // an earlier time replaces the old one
 		q.add(ref("soon"), now.Add(time.Minute)) // a later time is ignored
+
 		for _, want := range []string{"late", "soon"} {
 			got, err := q.next(t.Context())
 			if err != nil || got != ref(want) {
 				t.Errorf("got %v, want %s", got, want)
 			}
+
 			q.done(got, 0)
 		}
+
 		if len(q.items) != 0 {
 			t.Errorf("%d refs remain in the queue", len(q.items))
 		}
+
 		if d := time.Since(now); d != 2*time.Second {
 			t.Errorf("took %s", d)
 		}

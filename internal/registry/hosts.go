@@ -50,6 +50,7 @@ type Resolver struct {
 func (c *Client) NewResolver(as Credentials) *Resolver {
 	r := &Resolver{client: c, as: as}
 	r.Resolver = docker.NewResolver(docker.ResolverOptions{Hosts: r.listHosts})
+
 	return r
 }
 
@@ -58,36 +59,48 @@ func (c *Client) NewResolver(as Credentials) *Resolver {
 func (r *Resolver) listHosts(registry string) ([]docker.RegistryHost, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.hosts != nil && r.registry == registry {
 		return r.hosts, nil
 	}
+
 	own := registry
 	if registry == "docker.io" {
 		own = "registry-1.docker.io"
 	}
+
 	// Mirrors and the targets of redirects do not get the credentials.
 	credentials := func(host string) (string, string, error) {
 		if host != own {
 			return "", "", nil
 		}
+
 		return r.as.Username, r.as.Password, nil
 	}
 	dir, err := config.HostDirFromRoot(r.client.dir)(registry)
 	if r.client.dir == "" || errdefs.IsNotFound(err) {
-		r.registry, r.file, r.endpoints = registry, "", nil
+		r.registry = registry
+		r.file = ""
+		r.endpoints = nil
 		r.hosts, err = docker.ConfigureDefaultRegistries(
 			docker.WithClient(r.client.http), docker.WithPlainHTTP(docker.MatchLocalhost),
-			docker.WithAuthorizer(docker.NewDockerAuthorizer(docker.WithAuthClient(r.client.http), docker.WithAuthCreds(credentials))),
+			docker.WithAuthorizer(
+				docker.NewDockerAuthorizer(docker.WithAuthClient(r.client.http), docker.WithAuthCreds(credentials)),
+			),
 		)(registry)
+
 		return r.hosts, err
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	file := filepath.Join(dir, hostsFile)
 	if err := checkHostsFile(file); err != nil {
 		return nil, err
 	}
+
 	hosts, err := config.ConfigureHosts(context.Background(), config.HostOptions{
 		HostDir:      func(string) (string, error) { return dir, nil },
 		Credentials:  credentials,
@@ -96,12 +109,21 @@ func (r *Resolver) listHosts(registry string) ([]docker.RegistryHost, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
+
 	if last := hosts[len(hosts)-1]; filepath.Base(dir) != defaultFor {
 		own = last.Host // the operator has declared where this registry is
 	}
-	r.registry, r.file, r.endpoints = registry, file, nil
+
+	r.registry = registry
+	r.file = file
+	r.endpoints = nil
 	for i := range hosts {
-		e := &endpoint{url: hosts[i].Scheme + "://" + hosts[i].Host, isMirror: i < len(hosts)-1, transport: hosts[i].Client.Transport, authorizer: hosts[i].Authorizer}
+		e := &endpoint{
+			url:        hosts[i].Scheme + "://" + hosts[i].Host,
+			isMirror:   i < len(hosts)-1,
+			transport:  hosts[i].Client.Transport,
+			authorizer: hosts[i].Authorizer,
+		}
 		_, project, _ := strings.Cut(hosts[i].Path, "/v2/")
 		e.isRenamed = project != ""
 		recorded := *hosts[i].Client
@@ -109,7 +131,9 @@ func (r *Resolver) listHosts(registry string) ([]docker.RegistryHost, error) {
 		hosts[i].Client, hosts[i].Authorizer = &recorded, e
 		r.endpoints = append(r.endpoints, e)
 	}
+
 	r.hosts = hosts
+
 	return hosts, nil
 }
 
@@ -120,10 +144,12 @@ func (c *Client) SettingsTime(registry string) time.Time {
 	if c.dir == "" || err != nil {
 		return time.Time{}
 	}
+
 	file, err := os.Stat(filepath.Join(dir, hostsFile))
 	if err != nil {
 		return time.Time{}
 	}
+
 	return file.ModTime()
 }
 
@@ -131,11 +157,14 @@ func (c *Client) SettingsTime(registry string) time.Time {
 // containerd derives the clients of the hosts from that one, and then sets their dial_timeout.
 func setTimeoutsOnce() config.UpdateClientFunc {
 	done := false
+
 	return func(c *http.Client) error {
 		if t, ok := c.Transport.(*http.Transport); ok && !done {
 			setTimeouts(t)
 		}
+
 		done = true
+
 		return nil
 	}
 }
@@ -143,9 +172,11 @@ func setTimeoutsOnce() config.UpdateClientFunc {
 // Explain returns why a pull with the resolver failed. If the registry has settings, and no host
 // has returned the image, the message has the problem of each host, and the file.
 func (r *Resolver) Explain(err error) *Error {
-	t, isOutage := *ClassifyError(err), true
+	t := *ClassifyError(err)
+	isOutage := true
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	var failures []string
 	for _, e := range r.endpoints {
 		switch problem, succeeded := e.lastResult(); {
@@ -157,10 +188,12 @@ func (r *Resolver) Explain(err error) *Error {
 			failures = append(failures, e.describe()+": "+problem.Message)
 		}
 	}
+
 	if len(failures) > 0 {
 		t.Unreachable = isOutage // otherwise a mirror may have other images
 		t.Message = strings.Join(failures, "; ") + " (set in " + r.file + ")"
 	}
+
 	return &t
 }
 
@@ -183,6 +216,7 @@ func (e *endpoint) describe() string {
 	if e.isMirror {
 		return "mirror " + e.url
 	}
+
 	return e.url
 }
 
@@ -191,6 +225,7 @@ func (e *endpoint) describe() string {
 func (e *endpoint) lastResult() (problem *Error, succeeded bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	return e.problem, e.succeeded
 }
 
@@ -199,13 +234,17 @@ func (e *endpoint) RoundTrip(req *http.Request) (*http.Response, error) {
 	e.mu.Lock()
 	outage := e.outage
 	e.mu.Unlock()
+
 	if outage != nil && e.isMirror {
 		return nil, outage
 	}
+
 	resp, err := e.transport.RoundTrip(req)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.problem, e.outage = nil, err
+
+	e.problem = nil
+	e.outage = err
 	switch {
 	case err != nil:
 		e.problem = ClassifyError(err)
@@ -216,7 +255,9 @@ func (e *endpoint) RoundTrip(req *http.Request) (*http.Response, error) {
 	case resp.StatusCode >= http.StatusBadRequest:
 		e.problem = &Error{Message: "responded with " + resp.Status}
 	}
+
 	e.succeeded = e.problem == nil
+
 	return resp, err
 }
 
@@ -225,6 +266,7 @@ func (e *endpoint) Authorize(ctx context.Context, req *http.Request) error {
 	if e.isRenamed {
 		ctx = withoutValues{ctx}
 	}
+
 	return e.recordAuth(e.authorizer.Authorize(ctx, req))
 }
 
@@ -244,8 +286,10 @@ func (e *endpoint) recordAuth(err error) error {
 	if err != nil {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.problem, e.succeeded = ClassifyError(err), false
+		e.problem = ClassifyError(err)
+		e.succeeded = false
 	}
+
 	return err
 }
 
@@ -268,9 +312,11 @@ func checkHostsFile(path string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // the directory may have only certificates
 	}
+
 	if err != nil {
 		return err
 	}
+
 	var f struct {
 		hostSettings
 		Server string                  `toml:"server"`
@@ -282,29 +328,36 @@ func checkHostsFile(path string) error {
 			line, _ := unknown.Errors[0].Position()
 			return fmt.Errorf("%s:%d: unknown setting %s", path, line, strings.Join(unknown.Errors[0].Key(), "."))
 		}
+
 		if invalid, ok := errors.AsType[*toml.DecodeError](err); ok {
 			line, _ := invalid.Position()
 			return fmt.Errorf("%s:%d: %w", path, line, err)
 		}
+
 		return fmt.Errorf("%s: %w", path, err)
 	}
+
 	if f.Server != "" {
 		if err := checkHostURL(f.Server); err != nil {
 			return fmt.Errorf("%s: server %w", path, err)
 		}
 	}
+
 	if err := f.check(); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
+
 	for host, settings := range f.Host {
 		err := checkHostURL(host)
 		if err == nil {
 			err = settings.check()
 		}
+
 		if err != nil {
 			return fmt.Errorf("%s: host %q: %w", path, host, err)
 		}
 	}
+
 	return nil
 }
 
@@ -312,9 +365,11 @@ func checkHostURL(text string) error {
 	if !strings.HasPrefix(text, "http") {
 		text = "https://" + text
 	}
+
 	if u, err := url.Parse(text); err != nil || u.Host == "" {
 		return fmt.Errorf("must be a URL such as https://mirror.example:5000, got %q", text)
 	}
+
 	return nil
 }
 
@@ -325,9 +380,11 @@ func (s hostSettings) check() error {
 			return fmt.Errorf("capabilities must be pull, resolve, push or referrers, got %q", c)
 		}
 	}
+
 	if _, err := time.ParseDuration(s.DialTimeout); s.DialTimeout != "" && err != nil {
 		return fmt.Errorf("dial_timeout must be a duration such as 2s, got %q", s.DialTimeout)
 	}
+
 	for name, value := range map[string]any{"ca": s.CA, "client": s.Client} {
 		switch value.(type) {
 		case nil, string, []any:
@@ -335,6 +392,7 @@ func (s hostSettings) check() error {
 			return fmt.Errorf("%s must be a file or a list of files, got %v", name, value)
 		}
 	}
+
 	return nil
 }
 

@@ -21,33 +21,40 @@ import (
 // writeHosts writes the hosts.toml of a registry below dir.
 func writeHosts(t *testing.T, dir, registry, text string) (path string) {
 	t.Helper()
+
 	path = filepath.Join(dir, registry, hostsFile)
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	return path
 }
 
 // closedPort returns an address of loopback on which nothing listens.
 func closedPort(t *testing.T) string {
 	t.Helper()
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	return l.Addr().String()
 }
 
 func clientWith(t *testing.T, dir string) *Client {
 	t.Helper()
+
 	c, err := New(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return c
 }
 
@@ -55,33 +62,56 @@ func clientWith(t *testing.T, dir string) *Client {
 // which does not respond or lacks the image is skipped, and that changes of the file apply to
 // the next request.
 func TestMirrors(t *testing.T) {
-	dir, empty, mirror, own := t.TempDir(), serve(t, ""), serve(t, ""), serve(t, "")
-	inMirror, inOwn := push(t, mirror+"/team/web:1", Credentials{}), push(t, own+"/team/web:1", Credentials{})
+	dir := t.TempDir()
+	empty := serve(t, "")
+	mirror := serve(t, "")
+	own := serve(t, "")
+
+	inMirror := push(t, mirror+"/team/web:1", Credentials{})
+	inOwn := push(t, own+"/team/web:1", Credentials{})
 	c := clientWith(t, dir)
 	for _, hosts := range []struct{ text, want string }{
 		{fmt.Sprintf("server = \"http://%s\"\n", own), inOwn},
-		{fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n[host.\"http://%s\"]\n[host.\"http://%s\"]\n", own, closedPort(t), empty, mirror), inMirror},
+		{
+			fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n[host.\"http://%s\"]\n[host.\"http://%s\"]\n",
+				own, closedPort(t), empty, mirror),
+			inMirror,
+		},
 		{fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n", own, empty), inOwn},
-		{fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\ncapabilities = [\"pull\"]\n", own, mirror), inOwn}, // may not resolve tags
+		// may not resolve tags
+		{fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\ncapabilities = [\"pull\"]\n", own, mirror), inOwn},
 	} {
 		writeHosts(t, dir, "shop.example", hosts.text)
-		if got, err := c.ResolveDigest(t.Context(), "shop.example/team/web:1", Credentials{}); err != nil || got != hosts.want {
+
+		got, err := c.ResolveDigest(t.Context(), "shop.example/team/web:1", Credentials{})
+		if err != nil || got != hosts.want {
 			t.Errorf("with\n%s%s, %v, want %s", hosts.text, got, err, hosts.want)
 		}
 	}
+
 	writeHosts(t, dir, defaultFor, fmt.Sprintf("[host.\"http://%s\"]\n", mirror))
-	if got, err := c.ResolveDigest(t.Context(), "other.example/team/web:1", Credentials{}); err != nil || got != inMirror {
+
+	got, err := c.ResolveDigest(t.Context(), "other.example/team/web:1", Credentials{})
+	if err != nil || got != inMirror {
 		t.Errorf("with a mirror for all registries: %s, %v", got, err)
 	}
 }
 
 // TestMirrorErrors checks that the error has each host with its own problem, and the file.
 func TestMirrorErrors(t *testing.T) {
-	dir, closed, empty, private := t.TempDir(), closedPort(t), serve(t, ""), serve(t, "sesame")
-	path := writeHosts(t, dir, "shop.example", fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n[host.\"http://%s\"]\n", empty, closed, private))
+	dir := t.TempDir()
+	closed := closedPort(t)
+	empty := serve(t, "")
+
+	private := serve(t, "sesame")
+	path := writeHosts(t, dir, "shop.example",
+		fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n[host.\"http://%s\"]\n", empty, closed, private))
 	_, err := clientWith(t, dir).ResolveDigest(t.Context(), "shop.example/team/web:1", Credentials{})
 	for _, part := range []string{
-		"mirror http://" + closed + ": dial tcp " + closed, "mirror http://" + private + ": " + accessDenied, "; http://" + empty + ": " + notFound, "(set in " + path + ")",
+		"mirror http://" + closed + ": dial tcp " + closed,
+		"mirror http://" + private + ": " + accessDenied,
+		"; http://" + empty + ": " + notFound,
+		"(set in " + path + ")",
 	} {
 		if err == nil || !strings.Contains(err.Error(), part) {
 			t.Errorf("the error has no %q: %v", part, err)
@@ -92,7 +122,9 @@ func TestMirrorErrors(t *testing.T) {
 // TestRegistryDecidesOverMirrors checks that an image counts as missing or private only if the
 // registry itself has said so, and not a mirror. It is an outage only if no host responds.
 func TestRegistryDecidesOverMirrors(t *testing.T) {
-	empty, private, closed := serve(t, ""), serve(t, "sesame"), closedPort(t)
+	empty := serve(t, "")
+	private := serve(t, "sesame")
+	closed := closedPort(t)
 	for _, c := range []struct {
 		mirror, own string
 		want        Error
@@ -104,10 +136,13 @@ func TestRegistryDecidesOverMirrors(t *testing.T) {
 		{closed, private, Error{Denied: true}},
 	} {
 		dir := t.TempDir()
-		writeHosts(t, dir, "shop.example", fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n", c.own, c.mirror))
+		writeHosts(t, dir, "shop.example",
+			fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n", c.own, c.mirror))
+
 		_, err := clientWith(t, dir).ResolveDigest(t.Context(), "shop.example/team/web:1", Credentials{})
 		got := *ClassifyError(err)
-		if got.Message = ""; got != c.want {
+		got.Message = ""
+		if got != c.want {
 			t.Errorf("%v is %+v, want %+v", err, got, c.want)
 		}
 	}
@@ -116,13 +151,17 @@ func TestRegistryDecidesOverMirrors(t *testing.T) {
 // TestErrorAfterMissingMirror checks that an error on the node, such as a full disk, is not replaced
 // by that of a mirror which lacks the image, if the registry has returned it.
 func TestErrorAfterMissingMirror(t *testing.T) {
-	dir, empty, own := t.TempDir(), serve(t, ""), serve(t, "")
+	dir := t.TempDir()
+	empty := serve(t, "")
+	own := serve(t, "")
 	push(t, own+"/team/web:1", Credentials{})
 	writeHosts(t, dir, "shop.example", fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n", own, empty))
+
 	r := clientWith(t, dir).NewResolver(Credentials{})
 	if _, _, err := r.Resolve(t.Context(), "shop.example/team/web:1"); err != nil {
 		t.Fatal(err)
 	}
+
 	const full = "write layer: no space left on device"
 	if got := r.Explain(errors.New(full)).Message; got != full {
 		t.Errorf("the error is %q, want %q", got, full)
@@ -138,33 +177,44 @@ func TestCredentialsStayWithTheirRegistry(t *testing.T) {
 	curious := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
+
 		if user, _, ok := r.BasicAuth(); ok {
 			got = append(got, user)
 		}
+
 		w.Header().Set("WWW-Authenticate", `Basic realm="here"`)
 		w.WriteHeader(http.StatusUnauthorized)
 	}))
 	defer curious.Close()
+
 	own := serve(t, "sesame")
 	ada := Credentials{"ada", "sesame"}
 	digest := push(t, own+"/team/web:1", ada)
 	for _, c := range []struct{ registry, text, want string }{
 		{"shop.example", fmt.Sprintf("server = \"http://%s\"\n[host.%q]\n", own, curious.URL), ""},
-		{"shop.example", fmt.Sprintf("server = \"http://%s\"\n[host.%q.header]\nAuthorization = \"Basic bWlycm9yOnB3\"\n", own, curious.URL), "mirror"},
+		{
+			"shop.example",
+			fmt.Sprintf("server = \"http://%s\"\n[host.%q.header]\nAuthorization = \"Basic bWlycm9yOnB3\"\n",
+				own, curious.URL),
+			"mirror",
+		},
 		{defaultFor, fmt.Sprintf("server = %q\n", curious.URL), ""},
 	} {
 		got = nil
 		dir := t.TempDir()
 		writeHosts(t, dir, c.registry, c.text)
+
 		resolved, err := clientWith(t, dir).ResolveDigest(t.Context(), "shop.example/team/web:1", ada)
 		if c.registry != defaultFor && (err != nil || resolved != digest) {
 			t.Errorf("with\n%s%s, %v", c.text, resolved, err)
 		}
+
 		for _, user := range got {
 			if user != c.want {
 				t.Errorf("with\n%sthe mirror got the credentials of %s", c.text, user)
 			}
 		}
+
 		if c.want != "" && len(got) == 0 {
 			t.Errorf("with\n%sthe mirror got no credentials", c.text)
 		}
@@ -189,6 +239,7 @@ func TestAnonymousToken(t *testing.T) {
 	}))
 	defer hub.Close()
 	url = hub.URL
+
 	image := strings.TrimPrefix(url, "http://") + "/team/web:1"
 	want := push(t, image, Credentials{})
 	if got, err := client(t).ResolveDigest(t.Context(), image, Credentials{}); err != nil || got != want {
@@ -209,8 +260,10 @@ func TestTokenOfRenamedImage(t *testing.T) {
 				http.Error(w, "denied", http.StatusForbidden)
 				return
 			}
+
 			fmt.Fprint(w, `{"token":"visitor"}`)
-		case r.Method == http.MethodHead && strings.Contains(r.URL.Path, "/manifests/") && r.Header.Get("Authorization") != "Bearer visitor":
+		case r.Method == http.MethodHead && strings.Contains(r.URL.Path, "/manifests/") &&
+			r.Header.Get("Authorization") != "Bearer visitor":
 			w.Header().Set("WWW-Authenticate", `Bearer realm="`+url+`/token",service="mirror",scope="`+scope+`"`)
 			w.WriteHeader(http.StatusUnauthorized)
 		default:
@@ -225,7 +278,9 @@ func TestTokenOfRenamedImage(t *testing.T) {
 [host."`+url+`/v2/cache/hub"]
 override_path = true
 `)
-	if got, err := clientWith(t, dir).ResolveDigest(t.Context(), "hub.example/team/web:1", Credentials{}); err != nil || got != want {
+
+	got, err := clientWith(t, dir).ResolveDigest(t.Context(), "hub.example/team/web:1", Credentials{})
+	if err != nil || got != want {
 		t.Errorf("%s, %v, want %s", got, err, want)
 	}
 }
@@ -240,16 +295,22 @@ func TestCompanyCA(t *testing.T) {
 	dir := t.TempDir()
 	hosts := fmt.Sprintf("server = %q\n", s.URL)
 	writeHosts(t, dir, "shop.example", hosts)
+
 	c := clientWith(t, dir)
-	if _, err := c.ResolveDigest(t.Context(), "shop.example/web:1", Credentials{}); err == nil || !strings.Contains(err.Error(), "certificate signed by unknown authority") {
+	_, err := c.ResolveDigest(t.Context(), "shop.example/web:1", Credentials{})
+	if err == nil || !strings.Contains(err.Error(), "certificate signed by unknown authority") {
 		t.Errorf("without the CA: %v", err)
 	}
+
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})
 	if err := os.WriteFile(filepath.Join(dir, "shop.example", "company.crt"), ca, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	writeHosts(t, dir, "shop.example", hosts+"ca = \"company.crt\"\n")
-	if _, err := c.ResolveDigest(t.Context(), "shop.example/web:1", Credentials{}); err == nil || !strings.Contains(err.Error(), notFound) {
+
+	_, err = c.ResolveDigest(t.Context(), "shop.example/web:1", Credentials{})
+	if err == nil || !strings.Contains(err.Error(), notFound) {
 		t.Errorf("with the CA: %v, want %q", err, notFound)
 	}
 }

@@ -39,8 +39,10 @@ func New(dir string) (*Client, error) {
 	if err := log.SetLevel("fatal"); err != nil {
 		return nil, err
 	}
+
 	t := http.DefaultTransport.(*http.Transport).Clone()
 	setTimeouts(t)
+
 	return &Client{http: &http.Client{Transport: t}, dir: dir}, nil
 }
 
@@ -50,11 +52,14 @@ func (c *Client) ResolveDigest(ctx context.Context, name string, as Credentials)
 	if err != nil {
 		return "", &Error{Message: err.Error()}
 	}
+
 	r := c.NewResolver(as)
+
 	_, desc, err := r.Resolve(ctx, ref.String())
 	if err != nil {
 		return "", r.Explain(err)
 	}
+
 	return desc.Digest.String(), nil
 }
 
@@ -65,6 +70,7 @@ func Normalize(name string) (reference.Named, error) {
 	if err != nil {
 		return nil, fmt.Errorf("image %q: %w", name, err)
 	}
+
 	return ref, nil
 }
 
@@ -88,11 +94,13 @@ func ClassifyError(err error) *Error {
 	if t, ok := errors.AsType[*Error](err); ok {
 		return t
 	}
+
 	status, unexpected := errors.AsType[remoteerrors.ErrUnexpectedStatus](err)
 	dns, unresolved := errors.AsType[*net.DNSError](err)
 	op, unreachable := errors.AsType[*net.OpError](err)
 	switch {
-	case errors.Is(err, docker.ErrInvalidAuthorization), unexpected && (status.StatusCode == http.StatusUnauthorized || status.StatusCode == http.StatusForbidden):
+	case errors.Is(err, docker.ErrInvalidAuthorization),
+		unexpected && (status.StatusCode == http.StatusUnauthorized || status.StatusCode == http.StatusForbidden):
 		return &Error{Denied: true, Message: accessDenied}
 	case errdefs.IsNotFound(err):
 		return &Error{NotFound: true, Message: notFound}
@@ -103,5 +111,6 @@ func ClassifyError(err error) *Error {
 	case errors.Is(err, context.DeadlineExceeded):
 		return &Error{Unreachable: true, Message: "the registry did not respond in time"}
 	}
+
 	return &Error{Message: err.Error()}
 }

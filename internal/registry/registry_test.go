@@ -32,6 +32,7 @@ func TestNormalize(t *testing.T) {
 			t.Errorf("%s: %v %v", name, got, err)
 		}
 	}
+
 	if _, err := Normalize("NGINX:"); err == nil {
 		t.Error("the invalid name NGINX: was accepted")
 	}
@@ -46,11 +47,14 @@ func serve(t *testing.T, password string) (host string) {
 		if u, p, _ := r.BasicAuth(); password != "" && (u != "ada" || p != password) {
 			w.Header().Set("WWW-Authenticate", `Basic realm="here"`)
 			http.Error(w, "you sent "+r.Header.Get("Authorization"), http.StatusUnauthorized)
+
 			return
 		}
+
 		h.ServeHTTP(w, r)
 	}))
 	t.Cleanup(s.Close)
+
 	return strings.TrimPrefix(s.URL, "http://")
 }
 
@@ -59,37 +63,48 @@ func push(t *testing.T, image string, as Credentials) (digest string) {
 	t.Helper()
 	host, rest, _ := strings.Cut(image, "/")
 	repository, tag, _ := strings.Cut(rest, ":")
-	body := fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"manifests":[],"annotations":{"of":%q}}`, v1.MediaTypeImageIndex, rand.Text())
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "http://"+host+"/v2/"+repository+"/manifests/"+tag, strings.NewReader(body))
+	body := fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"manifests":[],"annotations":{"of":%q}}`,
+		v1.MediaTypeImageIndex, rand.Text())
+
+	req, err := http.NewRequestWithContext(
+		t.Context(), http.MethodPut, "http://"+host+"/v2/"+repository+"/manifests/"+tag, strings.NewReader(body),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	req.Header.Set("Content-Type", v1.MediaTypeImageIndex)
 	req.SetBasicAuth(as.Username, as.Password)
+
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode != http.StatusCreated {
 		t.Fatal(resp.Status)
 	}
+
 	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(body)))
 }
 
 func client(t *testing.T) *Client {
 	t.Helper()
+
 	c, err := New("")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return c
 }
 
 // TestResolveDigest checks that a tag resolves to its current digest, and a digest to
 // itself.
 func TestResolveDigest(t *testing.T) {
-	c, image := client(t), serve(t, "")+"/team/web:1"
+	c := client(t)
+	image := serve(t, "") + "/team/web:1"
 	for range 2 {
 		want := push(t, image, Credentials{})
 		for _, ref := range []string{image, image + "@" + want} {
@@ -98,8 +113,10 @@ func TestResolveDigest(t *testing.T) {
 			}
 		}
 	}
+
 	_, err := c.ResolveDigest(t.Context(), strings.Replace(image, "web", "nope", 1), Credentials{})
-	if registryErr, ok := errors.AsType[*Error](err); !ok || registryErr.Denied || registryErr.Unreachable || registryErr.Message != "the registry has no such image" {
+	registryErr, ok := errors.AsType[*Error](err)
+	if !ok || registryErr.Denied || registryErr.Unreachable || registryErr.Message != "the registry has no such image" {
 		t.Errorf("%#v", err)
 	}
 }
@@ -108,15 +125,18 @@ func TestResolveDigest(t *testing.T) {
 // are reported as such, and that they never appear in an error, even if the registry
 // returns them.
 func TestCredentials(t *testing.T) {
-	c, image := client(t), serve(t, "sesame")+"/team/web:1"
+	c := client(t)
+	image := serve(t, "sesame") + "/team/web:1"
 	digest := push(t, image, Credentials{"ada", "sesame"})
 	if got, err := c.ResolveDigest(t.Context(), image, Credentials{"ada", "sesame"}); err != nil || got != digest {
 		t.Errorf("%s %v", got, err)
 	}
+
 	for _, as := range []Credentials{{}, {"ada", "hunter2"}} {
 		_, err := c.ResolveDigest(t.Context(), image, as)
 		registryErr, ok := errors.AsType[*Error](err)
-		if !ok || !registryErr.Denied || registryErr.Unreachable || strings.Contains(err.Error(), "hunter2") || strings.Contains(err.Error(), "YWRhOmh1bnRlcjI") {
+		if !ok || !registryErr.Denied || registryErr.Unreachable || strings.Contains(err.Error(), "hunter2") ||
+			strings.Contains(err.Error(), "YWRhOmh1bnRlcjI") {
 			t.Errorf("as %s: %v", as.Username, err)
 		}
 	}
@@ -130,21 +150,30 @@ func TestUnreachableRegistry(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer mute.Close()
+
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	closed.Close()
+
 	c := client(t)
 	for _, host := range []string{mute.Addr().String(), closed.Addr().String()} {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		_, err := c.ResolveDigest(ctx, host+"/web:1", Credentials{})
 		cancel()
+
 		if registryErr, ok := errors.AsType[*Error](err); !ok || !registryErr.Unreachable {
 			t.Errorf("%s: %#v", host, err)
 		}
 	}
-	if registryErr := ClassifyError(&net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host", Name: "example.test", IsNotFound: true}}); !registryErr.Unreachable || !strings.Contains(registryErr.Message, "no such host") {
+
+	registryErr := ClassifyError(&net.OpError{
+		Op:  "dial",
+		Err: &net.DNSError{Err: "no such host", Name: "example.test", IsNotFound: true},
+	})
+	if !registryErr.Unreachable || !strings.Contains(registryErr.Message, "no such host") {
 		t.Errorf("%+v", registryErr)
 	}
 }

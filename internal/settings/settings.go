@@ -37,7 +37,12 @@ func Attach(cmd *cobra.Command, except ...string) {
 			own[strings.ReplaceAll(f.Name, "-", "_")] = f
 		}
 	})
-	path := cmd.Flags().String(file, "", "HCL file with settings. Names are those of the flags with _ instead of - ("+EnvName(file)+"). Each setting can also be an environment variable, such as "+EnvName("log-level"))
+	path := cmd.Flags().String(
+		file,
+		"",
+		"HCL file with settings. Names are those of the flags with _ instead of - ("+EnvName(file)+
+			"). Each setting can also be an environment variable, such as "+EnvName("log-level"),
+	)
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		return load(cmp.Or(*path, os.Getenv(EnvName(file))), own, os.LookupEnv)
 	}
@@ -57,40 +62,50 @@ func load(path string, own map[string]*pflag.Flag, env func(string) (string, boo
 			given[name] = true
 			continue
 		}
+
 		text, ok := env(EnvName(f.Name))
 		if !ok || text == "" {
 			continue
 		}
+
 		if err := f.Value.Set(text); err != nil {
 			return fmt.Errorf("%s must be a valid value of --%s: %w", EnvName(f.Name), f.Name, err)
 		}
+
 		given[name] = true
 	}
+
 	if path == "" {
 		return nil
 	}
+
 	src, err := os.ReadFile(path)
 	if err != nil {
 		return fmt.Errorf("--%s: %w", file, err)
 	}
+
 	attrs, err := parse(path, src)
 	if err != nil {
 		return err
 	}
+
 	for _, a := range attrs {
 		at := fmt.Sprintf("%s:%d", path, a.NameRange.Start.Line)
 		f := own[a.Name]
 		if f == nil {
 			return fmt.Errorf("%s: unknown setting %s: must be %s", at, a.Name, listNames(own))
 		}
+
 		v, err := evaluate(a.Expr)
 		if err == nil && !given[a.Name] {
 			err = setFlag(f, v)
 		}
+
 		if err != nil {
 			return fmt.Errorf("%s: %s: %w", at, a.Name, err)
 		}
 	}
+
 	return nil
 }
 
@@ -100,15 +115,19 @@ func parse(path string, src []byte) ([]*hcl.Attribute, error) {
 	if diags.HasErrors() {
 		return nil, firstError(diags)
 	}
+
 	byName, diags := f.Body.JustAttributes()
 	if diags.HasErrors() {
 		return nil, firstError(diags)
 	}
+
 	var attrs []*hcl.Attribute
 	for _, a := range byName {
 		attrs = append(attrs, a)
 	}
+
 	slices.SortFunc(attrs, func(a, b *hcl.Attribute) int { return a.Range.Start.Byte - b.Range.Start.Byte })
+
 	return attrs, nil
 }
 
@@ -118,11 +137,14 @@ func firstError(diags hcl.Diagnostics) error {
 		if d.Severity != hcl.DiagError {
 			continue
 		}
+
 		if d.Subject == nil {
 			return fmt.Errorf("%s: %s", d.Summary, d.Detail)
 		}
+
 		return fmt.Errorf("%s:%d: %s: %s", d.Subject.Filename, d.Subject.Start.Line, d.Summary, d.Detail)
 	}
+
 	return nil
 }
 

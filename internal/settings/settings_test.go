@@ -40,18 +40,23 @@ func start(t *testing.T, file string, args ...string) (d daemon, err error) {
 	f.StringVar(&d.token, "token", "", "")
 	Attach(cmd, "token")
 	root.AddCommand(cmd)
+
 	args = append([]string{"daemon"}, args...)
 	if file != "" {
 		path := filepath.Join(t.TempDir(), "d.hcl")
 		if err := os.WriteFile(path, []byte(file), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		args = append(args, "--config", path)
 	}
+
 	root.SetArgs(args)
+
 	if err = root.Execute(); err == nil && !ran {
 		err = errors.New("the daemon did not run")
 	}
+
 	return d, err
 }
 
@@ -68,9 +73,12 @@ leave       = true
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d.name != "web" || strings.Join(d.join, " ") != "10.0.0.1 10.0.0.2:7443" || d.lease != time.Minute || d.port != 7000 || !d.leave {
+
+	if d.name != "web" || strings.Join(d.join, " ") != "10.0.0.1 10.0.0.2:7443" || d.lease != time.Minute ||
+		d.port != 7000 || !d.leave {
 		t.Errorf("got %+v", d)
 	}
+
 	if len(d.labels) != 3 || d.labels["zone"] != "a" || d.labels["rack"] != "7" || d.labels["note"] != "x,y" {
 		t.Errorf("labels %v", d.labels)
 	}
@@ -95,10 +103,12 @@ join = ["file"]
 		t.Run(c.name, func(t *testing.T) {
 			t.Setenv("CLUSTERD_NAME", c.env)
 			t.Setenv("CLUSTERD_JOIN", c.env)
+
 			d, err := start(t, c.file, c.args...)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if d.name != c.want || len(d.join) != 1 || d.join[0] != c.want {
 				t.Errorf("got %s and %v, want %s", d.name, d.join, c.want)
 			}
@@ -111,7 +121,9 @@ func TestFilePathFromEnvironment(t *testing.T) {
 	if err := os.WriteFile(path, []byte(`name = "web"`), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Setenv("CLUSTERD_CONFIG", path)
+
 	if d, err := start(t, ""); err != nil || d.name != "web" {
 		t.Errorf("got %q, %v", d.name, err)
 	}
@@ -122,10 +134,12 @@ func TestFilePathFromEnvironment(t *testing.T) {
 func TestSecretsOnlyFromFlags(t *testing.T) {
 	t.Setenv("CLUSTERD_TOKEN", "CU1.user")
 	t.Setenv("CLUSTERD_ADDR", "https://elsewhere")
+
 	d, err := start(t, "")
 	if err != nil || d.token != "" || d.addr != "" {
 		t.Errorf("got %+v, %v", d, err)
 	}
+
 	if _, err := start(t, `token = "CJ1.x"`); err == nil || strings.Contains(err.Error(), "CJ1.x") {
 		t.Errorf("a token in the file: %v", err)
 	}
@@ -159,11 +173,16 @@ func TestErrorsHaveLineAndFix(t *testing.T) {
 			t.Errorf("%q:\n got %v\nwant %s", file, err, want)
 		}
 	}
-	if _, err := start(t, "", "--config", "/nowhere/d.hcl"); err == nil || !strings.Contains(err.Error(), "--config: ") {
+
+	_, err := start(t, "", "--config", "/nowhere/d.hcl")
+	if err == nil || !strings.Contains(err.Error(), "--config: ") {
 		t.Errorf("no file: %v", err)
 	}
+
 	t.Setenv("CLUSTERD_GOSSIP_PORT", "many")
-	if _, err := start(t, ""); err == nil || !strings.Contains(err.Error(), "CLUSTERD_GOSSIP_PORT must be a valid value of --gossip-port") {
+
+	_, err = start(t, "")
+	if err == nil || !strings.Contains(err.Error(), "CLUSTERD_GOSSIP_PORT must be a valid value of --gossip-port") {
 		t.Errorf("environment: %v", err)
 	}
 }

@@ -30,9 +30,11 @@ func evaluate(expr hcl.Expression) (v value, err error) {
 	if diags.HasErrors() {
 		return v, fmt.Errorf("%s: %s", diags[0].Summary, diags[0].Detail)
 	}
+
 	if got.IsNull() {
 		return v, errors.New("null is not allowed: remove the line")
 	}
+
 	switch t := got.Type(); {
 	case t.IsPrimitiveType():
 		text, err := formatScalar(expr)
@@ -42,32 +44,39 @@ func evaluate(expr hcl.Expression) (v value, err error) {
 		if diags.HasErrors() {
 			return v, errors.New("must be a list of constants, such as [\"a\", \"b\"]")
 		}
+
 		v.shape = list
 		for _, item := range items {
 			text, err := formatScalar(item)
 			if err != nil {
 				return v, err
 			}
+
 			v.texts = append(v.texts, text)
 		}
+
 		return v, nil
 	case t.IsObjectType():
 		pairs, diags := hcl.ExprMap(expr)
 		if diags.HasErrors() {
 			return v, errors.New("must be a map of constants, such as { zone = \"a\" }")
 		}
+
 		v.shape = keyed
 		for _, p := range pairs {
 			key, err := formatScalar(p.Key)
 			if err != nil {
 				return v, err
 			}
+
 			text, err := formatScalar(p.Value)
 			if err != nil {
 				return v, err
 			}
+
 			v.texts = append(v.texts, key+"="+text)
 		}
+
 		return v, nil
 	default:
 		return v, fmt.Errorf("must be a string, number, bool, list or map, got %s", t.FriendlyName())
@@ -80,6 +89,7 @@ func formatScalar(expr hcl.Expression) (string, error) {
 	if diags.HasErrors() {
 		return "", fmt.Errorf("%s: %s", diags[0].Summary, diags[0].Detail)
 	}
+
 	if !got.IsNull() {
 		switch got.Type().FriendlyName() {
 		case "string":
@@ -90,6 +100,7 @@ func formatScalar(expr hcl.Expression) (string, error) {
 			return fmt.Sprint(got.True()), nil
 		}
 	}
+
 	return "", errors.New("must be a string, a number or a bool")
 }
 
@@ -104,16 +115,20 @@ func setFlag(f *pflag.Flag, v value) error {
 		return errors.New(`must be a list, such as ["a", "b"]`)
 	case isMap && v.shape == keyed:
 		var line strings.Builder
+
 		w := csv.NewWriter(&line) // the flag parses its value as CSV
 		if err := w.Write(v.texts); err != nil {
 			return err
 		}
+
 		w.Flush()
+
 		return f.Value.Set(strings.TrimSuffix(line.String(), "\n"))
 	case isMap:
 		return errors.New(`must be a map, such as { zone = "a" }`)
 	case v.shape != one:
 		return errors.New("must be a single value")
 	}
+
 	return f.Value.Set(v.texts[0])
 }

@@ -35,10 +35,13 @@ const (
 
 func muxConfig(log hclog.Logger) *yamux.Config {
 	c := yamux.DefaultConfig()
-	c.EnableKeepAlive, c.ConnectionWriteTimeout = false, heartbeatTimeout
+	c.EnableKeepAlive = false
+	c.ConnectionWriteTimeout = heartbeatTimeout
 	c.StreamOpenTimeout = 10 * time.Second
 	c.StreamCloseTimeout = 30 * time.Second
-	c.LogOutput, c.Logger = nil, log.Named("yamux").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
+	c.LogOutput = nil
+	c.Logger = log.Named("yamux").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
+
 	return c
 }
 
@@ -57,33 +60,41 @@ type Dialer struct {
 // Run keeps the connection open until ctx is done. It retries forever.
 func (d *Dialer) Run(ctx context.Context) error {
 	const first, most = 100 * time.Millisecond, 2 * time.Second
+
 	log := d.Log
 	if log == nil {
 		log = hclog.NewNullLogger()
 	}
+
 	log = log.With("server", d.Addr)
 	for wait, quiet := first, false; ; {
 		began := time.Now()
+
 		up, err := d.serve(ctx, log)
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		if up {
 			quiet = false
 		}
+
 		// Log one line per outage, not one per attempt.
 		if !quiet {
 			log.Warn("tunnel to server failed, retrying", "error", err)
 			quiet = true
 		}
+
 		if time.Since(began) > 5*time.Second {
 			wait = first
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(wait/2 + rand.N(wait)):
 		}
+
 		wait = min(2*wait, most)
 	}
 }
@@ -95,16 +106,21 @@ func (d *Dialer) serve(ctx context.Context, log hclog.Logger) (up bool, err erro
 	if err != nil {
 		return false, err
 	}
+
 	detectPeerFailure(conn)
+
 	mux, err := yamux.Server(idleConn{conn}, muxConfig(log))
 	if err != nil {
 		conn.Close()
 		return false, err
 	}
+
 	log.Info("tunnel to server connected")
+
 	if d.Connected != nil {
 		d.Connected()
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	srv := &http.Server{
@@ -118,6 +134,7 @@ func (d *Dialer) serve(ctx context.Context, log hclog.Logger) (up bool, err erro
 	cancel()
 	mux.Close()
 	srv.Close()
+
 	return true, fmt.Errorf("connection closed: %w", err)
 }
 
@@ -128,6 +145,7 @@ func (c idleConn) Read(b []byte) (int, error) {
 	if err := c.SetReadDeadline(time.Now().Add(idleTimeout)); err != nil {
 		return 0, err
 	}
+
 	return c.Conn.Read(b)
 }
 
@@ -140,6 +158,7 @@ func (s streamListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, errors.New(err.Error())
 	}
+
 	return c, nil
 }
 
@@ -148,12 +167,15 @@ func (d *Dialer) connect(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if d.dial != nil {
 		conn, err := d.dial(ctx)
 		if err != nil {
 			return nil, err
 		}
+
 		return Upgrade(ctx, conn, r, Protocol)
 	}
+
 	return Dial(ctx, d.Addr, d.TLS, r, Protocol)
 }

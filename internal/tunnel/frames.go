@@ -71,20 +71,25 @@ func (f *Frames) read() (FrameType, []byte, error) {
 	if _, err := io.ReadFull(f.r, head[:]); err != nil {
 		return 0, nil, err
 	}
-	t, n := FrameType(head[0]), binary.BigEndian.Uint32(head[1:])
+
+	t := FrameType(head[0])
+	n := binary.BigEndian.Uint32(head[1:])
 	switch {
 	case t == 0:
 		return 0, nil, errors.New("frame without a type")
 	case n > MaxFrame:
 		return 0, nil, fmt.Errorf("frame has %d bytes, at most %d are allowed", n, MaxFrame)
 	}
+
 	if uint32(cap(f.buf)) < n {
 		f.buf = make([]byte, n)
 	}
+
 	b := f.buf[:n]
 	if _, err := io.ReadFull(f.r, b); err != nil {
 		return 0, nil, io.ErrUnexpectedEOF
 	}
+
 	return t, b, nil
 }
 
@@ -92,17 +97,21 @@ func (f *Frames) read() (FrameType, []byte, error) {
 func (f *Frames) Write(t FrameType, data []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	for first := true; first || len(data) > 0; first = false {
 		n := min(len(data), MaxFrame)
 		b := make([]byte, 5+n)
 		b[0] = byte(t)
 		binary.BigEndian.PutUint32(b[1:], uint32(n))
 		copy(b[5:], data[:n])
+
 		if _, err := f.w.Write(b); err != nil {
 			return err
 		}
+
 		data = data[n:]
 	}
+
 	return nil
 }
 
@@ -112,6 +121,7 @@ func (f *Frames) WriteJSON(t FrameType, v any) error {
 	if err != nil {
 		return err
 	}
+
 	return f.Write(t, b)
 }
 
@@ -127,8 +137,10 @@ func (w frameWriter) Write(b []byte) (int, error) {
 	if len(b) == 0 {
 		return 0, nil
 	}
+
 	if err := w.f.Write(w.t, b); err != nil {
 		return 0, err
 	}
+
 	return len(b), nil
 }

@@ -15,6 +15,7 @@ func TestFrames(t *testing.T) {
 	f.Write(FrameCloseStdin, nil)
 	f.Write(frameEnd, []byte("for a newer version"))
 	f.WriteJSON(FrameResize, Size{Cols: 80, Rows: 24})
+
 	for _, want := range []struct {
 		kind FrameType
 		data string
@@ -24,6 +25,7 @@ func TestFrames(t *testing.T) {
 			t.Errorf("got %d %q %v, want %d %q", kind, b, err, want.kind, want.data)
 		}
 	}
+
 	if _, _, err := f.Read(); err != io.EOF {
 		t.Errorf("at the end: %v", err)
 	}
@@ -39,7 +41,9 @@ func FuzzFrames(f *testing.F) {
 	f.Add([]byte{byte(FrameStdout), 0, 0, 0, 1, 'x', 77, 0, 0, 0, 2, 'y', 'z', byte(FrameStderr), 0, 0, 0, 0})
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var back bytes.Buffer
-		src, dst := NewFrames(bytes.NewBuffer(in)), NewFrames(&back)
+
+		src := NewFrames(bytes.NewBuffer(in))
+		dst := NewFrames(&back)
 		in = dropUnknown(in)
 		for {
 			kind, b, err := src.Read()
@@ -47,13 +51,17 @@ func FuzzFrames(f *testing.F) {
 				if errors.Is(err, io.EOF) && !bytes.Equal(in, back.Bytes()) && len(in)-back.Len() >= 5 {
 					t.Errorf("io.EOF after %d of %d bytes", back.Len(), len(in))
 				}
+
 				break
 			}
+
 			if len(b) > MaxFrame {
 				t.Fatalf("got a frame with %d bytes", len(b))
 			}
+
 			dst.Write(kind, b)
 		}
+
 		if !bytes.HasPrefix(in, back.Bytes()) {
 			t.Errorf("read % x, wrote % x", in, back.Bytes())
 		}
@@ -67,10 +75,13 @@ func dropUnknown(wire []byte) (out []byte) {
 		if wire[0] == 0 || n > MaxFrame || int(n) > len(wire)-5 {
 			break
 		}
+
 		if FrameType(wire[0]) < frameEnd {
 			out = append(out, wire[:5+n]...)
 		}
+
 		wire = wire[5+n:]
 	}
+
 	return append(out, wire...)
 }

@@ -41,6 +41,7 @@ func NewHub(log hclog.Logger) *Hub {
 	if log == nil {
 		log = hclog.NewNullLogger()
 	}
+
 	return &Hub{log: log, changed: make(chan struct{}, 1), nodes: map[string]*link{}}
 }
 
@@ -52,18 +53,23 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 		http.Error(w, err.Error(), http.StatusUpgradeRequired)
 		return
 	}
+
 	detectPeerFailure(conn)
+
 	mux, err := yamux.Client(conn, muxConfig(h.log))
 	if err != nil { // only for an invalid configuration
 		conn.Close()
 		h.log.Error("cannot open tunnel", "node", node, "error", err)
+
 		return
 	}
 	defer mux.Close()
+
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 		end := time.AfterFunc(time.Until(r.TLS.PeerCertificates[0].NotAfter), func() { mux.Close() })
 		defer end.Stop()
 	}
+
 	// net/http does not cancel the context of a hijacked connection. The caller cancels it
 	// to disconnect the node.
 	defer context.AfterFunc(r.Context(), func() { mux.Close() })()
@@ -73,15 +79,21 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 			mux.Close()
 		}
 	}()
-	l := &link{mux: mux, since: time.Now(), client: &http.Client{Transport: &http.Transport{
-		DialContext:           func(context.Context, string, string) (net.Conn, error) { return mux.Open() },
-		DisableKeepAlives:     true, // streams are cheap, so each request gets its own
-		DisableCompression:    true,
-		ResponseHeaderTimeout: 0, // no limit: the caller's context decides
-	}}}
+
+	l := &link{
+		mux:   mux,
+		since: time.Now(),
+		client: &http.Client{Transport: &http.Transport{
+			DialContext:           func(context.Context, string, string) (net.Conn, error) { return mux.Open() },
+			DisableKeepAlives:     true, // streams are cheap, so each request gets its own
+			DisableCompression:    true,
+			ResponseHeaderTimeout: 0, // no limit: the caller's context decides
+		}},
+	}
 	if !h.add(node, l) {
 		return
 	}
+
 	h.log.Info("node connected", "node", node, "address", r.RemoteAddr)
 	// Nodes open no streams, but Accept returns when the connection ends.
 	for {
@@ -89,8 +101,10 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 		if err != nil {
 			break
 		}
+
 		s.Close()
 	}
+
 	if h.remove(node, l) {
 		h.log.Info("node disconnected", "node", node)
 	}
@@ -108,6 +122,7 @@ func sendHeartbeats(ping func() (time.Duration, error), over <-chan struct{}) bo
 			return false
 		case <-time.After(wait):
 		}
+
 		began := time.Now()
 		_, err := ping()
 		switch {
@@ -126,14 +141,18 @@ func sendHeartbeats(ping func() (time.Duration, error), over <-chan struct{}) bo
 func (h *Hub) add(node string, l *link) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.closed {
 		return false
 	}
+
 	if old := h.nodes[node]; old != nil {
 		go old.mux.Close() // may wait for the peer
 	}
+
 	h.nodes[node] = l
 	h.signal()
+
 	return true
 }
 
@@ -141,11 +160,14 @@ func (h *Hub) add(node string, l *link) bool {
 func (h *Hub) remove(node string, l *link) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.nodes[node] != l {
 		return false
 	}
+
 	delete(h.nodes, node)
 	h.signal()
+
 	return true
 }
 
@@ -159,9 +181,11 @@ func (h *Hub) signal() {
 func (h *Hub) findLink(node string) (*link, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if l := h.nodes[node]; l != nil {
 		return l, nil
 	}
+
 	return nil, &NotConnectedError{node}
 }
 
@@ -172,6 +196,7 @@ func (h *Hub) Client(node string) (*http.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return l.client, nil
 }
 
@@ -181,6 +206,7 @@ func (h *Hub) Open(_ context.Context, node string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return l.mux.Open() // does not wait for the peer; the first read does
 }
 
@@ -188,10 +214,12 @@ func (h *Hub) Open(_ context.Context, node string) (net.Conn, error) {
 func (h *Hub) Connected() map[string]time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	out := make(map[string]time.Time, len(h.nodes))
 	for n, l := range h.nodes {
 		out[n] = l.since
 	}
+
 	return out
 }
 
@@ -203,6 +231,7 @@ func (h *Hub) Changes() <-chan struct{} { return h.changed }
 func (h *Hub) Close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.closed = true
 	for _, l := range h.nodes {
 		go l.mux.Close()

@@ -17,13 +17,16 @@ func detectPeerFailure(conn net.Conn) {
 	if b, ok := conn.(*bufferedConn); ok {
 		conn = b.Conn
 	}
+
 	if t, ok := conn.(*tls.Conn); ok {
 		conn = t.NetConn()
 	}
+
 	c, ok := conn.(*net.TCPConn)
 	if !ok {
 		return // a pipe within this process
 	}
+
 	const lost = 1500 * time.Millisecond // the second probe is later than this
 	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2})
 	if raw, err := c.SyscallConn(); err == nil {

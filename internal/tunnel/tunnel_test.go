@@ -35,14 +35,17 @@ type cluster struct {
 
 func newCluster(t *testing.T) *cluster {
 	t.Helper()
+
 	ca, err := pki.NewCA("test")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	own, err := ca.NewIdentity(pki.ID{Role: pki.Server, Name: "s1"}, "127.0.0.1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	hub := NewHub(nil)
 	ctx, expel := context.WithCancel(context.Background())
 	t.Cleanup(expel)
@@ -53,6 +56,7 @@ func newCluster(t *testing.T) *cluster {
 			http.Error(w, `{"detail":"only a node may connect"}`, http.StatusUnauthorized)
 			return
 		}
+
 		hub.ServeUpgrade(w, r.WithContext(ctx), name)
 	})
 	srv := httptest.NewUnstartedServer(mux)
@@ -60,15 +64,18 @@ func newCluster(t *testing.T) *cluster {
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	t.Cleanup(func() { hub.Close(); srv.CloseClientConnections(); srv.Close() })
+
 	return &cluster{hub, ca, srv.Listener.Addr().String(), expel}
 }
 
 func (c *cluster) identity(t *testing.T, role pki.Role, name string) *pki.Identity {
 	t.Helper()
+
 	id, err := c.ca.NewIdentity(pki.ID{Role: role, Name: name})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return id
 }
 
@@ -81,17 +88,20 @@ func (c *cluster) connect(t *testing.T, node string, h http.Handler) (stop func(
 	go func() { defer close(done); d.Run(ctx) }()
 	stop = func() { cancel(); <-done }
 	t.Cleanup(stop)
+
 	return stop
 }
 
 func (c *cluster) await(t *testing.T, want ...string) {
 	t.Helper()
+
 	limit := time.After(20 * time.Second)
 	for {
 		got := slices.Sorted(maps.Keys(c.Connected()))
 		if slices.Equal(got, want) {
 			return
 		}
+
 		select {
 		case <-c.Changes():
 		case <-limit:
@@ -102,19 +112,23 @@ func (c *cluster) await(t *testing.T, want ...string) {
 
 func get(t *testing.T, h *Hub, node string) string {
 	t.Helper()
+
 	client, err := h.Client(node)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	resp, err := client.Get("http://node/hello")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	b, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return string(b)
 }
 
@@ -127,13 +141,16 @@ func TestRequestsReachTheirNode(t *testing.T) {
 	c.connect(t, "w1", respondWith("I am w1"))
 	stop := c.connect(t, "w2", respondWith("I am w2"))
 	c.await(t, "w1", "w2")
+
 	for _, n := range []string{"w1", "w2"} {
 		if got := get(t, c.Hub, n); got != "I am "+n {
 			t.Errorf("%s responded %q", n, got)
 		}
 	}
+
 	stop()
 	c.await(t, "w1")
+
 	if _, err := c.Client("w2"); err == nil || err.Error() != "node w2 is not connected to this server" {
 		t.Errorf("got %v", err)
 	}
@@ -144,23 +161,29 @@ func TestNewerConnectionReplacesOlder(t *testing.T) {
 	conf := c.identity(t, pki.Node, "w1").ClientTLS()
 	dial := func() net.Conn {
 		r, _ := http.NewRequest(http.MethodGet, "https://x/v1/tunnel", nil)
+
 		conn, err := Dial(t.Context(), c.addr, conf, r, Protocol)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Cleanup(func() { conn.Close() })
+
 		return conn
 	}
 	older := dial()
 	c.await(t, "w1")
 	since := c.Connected()["w1"]
 	newer := dial()
+
 	if _, err := io.Copy(io.Discard, older); err != nil && !errors.Is(err, net.ErrClosed) {
 		t.Logf("the older connection ended with %v", err)
 	}
+
 	if now := c.Connected()["w1"]; !now.After(since) {
 		t.Errorf("still connected since %s", now)
 	}
+
 	newer.Close()
 	c.await(t)
 }
@@ -168,6 +191,7 @@ func TestNewerConnectionReplacesOlder(t *testing.T) {
 func TestConnectionEndsWithContext(t *testing.T) {
 	c := newCluster(t)
 	r, _ := http.NewRequest(http.MethodGet, "https://x/v1/tunnel", nil)
+
 	conn, err := Dial(t.Context(), c.addr, c.identity(t, pki.Node, "w1").ClientTLS(), r, Protocol)
 	if err != nil {
 		t.Fatal(err)
@@ -181,6 +205,7 @@ func TestConnectionEndsWithContext(t *testing.T) {
 func TestOnlyNodesConnect(t *testing.T) {
 	c := newCluster(t)
 	r, _ := http.NewRequest(http.MethodGet, "https://x/v1/tunnel", nil)
+
 	_, err := Dial(t.Context(), c.addr, c.identity(t, pki.Server, "s2").ClientTLS(), r, Protocol)
 	if s, ok := errors.AsType[*StatusError](err); !ok || s.Status != 401 || err.Error() != "only a node may connect" {
 		t.Errorf("got %v", err)
@@ -198,6 +223,7 @@ func TestUpgradeThroughServer(t *testing.T) {
 			return
 		}
 		defer conn.Close()
+
 		f := NewFrames(conn)
 		for { // cat
 			kind, b, err := f.Read()
@@ -205,27 +231,38 @@ func TestUpgradeThroughServer(t *testing.T) {
 				t.Errorf("node: %v", err)
 				return
 			}
+
 			if kind == FrameCloseStdin {
 				f.WriteJSON(FrameExit, Exit{Code: 7})
 				return
 			}
+
 			f.Write(FrameStdout, b)
 		}
 	}))
 	c.await(t, "w1")
+
 	client, err := c.Client("w1")
 	if err != nil {
 		t.Fatal(err)
 	}
-	front := httptest.NewServer(&httputil.ReverseProxy{Transport: client.Transport, Rewrite: func(p *httputil.ProxyRequest) {
-		p.Out.URL.Scheme, p.Out.URL.Host = "http", "w1"
-	}})
+
+	front := httptest.NewServer(&httputil.ReverseProxy{
+		Transport: client.Transport,
+		Rewrite: func(p *httputil.ProxyRequest) {
+			p.Out.URL.Scheme = "http"
+			p.Out.URL.Host = "w1"
+		},
+	})
 	defer front.Close()
+
 	raw, err := net.Dial("tcp", front.Listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r, _ := http.NewRequest(http.MethodPost, front.URL+"/exec", nil)
+
 	conn, err := Upgrade(t.Context(), raw, r, ExecProtocol)
 	if err != nil {
 		t.Fatal(err)
@@ -234,20 +271,25 @@ func TestUpgradeThroughServer(t *testing.T) {
 	f := NewFrames(conn)
 	long := strings.Repeat("x", 3*MaxFrame+5)
 	go func() { f.Write(FrameStdin, []byte(long)); f.Write(FrameCloseStdin, nil) }()
+
 	var out strings.Builder
 	for {
 		kind, b, err := f.Read()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if kind == FrameExit {
 			if string(b) != `{"code":7}` {
 				t.Errorf("exit frame: %s", b)
 			}
+
 			break
 		}
+
 		out.Write(b)
 	}
+
 	if out.String() != long {
 		t.Errorf("got %d of %d bytes back", out.Len(), len(long))
 	}
@@ -267,13 +309,16 @@ func TestReconnects(t *testing.T) {
 	c := newCluster(t)
 	c.connect(t, "w1", respondWith("here"))
 	c.await(t, "w1")
+
 	l, err := c.findLink("w1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l.mux.Close()
 	<-c.Changes()
 	c.await(t, "w1")
+
 	if got := get(t, c.Hub, "w1"); got != "here" {
 		t.Errorf("got %q", got)
 	}
@@ -286,20 +331,31 @@ func TestLateServerPingsAgain(t *testing.T) {
 		answers := []struct {
 			after time.Duration
 			err   error
-		}{{0, nil}, {heartbeatTimeout + 2*time.Second, yamux.ErrTimeout}, {time.Minute, yamux.ErrTimeout}, {time.Second, nil}, {heartbeatTimeout, yamux.ErrTimeout}}
+		}{
+			{0, nil},
+			{heartbeatTimeout + 2*time.Second, yamux.ErrTimeout},
+			{time.Minute, yamux.ErrTimeout},
+			{time.Second, nil},
+			{heartbeatTimeout, yamux.ErrTimeout},
+		}
 		pings := 0
+
 		began := time.Now()
 		failed := sendHeartbeats(func() (time.Duration, error) {
 			a := answers[pings]
 			pings++
 			time.Sleep(a.after)
+
 			return a.after, a.err
 		}, nil)
-		if want := 3*heartbeatInterval + 2*heartbeatTimeout + time.Minute + 3*time.Second; !failed || pings != len(answers) || time.Since(began) != want {
+		want := 3*heartbeatInterval + 2*heartbeatTimeout + time.Minute + 3*time.Second
+		if !failed || pings != len(answers) || time.Since(began) != want {
 			t.Errorf("failed: %v after %d pings and %s, want %s", failed, pings, time.Since(began), want)
 		}
+
 		over := make(chan struct{})
 		close(over)
+
 		if sendHeartbeats(func() (time.Duration, error) { return 0, yamux.ErrSessionShutdown }, over) {
 			t.Error("a closed connection counts as failed")
 		}
@@ -319,32 +375,45 @@ func TestHangingPeer(t *testing.T) {
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s", err, out)
 		}
+
 		return
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		hub := NewHub(nil)
 		lis := newPipeListener()
-		srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { hub.ServeUpgrade(w, r, "w1") })}
+		srv := &http.Server{
+			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { hub.ServeUpgrade(w, r, "w1") }),
+		}
 		go srv.Serve(lis)
 		cables := make(chan *cable, 10)
 		ended := make(chan struct{}, 10)
-		d := &Dialer{Addr: "s1:7443", Handler: respondWith(""), dial: func(ctx context.Context) (net.Conn, error) {
-			select {
-			case ended <- struct{}{}:
-			default:
-			}
-			a, b := net.Pipe()
-			cut := new(atomic.Bool)
-			near, far := &cable{Conn: a, cut: cut}, &cable{Conn: b, cut: cut}
-			select {
-			case lis.conns <- far:
-			case <-ctx.Done():
-				return nil, ctx.Err()
-			}
-			cables <- near
-			return near, nil
-		}}
+		d := &Dialer{
+			Addr:    "s1:7443",
+			Handler: respondWith(""),
+			dial: func(ctx context.Context) (net.Conn, error) {
+				select {
+				case ended <- struct{}{}:
+				default:
+				}
+
+				a, b := net.Pipe()
+				cut := new(atomic.Bool)
+				near := &cable{Conn: a, cut: cut}
+
+				far := &cable{Conn: b, cut: cut}
+				select {
+				case lis.conns <- far:
+				case <-ctx.Done():
+					return nil, ctx.Err()
+				}
+
+				cables <- near
+
+				return near, nil
+			},
+		}
 		done := make(chan struct{})
 		go func() { defer close(done); d.Run(ctx) }()
 
@@ -352,19 +421,25 @@ func TestHangingPeer(t *testing.T) {
 		<-ended
 		<-hub.Changes()
 		time.Sleep(time.Minute)
+
 		if len(hub.Connected()) != 1 {
 			t.Fatal("an idle connection was closed")
 		}
+
 		cut := time.Now()
 		cab.cut.Store(true)
 		<-hub.Changes()
+
 		if took := time.Since(cut); took > heartbeatInterval+heartbeatTimeout || len(hub.Connected()) != 0 {
 			t.Errorf("the server detected the failure after %s: %v", took, hub.Connected())
 		}
+
 		<-ended
+
 		if took := time.Since(cut); took < idleTimeout-heartbeatInterval || took > idleTimeout+time.Second {
 			t.Errorf("the node connected again after %s", took)
 		}
+
 		<-hub.Changes() // connected again, over a new connection
 		cancel()
 		<-done
@@ -385,6 +460,7 @@ func (c *cable) Write(b []byte) (int, error) {
 	if c.cut.Load() {
 		return len(b), nil
 	}
+
 	return c.Conn.Write(b)
 }
 
@@ -392,7 +468,9 @@ func (c *cable) Close() error {
 	if !c.cut.Load() {
 		return c.Conn.Close()
 	}
+
 	c.closed.Store(true)
+
 	return c.SetDeadline(time.Unix(1, 0))
 }
 
@@ -400,6 +478,7 @@ func (c *cable) SetReadDeadline(t time.Time) error {
 	if c.closed.Load() {
 		return net.ErrClosed
 	}
+
 	return c.Conn.SetReadDeadline(t)
 }
 
@@ -427,6 +506,7 @@ func (l *pipeListener) Close() error {
 	default:
 		close(l.done)
 	}
+
 	return nil
 }
 

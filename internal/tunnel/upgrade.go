@@ -32,12 +32,16 @@ type StatusError struct {
 
 func (e *StatusError) Error() string {
 	var problem struct{ Detail string }
-	if json.Unmarshal(e.Body, &problem); problem.Detail != "" {
+	json.Unmarshal(e.Body, &problem)
+
+	if problem.Detail != "" {
 		return problem.Detail
 	}
+
 	if s := strings.TrimSpace(string(e.Body)); s != "" {
 		return fmt.Sprintf("%d: %s", e.Status, s)
 	}
+
 	return fmt.Sprintf("%d %s", e.Status, http.StatusText(e.Status))
 }
 
@@ -48,29 +52,42 @@ func Dial(ctx context.Context, addr string, conf *tls.Config, r *http.Request, p
 }
 
 // DialWith is Dial with a function that opens the connection. nil means TCP.
-func DialWith(ctx context.Context, dial func(ctx context.Context, network, addr string) (net.Conn, error), addr string, conf *tls.Config, r *http.Request, protocol string) (net.Conn, error) {
+func DialWith(
+	ctx context.Context,
+	dial func(ctx context.Context, network, addr string) (net.Conn, error),
+	addr string,
+	conf *tls.Config,
+	r *http.Request,
+	protocol string,
+) (net.Conn, error) {
 	conf = conf.Clone()
 	conf.NextProtos = []string{"http/1.1"} // HTTP/2 does not support upgrades
 	if conf.ServerName == "" {
 		conf.ServerName, _, _ = net.SplitHostPort(addr)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
+
 	if dial == nil {
 		dial = (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: 5 * time.Second}).DialContext
 	}
+
 	raw, err := dial(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
+
 	conn := tls.Client(raw, conf)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		raw.Close()
 		return nil, err
 	}
+
 	if r.Host == "" {
 		r.Host = addr
 	}
+
 	return Upgrade(ctx, conn, r, protocol)
 }
 
@@ -82,10 +99,12 @@ func Upgrade(ctx context.Context, conn net.Conn, r *http.Request, protocol strin
 	if !stop() && err == nil {
 		err = context.Cause(ctx)
 	}
+
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
+
 	return up, nil
 }
 
@@ -93,24 +112,32 @@ func upgrade(conn net.Conn, r *http.Request, protocol string) (net.Conn, error) 
 	if r.Header == nil {
 		r.Header = http.Header{}
 	}
+
 	r.Header.Set("Connection", "Upgrade")
 	r.Header.Set("Upgrade", protocol)
+
 	if err := r.Write(conn); err != nil {
 		return nil, err
 	}
+
 	br := bufio.NewReader(conn)
+
 	resp, err := http.ReadResponse(br, r)
 	if err != nil {
 		return nil, err
 	}
+
 	if resp.StatusCode != http.StatusSwitchingProtocols {
 		defer resp.Body.Close()
 		b, _ := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
+
 		return nil, &StatusError{Status: resp.StatusCode, Body: b}
 	}
+
 	if got := resp.Header.Get("Upgrade"); !strings.EqualFold(got, protocol) {
 		return nil, fmt.Errorf("the peer switched to %q, not to %s", got, protocol)
 	}
+
 	return unreadBuffered(conn, br), nil
 }
 
@@ -121,17 +148,23 @@ func Accept(w http.ResponseWriter, r *http.Request, protocol string) (net.Conn, 
 	if !strings.EqualFold(r.Header.Get("Upgrade"), protocol) {
 		return nil, fmt.Errorf("this path requires a connection upgrade to %s", protocol)
 	}
+
 	rc := http.NewResponseController(w)
+
 	conn, rw, err := rc.Hijack()
 	if err != nil {
 		return nil, errors.New("this path requires HTTP/1.1")
 	}
+
 	conn.SetDeadline(time.Time{})
-	_, err = fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", protocol)
+
+	_, err = fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n",
+		protocol)
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
+
 	return unreadBuffered(conn, rw.Reader), nil
 }
 
@@ -140,6 +173,7 @@ func unreadBuffered(conn net.Conn, br *bufio.Reader) net.Conn {
 	if br.Buffered() == 0 {
 		return conn
 	}
+
 	return &bufferedConn{conn, io.MultiReader(io.LimitReader(br, int64(br.Buffered())), conn)}
 }
 

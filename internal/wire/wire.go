@@ -11,7 +11,9 @@ import (
 
 // These options match encoding/json, so that stored data stays readable and keeps its
 // meaning.
-var lenient = json.JoinOptions(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true), json.MatchCaseInsensitiveNames(true))
+var lenient = json.JoinOptions(
+	jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true), json.MatchCaseInsensitiveNames(true),
+)
 
 // Unmarshal decodes raw, which holds one value.
 func Unmarshal(raw []byte, into any) error { return json.Unmarshal(raw, into, lenient) }

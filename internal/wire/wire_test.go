@@ -17,19 +17,35 @@ import (
 // merges them.
 func FuzzAsEncodingJSON(f *testing.F) {
 	for _, seed := range []string{
-		`{"a":1,"a":{"b":[true,null,"x"]}}`, "\"\xff\"", `"\ud800"`, ` [1e3, -0.5, "\u00e9"] `, `{"a":}`, `{} {}`, `01`, `nul`, "", `"a` + "\n" + `"`, `1e999`, `{"":""}`,
+		`{"a":1,"a":{"b":[true,null,"x"]}}`,
+		"\"\xff\"",
+		`"\ud800"`,
+		` [1e3, -0.5, "\u00e9"] `,
+		`{"a":}`,
+		`{} {}`,
+		`01`,
+		`nul`,
+		"",
+		`"a` + "\n" + `"`,
+		`1e999`,
+		`{"":""}`,
 	} {
 		f.Add([]byte(seed))
 	}
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if errors.Is(jsonv2.Unmarshal(raw, new(any), jsontext.AllowInvalidUTF8(true)), jsontext.ErrDuplicateName) {
 			t.Skip()
 		}
+
 		var want, got any
-		wanted, err := json.Unmarshal(raw, &want), Unmarshal(raw, &got)
+
+		wanted := json.Unmarshal(raw, &want)
+		err := Unmarshal(raw, &got)
 		if (wanted == nil) != (err == nil) {
 			t.Fatalf("%q: %v, want %v", raw, err, wanted)
 		}
+
 		if wanted == nil && !reflect.DeepEqual(want, got) {
 			t.Errorf("%q is %#v, want %#v", raw, got, want)
 		}
@@ -48,7 +64,8 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 // TestNamesMatchCaseInsensitively checks fields without a tag.
 func TestNamesMatchCaseInsensitively(t *testing.T) {
 	var got struct{ Items []struct{ Name string } }
-	if err := Unmarshal([]byte(`{"items":[{"name":"x"}]}`), &got); err != nil || len(got.Items) != 1 || got.Items[0].Name != "x" {
+	err := Unmarshal([]byte(`{"items":[{"name":"x"}]}`), &got)
+	if err != nil || len(got.Items) != 1 || got.Items[0].Name != "x" {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
@@ -59,17 +76,21 @@ func TestStreamEndsWithEOF(t *testing.T) {
 		var got struct {
 			N int `json:"n"`
 		}
+
 		err := next(&got)
 		if want == 3 {
 			if !errors.Is(err, io.ErrUnexpectedEOF) {
 				t.Errorf("incomplete value: %v", err)
 			}
+
 			break
 		}
+
 		if err != nil || got.N != want {
 			t.Fatalf("%+v, %v, want %d", got, err, want)
 		}
 	}
+
 	if err := Stream(strings.NewReader("\n"))(new(any)); !errors.Is(err, io.EOF) {
 		t.Errorf("at the end: %v", err)
 	}

@@ -137,28 +137,58 @@ func New(cfg Config) *Agent {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
+
 	cfg.Leader = cmp.Or(cfg.Leader, cfg.Client)
 	if cfg.Dial == nil {
 		cfg.Dial = func(ctx context.Context, address string) (io.ReadWriteCloser, error) {
 			return (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address)
 		}
 	}
-	a := &Agent{cfg: cfg, log: cfg.Log, statusWriter: newStatusWriter(cfg.Client), changed: make(chan struct{}, 1), usage: &usageMeter{runtime: cfg.Runtime}}
+
+	a := &Agent{
+		cfg:          cfg,
+		log:          cfg.Log,
+		statusWriter: newStatusWriter(cfg.Client),
+		changed:      make(chan struct{}, 1),
+		usage:        &usageMeter{runtime: cfg.Runtime},
+	}
 	a.checks = newChecks(cfg.Checks, a.StatusChanged)
 	a.peers = newPeerProbe(cfg.Name, cfg.ProbePods, a.StatusChanged, cfg.Log.Named("peers"))
 	a.images = image.New(image.Config{
-		Runtime: cfg.Runtime, Path: cfg.ImageNotes, Disk: cfg.ImageDisk, Log: cfg.Log.Named("image"),
-		ImageAdded: func() { a.pods.RetryImages() }, InUse: func() []string { return a.pods.ImagesInUse() },
+		Runtime:     cfg.Runtime,
+		Path:        cfg.ImageNotes,
+		Disk:        cfg.ImageDisk,
+		Log:         cfg.Log.Named("image"),
+		ImageAdded:  func() { a.pods.RetryImages() },
+		InUse:       func() []string { return a.pods.ImagesInUse() },
 		FetchLoaded: control{cfg.Client}.fetchLoadedImage,
 	})
-	a.lease = newLeaseKeeper(cfg.Lease, control{cfg.Leader}.renewLease(cfg.Name), func() { a.pods.Replan() }, cfg.Log.Named("lease"))
+	a.lease = newLeaseKeeper(
+		cfg.Lease, control{cfg.Leader}.renewLease(cfg.Name), func() { a.pods.Replan() }, cfg.Log.Named("lease"),
+	)
 	a.pods = pod.New(pod.Config{
-		Lease: a.lease.Current, NeedLease: a.lease.Need, LeaseFile: cfg.Lease.Path, BootID: cfg.Status.BootID, NodeIP: cfg.Status.Address, Disk: cfg.ImageDisk, Inodes: cfg.ImageInodes,
-		Runtime: cfg.Runtime, Network: cfg.Network, Storage: cfg.Storage, Images: a.images, API: podAPI{control{cfg.Client}, a.statusWriter}, Prober: cfg.Prober,
-		Store: cfg.Store, Logs: cfg.Logs, Files: cfg.Files, HoldFor: holdFor,
-		Contents: content.New(cfg.Contents, control{cfg.Client}.fetchVersion), Log: cfg.Log.Named("pod"),
+		Lease:     a.lease.Current,
+		NeedLease: a.lease.Need,
+		LeaseFile: cfg.Lease.Path,
+		BootID:    cfg.Status.BootID,
+		NodeIP:    cfg.Status.Address,
+		Disk:      cfg.ImageDisk,
+		Inodes:    cfg.ImageInodes,
+		Runtime:   cfg.Runtime,
+		Network:   cfg.Network,
+		Storage:   cfg.Storage,
+		Images:    a.images,
+		API:       podAPI{control{cfg.Client}, a.statusWriter},
+		Prober:    cfg.Prober,
+		Store:     cfg.Store,
+		Logs:      cfg.Logs,
+		Files:     cfg.Files,
+		HoldFor:   holdFor,
+		Contents:  content.New(cfg.Contents, control{cfg.Client}.fetchVersion),
+		Log:       cfg.Log.Named("pod"),
 	})
 	a.mux = a.routes()
+
 	return a
 }
 
@@ -179,30 +209,40 @@ func (a *Agent) Lease() (left time.Duration, ok bool) {
 func (a *Agent) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	if !a.cfg.Idle {
 		wg.Go(func() { a.followPods(ctx) })
 	}
+
 	wg.Go(func() { a.lease.run(ctx) })
 	wg.Go(func() { a.statusWriter.run(ctx) })
+
 	if a.cfg.Nodes != nil {
 		wg.Go(func() { a.followNodes(ctx) })
 	} else {
 		wg.Go(func() { a.writeStatus(ctx) })
 	}
+
 	wg.Go(func() { a.writeStatusChanges(ctx) })
 	wg.Go(func() { a.checks.run(ctx) })
+
 	if a.cfg.ProbePods != nil {
 		wg.Go(func() { a.peers.run(ctx) })
 	}
+
 	volumes := volumeKeeper{node: a.cfg.Name, client: a.cfg.Client, storage: a.cfg.Storage, log: a.log}
 	wg.Go(func() { volumes.run(ctx) })
+
 	if a.cfg.TLS != nil {
 		wg.Go(func() { a.keepTunnels(ctx) })
 	}
+
 	if a.cfg.Logs != "" {
 		wg.Go(func() { a.removeOldLogs(ctx) })
 	}
+
 	wg.Go(func() { a.images.Run(ctx) })
+
 	return a.pods.Run(ctx)
 }
 
@@ -228,8 +268,10 @@ func (a *Agent) followNodes(ctx context.Context) {
 		for _, n := range nodes {
 			all = append(all, n)
 		}
+
 		a.cfg.Nodes(all)
 		a.peers.setNodes(all)
+
 		if own, ok := nodes[a.cfg.Name]; ok && !a.isStatus(own.Status) {
 			a.writeStatus(ctx)
 		}
@@ -237,9 +279,11 @@ func (a *Agent) followNodes(ctx context.Context) {
 	follow(ctx, a.cfg.Client, api.Nodes, nil, a.log,
 		func(all []*api.Node) {
 			clear(nodes)
+
 			for _, n := range all {
 				nodes[n.Meta.Name] = n
 			}
+
 			notify()
 		},
 		func(ev api.WatchEvent[*api.Node]) {
@@ -251,6 +295,7 @@ func (a *Agent) followNodes(ctx context.Context) {
 			default:
 				return
 			}
+
 			notify()
 		})
 }
@@ -259,7 +304,10 @@ func (a *Agent) followNodes(ctx context.Context) {
 // fields that others write.
 func (a *Agent) isStatus(st api.NodeStatus) bool {
 	current := a.status()
-	st.Health, st.Off, st.Drain = current.Health, current.Off, current.Drain
+	st.Health = current.Health
+	st.Off = current.Off
+	st.Drain = current.Drain
+
 	return reflect.DeepEqual(st, current)
 }
 
@@ -269,13 +317,18 @@ func (a *Agent) status() api.NodeStatus {
 	if a.cfg.Keys != nil {
 		st.Keys = a.cfg.Keys()
 	}
+
 	if a.cfg.FillStatus != nil {
 		a.cfg.FillStatus(&st)
 	}
+
 	if a.cfg.NetworkStatus != nil {
 		st.Network = a.cfg.NetworkStatus()
 	}
-	st.Problems, st.Unreachable = a.checks.problems(), a.peers.unreachable()
+
+	st.Problems = a.checks.problems()
+	st.Unreachable = a.peers.unreachable()
+
 	return st
 }
 
@@ -292,6 +345,7 @@ func (a *Agent) writeStatus(ctx context.Context) {
 	retryUntilDone(ctx, a.log, "node status not written", func(ctx context.Context) error {
 		n := &api.Node{Meta: api.Meta{Name: a.cfg.Name}, Status: a.status()}
 		_, err := client.Of(a.cfg.Client, api.Nodes).PutStatus(ctx, n)
+
 		return err
 	})
 }
@@ -302,7 +356,9 @@ func Addresses(all []*api.Server) (addrs []string) {
 	for _, s := range all {
 		addrs = append(addrs, s.Spec.Address)
 	}
+
 	slices.Sort(addrs)
+
 	return slices.Compact(addrs)
 }
 
@@ -312,6 +368,7 @@ func URLs(addrs []string) []string {
 	for i, a := range addrs {
 		out[i] = "https://" + a
 	}
+
 	return out
 }
 
@@ -321,11 +378,13 @@ func Seeds(ctx context.Context, c *client.Client) (gossips []string) {
 	if err != nil {
 		return nil
 	}
+
 	for _, s := range all {
 		if s.Spec.Gossip != "" {
 			gossips = append(gossips, s.Spec.Gossip)
 		}
 	}
+
 	return gossips
 }
 
@@ -350,14 +409,17 @@ func (a *Agent) keepTunnels(ctx context.Context) {
 		for addr := range addrs {
 			if up[addr] == nil {
 				dctx, cancel := context.WithCancel(ctx)
+
 				up[addr] = cancel
 				d := &tunnel.Dialer{Addr: addr, TLS: a.cfg.TLS, Handler: a.mux, Log: a.log.Named("tunnel")}
 				if a.cfg.Connected != nil {
 					d.Connected = func() { a.cfg.Connected(addr) }
 				}
+
 				wg.Go(func() { d.Run(dctx) })
 			}
 		}
+
 		for addr, cancel := range up {
 			if !addrs[addr] {
 				cancel()
@@ -365,10 +427,12 @@ func (a *Agent) keepTunnels(ctx context.Context) {
 			}
 		}
 	}
+
 	first := map[string]bool{}
 	for _, s := range a.cfg.Servers {
 		first[s] = true
 	}
+
 	setServers(first)
 	servers := map[string]*api.Server{} // by name
 	notify := func() {
@@ -376,10 +440,13 @@ func (a *Agent) keepTunnels(ctx context.Context) {
 		for _, s := range servers {
 			addrs[s.Spec.Address] = true
 		}
+
 		if len(addrs) == 0 { // the server that sent this exists, so the list must be wrong
 			return
 		}
+
 		setServers(addrs)
+
 		if a.cfg.ServersChanged != nil {
 			a.cfg.ServersChanged(slices.Collect(maps.Values(servers)))
 		}
@@ -387,9 +454,11 @@ func (a *Agent) keepTunnels(ctx context.Context) {
 	follow(ctx, a.cfg.Client, api.Servers, nil, a.log,
 		func(all []*api.Server) {
 			clear(servers)
+
 			for _, s := range all {
 				servers[s.Meta.Name] = s
 			}
+
 			notify()
 		},
 		func(ev api.WatchEvent[*api.Server]) {
@@ -401,6 +470,7 @@ func (a *Agent) keepTunnels(ctx context.Context) {
 			default:
 				return
 			}
+
 			notify()
 		})
 }

@@ -33,10 +33,12 @@ type node struct {
 // start runs a pod whose image has the given script.
 func start(t *testing.T, script ...string) *node {
 	ctx, cancel := context.WithCancel(t.Context())
+
 	srv, err := apiserver.Open(ctx, apiserver.Config{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ended := make(chan error, 2)
 	go func() { ended <- srv.Run(ctx) }()
 	c := client.InProcess(srv.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"}))
@@ -44,7 +46,14 @@ func start(t *testing.T, script ...string) *node {
 	n.rt.AddImage("script:1", fake.Image{Script: script})
 	nodes := client.Of(c, api.Nodes)
 	must(nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: "w1"}}))
-	must(nodes.PutPart(ctx, &api.Node{Meta: api.Meta{Name: "w1"}, Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictReady}}}, "health"))
+	must(nodes.PutPart(
+		ctx,
+		&api.Node{
+			Meta:   api.Meta{Name: "w1"},
+			Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictReady}},
+		},
+		"health",
+	))
 	a := hollow.New(hollow.Config{Name: "w1", Client: c, Runtime: n.rt, Logs: t.TempDir()}).Agent()
 	go func() { ended <- a.Run(ctx) }()
 	web := httptest.NewServer(a.Handler())
@@ -53,19 +62,29 @@ func start(t *testing.T, script ...string) *node {
 		web.CloseClientConnections()
 		web.Close()
 		cancel()
+
 		for range 2 {
 			if err := <-ended; err != nil {
 				t.Error(err)
 			}
 		}
+
 		srv.Close()
 	})
 	await(t, c, api.Nodes, func(o *api.Node) bool { return o.Status.Allocatable.Pods > 0 })
 	n.pod = must(client.Of(c, api.Pods).Create(ctx, &api.Pod{
 		Meta: api.Meta{Name: "web-1", Namespace: "default"},
-		Spec: api.PodSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "script:1"}, Stop: &api.Stop{GracePeriod: "1s"}}},
+		Spec: api.PodSpec{
+			PodTemplate: api.PodTemplate{
+				Container: api.Container{Image: "script:1"},
+				Stop:      &api.Stop{GracePeriod: "1s"},
+			},
+		},
 	}))
-	must(c.Batch(ctx, []api.BatchWrite{{Bind: &api.Binding{Namespace: "default", Pod: "web-1", UID: n.pod.Meta.UID, Node: "w1"}}}))
+	must(c.Batch(ctx, []api.BatchWrite{
+		{Bind: &api.Binding{Namespace: "default", Pod: "web-1", UID: n.pod.Meta.UID, Node: "w1"}},
+	}))
+
 	return n
 }
 
@@ -73,6 +92,7 @@ func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
 	}
+
 	return v
 }
 
@@ -81,10 +101,12 @@ func await[O api.Any](t *testing.T, c *client.Client, k *api.Kind[O], ok func(O)
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
+
 	for ev, err := range client.Of(c, k).Watch(ctx, "", nil, 0) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if ev.Type == api.EventPut && ok(ev.Object) {
 			return
 		}
@@ -100,17 +122,20 @@ func ready(st api.PodStatus) bool { return st.Ready }
 
 func (n *node) get(path string) (string, int) {
 	n.Helper()
+
 	resp, err := http.Get("http://" + n.addr + "/v1/pods/" + n.pod.Meta.UID + path)
 	if err != nil {
 		n.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	return string(must(io.ReadAll(resp.Body))), resp.StatusCode
 }
 
 func TestLogs(t *testing.T) {
 	n := start(t, "print=one", "warn=two", "print=three", "forever")
 	n.awaitPod(ready)
+
 	for path, want := range map[string]string{
 		"/logs":                   "one\ntwo\nthree\n",
 		"/logs?tail=1":            "three\n",
@@ -123,9 +148,12 @@ func TestLogs(t *testing.T) {
 			t.Errorf("%s: %d %q", path, code, got)
 		}
 	}
-	if got, _ := n.get("/logs?timestamps=true&tail=1"); !strings.HasSuffix(got, " three\n") || !strings.HasPrefix(got, "20") {
+
+	got, _ := n.get("/logs?timestamps=true&tail=1")
+	if !strings.HasSuffix(got, " three\n") || !strings.HasPrefix(got, "20") {
 		t.Errorf("with timestamps: %q", got)
 	}
+
 	for path, want := range map[string]string{
 		"/logs?container=nope":                           `no container \"nope\" that has run on this node: it has main`,
 		"/logs?container=..":                             `no container \"..\"`,
@@ -151,27 +179,36 @@ func TestLogsFollowRestarts(t *testing.T) {
 	n.awaitPod(ready)
 	resp := must(http.Get("http://" + n.addr + "/v1/pods/" + n.pod.Meta.UID + "/logs?follow=true"))
 	defer resp.Body.Close()
+
 	lines := bufio.NewScanner(resp.Body)
 	if !lines.Scan() || lines.Text() != "begin" {
 		t.Fatalf("first line is %q", lines.Text())
 	}
+
 	n.rt.Crash(n.pod.Meta.UID+".main.0", 1)
+
 	if !lines.Scan() || lines.Text() != "begin" {
 		t.Fatalf("after the restart: %q, %v", lines.Text(), lines.Err())
 	}
+
 	if got, code := n.get("/logs?previous=true"); code != 200 || got != "begin\n" {
 		t.Errorf("previous: %d %q", code, got)
 	}
+
 	if err := client.Of(n.client, api.Pods).Delete(t.Context(), "default", "web-1", ""); err != nil {
 		t.Fatal(err)
 	}
+
 	if lines.Scan() || lines.Err() != nil {
 		t.Errorf("after the end: %q, %v", lines.Text(), lines.Err())
 	}
+
 	n.awaitPod(func(st api.PodStatus) bool { return st.Phase.HasEnded() })
+
 	if got, code := n.get("/logs?tail=1"); code != 200 || got != "begin\n" {
 		t.Errorf("the log of a pod that ended: %d %q", code, got)
 	}
+
 	for query, want := range map[string]int{
 		"namespace=default": 1, "namespace=default&pod=web-1": 1, "namespace=default&uid=" + n.pod.Meta.UID: 1,
 		"": 0, "namespace=shop": 0, "namespace=default&pod=web-2": 0, "namespace=default&app=web": 0,
@@ -180,7 +217,9 @@ func TestLogsFollowRestarts(t *testing.T) {
 		var logs api.PodLogs
 		err := json.NewDecoder(resp.Body).Decode(&logs)
 		resp.Body.Close()
-		if err != nil || len(logs.Items) != want || want > 0 && (logs.Items[0].Pod != "web-1" || !logs.Items[0].CreatedAt.Equal(n.pod.Meta.CreatedAt)) {
+
+		if err != nil || len(logs.Items) != want ||
+			want > 0 && (logs.Items[0].Pod != "web-1" || !logs.Items[0].CreatedAt.Equal(n.pod.Meta.CreatedAt)) {
 			t.Errorf("the list of logs for %q is %+v (%v), want %d", query, logs, err, want)
 		}
 	}
@@ -193,11 +232,16 @@ func TestLogsOfInit(t *testing.T) {
 	n.pod = must(client.Of(n.client, api.Pods).Create(t.Context(), &api.Pod{
 		Meta: api.Meta{Name: "web-2", Namespace: "default"},
 		Spec: api.PodSpec{PodTemplate: api.PodTemplate{
-			Container: api.Container{Image: "script:1"}, Init: map[string]api.Init{"migrate": {Image: "migrate:1"}}, Stop: &api.Stop{GracePeriod: "1s"},
+			Container: api.Container{Image: "script:1"},
+			Init:      map[string]api.Init{"migrate": {Image: "migrate:1"}},
+			Stop:      &api.Stop{GracePeriod: "1s"},
 		}},
 	}))
-	must(n.client.Batch(t.Context(), []api.BatchWrite{{Bind: &api.Binding{Namespace: "default", Pod: "web-2", UID: n.pod.Meta.UID, Node: "w1"}}}))
+	must(n.client.Batch(t.Context(), []api.BatchWrite{
+		{Bind: &api.Binding{Namespace: "default", Pod: "web-2", UID: n.pod.Meta.UID, Node: "w1"}},
+	}))
 	await(t, n.client, api.Pods, func(p *api.Pod) bool { return p.Meta.Name == "web-2" && p.Status.Ready })
+
 	if got, code := n.get("/logs?container=migrate&follow=true"); code != 200 || got != "migrated\n" {
 		t.Errorf("%d %q", code, got)
 	}
@@ -208,28 +252,34 @@ func (n *node) session(query, stdin string) (out, errOut string, exit tunnel.Exi
 	n.Helper()
 	conn := must(net.Dial("tcp", n.addr))
 	r := must(http.NewRequest(http.MethodPost, "http://"+n.addr+"/v1/pods/"+n.pod.Meta.UID+"/exec?"+query, nil))
+
 	up, err := tunnel.Upgrade(n.Context(), conn, r, tunnel.ExecProtocol)
 	if err != nil {
 		return "", "", exit, err
 	}
 	defer up.Close()
+
 	f := tunnel.NewFrames(up)
 	if stdin != "" {
 		if err := f.Write(tunnel.FrameStdin, []byte(stdin)); err != nil {
 			n.Fatal(err)
 		}
 	}
+
 	if err := f.WriteJSON(tunnel.FrameResize, tunnel.Size{Cols: 100, Rows: 40}); err != nil {
 		n.Fatal(err)
 	}
+
 	if err := f.Write(tunnel.FrameCloseStdin, nil); err != nil {
 		n.Fatal(err)
 	}
+
 	for {
 		kind, data, err := f.Read()
 		if err != nil {
 			n.Fatal(err)
 		}
+
 		switch kind {
 		case tunnel.FrameStdout:
 			out += string(data)
@@ -244,6 +294,7 @@ func (n *node) session(query, stdin string) (out, errOut string, exit tunnel.Exi
 func TestExec(t *testing.T) {
 	n := start(t, "forever")
 	n.awaitPod(ready)
+
 	for query, want := range map[string]string{
 		"command=echo&command=a&command=b":                           "a b\n//0",
 		"command=/toolbox&command=warn%3Doops&command=exit%3D3":      "/oops\n/3",
@@ -261,16 +312,20 @@ func TestExec(t *testing.T) {
 		if exit.MissingProgram != (query == "command=nosuch") {
 			t.Errorf("%s: MissingProgram is %t", query, exit.MissingProgram)
 		}
+
 		if exit.Error != "" {
 			got += " " + exit.Error
 		}
+
 		if err != nil {
 			got = err.Error()
 		}
+
 		if !strings.Contains(got, want) {
 			t.Errorf("%s: got %q, want %q", query, got, want)
 		}
 	}
+
 	if body, code := n.post("/exec?command=ls"); code != 400 || !strings.Contains(body, "upgrade") {
 		t.Errorf("without an upgrade: %d %s", code, body)
 	}
@@ -280,6 +335,7 @@ func (n *node) post(path string) (string, int) {
 	n.Helper()
 	resp := must(http.Post("http://"+n.addr+"/v1/pods/"+n.pod.Meta.UID+path, "", nil))
 	defer resp.Body.Close()
+
 	return string(must(io.ReadAll(resp.Body))), resp.StatusCode
 }
 
@@ -291,19 +347,27 @@ func TestImagesLoadedByHand(t *testing.T) {
 		Spec: api.PodSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "missing:1"}}},
 	}))
 	uid := must(client.Of(n.client, api.Pods).Get(t.Context(), "default", "web-2")).Meta.UID
-	must(n.client.Batch(t.Context(), []api.BatchWrite{{Bind: &api.Binding{Namespace: "default", Pod: "web-2", UID: uid, Node: "w1"}}}))
+	must(n.client.Batch(t.Context(), []api.BatchWrite{
+		{Bind: &api.Binding{Namespace: "default", Pod: "web-2", UID: uid, Node: "w1"}},
+	}))
 	n.awaitPod(func(st api.PodStatus) bool { return st.Reason == "image_unavailable" })
-	req := must(http.NewRequest(http.MethodPut, "http://"+n.addr+"/v1/images", strings.NewReader("missing:1 listen;forever")))
+	req := must(
+		http.NewRequest(http.MethodPut, "http://"+n.addr+"/v1/images", strings.NewReader("missing:1 listen;forever")),
+	)
 	resp := must(http.DefaultClient.Do(req))
 	body := string(must(io.ReadAll(resp.Body)))
 	resp.Body.Close()
+
 	if resp.StatusCode != 200 || !strings.Contains(body, `"reference":"docker.io/library/missing:1"`) {
 		t.Fatalf("%d %s", resp.StatusCode, body)
 	}
+
 	await(t, n.client, api.Pods, func(p *api.Pod) bool { return p.Meta.Name == "web-2" && p.Status.Ready })
 	resp = must(http.Get("http://" + n.addr + "/v1/images"))
 	defer resp.Body.Close()
-	if body := string(must(io.ReadAll(resp.Body))); !strings.Contains(body, "missing:1") || !strings.Contains(body, "script:1") {
+
+	if body := string(must(io.ReadAll(resp.Body))); !strings.Contains(body, "missing:1") ||
+		!strings.Contains(body, "script:1") {
 		t.Errorf("images are %s", body)
 	}
 }

@@ -49,16 +49,20 @@ func newChecks(all []Check, changed func()) *checks {
 func (c *checks) problems() (out []api.NodeProblem) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for reason, message := range c.found {
 		out = append(out, api.NodeProblem{Reason: reason, Message: message})
 	}
+
 	slices.SortFunc(out, func(a, b api.NodeProblem) int { return cmp.Compare(a.Reason, b.Reason) })
+
 	return out
 }
 
 func (c *checks) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	for _, check := range c.all {
 		wg.Go(func() { c.repeat(ctx, check) })
 	}
@@ -67,13 +71,15 @@ func (c *checks) run(ctx context.Context) {
 // repeat runs one check until ctx ends. The first result is reported at once, because a
 // node that starts with a problem must not become ready.
 func (c *checks) repeat(ctx context.Context, check Check) {
-	failed, differs := false, checkConfirm-1 // the reported state, and how many results in a row differ from it
+	failed := false
+	differs := checkConfirm - 1 // the reported state, and how many results in a row differ from it
 	run := checkRun{check: check}
 	for {
 		err := run.result(ctx)
 		if ctx.Err() != nil {
 			return
 		}
+
 		wait := cmp.Or(check.Interval, checkInterval)
 		switch differs++; {
 		case (err != nil) == failed:
@@ -81,9 +87,11 @@ func (c *checks) repeat(ctx context.Context, check Check) {
 		case differs < checkConfirm:
 			wait = checkRetry
 		default:
-			failed, differs = !failed, 0
+			failed = !failed
+			differs = 0
 			c.report(check.Reason, err)
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -103,17 +111,20 @@ type checkRun struct {
 func (r *checkRun) result(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
+
 	if r.ended == nil {
 		ended := make(chan error, 1)
 		r.ended = ended
 		go func() { ended <- r.check.Run(ctx) }()
 	}
+
 	select {
 	case err := <-r.ended:
 		r.ended = nil
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("the check for %s did not end within %s: a disk or service of the node may hang", r.check.Reason, checkTimeout)
+		return fmt.Errorf("the check for %s did not end within %s: a disk or service of the node may hang",
+			r.check.Reason, checkTimeout)
 	}
 }
 
@@ -126,6 +137,7 @@ func (c *checks) report(reason api.Reason, err error) {
 	} else {
 		delete(c.found, reason)
 	}
+
 	c.mu.Unlock()
 	c.changed()
 }

@@ -19,21 +19,27 @@ func TestChecks(t *testing.T) {
 		var broken, hangs atomic.Bool
 		var changes atomic.Int64
 		broken.Store(true)
-		c := newChecks([]Check{{Reason: api.RuntimeUnavailable, Run: func(ctx context.Context) error {
-			if hangs.Load() {
-				<-ctx.Done()
-				return ctx.Err()
-			}
-			if broken.Load() {
-				return errors.New("containerd does not answer")
-			}
-			return nil
-		}}}, func() { changes.Add(1) })
+		c := newChecks([]Check{{
+			Reason: api.RuntimeUnavailable,
+			Run: func(ctx context.Context) error {
+				if hangs.Load() {
+					<-ctx.Done()
+					return ctx.Err()
+				}
+
+				if broken.Load() {
+					return errors.New("containerd does not answer")
+				}
+
+				return nil
+			},
+		}}, func() { changes.Add(1) })
 		go c.run(ctx)
 		expect := func(when string, after time.Duration, problems int, writes int64) {
 			t.Helper()
 			time.Sleep(after)
 			synctest.Wait()
+
 			if got := c.problems(); len(got) != problems || changes.Load() != writes {
 				t.Errorf("%s: problems %v after %d changes", when, got, changes.Load())
 			}
@@ -58,22 +64,30 @@ func TestCheckThatNeverEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := make(chan struct{})
 		var runs atomic.Int64
-		c := newChecks([]Check{{Reason: api.DiskReadOnly, Run: func(context.Context) error {
-			runs.Add(1)
-			<-disk
-			return nil
-		}}}, func() {})
+		c := newChecks([]Check{{
+			Reason: api.DiskReadOnly,
+			Run: func(context.Context) error {
+				runs.Add(1)
+				<-disk
+
+				return nil
+			},
+		}}, func() {})
 		ctx, cancel := context.WithCancel(t.Context())
 		go c.run(ctx)
 		time.Sleep(time.Hour)
+
 		if got := c.problems(); len(got) != 1 || runs.Load() != 1 {
 			t.Errorf("problems %v after %d runs", got, runs.Load())
 		}
+
 		close(disk)
 		time.Sleep(time.Minute)
+
 		if got := c.problems(); len(got) != 0 {
 			t.Errorf("the disk works again, and %v are left", got)
 		}
+
 		cancel()
 		synctest.Wait()
 	})

@@ -26,6 +26,7 @@ func (a *Agent) serveConnect(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer to.Close()
+
 	conn, err := tunnel.Accept(w, r, tunnel.ExecProtocol)
 	if err != nil {
 		return api.Errorf(api.BadRequest, "%s", err)
@@ -38,12 +39,14 @@ func (a *Agent) serveConnect(w http.ResponseWriter, r *http.Request) error {
 	var hungUp atomic.Bool // whether the caller or its server has closed the connection
 	go func() {
 		defer cancel()
+
 		for {
 			t, data, err := frames.Read()
 			if err != nil {
 				hungUp.Store(true)
 				return
 			}
+
 			switch t {
 			case tunnel.FrameStdin:
 				if _, err := to.Write(data); err != nil {
@@ -57,18 +60,23 @@ func (a *Agent) serveConnect(w http.ResponseWriter, r *http.Request) error {
 		}
 	}()
 	_, err = io.Copy(frames.Writer(tunnel.FrameStdout), to)
+
 	if hungUp.Load() {
 		return nil // the error of io.Copy is not the pod's
 	}
+
 	exit := tunnel.Exit{}
 	if err != nil && ctx.Err() == nil {
 		exit = tunnel.Exit{Code: 1, Error: err.Error()}
 	}
+
 	_ = frames.WriteJSON(tunnel.FrameExit, exit) // fails if the caller has hung up
-	select {                                     // the caller hangs up once it has read the frame
+
+	select { // the caller hangs up once it has read the frame
 	case <-ctx.Done():
 	case <-time.After(hangUpTimeout):
 	}
+
 	return nil
 }
 
@@ -79,11 +87,13 @@ func (a *Agent) serveProxy(w http.ResponseWriter, r *http.Request) error {
 	if err != nil || !strings.HasPrefix(target.Path, "/") || target.Host != "" {
 		return badQuery("path", r.URL.Query().Get("path"), "a path such as /metrics")
 	}
+
 	to, address, err := a.dialPod(r)
 	if err != nil {
 		return err
 	}
 	defer to.Close()
+
 	return forwardGet(w, r, to, address, target)
 }
 
@@ -93,6 +103,7 @@ func (a *Agent) dialPod(r *http.Request) (to io.ReadWriteCloser, address string,
 	if port, err := strconv.Atoi(text); err != nil || port < 1 || port > 65535 {
 		return nil, "", badQuery("port", text, "a number from 1 to 65535")
 	}
+
 	view, ok, _ := a.pods.View(r.PathValue("uid"))
 	switch {
 	case !ok:
@@ -100,10 +111,12 @@ func (a *Agent) dialPod(r *http.Request) (to io.ReadWriteCloser, address string,
 	case view.IP == "":
 		return nil, "", api.Errorf(api.Conflict, "the pod has no address yet: try again when it is running")
 	}
+
 	address = net.JoinHostPort(view.IP, text)
 	if to, err = a.cfg.Dial(r.Context(), address); err != nil {
 		return nil, "", api.Errorf(api.Conflict, "port %s of the pod does not answer: %s", text, trimAddress(err))
 	}
+
 	return to, address, nil
 }
 
@@ -113,5 +126,6 @@ func trimAddress(err error) string {
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Err.Error()
 	}
+
 	return err.Error()
 }

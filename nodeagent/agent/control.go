@@ -34,6 +34,7 @@ func (k control) WaitDrained(ctx context.Context, p *api.Pod) error {
 	defer cancel()
 	var out api.DrainedAnswer
 	path := client.Path(api.Pods.Info(), p.Meta.Namespace, p.Meta.Name) + "/drained"
+
 	return k.c.Call(ctx, http.MethodGet, path, url.Values{"timeout": {drainTimeout.String()}}, nil, &out)
 }
 
@@ -41,14 +42,21 @@ func (k control) WaitDrained(ctx context.Context, p *api.Pod) error {
 func (k control) fetchVersion(ctx context.Context, namespace, of, hash string) (map[string]content.Value, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	info, name := api.Configs.Info(), strings.TrimPrefix(of, "config/")
+
+	info := api.Configs.Info()
+	name := strings.TrimPrefix(of, "config/")
 	if secret, ok := strings.CutPrefix(of, "secret/"); ok {
-		info, name = api.Secrets.Info(), secret
+		info = api.Secrets.Info()
+		name = secret
 	}
+
 	var out api.ContentVersion
-	if err := k.c.Call(ctx, http.MethodGet, client.Path(info, namespace, name)+"/versions/"+hash, nil, nil, &out); err != nil {
+
+	err := k.c.Call(ctx, http.MethodGet, client.Path(info, namespace, name)+"/versions/"+hash, nil, nil, &out)
+	if err != nil {
 		return nil, err
 	}
+
 	return content.NewValues(out)
 }
 
@@ -59,16 +67,28 @@ func (k control) fetchLoadedImage(ctx context.Context, reference string) (*image
 	if err != nil {
 		return nil, err
 	}
+
 	for _, i := range all {
 		if !matchesImage(reference, i.Spec) {
 			continue
 		}
-		resp, err := k.c.Do(ctx, client.Request{Method: http.MethodGet, Path: client.Path(api.Images.Info(), "", i.Meta.Name) + "/archive"})
+
+		resp, err := k.c.Do(ctx, client.Request{
+			Method: http.MethodGet,
+			Path:   client.Path(api.Images.Info(), "", i.Meta.Name) + "/archive",
+		})
 		if err != nil {
 			return nil, err
 		}
-		return &image.Archive{Reference: i.Spec.Reference, Digest: i.Spec.Digest, Size: i.Spec.Size, Body: resp.Body}, nil
+
+		return &image.Archive{
+			Reference: i.Spec.Reference,
+			Digest:    i.Spec.Digest,
+			Size:      i.Spec.Size,
+			Body:      resp.Body,
+		}, nil
 	}
+
 	return nil, nil
 }
 
@@ -76,6 +96,7 @@ func (k control) images(ctx context.Context) ([]*api.Image, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	all, _, err := client.Of(k.c, api.Images).List(ctx, "", nil)
+
 	return all, err
 }
 
@@ -85,10 +106,13 @@ func matchesImage(reference string, i api.ImageSpec) bool {
 	if err != nil {
 		return false
 	}
+
 	if want.Digest == "" {
 		return want.String() == i.Reference
 	}
+
 	have, err := api.ParseImage(i.Reference)
+
 	return err == nil && want.Digest == i.Digest && want.Registry == have.Registry && want.Repository == have.Repository
 }
 

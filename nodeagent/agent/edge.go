@@ -33,13 +33,16 @@ func (h edgeHandler) serveRoute(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return badQuery("revision", r.FormValue("revision"), "a number")
 	}
+
 	timeout, err := time.ParseDuration(r.FormValue("timeout"))
 	if err != nil {
 		return badQuery("timeout", r.FormValue("timeout"), "a duration such as 2s")
 	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	w.Header().Set("Content-Type", "application/json")
+
 	return json.NewEncoder(w).Encode(h.edge.WaitForRoute(ctx, r.PathValue("namespace"), r.PathValue("name"), revision))
 }
 
@@ -49,16 +52,21 @@ func (h edgeHandler) serveAccessLog(w http.ResponseWriter, r *http.Request) erro
 	if err != nil {
 		return err
 	}
+
 	createdAt, err := time.Parse(time.RFC3339, r.FormValue("created_at"))
 	if err != nil {
 		return badQuery("created_at", r.FormValue("created_at"), "a time such as 2026-01-02T15:04:05Z")
 	}
+
 	path := h.edge.AccessLogPath()
 	if path == "" {
 		return api.Errorf(api.NotFound, "node %s does not keep logs", h.node)
 	}
+
 	// Clients cannot forge these fields, because JSON escapes the quotes in their values.
-	namespace, route := `"namespace":`+strconv.Quote(r.PathValue("namespace")), `"route":`+strconv.Quote(r.PathValue("name"))
+	namespace := `"namespace":` + strconv.Quote(r.PathValue("namespace"))
+
+	route := `"route":` + strconv.Quote(r.PathValue("name"))
 	isSelected := func(l logfile.Line) bool {
 		return !l.At.Before(createdAt) && strings.Contains(l.Text, route) && strings.Contains(l.Text, namespace)
 	}
@@ -68,9 +76,11 @@ func (h edgeHandler) serveAccessLog(w http.ResponseWriter, r *http.Request) erro
 	} else if q.tail > 0 {
 		query.Since = findTail(r.Context(), path, q, isSelected)
 	}
+
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	out := &lineWriter{w: w, flush: http.NewResponseController(w), stamps: q.timestamps, isSelected: isSelected}
 	_ = out.copy(r.Context(), path, query) // the response has started, so an error can only end the stream
+
 	return nil
 }
 
@@ -82,5 +92,6 @@ func findTail(ctx context.Context, path string, q logQuery, isSelected func(logf
 			times = append(times[max(0, len(times)-q.tail+1):], line.At)
 		}
 	}
+
 	return times[0]
 }

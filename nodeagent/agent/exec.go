@@ -17,10 +17,12 @@ import (
 // serveExec runs a command in a container and connects it to the caller.
 func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
+
 	command := q["command"]
 	if len(command) == 0 {
 		return badQuery("command", "", "the program and its arguments, each as a command parameter")
 	}
+
 	var tty, stdin bool
 	for name, flag := range map[string]*bool{"tty": &tty, "stdin": &stdin} {
 		if s := q.Get(name); s != "" {
@@ -30,6 +32,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 			}
 		}
 	}
+
 	name := containerOf(r)
 	view, ok, _ := a.pods.View(r.PathValue("uid"))
 	run, named := view.Containers[name]
@@ -41,6 +44,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	case !run.Running:
 		return api.Errorf(api.Conflict, "container %s is not running: try again later", name)
 	}
+
 	conn, err := tunnel.Accept(w, r, tunnel.ExecProtocol)
 	if err != nil {
 		return api.Errorf(api.BadRequest, "%s", err)
@@ -49,28 +53,39 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	frames := tunnel.NewFrames(conn)
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	defer cancel()
+
 	in := &execInput{frames: frames, hungUp: cancel, resize: make(chan runtime.Size, 1)}
-	streams := runtime.ExecIO{KeepBackground: true, Stdout: frames.Writer(tunnel.FrameStdout), Stderr: frames.Writer(tunnel.FrameStderr)}
+	streams := runtime.ExecIO{
+		KeepBackground: true,
+		Stdout:         frames.Writer(tunnel.FrameStdout),
+		Stderr:         frames.Writer(tunnel.FrameStderr),
+	}
 	if tty {
 		streams.Resize = in.resize
 	}
+
 	pr, pw := io.Pipe()
 	defer pr.Close()
+
 	if stdin {
 		streams.Stdin = pr
 	} else {
 		pr.Close() // discards what the caller sends anyway
 	}
+
 	go in.read(pw) // ends with the connection, which this function closes
+
 	code, err := a.cfg.Runtime.Exec(ctx, run.ID, command, tty, streams)
 	if ctx.Err() != nil {
 		return nil // the caller or its server hung up, so the command's result is not its own
 	}
+
 	exit := tunnel.Exit{Code: code}
 	if err != nil {
 		exit = tunnel.Exit{Code: exitCodeOf(err), Error: err.Error()}
 		_, exit.MissingProgram = errors.AsType[*runtime.MissingProgramError](err)
 	}
+
 	a.log.Debug("exec ended", "container", run.ID, "command", command[0], "exit_code", exit.Code, "error", exit.Error)
 	_ = frames.WriteJSON(tunnel.FrameExit, exit) // fails if the caller has hung up
 	// The caller closes the connection once it has read the exit frame. If the agent
@@ -79,6 +94,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	case <-ctx.Done():
 	case <-time.After(hangUpTimeout):
 	}
+
 	return nil
 }
 
@@ -90,6 +106,7 @@ func exitCodeOf(err error) int {
 	if errors.Is(err, runtime.ErrCannotStart) || errors.Is(err, runtime.ErrNotFound) {
 		return 127
 	}
+
 	return 126
 }
 
@@ -104,11 +121,13 @@ type execInput struct {
 func (in *execInput) read(stdin *io.PipeWriter) {
 	defer in.hungUp()
 	defer stdin.Close()
+
 	for {
 		t, data, err := in.frames.Read()
 		if err != nil {
 			return
 		}
+
 		switch t {
 		case tunnel.FrameStdin:
 			if _, err := stdin.Write(data); err != nil {
@@ -121,10 +140,12 @@ func (in *execInput) read(stdin *io.PipeWriter) {
 			if json.Unmarshal(data, &s) != nil {
 				continue
 			}
+
 			select { // replaces a size that was not read yet
 			case <-in.resize:
 			default:
 			}
+
 			in.resize <- runtime.Size(s)
 		}
 	}

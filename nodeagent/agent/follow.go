@@ -33,6 +33,7 @@ func logRetries(log hclog.Logger, message string) func(err error, first bool) {
 		if first && api.Is(err, api.Unauthenticated) {
 			level = hclog.Error
 		}
+
 		log.Log(level, message+"; retrying", "error", err)
 	}
 }

@@ -31,13 +31,19 @@ func TestDeletedNodeLogsError(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var out bytes.Buffer
 				tries := 0
-				retryUntilDone(t.Context(), hclog.New(&hclog.LoggerOptions{Output: &out, Level: hclog.Info}), "follow pods", func(context.Context) error {
-					if tries++; tries < 5 {
+				retryUntilDone(t.Context(), hclog.New(
+					&hclog.LoggerOptions{Output: &out, Level: hclog.Info},
+				), "follow pods", func(context.Context) error {
+					tries++
+					if tries < 5 {
 						return test.err
 					}
+
 					return nil
 				})
-				if got := strings.Count(out.String(), "[ERROR]"); got != test.errors || got > 0 && !strings.Contains(out.String(), test.err.Error()) {
+
+				got := strings.Count(out.String(), "[ERROR]")
+				if got != test.errors || got > 0 && !strings.Contains(out.String(), test.err.Error()) {
 					t.Errorf("%d errors, want %d:\n%s", got, test.errors, out.String())
 				}
 			})
@@ -49,7 +55,8 @@ func TestDeletedNodeLogsError(t *testing.T) {
 func TestBrokenWatchMissesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const first = `{"type":"put","revision":5,"object":{"meta":{"name":"a"}}}` + "\n"
-		const second = `{"type":"put","revision":5,"object":{"meta":{"name":"b"}}}` + "\n" + `{"type":"bookmark","revision":5}` + "\n"
+		const second = `{"type":"put","revision":5,"object":{"meta":{"name":"b"}}}` + "\n" +
+			`{"type":"bookmark","revision":5}` + "\n"
 		watches := 0
 		server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			switch q := r.URL.Query(); {
@@ -62,6 +69,7 @@ func TestBrokenWatchMissesNothing(t *testing.T) {
 				if q.Get("from") == "4" {
 					io.WriteString(w, first+second)
 				}
+
 				http.NewResponseController(w).Flush()
 				<-r.Context().Done()
 			}
@@ -74,6 +82,7 @@ func TestBrokenWatchMissesNothing(t *testing.T) {
 				seen[ev.Object.Meta.Name] = true
 			}
 		})
+
 		if len(seen) != 2 {
 			t.Errorf("saw %v of pods a and b", seen)
 		}

@@ -16,7 +16,9 @@ func writeImages(w http.ResponseWriter, imgs []runtime.Image) error {
 	for _, i := range imgs {
 		out.Items = append(out.Items, api.NodeImage{Reference: i.Reference, Digest: i.Digest, Size: i.Size})
 	}
+
 	w.Header().Set("Content-Type", "application/json")
+
 	return json.NewEncoder(w).Encode(out)
 }
 
@@ -25,6 +27,7 @@ func (a *Agent) serveImages(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+
 	return writeImages(w, imgs)
 }
 
@@ -33,33 +36,42 @@ func (a *Agent) serveImport(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return api.Errorf(api.Invalid, "node %s: %s", a.cfg.Name, err)
 	}
+
 	if len(imgs) == 0 {
-		return api.Errorf(api.Invalid, "node %s: the archive contains no named image: its index.json needs the annotation io.containerd.image.name", a.cfg.Name)
+		return api.Errorf(api.Invalid,
+			"node %s: the archive contains no named image: its index.json needs the annotation io.containerd.image.name",
+			a.cfg.Name)
 	}
+
 	for _, i := range imgs {
 		a.log.Info("image loaded", "image", i.Reference, "digest", i.Digest)
 	}
+
 	return writeImages(w, imgs)
 }
 
 // serveArchive sends an image to a server, which passes it on to a node that lacks the
 // image.
 func (a *Agent) serveArchive(w http.ResponseWriter, r *http.Request) error {
-	q, started := r.URL.Query(), false
+	q := r.URL.Query()
+	started := false
 	err := a.images.Export(r.Context(), q.Get("reference"), q.Get("digest"), func() io.Writer {
 		started = true
 		w.Header().Set("Content-Type", "application/x-tar")
+
 		return w
 	})
 	if err != nil && started { // an aborted response cannot be mistaken for a complete archive
 		a.log.Debug("image archive not sent", "image", q.Get("reference"), "error", err)
 		panic(http.ErrAbortHandler)
 	}
+
 	return err
 }
 
 func (a *Agent) serveRemoveImage(w http.ResponseWriter, r *http.Request) error {
 	ref := r.URL.Query().Get("reference")
+
 	err := a.images.Remove(r.Context(), ref)
 	switch {
 	case errors.Is(err, image.ErrInUse):
@@ -67,7 +79,9 @@ func (a *Agent) serveRemoveImage(w http.ResponseWriter, r *http.Request) error {
 	case err != nil:
 		return err
 	}
+
 	a.log.Info("image removed", "image", ref)
 	w.WriteHeader(http.StatusNoContent)
+
 	return nil
 }

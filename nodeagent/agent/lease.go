@@ -34,16 +34,20 @@ type leaseKeeper struct {
 	needed bool
 }
 
-func newLeaseKeeper(cfg Lease, renew func(context.Context) (time.Duration, error), wake func(), log hclog.Logger) *leaseKeeper {
+func newLeaseKeeper(
+	cfg Lease, renew func(context.Context) (time.Duration, error), wake func(), log hclog.Logger,
+) *leaseKeeper {
 	if cfg.Clock == nil {
 		cfg.Clock = lease.Boot
 	}
+
 	k := &leaseKeeper{cfg: cfg, renew: renew, wake: wake, log: log, needChanged: make(chan struct{}, 1)}
 	if cfg.Path != "" {
 		if l, err := lease.Read(cfg.Path); err == nil {
 			k.now = l // pods that started on it keep running
 		}
 	}
+
 	return k
 }
 
@@ -51,6 +55,7 @@ func newLeaseKeeper(cfg Lease, renew func(context.Context) (time.Duration, error
 func (k *leaseKeeper) Current() (term int64, remaining time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	return k.now.Term, max(0, k.now.Until-k.cfg.Clock())
 }
 
@@ -59,6 +64,7 @@ func (k *leaseKeeper) Need(needed bool) {
 	k.mu.Lock()
 	k.needed = needed
 	k.mu.Unlock()
+
 	select {
 	case k.needChanged <- struct{}{}:
 	default:
@@ -68,6 +74,7 @@ func (k *leaseKeeper) Need(needed bool) {
 func (k *leaseKeeper) isNeeded() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	return k.needed
 }
 
@@ -76,11 +83,13 @@ func (k *leaseKeeper) isNeeded() bool {
 func (k *leaseKeeper) waitForNeed(ctx context.Context) (waited bool) {
 	for ctx.Err() == nil && !k.isNeeded() {
 		waited = true
+
 		select {
 		case <-ctx.Done():
 		case <-k.needChanged:
 		}
 	}
+
 	return waited
 }
 
@@ -92,34 +101,45 @@ const (
 // run renews the lease until ctx ends: five times per lease duration, and every second
 // after a failure. While no pod needs the lease, it is left to expire.
 func (k *leaseKeeper) run(ctx context.Context) {
-	held, missed := true, false
+	held := true
+	missed := false
 	for {
 		if k.waitForNeed(ctx) {
 			_, left := k.Current()
-			held, missed = left > 0, false
+			held = left > 0
+			missed = false
 		}
+
 		if ctx.Err() != nil {
 			return
 		}
+
 		requestedAt := k.cfg.Clock() // the lease begins here, not when the answer arrives
 		rctx, cancel := context.WithTimeout(ctx, leaseTimeout)
 		length, err := k.renew(rctx)
 		cancel()
+
 		wait := leaseRetry
 		if err == nil {
 			err = k.extend(requestedAt, requestedAt+length)
 			wait = length / 5
 		}
+
 		if err != nil && ctx.Err() == nil && !missed {
 			k.log.Warn("run lease not renewed; retrying", "error", err)
 		}
+
 		missed = err != nil
+
 		if _, left := k.Current(); left > 0 != held {
-			if held = left > 0; !held {
+			held = left > 0
+			if !held {
 				k.log.Warn("run lease expired; stopping the pods that may be replaced on other nodes")
 			}
+
 			k.wake()
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(wait):
@@ -132,28 +152,34 @@ func (k *leaseKeeper) run(ctx context.Context) {
 func (k *leaseKeeper) extend(requestedAt, until time.Duration) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	next := k.now
 	if next.Until <= k.cfg.Clock() {
 		next.Term = int64(requestedAt) + 1 // 0 means no lease
 		k.log.Info("run lease gained")
 		defer k.wake()
 	}
+
 	next.Until = max(next.Until, until)
 	if k.cfg.Path != "" {
 		if err := lease.Write(k.cfg.Path, next); err != nil {
 			return err
 		}
 	}
+
 	k.now = next
+
 	return nil
 }
 
 // renewLease returns a function that asks the leader for the run lease of a node.
 func (k control) renewLease(node string) func(context.Context) (time.Duration, error) {
 	path := client.Path(api.Nodes.Info(), "", node) + "/lease"
+
 	return func(ctx context.Context) (time.Duration, error) {
 		var ans api.LeaseAnswer
 		err := k.c.Call(ctx, http.MethodPost, path, nil, nil, &ans)
+
 		return ans.For.D(), err
 	}
 }

@@ -17,7 +17,9 @@ func TestLeaseIsKeptWhileNeeded(t *testing.T) {
 		const length = 20 * time.Second
 		begin := time.Now()
 		var requests, woken atomic.Int64
-		k := newLeaseKeeper(Lease{Clock: func() time.Duration { return time.Since(begin) }}, func(context.Context) (time.Duration, error) {
+		k := newLeaseKeeper(Lease{
+			Clock: func() time.Duration { return time.Since(begin) },
+		}, func(context.Context) (time.Duration, error) {
 			requests.Add(1)
 			return length, nil
 		}, func() { woken.Add(1) }, hclog.NewNullLogger())
@@ -25,30 +27,40 @@ func TestLeaseIsKeptWhileNeeded(t *testing.T) {
 		defer cancel()
 		go k.run(ctx)
 		known := int64(0)
+
 		pass := func(d time.Duration) (term int64, left time.Duration, n int64) {
 			time.Sleep(d)
 			synctest.Wait()
 			term, left = k.Current()
 			all := requests.Load()
-			n, known = all-known, all
+			n = all - known
+			known = all
+
 			return term, left, n
 		}
 		if term, left, n := pass(time.Hour); term != 0 || left != 0 || n != 0 {
 			t.Errorf("no pod needs it: %d requests, %s left in term %d", n, left, term)
 		}
+
 		k.Need(true)
+
 		first, left, n := pass(0)
 		if first == 0 || left != length || n != 1 || woken.Load() == 0 {
 			t.Errorf("first pod: %d requests, %s left in term %d, pods woken %d times", n, left, first, woken.Load())
 		}
+
 		if term, left, n := pass(time.Minute); term != first || left < length*4/5-time.Second || n != 15 {
 			t.Errorf("within a minute: %d requests, %s left in term %d after %d", n, left, term, first)
 		}
+
 		k.Need(false)
+
 		if _, left, n := pass(time.Minute); left != 0 || n > 1 {
 			t.Errorf("no longer needed: %d requests, %s left", n, left)
 		}
+
 		k.Need(true)
+
 		if term, left, n := pass(0); term == first || left != length || n != 1 {
 			t.Errorf("after a gap: %d requests, %s left in term %d after %d", n, left, term, first)
 		}

@@ -27,18 +27,24 @@ type logQuery struct {
 func parseLogQuery(r *http.Request) (q logQuery, err error) {
 	q = logQuery{container: containerOf(r), tail: -1}
 	v := r.URL.Query()
-	for name, flag := range map[string]*bool{"follow": &q.follow, "previous": &q.previous, "timestamps": &q.timestamps} {
+	for name, flag := range map[string]*bool{
+		"follow":     &q.follow,
+		"previous":   &q.previous,
+		"timestamps": &q.timestamps,
+	} {
 		if s := v.Get(name); s != "" {
 			if *flag, err = strconv.ParseBool(s); err != nil {
 				return q, badQuery(name, s, "true or false")
 			}
 		}
 	}
+
 	if s := v.Get("tail"); s != "" {
 		if q.tail, err = strconv.Atoi(s); err != nil || q.tail < 0 {
 			return q, badQuery("tail", s, "a number of lines, such as 100")
 		}
 	}
+
 	if s := v.Get("since"); s != "" {
 		if d, err := time.ParseDuration(s); err == nil {
 			q.since = time.Now().Add(-d)
@@ -46,6 +52,7 @@ func parseLogQuery(r *http.Request) (q logQuery, err error) {
 			return q, badQuery("since", s, "a duration such as 5m, or a time such as 2026-01-02T15:04:05Z")
 		}
 	}
+
 	return q, nil
 }
 
@@ -56,14 +63,19 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+
 	uid := r.PathValue("uid")
+
 	if a.cfg.Logs == "" {
 		return api.Errorf(api.NotFound, "node %s does not keep logs", a.cfg.Name)
 	}
+
 	if api.CheckName(q.container) != nil || !filepath.IsLocal(uid) || filepath.Base(uid) != uid {
 		return a.noContainer(uid, q.container) // both become part of a path
 	}
+
 	view, exists, _ := a.pods.View(uid)
+
 	dir := a.logDir(uid)
 	attempts := listAttempts(dir, q.container)
 	_, named := view.Containers[q.container]
@@ -75,20 +87,26 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	case q.previous && len(attempts) < 2:
 		return api.Errorf(api.NotFound, "container %s has no previous run: omit previous", q.container)
 	}
+
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.WriteHeader(http.StatusOK)
 	out := &lineWriter{w: w, flush: http.NewResponseController(w), stamps: q.timestamps}
+
 	attempt := 0
 	if len(attempts) > 0 {
 		attempt = attempts[len(attempts)-1]
 	}
+
 	if q.previous {
-		attempt, q.follow = attempts[len(attempts)-2], false
+		attempt = attempts[len(attempts)-2]
+		q.follow = false
 	}
+
 	query := logfile.Query{Tail: max(q.tail, 0), Since: q.since, Follow: q.follow}
 	if q.tail == 0 {
 		query.Tail = -1
 	}
+
 	for {
 		ctx, cancel := context.WithCancel(r.Context())
 		ended := make(chan struct{})
@@ -98,17 +116,22 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 			close(ended)
 		}()
 		query.Done = ended
+
 		err := out.copy(ctx, pod.LogPath(dir, q.container, attempt), query)
 		if err != nil || !q.follow || r.Context().Err() != nil {
 			cancel()
 			<-next
+
 			return nil // the response has started, so an error can only end the stream
 		}
+
 		more := <-next
 		cancel()
+
 		if !more {
 			return nil
 		}
+
 		attempt++
 		query.Tail = 0
 	}
@@ -126,6 +149,7 @@ func (a *Agent) waitForNextRun(ctx context.Context, uid, container string, attem
 		case !ok || v.Phase.HasEnded() || run.Completed:
 			return false
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -139,6 +163,7 @@ func (a *Agent) logDir(uid string) string {
 	if view, ok, _ := a.pods.View(uid); ok {
 		return pod.LogDir(a.cfg.Logs, view.Ref, uid)
 	}
+
 	return pod.FindLogDir(a.cfg.Logs, uid)
 }
 
@@ -147,10 +172,12 @@ func listAttempts(dir, container string) []int {
 	if dir == "" {
 		return nil
 	}
+
 	entries, err := os.ReadDir(filepath.Join(dir, container))
 	if err != nil {
 		return nil
 	}
+
 	var out []int
 	for _, e := range entries {
 		if name, ok := strings.CutSuffix(e.Name(), ".log"); ok {
@@ -159,7 +186,9 @@ func listAttempts(dir, container string) []int {
 			}
 		}
 	}
+
 	slices.Sort(out)
+
 	return out
 }
 
@@ -179,28 +208,35 @@ func (l *lineWriter) copy(ctx context.Context, path string, q logfile.Query) err
 	flush := func() { _ = l.flush.Flush() }
 	flush() // the client sees immediately that it is connected
 	defer flush()
+
 	q.OnWait = flush
 	for line, err := range logfile.Read(ctx, path, q) {
 		if err != nil {
 			return err
 		}
+
 		if l.isSelected != nil {
 			if !l.isSelected(line) {
 				continue
 			}
+
 			line.Partial = false // its other parts are not selected
 		}
+
 		text := line.Text
 		if !line.Partial {
 			text += "\n"
 		}
+
 		if l.stamps && !l.within {
 			text = line.At.Format(time.RFC3339Nano) + " " + text
 		}
+
 		l.within = line.Partial
 		if _, err := fmt.Fprint(l.w, text); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -24,22 +24,27 @@ func (c *flushCounter) Flush() { c.flushes++ }
 // line it would be slower than a busy program.
 func TestFollowFlushesOnlyBeforeWaiting(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
+
 	w, err := logfile.Open(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer w.Close()
+
 	text := strings.Repeat("line\n", 10_000)
 	if err := w.Copy(logfile.Stdout, strings.NewReader(text)); err != nil {
 		t.Fatal(err)
 	}
+
 	ended := make(chan struct{})
 	close(ended)
 	c := &flushCounter{ResponseRecorder: httptest.NewRecorder()}
+
 	l := &lineWriter{w: c, flush: http.NewResponseController(c)}
 	if err := l.copy(t.Context(), path, logfile.Query{Follow: true, Done: ended}); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := c.Body.String(); got != text || c.flushes > 3 {
 		t.Errorf("sent %d bytes of %d, with %d flushes", len(got), len(text), c.flushes)
 	}
@@ -65,14 +70,23 @@ func TestAccessLogHasOnlyLinesOfTheRoute(t *testing.T) {
 	for i, line := range lines {
 		records = fmt.Appendf(records, "2026-01-01T00:00:0%d.000000000Z stdout F %s", i, line)
 	}
+
 	path := filepath.Join(t.TempDir(), "access.log")
 	if err := os.WriteFile(path, records, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	handler := (&Agent{cfg: Config{Edge: loggingEdge{path: path}}}).routes()
-	for tail, want := range map[string]string{"": lines[1] + lines[2], "9": lines[1] + lines[2], "1": lines[2], "0": ""} {
+	for tail, want := range map[string]string{
+		"":  lines[1] + lines[2],
+		"9": lines[1] + lines[2],
+		"1": lines[2],
+		"0": "",
+	} {
 		w := httptest.NewRecorder()
-		handler.ServeHTTP(w, httptest.NewRequest("GET", "/v1/routes/shop/web/logs?created_at=2026-01-01T00:00:01Z&tail="+tail, nil))
+		handler.ServeHTTP(w,
+			httptest.NewRequest("GET", "/v1/routes/shop/web/logs?created_at=2026-01-01T00:00:01Z&tail="+tail, nil))
+
 		if got := w.Body.String(); got != want {
 			t.Errorf("tail=%s: got %q, want %q", tail, got, want)
 		}

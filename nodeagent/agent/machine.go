@@ -23,24 +23,31 @@ func Machine(cpu, memory string) (api.NodeStatus, error) {
 	if err != nil {
 		return api.NodeStatus{}, err
 	}
+
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
 		return api.NodeStatus{}, err
 	}
+
 	milli := int64(runtime.NumCPU()) * 1000
+
 	allocatableCPU, err := parseShare("--allocatable-cpu", cpu, milli, api.ParseCPU)
 	if err != nil {
 		return api.NodeStatus{}, err
 	}
+
 	allocatableMemory, err := parseShare("--allocatable-memory", memory, bytes, api.ParseMemory)
 	if err != nil {
 		return api.NodeStatus{}, err
 	}
+
 	return api.NodeStatus{
 		Capacity:    resources(milli, bytes),
 		Allocatable: resources(allocatableCPU, allocatableMemory),
-		Version:     daemon.Version(), OS: runtime.GOOS, Arch: runtime.GOARCH,
-		BootID: strings.TrimSpace(string(boot)),
+		Version:     daemon.Version(),
+		OS:          runtime.GOOS,
+		Arch:        runtime.GOARCH,
+		BootID:      strings.TrimSpace(string(boot)),
 	}, nil
 }
 
@@ -49,6 +56,7 @@ func resources(milli, bytes int64) api.Resources {
 	if milli%1000 == 0 {
 		cpu = strconv.FormatInt(milli/1000, 10)
 	}
+
 	return api.Resources{CPU: api.CPU(cpu), Memory: api.Memory(fmt.Sprintf("%dMi", bytes>>20)), Pods: maxPods}
 }
 
@@ -59,15 +67,19 @@ func parseShare(flag, text string, all int64, parse func(string) (int64, error))
 		if err != nil || !(p > 0 && p <= 100) {
 			return 0, fmt.Errorf("%s must be more than 0%% and at most 100%%, got %q", flag, text)
 		}
+
 		return int64(float64(all) * p / 100), nil
 	}
+
 	n, err := parse(text)
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w, or a percentage such as \"33%%\"", flag, err)
 	}
+
 	if n > all {
 		return 0, fmt.Errorf("%s %q exceeds what the machine has", flag, text)
 	}
+
 	return n, nil
 }
 
@@ -77,6 +89,7 @@ func readMemTotal(path string) (int64, error) {
 		return 0, err
 	}
 	defer f.Close()
+
 	for s := bufio.NewScanner(f); s.Scan(); {
 		// MemTotal:       24689784 kB
 		if f := strings.Fields(s.Text()); len(f) == 3 && f[0] == "MemTotal:" {
@@ -84,5 +97,6 @@ func readMemTotal(path string) (int64, error) {
 			return kb << 10, err
 		}
 	}
+
 	return 0, fmt.Errorf("%s has no line MemTotal", path)
 }

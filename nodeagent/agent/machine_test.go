@@ -13,8 +13,16 @@ func TestParseShare(t *testing.T) {
 			t.Errorf("%s of 4 cores is %dm, %v; want %dm", text, got, err, want)
 		}
 	}
-	for text, want := range map[string]string{"0%": "at most 100%", "101%": "at most 100%", "x%": "at most 100%", "abc": "or a percentage", "5": "exceeds what the machine has"} {
-		if _, err := parseShare("--allocatable-cpu", text, 4000, api.ParseCPU); err == nil || !strings.Contains(err.Error(), want) {
+
+	for text, want := range map[string]string{
+		"0%":   "at most 100%",
+		"101%": "at most 100%",
+		"x%":   "at most 100%",
+		"abc":  "or a percentage",
+		"5":    "exceeds what the machine has",
+	} {
+		_, err := parseShare("--allocatable-cpu", text, 4000, api.ParseCPU)
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
@@ -25,7 +33,9 @@ func TestMachine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if st.Capacity.CPU.Milli() != 2*st.Allocatable.CPU.Milli() || st.Allocatable.Memory.Bytes() >= st.Capacity.Memory.Bytes() || st.BootID == "" || st.OS == "" {
+
+	if st.Capacity.CPU.Milli() != 2*st.Allocatable.CPU.Milli() ||
+		st.Allocatable.Memory.Bytes() >= st.Capacity.Memory.Bytes() || st.BootID == "" || st.OS == "" {
 		t.Errorf("machine is %+v", st)
 	}
 }

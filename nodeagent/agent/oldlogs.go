@@ -29,20 +29,25 @@ const (
 // serveLogList lists the newest pods of a namespace whose logs are on the node. Other parameters select pods by a field.
 func (a *Agent) serveLogList(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
+
 	isSelected := func(field, value string) bool { return !q.Has(field) || q.Get(field) == value }
 	out := api.PodLogs{Items: []api.PodLog{}}
 	entries, _ := os.ReadDir(a.cfg.Logs) // a node without logs has no directory
 	for _, e := range entries {
 		dir := filepath.Join(a.cfg.Logs, e.Name())
 		l, err := pod.ReadLogOwner(dir)
-		if err == nil && dir == pod.LogDir(a.cfg.Logs, api.Pods.Ref(l.Namespace, l.Pod), l.UID) && l.Namespace == q.Get("namespace") &&
-			isSelected("pod", l.Pod) && isSelected("uid", l.UID) && isSelected("app", l.App) && isSelected("job", l.Job) {
+		if err == nil && dir == pod.LogDir(a.cfg.Logs, api.Pods.Ref(l.Namespace, l.Pod), l.UID) &&
+			l.Namespace == q.Get("namespace") &&
+			isSelected("pod", l.Pod) && isSelected("uid", l.UID) && isSelected("app", l.App) &&
+			isSelected("job", l.Job) {
 			out.Items = append(out.Items, l)
 		}
 	}
+
 	slices.SortFunc(out.Items, func(x, y api.PodLog) int { return y.CreatedAt.Compare(x.CreatedAt) })
 	out.Items = out.Items[:min(len(out.Items), maxListedLogs)]
 	w.Header().Set("Content-Type", "application/json")
+
 	return json.NewEncoder(w).Encode(out)
 }
 
@@ -51,6 +56,7 @@ func (a *Agent) noLog(uid, container string) error {
 	if pod.FindLogDir(a.cfg.Logs, uid) != "" {
 		return a.noContainer(uid, container)
 	}
+
 	return api.Errorf(api.NotFound, "node %s has no log of the pod: it keeps logs for %s after a pod has ended, and less if they use more than %d%% of its disk",
 		a.cfg.Name, formatHours(api.LogRetention), int(maxOldLogs*100))
 }
@@ -61,6 +67,7 @@ func formatHours(d time.Duration) string { return fmt.Sprintf("%dh", int(d.Hours
 func (a *Agent) removeOldLogs(ctx context.Context) {
 	ticker := time.NewTicker(logCleanupInterval)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -86,13 +93,19 @@ func (a *Agent) cleanLogs(now time.Time) {
 			limit = int64(maxOldLogs * float64(size))
 		}
 	}
+
 	dirs := a.listOldLogs()
-	slices.SortFunc(dirs, func(x, y podLogDir) int { return cmp.Or(y.usedAt.Compare(x.usedAt), cmp.Compare(x.path, y.path)) })
+	slices.SortFunc(dirs, func(x, y podLogDir) int {
+		return cmp.Or(y.usedAt.Compare(x.usedAt), cmp.Compare(x.path, y.path))
+	})
+
 	total := int64(0)
 	for _, d := range dirs {
-		if total += d.size; total <= limit && now.Sub(d.usedAt) < api.LogRetention {
+		total += d.size
+		if total <= limit && now.Sub(d.usedAt) < api.LogRetention {
 			continue
 		}
+
 		if err := os.RemoveAll(d.path); err != nil {
 			a.log.Warn("old logs not removed", "path", d.path, "error", err)
 		}
@@ -105,27 +118,33 @@ func (a *Agent) listOldLogs() (out []podLogDir) {
 	if a.cfg.Edge != nil {
 		inUse[filepath.Dir(filepath.Dir(a.cfg.Edge.AccessLogPath()))] = true
 	}
+
 	for uid, view := range a.pods.Views() {
 		inUse[pod.LogDir(a.cfg.Logs, view.Ref, uid)] = true
 	}
+
 	for _, e := range entries {
 		d := podLogDir{path: filepath.Join(a.cfg.Logs, e.Name())}
 		if inUse[d.path] {
 			continue
 		}
+
 		_ = filepath.WalkDir(d.path, func(_ string, f fs.DirEntry, err error) error {
 			if err != nil || f.IsDir() {
 				return nil // it was removed in the meantime
 			}
+
 			if info, err := f.Info(); err == nil {
 				d.size += info.Size()
 				if info.ModTime().After(d.usedAt) {
 					d.usedAt = info.ModTime()
 				}
 			}
+
 			return nil
 		})
 		out = append(out, d)
 	}
+
 	return out
 }

@@ -26,28 +26,49 @@ func TestCleanLogs(t *testing.T) {
 		ages     map[string]time.Duration // of logs with 1000 bytes, by UID
 		want     string
 	}{
-		"age":                      {1 << 40, map[string]time.Duration{"a": time.Hour, "b": api.LogRetention - time.Minute, "c": api.LogRetention + time.Minute}, "a b"},
-		"size":                     {45_000, map[string]time.Duration{"a": 3 * time.Hour, "b": time.Hour, "c": 2 * time.Hour}, "b c"},
+		"age": {
+			1 << 40,
+			map[string]time.Duration{
+				"a": time.Hour,
+				"b": api.LogRetention - time.Minute,
+				"c": api.LogRetention + time.Minute,
+			},
+			"a b",
+		},
+		"size": {
+			45_000,
+			map[string]time.Duration{"a": 3 * time.Hour, "b": time.Hour, "c": 2 * time.Hour},
+			"b c",
+		},
 		"larger than all allowed":  {10_000, map[string]time.Duration{"a": time.Hour}, ""},
 		"exactly the allowed size": {40_000, map[string]time.Duration{"a": time.Hour, "b": time.Hour}, "a b"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := &Agent{log: hclog.NewNullLogger(), pods: pod.New(pod.Config{}), cfg: Config{
-				Logs: t.TempDir(), ImageDisk: func() (int64, int64, error) { return 0, test.diskSize, nil },
-			}}
+			a := &Agent{
+				log:  hclog.NewNullLogger(),
+				pods: pod.New(pod.Config{}),
+				cfg: Config{
+					Logs:      t.TempDir(),
+					ImageDisk: func() (int64, int64, error) { return 0, test.diskSize, nil },
+				},
+			}
 			for uid, age := range test.ages {
 				path := pod.LogPath(pod.LogDir(a.cfg.Logs, api.Pods.Ref("shop", "web"), uid), api.MainContainer, 0)
 				if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 					t.Fatal(err)
 				}
+
 				if err := os.WriteFile(path, []byte(strings.Repeat("x", 1000)), 0o600); err != nil {
 					t.Fatal(err)
 				}
+
 				if err := os.Chtimes(path, now.Add(-age), now.Add(-age)); err != nil {
 					t.Fatal(err)
 				}
 			}
+
 			a.cleanLogs(now)
+
 			var kept []string
 			for _, d := range a.listOldLogs() {
 				for uid := range test.ages {
@@ -56,7 +77,9 @@ func TestCleanLogs(t *testing.T) {
 					}
 				}
 			}
+
 			slices.Sort(kept)
+
 			if got := strings.Join(kept, " "); got != test.want {
 				t.Errorf("the node keeps the logs %q, want %q", got, test.want)
 			}
@@ -69,26 +92,37 @@ func TestLongLogList(t *testing.T) {
 	a := &Agent{cfg: Config{Logs: t.TempDir()}}
 	for i := range maxListedLogs + 2 {
 		uid := strconv.Itoa(i)
-		owner, err := json.Marshal(api.PodLog{UID: uid, Pod: strings.Repeat("x", 63), Namespace: "default", CreatedAt: time.Unix(int64(i), 0)})
+
+		owner, err := json.Marshal(api.PodLog{
+			UID:       uid,
+			Pod:       strings.Repeat("x", 63),
+			Namespace: "default",
+			CreatedAt: time.Unix(int64(i), 0),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := os.Mkdir(filepath.Join(a.cfg.Logs, uid), 0o755); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := os.WriteFile(filepath.Join(a.cfg.Logs, uid, "pod.json"), owner, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	w := httptest.NewRecorder()
 	if err := a.serveLogList(w, httptest.NewRequest("GET", "/v1/logs?namespace=default", nil)); err != nil {
 		t.Fatal(err)
 	}
+
 	size := w.Body.Len()
 	var logs api.PodLogs
 	if err := json.Unmarshal(w.Body.Bytes(), &logs); err != nil {
 		t.Fatal(err)
 	}
+
 	if len(logs.Items) != maxListedLogs || logs.Items[0].UID != strconv.Itoa(maxListedLogs+1) || size > 4<<20 {
 		t.Errorf("%d logs with %d bytes, the first is %+v", len(logs.Items), size, logs.Items[0])
 	}

@@ -41,8 +41,20 @@ type peerProbe struct {
 	count map[string]int        // results in a row that differ from the reported state, by node
 }
 
-func newPeerProbe(self string, probe func(context.Context, []netip.Addr) (map[netip.Addr]bool, error), changed func(), log hclog.Logger) *peerProbe {
-	return &peerProbe{self: self, probe: probe, changed: changed, log: log, lost: map[string]bool{}, count: map[string]int{}}
+func newPeerProbe(
+	self string,
+	probe func(context.Context, []netip.Addr) (map[netip.Addr]bool, error),
+	changed func(),
+	log hclog.Logger,
+) *peerProbe {
+	return &peerProbe{
+		self:    self,
+		probe:   probe,
+		changed: changed,
+		log:     log,
+		lost:    map[string]bool{},
+		count:   map[string]int{},
+	}
 }
 
 // setNodes chooses the peers among the nodes that are alive and can be probed.
@@ -50,12 +62,14 @@ func (p *peerProbe) setNodes(all []*api.Node) {
 	peers := choosePeers(p.self, all)
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.peers = peers
 	for name := range p.lost {
 		if _, ok := peers[name]; !ok {
 			delete(p.lost, name)
 		}
 	}
+
 	for name := range p.count {
 		if _, ok := peers[name]; !ok {
 			delete(p.count, name)
@@ -67,6 +81,7 @@ func (p *peerProbe) setNodes(all []*api.Node) {
 // ordered by the hashes of the names. So every node is probed by equally many others.
 func choosePeers(self string, all []*api.Node) map[string]netip.Addr {
 	hash := func(name string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(name))) }
+
 	type peer struct {
 		name, position string
 		address        netip.Addr
@@ -79,17 +94,22 @@ func choosePeers(self string, all []*api.Node) map[string]netip.Addr {
 		if n.Meta.Name == self || err != nil || v != api.VerdictReady && v != api.VerdictNotReady {
 			continue
 		}
+
 		position := hash(n.Meta.Name)
 		if position < own {
 			position = "g" + position // after all hexadecimal digits: the ring starts again
 		}
+
 		ring = append(ring, peer{n.Meta.Name, position, address})
 	}
+
 	slices.SortFunc(ring, func(a, b peer) int { return strings.Compare(a.position, b.position) })
+
 	peers := map[string]netip.Addr{}
 	for _, p := range ring[:min(len(ring), maxPeers)] {
 		peers[p.name] = p.address
 	}
+
 	return peers
 }
 
@@ -97,10 +117,13 @@ func choosePeers(self string, all []*api.Node) map[string]netip.Addr {
 func (p *peerProbe) unreachable() (names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for name := range p.lost {
 		names = append(names, name)
 	}
+
 	slices.Sort(names)
+
 	return names
 }
 
@@ -111,11 +134,13 @@ func (p *peerProbe) run(ctx context.Context) {
 		if p.hasUnconfirmedResults() {
 			wait = peersRetry
 		}
+
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(wait):
 		}
+
 		if err := p.round(ctx); err != nil && ctx.Err() == nil {
 			p.log.Warn("peer probe failed", "error", err)
 		}
@@ -126,27 +151,34 @@ func (p *peerProbe) run(ctx context.Context) {
 func (p *peerProbe) hasUnconfirmedResults() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return len(p.count) > 0
 }
 
 // round probes every peer once.
 func (p *peerProbe) round(ctx context.Context) error {
 	p.mu.Lock()
+
 	var addresses []netip.Addr
 	for _, address := range p.peers {
 		addresses = append(addresses, address)
 	}
+
 	p.mu.Unlock()
+
 	if len(addresses) == 0 {
 		return nil
 	}
+
 	reached, err := p.probe(ctx, addresses)
 	if err != nil {
 		return err
 	}
+
 	if p.update(reached) {
 		p.changed()
 	}
+
 	return nil
 }
 
@@ -154,15 +186,18 @@ func (p *peerProbe) round(ctx context.Context) error {
 func (p *peerProbe) update(reached map[netip.Addr]bool) (changed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for name, address := range p.peers {
 		answered, probed := reached[address]
 		if !probed {
 			continue
 		}
+
 		if answered != p.lost[name] { // no change
 			delete(p.count, name)
 			continue
 		}
+
 		p.count[name]++
 		switch {
 		case answered && p.count[name] >= foundRounds:
@@ -172,9 +207,11 @@ func (p *peerProbe) update(reached map[netip.Addr]bool) (changed bool) {
 		default:
 			continue
 		}
+
 		delete(p.count, name)
 		changed = true
 		p.log.Info("reachability of a node's pod network changed", "node", name, "reachable", answered)
 	}
+
 	return changed
 }

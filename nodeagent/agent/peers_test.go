@@ -17,10 +17,15 @@ import (
 
 func probedNodes(n int) (all []*api.Node) {
 	for i := range n {
-		all = append(all, &api.Node{Meta: api.Meta{Name: fmt.Sprint("w", i)}, Status: api.NodeStatus{
-			ProbeAddress: netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 0}).String(), Health: api.NodeHealth{Verdict: api.VerdictReady},
-		}})
+		all = append(all, &api.Node{
+			Meta: api.Meta{Name: fmt.Sprint("w", i)},
+			Status: api.NodeStatus{
+				ProbeAddress: netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 0}).String(),
+				Health:       api.NodeHealth{Verdict: api.VerdictReady},
+			},
+		})
 	}
+
 	return all
 }
 
@@ -34,15 +39,18 @@ func TestChoosePeers(t *testing.T) {
 		if _, self := peers[n.Meta.Name]; self || len(peers) != maxPeers {
 			t.Errorf("%s probes %v", n.Meta.Name, peers)
 		}
+
 		for name := range peers {
 			by[name]++
 		}
 	}
+
 	for _, n := range all {
 		if by[n.Meta.Name] != maxPeers {
 			t.Errorf("%s is probed by %d", n.Meta.Name, by[n.Meta.Name])
 		}
 	}
+
 	few := all[:5]
 	few[1].Status.Health.Verdict, few[2].Status.ProbeAddress = api.VerdictDead, ""
 	if peers := choosePeers("w0", few); len(peers) != 2 {
@@ -61,6 +69,7 @@ func TestPeersAreReported(t *testing.T) {
 			for _, a := range addresses {
 				reached[a] = !down.Load() || a != netip.MustParseAddr("10.0.2.0")
 			}
+
 			return reached, nil
 		}, func() { changes.Add(1) }, hclog.NewNullLogger())
 		p.setNodes(probedNodes(4))
@@ -70,6 +79,7 @@ func TestPeersAreReported(t *testing.T) {
 			t.Helper()
 			time.Sleep(after)
 			synctest.Wait()
+
 			if got := p.unreachable(); !slices.Equal(got, want) || changes.Load() != writes {
 				t.Errorf("%s: %v after %d changes, want %v after %d", when, got, changes.Load(), want, writes)
 			}

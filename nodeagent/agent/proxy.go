@@ -28,6 +28,7 @@ func forwardGet(w http.ResponseWriter, r *http.Request, to io.ReadWriteCloser, a
 	req := &http.Request{Method: http.MethodGet, URL: target, Host: address, Header: r.Header.Clone(), Close: true}
 	req.Header.Del("Connection")
 	limited := &io.LimitedReader{R: to, N: maxPodHeader}
+
 	resp, err := exchange(to, bufio.NewReader(limited), req)
 	if err != nil {
 		return api.Errorf(api.Conflict, "the pod does not answer HTTP requests at %s: %s", address, trimAddress(err))
@@ -39,9 +40,11 @@ func forwardGet(w http.ResponseWriter, r *http.Request, to io.ReadWriteCloser, a
 	maps.Copy(header, resp.Header)
 	header.Del("Connection")
 	w.WriteHeader(resp.StatusCode)
+
 	if _, err := io.Copy(w, resp.Body); err != nil {
 		panic(http.ErrAbortHandler) // otherwise the part would look like the whole response
 	}
+
 	return nil
 }
 
@@ -51,6 +54,7 @@ func exchange(to io.Writer, from *bufio.Reader, req *http.Request) (*http.Respon
 	if err := req.Write(to); err != nil {
 		return nil, err
 	}
+
 	for {
 		resp, err := http.ReadResponse(from, req)
 		switch {

@@ -21,9 +21,17 @@ func TestForwardGet(t *testing.T) {
 		want string
 	}
 	for name, test := range map[string]answer{
-		"response":      {code: 418, want: "GET /a%2Fb?x=1 */*"},
-		"early hints":   {raw: "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", code: 200, want: "ok"},
-		"continue":      {raw: "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", code: 200, want: "ok"},
+		"response": {code: 418, want: "GET /a%2Fb?x=1 */*"},
+		"early hints": {
+			raw:  "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
+			code: 200,
+			want: "ok",
+		},
+		"continue": {
+			raw:  "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
+			code: 200,
+			want: "ok",
+		},
 		"upgrade":       {raw: "HTTP/1.1 101 Switching Protocols\r\n\r\n", want: "unexpected status 101"},
 		"no status":     {raw: "HTTP/1.1 999 \r\n\r\n", want: "unexpected status 999"},
 		"other program": {raw: "SSH-2.0-OpenSSH\r\n", want: "malformed HTTP"},
@@ -34,8 +42,10 @@ func TestForwardGet(t *testing.T) {
 				if test.raw == "" {
 					w.WriteHeader(test.code)
 					io.WriteString(w, r.Method+" "+r.RequestURI+" "+r.Header.Get("Accept"))
+
 					return
 				}
+
 				conn, _, err := http.NewResponseController(w).Hijack()
 				if err != nil {
 					t.Error(err)
@@ -46,24 +56,30 @@ func TestForwardGet(t *testing.T) {
 			}))
 			defer pod.Close()
 			address := pod.Listener.Addr().String()
+
 			conn, err := net.Dial("tcp", address)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			r, w := httptest.NewRequest("GET", "/", nil), httptest.NewRecorder()
+			r := httptest.NewRequest("GET", "/", nil)
+			w := httptest.NewRecorder()
 			r.Header.Set("Accept", "*/*")
+
 			target, err := url.ParseRequestURI("/a%2Fb?x=1")
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			err = forwardGet(w, r, conn, address, target)
 			if test.code == 0 {
 				if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), test.want) {
 					t.Errorf("got %v, want a conflict with %q", err, test.want)
 				}
+
 				return
 			}
+
 			if err != nil || w.Code != test.code || w.Body.String() != test.want {
 				t.Errorf("got %d %q: %v, want %d %q", w.Code, w.Body, err, test.code, test.want)
 			}

@@ -34,14 +34,17 @@ func (a *Agent) routes() http.Handler {
 	handle("GET /v1/images/archive", a.serveArchive)
 	handle("PUT /v1/images", a.serveImport)
 	handle("DELETE /v1/images", a.serveRemoveImage)
+
 	if a.cfg.Edge != nil {
 		edge := edgeHandler{a.cfg.Name, a.cfg.Edge}
 		handle("GET /v1/routes/{namespace}/{name}", edge.serveRoute)
 		handle("GET /v1/routes/{namespace}/{name}/logs", edge.serveAccessLog)
 	}
+
 	if a.cfg.Metrics != nil {
 		mux.Handle("GET /metrics", a.cfg.Metrics)
 	}
+
 	return mux
 }
 
@@ -59,9 +62,11 @@ func (a *Agent) writeError(w http.ResponseWriter, r *http.Request, err error) {
 	default:
 		e = api.Errorf(api.Internal, "%s", err)
 	}
+
 	if r.Context().Err() == nil {
 		a.log.Debug("request failed", "path", r.URL.Path, "error", err)
 	}
+
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(int(e.Code))
 	_ = json.NewEncoder(w).Encode(e)
@@ -72,6 +77,7 @@ func containerOf(r *http.Request) string {
 	if c := r.URL.Query().Get("container"); c != "" {
 		return c
 	}
+
 	return api.MainContainer
 }
 
@@ -87,10 +93,13 @@ func (a *Agent) noContainer(uid, name string) error {
 			}
 		}
 	}
+
 	if len(names) == 0 {
 		return api.Errorf(api.NotFound, "the pod has no container %q that has run on this node", name)
 	}
-	return api.Errorf(api.NotFound, "the pod has no container %q that has run on this node: it has %s", name, strings.Join(names, ", "))
+
+	return api.Errorf(api.NotFound, "the pod has no container %q that has run on this node: it has %s",
+		name, strings.Join(names, ", "))
 }
 
 func badQuery(name, value, accepted string) error {

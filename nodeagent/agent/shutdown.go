@@ -19,6 +19,7 @@ func (a *Agent) SetNodeShutdown(shutdown bool) {
 	if shutdown {
 		problem = errors.New("the node has stopped its pods to shut down: it becomes ready after the next boot, or after nodeagent start-pods")
 	}
+
 	a.checks.report(api.ShuttingDown, problem)
 	a.pods.SetNodeShutdown(shutdown)
 }
@@ -31,18 +32,22 @@ func (a *Agent) PodsToStop(ctx context.Context) (running []string, unreported in
 	if err != nil {
 		return nil, 0, fmt.Errorf("list containers: %w", err)
 	}
+
 	names := map[string]bool{}
 	for _, c := range containers {
 		if c.State == runtime.Running && c.Labels[plan.LabelUID] != "" {
 			names[c.Labels[plan.LabelNamespace]+"/"+c.Labels[plan.LabelPod]] = true
 		}
 	}
+
 	for _, view := range a.pods.Views() {
 		if view.Phase.HasEnded() {
 			unreported++
 			continue
 		}
+
 		names[view.Ref.Namespace+"/"+view.Ref.Name] = true
 	}
+
 	return slices.Sorted(maps.Keys(names)), unreported, nil
 }

@@ -39,10 +39,12 @@ func (s *statusWriter) put(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 	s.mu.Lock()
 	s.waiting = append(s.waiting, w)
 	s.mu.Unlock()
+
 	select {
 	case s.wake <- struct{}{}:
 	default:
 	}
+
 	select {
 	case <-w.done:
 		return w.stored, w.err
@@ -64,6 +66,7 @@ func (s *statusWriter) run(ctx context.Context) {
 			return
 		case <-s.wake:
 		}
+
 		for ws := s.take(); len(ws) > 0 && ctx.Err() == nil; ws = s.take() {
 			s.write(ctx, ws)
 		}
@@ -76,6 +79,7 @@ func (s *statusWriter) take() []*statusWrite {
 	n := min(len(s.waiting), mostStatuses)
 	ws := s.waiting[:n:n]
 	s.waiting = s.waiting[n:]
+
 	return ws
 }
 
@@ -87,6 +91,7 @@ func (s *statusWriter) write(ctx context.Context, ws []*statusWrite) {
 	if len(ws) > 1 {
 		revision, err = s.batch(ctx, ws)
 	}
+
 	alone := len(ws) == 1 || err != nil && !api.Is(err, api.Unready) && ctx.Err() == nil
 	for _, w := range ws {
 		switch {
@@ -98,6 +103,7 @@ func (s *statusWriter) write(ctx context.Context, ws []*statusWrite) {
 			w.stored = &api.Pod{Kind: w.pod.Kind, Meta: w.pod.Meta, Status: w.pod.Status}
 			w.stored.Meta.Revision = revision
 		}
+
 		close(w.done)
 	}
 }
@@ -105,19 +111,23 @@ func (s *statusWriter) write(ctx context.Context, ws []*statusWrite) {
 func (s *statusWriter) single(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
+
 	return client.Of(s.client, api.Pods).PutStatus(ctx, p)
 }
 
 func (s *statusWriter) batch(ctx context.Context, ws []*statusWrite) (revision int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
+
 	writes := make([]api.BatchWrite, len(ws))
 	for i, w := range ws {
 		b, err := json.Marshal(api.Pod{Kind: api.Pods.Name, Meta: w.pod.Meta, Status: w.pod.Status})
 		if err != nil {
 			panic(err) // every API type can be encoded
 		}
+
 		writes[i].Status = b
 	}
+
 	return s.client.Batch(ctx, writes)
 }

@@ -40,25 +40,31 @@ func (m *usageMeter) serve(w http.ResponseWriter, r *http.Request) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	before := m.last
+
 	now, err := m.measure(r.Context())
 	if err != nil {
 		return err
 	}
+
 	if needsSecondSample(before, now) {
 		before = now
 		t := time.NewTimer(sampleDelay)
 		defer t.Stop()
+
 		select {
 		case <-t.C:
 		case <-r.Context().Done():
 			return r.Context().Err()
 		}
+
 		if now, err = m.measure(r.Context()); err != nil {
 			return err
 		}
 	}
+
 	m.last = now
 	w.Header().Set("Content-Type", "application/json")
+
 	return json.NewEncoder(w).Encode(api.UsageAnswer{Items: computeUsage(before, now)})
 }
 
@@ -68,20 +74,25 @@ func (m *usageMeter) measure(ctx context.Context) (map[string]sample, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	out := map[string]sample{}
 	for _, st := range all {
 		if st.State != runtime.Running {
 			continue
 		}
+
 		u, err := m.runtime.Usage(ctx, st.ID)
 		if errors.Is(err, runtime.ErrNotRunning) || errors.Is(err, runtime.ErrNotFound) {
 			continue
 		}
+
 		if err != nil {
 			return nil, err
 		}
+
 		out[st.ID] = sample{st.Pod, time.Now(), u}
 	}
+
 	return out, nil
 }
 
@@ -93,6 +104,7 @@ func needsSecondSample(before, now map[string]sample) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -100,26 +112,31 @@ func needsSecondSample(before, now map[string]sample) bool {
 // with a container that was measured only once are left out, because their sum would be
 // wrong.
 func computeUsage(before, now map[string]sample) []api.PodUsage {
-	pods, partial := map[string]*api.PodUsage{}, map[string]bool{}
+	pods := map[string]*api.PodUsage{}
+	partial := map[string]bool{}
 	for id, s := range now {
 		was, ok := before[id]
 		if !ok || !s.at.After(was.at) {
 			partial[s.pod] = true
 			continue
 		}
+
 		u := pods[s.pod]
 		if u == nil {
 			u = &api.PodUsage{UID: s.pod, At: s.at.UTC()}
 			pods[s.pod] = u
 		}
+
 		u.CPU += int64(max(0, s.CPU-was.CPU)) * 1000 / int64(s.at.Sub(was.at))
 		u.Memory += s.Memory
 	}
+
 	out := []api.PodUsage{}
 	for uid, u := range pods {
 		if !partial[uid] {
 			out = append(out, *u)
 		}
 	}
+
 	return out
 }

@@ -51,6 +51,7 @@ func (k volumeKeeper) run(ctx context.Context) {
 		mu.Lock()
 		f()
 		mu.Unlock()
+
 		select {
 		case wake <- struct{}{}:
 		default:
@@ -63,6 +64,7 @@ func (k volumeKeeper) run(ctx context.Context) {
 			func(all []*api.Volume) {
 				change(func() {
 					clear(volumes)
+
 					for _, v := range all {
 						volumes[v.Meta.UID] = v
 					}
@@ -82,6 +84,7 @@ func (k volumeKeeper) run(ctx context.Context) {
 	retryAt := map[string]time.Time{} // by UID and generation
 	timer := time.NewTimer(volumeRetryInterval)
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -89,15 +92,20 @@ func (k volumeKeeper) run(ctx context.Context) {
 		case <-wake:
 		case <-timer.C:
 		}
+
 		mu.Lock()
+
 		var all []*api.Volume
 		for _, v := range volumes {
-			if data := v.Status.Data; !data.Removed && (v.Meta.IsDeleting() || data.Size != v.Effective.Size || data.HasProblem()) {
+			data := v.Status.Data
+			if !data.Removed && (v.Meta.IsDeleting() || data.Size != v.Effective.Size || data.HasProblem()) {
 				all = append(all, v)
 			}
 		}
+
 		mu.Unlock()
 		maps.DeleteFunc(retryAt, func(_ string, at time.Time) bool { return time.Now().After(at) })
+
 		for _, v := range all {
 			key := fmt.Sprint(v.Meta.UID, v.Meta.Generation, v.Meta.IsDeleting())
 			if startedAt := time.Now(); startedAt.After(retryAt[key]) {
@@ -105,6 +113,7 @@ func (k volumeKeeper) run(ctx context.Context) {
 				retryAt[key] = time.Now().Add(retryCost * time.Since(startedAt))
 			}
 		}
+
 		if len(all) > 0 {
 			timer.Reset(volumeRetryInterval)
 		}
@@ -125,13 +134,17 @@ func (k volumeKeeper) reconcile(ctx context.Context, v *api.Volume) {
 			data.Size = formatSize(size, v.Effective.Size)
 		}
 	}
+
 	if err != nil {
-		data.Reason, data.Message = api.ReasonNodeTrouble, err.Error()
+		data.Reason = api.ReasonNodeTrouble
+		data.Message = err.Error()
 		k.log.Warn("volume not resized or removed; retrying", "ref", v.Ref(), "error", err)
 	}
+
 	if data == v.Status.Data {
 		return
 	}
+
 	o := *v
 	o.Status.Data = data
 	if _, err := client.Of(k.client, api.Volumes).PutPart(ctx, &o, "data"); err != nil && ctx.Err() == nil {
@@ -144,5 +157,6 @@ func formatSize(size int64, declared api.Memory) api.Memory {
 	if size == declared.Bytes() {
 		return declared
 	}
+
 	return api.Memory(fmt.Sprintf("%dMi", size>>20))
 }

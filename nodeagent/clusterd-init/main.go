@@ -48,16 +48,20 @@ const (
 
 func main() {
 	runtime.GOMAXPROCS(1) // threads count against the container's limits.pids
+
 	if len(os.Args) < 3 {
 		fail(2, usage)
 	}
-	mode, args := os.Args[1], os.Args[2:]
+
+	mode := os.Args[1]
+	args := os.Args[2:]
 	switch mode {
 	case "end", "keep":
 		os.Exit(runCommand(args, mode == "keep"))
 	case "init":
 		os.Exit(runAsInit(args))
 	}
+
 	fail(2, usage)
 }
 
@@ -68,6 +72,7 @@ func runCommand(args []string, keep bool) (code int) {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		fail(126, err.Error())
 	}
+
 	// A terminal also sends its signals to this process. It catches them instead of ignoring
 	// them, because the command would inherit ignored signals.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM,
@@ -77,21 +82,25 @@ func runCommand(args []string, keep bool) (code int) {
 	command := start(args)
 	go func() {
 		<-stop
+
 		if keep {
 			hangUp(command)
 		} else {
 			killDescendants()
 		}
 	}()
+
 	code = wait(command)
 	if !keep {
 		reap(killTimeout, killDescendants)
 	} else if !reap(reapTimeout, func() {}) {
 		detach(code)
+
 		for err := error(nil); !errors.Is(err, syscall.ECHILD); {
 			_, err = syscall.Wait4(-1, nil, 0, nil)
 		}
 	}
+
 	return code
 }
 
@@ -101,9 +110,11 @@ func detach(code int) {
 	if err != nil {
 		return // the agent then waits for the background processes
 	}
+
 	for fd := range 3 {
 		_ = syscall.Dup3(null, fd, 0)
 	}
+
 	_ = os.WriteFile("/proc/self/comm", []byte("exited-"+strconv.Itoa(code)), 0) // after an error, the agent waits
 }
 
@@ -121,6 +132,7 @@ func runAsInit(args []string) (code int) {
 			}
 		}
 	}()
+
 	return wait(command)
 }
 
@@ -134,10 +146,12 @@ func start(args []string) (pid int) {
 	if err != nil {
 		fail(127, err.Error())
 	}
+
 	pid, err = syscall.ForkExec(path, args, &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}})
 	if err != nil {
 		fail(126, `exec: "`+args[0]+`": `+err.Error())
 	}
+
 	return pid
 }
 
@@ -168,13 +182,16 @@ func reap(timeout time.Duration, kill func()) bool {
 			if err == syscall.ECHILD {
 				return true
 			}
+
 			if time.Since(startedAt) > timeout {
 				return false
 			}
+
 			if pid <= 0 {
 				break
 			}
 		}
+
 		kill()
 		time.Sleep(2 * time.Millisecond)
 	}
@@ -197,6 +214,7 @@ func hangUp(command int) {
 			_ = syscall.Kill(p.pid, syscall.SIGCONT) // a stopped process would not receive SIGHUP
 		}
 	}
+
 	time.Sleep(hangupTimeout)
 	_ = syscall.Kill(command, syscall.SIGKILL)
 }

@@ -17,37 +17,45 @@ func descendants(of int) []process {
 	if err != nil {
 		return nil
 	}
+
 	children := map[int][]process{}
 	for _, d := range dirs {
 		if _, err := strconv.Atoi(d.Name()); err != nil {
 			continue
 		}
+
 		stat, err := os.ReadFile("/proc/" + d.Name() + "/stat")
 		if p, ok := parseStat(string(stat)); err == nil && ok {
 			children[p.parent] = append(children[p.parent], p)
 		}
 	}
+
 	found := children[of]
 	for i := 0; i < len(found); i++ {
 		found = append(found, children[found[i].pid]...)
 	}
+
 	return found
 }
 
 // parseStat parses "PID (NAME) STATE PARENT GROUP SESSION …". The name may contain any
 // character. It returns false for zombies.
 func parseStat(stat string) (p process, ok bool) {
-	begin, end := strings.IndexByte(stat, ' '), strings.LastIndexByte(stat, ')')
+	begin := strings.IndexByte(stat, ' ')
+	end := strings.LastIndexByte(stat, ')')
 	if begin < 0 || end < 0 {
 		return p, false
 	}
+
 	f := strings.Fields(stat[end+1:])
 	if len(f) < 4 || f[0] == "Z" || f[0] == "X" {
 		return p, false
 	}
+
 	var errs [3]error
 	p.pid, errs[0] = strconv.Atoi(stat[:begin])
 	p.parent, errs[1] = strconv.Atoi(f[1])
 	p.session, errs[2] = strconv.Atoi(f[3])
+
 	return p, errs == [3]error{}
 }

@@ -40,10 +40,13 @@ type container struct {
 func (c *container) recordStart() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if !c.record.StartedAt.IsZero() {
 		return nil
 	}
+
 	c.record.StartedAt = time.Now()
+
 	return c.save()
 }
 
@@ -51,17 +54,21 @@ func (c *container) setPID(pid int) {
 	cgroup := memoryCgroup(pid)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.pid, c.cgroup = pid, cgroup
+	c.pid = pid
+	c.cgroup = cgroup
 }
 
 func (c *container) recordOOM() {
 	c.mu.Lock()
-	cgroup, known := c.cgroup, c.record.OOMKills
+	cgroup := c.cgroup
+	known := c.record.OOMKills
 	c.mu.Unlock()
 	kills := waitForOOMKill(cgroup, known)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.record.OOMAt, c.record.OOMKills = time.Now(), max(kills, c.record.OOMKills)
+
+	c.record.OOMAt = time.Now()
+	c.record.OOMKills = max(kills, c.record.OOMKills)
 	if err := c.save(); err != nil {
 		log.L.WithError(err).WithField("id", c.id).Error("journal not written")
 	}
@@ -71,16 +78,21 @@ func (c *container) recordExit(pid, code int, at time.Time) {
 	if c.log != nil {
 		c.log.waitUntilDrained(drainTimeout)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.pid != pid {
 		return // a late event of an earlier attempt with the same ID
 	}
+
 	c.pid = 0 // a container exits only once
 	defer close(c.recorded)
+
 	if c.record.StartedAt.IsZero() {
 		return // it was created but never started
 	}
+
 	c.record.Exit = &journal.Exit{Code: code, At: at}
 	// The notification of an out-of-memory kill may arrive after the exit. The counter is
 	// always current.
@@ -88,6 +100,7 @@ func (c *container) recordExit(pid, code int, at time.Time) {
 	if c.record.OOMAt.IsZero() && code != 0 && c.record.OOMKills > 0 {
 		c.record.OOMAt = at
 	}
+
 	if err := c.save(); err != nil {
 		log.L.WithError(err).WithField("id", c.id).Error("journal not written")
 	}
@@ -97,6 +110,7 @@ func (c *container) save() error {
 	if c.dir == "" {
 		return nil
 	}
+
 	return journal.Save(c.dir, c.id, c.record)
 }
 
@@ -124,6 +138,7 @@ func (s *containers) add(c *container) {
 func (s *containers) get(id string) *container {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.byID[id]
 }
 
@@ -132,6 +147,7 @@ func (s *containers) remove(id string) {
 	c := s.byID[id]
 	delete(s.byID, id)
 	s.mu.Unlock()
+
 	if c != nil && c.log != nil {
 		c.log.close()
 	}
@@ -154,6 +170,7 @@ func (p recordingPublisher) Publish(ctx context.Context, topic string, e events.
 			c.recordOOM()
 		}
 	}
+
 	return p.Publisher.Publish(ctx, topic, e)
 }
 
@@ -166,15 +183,19 @@ func (r cleanupShim) Stop(ctx context.Context, id string) (shim.StopStatus, erro
 	if err != nil {
 		return shim.StopStatus{}, err
 	}
+
 	bundle := filepath.Join(filepath.Dir(cwd), id)
+
 	status, err := r.Shim.Stop(ctx, id)
 	if err != nil {
 		return status, err
 	}
+
 	// A failure to record the exit does not fail the cleanup.
 	if err := errors.Join(recordLostExit(bundle, id, status), removeDeadSocket(bundle)); err != nil {
 		log.G(ctx).WithError(err).WithField("id", id).Warn("exit status of a dead shim's container not recorded")
 	}
+
 	return status, nil
 }
 
@@ -184,15 +205,20 @@ func recordLostExit(bundle, id string, status shim.StopStatus) error {
 	if errors.Is(err, os.ErrNotExist) || err == nil && settings[journal.DirAnnotation] == "" {
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	dir := settings[journal.DirAnnotation]
+
 	record, err := journal.Load(dir, id)
 	if err != nil || record == nil || record.Exit != nil {
 		return err
 	}
+
 	record.Exit = &journal.Exit{Code: status.ExitStatus, At: status.ExitedAt}
+
 	return journal.Save(dir, id, *record)
 }
 
@@ -203,17 +229,21 @@ func removeDeadSocket(bundle string) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+
 	var started struct {
 		Address string `json:"address"`
 	}
 	if err == nil {
 		err = json.Unmarshal(b, &started)
 	}
+
 	if err != nil || started.Address == "" || shim.CanConnect(started.Address) {
 		return err
 	}
+
 	if err := shim.RemoveSocket(started.Address); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }

@@ -22,6 +22,7 @@ func checkLease(id, path string) error {
 	if path != "" && lease.Remaining(path, lease.Boot) == 0 {
 		return fmt.Errorf("container %s: the node has no valid run lease", id)
 	}
+
 	return nil
 }
 
@@ -30,6 +31,7 @@ func checkLease(id, path string) error {
 func (s *service) enforceLease(id, path string, ended <-chan struct{}) {
 	tick := time.NewTicker(lease.CheckInterval)
 	defer tick.Stop()
+
 	var until time.Duration // the file is read again only after this time
 	for {
 		select {
@@ -37,17 +39,22 @@ func (s *service) enforceLease(id, path string, ended <-chan struct{}) {
 			return
 		case <-tick.C:
 		}
+
 		if lease.Boot() < until {
 			continue
 		}
+
 		if l, err := lease.Read(path); err == nil {
 			until = l.Until
 		}
+
 		if lease.Boot() < until {
 			continue
 		}
+
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-		_, _ = s.TTRPCTaskService.Kill(ctx, &taskapi.KillRequest{ID: id, Signal: uint32(unix.SIGKILL), All: true}) // repeated after a failure
+		// repeated after a failure
+		_, _ = s.TTRPCTaskService.Kill(ctx, &taskapi.KillRequest{ID: id, Signal: uint32(unix.SIGKILL), All: true})
 		cancel()
 	}
 }

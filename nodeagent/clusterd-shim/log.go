@@ -29,14 +29,17 @@ func openLog(path string) (*containerLog, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	l := &containerLog{file: file, drained: make(chan struct{})}
 	for i := range l.out {
 		if l.in[i], l.out[i], err = os.Pipe(); err != nil {
 			l.closeWriters()
 			l.closeReaders()
+
 			return nil, err
 		}
 	}
+
 	var copies sync.WaitGroup
 	for i, stream := range []string{logfile.Stdout, logfile.Stderr} {
 		copies.Go(func() {
@@ -45,14 +48,18 @@ func openLog(path string) (*containerLog, error) {
 			}
 		})
 	}
+
 	go func() {
 		copies.Wait()
 		l.closeReaders()
+
 		if err := file.Close(); err != nil {
 			log.L.WithError(err).Warn("close log")
 		}
+
 		close(l.drained)
 	}()
+
 	return l, nil
 }
 

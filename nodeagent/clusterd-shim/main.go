@@ -43,21 +43,28 @@ func open(ic *plugin.InitContext) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	stopper, err := ic.GetByID(plugins.InternalPlugin, "shutdown")
 	if err != nil {
 		return nil, err
 	}
+
 	p, isPublisher := publisher.(shim.Publisher)
 	s, isStopper := stopper.(shutdown.Service)
 	if !isPublisher || !isStopper {
-		return nil, errors.New("unsupported version of containerd's shim library: publisher or shutdown service has another type")
+		return nil, errors.New(
+			"unsupported version of containerd's shim library: publisher or shutdown service has another type",
+		)
 	}
+
 	s.RegisterCallback(removeSocket())
 	containers := &containers{byID: map[string]*container{}}
+
 	inner, err := task.NewTaskService(ic.Context, recordingPublisher{p, containers}, s)
 	if err != nil {
 		return nil, err
 	}
+
 	return &service{TTRPCTaskService: inner, containers: containers}, nil
 }
 
@@ -73,10 +80,12 @@ func removeSocket() func(context.Context) error {
 			own, _ = os.Stat(path)
 		}
 	}
+
 	return func(context.Context) error {
 		if current, err := os.Stat(path); own == nil || err != nil || !os.SameFile(current, own) {
 			return nil
 		}
+
 		return os.Remove(path)
 	}
 }

@@ -17,6 +17,7 @@ func memoryCgroup(pid int) string {
 	if err != nil {
 		return ""
 	}
+
 	unified := ""
 	for line := range strings.Lines(string(b)) {
 		f := strings.SplitN(strings.TrimSpace(line), ":", 3)
@@ -28,6 +29,7 @@ func memoryCgroup(pid int) string {
 			unified = filepath.Join("/sys/fs/cgroup", f[2])
 		}
 	}
+
 	return unified
 }
 
@@ -47,11 +49,13 @@ func readOOMKills(dir string) (n int) {
 	if dir == "" {
 		return 0
 	}
+
 	for _, name := range []string{"memory.oom_control", "memory.events"} {
 		b, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {
 			continue
 		}
+
 		for line := range strings.Lines(string(b)) {
 			if k, v, ok := strings.Cut(strings.TrimSpace(line), " "); ok && k == "oom_kill" {
 				fmt.Sscan(v, &n)
@@ -59,5 +63,6 @@ func readOOMKills(dir string) (n int) {
 			}
 		}
 	}
+
 	return 0
 }

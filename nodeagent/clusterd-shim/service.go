@@ -32,30 +32,38 @@ func (s *service) Create(ctx context.Context, r *taskapi.CreateTaskRequest) (*ta
 	if err != nil {
 		return nil, err
 	}
+
 	c := &container{id: r.ID, dir: settings[journal.DirAnnotation], recorded: make(chan struct{})}
 	if path := settings[journal.LogAnnotation]; path != "" && r.Stdout == "" && r.Stderr == "" && !r.Terminal {
 		l, err := openLog(path)
 		if err != nil {
 			return nil, fmt.Errorf("open log of container %s: %w", r.ID, err)
 		}
+
 		c.log = l
 		r.Stdout, r.Stderr = l.paths()
 		defer l.closeWriters()
 	}
+
 	c.lease = settings[journal.LeaseAnnotation]
 	if err := checkLease(r.ID, c.lease); err != nil {
 		return nil, err
 	}
+
 	s.containers.add(c)
+
 	response, err := s.TTRPCTaskService.Create(ctx, r)
 	if err != nil {
 		s.containers.remove(r.ID)
 		return nil, err
 	}
+
 	c.setPID(int(response.Pid))
+
 	if c.lease != "" {
 		go s.enforceLease(r.ID, c.lease, c.recorded)
 	}
+
 	return response, nil
 }
 
@@ -64,18 +72,22 @@ func (s *service) Start(ctx context.Context, r *taskapi.StartRequest) (*taskapi.
 		if err := checkLease(r.ID, c.lease); err != nil {
 			return nil, err
 		}
+
 		if err := c.recordStart(); err != nil {
 			return nil, fmt.Errorf("write journal of container %s: %w", r.ID, err)
 		}
 	}
+
 	return s.TTRPCTaskService.Start(ctx, r)
 }
 
 func (s *service) State(ctx context.Context, r *taskapi.StateRequest) (*taskapi.StateResponse, error) {
 	state, err := s.TTRPCTaskService.State(ctx, r)
-	if c := s.containers.get(r.ID); err == nil && c != nil && r.ExecID == "" && state.Status == tasktypes.Status_STOPPED {
+	c := s.containers.get(r.ID)
+	if err == nil && c != nil && r.ExecID == "" && state.Status == tasktypes.Status_STOPPED {
 		c.waitUntilRecorded(ctx)
 	}
+
 	return state, err
 }
 
@@ -84,6 +96,7 @@ func (s *service) Delete(ctx context.Context, r *taskapi.DeleteRequest) (*taskap
 	if err == nil && r.ExecID == "" {
 		s.containers.remove(r.ID)
 	}
+
 	return response, err
 }
 
@@ -93,11 +106,13 @@ func readAnnotations(bundle string) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var spec struct {
 		Annotations map[string]string `json:"annotations"`
 	}
 	if err := json.Unmarshal(b, &spec); err != nil {
 		return nil, fmt.Errorf("%s/config.json: %w", bundle, err)
 	}
+
 	return spec.Annotations, nil
 }

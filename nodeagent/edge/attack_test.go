@@ -25,17 +25,34 @@ const rawGet = "GET / HTTP/1.1\r\nHost: shop.test\r\n"
 var trustLoopback = api.Edge{TrustedProxies: []string{"127.0.0.1", "10.89.0.0/16"}}
 
 var hostilePaths = map[string]string{
-	"//admin": "403", "/%61dmin": "403", "/a/../admin": "403", "/a/%2e%2E/admin": "403", "/a%2F..%2Fadmin": "403", "/./admin": "403",
-	"/admin;x/y": "403", "/a/..;/admin": "403", `/a\..\admin`: "403", "/admin%2Fx": "403", "/../admin": "403", "/admin/open/..": "403",
-	"http://shop.test/admin": "403", "/admin%00": "400", "/;x%2Fy/admin": "400", "*": "400",
-	"/admin/../a/":  "200 | Got-Uri: /a/",
-	"/admin//open":  "200 | Got-Uri: /admin/open",
-	"/admin#":       "200 | Got-Uri: /admin%23",
-	"/a/b%2Fc//d":   "200 | Got-Uri: /a/b%2Fc//d",
-	"/a;session=1":  "200 | Got-Uri: /a;session=1",
-	"/a/%252e%252e": "200 | Got-Uri: /a/%252e%252e",
+	"//admin":                "403",
+	"/%61dmin":               "403",
+	"/a/../admin":            "403",
+	"/a/%2e%2E/admin":        "403",
+	"/a%2F..%2Fadmin":        "403",
+	"/./admin":               "403",
+	"/admin;x/y":             "403",
+	"/a/..;/admin":           "403",
+	`/a\..\admin`:            "403",
+	"/admin%2Fx":             "403",
+	"/../admin":              "403",
+	"/admin/open/..":         "403",
+	"http://shop.test/admin": "403",
+	"/admin%00":              "400",
+	"/;x%2Fy/admin":          "400",
+	"*":                      "400",
+	"/admin/../a/":           "200 | Got-Uri: /a/",
+	"/admin//open":           "200 | Got-Uri: /admin/open",
+	"/admin#":                "200 | Got-Uri: /admin%23",
+	"/a/b%2Fc//d":            "200 | Got-Uri: /a/b%2Fc//d",
+	"/a;session=1":           "200 | Got-Uri: /a;session=1",
+	"/a/%252e%252e":          "200 | Got-Uri: /a/%252e%252e",
 
-	"/a;x%2F..%2Fadmin": "400", "/;x%2Fadmin": "400", "/admin/;x%2Fopen": "400", "/;|%2Fy/admin": "400", "/admin%2F|": "403",
+	"/a;x%2F..%2Fadmin":    "400",
+	"/;x%2Fadmin":          "400",
+	"/admin/;x%2Fopen":     "400",
+	"/;|%2Fy/admin":        "400",
+	"/admin%2F|":           "403",
 	"/login;next=%2Fadmin": "200 | Got-Uri: /login;next=%2Fadmin",
 	"/a%2Fb|[ü]\xff":       "200 | Got-Uri: /a%2Fb%7C[%C3%BC]%FF",
 }
@@ -46,6 +63,7 @@ func TestPathsCannotBypassRules(t *testing.T) {
 	f := start(t)
 	f.setPaths(guardedPaths)
 	f.startService("web", echo)
+
 	for target, want := range hostilePaths {
 		f.check(target, f.sendRaw("GET "+target+" HTTP/1.1\r\nHost: shop.test\r\n\r\n"), want)
 	}
@@ -57,7 +75,9 @@ func FuzzPath(f *testing.F) {
 	for target := range hostilePaths {
 		f.Add(target)
 	}
-	source := putRoute(&State{KeyPairs: map[string]api.KeyPair{}}, "shop", `"service": "web", "paths": {`+guardedPaths+`}`)
+
+	source := putRoute(&State{KeyPairs: map[string]api.KeyPair{}}, "shop",
+		`"service": "web", "paths": {`+guardedPaths+`}`)
 	shop := &route{rules: compileRules(objectName{}, source.Effective)}
 	parameters := regexp.MustCompile(`;[^/]*`)
 	f.Fuzz(func(t *testing.T, target string) {
@@ -66,11 +86,14 @@ func FuzzPath(f *testing.F) {
 		if err != nil || !hasValidRequestLine(in) {
 			return
 		}
+
 		x := &exchange{in: in, url: copyTarget(u), route: shop}
 		if hasAmbiguousParameter(&x.url, x.findRule) {
 			return
 		}
+
 		x.selectRule()
+
 		sent := x.url.EscapedPath()
 		decoded := must(url.PathUnescape(sent))
 		for _, read := range []string{
@@ -81,7 +104,10 @@ func FuzzPath(f *testing.F) {
 				t.Errorf("%q matched the rule %s, but a pod can read it as %q", target, x.rule.key, read)
 			}
 		}
-		if x.rule.replacePath(&x.url, "", "/inner"); !strings.HasPrefix(path.Clean(x.url.Path)+"/", "/inner/") {
+
+		x.rule.replacePath(&x.url, "", "/inner")
+
+		if !strings.HasPrefix(path.Clean(x.url.Path)+"/", "/inner/") {
 			t.Errorf("%q was rewritten to %q", target, x.url.Path)
 		}
 	})
@@ -92,6 +118,7 @@ func FuzzHost(f *testing.F) {
 	for _, host := range []string{"Shop.test.:80", "other.example/.test", "a.test:80@other.example", "[::1]:80"} {
 		f.Add(host)
 	}
+
 	f.Fuzz(func(t *testing.T, header string) {
 		if name, port := parseHost(header); must(url.Parse("https://"+name+":"+port)).Hostname() != name {
 			t.Errorf("%q has the name %q and the port %q", header, name, port)
@@ -119,9 +146,11 @@ func TestClientAddress(t *testing.T) {
 	f.setEdge(api.Edge{TrustedProxies: []string{"127.0.0.1"}, ProxyProtocol: new(true)})
 	f.open("") // must not delay other connections
 	f.check("trusted", f.sendRaw(proxied), "200 | Got-X-Forwarded-For: 198.18.0.1")
+
 	if got := f.sendRaw(rawGet + "\r\n"); got.Get("Pod") != "" {
 		t.Errorf("a connection without a PROXY header was served: %v", got)
 	}
+
 	f.setEdge(api.Edge{TrustedProxies: []string{"10.89.0.1"}, ProxyProtocol: new(true)})
 	f.check("untrusted", f.sendRaw(proxied), "400")
 }
@@ -130,6 +159,7 @@ func TestPodsAreNotTrustedByAccident(t *testing.T) {
 	f := start(t)
 	f.setPaths("")
 	f.startService("web", echo)
+
 	for entry, gate := range map[string]*netpolicy.Gate{
 		"127.0.0.1":    {Nodes: map[netip.Addr]bool{netip.MustParseAddr("127.0.0.1"): false}},
 		"127.0.0.0/16": {PodNetworks: parseNetworks([]string{"127.0.0.0/16"})},
@@ -150,13 +180,15 @@ func TestAccessRules(t *testing.T) {
 	f.setEdge(trustLoopback)
 	f.setPaths("")
 	f.startService("web", echo)
-	f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 200", "GET / | X-Forwarded-For: 198.18.0.1 -> 403 | Clusterd-Error: access_denied")
+	f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 200",
+		"GET / | X-Forwarded-For: 198.18.0.1 -> 403 | Clusterd-Error: access_denied")
 }
 
 func TestAuthenticatedConnectionsAreNotShared(t *testing.T) {
 	f := start(t)
 	f.setPaths("")
 	f.startService("web", func(w http.ResponseWriter, r *http.Request) { w.Header().Set("Peer", r.RemoteAddr) })
+
 	for _, scheme := range []string{"Negotiate", "ntlm", "Kerberos"} {
 		if f.send("GET / | Authorization: "+scheme+" alice").Get("Peer") == f.send("GET /").Get("Peer") {
 			t.Errorf("another request used a connection that %s has authenticated", scheme)
@@ -172,13 +204,15 @@ func TestRateLimit(t *testing.T) {
 	const from = "GET /login | X-Forwarded-For: "
 	f.expect(from+"fd00::1 -> 200", from+"fd00::2 -> 200")
 	f.setPaths(`"/login": {"rate_limit": "2/h"}, "/other": {"rate_limit": "2/h"}`)
-	f.expect(from+"fd00::3 -> 429 | Clusterd-Error: rate_limited", from+"fd00:1::1 -> 200", "GET /other | X-Forwarded-For: fd00::1 -> 200")
+	f.expect(from+"fd00::3 -> 429 | Clusterd-Error: rate_limited", from+"fd00:1::1 -> 200",
+		"GET /other | X-Forwarded-For: fd00::1 -> 200")
 }
 
 func TestRequestSmuggling(t *testing.T) {
 	f := start(t)
 	f.setPaths("")
 	f.startService("web", echo)
+
 	const post = "POST / HTTP/1.1\r\nHost: shop.test\r\n"
 	for request, want := range map[string]string{
 		post + "Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n": "200 | Body: ab | Got-Content-Length:",
@@ -191,6 +225,7 @@ func TestRequestSmuggling(t *testing.T) {
 	} {
 		f.check(request, f.sendRaw(request), want)
 	}
+
 	f.useProtocol(2)
 	f.expect("GET /?a HTTP/1.0 -> 400 | Clusterd-Error: bad_request", "post / -> 400")
 }
@@ -199,6 +234,7 @@ func TestRequestSmuggling(t *testing.T) {
 func TestHostilePods(t *testing.T) {
 	f := start(t)
 	f.setPaths("")
+
 	const ok = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 	for response, want := range map[string]string{
 		ok + "HTTP/1.1 404 Extra\r\nContent-Length: 0\r\n\r\n":   "200 | Body: ok | Content-Type:",
@@ -213,6 +249,7 @@ func TestHostilePods(t *testing.T) {
 			for ; err == nil; _, err = http.ReadRequest(buffered.Reader) {
 				io.WriteString(c, response)
 			}
+
 			c.Close()
 		})
 		f.expect("POST / -> "+want, "POST / -> "+want)
@@ -222,13 +259,15 @@ func TestHostilePods(t *testing.T) {
 func TestPodClosesIdleConnection(t *testing.T) {
 	f := start(t)
 	f.setPaths("")
-	answered, closed := make(chan bool, 1), make(chan error, 1)
+	answered := make(chan bool, 1)
+	closed := make(chan error, 1)
 	f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
 		c, _, _ := http.NewResponseController(w).Hijack()
 		io.WriteString(c, "HTTP/1.1 204 No Content\r\n\r\n")
 		<-answered
 		closed <- c.Close()
 	})
+
 	for range 2 {
 		f.expect("POST / -> 204")
 		answered <- true
@@ -238,11 +277,18 @@ func TestPodClosesIdleConnection(t *testing.T) {
 
 func TestSlowSenders(t *testing.T) {
 	p := New(Config{})
-	p.headerTimeout, p.stallTimeout = 200*time.Millisecond, 200*time.Millisecond
+	p.headerTimeout = 200 * time.Millisecond
+	p.stallTimeout = 200 * time.Millisecond
 	f := startProxy(t, p)
 	f.setPaths("")
 	f.startService("web", echo)
-	for _, sent := range []string{"", rawGet, rawGet + "Content-Length: 9\r\n\r\na", "POST / HTTP/1.1\r\nHost: unknown\r\nContent-Length: 9\r\n\r\n"} {
+
+	for _, sent := range []string{
+		"",
+		rawGet,
+		rawGet + "Content-Length: 9\r\n\r\na",
+		"POST / HTTP/1.1\r\nHost: unknown\r\nContent-Length: 9\r\n\r\n",
+	} {
 		if _, err := io.ReadAll(f.open(sent)); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("the connection stays open after %q", sent)
 		}
@@ -260,10 +306,12 @@ func TestClientStopsReading(t *testing.T) {
 				}
 			}
 		})
+
 		f.client.Timeout = 0
 		if resp, err := f.client.Get("https://shop.test/"); err == nil {
 			defer resp.Body.Close()
 		}
+
 		receive(t, released)
 	}, func(p *Proxy) { p.stallTimeout = time.Second })
 }
@@ -273,7 +321,8 @@ func TestOpenRequestsAreShared(t *testing.T) {
 	f.setEdge(trustLoopback)
 	f.setPaths(`"/api": {"service": "api"}`)
 	f.startService("api", echo)
-	arrived, resume := make(chan bool), make(chan bool)
+	arrived := make(chan bool)
+	resume := make(chan bool)
 	f.startService("web", func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/slow" {
 			arrived <- true
@@ -281,6 +330,7 @@ func TestOpenRequestsAreShared(t *testing.T) {
 		}
 	})
 	var clients sync.WaitGroup
+
 	occupy := func(client int) {
 		clients.Go(func() { f.expect(fmt.Sprintf("GET /slow | X-Forwarded-For: 10.99.0.%d -> 200", client)) })
 		receive(t, arrived)
@@ -288,10 +338,13 @@ func TestOpenRequestsAreShared(t *testing.T) {
 	for range 6 {
 		occupy(1)
 	}
+
 	f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 429 | Clusterd-Error: too_many_open", "GET / -> 200")
+
 	for i := range 9 {
 		occupy(2 + i)
 	}
+
 	f.expect("GET / -> 503 | Clusterd-Error: overloaded", "GET /api -> 200")
 	close(resume)
 	clients.Wait()
@@ -303,6 +356,7 @@ func TestConnectionsPerClient(t *testing.T) {
 	for range 12 {
 		f.check("within the limit", f.sendRaw(rawGet+"\r\n"), "404")
 	}
+
 	f.check("above the limit", f.sendRaw(rawGet+"\r\n"), "none")
 	other := dialFrom(2, f.listeners.HTTP.Addr().String())
 	defer other.Close()

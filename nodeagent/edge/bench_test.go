@@ -30,13 +30,17 @@ import (
 //	edge.test edge HTTP-PORT TLS-PORT POD-PORT ROUTES [ACCESS-LOG]
 func TestMain(m *testing.M) {
 	flag.Set("test.parallel", "8") // most tests wait for timeouts
-	if flag.Parse(); flag.Arg(0) != "edge" {
+	flag.Parse()
+
+	if flag.Arg(0) != "edge" {
 		os.Exit(m.Run())
 	}
+
 	config := Config{Metrics: prometheus.NewRegistry(), MaxSockets: 20_000}
 	if file := flag.Arg(5); file != "" {
 		config.AccessLog = must(os.Create(file))
 	}
+
 	state := newState(must(strconv.Atoi(flag.Arg(4))), must(strconv.Atoi(flag.Arg(3))))
 	putRoute(&state, "r0", `"hosts": ["localhost", "r0.test"], "service": "r0"`)
 	p := New(config)
@@ -55,13 +59,16 @@ func newState(routes, podPort int) State {
 		putRoute(&state, name, `"service": "`+name+`"`)
 		putService(&state, name, newEndpoint(name, &net.TCPAddr{Port: podPort}))
 	}
+
 	return state
 }
 
 // BenchmarkUpdate changes the pods behind one of 1,000 routes.
 func BenchmarkUpdate(b *testing.B) {
-	p, state := New(Config{}), newState(1000, 80)
+	p := New(Config{})
+	state := newState(1000, 80)
 	p.Update(state)
+
 	for b.Loop() {
 		putService(&state, "r0", refusingPod)
 		p.Update(state)
@@ -78,12 +85,18 @@ type process struct {
 // startProcess runs a command beside testdata/NAME.conf. In both, it replaces @HTTP and @TLS by
 // free ports, and @POD by the port of the backend.
 func startProcess(b *testing.B, name, command string, backend process) process {
-	p, dir := process{name: name, ports: map[string]string{}}, b.TempDir()
+	p := process{name: name, ports: map[string]string{}}
+	dir := b.TempDir()
+
 	for scheme, l := range map[string]net.Listener{"http": listen(), "https": listen()} {
 		_, p.ports[scheme], _ = net.SplitHostPort(l.Addr().String())
 		l.Close()
 	}
-	fill := strings.NewReplacer("@HTTP", p.ports["http"], "@TLS", p.ports["https"], "@POD", backend.ports["http"], "@DIR", dir, "@SELF", must(os.Executable())).Replace
+
+	fill := strings.NewReplacer(
+		"@HTTP", p.ports["http"], "@TLS", p.ports["https"], "@POD", backend.ports["http"], "@DIR", dir, "@SELF",
+		must(os.Executable()),
+	).Replace
 	config, _ := os.ReadFile("testdata/" + name + ".conf") // the edge has none
 	pair := newKeyPair("localhost")
 	must(0, os.WriteFile(filepath.Join(dir, "conf"), []byte(fill(string(config))), 0o600))
@@ -91,23 +104,29 @@ func startProcess(b *testing.B, name, command string, backend process) process {
 
 	words := strings.Fields(fill(command))
 	cmd := exec.CommandContext(b.Context(), words[0], words[1:]...)
-	cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir, "GOMAXPROCS=2"}
+	cmd.Dir = dir
+	cmd.Env = []string{"HOME=" + dir, "GOMAXPROCS=2"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	log := must(os.Create(filepath.Join(dir, "log")))
 	defer log.Close()
+
 	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
 		b.Fatalf("%v: make bench-edge installs it", err)
 	}
+
 	b.Cleanup(func() { cmd.Wait() })
+
 	p.pid = cmd.Process.Pid
 	for began := time.Now(); time.Since(began) < patience; time.Sleep(50 * time.Millisecond) {
 		if flatten(http.Get("http://localhost:"+p.ports["http"])).Get("Status") == "200" {
 			return p
 		}
 	}
+
 	b.Fatalf("%s does not answer: %s", name, must(os.ReadFile(log.Name())))
+
 	return p
 }
 
@@ -119,6 +138,7 @@ func (p process) measure() (seconds, megabytes float64) {
 			megabytes += float64(must(proc.NewStatus()).RssAnon) / 1e6
 		}
 	}
+
 	return seconds, megabytes
 }
 
@@ -127,12 +147,14 @@ var wrkResultRE = regexp.MustCompile(`(\d+) requests in .*\nRequests/sec: +([\d.
 // load returns requests per second, and microseconds of CPU time per request.
 func (p process) load(b *testing.B, scheme string) (rate, cost float64) {
 	before, _ := p.measure()
+
 	out, err := exec.Command("wrk", "-t1", "-c32", "-d2s", scheme+"://localhost:"+p.ports[scheme]).CombinedOutput()
 	after, _ := p.measure()
 	result := wrkResultRE.FindStringSubmatch(string(out))
 	if result == nil {
 		b.Fatalf("requests to %s failed: %v\n%s", p.name, err, out)
 	}
+
 	return must(strconv.ParseFloat(result[2], 64)), (after - before) * 1e6 / must(strconv.ParseFloat(result[1], 64))
 }
 
@@ -155,21 +177,28 @@ func BenchmarkProxyCPU(b *testing.B) {
 	median := func(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
 	for _, scheme := range []string{"http", "https"} {
 		b.Run(scheme, func(b *testing.B) {
-			rates, costs := map[string][]float64{}, map[string][]float64{}
+			rates := map[string][]float64{}
+			costs := map[string][]float64{}
 			for b.Loop() {
 				for _, p := range proxies {
 					rate, cost := p.load(b, scheme)
-					rates[p.name], costs[p.name] = append(rates[p.name], rate), append(costs[p.name], cost)
+					rates[p.name] = append(rates[p.name], rate)
+					costs[p.name] = append(costs[p.name], cost)
 				}
 			}
+
 			haproxy := median(costs["haproxy"])
 			for _, p := range proxies {
 				_, memory := p.measure()
 				cost := median(costs[p.name])
-				b.Logf("%-8s %7.0f requests/s %6.1f µs CPU/request %4.1f × haproxy %4.0f MB", p.name, median(rates[p.name]), cost, cost/haproxy, memory)
+				b.Logf("%-8s %7.0f requests/s %6.1f µs CPU/request %4.1f × haproxy %4.0f MB",
+					p.name, median(rates[p.name]), cost, cost/haproxy, memory)
 			}
+
 			edge := median(costs["edge+log"])
-			if b.ReportMetric(edge*1000, "ns/op"); edge > 4*haproxy || edge >= median(costs["caddy"]) {
+			b.ReportMetric(edge*1000, "ns/op")
+
+			if edge > 4*haproxy || edge >= median(costs["caddy"]) {
 				b.Error("the edge must use at most 4 times the CPU time of haproxy, and less than Caddy")
 			}
 		})
@@ -187,15 +216,21 @@ func BenchmarkProxyMemory(b *testing.B) {
 	report(startProcess(b, "edge", edgeCommand+"1", backend), "MB-idle")
 	edge := startProcess(b, "edge", edgeCommand+"1000", backend)
 	report(edge, "MB-1000-routes")
+
 	for i := range 10_000 {
 		host := fmt.Sprintf("r%d.test", i%1000)
-		c := tls.Client(dialFrom(1+i%200, "127.0.0.1:"+edge.ports["https"]), &tls.Config{ServerName: host, InsecureSkipVerify: true})
+		c := tls.Client(dialFrom(1+i%200, "127.0.0.1:"+edge.ports["https"]), &tls.Config{
+			ServerName:         host,
+			InsecureSkipVerify: true,
+		})
 		defer c.Close()
 		fmt.Fprintf(c, "GET / HTTP/1.1\r\nHost: %s\r\n\r\n", host)
+
 		if got := flatten(http.ReadResponse(bufio.NewReader(c), nil)); got.Get("Status") != "200" {
 			b.Fatalf("connection %d: %v", i, got)
 		}
 	}
+
 	report(edge, "MB-10000-connections")
 	b.ReportMetric(0, "ns/op")
 }

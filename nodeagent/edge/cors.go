@@ -12,7 +12,8 @@ import (
 )
 
 func isPreflight(r *http.Request) bool {
-	return r.Method == http.MethodOptions && r.Header.Get("Origin") != "" && r.Header.Get("Access-Control-Request-Method") != ""
+	return r.Method == http.MethodOptions && r.Header.Get("Origin") != "" &&
+		r.Header.Get("Access-Control-Request-Method") != ""
 }
 
 func isAllowedOrigin(cors *api.RouteCORS, origin string) bool {
@@ -27,9 +28,11 @@ func (x *exchange) setCORSHeaders(cors *api.RouteCORS) {
 	h := x.w.Header()
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return strings.HasPrefix(name, "Access-Control-") })
 	h.Add("Vary", "Origin")
+
 	if !isAllowedOrigin(cors, x.origin) {
 		return
 	}
+
 	set := func(name, value string) {
 		if value != "" {
 			h.Set("Access-Control-"+name, value)
@@ -37,15 +40,19 @@ func (x *exchange) setCORSHeaders(cors *api.RouteCORS) {
 	}
 	set("Allow-Origin", x.origin)
 	set("Expose-Headers", strings.Join(cors.Expose, ", "))
+
 	if api.Deref(cors.Credentials) {
 		set("Allow-Credentials", "true")
 	}
+
 	if !isPreflight(x.in) {
 		return
 	}
+
 	h.Add("Vary", "Access-Control-Request-Method, Access-Control-Request-Headers")
 	set("Allow-Methods", cmp.Or(strings.Join(cors.Methods, ", "), x.in.Header.Get("Access-Control-Request-Method")))
 	set("Allow-Headers", cmp.Or(strings.Join(cors.Headers, ", "), x.in.Header.Get("Access-Control-Request-Headers")))
+
 	if cors.MaxAge != "" {
 		set("Max-Age", strconv.Itoa(int(cors.MaxAge.D().Seconds())))
 	}

@@ -111,6 +111,7 @@ func New(config Config) *Proxy {
 	}
 	p.accessLog = newAccessLog(config, p.metrics.droppedLines)
 	p.table.Store(&table{})
+
 	return p
 }
 
@@ -118,12 +119,15 @@ func New(config Config) *Proxy {
 // quarter of the machine's memory, or within GOMEMLIMIT.
 func detectMaxSockets() int {
 	const bytesPerSocket = 48 << 10
+
 	var files unix.Rlimit
 	var machine unix.Sysinfo_t
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) != nil || unix.Sysinfo(&machine) != nil {
 		return 1024
 	}
+
 	memory := min(machine.Totalram*uint64(machine.Unit)/4, uint64(debug.SetMemoryLimit(-1)))
+
 	return int(min(files.Cur, memory/bytesPerSocket))
 }
 
@@ -142,15 +146,19 @@ func (p *Proxy) Update(state State) {
 			b.update(services[key.service])
 		}
 	}
+
 	p.table.Store(next)
+
 	var removed []*upstream.Pod
 	for key, b := range previous.backends {
 		removed = append(removed, b.update(services[key.service])...)
 	}
+
 	for name := range previous.routes {
 		if next.routes[name] == nil {
 			p.metrics.removeRoute(name)
 		}
 	}
+
 	upstream.Drain(removed, time.Second)
 }

@@ -27,13 +27,16 @@ var large = strings.Repeat("0123456789abcdef", 1<<19)
 func TestBodies(t *testing.T) {
 	forEachProtocol(t, func(t *testing.T, f *fixture) {
 		f.setPaths(`"/h2": {"protocol": "h2c"}`)
+
 		text := large[:200_000]
 		for _, path := range []string{"/", "/h2"} {
 			f.setService("web") // forgets which pod is ejected
 			f.setService("web", f.startPod("good", echo), refusingPod)
-			f.expect("POST "+path+" | Body: "+text+" -> 200 | Body: "+text, "PUT "+path+" | Expect: 100-continue | Body: x -> 200 | Body: x",
+			f.expect("POST "+path+" | Body: "+text+" -> 200 | Body: "+text, "PUT "+path+
+				" | Expect: 100-continue | Body: x -> 200 | Body: x",
 				"GET "+path+" | Body: x -> 200 | Body: x", "HEAD "+path+" -> 200", "POST "+path+" -> 200 | Body:")
 		}
+
 		f.setService("web", refusingPod)
 		f.expect("POST / | Body: x -> 502 | Clusterd-Error: pod_unreachable")
 	})
@@ -47,21 +50,29 @@ func TestStreams(t *testing.T) {
 			control := http.NewResponseController(w)
 			control.EnableFullDuplex()
 			w.Header().Set("Content-Type", "text/event-stream")
+
 			for lines := bufio.NewScanner(r.Body); control.Flush() == nil && lines.Scan(); {
 				fmt.Fprintln(w, lines.Text())
 			}
+
 			w.Header().Set(http.TrailerPrefix+"Result", "done")
 		})
+
 		for _, path := range []string{"/", "/h2"} {
 			body, upload := io.Pipe()
 			resp := must(f.client.Post("https://shop.test"+path, "", body))
 			lines := bufio.NewScanner(resp.Body)
 			for _, line := range []string{"data: 1", "data: 2"} {
-				if fmt.Fprintln(upload, line); !lines.Scan() || lines.Text() != line {
+				fmt.Fprintln(upload, line)
+
+				if !lines.Scan() || lines.Text() != line {
 					t.Fatalf("%s: got %q, %v, want %q", path, lines.Text(), lines.Err(), line)
 				}
 			}
-			if upload.Close(); lines.Scan() || resp.Trailer.Get("Result") != "done" {
+
+			upload.Close()
+
+			if lines.Scan() || resp.Trailer.Get("Result") != "done" {
 				t.Errorf("%s: got trailers %v, %v", path, resp.Trailer, lines.Err())
 			}
 		}
@@ -75,6 +86,7 @@ func TestResponseBeforeEndOfUpload(t *testing.T) {
 			w.Header().Set("Connection", "close")
 			http.Error(w, "too large", http.StatusRequestEntityTooLarge)
 		})
+
 		for _, path := range []string{"/", "/h2"} {
 			body, upload := io.Pipe()
 			defer upload.Close()
@@ -89,6 +101,7 @@ func TestTruncatedResponse(t *testing.T) {
 			io.WriteString(w, large[:10_000])
 			abort(w, r)
 		})
+
 		if got := f.send("GET /").Get("Status"); got != "truncated" && got != "none" {
 			t.Errorf("the client got a complete response with status %s", got)
 		}
@@ -99,8 +112,17 @@ func TestOnlySafeRequestsAreRepeated(t *testing.T) {
 	forEachProtocol(t, func(t *testing.T, f *fixture) {
 		var tries atomic.Int64
 		f.startService("web", func(w http.ResponseWriter, r *http.Request) { tries.Add(1); abort(w, r) })
-		for request, want := range map[string]int64{"GET /": 4, "GET / | Body: x": 1, "POST /": 1, "POST / | Body: x": 1, "DELETE /": 1} {
-			if f.expect(request + " -> 502 | Clusterd-Error: pod_failed"); tries.Swap(0) != want {
+
+		for request, want := range map[string]int64{
+			"GET /":            4,
+			"GET / | Body: x":  1,
+			"POST /":           1,
+			"POST / | Body: x": 1,
+			"DELETE /":         1,
+		} {
+			f.expect(request + " -> 502 | Clusterd-Error: pod_failed")
+
+			if tries.Swap(0) != want {
 				t.Errorf("%s did not reach the pod %d times", request, want)
 			}
 		}
@@ -110,7 +132,9 @@ func TestOnlySafeRequestsAreRepeated(t *testing.T) {
 func TestPlainHTTP(t *testing.T) {
 	f := start(t)
 	f.startService("web", echo)
-	putRoute(&f.state, "shop", `"service": "web", "http": "redirect", "paths": {"/": {"allow": ["10.99.0.1"]}}`).Status.Challenges = map[string]string{"token": "proof"}
+	putRoute(
+		&f.state, "shop", `"service": "web", "http": "redirect", "paths": {"/": {"allow": ["10.99.0.1"]}}`,
+	).Status.Challenges = map[string]string{"token": "proof"}
 	f.setRoute("plain", `"service": "web", "http": "only"`)
 	f.expect(
 		"GET http://shop.test/a%2Fb?q -> 308 | Location: https://shop.test/a%2Fb?q",
@@ -123,13 +147,19 @@ func TestPlainHTTP(t *testing.T) {
 func TestCertificateChanges(t *testing.T) {
 	f := start(t)
 	f.setRoute("shop", `"service": "web"`)
+
 	for _, pair := range []api.KeyPair{newKeyPair("renewed.test"), {Chain: "invalid"}} {
 		f.state.KeyPairs["team/shop"] = pair
 		f.proxy.Update(f.state)
-		c := must(tls.Dial("tcp", f.listeners.HTTPS.Addr().String(), &tls.Config{ServerName: "Shop.test", InsecureSkipVerify: true}))
+
+		c := must(tls.Dial("tcp", f.listeners.HTTPS.Addr().String(), &tls.Config{
+			ServerName:         "Shop.test",
+			InsecureSkipVerify: true,
+		}))
 		if err := c.ConnectionState().PeerCertificates[0].VerifyHostname("renewed.test"); err != nil {
 			t.Error(err)
 		}
+
 		c.Close()
 	}
 }
@@ -150,30 +180,37 @@ func TestStickySessions(t *testing.T) {
 	f.setPaths(`"/": {"sticky": true}`)
 	f.setService("web", f.startPod("a", echo), f.startPod("b", echo))
 	first := f.send("GET /")
+
 	cookie := must(http.ParseSetCookie(first.Get("Set-Cookie")))
 	if !cookie.HttpOnly || !cookie.Secure {
 		t.Errorf("got the cookie %s", cookie)
 	}
+
 	request := "GET / | Cookie: " + cookie.Name + "=" + cookie.Value
 	f.expect(request + " -> 200 | Set-Cookie:")
 
 	// Another edge takes over, and the rule gets a second service.
-	f.proxy, f.listeners = New(f.proxy.config), Listeners{HTTPS: listen()}
+	f.proxy = New(f.proxy.config)
+	f.listeners = Listeners{HTTPS: listen()}
 	serve(t, f.proxy, f.listeners)
 	f.useProtocol(1)
 	f.startService("next", echo)
 	f.setPaths(`"/": {"sticky": true, "services": {"web": 1, "next": 9}}`)
+
 	if got := f.count(20, request, "Pod"); got[first.Get("Pod")] != 20 {
 		t.Errorf("requests went to %v, want only %s", got, first.Get("Pod"))
 	}
+
 	f.setPaths(`"/": {"sticky": true, "services": {"web": 0, "next": 9}}`)
+
 	if got := f.send(request); got.Get("Pod") != "next" || got.Get("Set-Cookie") == "" {
 		t.Errorf("got %v, want a cookie for the pod next", got)
 	}
 }
 
 func TestWebSocketHeadersKeepTheirSpelling(t *testing.T) {
-	f, l := start(t), listen()
+	f := start(t)
+	l := listen()
 	defer l.Close()
 	f.setPaths("")
 	f.setService("web", newEndpoint("web", l.Addr()))
@@ -184,6 +221,7 @@ func TestWebSocketHeadersKeepTheirSpelling(t *testing.T) {
 	defer pod.Close()
 	io.WriteString(pod, "HTTP/1.1 101 Switching Protocols\r\n"+headers)
 	pod.(*net.TCPConn).CloseWrite()
+
 	for _, c := range []net.Conn{client, pod} {
 		if got := string(must(io.ReadAll(c))); !strings.Contains(got, "Sec-WebSocket-Protocol: chat") {
 			t.Errorf("the spelling has changed: %q", got)
@@ -197,10 +235,12 @@ func TestWebSocketSurvivesChanges(t *testing.T) {
 	f.startService("web", echo)
 	ping := f.openWebSocket()
 	timedOut := time.After(2100 * time.Millisecond)
+
 	for i := range 100 {
 		f.setRoute(fmt.Sprint("other-", i), `"service": "web"`)
 		ping()
 	}
+
 	f.setPaths("")
 	f.setService("web")
 	<-timedOut
@@ -214,10 +254,12 @@ func (f *fixture) underLoad(n int, step func(i int)) {
 	answered := make(chan bool)
 	defer clients.Wait()
 	defer isDone.Store(true)
+
 	for range 4 {
 		clients.Go(func() {
 			for !isDone.Load() && !f.t.Failed() {
 				f.expect("GET / -> 200", "POST / | Body: text -> 200 | Body: text")
+
 				select {
 				case answered <- true:
 				case <-time.After(time.Millisecond):
@@ -225,10 +267,12 @@ func (f *fixture) underLoad(n int, step func(i int)) {
 			}
 		})
 	}
+
 	for i := range n {
 		for range 8 {
 			receive(f.t, answered)
 		}
+
 		step(i)
 	}
 }
@@ -241,7 +285,8 @@ func TestRollouts(t *testing.T) {
 	pod, server := f.startPodOn(listen(), "first", slowEcho)
 	f.setService("web", pod)
 	f.underLoad(20, func(i int) {
-		old, oldServer := pod, server
+		old := pod
+		oldServer := server
 		old.Draining = true
 		pod, server = f.startPodOn(listen(), fmt.Sprint(i), slowEcho)
 		f.setService("web", old, pod)
@@ -251,6 +296,7 @@ func TestRollouts(t *testing.T) {
 
 func TestRestarts(t *testing.T) {
 	t.Parallel()
+
 	for major := 1; major <= 2; major++ {
 		t.Run(fmt.Sprint("http", major), func(t *testing.T) {
 			f := start(t)
@@ -260,7 +306,8 @@ func TestRestarts(t *testing.T) {
 			socket := must(f.listeners.HTTPS.(*net.TCPListener).File())
 			defer socket.Close()
 			replace := func(int) {
-				next, stop := New(Config{}), f.stop
+				next := New(Config{})
+				stop := f.stop
 				next.Update(f.state)
 				f.stop = serve(t, next, Listeners{HTTPS: must(net.FileListener(socket))})
 				stop()
@@ -294,11 +341,13 @@ func (n *node) Accept() (net.Conn, error) {
 	if err == nil {
 		n.sockets.Store(c, true)
 	}
+
 	return c, err
 }
 
 func (n *node) cutPower() {
 	n.sockets.Store(n.Listener, true)
+
 	for socket := range n.sockets.Range {
 		must(socket.(syscall.Conn).SyscallConn()).Control(func(fd uintptr) {
 			dropAll := &unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET}}
@@ -309,7 +358,10 @@ func (n *node) cutPower() {
 
 func TestDeadNode(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"http1/before-connect", "http1/while-idle", "http1/during-request", "h2c/while-idle", "h2c/during-request"} {
+
+	for _, name := range []string{
+		"http1/before-connect", "http1/while-idle", "http1/during-request", "h2c/while-idle", "h2c/during-request",
+	} {
 		t.Run(name, func(t *testing.T) {
 			protocol, when, _ := strings.Cut(name, "/")
 			f := start(t)
@@ -324,12 +376,15 @@ func TestDeadNode(t *testing.T) {
 				}
 			})
 			f.setService("web", pod, f.startPod("good", echo))
+
 			if when == "while-idle" {
 				f.count(2, "GET /", "")
 			}
+
 			if when != "during-request" {
 				dying.cutPower()
 			}
+
 			began := time.Now()
 			f.expect(twoGets...)
 			t.Logf("answered after %s", time.Since(began))
@@ -371,22 +426,31 @@ func TestAccessLogAndMetrics(t *testing.T) {
 				for _, label := range m.Label {
 					text += " " + label.GetValue()
 				}
+
 				text += fmt.Sprintln(" =", m.Counter.GetValue()+float64(m.Histogram.GetSampleCount()))
 			}
 		}
+
 		return text
 	}
+
 	got := log.String() + gather()
 	for _, want := range []string{
 		`"client":"127.0.0.1","protocol":"HTTP/1.1","method":"POST","scheme":"https","host":"shop.test","path":"/cart","status":200,"bytes":4,`,
-		`"namespace":"team","route":"shop","rule":"/","service":"web","pod":"web"`, `"rule":"/private","reason":"address_denied"`,
-		"requests_total 200 team shop web = 2", "errors_total team address_denied shop = 1", "duration_seconds team shop = 3",
+		`"namespace":"team","route":"shop","rule":"/","service":"web","pod":"web"`,
+		`"rule":"/private","reason":"address_denied"`,
+		"requests_total 200 team shop web = 2",
+		"errors_total team address_denied shop = 1",
+		"duration_seconds team shop = 3",
 	} {
 		if !strings.Contains(got, want) || strings.Contains(got, "secret") {
 			t.Errorf("want %s and no secret in\n%s", want, got)
 		}
 	}
-	if f.proxy.Update(State{}); strings.Contains(gather(), "shop") {
+
+	f.proxy.Update(State{})
+
+	if strings.Contains(gather(), "shop") {
 		t.Errorf("a deleted route has metrics:\n%s", gather())
 	}
 }

@@ -45,6 +45,7 @@ func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
 	}
+
 	return v
 }
 
@@ -59,6 +60,7 @@ func startProxy(t *testing.T, p *Proxy) *fixture {
 	f.listeners = Listeners{HTTP: listen(), HTTPS: listen(), QUIC: must(net.ListenPacket("udp", "127.0.0.1:0"))}
 	f.stop = serve(t, p, f.listeners)
 	f.useProtocol(1)
+
 	return f
 }
 
@@ -72,6 +74,7 @@ func serve(t *testing.T, p *Proxy, l Listeners) (stop func()) {
 	})
 	stop = func() { cancel(); running.Wait() }
 	t.Cleanup(stop)
+
 	return stop
 }
 
@@ -80,6 +83,7 @@ func (f *fixture) dial(_ context.Context, _, address string) (net.Conn, error) {
 	if strings.HasSuffix(address, ":443") {
 		return net.Dial("tcp", f.listeners.HTTPS.Addr().String())
 	}
+
 	return net.Dial("tcp", f.listeners.HTTP.Addr().String())
 }
 
@@ -89,12 +93,20 @@ func (f *fixture) useProtocol(major int) {
 	f.client = &http.Client{
 		Timeout:       patience,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-		Transport:     &http.Transport{DialContext: f.dial, TLSClientConfig: config, ForceAttemptHTTP2: major == 2, MaxIdleConnsPerHost: 16},
+		Transport: &http.Transport{
+			DialContext:         f.dial,
+			TLSClientConfig:     config,
+			ForceAttemptHTTP2:   major == 2,
+			MaxIdleConnsPerHost: 16,
+		},
 	}
 	if major == 3 {
-		transport := &http3.Transport{TLSClientConfig: config, Dial: func(ctx context.Context, _ string, t *tls.Config, q *quic.Config) (*quic.Conn, error) {
-			return quic.DialAddr(ctx, f.listeners.QUIC.LocalAddr().String(), t, q)
-		}}
+		transport := &http3.Transport{
+			TLSClientConfig: config,
+			Dial: func(ctx context.Context, _ string, t *tls.Config, q *quic.Config) (*quic.Conn, error) {
+				return quic.DialAddr(ctx, f.listeners.QUIC.LocalAddr().String(), t, q)
+			},
+		}
 		f.t.Cleanup(func() { transport.Close() })
 		f.client.Transport = transport
 	}
@@ -103,12 +115,14 @@ func (f *fixture) useProtocol(major int) {
 // forEachProtocol runs a test with a client for each version of HTTP.
 func forEachProtocol(t *testing.T, test func(t *testing.T, f *fixture), options ...func(*Proxy)) {
 	t.Parallel()
+
 	for major := 1; major <= 3; major++ {
 		t.Run(fmt.Sprint("http", major), func(t *testing.T) {
 			p := New(Config{})
 			for _, option := range options {
 				option(p)
 			}
+
 			f := startProxy(t, p)
 			f.useProtocol(major)
 			f.setRoute("shop", `"service": "web"`)
@@ -123,6 +137,7 @@ func newKeyPair(hosts ...string) api.KeyPair {
 	encode := func(kind string, der []byte) string {
 		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
 	}
+
 	return api.KeyPair{
 		Chain: encode("CERTIFICATE", must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))),
 		Key:   encode("PRIVATE KEY", must(x509.MarshalPKCS8PrivateKey(key))),
@@ -132,7 +147,10 @@ func newKeyPair(hosts ...string) api.KeyPair {
 // putRoute adds or replaces a route with fields in JSON. By default, it has the host NAME.test
 // and allows HTTP.
 func putRoute(s *State, name, fields string) *api.Route {
-	r := &api.Route{Meta: api.Meta{Namespace: "team", Name: name}, Spec: api.RouteSpec{Hosts: []string{name + ".test"}, HTTP: api.HTTPAllow}}
+	r := &api.Route{
+		Meta: api.Meta{Namespace: "team", Name: name},
+		Spec: api.RouteSpec{Hosts: []string{name + ".test"}, HTTP: api.HTTPAllow},
+	}
 	decoder := json.NewDecoder(strings.NewReader("{" + fields + "}"))
 	decoder.DisallowUnknownFields()
 	must(0, decoder.Decode(&r.Spec))
@@ -140,6 +158,7 @@ func putRoute(s *State, name, fields string) *api.Route {
 	api.Routes.Default(r)
 	s.Routes = append(slices.DeleteFunc(s.Routes, func(o *api.Route) bool { return o.Meta.Name == name }), r)
 	s.KeyPairs["team/"+name] = newKeyPair(r.Spec.Hosts...)
+
 	return r
 }
 
@@ -147,7 +166,10 @@ func putRoute(s *State, name, fields string) *api.Route {
 func putService(s *State, name string, pods ...api.Endpoint) {
 	meta := api.Meta{Namespace: "team", Name: name}
 	s.Services = append(slices.DeleteFunc(s.Services, func(o *api.Service) bool { return o.Meta.Name == name }),
-		&api.Service{Meta: meta, Effective: api.ServiceSpec{App: name, Ports: map[string]api.ServicePort{"http": {Port: 80}}}})
+		&api.Service{
+			Meta:      meta,
+			Effective: api.ServiceSpec{App: name, Ports: map[string]api.ServicePort{"http": {Port: 80}}},
+		})
 	s.Endpoints = append(slices.DeleteFunc(s.Endpoints, func(o *api.Endpoints) bool { return o.Meta.Name == name }),
 		&api.Endpoints{Meta: meta, Spec: api.EndpointsSpec{Service: name, Addresses: pods}})
 }
@@ -178,7 +200,13 @@ func (f *fixture) startService(name string, handler http.HandlerFunc) {
 }
 
 func newEndpoint(name string, at net.Addr) api.Endpoint {
-	return api.Endpoint{Pod: name, UID: "uid-" + name, Node: "node-" + name, IP: "127.0.0.1", Ports: map[string]int{"http": at.(*net.TCPAddr).Port}}
+	return api.Endpoint{
+		Pod:   name,
+		UID:   "uid-" + name,
+		Node:  "node-" + name,
+		IP:    "127.0.0.1",
+		Ports: map[string]int{"http": at.(*net.TCPAddr).Port},
+	}
 }
 
 // refusingPod is a pod on whose port nothing listens.
@@ -191,14 +219,18 @@ func (f *fixture) startPod(name string, handler http.HandlerFunc) api.Endpoint {
 
 // startPodOn serves HTTP/1 and h2c. Responses have the pod's name in the header Pod.
 func (f *fixture) startPodOn(l net.Listener, name string, handler http.HandlerFunc) (api.Endpoint, *http.Server) {
-	server := &http.Server{Protocols: new(http.Protocols), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Pod", name)
-		handler(w, r)
-	})}
+	server := &http.Server{
+		Protocols: new(http.Protocols),
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Pod", name)
+			handler(w, r)
+		}),
+	}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	go server.Serve(l)
 	f.t.Cleanup(func() { server.Close() })
+
 	return newEndpoint(name, l.Addr()), server
 }
 
@@ -206,15 +238,18 @@ func (f *fixture) startPodOn(l net.Listener, name string, handler http.HandlerFu
 func echo(w http.ResponseWriter, r *http.Request) {
 	if c, err := upgrade(w, r); err == nil {
 		defer c.Close()
+
 		for {
 			if kind, message, err := c.ReadMessage(); err != nil || c.WriteMessage(kind, message) != nil {
 				return
 			}
 		}
 	}
+
 	for name, values := range r.Header {
 		w.Header()["Got-"+name] = values
 	}
+
 	w.Header().Set("Got-Uri", r.RequestURI)
 	w.Header().Set("Got-Host", r.Host)
 	w.Header().Set("Got-Proto", r.Proto)
@@ -232,10 +267,12 @@ func hang(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
 // https://shop.test. It returns the response as headers, with Status, Body and Error.
 func (f *fixture) send(request string) http.Header {
 	parts := strings.Split(request, " | ")
+
 	method, target, _ := strings.Cut(parts[0], " ")
 	if target[0] == '/' {
 		target = "https://shop.test" + target
 	}
+
 	req := must(http.NewRequestWithContext(f.t.Context(), method, target, nil))
 	for _, part := range parts[1:] {
 		if name, value, _ := strings.Cut(part, ": "); name == "Body" {
@@ -246,7 +283,9 @@ func (f *fixture) send(request string) http.Header {
 			req.Header.Add(name, value)
 		}
 	}
+
 	req.Host = cmp.Or(req.Header.Get("Host"), req.Host)
+
 	return flatten(f.client.Do(req))
 }
 
@@ -261,6 +300,7 @@ func (f *fixture) open(text string) net.Conn {
 	f.t.Cleanup(func() { c.Close() })
 	c.SetDeadline(time.Now().Add(patience))
 	io.WriteString(c, text)
+
 	return c
 }
 
@@ -268,19 +308,23 @@ func flatten(resp *http.Response, err error) http.Header {
 	if err != nil {
 		return http.Header{"Status": {"none"}, "Error": {err.Error()}}
 	}
+
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	resp.Header.Set("Status", fmt.Sprint(resp.StatusCode))
 	resp.Header.Set("Body", string(body))
+
 	if err != nil {
 		resp.Header.Set("Status", "truncated")
 	}
+
 	return resp.Header
 }
 
 // check compares a response with a text such as "200 | Name: value | Absent:".
 func (f *fixture) check(request string, got http.Header, want string) {
 	f.t.Helper()
+
 	for part := range strings.SplitSeq("Status: "+want, " | ") {
 		name, value, _ := strings.Cut(part, ":")
 		if strings.Join(got.Values(name), ",") != strings.TrimSpace(value) {
@@ -292,6 +336,7 @@ func (f *fixture) check(request string, got http.Header, want string) {
 // expect checks exchanges of the form "request -> response".
 func (f *fixture) expect(exchanges ...string) {
 	f.t.Helper()
+
 	for _, exchange := range exchanges {
 		request, want, _ := strings.Cut(exchange, " -> ")
 		f.check(request, f.send(request), want)
@@ -304,21 +349,26 @@ func (f *fixture) count(n int, request, header string) map[string]int {
 	for range n {
 		counts[f.send(request).Get(header)]++
 	}
+
 	return counts
 }
 
 // openWebSocket returns a function that checks that the websocket echoes a message.
 func (f *fixture) openWebSocket() (ping func()) {
 	dialer := websocket.Dialer{NetDialContext: f.dial, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
+
 	c, _, err := dialer.Dial("wss://shop.test/", nil)
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	f.t.Cleanup(func() { c.Close() })
+
 	return func() {
 		f.t.Helper()
 		c.SetReadDeadline(time.Now().Add(patience))
 		c.WriteMessage(websocket.TextMessage, []byte("ping"))
+
 		if _, got, err := c.ReadMessage(); string(got) != "ping" {
 			f.t.Fatalf("the websocket returned %q, %v", got, err)
 		}
@@ -327,11 +377,13 @@ func (f *fixture) openWebSocket() (ping func()) {
 
 func receive[T any](t *testing.T, c <-chan T) (v T) {
 	t.Helper()
+
 	select {
 	case v = <-c:
 	case <-time.After(patience):
 		t.Fatal("timed out")
 	}
+
 	return v
 }
 

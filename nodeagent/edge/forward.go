@@ -29,36 +29,45 @@ func (x *exchange) forward() *failure {
 	if !x.proxy.clientRequests.Acquire(client, x.table.getClientShare(x.client)) {
 		return errTooManyOpen
 	}
+
 	defer x.proxy.clientRequests.Release(client)
+
 	stickyID := x.selectBackend()
 	if !x.proxy.acquire(x.backend, backendShare) {
 		return errOverloaded
 	}
+
 	defer x.proxy.release(x.backend)
 
 	ctx, stopTimeout := withTimeout(x.in.Context(), x.rule.timeout)
 	defer stopTimeout()
+
 	out := x.buildRequest()
 	if err := x.startMirrors(out); err != nil {
 		return errBadBody
 	}
+
 	resp, err := x.sendWithRetries(ctx, out, stickyID)
 	if err != nil {
 		return x.classify(ctx, err)
 	}
 	defer resp.Body.Close()
 
-	isUpgrade := resp.StatusCode == http.StatusSwitchingProtocols && x.isWebSocket && strings.EqualFold(resp.Header.Get("Upgrade"), "websocket")
+	isUpgrade := resp.StatusCode == http.StatusSwitchingProtocols && x.isWebSocket &&
+		strings.EqualFold(resp.Header.Get("Upgrade"), "websocket")
 	if !isUpgrade && (resp.StatusCode < http.StatusOK || resp.StatusCode > 999) {
 		return errPodFailed
 	}
+
 	x.copyHeaders(resp)
+
 	if isUpgrade {
 		stopTimeout()
 		err = x.tunnel(resp.Body.(io.ReadWriteCloser))
 	} else {
 		err = x.copyResponse(resp)
 	}
+
 	return x.classify(ctx, err)
 }
 
@@ -68,7 +77,9 @@ func withTimeout(ctx context.Context, timeout time.Duration) (_ context.Context,
 	if timeout == 0 {
 		return ctx, func() bool { return true }
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
+
 	return ctx, time.AfterFunc(timeout, func() { cancel(errTimeout) }).Stop
 }
 
@@ -78,14 +89,17 @@ func (x *exchange) selectBackend() (stickyID string) {
 		// The name of the cookie changes when the rule gets another service, so all count.
 		for _, cookie := range slices.Concat(x.in.CookiesNamed(x.rule.cookie), x.in.Cookies()) {
 			for _, s := range x.rule.services {
-				if b := x.table.backends[s.backend]; strings.HasPrefix(cookie.Name, cookiePrefix) && b.pods.Has(cookie.Value) {
+				b := x.table.backends[s.backend]
+				if strings.HasPrefix(cookie.Name, cookiePrefix) && b.pods.Has(cookie.Value) {
 					x.backend = b
 					return cookie.Value
 				}
 			}
 		}
 	}
+
 	x.backend = x.table.backends[x.rule.pickService()]
+
 	return ""
 }
 
@@ -94,10 +108,19 @@ func (x *exchange) setStickyCookie() {
 	if cookie, err := x.in.Cookie(x.rule.cookie); err == nil && cookie.Value == x.pod.ID {
 		return
 	}
-	cookie := &http.Cookie{Name: x.rule.cookie, Value: x.pod.ID, Path: "/", HttpOnly: true, Secure: x.scheme == "https", SameSite: http.SameSiteLaxMode}
+
+	cookie := &http.Cookie{
+		Name:     x.rule.cookie,
+		Value:    x.pod.ID,
+		Path:     "/",
+		HttpOnly: true,
+		Secure:   x.scheme == "https",
+		SameSite: http.SameSiteLaxMode,
+	}
 	if cookie.Secure && api.Deref(api.Deref(x.rule.CORS).Credentials) {
 		cookie.SameSite = http.SameSiteNoneMode
 	}
+
 	http.SetCookie(x.w, cookie)
 }
 
@@ -107,14 +130,17 @@ func (x *exchange) pickPod(b *backend, stickyID string, failed []*upstream.Pod) 
 	if app == nil {
 		return nil, errServiceMissing
 	}
+
 	pod := b.pods.Pick(stickyID, failed)
 	if pod == nil {
 		return nil, errNoReadyPods
 	}
+
 	if !x.table.access.Allows(x.client, b.service.namespace, *app, pod.Address.Port()) {
 		pod.Skip()
 		return nil, errAccessDenied
 	}
+
 	return pod, nil
 }
 
@@ -123,10 +149,12 @@ func (p *Proxy) acquire(b *backend, percent int) bool {
 	if !p.namespaceRequests.Acquire(b.service.namespace, namespaceShare) {
 		return false
 	}
+
 	if !p.backendRequests.Acquire(b, percent) {
 		p.namespaceRequests.Release(b.service.namespace)
 		return false
 	}
+
 	return true
 }
 
@@ -140,21 +168,28 @@ func (p *Proxy) release(b *backend) {
 func (x *exchange) buildRequest() *http.Request {
 	rewrite := api.Deref(x.rule.Rewrite)
 	x.rule.replacePath(&x.url, rewrite.Path, rewrite.Prefix)
+
 	out := &http.Request{Method: x.in.Method, URL: &x.url, Host: cmp.Or(rewrite.Host, x.in.Host), Header: x.in.Header}
 	if rewrite.Prefix == "/" && x.rule.prefix != "" {
 		out.Header.Set("X-Forwarded-Prefix", x.rule.prefix)
 	}
+
 	changeHeaders(out.Header, x.rule.RequestHeaders)
+
 	if x.isWebSocket {
 		respellWebSocketHeaders(out.Header)
 	}
+
 	if out.Header["User-Agent"] == nil {
 		out.Header["User-Agent"] = nil // or net/http would add its own
 	}
+
 	// In HTTP/3, only a read shows that a GET has no body.
 	if x.body != nil && (x.in.ProtoMajor < 3 || !isSafeMethod(out.Method) || x.body.peek()) {
-		out.Body, out.ContentLength = x.body, x.in.ContentLength
+		out.Body = x.body
+		out.ContentLength = x.in.ContentLength
 	}
+
 	return out
 }
 
@@ -170,13 +205,16 @@ func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stick
 		if x.pod, err = x.pickPod(x.backend, stickyID, failed); err != nil {
 			return nil, err
 		}
+
 		resp, err := x.send(ctx, out)
 		if !x.shouldRetry(out, resp, err) || ctx.Err() != nil {
 			return resp, err
 		}
+
 		if err == nil {
 			resp.Body.Close()
 		}
+
 		failed = append(failed, x.pod)
 		select {
 		case <-time.After(x.rule.backoff):
@@ -193,15 +231,18 @@ func (x *exchange) send(ctx context.Context, out *http.Request) (*http.Response,
 	if stopTimeout() {
 		return resp, err
 	}
+
 	if err == nil {
 		resp.Body.Close()
 	}
+
 	return nil, errors.Join(errTimeout, err)
 }
 
 func (x *exchange) shouldRetry(out *http.Request, resp *http.Response, err error) bool {
 	hasFailed := err != nil || x.rule.Retry != nil && slices.Contains(x.rule.Retry.Statuses, resp.StatusCode)
 	isSafe := errors.Is(err, upstream.ErrConnect) || out.Body == nil && isSafeMethod(out.Method)
+
 	return hasFailed && isSafe && x.retries < x.rule.retries
 }
 
@@ -210,18 +251,24 @@ func (x *exchange) classify(ctx context.Context, err error) *failure {
 	if err == nil {
 		return nil
 	}
+
 	if failed, ok := errors.AsType[*failure](errors.Join(context.Cause(ctx), err)); ok {
 		return failed
 	}
+
 	if x.body != nil && x.body.hasFailed.Load() {
 		return errBadBody
 	}
+
 	if ctx.Err() != nil {
 		return errClientClosed
 	}
-	if x.cause = err; errors.Is(err, upstream.ErrConnect) {
+
+	x.cause = err
+	if errors.Is(err, upstream.ErrConnect) {
 		return errPodUnreachable
 	}
+
 	return errPodFailed
 }
 
@@ -231,29 +278,36 @@ func (x *exchange) startMirrors(out *http.Request) (err error) {
 	if len(x.rule.mirrors) == 0 || x.isWebSocket || out.ContentLength < 0 || out.ContentLength > maxMirrorBody {
 		return nil
 	}
+
 	var body []byte
 	if out.Body != nil {
 		if body, err = io.ReadAll(out.Body); err != nil {
 			return err
 		}
+
 		out.Body = io.NopCloser(bytes.NewReader(body))
 	}
+
 	for _, mirror := range x.rule.mirrors {
 		b := x.table.backends[mirror.backend]
 		if rand.N(100) >= mirror.weight || !x.proxy.acquire(b, mirrorShare) {
 			continue
 		}
+
 		pod, err := x.pickPod(b, "", nil)
 		if err != nil {
 			x.proxy.release(b)
 			continue
 		}
+
 		req := out.Clone(context.Background())
 		if req.Body != nil {
 			req.Body = io.NopCloser(bytes.NewReader(body))
 		}
+
 		go x.proxy.sendMirror(b, pod, req, x.isH2C())
 	}
+
 	return nil
 }
 
@@ -261,6 +315,7 @@ func (p *Proxy) sendMirror(b *backend, pod *upstream.Pod, req *http.Request, isH
 	defer p.release(b)
 	ctx, cancel := context.WithTimeout(req.Context(), mirrorTimeout)
 	defer cancel()
+
 	if resp, err := pod.RoundTrip(ctx, req, isH2C); err == nil {
 		_, _ = io.CopyN(io.Discard, resp.Body, 1<<20)
 		resp.Body.Close()

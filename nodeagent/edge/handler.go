@@ -52,10 +52,16 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	connection := r.Context().Value(connectionKey{}).(*limit.Connection)
 	connection.Requests.Add(1)
 	defer connection.Requests.Add(-1)
+
 	x := &exchange{
-		proxy: p, table: p.table.Load(), in: r, w: w, control: http.NewResponseController(w), start: time.Now(),
-		url:    copyTarget(r.URL),
-		origin: r.Header.Get("Origin"),
+		proxy:   p,
+		table:   p.table.Load(),
+		in:      r,
+		w:       w,
+		control: http.NewResponseController(w),
+		start:   time.Now(),
+		url:     copyTarget(r.URL),
+		origin:  r.Header.Get("Origin"),
 	}
 	x.client, x.scheme = identifyClient(r, x.table.trustedProxies)
 	x.host, x.port = parseHost(r.Host)
@@ -63,6 +69,7 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		x.body = newRequestBody(x)
 		defer x.body.Close()
 	}
+
 	failed := x.serve()
 	isTruncated := failed != nil && x.status != 0
 	if failed != nil && !isTruncated {
@@ -70,7 +77,9 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "no-store")
 		x.respond(failed.status, failed.Error()+"\n")
 	}
+
 	p.observe(x, failed)
+
 	if isTruncated {
 		panic(http.ErrAbortHandler) // the client must not take the response for complete
 	}
@@ -82,42 +91,55 @@ func (p *Proxy) logPanic() {
 		if err, _ := v.(error); !errors.Is(err, http.ErrAbortHandler) {
 			p.config.Log.Error("request handler panicked", "error", v, "stack", string(debug.Stack()))
 		}
+
 		panic(http.ErrAbortHandler)
 	}
 }
 
 // serve answers the request, or returns why it did not.
 func (x *exchange) serve() *failure {
-	if x.route = x.table.findRoute(x.host); x.route == nil {
+	x.route = x.table.findRoute(x.host)
+	if x.route == nil {
 		return errNoRoute
 	}
+
 	if !hasValidRequestLine(x.in) {
 		return errBadRequest
 	}
+
 	// Browsers reuse a connection for all hosts of its certificate.
 	if x.in.TLS != nil && x.table.findTLSRoute(x.in.TLS.ServerName) != x.route {
 		return errMisdirected
 	}
+
 	if token, ok := strings.CutPrefix(x.url.Path, challengePath); ok {
 		if response, ok := x.route.source.Status.Challenges[token]; ok {
 			x.respond(http.StatusOK, response)
 			return nil
 		}
 	}
+
 	if x.scheme == "http" && x.route.source.Effective.HTTP == api.HTTPRedirect {
 		x.redirect(http.StatusPermanentRedirect, "https://"+x.host+x.url.RequestURI())
 		return nil
 	}
+
 	x.sanitizeHeaders()
+
 	if hasAmbiguousParameter(&x.url, x.findRule) {
 		return errBadRequest
 	}
-	if x.selectRule(); x.rule == nil {
+
+	x.selectRule()
+
+	if x.rule == nil {
 		return errNoRule
 	}
+
 	if failed := x.admitClient(); failed != nil {
 		return failed
 	}
+
 	switch {
 	case x.rule.CORS != nil && isPreflight(x.in):
 		x.respond(http.StatusNoContent, "")
@@ -126,6 +148,7 @@ func (x *exchange) serve() *failure {
 	default:
 		return x.forward()
 	}
+
 	return nil
 }
 
@@ -136,7 +159,8 @@ func (x *exchange) selectRule() {
 	normalized, hasDotSegments := normalizePath(x.url.Path)
 	x.rule = x.findRule(normalized)
 	if strict := decodeSegments(&x.url); hasDotSegments || strict != normalized && x.findRule(strict) != x.rule {
-		x.url.Path, x.url.RawPath = normalized, ""
+		x.url.Path = normalized
+		x.url.RawPath = ""
 	}
 }
 
@@ -146,6 +170,7 @@ func (x *exchange) findRule(path string) *rule {
 			return r
 		}
 	}
+
 	return nil
 }
 
@@ -153,6 +178,7 @@ func (x *exchange) getQuery() url.Values {
 	if x.query == nil {
 		x.query = x.url.Query()
 	}
+
 	return x.query
 }
 
@@ -162,12 +188,14 @@ func (x *exchange) admitClient() *failure {
 	if r.deny.contains(x.client) || len(r.allow) > 0 && !r.allow.contains(x.client) {
 		return errAddressDenied
 	}
+
 	if r.rate.Count > 0 {
 		if wait := x.proxy.buckets.Take(r.rate, x.client); wait > 0 {
 			x.w.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(wait.Seconds()))))
 			return errRateLimited
 		}
 	}
+
 	return nil
 }
 
@@ -181,6 +209,7 @@ func (x *exchange) respond(status int, text string) {
 	if text != "" {
 		x.w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	}
+
 	_ = x.control.SetWriteDeadline(time.Now().Add(x.proxy.stallTimeout))
 	x.writeHeader(status)
 	n, _ := io.WriteString(x.w, text)
@@ -193,12 +222,15 @@ func (x *exchange) writeHeader(status int) {
 	if x.in.TLS != nil && x.table.hasHTTP3 {
 		h["Alt-Svc"] = x.proxy.altSvc
 	}
+
 	if x.rule != nil {
 		if x.rule.CORS != nil {
 			x.setCORSHeaders(x.rule.CORS)
 		}
+
 		changeHeaders(h, x.rule.ResponseHeaders)
 	}
+
 	switch {
 	case status == http.StatusSwitchingProtocols:
 		h["Connection"], h["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
@@ -209,6 +241,7 @@ func (x *exchange) writeHeader(status int) {
 	case x.in.ProtoMajor < 3 && x.proxy.isStopping.Load():
 		h.Set("Connection", "close") // GOAWAY in HTTP/2
 	}
+
 	x.status = status
 	x.w.WriteHeader(status)
 }

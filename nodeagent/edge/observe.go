@@ -27,32 +27,52 @@ type metrics struct {
 func newMetrics(registerer prometheus.Registerer) *metrics {
 	f := promauto.With(registerer)
 	perRoute := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, append([]string{"namespace", "route"}, labels...))
+		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help},
+			append([]string{"namespace", "route"}, labels...))
 	}
+
 	return &metrics{
 		requests: perRoute("clusterd_edge_requests_total", "Requests, by service and status code.", "service", "code"),
-		errors:   perRoute("clusterd_edge_errors_total", "Requests that the edge refused or could not complete.", "reason"),
-		retries:  perRoute("clusterd_edge_retries_total", "Retries of requests."),
-		bytes:    perRoute("clusterd_edge_response_bytes_total", "Bytes of response bodies."),
+		errors: perRoute(
+			"clusterd_edge_errors_total", "Requests that the edge refused or could not complete.", "reason",
+		),
+		retries: perRoute("clusterd_edge_retries_total", "Retries of requests."),
+		bytes:   perRoute("clusterd_edge_response_bytes_total", "Bytes of response bodies."),
 		duration: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "clusterd_edge_request_duration_seconds", Help: "Time until a response is complete, without websockets.",
+			Name: "clusterd_edge_request_duration_seconds",
+			Help: "Time until a response is complete, without websockets.",
 		}, []string{"namespace", "route"}),
-		connections:  f.NewGauge(prometheus.GaugeOpts{Name: "clusterd_edge_connections", Help: "Open connections of clients."}),
-		refused:      f.NewCounter(prometheus.CounterOpts{Name: "clusterd_edge_connections_refused_total", Help: "Connections that were closed because the client or the edge had too many."}),
-		shed:         f.NewCounter(prometheus.CounterOpts{Name: "clusterd_edge_connections_shed_total", Help: "Open connections that were closed because the edge ran out of memory or connections."}),
-		droppedLines: f.NewCounter(prometheus.CounterOpts{Name: "clusterd_edge_access_log_dropped_total", Help: "Lines that could not be written to the access log."}),
+		connections: f.NewGauge(prometheus.GaugeOpts{
+			Name: "clusterd_edge_connections",
+			Help: "Open connections of clients.",
+		}),
+		refused: f.NewCounter(prometheus.CounterOpts{
+			Name: "clusterd_edge_connections_refused_total",
+			Help: "Connections that were closed because the client or the edge had too many.",
+		}),
+		shed: f.NewCounter(prometheus.CounterOpts{
+			Name: "clusterd_edge_connections_shed_total",
+			Help: "Open connections that were closed because the edge ran out of memory or connections.",
+		}),
+		droppedLines: f.NewCounter(prometheus.CounterOpts{
+			Name: "clusterd_edge_access_log_dropped_total",
+			Help: "Lines that could not be written to the access log.",
+		}),
 	}
 }
 
 func (m *metrics) add(e *logEntry, isWebSocket bool) {
 	m.requests.WithLabelValues(e.Namespace, e.Route, e.Service, formatCode(e.Status)).Inc()
 	m.bytes.WithLabelValues(e.Namespace, e.Route).Add(float64(e.Bytes))
+
 	if !isWebSocket {
 		m.duration.WithLabelValues(e.Namespace, e.Route).Observe(e.Seconds)
 	}
+
 	if e.Reason != "" {
 		m.errors.WithLabelValues(e.Namespace, e.Route, e.Reason).Inc()
 	}
+
 	if e.Retries > 0 {
 		m.retries.WithLabelValues(e.Namespace, e.Route).Add(float64(e.Retries))
 	}
@@ -64,11 +84,14 @@ func formatCode(status int) string {
 	if http.StatusText(status) == "" && status != statusClientClosed {
 		return strconv.Itoa(status/100) + "xx"
 	}
+
 	return strconv.Itoa(status)
 }
 
 func (m *metrics) removeRoute(route objectName) {
-	for _, vec := range []*prometheus.MetricVec{m.requests.MetricVec, m.errors.MetricVec, m.retries.MetricVec, m.bytes.MetricVec, m.duration.MetricVec} {
+	for _, vec := range []*prometheus.MetricVec{
+		m.requests.MetricVec, m.errors.MetricVec, m.retries.MetricVec, m.bytes.MetricVec, m.duration.MetricVec,
+	} {
 		vec.DeletePartialMatch(prometheus.Labels{"namespace": route.namespace, "route": route.name})
 	}
 }
@@ -99,32 +122,48 @@ type logEntry struct {
 // observe records a request that has ended.
 func (p *Proxy) observe(x *exchange, failed *failure) {
 	clip := func(s string) string { return s[:min(len(s), 1024)] }
+
 	e := &logEntry{
-		Client: x.client, Protocol: x.in.Proto, Method: clip(x.in.Method), Scheme: x.scheme, Host: x.host,
-		Status: x.status, Bytes: x.bytes, Seconds: float64(time.Since(x.start).Microseconds()) / 1e6, Retries: x.retries,
+		Client:   x.client,
+		Protocol: x.in.Proto,
+		Method:   clip(x.in.Method),
+		Scheme:   x.scheme,
+		Host:     x.host,
+		Status:   x.status,
+		Bytes:    x.bytes,
+		Seconds:  float64(time.Since(x.start).Microseconds()) / 1e6,
+		Retries:  x.retries,
 	}
 	if x.route != nil {
-		e.Namespace, e.Route = x.route.namespace, x.route.name
+		e.Namespace = x.route.namespace
+		e.Route = x.route.name
 	}
+
 	if x.rule != nil {
 		e.Rule = x.rule.key
 	}
+
 	if x.backend != nil {
 		e.Service = x.backend.service.name
 	}
+
 	if x.pod != nil {
 		e.Pod = x.pod.Name
 	}
+
 	if failed != nil {
 		e.Reason = failed.reason
 	}
+
 	if x.cause != nil {
 		e.Error = clip(x.cause.Error())
 	}
+
 	// A request that outlives its route must not create the route's series again.
 	if x.route == nil || p.table.Load().routes[x.route.objectName] != nil {
 		p.metrics.add(e, x.isWebSocket)
 	}
+
 	if x.table.hasAccessLog && p.config.AccessLog != nil {
 		e.Time, e.Path, e.UserAgent = x.start.UTC().Format(time.RFC3339Nano), clip(x.in.URL.EscapedPath()), clip(x.in.UserAgent())
 		p.accessLog.add(e)
@@ -157,15 +196,18 @@ func (l *accessLog) add(e *logEntry) { _ = json.NewEncoder(l).Encode(e) }
 func (l *accessLog) Write(line []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if len(l.backlog) < maxLogBacklog {
 		l.backlog = append(l.backlog, line...)
 	} else {
 		l.dropped.Inc()
 	}
+
 	select {
 	case l.added <- struct{}{}:
 	default:
 	}
+
 	return len(line), nil
 }
 
@@ -179,17 +221,22 @@ func (l *accessLog) run(ctx context.Context) {
 		case <-ctx.Done():
 			isLast = true
 		}
+
 		l.mu.Lock()
 		batch, l.backlog = l.backlog, batch[:0]
 		l.mu.Unlock()
+
 		if len(batch) == 0 {
 			continue
 		}
+
 		n, err := l.out.Write(batch)
 		l.dropped.Add(float64(bytes.Count(batch[n:], []byte("\n"))))
+
 		if err != nil && !wasFailing {
 			l.log.Error("access log write failed", "error", err)
 		}
+
 		wasFailing = err != nil
 	}
 }

@@ -28,6 +28,7 @@ const (
 func (p *Proxy) shedLoad(ctx context.Context) {
 	ticker := time.NewTicker(overloadInterval)
 	defer ticker.Stop()
+
 	var loggedAt time.Time
 	for {
 		select {
@@ -35,11 +36,15 @@ func (p *Proxy) shedLoad(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
-		forMemory, forSlots := p.freeMemory(), p.freeSlots()
+
+		forMemory := p.freeMemory()
+		forSlots := p.freeSlots()
 		p.metrics.shed.Add(float64(forMemory + forSlots))
+
 		if forMemory+forSlots > 0 && time.Since(loggedAt) > time.Minute {
 			loggedAt = time.Now()
-			p.config.Log.Warn("edge overloaded; closing connections of the busiest clients", "out_of_memory", forMemory > 0)
+			p.config.Log.Warn("edge overloaded; closing connections of the busiest clients",
+				"out_of_memory", forMemory > 0)
 		}
 	}
 }
@@ -49,18 +54,22 @@ func (p *Proxy) freeMemory() (closed int) {
 	if !p.isOutOfMemory() {
 		return 0
 	}
+
 	resume := make(chan struct{})
 	p.pause.Store(&resume)
 	defer close(resume)
 	defer p.pause.Store(nil)
+
 	for runtime.GC(); p.isOutOfMemory(); runtime.GC() {
 		n := p.clients.Shed(func(netip.Addr, int64) bool { return false })
 		if n == 0 {
 			break
 		}
+
 		closed += n
 		time.Sleep(10 * time.Millisecond) // their requests end
 	}
+
 	return closed
 }
 
@@ -70,8 +79,12 @@ func (p *Proxy) freeSlots() (closed int) {
 	if !p.connections.IsFull() {
 		return 0
 	}
+
 	trusted := p.table.Load().trustedProxies
-	return p.clients.Shed(func(client netip.Addr, load int64) bool { return load <= modestLoad || trusted.contains(client) })
+
+	return p.clients.Shed(func(client netip.Addr, load int64) bool {
+		return load <= modestLoad || trusted.contains(client)
+	})
 }
 
 func (p *Proxy) isOutOfMemory() bool {
@@ -82,6 +95,7 @@ func (p *Proxy) isOutOfMemory() bool {
 func readLiveMemory() int64 {
 	samples := []runtimemetrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
 	runtimemetrics.Read(samples)
+
 	return int64(samples[0].Value.Uint64() + samples[1].Value.Uint64())
 }
 
@@ -92,10 +106,12 @@ func (p *Proxy) withTCPConnection(ctx context.Context, c net.Conn) context.Conte
 	if encrypted, ok := c.(*tls.Conn); ok {
 		c = encrypted.NetConn()
 	}
+
 	client := c.(*clientConn)
 	ctx, client.cancel = context.WithCancel(ctx)
 	client.closed = ctx.Done()
 	p.clients.Add(&client.load)
+
 	return context.WithValue(ctx, connectionKey{}, &client.load)
 }
 
@@ -106,5 +122,6 @@ func (p *Proxy) withQUICConnection(ctx context.Context, c *quic.Conn) context.Co
 	}
 	p.clients.Add(load)
 	context.AfterFunc(c.Context(), func() { p.clients.Remove(load) })
+
 	return context.WithValue(ctx, connectionKey{}, load)
 }

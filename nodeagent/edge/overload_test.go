@@ -19,28 +19,36 @@ func (s logSignal) Write(p []byte) (int, error) {
 	case s <- true:
 	default:
 	}
+
 	return len(p), nil
 }
 
 // TestStalledUploadsAreShed uses up the memory with uploads that the pod does not read.
 func TestStalledUploadsAreShed(t *testing.T) {
 	t.Parallel()
+
 	const uploads, uploadSize = 4, 1 << 40
 	for major := 1; major <= 3; major++ {
 		t.Run(fmt.Sprint("http", major), func(t *testing.T) {
 			var stalled atomic.Int64
 			logged := make(logSignal, uploads)
-			f := startProxy(t, New(Config{AccessLog: logged, MaxMemory: uploads * uploadSize, SocketMemory: func() int64 { return stalled.Load() * uploadSize }}))
+			f := startProxy(t, New(Config{
+				AccessLog:    logged,
+				MaxMemory:    uploads * uploadSize,
+				SocketMemory: func() int64 { return stalled.Load() * uploadSize },
+			}))
 			f.useProtocol(major)
 			f.setPaths("")
 			f.startService("web", func(http.ResponseWriter, *http.Request) {
 				stalled.Add(1)
 				<-t.Context().Done()
 			})
+
 			f.client.Timeout = 0
 			for range uploads {
 				go f.client.Post("https://shop.test/", "", strings.NewReader(large))
 			}
+
 			receive(t, logged) // a request has ended
 			stalled.Store(0)
 		})
@@ -49,10 +57,12 @@ func TestStalledUploadsAreShed(t *testing.T) {
 
 func TestManyAddressesCannotTakeAllConnections(t *testing.T) {
 	f := startProxy(t, New(Config{MaxSockets: 200})) // 120 connections
+
 	isServed := func(client int) bool {
 		c := dialFrom(client, f.listeners.HTTP.Addr().String())
 		t.Cleanup(func() { c.Close() })
 		io.WriteString(c, rawGet+"\r\n")
+
 		return flatten(http.ReadResponse(bufio.NewReader(c), nil)).Get("Status") == "404"
 	}
 	client := 2
@@ -63,11 +73,13 @@ func TestManyAddressesCannotTakeAllConnections(t *testing.T) {
 			client++
 		}
 	}
+
 	waitUntil(t, "a new client is served", func() bool { return isServed(1) })
 }
 
 func waitUntil(t *testing.T, what string, isTrue func() bool) {
 	t.Helper()
+
 	for deadline := time.Now().Add(patience); !isTrue(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("timeout: %s", what)

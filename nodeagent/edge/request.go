@@ -21,30 +21,37 @@ func parseAddress(s string) netip.Addr {
 	if err != nil {
 		a, _ = netip.ParseAddr(s)
 	}
+
 	return a.Unmap().WithZone("")
 }
 
 // identifyClient returns the address and scheme of the client. Each proxy appends its peer to
 // X-Forwarded-For, so the client is the last address that is not a trusted proxy.
 func identifyClient(r *http.Request, trusted proxies) (client netip.Addr, scheme string) {
-	client, scheme = parseAddress(r.RemoteAddr), "http"
+	client = parseAddress(r.RemoteAddr)
+	scheme = "http"
 	if r.TLS != nil {
 		scheme = "https"
 	}
+
 	if !trusted.contains(client) {
 		return client, scheme
 	}
+
 	schemes := splitList(r.Header["X-Forwarded-Proto"])
 	if last := schemes[len(schemes)-1]; defaultPorts[last] != "" {
 		scheme = last
 	}
+
 	for _, hop := range slices.Backward(splitList(r.Header["X-Forwarded-For"])) {
 		a := parseAddress(hop)
 		if !a.IsValid() || !trusted.contains(client) {
 			break
 		}
+
 		client = a
 	}
+
 	return client, scheme
 }
 
@@ -54,6 +61,7 @@ func splitList(values []string) []string {
 	for i := range list {
 		list[i] = strings.TrimSpace(list[i])
 	}
+
 	return list
 }
 
@@ -66,12 +74,15 @@ func parseHost(header string) (name, port string) {
 			return "", ""
 		}
 	}
+
 	isInvalid := func(c rune) bool {
-		return !('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '.' || c == '_')
+		return !('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '.' ||
+			c == '_')
 	}
 	if len(name) > 254 || strings.HasPrefix(name, ".") || strings.ContainsFunc(name, isInvalid) {
 		return "", ""
 	}
+
 	return strings.ToLower(strings.TrimSuffix(name, ".")), port
 }
 
@@ -79,7 +90,9 @@ func parseHost(header string) (name, port string) {
 // HTTP/3 can carry bytes that would split the request line.
 func hasValidRequestLine(r *http.Request) bool {
 	u := r.URL
-	return httpguts.ValidHeaderFieldName(r.Method) && r.Method != http.MethodConnect && r.Method == strings.ToUpper(r.Method) &&
+
+	return httpguts.ValidHeaderFieldName(r.Method) && r.Method != http.MethodConnect &&
+		r.Method == strings.ToUpper(r.Method) &&
 		strings.HasPrefix(u.Path, "/") && !strings.Contains(u.Path, "\x00") && !strings.ContainsAny(u.RawQuery, " #")
 }
 
@@ -95,6 +108,7 @@ func copyTarget(u *url.URL) url.URL {
 	if u.RawPath != "" {
 		target.RawPath = illegalInPath.ReplaceAllStringFunc(u.RawPath, url.PathEscape)
 	}
+
 	return target
 }
 
@@ -105,7 +119,9 @@ func decodeSegments(u *url.URL) string {
 	if u.RawPath == "" {
 		return u.Path
 	}
+
 	decoded, _ := url.PathUnescape(keepEncodedSlashes.Replace(u.EscapedPath())) // the encoding is valid
+
 	return decoded
 }
 
@@ -115,17 +131,21 @@ func normalizePath(decoded string) (normalized string, hasDotSegments bool) {
 	if !strings.ContainsAny(decoded, `;\`) && !strings.Contains(decoded, "//") && !strings.Contains(decoded, "/.") {
 		return decoded, false
 	}
+
 	segments := strings.Split(strings.ReplaceAll(decoded, `\`, "/"), "/")
 	isDirectory := false
 	for i := range segments {
 		segments[i], _, _ = strings.Cut(segments[i], ";")
 		isDot := segments[i] == "." || segments[i] == ".."
-		hasDotSegments, isDirectory = hasDotSegments || isDot, isDot || segments[i] == ""
+		hasDotSegments = hasDotSegments || isDot
+		isDirectory = isDot || segments[i] == ""
 	}
+
 	normalized = path.Clean(strings.Join(segments, "/"))
 	if isDirectory && normalized != "/" {
 		normalized += "/"
 	}
+
 	return normalized, hasDotSegments
 }
 
@@ -135,15 +155,19 @@ func hasAmbiguousParameter(u *url.URL, findRule func(path string) *rule) bool {
 	if !strings.Contains(u.Path, ";") {
 		return false
 	}
+
 	if strings.Contains(u.Path, `\`) {
 		return true
 	}
+
 	strict := decodeSegments(u)
 	if strict == u.Path {
 		return false
 	}
+
 	stripped, _ := url.PathUnescape(pathParameter.ReplaceAllString(u.EscapedPath(), "")) // the encoding is valid
 	want := findRule(strict)
+
 	return slices.ContainsFunc([]string{u.Path, strict, stripped}, func(read string) bool {
 		normalized, hasDotSegments := normalizePath(read)
 		return hasDotSegments || findRule(read) != want || findRule(normalized) != want
@@ -159,9 +183,11 @@ func removeHopHeaders(h http.Header) {
 			}
 		}
 	}
+
 	for name := range h {
 		switch name {
-		case "Connection", "Keep-Alive", "Proxy-Connection", "Proxy-Authenticate", "Proxy-Authorization", "Te", "Trailer", "Transfer-Encoding", "Upgrade":
+		case "Connection", "Keep-Alive", "Proxy-Connection", "Proxy-Authenticate", "Proxy-Authorization", "Te",
+			"Trailer", "Transfer-Encoding", "Upgrade":
 			delete(h, name)
 		}
 	}
@@ -182,9 +208,11 @@ func respellWebSocketHeaders(h http.Header) {
 // their proxy has set it.
 func isReservedHeader(name string) bool {
 	switch name = foldHeaderName(name); name {
-	case "Forwarded", "X-Real-Ip", "X-Client-Ip", "Client-Ip", "True-Client-Ip", "X-Original-Url", "X-Rewrite-Url", "Proxy", "Content-Length", "Transfer-Encoding":
+	case "Forwarded", "X-Real-Ip", "X-Client-Ip", "Client-Ip", "True-Client-Ip", "X-Original-Url", "X-Rewrite-Url",
+		"Proxy", "Content-Length", "Transfer-Encoding":
 		return true
 	}
+
 	return strings.HasPrefix(name, "X-Forwarded-")
 }
 
@@ -193,20 +221,25 @@ func (x *exchange) sanitizeHeaders() {
 	h := x.in.Header
 	// Other upgrades, such as h2c, would open a tunnel for requests that bypass the rules.
 	x.isWebSocket = x.in.ProtoMajor == 1 && x.in.Method == http.MethodGet && x.in.ContentLength == 0 &&
-		httpguts.HeaderValuesContainsToken(h["Connection"], "upgrade") && strings.EqualFold(h.Get("Upgrade"), "websocket")
+		httpguts.HeaderValuesContainsToken(h["Connection"], "upgrade") &&
+		strings.EqualFold(h.Get("Upgrade"), "websocket")
 	acceptsTrailers := httpguts.HeaderValuesContainsToken(h["Te"], "trailers")
 	removeHopHeaders(h)
+
 	for name := range h {
 		if name == "Expect" || isReservedHeader(name) {
 			delete(h, name)
 		}
 	}
+
 	if x.isWebSocket {
 		h["Connection"], h["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
 	}
+
 	if acceptsTrailers {
 		h["Te"] = []string{"trailers"}
 	}
+
 	client := []string{x.client.String()}
 	h["X-Forwarded-For"], h["X-Real-Ip"] = client, client
 	h["X-Forwarded-Host"] = []string{x.in.Host}

@@ -46,9 +46,11 @@ func compileRules(route objectName, spec api.RouteSpec) []*rule {
 	for key, path := range spec.Rules() {
 		rules = append(rules, compileRule(route, key, path))
 	}
+
 	slices.SortFunc(rules, func(a, b *rule) int {
 		return cmp.Or(slices.Compare(b.computeRank(), a.computeRank()), cmp.Compare(a.key, b.key))
 	})
+
 	return rules
 }
 
@@ -59,33 +61,45 @@ func compileRule(route objectName, key string, path api.RoutePath) *rule {
 				shares = append(shares, share{backendKey{objectName{route.namespace, service}, path.Port}, weight})
 			}
 		}
+
 		return shares
 	}
+
 	retry := api.Deref(path.Retry)
 	r := &rule{
-		RoutePath: path, key: key, prefix: strings.TrimSuffix(path.Path, "/"),
-		services: listShares(path.Weights()), mirrors: listShares(path.Mirror),
-		allow: parseNetworks(path.Allow), deny: parseNetworks(path.Deny),
-		retries: *cmp.Or(retry.Attempts, new(defaultRetries)),
-		timeout: path.Timeout.D(), tryTimeout: retry.Timeout.D(), backoff: retry.Backoff.D(),
+		RoutePath:  path,
+		key:        key,
+		prefix:     strings.TrimSuffix(path.Path, "/"),
+		services:   listShares(path.Weights()),
+		mirrors:    listShares(path.Mirror),
+		allow:      parseNetworks(path.Allow),
+		deny:       parseNetworks(path.Deny),
+		retries:    *cmp.Or(retry.Attempts, new(defaultRetries)),
+		timeout:    path.Timeout.D(),
+		tryTimeout: retry.Timeout.D(),
+		backoff:    retry.Backoff.D(),
 	}
 	if count, period, err := api.ParseRate(path.RateLimit); err == nil {
 		r.rate = limit.Rate{Name: route.String() + "/" + key, Count: count, Period: period}
 	}
+
 	if api.Deref(path.Sticky) {
 		// Rules with the same services share their cookie, and other rules do not overwrite it.
 		names := strings.Join(slices.Sorted(maps.Keys(path.Weights())), ",")
 		r.cookie = fmt.Sprintf("%s%08x", cookiePrefix, crc32.ChecksumIEEE([]byte(names)))
 	}
+
 	return r
 }
 
 // computeRank returns the criteria of precedence, in the order of the Gateway API.
 func (r *rule) computeRank() []int {
-	exact, when := 0, api.Deref(r.When)
+	exact := 0
+	when := api.Deref(r.When)
 	if api.Deref(r.Exact) {
 		exact = 1
 	}
+
 	return []int{exact, len(r.prefix), min(len(when.Methods), 1), len(when.Headers), len(when.Query)}
 }
 
@@ -93,7 +107,9 @@ func (r *rule) matchesPath(path string) bool {
 	if api.Deref(r.Exact) {
 		return path == r.Path
 	}
+
 	rest, ok := strings.CutPrefix(path, r.prefix)
+
 	return ok && (rest == "" || rest[0] == '/')
 }
 
@@ -101,27 +117,33 @@ func (r *rule) matchesConditions(x *exchange) bool {
 	if r.When == nil {
 		return true
 	}
+
 	method := x.in.Method
 	if r.CORS != nil && isPreflight(x.in) {
 		method = x.in.Header.Get("Access-Control-Request-Method")
 	}
+
 	if len(r.When.Methods) > 0 && !slices.Contains(r.When.Methods, method) {
 		return false
 	}
+
 	for name, want := range r.When.Headers {
 		values := x.in.Header.Values(name)
 		if strings.EqualFold(name, "Host") {
 			values = []string{x.host}
 		}
+
 		if !slices.Contains(values, want) {
 			return false
 		}
 	}
+
 	for name, want := range r.When.Query {
 		if !slices.Contains(x.getQuery()[name], want) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -129,10 +151,12 @@ func (r *rule) matchesConditions(x *exchange) bool {
 func (r *rule) pickService() (picked backendKey) {
 	total := 0
 	for _, s := range r.services {
-		if total += s.weight; rand.N(total) < s.weight {
+		total += s.weight
+		if rand.N(total) < s.weight {
 			picked = s.backend
 		}
 	}
+
 	return picked
 }
 
@@ -141,7 +165,8 @@ func (r *rule) pickService() (picked backendKey) {
 func (r *rule) replacePath(u *url.URL, whole, prefix string) {
 	switch {
 	case whole != "":
-		u.Path, u.RawPath = whole, ""
+		u.Path = whole
+		u.RawPath = ""
 	case prefix != "":
 		matched := strings.Count(r.prefix, "/")
 		segments := strings.Split(u.EscapedPath(), "/")[matched:]
@@ -155,17 +180,24 @@ var defaultPorts = map[string]string{"http": "80", "https": "443"}
 
 // buildLocation returns the target of the rule's redirect.
 func (r *rule) buildLocation(x *exchange) string {
-	to, u, port := r.Redirect, x.url, x.port
-	u.Scheme, u.Host = cmp.Or(to.Scheme, x.scheme), cmp.Or(to.Host, x.host)
+	to := r.Redirect
+	u := x.url
+
+	port := x.port
+	u.Scheme = cmp.Or(to.Scheme, x.scheme)
+	u.Host = cmp.Or(to.Host, x.host)
 	if to.Port != nil {
 		port = strconv.Itoa(*to.Port)
 	} else if to.Scheme != "" {
 		port = ""
 	}
+
 	if port != "" && port != defaultPorts[u.Scheme] {
 		u.Host += ":" + port
 	}
+
 	r.replacePath(&u, to.Path, to.Prefix)
+
 	return u.String()
 }
 
@@ -173,13 +205,16 @@ func changeHeaders(h http.Header, changes *api.RouteHeaders) {
 	if changes == nil {
 		return
 	}
+
 	for _, name := range changes.Remove {
 		removeHeader(h, name)
 	}
+
 	for name, value := range changes.Set {
 		removeHeader(h, name)
 		h.Set(name, value)
 	}
+
 	for name, value := range changes.Add {
 		h.Add(name, value)
 	}

@@ -63,10 +63,15 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) error {
 		MaxHeaderBytes:    maxHeaderBytes,
 		Protocols:         new(http.Protocols),
 		HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams: 128, MaxReadFrameSize: 16 << 10, MaxReceiveBufferPerStream: streamWindow, WriteByteTimeout: p.stallTimeout,
+			MaxConcurrentStreams:      128,
+			MaxReadFrameSize:          16 << 10,
+			MaxReceiveBufferPerStream: streamWindow,
+			WriteByteTimeout:          p.stallTimeout,
 		},
 		// Anyone can cause these messages, such as a failed handshake.
-		ErrorLog:                     p.config.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
+		ErrorLog: p.config.Log.StandardLogger(
+			&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug},
+		),
 		DisableGeneralOptionsHandler: true,
 	}
 	server.Protocols.SetHTTP1(true)
@@ -75,30 +80,37 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) error {
 
 	group, ctx := errgroup.WithContext(ctx)
 	context.AfterFunc(ctx, func() { p.isStopping.Store(true) })
+
 	if l.QUIC != nil {
 		_, port, _ := net.SplitHostPort(l.QUIC.LocalAddr().String())
 		p.altSvc = []string{fmt.Sprintf("h3=%q; ma=3600", ":"+port)}
 		group.Go(func() error { return p.serveQUIC(ctx, l.QUIC) })
 	}
+
 	if l.HTTP != nil {
 		group.Go(func() error { return serveTCP(ctx, server, listener{l.HTTP, p}) })
 	}
+
 	if l.HTTPS != nil {
 		group.Go(func() error {
 			return serveTCP(ctx, server, tls.NewListener(listener{l.HTTPS, p}, p.newTLSConfig("h2", "http/1.1")))
 		})
 	}
+
 	<-ctx.Done()
 	err := group.Wait()
 	p.shutDown(requests, server)
+
 	return err
 }
 
 func serveTCP(ctx context.Context, server *http.Server, l net.Listener) error {
 	context.AfterFunc(ctx, func() { l.Close() })
+
 	if err := server.Serve(l); ctx.Err() == nil {
 		return fmt.Errorf("serve on %s: %w", l.Addr(), err)
 	}
+
 	return nil
 }
 
@@ -109,12 +121,14 @@ func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 		defer cancel()
 		p.open.Wait()
 	}()
+
 	select {
 	case <-ctx.Done():
 	case <-time.After(closeNotice):
 		_ = server.Shutdown(ctx)
 		<-ctx.Done() // Shutdown does not wait for websockets
 	}
+
 	server.Close()
 }
 
@@ -128,43 +142,58 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 	defer transport.Close()
 	// There is no 0-RTT, because an attacker could replay its requests.
 	l, err := transport.Listen(p.newTLSConfig(http3.NextProtoH3), &quic.Config{
-		KeepAlivePeriod: 15 * time.Second, InitialStreamReceiveWindow: streamWindow, MaxStreamReceiveWindow: streamWindow, MaxConnectionReceiveWindow: 4 * streamWindow,
+		KeepAlivePeriod:            15 * time.Second,
+		InitialStreamReceiveWindow: streamWindow,
+		MaxStreamReceiveWindow:     streamWindow,
+		MaxConnectionReceiveWindow: 4 * streamWindow,
 	})
 	if err != nil {
 		return fmt.Errorf("listen for HTTP/3: %w", err)
 	}
+
 	server := &http3.Server{
-		Handler: http.HandlerFunc(p.serveHTTP), ConnContext: p.withQUICConnection,
-		ReadHeaderTimeout: p.headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
+		Handler:           http.HandlerFunc(p.serveHTTP),
+		ConnContext:       p.withQUICConnection,
+		ReadHeaderTimeout: p.headerTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
 	}
 	failed := make(chan error, 1)
 	go func() { failed <- server.ServeListener(l) }()
+
 	select {
 	case err := <-failed:
 		return fmt.Errorf("serve HTTP/3: %w", err)
 	case <-ctx.Done():
 	}
+
 	l.Close()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quicShutdownTimeout)
 	defer cancel()
 	_ = server.Shutdown(ctx)
+
 	return nil
 }
 
 func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context.Context, error) {
-	t, peer := p.table.Load(), parseAddress(client.RemoteAddr.String())
+	t := p.table.Load()
+	peer := parseAddress(client.RemoteAddr.String())
 	// A load balancer that needs the PROXY protocol would pass on forged X-Forwarded-For headers.
 	if !t.hasHTTP3 || t.expectsProxyHeader(peer) {
 		return nil, errors.New("HTTP/3 is disabled")
 	}
+
 	if p.pause.Load() != nil {
 		return nil, errors.New("out of memory")
 	}
+
 	release := p.admitConnection(peer)
 	if release == nil {
 		return nil, errors.New("too many connections")
 	}
+
 	context.AfterFunc(ctx, release)
+
 	return ctx, nil
 }
 
@@ -185,9 +214,11 @@ func (t *table) findTLSRoute(serverName string) *route {
 	if len(serverName) > maxNameLength {
 		return nil
 	}
+
 	if r := t.findRoute(strings.ToLower(serverName)); r != nil && r.source.Effective.HTTP != api.HTTPOnly {
 		return r
 	}
+
 	return nil
 }
 
@@ -200,6 +231,7 @@ func (t *table) getClientShare(a netip.Addr) int {
 	if t.trustedProxies.contains(a) {
 		return 100
 	}
+
 	return clientShare
 }
 
@@ -211,7 +243,9 @@ func (p *Proxy) admitConnection(peer netip.Addr) (release func()) {
 		p.metrics.refused.Inc()
 		return nil
 	}
+
 	p.metrics.connections.Inc()
+
 	return func() {
 		p.metrics.connections.Dec()
 		p.connections.Release(key)
@@ -230,22 +264,33 @@ func (l listener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		peer := parseAddress(socket.RemoteAddr().String())
 		release := l.proxy.admitConnection(peer)
 		if release == nil {
 			socket.Close()
 			continue
 		}
+
 		limit.BoundSendQueue(socket)
 		l.proxy.open.Add(1)
-		c := &clientConn{Conn: socket, socket: socket, proxy: l.proxy, release: sync.OnceFunc(func() {
-			release()
-			l.proxy.open.Done()
-		})}
-		c.load.Peer, c.load.Abort = peer, c.abort
-		if l.proxy.table.Load().expectsProxyHeader(peer) {
-			c.Conn = proxyproto.NewConn(socket, proxyproto.WithPolicy(proxyproto.REQUIRE), proxyproto.SetReadHeaderTimeout(l.proxy.headerTimeout))
+
+		c := &clientConn{
+			Conn:   socket,
+			socket: socket,
+			proxy:  l.proxy,
+			release: sync.OnceFunc(func() {
+				release()
+				l.proxy.open.Done()
+			}),
 		}
+		c.load.Peer = peer
+		c.load.Abort = c.abort
+		if l.proxy.table.Load().expectsProxyHeader(peer) {
+			c.Conn = proxyproto.NewConn(socket, proxyproto.WithPolicy(proxyproto.REQUIRE),
+				proxyproto.SetReadHeaderTimeout(l.proxy.headerTimeout))
+		}
+
 		return c, nil
 	}
 }
@@ -270,6 +315,7 @@ func (c *clientConn) Read(p []byte) (int, error) {
 		case <-c.closed:
 		}
 	}
+
 	return n, err
 }
 
@@ -278,6 +324,7 @@ func (c *clientConn) abort() {
 	if tcp, ok := c.socket.(*net.TCPConn); ok {
 		_ = tcp.SetLinger(0)
 	}
+
 	c.Close()
 }
 
@@ -285,6 +332,7 @@ func (c *clientConn) Close() error {
 	defer c.release()
 	defer c.cancel()
 	c.proxy.clients.Remove(&c.load)
+
 	return c.Conn.Close()
 }
 
@@ -293,5 +341,6 @@ func (c *clientConn) CloseWrite() error {
 	if tcp, ok := c.socket.(*net.TCPConn); ok {
 		return tcp.CloseWrite()
 	}
+
 	return nil
 }

@@ -31,6 +31,7 @@ func newRequestBody(x *exchange) *requestBody {
 	if x.in.ProtoMajor > 1 && isGRPC(x.in) {
 		b.timeout = 0 // a stream may be silent for hours
 	}
+
 	return b
 }
 
@@ -38,24 +39,31 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	if b.isComplete.Load() {
 		return 0, io.EOF
 	}
+
 	if !b.beginRead() {
 		return 0, http.ErrBodyReadAfterClose
 	}
+
 	n, err := b.reader.Read(p)
 	b.endRead(err)
+
 	return n, err
 }
 
 func (b *requestBody) beginRead() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.isClosed {
 		return false
 	}
+
 	b.reads.Add(1)
+
 	if b.timeout > 0 {
 		_ = b.control.SetReadDeadline(time.Now().Add(b.timeout))
 	}
+
 	return true
 }
 
@@ -63,11 +71,13 @@ func (b *requestBody) endRead(err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	defer b.reads.Done()
+
 	if errors.Is(err, io.EOF) {
 		b.isComplete.Store(true)
 	} else if err != nil && !b.isClosed {
 		b.hasFailed.Store(true)
 	}
+
 	if b.timeout > 0 {
 		_ = b.control.SetReadDeadline(time.Time{}) // the time that the pod takes does not count
 	}
@@ -78,6 +88,7 @@ func (b *requestBody) peek() bool {
 	first, err := io.ReadAll(io.LimitReader(b, 1))
 	b.reader = io.MultiReader(bytes.NewReader(first), b.reader)
 	b.isComplete.Store(false)
+
 	return len(first) > 0 || err != nil
 }
 
@@ -88,14 +99,17 @@ func (b *requestBody) Close() error {
 		b.isClosed = true
 		isComplete := b.isComplete.Load()
 		b.mu.Unlock()
+
 		if isComplete {
 			return
 		}
+
 		_ = b.control.SetReadDeadline(time.Unix(1, 0))
 		b.reads.Wait()
 		// The server discards some of the rest, so that no TCP reset destroys the response.
 		_ = b.control.SetReadDeadline(time.Now().Add(time.Second))
 	})
+
 	return nil
 }
 
@@ -104,6 +118,7 @@ func (x *exchange) copyHeaders(resp *http.Response) {
 	h := x.w.Header()
 	h["Content-Type"] = nil // or net/http would guess one
 	maps.Copy(h, resp.Header)
+
 	if x.rule.cookie != "" {
 		x.setStickyCookie()
 	}
@@ -116,24 +131,30 @@ var buffers = sync.Pool{New: func() any { return new(buffer) }}
 // copyResponse passes on each part of the response as soon as it arrives.
 func (x *exchange) copyResponse(resp *http.Response) error {
 	x.writeHeader(resp.StatusCode)
+
 	if resp.ContentLength < 0 && x.write(nil, false) != nil {
 		return errClientClosed
 	}
+
 	buf := buffers.Get().(*buffer)
 	defer buffers.Put(buf)
+
 	for isLast := false; !isLast; {
 		n, err := resp.Body.Read(buf[:])
 		isLast = errors.Is(err, io.EOF)
 		if x.write(buf[:n], isLast) != nil {
 			return errClientClosed
 		}
+
 		if err != nil && !isLast {
 			return err
 		}
 	}
+
 	for name, values := range resp.Trailer {
 		x.w.Header()[http.TrailerPrefix+name] = values
 	}
+
 	return nil
 }
 
@@ -142,23 +163,29 @@ func (x *exchange) write(part []byte, isLast bool) error {
 	_ = x.control.SetWriteDeadline(time.Now().Add(x.proxy.stallTimeout))
 	if len(part) > 0 {
 		n, err := x.w.Write(part)
-		if x.bytes += int64(n); err != nil {
+		x.bytes += int64(n)
+
+		if err != nil {
 			return err
 		}
 	}
+
 	if isLast {
 		return nil
 	}
+
 	return errors.Join(x.control.Flush(), x.control.SetWriteDeadline(time.Time{}))
 }
 
 // tunnel connects a websocket with the pod until one side closes it.
 func (x *exchange) tunnel(pod io.ReadWriteCloser) error {
 	x.writeHeader(http.StatusSwitchingProtocols)
+
 	client, buffered, err := x.control.Hijack()
 	if err != nil {
 		return err
 	}
+
 	var upload sync.WaitGroup
 	upload.Go(func() {
 		copyFrames(pod, buffered)
@@ -168,6 +195,7 @@ func (x *exchange) tunnel(pod io.ReadWriteCloser) error {
 	client.Close()
 	pod.Close()
 	upload.Wait()
+
 	return nil
 }
 

@@ -58,17 +58,23 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 		name := objectName{source.Meta.Namespace, source.Meta.Name}
 		r := new(api.Deref(previous.routes[name]))
 		if !isSameRevision(r.source, source) {
-			r.objectName, r.source, r.rules = name, source, compileRules(name, source.Effective)
+			r.objectName = name
+			r.source = source
+			r.rules = compileRules(name, source.Effective)
 		}
+
 		if err := r.setKeyPair(state.KeyPairs[name.String()]); err != nil {
 			log.Error("certificate is invalid", "namespace", name.namespace, "route", name.name, "error", err)
 		}
+
 		t.addRoute(r)
+
 		for _, rule := range r.rules {
 			t.addBackends(rule.services, previous)
 			t.addBackends(rule.mirrors, previous)
 		}
 	}
+
 	return t
 }
 
@@ -80,6 +86,7 @@ func isSameRevision[T any, O interface {
 	if a == nil || b == nil || a.GetMeta().Revision == 0 {
 		return a == b
 	}
+
 	return a.GetMeta().UID == b.GetMeta().UID && a.GetMeta().Revision == b.GetMeta().Revision
 }
 
@@ -89,7 +96,10 @@ func (t *table) addRoute(r *route) {
 		host = strings.TrimPrefix(host, "*")
 		// Admission gives a host to one route. If two have it anyway, all edges choose the older.
 		other := t.hosts[host]
-		if other == nil || cmp.Or(r.source.Meta.CreatedAt.Compare(other.source.Meta.CreatedAt), cmp.Compare(r.String(), other.String())) < 0 {
+		if other == nil ||
+			cmp.Or(
+				r.source.Meta.CreatedAt.Compare(other.source.Meta.CreatedAt), cmp.Compare(r.String(), other.String()),
+			) < 0 {
 			t.hosts[host] = r
 		}
 	}
@@ -101,6 +111,7 @@ func (t *table) addBackends(shares []share, previous *table) {
 		if b == nil {
 			b = &backend{backendKey: s.backend}
 		}
+
 		t.backends[s.backend] = b
 	}
 }
@@ -114,6 +125,7 @@ func (t *table) findRoute(host string) *route {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -122,14 +134,18 @@ func (r *route) setKeyPair(pair api.KeyPair) error {
 	if pair == r.keyPair {
 		return nil
 	}
-	if r.keyPair = pair; pair == (api.KeyPair{}) {
+
+	r.keyPair = pair
+	if pair == (api.KeyPair{}) {
 		r.certificate = nil
 		return nil
 	}
+
 	certificate, err := tls.X509KeyPair([]byte(pair.Chain), []byte(pair.Key))
 	if err == nil {
 		r.certificate = &certificate
 	}
+
 	return err
 }
 
@@ -144,6 +160,7 @@ func indexServices(state State) map[objectName]serviceState {
 	for _, s := range state.Services {
 		index[objectName{s.Meta.Namespace, s.Meta.Name}] = serviceState{service: s}
 	}
+
 	for _, e := range state.Endpoints {
 		name := objectName{e.Meta.Namespace, e.Spec.Service}
 		if s, ok := index[name]; ok {
@@ -151,6 +168,7 @@ func indexServices(state State) map[objectName]serviceState {
 			index[name] = s
 		}
 	}
+
 	return index
 }
 
@@ -169,25 +187,36 @@ type backend struct {
 
 // update sets the ready pods, and returns those that it removed.
 func (b *backend) update(s serviceState) []*upstream.Pod {
-	if isSameRevision(s.service, b.source.service) && slices.EqualFunc(s.endpoints, b.source.endpoints, isSameRevision) {
+	if isSameRevision(s.service, b.source.service) &&
+		slices.EqualFunc(s.endpoints, b.source.endpoints, isSameRevision) {
 		return nil
 	}
+
 	b.source = s
+
 	port, err := api.RoutePath{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
 	if err != nil {
 		b.app.Store(nil)
 		return b.pods.Set(nil)
 	}
+
 	var targets []upstream.Target
 	for _, slice := range s.endpoints {
 		for _, e := range slice.Spec.Addresses {
 			ip, err := netip.ParseAddr(e.IP)
 			if number := e.Ports[port]; err == nil && number != 0 && !e.Draining {
-				targets = append(targets, upstream.Target{Name: e.Pod, UID: e.UID, Node: e.Node, Address: netip.AddrPortFrom(ip, uint16(number))})
+				targets = append(targets, upstream.Target{
+					Name:    e.Pod,
+					UID:     e.UID,
+					Node:    e.Node,
+					Address: netip.AddrPortFrom(ip, uint16(number)),
+				})
 			}
 		}
 	}
+
 	b.app.Store(&s.service.Effective.App)
+
 	return b.pods.Set(targets)
 }
 
@@ -200,6 +229,7 @@ func parseNetworks(list []string) networks {
 	for i, s := range list {
 		all[i], _ = api.ParseAddressOrNetwork(s)
 	}
+
 	return all
 }
 
@@ -221,9 +251,13 @@ func (p proxies) contains(a netip.Addr) bool {
 		if !entry.Contains(a) {
 			return false
 		}
+
 		if _, isNode := p.cluster.Nodes[a]; isNode {
 			return entry.IsSingleIP()
 		}
-		return !slices.ContainsFunc(p.cluster.PodNetworks, func(pods netip.Prefix) bool { return pods.Contains(a) && entry.Bits() < pods.Bits() })
+
+		return !slices.ContainsFunc(p.cluster.PodNetworks, func(pods netip.Prefix) bool {
+			return pods.Contains(a) && entry.Bits() < pods.Bits()
+		})
 	})
 }

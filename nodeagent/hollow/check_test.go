@@ -14,12 +14,14 @@ func asks(h api.Health) func(*api.PodSpec) {
 	three := 3
 	for _, c := range []*api.Check{h.Start, h.Ready, h.Live} {
 		if c != nil {
-			c.Interval, c.Timeout = "2s", "1s"
+			c.Interval = "2s"
+			c.Timeout = "1s"
 			if c.Threshold == nil {
 				c.Threshold = &three
 			}
 		}
 	}
+
 	return func(s *api.PodSpec) { s.Health = &h }
 }
 
@@ -27,19 +29,27 @@ func TestExecCheck(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("web-1", asks(api.Health{Exec: []string{"true"}}))
 		c.after(15 * time.Second)
+
 		if st := c.get("web-1").Status; !st.Ready {
 			t.Errorf("status is %+v", st)
 		}
+
 		c.rt.SetCommands(c.mainID("web-1"), 2)
 		c.after(7 * time.Second)
-		if st := c.get("web-1").Status; st.Ready || st.Message != "main fails its health check: true: exited with code 2" || st.Restarts() != 0 {
+
+		st := c.get("web-1").Status
+		if st.Ready || st.Message != "main fails its health check: true: exited with code 2" || st.Restarts() != 0 {
 			t.Errorf("after three failures: %+v", st)
 		}
+
 		c.after(15 * time.Second)
+
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 1 {
 			t.Errorf("after nine: %+v", st)
 		}
-		if got := c.events("web-1"); !strings.Contains(got, "9 health checks failed in a row: true: exited with code 2") {
+
+		got := c.events("web-1")
+		if !strings.Contains(got, "9 health checks failed in a row: true: exited with code 2") {
 			t.Errorf("events are\n%s", got)
 		}
 	})
@@ -55,6 +65,7 @@ func TestSlowStart(t *testing.T) {
 		c.after(3 * time.Minute)
 		c.rt.SetCommands(c.mainID("db"), 0)
 		c.after(3 * time.Second)
+
 		for _, name := range []string{"jvm", "db"} {
 			if st := c.get(name).Status; !st.Ready || st.Restarts() != 0 {
 				t.Errorf("%s: status is %+v, want it ready without a restart", name, st)
@@ -67,15 +78,23 @@ func TestSlowStart(t *testing.T) {
 // nothing about the container.
 func TestExecCheckThatHangs(t *testing.T) {
 	run(t, func(c *cluster) {
-		c.create("web-1", asks(api.Health{Ready: &api.Check{Exec: []string{"sleep", "5"}}, Live: &api.Check{Exec: []string{"true"}}}))
+		c.create("web-1", asks(api.Health{
+			Ready: &api.Check{Exec: []string{"sleep", "5"}},
+			Live:  &api.Check{Exec: []string{"true"}},
+		}))
 		c.after(15 * time.Second)
-		if st := c.get("web-1").Status; st.Ready || st.Message != "main fails its ready check: sleep 5: did not end within 1s" || st.Restarts() != 0 {
+
+		st := c.get("web-1").Status
+		if st.Ready || st.Message != "main fails its ready check: sleep 5: did not end within 1s" ||
+			st.Restarts() != 0 {
 			t.Errorf("status is %+v", st)
 		}
+
 		c.rt.Break(fmt.Errorf("containerd is away"))
 		c.after(time.Minute)
 		c.rt.Break(nil)
 		c.after(10 * time.Second)
+
 		if st := c.get("web-1").Status; st.Restarts() != 0 {
 			t.Errorf("after the runtime was away: %+v", st)
 		}
@@ -89,20 +108,28 @@ func TestReadyAndLiveAreApart(t *testing.T) {
 		c.after(15 * time.Second)
 		c.rt.SetListening(c.mainID("web-1"), false)
 		c.after(time.Minute)
-		if st := c.get("web-1").Status; st.Ready || st.Restarts() != 0 || !strings.HasPrefix(st.Message, "main fails its ready check: GET http://10.244.0.1:80/ready") {
+
+		st := c.get("web-1").Status
+		if st.Ready || st.Restarts() != 0 ||
+			!strings.HasPrefix(st.Message, "main fails its ready check: GET http://10.244.0.1:80/ready") {
 			t.Errorf("not ready: %+v", st)
 		}
+
 		c.rt.SetListening(c.mainID("web-1"), true)
 		c.after(3 * time.Second)
 		c.rt.SetCommands(c.mainID("web-1"), 1)
 		c.after(3 * time.Second)
+
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 0 {
 			t.Errorf("failing to live, at first: %+v", st)
 		}
+
 		c.after(4 * time.Second)
+
 		if st := c.get("web-1").Status; st.Restarts() != 1 {
 			t.Errorf("failing to live: %+v", st)
 		}
+
 		if got := c.events("web-1"); !strings.Contains(got, "3 live checks failed in a row: true: exited with code 1") {
 			t.Errorf("events are\n%s", got)
 		}
@@ -118,29 +145,43 @@ func TestStartCheck(t *testing.T) {
 		// It listens, and is not asked whether it does before it has started.
 		c.create("web-1", func(s *api.PodSpec) { start(s); s.Image = "commands-1" })
 		c.after(12 * time.Second)
-		if st := c.get("web-1").Status; st.Ready || st.Restarts() != 0 || st.Message != "main fails its start check: true: exited with code 1" {
+
+		st := c.get("web-1").Status
+		if st.Ready || st.Restarts() != 0 || st.Message != "main fails its start check: true: exited with code 1" {
 			t.Errorf("before it has started: %+v", st)
 		}
+
 		c.rt.SetCommands(c.mainID("web-1"), 0)
 		c.after(3 * time.Second)
+
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 0 {
 			t.Errorf("once it has: %+v", st)
 		}
+
 		// … and is not asked again.
 		c.rt.SetCommands(c.mainID("web-1"), 1)
 		c.after(time.Minute)
+
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 0 {
 			t.Errorf("later: %+v", st)
 		}
+
 		// Its last failure in a row restarts, and three of those are certain.
 		c.create("web-2", func(s *api.PodSpec) { start(s); s.Image = "commands-1" })
 		c.after(17 * time.Second)
+
 		if st := c.get("web-2").Status; st.Restarts() != 0 {
 			t.Errorf("it had not its time: %+v", st)
 		}
+
 		c.after(time.Minute)
+
 		f := c.get("web-2").Status.Fatal
-		if f == nil || f.Reason != "unhealthy" || !strings.Contains(f.Message, "10 start checks failed in a row: true: exited with code 1, 3 times in a row; if it needs more time to start, increase health.start.threshold") {
+		if f == nil || f.Reason != "unhealthy" ||
+			!strings.Contains(
+				f.Message,
+				"10 start checks failed in a row: true: exited with code 1, 3 times in a row; if it needs more time to start, increase health.start.threshold",
+			) {
 			t.Errorf("fatal is %+v", f)
 		}
 	})
@@ -151,31 +192,41 @@ func TestStartCheck(t *testing.T) {
 func TestAgentRestartsAndChecksGoOn(t *testing.T) {
 	run(t, func(c *cluster) {
 		five := 5
-		c.create("web-1", asks(api.Health{Start: &api.Check{Exec: []string{"true"}}, Ready: &api.Check{HTTP: "/"}, Live: &api.Check{Exec: []string{"true"}, Threshold: &five}}))
+		c.create("web-1", asks(api.Health{
+			Start: &api.Check{Exec: []string{"true"}},
+			Ready: &api.Check{HTTP: "/"},
+			Live:  &api.Check{Exec: []string{"true"}, Threshold: &five},
+		}))
 		c.create("web-2", healthy)
 		c.after(20 * time.Second)
 		s := c.follow("web-1")
 		c.rt.SetCommands(c.mainID("web-1"), 1) // it would not start again, and does not live
+
 		for range 2 {
 			c.after(3 * time.Second)
 			c.stop()
 			c.after(time.Second)
 			c.start()
 		}
+
 		s.expect(t, "running ready")
 		// Two failures before each restart of the agent, two at once after the
 		// second: the fifth is near.
 		c.after(3 * time.Second)
+
 		st := c.get("web-1").Status
 		if st.Restarts() != 1 {
 			t.Errorf("restarts of the agent have reset its count: %+v", st)
 		}
+
 		c.stop()
 		c.start()
 		c.after(time.Second)
+
 		if after := c.get("web-1").Status; after.Restarts() != 1 || after.Containers["main"].Last == nil {
 			t.Errorf("before\n%+v\nafter\n%+v", st, after)
 		}
+
 		if st := c.get("web-2").Status; !st.Ready || st.Restarts() != 0 {
 			t.Errorf("its neighbour: %+v", st)
 		}

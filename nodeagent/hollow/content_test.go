@@ -17,30 +17,41 @@ func TestSecretReachesItsPod(t *testing.T) {
 	run(t, func(c *cluster) {
 		const value = "hunter2-swordfish"
 		secret := must(client.Of(c.client, api.Secrets).Create(c.Context(), &api.Secret{
-			Meta: api.Meta{Namespace: "default", Name: "db"}, Spec: api.SecretSpec{Data: map[string]string{"url": value}},
+			Meta: api.Meta{Namespace: "default", Name: "db"},
+			Spec: api.SecretSpec{Data: map[string]string{"url": value}},
 		}))
 		config := must(client.Of(c.client, api.Configs).Create(c.Context(), &api.Config{
-			Meta: api.Meta{Namespace: "default", Name: "web"}, Spec: api.ConfigSpec{Data: map[string]string{"level": "debugging"}},
+			Meta: api.Meta{Namespace: "default", Name: "web"},
+			Spec: api.ConfigSpec{Data: map[string]string{"level": "debugging"}},
 		}))
 		c.create("web-1", func(s *api.PodSpec) {
-			s.Image, s.Args = "toolbox", []string{"env=URL", "env=LEVEL", "wait=5s", "exit=3"}
-			s.Secrets, s.Configs = map[string]string{"URL": "db/url"}, map[string]string{"LEVEL": "web/level"}
+			s.Image = "toolbox"
+			s.Args = []string{"env=URL", "env=LEVEL", "wait=5s", "exit=3"}
+			s.Secrets = map[string]string{"URL": "db/url"}
+			s.Configs = map[string]string{"LEVEL": "web/level"}
 			s.Contents = map[string]string{"secret/db": secret.Spec.Hash, "config/web": config.Spec.Hash("config/web")}
 		})
 		c.after(30 * time.Second)
+
 		fatal := c.get("web-1").Status.Fatal
 		if fatal == nil || fatal.Reason != "crash_loop" {
 			t.Fatalf("three exits make no cause: %+v", c.get("web-1").Status)
 		}
-		if log := strings.Join(fatal.Log, "\n"); !strings.Contains(log, "(secret)") || !strings.Contains(log, "debugging") || strings.Contains(log, value) {
+
+		log := strings.Join(fatal.Log, "\n")
+		if !strings.Contains(log, "(secret)") || !strings.Contains(log, "debugging") || strings.Contains(log, value) {
 			t.Errorf("the cause shows:\n%s", log)
 		}
+
 		if all := fmt.Sprint(c.get("web-1")); strings.Contains(all, value) {
 			t.Errorf("the pod shows the value: %s", all)
 		}
+
 		c.create("web-2", func(s *api.PodSpec) {
-			s.Image, s.Args = "toolbox", []string{"env=URL", "on-term=0", "forever"}
-			s.Secrets, s.Contents = map[string]string{"URL": "db/url"}, map[string]string{"secret/db": secret.Spec.Hash}
+			s.Image = "toolbox"
+			s.Args = []string{"env=URL", "on-term=0", "forever"}
+			s.Secrets = map[string]string{"URL": "db/url"}
+			s.Contents = map[string]string{"secret/db": secret.Spec.Hash}
 		})
 		c.after(5 * time.Second)
 		c.cut.Store(true)
@@ -48,6 +59,7 @@ func TestSecretReachesItsPod(t *testing.T) {
 		c.rt.Crash(c.mainID("web-2"), 1) // while nobody looks
 		c.start()
 		c.after(15 * time.Second)
+
 		if got := c.containers(); !strings.Contains(got, "main.1=running") {
 			t.Errorf("without the control plane it did not start again: %s", got)
 		}
@@ -58,13 +70,17 @@ func TestSecretReachesItsPod(t *testing.T) {
 func TestKeyThatIsNotThere(t *testing.T) {
 	run(t, func(c *cluster) {
 		secret := must(client.Of(c.client, api.Secrets).Create(c.Context(), &api.Secret{
-			Meta: api.Meta{Namespace: "default", Name: "db"}, Spec: api.SecretSpec{Data: map[string]string{"url": "hunter2-swordfish"}},
+			Meta: api.Meta{Namespace: "default", Name: "db"},
+			Spec: api.SecretSpec{Data: map[string]string{"url": "hunter2-swordfish"}},
 		}))
 		c.create("web-1", func(s *api.PodSpec) {
-			s.Secrets, s.Contents = map[string]string{"URL": "db/user"}, map[string]string{"secret/db": secret.Spec.Hash}
+			s.Secrets = map[string]string{"URL": "db/user"}
+			s.Contents = map[string]string{"secret/db": secret.Spec.Hash}
 		})
 		c.after(5 * time.Second)
-		if f := c.get("web-1").Status.Fatal; f == nil || f.Reason != "cannot_start" || !strings.Contains(f.Message, "secret db has no key user") {
+
+		f := c.get("web-1").Status.Fatal
+		if f == nil || f.Reason != "cannot_start" || !strings.Contains(f.Message, "secret db has no key user") {
 			t.Errorf("a key that is not there: %+v", c.get("web-1").Status)
 		}
 	})
@@ -74,18 +90,25 @@ func TestKeyThatIsNotThere(t *testing.T) {
 func TestBinaryDataInVariable(t *testing.T) {
 	run(t, func(c *cluster) {
 		secret := must(client.Of(c.client, api.Secrets).Create(c.Context(), &api.Secret{
-			Meta: api.Meta{Namespace: "default", Name: "tls"}, Spec: api.SecretSpec{BinaryData: map[string]string{"jks": "/u3+7Q=="}},
+			Meta: api.Meta{Namespace: "default", Name: "tls"},
+			Spec: api.SecretSpec{BinaryData: map[string]string{"jks": "/u3+7Q=="}},
 		}))
 		c.create("web-1", func(s *api.PodSpec) {
-			s.Secrets, s.Contents = map[string]string{"KEY": "tls/jks"}, map[string]string{"secret/tls": secret.Spec.Hash}
+			s.Secrets = map[string]string{"KEY": "tls/jks"}
+			s.Contents = map[string]string{"secret/tls": secret.Spec.Hash}
 		})
 		c.create("web-2", func(s *api.PodSpec) {
-			s.Files, s.Contents = map[string]api.File{"/key.jks": {Secret: "tls/jks"}}, map[string]string{"secret/tls": secret.Spec.Hash}
+			s.Files = map[string]api.File{"/key.jks": {Secret: "tls/jks"}}
+			s.Contents = map[string]string{"secret/tls": secret.Spec.Hash}
 		})
 		c.after(5 * time.Second)
-		if f := c.get("web-1").Status.Fatal; f == nil || f.Reason != "cannot_start" || !strings.Contains(f.Message, "secret tls/jks has binary data, which KEY cannot have: use it in files") {
+
+		f := c.get("web-1").Status.Fatal
+		if f == nil || f.Reason != "cannot_start" ||
+			!strings.Contains(f.Message, "secret tls/jks has binary data, which KEY cannot have: use it in files") {
 			t.Errorf("a variable with binary data: %+v", c.get("web-1").Status)
 		}
+
 		if p := c.get("web-2"); p.Status.Phase != api.PhaseRunning {
 			t.Errorf("a file with binary data: %+v", p.Status)
 		}
@@ -101,30 +124,41 @@ func TestPullAuth(t *testing.T) {
 			Spec: api.SecretSpec{Data: map[string]string{"username": "shop", "password": "sesame"}},
 		}))
 		c.create("web-1", func(s *api.PodSpec) {
-			s.Image, s.PullAuth = "private", "registry"
+			s.Image = "private"
+			s.PullAuth = "registry"
 			s.Contents = map[string]string{"secret/registry": secret.Spec.Hash}
 		})
 		c.after(5 * time.Second)
+
 		if p := c.get("web-1"); p.Status.Phase != api.PhaseRunning {
 			t.Fatalf("with credentials: %+v", p.Status)
 		}
+
 		c.create("web-2", func(s *api.PodSpec) { s.Image = "private" })
 		c.after(15 * time.Second)
+
 		f := c.get("web-2").Status.Fatal
 		if f == nil || f.Reason != "pull_refused" || !strings.Contains(f.Message, "pull_auth") {
 			t.Errorf("without: %+v", c.get("web-2").Status)
 		}
+
 		other := must(client.Of(c.client, api.Secrets).Create(c.Context(), &api.Secret{
 			Meta: api.Meta{Namespace: "default", Name: "other"},
-			Spec: api.SecretSpec{Data: map[string]string{"registry": "r.example/team", "username": "shop", "password": "sesame"}},
+			Spec: api.SecretSpec{
+				Data: map[string]string{"registry": "r.example/team", "username": "shop", "password": "sesame"},
+			},
 		}))
 		c.create("web-3", func(s *api.PodSpec) {
-			s.Image, s.PullAuth = "private", "other"
+			s.Image = "private"
+			s.PullAuth = "other"
 			s.Contents = map[string]string{"secret/other": other.Spec.Hash}
 		})
 		c.after(15 * time.Second)
+
 		f = c.get("web-3").Status.Fatal
-		if f == nil || f.Reason != "pull_refused" || !strings.Contains(f.Message, "no credentials were sent; set the key registry of the pull secret to docker.io") {
+		if f == nil || f.Reason != "pull_refused" ||
+			!strings.Contains(f.Message,
+				"no credentials were sent; set the key registry of the pull secret to docker.io") {
 			t.Errorf("with the credentials for another registry: %+v", c.get("web-3").Status)
 		}
 	})

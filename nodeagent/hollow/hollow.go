@@ -77,9 +77,11 @@ func New(cfg Config) *Node {
 	if cfg.Runtime == nil {
 		cfg.Runtime = fake.New()
 	}
+
 	if !cfg.Subnet.IsValid() {
 		cfg.Subnet = netip.MustParsePrefix("10.244.0.0/24")
 	}
+
 	cfg.Has = cmp.Or(cfg.Has, api.Resources{CPU: "8", Memory: "16Gi", Pods: 250})
 	cfg.Address = cmp.Or(cfg.Address, "127.0.0.1")
 	// The time since boot follows the caller's clock, which may be virtual.
@@ -87,7 +89,15 @@ func New(cfg Config) *Node {
 	clock := func() time.Duration { return time.Since(booted) }
 	cfg.Runtime.SetClock(clock)
 	network := &Network{subnet: cfg.Subnet, node: netip.MustParseAddr(cfg.Address)}
-	return &Node{clock: clock, Runtime: cfg.Runtime, Network: network, Storage: &Storage{lookup: lookup(cfg.Client)}, Store: &pod.CheckpointMemory{}, cfg: cfg}
+
+	return &Node{
+		clock:   clock,
+		Runtime: cfg.Runtime,
+		Network: network,
+		Storage: &Storage{lookup: lookup(cfg.Client)},
+		Store:   &pod.CheckpointMemory{},
+		cfg:     cfg,
+	}
 }
 
 // Run runs the node's agent until ctx ends. Containers keep running after that.
@@ -96,12 +106,34 @@ func (n *Node) Run(ctx context.Context) error { return n.Agent().Run(ctx) }
 // Agent returns a new agent for the node. Only one may run at a time.
 func (n *Node) Agent() *agent.Agent {
 	return agent.New(agent.Config{
-		Name: n.cfg.Name, Client: n.cfg.Client, Leader: n.cfg.Leader, Runtime: n.Runtime, Network: n.Network, Storage: n.Storage, Prober: prober{n.Runtime},
-		Edge: cmp.Or[agent.Edge](n.Edge, edge{}), Dial: n.dial, ImageDisk: n.cfg.Disk, ImageInodes: n.cfg.Inodes, Lease: agent.Lease{Path: n.cfg.Lease, Clock: n.clock},
-		Store: n.Store, Logs: n.cfg.Logs, Contents: n.cfg.Contents, Idle: n.cfg.Idle, Servers: n.cfg.Servers, ServersChanged: n.cfg.ServersChanged, TLS: n.cfg.TLS, Log: n.cfg.Log,
+		Name:           n.cfg.Name,
+		Client:         n.cfg.Client,
+		Leader:         n.cfg.Leader,
+		Runtime:        n.Runtime,
+		Network:        n.Network,
+		Storage:        n.Storage,
+		Prober:         prober{n.Runtime},
+		Edge:           cmp.Or[agent.Edge](n.Edge, edge{}),
+		Dial:           n.dial,
+		ImageDisk:      n.cfg.Disk,
+		ImageInodes:    n.cfg.Inodes,
+		Lease:          agent.Lease{Path: n.cfg.Lease, Clock: n.clock},
+		Store:          n.Store,
+		Logs:           n.cfg.Logs,
+		Contents:       n.cfg.Contents,
+		Idle:           n.cfg.Idle,
+		Servers:        n.cfg.Servers,
+		ServersChanged: n.cfg.ServersChanged,
+		TLS:            n.cfg.TLS,
+		Log:            n.cfg.Log,
 		Status: api.NodeStatus{
-			Address: n.cfg.Address, Capacity: n.cfg.Has, Allocatable: n.cfg.Has,
-			Version: daemon.Version(), OS: "linux", Arch: "amd64", BootID: fmt.Sprintf("hollow-%d", n.boots),
+			Address:     n.cfg.Address,
+			Capacity:    n.cfg.Has,
+			Allocatable: n.cfg.Has,
+			Version:     daemon.Version(),
+			OS:          "linux",
+			Arch:        "amd64",
+			BootID:      fmt.Sprintf("hollow-%d", n.boots),
 		},
 	})
 }
@@ -130,6 +162,7 @@ func (p prober) Probe(ctx context.Context, t probe.Target) error {
 	if err := p.rt.Probe(ctx, t.Container); err != nil {
 		return fmt.Errorf("%s: connection refused", t)
 	}
+
 	return nil
 }
 
@@ -139,10 +172,13 @@ func (n *Node) dial(_ context.Context, address string) (io.ReadWriteCloser, erro
 	if err != nil {
 		return nil, err
 	}
+
 	if !n.Network.hasAddress(ip) {
 		return nil, fmt.Errorf("dial %s: no route to host", address)
 	}
+
 	r, w := io.Pipe()
+
 	return echo{r, w}, nil
 }
 
@@ -178,12 +214,16 @@ func (n *Network) Break(err error) {
 func (n *Network) Setup(_ context.Context, uid string, spec pod.SandboxSpec) (pod.Sandbox, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if n.down != nil {
 		return pod.Sandbox{}, n.down
 	}
+
 	if n.leases == nil {
-		n.leases, n.up = map[string]netip.Addr{}, map[string]bool{}
+		n.leases = map[string]netip.Addr{}
+		n.up = map[string]bool{}
 	}
+
 	ip, ok := n.leases[uid]
 	switch {
 	case ok:
@@ -194,10 +234,13 @@ func (n *Network) Setup(_ context.Context, uid string, spec pod.SandboxSpec) (po
 		if ip, ok = n.free(); !ok {
 			return pod.Sandbox{}, fmt.Errorf("all addresses of %s are in use", n.subnet)
 		}
+
 		n.leases[uid], n.last = ip, ip
 	}
+
 	fresh := !n.up[uid]
 	n.up[uid] = true
+
 	return pod.Sandbox{Sandbox: runtime.Sandbox{Hostname: spec.Hostname}, IP: ip.String(), Fresh: fresh}, nil
 }
 
@@ -208,15 +251,19 @@ func (n *Network) free() (netip.Addr, bool) {
 	if n.last.IsValid() {
 		ip = n.last.Next()
 	}
+
 	for range len(used) + 2 {
 		if !n.subnet.Contains(ip) {
 			ip = first
 		}
+
 		if !slices.Contains(used, ip) {
 			return ip, true
 		}
+
 		ip = ip.Next()
 	}
+
 	return ip, false
 }
 
@@ -226,6 +273,7 @@ func (n *Network) Teardown(_ context.Context, uid string) error {
 	defer n.mu.Unlock()
 	delete(n.leases, uid)
 	delete(n.up, uid)
+
 	return nil
 }
 
@@ -233,6 +281,7 @@ func (n *Network) Teardown(_ context.Context, uid string) error {
 func (n *Network) List(context.Context) ([]string, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	return slices.Sorted(maps.Keys(n.leases)), nil
 }
 
@@ -240,7 +289,10 @@ func (n *Network) List(context.Context) ([]string, error) {
 func (n *Network) hasAddress(ip string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return slices.ContainsFunc(slices.Collect(maps.Values(n.leases)), func(a netip.Addr) bool { return a.String() == ip })
+
+	return slices.ContainsFunc(slices.Collect(maps.Values(n.leases)), func(a netip.Addr) bool {
+		return a.String() == ip
+	})
 }
 
 func (n *Network) reboot() {

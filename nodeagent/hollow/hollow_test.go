@@ -39,15 +39,19 @@ type cluster struct {
 func run(t *testing.T, f func(c *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
+
 		srv, err := apiserver.Open(ctx, apiserver.Config{})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		done := make(chan error, 1)
 		go func() { done <- srv.Run(ctx) }()
-		led, leads := make(chan struct{}), make(chan struct{})
+		led := make(chan struct{})
+		leads := make(chan struct{})
 		go func() {
 			defer close(led)
+
 			for fence := range srv.LeaderTerms(ctx) { // it grants leases
 				if fence != 0 {
 					close(leads)
@@ -55,36 +59,61 @@ func run(t *testing.T, f func(c *cluster)) {
 			}
 		}()
 		<-leads
+
 		h := srv.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"})
 		c := &cluster{T: t, client: client.InProcess(h)}
 		c.pods = client.Of(c.client, api.Pods)
 		if _, err := client.Of(c.client, api.Nodes).Create(ctx, &api.Node{Meta: api.Meta{Name: "w1"}}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := client.Of(c.client, api.Nodes).PutPart(ctx, &api.Node{Meta: api.Meta{Name: "w1"}, Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictReady}}}, "health"); err != nil {
+
+		_, err = client.Of(c.client, api.Nodes).PutPart(
+			ctx,
+			&api.Node{
+				Meta:   api.Meta{Name: "w1"},
+				Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictReady}},
+			},
+			"health",
+		)
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		own := srv.InProcess(apiserver.Identity{Role: apiserver.RoleNode, Name: "w1"})
 		gate := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if c.cut.Load() {
 				w.Header().Set("Content-Type", "application/problem+json")
 				w.WriteHeader(http.StatusServiceUnavailable)
 				fmt.Fprint(w, `{"status":503,"detail":"cannot reach the server"}`)
+
 				return
 			}
+
 			own.ServeHTTP(w, r)
 		})
 		c.rt = fake.New()
-		c.node = hollow.New(hollow.Config{Name: "w1", Disk: func() (int64, int64, error) { return c.disk.Load() << 30, 100 << 30, nil }, Inodes: func() (int64, int64, error) { return c.inodes.Load(), 100, nil }, Client: client.InProcess(gate), Runtime: c.rt, Logs: t.TempDir(), Lease: filepath.Join(t.TempDir(), "lease"), Contents: t.TempDir(), Log: hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: writer{t}})})
+		c.node = hollow.New(hollow.Config{
+			Name:     "w1",
+			Disk:     func() (int64, int64, error) { return c.disk.Load() << 30, 100 << 30, nil },
+			Inodes:   func() (int64, int64, error) { return c.inodes.Load(), 100, nil },
+			Client:   client.InProcess(gate),
+			Runtime:  c.rt,
+			Logs:     t.TempDir(),
+			Lease:    filepath.Join(t.TempDir(), "lease"),
+			Contents: t.TempDir(),
+			Log:      hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: writer{t}}),
+		})
 		c.start()
 		c.after(time.Second)
 		f(c)
 		c.stop()
 		cancel()
 		<-led
+
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
+
 		srv.Close()
 	})
 }
@@ -103,6 +132,7 @@ func (c *cluster) start() {
 	c.agent = c.node.Agent()
 	go func() {
 		defer close(done)
+
 		if err := c.agent.Run(ctx); err != nil {
 			c.Error(err)
 		}
@@ -113,38 +143,65 @@ func (c *cluster) start() {
 // allow grants powers to the pods of namespace default.
 func (c *cluster) allow(p api.Powers) {
 	c.Helper()
-	must(client.Of(c.client, api.Namespaces).Put(c.Context(), &api.Namespace{Meta: api.Meta{Name: api.DefaultNamespace}, Spec: api.NamespaceSpec{Powers: &p}}))
+	must(client.Of(c.client, api.Namespaces).Put(c.Context(), &api.Namespace{
+		Meta: api.Meta{Name: api.DefaultNamespace},
+		Spec: api.NamespaceSpec{Powers: &p},
+	}))
 }
 
 // create creates a pod on the node.
 func (c *cluster) create(name string, change func(*api.PodSpec)) {
 	c.Helper()
 	three := 3
-	p := &api.Pod{Meta: api.Meta{Name: name, Namespace: "default"}, Spec: api.PodSpec{App: "web", Revision: "r1", PodTemplate: api.PodTemplate{
-		Container: api.Container{Image: "nginx:1", CPU: "100m", Memory: "64Mi", Ports: map[string]api.Port{"http": "80"}},
-		Stop:      &api.Stop{GracePeriod: "10s"},
-	}}}
+
+	p := &api.Pod{
+		Meta: api.Meta{Name: name, Namespace: "default"},
+		Spec: api.PodSpec{
+			App:      "web",
+			Revision: "r1",
+			PodTemplate: api.PodTemplate{
+				Container: api.Container{
+					Image:  "nginx:1",
+					CPU:    "100m",
+					Memory: "64Mi",
+					Ports:  map[string]api.Port{"http": "80"},
+				},
+				Stop: &api.Stop{GracePeriod: "10s"},
+			},
+		},
+	}
 	if change != nil {
 		change(&p.Spec)
 	}
+
 	if h := p.Spec.Health; h != nil {
-		h.Interval, h.Timeout, h.GracePeriod, h.Threshold = "2s", "1s", "10s", &three
+		h.Interval = "2s"
+		h.Timeout = "1s"
+		h.GracePeriod = "10s"
+		h.Threshold = &three
 	}
+
 	got, err := c.pods.Create(c.Context(), p)
 	if err != nil {
 		c.Fatal(err)
 	}
-	if _, err := c.client.Batch(c.Context(), []api.BatchWrite{{Bind: &api.Binding{Namespace: "default", Pod: name, UID: got.Meta.UID, Node: "w1"}}}); err != nil {
+
+	_, err = c.client.Batch(c.Context(), []api.BatchWrite{
+		{Bind: &api.Binding{Namespace: "default", Pod: name, UID: got.Meta.UID, Node: "w1"}},
+	})
+	if err != nil {
 		c.Fatal(err)
 	}
 }
 
 func (c *cluster) get(name string) *api.Pod {
 	c.Helper()
+
 	p, err := c.pods.Get(c.Context(), "default", name)
 	if err != nil {
 		c.Fatal(err)
 	}
+
 	return p
 }
 

@@ -10,7 +10,10 @@ import (
 func stateful(isolation string) func(*api.PodSpec) {
 	return func(s *api.PodSpec) {
 		ordinal := 0
-		s.App, s.Ordinal, s.Epoch, s.Isolation = "db", &ordinal, 7, isolation
+		s.App = "db"
+		s.Ordinal = &ordinal
+		s.Epoch = 7
+		s.Isolation = isolation
 	}
 }
 
@@ -19,16 +22,27 @@ func TestPodLearnsItsPlace(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("db-0-7", stateful(api.StopIsolated))
 		c.after(3 * time.Second)
+
 		spec, ok := c.rt.Container(c.mainID("db-0-7"))
 		if !ok || spec.Sandbox.Hostname != "db-0" {
 			t.Fatalf("container is %+v", spec)
 		}
+
 		env := map[string]bool{}
 		for _, kv := range spec.Env {
 			env[kv] = true
 		}
-		for _, want := range []string{"CLUSTERD_ORDINAL=0", "CLUSTERD_EPOCH=7", "CLUSTERD_APP_NAME=db", "CLUSTERD_POD_NAME=db-0-7",
-			"CLUSTERD_POD_NAMESPACE=default", "CLUSTERD_NODE_NAME=w1", "CLUSTERD_POD_IP=" + c.get("db-0-7").Status.IP, "CLUSTERD_NODE_IP=127.0.0.1"} {
+
+		for _, want := range []string{
+			"CLUSTERD_ORDINAL=0",
+			"CLUSTERD_EPOCH=7",
+			"CLUSTERD_APP_NAME=db",
+			"CLUSTERD_POD_NAME=db-0-7",
+			"CLUSTERD_POD_NAMESPACE=default",
+			"CLUSTERD_NODE_NAME=w1",
+			"CLUSTERD_POD_IP=" + c.get("db-0-7").Status.IP,
+			"CLUSTERD_NODE_IP=127.0.0.1",
+		} {
 			if !env[want] {
 				t.Errorf("the container lacks %s: %v", want, spec.Env)
 			}
@@ -44,27 +58,38 @@ func TestIsolatedPodEnds(t *testing.T) {
 		c.create("db-0-8", stateful(api.KeepIsolated))
 		c.create("web-1", healthy)
 		c.after(5 * time.Second)
+
 		if st := c.get("db-0-7").Status; !st.Ready {
 			t.Fatalf("not ready: %+v", st)
 		}
-		stop, keep, web := c.mainID("db-0-7"), c.mainID("db-0-8"), c.mainID("web-1")
+
+		stop := c.mainID("db-0-7")
+		keep := c.mainID("db-0-8")
+		web := c.mainID("web-1")
 		c.cut.Store(true)
 		c.after(14 * time.Second)
+
 		if !c.rt.IsListening(stop) {
 			t.Fatal("killed while its lease lasts")
 		}
+
 		c.after(7 * time.Second)
+
 		if c.rt.IsListening(stop) {
 			t.Error("runs without a lease")
 		}
+
 		if !c.rt.IsListening(keep) || !c.rt.IsListening(web) {
 			t.Error("pods without a lease were stopped")
 		}
+
 		c.cut.Store(false)
 		c.after(30 * time.Second)
+
 		if st := c.get("db-0-7").Status; st.Phase != api.PhaseFailed || st.Reason != api.Isolated || st.Message == "" {
 			t.Errorf("status is %+v", st)
 		}
+
 		if c.rt.IsListening(stop) {
 			t.Error("it was started again")
 		}
@@ -81,6 +106,7 @@ func TestLeaseOutlivesTheAgent(t *testing.T) {
 		c.after(3 * time.Second)
 		c.start()
 		c.after(30 * time.Second)
+
 		if !c.rt.IsListening(id) || c.get("db-0-7").Status.Restarts() != 0 {
 			t.Errorf("the agent's restart was taken for isolation: %+v", c.get("db-0-7").Status)
 		}
@@ -96,11 +122,14 @@ func TestLeaseEndsWithoutAnAgent(t *testing.T) {
 		id := c.mainID("db-0-7")
 		c.stop() // dead, or frozen
 		c.after(25 * time.Second)
+
 		if c.rt.IsListening(id) {
 			t.Error("runs on although nobody renews the lease")
 		}
+
 		c.start()
 		c.after(30 * time.Second)
+
 		if st := c.get("db-0-7").Status; st.Phase != api.PhaseFailed || st.Reason != api.Isolated {
 			t.Errorf("status is %+v", st)
 		}

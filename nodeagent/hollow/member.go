@@ -51,30 +51,49 @@ type Member struct {
 // Join makes a node a member of the cluster. Run starts it.
 func Join(ctx context.Context, cfg MemberConfig) (*Member, error) {
 	n := cfg.Node
-	res, err := pki.Join(ctx, cfg.Servers[0], cfg.Token, pki.JoinRequest{Name: n.Name, Address: "127.0.0.1", Labels: cfg.Labels, Program: daemon.UserAgent("nodeagent")})
+
+	res, err := pki.Join(ctx, cfg.Servers[0], cfg.Token, pki.JoinRequest{
+		Name:    n.Name,
+		Address: "127.0.0.1",
+		Labels:  cfg.Labels,
+		Program: daemon.UserAgent("nodeagent"),
+	})
 	if err != nil {
 		return nil, err
 	}
+
 	if n.Subnet, err = netip.ParsePrefix(res.Node.Subnet); err != nil {
 		return nil, fmt.Errorf("subnet of node %s: %w", n.Name, err)
 	}
+
 	if n.Log == nil {
 		n.Log = hclog.NewNullLogger()
 	}
+
 	m := &Member{GossipKeys: res.GossipKeys, name: n.Name, proxied: cfg.Proxied, log: n.Log, id: res.Identity}
 	urls := agent.URLs(cfg.Servers)
-	if m.client, err = client.New(client.Config{Addresses: urls, TLS: m.id.ClientTLS(), UserAgent: daemon.UserAgent("nodeagent")}); err != nil {
+
+	m.client, err = client.New(client.Config{
+		Addresses: urls,
+		TLS:       m.id.ClientTLS(),
+		UserAgent: daemon.UserAgent("nodeagent"),
+	})
+	if err != nil {
 		return nil, err
 	}
+
 	// A client that looks for the leader sends all its requests there, so it is a separate one.
 	if m.leader, err = m.client.WithAddresses(urls); err != nil {
 		return nil, err
 	}
+
 	if err := m.setReportServers(cfg.Servers); err != nil {
 		return nil, err
 	}
+
 	n.Client, n.Leader, n.Servers, n.TLS, n.ServersChanged = m.client, m.leader, cfg.Servers, m.id.ClientTLS(), m.serversChanged
 	m.Node = New(n)
+
 	return m, nil
 }
 
@@ -87,17 +106,24 @@ func (m *Member) setReportServers(servers []string) error {
 		if err != nil {
 			return err
 		}
+
 		reports[addr] = c
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.reports = reports
+
 	return nil
 }
 
 func (m *Member) serversChanged(all []*api.Server) {
 	addrs := agent.Addresses(all)
-	if err := errors.Join(m.client.SetAddresses(agent.URLs(addrs)), m.leader.SetAddresses(agent.URLs(addrs)), m.setReportServers(addrs)); err != nil {
+
+	err := errors.Join(
+		m.client.SetAddresses(agent.URLs(addrs)), m.leader.SetAddresses(agent.URLs(addrs)), m.setReportServers(addrs),
+	)
+	if err != nil {
 		m.log.Warn("list of servers not updated", "servers", addrs, "error", err)
 	}
 }
@@ -114,6 +140,7 @@ func (m *Member) Run(ctx context.Context) error {
 	if m.proxied {
 		parts = append(parts, daemon.Func(m.acknowledge))
 	}
+
 	return daemon.Run(ctx, parts...)
 }
 
@@ -123,11 +150,13 @@ func (m *Member) renewCertificate(ctx context.Context) error {
 		m.mu.Lock()
 		servers := slices.Sorted(maps.Keys(m.reports))
 		m.mu.Unlock()
+
 		for _, addr := range servers {
 			if _, err = pki.Renew(ctx, addr, daemon.UserAgent("nodeagent"), m.id); err == nil {
 				return nil
 			}
 		}
+
 		return err
 	}, func(err error) { m.log.Warn("certificate not renewed", "error", err) })
 }
@@ -136,45 +165,59 @@ func (m *Member) renewCertificate(ctx context.Context) error {
 func (m *Member) Seeds(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
+
 	return agent.Seeds(ctx, m.client)
 }
 
 // acknowledge replaces the service proxy. It acknowledges each revision of the endpoints
 // without programming anything.
 func (m *Member) acknowledge(ctx context.Context) error {
-	endpoints, from, acknowledged := client.Of(m.client, api.EndpointSlices), int64(0), int64(0)
+	endpoints := client.Of(m.client, api.EndpointSlices)
+	from := int64(0)
+	acknowledged := int64(0)
 	for ctx.Err() == nil {
 		wait := 100 * time.Millisecond
+
 		if from == 0 {
 			if _, rev, err := endpoints.List(ctx, "", nil); err == nil {
 				from = rev
 			}
 		}
+
 		changed := false
 		for ev, err := range endpoints.Watch(ctx, "", nil, from) {
 			if err != nil {
 				from = 0
 				break
 			}
+
 			if ev.Type != api.EventBookmark { // a bookmark follows
 				changed = true
 				continue
 			}
-			if from = ev.Revision; acknowledged > 0 && !changed {
+
+			from = ev.Revision
+
+			if acknowledged > 0 && !changed {
 				continue
 			}
+
 			changed = false
-			if acknowledged = from; !m.reportApplied(ctx, from) {
+
+			acknowledged = from
+			if !m.reportApplied(ctx, from) {
 				wait = time.Second // the first bookmark of the next watch is acknowledged again
 				break
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(wait):
 			acknowledged = 0
 		}
 	}
+
 	return nil
 }
 
@@ -184,6 +227,7 @@ func (m *Member) reportApplied(ctx context.Context, revision int64) (ok bool) {
 	m.mu.Lock()
 	reports := slices.Collect(maps.Values(m.reports))
 	m.mu.Unlock()
+
 	ok = true
 	path := client.Path(api.Nodes.Info(), "", m.name) + "/applied"
 	for _, c := range reports {
@@ -191,5 +235,6 @@ func (m *Member) reportApplied(ctx context.Context, revision int64) (ok bool) {
 			ok = false
 		}
 	}
+
 	return ok
 }

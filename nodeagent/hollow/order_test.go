@@ -25,14 +25,17 @@ func withInits(images ...string) func(*api.PodSpec) {
 // events returns the events of a pod, as lines "reason: message".
 func (c *cluster) events(name string) string {
 	c.Helper()
+
 	ring, err := client.Of(c.client, api.EventRings).Get(c.Context(), "default", "pod-"+name)
 	if err != nil {
 		c.Fatal(err)
 	}
+
 	var out []string
 	for _, e := range ring.Spec.Entries {
 		out = append(out, string(e.Reason)+": "+e.Message)
 	}
+
 	return strings.Join(out, "\n")
 }
 
@@ -43,49 +46,68 @@ func TestInitContainersRunInOrderAndOnce(t *testing.T) {
 			s.Sidecars = map[string]api.Container{"log": {Image: "vector:1"}}
 		})
 		c.after(3 * time.Second)
+
 		if got := c.containers(); got != "i0.0=running" {
 			t.Errorf("at first: %s", got)
 		}
+
 		st := c.get("web-1").Status
-		if st.Phase != api.PhaseStarting || st.Reason != "initializing" || st.Message != "main waits for init container i0 to complete" || st.Containers["i0"].State != api.ContainerRunning {
+		if st.Phase != api.PhaseStarting || st.Reason != "initializing" ||
+			st.Message != "main waits for init container i0 to complete" ||
+			st.Containers["i0"].State != api.ContainerRunning {
 			t.Errorf("at first: %+v", st)
 		}
+
 		c.after(5 * time.Second)
+
 		if got := c.containers(); got != "i0.0=exited i1.0=running" {
 			t.Errorf("then: %s", got)
 		}
+
 		c.after(8 * time.Second)
+
 		if got := c.containers(); got != "i0.0=exited i1.0=exited log.0=running main.0=running" {
 			t.Errorf("at last: %s", got)
 		}
+
 		st = c.get("web-1").Status
-		if i1 := st.Containers["i1"]; !st.Ready || i1.State != api.ContainerExited || i1.Last == nil || i1.Last.Code != 0 || i1.Restarts != 0 {
+		i1 := st.Containers["i1"]
+		if !st.Ready || i1.State != api.ContainerExited || i1.Last == nil || i1.Last.Code != 0 || i1.Restarts != 0 {
 			t.Errorf("at last: %+v", st)
 		}
+
 		// Completed init containers do not run again, even if main or the agent restarts and
 		// the checkpoint is lost.
 		c.rt.Crash(c.mainID("web-1"), 1)
 		c.after(5 * time.Second)
+
 		for range 2 {
 			c.stop()
+
 			for uid := range must(c.node.Store.Load()) {
 				c.node.Store.Delete(uid)
 			}
+
 			c.start()
 			c.after(5 * time.Second)
 		}
+
 		if got := c.containers(); got != "i0.0=exited i1.0=exited log.0=running main.1=running" {
 			t.Errorf("after restarts: %s", got)
 		}
+
 		// After a reboot, all init containers run again.
 		c.stop()
 		c.node.Reboot()
 		c.start()
 		c.after(3 * time.Second)
+
 		if got := c.containers(); !strings.Contains(got, "i0.1=running") || strings.Contains(got, "main.1=running") {
 			t.Errorf("after a reboot: %s", got)
 		}
+
 		c.after(20 * time.Second)
+
 		if st := c.get("web-1").Status; !st.Ready {
 			t.Errorf("after a reboot: %+v", st)
 		}
@@ -101,6 +123,7 @@ func TestAgentRestartsAmongInits(t *testing.T) {
 		c.after(5 * time.Second) // the first ends while the agent is down
 		c.start()
 		c.after(time.Second)
+
 		if got := c.containers(); got != "i0.0=exited i1.0=running" {
 			t.Errorf("the node has %s", got)
 		}
@@ -111,19 +134,27 @@ func TestInitThatFailsIsTheCause(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("web-1", withInits("exit-3"))
 		c.after(time.Second / 2)
+
 		st := c.get("web-1").Status
 		if st.Reason != "restarting" || !strings.Contains(st.Message, "i0 exited with code 3") || st.Fatal != nil {
 			t.Errorf("after one end: %+v", st)
 		}
+
 		c.after(4 * time.Second)
+
 		st = c.get("web-1").Status
-		if f := st.Fatal; f == nil || f.Container != "i0" || f.Reason != "crash_loop" || *f.ExitCode != 3 || !slices.Equal(f.Log, []string{"about to exit with 3"}) || st.Reason != "crash_loop" {
+		f := st.Fatal
+		if f == nil || f.Container != "i0" || f.Reason != "crash_loop" || *f.ExitCode != 3 ||
+			!slices.Equal(f.Log, []string{"about to exit with 3"}) || st.Reason != "crash_loop" {
 			t.Fatalf("after three: %+v, fatal %+v", st, f)
 		}
+
 		// The cause of the failure is gone, such as a missing database of a migration.
 		c.rt.AddImage("exit-3", fake.Image{Script: []string{"exit=0"}})
 		c.after(8 * time.Second)
-		if st := c.get("web-1").Status; !st.Ready || st.Fatal != nil || st.Containers["i0"].State != api.ContainerExited {
+
+		if st := c.get("web-1").Status; !st.Ready || st.Fatal != nil ||
+			st.Containers["i0"].State != api.ContainerExited {
 			t.Errorf("once it could: %+v", st)
 		}
 	})
@@ -133,6 +164,7 @@ func TestInitThatCannotStart(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("web-1", withInits("cannot-start"))
 		c.after(time.Second / 2)
+
 		if f := c.get("web-1").Status.Fatal; f == nil || f.Container != "i0" || f.Reason != "cannot_start" {
 			t.Errorf("fatal is %+v", f)
 		}
@@ -144,34 +176,56 @@ func TestSidecarIsReadyBeforeMain(t *testing.T) {
 		c.create("web-1", func(s *api.PodSpec) {
 			one := 1
 			s.Sidecars = map[string]api.Container{
-				"mesh": {Image: "ready-after-5s", Ports: map[string]api.Port{"mesh": "15001"}, Health: &api.Health{TCP: new(true), Interval: "1s", Timeout: "1s", GracePeriod: "10s", Threshold: &one}},
-				"log":  {Image: "vector:1"},
+				"mesh": {
+					Image: "ready-after-5s",
+					Ports: map[string]api.Port{"mesh": "15001"},
+					Health: &api.Health{
+						TCP:         new(true),
+						Interval:    "1s",
+						Timeout:     "1s",
+						GracePeriod: "10s",
+						Threshold:   &one,
+					},
+				},
+				"log": {Image: "vector:1"},
 			}
 		})
 		c.after(4 * time.Second)
+
 		st := c.get("web-1").Status
-		if got := c.containers(); got != "log.0=running mesh.0=running" || st.Message != "mesh fails its health check: connect to 10.244.0.1:15001: connection refused" {
+		got := c.containers()
+		if got != "log.0=running mesh.0=running" ||
+			st.Message != "mesh fails its health check: connect to 10.244.0.1:15001: connection refused" {
 			t.Errorf("before the sidecar serves: %s, %+v", got, st)
 		}
+
 		c.after(2500 * time.Millisecond)
+
 		if st := c.get("web-1").Status; !st.Ready {
 			t.Errorf("once it does: %+v", st)
 		}
+
 		// A sidecar with a health check counts for the pod's readiness, others do not. Both
 		// are restarted.
 		uid := c.get("web-1").Meta.UID
 		c.rt.Crash(uid+".log.0", 1)
 		c.after(100 * time.Millisecond)
+
 		if st := c.get("web-1").Status; !st.Ready || st.Containers["log"].Ready {
 			t.Errorf("without its log: %+v", st)
 		}
+
 		c.rt.Crash(uid+".mesh.0", 1)
 		c.after(100 * time.Millisecond)
+
 		if st := c.get("web-1").Status; st.Ready {
 			t.Errorf("without its mesh: %+v", st)
 		}
+
 		c.after(10 * time.Second)
-		if st := c.get("web-1").Status; !st.Ready || st.Containers["main"].Restarts != 0 || st.Containers["mesh"].Restarts != 1 {
+
+		if st := c.get("web-1").Status; !st.Ready || st.Containers["main"].Restarts != 0 ||
+			st.Containers["mesh"].Restarts != 1 {
 			t.Errorf("after it restarted: %+v", st)
 		}
 	})
@@ -184,8 +238,10 @@ func TestFailingSidecarDoesNotEndPod(t *testing.T) {
 			s.Sidecars = map[string]api.Container{"log": {Image: "exit-1-after-1s"}}
 		})
 		c.after(10 * time.Minute)
+
 		st := c.get("web-1").Status
-		if st.Phase != api.PhaseRunning || !st.Ready || st.Containers["main"].Restarts != 0 || st.Containers["log"].Restarts < 10 || st.Fatal == nil || st.Fatal.Container != "log" {
+		if st.Phase != api.PhaseRunning || !st.Ready || st.Containers["main"].Restarts != 0 ||
+			st.Containers["log"].Restarts < 10 || st.Fatal == nil || st.Fatal.Container != "log" {
 			t.Errorf("status is %+v", st)
 		}
 	})
@@ -199,14 +255,23 @@ func TestStopInReverseOrder(t *testing.T) {
 			s.Sidecars = map[string]api.Container{"a": {Image: "slow:1"}, "b": {Image: "slow:1"}}
 		})
 		c.after(time.Second)
+
 		if err := c.pods.Delete(c.Context(), "default", "web-1", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		c.after(400 * time.Millisecond) // it is drained
-		for _, want := range []string{"a.0=running b.0=running main.0=running", "a.0=running b.0=running main.0=exited", "a.0=running b.0=exited main.0=exited", ""} {
+
+		for _, want := range []string{
+			"a.0=running b.0=running main.0=running",
+			"a.0=running b.0=running main.0=exited",
+			"a.0=running b.0=exited main.0=exited",
+			"",
+		} {
 			if got := c.containers(); got != want {
 				t.Errorf("the node has %q, want %q", got, want)
 			}
+
 			c.after(time.Second)
 		}
 	})
@@ -215,7 +280,10 @@ func TestStopInReverseOrder(t *testing.T) {
 // once configures the pod of a job, with a sidecar that runs forever.
 func once(image string) func(*api.PodSpec) {
 	return func(s *api.PodSpec) {
-		s.App, s.Job, s.Once, s.Image = "", "report", true, image
+		s.App = ""
+		s.Job = "report"
+		s.Once = true
+		s.Image = image
 		s.Sidecars = map[string]api.Container{"log": {Image: "vector:1"}}
 	}
 }
@@ -225,14 +293,19 @@ func TestOnceEndsWithMain(t *testing.T) {
 		s := c.follow("job-1")
 		c.create("job-1", once("exit-0-after-5s"))
 		c.after(3 * time.Second)
+
 		if st := c.get("job-1").Status; st.Phase != api.PhaseRunning {
 			t.Errorf("while it works: %+v", st)
 		}
+
 		c.after(3 * time.Second)
+
 		st := c.get("job-1").Status
-		if st.Phase != api.PhaseSucceeded || st.Fatal != nil || st.Containers["main"].Last.Code != 0 || c.containers() != "" {
+		if st.Phase != api.PhaseSucceeded || st.Fatal != nil || st.Containers["main"].Last.Code != 0 ||
+			c.containers() != "" {
 			t.Errorf("afterwards: %+v, %s", st, c.containers())
 		}
+
 		if got := s.String(); strings.Contains(got, "restarts") || !strings.HasSuffix(got, "stopping\nsucceeded") {
 			t.Errorf("its story:\n%s", got)
 		}
@@ -241,19 +314,40 @@ func TestOnceEndsWithMain(t *testing.T) {
 
 func TestOnceFails(t *testing.T) {
 	for image, want := range map[string]api.Cause{
-		"exit-3-after-5s": {Reason: "exited", Message: "main exited with code 3 after 5s", ExitCode: new(3), Log: []string{"about to exit with 3"}},
-		"oom-after-5s":    {Reason: "out_of_memory", Message: "main was killed after 5s for exceeding its memory limit of 64Mi", ExitCode: new(137), OOM: true},
-		"cannot-start":    {Reason: "cannot_start", Message: `main cannot start: exec: "/none": stat /none: no such file or directory; check its command and image`},
-		"missing":         {Reason: "image_unavailable", Message: "image missing is not on the node and cannot be pulled: not found; check its name, or load it with: clusterd image load <oci-tar>"},
+		"exit-3-after-5s": {
+			Reason:   "exited",
+			Message:  "main exited with code 3 after 5s",
+			ExitCode: new(3),
+			Log:      []string{"about to exit with 3"},
+		},
+		"oom-after-5s": {
+			Reason:   "out_of_memory",
+			Message:  "main was killed after 5s for exceeding its memory limit of 64Mi",
+			ExitCode: new(137),
+			OOM:      true,
+		},
+		"cannot-start": {
+			Reason:  "cannot_start",
+			Message: `main cannot start: exec: "/none": stat /none: no such file or directory; check its command and image`,
+		},
+		"missing": {
+			Reason:  "image_unavailable",
+			Message: "image missing is not on the node and cannot be pulled: not found; check its name, or load it with: clusterd image load <oci-tar>",
+		},
 	} {
 		t.Run(image, func(t *testing.T) {
 			run(t, func(c *cluster) {
 				c.create("job-1", once(image))
 				c.after(12 * time.Second)
-				want.Pod, want.Node, want.Container = "job-1", "w1", "main"
+				want.Pod = "job-1"
+
+				want.Node = "w1"
+				want.Container = "main"
 				st := c.get("job-1").Status
-				if st.Phase != api.PhaseFailed || st.Fatal == nil || fmt.Sprintf("%+v", deref(*st.Fatal)) != fmt.Sprintf("%+v", deref(want)) || c.containers() != "" {
-					t.Errorf("status is %+v\nfatal %+v\nwant  %+v\n%s", st, deref(*st.Fatal), deref(want), c.containers())
+				if st.Phase != api.PhaseFailed || st.Fatal == nil ||
+					fmt.Sprintf("%+v", deref(*st.Fatal)) != fmt.Sprintf("%+v", deref(want)) || c.containers() != "" {
+					t.Errorf("status is %+v\nfatal %+v\nwant  %+v\n%s",
+						st, deref(*st.Fatal), deref(want), c.containers())
 				}
 			})
 		})
@@ -264,6 +358,7 @@ func TestOnceFails(t *testing.T) {
 func deref(c api.Cause) any {
 	code := api.Deref(c.ExitCode)
 	c.ExitCode = nil
+
 	return []any{c, code}
 }
 
@@ -275,23 +370,29 @@ func TestOnceNeverTwice(t *testing.T) {
 		c.create("job-2", once("exit-0-after-20s"))
 		c.after(10 * time.Second)
 		c.stop()
+
 		for uid := range must(c.node.Store.Load()) {
 			c.node.Store.Delete(uid)
 		}
+
 		c.after(15 * time.Second)
 		c.start()
 		c.after(time.Second)
+
 		if st := c.get("job-2").Status; st.Phase != api.PhaseSucceeded {
 			t.Errorf("it ended while the agent was down: %+v", st)
 		}
+
 		c.stop()
 		c.node.Reboot()
 		c.start()
 		c.after(5 * time.Second)
+
 		st := c.get("job-1").Status
 		if f := st.Fatal; st.Phase != api.PhaseFailed || f == nil || f.Reason != "unseen" {
 			t.Errorf("after a reboot: %+v, %+v", st, f)
 		}
+
 		if got := c.containers(); got != "" {
 			t.Errorf("the node has %s", got)
 		}
@@ -303,10 +404,13 @@ func TestOnceStoppedBeforeItsEnd(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("job-1", once("nginx:1"))
 		c.after(time.Second)
+
 		if err := c.pods.Delete(c.Context(), "default", "job-1", ""); err != nil {
 			t.Fatal(err)
 		}
+
 		c.after(5 * time.Second)
+
 		if st := c.get("job-1").Status; st.Phase != api.PhaseFailed || st.Fatal != nil {
 			t.Errorf("status is %+v", st)
 		}
@@ -322,15 +426,22 @@ func TestPodFailsAfterItsAttempts(t *testing.T) {
 			s.Sidecars = map[string]api.Container{"log": {Image: "vector:1"}}
 		})
 		c.after(36 * time.Second) // 10 + 15 + 15 less up to a quarter
+
 		if st := c.get("web-1").Status; st.Phase.HasEnded() && st.Containers["main"].Restarts < 3 {
 			t.Errorf("before: %+v", st)
 		}
+
 		c.after(10 * time.Second)
+
 		st := c.get("web-1").Status
-		if f := st.Fatal; st.Phase != api.PhaseFailed || f == nil || f.Reason != "crash_loop" || *f.ExitCode != 3 || !strings.Contains(f.Message, "4 times in a row") || c.containers() != "" {
+		f := st.Fatal
+		if st.Phase != api.PhaseFailed || f == nil || f.Reason != "crash_loop" || *f.ExitCode != 3 ||
+			!strings.Contains(f.Message, "4 times in a row") || c.containers() != "" {
 			t.Errorf("afterwards: %+v, %+v, %s", st, f, c.containers())
 		}
-		if got := c.events("web-1"); !strings.Contains(got, "failed: the pod failed: main exited with code 3 after 0s, 4 times in a row") {
+
+		got := c.events("web-1")
+		if !strings.Contains(got, "failed: the pod failed: main exited with code 3 after 0s, 4 times in a row") {
 			t.Errorf("events are\n%s", got)
 		}
 	})
@@ -344,26 +455,44 @@ func TestPreStop(t *testing.T) {
 		ends    time.Duration // after the request to stop
 		event   string
 	}{
-		"it ends":      {[]string{"sleep", "3"}, 3 * time.Second, ""},
-		"it fails":     {[]string{"false"}, 0, "pre_stop_failed: pre_stop: false: exited with code 1; stopping main anyway"},
-		"it is absent": {[]string{"nope"}, 0, `pre_stop_failed: pre_stop: nope: exec: "nope": executable file not found in $PATH; stopping main anyway`},
-		"it hangs":     {[]string{"sleep", "1000"}, 9 * time.Second, "pre_stop_failed: pre_stop: sleep 1000: did not end within 9s; stopping main anyway"},
+		"it ends": {[]string{"sleep", "3"}, 3 * time.Second, ""},
+		"it fails": {
+			[]string{"false"},
+			0,
+			"pre_stop_failed: pre_stop: false: exited with code 1; stopping main anyway",
+		},
+		"it is absent": {
+			[]string{"nope"},
+			0,
+			`pre_stop_failed: pre_stop: nope: exec: "nope": executable file not found in $PATH; stopping main anyway`,
+		},
+		"it hangs": {
+			[]string{"sleep", "1000"},
+			9 * time.Second,
+			"pre_stop_failed: pre_stop: sleep 1000: did not end within 9s; stopping main anyway",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(c *cluster) {
 				c.create("web-1", func(s *api.PodSpec) { healthy(s); s.Stop.PreStop = tc.command })
 				c.after(time.Second)
+
 				if err := c.pods.Delete(c.Context(), "default", "web-1", ""); err != nil {
 					t.Fatal(err)
 				}
+
 				c.after(tc.ends)
+
 				if got := c.containers(); got != "main.0=running" {
 					t.Errorf("too early: %s", got)
 				}
+
 				c.after(time.Second)
+
 				if st := c.get("web-1").Status; st.Phase != api.PhaseSucceeded || st.Containers["main"].Last.Code != 0 {
 					t.Errorf("too late: %+v", st)
 				}
+
 				got := c.events("web-1")
 				if tc.event == "" && strings.Contains(got, "pre_stop_failed") || !strings.Contains(got, tc.event) {
 					t.Errorf("events are\n%s", got)
@@ -375,8 +504,13 @@ func TestPreStop(t *testing.T) {
 
 func TestHostnameOfAnOrdinal(t *testing.T) {
 	run(t, func(c *cluster) {
-		c.create("db-0-3", func(s *api.PodSpec) { s.App, s.Ordinal, s.Epoch = "db", new(0), 3 })
+		c.create("db-0-3", func(s *api.PodSpec) {
+			s.App = "db"
+			s.Ordinal = new(0)
+			s.Epoch = 3
+		})
 		c.after(time.Second)
+
 		spec, _ := c.rt.Container(c.mainID("db-0-3"))
 		if spec.Sandbox.Hostname != "db-0" {
 			t.Errorf("it is called %s", spec.Sandbox.Hostname)

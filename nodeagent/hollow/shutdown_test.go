@@ -13,38 +13,51 @@ import (
 // their signal, with their grace. Others may take their place, as they are lost.
 func TestNodeShutdownStopsPodsAsDeclared(t *testing.T) {
 	run(t, func(c *cluster) {
-		c.rt.AddImage("nginx:1", fake.Image{Script: []string{"listen", "on-term=0,3s", "forever"}, StopSignal: "SIGQUIT"})
+		c.rt.AddImage("nginx:1", fake.Image{
+			Script:     []string{"listen", "on-term=0,3s", "forever"},
+			StopSignal: "SIGQUIT",
+		})
 		c.create("web-1", healthy)
 		c.create("work-1", func(s *api.PodSpec) { s.Once = true })
 		c.after(time.Second)
 		s := c.follow("web-1")
 		c.agent.SetNodeShutdown(true)
 		c.after(2 * time.Second)
+
 		node, err := client.Of(c.client, api.Nodes).Get(c.Context(), "", "w1")
 		if err != nil || len(node.Status.Problems) != 1 || node.Status.Problems[0].Reason != api.ShuttingDown {
 			t.Errorf("the node does not say that it shuts down: %+v, %v", node, err)
 		}
-		if running, _, err := c.agent.PodsToStop(c.Context()); err != nil || len(running) != 2 || running[0] != "default/web-1" {
+
+		running, _, err := c.agent.PodsToStop(c.Context())
+		if err != nil || len(running) != 2 || running[0] != "default/web-1" {
 			t.Errorf("while they stop: %v, %v", running, err)
 		}
+
 		c.after(2 * time.Second)
 		s.expect(t, "running ready", "stopping draining", "stopping", "lost node_shutdown")
+
 		if got := c.get("work-1").Status; got.Phase != api.PhaseLost {
 			t.Errorf("a pod whose work was interrupted is %s", got.Phase)
 		}
-		if running, unreported, err := c.agent.PodsToStop(c.Context()); err != nil || len(running)+unreported != 0 || c.containers() != "" {
+
+		if running, unreported, err := c.agent.PodsToStop(c.Context()); err != nil || len(running)+unreported != 0 ||
+			c.containers() != "" {
 			t.Errorf("in the end: %v, %d unreported, %v, containers %s", running, unreported, err, c.containers())
 		}
 
 		// Pods that arrive now go elsewhere, also if the agent is restarted meanwhile.
 		c.create("web-2", nil)
 		c.after(time.Second)
+
 		if st := c.get("web-2").Status; st.Phase != api.PhaseLost || !st.StartedAt.IsZero() {
 			t.Errorf("a pod that arrived late is %+v", st)
 		}
+
 		c.agent.SetNodeShutdown(false)
 		c.create("web-3", healthy)
 		c.after(time.Second)
+
 		if st := c.get("web-3").Status; !st.Ready {
 			t.Errorf("after the shutdown was taken back: %+v", st)
 		}
@@ -59,11 +72,15 @@ func TestNodeShutdownWithoutServers(t *testing.T) {
 		c.cut.Store(true)
 		c.agent.SetNodeShutdown(true)
 		c.after(15 * time.Second)
-		if running, unreported, err := c.agent.PodsToStop(c.Context()); err != nil || len(running) != 0 || unreported != 1 {
+
+		running, unreported, err := c.agent.PodsToStop(c.Context())
+		if err != nil || len(running) != 0 || unreported != 1 {
 			t.Errorf("running %v, unreported %d, %v", running, unreported, err)
 		}
+
 		c.cut.Store(false)
 		c.after(time.Minute)
+
 		if st := c.get("web-1").Status; st.Phase != api.PhaseLost {
 			t.Errorf("once a server answers, the pod is %s", st.Phase)
 		}

@@ -39,41 +39,51 @@ func (s *Storage) Break(err error) {
 func (s *Storage) Volumes() map[string]int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return maps.Clone(s.volumes)
 }
 
 // Mount records the mounts of a pod.
 func (s *Storage) Mount(ctx context.Context, p *api.Pod) (map[string]string, error) {
 	at := map[string]string{}
+
 	uses := map[string]*api.Volume{}
 	for _, u := range p.Spec.Uses() {
 		v, err := s.lookup(ctx, p.Meta.Namespace, u.Name)
 		if err != nil {
 			return nil, err
 		}
+
 		uses[v.Meta.UID] = v
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p.Spec.EachMount(func(_, target string, m api.Mount) { at[m.Source(target)] = "/hollow/" + m.Source(target) })
+
 	if s.broken != nil && len(at) > 0 {
 		return nil, s.broken
 	}
+
 	for uid, v := range uses {
 		if s.volumes == nil {
 			s.volumes = map[string]int64{}
 		}
+
 		s.volumes[uid] = max(s.volumes[uid], v.Effective.Size.Bytes())
 	}
+
 	if len(at) > 0 {
 		if s.pods == nil {
 			s.pods = map[string]map[string]bool{}
 		}
+
 		s.pods[p.Meta.UID] = map[string]bool{}
 		for source := range at {
 			s.pods[p.Meta.UID][source] = true
 		}
 	}
+
 	return at, nil
 }
 
@@ -81,6 +91,7 @@ func (s *Storage) Mount(ctx context.Context, p *api.Pod) (map[string]string, err
 func (s *Storage) IsFull(string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return errors.Is(s.broken, syscall.ENOSPC)
 }
 
@@ -89,6 +100,7 @@ func (s *Storage) Unmount(_ context.Context, uid string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.pods, uid)
+
 	return nil
 }
 
@@ -96,6 +108,7 @@ func (s *Storage) Unmount(_ context.Context, uid string) error {
 func (s *Storage) List(context.Context) ([]string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return slices.Sorted(maps.Keys(s.pods)), nil
 }
 
@@ -103,9 +116,11 @@ func (s *Storage) List(context.Context) ([]string, error) {
 func (s *Storage) Resize(_ context.Context, v *api.Volume) (int64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if _, here := s.volumes[v.Meta.UID]; here {
 		s.volumes[v.Meta.UID] = max(s.volumes[v.Meta.UID], v.Effective.Size.Bytes())
 	}
+
 	return s.volumes[v.Meta.UID], nil
 }
 
@@ -114,5 +129,6 @@ func (s *Storage) Remove(_ context.Context, uid string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.volumes, uid)
+
 	return nil
 }

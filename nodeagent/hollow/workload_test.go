@@ -18,17 +18,22 @@ func TestKilledWorkersAreReported(t *testing.T) {
 		for range 100 {
 			script = append(script, "oom-child", "wait=3s")
 		}
+
 		c.rt.AddImage("leaks:1", fake.Image{Script: append(script, "forever")})
 		c.create("web-1", image("leaks:1"))
 		c.after(2 * time.Second)
+
 		if m := c.get("web-1").Status.Containers["main"]; m.OOMKills != 1 || !m.Ready || m.OOMKilledAt.IsZero() {
 			t.Errorf("after the first: %+v", m)
 		}
+
 		c.after(2 * time.Minute)
+
 		m := c.get("web-1").Status.Containers["main"]
 		if m.OOMKills < 30 || m.OOMKills > 42 || m.Restarts != 0 {
 			t.Errorf("after two minutes: %+v", m)
 		}
+
 		const want = "a process in container main was killed: the container exceeded its memory limit of 64Mi"
 		if got := c.events("web-1"); strings.Count(got, want) != 1 {
 			t.Errorf("the events are\n%s", got)
@@ -46,20 +51,27 @@ func TestDiskHogIsKilled(t *testing.T) {
 		c.create("hog", image("hog:1"))
 		c.create("small", image("small:1"))
 		c.after(time.Minute)
+
 		if got := c.get("hog").Status.Restarts(); got != 0 {
 			t.Errorf("%d restarts while there is room", got)
 		}
+
 		c.disk.Store(95)
 		c.after(10 * time.Second)
 		c.disk.Store(55)
 		c.after(30 * time.Second)
+
 		if got := c.get("small").Status.Restarts(); got != 0 {
 			t.Errorf("its neighbour has %d restarts", got)
 		}
+
 		if m := c.get("hog").Status.Containers["main"]; m.Restarts != 1 || m.Last == nil || m.Last.Code != 137 {
 			t.Errorf("it is %+v", m)
 		}
-		if got := c.events("hog"); !strings.Contains(got, "it had written 40960 MiB to its root file system, and the disk of node w1 was nearly full") {
+
+		got := c.events("hog")
+		if !strings.Contains(got,
+			"it had written 40960 MiB to its root file system, and the disk of node w1 was nearly full") {
 			t.Errorf("the events are\n%s", got)
 		}
 	})
@@ -77,10 +89,14 @@ func TestManyFiles(t *testing.T) {
 		c.after(15 * time.Second)
 		c.inodes.Store(55)
 		c.after(30 * time.Second)
+
 		if small, hog := c.get("small").Status.Restarts(), c.get("hog").Status.Restarts(); small != 0 || hog != 1 {
 			t.Errorf("it has %d restarts, and its neighbour %d", hog, small)
 		}
-		if got := c.events("hog"); !strings.Contains(got, "it had created 40 files in its root file system, and the disk of node w1 had nearly no inodes left") {
+
+		got := c.events("hog")
+		if !strings.Contains(got,
+			"it had created 40 files in its root file system, and the disk of node w1 had nearly no inodes left") {
 			t.Errorf("the events are\n%s", got)
 		}
 	})
@@ -97,15 +113,20 @@ func TestRebootIsReportedAtOnce(t *testing.T) {
 		c.rt.Break(errors.New("containerd is starting"))
 		c.start()
 		c.after(2 * time.Second)
+
 		st := c.get("web-1").Status
-		if m := st.Containers["main"]; st.Ready || st.Reason != "node_rebooted" || m.State != api.ContainerWaiting || m.PID != 0 {
+		m := st.Containers["main"]
+		if st.Ready || st.Reason != "node_rebooted" || m.State != api.ContainerWaiting || m.PID != 0 {
 			t.Errorf("before the runtime answers: %+v", st)
 		}
+
 		c.rt.Break(nil)
 		c.after(20 * time.Second)
+
 		if st := c.get("web-1").Status; !st.Ready || st.Reason != "" {
 			t.Errorf("after that: %+v", st)
 		}
+
 		if got := c.events("web-1"); !strings.Contains(got, "restarting main: the node was rebooted or lost power") {
 			t.Errorf("the events are\n%s", got)
 		}

@@ -40,11 +40,17 @@ type Mirror[O api.Any] struct {
 
 // Open reads the copy that was saved in dir. A missing or damaged file counts as unknown.
 func Open[O api.Any](c *client.Client, kind *api.Kind[O], dir string, log hclog.Logger) *Mirror[O] {
-	m := &Mirror[O]{client: c, kind: kind, path: filepath.Join(dir, kind.Plural+".json"), log: log.With("kind", kind.Plural)}
+	m := &Mirror[O]{
+		client: c,
+		kind:   kind,
+		path:   filepath.Join(dir, kind.Plural+".json"),
+		log:    log.With("kind", kind.Plural),
+	}
 	var err error
 	if m.saved.Objects, m.saved.IsKnown, err = statefile.Read[[]O](m.path); err != nil {
 		m.log.Warn("saved objects not read; waiting for a server", "error", err)
 	}
+
 	return m
 }
 
@@ -70,6 +76,7 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 		changed = false
 		all := slices.Clone(objects)
 		saver.Save(func() []O { return all })
+
 		for _, f := range m.subscribers {
 			f(Snapshot[O]{Objects: all, Revision: revision, IsKnown: true})
 		}
@@ -82,7 +89,8 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 		Changed: func(ev api.WatchEvent[O]) {
 			switch {
 			case ev.Type == api.EventPut || ev.Type == api.EventDelete:
-				objects, changed = applyEvent(objects, ev), true
+				objects = applyEvent(objects, ev)
+				changed = true
 			case changed: // a bookmark completes the changes before it
 				publish(ev.Revision)
 			}
@@ -92,6 +100,7 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 			m.logFailure(err, isFirst)
 		},
 	})
+
 	return ctx.Err()
 }
 
@@ -101,6 +110,7 @@ func (m *Mirror[O]) logFailure(err error, isFirst bool) {
 	if isFirst && !api.Is(err, api.NotFound) {
 		level = hclog.Warn
 	}
+
 	m.log.Log(level, "watch ended; retrying", "error", err)
 }
 
@@ -111,9 +121,11 @@ func applyEvent[O api.Any](objects []O, ev api.WatchEvent[O]) []O {
 	if exists {
 		end++
 	}
+
 	if ev.Type == api.EventDelete {
 		return slices.Delete(objects, i, end)
 	}
+
 	return slices.Replace(objects, i, end, ev.Object)
 }
 
@@ -134,13 +146,18 @@ func Diff[O interface {
 			case before[i] != after[j]:
 				order = compareNames(before[i], after[j])
 			}
+
 			var was, is O
 			if order <= 0 {
-				was, i = before[i], i+1
+				was = before[i]
+				i = i + 1
 			}
+
 			if order >= 0 {
-				is, j = after[j], j+1
+				is = after[j]
+				j = j + 1
 			}
+
 			if was != is && !yield(was, is) {
 				return
 			}
@@ -149,7 +166,9 @@ func Diff[O interface {
 }
 
 func compareNames[O api.Any](a, b O) int {
-	x, y := a.GetMeta(), b.GetMeta()
+	x := a.GetMeta()
+	y := b.GetMeta()
+
 	return cmp.Or(cmp.Compare(x.Namespace, y.Namespace), cmp.Compare(x.Name, y.Name))
 }
 
@@ -158,5 +177,6 @@ func NetworkOf(s Snapshot[*api.Network]) *api.Network {
 	if len(s.Objects) == 0 {
 		return &api.Network{}
 	}
+
 	return s.Objects[0]
 }

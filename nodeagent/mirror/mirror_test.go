@@ -31,11 +31,13 @@ func TestCopySurvivesRestart(t *testing.T) {
 				for _, r := range s.Objects {
 					names = append(names, r.Meta.Name)
 				}
+
 				got = append(got, fmt.Sprint(s.IsKnown, s.Revision, names))
 			})
 			ctx, cancel := context.WithTimeout(t.Context(), saveInterval/2)
 			defer cancel()
 			m.Run(ctx)
+
 			if !slices.Equal(got, want) {
 				t.Errorf("got the snapshots %q, want %q", got, want)
 			}
@@ -45,6 +47,7 @@ func TestCopySurvivesRestart(t *testing.T) {
 				io.WriteString(w, `{"items":[{"meta":{"name":"c"}},{"meta":{"name":"b"}}],"revision":4}`)
 				return
 			}
+
 			time.Sleep(time.Millisecond)
 			io.WriteString(w, `{"type":"put","revision":5,"object":{"meta":{"name":"a"}}}
 {"type":"delete","revision":5,"object":{"meta":{"name":"b"}}}
@@ -60,6 +63,7 @@ func TestCopySurvivesRestart(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "routes.json"), []byte(`[{"meta":`), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		check(http.NotFound, "false 0 []")
 	})
 }
@@ -72,6 +76,7 @@ func TestCopyIsSavedWhenTheServerIsLost(t *testing.T) {
 				io.WriteString(w, `{"items":[],"revision":4}`)
 				return
 			}
+
 			time.Sleep(time.Millisecond)
 			io.WriteString(w, `{"type":"put","revision":5,"object":{"meta":{"name":"a"}}}
 {"type":"bookmark","revision":5}
@@ -80,6 +85,7 @@ func TestCopyIsSavedWhenTheServerIsLost(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(saveInterval/2, func() {
 			defer cancel()
+
 			if saved := Open(nil, api.Routes, dir, m.log).Saved(); len(saved.Objects) != 1 {
 				t.Errorf("got %d saved routes, want 1", len(saved.Objects))
 			}

@@ -40,9 +40,11 @@ func openLeases(path string, subnet netip.Prefix) (*leases, error) {
 			return nil, fmt.Errorf("%s: %w: remove the file when no pod is running on the node", path, err)
 		}
 	}
+
 	if l.Pods == nil {
 		l.Pods = map[string]lease{}
 	}
+
 	return l, nil
 }
 
@@ -51,24 +53,32 @@ func (l *leases) acquire(uid, hostname string, hostNetwork bool) (lease, error) 
 	if existing, ok := l.Pods[uid]; ok {
 		return existing, nil
 	}
-	before, next := l.Last, lease{Hostname: hostname}
+
+	before := l.Last
+	next := lease{Hostname: hostname}
 	if !hostNetwork {
 		used := make(map[netip.Addr]bool, len(l.Pods))
 		for _, p := range l.Pods {
 			used[p.IP] = true
 		}
+
 		ip, ok := nextAddress(l.subnet, l.Last, used)
 		if !ok {
 			return lease{}, fmt.Errorf("all %d addresses of %s are in use", len(used), l.subnet)
 		}
-		l.Last, next.IP = ip, ip
+
+		l.Last = ip
+		next.IP = ip
 	}
+
 	l.Pods[uid] = next
 	if err := l.save(); err != nil {
 		delete(l.Pods, uid)
 		l.Last = before
+
 		return lease{}, err
 	}
+
 	return l.Pods[uid], nil
 }
 
@@ -77,11 +87,14 @@ func (l *leases) release(uid string) error {
 	if !ok {
 		return nil
 	}
+
 	delete(l.Pods, uid)
+
 	if err := l.save(); err != nil {
 		l.Pods[uid] = released
 		return err
 	}
+
 	return nil
 }
 
@@ -94,15 +107,19 @@ func nextAddress(subnet netip.Prefix, last netip.Addr, used map[netip.Addr]bool)
 	if last.IsValid() && subnet.Contains(last) {
 		ip = last.Next()
 	}
+
 	for range 1 << (32 - subnet.Bits()) {
 		if !subnet.Contains(ip) || !subnet.Contains(ip.Next()) { // outside of the subnet, or its broadcast address
 			ip = first
 		}
+
 		if subnet.Contains(ip.Next()) && !used[ip] {
 			return ip, true
 		}
+
 		ip = ip.Next()
 	}
+
 	return netip.Addr{}, false
 }
 
@@ -112,17 +129,22 @@ func (l *leases) save() error {
 	if err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(filepath.Dir(l.path), 0o700); err != nil {
 		return err
 	}
+
 	tmp := l.path + ".new"
+
 	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(b)
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
+
 	return os.Rename(tmp, l.path)
 }

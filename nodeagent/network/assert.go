@@ -32,19 +32,23 @@ func (n *Network) Run(ctx context.Context) error {
 	wg.Go(func() { n.mesh.mtuProber.Run(ctx) })
 	wg.Go(func() { n.mesh.socket.receive(ctx, n.mesh.handleProbe) })
 	wg.Go(func() { n.watchFirewall(ctx) })
+
 	for ctx.Err() == nil {
 		err := n.watch(ctx)
 		if ctx.Err() != nil {
 			break
 		}
+
 		// The kernel ends the subscription of a slow reader. The next watch begins with Assert,
 		// so no change is missed.
 		n.log.Debug("watch of links and routes ended", "error", err)
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(time.Second):
 		}
 	}
+
 	return ctx.Err()
 }
 
@@ -52,6 +56,7 @@ func (n *Network) watchFirewall(ctx context.Context) {
 	err := n.mesh.firewall.table.Watch(ctx, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
+
 		if !n.mesh.firewall.isIntact() {
 			n.requestAssert()
 		}
@@ -69,6 +74,7 @@ func (n *Network) watch(ctx context.Context) error {
 		addrs  = make(chan netlink.AddrUpdate, 64)
 		routes = make(chan netlink.RouteUpdate, 64)
 	)
+
 	err := errors.Join(
 		netlink.LinkSubscribeWithOptions(links, done, netlink.LinkSubscribeOptions{Namespace: &n.ns}),
 		netlink.AddrSubscribeWithOptions(addrs, done, netlink.AddrSubscribeOptions{Namespace: &n.ns}),
@@ -77,6 +83,7 @@ func (n *Network) watch(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("subscribe: %w", err)
 	}
+
 	ticker := time.NewTicker(assertInterval)
 	defer ticker.Stop()
 	next := time.NewTimer(0)
@@ -84,16 +91,21 @@ func (n *Network) watch(ctx context.Context) error {
 	// Checking the tunnels takes longer with every node, so changes of pods do not cause it.
 	onlyPods := false
 	for {
-		ok, isOfPod, delay := true, false, eventDelay
+		ok := true
+		isOfPod := false
+		delay := eventDelay
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case e, isOpen := <-links:
-			ok, isOfPod = isOpen, isOpen && hostLinkRE.MatchString(e.Attrs().Name)
+			ok = isOpen
+			isOfPod = isOpen && hostLinkRE.MatchString(e.Attrs().Name)
 		case e, isOpen := <-addrs:
-			ok, isOfPod = isOpen, e.LinkAddress.IP.IsLinkLocalUnicast()
+			ok = isOpen
+			isOfPod = e.LinkAddress.IP.IsLinkLocalUnicast()
 		case e, isOpen := <-routes:
-			ok, isOfPod = isOpen, e.Protocol == protocol || e.Family == unix.AF_INET6 // no influence on paths
+			ok = isOpen
+			isOfPod = e.Protocol == protocol || e.Family == unix.AF_INET6 // no influence on paths
 		case <-ticker.C:
 			delay = 0
 		case <-n.wake:
@@ -103,16 +115,22 @@ func (n *Network) watch(ctx context.Context) error {
 			if onlyPods {
 				assert = n.assertLocal
 			}
+
 			err := assert()
-			if onlyPods = err == nil; err != nil {
+
+			onlyPods = err == nil
+			if err != nil {
 				n.log.Warn("restoring the pod network failed; retrying", "error", err)
 				next.Reset(time.Second)
 			}
+
 			continue
 		}
+
 		if !ok {
 			return errors.New("subscription closed")
 		}
+
 		onlyPods = onlyPods && isOfPod
 		next.Reset(delay)
 	}
@@ -139,10 +157,12 @@ func (n *Network) assertMesh() {
 func (n *Network) assertLocal() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	lo, err := n.nl.LinkByName("lo")
 	if err != nil {
 		return fmt.Errorf("link lo: %w", err)
 	}
+
 	want, podErr := n.assertPods()
 	want = append(want, blackholeRoute(n.cfg.Subnet))
 	if n.cfg.Services.IsValid() {
@@ -150,13 +170,16 @@ func (n *Network) assertLocal() error {
 		// then changes their destination. The link does not matter.
 		want = append(want, route{dst: n.cfg.Services.Masked(), link: lo.Attrs().Index})
 	}
+
 	err = errors.Join(podErr, n.assertForwarding(), n.assertGateway(lo), n.assertRoutes(append(want, n.mesh.routes...)))
 	if !n.mesh.isEncrypted { // only now that no route needs it
 		err = errors.Join(err, removeLink(n.nl, wireguard.LinkName))
 	}
+
 	if status := n.mesh.status(); !reflect.DeepEqual(n.status.Swap(&status), &status) {
 		n.statusChanged()
 	}
+
 	return err
 }
 
@@ -167,36 +190,44 @@ func (n *Network) assertPods() (want []route, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("list links: %w", err)
 	}
+
 	podLinks := map[string]*netlink.LinkAttrs{}
 	for _, l := range links {
 		if a := l.Attrs(); l.Type() == "veth" && hostLinkRE.MatchString(a.Name) {
 			podLinks[a.Name] = a
 		}
 	}
+
 	var errs []error
 	for uid, l := range n.leases.Pods {
 		if l.isHostNetwork() {
 			continue
 		}
+
 		name := hostLink(uid)
 		a := podLinks[name]
 		delete(podLinks, name)
+
 		if !isPinned(n.dir(uid)) {
 			continue // its sandbox was not created since the reboot
 		}
+
 		if a == nil || a.Flags&net.FlagUp == 0 {
 			if err := n.connectPod(uid, l.IP); err != nil {
 				errs = append(errs, fmt.Errorf("network of pod %s: %w", uid, err))
 				continue
 			}
+
 			link, err := n.nl.LinkByName(name)
 			if err != nil {
 				errs = append(errs, fmt.Errorf("link %s: %w", name, err))
 				continue
 			}
+
 			n.log.Info("network of a pod restored", "uid", uid, "ip", l.IP)
 			a = link.Attrs()
 		}
+
 		addresses := n.mesh.dualStack(hostPrefix(l.IP))
 		if has, ok := n.podIPv6[uid]; !ok || has != n.mesh.ipv6 {
 			// The node stays ready, because a pod with NET_ADMIN can cause it.
@@ -205,15 +236,18 @@ func (n *Network) assertPods() (want []route, err error) {
 				addresses = addresses[:1]
 			}
 		}
+
 		for _, p := range addresses {
 			want = append(want, podRoute(p.Addr(), a.Index))
 		}
 	}
+
 	for name, a := range podLinks { // a namespace outlives its sandbox while a process uses it
 		if err := n.nl.LinkDel(&netlink.GenericLink{LinkAttrs: *a}); err != nil && !notFound(err) {
 			errs = append(errs, fmt.Errorf("remove link %s: %w", name, err))
 		}
 	}
+
 	return want, errors.Join(errs...)
 }
 
@@ -222,12 +256,15 @@ func (n *Network) assertForwarding() error {
 	if _, err := n.forward.ReadAt(b[:], 0); err != nil && err != io.EOF {
 		return fmt.Errorf("net.ipv4.ip_forward: %w", err)
 	}
+
 	if bytes.Equal(b[:], []byte("1")) {
 		return nil
 	}
+
 	if _, err := n.forward.WriteAt([]byte("1"), 0); err != nil {
 		return fmt.Errorf("net.ipv4.ip_forward: %w", err)
 	}
+
 	return nil
 }
 
@@ -239,19 +276,23 @@ func (n *Network) assertGateway(lo netlink.Link) error {
 			return fmt.Errorf("link lo: %w", err)
 		}
 	}
+
 	addrs, err := listAddresses(n.nl, lo, netlink.FAMILY_V4)
 	if err != nil {
 		return fmt.Errorf("addresses of lo: %w", err)
 	}
+
 	for _, a := range addrs {
 		if a.IP.Equal(n.cfg.Gateway.AsSlice()) {
 			return nil
 		}
 	}
+
 	a := &netlink.Addr{IPNet: ipNet(hostPrefix(n.cfg.Gateway)), Scope: unix.RT_SCOPE_HOST}
 	if err := n.nl.AddrReplace(lo, a); err != nil {
 		return fmt.Errorf("address %s: %w", n.cfg.Gateway, err)
 	}
+
 	return nil
 }
 
@@ -260,6 +301,7 @@ func (n *Network) assertRoutes(want []route) error {
 	if err != nil {
 		return err
 	}
+
 	remove, add := planRoutes(have, want)
 	var errs []error
 	for _, h := range add {
@@ -268,19 +310,25 @@ func (n *Network) assertRoutes(want []route) error {
 			// Logged once. An immediate retry would not help: only a change of a link or of
 			// the node's address does, and both trigger Assert.
 			if !n.warned[h.dst] {
-				n.log.Warn("pods of a node are unreachable, because the node's address is in no network of this node", "subnet", h.dst, "address", h.via)
+				n.log.Warn("pods of a node are unreachable, because the node's address is in no network of this node",
+					"subnet", h.dst, "address", h.via)
 				n.warned[h.dst] = true
 			}
+
 			continue
 		}
+
 		delete(n.warned, h.dst)
 		errs = append(errs, err)
 	}
+
 	for _, h := range remove {
 		if h.via.IsValid() && !n.hasPeers && !n.mesh.isEncrypted {
 			continue // a route to another node; a restarted agent does not know the nodes yet
 		}
+
 		errs = append(errs, n.removeRoute(h))
 	}
+
 	return errors.Join(errs...)
 }

@@ -47,16 +47,21 @@ func (f *firewall) assert(s settings, peers []peer) (err error) {
 			nodes[p.Address], nodes[p.Public] = true, true
 		}
 	}
+
 	delete(nodes, netip.Addr{})
+
 	if s == f.settings && f.isIntact() {
 		err = f.table.Update(subtractNodes(f.nodes, nodes), subtractNodes(nodes, f.nodes))
 	} else {
 		f.settings = s
 		err = f.table.Replace(f.declare, subtractNodes(nodes, nil))
 	}
-	if f.nodes = nodes; err != nil {
+
+	f.nodes = nodes
+	if err != nil {
 		f.nodes = nil
 	}
+
 	return err
 }
 
@@ -68,6 +73,7 @@ func subtractNodes(a, b map[netip.Addr]bool) nft.Elements {
 			elements.Put(setNodes, nftables.SetElement{Key: address.AsSlice()})
 		}
 	}
+
 	return elements
 }
 
@@ -95,7 +101,10 @@ func (f *firewall) declare(l *nft.Layout) {
 	input := l.AddBaseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, nftables.ChainPriorityMangle)
 	l.AddRule(input, isVXLAN, nft.IPv4.Source.Load(nft.Reg(0)), l.InSet(setNodes), accept)
 	l.AddRule(input, isVXLAN, drop)
-	forward := l.AddBaseChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityMangle)
+
+	forward := l.AddBaseChain(
+		"forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityMangle,
+	)
 	for _, isMasqueraded := range [][]expr.Any{nft.IPv4.Source.In(f.cfg.Pods), isDNAT} {
 		l.AddRule(forward, isVXLAN, isMasqueraded, nft.IPv4.Destination.NotIn(f.cfg.Pods), drop)
 	}
@@ -110,29 +119,50 @@ func (f *firewall) declare(l *nft.Layout) {
 func declareNoTrack(l *nft.Layout) {
 	addChain := func(name string, hook *nftables.ChainHook, peer nft.Field, match []expr.Any) {
 		chain := l.AddBaseChain(name, nftables.ChainTypeFilter, hook, nftables.ChainPriorityRaw)
-		l.AddRule(chain, isIPv4, nft.PortIs(unix.IPPROTO_UDP, api.VXLANPort), peer.Load(nft.Reg(0)), l.InSet(setNodes), match, []expr.Any{&expr.Notrack{}})
+		l.AddRule(
+			chain,
+			isIPv4,
+			nft.PortIs(unix.IPPROTO_UDP, api.VXLANPort),
+			peer.Load(nft.Reg(0)),
+			l.InSet(setNodes),
+			match,
+			[]expr.Any{&expr.Notrack{}},
+		)
 	}
-	addChain("vxlan_in", nftables.ChainHookPrerouting, nft.IPv4.Source, nft.FibIs(expr.Fib{FlagDADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL))
+	addChain("vxlan_in", nftables.ChainHookPrerouting, nft.IPv4.Source,
+		nft.FibIs(expr.Fib{FlagDADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL))
 	addChain("vxlan_out", nftables.ChainHookOutput, nft.IPv4.Destination, nil)
 }
 
 // declareSourceChecks drops packets that cannot come from the pod whose address they have.
 func (f *firewall) declareSourceChecks(l *nft.Layout) {
-	chain := l.AddBaseChain("prerouting", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
+	chain := l.AddBaseChain(
+		"prerouting", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw,
+	)
 	// fib saddr . iif oif 0: the route to the source does not use the link of the packet.
 	l.AddRule(chain, fromPod, nft.FibIs(expr.Fib{FlagSADDR: true, FlagIIF: true, ResultOIF: true}, 0), drop)
+
 	tunnel := vxlanLink
 	if f.isEncrypted {
 		tunnel = wireguard.LinkName
 	}
+
 	for _, isTrusted := range [][]expr.Any{fromPod, matchInputLink("lo"), matchInputLink(tunnel)} {
 		l.AddRule(chain, isTrusted, accept)
 	}
+
 	if f.ipv6.IsValid() {
 		l.AddRule(chain, isIPv6, nft.IPv6.Source.In(f.toIPv6(f.cfg.Pods)), drop)
 	}
+
 	if f.isEncrypted {
-		l.AddRule(chain, isIPv4, nft.IPv4.Destination.In(hostPrefix(f.cfg.Subnet.Masked().Addr())), nft.PortIs(unix.IPPROTO_UDP, pathProbePort), accept)
+		l.AddRule(
+			chain,
+			isIPv4,
+			nft.IPv4.Destination.In(hostPrefix(f.cfg.Subnet.Masked().Addr())),
+			nft.PortIs(unix.IPPROTO_UDP, pathProbePort),
+			accept,
+		)
 		l.AddRule(chain, fromTunnel, drop)
 		l.AddRule(chain, isIPv4, nft.IPv4.Source.In(f.cfg.Pods), drop)
 	}
@@ -142,17 +172,31 @@ func (f *firewall) declareSourceChecks(l *nft.Layout) {
 // those that it forwards for a service. Replies to another address would bypass the tunnel.
 // Unlike masquerading, this keeps the connections when the path changes.
 func (f *firewall) declareSNAT(l *nft.Layout) {
-	chain := l.AddBaseChain("postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, new(*nftables.ChainPriorityNATSource-1))
+	chain := l.AddBaseChain(
+		"postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, new(*nftables.ChainPriorityNATSource-1),
+	)
 	isLocal := nft.FibIs(expr.Fib{FlagSADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
 	own := f.dualStack(hostPrefix(api.TunnelAddress(f.cfg.Subnet)))
 	for i, pods := range f.dualStack(f.cfg.Pods) {
 		family := []nft.Family{nft.IPv4, nft.IPv6}[i]
 		snat := []expr.Any{
 			&expr.Immediate{Register: nft.Reg(0), Data: own[i].Addr().AsSlice()},
-			&expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(family.Table), RegAddrMin: nft.Reg(0), FullyRandom: true},
+			&expr.NAT{
+				Type:        expr.NATTypeSourceNAT,
+				Family:      uint32(family.Table),
+				RegAddrMin:  nft.Reg(0),
+				FullyRandom: true,
+			},
 		}
 		for _, origin := range [][]expr.Any{isLocal, isDNAT} {
-			l.AddRule(chain, toTunnel, nft.MetaIs(expr.MetaKeyNFPROTO, byte(family.Table)), family.Source.NotIn(pods), origin, snat)
+			l.AddRule(
+				chain,
+				toTunnel,
+				nft.MetaIs(expr.MetaKeyNFPROTO, byte(family.Table)),
+				family.Source.NotIn(pods),
+				origin,
+				snat,
+			)
 		}
 	}
 }
@@ -160,6 +204,7 @@ func (f *firewall) declareSNAT(l *nft.Layout) {
 func matchInputLink(name string) []expr.Any {
 	padded := make([]byte, unix.IFNAMSIZ)
 	copy(padded, name)
+
 	return nft.MetaIs(expr.MetaKeyIIFNAME, padded...)
 }
 
@@ -167,6 +212,7 @@ func matchInputLink(name string) []expr.Any {
 func clampMSS() []expr.Any {
 	const flagsOffset, syn, maxseg = 13, 0x02, 2
 	reg := nft.Reg(0)
+
 	return append(nft.MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_TCP),
 		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1},
 		nft.Mask(reg, []byte{syn}), &expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: []byte{0}},

@@ -24,23 +24,30 @@ func (n *Network) configureIPv6(uid string, ip netip.Addr, host *netlink.LinkAtt
 	if err := runInNamespace(n.ns, func() error { return setLinkIPv6(host.Name, s.ipv6.IsValid()) }); err != nil {
 		return err
 	}
+
 	ns, pod, err := n.openPod(uid)
 	if err != nil {
 		return err
 	}
 	defer ns.Close()
 	defer pod.Close()
+
 	want := s.dualStack(hostPrefix(ip))[1:]
 	if err := setPodIPv6(pod, ip, want); err != nil && !errors.Is(err, unix.EACCES) { // the pod has set disable_ipv6
 		return err
 	}
+
 	for _, p := range want {
 		entry := neighbour{ip: p.Addr(), mac: string(podMAC)}
-		if err := errors.Join(n.nl.NeighSet(entry.toNetlink(host.Index)), n.replaceRoute(podRoute(p.Addr(), host.Index))); err != nil {
+
+		err := errors.Join(n.nl.NeighSet(entry.toNetlink(host.Index)), n.replaceRoute(podRoute(p.Addr(), host.Index)))
+		if err != nil {
 			return fmt.Errorf("address %s: %w", p.Addr(), err)
 		}
 	}
+
 	n.podIPv6[uid] = s.ipv6
+
 	return nil
 }
 
@@ -50,18 +57,22 @@ func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix) error {
 	if err != nil {
 		return fmt.Errorf("link %s: %w", podLink, err)
 	}
+
 	isOwn := func(a netip.Addr) bool { return a.Is6() && bytes.HasSuffix(a.AsSlice(), ip.AsSlice()) }
 	if err := setAddresses(pod, eth, want, isOwn); err != nil {
 		return err
 	}
+
 	r := &netlink.Route{LinkIndex: eth.Attrs().Index, Gw: ipv6Gateway.AsSlice()}
 	if len(want) > 0 {
 		gateway := neighbour{ip: ipv6Gateway, mac: string(hostMAC)}
 		return errors.Join(pod.NeighSet(gateway.toNetlink(r.LinkIndex)), pod.RouteReplace(r))
 	}
+
 	if err := pod.RouteDel(r); err != nil && !notFound(err) && !errors.Is(err, errors.ErrUnsupported) {
 		return fmt.Errorf("remove the IPv6 default route: %w", err)
 	}
+
 	return nil
 }
 
@@ -69,11 +80,15 @@ func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix) error {
 // advertisements from there.
 func setLinkIPv6(link string, isEnabled bool) error {
 	if isEnabled {
-		return errors.Join(ensureSysctl("ipv6", link, "accept_ra", "0"), ensureSysctl("ipv6", link, "accept_dad", "0"), ensureSysctl("ipv6", link, "disable_ipv6", "0"))
+		return errors.Join(ensureSysctl("ipv6", link, "accept_ra", "0"), ensureSysctl("ipv6", link, "accept_dad", "0"),
+			ensureSysctl("ipv6", link, "disable_ipv6", "0"))
 	}
-	if err := ensureSysctl("ipv6", link, "disable_ipv6", "1"); !errors.Is(err, fs.ErrNotExist) { // the kernel may have no IPv6
+
+	err := ensureSysctl("ipv6", link, "disable_ipv6", "1")
+	if !errors.Is(err, fs.ErrNotExist) { // the kernel may have no IPv6
 		return err
 	}
+
 	return nil
 }
 
@@ -83,18 +98,22 @@ func enableIPv6Forwarding() error {
 	if readSysctl("ipv6", "all", "forwarding") == "1" {
 		return nil
 	}
+
 	links, err := os.ReadDir(sysctlPath("ipv6", "", ""))
 	if err != nil {
 		return err
 	}
+
 	for _, l := range links {
 		if readSysctl("ipv6", l.Name(), "accept_ra") != "1" || readSysctl("ipv6", l.Name(), "forwarding") != "0" {
 			continue
 		}
+
 		if err := ensureSysctl("ipv6", l.Name(), "accept_ra", "2"); err != nil {
 			return err
 		}
 	}
+
 	return ensureSysctl("ipv6", "all", "forwarding", "1")
 }
 
@@ -113,5 +132,6 @@ func ensureSysctl(family, link, name, value string) error {
 	if readSysctl(family, link, name) == value {
 		return nil
 	}
+
 	return os.WriteFile(sysctlPath(family, link, name), []byte(value), 0)
 }

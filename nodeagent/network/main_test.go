@@ -16,8 +16,10 @@ func TestMain(m *testing.M) {
 		if err := wireguard.Serve(context.Background()); err != nil {
 			panic(err)
 		}
+
 		return
 	}
+
 	testkit.Isolate()
 	os.Exit(m.Run())
 }

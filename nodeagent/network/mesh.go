@@ -51,18 +51,34 @@ type mesh struct {
 // openMesh changes nothing in the kernel. The namespace for probes must exist.
 func (n *Network) openMesh() (_ *mesh, err error) {
 	m := &mesh{cfg: n.cfg, log: n.log, nl: n.nl}
-	if m.wireguard, err = wireguard.Open(filepath.Join(n.cfg.DataDir, keyFile), filepath.Join(n.cfg.RunDir, "wg.sock")); err != nil {
+
+	m.wireguard, err = wireguard.Open(filepath.Join(n.cfg.DataDir, keyFile), filepath.Join(n.cfg.RunDir, "wg.sock"))
+	if err != nil {
 		return nil, err
 	}
+
 	if m.socket, err = openProbeSocket(filepath.Join(n.dir(ProbeUID), "net"), n.cfg.Subnet); err != nil {
 		return nil, fmt.Errorf("sockets for path probes: %w", err)
 	}
+
 	if m.firewall, err = openFirewall(n.cfg); err != nil {
 		m.socket.close()
 		return nil, err
 	}
-	m.prober = pathprobe.New(pathprobe.Config{File: filepath.Join(n.cfg.DataDir, "paths.json"), Send: m.socket.send, Changed: n.requestAssert, Log: n.log})
-	m.mtuProber = pathprobe.NewMTUProber(pathprobe.MTUConfig{File: filepath.Join(n.cfg.DataDir, "path-mtus.json"), Send: m.socket.sendRouted, Changed: n.requestAssert, Log: n.log})
+
+	m.prober = pathprobe.New(pathprobe.Config{
+		File:    filepath.Join(n.cfg.DataDir, "paths.json"),
+		Send:    m.socket.send,
+		Changed: n.requestAssert,
+		Log:     n.log,
+	})
+	m.mtuProber = pathprobe.NewMTUProber(pathprobe.MTUConfig{
+		File:    filepath.Join(n.cfg.DataDir, "path-mtus.json"),
+		Send:    m.socket.sendRouted,
+		Changed: n.requestAssert,
+		Log:     n.log,
+	})
+
 	return m, nil
 }
 
@@ -83,9 +99,11 @@ func (m *mesh) assert(peers []peer, s settings) error {
 	var ipv6Err error
 	if s.ipv6.IsValid() {
 		if err := enableIPv6Forwarding(); err != nil {
-			s.ipv6, ipv6Err = netip.Prefix{}, fmt.Errorf("enable IPv6, which the cluster's network requires: %w", err)
+			s.ipv6 = netip.Prefix{}
+			ipv6Err = fmt.Errorf("enable IPv6, which the cluster's network requires: %w", err)
 		}
 	}
+
 	m.settings = s
 	m.choosePaths(slices.Clone(peers))
 	err := m.assertTunnels()
@@ -96,13 +114,19 @@ func (m *mesh) assert(peers []peer, s settings) error {
 		p.mtu = m.mtus[p.Subnet.Addr()]
 		m.routes = append(m.routes, planPeerRoutes(p, s, links)...)
 	}
+
 	if s.isEncrypted { // packets without a tunnel must not follow the default route
 		m.routes = append(m.routes, blackholeRoute(m.cfg.Pods))
 	}
+
 	if s.ipv6.IsValid() {
 		// Services need any link except lo, on which the kernel refuses IPv6 packets.
-		m.routes = append(m.routes, blackholeRoute(s.toIPv6(m.cfg.Pods)), route{dst: s.toIPv6(m.cfg.Services), link: links.vxlan})
+		m.routes = append(m.routes, blackholeRoute(s.toIPv6(m.cfg.Pods)), route{
+			dst:  s.toIPv6(m.cfg.Services),
+			link: links.vxlan,
+		})
 	}
+
 	return errors.Join(ipv6Err, err)
 }
 
@@ -111,6 +135,7 @@ func (m *mesh) findLink(name string) int {
 	if link, err := m.nl.LinkByName(name); err == nil && link.Attrs().Flags&net.FlagUp != 0 {
 		return link.Attrs().Index
 	}
+
 	return 0
 }
 
@@ -119,16 +144,19 @@ func (m *mesh) choosePaths(peers []peer) {
 	var targets []pathprobe.Peer
 	for i, p := range peers {
 		r, err := m.nl.RouteGet(p.Address.AsSlice())
-		peers[i].IsOnLink = err == nil && len(r) == 1 && r[0].Type == unix.RTN_UNICAST && r[0].Gw == nil && r[0].Via == nil
+		peers[i].IsOnLink = err == nil && len(r) == 1 && r[0].Type == unix.RTN_UNICAST && r[0].Gw == nil &&
+			r[0].Via == nil
 		if p.hasTunnels() {
 			targets = append(targets, peers[i].Peer)
 		}
 	}
+
 	choices := m.prober.SetPeers(targets, m.isEncrypted)
 	previous := map[string]peer{}
 	for _, p := range m.peers {
 		previous[p.name] = p
 	}
+
 	for i := range peers {
 		p := &peers[i]
 		p.path, p.endpoint = planPath(*p, choices[p.Subnet], m.settings)
@@ -140,21 +168,26 @@ func (m *mesh) choosePaths(peers []peer) {
 			m.log.Info("path to a node changed", "node", p.name, "path", p.path, "address", p.endpoint)
 		}
 	}
+
 	m.peers = peers
 }
 
 // chooseMTUs asks the prober for the MTUs of the peers behind a tunnel.
 func (m *mesh) chooseMTUs(uplinkMTU int) {
-	path, overhead := api.PathVXLAN, vxlanOverhead
+	path := api.PathVXLAN
+	overhead := vxlanOverhead
 	if m.isEncrypted {
-		path, overhead = api.PathWireGuard, wireguardOverhead
+		path = api.PathWireGuard
+		overhead = wireguardOverhead
 	}
+
 	var targets []netip.Addr
 	for _, p := range m.peers {
 		if p.path == path {
 			targets = append(targets, p.Subnet.Addr())
 		}
 	}
+
 	m.mtus = m.mtuProber.SetPeers(targets, max(uplinkMTU-overhead, minMTU), overhead)
 }
 
@@ -163,10 +196,12 @@ func (m *mesh) assertTunnels() error {
 	if err := m.firewall.assert(m.settings, m.peers); err != nil {
 		return err
 	}
+
 	source, mtu, err := m.findUplink()
 	if err != nil {
 		return err
 	}
+
 	m.socket.source.Store(&source)
 	m.chooseMTUs(mtu)
 	// The VXLAN link always exists, because it receives probes.
@@ -175,11 +210,13 @@ func (m *mesh) assertTunnels() error {
 	if err := m.assertVXLAN(source, mtu-vxlanOverhead); err != nil && needsVXLAN {
 		errs = append(errs, fmt.Errorf("VXLAN on UDP port %d: %w", api.VXLANPort, err))
 	}
+
 	if m.isEncrypted {
 		if err := m.assertWireGuard(mtu - wireguardOverhead); err != nil {
 			errs = append(errs, fmt.Errorf("WireGuard on UDP port %d: %w", api.WireGuardPort, err))
 		}
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -191,19 +228,24 @@ func (m *mesh) findUplink() (source netip.Addr, mtu int, err error) {
 	if err != nil {
 		return source, 0, fmt.Errorf("list addresses: %w", err)
 	}
-	source, mtu = m.cfg.Address, ethernetMTU
+
+	source = m.cfg.Address
+	mtu = ethernetMTU
 	for _, a := range addrs {
 		ip := addrOf(a.IP)
 		if ip != m.cfg.Address && ip != m.cfg.PublicAddress {
 			continue
 		}
+
 		if ip != m.cfg.Address {
 			source = netip.Addr{}
 		}
+
 		if link, err := m.nl.LinkByIndex(a.LinkIndex); err == nil {
 			mtu = min(mtu, link.Attrs().MTU)
 		}
 	}
+
 	return source, mtu, nil
 }
 
@@ -212,15 +254,18 @@ func (m *mesh) assertWireGuard(mtu int) error {
 	if err != nil {
 		return err
 	}
+
 	if err := m.configureTunnel(link, mtu); err != nil {
 		return err
 	}
+
 	peers := map[wgtypes.Key]wireguard.Peer{}
 	for _, p := range m.peers {
 		if p.path == api.PathWireGuard {
 			peers[p.key] = wireguard.Peer{Address: p.endpoint, Subnets: m.dualStack(p.Subnet)}
 		}
 	}
+
 	return m.wireguard.Configure(link, peers)
 }
 
@@ -228,21 +273,28 @@ func (m *mesh) assertWireGuard(mtu int) error {
 // addresses are in the node's subnet, so replies to the node return through the tunnel.
 func (m *mesh) configureTunnel(link netlink.Link, mtu int) error {
 	attrs := link.Attrs()
-	if mtu = max(mtu, minMTU); attrs.MTU != mtu {
+	mtu = max(mtu, minMTU)
+	if attrs.MTU != mtu {
 		if err := m.nl.LinkSetMTU(link, mtu); err != nil {
 			return fmt.Errorf("MTU of link %s: %w", attrs.Name, err)
 		}
 	}
+
 	// Probes arrive from peers whose route is still direct, so the reverse path filter must be loose.
-	if err := errors.Join(ensureSysctl("ipv4", attrs.Name, "rp_filter", "2"), setLinkIPv6(attrs.Name, m.ipv6.IsValid())); err != nil {
+	err := errors.Join(ensureSysctl("ipv4", attrs.Name, "rp_filter", "2"), setLinkIPv6(attrs.Name, m.ipv6.IsValid()))
+	if err != nil {
 		return err
 	}
+
 	if attrs.Flags&net.FlagUp == 0 {
 		if err := m.nl.LinkSetUp(link); err != nil {
 			return fmt.Errorf("link %s: %w", attrs.Name, err)
 		}
 	}
-	return setAddresses(m.nl, link, m.dualStack(hostPrefix(api.TunnelAddress(m.cfg.Subnet))), netip.Addr.IsGlobalUnicast)
+
+	return setAddresses(
+		m.nl, link, m.dualStack(hostPrefix(api.TunnelAddress(m.cfg.Subnet))), netip.Addr.IsGlobalUnicast,
+	)
 }
 
 func listAddresses(h *netlink.Handle, link netlink.Link, family int) ([]netlink.Addr, error) {
@@ -259,12 +311,18 @@ func setAddresses(h *netlink.Handle, link netlink.Link, want []netip.Prefix, isO
 			err = errors.Join(err, h.AddrDel(link, &a))
 		}
 	}
+
 	for _, p := range want {
-		err = errors.Join(err, h.AddrReplace(link, &netlink.Addr{IPNet: ipNet(p), Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}))
+		err = errors.Join(err, h.AddrReplace(link, &netlink.Addr{
+			IPNet: ipNet(p),
+			Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE,
+		}))
 	}
+
 	if err != nil {
 		return fmt.Errorf("addresses of link %s: %w", link.Attrs().Name, err)
 	}
+
 	return nil
 }
 
@@ -274,12 +332,18 @@ func removeLink(h *netlink.Handle, name string) error {
 	if err == nil {
 		err = h.LinkDel(link)
 	}
+
 	if err != nil && !notFound(err) {
 		return fmt.Errorf("remove link %s: %w", name, err)
 	}
+
 	return nil
 }
 
 func (m *mesh) status() api.NodeNetwork {
-	return api.NodeNetwork{PublicKey: m.wireguard.PublicKey().String(), Encrypted: m.isEncrypted, Paths: summarizePaths(m.peers)}
+	return api.NodeNetwork{
+		PublicKey: m.wireguard.PublicKey().String(),
+		Encrypted: m.isEncrypted,
+		Paths:     summarizePaths(m.peers),
+	}
 }

@@ -37,30 +37,41 @@ func startMembers(t testing.TB, machines []*networktest.Machine, public ...strin
 	var objects []*api.Node
 	for i, machine := range machines {
 		machine.Shell(t, "echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter")
+
 		m := &member{node: newNode(t, machine, i)}
 		o := newObject(machine.Name, m.cfg.Subnet.String(), machine.IP.String())
 		if i < len(public) {
 			m.cfg.PublicAddress, o.Status.PublicAddress = netip.MustParseAddr(public[i]), public[i]
 		}
+
 		t.Cleanup(func() {
 			machine.Do(func() { must(t, Clean()) })
-			if left := machine.Shell(t, "ip link; nft list tables; ip route show table all"); strings.Contains(left, "clusterd") || strings.Contains(left, "proto 205") {
+
+			left := machine.Shell(t, "ip link; nft list tables; ip route show table all")
+			if strings.Contains(left, "clusterd") || strings.Contains(left, "proto 205") {
 				t.Errorf("Clean has left something:\n%s", left)
 			}
 		})
 		m.start(t)
 		o.Status.Network = m.Status()
 		app, sandbox := m.pod(t, "app")
-		m.app, m.ip = app, sandbox.IP
-		app.Shell(t, `nft 'table inet t { chain c { type filter hook input priority 0; meta l4proto { icmp, ipv6-icmp } drop; }; }'`)
+		m.app = app
+		m.ip = sandbox.IP
+		app.Shell(
+			t,
+			`nft 'table inet t { chain c { type filter hook input priority 0; meta l4proto { icmp, ipv6-icmp } drop; }; }'`,
+		)
 		app.Serve(t, "app", 80)
-		all, objects = append(all, m), append(objects, o)
+		all = append(all, m)
+		objects = append(objects, o)
 	}
+
 	for _, m := range all {
 		m.cfg.Nodes = objects
 		m.SetNodes(objects)
 		must(t, m.Assert())
 	}
+
 	return all
 }
 
@@ -81,6 +92,7 @@ func (m *member) restart(t testing.TB) {
 
 func (all members) setSpec(t testing.TB, spec api.NetworkSpec) {
 	t.Helper()
+
 	for _, m := range all {
 		m.cfg.Spec = &spec
 		m.SetSpec(&spec)
@@ -93,11 +105,13 @@ func (m *member) formatPaths() string {
 	for _, p := range m.Status().Paths {
 		parts = append(parts, fmt.Sprint(p.Path, map[bool]string{true: " public"}[p.Public], p.Nodes))
 	}
+
 	return strings.Join(parts, " ")
 }
 
 func (all members) awaitPaths(t testing.TB, want ...string) {
 	t.Helper()
+
 	for i, m := range all {
 		await(t, want[i], m.formatPaths)
 	}
@@ -105,6 +119,7 @@ func (all members) awaitPaths(t testing.TB, want ...string) {
 
 func await(t testing.TB, want string, get func() string) {
 	t.Helper()
+
 	for deadline := time.Now().Add(patience); !strings.Contains(get(), want); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("got %q, want %q", get(), want)
@@ -120,10 +135,13 @@ func connect(t testing.TB, from *networktest.Machine, d net.Dialer, client, to n
 	from.Do(func() { c, err = d.Dial("tcp", netip.AddrPortFrom(to, 80).String()) })
 	must(t, err)
 	t.Cleanup(func() { c.Close() })
+
 	if _, got, err := networktest.Answer(c, patience); err != nil || got != client.String() {
 		t.Fatalf("%s sees the client %s, want %s: %v", to, got, client, err)
 	}
+
 	exchange(t, c)
+
 	return c
 }
 
@@ -141,19 +159,24 @@ func exchange(t testing.TB, c net.Conn) {
 // checkTraffic connects from each app and each node to the apps of all other nodes.
 func (all members) checkTraffic(t *testing.T) {
 	t.Helper()
+
 	for _, from := range all {
 		for _, to := range all {
 			if from == to {
 				continue
 			}
+
 			connect(t, from.app, net.Dialer{}, from.ip, to.ip).Close()
+
 			tunnel := api.TunnelAddress(from.cfg.Subnet)
 			source := tunnel
 			if strings.Contains(from.formatPaths(), "direct["+to.Name) {
 				source = from.IP
 			}
+
 			connect(t, from.Machine, net.Dialer{}, source, to.ip).Close()
 			connect(t, from.Machine, net.Dialer{LocalAddr: &net.TCPAddr{IP: from.IP.AsSlice()}}, source, to.ip).Close()
+
 			if p := api.Deref(from.cfg.Spec).IPv6Prefix(); p.IsValid() {
 				connect(t, from.app, net.Dialer{}, api.EmbedIPv4(p, from.ip), api.EmbedIPv4(p, to.ip)).Close()
 				connect(t, from.Machine, net.Dialer{}, api.EmbedIPv4(p, tunnel), api.EmbedIPv4(p, to.ip)).Close()
@@ -167,9 +190,13 @@ func newRoutedMachines(t *testing.T, n int) []*networktest.Machine {
 	machines := networktest.New(t, n)
 	for i, m := range machines {
 		m.IP = netip.AddrFrom4([4]byte{198, 18, byte(i + 1), 2})
-		m.Hub.Shell(t, "ip link set %[1]s nomaster; ip address add %[2]s/24 dev %[1]s; echo 1 >/proc/sys/net/ipv4/ip_forward", m.Name, m.IP.Prev())
-		m.Shell(t, "ip -4 address flush dev eth0; ip address add %s/24 dev eth0; ip route add default via %s", m.IP, m.IP.Prev())
+		m.Hub.Shell(t,
+			"ip link set %[1]s nomaster; ip address add %[2]s/24 dev %[1]s; echo 1 >/proc/sys/net/ipv4/ip_forward",
+			m.Name, m.IP.Prev())
+		m.Shell(t, "ip -4 address flush dev eth0; ip address add %s/24 dev eth0; ip route add default via %s",
+			m.IP, m.IP.Prev())
 	}
+
 	return machines
 }
 
@@ -203,15 +230,19 @@ func TestSwitchDropsForeignAddresses(t *testing.T) {
 	const show = "ip route; ip -o link show " + vxlanLink
 	before := all[0].Shell(t, show)
 	all[0].restart(t)
+
 	if after := all[0].Shell(t, show); after != before {
 		t.Errorf("a restart has changed\n%sto\n%s", before, after)
 	}
+
 	exchange(t, c)
 
 	stop()
+
 	for _, m := range all {
 		m.Shell(t, "echo 2 >/proc/sys/net/ipv4/conf/all/rp_filter")
 	}
+
 	all[1].restart(t)
 	all.awaitPaths(t, "direct[m2]", "direct[m1]")
 	exchange(t, c)
@@ -222,7 +253,8 @@ func TestSwitchDropsForeignAddresses(t *testing.T) {
 func TestPublicAddresses(t *testing.T) {
 	t.Parallel()
 	machines := newRoutedMachines(t, 3)
-	machines[2].Shell(t, "ip address add 198.19.0.3/32 dev eth0; ip route replace default via 198.18.3.1 src 198.19.0.3")
+	machines[2].Shell(t,
+		"ip address add 198.19.0.3/32 dev eth0; ip route replace default via 198.18.3.1 src 198.19.0.3")
 	machines[0].Hub.Shell(t, `ip route add 198.19.0.3 dev m3; nft 'table ip cloud {
 		chain apart { type filter hook prerouting priority raw; ip daddr 198.18.3.2 drop; iifname m3 ip daddr 198.18.0.0/16 drop; }
 		chain in { type nat hook prerouting priority dstnat; dnat to ip daddr map { 198.19.0.1 : 198.18.1.2, 198.19.0.2 : 198.18.2.2 }; }
@@ -232,14 +264,17 @@ func TestPublicAddresses(t *testing.T) {
 	all.awaitPaths(t, "vxlan[m2] vxlan public[m3]", "vxlan[m1] vxlan public[m3]", "vxlan public[m1 m2]")
 	all.checkTraffic(t)
 	all.setSpec(t, api.NetworkSpec{Encrypt: new(true)})
-	all.awaitPaths(t, "wireguard[m2] wireguard public[m3]", "wireguard[m1] wireguard public[m3]", "wireguard public[m1 m2]")
+	all.awaitPaths(
+		t, "wireguard[m2] wireguard public[m3]", "wireguard[m1] wireguard public[m3]", "wireguard public[m1 m2]",
+	)
 	all.checkTraffic(t)
 }
 
 func TestEncryption(t *testing.T) {
 	t.Parallel()
 	all := startMembers(t, newRoutedMachines(t, 2))
-	a, b := all[0], all[1]
+	a := all[0]
+	b := all[1]
 	all.checkTraffic(t)
 	all.setSpec(t, api.NetworkSpec{Encrypt: new(true)})
 	hasPlainText := countPackets(t, a.Hub, fmt.Sprint("ip protocol != icmp th dport != ", api.WireGuardPort))
@@ -256,6 +291,7 @@ func TestEncryption(t *testing.T) {
 	sendUDP(t, a.app, b.ip, 80, []byte("secret"))
 	a.restart(t)
 	exchange(t, c)
+
 	if hasPlainText() {
 		t.Error("the router has seen packets that are not encrypted")
 	}
@@ -263,9 +299,11 @@ func TestEncryption(t *testing.T) {
 	hasArrived := countPackets(t, b.app, "udp dport 9")
 	all[:1].setSpec(t, api.NetworkSpec{})
 	sendUDP(t, a.app, b.ip, 9, nil)
+
 	if !hasPlainText() || hasArrived() {
 		t.Error("the node that still encrypts must get plain text and drop it")
 	}
+
 	all.setSpec(t, api.NetworkSpec{})
 	exchange(t, c)
 	all.checkTraffic(t)
@@ -277,12 +315,16 @@ func TestEncryption(t *testing.T) {
 
 func TestOnlyInnerConnectionsAreTracked(t *testing.T) {
 	t.Parallel()
+
 	all := startMembers(t, newRoutedMachines(t, 2))
 	for _, hook := range []string{"prerouting", "postrouting"} {
 		all[0].Shell(t, `nft 'table ip count { chain count_%[1]s { type filter hook %[1]s priority 0
-			udp dport %[2]d ct state != untracked counter; ip protocol tcp ct state untracked counter; }; }'`, hook, api.VXLANPort)
+			udp dport %[2]d ct state != untracked counter; ip protocol tcp ct state untracked counter; }; }'`, hook,
+			api.VXLANPort)
 	}
+
 	all.checkTraffic(t)
+
 	if got := all[0].Shell(t, "nft list table ip count"); strings.Count(got, "packets 0 ") != 4 {
 		t.Errorf("want no packets in\n%s", got)
 	}
@@ -290,14 +332,17 @@ func TestOnlyInnerConnectionsAreTracked(t *testing.T) {
 
 func TestTunnelFollowsMTUOfLink(t *testing.T) {
 	t.Parallel()
+
 	all := startMembers(t, newRoutedMachines(t, 2))
 	for _, m := range all {
 		m.Hub.Shell(t, "ip link set %s mtu 1350", m.Name)
 		m.Shell(t, "ip link set eth0 mtu 1350")
 		await(t, "mtu 1300", func() string { return m.Shell(t, "ip link show %s", vxlanLink) })
 	}
+
 	hasFragments := countPackets(t, all[0].Hub, "ip frag-off & 0x3fff != 0")
 	all.checkTraffic(t)
+
 	if hasFragments() {
 		t.Error("the router has seen fragments")
 	}
@@ -306,17 +351,24 @@ func TestTunnelFollowsMTUOfLink(t *testing.T) {
 // The router drops large packets in one direction, without ICMP.
 func TestTunnelFollowsMTUOfPath(t *testing.T) {
 	t.Parallel()
+
 	for path, want := range map[api.Path]string{api.PathVXLAN: "1350", api.PathWireGuard: "1320"} {
 		t.Run(string(path), func(t *testing.T) {
 			t.Parallel()
+
 			machines := newRoutedMachines(t, 2)
 			for _, m := range machines { // the router must see single packets
 				m.Shell(t, "ip link set eth0 gso_max_segs 1")
 			}
-			machines[0].Hub.Shell(t, `nft 'table ip vpn { chain c { type filter hook forward priority 0; iifname m1 ip length > 1400 drop; }; }'`)
+
+			machines[0].Hub.Shell(
+				t,
+				`nft 'table ip vpn { chain c { type filter hook forward priority 0; iifname m1 ip length > 1400 drop; }; }'`,
+			)
 			all := startMembers(t, machines)
 			all.setSpec(t, api.NetworkSpec{IPv6: "fd00:c1::/96", Encrypt: new(path == api.PathWireGuard)})
-			a, b := all[0], all[1]
+			a := all[0]
+			b := all[1]
 			routes := func() string { return a.Shell(t, "ip route; ip -6 route") }
 			await(t, "mtu lock "+want, routes)
 			all.checkTraffic(t)
@@ -324,6 +376,7 @@ func TestTunnelFollowsMTUOfPath(t *testing.T) {
 			b.stop() // so no probe can find the MTU again
 			before := routes()
 			a.restart(t)
+
 			if after := routes(); after != before || !strings.Contains(after, "mtu "+want) {
 				t.Errorf("want the MTU %s before and after a restart, got\n%sand\n%s", want, before, after)
 			}
@@ -349,62 +402,85 @@ func TestPortInUseIsReported(t *testing.T) {
 func TestSourceAddressesCannotBeForged(t *testing.T) {
 	t.Parallel()
 	machines := networktest.New(t, 3)
-	all, stranger := startMembers(t, machines[:2]), machines[2]
+	all := startMembers(t, machines[:2])
+	stranger := machines[2]
 	all.setSpec(t, api.NetworkSpec{IPv6: "fd00:c1::/96"})
-	a, b := all[0], all[1]
+	a := all[0]
+	b := all[1]
 	b.Shell(t, "nft flush ruleset")
 	await(t, a.IP.String(), func() string { return b.Shell(t, "nft list ruleset") })
 	a.Shell(t, `echo 0 >/proc/sys/net/ipv4/conf/all/rp_filter
 		nft 'table ip t { chain c { type nat hook postrouting priority srcnat; ip daddr != 10.244.0.0/16 masquerade; }; }'`)
 	victim := netip.MustParseAddr("10.244.1.77")
+
 	frame := newVXLANFrame(a.cfg.Subnet, b.cfg.Subnet, newUDPPacket(victim, b.ip, 9, nil))
 	hasArrived := countPackets(t, b.app, "udp dport 9")
-	for name, from := range map[string]*networktest.Machine{"a stranger": stranger, "a masqueraded pod": a.app, "a local pod": b.app} {
+	for name, from := range map[string]*networktest.Machine{
+		"a stranger":        stranger,
+		"a masqueraded pod": a.app,
+		"a local pod":       b.app,
+	} {
 		sendUDP(t, from, b.IP, api.VXLANPort, frame)
+
 		if hasArrived() {
 			t.Fatalf("the VXLAN packet of %s has arrived", name)
 		}
 	}
+
 	sendUDP(t, a.app, api.TunnelAddress(b.cfg.Subnet), api.VXLANPort, frame)
 	a.app.Shell(t, `ip address add %[1]s dev eth0; ip route replace default via 169.254.1.1 dev eth0 onlink src %[1]s
 		ip -6 address flush dev eth0 scope global; ip address add fd00:c1::%[1]s dev eth0 nodad`, victim)
 	sendUDP(t, a.app, b.ip, 9, nil)
 	sendUDP(t, a.app, netip.MustParseAddr("fd00:c1::"+b.ip.String()), 9, nil)
+
 	if hasArrived() {
 		t.Fatal("a packet with the address of another pod has arrived")
 	}
+
 	sendUDP(t, a.Machine, b.IP, api.VXLANPort, frame) // the frame itself is valid
 	await(t, "true", func() string { return fmt.Sprint(hasArrived()) })
 }
 
 func TestDualStack(t *testing.T) {
 	t.Parallel()
+
 	all := startMembers(t, networktest.New(t, 2))
 	a := all[0]
 	for _, spec := range []api.NetworkSpec{{IPv6: "fd00:c1::/96"}, {IPv6: "fd00:c2::/64", Encrypt: new(true)}} {
 		all.setSpec(t, spec)
 		all.checkTraffic(t)
 	}
+
 	prefix := a.cfg.Spec.IPv6Prefix()
 	pod, sandbox := a.pod(t, "new")
 	connect(t, pod, net.Dialer{}, api.EmbedIPv4(prefix, sandbox.IP), api.EmbedIPv4(prefix, a.ip))
-	_, err := a.Setup(t.Context(), "ipv4", SandboxSpec{Hostname: "ipv4", Sysctls: map[string]string{"net.ipv6.conf.all.disable_ipv6": "1"}})
+	_, err := a.Setup(t.Context(), "ipv4", SandboxSpec{
+		Hostname: "ipv4",
+		Sysctls:  map[string]string{"net.ipv6.conf.all.disable_ipv6": "1"},
+	})
 	must(t, err)
-	if got := a.Shell(t, "cd /proc/sys/net/ipv6/conf; cat eth0/accept_ra %s/accept_ra", hostLink("new")); got != "2\n0\n" {
+
+	got := a.Shell(t, "cd /proc/sys/net/ipv6/conf; cat eth0/accept_ra %s/accept_ra", hostLink("new"))
+	if got != "2\n0\n" {
 		t.Errorf("accept_ra of the uplink and of a pod's link is %q, want 2 and 0", got)
 	}
+
 	a.Shell(t, "(echo flush ruleset; nft list ruleset) | nft --check -f -")
 
 	a.stop()
 	have, err := a.ownRoutes()
 	must(t, err)
+
 	if _, add := planRoutes(have, a.mesh.routes); len(add) > 0 {
 		t.Errorf("the second plan adds %v", add)
 	}
+
 	a.cfg.Spec = &api.NetworkSpec{}
 	a.restart(t)
 	const show = "ip -6 address; ip -6 route"
-	if left := a.Shell(t, show) + a.app.Shell(t, show); strings.Contains(left, "fd00:") || strings.Contains(left, "via fe80") {
+
+	left := a.Shell(t, show) + a.app.Shell(t, show)
+	if strings.Contains(left, "fd00:") || strings.Contains(left, "via fe80") {
 		t.Errorf("IPv6 is still configured:\n%s", left)
 	}
 }
@@ -426,6 +502,7 @@ func BenchmarkAssert(b *testing.B) {
 	n := nodes(b, 1)[0]
 	n.SetNodes(newObjects(1000))
 	must(b, n.Assert())
+
 	for b.Loop() {
 		must(b, n.Assert())
 	}

@@ -104,56 +104,75 @@ func Open(cfg Config) (*Network, error) {
 	if !cfg.Gateway.IsValid() {
 		cfg.Gateway = DefaultGateway
 	}
+
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
+
 	if !cfg.Subnet.IsValid() || !cfg.Subnet.Addr().Is4() {
 		return nil, fmt.Errorf("subnet %s is not an IPv4 network", cfg.Subnet)
 	}
+
 	if !cfg.Pods.IsValid() {
 		cfg.Pods = cfg.Subnet
 	}
+
 	leases, err := openLeases(filepath.Join(cfg.DataDir, "addresses.json"), cfg.Subnet)
 	if err != nil {
 		return nil, err
 	}
+
 	n := &Network{
-		cfg: cfg, log: cfg.Log.Named("network"), leases: leases,
-		warned: map[netip.Prefix]bool{}, podIPv6: map[string]netip.Prefix{}, wake: make(chan struct{}, 1),
+		cfg:           cfg,
+		log:           cfg.Log.Named("network"),
+		leases:        leases,
+		warned:        map[netip.Prefix]bool{},
+		podIPv6:       map[string]netip.Prefix{},
+		wake:          make(chan struct{}, 1),
 		statusChanged: func() {},
 	}
 	n.spec.Store(cfg.Spec)
+
 	if n.ns, err = netns.Get(); err != nil {
 		return nil, fmt.Errorf("network namespace: %w", err)
 	}
+
 	if n.nl, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
 		n.ns.Close()
 		return nil, fmt.Errorf("netlink: %w", err)
 	}
+
 	if n.forward, err = os.OpenFile("/proc/sys/net/ipv4/ip_forward", os.O_RDWR, 0); err != nil {
 		n.Close()
 		return nil, err
 	}
+
 	if cfg.Nodes != nil {
 		n.SetNodes(cfg.Nodes)
 	}
+
 	if err := n.openProbe(); err != nil {
 		n.Close()
 		return nil, err
 	}
+
 	if err := n.removeOrphans(); err != nil {
 		n.Close()
 		return nil, err
 	}
+
 	if n.mesh, err = n.openMesh(); err != nil {
 		n.Close()
 		return nil, err
 	}
+
 	n.assertMesh() // the node starts without tunnels, too, and reports the Failure
+
 	if err := n.assertLocal(); err != nil {
 		n.Close()
 		return nil, err
 	}
+
 	return n, nil
 }
 
@@ -162,10 +181,13 @@ func (n *Network) Close() error {
 	if n.forward != nil {
 		n.forward.Close()
 	}
+
 	if n.mesh != nil {
 		n.mesh.close()
 	}
+
 	n.nl.Close()
+
 	return n.ns.Close()
 }
 
@@ -176,15 +198,19 @@ func (n *Network) removeOrphans() error {
 	if err != nil {
 		return err
 	}
+
 	for _, uid := range uids {
 		if _, ok := n.leases.Pods[uid]; ok {
 			continue
 		}
+
 		if err := unpin(n.dir(uid)); err != nil {
 			return err
 		}
+
 		n.log.Info("removed orphaned sandbox", "uid", uid)
 	}
+
 	return nil
 }
 
@@ -198,36 +224,51 @@ func (n *Network) Setup(ctx context.Context, uid string, spec SandboxSpec) (Sand
 	if uid == "" || uid != filepath.Base(uid) {
 		return Sandbox{}, fmt.Errorf("sandbox: %q is not a pod UID", uid)
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if err := ctx.Err(); err != nil {
 		return Sandbox{}, err
 	}
+
 	l, err := n.leases.acquire(uid, spec.Hostname, spec.HostNetwork)
 	if err != nil {
 		return Sandbox{}, fmt.Errorf("address of pod %s: %w", uid, err)
 	}
+
 	fresh := !isPinned(n.dir(uid))
 	network := netns.None()
 	if l.isHostNetwork() {
 		network = n.ns
 	}
+
 	if err := pin(n.dir(uid), l.Hostname, network, spec.Sysctls); err != nil {
 		return Sandbox{}, fmt.Errorf("sandbox of pod %s: %w", uid, err)
 	}
+
 	if !l.isHostNetwork() {
 		if err := n.connectPod(uid, l.IP); err != nil {
 			return Sandbox{}, fmt.Errorf("network of pod %s: %w", uid, err)
 		}
 	}
+
 	sb := n.sandbox(uid, l)
 	sb.Fresh = fresh
+
 	return sb, nil
 }
 
 func (n *Network) sandbox(uid string, l lease) Sandbox {
 	d := n.dir(uid)
-	return Sandbox{Net: filepath.Join(d, "net"), IPC: filepath.Join(d, "ipc"), UTS: filepath.Join(d, "uts"), Hostname: l.Hostname, IP: l.IP}
+
+	return Sandbox{
+		Net:      filepath.Join(d, "net"),
+		IPC:      filepath.Join(d, "ipc"),
+		UTS:      filepath.Join(d, "uts"),
+		Hostname: l.Hostname,
+		IP:       l.IP,
+	}
 }
 
 // Teardown removes the sandbox of a pod and releases its address. The pod's processes
@@ -236,21 +277,26 @@ func (n *Network) Teardown(_ context.Context, uid string) error {
 	if uid == "" || uid != filepath.Base(uid) {
 		return fmt.Errorf("sandbox: %q is not a pod UID", uid)
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.podIPv6, uid)
+
 	l, known := n.leases.Pods[uid]
 	if known && !l.isHostNetwork() {
 		if err := n.removePodRoute(l.IP); err != nil {
 			return fmt.Errorf("network of pod %s: %w", uid, err)
 		}
 	}
+
 	if err := unpin(n.dir(uid)); err != nil {
 		return fmt.Errorf("sandbox of pod %s: %w", uid, err)
 	}
+
 	if err := n.leases.release(uid); err != nil {
 		return fmt.Errorf("address of pod %s: %w", uid, err)
 	}
+
 	return nil
 }
 
@@ -259,12 +305,14 @@ func (n *Network) Teardown(_ context.Context, uid string) error {
 func (n *Network) Pods() map[string]netip.Addr {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	pods := make(map[string]netip.Addr, len(n.leases.Pods))
 	for uid, l := range n.leases.Pods {
 		if uid != ProbeUID {
 			pods[uid] = l.IP
 		}
 	}
+
 	return pods
 }
 
@@ -274,6 +322,7 @@ func (n *Network) SetNodes(nodes []*api.Node) {
 	for _, p := range problems {
 		n.log.Warn("no route to the pods of a node", "node", p.node, "problem", p.text)
 	}
+
 	if previous := n.peers.Swap(&peers); previous == nil || !slices.Equal(*previous, peers) {
 		n.requestAssert()
 	}

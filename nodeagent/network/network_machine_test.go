@@ -35,20 +35,31 @@ func nodes(t testing.TB, n int) []*node {
 	for i, m := range networktest.New(t, n) {
 		nd := newNode(t, m, i)
 		nd.open(t)
-		all, objects = append(all, nd), append(objects, newObject(m.Name, nd.cfg.Subnet.String(), m.IP.String()))
+		all = append(all, nd)
+		objects = append(objects, newObject(m.Name, nd.cfg.Subnet.String(), m.IP.String()))
 	}
+
 	for _, nd := range all {
 		nd.SetNodes(objects)
 		must(t, nd.Assert())
 	}
+
 	return all
 }
 
 func newNode(t testing.TB, m *networktest.Machine, i int) *node {
-	return &node{Machine: m, cfg: Config{
-		RunDir: t.TempDir(), DataDir: t.TempDir(), Node: m.Name, Address: m.IP, Pods: netip.MustParsePrefix("10.244.0.0/16"),
-		Subnet: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 244, byte(i + 1), 0}), 24), Services: netip.MustParsePrefix("10.96.0.0/16"),
-	}}
+	return &node{
+		Machine: m,
+		cfg: Config{
+			RunDir:   t.TempDir(),
+			DataDir:  t.TempDir(),
+			Node:     m.Name,
+			Address:  m.IP,
+			Pods:     netip.MustParsePrefix("10.244.0.0/16"),
+			Subnet:   netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 244, byte(i + 1), 0}), 24),
+			Services: netip.MustParsePrefix("10.96.0.0/16"),
+		},
+	}
 }
 
 func (n *node) open(t testing.TB) {
@@ -61,6 +72,7 @@ func (n *node) open(t testing.TB) {
 		for uid := range opened.Pods() {
 			opened.Teardown(t.Context(), uid)
 		}
+
 		opened.Teardown(t.Context(), ProbeUID)
 		opened.Close()
 	})
@@ -70,11 +82,13 @@ func (n *node) pod(t testing.TB, uid string) (*networktest.Machine, Sandbox) {
 	t.Helper()
 	s, err := n.Setup(t.Context(), uid, SandboxSpec{Hostname: uid})
 	must(t, err)
+
 	return networktest.At(t, s.Net), s
 }
 
 func must(t testing.TB, err error) {
 	t.Helper()
+
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,6 +99,7 @@ func reach(t *testing.T, from *networktest.Machine, fromIP, to netip.Addr, port 
 	t.Helper()
 	_, client, err := from.Ask("tcp", net.JoinHostPort(to.String(), port), answerTimeout)
 	must(t, err)
+
 	if client != fromIP.String() {
 		t.Fatalf("the pod sees %s instead of %s", client, fromIP)
 	}
@@ -101,6 +116,7 @@ func TestPodsReachEachOther(t *testing.T) {
 	reach(t, a, as.IP, cs.IP, "80") // across
 	reach(t, b, bs.IP, cs.IP, "80")
 	n[0].Serve(t, "node", 7000)
+
 	for _, p := range []*networktest.Machine{a, b} { // the gateway is the node, whoever asks
 		if name, _, err := p.Ask("tcp", "169.254.1.1:7000", answerTimeout); err != nil || name != "node" {
 			t.Fatalf("gateway: %q, %v", name, err)
@@ -116,6 +132,7 @@ func TestProbeFindsLostPackets(t *testing.T) {
 		addresses := []netip.Addr{n[1].ProbeAddress(), n[2].ProbeAddress()}
 		reached, err := n[0].Probe(t.Context(), addresses)
 		must(t, err)
+
 		for i, address := range addresses {
 			if reached[address] != want[i] {
 				t.Errorf("%s is reached: %v, want %v", address, reached[address], want[i])
@@ -127,6 +144,7 @@ func TestProbeFindsLostPackets(t *testing.T) {
 	probe(false, true)
 	must(t, n[1].Assert())
 	probe(true, true)
+
 	if pods := n[0].Pods(); len(pods) > 0 {
 		t.Errorf("the namespace for probes counts as a pod: %v", pods)
 	}
@@ -136,34 +154,46 @@ func TestSandboxIsWhatPodsShare(t *testing.T) {
 	n := nodes(t, 1)[0]
 	a, s := n.pod(t, "0a1b")
 	a.Do(func() {
-		for name, want := range map[string]string{"ping_group_range": "0\t2147483647", "ip_unprivileged_port_start": "0"} {
+		for name, want := range map[string]string{
+			"ping_group_range":           "0\t2147483647",
+			"ip_unprivileged_port_start": "0",
+		} {
 			if b, err := os.ReadFile("/proc/sys/net/ipv4/" + name); err != nil || strings.TrimSpace(string(b)) != want {
 				t.Errorf("%s is %q, %v: want %q", name, b, err, want)
 			}
 		}
 	})
+
 	for _, path := range []string{s.Net, s.IPC, s.UTS} {
 		var st unix.Statfs_t
 		if err := unix.Statfs(path, &st); err != nil || st.Type != unix.NSFS_MAGIC {
 			t.Errorf("%s is no namespace: %v", path, err)
 		}
 	}
+
 	again, err := n.Setup(t.Context(), "0a1b", SandboxSpec{Hostname: "0a1b"})
 	must(t, err)
+
 	if !s.Fresh || again.Fresh {
 		t.Errorf("fresh at first: %v, then: %v", s.Fresh, again.Fresh)
 	}
-	if again.Fresh = true; again != s {
+
+	again.Fresh = true
+	if again != s {
 		t.Errorf("a second Setup gave %+v instead of %+v", again, s)
 	}
+
 	must(t, n.Teardown(t.Context(), "0a1b"))
 	must(t, n.Teardown(t.Context(), "0a1b"))
+
 	if _, err := os.Stat(filepath.Dir(s.Net)); !os.IsNotExist(err) {
 		t.Errorf("the sandbox is still there: %v", err)
 	}
+
 	if _, next := n.pod(t, "other"); next.IP == s.IP {
 		t.Errorf("address %s was handed out again at once", s.IP)
 	}
+
 	if _, err := n.Setup(t.Context(), "../evil", SandboxSpec{Hostname: "x"}); err == nil {
 		t.Error("a UID with a path in it was accepted")
 	}
@@ -180,21 +210,28 @@ func TestRestartAdoptsPods(t *testing.T) {
 
 	n.Close()
 	n.open(t)
+
 	if _, err := os.Stat(orphan); !os.IsNotExist(err) {
 		t.Errorf("the orphan is still there: %v", err)
 	}
+
 	if got := n.Pods(); len(got) != 2 || got["a"] != as.IP || got["b"] != bs.IP {
 		t.Fatalf("pods after the restart: %v", got)
 	}
+
 	reach(t, a, as.IP, bs.IP, "80")
 	hops, err := n.ownRoutes()
 	must(t, err)
+
 	if !slices.Contains(hops, route{dst: netip.MustParsePrefix("10.244.2.0/24"), via: two[1].IP}) {
 		t.Errorf("the way to the other node is gone before the nodes are known: %v", hops)
 	}
+
 	n.SetNodes(nil)
 	must(t, n.Assert())
-	if hops, err = n.ownRoutes(); err != nil || slices.ContainsFunc(hops, func(h route) bool { return h.via.IsValid() }) {
+
+	hops, err = n.ownRoutes()
+	if err != nil || slices.ContainsFunc(hops, func(h route) bool { return h.via.IsValid() }) {
 		t.Errorf("the route to a removed node still exists: %v, %v", hops, err)
 	}
 }
@@ -207,6 +244,7 @@ func TestRebootKeepsAddress(t *testing.T) {
 	n.open(t)
 	again, err := n.Setup(t.Context(), "a", SandboxSpec{Hostname: "a"})
 	must(t, err)
+
 	if again.IP != s.IP {
 		t.Errorf("after the reboot the pod has %s instead of %s", again.IP, s.IP)
 	}
@@ -216,6 +254,7 @@ func TestRebootKeepsAddress(t *testing.T) {
 // and the node's stay the same. A parameter that the kernel refuses is named.
 func TestSysctls(t *testing.T) {
 	n := nodes(t, 1)[0]
+
 	read := func(net, ipc, name string) (value string) {
 		t.Helper()
 		done := make(chan error, 1)
@@ -228,33 +267,46 @@ func TestSysctls(t *testing.T) {
 						return err
 					}
 					defer f.Close()
+
 					if err := unix.Setns(int(f.Fd()), kind); err != nil {
 						return err
 					}
 				}
+
 				b, err := os.ReadFile("/proc/sys/" + strings.ReplaceAll(name, ".", "/"))
 				value = strings.TrimSpace(string(b))
+
 				return err
 			}()
 		}()
 		must(t, <-done)
+
 		return value
 	}
-	want := map[string]string{"net.core.somaxconn": "1234", "kernel.shm_rmid_forced": "1", "kernel.msgmax": "12345", "net.ipv4.ip_unprivileged_port_start": "500"}
+	want := map[string]string{
+		"net.core.somaxconn":                  "1234",
+		"kernel.shm_rmid_forced":              "1",
+		"kernel.msgmax":                       "12345",
+		"net.ipv4.ip_unprivileged_port_start": "500",
+	}
 	before := read("/proc/self/ns/net", "/proc/self/ns/ipc", "kernel.msgmax")
 	for range 2 {
 		s, err := n.Setup(t.Context(), "a", SandboxSpec{Hostname: "a", Sysctls: want})
 		must(t, err)
+
 		for name, value := range want {
 			if got := read(s.Net, s.IPC, name); got != value {
 				t.Errorf("%s is %s, want %s", name, got, value)
 			}
 		}
+
 		must(t, unpin(n.dir("a"))) // what a reboot does to namespaces
 	}
+
 	if after := read("/proc/self/ns/net", "/proc/self/ns/ipc", "kernel.msgmax"); after != before {
 		t.Errorf("kernel.msgmax of the node changed from %s to %s", before, after)
 	}
+
 	for name, value := range map[string]string{"net.core.somaxconn": "many", "net.no.such": "1"} {
 		_, err := n.Setup(t.Context(), "b", SandboxSpec{Hostname: "b", Sysctls: map[string]string{name: value}})
 		if refused, ok := errors.AsType[*SysctlError](err); !ok || refused.Name != name || isPinned(n.dir("b")) {
@@ -272,21 +324,25 @@ func TestFlushIsRepaired(t *testing.T) {
 	c, cs := n[1].pod(t, "c")
 	c.Serve(t, "c", 80)
 	a.Serve(t, "a", 81)
+
 	for _, nd := range n {
 		done := make(chan struct{})
 		go func() { nd.Run(t.Context()); close(done) }()
 		t.Cleanup(func() { <-done })
 	}
+
 	h := n[0].Netlink(t)
 	link := func(name string) netlink.Link {
 		l, err := h.LinkByName(name)
 		must(t, err)
+
 		return l
 	}
 	for what, breakIt := range map[string]func(){
 		"routes": func() {
 			list, err := h.RouteList(nil, netlink.FAMILY_V4)
 			must(t, err)
+
 			for _, r := range list {
 				if r.Protocol == protocol {
 					must(t, h.RouteDel(&r))
@@ -298,13 +354,16 @@ func TestFlushIsRepaired(t *testing.T) {
 		"gateway": func() { must(t, h.AddrDel(link("lo"), &netlink.Addr{IPNet: ipNet(hostPrefix(DefaultGateway))})) },
 	} {
 		breakIt()
+
 		begun := time.Now()
 		for n[0].whole(t, map[string]netip.Addr{"a": as.IP, "b": bs.IP}) != "" {
 			if time.Since(begun) > 5*time.Second {
 				t.Fatalf("%s: not repaired: %s", what, n[0].whole(t, map[string]netip.Addr{"a": as.IP, "b": bs.IP}))
 			}
+
 			time.Sleep(5 * time.Millisecond)
 		}
+
 		reach(t, a, as.IP, cs.IP, "80")
 		t.Logf("%s: repaired after %s", what, time.Since(begun).Round(time.Millisecond))
 	}
@@ -317,26 +376,32 @@ func (n *node) whole(t *testing.T, pods map[string]netip.Addr) string {
 	must(t, err)
 	addrs, err := h.AddrList(lo, netlink.FAMILY_V4)
 	must(t, err)
+
 	gateway := false
 	for _, a := range addrs {
 		gateway = gateway || a.IP.Equal(DefaultGateway.AsSlice())
 	}
+
 	if !gateway {
 		return "gateway"
 	}
+
 	n.mu.Lock()
 	hops, err := n.ownRoutes()
 	n.mu.Unlock()
 	must(t, err)
+
 	if want := len(pods) + 4; len(hops) != want { // services, the other node, the blackhole, the namespace for probes
 		return "routes"
 	}
+
 	for uid := range pods {
 		l, err := h.LinkByName(hostLink(uid))
 		if err != nil || l.Attrs().Flags&net.FlagUp == 0 {
 			return "link of " + uid
 		}
 	}
+
 	return ""
 }
 
@@ -355,9 +420,11 @@ func BenchmarkSetup(b *testing.B) {
 	for b.Loop() {
 		uid := string(rune('a'+i%26)) + "-bench"
 		i++
+
 		if _, err := n.Setup(b.Context(), uid, SandboxSpec{Hostname: uid}); err != nil {
 			b.Fatal(err)
 		}
+
 		if err := n.Teardown(b.Context(), uid); err != nil {
 			b.Fatal(err)
 		}
@@ -370,26 +437,34 @@ func TestHostNetwork(t *testing.T) {
 	n := nodes(t, 1)[0]
 	s, err := n.Setup(t.Context(), "h", SandboxSpec{Hostname: "h", HostNetwork: true})
 	must(t, err)
+
 	for range 2 {
 		ns, err := netns.GetFromPath(s.Net)
 		must(t, err)
+
 		if !ns.Equal(n.ns) || s.IP.IsValid() {
 			t.Errorf("not the node's network: %+v", s)
 		}
+
 		ns.Close()
 		must(t, n.Assert())
+
 		if _, err := n.nl.LinkByName(hostLink("h")); !notFound(err) {
 			t.Errorf("it has a link: %v", err)
 		}
+
 		must(t, n.Network.Close())
 		n.open(t)
 		again, err := n.Setup(t.Context(), "h", SandboxSpec{Hostname: "h", HostNetwork: true})
 		must(t, err)
+
 		if again.Fresh || again.Net != s.Net {
 			t.Errorf("after a restart: %+v", again)
 		}
 	}
+
 	must(t, n.Teardown(t.Context(), "h"))
+
 	if _, err := os.Stat(s.Net); !os.IsNotExist(err) || len(n.Pods()) > 0 {
 		t.Errorf("something is left: %v", err)
 	}

@@ -38,12 +38,14 @@ func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, 
 	nodes = slices.SortedFunc(slices.Values(nodes), func(a, b *api.Node) int {
 		return cmp.Or(a.Meta.CreatedAt.Compare(b.Meta.CreatedAt), cmp.Compare(a.Meta.Name, b.Meta.Name))
 	})
-	subnets, keys := map[netip.Prefix]bool{}, map[wgtypes.Key]bool{}
+	subnets := map[netip.Prefix]bool{}
+	keys := map[wgtypes.Key]bool{}
 	for _, node := range nodes {
 		subnet := cmp.Or(node.Effective.Subnet, node.Spec.Subnet)
 		if node.Meta.Name == self || subnet == "" || node.Status.Address == "" {
 			continue // this node, or one that has not reported its status yet
 		}
+
 		p, err := parsePeer(node, subnet)
 		switch {
 		case err != nil:
@@ -51,30 +53,43 @@ func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, 
 		case subnets[p.Subnet] || p.Subnet.Overlaps(own):
 			problems = append(problems, problem{p.name, fmt.Sprintf("subnet %s belongs to another node", p.Subnet)})
 		case p.hasTunnels() && keys[p.key]:
-			problems = append(problems, problem{p.name, "its WireGuard key belongs to another node: delete network/" + keyFile + " in its data directory, and restart nodeagent"})
+			problems = append(problems, problem{
+				p.name,
+				"its WireGuard key belongs to another node: delete network/" + keyFile +
+					" in its data directory, and restart nodeagent",
+			})
 		default:
-			peers, subnets[p.Subnet], keys[p.key] = append(peers, p), true, true
+			peers = append(peers, p)
+			subnets[p.Subnet] = true
+			keys[p.key] = true
 		}
 	}
+
 	return peers, problems
 }
 
 func parsePeer(node *api.Node, subnet string) (p peer, err error) {
 	st := &node.Status
-	p.name, p.isEncrypted = node.Meta.Name, st.Network.Encrypted
+
+	p.name = node.Meta.Name
+	p.isEncrypted = st.Network.Encrypted
 	if p.Subnet, err = netip.ParsePrefix(subnet); err != nil || !p.Subnet.Addr().Is4() {
 		return p, fmt.Errorf("subnet must be an IPv4 network, got %q", subnet)
 	}
+
 	p.Subnet = p.Subnet.Masked()
 	if p.Address, err = parseHost(st.Address); err != nil {
 		return p, fmt.Errorf("address must be an IPv4 address, got %q", st.Address)
 	}
+
 	if public, err := parseHost(st.PublicAddress); err == nil && public != p.Address {
 		p.Public = public
 	}
+
 	if key, err := wgtypes.ParseKey(st.Network.PublicKey); err == nil {
 		p.key = key
 	}
+
 	return p, nil
 }
 
@@ -83,10 +98,12 @@ func parseHost(s string) (netip.Addr, error) {
 	if ap, err := netip.ParseAddrPort(s); err == nil {
 		s = ap.Addr().String()
 	}
+
 	a, err := netip.ParseAddr(s)
 	if err == nil && (!a.Is4() || a.IsUnspecified() || a.IsMulticast()) {
 		err = errors.New("not the IPv4 address of a machine")
 	}
+
 	return a, err
 }
 
@@ -102,6 +119,7 @@ func planSettings(spec *api.NetworkSpec, peers []peer) settings {
 	if spec == nil {
 		return settings{isEncrypted: slices.ContainsFunc(peers, func(p peer) bool { return p.isEncrypted })}
 	}
+
 	return settings{api.Deref(spec.Encrypt), spec.IPv6Prefix()}
 }
 
@@ -110,6 +128,7 @@ func (s settings) dualStack(p netip.Prefix) []netip.Prefix {
 	if !s.ipv6.IsValid() {
 		return []netip.Prefix{p.Masked()}
 	}
+
 	return []netip.Prefix{p.Masked(), s.toIPv6(p)}
 }
 
@@ -127,6 +146,7 @@ func planPath(p peer, probed pathprobe.Candidate, s settings) (api.Path, netip.A
 	case !p.hasTunnels() || probed == pathprobe.Direct:
 		return api.PathDirect, p.Address
 	}
+
 	return api.PathVXLAN, p.Endpoint(probed)
 }
 
@@ -141,6 +161,7 @@ func planPeerRoutes(p peer, s settings, links tunnelLinks) (routes []route) {
 		if mtu != 0 && dst.Addr().Is6() {
 			mtu = max(mtu, minMTU)
 		}
+
 		switch {
 		case p.path == api.PathWireGuard && links.wireguard == 0:
 			routes = append(routes, blackholeRoute(dst))
@@ -152,6 +173,7 @@ func planPeerRoutes(p peer, s settings, links tunnelLinks) (routes []route) {
 			routes = append(routes, route{dst: dst, via: vxlanNextHop(p.Subnet, dst), link: links.vxlan, mtu: mtu})
 		}
 	}
+
 	return routes
 }
 
@@ -170,5 +192,6 @@ func summarizePaths(peers []peer) (paths []api.NodePath) {
 			paths[i].More = true
 		}
 	}
+
 	return paths
 }

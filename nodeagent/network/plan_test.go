@@ -22,23 +22,30 @@ import (
 func TestAddresses(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		subnet := netip.MustParsePrefix("10.244.3.8/29") // .9 to .14
-		used, last := map[netip.Addr]bool{}, netip.Addr{}
+		used := map[netip.Addr]bool{}
+		last := netip.Addr{}
 		for range 40 {
-			if ips := slices.SortedFunc(maps.Keys(used), netip.Addr.Compare); len(ips) > 0 && rapid.Bool().Draw(t, "free") {
+			ips := slices.SortedFunc(maps.Keys(used), netip.Addr.Compare)
+			if len(ips) > 0 && rapid.Bool().Draw(t, "free") {
 				delete(used, rapid.SampledFrom(ips).Draw(t, "ip"))
 				continue
 			}
+
 			got, ok := nextAddress(subnet, last, used)
 			if ok != (len(used) < 6) {
 				t.Fatalf("got %s, %v while %v are in use", got, ok, used)
 			}
+
 			if !ok {
 				continue
 			}
+
 			if used[got] || !subnet.Contains(got.Prev()) || !subnet.Contains(got.Next()) {
 				t.Fatalf("got %s while %v are in use", got, used)
 			}
-			used[got], last = true, got
+
+			used[got] = true
+			last = got
 		}
 	})
 }
@@ -53,24 +60,32 @@ func TestAddressesAreKept(t *testing.T) {
 	must(t, l.release("b"))
 	again, err := openLeases(l.path, l.subnet)
 	must(t, err)
+
 	if len(again.Pods) != 1 || again.Pods["a"] != a || again.Last != l.Last {
 		t.Errorf("read back %+v: want %+v", again, l)
 	}
+
 	if got, err := again.acquire("a", "other", false); err != nil || got != a {
 		t.Errorf("%+v, %v: want %+v", got, err, a)
 	}
 }
 
 func TestFreedAddressIsLast(t *testing.T) {
-	l := &leases{Pods: map[string]lease{}, subnet: netip.MustParsePrefix("10.244.3.0/29"), path: filepath.Join(t.TempDir(), "a.json")}
+	l := &leases{
+		Pods:   map[string]lease{},
+		subnet: netip.MustParsePrefix("10.244.3.0/29"),
+		path:   filepath.Join(t.TempDir(), "a.json"),
+	}
 	first, err := l.acquire("a", "a", false)
 	must(t, err)
 	must(t, l.release("a"))
+
 	for _, uid := range []string{"b", "c", "d", "e", "f"} {
 		if got, err := l.acquire(uid, uid, false); err != nil || got.IP == first.IP {
 			t.Fatalf("%s, %v before the circle was full", got.IP, err)
 		}
 	}
+
 	if got, err := l.acquire("g", "g", false); err != nil || got.IP != first.IP {
 		t.Fatalf("%s, %v: want %s", got.IP, err, first.IP)
 	}
@@ -78,17 +93,23 @@ func TestFreedAddressIsLast(t *testing.T) {
 
 func newObject(name, subnet, address string) *api.Node {
 	n := &api.Node{}
-	n.Meta.Name, n.Effective.Subnet, n.Status.Address = name, subnet, address
+	n.Meta.Name = name
+	n.Effective.Subnet = subnet
+	n.Status.Address = address
+
 	return n
 }
 
 // newObjects returns nodes with tunnels, the oldest first.
 func newObjects(count int) (all []*api.Node) {
 	for i := range count {
-		n := newObject(fmt.Sprint("w", i), fmt.Sprintf("10.%d.%d.0/24", i/256, i%256), fmt.Sprintf("198.18.%d.%d", i/256, i%256))
-		n.Meta.CreatedAt, n.Status.Network.PublicKey = time.Unix(int64(i), 0), wgtypes.Key{1, byte(i / 256), byte(i)}.String()
+		n := newObject(fmt.Sprint("w", i), fmt.Sprintf("10.%d.%d.0/24", i/256, i%256),
+			fmt.Sprintf("198.18.%d.%d", i/256, i%256))
+		n.Meta.CreatedAt = time.Unix(int64(i), 0)
+		n.Status.Network.PublicKey = wgtypes.Key{1, byte(i / 256), byte(i)}.String()
 		all = append(all, n)
 	}
+
 	return all
 }
 
@@ -105,6 +126,7 @@ func TestEncryptionHasNoFallback(t *testing.T) {
 	all := newObjects(3)
 	all[0].Status.Network.Encrypted = true
 	all[1].Status.Network, all[2].Status.Network = api.NodeNetwork{}, all[0].Status.Network
+
 	peers, _ := planPeers("", netip.Prefix{}, all)
 	s := planSettings(nil, peers)
 	var routes []route
@@ -113,6 +135,7 @@ func TestEncryptionHasNoFallback(t *testing.T) {
 		p.path, p.endpoint = planPath(p, pathprobe.Direct, s)
 		routes = append(routes, planPeerRoutes(p, s, tunnelLinks{vxlan: 1})...)
 	}
+
 	if got, want := fmt.Sprint(routes), "[10.0.0.0/24 blackhole]"; got != want {
 		t.Errorf("routes without a WireGuard link: %s, want %s", got, want)
 	}
@@ -131,10 +154,12 @@ func TestPlanPeers(t *testing.T) {
 	if len(peers) != 1 || peers[0].Subnet.String() != "10.244.2.0/24" || peers[0].Address.String() != "192.0.2.2" {
 		t.Errorf("peers: %v", peers)
 	}
+
 	var who []string
 	for _, p := range problems {
 		who = append(who, p.node)
 	}
+
 	if !slices.Equal(who, []string{"w5", "w6", "w7"}) {
 		t.Errorf("problems: %v", problems)
 	}
@@ -145,31 +170,42 @@ func TestPlanRoutesConverges(t *testing.T) {
 	hops := rapid.SliceOfDistinct(rapid.Custom(func(t *rapid.T) route {
 		ip := netip.AddrFrom4([4]byte{10, 244, byte(rapid.IntRange(0, 5).Draw(t, "dst")), 0})
 		if rapid.Bool().Draw(t, "via") {
-			return route{dst: netip.PrefixFrom(ip, 24), via: netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(1, 3).Draw(t, "gw"))})}
+			return route{
+				dst: netip.PrefixFrom(ip, 24),
+				via: netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(1, 3).Draw(t, "gw"))}),
+			}
 		}
+
 		return route{dst: netip.PrefixFrom(ip, 24), link: rapid.IntRange(1, 3).Draw(t, "link")}
 	}), func(h route) netip.Prefix { return h.dst })
 	rapid.Check(t, func(t *rapid.T) {
-		have, want := hops.Draw(t, "have"), hops.Draw(t, "want")
+		have := hops.Draw(t, "have")
+		want := hops.Draw(t, "want")
+
 		remove, add := planRoutes(have, want)
 		table := map[netip.Prefix]route{}
 		for _, h := range have {
 			table[h.dst] = h
 		}
+
 		for _, h := range remove {
 			delete(table, h.dst)
 		}
+
 		for _, h := range add {
 			table[h.dst] = h
 		}
+
 		if len(table) != len(want) {
 			t.Fatalf("%v: want %v", table, want)
 		}
+
 		for _, h := range want {
 			if table[h.dst] != h {
 				t.Fatalf("%v: want %v", table, want)
 			}
 		}
+
 		if remove, add := planRoutes(want, want); len(remove)+len(add) > 0 {
 			t.Fatalf("not idempotent: %v %v", remove, add)
 		}

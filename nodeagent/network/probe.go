@@ -41,6 +41,7 @@ func (n *Network) openProbe() error {
 	if err := pin(n.dir(ProbeUID), ProbeUID, netns.None(), nil); err != nil {
 		return fmt.Errorf("network namespace for probes: %w", err)
 	}
+
 	return nil
 }
 
@@ -52,6 +53,7 @@ func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.
 		return nil, fmt.Errorf("network namespace for probes: %w", err)
 	}
 	defer ns.Close()
+
 	type result struct {
 		address netip.Addr
 		reached bool
@@ -62,18 +64,23 @@ func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.
 		go func() {
 			r := result{address: address}
 			r.err = runInNamespace(ns, func() error {
-				r.reached = slices.ContainsFunc(probePorts, func(port int) bool { return isReachable(ctx, address, port) })
+				r.reached = slices.ContainsFunc(probePorts, func(port int) bool {
+					return isReachable(ctx, address, port)
+				})
+
 				return nil
 			})
 			results <- r
 		}()
 	}
+
 	reached := make(map[netip.Addr]bool, len(addresses))
 	for range addresses {
 		r := <-results
 		err = errors.Join(err, r.err)
 		reached[r.address] = r.reached
 	}
+
 	return reached, errors.Join(err, ctx.Err())
 }
 
@@ -81,10 +88,12 @@ func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.
 func isReachable(ctx context.Context, address netip.Addr, port int) bool {
 	ctx, cancel := context.WithTimeout(ctx, probePortTimeout)
 	defer cancel()
+
 	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp4", net.JoinHostPort(address.String(), strconv.Itoa(port)))
 	if err == nil {
 		conn.Close()
 		return true
 	}
+
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET)
 }

@@ -41,10 +41,12 @@ func openProbeSocket(namespace string, subnet netip.Prefix) (*probeSocket, error
 		return nil, err
 	}
 	defer ns.Close()
+
 	s := &probeSocket{subnet: subnet.Masked()}
 	if s.out, err = net.ListenIP("ip4:255", nil); err != nil { // IPPROTO_RAW: packets include their IP header
 		return nil, err
 	}
+
 	err = errors.Join(
 		// Packets to dead peers stay in the buffer until ARP gives up.
 		s.out.SetWriteBuffer(4<<20),
@@ -60,6 +62,7 @@ func openProbeSocket(namespace string, subnet netip.Prefix) (*probeSocket, error
 		s.out.Close()
 		return nil, err
 	}
+
 	return s, nil
 }
 
@@ -72,8 +75,10 @@ func (s *probeSocket) close() {
 func (s *probeSocket) send(to pathprobe.Peer, c pathprobe.Candidate, message []byte) error {
 	packet := newUDPPacket(s.subnet.Addr(), to.Subnet.Addr(), pathProbePort, message)
 	if c != pathprobe.Direct {
-		packet = newUDPPacket(api.Deref(s.source.Load()), to.Endpoint(c), api.VXLANPort, newVXLANFrame(s.subnet, to.Subnet, packet))
+		packet = newUDPPacket(api.Deref(s.source.Load()), to.Endpoint(c), api.VXLANPort,
+			newVXLANFrame(s.subnet, to.Subnet, packet))
 	}
+
 	return s.write(to.Endpoint(c), packet)
 }
 
@@ -93,15 +98,18 @@ func (s *probeSocket) control(f func(fd int) error) error {
 	if err != nil {
 		return err
 	}
+
 	if err := raw.Control(func(fd uintptr) { err = f(int(fd)) }); err != nil {
 		return err
 	}
+
 	return err
 }
 
 // receive calls handle with each message until ctx ends.
 func (s *probeSocket) receive(ctx context.Context, handle func(from netip.Addr, message []byte)) {
 	defer context.AfterFunc(ctx, func() { s.in.SetReadDeadline(time.Unix(1, 0)) })()
+
 	for buf := make([]byte, 64); ; {
 		switch n, from, err := s.in.ReadFromUDPAddrPort(buf); {
 		case err == nil:
@@ -115,25 +123,32 @@ func (s *probeSocket) receive(ctx context.Context, handle func(from netip.Addr, 
 // newVXLANFrame adds the headers of VXLAN (RFC 7348) and Ethernet to an IPv4 packet.
 func newVXLANFrame(from, to netip.Prefix, packet []byte) []byte {
 	header := []byte{0: 0x08, 6: vxlanID, 7: 0}
-	return slices.Concat(header, []byte(vxlanMAC(to)), []byte(vxlanMAC(from)), binary.BigEndian.AppendUint16(nil, unix.ETH_P_IP), packet)
+
+	return slices.Concat(
+		header, []byte(vxlanMAC(to)), []byte(vxlanMAC(from)), binary.BigEndian.AppendUint16(nil, unix.ETH_P_IP), packet,
+	)
 }
 
 // newUDPPacket adds the headers of IPv4 (RFC 791) and UDP to a payload.
 func newUDPPacket(from, to netip.Addr, port uint16, payload []byte) []byte {
 	const ipSize, udpSize, ttl = 20, 8, 64
 	b := append(make([]byte, ipSize+udpSize), payload...)
-	ip, udp := b[:ipSize], b[ipSize:]
+	ip := b[:ipSize]
+	udp := b[ipSize:]
 	ip[0], ip[8], ip[9] = 4<<4|ipSize/4, ttl, unix.IPPROTO_UDP
 	binary.BigEndian.PutUint16(ip[2:], uint16(len(b)))
 	copy(ip[12:], from.AsSlice())
 	copy(ip[16:], to.AsSlice())
+
 	sum := 0
 	for word := range slices.Chunk(ip, 2) {
 		sum += int(binary.BigEndian.Uint16(word))
 	}
+
 	binary.BigEndian.PutUint16(ip[10:], ^uint16(sum%0xffff))
 	binary.BigEndian.PutUint16(udp[0:], probeSourcePort)
 	binary.BigEndian.PutUint16(udp[2:], port)
 	binary.BigEndian.PutUint16(udp[4:], uint16(len(udp)))
+
 	return b
 }

@@ -32,54 +32,67 @@ func (r route) String() string {
 	if r.via.IsValid() {
 		return fmt.Sprintf("%s via %s", r.dst, r.via)
 	}
+
 	if r.link == 0 {
 		return fmt.Sprintf("%s blackhole", r.dst)
 	}
+
 	return fmt.Sprintf("%s dev %d", r.dst, r.link)
 }
 
 // planRoutes returns the routes to remove and to add to get from have to want.
 func planRoutes(have, want []route) (remove, add []route) {
-	exists, isWanted := map[route]bool{}, map[netip.Prefix]bool{}
+	exists := map[route]bool{}
+
+	isWanted := map[netip.Prefix]bool{}
 	for _, w := range want {
 		isWanted[w.dst] = true
 	}
+
 	for _, h := range have {
 		exists[h] = true
 		if !isWanted[h.dst] {
 			remove = append(remove, h)
 		}
 	}
+
 	for _, w := range want {
 		if !exists[w] {
 			add = append(add, w) // replaces another route to the same destination
 		}
 	}
+
 	return remove, add
 }
 
 // ownRoutes returns the kernel's routes that belong to this package.
 func (n *Network) ownRoutes() ([]route, error) {
 	filter := &netlink.Route{Table: unix.RT_TABLE_MAIN, Protocol: protocol}
+
 	list, err := n.nl.RouteListFiltered(netlink.FAMILY_ALL, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
 	if err != nil {
 		return nil, fmt.Errorf("list routes: %w", err)
 	}
+
 	var routes []route
 	for _, r := range list {
 		if r.Dst == nil {
 			continue
 		}
+
 		bits, _ := r.Dst.Mask.Size()
 		h := route{dst: netip.PrefixFrom(addrOf(r.Dst.IP), bits), via: addrOf(r.Gw), link: r.LinkIndex, mtu: r.MTU}
 		if h.via.Is4() && r.Flags&unix.RTNH_F_ONLINK == 0 {
 			h.link = 0
 		}
+
 		if r.Type == unix.RTN_BLACKHOLE {
 			h.link = 0
 		}
+
 		routes = append(routes, h)
 	}
+
 	return routes, nil
 }
 
@@ -98,9 +111,11 @@ func (n *Network) replaceRoute(h route) error {
 	default:
 		r.Scope = netlink.SCOPE_LINK
 	}
+
 	if err := n.nl.RouteReplace(r); err != nil {
 		return fmt.Errorf("route %s: %w", h, err)
 	}
+
 	return nil
 }
 
@@ -111,13 +126,20 @@ func (n *Network) removePodRoute(ip netip.Addr) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
 func (n *Network) removeRoute(h route) error {
-	err := n.nl.RouteDel(&netlink.Route{Dst: ipNet(h.dst), Protocol: protocol, Table: unix.RT_TABLE_MAIN, Scope: netlink.SCOPE_NOWHERE})
+	err := n.nl.RouteDel(&netlink.Route{
+		Dst:      ipNet(h.dst),
+		Protocol: protocol,
+		Table:    unix.RT_TABLE_MAIN,
+		Scope:    netlink.SCOPE_NOWHERE,
+	})
 	if err != nil && !notFound(err) {
 		return fmt.Errorf("remove route %s: %w", h, err)
 	}
+
 	return nil
 }

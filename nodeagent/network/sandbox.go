@@ -26,24 +26,30 @@ func pin(dir, hostname string, network netns.NsHandle, sysctls map[string]string
 	if isPinned(dir) {
 		return nil
 	}
+
 	if err := unpin(dir); err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		return err
 	}
+
 	for _, kind := range namespaces {
 		f, err := os.OpenFile(filepath.Join(dir, kind), os.O_CREATE|os.O_RDONLY, 0o444)
 		if err != nil {
 			return err
 		}
+
 		f.Close()
 	}
+
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread ends with the goroutine
 		done <- unshare(dir, hostname, network, sysctls)
 	}()
+
 	return <-done
 }
 
@@ -57,32 +63,41 @@ func unshare(dir, hostname string, network netns.NsHandle, sysctls map[string]st
 	} else {
 		kinds |= unix.CLONE_NEWNET
 	}
+
 	if err := unix.Unshare(kinds); err != nil {
 		return fmt.Errorf("unshare: %w", err)
 	}
+
 	if err := unix.Sethostname([]byte(hostname)); err != nil {
 		return fmt.Errorf("hostname %q: %w", hostname, err)
 	}
+
 	// Containers may ping and listen on port 80 without CAP_NET_RAW and
 	// CAP_NET_BIND_SERVICE, because the namespace belongs to the pod.
 	if !network.IsOpen() { // otherwise the namespace belongs to the node
-		for name, value := range map[string]string{"ping_group_range": "0 2147483647", "ip_unprivileged_port_start": "0"} {
+		for name, value := range map[string]string{
+			"ping_group_range":           "0 2147483647",
+			"ip_unprivileged_port_start": "0",
+		} {
 			if err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0); err != nil {
 				return err
 			}
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(sysctls)) {
 		if err := setSysctl(name, sysctls[name]); err != nil {
 			return err
 		}
 	}
+
 	for _, kind := range namespaces {
 		src := fmt.Sprintf("/proc/thread-self/ns/%s", kind)
 		if err := unix.Mount(src, filepath.Join(dir, kind), "", unix.MS_BIND, ""); err != nil {
 			return fmt.Errorf("pin %s namespace: %w", kind, err)
 		}
 	}
+
 	return nil
 }
 
@@ -91,12 +106,15 @@ func runInNamespace(ns netns.NsHandle, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread() // never unlocked, as in pin
+
 		if err := netns.Set(ns); err != nil {
 			done <- fmt.Errorf("enter network namespace: %w", err)
 			return
 		}
+
 		done <- f()
 	}()
+
 	return <-done
 }
 
@@ -116,6 +134,7 @@ func setSysctl(name, value string) error {
 	case errors.Is(err, fs.ErrPermission):
 		return &SysctlError{name, "the kernel of the node does not let pods change it"}
 	}
+
 	return &SysctlError{name, fmt.Sprintf("the kernel of the node does not accept %q: %v", value, errors.Unwrap(err))}
 }
 
@@ -128,6 +147,7 @@ func isPinned(dir string) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -140,11 +160,13 @@ func unpin(dir string) error {
 			if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
 				break
 			}
+
 			if err != nil {
 				return fmt.Errorf("unmount %s: %w", path, err)
 			}
 		}
 	}
+
 	return os.RemoveAll(dir)
 }
 
@@ -155,14 +177,17 @@ func listPinned(root string) ([]string, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	var uids []string
 	for _, e := range entries {
 		if e.IsDir() {
 			uids = append(uids, e.Name())
 		}
 	}
+
 	return uids, nil
 }

@@ -50,19 +50,29 @@ func (n *Network) connectPod(uid string, ip netip.Addr) error {
 	if err != nil {
 		return err
 	}
+
 	if err := n.configurePod(pod, ip); err != nil {
 		return err
 	}
-	neigh := &netlink.Neigh{LinkIndex: host.Attrs().Index, State: netlink.NUD_PERMANENT, IP: ip.AsSlice(), HardwareAddr: podMAC}
+
+	neigh := &netlink.Neigh{
+		LinkIndex:    host.Attrs().Index,
+		State:        netlink.NUD_PERMANENT,
+		IP:           ip.AsSlice(),
+		HardwareAddr: podMAC,
+	}
 	if err := n.nl.NeighSet(neigh); err != nil {
 		return fmt.Errorf("neighbour %s: %w", ip, err)
 	}
+
 	if err := n.replaceRoute(podRoute(ip, host.Attrs().Index)); err != nil {
 		return err
 	}
+
 	if err := n.configureIPv6(uid, ip, host.Attrs()); err != nil {
 		return err
 	}
+
 	return errors.Join(waitForLink(n.nl, host.Attrs().Name), waitForLink(pod, podLink))
 }
 
@@ -72,11 +82,13 @@ func (n *Network) openPod(uid string) (netns.NsHandle, *netlink.Handle, error) {
 	if err != nil {
 		return ns, nil, err
 	}
+
 	pod, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
 	if err != nil {
 		ns.Close()
 		return ns, nil, fmt.Errorf("netlink: %w", err)
 	}
+
 	return ns, pod, nil
 }
 
@@ -103,32 +115,42 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 	if err != nil && !notFound(err) {
 		return nil, fmt.Errorf("link %s: %w", name, err)
 	}
+
 	_, podErr := pod.LinkByName(podLink)
 	if podErr != nil && !notFound(podErr) {
 		return nil, fmt.Errorf("link %s: %w", podLink, podErr)
 	}
+
 	if err == nil && podErr == nil {
 		if err := n.nl.LinkSetUp(host); err != nil {
 			return nil, fmt.Errorf("link %s: %w", name, err)
 		}
+
 		return host, nil
 	}
+
 	if err == nil { // its peer is in an earlier namespace
 		if err := n.nl.LinkDel(host); err != nil && !notFound(err) {
 			return nil, fmt.Errorf("remove link %s: %w", name, err)
 		}
 	}
+
 	mtu := n.mtu()
 	v := &netlink.Veth{
-		LinkAttrs: netlink.LinkAttrs{Name: name, HardwareAddr: hostMAC, Flags: net.FlagUp, MTU: mtu},
-		PeerName:  podLink, PeerHardwareAddr: podMAC, PeerMTU: uint32(mtu), PeerNamespace: netlink.NsFd(int(ns)),
+		LinkAttrs:        netlink.LinkAttrs{Name: name, HardwareAddr: hostMAC, Flags: net.FlagUp, MTU: mtu},
+		PeerName:         podLink,
+		PeerHardwareAddr: podMAC,
+		PeerMTU:          uint32(mtu),
+		PeerNamespace:    netlink.NsFd(int(ns)),
 	}
 	if err := n.nl.LinkAdd(v); err != nil {
 		return nil, fmt.Errorf("add link %s: %w", name, err)
 	}
+
 	if host, err = n.nl.LinkByName(name); err != nil {
 		return nil, fmt.Errorf("link %s: %w", name, err)
 	}
+
 	return host, nil
 }
 
@@ -138,27 +160,36 @@ func (n *Network) configurePod(pod *netlink.Handle, ip netip.Addr) error {
 	if err != nil {
 		return fmt.Errorf("link lo: %w", err)
 	}
+
 	if err := pod.LinkSetUp(lo); err != nil {
 		return fmt.Errorf("link lo: %w", err)
 	}
+
 	eth, err := pod.LinkByName(podLink)
 	if err != nil {
 		return fmt.Errorf("link %s: %w", podLink, err)
 	}
+
 	index := eth.Attrs().Index
 	if err := pod.AddrReplace(eth, &netlink.Addr{IPNet: ipNet(hostPrefix(ip))}); err != nil {
 		return fmt.Errorf("address %s: %w", ip, err)
 	}
+
 	if err := pod.LinkSetUp(eth); err != nil {
 		return fmt.Errorf("link %s: %w", podLink, err)
 	}
+
 	gw := net.IP(n.cfg.Gateway.AsSlice())
-	if err := pod.NeighSet(&netlink.Neigh{LinkIndex: index, State: netlink.NUD_PERMANENT, IP: gw, HardwareAddr: hostMAC}); err != nil {
+
+	err = pod.NeighSet(&netlink.Neigh{LinkIndex: index, State: netlink.NUD_PERMANENT, IP: gw, HardwareAddr: hostMAC})
+	if err != nil {
 		return fmt.Errorf("neighbour %s: %w", gw, err)
 	}
+
 	if err := pod.RouteReplace(&netlink.Route{LinkIndex: index, Gw: gw, Flags: int(netlink.FLAG_ONLINK)}); err != nil {
 		return fmt.Errorf("default route: %w", err)
 	}
+
 	return nil
 }
 
@@ -169,19 +200,24 @@ func (n *Network) mtu() int {
 	if err != nil {
 		return ethernetMTU
 	}
+
 	least := 0
 	for _, l := range links {
 		a := l.Attrs()
-		if a.Flags&net.FlagLoopback != 0 || a.Flags&net.FlagUp == 0 || hostLinkRE.MatchString(a.Name) || strings.HasPrefix(a.Name, tunnelPrefix) || a.MTU < minMTU {
+		if a.Flags&net.FlagLoopback != 0 || a.Flags&net.FlagUp == 0 || hostLinkRE.MatchString(a.Name) ||
+			strings.HasPrefix(a.Name, tunnelPrefix) || a.MTU < minMTU {
 			continue
 		}
+
 		if least == 0 || a.MTU < least {
 			least = a.MTU
 		}
 	}
+
 	if least == 0 {
 		return ethernetMTU
 	}
+
 	return least
 }
 
@@ -193,6 +229,7 @@ func dump[T any](list func() ([]T, error)) (all []T, err error) {
 			break
 		}
 	}
+
 	return all, err
 }
 
@@ -200,7 +237,9 @@ func notFound(err error) bool {
 	if errors.Is(err, unix.ENODEV) || errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) {
 		return true
 	}
+
 	_, ok := errors.AsType[netlink.LinkNotFoundError](err)
+
 	return ok
 }
 

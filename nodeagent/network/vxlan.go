@@ -31,6 +31,7 @@ func vxlanNextHop(subnet, dst netip.Prefix) netip.Addr {
 	if dst.Addr().Is4() {
 		return api.TunnelAddress(subnet)
 	}
+
 	return api.EmbedIPv4(netip.PrefixFrom(ipv6Gateway, 96), api.TunnelAddress(subnet))
 }
 
@@ -39,41 +40,57 @@ func (m *mesh) assertVXLAN(source netip.Addr, mtu int) error {
 	if err != nil {
 		return fmt.Errorf("link %s: %w", vxlanLink, err)
 	}
+
 	if err := m.configureTunnel(link, mtu); err != nil {
 		return err
 	}
+
 	// Peers with a direct path get entries, too. So a change of the path only replaces a route.
 	want := map[neighbour]bool{}
 	for _, p := range m.peers {
 		if !p.hasTunnels() {
 			continue
 		}
+
 		mac := string(vxlanMAC(p.Subnet))
 		want[neighbour{p.endpoint, mac, true}] = true
 		for _, dst := range m.dualStack(p.Subnet) {
 			want[neighbour{vxlanNextHop(p.Subnet, dst), mac, false}] = true
 		}
 	}
+
 	return m.setNeighbours(link.Attrs().Index, want)
 }
 
 // ensureVXLAN returns the link. It creates it if it is missing or has other settings.
 func (m *mesh) ensureVXLAN(source netip.Addr) (netlink.Link, error) {
 	mac := vxlanMAC(m.cfg.Subnet)
+
 	link, err := m.nl.LinkByName(vxlanLink)
 	if err != nil && !notFound(err) {
 		return nil, err
 	}
+
 	if v, ok := link.(*netlink.Vxlan); ok && addrOf(v.SrcAddr) == source && bytes.Equal(v.HardwareAddr, mac) {
 		return link, nil
 	}
+
 	if err := removeLink(m.nl, vxlanLink); err != nil {
 		return nil, err
 	}
+
 	attrs := netlink.LinkAttrs{Name: vxlanLink, HardwareAddr: mac, TxQLen: -1}
-	if err := m.nl.LinkAdd(&netlink.Vxlan{LinkAttrs: attrs, VxlanId: vxlanID, Port: api.VXLANPort, SrcAddr: source.AsSlice()}); err != nil {
+
+	err = m.nl.LinkAdd(&netlink.Vxlan{
+		LinkAttrs: attrs,
+		VxlanId:   vxlanID,
+		Port:      api.VXLANPort,
+		SrcAddr:   source.AsSlice(),
+	})
+	if err != nil {
 		return nil, err
 	}
+
 	return m.nl.LinkByName(vxlanLink)
 }
 
@@ -85,10 +102,17 @@ type neighbour struct {
 }
 
 func (e neighbour) toNetlink(link int) *netlink.Neigh {
-	n := &netlink.Neigh{LinkIndex: link, State: netlink.NUD_PERMANENT, IP: e.ip.AsSlice(), HardwareAddr: net.HardwareAddr(e.mac)}
-	if e.isFDB {
-		n.Family, n.Flags = unix.AF_BRIDGE, netlink.NTF_SELF
+	n := &netlink.Neigh{
+		LinkIndex:    link,
+		State:        netlink.NUD_PERMANENT,
+		IP:           e.ip.AsSlice(),
+		HardwareAddr: net.HardwareAddr(e.mac),
 	}
+	if e.isFDB {
+		n.Family = unix.AF_BRIDGE
+		n.Flags = netlink.NTF_SELF
+	}
+
 	return n
 }
 
@@ -99,24 +123,29 @@ func (m *mesh) setNeighbours(link int, want map[neighbour]bool) error {
 	for _, family := range []int{unix.AF_UNSPEC, unix.AF_BRIDGE} {
 		list, err := m.nl.NeighList(link, family)
 		errs = append(errs, err)
+
 		for _, n := range list {
 			if n.State&netlink.NUD_PERMANENT != 0 && n.IP != nil {
 				have[neighbour{addrOf(n.IP), string(n.HardwareAddr), n.Family == unix.AF_BRIDGE}] = true
 			}
 		}
 	}
+
 	for e := range have {
 		if !want[e] {
 			errs = append(errs, m.nl.NeighDel(e.toNetlink(link)))
 		}
 	}
+
 	for e := range want {
 		if !have[e] {
 			errs = append(errs, m.nl.NeighSet(e.toNetlink(link)))
 		}
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("neighbours of link %s: %w", vxlanLink, err)
 	}
+
 	return nil
 }

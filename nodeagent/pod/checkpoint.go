@@ -37,15 +37,18 @@ func (w *worker) saveCheckpoint() {
 	if err == nil {
 		err = w.encodePod()
 	}
+
 	if err == nil {
 		b := slices.Concat([]byte(`{"pod":`), w.encoded.pod, []byte(`,"record":`), record, []byte("}"))
 		if bytes.Equal(b, w.saved) {
 			return
 		}
+
 		if err = w.cfg.Store.Save(w.pod.Meta.UID, b); err == nil {
 			w.saved = b
 		}
 	}
+
 	if err != nil {
 		w.log.Error("checkpoint not written; a restarted agent may not know the pod", "error", err)
 	}
@@ -62,14 +65,17 @@ type encodedPod struct {
 // between two checkpoints.
 func (w *worker) encodePod() error {
 	p := w.pod
-	p.Meta.Revision, p.Status = 0, api.PodStatus{}
+	p.Meta.Revision = 0
+	p.Status = api.PodStatus{}
 	if w.encoded.pod != nil && reflect.DeepEqual(p.Meta, w.encoded.meta) {
 		return nil
 	}
+
 	b, err := json.Marshal(p)
 	if err == nil {
 		w.encoded = encodedPod{p.Meta, b}
 	}
+
 	return err
 }
 
@@ -86,21 +92,26 @@ func (d CheckpointDir) Load() (map[string][]byte, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	out := map[string][]byte{}
 	for _, e := range entries {
 		uid, ok := strings.CutSuffix(e.Name(), checkpointExt)
 		if !ok || strings.HasPrefix(uid, ".") {
 			continue // a temporary file of an agent that was killed
 		}
+
 		b, err := os.ReadFile(d.path(uid))
 		if err != nil {
 			return out, err
 		}
+
 		out[uid] = b
 	}
+
 	return out, nil
 }
 
@@ -114,6 +125,7 @@ func (d CheckpointDir) Delete(uid string) error {
 	if err := os.Remove(d.path(uid)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 
@@ -127,6 +139,7 @@ type CheckpointMemory struct {
 func (m *CheckpointMemory) Load() (map[string][]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	return maps.Clone(m.checkpoints), nil
 }
 
@@ -134,10 +147,13 @@ func (m *CheckpointMemory) Load() (map[string][]byte, error) {
 func (m *CheckpointMemory) Save(uid string, checkpoint []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.checkpoints == nil {
 		m.checkpoints = map[string][]byte{}
 	}
+
 	m.checkpoints[uid] = checkpoint
+
 	return nil
 }
 
@@ -146,5 +162,6 @@ func (m *CheckpointMemory) Delete(uid string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.checkpoints, uid)
+
 	return nil
 }

@@ -27,28 +27,35 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	if !api.Deref(w.pod.Spec.HostNetwork) {
 		target.PID = run.PID
 	}
+
 	key := plan.CheckKey(s.Container, s.Arg)
 	state := w.observed.Checks[key]
 	if state.Attempt != s.Attempt {
 		state = plan.CheckState{Attempt: s.Attempt}
 	}
+
 	state.Running = true
 	w.observed.Checks[key] = state
 	pod := w.pod
 	w.async.Go(func() {
 		err := w.check(ctx, &pod, target, spec, *plan.CheckOf(spec.Health, s.Arg))
 		w.enqueue(func() {
-			state, c := w.observed.Checks[key], w.record.Containers[s.Container]
+			state := w.observed.Checks[key]
+			c := w.record.Containers[s.Container]
 			if state.Attempt != s.Attempt || c.Attempt != s.Attempt || ctx.Err() != nil {
 				return
 			}
-			state.Running, state.LastAt = false, time.Now()
+
+			state.Running = false
+			state.LastAt = time.Now()
 			state.Count++
+
 			w.observed.Checks[key] = state
 			if errors.Is(err, errNotExecuted) {
 				w.log.Debug("health check not executed", "container", s.Container, "error", err)
 				return
 			}
+
 			c.AddCheckResult(spec.Health, s.Arg, err, state.LastAt, run.StartedAt)
 			w.record.Containers[s.Container] = c
 		})
@@ -59,10 +66,15 @@ func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api
 	if len(c.Exec) > 0 {
 		return w.exec(ctx, p, t.Container, c.Exec, c.Timeout.D())
 	}
+
 	if t.Port, err = c.PortOf(spec.Ports); err != nil {
 		return err
 	}
-	t.HTTP, t.GRPC, t.Timeout = c.HTTP, c.GRPC, c.Timeout.D()
+
+	t.HTTP = c.HTTP
+	t.GRPC = c.GRPC
+	t.Timeout = c.Timeout.D()
+
 	return w.cfg.Prober.Probe(ctx, t)
 }
 
@@ -73,10 +85,12 @@ func (w *worker) exec(ctx context.Context, p *api.Pod, id string, command []stri
 	defer cancel()
 	output := &outputTail{}
 	code, err := w.cfg.Runtime.Exec(ctx, id, command, false, runtime.ExecIO{Stdout: output, Stderr: output})
+
 	text := strings.Join(command, " ")
 	if len(text) > 80 { // a script, perhaps
 		text = strings.ToValidUTF8(text[:80], "") + "…"
 	}
+
 	switch {
 	case ctx.Err() == context.DeadlineExceeded:
 		return fmt.Errorf("%s: did not end within %s", text, timeout)
@@ -87,6 +101,7 @@ func (w *worker) exec(ctx context.Context, p *api.Pod, id string, command []stri
 	case code != 0:
 		return fmt.Errorf("%s: exited with code %d%s", text, code, w.describeOutput(p, output))
 	}
+
 	return nil
 }
 
@@ -95,7 +110,8 @@ func (w *worker) runPreStop(ctx context.Context) {
 	w.observed.PreStop = plan.PreStopState{Running: true}
 	id := plan.RunID(w.pod.Meta.UID, api.MainContainer, w.record.Containers[api.MainContainer].Attempt)
 	timeout := time.Until(w.record.Stop.SignalAt.Add(plan.PreStopTimeout(&w.pod)))
-	pod, command := w.pod, w.pod.Spec.Stop.PreStop
+	pod := w.pod
+	command := w.pod.Spec.Stop.PreStop
 	w.async.Go(func() {
 		err := w.exec(ctx, &pod, id, command, timeout)
 		w.enqueue(func() {
@@ -119,6 +135,7 @@ func (o *outputTail) Write(b []byte) (int, error) {
 	defer o.mu.Unlock()
 	o.b = append(o.b, b...)
 	o.b = o.b[max(0, len(o.b)-size):]
+
 	return len(b), nil
 }
 
@@ -126,10 +143,12 @@ func (o *outputTail) Write(b []byte) (int, error) {
 func (o *outputTail) lastLine() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	text := bytes.TrimSpace(controlCodes.ReplaceAllLiteral(o.b, nil))
 	if i := bytes.LastIndexByte(text, '\n'); i >= 0 {
 		text = text[i+1:]
 	}
+
 	return string(text)
 }
 
@@ -137,10 +156,13 @@ func (o *outputTail) lastLine() string {
 // values of the pod's secrets. It returns "" if there is no output.
 func (w *worker) describeOutput(p *api.Pod, output *outputTail) string {
 	const width = 400
+
 	line := output.lastLine()
 	if line == "" {
 		return ""
 	}
+
 	line = w.cfg.redactSecrets(p, []string{line})[0] // before the line is cut, which could leave a part of a value
+
 	return ": " + strings.ToValidUTF8(line[max(0, len(line)-width):], "")
 }

@@ -28,14 +28,17 @@ func (m *Manager) watchDisk(ctx context.Context) {
 	if m.cfg.Disk == nil {
 		return
 	}
+
 	t := time.NewTicker(diskCheckInterval)
 	defer t.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-t.C:
 		}
+
 		if err := m.checkDisk(ctx); err != nil && ctx.Err() == nil {
 			m.cfg.Log.Warn("disk usage check failed", "error", err)
 		}
@@ -47,15 +50,23 @@ func (m *Manager) checkDisk(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if isNearlyFull(used, size) {
-		return m.killLargestWriter(ctx, size, func(u runtime.DiskUsage) runtime.DiskUsage { return runtime.DiskUsage{Bytes: u.Bytes} })
+		return m.killLargestWriter(ctx, size, func(u runtime.DiskUsage) runtime.DiskUsage {
+			return runtime.DiskUsage{Bytes: u.Bytes}
+		})
 	}
+
 	if m.cfg.Inodes == nil {
 		return nil
 	}
+
 	if used, size, err = m.cfg.Inodes(); err == nil && isNearlyFull(used, size) {
-		err = m.killLargestWriter(ctx, size, func(u runtime.DiskUsage) runtime.DiskUsage { return runtime.DiskUsage{Files: u.Files} })
+		err = m.killLargestWriter(ctx, size, func(u runtime.DiskUsage) runtime.DiskUsage {
+			return runtime.DiskUsage{Files: u.Files}
+		})
 	}
+
 	return err
 }
 
@@ -63,33 +74,41 @@ func isNearlyFull(used, size int64) bool { return float64(used) > maxDiskUsage*f
 
 // killLargestWriter kills the container that uses most of what the disk lacks. sel returns only that part
 // of a usage: bytes or files. size is how much of it the disk has.
-func (m *Manager) killLargestWriter(ctx context.Context, size int64, sel func(runtime.DiskUsage) runtime.DiskUsage) error {
+func (m *Manager) killLargestWriter(
+	ctx context.Context, size int64, sel func(runtime.DiskUsage) runtime.DiskUsage,
+) error {
 	all, err := m.cfg.Runtime.List(ctx)
 	if err != nil {
 		return err
 	}
+
 	written := map[string]int64{}
 	usage := map[string]runtime.DiskUsage{}
 	for _, st := range all {
 		if st.State != runtime.Running {
 			continue
 		}
+
 		// An error means that the container has ended meanwhile.
 		if u, err := m.cfg.Runtime.DiskUsage(ctx, st.ID); err == nil {
 			usage[st.ID] = sel(u)
 			written[st.ID] = usage[st.ID].Bytes + usage[st.ID].Files // one of them is 0
 		}
 	}
+
 	id := findLargestWriter(written, size)
 	if id == "" {
 		return nil
 	}
-	m.cfg.Log.Warn("disk nearly full; killing the container that has written most", "container", id, "written_mib", usage[id].Bytes>>20, "files", usage[id].Files)
+
+	m.cfg.Log.Warn("disk nearly full; killing the container that has written most",
+		"container", id, "written_mib", usage[id].Bytes>>20, "files", usage[id].Files)
 	m.enqueue(func() {
 		if w := m.pods[plan.PodUIDOf(id)]; w != nil {
 			w.enqueue(func() { w.observed.DiskUsage[id] = usage[id] })
 		}
 	})
+
 	return nil
 }
 
@@ -99,8 +118,10 @@ func findLargestWriter(written map[string]int64, diskSize int64) (id string) {
 	most := int64(minWrittenShare * float64(diskSize))
 	for _, c := range slices.Sorted(maps.Keys(written)) {
 		if written[c] > most {
-			id, most = c, written[c]
+			id = c
+			most = written[c]
 		}
 	}
+
 	return id
 }

@@ -15,18 +15,24 @@ import (
 // it runs.
 func describePod(p *api.Pod, podIP, nodeIP string) map[string]string {
 	env := map[string]string{
-		"CLUSTERD_POD_NAME": p.Meta.Name, "CLUSTERD_POD_NAMESPACE": p.Meta.Namespace, "CLUSTERD_POD_IP": podIP,
-		"CLUSTERD_NODE_NAME": p.Spec.Node, "CLUSTERD_NODE_IP": nodeIP,
+		"CLUSTERD_POD_NAME":      p.Meta.Name,
+		"CLUSTERD_POD_NAMESPACE": p.Meta.Namespace,
+		"CLUSTERD_POD_IP":        podIP,
+		"CLUSTERD_NODE_NAME":     p.Spec.Node,
+		"CLUSTERD_NODE_IP":       nodeIP,
 	}
 	if p.Spec.App != "" {
 		env["CLUSTERD_APP_NAME"] = p.Spec.App
 	}
+
 	if p.Spec.Job != "" {
 		env["CLUSTERD_JOB_NAME"] = p.Spec.Job
 	}
+
 	if n := p.Spec.Ordinal; n != nil {
 		env["CLUSTERD_ORDINAL"], env["CLUSTERD_EPOCH"] = strconv.Itoa(*n), strconv.FormatInt(p.Spec.Epoch, 10)
 	}
+
 	return env
 }
 
@@ -54,10 +60,13 @@ func newEnvironment(image []string, pod, declared, contents map[string]string) *
 		name, value, _ := strings.Cut(variable, "=")
 		e.image[name] = value
 	}
+
 	maps.Copy(e.values, contents)
+
 	for _, name := range slices.Sorted(maps.Keys(declared)) {
 		e.lookup(name)
 	}
+
 	return e
 }
 
@@ -68,9 +77,11 @@ func (e *environment) lookup(name string) (value string, ok bool) {
 		delete(e.declared, name)
 		e.values[name] = e.expand(text)
 	}
+
 	if value, ok = e.values[name]; !ok {
 		value, ok = e.image[name]
 	}
+
 	return value, ok
 }
 
@@ -84,13 +95,17 @@ func (e *environment) expand(text string) string {
 		if match[1] == '$' {
 			return match[1:]
 		}
+
 		value, ok := e.lookup(match[2 : len(match)-1])
 		if !ok || e.inserted > maxInserted {
 			return match
 		}
-		if e.inserted += len(value); e.inserted > maxInserted {
+
+		e.inserted += len(value)
+		if e.inserted > maxInserted {
 			return match
 		}
+
 		return value
 	})
 }
@@ -100,7 +115,9 @@ func (e *environment) check() error {
 	if e.inserted <= maxInserted {
 		return nil
 	}
-	return fmt.Errorf("%w: references such as $(NAME) in env, command and args insert more than %d MiB: remove some", errInvalidReference, maxInserted>>20)
+
+	return fmt.Errorf("%w: references such as $(NAME) in env, command and args insert more than %d MiB: remove some",
+		errInvalidReference, maxInserted>>20)
 }
 
 func (e *environment) expandAll(texts []string) []string {
@@ -108,6 +125,7 @@ func (e *environment) expandAll(texts []string) []string {
 	for i, text := range texts {
 		expanded[i] = e.expand(text)
 	}
+
 	return expanded
 }
 
@@ -117,5 +135,6 @@ func (e *environment) list() []string {
 	for _, name := range slices.Sorted(maps.Keys(e.values)) {
 		list = append(list, name+"="+e.values[name])
 	}
+
 	return list
 }

@@ -18,30 +18,44 @@ func TestEnvironment(t *testing.T) {
 		text string
 		want string
 	}{
-		"variable of the pod":    {nil, "http://$(CLUSTERD_POD_IP):80", "http://10.0.0.7:80"},
-		"value of a secret":      {nil, "$(PASSWORD)", "a$(CLUSTERD_POD_IP)b"},
-		"declared variable":      {map[string]string{"URL": "db://$(PASSWORD)@db", "ALL": "$(URL)/x"}, "$(ALL)", "db://a$(CLUSTERD_POD_IP)b@db/x"},
-		"unknown":                {nil, "$(date) $(NOPE)", "$(date) $(NOPE)"},
-		"escaped":                {nil, "$$(CLUSTERD_POD_IP)", "$(CLUSTERD_POD_IP)"},
-		"other dollar signs":     {nil, "$HOME ${HOME} $$ $1 a$ $(", "$HOME ${HOME} $$ $1 a$ $("},
-		"not a name":             {nil, "$(ls -l) $$(ls -l) $()", "$(ls -l) $$(ls -l) $()"},
-		"dots and dashes":        {map[string]string{"cluster.name-1": "es"}, "$(cluster.name-1)", "es"},
-		"override":               {map[string]string{"CLUSTERD_NODE_NAME": "mine"}, "$(CLUSTERD_NODE_NAME)", "mine"},
-		"extended":               {map[string]string{"CLUSTERD_NODE_NAME": "$(CLUSTERD_NODE_NAME).lan"}, "$(CLUSTERD_NODE_NAME)", "w1.lan"},
-		"variable of the image":  {nil, "$(OPTIONS) -c", "-a=b -c"},
-		"extended path":          {map[string]string{"PATH": "/opt/bin:$(PATH)"}, "$(PATH)", "/opt/bin:/usr/bin:/bin"},
-		"references in a circle": {map[string]string{"A": "$(A)", "B": "$(C)", "C": "$(B)"}, "$(A) $(B) $(C)", "$(A) $(B) $(B)"},
+		"variable of the pod": {nil, "http://$(CLUSTERD_POD_IP):80", "http://10.0.0.7:80"},
+		"value of a secret":   {nil, "$(PASSWORD)", "a$(CLUSTERD_POD_IP)b"},
+		"declared variable": {
+			map[string]string{"URL": "db://$(PASSWORD)@db", "ALL": "$(URL)/x"},
+			"$(ALL)",
+			"db://a$(CLUSTERD_POD_IP)b@db/x",
+		},
+		"unknown":            {nil, "$(date) $(NOPE)", "$(date) $(NOPE)"},
+		"escaped":            {nil, "$$(CLUSTERD_POD_IP)", "$(CLUSTERD_POD_IP)"},
+		"other dollar signs": {nil, "$HOME ${HOME} $$ $1 a$ $(", "$HOME ${HOME} $$ $1 a$ $("},
+		"not a name":         {nil, "$(ls -l) $$(ls -l) $()", "$(ls -l) $$(ls -l) $()"},
+		"dots and dashes":    {map[string]string{"cluster.name-1": "es"}, "$(cluster.name-1)", "es"},
+		"override":           {map[string]string{"CLUSTERD_NODE_NAME": "mine"}, "$(CLUSTERD_NODE_NAME)", "mine"},
+		"extended": {
+			map[string]string{"CLUSTERD_NODE_NAME": "$(CLUSTERD_NODE_NAME).lan"},
+			"$(CLUSTERD_NODE_NAME)",
+			"w1.lan",
+		},
+		"variable of the image": {nil, "$(OPTIONS) -c", "-a=b -c"},
+		"extended path":         {map[string]string{"PATH": "/opt/bin:$(PATH)"}, "$(PATH)", "/opt/bin:/usr/bin:/bin"},
+		"references in a circle": {
+			map[string]string{"A": "$(A)", "B": "$(C)", "C": "$(B)"},
+			"$(A) $(B) $(C)",
+			"$(A) $(B) $(B)",
+		},
 	} {
 		e := newEnvironment(image, pod, c.env, contents)
 		if got := e.expand(c.text); got != c.want {
 			t.Errorf("%s: %q became %q, want %q", name, c.text, got, c.want)
 		}
+
 		for key, text := range c.env {
 			if value, ok := e.values[key]; !ok || !slices.Contains(e.list(), key+"="+value) {
 				t.Errorf("%s: variable %s (%q) is missing in %v", name, key, text, e.list())
 			}
 		}
 	}
+
 	if len(pod) != 2 || !maps.Equal(contents, map[string]string{"PASSWORD": "a$(CLUSTERD_POD_IP)b"}) {
 		t.Errorf("the inputs changed to %v and %v", pod, contents)
 	}
@@ -53,10 +67,12 @@ func TestReferencesInsertLimitedText(t *testing.T) {
 	for n := 1; n < 40; n++ { // 1000 * 10^39 bytes without the limit
 		declared[fmt.Sprintf("L%02d", n)] = strings.Repeat(fmt.Sprintf("$(L%02d)", n-1), 10)
 	}
+
 	e := newEnvironment(nil, map[string]string{}, declared, nil)
 	if err := e.check(); !errors.Is(err, errInvalidReference) {
 		t.Errorf("the container starts: %v", err)
 	}
+
 	if size := len(strings.Join(e.list(), "")); size > 2*maxInserted {
 		t.Errorf("the variables have %d bytes", size)
 	}

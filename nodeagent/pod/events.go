@@ -17,28 +17,36 @@ import (
 func (m *Manager) watchRuntime(ctx context.Context) {
 	ticker := time.NewTicker(resyncInterval)
 	defer ticker.Stop()
+
 	delay := retry{}
 	for ctx.Err() == nil {
 		// Subscribing before listing makes sure that no event is missed in between.
 		subscription, cancel := context.WithCancel(ctx)
+
 		events, err := m.cfg.Runtime.Events(subscription)
 		if err == nil {
 			err = m.listRuns(ctx)
 		}
+
 		if err != nil {
 			cancel()
 			delay.fail(time.Now(), 5*time.Second)
+
 			level := hclog.Warn
 			if delay.failures < 3 { // the runtime may still be starting
 				level = hclog.Debug
 			}
+
 			m.cfg.Log.Log(level, "container runtime does not answer; retrying", "error", err)
+
 			select {
 			case <-ctx.Done():
 			case <-time.After(time.Until(delay.at)):
 			}
+
 			continue
 		}
+
 		delay = retry{}
 		m.followEvents(ctx, events, ticker.C)
 		cancel()
@@ -59,6 +67,7 @@ func (m *Manager) followEvents(ctx context.Context, events <-chan runtime.Event,
 			if !ok {
 				return
 			}
+
 			m.enqueue(func() {
 				if w := m.pods[plan.PodUIDOf(e.ID)]; w != nil {
 					w.enqueue(func() { w.staleRuns[e.ID] = true })
@@ -74,25 +83,31 @@ func (m *Manager) listRuns(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	byPod := map[string]map[string]runtime.Status{}
 	for _, st := range all {
 		uid := st.Labels[plan.LabelUID]
 		if uid == "" {
 			continue // not a container of a pod
 		}
+
 		if byPod[uid] == nil {
 			byPod[uid] = map[string]runtime.Status{}
 		}
+
 		byPod[uid][st.ID] = st
 	}
+
 	m.enqueue(func() {
 		for uid, w := range m.pods {
 			runs := slices.Collect(maps.Values(byPod[uid]))
 			delete(byPod, uid)
 			w.enqueue(func() { w.setRuns(runs) })
 		}
+
 		m.unownedRuns = byPod
 		m.removeUnowned()
 	})
+
 	return nil
 }

@@ -46,10 +46,12 @@ func (f *Files) writeEtc(p *api.Pod, ip string) ([]runtime.Mount, error) {
 	if f == nil {
 		return nil, nil
 	}
+
 	dir := filepath.Join(f.Dir, p.Meta.UID)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, fmt.Errorf("write files of pod %s: %w", p.Meta.Name, err)
 	}
+
 	hostname := p.Spec.Hostname(p.Meta.Name)
 	var mounts []runtime.Mount
 	for _, file := range []struct{ name, text string }{
@@ -62,8 +64,10 @@ func (f *Files) writeEtc(p *api.Pod, ip string) ([]runtime.Mount, error) {
 		if err := os.WriteFile(path, []byte(file.text), 0o644); err != nil {
 			return nil, fmt.Errorf("write files of pod %s: %w", p.Meta.Name, err)
 		}
+
 		mounts = append(mounts, runtime.Mount{Source: path, Target: "/etc/" + file.name, ReadOnly: true})
 	}
+
 	return mounts, nil
 }
 
@@ -73,22 +77,27 @@ func (f *Files) writeContent(uid, name string, file api.File, contents []byte) (
 	if f == nil {
 		return "", nil
 	}
+
 	dir := filepath.Join(f.Dir, uid, "files")
 	if file.Secret != "" {
 		dir = filepath.Join(f.Memory, uid)
 	}
+
 	mode, err := strconv.ParseUint(cmp.Or(file.Mode, "0444"), 8, 32)
 	if err != nil {
 		return "", err
 	}
+
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		return "", err
 	}
+
 	// Not replaced but overwritten: a running container may have the file itself mounted.
 	path = filepath.Join(dir, name)
 	if err := os.WriteFile(path, contents, 0o600); err != nil {
 		return "", err
 	}
+
 	return path, os.Chmod(path, os.FileMode(mode))
 }
 
@@ -96,33 +105,40 @@ func (f *Files) remove(uid string) error {
 	if f == nil {
 		return nil
 	}
+
 	err := os.RemoveAll(filepath.Join(f.Dir, uid))
 	if f.Memory != "" {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(f.Memory, uid)))
 	}
+
 	return err
 }
 
 // writeContents returns the environment variables that a container has from configs and
 // secrets. It writes the container's declared files and returns their mounts.
-func (w *worker) writeContents(ctx context.Context, name string) (env map[string]string, mounts []runtime.Mount, err error) {
+func (w *worker) writeContents(
+	ctx context.Context, name string,
+) (env map[string]string, mounts []runtime.Mount, err error) {
 	env = map[string]string{}
 	c := w.pod.Spec.All()[name]
 	if len(c.Secrets)+len(c.Configs)+len(c.Files) == 0 {
 		return env, nil, nil
 	}
+
 	var values content.Values
 	if w.cfg.Contents != nil {
 		if values, err = w.cfg.Contents.Get(ctx, &w.pod); err != nil {
 			return nil, nil, err
 		}
 	}
+
 	get := func(kind, ref string) (content.Value, error) {
 		name, key := api.ContentKey(ref)
 		v, ok := values[kind+"/"+name][key]
 		if !ok {
 			return v, fmt.Errorf("%w: %s %s has no key %s", errInvalidReference, kind, name, key)
 		}
+
 		return v, nil
 	}
 	for _, from := range []struct {
@@ -134,12 +150,16 @@ func (w *worker) writeContents(ctx context.Context, name string) (env map[string
 			if err != nil {
 				return nil, nil, err
 			}
+
 			if v.Binary != nil {
-				return nil, nil, fmt.Errorf("%w: %s %s has binary data, which %s cannot have: use it in files", errInvalidReference, from.kind, from.refs[variable], variable)
+				return nil, nil, fmt.Errorf("%w: %s %s has binary data, which %s cannot have: use it in files",
+					errInvalidReference, from.kind, from.refs[variable], variable)
 			}
+
 			env[variable] = v.Text
 		}
 	}
+
 	for i, path := range slices.Sorted(maps.Keys(c.Files)) {
 		f := c.Files[path]
 		value := content.Value{Text: f.Content}
@@ -149,17 +169,21 @@ func (w *worker) writeContents(ctx context.Context, name string) (env map[string
 		case f.Config != "":
 			value, err = get("config", f.Config)
 		}
+
 		if err != nil {
 			return nil, nil, err
 		}
+
 		source, err := w.cfg.Files.writeContent(w.pod.Meta.UID, name+"-"+strconv.Itoa(i), f, value.Bytes())
 		if err != nil {
 			return nil, nil, fmt.Errorf("write file %s: %w", path, err)
 		}
+
 		if source != "" {
 			mounts = append(mounts, runtime.Mount{Source: source, Target: path, ReadOnly: true, Owned: true})
 		}
 	}
+
 	return env, mounts, nil
 }
 
@@ -170,12 +194,21 @@ func (w *worker) mountsOf(container string) (out []runtime.Mount) {
 	for _, target := range slices.Sorted(maps.Keys(mounts)) {
 		m := mounts[target]
 		source := m.Source(target)
-		mount := runtime.Mount{Source: w.mounted[source], Target: target, ReadOnly: api.Deref(m.ReadOnly), Follow: m.Host != ""}
-		if m.Host == "" && !mount.ReadOnly {
-			mount.Owner, mount.Mode, mount.Owned = m.Owner, w.pod.Spec.MountMode(source), w.pod.Spec.OwnsMount(container, source)
+		mount := runtime.Mount{
+			Source:   w.mounted[source],
+			Target:   target,
+			ReadOnly: api.Deref(m.ReadOnly),
+			Follow:   m.Host != "",
 		}
+		if m.Host == "" && !mount.ReadOnly {
+			mount.Owner = m.Owner
+			mount.Mode = w.pod.Spec.MountMode(source)
+			mount.Owned = w.pod.Spec.OwnsMount(container, source)
+		}
+
 		out = append(out, mount)
 	}
+
 	return out
 }
 
@@ -186,5 +219,6 @@ func (w *worker) fullMounts(container string) (targets []string) {
 			targets = append(targets, m.Target)
 		}
 	}
+
 	return targets
 }

@@ -18,14 +18,17 @@ func (w *worker) observeImages(ctx context.Context) {
 	if w.observed.Unknown {
 		return
 	}
+
 	var values content.Values
 	if w.pod.Spec.PullAuth != "" && w.cfg.Contents != nil {
 		values = w.cfg.Contents.Cached(&w.pod)
 	}
+
 	for _, c := range w.pod.Spec.All() {
 		if _, observed := w.observed.Images[c.Image]; observed {
 			continue
 		}
+
 		if img, err := w.cfg.Images.Lookup(ctx, newFetch(&w.pod, c.Image, values), w.pod.Spec.Pull); err == nil {
 			w.observed.Images[c.Image] = plan.ImageState{Present: true, Image: img}
 		}
@@ -48,6 +51,7 @@ func (w *worker) pullImage(ctx context.Context, ref string) {
 	if img.FirstTry.IsZero() {
 		img.FirstTry = time.Now()
 	}
+
 	w.observed.Images[ref] = img
 	setProgress := func(done, total int64) {
 		w.enqueue(func() {
@@ -65,13 +69,20 @@ func (w *worker) pullImage(ctx context.Context, ref string) {
 				w.observed.Images[ref] = plan.ImageState{Present: true, Image: pulled}
 				return
 			}
+
 			img := w.observed.Images[ref]
-			img.Denied, img.SecretUnused = errors.Is(err, runtime.ErrRefused), errors.Is(err, errSecretUnused)
+
+			img.Denied = errors.Is(err, runtime.ErrRefused)
+			img.SecretUnused = errors.Is(err, errSecretUnused)
 			kind := runtime.ErrUnavailable
 			if img.Denied {
 				kind = runtime.ErrRefused
 			}
-			img.Pulling, img.LastFailure, img.Error, img.Progress = false, time.Now(), trimKind(err, kind), ""
+
+			img.Pulling = false
+			img.LastFailure = time.Now()
+			img.Error = trimKind(err, kind)
+			img.Progress = ""
 			img.Failures++
 			w.observed.Images[ref] = img
 		})
@@ -80,7 +91,9 @@ func (w *worker) pullImage(ctx context.Context, ref string) {
 
 // ensureImage pulls an image with the credentials of the pod's pull_auth. It runs in its
 // own goroutine and uses no state of the worker.
-func (w *worker) ensureImage(ctx context.Context, p *api.Pod, ref string, setProgress func(done, total int64)) (runtime.Image, error) {
+func (w *worker) ensureImage(
+	ctx context.Context, p *api.Pod, ref string, setProgress func(done, total int64),
+) (runtime.Image, error) {
 	var values content.Values
 	if p.Spec.PullAuth != "" && w.cfg.Contents != nil {
 		var err error
@@ -88,12 +101,15 @@ func (w *worker) ensureImage(ctx context.Context, p *api.Pod, ref string, setPro
 			return runtime.Image{}, err
 		}
 	}
+
 	f := newFetch(p, ref, values)
 	f.Progress = setProgress
 	img, err := w.cfg.Images.Ensure(ctx, f, p.Spec.Pull)
-	if errors.Is(err, runtime.ErrRefused) && p.Spec.PullAuth != "" && f.Credentials.Username+f.Credentials.Password == "" {
+	if errors.Is(err, runtime.ErrRefused) && p.Spec.PullAuth != "" &&
+		f.Credentials.Username+f.Credentials.Password == "" {
 		err = fmt.Errorf("%w; %w", err, errSecretUnused)
 	}
+
 	return img, err
 }
 
@@ -105,8 +121,12 @@ var errSecretUnused = errors.New("no credentials were sent")
 func newFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
 	f := runtime.Fetch{Reference: ref}
 	if secret := values["secret/"+p.Spec.PullAuth]; p.Spec.PullAuth != "" {
-		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, func(key string) (string, bool) { v, exists := secret[key]; return v.Text, exists })
+		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, func(key string) (string, bool) {
+			v, exists := secret[key]
+			return v.Text, exists
+		})
 	}
+
 	return f
 }
 
@@ -114,8 +134,10 @@ func newFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
 // written to the pod's status.
 func formatProgress(done, total int64) string {
 	const step = 5
+
 	if total <= 0 {
 		return ""
 	}
+
 	return fmt.Sprintf("%d %% of %d MiB", done*100/total/step*step, (total+1<<20-1)>>20)
 }

@@ -19,7 +19,9 @@ import (
 
 // controlCodes are the control characters and escape sequences of terminals. They are
 // removed because log lines end up in the diagnostics of Terraform, among other places.
-var controlCodes = regexp.MustCompile(`\x1b\[[0-9;:?]*[@-~]|\x1b\][^\x07\x1b]*(\x07|\x1b\\)|[\x00-\x08\x0b-\x1f\x7f\x{80}-\x{9f}]`)
+var controlCodes = regexp.MustCompile(
+	`\x1b\[[0-9;:?]*[@-~]|\x1b\][^\x07\x1b]*(\x07|\x1b\\)|[\x00-\x08\x0b-\x1f\x7f\x{80}-\x{9f}]`,
+)
 
 // readLogTail returns the last lines of a log without values of secrets. Long lines are cut.
 func (w *worker) readLogTail(path string) (out []string) {
@@ -28,14 +30,17 @@ func (w *worker) readLogTail(path string) (out []string) {
 		if err != nil {
 			break
 		}
+
 		out = append(out, controlCodes.ReplaceAllString(l.Text, ""))
 	}
+
 	out = w.cfg.redactSecrets(&w.pod, out) // before lines are cut, which could leave a part of a value
 	for i, text := range out {
 		if len(text) > width {
 			out[i] = text[:width] + "…"
 		}
 	}
+
 	return out
 }
 
@@ -48,17 +53,30 @@ func (w *worker) recordLogOwner() {
 	if w.cfg.Logs == "" {
 		return
 	}
-	m, s := w.pod.Meta, w.pod.Spec
+
+	m := w.pod.Meta
+	s := w.pod.Spec
+
 	b, err := json.Marshal(api.PodLog{
-		Namespace: m.Namespace, Pod: m.Name, UID: m.UID, App: s.App, Job: s.Job, Run: s.Run, Revision: s.Revision, Ordinal: s.Ordinal, CreatedAt: m.CreatedAt,
+		Namespace: m.Namespace,
+		Pod:       m.Name,
+		UID:       m.UID,
+		App:       s.App,
+		Job:       s.Job,
+		Run:       s.Run,
+		Revision:  s.Revision,
+		Ordinal:   s.Ordinal,
+		CreatedAt: m.CreatedAt,
 	})
 	path := filepath.Join(w.cfg.logDir(&w.pod), logOwnerFile)
 	if err == nil {
 		err = os.WriteFile(path+".new", b, 0o640)
 	}
+
 	if err == nil {
 		err = os.Rename(path+".new", path) // readers see the whole file or the previous one
 	}
+
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		w.log.Warn("owner of the pod's logs not recorded: they cannot be read after the pod was replaced", "error", err)
 	}
@@ -70,6 +88,7 @@ func ReadLogOwner(dir string) (l api.PodLog, err error) {
 	if err != nil {
 		return l, err
 	}
+
 	return l, json.Unmarshal(b, &l)
 }
 
@@ -80,6 +99,7 @@ func LogDir(root string, pod api.Ref, uid string) string {
 	if earlier := filepath.Join(root, uid); exists(earlier) {
 		return earlier
 	}
+
 	return filepath.Join(root, pod.Namespace+"_"+pod.Name+"_"+formatUUID(uid))
 }
 
@@ -88,10 +108,12 @@ func FindLogDir(root, uid string) string {
 	if earlier := filepath.Join(root, uid); exists(earlier) {
 		return earlier
 	}
+
 	found, _ := filepath.Glob(filepath.Join(root, "*_"+formatUUID(uid)))
 	if len(found) == 0 {
 		return ""
 	}
+
 	return found[0]
 }
 
@@ -104,6 +126,7 @@ func LogPath(dir, container string, attempt int) string {
 func formatUUID(uid string) string {
 	var b [16]byte
 	copy(b[:], uid)
+
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
@@ -121,6 +144,7 @@ func (w *worker) removeOldLogs(container string, upTo int) {
 		if len(old) == 0 {
 			return
 		}
+
 		for _, path := range old {
 			if err := os.Remove(path); err != nil {
 				w.log.Debug("old log not removed", "error", err)
@@ -138,26 +162,33 @@ func (c *Config) redactSecrets(p *api.Pod, lines []string) []string {
 	if c.Contents == nil || len(lines) == 0 {
 		return lines
 	}
+
 	var values []string
 	for name, keys := range c.Contents.Cached(p) {
 		if !strings.HasPrefix(name, "secret/") {
 			continue
 		}
+
 		for _, v := range keys {
 			for line := range strings.Lines(string(v.Bytes())) {
-				if line = strings.TrimSpace(line); len(line) >= minSecretLength {
+				line = strings.TrimSpace(line)
+				if len(line) >= minSecretLength {
 					values = append(values, line)
 				}
 			}
 		}
 	}
+
 	// Longer values first, because they may contain shorter ones.
 	slices.SortFunc(values, func(a, b string) int { return cmp.Or(len(b)-len(a), strings.Compare(a, b)) })
+
 	for i, line := range lines {
 		for _, v := range values {
 			line = strings.ReplaceAll(line, v, "(secret)")
 		}
+
 		lines[i] = line
 	}
+
 	return lines
 }

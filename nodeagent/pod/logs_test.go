@@ -21,17 +21,22 @@ import (
 // Log lines end up in describe and in Terraform, so they must not control a terminal.
 func TestLogTailHasNoControlCodes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "0.log")
+
 	w, err := logfile.Open(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, text := range []string{"\x1b[1;31merror:\x1b[0m grün", "\x1b]0;title\x07bye\r", "a\tb\u009b2Jc"} {
 		w.Print("stderr", text)
 	}
+
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got := (&worker{cfg: &Config{}}).readLogTail(path); !slices.Equal(got, []string{"error: grün", "bye", "a\tb2Jc"}) {
+
+	got := (&worker{cfg: &Config{}}).readLogTail(path)
+	if !slices.Equal(got, []string{"error: grün", "bye", "a\tb2Jc"}) {
 		t.Errorf("%q", got)
 	}
 }
@@ -59,35 +64,50 @@ func (r failingCommand) Exec(_ context.Context, _ string, _ []string, _ bool, st
 func TestStatusHasNoSecrets(t *testing.T) {
 	const value = "correct-horse-battery-staple"
 	w := &worker{cfg: &Config{Contents: fakeContents{values: content.Values{"secret/db": {"password": {Text: value}}}}}}
-	w.observed.StartErrors, w.observed.LogTails = map[string]plan.StartError{}, map[string][]string{}
+	w.observed.StartErrors = map[string]plan.StartError{}
+	w.observed.LogTails = map[string][]string{}
 	check := func(from, text, want string) {
-		if !strings.Contains(text, want) || strings.Contains(text, value[:6]) || strings.Contains(text, value[len(value)-6:]) {
+		if !strings.Contains(text, want) || strings.Contains(text, value[:6]) ||
+			strings.Contains(text, value[len(value)-6:]) {
 			t.Errorf("%s: got %q, want %q without the secret", from, text, want)
 		}
 	}
 
 	path := filepath.Join(t.TempDir(), "0.log")
+
 	log, err := logfile.Open(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	log.Print("stderr", strings.Repeat("x", 390)+value) // is cut within the value
+
 	if err := log.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	check("long log line", strings.Join(w.readLogTail(path), "\n"), "x(secret)")
 
-	for name, output := range map[string]string{"short": "login with " + value + " failed\n", "long": value + strings.Repeat("x", 385)} {
+	for name, output := range map[string]string{
+		"short": "login with " + value + " failed\n",
+		"long":  value + strings.Repeat("x", 385),
+	} {
 		w.cfg.Runtime = failingCommand{output: output}
-		check(name+" output of a health check", w.exec(t.Context(), &w.pod, "main", []string{"check"}, time.Minute).Error(), "exited with code 1: ")
+		check(
+			name+" output of a health check",
+			w.exec(t.Context(), &w.pod, "main", []string{"check"}, time.Minute).Error(),
+			"exited with code 1: ",
+		)
 	}
 
 	w.pod.Spec.Command = []string{"/bin/$(PASSWORD)"}
-	w.setStartError(plan.Step{Container: api.MainContainer}, fmt.Errorf("%w: exec: \"/bin/%s\": no such file", runtime.ErrCannotStart, value))
+	w.setStartError(plan.Step{Container: api.MainContainer},
+		fmt.Errorf("%w: exec: \"/bin/%s\": no such file", runtime.ErrCannotStart, value))
 	check("program that does not exist", w.observed.StartErrors[api.MainContainer].Error, "/bin/(secret)")
 	// Without a reference, the text has only what the spec has.
 	w.pod.Spec.Command = []string{value}
 	w.setStartError(plan.Step{Container: api.MainContainer}, fmt.Errorf("%w: exec: %q", runtime.ErrCannotStart, value))
+
 	if text := w.observed.StartErrors[api.MainContainer].Error; !strings.Contains(text, value) {
 		t.Errorf("the declared program is not in %q", text)
 	}
@@ -109,22 +129,29 @@ func TestLogPath(t *testing.T) {
 		{"default", "web-1", "short", "main", 0},
 	} {
 		dir := LogDir(root, api.Pods.Ref(test.namespace, test.pod), test.uid)
+
 		path, err := filepath.Rel(root, LogPath(dir, test.container, test.run))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		m := collector.FindStringSubmatch(path)
-		if m == nil || m[1] != test.namespace || m[2] != test.pod || m[5] != test.container || m[6] != fmt.Sprint(test.run) || seen[m[3]] || len(filepath.Base(dir)) > 255 {
+		if m == nil || m[1] != test.namespace || m[2] != test.pod || m[5] != test.container ||
+			m[6] != fmt.Sprint(test.run) || seen[m[3]] || len(filepath.Base(dir)) > 255 {
 			t.Errorf("a collector finds %q in %s, want %+v", m, path, test)
 			continue
 		}
+
 		seen[m[3]] = true
+
 		if got := FindLogDir(root, test.uid); got != "" {
 			t.Errorf("found %s, which does not exist", got)
 		}
+
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			t.Fatal(err)
 		}
+
 		if got := FindLogDir(root, test.uid); got != dir {
 			t.Errorf("found %q by UID, want %s", got, dir)
 		}
@@ -133,14 +160,18 @@ func TestLogPath(t *testing.T) {
 
 // TestEarlierLogPath checks that a pod from an earlier version keeps its directory, to which its containers write.
 func TestEarlierLogPath(t *testing.T) {
-	root, uid := t.TempDir(), api.NewUID()
+	root := t.TempDir()
+	uid := api.NewUID()
+
 	earlier := filepath.Join(root, uid)
 	if err := os.Mkdir(earlier, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := LogDir(root, api.Pods.Ref("default", "web-1"), uid); got != earlier {
 		t.Errorf("the pod writes to %s, want %s", got, earlier)
 	}
+
 	if got := FindLogDir(root, uid); got != earlier {
 		t.Errorf("the logs are read from %s, want %s", got, earlier)
 	}

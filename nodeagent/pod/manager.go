@@ -45,9 +45,12 @@ type Manager struct {
 // New returns a Manager. Nothing happens until Run.
 func New(cfg Config) *Manager {
 	return &Manager{
-		taskQueue: newTaskQueue(), cfg: cfg, startSlots: make(chan struct{}, maxParallelStarts),
-		views: views{pods: map[string]View{}, changed: make(chan struct{})},
-		pods:  map[string]*worker{}, finished: map[string]int64{},
+		taskQueue:  newTaskQueue(),
+		cfg:        cfg,
+		startSlots: make(chan struct{}, maxParallelStarts),
+		views:      views{pods: map[string]View{}, changed: make(chan struct{})},
+		pods:       map[string]*worker{},
+		finished:   map[string]int64{},
 	}
 }
 
@@ -65,8 +68,10 @@ func (m *Manager) Run(ctx context.Context) error {
 	watchers.Go(func() { m.watchDisk(ctx) })
 	hold := time.AfterFunc(m.cfg.HoldFor, func() { m.enqueue(m.releaseHeldPods) })
 	defer hold.Stop()
+
 	for {
 		m.runTasks()
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -81,15 +86,18 @@ func (m *Manager) SetPods(pods []*api.Pod) {
 		m.synced = true
 		listed := map[string]bool{}
 		defer maps.DeleteFunc(m.finished, func(uid string, _ int64) bool { return !listed[uid] })
+
 		for _, p := range pods {
 			listed[p.Meta.UID] = true
 			m.setPod(*p)
 		}
+
 		for uid, w := range m.pods {
 			if !listed[uid] {
 				w.enqueue(func() { w.orphan("the API server does not have it") })
 			}
 		}
+
 		m.removeUnowned()
 	})
 }
@@ -101,6 +109,7 @@ func (m *Manager) SetPod(p api.Pod) { m.enqueue(func() { m.setPod(p) }) }
 func (m *Manager) DeletePod(uid string) {
 	m.enqueue(func() {
 		delete(m.finished, uid)
+
 		if w := m.pods[uid]; w != nil {
 			w.deleted = true
 			w.enqueue(func() { w.orphan("it was deleted from the API server") })
@@ -135,10 +144,12 @@ func (m *Manager) setPod(p api.Pod) {
 		w.enqueue(func() { w.setPod(p) })
 		return
 	}
+
 	// A report about a finished pod may be older than its end.
 	if p.Meta.Revision <= m.finished[p.Meta.UID] {
 		return
 	}
+
 	if !p.Status.Phase.HasEnded() {
 		w := newWorker(&m.cfg, m.startSlots, p, plan.Record{})
 		w.setPod(p)
@@ -153,12 +164,14 @@ func (m *Manager) restoreCheckpoints() {
 	if err != nil {
 		m.cfg.Log.Error("checkpoints not read; waiting for the API server", "error", err)
 	}
+
 	for uid, b := range saved {
 		var c checkpoint
 		if err := json.Unmarshal(b, &c); err != nil || c.Pod.Meta.UID != uid {
 			m.cfg.Log.Error("invalid checkpoint; waiting for the API server", "uid", uid, "error", err)
 			continue
 		}
+
 		w := newWorker(&m.cfg, m.startSlots, c.Pod, c.Record)
 		w.saved = b
 		w.observed.HoldStarts = true
@@ -171,7 +184,9 @@ func (m *Manager) releaseHeldPods() {
 	if m.synced {
 		return
 	}
+
 	m.cfg.Log.Warn("API server does not answer; starting the pods of the checkpoints", "pods", len(m.pods))
+
 	for _, w := range m.pods {
 		w.enqueue(func() { w.observed.HoldStarts = false })
 	}
@@ -183,11 +198,13 @@ func (m *Manager) addWorker(w *worker) {
 	w.observed.NodeShutdown = m.nodeShutdown
 	w.needsLease = w.pod.Spec.Isolation == api.StopIsolated
 	m.countLeaseUser(w, 1)
+
 	if m.unownedRuns != nil {
 		runs := slices.Collect(maps.Values(m.unownedRuns[uid]))
 		delete(m.unownedRuns, uid)
 		w.enqueue(func() { w.setRuns(runs) })
 	}
+
 	w.setView = func(v View) { m.views.set(uid, v) }
 	m.workers.Go(func() {
 		if finished := w.run(m.ctx); finished {
@@ -201,18 +218,23 @@ func (m *Manager) removeWorker(w *worker) {
 	uid := w.pod.Meta.UID
 	delete(m.pods, uid)
 	m.countLeaseUser(w, -1)
+
 	if !w.deleted {
 		m.finished[uid] = w.status.revision
 	}
+
 	m.views.remove(uid)
+
 	if m.cfg.Contents != nil {
 		if err := m.cfg.Contents.Remove(uid); err != nil {
 			w.log.Error("encrypted configs and secrets of the pod not removed", "error", err)
 		}
 	}
+
 	if err := m.cfg.Store.Delete(uid); err != nil {
 		w.log.Error("checkpoint not removed", "error", err)
 	}
+
 	w.log.Info("pod removed from the node")
 }
 
@@ -221,8 +243,10 @@ func (m *Manager) countLeaseUser(w *worker, n int) {
 	if !w.needsLease || m.cfg.NeedLease == nil {
 		return
 	}
+
 	needed := m.leaseUsers > 0
-	if m.leaseUsers += n; needed != (m.leaseUsers > 0) {
+	m.leaseUsers += n
+	if needed != (m.leaseUsers > 0) {
 		m.cfg.NeedLease(m.leaseUsers > 0)
 	}
 }

@@ -15,6 +15,7 @@ func (q *taskQueue) enqueue(task func()) {
 	q.mu.Lock()
 	q.tasks = append(q.tasks, task)
 	q.mu.Unlock()
+
 	select {
 	case q.wake <- struct{}{}:
 	default:
@@ -27,6 +28,7 @@ func (q *taskQueue) runTasks() {
 	tasks := q.tasks
 	q.tasks = nil
 	q.mu.Unlock()
+
 	for _, task := range tasks {
 		task()
 	}

@@ -16,6 +16,7 @@ func newUlimits(declared map[string]string) (limits []runtime.Ulimit) {
 			limits = append(limits, runtime.Ulimit{Name: api.Ulimits[name], Soft: soft, Hard: hard})
 		}
 	}
+
 	return limits
 }
 
@@ -25,15 +26,23 @@ func newSecurity(s *api.Security) runtime.Security {
 	if s == nil {
 		return runtime.Security{}
 	}
+
 	out := runtime.Security{
-		User: s.User, ReadOnlyRoot: api.Deref(s.ReadOnlyRoot), NewRights: s.NoNewPrivileges != nil && !*s.NoNewPrivileges,
-		Unconfined: s.Seccomp == "unconfined", NoAppArmor: s.AppArmor == "unconfined", Devices: s.Devices, Privileged: api.Deref(s.Privileged),
+		User:         s.User,
+		ReadOnlyRoot: api.Deref(s.ReadOnlyRoot),
+		NewRights:    s.NoNewPrivileges != nil && !*s.NoNewPrivileges,
+		Unconfined:   s.Seccomp == "unconfined",
+		NoAppArmor:   s.AppArmor == "unconfined",
+		Devices:      s.Devices,
+		Privileged:   api.Deref(s.Privileged),
 	}
 	if len(s.Add) > 0 || len(s.Drop) > 0 {
 		out.Capabilities = append([]string{}, s.Capabilities()...)
 	}
+
 	for _, c := range s.Add {
 		out.Ambient = append(out.Ambient, strings.TrimPrefix(c, "CAP_"))
 	}
+
 	return out
 }

@@ -35,10 +35,12 @@ func (w *worker) setPod(p api.Pod) {
 	if p.Meta.Revision < w.status.revision {
 		return
 	}
+
 	w.pod = p
 	w.observed.HoldStarts = false
 	w.status.podObserved = true
 	w.setAcked(p.Status, p.Meta.Revision)
+
 	switch phase := w.record.Status.Phase; {
 	case p.Status.Phase.HasEnded() && !phase.HasEnded():
 		w.orphan("the API server reports that the pod is " + string(p.Status.Phase))
@@ -48,14 +50,16 @@ func (w *worker) setPod(p api.Pod) {
 }
 
 func (w *worker) setAcked(st api.PodStatus, revision int64) {
-	w.status.acked, w.status.revision = encodeStatus(st), revision
+	w.status.acked = encodeStatus(st)
+	w.status.revision = revision
 	w.observed.AckedPhase = st.Phase
 }
 
 // orphan makes the worker stop the pod without reporting its status any more.
 func (w *worker) orphan(reason string) {
 	if !w.observed.Orphaned {
-		w.observed.Orphaned, w.observed.HoldStarts = true, false
+		w.observed.Orphaned = true
+		w.observed.HoldStarts = false
 		w.log.Info("stopping the pod: it no longer belongs to this node", "reason", reason)
 	}
 }
@@ -74,6 +78,7 @@ func (q *eventQueue) add(events []api.Event) (startSending bool) {
 	q.events = append(q.events, events...)
 	startSending = !q.sending
 	q.sending = true
+
 	return startSending
 }
 
@@ -81,11 +86,15 @@ func (q *eventQueue) add(events []api.Event) (startSending bool) {
 func (q *eventQueue) next() (e api.Event, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if len(q.events) == 0 {
 		q.sending = false
 		return e, false
 	}
-	e, q.events = q.events[0], q.events[1:]
+
+	e = q.events[0]
+	q.events = q.events[1:]
+
 	return e, true
 }
 
@@ -101,14 +110,18 @@ func (w *worker) reportEvents(agentCtx context.Context, events []api.Event) {
 		w.earlyEvents = events[max(0, len(events)-maxEarlyEvents):]
 		return
 	}
+
 	if len(events) == 0 || w.observed.APIUnreachable || w.observed.Orphaned {
 		return
 	}
+
 	ref := w.pod.Ref()
 	ref.Kind = api.Pods.Name
+
 	if !w.events.add(events) {
 		return
 	}
+
 	w.async.Go(func() {
 		for e, ok := w.events.next(); ok; e, ok = w.events.next() {
 			w.cfg.API.Record(agentCtx, ref, e)
@@ -122,15 +135,24 @@ func (w *worker) reportStatus(ctx context.Context) {
 		w.status.pending = false
 		return
 	}
+
 	changed := !bytes.Equal(encodeStatus(w.record.Status), w.status.acked) || w.record.HasUnackedStart(&w.pod)
 	w.status.pending = !w.status.writing && changed
 	if !w.status.pending || time.Now().Before(w.status.retry.at) {
 		return
 	}
-	w.status.writing, w.status.pending = true, false
-	st, term := api.Clone(w.record.Status), w.record.StartTerm(&w.pod)
+
+	w.status.writing = true
+	w.status.pending = false
+	st := api.Clone(w.record.Status)
+	term := w.record.StartTerm(&w.pod)
 	m := w.pod.Meta
-	p := &api.Pod{Kind: api.Pods.Name, Meta: api.Meta{Name: m.Name, Namespace: m.Namespace, UID: m.UID}, Spec: w.pod.Spec, Status: st}
+	p := &api.Pod{
+		Kind:   api.Pods.Name,
+		Meta:   api.Meta{Name: m.Name, Namespace: m.Namespace, UID: m.UID},
+		Spec:   w.pod.Spec,
+		Status: st,
+	}
 	w.async.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 		defer cancel()
@@ -147,21 +169,26 @@ func (w *worker) finishStatusWrite(st api.PodStatus, term int64, stored *api.Pod
 		w.observed.APIUnreachable = false
 		w.status.retry = retry{}
 		w.record.AckStatus(st.Phase, term)
+
 		if stored.Meta.Revision >= w.status.revision {
 			w.setAcked(st, stored.Meta.Revision)
 		}
+
 		return
 	case api.NotFound, api.Conflict, api.Precondition:
 		w.orphan(err.Error())
 		return
 	}
+
 	w.observed.APIUnreachable = true
 	w.status.retry.fail(time.Now(), maxStatusBackoff)
 	w.status.retry.at = w.status.retry.at.Add(rand.N(500 * time.Millisecond))
+
 	level := hclog.Debug
 	if !api.Is(err, api.Unready) && !errors.Is(err, context.DeadlineExceeded) {
 		level = hclog.Warn // not just an unavailable server
 	}
+
 	w.log.Log(level, "pod status not written; retrying", "error", err)
 }
 
@@ -170,5 +197,6 @@ func encodeStatus(st api.PodStatus) []byte {
 	if err != nil {
 		panic(err) // every API type can be encoded
 	}
+
 	return b
 }

@@ -23,12 +23,15 @@ func (w *worker) applySteps(ctx context.Context, steps []plan.Step) (done int, p
 		if err := w.applyStep(ctx, s); err != nil {
 			return done, true, fmt.Errorf("%s: %w", s, err)
 		}
+
 		done++
 		progress = progress || !s.IsAsync()
+
 		if w.observed.SandboxRecreated {
 			break // the other steps were planned for the previous sandbox
 		}
 	}
+
 	return done, progress, nil
 }
 
@@ -48,11 +51,13 @@ func (w *worker) applyStep(ctx context.Context, s plan.Step) error {
 			w.staleRuns[w.runID(s)] = true
 			return nil
 		}
+
 		return err
 	case plan.RemoveContainer:
 		if err := w.cfg.Runtime.Remove(ctx, w.runID(s)); err != nil {
 			return err
 		}
+
 		delete(w.observed.Runs, w.runID(s))
 	case plan.PullImage:
 		w.pullImage(ctx, s.Arg)
@@ -63,6 +68,7 @@ func (w *worker) applyStep(ctx context.Context, s plan.Step) error {
 	case plan.RunPreStop:
 		w.runPreStop(ctx)
 	}
+
 	return nil
 }
 
@@ -72,27 +78,37 @@ func (w *worker) runID(s plan.Step) string {
 
 func (w *worker) createSandbox(ctx context.Context) error {
 	var sb Sandbox
+
 	mounted, err := w.cfg.Storage.Mount(ctx, &w.pod)
 	if err == nil {
 		w.mounted = mounted
 		sb, err = w.cfg.Network.Setup(ctx, w.pod.Meta.UID, SandboxSpec{
-			Hostname: w.pod.Spec.Hostname(w.pod.Meta.Name), HostNetwork: api.Deref(w.pod.Spec.HostNetwork), Sysctls: w.pod.Spec.Sysctls,
-			Workload: api.WorkloadOf(&w.pod), IsRestricted: w.pod.Spec.Restricted, HadAddress: w.observed.IP != "" || w.pod.Status.IP != "",
+			Hostname:     w.pod.Spec.Hostname(w.pod.Meta.Name),
+			HostNetwork:  api.Deref(w.pod.Spec.HostNetwork),
+			Sysctls:      w.pod.Spec.Sysctls,
+			Workload:     api.WorkloadOf(&w.pod),
+			IsRestricted: w.pod.Spec.Restricted,
+			HadAddress:   w.observed.IP != "" || w.pod.Status.IP != "",
 		})
 	}
+
 	isRefused := errors.Is(err, runtime.ErrCannotStart)
 	if err != nil && !isRefused {
 		return err
 	}
+
 	// While a setting is refused, no container runs that a new sandbox could interrupt.
 	isNew := (sb.Fresh || isRefused) && w.refusedSetting == nil
 	w.refusedSetting = nil
 	if isRefused {
 		w.refusedSetting = err
 	}
+
 	w.sandbox = sb
-	w.observed.SandboxReady, w.observed.IP = true, sb.IP
+	w.observed.SandboxReady = true
+	w.observed.IP = sb.IP
 	w.observed.SandboxRecreated = isNew && (len(w.observed.Runs) > 0 || len(w.record.Containers) > 0)
+
 	return nil
 }
 
@@ -100,11 +116,15 @@ func (w *worker) removeSandbox(ctx context.Context) error {
 	if err := w.cfg.Network.Teardown(ctx, w.pod.Meta.UID); err != nil {
 		return err
 	}
+
 	if err := w.cfg.Storage.Unmount(ctx, w.pod.Meta.UID); err != nil {
 		return err
 	}
+
 	w.cfg.Runtime.RemovePod(w.pod.Meta.UID)
-	w.observed.SandboxRemoved, w.observed.SandboxReady = true, false
+	w.observed.SandboxRemoved = true
+	w.observed.SandboxReady = false
+
 	return w.cfg.Files.remove(w.pod.Meta.UID)
 }
 
@@ -113,40 +133,50 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		if err := w.createSandbox(ctx); err != nil {
 			return err
 		}
+
 		if w.refusedSetting != nil {
 			w.setStartError(s, w.refusedSetting)
 			return nil
 		}
 	}
+
 	release, err := w.acquireStartSlot(ctx)
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	etc, err := w.cfg.Files.writeEtc(&w.pod, w.observed.IP)
 	if err != nil {
 		return err
 	}
+
 	contents, files, err := w.writeContents(ctx, s.Container)
 	if errors.Is(err, errInvalidReference) {
 		w.setStartError(s, err)
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	c, err := w.newContainer(s, slices.Concat(w.mountsOf(s.Container), etc, files), contents)
 	if err != nil {
 		w.setStartError(s, err)
 		return nil
 	}
+
 	if c.LogPath != "" {
 		w.removeOldLogs(s.Container, s.Attempt-2)
+
 		if err := os.MkdirAll(filepath.Dir(c.LogPath), 0o755); err != nil {
 			return err
 		}
+
 		w.recordLogOwner()
 	}
+
 	err = w.cfg.Runtime.Create(ctx, c)
 	switch {
 	case errors.Is(err, runtime.ErrCannotStart):
@@ -158,34 +188,56 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 	case err != nil:
 		return err
 	}
+
 	w.observed.Runs[c.ID] = runtime.Status{ID: c.ID, Pod: c.Pod, Labels: c.Labels, State: runtime.Created}
+
 	return nil
 }
 
 // newContainer returns the container as the runtime creates it. contents has the environment variables with values of
 // configs and secrets. An error is permanent.
-func (w *worker) newContainer(s plan.Step, mounts []runtime.Mount, contents map[string]string) (runtime.Container, error) {
+func (w *worker) newContainer(
+	s plan.Step, mounts []runtime.Mount, contents map[string]string,
+) (runtime.Container, error) {
 	spec := w.pod.Spec.All()[s.Container]
 	limits := plan.EffectiveLimits(spec)
-	env := newEnvironment(w.observed.Images[spec.Image].Image.Env, describePod(&w.pod, w.observed.IP, w.cfg.NodeIP), spec.Env, contents)
+
+	env := newEnvironment(
+		w.observed.Images[spec.Image].Image.Env, describePod(&w.pod, w.observed.IP, w.cfg.NodeIP), spec.Env, contents,
+	)
 	c := runtime.Container{
-		ID: w.runID(s), Pod: w.pod.Meta.UID, Image: spec.Image, Command: env.expandAll(spec.Command), Args: env.expandAll(spec.Args), Env: env.list(),
-		Mounts: mounts, Sandbox: w.sandbox.Sandbox, Init: api.Deref(spec.InitProcess),
-		Security: newSecurity(spec.Security),
-		CPU:      spec.CPU.Milli(), CPULimit: limits.CPU.Milli(), MemoryLimit: limits.Memory.Bytes(), PIDLimit: int64(*limits.PIDs),
+		ID:             w.runID(s),
+		Pod:            w.pod.Meta.UID,
+		Image:          spec.Image,
+		Command:        env.expandAll(spec.Command),
+		Args:           env.expandAll(spec.Args),
+		Env:            env.list(),
+		Mounts:         mounts,
+		Sandbox:        w.sandbox.Sandbox,
+		Init:           api.Deref(spec.InitProcess),
+		Security:       newSecurity(spec.Security),
+		CPU:            spec.CPU.Milli(),
+		CPULimit:       limits.CPU.Milli(),
+		MemoryLimit:    limits.Memory.Bytes(),
+		PIDLimit:       int64(*limits.PIDs),
 		PodMemoryLimit: plan.PodMemoryLimit(&w.pod.Spec),
 		Ulimits:        newUlimits(spec.Ulimits),
 		Labels: map[string]string{
-			plan.LabelNamespace: w.pod.Meta.Namespace, plan.LabelPod: w.pod.Meta.Name, plan.LabelUID: w.pod.Meta.UID,
-			plan.LabelContainer: s.Container, plan.LabelAttempt: strconv.Itoa(s.Attempt),
+			plan.LabelNamespace: w.pod.Meta.Namespace,
+			plan.LabelPod:       w.pod.Meta.Name,
+			plan.LabelUID:       w.pod.Meta.UID,
+			plan.LabelContainer: s.Container,
+			plan.LabelAttempt:   strconv.Itoa(s.Attempt),
 		},
 	}
 	if w.pod.Spec.Isolation == api.StopIsolated {
 		c.Lease = w.cfg.LeaseFile
 	}
+
 	if w.cfg.Logs != "" {
 		c.LogPath = LogPath(w.cfg.logDir(&w.pod), s.Container, s.Attempt)
 	}
+
 	return c, env.check()
 }
 
@@ -194,11 +246,13 @@ func (w *worker) startContainer(ctx context.Context, s plan.Step) error {
 	if _, ok := w.observed.Runs[id]; !ok {
 		return nil // it could not be created
 	}
+
 	release, err := w.acquireStartSlot(ctx)
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	st, err := w.cfg.Runtime.Start(ctx, id)
 	switch {
 	case errors.Is(err, runtime.ErrCannotStart):
@@ -210,10 +264,13 @@ func (w *worker) startContainer(ctx context.Context, s plan.Step) error {
 	case err != nil:
 		return err
 	}
+
 	if st.Labels == nil {
 		st.Labels = w.observed.Runs[id].Labels
 	}
+
 	w.setRun(st)
+
 	return nil
 }
 
@@ -231,12 +288,16 @@ func (w *worker) acquireStartSlot(ctx context.Context) (release func(), err erro
 func (w *worker) setStartError(s plan.Step, err error) {
 	start := plan.StartError{Attempt: s.Attempt, At: time.Now(), Error: trimKind(err, runtime.ErrCannotStart)}
 	if setting, ok := errors.AsType[*runtime.SettingError](err); ok {
-		start.Error, start.Advice = setting.Error(), setting.Advice
+		start.Error = setting.Error()
+		start.Advice = setting.Advice
 	}
+
 	// The name of the program can have the value of a secret. Other texts stay readable.
-	if spec := w.pod.Spec.All()[s.Container]; slices.ContainsFunc(slices.Concat(spec.Command, spec.Args), reference.MatchString) {
+	spec := w.pod.Spec.All()[s.Container]
+	if slices.ContainsFunc(slices.Concat(spec.Command, spec.Args), reference.MatchString) {
 		start.Error = w.cfg.redactSecrets(&w.pod, []string{start.Error})[0]
 	}
+
 	w.observed.StartErrors[s.Container] = start
 	w.observed.LogTails[s.Container] = nil
 }
@@ -247,6 +308,7 @@ func trimKind(err, kind error) string {
 	if _, after, ok := strings.Cut(err.Error(), kind.Error()+": "); ok {
 		return after
 	}
+
 	return err.Error()
 }
 
@@ -258,6 +320,7 @@ func (w *worker) drainConnections(ctx context.Context) {
 		if err := w.cfg.API.WaitDrained(ctx, &pod); err != nil && ctx.Err() == nil {
 			w.log.Warn("waiting for drained connections failed; stopping the pod anyway", "error", err)
 		}
+
 		w.enqueue(func() { w.observed.Drained = true })
 	})
 }

@@ -10,19 +10,26 @@ func (m *Manager) removeUnowned() {
 	if !m.synced || m.unownedRuns == nil {
 		return
 	}
+
 	uids := map[string]bool{}
 	for uid := range m.unownedRuns {
 		uids[uid] = true
 	}
-	for subject, list := range map[string]func(context.Context) ([]string, error){"sandboxes": m.cfg.Network.List, "mounts": m.cfg.Storage.List} {
+
+	for subject, list := range map[string]func(context.Context) ([]string, error){
+		"sandboxes": m.cfg.Network.List,
+		"mounts":    m.cfg.Storage.List,
+	} {
 		found, err := list(m.ctx)
 		if err != nil {
 			m.cfg.Log.Warn("listing remains of old pods failed; retrying later", "subject", subject, "error", err)
 		}
+
 		for _, uid := range found {
 			uids[uid] = true
 		}
 	}
+
 	for uid := range uids {
 		if m.pods[uid] == nil {
 			m.removeRemains(uid)
@@ -40,18 +47,23 @@ func (m *Manager) removeRemains(uid string) {
 			return
 		}
 	}
+
 	delete(m.unownedRuns, uid)
+
 	err := m.cfg.Network.Teardown(m.ctx, uid)
 	if err == nil {
 		err = m.cfg.Storage.Unmount(m.ctx, uid)
 	}
+
 	if err == nil {
 		err = m.cfg.Files.remove(uid)
 	}
+
 	if err != nil {
 		log.Warn("sandbox of an unknown pod not removed; retrying later", "error", err)
 		return
 	}
+
 	m.cfg.Runtime.RemovePod(uid)
 	log.Info("removed the remains of an unknown pod")
 }

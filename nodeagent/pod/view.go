@@ -37,9 +37,12 @@ type views struct {
 func (v *views) set(uid string, view View) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if old, ok := v.pods[uid]; ok && old.Phase == view.Phase && old.IP == view.IP && maps.Equal(old.Containers, view.Containers) {
+
+	old, ok := v.pods[uid]
+	if ok && old.Phase == view.Phase && old.IP == view.IP && maps.Equal(old.Containers, view.Containers) {
 		return
 	}
+
 	v.pods[uid] = view
 	v.notify()
 }
@@ -62,6 +65,7 @@ func (m *Manager) View(uid string) (v View, ok bool, changed <-chan struct{}) {
 	m.views.mu.Lock()
 	defer m.views.mu.Unlock()
 	v, ok = m.views.pods[uid]
+
 	return v, ok, m.views.changed
 }
 
@@ -69,6 +73,7 @@ func (m *Manager) View(uid string) (v View, ok bool, changed <-chan struct{}) {
 func (m *Manager) Views() map[string]View {
 	m.views.mu.Lock()
 	defer m.views.mu.Unlock()
+
 	return maps.Clone(m.views.pods)
 }
 
@@ -76,11 +81,13 @@ func (m *Manager) Views() map[string]View {
 func (m *Manager) ImagesInUse() []string {
 	m.views.mu.Lock()
 	defer m.views.mu.Unlock()
+
 	var all []string
 	for _, v := range m.views.pods {
 		if !v.Phase.HasEnded() {
 			all = append(all, v.Images...)
 		}
 	}
+
 	return all
 }

@@ -65,6 +65,7 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 	if record.Status.Phase == "" {
 		record.Status = p.Status
 	}
+
 	// Without a checkpoint, the status that the API server has keeps ready pods ready.
 	if record.Containers == nil && p.Status.Ready {
 		record.WasReady = true
@@ -72,19 +73,34 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 		for name, c := range p.Status.Containers {
 			_, init := p.Spec.Init[name]
 			record.Containers[name] = plan.ContainerRecord{
-				Attempt: c.Restarts, Healthy: c.Ready, LastExit: c.Last, Start: plan.CheckResults{Passed: c.Ready},
+				Attempt:   c.Restarts,
+				Healthy:   c.Ready,
+				LastExit:  c.Last,
+				Start:     plan.CheckResults{Passed: c.Ready},
 				Completed: init && c.State == api.ContainerExited && c.Last != nil && c.Last.Code == 0,
 			}
 		}
 	}
+
 	return &worker{
-		taskQueue: newTaskQueue(), cfg: cfg, startSlots: startSlots, pod: p, record: record,
-		log:       cfg.Log.With("ref", p.Ref().String(), "uid", p.Meta.UID),
-		staleRuns: map[string]bool{},
+		taskQueue:  newTaskQueue(),
+		cfg:        cfg,
+		startSlots: startSlots,
+		pod:        p,
+		record:     record,
+		log:        cfg.Log.With("ref", p.Ref().String(), "uid", p.Meta.UID),
+		staleRuns:  map[string]bool{},
 		observed: plan.Observed{
-			Unknown: true, Rebooted: record.BootID != "" && record.BootID != cfg.BootID, IP: record.Status.IP,
-			Runs: map[string]runtime.Status{}, Images: map[string]plan.ImageState{}, StartErrors: map[string]plan.StartError{},
-			LogTails: map[string][]string{}, FullMounts: map[string][]string{}, DiskUsage: map[string]runtime.DiskUsage{}, Checks: map[string]plan.CheckState{},
+			Unknown:     true,
+			Rebooted:    record.BootID != "" && record.BootID != cfg.BootID,
+			IP:          record.Status.IP,
+			Runs:        map[string]runtime.Status{},
+			Images:      map[string]plan.ImageState{},
+			StartErrors: map[string]plan.StartError{},
+			LogTails:    map[string][]string{},
+			FullMounts:  map[string][]string{},
+			DiskUsage:   map[string]runtime.DiskUsage{},
+			Checks:      map[string]plan.CheckState{},
 		},
 	}
 }
@@ -98,14 +114,17 @@ func (w *worker) run(ctx context.Context) (finished bool) {
 	defer cancel()
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
+
 	lastLog := ""
 	for ctx.Err() == nil {
 		w.runTasks()
 		w.observeRuns(ctx)
 		w.observeImages(ctx)
+
 		if w.cfg.Lease != nil {
 			w.observed.Lease.Term, w.observed.Lease.Remaining = w.cfg.Lease()
 		}
+
 		next := plan.Compute(&w.pod, w.record, w.observed, time.Now())
 		if w.log.IsDebug() {
 			if line := next.LogLine(); line != lastLog {
@@ -113,6 +132,7 @@ func (w *worker) run(ctx context.Context) (finished bool) {
 				lastLog = line
 			}
 		}
+
 		newLeaseTerm := w.record.LeaseTerm != next.Record.LeaseTerm
 		w.record = next.Record
 		// The lease term must be on disk before a container depends on it. Other changes must
@@ -120,36 +140,48 @@ func (w *worker) run(ctx context.Context) (finished bool) {
 		if newLeaseTerm || !slices.ContainsFunc(next.Steps, plan.Step.IsRecorded) {
 			w.saveCheckpoint()
 		}
+
 		w.observed.SandboxRecreated = w.observed.SandboxRecreated && w.observed.Unknown
 		if !w.observed.Unknown { // the plan has handled the reboot
-			w.observed.Rebooted, w.record.BootID = false, w.cfg.BootID
+			w.observed.Rebooted = false
+			w.record.BootID = w.cfg.BootID
 		}
+
 		w.updateView()
 		w.reportEvents(agentCtx, next.Events)
 		w.reportStatus(ctx)
+
 		if next.Finished {
 			w.recordLogOwner()
 			return true
 		}
+
 		progress := w.carryOut(ctx, next.Steps)
 		w.saveCheckpoint()
+
 		if progress {
 			continue
 		}
+
 		next.Requeue(time.Now().Add(time.Hour))
+
 		if w.stepRetry.failures > 0 {
 			next.Requeue(w.stepRetry.at)
 		}
+
 		if w.status.pending {
 			next.Requeue(w.status.retry.at)
 		}
+
 		timer.Reset(time.Until(next.RequeueAt))
+
 		select {
 		case <-ctx.Done():
 		case <-w.wake:
 		case <-timer.C:
 		}
 	}
+
 	return false
 }
 
@@ -160,32 +192,48 @@ func (w *worker) carryOut(ctx context.Context, steps []plan.Step) (progress bool
 		w.record.Undo(steps)
 		return false
 	}
+
 	done, progress, err := w.applySteps(ctx, steps)
 	w.record.Undo(steps[done:])
+
 	if err != nil && ctx.Err() == nil {
 		w.stepRetry.fail(time.Now(), maxStepBackoff)
 		w.observed.SetStepError(err, time.Now())
 		w.log.Warn("step failed; retrying", "error", err, "failures", w.stepRetry.failures)
+
 		return false
 	}
+
 	recovered := w.observed.StepError != ""
 	w.stepRetry = retry{}
 	w.observed.ClearStepError()
+
 	return progress || recovered
 }
 
 // updateView publishes the pod's state for logs, exec and metrics.
 func (w *worker) updateView() {
-	v := View{Ref: w.pod.Ref(), UID: w.pod.Meta.UID, IP: w.record.Status.IP, Phase: w.record.Status.Phase, Containers: map[string]Run{}}
+	v := View{
+		Ref:        w.pod.Ref(),
+		UID:        w.pod.Meta.UID,
+		IP:         w.record.Status.IP,
+		Phase:      w.record.Status.Phase,
+		Containers: map[string]Run{},
+	}
 	for name, c := range w.pod.Spec.All() {
 		v.Images = append(v.Images, c.Image)
 		record := w.record.Containers[name]
 		id := plan.RunID(v.UID, name, record.Attempt)
 		v.Containers[name] = Run{
-			ID: id, Image: c.Image, Attempt: record.Attempt, Completed: record.Completed,
-			Running: w.observed.Runs[id].State == runtime.Running, OOMKills: w.record.OOMKills[name].Total,
+			ID:        id,
+			Image:     c.Image,
+			Attempt:   record.Attempt,
+			Completed: record.Completed,
+			Running:   w.observed.Runs[id].State == runtime.Running,
+			OOMKills:  w.record.OOMKills[name].Total,
 		}
 	}
+
 	w.setView(v)
 }
 
@@ -199,11 +247,14 @@ func (w *worker) observeRuns(ctx context.Context) {
 		case err != nil:
 			w.observed.Unknown = true
 			w.log.Debug("container runtime does not answer", "container", id, "error", err)
+
 			return
 		default:
 			w.setRun(st)
 		}
+
 		delete(w.staleRuns, id)
+
 		if len(w.staleRuns) == 0 {
 			w.observed.Unknown = false
 		}
@@ -220,6 +271,7 @@ func (w *worker) setRun(st runtime.Status) {
 			w.observed.LogTails[name] = w.readLogTail(LogPath(w.cfg.logDir(&w.pod), name, plan.AttemptOf(st.Labels)))
 		}
 	}
+
 	w.observed.Runs[st.ID] = st
 }
 
@@ -237,11 +289,13 @@ func (w *worker) setRuns(runs []runtime.Status) {
 			w.staleRuns[st.ID] = true
 		}
 	}
+
 	for id := range w.observed.Runs {
 		if !listed[id] {
 			w.staleRuns[id] = true
 		}
 	}
+
 	if len(w.staleRuns) == 0 {
 		w.observed.Unknown = false
 	}

@@ -24,11 +24,16 @@ type Saver[T any] struct {
 // Callers must close it.
 func StartSaver[T any](path string, interval time.Duration, log hclog.Logger) *Saver[T] {
 	s := &Saver[T]{
-		path: path, interval: interval, log: log,
-		wake: make(chan struct{}, 1), hurry: make(chan struct{}, 1),
-		closing: make(chan struct{}), closed: make(chan struct{}),
+		path:     path,
+		interval: interval,
+		log:      log,
+		wake:     make(chan struct{}, 1),
+		hurry:    make(chan struct{}, 1),
+		closing:  make(chan struct{}),
+		closed:   make(chan struct{}),
 	}
 	go s.run()
+
 	return s
 }
 
@@ -63,13 +68,16 @@ func notify(c chan<- struct{}) {
 
 func (s *Saver[T]) run() {
 	defer close(s.closed)
+
 	for {
 		select {
 		case <-s.closing:
 			return
 		case <-s.wake:
 		}
+
 		s.write()
+
 		select {
 		case <-s.closing:
 			return
@@ -84,13 +92,16 @@ func (s *Saver[T]) write() {
 	if getState == nil {
 		return
 	}
+
 	err := Write(s.path, (*getState)())
 	if err != nil {
 		if !s.hasFailed {
 			s.log.Warn("state not saved; retrying", "path", s.path, "error", err)
 		}
+
 		s.unsaved.CompareAndSwap(nil, getState)
 		notify(s.wake)
 	}
+
 	s.hasFailed = err != nil
 }

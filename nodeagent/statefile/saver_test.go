@@ -13,6 +13,7 @@ import (
 func checkSaved(t *testing.T, path, when string, want int) {
 	t.Helper()
 	synctest.Wait()
+
 	if got, _, err := Read[int](path); got != want || err != nil {
 		t.Errorf("%s the file has %d (%v), want %d", when, got, err, want)
 	}
@@ -41,13 +42,16 @@ func TestSaverRetries(t *testing.T) {
 		if err := os.Mkdir(path, 0o700); err != nil { // makes writes fail
 			t.Fatal(err)
 		}
+
 		s := StartSaver[int](path, time.Second, hclog.NewNullLogger())
 		defer s.Close()
 		s.Save(func() int { return 1 })
 		synctest.Wait()
+
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Second)
 		checkSaved(t, path, "after a failed write", 1)
 	})

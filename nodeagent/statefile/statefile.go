@@ -18,10 +18,12 @@ func Read[T any](path string) (value T, ok bool, err error) {
 	if err != nil {
 		return value, false, ignoreMissing(err)
 	}
+
 	var decoded T
 	if err := json.Unmarshal(b, &decoded); err != nil {
 		return value, false, fmt.Errorf("decode %s: %w", path, err)
 	}
+
 	return decoded, true, nil
 }
 
@@ -31,6 +33,7 @@ func Write(path string, value any) error {
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", path, err)
 	}
+
 	return atomicfile.Write(path, b)
 }
 
@@ -41,5 +44,6 @@ func ignoreMissing(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	return err
 }

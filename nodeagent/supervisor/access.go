@@ -13,17 +13,25 @@ import (
 )
 
 // openFirewall enforces the saved access rules, and follows the two mirrors once they run.
-func openFirewall(s *settings, cfg access.Config, groups *mirror.Mirror[*api.AccessGroup], networks *mirror.Mirror[*api.Network]) (*access.Firewall, error) {
-	cfg.Node, cfg.Resolver, cfg.Path = s.Name, resolverAddress, filepath.Join(s.DataDir, "access.json")
-	cfg.Groups, cfg.IPv6 = groups.Saved(), mirror.NetworkOf(networks.Saved()).Effective.IPv6Prefix()
+func openFirewall(
+	s *settings, cfg access.Config, groups *mirror.Mirror[*api.AccessGroup], networks *mirror.Mirror[*api.Network],
+) (*access.Firewall, error) {
+	cfg.Node = s.Name
+	cfg.Resolver = resolverAddress
+	cfg.Path = filepath.Join(s.DataDir, "access.json")
+	cfg.Groups = groups.Saved()
+	cfg.IPv6 = mirror.NetworkOf(networks.Saved()).Effective.IPv6Prefix()
+
 	firewall, err := access.Open(cfg)
 	if err != nil {
 		return nil, err
 	}
+
 	groups.Subscribe(firewall.SetGroups)
 	networks.Subscribe(func(now mirror.Snapshot[*api.Network]) {
 		firewall.SetIPv6(mirror.NetworkOf(now).Effective.IPv6Prefix())
 	})
+
 	return firewall, nil
 }
 
@@ -39,5 +47,6 @@ func selectOtherAddresses(all []net.Addr, status api.NodeStatus) (others []strin
 			others = append(others, n.IP.String())
 		}
 	}
+
 	return others[:min(len(others), maxOtherAddresses)]
 }

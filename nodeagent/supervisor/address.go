@@ -21,13 +21,16 @@ func waitForAddress(ctx context.Context, address string, interval time.Duration,
 		if err == nil {
 			return conn.Close()
 		}
+
 		if !errors.Is(err, syscall.EADDRNOTAVAIL) {
 			return fmt.Errorf("address of the node: %w", err)
 		}
+
 		if !logged {
 			log.Warn("waiting for the node's address: no network interface has it", "address", address)
 			logged = true
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()

@@ -20,16 +20,19 @@ import (
 // when the address is configured.
 func TestAwaitAddressThatAppearsLate(t *testing.T) {
 	machine := networktest.New(t, 1)[0]
+
 	eth0, err := machine.Netlink(t).LinkByName("eth0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const late = "192.0.2.77"
 	var log syncBuffer
 	done := make(chan error, 1)
 	go machine.Do(func() {
 		done <- waitForAddress(t.Context(), late, time.Millisecond, hclog.New(&hclog.LoggerOptions{Output: &log}))
 	})
+
 	for !strings.Contains(log.String(), late) {
 		select {
 		case err := <-done:
@@ -37,13 +40,16 @@ func TestAwaitAddressThatAppearsLate(t *testing.T) {
 		case <-time.After(time.Millisecond):
 		}
 	}
+
 	address := &net.IPNet{IP: net.ParseIP(late), Mask: net.CIDRMask(24, 32)}
 	if err := machine.Netlink(t).AddrAdd(eth0, &netlink.Addr{IPNet: address}); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
+
 	if n := strings.Count(log.String(), late); n != 1 {
 		t.Errorf("logged %d times:\n%s", n, log.String())
 	}
@@ -52,9 +58,11 @@ func TestAwaitAddressThatAppearsLate(t *testing.T) {
 func TestAwaitAddressEndsWithTheAgent(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
+
 	if err := waitForAddress(ctx, "192.0.2.77", time.Hour, hclog.NewNullLogger()); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
+
 	if err := waitForAddress(t.Context(), "127.0.0.1", time.Hour, hclog.NewNullLogger()); err != nil {
 		t.Errorf("an address of this machine: %v", err)
 	}

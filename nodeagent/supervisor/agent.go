@@ -47,7 +47,9 @@ func newContainerdCommand() *cobra.Command {
 		Short:              "Run the container runtime (started by nodeagent run)",
 		Hidden:             true,
 		DisableFlagParsing: true,
-		RunE:               func(cmd *cobra.Command, args []string) error { return containerdd.Main(context.Background(), args) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return containerdd.Main(context.Background(), args)
+		},
 	}
 }
 
@@ -60,12 +62,15 @@ func newAgentCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var s settings
 			if err := json.NewDecoder(os.Stdin).Decode(&s); err != nil {
-				return fmt.Errorf("read settings from standard input: %w; use nodeagent run, which starts the agent", err)
+				return fmt.Errorf("read settings from standard input: %w; use nodeagent run, which starts the agent",
+					err)
 			}
+
 			log, err := s.Log.New("agent", os.Stderr)
 			if err != nil {
 				return err
 			}
+
 			return s.runAgent(cmd.Context(), log)
 		},
 	}
@@ -77,27 +82,36 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	if err != nil {
 		return err
 	}
+
 	id, err := pki.LoadIdentity(s.identityDir())
 	if err != nil {
 		return err
 	}
+
 	servers, err := openServers(m, id, s.saveMembership, log)
 	if err != nil {
 		return err
 	}
+
 	c := servers.any
 	defer servers.close()
+
 	status, err := agent.Machine(s.CPU, s.Memory)
 	if err != nil {
 		return err
 	}
-	status.Address, status.PublicAddress, status.Gossip = s.Address, s.PublicAddress, s.Gossip
+
+	status.Address = s.Address
+	status.PublicAddress = s.PublicAddress
+	status.Gossip = s.Gossip
 	if err := removeRulesOfEarlierBoot(s.RunDir); err != nil {
 		return err
 	}
+
 	if status.BootID, err = s.bootID(status.BootID); err != nil {
 		return err
 	}
+
 	rt, err := s.openRuntime(log)
 	if err != nil {
 		return err
@@ -106,28 +120,41 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	networks := mirror.Open(c, api.Networks, s.DataDir, log)
 	nodes := nodeFile{path: filepath.Join(s.DataDir, "nodes.json"), log: log}
 	savedNodes := nodes.load()
+
 	nw, err := openNetwork(s, m, savedNodes, networks, log)
 	if err != nil {
 		return err
 	}
 	defer nw.Close()
 	status.ProbeAddress = nw.ProbeAddress().String()
+
 	storage, err := volume.Open(volume.Config{
-		DataDir: s.DataDir, RunDir: filepath.Join(s.RunDir, "storage"), Log: log,
+		DataDir: s.DataDir,
+		RunDir:  filepath.Join(s.RunDir, "storage"),
+		Log:     log,
 		Lookup: func(ctx context.Context, namespace, name string) (*api.Volume, error) {
 			ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 			defer cancel()
+
 			return client.Of(c, api.Volumes).Get(ctx, namespace, name)
 		},
 	})
 	if err != nil {
 		return err
 	}
-	edge, routes := newEdge(s, c, status.Capacity.Memory, log), mirror.Open(c, api.Routes, s.DataDir, log)
+
+	edge := newEdge(s, c, status.Capacity.Memory, log)
+	routes := mirror.Open(c, api.Routes, s.DataDir, log)
 	routes.Subscribe(edge.SetRoutes)
 	networks.Subscribe(edge.SetNetwork)
 	groups := mirror.Open(c, api.AccessGroups, s.DataDir, log)
-	firewall, err := openFirewall(s, access.Config{Pods: m.Pods, Subnet: m.Subnet, Nodes: savedNodes, GateChanged: edge.SetAccess, Log: log}, groups, networks)
+
+	firewall, err := openFirewall(
+		s,
+		access.Config{Pods: m.Pods, Subnet: m.Subnet, Nodes: savedNodes, GateChanged: edge.SetAccess, Log: log},
+		groups,
+		networks,
+	)
 	if err != nil {
 		return err
 	}
@@ -136,28 +163,43 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	nodeMetrics := metrics.Node{Name: s.Name, Usage: rt.Usage, Volumes: storage.Usages, Capacity: status.Capacity}
 	nodeMetrics.Register(reg)
 	reg.MustRegister(metrics.Refusals(firewall.CountRefused))
+
 	px, err := proxy.Open(proxy.Config{
-		Pods: m.Pods, Subnet: m.Subnet, Services: m.Services, Applied: edge.HoldBack(servers.reportApplied),
-		Programmed: nodeMetrics.ObserveProgrammed, Node: s.Name, Log: log,
+		Pods:       m.Pods,
+		Subnet:     m.Subnet,
+		Services:   m.Services,
+		Applied:    edge.HoldBack(servers.reportApplied),
+		Programmed: nodeMetrics.ObserveProgrammed,
+		Node:       s.Name,
+		Log:        log,
 	})
 	if err != nil {
 		return err
 	}
 	defer px.Close()
+
 	resolver, err := s.openResolver(firewall, log)
 	if err != nil {
 		return err
 	}
-	announcer, err := announce.Open(announce.Config{Node: s.Name, RunDir: s.RunDir, ReadHolder: announce.NewHolderReader(c), Log: log})
+
+	announcer, err := announce.Open(announce.Config{
+		Node:       s.Name,
+		RunDir:     s.RunDir,
+		ReadHolder: announce.NewHolderReader(c),
+		Log:        log,
+	})
 	if err != nil {
 		return err
 	}
 	defer announcer.Close()
 	announcer.FillStatus(&status)
+
 	addresses, err := net.InterfaceAddrs()
 	if err != nil {
 		return err
 	}
+
 	status.OtherAddresses = selectOtherAddresses(addresses, status)
 	networks.Subscribe(func(now mirror.Snapshot[*api.Network]) {
 		n := mirror.NetworkOf(now)
@@ -166,13 +208,23 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		resolver.SetIPv6(n.Effective.IPv6Prefix(), m.Pods)
 		announcer.SetNetwork(n, now.Revision)
 	})
+
 	secrets := filepath.Join(s.RunDir, "secrets")
 	if err := mountMemory(secrets); err != nil {
 		return err
 	}
+
 	a := agent.New(agent.Config{
-		Name: s.Name, Status: status, Client: c, Leader: servers.lead, Runtime: rt, Network: nodeNetwork{nw, firewall, s.Address}, Storage: nodeStorage{storage}, Prober: probe.Dialer{},
-		Store: pod.CheckpointDir(filepath.Join(s.DataDir, "pods")), Logs: filepath.Join(s.DataDir, "logs"),
+		Name:     s.Name,
+		Status:   status,
+		Client:   c,
+		Leader:   servers.lead,
+		Runtime:  rt,
+		Network:  nodeNetwork{nw, firewall, s.Address},
+		Storage:  nodeStorage{storage},
+		Prober:   probe.Dialer{},
+		Store:    pod.CheckpointDir(filepath.Join(s.DataDir, "pods")),
+		Logs:     filepath.Join(s.DataDir, "logs"),
 		Contents: filepath.Join(s.DataDir, "contents"),
 		Files: &pod.Files{
 			Dir:    filepath.Join(s.DataDir, "files"),
@@ -180,23 +232,50 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 			Hosts:  renderHosts,
 			Resolv: func(ns string) string { return dns.ResolvConf(ns, network.DefaultGateway) },
 		},
-		ImageNotes: filepath.Join(s.DataDir, "images.json"), ImageDisk: func() (int64, int64, error) { return readDiskUsage(s.DataDir) },
+		ImageNotes:  filepath.Join(s.DataDir, "images.json"),
+		ImageDisk:   func() (int64, int64, error) { return readDiskUsage(s.DataDir) },
 		ImageInodes: func() (int64, int64, error) { return readInodeUsage(s.DataDir) },
-		Nodes:       func(all []*api.Node) { firewall.SetNodes(all); nw.SetNodes(all); edge.SetNodes(all); nodes.save(all) }, Servers: m.Servers, ServersChanged: servers.setServers, Keys: servers.keyIDs, Metrics: daemon.MetricsHandler(prometheus.Gatherers{reg, edge}), Connected: servers.resendApplied, TLS: id.ClientTLS(), Log: log,
-		Edge:      edge,
-		ProbePods: nw.Probe, NetworkStatus: nw.Status,
+		Nodes: func(all []*api.Node) {
+			firewall.SetNodes(all)
+			nw.SetNodes(all)
+			edge.SetNodes(all)
+			nodes.save(all)
+		},
+		Servers:        m.Servers,
+		ServersChanged: servers.setServers,
+		Keys:           servers.keyIDs,
+		Metrics:        daemon.MetricsHandler(prometheus.Gatherers{reg, edge}),
+		Connected:      servers.resendApplied,
+		TLS:            id.ClientTLS(),
+		Log:            log,
+		Edge:           edge,
+		ProbePods:      nw.Probe,
+		NetworkStatus:  nw.Status,
 		Checks: newNodeChecks(nodeParts{
-			dataDir: s.DataDir, disk: statfs, cgroups: "/sys/fs/cgroup",
-			listContainers: func(ctx context.Context) error { _, err := rt.List(ctx); return err }, verifyRuntime: rt.Verify,
-			serviceRules: func() error { return errors.Join(px.Failure(), firewall.Failure()) }, tunnels: nw.Failure, lookup: newLookup(resolverAddress.String()), serverTime: newServerTime(c),
+			dataDir:        s.DataDir,
+			disk:           statfs,
+			cgroups:        "/sys/fs/cgroup",
+			listContainers: func(ctx context.Context) error { _, err := rt.List(ctx); return err },
+			verifyRuntime:  rt.Verify,
+			serviceRules:   func() error { return errors.Join(px.Failure(), firewall.Failure()) },
+			tunnels:        nw.Failure,
+			lookup:         newLookup(resolverAddress.String()),
+			serverTime:     newServerTime(c),
 		}),
 		Lease:      agent.Lease{Path: filepath.Join(s.RunDir, "lease")},
 		FillStatus: func(s *api.NodeStatus) { announcer.FillStatus(s); edge.FillStatus(s) },
 	})
 	announcer.StatusChanged, edge.StatusChanged = a.StatusChanged, a.StatusChanged
 	nw.OnStatusChange(a.StatusChanged)
-	nodeMetrics.Pods, nodeMetrics.Lease = a.Pods, a.Lease
-	feed := &proxy.Feed{Client: c, Path: filepath.Join(s.DataDir, "services.json"), Sinks: []proxy.Sink{px, announcer, resolver, edge}, Log: log.Named("services")}
+	nodeMetrics.Pods = a.Pods
+	nodeMetrics.Lease = a.Lease
+	feed := &proxy.Feed{
+		Client: c,
+		Path:   filepath.Join(s.DataDir, "services.json"),
+		Sinks:  []proxy.Sink{px, announcer, resolver, edge},
+		Log:    log.Named("services"),
+	}
+
 	return daemon.Run(ctx,
 		daemon.WithName("network settings", networks),
 		daemon.WithName("network", nw),
@@ -212,13 +291,16 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 			if err := waitForRuntime(ctx, rt, log); err != nil {
 				return err
 			}
+
 			return a.Run(ctx)
 		})),
 		daemon.Func(func(ctx context.Context) error { return s.reportMissingAppArmor(ctx, c, rt) }),
 		daemon.Func(func(ctx context.Context) error { return servers.followKeys(ctx, a.StatusChanged) }),
 		daemon.Func(func(ctx context.Context) error { return s.followStopRequest(ctx, a, log) }),
 		daemon.Func(func(ctx context.Context) error {
-			return id.KeepRenewed(ctx, servers.renewCertificate, func(err error) { log.Warn("certificate not renewed", "error", err) })
+			return id.KeepRenewed(ctx, servers.renewCertificate, func(err error) {
+				log.Warn("certificate not renewed", "error", err)
+			})
 		}),
 	)
 }
@@ -233,7 +315,9 @@ func readDiskUsage(dir string) (used, size int64, err error) {
 	if err := unix.Statfs(dir, &st); err != nil {
 		return 0, 0, err
 	}
+
 	size = int64(st.Blocks) * st.Bsize
+
 	return size - int64(st.Bavail)*st.Bsize, size, nil
 }
 
@@ -244,6 +328,7 @@ func readInodeUsage(dir string) (used, total int64, err error) {
 	if err := unix.Statfs(dir, &st); err != nil {
 		return 0, 0, err
 	}
+
 	return int64(st.Files - st.Ffree), int64(st.Files), nil
 }
 
@@ -252,10 +337,16 @@ func (s *settings) openRuntime(log hclog.Logger) (*containerd.Runtime, error) {
 	if address == "" {
 		address = s.containerd().Address()
 	}
+
 	return containerd.Open(containerd.Config{
-		Address: address, DataDir: filepath.Join(s.DataDir, "runtime"), RunDir: filepath.Join(s.RunDir, "runtime"),
-		Cgroup: s.Cgroup, Shim: s.Shim, External: s.Socket != "",
-		RegistriesDir: s.RegistriesDir, Log: log.Named("runtime"),
+		Address:       address,
+		DataDir:       filepath.Join(s.DataDir, "runtime"),
+		RunDir:        filepath.Join(s.RunDir, "runtime"),
+		Cgroup:        s.Cgroup,
+		Shim:          s.Shim,
+		External:      s.Socket != "",
+		RegistriesDir: s.RegistriesDir,
+		Log:           log.Named("runtime"),
 	})
 }
 
@@ -267,6 +358,7 @@ func removeRulesOfEarlierBoot(runDir string) error {
 	if _, err := os.Stat(filepath.Join(runDir, bootIDFile)); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
+
 	return proxy.Clean()
 }
 
@@ -275,11 +367,14 @@ func removeRulesOfEarlierBoot(runDir string) error {
 // their run directory, so the ID has a random part that is stored there.
 func (s *settings) bootID(kernel string) (string, error) {
 	path := filepath.Join(s.RunDir, bootIDFile)
+
 	b, err := os.ReadFile(path)
 	if id := strings.TrimSpace(string(b)); err == nil && strings.HasPrefix(id, kernel+".") {
 		return id, nil
 	}
+
 	id := kernel + "." + strings.ToLower(rand.Text()[:8])
+
 	return id, os.WriteFile(path, []byte(id+"\n"), 0o600)
 }
 
@@ -291,10 +386,12 @@ func waitForRuntime(ctx context.Context, rt runtime.Runtime, log hclog.Logger) e
 		if err == nil {
 			return nil
 		}
+
 		if time.Now().After(warnAt) {
 			log.Warn("container runtime does not answer", "error", err)
 			warnAt = time.Now().Add(time.Minute)
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -313,10 +410,18 @@ func (s *settings) openResolver(firewall *access.Firewall, log hclog.Logger) (*d
 	if err != nil {
 		log.Warn("resolvers of the machine not found; pods cannot resolve names outside the cluster", "error", err)
 	}
+
 	up = slices.DeleteFunc(up, func(a netip.AddrPort) bool { return a.Addr() == network.DefaultGateway })
 	sockets := dns.Inherited(3)
 	defer sockets.Close()
-	return dns.Listen(dns.Config{Address: resolverAddress, Sockets: sockets, Upstreams: up, Resolved: firewall.AllowResolved, Log: log})
+
+	return dns.Listen(dns.Config{
+		Address:   resolverAddress,
+		Sockets:   sockets,
+		Upstreams: up,
+		Resolved:  firewall.AllowResolved,
+		Log:       log,
+	})
 }
 
 // renderHosts returns /etc/hosts of a pod.
@@ -325,6 +430,7 @@ func renderHosts(name, ip string) string {
 	if err != nil {
 		return "127.0.0.1\tlocalhost\n"
 	}
+
 	return dns.Hosts(name, a)
 }
 
@@ -336,6 +442,7 @@ func (s nodeStorage) Mount(ctx context.Context, p *api.Pod) (map[string]string, 
 	if missing, ok := errors.AsType[*volume.HostPathError](err); ok {
 		return nil, (*runtime.SettingError)(missing)
 	}
+
 	return at, err
 }
 
@@ -353,13 +460,24 @@ func (n nodeNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec
 			return pod.Sandbox{}, err
 		}
 	}
-	sb, err := n.Network.Setup(ctx, uid, network.SandboxSpec{Hostname: spec.Hostname, HostNetwork: spec.HostNetwork, Sysctls: spec.Sysctls})
+
+	sb, err := n.Network.Setup(ctx, uid, network.SandboxSpec{
+		Hostname:    spec.Hostname,
+		HostNetwork: spec.HostNetwork,
+		Sysctls:     spec.Sysctls,
+	})
 	if refused, ok := errors.AsType[*network.SysctlError](err); ok {
-		return pod.Sandbox{}, &runtime.SettingError{Field: fmt.Sprintf("sysctls[%q]", refused.Name), Message: refused.Reason, Advice: "change or remove the setting"}
+		return pod.Sandbox{}, &runtime.SettingError{
+			Field:   fmt.Sprintf("sysctls[%q]", refused.Name),
+			Message: refused.Reason,
+			Advice:  "change or remove the setting",
+		}
 	}
+
 	if err != nil {
 		return pod.Sandbox{}, err
 	}
+
 	ip := n.address
 	if sb.IP.IsValid() {
 		ip = sb.IP.String()
@@ -367,9 +485,11 @@ func (n nodeNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec
 			return pod.Sandbox{}, err
 		}
 	}
+
 	return pod.Sandbox{
 		Sandbox: runtime.Sandbox{Net: sb.Net, IPC: sb.IPC, UTS: sb.UTS, Hostname: sb.Hostname},
-		IP:      ip, Fresh: sb.Fresh,
+		IP:      ip,
+		Fresh:   sb.Fresh,
 	}, nil
 }
 
@@ -377,6 +497,7 @@ func (n nodeNetwork) Teardown(ctx context.Context, uid string) error {
 	if err := n.firewall.RemovePod(uid); err != nil {
 		return err
 	}
+
 	return n.Network.Teardown(ctx, uid)
 }
 
@@ -385,5 +506,6 @@ func (n nodeNetwork) List(context.Context) ([]string, error) {
 	for uid := range n.Pods() {
 		uids = append(uids, uid)
 	}
+
 	return uids, nil
 }

@@ -17,16 +17,24 @@ func (s *settings) reportMissingAppArmor(ctx context.Context, c *client.Client, 
 	problem := rt.AppArmorProblem()
 	for problem != nil && ctx.Err() == nil {
 		report, cancel := context.WithTimeout(ctx, 5*time.Second)
-		err := c.RecordEvent(report, api.Nodes.Ref("", s.Name), api.Event{Warning: true, Reason: "apparmor_unavailable", Message: problem.Error()})
+		err := c.RecordEvent(report, api.Nodes.Ref("", s.Name), api.Event{
+			Warning: true,
+			Reason:  "apparmor_unavailable",
+			Message: problem.Error(),
+		})
 		cancel()
+
 		if err == nil {
 			break
 		}
+
 		select { // the event is sent once a server answers
 		case <-ctx.Done():
 		case <-time.After(10 * time.Second):
 		}
 	}
+
 	<-ctx.Done()
+
 	return nil
 }

@@ -49,29 +49,47 @@ const (
 // serving pods.
 func newNodeChecks(p nodeParts) []agent.Check {
 	return []agent.Check{
-		{Reason: api.RuntimeUnavailable, Run: func(ctx context.Context) error {
-			if err := p.listContainers(ctx); err != nil {
-				return fmt.Errorf("containerd does not answer (%w): see journalctl -u nodeagent on the node", err)
-			}
-			return nil
-		}},
+		{
+			Reason: api.RuntimeUnavailable,
+			Run: func(ctx context.Context) error {
+				if err := p.listContainers(ctx); err != nil {
+					return fmt.Errorf("containerd does not answer (%w): see journalctl -u nodeagent on the node", err)
+				}
+
+				return nil
+			},
+		},
 		{Reason: api.RuntimeIncompatible, Run: p.verifyRuntime},
 		{Reason: api.DiskFull, Run: p.checkSpace},
 		{Reason: api.InodesExhausted, Run: p.checkInodes},
 		{Reason: api.DiskReadOnly, Run: p.checkWritable},
 		{Reason: api.CgroupsMissing, Run: p.checkCgroups},
-		{Reason: api.ServiceRulesFailing, Run: func(context.Context) error {
-			if err := p.serviceRules(); err != nil {
-				return fmt.Errorf("the firewall rules for services or access cannot be programmed (%w), so pods on the node may not start or reach services: check the nf_tables kernel module and nft list ruleset on the node", err)
-			}
-			return nil
-		}},
-		{Reason: api.TunnelFailing, Run: func(context.Context) error {
-			if err := p.tunnels(); err != nil {
-				return fmt.Errorf("the network to other nodes cannot be configured (%w): check that no other program uses the port, and that the kernel has the modules vxlan, wireguard and nft_fib_inet", err)
-			}
-			return nil
-		}},
+		{
+			Reason: api.ServiceRulesFailing,
+			Run: func(context.Context) error {
+				if err := p.serviceRules(); err != nil {
+					return fmt.Errorf(
+						"the firewall rules for services or access cannot be programmed (%w), so pods on the node may not start or reach services: check the nf_tables kernel module and nft list ruleset on the node",
+						err,
+					)
+				}
+
+				return nil
+			},
+		},
+		{
+			Reason: api.TunnelFailing,
+			Run: func(context.Context) error {
+				if err := p.tunnels(); err != nil {
+					return fmt.Errorf(
+						"the network to other nodes cannot be configured (%w): check that no other program uses the port, and that the kernel has the modules vxlan, wireguard and nft_fib_inet",
+						err,
+					)
+				}
+
+				return nil
+			},
+		},
 		{Reason: api.DNSUnavailable, Run: p.checkDNS},
 		{Reason: api.ClockSkew, Interval: clockInterval, Run: p.checkClock},
 	}
@@ -80,16 +98,22 @@ func newNodeChecks(p nodeParts) []agent.Check {
 func (p nodeParts) checkSpace(context.Context) error {
 	st, err := p.disk(p.dataDir)
 	if free := int64(st.Bavail) * st.Bsize; err == nil && free < minFreeBytes {
-		return fmt.Errorf("the disk of %s has %d MiB free, but pods need %d MiB to start: delete files that do not belong to clusterd, or enlarge the disk", p.dataDir, free>>20, int64(minFreeBytes)>>20)
+		return fmt.Errorf(
+			"the disk of %s has %d MiB free, but pods need %d MiB to start: delete files that do not belong to clusterd, or enlarge the disk",
+			p.dataDir, free>>20, int64(minFreeBytes)>>20,
+		)
 	}
+
 	return nil
 }
 
 func (p nodeParts) checkInodes(context.Context) error {
 	st, err := p.disk(p.dataDir)
 	if err == nil && st.Files > 0 && st.Ffree < minFreeInodes { // file systems without a fixed number report 0
-		return fmt.Errorf("the file system of %s has only %d free inodes (see df -i): delete small files", p.dataDir, st.Ffree)
+		return fmt.Errorf("the file system of %s has only %d free inodes (see df -i): delete small files",
+			p.dataDir, st.Ffree)
 	}
+
 	return nil
 }
 
@@ -99,8 +123,10 @@ func (p nodeParts) checkWritable(context.Context) error {
 	case err != nil:
 		return fmt.Errorf("the disk of %s does not work: %w", p.dataDir, err)
 	case st.Flags&unix.ST_RDONLY != 0:
-		return fmt.Errorf("the file system of %s is read-only, probably after a disk error: see dmesg on the node", p.dataDir)
+		return fmt.Errorf("the file system of %s is read-only, probably after a disk error: see dmesg on the node",
+			p.dataDir)
 	}
+
 	return nil
 }
 
@@ -110,7 +136,9 @@ func (p nodeParts) checkCgroups(context.Context) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("control groups are not mounted at %s, so no container can start: mount them, or reboot the node", p.cgroups)
+
+	return fmt.Errorf("control groups are not mounted at %s, so no container can start: mount them, or reboot the node",
+		p.cgroups)
 }
 
 // checkDNS queries the resolver for pods. The answer that the name does not exist shows
@@ -118,11 +146,16 @@ func (p nodeParts) checkCgroups(context.Context) error {
 func (p nodeParts) checkDNS(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
+
 	err := p.lookup(ctx, "health.cluster.local.")
 	if e, ok := errors.AsType[*net.DNSError](err); err == nil || ok && e.IsNotFound {
 		return nil
 	}
-	return fmt.Errorf("the resolver for pods does not answer (%w): check with ss -lnup whether another process uses port 53", err)
+
+	return fmt.Errorf(
+		"the resolver for pods does not answer (%w): check with ss -lnup whether another process uses port 53",
+		err,
+	)
 }
 
 func (p nodeParts) checkClock(ctx context.Context) error {
@@ -130,9 +163,14 @@ func (p nodeParts) checkClock(ctx context.Context) error {
 	if err != nil {
 		return nil // an unreachable server does not mean that the clock is wrong
 	}
+
 	if skew := time.Since(serverTime).Round(time.Second); skew.Abs() > maxClockSkew {
-		return fmt.Errorf("the node's clock differs by %s from that of the servers: set up time synchronization, such as systemd-timesyncd", skew)
+		return fmt.Errorf(
+			"the node's clock differs by %s from that of the servers: set up time synchronization, such as systemd-timesyncd",
+			skew,
+		)
 	}
+
 	return nil
 }
 
@@ -143,9 +181,13 @@ func statfs(path string) (st unix.Statfs_t, err error) {
 
 // newLookup returns a function that queries the resolver at an address.
 func newLookup(address string) func(ctx context.Context, name string) error {
-	r := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, network, address)
-	}}
+	r := &net.Resolver{
+		PreferGo: true,
+		Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
+			return (&net.Dialer{}).DialContext(ctx, network, address)
+		},
+	}
+
 	return func(ctx context.Context, name string) error {
 		_, err := r.LookupTXT(ctx, name)
 		return err
@@ -160,6 +202,7 @@ func newServerTime(c *client.Client) func(ctx context.Context) (time.Time, error
 			return time.Time{}, err
 		}
 		defer resp.Body.Close()
+
 		return http.ParseTime(resp.Header.Get("Date"))
 	}
 }

@@ -25,16 +25,24 @@ func TestNodeChecks(t *testing.T) {
 			p.disk = func(string) (unix.Statfs_t, error) {
 				st := unix.Statfs_t{Bsize: 4096, Blocks: 1 << 20, Bavail: 1 << 19, Files: 1 << 20, Ffree: 1 << 19}
 				change(&st)
+
 				return st, nil
 			}
 		}
 	}
+
 	faults := map[api.Reason]struct {
 		fault func(*nodeParts)
 		fix   string // part of the message
 	}{
-		api.RuntimeUnavailable:  {func(p *nodeParts) { p.listContainers = func(context.Context) error { return broken } }, "journalctl"},
-		api.RuntimeIncompatible: {func(p *nodeParts) { p.verifyRuntime = func(context.Context) error { return broken } }, ""},
+		api.RuntimeUnavailable: {
+			func(p *nodeParts) { p.listContainers = func(context.Context) error { return broken } },
+			"journalctl",
+		},
+		api.RuntimeIncompatible: {
+			func(p *nodeParts) { p.verifyRuntime = func(context.Context) error { return broken } },
+			"",
+		},
 		api.DiskFull:            {disk(func(st *unix.Statfs_t) { st.Bavail = 10 }), "delete files"},
 		api.InodesExhausted:     {disk(func(st *unix.Statfs_t) { st.Ffree = 3 }), "df -i"},
 		api.DiskReadOnly:        {disk(func(st *unix.Statfs_t) { st.Flags |= unix.ST_RDONLY }), "dmesg"},
@@ -50,18 +58,22 @@ func TestNodeChecks(t *testing.T) {
 		if _, tested := faults[check.Reason]; !tested {
 			t.Errorf("no fault is tested for %s", check.Reason)
 		}
+
 		if err := check.Run(t.Context()); err != nil {
 			t.Errorf("a healthy machine: %s: %v", check.Reason, err)
 		}
 	}
+
 	for reason, f := range faults {
 		parts := healthyParts(t)
 		f.fault(&parts)
+
 		for _, check := range newNodeChecks(parts) {
 			err := check.Run(t.Context())
 			if (err != nil) != (check.Reason == reason) {
 				t.Errorf("%s: %s returns %v", reason, check.Reason, err)
 			}
+
 			if err != nil && !strings.Contains(err.Error(), f.fix) {
 				t.Errorf("%s: %q does not contain %q", reason, err, f.fix)
 			}
@@ -75,9 +87,14 @@ func healthyParts(t *testing.T) nodeParts {
 	if err := os.WriteFile(filepath.Join(cgroups, "cgroup.procs"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	fine := func(context.Context) error { return nil }
+
 	return nodeParts{
-		dataDir: "/var/lib/clusterd/agent", cgroups: cgroups, listContainers: fine, verifyRuntime: fine,
+		dataDir:        "/var/lib/clusterd/agent",
+		cgroups:        cgroups,
+		listContainers: fine,
+		verifyRuntime:  fine,
 		disk: func(string) (unix.Statfs_t, error) {
 			return unix.Statfs_t{Bsize: 4096, Blocks: 1 << 20, Bavail: 1 << 19, Files: 1 << 20, Ffree: 1 << 19}, nil
 		},
@@ -95,5 +112,6 @@ func closedPort(t *testing.T) string {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	return c.LocalAddr().String()
 }

@@ -38,19 +38,24 @@ func (c *child) Run(ctx context.Context) error {
 	wait := minRestartWait
 	for {
 		began := time.Now()
+
 		err := c.runOnce(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		if time.Since(began) > stableAfter {
 			wait = minRestartWait
 		}
+
 		c.log.Error("child process exited; restarting it", "child", c.name, "error", err, "restart_in", wait)
+
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(wait):
 		}
+
 		wait = min(2*wait, maxRestartWait)
 	}
 }
@@ -61,29 +66,38 @@ func (c *child) runOnce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	cmd := exec.Command(exe, c.args...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(c.stdin), os.Stderr, os.Stderr
+	cmd.Stdin = bytes.NewReader(c.stdin)
+	cmd.Stdout = os.Stderr
+	cmd.Stderr = os.Stderr
 	cmd.ExtraFiles = c.files
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, envToken+"=") }) // only the supervisor needs it
+	// only the supervisor needs it
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, envToken+"=") })
 	// With Pdeathsig, the kernel kills the child when the thread that started it ends. So
 	// this goroutine keeps its thread.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	c.log.Debug("child process started", "child", c.name, "pid", cmd.Process.Pid)
 	done := make(chan error, 1)
 	go func() { done <- cmd.Wait() }()
+
 	select {
 	case err := <-done:
 		if err == nil {
 			err = errors.New("exit status 0")
 		}
+
 		return err
 	case <-ctx.Done():
 	}
+
 	_ = cmd.Process.Signal(syscall.SIGTERM) // fails if it has just exited
 	select {
 	case err = <-done:
@@ -92,5 +106,6 @@ func (c *child) runOnce(ctx context.Context) error {
 		_ = cmd.Process.Kill()
 		err = <-done
 	}
+
 	return err
 }

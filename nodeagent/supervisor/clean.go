@@ -36,10 +36,12 @@ certificates. The rest of the data directory is kept.`,
 			if err := s.complete(); err != nil {
 				return err
 			}
+
 			return s.clean()
 		},
 	}
 	s.register(cmd)
+
 	return cmd
 }
 
@@ -48,23 +50,31 @@ func (s *settings) clean() error {
 	if pid, err := s.findSupervisor(); err == nil {
 		return fmt.Errorf("nodeagent is still running as process %d: stop it with systemctl stop nodeagent", pid)
 	}
+
 	shims, err := s.findShims()
 	if err != nil {
 		return err
 	}
+
 	if len(shims) > 0 {
-		return fmt.Errorf("pods are still running (%s processes %s): stop them with nodeagent stop-pods", filepath.Base(s.Shim), strings.Join(shims, ", "))
+		return fmt.Errorf("pods are still running (%s processes %s): stop them with nodeagent stop-pods",
+			filepath.Base(s.Shim), strings.Join(shims, ", "))
 	}
+
 	if err := process.Remove(edgeDirs(s)); err != nil {
 		return err
 	}
+
 	if err := announce.Clean(s.RunDir); err != nil { // the run directory has the list of addresses
 		return err
 	}
+
 	if _, err = mounts.Unmount(s.RunDir); err == nil {
 		err = os.RemoveAll(s.RunDir)
 	}
-	return errors.Join(err, proxy.Clean(), access.Clean(), network.Clean(), removeCgroup(filepath.Join(cgroupRoot, s.Cgroup)))
+
+	return errors.Join(err, proxy.Clean(), access.Clean(), network.Clean(),
+		removeCgroup(filepath.Join(cgroupRoot, s.Cgroup)))
 }
 
 // findShims returns the IDs of the shim processes on this machine. Each pod has one.
@@ -73,16 +83,19 @@ func (s *settings) findShims() (pids []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, file := range files {
 		command, err := os.ReadFile(file)
 		if err != nil {
 			continue // the process has exited
 		}
+
 		program, _, _ := strings.Cut(string(command), "\x00")
 		if filepath.Base(program) == filepath.Base(s.Shim) {
 			pids = append(pids, filepath.Base(filepath.Dir(file)))
 		}
 	}
+
 	return pids, nil
 }
 
@@ -92,9 +105,11 @@ func removeCgroup(dir string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	for _, d := range children {
 		if d.IsDir() {
 			if err := removeCgroup(filepath.Join(dir, d.Name())); err != nil {
@@ -102,5 +117,6 @@ func removeCgroup(dir string) error {
 			}
 		}
 	}
+
 	return os.Remove(dir)
 }

@@ -32,10 +32,12 @@ func Main() int {
 	runtime.LockOSThread()
 	ctx, stop := daemon.WithSignals(context.Background())
 	defer stop()
+
 	if err := newRootCommand().ExecuteContext(ctx); err != nil {
 		fmt.Fprintln(os.Stderr, "Error: "+err.Error())
 		return 1
 	}
+
 	return 0
 }
 
@@ -48,7 +50,12 @@ func newRootCommand() *cobra.Command {
 		SilenceErrors: true,
 	}
 	cmd.SetVersionTemplate("{{.Version}}\n")
-	cmd.AddCommand(newRunCommand(), newLeaveCommand(), newStopPodsCommand(), newStartPodsCommand(), newCleanCommand(), newAgentCommand(), newEdgeCommand(), newContainerdCommand(), newWireGuardCommand(), newHollowCommand(), newVersionCommand())
+	cmd.AddCommand(
+		newRunCommand(), newLeaveCommand(), newStopPodsCommand(), newStartPodsCommand(), newCleanCommand(),
+		newAgentCommand(), newEdgeCommand(), newContainerdCommand(), newWireGuardCommand(), newHollowCommand(),
+		newVersionCommand(),
+	)
+
 	return cmd
 }
 

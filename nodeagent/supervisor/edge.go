@@ -31,8 +31,12 @@ func edgeDirs(s *settings) process.Config {
 // newEdge returns the manager of the edge on a machine with that much memory. The edge may use a quarter of it.
 func newEdge(s *settings, c *client.Client, memory api.Memory, log hclog.Logger) *process.Manager {
 	cfg := edgeDirs(s)
-	cfg.Node, cfg.Client, cfg.Command, cfg.Log = s.Name, c, []string{"nodeagent", "edge"}, log.Named("edge")
+	cfg.Node = s.Name
+	cfg.Client = c
+	cfg.Command = []string{"nodeagent", "edge"}
+	cfg.Log = log.Named("edge")
 	cfg.Process = process.Settings{Cgroup: filepath.Join(s.Cgroup, "edge"), Memory: memory.Bytes() / 4, Log: s.Log}
 	cfg.LogDir = filepath.Join(s.DataDir, "logs")
+
 	return process.New(cfg)
 }

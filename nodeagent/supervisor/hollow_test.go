@@ -21,7 +21,12 @@ func TestHollowNodes(t *testing.T) {
 	const nodes = 12
 	cluster := testcluster.Start(t, testcluster.Config{})
 	c := nodeGroup{nodes: nodes, zones: 3, pods: 10, proxied: true}
-	c.Name, c.server, c.token, c.Address, c.CPU, c.Memory = "h", cluster.Addr(), cluster.NewJoinToken(), "127.0.0.1", "4", "4Gi"
+	c.Name = "h"
+	c.server = cluster.Addr()
+	c.token = cluster.NewJoinToken()
+	c.Address = "127.0.0.1"
+	c.CPU = "4"
+	c.Memory = "4Gi"
 	ctx, end := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- c.run(ctx, hclog.NewNullLogger(), hclog.NewNullLogger()) }()
@@ -32,6 +37,7 @@ func TestHollowNodes(t *testing.T) {
 			of[n.Status.Health.Verdict]++
 			why = n.Status.Health.Message
 		}
+
 		return of, why, err
 	}
 	cluster.Await("all are ready", func(ctx context.Context) (bool, error) {
@@ -39,11 +45,14 @@ func TestHollowNodes(t *testing.T) {
 		return of[api.VerdictReady] == nodes, err
 	})
 	app := &api.App{Meta: api.Meta{Namespace: "default", Name: "web"}}
-	app.Spec.Image, app.Spec.Replicas = "web:1", new(nodes)
+
+	app.Spec.Image = "web:1"
+	app.Spec.Replicas = new(nodes)
 	app.Spec.Placement = &api.Placement{OnePer: "node"}
 	if _, err := client.Of(cluster.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
+
 	cluster.Await("each runs a pod", func(ctx context.Context) (bool, error) {
 		pods, _, err := client.Of(cluster.Client(), api.Pods).List(ctx, "", nil)
 		at := map[string]bool{}
@@ -52,12 +61,15 @@ func TestHollowNodes(t *testing.T) {
 				at[p.Spec.Node] = true
 			}
 		}
+
 		return len(at) == nodes && at["h-1"] && at[fmt.Sprint("h-", nodes)], err
 	})
 	end()
+
 	if err := <-ended; err != nil {
 		t.Errorf("the nodes ended: %v", err)
 	}
+
 	cluster.Await("all are missed, and frozen", func(ctx context.Context) (bool, error) {
 		of, why, err := verdicts(ctx)
 		return of[api.VerdictPartitioned] == nodes && strings.Contains(why, "not declared dead"), err

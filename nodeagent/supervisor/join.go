@@ -43,9 +43,11 @@ func (s *settings) loadMembership() (m membership, err error) {
 	if err != nil {
 		return m, err
 	}
+
 	if err := json.Unmarshal(b, &m); err != nil {
 		return m, fmt.Errorf("%s: %w", s.membershipFile(), err)
 	}
+
 	return m, nil
 }
 
@@ -54,6 +56,7 @@ func (s *settings) saveMembership(m membership) error {
 	if err != nil {
 		return err
 	}
+
 	return atomicfile.Write(s.membershipFile(), b)
 }
 
@@ -64,31 +67,41 @@ func (s *settings) join(ctx context.Context, log hclog.Logger) (membership, erro
 	if err == nil && time.Now().Before(id.Leaf().NotAfter) && !s.mustJoinAgain(ctx, log) {
 		return s.rejoin(id, log)
 	}
+
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return membership{}, err
 	}
+
 	token, terr := s.joinToken()
 	switch {
 	case terr == nil:
 	case err == nil:
-		return membership{}, fmt.Errorf("the node's certificate expired on %s: join again with a new token (%w)", id.Leaf().NotAfter.Format(time.DateTime), terr)
+		return membership{}, fmt.Errorf("the node's certificate expired on %s: join again with a new token (%w)",
+			id.Leaf().NotAfter.Format(time.DateTime), terr)
 	default:
 		return membership{}, terr
 	}
+
 	if s.server == "" {
-		return membership{}, errors.New("--server is required: this machine has not joined a cluster yet; give the address (host:port) of a server")
+		return membership{}, errors.New(
+			"--server is required: this machine has not joined a cluster yet; give the address (host:port) of a server",
+		)
 	}
+
 	if err := s.detectAddress(s.server); err != nil {
 		return membership{}, err
 	}
+
 	res, err := s.requestJoin(ctx, token, log)
 	if err != nil {
 		return membership{}, err
 	}
+
 	m := membership{Name: s.Name, Address: s.Address, Servers: res.Servers, GossipKeys: res.GossipKeys, Token: token.ID}
 	if len(m.Servers) == 0 {
 		m.Servers = []string{s.server}
 	}
+
 	for _, p := range []struct {
 		to   *netip.Prefix
 		text string
@@ -97,10 +110,13 @@ func (s *settings) join(ctx context.Context, log hclog.Logger) (membership, erro
 			return m, fmt.Errorf("join %s: invalid answer: %w", s.server, err)
 		}
 	}
+
 	if err := s.saveMembership(m); err != nil {
 		return m, err
 	}
+
 	log.Info("joined the cluster", "server", s.server, "subnet", m.Subnet)
+
 	return m, res.Identity.Save(s.identityDir())
 }
 
@@ -112,19 +128,25 @@ func (s *settings) mustJoinAgain(ctx context.Context, log hclog.Logger) bool {
 		return false
 	}
 	defer c.Close()
+
 	if token, err := s.joinToken(); err != nil || token.ID == m.Token {
 		return false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
+
 	_, err = client.Of(c, api.Nodes).Get(ctx, "", m.Name)
 	if !api.Is(err, api.Unauthenticated) {
 		return false
 	}
+
 	if s.server == "" && len(m.Servers) > 0 {
 		s.server = m.Servers[0]
 	}
+
 	log.Info("the node was deleted from the cluster; joining again with the new token", "node", m.Name, "reason", err)
+
 	return true
 }
 
@@ -133,20 +155,27 @@ func (s *settings) mustJoinAgain(ctx context.Context, log hclog.Logger) bool {
 func (s *settings) rejoin(id *pki.Identity, log hclog.Logger) (membership, error) {
 	m, err := s.loadMembership()
 	if err != nil {
-		return m, fmt.Errorf("the node has an identity but no cluster data: remove %s to join again: %w", s.identityDir(), err)
+		return m, fmt.Errorf("the node has an identity but no cluster data: remove %s to join again: %w",
+			s.identityDir(), err)
 	}
+
 	if id.ID().Name != m.Name || s.Name != m.Name {
-		return m, fmt.Errorf("%s belongs to node %s, not to %s: use --name %s, or another --data-dir", s.DataDir, m.Name, s.Name, m.Name)
+		return m, fmt.Errorf("%s belongs to node %s, not to %s: use --name %s, or another --data-dir",
+			s.DataDir, m.Name, s.Name, m.Name)
 	}
+
 	if token, err := s.joinToken(); err == nil && token.ID != m.Token {
 		log.Warn("join token ignored: this machine has already joined; to join again, remove the identity and restart",
 			"node", m.Name, "token", token.ID, "identity", s.identityDir())
 	}
+
 	if s.Address != "" && s.Address != m.Address { // the machine has a new address
 		m.Address = s.Address
 		err = s.saveMembership(m)
 	}
+
 	s.Address = m.Address
+
 	return m, err
 }
 
@@ -155,11 +184,20 @@ func (s *settings) rejoin(id *pki.Identity, log hclog.Logger) (membership, error
 const nameConflictPeriod = 10 * time.Second
 
 // requestJoin asks the server to join, and retries until the server answers.
-func (s *settings) requestJoin(ctx context.Context, token pki.JoinToken, log hclog.Logger) (res *pki.JoinResult, err error) {
+func (s *settings) requestJoin(
+	ctx context.Context, token pki.JoinToken, log hclog.Logger,
+) (res *pki.JoinResult, err error) {
 	err = retryJoin(ctx, log, func(ctx context.Context) error {
-		res, err = pki.Join(ctx, s.server, token, pki.JoinRequest{Name: s.Name, Address: s.Address, Labels: s.labels, Program: daemon.UserAgent("nodeagent")})
+		res, err = pki.Join(ctx, s.server, token, pki.JoinRequest{
+			Name:    s.Name,
+			Address: s.Address,
+			Labels:  s.labels,
+			Program: daemon.UserAgent("nodeagent"),
+		})
+
 		return err
 	})
+
 	return res, err
 }
 
@@ -170,21 +208,26 @@ func retryJoin(ctx context.Context, log hclog.Logger, join func(context.Context)
 		attempt, cancel := context.WithTimeout(ctx, 15*time.Second)
 		err := join(attempt)
 		cancel()
+
 		if err == nil {
 			return nil
 		}
+
 		refusal, refused := errors.AsType[*pki.RejectedError](err)
 		if refused && refusal.Status == http.StatusConflict && time.Since(startedAt) < nameConflictPeriod {
 			refused = false // the name is in use, perhaps by this machine before it was reinstalled
 		}
+
 		_, wrongCluster := errors.AsType[*pki.PinError](err)
 		if refused || wrongCluster || ctx.Err() != nil {
 			return err
 		}
+
 		if !warned {
 			log.Warn("joining the cluster failed; retrying", "error", err)
 			warned = true
 		}
+
 		select {
 		case <-ctx.Done():
 			return err
@@ -203,13 +246,17 @@ func (s *settings) joinToken() (pki.JoinToken, error) {
 		if err != nil {
 			return pki.JoinToken{}, fmt.Errorf("--token-file: %w", err)
 		}
+
 		text = string(b)
 	}
+
 	if text == "" {
 		text = os.Getenv(envToken)
 	}
+
 	if text == "" {
 		return pki.JoinToken{}, errors.New("a join token is required: create one on a server with clusterd token create --role node, and pass it with --token-file or CLUSTERD_JOIN_TOKEN")
 	}
+
 	return pki.ParseJoinToken(strings.TrimSpace(text))
 }

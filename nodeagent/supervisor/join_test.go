@@ -22,22 +22,27 @@ func TestJoinRetriesNameConflict(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	id, err := ca.NewIdentity(pki.ID{Role: pki.Server, Name: "s1"}, "127.0.0.1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	asked := 0
 	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		if asked++; asked == 1 {
+		asked++
+		if asked == 1 {
 			w.WriteHeader(http.StatusConflict)
 			return
 		}
+
 		w.WriteHeader(http.StatusUnauthorized)
 	}))
 	srv.TLS = id.ServerTLS()
 	srv.StartTLS()
 	defer srv.Close()
 	s := settings{Name: "w1", server: srv.Listener.Addr().String()}
+
 	_, err = s.requestJoin(t.Context(), pki.NewJoinToken(ca.Pin()), hclog.NewNullLogger())
 	if no, ok := errors.AsType[*pki.RejectedError](err); !ok || no.Status != http.StatusUnauthorized || asked != 2 {
 		t.Errorf("asked %d times: %v", asked, err)
@@ -51,14 +56,17 @@ func TestDeletedNodeJoinsAgain(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server, err := ca.NewIdentity(pki.ID{Role: pki.Server, Name: "s1"}, "127.0.0.1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	node, err := ca.NewIdentity(pki.ID{Role: pki.Node, Name: "w1"})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	code := api.Unauthenticated
 	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(int(code))
@@ -67,22 +75,32 @@ func TestDeletedNodeJoinsAgain(t *testing.T) {
 	srv.TLS = server.ServerTLS()
 	srv.StartTLS()
 	defer srv.Close()
-	used, given := pki.NewJoinToken(ca.Pin()), pki.NewJoinToken(ca.Pin())
+	used := pki.NewJoinToken(ca.Pin())
+	given := pki.NewJoinToken(ca.Pin())
+
 	s := settings{Name: "w1", DataDir: t.TempDir(), token: given.Reveal()}
 	if err := node.Save(s.identityDir()); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.saveMembership(membership{Name: "w1", Servers: []string{srv.Listener.Addr().String()}, Token: used.ID}); err != nil {
+
+	err = s.saveMembership(membership{Name: "w1", Servers: []string{srv.Listener.Addr().String()}, Token: used.ID})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	log := hclog.NewNullLogger()
 	if !s.mustJoinAgain(t.Context(), log) {
 		t.Error("it was deleted, has a new token, and does not join with that")
 	}
-	if s.token = used.Reveal(); s.mustJoinAgain(t.Context(), log) {
+
+	s.token = used.Reveal()
+	if s.mustJoinAgain(t.Context(), log) {
 		t.Error("it would join again with its previous token")
 	}
-	s.token, code = given.Reveal(), api.Unready
+
+	s.token = given.Reveal()
+	code = api.Unready
+
 	if s.mustJoinAgain(t.Context(), log) {
 		t.Error("no server answers, and it takes itself for deleted")
 	}

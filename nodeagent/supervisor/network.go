@@ -26,23 +26,41 @@ func newWireGuardCommand() *cobra.Command {
 }
 
 // openNetwork returns the pod network of the node. It follows the cluster's settings.
-func openNetwork(s *settings, m membership, nodes []*api.Node, networks *mirror.Mirror[*api.Network], log hclog.Logger) (*network.Network, error) {
+func openNetwork(
+	s *settings,
+	m membership,
+	nodes []*api.Node,
+	networks *mirror.Mirror[*api.Network],
+	log hclog.Logger,
+) (*network.Network, error) {
 	specOf := func(now mirror.Snapshot[*api.Network]) *api.NetworkSpec {
 		if !now.IsKnown {
 			return nil
 		}
+
 		return &mirror.NetworkOf(now).Effective
 	}
 	address, _ := netip.ParseAddr(s.Address) // the supervisor has validated both
 	public, _ := netip.ParseAddr(s.PublicAddress)
+
 	nw, err := network.Open(network.Config{
-		RunDir: filepath.Join(s.RunDir, "network"), DataDir: filepath.Join(s.DataDir, "network"),
-		Node: s.Name, Address: address, PublicAddress: public, Subnet: m.Subnet, Pods: m.Pods, Services: m.Services,
-		Nodes: nodes, Spec: specOf(networks.Saved()), Log: log,
+		RunDir:        filepath.Join(s.RunDir, "network"),
+		DataDir:       filepath.Join(s.DataDir, "network"),
+		Node:          s.Name,
+		Address:       address,
+		PublicAddress: public,
+		Subnet:        m.Subnet,
+		Pods:          m.Pods,
+		Services:      m.Services,
+		Nodes:         nodes,
+		Spec:          specOf(networks.Saved()),
+		Log:           log,
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	networks.Subscribe(func(now mirror.Snapshot[*api.Network]) { nw.SetSpec(specOf(now)) })
+
 	return nw, nil
 }

@@ -29,6 +29,7 @@ func (f *nodeFile) load() []*api.Node {
 	if err != nil {
 		f.log.Warn("list of nodes not read; waiting for a server", "error", err)
 	}
+
 	return nodes
 }
 
@@ -39,16 +40,22 @@ func (f *nodeFile) save(all []*api.Node) {
 		short[i] = &api.Node{}
 		short[i].Meta.Name, short[i].Effective.Subnet, short[i].Status.Address = n.Meta.Name, n.Effective.Subnet, n.Status.Address
 		short[i].Meta.CreatedAt, short[i].Status.PublicAddress = n.Meta.CreatedAt, n.Status.PublicAddress
-		short[i].Status.Network = api.NodeNetwork{PublicKey: n.Status.Network.PublicKey, Encrypted: n.Status.Network.Encrypted}
+		short[i].Status.Network = api.NodeNetwork{
+			PublicKey: n.Status.Network.PublicKey,
+			Encrypted: n.Status.Network.Encrypted,
+		}
 		short[i].Status.OtherAddresses, short[i].Status.ExternalAddresses = n.Status.OtherAddresses, n.Status.ExternalAddresses
 	}
+
 	slices.SortFunc(short, func(a, b *api.Node) int { return strings.Compare(a.Meta.Name, b.Meta.Name) })
+
 	b, err := json.Marshal(short)
 	if err == nil && !bytes.Equal(b, f.last) {
 		if err = atomicfile.Write(f.path, b); err == nil {
 			f.last = b
 		}
 	}
+
 	if err != nil {
 		f.log.Warn("list of nodes not written", "error", err)
 	}

@@ -48,16 +48,20 @@ from "clusterd token create --role node". Later starts only need the data direct
 			if err != nil {
 				return err
 			}
+
 			if err := s.complete(); err != nil {
 				return err
 			}
+
 			if err := s.checkPrograms(); err != nil {
 				return err
 			}
+
 			return s.supervise(cmd.Context(), log)
 		},
 	}
 	s.register(cmd)
+
 	return cmd
 }
 
@@ -68,57 +72,79 @@ func (s *settings) supervise(ctx context.Context, log hclog.Logger) error {
 			return err
 		}
 	}
+
 	lock, err := s.lock()
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
+
 	m, err := s.join(ctx, log)
 	if err != nil {
 		return err
 	}
+
 	if err := waitForAddress(ctx, s.Address, time.Second, log); err != nil {
 		return err
 	}
+
 	// Only after the join, so that a failed join does not change the machine.
 	switch err := mounts.Isolate(s.RunDir); {
 	case errors.Is(err, mounts.ErrInUse):
-		log.Warn("mounts not isolated, because pods that an earlier version started are running; until the next reboot, host mounts show the mounts of other pods", "run_dir", s.RunDir)
+		log.Warn(
+			"mounts not isolated, because pods that an earlier version started are running; until the next reboot, host mounts show the mounts of other pods",
+			"run_dir",
+			s.RunDir,
+		)
 	case err != nil:
 		return err
 	}
+
 	bind := s.Address
 	if s.PublicAddress != "" {
 		bind = "0.0.0.0" // behind a NAT, packets to the public address arrive at another one
 	}
+
 	g, err := gossip.Open(gossip.Config{
-		Name: pki.ID{Role: pki.Node, Name: s.Name}.String(),
-		Bind: net.JoinHostPort(bind, strconv.Itoa(s.gossipPort)), Advertise: s.PublicAddress, Keys: m.GossipKeys,
-		Seeds: s.seeds(ctx), Log: log,
+		Name:      pki.ID{Role: pki.Node, Name: s.Name}.String(),
+		Bind:      net.JoinHostPort(bind, strconv.Itoa(s.gossipPort)),
+		Advertise: s.PublicAddress,
+		Keys:      m.GossipKeys,
+		Seeds:     s.seeds(ctx),
+		Log:       log,
 	})
 	if err != nil {
 		return err
 	}
+
 	s.Gossip = g.Addr()
+
 	agentSettings, err := json.Marshal(s)
 	if err != nil {
 		return err
 	}
+
 	// The supervisor holds the sockets, so that queries of pods wait while the agent restarts.
 	resolver, err := dns.Bind(resolverAddress)
 	if err != nil {
 		return err
 	}
 	defer resolver.Close()
-	children := []*child{{name: "agent", args: []string{"agent"}, stdin: agentSettings, files: resolver.Files(), log: log}}
+
+	children := []*child{
+		{name: "agent", args: []string{"agent"}, stdin: agentSettings, files: resolver.Files(), log: log},
+	}
 	if s.Socket == "" {
 		args, err := s.containerd().Prepare()
 		if err != nil {
 			return err
 		}
+
 		children = append(children, &child{name: "containerd", args: args, log: log})
 	}
+
 	log.Info("node started", "name", s.Name, "address", s.Address, "subnet", m.Subnet, "version", daemon.Version())
+
 	return s.runChildren(ctx, g, children, log)
 }
 
@@ -132,11 +158,14 @@ func (s *settings) followKeys(ctx context.Context, g *gossip.Gossip, log hclog.L
 			if err == nil {
 				err = g.SetKeys(m.GossipKeys)
 			}
+
 			if err != nil {
 				log.Warn("gossip keys not updated", "error", err)
 			}
+
 			last = st.ModTime()
 		}
+
 		select {
 		case <-ctx.Done():
 			t.Stop()
@@ -164,35 +193,44 @@ func (s *settings) runChildren(ctx context.Context, g *gossip.Gossip, children [
 		case <-gossipCtx.Done():
 		}
 	})
+
 	runners := make([]daemon.Runner, len(children))
 	for i, c := range children {
 		runners[i] = c
 	}
+
 	err := daemon.Run(ctx, runners...)
 	leaving := errors.Is(err, errLeave)
 	if leaving {
 		err = nil
 	}
+
 	if leaving || s.leave {
 		log.Info("leaving the cluster")
+
 		if err := g.Leave(4 * time.Second); err != nil {
 			log.Warn("not all gossip members were notified", "error", err)
 		}
+
 		if err := errors.Join(s.waitUntilLeft(), s.recordLeft()); err != nil {
 			log.Warn("the cluster has not confirmed yet that the node has left", "error", err)
 		}
+
 		if err := process.Remove(edgeDirs(s)); err != nil {
 			log.Warn("certificates of routes not deleted", "error", err)
 		}
 	}
+
 	// At shutdown, systemd would signal the edge only after the network is gone. Its clients would
 	// hang, and it would wait for them.
 	if s.isStopRequested() {
 		process.Stop(edgeDirs(s))
 	}
+
 	stop(nil)
 	stopGossip()
 	wg.Wait()
+
 	return err
 }
 
@@ -204,16 +242,20 @@ const leftTimeout = 5 * time.Second
 func (s *settings) waitUntilLeft() error {
 	ctx, cancel := context.WithTimeout(context.Background(), leftTimeout)
 	defer cancel()
+
 	c, m, err := s.newClient()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	for {
 		n, err := client.Of(c, api.Nodes).Get(ctx, "", m.Name)
-		if api.Is(err, api.NotFound) || api.Is(err, api.Unauthenticated) || err == nil && n.Status.Health.Verdict == api.VerdictLeft {
+		if api.Is(err, api.NotFound) || api.Is(err, api.Unauthenticated) ||
+			err == nil && n.Status.Health.Verdict == api.VerdictLeft {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return cmp.Or(err, ctx.Err())
@@ -229,11 +271,18 @@ func (s *settings) newClient() (*client.Client, membership, error) {
 	if err != nil {
 		return nil, membership{}, err
 	}
+
 	m, err := s.loadMembership()
 	if err != nil {
 		return nil, m, err
 	}
-	c, err := client.New(client.Config{Addresses: agent.URLs(m.Servers), TLS: id.ClientTLS(), UserAgent: daemon.UserAgent("nodeagent")})
+
+	c, err := client.New(client.Config{
+		Addresses: agent.URLs(m.Servers),
+		TLS:       id.ClientTLS(),
+		UserAgent: daemon.UserAgent("nodeagent"),
+	})
+
 	return c, m, err
 }
 
@@ -245,11 +294,13 @@ func (s *settings) seeds(ctx context.Context) func() []string {
 	return func() []string {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
+
 		c, _, err := s.newClient()
 		if err != nil {
 			return nil
 		}
 		defer c.Close()
+
 		return agent.Seeds(ctx, c)
 	}
 }
@@ -271,14 +322,19 @@ func (s *settings) lock() (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("another nodeagent is running with --run-dir %s: stop it, or use another directory", s.RunDir)
+
+		return nil, fmt.Errorf("another nodeagent is running with --run-dir %s: stop it, or use another directory",
+			s.RunDir)
 	}
+
 	if err := errors.Join(f.Truncate(0), writePID(f)); err != nil {
 		f.Close()
 		return nil, err
 	}
+
 	return f, nil
 }
 
@@ -289,12 +345,15 @@ func (s *settings) findSupervisor() (pid int, err error) {
 		return 0, err
 	}
 	defer f.Close()
+
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB); !errors.Is(err, syscall.EWOULDBLOCK) {
 		return 0, cmp.Or(err, errors.New(s.lockFile()+" is not locked"))
 	}
+
 	if _, err := fmt.Fscan(f, &pid); err != nil || pid <= 1 {
 		return 0, fmt.Errorf("%s has no process ID", s.lockFile())
 	}
+
 	return pid, nil
 }
 
@@ -305,16 +364,19 @@ const endTimeout = time.Minute
 func (s *settings) waitForEnd(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, endTimeout)
 	defer cancel()
+
 	f, err := os.Open(s.lockFile())
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	for {
 		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -342,20 +404,26 @@ The command waits until nodeagent has ended, and reports whether the cluster has
 			if err == nil {
 				err = syscall.Kill(pid, syscall.SIGUSR1)
 			}
+
 			if err != nil {
 				return fmt.Errorf("no nodeagent is running with --run-dir %s: %w", s.RunDir, err)
 			}
+
 			if err := s.waitForEnd(cmd.Context()); err != nil {
 				return fmt.Errorf("nodeagent has not ended yet: %w", err)
 			}
+
 			result := "nodeagent has ended, but the cluster has not confirmed yet that it left: check with clusterd get nodes"
 			if b, err := os.ReadFile(s.lockFile()); err == nil && slices.Contains(strings.Fields(string(b)), hasLeft) {
 				result = "nodeagent has left the cluster"
 			}
+
 			fmt.Fprintln(cmd.OutOrStdout(), result)
+
 			return nil
 		},
 	}
 	cmd.Flags().StringVar(&s.RunDir, "run-dir", defaultRun, "run directory of the nodeagent")
+
 	return cmd
 }

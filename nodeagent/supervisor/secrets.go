@@ -21,23 +21,29 @@ func mountMemory(dir string) error {
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		return err
 	}
+
 	if mounts.IsPoint(dir) {
 		return nil
 	}
+
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {
 		return fmt.Errorf("read file system of %s: %w", dir, err)
 	}
+
 	if old, err := os.ReadDir(dir); err != nil || len(old) > 0 && fs.Type == unix.TMPFS_MAGIC {
 		return err // pods that an earlier version started use these files
 	}
+
 	const flags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 	err := unix.Mount("secrets", dir, "tmpfs", flags, "mode=0711,noswap")
 	if errors.Is(err, unix.EINVAL) { // a kernel before 6.4
 		err = unix.Mount("secrets", dir, "tmpfs", flags, "mode=0711")
 	}
+
 	if err != nil {
 		return fmt.Errorf("mount tmpfs at %s: %w", dir, err)
 	}
+
 	return nil
 }

@@ -55,17 +55,30 @@ type reporter struct {
 
 func openServers(m membership, id *pki.Identity, save func(membership) error, log hclog.Logger) (*servers, error) {
 	s := &servers{
-		node: m.Name, id: id, save: save, log: log,
-		reporters: map[string]*reporter{}, membership: m, keysChanged: make(chan struct{}, 1),
+		node:        m.Name,
+		id:          id,
+		save:        save,
+		log:         log,
+		reporters:   map[string]*reporter{},
+		membership:  m,
+		keysChanged: make(chan struct{}, 1),
 	}
 	var err error
 	urls := agent.URLs(m.Servers)
-	if s.any, err = client.New(client.Config{Addresses: urls, TLS: id.ClientTLS(), UserAgent: daemon.UserAgent("nodeagent")}); err != nil {
+
+	s.any, err = client.New(client.Config{
+		Addresses: urls,
+		TLS:       id.ClientTLS(),
+		UserAgent: daemon.UserAgent("nodeagent"),
+	})
+	if err != nil {
 		return nil, err
 	}
+
 	if s.lead, err = s.any.WithAddresses(urls); err != nil {
 		return nil, err
 	}
+
 	return s, s.setReporters(m.Servers)
 }
 
@@ -79,25 +92,30 @@ func (s *servers) close() {
 func (s *servers) setReporters(addrs []string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for addr, r := range s.reporters {
 		if !slices.Contains(addrs, addr) {
 			close(r.stop)
 			delete(s.reporters, addr)
 		}
 	}
+
 	for _, addr := range addrs {
 		if s.reporters[addr] != nil {
 			continue
 		}
+
 		c, err := s.any.WithAddresses(agent.URLs([]string{addr}))
 		if err != nil {
 			return err
 		}
+
 		r := &reporter{c, make(chan struct{}, 1), make(chan struct{})}
 		s.reporters[addr] = r
 		go s.report(r)
 		r.notify()
 	}
+
 	return nil
 }
 
@@ -127,15 +145,19 @@ func (s *servers) report(r *reporter) {
 			return
 		case <-r.wake:
 		}
+
 		s.mu.Lock()
 		revision := s.applied
 		s.mu.Unlock()
+
 		if revision == 0 {
 			continue
 		}
+
 		ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
 		err := r.client.Call(ctx, http.MethodPost, path, nil, api.AppliedReport{Revision: revision}, nil)
 		cancel()
+
 		if err != nil {
 			time.AfterFunc(reportRetry, r.notify)
 		}
@@ -146,10 +168,12 @@ func (s *servers) report(r *reporter) {
 func (s *servers) reportApplied(_ context.Context, revision int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.applied = revision
 	for _, r := range s.reporters {
 		r.notify()
 	}
+
 	return nil
 }
 
@@ -157,6 +181,7 @@ func (s *servers) reportApplied(_ context.Context, revision int64) error {
 func (s *servers) resendApplied(addr string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if r := s.reporters[addr]; r != nil {
 		r.notify()
 	}
@@ -170,20 +195,31 @@ func (s *servers) setServers(all []*api.Server) {
 			keys = append(keys, srv.Status.Keys)
 		}
 	}
+
 	s.mu.Lock()
 	s.keys = keys
 	s.mu.Unlock()
+
 	if s.hasOtherKeys() {
 		notify(s.keysChanged)
 	}
+
 	addrs := agent.Addresses(all)
 	if slices.Equal(addrs, s.addrs()) {
 		return
 	}
-	if err := errors.Join(s.any.SetAddresses(agent.URLs(addrs)), s.lead.SetAddresses(agent.URLs(addrs)), s.setReporters(addrs), s.updateMembership(func(m *membership) { m.Servers = addrs })); err != nil {
+
+	err := errors.Join(
+		s.any.SetAddresses(agent.URLs(addrs)),
+		s.lead.SetAddresses(agent.URLs(addrs)),
+		s.setReporters(addrs),
+		s.updateMembership(func(m *membership) { m.Servers = addrs }),
+	)
+	if err != nil {
 		s.log.Warn("list of servers not updated", "servers", addrs, "error", err)
 		return
 	}
+
 	s.log.Info("list of servers updated", "servers", addrs)
 }
 
@@ -193,10 +229,13 @@ func (s *servers) updateMembership(change func(*membership)) error {
 	defer s.mu.Unlock()
 	m := s.membership
 	change(&m)
+
 	if err := s.save(m); err != nil {
 		return err
 	}
+
 	s.membership = m
+
 	return nil
 }
 
@@ -204,6 +243,7 @@ func (s *servers) updateMembership(change func(*membership)) error {
 func (s *servers) keyIDs() api.KeyIDs {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return api.KeyIDs{Authorities: pki.AuthorityIDs(s.id.CA()), Gossip: pki.KeyIDs(s.membership.GossipKeys)}
 }
 
@@ -212,6 +252,7 @@ func (s *servers) hasOtherKeys() bool {
 	own := s.keyIDs()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return slices.ContainsFunc(s.keys, func(k api.KeyIDs) bool { return k != own })
 }
 
@@ -231,16 +272,19 @@ func (s *servers) followKeys(ctx context.Context, updated func()) error {
 			return nil
 		case <-s.keysChanged:
 		}
+
 		for wait := rand.N(maxKeyDelay); s.hasOtherKeys(); wait = keyRetryInterval {
 			select {
 			case <-ctx.Done():
 				return nil
 			case <-time.After(wait):
 			}
+
 			if err := s.renewCertificate(ctx); err != nil {
 				s.log.Warn("fetching the cluster's new keys failed; retrying", "error", err)
 				continue
 			}
+
 			updated()
 		}
 	}
@@ -249,10 +293,13 @@ func (s *servers) followKeys(ctx context.Context, updated func()) error {
 func (s *servers) addrs() (addrs []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for addr := range s.reporters {
 		addrs = append(addrs, addr)
 	}
+
 	slices.Sort(addrs)
+
 	return addrs
 }
 
@@ -264,7 +311,9 @@ func (s *servers) renewCertificate(ctx context.Context) error {
 		if err == nil {
 			return s.updateMembership(func(m *membership) { m.GossipKeys = res.GossipKeys })
 		}
+
 		errs = append(errs, err)
 	}
+
 	return errors.Join(errs...)
 }

@@ -55,11 +55,13 @@ func (s *settings) followStopRequest(ctx context.Context, a *agent.Agent, log hc
 			stopping = requested
 			a.SetNodeShutdown(stopping)
 		}
+
 		if stopping {
 			if err := s.answerStopRequest(ctx, a); err != nil {
 				log.Debug("progress of stopping pods not written", "error", err)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -73,6 +75,7 @@ func (s *settings) answerStopRequest(ctx context.Context, a *agent.Agent) error 
 	if err != nil {
 		return err
 	}
+
 	return statefile.Write(s.stopProgressFile(), stopProgress{running, unreported})
 }
 
@@ -82,16 +85,20 @@ func (s *settings) stopPods(ctx context.Context, out io.Writer) error {
 	if err := os.Remove(s.stopProgressFile()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	if err := os.WriteFile(s.stopRequestFile(), nil, 0o600); err != nil {
 		return err
 	}
+
 	var stoppedAt time.Time // when the last pod stopped; zero: pods are running
-	answered, last := time.Now(), ""
+	answered := time.Now()
+	last := ""
 	for {
 		progress, at, err := s.readStopProgress()
 		if at.After(answered) {
 			answered = at
 		}
+
 		waiting := strings.Join(progress.Running, ", ")
 		switch {
 		case err != nil || waiting != "":
@@ -99,17 +106,22 @@ func (s *settings) stopPods(ctx context.Context, out io.Writer) error {
 		case stoppedAt.IsZero():
 			stoppedAt = time.Now()
 		}
+
 		if !stoppedAt.IsZero() && (progress.Unreported == 0 || time.Since(stoppedAt) > stopReportTimeout) {
 			fmt.Fprintln(out, "all pods have stopped")
 			return nil
 		}
+
 		if waiting != last && waiting != "" {
 			fmt.Fprintln(out, "waiting for pods to stop:", waiting)
 		}
+
 		last = waiting
+
 		if time.Since(answered) > stopAnswerTimeout {
 			return fmt.Errorf("the agent has not answered for %s: see journalctl -u nodeagent", stopAnswerTimeout)
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -124,10 +136,12 @@ func (s *settings) readStopProgress() (p stopProgress, at time.Time, err error) 
 	if err != nil {
 		return p, at, err
 	}
+
 	b, err := os.ReadFile(s.stopProgressFile())
 	if err == nil {
 		err = json.Unmarshal(b, &p)
 	}
+
 	return p, info.ModTime(), err
 }
 
@@ -137,9 +151,11 @@ func (s *settings) withAgent(ctx context.Context, log hclog.Logger, f func(conte
 	if _, err := s.findSupervisor(); err == nil {
 		return f(ctx)
 	}
+
 	if shims, err := s.findShims(); err != nil || len(shims) == 0 {
 		return err // no pod is running
 	}
+
 	ctx, stop := context.WithCancelCause(ctx)
 	done := make(chan error, 1)
 	go func() {
@@ -149,6 +165,7 @@ func (s *settings) withAgent(ctx context.Context, log hclog.Logger, f func(conte
 	}()
 	err := f(ctx)
 	stop(nil)
+
 	return errors.Join(err, <-done)
 }
 
@@ -167,19 +184,26 @@ run the replacements. This machine gets no pods until the next boot, or until
 			if err == nil {
 				err = s.complete()
 			}
+
 			if err != nil {
 				return err
 			}
+
 			if _, err := os.Stat(s.identityDir()); errors.Is(err, fs.ErrNotExist) {
 				return nil // the machine has not joined a cluster
 			}
+
 			if err := os.MkdirAll(s.RunDir, 0o711); err != nil {
 				return err
 			}
-			return s.withAgent(cmd.Context(), log, func(ctx context.Context) error { return s.stopPods(ctx, cmd.OutOrStdout()) })
+
+			return s.withAgent(cmd.Context(), log, func(ctx context.Context) error {
+				return s.stopPods(ctx, cmd.OutOrStdout())
+			})
 		},
 	}
 	s.register(cmd)
+
 	return cmd
 }
 
@@ -193,9 +217,11 @@ func newStartPodsCommand() *cobra.Command {
 			if err := os.Remove(s.stopRequestFile()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
+
 			return nil
 		},
 	}
 	s.register(cmd)
+
 	return cmd
 }

@@ -23,17 +23,22 @@ func TestStopPodsWaitsForTheAgent(t *testing.T) {
 		if err == nil {
 			err = os.WriteFile(s.stopProgressFile()+".new", b, 0o600)
 		}
+
 		if err == nil {
 			err = os.Rename(s.stopProgressFile()+".new", s.stopProgressFile())
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	for _, err := os.Stat(s.stopRequestFile()); err != nil; _, err = os.Stat(s.stopRequestFile()) {
 		time.Sleep(time.Millisecond)
 	}
+
 	answer(stopProgress{Running: []string{"shop/web-1", "shop/db-0"}})
+
 	for !strings.Contains(out.String(), "waiting for pods to stop: shop/web-1, shop/db-0") {
 		select {
 		case err := <-done:
@@ -41,13 +46,17 @@ func TestStopPodsWaitsForTheAgent(t *testing.T) {
 		case <-time.After(time.Millisecond):
 		}
 	}
+
 	answer(stopProgress{})
+
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
+
 	// A second request ignores the answer to the first one.
 	ctx, cancel := context.WithTimeout(t.Context(), 3*stopInterval)
 	defer cancel()
+
 	if err := s.stopPods(ctx, &out); err == nil {
 		t.Error("a request without an answer has succeeded")
 	}
@@ -57,11 +66,13 @@ func TestStopPodsBeforeJoin(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: otherwise every command fails for that reason")
 	}
+
 	dir := t.TempDir()
 	for _, args := range [][]string{{"start-pods"}, {"stop-pods"}} {
 		cmd := newRootCommand()
 		cmd.SetOut(&bytes.Buffer{})
 		cmd.SetArgs(append(args, "--name", "w1", "--data-dir", dir+"/data", "--run-dir", dir+"/run"))
+
 		if err := cmd.Execute(); err != nil {
 			t.Errorf("nodeagent %s: %v", args[0], err)
 		}

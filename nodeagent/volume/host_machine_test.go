@@ -18,12 +18,15 @@ func (n *node) nodeMounts() (points []string) {
 	n.t.Helper()
 	all, err := mounts.Below("")
 	must(n.t, err)
+
 	for _, m := range all {
 		if rel, err := filepath.Rel(n.cfg.RunDir, m.Mountpoint); err != nil || !filepath.IsLocal(rel) {
 			points = append(points, m.Mountpoint)
 		}
 	}
+
 	slices.Sort(points)
+
 	return points
 }
 
@@ -38,10 +41,13 @@ func TestHostMountsHarmNothing(t *testing.T) {
 			n.mount(pod("db", map[string]api.Mount{"/data": {Volume: "data"}, "/tmp": {Scratch: "8Mi"}}))
 			n.mount(pod("exporter", map[string]api.Mount{"/host": {Host: host, ReadOnly: new(true)}}))
 			must(t, n.Unmount(t.Context(), "db"))
+
 			if err := n.Remove(t.Context(), "uid-data"); err != nil {
 				t.Errorf("the host mount keeps a deleted volume: %v", err)
 			}
+
 			must(t, n.Unmount(t.Context(), "exporter"))
+
 			if after := n.nodeMounts(); !slices.Equal(before, after) {
 				t.Errorf("the node's mounts changed from\n%q to\n%q", before, after)
 			}
@@ -57,6 +63,7 @@ func TestHostMountOfEarlierVersion(t *testing.T) {
 	must(t, os.MkdirAll(point, 0o711))
 	must(t, unix.Mount("/sys", point, "", unix.MS_BIND|unix.MS_REC, ""))
 	must(t, n.Unmount(t.Context(), "exporter"))
+
 	if after := n.nodeMounts(); !slices.Equal(before, after) {
 		t.Errorf("the node's mounts changed from\n%q to\n%q", before, after)
 	}
@@ -69,6 +76,7 @@ func TestUnusableHostPaths(t *testing.T) {
 	must(t, err)
 	must(t, os.Symlink(dir, filepath.Join(dir, "link")))
 	must(t, os.WriteFile(filepath.Join(dir, "file"), nil, 0o600))
+
 	for name, want := range map[string]string{
 		"missing": "does not exist on the node",
 		"link":    "contains a symbolic link on the node",
@@ -76,7 +84,8 @@ func TestUnusableHostPaths(t *testing.T) {
 	} {
 		_, err := n.Mount(t.Context(), pod("exporter", map[string]api.Mount{"/data": {Host: filepath.Join(dir, name)}}))
 		refused, ok := errors.AsType[*HostPathError](err)
-		if !ok || refused.Field != `mounts["/data"].host` || refused.Message != filepath.Join(dir, name)+" "+want || refused.Advice == "" {
+		if !ok || refused.Field != `mounts["/data"].host` || refused.Message != filepath.Join(dir, name)+" "+want ||
+			refused.Advice == "" {
 			t.Errorf("%s: got %#v, want that it %s", name, err, want)
 		}
 	}

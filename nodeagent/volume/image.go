@@ -20,17 +20,22 @@ func create(image string, size int64) error {
 	if size <= 0 {
 		return errors.New("its size is unknown: the API server does not answer")
 	}
+
 	next := image + ".new"
+
 	err := reserve(next, size)
 	if err == nil {
 		err = run("mkfs.ext4", "-q", "-F", "-m", "0", "-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1", next)
 	}
+
 	if err == nil {
 		err = os.Rename(next, image)
 	}
+
 	if err != nil {
 		return errors.Join(err, removeFile(next))
 	}
+
 	return nil
 }
 
@@ -38,6 +43,7 @@ func removeFile(path string) error {
 	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 
@@ -54,12 +60,15 @@ func reserve(path string, size int64) error {
 	if err = checkFreeSpace(f, size); err == nil {
 		err = unix.Fallocate(int(f.Fd()), 0, 0, size)
 	}
+
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		err = f.Truncate(size)
 	}
+
 	if err != nil {
 		return fmt.Errorf("allocate %d MiB on the node's disk: %w", size>>20, err)
 	}
+
 	return f.Sync()
 }
 
@@ -70,10 +79,14 @@ func checkFreeSpace(f *os.File, size int64) error {
 	if err := errors.Join(unix.Fstatfs(int(f.Fd()), &disk), unix.Fstat(int(f.Fd()), &file)); err != nil {
 		return err
 	}
-	total, free := int64(disk.Blocks)*disk.Bsize, int64(disk.Bavail)*disk.Bsize
+
+	total := int64(disk.Blocks) * disk.Bsize
+	free := int64(disk.Bavail) * disk.Bsize
 	if !hasRoom(total, free, size-file.Blocks*512) {
-		return fmt.Errorf("%d MiB are free, but %d MiB (%d %%) must stay free for the node: %w", free>>20, total*keptFree/100>>20, keptFree, unix.ENOSPC)
+		return fmt.Errorf("%d MiB are free, but %d MiB (%d %%) must stay free for the node: %w",
+			free>>20, total*keptFree/100>>20, keptFree, unix.ENOSPC)
 	}
+
 	return nil
 }
 
@@ -93,21 +106,26 @@ func run(name string, args ...string) error {
 	if cmd.Err != nil { // not found in PATH
 		for _, dir := range []string{"/usr/sbin/", "/sbin/"} {
 			if _, err := os.Stat(dir + name); err == nil {
-				cmd.Path, cmd.Err = dir+name, nil
+				cmd.Path = dir + name
+				cmd.Err = nil
 			}
 		}
 	}
+
 	out, err := cmd.CombinedOutput()
 	if errors.Is(err, exec.ErrNotFound) {
 		return fmt.Errorf("%s not found on the node: install e2fsprogs", name)
 	}
+
 	text := strings.TrimSpace(string(out))
 	if strings.Contains(text, "No space left on device") {
 		return fmt.Errorf("%s: %w", name, unix.ENOSPC)
 	}
+
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", name, err, text)
 	}
+
 	return nil
 }
 
@@ -117,17 +135,21 @@ func mountImage(image, point string) error {
 	if mounts.IsPoint(point) {
 		return nil
 	}
+
 	if err := os.MkdirAll(point, 0o711); err != nil {
 		return err
 	}
+
 	device, release, err := attach(image)
 	if err != nil {
 		return fmt.Errorf("loop device: %w", err)
 	}
 	defer release()
+
 	if err := unix.Mount(device, point, "ext4", unix.MS_NODEV|unix.MS_NOSUID|unix.MS_NOATIME, ""); err != nil {
 		return fmt.Errorf("mount %s: %w", device, err)
 	}
+
 	return prepareRoot(point)
 }
 
@@ -141,20 +163,25 @@ func prepareRoot(point string) error {
 	if fi, err := os.Lstat(lost); err != nil || !fi.IsDir() {
 		return nil
 	}
+
 	entries, err := os.ReadDir(point)
 	if err != nil {
 		return err
 	}
+
 	var st unix.Stat_t
 	if err := unix.Lstat(point, &st); err != nil {
 		return err
 	}
+
 	if isNew := len(entries) == 1 && st.Uid == 0 && st.Mode&0o7777 == 0o755; isNew {
 		if err := os.Chmod(point, 0o777); err != nil {
 			return err
 		}
 	}
+
 	_ = os.Remove(lost) // stays if it has files that e2fsck has recovered
+
 	return nil
 }
 
@@ -164,10 +191,12 @@ func openDevice(image string) (device string, release func(), err error) {
 	if err != nil {
 		return "", nil, fmt.Errorf("loop device: %w", err)
 	}
+
 	if err := refresh(device); err != nil {
 		release()
 		return "", nil, fmt.Errorf("loop device %s: %w", device, err)
 	}
+
 	return device, release, nil
 }
 
@@ -179,12 +208,18 @@ func repair(image string) error {
 		return err
 	}
 	defer release()
+
 	if isInUse(device) {
 		return nil // another mount namespace has it mounted
 	}
+
 	if err := checkFS(device, "-p"); err != nil {
-		return fmt.Errorf("the file system is damaged; repair it on the node with e2fsck -f %s, or restore a backup: %w", image, err)
+		return fmt.Errorf(
+			"the file system is damaged; repair it on the node with e2fsck -f %s, or restore a backup: %w",
+			image, err,
+		)
 	}
+
 	return nil
 }
 
@@ -195,6 +230,7 @@ func checkFS(device string, flags ...string) error {
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == repaired {
 		return nil
 	}
+
 	return err
 }
 
@@ -204,6 +240,7 @@ func isInUse(device string) bool {
 	if err == nil {
 		unix.Close(fd)
 	}
+
 	return errors.Is(err, unix.EBUSY)
 }
 
@@ -215,13 +252,16 @@ func grow(image, point string, size int64) error {
 	if err != nil || size <= current {
 		return err
 	}
+
 	mounted := mounts.IsPoint(point)
 	if mounted && !canResizeOnline() {
 		return errors.New("a volume in use can only be resized with CAP_SYS_RESOURCE, which the node's agent lacks: it is resized once no pod uses it")
 	}
+
 	if err := reserve(image, size); err != nil {
 		return err
 	}
+
 	// e2fsck and resize2fs get the device instead of the file, because they then refuse a
 	// file system that another mount namespace has mounted, instead of damaging it.
 	device, release, err := openDevice(image)
@@ -229,12 +269,15 @@ func grow(image, point string, size int64) error {
 		return err
 	}
 	defer release()
+
 	if mounted {
 		return growOnline(point, size)
 	}
+
 	if err := checkFS(device, "-f", "-p"); err != nil {
 		return err
 	}
+
 	return run("resize2fs", device, fmt.Sprintf("%dK", size>>10))
 }
 
@@ -247,14 +290,17 @@ func growOnline(point string, size int64) error {
 	if err := unix.Statfs(point, &st); err != nil {
 		return err
 	}
+
 	dir, err := os.Open(point)
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
+
 	if err := ioctlUint64(dir.Fd(), resizeIoctl, uint64(size/st.Bsize)); err != nil {
 		return fmt.Errorf("resize the file system: %w", err)
 	}
+
 	return nil
 }
 
@@ -262,5 +308,6 @@ func growOnline(point string, size int64) error {
 func canResizeOnline() bool {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var data [2]unix.CapUserData
+
 	return unix.Capget(&header, &data[0]) == nil && data[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0
 }

@@ -27,18 +27,23 @@ const (
 func parseSuperblock(b []byte) (superblock, error) {
 	u16 := func(at int) int64 { return int64(binary.LittleEndian.Uint16(b[at:])) }
 	u32 := func(at int) int64 { return int64(binary.LittleEndian.Uint32(b[at:])) }
+
 	if u16(0x38) != ext4Magic {
 		return superblock{}, errors.New("no ext4 file system found")
 	}
+
 	if u32(0x18) > 6 {
 		return superblock{}, errors.New("invalid block size of the ext4 file system")
 	}
+
 	s := superblock{blocks: u32(0x4), blockSize: 1024 << u32(0x18), blocksPerGroup: u32(0x20)}
 	if u32(0x60)&feature64Bit != 0 {
 		s.blocks |= u32(0x150) << 32
 	}
+
 	const bitmapsAndSpare = 2 + 1 + 50 // resize2fs drops a group that has less than 50 blocks for data
 	s.groupOverhead = u32(0x28)*u16(0x58)/s.blockSize + u16(0xCE) + bitmapsAndSpare
+
 	return s, nil
 }
 
@@ -49,14 +54,17 @@ func (s superblock) size(file int64) int64 {
 	if s.blocksPerGroup == 0 {
 		return s.blocks * s.blockSize
 	}
+
 	first := int64(0)
 	if s.blockSize == 1024 {
 		first = 1 // the boot sector has its own block, which belongs to no group
 	}
+
 	rest := file/s.blockSize - s.blocks
 	if rest <= 0 || rest < s.groupOverhead && (s.blocks-first)%s.blocksPerGroup == 0 {
 		return file
 	}
+
 	return s.blocks * s.blockSize
 }
 
@@ -67,6 +75,7 @@ func sizeOf(image, point string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	source := image
 	if mounts.IsPoint(point) { // the superblock in the file may be outdated
 		device, release, err := attach(image)
@@ -76,18 +85,22 @@ func sizeOf(image, point string) (int64, error) {
 		defer release()
 		source = device
 	}
+
 	f, err := os.Open(source)
 	if err != nil {
 		return 0, err
 	}
 	defer f.Close()
+
 	b := make([]byte, 1024)
 	if _, err := f.ReadAt(b, superblockOffset); err != nil {
 		return 0, fmt.Errorf("read the superblock: %w", err)
 	}
+
 	s, err := parseSuperblock(b)
 	if err != nil {
 		return 0, err
 	}
+
 	return s.size(fi.Size()), nil
 }

@@ -16,22 +16,27 @@ import (
 // checkSize requires that the volume "data" has about as much space as Resize reports.
 func (n *node) checkSize(want int64) {
 	n.t.Helper()
+
 	got, err := n.Resize(n.t.Context(), n.volumes["data"])
 	if err != nil || got != want {
 		n.t.Errorf("the volume has %d MiB, not %d: %v", got>>20, want>>20, err)
 	}
+
 	at := n.mount(pod("df", map[string]api.Mount{"/data": {Volume: "data"}}))["volume:data"]
 	var st unix.Statfs_t
 	must(n.t, unix.Statfs(at, &st))
+
 	if space := int64(st.Blocks) * st.Bsize; space < want*3/4 {
 		n.t.Errorf("%d MiB were reported, and there are %d", want>>20, space>>20)
 	}
+
 	must(n.t, n.Unmount(n.t.Context(), "df"))
 }
 
 // failsToGrow requires that each attempt to enlarge the volume "data" is an error.
 func (n *node) failsToGrow(has int64) {
 	n.t.Helper()
+
 	for range 3 {
 		if size, err := n.Resize(n.t.Context(), n.volumes["data"]); err == nil || size != has {
 			n.t.Errorf("growth that fails: %d MiB, %v", size>>20, err)
@@ -46,6 +51,7 @@ func newVolume(t *testing.T) (n *node, image string, mounts map[string]api.Mount
 	mounts = map[string]api.Mount{"/data": {Volume: "data"}}
 	n.mount(pod("a", mounts))
 	must(t, n.Unmount(t.Context(), "a"))
+
 	return n, n.image("uid-data"), mounts
 }
 
@@ -107,7 +113,9 @@ func TestDamagedVolume(t *testing.T) {
 	must(t, err)
 	_, err = f.WriteAt(make([]byte, 48<<20), 0)
 	must(t, errors.Join(err, f.Close()))
-	if _, err := n.Mount(t.Context(), pod("b", data)); err == nil || !strings.Contains(err.Error(), "e2fsck -f "+image) {
+
+	_, err = n.Mount(t.Context(), pod("b", data))
+	if err == nil || !strings.Contains(err.Error(), "e2fsck -f "+image) {
 		t.Errorf("a destroyed file system: %v", err)
 	}
 }
@@ -117,16 +125,23 @@ func TestTwoUsersShareAFile(t *testing.T) {
 	n := newNode(t)
 	testkit.Sysctl(t, "fs/protected_regular", "2")
 	n.volume("data", "16Mi")
-	for source, at := range n.mount(pod("a", map[string]api.Mount{"/data": {Volume: "data"}, "/tmp": {Scratch: "8Mi"}})) {
+
+	for source, at := range n.mount(pod("a", map[string]api.Mount{
+		"/data": {Volume: "data"},
+		"/tmp":  {Scratch: "8Mi"},
+	})) {
 		path := filepath.Join(at, "log")
 		must(t, os.WriteFile(path, []byte("x"), 0o666))
 		must(t, os.Chown(path, 1000, 1000))
+
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o666)
 		if err != nil {
 			t.Errorf("%s: root cannot append to the file of another user: %v", source, err)
 			continue
 		}
+
 		must(t, f.Close())
 	}
+
 	must(t, n.Unmount(t.Context(), "a"))
 }

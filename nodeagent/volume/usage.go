@@ -26,15 +26,22 @@ func (s *Store) Usages() (all []Usage) {
 		if err != nil || json.Unmarshal(b, &of) != nil || !mounts.IsPoint(s.point(e.Name())) {
 			continue
 		}
+
 		var st unix.Statfs_t
 		if err := unix.Statfs(s.point(e.Name()), &st); err != nil {
 			continue // it was unmounted meanwhile
 		}
+
 		all = append(all, Usage{
-			Namespace: of.Namespace, Name: of.Name,
-			Size: int64(st.Blocks) * st.Bsize, Used: int64(st.Blocks-st.Bfree) * st.Bsize, Available: int64(st.Bavail) * st.Bsize,
-			Files: int64(st.Files), UsedFiles: int64(st.Files - st.Ffree),
+			Namespace: of.Namespace,
+			Name:      of.Name,
+			Size:      int64(st.Blocks) * st.Bsize,
+			Used:      int64(st.Blocks-st.Bfree) * st.Bsize,
+			Available: int64(st.Bavail) * st.Bsize,
+			Files:     int64(st.Files),
+			UsedFiles: int64(st.Files - st.Ffree),
 		})
 	}
+
 	return all
 }

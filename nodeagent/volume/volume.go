@@ -58,12 +58,14 @@ func Open(cfg Config) (*Store, error) {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
+
 	s := &Store{cfg: cfg, log: cfg.Log.Named("volume")}
 	for _, dir := range []string{s.volumes(), s.scratch(), s.points(), s.pods()} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
 			return nil, err
 		}
 	}
+
 	return s, nil
 }
 
@@ -92,11 +94,13 @@ func (s *Store) find(ctx context.Context, namespace, name string) (uid string, s
 	case api.Is(err, api.NotFound) || api.Is(err, api.Denied):
 		return "", 0, fmt.Errorf("volume %s is not on this node: %w", name, err)
 	}
+
 	// Without an answer of the API server, a volume that is on this node can be used.
 	entries, readErr := os.ReadDir(s.volumes())
 	if readErr != nil {
 		return "", 0, readErr
 	}
+
 	for _, e := range entries {
 		var of label
 		b, err := os.ReadFile(filepath.Join(s.volumes(), e.Name(), "volume.json"))
@@ -104,6 +108,7 @@ func (s *Store) find(ctx context.Context, namespace, name string) (uid string, s
 			return e.Name(), 0, nil
 		}
 	}
+
 	return "", 0, fmt.Errorf("volume %s: %w", name, err)
 }
 
@@ -111,6 +116,7 @@ func (s *Store) find(ctx context.Context, namespace, name string) (uid string, s
 func (s *Store) lock(uid string) (unlock func()) {
 	mu, _ := s.locks.LoadOrStore(uid, new(sync.Mutex))
 	mu.(*sync.Mutex).Lock()
+
 	return mu.(*sync.Mutex).Unlock
 }
 
@@ -121,27 +127,34 @@ func (s *Store) mountVolume(ctx context.Context, dir, namespace, name string) (u
 	if err != nil {
 		return "", err
 	}
+
 	if err := checkUID(uid); err != nil {
 		return "", err
 	}
+
 	defer s.lock(uid)()
 	// The claim comes first, because the end of another pod unmounts volumes without claims.
 	if err := os.MkdirAll(filepath.Join(dir, claim+uid), 0o700); err != nil {
 		return "", err
 	}
+
 	if err := s.ensure(uid, label{namespace, name}, size); err != nil {
 		return "", fmt.Errorf("volume %s: %w", name, err)
 	}
+
 	return uid, nil
 }
 
 // ensure mounts a volume. Before that it creates, repairs or grows the file system if
 // necessary.
 func (s *Store) ensure(uid string, of label, size int64) error {
-	image, point := s.image(uid), s.point(uid)
+	image := s.image(uid)
+
+	point := s.point(uid)
 	if mounts.IsPoint(point) {
 		return nil
 	}
+
 	_, err := os.Stat(image)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -154,11 +167,14 @@ func (s *Store) ensure(uid string, of label, size int64) error {
 		if err := repair(image); err != nil {
 			return err
 		}
+
 		// The pod can run with less space than declared. Resize reports the problem.
 		if err := grow(image, point, size); err != nil {
-			s.log.Warn("volume not resized", "volume", of.Namespace+"/"+of.Name, "uid", uid, "bytes", size, "error", err)
+			s.log.Warn("volume not resized",
+				"volume", of.Namespace+"/"+of.Name, "uid", uid, "bytes", size, "error", err)
 		}
 	}
+
 	return mountImage(image, point)
 }
 
@@ -167,16 +183,20 @@ func (s *Store) createVolume(uid string, of label, size int64) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+
 	b, err := json.Marshal(of)
 	if err == nil {
 		err = os.WriteFile(filepath.Join(dir, "volume.json"), b, 0o600)
 	}
+
 	if err == nil {
 		err = create(s.image(uid), size)
 	}
+
 	if err == nil {
 		s.log.Info("volume created", "volume", of.Namespace+"/"+of.Name, "uid", uid, "bytes", size)
 	}
+
 	return err
 }
 
@@ -184,6 +204,7 @@ func checkUID(uid string) error {
 	if uid == "" || uid != filepath.Base(uid) || strings.HasPrefix(uid, ".") {
 		return fmt.Errorf("invalid UID %q", uid)
 	}
+
 	return nil
 }
 
@@ -194,25 +215,34 @@ func (s *Store) Resize(_ context.Context, v *api.Volume) (size int64, err error)
 	if err := checkUID(v.Meta.UID); err != nil {
 		return 0, err
 	}
+
 	defer s.lock(v.Meta.UID)()
-	image, point, want := s.image(v.Meta.UID), s.point(v.Meta.UID), v.Effective.Size.Bytes()
+	image := s.image(v.Meta.UID)
+	point := s.point(v.Meta.UID)
+	want := v.Effective.Size.Bytes()
+
 	before, err := sizeOf(image, point)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}
+
 	if err != nil || want <= before {
 		return before, err
 	}
+
 	growErr := grow(image, point, want)
 	// The file system may have grown despite an error.
 	size, err = sizeOf(image, point)
 	if err := errors.Join(growErr, err); err != nil {
 		return size, err
 	}
+
 	if size < want {
 		return size, fmt.Errorf("the file system has %d MiB after resizing, want %d MiB", size>>20, want>>20)
 	}
+
 	s.log.Info("volume resized", "ref", v.Ref(), "bytes", want)
+
 	return size, nil
 }
 
@@ -221,18 +251,23 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 	if err := checkUID(uid); err != nil {
 		return err
 	}
+
 	defer s.lock(uid)()
+
 	if err := unmount(s.point(uid), 0); err != nil {
 		return fmt.Errorf("volume %s: %w", uid, err)
 	}
+
 	for _, name := range []string{"image", "image.new", "volume.json"} {
 		if err := os.Remove(filepath.Join(s.volumes(), uid, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
+
 	if err := os.Remove(filepath.Join(s.volumes(), uid)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 
@@ -243,17 +278,22 @@ func (s *Store) Mount(ctx context.Context, p *api.Pod) (map[string]string, error
 	if err := checkUID(p.Meta.UID); err != nil {
 		return nil, err
 	}
-	at, dir := map[string]string{}, filepath.Join(s.pods(), p.Meta.UID)
+
+	at := map[string]string{}
+	dir := filepath.Join(s.pods(), p.Meta.UID)
 	var err error
 	p.Spec.EachMount(func(field, target string, m api.Mount) {
 		source := m.Source(target)
 		if _, done := at[source]; done || err != nil {
 			return
 		}
+
 		if err = os.MkdirAll(dir, 0o711); err != nil {
 			return
 		}
+
 		sum := sha256.Sum256([]byte(source))
+
 		name := hex.EncodeToString(sum[:8])
 		point := filepath.Join(dir, name)
 		switch {
@@ -267,8 +307,10 @@ func (s *Store) Mount(ctx context.Context, p *api.Pod) (map[string]string, error
 		default:
 			err = s.mountScratch(p.Meta.UID, name, target, m, point)
 		}
+
 		at[source] = point
 	})
+
 	return at, err
 }
 
@@ -280,10 +322,13 @@ func (s *Store) mountScratch(uid, name, target string, m api.Mount, point string
 	if mounts.IsPoint(point) {
 		return nil
 	}
+
 	if api.Deref(m.Memory) {
 		return mountMemory(m.Scratch.Bytes(), target, point)
 	}
+
 	image := filepath.Join(s.scratch(), uid, name)
+
 	err := os.MkdirAll(filepath.Dir(image), 0o700)
 	if err == nil {
 		// A file system that was damaged by a power failure is replaced. Scratch space has no
@@ -292,12 +337,15 @@ func (s *Store) mountScratch(uid, name, target string, m api.Mount, point string
 			err = create(image, m.Scratch.Bytes())
 		}
 	}
+
 	if err == nil {
 		err = mountImage(image, point)
 	}
+
 	if err != nil {
 		return fmt.Errorf("scratch space at %s: %w", target, err)
 	}
+
 	return nil
 }
 
@@ -309,8 +357,10 @@ func (s *Store) IsFull(dir string) bool {
 	if err := unix.Statfs(dir, &st); err != nil {
 		return false
 	}
+
 	const smallest, largest = 1 << 20, 64 << 20
 	block := uint64(st.Bsize)
+
 	return st.Bavail*block < max(smallest, min(st.Blocks*block/100, largest)) || st.Files > 0 && st.Ffree*100 < st.Files
 }
 
@@ -320,28 +370,35 @@ func (s *Store) Unmount(_ context.Context, uid string) error {
 	if err := checkUID(uid); err != nil {
 		return err
 	}
+
 	dir := filepath.Join(s.pods(), uid)
+
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	var used []string
 	for _, e := range entries {
 		if of, ok := strings.CutPrefix(e.Name(), claim); ok {
 			used = append(used, of)
 		}
+
 		// A lazy unmount, because a process outside the pod that uses the mount must not keep
 		// the pod from being removed.
 		if err := unmount(filepath.Join(dir, e.Name()), unix.MNT_DETACH); err != nil {
 			return err
 		}
 	}
+
 	if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	for _, volume := range used {
 		s.unmountUnused(volume)
 	}
+
 	return os.RemoveAll(filepath.Join(s.scratch(), uid))
 }
 
@@ -349,9 +406,11 @@ func (s *Store) Unmount(_ context.Context, uid string) error {
 // grow. A volume that is still busy stays mounted, which does no harm.
 func (s *Store) unmountUnused(uid string) {
 	defer s.lock(uid)()
+
 	if claims, _ := filepath.Glob(filepath.Join(s.pods(), "*", claim+uid)); len(claims) > 0 {
 		return
 	}
+
 	if err := unmount(s.point(uid), 0); err != nil {
 		s.log.Debug("unused volume not unmounted", "uid", uid, "error", err)
 	}
@@ -365,9 +424,11 @@ func (s *Store) List(context.Context) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		for _, e := range entries {
 			uids = append(uids, e.Name())
 		}
 	}
+
 	return uids, nil
 }

@@ -32,30 +32,41 @@ func TestMain(m *testing.M) {
 
 func newNode(t *testing.T) *node {
 	t.Helper()
+
 	if os.Getuid() != 0 {
 		t.Skip("loop devices and mounts need root: run as root, such as by sudo make test")
 	}
+
 	if _, err := os.Stat("/dev/loop-control"); err != nil {
 		t.Skip("this kernel has no loop devices")
 	}
+
 	n := &node{t: t, volumes: map[string]*api.Volume{}}
-	n.cfg = Config{DataDir: t.TempDir(), RunDir: t.TempDir(), Lookup: func(_ context.Context, _, name string) (*api.Volume, error) {
-		if n.offline {
-			return nil, api.Errorf(api.Unready, "no server answers")
-		}
-		if v := n.volumes[name]; v != nil {
-			return v, nil
-		}
-		return nil, api.Errorf(api.NotFound, "no volume %s", name)
-	}}
+	n.cfg = Config{
+		DataDir: t.TempDir(),
+		RunDir:  t.TempDir(),
+		Lookup: func(_ context.Context, _, name string) (*api.Volume, error) {
+			if n.offline {
+				return nil, api.Errorf(api.Unready, "no server answers")
+			}
+
+			if v := n.volumes[name]; v != nil {
+				return v, nil
+			}
+
+			return nil, api.Errorf(api.NotFound, "no volume %s", name)
+		},
+	}
 	must(t, mounts.Isolate(n.cfg.RunDir)) // as nodeagent run does
 	n.open()
 	t.Cleanup(func() { n.unmountAll() })
+
 	return n
 }
 
 func (n *node) open() {
 	n.t.Helper()
+
 	var err error
 	if n.Store, err = Open(n.cfg); err != nil {
 		n.t.Fatal(err)
@@ -77,28 +88,36 @@ func (n *node) reboot() {
 }
 
 func (n *node) volume(name string, size api.Memory) *api.Volume {
-	v := &api.Volume{Meta: api.Meta{Name: name, Namespace: "default", UID: "uid-" + name}, Effective: api.VolumeSpec{Size: size}}
+	v := &api.Volume{
+		Meta:      api.Meta{Name: name, Namespace: "default", UID: "uid-" + name},
+		Effective: api.VolumeSpec{Size: size},
+	}
 	n.volumes[name] = v
+
 	return v
 }
 
 func pod(uid string, mounts map[string]api.Mount) *api.Pod {
 	p := &api.Pod{Meta: api.Meta{Name: uid, Namespace: "default", UID: uid}}
 	p.Spec.Mounts = mounts
+
 	return p
 }
 
 func (n *node) mount(p *api.Pod) map[string]string {
 	n.t.Helper()
+
 	at, err := n.Mount(n.t.Context(), p)
 	if err != nil {
 		n.t.Fatal(err)
 	}
+
 	return at
 }
 
 func must(t *testing.T, err error) {
 	t.Helper()
+
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,17 +129,22 @@ func TestVolumeOutlivesAll(t *testing.T) {
 	n := newNode(t)
 	n.volume("data", "16Mi")
 	data := map[string]api.Mount{"/data": {Volume: "data"}}
+
 	at := n.mount(pod("a", data))["volume:data"]
 	if entries, err := os.ReadDir(at); err != nil || len(entries) > 0 {
 		t.Errorf("a new volume is not empty: %v %v", entries, err)
 	}
+
 	if fi, err := os.Stat(at); err != nil || fi.Mode().Perm() != 0o777 || fi.Mode()&os.ModeSticky != 0 {
 		t.Errorf("not every user may make files in it: %v %v", fi.Mode(), err)
 	}
+
 	must(t, os.WriteFile(filepath.Join(at, "file"), []byte("kept"), 0o600))
 	check := func(what string) {
 		t.Helper()
-		if b, err := os.ReadFile(filepath.Join(n.mount(pod("b", data))["volume:data"], "file")); err != nil || string(b) != "kept" {
+
+		b, err := os.ReadFile(filepath.Join(n.mount(pod("b", data))["volume:data"], "file"))
+		if err != nil || string(b) != "kept" {
 			t.Errorf("%s: %q %v", what, b, err)
 		}
 	}
@@ -129,9 +153,11 @@ func TestVolumeOutlivesAll(t *testing.T) {
 	must(t, n.Unmount(t.Context(), "a"))
 	check("without the first pod")
 	must(t, n.Unmount(t.Context(), "b"))
+
 	if mounts.IsPoint(at) {
 		t.Error("no pod uses it and it stays mounted")
 	}
+
 	check("next pod")
 	n.reboot()
 	n.open()
@@ -139,9 +165,11 @@ func TestVolumeOutlivesAll(t *testing.T) {
 	check("reboot, offline")
 	must(t, n.Unmount(t.Context(), "b"))
 	must(t, n.Remove(t.Context(), "uid-data"))
+
 	if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "volumes", "uid-data")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("removed: %v", err)
 	}
+
 	if _, err := n.Mount(t.Context(), pod("c", data)); err == nil {
 		t.Error("a volume that is gone was mounted")
 	}
@@ -153,6 +181,7 @@ func fill(t *testing.T, dir string) (written int64) {
 	f, err := os.Create(filepath.Join(dir, "fill"))
 	must(t, err)
 	defer f.Close()
+
 	b := make([]byte, 1<<20)
 	for written < 1<<30 {
 		k, err := f.Write(b)
@@ -160,9 +189,12 @@ func fill(t *testing.T, dir string) (written int64) {
 		if errors.Is(err, unix.ENOSPC) {
 			return written
 		}
+
 		must(t, err)
 	}
+
 	t.Fatalf("wrote %d MiB", written>>20)
+
 	return 0
 }
 
@@ -171,18 +203,32 @@ func fill(t *testing.T, dir string) (written int64) {
 func TestSizeIsEnforced(t *testing.T) {
 	n := newNode(t)
 	v := n.volume("data", "16Mi")
-	p := pod("a", map[string]api.Mount{"/data": {Volume: "data"}, "/tmp": {Scratch: "8Mi"}, "/memory": {Scratch: "8Mi", Memory: new(true)}})
-	p.Spec.Sidecars = map[string]api.Container{"log": {Mounts: map[string]api.Mount{"/tmp": {Scratch: "8Mi"}, "/other": {Scratch: "8Mi"}}}}
+	p := pod("a", map[string]api.Mount{
+		"/data":   {Volume: "data"},
+		"/tmp":    {Scratch: "8Mi"},
+		"/memory": {Scratch: "8Mi", Memory: new(true)},
+	})
+	p.Spec.Sidecars = map[string]api.Container{
+		"log": {Mounts: map[string]api.Mount{"/tmp": {Scratch: "8Mi"}, "/other": {Scratch: "8Mi"}}},
+	}
+
 	at := n.mount(p)
 	if len(at) != 4 {
 		t.Errorf("mounted %v", at)
 	}
-	for source, most := range map[string]int64{"volume:data": 16 << 20, "scratch:/tmp": 8 << 20, "scratch:/memory": 8 << 20} {
+
+	for source, most := range map[string]int64{
+		"volume:data":     16 << 20,
+		"scratch:/tmp":    8 << 20,
+		"scratch:/memory": 8 << 20,
+	} {
 		if got := fill(t, at[source]); got > most || got < most/4 {
 			t.Errorf("%s takes %d KiB", source, got>>10)
 		}
 	}
+
 	v.Effective.Size = "48Mi"
+
 	size, err := n.Resize(t.Context(), v)
 	switch {
 	case canResizeOnline():
@@ -192,16 +238,21 @@ func TestSizeIsEnforced(t *testing.T) {
 	case err == nil || !strings.Contains(err.Error(), "once no pod uses it") || size != 16<<20:
 		t.Errorf("while it is used: %d %v", size, err)
 	}
+
 	must(t, n.Unmount(t.Context(), "a"))
+
 	if left, _ := filepath.Glob(filepath.Join(n.cfg.DataDir, "scratch", "*")); len(left) > 0 {
 		t.Errorf("scratch space is left: %v", left)
 	}
+
 	if uids, err := n.List(t.Context()); err != nil || len(uids) > 0 {
 		t.Errorf("left: %v %v", uids, err)
 	}
+
 	if size, err := n.Resize(t.Context(), v); err != nil || size != 48<<20 {
 		t.Errorf("grown: %d %v", size, err)
 	}
+
 	at = n.mount(p)
 	if got := fill(t, at["volume:data"]); got < 32<<20 {
 		t.Errorf("the grown volume takes %d MiB", got>>20)
@@ -214,17 +265,22 @@ func TestScratchInMemory(t *testing.T) {
 	p := pod("a", map[string]api.Mount{"/memory": {Scratch: "8Mi", Memory: new(true)}})
 	for range 2 {
 		at := n.mount(p)["scratch:/memory"]
+
 		var fs unix.Statfs_t
 		var dir unix.Stat_t
-		if err := errors.Join(unix.Statfs(at, &fs), unix.Stat(at, &dir)); err != nil || fs.Type != unix.TMPFS_MAGIC || dir.Mode&0o7777 != 0o777 {
+		err := errors.Join(unix.Statfs(at, &fs), unix.Stat(at, &dir))
+		if err != nil || fs.Type != unix.TMPFS_MAGIC || dir.Mode&0o7777 != 0o777 {
 			t.Errorf("file system %x, mode %o: %v", fs.Type, dir.Mode, err)
 		}
+
 		if files, _ := filepath.Glob(filepath.Join(n.cfg.DataDir, "scratch", "*")); len(files) > 0 {
 			t.Errorf("files on the disk: %v", files)
 		}
+
 		n.reboot()
 		n.open()
 	}
+
 	must(t, n.Unmount(t.Context(), "a"))
 }
 
@@ -241,23 +297,31 @@ func TestOwnerSurvivesGrowth(t *testing.T) {
 		data := map[string]api.Mount{"/data": {Volume: "data"}}
 		at := n.mount(pod("a", data))["volume:data"]
 		must(t, errors.Join(os.Chown(at, dir.uid, dir.uid), unix.Chmod(at, dir.mode)))
+
 		if dir.file != "" {
 			must(t, os.WriteFile(filepath.Join(at, dir.file), nil, 0o600))
 		}
+
 		must(t, n.Unmount(t.Context(), "a"))
+
 		v.Effective.Size = "32Mi"
 		if size, err := n.Resize(t.Context(), v); err != nil || size != 32<<20 {
 			t.Fatalf("%s: grown to %d: %v", name, size, err)
 		}
+
 		n.mount(pod("a", data))
 		var st unix.Stat_t
 		must(t, unix.Stat(at, &st))
+
 		if st.Uid != uint32(dir.uid) || st.Mode&0o7777 != dir.mode {
-			t.Errorf("%s: user %d and mode %o after the volume has grown, want %d and %o", name, st.Uid, st.Mode&0o7777, dir.uid, dir.mode)
+			t.Errorf("%s: user %d and mode %o after the volume has grown, want %d and %o",
+				name, st.Uid, st.Mode&0o7777, dir.uid, dir.mode)
 		}
+
 		if _, err := os.Stat(filepath.Join(at, "lost+found")); err == nil {
 			t.Errorf("%s: the volume has a directory lost+found", name)
 		}
+
 		must(t, n.Unmount(t.Context(), "a"))
 	}
 }
@@ -269,14 +333,17 @@ func TestDiskFull(t *testing.T) {
 	must(t, unix.Statfs(n.cfg.DataDir, &st))
 	more := api.Memory(fmt.Sprintf("%dMi", (int64(st.Blocks)*st.Bsize>>20)+1024))
 	n.volume("data", more)
+
 	for _, m := range []api.Mount{{Volume: "data"}, {Scratch: more}} {
 		if _, err := n.Mount(t.Context(), pod("a", map[string]api.Mount{"/data": m})); !errors.Is(err, unix.ENOSPC) {
 			t.Errorf("%+v: %v", m, err)
 		}
 	}
+
 	if left, _ := filepath.Glob(filepath.Join(n.cfg.DataDir, "*", "*", "*image*")); len(left) > 0 {
 		t.Errorf("left: %v", left)
 	}
+
 	must(t, n.Unmount(t.Context(), "a"))
 }
 
@@ -294,9 +361,11 @@ func TestHostPath(t *testing.T) {
 	}
 	at, err := host(dir + "/allowed/logs")
 	must(t, err)
+
 	if _, err := os.Stat(filepath.Join(at, "file")); err != nil {
 		t.Error(err)
 	}
+
 	for path, want := range map[string]string{
 		"/allowed/etc": "symbolic link", "/allowed/etc/ssl": "symbolic link", "/link/logs": "symbolic link",
 		"/allowed/none": "does not exist", "/allowed/logs/file": "not a directory",
@@ -305,11 +374,14 @@ func TestHostPath(t *testing.T) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
+
 	// A pod's end takes away the view, and nothing that is seen.
 	must(t, n.Unmount(t.Context(), "a"))
+
 	if _, err := os.Stat(filepath.Join(dir, "allowed", "logs", "file")); err != nil {
 		t.Error(err)
 	}
+
 	if _, err := n.Mount(t.Context(), pod("../evil", nil)); err == nil {
 		t.Error("a UID led out of the directory")
 	}

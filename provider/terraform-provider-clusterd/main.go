@@ -18,11 +18,17 @@ func main() {
 	debugger := flag.Bool("debug", false, "serve for a debugger: print the value of TF_REATTACH_PROVIDERS")
 	flag.Parse()
 	reduceCPUTime()
+
 	var options []tf6server.ServeOpt
 	if *debugger {
 		options = append(options, tf6server.WithManagedDebug())
 	}
-	err := tf6server.Serve("registry.terraform.io/clusterd/clusterd", func() tfprotov6.ProviderServer { return provider.NewServer(daemon.Version()) }, options...)
+
+	err := tf6server.Serve(
+		"registry.terraform.io/clusterd/clusterd",
+		func() tfprotov6.ProviderServer { return provider.NewServer(daemon.Version()) },
+		options...,
+	)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "terraform-provider-clusterd:", err)
 		os.Exit(1)
@@ -34,9 +40,11 @@ func main() {
 // time. The process lives for one plan, so it also runs the garbage collector less often.
 func reduceCPUTime() {
 	debug.SetGCPercent(400)
+
 	if os.Getenv("TF_LOG") != "" || os.Getenv("TF_LOG_PROVIDER") != "" {
 		return
 	}
+
 	for _, subsystem := range []string{"TF_LOG_SDK", "TF_LOG_SDK_FRAMEWORK", "TF_LOG_SDK_PROTO"} {
 		if os.Getenv(subsystem) == "" {
 			os.Setenv(subsystem, "OFF")

@@ -46,27 +46,36 @@ func NewLoop(cl *client.Client, caches *reconcile.Caches, log hclog.Logger) reco
 		if g.Spec.Access != nil {
 			return []string{g.Spec.Of.String(), withRules}
 		}
+
 		return []string{g.Spec.Of.String()}
 	})
 	enqueueIf := func(isAffected bool, ref api.Ref) []api.Ref {
 		if !isAffected {
 			return nil
 		}
+
 		return []api.Ref{ref}
 	}
+
 	return reconcile.Loop{
 		Name:    "access",
 		Workers: 8,
 		Watch: []reconcile.Source{
 			caches.AccessGroups.Refs(func(g *api.AccessGroup) []api.Ref { return append(c.updateActive(), g.Spec.Of) }),
-			caches.Namespaces.Refs(func(o *api.Namespace) []api.Ref { return enqueueIf(o.Spec.Access != nil, o.Ref()) }),
+			caches.Namespaces.Refs(func(o *api.Namespace) []api.Ref {
+				return enqueueIf(o.Spec.Access != nil, o.Ref())
+			}),
 			caches.Apps.Refs(func(o *api.App) []api.Ref { return enqueueIf(o.Spec.Access != nil, o.Ref()) }),
 			caches.Jobs.Refs(func(o *api.Job) []api.Ref { return enqueueIf(o.Spec.Access != nil, o.Ref()) }),
 			caches.Pods.Refs(func(p *api.Pod) []api.Ref {
 				if !p.Spec.Restricted && !c.isActive.Load() {
 					return nil
 				}
-				return append(enqueueIf(c.isDeleting(p.Meta.Namespace), api.Namespaces.Ref("", p.Meta.Namespace)), api.WorkloadOf(p))
+
+				return append(
+					enqueueIf(c.isDeleting(p.Meta.Namespace), api.Namespaces.Ref("", p.Meta.Namespace)),
+					api.WorkloadOf(p),
+				)
 			}),
 		},
 		Reconcile: c.reconcile,
@@ -80,15 +89,19 @@ func (c *controller) updateActive() (affected []api.Ref) {
 		isActive = true
 		break
 	}
+
 	if c.isActive.Swap(isActive) == isActive {
 		return nil
 	}
+
 	for pod := range c.caches.Pods.All() {
 		affected = append(affected, api.WorkloadOf(pod))
 	}
+
 	for g := range c.caches.AccessGroups.All() {
 		affected = append(affected, g.Spec.Of)
 	}
+
 	return affected
 }
 
@@ -98,15 +111,25 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 	if err := c.caches.AccessGroups.WaitForRevision(ctx, c.wrote.Of(ref)); err != nil {
 		return 0, err
 	}
+
 	c.wrote.Forget(ref)
-	o := observed{of: ref, pods: c.listPods(ref), groups: c.caches.AccessGroups.By(groupIndex, "", ref.String()), isActive: c.isActive.Load()}
+
+	o := observed{
+		of:       ref,
+		pods:     c.listPods(ref),
+		groups:   c.caches.AccessGroups.By(groupIndex, "", ref.String()),
+		isActive: c.isActive.Load(),
+	}
 	access, unchanged := c.readRules(ref)
-	if o.access = access; unchanged.Absent && len(o.pods) > 0 {
+	o.access = access
+	if unchanged.Absent && len(o.pods) > 0 {
 		o.access = c.readPublishedRules(ref) // the pods have outlived their workload
 	}
+
 	if ref.Kind == api.Namespaces.Name && c.isEmptied(ref.Name) {
 		o.access = nil
 	}
+
 	p := computePlan(o)
 	preconditions := []api.BatchPrecondition{unchanged}
 	if p.startsPods() {
@@ -115,19 +138,26 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 		if !reflect.DeepEqual(defaults, c.readPublishedRules(namespace)) {
 			return 0, batch.ErrStale
 		}
+
 		preconditions = append(preconditions, unchanged)
 	}
+
 	var writes []batch.Write
 	for _, g := range p.put {
 		writes = append(writes, batch.Put(api.AccessGroups, g))
 	}
+
 	for _, g := range p.remove {
 		writes = append(writes, batch.Delete(batch.RefOf(api.AccessGroups, g), g.Meta.UID))
 	}
+
 	if len(writes) > 0 && c.log.IsDebug() {
 		c.log.Debug("plan", "ref", ref, "plan", p.String())
 	}
-	return 0, batch.Apply(ctx, c.client, preconditions, writes, func(_ api.Ref, revision int64) { c.wrote.Note(ref, revision) })
+
+	return 0, batch.Apply(ctx, c.client, preconditions, writes, func(_ api.Ref, revision int64) {
+		c.wrote.Note(ref, revision)
+	})
 }
 
 func (c *controller) listPods(ref api.Ref) []*api.Pod {
@@ -137,9 +167,11 @@ func (c *controller) listPods(ref api.Ref) []*api.Pod {
 	case api.Jobs.Name:
 		return c.caches.Pods.By("job", ref.Namespace, ref.Name)
 	}
+
 	if pod := c.caches.Pods.Get(ref.Namespace, ref.Name); pod != nil {
 		return []*api.Pod{pod}
 	}
+
 	return nil
 }
 
@@ -149,19 +181,24 @@ func (c *controller) readRules(ref api.Ref) (access *api.Access, unchanged api.B
 	switch ref.Kind {
 	case api.Apps.Name:
 		o := api.Deref(c.caches.Apps.Get(ref.Namespace, ref.Name))
-		meta, access = o.Meta, o.Spec.Access
+		meta = o.Meta
+		access = o.Spec.Access
 	case api.Jobs.Name:
 		o := api.Deref(c.caches.Jobs.Get(ref.Namespace, ref.Name))
-		meta, access = o.Meta, o.Spec.Access
+		meta = o.Meta
+		access = o.Spec.Access
 	case api.Namespaces.Name:
 		o := api.Deref(c.caches.Namespaces.Get("", ref.Name))
-		meta, access = o.Meta, o.Spec.Access
+		meta = o.Meta
+		access = o.Spec.Access
 	default:
 		meta = api.Deref(c.caches.Pods.Get(ref.Namespace, ref.Name)).Meta
 	}
+
 	if !access.HasRules() {
 		access = nil
 	}
+
 	return access, api.BatchPrecondition{Ref: ref, Absent: meta.UID == "", UID: meta.UID, Generation: meta.Generation}
 }
 
@@ -175,11 +212,13 @@ func (c *controller) isEmptied(namespace string) bool {
 	if !c.isDeleting(namespace) {
 		return false
 	}
+
 	for pod := range c.caches.Pods.All() {
 		if pod.Meta.Namespace == namespace {
 			return false
 		}
 	}
+
 	return true
 }
 

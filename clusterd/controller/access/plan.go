@@ -30,9 +30,11 @@ func (p plan) String() string {
 	for _, g := range p.put {
 		fmt.Fprintf(&b, "~ %s: %d addresses, %d starting\n", g.Meta.Name, len(g.Spec.Addresses), len(g.Spec.Starting))
 	}
+
 	for _, g := range p.remove {
 		fmt.Fprintf(&b, "- %s\n", g.Meta.Name)
 	}
+
 	return b.String()
 }
 
@@ -50,40 +52,53 @@ func groupName(of api.Ref, n int) string {
 // change of one pod writes one group.
 func computePlan(o observed) (p plan) {
 	addresses, starting := listMembers(o)
-	existing, isListed := map[string]*api.AccessGroup{}, map[string]bool{}
+	existing := map[string]*api.AccessGroup{}
+	isListed := map[string]bool{}
 	for _, g := range o.groups {
 		existing[g.Meta.Name] = g
 		for _, member := range slices.Concat(g.Spec.Addresses, g.Spec.Starting) {
 			isListed[member] = true
 		}
 	}
+
 	for n := 0; n == 0 || len(addresses)+len(starting) > 0; n++ {
 		g := &api.AccessGroup{Meta: api.Meta{Namespace: namespaceOf(o.of), Name: groupName(o.of, n)}}
 		old := api.Deref(existing[g.Meta.Name]).Spec
 		if n > api.MaxReplicas/api.MaxEndpoints && old.Of != o.of {
 			clear(isListed) // the rest is in groups that this controller has not named
 		}
-		g.Spec = api.AccessGroupSpec{Of: o.of, Addresses: takeMembers(addresses, old.Addresses, isListed), Starting: takeMembers(starting, old.Starting, isListed)}
+
+		g.Spec = api.AccessGroupSpec{
+			Of:        o.of,
+			Addresses: takeMembers(addresses, old.Addresses, isListed),
+			Starting:  takeMembers(starting, old.Starting, isListed),
+		}
 		if n == 0 {
 			g.Spec.Access = o.access
 		}
+
 		if g.Spec.Access == nil && len(g.Spec.Addresses)+len(g.Spec.Starting) == 0 {
 			continue
 		}
+
 		delete(existing, g.Meta.Name)
+
 		if !reflect.DeepEqual(old, g.Spec) {
 			p.put = append(p.put, g)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(existing)) {
 		p.remove = append(p.remove, existing[name])
 	}
+
 	return p
 }
 
 // listMembers returns the addresses and the UIDs that the groups must have.
 func listMembers(o observed) (addresses, starting map[string]bool) {
-	addresses, starting = map[string]bool{}, map[string]bool{}
+	addresses = map[string]bool{}
+	starting = map[string]bool{}
 	for _, pod := range o.pods {
 		switch {
 		case pod.Status.Phase.HasEnded() || api.Deref(pod.Spec.HostNetwork):
@@ -93,6 +108,7 @@ func listMembers(o observed) (addresses, starting map[string]bool) {
 			addresses[pod.Status.IP] = true
 		}
 	}
+
 	return addresses, starting
 }
 
@@ -105,14 +121,20 @@ func takeMembers(wanted map[string]bool, had []string, isListed map[string]bool)
 			delete(wanted, member)
 		}
 	}
+
 	if len(members) >= api.MaxEndpoints {
 		return members
 	}
-	unlisted := slices.DeleteFunc(slices.Collect(maps.Keys(wanted)), func(member string) bool { return isListed[member] })
+
+	unlisted := slices.DeleteFunc(slices.Collect(maps.Keys(wanted)), func(member string) bool {
+		return isListed[member]
+	})
 	slices.Sort(unlisted)
+
 	for _, member := range unlisted[:min(len(unlisted), api.MaxEndpoints-len(members))] {
 		members = append(members, member)
 		delete(wanted, member)
 	}
+
 	return members
 }

@@ -12,8 +12,10 @@ func TestOnePodChangesOneGroup(t *testing.T) {
 	for i := range 201 {
 		o.pods = append(o.pods, &api.Pod{Status: api.PodStatus{IP: fmt.Sprint("10.244.1.", i)}})
 	}
+
 	check := func(want string) {
 		t.Helper()
+
 		if got := computePlan(o).String(); got != want {
 			t.Errorf("got the plan\n%swant\n%s", got, want)
 		}
@@ -27,6 +29,7 @@ func TestOnePodChangesOneGroup(t *testing.T) {
 	check("~ web-app0: 99 addresses, 0 starting\n")
 
 	// A pod must start even if its rules are removed before.
-	o.pods, o.access = append(o.pods, &api.Pod{Spec: api.PodSpec{Restricted: true}}), nil
+	o.pods = append(o.pods, &api.Pod{Spec: api.PodSpec{Restricted: true}})
+	o.access = nil
 	check("~ web-app0: 0 addresses, 1 starting\n- web-app1\n- web-app2\n")
 }

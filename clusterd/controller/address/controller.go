@@ -39,8 +39,10 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 		if !isAffected {
 			return nil
 		}
+
 		return []api.Ref{api.NetworkRef}
 	}
+
 	return reconcile.Loop{
 		Name: "address",
 		Watch: []reconcile.Source{
@@ -61,15 +63,18 @@ func hasRequest(s *api.Service) bool {
 }
 
 func (c *controller) reconcile(ctx context.Context, _ api.Ref) (time.Duration, error) {
-	err := cmp.Or(c.caches.Services.WaitForRevision(ctx, c.wroteService), c.caches.Networks.WaitForRevision(ctx, c.wroteNetwork))
+	err := cmp.Or(c.caches.Services.WaitForRevision(ctx, c.wroteService),
+		c.caches.Networks.WaitForRevision(ctx, c.wroteNetwork))
 	requests := c.listRequests()
 	if err != nil || len(requests) == 0 {
 		return 0, err
 	}
+
 	p := computePlan(requests, c.caches.Nodes.List(), api.Now())
 	if len(p.changes) > 0 && c.log.IsDebug() {
 		c.log.Debug("plan", "plan", p.String())
 	}
+
 	var moved []change
 	for _, ch := range p.changes {
 		switch failure := c.writeStatus(ctx, ch); {
@@ -80,19 +85,28 @@ func (c *controller) reconcile(ctx context.Context, _ api.Ref) (time.Duration, e
 			moved = append(moved, ch)
 		}
 	}
+
 	for _, ch := range moved { // events must not delay the other moves
 		message := fmt.Sprintf("%s moved from node %s to %s", ch.to.FormatAddresses(), ch.from.Node, ch.to.Node)
 		batch.RecordEvents(ctx, c.client, c.log, ch.owner, []api.Event{{Reason: "address_moved", Message: message}})
 	}
+
 	return p.requeueAfter, err
 }
 
 func (c *controller) listRequests() (all []request) {
 	if n := c.caches.Networks.Get("", api.NetworkName); n != nil {
-		if spec := api.Deref(n.Effective.Edge).ExternalSpec; spec.IsExternal() || n.Status.External != (api.ExternalStatus{}) {
-			all = append(all, request{owner: api.NetworkRef, spec: spec, status: n.Status.External, network: &n.Effective})
+		spec := api.Deref(n.Effective.Edge).ExternalSpec
+		if spec.IsExternal() || n.Status.External != (api.ExternalStatus{}) {
+			all = append(all, request{
+				owner:   api.NetworkRef,
+				spec:    spec,
+				status:  n.Status.External,
+				network: &n.Effective,
+			})
 		}
 	}
+
 	for _, s := range c.caches.Services.By(requestIndex, "", "true") {
 		r := request{owner: batch.RefOf(api.Services, s), spec: s.Effective.ExternalSpec, status: s.Status.External}
 		if api.Deref(s.Effective.KeepClientAddress) {
@@ -103,17 +117,30 @@ func (c *controller) listRequests() (all []request) {
 				}
 			}
 		}
+
 		all = append(all, r)
 	}
+
 	return all
 }
 
 func (c *controller) writeStatus(ctx context.Context, ch change) error {
 	meta := api.Meta{Namespace: ch.owner.Namespace, Name: ch.owner.Name}
 	if ch.owner == api.NetworkRef {
-		return putPart(ctx, client.Of(c.client, api.Networks), &api.Network{Meta: meta, Status: api.NetworkStatus{External: ch.to}}, &c.wroteNetwork)
+		return putPart(
+			ctx,
+			client.Of(c.client, api.Networks),
+			&api.Network{Meta: meta, Status: api.NetworkStatus{External: ch.to}},
+			&c.wroteNetwork,
+		)
 	}
-	return putPart(ctx, client.Of(c.client, api.Services), &api.Service{Meta: meta, Status: api.ServiceStatus{External: ch.to}}, &c.wroteService)
+
+	return putPart(
+		ctx,
+		client.Of(c.client, api.Services),
+		&api.Service{Meta: meta, Status: api.ServiceStatus{External: ch.to}},
+		&c.wroteService,
+	)
 }
 
 // putPart writes the external status of o, and raises revision to that of the write.
@@ -122,5 +149,6 @@ func putPart[O api.Any](ctx context.Context, objects *client.Kind[O], o O, revis
 	if err == nil {
 		*revision = max(*revision, written.GetMeta().Revision)
 	}
+
 	return err
 }

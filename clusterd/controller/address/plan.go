@@ -38,8 +38,10 @@ type plan struct {
 func (p plan) String() string {
 	var out strings.Builder
 	for _, c := range p.changes {
-		fmt.Fprintf(&out, "~ %s [%s] %q -> %q %s\n", c.owner, c.to.FormatAddresses(), c.from.Node, c.to.Node, cmp.Or(c.to.Reason, "ok"))
+		fmt.Fprintf(&out, "~ %s [%s] %q -> %q %s\n",
+			c.owner, c.to.FormatAddresses(), c.from.Node, c.to.Node, cmp.Or(c.to.Reason, "ok"))
 	}
+
 	return out.String()
 }
 
@@ -73,9 +75,11 @@ func computePlan(requests []request, nodes []*api.Node, now time.Time) plan {
 			p.requeueAfter = min(cmp.Or(p.requeueAfter, left), left)
 		}
 	}
+
 	for _, r := range requests {
 		p.held[r.status.Node]++
 	}
+
 	for _, r := range requests {
 		if next := p.computeStatus(r); next != r.status {
 			p.held[r.status.Node]--
@@ -83,6 +87,7 @@ func computePlan(requests []request, nodes []*api.Node, now time.Time) plan {
 			p.changes = append(p.changes, change{r.owner, r.status, next})
 		}
 	}
+
 	return p.plan
 }
 
@@ -91,10 +96,12 @@ func (p *planner) computeStatus(r request) api.ExternalStatus {
 	if !r.spec.IsExternal() {
 		return s
 	}
+
 	holder, fit := p.chooseHolder(r)
 	if holder != nil {
 		s.Node = holder.Meta.Name
 	}
+
 	isMissing := func(a netip.Addr) bool { return !slices.Contains(holder.Status.ExternalAddresses, a.String()) }
 	switch {
 	case fit <= gone:
@@ -102,33 +109,47 @@ func (p *planner) computeStatus(r request) api.ExternalStatus {
 		if r.network != nil {
 			nodes = "edge node"
 		}
-		s.Reason, s.Message = api.ReasonNoHolder, fmt.Sprintf("no running %s is in the network of %s: start one there, or use addresses in a network that clusterd describe node shows", nodes, s.FormatAddresses())
+
+		s.Reason, s.Message = api.ReasonNoHolder, fmt.Sprintf(
+			"no running %s is in the network of %s: start one there, or use addresses in a network that clusterd describe node shows",
+			nodes, s.FormatAddresses(),
+		)
 	case fit == edgeFailing:
-		s.Reason, s.Message = api.ReasonNoHolder, fmt.Sprintf("no edge in the network of %s works; node %s: %s", s.FormatAddresses(), s.Node, holder.Status.EdgeFailure)
+		s.Reason, s.Message = api.ReasonNoHolder, fmt.Sprintf("no edge in the network of %s works; node %s: %s",
+			s.FormatAddresses(), s.Node, holder.Status.EdgeFailure)
 	case slices.ContainsFunc(s.Addresses(), isMissing):
-		s.Reason, s.Message = api.ReasonNotAnnounced, fmt.Sprintf("node %s has not announced %s yet", s.Node, s.FormatAddresses())
+		s.Reason, s.Message = api.ReasonNotAnnounced, fmt.Sprintf("node %s has not announced %s yet",
+			s.Node, s.FormatAddresses())
 	}
+
 	return s
 }
 
 // chooseHolder returns the fittest node, or nil. Among equals, the current holder comes first,
 // and then the node with the fewest addresses.
 func (p *planner) chooseHolder(r request) (best *api.Node, bestFit fitness) {
-	addresses, bestLoad := r.spec.ExternalAddresses(), 0
+	addresses := r.spec.ExternalAddresses()
+	bestLoad := 0
 	for _, n := range p.nodes {
 		if !isOnLink(p.networks[n.Meta.Name], addresses) || r.network != nil && !r.network.IsEdge(n.Meta.Labels) {
 			continue
 		}
-		fit, load := p.assessNode(n, r), p.held[n.Meta.Name]
+
+		fit := p.assessNode(n, r)
+		load := p.held[n.Meta.Name]
 		if n.Meta.Name == r.status.Node {
 			load = -1
 		} else if fit == gone {
 			continue
 		}
+
 		if fit > bestFit || fit == bestFit && load < bestLoad {
-			best, bestFit, bestLoad = n, fit, load
+			best = n
+			bestFit = fit
+			bestLoad = load
 		}
 	}
+
 	return best, bestFit
 }
 
@@ -138,11 +159,14 @@ func isOnLink(networks []netip.Prefix, addresses []netip.Addr) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
 func (p *planner) assessNode(n *api.Node, r request) fitness {
-	isHolder, health := n.Meta.Name == r.status.Node, n.Status.Health
+	isHolder := n.Meta.Name == r.status.Node
+	health := n.Status.Health
+
 	hasLostEdge := r.network != nil && health.Reason == api.NodeagentStopped
 	isReady := health.Verdict == api.VerdictReady || isHolder && !hasLostEdge && graceLeft(n, p.now) > 0
 	hasReadyPod, hasPod := r.podNodes[n.Meta.Name]
@@ -158,6 +182,7 @@ func (p *planner) assessNode(n *api.Node, r request) fitness {
 	case hasReadyPod, hasPod && isHolder: // connections to a draining pod may finish
 		return preferred
 	}
+
 	return ready
 }
 
@@ -167,5 +192,6 @@ func graceLeft(n *api.Node, now time.Time) time.Duration {
 	case api.AgentSilent, api.AgentsSilent, api.NodeagentStopped:
 		return h.Since.Add(agentGrace).Sub(now)
 	}
+
 	return 0
 }

@@ -12,6 +12,7 @@ import (
 // w3 in another.
 func TestComputePlan(t *testing.T) {
 	now := time.Unix(1000, 0)
+
 	silent := func(r api.Reason, d time.Duration) api.NodeHealth {
 		return api.NodeHealth{Verdict: api.VerdictAgentDown, Reason: r, Since: now.Add(-d)}
 	}
@@ -21,26 +22,44 @@ func TestComputePlan(t *testing.T) {
 		change func(r *request, w1, w2 *api.Node)
 		want   string
 	}{
-		"nothing":        {func(*request, *api.Node, *api.Node) {}, stays},
-		"holder dead":    {func(_ *request, w1, _ *api.Node) { w1.Status.Health = dead }, moves},
-		"all dead":       {func(_ *request, w1, w2 *api.Node) { w1.Status.Health, w2.Status.Health = dead, dead }, "w1 no_holder"},
-		"not ready":      {func(_ *request, w1, _ *api.Node) { w1.Status.Health.Verdict = api.VerdictNotReady }, moves},
-		"cordoned":       {func(_ *request, w1, _ *api.Node) { w1.Spec.Cordoned = true }, stays},
-		"drain":          {func(_ *request, w1, _ *api.Node) { w1.Spec.Drain = &api.Drain{} }, moves},
-		"drain of last":  {func(_ *request, w1, w2 *api.Node) { w1.Spec.Drain, w2.Status.Health = &api.Drain{}, dead }, stays},
-		"link down":      {func(_ *request, w1, _ *api.Node) { w1.Status.Networks = nil }, moves},
-		"agent restarts": {func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.AgentSilent, time.Second) }, stays},
-		"agent is gone":  {func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.AgentSilent, agentGrace) }, moves},
-		"mass failure":   {func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.MassFailure, 0) }, moves},
-		"no IPv6 link":   {func(r *request, _, _ *api.Node) { r.spec.ExternalIPv6 = "fd00::1" }, " no_holder"},
-		"released":       {func(r *request, _, _ *api.Node) { r.spec = api.ExternalSpec{} }, " "},
-		"pod elsewhere":  {func(r *request, _, _ *api.Node) { r.podNodes = map[string]bool{"w2": true} }, moves},
-		"pod off link":   {func(r *request, _, _ *api.Node) { r.podNodes = map[string]bool{"w3": true} }, stays},
-		"pod draining":   {func(r *request, _, _ *api.Node) { r.podNodes = map[string]bool{"w1": false, "w2": true} }, stays},
+		"nothing":     {func(*request, *api.Node, *api.Node) {}, stays},
+		"holder dead": {func(_ *request, w1, _ *api.Node) { w1.Status.Health = dead }, moves},
+		"all dead": {
+			func(_ *request, w1, w2 *api.Node) { w1.Status.Health, w2.Status.Health = dead, dead },
+			"w1 no_holder",
+		},
+		"not ready": {func(_ *request, w1, _ *api.Node) { w1.Status.Health.Verdict = api.VerdictNotReady }, moves},
+		"cordoned":  {func(_ *request, w1, _ *api.Node) { w1.Spec.Cordoned = true }, stays},
+		"drain":     {func(_ *request, w1, _ *api.Node) { w1.Spec.Drain = &api.Drain{} }, moves},
+		"drain of last": {func(_ *request, w1, w2 *api.Node) {
+			w1.Spec.Drain = &api.Drain{}
+			w2.Status.Health = dead
+		}, stays},
+		"link down": {func(_ *request, w1, _ *api.Node) { w1.Status.Networks = nil }, moves},
+		"agent restarts": {
+			func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.AgentSilent, time.Second) },
+			stays,
+		},
+		"agent is gone": {
+			func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.AgentSilent, agentGrace) },
+			moves,
+		},
+		"mass failure":  {func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.MassFailure, 0) }, moves},
+		"no IPv6 link":  {func(r *request, _, _ *api.Node) { r.spec.ExternalIPv6 = "fd00::1" }, " no_holder"},
+		"released":      {func(r *request, _, _ *api.Node) { r.spec = api.ExternalSpec{} }, " "},
+		"pod elsewhere": {func(r *request, _, _ *api.Node) { r.podNodes = map[string]bool{"w2": true} }, moves},
+		"pod off link":  {func(r *request, _, _ *api.Node) { r.podNodes = map[string]bool{"w3": true} }, stays},
+		"pod draining": {
+			func(r *request, _, _ *api.Node) { r.podNodes = map[string]bool{"w1": false, "w2": true} },
+			stays,
+		},
 		"edge stopped": {func(r *request, w1, _ *api.Node) {
 			r.network, w1.Status.Health = &api.NetworkSpec{}, silent(api.NodeagentStopped, 0)
 		}, moves},
-		"edge fails":      {func(r *request, w1, _ *api.Node) { r.network, w1.Status.EdgeFailure = &api.NetworkSpec{}, "crash" }, moves},
+		"edge fails": {func(r *request, w1, _ *api.Node) {
+			r.network = &api.NetworkSpec{}
+			w1.Status.EdgeFailure = "crash"
+		}, moves},
 		"edge not needed": {func(_ *request, w1, _ *api.Node) { w1.Status.EdgeFailure = "crash" }, stays},
 		"all edges fail": {func(r *request, w1, w2 *api.Node) {
 			r.network, w1.Status.EdgeFailure, w2.Status.EdgeFailure = &api.NetworkSpec{}, "crash", "crash"
@@ -52,14 +71,20 @@ func TestComputePlan(t *testing.T) {
 	} {
 		nodes := newNodes()
 		nodes[0].Status.ExternalAddresses = []string{"10.0.0.100"}
-		r := request{spec: api.ExternalSpec{ExternalIP: "10.0.0.100"}, status: api.ExternalStatus{IP: "10.0.0.100", Node: "w1"}}
+		r := request{
+			spec:   api.ExternalSpec{ExternalIP: "10.0.0.100"},
+			status: api.ExternalStatus{IP: "10.0.0.100", Node: "w1"},
+		}
 		c.change(&r, nodes[0], nodes[1])
+
 		for _, ch := range computePlan([]request{r}, nodes, now).changes {
 			r.status = ch.to
 		}
+
 		if got := r.status.Node + " " + string(r.status.Reason); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
+
 		if again := computePlan([]request{r}, nodes, now); len(again.changes) > 0 {
 			t.Errorf("%s: the second plan is not empty: %s", name, again)
 		}
@@ -69,8 +94,12 @@ func TestComputePlan(t *testing.T) {
 func TestAddressesAreSpread(t *testing.T) {
 	var requests []request
 	for i := range 3 {
-		requests = append(requests, request{owner: api.Services.Ref("shop", fmt.Sprint("s", i)), spec: api.ExternalSpec{ExternalIP: fmt.Sprint("10.0.0.10", i)}})
+		requests = append(requests, request{
+			owner: api.Services.Ref("shop", fmt.Sprint("s", i)),
+			spec:  api.ExternalSpec{ExternalIP: fmt.Sprint("10.0.0.10", i)},
+		})
 	}
+
 	const want = `~ service/shop/s0 [10.0.0.100] "" -> "w1" not_announced
 ~ service/shop/s1 [10.0.0.101] "" -> "w2" not_announced
 ~ service/shop/s2 [10.0.0.102] "" -> "w1" not_announced
@@ -82,7 +111,11 @@ func TestAddressesAreSpread(t *testing.T) {
 
 func newNodes() (all []*api.Node) {
 	for i, network := range []string{"10.0.0.1/24", "10.0.0.2/24", "10.0.1.3/24"} {
-		all = append(all, &api.Node{Meta: api.Meta{Name: fmt.Sprint("w", i+1)}, Status: api.NodeStatus{Networks: []string{network}, Health: api.NodeHealth{Verdict: api.VerdictReady}}})
+		all = append(all, &api.Node{
+			Meta:   api.Meta{Name: fmt.Sprint("w", i+1)},
+			Status: api.NodeStatus{Networks: []string{network}, Health: api.NodeHealth{Verdict: api.VerdictReady}},
+		})
 	}
+
 	return all
 }

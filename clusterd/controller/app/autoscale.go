@@ -39,17 +39,28 @@ type estimate struct {
 // An estimate is the smallest number of replicas that brings the average usage to its target. Replicas
 // are added if all estimates of up_window require it, and removed if all estimates of down_window
 // allow it.
-func planScale(s api.Scale, desired int, pods []podUsage, estimates []estimate, now time.Time) (replicas int, next []estimate) {
+func planScale(
+	s api.Scale,
+	desired int,
+	pods []podUsage,
+	estimates []estimate,
+	now time.Time,
+) (replicas int, next []estimate) {
 	replicas = min(max(desired, api.Deref(s.Min)), s.Max)
+
 	longest := max(s.UpWindow.D(), s.DownWindow.D())
-	next = slices.DeleteFunc(slices.Clone(estimates), func(e estimate) bool { return now.Sub(e.at) > longest+scaleInterval })
+	next = slices.DeleteFunc(slices.Clone(estimates), func(e estimate) bool {
+		return now.Sub(e.at) > longest+scaleInterval
+	})
 	next = append(next, estimate{now, estimateReplicas(s, replicas, pods)})
 	if up := selectWindow(next, s.UpWindow.D(), now); len(up) > 0 && slices.Min(up) > replicas {
 		return min(slices.Min(up), s.Max), next
 	}
+
 	if down := selectWindow(next, s.DownWindow.D(), now); len(down) > 0 && slices.Max(down) < replicas {
 		return max(slices.Max(down), api.Deref(s.Min)), next
 	}
+
 	return replicas, next
 }
 
@@ -63,9 +74,11 @@ func selectWindow(estimates []estimate, window time.Duration, now time.Time) (re
 			replicas = append(replicas, e.replicas)
 		}
 	}
+
 	if !isCovered {
 		return nil
 	}
+
 	return replicas
 }
 
@@ -78,13 +91,18 @@ func estimateReplicas(s api.Scale, current int, pods []podUsage) int {
 		if pod.used == nil {
 			continue
 		}
+
 		known++
-		usedCPU, usedMemory = usedCPU+pod.used.CPU, usedMemory+pod.used.Memory
-		requestedCPU, requestedMemory = requestedCPU+pod.cpu, requestedMemory+pod.memory
+		usedCPU = usedCPU + pod.used.CPU
+		usedMemory = usedMemory + pod.used.Memory
+		requestedCPU = requestedCPU + pod.cpu
+		requestedMemory = requestedMemory + pod.memory
 	}
+
 	if known == 0 {
 		return current
 	}
+
 	required := 0
 	for _, resource := range []struct {
 		target          *int // percent
@@ -93,6 +111,7 @@ func estimateReplicas(s api.Scale, current int, pods []podUsage) int {
 		if resource.target == nil || resource.requested == 0 {
 			continue
 		}
+
 		ratio := float64(resource.used) / float64(resource.requested) * 100 / float64(*resource.target)
 		n := len(pods)
 		if math.Abs(ratio-1) > scaleTolerance {
@@ -101,11 +120,14 @@ func estimateReplicas(s api.Scale, current int, pods []podUsage) int {
 				n += len(pods) - known // assume that the other pods are at the target
 			}
 		}
+
 		required = max(required, n)
 	}
+
 	if required < current && (known < len(pods) || len(pods) < current) {
 		return current // some pods are not ready, or their usage is unknown
 	}
+
 	return min(max(required, api.Deref(s.Min)), s.Max)
 }
 
@@ -129,34 +151,44 @@ func newAutoscaler(c *client.Client) *autoscaler {
 }
 
 // countReplicas returns how many replicas an app should have, and when to call it again.
-func (s *autoscaler) countReplicas(ctx context.Context, app *api.App, pods []*api.Pod) (replicas int, again time.Duration) {
+func (s *autoscaler) countReplicas(
+	ctx context.Context, app *api.App, pods []*api.Pod,
+) (replicas int, again time.Duration) {
 	scaled := s.getApp(app.Meta.UID)
 	scaled.mu.Lock()
 	defer scaled.mu.Unlock()
+
 	now := api.Now()
 	if left := scaleInterval - now.Sub(scaled.measuredAt); left > 0 {
 		return app.Status.Desired, left
 	}
+
 	scaled.measuredAt = now
+
 	used := s.getUsage(ctx, app.Meta.Namespace)
 	var usages []podUsage
 	for _, pod := range workload.Ready(pods) {
 		if pod.Meta.IsDeleting() || pod.Status.Phase.HasEnded() {
 			continue
 		}
+
 		cpu, memory := pod.Spec.Requests()
 		usages = append(usages, podUsage{cpu, memory, used[pod.Meta.UID]})
 	}
+
 	replicas, scaled.estimates = planScale(*app.Effective.Scale, app.Status.Desired, usages, scaled.estimates, now)
+
 	return replicas, scaleInterval
 }
 
 func (s *autoscaler) getApp(uid string) *scaledApp {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.apps[uid] == nil {
 		s.apps[uid] = &scaledApp{}
 	}
+
 	return s.apps[uid]
 }
 
@@ -164,12 +196,16 @@ func (s *autoscaler) getApp(uid string) *scaledApp {
 func (s *autoscaler) getUsage(ctx context.Context, namespace string) map[string]*api.PodUsage {
 	used := map[string]*api.PodUsage{}
 	var answer api.UsageAnswer
-	if err := s.client.Call(ctx, http.MethodGet, "/v1/usage", url.Values{"namespace": {namespace}}, nil, &answer); err != nil {
+
+	err := s.client.Call(ctx, http.MethodGet, "/v1/usage", url.Values{"namespace": {namespace}}, nil, &answer)
+	if err != nil {
 		return used
 	}
+
 	for i := range answer.Items {
 		used[answer.Items[i].UID] = &answer.Items[i]
 	}
+
 	return used
 }
 
@@ -177,10 +213,12 @@ func (s *autoscaler) getUsage(ctx context.Context, namespace string) map[string]
 func (s *autoscaler) retainApps(apps []*api.App) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	uids := map[string]bool{}
 	for _, app := range apps {
 		uids[app.Meta.UID] = true
 	}
+
 	for uid := range s.apps {
 		if !uids[uid] {
 			delete(s.apps, uid)

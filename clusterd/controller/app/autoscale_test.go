@@ -18,8 +18,10 @@ func newUsages(percent ...int64) (pods []podUsage) {
 		if p >= 0 {
 			pod.used = &api.PodUsage{CPU: p, Memory: p}
 		}
+
 		pods = append(pods, pod)
 	}
+
 	return pods
 }
 
@@ -48,6 +50,7 @@ func TestEstimateReplicas(t *testing.T) {
 			t.Errorf("%s: got %d, want %d", test.name, got, test.want)
 		}
 	}
+
 	both := api.Scale{Min: new(1), Max: 10, CPU: new(100), Memory: new(25)}
 	if got := estimateReplicas(both, 2, newUsages(50, 50)); got != 4 {
 		t.Errorf("cpu requires 1 and memory 4 replicas: got %d, want 4", got)
@@ -59,16 +62,27 @@ func TestEstimateReplicas(t *testing.T) {
 func TestPlanScaleKeepsInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		low := rapid.IntRange(1, 5).Draw(t, "min")
-		s := api.Scale{Min: &low, Max: low + rapid.IntRange(0, 10).Draw(t, "max-min"), CPU: new(rapid.IntRange(10, 200).Draw(t, "cpu")), UpWindow: "30s", DownWindow: "2m"}
-		n, startedAt, now := rapid.IntRange(0, 20).Draw(t, "desired"), plantest.Now, plantest.Now
+		s := api.Scale{
+			Min:        &low,
+			Max:        low + rapid.IntRange(0, 10).Draw(t, "max-min"),
+			CPU:        new(rapid.IntRange(10, 200).Draw(t, "cpu")),
+			UpWindow:   "30s",
+			DownWindow: "2m",
+		}
+		n := rapid.IntRange(0, 20).Draw(t, "desired")
+
+		startedAt := plantest.Now
+		now := plantest.Now
 		var estimates []estimate
 		for range rapid.IntRange(1, 30).Draw(t, "rounds") {
 			pods := newUsages(rapid.SliceOfN(rapid.Int64Range(-1, 300), 0, 8).Draw(t, "usage")...)
 			previous := min(max(n, low), s.Max)
+
 			hasUnknown := false
 			for _, pod := range pods {
 				hasUnknown = hasUnknown || pod.used == nil
 			}
+
 			n, estimates = planScale(s, n, pods, estimates, now)
 			elapsed := now.Sub(startedAt)
 			switch {
@@ -81,6 +95,7 @@ func TestPlanScaleKeepsInvariants(t *testing.T) {
 			case len(estimates) > 12:
 				t.Fatalf("%d estimates are kept, want at most 12", len(estimates))
 			}
+
 			now = now.Add(scaleInterval)
 		}
 	})

@@ -12,9 +12,11 @@ import (
 // if the app has no canary, or the canary was promoted.
 func (p *planner) countCanary() int {
 	ro := &p.Status.Rollout
-	if p.update.Canary == nil || ro.Phase != api.RolloutInProgress || ro.Promoted || ro.IsRollback() || p.isResize || p.healthy.name == "" {
+	if p.update.Canary == nil || ro.Phase != api.RolloutInProgress || ro.Promoted || ro.IsRollback() || p.isResize ||
+		p.healthy.name == "" {
 		return 0
 	}
+
 	return min(*p.update.Canary, p.desired)
 }
 
@@ -28,6 +30,7 @@ func (p *planner) promoteCanary() {
 	if p.countCanary() == 0 {
 		return
 	}
+
 	why := ""
 	if ro.Number > 0 && p.Status.Intent.Promote == ro.Number {
 		why = "by a user"
@@ -36,11 +39,15 @@ func (p *planner) promoteCanary() {
 			p.requeue(left)
 			return
 		}
+
 		why = "healthy for " + auto.String()
 	} else {
 		return
 	}
-	ro.Promoted, ro.HeldSince, ro.ProgressAt = true, time.Time{}, p.now
+
+	ro.Promoted = true
+	ro.HeldSince = time.Time{}
+	ro.ProgressAt = p.now
 	p.addEvent("canary_promoted", "canary of generation %d is promoted: %s", ro.Generation, why)
 }
 
@@ -66,7 +73,9 @@ func (p *planner) keepReadyPods() {
 		if !s.Pod.Status.Ready {
 			return false
 		}
+
 		extra--
+
 		return extra < 0
 	})
 }
@@ -81,6 +90,7 @@ func (p *planner) holdCanary() {
 		p.requeue(p.update.AutoPromote.D())
 		p.addEvent("canary_held", "%s", describeCanary(p))
 	case !isHealthy && !ro.HeldSince.IsZero():
-		ro.HeldSince, ro.ProgressAt = time.Time{}, p.now
+		ro.HeldSince = time.Time{}
+		ro.ProgressAt = p.now
 	}
 }

@@ -33,11 +33,16 @@ func findMissingContent(p *planner) *api.Cause {
 	if p.target.isComplete() {
 		return nil
 	}
+
 	if missing := p.state.ResolveContents(p.target.template).Missing; missing != nil {
 		return missing
 	}
+
 	// The next rollout uses it.
-	return &api.Cause{Reason: api.ReasonDeadline, Message: "a config or secret was created after the rollout had started"}
+	return &api.Cause{
+		Reason:  api.ReasonDeadline,
+		Message: "a config or secret was created after the rollout had started",
+	}
 }
 
 // findRestores returns the configs and secrets whose versions the failed rollout had changed, and
@@ -49,16 +54,22 @@ func findRestores(p *planner, failed, healthy *api.Rollout) (restores []contentR
 		if p.state.Refused[api.ContentRef(p.app.Meta.Namespace, of)] != nil {
 			continue
 		}
-		from, to := failed.Contents[of], healthy.Contents[of]
+
+		from := failed.Contents[of]
+		to := healthy.Contents[of]
 		if to == "" || to == from || declared.Contents[of] != from || declared.Undeclared[of] {
 			continue
 		}
-		if !p.canCauseFailure(of, failed.Cause) || p.state.IsHealthyElsewhere != nil && p.state.IsHealthyElsewhere(of, from) {
+
+		if !p.canCauseFailure(of, failed.Cause) ||
+			p.state.IsHealthyElsewhere != nil && p.state.IsHealthyElsewhere(of, from) {
 			keepsChange = true
 			continue
 		}
+
 		restores = append(restores, contentRestore{of: of, from: from, to: to, cause: failed.Cause.Message})
 	}
+
 	return restores, keepsChange
 }
 
@@ -71,6 +82,7 @@ func (p *planner) canCauseFailure(of string, c *api.Cause) bool {
 	case api.Unschedulable, api.ReasonQuota, api.ReasonStoreFull, api.ReasonRefused:
 		return false
 	}
+
 	return true
 }
 
@@ -83,6 +95,7 @@ func contentsAfterRestore(p *planner, t api.PodTemplate) map[string]string {
 			contents[r.of] = r.to
 		}
 	}
+
 	return contents
 }
 
@@ -94,54 +107,86 @@ func listVersions(app *api.App) (versions []map[string]string) {
 			versions = append(versions, r.Contents)
 		}
 	}
+
 	return append(versions, app.Status.Rollout.Contents)
 }
 
 // restoreContents returns the writes that declare earlier versions of configs and secrets again. The
 // preconditions require that nobody has changed them in the meantime.
-func (c *controller) restoreContents(app *api.App, restores []contentRestore) (preconditions []api.BatchPrecondition, writes []batch.Write, err error) {
+func (c *controller) restoreContents(
+	app *api.App, restores []contentRestore,
+) (preconditions []api.BatchPrecondition, writes []batch.Write, err error) {
 	for _, r := range restores {
 		namespace := app.Meta.Namespace
 		ref := api.ContentRef(namespace, r.of)
+
 		version := c.caches.Contents.Get(namespace, api.ContentName(r.of, r.to))
 		if version == nil {
 			return nil, nil, batch.ErrStale
 		}
-		st := api.VersionedStatus{Hash: r.to, Keys: version.Spec.Keys, BinaryKeys: version.Spec.BinaryKeys, Reason: api.ReasonRolledBack, Message: describeRestore(app, r)}
+
+		st := api.VersionedStatus{
+			Hash:       r.to,
+			Keys:       version.Spec.Keys,
+			BinaryKeys: version.Spec.BinaryKeys,
+			Reason:     api.ReasonRolledBack,
+			Message:    describeRestore(app, r),
+		}
 		if ref.Kind == api.Secrets.Name {
 			current := c.caches.Secrets.Get(namespace, ref.Name)
 			if current == nil || current.Spec.Hash != r.from {
 				return nil, nil, batch.ErrStale
 			}
+
 			o := *current
-			o.Spec, o.Effective = api.SecretSpec{Hash: r.to, Generate: version.Spec.Generate}, api.SecretSpec{}
+			o.Spec = api.SecretSpec{Hash: r.to, Generate: version.Spec.Generate}
+			o.Effective = api.SecretSpec{}
 			o.Status = st
 			o.Status.UsedBy = current.Status.UsedBy
-			preconditions = append(preconditions, api.BatchPrecondition{Ref: ref, UID: current.Meta.UID, Generation: current.Meta.Generation})
+			preconditions = append(preconditions, api.BatchPrecondition{
+				Ref:        ref,
+				UID:        current.Meta.UID,
+				Generation: current.Meta.Generation,
+			})
 			writes = append(writes, batch.Put(api.Secrets, &o), batch.PutStatus(api.Secrets, &o))
 			continue
 		}
+
 		current := c.caches.Configs.Get(namespace, ref.Name)
 		if current == nil || current.Spec.Hash(r.of) != r.from {
 			return nil, nil, batch.ErrStale
 		}
+
 		o := *current
 		data, binary := version.Spec.SplitData(version.Spec.Data)
-		o.Spec, o.Effective, o.Status = api.ConfigSpec{Data: data, BinaryData: binary}, api.ConfigSpec{}, st
+		o.Spec = api.ConfigSpec{Data: data, BinaryData: binary}
+		o.Effective = api.ConfigSpec{}
+		o.Status = st
 		o.Status.UsedBy = current.Status.UsedBy
-		preconditions = append(preconditions, api.BatchPrecondition{Ref: ref, UID: current.Meta.UID, Generation: current.Meta.Generation})
+		preconditions = append(preconditions, api.BatchPrecondition{
+			Ref:        ref,
+			UID:        current.Meta.UID,
+			Generation: current.Meta.Generation,
+		})
 		writes = append(writes, batch.Put(api.Configs, &o), batch.PutStatus(api.Configs, &o))
 	}
+
 	return preconditions, writes, nil
 }
 
 func describeRestore(app *api.App, r contentRestore) string {
-	return fmt.Sprintf("app %s failed with version %s, so version %s was restored: %s", app.Meta.Name, r.from, r.to, r.cause)
+	return fmt.Sprintf("app %s failed with version %s, so version %s was restored: %s",
+		app.Meta.Name, r.from, r.to, r.cause)
 }
 
 // recordRestores stores an event with each restored config and secret.
 func (c *controller) recordRestores(ctx context.Context, app *api.App, restores []contentRestore) {
 	for _, r := range restores {
-		_ = c.client.RecordEvent(ctx, api.ContentRef(app.Meta.Namespace, r.of), api.Event{Warning: true, Reason: api.ReasonRolledBack, Message: describeRestore(app, r), By: "app"})
+		_ = c.client.RecordEvent(ctx, api.ContentRef(app.Meta.Namespace, r.of), api.Event{
+			Warning: true,
+			Reason:  api.ReasonRolledBack,
+			Message: describeRestore(app, r),
+			By:      "app",
+		})
 	}
 }

@@ -46,8 +46,18 @@ type controller struct {
 
 // NewLoop returns the app controller. Without a scheduler, pods are created without nodes.
 func NewLoop(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, log hclog.Logger) reconcile.Loop {
-	l := &controller{client: c, apps: client.Of(c, api.Apps), caches: caches, scheduler: scheduler, autoscaler: newAutoscaler(c), log: log.Named("app")}
-	caches.Apps.AddIndex(workload.ByRefusal, func(a *api.App) []string { return workload.ListRefusal(a.Status.Refused) })
+	l := &controller{
+		client:     c,
+		apps:       client.Of(c, api.Apps),
+		caches:     caches,
+		scheduler:  scheduler,
+		autoscaler: newAutoscaler(c),
+		log:        log.Named("app"),
+	}
+	caches.Apps.AddIndex(workload.ByRefusal, func(a *api.App) []string {
+		return workload.ListRefusal(a.Status.Refused)
+	})
+
 	return reconcile.Loop{
 		Name:    "app",
 		Workers: 4,
@@ -57,11 +67,16 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, lo
 				if p.Spec.App == "" {
 					return nil
 				}
+
 				return []api.Ref{api.Apps.Ref(p.Meta.Namespace, p.Spec.App)}
 			}),
 			caches.Nodes.Refs(l.listAppsOfNode),
-			caches.Configs.Refs(func(c *api.Config) []api.Ref { return l.listUsers(c.Meta.Namespace, "config/"+c.Meta.Name) }),
-			caches.Secrets.Refs(func(s *api.Secret) []api.Ref { return l.listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name) }),
+			caches.Configs.Refs(func(c *api.Config) []api.Ref {
+				return l.listUsers(c.Meta.Namespace, "config/"+c.Meta.Name)
+			}),
+			caches.Secrets.Refs(func(s *api.Secret) []api.Ref {
+				return l.listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name)
+			}),
 			caches.Contents.Refs(func(c *api.Content) []api.Ref { return l.listUsers(c.Meta.Namespace, c.Spec.Of) }),
 		},
 		Reconcile: l.reconcile,
@@ -76,11 +91,13 @@ func (c *controller) listAppsOfNode(n *api.Node) (refs []api.Ref) {
 			refs = append(refs, batch.RefOf(api.Apps, app))
 		}
 	}
+
 	for _, pod := range c.caches.Pods.By("node", "", n.Meta.Name) {
 		if pod.Spec.App != "" {
 			refs = append(refs, api.Apps.Ref(pod.Meta.Namespace, pod.Spec.App))
 		}
 	}
+
 	return refs
 }
 
@@ -90,9 +107,11 @@ func (c *controller) listUsers(namespace, of string) (refs []api.Ref) {
 	for _, app := range c.caches.Apps.By(workload.ByRefusal, namespace, string(api.MissingSecret)) {
 		refs = append(refs, batch.RefOf(api.Apps, app))
 	}
+
 	for _, app := range c.caches.Apps.By(workload.ByContent, namespace, of) {
 		refs = append(refs, batch.RefOf(api.Apps, app))
 	}
+
 	return refs
 }
 
@@ -100,39 +119,50 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 	if err := c.awaitWrites(ctx, ref); err != nil {
 		return 0, err
 	}
-	app, pods := c.caches.Apps.Get(ref.Namespace, ref.Name), c.caches.Pods.By("app", ref.Namespace, ref.Name)
+
+	app := c.caches.Apps.Get(ref.Namespace, ref.Name)
+	pods := c.caches.Pods.By("app", ref.Namespace, ref.Name)
 	if app == nil {
 		if len(pods) == 0 {
 			c.forget(ref)
 			return 0, nil
 		}
+
 		if err := batch.CheckAbsent(ctx, c.apps, ref.Namespace, ref.Name); err != nil {
 			return 0, err
 		}
+
 		return 0, c.apply(ctx, ref, nil, ComputePlan(nil, workload.State{Pods: pods}))
 	}
+
 	if _, isUncertain := c.uncertain.Load(ref); isUncertain {
 		return 0, c.resolveUncertainty(ctx, ref)
 	}
+
 	if workload.IsVersionMissing(c.caches, ref.Namespace, app.Effective.Template()) {
 		return 0, batch.ErrStale
 	}
+
 	state := workload.NewState(c.caches, ref.Namespace, pods, api.Now())
+
 	state.Resolve = workload.NewResolver(c.caches, ref.Namespace, listVersions(app))
 	state.IsHealthyElsewhere = func(of, version string) bool { return c.isHealthyElsewhere(app, of, version) }
 	var scaleAgain time.Duration
 	if app.Effective.Scale != nil && !app.Meta.IsDeleting() {
 		state.Scaled, scaleAgain = c.autoscaler.countReplicas(ctx, app, pods)
 	}
+
 	p := ComputePlan(app, state)
 	err = c.apply(ctx, ref, app, p)
 	for n := 0; n < batch.MaxReplans && state.Refused.AddFrom(err); n++ {
 		p = ComputePlan(app, state)
 		err = c.apply(ctx, ref, app, p)
 	}
+
 	if err != nil {
 		return 0, err
 	}
+
 	return workload.Earlier(p.requeueAfter, scaleAgain), nil
 }
 
@@ -141,7 +171,9 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 func (c *controller) isHealthyElsewhere(app *api.App, of, version string) bool {
 	return slices.ContainsFunc(c.caches.Apps.By(workload.ByContent, app.Meta.Namespace, of), func(other *api.App) bool {
 		healthy := other.Status.LastHealthy()
-		return other.Meta.Name != app.Meta.Name && healthy != nil && healthy.Healthy > 0 && healthy.Contents[of] == version
+
+		return other.Meta.Name != app.Meta.Name && healthy != nil && healthy.Healthy > 0 &&
+			healthy.Contents[of] == version
 	})
 }
 
@@ -150,13 +182,15 @@ func (c *controller) isHealthyElsewhere(app *api.App, of, version string) bool {
 func (c *controller) awaitWrites(ctx context.Context, ref api.Ref) error {
 	return cmp.Or(
 		c.caches.Apps.WaitForRevision(ctx, c.wroteApp.Of(ref)), c.caches.Pods.WaitForRevision(ctx, c.wrotePods.Of(ref)),
-		c.caches.Configs.WaitForRevision(ctx, c.wroteConfigs.Of(ref)), c.caches.Secrets.WaitForRevision(ctx, c.wroteSecrets.Of(ref)),
+		c.caches.Configs.WaitForRevision(ctx, c.wroteConfigs.Of(ref)),
+		c.caches.Secrets.WaitForRevision(ctx, c.wroteSecrets.Of(ref)),
 	)
 }
 
 // forget releases what the controller remembers about an app that does not exist any more.
 func (c *controller) forget(ref api.Ref) {
 	c.autoscaler.retainApps(c.caches.Apps.List())
+
 	for _, w := range []*reconcile.Written{&c.wroteApp, &c.wrotePods, &c.wroteConfigs, &c.wroteSecrets} {
 		w.Forget(ref)
 	}
@@ -169,11 +203,14 @@ func (c *controller) resolveUncertainty(ctx context.Context, ref api.Ref) error 
 	if err != nil && !api.Is(err, api.NotFound) {
 		return err
 	}
+
 	if err == nil {
 		c.wroteApp.Note(ref, app.Meta.Revision)
 		c.wrotePods.Note(ref, app.Meta.Revision)
 	}
+
 	c.uncertain.Delete(ref)
+
 	return batch.ErrStale
 }
 
@@ -187,50 +224,65 @@ func (c *controller) apply(ctx context.Context, ref api.Ref, app *api.App, p Pla
 			preconditions[0].Revision = app.Meta.Revision
 		}
 	}
+
 	if p.StartsRollout {
 		declared, err := c.apps.GetDeclared(ctx, ref.Namespace, ref.Name)
 		if err != nil {
 			return fmt.Errorf("read the declared spec of %s: %w", ref, err)
 		}
+
 		if declared.Meta.Generation != app.Meta.Generation {
 			return batch.ErrStale
 		}
+
 		p.Status.Rollout.Spec = declared.Spec
 	}
+
 	unchanged, restores, err := c.restoreContents(app, p.restores)
 	if err != nil {
 		return err
 	}
+
 	preconditions = append(preconditions, unchanged...)
 	confirmNodes := c.assignNodes(app, &p)
+
 	writes := append(p.Writes(ref, app), restores...)
 	if len(writes) == 0 {
 		return nil
 	}
+
 	if c.log.IsDebug() {
 		c.log.Debug("plan", "ref", ref, "plan", p.String())
 	}
+
 	if app != nil && app.Effective.Stateful != nil {
 		c.uncertain.Store(ref, true)
 	}
+
 	err = c.write(ctx, ref, preconditions, writes)
 	confirmNodes(err == nil)
+
 	if p.createsWithNodes && batch.IsRefusal(err) {
 		// A pod may not fit its node any more, so the scheduler binds all pods later. If the API refuses
 		// the pods themselves, the errors of single writes name them.
 		c.log.Info("API refused pods with nodes, creating them without", "ref", ref, "error", err)
+
 		p.createsWithNodes = false
 		for _, pod := range p.Create {
 			pod.Spec.Node = ""
 		}
+
 		err = c.write(ctx, ref, preconditions, append(p.Writes(ref, app), restores...))
 	}
+
 	if err != nil {
 		return err
 	}
+
 	c.uncertain.Delete(ref)
 	c.recordRestores(ctx, app, p.restores)
 	batch.RecordEvents(ctx, c.client, c.log, ref, p.events)
+
 	return nil
 }
 
@@ -240,15 +292,20 @@ func (c *controller) assignNodes(app *api.App, p *Plan) (done func(created bool)
 	if c.scheduler == nil || len(p.Create) == 0 || app.Effective.Stateful != nil {
 		return func(bool) {}
 	}
+
 	for _, pod := range p.Create {
 		pod.Meta.UID = api.NewUID()
 	}
+
 	p.createsWithNodes = true
+
 	return c.scheduler.AssignNodes(p.Create)
 }
 
 // write sends the writes of a plan, and stores their revisions for awaitWrites.
-func (c *controller) write(ctx context.Context, ref api.Ref, preconditions []api.BatchPrecondition, writes []batch.Write) error {
+func (c *controller) write(
+	ctx context.Context, ref api.Ref, preconditions []api.BatchPrecondition, writes []batch.Write,
+) error {
 	return batch.Apply(ctx, c.client, preconditions, writes, func(written api.Ref, revision int64) {
 		switch written.Kind {
 		case api.Pods.Name:

@@ -17,6 +17,7 @@ func findEvictions(s workload.State, pods []*api.Pod) evictions {
 			found[pod] = e
 		}
 	}
+
 	return found
 }
 
@@ -29,6 +30,7 @@ func (e evictions) split(pods []*api.Pod) (stay, evicted []*api.Pod) {
 			stay = append(stay, pod)
 		}
 	}
+
 	return stay, evicted
 }
 
@@ -37,6 +39,7 @@ func (e evictions) whyReplaced(pod *api.Pod) (reason api.Reason, message string)
 	if eviction, ok := e[pod]; ok {
 		return eviction.Reason, eviction.Message
 	}
+
 	return oldRevision, "old revision"
 }
 
@@ -48,6 +51,7 @@ func (e evictions) mustStopFirst() bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -63,11 +67,14 @@ func (p *planner) stopOverduePods() {
 				p.pods.stopping = append(slices.Clone(p.pods.stopping), pod)
 				continue
 			}
+
 			if isEvicted && !e.Deadline.IsZero() {
 				p.requeue(e.Deadline.Sub(p.now))
 			}
+
 			others = append(others, pod)
 		}
+
 		*set = others
 	}
 }
@@ -86,6 +93,7 @@ func (p *planner) evictPods(rev revision, minReady int) {
 		case rev.isUseful(pod) && len(stay) < minReady:
 			continue // it may become ready
 		}
+
 		p.stopPod(pod, p.evictions[pod].Reason, p.evictions[pod].Message)
 	}
 }

@@ -29,28 +29,40 @@ const (
 // nil.
 func (p *planner) findFailure() *api.Cause {
 	budget := api.Deref(p.update.FailureBudget)
-	fatal := workload.Filter(slices.Concat(p.pods.current, p.pods.ended), func(pod *api.Pod) bool { return pod.Status.Fatal != nil && p.isRolloutFailure(pod) })
+	fatal := workload.Filter(slices.Concat(p.pods.current, p.pods.ended), func(pod *api.Pod) bool {
+		return pod.Status.Fatal != nil && p.isRolloutFailure(pod)
+	})
 	if n := p.Status.Rollout.Failed + len(fatal); len(fatal) > 0 && n > budget {
 		pod := fatal[0]
+
 		c := *pod.Status.Fatal
-		c.Pod, c.Node = cmp.Or(c.Pod, pod.Meta.Name), cmp.Or(c.Node, pod.Spec.Node)
+		c.Pod = cmp.Or(c.Pod, pod.Meta.Name)
+		c.Node = cmp.Or(c.Node, pod.Spec.Node)
 		if budget > 0 {
 			c.Message += fmt.Sprintf("; %d pods of the revision have failed, and failure_budget is %d", n, budget)
 		}
+
 		return &c
 	}
+
 	failed := workload.Filter(p.pods.ended, p.isFailure)
 	if n := p.Status.Failures + 1; len(failed) > 0 && n >= max(minFailures, budget+1) {
 		pod := failed[0]
-		return explain.PodCause(pod, api.ReasonCrashLoop, fmt.Sprintf("%d pods of the revision have failed, the last one was %s: %s", n, pod.Meta.Name, explain.PodMessage(pod)))
+
+		return explain.PodCause(pod, api.ReasonCrashLoop, fmt.Sprintf(
+			"%d pods of the revision have failed, the last one was %s: %s",
+			n, pod.Meta.Name, explain.PodMessage(pod),
+		))
 	}
+
 	return nil
 }
 
 // isFailure reports whether an ended pod is evidence against the target revision. It is not if the
 // pod was stopped, or if its node failed or was isolated.
 func (p *planner) isFailure(pod *api.Pod) bool {
-	return pod.Spec.Revision == p.target.name && !pod.Meta.IsDeleting() && pod.Status.Phase != api.PhaseLost && pod.Status.Reason != api.Isolated
+	return pod.Spec.Revision == p.target.name && !pod.Meta.IsDeleting() && pod.Status.Phase != api.PhaseLost &&
+		pod.Status.Reason != api.Isolated
 }
 
 // isRolloutFailure reports whether a failure of the pod counts against the rollout in progress. If the
@@ -69,37 +81,51 @@ func (p *planner) isNew(pod *api.Pod) bool {
 func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 	unhealthy := workload.Filter(p.pods.current, func(pod *api.Pod) bool { return !p.isHealthy(pod) })
 	slices.SortFunc(unhealthy, workload.CompareAge)
+
 	isIdle := len(p.Create)+len(p.Stop)+len(p.pods.stopping) == 0 // nothing can make room on a node
 	if isIdle && len(unhealthy) > 0 && !slices.ContainsFunc(unhealthy, mayStart) {
-		pod, since := unhealthy[0], unhealthy[0].Meta.CreatedAt
+		pod := unhealthy[0]
+
+		since := unhealthy[0].Meta.CreatedAt
 		if since.Before(p.Status.Rollout.ProgressAt) {
 			since = p.Status.Rollout.ProgressAt
 		}
-		if recheck = schedulingTimeout - p.now.Sub(since); recheck <= 0 {
+
+		recheck = schedulingTimeout - p.now.Sub(since)
+		if recheck <= 0 {
 			return explain.PodCause(pod, api.Unschedulable, pod.Status.Message), 0
 		}
 	}
+
 	deadline := p.update.Deadline.D()
 	if left := deadline + p.healthyFor - p.now.Sub(p.Status.Rollout.ProgressAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
-	stall := fmt.Sprintf("no progress for %s: %s", deadline, describeProgress(p, len(p.pods.current)-len(unhealthy), "the revision"))
+
+	stall := fmt.Sprintf("no progress for %s: %s",
+		deadline, describeProgress(p, len(p.pods.current)-len(unhealthy), "the revision"))
 	if len(unhealthy) > 0 {
 		pod := unhealthy[0]
-		return explain.PodCause(pod, api.ReasonDeadline, fmt.Sprintf("%s; %s: %s", stall, pod.Meta.Name, explain.PodMessage(pod))), recheck
+
+		return explain.PodCause(pod, api.ReasonDeadline,
+			fmt.Sprintf("%s; %s: %s", stall, pod.Meta.Name, explain.PodMessage(pod))), recheck
 	}
+
 	if refusal := p.app.Status.Refused; refusal != nil {
 		return &api.Cause{Reason: api.ReasonDeadline, Message: stall + "; " + batch.DescribeRefusal(refusal)}, recheck
 	}
+
 	if len(p.pods.stopping) == 0 {
 		return &api.Cause{Reason: api.ReasonDeadline, Message: stall}, recheck
 	}
+
 	pods := slices.SortedFunc(slices.Values(p.pods.stopping), func(a, b *api.Pod) int {
 		return cmp.Or(a.Meta.DeletedAt.Compare(*b.Meta.DeletedAt), strings.Compare(a.Meta.Name, b.Meta.Name))
 	})
 	if left := deadline + api.Deref(pods[0].Spec.Stop).GracePeriod.D() - p.now.Sub(*pods[0].Meta.DeletedAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
+
 	return explain.PodCause(pods[0], api.ReasonNotStopping, stall+"; "+describeStopping(pods, p.state.Nodes)), recheck
 }
 
@@ -116,9 +142,12 @@ func describeStopping(pods []*api.Pod, nodes map[string]*api.Node) string {
 	} else if v := n.Status.Health.Verdict; v != "" && v != api.VerdictReady {
 		why = fmt.Sprintf("node %s is %s", pod.Spec.Node, v)
 	}
-	text := fmt.Sprintf("%s has been stopping since %s: %s", pod.Meta.Name, pod.Meta.DeletedAt.Format(time.RFC3339), why)
+
+	text := fmt.Sprintf("%s has been stopping since %s: %s",
+		pod.Meta.Name, pod.Meta.DeletedAt.Format(time.RFC3339), why)
 	if len(pods) > 1 {
 		text += "; also stopping: " + workload.Names(pods[1:])
 	}
+
 	return text
 }

@@ -16,7 +16,8 @@ import (
 // describeStatus returns what the app waits for, for programs and for people. Both are "" if all pods
 // are ready.
 func describeStatus(p *planner) (reason api.Reason, message string) {
-	st, ro := p.Status, p.Status.Rollout
+	st := p.Status
+	ro := p.Status.Rollout
 	switch {
 	case ro.IsRollback() && ro.StartedAt.Equal(p.now) && len(st.History) > 0 && st.History[0].Cause != nil:
 		return api.ReasonRolledBack, fmt.Sprintf("%s: %s", ro.Reason, st.History[0].Cause.Message)
@@ -29,13 +30,17 @@ func describeStatus(p *planner) (reason api.Reason, message string) {
 	case st.Ready >= p.desired:
 		return describeEvictions(p)
 	}
+
 	message = fmt.Sprintf("%d of %d pods are ready", st.Ready, p.desired)
 	if i := slices.IndexFunc(p.pods.current, isUnready); i >= 0 {
 		message += "; " + p.pods.current[i].Meta.Name + ": " + explain.PodMessage(p.pods.current[i])
 	}
+
 	if wait := p.backoff(); wait > 0 && len(p.Create) == 0 && len(p.pods.current) < p.desired {
-		message += fmt.Sprintf("; the next pod is created at %s, because %d pods have failed", p.now.Add(wait).UTC().Format(time.RFC3339), st.Failures)
+		message += fmt.Sprintf("; the next pod is created at %s, because %d pods have failed",
+			p.now.Add(wait).UTC().Format(time.RFC3339), st.Failures)
 	}
+
 	return api.ReasonPodsNotReady, message
 }
 
@@ -50,15 +55,18 @@ func describeRollout(p *planner) (reason api.Reason, message string) {
 	case p.Status.Refused != nil:
 		return p.Status.Refused.Reason, batch.DescribeRefusal(p.Status.Refused)
 	}
+
 	message = describeProgress(p, p.countHealthy(p.pods.current), "revision "+ro.Revision)
 	if ro.Reason != "" {
 		message = ro.Reason + ": " + message
 	}
+
 	for _, pod := range p.pods.current {
 		if !pod.Status.Ready && (pod.Status.Reason != "" || pod.Status.Fatal != nil) {
 			return api.ReasonRollingOut, message + "; " + pod.Meta.Name + ": " + explain.PodMessage(pod)
 		}
 	}
+
 	return api.ReasonRollingOut, message
 }
 
@@ -68,19 +76,29 @@ func describeProgress(p *planner, healthy int, revision string) string {
 	if n := p.countCanary(); n > 0 {
 		needed = n
 	}
+
 	if extra := healthy - needed; extra > 0 {
 		return fmt.Sprintf("%d pods of %s are healthy, %d more than needed", healthy, revision, extra)
 	}
+
 	return fmt.Sprintf("%d of %d pods of %s are healthy", healthy, needed, revision)
 }
 
 // describeCanary returns since when the canary is healthy, and how to continue the rollout.
 func describeCanary(p *planner) string {
-	m, since := p.app.Meta, p.Status.Rollout.HeldSince
-	next := fmt.Sprintf("promote it with clusterd rollout promote app/%s -n %s, or abort the rollout with clusterd rollout abort app/%s -n %s", m.Name, m.Namespace, m.Name, m.Namespace)
+	m := p.app.Meta
+	since := p.Status.Rollout.HeldSince
+	next := fmt.Sprintf(
+		"promote it with clusterd rollout promote app/%s -n %s, or abort the rollout with clusterd rollout abort app/%s -n %s",
+		m.Name, m.Namespace, m.Name, m.Namespace,
+	)
 	if auto := p.update.AutoPromote.D(); auto > 0 {
-		next = fmt.Sprintf("it is promoted automatically at %s; to promote it now, run clusterd rollout promote app/%s -n %s", since.Add(auto).Format(time.RFC3339), m.Name, m.Namespace)
+		next = fmt.Sprintf(
+			"it is promoted automatically at %s; to promote it now, run clusterd rollout promote app/%s -n %s",
+			since.Add(auto).Format(time.RFC3339), m.Name, m.Namespace,
+		)
 	}
+
 	return fmt.Sprintf("canary of %d is healthy since %s: %s", p.countCanary(), since.Format(time.RFC3339), next)
 }
 
@@ -90,24 +108,32 @@ func describeEvictions(p *planner) (reason api.Reason, message string) {
 	if len(p.evictions) == 0 {
 		return "", ""
 	}
-	pods := slices.SortedFunc(maps.Keys(p.evictions), func(a, b *api.Pod) int { return strings.Compare(a.Meta.Name, b.Meta.Name) })
+
+	pods := slices.SortedFunc(maps.Keys(p.evictions), func(a, b *api.Pod) int {
+		return strings.Compare(a.Meta.Name, b.Meta.Name)
+	})
 	var deadline time.Time
 	for _, e := range p.evictions {
 		if deadline.IsZero() || !e.Deadline.IsZero() && e.Deadline.Before(deadline) {
 			deadline = e.Deadline
 		}
 	}
+
 	first := p.evictions[pods[0]]
 	message = fmt.Sprintf("%s: replacing %s", first.Message, workload.Names(pods))
 	for _, pod := range p.pods.current {
 		if _, isEvicted := p.evictions[pod]; isEvicted || pod.Status.Ready {
 			continue
 		}
+
 		until := ""
 		if !deadline.IsZero() {
 			until = " until " + deadline.Format(time.RFC3339)
 		}
-		return first.Reason, fmt.Sprintf("%s; waits for %s%s: %s", message, pod.Meta.Name, until, explain.PodMessage(pod))
+
+		return first.Reason, fmt.Sprintf("%s; waits for %s%s: %s",
+			message, pod.Meta.Name, until, explain.PodMessage(pod))
 	}
+
 	return first.Reason, message
 }

@@ -30,17 +30,22 @@ func newOrdinals(p *planner) *ordinals {
 	if o.isOrdered() {
 		p.maxParallel = 1
 	}
+
 	for _, pods := range [][]*api.Pod{p.pods.ended, p.pods.stopping, p.pods.outdated, p.pods.current} {
 		for _, pod := range pods {
 			o.podOf[ordinalOf(pod)] = pod
 			p.Status.Epoch = max(p.Status.Epoch, pod.Spec.Epoch)
 		}
 	}
+
 	isCurrent := func(pod *api.Pod) bool {
 		return ordinalOf(pod) < p.desired && pod.Spec.Isolation == p.app.Effective.Stateful.OnIsolation
 	}
-	p.pods.outdated = append(slices.Clone(p.pods.outdated), workload.Filter(p.pods.current, func(pod *api.Pod) bool { return !isCurrent(pod) })...)
+	p.pods.outdated = append(slices.Clone(p.pods.outdated), workload.Filter(p.pods.current, func(pod *api.Pod) bool {
+		return !isCurrent(pod)
+	})...)
 	p.pods.current = workload.Filter(p.pods.current, isCurrent)
+
 	return o
 }
 
@@ -50,6 +55,7 @@ func ordinalOf(pod *api.Pod) int {
 	if pod.Spec.Ordinal == nil {
 		return api.MaxReplicas
 	}
+
 	return *pod.Spec.Ordinal
 }
 
@@ -58,19 +64,23 @@ func (o *ordinals) isOrdered() bool { return api.Deref(o.app.Effective.Stateful)
 // updatePods plans the next step towards one healthy pod of the target revision per ordinal. Canary pods
 // have the last ordinals.
 func (o *ordinals) updatePods() {
-	first, canary := 0, o.countCanary()
+	first := 0
+	canary := o.countCanary()
 	if canary > 0 {
 		first = o.desired - canary
 	}
+
 	o.stopSurplus()
 	o.growVolumes()
 	o.fill(o.Status.Rollout.Phase == api.RolloutInProgress, func(ordinal int) revision {
 		if ordinal < first {
 			return o.healthy
 		}
+
 		return o.target
 	})
 	o.stopOutdated(first)
+
 	if canary > 0 {
 		o.holdCanary()
 	}
@@ -82,18 +92,23 @@ func (o *ordinals) stopSurplus() {
 	isSurplus := func(pod *api.Pod) bool { return ordinalOf(pod) >= o.desired }
 	pods := workload.Filter(o.pods.outdated, isSurplus)
 	slices.SortFunc(pods, compareLastFirst)
+
 	if o.isOrdered() && slices.ContainsFunc(o.pods.stopping, isSurplus) {
 		return
 	}
+
 	ready := len(workload.Ready(o.pods.running()))
 	for _, pod := range pods {
 		if pod.Status.Ready {
 			if ready <= o.minAvailable {
 				return
 			}
+
 			ready--
 		}
+
 		o.stopPod(pod, surplus, "more pods than replicas")
+
 		if o.isOrdered() {
 			return
 		}
@@ -111,20 +126,26 @@ func (o *ordinals) fill(inOrder bool, revisionOf func(ordinal int) revision) {
 		if isVacant {
 			vacant = append(vacant, n)
 		}
+
 		if inOrder && o.isOrdered() && (isVacant || o.isNew(pod) && !pod.Status.Ready && !pod.Meta.IsDeleting()) {
 			break
 		}
 	}
+
 	existing := slices.Concat(o.pods.current, o.pods.outdated, o.pods.stopping)
-	slots := max(0, o.desired-len(workload.Filter(existing, func(pod *api.Pod) bool { return !isOnDeadNode(pod, o.state.Nodes) })))
+
+	slots := max(0,
+		o.desired-len(workload.Filter(existing, func(pod *api.Pod) bool { return !isOnDeadNode(pod, o.state.Nodes) })))
 	vacant = vacant[:min(len(vacant), slots)]
 	if len(vacant) == 0 {
 		return
 	}
+
 	if backoff := o.backoff(); backoff > 0 {
 		o.requeue(backoff)
 		return
 	}
+
 	o.createPods(vacant, revisionOf)
 }
 
@@ -133,6 +154,7 @@ func (o *ordinals) fill(inOrder bool, revisionOf func(ordinal int) revision) {
 func isOnDeadNode(pod *api.Pod, nodes map[string]*api.Node) bool {
 	n := nodes[pod.Spec.Node]
 	isBack := n != nil && n.Status.Health.Verdict != api.VerdictDead && n.Status.Health.Verdict != api.VerdictLeft
+
 	return pod.Status.Reason == api.Unreachable && !isBack
 }
 
@@ -143,19 +165,26 @@ func (o *ordinals) createPods(vacant []int, revisionOf func(ordinal int) revisio
 	// used at most one per revision.
 	epoch := max(o.Status.Epoch+1, o.app.Meta.Revision)
 	for _, n := range vacant {
-		rev, name := revisionOf(n), formatEpochName(ref.Name, n, epoch)
+		rev := revisionOf(n)
+		name := formatEpochName(ref.Name, n, epoch)
 		if c := o.findRefusal(rev.template, n, name); c != nil {
 			o.waitForRefused(c)
 			continue
 		}
+
 		o.Status.Epoch = epoch
 		template, sizes := withOrdinalVolumes(rev.template, n)
 		o.planVolumes(sizes)
 		o.Create = append(o.Create, &api.Pod{
 			Meta: api.Meta{Name: name, Namespace: ref.Namespace, Labels: o.app.Meta.Labels, Owner: &ref},
 			Spec: api.PodSpec{
-				PodTemplate: template, App: ref.Name, Revision: rev.name, Contents: rev.contents,
-				Ordinal: &n, Epoch: epoch, Isolation: o.app.Effective.Stateful.OnIsolation,
+				PodTemplate: template,
+				App:         ref.Name,
+				Revision:    rev.name,
+				Contents:    rev.contents,
+				Ordinal:     &n,
+				Epoch:       epoch,
+				Isolation:   o.app.Effective.Stateful.OnIsolation,
 			},
 		})
 	}
@@ -176,10 +205,12 @@ func (o *ordinals) stopOutdated(first int) {
 		return isEvicted || ordinalOf(pod) >= first
 	})
 	slices.SortFunc(replaced, compareLastFirst)
+
 	for _, pod := range slices.Concat(workload.Filter(replaced, isUnready), workload.Ready(replaced)) {
 		if parallel <= 0 {
 			return
 		}
+
 		reason, message := o.evictions.whyReplaced(pod)
 		if !pod.Status.Ready {
 			message += ", not ready"
@@ -188,6 +219,7 @@ func (o *ordinals) stopOutdated(first int) {
 		} else {
 			available--
 		}
+
 		parallel--
 		o.stopPod(pod, reason, message)
 	}

@@ -19,6 +19,7 @@ func selectNodes(app *api.App, s workload.State) (names []string) {
 			hasPod[nodeOf(pod)] = true
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(s.Nodes)) {
 		n := s.Nodes[name]
 		health := n.Status.Health
@@ -27,6 +28,7 @@ func selectNodes(app *api.App, s workload.State) (names []string) {
 			names = append(names, name)
 		}
 	}
+
 	return names
 }
 
@@ -40,8 +42,11 @@ func isAllowed(placement *api.Placement, n *api.Node, hasPod bool) bool {
 	if !hasPod {
 		return n.Spec.Refuses(n.Meta.Labels, placement) == ""
 	}
+
 	required := api.Deref(placement)
-	return n.Spec.Drain == nil && api.SelectsAll(required.Require, n.Meta.Labels) && api.Untolerated(workload.EvictingTaints(n), required.Tolerate) == ""
+
+	return n.Spec.Drain == nil && api.SelectsAll(required.Require, n.Meta.Labels) &&
+		api.Untolerated(workload.EvictingTaints(n), required.Tolerate) == ""
 }
 
 // nodePods plans the pods of a per_node app.
@@ -58,16 +63,21 @@ func (p *nodePods) updatePods() {
 	for _, pod := range p.pods.stopping {
 		isStopping[nodeOf(pod)] = true
 	}
+
 	podOf := p.selectPods()
 	backoff := p.backoff()
 	p.requeue(backoff)
-	unhealthy, available := 0, 0 // nodes without a healthy pod, and ready pods
+
+	unhealthy := 0
+	available := 0 // nodes without a healthy pod, and ready pods
 	var outdated []*api.Pod
 	for _, node := range p.nodes {
 		pod := podOf[node]
 		switch {
 		case pod == nil:
-			if unhealthy++; !isStopping[node] && backoff <= 0 {
+			unhealthy++
+
+			if !isStopping[node] && backoff <= 0 {
 				p.createPod(p.target, node)
 			}
 		case pod.Spec.Revision != p.target.name:
@@ -75,11 +85,14 @@ func (p *nodePods) updatePods() {
 		case !p.isHealthy(pod):
 			unhealthy++
 		}
+
 		if pod != nil && pod.Status.Ready {
 			available++
 		}
 	}
+
 	slices.SortStableFunc(outdated, compareWorth)
+
 	for _, pod := range outdated {
 		switch {
 		case unhealthy >= p.maxParallel || backoff > 0:
@@ -92,6 +105,7 @@ func (p *nodePods) updatePods() {
 		default:
 			return
 		}
+
 		unhealthy++
 	}
 }
@@ -112,6 +126,7 @@ func (p *nodePods) selectPods() map[string]*api.Pod {
 			podOf[node] = pod
 		}
 	}
+
 	return podOf
 }
 
@@ -121,6 +136,7 @@ func (p *nodePods) fill(rev revision) {
 	for _, pod := range p.pods.all {
 		hasPod[nodeOf(pod)] = hasPod[nodeOf(pod)] || !slices.Contains(p.Finalize, pod)
 	}
+
 	backoff := p.backoff()
 	for _, node := range p.nodes {
 		switch {

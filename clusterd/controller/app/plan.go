@@ -43,61 +43,84 @@ func (p Plan) String() string {
 	for _, pod := range p.Finalize {
 		fmt.Fprintf(&b, "x %s %s\n", pod.Meta.Name, cmp.Or(pod.Status.Phase, api.PhasePending))
 	}
+
 	for _, s := range p.Stop {
 		fmt.Fprintln(&b, s)
 	}
+
 	for _, v := range p.Volumes {
-		fmt.Fprintf(&b, "%s volume %s %s\n", map[bool]string{true: "+", false: "~"}[v.Meta.UID == ""], v.Meta.Name, v.Spec.Size)
+		fmt.Fprintf(&b, "%s volume %s %s\n",
+			map[bool]string{true: "+", false: "~"}[v.Meta.UID == ""], v.Meta.Name, v.Spec.Size)
 	}
+
 	for _, pod := range p.Create {
 		fmt.Fprintf(&b, "+ %s %s", pod.Meta.Name, api.ShortImage(pod.Spec.Image))
+
 		if pod.Spec.Target != "" {
 			fmt.Fprintf(&b, " on %s", pod.Spec.Target)
 		}
+
 		b.WriteByte('\n')
 	}
+
 	if p.finalizesApp {
 		b.WriteString("x the app\n")
 	}
+
 	if p.Rollback != nil {
 		fmt.Fprintf(&b, "< %s\n", p.Rollback)
 	}
+
 	for _, r := range p.restores {
 		fmt.Fprintln(&b, r)
 	}
+
 	writeStatus(&b, p.Status)
+
 	if p.requeueAfter > 0 {
 		fmt.Fprintf(&b, "requeue after %s\n", p.requeueAfter)
 	}
+
 	return b.String()
 }
 
 func writeStatus(b *strings.Builder, st api.AppStatus) {
 	fmt.Fprintf(b, "= desired=%d replicas=%d ready=%d updated=%d", st.Desired, st.Replicas, st.Ready, st.Updated)
+
 	if st.Failures > 0 {
 		fmt.Fprintf(b, " failures=%d", st.Failures)
 	}
+
 	if st.Epoch > 0 {
 		fmt.Fprintf(b, " epoch=%d", st.Epoch)
 	}
+
 	if st.Reason != "" {
 		fmt.Fprintf(b, " (%s)", st.Reason)
 	}
+
 	b.WriteByte('\n')
+
 	if st.Missing != nil {
 		fmt.Fprintf(b, "= missing: %s\n", st.Missing.Reason)
 	}
+
 	for i, r := range append([]api.Rollout{st.Rollout}, st.History...) {
 		if r.Generation == 0 {
 			continue
 		}
-		fmt.Fprintf(b, "%s generation %d revision %s %s", []string{"=", " "}[min(i, 1)], r.Generation, r.Revision, r.Phase)
+
+		fmt.Fprintf(b, "%s generation %d revision %s %s",
+			[]string{"=", " "}[min(i, 1)], r.Generation, r.Revision, r.Phase)
+
 		if r.Reason != "" {
 			fmt.Fprintf(b, " (%s)", r.Reason)
 		}
+
 		if r.Cause != nil {
 			fmt.Fprintf(b, ": %s", r.Cause.Reason)
 		}
+
 		b.WriteByte('\n')
 	}
 }
@@ -113,6 +136,7 @@ func (p Plan) Writes(ref api.Ref, app *api.App) []batch.Write {
 			writes = append(writes, batch.Put(api.Volumes, v))
 		}
 	}
+
 	if p.createsWithNodes {
 		writes = append(writes, batch.CreatePods(p.Create)...)
 	} else {
@@ -120,6 +144,7 @@ func (p Plan) Writes(ref api.Ref, app *api.App) []batch.Write {
 			writes = append(writes, batch.Create(api.Pods, pod))
 		}
 	}
+
 	switch {
 	case app == nil:
 	case p.finalizesApp:
@@ -129,11 +154,16 @@ func (p Plan) Writes(ref api.Ref, app *api.App) []batch.Write {
 		o.Status = p.Status
 		writes = append(writes, batch.PutStatus(api.Apps, &o))
 	}
+
 	if p.Rollback != nil {
-		declared := client.Declared{Kind: api.Apps.Name, Spec: p.Rollback,
-			Meta: api.Meta{Name: ref.Name, Namespace: ref.Namespace, UID: app.Meta.UID, Labels: app.Meta.Labels}}
+		declared := client.Declared{
+			Kind: api.Apps.Name,
+			Spec: p.Rollback,
+			Meta: api.Meta{Name: ref.Name, Namespace: ref.Namespace, UID: app.Meta.UID, Labels: app.Meta.Labels},
+		}
 		writes = append(writes, batch.RestoreApp(ref, declared, p.RollbackTo))
 	}
+
 	return writes
 }
 
@@ -146,5 +176,10 @@ func (p *Plan) addEvent(reason api.Reason, format string, args ...any) {
 }
 
 func (p *Plan) addWarning(reason api.Reason, format string, args ...any) {
-	p.events = append(p.events, api.Event{Warning: true, Reason: reason, Message: fmt.Sprintf(format, args...), By: "app"})
+	p.events = append(p.events, api.Event{
+		Warning: true,
+		Reason:  reason,
+		Message: fmt.Sprintf(format, args...),
+		By:      "app",
+	})
 }

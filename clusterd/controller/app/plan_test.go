@@ -56,10 +56,13 @@ type givenNode struct {
 func (g givenNode) build() *api.Node {
 	n := &api.Node{Meta: api.Meta{Name: g.Name, Labels: g.Labels, WrittenAt: plantest.Ago(1)}, Spec: g.Spec}
 	if g.Drained != nil {
-		n.Spec.Drain, n.Meta.WrittenAt = &api.Drain{}, plantest.Ago(*g.Drained)
+		n.Spec.Drain = &api.Drain{}
+		n.Meta.WrittenAt = plantest.Ago(*g.Drained)
 	}
+
 	n.Effective = n.Spec.WithDefaults()
 	n.Status.Health.Verdict = cmp.Or(g.Verdict, api.VerdictReady)
+
 	return n
 }
 
@@ -68,48 +71,86 @@ func addDefaults(raw json.RawMessage) api.AppSpec {
 	if err := json.Unmarshal(raw, &s); err != nil {
 		panic(err)
 	}
+
 	return s.WithDefaults()
 }
 
 func (g givenApp) build() *api.App {
-	app := &api.App{Kind: "App", Meta: api.Meta{Name: "web", Namespace: "default", UID: "uid-web", Generation: 1, CreatedAt: plantest.Ago(3600)}}
+	app := &api.App{
+		Kind: "App",
+		Meta: api.Meta{Name: "web", Namespace: "default", UID: "uid-web", Generation: 1, CreatedAt: plantest.Ago(3600)},
+	}
 	if err := json.Unmarshal(g.Spec, &app.Spec); err != nil {
 		panic(err)
 	}
+
 	app.Effective = addDefaults(g.Spec)
 	st := &app.Status
-	st.Epoch, st.Intent, st.Desired = g.Epoch, g.Intent, g.Desired
+
+	st.Epoch = g.Epoch
+	st.Intent = g.Intent
+	st.Desired = g.Desired
 	if g.Waits != "" {
 		st.Refused = &api.Cause{Reason: api.ReasonQuota, Message: g.Waits}
 	}
+
 	if g.Before != nil {
 		app.Meta.Generation = 2
-		st.Rollout = api.Rollout{Generation: 1, Revision: addDefaults(g.Before).Revision(nil, time.Time{}), Phase: api.RolloutComplete, Spec: g.Before,
-			StartedAt: plantest.Ago(3000), ProgressAt: plantest.Ago(2990), EndedAt: plantest.Ago(2990)}
+		st.Rollout = api.Rollout{
+			Generation: 1,
+			Revision:   addDefaults(g.Before).Revision(nil, time.Time{}),
+			Phase:      api.RolloutComplete,
+			Spec:       g.Before,
+			StartedAt:  plantest.Ago(3000),
+			ProgressAt: plantest.Ago(2990),
+			EndedAt:    plantest.Ago(2990),
+		}
 	}
+
 	if g.Since != nil {
 		if st.Rollout.Generation > 0 {
 			st.History = []api.Rollout{st.Rollout}
 		}
-		st.Rollout = api.Rollout{Number: 2, Promoted: g.Promoted, Failed: g.Failed, Generation: app.Meta.Generation, Revision: app.Effective.Revision(nil, time.Time{}),
-			Phase: cmp.Or(g.Phase, api.RolloutInProgress), Reason: g.Reason, Healthy: g.Healthy, Spec: g.Spec,
-			StartedAt: plantest.Ago(*g.Since), ProgressAt: plantest.Ago(*cmp.Or(g.Progress, g.Since))}
+
+		st.Rollout = api.Rollout{
+			Number:     2,
+			Promoted:   g.Promoted,
+			Failed:     g.Failed,
+			Generation: app.Meta.Generation,
+			Revision:   app.Effective.Revision(nil, time.Time{}),
+			Phase:      cmp.Or(g.Phase, api.RolloutInProgress),
+			Reason:     g.Reason,
+			Healthy:    g.Healthy,
+			Spec:       g.Spec,
+			StartedAt:  plantest.Ago(*g.Since),
+			ProgressAt: plantest.Ago(*cmp.Or(g.Progress, g.Since)),
+		}
 	}
+
 	if g.Held != nil {
 		st.Rollout.HeldSince = plantest.Ago(*g.Held)
 	}
+
 	if g.Failures > 0 {
-		st.Failures, st.FailedAt = g.Failures, plantest.Ago(g.FailedAgo)
+		st.Failures = g.Failures
+		st.FailedAt = plantest.Ago(g.FailedAgo)
 	}
+
 	if g.Deleting {
 		at := plantest.Ago(5)
 		app.Meta.DeletedAt = &at
 	}
+
 	return app
 }
 
 func (g givenApp) state(app *api.App) workload.State {
-	s := workload.State{Nodes: map[string]*api.Node{}, Volumes: map[string]*api.Volume{}, Refused: batch.Refusals{}, Now: plantest.Now}
+	s := workload.State{
+		Nodes:   map[string]*api.Node{},
+		Volumes: map[string]*api.Volume{},
+		Refused: batch.Refusals{},
+		Now:     plantest.Now,
+	}
 	for _, p := range g.Pods {
 		revision := app.Effective.Revision(nil, time.Time{})
 		switch p.Of {
@@ -118,18 +159,29 @@ func (g givenApp) state(app *api.App) workload.State {
 		case "other":
 			revision = "other1"
 		}
+
 		s.Pods = append(s.Pods, p.Build("web", revision))
 	}
+
 	for _, n := range g.Nodes {
 		s.Nodes[n.Name] = n.build()
 	}
+
 	for name, size := range g.Volumes {
-		s.Volumes[name] = &api.Volume{Meta: api.Meta{Name: name, Namespace: "default", UID: "uid-" + name}, Spec: api.VolumeSpec{Size: size}}
+		s.Volumes[name] = &api.Volume{
+			Meta: api.Meta{Name: name, Namespace: "default", UID: "uid-" + name},
+			Spec: api.VolumeSpec{Size: size},
+		}
 	}
+
 	for object, message := range g.Refused {
 		kind, name, _ := strings.Cut(object, " ")
-		s.Refused[api.Ref{Kind: kind, Namespace: "default", Name: name}] = &api.Cause{Reason: api.ReasonQuota, Message: message}
+		s.Refused[api.Ref{Kind: kind, Namespace: "default", Name: name}] = &api.Cause{
+			Reason:  api.ReasonQuota,
+			Message: message,
+		}
 	}
+
 	return s
 }
 
@@ -142,10 +194,18 @@ func TestPlanGolden(t *testing.T) {
 
 // TestBackoffIsExplained checks that the status says why a missing pod is not created yet.
 func TestBackoffIsExplained(t *testing.T) {
-	g := givenApp{Spec: json.RawMessage(`{"image": "nginx:1", "replicas": 3}`), Since: new(1000.0), Phase: api.RolloutComplete, Failures: 2, FailedAgo: 4}
+	g := givenApp{
+		Spec:      json.RawMessage(`{"image": "nginx:1", "replicas": 3}`),
+		Since:     new(1000.0),
+		Phase:     api.RolloutComplete,
+		Failures:  2,
+		FailedAgo: 4,
+	}
 	app := g.build()
+
 	p := ComputePlan(app, g.state(app))
-	want := "0 of 3 pods are ready; the next pod is created at " + plantest.Now.Add(6*time.Second).Format(time.RFC3339) + ", because 2 pods have failed"
+	want := "0 of 3 pods are ready; the next pod is created at " +
+		plantest.Now.Add(6*time.Second).Format(time.RFC3339) + ", because 2 pods have failed"
 	if len(p.Create) > 0 || p.Status.Message != want {
 		t.Errorf("the message is %q, want %q", p.Status.Message, want)
 	}
@@ -157,8 +217,10 @@ func TestOriginOfRollouts(t *testing.T) {
 	run := func(id string) *api.Origin { return &api.Origin{Run: id} }
 	check := func(name string, got api.AppStatus, rollout, previous *api.Origin) {
 		t.Helper()
+
 		if !reflect.DeepEqual(got.Rollout.Origin, rollout) || !reflect.DeepEqual(got.History[0].Origin, previous) {
-			t.Errorf("%s: the rollout has the origin %v, and the previous one %v", name, got.Rollout.Origin, got.History[0].Origin)
+			t.Errorf("%s: the rollout has the origin %v, and the previous one %v",
+				name, got.Rollout.Origin, got.History[0].Origin)
 		}
 	}
 	g := givenApp{Before: json.RawMessage(`{"image": "nginx:1"}`), Spec: json.RawMessage(`{"image": "nginx:2"}`)}

@@ -68,6 +68,7 @@ func newPodSets(pods []*api.Pod, revision string) (s podSets) {
 			s.outdated = append(s.outdated, pod)
 		}
 	}
+
 	return s
 }
 
@@ -76,7 +77,8 @@ func (s podSets) running() []*api.Pod { return slices.Concat(s.current, s.outdat
 
 // hasOther reports whether pods of other revisions run or stop.
 func (s podSets) hasOther(revision string) bool {
-	return len(s.outdated) > 0 || slices.ContainsFunc(s.stopping, func(pod *api.Pod) bool { return pod.Spec.Revision != revision })
+	return len(s.outdated) > 0 ||
+		slices.ContainsFunc(s.stopping, func(pod *api.Pod) bool { return pod.Spec.Revision != revision })
 }
 
 // ComputePlan returns the next step for an app: of its rollout while that is in progress, else to
@@ -85,31 +87,41 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 	if app == nil || app.Meta.IsDeleting() {
 		return planDeletion(app, s.Pods)
 	}
+
 	p := &planner{app: app, state: s, now: s.Now}
 	p.Status = app.Status
-	p.Status.History, p.Status.Refused = slices.Clone(p.Status.History), nil
+	p.Status.History = slices.Clone(p.Status.History)
+
+	p.Status.Refused = nil
 	desired, nodes := countDesired(app, s)
-	if p.Status.Desired = desired; api.Deref(app.Effective.PerNode) {
+	p.Status.Desired = desired
+	if api.Deref(app.Effective.PerNode) {
 		p.nodePods = &nodePods{p, nodes}
 	}
+
 	p.startRollout()
 	p.observe()
 	p.stopOverduePods()
+
 	if p.Status.Rollout.Phase == api.RolloutInProgress {
 		p.continueRollout()
 	} else {
 		p.maintainPods()
 	}
+
 	if p.Status.Rollout.Revision != p.target.name { // the rollout has just been rolled back
 		p.countPods(newPodSets(s.Pods, p.Status.Rollout.Revision))
 	}
+
 	p.Status.Reason, p.Status.Message = describeStatus(p)
 	if len(p.Create) > 0 {
 		p.addEvent("created", "created %s", workload.Names(p.Create))
 	}
+
 	for _, s := range p.Stop {
 		p.addEvent("stopping", "%s is stopped: %s", s.Pod.Meta.Name, s.Message)
 	}
+
 	return p.Plan
 }
 
@@ -120,16 +132,23 @@ func planDeletion(app *api.App, pods []*api.Pod) (p Plan) {
 	for _, pod := range sets.running() {
 		p.Stop = append(p.Stop, workload.Stop{Pod: pod, Reason: workload.OwnerDeleted, Message: "the app is deleted"})
 	}
+
 	if app == nil {
 		return p
 	}
+
 	p.Status = app.Status
 	p.countPods(sets)
+
 	if len(pods) == 0 {
 		p.finalizesApp = true
 		return p
 	}
-	p.Status.Ready, p.Status.Reason, p.Status.Message = 0, api.ReasonDeleting, fmt.Sprintf("being deleted: waits for %s to end", workload.Names(pods))
+
+	p.Status.Ready = 0
+	p.Status.Reason = api.ReasonDeleting
+	p.Status.Message = fmt.Sprintf("being deleted: waits for %s to end", workload.Names(pods))
+
 	return p
 }
 
@@ -144,6 +163,7 @@ func countDesired(app *api.App, s workload.State) (n int, nodes []string) {
 	case spec.Scale != nil:
 		return min(max(cmp.Or(s.Scaled, app.Status.Desired), api.Deref(spec.Scale.Min)), spec.Scale.Max), nil
 	}
+
 	return api.Deref(spec.Replicas), nil
 }
 
@@ -172,8 +192,11 @@ func (p *planner) observe() {
 		if json.Unmarshal(last.Spec, &spec) == nil {
 			p.healthy = revision{spec.WithDefaults().Pinned(last.Images).Template(), last.Revision, last.Contents}
 		}
+
 		if last.Revision == ro.Revision {
-			p.isResize, p.healthyFor, p.stableFor = true, 0, 0
+			p.isResize = true
+			p.healthyFor = 0
+			p.stableFor = 0
 		}
 	} else if p.app.Effective.Health != nil && api.Deref(p.app.Spec.Update).HealthyFor == "" {
 		p.stableFor = api.FirstHealthyFor
@@ -181,11 +204,15 @@ func (p *planner) observe() {
 
 	sized := *p.app
 	sized.Status.Desired = p.Status.Desired
-	p.desired, p.minAvailable = p.Status.Desired, api.MinAvailable(&sized)
-	p.surge, p.maxParallel = api.Deref(p.update.Surge), max(api.Deref(p.update.MaxParallel), 1)
+	p.desired = p.Status.Desired
+
+	p.minAvailable = api.MinAvailable(&sized)
+	p.surge = api.Deref(p.update.Surge)
+	p.maxParallel = max(api.Deref(p.update.MaxParallel), 1)
 	if p.app.Effective.Stateful != nil {
 		p.ordinals = newOrdinals(p)
-	} else if len(p.evictions) > 0 && p.surge == 0 && (p.desired == 1 || p.minAvailable >= p.desired) && !p.evictions.mustStopFirst() {
+	} else if len(p.evictions) > 0 && p.surge == 0 && (p.desired == 1 || p.minAvailable >= p.desired) &&
+		!p.evictions.mustStopFirst() {
 		p.surge = 1 // else no pod could ever be replaced before it stops
 	}
 }
@@ -203,16 +230,21 @@ func (p *planner) untilHealthy(pod *api.Pod) (left time.Duration, ok bool) {
 	if !pod.Status.Ready || pod.Status.Fatal != nil && p.isRolloutFailure(pod) {
 		return 0, false
 	}
-	since, healthyFor := pod.Status.ReadyAt, p.stableFor
+
+	since := pod.Status.ReadyAt
+	healthyFor := p.stableFor
 	for name, c := range pod.Status.Containers {
 		if _, isInit := pod.Spec.Init[name]; c.Last == nil || isInit && c.Last.Code == 0 {
 			continue
 		}
+
 		healthyFor = p.healthyFor
+
 		if c.Last.At.After(since) {
 			since = c.Last.At
 		}
 	}
+
 	return healthyFor - p.now.Sub(since), true
 }
 

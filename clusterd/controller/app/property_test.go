@@ -32,13 +32,16 @@ func (m *model) declare(spec api.AppSpec) {
 	if err != nil {
 		m.t.Fatal(err)
 	}
+
 	if previous, _ := json.Marshal(m.app.Spec); string(previous) == string(raw) {
 		return
 	}
+
 	m.app.Spec = api.AppSpec{}
 	if err := json.Unmarshal(raw, &m.app.Spec); err != nil {
 		m.t.Fatal(err)
 	}
+
 	m.app.Effective = api.Clone(m.app.Spec).WithDefaults()
 	m.app.Meta.Generation++
 }
@@ -50,6 +53,7 @@ func (m *model) state() workload.State {
 		n.Status.Health.Verdict = api.VerdictReady
 		nodes[name] = n
 	}
+
 	return workload.State{Pods: m.pods, Nodes: nodes, Now: m.now}
 }
 
@@ -57,12 +61,15 @@ func (m *model) state() workload.State {
 func (m *model) countServing() (n int) {
 	hasPod := map[string]bool{}
 	for _, pod := range m.pods {
-		if !pod.Status.Ready || pod.Meta.IsDeleting() || pod.Status.Phase.HasEnded() || api.Deref(m.app.Effective.PerNode) && hasPod[nodeOf(pod)] {
+		if !pod.Status.Ready || pod.Meta.IsDeleting() || pod.Status.Phase.HasEnded() ||
+			api.Deref(m.app.Effective.PerNode) && hasPod[nodeOf(pod)] {
 			continue
 		}
+
 		hasPod[nodeOf(pod)] = true
 		n++
 	}
+
 	return n
 }
 
@@ -71,25 +78,32 @@ func (m *model) countServing() (n int) {
 func (m *model) applyPlan() bool {
 	servingBefore := m.countServing()
 	p := ComputePlan(m.app, m.state())
-	if other := ComputePlan(plantest.ReplaceMessages(m.app), plantest.ReplacePodMessages(m.state())); other.String() != p.String() {
+	other := ComputePlan(plantest.ReplaceMessages(m.app), plantest.ReplacePodMessages(m.state()))
+	if other.String() != p.String() {
 		m.t.Fatalf("the plan depends on messages:\n%s\nwithout them:\n%s", p, other)
 	}
+
 	writes := p.Writes(m.app.Ref(), m.app)
 	m.applyPods(p)
 	m.checkPods(p, servingBefore)
 	m.checkOrdinals(p)
+
 	if p.StartsRollout {
 		p.Status.Rollout.Spec, _ = json.Marshal(m.app.Spec)
 	}
+
 	m.app.Status = p.Status
 	if p.Rollback != nil {
 		var s api.AppSpec
 		if err := json.Unmarshal(p.Rollback, &s); err != nil {
 			m.t.Fatal(err)
 		}
+
 		m.declare(s)
 	}
+
 	m.checkRollouts()
+
 	return len(writes) > 0
 }
 
@@ -98,21 +112,26 @@ func (m *model) applyPods(p Plan) {
 		if !workload.HasEnded(pod) {
 			m.t.Fatalf("pod %s is removed before it has ended", pod.Meta.Name)
 		}
+
 		m.pods = slices.DeleteFunc(m.pods, func(other *api.Pod) bool { return other == pod })
 	}
+
 	for _, s := range p.Stop {
 		i := slices.Index(m.pods, s.Pod)
 		c := *s.Pod
 		c.Meta.DeletedAt = &m.now
 		m.pods[i] = &c
 	}
+
 	for _, pod := range p.Create {
 		if slices.ContainsFunc(m.pods, func(other *api.Pod) bool { return other.Meta.Name == pod.Meta.Name }) {
 			m.t.Fatalf("pod %s already exists", pod.Meta.Name)
 		}
+
 		m.uid++
 		c := *pod
-		c.Meta.UID, c.Meta.CreatedAt = fmt.Sprint("uid-", m.uid), m.now
+		c.Meta.UID = fmt.Sprint("uid-", m.uid)
+		c.Meta.CreatedAt = m.now
 		m.pods = append(m.pods, &c)
 	}
 }
@@ -120,16 +139,21 @@ func (m *model) applyPods(p Plan) {
 // checkPods checks the limits on the number of pods after a plan was applied.
 func (m *model) checkPods(p Plan, servingBefore int) {
 	update := *m.app.Effective.Update
-	running, revisions, onNode := 0, map[string]bool{}, map[string]int{}
+
+	running := 0
+	revisions := map[string]bool{}
+	onNode := map[string]int{}
 	for _, pod := range m.pods {
 		if !pod.Status.Phase.HasEnded() {
 			running++
 			onNode[nodeOf(pod)]++
 		}
+
 		if !workload.HasEnded(pod) {
 			revisions[pod.Spec.Revision] = true
 		}
 	}
+
 	surge := max(*update.Surge, api.Deref(update.Canary))
 	if api.Deref(m.app.Effective.PerNode) {
 		for _, pod := range p.Create {
@@ -140,12 +164,15 @@ func (m *model) checkPods(p Plan, servingBefore int) {
 	} else if len(p.Create) > 0 && running > p.Status.Desired+surge {
 		m.t.Fatalf("%d pods exist, want at most %d desired and %d surge:\n%s", running, p.Status.Desired, surge, p)
 	}
+
 	current := *m.app
 	current.Status = p.Status
 	if n := m.countServing(); update.Strategy != "recreate" && n < min(servingBefore, api.MinAvailable(&current)) {
 		m.t.Fatalf("%d pods are ready after %d, want at least %d:\n%s", n, servingBefore, api.MinAvailable(&current), p)
 	}
-	if update.Strategy == "recreate" && p.Status.Rollout.Phase == api.RolloutInProgress && len(p.Create) > 0 && len(revisions) > 1 {
+
+	if update.Strategy == "recreate" && p.Status.Rollout.Phase == api.RolloutInProgress && len(p.Create) > 0 &&
+		len(revisions) > 1 {
 		m.t.Fatalf("new pods start while pods of other revisions run:\n%s", p)
 	}
 }
@@ -157,20 +184,25 @@ func (m *model) checkOrdinals(p Plan) {
 		if pod.Spec.Ordinal == nil || workload.HasEnded(pod) {
 			continue
 		}
+
 		n := *pod.Spec.Ordinal
 		if other := podOf[n]; other != nil {
 			m.t.Fatalf("pods %s and %s both have ordinal %d:\n%s", other.Meta.Name, pod.Meta.Name, n, p)
 		}
+
 		podOf[n] = pod
 	}
+
 	for _, pod := range p.Create {
 		if pod.Spec.Ordinal == nil {
 			continue
 		}
+
 		n := *pod.Spec.Ordinal
 		if last := m.epochs[n]; pod.Spec.Epoch <= last {
 			m.t.Fatalf("pod %s has epoch %d, want more than %d", pod.Meta.Name, pod.Spec.Epoch, last)
 		}
+
 		m.epochs[n] = pod.Spec.Epoch
 	}
 }
@@ -181,18 +213,22 @@ func (m *model) checkRollouts() {
 	if len(st.History) > maxHistory {
 		m.t.Fatalf("the history has %d rollouts, want at most %d", len(st.History), maxHistory)
 	}
+
 	for _, r := range append(slices.Clone(st.History), st.Rollout) {
 		if phase, hasEnded := m.ended[r.Number]; hasEnded && phase != r.Phase {
 			m.t.Fatalf("rollout %d is %s after it had ended as %s", r.Number, r.Phase, phase)
 		}
+
 		if r.Phase.Terminal() {
 			m.ended[r.Number] = r.Phase
 		}
+
 		needsCause := r.Phase == api.RolloutRolledBack || r.Phase == api.RolloutPaused || r.Phase == api.RolloutFailed
 		if needsCause != (r.Cause != nil) {
 			m.t.Fatalf("generation %d is %s with cause %v", r.Generation, r.Phase, r.Cause)
 		}
 	}
+
 	for _, phase := range m.ended {
 		if phase == api.RolloutComplete && st.LastHealthy() == nil {
 			m.t.Fatal("the last complete rollout is missing in the status")
@@ -207,6 +243,7 @@ func (m *model) settle() {
 			return
 		}
 	}
+
 	m.t.Fatalf("plans keep changing the app at the same moment:\n%s", ComputePlan(m.app, m.state()))
 }
 
@@ -223,27 +260,38 @@ const (
 // stepPod changes the status of a pod as its node would, or according to the fault.
 func (m *model) stepPod(i, fault int) {
 	pod := *m.pods[i]
+
 	st := &pod.Status
 	m.pods[i] = &pod
 	crash := &api.Cause{Reason: "crash_loop", Message: "exits"}
 	switch {
 	case st.Phase.HasEnded() || pod.Spec.Node == "" && pod.Meta.IsDeleting():
 	case pod.Spec.Node == "" && fault == unschedulable:
-		st.Reason, st.Message, st.Crowded = "unschedulable", "no node fits: 1 is cordoned", true
+		st.Reason = "unschedulable"
+		st.Message = "no node fits: 1 is cordoned"
+		st.Crowded = true
 	case pod.Spec.Node == "":
-		pod.Spec.Node, st.Reason, st.Message, st.Crowded = cmp.Or(pod.Spec.Target, "w1"), "", "", false
+		pod.Spec.Node = cmp.Or(pod.Spec.Target, "w1")
+		st.Reason = ""
+		st.Message = ""
+		st.Crowded = false
 	case pod.Meta.IsDeleting():
-		st.Phase, st.Ready = api.PhaseSucceeded, false
+		st.Phase = api.PhaseSucceeded
+		st.Ready = false
 	case fault == lost:
-		st.Phase, st.Ready = api.PhaseLost, false
+		st.Phase = api.PhaseLost
+		st.Ready = false
 	case fault == failed:
-		st.Phase, st.Ready = api.PhaseFailed, false
+		st.Phase = api.PhaseFailed
+		st.Ready = false
 	case fault == fatal:
-		st.Ready, st.Fatal = false, crash
+		st.Ready = false
+		st.Fatal = crash
 	case fault == unready:
 		st.Ready = false
 	case pod.Spec.Image == "bad":
-		st.Phase, st.Fatal = api.PhaseRunning, crash
+		st.Phase = api.PhaseRunning
+		st.Fatal = crash
 	case !st.Ready && st.Fatal == nil:
 		st.Phase, st.Ready, st.ReadyAt = api.PhaseRunning, true, m.now
 	}
@@ -260,13 +308,19 @@ func TestPlansOfStatefulAppsKeepInvariants(t *testing.T) {
 // drawSpec returns a valid spec. The app is stateful if stateful is not nil.
 func drawSpec(t *rapid.T, stateful func(*rapid.T) *api.Stateful) api.AppSpec {
 	draw := func(label string, low, high int) *int { n := rapid.IntRange(low, high).Draw(t, label); return &n }
+
 	s := api.AppSpec{Replicas: draw("replicas", 0, 5)}
 	s.Image = rapid.SampledFrom([]string{"a", "b", "c", "bad"}).Draw(t, "image")
-	s.Update = &api.Update{MaxParallel: draw("max_parallel", 1, 3), Surge: draw("surge", 0, 2), Deadline: "1m",
-		OnFailure: rapid.SampledFrom([]string{"rollback", "pause"}).Draw(t, "on_failure")}
+	s.Update = &api.Update{
+		MaxParallel: draw("max_parallel", 1, 3),
+		Surge:       draw("surge", 0, 2),
+		Deadline:    "1m",
+		OnFailure:   rapid.SampledFrom([]string{"rollback", "pause"}).Draw(t, "on_failure"),
+	}
 	if rapid.Bool().Draw(t, "has min_available") {
 		s.Update.MinAvailable = draw("min_available", 0, *s.Replicas)
 	}
+
 	switch rapid.IntRange(0, 4).Draw(t, "strategy") {
 	case 0:
 		s.Update.Strategy = "recreate"
@@ -274,15 +328,22 @@ func drawSpec(t *rapid.T, stateful func(*rapid.T) *api.Stateful) api.AppSpec {
 		s.Update.Canary = draw("canary", 1, 3)
 	case 2:
 		if stateful == nil {
-			s.Replicas, s.PerNode, s.Update.Surge, s.Update.MinAvailable = nil, new(true), nil, nil
+			s.Replicas = nil
+			s.PerNode = new(true)
+			s.Update.Surge = nil
+			s.Update.MinAvailable = nil
 		}
 	}
+
 	if stateful != nil {
-		s.Stateful, s.Update.Surge = stateful(t), nil
+		s.Stateful = stateful(t)
+		s.Update.Surge = nil
 	}
+
 	if s.Validate() != nil { // min_available leaves no pod that an update may stop
 		s.Update.MinAvailable = nil
 	}
+
 	return s
 }
 
@@ -290,15 +351,22 @@ func drawSpec(t *rapid.T, stateful func(*rapid.T) *api.Stateful) api.AppSpec {
 // must end, and all pods must be ready if it is complete.
 func checkInvariants(t *testing.T, stateful func(*rapid.T) *api.Stateful) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := &model{t: t, app: &api.App{Kind: "App", Meta: api.Meta{Name: "web", Namespace: "default", UID: "u"}}, now: plantest.Now,
-			ended: map[int64]api.RolloutPhase{}, epochs: map[int]int64{}}
+		m := &model{
+			t:      t,
+			app:    &api.App{Kind: "App", Meta: api.Meta{Name: "web", Namespace: "default", UID: "u"}},
+			now:    plantest.Now,
+			ended:  map[int64]api.RolloutPhase{},
+			epochs: map[int]int64{},
+		}
 		m.declare(drawSpec(t, stateful))
+
 		for range rapid.IntRange(0, 60).Draw(t, "steps") {
 			switch action := rapid.IntRange(0, 9).Draw(t, "action"); {
 			case action == 0:
 				m.declare(drawSpec(t, stateful))
 			case action == 9:
-				intent, number := &m.app.Status.Intent, m.app.Status.Rollout.Number
+				intent := &m.app.Status.Intent
+				number := m.app.Status.Rollout.Number
 				switch rapid.IntRange(0, 2).Draw(t, "intent") {
 				case 0:
 					intent.Promote = number
@@ -310,20 +378,27 @@ func checkInvariants(t *testing.T, stateful func(*rapid.T) *api.Stateful) {
 			case action < 4:
 				m.now = m.now.Add(time.Duration(rapid.IntRange(1, 40).Draw(t, "seconds")) * time.Second)
 			case len(m.pods) > 0:
-				i, fault := rapid.IntRange(0, len(m.pods)-1).Draw(t, "pod"), noFault
+				i := rapid.IntRange(0, len(m.pods)-1).Draw(t, "pod")
+				fault := noFault
 				if rapid.IntRange(0, 3).Draw(t, "has fault") == 0 {
 					fault = rapid.IntRange(unschedulable, unready).Draw(t, "fault")
 				}
+
 				m.stepPod(i, fault)
 			}
+
 			m.settle()
 		}
+
 		m.runToEnd()
+
 		st := m.app.Status
 		switch st.Rollout.Phase {
 		case api.RolloutComplete:
-			if want := api.Desired(m.app); m.app.Spec.Image != "bad" && (len(m.pods) != want || m.countServing() != want || st.Updated != want) {
-				t.Fatalf("the rollout is complete with %d pods, of which %d are ready, want %d:\n%s", len(m.pods), m.countServing(), want, ComputePlan(m.app, m.state()))
+			want := api.Desired(m.app)
+			if m.app.Spec.Image != "bad" && (len(m.pods) != want || m.countServing() != want || st.Updated != want) {
+				t.Fatalf("the rollout is complete with %d pods, of which %d are ready, want %d:\n%s",
+					len(m.pods), m.countServing(), want, ComputePlan(m.app, m.state()))
 			}
 		case api.RolloutFailed, api.RolloutPaused:
 		default:
@@ -338,18 +413,25 @@ func (m *model) runToEnd() {
 		if n == 2000 {
 			m.t.Fatalf("the app still changes after 2000 steps without faults:\n%s", ComputePlan(m.app, m.state()))
 		}
+
 		m.now = m.now.Add(5 * time.Second)
 		for i := range m.pods {
 			m.stepPod(i, noFault)
 		}
+
 		if ro := m.app.Status.Rollout; !ro.HeldSince.IsZero() {
 			m.app.Status.Intent.Promote = ro.Number
 		}
-		generation, pods := m.app.Meta.Generation, len(m.pods)
+
+		generation := m.app.Meta.Generation
+		pods := len(m.pods)
 		m.settle()
-		if unchanged++; !m.app.Status.Rollout.Phase.Terminal() || generation != m.app.Meta.Generation || pods != len(m.pods) {
+
+		unchanged++
+		if !m.app.Status.Rollout.Phase.Terminal() || generation != m.app.Meta.Generation || pods != len(m.pods) {
 			unchanged = 0
 		}
+
 		if m.app.Spec.Image == "bad" && m.app.Status.Rollout.Phase.Terminal() {
 			return // its pods fail and are replaced forever
 		}
@@ -361,21 +443,35 @@ func (m *model) runToEnd() {
 func TestHealthyFor(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		seconds := rapid.IntRange(0, 20)
+
 		want := time.Duration(seconds.Draw(t, "healthy_for")) * time.Second
-		pod := &api.Pod{Status: api.PodStatus{Ready: true, ReadyAt: plantest.Ago(float64(seconds.Draw(t, "ready"))), Containers: map[string]api.ContainerStatus{}}}
+		pod := &api.Pod{
+			Status: api.PodStatus{
+				Ready:      true,
+				ReadyAt:    plantest.Ago(float64(seconds.Draw(t, "ready"))),
+				Containers: map[string]api.ContainerStatus{},
+			},
+		}
 		stable := plantest.Now.Sub(pod.Status.ReadyAt)
 		for i, since := range rapid.SliceOfN(seconds, 0, 3).Draw(t, "exits") {
-			pod.Status.Containers[fmt.Sprint(i)] = api.ContainerStatus{Last: &api.Exit{At: plantest.Ago(float64(since))}}
+			pod.Status.Containers[fmt.Sprint(i)] = api.ContainerStatus{
+				Last: &api.Exit{At: plantest.Ago(float64(since))},
+			}
 			stable = min(stable, time.Duration(since)*time.Second)
 		}
+
 		p := &planner{now: plantest.Now, healthyFor: want, stableFor: want}
 		if len(pod.Status.Containers) == 0 {
 			p.healthyFor = time.Hour // only matters after an exit
 		}
+
 		if got := p.isHealthy(pod); got != (stable >= want) {
 			t.Fatalf("isHealthy = %v after %v, healthy_for is %v", got, stable, want)
 		}
-		if p.requeueUntilHealthy([]*api.Pod{pod}); stable < want && p.requeueAfter != want-stable {
+
+		p.requeueUntilHealthy([]*api.Pod{pod})
+
+		if stable < want && p.requeueAfter != want-stable {
 			t.Fatalf("the app is requeued after %v, want %v", p.requeueAfter, want-stable)
 		}
 	})

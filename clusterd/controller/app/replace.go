@@ -29,8 +29,10 @@ func (p *planner) maintainPods() {
 		p.replaceFatalPod()
 		p.removeEndedPods(p.pods.ended)
 		p.updatePods()
+
 		return
 	}
+
 	rev := p.target
 	if p.healthy.name != "" {
 		rev = p.healthy
@@ -38,6 +40,7 @@ func (p *planner) maintainPods() {
 	} else {
 		p.removeOldFailures()
 	}
+
 	switch {
 	case p.nodePods != nil:
 		p.nodePods.fill(rev)
@@ -53,6 +56,7 @@ func (p *planner) maintainPods() {
 func (p *planner) fillReplicas(rev revision) {
 	stay, evicted := p.evictions.split(p.pods.running())
 	useful := workload.Filter(stay, rev.isUseful)
+
 	kept := len(p.pods.ended) - len(p.Finalize)
 	missing := max(0, p.desired-len(useful)-kept)
 	n := min(missing, p.countFreeSlots())
@@ -60,16 +64,20 @@ func (p *planner) fillReplicas(rev revision) {
 		p.requeue(backoff)
 		return
 	}
+
 	for range n {
 		p.createPod(rev, "")
 	}
+
 	if len(evicted) > 0 {
 		p.stopFailedPods(rev, stay, missing-n-len(p.pods.stopping))
 	}
+
 	if p.surge == 0 {
 		p.evictPods(rev, p.minAvailable) // no replacement can be ready before
 		return
 	}
+
 	p.evictPods(rev, p.desired)
 }
 
@@ -90,12 +98,15 @@ func (p *planner) stopFailedPods(rev revision, pods []*api.Pod, n int) {
 func (p *planner) removeOldFailures() {
 	var removable []*api.Pod
 	for _, pod := range p.pods.ended {
-		if left := maxBackoff - p.now.Sub(pod.Status.EndedAt); left > 0 && pod.Status.Phase != api.PhaseLost && !pod.Meta.IsDeleting() {
+		left := maxBackoff - p.now.Sub(pod.Status.EndedAt)
+		if left > 0 && pod.Status.Phase != api.PhaseLost && !pod.Meta.IsDeleting() {
 			p.requeue(left)
 			continue
 		}
+
 		removable = append(removable, pod)
 	}
+
 	p.removeEndedPods(removable)
 }
 
@@ -106,16 +117,21 @@ func (p *planner) removeEndedPods(ended []*api.Pod) {
 		if !p.isEpochStored(pod) {
 			continue
 		}
+
 		p.Finalize = append(p.Finalize, pod)
 		if pod.Meta.IsDeleting() {
 			continue
 		}
+
 		hasFailure = hasFailure || p.isFailure(pod)
 		if pod.Status.Fatal != nil && p.isRolloutFailure(pod) {
 			p.Status.Rollout.Failed++
 		}
-		p.addWarning("replaced", "%s is %s and is replaced: %s", pod.Meta.Name, pod.Status.Phase, explain.PodMessage(pod))
+
+		p.addWarning("replaced", "%s is %s and is replaced: %s",
+			pod.Meta.Name, pod.Status.Phase, explain.PodMessage(pod))
 	}
+
 	if hasFailure {
 		recordFailure(&p.Status, p.now)
 	}
@@ -132,21 +148,26 @@ func (p *planner) isEpochStored(pod *api.Pod) bool { return pod.Spec.Epoch <= p.
 func (p *planner) replaceFatalPod() {
 	i := slices.IndexFunc(p.pods.current, func(pod *api.Pod) bool {
 		fatal := pod.Status.Fatal
-		return fatal != nil && !pod.Status.Ready && (p.Status.Rollout.Phase == api.RolloutInProgress || fatal.ExitCode == nil)
+
+		return fatal != nil && !pod.Status.Ready &&
+			(p.Status.Rollout.Phase == api.RolloutInProgress || fatal.ExitCode == nil)
 	})
 	if i < 0 {
 		return
 	}
+
 	if backoff := p.backoff(); backoff > 0 {
 		p.requeue(backoff)
 		return
 	}
+
 	pod := p.pods.current[i]
 	p.pods.current = slices.Delete(slices.Clone(p.pods.current), i, i+1)
 	p.pods.stopping = append(slices.Clone(p.pods.stopping), pod)
 	p.stopPod(pod, pod.Status.Fatal.Reason, "cannot run: "+pod.Status.Fatal.Reason.Words())
 	p.addWarning("replaced", "%s cannot run and is replaced: %s", pod.Meta.Name, explain.PodMessage(pod))
 	recordFailure(&p.Status, p.now)
+
 	if p.isRolloutFailure(pod) {
 		p.Status.Rollout.Failed++
 	}
@@ -160,7 +181,8 @@ func recordFailure(st *api.AppStatus, now time.Time) {
 // expireFailures resets the backoff when the last failure is long ago.
 func expireFailures(st *api.AppStatus, now time.Time) {
 	if st.Failures > 0 && now.Sub(st.FailedAt) >= failureMemory {
-		st.Failures, st.FailedAt = 0, time.Time{}
+		st.Failures = 0
+		st.FailedAt = time.Time{}
 	}
 }
 
@@ -170,10 +192,12 @@ func (p *planner) backoff() time.Duration {
 	if p.Status.Failures < 2 {
 		return 0
 	}
+
 	delay := maxBackoff
 	if n := p.Status.Failures - 2; n < 5 {
 		delay = min(minBackoff<<n, maxBackoff)
 	}
+
 	return delay - p.now.Sub(p.Status.FailedAt)
 }
 
@@ -182,14 +206,23 @@ func (p *planner) createPod(rev revision, node string) {
 	if !rev.isComplete() {
 		return // it could not start
 	}
-	ref, name := batch.RefOf(api.Apps, p.app), p.names.next(rev.name)
+
+	ref := batch.RefOf(api.Apps, p.app)
+	name := p.names.next(rev.name)
 	if c := p.state.Refused[api.Pods.Ref(ref.Namespace, name)]; c != nil {
 		p.waitForRefused(c)
 		return
 	}
+
 	p.Create = append(p.Create, &api.Pod{
 		Meta: api.Meta{Name: name, Namespace: ref.Namespace, Labels: p.app.Meta.Labels, Owner: &ref},
-		Spec: api.PodSpec{PodTemplate: rev.template, App: ref.Name, Revision: rev.name, Contents: rev.contents, Target: node},
+		Spec: api.PodSpec{
+			PodTemplate: rev.template,
+			App:         ref.Name,
+			Revision:    rev.name,
+			Contents:    rev.contents,
+			Target:      node,
+		},
 	})
 }
 
@@ -198,6 +231,7 @@ func (p *planner) waitForRefused(c *api.Cause) {
 	if p.Status.Refused == nil {
 		p.Status.Refused = c
 	}
+
 	p.requeue(batch.RefusalRetry)
 }
 
@@ -213,6 +247,7 @@ func newPodNames(app string, pods []*api.Pod) podNames {
 	for _, pod := range pods {
 		n.taken[pod.Meta.Name] = true
 	}
+
 	return n
 }
 
@@ -220,7 +255,8 @@ func newPodNames(app string, pods []*api.Pod) podNames {
 func (n podNames) next(revision string) string {
 	for {
 		name := api.Label(n.app, fmt.Sprintf("-%s-%d", revision, n.first[revision]))
-		if n.first[revision]++; !n.taken[name] {
+		n.first[revision]++
+		if !n.taken[name] {
 			return name
 		}
 	}

@@ -33,37 +33,55 @@ const maxHistory = 10
 // requested restart have changed. The previous rollout is superseded if it is still in progress. A
 // change is rolled out only once, no matter how its rollout ends.
 func (p *planner) startRollout() {
-	st, spec, generation := &p.Status, p.app.Effective, p.app.Meta.Generation
+	st := &p.Status
+	spec := p.app.Effective
+	generation := p.app.Meta.Generation
 	st.ObservedGeneration = generation
 	resolved := p.state.ResolveContents(spec.Template())
 	st.Missing = cmp.Or(resolved.Missing, resolved.Outdated)
 	restart := st.Intent.Restart
 	asked := api.HashContents(resolved.Contents, restart)
+
 	if st.Rollout.Generation > generation && len(st.History) > 0 {
 		// The restored spec was equal to the declared one, so the API created no generation for it.
-		st.Rollout, st.History = st.History[0], st.History[1:]
+		st.Rollout = st.History[0]
+		st.History = st.History[1:]
 	}
+
 	previous := st.Rollout
 	if previous.Generation == generation && previous.ContentsHash == asked {
 		return
 	}
+
 	archiveRollout(st, p.now)
+
 	st.Rollout = api.Rollout{
-		Number: previous.Number + 1, Generation: generation, Revision: spec.Revision(resolved.Contents, restart), Phase: api.RolloutInProgress,
-		Image: p.app.Spec.Image, Images: api.DigestsOf(p.app.Spec.Template(), spec.Template()), Contents: resolved.Contents, Restarted: restart,
-		ContentsHash: asked, StartedAt: p.now, ProgressAt: p.now,
+		Number:       previous.Number + 1,
+		Generation:   generation,
+		Revision:     spec.Revision(resolved.Contents, restart),
+		Phase:        api.RolloutInProgress,
+		Image:        p.app.Spec.Image,
+		Images:       api.DigestsOf(p.app.Spec.Template(), spec.Template()),
+		Contents:     resolved.Contents,
+		Restarted:    restart,
+		ContentsHash: asked,
+		StartedAt:    p.now,
+		ProgressAt:   p.now,
 	}
 	if previous.Generation == generation {
 		st.Rollout.Reason = describeTrigger(&previous, &st.Rollout)
 	} else {
 		st.Rollout.Origin = p.app.Meta.Origin
 	}
-	st.Failures, st.FailedAt = 0, time.Time{}
+
+	st.Failures = 0
+	st.FailedAt = time.Time{}
 	p.StartsRollout = true
 	if healthy := st.LastHealthy(); healthy != nil && healthy.Revision == st.Rollout.Revision {
 		p.addEvent("scaled", "generation %d needs %d pods of revision %s", generation, st.Desired, st.Rollout.Revision)
 	} else {
-		p.addEvent("rollout_started", "generation %d rolls out revision %s with image %s", generation, st.Rollout.Revision, api.ShortImage(spec.Image))
+		p.addEvent("rollout_started", "generation %d rolls out revision %s with image %s",
+			generation, st.Rollout.Revision, api.ShortImage(spec.Image))
 	}
 }
 
@@ -72,15 +90,18 @@ func describeTrigger(previous, current *api.Rollout) string {
 	if !current.Restarted.Equal(previous.Restarted) && current.Restarted.After(previous.StartedAt) {
 		return api.ReasonRestart
 	}
+
 	var changed []string
 	for _, name := range slices.Sorted(maps.Keys(current.Contents)) {
 		if previous.Contents[name] != current.Contents[name] {
 			changed = append(changed, name)
 		}
 	}
+
 	if len(changed) == 0 {
 		return "contents changed"
 	}
+
 	return "change of " + strings.Join(changed, ", ")
 }
 
@@ -91,9 +112,12 @@ func archiveRollout(st *api.AppStatus, now time.Time) {
 	if ended.Generation == 0 {
 		return
 	}
+
 	if ended.Phase == api.RolloutInProgress {
-		ended.Phase, ended.EndedAt = api.RolloutSuperseded, now
+		ended.Phase = api.RolloutSuperseded
+		ended.EndedAt = now
 	}
+
 	st.History = append([]api.Rollout{ended}, st.History...)
 	st.Rollout = api.Rollout{}
 	for len(st.History) > maxHistory {
@@ -101,6 +125,7 @@ func archiveRollout(st *api.AppStatus, now time.Time) {
 		if healthy := st.LastHealthy(); healthy == &st.History[last] {
 			last--
 		}
+
 		st.History = slices.Delete(st.History, last, last+1)
 	}
 }
@@ -109,46 +134,70 @@ func archiveRollout(st *api.AppStatus, now time.Time) {
 func (p *planner) continueRollout() {
 	ro := &p.Status.Rollout
 	p.requeueUntilHealthy(p.pods.current)
+
 	healthy := p.countHealthy(p.pods.current)
 	if healthy > ro.Healthy {
-		ro.Healthy, ro.ProgressAt = healthy, p.now
+		ro.Healthy = healthy
+		ro.ProgressAt = p.now
 	}
+
 	if ro.Number > 0 && p.Status.Intent.Abort == ro.Number {
 		p.failRollout(&api.Cause{Reason: api.Aborted, Message: "aborted by a user"})
 		return
 	}
-	if p.missing = findMissingContent(p); p.missing != nil {
+
+	p.missing = findMissingContent(p)
+	if p.missing != nil {
 		p.waitForContent()
 		return
 	}
+
 	if len(p.pods.outdated) == 0 && len(p.pods.current) == p.desired && healthy == p.desired {
-		ro.Phase, ro.EndedAt, ro.HeldSince = api.RolloutComplete, p.now, time.Time{}
-		p.addEvent("rollout_complete", "generation %d is complete: %d pods of revision %s", ro.Generation, p.desired, ro.Revision)
+		ro.Phase = api.RolloutComplete
+		ro.EndedAt = p.now
+		ro.HeldSince = time.Time{}
+		p.addEvent("rollout_complete", "generation %d is complete: %d pods of revision %s",
+			ro.Generation, p.desired, ro.Revision)
 		p.maintainPods()
+
 		return
 	}
+
 	if c := p.findFailure(); c != nil {
 		p.failRollout(c)
 		return
 	}
+
 	p.replaceFatalPod()
 	p.removeEndedPods(p.pods.ended)
-	if slices.ContainsFunc(p.Finalize, func(pod *api.Pod) bool { return pod.Meta.IsDeleting() && pod.Spec.Revision != ro.Revision }) {
+
+	if slices.ContainsFunc(p.Finalize, func(pod *api.Pod) bool {
+		return pod.Meta.IsDeleting() && pod.Spec.Revision != ro.Revision
+	}) {
 		ro.ProgressAt = p.now // an outdated pod has stopped
 	}
+
 	p.updatePods()
+
 	if c := p.Status.Refused; batch.IsPermanent(c) {
-		p.Create, p.Volumes, p.Stop = nil, nil, nil
+		p.Create = nil
+		p.Volumes = nil
+		p.Stop = nil
 		p.failRollout(c)
+
 		return
 	}
+
 	if !ro.HeldSince.IsZero() {
 		return // the canary has no deadline
 	}
+
 	c, recheck := p.findStall()
 	p.requeue(recheck)
+
 	if c != nil {
-		p.Create, p.Stop = nil, nil
+		p.Create = nil
+		p.Stop = nil
 		p.failRollout(c)
 	}
 }
@@ -159,6 +208,7 @@ func (p *planner) waitForContent() {
 		p.requeue(left)
 		return
 	}
+
 	p.failRollout(p.missing)
 }
 
@@ -166,15 +216,20 @@ func (p *planner) waitForContent() {
 // app pauses failed rollouts, or the API refuses the rollback.
 func (p *planner) failRollout(c *api.Cause) {
 	ro := &p.Status.Rollout
-	ro.Cause, ro.EndedAt, ro.HeldSince = c, p.now, time.Time{}
+	ro.Cause = c
+	ro.EndedAt = p.now
+	ro.HeldSince = time.Time{}
 	healthy := p.Status.LastHealthy()
+
 	isSame := healthy != nil && isDeclared(healthy, p.app, ro.Images)
 	refusal := p.state.Refused[batch.RefOf(api.Apps, p.app)]
 	if refusal != nil {
 		withRefusal := *c
 		withRefusal.Message += "; the rollback is refused: " + refusal.Message
-		c, ro.Cause = &withRefusal, &withRefusal
+		c = &withRefusal
+		ro.Cause = &withRefusal
 	}
+
 	switch {
 	case healthy == nil || ro.IsRollback() || isSame && healthy.Revision == ro.Revision:
 		ro.Phase = api.RolloutFailed
@@ -184,7 +239,8 @@ func (p *planner) failRollout(c *api.Cause) {
 		p.addWarning("rollout_paused", "generation %d failed and is paused: %s", ro.Generation, c.Message)
 	default:
 		ro.Phase = api.RolloutRolledBack
-		p.addWarning("rolled_back", "generation %d failed and is rolled back to revision %s of generation %d: %s", ro.Generation, healthy.Revision, healthy.Generation, c.Message)
+		p.addWarning("rolled_back", "generation %d failed and is rolled back to revision %s of generation %d: %s",
+			ro.Generation, healthy.Revision, healthy.Generation, c.Message)
 		p.startRollback(*healthy, isSame)
 	}
 }
@@ -192,31 +248,48 @@ func (p *planner) failRollout(c *api.Cause) {
 // startRollback starts a rollout of the last healthy revision. isSame is true if the declared spec is
 // that of the healthy rollout, so that only configs, secrets or a restart have to be reverted.
 func (p *planner) startRollback(healthy api.Rollout, isSame bool) {
-	failed, st := p.Status.Rollout, &p.Status
+	failed := p.Status.Rollout
+	st := &p.Status
 	restores, keepsChange := findRestores(p, &failed, &healthy)
 	p.restores = restores
 	template := p.target.template
 	rollback := healthy
-	rollback.Number, rollback.Generation = failed.Number+1, failed.Generation
-	rollback.RollbackOf, rollback.Reason = failed.Generation, api.RollbackReason(failed.Generation)
+	rollback.Number = failed.Number + 1
+
+	rollback.Generation = failed.Generation
+	rollback.RollbackOf = failed.Generation
+	rollback.Reason = api.RollbackReason(failed.Generation)
 	if !isSame {
 		rollback.Generation++
 		p.Rollback, p.RollbackTo, template = healthy.Spec, healthy.Number, p.healthy.template
 	}
+
 	contents := contentsAfterRestore(p, template)
 	if keepsChange && !isSame {
 		contents = healthy.Contents // so that the next plan rolls out the changed versions with the healthy spec
 	}
+
 	rollback.ContentsHash = api.HashContents(contents, st.Intent.Restart)
-	rollback.Phase, rollback.StartedAt, rollback.ProgressAt, rollback.EndedAt = api.RolloutInProgress, p.now, p.now, time.Time{}
-	rollback.Healthy, rollback.Failed, rollback.Promoted, rollback.Origin = 0, 0, false, nil
+	rollback.Phase = api.RolloutInProgress
+	rollback.StartedAt = p.now
+	rollback.ProgressAt = p.now
+	rollback.EndedAt = time.Time{}
+	rollback.Healthy = 0
+	rollback.Failed = 0
+	rollback.Promoted = false
+	rollback.Origin = nil
 	archiveRollout(st, p.now)
-	st.Rollout, st.ObservedGeneration, st.Failures, st.FailedAt = rollback, rollback.Generation, 0, time.Time{}
+	st.Rollout = rollback
+	st.ObservedGeneration = rollback.Generation
+	st.Failures = 0
+	st.FailedAt = time.Time{}
 }
 
 // isDeclared reports whether an earlier rollout had the declared spec and the same image digests.
 // Restoring its spec would then change nothing.
 func isDeclared(earlier *api.Rollout, app *api.App, images map[string]string) bool {
 	var spec api.AppSpec
-	return json.Unmarshal(earlier.Spec, &spec) != nil || reflect.DeepEqual(spec, app.Spec) && maps.Equal(earlier.Images, images)
+
+	return json.Unmarshal(earlier.Spec, &spec) != nil ||
+		reflect.DeepEqual(spec, app.Spec) && maps.Equal(earlier.Images, images)
 }

@@ -28,13 +28,17 @@ func (p *planner) updatePods() {
 		for _, pod := range p.pods.outdated {
 			p.stopPod(pod, oldRevision, "old revision")
 		}
+
 		return // new pods start when all others have ended
 	}
+
 	if p.nodePods != nil {
 		p.nodePods.updatePods()
 		return
 	}
+
 	p.promoteCanary()
+
 	switch {
 	case p.ordinals != nil:
 		p.ordinals.updatePods()
@@ -55,6 +59,7 @@ func (p *planner) countFreeSlots() int {
 	} else if n > 0 {
 		limit = p.desired + n + max(p.surge, 1)
 	}
+
 	return max(0, limit-len(p.pods.current)-len(p.pods.outdated)-len(p.pods.stopping)-len(p.Create))
 }
 
@@ -75,25 +80,32 @@ type podGroup struct {
 func (p *planner) updateGroup(g podGroup) {
 	if extra := len(g.current) - g.desired; extra > 0 {
 		sortBySurplus(g.current, extra)
+
 		for _, pod := range g.current[:extra] {
 			p.stopPod(pod, surplus, "more pods than replicas")
 		}
+
 		g.current = g.current[extra:]
 	}
+
 	unhealthy := len(g.current) - p.countHealthy(g.current)
 	missing := max(0, g.desired-len(g.current)-len(g.replaced))
 	parallel := max(0, p.maxParallel-unhealthy-missing) // replacements that may start
 	slots := p.countFreeSlots()
+
 	fill := min(missing, slots)
 	replacements := max(0, min(parallel, len(g.replaced), g.desired-len(g.current)-fill))
 	ahead := min(replacements, slots-fill) // replacements that start before a pod stops
 	if backoff := p.backoff(); backoff > 0 {
 		p.requeue(backoff)
-		fill, ahead = 0, 0
+		fill = 0
+		ahead = 0
 	}
+
 	for range fill + ahead {
 		p.createPod(g.revision, "")
 	}
+
 	p.stopReplaced(g, replacements-ahead, len(g.current)+fill+ahead+len(g.replaced)-g.desired)
 }
 
@@ -103,11 +115,13 @@ func (p *planner) updateGroup(g podGroup) {
 func (p *planner) stopReplaced(g podGroup, blocked, extra int) {
 	unready := workload.Filter(g.replaced, isUnready)
 	slices.SortStableFunc(unready, compareWorth)
+
 	for _, pod := range unready[:max(0, min(len(unready), max(extra, blocked)))] {
 		reason, message := p.evictions.whyReplaced(pod)
 		p.stopPod(pod, reason, message+", not ready")
 		blocked--
 	}
+
 	serving := workload.Ready(g.replaced)
 	available := p.countHealthy(g.current) + len(serving)
 	early := 0 // pods that may stop before their replacements are ready
@@ -116,10 +130,12 @@ func (p *planner) stopReplaced(g podGroup, blocked, extra int) {
 	} else {
 		lacksRoom, recheck := p.checkRoom(g.current)
 		p.requeue(recheck)
+
 		if lacksRoom {
 			early = p.maxParallel - max(0, g.desired-len(g.current)-len(g.replaced))
 		}
 	}
+
 	for _, pod := range serving {
 		_, isEvicted := p.evictions[pod]
 		switch {
@@ -134,6 +150,7 @@ func (p *planner) stopReplaced(g podGroup, blocked, extra int) {
 		default:
 			return
 		}
+
 		available--
 	}
 }
@@ -146,10 +163,12 @@ func (p *planner) checkRoom(pods []*api.Pod) (lacksRoom bool, recheck time.Durat
 		if !workload.IsUnschedulable(pod) || !pod.Status.Crowded {
 			return false, 0
 		}
+
 		if left := schedulingGrace - p.now.Sub(pod.Meta.CreatedAt); left > 0 {
 			return false, left
 		}
 	}
+
 	return len(unhealthy) > 0 && len(p.pods.stopping) == 0, 0
 }
 
@@ -161,10 +180,12 @@ func (p *planner) stopPod(pod *api.Pod, reason api.Reason, message string) {
 // least worth, and among equal ones those on the nodes with most pods, so that the others stay spread.
 func sortBySurplus(pods []*api.Pod, n int) {
 	slices.SortStableFunc(pods, compareWorth)
+
 	perNode := map[string]int{}
 	for _, pod := range pods {
 		perNode[pod.Spec.Node]++
 	}
+
 	for i := range n {
 		next := i
 		for j := i + 1; j < len(pods) && rankProgress(pods[j]) == rankProgress(pods[i]); j++ {
@@ -172,6 +193,7 @@ func sortBySurplus(pods []*api.Pod, n int) {
 				next = j
 			}
 		}
+
 		pod := pods[next]
 		perNode[pod.Spec.Node]--
 		copy(pods[i+1:next+1], pods[i:next]) // the others keep their order
@@ -182,7 +204,8 @@ func sortBySurplus(pods []*api.Pod, n int) {
 // compareWorth orders the pods of a revision by what is lost when they stop: first pods without a
 // node, then failed and unready ones, and the youngest first among equals.
 func compareWorth(a, b *api.Pod) int {
-	return cmp.Or(cmp.Compare(rankProgress(a), rankProgress(b)), b.Meta.CreatedAt.Compare(a.Meta.CreatedAt), strings.Compare(b.Meta.Name, a.Meta.Name))
+	return cmp.Or(cmp.Compare(rankProgress(a), rankProgress(b)), b.Meta.CreatedAt.Compare(a.Meta.CreatedAt),
+		strings.Compare(b.Meta.Name, a.Meta.Name))
 }
 
 // rankProgress returns how far a pod has come on its way to ready.
@@ -195,6 +218,7 @@ func rankProgress(pod *api.Pod) int {
 	case !pod.Status.Ready:
 		return 2
 	}
+
 	return 3
 }
 

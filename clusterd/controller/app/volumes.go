@@ -14,34 +14,43 @@ import (
 // withOrdinalVolumes returns the template with the volumes of an ordinal, and the sizes of these
 // volumes by name.
 func withOrdinalVolumes(t api.PodTemplate, ordinal int) (api.PodTemplate, map[string]api.Memory) {
-	t, sizes := api.Clone(t), map[string]api.Memory{}
+	t = api.Clone(t)
+	sizes := map[string]api.Memory{}
 	for _, mounts := range t.AllMounts() {
 		for path, m := range mounts {
 			if m.Size == "" {
 				continue
 			}
+
 			size := m.Size
-			m.Volume, m.Size = api.VolumeOfOrdinal(m.Volume, ordinal), ""
-			if mounts[path] = m; size.Bytes() > sizes[m.Volume].Bytes() {
+
+			m.Volume = api.VolumeOfOrdinal(m.Volume, ordinal)
+			m.Size = ""
+			mounts[path] = m
+			if size.Bytes() > sizes[m.Volume].Bytes() {
 				sizes[m.Volume] = size
 			}
 		}
 	}
+
 	return t, sizes
 }
 
 // planVolumes plans to create the volumes that do not exist, and to enlarge those that are too small.
 func (o *ordinals) planVolumes(sizes map[string]api.Memory) {
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
-		size, existing := sizes[name], o.state.Volumes[name]
+		size := sizes[name]
+		existing := o.state.Volumes[name]
 		isPlanned := slices.ContainsFunc(o.Volumes, func(v *api.Volume) bool { return v.Meta.Name == name })
 		if isPlanned || existing != nil && existing.Spec.Size.Bytes() >= size.Bytes() {
 			continue
 		}
+
 		if c := o.state.Refused[api.Volumes.Ref(o.app.Meta.Namespace, name)]; c != nil {
 			o.waitForRefused(c)
 			continue
 		}
+
 		if existing == nil {
 			o.Volumes = append(o.Volumes, &api.Volume{
 				Meta: api.Meta{Name: name, Namespace: o.app.Meta.Namespace, Labels: o.app.Meta.Labels},
@@ -75,5 +84,6 @@ func (o *ordinals) findRefusal(template api.PodTemplate, ordinal int, pod string
 			return c
 		}
 	}
+
 	return o.state.Refused[api.Pods.Ref(o.app.Meta.Namespace, pod)]
 }

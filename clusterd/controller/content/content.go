@@ -45,15 +45,19 @@ func (p plan) String() string {
 	for _, c := range p.remove {
 		fmt.Fprintf(&b, "- %s %s\n", c.Spec.Of, c.Spec.Hash)
 	}
+
 	if st := p.status; st.Hash != "" {
 		fmt.Fprintf(&b, "= %s keys=%s used_by=%s\n", st.Hash, strings.Join(st.Keys, ","), strings.Join(st.UsedBy, ","))
+
 		if st.Reason != "" {
 			fmt.Fprintf(&b, "= %s\n", st.Reason)
 		}
 	}
+
 	if p.requeueAfter > 0 {
 		fmt.Fprintf(&b, "requeue after %s\n", p.requeueAfter)
 	}
+
 	return b.String()
 }
 
@@ -75,23 +79,30 @@ func computePlan(s state, now time.Time) (p plan) {
 	if s.Hash != "" {
 		p.status = api.VersionedStatus{Hash: s.Hash, UsedBy: s.UsedBy}
 		if s.Status.Hash == s.Hash {
-			p.status.Reason, p.status.Message = s.Status.CurrentReason(), s.Status.Message // why this version was restored
+			p.status.Reason = s.Status.CurrentReason()
+			p.status.Message = s.Status.Message // why this version was restored
 		}
 	}
+
 	for _, version := range s.Versions {
 		if version.Spec.Hash == s.Hash {
-			p.status.Keys, p.status.BinaryKeys = version.Spec.Keys, version.Spec.BinaryKeys
+			p.status.Keys = version.Spec.Keys
+			p.status.BinaryKeys = version.Spec.BinaryKeys
 			continue
 		}
+
 		if s.Needed[version.Spec.Hash] {
 			continue
 		}
+
 		if left := retentionLeft(s, version, now); left > 0 {
 			p.requeueAfter = workload.Earlier(p.requeueAfter, left)
 			continue
 		}
+
 		p.remove = append(p.remove, version)
 	}
+
 	return p
 }
 
@@ -100,10 +111,12 @@ func retentionLeft(s state, version *api.Content, now time.Time) time.Duration {
 	if s.Hash == "" {
 		return deletedRetention - now.Sub(version.Status.DeletedAt)
 	}
+
 	changedAt := version.Meta.CreatedAt
 	if s.WrittenAt.After(changedAt) {
 		changedAt = s.WrittenAt
 	}
+
 	return retention - now.Sub(changedAt)
 }
 
@@ -116,26 +129,40 @@ type controller struct {
 // NewLoop returns the controller of versions. It adds the index workload.ByContent to the caches of apps,
 // jobs, routes and pods.
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	caches.Apps.AddIndex(workload.ByContent, func(a *api.App) []string { return slices.Collect(maps.Keys(listVersions(a))) })
+	caches.Apps.AddIndex(workload.ByContent, func(a *api.App) []string {
+		return slices.Collect(maps.Keys(listVersions(a)))
+	})
 	caches.Jobs.AddIndex(workload.ByContent, func(j *api.Job) []string { return listContents(j.Effective.PodTemplate) })
-	caches.Pods.AddIndex(workload.ByContent, func(p *api.Pod) []string { return slices.Collect(maps.Keys(p.Spec.Contents)) })
+	caches.Pods.AddIndex(workload.ByContent, func(p *api.Pod) []string {
+		return slices.Collect(maps.Keys(p.Spec.Contents))
+	})
 	caches.Routes.AddIndex(workload.ByContent, workload.ListRouteContents)
 	refs := func(namespace string, contents []string) (refs []api.Ref) {
 		for _, of := range contents {
 			refs = append(refs, api.ContentRef(namespace, of))
 		}
+
 		return refs
 	}
+
 	return reconcile.Loop{
 		Name: "content",
 		Watch: []reconcile.Source{
 			caches.Configs.Each(),
 			caches.Secrets.Each(),
 			caches.Contents.Refs(func(c *api.Content) []api.Ref { return refs(c.Meta.Namespace, []string{c.Spec.Of}) }),
-			caches.Pods.Refs(func(p *api.Pod) []api.Ref { return refs(p.Meta.Namespace, slices.Collect(maps.Keys(p.Spec.Contents))) }),
-			caches.Apps.Refs(func(a *api.App) []api.Ref { return refs(a.Meta.Namespace, slices.Collect(maps.Keys(listVersions(a)))) }),
-			caches.Routes.Refs(func(r *api.Route) []api.Ref { return refs(r.Meta.Namespace, workload.ListRouteContents(r)) }),
-			caches.Jobs.Refs(func(j *api.Job) []api.Ref { return refs(j.Meta.Namespace, listContents(j.Effective.PodTemplate)) }),
+			caches.Pods.Refs(func(p *api.Pod) []api.Ref {
+				return refs(p.Meta.Namespace, slices.Collect(maps.Keys(p.Spec.Contents)))
+			}),
+			caches.Apps.Refs(func(a *api.App) []api.Ref {
+				return refs(a.Meta.Namespace, slices.Collect(maps.Keys(listVersions(a))))
+			}),
+			caches.Routes.Refs(func(r *api.Route) []api.Ref {
+				return refs(r.Meta.Namespace, workload.ListRouteContents(r))
+			}),
+			caches.Jobs.Refs(func(j *api.Job) []api.Ref {
+				return refs(j.Meta.Namespace, listContents(j.Effective.PodTemplate))
+			}),
 		},
 		Reconcile: (&controller{client: c, caches: caches, log: log.Named("content")}).reconcile,
 	}
@@ -148,6 +175,7 @@ func listContents(t api.PodTemplate) (contents []string) {
 			contents = append(contents, u.Of)
 		}
 	}
+
 	return contents
 }
 
@@ -158,51 +186,72 @@ func listVersions(app *api.App) map[string][]string {
 	for _, of := range listContents(app.Effective.Template()) {
 		versions[of] = nil
 	}
+
 	for _, r := range append([]api.Rollout{app.Status.Rollout}, app.Status.History...) {
 		for of, hash := range r.Contents {
 			versions[of] = append(versions[of], hash)
 		}
 	}
+
 	return versions
 }
 
 func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration, error) {
 	s := c.observe(ref)
+
 	p := computePlan(s, api.Now())
 	var writes []batch.Write
 	preconditions := []api.BatchPrecondition{s.Unchanged}
 	for _, version := range p.remove {
-		preconditions = append(preconditions, api.BatchPrecondition{Ref: version.Ref(), UID: version.Meta.UID, Revision: version.Meta.Revision})
+		preconditions = append(preconditions, api.BatchPrecondition{
+			Ref:      version.Ref(),
+			UID:      version.Meta.UID,
+			Revision: version.Meta.Revision,
+		})
 		writes = append(writes, batch.Delete(version.Ref(), version.Meta.UID))
 	}
+
 	if s.Hash != "" && !reflect.DeepEqual(p.status, s.Status) {
 		writes = append(writes, c.putStatus(ref, p.status))
 	}
+
 	if len(writes) == 0 {
 		return p.requeueAfter, nil
 	}
+
 	if c.log.IsDebug() {
 		c.log.Debug("plan", "ref", ref, "plan", p.String())
 	}
+
 	return p.requeueAfter, batch.Apply(ctx, c.client, preconditions, writes, nil)
 }
 
 // observe returns the state of a config or secret, as the caches show it.
 func (c *controller) observe(ref api.Ref) state {
-	s := state{Of: strings.ToLower(ref.Kind) + "/" + ref.Name, Needed: map[string]bool{}, Unchanged: api.BatchPrecondition{Ref: ref, Absent: true}}
+	s := state{
+		Of:        strings.ToLower(ref.Kind) + "/" + ref.Name,
+		Needed:    map[string]bool{},
+		Unchanged: api.BatchPrecondition{Ref: ref, Absent: true},
+	}
 	if ref.Kind == api.Secrets.Name {
 		if o := c.caches.Secrets.Get(ref.Namespace, ref.Name); o != nil {
-			s.Hash, s.WrittenAt, s.Status = o.Spec.Hash, o.Meta.WrittenAt, o.Status
+			s.Hash = o.Spec.Hash
+			s.WrittenAt = o.Meta.WrittenAt
+			s.Status = o.Status
 			s.Unchanged = api.BatchPrecondition{Ref: ref, UID: o.Meta.UID, Generation: o.Meta.Generation}
 		}
 	} else if o := c.caches.Configs.Get(ref.Namespace, ref.Name); o != nil {
-		s.Hash, s.WrittenAt, s.Status = o.Spec.Hash(s.Of), o.Meta.WrittenAt, o.Status
+		s.Hash = o.Spec.Hash(s.Of)
+		s.WrittenAt = o.Meta.WrittenAt
+		s.Status = o.Status
 		s.Unchanged = api.BatchPrecondition{Ref: ref, UID: o.Meta.UID, Generation: o.Meta.Generation}
 	}
+
 	s.Versions = c.caches.Contents.By("of", ref.Namespace, s.Of)
 	if s.Hash != "" || len(s.Versions) > 0 {
 		c.findUsers(ref.Namespace, &s)
 	}
+
 	return s
 }
 
@@ -212,25 +261,33 @@ func (c *controller) findUsers(namespace string, s *state) {
 		for _, hash := range listVersions(app)[s.Of] {
 			s.Needed[hash] = true
 		}
+
 		if slices.Contains(listContents(app.Effective.Template()), s.Of) {
 			s.UsedBy = append(s.UsedBy, "app/"+app.Meta.Name)
 		}
 	}
+
 	for _, job := range c.caches.Jobs.By(workload.ByContent, namespace, s.Of) {
 		s.UsedBy = append(s.UsedBy, "job/"+job.Meta.Name)
 	}
+
 	if last := workload.DeletedVersion(s.Versions); last != nil && s.Hash == "" && len(s.UsedBy) > 0 {
 		s.Needed[last.Spec.Hash] = true
 	}
-	for _, route := range c.caches.Routes.By(workload.ByContent, namespace, s.Of) { // it has a copy, and needs no version
+
+	// it has a copy, and needs no version
+	for _, route := range c.caches.Routes.By(workload.ByContent, namespace, s.Of) {
 		s.UsedBy = append(s.UsedBy, "route/"+route.Meta.Name)
 	}
+
 	for pod := range c.caches.Pods.AllBy(workload.ByContent, s.Of) {
-		if hash := pod.Spec.Contents[s.Of]; pod.Meta.Namespace == namespace && hash != "" && !pod.Status.Phase.HasEnded() {
+		hash := pod.Spec.Contents[s.Of]
+		if pod.Meta.Namespace == namespace && hash != "" && !pod.Status.Phase.HasEnded() {
 			s.Needed[hash] = true
 			s.UsedBy = append(s.UsedBy, nameOwner(pod))
 		}
 	}
+
 	slices.Sort(s.UsedBy)
 	s.UsedBy = slices.Compact(s.UsedBy)
 }
@@ -243,6 +300,7 @@ func nameOwner(pod *api.Pod) string {
 	case pod.Spec.App != "":
 		return "app/" + pod.Spec.App
 	}
+
 	return "pod/" + pod.Meta.Name
 }
 
@@ -250,9 +308,12 @@ func (c *controller) putStatus(ref api.Ref, status api.VersionedStatus) batch.Wr
 	if ref.Kind == api.Secrets.Name {
 		o := *c.caches.Secrets.Get(ref.Namespace, ref.Name)
 		o.Status = status
+
 		return batch.PutStatus(api.Secrets, &o)
 	}
+
 	o := *c.caches.Configs.Get(ref.Namespace, ref.Name)
 	o.Status = status
+
 	return batch.PutStatus(api.Configs, &o)
 }

@@ -18,15 +18,27 @@ func TestPlanGolden(t *testing.T) {
 		Status   api.VersionedStatus
 	}
 	plantest.Golden(t, "content", func(_ *testing.T, g given) fmt.Stringer {
-		s := state{Of: "config/web", Hash: g.Hash, WrittenAt: plantest.Ago(g.Age), Status: g.Status, UsedBy: g.UsedBy, Needed: map[string]bool{}}
+		s := state{
+			Of:        "config/web",
+			Hash:      g.Hash,
+			WrittenAt: plantest.Ago(g.Age),
+			Status:    g.Status,
+			UsedBy:    g.UsedBy,
+			Needed:    map[string]bool{},
+		}
 		for _, hash := range []string{"a", "b", "c", "d"} {
 			if age, ok := g.Versions[hash]; ok {
-				s.Versions = append(s.Versions, &api.Content{Meta: api.Meta{CreatedAt: plantest.Ago(age)}, Spec: api.ContentSpec{Of: "config/web", Hash: hash, Keys: []string{"level"}}})
+				s.Versions = append(s.Versions, &api.Content{
+					Meta: api.Meta{CreatedAt: plantest.Ago(age)},
+					Spec: api.ContentSpec{Of: "config/web", Hash: hash, Keys: []string{"level"}},
+				})
 			}
 		}
+
 		for _, hash := range g.Needed {
 			s.Needed[hash] = true
 		}
+
 		return computePlan(s, plantest.Now)
 	})
 }

@@ -35,14 +35,24 @@ type assessment struct {
 // recheck is the time after which the result may change without a new signal. startedAt is when this
 // server began to collect signals.
 func Assess(n *api.Node, s Signals, startedAt, now time.Time) (h api.NodeHealth, recheck time.Duration) {
-	a := assessment{node: n, signals: s, previous: n.Status.Health, startedAt: startedAt, now: now, listening: now.Sub(startedAt), disconnected: now.Sub(s.Since)}
-	a.previous.Verdict, a.previous.Since = cmp.Or(a.previous.Verdict, api.VerdictJoining), time.Time{}
+	a := assessment{
+		node:         n,
+		signals:      s,
+		previous:     n.Status.Health,
+		startedAt:    startedAt,
+		now:          now,
+		listening:    now.Sub(startedAt),
+		disconnected: now.Sub(s.Since),
+	}
+	a.previous.Verdict = cmp.Or(a.previous.Verdict, api.VerdictJoining)
+	a.previous.Since = time.Time{}
 	switch {
 	case s.Connected:
 		return a.assessConnected()
 	case s.Gossip.State == GossipAlive:
 		return a.assessDisconnected()
 	}
+
 	return a.assessSilent()
 }
 
@@ -57,12 +67,20 @@ func (a assessment) assessConnected() (api.NodeHealth, time.Duration) {
 	case a.listening < StartupGrace:
 		return a.previous, StartupGrace - a.listening
 	case gossip == GossipLeft:
-		return api.NodeHealth{Verdict: api.VerdictPartitioned, Reason: api.GossipSilent, Message: "it has left the gossip, but its agent is still connected"}, 0
+		return api.NodeHealth{
+			Verdict: api.VerdictPartitioned,
+			Reason:  api.GossipSilent,
+			Message: "it has left the gossip, but its agent is still connected",
+		}, 0
 	case gossip == GossipUnknown && a.previous.Verdict == api.VerdictJoining && connected < StartupGrace:
 		return a.previous, StartupGrace - connected
 	}
-	return api.NodeHealth{Verdict: api.VerdictPartitioned, Reason: api.GossipSilent,
-		Message: "its agent is connected, but it is missing in the gossip: check UDP and TCP on the gossip port between the machines"}, 0
+
+	return api.NodeHealth{
+		Verdict: api.VerdictPartitioned,
+		Reason:  api.GossipSilent,
+		Message: "its agent is connected, but it is missing in the gossip: check UDP and TCP on the gossip port between the machines",
+	}, 0
 }
 
 // assessDisconnected returns the health of a node that takes part in the gossip without its agent.
@@ -76,16 +94,22 @@ func (a assessment) assessDisconnected() (api.NodeHealth, time.Duration) {
 	case a.previous.Verdict == api.VerdictJoining:
 		return a.previous, 0
 	}
-	return api.NodeHealth{Verdict: api.VerdictAgentDown, Reason: api.AgentSilent,
-		Message: "the machine answers, but its agent is not connected to this server: see the log of nodeagent on the machine"}, 0
+
+	return api.NodeHealth{
+		Verdict: api.VerdictAgentDown,
+		Reason:  api.AgentSilent,
+		Message: "the machine answers, but its agent is not connected to this server: see the log of nodeagent on the machine",
+	}, 0
 }
 
 // assessSilent returns the health of a node that neither takes part in the gossip nor has a connected
 // agent.
 func (a assessment) assessSilent() (api.NodeHealth, time.Duration) {
-	gossip, machine := a.signals.Gossip.State, a.signals.Machine
+	gossip := a.signals.Gossip.State
+	machine := a.signals.Machine
 	switch {
-	case a.previous.Verdict == api.VerdictJoining || a.previous.Verdict == api.VerdictDead || a.previous.Verdict == api.VerdictLeft && gossip != GossipDead:
+	case a.previous.Verdict == api.VerdictJoining || a.previous.Verdict == api.VerdictDead ||
+		a.previous.Verdict == api.VerdictLeft && gossip != GossipDead:
 		return a.previous, 0 // only a new signal can change it
 	case gossip == GossipLeft && a.disconnected < deadDelay:
 		return a.previous, deadDelay - a.disconnected
@@ -100,11 +124,15 @@ func (a assessment) assessSilent() (api.NodeHealth, time.Duration) {
 	case machine.State == MachineUnknown && a.disconnected < 2*deadDelay: // the first probe is not finished
 		return a.previous, 2*deadDelay - a.disconnected
 	case machine.isRunning():
-		return api.NodeHealth{Verdict: api.VerdictAgentDown, Reason: api.NodeagentStopped,
-			Message: "the machine answers, but nodeagent does not run on it: start it, or see its log"}, 0
+		return api.NodeHealth{
+			Verdict: api.VerdictAgentDown,
+			Reason:  api.NodeagentStopped,
+			Message: "the machine answers, but nodeagent does not run on it: start it, or see its log",
+		}, 0
 	case a.previous.Reason == api.NodeagentStopped && a.now.Sub(machine.Since) < powerOffDelay:
 		return a.previous, powerOffDelay - a.now.Sub(machine.Since)
 	}
+
 	return api.NodeHealth{Verdict: api.VerdictDead, Message: "neither gossip, its agent nor the machine answers"}, 0
 }
 
@@ -114,7 +142,12 @@ func combineProblems(problems []api.NodeProblem) api.NodeHealth {
 	for _, p := range problems {
 		messages = append(messages, p.Message)
 	}
-	return api.NodeHealth{Verdict: api.VerdictNotReady, Reason: problems[0].Reason, Message: strings.Join(messages, "; ")}
+
+	return api.NodeHealth{
+		Verdict: api.VerdictNotReady,
+		Reason:  problems[0].Reason,
+		Message: strings.Join(messages, "; "),
+	}
 }
 
 // ShouldProbe reports whether the node controller needs to know if the machine of a node answers.
@@ -126,6 +159,7 @@ func ShouldProbe(v api.Verdict, s Signals, listening time.Duration) bool {
 	case "", api.VerdictJoining, api.VerdictDead, api.VerdictLeft:
 		return false
 	}
+
 	return !s.Connected && (s.Gossip.State != GossipAlive || listening >= StartupGrace)
 }
 
@@ -135,5 +169,6 @@ func IsRunning(v api.Verdict) bool {
 	case api.VerdictReady, api.VerdictNotReady, api.VerdictAgentDown, api.VerdictPartitioned:
 		return true
 	}
+
 	return false
 }

@@ -21,22 +21,27 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 	if len(links) == 0 {
 		return
 	}
+
 	isolated := chooseIsolated(nodes, links)
-	withPods, affected := 0, 0
+	withPods := 0
+	affected := 0
 	for i, n := range nodes {
 		if IsRunning(healths[i].Verdict) && hasPods(n.Meta.Name) {
 			withPods++
+
 			if slices.Contains(isolated, i) {
 				affected++
 			}
 		}
 	}
+
 	isMassFailure := affected >= 2 && 2*affected > withPods
 	for _, i := range isolated {
 		var peers []string
 		for peer := range links[i] {
 			peers = append(peers, nodes[peer].Meta.Name)
 		}
+
 		slices.Sort(peers)
 		healths[i] = describeUnreachable(nodes[i], peers, healths[i], isMassFailure && hasPods(nodes[i].Meta.Name))
 	}
@@ -49,17 +54,25 @@ func describeUnreachable(n *api.Node, peers []string, h api.NodeHealth, isMassFa
 	if others := len(peers) - limit; others > 0 {
 		list += fmt.Sprintf(" and %d more", others)
 	}
-	advice := fmt.Sprintf("Firewalls must allow forwarding on the machines, and UDP ports %d and %d between them", api.WireGuardPort, api.VXLANPort)
+
+	advice := fmt.Sprintf("Firewalls must allow forwarding on the machines, and UDP ports %d and %d between them",
+		api.WireGuardPort, api.VXLANPort)
 	if n.Status.Network.PublicKey == "" {
 		advice = "The machines' firewalls must allow forwarding. For encryption, several networks or a cloud that checks source addresses, upgrade its nodeagent"
 	}
-	h.Message = fmt.Sprintf("packets between its pods (%s) and the pods of %s are lost. %s", n.Effective.Subnet, list, advice)
+
+	h.Message = fmt.Sprintf("packets between its pods (%s) and the pods of %s are lost. %s",
+		n.Effective.Subnet, list, advice)
 	if isMassFailure {
 		h.Reason = api.PodNetworkDown
 		h.Message = "its pods are not moved, because most nodes do not reach each other's pods: " + h.Message
+
 		return h
 	}
-	h.Verdict, h.Reason = api.VerdictNotReady, api.PodsUnreachable
+
+	h.Verdict = api.VerdictNotReady
+	h.Reason = api.PodsUnreachable
+
 	return h
 }
 
@@ -72,11 +85,14 @@ func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[in
 			index[n.Meta.Name] = i
 		}
 	}
+
 	links := map[int]map[int]bool{}
+
 	add := func(a, b int) {
 		if links[a] == nil {
 			links[a] = map[int]bool{}
 		}
+
 		links[a][b] = true
 	}
 	for i, n := range nodes {
@@ -87,6 +103,7 @@ func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[in
 			}
 		}
 	}
+
 	return links
 }
 
@@ -97,15 +114,18 @@ func chooseIsolated(nodes []*api.Node, links map[int]map[int]bool) (isolated []i
 	for i, peers := range links {
 		broken[i] = len(peers)
 	}
+
 	for {
 		candidates := slices.DeleteFunc(slices.Collect(maps.Keys(broken)), func(i int) bool { return broken[i] == 0 })
 		if len(candidates) == 0 {
 			slices.Sort(isolated)
 			return isolated
 		}
+
 		worst := slices.MaxFunc(candidates, func(a, b int) int { return compareLinks(nodes, broken, a, b) })
 		isolated = append(isolated, worst)
 		delete(broken, worst)
+
 		for peer := range links[worst] {
 			if _, stays := broken[peer]; stays {
 				broken[peer]--
@@ -121,8 +141,10 @@ func compareLinks(nodes []*api.Node, broken map[int]int, a, b int) int {
 		if nodes[i].Status.Health.Reason == api.PodsUnreachable {
 			return 1
 		}
+
 		return 0
 	}
+
 	return cmp.Or(
 		cmp.Compare(broken[a], broken[b]),
 		cmp.Compare(isOut(a), isOut(b)),

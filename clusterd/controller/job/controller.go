@@ -35,8 +35,12 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, now func() time.Time, l
 	if now == nil {
 		now = api.Now
 	}
+
 	l := &controller{client: c, jobs: client.Of(c, api.Jobs), caches: caches, now: now, log: log.Named("job")}
-	caches.Jobs.AddIndex(workload.ByRefusal, func(j *api.Job) []string { return workload.ListRefusal(j.Status.Refused) })
+	caches.Jobs.AddIndex(workload.ByRefusal, func(j *api.Job) []string {
+		return workload.ListRefusal(j.Status.Refused)
+	})
+
 	return reconcile.Loop{
 		Name:    "job",
 		Workers: 2,
@@ -46,6 +50,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, now func() time.Time, l
 				if p.Spec.Job == "" {
 					return nil
 				}
+
 				return []api.Ref{api.Jobs.Ref(p.Meta.Namespace, p.Spec.Job)}
 			}),
 			caches.Nodes.Refs(func(n *api.Node) (refs []api.Ref) {
@@ -54,10 +59,15 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, now func() time.Time, l
 						refs = append(refs, api.Jobs.Ref(pod.Meta.Namespace, pod.Spec.Job))
 					}
 				}
+
 				return refs
 			}),
-			caches.Configs.Refs(func(c *api.Config) []api.Ref { return l.listUsers(c.Meta.Namespace, "config/"+c.Meta.Name) }),
-			caches.Secrets.Refs(func(s *api.Secret) []api.Ref { return l.listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name) }),
+			caches.Configs.Refs(func(c *api.Config) []api.Ref {
+				return l.listUsers(c.Meta.Namespace, "config/"+c.Meta.Name)
+			}),
+			caches.Secrets.Refs(func(s *api.Secret) []api.Ref {
+				return l.listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name)
+			}),
 			caches.Contents.Refs(func(c *api.Content) []api.Ref { return l.listUsers(c.Meta.Namespace, c.Spec.Of) }),
 		},
 		Reconcile: l.reconcile,
@@ -70,31 +80,41 @@ func (c *controller) listUsers(namespace, of string) (refs []api.Ref) {
 	for _, job := range c.caches.Jobs.By(workload.ByRefusal, namespace, string(api.MissingSecret)) {
 		refs = append(refs, batch.RefOf(api.Jobs, job))
 	}
+
 	for _, job := range c.caches.Jobs.By(workload.ByContent, namespace, of) {
 		refs = append(refs, batch.RefOf(api.Jobs, job))
 	}
+
 	return refs
 }
 
 func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
-	if err := cmp.Or(c.caches.Jobs.WaitForRevision(ctx, c.wroteJob.Of(ref)), c.caches.Pods.WaitForRevision(ctx, c.wrotePods.Of(ref))); err != nil {
+	if err := cmp.Or(c.caches.Jobs.WaitForRevision(ctx, c.wroteJob.Of(ref)),
+		c.caches.Pods.WaitForRevision(ctx, c.wrotePods.Of(ref))); err != nil {
 		return 0, err
 	}
-	job, pods := c.caches.Jobs.Get(ref.Namespace, ref.Name), c.caches.Pods.By("job", ref.Namespace, ref.Name)
+
+	job := c.caches.Jobs.Get(ref.Namespace, ref.Name)
+	pods := c.caches.Pods.By("job", ref.Namespace, ref.Name)
 	if job == nil {
 		if len(pods) == 0 {
 			c.wroteJob.Forget(ref)
 			c.wrotePods.Forget(ref)
+
 			return 0, nil
 		}
+
 		if err := batch.CheckAbsent(ctx, c.jobs, ref.Namespace, ref.Name); err != nil {
 			return 0, err
 		}
+
 		return 0, c.apply(ctx, ref, nil, computePlan(nil, workload.State{Pods: pods}))
 	}
+
 	if workload.IsVersionMissing(c.caches, ref.Namespace, job.Effective.PodTemplate) {
 		return 0, batch.ErrStale
 	}
+
 	state := workload.NewState(c.caches, ref.Namespace, pods, c.now())
 	p := computePlan(job, state)
 	err = c.apply(ctx, ref, job, p)
@@ -102,6 +122,7 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 		p = computePlan(job, state)
 		err = c.apply(ctx, ref, job, p)
 	}
+
 	return p.requeueAfter, err
 }
 
@@ -112,13 +133,16 @@ func (c *controller) apply(ctx context.Context, ref api.Ref, job *api.Job, p pla
 	if len(writes) == 0 {
 		return nil
 	}
+
 	if c.log.IsDebug() {
 		c.log.Debug("plan", "ref", ref, "plan", p.String())
 	}
+
 	var preconditions []api.BatchPrecondition
 	if job != nil {
 		preconditions = []api.BatchPrecondition{{Ref: ref, UID: job.Meta.UID, Revision: job.Meta.Revision}}
 	}
+
 	err := batch.Apply(ctx, c.client, preconditions, writes, func(written api.Ref, revision int64) {
 		if written.Kind == api.Pods.Name {
 			c.wrotePods.Note(ref, revision)
@@ -129,6 +153,8 @@ func (c *controller) apply(ctx context.Context, ref api.Ref, job *api.Job, p pla
 	if err != nil {
 		return err
 	}
+
 	batch.RecordEvents(ctx, c.client, c.log, ref, p.events)
+
 	return nil
 }

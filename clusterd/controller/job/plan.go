@@ -36,39 +36,51 @@ func (p plan) String() string {
 	for _, pod := range p.finalize {
 		fmt.Fprintf(&b, "x %s %s\n", pod.Meta.Name, cmp.Or(pod.Status.Phase, api.PhasePending))
 	}
+
 	for _, s := range p.stop {
 		fmt.Fprintln(&b, s)
 	}
+
 	for _, pod := range p.create {
 		fmt.Fprintf(&b, "+ %s %s\n", pod.Meta.Name, api.ShortImage(pod.Spec.Image))
 	}
+
 	if p.finalizesJob {
 		b.WriteString("x the job\n")
 	}
+
 	for _, r := range p.status.Runs {
 		fmt.Fprintf(&b, "= %s %s", r.Name, r.Phase)
+
 		if r.Phase != api.RunSkipped {
 			fmt.Fprintf(&b, " succeeded=%d failed=%d active=%d", r.Succeeded, r.Failed, r.Active)
 		} else if r.Ticks > 1 {
 			fmt.Fprintf(&b, " ticks=%d", r.Ticks)
 		}
+
 		if r.Reason != "" {
 			fmt.Fprintf(&b, " (%s)", r.Reason)
 		}
+
 		b.WriteByte('\n')
 	}
+
 	if p.status.Reason != "" {
 		fmt.Fprintf(&b, "= %s\n", p.status.Reason)
 	}
+
 	if !p.status.Next.IsZero() {
 		fmt.Fprintf(&b, "next %s\n", p.status.Next.Format(time.RFC3339))
 	}
+
 	if p.status.Missing != nil {
 		fmt.Fprintf(&b, "= missing: %s\n", p.status.Missing.Reason)
 	}
+
 	if p.requeueAfter > 0 {
 		fmt.Fprintf(&b, "requeue after %s\n", p.requeueAfter)
 	}
+
 	return b.String()
 }
 
@@ -78,6 +90,7 @@ func (p plan) writes(ref api.Ref, job *api.Job) []batch.Write {
 	for _, pod := range p.create {
 		writes = append(writes, batch.Create(api.Pods, pod))
 	}
+
 	switch {
 	case job == nil:
 	case p.finalizesJob:
@@ -87,6 +100,7 @@ func (p plan) writes(ref api.Ref, job *api.Job) []batch.Write {
 		o.Status = p.status
 		writes = append(writes, batch.PutStatus(api.Jobs, &o))
 	}
+
 	return writes
 }
 
@@ -106,5 +120,10 @@ func (p *plan) addEvent(reason api.Reason, format string, args ...any) {
 }
 
 func (p *plan) addWarning(reason api.Reason, format string, args ...any) {
-	p.events = append(p.events, api.Event{Warning: true, Reason: reason, Message: fmt.Sprintf(format, args...), By: "job"})
+	p.events = append(p.events, api.Event{
+		Warning: true,
+		Reason:  reason,
+		Message: fmt.Sprintf(format, args...),
+		By:      "job",
+	})
 }

@@ -39,49 +39,83 @@ type givenJob struct {
 }
 
 func (g givenJob) build() *api.Job {
-	job := &api.Job{Kind: "Job", Meta: api.Meta{Name: "mend", Namespace: "default", UID: "uid-mend", Generation: max(g.Generation, 1), CreatedAt: plantest.Ago(g.Written), WrittenAt: plantest.Ago(g.Written)}}
+	job := &api.Job{
+		Kind: "Job",
+		Meta: api.Meta{
+			Name:       "mend",
+			Namespace:  "default",
+			UID:        "uid-mend",
+			Generation: max(g.Generation, 1),
+			CreatedAt:  plantest.Ago(g.Written),
+			WrittenAt:  plantest.Ago(g.Written),
+		},
+	}
 	if err := json.Unmarshal(g.Spec, &job.Spec); err != nil {
 		panic(err)
 	}
+
 	if err := job.Spec.Validate(); err != nil {
 		panic(err)
 	}
+
 	job.Effective = api.Clone(job.Spec).WithDefaults()
+
 	st := &job.Status
-	st.Intent.Run, st.Revision = g.Intent, g.Revision
+	st.Intent.Run = g.Intent
+	st.Revision = g.Revision
 	if g.Revision == "current" {
 		st.Revision = job.Effective.Revision()
 	}
+
 	if g.Ticked != nil {
-		st.Schedule, st.Ticked = job.Effective.Schedule+" "+job.Effective.TimeZone, plantest.Ago(*g.Ticked)
+		st.Schedule = job.Effective.Schedule + " " + job.Effective.TimeZone
+		st.Ticked = plantest.Ago(*g.Ticked)
 	}
+
 	for _, r := range g.Runs {
 		st.Runs = append(st.Runs, r.build())
 	}
+
 	if g.Deleting {
 		at := plantest.Ago(5)
 		job.Meta.DeletedAt = &at
 	}
+
 	return job
 }
 
 func (g givenRun) build() api.Run {
-	run := api.Run{Name: g.Name, Generation: max(g.Generation, 1), Phase: g.Phase, Reason: g.Reason, StartedAt: plantest.Ago(g.Started), Active: g.Active, FailedPods: g.FailedPods, Failed: len(g.FailedPods)}
-	if g.Tick != nil {
-		run.ScheduledFor, run.Until = plantest.Ago(*g.Tick), plantest.Ago(*g.Tick)
+	run := api.Run{
+		Name:       g.Name,
+		Generation: max(g.Generation, 1),
+		Phase:      g.Phase,
+		Reason:     g.Reason,
+		StartedAt:  plantest.Ago(g.Started),
+		Active:     g.Active,
+		FailedPods: g.FailedPods,
+		Failed:     len(g.FailedPods),
 	}
+	if g.Tick != nil {
+		run.ScheduledFor = plantest.Ago(*g.Tick)
+		run.Until = plantest.Ago(*g.Tick)
+	}
+
 	if g.Phase == api.RunSkipped {
 		run.Ticks = 1
 	}
+
 	if g.Ended != nil {
 		run.EndedAt = plantest.Ago(*g.Ended)
 	}
+
 	if g.RetryIn > 0 {
 		run.RetryAt = plantest.Ago(-g.RetryIn)
 	}
+
 	if run.Failed > 0 {
 		run.Cause = &api.Cause{Reason: "exited", Message: "main exited with code 7"}
 	}
+
 	return run
 }
 
@@ -91,14 +125,18 @@ func TestPlanGolden(t *testing.T) {
 		s := workload.State{Nodes: map[string]*api.Node{}, Now: plantest.Now}
 		for _, p := range g.Pods {
 			pod := p.Build("", job.Effective.Revision())
-			pod.Spec.Job, pod.Spec.Run, pod.Spec.Once = "mend", p.Of, true
+			pod.Spec.Job = "mend"
+			pod.Spec.Run = p.Of
+			pod.Spec.Once = true
 			s.Pods = append(s.Pods, pod)
 		}
+
 		for name, since := range g.Drains {
 			n := &api.Node{Meta: api.Meta{Name: name, WrittenAt: plantest.Ago(since)}}
 			n.Effective.Drain = &api.Drain{Deadline: "10m"}
 			s.Nodes[name] = n
 		}
+
 		return computePlan(job, s)
 	})
 }
@@ -112,8 +150,10 @@ func TestPodNamesHaveIndex(t *testing.T) {
 		p := newPlanner(job, workload.State{})
 		for _, run := range []string{p.nameRun("1"), p.nameRunOfTick(plantest.Now), p.nameRun("abcdefghijklmnopqrst")} {
 			pod := p.newPod(&api.Run{Name: run}, 999, map[string]bool{run + "-999-0": true})
-			if err := api.CheckName(pod.Meta.Name); err != nil || indexOf(pod) != 999 || pod.Spec.Env[api.IndexEnv] != "999" {
-				t.Errorf("pod %s has index %d and %s=%s, want 999 (name is valid: %v)", pod.Meta.Name, indexOf(pod), api.IndexEnv, pod.Spec.Env[api.IndexEnv], err)
+			err := api.CheckName(pod.Meta.Name)
+			if err != nil || indexOf(pod) != 999 || pod.Spec.Env[api.IndexEnv] != "999" {
+				t.Errorf("pod %s has index %d and %s=%s, want 999 (name is valid: %v)",
+					pod.Meta.Name, indexOf(pod), api.IndexEnv, pod.Spec.Env[api.IndexEnv], err)
 			}
 		}
 	}

@@ -29,21 +29,28 @@ func computePlan(job *api.Job, s workload.State) plan {
 	if job == nil || job.Meta.IsDeleting() {
 		return planDeletion(job, s.Pods)
 	}
+
 	p := newPlanner(job, s)
 	p.status = api.Clone(job.Status)
 	p.status.ObservedGeneration = job.Meta.Generation
 	contents := s.ResolveContents(job.Effective.PodTemplate)
-	p.status.Missing, p.status.Refused = cmp.Or(contents.Missing, contents.Outdated), nil
+
+	p.status.Missing = cmp.Or(contents.Missing, contents.Outdated)
+	p.status.Refused = nil
 	for i := range p.status.Runs {
 		p.updateRun(&p.status.Runs[i])
 	}
+
 	p.startRuns()
+
 	for i := range p.status.Runs {
 		p.createPods(&p.status.Runs[i])
 	}
+
 	p.trimHistory()
 	p.status.Reason, p.status.Message = p.describeStatus()
 	p.limitSize()
+
 	return p.plan
 }
 
@@ -52,9 +59,11 @@ func newPlanner(job *api.Job, s workload.State) *planner {
 	for _, pod := range s.Pods {
 		p.podsOf[pod.Spec.Run] = append(p.podsOf[pod.Spec.Run], pod)
 	}
+
 	for _, pods := range p.podsOf {
 		slices.SortFunc(pods, workload.CompareAge)
 	}
+
 	return p
 }
 
@@ -65,19 +74,30 @@ func planDeletion(job *api.Job, pods []*api.Pod) (p plan) {
 		case workload.HasEnded(pod):
 			p.finalize = append(p.finalize, pod)
 		case !pod.Meta.IsDeleting():
-			p.stop = append(p.stop, workload.Stop{Pod: pod, Reason: workload.OwnerDeleted, Message: "the job is deleted"})
+			p.stop = append(p.stop, workload.Stop{
+				Pod:     pod,
+				Reason:  workload.OwnerDeleted,
+				Message: "the job is deleted",
+			})
 		}
 	}
+
 	p.limitSize()
+
 	if job == nil {
 		return p
 	}
+
 	p.status = job.Status
 	if len(pods) == 0 {
 		p.finalizesJob = true
 		return p
 	}
-	p.status.Next, p.status.Reason, p.status.Message = time.Time{}, api.ReasonDeleting, fmt.Sprintf("being deleted: waits for %s to end", workload.Names(pods))
+
+	p.status.Next = time.Time{}
+	p.status.Reason = api.ReasonDeleting
+	p.status.Message = fmt.Sprintf("being deleted: waits for %s to end", workload.Names(pods))
+
 	return p
 }
 
@@ -85,12 +105,15 @@ func planDeletion(job *api.Job, pods []*api.Pod) (p plan) {
 // up to keep of each. Then it removes the pods that belong to no run.
 func (p *planner) trimHistory() {
 	kept := map[bool]int{} // by whether the run was skipped
+
 	p.status.Runs = slices.DeleteFunc(p.status.Runs, func(r api.Run) bool {
 		if !r.Phase.HasEnded() {
 			return false
 		}
+
 		isSkipped := r.Phase == api.RunSkipped
 		kept[isSkipped]++
+
 		return kept[isSkipped] > api.Deref(p.spec.Keep) && r.Active == 0
 	})
 	for _, name := range slices.Sorted(maps.Keys(p.podsOf)) {
@@ -113,30 +136,39 @@ func (p *planner) describeStatus() (reason api.Reason, message string) {
 	if i := slices.IndexFunc(p.status.Runs, func(r api.Run) bool { return r.Phase == api.RunRunning }); i >= 0 {
 		return p.describeRun(&p.status.Runs[i])
 	}
+
 	if api.Deref(p.spec.Suspend) {
 		return api.SkippedSuspend, "suspended: runs start only on request"
 	}
-	if i := slices.IndexFunc(p.status.Runs, func(r api.Run) bool { return r.Phase != api.RunSkipped }); i >= 0 && p.status.Runs[i].Phase == api.RunFailed {
+
+	i := slices.IndexFunc(p.status.Runs, func(r api.Run) bool { return r.Phase != api.RunSkipped })
+	if i >= 0 && p.status.Runs[i].Phase == api.RunFailed {
 		return api.ReasonRunFailed, fmt.Sprintf("run %s failed: %s", p.status.Runs[i].Name, p.status.Runs[i].Message)
 	}
+
 	return "", ""
 }
 
 func (p *planner) describeRun(run *api.Run) (reason api.Reason, message string) {
 	if other := p.findBlocker(run); other != nil {
-		return api.ReasonRunBlocked, fmt.Sprintf("run %s waits until the pods of run %s have stopped", run.Name, other.Name)
+		return api.ReasonRunBlocked, fmt.Sprintf("run %s waits until the pods of run %s have stopped",
+			run.Name, other.Name)
 	}
+
 	if p.status.Refused != nil {
 		return p.status.Refused.Reason, batch.DescribeRefusal(p.status.Refused)
 	}
+
 	message = fmt.Sprintf("run %s: %d of %d pods succeeded", run.Name, run.Succeeded, api.Deref(p.spec.Completions))
 	if run.Failed > 0 {
 		message += fmt.Sprintf(", %d failed (retries = %d)", run.Failed, api.Deref(p.spec.Retries))
 	}
+
 	for _, pod := range p.podsOf[run.Name] {
 		if !workload.HasEnded(pod) && (pod.Status.Reason != "" || pod.Status.Fatal != nil) {
 			return api.ReasonRunInProgress, message + "; " + pod.Meta.Name + ": " + explain.PodMessage(pod)
 		}
 	}
+
 	return api.ReasonRunInProgress, message
 }

@@ -37,6 +37,7 @@ func (m *model) declare(spec api.JobSpec) {
 func (m *model) state() workload.State {
 	nodes := map[string]*api.Node{"w1": {Meta: api.Meta{Name: "w1"}}}
 	nodes["w1"].Status.Health.Verdict = api.VerdictReady
+
 	return workload.State{Pods: m.pods, Nodes: nodes, Now: m.now}
 }
 
@@ -44,63 +45,81 @@ func (m *model) state() workload.State {
 // anything.
 func (m *model) applyPlan() bool {
 	p := computePlan(m.job, m.state())
-	if other := computePlan(plantest.ReplaceMessages(m.job), plantest.ReplacePodMessages(m.state())); other.String() != p.String() {
+	other := computePlan(plantest.ReplaceMessages(m.job), plantest.ReplacePodMessages(m.state()))
+	if other.String() != p.String() {
 		m.t.Fatalf("the plan depends on messages:\n%s\nwithout them:\n%s", p, other)
 	}
+
 	writes := p.writes(m.job.Ref(), m.job)
 	for _, pod := range p.finalize {
 		if !workload.HasEnded(pod) {
 			m.t.Fatalf("pod %s is removed before it has ended", pod.Meta.Name)
 		}
+
 		m.pods = slices.DeleteFunc(m.pods, func(other *api.Pod) bool { return other == pod })
 	}
+
 	for _, s := range p.stop {
 		i := slices.Index(m.pods, s.Pod)
 		c := *s.Pod
 		c.Meta.DeletedAt = &m.now
 		m.pods[i] = &c
 	}
+
 	hasNewPods := map[string]bool{} // by run
 	for _, pod := range p.create {
 		if slices.ContainsFunc(m.pods, func(other *api.Pod) bool { return other.Meta.Name == pod.Meta.Name }) {
 			m.t.Fatalf("pod %s already exists", pod.Meta.Name)
 		}
+
 		m.uid++
 		c := *pod
-		c.Meta.UID, c.Meta.CreatedAt = fmt.Sprint("uid-", m.uid), m.now
+		c.Meta.UID = fmt.Sprint("uid-", m.uid)
+		c.Meta.CreatedAt = m.now
 		m.pods = append(m.pods, &c)
 		hasNewPods[pod.Spec.Run] = true
 	}
+
 	m.checkPods(p, hasNewPods)
 	m.checkHistory(p.status)
 	m.job.Status = p.status
+
 	return len(writes) > 0
 }
 
 // checkPods checks the limits on the pods of runs that have just got new ones.
 func (m *model) checkPods(p plan, hasNewPods map[string]bool) {
-	active, isUsed := map[string]int{}, map[string]map[int]bool{}
+	active := map[string]int{}
+	isUsed := map[string]map[int]bool{}
 	for _, pod := range m.pods {
 		if workload.HasEnded(pod) {
 			continue
 		}
-		run, i := pod.Spec.Run, indexOf(pod)
+
+		run := pod.Spec.Run
+		i := indexOf(pod)
+
 		active[run]++
 		if isUsed[run] == nil {
 			isUsed[run] = map[int]bool{}
 		}
+
 		if hasNewPods[run] && isUsed[run][i] {
 			m.t.Fatalf("two pods of run %s have index %d:\n%s", run, i, p)
 		}
+
 		isUsed[run][i] = true
 	}
+
 	for run := range hasNewPods {
 		if limit := *m.job.Effective.Parallelism; active[run] > limit {
 			m.t.Fatalf("run %s has %d active pods, want at most %d:\n%s", run, active[run], limit, p)
 		}
+
 		if r := p.status.RunOf(run); r == nil || r.Phase != api.RunRunning {
 			m.t.Fatalf("run %s gets pods after it has ended:\n%s", run, p)
 		}
+
 		for other, n := range active {
 			if other != run && n > 0 && m.job.Effective.Concurrency != api.ConcurrencyAllow {
 				m.t.Fatalf("runs %s and %s are active at the same time:\n%s", run, other, p)
@@ -115,23 +134,28 @@ func (m *model) checkHistory(st api.JobStatus) {
 	if st.Schedule != "" && st.Schedule == previous.Schedule && st.Ticked.Before(previous.Ticked) {
 		m.t.Fatalf("ticks are decided up to %s, after %s", st.Ticked, previous.Ticked)
 	}
+
 	exists := map[string]bool{}
 	ended := map[bool]int{} // by whether the run was skipped
 	for _, r := range st.Runs {
 		if exists[r.Name] {
 			m.t.Fatalf("run %s is in the history twice", r.Name)
 		}
+
 		exists[r.Name] = true
 		if phase, hasEnded := m.ended[r.Name]; hasEnded && phase != r.Phase {
 			m.t.Fatalf("run %s is %s after it had ended as %s", r.Name, r.Phase, phase)
 		}
+
 		if !r.Phase.HasEnded() {
 			continue
 		}
+
 		m.ended[r.Name] = r.Phase
 		if r.Active == 0 {
 			ended[r.Phase == api.RunSkipped]++
 		}
+
 		switch {
 		case r.Phase == api.RunSkipped && r.Reason == "":
 			m.t.Fatalf("run %s was skipped without a reason", r.Name)
@@ -139,10 +163,13 @@ func (m *model) checkHistory(st api.JobStatus) {
 			m.t.Fatalf("run %s failed without a cause", r.Name)
 		}
 	}
+
 	if keep := *m.job.Effective.Keep; ended[true] > keep || ended[false] > keep+1 {
 		m.t.Fatalf("the history has %d ended and %d skipped runs, keep is %d", ended[false], ended[true], keep)
 	}
-	maps.DeleteFunc(m.ended, func(name string, _ api.RunPhase) bool { return !exists[name] }) // the name may be used again
+
+	// the name may be used again
+	maps.DeleteFunc(m.ended, func(name string, _ api.RunPhase) bool { return !exists[name] })
 }
 
 // settle applies plans until there is nothing left to do at this moment.
@@ -152,6 +179,7 @@ func (m *model) settle() {
 			return
 		}
 	}
+
 	m.t.Fatalf("plans keep changing the job at the same moment:\n%s", computePlan(m.job, m.state()))
 }
 
@@ -176,35 +204,46 @@ func (m *model) stepPod(i, fault int) {
 			pod.Spec.Node = "w1"
 		}
 	case pod.Meta.IsDeleting():
-		st.Phase, st.EndedAt = api.PhaseFailed, m.now
+		st.Phase = api.PhaseFailed
+		st.EndedAt = m.now
 	case fault == lost:
-		st.Phase, st.EndedAt = api.PhaseLost, m.now
+		st.Phase = api.PhaseLost
+		st.EndedAt = m.now
 	case fault == failed || pod.Spec.Image == "bad":
-		st.Phase, st.Reason, st.EndedAt = api.PhaseFailed, "exited", m.now
+		st.Phase = api.PhaseFailed
+		st.Reason = "exited"
+		st.EndedAt = m.now
 	case fault == fatal:
 		st.Fatal = &api.Cause{Reason: "image_unavailable", Message: "no such image"}
 	case st.Phase != api.PhaseRunning:
 		st.Phase = api.PhaseRunning
 	default:
-		st.Phase, st.EndedAt = api.PhaseSucceeded, m.now
+		st.Phase = api.PhaseSucceeded
+		st.EndedAt = m.now
 	}
 }
 
 func drawSpec(t *rapid.T) (s api.JobSpec) {
 	draw := func(label string, low, high int) *int { n := rapid.IntRange(low, high).Draw(t, label); return &n }
 	s.Image = rapid.SampledFrom([]string{"a", "b", "bad"}).Draw(t, "image")
-	s.Completions, s.Parallelism, s.Retries = draw("completions", 1, 4), draw("parallelism", 1, 3), draw("retries", 0, 3)
+
+	s.Completions, s.Parallelism, s.Retries = draw("completions", 1, 4), draw("parallelism", 1, 3), draw(
+		"retries", 0, 3,
+	)
 	s.Keep = draw("keep", 1, 3)
 	s.Concurrency = rapid.SampledFrom([]string{"allow", "forbid", "replace"}).Draw(t, "concurrency")
 	if rapid.Bool().Draw(t, "has schedule") {
 		s.Schedule = "* * * * *"
 	}
+
 	if rapid.IntRange(0, 3).Draw(t, "has deadline") == 0 {
 		s.Deadline = "2m"
 	}
+
 	if rapid.IntRange(0, 5).Draw(t, "suspend") == 0 {
 		s.Suspend = new(true)
 	}
+
 	return s
 }
 
@@ -212,8 +251,14 @@ func drawSpec(t *rapid.T) (s api.JobSpec) {
 // run must end as its image determines.
 func TestPlansKeepInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := &model{t: t, job: &api.Job{Kind: "Job", Meta: api.Meta{Name: "mend", Namespace: "default", UID: "u"}}, now: plantest.Now, ended: map[string]api.RunPhase{}}
+		m := &model{
+			t:     t,
+			job:   &api.Job{Kind: "Job", Meta: api.Meta{Name: "mend", Namespace: "default", UID: "u"}},
+			now:   plantest.Now,
+			ended: map[string]api.RunPhase{},
+		}
 		m.declare(drawSpec(t))
+
 		for range rapid.IntRange(0, 60).Draw(t, "steps") {
 			switch action := rapid.IntRange(0, 9).Draw(t, "action"); {
 			case action == 0:
@@ -227,21 +272,30 @@ func TestPlansKeepInvariants(t *testing.T) {
 				if rapid.IntRange(0, 3).Draw(t, "has fault") == 0 {
 					fault = rapid.IntRange(unschedulable, fatal).Draw(t, "fault")
 				}
+
 				m.stepPod(rapid.IntRange(0, len(m.pods)-1).Draw(t, "pod"), fault)
 			}
+
 			m.settle()
 		}
+
 		last := m.job.Spec
-		last.Schedule, last.Suspend, last.Deadline, last.Image = "", nil, "", cmp.Or(map[string]string{"bad": "bad"}[last.Image], "c")
+		last.Schedule = ""
+		last.Suspend = nil
+		last.Deadline = ""
+		last.Image = cmp.Or(map[string]string{"bad": "bad"}[last.Image], "c")
 		last.Triggers = map[string]string{"end": "yes"}
 		m.declare(last)
 		m.runToEnd()
 		run := m.job.Status.RunOf(fmt.Sprintf("mend-%d", m.job.Meta.Generation))
+
 		want := api.RunSucceeded
 		if last.Image == "bad" {
 			want = api.RunFailed
 		}
-		if run == nil || run.Phase != want || want == api.RunSucceeded && run.Succeeded != *m.job.Effective.Completions {
+
+		if run == nil || run.Phase != want ||
+			want == api.RunSucceeded && run.Succeeded != *m.job.Effective.Completions {
 			b, _ := json.Marshal(run)
 			t.Fatalf("the last run is %s, want it %s:\n%s", b, want, computePlan(m.job, m.state()))
 		}
@@ -252,12 +306,18 @@ func TestPlansKeepInvariants(t *testing.T) {
 func (m *model) runToEnd() {
 	for n := 0; ; n++ {
 		m.settle()
-		if !slices.ContainsFunc(m.job.Status.Runs, func(r api.Run) bool { return !r.Phase.HasEnded() || r.Active > 0 }) && n > 0 {
+
+		if !slices.ContainsFunc(m.job.Status.Runs, func(r api.Run) bool {
+			return !r.Phase.HasEnded() || r.Active > 0
+		}) &&
+			n > 0 {
 			return
 		}
+
 		if n == 1000 {
 			m.t.Fatalf("runs have not ended after 1000 steps without faults:\n%s", computePlan(m.job, m.state()))
 		}
+
 		m.now = m.now.Add(5 * time.Second)
 		for i := range m.pods {
 			m.stepPod(i, noFault)

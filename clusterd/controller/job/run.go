@@ -53,32 +53,42 @@ func (p *planner) updateRun(run *api.Run) {
 	if run.Phase == api.RunSkipped {
 		return
 	}
+
 	pods := p.podsOf[run.Name]
 	succeeded := map[int]bool{} // indexes
-	run.Active, run.Pods = 0, nil
+
+	run.Active = 0
+	run.Pods = nil
 	for _, pod := range pods[max(0, len(pods)-maxListedPods):] {
 		run.Pods = append(run.Pods, pod.Meta.Name)
 	}
+
 	for _, pod := range pods {
 		if !workload.HasEnded(pod) {
 			run.Active++
 		}
+
 		if hasSucceeded(pod) {
 			succeeded[indexOf(pod)] = true
 		}
 	}
+
 	if run.Phase != api.RunRunning {
 		return
 	}
+
 	for _, pod := range pods {
 		if (hasFailed(pod) || p.wasItsOnlyAttempt(pod)) && !slices.Contains(run.FailedPods, pod.Meta.Name) {
 			p.recordFailure(run, pod)
 		}
 	}
+
 	p.stopOverduePods(pods)
-	run.Succeeded, run.Failed = len(succeeded), len(run.FailedPods)
+	run.Succeeded = len(succeeded)
+	run.Failed = len(run.FailedPods)
 	timeout, recheck := p.findTimeout(run, pods)
 	p.requeue(recheck)
+
 	switch {
 	case run.Succeeded >= api.Deref(p.spec.Completions):
 		p.endRun(run, api.RunSucceeded, "", "", nil)
@@ -111,13 +121,16 @@ func (p *planner) wasItsOnlyAttempt(pod *api.Pod) bool {
 // declared, because that would wait forever.
 func (p *planner) recordFailure(run *api.Run, pod *api.Pod) {
 	run.FailedPods = append(run.FailedPods, pod.Meta.Name)
+
 	run.Cause = explain.PodFailure(pod)
 	run.RetryAt = p.now.Add(min(minRetryDelay<<min(len(run.FailedPods)-1, 10), maxRetryDelay))
 	next := "no retries are left"
 	if n, retries := len(run.FailedPods), api.Deref(p.spec.Retries); n <= retries {
 		next = fmt.Sprintf("retry %d of %d follows", n, retries)
 	}
+
 	p.addWarning("pod_failed", "%s failed, %s: %s", pod.Meta.Name, next, run.Cause.Message)
+
 	if !workload.HasEnded(pod) && !pod.Meta.IsDeleting() {
 		p.stopPod(pod, run.Cause.Reason, "cannot run: "+run.Cause.Reason.Words())
 	}
@@ -131,16 +144,21 @@ func (p *planner) stopOverduePods(pods []*api.Pod) {
 		if !isEvicted || workload.HasEnded(pod) || pod.Meta.IsDeleting() || p.isStopped(pod) {
 			continue
 		}
+
 		if left := e.Deadline.Sub(p.now); left > 0 {
 			p.requeue(left)
 			continue
 		}
+
 		p.stopPod(pod, e.Reason, e.Message+", and the deadline has passed")
+
 		next := "tried again on another node"
 		if api.Deref(p.spec.Retries) == 0 {
 			next = "not replaced, because retries is 0"
 		}
-		p.addWarning("pod_moved", "%s is stopped and %s: %s, and the deadline has passed", pod.Meta.Name, next, e.Message)
+
+		p.addWarning("pod_moved", "%s is stopped and %s: %s, and the deadline has passed",
+			pod.Meta.Name, next, e.Message)
 	}
 }
 
@@ -160,23 +178,32 @@ func (p *planner) findTimeout(run *api.Run, pods []*api.Pod) (c *api.Cause, rech
 	if deadline := p.spec.Deadline.D(); deadline > 0 {
 		recheck = deadline - p.now.Sub(run.StartedAt)
 		if recheck <= 0 {
-			c := &api.Cause{Reason: api.ReasonDeadline, Message: fmt.Sprintf("has not ended within %s: %d of %d pods succeeded", deadline, run.Succeeded, api.Deref(p.spec.Completions))}
+			c := &api.Cause{
+				Reason: api.ReasonDeadline,
+				Message: fmt.Sprintf("has not ended within %s: %d of %d pods succeeded",
+					deadline, run.Succeeded, api.Deref(p.spec.Completions)),
+			}
 			if len(active) > 0 {
-				c.Pod, c.Node = active[0].Meta.Name, active[0].Spec.Node
+				c.Pod = active[0].Meta.Name
+				c.Node = active[0].Spec.Node
 				c.Message += "; " + c.Pod + " " + describeActive(active[0])
 			}
+
 			return c, 0
 		}
 	}
+
 	needsNode := func(pod *api.Pod) bool {
 		return workload.IsUnschedulable(pod) && !pod.Status.Crowded && !pod.Status.AwaitsNode
 	}
 	if len(active) == 0 || len(workload.Filter(active, needsNode)) < len(active) {
 		return nil, recheck // a pod runs, or will run when there is room
 	}
+
 	if left := schedulingTimeout - p.now.Sub(active[0].Meta.CreatedAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
+
 	return &api.Cause{Reason: api.Unschedulable, Message: active[0].Status.Message, Pod: active[0].Meta.Name}, recheck
 }
 
@@ -185,6 +212,7 @@ func describeActive(pod *api.Pod) string {
 	if st := pod.Status; st.Phase == api.PhaseRunning && st.Reason == "" && st.Fatal == nil {
 		return "is still running"
 	}
+
 	return explain.PodMessage(pod)
 }
 
@@ -195,7 +223,13 @@ func (p *planner) failRun(run *api.Run, c *api.Cause) {
 
 // endRun ends a run and stops its pods.
 func (p *planner) endRun(run *api.Run, phase api.RunPhase, reason api.Reason, message string, c *api.Cause) {
-	run.Phase, run.Reason, run.Message, run.Cause, run.EndedAt, run.RetryAt = phase, reason, message, c, p.now, time.Time{}
+	run.Phase = phase
+	run.Reason = reason
+	run.Message = message
+
+	run.Cause = c
+	run.EndedAt = p.now
+	run.RetryAt = time.Time{}
 	for _, pod := range p.podsOf[run.Name] {
 		if !workload.HasEnded(pod) && !pod.Meta.IsDeleting() && !p.isStopped(pod) {
 			p.stopPod(pod, runEnded, "its run has ended: "+string(phase))
@@ -208,40 +242,51 @@ func (p *planner) createPods(run *api.Run) {
 	if run.Phase != api.RunRunning || p.findBlocker(run) != nil {
 		return
 	}
-	if left := run.RetryAt.Sub(p.now); left > 0 && left <= maxRetryDelay { // a longer time means that the clock was set back
+
+	left := run.RetryAt.Sub(p.now)
+	if left > 0 && left <= maxRetryDelay { // a longer time means that the clock was set back
 		p.requeue(left)
 		return
 	}
+
 	if missing := p.state.ResolveContents(p.spec.PodTemplate).Missing; missing != nil {
 		if left := workload.ContentGrace - p.now.Sub(run.StartedAt); left > 0 {
 			p.requeue(min(left, time.Second))
 		} else {
 			p.failRun(run, missing)
 		}
+
 		return
 	}
-	isTaken, isDone := map[string]bool{}, map[int]bool{} // names and indexes
+
+	isTaken := map[string]bool{}
+	isDone := map[int]bool{} // names and indexes
 	for _, pod := range p.podsOf[run.Name] {
 		isTaken[pod.Meta.Name] = true
 		if !workload.HasEnded(pod) || hasSucceeded(pod) {
 			isDone[indexOf(pod)] = true
 		}
 	}
+
 	slots := api.Deref(p.spec.Parallelism) - run.Active
 	for i := 0; i < api.Deref(p.spec.Completions) && slots > 0 && len(p.create) < maxCreated; i++ {
 		if isDone[i] {
 			continue
 		}
+
 		pod := p.newPod(run, i, isTaken)
 		if c := p.state.Refused[api.Pods.Ref(pod.Meta.Namespace, pod.Meta.Name)]; batch.IsPermanent(c) {
 			p.create = slices.DeleteFunc(p.create, func(pod *api.Pod) bool { return pod.Spec.Run == run.Name })
 			p.failRun(run, c)
+
 			return
 		} else if c != nil {
 			p.status.Refused = c
 			p.requeue(batch.RefusalRetry)
+
 			return
 		}
+
 		p.create = append(p.create, pod)
 		slots--
 	}
@@ -252,6 +297,7 @@ func (p *planner) findBlocker(run *api.Run) *api.Run {
 	if p.spec.Concurrency == api.ConcurrencyAllow {
 		return nil
 	}
+
 	for i := range p.status.Runs {
 		other := &p.status.Runs[i]
 		isCreated := func(pod *api.Pod) bool { return pod.Spec.Run == other.Name }
@@ -259,6 +305,7 @@ func (p *planner) findBlocker(run *api.Run) *api.Run {
 			return other
 		}
 	}
+
 	return nil
 }
 
@@ -268,18 +315,29 @@ func (p *planner) newPod(run *api.Run, index int, isTaken map[string]bool) *api.
 	for attempt := 0; name == "" || isTaken[name]; attempt++ {
 		name = fmt.Sprintf("%s-%d-%d", run.Name, index, attempt)
 	}
+
 	t := p.spec.PodTemplate
 	t.Env = maps.Clone(t.Env)
 	if t.Env == nil {
 		t.Env = map[string]string{}
 	}
+
 	if _, isSet := t.Env[api.IndexEnv]; !isSet {
 		t.Env[api.IndexEnv] = strconv.Itoa(index)
 	}
+
 	ref := batch.RefOf(api.Jobs, p.job)
+
 	return &api.Pod{
 		Meta: api.Meta{Name: name, Namespace: ref.Namespace, Labels: p.job.Meta.Labels, Owner: &ref},
-		Spec: api.PodSpec{PodTemplate: t, Job: ref.Name, Run: run.Name, Revision: p.spec.Revision(), Contents: p.state.ResolveContents(t).Contents, Once: true},
+		Spec: api.PodSpec{
+			PodTemplate: t,
+			Job:         ref.Name,
+			Run:         run.Name,
+			Revision:    p.spec.Revision(),
+			Contents:    p.state.ResolveContents(t).Contents,
+			Once:        true,
+		},
 	}
 }
 
@@ -289,9 +347,11 @@ func indexOf(pod *api.Pod) int {
 	if len(parts) < 2 {
 		return -1
 	}
+
 	n, err := strconv.Atoi(parts[len(parts)-2])
 	if err != nil {
 		return -1
 	}
+
 	return n
 }

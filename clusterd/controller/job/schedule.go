@@ -33,11 +33,16 @@ func (p *planner) startRuns() {
 		st.LastIntent = suffix
 		p.startRequestedRun(suffix)
 	}
+
 	if p.spec.Schedule == "" {
-		st.Schedule, st.Ticked, st.Next = "", time.Time{}, time.Time{}
+		st.Schedule = ""
+		st.Ticked = time.Time{}
+		st.Next = time.Time{}
 		p.startRunOfChange()
+
 		return
 	}
+
 	st.Revision = ""
 	p.decideTicks()
 }
@@ -45,9 +50,12 @@ func (p *planner) startRuns() {
 // startRequestedRun starts the run that a user has requested, even if the job is suspended.
 func (p *planner) startRequestedRun(suffix string) {
 	if api.CheckName(suffix) != nil || len(suffix) > maxSuffix {
-		p.addWarning("run_skipped", "the name of a run must end in 1 to %d lower-case letters, digits and hyphens, got %q", maxSuffix, suffix)
+		p.addWarning("run_skipped",
+			"the name of a run must end in 1 to %d lower-case letters, digits and hyphens, got %q", maxSuffix, suffix)
+
 		return
 	}
+
 	if p.decideRun(p.nameRun(suffix), time.Time{}) && p.spec.Schedule == "" {
 		p.status.Revision = p.spec.Revision()
 	}
@@ -56,20 +64,26 @@ func (p *planner) startRequestedRun(suffix string) {
 // startRunOfChange starts a run of a job without a schedule if its template or triggers have changed
 // since the last run. If that run failed or was cancelled, any change of the job starts another one.
 func (p *planner) startRunOfChange() {
-	st, revision := &p.status, p.spec.Revision()
+	st := &p.status
+	revision := p.spec.Revision()
 	isRetry := false
 	if i := slices.IndexFunc(st.Runs, func(r api.Run) bool { return r.Phase != api.RunSkipped }); i >= 0 {
 		last := &st.Runs[i]
-		isRetry = (last.Phase == api.RunFailed || last.Phase == api.RunCancelled) && last.Generation < p.job.Meta.Generation
+		isRetry = (last.Phase == api.RunFailed || last.Phase == api.RunCancelled) &&
+			last.Generation < p.job.Meta.Generation
 	}
+
 	if st.Revision == revision && !isRetry || api.Deref(p.spec.Suspend) {
 		return
 	}
+
 	st.Revision = revision
+
 	name := p.nameRun(fmt.Sprint(p.job.Meta.Generation))
 	for _, run := range p.listRunning() {
 		p.cancelRun(run, api.CancelledSuperseded, fmt.Sprintf("the job changed, and run %s replaces it", name))
 	}
+
 	p.startRun(name, time.Time{})
 }
 
@@ -83,20 +97,26 @@ func (p *planner) decideTicks() {
 			st.Ticked = declaredAt
 		}
 	}
-	ticks, started := p.spec.Ticks(), 0
+
+	ticks := p.spec.Ticks()
+	started := 0
 	next := ticks.Next(st.Ticked)
 	for n := 0; !next.After(p.now); n++ {
 		if n == maxTicks || started == maxStarted {
 			st.Next = next
 			p.requeue(time.Millisecond)
+
 			return
 		}
+
 		if p.decideRun(p.nameRunOfTick(next), next) {
 			started++
 		}
+
 		st.Ticked = next
 		next = ticks.Next(next)
 	}
+
 	st.Next = next
 	p.requeue(min(next.Sub(p.now), clockCheck))
 }
@@ -107,17 +127,21 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 	if p.status.RunOf(name) != nil {
 		return false
 	}
+
 	running := p.listRunning()
 	late := time.Duration(0)
 	if !tick.IsZero() {
 		late = p.now.Sub(tick)
 	}
+
 	switch {
 	case !tick.IsZero() && api.Deref(p.spec.Suspend):
 		p.skipRun(name, tick, api.SkippedSuspend, "the job is suspended")
 		return false
 	case late > p.spec.CatchUp.D():
-		p.skipRun(name, tick, api.SkippedCatchUp, fmt.Sprintf("%s late, and catch_up is %s", late.Round(time.Second), p.spec.CatchUp))
+		p.skipRun(name, tick, api.SkippedCatchUp,
+			fmt.Sprintf("%s late, and catch_up is %s", late.Round(time.Second), p.spec.CatchUp))
+
 		return false
 	case len(running) > 0 && p.spec.Concurrency == api.ConcurrencyReplace:
 		for _, run := range running {
@@ -127,7 +151,9 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 		p.skipRun(name, tick, api.SkippedForbid, fmt.Sprintf("run %s is still running", running[0].Name))
 		return false
 	}
+
 	p.startRun(name, tick)
+
 	return true
 }
 
@@ -137,12 +163,19 @@ func (p *planner) listRunning() (runs []*api.Run) {
 			runs = append(runs, &p.status.Runs[i])
 		}
 	}
+
 	return runs
 }
 
 // startRun adds a run to the status. Pointers to other runs are not valid afterwards.
 func (p *planner) startRun(name string, tick time.Time) {
-	run := api.Run{Name: name, ScheduledFor: tick, Generation: p.job.Meta.Generation, Phase: api.RunRunning, StartedAt: p.now}
+	run := api.Run{
+		Name:         name,
+		ScheduledFor: tick,
+		Generation:   p.job.Meta.Generation,
+		Phase:        api.RunRunning,
+		StartedAt:    p.now,
+	}
 	p.status.Runs = append([]api.Run{run}, p.status.Runs...)
 	p.addEvent("run_started", "run %s starts", name)
 }
@@ -150,15 +183,29 @@ func (p *planner) startRun(name string, tick time.Time) {
 // skipRun reports that a run was not started. Successive ticks that are skipped for the same reason
 // share one entry, which counts them.
 func (p *planner) skipRun(name string, tick time.Time, reason api.Reason, message string) {
-	if runs := p.status.Runs; len(runs) > 0 && runs[0].Phase == api.RunSkipped && runs[0].Reason == reason && !tick.IsZero() && !runs[0].ScheduledFor.IsZero() {
+	runs := p.status.Runs
+	if len(runs) > 0 && runs[0].Phase == api.RunSkipped && runs[0].Reason == reason && !tick.IsZero() &&
+		!runs[0].ScheduledFor.IsZero() {
 		runs[0].Until, runs[0].EndedAt, runs[0].Message = tick, p.now, message
 		runs[0].Ticks++
+
 		return
 	}
-	run := api.Run{Name: name, ScheduledFor: tick, Until: tick, Generation: p.job.Meta.Generation, Phase: api.RunSkipped, Reason: reason, Message: message, EndedAt: p.now}
+
+	run := api.Run{
+		Name:         name,
+		ScheduledFor: tick,
+		Until:        tick,
+		Generation:   p.job.Meta.Generation,
+		Phase:        api.RunSkipped,
+		Reason:       reason,
+		Message:      message,
+		EndedAt:      p.now,
+	}
 	if !tick.IsZero() {
 		run.Ticks = 1
 	}
+
 	p.status.Runs = append([]api.Run{run}, p.status.Runs...)
 	p.addWarning("run_skipped", "run %s is skipped (%s): %s", name, reason, message)
 }
@@ -174,6 +221,7 @@ func (p *planner) cancelRun(run *api.Run, reason api.Reason, message string) {
 func (p *planner) nameRun(suffix string) string {
 	const podSuffix = "-000000000000" // room for -<index>-<attempt>
 	name := api.Label(p.job.Meta.Name, "-"+suffix+podSuffix)
+
 	return name[:len(name)-len(podSuffix)]
 }
 

@@ -48,9 +48,12 @@ func (o object) stage() int {
 	if o.isDerived {
 		return len(deletionOrder) + 1
 	}
-	if i := slices.IndexFunc(deletionOrder, func(kinds []string) bool { return slices.Contains(kinds, o.ref.Kind) }); i >= 0 {
+
+	i := slices.IndexFunc(deletionOrder, func(kinds []string) bool { return slices.Contains(kinds, o.ref.Kind) })
+	if i >= 0 {
 		return i
 	}
+
 	return len(deletionOrder)
 }
 
@@ -67,9 +70,11 @@ func (p plan) String() string {
 	for _, o := range p.remove {
 		fmt.Fprintf(&b, "- %s\n", o.ref)
 	}
+
 	if p.finalizesNamespace {
 		b.WriteString("x the namespace\n")
 	}
+
 	return b.String()
 }
 
@@ -79,27 +84,35 @@ func computePlan(objects []object) (p plan) {
 		p.finalizesNamespace = true
 		return p
 	}
+
 	objects = slices.SortedFunc(slices.Values(objects), func(a, b object) int {
 		if d := a.stage() - b.stage(); d != 0 {
 			return d
 		}
+
 		return strings.Compare(a.ref.String(), b.ref.String())
 	})
 	isKept := func(o object) bool { return o.isProtected && !o.isDeleting }
 	if slices.ContainsFunc(objects, isKept) {
-		p.status.Blockers = listBlockers(slices.DeleteFunc(slices.Clone(objects), func(o object) bool { return !isKept(o) }))
+		p.status.Blockers = listBlockers(slices.DeleteFunc(slices.Clone(objects), func(o object) bool {
+			return !isKept(o)
+		}))
 		p.status.Reason = api.ReasonDeletionProtected
 		p.status.Message = fmt.Sprintf("to be deleted: waits until deletion_protection is false on %s; nothing in the namespace is deleted before. To keep the namespace, run clusterd undelete namespace",
 			strings.Join(p.status.Blockers, ", "))
+
 		return p
 	}
+
 	for _, o := range objects {
 		if o.stage() == objects[0].stage() && !o.isDerived && !o.isDeleting && !o.isLost {
 			p.remove = append(p.remove, o)
 		}
 	}
+
 	p.status.Blockers = listBlockers(objects)
 	p.status.Reason, p.status.Message = describeRemaining(objects)
+
 	return p
 }
 
@@ -107,6 +120,7 @@ func listBlockers(objects []object) (refs []string) {
 	for _, o := range objects[:min(len(objects), maxBlockers)] {
 		refs = append(refs, o.ref.String())
 	}
+
 	return refs
 }
 
@@ -114,12 +128,19 @@ func listBlockers(objects []object) (refs []string) {
 func describeRemaining(objects []object) (reason api.Reason, message string) {
 	if i := slices.IndexFunc(objects, func(o object) bool { return o.isLost }); i >= 0 {
 		ref := objects[i].ref
-		return api.ReasonVolumeLost, fmt.Sprintf("being deleted: waits for %s, whose node is dead; if the node never comes back, run clusterd delete volume %s -n %s --force", ref, ref.Name, ref.Namespace)
+
+		return api.ReasonVolumeLost, fmt.Sprintf(
+			"being deleted: waits for %s, whose node is dead; if the node never comes back, run clusterd delete volume %s -n %s --force",
+			ref, ref.Name, ref.Namespace,
+		)
 	}
+
 	if len(objects) == 1 {
 		return api.ReasonDeleting, fmt.Sprintf("being deleted: waits for %s", objects[0].ref)
 	}
-	return api.ReasonDeleting, fmt.Sprintf("being deleted: waits for %s and %d other objects", objects[0].ref, len(objects)-1)
+
+	return api.ReasonDeleting, fmt.Sprintf("being deleted: waits for %s and %d other objects",
+		objects[0].ref, len(objects)-1)
 }
 
 type controller struct {
@@ -133,14 +154,22 @@ type controller struct {
 
 // NewLoop returns the controller of namespaces.
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	l := &controller{client: c, namespaces: client.Of(c, api.Namespaces), caches: caches, log: log.Named("namespace"), reportedAt: map[string]time.Time{}}
+	l := &controller{
+		client:     c,
+		namespaces: client.Of(c, api.Namespaces),
+		caches:     caches,
+		log:        log.Named("namespace"),
+		reportedAt: map[string]time.Time{},
+	}
 	always := func(namespace string) []api.Ref { return []api.Ref{api.Namespaces.Ref("", namespace)} }
 	ifDeleting := func(namespace string) []api.Ref {
 		if ns := caches.Namespaces.Get("", namespace); ns == nil || !ns.Meta.IsDeleting() {
 			return nil
 		}
+
 		return always(namespace)
 	}
+
 	return reconcile.Loop{
 		Name: "namespace",
 		Watch: []reconcile.Source{
@@ -152,6 +181,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 				if l.isChargedByPods(o) {
 					return always(o.Meta.Namespace)
 				}
+
 				return ifDeleting(o.Meta.Namespace)
 			}),
 			caches.Endpoints.Refs(func(o *api.Endpoints) []api.Ref { return ifDeleting(o.Meta.Namespace) }),
@@ -166,33 +196,41 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 		delete(c.reportedAt, ref.Name)
 		return 0, nil
 	}
+
 	if !ns.Meta.IsDeleting() {
 		return c.reportUsage(ctx, ns)
 	}
+
 	objects, err := c.listObjects(ctx, ref.Name)
 	if err != nil {
 		return 0, err
 	}
+
 	p := computePlan(objects)
 	p.status.Used = ns.Status.Used
 	if c.log.IsDebug() {
 		c.log.Debug("plan", "ref", ref, "plan", p.String())
 	}
+
 	if p.finalizesNamespace {
 		return 0, c.finalize(ctx, ns)
 	}
+
 	var writes []batch.Write
 	for _, o := range p.remove {
 		writes = append(writes, batch.Delete(o.ref, o.uid))
 	}
+
 	if !reflect.DeepEqual(p.status, ns.Status) {
 		o := *ns
 		o.Status = p.status
 		writes = append(writes, batch.PutStatus(api.Namespaces, &o))
 	}
+
 	// Nothing is deleted after somebody has cancelled the deletion of the namespace. The status comes last,
 	// because it changes the revision.
 	unchanged := []api.BatchPrecondition{{Ref: ref, Revision: ns.Meta.Revision}}
+
 	return recheckInterval, batch.Apply(ctx, c.client, unchanged, writes, nil)
 }
 
@@ -202,9 +240,11 @@ func (c *controller) finalize(ctx context.Context, ns *api.Namespace) error {
 	if batch.IsGone(err) {
 		return nil
 	}
+
 	if err == nil {
 		c.log.Info("namespace removed", "ref", api.Namespaces.Ref("", ns.Meta.Name))
 	}
+
 	return err
 }
 
@@ -216,6 +256,7 @@ func (c *controller) listObjects(ctx context.Context, namespace string) (objects
 		if kind.Scope != api.Namespaced || kind.Name == api.EventRings.Name {
 			continue
 		}
+
 		var list struct {
 			Items []struct {
 				Meta      api.Meta
@@ -228,13 +269,19 @@ func (c *controller) listObjects(ctx context.Context, namespace string) (objects
 		if err := c.client.Call(ctx, http.MethodGet, client.Path(kind, namespace, ""), nil, nil, &list); err != nil {
 			return nil, fmt.Errorf("list %s in namespace %s: %w", kind.Plural, namespace, err)
 		}
+
 		for _, o := range list.Items {
 			objects = append(objects, object{
-				ref: api.Ref{Kind: kind.Name, Namespace: namespace, Name: o.Meta.Name}, uid: o.Meta.UID,
-				isDerived: kind.Derived, isDeleting: o.Meta.IsDeleting(), isProtected: o.Effective.DeletionProtection && !o.Meta.IsUnprotected(time.Now()),
-				isLost: kind.Name == api.Volumes.Name && o.Status.Phase == string(api.VolumeLost) && c.caches.Nodes.Get("", o.Status.Node) != nil,
+				ref:         api.Ref{Kind: kind.Name, Namespace: namespace, Name: o.Meta.Name},
+				uid:         o.Meta.UID,
+				isDerived:   kind.Derived,
+				isDeleting:  o.Meta.IsDeleting(),
+				isProtected: o.Effective.DeletionProtection && !o.Meta.IsUnprotected(time.Now()),
+				isLost: kind.Name == api.Volumes.Name && o.Status.Phase == string(api.VolumeLost) &&
+					c.caches.Nodes.Get("", o.Status.Node) != nil,
 			})
 		}
 	}
+
 	return objects, nil
 }

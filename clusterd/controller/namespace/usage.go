@@ -16,19 +16,24 @@ const usageInterval = time.Second
 // reportUsage writes what a namespace uses into its status. It also removes the message of a deletion that
 // was cancelled.
 func (c *controller) reportUsage(ctx context.Context, ns *api.Namespace) (requeueAfter time.Duration, err error) {
-	used, wasCancelled := c.sumCharges(ns.Meta.Name).Used(), ns.Status.CurrentReason() != ""
+	used := c.sumCharges(ns.Meta.Name).Used()
+	wasCancelled := ns.Status.CurrentReason() != ""
 	if used == ns.Status.Used && !wasCancelled {
 		return 0, nil
 	}
-	if wait := usageInterval - time.Since(c.reportedAt[ns.Meta.Name]); wait > 0 && wait <= usageInterval && !wasCancelled {
+
+	wait := usageInterval - time.Since(c.reportedAt[ns.Meta.Name])
+	if wait > 0 && wait <= usageInterval && !wasCancelled {
 		return wait, nil
 	}
+
 	c.reportedAt[ns.Meta.Name] = time.Now()
 	o := *ns
 	o.Status = api.NamespaceStatus{Used: used}
 	if _, err := c.namespaces.PutStatus(ctx, &o); err != nil && !batch.IsGone(err) {
 		return 0, fmt.Errorf("write the usage of %s: %w", ns.Ref(), err)
 	}
+
 	return 0, nil
 }
 
@@ -40,17 +45,20 @@ func (c *controller) sumCharges(namespace string) (sum api.Charge) {
 			sum = sum.Plus(chargeOf(app.Effective.Charge(), app.Effective.Elastic(), pods))
 		}
 	}
+
 	for _, job := range c.caches.Jobs.List() {
 		if job.Meta.Namespace == namespace {
 			pods := func() []*api.Pod { return c.caches.Pods.By("job", namespace, job.Meta.Name) }
 			sum = sum.Plus(chargeOf(job.Effective.Charge(), job.Effective.Elastic(), pods))
 		}
 	}
+
 	for _, v := range c.caches.Volumes.List() {
 		if v.Meta.Namespace == namespace {
 			sum = sum.Plus(v.Effective.Charge())
 		}
 	}
+
 	return sum
 }
 
@@ -60,12 +68,14 @@ func chargeOf(declared api.Charge, isElastic bool, pods func() []*api.Pod) api.C
 	if !isElastic {
 		return declared
 	}
+
 	var requested api.Charge
 	for _, pod := range pods() {
 		if !pod.Status.Phase.HasEnded() {
 			requested = requested.Plus(pod.Spec.Charge())
 		}
 	}
+
 	return declared.Max(requested)
 }
 
@@ -74,6 +84,8 @@ func (c *controller) isChargedByPods(pod *api.Pod) bool {
 	if app := c.caches.Apps.Get(pod.Meta.Namespace, pod.Spec.App); app != nil {
 		return app.Effective.Elastic()
 	}
+
 	job := c.caches.Jobs.Get(pod.Meta.Namespace, pod.Spec.Job)
+
 	return job != nil && job.Effective.Elastic()
 }

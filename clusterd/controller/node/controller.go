@@ -56,8 +56,17 @@ const probeRenewal = health.ProbeExpiry / 3
 
 // NewLoop returns the controller that decides how healthy nodes are.
 func NewLoop(cfg Config) reconcile.Loop {
-	c := &controller{client: cfg.Client, nodes: client.Of(cfg.Client, api.Nodes), caches: cfg.Caches, signals: cfg.Signals, leases: cfg.Leases,
-		log: cfg.Log.Named("node"), startedAt: time.Now(), connections: map[string]health.Signals{}}
+	c := &controller{
+		client:      cfg.Client,
+		nodes:       client.Of(cfg.Client, api.Nodes),
+		caches:      cfg.Caches,
+		signals:     cfg.Signals,
+		leases:      cfg.Leases,
+		log:         cfg.Log.Named("node"),
+		startedAt:   time.Now(),
+		connections: map[string]health.Signals{},
+	}
+
 	return reconcile.Loop{
 		Name: "node",
 		Watch: []reconcile.Source{
@@ -66,9 +75,11 @@ func NewLoop(cfg Config) reconcile.Loop {
 				if p.Spec.Node == "" || p.Status.Phase.HasEnded() {
 					return nil
 				}
+
 				if n := c.caches.Nodes.Get("", p.Spec.Node); n != nil && !n.Status.Health.Gone() {
 					return nil
 				}
+
 				return []api.Ref{allNodes}
 			}),
 			reconcile.Signal(c.signals.Changes(), allNodes),
@@ -78,36 +89,51 @@ func NewLoop(cfg Config) reconcile.Loop {
 }
 
 func (c *controller) reconcile(ctx context.Context, _ api.Ref) (requeueAfter time.Duration, err error) {
-	if err := cmp.Or(c.caches.Nodes.WaitForRevision(ctx, c.wroteNodes), c.caches.Pods.WaitForRevision(ctx, c.wrotePods)); err != nil {
+	if err := cmp.Or(c.caches.Nodes.WaitForRevision(ctx, c.wroteNodes),
+		c.caches.Pods.WaitForRevision(ctx, c.wrotePods)); err != nil {
 		return 0, err
 	}
+
 	nodes := c.caches.Nodes.List()
+
 	orphans, err := c.findOrphans(ctx)
 	if err != nil {
 		return 0, err
 	}
+
 	now := time.Now()
+
 	p := ComputePlan(State{
-		Nodes: nodes, PodsOf: func(node string) []*api.Pod { return c.caches.Pods.By("node", "", node) }, Orphans: orphans,
-		Signals: c.collectSignals(nodes, now), Leases: c.withholdLeases(nodes, orphans), StartedAt: c.startedAt, Now: now,
+		Nodes:     nodes,
+		PodsOf:    func(node string) []*api.Pod { return c.caches.Pods.By("node", "", node) },
+		Orphans:   orphans,
+		Signals:   c.collectSignals(nodes, now),
+		Leases:    c.withholdLeases(nodes, orphans),
+		StartedAt: c.startedAt,
+		Now:       now,
 	})
 	if c.isProbing {
 		p.requeue(probeRenewal)
 	}
+
 	if p.IsEmpty() {
 		return p.requeueAfter, nil
 	}
+
 	if c.log.IsDebug() {
 		c.log.Debug("plan", "plan", p.String())
 	}
+
 	for _, v := range p.Verdicts {
 		if err := c.writeVerdict(ctx, v); err != nil {
 			return 0, err
 		}
 	}
+
 	if err := c.writePods(ctx, p, now); err != nil {
 		return 0, err
 	}
+
 	return p.requeueAfter, nil
 }
 
@@ -117,32 +143,41 @@ func (c *controller) findOrphans(ctx context.Context) (orphans []*api.Pod, err e
 		if name == "" || c.caches.Nodes.Get("", name) != nil {
 			continue
 		}
+
 		if err := batch.CheckAbsent(ctx, c.nodes, "", name); err != nil {
 			return nil, err
 		}
+
 		orphans = append(orphans, c.caches.Pods.By("node", "", name)...)
 	}
+
 	return orphans, nil
 }
 
 // collectSignals returns the signals of all nodes. It remembers when agents disconnected, because the
 // source only lists current connections.
 func (c *controller) collectSignals(nodes []*api.Node, now time.Time) map[string]health.Signals {
-	gossip, connections := c.signals.Gossip(), c.signals.Connections()
+	gossip := c.signals.Gossip()
+
+	connections := c.signals.Connections()
 	signals := make(map[string]health.Signals, len(nodes))
 	silent := map[string]string{} // gossip addresses
 	for _, n := range nodes {
 		name := n.Meta.Name
+
 		s, isKnown := c.connections[name]
 		since, isConnected := connections[name]
 		switch {
 		case isConnected:
-			s.Connected, s.Since = true, since
+			s.Connected = true
+			s.Since = since
 		case !isKnown:
 			s.Since = c.startedAt
 		case s.Connected:
-			s.Connected, s.Since = false, now
+			s.Connected = false
+			s.Since = now
 		}
+
 		c.connections[name] = s
 		s.Gossip = gossip[name]
 		signals[name] = s
@@ -150,13 +185,19 @@ func (c *controller) collectSignals(nodes []*api.Node, now time.Time) map[string
 			silent[name] = n.Status.Gossip
 		}
 	}
-	maps.DeleteFunc(c.connections, func(name string, _ health.Signals) bool { _, exists := signals[name]; return !exists })
+
+	maps.DeleteFunc(c.connections, func(name string, _ health.Signals) bool {
+		_, exists := signals[name]
+		return !exists
+	})
+
 	c.isProbing = len(silent) > 0
 	for name, machine := range c.signals.Machines(silent) {
 		s := signals[name]
 		s.Machine = machine
 		signals[name] = s
 	}
+
 	return signals
 }
 
@@ -164,23 +205,40 @@ func (c *controller) collectSignals(nodes []*api.Node, now time.Time) map[string
 func (c *controller) writeVerdict(ctx context.Context, v Verdict) error {
 	n := *v.Node
 	n.Status.Health = v.Health
+
 	written, err := c.nodes.PutPart(ctx, &n, "health")
 	if batch.IsGone(err) {
 		return nil
 	}
+
 	if err != nil {
 		return fmt.Errorf("write the health of %s: %w", n.Ref(), err)
 	}
+
 	c.wroteNodes = max(c.wroteNodes, written.Meta.Revision)
+
 	previous := v.Node.Status.Health
 	if v.Health.Verdict == previous.Verdict && v.Health.Reason == previous.Reason {
 		return nil
 	}
-	c.log.Info("node health changed", "ref", n.Ref(), "health", v.Health.Verdict, "reason", string(v.Health.Reason), "previous", previous.Verdict, "message", v.Health.Message)
-	e := api.Event{Reason: cmp.Or(v.Health.Reason, api.Reason(v.Health.Verdict)), By: "node",
+
+	c.log.Info("node health changed",
+		"ref", n.Ref(),
+		"health", v.Health.Verdict,
+		"reason", string(v.Health.Reason),
+		"previous", previous.Verdict,
+		"message", v.Health.Message)
+	e := api.Event{
+		Reason:  cmp.Or(v.Health.Reason, api.Reason(v.Health.Verdict)),
+		By:      "node",
 		Message: strings.TrimSuffix(fmt.Sprintf("verdict: %s: %s", v.Health.Verdict, v.Health.Message), ": "),
-		Warning: slices.Contains([]api.Verdict{api.VerdictDead, api.VerdictAgentDown, api.VerdictPartitioned, api.VerdictNotReady}, v.Health.Verdict)}
+		Warning: slices.Contains(
+			[]api.Verdict{api.VerdictDead, api.VerdictAgentDown, api.VerdictPartitioned, api.VerdictNotReady},
+			v.Health.Verdict,
+		),
+	}
 	_ = c.client.RecordEvent(ctx, n.Ref(), e)
+
 	return nil
 }
 
@@ -190,23 +248,40 @@ func (c *controller) writePods(ctx context.Context, p Plan, now time.Time) error
 	var writes []batch.Write
 	for _, l := range p.Waiting {
 		pod := *l.Pod
-		pod.Status.Ready, pod.Status.Reason, pod.Status.Message = false, l.Reason, l.Message
+		pod.Status.Ready = false
+		pod.Status.Reason = l.Reason
+		pod.Status.Message = l.Message
 		writes = append(writes, batch.PutStatus(api.Pods, &pod))
-		c.log.Info("pod may still run on a node that is gone", "ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
+		c.log.Info("pod may still run on a node that is gone",
+			"ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
 	}
+
 	for _, l := range p.Lost {
 		pod := *l.Pod
-		pod.Status.Phase, pod.Status.Ready = api.PhaseLost, false
-		pod.Status.Reason, pod.Status.Message, pod.Status.EndedAt = l.Reason, l.Message, now
+		pod.Status.Phase = api.PhaseLost
+		pod.Status.Ready = false
+		pod.Status.Reason = l.Reason
+		pod.Status.Message = l.Message
+		pod.Status.EndedAt = now
 		writes = append(writes, batch.PutStatus(api.Pods, &pod))
 		c.log.Info("pod is lost", "ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
 	}
-	err := batch.Apply(ctx, c.client, nil, writes, func(_ api.Ref, revision int64) { c.wrotePods = max(c.wrotePods, revision) })
+
+	err := batch.Apply(ctx, c.client, nil, writes, func(_ api.Ref, revision int64) {
+		c.wrotePods = max(c.wrotePods, revision)
+	})
 	if err != nil {
 		return fmt.Errorf("write the status of lost pods: %w", err)
 	}
+
 	for _, l := range p.Lost {
-		_ = c.client.RecordEvent(ctx, l.Pod.Ref(), api.Event{Warning: true, Reason: "lost", Message: l.Message, By: "node"})
+		_ = c.client.RecordEvent(ctx, l.Pod.Ref(), api.Event{
+			Warning: true,
+			Reason:  "lost",
+			Message: l.Message,
+			By:      "node",
+		})
 	}
+
 	return nil
 }

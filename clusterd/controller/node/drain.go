@@ -41,55 +41,77 @@ func (p drainPlan) String() string {
 	for _, s := range p.stop {
 		fmt.Fprintln(&b, s)
 	}
+
 	if st := p.status; st == nil {
 		b.WriteString("= no drain\n")
 	} else {
 		fmt.Fprintf(&b, "= %s left=%d\n", st.Phase, st.Left)
 	}
+
 	if p.requeueAfter > 0 {
 		fmt.Fprintf(&b, "requeue after %s\n", p.requeueAfter)
 	}
+
 	return b.String()
 }
 
 // computeDrainPlan returns the next step for a node. pods are those on the node, and podsOfApp returns
 // all pods of the app to which a pod belongs. The status stores when the drain started, so that another
 // leader can continue it.
-func computeDrainPlan(n *api.Node, pods []*api.Pod, podsOfApp func(pod *api.Pod) []*api.Pod, now time.Time) (p drainPlan) {
+func computeDrainPlan(
+	n *api.Node, pods []*api.Pod, podsOfApp func(pod *api.Pod) []*api.Pod, now time.Time,
+) (p drainPlan) {
 	drain := n.Effective.Drain
 	if drain == nil {
 		return p
 	}
+
 	st := api.DrainStatus{StartedAt: now}
 	if previous := n.Status.Drain; previous != nil {
-		st.StartedAt, st.EndedAt = previous.StartedAt, previous.EndedAt
+		st.StartedAt = previous.StartedAt
+		st.EndedAt = previous.EndedAt
 	}
+
 	p.status = &st
 	remaining := workload.Filter(pods, func(pod *api.Pod) bool { return !pod.Status.Phase.HasEnded() })
 	slices.SortFunc(remaining, func(a, b *api.Pod) int { return strings.Compare(a.Ref().String(), b.Ref().String()) })
+
 	st.Left = len(remaining)
 	if len(remaining) == 0 {
 		st.Phase = api.DrainDone
 		if st.EndedAt.IsZero() {
 			st.EndedAt = now
 		}
+
 		return p
 	}
-	st.Phase, st.EndedAt = api.DrainRunning, time.Time{}
+
+	st.Phase = api.DrainRunning
+
+	st.EndedAt = time.Time{}
 	st.StopsAt = st.StartedAt.Add(drain.Deadline.D())
 	left := st.StopsAt.Sub(now)
 	if left <= 0 {
 		st.Phase = api.DrainDeadline
 	}
+
 	for _, pod := range remaining {
 		if left <= 0 && pod.Spec.App == "" && !pod.Meta.IsDeleting() {
-			p.stop = append(p.stop, workload.Stop{Pod: pod, Reason: workload.NodeDrained, Message: fmt.Sprintf("node %s is drained, and the deadline has passed", n.Meta.Name)})
+			p.stop = append(p.stop, workload.Stop{
+				Pod:     pod,
+				Reason:  workload.NodeDrained,
+				Message: fmt.Sprintf("node %s is drained, and the deadline has passed", n.Meta.Name),
+			})
 		}
+
 		if len(st.Waits) < maxDrainWaits {
-			st.Waits = append(st.Waits, fmt.Sprintf("%s/%s %s", pod.Meta.Namespace, pod.Meta.Name, describeWait(n, pod, podsOfApp)))
+			st.Waits = append(st.Waits,
+				fmt.Sprintf("%s/%s %s", pod.Meta.Namespace, pod.Meta.Name, describeWait(n, pod, podsOfApp)))
 		}
 	}
+
 	p.requeueAfter = workload.Earlier(drainInterval, left)
+
 	return p
 }
 
@@ -103,13 +125,17 @@ func describeWait(n *api.Node, pod *api.Pod, podsOfApp func(*api.Pod) []*api.Pod
 	case pod.Spec.App == "":
 		return "runs until it ends or the deadline passes: it belongs to no app"
 	}
+
 	replacements := workload.Filter(podsOfApp(pod), func(other *api.Pod) bool {
-		return !other.Status.Ready && !other.Meta.IsDeleting() && !other.Status.Phase.HasEnded() && other.Spec.Node != n.Meta.Name
+		return !other.Status.Ready && !other.Meta.IsDeleting() && !other.Status.Phase.HasEnded() &&
+			other.Spec.Node != n.Meta.Name
 	})
 	if len(replacements) == 0 {
 		return "waits until other pods of its app have been replaced"
 	}
+
 	next := slices.MinFunc(replacements, workload.CompareAge)
+
 	return fmt.Sprintf("waits for its replacement %s: %s", next.Meta.Name, explain.PodMessage(next))
 }
 
@@ -125,6 +151,7 @@ type drainController struct {
 // NewDrainLoop returns the controller that reports the progress of drains.
 func NewDrainLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
 	l := &drainController{client: c, nodes: client.Of(c, api.Nodes), caches: caches, log: log.Named("drain")}
+
 	return reconcile.Loop{
 		Name: "drain",
 		Watch: []reconcile.Source{
@@ -132,12 +159,14 @@ func NewDrainLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) 
 				if n.Effective.Drain == nil && n.Status.Drain == nil {
 					return nil
 				}
+
 				return []api.Ref{n.Ref()}
 			}),
 			caches.Pods.Refs(func(pod *api.Pod) []api.Ref {
 				if n := caches.Nodes.Get("", pod.Spec.Node); n == nil || n.Effective.Drain == nil {
 					return nil
 				}
+
 				return []api.Ref{api.Nodes.Ref("", pod.Spec.Node)}
 			}),
 		},
@@ -149,28 +178,35 @@ func (c *drainController) reconcile(ctx context.Context, ref api.Ref) (requeueAf
 	if err := c.caches.Nodes.WaitForRevision(ctx, c.wroteNode.Of(ref)); err != nil {
 		return 0, err
 	}
+
 	n := c.caches.Nodes.Get("", ref.Name)
 	if n == nil {
 		c.wroteNode.Forget(ref)
 		return 0, nil
 	}
+
 	podsOfApp := func(pod *api.Pod) []*api.Pod { return c.caches.Pods.By("app", pod.Meta.Namespace, pod.Spec.App) }
+
 	p := computeDrainPlan(n, c.caches.Pods.By("node", "", ref.Name), podsOfApp, api.Now())
 	isUnchanged := reflect.DeepEqual(p.status, n.Status.Drain)
 	if isUnchanged && len(p.stop) == 0 {
 		return p.requeueAfter, nil
 	}
+
 	if c.log.IsDebug() {
 		c.log.Debug("plan", "ref", ref, "plan", p.String())
 	}
+
 	if err := c.stopPods(ctx, n, p.stop); err != nil {
 		return 0, err
 	}
+
 	if !isUnchanged {
 		if err := c.writeProgress(ctx, n, p.status); err != nil {
 			return 0, err
 		}
 	}
+
 	return p.requeueAfter, nil
 }
 
@@ -178,9 +214,16 @@ func (c *drainController) stopPods(ctx context.Context, n *api.Node, stops []wor
 	if err := batch.Apply(ctx, c.client, nil, workload.DeletePods(nil, stops), nil); err != nil {
 		return fmt.Errorf("stop the remaining pods of %s: %w", n.Ref(), err)
 	}
+
 	for _, s := range stops {
-		_ = c.client.RecordEvent(ctx, s.Pod.Ref(), api.Event{Warning: true, Reason: "drained", Message: s.Pod.Meta.Name + " is stopped: " + s.Message, By: "node"})
+		_ = c.client.RecordEvent(ctx, s.Pod.Ref(), api.Event{
+			Warning: true,
+			Reason:  "drained",
+			Message: s.Pod.Meta.Name + " is stopped: " + s.Message,
+			By:      "node",
+		})
 	}
+
 	return nil
 }
 
@@ -189,23 +232,37 @@ func (c *drainController) stopPods(ctx context.Context, n *api.Node, stops []wor
 func (c *drainController) writeProgress(ctx context.Context, n *api.Node, status *api.DrainStatus) error {
 	next := *n
 	next.Status.Drain = status
+
 	written, err := c.nodes.PutPart(ctx, &next, "drain")
 	if batch.IsGone(err) {
 		return nil
 	}
+
 	if err != nil {
 		return fmt.Errorf("write the progress of the drain of %s: %w", n.Ref(), err)
 	}
+
 	c.wroteNode.Note(n.Ref(), written.Meta.Revision)
-	previous, current := api.Deref(n.Status.Drain), api.Deref(status)
+
+	previous := api.Deref(n.Status.Drain)
+	current := api.Deref(status)
 	if previous.Phase == current.Phase {
 		return nil
 	}
-	e := api.Event{Reason: api.Reason("drain_" + current.Phase), Message: current.Summary(), By: "node", Warning: current.Phase == api.DrainDeadline}
-	if status == nil {
-		e.Reason, e.Message = "undrained", "the node takes pods again"
+
+	e := api.Event{
+		Reason:  api.Reason("drain_" + current.Phase),
+		Message: current.Summary(),
+		By:      "node",
+		Warning: current.Phase == api.DrainDeadline,
 	}
+	if status == nil {
+		e.Reason = "undrained"
+		e.Message = "the node takes pods again"
+	}
+
 	c.log.Info("drain progress changed", "ref", n.Ref(), "message", e.Message)
 	_ = c.client.RecordEvent(ctx, n.Ref(), e)
+
 	return nil
 }

@@ -19,11 +19,17 @@ type givenPod struct {
 
 func (g givenPod) build() *api.Pod {
 	pod := &api.Pod{Meta: api.Meta{Namespace: "shop", Name: g.Name, UID: g.Name}}
-	pod.Spec.App, pod.Spec.Job, pod.Spec.Node = g.App, g.Job, g.Node
-	pod.Status.Phase, pod.Status.Ready, pod.Status.Message = g.Phase, g.Ready, g.Message
+	pod.Spec.App = g.App
+	pod.Spec.Job = g.Job
+	pod.Spec.Node = g.Node
+
+	pod.Status.Phase = g.Phase
+	pod.Status.Ready = g.Ready
+	pod.Status.Message = g.Message
 	if g.Deleting {
 		pod.Meta.DeletedAt = &plantest.Now
 	}
+
 	return pod
 }
 
@@ -41,15 +47,18 @@ func TestDrainPlanGolden(t *testing.T) {
 		if g.Deadline != "" {
 			n.Effective.Drain = &api.Drain{Deadline: g.Deadline}
 		}
+
 		n.Status.Drain = &api.DrainStatus{Phase: api.DrainRunning, StartedAt: plantest.Now.Add(-g.Started.D())}
 		var pods []*api.Pod
 		for _, p := range g.Pods {
 			pods = append(pods, p.build())
 		}
+
 		onNode := selectPods(pods, func(pod *api.Pod) bool { return pod.Spec.Node == "w1" })
 		podsOfApp := func(pod *api.Pod) []*api.Pod {
 			return selectPods(pods, func(other *api.Pod) bool { return other.Spec.App == pod.Spec.App })
 		}
+
 		return computeDrainPlan(n, onNode, podsOfApp, plantest.Now)
 	})
 }
@@ -67,11 +76,23 @@ func TestDescribeWait(t *testing.T) {
 		{"stopping", givenPod{Name: "web-1", App: "web", Deleting: true}, []*api.Pod{replacement}, "is stopping"},
 		{"job", givenPod{Name: "task", Job: "nightly"}, nil, "job nightly"},
 		{"without an app", givenPod{Name: "single"}, nil, "no app"},
-		{"replacement starts", givenPod{Name: "web-1", App: "web", Ready: true}, []*api.Pod{ready, replacement}, "web-2: pulling nginx:1"},
-		{"others are replaced first", givenPod{Name: "web-1", App: "web", Ready: true}, []*api.Pod{ready}, "other pods of its app"},
+		{
+			"replacement starts",
+			givenPod{Name: "web-1", App: "web", Ready: true},
+			[]*api.Pod{ready, replacement},
+			"web-2: pulling nginx:1",
+		},
+		{
+			"others are replaced first",
+			givenPod{Name: "web-1", App: "web", Ready: true},
+			[]*api.Pod{ready},
+			"other pods of its app",
+		},
 	} {
 		n := &api.Node{Meta: api.Meta{Name: "w1"}}
-		if got := describeWait(n, test.pod.build(), func(*api.Pod) []*api.Pod { return test.podsOfApp }); !strings.Contains(got, test.want) {
+
+		got := describeWait(n, test.pod.build(), func(*api.Pod) []*api.Pod { return test.podsOfApp })
+		if !strings.Contains(got, test.want) {
 			t.Errorf("%s: got %q, want it to contain %q", test.name, got, test.want)
 		}
 	}

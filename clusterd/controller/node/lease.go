@@ -29,11 +29,13 @@ func podGrace(h api.NodeHealth, now time.Time) (left time.Duration, isGone bool)
 	switch {
 	case !h.Gone() || h.Reason == api.AgentsSilent:
 		return 0, false
-	case h.Verdict == api.VerdictAgentDown && h.Reason == "": // earlier versions stored no reason, so it may have been AgentsSilent
+		// earlier versions stored no reason, so it may have been AgentsSilent
+	case h.Verdict == api.VerdictAgentDown && h.Reason == "":
 		return 0, false
 	case h.Verdict == api.VerdictDead:
 		return 0, true
 	}
+
 	return max(0, agentDownGrace-now.Sub(h.Since)), true
 }
 
@@ -56,6 +58,7 @@ func confirmStopped(pod *api.Pod, node *api.Node, left time.Duration, isWithheld
 	if node != nil {
 		state = describeGone(node.Status.Health.Verdict)
 	}
+
 	switch {
 	case node != nil && node.Status.ConfirmedOff():
 		return "an operator confirmed that the machine is off", true
@@ -67,6 +70,7 @@ func confirmStopped(pod *api.Pod, node *api.Node, left time.Duration, isWithheld
 		return fmt.Sprintf("node %s %s, and may still run the pod (on_isolation = keep): when the machine is off, run clusterd node confirm-off %s",
 			pod.Spec.Node, state, pod.Spec.Node), false
 	}
+
 	return "", true // the pod may run twice, or the user who deleted the node is responsible
 }
 
@@ -77,6 +81,7 @@ func describeGone(v api.Verdict) string {
 	case api.VerdictLeft:
 		return "has left the cluster"
 	}
+
 	return "is " + string(v)
 }
 
@@ -85,16 +90,19 @@ func describeGone(v api.Verdict) string {
 func (c *controller) withholdLeases(nodes []*api.Node, orphans []*api.Pod) map[string]time.Duration {
 	left := map[string]time.Duration{}
 	for _, n := range nodes {
-		if MayBeIsolated(n.Status.Health) && slices.ContainsFunc(c.caches.Pods.By("node", "", n.Meta.Name), DependsOnLease) {
+		if MayBeIsolated(n.Status.Health) &&
+			slices.ContainsFunc(c.caches.Pods.By("node", "", n.Meta.Name), DependsOnLease) {
 			left[n.Meta.Name] = c.leases.DenyLeases(n.Meta.Name)
 		} else {
 			c.leases.AllowLeases(n.Meta.Name)
 		}
 	}
+
 	for _, pod := range orphans {
 		if DependsOnLease(pod) {
 			left[pod.Spec.Node] = c.leases.DenyLeases(pod.Spec.Node)
 		}
 	}
+
 	return left
 }

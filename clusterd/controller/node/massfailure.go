@@ -40,10 +40,12 @@ func (c *nodeCounts) add(previous, current api.NodeHealth, s health.Signals, now
 		if ago < massWindow {
 			c.died++
 		}
+
 		if ago < deathWindow {
 			c.justDied++
 		}
 	}
+
 	if health.IsRunning(current.Verdict) {
 		c.running++
 		if !s.Connected && now.Sub(s.Since) < health.AgentDownDelay {
@@ -60,23 +62,31 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 	total := missing + c.running
 	isMassFailure := missing >= 2 && 2*missing > total
 	if all := missing + c.disconnected; all >= minMassFailure && 3*all >= total {
-		isMassFailure, missing = true, all
+		isMassFailure = true
+		missing = all
 	}
+
 	limit := max(minDeathLimit, c.all/10) - c.justDied
 	for _, v := range silent {
 		previous := v.Node.Status.Health
 		// Earlier versions stored no reason.
-		isPostponed := previous.Reason == api.MassFailure || previous.Reason == "" && previous.Verdict == api.VerdictPartitioned
+		isPostponed := previous.Reason == api.MassFailure ||
+			previous.Reason == "" && previous.Verdict == api.VerdictPartitioned
 		switch {
 		case isMassFailure && isPostponed: // its message would only change numbers
 			p.requeue(massWindow / 3)
 			continue
 		case isMassFailure:
-			v.Health.Verdict, v.Health.Reason = api.VerdictPartitioned, api.MassFailure
-			v.Health.Message = fmt.Sprintf("not declared dead: %d of %d nodes became silent at once, so this server may be disconnected; its pods stay. Delete nodes that will not come back", missing, total)
+			v.Health.Verdict = api.VerdictPartitioned
+			v.Health.Reason = api.MassFailure
+			v.Health.Message = fmt.Sprintf(
+				"not declared dead: %d of %d nodes became silent at once, so this server may be disconnected; its pods stay. Delete nodes that will not come back",
+				missing, total,
+			)
 			p.requeue(massWindow / 3)
 		case isPostponed:
-			v.Health.Verdict, v.Health.Reason = api.VerdictPartitioned, api.MassRecovery
+			v.Health.Verdict = api.VerdictPartitioned
+			v.Health.Reason = api.MassRecovery
 			v.Health.Message = "not declared dead yet: other nodes have just come back, and it may follow"
 			p.requeue(health.StartupGrace)
 		case previous.Reason == api.MassRecovery && now.Sub(previous.Since) < health.StartupGrace:
@@ -88,6 +98,7 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 		default:
 			limit--
 		}
+
 		p.Verdicts = append(p.Verdicts, v)
 	}
 }
@@ -95,15 +106,18 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 // areMostAgentsSilent reports whether most agents are disconnected while their machines answer. They
 // then cannot reach this server, or are all being upgraded, and no pod has to move.
 func areMostAgentsSilent(healths []api.NodeHealth) bool {
-	silent, running := 0, 0
+	silent := 0
+	running := 0
 	for _, h := range healths {
 		if health.IsRunning(h.Verdict) {
 			running++
 		}
+
 		if h.Verdict == api.VerdictAgentDown {
 			silent++
 		}
 	}
+
 	return silent >= 2 && 2*silent > running
 }
 
@@ -113,6 +127,8 @@ func describeSilentAgents(h api.NodeHealth) api.NodeHealth {
 	if h.Reason == api.NodeagentStopped {
 		h.Message = "nodeagent does not run on it, like on most nodes: its pods stay. Start nodeagent there"
 	}
+
 	h.Reason = api.AgentsSilent
+
 	return h
 }

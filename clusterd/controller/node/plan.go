@@ -58,24 +58,32 @@ func (p Plan) String() string {
 		if previous.Verdict == v.Health.Verdict && previous.Reason == v.Health.Reason {
 			continue
 		}
+
 		if previous.Verdict == "" {
 			previous.Verdict = "none"
 		}
+
 		fmt.Fprintf(&b, "~ %s %s -> %s", v.Node.Meta.Name, previous.Verdict, v.Health.Verdict)
+
 		if v.Health.Reason != "" {
 			fmt.Fprintf(&b, " (%s)", string(v.Health.Reason))
 		}
+
 		b.WriteByte('\n')
 	}
+
 	for _, l := range p.Lost {
 		fmt.Fprintf(&b, "- %s lost: %s\n", l.Pod.Meta.Name, l.Reason)
 	}
+
 	for _, l := range p.Waiting {
 		fmt.Fprintf(&b, "~ %s waits: %s\n", l.Pod.Meta.Name, l.Reason)
 	}
+
 	if p.requeueAfter > 0 {
 		fmt.Fprintf(&b, "requeue after %s\n", p.requeueAfter)
 	}
+
 	return b.String()
 }
 
@@ -89,23 +97,30 @@ func ComputePlan(s State) (p Plan) {
 	var silent []Verdict // nodes that would be declared dead by their own signals
 	var counts nodeCounts
 	for i, n := range s.Nodes {
-		previous, current := n.Status.Health, healths[i]
+		previous := n.Status.Health
+		current := healths[i]
 		if current.Verdict == api.VerdictDead && previous.Verdict != api.VerdictDead {
 			silent = append(silent, Verdict{n, current})
 			counts.all++
 			continue
 		}
+
 		counts.add(previous, current, s.Signals[n.Meta.Name], s.Now)
-		if current.Verdict == previous.Verdict && previous.Reason != api.AgentsSilent { // otherwise the grace period of the pods starts now
+		// otherwise the grace period of the pods starts now
+		if current.Verdict == previous.Verdict && previous.Reason != api.AgentsSilent {
 			current.Since = previous.Since
 		}
-		if current.Verdict != previous.Verdict || current.Reason != previous.Reason || current.Message != previous.Message {
+
+		if current.Verdict != previous.Verdict || current.Reason != previous.Reason ||
+			current.Message != previous.Message {
 			p.Verdicts = append(p.Verdicts, Verdict{n, current})
 		}
 	}
+
 	p.declareDead(silent, counts, s.Now)
 	slices.SortFunc(p.Verdicts, func(a, b Verdict) int { return strings.Compare(a.Node.Meta.Name, b.Node.Meta.Name) })
 	p.findLostPods(s)
+
 	return p
 }
 
@@ -118,7 +133,9 @@ func (p *Plan) assessNodes(s State) []api.NodeHealth {
 		h.Since = s.Now
 		healths[i] = h
 	}
+
 	health.CheckPodNetwork(s.Nodes, healths, func(node string) bool { return len(s.PodsOf(node)) > 0 })
+
 	if areMostAgentsSilent(healths) {
 		for i, h := range healths {
 			if h.Verdict == api.VerdictAgentDown {
@@ -126,6 +143,7 @@ func (p *Plan) assessNodes(s State) []api.NodeHealth {
 			}
 		}
 	}
+
 	return healths
 }
 
@@ -136,13 +154,16 @@ func (p *Plan) findLostPods(s State) {
 	for _, v := range p.Verdicts {
 		changed[v.Node.Meta.Name] = v.Health
 	}
+
 	for _, n := range s.Nodes {
 		current := *n
 		if h, ok := changed[n.Meta.Name]; ok {
 			current.Status.Health = h
 		}
+
 		grace, isGone := podGrace(current.Status.Health, s.Now)
 		p.requeue(grace)
+
 		reason, message := describeLoss(&current)
 		for _, pod := range s.PodsOf(n.Meta.Name) {
 			switch {
@@ -153,6 +174,7 @@ func (p *Plan) findLostPods(s State) {
 			}
 		}
 	}
+
 	for _, pod := range s.Orphans {
 		p.losePod(pod, nil, s.Leases, api.ReasonNodeDeleted, fmt.Sprintf("node %s was deleted", pod.Spec.Node))
 	}
@@ -166,6 +188,7 @@ func describeLoss(n *api.Node) (reason api.Reason, message string) {
 	case api.VerdictAgentDown, api.VerdictLeft:
 		return api.ReasonAgentDown, fmt.Sprintf("node %s is without its agent", n.Meta.Name)
 	}
+
 	return api.ReasonNodeSilent, fmt.Sprintf("node %s does not answer", n.Meta.Name)
 }
 
@@ -180,27 +203,39 @@ func (p *Plan) losePodAfterLease(pod *api.Pod, leases map[string]time.Duration, 
 		p.requeue(max(left, leaseCheck))
 		return
 	}
+
 	p.Lost = append(p.Lost, LostPod{pod, reason, message + ", and its run lease has ended"})
 }
 
 // losePod marks a pod of a node that is gone as lost, or as waiting while it may still run. A nil node
 // was deleted.
-func (p *Plan) losePod(pod *api.Pod, node *api.Node, leases map[string]time.Duration, reason api.Reason, message string) {
+func (p *Plan) losePod(
+	pod *api.Pod,
+	node *api.Node,
+	leases map[string]time.Duration,
+	reason api.Reason,
+	message string,
+) {
 	if pod.Status.Phase.HasEnded() {
 		return
 	}
+
 	left, isWithheld := leases[pod.Spec.Node]
 	why, isStopped := confirmStopped(pod, node, left, isWithheld)
 	if isStopped {
 		if why != "" {
 			message += ", and " + why
 		}
+
 		p.Lost = append(p.Lost, LostPod{pod, reason, message})
+
 		return
 	}
+
 	if st := pod.Status; st.Reason != api.Unreachable || st.Message != why || st.Ready {
 		p.Waiting = append(p.Waiting, LostPod{pod, api.Unreachable, why})
 	}
+
 	if pod.Spec.Isolation == api.StopIsolated {
 		p.requeue(max(left, leaseCheck))
 	}

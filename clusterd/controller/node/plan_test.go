@@ -36,22 +36,36 @@ type givenNode struct {
 
 func (g givenNode) build() *api.Node {
 	n := &api.Node{Meta: api.Meta{Name: g.Name}}
-	n.Status.Health = api.NodeHealth{Verdict: g.Verdict, Since: plantest.Ago(g.For), Reason: g.Reason, Message: g.Message}
-	n.Status.Problems, n.Status.Unreachable = g.Problems, g.Misses
-	n.Status.Address, n.Effective.Subnet = "10.0.0."+g.Name[1:], "10.244."+g.Name[1:]+".0/24"
+	n.Status.Health = api.NodeHealth{
+		Verdict: g.Verdict,
+		Since:   plantest.Ago(g.For),
+		Reason:  g.Reason,
+		Message: g.Message,
+	}
+	n.Status.Problems = g.Problems
+
+	n.Status.Unreachable = g.Misses
+	n.Status.Address = "10.0.0." + g.Name[1:]
+	n.Effective.Subnet = "10.244." + g.Name[1:] + ".0/24"
 	if g.Off > 0 {
 		n.Status.Off = api.NodeOff{Since: plantest.Ago(g.Off)}
 	}
+
 	return n
 }
 
 func (g givenNode) signals(startedAt time.Time) health.Signals {
-	s := health.Signals{Gossip: health.Gossip{State: g.Gossip, Since: plantest.Ago(g.Heard)}, Machine: health.Machine{State: g.Machine, Since: plantest.Ago(g.Answers)}, Since: startedAt}
+	s := health.Signals{
+		Gossip:  health.Gossip{State: g.Gossip, Since: plantest.Ago(g.Heard)},
+		Machine: health.Machine{State: g.Machine, Since: plantest.Ago(g.Answers)},
+		Since:   startedAt,
+	}
 	if g.Connected != nil {
 		s.Connected, s.Since = true, plantest.Ago(*g.Connected)
 	} else if g.Silent != nil {
 		s.Since = plantest.Ago(*g.Silent)
 	}
+
 	return s
 }
 
@@ -63,7 +77,9 @@ func (g givenNode) pods() (pods []*api.Pod) {
 			pods = append(pods, pod)
 		}
 	}
+
 	slices.SortFunc(pods, func(a, b *api.Pod) int { return strings.Compare(a.Meta.Name, b.Meta.Name) })
+
 	return pods
 }
 
@@ -74,15 +90,22 @@ func TestPlanGolden(t *testing.T) {
 	}
 	plantest.Golden(t, "nodes", func(t *testing.T, g given) fmt.Stringer {
 		pods := map[string][]*api.Pod{}
-		s := State{Signals: map[string]health.Signals{}, Leases: map[string]time.Duration{}, StartedAt: plantest.Ago(g.Listening), Now: plantest.Now,
-			PodsOf: func(node string) []*api.Pod { return pods[node] }}
+		s := State{
+			Signals:   map[string]health.Signals{},
+			Leases:    map[string]time.Duration{},
+			StartedAt: plantest.Ago(g.Listening),
+			Now:       plantest.Now,
+			PodsOf:    func(node string) []*api.Pod { return pods[node] },
+		}
 		for _, n := range g.Nodes {
 			s.Nodes = append(s.Nodes, n.build())
-			s.Signals[n.Name], pods[n.Name] = n.signals(s.StartedAt), n.pods()
+			s.Signals[n.Name] = n.signals(s.StartedAt)
+			pods[n.Name] = n.pods()
 			if n.Lease != nil {
 				s.Leases[n.Name] = time.Duration(*n.Lease * float64(time.Second))
 			}
 		}
+
 		return ComputePlan(s)
 	})
 }
@@ -107,10 +130,18 @@ func TestNewLeaderWaitsForSignals(t *testing.T) {
 		n.Status.Health.Verdict = api.VerdictReady
 		nodes = append(nodes, n)
 	}
+
 	source := fixedSource{gossip: map[string]health.Gossip{}, connections: map[string]time.Time{}}
+
 	c := &controller{signals: source, startedAt: plantest.Now, connections: map[string]health.Signals{}}
 	computePlan := func(now time.Time) Plan {
-		return ComputePlan(State{Nodes: nodes, PodsOf: func(string) []*api.Pod { return nil }, Signals: c.collectSignals(nodes, now), StartedAt: c.startedAt, Now: now})
+		return ComputePlan(State{
+			Nodes:     nodes,
+			PodsOf:    func(string) []*api.Pod { return nil },
+			Signals:   c.collectSignals(nodes, now),
+			StartedAt: c.startedAt,
+			Now:       now,
+		})
 	}
 	now := plantest.Now
 	for ; now.Sub(plantest.Now) < health.StartupGrace-time.Second; now = now.Add(time.Second) {
@@ -118,9 +149,11 @@ func TestNewLeaderWaitsForSignals(t *testing.T) {
 			t.Fatalf("after %s the plan is\n%swant no change, and a requeue", now.Sub(plantest.Now), p)
 		}
 	}
+
 	for _, name := range []string{"w1", "w2"} {
 		source.gossip[name], source.connections[name] = health.Gossip{State: health.GossipAlive, Since: now}, now
 	}
+
 	p := computePlan(now.Add(health.StartupGrace))
 	if len(p.Verdicts) != 1 || p.Verdicts[0].Node.Meta.Name != "w3" || p.Verdicts[0].Health.Verdict != api.VerdictDead {
 		t.Fatalf("with signals of w1 and w2 the plan is\n%swant that only w3 is dead", p)

@@ -38,8 +38,14 @@ func newACMEClient(settings *api.ACME) *acmeClient {
 		config.RootCAs = x509.NewCertPool()
 		config.RootCAs.AppendCertsFromPEM([]byte(settings.CA))
 	}
+
 	a := &acmeClient{transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config}}
-	a.Client = &acme.Client{Directory: settings.Directory, UserAgent: "clusterd", HTTPClient: &http.Client{Transport: a, Timeout: requestTimeout}}
+	a.Client = &acme.Client{
+		Directory:  settings.Directory,
+		UserAgent:  "clusterd",
+		HTTPClient: &http.Client{Transport: a, Timeout: requestTimeout},
+	}
+
 	return a
 }
 
@@ -52,10 +58,13 @@ func (a *acmeClient) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode == http.StatusServiceUnavailable {
 		a.limitedUntil = parseRetryAfter(resp.Header.Get("Retry-After"), api.Now())
 	}
+
 	resp.Body = http.MaxBytesReader(nil, resp.Body, maxResponseSize)
+
 	return resp, nil
 }
 
@@ -67,6 +76,7 @@ func parseRetryAfter(header string, now time.Time) time.Time {
 	} else if at, err := http.ParseTime(header); err == nil {
 		delay = at.Sub(now)
 	}
+
 	return now.Add(min(max(delay, 0), acmeRetention))
 }
 
@@ -83,14 +93,19 @@ type accounts struct {
 func (c *accounts) logIn(ctx context.Context, a *acmeClient, settings api.ACME) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.settings != settings {
 		account, err := c.register(ctx, a, settings)
 		if err != nil {
 			return fmt.Errorf("register the account: %w", err)
 		}
-		c.settings, c.account = settings, account
+
+		c.settings = settings
+		c.account = account
 	}
+
 	a.account = c.account
+
 	return nil
 }
 
@@ -107,30 +122,46 @@ func (c *accounts) register(ctx context.Context, a *acmeClient, settings api.ACM
 	if err != nil {
 		return account, err
 	}
+
 	if account.PrivateKey, err = routecert.ParseKey(key); err != nil {
 		return account, err
 	}
+
 	contact := []string{"mailto:" + settings.Email}
 	found, err := a.GetAccount(ctx, account)
 	if err == nil && len(found.Contact) > 0 && !slices.Equal(found.Contact, contact) { // Let's Encrypt stores none
-		_, err = a.UpdateAccount(ctx, acme.Account{Location: found.Location, PrivateKey: found.PrivateKey, Contact: contact})
+		_, err = a.UpdateAccount(ctx, acme.Account{
+			Location:   found.Location,
+			PrivateKey: found.PrivateKey,
+			Contact:    contact,
+		})
 	}
+
 	if findACMEProblem(err).Type != acme.ProblemTypeAccountDoesNotExist {
 		return found, err
 	}
-	account.Contact, account.TermsOfServiceAgreed = contact, true
+
+	account.Contact = contact
+	account.TermsOfServiceAgreed = true
 	if namespace, name, ok := strings.Cut(settings.ExternalAccount, "/"); ok {
 		values, err := c.vault.ReadSecret(ctx, namespace, name)
 		if err != nil {
 			return account, err
 		}
-		binding := acme.EAB{KeyID: strings.TrimSpace(values["key_id"]), MACKey: strings.TrimRight(values["hmac_key"], "=\r\n")}
-		if binding.KeyID == "" || binding.MACKey == "" {
-			return account, fmt.Errorf("secret %s must exist and have the keys key_id and hmac_key", settings.ExternalAccount)
+
+		binding := acme.EAB{
+			KeyID:  strings.TrimSpace(values["key_id"]),
+			MACKey: strings.TrimRight(values["hmac_key"], "=\r\n"),
 		}
+		if binding.KeyID == "" || binding.MACKey == "" {
+			return account, fmt.Errorf("secret %s must exist and have the keys key_id and hmac_key",
+				settings.ExternalAccount)
+		}
+
 		if err := account.SetExternalAccountBinding(ctx, a.Client, binding); err != nil {
 			return account, err
 		}
 	}
+
 	return a.NewAccount(ctx, account)
 }

@@ -57,7 +57,13 @@ type controller struct {
 // NewLoops returns the controllers of routes. Routes with ACME have their own workers, so that a slow
 // authority delays no other route.
 func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclog.Logger) []reconcile.Loop {
-	c := &controller{client: cl, caches: caches, vault: vault, accounts: &accounts{vault: vault}, log: log.Named("route")}
+	c := &controller{
+		client:   cl,
+		caches:   caches,
+		vault:    vault,
+		accounts: &accounts{vault: vault},
+		log:      log.Named("route"),
+	}
 	caches.Routes.AddIndex(byService, func(r *api.Route) []string { return r.Effective.ServiceNames() })
 	caches.Routes.AddIndex(workload.ByContent, workload.ListRouteContents)
 	watch := []reconcile.Source{
@@ -71,12 +77,18 @@ func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclo
 		}),
 	}
 	newLoop := func(name string, workers int, isACME bool) reconcile.Loop {
-		return reconcile.Loop{Name: name, Watch: watch, Workers: workers, Reconcile: func(ctx context.Context, ref api.Ref) (time.Duration, error) {
-			return c.reconcile(ctx, ref, isACME)
-		}}
+		return reconcile.Loop{
+			Name:    name,
+			Watch:   watch,
+			Workers: workers,
+			Reconcile: func(ctx context.Context, ref api.Ref) (time.Duration, error) {
+				return c.reconcile(ctx, ref, isACME)
+			},
+		}
 	}
 	start := make(chan struct{}, 1)
 	start <- struct{}{}
+
 	return []reconcile.Loop{newLoop("route", 4, false), newLoop("acme", 16, true), {
 		Name:  "certificate-cleanup",
 		Watch: []reconcile.Source{reconcile.Signal(start, api.Routes.Ref("", "*"))},
@@ -90,6 +102,7 @@ func listRefs(routes []*api.Route) (refs []api.Ref) {
 	for _, r := range routes {
 		refs = append(refs, batch.RefOf(api.Routes, r))
 	}
+
 	return refs
 }
 
@@ -100,15 +113,20 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref, isACME bool) (t
 	if api.Is(err, api.NotFound) {
 		return 0, nil
 	}
+
 	if err != nil || isACME != (s.selectIssuer() == api.IssuerACME) {
 		return 0, err
 	}
+
 	now := api.Now()
 	p := computePlan(s, now)
 	u := &update{controller: c, state: s, storedStatus: s.Route.Status, storedRecord: s.Record}
 	status := &s.Route.Status
-	status.ObservedGeneration, status.ObservedRetry = s.Route.Meta.Generation, status.Intent.Retry
-	status.Certificate, status.Issuance = p.certificate, p.issuance
+	status.ObservedGeneration = s.Route.Meta.Generation
+	status.ObservedRetry = status.Intent.Retry
+
+	status.Certificate = p.certificate
+	status.Issuance = p.issuance
 	switch p.step {
 	case stepOrder:
 		return u.order(ctx)
@@ -119,9 +137,11 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref, isACME bool) (t
 	case stepCopy:
 		err = u.install(toKeyPair(s.Secret))
 	}
+
 	if err != nil {
 		return 0, err
 	}
+
 	return max(0, p.wakeAt.Sub(now)), u.save(ctx)
 }
 
@@ -131,17 +151,21 @@ func (c *controller) observe(ctx context.Context, ref api.Ref) (s state, err err
 	if s.Route, err = client.Of(c.client, api.Routes).Get(ctx, ref.Namespace, ref.Name); err != nil {
 		return s, err
 	}
+
 	network, err := client.Of(c.client, api.Networks).Get(ctx, "", api.NetworkName)
 	if err != nil && !api.Is(err, api.NotFound) {
 		return s, err
 	}
+
 	s.ACME = api.Deref(network).Effective.ACME
 	if name := api.Deref(s.Route.Effective.TLS).Secret; name != "" {
 		if s.Secret, err = c.vault.ReadSecret(ctx, ref.Namespace, name); err != nil {
 			return s, err
 		}
 	}
+
 	s.Record, err = c.vault.ReadRecord(ctx, ref.Namespace, s.computeID())
+
 	return s, err
 }
 
@@ -158,53 +182,69 @@ func (u *update) sign(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	pair, err := routecert.Sign(authority, u.listHosts(), api.Now())
 	if err != nil {
 		return err
 	}
+
 	return u.install(pair)
 }
 
 // install makes pair the certificate of the route.
 func (u *update) install(pair api.KeyPair) error {
 	now := api.Now()
+
 	c, err := routecert.Check(pair, u.listHosts(), now)
 	if err != nil {
 		return err
 	}
-	c.ID, c.Issuer = u.computeID(), u.selectIssuer()
+
+	c.ID = u.computeID()
+	c.Issuer = u.selectIssuer()
 	if c.Issuer == api.IssuerSecret {
 		c.RenewAt = time.Time{}
 	} else if half := now.Add(c.NotAfter.Sub(now) / 2); c.RenewAt.Before(half) {
 		c.RenewAt = half // a backdated certificate would be renewed in a loop
 	}
+
 	u.Record = routecert.Record{Pair: pair, Certificate: c}
-	u.Route.Status.Certificate, u.Route.Status.Issuance = c, nil
+	u.Route.Status.Certificate = c
+	u.Route.Status.Issuance = nil
+
 	return nil
 }
 
 // save writes the status and the record, if they have changed.
 func (u *update) save(ctx context.Context) error {
-	status, id := &u.Route.Status, u.computeID()
+	status := &u.Route.Status
+	id := u.computeID()
+
 	status.Reason, status.Message = u.findProblem()
 	if api.Deref(status.Issuance).Reason != api.ReasonIssuing {
 		status.Challenges = nil
 	}
+
 	var record *routecert.Record
 	// Writing a record that the route starts to use prevents its concurrent removal.
 	startsUse := api.Deref(status.Certificate).ID == id && api.Deref(u.storedStatus.Certificate).ID != id
 	if startsUse || !reflect.DeepEqual(u.Record, u.storedRecord) {
-		if record = &u.Record; u.selectIssuer() == api.IssuerACME {
+		record = &u.Record
+		if u.selectIssuer() == api.IssuerACME {
 			record.KeepUntil = api.Now().Add(acmeRetention)
 		}
 	} else if reflect.DeepEqual(*status, u.storedStatus) {
 		return nil
 	}
+
 	if err := u.vault.Write(ctx, u.Route, id, record); err != nil {
 		return err
 	}
+
 	batch.RecordEvents(ctx, u.client, u.log, u.Route.Ref(), listEvents(u.storedStatus, *status))
-	u.storedStatus, u.storedRecord = *status, u.Record
+	u.storedStatus = *status
+	u.storedRecord = u.Record
+
 	return nil
 }
 
@@ -213,23 +253,32 @@ func (u *update) findProblem() (api.Reason, string) {
 	if i := u.Route.Status.Issuance; i != nil {
 		return i.Reason, i.Message
 	}
+
 	services := map[string]*api.Service{}
 	for _, name := range u.Route.Effective.ServiceNames() {
 		services[name] = u.caches.Services.Get(u.Route.Meta.Namespace, name)
 	}
+
 	if problems := explain.FindServiceProblems(u.Route, services); len(problems) > 0 {
 		return problems[0].Reason, problems[0].Message
 	}
+
 	return "", ""
 }
 
 // listEvents returns the events of a change of the status.
 func listEvents(was, is api.RouteStatus) (events []api.Event) {
 	if c := is.Certificate; c != nil && c.Fingerprint != api.Deref(was.Certificate).Fingerprint {
-		events = append(events, api.Event{Reason: "certificate_installed", Message: fmt.Sprintf("certificate %.12s (%s) is valid until %s", c.Fingerprint, c.Issuer, c.NotAfter.Format(time.RFC3339))})
+		events = append(events, api.Event{
+			Reason: "certificate_installed",
+			Message: fmt.Sprintf("certificate %.12s (%s) is valid until %s",
+				c.Fingerprint, c.Issuer, c.NotAfter.Format(time.RFC3339)),
+		})
 	}
+
 	if i := is.Issuance; i != nil && i.Reason != api.Deref(was.Issuance).Reason {
 		events = append(events, api.Event{Reason: i.Reason, Message: i.Message, Warning: i.Reason != api.ReasonIssuing})
 	}
+
 	return events
 }

@@ -38,6 +38,7 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 	defer a.Close()
 	limited, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
+
 	issuance := *u.Route.Status.Issuance
 	err = u.obtain(limited, a)
 	_, isOwn := errors.AsType[*api.Error](err)
@@ -47,19 +48,26 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 	case isOwn || ctx.Err() != nil: // the authority is not at fault
 		return 0, err
 	case errors.Is(err, errNoEdge):
-		issuance.Reason, issuance.Message, requeueAfter = api.ReasonNoEdge, err.Error(), edgeRecheck
+		issuance.Reason = api.ReasonNoEdge
+		issuance.Message = err.Error()
+		requeueAfter = edgeRecheck
 	default:
 		issuance.Reason, issuance.Message = explainFailure(err)
+
 		issuance.Failures++
 		issuance.RetryAt = api.Now().Add(computeBackoff(issuance.Failures))
-		if u.Record.LimitedUntil = a.limitedUntil; a.limitedUntil.After(issuance.RetryAt) {
+		u.Record.LimitedUntil = a.limitedUntil
+		if a.limitedUntil.After(issuance.RetryAt) {
 			issuance.RetryAt = a.limitedUntil
 		}
+
 		if issuance.Reason == api.ReasonACMEFailed {
 			u.accounts.forget()
 		}
 	}
+
 	u.Route.Status.Issuance = &issuance
+
 	return requeueAfter, u.save(ctx)
 }
 
@@ -68,12 +76,15 @@ func (u *update) obtain(ctx context.Context, a *acmeClient) error {
 	if err := u.awaitEdges(ctx); err != nil {
 		return err
 	}
+
 	if err := u.save(ctx); err != nil {
 		return err
 	}
+
 	if err := u.accounts.logIn(ctx, a, *u.ACME); err != nil {
 		return err
 	}
+
 	order, err := u.openOrder(ctx, a)
 	for err == nil {
 		before := order.Status
@@ -88,9 +99,11 @@ func (u *update) obtain(ctx context.Context, a *acmeClient) error {
 		default:
 			return fmt.Errorf("the order is %s: %w", order.Status, api.Deref(order.Error))
 		}
+
 		if err != nil {
 			break
 		}
+
 		if order, err = a.GetOrder(ctx, a.account, order); err == nil && order.Status == before {
 			select {
 			case <-ctx.Done():
@@ -99,6 +112,7 @@ func (u *update) obtain(ctx context.Context, a *acmeClient) error {
 			}
 		}
 	}
+
 	return err
 }
 
@@ -108,6 +122,7 @@ func (u *update) awaitEdges(ctx context.Context) error {
 	if err == nil && len(edges.Serving) == 0 {
 		return errNoEdge
 	}
+
 	return err
 }
 
@@ -119,23 +134,29 @@ func (u *update) openOrder(ctx context.Context, a *acmeClient) (order acme.Order
 			return stored, err
 		}
 	}
+
 	for _, host := range u.listHosts() {
 		order.Identifiers = append(order.Identifiers, acme.Identifier{Type: "dns", Value: host})
 	}
+
 	order.Replaces = u.findReplaced(ctx, a)
 	created, err := a.NewOrder(ctx, a.account, order)
 	if isRejection(err) && order.Replaces != "" { // for example, an order that failed has replaced it
 		order.Replaces = ""
 		created, err = a.NewOrder(ctx, a.account, order)
 	}
+
 	if err != nil {
 		return created, err
 	}
+
 	key, err := routecert.NewKey()
 	if err != nil {
 		return created, err
 	}
+
 	u.Record.Order = routecert.Order{URL: created.Location, Key: key}
+
 	return created, u.save(ctx)
 }
 
@@ -146,10 +167,13 @@ func (u *update) findReplaced(ctx context.Context, a *acmeClient) string {
 	if err != nil {
 		return ""
 	}
+
 	if directory, err := a.GetDirectory(ctx); err != nil || directory.RenewalInfo == "" {
 		return ""
 	}
+
 	id, _ := acme.ARIUniqueIdentifier(leaf) // empty on errors
+
 	return id
 }
 
@@ -164,36 +188,47 @@ func (u *update) solveChallenges(ctx context.Context, a *acmeClient, order acme.
 		if err != nil {
 			return err
 		}
+
 		if authz.Status == acme.StatusValid {
 			continue
 		}
-		i := slices.IndexFunc(authz.Challenges, func(c acme.Challenge) bool { return c.Type == acme.ChallengeTypeHTTP01 })
+
+		i := slices.IndexFunc(authz.Challenges, func(c acme.Challenge) bool {
+			return c.Type == acme.ChallengeTypeHTTP01
+		})
 		if i < 0 {
 			return fmt.Errorf("the authority offers no HTTP-01 challenge for %s", authz.Identifier.Value)
 		}
+
 		challenge := authz.Challenges[i]
-		open, responses[challenge.Token] = append(open, authz), challenge.KeyAuthorization
+		open = append(open, authz)
+		responses[challenge.Token] = challenge.KeyAuthorization
 		if challenge.Status == acme.StatusPending {
 			unstarted = append(unstarted, challenge)
 		}
 	}
+
 	u.Route.Status.Challenges = responses
 	if err := u.save(ctx); err != nil {
 		return err
 	}
+
 	if err := u.awaitEdges(ctx); err != nil {
 		return err
 	}
+
 	for _, challenge := range unstarted {
 		if _, err := a.InitiateChallenge(ctx, a.account, challenge); err != nil {
 			return err
 		}
 	}
+
 	for _, authz := range open {
 		if _, err := a.PollAuthorization(ctx, a.account, authz); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -203,10 +238,12 @@ func (u *update) finalize(ctx context.Context, a *acmeClient, order acme.Order) 
 	if err != nil {
 		return err
 	}
+
 	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: u.listHosts()}, key)
 	if err == nil {
 		_, err = a.FinalizeOrder(ctx, a.account, order, request)
 	}
+
 	return err
 }
 
@@ -218,9 +255,11 @@ func (u *update) download(ctx context.Context, a *acmeClient, order acme.Order) 
 	} else if !isRejection(err) {
 		return err // the next attempt downloads it again
 	}
+
 	u.Record.Order = routecert.Order{}
 	// The first check waits, so that an authority that always asks for renewals causes no loop.
 	u.Record.CheckAt = api.Now().Add(checkInterval)
+
 	return err
 }
 
@@ -233,11 +272,14 @@ func (u *update) checkRenewal(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	var info acme.RenewalInfo
+
 	leaf, err := routecert.ParseLeaf(u.Record.Pair)
 	if err == nil {
 		info, err = a.GetRenewalInfo(ctx, leaf)
 	}
-	c, window := *u.Record.Certificate, info.SuggestedWindow
+
+	c := *u.Record.Certificate
+	window := info.SuggestedWindow
 	switch {
 	case errors.Is(err, acme.ErrUnsupported):
 	case err != nil:
@@ -263,8 +305,10 @@ func isRejection(err error) bool {
 // explainFailure returns why an order failed. The authority's own text has the address that it tried.
 func explainFailure(err error) (api.Reason, string) {
 	problem := findACMEProblem(err)
+
 	authz, isValidation := problem.Resource.(acme.Authorization)
-	host, detail := authz.Identifier.Value, fmt.Sprintf(" (%.500s)", problem.Detail)
+	host := authz.Identifier.Value
+	detail := fmt.Sprintf(" (%.500s)", problem.Detail)
 	switch {
 	case problem.Type == acme.ProblemTypeRateLimited:
 		return api.ReasonRateLimited, rateLimited + detail
@@ -273,8 +317,11 @@ func explainFailure(err error) (api.Reason, string) {
 		return api.ReasonHostUnresolved, "the certificate authority finds no address for " + host + detail
 	case problem.Type == acme.ProblemTypeConnection:
 		return api.ReasonHostUnreachable, "the certificate authority cannot connect to port 80 of " + host + detail
-	case slices.Contains([]string{acme.ProblemTypeUnauthorized, acme.ProblemTypeIncorrectResponse, acme.ProblemTypeTLS}, problem.Type):
+	case slices.Contains(
+		[]string{acme.ProblemTypeUnauthorized, acme.ProblemTypeIncorrectResponse, acme.ProblemTypeTLS}, problem.Type,
+	):
 		return api.ReasonHostElsewhere, "DNS for " + host + " points to a server that is not this cluster" + detail
 	}
+
 	return api.ReasonACMEFailed, fmt.Sprintf("cannot order a certificate: %.700s", err)
 }

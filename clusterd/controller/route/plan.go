@@ -33,6 +33,7 @@ func (s state) selectIssuer() string {
 	case s.ACME != nil && !spec.HasWildcard(): // a route with a wildcard is older than the account
 		return api.IssuerACME
 	}
+
 	return api.IssuerCluster
 }
 
@@ -45,6 +46,7 @@ func (s state) computeID() string {
 	if source == api.IssuerACME {
 		source = api.Deref(s.ACME).Directory
 	}
+
 	return hash(append(s.listHosts(), source)...)
 }
 
@@ -76,10 +78,12 @@ type plan struct {
 // computePlan keeps the current certificate of a route until the next one exists.
 func computePlan(s state, now time.Time) plan {
 	p := plan{certificate: s.Route.Status.Certificate}
-	issuer, stored := s.selectIssuer(), s.Record.Certificate
+	issuer := s.selectIssuer()
+	stored := s.Record.Certificate
 	if stored != nil && now.Before(stored.NotAfter) && issuer != api.IssuerSecret {
 		p.certificate = stored
 	}
+
 	switch {
 	case issuer == "":
 		return plan{}
@@ -95,6 +99,7 @@ func computePlan(s state, now time.Time) plan {
 	default:
 		p.step = stepSign
 	}
+
 	return p
 }
 
@@ -102,7 +107,9 @@ func computePlan(s state, now time.Time) plan {
 // account that was removed. It keeps it, so that replacing the network breaks no browser.
 func hasOutlivedAccount(s state, now time.Time) bool {
 	c := api.Deref(s.Route.Status.Certificate)
-	return api.Deref(s.Route.Effective.TLS).Issuer == "" && c.Issuer == api.IssuerACME && now.Before(c.RenewAt) && slices.Equal(c.Hosts, s.listHosts())
+
+	return api.Deref(s.Route.Effective.TLS).Issuer == "" && c.Issuer == api.IssuerACME && now.Before(c.RenewAt) &&
+		slices.Equal(c.Hosts, s.listHosts())
 }
 
 func toKeyPair(secret map[string]string) api.KeyPair {
@@ -110,21 +117,30 @@ func toKeyPair(secret map[string]string) api.KeyPair {
 }
 
 func planSecret(p plan, s state, now time.Time) plan {
-	name, pair := s.Route.Effective.TLS.Secret, toKeyPair(s.Secret)
+	name := s.Route.Effective.TLS.Secret
+	pair := toKeyPair(s.Secret)
 	checked, err := routecert.Check(pair, s.listHosts(), now)
 	switch {
 	case s.Secret == nil:
 		p.issuance = &api.Issuance{Reason: api.MissingSecret, Message: "secret " + name + " does not exist"}
 	case pair.Chain == "" || pair.Key == "":
-		p.issuance = &api.Issuance{Reason: api.ReasonCertificateInvalid, Message: "secret " + name + " must have the keys tls.crt and tls.key"}
+		p.issuance = &api.Issuance{
+			Reason:  api.ReasonCertificateInvalid,
+			Message: "secret " + name + " must have the keys tls.crt and tls.key",
+		}
 	case err != nil:
-		p.issuance = &api.Issuance{Reason: api.ReasonCertificateInvalid, Message: fmt.Sprintf("secret %s cannot be used: %s", name, err)}
+		p.issuance = &api.Issuance{
+			Reason:  api.ReasonCertificateInvalid,
+			Message: fmt.Sprintf("secret %s cannot be used: %s", name, err),
+		}
 		p.wakeAt = now.Add(time.Minute) // it may not be valid yet
 	case pair != s.Record.Pair:
 		p.step = stepCopy
 	default:
-		p.certificate, p.wakeAt = s.Record.Certificate, checked.NotAfter
+		p.certificate = s.Record.Certificate
+		p.wakeAt = checked.NotAfter
 	}
+
 	return p
 }
 
@@ -133,25 +149,42 @@ func planACME(p plan, s state, now time.Time) plan {
 		p.issuance = &api.Issuance{Reason: api.ReasonNoACMEAccount, Message: "the network has no ACME account"}
 		return p
 	}
-	status, renewAt := s.Route.Status, api.Deref(s.Record.Certificate).RenewAt
-	last, account := api.Deref(status.Issuance), hashAccount(s.ACME)
+
+	status := s.Route.Status
+
+	renewAt := api.Deref(s.Record.Certificate).RenewAt
+	last := api.Deref(status.Issuance)
+	account := hashAccount(s.ACME)
 	if !api.IsRouteObserved(s.Route) || last.Account != account {
 		last = api.Issuance{} // a user may have fixed the cause
 	}
+
 	switch {
 	case now.Before(renewAt) && now.Before(s.Record.CheckAt) && status.ObservedRetry.Equal(status.Intent.Retry):
 		p.wakeAt = slices.MinFunc([]time.Time{renewAt, s.Record.CheckAt}, time.Time.Compare)
 	case now.Before(renewAt):
 		p.step = stepCheck
 	case now.Before(last.RetryAt):
-		p.issuance, p.wakeAt = &last, last.RetryAt
+		p.issuance = &last
+		p.wakeAt = last.RetryAt
 	case now.Before(s.Record.LimitedUntil):
 		p.wakeAt = s.Record.LimitedUntil
-		p.issuance = &api.Issuance{Reason: api.ReasonRateLimited, Message: rateLimited, RetryAt: p.wakeAt, Account: account}
+		p.issuance = &api.Issuance{
+			Reason:  api.ReasonRateLimited,
+			Message: rateLimited,
+			RetryAt: p.wakeAt,
+			Account: account,
+		}
 	default:
 		p.step = stepOrder
-		p.issuance = &api.Issuance{Reason: api.ReasonIssuing, Message: "ordering a certificate from " + s.ACME.Directory, Failures: last.Failures, Account: account}
+		p.issuance = &api.Issuance{
+			Reason:   api.ReasonIssuing,
+			Message:  "ordering a certificate from " + s.ACME.Directory,
+			Failures: last.Failures,
+			Account:  account,
+		}
 	}
+
 	return p
 }
 

@@ -18,8 +18,12 @@ func TestPlan(t *testing.T) {
 	}
 	retried := func(s *state) { s.Route.Status.Intent.Retry = start }
 	limited := func(s *state) { s.Record.LimitedUntil = start.Add(62 * day) }
+
 	newEmail := func(s *state) { s.ACME.Email = "new@example.com" }
-	noAccount := func(s *state) { s.ACME, s.Record = nil, routecert.Record{} }
+	noAccount := func(s *state) {
+		s.ACME = nil
+		s.Record = routecert.Record{}
+	}
 	ownIssuer := func(s *state) { s.Route.Effective.TLS = &api.RouteTLS{Issuer: api.IssuerCluster} }
 	for name, c := range map[string]struct {
 		changes    []change
@@ -40,16 +44,29 @@ func TestPlan(t *testing.T) {
 		"cluster valid":                {[]change{ownIssuer}, day, 60 * day, ""},
 		"cluster due":                  {[]change{ownIssuer}, 60 * day, 0, stepSign},
 	} {
-		current := &api.Certificate{Issuer: api.IssuerACME, Hosts: []string{"shop.test"}, RenewAt: start.Add(60 * day), NotAfter: start.Add(90 * day)}
+		current := &api.Certificate{
+			Issuer:   api.IssuerACME,
+			Hosts:    []string{"shop.test"},
+			RenewAt:  start.Add(60 * day),
+			NotAfter: start.Add(90 * day),
+		}
+
 		s := state{
-			Route: &api.Route{Effective: api.RouteSpec{Hosts: current.Hosts}, Status: api.RouteStatus{Certificate: current}},
-			ACME:  &api.ACME{}, Record: routecert.Record{Certificate: current, CheckAt: start.Add(checkInterval)},
+			Route: &api.Route{
+				Effective: api.RouteSpec{Hosts: current.Hosts},
+				Status:    api.RouteStatus{Certificate: current},
+			},
+			ACME:   &api.ACME{},
+			Record: routecert.Record{Certificate: current, CheckAt: start.Add(checkInterval)},
 		}
 		for _, change := range c.changes {
 			change(&s)
 		}
-		if p := computePlan(s, start.Add(c.at)); p.step != c.want || max(0, p.wakeAt.Sub(start)) != c.wakeAt || p.certificate != current {
-			t.Errorf("%s: plan is %+v, want step %q, a wake-up after %s and the same certificate", name, p, c.want, c.wakeAt)
+
+		p := computePlan(s, start.Add(c.at))
+		if p.step != c.want || max(0, p.wakeAt.Sub(start)) != c.wakeAt || p.certificate != current {
+			t.Errorf("%s: plan is %+v, want step %q, a wake-up after %s and the same certificate",
+				name, p, c.want, c.wakeAt)
 		}
 	}
 }
@@ -59,6 +76,7 @@ func TestBackoffStaysBelowFiveFailuresPerHour(t *testing.T) {
 	for failures := 1; failures < 5; failures++ {
 		fifth += computeBackoff(failures)
 	}
+
 	if longest := computeBackoff(1000); fifth < time.Hour || longest != 256*time.Minute {
 		t.Errorf("the fifth attempt is after %s, and the longest backoff is %s", fifth, longest)
 	}
@@ -68,6 +86,7 @@ func FuzzParseRetryAfter(f *testing.F) {
 	for _, header := range []string{"", "60", "-1", "4294967295", "Fri, 31 Dec 9999 23:59:59 GMT"} {
 		f.Add(header)
 	}
+
 	f.Fuzz(func(t *testing.T, header string) {
 		now := time.Now()
 		if d := parseRetryAfter(header, now).Sub(now); d < 0 || d > acmeRetention {

@@ -25,22 +25,36 @@ func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*ap
 		p.remove = existing
 		return p
 	}
+
 	wanted := map[string]api.Endpoint{}
 	for _, pod := range pods {
-		e := api.Endpoint{Pod: pod.Meta.Name, UID: pod.Meta.UID, Node: pod.Spec.Node, IP: pod.Status.IP, Draining: !pod.Status.Ready || isStopping(pod)}
+		e := api.Endpoint{
+			Pod:      pod.Meta.Name,
+			UID:      pod.Meta.UID,
+			Node:     pod.Spec.Node,
+			IP:       pod.Status.IP,
+			Draining: !pod.Status.Ready || isStopping(pod),
+		}
 		if pod.Spec.Ordinal != nil {
 			e.Host = pod.Spec.Hostname(pod.Meta.Name)
 		}
+
 		if e.IP == "" || pod.Status.Phase.HasEnded() || e.Draining && e.Host == "" {
 			continue
 		}
+
 		wanted[e.UID] = e
 		p.status.Endpoints++
 	}
+
 	p.updateSlices(sliceTemplate{
-		owner: api.Apps.Ref(app.Meta.Namespace, app.Meta.Name), labels: app.Meta.Labels, spec: api.EndpointsSpec{App: app.Meta.Name},
-		name: func(n int) string { return api.Label(app.Meta.Name, fmt.Sprintf("-h%d", n)) }, // slices of services have no h
+		owner:  api.Apps.Ref(app.Meta.Namespace, app.Meta.Name),
+		labels: app.Meta.Labels,
+		spec:   api.EndpointsSpec{App: app.Meta.Name},
+		// slices of services have no h
+		name: func(n int) string { return api.Label(app.Meta.Name, fmt.Sprintf("-h%d", n)) },
 	}, existing, wanted)
+
 	return p
 }
 
@@ -60,8 +74,10 @@ func NewHeadlessLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logge
 		if app == "" {
 			return nil
 		}
+
 		return []api.Ref{api.Apps.Ref(namespace, app)}
 	}
+
 	return reconcile.Loop{
 		Name:    "headless",
 		Workers: 4,
@@ -72,6 +88,7 @@ func NewHeadlessLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logge
 				for _, pod := range listUnreachablePods(caches, n) {
 					refs = append(refs, of(pod.Meta.Namespace, pod.Spec.App)...)
 				}
+
 				return refs
 			}),
 			caches.Services.Refs(func(s *api.Service) []api.Ref { return of(s.Meta.Namespace, s.Spec.App) }),
@@ -85,7 +102,9 @@ func (c *headlessController) reconcile(ctx context.Context, ref api.Ref) (time.D
 	if err := c.caches.Endpoints.WaitForRevision(ctx, c.wroteSlices.Of(ref)); err != nil {
 		return 0, err
 	}
-	app, existing := c.caches.Apps.Get(ref.Namespace, ref.Name), c.caches.Endpoints.By("app", ref.Namespace, ref.Name)
+
+	app := c.caches.Apps.Get(ref.Namespace, ref.Name)
+	existing := c.caches.Endpoints.By("app", ref.Namespace, ref.Name)
 	var preconditions []api.BatchPrecondition
 	if app != nil {
 		preconditions = []api.BatchPrecondition{{Ref: ref, UID: app.Meta.UID}}
@@ -95,14 +114,22 @@ func (c *headlessController) reconcile(ctx context.Context, ref api.Ref) (time.D
 	} else if err := batch.CheckAbsent(ctx, c.apps, ref.Namespace, ref.Name); err != nil {
 		return 0, err
 	}
+
 	hasService := len(c.caches.Services.By("app", ref.Namespace, ref.Name)) > 0
-	p := planHeadless(app, hasService, selectReachable(c.caches, c.caches.Pods.By("app", ref.Namespace, ref.Name)), existing)
+	p := planHeadless(
+		app, hasService, selectReachable(c.caches, c.caches.Pods.By("app", ref.Namespace, ref.Name)), existing,
+	)
+
 	writes := p.writes()
 	if len(writes) == 0 {
 		return 0, nil
 	}
+
 	if c.log.IsDebug() {
 		c.log.Debug("plan", "ref", ref, "plan", p.String())
 	}
-	return 0, batch.Apply(ctx, c.client, preconditions, writes, func(_ api.Ref, revision int64) { c.wroteSlices.Note(ref, revision) })
+
+	return 0, batch.Apply(ctx, c.client, preconditions, writes, func(_ api.Ref, revision int64) {
+		c.wroteSlices.Note(ref, revision)
+	})
 }

@@ -28,36 +28,47 @@ func planService(svc *api.Service, app *api.App, pods []*api.Pod, existing []*ap
 		p.remove = existing
 		return p
 	}
+
 	isListed := map[string]bool{} // by pod UID
 	for _, s := range existing {
 		for _, a := range s.Spec.Addresses {
 			isListed[a.UID] = true
 		}
 	}
+
 	wanted := map[string]api.Endpoint{}
 	for _, pod := range pods {
 		if !isEndpoint(pod, isListed[pod.Meta.UID]) {
 			continue
 		}
+
 		e, problem := newEndpoint(svc, pod)
 		if problem != "" && p.status.Reason == "" {
-			p.status.Reason, p.status.Message = api.ReasonPortMissing, problem
+			p.status.Reason = api.ReasonPortMissing
+			p.status.Message = problem
 		}
+
 		if len(e.Ports) == 0 {
 			continue
 		}
+
 		wanted[pod.Meta.UID] = e
 		if !e.Draining {
 			p.status.Endpoints++
 		}
 	}
+
 	if p.status.Endpoints == 0 && p.status.Reason == "" {
 		p.status.Reason, p.status.Message = describeNoEndpoints(svc, app, pods)
 	}
+
 	p.updateSlices(sliceTemplate{
-		owner: api.Services.Ref(svc.Meta.Namespace, svc.Meta.Name), labels: svc.Meta.Labels, spec: api.EndpointsSpec{Service: svc.Meta.Name},
-		name: func(n int) string { return api.Label(svc.Meta.Name, fmt.Sprintf("-%d", n)) },
+		owner:  api.Services.Ref(svc.Meta.Namespace, svc.Meta.Name),
+		labels: svc.Meta.Labels,
+		spec:   api.EndpointsSpec{Service: svc.Meta.Name},
+		name:   func(n int) string { return api.Label(svc.Meta.Name, fmt.Sprintf("-%d", n)) },
 	}, existing, wanted)
+
 	return p
 }
 
@@ -72,9 +83,11 @@ func isEndpoint(pod *api.Pod, isListed bool) bool {
 	if pod.Status.IP == "" || pod.Status.Phase.HasEnded() {
 		return false
 	}
+
 	if isStopping(pod) {
 		return isListed
 	}
+
 	return pod.Status.Ready
 }
 
@@ -82,15 +95,24 @@ func isEndpoint(pod *api.Pod, isListed bool) bool {
 // does not have.
 func newEndpoint(svc *api.Service, pod *api.Pod) (e api.Endpoint, problem string) {
 	ports := pod.Spec.AllPorts()
-	e = api.Endpoint{Pod: pod.Meta.Name, UID: pod.Meta.UID, Node: pod.Spec.Node, IP: pod.Status.IP, Ports: map[string]int{}, Draining: isStopping(pod)}
+	e = api.Endpoint{
+		Pod:      pod.Meta.Name,
+		UID:      pod.Meta.UID,
+		Node:     pod.Spec.Node,
+		IP:       pod.Status.IP,
+		Ports:    map[string]int{},
+		Draining: isStopping(pod),
+	}
 	for _, name := range slices.Sorted(maps.Keys(svc.Effective.Ports)) {
 		port, err := svc.Effective.TargetPort(name, ports)
 		if err != nil {
 			problem = cmp.Or(problem, fmt.Sprintf("port %s: %s has %s", name, pod.Meta.Name, err))
 			continue
 		}
+
 		e.Ports[name] = port
 	}
+
 	return e, problem
 }
 
@@ -107,6 +129,7 @@ func describeNoEndpoints(svc *api.Service, app *api.App, pods []*api.Pod) (reaso
 	case app.Status.CurrentReason() != "":
 		return api.ReasonPodsNotReady, fmt.Sprintf("no pod of app %s is ready: %s", name, app.Status.Message)
 	}
+
 	return api.ReasonPodsNotReady, fmt.Sprintf("none of %d pods of app %s is ready", len(pods), name)
 }
 
@@ -126,8 +149,10 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 		for _, svc := range caches.Services.By("app", namespace, app) {
 			refs = append(refs, svc.Ref())
 		}
+
 		return refs
 	}
+
 	return reconcile.Loop{
 		Name:    "service",
 		Workers: 8,
@@ -139,12 +164,14 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 				for _, pod := range listUnreachablePods(caches, n) {
 					refs = append(refs, ofApp(pod.Meta.Namespace, pod.Spec.App)...)
 				}
+
 				return refs
 			}),
 			caches.Endpoints.Refs(func(e *api.Endpoints) []api.Ref {
 				if e.Spec.Service == "" {
 					return nil
 				}
+
 				return []api.Ref{api.Services.Ref(e.Meta.Namespace, e.Spec.Service)}
 			}),
 		},
@@ -153,23 +180,32 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 }
 
 func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration, error) {
-	if err := cmp.Or(c.caches.Services.WaitForRevision(ctx, c.wroteService.Of(ref)), c.caches.Endpoints.WaitForRevision(ctx, c.wroteSlices.Of(ref))); err != nil {
+	err := cmp.Or(c.caches.Services.WaitForRevision(ctx, c.wroteService.Of(ref)),
+		c.caches.Endpoints.WaitForRevision(ctx, c.wroteSlices.Of(ref)))
+	if err != nil {
 		return 0, err
 	}
-	svc, existing := c.caches.Services.Get(ref.Namespace, ref.Name), c.caches.Endpoints.By("service", ref.Namespace, ref.Name)
+
+	svc := c.caches.Services.Get(ref.Namespace, ref.Name)
+	existing := c.caches.Endpoints.By("service", ref.Namespace, ref.Name)
 	if svc == nil {
 		if len(existing) == 0 {
 			c.wroteService.Forget(ref)
 			c.wroteSlices.Forget(ref)
+
 			return 0, nil
 		}
+
 		if err := batch.CheckAbsent(ctx, c.services, ref.Namespace, ref.Name); err != nil {
 			return 0, err
 		}
+
 		return 0, c.apply(ctx, ref, nil, planService(nil, nil, nil, existing))
 	}
+
 	app := c.caches.Apps.Get(ref.Namespace, svc.Effective.App)
 	pods := selectReachable(c.caches, c.caches.Pods.By("app", ref.Namespace, svc.Effective.App))
+
 	return 0, c.apply(ctx, ref, svc, planService(svc, app, pods, existing))
 }
 
@@ -185,12 +221,15 @@ func (c *controller) apply(ctx context.Context, ref api.Ref, svc *api.Service, p
 			writes = append(writes, batch.PutStatus(api.Services, &o))
 		}
 	}
+
 	if len(writes) == 0 {
 		return nil
 	}
+
 	if c.log.IsDebug() {
 		c.log.Debug("plan", "ref", ref, "plan", p.String())
 	}
+
 	return batch.Apply(ctx, c.client, preconditions, writes, func(written api.Ref, revision int64) {
 		if written == ref {
 			c.wroteService.Note(ref, revision)
@@ -206,6 +245,7 @@ func listUnreachablePods(caches *reconcile.Caches, n *api.Node) []*api.Pod {
 	if n.Status.Health.Reason != api.PodsUnreachable {
 		return nil
 	}
+
 	return caches.Pods.By("node", "", n.Meta.Name)
 }
 
@@ -216,8 +256,11 @@ func selectReachable(caches *reconcile.Caches, pods []*api.Pod) []*api.Pod {
 		n := caches.Nodes.Get("", pod.Spec.Node)
 		return n == nil || n.Status.Health.Reason != api.PodsUnreachable
 	}
-	if !slices.ContainsFunc(pods, func(pod *api.Pod) bool { return pod.Status.Ready && !pod.Meta.IsDeleting() && isReachable(pod) }) {
+	if !slices.ContainsFunc(pods, func(pod *api.Pod) bool {
+		return pod.Status.Ready && !pod.Meta.IsDeleting() && isReachable(pod)
+	}) {
 		return pods
 	}
+
 	return workload.Filter(pods, isReachable)
 }

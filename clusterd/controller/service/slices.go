@@ -27,27 +27,36 @@ func (p plan) String() string {
 	var b strings.Builder
 	for _, s := range p.put {
 		fmt.Fprintf(&b, "~ %s", s.Meta.Name)
+
 		for _, a := range s.Spec.Addresses {
 			fmt.Fprintf(&b, " %s=%s", a.Pod, a.IP)
+
 			for _, name := range slices.Sorted(maps.Keys(a.Ports)) {
 				fmt.Fprintf(&b, ":%d", a.Ports[name])
 			}
+
 			if a.Host != "" {
 				fmt.Fprintf(&b, "(%s)", a.Host)
 			}
+
 			if a.Draining {
 				b.WriteString("(draining)")
 			}
 		}
+
 		b.WriteByte('\n')
 	}
+
 	for _, s := range p.remove {
 		fmt.Fprintf(&b, "- %s\n", s.Meta.Name)
 	}
+
 	fmt.Fprintf(&b, "= endpoints=%d\n", p.status.Endpoints)
+
 	if p.status.Reason != "" {
 		fmt.Fprintf(&b, "= %s: %s\n", p.status.Reason, p.status.Message)
 	}
+
 	return b.String()
 }
 
@@ -56,9 +65,11 @@ func (p plan) writes() (writes []batch.Write) {
 	for _, s := range p.put {
 		writes = append(writes, batch.Put(api.EndpointSlices, s))
 	}
+
 	for _, s := range p.remove {
 		writes = append(writes, batch.Delete(api.EndpointSlices.Ref(s.Meta.Namespace, s.Meta.Name), s.Meta.UID))
 	}
+
 	return writes
 }
 
@@ -71,8 +82,12 @@ type sliceTemplate struct {
 }
 
 func (t sliceTemplate) newSlice(n int, addresses []api.Endpoint) *api.Endpoints {
-	s := &api.Endpoints{Meta: api.Meta{Name: t.name(n), Namespace: t.owner.Namespace, Labels: t.labels, Owner: &t.owner}, Spec: t.spec}
+	s := &api.Endpoints{
+		Meta: api.Meta{Name: t.name(n), Namespace: t.owner.Namespace, Labels: t.labels, Owner: &t.owner},
+		Spec: t.spec,
+	}
 	s.Spec.Addresses = addresses
+
 	return s
 }
 
@@ -83,6 +98,7 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 	for _, s := range existing {
 		byName[s.Meta.Name] = s
 	}
+
 	var addresses [][]api.Endpoint // of each slice
 	found := map[string]bool{}
 	for n := 0; len(found) < len(existing) && n <= len(existing)+maxSlices; n++ {
@@ -91,6 +107,7 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 			addresses = append(addresses, nil)
 			continue
 		}
+
 		found[s.Meta.Name] = true
 		var kept []api.Endpoint
 		for _, a := range s.Spec.Addresses {
@@ -99,17 +116,23 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 				delete(wanted, a.UID)
 			}
 		}
+
 		addresses = append(addresses, kept)
 	}
-	added := slices.SortedFunc(maps.Values(wanted), func(a, b api.Endpoint) int { return strings.Compare(a.Pod, b.Pod) })
+
+	added := slices.SortedFunc(maps.Values(wanted), func(a, b api.Endpoint) int {
+		return strings.Compare(a.Pod, b.Pod)
+	})
 	for n := 0; len(added) > 0; n++ {
 		if n == len(addresses) {
 			addresses = append(addresses, nil)
 		}
+
 		free := min(api.MaxEndpoints-len(addresses[n]), len(added))
 		addresses[n] = append(addresses[n], added[:free]...)
 		added = added[free:]
 	}
+
 	for n, list := range addresses {
 		current := byName[t.name(n)]
 		switch {
@@ -120,6 +143,7 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 			p.put = append(p.put, t.newSlice(n, list))
 		}
 	}
+
 	for _, s := range existing {
 		if !found[s.Meta.Name] { // its name is none of a slice
 			p.remove = append(p.remove, s)

@@ -34,17 +34,22 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 	if t == nil || t.Spec.ExpiresAt.IsZero() {
 		return 0, nil
 	}
+
 	if left := t.Spec.ExpiresAt.Add(retention).Sub(api.Now()); left > 0 {
 		return left, nil
 	}
+
 	// The token may have been renewed.
 	unchanged := []api.BatchPrecondition{{Ref: ref, UID: t.Meta.UID, Generation: t.Meta.Generation}}
+
 	err = batch.Apply(ctx, c.client, unchanged, []batch.Write{batch.Delete(ref, t.Meta.UID)}, nil)
 	if batch.IsGone(err) {
 		return 0, nil // the change of the cache starts the next plan
 	}
+
 	if err == nil {
 		c.log.Info("removed expired token", "ref", ref, "expired_at", t.Spec.ExpiresAt)
 	}
+
 	return 0, err
 }

@@ -30,20 +30,27 @@ func (p plan) String() string {
 	if p.finalizesVolume {
 		b.WriteString("x the volume\n")
 	}
+
 	fmt.Fprintf(&b, "= %s", p.status.Phase)
+
 	if p.status.Node != "" {
 		fmt.Fprintf(&b, " on %s", p.status.Node)
 	}
+
 	if len(p.status.UsedBy) > 0 {
 		fmt.Fprintf(&b, ", used by %s", strings.Join(p.status.UsedBy, ", "))
 	}
+
 	if p.status.Reason != "" {
 		fmt.Fprintf(&b, " (%s)", p.status.Reason)
 	}
+
 	b.WriteByte('\n')
+
 	for _, e := range p.events {
 		fmt.Fprintf(&b, "! %s\n", e.Reason)
 	}
+
 	return b.String()
 }
 
@@ -53,40 +60,61 @@ func (p plan) String() string {
 //	pending → bound ⇄ lost
 func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node) (p plan) {
 	p.status = v.Status
-	st, isDeleting := &p.status, v.Meta.IsDeleting()
-	st.Phase, st.UsedBy, st.Reason, st.Message = api.VolumePending, listUsers(v, pods), "", ""
+	st := &p.status
+	isDeleting := v.Meta.IsDeleting()
+	st.Phase = api.VolumePending
+
+	st.UsedBy = listUsers(v, pods)
+	st.Reason = ""
+	st.Message = ""
 	switch {
 	case st.Node == "":
-		st.Reason, st.Message = api.ReasonNotMounted, "gets its node with the first pod that mounts it"
+		st.Reason = api.ReasonNotMounted
+		st.Message = "gets its node with the first pod that mounts it"
 		if v.Effective.Node != "" {
 			st.Message = fmt.Sprintf("is created on node %s with the first pod that mounts it", v.Effective.Node)
 		}
+
 		p.finalizesVolume = isDeleting
 	case node == nil:
-		st.Phase, st.Reason, st.Message = api.VolumeLost, api.ReasonNodeDeleted, fmt.Sprintf("node %s, which had the data, was deleted", st.Node)
+		st.Phase = api.VolumeLost
+		st.Reason = api.ReasonNodeDeleted
+		st.Message = fmt.Sprintf("node %s, which had the data, was deleted", st.Node)
 		p.finalizesVolume = isDeleting
 	case node.Status.Health.Verdict == api.VerdictDead || node.Status.Health.Verdict == api.VerdictLeft:
-		st.Phase, st.Reason = api.VolumeLost, api.ReasonNodeDead
+		st.Phase = api.VolumeLost
+		st.Reason = api.ReasonNodeDead
 		if node.Status.Health.Verdict == api.VerdictLeft {
 			st.Reason = api.ReasonNodeLeft
 		}
+
 		st.Message = fmt.Sprintf("node %s, which has the data, is %s: the volume is available again when the node is back; if it never comes back, run clusterd delete volume %s -n %s --force",
 			st.Node, node.Status.Health.Verdict, v.Meta.Name, v.Meta.Namespace)
 		p.finalizesVolume = isDeleting && st.Data.Removed
 	case isDeleting:
-		st.Phase, p.finalizesVolume = api.VolumeBound, st.Data.Removed
+		st.Phase = api.VolumeBound
+		p.finalizesVolume = st.Data.Removed
 		if !st.Data.Removed {
-			st.Reason, st.Message = api.ReasonDeleting, fmt.Sprintf("waits until node %s has removed the data", st.Node)
+			st.Reason = api.ReasonDeleting
+			st.Message = fmt.Sprintf("waits until node %s has removed the data", st.Node)
 		}
 	default:
 		st.Phase = api.VolumeBound
 	}
+
 	if problem := api.VolumeSizeProblem(v); problem != "" && st.Phase == api.VolumeBound {
-		st.Reason, st.Message = api.ReasonVolumeSize, problem
+		st.Reason = api.ReasonVolumeSize
+		st.Message = problem
 		if v.Status.Reason != api.ReasonVolumeSize {
-			p.events = append(p.events, api.Event{Warning: true, Reason: api.ReasonVolumeSize, Message: st.Message, By: "volume"})
+			p.events = append(p.events, api.Event{
+				Warning: true,
+				Reason:  api.ReasonVolumeSize,
+				Message: st.Message,
+				By:      "volume",
+			})
 		}
 	}
+
 	return p
 }
 
@@ -98,7 +126,9 @@ func listUsers(v *api.Volume, pods []*api.Pod) (names []string) {
 			names = append(names, pod.Meta.Name)
 		}
 	}
+
 	slices.Sort(names)
+
 	return names
 }
 
@@ -112,6 +142,7 @@ type controller struct {
 // NewLoop returns the controller of volumes.
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
 	l := &controller{client: c, volumes: client.Of(c, api.Volumes), caches: caches, log: log.Named("volume")}
+
 	return reconcile.Loop{
 		Name: "volume",
 		Watch: []reconcile.Source{
@@ -120,12 +151,14 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 				for _, u := range p.Spec.Uses() {
 					refs = append(refs, api.Volumes.Ref(p.Meta.Namespace, u.Name))
 				}
+
 				return refs
 			}),
 			caches.Nodes.Refs(func(n *api.Node) (refs []api.Ref) {
 				for _, v := range caches.Volumes.By("node", "", n.Meta.Name) {
 					refs = append(refs, api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))
 				}
+
 				return refs
 			}),
 		},
@@ -138,34 +171,43 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 	if v == nil {
 		return 0, nil
 	}
+
 	var pods []*api.Pod
 	var node *api.Node
 	if name := v.Status.Node; name != "" {
 		pods = c.caches.Pods.By("node", ref.Namespace, name)
-		if node = c.caches.Nodes.Get("", name); node == nil {
+		node = c.caches.Nodes.Get("", name)
+		if node == nil {
 			if err := batch.CheckAbsent(ctx, client.Of(c.client, api.Nodes), "", name); err != nil {
 				return 0, err
 			}
 		}
 	}
+
 	p := computePlan(v, pods, node)
 	if c.log.IsDebug() {
 		c.log.Debug("plan", "ref", ref, "plan", p.String())
 	}
+
 	if p.finalizesVolume {
 		return 0, c.finalize(ctx, v)
 	}
+
 	if reflect.DeepEqual(p.status, v.Status) {
 		return 0, nil
 	}
+
 	batch.RecordEvents(ctx, c.client, c.log, ref, p.events)
 	o := *v
 	o.Status = p.status
 	// The scheduler may have written the node into the same status. That change starts the next plan.
 	unchanged := []api.BatchPrecondition{{Ref: ref, Revision: v.Meta.Revision}}
-	if err := batch.Apply(ctx, c.client, unchanged, []batch.Write{batch.PutStatus(api.Volumes, &o)}, nil); err != nil && !batch.IsGone(err) {
+
+	err := batch.Apply(ctx, c.client, unchanged, []batch.Write{batch.PutStatus(api.Volumes, &o)}, nil)
+	if err != nil && !batch.IsGone(err) {
 		return 0, err
 	}
+
 	return 0, nil
 }
 
@@ -175,8 +217,10 @@ func (c *controller) finalize(ctx context.Context, v *api.Volume) error {
 	if batch.IsGone(err) {
 		return nil
 	}
+
 	if err == nil {
 		c.log.Info("volume removed", "ref", api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))
 	}
+
 	return err
 }

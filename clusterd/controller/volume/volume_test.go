@@ -21,22 +21,31 @@ func TestPlanGolden(t *testing.T) {
 		}
 	}
 	plantest.Golden(t, "volume", func(_ *testing.T, g given) fmt.Stringer {
-		v := &api.Volume{Meta: api.Meta{Name: "data", Namespace: "default"}, Spec: g.Volume, Effective: g.Volume.WithDefaults()}
-		v.Status.Node, v.Status.Data = g.Node, g.Data
+		v := &api.Volume{
+			Meta:      api.Meta{Name: "data", Namespace: "default"},
+			Spec:      g.Volume,
+			Effective: g.Volume.WithDefaults(),
+		}
+		v.Status.Node = g.Node
+		v.Status.Data = g.Data
 		if g.Deleting {
 			at := plantest.Ago(1)
 			v.Meta.DeletedAt = &at
 		}
+
 		var node *api.Node
 		if g.Verdict != nil {
 			node = &api.Node{Status: api.NodeStatus{Health: api.NodeHealth{Verdict: *g.Verdict}}}
 		}
+
 		var pods []*api.Pod
 		for _, p := range g.Pods {
 			pod := &api.Pod{Meta: api.Meta{Name: p.Name}, Status: api.PodStatus{Phase: p.Phase}}
-			pod.Spec.Node, pod.Spec.Mounts = p.Node, map[string]api.Mount{"/d": {Volume: p.Mounts}}
+			pod.Spec.Node = p.Node
+			pod.Spec.Mounts = map[string]api.Mount{"/d": {Volume: p.Mounts}}
 			pods = append(pods, pod)
 		}
+
 		return computePlan(v, pods, node)
 	})
 }

@@ -19,19 +19,24 @@ func Specs(was, is json.RawMessage, path string) []api.Change {
 		if same(was, is) {
 			return nil
 		}
+
 		return []api.Change{{Path: path, From: was, To: is}}
 	}
+
 	keys := map[string]bool{}
 	for k := range from {
 		keys[k] = true
 	}
+
 	for k := range to {
 		keys[k] = true
 	}
+
 	var out []api.Change
 	for _, k := range slices.Sorted(maps.Keys(keys)) {
 		at := api.FieldPath(path, k)
-		a, b := from[k], to[k]
+		a := from[k]
+		b := to[k]
 		switch _, nested := fieldsOf(b); {
 		case a == nil && nested && len(b) > 2:
 			out = append(out, Specs(json.RawMessage(`{}`), b, at)...)
@@ -43,6 +48,7 @@ func Specs(was, is json.RawMessage, path string) []api.Change {
 			out = append(out, Specs(a, b, at)...)
 		}
 	}
+
 	return out
 }
 
@@ -50,8 +56,10 @@ func fieldsOf(raw json.RawMessage) (map[string]json.RawMessage, bool) {
 	if trimmed := bytes.TrimSpace(raw); len(trimmed) == 0 || trimmed[0] != '{' {
 		return nil, len(trimmed) == 0
 	}
+
 	var m map[string]json.RawMessage
 	err := json.Unmarshal(raw, &m)
+
 	return m, err == nil
 }
 

@@ -36,16 +36,21 @@ func (f field) check() error {
 	limit := maxID
 	if f.name == "url" {
 		limit = maxURL
-		if u, err := url.Parse(*f.value); err != nil || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" || u.User != nil {
+
+		u, err := url.Parse(*f.value)
+		if err != nil || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" || u.User != nil {
 			return errors.New("url must start with https:// or http://, and have no credentials")
 		}
 	}
+
 	if len(*f.value) > limit {
 		return fmt.Errorf("%s must have at most %d bytes, got %d", f.name, limit, len(*f.value))
 	}
+
 	if !utf8.ValidString(*f.value) || strings.ContainsFunc(*f.value, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return fmt.Errorf("%s must have only printable characters, got %q", f.name, *f.value)
 	}
+
 	return nil
 }
 
@@ -55,24 +60,30 @@ func Parse(header string) (*api.Origin, error) {
 	if header == "" {
 		return nil, nil
 	}
+
 	if len(header) > maxHeader {
 		return nil, fmt.Errorf("must have at most %d bytes, got %d", maxHeader, len(header))
 	}
+
 	values, err := url.ParseQuery(header)
 	if err != nil {
 		return nil, fmt.Errorf("must have the form of a query string, such as run=42&commit=3f2c1d0: %w", err)
 	}
+
 	o := &api.Origin{}
 	for _, f := range fieldsOf(o) {
-		if *f.value = values.Get(f.name); *f.value != "" {
+		*f.value = values.Get(f.name)
+		if *f.value != "" {
 			if err := f.check(); err != nil {
 				return nil, err
 			}
 		}
 	}
+
 	if *o == (api.Origin{}) {
 		return nil, nil
 	}
+
 	return o, nil
 }
 
@@ -85,6 +96,7 @@ func Format(o api.Origin) string {
 			values.Set(f.name, *f.value)
 		}
 	}
+
 	return values.Encode()
 }
 
@@ -99,8 +111,10 @@ func Detect(getenv func(string) string, selected string) api.Origin {
 				return v
 			}
 		}
+
 		return ""
 	}
+
 	o := api.Origin{
 		Workspace: cmp.Or(get("TFC_WORKSPACE_NAME", "TF_WORKSPACE"), selected),
 		Run:       get("TFC_RUN_ID", "GITHUB_RUN_ID", "CI_JOB_ID", "BUILD_ID", "BUILD_NUMBER"),
@@ -115,9 +129,11 @@ func Detect(getenv func(string) string, selected string) api.Origin {
 	case get("GITHUB_RUN_ID") != "" && repository != "":
 		o.URL = cmp.Or(get("GITHUB_SERVER_URL"), "https://github.com") + "/" + repository + "/actions/runs/" + o.Run
 	}
+
 	if u, err := url.Parse(o.URL); err == nil && u.User != nil {
 		u.User = nil
 		o.URL = u.String()
 	}
+
 	return o
 }

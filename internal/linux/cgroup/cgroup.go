@@ -28,13 +28,19 @@ func Check(root string) error {
 			_, statErr := os.Stat(filepath.Join(root, c, "cgroup.procs"))
 			exists = statErr == nil
 		}
+
 		if !exists {
 			missing = append(missing, c)
 		}
 	}
+
 	if missing != nil {
-		return fmt.Errorf("cgroup controllers are missing at %s: %s; mount them, or enable them in the kernel's command line", root, strings.Join(missing, ", "))
+		return fmt.Errorf(
+			"cgroup controllers are missing at %s: %s; mount them, or enable them in the kernel's command line",
+			root, strings.Join(missing, ", "),
+		)
 	}
+
 	return nil
 }
 
@@ -47,42 +53,60 @@ func Enter(root, group string) error {
 	if !isUnified {
 		hierarchies = []string{filepath.Join(root, "memory"), filepath.Join(root, "systemd")}
 	}
+
 	for _, dir := range hierarchies {
 		if _, err := os.Stat(dir); err != nil {
 			continue // the machine has no systemd
 		}
+
 		if err := os.MkdirAll(filepath.Join(dir, group), 0o755); err != nil {
 			return err
 		}
+
 		for name := range strings.SplitSeq(strings.Trim(group, "/"), "/") {
 			if isUnified { // each parent must pass the controller on
-				if err := os.WriteFile(filepath.Join(dir, "cgroup.subtree_control"), []byte("+memory"), 0o644); err != nil {
+				err := os.WriteFile(filepath.Join(dir, "cgroup.subtree_control"), []byte("+memory"), 0o644)
+				if err != nil {
 					return err
 				}
 			}
+
 			dir = filepath.Join(dir, name)
 		}
-		if err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte(strconv.Itoa(os.Getpid())), 0o644); err != nil {
+
+		err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte(strconv.Itoa(os.Getpid())), 0o644)
+		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
 // LimitMemory sets the memory limit of a cgroup, in bytes, and lets it use no swap. With version 1, the
 // kernel refuses a limit that is below the current usage: the cgroup then keeps its previous limit.
 func LimitMemory(root, group, limit string, hasSwap bool) error {
-	dir, file, swapFile, swap := filepath.Join(root, "memory", group), "memory.limit_in_bytes", "memory.memsw.limit_in_bytes", limit
+	dir := filepath.Join(root, "memory", group)
+
+	file := "memory.limit_in_bytes"
+	swapFile := "memory.memsw.limit_in_bytes"
+	swap := limit
 	if _, err := os.Stat(dir); err != nil { // version 2
-		dir, file, swapFile, swap = filepath.Join(root, group), "memory.max", "memory.swap.max", "0"
+		dir = filepath.Join(root, group)
+		file = "memory.max"
+		swapFile = "memory.swap.max"
+		swap = "0"
 	}
+
 	err := os.WriteFile(filepath.Join(dir, file), []byte(limit), 0)
 	if err == nil && hasSwap {
 		err = os.WriteFile(filepath.Join(dir, swapFile), []byte(swap), 0)
 	}
+
 	if errors.Is(err, syscall.EBUSY) {
 		return nil
 	}
+
 	return err
 }
 
@@ -93,11 +117,13 @@ func OpenSocketMemory(root, group string) (read func() int64) {
 	if err != nil {
 		return func() int64 { return 0 }
 	}
+
 	return func() (size int64) {
 		var stat [1024]byte // the field is one of the first
 		n, _ := f.ReadAt(stat[:], 0)
 		_, rest, _ := strings.Cut(string(stat[:n]), "\nsock ")
 		_, _ = fmt.Sscan(rest, &size)
+
 		return size
 	}
 }
@@ -108,6 +134,7 @@ func HasOOMKill(root, group string) bool {
 	if err != nil {
 		events, _ = readFields(filepath.Join(root, group, "memory.events"))
 	}
+
 	return events["oom_kill"] > 0
 }
 
@@ -118,14 +145,18 @@ func ReadPIDs(pid int) (used, limit int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
+
 	dir := filepath.Join(Root, groups[""])
 	if v1, ok := groups["pids"]; ok {
 		dir = filepath.Join(Root, "pids", v1)
 	}
+
 	if used, err = readNumber(filepath.Join(dir, "pids.current")); err != nil {
 		return 0, 0, err
 	}
+
 	limit, err = readLimit(filepath.Join(dir, "pids.max"))
+
 	return used, limit, err
 }
 
@@ -135,16 +166,19 @@ func readGroups(pid int) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	groups := map[string]string{}
 	for line := range strings.Lines(string(b)) {
 		parts := strings.SplitN(strings.TrimSpace(line), ":", 3)
 		if len(parts) != 3 {
 			continue
 		}
+
 		for controller := range strings.SplitSeq(parts[1], ",") {
 			groups[controller] = parts[2]
 		}
 	}
+
 	return groups, nil
 }
 
@@ -153,6 +187,7 @@ func readNumber(path string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	return strconv.ParseInt(strings.TrimSpace(string(b)), 10, 64)
 }
 
@@ -162,6 +197,7 @@ func readLimit(path string) (int64, error) {
 	if errors.Is(err, strconv.ErrSyntax) {
 		return 0, nil
 	}
+
 	return n, err
 }
 
@@ -171,6 +207,7 @@ func readFields(path string) (map[string]int64, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	fields := map[string]int64{}
 	for line := range strings.Lines(string(b)) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), " ")
@@ -178,5 +215,6 @@ func readFields(path string) (map[string]int64, error) {
 			fields[name] = n
 		}
 	}
+
 	return fields, nil
 }

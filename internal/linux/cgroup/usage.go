@@ -20,11 +20,14 @@ func ReadUsage(pid int) (runtime.Usage, error) {
 	if err != nil {
 		return runtime.Usage{}, err
 	}
+
 	u, err := readUsage(Root, groups)
 	if err != nil {
 		return u, err
 	}
+
 	u.Network, err = readNetwork(pid)
+
 	return u, err
 }
 
@@ -36,25 +39,31 @@ func readUsage(root string, groups map[string]string) (u runtime.Usage, err erro
 	} else {
 		err = readCPU2(&u, unified)
 	}
+
 	if err != nil {
 		return u, err
 	}
+
 	if dir, ok := groups["memory"]; ok {
 		err = readMemory1(&u, filepath.Join(root, "memory", dir))
 	} else {
 		err = readMemory2(&u, unified)
 	}
+
 	if err != nil {
 		return u, err
 	}
+
 	if dir, ok := groups["blkio"]; ok {
 		u.Disks, err = readDisks1(filepath.Join(root, "blkio", dir))
 	} else {
 		u.Disks, err = readDisks2(filepath.Join(unified, "io.stat"))
 	}
+
 	if errors.Is(err, fs.ErrNotExist) {
 		return u, nil // nothing needs this controller, so it may be off
 	}
+
 	return u, err
 }
 
@@ -63,17 +72,24 @@ func readCPU1(u *runtime.Usage, cpu, cpuacct string) error {
 	if err != nil {
 		return err
 	}
+
 	stat, err := readFields(filepath.Join(cpu, "cpu.stat"))
 	if err != nil {
 		return err
 	}
+
 	u.CPU = time.Duration(used)
-	u.Periods, u.ThrottledPeriods, u.Throttled = stat["nr_periods"], stat["nr_throttled"], time.Duration(stat["throttled_time"])
+
+	u.Periods = stat["nr_periods"]
+	u.ThrottledPeriods = stat["nr_throttled"]
+	u.Throttled = time.Duration(stat["throttled_time"])
 	if u.CPUQuota, err = readNumber(filepath.Join(cpu, "cpu.cfs_quota_us")); err != nil {
 		return err
 	}
+
 	u.CPUQuota = max(0, u.CPUQuota) // -1: no limit
 	u.CPUPeriod, err = readNumber(filepath.Join(cpu, "cpu.cfs_period_us"))
+
 	return err
 }
 
@@ -82,19 +98,26 @@ func readCPU2(u *runtime.Usage, dir string) error {
 	if err != nil {
 		return err
 	}
+
 	u.CPU = time.Duration(stat["usage_usec"]) * time.Microsecond
-	u.Periods, u.ThrottledPeriods, u.Throttled = stat["nr_periods"], stat["nr_throttled"], time.Duration(stat["throttled_usec"])*time.Microsecond
+	u.Periods = stat["nr_periods"]
+	u.ThrottledPeriods = stat["nr_throttled"]
+	u.Throttled = time.Duration(stat["throttled_usec"]) * time.Microsecond
+
 	b, err := os.ReadFile(filepath.Join(dir, "cpu.max")) // such as "50000 100000", or "max 100000"
 	if err != nil {
 		return err
 	}
+
 	quota, period, _ := strings.Cut(strings.TrimSpace(string(b)), " ")
 	if quota != "max" {
 		if u.CPUQuota, err = strconv.ParseInt(quota, 10, 64); err != nil {
 			return err
 		}
 	}
+
 	u.CPUPeriod, err = strconv.ParseInt(period, 10, 64)
+
 	return err
 }
 
@@ -106,14 +129,20 @@ func readMemory1(u *runtime.Usage, dir string) error {
 	if err != nil {
 		return err
 	}
+
 	if u.MemoryUsage, err = readNumber(filepath.Join(dir, "memory.usage_in_bytes")); err != nil {
 		return err
 	}
+
 	u.Memory = max(0, u.MemoryUsage-stat["total_inactive_file"])
-	u.RSS, u.PageCache, u.Swap = stat["total_rss"], stat["total_cache"], stat["total_swap"]
+
+	u.RSS = stat["total_rss"]
+	u.PageCache = stat["total_cache"]
+	u.Swap = stat["total_swap"]
 	if u.MemoryLimit, err = readNumber(filepath.Join(dir, "memory.limit_in_bytes")); u.MemoryLimit >= noLimit1 {
 		u.MemoryLimit = 0
 	}
+
 	return err
 }
 
@@ -122,15 +151,22 @@ func readMemory2(u *runtime.Usage, dir string) error {
 	if err != nil {
 		return err
 	}
+
 	if u.MemoryUsage, err = readNumber(filepath.Join(dir, "memory.current")); err != nil {
 		return err
 	}
+
 	u.Memory = max(0, u.MemoryUsage-stat["inactive_file"])
-	u.RSS, u.PageCache = stat["anon"], stat["file"]
-	if u.Swap, err = readNumber(filepath.Join(dir, "memory.swap.current")); err != nil && !errors.Is(err, fs.ErrNotExist) { // a kernel without swap
+	u.RSS = stat["anon"]
+	u.PageCache = stat["file"]
+
+	u.Swap, err = readNumber(filepath.Join(dir, "memory.swap.current"))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a kernel without swap
 		return err
 	}
+
 	u.MemoryLimit, err = readLimit(filepath.Join(dir, "memory.max"))
+
 	return err
 }
 
@@ -141,27 +177,39 @@ func readDisks1(dir string) ([]runtime.DiskIO, error) {
 		name        string
 		read, write func(*runtime.DiskIO) *int64
 	}{
-		{"blkio.throttle.io_serviced", func(d *runtime.DiskIO) *int64 { return &d.Reads }, func(d *runtime.DiskIO) *int64 { return &d.Writes }},
-		{"blkio.throttle.io_service_bytes", func(d *runtime.DiskIO) *int64 { return &d.ReadBytes }, func(d *runtime.DiskIO) *int64 { return &d.WrittenBytes }},
+		{
+			"blkio.throttle.io_serviced",
+			func(d *runtime.DiskIO) *int64 { return &d.Reads },
+			func(d *runtime.DiskIO) *int64 { return &d.Writes },
+		},
+		{
+			"blkio.throttle.io_service_bytes",
+			func(d *runtime.DiskIO) *int64 { return &d.ReadBytes },
+			func(d *runtime.DiskIO) *int64 { return &d.WrittenBytes },
+		},
 	} {
 		b, err := os.ReadFile(filepath.Join(dir, file.name))
 		if err != nil {
 			return nil, err
 		}
+
 		for line := range strings.Lines(string(b)) {
 			f := strings.Fields(line)
 			if len(f) != 3 || f[1] != "Read" && f[1] != "Write" {
 				continue
 			}
+
 			to := file.read
 			if f[1] == "Write" {
 				to = file.write
 			}
+
 			if *to(diskOf(&disks, f[0])), err = strconv.ParseInt(f[2], 10, 64); err != nil {
 				return nil, fmt.Errorf("%s: %w", file.name, err)
 			}
 		}
 	}
+
 	return disks, nil
 }
 
@@ -171,14 +219,22 @@ func readDisks2(path string) ([]runtime.DiskIO, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var disks []runtime.DiskIO
 	for line := range strings.Lines(string(b)) {
 		number, fields, _ := strings.Cut(strings.TrimSpace(line), " ")
 		if fields == "" {
 			continue
 		}
+
 		d := diskOf(&disks, number)
-		counters := map[string]*int64{"rios": &d.Reads, "wios": &d.Writes, "rbytes": &d.ReadBytes, "wbytes": &d.WrittenBytes}
+
+		counters := map[string]*int64{
+			"rios":   &d.Reads,
+			"wios":   &d.Writes,
+			"rbytes": &d.ReadBytes,
+			"wbytes": &d.WrittenBytes,
+		}
 		for field := range strings.FieldsSeq(fields) {
 			name, value, _ := strings.Cut(field, "=")
 			if to := counters[name]; to != nil {
@@ -188,6 +244,7 @@ func readDisks2(path string) ([]runtime.DiskIO, error) {
 			}
 		}
 	}
+
 	return disks, nil
 }
 
@@ -198,12 +255,15 @@ func diskOf(disks *[]runtime.DiskIO, number string) *runtime.DiskIO {
 	if target, err := os.Readlink("/sys/dev/block/" + number); err == nil {
 		device = "/dev/" + filepath.Base(target)
 	}
+
 	for i := range *disks {
 		if (*disks)[i].Device == device {
 			return &(*disks)[i]
 		}
 	}
+
 	*disks = append(*disks, runtime.DiskIO{Device: device})
+
 	return &(*disks)[len(*disks)-1]
 }
 
@@ -214,13 +274,16 @@ func readNetwork(pid int) ([]runtime.Interface, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if node, err := os.Readlink("/proc/self/ns/net"); err != nil || node == namespace {
 		return nil, err
 	}
+
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/dev", pid))
 	if err != nil {
 		return nil, err
 	}
+
 	return parseInterfaces(string(b))
 }
 
@@ -231,20 +294,30 @@ func parseInterfaces(text string) (all []runtime.Interface, err error) {
 		if !ok || name == "lo" {
 			continue
 		}
+
 		i := runtime.Interface{Name: name}
 		f := strings.Fields(rest)
 		if len(f) < 12 {
 			return nil, fmt.Errorf("interface %s has %d fields, want 16", name, len(f))
 		}
+
 		for at, to := range map[int]*int64{
-			0: &i.Received.Bytes, 1: &i.Received.Packets, 2: &i.Received.Errors, 3: &i.Received.Dropped,
-			8: &i.Sent.Bytes, 9: &i.Sent.Packets, 10: &i.Sent.Errors, 11: &i.Sent.Dropped,
+			0:  &i.Received.Bytes,
+			1:  &i.Received.Packets,
+			2:  &i.Received.Errors,
+			3:  &i.Received.Dropped,
+			8:  &i.Sent.Bytes,
+			9:  &i.Sent.Packets,
+			10: &i.Sent.Errors,
+			11: &i.Sent.Dropped,
 		} {
 			if *to, err = strconv.ParseInt(f[at], 10, 64); err != nil {
 				return nil, fmt.Errorf("interface %s: %w", name, err)
 			}
 		}
+
 		all = append(all, i)
 	}
+
 	return all, nil
 }

@@ -43,9 +43,11 @@ func Isolate(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	if err := isolate(dir); err != nil {
 		return fmt.Errorf("isolate the mounts below %s: %w", dir, err)
 	}
+
 	return nil
 }
 
@@ -54,33 +56,42 @@ func isolate(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	at := func(m *mountinfo.Info) bool { return m.Mountpoint == dir }
 	lower := slices.IndexFunc(all, func(m *mountinfo.Info) bool { return at(m) && isUnbindable(m) })
-	if lower >= 0 && slices.ContainsFunc(all, func(m *mountinfo.Info) bool { return at(m) && m.Parent == all[lower].ID }) {
+	if lower >= 0 &&
+		slices.ContainsFunc(all, func(m *mountinfo.Info) bool { return at(m) && m.Parent == all[lower].ID }) {
 		return propagate(dir, unix.MS_SHARED)
 	}
+
 	if slices.ContainsFunc(all, func(m *mountinfo.Info) bool { return !at(m) }) {
 		return ErrInUse
 	}
+
 	if lower < 0 {
 		if err := unix.Mount(dir, dir, "", unix.MS_BIND, ""); err != nil {
 			return err
 		}
 	}
+
 	if err := propagate(dir, unix.MS_PRIVATE); err != nil { // an unbindable mount cannot be copied
 		return err
 	}
+
 	upper, err := unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(upper)
+
 	if err := propagate(dir, unix.MS_UNBINDABLE); err != nil {
 		return err
 	}
+
 	if err := unix.MoveMount(upper, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
 		return err
 	}
+
 	return propagate(dir, unix.MS_SHARED)
 }
 
@@ -101,6 +112,7 @@ func Copy(fd int, point string) error {
 	if err != nil {
 		return err
 	}
+
 	flags := uint(unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC | unix.AT_EMPTY_PATH | unix.AT_RECURSIVE)
 	switch depth {
 	case 0:
@@ -109,6 +121,7 @@ func Copy(fd int, point string) error {
 	default:
 		return ErrIsolated
 	}
+
 	tree, err := unix.OpenTree(fd, "", flags)
 	if err != nil {
 		return fmt.Errorf("copy its mounts: %w", err)
@@ -120,9 +133,11 @@ func Copy(fd int, point string) error {
 	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, attr); err != nil {
 		return fmt.Errorf("make the copy of its mounts a slave: %w", err)
 	}
+
 	if err := unix.MoveMount(tree, "", unix.AT_FDCWD, point, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
 		return fmt.Errorf("mount the copy at %s: %w", point, err)
 	}
+
 	return nil
 }
 
@@ -133,20 +148,25 @@ func isolationDepth(fd int) (depth int, err error) {
 	if err := unix.Statx(fd, "", unix.AT_EMPTY_PATH, unix.STATX_MNT_ID, &st); err != nil {
 		return 0, err
 	}
+
 	all, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		return 0, err
 	}
+
 	byID := map[int]*mountinfo.Info{}
 	for _, m := range all {
 		byID[m.ID] = m
 	}
+
 	for m := byID[int(st.Mnt_id)]; m != nil && m.Parent != m.ID; m = byID[m.Parent] {
 		if isUnbindable(m) {
 			return depth, nil
 		}
+
 		depth++
 	}
+
 	return 0, nil
 }
 
@@ -154,6 +174,7 @@ func isolationDepth(fd int) (depth int, err error) {
 func IsPoint(path string) bool {
 	var st unix.Statx_t
 	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, 0, &st)
+
 	return err == nil && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 }
 
@@ -170,6 +191,7 @@ func split(dirs []string) (below, others []*mountinfo.Info, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	for _, m := range slices.Backward(all) {
 		inside := func(dir string) bool {
 			return m.Mountpoint == dir || strings.HasPrefix(m.Mountpoint, strings.TrimSuffix(dir, "/")+"/")
@@ -180,6 +202,7 @@ func split(dirs []string) (below, others []*mountinfo.Info, err error) {
 			others = append(others, m)
 		}
 	}
+
 	return below, others, nil
 }
 
@@ -198,9 +221,11 @@ func Unmount(dirs ...string) (n int, err error) {
 		case pass == passes:
 			return n, errors.Join(fmt.Errorf("%s is still mounted", below[0].Mountpoint), err)
 		}
+
 		if err := releaseCopies(below, others); err != nil {
 			return n, err
 		}
+
 		for _, m := range below {
 			if e := unix.Unmount(m.Mountpoint, unix.MNT_DETACH); e == nil {
 				n++
@@ -217,6 +242,7 @@ func releaseCopies(mounts, others []*mountinfo.Info) error {
 	for _, m := range others {
 		groups[peerGroup(m)] = true
 	}
+
 	for _, m := range mounts {
 		if g := peerGroup(m); g != "" && groups[g] {
 			if err := Release(m.Mountpoint); err != nil {
@@ -224,6 +250,7 @@ func releaseCopies(mounts, others []*mountinfo.Info) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -234,6 +261,7 @@ func peerGroup(m *mountinfo.Info) string {
 			return f
 		}
 	}
+
 	return ""
 }
 
@@ -244,5 +272,6 @@ func Release(point string) error {
 	if err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) { // not mounted
 		return fmt.Errorf("make %s a slave: %w", point, err)
 	}
+
 	return nil
 }

@@ -24,6 +24,7 @@ func TestMain(m *testing.M) {
 
 func must(t *testing.T, err error) {
 	t.Helper()
+
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,6 +37,7 @@ func tmpfs(t *testing.T, name string, dir ...string) string {
 	must(t, os.MkdirAll(point, 0o755))
 	must(t, unix.Mount("test", point, "tmpfs", 0, ""))
 	must(t, os.WriteFile(filepath.Join(point, name), nil, 0o600))
+
 	return point
 }
 
@@ -43,13 +45,16 @@ func tmpfs(t *testing.T, name string, dir ...string) string {
 // given propagation type.
 func machine(t *testing.T, propagation uintptr) (root string) {
 	t.Helper()
+
 	if os.Geteuid() != 0 {
 		t.Skip("this test needs root to mount file systems")
 	}
+
 	root = tmpfs(t, "file", t.TempDir())
 	t.Cleanup(func() { _, err := Unmount(root); must(t, err) })
 	must(t, propagate(root, propagation))
 	tmpfs(t, "file", root, "sys", "cgroup")
+
 	return root
 }
 
@@ -59,6 +64,7 @@ func copyOf(t *testing.T, dir, point string) error {
 	d, err := os.Open(dir)
 	must(t, err)
 	defer d.Close()
+
 	return Copy(int(d.Fd()), point)
 }
 
@@ -66,15 +72,19 @@ func points(t *testing.T, dir string) (out []string) {
 	t.Helper()
 	all, err := Below(dir)
 	must(t, err)
+
 	for _, m := range all {
 		out = append(out, strings.TrimPrefix(m.Mountpoint, dir))
 	}
+
 	slices.Sort(out)
+
 	return out
 }
 
 func equal(t *testing.T, what string, got []string, want ...string) {
 	t.Helper()
+
 	if !slices.Equal(got, want) {
 		t.Errorf("%s: got %q, want %q", what, got, want)
 	}
@@ -88,26 +98,33 @@ func TestCopiesAreIndependent(t *testing.T) {
 			root := machine(t, propagation)
 			run := filepath.Join(root, "run")
 			must(t, os.Mkdir(run, 0o755))
+
 			for range 2 { // the second time as after a restart
 				must(t, Isolate(run))
 			}
+
 			volume := tmpfs(t, "data", run, "volume")
 			copied := filepath.Join(run, "pods", "a")
 			must(t, copyOf(t, root, copied))
 			equal(t, "the copy", points(t, copied), "", "/sys/cgroup")
+
 			if left, _ := os.ReadDir(filepath.Join(copied, "run", "volume")); len(left) > 0 {
 				t.Errorf("the copy shows the volume: %v", left)
 			}
+
 			if err := unix.Unmount(volume, 0); err != nil {
 				t.Errorf("the copy keeps the volume in use: %v", err)
 			}
+
 			must(t, os.Remove(volume))
+
 			if propagation == unix.MS_SHARED {
 				tmpfs(t, "disk", root, "late")
 				equal(t, "the copy after another mount", points(t, copied), "", "/late", "/sys/cgroup")
 				must(t, unix.Unmount(filepath.Join(root, "late"), 0))
 				equal(t, "the copy after its unmount", points(t, copied), "", "/sys/cgroup")
 			}
+
 			must(t, unix.Unmount(copied, unix.MNT_DETACH))
 			equal(t, "the machine", points(t, root), "", "/run", "/run", "/sys/cgroup")
 		})
@@ -125,6 +142,7 @@ func TestCopyOfIsolatedDirectory(t *testing.T) {
 	copied := filepath.Join(root, "copy")
 	must(t, copyOf(t, run, copied))
 	equal(t, "the copy", points(t, copied), "")
+
 	if err := copyOf(t, volume, filepath.Join(root, "copy2")); !errors.Is(err, ErrIsolated) {
 		t.Errorf("copy of a volume: %v", err)
 	}
@@ -147,15 +165,19 @@ func TestUnmountInOtherNamespaces(t *testing.T) {
 	defer func() { in.Close(); must(t, service.Wait()) }()
 	_, err = out.Read(make([]byte, 1))
 	must(t, err)
+
 	sees := func() bool {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", service.Process.Pid))
 		must(t, err)
+
 		return strings.Contains(string(b), volume)
 	}
 	if !sees() {
 		t.Fatal("the service has no copy of the mount, so this test is not effective")
 	}
+
 	must(t, unix.Unmount(volume, 0))
+
 	if sees() {
 		t.Error("the service keeps the volume mounted")
 	}
@@ -168,13 +190,16 @@ func TestUnmountOfOldCopies(t *testing.T) {
 	old := filepath.Join(root, "run", "pods", "a")
 	must(t, os.MkdirAll(old, 0o755))
 	must(t, unix.Mount(filepath.Join(root, "sys"), old, "", unix.MS_BIND|unix.MS_REC, ""))
+
 	if err := Isolate(filepath.Join(root, "run")); !errors.Is(err, ErrInUse) {
 		t.Errorf("Isolate of a directory in use returned %v", err)
 	}
+
 	n, err := Unmount(filepath.Join(root, "run"))
 	if err != nil || n != 2 {
 		t.Errorf("unmounted %d: %v", n, err)
 	}
+
 	equal(t, "the machine", points(t, root), "", "/sys/cgroup")
 }
 

@@ -21,10 +21,12 @@ var commentedOut = regexp.MustCompile(`(?m)^#([a-z_]+ *=)`)
 // and that it can be read, as it stands and with every line put to use.
 func Example(t *testing.T, cmd *cobra.Command, path string, but ...string) {
 	t.Helper()
+
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	used := commentedOut.ReplaceAll(b, []byte("$1"))
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		name := strings.ReplaceAll(f.Name, "-", "_")
@@ -32,14 +34,17 @@ func Example(t *testing.T, cmd *cobra.Command, path string, but ...string) {
 			t.Errorf("%s has no line for %s", path, name)
 		}
 	})
+
 	for _, text := range [][]byte{b, used} {
 		copied := filepath.Join(t.TempDir(), filepath.Base(path))
 		if err := os.WriteFile(copied, text, 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := cmd.ParseFlags([]string{"--config", copied}); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := cmd.PreRunE(cmd, nil); err != nil {
 			t.Error(err)
 		}

@@ -73,27 +73,37 @@ func Start(t testing.TB, cfg Config) *Authority {
 	os.Setenv("PEBBLE_VA_NOSLEEP", "1")      //nolint:usetesting // parallel tests cannot call t.Setenv
 	os.Setenv("PEBBLE_WFE_NONCEREJECT", "0") //nolint:usetesting // parallel tests cannot call t.Setenv
 	os.Setenv("PEBBLE_AUTHZREUSE", "0")      //nolint:usetesting // parallel tests cannot call t.Setenv
+
 	a := &Authority{
-		Roots: x509.NewCertPool(), store: db.NewMemoryStore(),
-		addresses: map[string][]string{}, counts: map[Endpoint]int{}, intercepts: map[Endpoint]http.HandlerFunc{},
+		Roots:      x509.NewCertPool(),
+		store:      db.NewMemoryStore(),
+		addresses:  map[string][]string{},
+		counts:     map[Endpoint]int{},
+		intercepts: map[Endpoint]http.HandlerFunc{},
 	}
 	if err := a.store.AddExternalAccountKeyByID(KeyID, HMACKey); err != nil {
 		t.Fatal(err)
 	}
-	resolver, quiet := listen(t, "127.0.0.1"), log.New(io.Discard, "", 0)
+
+	resolver := listen(t, "127.0.0.1")
+	quiet := log.New(io.Discard, "", 0)
 	go dns.ActivateAndServe(resolver, nil, dns.HandlerFunc(a.serveDNS))
-	issuer := ca.New(quiet, a.store, "", "ecdsa", 0, 1, map[string]ca.Profile{"default": {ValidityPeriod: 90 * 24 * 3600}})
+	issuer := ca.New(quiet, a.store, "", "ecdsa", 0, 1, map[string]ca.Profile{
+		"default": {ValidityPeriod: 90 * 24 * 3600},
+	})
 	validator := va.New(quiet, cfg.HTTPPort, 0, true, resolver.Addr().String(), a.store)
 	front := wfe.New(quiet, a.store, validator, issuer, []string{"pebble.test"}, true, cfg.RequiresBinding, 0, 0)
 	a.pebble = front.Handler()
 	a.Roots.AddCert(issuer.GetRootCert(0).Cert)
 
-	own, l := newCertificate(t, cfg.Address), listen(t, cfg.Address)
+	own := newCertificate(t, cfg.Address)
+	l := listen(t, cfg.Address)
 	server := &http.Server{Handler: a, ErrorLog: quiet}
 	go server.Serve(tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{own}}))
 	t.Cleanup(func() { server.Close() })
 	a.Directory = "https://" + l.Addr().String() + wfe.DirectoryPath
 	a.CA = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: own.Certificate[0]}))
+
 	return a
 }
 
@@ -102,18 +112,26 @@ func listen(t testing.TB, address string) net.Listener {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { l.Close() })
+
 	return l
 }
 
 // newCertificate returns a self-signed certificate for an IP address.
 func newCertificate(t testing.TB, address string) tls.Certificate {
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	template := &x509.Certificate{IPAddresses: []net.IP{net.ParseIP(address)}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour)}
+	template := &x509.Certificate{
+		IPAddresses: []net.IP{net.ParseIP(address)},
+		NotBefore:   time.Now().Add(-time.Hour),
+		NotAfter:    time.Now().Add(24 * time.Hour),
+	}
+
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
@@ -128,11 +146,16 @@ func (a *Authority) SetAddresses(host string, addresses ...string) {
 func (a *Authority) serveDNS(w dns.ResponseWriter, query *dns.Msg) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	reply, q := new(dns.Msg).SetReply(query), query.Question[0]
+
+	reply := new(dns.Msg).SetReply(query)
+	q := query.Question[0]
 	if all := a.addresses[q.Name]; q.Qtype == dns.TypeA && len(all) > 0 {
-		reply.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(all[0])}}
+		reply.Answer = []dns.RR{
+			&dns.A{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(all[0])},
+		}
 		a.addresses[q.Name] = slices.Concat(all[1:], all[:1])
 	}
+
 	w.WriteMsg(reply)
 }
 
@@ -144,9 +167,11 @@ func (a *Authority) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	serve := a.intercepts[endpoint]
 	delete(a.intercepts, endpoint)
 	a.mu.Unlock()
+
 	if serve == nil {
 		serve = a.pebble.ServeHTTP
 	}
+
 	serve(w, r)
 }
 
@@ -154,6 +179,7 @@ func (a *Authority) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (a *Authority) Count(e Endpoint) int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	return a.counts[e]
 }
 
@@ -171,6 +197,7 @@ func (a *Authority) DropResponse(e Endpoint) <-chan struct{} {
 		close(done)
 		<-r.Context().Done()
 	})
+
 	return done
 }
 
@@ -186,5 +213,6 @@ func (a *Authority) LimitNextOrder(d time.Duration) {
 
 // SuggestRenewal makes the authority suggest to renew a certificate in the two seconds after start.
 func (a *Authority) SuggestRenewal(leaf *x509.Certificate, start time.Time) error {
-	return a.store.SetARIResponse(leaf.SerialNumber, fmt.Sprintf(`{"suggestedWindow":{"start":%q,"end":%q}}`, start.Format(time.RFC3339), start.Add(2*time.Second).Format(time.RFC3339)))
+	return a.store.SetARIResponse(leaf.SerialNumber, fmt.Sprintf(`{"suggestedWindow":{"start":%q,"end":%q}}`,
+		start.Format(time.RFC3339), start.Add(2*time.Second).Format(time.RFC3339)))
 }

@@ -35,23 +35,31 @@ var rendersText = []string{"clusterd/command", "clusterd/dev", "internal/explain
 func TestDecisionsReadNoMessages(t *testing.T) {
 	for _, p := range packages(t) {
 		dir := strings.TrimPrefix(p.ImportPath, module)
-		if isForTests(dir) || strings.HasPrefix(dir, "internal/test/sim") || strings.HasPrefix(dir, "nodeagent/runtime/runtimetest") {
+		if isForTests(dir) || strings.HasPrefix(dir, "internal/test/sim") ||
+			strings.HasPrefix(dir, "nodeagent/runtime/runtimetest") {
 			continue
 		}
+
 		for _, name := range p.GoFiles {
 			fset := token.NewFileSet()
+
 			f, err := parser.ParseFile(fset, filepath.Join(p.Dir, name), nil, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			allowed := strings.Fields(readsForeignText[dir+"/"+name])
-			mayBeEmpty := slices.ContainsFunc(rendersText, func(of string) bool { return dir == of || strings.HasPrefix(dir, of+"/") })
+			mayBeEmpty := slices.ContainsFunc(rendersText, func(of string) bool {
+				return dir == of || strings.HasPrefix(dir, of+"/")
+			})
 			for _, use := range messageDecisions(fset, f) {
 				if use.checksEmpty && mayBeEmpty {
 					continue
 				}
+
 				if !slices.Contains(allowed, use.function) {
-					t.Errorf("%s: %s reads a message: compare a reason, a code or a field instead", use.at, use.function)
+					t.Errorf("%s: %s reads a message: compare a reason, a code or a field instead",
+						use.at, use.function)
 				}
 			}
 		}
@@ -85,10 +93,12 @@ func TestMessageDecisionsAreFound(t *testing.T) {
 		`return errors.Is(err, errFull) || strings.HasPrefix(name, "secret/")`: 0,
 	} {
 		fset := token.NewFileSet()
+
 		f, err := parser.ParseFile(fset, "example.go", "package p\nfunc f() {\n"+body+"\n}", 0)
 		if err != nil {
 			t.Fatalf("%s: %v", body, err)
 		}
+
 		if got := messageDecisions(fset, f); len(got) != want {
 			t.Errorf("%s: found %d, want %d", body, len(got), want)
 		}
@@ -110,18 +120,22 @@ func messageDecisions(fset *token.FileSet, f *ast.File) (uses []messageUse) {
 		if !ok || fn.Body == nil {
 			continue
 		}
+
 		m := messages{"message": false, "msg": false, "why": false, "because": false, "problem": false}
 		for range 2 { // twice, because a source may be assigned further below
 			ast.Inspect(fn.Body, func(n ast.Node) bool { m.addAssigned(n); return true })
 		}
+
 		ast.Inspect(fn.Body, func(n ast.Node) bool {
 			if checksEmpty := m.checksEmpty(n); checksEmpty || m.isDecision(n) {
 				p := fset.Position(n.Pos())
 				uses = append(uses, messageUse{fn.Name.Name, fmt.Sprintf("%s:%d", p.Filename, p.Line), checksEmpty})
 			}
+
 			return true
 		})
 	}
+
 	return uses
 }
 
@@ -135,6 +149,7 @@ func (m messages) addAssigned(n ast.Node) {
 	if !ok || len(a.Lhs) != len(a.Rhs) {
 		return
 	}
+
 	for i, to := range a.Lhs {
 		if v, ok := to.(*ast.Ident); ok && m.isMessage(a.Rhs[i]) {
 			m[v.Name] = m[v.Name] || m.isField(a.Rhs[i])
@@ -153,6 +168,7 @@ func (m messages) isField(e ast.Expr) bool {
 	case *ast.SelectorExpr:
 		return e.Sel.Name == "Message"
 	}
+
 	return false
 }
 
@@ -171,13 +187,20 @@ func (m messages) isMessage(e ast.Expr) bool {
 	case *ast.CallExpr:
 		if s, ok := e.Fun.(*ast.SelectorExpr); ok {
 			pkg, _ := s.X.(*ast.Ident)
+
 			return s.Sel.Name == "Error" && len(e.Args) == 0 ||
-				pkg != nil && pkg.Name == "strings" && slices.Contains([]string{"ToLower", "ToUpper", "TrimSpace", "Trim", "TrimLeft", "TrimRight"}, s.Sel.Name) && m.isMessage(e.Args[0])
+				pkg != nil && pkg.Name == "strings" &&
+					slices.Contains(
+						[]string{"ToLower", "ToUpper", "TrimSpace", "Trim", "TrimLeft", "TrimRight"}, s.Sel.Name,
+					) &&
+					m.isMessage(e.Args[0])
 		}
+
 		if f, ok := e.Fun.(*ast.Ident); ok && f.Name == "string" {
 			return m.isMessage(e.Args[0])
 		}
 	}
+
 	return false
 }
 
@@ -193,12 +216,16 @@ func (m messages) checksEmpty(n ast.Node) bool {
 	if !ok {
 		return false
 	}
+
 	if call, ok := b.X.(*ast.CallExpr); ok { // such as len(e.Message) > 0
 		f, isIdent := call.Fun.(*ast.Ident)
 		_, isNumber := b.Y.(*ast.BasicLit)
+
 		return isIdent && f.Name == "len" && isNumber && m.isField(call.Args[0])
 	}
-	return (b.Op == token.EQL || b.Op == token.NEQ) && (m.isField(b.X) && isEmpty(b.Y) || m.isField(b.Y) && isEmpty(b.X))
+
+	return (b.Op == token.EQL || b.Op == token.NEQ) &&
+		(m.isField(b.X) && isEmpty(b.Y) || m.isField(b.Y) && isEmpty(b.X))
 }
 
 // isDecision reports whether a node compares or searches a message. Checks whether a message
@@ -206,13 +233,15 @@ func (m messages) checksEmpty(n ast.Node) bool {
 func (m messages) isDecision(n ast.Node) bool {
 	switch n := n.(type) {
 	case *ast.BinaryExpr:
-		return (n.Op == token.EQL || n.Op == token.NEQ) && m.isMessage(n.X) != m.isMessage(n.Y) && !isEmpty(n.X) && !isEmpty(n.Y)
+		return (n.Op == token.EQL || n.Op == token.NEQ) && m.isMessage(n.X) != m.isMessage(n.Y) && !isEmpty(n.X) &&
+			!isEmpty(n.Y)
 	case *ast.SwitchStmt:
 		return n.Tag != nil && m.isMessage(n.Tag)
 	case *ast.CallExpr:
 		s, ok := n.Fun.(*ast.SelectorExpr)
 		return ok && slices.Contains(searches, s.Sel.Name) && slices.ContainsFunc(n.Args, m.isMessage)
 	}
+
 	return false
 }
 
@@ -221,6 +250,8 @@ func isEmpty(e ast.Expr) bool {
 	if v, ok := e.(*ast.Ident); ok {
 		return v.Name == "nil"
 	}
+
 	l, ok := e.(*ast.BasicLit)
+
 	return ok && l.Value == `""`
 }

@@ -30,6 +30,7 @@ func AddUser(t testing.TB, c *clientv3.Client, u User, rights ...Permission) {
 	t.Helper()
 	ok := func(_ any, err error) {
 		t.Helper()
+
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -37,9 +38,11 @@ func AddUser(t testing.TB, c *clientv3.Client, u User, rights ...Permission) {
 	ctx := t.Context()
 	ok(c.UserAdd(ctx, u.Name, u.Password))
 	ok(c.RoleAdd(ctx, u.Name))
+
 	for _, r := range rights {
 		ok(c.RoleGrantPermission(ctx, u.Name, r.Prefix, clientv3.GetPrefixRangeEnd(r.Prefix), r.Type))
 	}
+
 	ok(c.UserGrantRole(ctx, u.Name, u.Name))
 }
 
@@ -54,10 +57,14 @@ func EnableAuthWith(t testing.TB, conf clientv3.Config) *clientv3.Client {
 	t.Helper()
 	c := NewClient(t, conf)
 	AddUser(t, c, Root)
+
 	if _, err := c.AuthEnable(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	conf.Username, conf.Password = Root.Name, Root.Password
+
+	conf.Username = Root.Name
+	conf.Password = Root.Password
+
 	return NewClient(t, conf)
 }
 
@@ -65,10 +72,13 @@ func EnableAuthWith(t testing.TB, conf clientv3.Config) *clientv3.Client {
 func NewClient(t testing.TB, conf clientv3.Config) *clientv3.Client {
 	t.Helper()
 	conf.Logger = zap.NewNop()
+
 	c, err := clientv3.New(conf)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { c.Close() })
+
 	return c
 }

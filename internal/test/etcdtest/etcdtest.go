@@ -21,38 +21,49 @@ import (
 func Start(t testing.TB, change func(*embed.Config)) (endpoint string) {
 	t.Helper()
 	endpoint, _ = Run(t, change)
+
 	return endpoint
 }
 
 // Run is Start with a function that stops the etcd before the end of the test.
 func Run(t testing.TB, change func(*embed.Config)) (endpoint string, stop func()) {
 	t.Helper()
+
 	cfg := config(t.TempDir())
 	if change != nil {
 		change(cfg)
 	}
+
 	e, err := embed.StartEtcd(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	stop = sync.OnceFunc(e.Close)
 	t.Cleanup(stop)
+
 	select {
 	case <-e.Server.ReadyNotify():
 	case <-t.Context().Done():
 		t.Fatal("etcd did not start")
 	}
+
 	return cfg.ListenClientUrls[0].Scheme + "://" + e.Clients[0].Addr().String(), stop
 }
 
 // config returns the configuration of a single-member etcd on free ports.
 func config(dir string) *embed.Config {
 	cfg := embed.NewConfig()
-	cfg.Dir, cfg.UnsafeNoFsync = dir, true
+	cfg.Dir = dir
+	cfg.UnsafeNoFsync = true
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
-	cfg.MaxTxnOps, cfg.MaxRequestBytes = 1024, 16<<20
-	cfg.AuthTokenTTL, cfg.BcryptCost = 1, 4 // the smallest allowed values
-	cfg.ListenPeerUrls, cfg.ListenClientUrls = loopback("127.0.0.1:0"), loopback("127.0.0.1:0")
+	cfg.MaxTxnOps = 1024
+	cfg.MaxRequestBytes = 16 << 20
+	cfg.AuthTokenTTL = 1
+	cfg.BcryptCost = 4 // the smallest allowed values
+	cfg.ListenPeerUrls = loopback("127.0.0.1:0")
+	cfg.ListenClientUrls = loopback("127.0.0.1:0")
+
 	return cfg
 }
 

@@ -41,9 +41,11 @@ func Serve() {
 	if conf == "" {
 		return
 	}
+
 	if err := serve(conf); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 	}
+
 	os.Exit(1)
 }
 
@@ -53,26 +55,34 @@ func serve(conf string) error {
 	if err := json.Unmarshal([]byte(conf), &m); err != nil {
 		return err
 	}
+
 	cfg := config(m.Dir)
-	cfg.Name, cfg.InitialCluster = m.Name, m.All
-	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = loopback(m.Peer), loopback(m.Peer)
-	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = loopback(m.Client), loopback(m.Client)
+	cfg.Name = m.Name
+	cfg.InitialCluster = m.All
+	cfg.ListenPeerUrls = loopback(m.Peer)
+	cfg.AdvertisePeerUrls = loopback(m.Peer)
+	cfg.ListenClientUrls = loopback(m.Client)
+	cfg.AdvertiseClientUrls = loopback(m.Client)
+
 	e, err := embed.StartEtcd(cfg)
 	if err != nil {
 		return err
 	}
+
 	select {
 	case <-e.Server.ReadyNotify():
 		fmt.Println("ready")
 	case err := <-e.Err():
 		return err
 	}
+
 	return <-e.Err()
 }
 
 // StartMembers starts an etcd with n members. TestMain must call Serve.
 func StartMembers(t testing.TB, n int) *Members {
 	t.Helper()
+
 	c := &Members{t: t}
 	var all []string
 	for i, addr := range freePorts(t, 2*n) {
@@ -82,13 +92,16 @@ func StartMembers(t testing.TB, n int) *Members {
 			all = append(all, m.Name+"=http://"+addr)
 			continue
 		}
+
 		c.members = append(c.members, &member{Name: fmt.Sprint("etcd", i/2), Dir: t.TempDir(), Client: addr})
 		c.Endpoints = append(c.Endpoints, "http://"+addr)
 	}
+
 	for i := range c.members {
 		c.members[i].All = strings.Join(all, ",")
 		defer c.launch(i)()
 	}
+
 	return c
 }
 
@@ -101,31 +114,41 @@ func (c *Members) Start(i int) {
 // launch starts a member without waiting, because it needs others to become ready. await
 // waits.
 func (c *Members) launch(i int) (await func()) {
-	t, m := c.t, c.members[i]
+	t := c.t
+	m := c.members[i]
 	t.Helper()
+
 	conf, err := json.Marshal(m)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.Command(self)
 	var stderr strings.Builder
-	cmd.Env, cmd.Stderr = append(os.Environ(), memberEnv+"="+string(conf)), &stderr
+	cmd.Env = append(os.Environ(), memberEnv+"="+string(conf))
+	cmd.Stderr = &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // ends with the test
+
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	m.process = cmd
 	t.Cleanup(func() { m.kill(cmd) })
+
 	return func() {
 		t.Helper()
+
 		if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
 			m.kill(cmd)
 			t.Fatalf("%s did not start: %s", m.Name, stderr.String())
@@ -149,6 +172,7 @@ func (m *member) kill(cmd *exec.Cmd) {
 // freePorts returns unused addresses on loopback.
 func freePorts(t testing.TB, n int) (addrs []string) {
 	t.Helper()
+
 	for range n {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -157,5 +181,6 @@ func freePorts(t testing.TB, n int) (addrs []string) {
 		defer l.Close() // keep all ports until the end, so that they differ
 		addrs = append(addrs, l.Addr().String())
 	}
+
 	return addrs
 }

@@ -28,26 +28,33 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 // archive is a subtest.
 func Plans(t *testing.T, dir string, plan func(t *testing.T, given map[string][]byte) string) {
 	t.Helper()
+
 	files, err := filepath.Glob(filepath.Join(dir, "*.txtar"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no archives in %s: %v", dir, err)
 	}
+
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txtar"), func(t *testing.T) {
 			a, err := txtar.ParseFile(file)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			given := map[string][]byte{}
 			for _, f := range a.Files {
 				given[f.Name] = f.Data
 			}
-			got, want := plan(t, given), string(given["plan"])
+
+			got := plan(t, given)
+			want := string(given["plan"])
 			if with, without := rewrite(t, given, false), rewrite(t, given, true); without != nil {
 				if with, without := plan(t, with), plan(t, without); with != without {
-					t.Errorf("the plan depends on messages. With reasons instead of messages it is\n%s\nnot\n%s", without, with)
+					t.Errorf("the plan depends on messages. With reasons instead of messages it is\n%s\nnot\n%s",
+						without, with)
 				}
 			}
+
 			switch {
 			case !*update && got != want:
 				t.Errorf("%splan is\n%s\nwant (update it with go test -update)\n%s", a.Comment, got, want)
@@ -66,20 +73,24 @@ func Plans(t *testing.T, dir string, plan func(t *testing.T, given map[string][]
 // part NAME.txt. Each part is a subtest.
 func Cases(t *testing.T, archive string, render func(t *testing.T, name string, input []byte) string) {
 	t.Helper()
+
 	a, err := txtar.ParseFile(archive)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := map[string]string{}
 	for _, f := range a.Files {
 		want[f.Name] = string(f.Data)
 	}
+
 	out := &txtar.Archive{Comment: a.Comment}
 	for _, f := range a.Files {
 		name, ok := strings.CutSuffix(f.Name, ".json")
 		if !ok {
 			continue
 		}
+
 		t.Run(name, func(t *testing.T) {
 			got := render(t, name, f.Data)
 			out.Files = append(out.Files, f, txtar.File{Name: name + ".txt", Data: []byte(got)})
@@ -88,6 +99,7 @@ func Cases(t *testing.T, archive string, render func(t *testing.T, name string, 
 			}
 		})
 	}
+
 	if *update {
 		if err := os.WriteFile(archive, txtar.Format(out), 0o644); err != nil {
 			t.Fatal(err)
@@ -99,24 +111,32 @@ func Cases(t *testing.T, archive string, render func(t *testing.T, name string, 
 // message by its reason, and returns nil if there is none.
 func rewrite(t *testing.T, given map[string][]byte, blind bool) map[string][]byte {
 	t.Helper()
-	out, found := map[string][]byte{}, false
+
+	out := map[string][]byte{}
+	found := false
 	for name, part := range given {
 		var v any
-		if out[name] = part; json.Unmarshal(part, &v) != nil {
+		out[name] = part
+		if json.Unmarshal(part, &v) != nil {
 			continue
 		}
+
 		if blind {
 			found = replaceMessages(v) || found
 		}
+
 		b, err := json.Marshal(v)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		out[name] = b
 	}
+
 	if blind && !found {
 		return nil
 	}
+
 	return out
 }
 
@@ -131,15 +151,19 @@ func replaceMessages(v any) (found bool) {
 		for _, e := range v {
 			found = replaceMessages(e) || found
 		}
+
 		for message, reason := range map[string]string{"message": "reason", "Message": "Reason"} {
 			if text, ok := v[message].(string); ok && text != "" {
 				found = true
-				if v[message] = v[reason]; v[reason] == nil {
+
+				v[message] = v[reason]
+				if v[reason] == nil {
 					v[message] = "text"
 				}
 			}
 		}
 	}
+
 	return found
 }
 
@@ -159,6 +183,7 @@ func replaceIn(v reflect.Value) {
 			if v.Type().Elem().Kind() == reflect.Uint8 {
 				break // bytes contain no messages
 			}
+
 			replaceIn(v.Index(i))
 		}
 	case reflect.Map:
@@ -174,12 +199,15 @@ func replaceIn(v reflect.Value) {
 				replaceIn(v.Field(i))
 			}
 		}
-		message, reason := v.FieldByName("Message"), v.FieldByName("Reason")
+
+		message := v.FieldByName("Message")
+		reason := v.FieldByName("Reason")
 		if message.IsValid() && message.Kind() == reflect.String && message.String() != "" {
 			text := "text"
 			if reason.IsValid() && reason.Kind() == reflect.String && reason.String() != "" {
 				text = reason.String()
 			}
+
 			message.SetString(text)
 		}
 	}

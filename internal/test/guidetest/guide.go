@@ -31,21 +31,27 @@ type Block struct {
 // Blocks returns the fenced blocks of a guide.
 func Blocks(t *testing.T, path string) []Block {
 	t.Helper()
+
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return Parse(string(b))
 }
 
 // Parse returns the fenced blocks of a guide's text.
 func Parse(guide string) (blocks []Block) {
-	inside, line, section := false, 0, ""
+	inside := false
+	line := 0
+	section := ""
 	for text := range strings.Lines(guide) {
 		line++
+
 		if !inside && strings.HasPrefix(text, "#") {
 			section = strings.TrimSpace(strings.TrimLeft(text, "#"))
 		}
+
 		language, fence := strings.CutPrefix(strings.TrimSpace(text), "```")
 		switch {
 		case fence && !inside:
@@ -57,6 +63,7 @@ func Parse(guide string) (blocks []Block) {
 			blocks[len(blocks)-1].Text += text
 		}
 	}
+
 	return blocks
 }
 
@@ -66,19 +73,23 @@ var inner = regexp.MustCompile(`\$\(([^()]*)\)`)
 // after sudo. Variable assignments before a command are removed.
 func Commands(t *testing.T, path string) (all []Command) {
 	t.Helper()
+
 	for _, b := range Blocks(t, path) {
 		if b.Language != "sh" {
 			continue
 		}
+
 		line := b.Line - 1
 		for text := range strings.Lines(b.Text) {
 			line++
 			for _, m := range inner.FindAllStringSubmatch(text, -1) {
 				all = append(all, parseCommands(line, m[1])...)
 			}
+
 			all = append(all, parseCommands(line, inner.ReplaceAllString(text, "word"))...)
 		}
 	}
+
 	return all
 }
 
@@ -87,25 +98,32 @@ var codeSpan = regexp.MustCompile("`([^`]+)`")
 // InlineCommands returns the commands of a program that appear in text and tables.
 func InlineCommands(t *testing.T, path, program string) (all []Command) {
 	t.Helper()
+
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	line, inside := 0, false
+
+	line := 0
+	inside := false
 	for text := range strings.Lines(string(b)) {
 		line++
+
 		if strings.HasPrefix(strings.TrimSpace(text), "```") {
 			inside = !inside
 		}
+
 		if inside {
 			continue
 		}
+
 		for _, span := range codeSpan.FindAllStringSubmatch(text, -1) {
 			if strings.HasPrefix(span[1], program+" ") {
 				all = append(all, parseCommands(line, span[1])...)
 			}
 		}
 	}
+
 	return all
 }
 
@@ -115,9 +133,11 @@ func parseCommands(line int, text string) (all []Command) {
 		for len(words) > 0 && (words[0] == "sudo" || regexp.MustCompile(`^[A-Z_]+=`).MatchString(words[0])) {
 			words = words[1:]
 		}
+
 		if len(words) > 0 {
 			all = append(all, Command{line, words})
 		}
+
 		words = nil
 	}
 	for _, word := range split(text) {
@@ -131,7 +151,9 @@ func parseCommands(line int, text string) (all []Command) {
 			words = append(words, word)
 		}
 	}
+
 	end()
+
 	return all
 }
 
@@ -143,13 +165,15 @@ func split(line string) (words []string) {
 	for _, r := range strings.TrimSpace(line) + " " {
 		switch {
 		case quote == 0 && (r == '"' || r == '\''):
-			quote, begun = r, true
+			quote = r
+			begun = true
 		case r == quote:
 			quote = 0
 		case quote == 0 && r == ' ':
 			if begun {
 				words = append(words, word.String())
 			}
+
 			word.Reset()
 			begun = false
 		default:
@@ -157,6 +181,7 @@ func split(line string) (words []string) {
 			begun = true
 		}
 	}
+
 	return words
 }
 
@@ -167,19 +192,25 @@ func CheckCommand(root *cobra.Command, words []string) (*cobra.Command, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if cmd.HasSubCommands() {
 		return nil, fmt.Errorf("%s needs a subcommand", cmd.CommandPath())
 	}
+
 	cmd.InitDefaultHelpFlag()
+
 	if err := cmd.ParseFlags(rest); err != nil {
 		return nil, err
 	}
+
 	if help, err := cmd.Flags().GetBool("help"); err == nil && help {
 		return cmd, nil
 	}
+
 	if err := cmd.ValidateRequiredFlags(); err != nil {
 		return nil, err
 	}
+
 	return cmd, cmd.ValidateArgs(cmd.Flags().Args())
 }
 
@@ -187,24 +218,30 @@ func CheckCommand(root *cobra.Command, words []string) (*cobra.Command, error) {
 // with the name of the file.
 func CheckSettings(t *testing.T, daemon func() *cobra.Command, path, file string) {
 	t.Helper()
+
 	found := false
 	for _, b := range Blocks(t, path) {
 		if !strings.HasPrefix(b.Text, "# "+file) {
 			continue
 		}
+
 		found = true
+
 		written := filepath.Join(t.TempDir(), filepath.Base(file))
 		if err := os.WriteFile(written, []byte(b.Text), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		cmd := daemon()
 		if err := cmd.ParseFlags([]string{"--config", written}); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := cmd.PreRunE(cmd, nil); err != nil {
 			t.Errorf("%s:%d: %v", path, b.Line, err)
 		}
 	}
+
 	if !found {
 		t.Errorf("%s contains no %s", path, file)
 	}

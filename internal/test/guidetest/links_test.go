@@ -14,13 +14,16 @@ import (
 // the repository. The other pages in docs are generated.
 func findPages(t *testing.T) (pages []string) {
 	t.Helper()
+
 	for _, pattern := range []string{"*.md", "docs/index.md", "docs/guides/*.md", "decisions/*.md"} {
 		found, err := filepath.Glob(filepath.Join("../../..", pattern))
 		if err != nil || len(found) == 0 {
 			t.Fatalf("no pages match %s (%v)", pattern, err)
 		}
+
 		pages = append(pages, found...)
 	}
+
 	return pages
 }
 
@@ -33,18 +36,22 @@ func TestLinks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, m := range link.FindAllStringSubmatch(string(b), -1) {
 			target := page
 			if m[1] != "" {
 				target = filepath.Join(filepath.Dir(page), m[1])
 			}
+
 			if _, err := os.Stat(target); err != nil {
 				t.Errorf("%s: broken link: %v", page, err)
 				continue
 			}
+
 			if m[2] == "" {
 				continue
 			}
+
 			if text, err := os.ReadFile(target); err != nil || !hasHeading(string(text), m[2][1:]) {
 				t.Errorf("%s: broken link: %s has no heading %s (%v)", page, target, m[2], err)
 			}
@@ -55,12 +62,15 @@ func TestLinks(t *testing.T) {
 // TestSourcePaths checks that files and directories of the source code exist if a page names
 // them, such as `provider/app.go`. CONTRIBUTING.md describes how to add a kind named widget.
 func TestSourcePaths(t *testing.T) {
-	path := regexp.MustCompile("`((?:clusterd|decisions|docs|examples|internal|nodeagent|packaging|provider)/[\\w./-]*)`")
+	path := regexp.MustCompile(
+		"`((?:clusterd|decisions|docs|examples|internal|nodeagent|packaging|provider)/[\\w./-]*)`",
+	)
 	for _, page := range findPages(t) {
 		b, err := os.ReadFile(page)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, m := range path.FindAllStringSubmatch(string(b), -1) {
 			if _, err := os.Stat(filepath.Join("../../..", m[1])); err != nil && !strings.Contains(m[1], "widget") {
 				t.Errorf("%s names %s, which does not exist", page, m[1])
@@ -75,6 +85,7 @@ func TestSourcePaths(t *testing.T) {
 func TestSourceNames(t *testing.T) {
 	known := map[string]bool{}
 	word := regexp.MustCompile(`\w+`)
+
 	err := filepath.WalkDir("../../..", func(path string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -84,15 +95,18 @@ func TestSourceNames(t *testing.T) {
 		case filepath.Ext(path) != ".go" || strings.HasSuffix(path, "links_test.go"):
 			return nil
 		}
+
 		b, err := os.ReadFile(path)
 		for _, w := range word.FindAll(b, -1) {
 			known[string(w)] = true
 		}
+
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	identifier := regexp.MustCompile("`([A-Za-z]+(?:\\.[A-Za-z]+)*)(?:\\(\\))?`")
 	inner := regexp.MustCompile(`[a-z][A-Z]`)
 	for _, page := range []string{"ARCHITECTURE.md", "CONTRIBUTING.md"} {
@@ -100,6 +114,7 @@ func TestSourceNames(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, m := range identifier.FindAllStringSubmatch(string(b), -1) {
 			for _, name := range strings.Split(m[1], ".") {
 				if inner.MatchString(name) && !known[name] && !strings.Contains(name, "Widget") {
@@ -113,10 +128,12 @@ func TestSourceNames(t *testing.T) {
 // hasHeading reports whether a page has a heading with the anchor.
 func hasHeading(page, anchor string) bool {
 	for line := range strings.Lines(page) {
-		if heading, found := strings.CutPrefix(strings.TrimLeft(line, "#"), " "); found && line[0] == '#' && toAnchor(heading) == anchor {
+		heading, found := strings.CutPrefix(strings.TrimLeft(line, "#"), " ")
+		if found && line[0] == '#' && toAnchor(heading) == anchor {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -129,6 +146,7 @@ func toAnchor(heading string) string {
 		case r == '-' || r == '_' || unicode.IsLetter(r) || unicode.IsDigit(r):
 			return unicode.ToLower(r)
 		}
+
 		return -1
 	}, strings.TrimSpace(heading))
 }

@@ -44,10 +44,17 @@ const outputTimeout = time.Minute
 // the test.
 func NewSession(t *testing.T, env ...string) *Session {
 	t.Helper()
-	s := &Session{dir: t.TempDir(), state: filepath.Join(t.TempDir(), "state.sh"), env: append(os.Environ(), env...), files: map[string]string{}}
+
+	s := &Session{
+		dir:   t.TempDir(),
+		state: filepath.Join(t.TempDir(), "state.sh"),
+		env:   append(os.Environ(), env...),
+		files: map[string]string{},
+	}
 	if err := os.WriteFile(s.state, []byte("cd '"+s.dir+"'\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	return s
 }
 
@@ -55,6 +62,7 @@ func NewSession(t *testing.T, env ...string) *Session {
 // than the guide shows. Commands must fail if the guide shows an error.
 func (s *Session) Follow(t *testing.T, blocks []Block) {
 	t.Helper()
+
 	for i, b := range blocks {
 		switch {
 		case b.Language == "text" && i > 0 && blocks[i-1].Language == "sh":
@@ -65,6 +73,7 @@ func (s *Session) Follow(t *testing.T, blocks []Block) {
 			if i+1 < len(blocks) && blocks[i+1].Language == "text" {
 				want = blocks[i+1].Text
 			}
+
 			s.run(t, b, want)
 		default:
 			t.Fatalf("line %d: this %q block is neither a command, nor its output, nor a file", b.Line, b.Language)
@@ -74,6 +83,7 @@ func (s *Session) Follow(t *testing.T, blocks []Block) {
 
 func (s *Session) run(t *testing.T, b Block, want string) {
 	t.Helper()
+
 	fails := strings.Contains(want, "Error: ")
 	for start := time.Now(); ; time.Sleep(time.Second) {
 		out, err := s.bash(t.Context(), b.Text)
@@ -88,6 +98,7 @@ func (s *Session) run(t *testing.T, b Block, want string) {
 		default:
 			return
 		}
+
 		if !isReadOnly(b.Text) || time.Since(start) > outputTimeout {
 			t.Fatalf("line %d: %s\n%s\nThe commands\n%s\nprinted\n%s", b.Line, b.Section, wrong, b.Text, out)
 		}
@@ -100,40 +111,50 @@ func (s *Session) bash(ctx context.Context, script string) (string, error) {
 	defer cancel()
 	save := `trap '{ export -p; printf "cd %q\n" "$PWD"; } >` + s.state + `' EXIT`
 	cmd := exec.CommandContext(ctx, "bash", "-c", ". "+s.state+"\n"+save+"\nset -e\n"+script)
-	cmd.Dir, cmd.Env = s.dir, s.env
+	cmd.Dir = s.dir
+	cmd.Env = s.env
 	cmd.Stdin = strings.NewReader("yes\n") // answer for terraform apply
 	cmd.WaitDelay = 5 * time.Second
 	out, err := cmd.CombinedOutput()
+
 	return string(out), err
 }
 
 // reading matches commands that change nothing.
-var reading = regexp.MustCompile(`^(curl|clusterd (get|describe|why|events|logs|top|exec|image list|rollout history|dev status)) `)
+var reading = regexp.MustCompile(
+	`^(curl|clusterd (get|describe|why|events|logs|top|exec|image list|rollout history|dev status)) `,
+)
 
 // isReadOnly reports whether the commands can be repeated.
 func isReadOnly(script string) bool {
-	return !slices.ContainsFunc(strings.Split(strings.TrimSpace(script), "\n"), func(line string) bool { return !reading.MatchString(line + " ") })
+	return !slices.ContainsFunc(strings.Split(strings.TrimSpace(script), "\n"), func(line string) bool {
+		return !reading.MatchString(line + " ")
+	})
 }
 
 // write creates the file of the block, or changes the last file in its language.
 func (s *Session) write(t *testing.T, b Block) {
 	t.Helper()
+
 	text := b.Text
 	if named := fileComment.FindStringSubmatch(text); named != nil {
 		cwd, err := s.bash(t.Context(), "pwd")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		s.files[b.Language] = filepath.Join(strings.TrimSpace(cwd), named[1])
 	} else {
 		had, err := os.ReadFile(s.files[b.Language])
 		if err != nil {
 			t.Fatalf("line %d: %v", b.Line, err)
 		}
+
 		if text, err = edit(string(had), b.Text); err != nil {
 			t.Fatalf("line %d: %v", b.Line, err)
 		}
 	}
+
 	if err := os.WriteFile(s.files[b.Language], []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -144,20 +165,23 @@ var attribute = regexp.MustCompile(`^\s*(?:const )?(\w+)\s*=`)
 // edit applies changed lines to a file like a reader would. A line replaces the first one
 // that sets the same attribute. A new attribute is inserted after the previous line.
 func edit(file, changed string) (string, error) {
-	lines, at := strings.Split(file, "\n"), -1
+	lines := strings.Split(file, "\n")
+	at := -1
 	for line := range strings.Lines(changed) {
 		line = strings.TrimSuffix(line, "\n")
 		name := attribute.FindStringSubmatch(line)
 		if name == nil {
 			return "", fmt.Errorf("%q does not set an attribute", line)
 		}
+
 		found := slices.IndexFunc(lines, func(l string) bool {
 			m := attribute.FindStringSubmatch(l)
 			return m != nil && m[1] == name[1]
 		})
 		switch {
 		case found >= 0:
-			at, lines[found] = found, line
+			at = found
+			lines[found] = line
 		case at < 0:
 			return "", fmt.Errorf("the file has no attribute %s", name[1])
 		default:
@@ -165,6 +189,7 @@ func edit(file, changed string) (string, error) {
 			lines = slices.Insert(lines, at, line)
 		}
 	}
+
 	return strings.Join(lines, "\n"), nil
 }
 
@@ -192,8 +217,10 @@ var varying = []struct {
 // ignored, since Terraform wraps its messages.
 func Matches(shown, output string) bool {
 	for _, v := range varying {
-		shown, output = v.value.ReplaceAllString(shown, v.as), v.value.ReplaceAllString(output, v.as)
+		shown = v.value.ReplaceAllString(shown, v.as)
+		output = v.value.ReplaceAllString(output, v.as)
 	}
+
 	var pattern strings.Builder
 	for _, word := range strings.Fields(shown) {
 		if word == "…" {
@@ -202,5 +229,6 @@ func Matches(shown, output string) bool {
 			pattern.WriteString(strings.ReplaceAll(regexp.QuoteMeta(word), "…", ".*") + " ")
 		}
 	}
+
 	return regexp.MustCompile(`^` + pattern.String() + `$`).MatchString(strings.Join(strings.Fields(output), " ") + " ")
 }

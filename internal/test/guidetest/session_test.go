@@ -18,6 +18,7 @@ func TestMatches(t *testing.T) {
 			t.Errorf("Matches(%[2]q, %[1]q) = %[3]v", output, shown, got)
 		}
 	}
+
 	for shown, want := range map[string]bool{
 		"…\nCause: main exited with code 3.\n…":      true,
 		"one\n…\nCause: main exited with\ncode 3.\n": true,
@@ -32,10 +33,12 @@ func TestMatches(t *testing.T) {
 
 func TestEdit(t *testing.T) {
 	const file = "resource {\n  name = \"web\"\n  image = \"a\"\n}\n"
+
 	got, err := edit(file, "  image = \"b\"\n  command = [\"c\"]\n")
 	if want := "resource {\n  name = \"web\"\n  image = \"b\"\n  command = [\"c\"]\n}\n"; err != nil || got != want {
 		t.Errorf("got %q, %v", got, err)
 	}
+
 	if _, err := edit(file, "  command = [\"c\"]\n"); err == nil {
 		t.Error("a new attribute without a previous line was accepted")
 	}

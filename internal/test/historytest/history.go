@@ -58,31 +58,42 @@ var objects = porcupine.Model{
 			name := op.Input.(call).name
 			by[name] = append(by[name], op)
 		}
+
 		for _, part := range by {
 			parts = append(parts, part)
 		}
+
 		return parts
 	},
 	Init: func() any { return register{} },
 	Step: func(state, input, output any) (bool, any) {
-		now, in, out := state.(register), input.(call), output.(reply)
-		next, can := now, false
+		now := state.(register)
+		in := input.(call)
+
+		out := output.(reply)
+		next := now
+		can := false
 		switch in.verb {
 		case "create":
-			can, next = now.generation == 0, register{1, in.value}
+			can = now.generation == 0
+			next = register{1, in.value}
 		case "replace":
-			can, next = now.generation == in.generation, register{in.generation + 1, in.value}
+			can = now.generation == in.generation
+			next = register{in.generation + 1, in.value}
 		case "delete":
-			can, next = now.generation != 0, register{}
+			can = now.generation != 0
+			next = register{}
 		case "get":
 			return out.unknown || out.saw == now, now
 		}
+
 		switch {
 		case out.unknown && !can:
 			return true, now
 		case out.unknown, out.code == 0:
 			return can, next
 		}
+
 		return !can, now
 	},
 	DescribeOperation: func(input, output any) string { return fmt.Sprintf("%+v -> %+v", input, output) },
@@ -121,12 +132,14 @@ func (h *History) SetPower(on bool) { h.powerOff.Store(!on) }
 func (h *History) RunClient(ctx context.Context, cl *client.Client, id int) {
 	random := rand.New(rand.NewPCG(1, uint64(id)))
 	known := map[string]int64{}
+
 	var tick <-chan time.Time
 	if h.Every > 0 {
 		t := time.NewTicker(h.Every)
 		defer t.Stop()
 		tick = t.C
 	}
+
 	for n := 0; ctx.Err() == nil; n++ {
 		in := call{name: fmt.Sprintf("tr%d-%d", h.round.Load(), random.IntN(5)), value: fmt.Sprintf("%d-%d", id, n)}
 		in.verb = []string{"get", "get", "create", "replace", "delete", "keep", "keep", "keep"}[random.IntN(8)]
@@ -134,8 +147,10 @@ func (h *History) RunClient(ctx context.Context, cl *client.Client, id int) {
 		case "replace":
 			in.generation = max(known[in.name], 1)
 		case "keep":
-			in.verb, in.name = "create", fmt.Sprintf("keep-%d-%d", id, n)
+			in.verb = "create"
+			in.name = fmt.Sprintf("keep-%d-%d", id, n)
 		}
+
 		if out, ok := h.record(ctx, cl, id, in); ok {
 			switch {
 			case in.verb == "get":
@@ -148,6 +163,7 @@ func (h *History) RunClient(ctx context.Context, cl *client.Client, id int) {
 				delete(known, in.name)
 			}
 		}
+
 		if tick != nil {
 			<-tick
 		} else {
@@ -164,22 +180,33 @@ func (h *History) record(ctx context.Context, cl *client.Client, id int, in call
 	if h.powerOff.Load() {
 		out = reply{unknown: true}
 	}
+
 	to := h.now().Nanoseconds()
 	if out.unknown {
 		if in.verb == "get" {
 			return out, false
 		}
+
 		to = math.MaxInt64
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.ops = append(h.ops, porcupine.Operation{ClientId: id, Input: in, Call: from.Nanoseconds(), Output: out, Return: to})
+
+	h.ops = append(h.ops, porcupine.Operation{
+		ClientId: id,
+		Input:    in,
+		Call:     from.Nanoseconds(),
+		Output:   out,
+		Return:   to,
+	})
 	if in.verb != "get" && out.isAcknowledged() {
 		h.writes++
 		if strings.HasPrefix(in.name, "keep-") {
 			h.kept = append(h.kept, in.name)
 		}
 	}
+
 	return out, true
 }
 
@@ -187,7 +214,10 @@ func (h *History) record(ctx context.Context, cl *client.Client, id int, in call
 // create a generation.
 func execute(ctx context.Context, cl *client.Client, in call) reply {
 	tokens := client.Of(cl, api.Tokens)
-	token := &api.Token{Meta: api.Meta{Name: in.name}, Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: strings.Repeat("0", 64), Description: in.value}}
+	token := &api.Token{
+		Meta: api.Meta{Name: in.name},
+		Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: strings.Repeat("0", 64), Description: in.value},
+	}
 	var err error
 	switch in.verb {
 	case "create":
@@ -201,17 +231,21 @@ func execute(ctx context.Context, cl *client.Client, in call) reply {
 		if o, err = tokens.Get(ctx, "", in.name); err == nil {
 			return reply{saw: register{o.Meta.Generation, o.Spec.Description}}
 		}
+
 		if api.Is(err, api.NotFound) {
 			return reply{}
 		}
 	}
+
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Uncertain {
 		return reply{unknown: true}
 	}
+
 	switch code := api.CodeOf(err); code {
 	case 0, api.Conflict, api.Precondition, api.NotFound:
 		return reply{code: code}
 	}
+
 	return reply{unknown: true}
 }
 
@@ -219,6 +253,7 @@ func execute(ctx context.Context, cl *client.Client, in call) reply {
 func (h *History) Len() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	return len(h.ops)
 }
 
@@ -226,21 +261,27 @@ func (h *History) Len() int {
 func (h *History) Writes() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	return h.writes
 }
 
 // LongestOutage returns the longest time without an acknowledged write after since.
 func (h *History) LongestOutage(since time.Time) (longest time.Duration) {
-	last, now := h.now()-time.Since(since), h.now()
+	last := h.now() - time.Since(since)
+	now := h.now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	for _, op := range h.ops { // sorted by the end of the call, except for calls without one
 		at := time.Duration(op.Return)
 		if op.Input.(call).verb == "get" || !op.Output.(reply).isAcknowledged() || at < last {
 			continue
 		}
-		longest, last = max(longest, at-last), at
+
+		longest = max(longest, at-last)
+		last = at
 	}
+
 	return max(longest, now-last)
 }
 
@@ -248,27 +289,35 @@ func (h *History) LongestOutage(since time.Time) (longest time.Duration) {
 // ended.
 func (h *History) Check(t testing.TB) {
 	t.Helper()
+
 	unknown := 0
 	for _, op := range h.ops {
 		if op.Output.(reply).unknown {
 			unknown++
 		}
 	}
+
 	t.Logf("%d calls, %d acknowledged writes, %d calls with unknown result", len(h.ops), h.writes, unknown)
+
 	for _, part := range objects.Partition(h.ops) {
 		got := porcupine.CheckOperationsTimeout(objects, part, time.Minute)
 		if got == porcupine.Ok {
 			continue
 		}
+
 		t.Errorf("the history of %s is not linearizable: %s", part[0].Input.(call).name, got)
 		slices.SortFunc(part, func(a, b porcupine.Operation) int { return cmp.Compare(a.Call, b.Call) })
+
 		for _, op := range part {
 			until := "…"
 			if op.Return < math.MaxInt64 {
 				until = time.Duration(op.Return).Round(time.Millisecond).String()
 			}
-			t.Logf("%s to %s: %s", time.Duration(op.Call).Round(time.Millisecond), until, objects.DescribeOperation(op.Input, op.Output))
+
+			t.Logf("%s to %s: %s",
+				time.Duration(op.Call).Round(time.Millisecond), until, objects.DescribeOperation(op.Input, op.Output))
 		}
+
 		return
 	}
 }
@@ -277,20 +326,25 @@ func (h *History) Check(t testing.TB) {
 // server.
 func (h *History) CheckKept(t testing.TB, cl *client.Client) {
 	t.Helper()
+
 	all, _, err := client.Of(cl, api.Tokens).List(t.Context(), "", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	have := map[string]bool{}
 	for _, o := range all {
 		have[o.Meta.Name] = true
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	for _, name := range h.kept {
 		if !have[name] {
 			t.Errorf("%s was acknowledged, but does not exist", name)
 		}
 	}
+
 	t.Logf("all %d acknowledged objects exist", len(h.kept))
 }

@@ -22,7 +22,8 @@ import (
 // formatAccessModule returns the app db behind a route, two clients on each node, and a job that
 // connects as soon as it starts.
 func formatAccessModule(from, outside string) string {
-	return formatServedApp("db", "nginx:1.0", 1, 30070, fmt.Sprintf("access = { from = [%s], to = [] }", from)) + fmt.Sprintf(`
+	return formatServedApp("db", "nginx:1.0", 1, 30070, fmt.Sprintf("access = { from = [%s], to = [] }", from)) +
+		fmt.Sprintf(`
 resource "clusterd_network" "cluster" {
   dns = { "example.test" = ["127.0.0.1:8600"] }
 }
@@ -68,22 +69,29 @@ func TestAccess(t *testing.T) {
 	t.Parallel()
 	c := startClusterWith(t, "access", 2, 1)
 	c.loadImages(t, "nginx-1.0.tar")
-	outside, outsideAddress := c.machine(t, "s1"), c.serverAddress(t, "s1")
+	outside := c.machine(t, "s1")
+	outsideAddress := c.serverAddress(t, "s1")
 	outside.Serve(t, "outside", 8080)
 	m := c.terraform(t, formatAccessModule(`"friend", "outside"`, outsideAddress))
 	m.apply(t)
 
-	db, nodes, before := c.pods(t, "db")[0], c.nodes(t), c.pids(t, "db")
+	db := c.pods(t, "db")[0]
+	nodes := c.nodes(t)
+	before := c.pids(t, "db")
 	service := get(t, c, api.Services)[0].Effective.IP + ":80"
-	friends, strangers := c.enterPods(t, "friend"), c.enterPods(t, "stranger")
+	friends := c.enterPods(t, "friend")
+	strangers := c.enterPods(t, "stranger")
 	check := func(isOutsideAllowed bool) {
 		t.Helper()
+
 		for _, n := range nodes {
-			name, address := n.Meta.Name, n.Status.Address
+			name := n.Meta.Name
+			address := n.Status.Address
 			waitForAccess(t, true, friends[name], service)
 			waitForAccess(t, true, friends[name], address+":80")
 			waitForAccess(t, isOutsideAllowed, outside, address+":80")
 			waitForAccess(t, isOutsideAllowed, outside, address+":30070")
+
 			for _, stranger := range strangers {
 				for _, to := range []string{service, db.Status.IP + ":80", address + ":80", address + ":30070"} {
 					waitForAccess(t, false, stranger, to)
@@ -95,9 +103,11 @@ func TestAccess(t *testing.T) {
 
 	waitForAccess(t, false, friends["w1"], outsideAddress+":8080")
 	resolveAlias(t, c.machine(t, "w1"), friends["w1"], "API.example.test.", outsideAddress)
+
 	if _, _, err := friends["w1"].Ask("tcp", outsideAddress+":8080", time.Minute); err != nil {
 		t.Errorf("connection to a name in access.to: %v", err)
 	}
+
 	for command, want := range map[string]string{
 		"why service/db --from app/stranger --port 80": `from = ["friend", "outside", "stranger:80"]`,
 		"why friend --to " + db.Status.IP:              "to app/default/db are allowed",
@@ -113,6 +123,7 @@ func TestAccess(t *testing.T) {
 	m.apply(t)
 	check(false)
 	m.mustBeEmpty(t)
+
 	if now := c.pids(t, "db"); !maps.Equal(now, before) {
 		t.Errorf("the change of access has restarted a pod: had %v, got %v", before, now)
 	}
@@ -126,6 +137,7 @@ func TestAccess(t *testing.T) {
 	c.must(t, "dev", "node", "start", db.Spec.Node, "--name", c.name)
 	waitForAccess(t, true, friends[other], service)
 	waitForAccess(t, false, strangers[other], service)
+
 	for _, port := range []string{":80", ":30070"} {
 		waitForAccess(t, false, outside, nodeAddress(nodes, db.Spec.Node)+port)
 	}
@@ -138,6 +150,7 @@ func (c *cluster) enterPods(t *testing.T, app string) map[string]*networktest.Ma
 		m := networktest.At(t, fmt.Sprintf("/proc/%d/ns/net", p.Status.Containers[api.MainContainer].PID))
 		m.Name, pods[p.Spec.Node] = app+" on "+p.Spec.Node, m
 	}
+
 	return pods
 }
 
@@ -159,12 +172,15 @@ func waitForAccess(t *testing.T, isAllowed bool, from *networktest.Machine, to s
 		defer conn.Close()
 		conn.SetDeadline(time.Now().Add(10 * time.Second))
 		fmt.Fprint(conn, "HEAD / HTTP/1.1\r\nHost: db.example.test\r\n\r\n")
+
 		r, err := http.ReadResponse(bufio.NewReader(conn), nil)
 		if err != nil {
 			last = err
 			return false
 		}
+
 		last = r.Status
+
 		return r.StatusCode == map[bool]int{true: http.StatusOK, false: http.StatusForbidden}[isAllowed]
 	})
 }
@@ -174,9 +190,12 @@ func resolveAlias(t *testing.T, node, pod *networktest.Machine, name, address st
 	t.Helper()
 	var socket net.PacketConn
 	var err error
-	if node.Do(func() { socket, err = net.ListenPacket("udp", "127.0.0.1:8600") }); err != nil {
+	node.Do(func() { socket, err = net.ListenPacket("udp", "127.0.0.1:8600") })
+
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	defer socket.Close()
 	go dns.ActivateAndServe(nil, socket, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		reply := new(dns.Msg).SetReply(q)
@@ -185,9 +204,13 @@ func resolveAlias(t *testing.T, node, pod *networktest.Machine, name, address st
 		reply.Answer = []dns.RR{alias, target}
 		w.WriteMsg(reply)
 	}))
-	resolver := net.Resolver{PreferGo: true, Dial: func(_ context.Context, network, _ string) (net.Conn, error) {
-		return pod.Dial(network, "169.254.1.1:53", time.Minute)
-	}}
+
+	resolver := net.Resolver{
+		PreferGo: true,
+		Dial: func(_ context.Context, network, _ string) (net.Conn, error) {
+			return pod.Dial(network, "169.254.1.1:53", time.Minute)
+		},
+	}
 	if _, err := resolver.LookupIP(t.Context(), "ip4", name); err != nil {
 		t.Fatal(err)
 	}

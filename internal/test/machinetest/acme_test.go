@@ -32,12 +32,15 @@ func (s *shop) testACME(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	conn.Close()
 	authority := acmetest.Start(t, acmetest.Config{Address: conn.LocalAddr().(*net.UDPAddr).IP.String(), HTTPPort: 80})
+
 	times := make([]time.Duration, 1)
 	if isSoak() {
 		times = make([]time.Duration, 5)
 	}
+
 	m := s.terraform(t, "")
 	for i := range times {
 		host := fmt.Sprintf("public%d.example.test", i)
@@ -45,28 +48,37 @@ func (s *shop) testACME(t *testing.T) {
 		m.write(t, fmt.Sprintf(acmeConfig, authority.Directory, authority.CA, host))
 		began := time.Now()
 		m.apply(t)
+
 		for _, node := range []netip.Addr{s.w1, s.w2} {
 			transport := s.newTransport(node)
 			transport.TLSClientConfig.RootCAs = authority.Roots
+
 			resp, err := (&http.Client{Transport: transport, Timeout: 30 * time.Second}).Get("https://" + host)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if resp.Body.Close(); resp.StatusCode != http.StatusOK {
+
+			resp.Body.Close()
+
+			if resp.StatusCode != http.StatusOK {
 				t.Errorf("%s answers %s", node, resp.Status)
 			}
 		}
+
 		times[i] = time.Since(began)
 	}
+
 	// The authority cannot resolve the host of the route shop, which therefore keeps its certificate.
 	if n := authority.Count(acmetest.Finalize); n != len(times) {
 		t.Errorf("%d certificates for %d hosts", n, len(times))
 	}
+
 	m.mustBeEmpty(t)
 	m.must(t, "destroy", "-auto-approve")
 	slices.Sort(times)
 	median := times[len(times)/2]
 	t.Logf("from terraform apply to HTTPS on both nodes, median of %d: %s", len(times), median)
+
 	if isSoak() && median > 5*time.Second {
 		t.Error("want at most 5s")
 	}

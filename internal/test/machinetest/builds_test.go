@@ -17,18 +17,23 @@ import (
 // acknowledged write lost, no request failed, and no container restarted.
 func TestTwoBuilds(t *testing.T) {
 	skipUnlessSoak(t)
+
 	old := os.Getenv("CLUSTERD_PREVIOUS")
 	if old == "" {
 		t.Skip("needs the programs of an earlier build: run make test-upgrade")
 	}
+
 	c := startClusterFrom(t, old, "builds", 3, 3)
 	current := filepath.Join(c.root, "bin")
 	c.startFleet(t, 30097)
 	c.waitForServers(t, 3)
+
 	before := c.pids(t, "steady")
 	load := startLoadOf(1, c.nodeURLs(t, 30097)...)
 	w := c.write(t)
-	for _, step := range []struct{ server, bin string }{{"s1", current}, {"s2", current}, {"s2", old}, {"s2", current}, {"s3", current}} {
+	for _, step := range []struct{ server, bin string }{
+		{"s1", current}, {"s2", current}, {"s2", old}, {"s2", current}, {"s3", current},
+	} {
 		w.waitForWrites(t, 200)
 		c.must(t, "dev", "server", "stop", step.server, "--name", c.name)
 		c.bin = step.bin
@@ -41,17 +46,24 @@ func TestTwoBuilds(t *testing.T) {
 					return s.Status.Version
 				}
 			}
+
 			return ""
 		})
 	}
-	for _, step := range []struct{ node, bin string }{{"w1", current}, {"w1", old}, {"w1", current}, {"w2", current}, {"w3", current}} {
+
+	for _, step := range []struct{ node, bin string }{
+		{"w1", current}, {"w1", old}, {"w1", current}, {"w2", current}, {"w3", current},
+	} {
 		w.waitForWrites(t, 200)
+
 		c.bin = step.bin
 		for _, pid := range c.supervisors(t, step.node) {
-			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil { // a graceful stop takes seconds, but a restart by the package does not wait for it
+			err := syscall.Kill(pid, syscall.SIGKILL)
+			if err != nil { // a graceful stop takes seconds, but a restart by the package does not wait for it
 				t.Fatal(err)
 			}
 		}
+
 		c.must(t, "dev", "up", "--name", c.name, "--nodes", "3", "--servers", "3")
 		c.waitForServers(t, 3)
 		c.waitForVersion(t, "node "+step.node, step.bin, func() string {
@@ -60,9 +72,11 @@ func TestTwoBuilds(t *testing.T) {
 					return n.Status.Version
 				}
 			}
+
 			return ""
 		})
 	}
+
 	w.end(t)
 	load.mustBeClean(t, "upgrades and downgrades")
 	c.mustBeUnaffected(t, before)

@@ -38,15 +38,18 @@ func TestDegradedNodeIsNotDead(t *testing.T) {
 	nodes := client.Of(c.connect(t, 0), api.Nodes)
 	victim := c.pods(t, "steady")[0].Spec.Node
 	machine := c.machine(t, victim)
+
 	server, err := netip.ParseAddrPort(get(t, c, api.Servers)[0].Spec.Address)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	health := func() api.NodeHealth {
 		n, err := nodes.Get(t.Context(), "", victim)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return n.Status.Health
 	}
 
@@ -63,16 +66,26 @@ func TestDegradedNodeIsNotDead(t *testing.T) {
 			dropPackets(t, machine, []nftables.ChainHook{*nftables.ChainHookOutput}, matchIP(16, server.Addr()))
 		}},
 		{"without gossip", api.VerdictPartitioned, func(t *testing.T) {
-			dropPackets(t, machine, []nftables.ChainHook{*nftables.ChainHookInput, *nftables.ChainHookOutput}, matchPort(0, 7946), matchPort(2, 7946), matchPort(0, 7947), matchPort(2, 7947))
+			dropPackets(
+				t,
+				machine,
+				[]nftables.ChainHook{*nftables.ChainHookInput, *nftables.ChainHookOutput},
+				matchPort(0, 7946),
+				matchPort(2, 7946),
+				matchPort(0, 7947),
+				matchPort(2, 7947),
+			)
 		}},
 		{"agent stopped", api.VerdictAgentDown, func(t *testing.T) {
 			pids := c.findParts(t, victim, "agent")
 			if len(pids) != 1 {
 				t.Fatalf("agents of %s: %v", victim, pids)
 			}
+
 			if err := syscall.Kill(pids[0], syscall.SIGSTOP); err != nil {
 				t.Fatal(err)
 			}
+
 			t.Cleanup(func() { _ = syscall.Kill(pids[0], syscall.SIGCONT) })
 		}},
 		{"all daemons stopped", api.VerdictAgentDown, func(t *testing.T) {
@@ -80,6 +93,7 @@ func TestDegradedNodeIsNotDead(t *testing.T) {
 				if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 					t.Fatal(err)
 				}
+
 				t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
 			}
 		}},
@@ -88,25 +102,33 @@ func TestDegradedNodeIsNotDead(t *testing.T) {
 			load := startLoadOf(1, c.nodeURLs(t, 30098)...)
 			t.Run("fault", func(t *testing.T) { // the end of this test ends the fault
 				fault.do(t)
-				began, last := time.Now(), health()
+
+				began := time.Now()
+				last := health()
 				for time.Since(began) < faultLasts {
 					if now := health(); now.Verdict != last.Verdict || now.Message != last.Message {
 						t.Logf("%s after %.1f s: %s: %s", victim, time.Since(began).Seconds(), now.Verdict, now.Message)
 						last = now
 					}
+
 					if last.Verdict == api.VerdictDead {
 						t.Fatalf("%s is reported as dead, but its pods respond", victim)
 					}
+
 					if last.Verdict != api.VerdictReady && last.Message == "" {
 						t.Errorf("%s is %s without a message", victim, last.Verdict)
 					}
+
 					time.Sleep(100 * time.Millisecond)
 				}
+
 				if fault.want != "" && fault.want != last.Verdict {
 					t.Errorf("%s is %s, want %s", victim, last.Verdict, fault.want)
 				}
 			})
-			took := eventually(t, 30*time.Second, victim+" is ready again", func() bool { return health().Verdict == api.VerdictReady })
+			took := eventually(t, 30*time.Second, victim+" is ready again", func() bool {
+				return health().Verdict == api.VerdictReady
+			})
 			t.Logf("%s is ready %s after the fault ended", victim, took.Round(100*time.Millisecond))
 			load.mustBeClean(t, fault.name)
 			c.waitForPods(t, 6)
@@ -119,21 +141,31 @@ func TestDegradedNodeIsNotDead(t *testing.T) {
 // test ends. Pods have their own cgroups, and are not limited.
 func (c *cluster) limitCPU(t *testing.T, node string, percent int) {
 	t.Helper()
+
 	pids := slices.Concat(c.supervisors(t, node), c.findParts(t, node, "agent"), c.findParts(t, node, "containerd"))
 	if len(pids) != 3 {
 		t.Fatalf("daemons of %s: %v", node, pids)
 	}
+
 	const period = 100_000
 	quota := period * percent / 100
-	root, file, line := "/sys/fs/cgroup/cpu", "cpu.cfs_quota_us", fmt.Sprint(quota)
+
+	root := "/sys/fs/cgroup/cpu"
+	file := "cpu.cfs_quota_us"
+	line := fmt.Sprint(quota)
 	if _, err := os.Stat(root); err != nil { // a single hierarchy
-		root, file, line = "/sys/fs/cgroup", "cpu.max", fmt.Sprintf("%d %d", quota, period)
+		root = "/sys/fs/cgroup"
+		file = "cpu.max"
+		line = fmt.Sprintf("%d %d", quota, period)
 	}
+
 	home := make(map[int]string, len(pids)) // previous cgroup of each process
+
 	group := filepath.Join(root, "clusterd-slow-"+c.name)
 	if err := os.Mkdir(group, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	move := func(pid int, to string) error {
 		return os.WriteFile(filepath.Join(to, "cgroup.procs"), []byte(fmt.Sprint(pid)), 0o644)
 	}
@@ -142,24 +174,29 @@ func (c *cluster) limitCPU(t *testing.T, node string, percent int) {
 		_, rest, _ := strings.Cut(string(b), "nr_throttled ")
 		held, _, _ := strings.Cut(rest, "\n")
 		t.Logf("the daemons of %s were throttled in %s periods of %d ms", node, held, period/1000)
+
 		if held == "" || held == "0" {
 			t.Errorf("the daemons of %s were not throttled", node)
 		}
+
 		for _, pid := range pids {
 			if err := move(pid, home[pid]); err != nil {
 				t.Errorf("move back to %s: %v", home[pid], err)
 			}
 		}
+
 		if err := syscall.Rmdir(group); err != nil {
 			t.Errorf("remove %s: %v", group, err)
 		}
 	})
+
 	for _, pid := range pids {
 		home[pid] = filepath.Join(root, findCgroup(pid, root))
 		if err := move(pid, group); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := os.WriteFile(filepath.Join(group, file), []byte(line), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -170,11 +207,14 @@ func findCgroup(pid int, root string) string {
 	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 	for line := range strings.Lines(string(b)) {
 		_, rest, _ := strings.Cut(line, ":")
+
 		controllers, path, _ := strings.Cut(strings.TrimSpace(rest), ":")
-		if slices.Contains(strings.Split(controllers, ","), filepath.Base(root)) || controllers == "" && filepath.Base(root) == "cgroup" {
+		if slices.Contains(strings.Split(controllers, ","), filepath.Base(root)) ||
+			controllers == "" && filepath.Base(root) == "cgroup" {
 			return path
 		}
 	}
+
 	return "/"
 }
 
@@ -182,20 +222,31 @@ func findCgroup(pid int, root string) string {
 func dropPackets(t *testing.T, m *networktest.Machine, hooks []nftables.ChainHook, matches ...[]expr.Any) {
 	t.Helper()
 	table := &nftables.Table{Name: "fault", Family: nftables.TableFamilyIPv4}
+
 	err := changeNFTables(t, m, func(n *nftables.Conn) {
 		n.AddTable(table)
+
 		for i, hook := range hooks {
 			chain := n.AddChain(&nftables.Chain{
-				Name: fmt.Sprint("hook", i), Table: table, Type: nftables.ChainTypeFilter, Hooknum: &hook, Priority: nftables.ChainPriorityFirst,
+				Name:     fmt.Sprint("hook", i),
+				Table:    table,
+				Type:     nftables.ChainTypeFilter,
+				Hooknum:  &hook,
+				Priority: nftables.ChainPriorityFirst,
 			})
 			for _, match := range matches {
-				n.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: append(slices.Clone(match), &expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop})})
+				n.AddRule(&nftables.Rule{
+					Table: table,
+					Chain: chain,
+					Exprs: append(slices.Clone(match), &expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop}),
+				})
 			}
 		}
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		if err := changeNFTables(t, m, func(n *nftables.Conn) { n.DelTable(table) }); err != nil {
 			t.Errorf("end the fault: %v", err)

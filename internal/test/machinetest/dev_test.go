@@ -21,38 +21,50 @@ func TestLocalClusters(t *testing.T) {
 	if _, err := os.Stat("/proc/self/ns/net"); err != nil {
 		t.Skip("needs Linux")
 	}
+
 	before := listTraces(t, "side-b")
 	a := startCluster(t, "side-a")
 	b := startClusterWith(t, "side-b", 1, 1)
 	if slices.Equal(a.env, b.env) {
 		t.Fatalf("both clusters are the same: %v", a.env)
 	}
+
 	verdict := func(node string) api.Verdict {
 		for _, n := range a.nodes(t) {
 			if n.Meta.Name == node {
 				return n.Status.Health.Verdict
 			}
 		}
+
 		return ""
 	}
 
 	a.must(t, "dev", "link", "2", "down", "--name", a.name)
-	eventually(t, 15*time.Second, "the disconnected node is dead", func() bool { return verdict("w2") == api.VerdictDead })
+	eventually(t, 15*time.Second, "the disconnected node is dead", func() bool {
+		return verdict("w2") == api.VerdictDead
+	})
+
 	if v := verdict("w1"); v != api.VerdictReady {
 		t.Errorf("w1 is %s", v)
 	}
+
 	a.must(t, "dev", "link", "w2", "up", "--name", a.name)
-	eventually(t, 15*time.Second, "the connected node is ready", func() bool { return verdict("w2") == api.VerdictReady })
+	eventually(t, 15*time.Second, "the connected node is ready", func() bool {
+		return verdict("w2") == api.VerdictReady
+	})
 
 	for _, pid := range processes(t, "nodeagent run ", "/side-a/w3") {
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if out := a.must(t, "dev", "status", "--name", a.name); !strings.Contains(out, "ended") {
 		t.Errorf("status does not show that the process of w3 has exited:\n%s", out)
 	}
+
 	a.must(t, "dev", "up", "--name", a.name, "--nodes", "3")
+
 	if out := a.must(t, "dev", "status", "--name", a.name); strings.Contains(out, "ended") {
 		t.Errorf("up did not start the missing process:\n%s", out)
 	}
@@ -61,23 +73,33 @@ func TestLocalClusters(t *testing.T) {
 	b.must(t, "dev", "node", "start", "1", "--name", b.name)
 	m := b.terraform(t, `data "clusterd_nodes" "all" {}`)
 	b.must(t, "dev", "down", "--name", b.name)
+
 	gone := "clusterd dev up --name " + b.name
-	if out, code := m.run(t, "plan", "-no-color"); code == 0 || !strings.Contains(strings.Join(strings.Fields(out), " "), gone) {
+	out, code := m.run(t, "plan", "-no-color")
+	if code == 0 || !strings.Contains(strings.Join(strings.Fields(out), " "), gone) {
 		t.Errorf("terraform plan after down: %d\n%s", code, out)
 	}
+
 	for _, args := range [][]string{{"get", "nodes"}, {"dev", "status", "--name", b.name}} {
 		if out := b.try(args...); !strings.Contains(out, gone) {
 			t.Errorf("clusterd %s after down: %s", args, out)
 		}
 	}
+
 	if left := listTraces(t, "side-b"); !slices.Equal(left, before) {
-		t.Errorf("traces after down:\n%s\nbefore the cluster was created:\n%s", strings.Join(left, "\n"), strings.Join(before, "\n"))
+		t.Errorf("traces after down:\n%s\nbefore the cluster was created:\n%s",
+			strings.Join(left, "\n"), strings.Join(before, "\n"))
 	}
+
 	b.must(t, "dev", "down", "--name", b.name) // a second time has no effect
+
 	if v := verdict("w1"); v != api.VerdictReady {
 		t.Errorf("the other cluster was affected: w1 is %s", v)
 	}
-	if out, err := exec.Command(filepath.Join(a.root, "bin/clusterd"), "dev", "node", "stop", "9", "--name", a.name).CombinedOutput(); err == nil || !strings.Contains(string(out), "numbers are 1 to 3") {
+
+	if out, err := exec.Command(
+		filepath.Join(a.root, "bin/clusterd"), "dev", "node", "stop", "9", "--name", a.name,
+	).CombinedOutput(); err == nil || !strings.Contains(string(out), "numbers are 1 to 3") {
 		t.Errorf("stop of an unknown node: %v %s", err, out)
 	}
 }
@@ -86,6 +108,7 @@ func TestLocalClusters(t *testing.T) {
 // and files.
 func listTraces(t *testing.T, name string) (out []string) {
 	t.Helper()
+
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, d := range dirs {
 		cmdline, _ := os.ReadFile(d + "/cmdline")
@@ -94,23 +117,33 @@ func listTraces(t *testing.T, name string) (out []string) {
 			out = append(out, "process "+strings.ReplaceAll(string(cmdline), "\x00", " "))
 		}
 	}
+
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for line := range strings.Lines(string(mounts)) {
 		if strings.Contains(line, "/"+name) {
 			out = append(out, "mount "+line)
 		}
 	}
-	for _, pattern := range []string{"/run/clusterd/dev/" + name, "/var/lib/clusterd/dev/" + name, "/sys/fs/cgroup/clusterd/" + name, "/sys/fs/cgroup/*/clusterd/" + name} {
+
+	for _, pattern := range []string{
+		"/run/clusterd/dev/" + name,
+		"/var/lib/clusterd/dev/" + name,
+		"/sys/fs/cgroup/clusterd/" + name,
+		"/sys/fs/cgroup/*/clusterd/" + name,
+	} {
 		found, _ := filepath.Glob(pattern)
 		out = append(out, found...)
 	}
+
 	links, err := net.Interfaces()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	used := map[string]bool{} // by existing clusters
 	plans, _ := filepath.Glob("/var/lib/clusterd/dev/*/cluster.json")
 	for _, p := range plans {
@@ -119,10 +152,12 @@ func listTraces(t *testing.T, name string) (out []string) {
 		n, _, _ := strings.Cut(rest, ".")
 		used["clusterd"+n] = true
 	}
+
 	for _, l := range links {
 		if strings.HasPrefix(l.Name, "clusterd") && !used[l.Name] {
 			out = append(out, "link "+l.Name)
 		}
 	}
+
 	return out
 }

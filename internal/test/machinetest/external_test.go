@@ -72,6 +72,7 @@ func startExternal(t *testing.T, name string) (*cluster, *module) {
 	pool := netip.AddrFrom4([4]byte{node[0], node[1], node[2], 240})
 	m := c.terraform(t, fmt.Sprintf(externalConfig, pool, dev.IPv6Of(pool)))
 	m.apply(t)
+
 	return c, m
 }
 
@@ -86,6 +87,7 @@ func canConnect(s api.ExternalStatus, port uint16) bool {
 		if err == nil {
 			conn.Close()
 		}
+
 		return err != nil
 	})
 }
@@ -93,34 +95,44 @@ func canConnect(s api.ExternalStatus, port uint16) bool {
 // cutHolder cuts the power of the node that holds the service's addresses, and starts it again.
 // It returns how long the addresses did not answer.
 func (c *cluster) cutHolder(t *testing.T) time.Duration {
-	before, began := c.externalStatus(t), time.Now()
+	before := c.externalStatus(t)
+	began := time.Now()
 	c.must(t, "dev", "node", "stop", before.Node, "--name", c.name)
 	eventually(t, time.Minute, "the addresses answer again", func() bool { return canConnect(before, 80) })
-	took, successor := time.Since(began), c.externalStatus(t).Node
+	took := time.Since(began)
+	successor := c.externalStatus(t).Node
 	c.must(t, "dev", "node", "start", before.Node, "--name", c.name)
+
 	if now := c.externalStatus(t).Node; now != successor || now == before.Node {
 		t.Errorf("the addresses moved from %s to %s, and then to %s", before.Node, successor, now)
 	}
+
 	return took.Round(time.Millisecond)
 }
 
 // TestExternalAddresses tests external addresses and IPv6 from Terraform to the pods.
 func TestExternalAddresses(t *testing.T) {
 	c, m := startExternal(t, "external")
-	s, edge := c.externalStatus(t), get(t, c, api.Networks)[0].Status.External
+	s := c.externalStatus(t)
+	edge := get(t, c, api.Networks)[0].Status.External
 	if s.Reason != "" || len(s.Addresses()) != 2 || len(edge.Addresses()) != 2 {
 		t.Fatalf("after apply, the service has %+v, and the routes have %+v", s, edge)
 	}
+
 	if why := c.must(t, "why", "service/peer"); !strings.Contains(why, "holds "+s.IP) {
 		t.Errorf("why does not name the holder:\n%s", why)
 	}
-	if details := c.must(t, "describe", "service/peer"); !strings.Contains(details, "fd00:c1::a60:5") || !strings.Contains(details, s.IPv6) {
+
+	details := c.must(t, "describe", "service/peer")
+	if !strings.Contains(details, "fd00:c1::a60:5") || !strings.Contains(details, s.IPv6) {
 		t.Errorf("describe lacks an address:\n%s", details)
 	}
+
 	m.mustBeEmpty(t)
 	eventually(t, time.Minute, "the edge answers at its addresses", func() bool { return canConnect(edge, 80) })
 	requireClientAddress := func() {
 		t.Helper()
+
 		for url, suffix := range map[string]string{"http://" + s.IP: ".1", "http://[" + s.IPv6 + "]": "::1"} {
 			if client := fetch(t, url); !strings.HasSuffix(client, suffix) {
 				t.Errorf("%s: the pod sees %s, want the address of this machine", url, client)
@@ -128,9 +140,11 @@ func TestExternalAddresses(t *testing.T) {
 		}
 	}
 	requireClientAddress()
+
 	if canConnect(s, 443) || canConnect(s, 30090) {
 		t.Error("the edge or a node port answers at the addresses of the service")
 	}
+
 	for _, n := range c.nodes(t) { // one of them has no pod
 		url := fmt.Sprintf("http://[%s]:30090/service", dev.IPv6Of(netip.MustParseAddr(n.Status.Address)))
 		for range 10 {
@@ -154,14 +168,20 @@ func TestExternalAddresses(t *testing.T) {
 // TestExternalAddressFailover measures how long an address does not answer after a power cut.
 func TestExternalAddressFailover(t *testing.T) {
 	skipUnlessSoak(t)
+
 	c, _ := startExternal(t, "failover")
 	var took []time.Duration
 	for range 5 {
-		eventually(t, time.Minute, "two pods serve", func() bool { return get(t, c, api.Services)[0].Status.Endpoints == 2 })
+		eventually(t, time.Minute, "two pods serve", func() bool {
+			return get(t, c, api.Services)[0].Status.Endpoints == 2
+		})
 		took = append(took, c.cutHolder(t))
 	}
+
 	slices.Sort(took)
-	if t.Logf("the addresses answered after a median of %s: %s", took[2], took); took[2] > 6*time.Second {
+	t.Logf("the addresses answered after a median of %s: %s", took[2], took)
+
+	if took[2] > 6*time.Second {
 		t.Error("want a median of at most 6s")
 	}
 }

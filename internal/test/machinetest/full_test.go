@@ -10,27 +10,33 @@ import (
 // again.
 func TestAllDisksFull(t *testing.T) {
 	skipUnlessSoak(t)
+
 	c := startClusterWith(t, "full", 1, 3)
 	servers := []string{"s1", "s2", "s3"}
 	for _, server := range servers {
 		c.ownDisk(t, server, 2000)
 	}
+
 	c.startFleet(t, 30094)
 	c.waitForServers(t, 3)
 	before := c.pids(t, "steady")
 	w := c.write(t)
 	w.waitForWrites(t, 500)
+
 	for _, server := range servers {
 		c.fillDisk(t, server)
 	}
+
 	eventually(t, 2*time.Minute, "all servers have exited", func() bool {
 		return len(processes(t, "clusterd server ", "/"+c.name+"/")) == 0
 	})
 	w.NextRound()
 	time.Sleep(10 * time.Second) // time for clients to fail
+
 	for _, server := range servers {
 		c.freeDisk(t, server)
 	}
+
 	c.must(t, "dev", "up", "--name", c.name, "--nodes", "1")
 	w.NextRound()
 	w.waitForWrites(t, 200)

@@ -17,7 +17,8 @@ import (
 // directories, fills its scratch space, returns a manipulated archive to `clusterd cp`, and
 // ignores the stop signal. It must not affect the node, and must be stopped in time.
 func testHostile(t *testing.T, c *cluster) {
-	allowed, mark := t.TempDir(), "clusterd-was-here"
+	allowed := t.TempDir()
+	mark := "clusterd-was-here"
 	hcl := `
 resource "clusterd_namespace" "risky" {
   name   = "risky"
@@ -56,20 +57,24 @@ resource "clusterd_app" "evil" {
 `
 	m := c.terraform(t, hcl)
 	m.apply(t)
+
 	var p *api.Pod
 	for _, q := range get(t, c, api.Pods, "-n", "risky") {
 		p = q
 	}
+
 	pod := "pod/" + p.Meta.Name
 	eventually(t, 20*time.Second, "its scratch space is full", func() bool {
 		return strings.Contains(c.try("logs", pod, "-n", "risky"), "No space left on device")
 	})
+
 	for _, dir := range []string{"/etc", "/"} {
 		if _, err := os.Lstat(filepath.Join(dir, mark)); err == nil {
 			t.Errorf("a symbolic link gave the container access to the node: found %s", filepath.Join(dir, mark))
 			os.Remove(filepath.Join(dir, mark))
 		}
 	}
+
 	if link, err := os.Readlink(filepath.Join(allowed, "out")); err != nil || link != "/" {
 		t.Fatalf("the container could not create the link: %q %v", link, err)
 	}
@@ -90,10 +95,12 @@ resource "clusterd_app" "through" {
 	if code == 0 || !strings.Contains(joinLines(out), "symbolic link") {
 		t.Errorf("apply with a mount through the link returned %d:\n%s", code, out)
 	}
+
 	through.must(t, "destroy", "-auto-approve", "-no-color")
 
 	// Files in the archive must not be written outside of the target directory.
-	outside, here := t.TempDir(), t.TempDir()
+	outside := t.TempDir()
+	here := t.TempDir()
 	archive := filepath.Join(t.TempDir(), "evil.tar")
 	writeTar(t, archive,
 		tar.Header{Name: "bag", Typeflag: tar.TypeDir, Mode: 0o755},
@@ -101,26 +108,35 @@ resource "clusterd_app" "through" {
 		tar.Header{Name: "bag/link/" + mark, Typeflag: tar.TypeReg, Mode: 0o644},
 		tar.Header{Name: "../" + mark, Typeflag: tar.TypeReg, Mode: 0o644})
 	c.must(t, "cp", archive, pod+":/evil.tar", "-n", "risky")
-	c.must(t, "exec", pod, "-n", "risky", "--", "bash", "-c", `rm /usr/bin/tar; printf '#!/bin/bash\ncat /evil.tar\n' > /usr/bin/tar; chmod 755 /usr/bin/tar`)
+	c.must(t, "exec", pod, "-n", "risky", "--", "bash", "-c",
+		`rm /usr/bin/tar; printf '#!/bin/bash\ncat /evil.tar\n' > /usr/bin/tar; chmod 755 /usr/bin/tar`)
+
 	if output := c.try("cp", pod+":/bag", here, "-n", "risky"); !strings.Contains(output, "exit status") {
 		t.Errorf("the copy succeeded: %s", output)
 	}
+
 	for _, dir := range []string{outside, filepath.Dir(here)} {
 		if _, err := os.Lstat(filepath.Join(dir, mark)); err == nil {
 			t.Errorf("the copy wrote to %s", dir)
 		}
 	}
 
-	if ill := slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool { return n.Status.Health.Verdict != api.VerdictReady }); ill {
+	ill := slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
+		return n.Status.Health.Verdict != api.VerdictReady
+	})
+	if ill {
 		t.Errorf("a node is not ready:\n%s", c.try("get", "nodes"))
 	}
+
 	start := time.Now()
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 	took := time.Since(start)
 	t.Logf("everything was removed in %s", took.Round(100*time.Millisecond))
+
 	if took > 45*time.Second {
 		t.Errorf("the pod stopped after %s", took)
 	}
+
 	if _, err := os.Lstat(filepath.Join(allowed, "out")); err != nil {
 		t.Errorf("removing the pod also removed files of the node: %v", err)
 	}
@@ -128,17 +144,20 @@ resource "clusterd_app" "through" {
 
 func writeTar(t *testing.T, path string, entries ...tar.Header) {
 	t.Helper()
+
 	f, err := os.Create(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	w := tar.NewWriter(f)
 	for _, h := range entries {
 		if err := w.WriteHeader(&h); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -59,6 +59,7 @@ resource "clusterd_app" "db" {
 `)
 	db.apply(t) // first, so that the agent's mounts contain copies of its volume
 	monitor.apply(t)
+
 	node := c.pods(t, "monitored")[0].Spec.Node
 	var beside string
 	for _, p := range get(t, c, api.Pods, "-n", "ops") {
@@ -66,17 +67,22 @@ resource "clusterd_app" "db" {
 			beside = "pod/" + p.Meta.Name
 		}
 	}
+
 	output := c.try("exec", beside, "-n", "ops", "--", "bash", "-c",
 		"grep -c /storage/volumes/ /proc/self/mountinfo; touch /host/root/dev/shm/clusterd-was-here /host/root/proc/sys/kernel/hostname 2>&1")
 	if !strings.HasPrefix(output, "0\n") || strings.Count(output, "Read-only file system") != 2 {
 		t.Errorf("the read-only agent can access volumes, or write:\n%s", output)
 	}
+
 	start := time.Now()
 	db.must(t, "destroy", "-auto-approve", "-no-color")
+
 	if took := time.Since(start); took > 30*time.Second {
 		t.Errorf("deleting an app with a volume took %s", took)
 	}
+
 	monitor.must(t, "destroy", "-auto-approve", "-no-color")
+
 	if after := machineMounts(t); !slices.Equal(before, after) {
 		t.Errorf("the machine's mounts changed from\n%q to\n%q", before, after)
 	}
@@ -85,15 +91,19 @@ resource "clusterd_app" "db" {
 // machineMounts returns the mount points of this machine, except those of clusters.
 func machineMounts(t *testing.T) (points []string) {
 	t.Helper()
+
 	b, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for line := range strings.Lines(string(b)) {
 		if f := strings.Fields(line); len(f) > 4 && !strings.Contains(f[4], "/clusterd/") {
 			points = append(points, f[4])
 		}
 	}
+
 	slices.Sort(points)
+
 	return points
 }

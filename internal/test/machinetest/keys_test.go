@@ -19,9 +19,11 @@ func testKeys(t *testing.T, c *cluster) {
 		if err := json.Unmarshal([]byte(c.must(t, "keys", "show", "-o", "json")), &k); err != nil {
 			t.Fatal(err)
 		}
+
 		return k
 	}
-	before, running := now(), c.pids(t, "web")
+	before := now()
+	running := c.pids(t, "web")
 	load := startLoad(c.nodePorts(t)...)
 	steady := func(what string, done func(api.Keys) bool) (k api.Keys) {
 		eventually(t, time.Minute, what, func() bool {
@@ -30,28 +32,37 @@ func testKeys(t *testing.T, c *cluster) {
 					t.Fatalf("during %q node %s is %s", what, n.Meta.Name, n.Status.Health.Verdict)
 				}
 			}
+
 			k = now()
+
 			return done(k)
 		})
+
 		return k
 	}
 
 	c.must(t, "keys", "rotate", "gossip")
+
 	if out := c.try("keys", "rotate", "gossip"); !strings.Contains(out, "already in progress") {
 		t.Errorf("a second rotation at the same time: %s", out)
 	}
+
 	after := steady("only one gossip key is left", func(k api.Keys) bool { return k.Next == "" })
 	if after.Gossip == before.Gossip || strings.Contains(after.Gossip, ",") {
 		t.Errorf("the gossip key is %s, and was %s", after.Gossip, before.Gossip)
 	}
 
 	c.must(t, "keys", "rotate", "authorities")
-	both := steady("all have a certificate of the new authority", func(k api.Keys) bool { return k.Next != "" && len(k.Waits) == 0 })
+	both := steady("all have a certificate of the new authority", func(k api.Keys) bool {
+		return k.Next != "" && len(k.Waits) == 0
+	})
 	c.must(t, "keys", "rotate", "authorities", "--forget")
+
 	newest, old, _ := strings.Cut(both.Authorities, ",")
 	if old != before.Authorities {
 		t.Errorf("the authorities are %s, and were %s", both.Authorities, before.Authorities)
 	}
+
 	steady("all members trust only the new authority", func(k api.Keys) bool {
 		return !slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
 			return n.Status.Keys.Authorities != newest || n.Status.Keys.Gossip != after.Gossip
@@ -59,6 +70,7 @@ func testKeys(t *testing.T, c *cluster) {
 	})
 
 	load.mustBeClean(t, "keys rotated")
+
 	if still := c.pids(t, "web"); fmt.Sprint(still) != fmt.Sprint(running) {
 		t.Errorf("processes and restarts are %v, were %v", still, running)
 	}

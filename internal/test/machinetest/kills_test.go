@@ -24,10 +24,12 @@ func TestKills(t *testing.T) {
 	if kills == 0 {
 		t.Skip("a long campaign: run make chaos")
 	}
+
 	seed, err := strconv.ParseUint(os.Getenv("CLUSTERD_SEED"), 10, 64)
 	if err != nil {
 		seed = uint64(time.Now().UnixNano())
 	}
+
 	t.Logf("repeat this run with CLUSTERD_SEED=%d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	c := startCluster(t, "kills")
@@ -44,19 +46,24 @@ resource "clusterd_app" "churn" {
 `)
 	m.apply(t)
 	settled := func(replicas int) {
-		eventually(t, 2*time.Minute, fmt.Sprintf("app churn has %d pods, and all nodes are ready", replicas), func() bool {
+		eventually(t, 2*time.Minute, fmt.Sprintf("app churn has %d pods, and all nodes are ready",
+			replicas), func() bool {
 			if out := c.try("get", "nodes"); strings.Count(out, string(api.VerdictReady)) != 3 {
 				return false
 			}
+
 			pods := c.pods(t, "churn")
+
 			return len(pods) == replicas && !slices.ContainsFunc(pods, func(p *api.Pod) bool { return !p.Status.Ready })
 		})
 	}
 	settled(1)
-	before, running := c.listLeftovers(t), c.pids(t, "steady")
+	before := c.listLeftovers(t)
+	running := c.pids(t, "steady")
 	load := startLoad(c.nodeURLs(t, 30090)...)
 
-	stop, churned := make(chan struct{}), make(chan int)
+	stop := make(chan struct{})
+	churned := make(chan int)
 	go func() {
 		for n := 0; ; n++ {
 			select {
@@ -65,10 +72,12 @@ resource "clusterd_app" "churn" {
 				return
 			default:
 			}
+
 			c.try("scale", "app/churn", strconv.Itoa(1+4*(n%2))) // the server may be down
 			time.Sleep(2 * time.Second)
 		}
 	}()
+
 	for n := range kills {
 		what := c.kill(t, rng)
 		t.Logf("%d: killed %s", n, what)
@@ -77,19 +86,23 @@ resource "clusterd_app" "churn" {
 		c.must(t, "dev", "up", "--name", c.name, "--nodes", "3")
 		time.Sleep(time.Duration(300+rng.IntN(2500)) * time.Millisecond)
 	}
+
 	close(stop)
 	t.Logf("scaled %d times", <-churned)
 	c.must(t, "scale", "app/churn", "1")
 	settled(1)
 	load.mustBeClean(t, fmt.Sprintf("%d kills", kills))
+
 	if now := c.pids(t, "steady"); fmt.Sprint(now) != fmt.Sprint(running) {
 		t.Errorf("processes and restarts are %v, were %v", now, running)
 	}
+
 	var after []string
 	eventually(t, time.Minute, "no processes, mounts or cgroups are left over", func() bool {
 		after = c.listLeftovers(t)
 		return len(after) <= len(before) || t.Failed()
 	})
+
 	if len(after) != len(before) {
 		t.Errorf("found\n%s\nbefore the kills:\n%s", strings.Join(after, "\n"), strings.Join(before, "\n"))
 	}
@@ -98,12 +111,14 @@ resource "clusterd_app" "churn" {
 // kill kills one of the cluster's daemons with SIGKILL, and returns its name.
 func (c *cluster) kill(t *testing.T, rng *rand.Rand) string {
 	supervisors := processes(t, "nodeagent run ", "/"+c.name+"/")
+
 	children := func(words ...string) (pids []int) {
 		for _, pid := range processes(t, words...) {
 			if slices.Contains(supervisors, findParent(pid)) {
 				pids = append(pids, pid)
 			}
 		}
+
 		return pids
 	}
 	kinds := []struct {
@@ -117,10 +132,12 @@ func (c *cluster) kill(t *testing.T, rng *rand.Rand) string {
 	if len(kind.pids) == 0 {
 		return "nothing: " + kind.name + " is already down"
 	}
+
 	pid := kind.pids[rng.IntN(len(kind.pids))]
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		t.Errorf("kill %s, process %d: %v", kind.name, pid, err)
 	}
+
 	return fmt.Sprintf("%s, process %d", kind.name, pid)
 }
 
@@ -137,7 +154,9 @@ func (c *cluster) listLeftovers(t *testing.T) (out []string) {
 			}
 		}
 	}
+
 	groups, _ := filepath.Glob("/sys/fs/cgroup/memory/clusterd/" + c.name + "/*/*")
 	slices.Sort(out)
+
 	return append(out, groups...)
 }

@@ -65,39 +65,54 @@ resource "clusterd_app" "every" {
 `)
 	m.apply(t)
 	m.mustBeEmpty(t)
+
 	on := map[string]bool{}
 	for _, p := range c.pods(t, "every") {
 		on[p.Spec.Node] = p.Status.Ready
 	}
+
 	if fmt.Sprint(on) != "map[w1:true w2:true w3:true]" {
 		t.Errorf("pods of a per_node app are ready on %v", on)
 	}
 
 	p := c.pods(t, "life")[0]
 	st := p.Status.Containers
-	a, b, beside, main := st["a-first"], st["b-second"], st["beside"], st[api.MainContainer]
-	if !p.Status.Ready || a.State != api.ContainerExited || b.State != api.ContainerExited || !beside.Ready || !main.Ready || p.Status.Restarts() > 0 {
+	a := st["a-first"]
+
+	b := st["b-second"]
+	beside := st["beside"]
+	main := st[api.MainContainer]
+	if !p.Status.Ready || a.State != api.ContainerExited || b.State != api.ContainerExited || !beside.Ready ||
+		!main.Ready || p.Status.Restarts() > 0 {
 		t.Errorf("unexpected status: %+v", p.Status)
 	}
+
 	if !main.StartedAt.After(beside.StartedAt.Add(time.Second)) {
-		t.Errorf("main started at %s, before its sidecar, which started at %s, was ready", main.StartedAt, beside.StartedAt)
+		t.Errorf("main started at %s, before its sidecar, which started at %s, was ready",
+			main.StartedAt, beside.StartedAt)
 	}
+
 	var out bytes.Buffer
+
 	logs := c.command(t.Context(), "logs", "-f", "pod/"+p.Meta.Name)
-	logs.Stdout, logs.Stderr = &out, &out
+	logs.Stdout = &out
+	logs.Stderr = &out
 	if err := logs.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	time.Sleep(time.Second) // time to connect
 	described := c.must(t, "describe", "pod", p.Meta.Name)
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 	_ = logs.Wait() // the exit code does not matter here
+
 	var lines []string
 	for line := range strings.Lines(out.String()) {
 		if !strings.Contains(line, "clusterd-health") {
 			lines = append(lines, line)
 		}
 	}
+
 	order := strings.Join(lines, "")
 	if want := "a-first b-second beside main pre_stop term"; !strings.HasSuffix(joinLines(order), want) {
 		t.Errorf("got the order\n%s\nwant %s; the pod before its end:\n%s", order, want, described)

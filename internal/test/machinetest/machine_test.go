@@ -44,14 +44,17 @@ resource "clusterd_service" "web" {
 // on earlier ones, which keeps the suite fast.
 func TestMachine(t *testing.T) {
 	t.Parallel()
+
 	c := startCluster(t, "machine")
 	for _, image := range []string{"nginx-1.0.tar", "nginx-2.0.tar"} {
 		path := filepath.Join(c.root, ".cache/images", image)
 		if _, err := os.Stat(path); err != nil {
 			t.Skipf("needs %s: run make images", path)
 		}
+
 		c.must(t, "image", "load", path)
 	}
+
 	m := c.terraform(t, formatWebApp("nginx:1.0", 3, ""))
 
 	step := func(name string, f func(t *testing.T)) {
@@ -74,6 +77,7 @@ func TestMachine(t *testing.T) {
 	step("node dies", func(t *testing.T) { testNodeFailure(t, c) })
 	step("destroy", func(t *testing.T) {
 		m.must(t, "destroy", "-auto-approve", "-no-color")
+
 		if left := c.pods(t, "web"); len(left) > 0 {
 			t.Errorf("%d pods remain after destroy", len(left))
 		}
@@ -84,12 +88,14 @@ func (c *cluster) nodePorts(t testing.TB) (urls []string) {
 	for _, n := range c.nodes(t) {
 		urls = append(urls, "http://"+n.Status.Address+":30080/")
 	}
+
 	return urls
 }
 
 func testApply(t *testing.T, c *cluster, m *module) {
 	m.apply(t)
 	m.mustBeEmpty(t)
+
 	pods := c.pods(t, "web")
 	on := map[string]bool{}
 	for _, p := range pods {
@@ -98,14 +104,17 @@ func testApply(t *testing.T, c *cluster, m *module) {
 			t.Errorf("pod %s is %s, ready %v", p.Meta.Name, p.Status.Phase, p.Status.Ready)
 		}
 	}
+
 	if len(pods) != 3 || len(on) != 3 {
 		t.Errorf("%d pods on %d nodes, want 3 on 3", len(pods), len(on))
 	}
+
 	for _, url := range c.nodePorts(t) {
 		answered := map[string]bool{}
 		for range 60 {
 			answered[fetch(t, url)] = true
 		}
+
 		if len(answered) != 3 {
 			t.Errorf("%s returned the pages of %d pods, want 3", url, len(answered))
 		}
@@ -120,16 +129,19 @@ func testRollingUpdate(t *testing.T, c *cluster, m *module) {
 		{formatWebApp("nginx:2.0", 3, `env = { GREETING = "hello" }`), "~ replicas"},
 	} {
 		m.write(t, change.hcl)
+
 		lines := m.planChanges(t)
 		if len(lines) == 0 || !strings.HasPrefix(lines[0], change.line) {
 			t.Errorf("the plan has the changes %q, want only %q", lines, change.line)
 		}
+
 		l := startLoad(c.nodePorts(t)...)
 		m.apply(t)
 		time.Sleep(time.Second) // time for requests on old connections
 		l.mustBeClean(t, change.line)
 		m.mustBeEmpty(t)
 	}
+
 	if page := fetch(t, c.nodePorts(t)[0]); !strings.Contains(page, "2.0") {
 		t.Errorf("the page is not from nginx:2.0:\n%s", page)
 	}
@@ -143,9 +155,15 @@ func testFailedUpdate(t *testing.T, c *cluster, m *module) {
 		hcl  string
 		want []string
 	}{
-		"exits":           {formatWebApp("nginx:2.0", 3, settled+"\n  command = [\"bash\", \"-c\", \"echo boom on purpose; exit 7\"]"), []string{"exit", "7", "boom on purpose"}},
-		"no such image":   {formatWebApp("nginx:nope", 3, settled), []string{"nginx:nope"}},
-		"no such program": {formatWebApp("nginx:2.0", 3, settled+"\n  command = [\"/nonexistent\"]"), []string{"/nonexistent"}},
+		"exits": {
+			formatWebApp("nginx:2.0", 3, settled+"\n  command = [\"bash\", \"-c\", \"echo boom on purpose; exit 7\"]"),
+			[]string{"exit", "7", "boom on purpose"},
+		},
+		"no such image": {formatWebApp("nginx:nope", 3, settled), []string{"nginx:nope"}},
+		"no such program": {
+			formatWebApp("nginx:2.0", 3, settled+"\n  command = [\"/nonexistent\"]"),
+			[]string{"/nonexistent"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m.write(t, bad.hcl)
@@ -155,24 +173,31 @@ func testFailedUpdate(t *testing.T, c *cluster, m *module) {
 			out, code := m.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
 			took := time.Since(start)
 			l.mustBeClean(t, name)
+
 			if code == 0 || took > 40*time.Second {
 				t.Errorf("apply returned %d after %s:\n%s", code, took, out)
 			}
-			onANode := slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool { return strings.Contains(out, n.Meta.Name) })
+
+			onANode := slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
+				return strings.Contains(out, n.Meta.Name)
+			})
 			for _, want := range append(bad.want, "web-", "rolled back") {
 				if !strings.Contains(out, want) || !onANode {
 					t.Errorf("the error does not contain %q or the node:\n%s", want, out)
 				}
 			}
+
 			described := c.must(t, "describe", "app", "web")
 			for _, want := range bad.want {
 				if !strings.Contains(described, want) {
 					t.Errorf("describe does not contain %q:\n%s", want, described)
 				}
 			}
+
 			if after := m.planChanges(t); !slices.Equal(after, before) {
 				t.Errorf("the next plan has the changes %q, want the same as before: %q", after, before)
 			}
+
 			m.write(t, good)
 			m.apply(t)
 			m.mustBeEmpty(t)
@@ -193,12 +218,16 @@ resource "clusterd_app" "broken" {
 	if code == 0 || !strings.Contains(out, "cannot go on") {
 		t.Fatalf("apply returned %d:\n%s", code, out)
 	}
+
 	if logs := c.must(t, "logs", "app/broken"); !strings.Contains(logs, "cannot go on") {
 		t.Errorf("the logs are incomplete: %q", logs)
 	}
-	if out, code := m.run(t, "plan", "-detailed-exitcode", "-no-color"); code != 2 || !strings.Contains(out, "must be replaced") {
+
+	if out, code := m.run(t, "plan", "-detailed-exitcode", "-no-color"); code != 2 ||
+		!strings.Contains(out, "must be replaced") {
 		t.Errorf("the next plan (exit code %d) does not replace the app:\n%s", code, out)
 	}
+
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 }
 
@@ -208,14 +237,18 @@ func testProcessKilled(t *testing.T, c *cluster) {
 	if err := syscall.Kill(main.PID, syscall.SIGKILL); err != nil {
 		t.Fatalf("kill %d: %v", main.PID, err)
 	}
+
 	eventually(t, 20*time.Second, "the container is restarted and ready", func() bool {
 		i := slices.IndexFunc(c.pods(t, "web"), func(q *api.Pod) bool { return q.Meta.UID == p.Meta.UID })
 		if i < 0 {
 			return false
 		}
+
 		now := c.pods(t, "web")[i]
 		again := now.Status.Containers[api.MainContainer]
-		return now.Status.Ready && again.Restarts > main.Restarts && again.PID != main.PID && again.Last != nil && again.Last.Code == 137
+
+		return now.Status.Ready && again.Restarts > main.Restarts && again.PID != main.PID && again.Last != nil &&
+			again.Last.Code == 137
 	})
 }
 
@@ -226,12 +259,14 @@ func (c *cluster) pids(t testing.TB, app string) map[string][2]int {
 		m := p.Status.Containers[api.MainContainer]
 		out[p.Meta.Name] = [2]int{m.PID, m.Restarts}
 	}
+
 	return out
 }
 
 // processes returns the processes whose command line contains all words.
 func processes(t testing.TB, words ...string) (pids []int) {
 	t.Helper()
+
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, d := range dirs {
 		b, err := os.ReadFile(d + "/cmdline")
@@ -239,10 +274,12 @@ func processes(t testing.TB, words ...string) (pids []int) {
 		if err != nil || slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(line, w) }) {
 			continue
 		}
+
 		if pid, err := strconv.Atoi(filepath.Base(d)); err == nil {
 			pids = append(pids, pid)
 		}
 	}
+
 	return pids
 }
 
@@ -253,13 +290,16 @@ func testAgentKilled(t *testing.T, c *cluster) {
 	if len(killed) != 3 {
 		t.Fatalf("found %d nodeagents, want 3", len(killed))
 	}
+
 	for i, pid := range killed {
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
+
 		if i > 0 {
 			continue
 		}
+
 		eventually(t, 15*time.Second, "a node without nodeagent is agent_down", func() bool {
 			for _, n := range c.nodes(t) {
 				if h := n.Status.Health; h.Verdict == api.VerdictDead {
@@ -268,16 +308,21 @@ func testAgentKilled(t *testing.T, c *cluster) {
 					return true
 				}
 			}
+
 			return false
 		})
 	}
+
 	time.Sleep(2 * time.Second)
 	c.must(t, "dev", "up", "--name", c.name, "--nodes", "3")
 	eventually(t, 30*time.Second, "all nodes are ready", func() bool {
-		return !slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool { return n.Status.Health.Verdict != api.VerdictReady })
+		return !slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
+			return n.Status.Health.Verdict != api.VerdictReady
+		})
 	})
 	l.mustBeClean(t, "agents killed")
 	time.Sleep(2 * time.Second) // time for unwanted restarts
+
 	if after := c.pids(t, "web"); fmt.Sprint(after) != fmt.Sprint(before) {
 		t.Errorf("processes and restarts are %v, were %v", after, before)
 	}
@@ -312,11 +357,14 @@ resource "clusterd_app" "prober" {
 	ended := make(chan struct{})
 	go func() { // write until the server is killed
 		defer close(ended)
+
 		for {
 			n := acked.Load()
-			if c.put(fmt.Sprintf("/v1/namespaces/burst-%d", n), fmt.Sprintf(`{"kind":"Namespace","meta":{"name":"burst-%d"},"spec":{}}`, n)) != nil {
+			if c.put(fmt.Sprintf("/v1/namespaces/burst-%d", n),
+				fmt.Sprintf(`{"kind":"Namespace","meta":{"name":"burst-%d"},"spec":{}}`, n)) != nil {
 				return
 			}
+
 			acked.Add(1)
 		}
 	}()
@@ -331,26 +379,31 @@ resource "clusterd_app" "prober" {
 	eventually(t, 30*time.Second, "the API responds", func() bool {
 		return !strings.Contains(c.try("get", "namespaces"), "exit status")
 	})
+
 	have := map[string]bool{}
 	for _, ns := range get(t, c, api.Namespaces) {
 		have[ns.Meta.Name] = true
 	}
+
 	for i := range n {
 		if !have[fmt.Sprintf("burst-%d", i)] {
 			t.Errorf("acknowledged write %d of %d is lost", i, n)
 		}
 	}
+
 	t.Logf("%d acknowledged writes survived kill -9", n)
 	var logs string
 	eventually(t, 30*time.Second, "the logs of the prober are available", func() bool {
 		logs = c.try("logs", "app/prober", "--since", "20s")
 		return strings.Count(logs, "200 OK") > 30
 	})
+
 	for line := range strings.Lines(logs) {
 		if strings.Contains(line, "asked") && !strings.Contains(line, "200 OK") {
 			t.Errorf("the prober reported: %s", line)
 		}
 	}
+
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 }
 
@@ -358,17 +411,23 @@ func (c *cluster) put(path, body string) error {
 	env := c.clientEnv()
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
+
 	out, err := exec.CommandContext(ctx, "curl", "-sS", "--fail", "--cacert", env["CLUSTERD_CACERT"], "-X", "PUT",
-		"-H", "Authorization: Bearer "+env["CLUSTERD_TOKEN"], "-H", "Content-Type: application/json", "-d", body, env["CLUSTERD_ADDR"]+path).CombinedOutput()
+		"-H", "Authorization: Bearer "+env["CLUSTERD_TOKEN"], "-H", "Content-Type: application/json", "-d", body,
+		env["CLUSTERD_ADDR"]+path).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, out)
 	}
+
 	return nil
 }
 
 func testSidecar(t *testing.T, c *cluster) {
 	ask := func(port int, name string) string {
-		return fmt.Sprintf(`["bash", "-c", "while :; do if exec 3<>/dev/tcp/127.0.0.1/%d; then echo %s reached the other; exec 3>&-; fi; sleep 0.5; done & nginx -g 'daemon off;' -c /etc/nginx/nginx.conf"]`, port, name)
+		return fmt.Sprintf(
+			`["bash", "-c", "while :; do if exec 3<>/dev/tcp/127.0.0.1/%d; then echo %s reached the other; exec 3>&-; fi; sleep 0.5; done & nginx -g 'daemon off;' -c /etc/nginx/nginx.conf"]`,
+			port, name,
+		)
 	}
 	m := c.terraform(t, `
 resource "clusterd_app" "pair" {
@@ -398,8 +457,15 @@ resource "clusterd_app" "pair" {
 
 func testStrangers(t *testing.T, c *cluster) {
 	env := c.clientEnv()
+
 	status := func(args ...string) string {
-		out, _ := exec.Command("curl", append([]string{"-s", "-o", "/dev/null", "-w", "%{http_code}", "--max-time", "5", "--cacert", env["CLUSTERD_CACERT"]}, args...)...).Output()
+		out, _ := exec.Command("curl", append(
+			[]string{
+				"-s", "-o", "/dev/null", "-w", "%{http_code}", "--max-time", "5", "--cacert", env["CLUSTERD_CACERT"],
+			},
+			args...,
+		)...).Output()
+
 		return string(out)
 	}
 	url := env["CLUSTERD_ADDR"] + "/v1/pods"
@@ -411,33 +477,45 @@ func testStrangers(t *testing.T, c *cluster) {
 			t.Errorf("%s: status %s, want 401", name, got)
 		}
 	}
+
 	if got := status(strings.Replace(url, "https://", "http://", 1)); got == "200" {
 		t.Errorf("without TLS: status %s", got)
 	}
 
 	server := strings.TrimPrefix(env["CLUSTERD_ADDR"], "https://")
+
 	good := lastWord(c.must(t, "token", "create", "--role", "node", "--ttl", "1h"))
 	short := lastWord(c.must(t, "token", "create", "--role", "node", "--ttl", "1s"))
 	parts := strings.Split(good, ".")
 	if len(parts) != 4 {
 		t.Fatalf("join token %q has %d parts", good, len(parts))
 	}
+
 	time.Sleep(1500 * time.Millisecond)
+
 	for name, j := range map[string]struct{ token, want string }{
-		"wrong CA pin": {strings.Join([]string{parts[0], strings.Repeat("0", len(parts[1])), parts[2], parts[3]}, "."), "pin"},
-		"bad secret":   {strings.Join([]string{parts[0], parts[1], parts[2], strings.Repeat("a", len(parts[3]))}, "."), "token"},
-		"expired":      {short, "expired"},
-		"not a token":  {"hello", "token"},
+		"wrong CA pin": {
+			strings.Join([]string{parts[0], strings.Repeat("0", len(parts[1])), parts[2], parts[3]}, "."),
+			"pin",
+		},
+		"bad secret": {
+			strings.Join([]string{parts[0], parts[1], parts[2], strings.Repeat("a", len(parts[3]))}, "."),
+			"token",
+		},
+		"expired":     {short, "expired"},
+		"not a token": {"hello", "token"},
 	} {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		dir := t.TempDir()
 		out, err := exec.CommandContext(ctx, filepath.Join(c.root, "bin/nodeagent"), "run", "--server", server, "--token", j.token,
 			"--name", "stranger", "--address", "127.0.0.1", "--data-dir", dir+"/data", "--run-dir", dir+"/run").CombinedOutput()
 		cancel()
+
 		if err == nil || !strings.Contains(string(out), j.want) {
 			t.Errorf("%s: nodeagent returned %v and printed\n%s", name, err, out)
 		}
 	}
+
 	if slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool { return n.Meta.Name == "stranger" }) {
 		t.Error("an unauthorized node joined")
 	}
@@ -448,6 +526,7 @@ func lastWord(s string) string {
 	if len(f) == 0 {
 		return ""
 	}
+
 	return f[len(f)-1]
 }
 
@@ -459,6 +538,7 @@ func testNodeFailure(t *testing.T, c *cluster) {
 			urls = append(urls, "http://"+n.Status.Address+":30080/")
 		}
 	}
+
 	l := startLoad(urls...)
 	stopped := time.Now()
 	c.must(t, "dev", "node", "stop", nodeNumber(victim), "--name", c.name)
@@ -468,9 +548,12 @@ func testNodeFailure(t *testing.T, c *cluster) {
 				return n.Status.Health
 			}
 		}
+
 		return api.NodeHealth{}
 	}
-	eventually(t, 15*time.Second, "the node is reported as dead", func() bool { return verdict().Verdict == api.VerdictDead })
+	eventually(t, 15*time.Second, "the node is reported as dead", func() bool {
+		return verdict().Verdict == api.VerdictDead
+	})
 	reported := time.Now()
 	eventually(t, 15*time.Second, "three replicas are ready on other nodes", func() bool {
 		ready := 0
@@ -479,35 +562,46 @@ func testNodeFailure(t *testing.T, c *cluster) {
 				ready++
 			}
 		}
+
 		return ready == 3
 	})
 	replaced := time.Since(stopped)
 	t.Logf("reported as dead after %s, pods replaced after %s", reported.Sub(stopped), replaced)
+
 	if replaced > 10*time.Second {
 		t.Errorf("pods were replaced %s after the power failure, want at most 10s", replaced)
 	}
+
 	time.Sleep(3 * time.Second)
 	late := slices.DeleteFunc(l.finish(), func(f failure) bool { return f.at.Before(reported.Add(time.Second)) })
-	t.Logf("%d requests, %d failed, %d of them more than a second after the node was reported as dead", l.sent.Load(), l.failed.Load(), len(late))
+	t.Logf("%d requests, %d failed, %d of them more than a second after the node was reported as dead",
+		l.sent.Load(), l.failed.Load(), len(late))
+
 	if len(late) > 0 {
 		t.Errorf("requests fail more than a second after the node was reported as dead: %+v", late[0])
 	}
 
 	c.must(t, "dev", "node", "start", nodeNumber(victim), "--name", c.name)
-	eventually(t, 45*time.Second, "the node is ready again", func() bool { return verdict().Verdict == api.VerdictReady })
+	eventually(t, 45*time.Second, "the node is ready again", func() bool {
+		return verdict().Verdict == api.VerdictReady
+	})
+
 	known := map[string]bool{}
 	for _, p := range get(t, c, api.Pods) {
 		known[p.Meta.UID] = true
 	}
+
 	eventually(t, 20*time.Second, "no stale pod runs on it", func() bool {
 		for _, pid := range processes(t, "nginx: master") {
 			b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
-			if strings.Contains(string(b), "/"+c.name+"/"+victim+"/") && !slices.ContainsFunc(get(t, c, api.Pods), func(p *api.Pod) bool {
-				return strings.Contains(string(b), p.Meta.UID)
-			}) {
+			if strings.Contains(string(b), "/"+c.name+"/"+victim+"/") &&
+				!slices.ContainsFunc(get(t, c, api.Pods), func(p *api.Pod) bool {
+					return strings.Contains(string(b), p.Meta.UID)
+				}) {
 				return false
 			}
 		}
+
 		return true
 	})
 }

@@ -23,11 +23,13 @@ import (
 // collector finds the owner of a line in the path of its file.
 func TestMonitoring(t *testing.T) {
 	t.Parallel()
+
 	for _, program := range []string{"prometheus", "promtool", "rsyslogd"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("run make deps: %v", err)
 		}
 	}
+
 	c := startClusterWith(t, "monitor", 1, 1)
 	c.loadAs(t, "1.0", "nginx:1.27")
 	dir := t.TempDir()
@@ -37,16 +39,24 @@ func TestMonitoring(t *testing.T) {
 	s := guidetest.NewSession(t, append(guideEnv(t, c.name), c.env...)...)
 	s.Follow(t, append(guide[:2:2], guidetest.Block{Language: "sh", Text: "cp token ca.crt " + dir}))
 	p := startPrometheus(t, c, dir)
-	eventually(t, 30*time.Second, "Prometheus scrapes the server, the node and the objects", func() bool { return len(p.query(t, "up == 1")) == 3 })
+	eventually(t, 30*time.Second, "Prometheus scrapes the server, the node and the objects", func() bool {
+		return len(p.query(t, "up == 1")) == 3
+	})
 
-	demo := strings.Replace(guide[2].Text, "  ports ", "  mounts  = { \"/data\" = { volume = clusterd_volume.data.name } }\n  ports ", 1) + `
+	demo := strings.Replace(
+		guide[2].Text, "  ports ", "  mounts  = { \"/data\" = { volume = clusterd_volume.data.name } }\n  ports ", 1,
+	) +
+		`
 resource "clusterd_volume" "data" {
   name                = "data"
   size                = "16Mi"
   deletion_protection = false
 }
 `
-	s.Follow(t, []guidetest.Block{{Language: "hcl", Text: "# demo.tf\n" + demo}, {Language: "sh", Text: "terraform apply\n"}})
+	s.Follow(t, []guidetest.Block{
+		{Language: "hcl", Text: "# demo.tf\n" + demo},
+		{Language: "sh", Text: "terraform apply\n"},
+	})
 	took := eventually(t, 20*time.Second, "Prometheus scrapes the new pod", func() bool {
 		return len(p.query(t, `demo_orders_total{job="default/demo",namespace="default",container="main"} == 42`)) == 1
 	})
@@ -63,9 +73,13 @@ resource "clusterd_volume" "data" {
 	} {
 		expressions[join] = join
 	}
+
 	for title, expression := range expressions {
-		eventually(t, 15*time.Second, title+" has no data: "+expression, func() bool { return len(p.query(t, expression)) > 0 })
+		eventually(t, 15*time.Second, title+" has no data: "+expression, func() bool {
+			return len(p.query(t, expression)) > 0
+		})
 	}
+
 	p.checkRules(t)
 
 	line := regexp.MustCompile(`(?m)^default demo-\S+ main \S+ stdout F started$`)
@@ -78,19 +92,26 @@ resource "clusterd_volume" "data" {
 // startInBackground starts a program, and stops it at the end of the test.
 func startInBackground(t *testing.T, dir, program string, args ...string) {
 	t.Helper()
+
 	output, err := os.Create(filepath.Join(dir, program+".log"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.Command(program, args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, output, output
+
+	cmd.Dir = dir
+	cmd.Stdout = output
+	cmd.Stderr = output
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		_ = cmd.Wait() // ends with the signal
 		output.Close()
+
 		if b, err := os.ReadFile(output.Name()); err == nil && t.Failed() {
 			t.Logf("%s printed\n%s", program, b)
 		}
@@ -103,8 +124,12 @@ func startCollector(t *testing.T, dir, logs string) (to string) {
 	t.Helper()
 	to = filepath.Join(dir, "collected")
 	part := func(n int) string {
-		return fmt.Sprintf(`property(name="$!metadata!filename" regex.type="ERE" regex.expression="([^/_]+)_([^/_]+)_[0-9a-f-]{36}/([^/]+)/[0-9]+\\.log$" regex.submatch="%d") constant(value=" ")`, n)
+		return fmt.Sprintf(
+			`property(name="$!metadata!filename" regex.type="ERE" regex.expression="([^/_]+)_([^/_]+)_[0-9a-f-]{36}/([^/]+)/[0-9]+\\.log$" regex.submatch="%d") constant(value=" ")`,
+			n,
+		)
 	}
+
 	config := fmt.Sprintf(`
 global(workDirectory=%[1]q)
 module(load="imfile" mode="polling" pollingInterval="1")
@@ -116,7 +141,9 @@ input(type="imfile" file="%[2]s/*_*_*/*/*.log" tag="pods" addMetadata="on" rules
 	if err := os.WriteFile(path, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	startInBackground(t, dir, "rsyslogd", "-n", "-f", path, "-i", filepath.Join(dir, "rsyslog.pid"))
+
 	return to
 }
 
@@ -127,6 +154,7 @@ type prometheus struct{ url string }
 // token and the certificate authority.
 func startPrometheus(t *testing.T, c *cluster, dir string) prometheus {
 	t.Helper()
+
 	examples := filepath.Join(c.root, "examples/monitoring")
 	for _, args := range [][]string{{"check", "rules", "rules.yml"}, {"test", "rules", "rules_test.yml"}} {
 		cmd := exec.Command("promtool", args...)
@@ -135,46 +163,72 @@ func startPrometheus(t *testing.T, c *cluster, dir string) prometheus {
 			t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)
 		}
 	}
+
 	if err := os.CopyFS(dir, os.DirFS(examples)); err != nil {
 		t.Fatal(err)
 	}
+
 	path := filepath.Join(dir, "prometheus.yml")
+
 	config, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server, _, _ := strings.Cut(strings.TrimPrefix(c.clientEnv()["CLUSTERD_ADDR"], "https://"), ",")
-	short := strings.NewReplacer("SERVER", server, "scrape_interval: 15s", "scrape_interval: 1s\n  evaluation_interval: 1s", "refresh_interval: 10s", "refresh_interval: 2s")
+
+	short := strings.NewReplacer(
+		"SERVER",
+		server,
+		"scrape_interval: 15s",
+		"scrape_interval: 1s\n  evaluation_interval: 1s",
+		"refresh_interval: 10s",
+		"refresh_interval: 2s",
+	)
 	if err := os.WriteFile(path, []byte(short.Replace(string(config))), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	address := l.Addr().String()
 	l.Close()
-	startInBackground(t, dir, "prometheus", "--config.file="+path, "--storage.tsdb.path="+filepath.Join(dir, "data"), "--web.listen-address="+address)
+	startInBackground(
+		t,
+		dir,
+		"prometheus",
+		"--config.file="+path,
+		"--storage.tsdb.path="+filepath.Join(dir, "data"),
+		"--web.listen-address="+address,
+	)
 	p := prometheus{"http://" + address}
 	eventually(t, 20*time.Second, "Prometheus starts", func() bool {
 		resp, err := http.Get(p.url + "/-/ready")
 		if err != nil {
 			return false
 		}
+
 		resp.Body.Close()
+
 		return resp.StatusCode == http.StatusOK
 	})
+
 	return p
 }
 
 // get reads a response of the API of Prometheus.
 func (p prometheus) get(t *testing.T, path string, data any) {
 	t.Helper()
+
 	resp, err := http.Get(p.url + path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	out := struct {
 		Error string
 		Data  any
@@ -189,6 +243,7 @@ func (p prometheus) query(t *testing.T, expression string) []any {
 	t.Helper()
 	var data struct{ Result []any }
 	p.get(t, "/api/v1/query?query="+url.QueryEscape(expression), &data)
+
 	return data.Result
 }
 
@@ -201,9 +256,11 @@ func (p prometheus) checkRules(t *testing.T) {
 		}
 	}
 	p.get(t, "/api/v1/rules", &data)
+
 	if len(data.Groups) != 1 || len(data.Groups[0].Rules) < 13 {
 		t.Fatalf("Prometheus has the rules %+v", data.Groups)
 	}
+
 	for _, r := range data.Groups[0].Rules {
 		if r.Health != "ok" || r.State == "firing" {
 			t.Errorf("rule %s is %s and %s in a healthy cluster: %s", r.Name, r.Health, r.State, r.LastError)
@@ -214,10 +271,12 @@ func (p prometheus) checkRules(t *testing.T) {
 // readDashboard returns the expressions of the dashboard by title, for all namespaces.
 func readDashboard(t *testing.T) map[string]string {
 	t.Helper()
+
 	b, err := os.ReadFile("../../../examples/monitoring/dashboard.json")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var dashboard struct {
 		Panels []struct {
 			Title   string
@@ -227,11 +286,15 @@ func readDashboard(t *testing.T) map[string]string {
 	if err := json.Unmarshal(b, &dashboard); err != nil || len(dashboard.Panels) == 0 {
 		t.Fatalf("the dashboard has no panels: %v", err)
 	}
+
 	expressions := map[string]string{}
 	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
-			expressions[panel.Title+" "+target.RefID] = strings.NewReplacer("$namespace", ".*", "$__rate_interval", "10s").Replace(target.Expr)
+			expressions[panel.Title+" "+target.RefID] = strings.NewReplacer(
+				"$namespace", ".*", "$__rate_interval", "10s",
+			).Replace(target.Expr)
 		}
 	}
+
 	return expressions
 }

@@ -67,6 +67,7 @@ func testStorageOwner(t *testing.T, c *cluster) {
 	m.mustBeEmpty(t)
 	check := func(app, path, want string) {
 		t.Helper()
+
 		if got := strings.TrimSpace(c.must(t, "exec", "app/"+app, "--", "stat", "-c", "%a %u %g", path)); got != want {
 			t.Errorf("%s of %s has mode, user and group %s, want %s", path, app, got, want)
 		}
@@ -74,15 +75,20 @@ func testStorageOwner(t *testing.T, c *cluster) {
 	check("pg", "/var/lib/postgresql/data", "700 102 102")
 	check("queue", "/spool", "777 103 103")
 	check("queue", "/queue", "2750 104 105")
+
 	for _, path := range []string{"/spool", "/dev/shm"} {
-		if got := strings.TrimSpace(c.must(t, "exec", "app/queue", "--", "stat", "-f", "-c", "%T", path)); got != "tmpfs" {
+		got := strings.TrimSpace(c.must(t, "exec", "app/queue", "--", "stat", "-f", "-c", "%T", path))
+		if got != "tmpfs" {
 			t.Errorf("the file system of %s is %s, want tmpfs", path, got)
 		}
 	}
+
 	c.must(t, "restart", "app/pg")
 	check("pg", "/var/lib/postgresql/data", "700 102 102")
+
 	if p := c.pods(t, "pg"); len(p) == 0 || p[0].Status.Containers[api.MainContainer].Restarts > 0 {
 		t.Errorf("the database does not start at once after a restart: %+v", p)
 	}
+
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 }

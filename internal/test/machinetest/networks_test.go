@@ -27,9 +27,12 @@ func TestNetworks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for node, paths := range map[string]string{"w1": pathsOfW1, "w4": pathsOfW4} {
 				eventually(t, time.Minute, node+" has the paths "+paths, func() bool {
-					return strings.Contains(strings.Join(strings.Fields(c.must(t, "describe", "node", node)), " "), paths)
+					return strings.Contains(
+						strings.Join(strings.Fields(c.must(t, "describe", "node", node)), " "), paths,
+					)
 				})
 			}
+
 			checkAllPaths(t, c)
 		})
 	}
@@ -44,6 +47,7 @@ func TestNetworks(t *testing.T) {
 			encrypted += b.Text
 		}
 	}
+
 	m.write(t, encrypted)
 	m.apply(t)
 	check("encryption", "wireguard w2, w3, w4", "wireguard w1, w2, w3")
@@ -54,6 +58,7 @@ func TestNetworks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	eventually(t, time.Minute, "nodeagent has ended", func() bool { return len(c.supervisors(t, "w1")) == 0 })
 	c.must(t, "dev", "node", "start", "1", "--name", c.name)
 	eventually(t, time.Minute, "the new agent answers", func() bool {
@@ -77,19 +82,24 @@ func checkAllPaths(t *testing.T, c *cluster) {
 	for _, p := range pods {
 		urls = append(urls, "http://"+p.Status.IP)
 		clients[p.Spec.Node] = c.machine(t, p.Spec.Node)
-		clients[p.Meta.Name] = networktest.At(t, fmt.Sprintf("/proc/%d/ns/net", p.Status.Containers[api.MainContainer].PID))
+		clients[p.Meta.Name] = networktest.At(t,
+			fmt.Sprintf("/proc/%d/ns/net", p.Status.Containers[api.MainContainer].PID))
 	}
+
 	if len(clients) != 8 {
 		t.Fatalf("want one pod on each of the 4 nodes, got %v", slices.Sorted(maps.Keys(clients)))
 	}
+
 	for _, client := range clients {
 		client.Shell(t, "curl -sSf --fail-early --noproxy '*' --max-time 40 %s", strings.Join(urls, " "))
 	}
+
 	for _, url := range c.nodePorts(t) {
 		pages := map[string]bool{}
 		for range 60 {
 			pages[fetch(t, url)] = true
 		}
+
 		if len(pages) != len(pods) {
 			t.Errorf("%s returned the pages of %d pods, want %d", url, len(pages), len(pods))
 		}

@@ -28,23 +28,29 @@ func TestNodeAlone(t *testing.T) {
 	c := startCluster(t, "alone")
 	c.startFleet(t, 30097)
 	c.waitForPods(t, 6)
-	before, urls := c.pids(t, "steady"), c.nodeURLs(t, 30097)
+
+	before := c.pids(t, "steady")
+	urls := c.nodeURLs(t, 30097)
 	rebooted := map[string]string{} // pods of w1: UID to name
 	for _, p := range c.pods(t, "steady") {
 		if p.Spec.Node == "w1" {
 			rebooted[p.Meta.UID] = p.Meta.Name
 		}
 	}
+
 	if len(rebooted) == 0 {
 		t.Fatal("there is no pod on w1")
 	}
+
 	reached := func(when string) {
 		t.Helper()
+
 		for _, url := range urls {
 			pages := map[string]bool{}
 			for range 200 {
 				pages[fetch(t, url)] = true
 			}
+
 			if len(pages) != len(before) {
 				t.Errorf("%s: %s returned the pages of %d pods, want %d", when, url, len(pages), len(before))
 			}
@@ -72,19 +78,27 @@ func TestNodeAlone(t *testing.T) {
 		if err := f.do(); err != nil {
 			t.Fatalf("flush %s: %v", f.what, err)
 		}
-		took := eventually(t, 10*time.Second, f.what+" are as before", func() bool { return slices.Equal(listNetworkState(t, w1), was) })
+
+		took := eventually(t, 10*time.Second, f.what+" are as before", func() bool {
+			return slices.Equal(listNetworkState(t, w1), was)
+		})
 		t.Logf("%s were restored %s after the flush", f.what, took.Round(time.Millisecond))
 		reached(f.what + " flushed")
 	}
+
 	was := listNetworkState(t, w1)
 	c.killAgent(t, "w1")
+
 	for _, f := range flushes[:2] {
 		if err := f.do(); err != nil {
 			t.Fatalf("flush %s: %v", f.what, err)
 		}
 	}
-	took := eventually(t, 15*time.Second, "routes and rules that were flushed without the agent are restored", func() bool { return slices.Equal(listNetworkState(t, w1), was) })
-	t.Logf("routes and rules were restored %s after the agent was killed and both were flushed", took.Round(time.Millisecond))
+
+	took := eventually(t, 15*time.Second, "routes and rules that were flushed without the agent are restored",
+		func() bool { return slices.Equal(listNetworkState(t, w1), was) })
+	t.Logf("routes and rules were restored %s after the agent was killed and both were flushed",
+		took.Round(time.Millisecond))
 	reached("agent killed, all flushed")
 
 	cut := time.Now()
@@ -98,10 +112,13 @@ func TestNodeAlone(t *testing.T) {
 				run[uid] = run[uid] || strings.Contains(string(b), uid)
 			}
 		}
+
 		return len(run) == len(rebooted) && !slices.Contains(slices.Collect(maps.Values(run)), false)
 	})
-	t.Logf("%d pods were running %s after a power failure of their node without a server", len(rebooted), time.Since(cut).Round(time.Millisecond))
-	eventually(t, 20*time.Second, "all nodes respond", func() bool { // nodes that know the old address have to learn the new one
+	t.Logf("%d pods were running %s after a power failure of their node without a server",
+		len(rebooted), time.Since(cut).Round(time.Millisecond))
+	// nodes that know the old address have to learn the new one
+	eventually(t, 20*time.Second, "all nodes respond", func() bool {
 		return !slices.ContainsFunc(urls, func(url string) bool {
 			return exec.Command("curl", "-sf", "--max-time", "1", "-o", "/dev/null", url).Run() != nil
 		})
@@ -119,6 +136,7 @@ func TestNodeAlone(t *testing.T) {
 	})
 	t.Logf("the server knew the node's processes %s after its start", told.Round(time.Millisecond))
 	time.Sleep(3 * time.Second) // time for unwanted restarts
+
 	for _, p := range c.pods(t, "steady") {
 		main := p.Status.Containers[api.MainContainer]
 		was, known := before[p.Meta.Name]
@@ -132,6 +150,7 @@ func TestNodeAlone(t *testing.T) {
 			t.Errorf("%s has process and restarts %d and %d, had %v", p.Meta.Name, main.PID, main.Restarts, was)
 		}
 	}
+
 	reached("the server is back")
 }
 
@@ -144,12 +163,14 @@ func (c *cluster) machine(t testing.TB, member string) *networktest.Machine {
 // findParts returns the processes of a node's agent or containerd.
 func (c *cluster) findParts(t testing.TB, node, part string) (pids []int) {
 	t.Helper()
+
 	supervisors := c.supervisors(t, node)
 	for _, pid := range processes(t, "nodeagent "+part) {
 		if slices.Contains(supervisors, findParent(pid)) {
 			pids = append(pids, pid)
 		}
 	}
+
 	return pids
 }
 
@@ -161,10 +182,12 @@ func (c *cluster) supervisors(t testing.TB, node string) []int {
 // killAgent kills a node's agent with SIGKILL.
 func (c *cluster) killAgent(t testing.TB, node string) {
 	t.Helper()
+
 	pids := c.findParts(t, node, "agent")
 	if len(pids) != 1 {
 		t.Fatalf("%s has agents %v", node, pids)
 	}
+
 	if err := syscall.Kill(pids[0], syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
@@ -173,11 +196,14 @@ func (c *cluster) killAgent(t testing.TB, node string) {
 // changeNFTables changes the nftables of a machine in one transaction.
 func changeNFTables(t testing.TB, m *networktest.Machine, change func(*nftables.Conn)) error {
 	t.Helper()
+
 	n, err := nftables.New(nftables.WithNetNSFd(m.FD()))
 	if err != nil {
 		return err
 	}
+
 	change(n)
+
 	return n.Flush()
 }
 
@@ -185,62 +211,82 @@ func changeNFTables(t testing.TB, m *networktest.Machine, change func(*nftables.
 func flushRoutes(t testing.TB, m *networktest.Machine) error {
 	t.Helper()
 	nl := m.Netlink(t)
-	routes, err := nl.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE)
+
+	routes, err := nl.RouteListFiltered(
+		netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE,
+	)
 	if err != nil {
 		return err
 	}
+
 	gone := 0
 	for _, r := range routes {
 		if r.Protocol == unix.RTPROT_KERNEL {
 			continue
 		}
+
 		if err := nl.RouteDel(&r); err != nil {
 			return fmt.Errorf("%s: %w", r, err)
 		}
+
 		gone++
 	}
+
 	if gone == 0 {
 		return fmt.Errorf("%s has no routes", m.Name)
 	}
+
 	return nil
 }
 
 // listNetworkState returns the routes of a machine, and the number of entries in its nftables.
 func listNetworkState(t testing.TB, m *networktest.Machine) (out []string) {
 	t.Helper()
-	routes, err := m.Netlink(t).RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE)
+
+	routes, err := m.Netlink(t).RouteListFiltered(
+		netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE,
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, r := range routes {
 		out = append(out, fmt.Sprintf("route %s", r))
 	}
+
 	n, err := nftables.New(nftables.WithNetNSFd(m.FD()))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	chains, err := n.ListChains()
 	if err != nil {
 		return append(out, err.Error()) // the table is being changed
 	}
+
 	for _, ch := range chains {
 		rules, err := n.GetRules(ch.Table, ch)
 		out = append(out, fmt.Sprintf("chain %s %s: %d rules %v", ch.Table.Name, ch.Name, len(rules), err))
 	}
+
 	tables, err := n.ListTables()
 	if err != nil {
 		return append(out, err.Error())
 	}
+
 	for _, table := range tables {
 		sets, err := n.GetSets(table)
 		if err != nil {
 			return append(out, err.Error())
 		}
+
 		for _, s := range sets {
 			elements, err := n.GetSetElements(s)
 			out = append(out, fmt.Sprintf("set %s %s: %d elements %v", table.Name, s.Name, len(elements), err))
 		}
 	}
+
 	slices.Sort(out)
+
 	return out
 }

@@ -16,7 +16,9 @@ func TestNodeFailures(t *testing.T) {
 	skipUnlessSoak(t)
 	c := startCluster(t, "deaths")
 	c.startFleet(t, 30095)
-	nodes, pods := client.Of(c.connect(t, 0), api.Nodes), client.Of(c.connect(t, 0), api.Pods)
+
+	nodes := client.Of(c.connect(t, 0), api.Nodes)
+	pods := client.Of(c.connect(t, 0), api.Pods)
 	var reported, replaced []time.Duration
 	for range 10 {
 		c.waitForPods(t, 6)
@@ -36,17 +38,21 @@ func TestNodeFailures(t *testing.T) {
 					ready++
 				}
 			}
+
 			return err == nil && ready == 6
 		})
 		replaced = append(replaced, time.Since(died).Round(time.Millisecond))
 		c.must(t, "dev", "node", "start", victim, "--name", c.name)
 	}
+
 	for what, took := range map[string][]time.Duration{"dead": reported, "pods replaced": replaced} {
 		slices.Sort(took)
 		t.Logf("%s after: median %s, worst %s", what, took[5], took[9])
 	}
+
 	if reported[9] > 5*time.Second || replaced[9] > 10*time.Second {
-		t.Errorf("got a median of %s until the node is dead, want 5s, and %s until its pods are replaced, want 10s", reported, replaced)
+		t.Errorf("got a median of %s until the node is dead, want 5s, and %s until its pods are replaced, want 10s",
+			reported, replaced)
 	}
 }
 

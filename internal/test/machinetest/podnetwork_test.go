@@ -19,40 +19,60 @@ import (
 // the node must become ready.
 func testPodNetworkCut(t *testing.T, c *cluster) {
 	nodes := c.nodes(t)
-	a, b := nodes[0], nodes[1]
+	a := nodes[0]
+	b := nodes[1]
+
 	subnet, err := netip.ParsePrefix(b.Effective.Subnet)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	out := ""
 	t.Run("cut", func(t *testing.T) {
-		dropPackets(t, c.machine(t, a.Meta.Name), []nftables.ChainHook{*nftables.ChainHookForward}, matchSubnet(12, subnet), matchSubnet(16, subnet))
+		dropPackets(
+			t,
+			c.machine(t, a.Meta.Name),
+			[]nftables.ChainHook{*nftables.ChainHookForward},
+			matchSubnet(12, subnet),
+			matchSubnet(16, subnet),
+		)
 		eventually(t, 2*time.Minute, "one of the nodes is out of service", func() bool {
 			for _, n := range c.nodes(t) {
 				if n.Status.Health.Reason == api.PodsUnreachable {
 					out = n.Meta.Name
 				}
 			}
+
 			return out != ""
 		})
+
 		if out != a.Meta.Name && out != b.Meta.Name {
 			t.Fatalf("%s is out of service; the packets between %s and %s are dropped", out, a.Meta.Name, b.Meta.Name)
 		}
-		if described := c.must(t, "describe", "node", out); !strings.Contains(described, string(api.PodsUnreachable)) || !strings.Contains(described, "forwarding") {
+
+		described := c.must(t, "describe", "node", out)
+		if !strings.Contains(described, string(api.PodsUnreachable)) || !strings.Contains(described, "forwarding") {
 			t.Errorf("describe does not contain the reason or the fix:\n%s", described)
 		}
+
 		eventually(t, time.Minute, "its pods are replaced", func() bool {
 			pods := c.pods(t, "web")
-			return len(pods) == 3 && !slices.ContainsFunc(pods, func(p *api.Pod) bool { return p.Spec.Node == out || !p.Status.Ready })
+
+			return len(pods) == 3 &&
+				!slices.ContainsFunc(pods, func(p *api.Pod) bool { return p.Spec.Node == out || !p.Status.Ready })
 		})
 		// A request that arrives at this node may still be sent to a pod that it cannot
 		// reach.
-		l := startLoad(slices.DeleteFunc(c.nodePorts(t), func(url string) bool { return strings.Contains(url, "//"+nodeAddress(nodes, out)+":") })...)
+		l := startLoad(slices.DeleteFunc(c.nodePorts(t), func(url string) bool {
+			return strings.Contains(url, "//"+nodeAddress(nodes, out)+":")
+		})...)
 		time.Sleep(2 * time.Second)
 		l.mustBeClean(t, "pods on nodes that reach each other")
 	})
 	eventually(t, time.Minute, out+" is ready again", func() bool {
-		return !slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool { return n.Status.Health.Verdict != api.VerdictReady })
+		return !slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
+			return n.Status.Health.Verdict != api.VerdictReady
+		})
 	})
 }
 

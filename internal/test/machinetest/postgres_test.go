@@ -52,19 +52,24 @@ module "db" {
 
 // runSQL runs a query in the database's container.
 func (c *cluster) runSQL(query string) string {
-	return strings.TrimSpace(c.try("exec", "app/db", "--", "psql", "-h", "/tmp", "-U", "app", "-d", "app", "-v", "ON_ERROR_STOP=1", "-qAtc", query))
+	return strings.TrimSpace(c.try(
+		"exec", "app/db", "--", "psql", "-h", "/tmp", "-U", "app", "-d", "app", "-v", "ON_ERROR_STOP=1", "-qAtc", query,
+	))
 }
 
 // findPostgres returns the first process of each running database, on any node.
 func (c *cluster) findPostgres(t testing.TB, node string) (pids []int) {
 	t.Helper()
+
 	found := processes(t, "postgres -D /var/lib/postgresql/data")
 	for _, pid := range found {
 		group, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
-		if strings.Contains(string(group), "/"+c.name+"/"+node) && !slices.Contains(found, findParent(pid)) { // exclude sessions that have just started
+		// exclude sessions that have just started
+		if strings.Contains(string(group), "/"+c.name+"/"+node) && !slices.Contains(found, findParent(pid)) {
 			pids = append(pids, pid)
 		}
 	}
+
 	return pids
 }
 
@@ -74,12 +79,14 @@ func findParent(pid int) int {
 	_, rest, _ := strings.Cut(string(b), "\nPPid:\t")
 	line, _, _ := strings.Cut(rest, "\n")
 	ppid, _ := strconv.Atoi(line)
+
 	return ppid
 }
 
 // watchDatabase checks continuously that the database never runs twice, and counts the checks.
 func (c *cluster) watchDatabase(t *testing.T) (end func()) {
-	stop, looks := make(chan struct{}), 0
+	stop := make(chan struct{})
+	looks := 0
 	var done sync.WaitGroup
 	done.Go(func() {
 		for ; ; looks++ {
@@ -87,6 +94,7 @@ func (c *cluster) watchDatabase(t *testing.T) (end func()) {
 				t.Errorf("%d databases are running: processes %v", len(pids), pids)
 				return
 			}
+
 			select {
 			case <-stop:
 				return
@@ -94,10 +102,13 @@ func (c *cluster) watchDatabase(t *testing.T) (end func()) {
 			}
 		}
 	})
+
 	return func() {
 		close(stop)
 		done.Wait()
-		if t.Logf("checked %d times that the database does not run twice", looks); looks < 10 {
+		t.Logf("checked %d times that the database does not run twice", looks)
+
+		if looks < 10 {
 			t.Errorf("checked only %d times that the database does not run twice", looks)
 		}
 	}
@@ -109,7 +120,8 @@ func (c *cluster) waitForRows(t *testing.T, after, rows string, within time.Dura
 	var got string
 	defer func() {
 		if t.Failed() {
-			t.Logf("%s: the database returned %q\n%s\n%s", after, got, c.try("describe", "app", "db"), c.try("why", "app/db"))
+			t.Logf("%s: the database returned %q\n%s\n%s",
+				after, got, c.try("describe", "app", "db"), c.try("why", "app/db"))
 		}
 	}()
 	took := eventually(t, within, after+": the database has "+rows, func() bool {
@@ -122,19 +134,24 @@ func (c *cluster) waitForRows(t *testing.T, after, rows string, within time.Dura
 func testPostgres(t *testing.T, c *cluster, m *module) {
 	m.apply(t)
 	m.mustBeEmpty(t)
+
 	if out := c.runSQL("CREATE TABLE kept (n serial, word text); INSERT INTO kept (word) VALUES ('one')"); out != "" {
 		t.Fatalf("the row was not written: %s", out)
 	}
+
 	c.waitForRows(t, "at first", "one", 10*time.Second)
 	defer c.watchDatabase(t)()
 
 	kill := func(pids []int) {
 		t.Helper()
+
 		if len(pids) == 0 {
 			t.Fatal("found no process to kill")
 		}
+
 		for _, pid := range pids {
-			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) { // it may exit because of another one
+			err := syscall.Kill(pid, syscall.SIGKILL)
+			if err != nil && !errors.Is(err, syscall.ESRCH) { // it may exit because of another one
 				t.Fatalf("kill %d: %v", pid, err)
 			}
 		}
@@ -154,15 +171,22 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 	place := "/" + c.name + "/" + pod.Spec.Node
 	supervisor := processes(t, "nodeagent run ", place)
 	under := func(command string) []int {
-		return slices.DeleteFunc(processes(t, "nodeagent "+command), func(pid int) bool { return !slices.Contains(supervisor, findParent(pid)) })
+		return slices.DeleteFunc(processes(t, "nodeagent "+command), func(pid int) bool {
+			return !slices.Contains(supervisor, findParent(pid))
+		})
 	}
-	agent, containerd := under("agent"), under("containerd ")
+
+	agent := under("agent")
+	containerd := under("containerd ")
 	if len(supervisor) != 1 || len(agent) != 1 || len(containerd) != 1 {
-		t.Fatalf("found supervisors %v, agents %v, containerds %v of %s, want one each", supervisor, agent, containerd, pod.Spec.Node)
+		t.Fatalf("found supervisors %v, agents %v, containerds %v of %s, want one each",
+			supervisor, agent, containerd, pod.Spec.Node)
 	}
+
 	kill(slices.Concat(supervisor, agent, containerd))
 	c.must(t, "dev", "up", "--name", c.name, "--nodes", "3")
 	c.waitForRows(t, "agent and containerd killed", "one two", 40*time.Second)
+
 	if now := c.findPostgres(t, ""); !slices.Equal(now, was) {
 		t.Errorf("the database was restarted without its agent: process %v, was %v", now, was)
 	}
@@ -185,6 +209,7 @@ func testPartition(t *testing.T, c *cluster) {
 	if len(pods) != 1 || len(c.findPostgres(t, "")) != 1 {
 		t.Fatalf("the database does not run:\n%s", c.try("get", "pods", "-o", "wide"))
 	}
+
 	defer c.watchDatabase(t)()
 	node := pods[0].Spec.Node
 	c.must(t, "dev", "link", nodeNumber(node), "down", "--name", c.name)
@@ -193,9 +218,11 @@ func testPartition(t *testing.T, c *cluster) {
 		return len(c.findPostgres(t, node)) == 0
 	})
 	t.Logf("the disconnected node stopped the database after %s", stopped.Round(100*time.Millisecond))
+
 	if stopped < 5*time.Second {
 		t.Errorf("the node stopped the database after %s: long before its lease expired", stopped)
 	}
+
 	var why string
 	reason := "volume db-data-0 is on node " + node
 	eventually(t, 60*time.Second, "why reports what the database waits for", func() bool {
@@ -203,15 +230,18 @@ func testPartition(t *testing.T, c *cluster) {
 		return strings.Contains(why, reason)
 	})
 	t.Logf("%s after the node was disconnected, why printed\n%s", time.Since(cut).Round(100*time.Millisecond), why)
+
 	if !strings.Contains(why, "bring the node back") {
 		t.Error("why does not contain the fix")
 	}
+
 	if pids := c.findPostgres(t, ""); len(pids) > 0 {
 		t.Errorf("the database runs without its volume: processes %v", pids)
 	}
 
 	c.must(t, "dev", "link", nodeNumber(node), "up", "--name", c.name)
 	c.waitForRows(t, "partition healed", "one two three", 60*time.Second)
+
 	if now := c.pods(t, "db"); len(now) != 1 || now[0].Spec.Node != node {
 		t.Errorf("the database does not run on %s, where its volume is:\n%s", node, c.try("get", "pods", "-o", "wide"))
 	}
@@ -224,25 +254,32 @@ func testDestroy(t *testing.T, c *cluster, m *module) {
 		for _, v := range get(t, c, api.Volumes) {
 			names = append(names, v.Meta.Name)
 		}
+
 		return names
 	}
 	m.mustBeEmpty(t)
 	m.must(t, "state", "rm", "module.db.clusterd_volume.this")
 	m.must(t, "destroy", "-auto-approve", "-input=false", "-no-color")
+
 	if pods, pids := c.pods(t, "db"), c.findPostgres(t, ""); len(pids) > 0 || len(pods) > 0 {
 		t.Errorf("after destroy: pods %v, processes %v", pods, pids)
 	}
+
 	if left := volumes(); !slices.Equal(left, []string{"db-data-0"}) {
 		t.Fatalf("after destroy: volumes %q", left)
 	}
+
 	m.apply(t)
 	m.mustBeEmpty(t)
 	c.waitForRows(t, "made anew", "one two three", 30*time.Second)
+
 	login := "PGPASSWORD=$POSTGRES_PASSWORD psql -h $HOSTNAME -U app -tAc 'select current_user' app"
 	if got := strings.TrimSpace(c.must(t, "exec", "app/db", "--", "bash", "-c", login)); got != "app" {
 		t.Errorf("login with the new password to the existing database: %q", got)
 	}
+
 	m.must(t, "destroy", "-auto-approve", "-input=false", "-no-color")
+
 	if left := volumes(); len(left) > 0 {
 		t.Errorf("volumes after the module is destroyed: %q", left)
 	}
@@ -296,6 +333,7 @@ func testConfig(t *testing.T, c *cluster) {
 	m.mustBeEmpty(t)
 	pages := func(want string) {
 		t.Helper()
+
 		for _, n := range c.nodes(t) {
 			if page := fetch(t, "http://"+n.Status.Address+":30085/"); page != want {
 				t.Errorf("%s returned %q, want %q", n.Meta.Name, page, want)
@@ -308,6 +346,7 @@ func testConfig(t *testing.T, c *cluster) {
 	for _, n := range c.nodes(t) {
 		urls = append(urls, "http://"+n.Status.Address+":30085/")
 	}
+
 	l := startLoad(urls...)
 	good := formatSite(`return 200 "page two\n";`)
 	m.write(t, good)
@@ -316,26 +355,32 @@ func testConfig(t *testing.T, c *cluster) {
 	m.mustBeEmpty(t)
 
 	m.write(t, formatSite(`nonsense "page three\n";`))
+
 	before := m.planChanges(t)
 	out, code := m.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
 	flat := strings.Join(strings.Fields(strings.ReplaceAll(out, "│", "")), " ")
 	if code == 0 {
 		t.Errorf("apply of a configuration that nginx rejects succeeded:\n%s", out)
 	}
+
 	for _, want := range []string{"site-", `unknown directive "nonsense"`, "rolled back"} {
 		if !strings.Contains(flat, want) {
 			t.Errorf("apply does not contain %q:\n%s", want, out)
 		}
 	}
+
 	pages("page two\n")
+
 	configs := get(t, c, api.Configs)
 	i := slices.IndexFunc(configs, func(o *api.Config) bool { return o.Meta.Name == "site" })
 	if i < 0 || !strings.Contains(configs[i].Spec.Data["nginx.conf"], "page two") {
 		t.Errorf("the config was not restored:\n%s", c.try("get", "configs", "-o", "json"))
 	}
+
 	if after := m.planChanges(t); !slices.Equal(after, before) {
 		t.Errorf("the next plan has the changes %q, want the same as before: %q", after, before)
 	}
+
 	time.Sleep(time.Second) // time for requests on old connections
 	l.mustBeClean(t, "valid and invalid changes of the config")
 	m.write(t, good)

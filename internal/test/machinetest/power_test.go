@@ -15,13 +15,16 @@ import (
 // exist after each start, and pods must not be affected.
 func TestPowerLoss(t *testing.T) {
 	skipUnlessSoak(t)
+
 	times, err := strconv.Atoi(os.Getenv("CLUSTERD_CUTS"))
 	if err != nil {
 		times = 10
 	}
+
 	c := startClusterWith(t, "power", 1, 1)
 	image := c.ownDisk(t, "s1", 2000)
 	c.startFleet(t, 30093)
+
 	before := c.pids(t, "steady")
 	w := c.write(t)
 	for n := range times {
@@ -29,15 +32,18 @@ func TestPowerLoss(t *testing.T) {
 		w.SetPower(false)
 		cutPower(t, c.disk("s1"))
 		c.must(t, "dev", "server", "stop", "1", "--name", c.name)
+
 		for _, args := range [][]string{{"umount", c.disk("s1")}, {"mount", "-o", "loop", image, c.disk("s1")}} {
 			if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
 				t.Fatalf("%s: %v: %s", args, err, out)
 			}
 		}
+
 		w.SetPower(true)
 		c.must(t, "dev", "server", "start", "1", "--name", c.name)
 		w.NextRound()
 	}
+
 	w.waitForWrites(t, 100)
 	w.end(t)
 	c.mustBeUnaffected(t, before)
@@ -48,11 +54,13 @@ func TestPowerLoss(t *testing.T) {
 // that was not synced is lost, as in a power failure.
 func cutPower(t testing.TB, at string) {
 	t.Helper()
+
 	d, err := os.Open(at)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer d.Close()
+
 	const shutdown, withoutLog = 0x8004587d, 2 // EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH
 	how := uint32(withoutLog)
 	if _, _, errno := syscall.Syscall(syscall.SYS_IOCTL, d.Fd(), shutdown, uintptr(unsafe.Pointer(&how))); errno != 0 {
@@ -63,7 +71,10 @@ func cutPower(t testing.TB, at string) {
 // mustBeUnaffected fails the test if a pod was replaced or restarted.
 func (c *cluster) mustBeUnaffected(t testing.TB, before map[string][2]int) {
 	t.Helper()
-	eventually(t, 10*time.Second, "all previous pods are reported", func() bool { return len(c.pids(t, "steady")) == len(before) })
+	eventually(t, 10*time.Second, "all previous pods are reported", func() bool {
+		return len(c.pids(t, "steady")) == len(before)
+	})
+
 	for name, now := range c.pids(t, "steady") {
 		if now != before[name] {
 			t.Errorf("%s has process and restarts %v, had %v", name, now, before[name])

@@ -35,6 +35,7 @@ func (c *cluster) registry(t *testing.T, layout string) *registry {
 	const address = "127.0.0.1:5000"
 	r := &registry{image: address + "/team/" + strings.TrimSuffix(layout, ".tar") + ":1", parts: map[string][]byte{}}
 	r.read(t, filepath.Join(c.root, ".cache/images", layout))
+
 	for _, n := range c.nodes(t) {
 		s := httptest.NewUnstartedServer(r)
 		s.Listener.Close()
@@ -42,31 +43,38 @@ func (c *cluster) registry(t *testing.T, layout string) *registry {
 		s.Start()
 		t.Cleanup(s.Close)
 	}
+
 	return r
 }
 
 func (r *registry) read(t *testing.T, path string) {
 	t.Helper()
+
 	f, err := os.Open(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	for tr := tar.NewReader(f); ; {
 		h, err := tr.Next()
 		if errors.Is(err, io.EOF) {
 			return
 		}
+
 		var b []byte
 		if err == nil {
 			b, err = io.ReadAll(tr)
 		}
+
 		if err != nil {
 			t.Fatalf("read %s: %v", path, err)
 		}
+
 		if digest, ok := strings.CutPrefix(h.Name, "blobs/sha256/"); ok && digest != "" {
 			r.parts["sha256:"+digest] = b
 		}
+
 		if h.Name == "index.json" {
 			var index struct {
 				Manifests []struct{ Digest, MediaType string }
@@ -74,7 +82,9 @@ func (r *registry) read(t *testing.T, path string) {
 			if err := json.Unmarshal(b, &index); err != nil || len(index.Manifests) != 1 {
 				t.Fatalf("%s has no single image: %v\n%s", path, err, b)
 			}
-			r.digest, r.kind = index.Manifests[0].Digest, index.Manifests[0].MediaType
+
+			r.digest = index.Manifests[0].Digest
+			r.kind = index.Manifests[0].MediaType
 		}
 	}
 }
@@ -86,9 +96,11 @@ func (r *registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		if !strings.HasPrefix(tag, "sha256:") {
 			digest = r.digest
 		}
+
 		w.Header().Set("Content-Type", r.kind)
 		w.Header().Set("Docker-Content-Digest", digest)
 	}
+
 	b, ok := r.parts[digest]
 	switch _, _, known := req.BasicAuth(); {
 	case r.closed.Load() && !known:
@@ -113,16 +125,20 @@ func listenIn(t *testing.T, space, address string) net.Listener {
 	out := make(chan made)
 	go func() {
 		runtime.LockOSThread()
+
 		l, err := listenThere(space, address)
 		if err == nil {
 			runtime.UnlockOSThread()
 		}
+
 		out <- made{l, err}
 	}()
+
 	m := <-out
 	if m.error != nil {
 		t.Fatalf("listen on %s in %s: %v", address, space, m.error)
 	}
+
 	return m.Listener
 }
 
@@ -132,14 +148,18 @@ func listenThere(space, address string) (net.Listener, error) {
 		return nil, err
 	}
 	defer home.Close()
+
 	there, err := os.Open(space)
 	if err != nil {
 		return nil, err
 	}
 	defer there.Close()
+
 	if err := unix.Setns(int(there.Fd()), unix.CLONE_NEWNET); err != nil {
 		return nil, err
 	}
+
 	l, err := net.Listen("tcp", address)
+
 	return l, errors.Join(err, unix.Setns(int(home.Fd()), unix.CLONE_NEWNET))
 }

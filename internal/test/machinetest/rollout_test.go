@@ -19,27 +19,35 @@ func testUpdates(t *testing.T, c *cluster) {
   env = { TURN = "%d" }`
 	m := c.terraform(t, formatServedApp("often", "nginx:1.0", 3, port, fmt.Sprintf(fast, 0)))
 	m.apply(t)
-	l, f := startLoadOf(8, c.nodeURLs(t, port)...), c.watchFloor(t, "often")
+	l := startLoadOf(8, c.nodeURLs(t, port)...)
+	f := c.watchFloor(t, "often")
 	image := "nginx:1.0"
 	start := time.Now()
+
 	for turn := 1; turn <= 20; turn++ {
 		if turn%2 == 0 { // every other time
 			image = map[string]string{"nginx:1.0": "nginx:2.0", "nginx:2.0": "nginx:1.0"}[image]
 		}
+
 		m.write(t, formatServedApp("often", image, 3, port, fmt.Sprintf(fast, turn)))
 		m.apply(t)
 	}
+
 	took := time.Since(start)
 	time.Sleep(time.Second) // time for requests on old connections
 	l.mustBeClean(t, "20 rolling updates")
+
 	if rate := float64(l.sent.Load()) / time.Since(l.began).Seconds(); rate < 100 {
 		t.Errorf("the load was only %.0f requests per second", rate)
 	}
+
 	f.mustHold(t, 3)
 	t.Logf("20 updates of 3 pods took %s", took.Round(time.Second))
+
 	if n := len(f.seen); n < 20*3 {
 		t.Errorf("got %d pods in 20 updates of 3 pods", n)
 	}
+
 	m.mustBeEmpty(t)
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 }
@@ -51,14 +59,19 @@ func testCanary(t *testing.T, c *cluster) {
 	more := `update = { healthy_for = "1s", canary = 1 }`
 	m := c.terraform(t, formatServedApp("canary", "nginx:1.0", 3, port, more))
 	m.apply(t)
-	l, f := startLoad(c.nodeURLs(t, port)...), c.watchFloor(t, "canary")
+	l := startLoad(c.nodeURLs(t, port)...)
+	f := c.watchFloor(t, "canary")
 
 	try := func(image string) {
 		t.Helper()
 		m.write(t, formatServedApp("canary", image, 3, port, more))
-		if out := m.apply(t); !strings.Contains(out, "the canary is waiting for promotion") || !strings.Contains(joinLines(out), "clusterd rollout promote app/canary") {
+
+		out := m.apply(t)
+		if !strings.Contains(out, "the canary is waiting for promotion") ||
+			!strings.Contains(joinLines(out), "clusterd rollout promote app/canary") {
 			t.Errorf("apply does not report that the canary waits, or how to continue:\n%s", out)
 		}
+
 		if one, two := c.countVersions(t, port); one == 0 || two == 0 {
 			t.Errorf("got %d pages of 1.0 and %d of 2.0 while the canary waits, want both", one, two)
 		}
@@ -70,10 +83,13 @@ func testCanary(t *testing.T, c *cluster) {
 			pods = c.pods(t, "canary")
 			return len(pods) == 3
 		})
+
 		if slices.ContainsFunc(pods, func(p *api.Pod) bool { return declaredImage(p) != image || !p.Status.Ready }) {
 			t.Errorf("want three ready pods of %s:\n%s", image, c.try("get", "pods", "-o", "wide"))
 		}
-		if one, two := c.countVersions(t, port); (image == "nginx:1.0") != (two == 0) || (image == "nginx:2.0") != (one == 0) {
+
+		one, two := c.countVersions(t, port)
+		if (image == "nginx:1.0") != (two == 0) || (image == "nginx:2.0") != (one == 0) {
 			t.Errorf("got %d pages of 1.0 and %d of 2.0, want only %s", one, two, image)
 		}
 	}
@@ -86,12 +102,16 @@ func testCanary(t *testing.T, c *cluster) {
 	try("nginx:1.0")
 	c.must(t, "rollout", "abort", "app/canary")
 	eventually(t, 30*time.Second, "the previous version is restored", func() bool {
-		return !slices.ContainsFunc(c.pods(t, "canary"), func(p *api.Pod) bool { return declaredImage(p) != "nginx:2.0" })
+		return !slices.ContainsFunc(c.pods(t, "canary"), func(p *api.Pod) bool {
+			return declaredImage(p) != "nginx:2.0"
+		})
 	})
 	only("nginx:2.0")
+
 	if lines := m.planChanges(t); len(lines) != 1 || !strings.HasPrefix(lines[0], "~ image") {
 		t.Errorf("after the abort the plan has the changes %q, want the aborted image", lines)
 	}
+
 	m.write(t, formatServedApp("canary", "nginx:2.0", 3, port, more))
 	m.apply(t)
 	m.mustBeEmpty(t)
@@ -120,11 +140,13 @@ func testBadInTheMiddle(t *testing.T, c *cluster) {
 	m.write(t, bad)
 	before := m.planChanges(t)
 
-	l, f := startLoad(c.nodeURLs(t, port)...), c.watchFloor(t, "ten")
+	l := startLoad(c.nodeURLs(t, port)...)
+	f := c.watchFloor(t, "ten")
 	middle := make(chan int, 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
 		defer close(middle)
+
 		for ctx.Err() == nil {
 			ready := 0
 			for _, p := range c.pods(t, "ten") {
@@ -132,11 +154,14 @@ func testBadInTheMiddle(t *testing.T, c *cluster) {
 					ready++
 				}
 			}
+
 			if ready >= 3 {
 				r.gone.Store(true)
 				middle <- ready
+
 				return
 			}
+
 			time.Sleep(100 * time.Millisecond)
 		}
 	}()
@@ -144,25 +169,35 @@ func testBadInTheMiddle(t *testing.T, c *cluster) {
 	out, code := m.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
 	took := time.Since(start)
 	cancel()
-	t.Logf("%d of 10 pods were updated when the image was deleted; apply returned after %s", <-middle, took.Round(time.Second))
+	t.Logf("%d of 10 pods were updated when the image was deleted; apply returned after %s",
+		<-middle, took.Round(time.Second))
+
 	if code == 0 {
 		t.Errorf("apply succeeded:\n%s", out)
 	}
+
 	for _, want := range []string{"ten-", r.image, "no such image", "rolled back"} {
 		if !strings.Contains(joinLines(out), want) {
 			t.Errorf("apply does not contain %q:\n%s", want, out)
 		}
 	}
+
 	eventually(t, time.Minute, "ten pods of the previous version are ready, and there are no others", func() bool {
 		pods := c.pods(t, "ten")
-		return len(pods) == 10 && !slices.ContainsFunc(pods, func(p *api.Pod) bool { return declaredImage(p) != "nginx:1.0" || !p.Status.Ready })
+
+		return len(pods) == 10 &&
+			!slices.ContainsFunc(pods, func(p *api.Pod) bool {
+				return declaredImage(p) != "nginx:1.0" || !p.Status.Ready
+			})
 	})
 	time.Sleep(time.Second) // time for requests on old connections
 	l.mustBeClean(t, "bad image in the middle of ten replicas")
 	f.mustHold(t, least)
+
 	if after := m.planChanges(t); !slices.Equal(after, before) {
 		t.Errorf("the next plan has the changes %q, want the same as before: %q", after, before)
 	}
+
 	m.write(t, good) // the state already contains this, so the plan is empty
 	m.mustBeEmpty(t)
 	m.must(t, "destroy", "-auto-approve", "-no-color")
@@ -174,38 +209,48 @@ func testDrain(t *testing.T, c *cluster) {
 	m := c.terraform(t, formatServedApp("single", "nginx:1.0", 1, port, `update = { healthy_for = "1s" }`))
 	m.apply(t)
 	was := c.pods(t, "single")[0]
-	l, f := startLoad(c.nodeURLs(t, port)...), c.watchFloor(t, "single")
+	l := startLoad(c.nodeURLs(t, port)...)
+	f := c.watchFloor(t, "single")
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var out bytes.Buffer
 	cmd := c.command(ctx, "node", "drain", was.Spec.Node)
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	start := time.Now()
+
 	if err := cmd.Run(); err != nil {
 		t.Fatalf("drain: %v\n%s", err, &out)
 	}
+
 	t.Logf("drained in %s with the output\n%s", time.Since(start).Round(100*time.Millisecond), &out)
+
 	for _, want := range []string{was.Meta.Name, was.Spec.Node + " is drained"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the output of drain does not contain %q:\n%s", want, &out)
 		}
 	}
+
 	time.Sleep(time.Second) // time for requests on old connections
 	l.mustBeClean(t, "drain of the only replica's node")
 	f.mustHold(t, 1)
+
 	pods := c.pods(t, "single")
 	if len(pods) != 1 || pods[0].Spec.Node == was.Spec.Node || !pods[0].Status.Ready {
 		t.Errorf("after the drain:\n%s", c.try("get", "pods", "-o", "wide"))
 	}
+
 	m.mustBeEmpty(t)
 
 	c.must(t, "node", "undrain", was.Spec.Node)
 	m.write(t, formatServedApp("single", "nginx:1.0", 3, port, `update = { healthy_for = "1s" }
   placement = { one_per = "node" }`))
 	m.apply(t)
+
 	if !slices.ContainsFunc(c.pods(t, "single"), func(p *api.Pod) bool { return p.Spec.Node == was.Spec.Node }) {
 		t.Errorf("the node gets no pods after it was enabled again:\n%s", c.try("get", "pods", "-o", "wide"))
 	}
+
 	m.must(t, "destroy", "-auto-approve", "-no-color")
 }

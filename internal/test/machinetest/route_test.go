@@ -82,12 +82,17 @@ type shop struct {
 // TestRoutes sends requests through a route while pods, edges, agents, servers and nodes come
 // and go. make soak repeats the steps, and also checks how long requests take.
 func TestRoutes(t *testing.T) {
-	rollouts, restarts, powerCuts := 1, 2, 1
+	rollouts := 1
+	restarts := 2
+	powerCuts := 1
 	if isSoak() {
-		rollouts, restarts, powerCuts = 20, 8, 5
+		rollouts = 20
+		restarts = 8
+		powerCuts = 5
 	} else {
 		t.Parallel()
 	}
+
 	nextBuild := t.TempDir() // is removed after the cluster
 	s := startShop(t)
 	_ = t.Run("HTTPS", s.testHTTPS) &&
@@ -103,14 +108,18 @@ func TestRoutes(t *testing.T) {
 func startShop(t *testing.T) *shop {
 	s := &shop{cluster: startClusterWith(t, "edge", 2, 1), roots: x509.NewCertPool()}
 	s.loadImages(t, "nginx-1.0.tar")
+
 	nodes := s.nodes(t)
-	s.w1, s.w2 = netip.MustParseAddr(nodeAddress(nodes, "w1")), netip.MustParseAddr(nodeAddress(nodes, "w2"))
+	s.w1 = netip.MustParseAddr(nodeAddress(nodes, "w1"))
+	s.w2 = netip.MustParseAddr(nodeAddress(nodes, "w2"))
 	if pids := s.findEdges(t, "w1"); len(pids) > 0 {
 		t.Errorf("the edges %v run without a route", pids)
 	}
+
 	s.module = s.terraform(t, fmt.Sprintf(shopConfig, s.version))
 	s.module.apply(t)
 	s.roots.AppendCertsFromPEM([]byte(s.must(t, "route", "ca")))
+
 	return s
 }
 
@@ -121,25 +130,31 @@ func (s *shop) testHTTPS(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		conn.Close()
+
 		want := "version 0 for " + conn.LocalAddr().(*net.UDPAddr).IP.String()
 		if got, err := askShop(s.newTransport(node), http.MethodGet); got != want {
 			t.Errorf("through %s: got %q (%v), want %q", node, got, err, want)
 		}
 	}
+
 	eventually(t, 30*time.Second, "the access logs have the requests", func() bool {
 		log := s.must(t, "logs", "route/shop")
 		return strings.Count(log, "[w1] {") == 2 && strings.Count(log, "[w2] {") == 1
 	})
+
 	resp, err := s.connect(t, 0).Do(t.Context(), client.Request{Method: http.MethodGet, Path: "/v1/nodes/w1/metrics"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	const series = `clusterd_edge_requests_total{code="200",namespace="default",route="shop",service="shop"} 2`
 	if metrics, err := io.ReadAll(resp.Body); !strings.Contains(string(metrics), series) {
 		t.Errorf("the metrics of w1 do not have %s (%v)", series, err)
 	}
+
 	s.module.mustBeEmpty(t)
 }
 
@@ -148,6 +163,7 @@ func (s *shop) testRollouts(t *testing.T, count int) {
 	for range count {
 		s.rollOut(t)
 	}
+
 	l.mustBeClean(t, fmt.Sprint(count, " rollouts"))
 }
 
@@ -157,7 +173,9 @@ func (s *shop) rollOut(t *testing.T) {
 	s.module.write(t, fmt.Sprintf(shopConfig, s.version))
 	s.module.apply(t)
 	eventually(t, time.Minute, "the previous pods have ended", func() bool { return len(s.pods(t, "shop")) == 4 })
-	if got, err := askShop(s.newTransport(s.w1), http.MethodGet); !strings.HasPrefix(got, fmt.Sprintf("version %d ", s.version)) {
+
+	got, err := askShop(s.newTransport(s.w1), http.MethodGet)
+	if !strings.HasPrefix(got, fmt.Sprintf("version %d ", s.version)) {
 		t.Errorf("got %q (%v), want version %d", got, err, s.version)
 	}
 }
@@ -168,9 +186,11 @@ func (s *shop) testRestarts(t *testing.T, count int) {
 		s.replaceEdge(t, func(pid int) { syscall.Kill(pid, syscall.SIGTERM) })
 		l.waitForRequests(t, 150)
 	}
+
 	l.mustBeClean(t, fmt.Sprint(count, " restarts of the edge"))
 	s.replaceEdge(t, func(pid int) {
 		syscall.Kill(pid, syscall.SIGKILL)
+
 		if _, err := askShop(s.newTransport(s.w1), http.MethodPost); err != nil {
 			t.Errorf("request after kill -9: %v", err)
 		}
@@ -184,6 +204,7 @@ func (s *shop) testUpgrade(t *testing.T, dir string) {
 	if out, err := cp.CombinedOutput(); err != nil {
 		t.Fatalf("copy the programs: %v: %s", err, out)
 	}
+
 	next := &cluster{bin: dir}
 	l := s.startLoad(t, s.w1)
 	s.replaceEdge(t, func(int) {
@@ -202,6 +223,7 @@ func (s *shop) replaceEdge(t *testing.T, end func(pid int)) {
 		pids := s.findEdges(t, "w1")
 		return len(pids) == 1 && pids[0] != previous
 	})
+
 	if _, err := askShop(s.newTransport(s.w1), http.MethodGet); err != nil {
 		t.Errorf("request to the new edge: %v", err)
 	}
@@ -211,34 +233,44 @@ func (s *shop) replaceEdge(t *testing.T, end func(pid int)) {
 // on their way fail, because the edge must not repeat them.
 func (s *shop) testPowerCuts(t *testing.T, count int) {
 	countPods := func(node string) int {
-		return len(slices.DeleteFunc(s.pods(t, "shop"), func(p *api.Pod) bool { return p.Spec.Node != node || !p.Status.Ready }))
+		return len(slices.DeleteFunc(s.pods(t, "shop"), func(p *api.Pod) bool {
+			return p.Spec.Node != node || !p.Status.Ready
+		}))
 	}
 	var slowest []time.Duration
 	for i := range count {
 		if i > 0 {
 			s.must(t, "dev", "node", "start", "w2", "--name", s.name)
 		}
+
 		eventually(t, 2*time.Minute, "each node has half of the pods", func() bool {
 			if countPods("w2") != 2 {
 				s.rollOut(t)
 			}
+
 			return countPods("w2") == 2
 		})
 		l := s.startLoad(t, s.w1)
 		s.must(t, "dev", "node", "stop", "w2", "--name", s.name)
 		eventually(t, 2*time.Minute, "the pods of w2 are replaced", func() bool { return countPods("w1") == 4 })
+
 		failed := map[string]int{}
 		for _, f := range l.finish() {
-			if failed[f.method]++; f.method == http.MethodGet {
+			failed[f.method]++
+			if f.method == http.MethodGet {
 				t.Errorf("GET after %s: %s", f.at.Sub(l.began), f.err)
 			}
 		}
-		t.Logf("power cut: %d requests, %d GET and %d POST failed, the slowest took %s", l.sent.Load(), failed["GET"], failed["POST"], l.slowest)
+
+		t.Logf("power cut: %d requests, %d GET and %d POST failed, the slowest took %s",
+			l.sent.Load(), failed["GET"], failed["POST"], l.slowest)
 		slowest = append(slowest, l.slowest)
 	}
+
 	slices.Sort(slowest)
 	median := slowest[count/2]
 	t.Logf("slowest request, median of %d power cuts: %s", count, median)
+
 	if isSoak() && median > 4*time.Second {
 		t.Error("want at most 4s")
 	}
@@ -271,6 +303,7 @@ func (s *shop) testDestroy(t *testing.T) {
 	if _, err := os.Stat(keys); err != nil {
 		t.Fatal(err)
 	}
+
 	s.must(t, "delete", "route", "shop")
 	eventually(t, time.Minute, "the edge has ended, and its keys are deleted", func() bool {
 		_, err := os.Stat(keys)
@@ -288,7 +321,8 @@ func (s *shop) findEdges(t *testing.T, node string) []int {
 // newTransport returns a transport that connects to a node, whatever the host of a request is.
 func (s *shop) newTransport(node netip.Addr) *http.Transport {
 	return &http.Transport{
-		TLSClientConfig: &tls.Config{RootCAs: s.roots}, DisableKeepAlives: true,
+		TLSClientConfig:   &tls.Config{RootCAs: s.roots},
+		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return (&net.Dialer{}).DialContext(ctx, "tcp", netip.AddrPortFrom(node, 443).String())
 		},
@@ -301,19 +335,23 @@ func askShop(transport *http.Transport, method string) (string, error) {
 	if method == http.MethodPost {
 		order = strings.NewReader(strings.Repeat("order ", 200))
 	}
+
 	req, err := http.NewRequest(method, "https://"+shopHost, order)
 	if err != nil {
 		return "", err
 	}
+
 	resp, err := (&http.Client{Transport: transport, Timeout: 30 * time.Second}).Do(req)
 	if err != nil {
 		return "", err
 	}
 	defer resp.Body.Close()
+
 	body, err := io.ReadAll(resp.Body)
 	if resp.StatusCode != http.StatusOK {
 		err = fmt.Errorf("status %s: %s", resp.Status, body)
 	}
+
 	return string(body), err
 }
 
@@ -322,23 +360,28 @@ func askShop(transport *http.Transport, method string) (string, error) {
 func (s *shop) startLoad(t *testing.T, nodes ...netip.Addr) *load {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	l := &load{stop: cancel, began: time.Now()}
+
 	var transports []*http.Transport
 	for i := range 5 * len(nodes) {
 		transport := s.newTransport(nodes[i/5])
-		transport.DisableKeepAlives, transport.ForceAttemptHTTP2 = i%5 == 0, i%5 > 2
+		transport.DisableKeepAlives = i%5 == 0
+		transport.ForceAttemptHTTP2 = i%5 > 2
 		t.Cleanup(transport.CloseIdleConnections)
 		transports = append(transports, transport)
 	}
+
 	// Beside other tests, the rate drops when responses are slow. More and more TLS handshakes would
 	// otherwise use up the CPU.
 	open := make(chan struct{}, 10)
 	if isSoak() {
 		open = make(chan struct{}, 500)
 	}
+
 	l.done.Go(func() {
 		for n := 0; ctx.Err() == nil; n++ {
 			time.Sleep(time.Until(l.began.Add(time.Duration(n) * time.Second / 200)))
-			method, i := []string{http.MethodGet, http.MethodPost}[n%2], n/2%len(transports)
+			method := []string{http.MethodGet, http.MethodPost}[n%2]
+			i := n / 2 % len(transports)
 			open <- struct{}{}
 			l.done.Go(func() {
 				defer func() { <-open }()
@@ -349,6 +392,7 @@ func (s *shop) startLoad(t *testing.T, nodes ...netip.Addr) *load {
 		}
 	})
 	l.waitForRequests(t, 50)
+
 	return l
 }
 

@@ -66,74 +66,100 @@ func testSecret(t *testing.T, c *cluster) {
 	m := c.terraform(t, keeper)
 	env := c.env
 	defer func() { c.env = env }()
+
 	shown := map[string]string{}
 	consumers := map[string]bool{}
 	was := ""
 	for i, value := range canaries {
-		c.env = append(slices.Clip(env), "TF_VAR_url="+value, "TF_LOG=TRACE", "TF_LOG_PATH="+filepath.Join(m.dir, "trace.log"))
+		c.env = append(slices.Clip(env), "TF_VAR_url="+value, "TF_LOG=TRACE",
+			"TF_LOG_PATH="+filepath.Join(m.dir, "trace.log"))
 		plan := fmt.Sprintf("plan%d", i)
 		shown[plan] = m.must(t, "plan", "-out="+plan, "-input=false", "-no-color")
 		shown["apply "+plan] = m.must(t, "apply", "-input=false", "-no-color", plan)
 		shown["show "+plan] = m.must(t, "show", "-no-color")
 		m.mustBeEmpty(t)
+
 		pods := slices.DeleteFunc(c.pods(t, "keeper"), func(p *api.Pod) bool { return p.Meta.IsDeleting() })
 		if len(pods) != 1 || pods[0].Meta.UID == was {
-			t.Fatalf("after apply %d there are %d pods, the previous one was %s:\n%s", i, len(pods), was, c.try("get", "pods"))
+			t.Fatalf("after apply %d there are %d pods, the previous one was %s:\n%s",
+				i, len(pods), was, c.try("get", "pods"))
 		}
+
 		was = pods[0].Meta.UID
 		consumers[pods[0].Spec.Node] = true
+
 		in := func(command ...string) string {
 			return strings.TrimSpace(c.must(t, append([]string{"exec", "app/keeper", "--"}, command...)...))
 		}
 		if got := in("cat", "/run/url"); got != value {
 			t.Errorf("the file contains %q, want %q", got, value)
 		}
+
 		if got := c.must(t, "exec", "app/keeper", "--", "cat", "/run/keystore"); got != value+"\x00\xff\xfe" {
 			t.Errorf("the binary file contains %q, want %q", got, value+"\x00\xff\xfe")
 		}
-		for path, want := range map[string]string{"/run/keystore": "400 1234 4321", "/run/url": "400 1234 4321", "/etc/greeting": "640 1234 4321"} {
+
+		for path, want := range map[string]string{
+			"/run/keystore": "400 1234 4321",
+			"/run/url":      "400 1234 4321",
+			"/etc/greeting": "640 1234 4321",
+		} {
 			if got := in("stat", "-c", "%a %u %g", path); got != want {
 				t.Errorf("%s has mode, user and group %s, want %s", path, got, want)
 			}
 		}
+
 		if got := in("stat", "-f", "-c", "%T", "/run/url"); got != "tmpfs" {
 			t.Errorf("the file system of the secret is %s, want tmpfs", got)
 		}
 	}
+
 	c.env = env
 
 	object := filepath.Join(t.TempDir(), "app.json")
 	if err := os.WriteFile(object, []byte(c.must(t, "get", "app", "keeper", "-o", "json")), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	eventually(t, 30*time.Second, "only the new pod is left", func() bool { return len(c.pods(t, "keeper")) == 1 })
+
 	pod := c.pods(t, "keeper")[0].Meta.Name
 	for _, k := range api.Kinds {
 		shown["get "+k.Info().Plural] = c.must(t, "get", k.Info().Plural, "-o", "json")
 	}
+
 	for _, line := range []string{
-		"get secrets", "get secret db -o json", "describe secret db", "describe app keeper", "describe pod " + pod, "why app keeper", "why pod " + pod,
-		"events", "events secret/db", "events app/keeper", "logs app/keeper", "plan -f " + object, "diff -f " + object, "rollout history app/keeper",
+		"get secrets", "get secret db -o json", "describe secret db", "describe app keeper", "describe pod " + pod,
+		"why app keeper", "why pod " + pod,
+		"events", "events secret/db", "events app/keeper", "logs app/keeper", "plan -f " + object,
+		"diff -f " + object, "rollout history app/keeper",
 	} {
 		shown[line] = c.must(t, strings.Fields(line)...)
 	}
+
 	for where, output := range shown {
 		mustNotContainSecret(t, where, []byte(output))
 	}
+
 	files := searchFiles(t, m.dir)
 	if files < 5 {
 		t.Errorf("searched only %d files of Terraform", files)
 	}
-	if trace, err := os.ReadFile(filepath.Join(m.dir, "trace.log")); err != nil || !bytes.Contains(trace, []byte("clusterd_secret")) {
+
+	trace, err := os.ReadFile(filepath.Join(m.dir, "trace.log"))
+	if err != nil || !bytes.Contains(trace, []byte("clusterd_secret")) {
 		t.Errorf("the trace log of Terraform does not mention the secret (%v)", err)
 	}
+
 	// Search the disks of the server, with its store and all logs, and of all nodes that
 	// never ran the app.
-	disks, looked := c.listDisks(t), 0
+	disks := c.listDisks(t)
+	looked := 0
 	for _, disk := range disks {
 		if consumers[filepath.Base(disk)] {
 			continue
 		}
+
 		looked++
 		// Use grep first, because images are large.
 		for _, form := range encodeCanaries() {
@@ -142,10 +168,13 @@ func testSecret(t *testing.T, c *cluster) {
 			}
 		}
 	}
+
 	if looked < 3 {
 		t.Errorf("searched only %d of %q", looked, disks)
 	}
+
 	m.must(t, "destroy", "-auto-approve", "-input=false", "-no-color", "-var=url=")
+
 	for node := range consumers {
 		left, err := filepath.Glob(filepath.Join("/run/clusterd/dev", c.name, node, "secrets/*"))
 		if err != nil || len(left) > 0 {
@@ -157,17 +186,20 @@ func testSecret(t *testing.T, c *cluster) {
 // listDisks returns the data directories of the cluster's members, and of their logs.
 func (c *cluster) listDisks(t *testing.T) (dirs []string) {
 	t.Helper()
+
 	for _, root := range []string{"/var/lib/clusterd/dev", "/run/clusterd/dev"} {
 		all, err := filepath.Glob(filepath.Join(root, c.name, "*"))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, dir := range all {
 			if info, err := os.Lstat(dir); err == nil && info.IsDir() { // no links to other directories
 				dirs = append(dirs, dir)
 			}
 		}
 	}
+
 	return dirs
 }
 
@@ -176,11 +208,13 @@ func encodeCanaries() (out []string) {
 	for _, v := range canaries {
 		out = append(out, v, base64.StdEncoding.EncodeToString([]byte(v)))
 	}
+
 	return out
 }
 
 func mustNotContainSecret(t *testing.T, where string, b []byte) {
 	t.Helper()
+
 	for _, form := range encodeCanaries() {
 		if i := bytes.Index(b, []byte(form)); i >= 0 {
 			t.Errorf("%s contains a value of the secret: …%s…", where, b[max(0, i-100):min(len(b), i+60)])
@@ -191,36 +225,46 @@ func mustNotContainSecret(t *testing.T, where string, b []byte) {
 // searchFiles searches all files below a directory, including saved plans.
 func searchFiles(t *testing.T, dir string) (files int) {
 	t.Helper()
+
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() || strings.Contains(path, "terraform-provider-") {
 			return err
 		}
+
 		b, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
+
 		files++
 		mustNotContainSecret(t, path, b)
+
 		z, err := zip.NewReader(bytes.NewReader(b), int64(len(b)))
 		if err != nil {
 			return nil // not a plan
 		}
+
 		for _, f := range z.File {
 			r, err := f.Open()
 			if err != nil {
 				return err
 			}
+
 			b, err := io.ReadAll(r)
 			r.Close()
+
 			if err != nil {
 				return err
 			}
+
 			mustNotContainSecret(t, path+" "+f.Name, b)
 		}
+
 		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return files
 }

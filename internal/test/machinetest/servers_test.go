@@ -23,6 +23,7 @@ import (
 // skipUnlessSoak skips tests that take minutes, unless they are enabled.
 func skipUnlessSoak(t *testing.T) {
 	t.Helper()
+
 	if !isSoak() {
 		t.Skip("a long campaign: run make soak")
 	}
@@ -36,10 +37,12 @@ func isSoak() bool { return os.Getenv("CLUSTERD_SOAK") != "" }
 // and pods unaffected.
 func TestLeaders(t *testing.T) {
 	skipUnlessSoak(t)
+
 	c := startClusterWith(t, "leaders", 3, 3)
 	for _, server := range []string{"s1", "s2", "s3"} {
 		c.ownDisk(t, server, 2000)
 	}
+
 	c.startFleet(t, 30092)
 	c.waitForServers(t, 3)
 	before := c.pids(t, "steady")
@@ -50,16 +53,20 @@ func TestLeaders(t *testing.T) {
 	fault := func(t *testing.T, do func(leader string), mend func(leader string)) time.Duration {
 		t.Helper()
 		w.waitForWrites(t, 200)
-		leader, at := c.leader(t), time.Now()
+		leader := c.leader(t)
+		at := time.Now()
 		do(leader)
 		w.waitForWrites(t, 200)
 		silence := w.LongestOutage(at)
+
 		if now := c.leader(t); now == leader {
 			t.Errorf("%s is still the leader", leader)
 		}
+
 		mend(leader)
 		c.waitForServers(t, 3)
 		w.NextRound()
+
 		return silence
 	}
 	start := func(leader string) { c.must(t, "dev", "server", "start", leader, "--name", c.name) }
@@ -69,8 +76,10 @@ func TestLeaders(t *testing.T) {
 		for range 5 {
 			took = append(took, fault(t, func(leader string) { c.signal(t, leader, syscall.SIGKILL) }, start))
 		}
+
 		slices.Sort(took)
 		t.Logf("kill -9 of the leader: no write for %s, median %s", took, took[2].Round(time.Millisecond))
+
 		if took[2] > 3*time.Second {
 			t.Errorf("writes continued after %s, want at most 3s", took[2])
 		}
@@ -83,12 +92,15 @@ func TestLeaders(t *testing.T) {
 			c.must(t, "dev", "link", leader, "up", "--name", c.name)
 		})
 		t.Logf("leader disconnected: no write for %s", took)
+
 		if out := c.must(t, "get", "roles"); strings.Contains(out, "deposed") {
 			t.Errorf("the old leader accepted a write:\n%s", out)
 		}
 	})
 	t.Run("stopped", func(t *testing.T) {
-		took := fault(t, func(leader string) { c.signal(t, leader, syscall.SIGSTOP) }, func(leader string) { c.signal(t, leader, syscall.SIGCONT) })
+		took := fault(t, func(leader string) { c.signal(t, leader, syscall.SIGSTOP) }, func(leader string) {
+			c.signal(t, leader, syscall.SIGCONT)
+		})
 		t.Logf("leader stopped: no write for %s", took)
 	})
 	t.Run("disk full", func(t *testing.T) {
@@ -124,6 +136,7 @@ func (c *cluster) waitForServers(t *testing.T, servers int) {
 				votes++
 			}
 		}
+
 		return votes == servers && !strings.Contains(c.try("get", "nodes"), string(api.VerdictDead))
 	})
 }
@@ -139,18 +152,22 @@ func (c *cluster) leader(t testing.TB) string {
 				leaders = append(leaders, strings.Fields(line)[0])
 			}
 		}
+
 		return len(leaders) == 1
 	})
+
 	return leaders[0]
 }
 
 // signal sends a signal to a server's process.
 func (c *cluster) signal(t testing.TB, server string, sig syscall.Signal) {
 	t.Helper()
+
 	pids := processes(t, "clusterd server ", "/"+c.name+"/"+server+" ")
 	if len(pids) != 1 {
 		t.Fatalf("%s has processes %v", server, pids)
 	}
+
 	if err := syscall.Kill(pids[0], sig); err != nil {
 		t.Fatal(err)
 	}
@@ -160,12 +177,14 @@ func (c *cluster) signal(t testing.TB, server string, sig syscall.Signal) {
 // reject it.
 func (c *cluster) mustRejectWrites(t *testing.T, server string) {
 	t.Helper()
+
 	own := ""
 	for _, s := range get(t, c, api.Servers) {
 		if s.Meta.Name == server {
 			own = "https://" + s.Spec.Address
 		}
 	}
+
 	for n := range 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		cmd := exec.CommandContext(ctx, "nsenter", "--net=/run/clusterd/dev/"+c.name+"/netns/"+server,
@@ -173,6 +192,7 @@ func (c *cluster) mustRejectWrites(t *testing.T, server string) {
 		cmd.Env = append(append(os.Environ(), c.env...), "CLUSTERD_ADDR="+own)
 		out, err := cmd.CombinedOutput()
 		cancel()
+
 		if err == nil || strings.Contains(string(out), "cannot reach") {
 			t.Errorf("write to the disconnected %s: %v %s", server, err, out)
 		} else {
@@ -185,17 +205,26 @@ func (c *cluster) mustRejectWrites(t *testing.T, server string) {
 func (c *cluster) connect(t testing.TB, n int) *client.Client {
 	t.Helper()
 	env := c.clientEnv()
+
 	roots, err := pki.LoadRoots(env["CLUSTERD_CACERT"])
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	urls := strings.Split(env["CLUSTERD_ADDR"], ",")
 	n %= len(urls)
-	cl, err := client.New(client.Config{Addresses: append(urls[n:], urls[:n]...), Token: env["CLUSTERD_TOKEN"], TLS: roots})
+
+	cl, err := client.New(client.Config{
+		Addresses: append(urls[n:], urls[:n]...),
+		Token:     env["CLUSTERD_TOKEN"],
+		TLS:       roots,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(cl.Close)
+
 	return cl
 }
 
@@ -212,14 +241,22 @@ func (c *cluster) write(t *testing.T) *writers {
 	t.Helper()
 	const clients = 40
 	ctx, cancel := context.WithCancel(t.Context())
-	w := &writers{History: &historytest.History{Every: 125 * time.Millisecond}, asks: c.connect(t, 0), stop: cancel, from: time.Now()}
+	w := &writers{
+		History: &historytest.History{Every: 125 * time.Millisecond},
+		asks:    c.connect(t, 0),
+		stop:    cancel,
+		from:    time.Now(),
+	}
 	t.Cleanup(func() { cancel(); w.all.Wait() })
+
 	for i := range clients {
 		cl := c.connect(t, i)
 		w.all.Go(func() { w.RunClient(ctx, cl, i) })
 	}
+
 	watcher := c.connect(t, 1)
 	w.all.Go(func() { historytest.Watch(ctx, t, watcher) })
+
 	return w
 }
 
@@ -227,7 +264,9 @@ func (c *cluster) write(t *testing.T) *writers {
 func (w *writers) waitForWrites(t testing.TB, writes int) {
 	t.Helper()
 	from := w.Writes()
-	eventually(t, time.Minute, fmt.Sprintf("%d more writes are acknowledged", writes), func() bool { return w.Writes() > from+writes })
+	eventually(t, time.Minute, fmt.Sprintf("%d more writes are acknowledged", writes), func() bool {
+		return w.Writes() > from+writes
+	})
 }
 
 // end stops the writers and checks the history.
@@ -245,6 +284,7 @@ func (w *writers) end(t testing.TB) {
 func (c *cluster) ownDisk(t *testing.T, server string, size int) (image string) {
 	t.Helper()
 	c.must(t, "dev", "server", "stop", server, "--name", c.name)
+
 	image = filepath.Join(t.TempDir(), server)
 	at := c.disk(server)
 	for _, args := range [][]string{
@@ -256,8 +296,10 @@ func (c *cluster) ownDisk(t *testing.T, server string, size int) (image string) 
 			t.Fatalf("%s: %v: %s", args, err, out)
 		}
 	}
+
 	t.Cleanup(func() { _ = syscall.Unmount(at, syscall.MNT_DETACH) }) // if dev down has not unmounted it
 	c.must(t, "dev", "server", "start", server, "--name", c.name)
+
 	return image
 }
 
@@ -269,15 +311,19 @@ func (c *cluster) disk(server string) string {
 // fillDisk uses up all free space on the disk of a server. The server must have its own disk.
 func (c *cluster) fillDisk(t testing.TB, server string) {
 	t.Helper()
+
 	f, err := os.Create(filepath.Join(c.disk(server), "filler"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	var own, above syscall.Stat_t
-	if err := errors.Join(syscall.Stat(c.disk(server), &own), syscall.Stat(filepath.Dir(c.disk(server)), &above)); err != nil || own.Dev == above.Dev {
+	err = errors.Join(syscall.Stat(c.disk(server), &own), syscall.Stat(filepath.Dir(c.disk(server)), &above))
+	if err != nil || own.Dev == above.Dev {
 		t.Fatalf("%s has no separate disk: %v", server, err)
 	}
+
 	at := int64(0)
 	for size := int64(1) << 30; size >= 1<<10; {
 		switch err := syscall.Fallocate(int(f.Fd()), 0, at, size); {
@@ -289,12 +335,14 @@ func (c *cluster) fillDisk(t testing.TB, server string) {
 			t.Fatal(err)
 		}
 	}
+
 	t.Logf("%s: filled %d MB", server, at>>20)
 }
 
 // freeDisk deletes the file that fill created.
 func (c *cluster) freeDisk(t testing.TB, server string) {
 	t.Helper()
+
 	if err := os.Remove(filepath.Join(c.disk(server), "filler")); err != nil {
 		t.Fatal(err)
 	}

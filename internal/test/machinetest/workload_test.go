@@ -23,8 +23,10 @@ func TestWorkloads(t *testing.T) {
 		if _, err := os.Stat(path); err != nil {
 			t.Skipf("needs %s: run make images", path)
 		}
+
 		c.must(t, "image", "load", path)
 	}
+
 	t.Run("side by side", func(t *testing.T) {
 		for name, lane := range map[string]func(*testing.T, *cluster){
 			"updates":     testUpdates,
@@ -75,9 +77,11 @@ func joinLines(s string) string {
 // nodeURLs returns the URLs of a port on every node.
 func (c *cluster) nodeURLs(t testing.TB, port int) (urls []string) {
 	t.Helper()
+
 	for _, n := range c.nodes(t) {
 		urls = append(urls, fmt.Sprintf("http://%s:%d/", n.Status.Address, port))
 	}
+
 	return urls
 }
 
@@ -85,6 +89,7 @@ func (c *cluster) nodeURLs(t testing.TB, port int) (urls []string) {
 // nginx:1.0 and nginx:2.0.
 func (c *cluster) countVersions(t testing.TB, port int) (one, two int) {
 	t.Helper()
+
 	for _, url := range c.nodeURLs(t, port) {
 		for range 20 {
 			switch page := fetch(t, url); {
@@ -97,6 +102,7 @@ func (c *cluster) countVersions(t testing.TB, port int) (one, two int) {
 			}
 		}
 	}
+
 	return one, two
 }
 
@@ -114,23 +120,30 @@ type floor struct {
 // watchFloor starts with the existing pods.
 func (c *cluster) watchFloor(t *testing.T, app string) *floor {
 	t.Helper()
+
 	f := &floor{serving: map[string]bool{}, seen: map[string]bool{}}
 	for _, p := range c.pods(t, app) {
 		f.record(p, false)
 	}
-	f.least, f.changes = len(f.serving), 0
+
+	f.least = len(f.serving)
+	f.changes = 0
 	ctx, cancel := context.WithCancel(t.Context())
 	cmd := c.command(ctx, "get", "pods", "-w", "-o", "json")
+
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		for d := json.NewDecoder(bufio.NewReader(out)); ; {
 			var ev struct {
 				Type   api.EventType
@@ -139,6 +152,7 @@ func (c *cluster) watchFloor(t *testing.T, app string) *floor {
 			if d.Decode(&ev) != nil {
 				return
 			}
+
 			if ev.Object.Spec.App == app {
 				f.record(&ev.Object, ev.Type == api.EventDelete)
 			}
@@ -149,18 +163,21 @@ func (c *cluster) watchFloor(t *testing.T, app string) *floor {
 		<-done
 		_ = cmd.Wait() // the process was killed
 	}
+
 	return f
 }
 
 func (f *floor) record(p *api.Pod, gone bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.seen[p.Meta.Name] = true
 	if p.Status.Ready && !p.Meta.IsDeleting() && !gone {
 		f.serving[p.Meta.Name] = true
 	} else {
 		delete(f.serving, p.Meta.Name)
 	}
+
 	f.changes++
 	f.least = min(f.least, len(f.serving))
 }
@@ -170,6 +187,7 @@ func (f *floor) mustHold(t *testing.T, least int) {
 	t.Helper()
 	f.stop()
 	t.Logf("at least %d pods were available, in %d changes of %d pods", f.least, f.changes, len(f.seen))
+
 	if f.least < least || f.changes == 0 {
 		t.Errorf("only %d pods were available at some time, want %d (%d changes)", f.least, least, f.changes)
 	}

@@ -40,25 +40,31 @@ func start(ctx context.Context, s sizes) (*cluster, error) {
 	if c.keep {
 		err = os.MkdirAll(c.dir, 0o755)
 	}
+
 	if err == nil {
 		c.dir, err = os.MkdirTemp(c.dir, "clusterd-sim-")
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	for _, addr := range []*string{&c.addr, &c.gossip, &c.peer} {
 		if *addr, err = freePort(); err != nil {
 			return nil, err
 		}
 	}
+
 	err = c.startServer(ctx)
 	if err == nil {
 		err = c.addServers(ctx)
 	}
+
 	if err != nil {
 		c.stop()
 		return nil, err
 	}
+
 	return c, nil
 }
 
@@ -69,20 +75,29 @@ func (c *cluster) addServers(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		name := fmt.Sprint("s", i)
-		args := []string{"server", "--data-dir", filepath.Join(c.dir, name), "--name", name, "--advertise", "127.0.0.1", "--token-file", file, "--join", c.addr}
+
+		args := []string{
+			"server", "--data-dir", filepath.Join(c.dir, name), "--name", name, "--advertise", "127.0.0.1",
+			"--token-file", file, "--join", c.addr,
+		}
 		for _, flag := range []string{"--listen", "--gossip", "--peer"} {
 			addr, err := freePort()
 			if err != nil {
 				return err
 			}
+
 			args = append(args, flag, addr)
 		}
+
 		p, err := run(filepath.Join(c.bin, "clusterd"), filepath.Join(c.dir, name+".log"), args...)
 		if err != nil {
 			return err
 		}
+
 		c.others = append(c.others, p)
+
 		err = c.await(ctx, name+" can vote", func() bool {
 			s, err := client.Of(c.client, api.Servers).Get(ctx, "", name)
 			return err == nil && s.Status.Role == api.ServerVoter
@@ -91,6 +106,7 @@ func (c *cluster) addServers(ctx context.Context) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -102,33 +118,46 @@ func (c *cluster) cpu() (sum time.Duration) {
 	for _, p := range c.all() {
 		sum += p.cpu()
 	}
+
 	return sum
 }
 
 // startServer starts the first server, also after a stop.
 func (c *cluster) startServer(ctx context.Context) (err error) {
 	data := filepath.Join(c.dir, "server")
+
 	c.server, err = run(filepath.Join(c.bin, "clusterd"), filepath.Join(c.dir, "server.log"), "server",
-		"--data-dir", data, "--name", "s1", "--listen", c.addr, "--advertise", "127.0.0.1", "--gossip", c.gossip, "--peer", c.peer,
+		"--data-dir", data, "--name", "s1", "--listen", c.addr, "--advertise", "127.0.0.1", "--gossip", c.gossip,
+		"--peer", c.peer,
 		"--pods", "10.0.0.0/9", "--services", "10.128.0.0/16")
 	if err != nil {
 		return err
 	}
+
 	return c.await(ctx, "the server responds", func() bool {
 		token, err := os.ReadFile(filepath.Join(data, "admin.token"))
 		if err != nil {
 			return false
 		}
+
 		roots, err := pki.LoadRoots(filepath.Join(data, "ca.crt"))
 		if err != nil {
 			return false
 		}
+
 		if c.client == nil {
-			c.client, err = client.New(client.Config{Addresses: []string{"https://" + c.addr}, TLS: roots, Token: strings.TrimSpace(string(token)), UserAgent: "sim"})
+			c.client, err = client.New(client.Config{
+				Addresses: []string{"https://" + c.addr},
+				TLS:       roots,
+				Token:     strings.TrimSpace(string(token)),
+				UserAgent: "sim",
+			})
 		}
+
 		if err == nil {
 			_, _, err = client.Of(c.client, api.Servers).List(ctx, "", nil)
 		}
+
 		return err == nil
 	})
 }
@@ -140,23 +169,28 @@ func (c *cluster) startNodes(ctx context.Context, n, processes int, args ...stri
 	if err != nil {
 		return err
 	}
+
 	for i := range processes {
 		some := n / processes
 		if i < n%processes {
 			some++
 		}
+
 		p, err := run(filepath.Join(c.bin, "nodeagent"), filepath.Join(c.dir, fmt.Sprintf("hollow-%d.log", i)), append([]string{"hollow",
 			"--nodes", fmt.Sprint(some), "--name", fmt.Sprintf("h%d", i), "--server", c.addr, "--token-file", file}, args...)...)
 		if err != nil {
 			return err
 		}
+
 		c.hollows = append(c.hollows, p)
 	}
+
 	// Use a cache: listing thousands of nodes repeatedly would cause most of the load.
 	watching, stop := context.WithCancel(ctx)
 	defer stop()
 	nodes := reconcile.NewCache(c.client, api.Nodes, hclog.NewNullLogger())
 	go func() { _ = nodes.Run(watching) }() // ends with watching
+
 	return c.await(ctx, "all nodes are ready", func() bool {
 		ready := 0
 		for n := range nodes.All() {
@@ -164,6 +198,7 @@ func (c *cluster) startNodes(ctx context.Context, n, processes int, args ...stri
 				ready++
 			}
 		}
+
 		return ready == n
 	})
 }
@@ -174,18 +209,24 @@ func (c *cluster) createToken(ctx context.Context, role string) (string, error) 
 	if err != nil {
 		return "", err
 	}
+
 	pin, err := pki.ReadPin(ca)
 	if err != nil {
 		return "", err
 	}
+
 	token := pki.NewJoinToken(pin)
+
 	_, err = client.Of(c.client, api.Tokens).Create(ctx, &api.Token{
-		Meta: api.Meta{Name: token.ID}, Spec: api.TokenSpec{Role: role, Hash: token.Hash(), Description: "sim"},
+		Meta: api.Meta{Name: token.ID},
+		Spec: api.TokenSpec{Role: role, Hash: token.Hash(), Description: "sim"},
 	})
 	if err != nil {
 		return "", err
 	}
+
 	file := filepath.Join(c.dir, "token-"+token.ID)
+
 	return file, os.WriteFile(file, []byte(token.Reveal()), 0o600)
 }
 
@@ -193,16 +234,19 @@ func (c *cluster) createToken(ctx context.Context, role string) (string, error) 
 func (c *cluster) await(ctx context.Context, what string, met func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
+
 	for !met() {
 		if dead := c.findExited(); dead != nil {
 			return fmt.Errorf("%s: %w", what, dead)
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("timeout after %s: %s", c.timeout, what)
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
+
 	return nil
 }
 
@@ -214,20 +258,24 @@ func (c *cluster) findExited() error {
 		default:
 		}
 	}
+
 	return nil
 }
 
 // stop stops all processes, simulated nodes first.
 func (c *cluster) stop() {
 	c.stopNodes()
+
 	for _, p := range c.all() {
 		if p != nil {
 			p.stop()
 		}
 	}
+
 	if c.client != nil {
 		c.client.Close()
 	}
+
 	if !c.keep {
 		os.RemoveAll(c.dir)
 	}
@@ -238,6 +286,7 @@ func (c *cluster) stopNodes() {
 	for _, p := range c.hollows {
 		p.stop()
 	}
+
 	c.hollows = nil
 }
 
@@ -246,6 +295,8 @@ func freePort() (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	addr := l.Addr().String()
+
 	return addr, l.Close()
 }

@@ -28,38 +28,52 @@ func (s sizes) measureIdle(ctx context.Context, name string, c *cluster, process
 	if err := pause(ctx, idleDelay); err != nil {
 		return err
 	}
+
 	revision := func() (int64, error) {
 		_, rev, err := client.Of(c.client, api.Servers).List(ctx, "", nil)
 		return rev, err
 	}
+
 	before, err := revision()
 	if err != nil {
 		return err
 	}
+
 	was := make([]time.Duration, len(processes))
 	for i, p := range processes {
 		was[i] = p.cpu()
 	}
+
 	began := time.Now()
+
 	if err := pause(ctx, s.steady); err != nil {
 		return err
 	}
+
 	took := time.Since(began)
+
 	after, err := revision()
 	if err != nil {
 		return err
 	}
+
 	values := []value{{float64(after-before) / took.Seconds(), "writes/s"}}
 	share := func(p *process, was time.Duration) float64 { return 100 * (p.cpu() - was).Seconds() / took.Seconds() }
-	values = append(values, value{processes[0].memory(), "server-MB"}, value{share(processes[0], was[0]), "server-%core"})
+	values = append(values, value{processes[0].memory(), "server-MB"}, value{
+		share(processes[0], was[0]), "server-%core",
+	})
 	if len(processes) > 1 {
-		mb, core := 0.0, 0.0
+		mb := 0.0
+		core := 0.0
 		for i, p := range processes[1:] {
 			mb, core = mb+p.memory(), core+share(p, was[i+1])
 		}
+
 		values = append(values, value{mb, "nodes-MB"}, value{core, "nodes-%core"})
 	}
+
 	report(name, 1, took, values...)
+
 	return nil
 }
 
@@ -77,45 +91,69 @@ func pause(ctx context.Context, d time.Duration) error {
 func (s sizes) measurePods(ctx context.Context, c *cluster, what string, nodes, pods int) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
+
 	_, from, err := client.Of(c.client, api.Servers).List(ctx, "", nil)
 	if err != nil {
 		return err
 	}
+
 	cpu := func() (server, nodes time.Duration) {
 		for _, p := range c.hollows {
 			nodes += p.cpu()
 		}
+
 		return c.cpu(), nodes
 	}
 	server, hollow := cpu()
+
 	committed, conflicts, err := c.readTransactions(ctx)
 	if err != nil {
 		return err
 	}
+
 	began := time.Now()
 	failed := make(chan error, 1)
 	go func() { failed <- s.createApps(ctx, c, pods) }()
-	watch := tally{pods: pods, uids: map[string]bool{}, from: from, counts: func(p *light) bool { return p.Spec.Node != "" }}
+
+	watch := tally{
+		pods:   pods,
+		uids:   map[string]bool{},
+		from:   from,
+		counts: func(p *light) bool { return p.Spec.Node != "" },
+	}
 	if what == "Running" {
 		watch.counts = func(p *light) bool { return p.Status.Ready }
 	}
+
 	if err := watch.follow(ctx, c.client); err != nil {
 		return err
 	}
-	took, each := time.Since(began), float64(pods)
+
+	took := time.Since(began)
+	each := float64(pods)
 	srv, at := cpu()
-	values := []value{{each / took.Seconds(), "pods/s"}, {float64((srv - server).Microseconds()) / each, "server-cpu-us/pod"},
-		{float64((at - hollow).Microseconds()) / each, "nodes-cpu-us/pod"}, {c.server.memory(), "server-MB"}}
+	values := []value{
+		{each / took.Seconds(), "pods/s"},
+		{float64((srv - server).Microseconds()) / each, "server-cpu-us/pod"},
+		{float64((at - hollow).Microseconds()) / each, "nodes-cpu-us/pod"},
+		{c.server.memory(), "server-MB"},
+	}
+
 	_, to, err := client.Of(c.client, api.Servers).List(ctx, "", nil)
 	if err != nil {
 		return err
 	}
+
 	if all, refused, err := c.readTransactions(ctx); err != nil {
 		return err
 	} else if all, refused = all-committed, refused-conflicts; all+refused > 0 {
 		values = append(values, value{100 * refused / (all + refused), "conflict-%"})
 	}
-	report(fmt.Sprintf("%s/nodes=%d/pods=%d", what, nodes, pods), pods, took, append(values, value{float64(to-from) / each, "txns/pod"})...)
+
+	report(fmt.Sprintf("%s/nodes=%d/pods=%d", what, nodes, pods), pods, took, append(values, value{
+		float64(to-from) / each, "txns/pod",
+	})...)
+
 	return <-failed
 }
 
@@ -127,6 +165,7 @@ func (c *cluster) readTransactions(ctx context.Context) (accepted, conflicts flo
 		return 0, 0, err
 	}
 	defer resp.Body.Close()
+
 	lines := bufio.NewScanner(resp.Body)
 	for lines.Scan() {
 		name, n, _ := strings.Cut(lines.Text(), " ")
@@ -136,16 +175,19 @@ func (c *cluster) readTransactions(ctx context.Context) (accepted, conflicts flo
 		case "clusterd_store_conflicts_total":
 			conflicts, err = strconv.ParseFloat(n, 64)
 		}
+
 		if err != nil {
 			return 0, 0, fmt.Errorf("metric %s: %w", name, err)
 		}
 	}
+
 	return accepted, conflicts, lines.Err()
 }
 
 // createApps creates the apps with a few concurrent writers.
 func (s sizes) createApps(ctx context.Context, c *cluster, pods int) error {
 	const writers = 8
+
 	todo := make(chan int)
 	errs := make([]error, writers)
 	var wg sync.WaitGroup
@@ -153,7 +195,10 @@ func (s sizes) createApps(ctx context.Context, c *cluster, pods int) error {
 		wg.Go(func() {
 			for i := range todo {
 				app := &api.App{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: fmt.Sprintf("app-%d", i)}}
-				app.Spec.Image, app.Spec.CPU, app.Spec.Memory = "web:1", "50m", "32Mi"
+				app.Spec.Image = "web:1"
+
+				app.Spec.CPU = "50m"
+				app.Spec.Memory = "32Mi"
 				app.Spec.Replicas = new(min(s.replicas, pods-i*s.replicas))
 				if _, err := client.Of(c.client, api.Apps).Create(ctx, app); err != nil {
 					errs[w] = errors.Join(errs[w], err)
@@ -161,11 +206,14 @@ func (s sizes) createApps(ctx context.Context, c *cluster, pods int) error {
 			}
 		})
 	}
+
 	for i := 0; i*s.replicas < pods; i++ {
 		todo <- i
 	}
+
 	close(todo)
 	wg.Wait()
+
 	return errors.Join(errs...)
 }
 
@@ -173,15 +221,21 @@ func (s sizes) createApps(ctx context.Context, c *cluster, pods int) error {
 func (s sizes) measureRequests(ctx context.Context, c *cluster) error {
 	configs := client.Of(c.client, api.Configs)
 	config := func(i int) *api.Config {
-		return &api.Config{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: fmt.Sprintf("sim-%d", i%100)}, Spec: api.ConfigSpec{Data: map[string]string{"n": fmt.Sprint(i)}}}
+		return &api.Config{
+			Meta: api.Meta{Namespace: api.DefaultNamespace, Name: fmt.Sprintf("sim-%d", i%100)},
+			Spec: api.ConfigSpec{Data: map[string]string{"n": fmt.Sprint(i)}},
+		}
 	}
+
 	pods, _, err := client.Of(c.client, api.Pods).List(ctx, api.DefaultNamespace, client.Filter{"app": {"app-0"}})
 	if err != nil {
 		return err
 	}
+
 	if len(pods) == 0 {
 		return errors.New("app-0 has no pods")
 	}
+
 	for _, kind := range []struct {
 		name string
 		call func(i int) error
@@ -196,29 +250,40 @@ func (s sizes) measureRequests(ctx context.Context, c *cluster) error {
 		if err != nil {
 			return err
 		}
+
 		sum := time.Duration(0)
 		for _, t := range times {
 			sum += t
 		}
+
 		report(fmt.Sprintf("%s/pods=%d/rate=%d", kind.name, s.pods, s.rate), len(times), sum,
 			value{computeQuantile(times, 0.5), "p50-ms"}, value{computeQuantile(times, 0.99), "p99-ms"})
 	}
+
 	const lists = 5
-	size, cpu := int64(0), c.cpu()
+	size := int64(0)
+	cpu := c.cpu()
+
 	took, err := measureTime(func() error {
 		for range lists {
 			n, err := c.readAllPods(ctx)
-			if size = n; err != nil {
+			size = n
+
+			if err != nil {
 				return err
 			}
 		}
+
 		return nil
 	})
 	if err != nil {
 		return err
 	}
+
 	report(fmt.Sprintf("List/pods=%d", s.pods), lists, took, value{float64(size) / 1e6, "MB"},
-		value{float64((c.cpu() - cpu).Milliseconds()) / lists, "server-cpu-ms/op"}, value{c.server.memory(), "server-MB"})
+		value{float64((c.cpu() - cpu).Milliseconds()) / lists, "server-cpu-ms/op"},
+		value{c.server.memory(), "server-MB"})
+
 	return nil
 }
 
@@ -229,6 +294,7 @@ func (c *cluster) readAllPods(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	defer resp.Body.Close()
+
 	return io.Copy(io.Discard, resp.Body)
 }
 
@@ -236,7 +302,9 @@ func (c *cluster) readAllPods(ctx context.Context) (int64, error) {
 // ended. It returns the duration of each call, counted from its planned start.
 func (s sizes) callAtRate(do func(i int) error) ([]time.Duration, error) {
 	n := 10 * s.rate
-	times, errs := make([]time.Duration, n), make([]error, n)
+	times := make([]time.Duration, n)
+
+	errs := make([]error, n)
 	began := time.Now()
 	var wg sync.WaitGroup
 	for i := range n {
@@ -247,7 +315,9 @@ func (s sizes) callAtRate(do func(i int) error) ([]time.Duration, error) {
 			times[i] = time.Since(due)
 		})
 	}
+
 	wg.Wait()
+
 	return times, errors.Join(errs...)
 }
 
@@ -256,18 +326,29 @@ func (s sizes) measureColdStart(ctx context.Context, c *cluster) error {
 	c.stopNodes()
 	c.server.stop()
 	cpu := time.Duration(0)
+
 	took, err := measureTime(func() error {
 		if err := c.startServer(ctx); err != nil {
 			return err
 		}
+
 		_, err := c.readAllPods(ctx)
 		cpu = c.server.cpu()
+
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	report(fmt.Sprintf("ColdStart/pods=%d", s.pods), 1, took, value{float64(cpu.Milliseconds()), "server-cpu-ms"}, value{c.server.memory(), "server-MB"})
+
+	report(
+		fmt.Sprintf("ColdStart/pods=%d", s.pods),
+		1,
+		took,
+		value{float64(cpu.Milliseconds()), "server-cpu-ms"},
+		value{c.server.memory(), "server-MB"},
+	)
+
 	return nil
 }
 
@@ -278,50 +359,74 @@ func (s sizes) measureChanges(ctx context.Context, c *cluster) error {
 	defer cancel()
 	const pods, rounds = 100, 200
 	app := &api.App{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "web"}}
-	app.Spec.Image, app.Spec.Replicas, app.Spec.Ports = "web:1", new(pods), map[string]api.Port{"http": "80"}
+
+	app.Spec.Image = "web:1"
+	app.Spec.Replicas = new(pods)
+	app.Spec.Ports = map[string]api.Port{"http": "80"}
 	if _, err := client.Of(c.client, api.Apps).Create(ctx, app); err != nil {
 		return err
 	}
+
 	svc := &api.Service{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "web"}}
-	svc.Spec.App, svc.Spec.Ports = "web", map[string]api.ServicePort{"http": {Port: 80}}
+	svc.Spec.App = "web"
+	svc.Spec.Ports = map[string]api.ServicePort{"http": {Port: 80}}
 	if _, err := client.Of(c.client, api.Services).Create(ctx, svc); err != nil {
 		return err
 	}
+
 	kind := client.Of(c.client, api.Pods)
 	var times []time.Duration
 	for range rounds {
 		var victim *api.Pod
+
 		err := c.await(ctx, "all pods of the service are ready", func() bool {
 			all, _, err := kind.List(ctx, api.DefaultNamespace, client.Filter{"app": {"web"}})
 			ready := 0
 			for i := range all {
 				if all[i].Status.Ready && !all[i].Meta.IsDeleting() {
-					victim, ready = all[i], ready+1
+					victim = all[i]
+					ready = ready + 1
 				}
 			}
+
 			return err == nil && ready == pods
 		})
 		if err != nil {
 			return err
 		}
+
 		began := time.Now()
+
 		if err := kind.Delete(ctx, victim.Meta.Namespace, victim.Meta.Name, victim.Meta.UID); err != nil {
 			return err
 		}
+
 		var ans api.DrainedAnswer
 		path := client.Path(api.Pods.Info(), victim.Meta.Namespace, victim.Meta.Name) + "/drained"
 		if err := c.client.Call(ctx, http.MethodGet, path, url.Values{"timeout": {"30s"}}, nil, &ans); err != nil {
 			return err
 		}
+
 		if !ans.Drained {
-			return fmt.Errorf("%s: the proxies of these nodes have not applied the change: %v", victim.Ref(), ans.Waiting)
+			return fmt.Errorf("%s: the proxies of these nodes have not applied the change: %v",
+				victim.Ref(), ans.Waiting)
 		}
+
 		times = append(times, time.Since(began))
 	}
+
 	sum := time.Duration(0)
 	for _, t := range times {
 		sum += t
 	}
-	report(fmt.Sprintf("ServiceChange/nodes=%d", s.proxied), len(times), sum, value{computeQuantile(times, 0.5), "p50-ms"}, value{computeQuantile(times, 0.99), "p99-ms"})
+
+	report(
+		fmt.Sprintf("ServiceChange/nodes=%d", s.proxied),
+		len(times),
+		sum,
+		value{computeQuantile(times, 0.5), "p50-ms"},
+		value{computeQuantile(times, 0.99), "p99-ms"},
+	)
+
 	return nil
 }

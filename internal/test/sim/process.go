@@ -26,12 +26,16 @@ func run(program, log string, args ...string) (*process, error) {
 	}
 	defer out.Close()
 	p := &process{cmd: exec.Command(program, args...), log: log, ended: make(chan struct{})}
-	p.cmd.Stdout, p.cmd.Stderr = out, out
+
+	p.cmd.Stdout = out
+	p.cmd.Stderr = out
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := p.cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w; build it with: make build", program, err)
 	}
+
 	go func() { p.cmd.Wait(); close(p.ended) }()
+
 	return p, nil
 }
 
@@ -40,6 +44,7 @@ const stopTimeout = 20 * time.Second
 
 func (p *process) stop() {
 	p.cmd.Process.Signal(syscall.SIGTERM)
+
 	select {
 	case <-p.ended:
 	case <-time.After(stopTimeout):
@@ -56,7 +61,9 @@ func (p *process) memory() float64 {
 	if err != nil {
 		return 0
 	}
-	sum, database := 0, false
+
+	sum := 0
+	database := false
 	for line := range strings.Lines(string(b)) {
 		switch f := strings.Fields(line); {
 		case !strings.HasSuffix(f[0], ":"): // first line of a mapping, with the file at its end
@@ -66,6 +73,7 @@ func (p *process) memory() float64 {
 			sum += kb
 		}
 	}
+
 	return float64(sum) / 1000
 }
 
@@ -78,12 +86,16 @@ func (p *process) cpu() time.Duration {
 	if err != nil {
 		return 0
 	}
+
 	_, after, _ := strings.Cut(string(b), ") ") // the process name may contain spaces
+
 	f := strings.Fields(after)
 	if len(f) < 13 {
 		return 0
 	}
+
 	user, _ := strconv.Atoi(f[11])
 	system, _ := strconv.Atoi(f[12])
+
 	return time.Duration(user+system) * time.Second / ticks
 }

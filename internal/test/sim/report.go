@@ -20,10 +20,13 @@ type value struct {
 // report prints one line in Go's benchmark format: n operations that took this long in
 // total.
 func report(name string, n int, took time.Duration, values ...value) {
-	fmt.Printf("BenchmarkSim%s-%d\t%8d\t%12.0f ns/op", name, runtime.NumCPU(), n, float64(took.Nanoseconds())/float64(max(n, 1)))
+	fmt.Printf("BenchmarkSim%s-%d\t%8d\t%12.0f ns/op",
+		name, runtime.NumCPU(), n, float64(took.Nanoseconds())/float64(max(n, 1)))
+
 	for _, v := range values {
 		fmt.Printf("\t%10.4g %s", v.n, v.unit)
 	}
+
 	fmt.Println()
 }
 
@@ -31,6 +34,7 @@ func report(name string, n int, took time.Duration, values ...value) {
 func measureTime(f func() error) (time.Duration, error) {
 	began := time.Now()
 	err := f()
+
 	return time.Since(began), err
 }
 
@@ -46,5 +50,6 @@ func readLoad() string {
 	if err != nil {
 		return "unknown"
 	}
+
 	return strings.Join(strings.Fields(string(b))[:3], " ")
 }

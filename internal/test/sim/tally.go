@@ -37,16 +37,24 @@ type tally struct {
 func (t *tally) follow(ctx context.Context, c *client.Client) error {
 	for len(t.uids) < t.pods {
 		q := url.Values{"watch": {"true"}, "from": {fmt.Sprint(t.from)}}
-		resp, err := c.Do(ctx, client.Request{Method: http.MethodGet, Path: client.Path(api.Pods.Info(), "", ""), Query: q})
+
+		resp, err := c.Do(ctx, client.Request{
+			Method: http.MethodGet,
+			Path:   client.Path(api.Pods.Info(), "", ""),
+			Query:  q,
+		})
 		if err != nil {
 			return err
 		}
+
 		err = t.read(resp.Body)
 		resp.Body.Close()
+
 		if _, refused := errors.AsType[*api.Error](err); refused || ctx.Err() != nil {
 			return fmt.Errorf("watch pods, %d of %d counted: %w", len(t.uids), t.pods, cmp.Or(ctx.Err(), err))
 		}
 	}
+
 	return nil
 }
 
@@ -63,6 +71,7 @@ func (t *tally) read(body io.Reader) error {
 		if err := d.Decode(&ev); err != nil {
 			return err
 		}
+
 		switch {
 		case ev.Error != nil && ev.Error.Code == api.Gone:
 			t.from = 0
@@ -73,9 +82,11 @@ func (t *tally) read(body io.Reader) error {
 			t.from = ev.Revision
 			continue
 		}
+
 		if t.counts(&ev.Object) {
 			t.uids[ev.Object.Meta.UID] = true
 		}
+
 		if len(t.uids) == t.pods {
 			return nil
 		}

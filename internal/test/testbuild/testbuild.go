@@ -23,10 +23,12 @@ func Programs(dir string, packages ...string) error {
 			args = append(args, module+"nodeagent/clusterd-init") // a node needs both
 		}
 	}
+
 	cmd := exec.Command("go", args...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build %s: %w\n%s", strings.Join(packages, ", "), err, out)
 	}
+
 	return nil
 }

@@ -24,22 +24,30 @@ func TestPlannedDigestIsWritten(t *testing.T) {
 	t.Parallel()
 	r := new(movingRegistry)
 	c := Start(t, Config{Servers: 2, Registry: r})
-	one, other := c.ClientOf(c.URLs()[0]), c.ClientOf(c.URLs()[1])
+	one := c.ClientOf(c.URLs()[0])
+	other := c.ClientOf(c.URLs()[1])
 	app := &api.App{Kind: "App", Meta: api.Meta{Name: "web", Namespace: "default"}}
 	app.Spec.Image = "team/web:1"
 	var p api.WritePlan
-	if err := one.Call(t.Context(), http.MethodPost, client.Path(api.Apps.Info(), "default", "web")+"/plan", nil, app, &p); err != nil {
+
+	err := one.Call(t.Context(), http.MethodPost, client.Path(api.Apps.Info(), "default", "web")+"/plan", nil, app, &p)
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	a, err := client.Of(other, api.Apps).Create(t.Context(), app)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if p.Images["team/web:1"] == "" || a.Effective.Image != "team/web:1@"+p.Images["team/web:1"] {
 		t.Errorf("planned %v, wrote %s", p.Images, a.Effective.Image)
 	}
+
 	app.Meta.Name = "next"
-	if a, err = client.Of(one, api.Apps).Create(t.Context(), app); err != nil || a.Effective.Image == "team/web:1@"+p.Images["team/web:1"] {
+
+	a, err = client.Of(one, api.Apps).Create(t.Context(), app)
+	if err != nil || a.Effective.Image == "team/web:1@"+p.Images["team/web:1"] {
 		t.Errorf("without a plan: %s after %d requests (%v)", a.Effective.Image, r.requests.Load(), err)
 	}
 }

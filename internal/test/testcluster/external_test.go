@@ -24,41 +24,60 @@ import (
 // controllers' work, and no pod is restarted.
 func TestServersShareEtcd(t *testing.T) {
 	t.Parallel()
-	c := Start(t, Config{Servers: 2, Separate: true, Nodes: 1, External: server.Etcd{Endpoints: []string{etcdtest.Start(t, nil)}}})
-	apps, servers := client.Of(c.Client(), api.Apps), client.Of(c.Client(), api.Servers)
+	c := Start(t, Config{
+		Servers:  2,
+		Separate: true,
+		Nodes:    1,
+		External: server.Etcd{Endpoints: []string{etcdtest.Start(t, nil)}},
+	})
+	apps := client.Of(c.Client(), api.Apps)
+	servers := client.Of(c.Client(), api.Servers)
 	scale := func(to int) {
 		t.Helper()
-		app := &api.App{Meta: api.Meta{Name: "web", Namespace: "default"}, Spec: api.AppSpec{Container: api.Container{Image: "fake/run"}, Replicas: &to}}
-		c.Await("the app is written", func(ctx context.Context) (bool, error) { _, err := apps.Put(ctx, app); return err == nil, err })
+		app := &api.App{
+			Meta: api.Meta{Name: "web", Namespace: "default"},
+			Spec: api.AppSpec{Container: api.Container{Image: "fake/run"}, Replicas: &to},
+		}
+		c.Await("the app is written", func(ctx context.Context) (bool, error) {
+			_, err := apps.Put(ctx, app)
+			return err == nil, err
+		})
 	}
 	first := ""
 	running := func(want int) {
 		t.Helper()
 		c.Await("the pods run", func(ctx context.Context) (bool, error) {
 			pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, "default", nil)
-			ready, kept := 0, first == ""
+			ready := 0
+			kept := first == ""
 			for _, p := range pods {
 				if p.Status.Ready {
 					ready++
 				}
+
 				kept = kept || p.Meta.UID == first && p.Status.Restarts() == 0
 			}
+
 			if first == "" && ready == 1 {
 				first = pods[0].Meta.UID
 			}
+
 			return ready == want && kept, err
 		})
 	}
+
 	for i := range c.URLs() {
 		o := &api.Namespace{Meta: api.Meta{Name: []string{"one", "two"}[i]}}
 		if _, err := client.Of(c.ClientOf(c.URLs()[i]), api.Namespaces).Create(t.Context(), o); err != nil {
 			t.Fatal(err)
 		}
+
 		other := client.Of(c.ClientOf(c.URLs()[1-i]), api.Namespaces)
 		if _, err := other.Get(t.Context(), "", o.Meta.Name); err != nil {
 			t.Errorf("a server does not return the other server's write: %v", err)
 		}
 	}
+
 	scale(1)
 	running(1)
 
@@ -67,13 +86,21 @@ func TestServersShareEtcd(t *testing.T) {
 	if other == leader {
 		other = c.Servers[1]
 	}
+
 	c.Await("the other server is a follower", func(ctx context.Context) (bool, error) {
 		return serverRole(ctx, c.Client(), other.name) == api.ServerStandby, nil
 	})
-	if err := servers.Delete(t.Context(), "", other.name, ""); !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "stop it first") {
+
+	err := servers.Delete(t.Context(), "", other.name, "")
+	if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "stop it first") {
 		t.Errorf("delete of a running server: %v", err)
 	}
-	if _, err := c.Client().Do(t.Context(), client.Request{Method: http.MethodPost, Path: "/v1/snapshot", Body: []byte("{}")}); err == nil || !strings.Contains(err.Error(), "etcdctl snapshot save") {
+
+	if _, err := c.Client().Do(t.Context(), client.Request{
+		Method: http.MethodPost,
+		Path:   "/v1/snapshot",
+		Body:   []byte("{}"),
+	}); err == nil || !strings.Contains(err.Error(), "etcdctl snapshot save") {
 		t.Errorf("snapshot with an external etcd: %v", err)
 	}
 
@@ -82,9 +109,11 @@ func TestServersShareEtcd(t *testing.T) {
 	scale(2)
 	wrote := time.Since(killed)
 	running(2)
-	t.Logf("leader killed: first write after %v, new pod running after %v", wrote.Round(time.Millisecond), time.Since(killed).Round(time.Millisecond))
+	t.Logf("leader killed: first write after %v, new pod running after %v",
+		wrote.Round(time.Millisecond), time.Since(killed).Round(time.Millisecond))
 	c.Await("the killed server is unreachable, and the other one is the leader", func(ctx context.Context) (bool, error) {
-		return serverRole(ctx, c.Client(), leader.name) == api.ServerDead && serverRole(ctx, c.Client(), other.name) == api.ServerLeader, nil
+		return serverRole(ctx, c.Client(), leader.name) == api.ServerDead &&
+			serverRole(ctx, c.Client(), other.name) == api.ServerLeader, nil
 	})
 	leader.Start()
 	c.Await("the restarted server is a follower", func(ctx context.Context) (bool, error) {
@@ -100,16 +129,20 @@ func TestServersShareEtcd(t *testing.T) {
 	c.Await("the stopped server is unreachable", func(ctx context.Context) (bool, error) {
 		return serverRole(ctx, c.Client(), other.name) == api.ServerDead, nil
 	})
+
 	if err := servers.Delete(t.Context(), "", other.name, ""); err != nil {
 		t.Errorf("delete of a stopped server: %v", err)
 	}
+
 	again, err := other.start(t.Context())
 	if err == nil {
 		err = again.run(t.Context())
 	}
+
 	if err == nil {
 		t.Error("a deleted server started")
 	}
+
 	if _, err := servers.Get(t.Context(), "", other.name); !api.Is(err, api.NotFound) {
 		t.Errorf("a deleted server exists again: %v", err)
 	}
@@ -120,15 +153,18 @@ func TestServersShareEtcd(t *testing.T) {
 func TestSharedEtcdIsLinearizable(t *testing.T) {
 	t.Parallel()
 	etcd := etcdtest.Start(t, nil)
+
 	neighbour, err := clientv3.New(clientv3.Config{Endpoints: []string{etcd}, Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, stop := context.WithCancel(t.Context())
 	var all sync.WaitGroup
 	defer func() {
 		stop()
 		all.Wait()
+
 		if err := neighbour.Close(); err != nil {
 			t.Error(err)
 		}
@@ -151,13 +187,17 @@ func mustNotStart(t *testing.T, cfg server.Config, want string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	cfg.Name, cfg.Listen, cfg.Gossip = "s9", "127.0.0.1:0", "127.0.0.1:0"
+	cfg.Name = "s9"
+	cfg.Listen = "127.0.0.1:0"
+	cfg.Gossip = "127.0.0.1:0"
+
 	s, err := server.Open(ctx, cfg)
 	if err == nil {
 		over, end := context.WithCancel(ctx)
 		end()
 		s.Run(over)
 	}
+
 	if err == nil || !strings.Contains(err.Error(), want) || ctx.Err() != nil {
 		t.Errorf("got %v, want %q", err, want)
 	}
@@ -168,43 +208,82 @@ func mustNotStart(t *testing.T, cfg server.Config, want string) {
 // anything in these cases.
 func TestOneClusterOneStore(t *testing.T) {
 	t.Parallel()
-	etcd, empty := server.Etcd{Endpoints: []string{etcdtest.Start(t, nil)}}, server.Etcd{Endpoints: []string{etcdtest.Start(t, nil)}}
+	etcd := server.Etcd{Endpoints: []string{etcdtest.Start(t, nil)}}
+	empty := server.Etcd{Endpoints: []string{etcdtest.Start(t, nil)}}
 	outside := Start(t, Config{External: etcd})
 	inside := Start(t, Config{Etcd: true})
 	fresh := func() string { return filepath.Join(t.TempDir(), "server") }
 	elsewhere := etcd
 	elsewhere.Prefix = "/other"
 	down := server.Etcd{Endpoints: []string{"http://127.0.0.1:1"}}
-	outsideDir, insideDir := outside.dir, fresh()
+	outsideDir := outside.dir
+
+	insideDir := fresh()
 	if err := os.MkdirAll(filepath.Join(insideDir, "store"), 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, o := range map[string]struct {
 		cfg  server.Config
 		want string
 	}{
-		"second first server":       {server.Config{DataDir: fresh(), Etcd: etcd}, "to join it, use --join"},
-		"without endpoints":         {server.Config{DataDir: outsideDir}, "start the server with --etcd-endpoints"},
-		"other prefix":              {server.Config{DataDir: outsideDir, Etcd: elsewhere}, "has the prefix /clusterd"},
-		"other etcd":                {server.Config{DataDir: outsideDir, Etcd: empty}, "has no cluster below /clusterd"},
-		"no etcd":                   {server.Config{DataDir: fresh(), Etcd: down}, "--etcd-endpoints: connect to etcd at http://127.0.0.1:1"},
-		"has embedded etcd":         {server.Config{DataDir: insideDir, Etcd: empty}, "already has a store"},
-		"join in another etcd":      {server.Config{DataDir: fresh(), Etcd: empty, Join: []string{outside.Addr()}, JoinToken: outside.newToken(api.RoleServer)}, "use the etcd and the prefix of the other servers"},
-		"join without endpoints":    {server.Config{DataDir: fresh(), Join: []string{outside.Addr()}, JoinToken: outside.newToken(api.RoleServer)}, "start the server with --etcd-endpoints"},
-		"join servers without etcd": {server.Config{DataDir: fresh(), Etcd: etcd, Join: []string{inside.Addr()}, JoinToken: inside.newToken(api.RoleServer)}, "without --etcd-endpoints"},
+		"second first server": {server.Config{DataDir: fresh(), Etcd: etcd}, "to join it, use --join"},
+		"without endpoints":   {server.Config{DataDir: outsideDir}, "start the server with --etcd-endpoints"},
+		"other prefix":        {server.Config{DataDir: outsideDir, Etcd: elsewhere}, "has the prefix /clusterd"},
+		"other etcd": {
+			server.Config{DataDir: outsideDir, Etcd: empty},
+			"has no cluster below /clusterd",
+		},
+		"no etcd": {
+			server.Config{DataDir: fresh(), Etcd: down},
+			"--etcd-endpoints: connect to etcd at http://127.0.0.1:1",
+		},
+		"has embedded etcd": {server.Config{DataDir: insideDir, Etcd: empty}, "already has a store"},
+		"join in another etcd": {
+			server.Config{
+				DataDir:   fresh(),
+				Etcd:      empty,
+				Join:      []string{outside.Addr()},
+				JoinToken: outside.newToken(api.RoleServer),
+			},
+			"use the etcd and the prefix of the other servers",
+		},
+		"join without endpoints": {
+			server.Config{
+				DataDir:   fresh(),
+				Join:      []string{outside.Addr()},
+				JoinToken: outside.newToken(api.RoleServer),
+			},
+			"start the server with --etcd-endpoints",
+		},
+		"join servers without etcd": {
+			server.Config{
+				DataDir:   fresh(),
+				Etcd:      etcd,
+				Join:      []string{inside.Addr()},
+				JoinToken: inside.newToken(api.RoleServer),
+			},
+			"without --etcd-endpoints",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o.cfg.Peer, o.cfg.NoSync = freePort(t), true
+			o.cfg.Peer = freePort(t)
+			o.cfg.NoSync = true
 			mustNotStart(t, o.cfg, o.want)
+
 			if _, err := os.Stat(filepath.Join(o.cfg.DataDir, "keys.json")); err == nil && o.cfg.DataDir != outsideDir {
 				t.Error("the server wrote keys")
 			}
 		})
 	}
-	if _, err := server.Restore(server.RestoreConfig{Config: server.Config{DataDir: outsideDir}}); err == nil || !strings.Contains(err.Error(), "etcdutl snapshot restore") {
+
+	_, err := server.Restore(server.RestoreConfig{Config: server.Config{DataDir: outsideDir}})
+	if err == nil || !strings.Contains(err.Error(), "etcdutl snapshot restore") {
 		t.Errorf("restore with an external etcd: %v", err)
 	}
-	if err := server.Recover(t.Context(), server.Config{DataDir: outsideDir}); err == nil || !strings.Contains(err.Error(), "in an external etcd") {
+
+	err = server.Recover(t.Context(), server.Config{DataDir: outsideDir})
+	if err == nil || !strings.Contains(err.Error(), "in an external etcd") {
 		t.Errorf("recover with an external etcd: %v", err)
 	}
 }

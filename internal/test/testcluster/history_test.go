@@ -17,6 +17,7 @@ import (
 // value than before.
 func TestCounterSurvivesKills(t *testing.T) {
 	t.Parallel()
+
 	c := Start(t, Config{Separate: true})
 	counter := func(n int) *api.Namespace {
 		return &api.Namespace{Meta: api.Meta{Name: "counter"}, Spec: api.NamespaceSpec{Description: strconv.Itoa(n)}}
@@ -26,12 +27,15 @@ func TestCounterSurvivesKills(t *testing.T) {
 		if err != nil {
 			return 0, 0, err
 		}
+
 		n, err = strconv.Atoi(o.Spec.Description)
+
 		return n, o.Meta.Generation, err
 	}
 	if _, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), counter(0)); err != nil {
 		t.Fatal(err)
 	}
+
 	var acked, unknown atomic.Int64
 	ctx, stop := context.WithCancel(t.Context())
 	var all sync.WaitGroup
@@ -43,6 +47,7 @@ func TestCounterSurvivesKills(t *testing.T) {
 				if err != nil {
 					continue
 				}
+
 				_, err = client.Of(cl, api.Namespaces).Replace(ctx, counter(n+1), generation)
 				switch code := api.CodeOf(err); {
 				case err == nil:
@@ -54,6 +59,7 @@ func TestCounterSurvivesKills(t *testing.T) {
 			}
 		})
 	}
+
 	for range 2 {
 		cl := c.Client()
 		all.Go(func() {
@@ -62,28 +68,38 @@ func TestCounterSurvivesKills(t *testing.T) {
 				if err != nil {
 					continue
 				}
+
 				if n < last {
 					t.Errorf("read %d after %d", n, last)
 					return
 				}
+
 				last = n
 			}
 		})
 	}
+
 	for range 3 {
 		seen := acked.Load()
-		c.Await("clients continue to increment", func(context.Context) (bool, error) { return acked.Load() > seen+30, nil })
+		c.Await("clients continue to increment", func(context.Context) (bool, error) {
+			return acked.Load() > seen+30, nil
+		})
 		c.Server.Kill()
 		c.Server.Start()
 	}
+
 	stop()
 	all.Wait()
+
 	n, _, err := read(t.Context(), c.Client())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if low, high := acked.Load(), acked.Load()+unknown.Load(); int64(n) < low || int64(n) > high {
-		t.Errorf("the counter is %d after %d acknowledged increments and %d with unknown result", n, low, unknown.Load())
+		t.Errorf("the counter is %d after %d acknowledged increments and %d with unknown result",
+			n, low, unknown.Load())
 	}
+
 	t.Logf("%d acknowledged increments, %d with unknown result, counter is %d", acked.Load(), unknown.Load(), n)
 }

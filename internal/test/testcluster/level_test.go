@@ -20,24 +20,29 @@ func (c *Cluster) level(ctx context.Context, url string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url+"/metrics", nil)
 	if err != nil {
 		return "", err
 	}
+
 	req.Header.Set("Authorization", "Bearer "+c.Token())
 	tr := &http.Transport{TLSClientConfig: roots}
 	defer tr.CloseIdleConnections()
+
 	res, err := (&http.Client{Transport: tr}).Do(req)
 	if err != nil {
 		return "", err
 	}
 	defer res.Body.Close()
+
 	lines := bufio.NewScanner(res.Body)
 	for lines.Scan() {
 		if v, ok := strings.CutPrefix(lines.Text(), "clusterd_level "); ok {
 			return v, nil
 		}
 	}
+
 	return "", lines.Err()
 }
 
@@ -49,10 +54,15 @@ func TestServersAreUpgraded(t *testing.T) {
 	t.Parallel()
 	c := Start(t, Config{Servers: 3, Nodes: 1})
 	one := 1
-	app := &api.App{Meta: api.Meta{Name: "web", Namespace: "default"}, Spec: api.AppSpec{Container: api.Container{Image: "fake/run"}, Replicas: &one}}
+
+	app := &api.App{
+		Meta: api.Meta{Name: "web", Namespace: "default"},
+		Spec: api.AppSpec{Container: api.Container{Image: "fake/run"}, Replicas: &one},
+	}
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
+
 	var pod api.Pod
 	c.Await("the pod runs, and all servers can vote", func(ctx context.Context) (bool, error) {
 		for _, name := range []string{"s1", "s2", "s3"} {
@@ -60,10 +70,12 @@ func TestServersAreUpgraded(t *testing.T) {
 				return false, nil
 			}
 		}
+
 		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, "default", nil)
 		if len(pods) == 1 {
 			pod = *pods[0]
 		}
+
 		return len(pods) == 1 && pods[0].Status.Ready, err
 	})
 
@@ -88,48 +100,63 @@ func TestServersAreUpgraded(t *testing.T) {
 			return err == nil && s.Status.Level == level && s.Status.Role != api.ServerDead, err
 		})
 	}
-	s1, s2, s3 := c.Servers[0], c.Servers[1], c.Servers[2]
+	s1 := c.Servers[0]
+	s2 := c.Servers[1]
+	s3 := c.Servers[2]
 	restart(s1, api.Level+1)
 	restart(s2, api.Level+1)
+
 	if got, err := c.level(t.Context(), c.URL()); err != nil || got != strconv.Itoa(api.Level) {
 		t.Errorf("level during the upgrade: %q, %v", got, err)
 	}
+
 	restart(s2, api.Level)
 	restart(s2, api.Level+1)
 	restart(s3, api.Level+1)
+
 	for _, url := range c.URLs() {
 		c.Await("the cluster has the new level", func(ctx context.Context) (bool, error) {
 			got, err := c.level(ctx, url)
 			return got == strconv.Itoa(api.Level+1), err
 		})
 	}
+
 	stop()
 	writer.Wait()
 
 	s3.Stop()
 	s3.Level = api.Level
-	if _, err := s3.start(t.Context()); err == nil || !strings.Contains(err.Error(), "the only way back to an older version") {
+
+	_, err := s3.start(t.Context())
+	if err == nil || !strings.Contains(err.Error(), "the only way back to an older version") {
 		t.Errorf("start of the old version returned %v", err)
 	}
+
 	all, _, err := namespaces.List(t.Context(), "", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	have := map[string]bool{}
 	for _, ns := range all {
 		have[ns.Meta.Name] = true
 	}
+
 	for _, name := range acknowledged {
 		if !have[name] {
 			t.Errorf("the write of %s was acknowledged and is lost", name)
 		}
 	}
+
 	pods, _, err := client.Of(c.Client(), api.Pods).List(t.Context(), "default", nil)
-	if err != nil || len(pods) != 1 || pods[0].Meta.UID != pod.Meta.UID || !pods[0].Status.ReadyAt.Equal(pod.Status.ReadyAt) || !pods[0].Status.Ready {
+	if err != nil || len(pods) != 1 || pods[0].Meta.UID != pod.Meta.UID ||
+		!pods[0].Status.ReadyAt.Equal(pod.Status.ReadyAt) || !pods[0].Status.Ready {
 		t.Errorf("the pod status was %+v, got %+v, %v", pod.Status, pods, err)
 	}
+
 	if len(acknowledged) == 0 {
 		t.Error("there were no acknowledged writes")
 	}
+
 	t.Logf("%d acknowledged writes", len(acknowledged))
 }

@@ -14,6 +14,7 @@ import (
 // generation of every object.
 func TestHistoryIsLinearizable(t *testing.T) {
 	t.Parallel()
+
 	c := Start(t, Config{Servers: 3, Separate: true})
 	for _, name := range []string{"s1", "s2", "s3"} {
 		c.Await(name+" has a vote", func(ctx context.Context) (bool, error) {
@@ -21,6 +22,7 @@ func TestHistoryIsLinearizable(t *testing.T) {
 			return role == api.ServerVoter || role == api.ServerLeader, nil
 		})
 	}
+
 	checkLinearizable(t, c, 4, loseLeader(c))
 }
 
@@ -32,7 +34,9 @@ func loseLeader(c *Cluster) func(round int) (string, func()) {
 			leader.Kill()
 			return leader.name, leader.Start
 		}
+
 		leader.Pause()
+
 		return leader.name, leader.Resume
 	}
 }
@@ -41,6 +45,7 @@ func loseLeader(c *Cluster) func(round int) (string, func()) {
 // server unavailable, and find restores it.
 func checkLinearizable(t *testing.T, c *Cluster, rounds int, lose func(round int) (server string, find func())) {
 	t.Helper()
+
 	var history historytest.History
 	ctx, stop := context.WithCancel(t.Context())
 	var all sync.WaitGroup
@@ -51,18 +56,24 @@ func checkLinearizable(t *testing.T, c *Cluster, rounds int, lose func(round int
 		if err := cl.SetAddresses(append(urls[first:], urls[:first]...)); err != nil {
 			t.Fatal(err)
 		}
+
 		all.Go(func() { history.RunClient(ctx, cl, n) })
 	}
+
 	all.Go(func() { historytest.Watch(ctx, t, c.Client()) })
+
 	for round := range rounds {
 		seen := history.Len()
 		c.Await("calls go on", func(context.Context) (bool, error) { return history.Len() > seen+100, nil })
 		server, find := lose(round)
 		seen = history.Len()
-		c.Await("clients continue without "+server, func(context.Context) (bool, error) { return history.Len() > seen+100, nil })
+		c.Await("clients continue without "+server, func(context.Context) (bool, error) {
+			return history.Len() > seen+100, nil
+		})
 		find()
 		history.NextRound()
 	}
+
 	stop()
 	all.Wait()
 	history.Check(t)

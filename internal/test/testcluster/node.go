@@ -30,30 +30,49 @@ func newNode(t testing.TB, name string, servers []string, token, dir string, log
 	if err != nil {
 		return nil, err
 	}
+
 	n := &Node{name: name, log: log.Named(name)}
+
 	n.Hollow, err = hollow.Join(t.Context(), hollow.MemberConfig{
-		Servers: servers, Token: parsed, Proxied: true,
-		Node: hollow.Config{Name: name, Logs: filepath.Join(dir, name, "logs"), Contents: filepath.Join(dir, name, "contents"), Log: n.log},
+		Servers: servers,
+		Token:   parsed,
+		Proxied: true,
+		Node: hollow.Config{
+			Name:     name,
+			Logs:     filepath.Join(dir, name, "logs"),
+			Contents: filepath.Join(dir, name, "contents"),
+			Log:      n.log,
+		},
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	t.Cleanup(n.Hollow.Close)
 	n.supervisor = &Process{name: name + "'s supervisor", t: t, start: n.startSupervisor}
-	n.Agent = &Process{name: name + "'s agent", t: t, start: func(context.Context) (running, error) {
-		return running{run: n.Hollow.Run}, nil
-	}}
+	n.Agent = &Process{
+		name: name + "'s agent",
+		t:    t,
+		start: func(context.Context) (running, error) {
+			return running{run: n.Hollow.Run}, nil
+		},
+	}
+
 	return n, nil
 }
 
 func (n *Node) startSupervisor(ctx context.Context) (running, error) {
 	g, err := gossip.Open(gossip.Config{
-		Name: pki.ID{Role: pki.Node, Name: n.name}.String(), Bind: "127.0.0.1:0", Keys: n.Hollow.GossipKeys, Log: n.log,
+		Name:  pki.ID{Role: pki.Node, Name: n.name}.String(),
+		Bind:  "127.0.0.1:0",
+		Keys:  n.Hollow.GossipKeys,
+		Log:   n.log,
 		Seeds: func() []string { return n.Hollow.Seeds(ctx) },
 	})
 	if err != nil {
 		return running{}, err
 	}
+
 	return running{run: g.Run}, nil
 }
 

@@ -42,17 +42,22 @@ type running struct {
 // Start starts the process, which must not run, and waits until it is ready.
 func (p *Process) Start() {
 	p.t.Helper()
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var err error
 	if p.running, err = p.start(ctx); err != nil {
 		cancel()
 		p.t.Fatalf("start %s: %v", p.name, err)
 	}
-	p.cancel, p.done = cancel, make(chan error, 1)
+
+	p.cancel = cancel
+	p.done = make(chan error, 1)
 	go func() { p.done <- p.run(ctx) }()
+
 	if p.ready == nil {
 		return
 	}
+
 	select {
 	case <-p.ready:
 	case err := <-p.done:
@@ -67,10 +72,13 @@ func (p *Process) Start() {
 // does not run.
 func (p *Process) Stop() {
 	p.t.Helper()
+
 	if p.cancel == nil {
 		return
 	}
+
 	p.cancel()
+
 	if err := p.wait(); err != nil {
 		p.t.Errorf("%s exited with: %v", p.name, err)
 	}
@@ -88,18 +96,22 @@ func (p *Process) Resume() { p.pause(false) }
 // Kill stops the process as in a power failure.
 func (p *Process) Kill() {
 	p.t.Helper()
+
 	if p.cancel == nil {
 		return
 	}
+
 	if p.kill != nil {
 		p.kill()
 	}
+
 	p.cancel()
 	p.wait()
 }
 
 func (p *Process) wait() error {
 	p.t.Helper()
+
 	p.cancel = nil
 	select {
 	case err := <-p.done:
@@ -117,14 +129,17 @@ const separateEnv = "CLUSTERD_TESTCLUSTER_SERVER"
 // Main is TestMain for packages that use Config.Separate.
 func Main(m *testing.M) {
 	etcdtest.Serve()
+
 	conf := os.Getenv(separateEnv)
 	if conf == "" {
 		os.Exit(m.Run())
 	}
+
 	if err := serve(conf); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
+
 	os.Exit(0)
 }
 
@@ -134,23 +149,29 @@ func serve(conf string) error {
 	if err := json.Unmarshal([]byte(conf), &cfg); err != nil {
 		return err
 	}
+
 	log, err := daemon.LogConfig{Level: "debug"}.New("server", os.Stderr)
 	if err != nil {
 		return err
 	}
-	cfg.Log, cfg.Registry = log, nodeRegistry{}
+
+	cfg.Log = log
+	cfg.Registry = nodeRegistry{}
 	ctx, stop := daemon.WithSignals(context.Background())
 	defer stop()
+
 	s, err := server.Open(ctx, cfg)
 	if err != nil {
 		return err
 	}
+
 	return daemon.Run(ctx, s, daemon.Func(func(ctx context.Context) error {
 		select {
 		case <-s.Ready():
 			fmt.Println(s.Addr(), s.GossipAddr())
 		case <-ctx.Done():
 		}
+
 		return nil
 	}))
 }
@@ -160,10 +181,12 @@ func startSeparate(cfg server.Config, addr, gossip *string) (running, error) {
 	if err != nil {
 		return running{}, err
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return running{}, err
 	}
+
 	cmd := exec.Command(self)
 	cmd.Env = append(os.Environ(), separateEnv+"="+string(conf))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // ends with the test
@@ -175,13 +198,16 @@ func startSeparate(cfg server.Config, addr, gossip *string) (running, error) {
 		defer f.Close()
 		cmd.Stderr = f
 	}
+
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return running{}, err
 	}
+
 	if err := cmd.Start(); err != nil {
 		return running{}, err
 	}
+
 	ready := make(chan struct{})
 	go func() {
 		line, _ := bufio.NewReader(out).ReadString('\n')
@@ -189,6 +215,7 @@ func startSeparate(cfg server.Config, addr, gossip *string) (running, error) {
 			close(ready)
 		}
 	}()
+
 	return running{
 		ready: ready,
 		kill:  func() { cmd.Process.Kill() },

@@ -18,5 +18,6 @@ func (nodeRegistry) Digest(_ context.Context, reference, _, password string) (st
 	case i.Password != "" && i.Password != password:
 		return "", api.Errorf(api.Denied, "access denied: the image is private, or the credentials are wrong")
 	}
+
 	return fake.Digest(reference, i), nil
 }

@@ -27,13 +27,20 @@ func TestRemovedServer(t *testing.T) {
 	}
 	remove := func(name string) {
 		t.Helper()
+
 		if err := servers.Delete(t.Context(), "", name, ""); err != nil {
 			t.Fatal(err)
 		}
 	}
 	says := func(p *Process, dir string, err error, by string) {
 		t.Helper()
-		for _, want := range []string{"was removed from the cluster" + by, "empty " + dir, "clusterd token create --role server", "--for " + p.name} {
+
+		for _, want := range []string{
+			"was removed from the cluster" + by,
+			"empty " + dir,
+			"clusterd token create --role server",
+			"--for " + p.name,
+		} {
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: got %v, want %q", p.name, err, want)
 			}
@@ -41,25 +48,31 @@ func TestRemovedServer(t *testing.T) {
 	}
 	stillOut := func(p *Process, dir, by string) {
 		t.Helper()
+
 		for range 2 {
 			_, err := p.start(t.Context())
 			says(p, dir, err, by)
 		}
+
 		if _, err := servers.Get(t.Context(), "", p.name); !api.Is(err, api.NotFound) {
 			t.Errorf("%s exists again: %v", p.name, err)
 		}
 	}
+
 	for _, name := range []string{"s1", "s2", "s3"} {
 		vote(name)
 	}
 
-	s3, dir := c.Servers[2], filepath.Join(c.dir, "s3")
+	s3 := c.Servers[2]
+	dir := filepath.Join(c.dir, "s3")
 	s3.Stop()
 	remove("s3")
 	stillOut(s3, dir, "")
+
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	s3.Start()
 	vote("s3")
 

@@ -70,24 +70,31 @@ type addresses struct{ api, gossip, peer string }
 // the end of the test.
 func Start(t testing.TB, cfg Config) *Cluster {
 	t.Helper()
+
 	c := &Cluster{t: t, cfg: cfg, dir: t.TempDir(), Nodes: map[string]*Node{}}
-	if c.log = cfg.Log; c.log == nil {
+	c.log = cfg.Log
+	if c.log == nil {
 		c.log = fileLog(t)
 	}
+
 	t.Cleanup(func() {
 		for _, n := range c.Nodes {
 			n.Kill()
 		}
+
 		for _, s := range slices.Backward(c.Servers) {
 			s.Stop()
 		}
 	})
+
 	for range max(cfg.Servers, 1) {
 		c.AddServer()
 	}
+
 	for i := range cfg.Nodes {
 		c.AddNode(fmt.Sprintf("w%d", i+1))
 	}
+
 	c.Await("every node is ready", func(ctx context.Context) (bool, error) {
 		nodes, _, err := client.Of(c.Client(), api.Nodes).List(ctx, "", nil)
 		ready := 0
@@ -96,8 +103,10 @@ func Start(t testing.TB, cfg Config) *Cluster {
 				ready++
 			}
 		}
+
 		return ready == cfg.Nodes, err
 	})
+
 	return c
 }
 
@@ -105,31 +114,39 @@ func Start(t testing.TB, cfg Config) *Cluster {
 func (c *Cluster) AddServer() *Process {
 	c.t.Helper()
 	i := len(c.Servers)
+
 	p := &Process{name: fmt.Sprintf("s%d", i+1), t: c.t}
-	at, dir := addresses{"127.0.0.1:0", "127.0.0.1:0", freePort(c.t)}, c.dir
+	at := addresses{"127.0.0.1:0", "127.0.0.1:0", freePort(c.t)}
+	dir := c.dir
 	if i > 0 {
 		dir = filepath.Join(c.dir, p.name)
 		at = addresses{freePort(c.t), freePort(c.t), at.peer}
 	}
-	c.at, c.Servers = append(c.at, at), append(c.Servers, p)
+
+	c.at = append(c.at, at)
+	c.Servers = append(c.Servers, p)
 	p.start = func(ctx context.Context) (running, error) {
 		return c.startServer(ctx, p, dir, &c.at[i])
 	}
 	if i == 0 {
 		c.Server = p
 	}
+
 	p.Start()
+
 	return p
 }
 
 // freePort returns an unused address on loopback.
 func freePort(t testing.TB) string {
 	t.Helper()
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	return l.Addr().String()
 }
 
@@ -137,24 +154,38 @@ func freePort(t testing.TB) string {
 func (c *Cluster) startServer(ctx context.Context, p *Process, dir string, at *addresses) (running, error) {
 	name := p.name
 	cfg := server.Config{
-		Name: name, Level: p.Level, DataDir: dir, Listen: at.api, Gossip: at.gossip, Peer: at.peer,
-		InMemory: !c.cfg.Etcd && !c.cfg.Separate && c.cfg.Servers < 2 && c.cfg.External.Endpoints == nil, NoSync: true,
-		Etcd: c.cfg.External,
+		Name:     name,
+		Level:    p.Level,
+		DataDir:  dir,
+		Listen:   at.api,
+		Gossip:   at.gossip,
+		Peer:     at.peer,
+		InMemory: !c.cfg.Etcd && !c.cfg.Separate && c.cfg.Servers < 2 && c.cfg.External.Endpoints == nil,
+		NoSync:   true,
+		Etcd:     c.cfg.External,
 	}
 	if _, err := os.Stat(dir); name != "s1" && errors.Is(err, os.ErrNotExist) {
 		cfg.Join, cfg.JoinToken = []string{c.at[0].api}, c.newToken(api.RoleServer)
 	}
+
 	if c.cfg.Separate {
 		return startSeparate(cfg, &at.api, &at.gossip)
 	}
-	if cfg.Log, cfg.Registry = c.log.Named(name), c.cfg.Registry; cfg.Registry == nil {
+
+	cfg.Log = c.log.Named(name)
+	cfg.Registry = c.cfg.Registry
+	if cfg.Registry == nil {
 		cfg.Registry = nodeRegistry{}
 	}
+
 	s, err := server.Open(ctx, cfg)
 	if err != nil {
 		return running{}, err
 	}
-	at.api, at.gossip = s.Addr(), s.GossipAddr()
+
+	at.api = s.Addr()
+	at.gossip = s.GossipAddr()
+
 	return running{run: s.Run, ready: s.Ready()}, nil
 }
 
@@ -172,23 +203,29 @@ func (c *Cluster) Leader() (leader *Process) {
 				}
 			}
 		}
+
 		return leader != nil, err
 	})
+
 	return leader
 }
 
 // AddNode adds and starts a node. It does not wait until the node is ready.
 func (c *Cluster) AddNode(name string) *Node {
 	c.t.Helper()
+
 	if c.joining == "" {
 		c.joining = c.NewJoinToken()
 	}
+
 	n, err := newNode(c.t, name, c.addrs(), c.joining, c.dir, c.log)
 	if err != nil {
 		c.t.Fatalf("join %s: %v", name, err)
 	}
+
 	n.Start()
 	c.Nodes[name] = n
+
 	return n
 }
 
@@ -203,6 +240,7 @@ func (c *Cluster) addrs() (all []string) {
 	for _, at := range c.at {
 		all = append(all, at.api)
 	}
+
 	return all
 }
 
@@ -211,6 +249,7 @@ func (c *Cluster) URLs() (all []string) {
 	for _, addr := range c.addrs() {
 		all = append(all, "https://"+addr)
 	}
+
 	return all
 }
 
@@ -220,16 +259,22 @@ func (c *Cluster) CAFile() string { return filepath.Join(c.dir, server.CACertFil
 // Token returns the admin token.
 func (c *Cluster) Token() string {
 	c.t.Helper()
+
 	b, err := os.ReadFile(filepath.Join(c.dir, server.AdminTokenFile))
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	return strings.TrimSpace(string(b))
 }
 
 // Env returns the environment variables for programs that use the cluster.
 func (c *Cluster) Env() map[string]string {
-	return map[string]string{"CLUSTERD_ADDR": strings.Join(c.URLs(), ","), "CLUSTERD_TOKEN": c.Token(), "CLUSTERD_CACERT": c.CAFile()}
+	return map[string]string{
+		"CLUSTERD_ADDR":   strings.Join(c.URLs(), ","),
+		"CLUSTERD_TOKEN":  c.Token(),
+		"CLUSTERD_CACERT": c.CAFile(),
+	}
 }
 
 // Client returns a client for all servers with the admin token.
@@ -243,15 +288,25 @@ func (c *Cluster) ClientFrom(origin api.Origin) *client.Client { return c.newCli
 
 func (c *Cluster) newClient(from api.Origin, urls []string) *client.Client {
 	c.t.Helper()
+
 	roots, err := pki.LoadRoots(c.CAFile())
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	cl, err := client.New(client.Config{Addresses: urls, Token: c.Token(), TLS: roots, UserAgent: "testcluster", Origin: from})
+
+	cl, err := client.New(client.Config{
+		Addresses: urls,
+		Token:     c.Token(),
+		TLS:       roots,
+		UserAgent: "testcluster",
+		Origin:    from,
+	})
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	c.t.Cleanup(cl.Close)
+
 	return cl
 }
 
@@ -260,15 +315,19 @@ func (c *Cluster) NewJoinToken() string { return c.newToken(api.RoleNode) }
 
 func (c *Cluster) newToken(role string) string {
 	c.t.Helper()
+
 	ca, err := os.ReadFile(c.CAFile())
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	pin, err := pki.ReadPin(ca)
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	tok := pki.NewJoinToken(pin)
+
 	_, err = client.Of(c.Client(), api.Tokens).Create(c.t.Context(), &api.Token{
 		Meta: api.Meta{Name: tok.ID},
 		Spec: api.TokenSpec{Role: role, Hash: tok.Hash(), Description: "testcluster"},
@@ -276,6 +335,7 @@ func (c *Cluster) newToken(role string) string {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	return tok.Reveal()
 }
 
@@ -285,15 +345,18 @@ func (c *Cluster) Await(what string, met func(context.Context) (bool, error)) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
 	defer cancel()
+
 	var last error
 	for {
 		ok, err := met(ctx)
 		if err == nil && ok {
 			return
 		}
+
 		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 			last = err
 		}
+
 		select {
 		case <-ctx.Done():
 			c.t.Fatalf("timeout after 30 s: %s (last error: %v)", what, last)
@@ -309,8 +372,10 @@ func fileLog(t testing.TB) hclog.Logger {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Cleanup(func() { f.Close() })
 		out = f
 	}
+
 	return hclog.New(&hclog.LoggerOptions{Name: t.Name(), Level: hclog.Debug, Output: out})
 }

@@ -23,9 +23,11 @@ func TestMain(m *testing.M) { Main(m) }
 // after kill -9.
 func TestAcknowledgedWritesSurviveKill(t *testing.T) {
 	t.Parallel()
+
 	c := Start(t, Config{Separate: true})
 	for round := range 3 {
 		var acked sync.Map
+
 		var count atomic.Int64
 		ctx, stop := context.WithCancel(t.Context())
 		var writers sync.WaitGroup
@@ -34,30 +36,37 @@ func TestAcknowledgedWritesSurviveKill(t *testing.T) {
 			writers.Go(func() {
 				for i := 0; ctx.Err() == nil; i++ {
 					name := fmt.Sprintf("ns-%d-%d-%d", round, w, i)
-					if _, err := client.Of(cl, api.Namespaces).Create(ctx, &api.Namespace{Meta: api.Meta{Name: name}}); err == nil {
+
+					_, err := client.Of(cl, api.Namespaces).Create(ctx, &api.Namespace{Meta: api.Meta{Name: name}})
+					if err == nil {
 						acked.Store(name, true)
 						count.Add(1)
 					}
 				}
 			})
 		}
+
 		c.Await("clients are writing", func(context.Context) (bool, error) { return count.Load() > 50, nil })
 		c.Server.Kill()
 		stop()
 		writers.Wait()
 		c.Server.Start()
 		have := map[string]bool{}
+
 		items, _, err := client.Of(c.Client(), api.Namespaces).List(t.Context(), "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, ns := range items {
 			have[ns.Meta.Name] = true
 		}
+
 		acked.Range(func(name, _ any) bool {
 			if !have[name.(string)] {
 				t.Errorf("round %d: %s was acknowledged and is lost", round, name)
 			}
+
 			return true
 		})
 	}
@@ -73,37 +82,46 @@ func TestWatchAfterRestart(t *testing.T) {
 	defer cancel()
 	create := func(name string) {
 		t.Helper()
+
 		if _, err := namespaces.Create(ctx, &api.Namespace{Meta: api.Meta{Name: name}}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	known, rev := map[string]bool{}, int64(0)
+	known := map[string]bool{}
+	rev := int64(0)
 	list := func() {
 		t.Helper()
+
 		items, at, err := namespaces.List(ctx, "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, ns := range items {
 			known[ns.Meta.Name] = true
 		}
+
 		rev = at
 	}
 	follow := func(until string) {
 		t.Helper()
+
 		for !known[until] {
 			for ev, err := range namespaces.Watch(ctx, "", nil, rev) {
 				if api.Is(err, api.Gone) {
 					list()
 					break
 				}
+
 				if err != nil {
 					t.Fatalf("waiting for %s: %v", until, err)
 				}
+
 				rev = ev.Revision
 				if ev.Type == api.EventPut {
 					known[ev.Object.Meta.Name] = true
 				}
+
 				if known[until] {
 					break
 				}
@@ -119,6 +137,7 @@ func TestWatchAfterRestart(t *testing.T) {
 	c.Server.Start()
 	create("d")
 	follow("d")
+
 	for _, name := range []string{"a", "b", "c", "d"} {
 		if !known[name] {
 			t.Errorf("%s was skipped", name)
@@ -132,6 +151,7 @@ func TestAppSurvivesNodeFailure(t *testing.T) {
 	t.Parallel()
 	c := Start(t, Config{Nodes: 3})
 	apps := client.Of(c.Client(), api.Apps)
+
 	_, err := apps.Create(t.Context(), &api.App{
 		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
 		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1.27"}, Replicas: new(3)},
@@ -139,6 +159,7 @@ func TestAppSurvivesNodeFailure(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pods := client.Of(c.Client(), api.Pods)
 	serving := func(ctx context.Context) (nodes map[string]int, err error) {
 		items, _, err := pods.List(ctx, "", client.By("app", "web"))
@@ -148,6 +169,7 @@ func TestAppSurvivesNodeFailure(t *testing.T) {
 				nodes[p.Spec.Node]++
 			}
 		}
+
 		return nodes, err
 	}
 	c.Await("three pods are ready, one on each node", func(ctx context.Context) (bool, error) {
@@ -169,6 +191,7 @@ func TestServerRestartDoesNotAffectPods(t *testing.T) {
 	t.Parallel()
 	c := Start(t, Config{Nodes: 3, Separate: true})
 	cl := c.Client()
+
 	_, err := client.Of(cl, api.Apps).Create(t.Context(), &api.App{
 		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
 		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1.27"}, Replicas: new(3)},
@@ -176,35 +199,42 @@ func TestServerRestartDoesNotAffectPods(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	state := func(ctx context.Context) (ready int, all string, err error) {
 		pods, _, err := client.Of(cl, api.Pods).List(ctx, "", nil)
 		if err != nil {
 			return 0, "", err
 		}
+
 		for _, p := range pods {
 			all += fmt.Sprintln(p.Meta.Name, p.Meta.UID, p.Status.Phase, p.Status.Ready, p.Status.ReadyAt)
 			if p.Status.Ready {
 				ready++
 			}
 		}
+
 		nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
 		for _, n := range nodes {
 			all += fmt.Sprintln(n.Meta.Name, n.Status.Health)
 		}
+
 		return ready, all, err
 	}
 	c.Await("three pods are ready", func(ctx context.Context) (bool, error) {
 		ready, _, err := state(ctx)
 		return ready == 3, err
 	})
+
 	_, before, err := state(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.Server.Kill()
 	time.Sleep(6 * time.Second) // longer than all health signals take to fail
 	c.Server.Start()
 	time.Sleep(15 * time.Second) // longer than a new leader waits before it evaluates the health of nodes
+
 	if _, after, err := state(t.Context()); err != nil || after != before {
 		t.Errorf("before:\n%s\nafter:\n%s(%v)", before, after, err)
 	}
@@ -216,6 +246,7 @@ func TestLogsAndExec(t *testing.T) {
 	t.Parallel()
 	c := Start(t, Config{Nodes: 1})
 	cl := c.Client()
+
 	_, err := client.Of(cl, api.Apps).Create(t.Context(), &api.App{
 		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
 		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1.27"}},
@@ -223,15 +254,18 @@ func TestLogsAndExec(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var pod api.Pod
 	c.Await("the pod serves", func(ctx context.Context) (bool, error) {
 		pods, _, err := client.Of(cl, api.Pods).List(ctx, "", nil)
 		if len(pods) == 1 {
 			pod = *pods[0]
 		}
+
 		return pod.Status.Ready, err
 	})
 	path := client.Path(api.Pods.Info(), pod.Meta.Namespace, pod.Meta.Name)
+
 	logs := func() (string, error) {
 		resp, err := cl.Do(t.Context(), client.Request{Method: http.MethodGet, Path: path + "/logs"})
 		if err != nil {
@@ -239,6 +273,7 @@ func TestLogsAndExec(t *testing.T) {
 		}
 		defer resp.Body.Close()
 		b, err := io.ReadAll(resp.Body)
+
 		return string(b), err
 	}
 	if got, err := logs(); err != nil || !strings.Contains(got, "listening") {
@@ -249,30 +284,39 @@ func TestLogsAndExec(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r, err := http.NewRequest(http.MethodPost, c.URL()+path+"/exec?command=echo&command=hello", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r.Header.Set("Authorization", "Bearer "+c.Token())
+
 	conn, err := tunnel.Dial(t.Context(), c.Addr(), roots, r, tunnel.ExecProtocol)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	frames, out := tunnel.NewFrames(conn), ""
+
+	frames := tunnel.NewFrames(conn)
+	out := ""
 	for {
 		kind, b, err := frames.Read()
 		if err != nil {
 			t.Fatalf("after %q: %v", out, err)
 		}
+
 		if kind == tunnel.FrameExit {
 			if string(b) != `{"code":0}` {
 				t.Errorf("exit: %s", b)
 			}
+
 			break
 		}
+
 		out += string(b)
 	}
+
 	if out != "hello\n" {
 		t.Errorf("exec printed %q", out)
 	}

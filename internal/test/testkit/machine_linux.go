@@ -116,18 +116,23 @@ func remountSysfs() error {
 func Sysctl(t testing.TB, name, value string) {
 	t.Helper()
 	path := filepath.Join("/proc/sys", name)
+
 	lock, err := os.OpenFile("/run/clusterd-test-sysctl.lock", os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { lock.Close() })
+
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
 		t.Fatal(err)
 	}
+
 	old, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	set := func(value string) {
 		if err := os.WriteFile(path, []byte(strings.TrimSpace(value)), 0); err != nil {
 			t.Errorf("set %s: %v", name, err)

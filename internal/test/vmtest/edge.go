@@ -7,28 +7,38 @@ const edgePID = "$(pgrep -x nodeagent-edge)"
 
 // curlRoute returns a command that requests the route of the first app at an address.
 func curlRoute(address string) string {
-	return fmt.Sprintf("curl -fsS -m 60 --cacert route-ca.crt --resolve 'hello.test:443:%s' https://hello.test/", address)
+	return fmt.Sprintf("curl -fsS -m 60 --cacert route-ca.crt --resolve 'hello.test:443:%s' https://hello.test/",
+		address)
 }
 
 // requestRoute is like curlRoute, for a client outside the cluster.
 func requestRoute(address string) string { return outside + curlRoute(address) }
 
 func (s *suite) checkEdgeIsConfined() {
-	s.check("the edge has no privileges", s.prints("cat /proc/"+edgePID+"/status", "Uid:\t65080\t65080\t65080", "CapPrm:\t0000000000000000"))
+	s.check("the edge has no privileges",
+		s.prints("cat /proc/"+edgePID+"/status", "Uid:\t65080\t65080\t65080", "CapPrm:\t0000000000000000"))
 	s.check("the edge sees no files", s.succeeds("cd /proc/"+edgePID+"/root && ! ls -A | grep ."))
-	s.check("the edge has its own cgroup with a memory limit", s.succeeds("cd /sys/fs/cgroup/clusterd/s1/edge && grep -x "+edgePID+" cgroup.procs && grep -v max memory.max"))
+	s.check("the edge has its own cgroup with a memory limit",
+		s.succeeds("cd /sys/fs/cgroup/clusterd/s1/edge && grep -x "+edgePID+" cgroup.procs && grep -v max memory.max"))
 }
 
 // keepsServing calls do, and checks that all requests to a route succeed meanwhile.
 func (s *suite) keepsServing(what string, do func() error) error {
 	s.check("the route answers before "+what, s.prints(curlRoute("10.0.0.1"), answer))
-	loop := fmt.Sprintf(`while :; do %s -o /dev/null && echo ok; sleep 0.2; done >requests.log 2>&1`, curlRoute("10.0.0.1"))
-	if _, err := s.run(fmt.Sprintf("systemd-run --unit requests --collect --same-dir -p RuntimeMaxSec=1h sh -c %q", loop)); err != nil {
+
+	loop := fmt.Sprintf(`while :; do %s -o /dev/null && echo ok; sleep 0.2; done >requests.log 2>&1`,
+		curlRoute("10.0.0.1"))
+	if _, err := s.run(fmt.Sprintf("systemd-run --unit requests --collect --same-dir -p RuntimeMaxSec=1h sh -c %q",
+		loop)); err != nil {
 		return err
 	}
+
 	err := do()
-	s.check("one edge runs the installed program after "+what, s.succeeds("test /proc/"+edgePID+"/exe -ef /usr/bin/nodeagent"))
-	s.checkNow("no request is lost during "+what, s.succeeds("systemctl stop requests && grep -c ok requests.log && ! grep -vx ok requests.log")())
+	s.check("one edge runs the installed program after "+what,
+		s.succeeds("test /proc/"+edgePID+"/exe -ef /usr/bin/nodeagent"))
+	s.checkNow("no request is lost during "+what,
+		s.succeeds("systemctl stop requests && grep -c ok requests.log && ! grep -vx ok requests.log")())
+
 	return err
 }
 

@@ -14,29 +14,40 @@ const answer = "answered"
 // install makes the machine a server and a node, as described in the guide.
 func (s *suite) install() error {
 	// The guide expects these files on the machine.
-	if _, err := s.run("ln -s /mnt/installed/*.deb /mnt/nginx.tar . && ln -s /mnt/terraform.d .terraform.d && ln -s /mnt/terraform /usr/local/bin/"); err != nil {
+	_, err := s.run("ln -s /mnt/installed/*.deb /mnt/nginx.tar . && ln -s /mnt/terraform.d .terraform.d && ln -s /mnt/terraform /usr/local/bin/")
+	if err != nil {
 		return err
 	}
+
 	if err := s.follow("Install"); err != nil {
 		return err
 	}
-	s.check("systemd accepts the units", s.succeeds("systemd-analyze verify clusterd.service nodeagent.service clusterd-snapshot.timer"))
+
+	s.check("systemd accepts the units",
+		s.succeeds("systemd-analyze verify clusterd.service nodeagent.service clusterd-snapshot.timer"))
+
 	if err := s.follow("Start the server"); err != nil {
 		return err
 	}
+
 	s.check("the server creates a cluster", s.succeeds("test -s /var/lib/clusterd/server/admin.token"))
+
 	if err := s.follow("Use the cluster"); err != nil {
 		return err
 	}
+
 	if err := s.follow("Start the node"); err != nil {
 		return err
 	}
+
 	if !s.check("the server is also a node", s.nodeIsReady) {
 		return errors.New("the other steps need a node")
 	}
+
 	s.check("the logs of the server and the node can be read", func() error {
 		return s.followGuide("troubleshooting.md", "Logs of servers and nodes")
 	})
+
 	return nil
 }
 
@@ -45,13 +56,16 @@ func (s *suite) nodeIsReady() error {
 	if err := s.connect(); err != nil {
 		return err
 	}
+
 	node, err := client.Of(s.cluster, api.Nodes).Get(s.ctx, "", "s1")
 	if err != nil {
 		return err
 	}
+
 	if health := node.Status.Health; !health.Schedulable() {
 		return fmt.Errorf("the node is %s: %s", health.Verdict, health.Message)
 	}
+
 	return nil
 }
 
@@ -62,6 +76,7 @@ func (s *suite) firstApp() error {
 	s.check("the app runs", s.runs("default", "hello"))
 	s.check("a second plan is empty", s.prints("terraform plan -no-color", "No changes"))
 	s.check("the app responds on its node port", s.serves)
+
 	return nil
 }
 

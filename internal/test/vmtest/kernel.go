@@ -10,7 +10,13 @@ import (
 // tunnels runs the tests of the network between nodes with Debian's kernel. It has WireGuard,
 // which the machines of other tests may lack.
 func (s *suite) tunnels() error {
-	return s.runTests("network", "TestSwitchDropsForeignAddresses", "TestEncryption", "TestDualStack", "TestSourceAddressesCannotBeForged")
+	return s.runTests(
+		"network",
+		"TestSwitchDropsForeignAddresses",
+		"TestEncryption",
+		"TestDualStack",
+		"TestSourceAddressesCannotBeForged",
+	)
 }
 
 // neighbours runs the tests of ARP and neighbour discovery, which need a second node.
@@ -22,23 +28,30 @@ func (s *suite) neighbours() error {
 func (s *suite) runTests(pkg string, tests ...string) error {
 	path := filepath.Join(s.m.dir, pkg+".test")
 	// The flags are those of make, so that the build cache has the dependencies.
-	build := exec.CommandContext(s.ctx, "go", "test", "-c", "-vet=off", "-trimpath", "-gcflags=all=-dwarf=false", "-ldflags=-s -w", "-o", path, "./nodeagent/"+pkg)
+	build := exec.CommandContext(
+		s.ctx, "go", "test", "-c", "-vet=off", "-trimpath", "-gcflags=all=-dwarf=false", "-ldflags=-s -w", "-o", path,
+		"./nodeagent/"+pkg,
+	)
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the tests: %w: %s", err, out)
 	}
+
 	program, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer program.Close()
+
 	upload := s.m.ssh(s.ctx, fmt.Sprintf("cat >%[1]s.test && chmod +x %[1]s.test", pkg))
 	upload.Stdin = program
 	if err := upload.Run(); err != nil {
 		return fmt.Errorf("copy the tests: %w", err)
 	}
+
 	for _, test := range tests {
 		s.checkNow(test, s.prints(fmt.Sprintf("./%s.test -test.v -test.run '^%s$'", pkg, test), "--- PASS")())
 	}
+
 	return nil
 }

@@ -12,27 +12,36 @@ import (
 // first app keep running and serving.
 func (s *suite) keepsContainers(what string, do func() error) error {
 	s.check("the first app runs before "+what, s.runs("default", "hello"))
+
 	before, err := s.mainProcesses("hello")
 	if err != nil {
 		return err
 	}
+
 	err = s.keepsServing(what, func() error {
 		if err := do(); err != nil {
 			return err
 		}
-		s.check("the new agent starts", s.prints("journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID nodeagent)", "node started"))
+
+		s.check("the new agent starts",
+			s.prints("journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID nodeagent)", "node started"))
 		s.check("the node is ready after "+what, s.nodeIsReady)
+
 		return nil
 	})
 	if err != nil {
 		return err
 	}
+
 	s.check("the first app runs after "+what, s.runs("default", "hello"))
+
 	after, err := s.mainProcesses("hello")
 	if err == nil && (after != before || before == "") {
 		err = fmt.Errorf("before:\n%safter:\n%s", before, after)
 	}
+
 	s.checkNow("containers survive "+what, err)
+
 	return nil
 }
 
@@ -44,11 +53,14 @@ func (s *suite) agentRestart() error {
 	if err != nil {
 		return err
 	}
+
 	log, err := s.run("journalctl -u nodeagent | grep left-over || true")
 	if err == nil && log != "" {
 		err = errors.New(lastLines(log))
 	}
+
 	s.checkNow("systemd finds no left-over processes", err)
+
 	return nil
 }
 
@@ -57,12 +69,18 @@ func (s *suite) lateAddress() error {
 	if _, err := s.run("ip addr del 10.0.0.1/24 dev eth0 && systemctl restart nodeagent"); err != nil {
 		return err
 	}
-	s.check("the agent reports that it waits for its address", s.prints("journalctl -u nodeagent -n 20", "waiting for the node's address"))
+
+	s.check("the agent reports that it waits for its address",
+		s.prints("journalctl -u nodeagent -n 20", "waiting for the node's address"))
+
 	if _, err := s.run("ip addr add 10.0.0.1/24 dev eth0"); err != nil {
 		return err
 	}
-	s.check("the agent starts when its address appears", s.succeeds("journalctl -u nodeagent -n 20 | sed '1,/waiting for the node/d' | grep 'node started'"))
+
+	s.check("the agent starts when its address appears",
+		s.succeeds("journalctl -u nodeagent -n 20 | sed '1,/waiting for the node/d' | grep 'node started'"))
 	s.check("the node is ready again", s.nodeIsReady)
+
 	return nil
 }
 
@@ -75,8 +93,10 @@ trap 'kill $(jobs -p)' EXIT
 DEBIAN_FRONTEND=noninteractive apt-get install -qq -y /mnt/upgrade/*.deb
 sleep 10`) // so that the agent starts under load, too
 		if err == nil {
-			s.checkNow("the new packages are installed", s.prints("dpkg-query -W clusterd nodeagent", "clusterd\t1.0.1", "nodeagent\t1.0.1")())
+			s.checkNow("the new packages are installed",
+				s.prints("dpkg-query -W clusterd nodeagent", "clusterd\t1.0.1", "nodeagent\t1.0.1")())
 		}
+
 		return err
 	})
 }
@@ -88,41 +108,58 @@ const notes = "/var/log/stops"
 // again.
 func (s *suite) reboot() error {
 	signals := func(container string) api.Container {
-		c := shell(fmt.Sprintf(`for s in TERM QUIT USR1; do trap "echo %s $s >>/notes/log; exit" $s; done; while :; do sleep 0.2; done`, container))
+		c := shell(fmt.Sprintf(
+			`for s in TERM QUIT USR1; do trap "echo %s $s >>/notes/log; exit" $s; done; while :; do sleep 0.2; done`,
+			container,
+		))
 		c.Mounts = map[string]api.Mount{"/notes": {Host: notes}}
+
 		return c
 	}
+
 	if _, err := s.run("mkdir -p " + notes + " && rm -f " + notes + "/log"); err != nil {
 		return err
 	}
-	err := put(s, api.Namespaces, &api.Namespace{Meta: api.Meta{Name: "stops"}, Spec: api.NamespaceSpec{Powers: &api.Powers{HostPaths: []string{notes}}}})
+
+	err := put(s, api.Namespaces, &api.Namespace{
+		Meta: api.Meta{Name: "stops"},
+		Spec: api.NamespaceSpec{Powers: &api.Powers{HostPaths: []string{notes}}},
+	})
 	if err == nil {
 		err = s.putApp("stops", "declared", api.AppSpec{
-			Container: signals("main"), Sidecars: map[string]api.Container{"sidecar": signals("sidecar")},
-			Stop: &api.Stop{Signal: "SIGUSR1", GracePeriod: "60s"},
+			Container: signals("main"),
+			Sidecars:  map[string]api.Container{"sidecar": signals("sidecar")},
+			Stop:      &api.Stop{Signal: "SIGUSR1", GracePeriod: "60s"},
 		})
 	}
+
 	if err != nil {
 		return err
 	}
+
 	s.check("an app with a stop signal runs", s.runs("stops", "declared"))
+
 	boot, err := s.run("cat /proc/sys/kernel/random/boot_id")
 	if err != nil {
 		return err
 	}
+
 	edgeHasStopped, err := s.watchEdgeAtShutdown()
 	if err != nil {
 		return err
 	}
+
 	_, _ = s.run("systemctl reboot") // the connection may end before the command
 	if err := s.m.awaitBoot(s.ctx, strings.TrimSpace(boot)); err != nil {
 		return err
 	}
+
 	// The sidecar stops after the main container, with the stop signal of its image.
 	log, err := s.run("cat " + notes + "/log")
 	if err == nil && log != "main USR1\nsidecar QUIT\n" {
 		err = fmt.Errorf("the containers were stopped with %q", log)
 	}
+
 	s.checkNow("a reboot stops pods with their stop signals", err)
 	s.checkNow("a reboot stops the edge before the network", edgeHasStopped())
 	s.check("the node is ready after a reboot", s.nodeIsReady)
@@ -132,33 +169,48 @@ func (s *suite) reboot() error {
 	s.checkNetwork("after a reboot")
 	s.checkEdgeIsConfined()
 	_, err = s.run("clusterd delete namespace stops --force")
+
 	return err
 }
 
 // powerCut checks that everything starts again after a power failure. The server starts late.
 func (s *suite) powerCut() error {
 	newer := api.ServiceSpec{App: "hello", IP: "10.96.0.83", Ports: map[string]api.ServicePort{"http": {Port: 80}}}
-	if err := put(s, api.Services, &api.Service{Meta: api.Meta{Namespace: "default", Name: "newer"}, Spec: newer}); err != nil {
+
+	err := put(s, api.Services, &api.Service{Meta: api.Meta{Namespace: "default", Name: "newer"}, Spec: newer})
+	if err != nil {
 		return err
 	}
-	s.check("the node saves a service that the saved firewall lacks", s.succeeds("grep -qF "+newer.IP+" /var/lib/clusterd/agent/services.json"))
+
+	s.check("the node saves a service that the saved firewall lacks",
+		s.succeeds("grep -qF "+newer.IP+" /var/lib/clusterd/agent/services.json"))
+
 	if _, err := s.run("systemctl disable clusterd && sync"); err != nil {
 		return err
 	}
+
 	s.m.cutPower()
+
 	if err := s.m.boot(s.ctx); err != nil {
 		return err
 	}
+
 	s.check("the node replaces the saved firewall without a server", s.prints("nft list table ip clusterd", newer.IP))
 	s.check("the edge has its certificate without a server", s.succeeds(requestRoute(edgeAddress)+" --no-fail"))
+
 	if _, err := s.run("systemctl enable --now clusterd"); err != nil {
 		return err
 	}
+
 	s.check("the node is ready after a power cut", s.nodeIsReady)
 	s.check("the first app runs after a power cut", s.runs("default", "hello"))
 	s.check("the first app serves after a power cut", s.serves)
 	s.checkNetwork("after a power cut")
-	s.check("events report the power cut", s.prints("for pod in $(clusterd get pods | awk '/^hello/ { print $1 }'); do clusterd events pod/$pod; done", "lost power"))
+	s.check("events report the power cut", s.prints(
+		"for pod in $(clusterd get pods | awk '/^hello/ { print $1 }'); do clusterd events pod/$pod; done",
+		"lost power",
+	))
+
 	return nil
 }
 
@@ -170,12 +222,21 @@ func (s *suite) removal() error {
 	if _, err := s.run("systemctl stop nodeagent"); err != nil {
 		return err
 	}
+
 	s.checkNow("the packages can be removed from a machine with running pods", s.follow("Uninstall"))
 	s.checkNow("no container is left", s.succeeds("! pgrep -a 'nginx|clusterd-shim|containerd'")())
 	s.checkNow("no edge or cgroup is left", s.succeeds("! pgrep -a nodeagent && ! ls /sys/fs/cgroup/clusterd/s1")())
-	s.checkNow("no external address is left", s.succeeds("! ip address | grep -F -e "+edgeAddress+" -e "+serviceAddress)())
+	s.checkNow("no external address is left",
+		s.succeeds("! ip address | grep -F -e "+edgeAddress+" -e "+serviceAddress)())
 	s.checkNow("no firewall table is left", s.succeeds("! nft list tables | grep clusterd")())
-	s.checkNow("no route, link or mount is left", s.succeeds("! { ip route; ip -6 route; ip -brief link; findmnt -rn; } | grep -E '10\\.(244|96)\\.|fd00:c1:|clusterd'")())
-	s.checkNow("no key or secret is left", s.succeeds("! find /var/lib/clusterd /etc/clusterd -type f 2>/dev/null | grep .")())
+	s.checkNow(
+		"no route, link or mount is left",
+		s.succeeds(
+			"! { ip route; ip -6 route; ip -brief link; findmnt -rn; } | grep -E '10\\.(244|96)\\.|fd00:c1:|clusterd'",
+		)(),
+	)
+	s.checkNow("no key or secret is left",
+		s.succeeds("! find /var/lib/clusterd /etc/clusterd -type f 2>/dev/null | grep .")())
+
 	return nil
 }

@@ -35,29 +35,40 @@ type machine struct {
 // create creates the machine and boots it.
 func (m *machine) create(ctx context.Context) error {
 	m.remove()
+
 	build := exec.CommandContext(ctx, "internal/test/vmtest/image.sh", m.image)
-	build.Stdout, build.Stderr = os.Stderr, os.Stderr
+	build.Stdout = os.Stderr
+	build.Stderr = os.Stderr
 	if err := build.Run(); err != nil {
 		return fmt.Errorf("build the disk image: %w", err)
 	}
+
 	if err := os.MkdirAll(m.dir, 0o755); err != nil {
 		return err
 	}
+
 	if err := makeMedia(filepath.Join(m.dir, "media.img")); err != nil {
 		return err
 	}
-	if out, err := exec.Command("cp", "--sparse=always", filepath.Join(m.image, "disk.img"), filepath.Join(m.dir, "disk.img")).CombinedOutput(); err != nil {
+
+	out, err := exec.Command(
+		"cp", "--sparse=always", filepath.Join(m.image, "disk.img"), filepath.Join(m.dir, "disk.img"),
+	).CombinedOutput()
+	if err != nil {
 		return fmt.Errorf("copy the disk image: %w: %s", err, out)
 	}
+
 	for _, service := range []string{"ssh", "api"} {
 		port, err := freePort()
 		if err == nil {
 			err = os.WriteFile(filepath.Join(m.dir, service+".port"), []byte(port), 0o644)
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return m.boot(ctx)
 }
 
@@ -68,6 +79,7 @@ func freePort() (string, error) {
 	}
 	defer l.Close()
 	_, port, err := net.SplitHostPort(l.Addr().String())
+
 	return port, err
 }
 
@@ -81,15 +93,23 @@ func (m *machine) port(service string) string {
 // one simple CPU: newer instructions are slow to emulate, and on a busy host, CPUs wait for each other.
 func (m *machine) boot(ctx context.Context) error {
 	at := func(name string) string { return filepath.Join(m.dir, name) }
-	network := fmt.Sprintf("user,model=virtio-net-pci,restrict=on,hostfwd=tcp:127.0.0.1:%s-:22,hostfwd=tcp:127.0.0.1:%s-:7443", m.port("ssh"), m.port("api"))
-	out, err := exec.CommandContext(ctx, "qemu-system-x86_64", "-daemonize", "-display", "none", "-pidfile", at("pid"), "-serial", "file:"+at("console.log"),
+	network := fmt.Sprintf(
+		"user,model=virtio-net-pci,restrict=on,hostfwd=tcp:127.0.0.1:%s-:22,hostfwd=tcp:127.0.0.1:%s-:7443",
+		m.port("ssh"), m.port("api"),
+	)
+
+	out, err := exec.CommandContext(ctx, "qemu-system-x86_64", "-daemonize", "-display", "none", "-pidfile", at("pid"), "-serial", "file:"+
+		at("console.log"),
 		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "Westmere", "-smp", "1", "-m", "3G",
-		"-kernel", filepath.Join(m.image, "vmlinuz"), "-initrd", filepath.Join(m.image, "initrd"), "-append", kernelOptions,
-		"-drive", "format=raw,if=virtio,discard=unmap,cache=unsafe,file="+at("disk.img"), "-drive", "format=raw,if=virtio,readonly=on,file="+at("media.img"),
+		"-kernel", filepath.Join(m.image, "vmlinuz"), "-initrd", filepath.Join(m.image, "initrd"), "-append",
+		kernelOptions,
+		"-drive", "format=raw,if=virtio,discard=unmap,cache=unsafe,file="+at("disk.img"), "-drive",
+		"format=raw,if=virtio,readonly=on,file="+at("media.img"),
 		"-device", "virtio-rng-pci", "-nic", network).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("start qemu: %w: %s", err, out)
 	}
+
 	return m.awaitBoot(ctx, "")
 }
 
@@ -97,19 +117,24 @@ func (m *machine) boot(ctx context.Context) error {
 func (m *machine) awaitBoot(ctx context.Context, before string) error {
 	ctx, cancel := context.WithTimeout(ctx, bootLimit)
 	defer cancel()
+
 	for {
 		m.disconnect()
+
 		out, err := m.run(ctx, "timeout 60 systemctl is-system-running --wait; cat /proc/sys/kernel/random/boot_id")
 		state, boot, _ := strings.Cut(strings.TrimSpace(out), "\n")
 		if err == nil && (state == "running" || state == "degraded") && boot != before {
 			return nil
 		}
+
 		if !m.isRunning() {
 			return fmt.Errorf("the machine has stopped, see %s", filepath.Join(m.dir, "console.log"))
 		}
+
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("the machine has not booted after %s, see %s", bootLimit, filepath.Join(m.dir, "console.log"))
+			return fmt.Errorf("the machine has not booted after %s, see %s",
+				bootLimit, filepath.Join(m.dir, "console.log"))
 		case <-time.After(2 * time.Second):
 		}
 	}
@@ -119,23 +144,33 @@ func (m *machine) awaitBoot(ctx context.Context, before string) error {
 func (m *machine) run(ctx context.Context, script string) (string, error) {
 	cmd := m.ssh(ctx, "bash", "-s")
 	var out, problems bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(script), &out, &problems
+	cmd.Stdin = strings.NewReader(script)
+	cmd.Stdout = &out
+	cmd.Stderr = &problems
+
 	err := cmd.Run()
 	if err != nil {
 		err = fmt.Errorf("%w: %s", err, lastLines(out.String()+problems.String()))
 	}
+
 	return out.String(), err
 }
 
 func lastLines(text string) string {
 	const most = 600
 	text = strings.TrimSpace(text)
+
 	return text[max(0, len(text)-most):]
 }
 
 func (m *machine) ssh(ctx context.Context, command ...string) *exec.Cmd {
-	args := []string{"-q", "-i", filepath.Join(m.image, "key"), "-p", m.port("ssh"), "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
-		"-o", "ConnectTimeout=60", "-o", "ControlMaster=auto", "-o", "ControlPersist=yes", "-o", "ControlPath=" + m.control(), "root@127.0.0.1"}
+	args := []string{
+		"-q", "-i", filepath.Join(m.image, "key"), "-p", m.port("ssh"), "-o", "StrictHostKeyChecking=no", "-o",
+		"UserKnownHostsFile=/dev/null",
+		"-o", "ConnectTimeout=60", "-o", "ControlMaster=auto", "-o", "ControlPersist=yes", "-o",
+		"ControlPath=" + m.control(), "root@127.0.0.1",
+	}
+
 	return exec.CommandContext(ctx, "ssh", append(args, command...)...)
 }
 
@@ -159,6 +194,7 @@ func (m *machine) pid() int {
 	if pid == 0 || !bytes.Contains(command, []byte(m.dir)) { // another process may have got the same ID
 		return 0
 	}
+
 	return pid
 }
 
@@ -167,12 +203,15 @@ func (m *machine) isRunning() bool { return m.pid() > 0 }
 // cutPower stops the machine immediately, and keeps its disk.
 func (m *machine) cutPower() {
 	m.disconnect()
+
 	if pid := m.pid(); pid > 0 {
 		_ = syscall.Kill(pid, syscall.SIGKILL)
+
 		for m.isRunning() {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
+
 	os.Remove(filepath.Join(m.dir, "pid"))
 }
 
@@ -191,11 +230,16 @@ func makeMedia(path string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	terraform, err := exec.LookPath("terraform")
 	if err != nil {
 		return err
 	}
-	plugin := filepath.Join(dir, "terraform.d/plugins/registry.terraform.io/clusterd/clusterd/0.1.0/linux_amd64/terraform-provider-clusterd_v0.1.0")
+
+	plugin := filepath.Join(
+		dir,
+		"terraform.d/plugins/registry.terraform.io/clusterd/clusterd/0.1.0/linux_amd64/terraform-provider-clusterd_v0.1.0",
+	)
 	for from, to := range map[string]string{
 		terraform:                         filepath.Join(dir, "terraform"),
 		"bin/terraform-provider-clusterd": plugin,
@@ -205,6 +249,7 @@ func makeMedia(path string) error {
 			return err
 		}
 	}
+
 	for at, version := range map[string]string{"installed": "1.0.0", "upgrade": "1.0.1"} {
 		build := exec.Command("packaging/build", "bin", version, "amd64", filepath.Join(dir, at))
 		build.Env = append(os.Environ(), "GZIP_LEVEL=1")
@@ -212,18 +257,22 @@ func makeMedia(path string) error {
 			return fmt.Errorf("build packages: %w: %s", err, out)
 		}
 	}
+
 	file, err := os.Create(path)
 	if err != nil {
 		return err
 	}
+
 	if err := errors.Join(file.Truncate(1<<30), file.Close()); err != nil {
 		return err
 	}
+
 	mkfs := exec.Command("mkfs.ext4", "-q", "-d", dir, path)
 	mkfs.Env = append(os.Environ(), "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin")
 	if out, err := mkfs.CombinedOutput(); err != nil {
 		return fmt.Errorf("mkfs.ext4: %w: %s", err, out)
 	}
+
 	return nil
 }
 
@@ -233,13 +282,17 @@ func copyFile(from, to string) error {
 		return err
 	}
 	defer in.Close()
+
 	if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
 		return err
 	}
+
 	out, err := os.OpenFile(to, os.O_CREATE|os.O_WRONLY, 0o755)
 	if err != nil {
 		return err
 	}
+
 	_, err = io.Copy(out, in)
+
 	return errors.Join(err, out.Close())
 }

@@ -52,44 +52,62 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	failed, err := run(ctx, *dir, regexp.MustCompile(*only), *keep, *patience)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "vmtest:", err)
 	}
+
 	if failed > 0 || err != nil {
 		stop()
 		os.Exit(1)
 	}
 }
 
-func run(ctx context.Context, dir string, only *regexp.Regexp, keep bool, patience time.Duration) (failed int, err error) {
+func run(
+	ctx context.Context,
+	dir string,
+	only *regexp.Regexp,
+	keep bool,
+	patience time.Duration,
+) (failed int, err error) {
 	began := time.Now()
+
 	dir, err = filepath.Abs(dir)
 	if err != nil {
 		return 0, err
 	}
+
 	s := &suite{ctx: ctx, patience: patience, m: &machine{image: dir, dir: filepath.Join(dir, "s1")}}
 	if !keep {
 		defer s.m.remove()
 	}
+
 	if !keep || !s.m.isRunning() {
 		if err := s.m.create(ctx); err != nil {
 			return 0, err
 		}
+
 		fmt.Printf("      the machine has booted (%s)\n", time.Since(began).Round(time.Second))
 	}
+
 	for _, step := range steps {
 		if !only.MatchString(step.name) {
 			continue
 		}
+
 		fmt.Println(step.name)
+
 		if err := step.do(s); err != nil {
 			s.fail("the step can continue", err)
 		}
+
 		if ctx.Err() != nil {
 			break
 		}
 	}
+
 	fmt.Printf("%d passed, %d failed in %s\n", s.passed, s.failed, time.Since(began).Round(time.Second))
+
 	return s.failed, ctx.Err()
 }

@@ -31,30 +31,60 @@ ip netns exec outside `
 func (s *suite) network() error {
 	external := func(ip string) api.ExternalSpec { return api.ExternalSpec{External: new(true), ExternalIP: ip} }
 	meta := func(name string) api.Meta { return api.Meta{Namespace: "guarded", Name: name} }
-	server := shell("mkdir -p /tmp/www && echo " + answer + " >/tmp/www/index.html && exec httpd -f -h /tmp/www") // listens on IPv6, too
+	// listens on IPv6, too
+	server := shell("mkdir -p /tmp/www && echo " + answer + " >/tmp/www/index.html && exec httpd -f -h /tmp/www")
 	server.Ports = map[string]api.Port{"http": "80"}
 	stop := &api.Stop{GracePeriod: "1s"}
+
 	err := errors.Join(
-		put(s, api.Networks, &api.Network{Meta: api.Meta{Name: api.NetworkName}, Spec: api.NetworkSpec{
-			Addresses: []string{edgeAddress, serviceAddress}, Edge: &api.Edge{ExternalSpec: external(edgeAddress)}, Encrypt: new(true), IPv6: "fd00:c1::/96",
-		}}),
-		put(s, api.Namespaces, &api.Namespace{Meta: api.Meta{Name: "guarded"}, Spec: api.NamespaceSpec{Powers: &api.Powers{External: new(true)}}}),
-		s.putApp("guarded", "server", api.AppSpec{Container: server, Stop: stop, Access: &api.Access{From: []string{"friend:80", "198.18.0.0/24", "fd00:18::/64"}}}),
-		s.putApp("guarded", "friend", api.AppSpec{Container: shell("exec sleep 100000"), Stop: stop, Access: &api.Access{To: []string{"server"}}}),
-		put(s, api.Services, &api.Service{Meta: meta("server"), Spec: api.ServiceSpec{
-			App: "server", IP: "10.96.0.80", Ports: map[string]api.ServicePort{"http": {Port: 80, NodePort: new(30082)}}, ExternalSpec: external(serviceAddress),
-		}}),
-		put(s, api.Routes, &api.Route{Meta: api.Meta{Namespace: "default", Name: "hello"}, Spec: api.RouteSpec{Hosts: []string{"hello.test"}, Service: "hello"}}),
+		put(s, api.Networks, &api.Network{
+			Meta: api.Meta{Name: api.NetworkName},
+			Spec: api.NetworkSpec{
+				Addresses: []string{edgeAddress, serviceAddress},
+				Edge:      &api.Edge{ExternalSpec: external(edgeAddress)},
+				Encrypt:   new(true),
+				IPv6:      "fd00:c1::/96",
+			},
+		}),
+		put(s, api.Namespaces, &api.Namespace{
+			Meta: api.Meta{Name: "guarded"},
+			Spec: api.NamespaceSpec{Powers: &api.Powers{External: new(true)}},
+		}),
+		s.putApp("guarded", "server", api.AppSpec{
+			Container: server,
+			Stop:      stop,
+			Access:    &api.Access{From: []string{"friend:80", "198.18.0.0/24", "fd00:18::/64"}},
+		}),
+		s.putApp("guarded", "friend", api.AppSpec{
+			Container: shell("exec sleep 100000"),
+			Stop:      stop,
+			Access:    &api.Access{To: []string{"server"}},
+		}),
+		put(s, api.Services, &api.Service{
+			Meta: meta("server"),
+			Spec: api.ServiceSpec{
+				App:          "server",
+				IP:           "10.96.0.80",
+				Ports:        map[string]api.ServicePort{"http": {Port: 80, NodePort: new(30082)}},
+				ExternalSpec: external(serviceAddress),
+			},
+		}),
+		put(s, api.Routes, &api.Route{
+			Meta: api.Meta{Namespace: "default", Name: "hello"},
+			Spec: api.RouteSpec{Hosts: []string{"hello.test"}, Service: "hello"},
+		}),
 	)
 	if err != nil {
 		return err
 	}
+
 	s.check("routes have a certificate authority", s.succeeds("clusterd route ca >route-ca.crt"))
 	s.checkNetwork("at first")
 	s.check("the node uses the kernel's WireGuard", s.prints("ip -brief link show up type wireguard", "clusterd-wg"))
 	s.check("a route answers by IPv6", s.prints(requestRoute("[fd00:18::1]"), answer))
 	s.check("a node port answers by IPv6", s.prints(outside+"curl -sS -m 10 'http://[fd00:18::1]:30082/'", answer))
 	s.checkEdgeIsConfined()
+
 	return nil
 }
 
@@ -64,11 +94,14 @@ func (s *suite) checkNetwork(when string) {
 		fromFriend   = "clusterd -n guarded exec app/friend -- "
 		fromStranger = "clusterd exec app/hello -- "
 		// request requests the server's virtual IPs, and prints the results in one line.
-		request = `sh -c 'for ip in 10.96.0.80 [fd00:c1::a60:50]; do timeout 10 wget -qO- http://$ip/ 2>&1; done' | grep -oE '` + answer + `|refused' | xargs`
+		request = `sh -c 'for ip in 10.96.0.80 [fd00:c1::a60:50]; do timeout 10 wget -qO- http://$ip/ 2>&1; done' | grep -oE '` +
+			answer + `|refused' | xargs`
 	)
 	s.check("a route answers by HTTPS "+when, s.prints(requestRoute(edgeAddress), answer))
-	s.check("an external address answers "+when, s.prints("ip address show dev eth0\n"+outside+"curl -sS -m 10 http://"+serviceAddress, serviceAddress, answer))
-	s.check("an external address hides SSH "+when, s.prints(outside+"bash -c ': </dev/tcp/"+serviceAddress+"/22' 2>&1 || true", "refused"))
+	s.check("an external address answers "+when,
+		s.prints("ip address show dev eth0\n"+outside+"curl -sS -m 10 http://"+serviceAddress, serviceAddress, answer))
+	s.check("an external address hides SSH "+when,
+		s.prints(outside+"bash -c ': </dev/tcp/"+serviceAddress+"/22' 2>&1 || true", "refused"))
 	s.check("access allows by IPv4 and IPv6 "+when, s.prints(fromFriend+request, answer+" "+answer))
 	s.check("access refuses by IPv4 and IPv6 "+when, s.prints(fromStranger+request, "refused refused"))
 }
@@ -77,33 +110,48 @@ func (s *suite) checkNetwork(when string) {
 // round.
 func (s *suite) firewall() error {
 	hasAllTables := s.prints("nft list tables",
-		"ip clusterd\n", "ip6 clusterd\n", "ip clusterd_access", "ip6 clusterd_access", "inet clusterd_network", "inet clusterd_external")
+		"ip clusterd\n", "ip6 clusterd\n", "ip clusterd_access", "ip6 clusterd_access", "inet clusterd_network",
+		"inet clusterd_external")
 	s.check("the firewall has all tables", hasAllTables)
-	s.check("the saved firewall can be loaded at boot", s.succeeds("(echo flush ruleset; nft list ruleset) >/etc/nftables.conf && unshare -n nft -f /etc/nftables.conf"))
+	s.check("the saved firewall can be loaded at boot", s.succeeds(
+		"(echo flush ruleset; nft list ruleset) >/etc/nftables.conf && unshare -n nft -f /etc/nftables.conf",
+	))
+
 	for range 2 { // the second flush comes while the agent may still be in the delay after its first repair
 		if _, err := s.run("nft flush ruleset"); err != nil {
 			return err
 		}
+
 		s.check("services work after a flush of the firewall", s.serves)
 		s.check("all tables are restored", hasAllTables)
 	}
+
 	// From now on, the machine boots with outdated copies of the tables.
 	if _, err := s.run("systemctl enable nftables && systemctl restart nftables"); err != nil {
 		return err
 	}
+
 	s.checkNetwork("after the saved firewall was loaded")
+
 	return nil
 }
 
 // networkd checks that the node restores the addresses and routes that systemd-networkd removes.
 func (s *suite) networkd() error {
 	const routes = "ip -4 route show proto 205; ip -6 route show proto 205"
-	before, err := s.run(routes + "; systemctl restart systemd-networkd && networkctl reconfigure eth0 && /lib/systemd/systemd-networkd-wait-online")
+
+	before, err := s.run(
+		routes +
+			"; systemctl restart systemd-networkd && networkctl reconfigure eth0 && /lib/systemd/systemd-networkd-wait-online",
+	)
 	if err != nil {
 		return err
 	}
+
 	s.check("the routes are the same after a restart of systemd-networkd", s.prints(routes, before))
-	s.checkNow("systemd-networkd manages no link of clusterd", s.succeeds("! networkctl | grep -E ' (pod|clusterd)' | grep -v unmanaged")())
+	s.checkNow("systemd-networkd manages no link of clusterd",
+		s.succeeds("! networkctl | grep -E ' (pod|clusterd)' | grep -v unmanaged")())
 	s.checkNetwork("after a restart of systemd-networkd")
+
 	return nil
 }

@@ -38,12 +38,15 @@ func (s *suite) check(name string, f func() error) bool {
 		if err == nil {
 			s.passed++
 			fmt.Printf("ok    %s (%s)\n", name, time.Since(began).Round(time.Second))
+
 			return true
 		}
+
 		if time.Since(began) > s.patience || s.ctx.Err() != nil {
 			s.fail(name, err)
 			return false
 		}
+
 		time.Sleep(time.Second)
 	}
 }
@@ -54,6 +57,7 @@ func (s *suite) checkNow(name string, err error) {
 		s.fail(name, err)
 		return
 	}
+
 	s.passed++
 	fmt.Printf("ok    %s\n", name)
 }
@@ -75,11 +79,13 @@ func (s *suite) prints(script string, texts ...string) func() error {
 		if err != nil {
 			return err
 		}
+
 		for _, text := range texts {
 			if !strings.Contains(out, text) {
 				return fmt.Errorf("want %q, got %q", text, lastLines(out))
 			}
 		}
+
 		return nil
 	}
 }
@@ -97,15 +103,20 @@ func (s *suite) followGuide(name, section string) error {
 	if err != nil {
 		return err
 	}
+
 	// The machine has no access to a registry, and nobody answers questions.
-	text := strings.NewReplacer("nginx:1.27", "nginx:1.0", "apt-get install", "apt-get install -qq -y", "apt-get purge", "apt-get purge -qq -y").Replace(string(guide))
+	text := strings.NewReplacer(
+		"nginx:1.27", "nginx:1.0", "apt-get install", "apt-get install -qq -y", "apt-get purge", "apt-get purge -qq -y",
+	).Replace(string(guide))
 	script := "set -e\nexport DEBIAN_FRONTEND=noninteractive TF_CLI_ARGS_apply=-auto-approve\n"
 	found := false
 	for _, block := range guidetest.Parse(text) {
 		if block.Section != section {
 			continue
 		}
+
 		found = true
+
 		first, _, _ := strings.Cut(block.Text, "\n")
 		switch file, isFile := strings.CutPrefix(first, "# "); {
 		case block.Language == "sh":
@@ -117,10 +128,13 @@ func (s *suite) followGuide(name, section string) error {
 			return fmt.Errorf("line %d of the guide: the block is neither a command nor a file", block.Line)
 		}
 	}
+
 	if !found {
 		return fmt.Errorf("the guide has no section %q with commands", section)
 	}
+
 	_, err = s.run(script + "export -p | grep ' CLUSTERD_' >" + session + " || true\n")
+
 	return err
 }
 
@@ -129,19 +143,28 @@ func (s *suite) connect() error {
 	if s.cluster != nil {
 		return nil
 	}
+
 	ca, err := s.run(`cat "$CLUSTERD_CACERT"`)
 	if err != nil {
 		return err
 	}
+
 	token, err := s.run(`printf %s "$CLUSTERD_TOKEN"`)
 	if err != nil {
 		return err
 	}
+
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM([]byte(ca)) {
 		return errors.New("the server's ca.crt contains no certificate")
 	}
-	s.cluster, err = client.New(client.Config{Addresses: []string{"https://127.0.0.1:" + s.m.port("api")}, Token: token, TLS: &tls.Config{RootCAs: roots}})
+
+	s.cluster, err = client.New(client.Config{
+		Addresses: []string{"https://127.0.0.1:" + s.m.port("api")},
+		Token:     token,
+		TLS:       &tls.Config{RootCAs: roots},
+	})
+
 	return err
 }
 
@@ -150,7 +173,9 @@ func put[O api.Any](s *suite, kind *api.Kind[O], o O) error {
 	if err := s.connect(); err != nil {
 		return err
 	}
+
 	_, err := client.Of(s.cluster, kind).Put(s.ctx, o)
+
 	return err
 }
 
@@ -173,27 +198,34 @@ func (s *suite) readyPods(namespace, name string) ([]*api.Pod, error) {
 	if err := s.connect(); err != nil {
 		return nil, err
 	}
+
 	app, err := client.Of(s.cluster, api.Apps).Get(s.ctx, namespace, name)
 	if err != nil {
 		return nil, err
 	}
+
 	all, _, err := client.Of(s.cluster, api.Pods).List(s.ctx, namespace, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	var pods []*api.Pod
 	for _, pod := range all {
 		if pod.Spec.App != name || pod.Status.Phase.HasEnded() {
 			continue
 		}
+
 		if !pod.Status.Ready {
 			return nil, fmt.Errorf("%s is %s: %s", pod.Meta.Name, pod.Status.Phase, pod.Status.Message)
 		}
+
 		pods = append(pods, pod)
 	}
+
 	if len(pods) != api.Desired(app) {
 		return nil, fmt.Errorf("%s has %d ready pods, want %d", name, len(pods), api.Desired(app))
 	}
+
 	return pods, nil
 }
 

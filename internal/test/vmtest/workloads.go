@@ -12,6 +12,7 @@ import (
 func (s *suite) limits() error {
 	held := shell("exec sleep 100000")
 	pids := 20
+
 	held.Limits = &api.Limits{CPU: "200m", PIDs: &pids}
 	greedy := shell("tail /dev/zero")
 	greedy.Memory = "32Mi"
@@ -20,12 +21,14 @@ func (s *suite) limits() error {
 			return err
 		}
 	}
+
 	const file = "grep -rqsx '%s' /sys/fs/cgroup/clusterd --include %s"
 	s.check("the CPU limit is set", s.succeeds(fmt.Sprintf(file, "20000 100000", "cpu.max")))
 	s.check("the process limit is set", s.succeeds(fmt.Sprintf(file, "20", "pids.max")))
 	s.check("the memory limit is set", s.succeeds(fmt.Sprintf(file, "33554432", "memory.max")))
 	s.check("an out-of-memory kill is reported with the limit", s.prints("clusterd why app/greedy", "32Mi"))
 	_, err := s.run("clusterd delete app/greedy && clusterd delete app/held")
+
 	return err
 }
 
@@ -36,64 +39,94 @@ func (s *suite) containers() error {
 		if err == nil && (profiles == "" || strings.Contains(profiles, "unconfined")) {
 			err = fmt.Errorf("the AppArmor profiles of nginx are %q", profiles)
 		}
+
 		return err
 	})
 
 	scratch := map[string]api.Mount{"/shared": {Scratch: "16Mi"}}
 	root := shell("until [ -e /shared/log ]; do sleep 0.1; done; echo root >>/shared/log && exec sleep 100000")
+
 	user := shell("echo user >/shared/log; exec sleep 100000")
 	user.Security = &api.Security{User: "1000:1000"}
 	root.Mounts, user.Mounts = scratch, scratch
-	if err := s.putApp("default", "shared", api.AppSpec{Container: root, Sidecars: map[string]api.Container{"user": user}}); err != nil {
+	if err := s.putApp("default", "shared", api.AppSpec{
+		Container: root,
+		Sidecars:  map[string]api.Container{"user": user},
+	}); err != nil {
 		return err
 	}
-	s.check("users share a file in a scratch mount", s.prints("clusterd exec app/shared -- cat /shared/log", "user\nroot\n"))
+
+	s.check("users share a file in a scratch mount",
+		s.prints("clusterd exec app/shared -- cat /shared/log", "user\nroot\n"))
 	_, err := s.run("clusterd delete app/shared")
+
 	return err
 }
 
 // hostMounts checks that pods with host mounts do not affect the machine or other pods.
 func (s *suite) hostMounts() error {
 	paths := map[string]string{"sys": "/sys", "run": "/run", "lib": "/var/lib", "root": "/"}
-	err := put(s, api.Namespaces, &api.Namespace{Meta: api.Meta{Name: "monitoring"}, Spec: api.NamespaceSpec{Powers: &api.Powers{HostPaths: []string{"/"}}}})
+
+	err := put(s, api.Namespaces, &api.Namespace{
+		Meta: api.Meta{Name: "monitoring"},
+		Spec: api.NamespaceSpec{Powers: &api.Powers{HostPaths: []string{"/"}}},
+	})
 	if err != nil {
 		return err
 	}
+
 	// Exclude the mounts of pods, which change.
 	const mounts = "findmnt -rn -o TARGET,FSTYPE,PROPAGATION | grep -v clusterd | sort"
+
 	before, err := s.run(mounts)
 	if err != nil {
 		return err
 	}
-	if err := s.putApp("default", "neighbour", api.AppSpec{Container: shell("exec sleep 100000"), Stop: &api.Stop{GracePeriod: "1s"}}); err != nil {
+
+	err = s.putApp("default", "neighbour", api.AppSpec{
+		Container: shell("exec sleep 100000"),
+		Stop:      &api.Stop{GracePeriod: "1s"},
+	})
+	if err != nil {
 		return err
 	}
+
 	s.check("a neighbour runs", s.runs("default", "neighbour"))
+
 	yes := true
 	for name, path := range paths {
 		look := shell("exec sleep 100000")
 		look.Mounts = map[string]api.Mount{"/host": {Host: path, ReadOnly: &yes}}
-		if err := s.putApp("monitoring", name, api.AppSpec{Container: look, Stop: &api.Stop{GracePeriod: "1s"}}); err != nil {
+
+		err := s.putApp("monitoring", name, api.AppSpec{Container: look, Stop: &api.Stop{GracePeriod: "1s"}})
+		if err != nil {
 			return err
 		}
 	}
+
 	for name, path := range paths {
 		s.check("a pod with a host mount of "+path+" runs", s.runs("monitoring", name))
 	}
-	s.checkNow("other pods can stop meanwhile", func() error { _, err := s.run("timeout 120 clusterd delete app/neighbour"); return err }())
+
+	s.checkNow("other pods can stop meanwhile",
+		func() error { _, err := s.run("timeout 120 clusterd delete app/neighbour"); return err }())
+
 	for name := range paths {
 		if _, err := s.run("timeout 120 clusterd -n monitoring delete app/" + name); err != nil {
 			return err
 		}
 	}
+
 	s.check("the mounts of the machine have not changed", func() error {
 		after, err := s.run(mounts)
 		if err == nil && after != before {
 			err = fmt.Errorf("before:\n%safter:\n%s", before, after)
 		}
+
 		return err
 	})
 	s.check("the machine can start services", s.succeeds("systemd-run --wait --quiet true"))
+
 	return nil
 }
 
@@ -102,6 +135,7 @@ func (s *suite) mainProcesses(app string) (string, error) {
 	if err := s.connect(); err != nil {
 		return "", err
 	}
+
 	pods, _, err := client.Of(s.cluster, api.Pods).List(s.ctx, "default", nil)
 	out := ""
 	for _, pod := range pods {
@@ -109,5 +143,6 @@ func (s *suite) mainProcesses(app string) (string, error) {
 			out += fmt.Sprintf("%s %d\n", pod.Meta.Name, pod.Status.Containers[api.MainContainer].PID)
 		}
 	}
+
 	return out, err
 }

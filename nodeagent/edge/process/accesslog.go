@@ -35,6 +35,7 @@ func (c Config) createLogPipe() (*os.File, error) {
 	if err := unix.Mkfifo(c.logPipePath(), 0o600); err != nil && !errors.Is(err, unix.EEXIST) {
 		return nil, fmt.Errorf("create %s: %w", c.logPipePath(), err)
 	}
+
 	return os.OpenFile(c.logPipePath(), os.O_RDWR, 0)
 }
 
@@ -46,11 +47,13 @@ func (m *Manager) copyAccessLog(ctx context.Context, pipe *os.File) {
 		if _, err := lines.Peek(1); err != nil { // a node without requests has no log
 			return err
 		}
+
 		log, err := logfile.Open(m.AccessLogPath())
 		if err != nil {
 			return err
 		}
 		defer log.Close()
+
 		return log.Copy(logfile.Stdout, lines)
 	}, func(err error, first bool) {
 		if first {

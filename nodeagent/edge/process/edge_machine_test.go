@@ -21,16 +21,21 @@ import (
 func TestEdgeIsConfinedAndObservable(t *testing.T) {
 	n := newNode(t)
 	n.startAgent("a", 1)
+
 	proc := fmt.Sprintf("/proc/%d/", n.waitForEdge(0))
 	got := readFile(proc+"status") + readFile(proc+"cgroup")
-	for _, want := range []string{"Uid:\t65080\t65080\t65080", "Gid:\t65080\t65080\t65080", "CapPrm:\t0000000000000000", n.cfg.Process.Cgroup} {
+	for _, want := range []string{
+		"Uid:\t65080\t65080\t65080", "Gid:\t65080\t65080\t65080", "CapPrm:\t0000000000000000", n.cfg.Process.Cgroup,
+	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the process does not have %q:\n%s", want, got)
 		}
 	}
+
 	if files, err := os.ReadDir(proc + "root"); err != nil || len(files) > 0 || readFile(proc+"environ") != "" {
 		t.Errorf("the process has an environment, or the files %v (%v)", files, err)
 	}
+
 	wantAnswer(t, "a")
 	eventually(t, "the metrics have the request", func() bool {
 		return n.readMetric("clusterd_edge_requests_total") == 1 && n.readMetric("clusterd_edge_up") == 1
@@ -60,6 +65,7 @@ func TestRestartsLoseNoRequest(t *testing.T) {
 	wantAnswer(t, "a")
 	n.startAgent("a", 2)
 	n.waitForProblem("", "")
+
 	if adopted := n.waitForEdge(0); adopted != pid {
 		t.Errorf("the next agent replaced edge %d by %d", pid, adopted)
 	}
@@ -100,12 +106,15 @@ func TestDrainBarrierWaitsUntilAHungEdgeIsReplaced(t *testing.T) {
 	n.waitForProblem("", "")
 	pid := n.waitForEdge(0)
 	check(t, syscall.Kill(pid, syscall.SIGSTOP))
-	eventually(t, "the edge hangs", func() bool { return strings.Contains(readFile(fmt.Sprintf("/proc/%d/status", pid)), "(stopped)") })
+	eventually(t, "the edge hangs", func() bool {
+		return strings.Contains(readFile(fmt.Sprintf("/proc/%d/status", pid)), "(stopped)")
+	})
 	n.feed("b", 2)
 	check(t, n.HoldBack(func(context.Context, int64) error {
 		if syscall.Kill(pid, 0) == nil {
 			t.Error("the endpoints were acknowledged while an edge did not have them")
 		}
+
 		return nil
 	})(t.Context(), 2))
 	n.waitForEdge(pid)
@@ -120,9 +129,11 @@ func TestTakenPortIsReportedAndRetried(t *testing.T) {
 	n.startAgent("a", 1)
 	n.waitForProblem(api.EdgePortUnavailable, "TCP port 443")
 	n.wantFailure("TCP port 443")
+
 	if up := n.readMetric("clusterd_edge_up"); up != 0 {
 		t.Errorf("clusterd_edge_up is %v, want 0", up)
 	}
+
 	check(t, n.HoldBack(func(context.Context, int64) error { return nil })(t.Context(), 1))
 	other.Close()
 	n.waitForProblem("", "")
@@ -133,12 +144,14 @@ func TestTakenPortIsReportedAndRetried(t *testing.T) {
 func TestCrashLoopIsReported(t *testing.T) {
 	n := newNode(t)
 	n.startAgent("a", 1)
+
 	pid := n.waitForEdge(0)
 	for range maxCrashes {
 		n.wantFailure("")
 		check(t, syscall.Kill(pid, syscall.SIGKILL))
 		pid = n.waitForEdge(pid)
 	}
+
 	n.wantFailure("keeps crashing")
 }
 
@@ -165,6 +178,7 @@ func TestKeysAreKeptOnlyWhileNeeded(t *testing.T) {
 	}
 	wantKey := func(key string) {
 		t.Helper()
+
 		if info, err := os.Stat(path); err != nil || info.Mode() != 0o600 || !strings.Contains(readFile(path), key) {
 			t.Errorf("got the file %q (%v), want mode 0600 and the key %s", readFile(path), err, key)
 		}
@@ -183,6 +197,7 @@ func TestKeysAreKeptOnlyWhileNeeded(t *testing.T) {
 	eventually(t, "the keys are deleted, and the ports are free", func() bool {
 		s, err := bindSockets()
 		s.close()
+
 		return err == nil && readFile(path) == ""
 	})
 }

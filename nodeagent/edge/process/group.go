@@ -39,12 +39,15 @@ func (g *group) adopt(ctx context.Context) {
 	for _, p := range findProcesses(g.cfg.RunDir) {
 		p.isOutdated = !p.isStartedAs(g.cfg.commandLine())
 		g.add(ctx, p)
+
 		if g.sockets != nil {
 			continue
 		}
+
 		var err error
 		if g.sockets, err = copySockets(p); err != nil {
-			g.cfg.Log.Warn("sockets of the edge not copied; its next restart refuses connections until it has exited", "pid", p.pid, "error", err)
+			g.cfg.Log.Warn("sockets of the edge not copied; its next restart refuses connections until it has exited",
+				"pid", p.pid, "error", err)
 		}
 	}
 }
@@ -56,6 +59,7 @@ func (g *group) add(ctx context.Context, p *process) {
 		if _, err := p.call(ctx, requestDraining, nil); err == nil {
 			p.isDraining.Store(true)
 		}
+
 		g.changed()
 	}()
 }
@@ -73,15 +77,21 @@ func (g *group) serve(ctx context.Context, wanted *objects, isFromDisk bool) (*p
 			g.crashes[0] = time.Now()
 		}
 	}
+
 	// An outdated process stays until a server answers, because its successor would get older objects.
-	i := slices.IndexFunc(g.processes, func(p *process) bool { return !p.isDraining.Load() && (!p.isOutdated || isFromDisk) })
+	i := slices.IndexFunc(g.processes, func(p *process) bool {
+		return !p.isDraining.Load() && (!p.isOutdated || isFromDisk)
+	})
 	if i < 0 {
 		if err := g.start(ctx, wanted, isFromDisk); err != nil {
 			return nil, err
 		}
+
 		i = len(g.processes) - 1
 	}
+
 	g.terminateAllBut(g.processes[i])
+
 	return g.processes[i], nil
 }
 
@@ -96,6 +106,7 @@ func (g *group) describeFailure(err error) string {
 	case time.Since(g.crashes[maxCrashes-1]) < crashWindow:
 		return "the edge keeps crashing; see journalctl -u nodeagent"
 	}
+
 	return ""
 }
 
@@ -103,10 +114,12 @@ func (g *group) describeFailure(err error) string {
 func (g *group) update(ctx context.Context, p *process, wanted *objects, isFromDisk bool) error {
 	limited, cancel := context.WithTimeout(ctx, g.timeout)
 	defer cancel()
+
 	err := p.update(limited, wanted, isFromDisk)
 	if err != nil && ctx.Err() == nil {
 		g.remove(p)
 	}
+
 	return err
 }
 
@@ -114,37 +127,47 @@ func (g *group) update(ctx context.Context, p *process, wanted *objects, isFromD
 func (g *group) start(ctx context.Context, wanted *objects, isFromDisk bool) (err error) {
 	if g.sockets == nil {
 		g.terminateAllBut(nil) // their sockets could not be copied
+
 		if g.sockets, err = bindSockets(); err != nil {
 			return err
 		}
 	}
+
 	time.Sleep(minStartInterval - time.Since(g.startedAt))
 	g.startedAt = time.Now()
 	g.starts.Add(1)
+
 	p, err := startProcess(g.cfg, g.sockets)
 	if err == nil {
 		g.add(ctx, p)
 		err = g.update(ctx, p, wanted, isFromDisk)
 	}
+
 	if err != nil {
-		if g.failedStarts++; g.failedStarts >= maxFailedStarts {
+		g.failedStarts++
+		if g.failedStarts >= maxFailedStarts {
 			g.closeUnusedSockets()
 		}
+
 		return fmt.Errorf("start the edge: %w", err)
 	}
+
 	g.failedStarts = 0
 	g.cfg.Log.Info("edge started", "pid", p.pid, "routes", len(wanted.Routes))
+
 	return nil
 }
 
 // stop terminates all processes without waiting. A call after they have exited frees the ports.
 func (g *group) stop() {
 	g.terminateAllBut(nil)
+
 	for _, p := range slices.Clone(g.processes) {
 		if p.waitForExit(0) || time.Since(p.terminatedAt) > exitTimeout {
 			g.remove(p)
 		}
 	}
+
 	g.closeUnusedSockets()
 }
 
@@ -173,5 +196,6 @@ func (g *group) release() {
 	for _, p := range g.processes {
 		p.release()
 	}
+
 	g.sockets.close()
 }

@@ -34,9 +34,11 @@ func (in *inputs) routesToServe() map[string]*api.Route {
 	if in.hasLabels && in.hasNetwork {
 		isEdge = in.Network.IsEdge(in.labels)
 	}
+
 	if !isEdge {
 		return nil
 	}
+
 	return in.Routes
 }
 
@@ -56,13 +58,19 @@ func (m *Manager) change(f func(in *inputs)) {
 
 // SetRoutes replaces the routes.
 func (m *Manager) SetRoutes(s mirror.Snapshot[*api.Route]) {
-	m.change(func(in *inputs) { in.Routes, in.hasRoutes = indexByKey(s.Objects), s.Revision > 0 })
+	m.change(func(in *inputs) {
+		in.Routes = indexByKey(s.Objects)
+		in.hasRoutes = s.Revision > 0
+	})
 	m.wakeKeys.notify()
 }
 
 // SetNetwork replaces the network settings.
 func (m *Manager) SetNetwork(s mirror.Snapshot[*api.Network]) {
-	m.change(func(in *inputs) { in.Network, in.hasNetwork = mirror.NetworkOf(s).Effective, s.Revision > 0 })
+	m.change(func(in *inputs) {
+		in.Network = mirror.NetworkOf(s).Effective
+		in.hasNetwork = s.Revision > 0
+	})
 	m.wakeKeys.notify()
 }
 
@@ -77,8 +85,12 @@ func (m *Manager) SetNodes(all []*api.Node) {
 	m.mu.Lock()
 	isUnchanged := i < 0 || m.in.hasLabels && maps.Equal(m.in.labels, all[i].Meta.Labels)
 	m.mu.Unlock()
+
 	if !isUnchanged {
-		m.change(func(in *inputs) { in.labels, in.hasLabels = all[i].Meta.Labels, true })
+		m.change(func(in *inputs) {
+			in.labels = all[i].Meta.Labels
+			in.hasLabels = true
+		})
 		m.wakeKeys.notify()
 	}
 }
@@ -89,7 +101,10 @@ func (m *Manager) Reset(services []*api.Service, endpoints []*api.Endpoints, rev
 		if in.revision == 0 {
 			in.listedAt = time.Now()
 		}
-		in.Services, in.Endpoints, in.revision = indexByKey(services), indexByKey(endpoints), revision
+
+		in.Services = indexByKey(services)
+		in.Endpoints = indexByKey(endpoints)
+		in.revision = revision
 	})
 }
 

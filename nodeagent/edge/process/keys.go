@@ -45,6 +45,7 @@ func (f *keyFile) load() (err error) {
 	if f.pairs, _, err = statefile.Read[map[string]*keyPair](f.path); err != nil {
 		f.pairs = map[string]*keyPair{} // the file exists
 	}
+
 	return err
 }
 
@@ -54,36 +55,47 @@ func (f *keyFile) save(pairs map[string]*keyPair) error {
 		f.pairs = nil
 		return statefile.Remove(f.path)
 	}
+
 	if f.pairs != nil && maps.Equal(pairs, f.pairs) {
 		return nil
 	}
+
 	if err := statefile.Write(f.path, pairs); err != nil {
 		return err
 	}
+
 	f.pairs = pairs
+
 	return nil
 }
 
 // fetchKeyPairs returns the pairs of the routes, or nil without routes. It fetches those that have
 // changed. If that fails for a route, the result has its previous pair.
-func fetchKeyPairs(ctx context.Context, c *client.Client, routes map[string]*api.Route, previous map[string]*keyPair) (map[string]*keyPair, map[string]error) {
+func fetchKeyPairs(
+	ctx context.Context, c *client.Client, routes map[string]*api.Route, previous map[string]*keyPair,
+) (map[string]*keyPair, map[string]error) {
 	if len(routes) == 0 {
 		return nil, nil
 	}
-	pairs, errs := map[string]*keyPair{}, map[string]error{}
+
+	pairs := map[string]*keyPair{}
+	errs := map[string]error{}
 	for key, r := range routes {
 		if previous[key].isOf(r) {
 			pairs[key] = previous[key]
 		}
+
 		if pairs[key].isCurrent(r) {
 			continue
 		}
+
 		if pair, err := fetchKeyPair(ctx, c, r); err != nil {
 			errs[key] = fmt.Errorf("fetch the certificate of route %s: %w", key, err)
 		} else {
 			pairs[key] = pair
 		}
 	}
+
 	return pairs, errs
 }
 
@@ -92,5 +104,6 @@ func fetchKeyPair(ctx context.Context, c *client.Client, r *api.Route) (*keyPair
 	defer cancel()
 	pair := &keyPair{RouteUID: r.Meta.UID, Fingerprint: r.Status.Certificate.Fingerprint}
 	path := client.Path(api.Routes.Info(), r.Meta.Namespace, r.Meta.Name) + "/certificate"
+
 	return pair, c.Call(ctx, http.MethodGet, path, nil, nil, &pair.KeyPair)
 }

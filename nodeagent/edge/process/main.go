@@ -53,35 +53,47 @@ func Main(settings string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
 	signal.Ignore(syscall.SIGPIPE) // the reader of standard error may end with the supervisor
+
 	var s Settings
 	if err := json.Unmarshal([]byte(settings), &s); err != nil {
 		return fmt.Errorf("read settings: %w; use nodeagent run, which starts the edge", err)
 	}
+
 	log, err := s.Log.New("edge", os.Stderr)
 	if err != nil {
 		return err
 	}
+
 	if err := s.limitResources(); err != nil {
 		return fmt.Errorf("limit the resources of the edge: %w", err)
 	}
+
 	socketMemory := cgroup.OpenSocketMemory(cgroup.Root, s.Cgroup)
+
 	if err := dropPrivileges(); err != nil {
 		return fmt.Errorf("drop the privileges of the edge: %w", err)
 	}
+
 	listeners, control, err := openInherited()
 	if err != nil {
 		return err
 	}
+
 	metrics := prometheus.NewRegistry()
 	c := &controlServer{
 		proxy: edge.New(edge.Config{
-			Log: log, Metrics: metrics, AccessLog: os.NewFile(fdAccessLog, "access log"), ShutdownTimeout: drainTimeout,
-			MaxMemory: s.Memory / 2, SocketMemory: socketMemory, // the garbage collector needs the other half
+			Log:             log,
+			Metrics:         metrics,
+			AccessLog:       os.NewFile(fdAccessLog, "access log"),
+			ShutdownTimeout: drainTimeout,
+			MaxMemory:       s.Memory / 2,
+			SocketMemory:    socketMemory, // the garbage collector needs the other half
 		}),
 		ready: make(chan struct{}),
 	}
 	done := make(chan error, 3)
 	go func() { done <- http.Serve(control, c.newHandler(ctx.Done(), metrics)) }()
+
 	select {
 	case <-c.ready:
 	case <-ctx.Done():
@@ -89,9 +101,11 @@ func Main(settings string) error {
 	case <-time.After(2 * answerTimeout):
 		return errors.New("the agent has not sent any routes")
 	}
+
 	go func() { done <- c.proxy.Serve(ctx, listeners) }()
 	// Without an agent, the last write of the access log may block.
 	context.AfterFunc(ctx, func() { time.Sleep(exitTimeout); done <- nil })
+
 	return <-done
 }
 
@@ -100,11 +114,14 @@ func (s Settings) limitResources() error {
 	if err := cgroup.Enter(cgroup.Root, s.Cgroup); err != nil {
 		return err
 	}
+
 	if err := cgroup.LimitMemory(cgroup.Root, s.Cgroup, strconv.FormatInt(s.Memory, 10), false); err != nil {
 		return err
 	}
+
 	// The proxy derives its limit of connections from this. The rest is for the buffers of sockets.
 	debug.SetMemoryLimit(s.Memory * 3 / 4)
+
 	return nil
 }
 
@@ -112,11 +129,15 @@ func (s Settings) limitResources() error {
 func dropPrivileges() error {
 	_ = os.WriteFile("/proc/self/comm", []byte("nodeagent-edge"), 0) // top and ss would show "exe"
 	_, _ = time.Now().Zone()                                         // reads the time zone, for the log
+
 	const root = "empty"
 	if err := os.MkdirAll(root, 0o555); err != nil {
 		return err
 	}
-	return errors.Join(syscall.Chroot(root), os.Chdir("/"), syscall.Setgroups(nil), syscall.Setgid(edgeUID), syscall.Setuid(edgeUID))
+
+	return errors.Join(
+		syscall.Chroot(root), os.Chdir("/"), syscall.Setgroups(nil), syscall.Setgid(edgeUID), syscall.Setuid(edgeUID),
+	)
 }
 
 // openInherited returns listeners for the inherited sockets.
@@ -128,6 +149,7 @@ func openInherited() (l edge.Listeners, control net.Listener, err error) {
 	control, errs[3] = openCopy(fdControl, net.FileListener)
 	// SO_PEERCRED names the process that called listen last. That is how the next agent finds this one.
 	errs[4] = syscall.Listen(fdControl, backlog)
+
 	return l, control, errors.Join(errs[:]...)
 }
 
@@ -137,8 +159,10 @@ func openCopy[T any](fd int, open func(*os.File) (T, error)) (none T, err error)
 	if err != nil {
 		return none, err
 	}
+
 	f := os.NewFile(uintptr(duplicate), "inherited socket")
 	defer f.Close()
+
 	return open(f)
 }
 
@@ -156,6 +180,7 @@ func (c *controlServer) newHandler(draining <-chan struct{}, metrics prometheus.
 	for _, pattern := range []string{requestReplace, requestPatch, requestFallback} {
 		mux.HandleFunc(pattern, c.serveUpdate)
 	}
+
 	mux.HandleFunc(requestDraining, func(_ http.ResponseWriter, r *http.Request) {
 		select {
 		case <-draining:
@@ -164,6 +189,7 @@ func (c *controlServer) newHandler(draining <-chan struct{}, metrics prometheus.
 	})
 	mux.HandleFunc(requestHealth, func(http.ResponseWriter, *http.Request) {})
 	mux.Handle(requestMetrics, daemon.MetricsHandler(metrics))
+
 	return mux
 }
 
@@ -171,11 +197,13 @@ func (c *controlServer) newHandler(draining <-chan struct{}, metrics prometheus.
 func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	var next objects
 	if err := json.NewDecoder(r.Body).Decode(&next); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
+
 	switch {
 	case c.objects == nil:
 		defer close(c.ready)
@@ -184,6 +212,7 @@ func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	case r.Pattern == requestPatch:
 		next = c.objects.withPatch(next)
 	}
+
 	c.objects = &next
 	c.proxy.Update(next.toState())
 }

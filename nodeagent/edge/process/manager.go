@@ -80,10 +80,13 @@ func (t trigger) repeat(ctx context.Context, f func(context.Context) error, fail
 		if ctx.Err() != nil {
 			return
 		}
+
 		if err != nil && !hasFailed {
 			failed(err)
 		}
+
 		hasFailed = err != nil
+
 		select {
 		case <-ctx.Done():
 			return
@@ -95,12 +98,22 @@ func (t trigger) repeat(ctx context.Context, f func(context.Context) error, fail
 
 // New returns a Manager with the saved key pairs.
 func New(cfg Config) *Manager {
-	m := &Manager{StatusChanged: func() {}, cfg: cfg, keys: cfg.keyFile(), wake: make(trigger, 1), wakeKeys: make(trigger, 1), updated: make(chan struct{})}
+	m := &Manager{
+		StatusChanged: func() {},
+		cfg:           cfg,
+		keys:          cfg.keyFile(),
+		wake:          make(trigger, 1),
+		wakeKeys:      make(trigger, 1),
+		updated:       make(chan struct{}),
+	}
 	m.group = &group{cfg: cfg, changed: m.wake.notify, timeout: answerTimeout}
 	if err := m.keys.load(); err != nil {
 		cfg.Log.Warn("saved certificates not read; waiting for a server", "error", err)
 	}
-	m.in.KeyPairs, m.in.wasEdge = m.keys.pairs, m.keys.pairs != nil
+
+	m.in.KeyPairs = m.keys.pairs
+	m.in.wasEdge = m.keys.pairs != nil
+
 	return m
 }
 
@@ -111,6 +124,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	if err := os.MkdirAll(m.cfg.RunDir, 0o700); err != nil {
 		return err
 	}
+
 	pipe, err := m.cfg.createLogPipe()
 	if err != nil {
 		return err
@@ -121,9 +135,12 @@ func (m *Manager) Run(ctx context.Context) error {
 	defer wg.Wait()
 	wg.Go(func() { m.copyAccessLog(ctx, pipe) })
 	wg.Go(func() {
-		m.wakeKeys.repeat(ctx, m.updateKeys, func(err error) { m.cfg.Log.Warn("certificates not updated; retrying", "error", err) })
+		m.wakeKeys.repeat(ctx, m.updateKeys, func(err error) {
+			m.cfg.Log.Warn("certificates not updated; retrying", "error", err)
+		})
 	})
 	m.wake.repeat(ctx, m.updateEdge, func(err error) { m.cfg.Log.Error("routes not served; retrying", "error", err) })
+
 	return ctx.Err()
 }
 
@@ -133,14 +150,21 @@ func (m *Manager) updateKeys(ctx context.Context) error {
 	m.mu.Lock()
 	in := m.in
 	m.mu.Unlock()
+
 	if !in.hasLabels || !in.hasNetwork || !in.hasRoutes {
 		return nil
 	}
+
 	pairs, errs := fetchKeyPairs(ctx, m.cfg.Client, in.routesToServe(), in.KeyPairs)
 	err := m.keys.save(pairs)
 	if !in.hasKeys || len(errs) > 0 || !maps.Equal(pairs, in.KeyPairs) {
-		m.change(func(in *inputs) { in.KeyPairs, in.keyErrors, in.hasKeys = pairs, errs, true })
+		m.change(func(in *inputs) {
+			in.KeyPairs = pairs
+			in.keyErrors = errs
+			in.hasKeys = true
+		})
 	}
+
 	return errors.Join(slices.AppendSeq([]error{err}, maps.Values(errs))...)
 }
 
@@ -153,7 +177,11 @@ func (m *Manager) updateEdge(ctx context.Context) error {
 			*m.wanted = m.in.selectUsed(m.result.served.Routes)
 		}
 	}
-	wanted, revision, isFromDisk, hasServices := m.wanted, m.in.revision, m.in.isFromDisk(), m.in.Services != nil
+
+	wanted := m.wanted
+	revision := m.in.revision
+	isFromDisk := m.in.isFromDisk()
+	hasServices := m.in.Services != nil
 	m.mu.Unlock()
 
 	r := result{isWanted: len(wanted.Routes) > 0}
@@ -164,24 +192,31 @@ func (m *Manager) updateEdge(ctx context.Context) error {
 	case !isFromDisk:
 		m.group.stop()
 	}
+
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+
 	// An error does not hold the revision back, because a process that missed the update was killed.
 	if !isFromDisk || len(m.group.processes) == 0 {
 		r.revision = revision
 	}
+
 	if !isFromDisk && r.err == nil {
 		r.served = *wanted
 	}
+
 	m.mu.Lock()
 	isChanged := r.failure != m.result.failure
 	close(m.updated)
-	m.result, m.updated = r, make(chan struct{})
+	m.result = r
+	m.updated = make(chan struct{})
 	m.mu.Unlock()
+
 	if isChanged {
 		m.StatusChanged()
 	}
+
 	return r.err
 }
 
@@ -196,11 +231,14 @@ func (m *Manager) FillStatus(s *api.NodeStatus) {
 func (m *Manager) waitUntil(ctx context.Context, isDone func() bool) error {
 	for {
 		m.mu.Lock()
-		done, updated := isDone(), m.updated
+		done := isDone()
+		updated := m.updated
 		m.mu.Unlock()
+
 		if done {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -216,9 +254,11 @@ func (m *Manager) HoldBack(acknowledge func(context.Context, int64) error) func(
 	return func(ctx context.Context, revision int64) error {
 		ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 		defer cancel()
+
 		if err := m.waitUntil(ctx, func() bool { return m.result.revision >= revision }); err != nil {
 			return fmt.Errorf("wait for the edge: %w", err)
 		}
+
 		return acknowledge(ctx, revision)
 	}
 }
@@ -231,6 +271,7 @@ func (m *Manager) WaitForRoute(ctx context.Context, namespace, name string, revi
 		p = m.result.findProblem(key, revision, m.in.keyErrors[key])
 		return p.Reason == "" || p.IsLasting()
 	})
+
 	return p
 }
 
@@ -242,12 +283,16 @@ func (r result) findProblem(key string, revision int64, keyErr error) api.EdgePr
 	case r.err != nil:
 		return api.EdgeProblem{Reason: api.EdgeUnreachable, Message: r.err.Error() + "; see journalctl -u nodeagent"}
 	case route == nil || route.Meta.Revision < revision:
-		return api.EdgeProblem{Reason: api.EdgeOutdated, Message: "the edge has not received the last change of the route yet"}
+		return api.EdgeProblem{
+			Reason:  api.EdgeOutdated,
+			Message: "the edge has not received the last change of the route yet",
+		}
 	case r.served.KeyPairs[key].isCurrent(route):
 		return api.EdgeProblem{}
 	case keyErr != nil:
 		return api.EdgeProblem{Reason: api.EdgeOutdated, Message: keyErr.Error()}
 	}
+
 	return api.EdgeProblem{Reason: api.EdgeOutdated, Message: "the edge has not received the certificate yet"}
 }
 

@@ -26,27 +26,43 @@ func (m *Manager) Gather() ([]*dto.MetricFamily, error) {
 	m.mu.Lock()
 	r := m.result
 	m.mu.Unlock()
+
 	if !r.isWanted {
 		return nil, nil
 	}
-	up := prometheus.NewGauge(prometheus.GaugeOpts{Namespace: metricsNamespace, Name: "up", Help: "1 if the edge of the node answers, and 0 if it should but does not."})
-	starts := prometheus.NewCounter(prometheus.CounterOpts{Namespace: metricsNamespace, Name: "starts_total", Help: "Times that the agent has started the edge."})
+
+	up := prometheus.NewGauge(prometheus.GaugeOpts{
+		Namespace: metricsNamespace,
+		Name:      "up",
+		Help:      "1 if the edge of the node answers, and 0 if it should but does not.",
+	})
+	starts := prometheus.NewCounter(prometheus.CounterOpts{
+		Namespace: metricsNamespace,
+		Name:      "starts_total",
+		Help:      "Times that the agent has started the edge.",
+	})
 	starts.Add(float64(m.group.starts.Load()))
 	own := prometheus.NewRegistry()
 	own.MustRegister(up, starts)
+
 	if r.process == nil {
 		return own.Gather()
 	}
+
 	own.MustRegister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{
-		Namespace: metricsNamespace, PidFn: func() (int, error) { return r.process.pid, nil },
+		Namespace: metricsNamespace,
+		PidFn:     func() (int, error) { return r.process.pid, nil },
 	}))
 	up.Set(1)
+
 	all, err := prometheus.Gatherers{own, prometheus.GathererFunc(r.process.readMetrics)}.Gather()
 	if err != nil {
 		m.cfg.Log.Debug("metrics of the edge not read", "error", err)
 		up.Set(0)
+
 		return own.Gather()
 	}
+
 	return all, nil
 }
 
@@ -55,16 +71,20 @@ func (m *Manager) Gather() ([]*dto.MetricFamily, error) {
 func (p *process) readMetrics() (families []*dto.MetricFamily, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), metricsTimeout)
 	defer cancel()
+
 	text, err := p.call(ctx, requestMetrics, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	parser := expfmt.NewTextParser(model.UTF8Validation)
+
 	byName, err := parser.TextToMetricFamilies(bytes.NewReader(text))
 	for name, family := range byName {
 		if strings.HasPrefix(name, metricsNamespace+"_") {
 			families = append(families, family)
 		}
 	}
+
 	return families, err
 }

@@ -39,6 +39,7 @@ func TestMain(m *testing.M) {
 		err = Main(os.Args[1])
 	case os.Geteuid() == 0 && os.Getenv(isolated) == "":
 		runtime.LockOSThread() // exec keeps the namespace of the calling thread
+
 		if err = syscall.Unshare(syscall.CLONE_NEWNET); err == nil {
 			err = syscall.Exec(thisProgram, os.Args, append(os.Environ(), isolated+"=1"))
 		}
@@ -46,6 +47,7 @@ func TestMain(m *testing.M) {
 		testkit.Isolate()
 		os.Exit(m.Run())
 	}
+
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
@@ -67,15 +69,24 @@ func newNode(t *testing.T) *node {
 	if os.Getenv(isolated) == "" {
 		t.Skip("needs root: ports, cgroups and a network namespace")
 	}
+
 	check(t, netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
 	run, err := os.MkdirTemp("", "edge") //nolint:usetesting // t.TempDir is too long for sockets
 	check(t, err)
-	n := &node{t: t, timeout: answerTimeout, route: &api.Route{
-		Meta:      api.Meta{Namespace: "shop", Name: "web", UID: "r", Revision: 1},
-		Effective: api.RouteSpec{Hosts: []string{"localhost"}, Service: "web", HTTP: api.HTTPAllow},
-	}}
+	n := &node{
+		t:       t,
+		timeout: answerTimeout,
+		route: &api.Route{
+			Meta:      api.Meta{Namespace: "shop", Name: "web", UID: "r", Revision: 1},
+			Effective: api.RouteSpec{Hosts: []string{"localhost"}, Service: "web", HTTP: api.HTTPAllow},
+		},
+	}
 	n.cfg = Config{
-		Node: "w1", DataDir: t.TempDir(), LogDir: t.TempDir(), RunDir: run, Command: []string{"test-edge"},
+		Node:    "w1",
+		DataDir: t.TempDir(),
+		LogDir:  t.TempDir(),
+		RunDir:  run,
+		Command: []string{"test-edge"},
 		Process: Settings{Cgroup: "/clusterd-" + filepath.Base(run), Memory: 1 << 30},
 		Log:     hclog.New(&hclog.LoggerOptions{Output: t.Output()}),
 		Client: client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -83,17 +94,20 @@ func newNode(t *testing.T) *node {
 			if key == "" {
 				w.WriteHeader(http.StatusForbidden)
 			}
+
 			json.NewEncoder(w).Encode(api.KeyPair{Key: key})
 		})),
 	}
 	t.Cleanup(func() {
 		n.stopAgent()
 		check(t, Remove(n.cfg))
+
 		dirs, _ := filepath.Glob("/sys/fs/cgroup/*" + n.cfg.Process.Cgroup)
 		for _, dir := range append(dirs, "/sys/fs/cgroup"+n.cfg.Process.Cgroup, run) {
 			check(t, os.RemoveAll(dir))
 		}
 	})
+
 	return n
 }
 
@@ -101,7 +115,8 @@ func newNode(t *testing.T) *node {
 // objects are those from disk.
 func (n *node) startAgent(pod string, revision int64) {
 	m := New(n.cfg)
-	n.Manager, m.group.timeout = m, n.timeout
+	n.Manager = m
+	m.group.timeout = n.timeout
 	n.feed(pod, revision)
 	ctx, cancel := context.WithCancel(n.t.Context())
 	var wg sync.WaitGroup
@@ -115,11 +130,18 @@ func (n *node) feed(pod string, revision int64) {
 	n.t.Cleanup(server.Close)
 	meta := api.Meta{Namespace: "shop", Name: "web", Revision: revision}
 	service := api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}}.WithDefaults()
-	address := api.Endpoint{Pod: pod, UID: pod, IP: "127.0.0.1", Ports: map[string]int{"http": server.Listener.Addr().(*net.TCPAddr).Port}}
+	address := api.Endpoint{
+		Pod:   pod,
+		UID:   pod,
+		IP:    "127.0.0.1",
+		Ports: map[string]int{"http": server.Listener.Addr().(*net.TCPAddr).Port},
+	}
 	n.SetRoutes(mirror.Snapshot[*api.Route]{Objects: []*api.Route{n.route}, Revision: revision})
 	n.SetNetwork(mirror.Snapshot[*api.Network]{Revision: revision})
 	n.Reset([]*api.Service{{Meta: meta, Spec: service, Effective: service}},
-		[]*api.Endpoints{{Meta: meta, Spec: api.EndpointsSpec{Service: "web", Addresses: []api.Endpoint{address}}}}, revision)
+		[]*api.Endpoints{{Meta: meta, Spec: api.EndpointsSpec{Service: "web", Addresses: []api.Endpoint{address}}}},
+		revision)
+
 	if revision > 0 {
 		n.SetNodes([]*api.Node{{Meta: api.Meta{Name: "w1"}}})
 	}
@@ -142,11 +164,14 @@ func (n *node) waitForEdge(previous int) (pid int) {
 	eventually(n.t, "a new edge runs", func() bool {
 		n.mu.Lock()
 		defer n.mu.Unlock()
+
 		if p := n.result.process; p != nil {
 			pid = p.pid
 		}
+
 		return pid != 0 && pid != previous
 	})
+
 	return pid
 }
 
@@ -154,7 +179,9 @@ func (n *node) waitForEdge(previous int) (pid int) {
 func (n *node) wantFailure(text string) {
 	n.t.Helper()
 	var s api.NodeStatus
-	if n.FillStatus(&s); !strings.Contains(s.EdgeFailure, text) || text == "" && s.EdgeFailure != "" {
+	n.FillStatus(&s)
+
+	if !strings.Contains(s.EdgeFailure, text) || text == "" && s.EdgeFailure != "" {
 		n.t.Errorf("got the failure %q, want %q", s.EdgeFailure, text)
 	}
 }
@@ -163,28 +190,33 @@ func (n *node) wantFailure(text string) {
 func (n *node) readMetric(name string) float64 {
 	families, err := n.Gather()
 	check(n.t, err)
+
 	for _, f := range families {
 		if f.GetName() == name {
 			return f.Metric[0].GetGauge().GetValue() + f.Metric[0].GetCounter().GetValue()
 		}
 	}
+
 	return -1
 }
 
 // post sends a request on a new connection, and returns the body of the response, or the error.
 func post() string {
 	c := http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}
+
 	resp, err := c.Post("http://localhost/", "text/plain", strings.NewReader("order"))
 	if err != nil {
 		return err.Error()
 	}
 	defer resp.Body.Close()
 	body, _ := io.ReadAll(resp.Body)
+
 	return string(body)
 }
 
 func wantAnswer(t *testing.T, pod string) {
 	t.Helper()
+
 	if got := post(); got != pod {
 		t.Errorf("got %q, want an answer of pod %s", got, pod)
 	}
@@ -192,6 +224,7 @@ func wantAnswer(t *testing.T, pod string) {
 
 func eventually(t *testing.T, what string, isTrue func() bool) {
 	t.Helper()
+
 	for deadline := time.Now().Add(30 * time.Second); !isTrue(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("timeout: %s", what)
@@ -201,6 +234,7 @@ func eventually(t *testing.T, what string, isTrue func() bool) {
 
 func check(t *testing.T, err error) {
 	t.Helper()
+
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,6 +30,7 @@ func indexByKey[O api.Any](all []O) map[string]O {
 	for _, o := range all {
 		byKey[keyOf(o)] = o
 	}
+
 	return byKey
 }
 
@@ -37,14 +38,19 @@ func indexByKey[O api.Any](all []O) map[string]O {
 // previous routes stay for one more update, because open requests may still need their pods.
 func (o objects) selectUsed(previous map[string]*api.Route) objects {
 	used := objects{
-		Network: o.Network, Access: o.Access, Routes: o.Routes,
-		KeyPairs: map[string]*keyPair{}, Services: map[string]*api.Service{}, Endpoints: map[string]*api.Endpoints{},
+		Network:   o.Network,
+		Access:    o.Access,
+		Routes:    o.Routes,
+		KeyPairs:  map[string]*keyPair{},
+		Services:  map[string]*api.Service{},
+		Endpoints: map[string]*api.Endpoints{},
 	}
 	for key, r := range o.Routes {
 		if pair := o.KeyPairs[key]; pair.isOf(r) {
 			used.KeyPairs[key] = pair
 		}
 	}
+
 	routes := slices.AppendSeq(slices.Collect(maps.Values(o.Routes)), maps.Values(diff(o.Routes, previous)))
 	for _, r := range slices.DeleteFunc(routes, (*api.Route).IsNil) {
 		for _, rule := range r.Effective.Rules() {
@@ -55,33 +61,41 @@ func (o objects) selectUsed(previous map[string]*api.Route) objects {
 			}
 		}
 	}
+
 	for key, e := range o.Endpoints {
 		if used.Services[e.Meta.Namespace+"/"+e.Spec.Service] != nil {
 			used.Endpoints[key] = e
 		}
 	}
+
 	return used
 }
 
 // diffFrom returns the patch that turns old into o. It has nil for each deleted object.
 func (o objects) diffFrom(old objects) objects {
 	patch := objects{
-		Network: o.Network,
-		Routes:  diff(old.Routes, o.Routes), KeyPairs: diff(old.KeyPairs, o.KeyPairs),
-		Services: diff(old.Services, o.Services), Endpoints: diff(old.Endpoints, o.Endpoints),
+		Network:   o.Network,
+		Routes:    diff(old.Routes, o.Routes),
+		KeyPairs:  diff(old.KeyPairs, o.KeyPairs),
+		Services:  diff(old.Services, o.Services),
+		Endpoints: diff(old.Endpoints, o.Endpoints),
 	}
 	if o.Access != old.Access {
 		patch.Access = cmp.Or(o.Access, &netpolicy.Gate{}) // nil would mean no change
 	}
+
 	return patch
 }
 
 // withPatch returns o with the changes of a patch.
 func (o objects) withPatch(p objects) objects {
 	return objects{
-		Network: p.Network, Access: cmp.Or(p.Access, o.Access),
-		Routes: merge(o.Routes, p.Routes), KeyPairs: merge(o.KeyPairs, p.KeyPairs),
-		Services: merge(o.Services, p.Services), Endpoints: merge(o.Endpoints, p.Endpoints),
+		Network:   p.Network,
+		Access:    cmp.Or(p.Access, o.Access),
+		Routes:    merge(o.Routes, p.Routes),
+		KeyPairs:  merge(o.KeyPairs, p.KeyPairs),
+		Services:  merge(o.Services, p.Services),
+		Endpoints: merge(o.Endpoints, p.Endpoints),
 	}
 }
 
@@ -91,6 +105,7 @@ func diff[T any](from, to map[string]*T) map[string]*T {
 	if maps.Equal(from, to) {
 		return nil
 	}
+
 	patch := map[string]*T{}
 	for _, m := range []map[string]*T{from, to} {
 		for key := range m {
@@ -99,6 +114,7 @@ func diff[T any](from, to map[string]*T) map[string]*T {
 			}
 		}
 	}
+
 	return patch
 }
 
@@ -107,18 +123,24 @@ func merge[T any](base, patch map[string]*T) map[string]*T {
 	maps.Copy(merged, base)
 	maps.Copy(merged, patch)
 	maps.DeleteFunc(merged, func(_ string, v *T) bool { return v == nil })
+
 	return merged
 }
 
 // toState returns the objects in the form that the proxy takes.
 func (o objects) toState() edge.State {
 	s := edge.State{
-		Network: o.Network, Access: o.Access, KeyPairs: map[string]api.KeyPair{},
-		Routes: sortByKey(o.Routes), Services: sortByKey(o.Services), Endpoints: sortByKey(o.Endpoints),
+		Network:   o.Network,
+		Access:    o.Access,
+		KeyPairs:  map[string]api.KeyPair{},
+		Routes:    sortByKey(o.Routes),
+		Services:  sortByKey(o.Services),
+		Endpoints: sortByKey(o.Endpoints),
 	}
 	for key, pair := range o.KeyPairs {
 		s.KeyPairs[key] = pair.KeyPair
 	}
+
 	return s
 }
 
@@ -126,5 +148,6 @@ func sortByKey[T any](m map[string]T) (values []T) {
 	for _, key := range slices.Sorted(maps.Keys(m)) {
 		values = append(values, m[key])
 	}
+
 	return values
 }

@@ -12,12 +12,17 @@ import (
 )
 
 func TestEdgeGetsOnlyWhatRoutesUse(t *testing.T) {
-	all := objects{Services: map[string]*api.Service{}, Endpoints: map[string]*api.Endpoints{}, KeyPairs: map[string]*keyPair{"shop/web": {RouteUID: "deleted"}}}
+	all := objects{
+		Services:  map[string]*api.Service{},
+		Endpoints: map[string]*api.Endpoints{},
+		KeyPairs:  map[string]*keyPair{"shop/web": {RouteUID: "deleted"}},
+	}
 	for _, name := range []string{"blue", "green", "copy", "db"} {
 		meta := api.Meta{Namespace: "shop", Name: name}
 		all.Services["shop/"+name] = &api.Service{Meta: meta}
 		all.Endpoints[name] = &api.Endpoints{Meta: meta, Spec: api.EndpointsSpec{Service: name}}
 	}
+
 	var served objects
 	for _, step := range []struct {
 		rule api.RoutePath
@@ -36,7 +41,9 @@ func TestEdgeGetsOnlyWhatRoutesUse(t *testing.T) {
 		if got := slices.Sorted(maps.Keys(used.Endpoints)); !slices.Equal(got, step.want) || len(used.KeyPairs) > 0 {
 			t.Errorf("got the endpoints %v and %d key pairs, want %v and none", got, len(used.KeyPairs), step.want)
 		}
-		if served = served.withPatch(used.diffFrom(served)); !reflect.DeepEqual(served, used) {
+
+		served = served.withPatch(used.diffFrom(served))
+		if !reflect.DeepEqual(served, used) {
 			t.Errorf("the patch results in %+v, want %+v", served, used)
 		}
 	}

@@ -49,7 +49,13 @@ func newProcess(pid, pidfd int, socket string) *process {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	}
-	return &process{pid: pid, pidfd: pidfd, socket: socket, client: &http.Client{Transport: &http.Transport{DialContext: dial, DisableCompression: true}}}
+
+	return &process{
+		pid:    pid,
+		pidfd:  pidfd,
+		socket: socket,
+		client: &http.Client{Transport: &http.Transport{DialContext: dial, DisableCompression: true}},
+	}
 }
 
 // commandLine returns the name and the arguments of an edge.
@@ -66,24 +72,33 @@ func startProcess(cfg Config, s sockets) (*process, error) {
 	}
 	defer unix.Close(log)
 	_, _ = unix.FcntlInt(uintptr(log), unix.F_SETPIPE_SZ, logPipeSize) // the default size works, too
+
 	control, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer unix.Close(control)
+
 	socket := filepath.Join(cfg.RunDir, strings.ToLower(rand.Text()[:8])+".sock")
 	if err := cmp.Or(unix.Bind(control, &unix.SockaddrUnix{Name: socket}), unix.Listen(control, backlog)); err != nil {
 		return nil, fmt.Errorf("listen on %s: %w", socket, err)
 	}
+
 	const closed = ^uintptr(0)
 	var pidfd int
+
 	pid, err := syscall.ForkExec(thisProgram, cfg.commandLine(), &syscall.ProcAttr{
-		Files: []uintptr{closed, 2, 2, fdHTTP: uintptr(s[0]), fdHTTPS: uintptr(s[1]), fdQUIC: uintptr(s[2]), fdControl: uintptr(control), fdAccessLog: uintptr(log)},
-		Dir:   cfg.RunDir, Sys: &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd},
+		Files: []uintptr{
+			closed, 2, 2, fdHTTP: uintptr(s[0]), fdHTTPS: uintptr(s[1]), fdQUIC: uintptr(s[2]),
+			fdControl: uintptr(control), fdAccessLog: uintptr(log),
+		},
+		Dir: cfg.RunDir,
+		Sys: &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd},
 	})
 	if err != nil {
 		return nil, errors.Join(err, os.Remove(socket))
 	}
+
 	return newProcess(pid, pidfd, socket), nil
 }
 
@@ -98,12 +113,15 @@ func findProcesses(dir string) (found []*process) {
 			time.Sleep(50 * time.Millisecond)
 			p, err = findProcess(socket)
 		}
+
 		if err != nil {
 			os.Remove(socket)
 			continue
 		}
+
 		found = append(found, p)
 	}
+
 	return found
 }
 
@@ -114,20 +132,25 @@ func findProcess(socket string) (*process, error) {
 		return nil, err
 	}
 	defer unix.Close(fd)
+
 	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: socket}); err != nil {
 		return nil, err
 	}
+
 	peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 	if err != nil {
 		return nil, err
 	}
+
 	if peer.Uid != edgeUID {
 		return nil, unix.ESRCH
 	}
+
 	pidfd, err := unix.PidfdOpen(int(peer.Pid), 0)
 	if err != nil {
 		return nil, err
 	}
+
 	return newProcess(int(peer.Pid), pidfd, socket), nil
 }
 
@@ -137,6 +160,7 @@ func (p *process) isStartedAs(args []string) bool {
 	ours, _ := os.Stat(thisProgram)
 	theirs, _ := os.Stat(fmt.Sprintf("/proc/%d/exe", p.pid))
 	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.pid))
+
 	return os.SameFile(ours, theirs) && string(line) == strings.Join(args, "\x00")+"\x00"
 }
 
@@ -148,39 +172,53 @@ func (p *process) call(ctx context.Context, request string, in *objects) ([]byte
 			return nil, err
 		}
 	}
+
 	method, path, _ := strings.Cut(request, " ")
+
 	req, err := http.NewRequestWithContext(ctx, method, "http://edge"+path, &body)
 	if err != nil {
 		return nil, err
 	}
+
 	resp, err := p.client.Do(req)
 	if err != nil {
 		return nil, err
 	}
 	defer resp.Body.Close()
+
 	out, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	if resp.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("%s: %s: %.200s", request, resp.Status, out)
 	}
+
 	return out, err
 }
 
 // update sends the process what it lacks of wanted. If that is nothing, it checks that it answers.
 func (p *process) update(ctx context.Context, wanted *objects, isFromDisk bool) error {
-	request, body := requestHealth, (*objects)(nil)
+	request := requestHealth
+	body := (*objects)(nil)
 	switch {
 	case isFromDisk && p.hasFallback, p.has == wanted:
 	case isFromDisk:
-		request, body, p.hasFallback = requestFallback, wanted, true
+		request = requestFallback
+		body = wanted
+		p.hasFallback = true
 	case p.has == nil:
-		request, body, p.has = requestReplace, wanted, wanted
+		request = requestReplace
+		body = wanted
+		p.has = wanted
 	default:
 		if patch := wanted.diffFrom(*p.has); !reflect.DeepEqual(patch, objects{Network: p.has.Network}) {
-			request, body = requestPatch, &patch
+			request = requestPatch
+			body = &patch
 		}
+
 		p.has = wanted
 	}
+
 	_, err := p.call(ctx, request, body)
+
 	return err
 }
 
@@ -196,7 +234,8 @@ func (p *process) terminate() {
 // waitForExit reports whether the process has exited before the timeout.
 func (p *process) waitForExit(timeout time.Duration) bool {
 	for deadline := time.Now().Add(timeout); ; {
-		n, err := unix.Poll([]unix.PollFd{{Fd: int32(p.pidfd), Events: unix.POLLIN}}, int(max(0, time.Until(deadline).Milliseconds())))
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(p.pidfd), Events: unix.POLLIN}},
+			int(max(0, time.Until(deadline).Milliseconds())))
 		if !errors.Is(err, unix.EINTR) {
 			return n > 0
 		}

@@ -36,7 +36,10 @@ type portError struct {
 }
 
 func (e portError) Error() string {
-	return fmt.Sprintf("cannot listen on %s: %v; stop the program that uses it (ss -lntup shows it), or select other nodes with edge.nodes of the network", e.port, e.err)
+	return fmt.Sprintf(
+		"cannot listen on %s: %v; stop the program that uses it (ss -lntup shows it), or select other nodes with edge.nodes of the network",
+		e.port, e.err,
+	)
 }
 
 // bindSockets binds all ports of the edge, or none. It listens last, so that failing attempts do not
@@ -45,19 +48,26 @@ func bindSockets() (s sockets, err error) {
 	ports := []struct {
 		name         string
 		kind, number int
-	}{{"TCP port 80", unix.SOCK_STREAM, 80}, {"TCP port 443", unix.SOCK_STREAM, 443}, {"UDP port 443", unix.SOCK_DGRAM, 443}}
+	}{
+		{"TCP port 80", unix.SOCK_STREAM, 80},
+		{"TCP port 443", unix.SOCK_STREAM, 443},
+		{"UDP port 443", unix.SOCK_DGRAM, 443},
+	}
 	for _, p := range ports {
 		fd, err := bindPort(p.kind, p.number)
 		if err != nil {
 			s.close()
 			return nil, portError{p.name, err}
 		}
+
 		s = append(s, fd)
 	}
+
 	if err := cmp.Or(unix.Listen(s[0], backlog), unix.Listen(s[1], backlog)); err != nil {
 		s.close()
 		return nil, portError{"TCP ports 80 and 443", err}
 	}
+
 	return s, nil
 }
 
@@ -70,9 +80,11 @@ func bindPort(kind, port int) (int, error) {
 		address = &unix.SockaddrInet4{Port: port}
 		fd, err = unix.Socket(unix.AF_INET, kind|flags, 0)
 	}
+
 	if err != nil {
 		return 0, err
 	}
+
 	// The socket also works without these options.
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 0)
 	if kind == unix.SOCK_STREAM {
@@ -81,10 +93,12 @@ func bindPort(kind, port int) (int, error) {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, udpBufferSize)
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, udpBufferSize)
 	}
+
 	if err := unix.Bind(fd, address); err != nil {
 		unix.Close(fd)
 		return 0, err
 	}
+
 	return fd, nil
 }
 
@@ -96,8 +110,10 @@ func copySockets(p *process) (s sockets, err error) {
 			s.close()
 			return nil, err
 		}
+
 		s = append(s, fd)
 	}
+
 	return s, nil
 }
 
@@ -105,5 +121,6 @@ func (s *sockets) close() {
 	for _, fd := range *s {
 		unix.Close(fd)
 	}
+
 	*s = nil
 }

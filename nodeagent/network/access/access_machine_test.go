@@ -21,13 +21,17 @@ import (
 
 func (c *cluster) listOf(h *host, d netpolicy.Direction) *netpolicy.List {
 	namespace := netpolicy.NamespaceOf(h.Workload)
-	return cmp.Or(netpolicy.Parse(h.Workload, d.Entries(c.rules[h.Workload])), netpolicy.Parse(namespace, d.Entries(c.rules[namespace])))
+
+	return cmp.Or(netpolicy.Parse(h.Workload, d.Entries(c.rules[h.Workload])),
+		netpolicy.Parse(namespace, d.Entries(c.rules[namespace])))
 }
 
 // allows reports whether package netpolicy allows a connection.
 func (c *cluster) allows(from, to *host, port uint16) bool {
 	at := api.PeerPort{Number: port}
-	return c.listOf(from, netpolicy.To).Allows(from.Workload, to.Endpoint, at) && c.listOf(to, netpolicy.From).Allows(to.Workload, from.Endpoint, at)
+
+	return c.listOf(from, netpolicy.To).Allows(from.Workload, to.Endpoint, at) &&
+		c.listOf(to, netpolicy.From).Allows(to.Workload, from.Endpoint, at)
 }
 
 var resultOf = map[bool]string{true: allowed, false: refused}
@@ -37,20 +41,26 @@ func (c *cluster) changeRandomRule(r *rand.Rand) {
 	around := func(hostBits int) string {
 		return fmt.Sprintf("%s/%d", c.outside.Address, c.outside.Address.BitLen()-hostBits)
 	}
-	peers := []string{"web", "shop/db", "billing/report", "shop/*", "billing/*", "*/*", "outside", "nodes", "10.0.0.0/8",
-		around(8), around(3), around(0), c.nodes[0].Address.String()}
+	peers := []string{
+		"web", "shop/db", "billing/report", "shop/*", "billing/*", "*/*", "outside", "nodes", "10.0.0.0/8",
+		around(8), around(3), around(0), c.nodes[0].Address.String(),
+	}
 	list := func() []string {
 		if r.IntN(3) == 0 {
 			return nil
 		}
+
 		entries := []string{}
 		for range r.IntN(5) {
-			peer, port := peers[r.IntN(len(peers))], []string{"", "", ":80", ":81", ":80/udp"}[r.IntN(5)]
+			peer := peers[r.IntN(len(peers))]
+			port := []string{"", "", ":80", ":81", ":80/udp"}[r.IntN(5)]
 			if port != "" && strings.Contains(peer, ":") {
 				peer = "[" + peer + "]"
 			}
+
 			entries = append(entries, peer+port)
 		}
+
 		return entries
 	}
 	c.rules[owners[r.IntN(len(owners))]] = &api.Access{From: list(), To: list()}
@@ -66,15 +76,21 @@ func TestKernelFollowsPolicy(t *testing.T) {
 }
 
 func testRandomRules(t *testing.T, c *cluster) {
-	server, serverNode, otherNode := c.startPod(1, db), c.nodes[1], c.nodes[0]
+	server := c.startPod(1, db)
+	serverNode := c.nodes[1]
+	otherNode := c.nodes[0]
 	c.expose(server)
+
 	for i, workload := range []api.Ref{db, web, web, report, report} {
 		c.startPod(i%2, workload)
 	}
+
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 40 {
 		c.changeRandomRule(r)
-		gate, isExposed := c.readGate(otherNode), c.listOf(server, netpolicy.From).IsExposed(api.PeerPort{Number: 80})
+
+		gate := c.readGate(otherNode)
+		isExposed := c.listOf(server, netpolicy.From).IsExposed(api.PeerPort{Number: 80})
 		checkEdge := func(client *host) {
 			want := isExposed && c.listOf(server, netpolicy.From).Allows(db, client.Endpoint, api.PeerPort{Number: 80})
 			if got := gate.Allows(c.translate(client.ip), db.Namespace, db.Name, 80); got != want {
@@ -86,19 +102,33 @@ func testRandomRules(t *testing.T, c *cluster) {
 				port := uint16(80 + r.IntN(2))
 				c.expect(resultOf[c.allows(from, to, port)], from, to.ip, port)
 			}
+
 			c.expect(resultOf[c.allows(from, server, 80)], from, virtualIP, 8000)
 			c.expect(resultOf[c.allows(from, server, 80)], from, externalIP, 8000)
+
 			if otherNode.config.Subnet.Contains(from.ip) {
 				checkEdge(from)
 				c.expect(resultOf[c.allows(from, server, 80)], from, otherNode.ip, nodePort)
-				c.expect(resultOf[c.allows(from, serverNode.host, nodePort) && c.allows(otherNode.host, server, 80)], from, serverNode.ip, nodePort)
+				c.expect(
+					resultOf[c.allows(from, serverNode.host, nodePort) && c.allows(otherNode.host, server, 80)],
+					from,
+					serverNode.ip,
+					nodePort,
+				)
 			} else {
-				c.expect(resultOf[c.allows(from, otherNode.host, nodePort) && c.allows(serverNode.host, server, 80)], from, otherNode.ip, nodePort)
+				c.expect(
+					resultOf[c.allows(from, otherNode.host, nodePort) && c.allows(serverNode.host, server, 80)],
+					from,
+					otherNode.ip,
+					nodePort,
+				)
 			}
 		}
+
 		for _, n := range c.nodes {
 			c.expect(resultOf[c.allows(c.outside, server, 80)], c.outside, n.ip, nodePort)
 		}
+
 		c.expect(resultOf[c.allows(c.outside, server, 80)], c.outside, externalIP, 8000)
 		checkEdge(c.outside)
 		checkEdge(serverNode.host)
@@ -114,16 +144,20 @@ func (c *cluster) readGate(n *node) (gate *netpolicy.Gate) {
 	b, err := json.Marshal(n.state.buildGate())
 	must(c, err)
 	must(c, json.Unmarshal(b, &gate))
+
 	return gate
 }
 
 func TestNoGapWhilePodsStart(t *testing.T) {
 	c := newCluster(t)
 	c.rules[db] = &api.Access{From: []string{"web"}, To: []string{}}
-	server, stranger := c.startPod(1, db), c.startPod(0, report)
+	server := c.startPod(1, db)
+	stranger := c.startPod(0, report)
 	c.publish()
 
-	newServer, newClient, newStranger := c.startPod(1, db), c.startPod(0, web), c.startPod(0, report)
+	newServer := c.startPod(1, db)
+	newClient := c.startPod(0, web)
+	newStranger := c.startPod(0, report)
 	c.expect(refused, newStranger, server.ip, 80)
 	c.expect(refused, stranger, newServer.ip, 80)
 	c.expect(refused, newServer, c.outside.ip, 80)
@@ -131,6 +165,7 @@ func TestNoGapWhilePodsStart(t *testing.T) {
 	c.expect(dropped, newClient, server.ip, 80)
 	c.publish()
 	c.expect(allowed, newClient, newServer.ip, 80)
+
 	if n, err := c.nodes[1].CountRefused(netpolicy.To); n != 1 {
 		t.Errorf("counted %d refusals by lists to (%v), want 1", n, err)
 	}
@@ -140,7 +175,8 @@ func TestNoGapWhilePodsStart(t *testing.T) {
 // one, although the other node has not heard of the change.
 func TestReusedAddress(t *testing.T) {
 	c := newCluster(t)
-	client, server := c.startPod(0, web), c.startPod(1, db)
+	client := c.startPod(0, web)
+	server := c.startPod(1, db)
 	c.rules[db] = &api.Access{From: []string{"web:80/udp"}}
 	c.publish()
 	conn, err := client.Dial("udp", server.ip.String()+":80", patience)
@@ -151,6 +187,7 @@ func TestReusedAddress(t *testing.T) {
 
 	must(t, c.nodes[0].RemovePod("pod0"))
 	must(t, c.nodes[0].AddPod(Pod{"next", report}, client.ip))
+
 	if _, _, err := networktest.Answer(conn, patience); describeResult(err) != refused {
 		t.Errorf("the connection of the previous pod is %s", describeResult(err))
 	}
@@ -158,38 +195,48 @@ func TestReusedAddress(t *testing.T) {
 
 func TestOpenConnectionsContinue(t *testing.T) {
 	c := newCluster(t)
-	client, server := c.startPod(0, web), c.startPod(1, db)
+	client := c.startPod(0, web)
+	server := c.startPod(1, db)
 	conn, err := client.Dial("udp", server.ip.String()+":80", patience)
 	must(t, err)
 	defer conn.Close()
+
 	for range 2 {
 		_, _, err = networktest.Answer(conn, patience)
 		must(t, err)
 		c.rules[db] = &api.Access{From: []string{}}
 		c.publish()
 	}
+
 	c.expect(refused, client, server.ip, 80)
 }
 
 func TestPodWaitsForItsRules(t *testing.T) {
-	n, pod := newCluster(t).nodes[0], Pod{"new", db}
+	n := newCluster(t).nodes[0]
+	pod := Pod{"new", db}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
+
 	if n.WaitForRules(ended, pod, true) == nil {
 		t.Error("a pod starts again on a node that knows no rules")
 	}
+
 	n.SetGroups(snapshotOf(api.AccessGroupSpec{Of: db, Starting: []string{"other"}}))
 	must(t, n.WaitForRules(ended, pod, true))
+
 	if n.WaitForRules(ended, pod, false) == nil {
 		t.Error("a new pod starts before it is listed")
 	}
+
 	go n.SetGroups(snapshotOf(api.AccessGroupSpec{Of: db, Starting: []string{pod.UID}}))
 	must(t, n.WaitForRules(t.Context(), pod, false))
 }
 
 func TestNames(t *testing.T) {
 	c := newCluster(t)
-	n, client, other := c.nodes[0], c.startPod(0, web), c.startPod(0, db)
+	n := c.nodes[0]
+	client := c.startPod(0, web)
+	other := c.startPod(0, db)
 	c.rules[web], c.rules[db] = &api.Access{To: []string{"*.example.com:80"}}, &api.Access{To: []string{}}
 	c.publish()
 	n.Serve(t, "resolver", int(resolver.Port()))
@@ -222,9 +269,11 @@ func TestNames(t *testing.T) {
 	for i := range maxResolved + 10 {
 		resolve(fmt.Sprintf("a%d.example.com", i), c.outside.ip)
 	}
+
 	if got := len(n.state.resolved[web]); got != maxResolved {
 		t.Errorf("the node keeps %d names, want %d", got, maxResolved)
 	}
+
 	c.expect(allowed, client, c.outside.ip, 80)
 	c.rules[web] = &api.Access{To: []string{"other.example.com"}}
 	c.publish()
@@ -245,9 +294,15 @@ func TestLinkLocalIsNoBypass(t *testing.T) {
 
 func TestRulesAreRestored(t *testing.T) {
 	c := newCluster(t)
-	n, server, client, stranger := c.nodes[0], c.startPod(0, db), c.startPod(0, web), c.startPod(0, report)
+	n := c.nodes[0]
+	server := c.startPod(0, db)
+	client := c.startPod(0, web)
+	stranger := c.startPod(0, report)
 	n.SetIPv6(ipv6Network)
-	c.rules[db] = &api.Access{From: []string{"web:80", "nodes:81", "10.99.0.0/17", "[fd00:99::/48]:80"}, To: []string{"*/*", "outside"}}
+	c.rules[db] = &api.Access{
+		From: []string{"web:80", "nodes:81", "10.99.0.0/17", "[fd00:99::/48]:80"},
+		To:   []string{"*/*", "outside"},
+	}
 	c.publish()
 	check := func() {
 		t.Helper()
@@ -257,10 +312,16 @@ func TestRulesAreRestored(t *testing.T) {
 	n.mu.Lock()
 	isIntact, err := n.kernel.isIntact()
 	n.mu.Unlock()
+
 	if !isIntact {
 		t.Errorf("the new tables count as damaged: %v", err)
 	}
-	for _, damage := range []string{"flush ruleset", "flush chain ip clusterd_access forward", "flush map ip clusterd_access from_owners"} {
+
+	for _, damage := range []string{
+		"flush ruleset",
+		"flush chain ip clusterd_access forward",
+		"flush map ip clusterd_access from_owners",
+	} {
 		n.Shell(t, "nft %s", damage)
 		c.waitFor(refused, stranger, server.ip, 80)
 	}
@@ -275,6 +336,7 @@ func TestRulesAreRestored(t *testing.T) {
 	clear(c.rules)
 	c.publish()
 	n.stop()
+
 	if _, err := os.Stat(n.config.Path); err == nil || strings.Contains(n.Shell(t, "nft list tables"), tableName) {
 		t.Error("a node without rules has a checkpoint or a table")
 	}

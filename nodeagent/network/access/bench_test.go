@@ -25,7 +25,8 @@ func BenchmarkChange(b *testing.B) {
 	for name, change := range map[string]func(s *api.AccessGroupSpec, i int){
 		"pod-replaced": func(s *api.AccessGroupSpec, i int) { s.Addresses[1] = address(1, 100+i%100) },
 		"local-pod-starts-or-ends": func(s *api.AccessGroupSpec, i int) {
-			if s.Addresses = s.Addresses[:10]; i%2 == 0 {
+			s.Addresses = s.Addresses[:10]
+			if i%2 == 0 {
 				s.Addresses = append(s.Addresses, address(0, 100+i%100))
 			}
 		},
@@ -35,12 +36,17 @@ func BenchmarkChange(b *testing.B) {
 			specs := make([]api.AccessGroupSpec, 1000)
 			for i := range specs {
 				app := func(offset int) string { return fmt.Sprint("app", (i+offset)%50) }
+
 				specs[i].Of = api.Apps.Ref(fmt.Sprint("team", i/50), app(0))
-				specs[i].Access = &api.Access{From: []string{app(1), app(2) + ":80", "monitoring/*"}, To: []string{app(49), app(48), "10.99.0.0/16:443"}}
+				specs[i].Access = &api.Access{
+					From: []string{app(1), app(2) + ":80", "monitoring/*"},
+					To:   []string{app(49), app(48), "10.99.0.0/16:443"},
+				}
 				for pod := 10 * i; pod < 10*i+10; pod++ {
 					specs[i].Addresses = append(specs[i].Addresses, address(pod%100, pod/100))
 				}
 			}
+
 			groups := snapshotOf(specs...).Objects
 			put := followGroups(b, groups)
 			var times []time.Duration
@@ -48,6 +54,7 @@ func BenchmarkChange(b *testing.B) {
 				change(&groups[0].Spec, len(times))
 				times = append(times, put(groups[0]))
 			}
+
 			slices.Sort(times)
 			b.ReportMetric(float64(times[len(times)/2].Microseconds()), "median-µs")
 		})
@@ -62,12 +69,14 @@ func followGroups(b *testing.B, groups []*api.AccessGroup) (put func(*api.Access
 	var err error
 	networktest.New(b, 1)[0].Do(func() { f, err = Open(cfg) })
 	must(b, err)
-	events, programmed := make(chan []byte), make(chan error, 1)
+	events := make(chan []byte)
+	programmed := make(chan error, 1)
 	m := mirror.Open(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Query().Get("watch") == "" {
 			json.NewEncoder(w).Encode(api.List[*api.AccessGroup]{Items: groups, Revision: 1})
 			return
 		}
+
 		for lines := range events {
 			w.Write(lines)
 			http.NewResponseController(w).Flush()
@@ -82,13 +91,17 @@ func followGroups(b *testing.B, groups []*api.AccessGroup) (put func(*api.Access
 	must(b, <-programmed) // the list
 
 	revision := 1
+
 	return func(g *api.AccessGroup) time.Duration {
 		object, err := json.Marshal(g)
 		must(b, err)
 		revision++
 		startedAt := time.Now()
-		events <- fmt.Appendf(nil, `{"type":"put","revision":%d,"object":%s}`+"\n"+`{"type":"bookmark","revision":%[1]d}`+"\n", revision, object)
+		events <- fmt.Appendf(nil,
+			`{"type":"put","revision":%d,"object":%s}`+"\n"+`{"type":"bookmark","revision":%[1]d}`+"\n",
+			revision, object)
 		must(b, <-programmed)
+
 		return time.Since(startedAt)
 	}
 }

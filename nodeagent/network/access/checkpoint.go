@@ -27,20 +27,24 @@ func (s *state) buildCheckpoint() *checkpoint {
 	if !s.isActive() {
 		return nil
 	}
+
 	c := &checkpoint{Pods: maps.Clone(s.local), Lists: map[netpolicy.Direction][]*netpolicy.List{}}
 	isSaved := map[*netpolicy.List]bool{nil: true}
 	for _, workload := range s.localPods() {
 		for _, d := range netpolicy.Directions {
 			if list := s.findList(workload, d); !isSaved[list] {
-				c.Lists[d], isSaved[list] = append(c.Lists[d], list), true
+				c.Lists[d] = append(c.Lists[d], list)
+				isSaved[list] = true
 			}
 		}
 	}
+
 	for _, names := range s.resolved {
 		for name, expiry := range names {
 			c.Names = append(c.Names, savedName{name, expiry})
 		}
 	}
+
 	return c
 }
 
@@ -51,9 +55,11 @@ func (f *Firewall) save() error {
 	f.mu.Lock()
 	c := f.state.buildCheckpoint()
 	f.mu.Unlock()
+
 	if c == nil {
 		return statefile.Remove(f.cfg.Path)
 	}
+
 	return statefile.Write(f.cfg.Path, c)
 }
 
@@ -63,15 +69,19 @@ func (s *state) restore(path string) error {
 	if err != nil {
 		return err
 	}
+
 	maps.Copy(s.local, c.Pods)
+
 	for d, lists := range c.Lists {
 		for _, list := range lists {
 			s.setList(listKey{list.Owner, d}, list)
 			s.restored = append(s.restored, list.Owner)
 		}
 	}
+
 	for _, name := range c.Names {
 		s.addResolved(name.resolvedName, name.Expiry)
 	}
+
 	return nil
 }

@@ -68,6 +68,7 @@ type node struct {
 
 func must(t testing.TB, err error) {
 	t.Helper()
+
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -83,6 +84,7 @@ func (c *cluster) translate(a netip.Addr) netip.Addr {
 	case podNetwork.Contains(a) || serviceNetwork.Contains(a):
 		return api.EmbedIPv4(ipv6Network, a)
 	}
+
 	return api.EmbedIPv4(netip.MustParsePrefix("fd00:99::/96"), a)
 }
 
@@ -90,6 +92,7 @@ func newCluster(t *testing.T) *cluster { return newClusterWith(t, api.NetworkSpe
 
 func newClusterWith(t *testing.T, spec api.NetworkSpec) *cluster {
 	t.Parallel()
+
 	machines := networktest.New(t, 3)
 	c := &cluster{T: t, rules: map[api.Ref]*api.Access{}, isIPv6: spec.IPv6 != ""}
 	for _, m := range machines {
@@ -97,16 +100,26 @@ func newClusterWith(t *testing.T, spec api.NetworkSpec) *cluster {
 			m.Shell(t, "ip address add %s/64 dev eth0 nodad", c.translate(m.IP))
 		}
 	}
+
 	c.outside = c.listen(machines[2], machines[2].IP, netpolicy.Endpoint{Address: c.translate(machines[2].IP)})
 	var objects []*api.Node
 	for i, m := range machines[:2] {
 		subnet := netip.MustParsePrefix(fmt.Sprintf("10.244.%d.0/24", i+1))
-		n := &node{host: c.listen(m, m.IP, netpolicy.Endpoint{Address: c.translate(m.IP), IsNode: true}), config: newConfig(t, m.Name, subnet)}
+		n := &node{
+			host:   c.listen(m, m.IP, netpolicy.Endpoint{Address: c.translate(m.IP), IsNode: true}),
+			config: newConfig(t, m.Name, subnet),
+		}
 		var networkErr, proxyErr error
 		m.Do(func() {
 			n.network, networkErr = network.Open(network.Config{
-				RunDir: t.TempDir(), DataDir: t.TempDir(), Node: m.Name, Address: m.IP,
-				Pods: podNetwork, Subnet: subnet, Services: serviceNetwork, Spec: &spec,
+				RunDir:   t.TempDir(),
+				DataDir:  t.TempDir(),
+				Node:     m.Name,
+				Address:  m.IP,
+				Pods:     podNetwork,
+				Subnet:   subnet,
+				Services: serviceNetwork,
+				Spec:     &spec,
 			})
 			n.proxy, proxyErr = proxy.Open(proxy.Config{Pods: podNetwork, Subnet: subnet, Services: serviceNetwork})
 		})
@@ -118,23 +131,35 @@ func newClusterWith(t *testing.T, spec api.NetworkSpec) *cluster {
 			n.network.Close()
 		})
 		o := &api.Node{}
-		o.Meta.Name, o.Effective.Subnet, o.Status.Address = m.Name, subnet.String(), m.IP.String()
-		o.Status.Network, o.Status.OtherAddresses = n.network.Status(), []string{n.Address.String()}
-		c.nodes, objects = append(c.nodes, n), append(objects, o)
+		o.Meta.Name = m.Name
+		o.Effective.Subnet = subnet.String()
+		o.Status.Address = m.IP.String()
+		o.Status.Network = n.network.Status()
+		o.Status.OtherAddresses = []string{n.Address.String()}
+		c.nodes = append(c.nodes, n)
+		objects = append(objects, o)
 	}
+
 	for _, n := range c.nodes {
 		n.network.SetNodes(objects)
 		must(t, n.network.Assert())
-		n.config.Nodes, n.config.IPv6 = objects, spec.IPv6Prefix()
+		n.config.Nodes = objects
+		n.config.IPv6 = spec.IPv6Prefix()
 		c.startFirewall(n)
 	}
+
 	return c
 }
 
 func newConfig(t testing.TB, node string, subnet netip.Prefix) Config {
 	return Config{
-		Node: node, Pods: podNetwork, Subnet: subnet, Resolver: resolver, Path: filepath.Join(t.TempDir(), "access.json"),
-		GateChanged: func(*netpolicy.Gate) {}, Log: hclog.New(&hclog.LoggerOptions{Output: t.Output()}),
+		Node:        node,
+		Pods:        podNetwork,
+		Subnet:      subnet,
+		Resolver:    resolver,
+		Path:        filepath.Join(t.TempDir(), "access.json"),
+		GateChanged: func(*netpolicy.Gate) {},
+		Log:         hclog.New(&hclog.LoggerOptions{Output: t.Output()}),
 	}
 }
 
@@ -152,6 +177,7 @@ func (c *cluster) run(part func(context.Context) error, release func()) (stop fu
 	wg.Go(func() { part(ctx) })
 	stop = sync.OnceFunc(func() { cancel(); wg.Wait(); release() })
 	c.Cleanup(stop)
+
 	return stop
 }
 
@@ -159,31 +185,41 @@ func (c *cluster) listen(m *networktest.Machine, ip netip.Addr, e netpolicy.Endp
 	for _, port := range []int{80, 81} {
 		m.Serve(c, e.Workload.Name+".", port)
 	}
+
 	return &host{m, e, ip}
 }
 
 // startPod starts a pod that only its own node knows until the next publish.
 func (c *cluster) startPod(node int, workload api.Ref) *host {
-	n, uid := c.nodes[node], fmt.Sprint("pod", len(c.pods))
+	n := c.nodes[node]
+	uid := fmt.Sprint("pod", len(c.pods))
 	sandbox, err := n.network.Setup(c.Context(), uid, network.SandboxSpec{Hostname: uid})
 	must(c, err)
 	c.Cleanup(func() { n.network.Teardown(context.Background(), uid) })
 	must(c, n.AddPod(Pod{uid, workload}, sandbox.IP))
 	pod := c.listen(networktest.At(c, sandbox.Net), sandbox.IP, netpolicy.Endpoint{Workload: workload})
 	c.pods = append(c.pods, pod)
+
 	return pod
 }
 
 // publish sends the rules and pods to all nodes.
 func (c *cluster) publish() {
 	c.Helper()
+
 	specs := map[api.Ref]api.AccessGroupSpec{}
 	for ref, access := range c.rules {
 		specs[ref] = api.AccessGroupSpec{Of: ref, Access: access}
 	}
+
 	for _, p := range c.pods {
-		specs[p.Workload] = api.AccessGroupSpec{Of: p.Workload, Access: c.rules[p.Workload], Addresses: append(specs[p.Workload].Addresses, p.ip.String())}
+		specs[p.Workload] = api.AccessGroupSpec{
+			Of:        p.Workload,
+			Access:    c.rules[p.Workload],
+			Addresses: append(specs[p.Workload].Addresses, p.ip.String()),
+		}
 	}
+
 	for _, n := range c.nodes {
 		n.SetGroups(snapshotOf(slices.Collect(maps.Values(specs))...))
 		must(c, n.Failure())
@@ -195,7 +231,9 @@ func snapshotOf(specs ...api.AccessGroupSpec) mirror.Snapshot[*api.AccessGroup] 
 	for _, spec := range specs {
 		s.Objects = append(s.Objects, &api.AccessGroup{Meta: api.Meta{Name: spec.Of.String()}, Spec: spec})
 	}
+
 	slices.SortFunc(s.Objects, func(a, b *api.AccessGroup) int { return cmp.Compare(a.Meta.Name, b.Meta.Name) })
+
 	return s
 }
 
@@ -205,14 +243,26 @@ const nodePort = 30080
 
 // expose makes port 80 of a pod available at port 8000 of virtualIP and externalIP, and at nodePort.
 func (c *cluster) expose(pod *host) {
-	s, e := &api.Service{}, &api.Endpoints{}
-	s.Meta.Name, s.Effective = "s", api.ServiceSpec{IP: virtualIP.String(), Ports: map[string]api.ServicePort{"p": {Port: 8000, NodePort: new(nodePort)}}}
+	s := &api.Service{}
+	e := &api.Endpoints{}
+
+	s.Meta.Name = "s"
+	s.Effective = api.ServiceSpec{
+		IP:    virtualIP.String(),
+		Ports: map[string]api.ServicePort{"p": {Port: 8000, NodePort: new(nodePort)}},
+	}
 	s.Effective.External, s.Effective.ExternalIP = new(true), externalIP.String()
 	if c.isIPv6 {
-		s.Effective.IPv6, s.Effective.ExternalIPv6 = new(true), c.translate(externalIP).String()
+		s.Effective.IPv6 = new(true)
+		s.Effective.ExternalIPv6 = c.translate(externalIP).String()
 	}
+
 	c.outside.Shell(c, "ip route add %s via %s", c.translate(externalIP), c.nodes[0].Address)
-	e.Spec = api.EndpointsSpec{Service: "s", Addresses: []api.Endpoint{{IP: pod.ip.String(), Ports: map[string]int{"p": 80}}}}
+
+	e.Spec = api.EndpointsSpec{
+		Service:   "s",
+		Addresses: []api.Endpoint{{IP: pod.ip.String(), Ports: map[string]int{"p": 80}}},
+	}
 	for _, n := range c.nodes {
 		n.proxy.Reset([]*api.Service{s}, []*api.Endpoints{e}, 1)
 		c.waitFor(allowed, c.outside, n.ip, nodePort)
@@ -235,6 +285,7 @@ func describeResult(err error) string {
 	case os.IsTimeout(err):
 		return dropped
 	}
+
 	return err.Error()
 }
 
@@ -243,27 +294,34 @@ func (h *host) connect(to netip.Addr, port uint16, timeout time.Duration) string
 	if err == nil {
 		conn.Close()
 	}
+
 	return describeResult(err)
 }
 
 func (c *cluster) expect(want string, from *host, to netip.Addr, port uint16) {
 	c.Helper()
+
 	timeout := patience
 	if want == dropped {
 		timeout = 300 * time.Millisecond
 	}
+
 	if got := from.connect(c.translate(to), port, timeout); got != want {
 		for ref, access := range c.rules {
 			c.Logf("%s: %#v", ref, access)
 		}
+
 		c.Fatalf("connection from %s at %s to %s port %d: got %s, want %s", from, from.ip, to, port, got, want)
 	}
 }
 
 func (c *cluster) waitFor(want string, from *host, to netip.Addr, port uint16) {
 	c.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end) && from.connect(c.translate(to), port, time.Second) != want; {
+
+	for end := time.Now().Add(patience); time.Now().Before(end) &&
+		from.connect(c.translate(to), port, time.Second) != want; {
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	c.expect(want, from, to, port)
 }

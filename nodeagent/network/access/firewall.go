@@ -72,23 +72,40 @@ func Open(cfg Config) (*Firewall, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f := &Firewall{
-		cfg: cfg, log: cfg.Log.Named("access"), kernel: k, isKnown: cfg.Groups.IsKnown, newGroups: make(chan struct{}),
-		unsaved: make(chan struct{}, 1), staleGate: make(chan struct{}, 1), suspect: make(chan struct{}, 1),
+		cfg:       cfg,
+		log:       cfg.Log.Named("access"),
+		kernel:    k,
+		isKnown:   cfg.Groups.IsKnown,
+		newGroups: make(chan struct{}),
+		unsaved:   make(chan struct{}, 1),
+		staleGate: make(chan struct{}, 1),
+		suspect:   make(chan struct{}, 1),
 		state: state{
-			pods: cfg.Pods, subnet: cfg.Subnet, ipv6: cfg.IPv6, nodes: indexNodes(cfg.Nodes, cfg.Node),
-			lists: map[listKey]*netpolicy.List{}, published: map[netip.Addr][]api.Ref{}, local: map[netip.Addr]Pod{},
-			listsNaming: map[string]map[listKey]*netpolicy.List{}, resolved: map[api.Ref]map[resolvedName]time.Time{}, changed: map[source]bool{},
+			pods:        cfg.Pods,
+			subnet:      cfg.Subnet,
+			ipv6:        cfg.IPv6,
+			nodes:       indexNodes(cfg.Nodes, cfg.Node),
+			lists:       map[listKey]*netpolicy.List{},
+			published:   map[netip.Addr][]api.Ref{},
+			local:       map[netip.Addr]Pod{},
+			listsNaming: map[string]map[listKey]*netpolicy.List{},
+			resolved:    map[api.Ref]map[resolvedName]time.Time{},
+			changed:     map[source]bool{},
 		},
 	}
 	f.state.setGroups(cfg.Groups.Objects)
+
 	f.cfg.Groups.Objects = nil // they will be replaced, and are many
 	if err := f.state.restore(cfg.Path); err != nil {
 		f.log.Warn("checkpoint of access rules not read", "error", err)
 	}
+
 	f.state.expireResolved(time.Now())
 	f.program()
 	f.publishGate()
+
 	return f, nil
 }
 
@@ -100,10 +117,13 @@ func (f *Firewall) program() error {
 	if f.failure != nil || !f.isKnown && !f.state.isActive() {
 		return f.failure
 	}
-	if f.failure = f.kernel.apply(&f.state); f.failure != nil {
+
+	f.failure = f.kernel.apply(&f.state)
+	if f.failure != nil {
 		f.log.Warn("programming the access rules failed; retrying", "error", f.failure)
 		time.AfterFunc(retryDelay, func() { notify(f.suspect) })
 	}
+
 	return f.failure
 }
 
@@ -111,6 +131,7 @@ func (f *Firewall) program() error {
 func (f *Firewall) Failure() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	return f.failure
 }
 
@@ -119,13 +140,16 @@ func (f *Firewall) SetGroups(s mirror.Snapshot[*api.AccessGroup]) {
 	if s.Revision == 0 {
 		return // the saved copy, which Open has
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.isKnown = true
 	if f.state.setGroups(s.Objects) {
 		notify(f.unsaved)
 		notify(f.staleGate)
 	}
+
 	f.program()
 	close(f.newGroups)
 	f.newGroups = make(chan struct{})
@@ -136,8 +160,10 @@ func (f *Firewall) SetNodes(all []*api.Node) {
 	nodes := indexNodes(all, f.cfg.Node)
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if !maps.Equal(nodes, f.state.nodes) {
-		f.state.nodes, f.state.changed[allNodes{}] = nodes, true
+		f.state.nodes = nodes
+		f.state.changed[allNodes{}] = true
 		f.program()
 		notify(f.staleGate)
 	}
@@ -151,6 +177,7 @@ func indexNodes(nodes []*api.Node, own string) map[netip.Addr]bool {
 			isOwn[a] = n.Meta.Name == own && (wasOwn || !isShared)
 		}
 	}
+
 	return isOwn
 }
 
@@ -158,6 +185,7 @@ func indexNodes(nodes []*api.Node, own string) map[netip.Addr]bool {
 func (f *Firewall) SetIPv6(prefix netip.Prefix) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if prefix != f.state.ipv6 {
 		f.state.ipv6 = prefix
 		f.kernel.invalidate()
@@ -182,15 +210,19 @@ var errNoRules = errors.New("waiting for the pod's access rules from the servers
 func (f *Firewall) WaitForRules(ctx context.Context, p Pod, hadAddress bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, rulesTimeout, errNoRules)
 	defer cancel()
+
 	listsPod := func(g *api.AccessGroup) bool { return slices.Contains(g.Spec.Starting, p.UID) }
 	for {
 		f.mu.Lock()
-		hasRules := f.state.findAddress(p.UID).IsValid() || hadAddress && f.isKnown || slices.ContainsFunc(f.state.groups, listsPod)
+		hasRules := f.state.findAddress(p.UID).IsValid() || hadAddress && f.isKnown ||
+			slices.ContainsFunc(f.state.groups, listsPod)
 		changed := f.newGroups
 		f.mu.Unlock()
+
 		if hasRules {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -205,15 +237,19 @@ func (f *Firewall) AddPod(p Pod, address netip.Addr) error {
 	f.mu.Lock()
 	isNew := f.state.local[address] != p
 	f.state.local[address], f.state.changed[podAddress(address)] = p, true
-	err, isActive := f.program(), f.state.isActive()
+	err := f.program()
+	isActive := f.state.isActive()
 	f.mu.Unlock()
+
 	if isActive && isNew {
 		notify(f.staleGate)
 		f.saveOrRetry()
 	}
+
 	if err != nil {
 		return fmt.Errorf("access rules: %w", err)
 	}
+
 	return nil
 }
 
@@ -222,23 +258,29 @@ func (f *Firewall) AddPod(p Pod, address netip.Addr) error {
 func (f *Firewall) RemovePod(uid string) error {
 	f.mu.Lock()
 	address := f.state.findAddress(uid)
-	addresses, isActive := f.state.withIPv6(address), f.state.isActive()
+	addresses := f.state.withIPv6(address)
+	isActive := f.state.isActive()
 	f.mu.Unlock()
+
 	if !address.IsValid() {
 		return nil
 	}
+
 	if isActive {
 		if err := f.kernel.deleteConnections(addresses); err != nil {
 			return err
 		}
+
 		defer notify(f.unsaved)
 		defer notify(f.staleGate)
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.state.local, address)
 	f.state.changed[podAddress(address)] = true
 	f.program()
+
 	return nil
 }
 
@@ -247,5 +289,6 @@ func (f *Firewall) RemovePod(uid string) error {
 func (f *Firewall) CountRefused(d netpolicy.Direction) (uint64, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	return f.kernel.countRefused(d)
 }

@@ -29,6 +29,7 @@ func openKernel(resolver netip.AddrPort) (*kernel, error) {
 	if err != nil {
 		return nil, fmt.Errorf("conntrack: %w", err)
 	}
+
 	k := &kernel{resolver: resolver, conntrack: conntrack}
 	for _, family := range families {
 		t, err := nft.Open(family.Table, tableName)
@@ -36,13 +37,16 @@ func openKernel(resolver netip.AddrPort) (*kernel, error) {
 			k.close()
 			return nil, err
 		}
+
 		k.tables = append(k.tables, t)
 	}
+
 	return k, nil
 }
 
 func (k *kernel) close() {
 	k.conntrack.Close()
+
 	for _, t := range k.tables {
 		t.Close()
 	}
@@ -61,6 +65,7 @@ func (k *kernel) apply(s *state) (err error) {
 	switch {
 	case !s.isActive():
 		s.changed = map[source]bool{}
+
 		if k.planner != nil || !k.isCurrent {
 			err = k.deleteTables()
 		}
@@ -69,7 +74,9 @@ func (k *kernel) apply(s *state) (err error) {
 	default:
 		err = k.updateTables(s)
 	}
+
 	k.isCurrent = err == nil
+
 	return err
 }
 
@@ -78,14 +85,17 @@ func (k *kernel) deleteTables() error {
 	if ok, err := k.hasTables(); ok || err != nil {
 		return err
 	}
+
 	return errors.Join(k.tables[ipv4].Delete(), k.tables[ipv6].Delete())
 }
 
 func (k *kernel) replaceTables(s *state) (err error) {
 	k.planner = newPlanner(s, k.resolver)
 	for v := range versions {
-		err = errors.Join(err, k.tables[v].Replace(k.planner.shapes[v].declare, selectElements(maps.Keys(k.planner.uses), v)))
+		err = errors.Join(err,
+			k.tables[v].Replace(k.planner.shapes[v].declare, selectElements(maps.Keys(k.planner.uses), v)))
 	}
+
 	return err
 }
 
@@ -94,11 +104,14 @@ func (k *kernel) updateTables(s *state) error {
 	if k.planner.needsNewTables() {
 		return k.replaceTables(s)
 	}
+
 	for v := range versions {
-		if err := k.tables[v].Update(selectElements(slices.Values(remove), v), selectElements(slices.Values(add), v)); err != nil {
+		err := k.tables[v].Update(selectElements(slices.Values(remove), v), selectElements(slices.Values(add), v))
+		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -109,6 +122,7 @@ func (k *kernel) hasTables() (bool, error) {
 			return false, err
 		}
 	}
+
 	return true, nil
 }
 
@@ -117,11 +131,13 @@ func (k *kernel) isIntact() (bool, error) {
 	if k.planner == nil {
 		return k.hasTables()
 	}
+
 	for v := range versions {
 		if ok, err := k.tables[v].IsIntact(selectElements(maps.Keys(k.planner.uses), v)); !ok {
 			return false, err
 		}
 	}
+
 	return true, nil
 }
 
@@ -130,10 +146,12 @@ func (k *kernel) countRefused(d netpolicy.Direction) (n uint64, err error) {
 		if k.planner == nil || !k.planner.shapes[v].pods.IsValid() {
 			continue
 		}
+
 		rules, err := t.Rules(qualify(d, chainDenied))
 		if err != nil {
 			return 0, err
 		}
+
 		for _, r := range rules {
 			for _, e := range r.Exprs {
 				if counter, ok := e.(*expr.Counter); ok {
@@ -142,6 +160,7 @@ func (k *kernel) countRefused(d netpolicy.Direction) (n uint64, err error) {
 			}
 		}
 	}
+
 	return n, nil
 }
 
@@ -150,10 +169,12 @@ func (k *kernel) countRefused(d netpolicy.Direction) (n uint64, err error) {
 func (k *kernel) deleteConnections(addresses []netip.Addr) error {
 	for _, a := range addresses {
 		family := netlink.InetFamily(families[versionOf(a)].Table)
-		if _, err := k.conntrack.ConntrackDeleteFilters(netlink.ConntrackTable, family, connectionsOf(a)); err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
+		_, err := k.conntrack.ConntrackDeleteFilters(netlink.ConntrackTable, family, connectionsOf(a))
+		if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
 			return fmt.Errorf("remove the connections of %s: %w", a, err)
 		}
 	}
+
 	return nil
 }
 

@@ -37,12 +37,14 @@ func (n resolvedName) planElements(p *planner) (all []element) {
 	if _, ok := p.resolved[n.Owner][n]; !ok {
 		return nil
 	}
+
 	key := listKey{n.Owner, netpolicy.To}
 	for _, peer := range api.Deref(p.lists[key]).Peers {
 		if n.isNamedBy(peer) {
 			all = append(all, p.planNetwork(key, singleAddress(n.Address), peer.Port))
 		}
 	}
+
 	return all
 }
 
@@ -52,17 +54,20 @@ func (f *Firewall) AllowResolved(client netip.Addr, host string, addresses []net
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	workload, _ := f.state.findWorkload(client)
+
 	list := api.Deref(f.state.findList(workload, netpolicy.To))
 	name := resolvedName{Owner: list.Owner, Host: host}
 	if !slices.ContainsFunc(list.Peers, name.isNamedBy) {
 		return nil
 	}
+
 	expiry := time.Now().Add(min(max(ttl, minNameTTL), maxNameTTL) + expiryStep).Truncate(expiryStep)
 	for _, name.Address = range addresses[:min(len(addresses), maxResolved/2)] {
 		if f.state.addResolved(name, expiry) {
 			notify(f.unsaved)
 		}
 	}
+
 	return f.program()
 }
 
@@ -73,14 +78,19 @@ func (s *state) addResolved(name resolvedName, expiry time.Time) bool {
 		names = map[resolvedName]time.Time{}
 		s.resolved[name.Owner] = names
 	}
+
 	before, exists := names[name]
 	if !expiry.After(before) {
 		return false
 	}
+
 	if !exists && len(names) >= maxResolved {
 		s.evictResolved(names)
 	}
-	names[name], s.changed[name] = expiry, true
+
+	names[name] = expiry
+	s.changed[name] = true
+
 	return true
 }
 
@@ -95,10 +105,13 @@ func (s *state) evictResolved(names map[resolvedName]time.Time) {
 		if s.changed[name] {
 			continue
 		}
-		if sample = append(sample, name); len(sample) == evictionSample {
+
+		sample = append(sample, name)
+		if len(sample) == evictionSample {
 			break
 		}
 	}
+
 	if len(sample) > 0 {
 		s.removeResolved(slices.MinFunc(sample, func(a, b resolvedName) int { return names[a].Compare(names[b]) }))
 	}
@@ -116,7 +129,9 @@ func (s *state) expireResolved(now time.Time) {
 
 func (s *state) removeResolved(name resolvedName) {
 	s.changed[name] = true
-	if delete(s.resolved[name.Owner], name); len(s.resolved[name.Owner]) == 0 {
+	delete(s.resolved[name.Owner], name)
+
+	if len(s.resolved[name.Owner]) == 0 {
 		delete(s.resolved, name.Owner)
 	}
 }

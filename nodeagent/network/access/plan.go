@@ -29,6 +29,7 @@ func versionOf(a netip.Addr) version {
 	if a.Is4() {
 		return ipv4
 	}
+
 	return ipv6
 }
 
@@ -58,8 +59,15 @@ type planner struct {
 // newPlanner plans all elements.
 func newPlanner(s *state, resolver netip.AddrPort) *planner {
 	p := &planner{state: s, numbers: map[api.Ref]uint32{}, elements: map[source][]element{}, uses: map[element]int{}}
+
 	p.shapes[ipv4] = shape{nft.IPv4, s.pods, s.subnet, resolver, []int{32, 0}}
-	p.shapes[ipv6] = shape{nft.IPv6, api.EmbedIPv4Network(s.ipv6, s.pods), api.EmbedIPv4Network(s.ipv6, s.subnet), resolver, []int{128, 0}}
+	p.shapes[ipv6] = shape{
+		nft.IPv6,
+		api.EmbedIPv4Network(s.ipv6, s.pods),
+		api.EmbedIPv4Network(s.ipv6, s.subnet),
+		resolver,
+		[]int{128, 0},
+	}
 	s.changed[allNodes{}] = true
 	for key := range s.lists {
 		s.changed[key] = true
@@ -67,14 +75,18 @@ func newPlanner(s *state, resolver netip.AddrPort) *planner {
 			s.changed[name] = true
 		}
 	}
+
 	for a := range s.published {
 		s.changed[podAddress(a)] = true
 	}
+
 	for a := range s.local {
 		s.changed[podAddress(a)] = true
 	}
+
 	p.planChanges()
 	p.hasNewShape = false
+
 	return p
 }
 
@@ -82,27 +94,36 @@ func newPlanner(s *state, resolver netip.AddrPort) *planner {
 func (p *planner) planChanges() (remove, add []element) {
 	deltas := map[element]int{}
 	for src := range p.changed {
-		want := slices.DeleteFunc(src.planElements(p), func(e element) bool { return !p.shapes[e.version].pods.IsValid() })
+		want := slices.DeleteFunc(src.planElements(p), func(e element) bool {
+			return !p.shapes[e.version].pods.IsValid()
+		})
 		for _, e := range p.elements[src] {
 			deltas[e]--
 		}
+
 		for _, e := range want {
 			deltas[e]++
 		}
-		if p.elements[src] = want; len(want) == 0 {
+
+		p.elements[src] = want
+		if len(want) == 0 {
 			delete(p.elements, src)
 		}
 	}
+
 	p.changed = map[source]bool{} // clear would keep the size of the largest change
 	for e, delta := range deltas {
 		if p.uses[e] == 0 {
 			add = append(add, e)
 		}
-		if p.uses[e] += delta; p.uses[e] == 0 {
+
+		p.uses[e] += delta
+		if p.uses[e] == 0 {
 			delete(p.uses, e)
 			remove = append(remove, e)
 		}
 	}
+
 	return remove, add
 }
 
@@ -122,21 +143,25 @@ func (pod podAddress) planElements(p *planner) (all []element) {
 	if !ok || !p.pods.Contains(netip.Addr(pod)) {
 		return nil
 	}
+
 	for _, a := range p.withIPv6(netip.Addr(pod)) {
 		put := func(name string, ref api.Ref) {
 			all = append(all, element{versionOf(a), name, string(a.AsSlice()), string(p.encodeNumber(ref))})
 		}
 		put(mapWorkloads, workload)
 		put(mapNamespaces, netpolicy.NamespaceOf(workload))
+
 		for _, d := range netpolicy.Directions {
 			if list := p.findList(workload, d); list != nil {
 				put(qualify(d, mapOwners), list.Owner)
 			}
 		}
+
 		if p.subnet.Contains(netip.Addr(pod)) {
 			all = append(all, p.planLocalPod(a, workload)...)
 		}
 	}
+
 	return all
 }
 
@@ -150,8 +175,10 @@ func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 		if list == nil {
 			continue
 		}
+
 		permit(d, permitLocal, workload, api.PeerPort{})
 		permit(d, permitRemote, workload, api.PeerPort{})
+
 		for _, peer := range list.Peers {
 			switch peer.Type {
 			case api.PeerWorkload:
@@ -162,6 +189,7 @@ func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 			}
 		}
 	}
+
 	self := netpolicy.Endpoint{Workload: workload}
 	for key, list := range p.listsNaming[workload.Namespace] {
 		for _, peer := range list.Peers {
@@ -170,6 +198,7 @@ func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 			}
 		}
 	}
+
 	return all
 }
 
@@ -192,18 +221,22 @@ func (key listKey) planElements(p *planner) (all []element) {
 		case api.PeerNetwork:
 			all = append(all, p.planNetwork(key, peer.Network, peer.Port))
 		}
+
 		if key.Direction == netpolicy.From && netpolicy.IsExternal(peer) {
 			permit(permitRelayed)
 		}
 	}
+
 	return all
 }
 
 func (p *planner) planNetwork(key listKey, network netip.Prefix, port api.PeerPort) element {
 	v := versionOf(network.Addr())
 	if s := &p.shapes[v]; !slices.Contains(s.lengths, network.Bits()) {
-		s.lengths, p.hasNewShape = append(s.lengths, network.Bits()), true
+		s.lengths = append(s.lengths, network.Bits())
+		p.hasNewShape = true
 	}
+
 	return p.encodePermit(v, qualify(key.Direction, permitNetworks(network.Bits())), key.Owner, network.Addr(), port)
 }
 
@@ -216,6 +249,7 @@ func (allNodes) planElements(p *planner) (all []element) {
 			all = append(all, element{version: versionOf(a), set: setNodes, key: string(a.AsSlice())})
 		}
 	}
+
 	return all
 }
 
@@ -226,7 +260,9 @@ func (p *planner) encodeNumber(ref api.Ref) []byte {
 	if p.numbers[ref] == 0 {
 		p.numbers[ref] = uint32(len(p.numbers) + 1)
 	}
+
 	b := binary.LittleEndian.AppendUint32(nil, p.numbers[ref])
+
 	return []byte{b[0], b[1], b[1] ^ b[2], b[0] ^ b[3]}
 }
 
@@ -238,8 +274,11 @@ func (p *planner) encodePermit(v version, set string, ref api.Ref, a netip.Addr,
 		if port.IsUDP {
 			protocol = unix.IPPROTO_UDP
 		}
-		set, key = set+withPort, append(key, nft.EncodePort(protocol, port.Number)...)
+
+		set = set + withPort
+		key = append(key, nft.EncodePort(protocol, port.Number)...)
 	}
+
 	return element{version: v, set: set, key: string(key)}
 }
 
@@ -251,5 +290,6 @@ func selectElements(all iter.Seq[element], v version) nft.Elements {
 			selected.Put(e.set, nftables.SetElement{Key: []byte(e.key), Val: []byte(e.value)})
 		}
 	}
+
 	return selected
 }

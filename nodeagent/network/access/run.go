@@ -25,14 +25,17 @@ func (f *Firewall) Run(ctx context.Context) error {
 	wg.Go(func() { runOnRequest(ctx, f.staleGate, maxUpdateRest, f.publishGate) })
 	wg.Go(func() { runOnRequest(ctx, f.suspect, maxRepairRest, func() { f.repair(f.kernel.isIntact) }) })
 	wg.Go(func() { f.watchTables(ctx) })
+
 	for sleep(ctx, expiryStep) {
 		f.mu.Lock()
 		f.state.expireResolved(time.Now())
 		f.program()
 		f.mu.Unlock()
 	}
+
 	wg.Wait()
 	f.saveOrRetry()
+
 	return ctx.Err()
 }
 
@@ -54,14 +57,17 @@ func (f *Firewall) publishGate() {
 func (f *Firewall) repair(check func() (bool, error)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.kernel.isCurrent {
 		ok, err := check()
 		if ok && err == nil {
 			return
 		}
+
 		f.log.Warn("another program changed the access rules; restoring them", "error", err)
 		f.kernel.invalidate()
 	}
+
 	f.failure = nil
 	f.program()
 }
@@ -75,6 +81,7 @@ func (f *Firewall) watchTables(ctx context.Context) {
 		if !sleep(ctx, retryDelay) {
 			return
 		}
+
 		f.log.Warn("watching the firewall rules failed; retrying", "error", err)
 	}
 }
@@ -107,5 +114,6 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	case <-ctx.Done():
 	case <-time.After(d):
 	}
+
 	return ctx.Err() == nil
 }

@@ -43,32 +43,43 @@ func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
 	for _, owner := range s.restored {
 		rules[owner] = nil
 	}
+
 	for was, is := range mirror.Diff(s.groups, groups) {
-		before, after := api.Deref(was).Spec, api.Deref(is).Spec
+		before := api.Deref(was).Spec
+		after := api.Deref(is).Spec
 		for a := range subtractAddresses(before, after) {
 			i := slices.Index(s.published[a], before.Of)
-			if s.published[a] = slices.Delete(s.published[a], i, i+1); len(s.published[a]) == 0 {
+			s.published[a] = slices.Delete(s.published[a], i, i+1)
+			if len(s.published[a]) == 0 {
 				delete(s.published, a)
 			}
+
 			s.changed[podAddress(a)] = true
 		}
+
 		for a := range subtractAddresses(after, before) {
 			s.published[a] = append(s.published[a], after.Of)
 			s.changed[podAddress(a)] = true
 		}
+
 		if _, isSet := rules[before.Of]; before.Access != nil && !isSet {
 			rules[before.Of] = nil // removed, unless another changed group has them
 		}
+
 		if after.Access != nil {
 			rules[after.Of] = after.Access
 		}
 	}
-	s.groups, s.restored = groups, nil
+
+	s.groups = groups
+	s.restored = nil
 	for owner, access := range rules {
 		for _, d := range netpolicy.Directions {
-			haveListsChanged = s.setList(listKey{owner, d}, netpolicy.Parse(owner, d.Entries(access))) || haveListsChanged
+			haveListsChanged = s.setList(listKey{owner, d}, netpolicy.Parse(owner, d.Entries(access))) ||
+				haveListsChanged
 		}
 	}
+
 	return haveListsChanged
 }
 
@@ -79,6 +90,7 @@ func subtractAddresses(a, b api.AccessGroupSpec) iter.Seq[netip.Addr] {
 			if a.Of == b.Of && slices.Contains(b.Addresses, text) || slices.Contains(a.Addresses[:i], text) {
 				continue
 			}
+
 			if address, _ := netip.ParseAddr(text); address.Is4() && !yield(address) {
 				return
 			}
@@ -92,14 +104,19 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 	if reflect.DeepEqual(old, list) {
 		return false
 	}
-	if s.lists[key] = list; list == nil {
+
+	s.lists[key] = list
+	if list == nil {
 		delete(s.lists, key)
 	}
+
 	s.reindexList(key, old, list)
+
 	s.changed[key] = true
 	for name := range s.resolved[key.Owner] {
 		s.changed[name] = true
 	}
+
 	isSubject := func(workload api.Ref) bool {
 		return key.Owner == workload || key.Owner == netpolicy.NamespaceOf(workload)
 	}
@@ -109,9 +126,11 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 			s.changed[podAddress(a)] = true
 		}
 	}
+
 	if old != nil && list != nil {
 		return true // pods of other nodes refer only to the owner of their list
 	}
+
 	for _, g := range s.groups {
 		if isSubject(g.Spec.Of) {
 			for a := range subtractAddresses(g.Spec, api.AccessGroupSpec{}) {
@@ -119,19 +138,24 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 			}
 		}
 	}
+
 	return true
 }
 
 func (s *state) reindexList(key listKey, old, list *netpolicy.List) {
 	for _, peer := range api.Deref(old).Peers {
-		if delete(s.listsNaming[peer.Namespace], key); len(s.listsNaming[peer.Namespace]) == 0 {
+		delete(s.listsNaming[peer.Namespace], key)
+
+		if len(s.listsNaming[peer.Namespace]) == 0 {
 			delete(s.listsNaming, peer.Namespace)
 		}
 	}
+
 	for _, peer := range api.Deref(list).Peers {
 		if s.listsNaming[peer.Namespace] == nil {
 			s.listsNaming[peer.Namespace] = map[listKey]*netpolicy.List{}
 		}
+
 		s.listsNaming[peer.Namespace][key] = list
 	}
 }
@@ -142,10 +166,12 @@ func (s *state) findWorkload(a netip.Addr) (workload api.Ref, isKnown bool) {
 	if p, ok := s.local[a]; ok {
 		return p.Workload, true
 	}
+
 	published := s.published[a]
 	if len(published) == 0 || slices.ContainsFunc(published, func(r api.Ref) bool { return r != published[0] }) {
 		return api.Ref{}, false
 	}
+
 	return published[0], true
 }
 
@@ -156,6 +182,7 @@ func (s *state) findAddress(uid string) netip.Addr {
 			return a
 		}
 	}
+
 	return netip.Addr{}
 }
 
@@ -183,32 +210,42 @@ func (s *state) withIPv6(a netip.Addr) []netip.Addr {
 	if s.ipv6.IsValid() && s.pods.Contains(a) {
 		return []netip.Addr{a, api.EmbedIPv4(s.ipv6, a)}
 	}
+
 	return []netip.Addr{a}
 }
 
 // buildGate returns the rules for the edge. Without any, the edge still needs to know the nodes.
 func (s *state) buildGate() *netpolicy.Gate {
 	g := &netpolicy.Gate{
-		From: map[string]map[string]*netpolicy.List{}, Pods: map[netip.Addr]api.Ref{},
-		PodNetworks: []netip.Prefix{s.pods, api.EmbedIPv4Network(s.ipv6, s.pods)}, Nodes: s.nodes,
+		From:        map[string]map[string]*netpolicy.List{},
+		Pods:        map[netip.Addr]api.Ref{},
+		PodNetworks: []netip.Prefix{s.pods, api.EmbedIPv4Network(s.ipv6, s.pods)},
+		Nodes:       s.nodes,
 	}
 	for key, list := range s.lists {
 		if key.Direction != netpolicy.From || key.Owner.Kind == api.Jobs.Name {
 			continue
 		}
-		namespace, app := key.Owner.Namespace, key.Owner.Name
+
+		namespace := key.Owner.Namespace
+		app := key.Owner.Name
 		if key.Owner.Kind == api.Namespaces.Name {
-			namespace, app = key.Owner.Name, ""
+			namespace = key.Owner.Name
+			app = ""
 		}
+
 		if g.From[namespace] == nil {
 			g.From[namespace] = map[string]*netpolicy.List{}
 		}
+
 		g.From[namespace][app] = list
 	}
+
 	for ipv4, workload := range s.localPods() {
 		for _, a := range s.withIPv6(ipv4) {
 			g.Pods[a] = workload
 		}
 	}
+
 	return g
 }

@@ -82,9 +82,13 @@ type builder struct {
 func (s shape) declare(l *nft.Layout) {
 	b := builder{l, s, l.AddChain("allowed"), l.AddRefuseChain()}
 	b.AddRule(b.allowed, []expr.Any{&expr.Immediate{Register: nft.Reg(0), Data: make([]byte, 4)}}, storeNumber)
-	forward := b.AddBaseChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityFilter)
+	forward := b.AddBaseChain(
+		"forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityFilter,
+	)
+
 	input := b.AddBaseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, nftables.ChainPriorityFilter)
-	source, destination := s.family.Source, s.family.Destination
+	source := s.family.Source
+	destination := s.family.Destination
 	if s.family.Table == nftables.TableFamilyIPv6 {
 		b.AddRule(input, nft.MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_ICMPV6), accept) // neighbour discovery
 		b.dropUnknownAddresses(input, expr.MetaKeyIIFNAME, source)
@@ -93,9 +97,11 @@ func (s shape) declare(l *nft.Layout) {
 	} else {
 		b.acceptQueries(input)
 	}
+
 	if !s.pods.IsValid() {
 		return
 	}
+
 	b.addMap(mapWorkloads)
 	b.addMap(mapNamespaces)
 	b.AddSet(nftables.Set{Name: setNodes, KeyType: s.family.Address})
@@ -109,7 +115,9 @@ func (s shape) declare(l *nft.Layout) {
 	b.AddRule(relay, drop)
 
 	b.AddRule(forward, isEstablished, accept)
-	b.AddRule(forward, isDNAT, source.NotIn(s.pods), destination.In(s.pods), destination.NotIn(s.subnet), nft.Jump(relay))
+	b.AddRule(
+		forward, isDNAT, source.NotIn(s.pods), destination.In(s.pods), destination.NotIn(s.subnet), nft.Jump(relay),
+	)
 	b.AddRule(forward, nft.Jump(to))
 	b.AddRule(forward, nft.Jump(from))
 	b.AddRule(input, isEstablished, accept)
@@ -119,7 +127,12 @@ func (s shape) declare(l *nft.Layout) {
 // acceptQueries lets all pods use the resolver.
 func (b builder) acceptQueries(input *nftables.Chain) {
 	for _, protocol := range []byte{unix.IPPROTO_UDP, unix.IPPROTO_TCP} {
-		b.AddRule(input, b.family.Destination.In(singleAddress(b.resolver.Addr())), nft.PortIs(protocol, b.resolver.Port()), accept)
+		b.AddRule(
+			input,
+			b.family.Destination.In(singleAddress(b.resolver.Addr())),
+			nft.PortIs(protocol, b.resolver.Port()),
+			accept,
+		)
 	}
 }
 
@@ -127,10 +140,12 @@ func (b builder) acceptQueries(input *nftables.Chain) {
 // the pod, such as a link-local one.
 func (b builder) dropUnknownAddresses(chain *nftables.Chain, link expr.MetaKey, address nft.Field) {
 	match := append(nft.MetaIs(link, []byte("pod")...),
-		&expr.Meta{Key: link, Register: nft.Reg(0)}, &expr.Cmp{Op: expr.CmpOpNeq, Register: nft.Reg(0), Data: []byte("podman")})
+		&expr.Meta{Key: link, Register: nft.Reg(0)},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: nft.Reg(0), Data: []byte("podman")})
 	if b.subnet.IsValid() {
 		match = append(match, address.NotIn(b.subnet)...)
 	}
+
 	b.AddRule(chain, match, drop)
 }
 
@@ -155,24 +170,31 @@ type check struct {
 func (c check) declare() (first, node *nftables.Chain) {
 	owners := qualify(c.direction, mapOwners)
 	c.addMap(owners)
+
 	for _, bits := range c.lengths {
 		c.addPermits(permitNetworks(bits), c.family.Address)
 	}
+
 	denied := c.addChain(chainDenied)
-	c.AddRule(denied, nft.CtHas(expr.CtKeySTATE, expr.CtStateBitINVALID), drop) // a reset could end an allowed connection
+	// a reset could end an allowed connection
+	c.AddRule(denied, nft.CtHas(expr.CtKeySTATE, expr.CtStateBitINVALID), drop)
 	c.AddRule(denied, []expr.Any{&expr.Counter{}}, nft.Goto(c.refuse))
-	node, pod := c.addNodeChain(denied), c.addPodChain(denied)
+	node = c.addNodeChain(denied)
+	pod := c.addPodChain(denied)
 
 	list := c.addChain("list")
 	c.AddRule(list, c.peer.Load(nft.Reg(0)), c.InSet(setNodes), nft.Goto(node))
 	c.AddRule(list, c.peer.In(c.pods), nft.Goto(pod))
+
 	for _, bits := range c.lengths {
 		c.allowNetworks(list, bits)
 	}
+
 	c.AddRule(list, nft.Goto(denied))
 
 	first = c.addChain("check")
 	c.AddRuleTwice(first, c.findNumber(owners, c.subject), nft.Goto(list))
+
 	return first, node
 }
 
@@ -181,12 +203,15 @@ func (c check) addNodeChain(denied *nftables.Chain) *nftables.Chain {
 	c.addPermits(permitNodes)
 	c.allow(chain, permitNodes, nil, nil)
 	c.allowNetworks(chain, c.lengths[0])
+
 	if c.direction == netpolicy.From {
 		c.AddRule(chain, isDNAT, nft.Goto(denied)) // at a node port, the other node is the client
 		c.addPermits(permitRelayed)
 		c.allow(chain, permitRelayed, nil, nil)
 	}
+
 	c.AddRule(chain, nft.Goto(denied))
+
 	return chain
 }
 
@@ -195,10 +220,12 @@ func (c check) addPodChain(denied *nftables.Chain) *nftables.Chain {
 	c.addPermits(permitPods)
 	c.addPermits(permitLocal, c.family.Address)
 	c.addPermits(permitRemote, c.family.Address)
-	peer, subject := c.peer.Load(nft.Reg(1)), c.subject.Load(nft.Reg(1))
+	peer := c.peer.Load(nft.Reg(1))
+	subject := c.subject.Load(nft.Reg(1))
 	c.allow(chain, permitPods, nil, nil)
 	c.allow(chain, permitLocal, nil, peer)
-	c.allow(chain, permitLocal, c.findNumber(mapWorkloads, c.subject), peer) // the same workload, if the owner is a namespace
+	// the same workload, if the owner is a namespace
+	c.allow(chain, permitLocal, c.findNumber(mapWorkloads, c.subject), peer)
 
 	known := c.addChain("known_pod")
 	c.allow(known, permitRemote, nil, subject)
@@ -207,6 +234,7 @@ func (c check) addPodChain(denied *nftables.Chain) *nftables.Chain {
 
 	c.AddRule(chain, c.findNumber(mapWorkloads, c.peer), nft.Goto(known))
 	c.AddRule(chain, drop) // a new pod on another node, which is known when the client repeats its packet
+
 	return chain
 }
 
@@ -214,24 +242,31 @@ func (c check) addChain(name string) *nftables.Chain { return c.AddChain(qualify
 
 // addPermits adds the two sets of a permission. Their keys are a number and an optional address.
 func (c check) addPermits(name string, address ...nftables.SetDatatype) {
-	name, key := qualify(c.direction, name), append([]nftables.SetDatatype{nftables.TypeClassID}, address...)
+	name = qualify(c.direction, name)
+	key := append([]nftables.SetDatatype{nftables.TypeClassID}, address...)
 	c.AddSet(nftables.Set{Name: name, KeyType: nftables.MustConcatSetType(key...)})
-	c.AddSet(nftables.Set{Name: name + withPort, KeyType: nftables.MustConcatSetType(append(key, nftables.TypeInetProto, nftables.TypeInetService)...)})
+	c.AddSet(nftables.Set{
+		Name:    name + withPort,
+		KeyType: nftables.MustConcatSetType(append(key, nftables.TypeInetProto, nftables.TypeInetService)...),
+	})
 }
 
 // allow adds the rules that look up a permission. findNumber and loadAddress may be nil.
 func (c check) allow(chain *nftables.Chain, name string, findNumber, loadAddress []expr.Any) {
-	name, words := qualify(c.direction, name), 1
+	name = qualify(c.direction, name)
+	words := 1
 	if loadAddress != nil {
 		words += c.family.Words
 	}
+
 	key := slices.Concat(findNumber, loadNumber, loadAddress)
 	c.AddRule(chain, key, c.InSet(name), nft.Goto(c.allowed))
 	c.AddRule(chain, key, nft.LoadPort(words), c.InSet(name+withPort), nft.Goto(c.allowed))
 }
 
 func (c check) allowNetworks(chain *nftables.Chain, bits int) {
-	c.allow(chain, permitNetworks(bits), nil, append(c.peer.Load(nft.Reg(1)), nft.Mask(nft.Reg(1), net.CIDRMask(bits, c.lengths[0]))))
+	c.allow(chain, permitNetworks(bits), nil,
+		append(c.peer.Load(nft.Reg(1)), nft.Mask(nft.Reg(1), net.CIDRMask(bits, c.lengths[0]))))
 }
 
 func singleAddress(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }

@@ -72,18 +72,27 @@ type Announcer struct {
 // the previous agent stay.
 func Open(cfg Config) (*Announcer, error) {
 	log := cfg.Log.Named("announce")
+
 	m, err := openMachine(cfg.RunDir, log)
 	if err != nil {
 		return nil, err
 	}
+
 	a := &Announcer{
-		StatusChanged: func() {}, cfg: cfg, log: log, machine: m, interval: repeatInterval,
-		wake: make(chan struct{}, 1), assigned: owners{}, isLive: map[string]bool{},
+		StatusChanged: func() {},
+		cfg:           cfg,
+		log:           log,
+		machine:       m,
+		interval:      repeatInterval,
+		wake:          make(chan struct{}, 1),
+		assigned:      owners{},
+		isLive:        map[string]bool{},
 	}
 	if err := a.updateStatus(); err != nil {
 		m.close()
 		return nil, err
 	}
+
 	return a, nil
 }
 
@@ -94,7 +103,8 @@ func (a *Announcer) Close() { a.machine.close() }
 func (a *Announcer) FillStatus(s *api.NodeStatus) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	s.Networks, s.ExternalAddresses = a.networks, a.held
+	s.Networks = a.networks
+	s.ExternalAddresses = a.held
 }
 
 // Run holds the addresses until ctx ends.
@@ -103,6 +113,7 @@ func (a *Announcer) Run(ctx context.Context) error {
 	defer wg.Wait()
 	probed := make(chan map[netip.Addr]bool)
 	wg.Go(func() { a.probeRegularly(ctx, probed) })
+
 	for {
 		shouldRepeat := false
 		select {
@@ -112,10 +123,12 @@ func (a *Announcer) Run(ctx context.Context) error {
 		case a.mayHold = <-probed:
 			shouldRepeat = true
 		}
+
 		err := a.reconcile(shouldRepeat)
 		if err != nil && !a.isFailing {
 			a.log.Warn("external addresses not configured; retrying", "error", err)
 		}
+
 		a.isFailing = err != nil
 	}
 }
@@ -125,18 +138,22 @@ func (a *Announcer) Run(ctx context.Context) error {
 // Assignments from disk may be outdated. They do not remove an address, and add one only after
 // a probe.
 func planAddresses(assigned, held owners, isLive map[string]bool, mayHold map[netip.Addr]bool) (wanted, hold owners) {
-	wanted, hold = maps.Clone(assigned), owners{}
+	wanted = maps.Clone(assigned)
+	hold = owners{}
+
 	for address, owner := range held {
 		if !isLive[owner.Kind] {
 			wanted[address] = owner
 		}
 	}
+
 	for address, owner := range wanted {
 		_, isHeld := held[address]
 		if may, isProbed := mayHold[address]; may || !isProbed && (isHeld || isLive[owner.Kind]) {
 			hold[address] = owner
 		}
 	}
+
 	return wanted, hold
 }
 
@@ -156,15 +173,18 @@ func (a *Announcer) reconcile(shouldRepeat bool) error {
 		if !wasHeld {
 			a.log.Info("external address taken", "address", address, "ref", hold[address])
 		}
+
 		if !wasHeld || shouldRepeat && a.mayHold[address] {
 			err = errors.Join(err, a.machine.neighbours.announce(address, link))
 		}
 	}
+
 	for address, owner := range before {
 		if _, isHeld := a.machine.held[address]; !isHeld {
 			a.log.Info("external address released", "address", address, "ref", owner)
 		}
 	}
+
 	return errors.Join(err, a.updateStatus())
 }
 
@@ -173,13 +193,17 @@ func (a *Announcer) updateStatus() error {
 	if err != nil {
 		return err
 	}
+
 	a.mu.Lock()
 	isChanged := !slices.Equal(networks, a.networks) || !slices.Equal(held, a.held)
-	a.networks, a.held = networks, held
+	a.networks = networks
+	a.held = held
 	a.mu.Unlock()
+
 	if isChanged {
 		a.StatusChanged()
 	}
+
 	return nil
 }
 
@@ -194,23 +218,29 @@ func (a *Announcer) probeRegularly(ctx context.Context, results chan<- map[netip
 			return
 		case <-time.After(a.interval/2 + rand.N(a.interval)):
 		}
+
 		a.mu.Lock()
 		wanted := a.wanted
 		a.mu.Unlock()
+
 		found, err := a.machine.findConflicts(wanted)
 		if err != nil {
 			a.log.Debug("external addresses not probed", "error", err)
 		}
+
 		for address, mac := range found {
 			if mac != nil && logged[address] == nil {
 				a.log.Warn("another machine answers for an external address", "address", address, "mac", mac.String())
 			}
 		}
+
 		logged = found
+
 		mayHold := a.resolveConflicts(ctx, wanted, found)
 		if ctx.Err() != nil { // the servers had no time to confirm
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 		case results <- mayHold:
@@ -222,12 +252,15 @@ func (a *Announcer) probeRegularly(ctx context.Context, results chan<- map[netip
 func (a *Announcer) resolveConflicts(ctx context.Context, wanted owners, found conflicts) map[netip.Addr]bool {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
+
 	mayHold := map[netip.Addr]bool{}
 	for address, mac := range found {
-		if mayHold[address] = mac == nil; mac != nil {
+		mayHold[address] = mac == nil
+		if mac != nil {
 			holder, err := a.cfg.ReadHolder(ctx, wanted[address])
 			mayHold[address] = err == nil && holder == a.cfg.Node
 		}
 	}
+
 	return mayHold
 }

@@ -41,6 +41,7 @@ type testNode struct {
 
 func newNetwork(t *testing.T) (a, b, client *testNode) {
 	t.Parallel()
+
 	var all []*testNode
 	for i, m := range networktest.New(t, 3) {
 		n := &testNode{Machine: m, t: t, runDir: t.TempDir()}
@@ -51,25 +52,33 @@ func newNetwork(t *testing.T) (a, b, client *testNode) {
 		m.Serve(t, m.Name, 80)
 		all = append(all, n)
 	}
+
 	all[0].start()
 	all[1].start()
+
 	return all[0], all[1], all[2]
 }
 
 func (n *testNode) start() {
 	readHolder := func(context.Context, api.Ref) (string, error) {
-		if n.conflicts.Add(1); !n.hasServer.Load() {
+		n.conflicts.Add(1)
+
+		if !n.hasServer.Load() {
 			return "", errors.New("no server answers")
 		}
+
 		return n.Name, nil
 	}
 	log := hclog.New(&hclog.LoggerOptions{Name: n.Name, Output: n.t.Output()})
 	var err error
-	if n.Do(func() {
+	n.Do(func() {
 		n.Announcer, err = Open(Config{Node: n.Name, RunDir: n.runDir, ReadHolder: readHolder, Log: log})
-	}); err != nil {
+	})
+
+	if err != nil {
 		n.t.Fatal(err)
 	}
+
 	n.interval = 50 * time.Millisecond
 	ctx, cancel := context.WithCancel(n.t.Context())
 	var wg sync.WaitGroup
@@ -93,6 +102,7 @@ func (n *testNode) setService(spec api.ExternalSpec) {
 
 func (n *testNode) await(what string, ok func() bool) {
 	n.t.Helper()
+
 	for deadline := time.Now().Add(20 * time.Second); !ok(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			n.t.Fatalf("%s: timeout until %s", n.Name, what)
@@ -103,6 +113,7 @@ func (n *testNode) await(what string, ok func() bool) {
 func (n *testNode) countHeld() int {
 	var s api.NodeStatus
 	n.FillStatus(&s)
+
 	return len(s.ExternalAddresses)
 }
 
@@ -113,6 +124,7 @@ func (n *testNode) awaitHeld(count int) {
 
 func (n *testNode) awaitAnswer(from *testNode) {
 	n.t.Helper()
+
 	for _, address := range ofEdge.ExternalAddresses() {
 		n.await(fmt.Sprintf("%s answers at %s", from.Name, address), func() bool {
 			name, _, _ := n.Ask("tcp", netip.AddrPortFrom(address, 80).String(), 200*time.Millisecond)
@@ -128,12 +140,15 @@ func TestAddressMoves(t *testing.T) {
 		b.setHolder(holder, fromServer)
 		client.awaitAnswer(holder)
 	}
+
 	b.awaitHeld(0)
 	// Repeated announcements correct a neighbour that has missed the first.
 	for _, address := range ofEdge.ExternalAddresses() {
 		client.Shell(t, "ip neigh replace %s dev eth0 lladdr 02:00:00:00:00:01 nud stale", address)
 	}
+
 	client.awaitAnswer(a)
+
 	for to, want := range map[string]string{"192.0.2.3:80": "192.0.2.1", "[fd00:1::3]:80": "fd00:1::1"} {
 		if _, source, err := a.Ask("tcp", to, 5*time.Second); source != want {
 			t.Errorf("the holder connects from %q (%v), want %s", source, err, want)
@@ -162,6 +177,7 @@ func TestOutdatedHolderReleasesAddress(t *testing.T) {
 		if a.countHeld() > 0 {
 			t.Fatal("the previous holder took the address back")
 		}
+
 		return a.conflicts.Load() >= 4
 	})
 	// Without a conflict, the saved assignment counts.
@@ -188,7 +204,10 @@ func TestAddressesSurviveTheAgent(t *testing.T) {
 	a.stop()
 	var err error
 	a.Do(func() { err = Clean(a.runDir) })
-	if left := a.Shell(t, "ip addr; nft list ruleset"); err != nil || strings.Contains(left, "::101") || strings.Contains(left, tableName) || !strings.Contains(left, "192.0.2.1/24") {
+
+	left := a.Shell(t, "ip addr; nft list ruleset")
+	if err != nil || strings.Contains(left, "::101") || strings.Contains(left, tableName) ||
+		!strings.Contains(left, "192.0.2.1/24") {
 		t.Errorf("after Clean (%v):\n%s", err, left)
 	}
 }
@@ -204,7 +223,9 @@ func TestDamagedFileLeavesNoAddressBehind(t *testing.T) {
 	a.setHolder(a, fromServer)
 	a.awaitHeld(2)
 	client.awaitAnswer(a)
-	if left := a.Shell(t, "ip addr"); strings.Contains(left, ofService.ExternalIP) || strings.Contains(left, ofService.ExternalIPv6) {
+
+	left := a.Shell(t, "ip addr")
+	if strings.Contains(left, ofService.ExternalIP) || strings.Contains(left, ofService.ExternalIPv6) {
 		t.Errorf("the addresses of the service still exist:\n%s", left)
 	}
 }
@@ -215,8 +236,11 @@ func TestPortsOfTheNodeAreHidden(t *testing.T) {
 	a.setService(ofService)
 	a.awaitHeld(4)
 	a.Shell(t, "nft list ruleset | unshare -n nft -f -")
+
 	areRefused := func() bool {
-		return !slices.ContainsFunc([]string{"192.0.2.100:22", "[fd00:1::100]:22", "192.0.2.101:80", "[fd00:1::101]:80"}, func(address string) bool {
+		return !slices.ContainsFunc([]string{
+			"192.0.2.100:22", "[fd00:1::100]:22", "192.0.2.101:80", "[fd00:1::101]:80",
+		}, func(address string) bool {
 			_, _, err := client.Ask("tcp", address, 5*time.Second)
 			return !errors.Is(err, syscall.ECONNREFUSED)
 		})
@@ -224,9 +248,11 @@ func TestPortsOfTheNodeAreHidden(t *testing.T) {
 	if !areRefused() {
 		t.Error("a port of the node is not refused at an external address")
 	}
+
 	if _, _, err := client.Ask("tcp", net.JoinHostPort(a.IP.String(), "22"), 5*time.Second); err != nil {
 		t.Errorf("the node's own address: %v", err)
 	}
+
 	a.Shell(t, "nft flush ruleset; ip addr del 192.0.2.100/32 dev eth0")
 	a.await("the address and the rules are restored", areRefused)
 }

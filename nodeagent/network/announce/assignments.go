@@ -14,6 +14,7 @@ func (a *Announcer) Reset(services []*api.Service, _ []*api.Endpoints, revision 
 	a.changeAssignments(func() {
 		a.isLive[api.Services.Name] = revision > 0
 		maps.DeleteFunc(a.assigned, func(_ netip.Addr, owner api.Ref) bool { return owner != api.NetworkRef })
+
 		for _, s := range services {
 			a.assign(refOf(s), s.Effective.ExternalSpec, s.Status.External.Node)
 		}
@@ -27,6 +28,7 @@ func (a *Announcer) Service(ev api.WatchEvent[*api.Service]) {
 		if ev.Type == api.EventDelete {
 			holder = ""
 		}
+
 		a.changeAssignments(func() { a.assign(refOf(s), s.Effective.ExternalSpec, holder) })
 	}
 }
@@ -49,8 +51,10 @@ func refOf(s *api.Service) api.Ref { return api.Services.Ref(s.Meta.Namespace, s
 func (a *Announcer) changeAssignments(change func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	assigned, isLive := maps.Clone(a.assigned), maps.Clone(a.isLive)
+	assigned := maps.Clone(a.assigned)
+	isLive := maps.Clone(a.isLive)
 	change()
+
 	if !maps.Equal(assigned, a.assigned) || !maps.Equal(isLive, a.isLive) {
 		select {
 		case a.wake <- struct{}{}:
@@ -63,6 +67,7 @@ func (a *Announcer) changeAssignments(change func()) {
 // with the permission to write its status could put any address there.
 func (a *Announcer) assign(owner api.Ref, spec api.ExternalSpec, holder string) {
 	maps.DeleteFunc(a.assigned, func(_ netip.Addr, other api.Ref) bool { return other == owner })
+
 	if holder == a.cfg.Node {
 		for _, address := range spec.ExternalAddresses() {
 			a.assigned[address] = owner
@@ -77,7 +82,9 @@ func NewHolderReader(c *client.Client) func(context.Context, api.Ref) (string, e
 			n, err := client.Of(c, api.Networks).Get(ctx, "", owner.Name)
 			return api.Deref(n).Status.External.Node, err
 		}
+
 		s, err := client.Of(c, api.Services).Get(ctx, owner.Namespace, owner.Name)
+
 		return api.Deref(s).Status.External.Node, err
 	}
 }

@@ -35,14 +35,17 @@ func openMachine(runDir string, log hclog.Logger) (*machine, error) {
 	if m.netlink, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
 		return nil, fmt.Errorf("netlink: %w", err)
 	}
+
 	if m.table, err = nft.Open(nftables.TableFamilyINet, tableName); err != nil {
 		m.netlink.Close()
 		return nil, err
 	}
+
 	m.neighbours = openNeighbours()
 	if m.held, _, err = statefile.Read[owners](m.path); err != nil {
 		log.Warn("saved external addresses not read; taking them again", "error", errors.Join(err, m.reset()))
 	}
+
 	return m, nil
 }
 
@@ -52,9 +55,11 @@ func (m *machine) reset() (err error) {
 	if m.held, err = listProtected(m.table); err != nil {
 		return err
 	}
+
 	if _, err := m.hold(nil); err != nil {
 		return err
 	}
+
 	return statefile.Remove(m.path)
 }
 
@@ -73,6 +78,7 @@ func Clean(runDir string) error {
 	}
 	defer m.close()
 	_, err = m.hold(nil)
+
 	return err
 }
 
@@ -90,30 +96,38 @@ type observed struct {
 
 func (m *machine) observe() (observed, error) {
 	o := observed{addresses: map[netip.Addr]netlink.Addr{}}
+
 	all, err := m.netlink.AddrList(nil, netlink.FAMILY_ALL)
 	for attempt := 0; errors.Is(err, netlink.ErrDumpInterrupted) && attempt < 10; attempt++ { // pods start or stop
 		all, err = m.netlink.AddrList(nil, netlink.FAMILY_ALL)
 	}
+
 	if err != nil {
 		return o, fmt.Errorf("list addresses: %w", err)
 	}
+
 	for _, a := range all {
 		ip, _ := netip.AddrFromSlice(a.IP)
 		bits, _ := a.Mask.Size()
+
 		p := netip.PrefixFrom(ip.Unmap(), bits)
 		o.addresses[p.Addr()] = a
-		if isTemporary := p.Addr().Is6() && a.Flags&unix.IFA_F_TEMPORARY != 0; isTemporary || p.IsSingleIP() || !ip.IsGlobalUnicast() {
+		isTemporary := p.Addr().Is6() && a.Flags&unix.IFA_F_TEMPORARY != 0
+		if isTemporary || p.IsSingleIP() || !ip.IsGlobalUnicast() {
 			continue
 		}
+
 		l, err := m.netlink.LinkByIndex(a.LinkIndex)
 		if err != nil {
 			return o, fmt.Errorf("link of %s: %w", p, err)
 		}
+
 		const usable = unix.IFF_UP | unix.IFF_LOWER_UP | unix.IFF_BROADCAST
 		if attrs := l.Attrs(); attrs.RawFlags&(usable|unix.IFF_NOARP) == usable && len(attrs.HardwareAddr) == macSize {
 			o.links = append(o.links, link{attrs, p})
 		}
 	}
+
 	return o, nil
 }
 
@@ -125,6 +139,7 @@ func (o observed) findLinks(addresses owners) map[netip.Addr]link {
 			found[address] = o.links[i]
 		}
 	}
+
 	return found
 }
 
@@ -134,13 +149,16 @@ func (m *machine) readStatus() (networks, held []string, err error) {
 	for _, l := range o.links {
 		networks = append(networks, l.address.String())
 	}
+
 	for address := range m.held {
 		if _, exists := o.addresses[address]; exists {
 			held = append(held, address.String())
 		}
 	}
+
 	slices.Sort(networks)
 	slices.Sort(held)
+
 	return networks, held, err
 }
 
@@ -151,16 +169,22 @@ func (m *machine) hold(want owners) (map[netip.Addr]link, error) {
 	if err != nil {
 		return nil, err
 	}
-	links, next := o.findLinks(want), owners{}
+
+	links := o.findLinks(want)
+	next := owners{}
 	for address := range links {
 		_, isOurs := m.held[address]
 		if _, exists := o.addresses[address]; exists && !isOurs {
-			err = errors.Join(err, fmt.Errorf("%s is an address of the machine itself: remove it from the machine or from the pool", address))
+			err = errors.Join(err, fmt.Errorf(
+				"%s is an address of the machine itself: remove it from the machine or from the pool",
+				address,
+			))
 			delete(links, address)
 		} else {
 			next[address] = want[address]
 		}
 	}
+
 	for address := range m.held {
 		if _, isWanted := want[address]; isWanted {
 			next[address] = want[address] // even while its link is down
@@ -170,18 +194,22 @@ func (m *machine) hold(want owners) (map[netip.Addr]link, error) {
 			}
 		}
 	}
+
 	if err := errors.Join(m.save(next), protect(m.table, next)); err != nil {
 		return nil, err
 	}
+
 	for address, l := range links {
 		if _, exists := o.addresses[address]; exists {
 			continue
 		}
+
 		if failure := m.netlink.AddrAdd(nil, newAddress(address, l.Index)); failure != nil {
 			err = errors.Join(err, fmt.Errorf("add address %s to %s: %w", address, l.Name, failure))
 			delete(links, address)
 		}
 	}
+
 	return links, err
 }
 
@@ -191,8 +219,11 @@ func (m *machine) hold(want owners) (map[netip.Addr]link, error) {
 func newAddress(ip netip.Addr, linkIndex int) *netlink.Addr {
 	a := &netlink.Addr{IPNet: netlink.NewIPNet(net.IP(ip.AsSlice())), LinkIndex: linkIndex}
 	if ip.Is6() {
-		a.Flags, a.PreferedLft, a.ValidLft = unix.IFA_F_NODAD|unix.IFA_F_NOPREFIXROUTE, 0, math.MaxInt32
+		a.Flags = unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE
+		a.PreferedLft = 0
+		a.ValidLft = math.MaxInt32
 	}
+
 	return a
 }
 
@@ -200,10 +231,12 @@ func (m *machine) save(held owners) error {
 	if maps.Equal(held, m.held) {
 		return nil
 	}
+
 	err := statefile.Write(m.path, held)
 	if err == nil {
 		m.held = held
 	}
+
 	return err
 }
 
@@ -212,10 +245,12 @@ func (m *machine) findConflicts(addresses owners) (conflicts, error) {
 	if len(addresses) == 0 {
 		return nil, nil
 	}
+
 	o, err := m.observe()
 	if err != nil {
 		return nil, err
 	}
+
 	return m.neighbours.probe(o.findLinks(addresses), m.hasMAC)
 }
 

@@ -50,14 +50,18 @@ type neighbours struct{ arp, ndp socket }
 
 func openNeighbours() *neighbours {
 	const flags = unix.SOCK_CLOEXEC | unix.SOCK_NONBLOCK
-	arp, ndp := socket{parse: parseARP}, socket{parse: parseAdvertisement}
+	arp := socket{parse: parseARP}
+
+	ndp := socket{parse: parseAdvertisement}
 	arp.fd, arp.err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|flags, int(etherTypeARP))
-	if ndp.fd, ndp.err = unix.Socket(unix.AF_INET6, unix.SOCK_RAW|flags, unix.IPPROTO_ICMPV6); ndp.err == nil {
+	ndp.fd, ndp.err = unix.Socket(unix.AF_INET6, unix.SOCK_RAW|flags, unix.IPPROTO_ICMPV6)
+	if ndp.err == nil {
 		ndp.err = errors.Join(
 			unix.SetsockoptInt(ndp.fd, unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1),
 			unix.SetsockoptInt(ndp.fd, unix.IPPROTO_IPV6, unix.IPV6_MULTICAST_HOPS, 255), // receivers require it
 			unix.SetsockoptInt(ndp.fd, unix.IPPROTO_IPV6, unix.IPV6_MULTICAST_LOOP, 0))
 	}
+
 	return &neighbours{arp, ndp}
 }
 
@@ -71,8 +75,18 @@ func (n *neighbours) announce(address netip.Addr, l link) error {
 	if address.Is4() {
 		return n.sendARP(l, address, address)
 	}
-	packet := slices.Concat([]byte{typeAdvertisement, 0, 0, 0, flagOverride, 0, 0, 0}, address.AsSlice(), []byte{optionTargetMAC, 1}, []byte(l.HardwareAddr))
-	return n.ndp.send(l, packet, &unix.SockaddrInet6{Addr: netip.IPv6LinkLocalAllNodes().As16(), ZoneId: uint32(l.Index)})
+
+	packet := slices.Concat(
+		[]byte{typeAdvertisement, 0, 0, 0, flagOverride, 0, 0, 0},
+		address.AsSlice(),
+		[]byte{optionTargetMAC, 1},
+		[]byte(l.HardwareAddr),
+	)
+
+	return n.ndp.send(l, packet, &unix.SockaddrInet6{
+		Addr:   netip.IPv6LinkLocalAllNodes().As16(),
+		ZoneId: uint32(l.Index),
+	})
 }
 
 // solicit asks who has an address, without changing the neighbours' entries for it.
@@ -80,16 +94,31 @@ func (n *neighbours) solicit(address netip.Addr, l link) error {
 	if address.Is4() {
 		return n.sendARP(l, netip.IPv4Unspecified(), address) // a probe of RFC 5227
 	}
+
 	group := netip.MustParseAddr("ff02::1:ff00:0").As16() // solicited-node multicast
 	copy(group[13:], address.AsSlice()[13:])
-	packet := slices.Concat([]byte{typeSolicitation, 0, 0, 0, 0, 0, 0, 0}, address.AsSlice(), []byte{optionSourceMAC, 1}, []byte(l.HardwareAddr))
+	packet := slices.Concat(
+		[]byte{typeSolicitation, 0, 0, 0, 0, 0, 0, 0},
+		address.AsSlice(),
+		[]byte{optionSourceMAC, 1},
+		[]byte(l.HardwareAddr),
+	)
+
 	return n.ndp.send(l, packet, &unix.SockaddrInet6{Addr: group, ZoneId: uint32(l.Index)})
 }
 
 // sendARP broadcasts a request.
 func (n *neighbours) sendARP(l link, sender, target netip.Addr) error {
-	packet := slices.Concat(arpHeader, []byte{0, 1}, []byte(l.HardwareAddr), sender.AsSlice(), make([]byte, macSize), target.AsSlice())
-	return n.arp.send(l, packet, &unix.SockaddrLinklayer{Protocol: etherTypeARP, Ifindex: l.Index, Halen: macSize, Addr: [8]byte{255, 255, 255, 255, 255, 255}})
+	packet := slices.Concat(
+		arpHeader, []byte{0, 1}, []byte(l.HardwareAddr), sender.AsSlice(), make([]byte, macSize), target.AsSlice(),
+	)
+
+	return n.arp.send(l, packet, &unix.SockaddrLinklayer{
+		Protocol: etherTypeARP,
+		Ifindex:  l.Index,
+		Halen:    macSize,
+		Addr:     [8]byte{255, 255, 255, 255, 255, 255},
+	})
 }
 
 // probe asks for each address on its link, and waits for answers.
@@ -97,7 +126,8 @@ func (n *neighbours) probe(links map[netip.Addr]link, isOwn func(net.HardwareAdd
 	found = conflicts{}
 	record := func(address netip.Addr, mac net.HardwareAddr, linkIndex int) {
 		// Only the link of the address counts, because pods can send anything on theirs.
-		if known, isProbed := found[address]; isProbed && known == nil && links[address].Index == linkIndex && !isOwn(mac) {
+		known, isProbed := found[address]
+		if isProbed && known == nil && links[address].Index == linkIndex && !isOwn(mac) {
 			found[address] = slices.Clone(mac)
 		}
 	}
@@ -106,6 +136,7 @@ func (n *neighbours) probe(links map[netip.Addr]link, isOwn func(net.HardwareAdd
 		n.ndp.receive(record)
 	}
 	receive() // discards earlier packets, because nothing is probed yet
+
 	for address, l := range links {
 		if failure := n.solicit(address, l); failure != nil {
 			err = errors.Join(err, failure)
@@ -113,8 +144,10 @@ func (n *neighbours) probe(links map[netip.Addr]link, isOwn func(net.HardwareAdd
 			found[address] = nil
 		}
 	}
+
 	time.Sleep(probeWait)
 	receive()
+
 	return found, err
 }
 
@@ -123,21 +156,25 @@ func (s socket) send(l link, packet []byte, to unix.Sockaddr) error {
 	if err == nil {
 		err = unix.Sendto(s.fd, packet, 0, to)
 	}
+
 	if err != nil {
 		return fmt.Errorf("send to the neighbours on %s: %w", l.Name, err)
 	}
+
 	return nil
 }
 
 // receive passes on the address that each waiting packet claims.
 func (s socket) receive(claimed func(address netip.Addr, mac net.HardwareAddr, linkIndex int)) {
 	const maxPackets = 4096 // more than the socket's buffer holds; a flood must not block us
-	buf, control := make([]byte, 256), make([]byte, unix.CmsgSpace(unix.SizeofInet6Pktinfo))
+	buf := make([]byte, 256)
+	control := make([]byte, unix.CmsgSpace(unix.SizeofInet6Pktinfo))
 	for range maxPackets {
 		size, controlSize, _, from, err := unix.Recvmsg(s.fd, buf, control, 0)
 		if err != nil {
 			return
 		}
+
 		address, mac := s.parse(buf[:size])
 		if l, ok := from.(*unix.SockaddrLinklayer); ok {
 			claimed(address, mac, l.Ifindex)
@@ -152,6 +189,7 @@ func parseARP(packet []byte) (netip.Addr, net.HardwareAddr) {
 	if len(packet) < 28 || !slices.Equal(packet[:len(arpHeader)], arpHeader) {
 		return netip.Addr{}, nil
 	}
+
 	return netip.AddrFrom4([4]byte(packet[14:])), packet[8:14]
 }
 
@@ -160,5 +198,6 @@ func parseAdvertisement(packet []byte) (netip.Addr, net.HardwareAddr) {
 	if len(packet) < 32 || packet[0] != typeAdvertisement || packet[24] != optionTargetMAC {
 		return netip.Addr{}, nil
 	}
+
 	return netip.AddrFrom16([16]byte(packet[8:])), packet[26:32]
 }

@@ -34,25 +34,34 @@ func protect(t *nft.Table, held owners) error {
 		if exists, err := t.Exists(); !exists {
 			return err
 		}
+
 		return t.Delete()
 	}
+
 	elements := nft.Elements{}
 	for address, owner := range held {
 		version := "4"
 		if address.Is6() {
 			version = "6"
 		}
+
 		elements.Put("held"+version, nftables.SetElement{Key: address.AsSlice()})
+
 		if owner != api.NetworkRef {
 			continue
 		}
+
 		for _, p := range edgePorts {
-			elements.Put("edge"+version, nftables.SetElement{Key: append(address.AsSlice(), nft.EncodePort(p.protocol, p.number)...)})
+			elements.Put("edge"+version, nftables.SetElement{
+				Key: append(address.AsSlice(), nft.EncodePort(p.protocol, p.number)...),
+			})
 		}
 	}
+
 	if isIntact, err := t.IsIntact(elements); err == nil && isIntact {
 		return nil
 	}
+
 	return t.Replace(declareTable, elements)
 }
 
@@ -62,27 +71,35 @@ func listProtected(t *nft.Table) (owners, error) {
 	if exists, err := t.Exists(); !exists {
 		return nil, err
 	}
-	held, table := owners{}, &nftables.Table{Family: nftables.TableFamilyINet, Name: tableName}
+
+	held := owners{}
+	table := &nftables.Table{Family: nftables.TableFamilyINet, Name: tableName}
 	for _, set := range []string{"held4", "held6"} {
 		elements, err := new(nftables.Conn).GetSetElements(&nftables.Set{Table: table, Name: set})
 		if err != nil {
 			return nil, fmt.Errorf("list set %s: %w", set, err)
 		}
+
 		for _, e := range elements {
 			address, _ := netip.AddrFromSlice(e.Key)
 			held[address] = api.Ref{}
 		}
 	}
+
 	return held, nil
 }
 
 func declareTable(l *nft.Layout) {
 	input := l.AddBaseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, nftables.ChainPriorityFilter)
-	accept, refuse := nft.Verdict(expr.VerdictAccept), nft.Goto(l.AddRefuseChain())
+	accept := nft.Verdict(expr.VerdictAccept)
+	refuse := nft.Goto(l.AddRefuseChain())
 	l.AddRule(input, nft.CtHas(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED), accept)
 	addFamily := func(version string, f nft.Family, icmp byte) {
 		l.AddSet(nftables.Set{Name: "held" + version, KeyType: f.Address})
-		l.AddSet(nftables.Set{Name: "edge" + version, KeyType: nftables.MustConcatSetType(f.Address, nftables.TypeInetProto, nftables.TypeInetService)})
+		l.AddSet(nftables.Set{
+			Name:    "edge" + version,
+			KeyType: nftables.MustConcatSetType(f.Address, nftables.TypeInetProto, nftables.TypeInetService),
+		})
 		destination := append(nft.MetaIs(expr.MetaKeyNFPROTO, byte(f.Table)), f.Destination.Load(nft.Reg(0))...)
 		l.AddRule(input, nft.MetaIs(expr.MetaKeyL4PROTO, icmp), accept)
 		l.AddRule(input, destination, nft.LoadPort(f.Words), l.InSet("edge"+version), accept)

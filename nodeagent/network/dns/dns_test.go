@@ -24,12 +24,16 @@ import (
 // start runs a server on a free loopback port.
 func start(t *testing.T, upstreams ...netip.AddrPort) *Server {
 	t.Helper()
+
 	s, err := Listen(Config{Address: netip.MustParseAddrPort("127.0.0.1:0"), Upstreams: upstreams})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.upstreams.timeout, s.startTimeout = 100*time.Millisecond, 0
+
+	s.upstreams.timeout = 100 * time.Millisecond
+	s.startTimeout = 0
 	run(t, s)
+
 	return s
 }
 
@@ -41,36 +45,52 @@ func run(t *testing.T, s *Server) (stop func()) {
 	go func() { done <- s.Run(ctx) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
+
 		if err := <-done; !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
 	})
 	t.Cleanup(stop)
+
 	return stop
 }
 
 func service(namespace, name, app, ip string) *api.Service {
 	s := &api.Service{}
-	s.Meta.Namespace, s.Meta.Name = namespace, name
-	s.Effective = api.ServiceSpec{App: app, IP: ip, Ports: map[string]api.ServicePort{
-		"http": {Port: 80, Protocol: "tcp"}, "dns": {Port: 53, Protocol: "udp"},
-	}}
+	s.Meta.Namespace = namespace
+	s.Meta.Name = name
+	s.Effective = api.ServiceSpec{
+		App: app,
+		IP:  ip,
+		Ports: map[string]api.ServicePort{
+			"http": {Port: 80, Protocol: "tcp"}, "dns": {Port: 53, Protocol: "udp"},
+		},
+	}
+
 	return s
 }
 
 func slice(namespace, service string, n int, ips ...string) *api.Endpoints {
 	e := &api.Endpoints{}
-	e.Meta.Namespace, e.Meta.Name, e.Spec.Service = namespace, fmt.Sprintf("%s-%d", service, n), service
+
+	e.Meta.Namespace = namespace
+	e.Meta.Name = fmt.Sprintf("%s-%d", service, n)
+	e.Spec.Service = service
 	for _, ip := range ips {
 		ip, draining := strings.CutSuffix(ip, " draining")
 		e.Spec.Addresses = append(e.Spec.Addresses, api.Endpoint{IP: ip, Draining: draining})
 	}
+
 	return e
 }
 
 func fill(s *Server) {
 	s.Reset(
-		[]*api.Service{service("shop", "web", "web", "10.96.0.10"), service("shop", "internal", "web", "10.96.0.11"), service("shop", "empty", "none", "10.96.0.12")},
+		[]*api.Service{
+			service("shop", "web", "web", "10.96.0.10"),
+			service("shop", "internal", "web", "10.96.0.11"),
+			service("shop", "empty", "none", "10.96.0.12"),
+		},
 		[]*api.Endpoints{
 			slice("shop", "web", 0, "10.244.1.2", "10.244.1.3 draining"), slice("shop", "web", 1, "10.244.2.2"),
 			slice("shop", "internal", 0, "10.244.1.2"),
@@ -80,10 +100,12 @@ func fill(s *Server) {
 func exchange(t *testing.T, s *Server, network, name string, typ uint16) *dns.Msg {
 	t.Helper()
 	q := new(dns.Msg).SetQuestion(name, typ)
+
 	r, _, err := (&dns.Client{Net: network, Timeout: 5 * time.Second}).Exchange(q, s.Address().String())
 	if err != nil {
 		t.Fatalf("%s %s: %v", network, name, err)
 	}
+
 	return r
 }
 
@@ -93,13 +115,16 @@ func text(r *dns.Msg) string {
 	for _, rr := range r.Answer {
 		data = append(data, strings.TrimPrefix(rr.String(), rr.Header().String()))
 	}
+
 	slices.Sort(data)
+
 	return strings.Join(append([]string{dns.RcodeToString[r.Rcode]}, data...), " ; ")
 }
 
 func TestNamesOfTheCluster(t *testing.T) {
 	s := start(t)
 	fill(s)
+
 	for _, c := range []struct {
 		name string
 		typ  uint16
@@ -108,7 +133,11 @@ func TestNamesOfTheCluster(t *testing.T) {
 		{"web.shop.svc.cluster.local.", dns.TypeA, "NOERROR ; 10.96.0.10"},
 		{"WEB.Shop.SVC.cluster.local.", dns.TypeA, "NOERROR ; 10.96.0.10"},
 		{"web.shop.svc.cluster.local.", dns.TypeAAAA, "NOERROR"}, // exists, has none
-		{"web.shop.svc.cluster.local.", dns.TypeSRV, "NOERROR ; 0 100 53 web.shop.svc.cluster.local. ; 0 100 80 web.shop.svc.cluster.local."},
+		{
+			"web.shop.svc.cluster.local.",
+			dns.TypeSRV,
+			"NOERROR ; 0 100 53 web.shop.svc.cluster.local. ; 0 100 80 web.shop.svc.cluster.local.",
+		},
 		{"_http._tcp.web.shop.svc.cluster.local.", dns.TypeSRV, "NOERROR ; 0 100 80 web.shop.svc.cluster.local."},
 		{"_tcp.web.shop.svc.cluster.local.", dns.TypeSRV, "NOERROR"},
 		{"_dns._tcp.web.shop.svc.cluster.local.", dns.TypeSRV, "NXDOMAIN"},
@@ -141,6 +170,7 @@ func TestNamesOfTheCluster(t *testing.T) {
 			if got := text(r); got != c.want {
 				t.Errorf("%s %s %s: %s: want %s", network, c.name, dns.TypeToString[c.typ], got, c.want)
 			}
+
 			if strings.HasSuffix(c.name, ".cluster.local.") && len(r.Answer) == 0 && len(r.Ns) != 1 {
 				t.Errorf("%s: the negative answer has no SOA record", c.name)
 			}
@@ -151,9 +181,13 @@ func TestNamesOfTheCluster(t *testing.T) {
 // TestStatefulPodsHaveNames checks that the name of a stateful pod resolves in both directions before the pod is ready.
 func TestStatefulPodsHaveNames(t *testing.T) {
 	s := start(t)
-	e := &api.Endpoints{Spec: api.EndpointsSpec{App: "db", Addresses: []api.Endpoint{{IP: "10.244.5.6", Host: "db-0", Draining: true}}}}
-	e.Meta.Namespace, e.Meta.Name = "bank", "db-0"
+	e := &api.Endpoints{
+		Spec: api.EndpointsSpec{App: "db", Addresses: []api.Endpoint{{IP: "10.244.5.6", Host: "db-0", Draining: true}}},
+	}
+	e.Meta.Namespace = "bank"
+	e.Meta.Name = "db-0"
 	s.Reset(nil, []*api.Endpoints{e}, 1)
+
 	for name, c := range map[string]struct {
 		typ  uint16
 		want string
@@ -173,12 +207,14 @@ func TestChangesAreSeen(t *testing.T) {
 	if got := text(exchange(t, s, "udp", "web.shop.svc.cluster.local.", dns.TypeA)); got != "SERVFAIL" {
 		t.Errorf("before anything is known: %s", got)
 	}
+
 	fill(s)
 	put := func(svc *api.Service) {
 		s.Service(api.WatchEvent[*api.Service]{Type: api.EventPut, Object: svc})
 	}
 	ask := func(name, want string) {
 		t.Helper()
+
 		if got := text(exchange(t, s, "udp", name, dns.TypeA)); got != want {
 			t.Errorf("%s: %s: want %s", name, got, want)
 		}
@@ -204,51 +240,70 @@ func TestChangesAreSeen(t *testing.T) {
 // upstreamServer answers example.com with ip. Without ip it never answers.
 func upstreamServer(t *testing.T, ip string) netip.AddrPort {
 	t.Helper()
+
 	conn, err := net.ListenPacket("udp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := &dns.Server{PacketConn: conn, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-		if ip == "" {
-			return
-		}
-		r := new(dns.Msg).SetReply(q)
-		r.Answer = []dns.RR{a(q.Question[0].Name, netip.MustParseAddr(ip))}
-		w.WriteMsg(r)
-	})}
+
+	server := &dns.Server{
+		PacketConn: conn,
+		Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+			if ip == "" {
+				return
+			}
+
+			r := new(dns.Msg).SetReply(q)
+			r.Answer = []dns.RR{a(q.Question[0].Name, netip.MustParseAddr(ip))}
+			w.WriteMsg(r)
+		}),
+	}
 	go server.ActivateAndServe()
 	t.Cleanup(func() { conn.Close() })
+
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort()
 }
 
 func TestOthersAreAsked(t *testing.T) {
 	s := start(t, upstreamServer(t, ""), upstreamServer(t, "198.51.100.7"))
 	fill(s)
+
 	begun := time.Now()
 	if got := text(exchange(t, s, "udp", "example.com.", dns.TypeA)); got != "NOERROR ; 198.51.100.7" {
 		t.Errorf("%s after %s", got, time.Since(begun))
 	}
+
 	// A name of the cluster stays inside.
 	if got := text(exchange(t, s, "udp", "nobody.shop.svc.cluster.local.", dns.TypeA)); got != "NXDOMAIN" {
 		t.Error(got)
 	}
+
 	silent := start(t, upstreamServer(t, ""))
 	begun = time.Now()
-	if got := text(exchange(t, silent, "udp", "example.com.", dns.TypeA)); got != "SERVFAIL" || time.Since(begun) > forwardTimeout {
+	got := text(exchange(t, silent, "udp", "example.com.", dns.TypeA))
+	if got != "SERVFAIL" || time.Since(begun) > forwardTimeout {
 		t.Errorf("%s after %s", got, time.Since(begun))
 	}
 }
 
 func TestLargeAnswerIsTruncatedOverUDP(t *testing.T) {
 	s := start(t)
+
 	var ips []string
 	for i := range 90 {
 		ips = append(ips, fmt.Sprintf("10.244.9.%d", i+1))
 	}
-	s.Reset([]*api.Service{service("shop", "big", "big", "10.96.0.10")}, []*api.Endpoints{slice("shop", "big", 0, ips...)}, 1)
+
+	s.Reset(
+		[]*api.Service{service("shop", "big", "big", "10.96.0.10")},
+		[]*api.Endpoints{slice("shop", "big", 0, ips...)},
+		1,
+	)
+
 	if r := exchange(t, s, "udp", "big.shop.app.cluster.local.", dns.TypeA); !r.Truncated || len(r.Answer) == 90 {
 		t.Errorf("udp: truncated %v, %d answers", r.Truncated, len(r.Answer))
 	}
+
 	if r := exchange(t, s, "tcp", "big.shop.app.cluster.local.", dns.TypeA); r.Truncated || len(r.Answer) != 90 {
 		t.Errorf("tcp: truncated %v, %d answers", r.Truncated, len(r.Answer))
 	}
@@ -262,14 +317,17 @@ func FuzzAnswer(f *testing.F) {
 	} {
 		f.Add(name, dns.TypeA)
 	}
+
 	s := newServer(Config{})
 	fill(s)
 	f.Fuzz(func(t *testing.T, name string, typ uint16) {
 		q := new(dns.Msg)
 		q.Question = []dns.Question{{Name: name, Qtype: typ, Qclass: dns.ClassINET}}
 		r := s.answer(q, false)
+
 		lower := strings.ToLower(dns.Fqdn(name))
-		inside, reverse := dns.IsSubDomain(Domain, lower), strings.HasSuffix(lower, ".in-addr.arpa.")
+		inside := dns.IsSubDomain(Domain, lower)
+		reverse := strings.HasSuffix(lower, ".in-addr.arpa.")
 		if !reverse && inside == (r.Rcode == dns.RcodeRefused) {
 			t.Errorf("%q: inside %v, %s", name, inside, dns.RcodeToString[r.Rcode])
 		}
@@ -278,7 +336,8 @@ func FuzzAnswer(f *testing.F) {
 
 // The resolv.conf of a node may name the node's own resolver for pods.
 func TestNeverAsksItself(t *testing.T) {
-	own, other := netip.MustParseAddrPort("169.254.1.1:53"), netip.MustParseAddrPort("192.0.2.53:53")
+	own := netip.MustParseAddrPort("169.254.1.1:53")
+	other := netip.MustParseAddrPort("192.0.2.53:53")
 	if got := newUpstreams([]netip.AddrPort{own, other}, own).servers; len(got) != 1 || got[0] != other {
 		t.Errorf("asks %v", got)
 	}
@@ -291,12 +350,15 @@ func TestQuestionsWaitForTheNextServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer sockets.Close()
+
 	first, err := Listen(Config{Sockets: sockets})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	at := first.Address().String()
 	run(t, first)()
+
 	answers := make(chan string, 2)
 	for _, network := range []string{"udp", "tcp"} {
 		c, err := dns.DialTimeout(network, at, time.Second)
@@ -304,21 +366,26 @@ func TestQuestionsWaitForTheNextServer(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		if err := c.WriteMsg(new(dns.Msg).SetQuestion("web.shop.svc.cluster.local.", dns.TypeA)); err != nil {
 			t.Fatal(err)
 		}
+
 		go func() {
 			reply, err := c.ReadMsg()
 			answers <- fmt.Sprint(text(reply), err)
 		}()
 	}
+
 	next, err := Listen(Config{Sockets: sockets})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	next.startTimeout = time.Hour
 	run(t, next)
 	fill(next)
+
 	for range 2 {
 		if got := <-answers; !strings.Contains(got, "10.96.0.10") {
 			t.Error(got)
@@ -328,7 +395,8 @@ func TestQuestionsWaitForTheNextServer(t *testing.T) {
 
 func TestTakenPortNamesTheWayOut(t *testing.T) {
 	s := start(t)
-	if _, err := Listen(Config{Address: s.Address()}); err == nil || !strings.Contains(err.Error(), "another DNS server") {
+	_, err := Listen(Config{Address: s.Address()})
+	if err == nil || !strings.Contains(err.Error(), "another DNS server") {
 		t.Error(err)
 	}
 }
@@ -338,14 +406,19 @@ func TestFiles(t *testing.T) {
 		"search shop.svc.cluster.local svc.cluster.local cluster.local\nnameserver 169.254.1.1\noptions ndots:5\n"; got != want {
 		t.Errorf("resolv.conf: %q: want %q", got, want)
 	}
-	if got := Hosts("web-1", netip.MustParseAddr("10.244.1.2")); !strings.Contains(got, "10.244.1.2\tweb-1\n") || !strings.Contains(got, "127.0.0.1\tlocalhost\n") {
+
+	got := Hosts("web-1", netip.MustParseAddr("10.244.1.2"))
+	if !strings.Contains(got, "10.244.1.2\tweb-1\n") || !strings.Contains(got, "127.0.0.1\tlocalhost\n") {
 		t.Errorf("hosts: %q", got)
 	}
+
 	path := filepath.Join(t.TempDir(), "resolv.conf")
 	if got, err := Upstreams(path); err != nil || got != nil {
 		t.Errorf("no file: %v, %v", got, err)
 	}
+
 	os.WriteFile(path, []byte("# by hand\nsearch example.com\nnameserver 192.0.2.53\nnameserver 2001:db8::53\n"), 0o644)
+
 	if got, err := Upstreams(path); err != nil || fmt.Sprint(got) != "[192.0.2.53:53 [2001:db8::53]:53]" {
 		t.Errorf("%v, %v", got, err)
 	}
@@ -354,6 +427,7 @@ func TestFiles(t *testing.T) {
 func BenchmarkAnswer(b *testing.B) {
 	s := newServer(Config{})
 	fill(s)
+
 	q := new(dns.Msg).SetQuestion("web.shop.svc.cluster.local.", dns.TypeA)
 	for b.Loop() {
 		s.answer(q, false)

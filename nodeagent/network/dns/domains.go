@@ -21,8 +21,10 @@ func (s *Server) SetDomains(domains map[string][]string) {
 				servers = append(servers, server)
 			}
 		}
+
 		byDomain[dns.CanonicalName(domain)] = newUpstreams(servers, s.cfg.Address)
 	}
+
 	s.domains.Store(&byDomain)
 }
 
@@ -37,5 +39,6 @@ func (s *Server) selectUpstreams(name string) upstreams {
 			return u
 		}
 	}
+
 	return s.upstreams
 }

@@ -13,6 +13,7 @@ func TestLongestDomainSelectsUpstream(t *testing.T) {
 	fill(s)
 	check := func(name, want string) {
 		t.Helper()
+
 		if got := text(s.answer(new(dns.Msg).SetQuestion(name, dns.TypeA), false)); got != want {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}

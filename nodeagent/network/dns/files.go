@@ -14,7 +14,9 @@ import (
 // short names of services.
 func ResolvConf(namespace string, server netip.Addr) string {
 	domain := api.ClusterDomain
-	return fmt.Sprintf("search %s.svc.%s svc.%s %s\nnameserver %s\noptions ndots:5\n", namespace, domain, domain, domain, server)
+
+	return fmt.Sprintf("search %s.svc.%s svc.%s %s\nnameserver %s\noptions ndots:5\n",
+		namespace, domain, domain, domain, server)
 }
 
 // Hosts returns /etc/hosts for a pod.
@@ -22,5 +24,6 @@ func Hosts(hostname string, ip netip.Addr) string {
 	var out strings.Builder
 	out.WriteString("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n")
 	fmt.Fprintf(&out, "%s\t%s\n", ip, hostname)
+
 	return out.String()
 }

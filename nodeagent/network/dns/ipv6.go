@@ -18,7 +18,8 @@ import (
 func (s *Server) SetIPv6(prefix, pods netip.Prefix) {
 	s.zone.mu.Lock()
 	defer s.zone.mu.Unlock()
-	s.zone.ipv6, s.zone.pods = prefix, pods
+	s.zone.ipv6 = prefix
+	s.zone.pods = pods
 }
 
 // hasIPv6Service reports whether a service of the app has ipv6 = true.
@@ -28,6 +29,7 @@ func (z *zone) hasIPv6Service(app key) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -37,16 +39,22 @@ func (z *zone) addIPv6(records []dns.RR, isRequested bool) []dns.RR {
 	if !isRequested || !z.ipv6.IsValid() {
 		return records
 	}
+
 	for _, rr := range records {
 		record, ok := rr.(*dns.A)
 		if !ok {
 			continue
 		}
+
 		ip, _ := netip.AddrFromSlice(record.A)
 		if _, isVIP := z.vips[ip]; isVIP || z.pods.Contains(ip) { // pods with host_network have none
-			records = append(records, &dns.AAAA{Hdr: header(record.Hdr.Name, dns.TypeAAAA), AAAA: api.EmbedIPv4(z.ipv6, ip).AsSlice()})
+			records = append(records, &dns.AAAA{
+				Hdr:  header(record.Hdr.Name, dns.TypeAAAA),
+				AAAA: api.EmbedIPv4(z.ipv6, ip).AsSlice(),
+			})
 		}
 	}
+
 	return records
 }
 
@@ -56,13 +64,16 @@ func (z *zone) parseReverse(name string) netip.Addr {
 	digits, isIPv6 := strings.CutSuffix(name, ".ip6.arpa.")
 	labels := strings.Split(strings.TrimSuffix(digits, ".in-addr.arpa."), ".")
 	slices.Reverse(labels)
+
 	if !isIPv6 {
 		ip, _ := netip.ParseAddr(strings.Join(labels, "."))
 		return ip
 	}
+
 	b, err := hex.DecodeString(strings.Join(labels, ""))
 	if ip, _ := netip.AddrFromSlice(b); err != nil || len(labels) != 32 || !z.ipv6.Contains(ip) {
 		return netip.Addr{}
 	}
+
 	return netip.AddrFrom4([4]byte(b[12:]))
 }

@@ -18,6 +18,7 @@ func TestOnlyServicesWithIPv6HaveAAAARecords(t *testing.T) {
 	s.Reset([]*api.Service{dual, service("shop", "old", "old", "10.96.0.11")},
 		[]*api.Endpoints{slice("shop", "dual", 0, "10.244.1.2", "10.89.0.5"), slice("shop", "old", 0, "10.244.1.3")}, 1)
 	s.SetIPv6(netip.MustParsePrefix("fd00:c1::/96"), netip.MustParsePrefix("10.244.0.0/16"))
+
 	for name, want := range map[string]string{
 		"dual.shop.svc":       "NOERROR ; fd00:c1::a60:a",
 		"tasks.dual.shop.svc": "NOERROR ; fd00:c1::af4:102",
@@ -29,6 +30,7 @@ func TestOnlyServicesWithIPv6HaveAAAARecords(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", name, got, want)
 		}
 	}
+
 	for address, isOurs := range map[string]bool{"fd00:c1::a60:a": true, "fd00:c2::a60:a": false} {
 		name, _ := dns.ReverseAddr(address)
 		if got := text(exchange(t, s, "udp", name, dns.TypePTR)); (got == "NOERROR ; dual.shop.svc."+Domain) != isOurs {

@@ -26,17 +26,22 @@ func (s *Server) reportResolved(client net.Addr, q, reply *dns.Msg) error {
 		case *dns.AAAA:
 			ip = r.AAAA
 		}
+
 		if a, ok := netip.AddrFromSlice(ip); ok {
-			addresses, ttl = append(addresses, a.Unmap()), max(ttl, record.Header().Ttl)
+			addresses = append(addresses, a.Unmap())
+			ttl = max(ttl, record.Header().Ttl)
 		}
 	}
+
 	from, ok := client.(interface{ AddrPort() netip.AddrPort })
 	if !ok || len(addresses) == 0 || s.cfg.Resolved == nil {
 		return nil
 	}
+
 	host := strings.TrimSuffix(strings.ToLower(q.Question[0].Name), ".")
 	if strings.HasSuffix(host, "."+api.ClusterDomain) {
 		return nil
 	}
+
 	return s.cfg.Resolved(from.AddrPort().Addr().Unmap(), host, addresses, time.Duration(ttl)*time.Second)
 }

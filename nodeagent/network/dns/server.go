@@ -67,23 +67,31 @@ const startTimeout = 3 * time.Second
 // Listen creates the server's sockets in the network namespace of the calling thread.
 func Listen(cfg Config) (*Server, error) {
 	s := newServer(cfg)
-	sockets, err := cfg.Sockets, error(nil)
+	sockets := cfg.Sockets
+	err := error(nil)
 	if sockets == nil {
 		if sockets, err = Bind(cfg.Address); err != nil {
 			return nil, err
 		}
+
 		defer sockets.Close()
 	}
+
 	if s.udp, s.tcp, err = sockets.open(); err != nil {
 		return nil, listenError(err)
 	}
+
 	return s, nil
 }
 
 func listenError(err error) error {
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("resolver: %w: another DNS server on this machine listens on all addresses; configure it to listen on a specific one", err)
+		return fmt.Errorf(
+			"resolver: %w: another DNS server on this machine listens on all addresses; configure it to listen on a specific one",
+			err,
+		)
 	}
+
 	return fmt.Errorf("resolver: %w", err)
 }
 
@@ -91,8 +99,15 @@ func newServer(cfg Config) *Server {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
-	s := &Server{cfg: cfg, log: cfg.Log.Named("dns"), upstreams: newUpstreams(cfg.Upstreams, cfg.Address), startTimeout: startTimeout}
+
+	s := &Server{
+		cfg:          cfg,
+		log:          cfg.Log.Named("dns"),
+		upstreams:    newUpstreams(cfg.Upstreams, cfg.Address),
+		startTimeout: startTimeout,
+	}
 	s.zone.ready = make(chan struct{})
+
 	return s
 }
 
@@ -108,12 +123,14 @@ func (s *Server) Run(ctx context.Context) error {
 	case <-time.After(s.startTimeout):
 	case <-ctx.Done():
 	}
+
 	servers := []*dns.Server{
 		{PacketConn: s.udp, Handler: s, UDPSize: dns.DefaultMsgSize},
 		{Listener: s.tcp, Handler: s, ReadTimeout: tcpTimeout, WriteTimeout: tcpTimeout},
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	var wg sync.WaitGroup
 	for _, d := range servers {
 		wg.Go(func() {
@@ -122,11 +139,13 @@ func (s *Server) Run(ctx context.Context) error {
 			}
 		})
 	}
+
 	<-ctx.Done()
 	// Closing the sockets ends both servers, even one that has not started to serve yet.
 	s.udp.Close()
 	s.tcp.Close()
 	wg.Wait()
+
 	return context.Cause(ctx)
 }
 
@@ -136,6 +155,7 @@ func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	if s.reportResolved(w.RemoteAddr(), q, reply) != nil {
 		reply = new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)
 	}
+
 	if err := w.WriteMsg(reply); err != nil {
 		s.log.Debug("DNS answer not sent", "client", w.RemoteAddr(), "error", err)
 	}
@@ -146,9 +166,11 @@ func (s *Server) answer(q *dns.Msg, tcp bool) *dns.Msg {
 	if opt := q.IsEdns0(); opt != nil {
 		size = max(size, int(opt.UDPSize()))
 	}
+
 	if tcp {
 		size = dns.MaxMsgSize
 	}
+
 	reply := new(dns.Msg).SetReply(q)
 	reply.RecursionAvailable = true
 	switch {
@@ -161,9 +183,12 @@ func (s *Server) answer(q *dns.Msg, tcp bool) *dns.Msg {
 			return s.selectUpstreams(q.Question[0].Name).forward(q, reply, tcp, size)
 		}
 	}
+
 	if opt := q.IsEdns0(); opt != nil {
 		reply.SetEdns0(uint16(dns.DefaultMsgSize), false)
 	}
+
 	reply.Truncate(size)
+
 	return reply
 }

@@ -25,10 +25,12 @@ type Sockets struct {
 func Bind(at netip.AddrPort) (*Sockets, error) {
 	freeBind := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var err error
+
 		return errors.Join(c.Control(func(fd uintptr) {
 			err = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
 		}), err)
 	}}
+
 	udp, err := freeBind.ListenPacket(context.Background(), "udp4", at.String())
 	if err != nil {
 		return nil, listenError(err)
@@ -38,18 +40,22 @@ func Bind(at netip.AddrPort) (*Sockets, error) {
 	if at.Port() == 0 {
 		at = netip.AddrPortFrom(at.Addr(), udp.LocalAddr().(*net.UDPAddr).AddrPort().Port())
 	}
+
 	tcp, err := freeBind.Listen(context.Background(), "tcp4", at.String())
 	if err != nil {
 		return nil, listenError(err)
 	}
 	defer tcp.Close()
+
 	s := &Sockets{}
 	if s.udp, err = udp.(*net.UDPConn).File(); err == nil {
 		s.tcp, err = tcp.(*net.TCPListener).File()
 	}
+
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
+
 	return s, nil
 }
 
@@ -70,6 +76,7 @@ func (s *Sockets) Close() error {
 			errs = append(errs, f.Close())
 		}
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -79,9 +86,11 @@ func (s *Sockets) open() (net.PacketConn, net.Listener, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	tcp, err := net.FileListener(s.tcp)
 	if err != nil {
 		return nil, nil, errors.Join(err, udp.Close())
 	}
+
 	return udp, tcp, nil
 }

@@ -21,20 +21,25 @@ func Upstreams(path string) ([]netip.AddrPort, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	defer f.Close()
+
 	conf, err := dns.ClientConfigFromReader(f)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
+
 	var out []netip.AddrPort
 	for _, s := range conf.Servers {
 		if a, err := netip.ParseAddr(s); err == nil {
 			out = append(out, netip.AddrPortFrom(a, 53))
 		}
 	}
+
 	return out, nil
 }
 
@@ -64,6 +69,7 @@ func (u upstreams) forward(q, reply *dns.Msg, tcp bool, size int) *dns.Msg {
 		reply.Rcode = dns.RcodeRefused // programs then do not retry
 		return reply
 	}
+
 	select {
 	case u.slots <- struct{}{}:
 		defer func() { <-u.slots }()
@@ -71,23 +77,35 @@ func (u upstreams) forward(q, reply *dns.Msg, tcp bool, size int) *dns.Msg {
 		reply.Rcode = dns.RcodeServerFailure
 		return reply
 	}
-	c := &dns.Client{Net: "udp", Timeout: u.timeout, UDPSize: uint16(min(size, dns.DefaultMsgSize)), Dialer: &net.Dialer{Timeout: u.timeout}}
+
+	c := &dns.Client{
+		Net:     "udp",
+		Timeout: u.timeout,
+		UDPSize: uint16(min(size, dns.DefaultMsgSize)),
+		Dialer:  &net.Dialer{Timeout: u.timeout},
+	}
 	if tcp {
 		c.Net = "tcp"
 	}
+
 	deadline := time.Now().Add(forwardTimeout)
 	for _, server := range u.servers {
 		if time.Now().After(deadline) {
 			break
 		}
+
 		r, _, err := c.Exchange(q, server.String())
 		if err != nil || r.Rcode == dns.RcodeServerFailure || r.Rcode == dns.RcodeRefused {
 			continue // the next one may have an answer
 		}
+
 		r.Id = q.Id
 		r.Truncate(size)
+
 		return r
 	}
+
 	reply.Rcode = dns.RcodeServerFailure
+
 	return reply
 }

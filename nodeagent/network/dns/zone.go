@@ -46,16 +46,23 @@ func (s *Server) Reset(services []*api.Service, endpoints []*api.Endpoints, _ in
 	z := &s.zone
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
 	if !z.known {
 		close(z.ready)
 	}
+
 	z.known = true
-	z.services, z.endpoints = map[key]*api.Service{}, map[key]map[string]*api.Endpoints{}
+	z.services = map[key]*api.Service{}
+	z.endpoints = map[key]map[string]*api.Endpoints{}
 	z.headless = map[key]map[string]*api.Endpoints{}
-	z.apps, z.vips, z.names = map[key]map[string]bool{}, map[netip.Addr]key{}, map[string]int{}
+
+	z.apps = map[key]map[string]bool{}
+	z.vips = map[netip.Addr]key{}
+	z.names = map[string]int{}
 	for _, s := range services {
 		z.putService(s)
 	}
+
 	for _, e := range endpoints {
 		z.putSlice(e)
 	}
@@ -66,9 +73,11 @@ func (s *Server) Service(ev api.WatchEvent[*api.Service]) {
 	if ev.Object == nil {
 		return
 	}
+
 	s.zone.mu.Lock()
 	defer s.zone.mu.Unlock()
 	s.zone.removeService(key{ev.Object.Meta.Namespace, ev.Object.Meta.Name})
+
 	if ev.Type != api.EventDelete {
 		s.zone.putService(ev.Object)
 	}
@@ -79,14 +88,18 @@ func (s *Server) Endpoints(ev api.WatchEvent[*api.Endpoints]) {
 	if ev.Object == nil {
 		return
 	}
+
 	s.zone.mu.Lock()
 	defer s.zone.mu.Unlock()
+
 	if ev.Type != api.EventDelete {
 		s.zone.putSlice(ev.Object)
 		return
 	}
+
 	slices, owner := s.zone.slicesOf(ev.Object)
 	delete(slices[owner], ev.Object.Meta.Name)
+
 	if len(slices[owner]) == 0 {
 		delete(slices, owner)
 	}
@@ -99,10 +112,12 @@ func (z *zone) putService(svc *api.Service) {
 	if ip, err := netip.ParseAddr(svc.Effective.IP); err == nil {
 		z.vips[ip] = k
 	}
+
 	app := key{k.namespace, svc.Effective.App}
 	if z.apps[app] == nil {
 		z.apps[app] = map[string]bool{}
 	}
+
 	z.apps[app][k.name] = true
 }
 
@@ -111,15 +126,22 @@ func (z *zone) removeService(k key) {
 	if svc == nil {
 		return
 	}
+
 	delete(z.services, k)
-	if z.names[k.namespace]--; z.names[k.namespace] == 0 {
+
+	z.names[k.namespace]--
+	if z.names[k.namespace] == 0 {
 		delete(z.names, k.namespace)
 	}
+
 	if ip, err := netip.ParseAddr(svc.Effective.IP); err == nil && z.vips[ip] == k {
 		delete(z.vips, ip)
 	}
+
 	app := key{k.namespace, svc.Effective.App}
-	if delete(z.apps[app], k.name); len(z.apps[app]) == 0 {
+	delete(z.apps[app], k.name)
+
+	if len(z.apps[app]) == 0 {
 		delete(z.apps, app)
 	}
 }
@@ -130,6 +152,7 @@ func (z *zone) slicesOf(e *api.Endpoints) (slices map[key]map[string]*api.Endpoi
 	if e.Spec.App != "" {
 		return z.headless, key{e.Meta.Namespace, e.Spec.App}
 	}
+
 	return z.endpoints, key{e.Meta.Namespace, e.Spec.Service}
 }
 
@@ -138,6 +161,7 @@ func (z *zone) putSlice(e *api.Endpoints) {
 	if slices[owner] == nil {
 		slices[owner] = map[string]*api.Endpoints{}
 	}
+
 	slices[owner][e.Meta.Name] = e
 }
 
@@ -149,28 +173,35 @@ func (z *zone) answer(q dns.Question, reply *dns.Msg) bool {
 	if !inDomain && !strings.HasSuffix(name, ".in-addr.arpa.") && !strings.HasSuffix(name, ".ip6.arpa.") {
 		return false
 	}
+
 	z.mu.RLock()
 	defer z.mu.RUnlock()
+
 	if !inDomain {
 		return z.answerReverse(name, q, reply)
 	}
+
 	reply.Authoritative = true
 	if !z.known {
 		reply.Rcode = dns.RcodeServerFailure
 		return true
 	}
+
 	exists, records := z.lookup(strings.TrimSuffix(strings.TrimSuffix(name, Domain), "."), q)
 	for _, rr := range records {
 		if t := rr.Header().Rrtype; t == q.Qtype || q.Qtype == dns.TypeANY {
 			reply.Answer = append(reply.Answer, rr)
 		}
 	}
+
 	if !exists {
 		reply.Rcode = dns.RcodeNameError
 	}
+
 	if len(reply.Answer) == 0 {
 		reply.Ns = []dns.RR{soa()} // its TTL limits how long the negative answer is cached
 	}
+
 	return true
 }
 
@@ -179,13 +210,16 @@ func (z *zone) answer(q dns.Question, reply *dns.Msg) bool {
 func (z *zone) lookup(name string, q dns.Question) (exists bool, records []dns.RR) {
 	labels := strings.Split(name, ".")
 	slices.Reverse(labels) // svc, namespace, service, _protocol, _port
+
 	label := func(i int) string {
 		if i < len(labels) {
 			return labels[i]
 		}
+
 		return ""
 	}
-	kind, k := label(0), key{label(1), label(2)}
+	kind := label(0)
+	k := key{label(1), label(2)}
 	switch {
 	case name == "":
 		return true, []dns.RR{soa()}
@@ -198,20 +232,25 @@ func (z *zone) lookup(name string, q dns.Question) (exists bool, records []dns.R
 		if svc == nil {
 			return false, nil
 		}
+
 		exists, records = z.lookupService(svc, labels[3:], q)
+
 		return exists, z.addIPv6(records, api.Deref(svc.Effective.IPv6))
 	case kind == "app" && len(labels) == 3:
 		if z.apps[k] == nil && z.headless[k] == nil {
 			return false, nil
 		}
+
 		endpoints := []map[string]*api.Endpoints{z.headless[k]}
 		for svc := range z.apps[k] {
 			endpoints = append(endpoints, z.endpoints[key{k.namespace, svc}])
 		}
+
 		return true, z.addIPv6(readyPods(q.Name, endpoints...), z.hasIPv6Service(k))
 	case kind == "app" && len(labels) == 4:
 		return z.lookupOrdinal(k, label(3), q)
 	}
+
 	return false, nil
 }
 
@@ -226,6 +265,7 @@ func (z *zone) lookupOrdinal(app key, host string, q dns.Question) (exists bool,
 			}
 		}
 	}
+
 	return len(records) > 0, z.addIPv6(records, z.hasIPv6Service(app))
 }
 
@@ -236,6 +276,7 @@ func (z *zone) hasAppNames(namespace string) bool {
 			return true
 		}
 	}
+
 	return z.names[namespace] > 0 // each service has an app
 }
 
@@ -247,23 +288,30 @@ func (z *zone) lookupService(svc *api.Service, below []string, q dns.Question) (
 		if err == nil {
 			records = append(records, a(q.Name, ip))
 		}
+
 		for _, name := range slices.Sorted(maps.Keys(svc.Effective.Ports)) {
 			records = append(records, srv(q.Name, svc, svc.Effective.Ports[name].Port))
 		}
+
 		return true, records
 	}
+
 	if len(below) == 1 && below[0] == "tasks" {
 		return true, readyPods(q.Name, z.endpoints[key{svc.Meta.Namespace, svc.Meta.Name}])
 	}
+
 	for name, p := range svc.Effective.Ports {
 		if below[0] != "_"+p.Protocol || len(below) == 2 && below[1] != "_"+name {
 			continue
 		}
+
 		exists = true
+
 		if len(below) == 2 {
 			records = append(records, srv(q.Name, svc, p.Port))
 		}
 	}
+
 	return exists, records
 }
 
@@ -280,10 +328,13 @@ func readyPods(name string, endpoints ...map[string]*api.Endpoints) (records []d
 			}
 		}
 	}
+
 	for ip := range ips {
 		records = append(records, a(name, ip))
 	}
+
 	rand.Shuffle(len(records), func(i, j int) { records[i], records[j] = records[j], records[i] })
+
 	return records
 }
 
@@ -293,16 +344,19 @@ func (z *zone) answerReverse(name string, q dns.Question, reply *dns.Msg) bool {
 	if !ip.IsValid() {
 		return false
 	}
+
 	var target string
 	if k, ok := z.vips[ip]; ok {
 		target = api.ServiceDNSName(k.namespace, k.name)
 	} else if target = z.ordinalOf(ip); target == "" {
 		return false
 	}
+
 	reply.Authoritative = true
 	if q.Qtype == dns.TypePTR || q.Qtype == dns.TypeANY {
 		reply.Answer = []dns.RR{&dns.PTR{Hdr: header(q.Name, dns.TypePTR), Ptr: target + "."}}
 	}
+
 	return true
 }
 
@@ -318,6 +372,7 @@ func (z *zone) ordinalOf(ip netip.Addr) string {
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -330,10 +385,23 @@ func a(name string, ip netip.Addr) dns.RR {
 }
 
 func srv(name string, svc *api.Service, port int) dns.RR {
-	return &dns.SRV{Hdr: header(name, dns.TypeSRV), Weight: 100, Port: uint16(port), Target: api.ServiceDNSName(svc.Meta.Namespace, svc.Meta.Name) + "."}
+	return &dns.SRV{
+		Hdr:    header(name, dns.TypeSRV),
+		Weight: 100,
+		Port:   uint16(port),
+		Target: api.ServiceDNSName(svc.Meta.Namespace, svc.Meta.Name) + ".",
+	}
 }
 
 func soa() dns.RR {
-	return &dns.SOA{Hdr: header(Domain, dns.TypeSOA), Ns: "ns." + Domain, Mbox: "hostmaster." + Domain,
-		Serial: 1, Refresh: 7200, Retry: 1800, Expire: 86400, Minttl: ttl}
+	return &dns.SOA{
+		Hdr:     header(Domain, dns.TypeSOA),
+		Ns:      "ns." + Domain,
+		Mbox:    "hostmaster." + Domain,
+		Serial:  1,
+		Refresh: 7200,
+		Retry:   1800,
+		Expire:  86400,
+		Minttl:  ttl,
+	}
 }

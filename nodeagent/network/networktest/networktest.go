@@ -32,6 +32,7 @@ type Machine struct {
 // Need skips tests that may not create network namespaces.
 func Need(t testing.TB) {
 	t.Helper()
+
 	if os.Geteuid() != 0 {
 		t.Skip("skipped: network namespaces need root")
 	}
@@ -46,27 +47,33 @@ func New(t testing.TB, n int) []*Machine {
 	must(t, at.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "switch", Flags: net.FlagUp}}))
 	br, err := at.LinkByName("switch")
 	must(t, err)
+
 	var all []*Machine
 	for i := range n {
 		m := create(t, fmt.Sprintf("m%d", i+1))
 		m.Hub = hub
 		m.IP = netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)})
 		must(t, at.LinkAdd(&netlink.Veth{
-			LinkAttrs: netlink.LinkAttrs{Name: m.Name, MasterIndex: br.Attrs().Index, Flags: net.FlagUp},
-			PeerName:  "eth0", PeerNamespace: netlink.NsFd(int(m.ns)),
+			LinkAttrs:     netlink.LinkAttrs{Name: m.Name, MasterIndex: br.Attrs().Index, Flags: net.FlagUp},
+			PeerName:      "eth0",
+			PeerNamespace: netlink.NsFd(int(m.ns)),
 		}))
+
 		own := m.netlink(t)
 		for _, name := range []string{"lo", "eth0"} {
 			l, err := own.LinkByName(name)
 			must(t, err)
 			must(t, own.LinkSetUp(l))
+
 			if name == "eth0" {
 				ip := &net.IPNet{IP: m.IP.AsSlice(), Mask: net.CIDRMask(24, 32)}
 				must(t, own.AddrAdd(l, &netlink.Addr{IPNet: ip}))
 			}
 		}
+
 		all = append(all, m)
 	}
+
 	return all
 }
 
@@ -83,6 +90,7 @@ func create(t testing.TB, name string) *Machine {
 	}()
 	must(t, <-done)
 	t.Cleanup(func() { m.ns.Close() })
+
 	return m
 }
 
@@ -92,6 +100,7 @@ func At(t testing.TB, path string) *Machine {
 	ns, err := netns.GetFromPath(path)
 	must(t, err)
 	t.Cleanup(func() { ns.Close() })
+
 	return &Machine{Name: path, ns: ns}
 }
 
@@ -100,6 +109,7 @@ func (m *Machine) netlink(t testing.TB) *netlink.Handle {
 	h, err := netlink.NewHandleAt(m.ns, unix.NETLINK_ROUTE)
 	must(t, err)
 	t.Cleanup(h.Close)
+
 	return h
 }
 
@@ -115,15 +125,19 @@ func (m *Machine) Do(f func()) {
 	go func() {
 		defer close(done)
 		runtime.LockOSThread() // never unlocked, as above
+
 		if unix.Gettid() == os.Getpid() {
 			// The first thread never ends, so the test would count as a process of the machine.
 			defer runtime.UnlockOSThread()
 			m.Do(f)
+
 			return
 		}
+
 		if err := netns.Set(m.ns); err != nil {
 			panic(err)
 		}
+
 		f()
 	}()
 	<-done
@@ -158,6 +172,7 @@ func (m *Machine) Serve(t testing.TB, name string, port int) (stop func()) {
 			if err != nil {
 				return
 			}
+
 			go func() {
 				defer c.Close()
 				fmt.Fprintf(c, "%s %s\n", name, host(c.RemoteAddr()))
@@ -171,11 +186,13 @@ func (m *Machine) Serve(t testing.TB, name string, port int) (stop func()) {
 			if err != nil {
 				return
 			}
+
 			u.WriteTo(fmt.Appendf(nil, "%s %s\n", name, host(from)), from)
 		}
 	}()
 	stop = func() { l.Close(); u.Close() }
 	t.Cleanup(stop)
+
 	return stop
 }
 
@@ -186,23 +203,29 @@ func (m *Machine) Ask(network, address string, timeout time.Duration) (name, cli
 		return "", "", err
 	}
 	defer c.Close()
+
 	return Answer(c, timeout)
 }
 
 // Answer reads the answer of Serve.
 func Answer(c net.Conn, timeout time.Duration) (name, client string, err error) {
 	c.SetDeadline(time.Now().Add(timeout))
+
 	if c.RemoteAddr().Network() == "udp" {
 		if _, err := c.Write([]byte("?")); err != nil {
 			return "", "", err
 		}
 	}
+
 	buf := make([]byte, 256) // a datagram must be read in one call
+
 	n, err := c.Read(buf)
 	if err != nil {
 		return "", "", err
 	}
+
 	_, err = fmt.Sscan(string(buf[:n]), &name, &client)
+
 	return name, client, err
 }
 
@@ -213,6 +236,7 @@ func host(a net.Addr) string {
 
 func must(t testing.TB, err error) {
 	t.Helper()
+
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,6 +16,7 @@ func Reg(n int) uint32 {
 	if n%4 == 0 { // addressed by the 128-bit register that starts there
 		return unix.NFT_REG_1 + uint32(n/4)
 	}
+
 	return unix.NFT_REG32_00 + uint32(n)
 }
 
@@ -39,7 +40,9 @@ var (
 
 // Load loads the address into the registers from reg on.
 func (f Field) Load(reg uint32) []expr.Any {
-	return []expr.Any{&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseNetworkHeader, Offset: f.offset, Len: f.size}}
+	return []expr.Any{
+		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseNetworkHeader, Offset: f.offset, Len: f.size},
+	}
 }
 
 // In matches if the address is inside a network.
@@ -53,7 +56,13 @@ func (f Field) Between(first, last netip.Addr) []expr.Any {
 	if first == last { // nft cannot load a range of one address
 		return f.In(netip.PrefixFrom(first, first.BitLen()))
 	}
-	return append(f.Load(Reg(0)), &expr.Range{Op: expr.CmpOpEq, Register: Reg(0), FromData: first.AsSlice(), ToData: last.AsSlice()})
+
+	return append(f.Load(Reg(0)), &expr.Range{
+		Op:       expr.CmpOpEq,
+		Register: Reg(0),
+		FromData: first.AsSlice(),
+		ToData:   last.AsSlice(),
+	})
 }
 
 func (f Field) compare(op expr.CmpOp, p netip.Prefix) []expr.Any {
@@ -63,7 +72,13 @@ func (f Field) compare(op expr.CmpOp, p netip.Prefix) []expr.Any {
 
 // Mask clears the bits of the registers from reg on that are not set in mask.
 func Mask(reg uint32, mask []byte) expr.Any {
-	return &expr.Bitwise{SourceRegister: reg, DestRegister: reg, Len: uint32(len(mask)), Mask: mask, Xor: make([]byte, len(mask))}
+	return &expr.Bitwise{
+		SourceRegister: reg,
+		DestRegister:   reg,
+		Len:            uint32(len(mask)),
+		Mask:           mask,
+		Xor:            make([]byte, len(mask)),
+	}
 }
 
 // LoadPort loads the protocol into Reg(n), and the destination port into Reg(n+1).
@@ -76,7 +91,10 @@ func LoadPort(n int) []expr.Any {
 
 // MetaIs matches if a property of the packet starts with the given bytes.
 func MetaIs(key expr.MetaKey, value ...byte) []expr.Any {
-	return []expr.Any{&expr.Meta{Key: key, Register: Reg(0)}, &expr.Cmp{Op: expr.CmpOpEq, Register: Reg(0), Data: value}}
+	return []expr.Any{
+		&expr.Meta{Key: key, Register: Reg(0)},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: Reg(0), Data: value},
+	}
 }
 
 // EncodePort returns the part of a key that LoadPort loads. Each value is padded to four bytes.
@@ -132,7 +150,10 @@ var portUnreachable = map[nftables.TableFamily]*expr.Reject{
 // the kernel sends only a few ICMP errors per second to each client.
 func (l *Layout) AddRefuseChain() *nftables.Chain {
 	chain := l.AddChain("refuse")
-	l.AddRule(chain, MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_TCP), []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_TCP_RST}})
+	l.AddRule(chain, MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_TCP), []expr.Any{
+		&expr.Reject{Type: unix.NFT_REJECT_TCP_RST},
+	})
 	l.AddRule(chain, []expr.Any{portUnreachable[l.table.Family]})
+
 	return chain
 }

@@ -21,11 +21,13 @@ type Layout struct {
 // AddSet adds a set or map.
 func (l *Layout) AddSet(s nftables.Set) {
 	// The library would number sets with a global counter of the process.
-	s.Table, s.ID = l.table, uint32(len(l.sets)+1)
+	s.Table = l.table
+	s.ID = uint32(len(l.sets) + 1)
 	s.Concatenation = len(nftables.ConcatSetTypeElements(s.KeyType)) > 1
 	if err := l.conn.AddSet(&s, nil); err != nil {
 		l.err = errors.Join(l.err, fmt.Errorf("set %s: %w", s.Name, err))
 	}
+
 	l.sets[s.Name] = &s
 }
 
@@ -35,7 +37,9 @@ func (l *Layout) AddChain(name string) *nftables.Chain {
 }
 
 // AddBaseChain adds a chain that gets the packets of a hook.
-func (l *Layout) AddBaseChain(name string, typ nftables.ChainType, hook *nftables.ChainHook, priority *nftables.ChainPriority) *nftables.Chain {
+func (l *Layout) AddBaseChain(
+	name string, typ nftables.ChainType, hook *nftables.ChainHook, priority *nftables.ChainPriority,
+) *nftables.Chain {
 	return l.conn.AddChain(&nftables.Chain{Table: l.table, Name: name, Type: typ, Hooknum: hook, Priority: priority})
 }
 
@@ -60,7 +64,15 @@ func (l *Layout) InSet(name string) []expr.Any {
 
 // Find loads the value of the key that starts at Reg(0) from a map into a register.
 func (l *Layout) Find(name string, to uint32) []expr.Any {
-	return []expr.Any{&expr.Lookup{SourceRegister: Reg(0), DestRegister: to, IsDestRegSet: true, SetName: name, SetID: l.sets[name].ID}}
+	return []expr.Any{
+		&expr.Lookup{
+			SourceRegister: Reg(0),
+			DestRegister:   to,
+			IsDestRegSet:   true,
+			SetName:        name,
+			SetID:          l.sets[name].ID,
+		},
+	}
 }
 
 // perMessage is the maximum number of elements in one netlink attribute. Its length has
@@ -76,5 +88,6 @@ func (l *Layout) queue(change func(*nftables.Set, []nftables.SetElement) error, 
 			}
 		}
 	}
+
 	return nil
 }

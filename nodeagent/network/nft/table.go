@@ -40,27 +40,32 @@ func Open(family nftables.TableFamily, name string) (*Table, error) {
 	if err != nil {
 		return nil, fmt.Errorf("network namespace: %w", err)
 	}
+
 	t := &Table{ns: ns, table: &nftables.Table{Family: family, Name: name}}
 	if err := t.dial(); err != nil {
 		ns.Close()
 		return nil, err
 	}
+
 	return t, nil
 }
 
 // dial opens a new socket. After an error, the old one may have unread answers.
 func (t *Table) dial() error {
 	siblings.Delete(t.senderAt(t.port.Load()))
+
 	conn, err := nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(t.ns)), nftables.WithSockOptions(func(c *netlink.Conn) error {
 		// A transaction is one message, but the kernel answers each part of it. The default
 		// buffers overflow at about 200 parts.
 		if err := errors.Join(c.SetReadBuffer(16<<20), c.SetWriteBuffer(64<<20)); err != nil {
 			return err
 		}
+
 		raw, err := c.SyscallConn()
 		if err != nil {
 			return err
 		}
+
 		return raw.Control(func(fd uintptr) {
 			if sa, err := unix.Getsockname(int(fd)); err == nil {
 				t.port.Store(sa.(*unix.SockaddrNetlink).Pid)
@@ -70,10 +75,13 @@ func (t *Table) dial() error {
 	if err != nil {
 		return fmt.Errorf("nftables: %w", err)
 	}
+
 	if t.conn != nil {
 		t.conn.CloseLasting()
 	}
+
 	t.conn = conn
+
 	return nil
 }
 
@@ -89,9 +97,11 @@ func (t *Table) commit(err error) error {
 	if err == nil {
 		err = t.conn.Flush()
 	}
+
 	if err != nil {
 		return fmt.Errorf("nftables table %s: %w", t.table.Name, errors.Join(err, t.dial()))
 	}
+
 	return nil
 }
 
@@ -101,6 +111,7 @@ func (t *Table) Exists() (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("list tables: %w", err)
 	}
+
 	return slices.ContainsFunc(tables, func(o *nftables.Table) bool { return o.Name == t.table.Name }), nil
 }
 
@@ -110,15 +121,18 @@ func (t *Table) Read(isWanted func(set string) bool) (Elements, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list sets: %w", err)
 	}
+
 	all := Elements{}
 	for _, s := range sets {
 		if !isWanted(s.Name) {
 			continue
 		}
+
 		if all[s.Name], err = t.conn.GetSetElements(s); err != nil {
 			return nil, fmt.Errorf("read set %s: %w", s.Name, err)
 		}
 	}
+
 	return all, nil
 }
 
@@ -128,6 +142,7 @@ func (t *Table) Rules(chain string) ([]*nftables.Rule, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read chain %s: %w", chain, err)
 	}
+
 	return rules, nil
 }
 
@@ -138,15 +153,19 @@ func (t *Table) Replace(declare func(*Layout), elements Elements) (err error) {
 	l := &Layout{conn: t.conn, table: t.table, sets: map[string]*nftables.Set{}, rules: map[string]int{}}
 	declare(l)
 	siblings.Store(t.senderAt(t.port.Load()), nil) // first, because Watch may get the event before commit returns
+
 	if err := t.commit(errors.Join(l.err, l.queue(t.conn.SetAddElements, elements))); err != nil {
 		return err
 	}
-	t.layout, t.handles = l, map[string][]uint64{}
+
+	t.layout = l
+	t.handles = map[string][]uint64{}
 	for chain := range l.rules {
 		if t.handles[chain], err = t.readHandles(chain); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -155,13 +174,17 @@ func (t *Table) Update(remove, add Elements) error {
 	if t.layout == nil {
 		return errors.New("the table was not created yet")
 	}
-	return t.commit(errors.Join(t.layout.queue(t.conn.SetDeleteElements, remove), t.layout.queue(t.conn.SetAddElements, add)))
+
+	return t.commit(
+		errors.Join(t.layout.queue(t.conn.SetDeleteElements, remove), t.layout.queue(t.conn.SetAddElements, add)),
+	)
 }
 
 // Delete removes the table if it exists.
 func (t *Table) Delete() error {
 	t.layout = nil
 	t.queueDelete()
+
 	return t.commit(nil)
 }
 
@@ -177,6 +200,7 @@ func Remove(family nftables.TableFamily, name string) error {
 		return err
 	}
 	defer t.Close()
+
 	return t.Delete()
 }
 
@@ -187,6 +211,7 @@ func (t *Table) readHandles(chain string) (handles []uint64, err error) {
 	for _, r := range rules {
 		handles = append(handles, r.Handle)
 	}
+
 	return handles, err
 }
 
@@ -196,6 +221,7 @@ func (t *Table) IsIntact(want Elements) (bool, error) {
 	if ok, err := t.Exists(); err != nil || !ok || t.layout == nil {
 		return false, err
 	}
+
 	for chain, n := range t.layout.rules {
 		have, err := t.readHandles(chain)
 		// The count detects changes before the handles were read.
@@ -203,15 +229,18 @@ func (t *Table) IsIntact(want Elements) (bool, error) {
 			return false, err
 		}
 	}
+
 	for name, s := range t.layout.sets {
 		have, err := t.conn.GetSetElements(s)
 		if err != nil {
 			return false, fmt.Errorf("read set %s: %w", name, err)
 		}
+
 		if !sameElements(have, want[name]) {
 			return false, nil
 		}
 	}
+
 	return true, nil
 }
 
@@ -219,10 +248,12 @@ func sameElements(have, want []nftables.SetElement) bool {
 	if len(have) != len(want) {
 		return false
 	}
+
 	vals := make(map[string][]byte, len(want))
 	for _, e := range want {
 		vals[string(e.Key)] = e.Val
 	}
+
 	return !slices.ContainsFunc(have, func(e nftables.SetElement) bool {
 		val, ok := vals[string(e.Key)]
 		return !ok || val != nil && !bytes.Equal(e.Val, val)

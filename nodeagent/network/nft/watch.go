@@ -27,12 +27,16 @@ func (t *Table) Watch(ctx context.Context, changed func()) error {
 	if err != nil {
 		return fmt.Errorf("watch rules: %w", err)
 	}
-	f := os.NewFile(uintptr(fd), "nftables") // the socket is non-blocking, so reads wait in the poller of the Go runtime
+
+	// the socket is non-blocking, so reads wait in the poller of the Go runtime
+	f := os.NewFile(uintptr(fd), "nftables")
 	defer f.Close()
 	defer context.AfterFunc(ctx, func() { f.Close() })()
+
 	due := time.Now().Add(eventDelay) // zero if there is nothing to report
 	for buf := make([]byte, 8192); ; {
 		f.SetReadDeadline(due)
+
 		n, err := f.Read(buf)
 		hasLostEvents := errors.Is(err, unix.ENOBUFS)
 		switch {
@@ -56,14 +60,19 @@ func listen(ns netns.NsHandle) (fd int, err error) {
 	go func() {
 		defer close(done)
 		runtime.LockOSThread() // never unlocked, because the thread stays in the other namespace
+
 		if err = netns.Set(ns); err == nil {
-			fd, err = unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_NETFILTER)
+			fd, err = unix.Socket(
+				unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_NETFILTER,
+			)
 		}
 	}()
 	<-done
+
 	if err != nil {
 		return -1, err
 	}
+
 	// Filters load nlmsg_type, the two bytes at offset 4, as big-endian.
 	last := uint32(unix.NFNL_SUBSYS_NFTABLES)<<8 | unix.NFT_MSG_NEWGEN
 	var swapped [2]byte
@@ -74,13 +83,18 @@ func listen(ns netns.NsHandle) (fd int, err error) {
 		{Code: unix.BPF_RET | unix.BPF_K, K: 0xffff},
 		{Code: unix.BPF_RET | unix.BPF_K, K: 0},
 	}
+
 	err = errors.Join(
-		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}),
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{
+			Len:    uint16(len(program)),
+			Filter: &program[0],
+		}),
 		unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: 1 << (unix.NFNLGRP_NFTABLES - 1)}),
 	)
 	if err != nil {
 		unix.Close(fd)
 		return -1, err
 	}
+
 	return fd, nil
 }

@@ -26,9 +26,11 @@ func TestWatchReportsAtStartAndDuringConstantChanges(t *testing.T) {
 		ours, oursErr = Open(IPv4.Table, "ours")
 		theirs, theirsErr = Open(IPv4.Table, "theirs")
 	})
+
 	if err := errors.Join(oursErr, theirsErr); err != nil {
 		t.Fatal(err)
 	}
+
 	defer ours.Close()
 	defer theirs.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -43,6 +45,7 @@ func TestWatchReportsAtStartAndDuringConstantChanges(t *testing.T) {
 			}
 		}
 	}
+
 	const want = 5
 	calls := 0
 	err := ours.Watch(ctx, func() {

@@ -30,6 +30,7 @@ func (p Peer) Endpoint(c Candidate) netip.Addr {
 	if c == Public && p.Public.IsValid() {
 		return p.Public
 	}
+
 	return p.Address
 }
 
@@ -38,10 +39,12 @@ func (p Peer) candidates() (all []Candidate) {
 	if p.IsOnLink {
 		all = append(all, Direct)
 	}
+
 	all = append(all, Private)
 	if p.Public.IsValid() {
 		all = append(all, Public)
 	}
+
 	return all
 }
 
@@ -56,6 +59,7 @@ func (p Peer) choose(probed Candidate) Candidate {
 	case p.Public.IsValid():
 		return Public
 	}
+
 	return Private
 }
 
@@ -83,16 +87,23 @@ func (c choice) next(replied []Candidate) choice {
 		c.silent++
 		return c
 	}
-	best, rounds, needed := slices.Min(replied), 1, failoverRounds
+
+	best := slices.Min(replied)
+	rounds := 1
+	needed := failoverRounds
+
 	if best == c.pending {
 		rounds += c.rounds
 	}
+
 	if slices.Contains(replied, c.current) {
 		needed = upgradeRounds
 	}
+
 	if best == c.current || rounds >= needed {
 		return choice{current: best}
 	}
+
 	return choice{current: c.current, pending: best, rounds: rounds}
 }
 
@@ -106,5 +117,6 @@ func computeDelay(peers, rounds, silent int) time.Duration {
 	case rounds > 0:
 		return 0
 	}
+
 	return interval
 }

@@ -43,9 +43,11 @@ func (s mtuSearch) selectSizes(all []int) []int {
 	if s.rounds > 0 && s.silent == 0 {
 		return append(sizes, all...)
 	}
+
 	if i := slices.IndexFunc(all, func(size int) bool { return size > s.current }); i >= 0 {
 		sizes = append(sizes, all[i])
 	}
+
 	return sizes
 }
 
@@ -56,10 +58,14 @@ func (s mtuSearch) next(largestAcked int) mtuSearch {
 		s.silent++
 		return s
 	}
-	s.best, s.rounds, s.silent = max(s.best, largestAcked), s.rounds+1, 0
+
+	s.best = max(s.best, largestAcked)
+	s.rounds = s.rounds + 1
+	s.silent = 0
 	if s.best == s.current || s.rounds == searchRounds {
 		return mtuSearch{current: s.best}
 	}
+
 	return s
 }
 
@@ -96,6 +102,7 @@ func NewMTUProber(cfg MTUConfig) *MTUProber {
 	if err != nil {
 		cfg.Log.Warn("saved path MTUs not read; probing them again", "error", err)
 	}
+
 	return &MTUProber{cfg: cfg, reduced: saved}
 }
 
@@ -104,25 +111,34 @@ func NewMTUProber(cfg MTUConfig) *MTUProber {
 func (p *MTUProber) SetPeers(peers []netip.Addr, linkMTU, overhead int) map[netip.Addr]int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	var sizes []int
 	for _, mtu := range commonMTUs {
 		if mtu-overhead < linkMTU {
 			sizes = append(sizes, mtu-overhead)
 		}
 	}
+
 	sizes = append(sizes, linkMTU)
-	targets, reduced := map[netip.Addr]*mtuTarget{}, map[netip.Addr]int{}
+	targets := map[netip.Addr]*mtuTarget{}
+	reduced := map[netip.Addr]int{}
 	for _, id := range peers {
 		mtu := linkMTU
 		if saved, ok := p.reduced[id]; ok && saved < linkMTU {
 			mtu = max(saved, sizes[0])
 			reduced[id] = mtu
 		}
-		if targets[id] = p.targets[id]; targets[id] == nil || !slices.Equal(sizes, p.sizes) {
+
+		targets[id] = p.targets[id]
+		if targets[id] == nil || !slices.Equal(sizes, p.sizes) {
 			targets[id] = &mtuTarget{mtuSearch: mtuSearch{current: mtu}}
 		}
 	}
-	p.sizes, p.targets, p.reduced = sizes, targets, reduced
+
+	p.sizes = sizes
+	p.targets = targets
+	p.reduced = reduced
+
 	return maps.Clone(reduced)
 }
 
@@ -137,11 +153,14 @@ func (p *MTUProber) Run(ctx context.Context) {
 func (p *MTUProber) startRound() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now, sent := time.Now(), 0
+
+	now := time.Now()
+	sent := 0
 	for id, t := range p.targets {
 		if t.due.After(now) || sent >= maxMTUProbesPerRound {
 			continue
 		}
+
 		for _, size := range t.selectSizes(p.sizes) {
 			request := make([]byte, size-headersSize)
 			request[0] = typeMTURequest
@@ -149,6 +168,7 @@ func (p *MTUProber) startRound() {
 			p.send(id, request)
 			sent++
 		}
+
 		t.isWaiting = true
 	}
 }
@@ -157,24 +177,32 @@ func (p *MTUProber) startRound() {
 func (p *MTUProber) endRound() map[netip.Addr]int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now, hasChanged := time.Now(), false
+
+	now := time.Now()
+	hasChanged := false
 	for id, t := range p.targets {
 		if !t.isWaiting {
 			continue
 		}
+
 		next := t.next(t.largestAcked)
 		if next.current != t.current {
 			p.cfg.Log.Info("MTU of the tunnel to a node changed", "subnet", id, "mtu", next.current)
-			p.reduced[id], hasChanged = next.current, true
+			p.reduced[id] = next.current
+			hasChanged = true
+
 			if next.current == slices.Max(p.sizes) {
 				delete(p.reduced, id)
 			}
 		}
+
 		*t = mtuTarget{mtuSearch: next, due: now.Add(computeDelay(len(p.targets), next.rounds, next.silent))}
 	}
+
 	if !hasChanged {
 		return nil
 	}
+
 	return maps.Clone(p.reduced)
 }
 
@@ -182,10 +210,12 @@ func (p *MTUProber) endRound() map[netip.Addr]int {
 func (p *MTUProber) Receive(from netip.Addr, message []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	t := p.targets[from]
 	if t == nil || len(message) < mtuMessageSize {
 		return
 	}
+
 	switch size := int(binary.BigEndian.Uint16(message[1:])); {
 	case message[0] == typeMTURequest:
 		p.send(from, []byte{typeMTUReply, message[1], message[2]})

@@ -26,25 +26,38 @@ func TestMTUIsStableAndCheap(t *testing.T) {
 			var sent, changes atomic.Int64
 			random := rand.New(rand.NewPCG(1, 1))
 			send := func(to netip.Addr, m []byte) error {
-				if sent.Add(1); len(m)+headersSize <= c.limit && random.IntN(100) >= c.lossPercent {
+				sent.Add(1)
+
+				if len(m)+headersSize <= c.limit && random.IntN(100) >= c.lossPercent {
 					go p.Receive(to, []byte{typeMTUReply, m[1], m[2]})
 				}
+
 				return nil
 			}
-			p = NewMTUProber(MTUConfig{File: filepath.Join(t.TempDir(), "mtus.json"), Send: send, Changed: func() { changes.Add(1) }, Log: hclog.NewNullLogger()})
+			p = NewMTUProber(MTUConfig{
+				File:    filepath.Join(t.TempDir(), "mtus.json"),
+				Send:    send,
+				Changed: func() { changes.Add(1) },
+				Log:     hclog.NewNullLogger(),
+			})
+
 			var peers []netip.Addr
 			for _, peer := range newPeers(c.peers) {
 				peers = append(peers, peer.Address)
 			}
+
 			p.SetPeers(peers, 1450, 50)
 			go p.Run(t.Context())
 			time.Sleep(time.Minute)
 			sent.Store(0)
 			changes.Store(0)
 			time.Sleep(600 * time.Second)
-			got, rate := NewMTUProber(p.cfg).SetPeers(peers, 1450, 50)[peers[0]], sent.Load()/600
+
+			got := NewMTUProber(p.cfg).SetPeers(peers, 1450, 50)[peers[0]]
+			rate := sent.Load() / 600
 			if got != c.want || changes.Load() > 0 || rate > 30 {
-				t.Errorf("%s: got MTU %d, %d changes and %d requests per second, want %d, 0 and at most 30", name, got, changes.Load(), rate, c.want)
+				t.Errorf("%s: got MTU %d, %d changes and %d requests per second, want %d, 0 and at most 30",
+					name, got, changes.Load(), rate, c.want)
 			}
 		})
 	}
@@ -55,14 +68,18 @@ func FuzzReceiveMTU(f *testing.F) {
 	for _, seed := range [][]byte{nil, {typeMTUReply, 0, 1}, {typeMTUReply, 255, 255}, {typeMTURequest, 5}} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, message []byte) {
-		p, peer := NewMTUProber(MTUConfig{Send: func(netip.Addr, []byte) error { return nil }, Log: hclog.NewNullLogger()}), newPeers(1)[0].Address
+		p := NewMTUProber(MTUConfig{Send: func(netip.Addr, []byte) error { return nil }, Log: hclog.NewNullLogger()})
+		peer := newPeers(1)[0].Address
 		p.SetPeers([]netip.Addr{peer}, 1450, 50)
+
 		for range searchRounds {
 			p.startRound()
 			p.Receive(peer, message)
 			p.endRound()
 		}
+
 		if mtu := p.targets[peer].current; mtu < 1230 || mtu > 1450 {
 			t.Errorf("got MTU %d", mtu)
 		}

@@ -63,11 +63,14 @@ type target struct {
 // New returns a prober with the choices of the previous one.
 func New(cfg Config) *Prober {
 	p := &Prober{cfg: cfg, probed: map[netip.Addr]Candidate{}}
+
 	saved, _, err := statefile.Read[map[netip.Addr]Candidate](cfg.File)
 	if err != nil {
 		cfg.Log.Warn("saved paths not read; probing them again", "error", err)
 	}
+
 	maps.Copy(p.probed, saved)
+
 	return p
 }
 
@@ -76,17 +79,24 @@ func New(cfg Config) *Prober {
 func (p *Prober) SetPeers(peers []Peer, isEncrypted bool) map[netip.Prefix]Candidate {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	targets, choices := map[netip.Addr]*target{}, map[netip.Prefix]Candidate{}
+
+	targets := map[netip.Addr]*target{}
+	choices := map[netip.Prefix]Candidate{}
 	for _, peer := range peers {
 		id := peer.Subnet.Addr()
 		t := p.targets[id]
 		if t == nil || t.Peer != peer || isEncrypted != p.isEncrypted {
 			t = &target{Peer: peer, choice: choice{current: peer.choose(p.probed[id])}}
 		}
-		targets[id], choices[peer.Subnet] = t, t.current
+
+		targets[id] = t
+		choices[peer.Subnet] = t.current
 	}
+
 	maps.DeleteFunc(p.probed, func(id netip.Addr, _ Candidate) bool { return targets[id] == nil })
-	p.targets, p.isEncrypted = targets, isEncrypted
+	p.targets = targets
+	p.isEncrypted = isEncrypted
+
 	return choices
 }
 
@@ -110,7 +120,9 @@ func runRounds[T any](ctx context.Context, p roundProber[T], saver *statefile.Sa
 			saver.Save(func() map[netip.Addr]T { return results })
 			changed()
 		}
+
 		p.startRound()
+
 		select {
 		case <-ctx.Done():
 			return
@@ -123,25 +135,33 @@ func runRounds[T any](ctx context.Context, p roundProber[T], saver *statefile.Sa
 func (p *Prober) startRound() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now, started := time.Now(), 0
+
+	now := time.Now()
+	started := 0
 	for _, t := range p.targets {
 		if t.due.After(now) {
 			continue
 		}
+
 		candidates := slices.DeleteFunc(t.candidates(), func(c Candidate) bool { return !p.canSend(t, c) })
 		if len(candidates) < 2 { // nothing to choose
 			t.due = now.Add(computeDelay(len(p.targets), t.rounds, t.silent))
 			continue
 		}
+
 		typ := byte(typeRequest)
 		if t.rounds > 0 {
 			typ = typeRecheck
 		}
+
 		for _, c := range candidates {
 			p.send(t, typ, c)
 		}
+
 		t.isWaiting = true
-		if started++; started == maxPeersPerRound {
+
+		started++
+		if started == maxPeersPerRound {
 			return
 		}
 	}
@@ -151,23 +171,34 @@ func (p *Prober) startRound() {
 func (p *Prober) endRound() map[netip.Addr]Candidate {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now, hasChanged := time.Now(), false
+
+	now := time.Now()
+	hasChanged := false
 	for id, t := range p.targets {
 		if !t.isWaiting {
 			continue
 		}
+
 		if p.isEncrypted && t.current == Direct && slices.Contains(t.replied, Private) {
 			t.replied = append(t.replied, Direct) // both have the same endpoint
 		}
+
 		next := t.next(t.replied)
 		if next.current != t.current {
-			p.probed[id], hasChanged = next.current, true
+			p.probed[id] = next.current
+			hasChanged = true
 		}
-		t.choice, t.replied, t.isWaiting, t.due = next, nil, false, now.Add(computeDelay(len(p.targets), next.rounds, next.silent))
+
+		t.choice = next
+		t.replied = nil
+		t.isWaiting = false
+		t.due = now.Add(computeDelay(len(p.targets), next.rounds, next.silent))
 	}
+
 	if !hasChanged {
 		return nil
 	}
+
 	return maps.Clone(p.probed)
 }
 
@@ -175,13 +206,16 @@ func (p *Prober) endRound() map[netip.Addr]Candidate {
 func (p *Prober) Receive(from netip.Addr, message []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	t := p.targets[from]
 	if t == nil || len(message) < 2 || !p.canSend(t, Candidate(message[1])) {
 		return
 	}
+
 	switch typ, c := message[0], Candidate(message[1]); typ {
 	case typeRequest, typeRecheck:
 		p.send(t, typeReply, c)
+
 		if typ == typeRecheck || t.silent > 0 {
 			t.due = time.Time{}
 		}

@@ -32,6 +32,7 @@ func TestChoice(t *testing.T) {
 		for _, r := range c.rounds {
 			got = got.next(replies[r])
 		}
+
 		if got.current != c.want {
 			t.Errorf("%s: got candidate %d, want %d", name, got.current, c.want)
 		}
@@ -43,6 +44,7 @@ func newPeers(n int) (peers []Peer) {
 		a := netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 0})
 		peers = append(peers, Peer{Subnet: netip.PrefixFrom(a, 24), Address: a, IsOnLink: true})
 	}
+
 	return peers
 }
 
@@ -50,23 +52,34 @@ func TestLargeClusterNeedsFewProbes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p *Prober
 		var sent atomic.Int64
-		p = New(Config{File: filepath.Join(t.TempDir(), "paths.json"), Changed: func() {}, Log: hclog.NewNullLogger(), Send: func(to Peer, c Candidate, _ []byte) error {
-			if sent.Add(1); c == Private {
-				go p.Receive(to.Subnet.Addr(), []byte{typeReply, byte(c)})
-			}
-			return nil
-		}})
+		p = New(Config{
+			File:    filepath.Join(t.TempDir(), "paths.json"),
+			Changed: func() {},
+			Log:     hclog.NewNullLogger(),
+			Send: func(to Peer, c Candidate, _ []byte) error {
+				sent.Add(1)
+
+				if c == Private {
+					go p.Receive(to.Subnet.Addr(), []byte{typeReply, byte(c)})
+				}
+
+				return nil
+			},
+		})
 		peers := newPeers(1000)
 		p.SetPeers(peers, false)
 		go p.Run(t.Context())
 		time.Sleep(10 * time.Second)
+
 		for subnet, c := range New(p.cfg).SetPeers(peers, false) {
 			if c != Private {
 				t.Fatalf("the saved choice for %s is %d, want the tunnel", subnet, c)
 			}
 		}
+
 		sent.Store(0)
 		time.Sleep(200 * time.Second)
+
 		if rate := sent.Load() / 200; rate < 1 || rate > 20 {
 			t.Errorf("%d requests per second, want 1 to 20", rate)
 		}
@@ -78,14 +91,18 @@ func FuzzReceive(f *testing.F) {
 	for _, seed := range [][]byte{nil, {typeReply, 0}, {typeReply, byte(Public)}, {typeRecheck, 1, 2}} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, message []byte) {
-		p, peers := New(Config{Send: func(Peer, Candidate, []byte) error { return nil }}), newPeers(1)
+		p := New(Config{Send: func(Peer, Candidate, []byte) error { return nil }})
+		peers := newPeers(1)
 		p.SetPeers(peers, false)
+
 		for range failoverRounds {
 			p.startRound()
 			p.Receive(peers[0].Subnet.Addr(), message)
 			p.endRound()
 		}
+
 		if c := p.SetPeers(peers, false)[peers[0].Subnet]; !slices.Contains(peers[0].candidates(), c) {
 			t.Errorf("got candidate %d", c)
 		}

@@ -45,19 +45,23 @@ func openNetfilter(r ranges) (*netfilter, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	k := &netfilter{conntrack: ct, ipv4: table{ranges: r}}
 	if k.ipv4.Table, err = nft.Open(nft.IPv4.Table, tableName); err == nil {
 		k.ipv6.Table, err = nft.Open(nft.IPv6.Table, tableName)
 	}
+
 	if err != nil {
 		k.close()
 		return nil, err
 	}
+
 	return k, nil
 }
 
 func (k *netfilter) close() {
 	k.conntrack.close()
+
 	for _, t := range []table{k.ipv4, k.ipv6} {
 		if t.Table != nil {
 			t.Close()
@@ -76,11 +80,13 @@ func (k *netfilter) read() (Ruleset, bool, error) {
 	if ok, err := k.exists(); !ok {
 		return nil, false, err
 	}
+
 	rules := Ruleset{}
 	hasIPv6, err := k.ipv6.Exists()
 	if hasIPv6 {
 		err = k.ipv6.readSlots(rules)
 	}
+
 	return rules, true, errors.Join(err, k.ipv4.readSlots(rules))
 }
 
@@ -94,11 +100,13 @@ func (t table) readSlots(rules Ruleset) error {
 			if ok && rules[f].IsClosed() {
 				rules[f] = Balance{Sticky: isSticky, Slots: make([]netip.AddrPort, slots)}
 			}
+
 			if ok && slot < len(rules[f].Slots) {
 				rules[f].Slots[slot] = pod
 			}
 		}
 	}
+
 	return err
 }
 
@@ -110,10 +118,12 @@ func (k *netfilter) replace(rules Ruleset, s settings) error {
 	} else if hadIPv6 {
 		err = k.ipv6.Delete()
 	}
+
 	for _, t := range k.active {
 		declare := func(l *nft.Layout) { layout{l, t.family(), t.ranges, s}.declare() }
 		err = errors.Join(err, t.Replace(declare, contents(rules, t.ranges).add))
 	}
+
 	return err
 }
 
@@ -122,6 +132,7 @@ func (k *netfilter) update(d delta) (err error) {
 		c := d.changesIn(t.ranges)
 		err = errors.Join(err, t.Update(c.remove, c.add))
 	}
+
 	return err
 }
 
@@ -129,11 +140,13 @@ func (k *netfilter) intact(rules Ruleset) (bool, error) {
 	if k.active == nil {
 		return k.isAsInherited(rules)
 	}
+
 	for _, t := range k.active {
 		if ok, err := t.IsIntact(contents(rules, t.ranges).add); !ok {
 			return false, err
 		}
 	}
+
 	return true, nil
 }
 
@@ -144,7 +157,9 @@ func (k *netfilter) isAsInherited(rules Ruleset) (bool, error) {
 	if err != nil || !exists {
 		return false, err
 	}
+
 	entry, err := k.ipv4.Rules("prerouting")
+
 	return len(entry) > 0 && maps.EqualFunc(have, rules, Balance.equal), err
 }
 
@@ -157,6 +172,7 @@ func slotsOf(name string) (slots int, isSticky, ok bool) {
 			}
 		}
 	}
+
 	return 0, false, false
 }
 
@@ -168,9 +184,11 @@ func contents(rules Ruleset, r ranges) *changes {
 			all.change(f, nil, &b)
 		}
 	}
+
 	for ip := range podsOf(r.subnet) {
 		all.add.Put(setHairpin, nftables.SetElement{Key: append(ip.AsSlice(), ip.AsSlice()...)})
 	}
+
 	return all
 }
 
@@ -182,6 +200,7 @@ func podsOf(subnet netip.Prefix) func(yield func(netip.Addr) bool) {
 			if !yield(ip) {
 				return
 			}
+
 			ip = ip.Next()
 		}
 	}

@@ -13,20 +13,31 @@ import (
 func many(n int) (services []*api.Service, endpoints []*api.Endpoints) {
 	for i := range n {
 		s := &api.Service{}
-		s.Meta.Namespace, s.Meta.Name = "bench", fmt.Sprintf("svc-%d", i)
-		s.Effective = api.ServiceSpec{App: s.Meta.Name, IP: fmt.Sprintf("10.96.%d.%d", i/250, i%250+1), Ports: map[string]api.ServicePort{"http": {Port: 80, Protocol: "tcp"}}}
-		services, endpoints = append(services, s), append(endpoints, manySlice(i, 0))
+		s.Meta.Namespace = "bench"
+		s.Meta.Name = fmt.Sprintf("svc-%d", i)
+		s.Effective = api.ServiceSpec{
+			App:   s.Meta.Name,
+			IP:    fmt.Sprintf("10.96.%d.%d", i/250, i%250+1),
+			Ports: map[string]api.ServicePort{"http": {Port: 80, Protocol: "tcp"}},
+		}
+		services = append(services, s)
+		endpoints = append(endpoints, manySlice(i, 0))
 	}
+
 	return services, endpoints
 }
 
 func manySlice(i, round int) *api.Endpoints {
 	e := &api.Endpoints{}
-	e.Meta.Namespace, e.Meta.Name, e.Spec.Service = "bench", fmt.Sprintf("svc-%d-0", i), fmt.Sprintf("svc-%d", i)
+
+	e.Meta.Namespace = "bench"
+	e.Meta.Name = fmt.Sprintf("svc-%d-0", i)
+	e.Spec.Service = fmt.Sprintf("svc-%d", i)
 	for node := range 3 {
 		ip := netip.AddrFrom4([4]byte{10, 244, byte(node + 1), byte((i+round)%250 + 1)})
 		e.Spec.Addresses = append(e.Spec.Addresses, api.Endpoint{IP: ip.String(), Ports: map[string]int{"http": 8080}})
 	}
+
 	return e
 }
 
@@ -35,13 +46,17 @@ func benchProxy(b *testing.B, services int) (*Proxy, func()) {
 	var k *netfilter
 	var err error
 	m.Do(func() { k, err = openNetfilter(testNode.ranges) })
+
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	p := newProxy(Config{}, k)
 	s, e := many(services)
+
 	return p, func() {
 		p.Reset(s, e, 1)
+
 		p.ready = false
 		if err := p.program(false); err != nil {
 			b.Fatal(err)
@@ -55,6 +70,7 @@ func BenchmarkProgram(b *testing.B) {
 		b.Run(fmt.Sprintf("services=%d", n), func(b *testing.B) {
 			p, program := benchProxy(b, n)
 			defer p.kernel.(*netfilter).close()
+
 			for b.Loop() {
 				program()
 			}
@@ -70,11 +86,13 @@ func BenchmarkChange(b *testing.B) {
 			p, program := benchProxy(b, n)
 			defer p.kernel.(*netfilter).close()
 			program()
+
 			i := 0
 			for b.Loop() {
 				i++
 				e := manySlice(i%n, i/n+1)
 				p.Endpoints(EndpointsEvent{Type: api.EventPut, Revision: int64(i), Object: e})
+
 				if err := p.program(false); err != nil {
 					b.Fatal(err)
 				}
@@ -88,6 +106,7 @@ func BenchmarkIntact(b *testing.B) {
 	p, program := benchProxy(b, 1000)
 	defer p.kernel.(*netfilter).close()
 	program()
+
 	for b.Loop() {
 		if ok, err := p.kernel.intact(p.rules); !ok || err != nil {
 			b.Fatal(ok, err)

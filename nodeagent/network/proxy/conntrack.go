@@ -31,13 +31,16 @@ func staleFlows(rules Ruleset) func(flow) bool {
 		if f.protocol == TCP && !f.opening {
 			return false
 		}
+
 		b, ok := rules[Frontend{f.to.Addr(), f.protocol, f.to.Port()}]
 		if !ok && (f.pod != f.to || f.isLocal) { // this may be a node port
 			b, ok = rules[Frontend{unspecifiedOf(f.to.Addr()), f.protocol, f.to.Port()}]
 		}
+
 		if f.protocol == TCP {
 			return ok && !slices.Contains(b.Slots, f.pod)
 		}
+
 		return ok && !b.hasPod(f.pod)
 	}
 }
@@ -50,6 +53,7 @@ func openConntrack() (*conntrack, error) {
 	if err != nil {
 		return nil, fmt.Errorf("conntrack: %w", err)
 	}
+
 	return &conntrack{h}, nil
 }
 
@@ -60,11 +64,13 @@ func (c *conntrack) sweep(stale func(flow) bool) (int, error) {
 	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
 		return 0, fmt.Errorf("list addresses: %w", err)
 	}
+
 	local := map[netip.Addr]bool{}
 	for _, a := range addresses {
 		ip, _ := netip.AddrFromSlice(a.IP)
 		local[ip.Unmap()] = true
 	}
+
 	matches := filter(func(f flow) bool {
 		f.isLocal = local[f.to.Addr()]
 		return stale(f)
@@ -72,10 +78,12 @@ func (c *conntrack) sweep(stale func(flow) bool) (int, error) {
 	deleted := 0
 	for _, family := range []netlink.InetFamily{unix.AF_INET, unix.AF_INET6} {
 		n, err := c.nl.ConntrackDeleteFilters(netlink.ConntrackTable, family, matches)
-		if deleted += int(n); err != nil {
+		deleted += int(n)
+		if err != nil {
 			return deleted, fmt.Errorf("conntrack: %w", err)
 		}
 	}
+
 	return deleted, nil
 }
 
@@ -88,6 +96,7 @@ func (stale filter) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 	if !ok1 || !ok2 {
 		return false
 	}
+
 	out := flow{
 		protocol: Protocol(f.Forward.Protocol),
 		to:       netip.AddrPortFrom(to.Unmap(), f.Forward.DstPort),
@@ -101,5 +110,6 @@ func (stale filter) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 	default:
 		return false
 	}
+
 	return stale(out)
 }

@@ -28,16 +28,23 @@ func parseSlotElement(e nftables.SetElement) (f Frontend, slot int, pod netip.Ad
 	if !ok || len(e.Val) < size+4 {
 		return f, 0, pod, false
 	}
+
 	podIP, _ := netip.AddrFromSlice(e.Val[:size])
 	f = Frontend{ip, Protocol(e.Key[size]), binary.BigEndian.Uint16(e.Key[size+4:])}
-	return f, int(binary.NativeEndian.Uint32(e.Key[size+8:])), netip.AddrPortFrom(podIP, binary.BigEndian.Uint16(e.Val[size:])), true
+
+	return f, int(binary.NativeEndian.Uint32(e.Key[size+8:])), netip.AddrPortFrom(
+		podIP, binary.BigEndian.Uint16(e.Val[size:]),
+	), true
 }
 
 func slotElement(key []byte, slot int, pod netip.AddrPort) nftables.SetElement {
-	e := nftables.SetElement{Key: binary.NativeEndian.AppendUint32(append(make([]byte, 0, len(key)+4), key...), uint32(slot))}
+	e := nftables.SetElement{
+		Key: binary.NativeEndian.AppendUint32(append(make([]byte, 0, len(key)+4), key...), uint32(slot)),
+	}
 	if pod.IsValid() {
 		e.Val = podBytes(pod)
 	}
+
 	return e
 }
 
@@ -45,17 +52,23 @@ func slotElement(key []byte, slot int, pod netip.AddrPort) nftables.SetElement {
 // that the frontend does not exist.
 func (c *changes) change(f Frontend, from, to *Balance) {
 	key := frontendBytes(f)
-	before, after := placeOf(f, from), placeOf(f, to)
+	before := placeOf(f, from)
+	after := placeOf(f, to)
 	if before != after {
 		if before.set != "" {
 			c.remove.Put(before.set, nftables.SetElement{Key: key})
 		}
+
 		if after.set == setFrontends {
-			c.add.Put(after.set, nftables.SetElement{Key: key, VerdictData: &expr.Verdict{Kind: expr.VerdictGoto, Chain: after.chain}})
+			c.add.Put(after.set, nftables.SetElement{
+				Key:         key,
+				VerdictData: &expr.Verdict{Kind: expr.VerdictGoto, Chain: after.chain},
+			})
 		} else if after.set != "" {
 			c.add.Put(after.set, nftables.SetElement{Key: key})
 		}
 	}
+
 	same := before == after && before.slots != ""
 	if before.slots != "" {
 		for i, pod := range from.Slots {
@@ -64,6 +77,7 @@ func (c *changes) change(f Frontend, from, to *Balance) {
 			}
 		}
 	}
+
 	if after.slots != "" {
 		for i, pod := range to.Slots {
 			if !same || from.Slots[i] != pod {
@@ -88,6 +102,7 @@ func placeOf(f Frontend, b *Balance) place {
 	case b.IsClosed():
 		return place{set: setClosed}
 	}
+
 	return place{setFrontends, chainOf(f, *b), slotMap(b.Sticky, len(b.Slots))}
 }
 
@@ -99,5 +114,6 @@ func (d delta) changesIn(r ranges) *changes {
 			c.change(l.f, l.from, l.to)
 		}
 	}
+
 	return c
 }

@@ -55,12 +55,16 @@ func (f *Feed) Run(ctx context.Context) error {
 	if f.Log == nil {
 		f.Log = hclog.NewNullLogger()
 	}
+
 	f.saver = statefile.StartSaver[savedServices](f.Path, saveInterval, f.Log)
 	defer f.saver.Close()
+
 	if err := f.load(); err != nil {
 		f.Log.Warn("saved services not read; waiting for a server", "error", err)
 	}
+
 	client.Retry(ctx, f.follow, func(err error, isFirst bool) { f.handleFailure(api.Services.Plural, err, isFirst) })
+
 	return ctx.Err()
 }
 
@@ -71,10 +75,12 @@ func (f *Feed) follow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	endpoints, fromEP, err := client.Of(f.Client, api.EndpointSlices).List(ctx, "", nil)
 	if err != nil {
 		return err
 	}
+
 	f.reset(services, endpoints, fromEP)
 	f.saver.Save(f.copyServices)
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -87,6 +93,7 @@ func (f *Feed) follow(ctx context.Context) error {
 		cancel(watch(ctx, f, api.EndpointSlices, fromEP, f.endpoint))
 	})
 	wg.Wait()
+
 	return context.Cause(ctx)
 }
 
@@ -96,12 +103,14 @@ func watch[O api.Any](ctx context.Context, f *Feed, k *api.Kind[O], from int64, 
 	// A bookmark completes the changes before it. The first one of a stream is passed on in any
 	// case: the node then reports its applied revision, which a restarted server does not know.
 	passBookmark := true
+
 	return client.Of(f.Client, k).KeepWatching(ctx, nil, from, client.Handlers[O]{
 		Changed: func(ev api.WatchEvent[O]) {
 			isBookmark := ev.Type == api.EventBookmark
 			if !isBookmark || passBookmark {
 				do(ev)
 			}
+
 			passBookmark = !isBookmark
 		},
 		Failed: func(err error, isFirst bool) {
@@ -114,17 +123,21 @@ func watch[O api.Any](ctx context.Context, f *Feed, k *api.Kind[O], from int64, 
 // handleFailure saves the last changes after a failed request, and logs the error.
 func (f *Feed) handleFailure(kind string, err error, isFirst bool) {
 	f.saver.RequestFlush()
+
 	level := hclog.Debug
 	if isFirst {
 		level = hclog.Warn
 	}
+
 	f.Log.Log(level, "watch ended; retrying", "kind", kind, "error", err)
 }
 
 func (f *Feed) reset(services []*api.Service, endpoints []*api.Endpoints, revision int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.services, f.endpoints = byRef(services), byRef(endpoints)
+
+	f.services = byRef(services)
+	f.endpoints = byRef(endpoints)
 	for _, s := range f.Sinks {
 		s.Reset(services, endpoints, revision)
 	}
@@ -135,6 +148,7 @@ func byRef[O api.Any](items []O) map[api.Ref]O {
 	for _, o := range items {
 		m[refOf(o)] = o
 	}
+
 	return m
 }
 
@@ -153,15 +167,18 @@ func applyEvent[O api.Any](m map[api.Ref]O, ev api.WatchEvent[O]) bool {
 	default:
 		m[refOf(ev.Object)] = ev.Object
 	}
+
 	return true
 }
 
 func (f *Feed) service(ev ServiceEvent) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if applyEvent(f.services, ev) {
 		f.saver.Save(f.copyServices)
 	}
+
 	for _, s := range f.Sinks {
 		s.Service(ev)
 	}
@@ -170,9 +187,11 @@ func (f *Feed) service(ev ServiceEvent) {
 func (f *Feed) endpoint(ev EndpointsEvent) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if applyEvent(f.endpoints, ev) {
 		f.saver.Save(f.copyServices)
 	}
+
 	for _, s := range f.Sinks {
 		s.Endpoints(ev)
 	}
@@ -190,6 +209,7 @@ func (f *Feed) load() error {
 	if ok {
 		f.reset(saved.Services, saved.Endpoints, 0)
 	}
+
 	return err
 }
 
@@ -197,5 +217,6 @@ func (f *Feed) load() error {
 func (f *Feed) copyServices() savedServices {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	return savedServices{slices.Collect(maps.Values(f.services)), slices.Collect(maps.Values(f.endpoints))}
 }

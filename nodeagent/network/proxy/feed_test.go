@@ -57,6 +57,7 @@ func (s *fakeServer) put(plural, name string, object any) {
 func (s *fakeServer) stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.down = true
 	for _, cancel := range s.streams {
 		cancel()
@@ -66,12 +67,14 @@ func (s *fakeServer) stop() {
 func (s *fakeServer) start() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.down, s.requests = false, nil
+	s.down = false
+	s.requests = nil
 }
 
 func (s *fakeServer) asked() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return slices.Clone(s.requests)
 }
 
@@ -83,19 +86,24 @@ func (s *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if s.down {
 		s.mu.Unlock()
 		w.WriteHeader(http.StatusServiceUnavailable)
+
 		return
 	}
+
 	verb := "list"
 	if watching {
 		verb = "watch"
 	}
+
 	s.requests = append(s.requests, verb+" "+plural)
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	id := len(s.streams)
 	s.streams[id] = cancel
-	log, oldest := s.log, s.oldest
+	log := s.log
+	oldest := s.oldest
 	s.mu.Unlock()
+
 	if !watching {
 		latest := map[string]any{}
 		for _, c := range log {
@@ -103,34 +111,46 @@ func (s *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 				latest[c.name] = c.object
 			}
 		}
+
 		items := []any{}
 		for _, o := range latest {
 			items = append(items, o)
 		}
+
 		json.NewEncoder(w).Encode(map[string]any{"items": items, "revision": len(log)})
+
 		return
 	}
+
 	if from < oldest {
 		e, _ := json.Marshal(map[string]any{"type": "error", "error": api.Errorf(api.Gone, "compacted")})
 		w.Write(append(e, '\n'))
+
 		return
 	}
+
 	fmt.Fprintf(w, `{"type":"bookmark","revision":%d}`+"\n", from)
+
 	for {
 		s.mu.Lock()
-		log, changed := s.log, s.changed
+		log := s.log
+		changed := s.changed
 		s.mu.Unlock()
+
 		calls := false
 		for _, c := range log[from:] {
 			if c.plural == plural {
 				w.Write(append(c.line, '\n'))
 				calls = true
 			}
+
 			from = c.revision
 		}
+
 		if calls {
 			fmt.Fprintf(w, `{"type":"bookmark","revision":%d}`+"\n", from)
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -157,6 +177,7 @@ func (s *fakeSink) take() []string {
 	calls := s.calls
 	s.calls = nil
 	slices.Sort(calls) // the two watches race
+
 	return calls
 }
 
@@ -175,21 +196,25 @@ func (s *fakeSink) Endpoints(ev EndpointsEvent) {
 	if ev.Object != nil {
 		name = ev.Object.Meta.Name + " "
 	}
+
 	s.note("%s endpoints %sat %d", ev.Type, name, ev.Revision)
 }
 
 // TestFeed runs a feed while the server stops, restarts and loses its history.
 func TestFeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		server, sink := newServer(), &fakeSink{}
+		server := newServer()
+		sink := &fakeSink{}
 		path := filepath.Join(t.TempDir(), "services.json")
 		run := func() (stop func()) {
 			f := &Feed{Client: client.InProcess(server), Path: path, Sinks: []Sink{sink}}
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error)
 			go func() { done <- f.Run(ctx) }()
+
 			return func() {
 				cancel()
+
 				if err := <-done; !errors.Is(err, context.Canceled) {
 					t.Error(err)
 				}
@@ -199,11 +224,13 @@ func TestFeed(t *testing.T) {
 			t.Helper()
 			time.Sleep(time.Minute) // longer than any pause between tries
 			synctest.Wait()
+
 			if got := sink.take(); !slices.Equal(got, want) {
 				t.Errorf("%s: calls %q: want %q", when, got, want)
 			}
 		}
-		web, webSlice := dnsService(), dnsEndpoints(pod1)
+		web := dnsService()
+		webSlice := dnsEndpoints(pod1)
 		server.put("services", "dns", web)
 		server.put("endpoints", "dns-0", webSlice)
 		server.put("pods", "other", nil)
@@ -220,6 +247,7 @@ func TestFeed(t *testing.T) {
 		server.put("endpoints", "dns-0", webSlice)
 		server.start()
 		expect("the server is back", "bookmark endpoints at 4", "bookmark endpoints at 6", "put endpoints dns-0 at 6")
+
 		if got := server.asked(); slices.Contains(got, "list endpoints") {
 			t.Errorf("listed again without need: %v", got)
 		}
@@ -253,6 +281,7 @@ func TestServicesAreSavedWhenTheServerIsLost(t *testing.T) {
 		synctest.Wait()
 		server.stop()
 		synctest.Wait()
+
 		if saved, _, err := statefile.Read[savedServices](f.Path); len(saved.Services) != 1 {
 			t.Errorf("got %d saved services (%v), want 1", len(saved.Services), err)
 		}

@@ -36,9 +36,11 @@ func (k *fakeKernel) replace(rules Ruleset, _ settings) error {
 	if k.failing != nil {
 		return k.failing
 	}
+
 	k.replaced++
 	k.there = true
 	k.sets = elementsOf(contents(rules, testNode.ranges))
+
 	return nil
 }
 
@@ -46,8 +48,10 @@ func (k *fakeKernel) update(d delta) error {
 	if k.failing != nil {
 		return k.failing
 	}
+
 	k.updated++
 	applyElements(nil, k.sets, d.changesIn(testNode.ranges))
+
 	return nil
 }
 
@@ -55,11 +59,13 @@ func (k *fakeKernel) exists() (bool, error) { return k.there, nil }
 
 func (k *fakeKernel) intact(rules Ruleset) (bool, error) {
 	time.Sleep(k.reading)
+
 	select {
 	case <-k.touched:
 		return false, nil
 	default:
 	}
+
 	return equalElements(k.sets, elementsOf(contents(rules, testNode.ranges))), nil
 }
 
@@ -72,9 +78,18 @@ func (k *fakeKernel) sweep(stale func(flow) bool) (int, error) {
 func loop(t *testing.T, k *fakeKernel, do func(p *Proxy, applied *[]int64)) {
 	synctest.Test(t, func(t *testing.T) {
 		var applied []int64
-		p := newProxy(Config{Pods: testNode.pods, Subnet: testNode.subnet, Services: testNode.services,
-			Applied: func(_ context.Context, revision int64) error { applied = append(applied, revision); return nil }}, k)
-		k.watch, k.touched = make(chan struct{}), make(chan struct{}, 1)
+		p := newProxy(Config{
+			Pods:     testNode.pods,
+			Subnet:   testNode.subnet,
+			Services: testNode.services,
+			Applied: func(_ context.Context, revision int64) error {
+				applied = append(applied, revision)
+				return nil
+			},
+		}, k)
+		k.watch = make(chan struct{})
+		k.touched = make(chan struct{}, 1)
+
 		p.watch = func(ctx context.Context, do func()) error {
 			for {
 				select {
@@ -88,12 +103,14 @@ func loop(t *testing.T, k *fakeKernel, do func(p *Proxy, applied *[]int64)) {
 		if err := p.inheritRules(); err != nil {
 			t.Fatal(err)
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() { done <- p.Run(ctx) }()
 		synctest.Wait()
 		do(p, &applied)
 		cancel()
+
 		if err := <-done; !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
@@ -111,17 +128,30 @@ func pass(p *Proxy, d time.Duration) {
 
 func dnsService() *api.Service {
 	s := &api.Service{}
-	s.Meta.Namespace, s.Meta.Name = "shop", "dns"
-	s.Effective = api.ServiceSpec{App: "dns", IP: "10.96.0.10", Ports: map[string]api.ServicePort{"dns": {Port: 53, Protocol: "udp"}}}
+	s.Meta.Namespace = "shop"
+	s.Meta.Name = "dns"
+	s.Effective = api.ServiceSpec{
+		App:   "dns",
+		IP:    "10.96.0.10",
+		Ports: map[string]api.ServicePort{"dns": {Port: 53, Protocol: "udp"}},
+	}
+
 	return s
 }
 
 func dnsEndpoints(pods ...netip.AddrPort) *api.Endpoints {
 	e := &api.Endpoints{}
-	e.Meta.Namespace, e.Meta.Name, e.Spec.Service = "shop", "dns-0", "dns"
+
+	e.Meta.Namespace = "shop"
+	e.Meta.Name = "dns-0"
+	e.Spec.Service = "dns"
 	for _, pod := range pods {
-		e.Spec.Addresses = append(e.Spec.Addresses, api.Endpoint{IP: pod.Addr().String(), Ports: map[string]int{"dns": int(pod.Port())}})
+		e.Spec.Addresses = append(e.Spec.Addresses, api.Endpoint{
+			IP:    pod.Addr().String(),
+			Ports: map[string]int{"dns": int(pod.Port())},
+		})
 	}
+
 	return e
 }
 
@@ -144,8 +174,10 @@ func TestFirstRunRejectsUntilServicesAreKnown(t *testing.T) {
 		if k.replaced != 1 || len(k.sets) != 0 {
 			t.Fatalf("replaced %d times: %v", k.replaced, k.sets)
 		}
+
 		p.Endpoints(put(dnsEndpoints(pod1), 5)) // no Reset: this may be half of the truth
 		synctest.Wait()
+
 		if k.replaced != 1 || k.updated != 0 || len(*applied) > 0 {
 			t.Fatalf("programmed before the services were known: %d, %d, %v", k.replaced, k.updated, *applied)
 		}
@@ -157,30 +189,39 @@ func TestAppliedFollowsTheKernel(t *testing.T) {
 	loop(t, k, func(p *Proxy, applied *[]int64) {
 		p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints(pod1)}, 7)
 		synctest.Wait()
+
 		if !slices.Equal(*applied, []int64{7}) || len(k.sets["random12"]) != 12 {
 			t.Fatalf("applied %v: %v", *applied, k.sets)
 		}
+
 		k.failing = errors.New("no memory")
 		p.Endpoints(put(dnsEndpoints(pod2), 8))
 		p.Endpoints(bookmark(8))
 		synctest.Wait()
+
 		if len(*applied) != 1 {
 			t.Fatalf("applied %v although the kernel refused", *applied)
 		}
+
 		k.failing = nil
 		pass(p, retryDelay)
+
 		if !slices.Equal(*applied, []int64{7, 8}) || k.replaced != 3 {
 			t.Fatalf("applied %v after the kernel recovered, replaced %d times", *applied, k.replaced)
 		}
+
 		// Without a change of services, everything up to 9 is applied.
 		p.Endpoints(bookmark(9))
 		synctest.Wait()
+
 		if !slices.Equal(*applied, []int64{7, 8, 9}) || k.updated != 0 {
 			t.Fatalf("applied %v, updated %d times", *applied, k.updated)
 		}
+
 		// A transaction may change the endpoints of several services.
 		p.Endpoints(put(dnsEndpoints(pod1), 10))
 		synctest.Wait()
+
 		if len(*applied) != 3 || k.updated != 1 {
 			t.Fatalf("applied %v before all changes of revision 10 had arrived, updated %d times", *applied, k.updated)
 		}
@@ -196,18 +237,23 @@ func TestAppliedIsToldAgainAndNewestOnly(t *testing.T) {
 			if down.Load() {
 				return errors.New("no server")
 			}
+
 			*applied = append(*applied, revision)
+
 			return nil
 		}
 		p.Reset([]*api.Service{dnsService()}, nil, 7)
+
 		for revision := range int64(5) {
 			synctest.Wait()
 			p.Endpoints(put(dnsEndpoints(pod1, pod2), 10+revision))
 			p.Endpoints(bookmark(10 + revision))
 		}
+
 		synctest.Wait()
 		down.Store(false)
 		pass(p, 2*retryDelay)
+
 		if !slices.Equal(*applied, []int64{14}) {
 			t.Fatalf("applied %v", *applied)
 		}
@@ -222,17 +268,22 @@ func TestTouchedTableIsReplaced(t *testing.T) {
 		was := k.replaced
 		k.watch <- struct{}{}
 		synctest.Wait()
+
 		if k.replaced != was {
 			t.Fatal("replaced a table that is as it should be")
 		}
+
 		k.touched <- struct{}{}
 		k.watch <- struct{}{}
 		synctest.Wait()
+
 		if k.replaced != was+1 {
 			t.Fatal("a touched table was not replaced")
 		}
+
 		k.touched <- struct{}{} // and nobody says so
 		pass(p, checkInterval)
+
 		if k.replaced != was+2 {
 			t.Fatal("a touched table was not found")
 		}
@@ -244,21 +295,27 @@ func TestTouchedTableIsReplaced(t *testing.T) {
 func TestSecondDamageIsRepairedSoon(t *testing.T) {
 	const reading = 2 * time.Second // on a slow machine
 	for what, damage := range map[string]func(k *fakeKernel){
-		"flush of all rules": func(k *fakeKernel) { k.there, k.sets = false, nil },
-		"flush of a map":     func(k *fakeKernel) { clear(k.sets["random12"]) },
+		"flush of all rules": func(k *fakeKernel) {
+			k.there = false
+			k.sets = nil
+		},
+		"flush of a map": func(k *fakeKernel) { clear(k.sets["random12"]) },
 	} {
 		k := &fakeKernel{reading: reading}
 		loop(t, k, func(p *Proxy, _ *[]int64) {
 			p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints(pod1)}, 7)
 			synctest.Wait()
+
 			for range 3 {
 				was := k.replaced
 				damage(k)
 				k.watch <- struct{}{}
 				pass(p, 2*reading)
+
 				if k.replaced != was+1 {
 					t.Errorf("%s: repaired %d times within %s", what, k.replaced-was, 2*reading)
 				}
+
 				pass(p, time.Second)
 			}
 		})
@@ -274,12 +331,15 @@ func TestLostPodIsSwept(t *testing.T) {
 		pass(p, time.Second)
 		p.Endpoints(put(dnsEndpoints(pod1, pod2), 9))
 		pass(p, time.Second)
+
 		if !slices.Equal(k.swept, []bool{false, true}) {
 			t.Fatalf("swept %v", k.swept)
 		}
+
 		s := dnsService()
 		p.Service(ServiceEvent{Type: api.EventDelete, Object: s})
 		pass(p, time.Second)
+
 		if !slices.Equal(k.swept, []bool{false, true, true}) {
 			t.Fatalf("swept %v after the service is gone", k.swept)
 		}
@@ -290,25 +350,32 @@ func TestLostPodIsSwept(t *testing.T) {
 // slots move that must.
 func TestRestartKeepsSlots(t *testing.T) {
 	f := Frontend{netip.MustParseAddr("10.96.0.10"), UDP, 53}
+
 	slots := make([]netip.AddrPort, 12)
 	for i := range slots {
 		slots[i] = []netip.AddrPort{pod1, gone}[i/6] // as history had it
 	}
+
 	k := &fakeKernel{there: true, left: Ruleset{f: {Slots: slots}}}
 	loop(t, k, func(p *Proxy, _ *[]int64) {
 		if k.replaced != 0 {
 			t.Fatal("replaced the table of the earlier run without knowing better")
 		}
+
 		p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints(pod1, pod2)}, 8)
 		synctest.Wait()
+
 		for i, pod := range p.rules[f].Slots {
 			if want := []netip.AddrPort{pod1, pod2}[i/6]; pod != want {
 				t.Errorf("slot %d moved to %s", i, pod)
 			}
 		}
+
 		was := maps.Clone(k.sets["random12"])
-		p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints(pod2, pod1)}, 9) // as another server lists them
+		// as another server lists them
+		p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints(pod2, pod1)}, 9)
 		synctest.Wait()
+
 		if k.replaced != 1 || k.updated != 0 || !maps.Equal(was, k.sets["random12"]) {
 			t.Errorf("replaced %d, updated %d times though nothing changed", k.replaced, k.updated)
 		}
@@ -336,11 +403,14 @@ func TestKernelRulesAreNewerThanSavedServices(t *testing.T) {
 		loop(t, k, func(p *Proxy, applied *[]int64) {
 			p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints()}, 0)
 			synctest.Wait()
+
 			if k.replaced != 0 || len(*applied) > 0 {
 				t.Errorf("%s: replaced %d times, applied %v, by what is remembered", name, k.replaced, *applied)
 			}
+
 			tc.then(k, p)
 			pass(p, time.Minute)
+
 			if k.replaced != tc.want {
 				t.Errorf("%s: replaced %d times, want %d", name, k.replaced, tc.want)
 			}

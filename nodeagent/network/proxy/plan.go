@@ -18,16 +18,20 @@ func (p *Proxy) planServices() []servicePlan {
 	if p.allDirty {
 		p.allDirty = false
 		clear(p.dirty)
+
 		for ref := range p.services {
 			p.dirty[ref] = true
 		}
+
 		for ref := range p.owned {
 			p.dirty[ref] = true
 		}
+
 		if p.inherited != nil {
 			have = p.inherited
 		}
 	}
+
 	planner := planner{p.cfg.Node, p.cfg.Pods, p.settings.ipv6}
 	var plans []servicePlan
 	for ref := range p.dirty {
@@ -36,11 +40,14 @@ func (p *Proxy) planServices() []servicePlan {
 			plans = append(plans, servicePlan{ref: ref, deleted: true})
 			continue
 		}
+
 		eps := slices.Collect(maps.Values(p.endpoints[ref]))
 		plans = append(plans, servicePlan{ref: ref, want: planner.planService(svc, eps, have)})
 	}
+
 	clear(p.dirty)
 	slices.SortFunc(plans, servicePlan.compare)
+
 	return plans
 }
 
@@ -55,8 +62,10 @@ func (a servicePlan) compare(b servicePlan) int {
 		if a.deleted {
 			return -1
 		}
+
 		return 1
 	}
+
 	return cmp.Or(strings.Compare(a.ref.Namespace, b.ref.Namespace), strings.Compare(a.ref.Name, b.ref.Name))
 }
 
@@ -64,6 +73,7 @@ func (a servicePlan) compare(b servicePlan) int {
 // same frontend, it stays with the one that had it first.
 func (p *Proxy) applyPlans(plans []servicePlan) delta {
 	changed := map[Frontend]*Balance{} // previous values
+
 	set := func(f Frontend, to *Balance) {
 		if _, seen := changed[f]; !seen {
 			changed[f] = nil
@@ -71,10 +81,12 @@ func (p *Proxy) applyPlans(plans []servicePlan) delta {
 				changed[f] = &old
 			}
 		}
+
 		if to == nil {
 			delete(p.rules, f)
 			return
 		}
+
 		p.rules[f] = *to
 	}
 	freed := false
@@ -87,27 +99,35 @@ func (p *Proxy) applyPlans(plans []servicePlan) delta {
 				freed = true
 			}
 		}
+
 		delete(p.contested, plan.ref)
+
 		for f, b := range plan.want {
 			if owner, taken := p.owner[f]; taken && owner != plan.ref {
-				p.log.Warn("two services use the same address; only the first one works", "address", f, "owner", owner, "waiting", plan.ref)
+				p.log.Warn("two services use the same address; only the first one works",
+					"address", f, "owner", owner, "waiting", plan.ref)
 				p.contested[plan.ref] = true
 				continue
 			}
+
 			p.owner[f] = plan.ref
 			owned = append(owned, f)
 			set(f, &b)
 		}
-		if p.owned[plan.ref] = owned; owned == nil {
+
+		p.owned[plan.ref] = owned
+		if owned == nil {
 			delete(p.owned, plan.ref)
 		}
 	}
+
 	if freed && len(p.contested) > 0 {
 		p.mu.Lock()
 		maps.Copy(p.dirty, p.contested)
 		p.mu.Unlock()
 		notify(p.wake)
 	}
+
 	var d delta
 	for f, old := range changed {
 		current, ok := p.rules[f]
@@ -119,7 +139,9 @@ func (p *Proxy) applyPlans(plans []servicePlan) delta {
 			d = append(d, deltaLine{f, old, &current})
 		}
 	}
+
 	slices.SortFunc(d, func(a, b deltaLine) int { return a.f.compare(b.f) })
+
 	return d
 }
 
@@ -143,6 +165,7 @@ func (d delta) String() string {
 			fmt.Fprintf(&out, "~ %s %s\n", l.f, l.to)
 		}
 	}
+
 	return out.String()
 }
 
@@ -155,14 +178,19 @@ func (d delta) listSweepTargets() Ruleset {
 		if l.to != nil {
 			to = *l.to
 		}
+
 		lost := false
 		if l.from != nil {
-			lost = slices.ContainsFunc(l.from.Slots, func(pod netip.AddrPort) bool { return !slices.Contains(to.Slots, pod) }) ||
+			lost = slices.ContainsFunc(l.from.Slots, func(pod netip.AddrPort) bool {
+				return !slices.Contains(to.Slots, pod)
+			}) ||
 				slices.ContainsFunc(l.from.Draining, func(pod netip.AddrPort) bool { return !to.hasPod(pod) })
 		}
+
 		if lost || l.from == nil && l.f.Protocol == UDP {
 			out[l.f] = to
 		}
 	}
+
 	return out
 }

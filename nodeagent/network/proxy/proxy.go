@@ -89,16 +89,20 @@ func Open(cfg Config) (*Proxy, error) {
 			return nil, fmt.Errorf("%s must be an IPv4 network, got %s", name, p)
 		}
 	}
+
 	k, err := openNetfilter(ranges{cfg.Pods, cfg.Subnet, cfg.Services})
 	if err != nil {
 		return nil, err
 	}
+
 	p := newProxy(cfg, k)
-	p.watch, p.close = k.watch, k.close
+	p.watch = k.watch
+	p.close = k.close
 	if err := p.inheritRules(); err != nil {
 		k.close()
 		return nil, err
 	}
+
 	return p, nil
 }
 
@@ -106,11 +110,22 @@ func newProxy(cfg Config, k kernel) *Proxy {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
+
 	return &Proxy{
-		cfg: cfg, log: cfg.Log.Named("proxy"), kernel: k, close: func() {},
-		services: map[api.Ref]*api.Service{}, endpoints: map[api.Ref]map[string]*api.Endpoints{}, dirty: map[api.Ref]bool{},
-		wake: make(chan struct{}, 1), applied: make(chan int64, 1), sweeps: make(chan struct{}, 1),
-		rules: Ruleset{}, owner: map[Frontend]api.Ref{}, owned: map[api.Ref][]Frontend{}, contested: map[api.Ref]bool{},
+		cfg:       cfg,
+		log:       cfg.Log.Named("proxy"),
+		kernel:    k,
+		close:     func() {},
+		services:  map[api.Ref]*api.Service{},
+		endpoints: map[api.Ref]map[string]*api.Endpoints{},
+		dirty:     map[api.Ref]bool{},
+		wake:      make(chan struct{}, 1),
+		applied:   make(chan int64, 1),
+		sweeps:    make(chan struct{}, 1),
+		rules:     Ruleset{},
+		owner:     map[Frontend]api.Ref{},
+		owned:     map[api.Ref][]Frontend{},
+		contested: map[api.Ref]bool{},
 	}
 }
 
@@ -122,15 +137,21 @@ func (p *Proxy) Reset(services []*api.Service, endpoints []*api.Endpoints, revis
 	p.mu.Lock()
 	clear(p.services)
 	clear(p.endpoints)
+
 	for _, s := range services {
 		p.services[refOf(s)] = s
 	}
+
 	for _, e := range endpoints {
 		if e.Spec.Service != "" {
 			p.putSlice(e)
 		}
 	}
-	p.known, p.allDirty, p.revision, p.mustAck = true, true, revision, revision > 0
+
+	p.known = true
+	p.allDirty = true
+	p.revision = revision
+	p.mustAck = revision > 0
 	p.mu.Unlock()
 	notify(p.wake)
 }
@@ -140,12 +161,15 @@ func (p *Proxy) Service(ev ServiceEvent) {
 	if ev.Object == nil {
 		return
 	}
+
 	p.mu.Lock()
+
 	ref := refOf(ev.Object)
 	p.services[ref] = ev.Object
 	if ev.Type == api.EventDelete {
 		delete(p.services, ref)
 	}
+
 	p.dirty[ref] = true
 	p.mu.Unlock()
 	notify(p.wake)
@@ -158,14 +182,17 @@ func (p *Proxy) Endpoints(ev EndpointsEvent) {
 		ref := serviceOf(e)
 		if ev.Type == api.EventDelete {
 			delete(p.endpoints[ref], e.Meta.Name)
+
 			if len(p.endpoints[ref]) == 0 {
 				delete(p.endpoints, ref)
 			}
 		} else {
 			p.putSlice(e)
 		}
+
 		p.dirty[ref] = true
 	}
+
 	p.revision = max(p.revision, ev.ResumeFrom())
 	p.mustAck = p.mustAck || ev.Type == api.EventBookmark
 	p.mu.Unlock()
@@ -181,6 +208,7 @@ func (p *Proxy) putSlice(e *api.Endpoints) {
 	if p.endpoints[ref] == nil {
 		p.endpoints[ref] = map[string]*api.Endpoints{}
 	}
+
 	p.endpoints[ref][e.Meta.Name] = e
 }
 
@@ -210,12 +238,15 @@ func (p *Proxy) inheritRules() error {
 	case err != nil && !exists:
 		return err
 	case err != nil:
-		p.log.Warn("rules of the previous agent not read; clients of sticky services may move to other pods", "error", err)
+		p.log.Warn("rules of the previous agent not read; clients of sticky services may move to other pods",
+			"error", err)
 	}
+
 	p.inherited, p.inheritedActive = rules, exists && err == nil
 	if !exists { // masquerades, and refuses connections to services
 		return p.kernel.replace(Ruleset{}, settings{})
 	}
+
 	return nil
 }
 
@@ -228,12 +259,16 @@ func (p *Proxy) Run(ctx context.Context) error {
 	changed := make(chan struct{}, 1)
 	wg.Go(func() { p.reportApplied(ctx) })
 	wg.Go(func() { p.sweepConnections(ctx) })
+
 	if p.watch != nil {
 		wg.Go(func() { p.watchTable(ctx, changed) })
 	}
-	retry, nextCheck := newStoppedTimer(), time.NewTimer(checkInterval)
+
+	retry := newStoppedTimer()
+	nextCheck := time.NewTimer(checkInterval)
 	defer retry.Stop()
 	defer nextCheck.Stop()
+
 	var noCheckBefore time.Time
 	for {
 		check := false
@@ -251,15 +286,18 @@ func (p *Proxy) Run(ctx context.Context) error {
 		case <-nextCheck.C:
 			check = true
 		}
+
 		err := p.program(check)
 		p.mu.Lock()
 		p.failure = err
 		p.mu.Unlock()
+
 		if err != nil {
 			p.log.Warn("programming the services failed; retrying", "error", err)
 			p.ready = false // the next attempt replaces the whole table
 			retry.Reset(retryDelay)
 		}
+
 		if check {
 			noCheckBefore = time.Now().Add(p.pause)
 			nextCheck.Reset(checkInterval)
@@ -270,6 +308,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 func newStoppedTimer() *time.Timer {
 	t := time.NewTimer(time.Hour)
 	t.Stop()
+
 	return t
 }
 
@@ -279,6 +318,7 @@ func sendNewest[T any](ch chan T, v T) {
 	case <-ch:
 	default:
 	}
+
 	ch <- v
 }
 
@@ -286,6 +326,7 @@ func sendNewest[T any](ch chan T, v T) {
 func (p *Proxy) Failure() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return p.failure
 }
 
@@ -299,24 +340,32 @@ func (p *Proxy) observeDuration(took time.Duration) {
 // table with the expected rules.
 func (p *Proxy) program(check bool) error {
 	p.mu.Lock()
-	known, fromDisk := p.known, p.revision == 0
+	known := p.known
+	fromDisk := p.revision == 0
 	p.mu.Unlock()
+
 	if !known || fromDisk && p.hasInheritedRules(check) {
 		return nil // the inherited rules are the newest information
 	}
+
 	p.inheritedActive = false
 	p.mu.Lock()
-	plans, revision, mustAck := p.planServices(), p.revision, p.mustAck
+	plans := p.planServices()
+	revision := p.revision
+	mustAck := p.mustAck
 	settings := p.settings
 	p.ready = p.ready && !p.hasNewSettings
-	p.mustAck, p.hasNewSettings = false, false
+	p.mustAck = false
+	p.hasNewSettings = false
 	p.mu.Unlock()
+
 	if p.ready && check {
 		if ok, err := p.checkTable(p.rules); err != nil || !ok {
 			p.log.Warn("another program changed the rules of services; restoring them", "error", err)
 			p.ready = false
 		}
 	}
+
 	d := p.applyPlans(plans)
 	startedAt := time.Now()
 	switch {
@@ -324,7 +373,9 @@ func (p *Proxy) program(check bool) error {
 		if err := p.kernel.replace(p.rules, settings); err != nil {
 			return p.deferAck(mustAck, err)
 		}
-		p.ready, p.inherited = true, nil
+
+		p.ready = true
+		p.inherited = nil
 		p.requestSweep(maps.Clone(p.rules))
 		p.observeDuration(time.Since(startedAt))
 		p.log.Info("services programmed", "frontends", len(p.rules), "took", time.Since(startedAt))
@@ -332,15 +383,19 @@ func (p *Proxy) program(check bool) error {
 		if err := p.kernel.update(d); err != nil {
 			return p.deferAck(mustAck, err)
 		}
+
 		p.observeDuration(time.Since(startedAt))
 		p.requestSweep(d.listSweepTargets())
+
 		if p.log.IsDebug() {
 			p.log.Debug("services changed", "plan", d.String())
 		}
 	}
+
 	if mustAck && revision > 0 {
 		sendNewest(p.applied, revision)
 	}
+
 	return nil
 }
 
@@ -349,11 +404,13 @@ func (p *Proxy) program(check bool) error {
 // After a damage, the next one may follow soon.
 func (p *Proxy) checkTable(rules Ruleset) (intact bool, err error) {
 	startedAt := time.Now()
+
 	intact, err = p.kernel.intact(rules)
 	p.pause = time.Since(startedAt)
 	if intact {
 		p.pause *= 20
 	}
+
 	return intact, err
 }
 
@@ -363,10 +420,16 @@ func (p *Proxy) hasInheritedRules(check bool) bool {
 	if !p.inheritedActive || !check {
 		return p.inheritedActive
 	}
+
 	ok, err := p.checkTable(p.inherited)
 	if err != nil || !ok {
-		p.log.Warn("another program changed the rules of services, and no server answers; restoring the services saved on disk", "error", err)
+		p.log.Warn(
+			"another program changed the rules of services, and no server answers; restoring the services saved on disk",
+			"error",
+			err,
+		)
 	}
+
 	return err == nil && ok
 }
 
@@ -375,10 +438,12 @@ func (p *Proxy) requestSweep(stale Ruleset) {
 	if len(stale) == 0 {
 		return
 	}
+
 	p.mu.Lock()
 	if p.stale == nil {
 		p.stale = Ruleset{}
 	}
+
 	maps.Copy(p.stale, stale)
 	p.mu.Unlock()
 	notify(p.sweeps)
@@ -390,6 +455,7 @@ func (p *Proxy) deferAck(mustAck bool, err error) error {
 	p.mu.Lock()
 	p.mustAck = p.mustAck || mustAck
 	p.mu.Unlock()
+
 	return err
 }
 
@@ -403,11 +469,14 @@ func (p *Proxy) reportApplied(ctx context.Context) {
 			return
 		case revision = <-p.applied:
 		}
+
 		if p.cfg.Applied == nil {
 			continue
 		}
+
 		for err := p.cfg.Applied(ctx, revision); err != nil && ctx.Err() == nil; err = p.cfg.Applied(ctx, revision) {
 			p.log.Debug("applied revision not reported; retrying", "revision", revision, "error", err)
+
 			select {
 			case <-ctx.Done():
 				return
@@ -427,20 +496,25 @@ func (p *Proxy) sweepConnections(ctx context.Context) {
 			return
 		case <-p.sweeps:
 		}
+
 		if !sleep(ctx, sweepPause) {
 			return
 		}
+
 		p.mu.Lock()
 		stale := p.stale
 		p.stale = nil
 		p.mu.Unlock()
+
 		n, err := p.kernel.sweep(staleFlows(stale))
 		if err != nil {
 			p.log.Warn("stale connections not removed", "error", err)
 		}
+
 		if n > 0 {
 			p.log.Debug("removed stale connections", "count", n)
 		}
+
 		if !sleep(ctx, sweepPause) {
 			return
 		}
@@ -463,6 +537,7 @@ func (p *Proxy) watchTable(ctx context.Context, changed chan struct{}) {
 		if ctx.Err() != nil {
 			return
 		}
+
 		p.log.Warn("watching the firewall rules failed; retrying", "error", err)
 		sleep(ctx, retryDelay)
 	}

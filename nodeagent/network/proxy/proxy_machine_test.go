@@ -54,33 +54,50 @@ func newCluster(t testing.TB, nodes int) *cluster {
 	for i, m := range machines[:nodes] {
 		n := &clusterNode{Machine: m, applied: make(chan int64, 100)}
 		n.cfg = Config{
-			Log:  hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: testWriter{t}}),
-			Node: m.Name, Pods: testNode.pods, Services: testNode.services, Subnet: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 244, byte(i + 1), 0}), 24),
-			Applied: func(_ context.Context, revision int64) error { n.applied <- revision; return nil },
+			Log:      hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: testWriter{t}}),
+			Node:     m.Name,
+			Pods:     testNode.pods,
+			Services: testNode.services,
+			Subnet:   netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 244, byte(i + 1), 0}), 24),
+			Applied:  func(_ context.Context, revision int64) error { n.applied <- revision; return nil },
 		}
 		o := &api.Node{}
-		o.Meta.Name, o.Effective.Subnet, o.Status.Address = m.Name, n.cfg.Subnet.String(), m.IP.String()
+		o.Meta.Name = m.Name
+		o.Effective.Subnet = n.cfg.Subnet.String()
+		o.Status.Address = m.IP.String()
 		objects = append(objects, o)
 		var err1, err2, err3 error
 		n.Do(func() {
-			n.network, err1 = network.Open(network.Config{RunDir: t.TempDir(), DataDir: t.TempDir(), Node: m.Name, Subnet: n.cfg.Subnet, Services: n.cfg.Services})
+			n.network, err1 = network.Open(network.Config{
+				RunDir:   t.TempDir(),
+				DataDir:  t.TempDir(),
+				Node:     m.Name,
+				Subnet:   n.cfg.Subnet,
+				Services: n.cfg.Services,
+			})
 			n.proxy, err2 = Open(n.cfg)
 			n.dns, err3 = dns.Listen(dns.Config{Address: netip.AddrPortFrom(network.DefaultGateway, 53)})
 		})
+
 		if err := errors.Join(err1, err2, err3); err != nil {
 			t.Fatal(err)
 		}
+
 		c.nodes = append(c.nodes, n)
 	}
+
 	for _, n := range c.nodes {
 		n.network.SetNodes(objects)
+
 		if err := n.network.Assert(); err != nil {
 			t.Fatal(err)
 		}
+
 		t.Cleanup(func() {
 			for uid := range n.network.Pods() {
 				n.network.Teardown(context.Background(), uid)
 			}
+
 			n.network.Teardown(context.Background(), network.ProbeUID)
 			n.network.Close()
 		})
@@ -88,6 +105,7 @@ func newCluster(t testing.TB, nodes int) *cluster {
 		run(t, n.proxy.Run)
 		run(t, n.dns.Run)
 	}
+
 	return c
 }
 
@@ -98,11 +116,13 @@ func run(t testing.TB, f func(context.Context) error) (stop func()) {
 	go func() { done <- f(ctx) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
+
 		if err := <-done; err != nil && !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
 	})
 	t.Cleanup(stop)
+
 	return stop
 }
 
@@ -117,11 +137,14 @@ type clusterPod struct {
 
 func (n *clusterNode) pod(t testing.TB, name string) *clusterPod {
 	t.Helper()
+
 	s, err := n.network.Setup(t.Context(), name, network.SandboxSpec{Hostname: name})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m := networktest.At(t, s.Net)
+
 	return &clusterPod{m, name, n, s.IP, m.Serve(t, name, 8080)}
 }
 
@@ -135,23 +158,37 @@ func (c *cluster) serve(t testing.TB, spec api.ServiceSpec, pods ...*clusterPod)
 func (c *cluster) serveDraining(t testing.TB, spec api.ServiceSpec, pods, draining []*clusterPod) {
 	t.Helper()
 	s := &api.Service{}
-	s.Meta.Namespace, s.Meta.Name, s.Effective = "shop", spec.App, spec
+	s.Meta.Namespace = "shop"
+	s.Meta.Name = spec.App
+	s.Effective = spec
 	e := &api.Endpoints{}
-	e.Meta.Namespace, e.Meta.Name, e.Spec.Service = "shop", spec.App+"-0", spec.App
+
+	e.Meta.Namespace = "shop"
+	e.Meta.Name = spec.App + "-0"
+	e.Spec.Service = spec.App
 	for i, p := range append(pods[:len(pods):len(pods)], draining...) {
-		e.Spec.Addresses = append(e.Spec.Addresses, api.Endpoint{Pod: p.name, Node: p.node.Name, IP: p.ip.String(), Draining: i >= len(pods),
-			Ports: map[string]int{"http": 8080, "udp": 8080}})
+		e.Spec.Addresses = append(e.Spec.Addresses, api.Endpoint{
+			Pod:      p.name,
+			Node:     p.node.Name,
+			IP:       p.ip.String(),
+			Draining: i >= len(pods),
+			Ports:    map[string]int{"http": 8080, "udp": 8080},
+		})
 	}
+
 	_, known := c.services[spec.App]
 	c.services[spec.App], c.endpoints[spec.App] = s, e
 	c.revision++
 	for _, n := range c.nodes {
 		for _, sink := range []Sink{n.proxy, n.dns} {
 			if !known {
-				services, endpoints := []*api.Service{}, []*api.Endpoints{}
+				services := []*api.Service{}
+				endpoints := []*api.Endpoints{}
 				for name := range c.services {
-					services, endpoints = append(services, c.services[name]), append(endpoints, c.endpoints[name])
+					services = append(services, c.services[name])
+					endpoints = append(endpoints, c.endpoints[name])
 				}
+
 				sink.Reset(services, endpoints, c.revision)
 			} else {
 				sink.Endpoints(put(e, c.revision))
@@ -159,6 +196,7 @@ func (c *cluster) serveDraining(t testing.TB, spec api.ServiceSpec, pods, draini
 			}
 		}
 	}
+
 	for _, n := range c.nodes {
 		n.wait(t, c.revision)
 	}
@@ -167,6 +205,7 @@ func (c *cluster) serveDraining(t testing.TB, spec api.ServiceSpec, pods, draini
 // wait waits until the node has reported revision as programmed.
 func (n *clusterNode) wait(t testing.TB, revision int64) {
 	t.Helper()
+
 	for late := time.After(10 * time.Second); ; {
 		select {
 		case got := <-n.applied:
@@ -180,64 +219,87 @@ func (n *clusterNode) wait(t testing.TB, revision int64) {
 }
 
 func webSpec() api.ServiceSpec {
-	return api.ServiceSpec{App: "web", IP: "10.96.0.10", Affinity: "none", Ports: map[string]api.ServicePort{
-		"http": {Port: 80, Protocol: "tcp", NodePort: new(30080)}, "udp": {Port: 80, Protocol: "udp", NodePort: new(30080)},
-	}}
+	return api.ServiceSpec{
+		App:      "web",
+		IP:       "10.96.0.10",
+		Affinity: "none",
+		Ports: map[string]api.ServicePort{
+			"http": {Port: 80, Protocol: "tcp", NodePort: new(30080)},
+			"udp":  {Port: 80, Protocol: "udp", NodePort: new(30080)},
+		},
+	}
 }
 
 const vip = "10.96.0.10:80"
 
 // answers sends n requests and counts the answers of each pod. All requests must be
 // answered.
-func answers(t testing.TB, from *networktest.Machine, network, address string, n int) (by map[string]int, clients map[string]bool) {
+func answers(
+	t testing.TB, from *networktest.Machine, network, address string, n int,
+) (by map[string]int, clients map[string]bool) {
 	t.Helper()
-	by, clients = map[string]int{}, map[string]bool{}
+
+	by = map[string]int{}
+	clients = map[string]bool{}
 	for range n {
 		name, client, err := from.Ask(network, address, answerTimeout)
 		if err != nil {
 			t.Fatalf("%s %s from %s: %v, after %v", network, address, from.Name, err, by)
 		}
+
 		by[name]++
 		clients[client] = true
 	}
+
 	return by, clients
 }
 
 func TestServiceReachesPods(t *testing.T) {
 	c := newCluster(t, 2)
-	n1, n2 := c.nodes[0], c.nodes[1]
-	a, b, d := n1.pod(t, "a"), n2.pod(t, "b"), n2.pod(t, "d")
+	n1 := c.nodes[0]
+	n2 := c.nodes[1]
+	a := n1.pod(t, "a")
+	b := n2.pod(t, "b")
+	d := n2.pod(t, "d")
 	client := n1.pod(t, "client")
 	c.serve(t, webSpec(), a, b, d)
+
 	for _, proto := range []string{"tcp", "udp"} {
 		by, clients := answers(t, client.Machine, proto, vip, 120)
 		if len(by) != 3 || by["a"] < 15 || by["b"] < 15 || by["d"] < 15 {
 			t.Errorf("%s: uneven: %v", proto, by)
 		}
+
 		if len(clients) != 1 || !clients[client.ip.String()] {
 			t.Errorf("%s: pods see %v instead of the client %s", proto, clients, client.ip)
 		}
+
 		// A pod behind the service reaches it too, itself included.
 		if by, _ := answers(t, a.Machine, proto, vip, 60); len(by) != 3 {
 			t.Errorf("%s from a pod of the service: %v", proto, by)
 		}
+
 		// The node itself.
 		if by, _ := answers(t, n1.Machine, proto, vip, 60); len(by) != 3 {
 			t.Errorf("%s from the node: %v", proto, by)
 		}
+
 		// Not on the loopback address: a packet from 127.0.0.1 may not leave the node.
 		if by, _, err := n1.Ask(proto, "127.0.0.1:30080", 100*time.Millisecond); err == nil {
 			t.Errorf("%s: %s answers on the node port of 127.0.0.1, which the guide excludes", proto, by)
 		}
+
 		// Clients outside use the node ports of both nodes, and pods that of their node.
 		for _, n := range c.nodes {
 			by, clients := answers(t, c.outside, proto, net.JoinHostPort(n.IP.String(), "30080"), 60)
 			if len(by) != 3 {
 				t.Errorf("%s by node port: %v", proto, by)
 			}
+
 			if !clients[c.outside.IP.String()] || !clients[n.IP.String()] { // local pods see the client
 				t.Errorf("%s by node port: pods see %v", proto, clients)
 			}
+
 			if by, _ := answers(t, client.Machine, proto, net.JoinHostPort(n.IP.String(), "30080"), 60); len(by) != 3 {
 				t.Errorf("%s by node port from a pod: %v", proto, by)
 			}
@@ -254,8 +316,22 @@ func TestSavedRulesCanBeLoaded(t *testing.T) {
 	a := n.pod(t, "a")
 	client := n.pod(t, "client")
 	c.serve(t, webSpec(), a)
-	c.serve(t, api.ServiceSpec{App: "sticky", IP: "10.96.0.11", Affinity: "client_ip", Ports: map[string]api.ServicePort{"http": {Port: 80, Protocol: "tcp", NodePort: new(30081)}}}, a)
-	c.serve(t, api.ServiceSpec{App: "closed", IP: "10.96.0.12", Ports: map[string]api.ServicePort{"http": {Port: 80, Protocol: "tcp", NodePort: new(30082)}}})
+	c.serve(
+		t,
+		api.ServiceSpec{
+			App:      "sticky",
+			IP:       "10.96.0.11",
+			Affinity: "client_ip",
+			Ports:    map[string]api.ServicePort{"http": {Port: 80, Protocol: "tcp", NodePort: new(30081)}},
+		},
+		a,
+	)
+	c.serve(t, api.ServiceSpec{
+		App:   "closed",
+		IP:    "10.96.0.12",
+		Ports: map[string]api.ServicePort{"http": {Port: 80, Protocol: "tcp", NodePort: new(30082)}},
+	})
+
 	saved := filepath.Join(t.TempDir(), "nftables.conf")
 	for _, command := range []string{
 		"echo 'flush ruleset' >" + saved + " && nft list ruleset >>" + saved,
@@ -269,6 +345,7 @@ func TestSavedRulesCanBeLoaded(t *testing.T) {
 			}
 		})
 	}
+
 	// Services go on answering, whether or not the proxy has looked at what was loaded.
 	n.Do(func() {
 		if out, err := exec.Command("nft", "-f", saved).CombinedOutput(); err != nil {
@@ -285,6 +362,7 @@ func TestStickyClients(t *testing.T) {
 	spec := webSpec()
 	spec.Affinity = "client_ip"
 	c.serve(t, spec, pods...)
+
 	first := map[string]string{}
 	for i := range 8 {
 		client := c.nodes[i%2].pod(t, fmt.Sprintf("client%d", i))
@@ -292,13 +370,16 @@ func TestStickyClients(t *testing.T) {
 		if len(by) != 1 {
 			t.Fatalf("a client reaches %v", by)
 		}
+
 		for name := range by {
 			first[name] = client.name
 		}
 	}
+
 	if len(first) < 2 {
 		t.Errorf("all clients reach the same pod: %v", first)
 	}
+
 	// By node port, every node sends a client to the same pod.
 	who := map[string]bool{}
 	for _, n := range c.nodes {
@@ -307,6 +388,7 @@ func TestStickyClients(t *testing.T) {
 			who[name] = true
 		}
 	}
+
 	if len(who) != 1 {
 		t.Errorf("the nodes send one client to %v", who)
 	}
@@ -318,14 +400,21 @@ func TestNoEndpointsIsRefusedAtOnce(t *testing.T) {
 	client := n.pod(t, "client")
 	c.serve(t, webSpec())
 	nodePort := net.JoinHostPort(n.IP.String(), "30080")
-	if _, _, err := n.Ask("udp", vip, answerTimeout); !errors.Is(err, syscall.EPERM) { // no ICMP error reaches the sender itself
+
+	_, _, err := n.Ask("udp", vip, answerTimeout)
+	if !errors.Is(err, syscall.EPERM) { // no ICMP error reaches the sender itself
 		t.Errorf("udp from the node: %v", err)
 	}
+
 	for _, try := range []struct {
 		from *networktest.Machine
 		to   string
 	}{
-		{client.Machine, vip}, {client.Machine, "10.96.77.77:80"}, {n.Machine, vip}, {c.outside, nodePort}, {client.Machine, nodePort},
+		{client.Machine, vip},
+		{client.Machine, "10.96.77.77:80"},
+		{n.Machine, vip},
+		{c.outside, nodePort},
+		{client.Machine, nodePort},
 	} {
 		begun := time.Now()
 		_, err := try.from.Dial("tcp", try.to, answerTimeout)
@@ -333,9 +422,11 @@ func TestNoEndpointsIsRefusedAtOnce(t *testing.T) {
 			t.Errorf("%s to %s: %v after %s", try.from.Name, try.to, err, time.Since(begun))
 		}
 	}
+
 	if _, _, err := client.Ask("udp", vip, answerTimeout); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("udp: %v", err)
 	}
+
 	a := n.pod(t, "a") // and then there is one
 	c.serve(t, webSpec(), a)
 	answers(t, client.Machine, "tcp", vip, 3)
@@ -347,7 +438,8 @@ func TestNoEndpointsIsRefusedAtOnce(t *testing.T) {
 // connection fails, and none reaches a draining pod after the change is applied.
 func TestDrainLosesNothing(t *testing.T) {
 	c := newCluster(t, 2)
-	n1, n2 := c.nodes[0], c.nodes[1]
+	n1 := c.nodes[0]
+	n2 := c.nodes[1]
 	old := []*clusterPod{n1.pod(t, "a0"), n2.pod(t, "b0")}
 	client := n1.pod(t, "client")
 	c.serve(t, webSpec(), old...)
@@ -358,6 +450,7 @@ func TestDrainLosesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer kept.Close()
+
 	owner, _, err := networktest.Answer(kept, answerTimeout)
 	if err != nil {
 		t.Fatal(err)
@@ -375,12 +468,15 @@ func TestDrainLosesNothing(t *testing.T) {
 						return
 					default:
 					}
+
 					conn, err := net.DialTimeout("tcp", address, answerTimeout)
 					if err == nil {
 						_, _, err = networktest.Answer(conn, answerTimeout)
 						conn.Close()
 					}
+
 					count.Add(1)
+
 					if err != nil {
 						failed.Add(1)
 						t.Errorf("%s: %v", address, err)
@@ -392,6 +488,7 @@ func TestDrainLosesNothing(t *testing.T) {
 	load(client.Machine, vip)
 	load(c.outside, net.JoinHostPort(n2.IP.String(), "30080"))
 	load(n1.Machine, vip)
+
 	for round := range 5 {
 		next := []*clusterPod{n1.pod(t, fmt.Sprintf("a%d", round+1)), n2.pod(t, fmt.Sprintf("b%d", round+1))}
 		c.serve(t, webSpec(), append(old[:2:2], next...)...)
@@ -399,29 +496,36 @@ func TestDrainLosesNothing(t *testing.T) {
 		// Applied: no new connection comes. Those that came before get the time to
 		// be accepted, as a server that shuts down well would take it.
 		time.Sleep(200 * time.Millisecond)
+
 		for _, p := range old {
 			if p.name != owner {
 				p.stop()
 			}
 		}
+
 		by, _ := answers(t, client.Machine, "tcp", vip, 20)
 		for _, p := range old {
 			if by[p.name] > 0 {
 				t.Errorf("a pod that drains got %d connections", by[p.name])
 			}
 		}
+
 		c.serve(t, webSpec(), next...)
 		old = next
 	}
+
 	close(stop)
 	wg.Wait()
 	kept.SetDeadline(time.Now().Add(answerTimeout))
+
 	if _, err := fmt.Fprintln(kept, "still there"); err != nil {
 		t.Error(err)
 	}
+
 	if _, err := io.ReadFull(kept, make([]byte, 11)); err != nil {
 		t.Errorf("the open connection broke: %v", err)
 	}
+
 	t.Logf("%d connections, %d failed", count.Load(), failed.Load())
 }
 
@@ -429,17 +533,21 @@ func TestDrainLosesNothing(t *testing.T) {
 // pod when theirs is gone.
 func TestRemovedEndpointIsForgotten(t *testing.T) {
 	c := newCluster(t, 2)
-	a, b := c.nodes[0].pod(t, "a"), c.nodes[1].pod(t, "b")
+	a := c.nodes[0].pod(t, "a")
+	b := c.nodes[1].pod(t, "b")
 	client := c.nodes[0].pod(t, "client")
 	c.serve(t, webSpec(), a)
+
 	u, err := client.Dial("udp", vip, answerTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer u.Close()
+
 	if name, _, err := networktest.Answer(u, answerTimeout); err != nil || name != "a" {
 		t.Fatalf("%q, %v", name, err)
 	}
+
 	// An address where nobody answers at all, as of a node without power.
 	dead := &clusterPod{node: c.nodes[0], name: "dead", ip: netip.MustParseAddr("10.244.1.200")}
 	c.serve(t, webSpec(), dead)
@@ -450,14 +558,17 @@ func TestRemovedEndpointIsForgotten(t *testing.T) {
 	}()
 	time.Sleep(200 * time.Millisecond) // the SYN is on its way
 	c.serve(t, webSpec(), b)
+
 	if err := <-opened; err != nil {
 		t.Errorf("the connection did not find the living pod: %v", err)
 	}
+
 	for begun := time.Now(); ; {
 		name, _, err := networktest.Answer(u, 200*time.Millisecond)
 		if name == "b" {
 			break
 		}
+
 		if time.Since(begun) > answerTimeout {
 			t.Fatalf("udp still goes to %q: %v", name, err)
 		}
@@ -469,18 +580,24 @@ func TestRemovedEndpointIsForgotten(t *testing.T) {
 // being opened to the dead node.
 func TestDeadNodeIsLeftBehind(t *testing.T) {
 	c := newCluster(t, 2)
-	n1, n2 := c.nodes[0], c.nodes[1]
-	a, b, client := n1.pod(t, "a"), n2.pod(t, "b"), n1.pod(t, "client")
+	n1 := c.nodes[0]
+	n2 := c.nodes[1]
+	a := n1.pod(t, "a")
+	b := n2.pod(t, "b")
+	client := n1.pod(t, "client")
 	c.serve(t, webSpec(), a, b)
 	answers(t, client.Machine, "tcp", vip, 5)
 	h := n2.Netlink(t)
+
 	eth0, err := h.LinkByName("eth0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := h.LinkSetDown(eth0); err != nil {
 		t.Fatal(err)
 	}
+
 	opening := make(chan error)
 	for range 8 { // about half of them to the dead node
 		go func() {
@@ -488,14 +605,17 @@ func TestDeadNodeIsLeftBehind(t *testing.T) {
 			opening <- err
 		}()
 	}
+
 	time.Sleep(300 * time.Millisecond)
 	c.nodes = c.nodes[:1] // the other node cannot confirm new endpoints
 	c.serve(t, webSpec(), a)
+
 	for range 8 {
 		if err := <-opening; err != nil {
 			t.Errorf("a connection that was being opened: %v", err)
 		}
 	}
+
 	for range 50 {
 		for _, try := range []struct {
 			from *networktest.Machine
@@ -516,10 +636,12 @@ func TestTouchedTableIsRepaired(t *testing.T) {
 	a := n.pod(t, "a")
 	client := n.pod(t, "client")
 	c.serve(t, webSpec(), a)
+
 	other, err := nftables.New(nftables.WithNetNSFd(n.FD()))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	table := &nftables.Table{Family: nftables.TableFamilyIPv4, Name: tableName}
 	for what, breakIt := range map[string]func(){
 		"table":   func() { other.DelTable(table) },
@@ -528,18 +650,22 @@ func TestTouchedTableIsRepaired(t *testing.T) {
 		"map":     func() { other.FlushSet(&nftables.Set{Table: table, Name: "random12"}) },
 	} {
 		breakIt()
+
 		if err := other.Flush(); err != nil {
 			t.Fatalf("%s: %v", what, err)
 		}
+
 		begun := time.Now()
 		for {
 			if _, _, err := client.Ask("tcp", vip, 100*time.Millisecond); err == nil {
 				break
 			}
+
 			if time.Since(begun) > 5*time.Second {
 				t.Fatalf("%s: not repaired", what)
 			}
 		}
+
 		t.Logf("%s: answers again after %s", what, time.Since(begun).Round(time.Millisecond))
 	}
 }
@@ -560,40 +686,52 @@ func TestRestartKeepsServing(t *testing.T) {
 	var p *Proxy
 	var err error
 	n.Do(func() { p, err = Open(n.cfg) })
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	defer p.Close()
 	stop := run(t, p.Run)
 	defer stop()
 	answers(t, client.Machine, "tcp", vip, 5)
 	var look *netfilter // the proxy's own socket is in use by its Run
 	n.Do(func() { look, err = openNetfilter(p.kernel.(*netfilter).ipv4.ranges) })
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	defer look.close()
+
 	was, _, err := look.read()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if ok, err := look.intact(was); !ok {
-		t.Errorf("the rules of the previous agent count as damaged (%v), so older ones from disk would replace them", err)
+		t.Errorf("the rules of the previous agent count as damaged (%v), so older ones from disk would replace them",
+			err)
 	}
+
 	if ok, _ := look.intact(Ruleset{}); ok {
 		t.Error("a change of the previous agent's rules is not noticed")
 	}
+
 	p.Reset([]*api.Service{c.services["web"]}, []*api.Endpoints{c.endpoints["web"]}, 77)
 	n.wait(t, 77)
+
 	is, _, err := look.read()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for f, b := range was {
 		if !b.equal(is[f]) {
 			t.Errorf("%s was %s and is %s", f, b, is[f])
 		}
 	}
+
 	if after, _ := answers(t, client.Machine, "tcp", vip, 5); fmt.Sprint(after) != fmt.Sprint(before) {
 		t.Errorf("the client moved from %v to %v", before, after)
 	}
@@ -613,8 +751,10 @@ func TestPodsLeaveTheCluster(t *testing.T) {
 func TestNamesResolveInPods(t *testing.T) {
 	c := newCluster(t, 1)
 	n := c.nodes[0]
-	a, client := n.pod(t, "a"), n.pod(t, "client")
+	a := n.pod(t, "a")
+	client := n.pod(t, "client")
 	c.serve(t, webSpec(), a)
+
 	for _, network := range []string{"udp", "tcp"} {
 		q := new(mdns.Msg).SetQuestion("web.shop.svc.cluster.local.", mdns.TypeA)
 		var reply *mdns.Msg
@@ -622,9 +762,11 @@ func TestNamesResolveInPods(t *testing.T) {
 		client.Do(func() {
 			reply, _, err = (&mdns.Client{Net: network, Timeout: answerTimeout}).Exchange(q, "169.254.1.1:53")
 		})
+
 		if err != nil {
 			t.Fatalf("%s: %v", network, err)
 		}
+
 		if len(reply.Answer) != 1 || reply.Answer[0].(*mdns.A).A.String() != "10.96.0.10" {
 			t.Errorf("%s: %v", network, reply)
 		}
@@ -640,19 +782,24 @@ func TestEarlyUDPClientReachesNewNodePort(t *testing.T) {
 	c := newCluster(t, 2)
 	a := c.nodes[0].pod(t, "a")
 	c.serve(t, api.ServiceSpec{App: "other"}) // creates the table, which turns on connection tracking
+
 	u, err := c.nodes[1].Dial("udp", netip.AddrPortFrom(c.nodes[0].IP, 30080).String(), answerTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer u.Close()
+
 	if _, _, err := networktest.Answer(u, 200*time.Millisecond); err == nil {
 		t.Fatal("the node port answers before it exists")
 	}
+
 	c.serve(t, webSpec(), a)
+
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		if _, _, err = networktest.Answer(u, 200*time.Millisecond); err == nil {
 			return
 		}
 	}
+
 	t.Errorf("the client did not reach the pod: %v", err)
 }

@@ -24,6 +24,7 @@ func (p Protocol) String() string {
 	if p == UDP {
 		return "udp"
 	}
+
 	return "tcp"
 }
 
@@ -39,6 +40,7 @@ func (f Frontend) String() string {
 	if f.IP == netip.IPv4Unspecified() {
 		return fmt.Sprintf("node:%d/%s", f.Port, f.Protocol)
 	}
+
 	return fmt.Sprintf("%s/%s", netip.AddrPortFrom(f.IP, f.Port), f.Protocol)
 }
 
@@ -75,6 +77,7 @@ func (r Ruleset) String() string {
 	for _, f := range slices.SortedFunc(maps.Keys(r), Frontend.compare) {
 		fmt.Fprintf(&out, "%s %s\n", f, r[f])
 	}
+
 	return out.String()
 }
 
@@ -82,20 +85,25 @@ func (b Balance) String() string {
 	if b.IsClosed() {
 		return "rejected"
 	}
+
 	var out strings.Builder
 	if b.Sticky {
 		out.WriteString("by client ")
 	}
+
 	shares := b.shares()
 	for i, pod := range slices.SortedFunc(maps.Keys(shares), netip.AddrPort.Compare) {
 		if i > 0 {
 			out.WriteString(", ")
 		}
+
 		fmt.Fprintf(&out, "%s %d/%d", pod, shares[pod], len(b.Slots))
 	}
+
 	for _, pod := range b.Draining {
 		fmt.Fprintf(&out, ", %s draining", pod)
 	}
+
 	return out.String()
 }
 
@@ -104,6 +112,7 @@ func (b Balance) shares() map[netip.AddrPort]int {
 	for _, pod := range b.Slots {
 		shares[pod]++
 	}
+
 	return shares
 }
 
@@ -112,6 +121,7 @@ func unspecifiedOf(a netip.Addr) netip.Addr {
 	if a.Is6() {
 		return netip.IPv6Unspecified()
 	}
+
 	return netip.IPv4Unspecified()
 }
 
@@ -125,36 +135,48 @@ type planner struct {
 // planService returns the frontends of one service. have has the current ones: a slot
 // only moves if its pod is gone or has too many slots.
 func (p planner) planService(svc *api.Service, eps []*api.Endpoints, have Ruleset) Ruleset {
-	want, spec := Ruleset{}, svc.Effective
+	want := Ruleset{}
+	spec := svc.Effective
 	isSticky := spec.Affinity == "client_ip"
 	for _, name := range slices.Sorted(maps.Keys(spec.Ports)) {
-		port, proto := spec.Ports[name], TCP
+		port := spec.Ports[name]
+		proto := TCP
 		if port.Protocol == "udp" {
 			proto = UDP
 		}
+
 		add := func(ip netip.Addr, number int, to targets) {
 			if ip.Is6() {
 				if !p.ipv6.IsValid() {
 					return
 				}
+
 				to = targets{p.toIPv6(to.ready), p.toIPv6(to.draining)}
 			}
+
 			f := Frontend{ip, proto, uint16(number)}
-			want[f] = Balance{isSticky, assignSlots(have[f].Slots, to.ready, slotCountOf(len(to.ready), isSticky), f), to.draining}
+			want[f] = Balance{
+				isSticky,
+				assignSlots(have[f].Slots, to.ready, slotCountOf(len(to.ready), isSticky), f),
+				to.draining,
+			}
 		}
 		inside, outside := p.selectTargets(spec, eps, name)
 		if vip, _ := netip.ParseAddr(spec.IP); vip.Is4() {
 			add(vip, port.Port, inside)
 			add(api.EmbedIPv4(p.ipv6, vip), port.Port, inside)
 		}
+
 		for _, external := range spec.ExternalAddresses() {
 			add(external, port.Port, outside)
 		}
+
 		if port.NodePort != nil {
 			add(netip.IPv4Unspecified(), *port.NodePort, outside)
 			add(netip.IPv6Unspecified(), *port.NodePort, outside)
 		}
 	}
+
 	return want
 }
 
@@ -168,12 +190,14 @@ func (p planner) selectTargets(spec api.ServiceSpec, eps []*api.Endpoints, port 
 	if len(inside.ready) == 0 {
 		inside = targets{ready: inside.draining} // a draining pod is better than none
 	}
+
 	if api.Deref(spec.KeepClientAddress) {
 		if local, _ := backends(eps, port, p.node); len(local) > 0 {
 			isLocal := func(pod netip.AddrPort) bool { return slices.Contains(local, pod) }
 			return inside, targets{local, slices.DeleteFunc(slices.Concat(inside.ready, inside.draining), isLocal)}
 		}
 	}
+
 	return inside, inside
 }
 
@@ -184,6 +208,7 @@ func (p planner) toIPv6(pods []netip.AddrPort) (out []netip.AddrPort) {
 			out = append(out, netip.AddrPortFrom(api.EmbedIPv4(p.ipv6, pod.Addr()), pod.Port()))
 		}
 	}
+
 	return out
 }
 
@@ -199,11 +224,13 @@ func backends(all []*api.Endpoints, port, node string) (ready, draining []netip.
 			if err != nil || !ip.Is4() || !ok || n < 1 || n > 65535 || node != "" && e.Node != node {
 				continue
 			}
+
 			pod := netip.AddrPortFrom(ip, uint16(n))
 			draining, seen := isDraining[pod]
 			isDraining[pod] = e.Draining && (draining || !seen)
 		}
 	}
+
 	for pod, d := range isDraining {
 		if d {
 			draining = append(draining, pod)
@@ -211,7 +238,9 @@ func backends(all []*api.Endpoints, port, node string) (ready, draining []netip.
 			ready = append(ready, pod)
 		}
 	}
+
 	slices.SortFunc(ready, netip.AddrPort.Compare)
 	slices.SortFunc(draining, netip.AddrPort.Compare)
+
 	return ready, draining
 }

@@ -27,7 +27,11 @@ var testNode = machine{
 		subnet:   netip.MustParsePrefix("10.244.1.0/24"),
 		services: netip.MustParsePrefix("10.96.0.0/16"),
 	},
-	addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("169.254.1.1")},
+	addresses: []netip.Addr{
+		netip.MustParseAddr("192.0.2.1"),
+		netip.MustParseAddr("127.0.0.1"),
+		netip.MustParseAddr("169.254.1.1"),
+	},
 }
 
 // TestGolden plans the services and endpoints of each file, one state after
@@ -43,12 +47,14 @@ func TestGolden(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no golden files: %v", err)
 	}
+
 	for _, path := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(path), ".txtar"), func(t *testing.T) {
 			ar, err := txtar.ParseFile(path)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			p := newProxy(Config{}, nil)
 			for i, f := range ar.Files {
 				switch kind, _, _ := strings.Cut(f.Name, " "); kind {
@@ -65,17 +71,21 @@ func TestGolden(t *testing.T) {
 					t.Fatalf("section %q", f.Name)
 				}
 			}
+
 			got := txtar.Format(ar)
 			if *update {
 				if err := os.WriteFile(path, got, 0o644); err != nil {
 					t.Fatal(err)
 				}
+
 				return
 			}
+
 			want, err := os.ReadFile(path)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if string(got) != string(want) {
 				t.Errorf("not as in %s (go test -update rewrites it):\n%s", path, got)
 			}
@@ -89,26 +99,31 @@ func parseState(t *testing.T, text string) (services []*api.Service, endpoints [
 		if len(f) < 3 {
 			continue
 		}
+
 		var err error
 		switch f[0] {
 		case "service":
 			s := &api.Service{}
-			s.Meta.Namespace, s.Meta.Name = "shop", f[1]
+			s.Meta.Namespace = "shop"
+			s.Meta.Name = f[1]
 			err = json.Unmarshal([]byte(f[2]), &s.Effective)
 			s.Effective = s.Effective.WithDefaults()
 			services = append(services, s)
 		case "endpoints":
 			e := &api.Endpoints{}
-			e.Meta.Namespace, e.Meta.Name = "shop", f[1]
+			e.Meta.Namespace = "shop"
+			e.Meta.Name = f[1]
 			err = json.Unmarshal([]byte(f[2]), &e.Spec)
 			endpoints = append(endpoints, e)
 		default:
 			err = fmt.Errorf("no such kind: %s", f[0])
 		}
+
 		if err != nil {
 			t.Fatalf("line %q: %v", line, err)
 		}
 	}
+
 	return services, endpoints
 }
 
@@ -119,12 +134,15 @@ func traceAll(t *testing.T, rules Ruleset, text string) string {
 		if len(f) < 3 {
 			continue
 		}
+
 		p := packet{src: netip.MustParseAddrPort(f[1]), dst: netip.MustParseAddrPort(f[2]), protocol: TCP}
 		if f[0] == "udp" {
 			p.protocol = UDP
 		}
+
 		fmt.Fprintf(&out, "%s %s %s → %s\n", f[0], f[1], f[2], testNode.trace(rules, p))
 	}
+
 	return out.String()
 }
 
@@ -135,7 +153,9 @@ func pods(most int) *rapid.Generator[[]netip.AddrPort] {
 		for i, id := range ids {
 			out[i] = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 244, byte(id / 250), byte(id%250 + 1)}), 8080)
 		}
+
 		slices.SortFunc(out, netip.AddrPort.Compare)
+
 		return out
 	})
 }
@@ -145,7 +165,9 @@ var web = Frontend{netip.MustParseAddr("10.96.0.10"), TCP, 80}
 // Only ready pods get connections, and no pod gets over a quarter more than another.
 func TestShares(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		have, want := pods(300).Draw(t, "have"), pods(300).Draw(t, "want")
+		have := pods(300).Draw(t, "have")
+		want := pods(300).Draw(t, "want")
+
 		stickySeed := rapid.Bool().Draw(t, "sticky")
 		slots := assignSlots(nil, have, slotCountOf(len(have), stickySeed), web)
 		slots = assignSlots(slots, want, slotCountOf(len(want), stickySeed), web)
@@ -153,16 +175,22 @@ func TestShares(t *testing.T) {
 			if slots != nil {
 				t.Fatalf("slots without pods: %v", slots)
 			}
+
 			return
 		}
+
 		shares := Balance{Slots: slots}.shares()
 		if len(shares) != len(want) {
 			t.Fatalf("%d pods share the connections of %d", len(shares), len(want))
 		}
-		least, most := len(slots), 0
+
+		least := len(slots)
+		most := 0
 		for _, pod := range want {
-			least, most = min(least, shares[pod]), max(most, shares[pod])
+			least = min(least, shares[pod])
+			most = max(most, shares[pod])
 		}
+
 		if least == 0 || most > least+1 || len(want) <= 240 && 4*most > 5*least {
 			t.Fatalf("%d pods get %d to %d of %d slots", len(want), least, most, len(slots))
 		}
@@ -172,11 +200,14 @@ func TestShares(t *testing.T) {
 // While the number of slots stays the same, only the necessary slots move.
 func TestFewestSlotsMove(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		before, after := pods(60).Draw(t, "before"), pods(60).Draw(t, "after")
+		before := pods(60).Draw(t, "before")
+		after := pods(60).Draw(t, "after")
 		if len(before) == 0 || len(after) == 0 {
 			t.Skip("no pods")
 		}
+
 		const size = 240
+
 		was := assignSlots(nil, before, size, web)
 		is := assignSlots(was, after, size, web)
 		moved := 0
@@ -185,10 +216,14 @@ func TestFewestSlotsMove(t *testing.T) {
 				moved++
 			}
 		}
+
 		// The minimum that has to move: all slots of removed pods, and the slots of other pods above their
 		// new share. Pods keep as many of the extra slots as possible.
-		held, least := Balance{Slots: was}.shares(), 0
-		share, extra := size/len(after), size%len(after)
+		held := Balance{Slots: was}.shares()
+
+		least := 0
+		share := size / len(after)
+		extra := size % len(after)
 		for pod, n := range held {
 			switch {
 			case !slices.Contains(after, pod):
@@ -200,9 +235,11 @@ func TestFewestSlotsMove(t *testing.T) {
 				least += n - share
 			}
 		}
+
 		if moved != least {
 			t.Fatalf("%d slots moved, %d had to", moved, least)
 		}
+
 		if again := assignSlots(is, after, size, web); !slices.Equal(again, is) {
 			t.Fatal("slots move though nothing changed")
 		}
@@ -217,10 +254,13 @@ func TestRulesFollow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newProxy(Config{}, nil)
 		p.Reset(nil, nil, 1)
+
 		kernel := map[string]map[string]string{}
 		for range rapid.IntRange(1, 15).Draw(t, "steps") {
 			name := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "service")
-			typ := rapid.SampledFrom([]api.EventType{api.EventPut, api.EventPut, api.EventPut, api.EventDelete}).Draw(t, "type")
+			typ := rapid.SampledFrom([]api.EventType{
+				api.EventPut, api.EventPut, api.EventPut, api.EventDelete,
+			}).Draw(t, "type")
 			if rapid.Bool().Draw(t, "endpoints") {
 				e := drawSlice(t, name)
 				p.Endpoints(EndpointsEvent{Type: typ, Object: e})
@@ -228,51 +268,63 @@ func TestRulesFollow(t *testing.T) {
 				s := drawService(t, name)
 				p.Service(ServiceEvent{Type: typ, Object: s})
 			}
+
 			for p.allDirty || len(p.dirty) > 0 { // what waited for an address to become free is dirty again
 				d := p.applyPlans(p.planServices())
 				c := newChanges()
 				for _, l := range d {
 					c.change(l.f, l.from, l.to)
 				}
+
 				applyElements(t, kernel, c)
 			}
+
 			if want := elementsOf(contents(p.rules, testNode.ranges)); !equalElements(kernel, want) {
 				t.Fatalf("kernel has %v: want %v", kernel, want)
 			}
 		}
+
 		fresh := newProxy(Config{}, nil)
+
 		var services []*api.Service
 		for _, s := range p.services {
 			services = append(services, s)
 		}
+
 		var endpoints []*api.Endpoints
 		for _, m := range p.endpoints {
 			for _, e := range m {
 				endpoints = append(endpoints, e)
 			}
 		}
+
 		fresh.Reset(services, endpoints, 1)
 		fresh.applyPlans(fresh.planServices())
+
 		for f := range p.rules {
 			if _, ok := fresh.rules[f]; !ok {
 				t.Fatalf("%s is not there when planned from nothing", f)
 			}
 		}
+
 		for f := range fresh.rules {
 			if _, ok := p.rules[f]; !ok {
 				t.Fatalf("%s is missing", f)
 			}
 		}
+
 		for f, b := range p.rules {
 			svc := p.services[p.owner[f]]
 			for name, port := range svc.Effective.Ports {
 				if uint16(port.Port) != f.Port || f.IP.IsUnspecified() {
 					continue
 				}
+
 				ready, draining := backends(slices.Collect(maps.Values(p.endpoints[p.owner[f]])), name, "")
 				if len(ready) == 0 {
 					ready = draining
 				}
+
 				if shares := b.shares(); len(shares) != len(ready) {
 					t.Fatalf("%s: %s: want %v", f, b, ready)
 				}
@@ -283,24 +335,41 @@ func TestRulesFollow(t *testing.T) {
 
 func drawService(t *rapid.T, name string) *api.Service {
 	s := &api.Service{}
-	s.Meta.Namespace, s.Meta.Name = "shop", name
-	p := api.ServicePort{Port: rapid.SampledFrom([]int{80, 81}).Draw(t, "port"), Protocol: rapid.SampledFrom([]string{"tcp", "udp"}).Draw(t, "protocol")}
+	s.Meta.Namespace = "shop"
+	s.Meta.Name = name
+
+	p := api.ServicePort{
+		Port:     rapid.SampledFrom([]int{80, 81}).Draw(t, "port"),
+		Protocol: rapid.SampledFrom([]string{"tcp", "udp"}).Draw(t, "protocol"),
+	}
 	if rapid.Bool().Draw(t, "node port") {
 		p.NodePort = new(30000 + rapid.IntRange(0, 1).Draw(t, "number"))
 	}
-	s.Effective = api.ServiceSpec{App: name, IP: fmt.Sprintf("10.96.0.%d", rapid.IntRange(1, 3).Draw(t, "ip")), Ports: map[string]api.ServicePort{"http": p},
-		Affinity: rapid.SampledFrom([]string{"none", "client_ip"}).Draw(t, "affinity")}
+
+	s.Effective = api.ServiceSpec{
+		App:      name,
+		IP:       fmt.Sprintf("10.96.0.%d", rapid.IntRange(1, 3).Draw(t, "ip")),
+		Ports:    map[string]api.ServicePort{"http": p},
+		Affinity: rapid.SampledFrom([]string{"none", "client_ip"}).Draw(t, "affinity"),
+	}
+
 	return s
 }
 
 func drawSlice(t *rapid.T, service string) *api.Endpoints {
 	e := &api.Endpoints{}
-	e.Meta.Namespace, e.Meta.Name = "shop", service+rapid.SampledFrom([]string{"-0", "-1"}).Draw(t, "slice")
+
+	e.Meta.Namespace = "shop"
+	e.Meta.Name = service + rapid.SampledFrom([]string{"-0", "-1"}).Draw(t, "slice")
 	e.Spec.Service = service
 	for _, pod := range pods(20).Draw(t, "pods") {
-		e.Spec.Addresses = append(e.Spec.Addresses, api.Endpoint{IP: pod.Addr().String(), Ports: map[string]int{"http": 8080},
-			Draining: rapid.IntRange(0, 3).Draw(t, "draining") == 0})
+		e.Spec.Addresses = append(e.Spec.Addresses, api.Endpoint{
+			IP:       pod.Addr().String(),
+			Ports:    map[string]int{"http": 8080},
+			Draining: rapid.IntRange(0, 3).Draw(t, "draining") == 0,
+		})
 	}
+
 	return e
 }
 
@@ -311,21 +380,26 @@ func applyElements(t *rapid.T, kernel map[string]map[string]string, c *changes) 
 			if _, ok := kernel[set][string(e.Key)]; !ok {
 				t.Fatalf("%s: removed what is not there: %x", set, e.Key)
 			}
+
 			delete(kernel[set], string(e.Key))
 		}
 	}
+
 	for set, els := range c.add {
 		if kernel[set] == nil {
 			kernel[set] = map[string]string{}
 		}
+
 		for _, e := range els {
 			if _, ok := kernel[set][string(e.Key)]; ok {
 				t.Fatalf("%s: added what is there: %x", set, e.Key)
 			}
+
 			val := string(e.Val)
 			if e.VerdictData != nil {
 				val = e.VerdictData.Chain
 			}
+
 			kernel[set][string(e.Key)] = val
 		}
 	}
@@ -335,6 +409,7 @@ func elementsOf(c *changes) map[string]map[string]string {
 	out := map[string]map[string]string{}
 	applyElements(nil, out, c)
 	delete(out, setHairpin)
+
 	return out
 }
 
@@ -344,16 +419,23 @@ func equalElements(a, b map[string]map[string]string) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
 func TestStaleFlows(t *testing.T) {
 	at := netip.MustParseAddrPort
-	vip, old, live, draining := at("10.96.0.10:80"), at("10.244.2.1:8080"), at("10.244.2.2:8080"), at("10.244.2.3:8080")
+	vip := at("10.96.0.10:80")
+	old := at("10.244.2.1:8080")
+	live := at("10.244.2.2:8080")
+
+	draining := at("10.244.2.3:8080")
 	b := Balance{Slots: []netip.AddrPort{live}, Draining: []netip.AddrPort{draining}}
 	stale := staleFlows(Ruleset{
-		{vip.Addr(), TCP, 80}: b, {vip.Addr(), UDP, 80}: b, {netip.IPv4Unspecified(), UDP, 30080}: b,
-		{vip.Addr(), UDP, 53}: {},
+		{vip.Addr(), TCP, 80}:                 b,
+		{vip.Addr(), UDP, 80}:                 b,
+		{netip.IPv4Unspecified(), UDP, 30080}: b,
+		{vip.Addr(), UDP, 53}:                 {},
 	})
 	for _, c := range []struct {
 		what string
@@ -368,7 +450,11 @@ func TestStaleFlows(t *testing.T) {
 		{"opening tcp to a pod that drains", flow{TCP, vip, draining, true, false}, true},
 		{"opening tcp to a pod that serves", flow{TCP, vip, live, true, false}, false},
 		{"udp by node port to a pod that is gone", flow{UDP, at("192.0.2.1:30080"), old, false, false}, true},
-		{"udp of a pod to a stranger's port of that number", flow{UDP, at("198.51.100.1:30080"), at("198.51.100.1:30080"), false, false}, false},
+		{
+			"udp of a pod to a stranger's port of that number",
+			flow{UDP, at("198.51.100.1:30080"), at("198.51.100.1:30080"), false, false},
+			false,
+		},
 		{"udp untranslated to a node port", flow{UDP, at("192.0.2.1:30080"), at("192.0.2.1:30080"), false, true}, true},
 		{"udp untranslated to a virtual IP", flow{UDP, vip, vip, false, false}, true},
 		{"udp to a service without pods", flow{UDP, at("10.96.0.10:53"), old, false, false}, true},

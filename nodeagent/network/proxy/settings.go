@@ -18,6 +18,7 @@ func (r ranges) family() nft.Family {
 	if r.pods.Addr().Is4() {
 		return nft.IPv4
 	}
+
 	return nft.IPv6
 }
 
@@ -39,8 +40,11 @@ func (p *Proxy) SetNetwork(spec api.NetworkSpec) {
 	next := settings{spec.IPv6Prefix(), spec.Pool(), api.ParseNetworks(api.Deref(spec.NodePorts).Addresses)}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if !reflect.DeepEqual(next, p.settings) {
-		p.settings, p.hasNewSettings, p.allDirty = next, true, true
+		p.settings = next
+		p.hasNewSettings = true
+		p.allDirty = true
 		notify(p.wake)
 	}
 }

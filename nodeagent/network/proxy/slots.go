@@ -19,10 +19,12 @@ func slotCountOf(n int, stickySeed bool) int {
 		if stickySeed && c == slotCounts[0] {
 			continue
 		}
+
 		if c >= 4*n || !stickySeed && n > 0 && c%n == 0 {
 			return c
 		}
 	}
+
 	return slotCounts[len(slotCounts)-1]
 }
 
@@ -34,30 +36,38 @@ func assignSlots(have, pods []netip.AddrPort, size int, f Frontend) []netip.Addr
 	if len(pods) == 0 {
 		return nil
 	}
+
 	pods = shuffled(pods, f)
+
 	slots := make([]netip.AddrPort, size)
 	if len(have) == size {
 		copy(slots, have)
 	}
+
 	held := make(map[netip.AddrPort]int, len(pods))
 	for _, pod := range slots {
 		held[pod]++
 	}
+
 	// Each pod gets share slots. The extra slots stay with pods that already have more.
-	share, extra := size/len(pods), size%len(pods)
+	share := size / len(pods)
+	extra := size % len(pods)
 	quota := make(map[netip.AddrPort]int, len(pods))
 	for _, pod := range pods {
-		if quota[pod] = share; held[pod] > share && extra > 0 {
+		quota[pod] = share
+		if held[pod] > share && extra > 0 {
 			quota[pod]++
 			extra--
 		}
 	}
+
 	for _, pod := range pods {
 		if extra > 0 && quota[pod] == share {
 			quota[pod]++
 			extra--
 		}
 	}
+
 	var free []int
 	for i, pod := range slots {
 		if quota[pod] > 0 {
@@ -66,6 +76,7 @@ func assignSlots(have, pods []netip.AddrPort, size int, f Frontend) []netip.Addr
 			free = append(free, i)
 		}
 	}
+
 	for next := 0; len(free) > 0; next = (next + 1) % len(pods) {
 		if pod := pods[next]; quota[pod] > 0 {
 			quota[pod]--
@@ -73,6 +84,7 @@ func assignSlots(have, pods []netip.AddrPort, size int, f Frontend) []netip.Addr
 			free = free[1:]
 		}
 	}
+
 	return slots
 }
 
@@ -83,12 +95,14 @@ func shuffled(pods []netip.AddrPort, f Frontend) []netip.AddrPort {
 		h := fnv.New64a()
 		h.Write([]byte(f.String()))
 		h.Write([]byte(pod.String()))
+
 		return h.Sum64()
 	}
 	keys := make(map[netip.AddrPort]uint64, len(pods))
 	for _, pod := range pods {
 		keys[pod] = hash(pod)
 	}
+
 	pods = slices.Clone(pods)
 	slices.SortFunc(pods, func(a, b netip.AddrPort) int {
 		switch x, y := keys[a], keys[b]; {
@@ -97,7 +111,9 @@ func shuffled(pods []netip.AddrPort, f Frontend) []netip.AddrPort {
 		case x > y:
 			return 1
 		}
+
 		return a.Compare(b)
 	})
+
 	return pods
 }

@@ -70,6 +70,7 @@ func slotMap(isSticky bool, slots int) string {
 	if isSticky {
 		return fmt.Sprintf("sticky%d", slots)
 	}
+
 	return fmt.Sprintf("random%d", slots)
 }
 
@@ -79,6 +80,7 @@ func chainOf(f Frontend, b Balance) string {
 	if f.IP.IsUnspecified() {
 		return "node_" + name
 	}
+
 	return name
 }
 
@@ -96,23 +98,34 @@ func (l layout) declare() {
 	l.AddSet(nftables.Set{Name: setClosed, KeyType: frontend})
 	l.AddSet(nftables.Set{Name: setHairpin, KeyType: nftables.MustConcatSetType(l.Address, l.Address)})
 	l.addServices()
+
 	for _, slots := range slotCounts {
 		l.addSlots(false, slots)
 		l.addSlots(true, slots)
 	}
+
 	l.addMasquerading()
 	l.addRefusals()
 }
 
 func (l layout) addServices() {
-	services, nodePorts := l.AddChain("services"), l.AddChain("node_ports")
+	services := l.AddChain("services")
+	nodePorts := l.AddChain("node_ports")
 	follow := l.Find(setFrontends, unix.NFT_REG_VERDICT)
 	l.AddRuleTwice(services, l.loadFrontend(), follow)
 	l.addNodePortRule(services, nft.Goto(nodePorts))
 	isLocal := nft.FibIs(expr.Fib{FlagDADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
 	l.AddRuleTwice(nodePorts, isLocal, l.loadNodePort(), follow)
-	l.AddRule(l.AddBaseChain("prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest), nft.Jump(services))
-	l.AddRule(l.AddBaseChain("output", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest), nft.Jump(services))
+	l.AddRule(
+		l.AddBaseChain(
+			"prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest,
+		),
+		nft.Jump(services),
+	)
+	l.AddRule(
+		l.AddBaseChain("output", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest),
+		nft.Jump(services),
+	)
 }
 
 // Packets from loopback addresses cannot leave the node, so these have no node ports.
@@ -128,16 +141,19 @@ func (l layout) addNodePortRule(chain *nftables.Chain, rule ...[]expr.Any) {
 			l.AddRule(chain, l.Destination.In(p), nft.Verdict(expr.VerdictReturn))
 		}
 	}
+
 	for _, r := range l.pool {
 		if l.isOfFamily(r.First) {
 			l.AddRule(chain, l.Destination.Between(r.First, r.Last), nft.Verdict(expr.VerdictReturn))
 		}
 	}
+
 	for _, p := range l.nodeNetworks {
 		if l.isOfFamily(p.Addr()) {
 			l.AddRule(chain, append([][]expr.Any{l.Destination.In(p)}, rule...)...)
 		}
 	}
+
 	if len(l.nodeNetworks) == 0 {
 		l.AddRule(chain, rule...)
 	}
@@ -147,38 +163,69 @@ func (l layout) addNodePortRule(chain *nftables.Chain, rule ...[]expr.Any) {
 func (l layout) addSlots(isSticky bool, slots int) {
 	name := slotMap(isSticky, slots)
 	l.AddSet(nftables.Set{
-		Name: name, IsMap: true,
-		KeyType:  nftables.MustConcatSetType(l.Address, nftables.TypeInetProto, nftables.TypeInetService, nftables.TypeClassID),
+		Name:  name,
+		IsMap: true,
+		KeyType: nftables.MustConcatSetType(
+			l.Address, nftables.TypeInetProto, nftables.TypeInetService, nftables.TypeClassID,
+		),
 		DataType: nftables.MustConcatSetType(l.Address, nftables.TypeInetService),
 	})
 	loadSlot := []expr.Any{&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg(l.Words + 2)}}
 	dnat := append(l.Find(name, nft.Reg(0)),
-		&expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(l.Table), RegAddrMin: nft.Reg(0), RegProtoMin: nft.Reg(l.Words), Specified: true})
+		&expr.NAT{
+			Type:        expr.NATTypeDestNAT,
+			Family:      uint32(l.Table),
+			RegAddrMin:  nft.Reg(0),
+			RegProtoMin: nft.Reg(l.Words),
+			Specified:   true,
+		})
 	l.AddRuleTwice(l.AddChain(name), l.chooseSlot(isSticky, slots), l.loadFrontend(), loadSlot, dnat)
 	l.AddRuleTwice(l.AddChain("node_"+name), l.chooseSlot(isSticky, slots), l.loadNodePort(), loadSlot, dnat)
 }
 
 func (l layout) addMasquerading() {
-	post := l.AddBaseChain("postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
-	from, to, masquerade := l.Source, l.Destination, []expr.Any{&expr.Masq{FullyRandom: true}}
+	post := l.AddBaseChain(
+		"postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
+	)
+	from := l.Source
+	to := l.Destination
+	masquerade := []expr.Any{&expr.Masq{FullyRandom: true}}
 	l.AddRule(post, from.Load(nft.Reg(0)), to.Load(nft.Reg(l.Words)), l.InSet(setHairpin), masquerade)
-	l.AddRule(post, nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT), from.NotIn(l.pods), to.In(l.pods), to.NotIn(l.subnet), masquerade)
+	l.AddRule(
+		post,
+		nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT),
+		from.NotIn(l.pods),
+		to.In(l.pods),
+		to.NotIn(l.subnet),
+		masquerade,
+	)
 	l.AddRule(post, from.In(l.subnet), to.NotIn(l.pods), masquerade)
 }
 
 func (l layout) addRefusals() {
-	refuse, isNew := nft.Goto(l.AddRefuseChain()), nft.CtHas(expr.CtKeySTATE, expr.CtStateBitNEW)
+	refuse := nft.Goto(l.AddRefuseChain())
+	isNew := nft.CtHas(expr.CtKeySTATE, expr.CtStateBitNEW)
 	addFilter := func(name string, hook *nftables.ChainHook) *nftables.Chain {
 		chain := l.AddBaseChain(name, nftables.ChainTypeFilter, hook, nftables.ChainPriorityFilter)
 		// The kernel does not translate packets back that belong to no known connection. A client
 		// would receive them from the pod's own address and reset its connection.
-		l.AddRule(chain, nft.CtHas(expr.CtKeySTATE, expr.CtStateBitINVALID), l.Source.In(l.pods), nft.Verdict(expr.VerdictDrop))
+		l.AddRule(
+			chain,
+			nft.CtHas(expr.CtKeySTATE, expr.CtStateBitINVALID),
+			l.Source.In(l.pods),
+			nft.Verdict(expr.VerdictDrop),
+		)
+
 		return chain
 	}
-	for _, chain := range []*nftables.Chain{addFilter("forward", nftables.ChainHookForward), addFilter("local", nftables.ChainHookOutput)} {
+	for _, chain := range []*nftables.Chain{
+		addFilter("forward", nftables.ChainHookForward),
+		addFilter("local", nftables.ChainHookOutput),
+	} {
 		l.AddRule(chain, l.Destination.In(l.services), refuse)
 		l.AddRule(chain, isNew, l.loadFrontend(), l.InSet(setClosed), refuse)
 	}
+
 	closedPorts := l.AddChain("closed_ports")
 	l.addNodePortRule(closedPorts, l.loadNodePort(), l.InSet(setClosed), refuse)
 	l.AddRule(addFilter("input", nftables.ChainHookInput), isNew, nft.Jump(closedPorts))
@@ -203,6 +250,15 @@ func (l layout) chooseSlot(isSticky bool, slots int) []expr.Any {
 	if !isSticky {
 		return []expr.Any{&expr.Numgen{Register: reg, Modulus: uint32(slots), Type: unix.NFT_NG_RANDOM}, store}
 	}
+
 	return append(l.Source.Load(reg),
-		&expr.Hash{SourceRegister: reg, DestRegister: reg, Length: l.Address.Bytes, Modulus: uint32(slots), Seed: stickySeed, Type: expr.HashTypeJenkins}, store)
+		&expr.Hash{
+			SourceRegister: reg,
+			DestRegister:   reg,
+			Length:         l.Address.Bytes,
+			Modulus:        uint32(slots),
+			Seed:           stickySeed,
+			Type:           expr.HashTypeJenkins,
+		},
+		store)
 }

@@ -31,6 +31,7 @@ func (m machine) trace(rules Ruleset, p packet) string {
 		f.IP = netip.IPv4Unspecified()
 		b, ok = rules[f]
 	}
+
 	switch {
 	case ok && b.IsClosed(), !ok && m.services.Contains(p.dst.Addr()):
 		return "rejected"
@@ -39,10 +40,12 @@ func (m machine) trace(rules Ruleset, p packet) string {
 	case !ok:
 		return fmt.Sprintf("%s from %s", p.dst, m.source(p.src.Addr(), p.dst.Addr(), false))
 	}
+
 	var out []string
 	for _, pod := range slices.SortedFunc(maps.Keys(b.shares()), netip.AddrPort.Compare) {
 		out = append(out, fmt.Sprintf("%s from %s", pod, m.source(p.src.Addr(), pod.Addr(), true)))
 	}
+
 	return strings.Join(out, ", ")
 }
 
@@ -58,5 +61,6 @@ func (m machine) source(src, dst netip.Addr, translated bool) string {
 	case slices.Contains(m.addresses, src):
 		return "node"
 	}
+
 	return src.String()
 }

@@ -37,16 +37,20 @@ func Serve(ctx context.Context) error {
 		return fmt.Errorf("standard input: %w; use nodeagent run, which starts this command", err)
 	}
 	defer listener.Close()
+
 	link, err := tun.CreateTUN(LinkName, device.DefaultMTU)
 	if err != nil {
 		return fmt.Errorf("create link %s: %w", LinkName, err)
 	}
+
 	// The library would log each packet to an unreachable peer.
 	dev := device.NewDevice(alwaysUp{link}, conn.NewDefaultBind(), device.NewLogger(device.LogLevelSilent, ""))
 	defer dev.Close()
+
 	if err := dev.Up(); err != nil {
 		return err
 	}
+
 	failed := make(chan error, 1)
 	go func() {
 		for {
@@ -55,14 +59,17 @@ func Serve(ctx context.Context) error {
 				failed <- err
 				return
 			}
+
 			go dev.IpcHandle(c)
 		}
 	}()
+
 	select {
 	case <-ctx.Done():
 	case <-dev.Wait():
 	case err = <-failed:
 	}
+
 	return err
 }
 
@@ -83,20 +90,28 @@ func (u userspace) start() error {
 	if err != nil {
 		return err
 	}
+
 	if err := closeFilesOnExec(); err != nil {
 		return err
 	}
+
 	listener, err := u.listen()
 	if err != nil {
 		return err
 	}
+
 	cmd := exec.Command(exe, Command)
-	cmd.Stdin, cmd.Stderr, cmd.SysProcAttr = listener, os.Stderr, &syscall.SysProcAttr{Setsid: true}
+
+	cmd.Stdin = listener
+	cmd.Stderr = os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := errors.Join(cmd.Start(), listener.Close()); err != nil {
 		return err
 	}
+
 	go cmd.Wait()
 	_, err = u.Device(LinkName)
+
 	return err
 }
 
@@ -105,15 +120,20 @@ func (u userspace) listen() (*os.File, error) {
 	if err := os.Remove(u.socket); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+
 	fd, err := syscall.Socket(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
 	}
+
 	f := os.NewFile(uintptr(fd), u.socket)
-	if err := cmp.Or(f.Chmod(0o600), syscall.Bind(fd, &syscall.SockaddrUnix{Name: u.socket}), syscall.Listen(fd, 8)); err != nil {
+
+	err = cmp.Or(f.Chmod(0o600), syscall.Bind(fd, &syscall.SockaddrUnix{Name: u.socket}), syscall.Listen(fd, 8))
+	if err != nil {
 		f.Close()
 		return nil, fmt.Errorf("listen at %s: %w", u.socket, err)
 	}
+
 	return f, nil
 }
 
@@ -126,6 +146,7 @@ func closeFilesOnExec() error {
 			syscall.CloseOnExec(fd)
 		}
 	}
+
 	return err
 }
 
@@ -136,21 +157,29 @@ func (u userspace) Device(string) (*wgtypes.Device, error) { return u.call("get=
 func (u userspace) ConfigureDevice(_ string, cfg wgtypes.Config) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "set=1\nprivate_key=%x\n", cfg.PrivateKey[:])
+
 	if cfg.ListenPort != nil {
 		fmt.Fprintf(&b, "listen_port=%d\n", *cfg.ListenPort)
 	}
+
 	for _, p := range cfg.Peers {
 		fmt.Fprintf(&b, "public_key=%x\n", p.PublicKey[:])
+
 		if p.Remove {
 			b.WriteString("remove=true\n")
 			continue
 		}
-		fmt.Fprintf(&b, "endpoint=%s\npersistent_keepalive_interval=%.0f\nreplace_allowed_ips=true\n", p.Endpoint, p.PersistentKeepaliveInterval.Seconds())
+
+		fmt.Fprintf(&b, "endpoint=%s\npersistent_keepalive_interval=%.0f\nreplace_allowed_ips=true\n",
+			p.Endpoint, p.PersistentKeepaliveInterval.Seconds())
+
 		for _, subnet := range p.AllowedIPs {
 			fmt.Fprintf(&b, "allowed_ip=%s\n", &subnet)
 		}
 	}
+
 	_, err := u.call(b.String())
+
 	return err
 }
 
@@ -161,9 +190,11 @@ func (u userspace) call(request string) (*wgtypes.Device, error) {
 	}
 	defer c.Close()
 	c.SetDeadline(time.Now().Add(callTimeout))
+
 	if _, err := io.WriteString(c, request+"\n"); err != nil {
 		return nil, err
 	}
+
 	return parseResponse(c)
 }
 
@@ -185,8 +216,10 @@ func parseResponse(r io.Reader) (*wgtypes.Device, error) {
 			if number != 0 {
 				return nil, syscall.Errno(max(number, -number))
 			}
+
 			return &dev, nil
 		}
 	}
+
 	return nil, cmp.Or(lines.Err(), io.ErrUnexpectedEOF)
 }

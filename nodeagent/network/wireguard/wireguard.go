@@ -58,15 +58,18 @@ func Open(keyFile, socket string) (*Device, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+
 	key, err := wgtypes.ParseKey(string(b))
 	if err != nil { // missing or damaged; peers learn the new key from the node's status
 		if key, err = wgtypes.GeneratePrivateKey(); err == nil {
 			err = atomicfile.Write(keyFile, []byte(key.String()+"\n"))
 		}
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("create the WireGuard key: %w", err)
 	}
+
 	return &Device{key: key, process: userspace{socket}}, nil
 }
 
@@ -78,15 +81,21 @@ func (d *Device) EnsureLink() (netlink.Link, error) {
 	if link, err := netlink.LinkByName(LinkName); err == nil {
 		return link, nil
 	}
+
 	err := netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: LinkName, TxQLen: -1}})
 	if errors.Is(err, errors.ErrUnsupported) {
 		if err = d.process.start(); err != nil {
-			err = fmt.Errorf("the kernel has no module wireguard, and the replacement, which needs /dev/net/tun, did not start: %w", err)
+			err = fmt.Errorf(
+				"the kernel has no module wireguard, and the replacement, which needs /dev/net/tun, did not start: %w",
+				err,
+			)
 		}
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	return netlink.LinkByName(LinkName)
 }
 
@@ -101,19 +110,25 @@ func (d *Device) Configure(link netlink.Link, peers map[wgtypes.Key]Peer) error 
 		defer kernel.Close()
 		drv = kernel
 	}
+
 	have, err := drv.Device(LinkName)
 	if err != nil {
 		return err
 	}
+
 	cfg := wgtypes.Config{PrivateKey: &d.key, Peers: planPeers(have.Peers, d.applied, peers)}
 	if have.ListenPort != api.WireGuardPort {
 		cfg.ListenPort = new(api.WireGuardPort)
 	}
+
 	d.applied = nil // unknown after an error
+
 	if err := drv.ConfigureDevice(LinkName, cfg); err != nil {
 		return err
 	}
+
 	d.applied = peers
+
 	return nil
 }
 
@@ -127,19 +142,31 @@ func planPeers(have []wgtypes.Peer, applied, want map[wgtypes.Key]Peer) (changes
 			changes = append(changes, wgtypes.PeerConfig{PublicKey: p.PublicKey, Remove: true})
 		}
 	}
+
 	for key, p := range want {
 		if exists[key] && p.Address == applied[key].Address && slices.Equal(p.Subnets, applied[key].Subnets) {
 			continue
 		}
+
 		change := wgtypes.PeerConfig{
-			PublicKey: key, Endpoint: &net.UDPAddr{IP: p.Address.AsSlice(), Port: api.WireGuardPort},
-			PersistentKeepaliveInterval: new(keepalive), ReplaceAllowedIPs: true,
+			PublicKey:                   key,
+			Endpoint:                    &net.UDPAddr{IP: p.Address.AsSlice(), Port: api.WireGuardPort},
+			PersistentKeepaliveInterval: new(keepalive),
+			ReplaceAllowedIPs:           true,
 		}
 		for _, s := range p.Subnets {
-			change.AllowedIPs = append(change.AllowedIPs, net.IPNet{IP: s.Addr().AsSlice(), Mask: net.CIDRMask(s.Bits(), s.Addr().BitLen())})
+			change.AllowedIPs = append(change.AllowedIPs, net.IPNet{
+				IP:   s.Addr().AsSlice(),
+				Mask: net.CIDRMask(s.Bits(), s.Addr().BitLen()),
+			})
 		}
+
 		changes = append(changes, change)
 	}
-	slices.SortFunc(changes, func(a, b wgtypes.PeerConfig) int { return slices.Compare(a.PublicKey[:], b.PublicKey[:]) })
+
+	slices.SortFunc(changes, func(a, b wgtypes.PeerConfig) int {
+		return slices.Compare(a.PublicKey[:], b.PublicKey[:])
+	})
+
 	return changes
 }

@@ -10,13 +10,20 @@ import (
 )
 
 func TestPlanPeers(t *testing.T) {
-	same, moved, deleted, lost := wgtypes.Key{1}, wgtypes.Key{2}, wgtypes.Key{3}, wgtypes.Key{4}
-	a, b := Peer{Address: netip.MustParseAddr("10.0.0.1")}, Peer{Address: netip.MustParseAddr("10.0.0.2")}
+	same := wgtypes.Key{1}
+	moved := wgtypes.Key{2}
+	deleted := wgtypes.Key{3}
+	lost := wgtypes.Key{4}
+	a := Peer{Address: netip.MustParseAddr("10.0.0.1")}
+
+	b := Peer{Address: netip.MustParseAddr("10.0.0.2")}
 	have := []wgtypes.Peer{{PublicKey: same}, {PublicKey: moved}, {PublicKey: deleted}}
 	got := ""
-	for _, c := range planPeers(have, map[wgtypes.Key]Peer{same: a, moved: a, lost: a}, map[wgtypes.Key]Peer{same: a, moved: b, lost: a}) {
+	for _, c := range planPeers(have, map[wgtypes.Key]Peer{same: a, moved: a, lost: a},
+		map[wgtypes.Key]Peer{same: a, moved: b, lost: a}) {
 		got += fmt.Sprintln(c.PublicKey[0], c.Remove, c.Endpoint)
 	}
+
 	if want := "2 false 10.0.0.2:7948\n3 true <nil>\n4 false 10.0.0.1:7948\n"; got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}

@@ -6,7 +6,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
 )
 
-var refusedDesc = prometheus.NewDesc("clusterd_node_access_refused_total", "Connections that the node has refused because of access rules, by the list that does not allow them.", []string{"list"}, nil)
+var refusedDesc = prometheus.NewDesc(
+	"clusterd_node_access_refused_total",
+	"Connections that the node has refused because of access rules, by the list that does not allow them.",
+	[]string{"list"},
+	nil,
+)
 
 // Refusals collects the number of connections that access rules have refused.
 type Refusals func(netpolicy.Direction) (uint64, error)

@@ -34,16 +34,29 @@ type Node struct {
 var (
 	podsDesc     = prometheus.NewDesc("clusterd_node_pods", "Pods of the node, by phase.", []string{"phase"}, nil)
 	runningDesc  = prometheus.NewDesc("clusterd_node_containers_running", "Running containers.", nil, nil)
-	restartsDesc = prometheus.NewDesc("clusterd_node_container_restarts", "Restarts of the containers of the node's current pods.", nil, nil)
-	oomKillsDesc = prometheus.NewDesc("clusterd_node_container_oom_kills_total", "Processes of a container that the kernel killed because memory ran out, since the pod started. Absent if there are none.", []string{"namespace", "pod", "container"}, nil)
-	leaseDesc    = prometheus.NewDesc("clusterd_node_lease_left_seconds", "Time until the node's run lease expires. Stateful pods need it. Absent if no pod needs it.", nil, nil)
+	restartsDesc = prometheus.NewDesc(
+		"clusterd_node_container_restarts", "Restarts of the containers of the node's current pods.", nil, nil,
+	)
+	oomKillsDesc = prometheus.NewDesc(
+		"clusterd_node_container_oom_kills_total",
+		"Processes of a container that the kernel killed because memory ran out, since the pod started. Absent if there are none.",
+		[]string{"namespace", "pod", "container"},
+		nil,
+	)
+	leaseDesc = prometheus.NewDesc(
+		"clusterd_node_lease_left_seconds",
+		"Time until the node's run lease expires. Stateful pods need it. Absent if no pod needs it.",
+		nil,
+		nil,
+	)
 )
 
 // Register registers the metrics.
 func (m *Node) Register(reg prometheus.Registerer) {
 	m.programmed = prometheus.NewHistogram(prometheus.HistogramOpts{
-		Name: "clusterd_node_services_programmed_seconds", Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5},
-		Help: "Time to program a change of services or their endpoints in the kernel.",
+		Name:    "clusterd_node_services_programmed_seconds",
+		Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5},
+		Help:    "Time to program a change of services or their endpoints in the kernel.",
 	})
 	reg.MustRegister(m.programmed, m)
 }
@@ -56,6 +69,7 @@ func (m *Node) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{podsDesc, runningDesc, restartsDesc, oomKillsDesc, leaseDesc} {
 		ch <- d
 	}
+
 	describeContainers(ch)
 }
 
@@ -64,6 +78,7 @@ func (m *Node) Collect(ch chan<- prometheus.Metric) {
 	if m.Pods == nil {
 		return
 	}
+
 	send := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
@@ -71,14 +86,20 @@ func (m *Node) Collect(ch chan<- prometheus.Metric) {
 	named := selectNamed(pods)
 	m.collectContainers(ch, named)
 	m.collectVolumes(ch)
+
 	for _, p := range named {
 		for name, c := range p.Containers {
 			if c.OOMKills > 0 {
-				ch <- prometheus.MustNewConstMetric(oomKillsDesc, prometheus.CounterValue, float64(c.OOMKills), p.Ref.Namespace, p.Ref.Name, name)
+				ch <- prometheus.MustNewConstMetric(
+					oomKillsDesc, prometheus.CounterValue, float64(c.OOMKills), p.Ref.Namespace, p.Ref.Name, name,
+				)
 			}
 		}
 	}
-	phases, running, restarts := map[string]int{}, 0, 0
+
+	phases := map[string]int{}
+	running := 0
+	restarts := 0
 	for _, p := range pods {
 		phases[string(p.Phase)]++
 		for _, c := range p.Containers {
@@ -88,11 +109,14 @@ func (m *Node) Collect(ch chan<- prometheus.Metric) {
 			}
 		}
 	}
+
 	for phase, n := range phases {
 		send(podsDesc, float64(n), phase)
 	}
+
 	send(runningDesc, float64(running))
 	send(restartsDesc, float64(restarts))
+
 	if left, ok := m.Lease(); ok {
 		send(leaseDesc, max(left.Seconds(), 0))
 	}

@@ -21,10 +21,12 @@ func gather(t *testing.T, m *Node) (lines []string) {
 	t.Helper()
 	reg := prometheus.NewRegistry()
 	m.Register(reg)
+
 	families, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, f := range families {
 		for _, metric := range f.Metric {
 			var labels []string
@@ -33,9 +35,12 @@ func gather(t *testing.T, m *Node) (lines []string) {
 					labels = append(labels, l.GetName()+"="+l.GetValue())
 				}
 			}
-			lines = append(lines, fmt.Sprintf("%s{%s} %v", f.GetName(), strings.Join(labels, ","), metric.GetGauge().GetValue()+metric.GetCounter().GetValue()))
+
+			lines = append(lines, fmt.Sprintf("%s{%s} %v",
+				f.GetName(), strings.Join(labels, ","), metric.GetGauge().GetValue()+metric.GetCounter().GetValue()))
 		}
 	}
+
 	return lines
 }
 
@@ -44,32 +49,61 @@ func gather(t *testing.T, m *Node) (lines []string) {
 func TestContainerMetrics(t *testing.T) {
 	ref := api.Pods.Ref("shop", "db-0")
 	m := &Node{
-		Name: "w1", Capacity: api.Resources{CPU: "2", Memory: "4Gi"},
-		Lease:   func() (time.Duration, bool) { return 0, false },
-		Volumes: func() []volume.Usage { return []volume.Usage{{Namespace: "shop", Name: "data", Size: 1000, Used: 600}} },
+		Name:     "w1",
+		Capacity: api.Resources{CPU: "2", Memory: "4Gi"},
+		Lease:    func() (time.Duration, bool) { return 0, false },
+		Volumes: func() []volume.Usage {
+			return []volume.Usage{{Namespace: "shop", Name: "data", Size: 1000, Used: 600}}
+		},
 		Usage: func(_ context.Context, id string) (runtime.Usage, error) {
 			if id != "run" {
 				return runtime.Usage{}, runtime.ErrNotRunning
 			}
+
 			return runtime.Usage{
-				StartedAt: time.Unix(1700000000, 0), CPU: 1500 * time.Millisecond, Periods: 10, ThrottledPeriods: 3, Throttled: time.Second,
-				CPUQuota: 50000, CPUPeriod: 100000, Memory: 8 << 20, MemoryUsage: 9 << 20, MemoryLimit: 64 << 20,
-				Disks:   []runtime.DiskIO{{Device: "/dev/sda", Reads: 7}},
-				Network: []runtime.Interface{{Name: "eth0", Received: runtime.Traffic{Bytes: 100}, Sent: runtime.Traffic{Bytes: 200, Dropped: 1}}},
+				StartedAt:        time.Unix(1700000000, 0),
+				CPU:              1500 * time.Millisecond,
+				Periods:          10,
+				ThrottledPeriods: 3,
+				Throttled:        time.Second,
+				CPUQuota:         50000,
+				CPUPeriod:        100000,
+				Memory:           8 << 20,
+				MemoryUsage:      9 << 20,
+				MemoryLimit:      64 << 20,
+				Disks:            []runtime.DiskIO{{Device: "/dev/sda", Reads: 7}},
+				Network: []runtime.Interface{
+					{
+						Name:     "eth0",
+						Received: runtime.Traffic{Bytes: 100},
+						Sent:     runtime.Traffic{Bytes: 200, Dropped: 1},
+					},
+				},
 			}, nil
 		},
 		Pods: func() map[string]pod.View {
 			return map[string]pod.View{
-				"u1": {Ref: ref, UID: "u1", Phase: api.PhaseRunning, Containers: map[string]pod.Run{
-					"main":  {ID: "run", Image: "postgres:15", Running: true, OOMKills: 12},
-					"log":   {ID: "gone", Image: "log:1", Running: true},
-					"setup": {ID: "setup", Image: "postgres:15", Completed: true},
-				}},
+				"u1": {
+					Ref:   ref,
+					UID:   "u1",
+					Phase: api.PhaseRunning,
+					Containers: map[string]pod.Run{
+						"main":  {ID: "run", Image: "postgres:15", Running: true, OOMKills: 12},
+						"log":   {ID: "gone", Image: "log:1", Running: true},
+						"setup": {ID: "setup", Image: "postgres:15", Completed: true},
+					},
+				},
 				// An earlier pod with the same name.
-				"u0": {Ref: ref, UID: "u0", Phase: api.PhaseFailed, Containers: map[string]pod.Run{"main": {Image: "postgres:15", OOMKills: 2}}},
+				"u0": {
+					Ref:        ref,
+					UID:        "u0",
+					Phase:      api.PhaseFailed,
+					Containers: map[string]pod.Run{"main": {Image: "postgres:15", OOMKills: 2}},
+				},
 			}
 		},
 	}
+
 	got := gather(t, m)
 	labels := "{container=main,image=postgres:15,namespace=shop,node=w1,pod=db-0} "
 	for _, want := range []string{
@@ -93,11 +127,13 @@ func TestContainerMetrics(t *testing.T) {
 			t.Errorf("no metric %s", want)
 		}
 	}
+
 	for _, line := range got {
 		if strings.Contains(line, "container=setup") {
 			t.Errorf("unexpected metric %s", line)
 		}
 	}
+
 	if t.Failed() {
 		t.Log(strings.Join(got, "\n"))
 	}

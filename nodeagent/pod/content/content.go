@@ -43,6 +43,7 @@ func (v Value) Bytes() []byte {
 	if v.Binary != nil {
 		return v.Binary
 	}
+
 	return []byte(v.Text)
 }
 
@@ -56,6 +57,7 @@ func (v Value) MarshalJSON() ([]byte, error) {
 	if v.Binary != nil {
 		return json.Marshal(binaryValue{v.Binary})
 	}
+
 	return json.Marshal(v.Text)
 }
 
@@ -64,9 +66,11 @@ func (v *Value) UnmarshalJSON(b []byte) error {
 	if !bytes.HasPrefix(b, []byte("{")) {
 		return json.Unmarshal(b, &v.Text)
 	}
+
 	var binary binaryValue
 	err := json.Unmarshal(b, &binary)
 	v.Binary = binary.Binary
+
 	return err
 }
 
@@ -76,13 +80,16 @@ func NewValues(version api.ContentVersion) (map[string]Value, error) {
 	for k, text := range version.Data {
 		values[k] = Value{Text: text}
 	}
+
 	for k, text := range version.BinaryData {
 		b, err := base64.StdEncoding.DecodeString(text)
 		if err != nil {
 			return nil, fmt.Errorf("decode binary data of key %s: %w", k, err)
 		}
+
 		values[k] = Value{Binary: b}
 	}
+
 	return values, nil
 }
 
@@ -107,8 +114,12 @@ const (
 
 // New returns the store in dir. If dir is empty, the store is kept in memory.
 func New(dir string, fetch Fetch) *Store {
-	return &Store{dir: dir, fetch: fetch, pods: map[string]Values{},
-		key: sync.OnceValues(func() ([]byte, error) { return openKey(filepath.Join(dir, keyFile)) })}
+	return &Store{
+		dir:   dir,
+		fetch: fetch,
+		pods:  map[string]Values{},
+		key:   sync.OnceValues(func() ([]byte, error) { return openKey(filepath.Join(dir, keyFile)) }),
+	}
 }
 
 // openKey reads the node's key, or creates it.
@@ -117,14 +128,18 @@ func openKey(path string) ([]byte, error) {
 	if err == nil && len(key) == 32 {
 		return key, nil
 	}
+
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("read the node's encryption key: %w", err)
 	}
+
 	key = make([]byte, 32)
 	rand.Read(key)
+
 	if err := atomicfile.Write(path, key); err != nil {
 		return nil, fmt.Errorf("write the node's encryption key: %w", err)
 	}
+
 	return key, nil
 }
 
@@ -134,29 +149,38 @@ func (s *Store) Get(ctx context.Context, p *api.Pod) (Values, error) {
 	if have == nil {
 		have = Values{}
 	}
+
 	fetched := false
 	for _, of := range slices.Sorted(maps.Keys(p.Spec.Contents)) {
 		if have[of] != nil {
 			continue
 		}
+
 		values, err := s.fetch(ctx, p.Meta.Namespace, of, p.Spec.Contents[of])
 		if err != nil {
 			return nil, fmt.Errorf("get %s: %w", strings.Replace(of, "/", " ", 1), err)
 		}
+
 		if values == nil {
 			values = map[string]Value{}
 		}
-		have[of], fetched = values, true
+
+		have[of] = values
+		fetched = true
 	}
+
 	if !fetched {
 		return have, nil
 	}
+
 	if err := s.save(p.Meta.UID, have); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pods[p.Meta.UID] = have
+
 	return have, nil
 }
 
@@ -165,17 +189,22 @@ func (s *Store) Cached(p *api.Pod) Values {
 	if len(p.Spec.Contents) == 0 {
 		return nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	uid := p.Meta.UID
 	if have, ok := s.pods[uid]; ok {
 		return have
 	}
+
 	have, err := s.load(uid)
 	if err != nil {
 		return nil // Get fetches them again
 	}
+
 	s.pods[uid] = have
+
 	return have
 }
 
@@ -184,12 +213,15 @@ func (s *Store) Remove(uid string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.pods, uid)
+
 	if s.dir == "" {
 		return nil
 	}
+
 	if err := os.Remove(s.path(uid)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 
@@ -199,17 +231,21 @@ func (s *Store) save(uid string, v Values) error {
 	if s.dir == "" {
 		return nil
 	}
+
 	g, err := s.aead()
 	if err != nil {
 		return err
 	}
+
 	plain, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
+
 	if err := atomicfile.Write(s.path(uid), g.Seal(nil, nil, plain, []byte(uid))); err != nil {
 		return fmt.Errorf("write configs and secrets of pod %s: %w", uid, err)
 	}
+
 	return nil
 }
 
@@ -217,19 +253,24 @@ func (s *Store) load(uid string) (Values, error) {
 	if s.dir == "" {
 		return nil, os.ErrNotExist
 	}
+
 	sealed, err := os.ReadFile(s.path(uid))
 	if err != nil {
 		return nil, err
 	}
+
 	g, err := s.aead()
 	if err != nil {
 		return nil, err
 	}
+
 	plain, err := g.Open(nil, nil, sealed, []byte(uid))
 	if err != nil {
 		return nil, err
 	}
+
 	var v Values
+
 	return v, json.Unmarshal(plain, &v)
 }
 
@@ -239,9 +280,11 @@ func (s *Store) aead() (cipher.AEAD, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	b, err := aes.NewCipher(key)
 	if err != nil {
 		return nil, err
 	}
+
 	return cipher.NewGCMWithRandomNonce(b)
 }

@@ -21,15 +21,18 @@ const (
 func user(uid string) *api.Pod {
 	p := &api.Pod{Meta: api.Meta{Namespace: "shop", Name: "web", UID: uid}}
 	p.Spec.Contents = map[string]string{"secret/db": "h1", "config/web": "h2"}
+
 	return p
 }
 
 // Values that were fetched once are available after a restart, encrypted on disk, and
 // removed with the pod.
 func TestPodStartsWithoutTheControlPlane(t *testing.T) {
-	dir, asked := t.TempDir(), 0
+	dir := t.TempDir()
+	asked := 0
 	up := func(_ context.Context, namespace, of, hash string) (map[string]Value, error) {
 		asked++
+
 		return NewValues(api.ContentVersion{
 			Data:       map[string]string{"url": value, "where": namespace + " " + of + " " + hash},
 			BinaryData: map[string]string{"key.jks": base64.StdEncoding.EncodeToString([]byte(keystore)), "empty": ""},
@@ -38,28 +41,38 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 	down := func(context.Context, string, string, string) (map[string]Value, error) {
 		return nil, errors.New("cannot reach")
 	}
+
 	first := New(dir, up)
 	for range 2 {
 		v, err := first.Get(t.Context(), user("u1"))
-		if err != nil || v["secret/db"]["where"].Text != "shop secret/db h1" || v["config/web"]["where"].Text != "shop config/web h2" {
+		if err != nil || v["secret/db"]["where"].Text != "shop secret/db h1" ||
+			v["config/web"]["where"].Text != "shop config/web h2" {
 			t.Fatalf("values %v: %v", v, err)
 		}
 	}
+
 	if asked != 2 {
 		t.Errorf("asked %d times for two versions", asked)
 	}
+
 	again := New(dir, down)
+
 	v, err := again.Get(t.Context(), user("u1"))
-	if err != nil || v["secret/db"]["url"].Text != value || string(v["secret/db"]["key.jks"].Bytes()) != keystore || v["secret/db"]["empty"].Binary == nil {
+	if err != nil || v["secret/db"]["url"].Text != value || string(v["secret/db"]["key.jks"].Bytes()) != keystore ||
+		v["secret/db"]["empty"].Binary == nil {
 		t.Errorf("after a restart: %v %v", v, err)
 	}
-	if _, err := again.Get(t.Context(), user("u2")); err == nil || !strings.Contains(err.Error(), "get config web: cannot reach") {
+
+	if _, err := again.Get(t.Context(), user("u2")); err == nil ||
+		!strings.Contains(err.Error(), "get config web: cannot reach") {
 		t.Errorf("another pod's: %v", err)
 	}
+
 	files, err := os.ReadDir(dir)
 	if err != nil || len(files) != 2 {
 		t.Fatalf("%d files: %v", len(files), err)
 	}
+
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name())
 		st, _ := os.Stat(path)
@@ -68,18 +81,23 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 			t.Errorf("%s is %v, or shows a value: %v", f.Name(), st.Mode(), err)
 		}
 	}
+
 	if err := os.Rename(again.path("u1"), again.path("u3")); err != nil {
 		t.Fatal(err)
 	}
+
 	if v := New(dir, down).Cached(user("u3")); v != nil {
 		t.Error("one pod's file opens as another's")
 	}
+
 	if err := errors.Join(again.Remove("u1"), again.Remove("u3")); err != nil {
 		t.Fatal(err)
 	}
+
 	if v := again.Cached(user("u1")); v != nil {
 		t.Error("a pod's values outlive it")
 	}
+
 	if left, _ := filepath.Glob(filepath.Join(dir, "*"+ext)); len(left) > 0 {
 		t.Errorf("left behind: %v", left)
 	}
@@ -89,7 +107,8 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 // restart without the control plane.
 func TestEarlierFiles(t *testing.T) {
 	var v Values
-	if err := json.Unmarshal([]byte(`{"secret/db":{"url":"a"}}`), &v); err != nil || v["secret/db"]["url"].Text != "a" || v["secret/db"]["url"].Binary != nil {
+	err := json.Unmarshal([]byte(`{"secret/db":{"url":"a"}}`), &v)
+	if err != nil || v["secret/db"]["url"].Text != "a" || v["secret/db"]["url"].Binary != nil {
 		t.Errorf("read %+v: %v", v, err)
 	}
 }

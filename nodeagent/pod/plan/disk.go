@@ -21,26 +21,40 @@ func (p *planner) reportFullDisk() {
 		p.clearFatal(api.MainContainer, api.DiskFull)
 		return
 	}
+
 	if !p.waitUntil(since.Add(diskFullGracePeriod)) || p.record.Status.Fatal != nil {
 		return
 	}
+
 	cause := p.newCause(api.MainContainer, api.DiskFull,
-		fmt.Sprintf("the disk of node %s is full: %s; free disk space, or move the pod to another node", p.pod.Spec.Node, p.observed.StepError))
+		fmt.Sprintf("the disk of node %s is full: %s; free disk space, or move the pod to another node",
+			p.pod.Spec.Node, p.observed.StepError))
 	p.setFatal(cause)
 	p.addEvent(true, api.DiskFull, "%s", cause.Message)
 }
 
 // killForDiskUsage kills a running container that has nearly filled the node's disk.
 func (p *planner) killForDiskUsage(name string, r runtime.Status) {
-	c, written := p.container(name), p.observed.DiskUsage[r.ID]
+	c := p.container(name)
+	written := p.observed.DiskUsage[r.ID]
 	if written == (runtime.DiskUsage{}) || c.Termination.Killed {
 		return
 	}
-	message := fmt.Sprintf("it had written %d MiB to its root file system, and the disk of node %s was nearly full", written.Bytes>>20, p.pod.Spec.Node)
+
+	message := fmt.Sprintf("it had written %d MiB to its root file system, and the disk of node %s was nearly full",
+		written.Bytes>>20, p.pod.Spec.Node)
 	if written.Files > 0 {
-		message = fmt.Sprintf("it had created %d files in its root file system, and the disk of node %s had nearly no inodes left", written.Files, p.pod.Spec.Node)
+		message = fmt.Sprintf(
+			"it had created %d files in its root file system, and the disk of node %s had nearly no inodes left",
+			written.Files, p.pod.Spec.Node,
+		)
 	}
-	c.Termination = Termination{RequestedAt: p.now, Reason: api.ReasonDiskUsage, Message: message + "; write to a volume or scratch space instead, which have a size limit"}
+
+	c.Termination = Termination{
+		RequestedAt: p.now,
+		Reason:      api.ReasonDiskUsage,
+		Message:     message + "; write to a volume or scratch space instead, which have a size limit",
+	}
 	p.setContainer(name, c)
 	p.killContainer(name)
 }
@@ -52,6 +66,7 @@ func (s *state) describeFullMounts(name string) string {
 	if len(full) == 0 {
 		return ""
 	}
+
 	mounts := s.spec(name).Mounts
 	texts := make([]string, len(full))
 	for i, target := range full {
@@ -64,5 +79,6 @@ func (s *state) describeFullMounts(name string) string {
 			texts[i] = fmt.Sprintf("the node's disk at %s", target)
 		}
 	}
+
 	return " with " + strings.Join(texts, " and ") + " full"
 }

@@ -17,6 +17,7 @@ const rebootMessage = "the node was rebooted or lost power"
 func (p *planner) recordRun(name string) {
 	p.adoptNewestRun(name)
 	p.countOOMKills(name)
+
 	c := p.container(name)
 	r, created := p.currentRun(name)
 	exited := created && r.State == runtime.Exited
@@ -30,28 +31,34 @@ func (p *planner) recordRun(name string) {
 		if exited && !r.Exit.Unknown {
 			c.LastExit = newExit(r)
 		}
+
 		p.addEvent(true, "restarted", "restarting %s: %s", name, rebootMessage)
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, LastExit: c.LastExit})
 	case c.Completed:
 	case failed && f.Attempt == c.Attempt:
-		p.recordFailure(name, f.At, &api.Exit{Code: 127, At: f.At}, api.ReasonCannotStart, fmt.Sprintf("%s cannot start: %s", name, f.Error))
+		p.recordFailure(name, f.At, &api.Exit{Code: 127, At: f.At}, api.ReasonCannotStart,
+			fmt.Sprintf("%s cannot start: %s", name, f.Error))
 	case exited && r.Exit.Unknown:
 		// This does not count as a failure of the container.
 		why := "the container runtime was killed"
 		if p.observed.Rebooted {
 			why = rebootMessage
 		}
+
 		p.addEvent(true, "restarted", "restarting %s: %s", name, why)
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, Failures: c.Failures, LastExit: c.LastExit})
 	case exited && p.isInit(name) && r.Exit.Code == 0:
 		p.addEvent(false, "init_done", "%s completed%s", name, formatDuration(r))
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt, LastExit: newExit(r), Completed: true})
-		p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonCannotStart, api.ReasonImageUnavailable)
+		p.clearFatal(
+			name, api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonCannotStart, api.ReasonImageUnavailable,
+		)
 	case exited:
 		if !r.StartedAt.IsZero() && r.Exit.At.Sub(r.StartedAt) >= p.restartPolicy().ResetAfter.D() {
 			c.Failures = 0
 			p.setContainer(name, c)
 		}
+
 		reason, message := p.describeExit(name, r)
 		p.recordFailure(name, orTime(r.Exit.At, p.now), newExit(r), reason, message)
 	}
@@ -64,8 +71,13 @@ func (p *planner) adoptNewestRun(name string) {
 		if r.Labels[LabelContainer] != name {
 			continue
 		}
+
 		if n := AttemptOf(r.Labels); n > p.container(name).Attempt {
-			p.setContainer(name, ContainerRecord{Attempt: n, Failures: p.container(name).Failures, Healthy: p.container(name).Healthy})
+			p.setContainer(name, ContainerRecord{
+				Attempt:  n,
+				Failures: p.container(name).Failures,
+				Healthy:  p.container(name).Healthy,
+			})
 		}
 	}
 }
@@ -74,37 +86,54 @@ func (p *planner) adoptNewestRun(name string) {
 // restart.attempts failures in a row the pod ends, because it may succeed on another
 // node. Sidecars are always restarted.
 func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reason api.Reason, message string) {
-	c, policy := p.container(name), p.restartPolicy()
+	c := p.container(name)
+	policy := p.restartPolicy()
+
 	eventReason := reason
 	if reason == api.ReasonCrashLoop { // a single exit is not a loop
 		eventReason = api.ReasonExited
 	}
+
 	p.addEvent(true, eventReason, "%s%s", message, c.Termination.Advice)
 	failures := c.Failures + 1
 	p.setContainer(name, ContainerRecord{
-		Attempt: c.Attempt + 1, Failures: failures, LastExit: exit, Reason: reason, Message: message,
-		NotBefore: at.Add(backoff(policy.Backoff.D(), policy.MaxBackoff.D(), failures, jitter(p.pod.Meta.UID, name, c.Attempt))),
+		Attempt:  c.Attempt + 1,
+		Failures: failures,
+		LastExit: exit,
+		Reason:   reason,
+		Message:  message,
+		NotBefore: at.Add(
+			backoff(policy.Backoff.D(), policy.MaxBackoff.D(), failures, jitter(p.pod.Meta.UID, name, c.Attempt)),
+		),
 	})
+
 	persistent := failures >= crashLoopFailures || reason == api.ReasonCannotStart
 	exhausted := !p.isSidecar(name) && failures >= *policy.Attempts
 	if !persistent && !exhausted {
 		return
 	}
+
 	cause := p.newCause(name, reason, message)
 	switch reason {
 	case api.ReasonCannotStart:
 		cause.Message += "; " + cmp.Or(p.observed.StartErrors[name].Advice, "check its command and image")
 	default:
-		cause.OOM, cause.ExitCode, cause.Log = exit.OOM, &exit.Code, p.observed.LogTails[name]
+		cause.OOM = exit.OOM
+
+		cause.ExitCode = &exit.Code
+		cause.Log = p.observed.LogTails[name]
 		cause.StorageFull = len(p.observed.FullMounts[name]) > 0
 		if failures > 1 {
 			cause.Message = fmt.Sprintf("%s, %d times in a row", message, failures)
 		}
+
 		cause.Message += c.Termination.Advice
 	}
+
 	if failures == crashLoopFailures {
 		p.addEvent(true, reason, "%s", cause.Message)
 	}
+
 	p.setFatal(cause)
 	// The job controller decides whether a pod that runs once is tried again.
 	if exhausted || p.pod.Spec.Once && (name == api.MainContainer || !p.record.MainStarted) {
@@ -119,45 +148,59 @@ func (p *planner) countOOMKills(name string) {
 	if !created || r.OOMKills == 0 {
 		return
 	}
+
 	k := p.record.OOMKills[name]
 	k.add(p.container(name).Attempt, r.OOMKills)
+
 	if k.Total > k.Reported && (r.State == runtime.Exited || p.waitUntil(k.ReportedAt.Add(oomReportInterval))) {
 		if !r.Exit.OOM {
 			p.addEvent(true, api.ReasonOutOfMemory, "%s", p.describeOOMKill(name))
 			p.plan.Events[len(p.plan.Events)-1].Count = k.Total - k.Reported
 		}
+
 		k.Reported, k.ReportedAt = k.Total, p.now.UTC()
 	}
+
 	if p.record.OOMKills == nil {
 		p.record.OOMKills = map[string]OOMKills{}
 	}
+
 	p.record.OOMKills[name] = k
 }
 
 // recordMainExit ends a pod that runs once, because its main container has ended.
 func (p *planner) recordMainExit(r runtime.Status) {
 	const name = api.MainContainer
+
 	if p.record.Outcome != "" {
 		return
 	}
+
 	if r.Exit.Unknown {
 		p.endPod(p.newCause(name, api.ReasonUnseen, "main ended with an unknown exit code: "+rebootMessage))
 		return
 	}
+
 	c := p.container(name)
 	c.LastExit = newExit(r)
 	p.setContainer(name, c)
+
 	if r.Exit.Code == 0 && c.Termination.RequestedAt.IsZero() {
 		p.addEvent(false, "completed", "main completed%s", formatDuration(r))
 		p.endPod(nil)
+
 		return
 	}
+
 	reason, message := p.describeExit(name, r)
 	if reason == api.ReasonCrashLoop { // it is not restarted
 		reason = api.ReasonExited
 	}
+
 	cause := p.newCause(name, reason, message)
-	cause.OOM, cause.ExitCode, cause.Log = c.LastExit.OOM, &c.LastExit.Code, p.observed.LogTails[name]
+	cause.OOM = c.LastExit.OOM
+	cause.ExitCode = &c.LastExit.Code
+	cause.Log = p.observed.LogTails[name]
 	cause.StorageFull = len(p.observed.FullMounts[name]) > 0
 	p.endPod(cause)
 }
@@ -165,13 +208,16 @@ func (p *planner) recordMainExit(r runtime.Status) {
 // endPod begins to stop a pod that ends by itself, as failed if there is a cause. The
 // pod no longer serves, so its containers are signalled without draining connections.
 func (p *planner) endPod(cause *api.Cause) {
-	p.record.Outcome, p.record.Status.Fatal = api.PhaseSucceeded, cause
+	p.record.Outcome = api.PhaseSucceeded
+	p.record.Status.Fatal = cause
 	if cause != nil {
 		p.record.Outcome = api.PhaseFailed
 		p.addEvent(true, "failed", "the pod failed: %s", cause.Message)
 	}
+
 	s := &p.record.Stop
-	s.RequestedAt, s.SignalAt = orTime(s.RequestedAt, p.now), orTime(s.SignalAt, p.now)
+	s.RequestedAt = orTime(s.RequestedAt, p.now)
+	s.SignalAt = orTime(s.SignalAt, p.now)
 }
 
 // setFatal reports that the pod cannot run as declared. A cause that names another
@@ -194,11 +240,15 @@ func (s *state) describeExit(name string, r runtime.Status) (reason api.Reason, 
 	termination := s.container(name).Termination
 	switch {
 	case r.Exit.OOM:
-		return api.ReasonOutOfMemory, fmt.Sprintf("%s was killed%s for exceeding its memory limit of %s", name, formatDuration(r), EffectiveLimits(s.spec(name)).Memory)
+		return api.ReasonOutOfMemory, fmt.Sprintf("%s was killed%s for exceeding its memory limit of %s",
+			name, formatDuration(r), EffectiveLimits(s.spec(name)).Memory)
 	case !termination.RequestedAt.IsZero():
-		return cmp.Or(termination.Reason, api.ReasonUnhealthy), fmt.Sprintf("%s was restarted%s: %s%s", name, formatDuration(r), termination.Message, s.describeFullMounts(name))
+		return cmp.Or(termination.Reason, api.ReasonUnhealthy), fmt.Sprintf("%s was restarted%s: %s%s",
+			name, formatDuration(r), termination.Message, s.describeFullMounts(name))
 	}
-	return api.ReasonCrashLoop, fmt.Sprintf("%s exited with code %d%s%s", name, r.Exit.Code, formatDuration(r), s.describeFullMounts(name))
+
+	return api.ReasonCrashLoop, fmt.Sprintf("%s exited with code %d%s%s",
+		name, r.Exit.Code, formatDuration(r), s.describeFullMounts(name))
 }
 
 // formatDuration returns how long a run lasted, such as " after 2.5s".
@@ -206,10 +256,12 @@ func formatDuration(r runtime.Status) string {
 	if r.StartedAt.IsZero() || r.Exit.At.IsZero() {
 		return ""
 	}
+
 	d := max(r.Exit.At.Sub(r.StartedAt), 0) // a container can end before its start is recorded
 	if d < time.Second {
 		return " after " + d.Round(time.Millisecond).String()
 	}
+
 	return " after " + d.Round(100*time.Millisecond).String()
 }
 
@@ -218,5 +270,6 @@ func newExit(r runtime.Status) *api.Exit {
 	if e.Code > 128 && e.Code <= 128+64 {
 		e.Signal = e.Code - 128
 	}
+
 	return e
 }

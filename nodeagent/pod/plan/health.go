@@ -26,6 +26,7 @@ func CheckOf(h *api.Health, kind string) *api.Check {
 	case checkLive:
 		return h.Liveness()
 	}
+
 	return h.Readiness()
 }
 
@@ -34,6 +35,7 @@ func kindOf(h *api.Health, kind string) string {
 	if h := api.Deref(h); h.Ready == nil && h.Live == nil {
 		return checkHealth
 	}
+
 	return kind
 }
 
@@ -53,6 +55,7 @@ func (r *CheckResults) add(err error) {
 		*r = CheckResults{Passed: true}
 		return
 	}
+
 	*r = CheckResults{Failures: r.Failures + 1, Error: err.Error()}
 }
 
@@ -81,17 +84,21 @@ func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, 
 		c.Start.add(err)
 		c.Start.Failures = min(c.Start.Failures, intervalsSince(h.Start, at, startedAt))
 	}
+
 	if kind == checkReady || kind == checkHealth {
 		c.Ready.add(err)
 	}
+
 	if kind == checkLive || kind == checkHealth {
 		live := h.Liveness()
 		c.Live.add(err)
+
 		c.Live.Failures = min(c.Live.Failures, intervalsSince(live, at, startedAt))
 		grace := h.GracePeriod.D()
 		if !c.Answered {
 			grace = max(grace, startupTime)
 		}
+
 		if at.Before(startedAt.Add(grace)) {
 			c.Live.Failures = min(c.Live.Failures, thresholdOf(live)/3)
 		}
@@ -110,19 +117,30 @@ func (c ContainerRecord) hasStarted(h *api.Health) bool {
 // decideRestart returns why the current run must be restarted because of its health, or the
 // zero value.
 func (c ContainerRecord) decideRestart(h *api.Health, now time.Time) (t Termination) {
-	check, kind, failed := h.Liveness(), kindOf(h, checkLive), c.Live
+	check := h.Liveness()
+
+	kind := kindOf(h, checkLive)
+	failed := c.Live
 	advice := "set health.start, or increase health.grace_period"
 	if !c.hasStarted(h) {
-		check, kind, failed = h.Start, checkStart, c.Start
+		check = h.Start
+		kind = checkStart
+		failed = c.Start
 		advice = "increase health.start.threshold"
 	}
+
 	if check == nil || failed.Failures < thresholdOf(check) {
 		return Termination{}
 	}
-	t = Termination{RequestedAt: now, Message: fmt.Sprintf("%d %s checks failed in a row: %s", failed.Failures, kind, failed.Error)}
+
+	t = Termination{
+		RequestedAt: now,
+		Message:     fmt.Sprintf("%d %s checks failed in a row: %s", failed.Failures, kind, failed.Error),
+	}
 	if !c.Answered && !c.Healthy {
 		t.Advice = "; if it needs more time to start, " + advice
 	}
+
 	return t
 }
 
@@ -132,17 +150,24 @@ func (p *planner) superviseContainer(name string, r runtime.Status) {
 	if p.isInit(name) {
 		return // init containers have no health checks
 	}
+
 	if c := p.container(name); c.Failures > 0 && p.waitUntil(r.StartedAt.Add(p.restartPolicy().ResetAfter.D())) {
-		c.Failures, c.Reason, c.Message = 0, "", ""
+		c.Failures = 0
+		c.Reason = ""
+		c.Message = ""
 		p.setContainer(name, c)
 		p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonUnhealthy)
 	}
+
 	p.killForDiskUsage(name, r)
 	p.evaluateChecks(name, r)
+
 	if p.container(name).Healthy && p.record.Status.Fatal != nil && p.waitUntil(r.StartedAt.Add(recoveredAfter)) {
 		p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonUnhealthy)
 	}
+
 	p.scheduleChecks(name, r)
+
 	t := p.container(name).Termination
 	if !t.RequestedAt.IsZero() && !t.Killed && p.waitUntil(t.RequestedAt.Add(p.gracePeriod())) {
 		p.killContainer(name)
@@ -152,7 +177,8 @@ func (p *planner) superviseContainer(name string, r runtime.Status) {
 // evaluateChecks updates the health of a running container from its check results, and
 // signals it if it must be restarted.
 func (p *planner) evaluateChecks(name string, r runtime.Status) {
-	c, h := p.container(name), p.spec(name).Health
+	c := p.container(name)
+	h := p.spec(name).Health
 	ready := h.Readiness()
 	switch {
 	case !c.hasStarted(h):
@@ -164,7 +190,9 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 		if !c.Healthy {
 			p.addEvent(false, "healthy", "%s passes its %s check", name, kindOf(h, checkReady))
 		}
+
 		c.Healthy = true
+
 		if kindOf(h, checkLive) == checkHealth {
 			p.clearFatal(name, api.ReasonUnhealthy)
 		}
@@ -172,17 +200,21 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 		c.Healthy = false
 		p.addEvent(true, api.ReasonUnhealthy, "%s fails its %s check: %s", name, kindOf(h, checkReady), c.Ready.Error)
 	}
+
 	if t := c.decideRestart(h, p.now); !t.RequestedAt.IsZero() && c.Termination.RequestedAt.IsZero() {
 		c.Termination = t
 		p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: c.Attempt, Arg: p.stopSignal(name)})
 	}
+
 	p.setContainer(name, c)
 }
 
 // describeFailingCheck returns which check a running container fails, or "".
 func (s *state) describeFailingCheck(name string) string {
 	const format = "%s fails its %s check: %s"
-	c, h := s.container(name), s.spec(name).Health
+
+	c := s.container(name)
+	h := s.spec(name).Health
 	ready := h.Readiness()
 	switch {
 	case !c.hasStarted(h):
@@ -192,15 +224,18 @@ func (s *state) describeFailingCheck(name string) string {
 	case ready != nil && !c.Healthy && c.Ready.Failures >= thresholdOf(ready):
 		return fmt.Sprintf(format, name, kindOf(h, checkReady), c.Ready.Error)
 	}
+
 	return ""
 }
 
 // scheduleChecks runs the health checks of a running container that are due.
 func (p *planner) scheduleChecks(name string, r runtime.Status) {
-	c, h := p.container(name), p.spec(name).Health
+	c := p.container(name)
+	h := p.spec(name).Health
 	if h == nil || !c.Termination.RequestedAt.IsZero() {
 		return
 	}
+
 	kinds := []string{checkReady, checkLive}
 	switch {
 	case !c.hasStarted(h):
@@ -208,15 +243,18 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 	case kindOf(h, checkReady) == checkHealth:
 		kinds = []string{checkHealth}
 	}
+
 	for _, kind := range kinds {
 		check := CheckOf(h, kind)
 		if check == nil {
 			continue
 		}
+
 		state := p.observed.Checks[CheckKey(name, kind)]
 		if state.Attempt != c.Attempt {
 			state = CheckState{}
 		}
+
 		// Only checks that the pod's readiness waits for run more often than declared.
 		regular := kind == checkLive || kind != checkStart && c.Healthy
 		if !state.Running && p.waitUntil(state.nextAt(r.StartedAt, check.Interval.D(), regular)) {
@@ -241,11 +279,13 @@ func CheckKey(container, kind string) string { return container + " " + kind }
 // doubles up to the interval.
 func (s CheckState) nextAt(startedAt time.Time, interval time.Duration, regular bool) time.Time {
 	const firstDelay = 100 * time.Millisecond
+
 	switch {
 	case s.Count == 0:
 		return startedAt
 	case regular || s.Count > 10:
 		return s.LastAt.Add(interval)
 	}
+
 	return s.LastAt.Add(min(firstDelay<<(s.Count-1), interval))
 }

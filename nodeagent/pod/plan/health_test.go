@@ -19,22 +19,28 @@ func (answer404) IsRejection()  {}
 
 // Within the grace period, failures make a pod not ready but do not restart it.
 func TestFailuresInGracePeriod(t *testing.T) {
-	h, l := testPod().Spec.Health, ContainerRecord{}
+	h := testPod().Spec.Health
+	l := ContainerRecord{}
 	for i := range 60 {
 		at := noon.Add(time.Duration(i) * 500 * time.Millisecond)
 		l.AddCheckResult(h, checkHealth, answer404{}, at, noon)
+
 		most := 3
 		if i >= 20 {
 			most = 3 + i - 19
 		}
+
 		if l.Live.Failures > most || l.Ready.Failures != i+1 {
 			t.Fatalf("%+v after %d checks", l, i)
 		}
 	}
+
 	if l.decideRestart(h, noon).Message == "" {
 		t.Errorf("not restarted after the grace period: %+v", l)
 	}
+
 	l.AddCheckResult(h, checkHealth, nil, noon, noon)
+
 	if (l.Live != CheckResults{Passed: true}) || (l.Ready != CheckResults{Passed: true}) {
 		t.Errorf("after a success: %+v", l)
 	}
@@ -43,15 +49,20 @@ func TestFailuresInGracePeriod(t *testing.T) {
 // A program that has not answered yet may need minutes to start. After that, it is restarted,
 // and the error names the settings for even slower ones.
 func TestSlowStart(t *testing.T) {
-	h, l, at := testPod().Spec.Health, ContainerRecord{}, noon
+	h := testPod().Spec.Health
+	l := ContainerRecord{}
+	at := noon
 	for l.decideRestart(h, at).Message == "" {
 		at = at.Add(2 * time.Second)
 		l.AddCheckResult(h, checkHealth, errRefused, at, noon)
 	}
+
 	if took := at.Sub(noon); took < startupTime || took > startupTime+30*time.Second {
 		t.Errorf("restarted after %s", took)
 	}
-	if got := l.decideRestart(h, at).Advice; !strings.HasSuffix(got, "; if it needs more time to start, set health.start, or increase health.grace_period") {
+
+	got := l.decideRestart(h, at).Advice
+	if !strings.HasSuffix(got, "; if it needs more time to start, set health.start, or increase health.grace_period") {
 		t.Errorf("the advice is %q", got)
 	}
 }
@@ -61,12 +72,17 @@ func TestSlowStart(t *testing.T) {
 func TestStartCheckFailuresPerInterval(t *testing.T) {
 	ten := 10
 	h := &api.Health{Start: &api.Check{HTTP: "/", Interval: "5s", Threshold: &ten}}
-	l, f, at := ContainerRecord{}, CheckState{}, noon
+
+	l := ContainerRecord{}
+	f := CheckState{}
+	at := noon
 	for l.decideRestart(h, at).Message == "" {
 		at = f.nextAt(noon, 5*time.Second, false)
 		l.AddCheckResult(h, checkStart, errRefused, at, noon)
-		f.Count, f.LastAt = f.Count+1, at
+		f.Count = f.Count + 1
+		f.LastAt = at
 	}
+
 	if took := at.Sub(noon); took < 45*time.Second || took > 51*time.Second {
 		t.Errorf("given up after %s", took)
 	}
@@ -75,20 +91,29 @@ func TestStartCheckFailuresPerInterval(t *testing.T) {
 // Ready and live checks count their failures separately.
 func TestChecksCountSeparately(t *testing.T) {
 	three := 3
-	h := &api.Health{Ready: &api.Check{HTTP: "/r", Interval: "1s", Threshold: &three}, Live: &api.Check{HTTP: "/l", Interval: "1s", Threshold: &three}}
+
+	h := &api.Health{
+		Ready: &api.Check{HTTP: "/r", Interval: "1s", Threshold: &three},
+		Live:  &api.Check{HTTP: "/l", Interval: "1s", Threshold: &three},
+	}
 	var l ContainerRecord
 	for i := range 3 {
 		at := noon.Add(time.Duration(i) * time.Second)
 		l.AddCheckResult(h, checkReady, errRefused, at, noon)
 		l.AddCheckResult(h, checkLive, nil, at, noon)
 	}
+
 	if l.Ready.Failures != 3 || l.Live.Failures != 0 || l.decideRestart(h, noon).Message != "" {
 		t.Errorf("%+v", l)
 	}
+
 	for i := range 3 {
 		l.AddCheckResult(h, checkLive, errRefused, noon.Add(time.Duration(10+i)*time.Second), noon)
 	}
-	if got := l.decideRestart(h, noon); got != (Termination{RequestedAt: noon, Message: "3 live checks failed in a row: refused"}) { // without advice, because it has started
+
+	got := l.decideRestart(h, noon)
+	// without advice, because it has started
+	if got != (Termination{RequestedAt: noon, Message: "3 live checks failed in a row: refused"}) {
 		t.Errorf("got %+v", got)
 	}
 }
@@ -99,13 +124,21 @@ func TestNextCheck(t *testing.T) {
 	if got := f.nextAt(noon, 2*time.Second, false); got != noon {
 		t.Errorf("the first is at %s", got)
 	}
+
 	f.LastAt = noon
-	for count, want := range map[int]time.Duration{1: 100 * time.Millisecond, 2: 200 * time.Millisecond, 5: 1600 * time.Millisecond, 6: 2 * time.Second, 50: 2 * time.Second} {
+	for count, want := range map[int]time.Duration{
+		1:  100 * time.Millisecond,
+		2:  200 * time.Millisecond,
+		5:  1600 * time.Millisecond,
+		6:  2 * time.Second,
+		50: 2 * time.Second,
+	} {
 		f.Count = count
 		if got := f.nextAt(noon, 2*time.Second, false).Sub(noon); got != want {
 			t.Errorf("after %d checks: %s, want %s", count, got, want)
 		}
 	}
+
 	f.Count = 1
 	if got := f.nextAt(noon, 2*time.Second, true).Sub(noon); got != 2*time.Second {
 		t.Errorf("once healthy: %s", got)

@@ -25,6 +25,7 @@ func RunID(podUID, container string, attempt int) string {
 	if len(container) > 24 || strings.Contains(container, "--") {
 		container = fmt.Sprintf("c%08x", hash(container))
 	}
+
 	return fmt.Sprintf("%s.%s.%d", podUID, container, attempt)
 }
 
@@ -47,6 +48,7 @@ func backoff(first, limit time.Duration, n int, jitter float64) time.Duration {
 	for ; n > 1 && d < limit; n-- {
 		d = min(2*d, limit)
 	}
+
 	return d - time.Duration(jitter*float64(d)/4)
 }
 
@@ -59,6 +61,7 @@ func jitter(uid, subject string, n int) float64 {
 func hash(s string) uint32 {
 	h := fnv.New32a()
 	h.Write([]byte(s))
+
 	return h.Sum32()
 }
 
@@ -67,5 +70,6 @@ func orTime(t, fallback time.Time) time.Time {
 	if t.IsZero() {
 		return fallback
 	}
+
 	return t
 }

@@ -35,22 +35,29 @@ func (p *planner) checkLease() {
 	if p.pod.Spec.Isolation != api.StopIsolated || p.record.Isolated {
 		return
 	}
+
 	lease := p.observed.Lease
-	held, running := lease.Remaining > 0, len(p.runningContainers()) > 0
+	held := lease.Remaining > 0
+	running := len(p.runningContainers()) > 0
 	switch {
 	case p.record.LeaseTerm == 0 && held && (running || lease.Remaining >= minLeaseToStart):
 		p.record.LeaseTerm = lease.Term
 	case p.record.LeaseTerm == 0 && !running:
-		p.holdStarts, p.waitsForLease = true, true
+		p.holdStarts = true
+		p.waitsForLease = true
 		if held { // it is renewed soon, or expires
 			p.plan.Requeue(p.now.Add(minLeaseToStart / 4))
 		}
+
 		return
 	case !held || p.record.LeaseTerm != lease.Term:
 		p.record.Isolated = true
-		p.addEvent(true, api.Isolated, "killing the pod: the node's run lease expired because the node lost contact with the control plane")
+		p.addEvent(true, api.Isolated,
+			"killing the pod: the node's run lease expired because the node lost contact with the control plane")
+
 		return
 	}
+
 	p.plan.Requeue(p.now.Add(lease.Remaining))
 }
 
@@ -59,15 +66,19 @@ func (p *planner) killIsolated() {
 	for _, name := range p.containers() {
 		p.adoptNewestRun(name)
 	}
+
 	running := p.runningContainers()
 	for _, name := range slices.Sorted(maps.Keys(running)) {
 		p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: p.container(name).Attempt, Arg: "SIGKILL"})
 	}
+
 	if len(running) > 0 {
 		p.plan.Requeue(p.now.Add(time.Second)) // repeats the signal until they are gone
 		return
 	}
+
 	p.removePod()
+
 	if p.isRemoved() {
 		p.advancePhase(api.PhaseFailed)
 	}
@@ -80,6 +91,7 @@ func (r *Record) StartTerm(pod *api.Pod) int64 {
 	if pod.Spec.Ordinal == nil {
 		return 0
 	}
+
 	return max(r.LeaseTerm, 1)
 }
 

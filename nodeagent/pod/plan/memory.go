@@ -26,8 +26,10 @@ type OOMKills struct {
 // add counts the kills that the runtime reports for a run.
 func (k *OOMKills) add(attempt, kills int) {
 	if k.Attempt != attempt {
-		k.Attempt, k.Seen = attempt, 0
+		k.Attempt = attempt
+		k.Seen = 0
 	}
+
 	k.Total += max(0, kills-k.Seen)
 	k.Seen = max(kills, k.Seen)
 }
@@ -36,8 +38,10 @@ func (k *OOMKills) add(attempt, kills int) {
 // counted and not listed one by one.
 func (s *state) describeOOMKill(name string) string {
 	if limit := EffectiveLimits(s.spec(name)).Memory; limit.Bytes() > 0 {
-		return fmt.Sprintf("a process in container %s was killed: the container exceeded its memory limit of %s", name, limit)
+		return fmt.Sprintf("a process in container %s was killed: the container exceeded its memory limit of %s",
+			name, limit)
 	}
+
 	return fmt.Sprintf("a process in container %s was killed: the node ran out of memory", name)
 }
 
@@ -50,15 +54,19 @@ func PodMemoryLimit(s *api.PodSpec) (limit int64) {
 		if n == 0 {
 			return 0
 		}
+
 		limit += n
 	}
+
 	for _, c := range s.Init {
 		n := EffectiveLimits(api.Container(c)).Memory.Bytes()
 		if n == 0 {
 			return 0
 		}
+
 		limit = max(limit, n)
 	}
+
 	return limit
 }
 
@@ -72,5 +80,6 @@ func EffectiveLimits(c api.Container) api.Limits {
 		n := api.DefaultPIDs
 		l.PIDs = &n
 	}
+
 	return l
 }

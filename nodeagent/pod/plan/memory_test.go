@@ -11,10 +11,16 @@ import (
 // Without a memory limit, the reserved memory is the limit.
 func TestLimits(t *testing.T) {
 	n := 7
-	if got := EffectiveLimits(api.Container{Memory: "64Mi"}); got.Memory != "64Mi" || got.CPU != "" || *got.PIDs != api.DefaultPIDs {
+
+	got := EffectiveLimits(api.Container{Memory: "64Mi"})
+	if got.Memory != "64Mi" || got.CPU != "" || *got.PIDs != api.DefaultPIDs {
 		t.Errorf("without limits: %+v", got)
 	}
-	if got := EffectiveLimits(api.Container{Memory: "64Mi", Limits: &api.Limits{Memory: "1Gi", CPU: "2", PIDs: &n}}); got.Memory != "1Gi" || got.CPU != "2" || *got.PIDs != 7 {
+
+	if got := EffectiveLimits(api.Container{
+		Memory: "64Mi",
+		Limits: &api.Limits{Memory: "1Gi", CPU: "2", PIDs: &n},
+	}); got.Memory != "1Gi" || got.CPU != "2" || *got.PIDs != 7 {
 		t.Errorf("with limits: %+v", got)
 	}
 }
@@ -23,8 +29,13 @@ func TestLimits(t *testing.T) {
 // recorded.
 func TestFormatDuration(t *testing.T) {
 	start := time.Unix(100, 0)
-	for ran, want := range map[time.Duration]string{-79 * time.Millisecond: " after 0s", 250 * time.Millisecond: " after 250ms", 2540 * time.Millisecond: " after 2.5s"} {
-		if got := formatDuration(runtime.Status{StartedAt: start, Exit: runtime.Exit{At: start.Add(ran)}}); got != want {
+	for ran, want := range map[time.Duration]string{
+		-79 * time.Millisecond:  " after 0s",
+		250 * time.Millisecond:  " after 250ms",
+		2540 * time.Millisecond: " after 2.5s",
+	} {
+		got := formatDuration(runtime.Status{StartedAt: start, Exit: runtime.Exit{At: start.Add(ran)}})
+		if got != want {
 			t.Errorf("%s: got %q, want %q", ran, got, want)
 		}
 	}
@@ -34,14 +45,19 @@ func TestFormatDuration(t *testing.T) {
 // one container without a limit leaves the pod without one.
 func TestPodMemoryLimit(t *testing.T) {
 	s := api.PodSpec{}
-	s.Memory, s.Sidecars, s.Init = "64Mi", map[string]api.Container{"log": {Memory: "1Mi", Limits: &api.Limits{Memory: "32Mi"}}}, map[string]api.Init{"prepare": {Memory: "80Mi"}}
+
+	s.Memory = "64Mi"
+	s.Sidecars = map[string]api.Container{"log": {Memory: "1Mi", Limits: &api.Limits{Memory: "32Mi"}}}
+	s.Init = map[string]api.Init{"prepare": {Memory: "80Mi"}}
 	if got := PodMemoryLimit(&s); got != 96<<20 {
 		t.Errorf("got %d, want 96 MiB", got)
 	}
+
 	s.Init["prepare"] = api.Init{Memory: "1Gi"}
 	if got := PodMemoryLimit(&s); got != 1<<30 {
 		t.Errorf("with a large init container: got %d, want 1 GiB", got)
 	}
+
 	s.Sidecars["log"] = api.Container{}
 	if got := PodMemoryLimit(&s); got != 0 {
 		t.Errorf("with an unlimited sidecar: got %d, want no limit", got)

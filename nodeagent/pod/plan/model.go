@@ -20,9 +20,15 @@ type Model struct {
 
 // NewModel returns the model of a pod that was just assigned to its node.
 func NewModel(p api.Pod) *Model {
-	return &Model{pod: p, record: Record{Status: p.Status}, observed: Observed{
-		Runs: map[string]runtime.Status{}, Images: map[string]ImageState{}, AckedPhase: p.Status.Phase,
-	}}
+	return &Model{
+		pod:    p,
+		record: Record{Status: p.Status},
+		observed: Observed{
+			Runs:       map[string]runtime.Status{},
+			Images:     map[string]ImageState{},
+			AckedPhase: p.Status.Phase,
+		},
+	}
 }
 
 // Observe takes in the pod as the API server has it. Nil means that it was deleted.
@@ -32,13 +38,17 @@ func (m *Model) Observe(p *api.Pod) {
 		m.observed.Orphaned = true
 		return
 	}
-	m.pod, m.observed.AckedPhase = *p, p.Status.Phase
+
+	m.pod = *p
+	m.observed.AckedPhase = p.Status.Phase
 }
 
 // AckStatus takes in the pod that the API server has stored with a status of the
 // current start term. Nil means that the server refused the status.
 func (m *Model) AckStatus(p *api.Pod) {
-	if m.Observe(p); p != nil {
+	m.Observe(p)
+
+	if p != nil {
 		m.record.AckStatus(p.Status.Phase, m.record.StartTerm(p))
 	}
 }
@@ -46,7 +56,8 @@ func (m *Model) AckStatus(p *api.Pod) {
 // RestartAgent restarts the agent. It continues with its record, and starts nothing
 // before it has observed the pod again.
 func (m *Model) RestartAgent() {
-	m.observed.HoldStarts, m.observed.AckedPhase = true, ""
+	m.observed.HoldStarts = true
+	m.observed.AckedPhase = ""
 }
 
 // Step computes and carries out plans until nothing is left to do at that moment. It
@@ -59,10 +70,12 @@ func (m *Model) Step(now time.Time, lease LeaseState) (st api.PodStatus, finishe
 		if p.Finished {
 			return m.record.Status, true
 		}
+
 		if !m.carryOut(p.Steps, now) {
 			break
 		}
 	}
+
 	return m.record.Status, false
 }
 
@@ -74,17 +87,24 @@ func (m *Model) carryOut(steps []Step, now time.Time) (progress bool) {
 		case CreateSandbox:
 			m.observed.SandboxReady = true
 		case RemoveSandbox:
-			m.observed.SandboxRemoved, m.observed.SandboxReady = true, false
+			m.observed.SandboxRemoved = true
+			m.observed.SandboxReady = false
 		case PullImage:
 			m.observed.Images[s.Arg] = ImageState{Present: true}
 		case CreateContainer:
-			r = runtime.Status{ID: id, State: runtime.Created, Labels: map[string]string{LabelContainer: s.Container, LabelAttempt: strconv.Itoa(s.Attempt)}}
+			r = runtime.Status{
+				ID:     id,
+				State:  runtime.Created,
+				Labels: map[string]string{LabelContainer: s.Container, LabelAttempt: strconv.Itoa(s.Attempt)},
+			}
 			m.observed.Runs[id] = r
 		case StartContainer:
-			r.State, r.StartedAt = runtime.Running, now
+			r.State = runtime.Running
+			r.StartedAt = now
 			m.observed.Runs[id] = r
 		case SignalContainer:
-			r.State, r.Exit = runtime.Exited, runtime.Exit{Code: 137, At: now}
+			r.State = runtime.Exited
+			r.Exit = runtime.Exit{Code: 137, At: now}
 			m.observed.Runs[id] = r
 		case RemoveContainer:
 			delete(m.observed.Runs, id)
@@ -93,8 +113,10 @@ func (m *Model) carryOut(steps []Step, now time.Time) (progress bool) {
 		default:
 			continue
 		}
+
 		progress = true
 	}
+
 	return progress
 }
 
@@ -105,6 +127,7 @@ func (m *Model) IsRunning() bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -113,7 +136,8 @@ func (m *Model) IsRunning() bool {
 func (m *Model) KillContainers(now time.Time) {
 	for id, r := range m.observed.Runs {
 		if r.State == runtime.Running {
-			r.State, r.Exit = runtime.Exited, runtime.Exit{Code: 137, At: now}
+			r.State = runtime.Exited
+			r.Exit = runtime.Exit{Code: 137, At: now}
 			m.observed.Runs[id] = r
 		}
 	}

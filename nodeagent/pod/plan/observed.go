@@ -35,14 +35,15 @@ type Observed struct {
 	// DiskFullSince is when steps began to fail because the disk is full.
 	DiskFullSince time.Time
 
-	Images      map[string]ImageState        // by reference
-	StartErrors map[string]StartError        // by container
-	LogTails    map[string][]string          // last log lines of the run that just ended, by container
-	FullMounts  map[string][]string          // mounts that were out of space when the run ended, by container
-	DiskUsage   map[string]runtime.DiskUsage // files of runs that must be killed for them, by run ID; only what ran out is set
-	Checks      map[string]CheckState        // by CheckKey
-	PreStop     PreStopState
-	Lease       LeaseState
+	Images      map[string]ImageState // by reference
+	StartErrors map[string]StartError // by container
+	LogTails    map[string][]string   // last log lines of the run that just ended, by container
+	FullMounts  map[string][]string   // mounts that were out of space when the run ended, by container
+	// files of runs that must be killed for them, by run ID; only what ran out is set
+	DiskUsage map[string]runtime.DiskUsage
+	Checks    map[string]CheckState // by CheckKey
+	PreStop   PreStopState
+	Lease     LeaseState
 
 	// NodeShutdown is whether the node shuts down. Every pod then stops.
 	NodeShutdown bool
@@ -100,4 +101,7 @@ func (o *Observed) SetStepError(err error, now time.Time) {
 }
 
 // ClearStepError records that the last steps succeeded.
-func (o *Observed) ClearStepError() { o.StepError, o.DiskFullSince = "", time.Time{} }
+func (o *Observed) ClearStepError() {
+	o.StepError = ""
+	o.DiskFullSince = time.Time{}
+}

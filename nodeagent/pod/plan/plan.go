@@ -30,7 +30,8 @@ const (
 	imageGracePeriod  = 10 * time.Second // pulls must fail for this long before the pod is reported as unable to run
 	drainTimeout      = 2 * time.Second  // for the API server to answer, and then for the proxies
 	recoveredAfter    = time.Minute      // a container that is healthy for this long is no longer reported as crashing
-	settlePeriod      = time.Second      // after a crash, a container without health check must run this long to be healthy
+	// after a crash, a container without health check must run this long to be healthy
+	settlePeriod = time.Second
 )
 
 // Compute returns what the node does next about a pod. It depends only on its arguments.
@@ -45,15 +46,21 @@ func Compute(pod *api.Pod, record Record, observed Observed, now time.Time) Plan
 		if observed.Rebooted && !p.record.Status.Phase.HasEnded() {
 			p.reportReboot()
 		}
+
 		p.plan.Requeue(now.Add(time.Second))
+
 		return p.plan
 	}
+
 	if p.record.Status.Phase.HasEnded() {
 		p.removePod()
 		p.updateStatus()
+
 		return p.plan
 	}
+
 	p.checkLease()
+
 	switch {
 	case p.record.Isolated:
 		p.killIsolated()
@@ -62,7 +69,9 @@ func Compute(pod *api.Pod, record Record, observed Observed, now time.Time) Plan
 	default:
 		p.runPod()
 	}
+
 	p.updateStatus()
+
 	return p.plan
 }
 
@@ -81,11 +90,17 @@ func (p *planner) waitUntil(t time.Time) (reached bool) {
 		p.plan.Requeue(t)
 		return false
 	}
+
 	return true
 }
 
 func (p *planner) addEvent(warning bool, reason api.Reason, format string, args ...any) {
-	p.plan.Events = append(p.plan.Events, api.Event{Warning: warning, Reason: reason, Message: fmt.Sprintf(format, args...), By: "agent"})
+	p.plan.Events = append(p.plan.Events, api.Event{
+		Warning: warning,
+		Reason:  reason,
+		Message: fmt.Sprintf(format, args...),
+		By:      "agent",
+	})
 }
 
 // advancePhase moves the pod to a later phase. It never moves the pod back.
@@ -99,5 +114,6 @@ func (p *planner) setContainer(name string, c ContainerRecord) {
 	if p.record.Containers == nil {
 		p.record.Containers = map[string]ContainerRecord{}
 	}
+
 	p.record.Containers[name] = c
 }

@@ -41,20 +41,26 @@ func newSimulation(t *rapid.T) *simulation {
 			p.Spec.Sidecars["log"] = api.Container{Image: "vector:1", Health: p.Spec.Health}
 		}
 	}
+
 	for _, name := range []string{"a", "b"}[:rapid.IntRange(0, 2).Draw(t, "inits")] {
 		if p.Spec.Init == nil {
 			p.Spec.Init = map[string]api.Init{}
 		}
+
 		p.Spec.Init[name] = api.Init{Image: "nginx:1"}
 	}
+
 	p.Spec.Once = rapid.Bool().Draw(t, "once")
 	if rapid.Bool().Draw(t, "pre_stop") {
 		p.Spec.Stop.PreStop = []string{"prepare"}
 	}
+
 	if n := rapid.IntRange(0, 6).Draw(t, "attempts"); n > 0 {
 		p.Spec.Restart = &api.Restart{Attempts: &n}
 	}
+
 	three := 3
+
 	check := &api.Check{HTTP: "/", Interval: "1s", Threshold: &three}
 	switch rapid.IntRange(0, 3).Draw(t, "health") {
 	case 0:
@@ -64,10 +70,23 @@ func newSimulation(t *rapid.T) *simulation {
 	case 2:
 		p.Spec.Health = &api.Health{Ready: check, Live: check, Start: check}
 	}
-	return &simulation{T: t, pod: p, now: noon, fresh: true, failedAt: map[string]time.Time{}, completed: map[string]bool{}, started: map[string]int{}, observed: Observed{
-		Runs: map[string]runtime.Status{}, Images: map[string]ImageState{}, StartErrors: map[string]StartError{}, LogTails: map[string][]string{},
-		Checks: map[string]CheckState{},
-	}}
+
+	return &simulation{
+		T:         t,
+		pod:       p,
+		now:       noon,
+		fresh:     true,
+		failedAt:  map[string]time.Time{},
+		completed: map[string]bool{},
+		started:   map[string]int{},
+		observed: Observed{
+			Runs:        map[string]runtime.Status{},
+			Images:      map[string]ImageState{},
+			StartErrors: map[string]StartError{},
+			LogTails:    map[string][]string{},
+			Checks:      map[string]CheckState{},
+		},
+	}
 }
 
 // plan computes a plan, checks the invariants, and carries out the first n steps.
@@ -77,65 +96,88 @@ func (w *simulation) plan(n int) {
 	if !reflect.DeepEqual(before, w.rec) {
 		w.Fatal("Compute changed its input")
 	}
+
 	golden.ReplaceMessages(&before)
+
 	if again := Compute(w.pod, before, w.observed, w.now); again.String() != p.String() {
 		w.Fatalf("the plan differs if messages are replaced by their reasons:\n%s\n%s", p, again)
 	}
+
 	w.check(p)
-	w.rec, w.observed.SandboxRecreated, w.done = p.Record, w.observed.SandboxRecreated && w.observed.Unknown, p.Finished
+	w.rec = p.Record
+
+	w.observed.SandboxRecreated = w.observed.SandboxRecreated && w.observed.Unknown
+	w.done = p.Finished
 	n = min(n, len(p.Steps))
 	for i, s := range p.Steps[:n] {
-		if w.apply(s); w.observed.SandboxRecreated {
+		w.apply(s)
+
+		if w.observed.SandboxRecreated {
 			n = i + 1
 			break
 		}
 	}
+
 	w.rec.Undo(p.Steps[n:])
 }
 
 func (w *simulation) check(p Plan) {
-	was, is := w.rec.Status, p.Record.Status
+	was := w.rec.Status
+	is := p.Record.Status
 	if !was.Phase.MayBecome(is.Phase) {
 		w.Fatalf("phase went from %s to %s", was.Phase, is.Phase)
 	}
+
 	if is.Ready && is.Phase != api.PhaseRunning {
 		w.Fatalf("ready while %s", is.Phase)
 	}
+
 	if is.Restarts() < was.Restarts() {
 		w.Fatalf("restarts went from %d to %d", was.Restarts(), is.Restarts())
 	}
+
 	if !p.RequeueAt.IsZero() && !p.RequeueAt.After(w.now) {
 		w.Fatalf("requeued in the past:\n%s", p)
 	}
+
 	for _, s := range p.Steps {
 		switch s.Action {
 		case CreateContainer:
 			if w.observed.Unknown || w.observed.HoldStarts || w.observed.Orphaned || w.pod.Meta.IsDeleting() {
 				w.Fatalf("creates a container although nothing may start:\n%s", p)
 			}
+
 			if bad, ok := w.failedAt[s.Container]; ok && w.now.Before(bad.Add(750*time.Millisecond)) {
 				w.Fatalf("creates a container %s after its failure:\n%s", w.now.Sub(bad), p)
 			}
+
 			w.checkOrder(s.Container, p)
 		case SignalContainer:
-			if s.Container == api.MainContainer && s.Arg != "SIGKILL" && p.Record.Status.Phase == api.PhaseStopping && len(w.pod.Spec.Stop.PreStop) > 0 &&
+			if s.Container == api.MainContainer && s.Arg != "SIGKILL" && p.Record.Status.Phase == api.PhaseStopping &&
+				len(w.pod.Spec.Stop.PreStop) > 0 &&
 				!p.Record.Stop.PreStopDone && !w.observed.Orphaned {
 				w.Fatalf("signals before pre_stop:\n%s", p)
 			}
-			if p.Record.Status.Phase == api.PhaseStopping && p.Record.WasReady && p.Record.Outcome == "" && !w.observed.Orphaned && !w.observed.APIUnreachable && !w.observed.Drained &&
+
+			if p.Record.Status.Phase == api.PhaseStopping && p.Record.WasReady && p.Record.Outcome == "" &&
+				!w.observed.Orphaned && !w.observed.APIUnreachable && !w.observed.Drained &&
 				w.now.Before(p.Record.Stop.RequestedAt.Add(drainTimeout)) {
 				w.Fatalf("signals before connections are drained:\n%s", p)
 			}
 		}
 	}
+
 	for name, l := range p.Record.Containers {
-		if _, sidecar := w.pod.Spec.Sidecars[name]; !sidecar && l.Failures >= *w.pod.Spec.Restart.OrDefault().Attempts && p.Record.Outcome == "" {
+		_, sidecar := w.pod.Spec.Sidecars[name]
+		if !sidecar && l.Failures >= *w.pod.Spec.Restart.OrDefault().Attempts && p.Record.Outcome == "" {
 			w.Fatalf("%s failed %d times and the pod continues:\n%s", name, l.Failures, p)
 		}
 	}
+
 	if is.Phase.HasEnded() && p.Record.Outcome != "" && is.Phase != p.Record.Outcome {
 		w.Fatalf("phase is %s, want %s", is.Phase, p.Record.Outcome)
 	}
+
 	if p.Finished && (len(w.observed.Runs) > 0 || !w.observed.SandboxRemoved) {
 		w.Fatalf("finished, but containers are left: %v", w.observed.Runs)
 	}
@@ -146,20 +188,25 @@ func (w *simulation) checkOrder(name string, p Plan) {
 	if w.completed[name] {
 		w.Fatalf("%s has completed and starts again:\n%s", name, p)
 	}
+
 	if name == api.MainContainer && w.pod.Spec.Once && w.started[name] > 0 {
 		w.Fatalf("main starts a second time:\n%s", p)
 	}
+
 	if w.started[api.MainContainer] > 0 {
 		return
 	}
+
 	for init := range w.pod.Spec.Init {
 		if init < name && !w.completed[init] {
 			w.Fatalf("%s starts before init container %s has completed:\n%s", name, init, p)
 		}
 	}
+
 	if name == api.MainContainer {
 		for sidecar := range w.pod.Spec.Sidecars {
-			if l := p.Record.Containers[sidecar]; w.observed.Runs[RunID("u1", sidecar, l.Attempt)].State != runtime.Running || !l.Healthy {
+			l := p.Record.Containers[sidecar]
+			if w.observed.Runs[RunID("u1", sidecar, l.Attempt)].State != runtime.Running || !l.Healthy {
 				w.Fatalf("main starts before sidecar %s is healthy:\n%s", sidecar, p)
 			}
 		}
@@ -170,40 +217,53 @@ func (w *simulation) apply(s Step) {
 	id := RunID("u1", s.Container, s.Attempt)
 	switch s.Action {
 	case CreateSandbox:
-		w.observed.SandboxReady, w.observed.IP = true, "10.244.0.2"
+		w.observed.SandboxReady = true
+
+		w.observed.IP = "10.244.0.2"
 		w.observed.SandboxRecreated = w.fresh && (len(w.observed.Runs) > 0 || len(w.rec.Containers) > 0)
 		w.fresh = false
 		if w.observed.SandboxRecreated {
 			clear(w.completed)
 			once := w.started[api.MainContainer]
 			clear(w.started)
+
 			if w.pod.Spec.Once {
 				w.started[api.MainContainer] = once
 			}
 		}
 	case RemoveSandbox:
-		w.observed.SandboxReady, w.observed.SandboxRemoved = false, true
+		w.observed.SandboxReady = false
+		w.observed.SandboxRemoved = true
 	case PullImage:
 		f := w.observed.Images[s.Arg]
-		f.Pulling, f.FirstTry = true, orTime(f.FirstTry, w.now)
+		f.Pulling = true
+		f.FirstTry = orTime(f.FirstTry, w.now)
 		w.observed.Images[s.Arg] = f
 	case CreateContainer:
 		if !w.observed.SandboxReady {
 			w.Fatalf("%s without a sandbox", s)
 		}
+
 		for other, r := range w.observed.Runs {
 			if r.Labels[LabelContainer] == s.Container && r.State == runtime.Running {
 				w.Fatalf("%s while %s runs", s, other)
 			}
 		}
+
 		if _, ok := w.observed.Runs[id]; !ok {
-			w.observed.Runs[id] = runtime.Status{ID: id, State: runtime.Created, Labels: map[string]string{
-				LabelContainer: s.Container, LabelAttempt: fmt.Sprint(s.Attempt), LabelUID: "u1",
-			}}
+			w.observed.Runs[id] = runtime.Status{
+				ID:    id,
+				State: runtime.Created,
+				Labels: map[string]string{
+					LabelContainer: s.Container, LabelAttempt: fmt.Sprint(s.Attempt), LabelUID: "u1",
+				},
+			}
 		}
 	case StartContainer:
 		if r := w.observed.Runs[id]; r.State == runtime.Created {
-			r.State, r.StartedAt, r.PID = runtime.Running, w.now, 1
+			r.State = runtime.Running
+			r.StartedAt = w.now
+			r.PID = 1
 			w.started[s.Container]++
 			w.observed.Runs[id] = r
 		}
@@ -218,6 +278,7 @@ func (w *simulation) apply(s Step) {
 		if f.Attempt != s.Attempt {
 			f = CheckState{Attempt: s.Attempt}
 		}
+
 		f.Running = true
 		w.observed.Checks[CheckKey(s.Container, s.Arg)] = f
 	case RunPreStop:
@@ -237,7 +298,11 @@ func (w *simulation) exit(id string, code int, unseen bool) {
 	if !ok || r.State != runtime.Running {
 		return
 	}
-	r.State, r.PID, r.Exit = runtime.Exited, 0, runtime.Exit{Code: code, At: w.now, Unknown: unseen}
+
+	r.State = runtime.Exited
+	r.PID = 0
+
+	r.Exit = runtime.Exit{Code: code, At: w.now, Unknown: unseen}
 	w.observed.Runs[id] = r
 	name := r.Labels[LabelContainer]
 	if _, init := w.pod.Spec.Init[name]; init && code == 0 && !unseen {
@@ -255,19 +320,25 @@ func (w *simulation) finishChecks(fails func() bool) {
 		f := w.observed.Checks[key]
 		name, kind, _ := strings.Cut(key, " ")
 		l := w.rec.Containers[name]
+
 		if !f.Running {
 			continue
 		}
-		f.Running, f.LastAt = false, w.now
+
+		f.Running = false
+
+		f.LastAt = w.now
 		f.Count++
 		w.observed.Checks[key] = f
 		if f.Attempt != l.Attempt {
 			continue
 		}
+
 		var err error
 		if fails() {
 			err = errRefused
 		}
+
 		l.AddCheckResult(w.pod.Spec.All()[name].Health, kind, err, w.now, w.now.Add(-time.Hour))
 		w.rec.Containers[name] = l
 	}
@@ -278,8 +349,11 @@ func (w *simulation) reboot() {
 	for id := range w.observed.Runs {
 		w.exit(id, 0, true)
 	}
-	w.observed.SandboxReady, w.fresh = false, true
-	w.observed.Checks, w.observed.PreStop = map[string]CheckState{}, PreStopState{}
+
+	w.observed.SandboxReady = false
+	w.fresh = true
+	w.observed.Checks = map[string]CheckState{}
+	w.observed.PreStop = PreStopState{}
 }
 
 // happen simulates one random event.
@@ -287,7 +361,9 @@ func (w *simulation) happen() {
 	running := slices.Sorted(maps.Keys(w.observed.Runs))
 	switch w.draws++; rapid.IntRange(0, 15).Draw(w.T, fmt.Sprintf("happens %d", w.draws)) {
 	case 0, 1:
-		w.now = w.now.Add(time.Duration(rapid.IntRange(1, 5000).Draw(w.T, fmt.Sprintf("ms %d", w.draws))) * time.Millisecond)
+		w.now = w.now.Add(
+			time.Duration(rapid.IntRange(1, 5000).Draw(w.T, fmt.Sprintf("ms %d", w.draws))) * time.Millisecond,
+		)
 	case 2:
 		w.now = w.now.Add(11 * time.Minute)
 	case 3, 4:
@@ -305,7 +381,9 @@ func (w *simulation) happen() {
 	case 7:
 		for ref, f := range w.observed.Images {
 			if f.Pulling {
-				f.Pulling, f.LastFailure, f.Error = false, w.now, "no such host"
+				f.Pulling = false
+				f.LastFailure = w.now
+				f.Error = "no such host"
 				f.Failures++
 				w.observed.Images[ref] = f
 			}
@@ -349,20 +427,27 @@ func TestStopConverges(t *testing.T) {
 			w.happen()
 			w.plan(10)
 		}
+
 		deleted := w.now
+
 		w.pod.Meta.DeletedAt = &deleted
-		w.observed.Unknown, w.observed.HoldStarts = false, false
+		w.observed.Unknown = false
+		w.observed.HoldStarts = false
 		for i := range 100 {
 			w.plan(rapid.IntRange(i%2, 10).Draw(t, fmt.Sprintf("steps of stop %d", i)))
+
 			w.observed.AckedPhase = w.rec.Status.Phase
 			if w.done {
 				break
 			}
+
 			w.now = w.now.Add(250 * time.Millisecond)
 		}
+
 		if most := 20 * time.Second; !w.done || w.now.Sub(deleted) > most {
 			t.Fatalf("after %s the pod is still %s with %v", w.now.Sub(deleted), w.rec.Status.Phase, w.observed.Runs)
 		}
+
 		if !w.rec.Status.Phase.HasEnded() {
 			t.Fatalf("removed in phase %s", w.rec.Status.Phase)
 		}
@@ -378,23 +463,31 @@ func TestRunConverges(t *testing.T) {
 			w.happen()
 			w.plan(10)
 		}
-		w.observed.Unknown, w.observed.HoldStarts = false, false
+
+		w.observed.Unknown = false
+		w.observed.HoldStarts = false
 		for range 1000 {
 			w.plan(10)
+
 			for ref := range w.observed.Images {
 				w.observed.Images[ref] = ImageState{Present: true}
 			}
+
 			for id, r := range w.observed.Runs {
 				if _, init := w.pod.Spec.Init[r.Labels[LabelContainer]]; init {
 					w.exit(id, 0, false)
 				}
 			}
+
 			w.finishChecks(func() bool { return false })
+
 			if w.rec.Status.Ready || w.rec.Outcome != "" {
 				return
 			}
+
 			w.now = w.now.Add(250 * time.Millisecond)
 		}
+
 		t.Fatalf("not ready: %+v", w.rec.Status)
 	})
 }

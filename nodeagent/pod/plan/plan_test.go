@@ -19,13 +19,30 @@ var noon = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 
 func testPod() *api.Pod {
 	three := 3
+
 	return &api.Pod{
-		Kind: "Pod", Meta: api.Meta{Name: "web-1", Namespace: "shop", UID: "u1"},
-		Spec: api.PodSpec{App: "web", Node: "w1", PodTemplate: api.PodTemplate{
-			Container: api.Container{Image: "nginx:1", CPU: "100m", Memory: "64Mi", Ports: map[string]api.Port{"http": "80"},
-				Health: &api.Health{HTTP: "/", Interval: "2s", Timeout: "1s", GracePeriod: "10s", Threshold: &three}},
-			Stop: &api.Stop{GracePeriod: "10s"},
-		}},
+		Kind: "Pod",
+		Meta: api.Meta{Name: "web-1", Namespace: "shop", UID: "u1"},
+		Spec: api.PodSpec{
+			App:  "web",
+			Node: "w1",
+			PodTemplate: api.PodTemplate{
+				Container: api.Container{
+					Image:  "nginx:1",
+					CPU:    "100m",
+					Memory: "64Mi",
+					Ports:  map[string]api.Port{"http": "80"},
+					Health: &api.Health{
+						HTTP:        "/",
+						Interval:    "2s",
+						Timeout:     "1s",
+						GracePeriod: "10s",
+						Threshold:   &three,
+					},
+				},
+				Stop: &api.Stop{GracePeriod: "10s"},
+			},
+		},
 	}
 }
 
@@ -33,19 +50,25 @@ func testPod() *api.Pod {
 // record, observed and plan. Runs are called main/0 there.
 func TestPlan(t *testing.T) {
 	golden.Plans(t, "testdata", func(t *testing.T, given map[string][]byte) string {
-		pod, record, observed := testPod(), Record{}, Observed{}
+		pod := testPod()
+		record := Record{}
+		observed := Observed{}
 		for name, into := range map[string]any{"pod": pod, "record": &record, "observed": &observed} {
 			b, ok := given[name]
 			if !ok {
 				continue
 			}
+
 			d := json.NewDecoder(bytes.NewReader(b))
 			d.DisallowUnknownFields()
+
 			if err := d.Decode(into); err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
 		}
+
 		observed.Runs = withIDs(observed.Runs)
+
 		return printPlan(Compute(pod, record, observed, noon))
 	})
 }
@@ -57,9 +80,11 @@ func withIDs(runs map[string]runtime.Status) map[string]runtime.Status {
 		name, attempt, _ := strings.Cut(key, "/")
 		n := 0
 		fmt.Sscan(attempt, &n)
-		r.ID, r.Labels = RunID("u1", name, n), map[string]string{LabelContainer: name, LabelAttempt: attempt, LabelUID: "u1"}
+		r.ID = RunID("u1", name, n)
+		r.Labels = map[string]string{LabelContainer: name, LabelAttempt: attempt, LabelUID: "u1"}
 		out[r.ID] = r
 	}
+
 	return out
 }
 
@@ -70,14 +95,18 @@ var messages = regexp.MustCompile(`(?m)^\s*"(message|why)": .*\n`)
 func printPlan(p Plan) string {
 	var b strings.Builder
 	b.WriteString(p.String())
+
 	if !p.RequeueAt.IsZero() {
 		fmt.Fprintf(&b, "requeue in %s\n", p.RequeueAt.Sub(noon))
 	}
+
 	rec, err := json.MarshalIndent(p.Record, "", "  ")
 	if err != nil {
 		panic(err)
 	}
+
 	fmt.Fprintf(&b, "%s\n", messages.ReplaceAll(rec, nil))
+
 	return b.String()
 }
 
@@ -88,6 +117,7 @@ func TestBackoffBounds(t *testing.T) {
 			if d > time.Minute || d < 750*time.Millisecond {
 				t.Errorf("backoff(%d, %g) is %s", n, j, d)
 			}
+
 			if n > 1 && backoff(time.Second, time.Minute, n, 0) < backoff(time.Second, time.Minute, n-1, 0) {
 				t.Errorf("backoff shrinks at %d", n)
 			}
@@ -106,6 +136,7 @@ func TestRunID(t *testing.T) {
 			t.Errorf("run ID of %s is %s", name, got)
 		}
 	}
+
 	if RunID("u", "a-very-long-name-for-a-sidecar", 0) == RunID("u", "a-very-long-name-for-a-sidecar2", 0) {
 		t.Error("two containers have the same run ID")
 	}

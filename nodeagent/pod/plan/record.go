@@ -99,6 +99,7 @@ func (r *Record) Undo(steps []Step) {
 		default:
 			c.Termination = Termination{}
 		}
+
 		r.Containers[s.Container] = c
 	}
 }

@@ -15,23 +15,30 @@ func (p *planner) runPod() {
 	if !p.observed.SandboxReady && !p.holdStarts {
 		p.addSteps(Step{Action: CreateSandbox})
 	}
+
 	if !p.holdStarts {
 		p.advancePhase(api.PhaseStarting)
 	}
+
 	if p.observed.SandboxRecreated {
 		p.record.MainStarted = false
 	}
+
 	p.reportFullDisk()
+
 	p.holdStarts = p.holdStarts || p.record.needsStartAck(p.pod)
 	for _, name := range p.containers() {
 		p.recordRun(name)
 	}
+
 	if _, created := p.currentRun(api.MainContainer); created && !p.record.MainStarted {
 		p.recordMainStart()
 	}
+
 	if !p.isStopping() {
 		p.advanceContainers()
 	}
+
 	if p.isStopping() {
 		p.record.Undo(p.plan.Steps)
 		p.plan.Steps = nil
@@ -72,9 +79,11 @@ func (p *planner) advanceContainer(name string) {
 	switch {
 	case created && r.State == runtime.Running:
 		p.clearFatal(name, api.ReasonCannotStart, api.ReasonImageUnavailable, api.ReasonPullRefused)
+
 		if name == api.MainContainer {
 			p.advancePhase(api.PhaseRunning)
 		}
+
 		p.superviseContainer(name, r)
 	case p.holdStarts:
 	case created && r.State == runtime.Created:
@@ -86,7 +95,11 @@ func (p *planner) advanceContainer(name string) {
 	case !p.ensureImage(name, image):
 	default:
 		p.removeOlderRuns(name)
-		p.addSteps(Step{Action: CreateContainer, Container: name, Attempt: c.Attempt, Arg: image}, Step{Action: StartContainer, Container: name, Attempt: c.Attempt})
+		p.addSteps(Step{Action: CreateContainer, Container: name, Attempt: c.Attempt, Arg: image}, Step{
+			Action:    StartContainer,
+			Container: name,
+			Attempt:   c.Attempt,
+		})
 	}
 }
 
@@ -104,33 +117,43 @@ func (p *planner) ensureImage(name, ref string) (present bool) {
 		p.clearFatal(name, api.ReasonImageUnavailable, api.ReasonPullRefused)
 		return true
 	}
+
 	if img.Failures > 0 && img.LastFailure.Sub(img.FirstTry) >= imageGracePeriod {
 		first := p.record.Status.Fatal == nil
 		reason, message := img.describeFailure(ref)
 		cause := p.newCause(name, reason, message)
 		p.setFatal(cause)
+
 		if first {
 			p.addEvent(true, reason, "%s", message)
 		}
+
 		if p.pod.Spec.Once && !p.record.MainStarted {
 			p.endPod(cause)
 			return false
 		}
 	}
+
 	if img.Pulling || p.pullsImage(ref) {
 		return false
 	}
+
 	if img.Failures > 0 {
-		next := img.LastFailure.Add(backoff(time.Second, imageGracePeriod, img.Failures, jitter(p.pod.Meta.UID, ref, img.Failures)))
+		next := img.LastFailure.Add(
+			backoff(time.Second, imageGracePeriod, img.Failures, jitter(p.pod.Meta.UID, ref, img.Failures)),
+		)
 		// One retry falls on the end of the grace period, so the failure is reported then.
 		if graceEnd := img.FirstTry.Add(imageGracePeriod); img.LastFailure.Before(graceEnd) && next.After(graceEnd) {
 			next = graceEnd
 		}
+
 		if !p.waitUntil(next) {
 			return false
 		}
 	}
+
 	p.addSteps(Step{Action: PullImage, Container: name, Arg: ref})
+
 	return false
 }
 
@@ -143,10 +166,22 @@ func (p *planner) pullsImage(ref string) bool {
 func (i ImageState) describeFailure(ref string) (reason api.Reason, message string) {
 	if i.Denied && i.SecretUnused {
 		name, _ := api.ParseImage(ref)
-		return api.ReasonPullRefused, fmt.Sprintf("the registry refuses image %s: %s; set the key registry of the pull secret to %s if username and password in it are for this registry, or set pull_auth to another secret", ref, i.Error, name.Registry)
+
+		return api.ReasonPullRefused, fmt.Sprintf(
+			"the registry refuses image %s: %s; set the key registry of the pull secret to %s if username and password in it are for this registry, or set pull_auth to another secret",
+			ref, i.Error, name.Registry,
+		)
 	}
+
 	if i.Denied {
-		return api.ReasonPullRefused, fmt.Sprintf("the registry refuses image %s: %s; set pull_auth to a secret with username and password", ref, i.Error)
+		return api.ReasonPullRefused, fmt.Sprintf(
+			"the registry refuses image %s: %s; set pull_auth to a secret with username and password",
+			ref, i.Error,
+		)
 	}
-	return api.ReasonImageUnavailable, fmt.Sprintf("image %s is not on the node and cannot be pulled: %s; check its name, or load it with: clusterd image load <oci-tar>", ref, i.Error)
+
+	return api.ReasonImageUnavailable, fmt.Sprintf(
+		"image %s is not on the node and cannot be pulled: %s; check its name, or load it with: clusterd image load <oci-tar>",
+		ref, i.Error,
+	)
 }

@@ -42,6 +42,7 @@ func (s *state) spec(name string) api.Container {
 	case s.isSidecar(name):
 		return s.pod.Spec.Sidecars[name]
 	}
+
 	return s.pod.Spec.Container
 }
 
@@ -61,6 +62,7 @@ func (s *state) runningContainers() map[string]runtime.Status {
 			out[name] = r
 		}
 	}
+
 	return out
 }
 
@@ -72,7 +74,9 @@ func (s *state) olderAttempts(name string) []int {
 			old = append(old, n)
 		}
 	}
+
 	slices.Sort(old)
+
 	return old
 }
 
@@ -80,7 +84,8 @@ func (s *state) olderAttempts(name string) []int {
 func (s *state) isStopping() bool { return !s.record.Stop.RequestedAt.IsZero() }
 
 func (s *state) mustStop() bool {
-	return s.observed.Orphaned || s.pod.Meta.IsDeleting() || s.observed.NodeShutdown || s.isStopping() || s.record.Status.Phase == api.PhaseStopping
+	return s.observed.Orphaned || s.pod.Meta.IsDeleting() || s.observed.NodeShutdown || s.isStopping() ||
+		s.record.Status.Phase == api.PhaseStopping
 }
 
 // isRemoved reports whether nothing of the pod is left on the node.
@@ -93,22 +98,28 @@ func (s *state) blockedBy(name string) string {
 	if s.record.MainStarted {
 		return ""
 	}
+
 	for _, init := range s.initContainers() {
 		if init == name {
 			return ""
 		}
+
 		if !s.container(init).Completed {
 			return init
 		}
 	}
+
 	if name != api.MainContainer {
 		return ""
 	}
+
 	for _, sidecar := range s.sidecars() {
-		if r, created := s.currentRun(sidecar); !created || r.State != runtime.Running || !s.container(sidecar).Healthy {
+		r, created := s.currentRun(sidecar)
+		if !created || r.State != runtime.Running || !s.container(sidecar).Healthy {
 			return sidecar
 		}
 	}
+
 	return ""
 }
 
@@ -126,9 +137,11 @@ func (s *state) stopSignal(name string) string {
 	if declared := api.Deref(s.pod.Spec.Stop).Signal; declared != "" && name == api.MainContainer {
 		return declared
 	}
+
 	if fromImage := s.observed.Images[s.spec(name).Image].Image.StopSignal; fromImage != "" {
 		return fromImage
 	}
+
 	return "SIGTERM"
 }
 
@@ -142,10 +155,17 @@ func (s *state) finalPhase() api.Phase {
 	case s.record.Status.Fatal != nil || s.pod.Spec.Once:
 		return api.PhaseFailed
 	}
+
 	return api.PhaseSucceeded
 }
 
 // newCause returns a cause that names the container, the pod and its node.
 func (s *state) newCause(container string, reason api.Reason, message string) *api.Cause {
-	return &api.Cause{Reason: reason, Message: message, Pod: s.pod.Meta.Name, Node: s.pod.Spec.Node, Container: container}
+	return &api.Cause{
+		Reason:    reason,
+		Message:   message,
+		Pod:       s.pod.Meta.Name,
+		Node:      s.pod.Spec.Node,
+		Container: container,
+	}
 }

@@ -16,17 +16,24 @@ func (p *planner) updateStatus() {
 	if st.Phase == "" {
 		st.Phase = api.PhasePending
 	}
+
 	if p.observed.IP != "" {
 		st.IP = p.observed.IP
 	}
+
 	if st.Phase.HasEnded() {
 		p.updateEndedStatus()
 		return
 	}
+
 	old := st.Containers
 	st.Containers = map[string]api.ContainerStatus{}
 	ready := st.Phase == api.PhaseRunning
-	st.Reason, st.Message, st.Crowded, st.AwaitsNode = "", "", false, false
+	st.Reason = ""
+
+	st.Message = ""
+	st.Crowded = false
+	st.AwaitsNode = false
 	for _, name := range p.containers() {
 		c := p.containerStatus(name)
 		c.Restarts = max(c.Restarts, old[name].Restarts)
@@ -36,26 +43,35 @@ func (p *planner) updateStatus() {
 		if name == api.MainContainer || p.isSidecar(name) && p.spec(name).Health != nil {
 			ready = ready && c.Ready
 		}
+
 		// The last container with a reason determines that of the pod. That is the main
 		// container, unless it only waits for another one.
-		if c.Reason != "" && (c.Reason != api.ReasonInitializing || st.Reason == "" || st.Reason == api.ReasonInitializing) {
-			st.Reason, st.Message = c.Reason, c.Message
+		if c.Reason != "" &&
+			(c.Reason != api.ReasonInitializing || st.Reason == "" || st.Reason == api.ReasonInitializing) {
+			st.Reason = c.Reason
+			st.Message = c.Message
 		}
 	}
+
 	switch {
 	case st.Phase == api.PhaseStopping && p.record.Outcome == api.PhaseFailed && st.Fatal != nil:
-		st.Reason, st.Message = st.Fatal.Reason, st.Fatal.Message
+		st.Reason = st.Fatal.Reason
+		st.Message = st.Fatal.Message
 	case st.Phase == api.PhaseStopping:
 		st.Reason, st.Message = p.explainStopping()
 	case p.waitsForLease:
-		st.Reason, st.Message = api.ReasonNoLease, fmt.Sprintf("waiting for a run lease: node %s cannot reach the leading server", p.pod.Spec.Node)
+		st.Reason = api.ReasonNoLease
+		st.Message = fmt.Sprintf("waiting for a run lease: node %s cannot reach the leading server", p.pod.Spec.Node)
 	case !ready && p.observed.StepError != "":
-		st.Reason, st.Message = api.ReasonNodeTrouble, p.observed.StepError
+		st.Reason = api.ReasonNodeTrouble
+		st.Message = p.observed.StepError
 		if !p.observed.DiskFullSince.IsZero() {
 			st.Reason = api.DiskFull
 		}
 	}
+
 	p.setReady(ready)
+
 	if main := st.Containers[api.MainContainer]; main.State == api.ContainerRunning && st.StartedAt.IsZero() {
 		st.StartedAt = main.StartedAt
 	}
@@ -63,22 +79,40 @@ func (p *planner) updateStatus() {
 
 func (p *planner) updateEndedStatus() {
 	st := &p.record.Status
-	st.Ready, st.Reason, st.Message = false, "", ""
+
+	st.Ready = false
+	st.Reason = ""
+	st.Message = ""
 	if st.Phase == api.PhaseFailed && st.Fatal != nil {
-		st.Reason, st.Message = st.Fatal.Reason, st.Fatal.Message
+		st.Reason = st.Fatal.Reason
+		st.Message = st.Fatal.Message
 	}
+
 	if st.Phase == api.PhaseLost {
-		st.Reason, st.Message = api.NodeShutdown, fmt.Sprintf("node %s stopped the pod because the node was shut down", p.pod.Spec.Node)
+		st.Reason = api.NodeShutdown
+		st.Message = fmt.Sprintf("node %s stopped the pod because the node was shut down", p.pod.Spec.Node)
 	}
+
 	if p.record.Isolated {
-		st.Reason, st.Message = api.Isolated, fmt.Sprintf("node %s lost contact with the control plane and killed the pod, so that it can run on another node", p.pod.Spec.Node)
+		st.Reason = api.Isolated
+		st.Message = fmt.Sprintf(
+			"node %s lost contact with the control plane and killed the pod, so that it can run on another node",
+			p.pod.Spec.Node,
+		)
 	}
+
 	st.ReadyAt = orTime(st.EndedAt, st.ReadyAt)
 	if st.EndedAt.IsZero() {
 		st.EndedAt = p.now.UTC()
 	}
+
 	for name, c := range st.Containers {
-		c.State, c.Ready, c.PID, c.Reason, c.Message, c.Last = api.ContainerExited, false, 0, "", "", p.container(name).LastExit
+		c.State = api.ContainerExited
+		c.Ready = false
+		c.PID = 0
+		c.Reason = ""
+		c.Message = ""
+		c.Last = p.container(name).LastExit
 		st.Containers[name] = c
 	}
 }
@@ -88,9 +122,11 @@ func (p *planner) setReady(ready bool) {
 	if ready && !st.Ready {
 		st.ReadyAt = p.now.UTC()
 	}
+
 	if ready {
 		p.record.WasReady = true
 	}
+
 	st.Ready = ready
 }
 
@@ -100,11 +136,15 @@ func (p *planner) reportReboot() {
 	st := &p.record.Status
 	st.Ready = false
 	if st.Phase != api.PhaseStopping {
-		st.Reason, st.Message = "node_rebooted", "no container is running yet: "+rebootMessage
+		st.Reason = "node_rebooted"
+		st.Message = "no container is running yet: " + rebootMessage
 	}
+
 	for name, c := range st.Containers {
 		if c.State == api.ContainerRunning {
-			c.State, c.Ready, c.PID = api.ContainerWaiting, false, 0
+			c.State = api.ContainerWaiting
+			c.Ready = false
+			c.PID = 0
 			st.Containers[name] = c
 		}
 	}
@@ -112,36 +152,52 @@ func (p *planner) reportReboot() {
 
 // containerStatus returns the status of one container.
 func (s *state) containerStatus(name string) api.ContainerStatus {
-	c, spec := s.container(name), s.spec(name)
+	c := s.container(name)
+	spec := s.spec(name)
+
 	st := api.ContainerStatus{State: api.ContainerWaiting, Restarts: max(0, c.Attempt-1), Last: c.LastExit}
 	r, created := s.currentRun(name)
 	image := s.observed.Images[spec.Image]
 	switch {
 	case created && r.State == runtime.Running:
-		st.State, st.Restarts, st.PID, st.StartedAt, st.Image = api.ContainerRunning, c.Attempt, r.PID, r.StartedAt.UTC(), r.Image
+		st.State = api.ContainerRunning
+		st.Restarts = c.Attempt
+		st.PID = r.PID
+
+		st.StartedAt = r.StartedAt.UTC()
+		st.Image = r.Image
 		st.Ready = c.Healthy
 		if failing := s.describeFailingCheck(name); failing != "" {
-			st.Reason, st.Message = api.ReasonUnhealthy, failing
+			st.Reason = api.ReasonUnhealthy
+			st.Message = failing
 		}
 	case created && r.State == runtime.Exited:
-		st.State, st.Restarts, st.Image = api.ContainerExited, c.Attempt, r.Image
+		st.State = api.ContainerExited
+		st.Restarts = c.Attempt
+		st.Image = r.Image
 	case c.Completed:
-		st.State, st.Restarts = api.ContainerExited, c.Attempt
+		st.State = api.ContainerExited
+		st.Restarts = c.Attempt
 	case created || s.holdStarts:
 	case c.Failures >= crashLoopFailures || c.Reason == api.ReasonCannotStart:
-		st.Reason, st.Message = c.Reason, c.Message
+		st.Reason = c.Reason
+		st.Message = c.Message
 	case c.Failures > 0 && s.now.Before(c.NotBefore):
-		st.Reason, st.Message = api.ReasonRestarting, c.Message
+		st.Reason = api.ReasonRestarting
+		st.Message = c.Message
 	case !image.Present && image.Error != "":
 		st.Reason, st.Message = image.describeFailure(spec.Image)
 	case s.blockedBy(name) != "":
-		st.Reason, st.Message = api.ReasonInitializing, s.describeWait(name)
+		st.Reason = api.ReasonInitializing
+		st.Message = s.describeWait(name)
 	case !image.Present:
-		st.Reason, st.Message = api.ReasonPulling, "pulling image "+spec.Image
+		st.Reason = api.ReasonPulling
+		st.Message = "pulling image " + spec.Image
 		if image.Progress != "" {
 			st.Message += ": " + image.Progress
 		}
 	}
+
 	return st
 }
 
@@ -151,6 +207,7 @@ func (s *state) describeWait(name string) string {
 	if s.isInit(blocker) {
 		return fmt.Sprintf("%s waits for init container %s to complete", name, blocker)
 	}
+
 	return fmt.Sprintf("%s waits for sidecar %s to be ready", name, blocker)
 }
 
@@ -164,13 +221,17 @@ func (p *planner) explainStopping() (reason api.Reason, message string) {
 	if signalAt.IsZero() {
 		return api.ReasonDraining, "waiting until no proxy sends new connections to the pod"
 	}
+
 	if p.observed.StepError != "" {
 		return api.ReasonNodeTrouble, "the pod cannot be removed from its node: " + p.observed.StepError
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(p.runningContainers())) {
 		if p.container(name).Termination.Killed && p.waitUntil(signalAt.Add(p.gracePeriod()+unkillableAfter)) {
-			return api.ReasonUnkillable, name + " is still running after SIGKILL: one of its processes waits for a disk, a network file system or a device"
+			return api.ReasonUnkillable, name +
+				" is still running after SIGKILL: one of its processes waits for a disk, a network file system or a device"
 		}
 	}
+
 	return "", ""
 }

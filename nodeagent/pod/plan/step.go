@@ -51,6 +51,7 @@ func (s Step) IsAsync() bool {
 	case PullImage, RunCheck, DrainConnections, RunPreStop:
 		return true
 	}
+
 	return false
 }
 
@@ -66,6 +67,7 @@ func (s Step) String() string {
 	case PullImage:
 		return string(s.Action) + " " + s.Arg
 	}
+
 	return strings.TrimSpace(fmt.Sprintf("%s %s/%d %s", s.Action, s.Container, s.Attempt, s.Arg))
 }
 
@@ -82,28 +84,38 @@ func (p Plan) String() string {
 	for _, s := range p.Steps {
 		fmt.Fprintln(&b, s)
 	}
+
 	st := p.Record.Status
 	fmt.Fprintf(&b, "= %s", st.Phase)
+
 	if st.Ready {
 		b.WriteString(" ready")
 	}
+
 	if st.Reason != "" {
 		fmt.Fprintf(&b, " (%s)", st.Reason)
 	}
+
 	b.WriteByte('\n')
+
 	if f := st.Fatal; f != nil {
 		fmt.Fprintf(&b, "fatal %s\n", f.Reason)
 	}
+
 	for _, e := range p.Events {
 		fmt.Fprintf(&b, "event %s", e.Reason)
+
 		if e.Count > 1 {
 			fmt.Fprintf(&b, " ×%d", e.Count)
 		}
+
 		b.WriteByte('\n')
 	}
+
 	if p.Finished {
 		b.WriteString("finished\n")
 	}
+
 	return b.String()
 }
 

@@ -26,29 +26,38 @@ func (p *planner) stopPod() {
 		s.NodeShutdown = p.observed.NodeShutdown && !p.observed.Orphaned && !p.pod.Meta.IsDeleting()
 		p.addEvent(false, "stopping", "stopping the pod")
 	}
+
 	p.advancePhase(api.PhaseStopping)
 	p.recordExitsWhileStopping()
+
 	if !p.drainConnections() {
 		return
 	}
+
 	if s.SignalAt.IsZero() {
 		s.SignalAt = p.now
 	}
+
 	if !p.runPreStop() {
 		return
 	}
+
 	running := p.runningContainers()
 	if len(running) == 0 {
 		p.removePod()
+
 		if p.isRemoved() {
 			p.advancePhase(p.finalPhase())
 			p.addEvent(false, "stopped", "all containers have stopped")
 		}
+
 		return
 	}
+
 	// The main container stops first, then the others in reverse start order.
 	others := append(p.initContainers(), p.sidecars()...)
 	slices.Reverse(others)
+
 	for _, name := range append([]string{api.MainContainer}, others...) {
 		if _, ok := running[name]; ok {
 			p.stopContainer(name)
@@ -60,13 +69,16 @@ func (p *planner) stopPod() {
 func (p *planner) recordExitsWhileStopping() {
 	for _, name := range p.containers() {
 		p.adoptNewestRun(name)
+
 		r, created := p.currentRun(name)
 		if !created || r.State != runtime.Exited || r.Exit.Unknown {
 			continue
 		}
+
 		c := p.container(name)
 		c.LastExit = newExit(r)
 		p.setContainer(name, c)
+
 		if name == api.MainContainer && p.pod.Spec.Once && c.Termination.RequestedAt.IsZero() {
 			p.recordMainExit(r) // it ended by itself before it was signalled
 		}
@@ -80,13 +92,15 @@ func (p *planner) recordExitsWhileStopping() {
 func (p *planner) drainConnections() (done bool) {
 	s := &p.record.Stop
 	switch {
-	case !s.SignalAt.IsZero(), p.observed.Orphaned, !p.record.WasReady, p.observed.APIUnreachable, len(p.runningContainers()) == 0:
+	case !s.SignalAt.IsZero(), p.observed.Orphaned, !p.record.WasReady, p.observed.APIUnreachable,
+		len(p.runningContainers()) == 0:
 		return true
 	case p.observed.Drained:
 		// Connections that proxies opened just before may still arrive.
 		if s.DrainedAt.IsZero() {
 			s.DrainedAt = p.now
 		}
+
 		return p.waitUntil(s.DrainedAt.Add(connectionDelay))
 	case s.DrainRequestedAt.IsZero() && p.observed.AckedPhase != api.PhaseStopping:
 		return p.waitUntil(s.RequestedAt.Add(drainTimeout))
@@ -94,6 +108,7 @@ func (p *planner) drainConnections() (done bool) {
 		s.DrainRequestedAt = p.now
 		p.addSteps(Step{Action: DrainConnections})
 	}
+
 	// The API server has the same timeout. The extra time is for a server that dies.
 	return p.waitUntil(s.DrainRequestedAt.Add(drainTimeout + 500*time.Millisecond))
 }
@@ -102,11 +117,13 @@ func (p *planner) drainConnections() (done bool) {
 // be signalled: the command has ended or timed out, or there is none. A restarted agent
 // runs the command again.
 func (p *planner) runPreStop() (done bool) {
-	s, state := &p.record.Stop, p.observed.PreStop
+	s := &p.record.Stop
+	state := p.observed.PreStop
 	_, running := p.runningContainers()[api.MainContainer]
 	if len(api.Deref(p.pod.Spec.Stop).PreStop) == 0 || s.PreStopDone || p.observed.Orphaned || !running {
 		return true
 	}
+
 	// The command has a timeout itself. This one is for a runtime that does not answer.
 	timeout := min(PreStopTimeout(p.pod)+500*time.Millisecond, p.gracePeriod())
 	switch {
@@ -119,9 +136,12 @@ func (p *planner) runPreStop() (done bool) {
 		if !state.Running {
 			p.addSteps(Step{Action: RunPreStop})
 		}
+
 		return false
 	}
+
 	s.PreStopDone = true
+
 	return true
 }
 
@@ -140,15 +160,18 @@ func (p *planner) stopContainer(name string) {
 		p.setContainer(name, c)
 		p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: c.Attempt, Arg: p.stopSignal(name)})
 	}
+
 	if c.Termination.Killed {
 		return
 	}
+
 	deadline := p.record.Stop.SignalAt.Add(p.gracePeriod())
 	if name != api.MainContainer {
 		if earliest := c.Termination.RequestedAt.Add(minStopTime); deadline.Before(earliest) {
 			deadline = earliest
 		}
 	}
+
 	if p.waitUntil(deadline) {
 		p.killContainer(name)
 	}
@@ -168,8 +191,10 @@ func (p *planner) removePod() {
 		labels := p.observed.Runs[id].Labels
 		p.addSteps(Step{Action: RemoveContainer, Container: labels[LabelContainer], Attempt: AttemptOf(labels)})
 	}
+
 	if !p.observed.SandboxRemoved {
 		p.addSteps(Step{Action: RemoveSandbox})
 	}
+
 	p.plan.Finished = p.isRemoved() && (p.observed.Orphaned || p.observed.AckedPhase.HasEnded())
 }

@@ -14,10 +14,12 @@ import (
 // namespace of a process. It is only used to explain a failure, so an error means none.
 func listListeners(pid int) (listeners []netip.AddrPort) {
 	const stateListen = 10 // TCP_LISTEN of the kernel
+
 	fs, err := procfs.NewFS("/proc/" + strconv.Itoa(pid))
 	if err != nil {
 		return nil
 	}
+
 	v4, _ := fs.NetTCP()  //nolint:staticcheck // netlink would have to enter the pod's namespace
 	v6, _ := fs.NetTCP6() //nolint:staticcheck // netlink would have to enter the pod's namespace
 	for _, socket := range slices.Concat(v4, v6) {
@@ -25,6 +27,7 @@ func listListeners(pid int) (listeners []netip.AddrPort) {
 			listeners = append(listeners, netip.AddrPortFrom(ip.Unmap(), uint16(socket.LocalPort)))
 		}
 	}
+
 	return listeners
 }
 
@@ -40,7 +43,10 @@ func describeListeners(listeners []netip.AddrPort, port int) string {
 	for _, l := range listeners {
 		switch isPort := int(l.Port()) == port; {
 		case l.Addr().IsLoopback() && isPort:
-			onlyLocal = fmt.Sprintf("; the program listens only at %s, which cannot be reached from outside the pod: make it listen at 0.0.0.0", l)
+			onlyLocal = fmt.Sprintf(
+				"; the program listens only at %s, which cannot be reached from outside the pod: make it listen at 0.0.0.0",
+				l,
+			)
 		case l.Addr().IsLoopback():
 		case isPort:
 			return ""
@@ -48,18 +54,23 @@ func describeListeners(listeners []netip.AddrPort, port int) string {
 			ports = append(ports, int(l.Port()))
 		}
 	}
+
 	if onlyLocal != "" || len(ports) == 0 {
 		return onlyLocal
 	}
+
 	slices.Sort(ports)
+
 	ports = slices.Compact(ports)
 	var listed []string
 	for _, p := range ports[:min(len(ports), maxListedPorts)] {
 		listed = append(listed, strconv.Itoa(p))
 	}
+
 	text := "; the program listens on port " + strings.Join(listed, ", ")
 	if more := len(ports) - len(listed); more > 0 {
 		text += fmt.Sprintf(" and %d others", more)
 	}
+
 	return text
 }

@@ -42,6 +42,7 @@ func (t Target) String() string {
 	case t.GRPC != nil:
 		return "gRPC health of " + t.address()
 	}
+
 	return "connect to " + t.address()
 }
 
@@ -67,6 +68,7 @@ type Dialer struct{}
 func (Dialer) Probe(ctx context.Context, t Target) error {
 	ctx, cancel := context.WithTimeout(ctx, t.Timeout)
 	defer cancel()
+
 	var err error
 	switch {
 	case t.HTTP != "":
@@ -76,15 +78,18 @@ func (Dialer) Probe(ctx context.Context, t Target) error {
 	default:
 		err = checkTCP(ctx, t)
 	}
+
 	switch {
 	case ctx.Err() == context.DeadlineExceeded:
 		err = fmt.Errorf("no answer within %s", t.Timeout)
 	case errors.Is(err, syscall.ECONNREFUSED) && t.PID != 0:
 		err = fmt.Errorf("%w%s", err, describeListeners(listListeners(t.PID), t.Port))
 	}
+
 	if err != nil {
 		return fmt.Errorf("%s: %w", t, err)
 	}
+
 	return nil
 }
 
@@ -93,6 +98,7 @@ func checkTCP(ctx context.Context, t Target) error {
 	if err != nil {
 		return trimAddress(err)
 	}
+
 	return conn.Close()
 }
 
@@ -103,13 +109,16 @@ func checkHTTP(ctx context.Context, t Target) error {
 	if err != nil {
 		return err
 	}
+
 	r.Header.Set("User-Agent", "clusterd-health")
+
 	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(r)
 	if err != nil {
 		return trimAddress(err)
 	}
 	defer resp.Body.Close()
 	io.CopyN(io.Discard, resp.Body, 4<<10)
+
 	answer := "answered " + resp.Status
 	switch {
 	case resp.StatusCode >= 200 && resp.StatusCode <= 399:
@@ -117,6 +126,7 @@ func checkHTTP(ctx context.Context, t Target) error {
 	case resp.StatusCode == http.StatusServiceUnavailable: // also means that the program is starting
 		return errors.New(answer)
 	}
+
 	return &RejectedError{answer}
 }
 
@@ -128,12 +138,14 @@ func checkGRPC(ctx context.Context, t Target) error {
 		return err
 	}
 	defer conn.Close()
+
 	resp, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{Service: *t.GRPC})
 	if status.Code(err) == codes.Unavailable {
 		if err := checkTCP(ctx, t); err != nil { // a clearer error
 			return err
 		}
 	}
+
 	switch {
 	case status.Code(err) == codes.NotFound:
 		return &RejectedError{fmt.Sprintf("the server has no service %q", *t.GRPC)}
@@ -144,6 +156,7 @@ func checkGRPC(ctx context.Context, t Target) error {
 	case resp.Status != healthpb.HealthCheckResponse_SERVING:
 		return fmt.Errorf("answered %s", resp.Status)
 	}
+
 	return nil
 }
 
@@ -153,5 +166,6 @@ func trimAddress(err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Err != nil {
 		return op.Err
 	}
+
 	return err
 }

@@ -35,9 +35,14 @@ func (a *appArmor) problem() error {
 	if !a.enabled {
 		return nil
 	}
+
 	if err := a.load(appArmorProfile); err != nil {
-		return fmt.Errorf("containers run without an AppArmor profile: install apparmor_parser, for example with apt-get install apparmor: %w", err)
+		return fmt.Errorf(
+			"containers run without an AppArmor profile: install apparmor_parser, for example with apt-get install apparmor: %w",
+			err,
+		)
 	}
+
 	return nil
 }
 
@@ -47,7 +52,9 @@ func isAppArmorEnabled(sys string) bool {
 	if _, err := os.Stat(sys + "/kernel/security/apparmor"); err != nil {
 		return false
 	}
+
 	b, err := os.ReadFile(sys + "/module/apparmor/parameters/enabled")
+
 	return err == nil && strings.HasPrefix(string(b), "Y")
 }
 
@@ -64,5 +71,6 @@ func (a *appArmor) apply(_ context.Context, _ oci.Client, _ *containers.Containe
 	if a.enabled && a.problem() == nil {
 		s.Process.ApparmorProfile = appArmorProfile
 	}
+
 	return nil
 }

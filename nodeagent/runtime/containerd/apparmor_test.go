@@ -32,19 +32,29 @@ func TestAppArmorProfile(t *testing.T) {
 		"no AppArmor":       {disabled: true},
 		"no parser program": {broken: true},
 	} {
-		r := &Runtime{appArmor: &appArmor{enabled: !c.disabled, load: func(string) error {
-			if c.broken {
-				return errors.New("exec: apparmor_parser: not found")
-			}
-			return nil
-		}}}
-		spec := &specs.Spec{Process: &specs.Process{Capabilities: &specs.LinuxCapabilities{}}, Linux: &specs.Linux{Resources: &specs.LinuxResources{}}, Root: &specs.Root{}}
+		r := &Runtime{appArmor: &appArmor{
+			enabled: !c.disabled,
+			load: func(string) error {
+				if c.broken {
+					return errors.New("exec: apparmor_parser: not found")
+				}
+
+				return nil
+			},
+		}}
+		spec := &specs.Spec{
+			Process: &specs.Process{Capabilities: &specs.LinuxCapabilities{}},
+			Linux:   &specs.Linux{Resources: &specs.LinuxResources{}},
+			Root:    &specs.Root{},
+		}
 		if err := oci.ApplyOpts(t.Context(), nil, nil, spec, securityOpts(c.security, r.appArmor)...); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
+
 		if err := r.AppArmorProblem(); (err != nil) != c.broken {
 			t.Errorf("%s: problem %v", name, err)
 		}
+
 		if got := spec.Process.ApparmorProfile; got != c.want {
 			t.Errorf("%s: profile %q, want %q", name, got, c.want)
 		}
@@ -54,18 +64,24 @@ func TestAppArmorProfile(t *testing.T) {
 func TestIsAppArmorEnabled(t *testing.T) {
 	for text, want := range map[string]bool{"Y\n": true, "N\n": false, "": false} {
 		sys := t.TempDir()
-		for path, b := range map[string]string{"kernel/security/apparmor/profiles": "", "module/apparmor/parameters/enabled": text} {
+		for path, b := range map[string]string{
+			"kernel/security/apparmor/profiles":  "",
+			"module/apparmor/parameters/enabled": text,
+		} {
 			if err := os.MkdirAll(filepath.Dir(filepath.Join(sys, path)), 0o755); err != nil {
 				t.Fatal(err)
 			}
+
 			if err := os.WriteFile(filepath.Join(sys, path), []byte(b), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if got := isAppArmorEnabled(sys); got != want {
 			t.Errorf("parameter %q: %v", text, got)
 		}
 	}
+
 	if isAppArmorEnabled(t.TempDir()) {
 		t.Error("enabled without a file")
 	}

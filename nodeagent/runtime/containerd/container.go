@@ -30,32 +30,41 @@ import (
 // Create stores the container and its snapshot. Start creates its task.
 func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
 	defer r.pods.lock(c.Pod)()
+
 	if _, err := r.load(ctx, c.ID); !errors.Is(err, runtime.ErrNotFound) {
 		return err // nil if the container exists
 	}
+
 	image, err := r.image(ctx, c.Image)
 	if err != nil {
 		return fmt.Errorf("create container %s: %w", c.ID, err)
 	}
-	if err := r.removeState(ctx, c.Pod, c.ID, c.PodMemoryLimit > 0); err != nil { // remains of a call that a crash interrupted
+
+	// remains of a call that a crash interrupted
+	if err := r.removeState(ctx, c.Pod, c.ID, c.PodMemoryLimit > 0); err != nil {
 		return fmt.Errorf("create container %s: %w", c.ID, err)
 	}
+
 	err = r.newContainer(ctx, c, image)
 	if errdefs.IsNotFound(err) { // the image was not unpacked yet
 		if err = image.Unpack(ctx, snapshotter); err == nil {
 			err = r.newContainer(ctx, c, image)
 		}
 	}
+
 	if isUnknownUser(err) {
 		user := "the user of the image"
 		if c.Security.User != "" {
 			user = "user " + c.Security.User
 		}
+
 		err = fmt.Errorf("%w: %s is not in the image's /etc/passwd or /etc/group", runtime.ErrCannotStart, user)
 	}
+
 	if err != nil {
 		return fmt.Errorf("create container %s: %w", c.ID, err)
 	}
+
 	return nil
 }
 
@@ -63,7 +72,8 @@ func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
 // list users.
 func isUnknownUser(err error) bool {
 	return errors.Is(err, oci.ErrNoUsersFound) || errors.Is(err, oci.ErrNoGroupsFound) ||
-		errors.Is(err, os.ErrNotExist) && (strings.Contains(err.Error(), "etc/passwd") || strings.Contains(err.Error(), "etc/group"))
+		errors.Is(err, os.ErrNotExist) &&
+			(strings.Contains(err.Error(), "etc/passwd") || strings.Contains(err.Error(), "etc/group"))
 }
 
 func (r *Runtime) newContainer(ctx context.Context, c runtime.Container, image client.Image) error {
@@ -71,10 +81,12 @@ func (r *Runtime) newContainer(ctx context.Context, c runtime.Container, image c
 	if labels == nil {
 		labels = map[string]string{}
 	}
+
 	labels[podLabel], labels[digestLabel] = c.Pod, image.Target().Digest.String()
 	if c.PodMemoryLimit > 0 {
 		labels[podMemoryLabel] = strconv.FormatInt(c.PodMemoryLimit, 10)
 	}
+
 	_, err := r.client.NewContainer(ctx, c.ID,
 		client.WithImage(image),
 		client.WithSnapshotter(snapshotter),
@@ -86,13 +98,16 @@ func (r *Runtime) newContainer(ctx context.Context, c runtime.Container, image c
 	if err != nil {
 		err = errors.Join(err, r.removeSnapshot(ctx, c.ID))
 	}
+
 	return err
 }
 
 // withRuntime makes containerd use clusterd-shim for a container.
 func (r *Runtime) withRuntime() client.NewContainerOpts {
 	return client.WithRuntime(r.config.Shim, &options.Options{
-		BinaryName: r.config.Runc, Root: filepath.Join(r.config.RunDir, "runc"), ShimCgroup: r.shimGroup,
+		BinaryName: r.config.Runc,
+		Root:       filepath.Join(r.config.RunDir, "runc"),
+		ShimCgroup: r.shimGroup,
 	})
 }
 
@@ -102,14 +117,17 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 	if err != nil {
 		return runtime.Status{}, fmt.Errorf("start %w", err)
 	}
+
 	pod, err := podOf(ctx, c)
 	if err != nil {
 		return runtime.Status{}, fmt.Errorf("start container %s: %w", id, err)
 	}
 	defer r.pods.lock(pod)()
+
 	if err := r.start(ctx, c); err != nil {
 		return runtime.Status{}, fmt.Errorf("start container %s: %w", id, err)
 	}
+
 	return r.Status(ctx, id)
 }
 
@@ -118,35 +136,44 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 	if err != nil || record != nil {
 		return err // nil if the container was started before
 	}
+
 	if _, err := r.config.makeShimGroup(cgroup.Root); err != nil { // an empty group may have been removed
 		return err
 	}
+
 	t, err := c.NewTask(ctx, cio.NullIO)
 	if errdefs.IsAlreadyExists(err) {
 		// An earlier call was interrupted between creating and starting the task.
 		if t, err = task(ctx, c); err == nil && t != nil {
 			err = deleteTask(ctx, t)
 		}
+
 		if err == nil {
 			t, err = c.NewTask(ctx, cio.NullIO)
 		}
 	}
+
 	if err != nil {
 		if spec, specErr := c.Spec(ctx); specErr == nil && spec.Process != nil {
 			err = ulimitError(err, spec.Process.Rlimits)
 		}
+
 		return startError(err)
 	}
+
 	pod, err := r.limitPodMemory(ctx, c)
 	if err != nil {
 		return errors.Join(err, deleteTask(context.WithoutCancel(ctx), t))
 	}
+
 	if err := t.Start(ctx); err != nil {
 		if cgroup.HasOOMKill(cgroup.Root, filepath.Join(r.config.Cgroup, pod, c.ID())) {
 			err = fmt.Errorf("%s: %w", initOOMKilled, err)
 		}
+
 		return errors.Join(startError(err), deleteTask(context.WithoutCancel(ctx), t))
 	}
+
 	return nil
 }
 
@@ -159,7 +186,10 @@ func (r *Runtime) limitPodMemory(ctx context.Context, c client.Container) (pod s
 	if err != nil || info.Labels[podMemoryLabel] == "" {
 		return pod, err
 	}
-	return pod, cgroup.LimitMemory(cgroup.Root, filepath.Join(r.config.Cgroup, pod), info.Labels[podMemoryLabel], canLimitSwap())
+
+	return pod, cgroup.LimitMemory(
+		cgroup.Root, filepath.Join(r.config.Cgroup, pod), info.Labels[podMemoryLabel], canLimitSwap(),
+	)
 }
 
 // deleteTask kills and deletes a task.
@@ -167,6 +197,7 @@ func deleteTask(ctx context.Context, t client.Task) error {
 	if _, err := t.Delete(ctx, client.WithProcessKill); err != nil && !errdefs.IsNotFound(err) {
 		return err
 	}
+
 	return nil
 }
 
@@ -194,7 +225,10 @@ var (
 	mountError  = regexp.MustCompile(`error mounting ".*?" to rootfs at "([^"]+)": .*?([^:]+)(?:: unknown)?$`)
 	rlimitError = regexp.MustCompile(`error setting rlimit type (\d+): ([^:]+)`)
 	// ulimitNames are the names of ulimits by their number in Linux.
-	ulimitNames = []string{"cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as", "locks", "sigpending", "msgqueue", "nice", "rtprio", "rttime"}
+	ulimitNames = []string{
+		"cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as", "locks", "sigpending",
+		"msgqueue", "nice", "rtprio", "rttime",
+	}
 )
 
 // ulimitError returns which of a container's ulimits prevents its start, and otherwise err. The limits
@@ -208,11 +242,17 @@ func ulimitError(err error, limits []specs.POSIXRlimit) error {
 			{"RLIMIT_NOFILE", "ulimits.nofile", "too many open files", 64},
 			{"RLIMIT_DATA", "ulimits.data", "cannot allocate memory", 1 << 30},
 		} {
-			if l.Type == tooLow.limit && l.Soft < tooLow.below && strings.HasSuffix(strings.TrimSuffix(err.Error(), ": unknown"), tooLow.symptom) {
-				return &runtime.SettingError{Field: tooLow.field, Message: fmt.Sprintf("the container cannot start with a limit of %d: %s", l.Soft, tooLow.symptom), Advice: "increase or remove the limit"}
+			if l.Type == tooLow.limit && l.Soft < tooLow.below &&
+				strings.HasSuffix(strings.TrimSuffix(err.Error(), ": unknown"), tooLow.symptom) {
+				return &runtime.SettingError{
+					Field:   tooLow.field,
+					Message: fmt.Sprintf("the container cannot start with a limit of %d: %s", l.Soft, tooLow.symptom),
+					Advice:  "increase or remove the limit",
+				}
 			}
 		}
 	}
+
 	return err
 }
 
@@ -222,28 +262,49 @@ func startError(err error) error {
 	if _, ok := errors.AsType[*runtime.SettingError](err); ok {
 		return err
 	}
+
 	if m := rlimitError.FindStringSubmatch(err.Error()); m != nil {
 		if n, err := strconv.Atoi(m[1]); err == nil && n < len(ulimitNames) {
-			return &runtime.SettingError{Field: "ulimits." + ulimitNames[n], Message: "the kernel of the node refuses the limit: " + m[2], Advice: "change or remove the setting"}
+			return &runtime.SettingError{
+				Field:   "ulimits." + ulimitNames[n],
+				Message: "the kernel of the node refuses the limit: " + m[2],
+				Advice:  "change or remove the setting",
+			}
 		}
 	}
+
 	if m := mountError.FindStringSubmatch(err.Error()); m != nil {
 		switch strings.TrimSpace(m[2]) {
 		case "not a directory":
-			return &runtime.SettingError{Field: m[1], Message: "a file or directory with this path is in the way, or a directory above it is a file", Advice: "choose another path for the file or mount"}
+			return &runtime.SettingError{
+				Field:   m[1],
+				Message: "a file or directory with this path is in the way, or a directory above it is a file",
+				Advice:  "choose another path for the file or mount",
+			}
 		case "read-only file system":
-			return &runtime.SettingError{Field: m[1], Message: "does not exist in the read-only mount above it, and cannot be created there", Advice: "create it in the volume, or choose a path outside the mount"}
+			return &runtime.SettingError{
+				Field:   m[1],
+				Message: "does not exist in the read-only mount above it, and cannot be created there",
+				Advice:  "create it in the volume, or choose a path outside the mount",
+			}
 		}
 	}
+
 	if strings.Contains(err.Error(), initOOMKilled) {
-		return &runtime.SettingError{Field: "memory", Message: "the container cannot start within its limit", Advice: "increase memory or limits.memory; files in mounts with memory = true count, too, until the pod is replaced"}
+		return &runtime.SettingError{
+			Field:   "memory",
+			Message: "the container cannot start within its limit",
+			Advice:  "increase memory or limits.memory; files in mounts with memory = true count, too, until the pod is replaced",
+		}
 	}
+
 	for _, begin := range permanentErrors {
 		if i := strings.Index(err.Error(), begin); i >= 0 {
 			reason := strings.TrimSuffix(strings.TrimSpace(err.Error()[i:]), ": unknown")
 			return fmt.Errorf("%w: %s", runtime.ErrCannotStart, reason)
 		}
 	}
+
 	return err
 }
 
@@ -254,17 +315,21 @@ func (r *Runtime) Signal(ctx context.Context, id, name string) error {
 	if err != nil {
 		return fmt.Errorf("signal container %s: %w", id, err)
 	}
+
 	c, err := r.load(ctx, id)
 	if err != nil {
 		return fmt.Errorf("signal %w", err)
 	}
+
 	t, err := task(ctx, c)
 	if err != nil || t == nil {
 		return err
 	}
+
 	if err := t.Kill(ctx, number); err != nil && !errdefs.IsNotFound(err) {
 		return fmt.Errorf("signal container %s: %w", id, err)
 	}
+
 	return nil
 }
 
@@ -273,18 +338,22 @@ func signalNumber(name string) (syscall.Signal, error) {
 	if n, err := strconv.Atoi(name); err == nil && n > 0 && n < 65 {
 		return syscall.Signal(n), nil
 	}
+
 	full := "SIG" + strings.TrimPrefix(strings.ToUpper(name), "SIG")
 	if n, ok := strings.CutPrefix(full, "SIGRTMIN"); ok {
 		if n == "" {
 			return 34, nil
 		}
+
 		if d, err := strconv.Atoi(strings.TrimPrefix(n, "+")); err == nil && d >= 0 && d <= 30 {
 			return syscall.Signal(34 + d), nil
 		}
 	}
+
 	if n := unix.SignalNum(full); n != 0 {
 		return n, nil
 	}
+
 	return 0, fmt.Errorf("signal must be a name such as SIGTERM, got %q", name)
 }
 
@@ -294,28 +363,36 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 	if errors.Is(err, runtime.ErrNotFound) {
 		return r.removeState(ctx, "", id, false)
 	}
+
 	if err != nil {
 		return fmt.Errorf("remove %w", err)
 	}
+
 	info, err := c.Info(ctx, client.WithoutRefreshedMetadata)
 	if err != nil {
 		return fmt.Errorf("remove container %s: %w", id, err)
 	}
+
 	pod := info.Labels[podLabel]
 	defer r.pods.lock(pod)()
+
 	t, err := task(ctx, c)
 	if err == nil && t != nil {
 		err = deleteTask(ctx, t)
 	}
+
 	if err != nil {
 		return fmt.Errorf("remove container %s: %w", id, err)
 	}
+
 	if err := c.Delete(ctx); err != nil && !errdefs.IsNotFound(err) {
 		return fmt.Errorf("remove container %s: %w", id, err)
 	}
+
 	if err := r.removeState(ctx, pod, id, info.Labels[podMemoryLabel] != ""); err != nil {
 		return fmt.Errorf("remove container %s: %w", id, err)
 	}
+
 	return nil
 }
 
@@ -330,11 +407,14 @@ func (r *Runtime) RemovePod(pod string) {
 func (r *Runtime) removeState(ctx context.Context, pod, id string, keepPod bool) error {
 	if pod != "" {
 		r.removeCgroup(filepath.Join(pod, id))
+
 		if !keepPod {
 			r.removeCgroup(pod)
 		}
 	}
+
 	r.lostExits.Delete(id)
+
 	return errors.Join(r.removeSnapshot(ctx, id), journal.Remove(r.config.journal(), id))
 }
 
@@ -342,6 +422,7 @@ func (r *Runtime) removeSnapshot(ctx context.Context, id string) error {
 	if err := r.client.SnapshotService(snapshotter).Remove(ctx, id); err != nil && !errdefs.IsNotFound(err) {
 		return fmt.Errorf("snapshot %s: %w", id, err)
 	}
+
 	return nil
 }
 

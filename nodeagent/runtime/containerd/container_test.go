@@ -17,12 +17,14 @@ import (
 func TestStartErrorSaysWhatAUserCanRead(t *testing.T) {
 	const runc = "failed to create shim task: OCI runtime create failed: runc create failed: unable to start container process: "
 	for text, want := range map[string]string{
-		runc + `error during container init: exec: "/nope": stat /nope: no such file or directory: unknown`:                                                 `cannot start: exec: "/nope": stat /nope: no such file or directory`,
-		runc + `exec: "nope": executable file not found in $PATH: unknown`:                                                                                  `cannot start: exec: "nope": executable file not found in $PATH`,
-		runc + "container init was OOM-killed (memory limit too low?): unknown":                                                                             "memory: the container cannot start within its limit",
-		runc + `error during container init: error mounting "/x/f" to rootfs at "/a/b": open o_path procfd: open /run/rootfs/a/b: not a directory: unknown`: "/a/b: a file or directory with this path is in the way, or a directory above it is a file",
-		runc + `error during container init: error mounting "/x/f" to rootfs at "/ro/new": open /run/rootfs/ro/new: read-only file system: unknown`:         "/ro/new: does not exist in the read-only mount above it, and cannot be created there",
-		"failed to create shim task: ttrpc: closed":                                                                                                         "failed to create shim task: ttrpc: closed",
+		runc + `error during container init: exec: "/nope": stat /nope: no such file or directory: unknown`: `cannot start: exec: "/nope": stat /nope: no such file or directory`,
+		runc + `exec: "nope": executable file not found in $PATH: unknown`:                                  `cannot start: exec: "nope": executable file not found in $PATH`,
+		runc + "container init was OOM-killed (memory limit too low?): unknown":                             "memory: the container cannot start within its limit",
+		runc +
+			`error during container init: error mounting "/x/f" to rootfs at "/a/b": open o_path procfd: open /run/rootfs/a/b: not a directory: unknown`: "/a/b: a file or directory with this path is in the way, or a directory above it is a file",
+		runc +
+			`error during container init: error mounting "/x/f" to rootfs at "/ro/new": open /run/rootfs/ro/new: read-only file system: unknown`: "/ro/new: does not exist in the read-only mount above it, and cannot be created there",
+		"failed to create shim task: ttrpc: closed": "failed to create shim task: ttrpc: closed",
 	} {
 		got := startError(errors.New(text))
 		if got.Error() != want || errors.Is(got, runtime.ErrCannotStart) != (want != text) {
@@ -34,7 +36,10 @@ func TestStartErrorSaysWhatAUserCanRead(t *testing.T) {
 // TestUlimitError checks that a ulimit is named only if it can be the cause.
 func TestUlimitError(t *testing.T) {
 	limits := func(nofile, data uint64) []specs.POSIXRlimit {
-		return []specs.POSIXRlimit{{Type: "RLIMIT_NOFILE", Soft: nofile, Hard: nofile}, {Type: "RLIMIT_DATA", Soft: data, Hard: data}}
+		return []specs.POSIXRlimit{
+			{Type: "RLIMIT_NOFILE", Soft: nofile, Hard: nofile},
+			{Type: "RLIMIT_DATA", Soft: data, Hard: data},
+		}
 	}
 	const files, memory = "runc: error closing exec fds: open /proc/self/fd: too many open files: unknown", "runc: unable to init seccomp: cannot allocate memory"
 	for _, c := range []struct {
@@ -64,6 +69,7 @@ func TestSignalNumber(t *testing.T) {
 			t.Errorf("%s: %v %v", name, got, err)
 		}
 	}
+
 	for _, name := range []string{"", "SIGNONE", "0", "SIGRTMIN+99", "-1"} {
 		if got, err := signalNumber(name); err == nil {
 			t.Errorf("%q is %v", name, got)

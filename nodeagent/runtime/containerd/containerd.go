@@ -80,48 +80,67 @@ func Open(c Config) (*Runtime, error) {
 	if c.Log == nil {
 		c.Log = hclog.NewNullLogger()
 	}
+
 	if c.Runc == "" {
 		c.Runc = "runc"
 	}
+
 	var err error
 	if c.Runc, err = exec.LookPath(c.Runc); err != nil {
 		return nil, fmt.Errorf("%w: install it, for example with apt-get install runc", err)
 	}
+
 	if err := cgroup.Check(cgroup.Root); err != nil {
 		return nil, err
 	}
+
 	for _, program := range []string{c.Shim, c.init()} {
 		if _, err := os.Stat(program); err != nil {
 			return nil, fmt.Errorf("%w: install clusterd-shim and clusterd-init in the directory of nodeagent", err)
 		}
 	}
+
 	// To read the users of an image, its files are mounted temporarily. A killed agent may
 	// have left such mounts, and pipes of commands.
 	tmp := filepath.Join(c.RunDir, "mounts")
-	if err := errors.Join(os.RemoveAll(c.pipes()), os.MkdirAll(tmp, 0o700), os.MkdirAll(c.journal(), 0o700), mount.SetTempMountLocation(tmp)); err != nil {
+	if err := errors.Join(
+		os.RemoveAll(c.pipes()),
+		os.MkdirAll(tmp, 0o700),
+		os.MkdirAll(c.journal(), 0o700),
+		mount.SetTempMountLocation(tmp),
+	); err != nil {
 		return nil, err
 	}
+
 	if _, err := mount.CleanupTempMounts(0); err != nil {
 		return nil, err
 	}
+
 	if err := raiseSharedLimits("/proc/sys"); err != nil {
 		c.Log.Warn("kernel limits not raised; a container can exhaust the inotify instances of others", "error", err)
 	}
+
 	shimGroup, err := c.makeShimGroup(cgroup.Root)
 	if err != nil {
 		return nil, err
 	}
+
 	registries, err := registry.New(c.RegistriesDir)
 	if err != nil {
 		return nil, err
 	}
+
 	cl, err := client.New(c.Address, client.WithDefaultNamespace(namespace), client.WithTimeout(time.Second))
 	if err != nil {
 		return nil, err
 	}
+
 	return &Runtime{
 		imageStore: &imageStore{client: cl, registries: registries},
-		config:     c, client: cl, shimGroup: shimGroup, appArmor: newAppArmor(),
+		config:     c,
+		client:     cl,
+		shimGroup:  shimGroup,
+		appArmor:   newAppArmor(),
 	}, nil
 }
 
@@ -141,9 +160,11 @@ func (r *Runtime) load(ctx context.Context, id string) (client.Container, error)
 	if errdefs.IsNotFound(err) {
 		return nil, fmt.Errorf("container %s: %w", id, runtime.ErrNotFound)
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("container %s: %w", id, err)
 	}
+
 	return c, nil
 }
 
@@ -153,9 +174,11 @@ func task(ctx context.Context, c client.Container) (client.Task, error) {
 	if errdefs.IsNotFound(err) {
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("task of container %s: %w", c.ID(), err)
 	}
+
 	return t, nil
 }
 
@@ -176,19 +199,24 @@ func (l *namedLocks) lock(name string) (unlock func()) {
 	if l.locks == nil {
 		l.locks = map[string]*namedLock{}
 	}
+
 	k := l.locks[name]
 	if k == nil {
 		k = &namedLock{}
 		l.locks[name] = k
 	}
+
 	k.users++
 	l.mu.Unlock()
 	k.Lock()
+
 	return func() {
 		k.Unlock()
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if k.users--; k.users == 0 {
+
+		k.users--
+		if k.users == 0 {
 			delete(l.locks, name)
 		}
 	}

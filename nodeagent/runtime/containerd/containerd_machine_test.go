@@ -28,17 +28,21 @@ func TestConformance(t *testing.T) {
 			if err := m.runtime.Close(); err != nil {
 				t.Error(err)
 			}
+
 			next, err := containerd.Open(m.config)
 			if err != nil {
 				t.Fatal(err)
 			}
-			m.runtime, n.Runtime = next, next
+
+			m.runtime = next
+			n.Runtime = next
 		}
 		n.Archive = func(t *testing.T) ([]byte, string) {
 			b, err := toolboxArchive(m.dir+"/toolbox", "loaded:2", func(c *v1.Config) { c.StopSignal = "SIGQUIT" })
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			return b, "docker.io/library/loaded:2"
 		}
 		n.Reloaded = func(t *testing.T) []byte {
@@ -46,8 +50,10 @@ func TestConformance(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			return b
 		}
+
 		return n
 	})
 }

@@ -24,16 +24,20 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 	if conn, ok := r.client.Conn().(interface{ ResetConnectBackoff() }); ok {
 		conn.ResetConnectBackoff() // reconnect immediately
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	in, errs := r.client.Subscribe(ctx, "namespace=="+namespace+`,topic~="^/(tasks|containers|clusterd)/"`)
 	out := make(chan runtime.Event)
+
 	if err := r.waitForSubscription(ctx, in, errs); err != nil {
 		cancel()
 		return nil, fmt.Errorf("subscribe to containerd's events: %w", err)
 	}
+
 	go func() {
 		defer close(out)
 		defer cancel()
+
 		for {
 			select {
 			case e := <-in:
@@ -41,6 +45,7 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 				if id == "" {
 					continue
 				}
+
 				select {
 				case out <- runtime.Event{ID: id}:
 				case <-ctx.Done():
@@ -53,6 +58,7 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 			}
 		}
 	}()
+
 	return out, nil
 }
 
@@ -61,9 +67,11 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 func (r *Runtime) waitForSubscription(ctx context.Context, in <-chan *events.Envelope, errs <-chan error) error {
 	name := fmt.Sprintf("s%d", time.Now().UnixNano())
 	for {
-		if err := r.client.EventService().Publish(ctx, markerTopic, &eventsapi.NamespaceUpdate{Name: name}); err != nil {
+		err := r.client.EventService().Publish(ctx, markerTopic, &eventsapi.NamespaceUpdate{Name: name})
+		if err != nil {
 			return err
 		}
+
 		retry := time.After(20 * time.Millisecond)
 		for waiting := true; waiting; {
 			select {
@@ -90,6 +98,7 @@ func containerOf(e *events.Envelope) string {
 	if err != nil {
 		return ""
 	}
+
 	switch v := v.(type) {
 	case *eventsapi.TaskStart:
 		return v.ContainerID
@@ -97,6 +106,7 @@ func containerOf(e *events.Envelope) string {
 		if v.ID != v.ContainerID {
 			return "" // a command that was run in the container
 		}
+
 		return v.ContainerID
 	case *eventsapi.TaskOOM:
 		return v.ContainerID
@@ -107,5 +117,6 @@ func containerOf(e *events.Envelope) string {
 	case *eventsapi.ContainerDelete:
 		return v.ID
 	}
+
 	return ""
 }

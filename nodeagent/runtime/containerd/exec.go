@@ -33,54 +33,75 @@ const (
 var execSerial atomic.Int64
 
 // Exec runs a command in a container, with the container's user and environment.
-func (r *Runtime) Exec(ctx context.Context, id string, command []string, tty bool, streams runtime.ExecIO) (int, error) {
+func (r *Runtime) Exec(
+	ctx context.Context,
+	id string,
+	command []string,
+	tty bool,
+	streams runtime.ExecIO,
+) (int, error) {
 	c, err := r.load(ctx, id)
 	if err != nil {
 		return 0, fmt.Errorf("exec in %w", err)
 	}
+
 	t, err := task(ctx, c)
 	if err != nil {
 		return 0, fmt.Errorf("exec in %w", err)
 	}
+
 	if t == nil {
 		return 0, fmt.Errorf("exec in container %s: %w", id, runtime.ErrNotRunning)
 	}
+
 	spec, err := c.Spec(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", id, err)
 	}
+
 	process := *spec.Process
-	process.Args, process.Terminal = command, tty
+
+	process.Args = command
+	process.Terminal = tty
 	useInit := hasInit(spec) && canRun(int(t.Pid()), &process)
 	if useInit {
 		process.Args = initArgs(command, streams.KeepBackground)
 	}
+
 	if tty {
 		process.Env = append([]string{"TERM=xterm"}, process.Env...)
 	}
+
 	var output *activity
 	if streams.KeepBackground {
 		output = watchOutput(&streams)
 	}
+
 	stdin, opts := r.connectStreams(tty, streams)
 	name := "exec-" + strconv.FormatInt(time.Now().UnixNano(), 36) + strconv.FormatInt(execSerial.Add(1), 36)
+
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
+
 	starting, cancel := startContext(ctx)
 	defer cancel()
+
 	p, err := t.Exec(starting, name, &process, cio.NewCreator(opts...))
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", id, execError(err))
 	}
+
 	code, err := runProcess(ctx, t, p, stdin, streams.Resize, output)
 	if errors.Is(err, errBackground) {
 		go waitForBackground(context.WithoutCancel(ctx), p, output)
 		return code, nil
 	}
+
 	// The process and its pipes are removed in any case.
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
+
 	switch {
 	case useInit && err != nil:
 		stopInit(cleanup, p)
@@ -89,12 +110,16 @@ func (r *Runtime) Exec(ctx context.Context, id string, command []string, tty boo
 	case errors.Is(err, runtime.ErrCannotStart) && !canRun(int(t.Pid()), &process):
 		err = &runtime.MissingProgramError{Err: err}
 	}
-	if _, deleteErr := p.Delete(cleanup, client.WithProcessKill); deleteErr != nil && err == nil && !errdefs.IsNotFound(deleteErr) {
+
+	_, deleteErr := p.Delete(cleanup, client.WithProcessKill)
+	if deleteErr != nil && err == nil && !errdefs.IsNotFound(deleteErr) {
 		err = deleteErr
 	}
+
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", id, cmp.Or(ctx.Err(), err))
 	}
+
 	return code, nil
 }
 
@@ -107,17 +132,23 @@ func (r *Runtime) connectStreams(tty bool, streams runtime.ExecIO) (*endReader, 
 		end = &endReader{Reader: streams.Stdin, ended: make(chan struct{})}
 		in = end
 	}
-	out, errs := streams.Stdout, streams.Stderr
+
+	out := streams.Stdout
+	errs := streams.Stderr
+
 	if out == nil {
 		out = io.Discard
 	}
+
 	if errs == nil {
 		errs = io.Discard
 	}
+
 	opts := []cio.Opt{cio.WithStreams(in, out, errs), cio.WithFIFODir(r.config.pipes())}
 	if tty {
 		opts = append(opts, cio.WithTerminal)
 	}
+
 	return end, opts
 }
 
@@ -129,31 +160,45 @@ func startContext(ctx context.Context) (context.Context, context.CancelFunc) {
 }
 
 // runProcess starts a prepared process and waits until it has ended.
-func runProcess(ctx context.Context, t client.Task, p client.Process, stdin *endReader, sizes <-chan runtime.Size, output *activity) (int, error) {
+func runProcess(
+	ctx context.Context,
+	t client.Task,
+	p client.Process,
+	stdin *endReader,
+	sizes <-chan runtime.Size,
+	output *activity,
+) (int, error) {
 	exited, err := p.Wait(ctx)
 	if err != nil {
 		return 0, err
 	}
+
 	starting, cancel := startContext(ctx)
 	defer cancel()
+
 	if err := p.Start(starting); err != nil {
 		if limitErr := checkPIDLimit(int(t.Pid())); limitErr != nil && ctx.Err() == nil {
 			return 0, limitErr
 		}
+
 		return 0, execError(err)
 	}
+
 	ticker := time.NewTicker(quietTime / 4)
 	defer ticker.Stop()
+
 	var stdinEnded <-chan struct{}
 	if stdin != nil {
 		stdinEnded = stdin.ended
 	}
+
 	for {
 		select {
 		case <-stdinEnded:
 			stdinEnded = nil
 			// The shim keeps the pipe open until CloseIO is called.
-			if err := p.CloseIO(ctx, client.WithStdinCloser); err != nil && !errdefs.IsNotFound(err) && ctx.Err() == nil {
+			if err := p.CloseIO(ctx, client.WithStdinCloser); err != nil && !errdefs.IsNotFound(err) &&
+				ctx.Err() == nil {
 				return 0, fmt.Errorf("close stdin: %w", err)
 			}
 		case s, ok := <-sizes:
@@ -161,8 +206,10 @@ func runProcess(ctx context.Context, t client.Task, p client.Process, stdin *end
 				sizes = nil
 				continue
 			}
+
 			// The command may have just ended.
-			if err := p.Resize(ctx, uint32(s.Cols), uint32(s.Rows)); err != nil && !errdefs.IsNotFound(err) && ctx.Err() == nil {
+			if err := p.Resize(ctx, uint32(s.Cols), uint32(s.Rows)); err != nil && !errdefs.IsNotFound(err) &&
+				ctx.Err() == nil {
 				return 0, fmt.Errorf("resize terminal: %w", err)
 			}
 		case status := <-exited:
@@ -170,6 +217,7 @@ func runProcess(ctx context.Context, t client.Task, p client.Process, stdin *end
 			if err != nil {
 				return 0, errgrpc.ToNative(err)
 			}
+
 			return int(code), waitForOutput(ctx, p, output)
 		case <-ticker.C:
 			if code, exited := readInitExit(int(p.Pid())); output != nil && exited {
@@ -194,6 +242,7 @@ func (e *endReader) Read(b []byte) (int, error) {
 		e.closed = true
 		close(e.ended)
 	}
+
 	return n, err
 }
 
@@ -207,7 +256,9 @@ func checkPIDLimit(pid int) error {
 	if err != nil || limit == 0 || used+startPIDs <= limit {
 		return nil
 	}
-	return fmt.Errorf("%w: the container already has %d of %d processes and threads (limits.pids)", runtime.ErrCannotStart, used, limit)
+
+	return fmt.Errorf("%w: the container already has %d of %d processes and threads (limits.pids)",
+		runtime.ErrCannotStart, used, limit)
 }
 
 // execError returns ErrCannotStart or ErrNotRunning for errors that have one of these
@@ -216,8 +267,11 @@ func execError(err error) error {
 	if s := startError(err); errors.Is(s, runtime.ErrCannotStart) {
 		return s
 	}
-	if errdefs.IsFailedPrecondition(err) || strings.Contains(err.Error(), "not running") || strings.Contains(err.Error(), "stopped") || errors.Is(err, syscall.ESRCH) {
+
+	if errdefs.IsFailedPrecondition(err) || strings.Contains(err.Error(), "not running") ||
+		strings.Contains(err.Error(), "stopped") || errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("%w: %w", runtime.ErrNotRunning, err)
 	}
+
 	return err
 }

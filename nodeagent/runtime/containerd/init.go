@@ -41,7 +41,15 @@ func (c Config) initMount(own []runtime.Mount) []specs.Mount {
 	if slices.ContainsFunc(own, func(m runtime.Mount) bool { return filepath.Clean(m.Target) == "/dev" }) {
 		return nil
 	}
-	return []specs.Mount{{Type: "bind", Source: c.init(), Destination: initTarget, Options: []string{"bind", "private", "ro", "nosuid", "nodev"}}}
+
+	return []specs.Mount{
+		{
+			Type:        "bind",
+			Source:      c.init(),
+			Destination: initTarget,
+			Options:     []string{"bind", "private", "ro", "nosuid", "nodev"},
+		},
+	}
 }
 
 // hasInit reports whether a container has clusterd-init mounted. Containers of older
@@ -55,6 +63,7 @@ func initArgs(command []string, keepBackground bool) []string {
 	if keepBackground {
 		mode = "keep"
 	}
+
 	return slices.Concat([]string{initTarget, mode}, command)
 }
 
@@ -69,12 +78,15 @@ func withInitProcess(_ context.Context, _ oci.Client, _ *containers.Container, s
 func stopInit(ctx context.Context, p client.Process) {
 	ctx, cancel := context.WithTimeout(ctx, initStopTimeout)
 	defer cancel()
+
 	exited, err := p.Wait(ctx)
 	if err != nil {
 		return
 	}
+
 	ticker := time.NewTicker(50 * time.Millisecond)
 	defer ticker.Stop()
+
 	for p.Kill(ctx, initStop) == nil {
 		select {
 		case <-exited:
@@ -93,7 +105,9 @@ func readInitExit(pid int) (code int, exited bool) {
 	if err != nil {
 		return 0, false
 	}
+
 	n, err := fmt.Sscanf(string(b), "exited-%d", &code)
+
 	return code, err == nil && n == 1
 }
 
@@ -109,10 +123,12 @@ func canRun(pid int, p *specs.Process) bool {
 		return false
 	}
 	defer unix.Close(root)
+
 	name := p.Args[0]
 	if strings.Contains(name, "/") {
 		return isProgram(root, p.Cwd, name)
 	}
+
 	for _, kv := range slices.Backward(p.Env) {
 		if path, ok := strings.CutPrefix(kv, "PATH="); ok {
 			return slices.ContainsFunc(filepath.SplitList(path), func(dir string) bool {
@@ -120,6 +136,7 @@ func canRun(pid int, p *specs.Process) bool {
 			})
 		}
 	}
+
 	return false
 }
 
@@ -129,11 +146,16 @@ func isProgram(root int, cwd, path string) bool {
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(cwd, path)
 	}
-	f, err := unix.Openat2(root, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+
+	f, err := unix.Openat2(root, path, &unix.OpenHow{
+		Flags:   unix.O_PATH | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_IN_ROOT,
+	})
 	if err != nil {
 		return false
 	}
 	defer unix.Close(f)
 	var st unix.Stat_t
+
 	return unix.Fstat(f, &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFREG && st.Mode&0o111 != 0
 }

@@ -22,20 +22,25 @@ var sharedLimits = map[string]int{
 func raiseSharedLimits(dir string) error {
 	for name, least := range sharedLimits {
 		path := filepath.Join(dir, name)
+
 		b, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
+
 		n, err := strconv.Atoi(strings.TrimSpace(string(b)))
 		if err != nil {
 			return fmt.Errorf("%s: %w", path, err)
 		}
+
 		if n >= least {
 			continue
 		}
+
 		if err := os.WriteFile(path, []byte(strconv.Itoa(least)), 0o644); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

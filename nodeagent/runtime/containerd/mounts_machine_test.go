@@ -24,33 +24,47 @@ func TestNestedMounts(t *testing.T) {
 	t.Cleanup(func() { _, _ = mounts.Unmount(host) })
 	mount := func(name string) {
 		dir := filepath.Join(host, name)
-		if err := errors.Join(os.Mkdir(dir, 0o755), unix.Mount("test", dir, "tmpfs", 0, ""), os.WriteFile(dir+"/file", []byte(name), 0o600)); err != nil {
+
+		err := errors.Join(os.Mkdir(dir, 0o755), unix.Mount("test", dir, "tmpfs", 0, ""),
+			os.WriteFile(dir+"/file", []byte(name), 0o600))
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := unix.Mount("test", host, "tmpfs", 0, ""); err != nil {
 		t.Fatal(err)
 	}
+
 	mount("early")
 	c := p.container("main", "forever")
 	c.Mounts = []runtime.Mount{{Source: host, Target: "/host", ReadOnly: true, Follow: true}}
 	p.start(c)
 	mount("late")
 	var out strings.Builder
-	command := []string{"/toolbox", "file=/host/early/file", "file=/host/late/file", "write=/host/new", "write=/host/early/file"}
-	if _, err := p.m.runtime.Exec(t.Context(), c.ID, command, false, runtime.ExecIO{Stdout: &out, Stderr: &out}); err != nil {
+	command := []string{
+		"/toolbox", "file=/host/early/file", "file=/host/late/file", "write=/host/new", "write=/host/early/file",
+	}
+
+	_, err := p.m.runtime.Exec(t.Context(), c.ID, command, false, runtime.ExecIO{Stdout: &out, Stderr: &out})
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := "earlylateopen /host/new: read-only file system\nopen /host/early/file: read-only file system\n"
 	if got := out.String(); got != want {
 		t.Errorf("got %q", got)
 	}
+
 	// The container does not keep in use what the machine unmounts.
 	if err := unix.Unmount(host+"/early", 0); err != nil {
 		t.Fatal(err)
 	}
+
 	out.Reset()
-	if _, err := p.m.runtime.Exec(t.Context(), c.ID, command[:2], false, runtime.ExecIO{Stdout: &out, Stderr: &out}); err != nil || !strings.Contains(out.String(), "no such file") {
+
+	_, err = p.m.runtime.Exec(t.Context(), c.ID, command[:2], false, runtime.ExecIO{Stdout: &out, Stderr: &out})
+	if err != nil || !strings.Contains(out.String(), "no such file") {
 		t.Errorf("after an unmount: %q %v", &out, err)
 	}
 }
@@ -64,6 +78,7 @@ func TestMountOwner(t *testing.T) {
 		uid, gid int
 		mode     uint32
 	}
+
 	cases := map[string]struct {
 		was, want state
 		mount     runtime.Mount
@@ -81,28 +96,37 @@ func TestMountOwner(t *testing.T) {
 	c.Security.User = "102:103"
 	for name, tc := range cases {
 		dir := filepath.Join(root, name)
-		if err := errors.Join(os.Mkdir(dir, 0o700), os.Chown(dir, tc.was.uid, tc.was.gid), unix.Chmod(dir, tc.was.mode)); err != nil {
+
+		err := errors.Join(os.Mkdir(dir, 0o700), os.Chown(dir, tc.was.uid, tc.was.gid), unix.Chmod(dir, tc.was.mode))
+		if err != nil {
 			t.Fatal(err)
 		}
-		tc.mount.Source, tc.mount.Target = dir, "/"+name
+
+		tc.mount.Source = dir
+		tc.mount.Target = "/" + name
 		c.Mounts = append(c.Mounts, tc.mount)
 	}
+
 	if err := p.m.runtime.Create(t.Context(), c); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, tc := range cases {
 		var st unix.Stat_t
 		if err := unix.Stat(filepath.Join(root, name), &st); err != nil {
 			t.Fatal(err)
 		}
+
 		if got := (state{int(st.Uid), int(st.Gid), st.Mode & 0o7777}); got != tc.want {
 			t.Errorf("%s: user, group and mode are %+v, want %+v", name, got, tc.want)
 		}
 	}
+
 	link := filepath.Join(root, "link")
 	if err := os.Symlink(filepath.Join(root, "changed by root"), link); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, tc := range []struct {
 		mount runtime.Mount
 		want  error
@@ -111,11 +135,14 @@ func TestMountOwner(t *testing.T) {
 		{runtime.Mount{Source: root, Target: "/data", Owner: "nobody-here"}, runtime.ErrCannotStart},
 	} {
 		other := p.container("other")
+
 		other.Mounts = []runtime.Mount{tc.mount}
-		if err := p.m.runtime.Create(t.Context(), other); !errors.Is(err, tc.want) || !strings.Contains(err.Error(), tc.mount.Target) {
+		err := p.m.runtime.Create(t.Context(), other)
+		if !errors.Is(err, tc.want) || !strings.Contains(err.Error(), tc.mount.Target) {
 			t.Errorf("%+v: %v, want %v", tc.mount, err, tc.want)
 		}
 	}
+
 	if fi, err := os.Stat(link); err != nil || fi.Sys().(*syscall.Stat_t).Uid != 0 {
 		t.Errorf("the target of a symbolic link has another owner: %v", err)
 	}

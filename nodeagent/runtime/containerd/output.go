@@ -37,6 +37,7 @@ func watchOutput(streams *runtime.ExecIO) *activity {
 			*w = activeWriter{*w, a}
 		}
 	}
+
 	return a
 }
 
@@ -53,9 +54,11 @@ func (w activeWriter) Write(b []byte) (int, error) {
 	if w.over.Load() {
 		return len(b), nil
 	}
+
 	w.writing.Add(1)
 	defer w.writing.Add(-1)
 	defer func() { w.last.Store(time.Now().UnixNano()) }()
+
 	return w.Writer.Write(b)
 }
 
@@ -67,6 +70,7 @@ func waitForOutput(ctx context.Context, p client.Process, output *activity) erro
 		defer close(done)
 		p.IO().Wait()
 	}()
+
 	var progressInterval <-chan time.Time
 	if output != nil {
 		output.last.Store(time.Now().UnixNano())
@@ -74,6 +78,7 @@ func waitForOutput(ctx context.Context, p client.Process, output *activity) erro
 		defer ticker.Stop()
 		progressInterval = ticker.C
 	}
+
 	for {
 		select {
 		case <-done:
@@ -92,9 +97,11 @@ func waitForOutput(ctx context.Context, p client.Process, output *activity) erro
 // the command once they have ended.
 func waitForBackground(ctx context.Context, p client.Process, output *activity) {
 	output.over.Store(true)
+
 	if exited, err := p.Wait(ctx); err == nil {
 		<-exited
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	_, _ = p.Delete(ctx) // fails if the container was removed

@@ -21,22 +21,31 @@ func withMountOwners(mounts []runtime.Mount) oci.SpecOpts {
 			if !m.Owned && m.Owner == "" && m.Mode == 0 {
 				continue
 			}
+
 			user := s.Process.User
 			if m.Owner != "" {
 				owner := specs.Spec{Root: s.Root, Linux: s.Linux}
+
 				err := oci.WithUser(m.Owner)(ctx, c, of, &owner)
 				if isUnknownUser(err) {
-					return fmt.Errorf("%w: owner %s of %s is not in the image's /etc/passwd or /etc/group: use numbers, such as 999:999", runtime.ErrCannotStart, m.Owner, m.Target)
+					return fmt.Errorf(
+						"%w: owner %s of %s is not in the image's /etc/passwd or /etc/group: use numbers, such as 999:999",
+						runtime.ErrCannotStart, m.Owner, m.Target,
+					)
 				}
+
 				if err != nil {
 					return fmt.Errorf("find owner %s of %s: %w", m.Owner, m.Target, err)
 				}
+
 				user = owner.Process.User
 			}
+
 			if err := setOwner(m, int(user.UID), int(user.GID)); err != nil {
 				return fmt.Errorf("set owner and mode of %s: %w", m.Target, err)
 			}
 		}
+
 		return nil
 	}
 }
@@ -49,18 +58,22 @@ func setOwner(m runtime.Mount, uid, gid int) error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
 		return err
 	}
+
 	if m.Owner != "" || m.Owned && !isCustomized(st, m.Mode) {
 		if err := unix.Fchown(fd, uid, gid); err != nil {
 			return err
 		}
 	}
+
 	if m.Mode != 0 {
 		return unix.Fchmod(fd, m.Mode)
 	}
+
 	return nil
 }
 
@@ -71,6 +84,8 @@ func isCustomized(st unix.Stat_t, declared uint32) bool {
 	if st.Mode&unix.S_IFMT != unix.S_IFDIR {
 		return false
 	}
+
 	mode := st.Mode &^ unix.S_IFMT
+
 	return st.Uid != 0 || st.Gid != 0 || mode&^unix.S_ISVTX != 0o777 && mode != declared
 }

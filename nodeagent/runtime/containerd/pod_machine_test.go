@@ -46,34 +46,44 @@ func newPod(t *testing.T) *pod {
 		if err != nil {
 			t.Error(err)
 		}
+
 		for _, st := range all {
 			if err := m.runtime.Remove(context.Background(), st.ID); err != nil {
 				t.Error(err)
 			}
 		}
+
 		for _, l := range m.leaks() {
 			t.Errorf("left behind: %s", l)
 		}
 	})
+
 	return p
 }
 
 func (p *pod) container(name string, script ...string) runtime.Container {
 	return runtime.Container{
-		ID: p.uid + "-" + name, Pod: p.uid, Image: toolboxImage, Args: script, Sandbox: p.sandbox,
+		ID:      p.uid + "-" + name,
+		Pod:     p.uid,
+		Image:   toolboxImage,
+		Args:    script,
+		Sandbox: p.sandbox,
 		LogPath: filepath.Join(p.logs, name+".log"),
 	}
 }
 
 func (p *pod) start(c runtime.Container) runtime.Status {
 	p.t.Helper()
+
 	if err := p.m.runtime.Create(p.t.Context(), c); err != nil {
 		p.t.Fatal(err)
 	}
+
 	st, err := p.m.runtime.Start(p.t.Context(), c.ID)
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	return st
 }
 
@@ -82,18 +92,22 @@ func (p *pod) exit(id string) runtime.Exit {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), 20*time.Second)
 	defer cancel()
+
 	events, err := p.m.runtime.Events(ctx)
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	for {
 		st, err := p.m.runtime.Status(ctx, id)
 		if err != nil {
 			p.t.Fatal(err)
 		}
+
 		if st.State == runtime.Exited {
 			return st.Exit
 		}
+
 		if _, ok := <-events; !ok {
 			p.t.Fatalf("%s has not ended", id)
 		}
@@ -102,13 +116,16 @@ func (p *pod) exit(id string) runtime.Exit {
 
 func (p *pod) said(c runtime.Container) string {
 	p.t.Helper()
+
 	var b strings.Builder
 	for l, err := range logfile.Read(p.t.Context(), c.LogPath, logfile.Query{}) {
 		if err != nil {
 			p.t.Fatal(err)
 		}
+
 		b.WriteString(l.Text + "\n")
 	}
+
 	return b.String()
 }
 
@@ -116,9 +133,11 @@ func (p *pod) said(c runtime.Container) string {
 func (p *pod) run(c runtime.Container) string {
 	p.t.Helper()
 	p.start(c)
+
 	if e := p.exit(c.ID); e.Code != 0 {
 		p.t.Fatalf("%s ended with %+v: %s", c.ID, e, p.said(c))
 	}
+
 	return p.said(c)
 }
 
@@ -131,6 +150,7 @@ func shims(m *machine) (pids []int) {
 			pids = append(pids, pid)
 		}
 	}
+
 	return pids
 }
 
@@ -138,26 +158,35 @@ func shims(m *machine) (pids []int) {
 // keep running when the first one has ended.
 func TestPodShares(t *testing.T) {
 	p := newPod(t)
-	spaces := []string{"link=/proc/self/ns/net", "link=/proc/self/ns/ipc", "link=/proc/self/ns/uts", "hostname", "env=HOSTNAME"}
-	one, two := p.container("one", append(spaces, "forever")...), p.container("two", spaces...)
+	spaces := []string{
+		"link=/proc/self/ns/net", "link=/proc/self/ns/ipc", "link=/proc/self/ns/uts", "hostname", "env=HOSTNAME",
+	}
+	one := p.container("one", append(spaces, "forever")...)
+	two := p.container("two", spaces...)
 	p.start(one)
+
 	other := p.run(two)
 	if first := p.said(one); first != other || !strings.HasSuffix(other, p.uid+"\n"+p.uid+"\n") {
 		t.Errorf("one has\n%s two has\n%s", first, other)
 	}
+
 	three := p.container("three", "forever")
 	st := p.start(three)
 	if pids := shims(p.m); len(pids) != 1 {
 		t.Errorf("%d shims", len(pids))
-	} else if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pids[0])); err != nil || !strings.Contains(string(b), p.m.config.Cgroup+"/shims\n") {
+	} else if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pids[0])); err != nil ||
+		!strings.Contains(string(b), p.m.config.Cgroup+"/shims\n") {
 		t.Errorf("the shim is in the control group of the agent: %s %v", b, err)
 	}
+
 	for _, id := range []string{one.ID, two.ID} {
 		if err := p.m.runtime.Remove(t.Context(), id); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if now, err := p.m.runtime.Status(t.Context(), three.ID); err != nil || now.State != runtime.Running || now.PID != st.PID {
+
+	now, err := p.m.runtime.Status(t.Context(), three.ID)
+	if err != nil || now.State != runtime.Running || now.PID != st.PID {
 		t.Errorf("after the others: %+v %v", now, err)
 	}
 }
@@ -167,11 +196,14 @@ func TestPodShares(t *testing.T) {
 func TestContainerHasNoMoreThanItNeeds(t *testing.T) {
 	p := newPod(t)
 	status := p.run(p.container("main", "file=/proc/self/status", "file=/proc/self/limits"))
-	for _, want := range []string{"NoNewPrivs:\t1", "Seccomp:\t2", "CapEff:\t00000000a80425fb", "CapBnd:\t00000000a80425fb"} {
+	for _, want := range []string{
+		"NoNewPrivs:\t1", "Seccomp:\t2", "CapEff:\t00000000a80425fb", "CapBnd:\t00000000a80425fb",
+	} {
 		if !strings.Contains(status, want+"\n") {
 			t.Errorf("no %q in\n%s", want, status)
 		}
 	}
+
 	for line := range strings.Lines(status) {
 		var soft, hard int
 		if n, _ := fmt.Sscanf(line, "Max open files %d %d", &soft, &hard); n == 2 && soft < 10_000 {
@@ -188,6 +220,7 @@ func TestFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	c := p.container("main", "file=/etc/hosts", "file=/run/in-image", "write=/etc/hosts", "write=/data")
 	c.Mounts = []runtime.Mount{
 		{Source: filepath.Join(dir, "hosts"), Target: "/etc/hosts", ReadOnly: true},
@@ -197,6 +230,7 @@ func TestFiles(t *testing.T) {
 	if got := p.run(c); got != want {
 		t.Errorf("got %q", got)
 	}
+
 	if b, _ := os.ReadFile(filepath.Join(dir, "data")); string(b) != "x" {
 		t.Errorf("wrote %q", b)
 	}
@@ -204,6 +238,7 @@ func TestFiles(t *testing.T) {
 
 func TestCommand(t *testing.T) {
 	p := newPod(t)
+
 	c := p.container("main", "print=args", "env=A", "env=PATH")
 	c.Command = []string{"/toolbox", "print=command"}
 	c.Env = []string{"A=b=c"}
@@ -215,14 +250,17 @@ func TestCommand(t *testing.T) {
 // cgroupFile reads a file of a container's cgroup, version 1 or 2.
 func (p *pod) cgroupFile(c runtime.Container, controller, v1, v2 string) string {
 	p.t.Helper()
+
 	path := filepath.Join(p.m.config.Cgroup, c.Pod, c.ID)
 	b, err := os.ReadFile(filepath.Join("/sys/fs/cgroup", controller, path, v1))
 	if errors.Is(err, os.ErrNotExist) {
 		b, err = os.ReadFile(filepath.Join("/sys/fs/cgroup", path, v2))
 	}
+
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	return strings.TrimSpace(string(b))
 }
 
@@ -233,6 +271,7 @@ func TestLimitsAreVisible(t *testing.T) {
 	if _, err := os.Stat("/sys/fs/cgroup/memory"); err == nil { // version 1
 		file = "/sys/fs/cgroup/memory/memory.limit_in_bytes"
 	}
+
 	p := newPod(t)
 	c := p.container("main", "file="+file)
 	c.MemoryLimit = 64 << 20
@@ -246,25 +285,33 @@ func TestLimits(t *testing.T) {
 	c := p.container("main", "wait=100ms", "fork=64", "forever")
 	c.CPU, c.CPULimit, c.MemoryLimit, c.PIDLimit = 500, 750, 64<<20, 16
 	p.start(c)
+
 	if got := p.cgroupFile(c, "memory", "memory.limit_in_bytes", "memory.max"); got != "67108864" {
 		t.Errorf("memory %s", got)
 	}
+
 	if got := p.cgroupFile(c, "cpu", "cpu.cfs_quota_us", "cpu.max"); got != "75000" && got != "75000 100000" {
 		t.Errorf("cpu quota %s", got)
 	}
+
 	if got := p.cgroupFile(c, "cpu", "cpu.shares", "cpu.weight"); got != "512" && got != "20" {
 		t.Errorf("cpu share %s", got)
 	}
+
 	if got := p.cgroupFile(c, "pids", "pids.max", "pids.max"); got != "16" {
 		t.Errorf("pids %s", got)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
+
 	for l := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
-		if strings.Contains(l.Text, "resource temporarily unavailable") || strings.Contains(l.Text, "pthread_create") || strings.Contains(l.Text, "newosproc") {
+		if strings.Contains(l.Text, "resource temporarily unavailable") || strings.Contains(l.Text, "pthread_create") ||
+			strings.Contains(l.Text, "newosproc") {
 			return
 		}
 	}
+
 	t.Errorf("64 children fit into 16 processes: %s", p.said(c))
 }
 
@@ -274,35 +321,45 @@ func TestFilesInMemory(t *testing.T) {
 	const size, limit = 2 << 20, 24 << 20
 	p := newPod(t)
 	t.Cleanup(func() { p.m.runtime.RemovePod(p.uid) })
+
 	scratch := t.TempDir()
 	if err := unix.Mount("test", scratch, "tmpfs", 0, ""); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { _, _ = mounts.Unmount(scratch) })
+
 	for i := range 2 * limit / size {
 		file := filepath.Join(scratch, strconv.Itoa(i))
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		c := p.container(fmt.Sprintf("try-%d", i), fmt.Sprintf("fill=%d", size))
-		c.MemoryLimit, c.PodMemoryLimit = limit, limit
+		c.MemoryLimit = limit
+		c.PodMemoryLimit = limit
 		c.Mounts = []runtime.Mount{{Source: file, Target: "/filled"}}
+
 		err := p.tryStart(c)
 		if err == nil {
 			if e := p.exit(c.ID); e.Code != 0 && (i == 0 || !e.OOM) {
 				t.Errorf("container %d ended with %+v", i, e)
 			}
 		}
+
 		if err := p.m.runtime.Remove(t.Context(), c.ID); err != nil {
 			t.Fatal(err)
 		}
+
 		if err != nil {
 			if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != "memory" {
 				t.Errorf("container %d: %v", i, err)
 			}
+
 			return
 		}
 	}
+
 	t.Errorf("containers wrote %d MiB to memory with a limit of %d MiB", 2*limit>>20, limit>>20)
 }
 
@@ -312,6 +369,7 @@ func (p *pod) tryStart(c runtime.Container) error {
 	if err == nil {
 		_, err = p.m.runtime.Start(p.t.Context(), c.ID)
 	}
+
 	return err
 }
 
@@ -319,10 +377,12 @@ func (p *pod) tryStart(c runtime.Container) error {
 // the setting.
 func TestImpossibleSettings(t *testing.T) {
 	p := newPod(t)
-	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "file")
+	dir := t.TempDir()
+	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for i, change := range []struct {
 		field   string
 		ulimits []runtime.Ulimit
@@ -331,11 +391,19 @@ func TestImpossibleSettings(t *testing.T) {
 		{field: "ulimits.nofile", ulimits: []runtime.Ulimit{{Name: "RLIMIT_NOFILE"}}},
 		{field: "ulimits.data", ulimits: []runtime.Ulimit{{Name: "RLIMIT_DATA"}}},
 		{field: "/a/b", mounts: []runtime.Mount{{Source: file, Target: "/a"}, {Source: dir, Target: "/a/b"}}},
-		{field: "/ro/new", mounts: []runtime.Mount{{Source: dir, Target: "/ro", ReadOnly: true}, {Source: file, Target: "/ro/new"}}},
-		{field: "/ro/new/dir", mounts: []runtime.Mount{{Source: dir, Target: "/ro", ReadOnly: true}, {Source: dir, Target: "/ro/new/dir"}}},
+		{
+			field:  "/ro/new",
+			mounts: []runtime.Mount{{Source: dir, Target: "/ro", ReadOnly: true}, {Source: file, Target: "/ro/new"}},
+		},
+		{
+			field:  "/ro/new/dir",
+			mounts: []runtime.Mount{{Source: dir, Target: "/ro", ReadOnly: true}, {Source: dir, Target: "/ro/new/dir"}},
+		},
 	} {
 		c := p.container(strconv.Itoa(i), "exit=0")
-		c.Ulimits, c.Mounts = change.ulimits, change.mounts
+
+		c.Ulimits = change.ulimits
+		c.Mounts = change.mounts
 		err := p.tryStart(c)
 		if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != change.field {
 			t.Errorf("%s: %v", change.field, err)
@@ -348,22 +416,30 @@ func TestImpossibleSettings(t *testing.T) {
 func TestUlimits(t *testing.T) {
 	p := newPod(t)
 	c := p.container("main", "forever")
-	c.Ulimits = []runtime.Ulimit{{Name: "RLIMIT_MSGQUEUE", Soft: 1000, Hard: 2000}, {Name: "RLIMIT_NOFILE", Soft: 2000, Hard: 2000}}
+	c.Ulimits = []runtime.Ulimit{
+		{Name: "RLIMIT_MSGQUEUE", Soft: 1000, Hard: 2000},
+		{Name: "RLIMIT_NOFILE", Soft: 2000, Hard: 2000},
+	}
 	st := p.start(c)
+
 	limits, err := os.ReadFile(fmt.Sprintf("/proc/%d/limits", st.PID))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range map[string]string{"Max msgqueue size": "1000 2000", "Max open files": "2000 2000"} {
 		_, rest, _ := strings.Cut(string(limits), name)
 		if got := strings.Join(strings.Fields(rest)[:2], " "); got != want {
 			t.Errorf("%s is %s, want %s", name, got, want)
 		}
 	}
+
 	c = p.container("greedy", "forever")
 	c.Ulimits = []runtime.Ulimit{{Name: "RLIMIT_NOFILE", Soft: 1 << 40, Hard: 1 << 40}}
+
 	err = p.tryStart(c)
-	if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != "ulimits.nofile" || !errors.Is(err, runtime.ErrCannotStart) {
+	refused, ok := errors.AsType[*runtime.SettingError](err)
+	if !ok || refused.Field != "ulimits.nofile" || !errors.Is(err, runtime.ErrCannotStart) {
 		t.Errorf("more files than fs.nr_open: %v", err)
 	}
 }
@@ -374,23 +450,30 @@ func TestFlood(t *testing.T) {
 	const lines = 400_000 // ~ 20 MB with stamps
 	c := p.container("main", fmt.Sprintf("flood=%d", lines))
 	p.start(c)
+
 	if e := p.exit(c.ID); e.Code != 0 {
 		t.Fatalf("%+v", e)
 	}
-	first, next := -1, 0
+
+	first := -1
+	next := 0
 	for l, err := range logfile.Read(t.Context(), c.LogPath, logfile.Query{}) {
 		var n int
 		if _, bad := fmt.Sscanf(l.Text, "line %d", &n); err != nil || bad != nil || first >= 0 && n != next {
 			t.Fatalf("after line %d: %+v %v %v", next-1, l, err, bad)
 		}
+
 		if first < 0 {
 			first = n
 		}
+
 		next = n + 1
 	}
+
 	if next != lines {
 		t.Errorf("ends with line %d", next-1)
 	}
+
 	if _, err := os.Stat(c.LogPath + ".1"); err != nil {
 		t.Error("not rotated:", err)
 	}
@@ -404,9 +487,11 @@ func TestRestartInPlace(t *testing.T) {
 		c := p.container(fmt.Sprintf("try-%d", i), "exit=1")
 		c.LogPath = filepath.Join(p.logs, "same.log")
 		p.start(c)
+
 		if e := p.exit(c.ID); e.Code != 1 {
 			t.Errorf("try %d: %+v", i, e)
 		}
+
 		if err := p.m.runtime.Remove(t.Context(), c.ID); err != nil {
 			t.Fatal(err)
 		}
@@ -423,10 +508,13 @@ func TestSlowShimSurvivesRestart(t *testing.T) {
 			if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 				t.Error(err)
 			}
+
 			time.AfterFunc(8*time.Second, func() { syscall.Kill(pid, syscall.SIGCONT) })
 		}
 	})
-	if now, err := p.m.runtime.Status(t.Context(), c.ID); err != nil || now.State != runtime.Running || now.PID != before.PID {
+
+	now, err := p.m.runtime.Status(t.Context(), c.ID)
+	if err != nil || now.State != runtime.Running || now.PID != before.PID {
 		t.Errorf("got %+v (%v), want the running process %d", now, err, before.PID)
 	}
 }
@@ -436,14 +524,17 @@ func TestShimDies(t *testing.T) {
 	p := newPod(t)
 	c := p.container("main", "forever")
 	p.start(c)
+
 	for _, pid := range shims(p.m) {
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if e := p.exit(c.ID); e.Code != 137 || e.Unknown {
 		t.Errorf("%+v", e)
 	}
+
 	again := p.container("again", "exit=0")
 	p.run(again)
 }
@@ -451,12 +542,14 @@ func TestShimDies(t *testing.T) {
 // All processes end at once, and the daemon restarts afterwards.
 func TestPowerCut(t *testing.T) {
 	p := newPod(t)
+
 	c := p.container("main", "forever")
 	st := p.start(c)
 	created := p.container("created", "exit=0")
 	if err := p.m.runtime.Create(t.Context(), created); err != nil {
 		t.Fatal(err)
 	}
+
 	p.m.crash(t, p.m.runtime, func() {
 		for _, pid := range append(shims(p.m), st.PID) {
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
@@ -464,12 +557,15 @@ func TestPowerCut(t *testing.T) {
 			}
 		}
 	})
+
 	if e := p.exit(c.ID); e.Code != 137 && !e.Unknown {
 		t.Errorf("%+v", e)
 	}
+
 	if st, err := p.m.runtime.Status(t.Context(), created.ID); err != nil || st.State != runtime.Created {
 		t.Errorf("never started: %+v %v", st, err)
 	}
+
 	if st, err := p.m.runtime.Start(t.Context(), c.ID); err != nil || st.State != runtime.Exited {
 		t.Errorf("started again: %+v %v", st, err)
 	}
@@ -489,6 +585,7 @@ func TestReboot(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		for _, l := range p.m.look() {
 			if dir, ok := strings.CutPrefix(l, "mount "); ok {
 				if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
@@ -496,19 +593,24 @@ func TestReboot(t *testing.T) {
 				}
 			}
 		}
+
 		if err := os.RemoveAll(p.m.daemon.RunDir); err != nil {
 			t.Fatal(err)
 		}
 	})
+
 	if e := p.exit(c.ID); !e.Unknown {
 		t.Errorf("%+v", e)
 	}
+
 	if e := p.exit(ended.ID); e.Code != 3 || e.Unknown {
 		t.Errorf("ended before: %+v", e)
 	}
+
 	if err := p.m.runtime.Remove(t.Context(), c.ID); err != nil {
 		t.Fatal(err)
 	}
+
 	p.run(p.container("main", "exit=0"))
 }
 
@@ -525,26 +627,36 @@ func TestCrashWithEndedSibling(t *testing.T) {
 	p.m.crash(t, p.m.runtime, func() {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
+
 		for range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
 			return
 		}
 	})
-	if now, err := p.m.runtime.Status(t.Context(), c.ID); err != nil || now.State != runtime.Running || now.PID != st.PID {
+
+	now, err := p.m.runtime.Status(t.Context(), c.ID)
+	if err != nil || now.State != runtime.Running || now.PID != st.PID {
 		t.Errorf("was %d: %+v %v", st.PID, now, err)
 	}
+
 	if e := p.exit(first.ID); e.Code != 0 || e.Unknown {
 		t.Errorf("init: %+v", e)
 	}
+
 	if e := p.exit(ends.ID); e.Code != 4 {
 		t.Errorf("ended meanwhile: %+v", e)
 	}
+
 	p.run(p.container("late", "exit=0")) // the shim takes another
-	if code, err := p.m.runtime.Exec(t.Context(), c.ID, []string{"/toolbox", "exit=5"}, false, runtime.ExecIO{}); err != nil || code != 5 {
+
+	code, err := p.m.runtime.Exec(t.Context(), c.ID, []string{"/toolbox", "exit=5"}, false, runtime.ExecIO{})
+	if err != nil || code != 5 {
 		t.Errorf("exec: %d %v", code, err)
 	}
+
 	if err := p.m.runtime.Signal(t.Context(), c.ID, "SIGKILL"); err != nil {
 		t.Error(err)
 	}
+
 	if e := p.exit(c.ID); e.Code != 137 {
 		t.Errorf("main: %+v", e)
 	}
@@ -557,13 +669,17 @@ func TestAgentDiesWhileStarting(t *testing.T) {
 	if err := p.m.runtime.Create(t.Context(), c); err != nil {
 		t.Fatal(err)
 	}
+
 	makeTask(t, p.m, c.ID)
+
 	if st, err := p.m.runtime.Status(t.Context(), c.ID); err != nil || st.State != runtime.Created {
 		t.Errorf("%+v %v", st, err)
 	}
+
 	if _, err := p.m.runtime.Start(t.Context(), c.ID); err != nil {
 		t.Fatal(err)
 	}
+
 	if e := p.exit(c.ID); e.Code != 3 {
 		t.Errorf("%+v", e)
 	}
@@ -573,21 +689,26 @@ func TestUserOfImage(t *testing.T) {
 	p := newPod(t)
 	for user, want := range map[string]string{"1000:1001": "Uid:\t1000\t1000\t1000\t1000", "nobody": ""} {
 		ref := "user-" + user[:4] + ":1"
+
 		archive, err := toolboxArchive(p.m.dir+"/toolbox", ref, func(c *v1.Config) { c.User = user })
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := p.m.runtime.Import(t.Context(), bytes.NewReader(archive)); err != nil {
 			t.Fatal(err)
 		}
+
 		c := p.container(user[:4], "file=/proc/self/status")
 		c.Image = ref
 		if want == "" {
 			if err := p.m.runtime.Create(t.Context(), c); !errors.Is(err, runtime.ErrCannotStart) {
 				t.Errorf("%s: %v", user, err)
 			}
+
 			continue
 		}
+
 		if got := p.run(c); !strings.Contains(got, want+"\n") {
 			t.Errorf("%s: %s", user, got)
 		}
@@ -599,22 +720,27 @@ func TestPull(t *testing.T) {
 	p := newPod(t)
 	server := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
 	defer server.Close()
+
 	image, err := toolbox(p.m.dir+"/toolbox", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	host := strings.TrimPrefix(server.URL, "http://")
 	repository := host + "/team/toolbox"
 	push(t, server.URL+"/v2/team/toolbox", "9", image)
+
 	got, err := p.m.runtime.Pull(t.Context(), runtime.Fetch{Reference: repository + ":9"})
 	if err != nil || got.Reference != repository+":9" {
 		t.Fatalf("%+v %v", got, err)
 	}
+
 	c := p.container("main", "print=pulled")
 	c.Image = repository + "@" + got.Digest
 	if said := p.run(c); said != "pulled\n" {
 		t.Errorf("said %q", said)
 	}
+
 	_, err = p.m.runtime.Pull(t.Context(), runtime.Fetch{Reference: repository + ":none"})
 	if !errors.Is(err, runtime.ErrUnavailable) || !strings.HasSuffix(err.Error(), "the registry has no such image") {
 		t.Errorf("no tag: %v", err)
@@ -631,33 +757,43 @@ func TestPrivateRegistry(t *testing.T) {
 			if user != "shop" || password != "sesame" {
 				w.Header().Set("WWW-Authenticate", `Basic realm="team"`)
 				http.Error(w, `{"errors":[{"code":"UNAUTHORIZED"}]}`, http.StatusUnauthorized)
+
 				return
 			}
+
 			time.Sleep(700 * time.Millisecond) // long enough for a tick
 		}
+
 		open.ServeHTTP(w, r)
 	}))
 	defer server.Close()
-	image, err := toolbox(p.m.dir+"/toolbox", func(c *v1.Config) { c.Labels = map[string]string{"private": "yes"} }) // not on the node yet
+	// not on the node yet
+	image, err := toolbox(p.m.dir+"/toolbox", func(c *v1.Config) { c.Labels = map[string]string{"private": "yes"} })
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	push(t, server.URL+"/v2/team/private", "1", image)
+
 	f := runtime.Fetch{Reference: strings.TrimPrefix(server.URL, "http://") + "/team/private:1"}
 	if _, err := p.m.runtime.Pull(t.Context(), f); !errors.Is(err, runtime.ErrRefused) {
 		t.Errorf("as anybody: %v", err)
 	}
+
 	f.Credentials = runtime.Credentials{Username: "shop", Password: "guess"}
 	if _, err := p.m.runtime.Resolve(t.Context(), f); !errors.Is(err, runtime.ErrRefused) {
 		t.Errorf("with a wrong password: %v", err)
 	}
+
 	f.Credentials.Password = "sesame"
 	reported := int64(0)
 	f.Progress = func(_, total int64) { reported = total }
+
 	got, err := p.m.runtime.Pull(t.Context(), f)
 	if err != nil || reported == 0 {
 		t.Errorf("%v, %d bytes reported", err, reported)
 	}
+
 	if digest, err := p.m.runtime.Resolve(t.Context(), f); err != nil || digest != got.Digest {
 		t.Errorf("%s is not %s (%v)", digest, got.Digest, err)
 	}
@@ -671,12 +807,15 @@ func push(t *testing.T, repository, tag string, image v1.Image) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		request.Header.Set("Content-Type", kind)
+
 		response, err := http.DefaultClient.Do(request)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer response.Body.Close()
+
 		if response.StatusCode != http.StatusCreated {
 			t.Fatalf("%s %s: %s", method, url, response.Status)
 		}
@@ -684,31 +823,40 @@ func push(t *testing.T, repository, tag string, image v1.Image) {
 	blob := func(digest v1.Hash, body io.Reader) {
 		send("POST", repository+"/blobs/uploads/?digest="+digest.String(), "application/octet-stream", body)
 	}
+
 	layers, err := image.Layers()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	digest, err := layers[0].Digest()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	layer, err := layers[0].Compressed()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	blob(digest, layer)
+
 	manifest, err := image.Manifest()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	config, err := image.RawConfigFile()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	blob(manifest.Config.Digest, bytes.NewReader(config))
+
 	raw, err := image.RawManifest()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	send("PUT", repository+"/manifests/"+tag, string(manifest.MediaType), bytes.NewReader(raw))
 }

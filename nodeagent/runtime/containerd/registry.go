@@ -25,20 +25,28 @@ func (s *imageStore) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, 
 	if err != nil {
 		return runtime.Image{}, fmt.Errorf("%w: %w", runtime.ErrUnavailable, err)
 	}
+
 	resolver := s.registries.NewResolver(registry.Credentials(f.Credentials))
-	opts := []client.RemoteOpt{client.WithPullUnpack, client.WithPullSnapshotter(snapshotter), client.WithResolver(resolver)}
+	opts := []client.RemoteOpt{
+		client.WithPullUnpack,
+		client.WithPullSnapshotter(snapshotter),
+		client.WithResolver(resolver),
+	}
 	if f.Progress != nil {
 		w := &pullProgress{store: s.client.ContentStore()}
 		opts = append(opts, client.WithImageHandlerWrapper(w.wrap))
 		defer w.report(ctx, f.Progress)()
 	}
+
 	i, err := s.client.Pull(ctx, ref.String(), opts...)
 	if ctx.Err() != nil {
 		return runtime.Image{}, fmt.Errorf("pull %s: %w", ref, ctx.Err())
 	}
+
 	if err != nil {
 		return runtime.Image{}, fmt.Errorf("pull %s: %w", ref, registryError(resolver.Explain(err)))
 	}
+
 	return s.describe(ctx, i)
 }
 
@@ -48,15 +56,18 @@ func (s *imageStore) Resolve(ctx context.Context, f runtime.Fetch) (string, erro
 	if err != nil {
 		return "", fmt.Errorf("resolve %s: %w", f.Reference, registryError(err))
 	}
+
 	return digest, nil
 }
 
 // registryError converts an error of the registry to ErrUnavailable or ErrRefused.
 func registryError(err error) error {
-	t, kind := registry.ClassifyError(err), runtime.ErrUnavailable
+	t := registry.ClassifyError(err)
+	kind := runtime.ErrUnavailable
 	if t.Denied {
 		kind = runtime.ErrRefused
 	}
+
 	return fmt.Errorf("%w: %w", kind, t)
 }
 
@@ -75,8 +86,10 @@ func (w *pullProgress) wrap(next images.Handler) images.Handler {
 		if w.parts == nil {
 			w.parts = map[string]ocispec.Descriptor{}
 		}
+
 		w.parts[remotes.MakeRefKey(ctx, d)] = d
 		w.mu.Unlock()
+
 		return next.Handle(ctx, d)
 	})
 }
@@ -90,6 +103,7 @@ func (w *pullProgress) report(ctx context.Context, progress func(done, total int
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
+
 		for t := time.NewTicker(progressInterval); ; {
 			select {
 			case <-ctx.Done():
@@ -102,6 +116,7 @@ func (w *pullProgress) report(ctx context.Context, progress func(done, total int
 			}
 		}
 	}()
+
 	return func() { cancel(); <-ended }
 }
 
@@ -110,12 +125,15 @@ func (w *pullProgress) count(ctx context.Context) (done, total int64, err error)
 	if err != nil {
 		return 0, 0, err
 	}
+
 	offset := map[string]int64{}
 	for _, s := range active {
 		offset[s.Ref] = s.Offset
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for key, d := range w.parts {
 		total += d.Size
 		if at, fetching := offset[key]; fetching {
@@ -124,5 +142,6 @@ func (w *pullProgress) count(ctx context.Context) (done, total int64, err error)
 			done += d.Size
 		}
 	}
+
 	return done, total, nil
 }

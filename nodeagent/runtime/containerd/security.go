@@ -22,30 +22,39 @@ func securityOpts(s runtime.Security, profile *appArmor) (opts []oci.SpecOpts) {
 	if s.User != "" {
 		opts = append(opts, oci.WithUser(s.User), withUserGroups)
 	}
+
 	if s.ReadOnlyRoot {
 		opts = append(opts, oci.WithRootFSReadonly())
 	}
+
 	if s.NewRights {
 		opts = append(opts, oci.WithNewPrivileges)
 	}
+
 	if s.Privileged {
 		return append(opts, oci.WithPrivileged, oci.WithHostDevices, oci.WithAllDevicesAllowed)
 	}
+
 	if s.Capabilities != nil {
 		opts = append(opts, oci.WithCapabilities(kernelNames(s.Capabilities)))
 	}
+
 	if len(s.Ambient) > 0 {
 		opts = append(opts, withAmbient(kernelNames(s.Ambient)))
 	}
+
 	for _, d := range s.Devices {
 		opts = append(opts, withDevice(d))
 	}
+
 	if !s.Unconfined {
 		opts = append(opts, seccomp.WithDefaultProfile())
 	}
+
 	if hasAppArmorProfile(s) {
 		opts = append(opts, profile.apply)
 	}
+
 	return opts
 }
 
@@ -60,6 +69,7 @@ func kernelNames(capabilities []string) []string {
 	for i, c := range capabilities {
 		out[i] = "CAP_" + c
 	}
+
 	return out
 }
 
@@ -68,8 +78,10 @@ func kernelNames(capabilities []string) []string {
 func withAmbient(capabilities []string) oci.SpecOpts {
 	return func(_ context.Context, _ oci.Client, _ *containers.Container, s *oci.Spec) error {
 		if s.Process.User.UID != 0 {
-			s.Process.Capabilities.Inheritable, s.Process.Capabilities.Ambient = capabilities, capabilities
+			s.Process.Capabilities.Inheritable = capabilities
+			s.Process.Capabilities.Ambient = capabilities
 		}
+
 		return nil
 	}
 }
@@ -81,6 +93,7 @@ func withDevice(path string) oci.SpecOpts {
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, oci.ErrNotADevice) {
 			return fmt.Errorf("%w: the node has no device %s", runtime.ErrCannotStart, path)
 		}
+
 		return err
 	}
 }

@@ -24,8 +24,10 @@ func (c Config) makeShimGroup(root string) (string, error) {
 			return "", nil
 		}
 	}
+
 	if err := os.MkdirAll(filepath.Join(root, c.shimGroup()), 0o755); err != nil {
 		return "", fmt.Errorf("create cgroup of shims: %w", err)
 	}
+
 	return c.shimGroup(), nil
 }

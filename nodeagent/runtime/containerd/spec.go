@@ -48,15 +48,18 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 	} else {
 		opts = append(opts, oci.WithImageConfigArgs(image, c.Args))
 	}
+
 	if c.Sandbox.Hostname != "" {
 		opts = append(opts, oci.WithEnv([]string{"HOSTNAME=" + c.Sandbox.Hostname}))
 		if c.Sandbox.UTS == "" {
 			opts = append(opts, oci.WithHostname(c.Sandbox.Hostname))
 		}
 	}
+
 	if c.Init {
 		opts = append(opts, withInitProcess)
 	}
+
 	opts = append(opts,
 		oci.WithEnv(c.Env),
 		oci.WithMounts(newMounts(c.Mounts)),
@@ -64,9 +67,10 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 		oci.WithRlimit(newFileLimit()),
 		oci.WithCgroup(path.Join(r.config.Cgroup, c.Pod, c.ID)),
 		oci.WithAnnotations(map[string]string{
-			groupAnnotation:       c.Pod,
-			journal.DirAnnotation: r.config.journal(),
-			journal.LogAnnotation: c.LogPath, journal.LeaseAnnotation: c.Lease,
+			groupAnnotation:         c.Pod,
+			journal.DirAnnotation:   r.config.journal(),
+			journal.LogAnnotation:   c.LogPath,
+			journal.LeaseAnnotation: c.Lease,
 		}),
 	)
 	for kind, file := range map[specs.LinuxNamespaceType]string{
@@ -78,10 +82,13 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 			opts = append(opts, oci.WithLinuxNamespace(specs.LinuxNamespace{Type: kind, Path: file}))
 		}
 	}
+
 	for _, l := range c.Ulimits {
 		opts = append(opts, oci.WithRlimit(&specs.POSIXRlimit{Type: l.Name, Soft: l.Soft, Hard: l.Hard}))
 	}
-	return slices.Concat(opts, []oci.SpecOpts{withLimits(c)}, securityOpts(c.Security, r.appArmor), []oci.SpecOpts{withMountOwners(c.Mounts)})
+
+	return slices.Concat(opts, []oci.SpecOpts{withLimits(c)}, securityOpts(c.Security, r.appArmor),
+		[]oci.SpecOpts{withMountOwners(c.Mounts)})
 }
 
 // withCgroup shows a container its own cgroup in /sys/fs/cgroup, where programs such as Java
@@ -92,11 +99,22 @@ func withCgroup(isPrivileged bool) oci.SpecOpts {
 	if isPrivileged {
 		access = "rw"
 	}
-	opts := []oci.SpecOpts{oci.WithMounts([]specs.Mount{{Type: "cgroup", Source: "cgroup", Destination: cgroup.Root, Options: []string{"nosuid", "noexec", "nodev", "relatime", access}}})}
+
+	opts := []oci.SpecOpts{
+		oci.WithMounts([]specs.Mount{
+			{
+				Type:        "cgroup",
+				Source:      "cgroup",
+				Destination: cgroup.Root,
+				Options:     []string{"nosuid", "noexec", "nodev", "relatime", access},
+			},
+		}),
+	}
 	var fs unix.Statfs_t
 	if unix.Statfs(cgroup.Root, &fs) == nil && fs.Type == unix.CGROUP2_SUPER_MAGIC && !isPrivileged {
 		opts = append(opts, oci.WithLinuxNamespace(specs.LinuxNamespace{Type: specs.CgroupNamespace}))
 	}
+
 	return oci.Compose(opts...)
 }
 
@@ -106,6 +124,7 @@ func newFileLimit() *specs.POSIXRlimit {
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &own) == nil {
 		hard = min(maxOpenFiles, own.Max)
 	}
+
 	return &specs.POSIXRlimit{Type: "RLIMIT_NOFILE", Soft: min(openFiles, hard), Hard: hard}
 }
 
@@ -116,13 +135,16 @@ func newMounts(all []runtime.Mount) []specs.Mount {
 		if m.Follow {
 			options[1] = "rslave"
 		}
+
 		if m.ReadOnly {
 			options = append(options, "ro", "rro") // rro includes mounts below the source; runc before 1.1 ignores it
 		} else {
 			options = append(options, "rw")
 		}
+
 		out = append(out, specs.Mount{Type: "bind", Source: m.Source, Destination: m.Target, Options: options})
 	}
+
 	return out
 }
 
@@ -133,18 +155,24 @@ func withLimits(c runtime.Container) oci.SpecOpts {
 		if s.Linux.Resources == nil {
 			s.Linux.Resources = &specs.LinuxResources{}
 		}
+
 		res := s.Linux.Resources
 		if c.CPU > 0 || c.CPULimit > 0 {
 			res.CPU = &specs.LinuxCPU{}
 		}
+
 		if c.CPU > 0 {
 			shares := uint64(max(2, c.CPU*1024/1000))
 			res.CPU.Shares = &shares
 		}
+
 		if c.CPULimit > 0 {
-			quota, period := max(1000, c.CPULimit*cpuPeriod/1000), uint64(cpuPeriod)
-			res.CPU.Quota, res.CPU.Period = &quota, &period
+			quota := max(1000, c.CPULimit*cpuPeriod/1000)
+			period := uint64(cpuPeriod)
+			res.CPU.Quota = &quota
+			res.CPU.Period = &period
 		}
+
 		if c.MemoryLimit > 0 {
 			limit := c.MemoryLimit
 			res.Memory = &specs.LinuxMemory{Limit: &limit}
@@ -152,10 +180,12 @@ func withLimits(c runtime.Container) oci.SpecOpts {
 				res.Memory.Swap = &limit // for memory and swap together, so there is no swap
 			}
 		}
+
 		if c.PIDLimit > 0 {
 			n := c.PIDLimit
 			res.Pids = &specs.LinuxPids{Limit: &n}
 		}
+
 		return nil
 	}
 }
@@ -167,9 +197,12 @@ func canLimitSwap() bool {
 	if err != nil || strings.Count(string(b), "\n") < 2 {
 		return false
 	}
+
 	if _, err := os.Stat("/sys/fs/cgroup/memory"); err != nil {
 		return true // version 2
 	}
+
 	_, err = os.Stat("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes")
+
 	return err == nil
 }

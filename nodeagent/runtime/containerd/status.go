@@ -24,22 +24,28 @@ func (r *Runtime) Status(ctx context.Context, id string) (runtime.Status, error)
 	if errdefs.IsNotFound(err) {
 		return runtime.Status{}, fmt.Errorf("container %s: %w", id, runtime.ErrNotFound)
 	}
+
 	if err != nil {
 		return runtime.Status{}, fmt.Errorf("container %s: %w", id, err)
 	}
+
 	var process *tasktypes.Process
+
 	got, err := r.client.TaskService().Get(ctx, &tasks.GetRequest{ContainerID: id})
 	if err == nil {
 		process = got.Process
 	} else if err = errgrpc.ToNative(err); !errdefs.IsNotFound(err) {
 		return runtime.Status{}, fmt.Errorf("container %s: %w", id, err)
 	}
+
 	st, err := r.newStatus(c, process)
 	if err != nil || !st.Exit.Unknown {
 		return st, err
 	}
+
 	all := []runtime.Status{st}
 	err = r.waitForExits(ctx, all)
+
 	return all[0], err
 }
 
@@ -49,22 +55,27 @@ func (r *Runtime) List(ctx context.Context) ([]runtime.Status, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list containers: %w", err)
 	}
+
 	running, err := r.client.TaskService().List(ctx, &tasks.ListTasksRequest{})
 	if err != nil {
 		return nil, fmt.Errorf("list tasks: %w", errgrpc.ToNative(err))
 	}
+
 	processes := map[string]*tasktypes.Process{}
 	for _, p := range running.Tasks {
 		processes[p.ID] = p
 	}
+
 	list := make([]runtime.Status, 0, len(all))
 	for _, c := range all {
 		st, err := r.newStatus(c, processes[c.ID])
 		if err != nil {
 			return nil, fmt.Errorf("list containers: %w", err)
 		}
+
 		list = append(list, st)
 	}
+
 	return list, r.waitForExits(ctx, list)
 }
 
@@ -78,19 +89,24 @@ func (r *Runtime) waitForExits(ctx context.Context, list []runtime.Status) error
 			if _, lost := r.lostExits.Load(st.ID); lost || !st.Exit.Unknown {
 				continue
 			}
+
 			record, err := journal.Load(r.config.journal(), st.ID)
 			if err != nil {
 				return err
 			}
+
 			if record == nil || record.Exit == nil {
 				waiting = true
 				continue
 			}
+
 			list[i].Exit = newExit(record)
 		}
+
 		if !waiting {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -101,6 +117,7 @@ func (r *Runtime) waitForExits(ctx context.Context, list []runtime.Status) error
 					r.lostExits.Store(st.ID, nil)
 				}
 			}
+
 			return nil
 		}
 	}
@@ -117,7 +134,10 @@ func newExit(r *journal.Record) runtime.Exit {
 // a container is running. For other containers, only the journal has the exit status.
 func (r *Runtime) newStatus(c containers.Container, p *tasktypes.Process) (runtime.Status, error) {
 	st := runtime.Status{
-		ID: c.ID, Pod: c.Labels[podLabel], Image: c.Labels[digestLabel], State: runtime.Created,
+		ID:     c.ID,
+		Pod:    c.Labels[podLabel],
+		Image:  c.Labels[digestLabel],
+		State:  runtime.Created,
 		Labels: maps.Clone(c.Labels),
 	}
 	for l := range c.Labels {
@@ -125,20 +145,25 @@ func (r *Runtime) newStatus(c containers.Container, p *tasktypes.Process) (runti
 			delete(st.Labels, l)
 		}
 	}
+
 	record, err := journal.Load(r.config.journal(), c.ID)
 	if err != nil {
 		return st, err
 	}
+
 	if record == nil {
 		return st, nil
 	}
-	st.StartedAt, st.OOMKills = record.StartedAt, record.OOMKills
+
+	st.StartedAt = record.StartedAt
+	st.OOMKills = record.OOMKills
 	switch {
 	case record.Exit != nil:
 		st.State = runtime.Exited
 		st.Exit = newExit(record)
 	case p == nil || p.Status == tasktypes.Status_UNKNOWN:
-		st.State, st.Exit = runtime.Exited, runtime.Exit{Unknown: true}
+		st.State = runtime.Exited
+		st.Exit = runtime.Exit{Unknown: true}
 	case p.Status == tasktypes.Status_STOPPED:
 		// The shim could not write the journal, so containerd's exit status is used.
 		st.State = runtime.Exited
@@ -146,8 +171,10 @@ func (r *Runtime) newStatus(c containers.Container, p *tasktypes.Process) (runti
 	case p.Status == tasktypes.Status_CREATED:
 		// The container is being started.
 	default:
-		st.State, st.PID = runtime.Running, int(p.Pid)
+		st.State = runtime.Running
+		st.PID = int(p.Pid)
 	}
+
 	return st, nil
 }
 

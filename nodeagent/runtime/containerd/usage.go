@@ -19,17 +19,22 @@ func (r *Runtime) Usage(ctx context.Context, id string) (runtime.Usage, error) {
 	if err != nil {
 		return runtime.Usage{}, err
 	}
+
 	if st.State != runtime.Running {
 		return runtime.Usage{}, fmt.Errorf("usage of container %s: %w", id, runtime.ErrNotRunning)
 	}
+
 	u, err := cgroup.ReadUsage(st.PID)
 	if os.IsNotExist(err) {
 		err = runtime.ErrNotRunning // the container has just ended
 	}
+
 	if err != nil {
 		return runtime.Usage{}, fmt.Errorf("usage of container %s: %w", id, err)
 	}
+
 	u.StartedAt = st.StartedAt
+
 	return u, nil
 }
 
@@ -39,8 +44,10 @@ func (r *Runtime) DiskUsage(ctx context.Context, id string) (runtime.DiskUsage, 
 	if errdefs.IsNotFound(err) {
 		err = runtime.ErrNotFound
 	}
+
 	if err != nil {
 		return runtime.DiskUsage{}, fmt.Errorf("disk usage of container %s: %w", id, err)
 	}
+
 	return runtime.DiskUsage{Bytes: u.Size, Files: u.Inodes}, nil
 }

@@ -29,19 +29,25 @@ func (r *Runtime) Verify(ctx context.Context) error {
 	if !r.config.External {
 		return nil // the built-in containerd always fits the shim
 	}
+
 	v, err := r.client.Version(ctx)
 	if err != nil {
 		return fmt.Errorf("containerd at %s does not answer: %w", r.config.Address, err)
 	}
+
 	if r.verified.Load() == v {
 		return nil
 	}
+
 	if err := r.runTestContainer(ctx); err != nil {
 		ours, _, _ := strings.Cut(version.Version, "+")
+
 		return fmt.Errorf("containerd %s at %s cannot run containers with clusterd-shim, which needs containerd %s: upgrade it, or remove containerd_address to use the one in nodeagent: %w",
 			v.Version, r.config.Address, ours, err)
 	}
+
 	r.verified.Store(v)
+
 	return nil
 }
 
@@ -49,14 +55,18 @@ func (r *Runtime) Verify(ctx context.Context) error {
 // arguments it exits with code 2.
 func (r *Runtime) runTestContainer(ctx context.Context) (err error) {
 	defer r.pods.lock(verifyID)()
+
 	if err := r.removeTestContainer(ctx); err != nil { // remains of an agent that was killed
 		return err
 	}
+
 	defer func() { err = errors.Join(err, r.removeTestContainer(context.WithoutCancel(ctx))) }()
+
 	root := filepath.Join(r.config.RunDir, "verify")
 	if err := copyProgram(r.config.init(), filepath.Join(root, "clusterd-init")); err != nil {
 		return err
 	}
+
 	c, err := r.client.NewContainer(ctx, verifyID,
 		r.withRuntime(),
 		client.WithNewSpec(
@@ -67,22 +77,28 @@ func (r *Runtime) runTestContainer(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	rootfs := client.WithRootFS([]mount.Mount{{Type: "bind", Source: root, Options: []string{"rbind", "rw"}}})
+
 	t, err := c.NewTask(ctx, cio.NullIO, rootfs)
 	if err != nil {
 		return err
 	}
+
 	exited, err := t.Wait(ctx)
 	if err != nil {
 		return err
 	}
+
 	if err := t.Start(ctx); err != nil {
 		return err
 	}
+
 	const usage = 2
 	if code, _, err := (<-exited).Result(); err != nil || code != usage {
 		return errors.Join(err, fmt.Errorf("the test container exited with code %d, want %d", code, usage))
 	}
+
 	return nil
 }
 
@@ -94,11 +110,14 @@ func (r *Runtime) removeTestContainer(ctx context.Context) error {
 		if t, err = task(ctx, c); err == nil && t != nil {
 			err = deleteTask(ctx, t)
 		}
+
 		err = errors.Join(err, c.Delete(ctx))
 	} else {
 		err = nil
 	}
+
 	r.removeCgroup(verifyID)
+
 	return errors.Join(err, os.RemoveAll(filepath.Join(r.config.RunDir, "verify")))
 }
 
@@ -106,15 +125,19 @@ func copyProgram(from, to string) error {
 	if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
 		return err
 	}
+
 	in, err := os.Open(from)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
+
 	out, err := os.OpenFile(to, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o755)
 	if err != nil {
 		return err
 	}
+
 	_, err = io.Copy(out, in)
+
 	return errors.Join(err, out.Close())
 }

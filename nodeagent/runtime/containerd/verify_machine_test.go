@@ -17,37 +17,47 @@ func TestVerify(t *testing.T) {
 	p := newPod(t) // finds what is left behind
 	other := p.m.config
 	other.External = true
+
 	good, err := containerd.Open(other)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer good.Close()
+
 	for range 2 {
 		if err := good.Verify(t.Context()); err != nil {
 			t.Error(err)
 		}
 	}
+
 	// The shim fails, as it does with containerd 1.6, which uses another protocol.
 	other.Shim = filepath.Join(t.TempDir(), "clusterd-shim")
+
 	init, err := os.ReadFile(p.m.dir + "/clusterd-init")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for path, b := range map[string][]byte{
-		other.Shim: []byte("#!/bin/sh\necho '{\"version\": 99, \"address\": \"unix:///nowhere\", \"protocol\": \"ttrpc\"}'\n"),
+		other.Shim: []byte(
+			"#!/bin/sh\necho '{\"version\": 99, \"address\": \"unix:///nowhere\", \"protocol\": \"ttrpc\"}'\n",
+		),
 		filepath.Join(filepath.Dir(other.Shim), "clusterd-init"): init,
 	} {
 		if err := os.WriteFile(path, b, 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	r, err := containerd.Open(other)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Close()
+
 	err = r.Verify(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "cannot run containers with clusterd-shim, which needs containerd 2.") {
+	if err == nil ||
+		!strings.Contains(err.Error(), "cannot run containers with clusterd-shim, which needs containerd 2.") {
 		t.Errorf("a shim that containerd does not understand: %v", err)
 	}
 }

@@ -41,8 +41,11 @@ type container struct {
 // usage returns what the container has used until now.
 func (c *container) usage() runtime.Usage {
 	u := c.used
-	u.StartedAt, u.MemoryUsage, u.MemoryLimit = c.status.StartedAt, u.Memory, c.spec.MemoryLimit
+	u.StartedAt = c.status.StartedAt
+	u.MemoryUsage = u.Memory
+	u.MemoryLimit = c.spec.MemoryLimit
 	u.CPU += time.Since(c.usedAt) * time.Duration(c.milli) / 1000
+
 	return u
 }
 
@@ -50,13 +53,16 @@ func (c *container) usage() runtime.Usage {
 func (r *Runtime) Usage(_ context.Context, id string) (runtime.Usage, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	c, err := r.get(id)
 	if err != nil {
 		return runtime.Usage{}, fmt.Errorf("usage of container %s: %w", id, err)
 	}
+
 	if c.status.State != runtime.Running {
 		return runtime.Usage{}, fmt.Errorf("usage of container %s: %w", id, runtime.ErrNotRunning)
 	}
+
 	return c.usage(), nil
 }
 
@@ -67,10 +73,12 @@ func (r *Runtime) RemovePod(string) {}
 func (r *Runtime) DiskUsage(_ context.Context, id string) (runtime.DiskUsage, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	c, err := r.get(id)
 	if err != nil {
 		return runtime.DiskUsage{}, fmt.Errorf("disk usage of container %s: %w", id, err)
 	}
+
 	return c.disk, nil
 }
 
@@ -78,28 +86,39 @@ func (r *Runtime) DiskUsage(_ context.Context, id string) (runtime.DiskUsage, er
 func (r *Runtime) Create(_ context.Context, c runtime.Container) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.down != nil {
 		return r.down
 	}
+
 	if r.containers[c.ID] != nil {
 		return nil
 	}
+
 	ref, image, ok := r.find(c.Image)
 	if !ok {
 		return fmt.Errorf("create container %s: image %s: %w", c.ID, c.Image, runtime.ErrNotFound)
 	}
+
 	if why := checkSecurity(c.Security, image); why != "" {
 		return fmt.Errorf("create container %s: %w: %s", c.ID, runtime.ErrCannotStart, why)
 	}
+
 	n := &container{rt: r, spec: c, image: image, script: image.Script, termCode: 143}
 	if image.ArgsReplace && len(c.Args) > 0 {
 		n.script = c.Args
 	}
+
 	n.status = runtime.Status{
-		ID: c.ID, Pod: c.Pod, Labels: maps.Clone(c.Labels), State: runtime.Created, Image: image.describe(ref).Digest,
+		ID:     c.ID,
+		Pod:    c.Pod,
+		Labels: maps.Clone(c.Labels),
+		State:  runtime.Created,
+		Image:  image.describe(ref).Digest,
 	}
 	r.containers[c.ID] = n
 	r.notify(c.ID)
+
 	return nil
 }
 
@@ -108,39 +127,53 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 	r.mu.Lock()
 	takes := r.startTakes
 	r.mu.Unlock()
+
 	if err := sleep(ctx, takes); err != nil {
 		return runtime.Status{}, err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	c, err := r.get(id)
 	if err != nil {
 		return runtime.Status{}, fmt.Errorf("start container %s: %w", id, err)
 	}
+
 	if c.status.State != runtime.Created {
 		return c.snapshot(), nil
 	}
+
 	if program, ok := c.image.findProgram(c.spec.Command); !ok {
 		return c.snapshot(), fmt.Errorf("%w: %s", runtime.ErrCannotStart, program)
 	}
+
 	left := time.Duration(0)
 	if c.spec.Lease != "" {
-		if left = lease.Remaining(c.spec.Lease, r.clock); left == 0 {
+		left = lease.Remaining(c.spec.Lease, r.clock)
+		if left == 0 {
 			return c.snapshot(), fmt.Errorf("start container %s: the node has no valid run lease", id)
 		}
 	}
+
 	if c.spec.LogPath != "" {
 		if c.log, err = logfile.Open(c.spec.LogPath); err != nil {
 			return c.snapshot(), fmt.Errorf("start container %s: log: %w", id, err)
 		}
 	}
+
 	r.pid++
-	c.status.State, c.status.PID, c.status.StartedAt = runtime.Running, r.pid, time.Now()
+	c.status.State = runtime.Running
+	c.status.PID = r.pid
+	c.status.StartedAt = time.Now()
 	r.notify(id)
+
 	if left > 0 {
 		c.enforceLease(left)
 	}
+
 	c.run()
+
 	return c.snapshot(), nil
 }
 
@@ -149,10 +182,12 @@ func (c *container) enforceLease(left time.Duration) {
 	c.lease = time.AfterFunc(left, func() {
 		c.rt.mu.Lock()
 		defer c.rt.mu.Unlock()
+
 		if left := lease.Remaining(c.spec.Lease, c.rt.clock); left > 0 {
 			c.lease.Reset(left)
 			return
 		}
+
 		c.end(runtime.Exit{Code: 137, At: time.Now()})
 	})
 }
@@ -163,16 +198,20 @@ func (i Image) findProgram(command []string) (string, bool) {
 	if len(i.Programs) == 0 {
 		return "", true
 	}
+
 	program := i.Programs[0]
 	if len(command) > 0 {
 		program = command[0]
 	}
+
 	if slices.Contains(i.Programs, program) && program != "/none" {
 		return "", true
 	}
+
 	if !strings.Contains(program, "/") {
 		return fmt.Sprintf("exec: %q: executable file not found in $PATH", program), false
 	}
+
 	return fmt.Sprintf("exec: %q: stat %s: no such file or directory", program, program), false
 }
 
@@ -183,6 +222,7 @@ func (c *container) run() {
 			c.end(runtime.Exit{At: time.Now()})
 			return
 		}
+
 		verb, value, _ := strings.Cut(c.script[0], "=")
 		c.script = c.script[1:]
 		switch verb {
@@ -211,7 +251,8 @@ func (c *container) run() {
 			c.ignoreTerm = true
 		case "on-term":
 			code, takes, _ := strings.Cut(value, ",")
-			c.termCode, c.termTakes = atoi(code), duration(cmp.Or(takes, "0s"))
+			c.termCode = atoi(code)
+			c.termTakes = duration(cmp.Or(takes, "0s"))
 		case "write", "id", "rights", "open", "fork":
 			if text := c.tryAccess(verb, value); text != "" {
 				c.print(logfile.Stdout, text)
@@ -219,7 +260,8 @@ func (c *container) run() {
 		case "use":
 			milli, bytes, _ := strings.Cut(value, ",")
 			c.used, c.usedAt = c.usage(), time.Now()
-			c.milli, c.used.Memory = atoi(milli), int64(atoi(bytes))
+			c.milli = atoi(milli)
+			c.used.Memory = int64(atoi(bytes))
 		case "fill":
 			c.disk.Bytes += int64(atoi(value))
 		case "files":
@@ -242,6 +284,7 @@ func (c *container) run() {
 					defer c.rt.mu.Unlock()
 					c.run()
 				})
+
 				return
 			}
 		default:
@@ -255,6 +298,7 @@ func duration(s string) time.Duration {
 	if err != nil {
 		panic("fake: script: " + err.Error())
 	}
+
 	return d
 }
 
@@ -269,17 +313,23 @@ func (c *container) end(exit runtime.Exit) {
 	if c.status.State != runtime.Running {
 		return
 	}
+
 	if c.timer != nil {
 		c.timer.Stop()
 	}
+
 	if c.lease != nil {
 		c.lease.Stop()
 	}
+
 	if c.log != nil {
 		c.log.Close()
 	}
+
 	exit.OOM = exit.OOM || c.oom && exit.Code != 0
-	c.status.State, c.status.PID, c.status.Exit = runtime.Exited, 0, exit
+	c.status.State = runtime.Exited
+	c.status.PID = 0
+	c.status.Exit = exit
 	c.listening = false
 	c.rt.notify(c.spec.ID)
 }
@@ -287,6 +337,7 @@ func (c *container) end(exit runtime.Exit) {
 func (c *container) snapshot() runtime.Status {
 	s := c.status
 	s.Labels = maps.Clone(s.Labels)
+
 	return s
 }
 
@@ -297,10 +348,12 @@ var signals = map[string]int{"SIGHUP": 1, "SIGINT": 2, "SIGQUIT": 3, "SIGKILL": 
 func (r *Runtime) Signal(_ context.Context, id, signal string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	c, err := r.get(id)
 	if err != nil {
 		return fmt.Errorf("signal container %s: %w", id, err)
 	}
+
 	number, deadly := signals[signal]
 	switch {
 	case signal == "SIGKILL":
@@ -310,6 +363,7 @@ func (r *Runtime) Signal(_ context.Context, id, signal string) error {
 	case deadly:
 		c.end(runtime.Exit{Code: 128 + number, At: time.Now()})
 	}
+
 	return nil
 }
 
@@ -318,13 +372,16 @@ func (c *container) term() {
 	if c.ignoreTerm || c.status.State != runtime.Running {
 		return
 	}
+
 	if c.timer != nil {
 		c.timer.Stop()
 	}
+
 	if c.termTakes == 0 {
 		c.end(runtime.Exit{Code: c.termCode, At: time.Now()})
 		return
 	}
+
 	c.timer = time.AfterFunc(c.termTakes, func() {
 		c.rt.mu.Lock()
 		defer c.rt.mu.Unlock()
@@ -336,16 +393,20 @@ func (c *container) term() {
 func (r *Runtime) Remove(_ context.Context, id string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.down != nil {
 		return r.down
 	}
+
 	c := r.containers[id]
 	if c == nil {
 		return nil
 	}
+
 	c.end(runtime.Exit{Code: 137, At: time.Now()})
 	delete(r.containers, id)
 	r.notify(id)
+
 	return nil
 }
 
@@ -353,10 +414,12 @@ func (r *Runtime) Remove(_ context.Context, id string) error {
 func (r *Runtime) Status(_ context.Context, id string) (runtime.Status, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	c, err := r.get(id)
 	if err != nil {
 		return runtime.Status{}, fmt.Errorf("container %s: %w", id, err)
 	}
+
 	return c.snapshot(), nil
 }
 
@@ -364,13 +427,16 @@ func (r *Runtime) Status(_ context.Context, id string) (runtime.Status, error) {
 func (r *Runtime) List(context.Context) ([]runtime.Status, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.down != nil {
 		return nil, r.down
 	}
+
 	all := []runtime.Status{}
 	for _, id := range slices.Sorted(maps.Keys(r.containers)) {
 		all = append(all, r.containers[id].snapshot())
 	}
+
 	return all, nil
 }
 
@@ -378,8 +444,10 @@ func (r *Runtime) get(id string) (*container, error) {
 	if r.down != nil {
 		return nil, r.down
 	}
+
 	if c := r.containers[id]; c != nil {
 		return c, nil
 	}
+
 	return nil, runtime.ErrNotFound
 }

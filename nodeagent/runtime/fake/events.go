@@ -26,11 +26,13 @@ func (r *Runtime) notify(id string) {
 func (p *pump) add(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, have := range p.pending {
 		if have == id {
 			return
 		}
 	}
+
 	p.pending = append(p.pending, id)
 	select {
 	case p.wake <- struct{}{}:
@@ -43,6 +45,7 @@ func (p *pump) take() []string {
 	defer p.mu.Unlock()
 	ids := p.pending
 	p.pending = nil
+
 	return ids
 }
 
@@ -50,9 +53,11 @@ func (p *pump) take() []string {
 func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.down != nil {
 		return nil, r.down
 	}
+
 	ctx, stop := context.WithCancel(ctx)
 	p := &pump{wake: make(chan struct{}, 1), stop: stop}
 	r.pumps[p] = true
@@ -60,6 +65,7 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 	go func() {
 		defer close(out)
 		defer r.unsubscribe(p)
+
 		for {
 			for _, id := range p.take() {
 				select {
@@ -68,6 +74,7 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 					return
 				}
 			}
+
 			select {
 			case <-p.wake:
 			case <-ctx.Done():
@@ -75,6 +82,7 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 			}
 		}
 	}()
+
 	return out, nil
 }
 

@@ -14,18 +14,30 @@ import (
 // Exec runs one of these commands: a toolbox script, true, pg_isready, false, echo, cat,
 // sleep, or sh -c with one of them or "exit N". If the image lists its programs, only
 // those exist.
-func (r *Runtime) Exec(ctx context.Context, id string, command []string, tty bool, streams runtime.ExecIO) (int, error) {
+func (r *Runtime) Exec(
+	ctx context.Context,
+	id string,
+	command []string,
+	tty bool,
+	streams runtime.ExecIO,
+) (int, error) {
 	r.mu.Lock()
 	c, err := r.get(id)
 	var state runtime.State
 	var missing string
-	found, code := true, 0
+
+	found := true
+	code := 0
 	var spec runtime.Container
 	if err == nil {
-		state, spec, code = c.status.State, c.spec, c.commands
+		state = c.status.State
+		spec = c.spec
+		code = c.commands
 		missing, found = c.image.findProgram(command)
 	}
+
 	r.mu.Unlock()
+
 	switch {
 	case err != nil:
 		return 0, fmt.Errorf("exec in container %s: %w", id, err)
@@ -34,16 +46,27 @@ func (r *Runtime) Exec(ctx context.Context, id string, command []string, tty boo
 	case !found:
 		return 0, &runtime.MissingProgramError{Err: fmt.Errorf("%w: %s", runtime.ErrCannotStart, missing)}
 	}
+
 	if code != 0 {
 		return code, nil
 	}
-	p := &process{ctx: ctx, out: streams.Stdout, err: streams.Stderr, in: streams.Stdin, resize: streams.Resize, env: spec.Env}
+
+	p := &process{
+		ctx:    ctx,
+		out:    streams.Stdout,
+		err:    streams.Stderr,
+		in:     streams.Stdin,
+		resize: streams.Resize,
+		env:    spec.Env,
+	}
 	if p.out == nil {
 		p.out = io.Discard
 	}
+
 	if p.err == nil || tty {
 		p.err = p.out
 	}
+
 	return p.run(command)
 }
 
@@ -76,11 +99,16 @@ func (p *process) run(command []string) (int, error) {
 			if code, ok := strings.CutPrefix(args[1], "exit "); ok {
 				return atoi(code), nil
 			}
+
 			return p.run(strings.Fields(args[1]))
 		}
+
 		return p.steps([]string{"cat"})
 	}
-	return 0, &runtime.MissingProgramError{Err: fmt.Errorf("%w: exec: %q: executable file not found in $PATH", runtime.ErrCannotStart, command[0])}
+
+	return 0, &runtime.MissingProgramError{
+		Err: fmt.Errorf("%w: exec: %q: executable file not found in $PATH", runtime.ErrCannotStart, command[0]),
+	}
 }
 
 // steps runs a toolbox script in the foreground.
@@ -129,5 +157,6 @@ func (p *process) steps(script []string) (int, error) {
 			return 0, p.ctx.Err()
 		}
 	}
+
 	return 0, nil
 }

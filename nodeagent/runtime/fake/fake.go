@@ -97,6 +97,7 @@ func Named(reference string) (Image, bool) {
 	name, _, _ = strings.Cut(name, ":")
 	verb, after, _ := strings.Cut(name, "-after-")
 	wait := "wait=" + cmp.Or(after, "0s")
+
 	code, isExit := strings.CutPrefix(verb, "exit-")
 	commands, isCommands := strings.CutPrefix(verb, "commands-")
 	milli, uses := strings.CutPrefix(verb, "uses-")
@@ -106,6 +107,7 @@ func Named(reference string) (Image, bool) {
 	case name == "private":
 		i := Serve()
 		i.Password = "sesame"
+
 		return i, true
 	case name == "toolbox":
 		return Toolbox(), true
@@ -128,6 +130,7 @@ func Named(reference string) (Image, bool) {
 	case verb == "ignores-term":
 		return Image{Script: []string{"listen", "ignore-term", "forever"}}, true
 	}
+
 	return Serve(), true
 }
 
@@ -170,7 +173,8 @@ func (r *Runtime) SetRegistry(find func(reference string) (Image, bool)) {
 func (r *Runtime) SetDelays(pull, start time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.pullTakes, r.startTakes = pull, start
+	r.pullTakes = pull
+	r.startTakes = start
 }
 
 // SetClock sets the clock for run leases.
@@ -192,7 +196,9 @@ func (r *Runtime) AddImage(reference string, i Image) {
 func (r *Runtime) Break(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.down = err; err != nil {
+
+	r.down = err
+	if err != nil {
 		for p := range r.pumps {
 			p.stop()
 		}
@@ -203,6 +209,7 @@ func (r *Runtime) Break(err error) {
 func (r *Runtime) Reboot() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for _, c := range r.containers {
 		c.end(runtime.Exit{Unknown: true})
 	}
@@ -212,6 +219,7 @@ func (r *Runtime) Reboot() {
 func (r *Runtime) Crash(id string, code int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if c := r.containers[id]; c != nil {
 		c.end(runtime.Exit{Code: code, At: time.Now()})
 	}
@@ -221,6 +229,7 @@ func (r *Runtime) Crash(id string, code int) {
 func (r *Runtime) SetListening(id string, listening bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if c := r.containers[id]; c != nil {
 		c.listening = listening
 	}
@@ -231,6 +240,7 @@ func (r *Runtime) SetListening(id string, listening bool) {
 func (r *Runtime) SetCommands(id string, code int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if c := r.containers[id]; c != nil {
 		c.commands = code
 	}
@@ -241,6 +251,7 @@ func (r *Runtime) IsListening(id string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c := r.containers[id]
+
 	return c != nil && c.status.State == runtime.Running && c.listening
 }
 
@@ -249,6 +260,7 @@ func (r *Runtime) Probe(_ context.Context, id string) error {
 	if r.IsListening(id) {
 		return nil
 	}
+
 	return fmt.Errorf("probe %s: connection refused", id)
 }
 
@@ -256,10 +268,12 @@ func (r *Runtime) Probe(_ context.Context, id string) error {
 func (r *Runtime) Container(id string) (runtime.Container, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	c, ok := r.containers[id]
 	if !ok {
 		return runtime.Container{}, false
 	}
+
 	return c.spec, true
 }
 
@@ -268,14 +282,18 @@ func (r *Runtime) Container(id string) (runtime.Container, bool) {
 func normalize(reference string) string {
 	host, rest, found := strings.Cut(reference, "/")
 	if !found || !strings.ContainsAny(host, ".:") && host != "localhost" {
-		host, rest = "docker.io", reference
+		host = "docker.io"
+		rest = reference
 	}
+
 	if host == "docker.io" && !strings.Contains(rest, "/") {
 		rest = "library/" + rest
 	}
+
 	if !strings.ContainsAny(path.Base(rest), ":@") {
 		rest += ":latest"
 	}
+
 	return host + "/" + rest
 }
 
@@ -284,6 +302,7 @@ func Digest(reference string, i Image) string { return i.describe(normalize(refe
 
 func (i Image) describe(reference string) runtime.Image {
 	sum := sha256.Sum256(fmt.Append(nil, reference, i.Script))
+
 	return runtime.Image{
 		Reference:  reference,
 		Digest:     cmp.Or(i.digest, fmt.Sprintf("sha256:%x", sum)),
@@ -296,10 +315,12 @@ func (i Image) describe(reference string) runtime.Image {
 func (r *Runtime) Images(context.Context) ([]runtime.Image, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	var all []runtime.Image
 	for _, ref := range slices.Sorted(maps.Keys(r.images)) {
 		all = append(all, r.images[ref].describe(ref))
 	}
+
 	return all, r.down
 }
 
@@ -307,13 +328,16 @@ func (r *Runtime) Images(context.Context) ([]runtime.Image, error) {
 func (r *Runtime) Image(_ context.Context, reference string) (runtime.Image, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.down != nil {
 		return runtime.Image{}, r.down
 	}
+
 	ref, i, ok := r.find(reference)
 	if !ok {
 		return runtime.Image{}, fmt.Errorf("image %s: %w", reference, runtime.ErrNotFound)
 	}
+
 	return i.describe(ref), nil
 }
 
@@ -323,12 +347,14 @@ func (r *Runtime) find(reference string) (string, Image, bool) {
 	if i, ok := r.images[ref]; ok {
 		return ref, i, true
 	}
+
 	name, digest, byDigest := strings.Cut(ref, "@")
 	for have, i := range r.images {
 		if byDigest && i.describe(have).Digest == digest && repository(have) == repository(name) {
 			return have, i, true
 		}
 	}
+
 	return "", Image{}, false
 }
 
@@ -339,6 +365,7 @@ func (r *Runtime) setName(ref string, i Image) {
 		old.digest = old.describe(ref).Digest
 		r.images[repository(ref)+"@"+old.digest] = old
 	}
+
 	r.images[ref] = i
 }
 
@@ -347,6 +374,7 @@ func repository(ref string) string {
 	dir, base := path.Split(ref)
 	base, _, _ = strings.Cut(base, "@")
 	base, _, _ = strings.Cut(base, ":")
+
 	return dir + base
 }
 
@@ -355,19 +383,25 @@ func (r *Runtime) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, err
 	r.mu.Lock()
 	takes := r.pullTakes
 	r.mu.Unlock()
+
 	if f.Progress != nil && takes > 0 {
 		f.Progress(0, 1<<20)
 	}
+
 	if err := sleep(ctx, takes); err != nil {
 		return runtime.Image{}, err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	ref, i, err := r.findInRegistry(f)
 	if err != nil {
 		return runtime.Image{}, fmt.Errorf("pull %w", err)
 	}
+
 	r.images[ref] = i
+
 	return i.describe(ref), nil
 }
 
@@ -375,10 +409,12 @@ func (r *Runtime) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, err
 func (r *Runtime) Resolve(_ context.Context, f runtime.Fetch) (string, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	ref, i, err := r.findInRegistry(f)
 	if err != nil {
 		return "", fmt.Errorf("resolve %w", err)
 	}
+
 	return i.describe(ref).Digest, nil
 }
 
@@ -387,6 +423,7 @@ func (r *Runtime) findInRegistry(f runtime.Fetch) (string, Image, error) {
 	if r.down != nil {
 		return "", Image{}, r.down
 	}
+
 	name, digest, _ := strings.Cut(f.Reference, "@")
 	ref := normalize(name)
 	i, ok := r.registry(ref)
@@ -396,6 +433,7 @@ func (r *Runtime) findInRegistry(f runtime.Fetch) (string, Image, error) {
 	case i.Password != "" && i.Password != f.Credentials.Password:
 		return ref, i, fmt.Errorf("%s: %w: it requires other credentials", ref, runtime.ErrRefused)
 	}
+
 	return ref, i, nil
 }
 
@@ -403,9 +441,11 @@ func (r *Runtime) findInRegistry(f runtime.Fetch) (string, Image, error) {
 func (r *Runtime) RemoveImage(_ context.Context, reference string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if ref, _, ok := r.find(reference); ok {
 		delete(r.images, ref)
 	}
+
 	return r.down
 }
 
@@ -416,11 +456,14 @@ func (r *Runtime) Import(_ context.Context, tar io.Reader) ([]runtime.Image, err
 	if err != nil {
 		return nil, err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.down != nil {
 		return nil, r.down
 	}
+
 	var got []runtime.Image
 	for line := range strings.Lines(string(b)) {
 		ref, script, scripted := strings.Cut(strings.TrimSpace(line), " ")
@@ -428,9 +471,11 @@ func (r *Runtime) Import(_ context.Context, tar io.Reader) ([]runtime.Image, err
 		if !scripted {
 			i, _ = r.registry(normalize(ref))
 		}
+
 		r.setName(normalize(ref), i)
 		got = append(got, i.describe(normalize(ref)))
 	}
+
 	return got, nil
 }
 
@@ -440,13 +485,16 @@ func (r *Runtime) Export(_ context.Context, reference string, tar io.Writer) err
 	ref, i, ok := r.find(reference)
 	err := r.down
 	r.mu.Unlock()
+
 	switch {
 	case err != nil:
 		return err
 	case !ok:
 		return fmt.Errorf("image %s: %w", reference, runtime.ErrNotFound)
 	}
+
 	_, err = fmt.Fprintln(tar, ref, strings.Join(i.Script, ";"))
+
 	return err
 }
 
@@ -456,11 +504,14 @@ func (r *Runtime) Receive(_ context.Context, reference, digest string, tar io.Re
 	if err != nil {
 		return runtime.Image{}, err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.down != nil {
 		return runtime.Image{}, r.down
 	}
+
 	for line := range strings.Lines(string(b)) {
 		ref, script, _ := strings.Cut(strings.TrimSpace(line), " ")
 		i := Image{Script: strings.Split(script, ";")}
@@ -469,7 +520,9 @@ func (r *Runtime) Receive(_ context.Context, reference, digest string, tar io.Re
 			return i.describe(ref), nil
 		}
 	}
-	return runtime.Image{}, fmt.Errorf("image %s: %w: the archive has no image with digest %s", reference, runtime.ErrUnavailable, digest)
+
+	return runtime.Image{}, fmt.Errorf("image %s: %w: the archive has no image with digest %s",
+		reference, runtime.ErrUnavailable, digest)
 }
 
 // Close ends the subscriptions. Containers keep running, and another agent can use the
@@ -477,9 +530,11 @@ func (r *Runtime) Receive(_ context.Context, reference, digest string, tar io.Re
 func (r *Runtime) Close() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for p := range r.pumps {
 		p.stop()
 	}
+
 	return nil
 }
 
@@ -487,6 +542,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()
 	}
+
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
@@ -500,5 +556,6 @@ func atoi(s string) int {
 	if err != nil {
 		panic("fake: script: " + s + " is not a number")
 	}
+
 	return n
 }

@@ -18,6 +18,7 @@ func TestConformance(t *testing.T) {
 	runtimetest.Run(t, func(t *testing.T) *runtimetest.Node {
 		rt := fake.New()
 		rt.AddImage("toolbox:1", fake.Toolbox())
+
 		return &runtimetest.Node{
 			Runtime: rt,
 			Image:   "toolbox:1",
@@ -42,17 +43,21 @@ func TestConformance(t *testing.T) {
 
 func run(t *testing.T, rt *fake.Runtime, id, image string) runtime.Status {
 	t.Helper()
+
 	if _, err := rt.Pull(t.Context(), runtime.Fetch{Reference: image}); err != nil {
 		t.Fatal(err)
 	}
+
 	c := runtime.Container{ID: id, Image: image, LogPath: filepath.Join(t.TempDir(), "log")}
 	if err := rt.Create(t.Context(), c); err != nil {
 		t.Fatal(err)
 	}
+
 	st, err := rt.Start(t.Context(), id)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return st
 }
 
@@ -63,20 +68,26 @@ func TestVirtualTime(t *testing.T) {
 		run(t, rt, "b", "exit-3-after-1m")
 		time.Sleep(29 * time.Second)
 		synctest.Wait()
+
 		if rt.IsListening("a") {
 			t.Error("ready too early")
 		}
+
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
+
 		if !rt.IsListening("a") {
 			t.Error("not ready")
 		}
+
 		time.Sleep(time.Minute)
 		synctest.Wait()
+
 		st, err := rt.Status(t.Context(), "b")
 		if err != nil || st.Exit.Code != 3 || st.Exit.At.Sub(st.StartedAt) != time.Minute {
 			t.Errorf("%+v %v", st, err)
 		}
+
 		c, _ := rt.Container("b")
 		for l, err := range logfile.Read(t.Context(), c.LogPath, logfile.Query{}) {
 			if err != nil || l.Text != "about to exit with 3" || l.At != st.StartedAt.UTC() {
@@ -90,6 +101,7 @@ func TestReboot(t *testing.T) {
 	rt := fake.New()
 	run(t, rt, "a", "nginx:1.27")
 	rt.Reboot()
+
 	if st, err := rt.Status(t.Context(), "a"); err != nil || st.State != runtime.Exited || !st.Exit.Unknown {
 		t.Errorf("%+v %v", st, err)
 	}

@@ -18,11 +18,13 @@ func checkSecurity(s runtime.Security, i Image) string {
 	if _, err := strconv.Atoi(name); err != nil && name != "" && len(i.Users) > 0 && !slices.Contains(i.Users, name) {
 		return fmt.Sprintf("user %s is not in the image's /etc/passwd or /etc/group", s.User)
 	}
+
 	for _, d := range s.Devices {
 		if !slices.Contains(devices, d) {
 			return "the node has no device " + d
 		}
 	}
+
 	return ""
 }
 
@@ -48,6 +50,7 @@ func (c *container) tryAccess(verb, value string) string {
 			return "fork/exec: resource temporarily unavailable"
 		}
 	}
+
 	return ""
 }
 
@@ -59,12 +62,15 @@ func number(s string) int {
 
 // isReadOnly reports whether the container cannot write to a path.
 func (c *container) isReadOnly(path string) bool {
-	longest, ro := "", c.spec.Security.ReadOnlyRoot
+	longest := ""
+	ro := c.spec.Security.ReadOnlyRoot
 	for _, m := range c.spec.Mounts {
 		if (path == m.Target || strings.HasPrefix(path, m.Target+"/")) && len(m.Target) > len(longest) {
-			longest, ro = m.Target, m.ReadOnly
+			longest = m.Target
+			ro = m.ReadOnly
 		}
 	}
+
 	return ro
 }
 
@@ -75,7 +81,9 @@ var capabilityNames = strings.Fields(`CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER 
 	MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE`)
 
 // defaultCapabilities are those of a container that declares none.
-var defaultCapabilities = bits(strings.Fields("AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE NET_RAW SETFCAP SETGID SETPCAP SETUID SYS_CHROOT"))
+var defaultCapabilities = bits(
+	strings.Fields("AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE NET_RAW SETFCAP SETGID SETPCAP SETUID SYS_CHROOT"),
+)
 
 func bits(capabilities []string) (b uint64) {
 	for _, c := range capabilities {
@@ -83,27 +91,37 @@ func bits(capabilities []string) (b uint64) {
 			b |= 1 << i
 		}
 	}
+
 	return b
 }
 
 // rights returns capabilities and restrictions in the form of /proc/self/status.
 func rights(s runtime.Security) string {
-	has, ambient, bound, seccomp := defaultCapabilities, uint64(0), 1, 2
+	has := defaultCapabilities
+	ambient := uint64(0)
+	bound := 1
+	seccomp := 2
+
 	if s.Capabilities != nil {
 		has = bits(s.Capabilities)
 	}
+
 	if user, _, _ := strings.Cut(s.User, ":"); number(user) != 0 {
 		ambient = bits(s.Ambient)
 		has = ambient
 	}
+
 	if s.Privileged {
 		has = bits(capabilityNames)
 	}
+
 	if s.NewRights {
 		bound = 0
 	}
+
 	if s.Unconfined || s.Privileged {
 		seccomp = 0
 	}
+
 	return fmt.Sprintf("%x %x %d %d", has, ambient, bound, seccomp)
 }

@@ -27,6 +27,7 @@ func (s *Store) Run(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
+
 	for t := time.NewTicker(diskCheckInterval); ; {
 		select {
 		case <-ctx.Done():
@@ -46,28 +47,36 @@ func (s *Store) Collect(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("read disk usage: %w", err)
 	}
+
 	if float64(used) <= maxDiskUsage*float64(size) {
 		return nil
 	}
+
 	all, err := s.rt.Images(ctx)
 	if err != nil {
 		return err
 	}
+
 	inUse := s.inUse(ctx)
 	s.mu.Lock()
 	p := planCollect(all, s.notes, inUse, used-int64(targetDiskUsage*float64(size)), time.Now())
 	s.mu.Unlock()
+
 	if len(p.remove) == 0 {
 		s.cfg.Log.Error("disk nearly full and no image can be removed", "used_mib", used>>20, "size_mib", size>>20)
 		return nil
 	}
+
 	for _, img := range p.remove {
 		if err := s.rt.RemoveImage(ctx, img.Reference); err != nil {
 			return err
 		}
+
 		s.removeNote(img.Reference)
-		s.cfg.Log.Info("removed an unused image because the disk is nearly full", "image", img.Reference, "size_mib", img.Size>>20)
+		s.cfg.Log.Info("removed an unused image because the disk is nearly full",
+			"image", img.Reference, "size_mib", img.Size>>20)
 	}
+
 	return nil
 }
 
@@ -79,6 +88,7 @@ func (p collectPlan) String() string {
 	for _, i := range p.remove {
 		fmt.Fprintf(&b, "- %s %d MiB\n", i.Reference, i.Size>>20)
 	}
+
 	return b.String()
 }
 
@@ -88,18 +98,24 @@ func (p collectPlan) String() string {
 func planCollect(all []runtime.Image, known notes, inUse map[string]bool, free int64, now time.Time) (p collectPlan) {
 	all = slices.Clone(all)
 	slices.SortFunc(all, func(a, b runtime.Image) int {
-		return cmp.Or(known[a.Reference].Used.Compare(known[b.Reference].Used), strings.Compare(a.Reference, b.Reference))
+		return cmp.Or(known[a.Reference].Used.Compare(known[b.Reference].Used),
+			strings.Compare(a.Reference, b.Reference))
 	})
+
 	for _, i := range all {
 		n, seen := known[i.Reference]
+
 		if free <= 0 {
 			return p
 		}
+
 		if inUse[i.Digest] || n.Loaded || !seen || now.Sub(n.Used) < minUnusedTime {
 			continue
 		}
+
 		p.remove = append(p.remove, i)
 		free -= i.Size
 	}
+
 	return p
 }

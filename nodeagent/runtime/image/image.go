@@ -80,8 +80,10 @@ func New(cfg Config) *Store {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
+
 	s := &Store{cfg: cfg, rt: cfg.Runtime, slots: make(chan struct{}, maxParallelPulls), pulls: map[string]*pull{}}
 	s.notes = loadNotes(cfg.Path, cfg.Log)
+
 	return s
 }
 
@@ -92,7 +94,8 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 		img, err := s.rt.Image(ctx, f.Reference)
 		switch {
 		case errors.Is(err, runtime.ErrNotFound) && policy == Never:
-			return img, fmt.Errorf("image %s: %w: it is not on the node, and the pod has pull = never", f.Reference, runtime.ErrUnavailable)
+			return img, fmt.Errorf("image %s: %w: it is not on the node, and the pod has pull = never",
+				f.Reference, runtime.ErrUnavailable)
 		case errors.Is(err, runtime.ErrNotFound):
 		case err != nil:
 			return img, err
@@ -101,22 +104,27 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 			if err != nil {
 				return runtime.Image{}, err
 			}
+
 			if current {
 				s.noteUse(img.Reference)
 				return img, nil
 			}
 		}
+
 		p, isNew := s.joinPull(f)
 		if isNew {
 			p.img, p.err = s.pull(ctx, f, policy, p)
 			s.finishPull(f, p)
+
 			return p.img, p.err
 		}
+
 		select {
 		case <-ctx.Done():
 			return runtime.Image{}, ctx.Err()
 		case <-p.done:
 		}
+
 		// If the caller that pulled the image was cancelled, this one tries itself.
 		if !errors.Is(p.err, context.Canceled) {
 			return p.img, p.err
@@ -131,33 +139,43 @@ func (s *Store) Lookup(ctx context.Context, f runtime.Fetch, policy string) (run
 	if err != nil {
 		return img, err
 	}
+
 	if policy == Always || !s.allows(img, f.Credentials) {
-		return img, fmt.Errorf("image %s: %w, or needs to be confirmed by its registry", f.Reference, runtime.ErrNotFound)
+		return img, fmt.Errorf("image %s: %w, or needs to be confirmed by its registry",
+			f.Reference, runtime.ErrNotFound)
 	}
+
 	s.noteUse(img.Reference)
+
 	return img, nil
 }
 
 func (s *Store) allows(img runtime.Image, c runtime.Credentials) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.notes.allows(img.Reference, keyOf(c))
 }
 
 // isCurrent reports whether an image on the node can be used. It asks the registry if the
 // policy requires that, or if the registry has not accepted these credentials for the
 // image yet.
-func (s *Store) isCurrent(ctx context.Context, img runtime.Image, f runtime.Fetch, policy string) (current bool, err error) {
+func (s *Store) isCurrent(
+	ctx context.Context, img runtime.Image, f runtime.Fetch, policy string,
+) (current bool, err error) {
 	if policy != Always && s.allows(img, f.Credentials) {
 		return true, nil
 	}
+
 	digest, err := s.rt.Resolve(ctx, runtime.Fetch{Reference: f.Reference, Credentials: f.Credentials})
 	if err != nil {
 		return false, err
 	}
+
 	if digest == img.Digest {
 		s.updateNote(img.Reference, func(n *note) { n.allow(keyOf(f.Credentials)) })
 	}
+
 	// With another digest the tag has moved. Pulling the new image shows whether these
 	// credentials are valid for it.
 	return digest == img.Digest, nil
@@ -168,7 +186,9 @@ func keyOf(c runtime.Credentials) string {
 	if c == (runtime.Credentials{}) {
 		return anybody
 	}
+
 	sum := sha256.Sum256([]byte(c.Username + "\x00" + c.Password))
+
 	return hex.EncodeToString(sum[:])
 }
 
@@ -179,14 +199,18 @@ func pullKey(f runtime.Fetch) string { return f.Reference + " " + keyOf(f.Creden
 func (s *Store) joinPull(f runtime.Fetch) (p *pull, isNew bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	p = s.pulls[pullKey(f)]
-	if isNew = p == nil; isNew {
+	isNew = p == nil
+	if isNew {
 		p = &pull{done: make(chan struct{})}
 		s.pulls[pullKey(f)] = p
 	}
+
 	if f.Progress != nil {
 		p.progress = append(p.progress, f.Progress)
 	}
+
 	return p, isNew
 }
 
@@ -204,10 +228,12 @@ func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string, p *pul
 	case <-ctx.Done():
 		return runtime.Image{}, ctx.Err()
 	}
+
 	f.Progress = func(done, total int64) {
 		s.mu.Lock()
 		all := slices.Clone(p.progress)
 		s.mu.Unlock()
+
 		for _, setProgress := range all {
 			setProgress(done, total)
 		}
@@ -218,22 +244,27 @@ func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string, p *pul
 		if err == nil || ctx.Err() != nil {
 			return img, err
 		}
+
 		if !errors.Is(err, runtime.ErrNotFound) {
 			loadedErr = err
 		}
 	}
+
 	img, err := s.rt.Pull(ctx, f)
 	if err != nil && loadedErr != nil {
 		err = fmt.Errorf("%w; other nodes have it loaded by hand, but %w", err, loadedErr)
 	}
+
 	if err == nil {
 		s.updateNote(img.Reference, func(n *note) {
 			if n.Digest != img.Digest {
 				*n = note{Digest: img.Digest}
 			}
+
 			n.allow(keyOf(f.Credentials))
 		})
 	}
+
 	return img, err
 }
 
@@ -246,12 +277,15 @@ func (s *Store) Import(ctx context.Context, tar io.Reader) ([]runtime.Image, err
 	if err != nil {
 		return nil, fmt.Errorf("import images: %w", err)
 	}
+
 	for _, i := range imgs {
 		s.noteLoaded(i)
 	}
+
 	if s.cfg.ImageAdded != nil {
 		s.cfg.ImageAdded()
 	}
+
 	return imgs, nil
 }
 
@@ -264,13 +298,17 @@ func (s *Store) Remove(ctx context.Context, reference string) error {
 	if err != nil {
 		return err
 	}
+
 	if s.inUse(ctx)[img.Digest] {
 		return fmt.Errorf("image %s: %w by a pod of the node", reference, ErrInUse)
 	}
+
 	if err := s.rt.RemoveImage(ctx, img.Reference); err != nil {
 		return err
 	}
+
 	s.removeNote(img.Reference)
+
 	return nil
 }
 
@@ -280,10 +318,12 @@ func (s *Store) inUse(ctx context.Context) map[string]bool {
 	if s.cfg.InUse == nil {
 		return used
 	}
+
 	for _, ref := range s.cfg.InUse() {
 		if img, err := s.rt.Image(ctx, ref); err == nil {
 			used[img.Digest] = true
 		}
 	}
+
 	return used
 }

@@ -23,32 +23,40 @@ type counting struct {
 
 func (c *counting) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, error) {
 	c.pulls.Add(1)
+
 	if n := c.now.Add(1); n > c.most.Load() {
 		c.most.Store(n)
 	}
+
 	defer c.now.Add(-1)
+
 	return c.Runtime.Pull(ctx, f)
 }
 
 func newCounting() *counting {
 	c := &counting{Runtime: fake.New()}
 	c.SetDelays(10*time.Second, 0)
+
 	return c
 }
 
 func TestFetchedOnceForAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rt := newCounting()
+
 		s := image.New(image.Config{Runtime: rt})
 		var wg sync.WaitGroup
 		for range 20 {
 			wg.Go(func() {
-				if img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "nginx:1"}, ""); err != nil || img.Reference != "docker.io/library/nginx:1" {
+				img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "nginx:1"}, "")
+				if err != nil || img.Reference != "docker.io/library/nginx:1" {
 					t.Errorf("%+v, %v", img, err)
 				}
 			})
 		}
+
 		wg.Wait()
+
 		if n := rt.pulls.Load(); n != 1 {
 			t.Errorf("fetched %d times", n)
 		}
@@ -58,6 +66,7 @@ func TestFetchedOnceForAll(t *testing.T) {
 func TestFewAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rt := newCounting()
+
 		s := image.New(image.Config{Runtime: rt})
 		var wg sync.WaitGroup
 		for _, ref := range strings.Fields("a:1 b:1 c:1 d:1 e:1 f:1 g:1 h:1") {
@@ -67,7 +76,9 @@ func TestFewAtATime(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
+
 		if n := rt.most.Load(); n != 3 {
 			t.Errorf("%d at a time", n)
 		}
@@ -100,7 +111,9 @@ func TestCancelledPullDoesNotAffectOthers(t *testing.T) {
 
 func TestUnavailableIsSaid(t *testing.T) {
 	s := image.New(image.Config{Runtime: fake.New()})
-	if _, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "missing:1"}, ""); !errors.Is(err, runtime.ErrUnavailable) {
+
+	_, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "missing:1"}, "")
+	if !errors.Is(err, runtime.ErrUnavailable) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -108,10 +121,12 @@ func TestUnavailableIsSaid(t *testing.T) {
 func TestImportTells(t *testing.T) {
 	calls := 0
 	s := image.New(image.Config{Runtime: fake.New(), ImageAdded: func() { calls++ }})
+
 	imgs, err := s.Import(t.Context(), strings.NewReader("web:2 forever"))
 	if err != nil || len(imgs) != 1 || calls != 1 {
 		t.Errorf("%v, %v, calls %d times", imgs, err, calls)
 	}
+
 	if img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "web:2"}, ""); err != nil || img.Digest == "" {
 		t.Errorf("%+v, %v", img, err)
 	}
@@ -120,14 +135,25 @@ func TestImportTells(t *testing.T) {
 // An image that was pulled with credentials is not available to pods without valid ones.
 // Credentials that were accepted once need no registry again.
 func TestPrivateStaysPrivate(t *testing.T) {
-	good := runtime.Fetch{Reference: "private:1", Credentials: runtime.Credentials{Username: "shop", Password: "sesame"}}
-	other := runtime.Fetch{Reference: "private:1", Credentials: runtime.Credentials{Username: "bazaar", Password: "sesame"}}
+	good := runtime.Fetch{
+		Reference:   "private:1",
+		Credentials: runtime.Credentials{Username: "shop", Password: "sesame"},
+	}
+	other := runtime.Fetch{
+		Reference:   "private:1",
+		Credentials: runtime.Credentials{Username: "bazaar", Password: "sesame"},
+	}
 	nobody := runtime.Fetch{Reference: "private:1"}
-	wrong := runtime.Fetch{Reference: "private:1", Credentials: runtime.Credentials{Username: "shop", Password: "guess"}}
-	rt, path := fake.New(), t.TempDir()+"/images.json"
+	wrong := runtime.Fetch{
+		Reference:   "private:1",
+		Credentials: runtime.Credentials{Username: "shop", Password: "guess"},
+	}
+	rt := fake.New()
+	path := t.TempDir() + "/images.json"
 	s := image.New(image.Config{Runtime: rt, Path: path})
 	ensure := func(f runtime.Fetch, want error) {
 		t.Helper()
+
 		if _, err := s.Ensure(t.Context(), f, ""); !errors.Is(err, want) {
 			t.Errorf("%s gets %v, want %v", f.Credentials.Username, err, want)
 		}
@@ -136,9 +162,11 @@ func TestPrivateStaysPrivate(t *testing.T) {
 	ensure(good, nil)
 	ensure(nobody, runtime.ErrRefused)
 	ensure(wrong, runtime.ErrRefused)
+
 	if _, err := s.Lookup(t.Context(), other, ""); !errors.Is(err, runtime.ErrNotFound) {
 		t.Errorf("unproved credentials: %v", err)
 	}
+
 	ensure(other, nil)
 	rt.SetRegistry(func(string) (fake.Image, bool) { return fake.Image{}, false }) // cut off
 	ensure(good, nil)
@@ -152,28 +180,39 @@ func TestPrivateStaysPrivate(t *testing.T) {
 func TestPolicies(t *testing.T) {
 	rt := newCounting()
 	rt.SetDelays(0, 0)
+
 	s := image.New(image.Config{Runtime: rt})
 	f := runtime.Fetch{Reference: "nginx:1"}
 	if _, err := s.Ensure(t.Context(), f, image.Never); !errors.Is(err, runtime.ErrUnavailable) {
 		t.Errorf("never: %v", err)
 	}
+
 	old, err := s.Ensure(t.Context(), f, image.IfAbsent)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := s.Ensure(t.Context(), f, image.Never); err != nil {
 		t.Errorf("never, and it is here: %v", err)
 	}
-	rt.SetRegistry(func(string) (fake.Image, bool) { return fake.Image{Script: []string{"print=new", "forever"}}, true }) // the tag moves
+
+	// the tag moves
+	rt.SetRegistry(func(string) (fake.Image, bool) {
+		return fake.Image{Script: []string{"print=new", "forever"}}, true
+	})
+
 	if img, err := s.Ensure(t.Context(), f, image.IfAbsent); err != nil || img.Digest != old.Digest {
 		t.Errorf("if_absent: %+v, %v", img, err)
 	}
+
 	if img, err := s.Ensure(t.Context(), f, image.Always); err != nil || img.Digest == old.Digest {
 		t.Errorf("always: %+v, %v", img, err)
 	}
+
 	if n := rt.pulls.Load(); n != 2 {
 		t.Errorf("fetched %d times", n)
 	}
+
 	if _, err := s.Ensure(t.Context(), f, image.Always); err != nil || rt.pulls.Load() != 2 {
 		t.Errorf("always, unchanged: %v after %d fetches", err, rt.pulls.Load())
 	}
@@ -184,54 +223,74 @@ func TestPolicies(t *testing.T) {
 func TestCollect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rt := fake.New()
-		used, needed := int64(50<<20), []string{"needed:1"}
-		s := image.New(image.Config{Runtime: rt, InUse: func() []string { return needed },
-			Disk: func() (int64, int64, error) { return used, 100 << 20, nil }})
+		used := int64(50 << 20)
+		needed := []string{"needed:1"}
+
+		s := image.New(image.Config{
+			Runtime: rt,
+			InUse:   func() []string { return needed },
+			Disk:    func() (int64, int64, error) { return used, 100 << 20, nil },
+		})
 		for _, ref := range []string{"needed:1", "old:1", "older:1", "recent:1"} {
 			if _, err := s.Ensure(t.Context(), runtime.Fetch{Reference: ref}, ""); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if _, err := s.Import(t.Context(), strings.NewReader("loaded:1 forever")); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Hour)
+
 		for _, ref := range []string{"old:1", "recent:1"} {
 			if _, err := s.Ensure(t.Context(), runtime.Fetch{Reference: ref}, ""); err != nil {
 				t.Fatal(err)
 			}
+
 			time.Sleep(10 * time.Minute)
 		}
+
 		left := func() string {
 			t.Helper()
+
 			if err := s.Collect(t.Context()); err != nil {
 				t.Fatal(err)
 			}
+
 			all, err := s.List(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			var names []string
 			for _, i := range all {
 				name, _, _ := strings.Cut(strings.TrimPrefix(i.Reference, "docker.io/library/"), ":")
 				names = append(names, name)
 			}
+
 			return strings.Join(names, " ")
 		}
 		if got := left(); got != "loaded needed old older recent" {
 			t.Errorf("with room: %s", got)
 		}
+
 		used = 86 << 20 // each image is 1 MiB; 11 are too much
+
 		if got := left(); got != "loaded needed" {
 			t.Errorf("nearly full: %s", got)
 		}
+
 		if err := s.Remove(t.Context(), "needed:1"); !errors.Is(err, image.ErrInUse) {
 			t.Errorf("remove what is needed: %v", err)
 		}
+
 		if err := s.Remove(t.Context(), "loaded:1"); err != nil {
 			t.Errorf("remove: %v", err)
 		}
+
 		needed = nil
+
 		if err := s.Remove(t.Context(), "needed:1"); err != nil {
 			t.Errorf("remove: %v", err)
 		}
@@ -244,15 +303,21 @@ func TestCollect(t *testing.T) {
 func TestAnImageThatLostItsNameStaysWhileItIsNeeded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rt := newCounting()
-		used, needed := int64(50<<20), []string(nil)
-		s := image.New(image.Config{Runtime: rt, InUse: func() []string { return needed },
-			Disk: func() (int64, int64, error) { return used, 100 << 20, nil }})
+		used := int64(50 << 20)
+		needed := []string(nil)
+		s := image.New(image.Config{
+			Runtime: rt,
+			InUse:   func() []string { return needed },
+			Disk:    func() (int64, int64, error) { return used, 100 << 20, nil },
+		})
 		load := func(archive string) runtime.Image {
 			t.Helper()
+
 			imgs, err := s.Import(t.Context(), strings.NewReader(archive))
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			return imgs[0]
 		}
 		old := load("web:2 print=old;forever")
@@ -263,23 +328,32 @@ func TestAnImageThatLostItsNameStaysWhileItIsNeeded(t *testing.T) {
 			t.Helper()
 			used = 90 << 20
 			time.Sleep(time.Hour)
+
 			if err := s.Collect(t.Context()); err != nil {
 				t.Fatal(err)
 			}
+
 			_, err := s.Lookup(t.Context(), pinned, image.IfAbsent)
+
 			return err
 		}
+
 		if img, err := s.Ensure(t.Context(), pinned, image.Never); err != nil || img.Digest != old.Digest {
 			t.Errorf("%+v, %v", img, err)
 		}
+
 		if err := collect(); err != nil {
 			t.Errorf("it is needed: %v", err)
 		}
+
 		needed = nil
+
 		if err := collect(); !errors.Is(err, runtime.ErrNotFound) {
 			t.Errorf("nobody needs it: %v", err)
 		}
-		if img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "web:2"}, image.Never); err != nil || img.Digest == old.Digest || rt.pulls.Load() != 0 {
+
+		img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "web:2"}, image.Never)
+		if err != nil || img.Digest == old.Digest || rt.pulls.Load() != 0 {
 			t.Errorf("%+v after %d fetches, %v", img, rt.pulls.Load(), err)
 		}
 	})

@@ -50,11 +50,15 @@ func loadNotes(path string, log hclog.Logger) notes {
 	if path == "" {
 		return n
 	}
+
 	saved, _, err := statefile.Read[notes](path)
 	if err != nil {
-		log.Error("image notes not read; all pods of this node may use images that were pulled with credentials", "error", err)
+		log.Error("image notes not read; all pods of this node may use images that were pulled with credentials",
+			"error", err)
 	}
+
 	maps.Copy(n, saved)
+
 	return n
 }
 
@@ -76,10 +80,13 @@ func (s *Store) noteLoaded(img runtime.Image) {
 	s.mu.Lock()
 	old := s.notes[img.Reference]
 	s.mu.Unlock()
+
 	if ref, err := api.ParseImage(img.Reference); err == nil && old.Digest != "" && old.Digest != img.Digest {
-		ref.Tag, ref.Digest = "", old.Digest
+		ref.Tag = ""
+		ref.Digest = old.Digest
 		s.updateNote(ref.String(), func(n *note) { *n = note{Digest: old.Digest, For: old.For, Used: now} })
 	}
+
 	s.updateNote(img.Reference, func(n *note) { *n = note{Digest: img.Digest, Loaded: true, Used: now} })
 }
 
@@ -90,10 +97,12 @@ const useResolution = time.Minute
 func (s *Store) noteUse(reference string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	n := s.notes[reference]
 	if time.Since(n.Used) < useResolution {
 		return
 	}
+
 	n.Used = time.Now()
 	s.notes[reference] = n
 	s.saveNotes()
@@ -111,6 +120,7 @@ func (s *Store) saveNotes() {
 	if s.cfg.Path == "" {
 		return
 	}
+
 	if err := statefile.Write(s.cfg.Path, s.notes); err != nil {
 		s.cfg.Log.Error("image notes not written", "error", err)
 	}

@@ -24,19 +24,24 @@ func (s *Store) receive(ctx context.Context, f runtime.Fetch) (runtime.Image, er
 	if s.cfg.FetchLoaded != nil {
 		from, err = s.cfg.FetchLoaded(ctx, f.Reference)
 	}
+
 	if err == nil && from == nil {
 		err = fmt.Errorf("image %s is loaded on no node: %w", f.Reference, runtime.ErrNotFound)
 	}
+
 	if err != nil {
 		return runtime.Image{}, err
 	}
 	defer from.Body.Close()
+
 	img, err := s.rt.Receive(ctx, from.Reference, from.Digest, &progressReader{from.Body, from.Size, 0, f.Progress})
 	if err != nil {
 		return runtime.Image{}, err
 	}
+
 	s.noteLoaded(img)
 	s.cfg.Log.Info("image received from another node", "image", img.Reference, "digest", img.Digest)
+
 	return img, nil
 }
 
@@ -51,6 +56,7 @@ func (r *progressReader) Read(b []byte) (int, error) {
 	n, err := r.Reader.Read(b)
 	r.done += int64(n)
 	r.setProgress(min(r.done, r.total), r.total)
+
 	return n, err
 }
 
@@ -61,8 +67,11 @@ func (s *Store) Export(ctx context.Context, reference, digest string, begin func
 	if err != nil {
 		return err
 	}
+
 	if img.Digest != digest {
-		return fmt.Errorf("image %s with digest %s: %w: this node has digest %s", reference, digest, runtime.ErrNotFound, img.Digest)
+		return fmt.Errorf("image %s with digest %s: %w: this node has digest %s",
+			reference, digest, runtime.ErrNotFound, img.Digest)
 	}
+
 	return s.rt.Export(ctx, img.Reference, begin())
 }

@@ -12,5 +12,6 @@ func Boot() time.Duration {
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &t); err != nil {
 		panic(err) // supported since Linux 2.6.39
 	}
+
 	return time.Duration(t.Nano())
 }

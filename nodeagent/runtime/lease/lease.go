@@ -37,30 +37,37 @@ func BootID() string {
 // Read returns the lease of the current boot.
 func Read(path string) (Lease, error) {
 	var l Lease
+
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return l, err
 	}
+
 	if err := json.Unmarshal(b, &l); err != nil {
 		return Lease{}, fmt.Errorf("%s: %w", path, err)
 	}
+
 	if l.Boot != BootID() {
 		return Lease{}, fmt.Errorf("%s was written before the last reboot", path)
 	}
+
 	return l, nil
 }
 
 // Write replaces the file atomically.
 func Write(path string, l Lease) error {
 	l.Boot = BootID()
+
 	b, err := json.Marshal(l)
 	if err != nil {
 		return err
 	}
+
 	tmp := path + ".new"
 	if err := os.WriteFile(tmp, b, 0o600); err != nil {
 		return err
 	}
+
 	return os.Rename(tmp, path)
 }
 
@@ -71,6 +78,7 @@ func Remaining(path string, clock Clock) time.Duration {
 	if err != nil {
 		return 0
 	}
+
 	return max(0, l.Until-clock())
 }
 

@@ -60,7 +60,9 @@ func appendRecord(b []byte, at time.Time, stream string, partial bool, text []by
 	} else {
 		b = append(b, " F "...)
 	}
+
 	b = append(b, text...)
+
 	return append(b, '\n')
 }
 
@@ -72,10 +74,12 @@ func Parse(record []byte) (Line, error) {
 	if !ok || !ok2 || !ok3 || len(tag) != 1 {
 		return Line{}, fmt.Errorf("log record must consist of time, stream, F or P, and text, got %.40q", record)
 	}
+
 	t, err := time.Parse(time.RFC3339Nano, string(at))
 	if err != nil {
 		return Line{}, fmt.Errorf("log record %.40q: %w", record, err)
 	}
+
 	return Line{At: t, Stream: string(stream), Partial: tag[0] == 'P', Text: string(text)}, nil
 }
 
@@ -84,5 +88,6 @@ func rotatedPath(path string, n int) string {
 	if n == 0 {
 		return path
 	}
+
 	return fmt.Sprintf("%s.%d", path, n)
 }

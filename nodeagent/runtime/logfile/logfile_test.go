@@ -19,13 +19,16 @@ import (
 
 func read(t *testing.T, path string, q Query) []Line {
 	t.Helper()
+
 	var lines []Line
 	for l, err := range Read(t.Context(), path, q) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		lines = append(lines, l)
 	}
+
 	return lines
 }
 
@@ -33,10 +36,12 @@ func texts(lines []Line) string {
 	var b strings.Builder
 	for _, l := range lines {
 		b.WriteString(l.Text)
+
 		if !l.Partial {
 			b.WriteByte('\n')
 		}
 	}
+
 	return b.String()
 }
 
@@ -45,17 +50,21 @@ func texts(lines []Line) string {
 func TestUnfinishedLine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "web.log")
+
 		w, err := Open(path)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		out, in := io.Pipe()
 		go w.Copy(Stdout, out)
 		io.WriteString(in, "version 1.2\nconnecting to db ... ")
 		synctest.Wait()
+
 		if got := texts(read(t, path, Query{})); got != "version 1.2\n" {
 			t.Errorf("the log has %q", got)
 		}
+
 		in.Close()
 		synctest.Wait()
 	})
@@ -64,13 +73,16 @@ func TestUnfinishedLine(t *testing.T) {
 func TestFormat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "pods", "web.log")
+
 		w, err := Open(path)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := w.Copy(Stderr, strings.NewReader("a b\n\nno newline")); err != nil {
 			t.Fatal(err)
 		}
+
 		got, _ := os.ReadFile(path)
 		want := "2000-01-01T00:00:00.000000000Z stderr F a b\n" +
 			"2000-01-01T00:00:00.000000000Z stderr F \n" +
@@ -88,6 +100,7 @@ func TestLongLineIsSplitAndJoined(t *testing.T) {
 	if err := w.Copy(Stdout, strings.NewReader(long)); err != nil {
 		t.Fatal(err)
 	}
+
 	lines := read(t, path, Query{})
 	if len(lines) != 5 || texts(lines) != long {
 		t.Errorf("%d records, %d bytes", len(lines), len(texts(lines)))
@@ -99,6 +112,7 @@ func TestUnreadableLineIsAnError(t *testing.T) {
 	if err := os.WriteFile(path, []byte("not a record\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, err := range Read(t.Context(), path, Query{}) {
 		if err == nil {
 			t.Error("no error")
@@ -109,10 +123,12 @@ func TestUnreadableLineIsAnError(t *testing.T) {
 // TestRotationLosesNothing reads a small log while it is rotated, and once more at the
 // end. The newest part must be complete.
 func TestRotationLosesNothing(t *testing.T) {
-	dir, n := t.TempDir(), 0
+	dir := t.TempDir()
+	n := 0
 	rapid.Check(t, func(rt *rapid.T) {
 		n++
 		path := filepath.Join(dir, strconv.Itoa(n))
+
 		w, err := open(path, 400, Keep)
 		if err != nil {
 			rt.Fatal(err)
@@ -120,45 +136,57 @@ func TestRotationLosesNothing(t *testing.T) {
 		defer w.Close()
 		r := &reader{path: path}
 		defer r.close()
-		written, seen := 0, 0
+
+		written := 0
+		seen := 0
 		for range rapid.IntRange(1, 30).Draw(rt, "rounds") {
 			// Fewer than fills two files, which is all a reader can be behind.
 			for range rapid.IntRange(0, 9).Draw(rt, "lines") {
 				w.Print(Stdout, strconv.Itoa(written))
 				written++
 			}
+
 			for {
 				record, err := r.next()
 				if errors.Is(err, io.EOF) {
 					break
 				}
+
 				l, err2 := Parse(record)
 				if err != nil || err2 != nil || l.Text != strconv.Itoa(seen) {
 					rt.Fatalf("record %d: %q %v %v", seen, record, err, err2)
 				}
+
 				seen++
 			}
 		}
+
 		if seen != written {
 			rt.Fatalf("saw %d of %d", seen, written)
 		}
+
 		tail := rapid.IntRange(1, 20).Draw(rt, "tail")
 		want := written
 		for l, err := range Read(context.Background(), path, Query{Tail: tail}) {
 			if want == written {
 				first, _ := strconv.Atoi(l.Text)
-				if want = first; written-first > tail || written > tail && written-first < min(tail, 12) {
+				want = first
+				if written-first > tail || written > tail && written-first < min(tail, 12) {
 					rt.Fatalf("tail %d of %d begins at %d", tail, written, first)
 				}
 			}
+
 			if err != nil || l.Text != strconv.Itoa(want) {
 				rt.Fatalf("tail: %v %v, want %d", l, err, want)
 			}
+
 			want++
 		}
+
 		if want != written {
 			rt.Fatalf("tail ended at %d of %d", want, written)
 		}
+
 		for n := range 10 {
 			if fi, err := os.Stat(rotatedPath(path, n)); err == nil && (fi.Size() > 400 || n >= Keep) {
 				rt.Fatalf("%s has %d bytes", fi.Name(), fi.Size())
@@ -175,19 +203,23 @@ func TestFollow(t *testing.T) {
 		read := make(chan struct{})
 		go func() {
 			defer close(read)
+
 			for l := range Read(t.Context(), path, Query{Follow: true, Done: done}) {
 				got = append(got, l.Text)
 			}
 		}()
 		time.Sleep(time.Second) // before there is a file
+
 		w, _ := open(path, 200, Keep)
 		for i := range 8 {
 			w.Print(Stdout, fmt.Sprint(i))
 			time.Sleep(pollInterval)
 		}
+
 		w.Print(Stdout, "last words")
 		close(done)
 		<-read
+
 		if s := strings.Join(got, " "); s != "0 1 2 3 4 5 6 7 last words" {
 			t.Errorf("followed %s", s)
 		}
@@ -198,6 +230,7 @@ func TestFollow(t *testing.T) {
 // that lines are missing, and where.
 func TestSlowReader(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
+
 	w, err := open(path, 200, Keep)
 	if err != nil {
 		t.Fatal(err)
@@ -207,11 +240,14 @@ func TestSlowReader(t *testing.T) {
 	done := make(chan struct{})
 	var got []string
 	waits := 0
+
 	onWait := func() {
-		if waits++; waits > 1 {
+		waits++
+		if waits > 1 {
 			close(done)
 			return
 		}
+
 		for i := 1; i <= 40; i++ {
 			w.Print(Stdout, strconv.Itoa(i))
 		}
@@ -220,23 +256,29 @@ func TestSlowReader(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got = append(got, l.Text)
 	}
+
 	i := slices.Index(got, gapNote)
 	if i < 1 || i+1 >= len(got) {
 		t.Fatalf("no note between the lines %q", got)
 	}
+
 	next, _ := strconv.Atoi(got[i-1])
 	resumed, _ := strconv.Atoi(got[i+1])
 	if resumed <= next+1 {
 		t.Errorf("nothing is missing at the note in %q", got)
 	}
+
 	for _, text := range got[i+1:] {
 		if text != strconv.Itoa(resumed) {
 			t.Fatalf("got %s, want %d, in %q", text, resumed, got)
 		}
+
 		resumed++
 	}
+
 	if resumed != 41 || waits != 2 {
 		t.Errorf("the reader ended before line %d and waited %d times", resumed, waits)
 	}
@@ -250,12 +292,15 @@ func TestSinceAndNone(t *testing.T) {
 		time.Sleep(time.Minute)
 		since := time.Now()
 		w.Print(Stdout, "new")
+
 		if got := texts(read(t, path, Query{Since: since})); got != "new\n" {
 			t.Errorf("since: %q", got)
 		}
+
 		if got := texts(read(t, path, Query{Tail: -1})); got != "" {
 			t.Errorf("none: %q", got)
 		}
+
 		if got := texts(read(t, path, Query{Tail: 1})); got != "new\n" {
 			t.Errorf("last: %q", got)
 		}
@@ -268,17 +313,21 @@ func TestFullDisk(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	w, _ := Open(path)
 	w.f.Close()
+
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	if err != nil {
 		t.Skip(err)
 	}
+
 	w.f = full
 	w.Print(Stdout, "a")
 	w.Print(Stdout, "b")
 	w.f = nil
 	w.Print(Stdout, "c")
+
 	got := texts(read(t, path, Query{}))
-	if !strings.HasPrefix(got, "clusterd: 2 lines before this one were lost: write /dev/full: no space left on device\nc\n") {
+	if !strings.HasPrefix(got,
+		"clusterd: 2 lines before this one were lost: write /dev/full: no space left on device\nc\n") {
 		t.Errorf("got %q", got)
 	}
 }
@@ -290,6 +339,7 @@ func (e endless) Read(b []byte) (int, error) {
 	if time.Now().After(e.until) {
 		return 0, io.EOF
 	}
+
 	return copy(b, "y\ny\ny\ny\n"), nil
 }
 
@@ -301,14 +351,17 @@ func TestFloodIsSlowedDown(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer w.Close()
+
 		w.rate = rate{burst: 10_000, perSecond: 1000}
 		begin := time.Now()
 		if err := w.Copy(Stdout, strings.NewReader(strings.Repeat("y\n", 200))); err != nil || time.Since(begin) > 0 {
 			t.Errorf("a burst took %s: %v", time.Since(begin), err)
 		}
+
 		if err := w.Copy(Stdout, endless{begin.Add(time.Minute)}); err != nil {
 			t.Fatal(err)
 		}
+
 		if st, err := os.Stat(w.path); err != nil || st.Size() < 60_000 || st.Size() > 75_000 {
 			t.Errorf("in a minute it logged %+v: %v", st, err)
 		}
@@ -328,6 +381,7 @@ func TestRotationOfLongLines(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "log")
+
 			w, err := open(path, maxSize, Keep)
 			if err != nil {
 				t.Fatal(err)
@@ -335,23 +389,29 @@ func TestRotationOfLongLines(t *testing.T) {
 			defer w.Close()
 			out, in := io.Pipe()
 			go w.Copy(Stdout, out)
+
 			for range test.lines {
 				for range test.parts {
 					io.WriteString(in, strings.Repeat("x", MaxLine))
 					synctest.Wait()
+
 					if test.hasStderr {
 						w.Print(Stderr, "warning")
 					}
 				}
+
 				io.WriteString(in, "end\n")
 			}
+
 			in.Close()
 			synctest.Wait()
+
 			for n := 1; n < Keep; n++ {
 				b, err := os.ReadFile(rotatedPath(path, n))
 				if err != nil || len(b) > maxSize+maxSize/5 {
 					t.Fatalf("%s: file %d has %d bytes (%v)", name, n, len(b), err)
 				}
+
 				if isSplit := !strings.HasSuffix(string(b), " stdout F end\n"); isSplit != test.isSplit {
 					t.Errorf("%s: file %d ends within a line: %t, want %t", name, n, isSplit, test.isSplit)
 				}

@@ -35,10 +35,12 @@ func Read(ctx context.Context, path string, q Query) iter.Seq2[Line, error] {
 	return func(yield func(Line, error) bool) {
 		r := &reader{path: path}
 		defer r.close()
+
 		if err := r.seek(q.Tail); err != nil {
 			yield(Line{}, err)
 			return
 		}
+
 		for {
 			// Checked before reading, so that everything written before Done was closed is read.
 			last := !q.Follow || isClosed(q.Done)
@@ -47,29 +49,37 @@ func Read(ctx context.Context, path string, q Query) iter.Seq2[Line, error] {
 				if errors.Is(err, io.EOF) {
 					break
 				}
+
 				var l Line
 				if err == nil {
 					l, err = Parse(record)
 				}
+
 				if err == nil && l.At.Before(q.Since) {
 					continue
 				}
+
 				if r.missed {
 					r.missed = false
+
 					if !yield(Line{At: l.At, Stream: Stderr, Text: gapNote}, nil) {
 						return
 					}
 				}
+
 				if !yield(l, err) || err != nil {
 					return
 				}
 			}
+
 			if last {
 				return
 			}
+
 			if q.OnWait != nil {
 				q.OnWait()
 			}
+
 			select {
 			case <-ctx.Done():
 				return
@@ -105,19 +115,24 @@ func (r *reader) next() ([]byte, error) {
 		if n := bytes.IndexByte(r.buf[r.at:], '\n'); n >= 0 {
 			record := r.buf[r.at : r.at+n]
 			r.at += n + 1
+
 			return record, nil
 		}
+
 		more, err := r.fill()
 		if err != nil {
 			return nil, err
 		}
+
 		if more {
 			continue
 		}
+
 		moved, err := r.openNext()
 		if err != nil {
 			return nil, err
 		}
+
 		if !moved {
 			return nil, io.EOF
 		}
@@ -128,15 +143,18 @@ func (r *reader) fill() (bool, error) {
 	if r.f == nil {
 		return false, nil
 	}
+
 	r.buf = r.buf[:copy(r.buf, r.buf[r.at:])]
 	r.at = 0
 	have := len(r.buf)
 	r.buf = append(r.buf, make([]byte, 4*MaxLine)...)
 	n, err := r.f.Read(r.buf[have:])
 	r.buf = r.buf[:have+n]
+
 	if err != nil && !errors.Is(err, io.EOF) {
 		return false, err
 	}
+
 	return n > 0, nil
 }
 
@@ -148,7 +166,9 @@ func (r *reader) openNext() (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
 	defer func() { closeAll(files) }()
+
 	next := 0
 	deleted := r.f != nil // the current file
 	if r.f != nil {
@@ -156,28 +176,36 @@ func (r *reader) openNext() (bool, error) {
 		if err != nil {
 			return false, err
 		}
+
 		for i, f := range files {
 			if fi, err := f.Stat(); err == nil && os.SameFile(current, fi) {
-				next, deleted = i+1, false
+				next = i + 1
+				deleted = false
 			}
 		}
+
 		// Records may have been written between the last read and the rotation.
 		if more, err := r.fill(); err != nil || more {
 			return more, err
 		}
 	}
+
 	if next >= len(files) {
 		return false, nil
 	}
+
 	r.use(files[next])
 	r.missed = r.missed || deleted
 	files[next] = nil
+
 	return true, nil
 }
 
 func (r *reader) use(f *os.File) {
 	r.close()
-	r.f, r.buf, r.at = f, r.buf[:0], 0
+	r.f = f
+	r.buf = r.buf[:0]
+	r.at = 0
 }
 
 func (r *reader) close() {
@@ -197,21 +225,28 @@ func (r *reader) openFiles() ([]*os.File, error) {
 		if errors.Is(err, os.ErrNotExist) {
 			continue
 		}
+
 		var fi os.FileInfo
 		if err == nil {
 			fi, err = f.Stat()
 		}
+
 		if err != nil {
 			closeAll(append(files, f))
 			return nil, err
 		}
+
 		if last != nil && os.SameFile(last, fi) {
 			f.Close()
 			continue
 		}
-		files, last = append(files, f), fi
+
+		files = append(files, f)
+		last = fi
 	}
+
 	slices.Reverse(files)
+
 	return files, nil
 }
 
@@ -229,26 +264,34 @@ func (r *reader) seek(n int) error {
 	if n == 0 {
 		return nil
 	}
+
 	files, err := r.openFiles()
 	if err != nil {
 		return err
 	}
+
 	defer func() { closeAll(files) }()
+
 	remaining := max(n, 0)
 	for i := len(files) - 1; i >= 0; i-- {
 		at, found, err := findTail(files[i], remaining)
 		if err != nil {
 			return err
 		}
-		if remaining -= found; remaining == 0 || i == 0 {
+
+		remaining -= found
+		if remaining == 0 || i == 0 {
 			if _, err := files[i].Seek(at, io.SeekStart); err != nil {
 				return err
 			}
+
 			r.use(files[i])
 			files[i] = nil
+
 			return nil
 		}
 	}
+
 	return nil
 }
 
@@ -259,6 +302,7 @@ func findTail(f *os.File, n int) (at int64, found int, err error) {
 	if err != nil || n == 0 {
 		return size, 0, err
 	}
+
 	block := make([]byte, 64<<10)
 	newlines := 0
 	for end := size; end > 0; {
@@ -267,17 +311,22 @@ func findTail(f *os.File, n int) (at int64, found int, err error) {
 		if _, err := f.ReadAt(b, start); err != nil && !errors.Is(err, io.EOF) {
 			return 0, 0, err
 		}
+
 		for i := len(b) - 1; i >= 0; i-- {
 			if b[i] != '\n' {
 				continue
 			}
+
 			// The newline before the n-th last record ends the search.
 			if newlines == n {
 				return start + int64(i) + 1, n, nil
 			}
+
 			newlines++
 		}
+
 		end = start
 	}
+
 	return 0, newlines, nil
 }

@@ -43,10 +43,18 @@ var defaultRate = rate{burst: 64 << 20, perSecond: 8 << 20}
 func Open(path string) (*Writer, error) { return open(path, MaxSize, Keep) }
 
 func open(path string, maxSize int64, keep int) (*Writer, error) {
-	w := &Writer{path: path, maxSize: maxSize, keep: keep, unfinished: map[string]bool{}, rate: defaultRate, backlogAt: time.Now()}
+	w := &Writer{
+		path:       path,
+		maxSize:    maxSize,
+		keep:       keep,
+		unfinished: map[string]bool{},
+		rate:       defaultRate,
+		backlogAt:  time.Now(),
+	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, err
 	}
+
 	return w, w.reopen()
 }
 
@@ -55,11 +63,15 @@ func (w *Writer) reopen() error {
 	if err != nil {
 		return err
 	}
+
 	fi, err := f.Stat()
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
-	w.f, w.size = f, fi.Size()
+
+	w.f = f
+	w.size = fi.Size()
+
 	return nil
 }
 
@@ -80,9 +92,11 @@ func (w *Writer) Copy(stream string, r io.Reader) error {
 			if text[n-1] == '\n' {
 				text = text[:n-1]
 			}
+
 			batch = appendRecord(batch, time.Now(), stream, partial, text)
 			records++
 		}
+
 		ended := err != nil && !partial
 		// All lines that are already buffered are written at once, and none is delayed, also if an
 		// unfinished one follows.
@@ -90,11 +104,14 @@ func (w *Writer) Copy(stream string, r io.Reader) error {
 		if len(batch) > 0 && (ended || bytes.IndexByte(rest, '\n') < 0 || len(batch) > 4*MaxLine) {
 			w.write(stream, batch, records, partial)
 			time.Sleep(w.throttle(len(batch)))
-			batch, records = batch[:0], 0
+			batch = batch[:0]
+			records = 0
 		}
+
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
+
 		if ended {
 			return err
 		}
@@ -110,6 +127,7 @@ func (w *Writer) throttle(n int) time.Duration {
 	w.backlog = max(0, w.backlog-w.rate.perSecond*now.Sub(w.backlogAt).Seconds()) + float64(n)
 	w.backlogAt = now
 	over := max(0, w.backlog-w.rate.burst)
+
 	return time.Duration(over / w.rate.perSecond * float64(time.Second))
 }
 
@@ -118,10 +136,12 @@ func (w *Writer) throttle(n int) time.Duration {
 func (w *Writer) write(stream string, b []byte, records int, partial bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if err := w.tryWrite(b); err != nil {
 		w.lost += records
 		w.lostErr = err
 	}
+
 	if partial {
 		w.unfinished[stream] = true
 	} else {
@@ -136,6 +156,7 @@ func (w *Writer) shouldRotate(n int) bool {
 	if len(w.unfinished) > 0 {
 		limit += w.maxSize / 5
 	}
+
 	return w.size > 0 && w.size+int64(n) > limit
 }
 
@@ -145,18 +166,22 @@ func (w *Writer) tryWrite(b []byte) error {
 			return err
 		}
 	}
+
 	if w.shouldRotate(len(b)) {
 		if err := w.rotate(); err != nil {
 			return err
 		}
 	}
+
 	if w.lost > 0 {
 		note := fmt.Sprintf("clusterd: %d lines before this one were lost: %v", w.lost, w.lostErr)
 		if err := w.put(appendRecord(nil, time.Now(), Stderr, false, []byte(note))); err != nil {
 			return err
 		}
+
 		w.lost, w.lostErr = 0, nil
 	}
+
 	return w.put(b)
 }
 
@@ -168,9 +193,12 @@ func (w *Writer) put(b []byte) error {
 		if n > 0 {
 			err = errors.Join(err, w.f.Truncate(w.size))
 		}
+
 		return err
 	}
+
 	w.size += int64(n)
+
 	return nil
 }
 
@@ -182,9 +210,11 @@ func (w *Writer) rotate() error {
 			err = nil
 		}
 	}
+
 	if err != nil {
 		return err
 	}
+
 	return w.reopen()
 }
 
@@ -192,10 +222,13 @@ func (w *Writer) rotate() error {
 func (w *Writer) Close() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.f == nil {
 		return nil
 	}
+
 	err := w.f.Close()
 	w.f = nil
+
 	return err
 }

@@ -24,43 +24,62 @@ func (s *suite) exec() {
 			s.Errorf("%v: %d %v", script, code, e)
 		}
 	}
+
 	if out.String() != "one\nhello there\n" || err.String() != "two\n" {
 		s.Errorf("stdout %q, stderr %q", &out, &err)
 	}
-	if _, e := s.Runtime.Exec(s.Context(), id, []string{"/nope"}, false, runtime.ExecIO{}); !errors.Is(e, runtime.ErrCannotStart) ||
+
+	_, e := s.Runtime.Exec(s.Context(), id, []string{"/nope"}, false, runtime.ExecIO{})
+	if !errors.Is(e, runtime.ErrCannotStart) ||
 		!strings.HasSuffix(e.Error(), `: exec: "/nope": stat /nope: no such file or directory`) {
 		s.Errorf("missing program: %v", e)
 	}
-	if _, e := s.Runtime.Exec(s.Context(), id, []string{"nope"}, true, runtime.ExecIO{Stdin: strings.NewReader("")}); !errors.As(e, new(*runtime.MissingProgramError)) {
+
+	if _, e := s.Runtime.Exec(s.Context(), id, []string{"nope"}, true,
+		runtime.ExecIO{Stdin: strings.NewReader("")}); !errors.As(e, new(*runtime.MissingProgramError)) {
 		s.Errorf("missing program with a terminal: %v", e)
 	}
+
 	if e := s.Runtime.Signal(s.Context(), id, "SIGKILL"); e != nil {
 		s.Error(e)
 	}
+
 	s.exit(id)
-	if _, e := s.Runtime.Exec(s.Context(), id, []string{"/toolbox"}, false, runtime.ExecIO{}); !errors.Is(e, runtime.ErrNotRunning) {
+
+	if _, e := s.Runtime.Exec(
+		s.Context(), id, []string{"/toolbox"}, false, runtime.ExecIO{},
+	); !errors.Is(e, runtime.ErrNotRunning) {
 		s.Errorf("after the end: %v", e)
 	}
 }
 
 func (s *suite) execStdin() {
 	id := s.run("forever")
+
 	text := strings.Repeat("a line of text\n", 20_000) // exceeds the buffers of pipes
 	var out bytes.Buffer
-	code, err := s.Runtime.Exec(s.Context(), id, []string{"/toolbox", "cat"}, false, runtime.ExecIO{Stdin: strings.NewReader(text), Stdout: &out})
+	code, err := s.Runtime.Exec(s.Context(), id, []string{"/toolbox", "cat"}, false, runtime.ExecIO{
+		Stdin:  strings.NewReader(text),
+		Stdout: &out,
+	})
 	if err != nil || code != 0 || out.String() != text {
 		s.Errorf("code %d, %v, %d bytes of %d came back", code, err, out.Len(), len(text))
 	}
+
 	// A command that ends although its stdin is still open.
 	in, typing := io.Pipe()
 	defer typing.Close()
+
 	code, err = s.Runtime.Exec(s.Context(), id, []string{"/toolbox", "exit=3"}, false, runtime.ExecIO{Stdin: in})
 	if err != nil || code != 3 {
 		s.Errorf("open stdin: %d %v", code, err)
 	}
+
 	// Output that is delivered more slowly than the command writes it.
 	out.Reset()
-	code, err = s.Runtime.Exec(s.Context(), id, []string{"/toolbox", "print=late"}, false, runtime.ExecIO{Stdout: slow{&out, s.Beat}})
+
+	code, err = s.Runtime.Exec(s.Context(), id, []string{"/toolbox", "print=late"}, false,
+		runtime.ExecIO{Stdout: slow{&out, s.Beat}})
 	if err != nil || code != 0 || out.String() != "late\n" {
 		s.Errorf("slow reader: %d %v %q", code, err, &out)
 	}
@@ -83,9 +102,13 @@ func (s *suite) execTerminal() {
 	in, typing := io.Pipe()
 	defer typing.Close()
 	out := &promptWriter{want: "101x41", seen: func() { sizes <- runtime.Size{Cols: 90, Rows: 30} }}
-	code, err := s.Runtime.Exec(s.Context(), id, []string{"/toolbox", "size", "size=101x41", "warn=both in one", "exit=6"}, true,
+
+	code, err := s.Runtime.Exec(s.Context(), id, []string{
+		"/toolbox", "size", "size=101x41", "warn=both in one", "exit=6",
+	}, true,
 		runtime.ExecIO{Stdin: in, Stdout: out, Resize: sizes})
-	if got := strings.ReplaceAll(out.shown.String(), "\r", ""); err != nil || code != 6 || got != "101x41\n90x30\nboth in one\n" {
+	got := strings.ReplaceAll(out.shown.String(), "\r", "")
+	if err != nil || code != 6 || got != "101x41\n90x30\nboth in one\n" {
 		s.Errorf("code %d, %v, printed %q", code, err, got)
 	}
 }
@@ -103,6 +126,7 @@ func (w *promptWriter) Write(b []byte) (int, error) {
 		w.seen()
 		w.seen = nil
 	}
+
 	return n, err
 }
 
@@ -111,11 +135,13 @@ func (s *suite) execEnds() {
 	id := s.run("forever")
 	ctx, cancel := context.WithTimeout(s.Context(), 2*s.Beat)
 	defer cancel()
+
 	begin := time.Now()
 	_, err := s.Runtime.Exec(ctx, id, []string{"/toolbox", "forever"}, false, runtime.ExecIO{})
 	if !errors.Is(err, context.DeadlineExceeded) || time.Since(begin) > testTimeout/3 {
 		s.Errorf("after %v: %v", time.Since(begin), err)
 	}
+
 	if st := s.status(id); st.State != runtime.Running {
 		s.Errorf("its container: %+v", st)
 	}

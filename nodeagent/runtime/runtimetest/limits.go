@@ -13,6 +13,7 @@ func (s *suite) output(c runtime.Container) string {
 	s.Helper()
 	s.start(s.create(c))
 	s.exit(c.ID)
+
 	return s.log(c.ID, c)
 }
 
@@ -22,6 +23,7 @@ func (s *suite) oomOfChild() {
 	c := s.container("oom-child", "exit=1")
 	c.MemoryLimit = 32 << 20
 	s.start(s.create(c))
+
 	if e := s.exit(c.ID); e.Code != 1 || !e.OOM {
 		s.Errorf("exit %+v", e)
 	}
@@ -32,18 +34,22 @@ func (s *suite) oomOfChild() {
 func (s *suite) oomKills() {
 	ctx, cancel := context.WithTimeout(s.Context(), testTimeout)
 	defer cancel()
+
 	events, err := s.Runtime.Events(ctx)
 	if err != nil {
 		s.Fatal(err)
 	}
+
 	c := s.container("oom-child", s.wait(1), "oom-child", "forever")
 	c.MemoryLimit = 32 << 20
 	s.start(s.create(c))
+
 	for s.status(c.ID).OOMKills < 2 {
 		if _, ok := <-events; !ok {
 			s.Fatalf("no event for a killed process: %+v", s.status(c.ID))
 		}
 	}
+
 	if st := s.status(c.ID); st.State != runtime.Running || st.OOMKills != 2 {
 		s.Errorf("status %+v", st)
 	}
@@ -52,9 +58,13 @@ func (s *suite) oomKills() {
 func (s *suite) pidLimit() {
 	c := s.container("fork=64", s.wait(1), "exit=0")
 	c.PIDLimit = 16
-	if got := s.output(c); !strings.Contains(got, "resource temporarily unavailable") && !strings.Contains(got, "pthread_create") && !strings.Contains(got, "newosproc") {
+
+	got := s.output(c)
+	if !strings.Contains(got, "resource temporarily unavailable") && !strings.Contains(got, "pthread_create") &&
+		!strings.Contains(got, "newosproc") {
 		s.Errorf("64 children fit into 16 processes: %s", got)
 	}
+
 	if e := s.exit(c.ID); e.OOM {
 		s.Errorf("exit %+v", e)
 	}
@@ -68,9 +78,12 @@ func (s *suite) user() {
 			s.Errorf("user %q is %s", user, got)
 		}
 	}
+
 	c := s.container("id")
 	c.Security.User = "ghost"
-	if err := s.Runtime.Create(s.Context(), c); !errors.Is(err, runtime.ErrCannotStart) || !strings.Contains(err.Error(), "user ghost") {
+
+	err := s.Runtime.Create(s.Context(), c)
+	if !errors.Is(err, runtime.ErrCannotStart) || !strings.Contains(err.Error(), "user ghost") {
 		s.Errorf("unknown user: %v", err)
 	}
 }
@@ -78,12 +91,14 @@ func (s *suite) user() {
 func (s *suite) readOnlyRoot() {
 	dir := s.TempDir()
 	c := s.container("write=/file", "write=/mnt/rw/file", "write=/mnt/ro/file")
+
 	c.Security.ReadOnlyRoot = true
 	c.Mounts = []runtime.Mount{{Source: dir, Target: "/mnt/rw"}, {Source: dir, Target: "/mnt/ro", ReadOnly: true}}
 	want := "stdout: open /file: read-only file system\nstdout: open /mnt/ro/file: read-only file system\n"
 	if got := s.output(c); got != want {
 		s.Errorf("got %s", got)
 	}
+
 	c = s.container("write=/file", "exit=0")
 	if got := s.output(c); got != "" {
 		s.Errorf("one that may write: %s", got)
@@ -100,7 +115,14 @@ func (s *suite) rights() {
 		{runtime.Security{}, "a80425fb 0 1 2"},
 		{runtime.Security{Capabilities: []string{}}, "0 0 1 2"},
 		{runtime.Security{Capabilities: []string{"NET_ADMIN"}}, "1000 0 1 2"},
-		{runtime.Security{Capabilities: []string{"NET_ADMIN", "CHOWN"}, Ambient: []string{"NET_ADMIN"}, User: "10001:10001"}, "1000 1000 1 2"},
+		{
+			runtime.Security{
+				Capabilities: []string{"NET_ADMIN", "CHOWN"},
+				Ambient:      []string{"NET_ADMIN"},
+				User:         "10001:10001",
+			},
+			"1000 1000 1 2",
+		},
 		{runtime.Security{NewRights: true}, "a80425fb 0 0 2"},
 		{runtime.Security{Unconfined: true}, "a80425fb 0 1 0"},
 	} {
@@ -110,6 +132,7 @@ func (s *suite) rights() {
 			s.Errorf("%+v: want %s, got %s", c.security, c.want, got)
 		}
 	}
+
 	spec := s.container("rights")
 	spec.Security = runtime.Security{Privileged: true, NewRights: true}
 	if got := s.output(spec); !strings.HasSuffix(got, "ff 0 0 0\n") {
@@ -129,9 +152,13 @@ func (s *suite) devices() {
 			s.Errorf("%+v: %s", security, got)
 		}
 	}
+
 	c := s.container("exit=0")
 	c.Security.Devices = []string{"/dev/absent"}
-	if err := s.Runtime.Create(s.Context(), c); !errors.Is(err, runtime.ErrCannotStart) || !strings.HasSuffix(err.Error(), "the node has no device /dev/absent") {
+
+	err := s.Runtime.Create(s.Context(), c)
+	if !errors.Is(err, runtime.ErrCannotStart) ||
+		!strings.HasSuffix(err.Error(), "the node has no device /dev/absent") {
 		s.Errorf("missing device: %v", err)
 	}
 }

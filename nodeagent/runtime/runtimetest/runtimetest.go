@@ -98,7 +98,10 @@ var serial atomic.Int64
 func (s *suite) container(script ...string) runtime.Container {
 	pod := fmt.Sprintf("pod-%d", serial.Add(1))
 	c := runtime.Container{
-		ID: pod + "-main", Pod: pod, Image: s.Image, Args: script,
+		ID:      pod + "-main",
+		Pod:     pod,
+		Image:   s.Image,
+		Args:    script,
 		Labels:  map[string]string{"part": s.Name()},
 		Env:     []string{"GREETING=hello there"},
 		LogPath: filepath.Join(s.TempDir(), "main.log"),
@@ -106,15 +109,18 @@ func (s *suite) container(script ...string) runtime.Container {
 	if s.Sandbox != nil {
 		c.Sandbox = s.Sandbox(s.T, pod)
 	}
+
 	return c
 }
 
 func (s *suite) create(c runtime.Container) string {
 	s.Helper()
+
 	s.made = append(s.made, c.ID)
 	if err := s.Runtime.Create(s.Context(), c); err != nil {
 		s.Fatal(err)
 	}
+
 	return c.ID
 }
 
@@ -123,24 +129,29 @@ func (s *suite) run(script ...string) string {
 	s.Helper()
 	id := s.create(s.container(script...))
 	s.start(id)
+
 	return id
 }
 
 func (s *suite) start(id string) runtime.Status {
 	s.Helper()
+
 	st, err := s.Runtime.Start(s.Context(), id)
 	if err != nil {
 		s.Fatal(err)
 	}
+
 	return st
 }
 
 func (s *suite) status(id string) runtime.Status {
 	s.Helper()
+
 	st, err := s.Runtime.Status(s.Context(), id)
 	if err != nil {
 		s.Fatal(err)
 	}
+
 	return st
 }
 
@@ -149,14 +160,17 @@ func (s *suite) exit(id string) runtime.Exit {
 	s.Helper()
 	ctx, cancel := context.WithTimeout(s.Context(), testTimeout)
 	defer cancel()
+
 	events, err := s.Runtime.Events(ctx)
 	if err != nil {
 		s.Fatal(err)
 	}
+
 	for {
 		if st := s.status(id); st.State == runtime.Exited {
 			return st.Exit
 		}
+
 		if _, ok := <-events; !ok {
 			s.Fatalf("%s has not exited: %+v", id, s.status(id))
 		}
@@ -165,13 +179,16 @@ func (s *suite) exit(id string) runtime.Exit {
 
 func (s *suite) log(id string, c runtime.Container) string {
 	s.Helper()
+
 	var b strings.Builder
 	for l, err := range logfile.Read(s.Context(), c.LogPath, logfile.Query{}) {
 		if err != nil {
 			s.Fatal(err)
 		}
+
 		fmt.Fprintf(&b, "%s: %s\n", l.Stream, l.Text)
 	}
+
 	return b.String()
 }
 
@@ -181,8 +198,10 @@ func (s *suite) end() {
 		if err := s.Runtime.Remove(ctx, id); err != nil {
 			s.Error(err)
 		}
+
 		cancel()
 	}
+
 	if s.Leaks != nil {
 		for _, l := range s.Leaks() {
 			s.Errorf("left behind: %s", l)
@@ -195,32 +214,42 @@ func (s *suite) wait(beats int) string { return fmt.Sprintf("wait=%v", time.Dura
 func (s *suite) life() {
 	c := s.container(s.wait(2), "exit=3")
 	id := s.create(c)
-	if st := s.status(id); st.State != runtime.Created || st.Pod != c.Pod || st.Labels["part"] != s.Name() || st.PID != 0 {
+	if st := s.status(id); st.State != runtime.Created || st.Pod != c.Pod || st.Labels["part"] != s.Name() ||
+		st.PID != 0 {
 		s.Errorf("created: %+v", st)
 	}
+
 	before := time.Now().Add(-time.Second)
 	st := s.start(id)
-	if st.State != runtime.Running || st.PID == 0 || st.StartedAt.Before(before) || !strings.HasPrefix(st.Image, "sha256:") {
+	if st.State != runtime.Running || st.PID == 0 || st.StartedAt.Before(before) ||
+		!strings.HasPrefix(st.Image, "sha256:") {
 		s.Errorf("started: %+v", st)
 	}
+
 	if again := s.start(id); again.PID != st.PID {
 		s.Errorf("a second start changed the process ID from %[2]d to %[1]d", again.PID, st.PID)
 	}
+
 	if e := s.exit(id); e.Code != 3 || e.OOM || e.Unknown || e.At.Before(st.StartedAt) {
 		s.Errorf("exit %+v", e)
 	}
+
 	if st := s.start(id); st.State != runtime.Exited || st.Exit.Code != 3 || st.PID != 0 {
 		s.Errorf("start after the end: %+v", st)
 	}
+
 	for range 2 {
 		if err := s.Runtime.Remove(s.Context(), id); err != nil {
 			s.Error(err)
 		}
 	}
+
 	if _, err := s.Runtime.Status(s.Context(), id); !errors.Is(err, runtime.ErrNotFound) {
 		s.Errorf("after remove: %v", err)
 	}
+
 	s.start(s.create(c)) // the ID can be used again
+
 	if e := s.exit(id); e.Code != 3 {
 		s.Errorf("second life: %+v", e)
 	}
@@ -231,8 +260,10 @@ func (s *suite) createIsIdempotent() {
 	s.create(c)
 	pid := s.start(c.ID).PID
 	other := c
-	other.Args, other.Labels = []string{"exit=9"}, nil
+	other.Args = []string{"exit=9"}
+	other.Labels = nil
 	s.create(other)
+
 	if st := s.status(c.ID); st.PID != pid || len(st.Labels) != 1 {
 		s.Errorf("changed: %+v", st)
 	}
@@ -244,6 +275,7 @@ func (s *suite) createNeedsItsImage() {
 	if err := s.Runtime.Create(s.Context(), c); !errors.Is(err, runtime.ErrNotFound) {
 		s.Errorf("got %v", err)
 	}
+
 	if all, err := s.Runtime.List(s.Context()); err != nil || len(find(all, c.ID)) > 0 {
 		s.Errorf("listed: %v %v", all, err)
 	}
@@ -255,6 +287,7 @@ func find(all []runtime.Status, id string) (found []runtime.Status) {
 			found = append(found, st)
 		}
 	}
+
 	return found
 }
 
@@ -266,20 +299,25 @@ func (s *suite) cannotStart() {
 		c := s.container("forever")
 		c.Command = []string{program}
 		s.create(c)
+
 		for range 2 {
 			_, err := s.Runtime.Start(s.Context(), c.ID)
 			if !errors.Is(err, runtime.ErrCannotStart) || !strings.HasSuffix(err.Error(), ": "+reason) {
 				s.Errorf("got %v", err)
 			}
 		}
+
 		if st := s.status(c.ID); st.State != runtime.Created {
 			s.Errorf("after a failed start: %+v", st)
 		}
+
 		if err := s.Runtime.Remove(s.Context(), c.ID); err != nil {
 			s.Error(err)
 		}
+
 		c.Command = []string{"/toolbox"}
 		s.create(c)
+
 		if st := s.start(c.ID); st.State != runtime.Running {
 			s.Errorf("the same ID with a corrected command: %+v", st)
 		}
@@ -300,27 +338,35 @@ func (s *suite) signals() {
 		id := s.create(spec)
 		s.start(id)
 		s.printed(spec, "ready")
+
 		if err := s.Runtime.Signal(s.Context(), id, c.signal); err != nil {
 			s.Fatal(err)
 		}
+
 		if e := s.exit(id); e.Code != c.code || e.OOM {
 			s.Errorf("%v %s: %+v", c.script, c.signal, e)
 		}
+
 		if err := s.Runtime.Signal(s.Context(), id, c.signal); err != nil {
 			s.Errorf("after the end: %v", err)
 		}
 	}
+
 	spec := s.container("ignore-term", "print=ready", "forever")
 	id := s.create(spec)
 	if err := s.Runtime.Signal(s.Context(), id, "SIGTERM"); err != nil {
 		s.Errorf("before the start: %v", err)
 	}
+
 	s.start(id)
 	s.printed(spec, "ready")
+
 	if err := s.Runtime.Signal(s.Context(), id, "SIGTERM"); err != nil {
 		s.Fatal(err)
 	}
+
 	time.Sleep(s.Beat)
+
 	if st := s.status(id); st.State != runtime.Running {
 		s.Errorf("after ignoring SIGTERM: %+v", st)
 	}
@@ -331,11 +377,13 @@ func (s *suite) printed(c runtime.Container, text string) {
 	s.Helper()
 	ctx, cancel := context.WithTimeout(s.Context(), testTimeout)
 	defer cancel()
+
 	for l := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
 		if l.Text == text {
 			return
 		}
 	}
+
 	s.Fatalf("%s never printed %q", c.ID, text)
 }
 
@@ -344,6 +392,7 @@ func (s *suite) absent() {
 	if err := s.Runtime.Remove(ctx, "absent"); err != nil {
 		s.Error(err)
 	}
+
 	_, started := s.Runtime.Start(ctx, "absent")
 	_, asked := s.Runtime.Status(ctx, "absent")
 	_, ran := s.Runtime.Exec(ctx, "absent", []string{"/toolbox"}, false, runtime.ExecIO{})
@@ -359,6 +408,7 @@ func (s *suite) removeKills() {
 	if err := s.Runtime.Remove(s.Context(), id); err != nil {
 		s.Fatal(err)
 	}
+
 	if all, err := s.Runtime.List(s.Context()); err != nil || len(find(all, id)) > 0 {
 		s.Errorf("listed: %v %v", all, err)
 	}
@@ -368,6 +418,7 @@ func (s *suite) oom() {
 	c := s.container(s.wait(1), "oom")
 	c.MemoryLimit = 32 << 20
 	s.start(s.create(c))
+
 	if e := s.exit(c.ID); e.Code != 137 || !e.OOM {
 		s.Errorf("exit %+v", e)
 	}
@@ -388,10 +439,12 @@ func (s *suite) logs() {
 
 func (s *suite) events() {
 	ctx, cancel := context.WithCancel(s.Context())
+
 	events, err := s.Runtime.Events(ctx)
 	if err != nil {
 		s.Fatal(err)
 	}
+
 	id := s.run(s.wait(1), "exit=0")
 	states := map[runtime.State]bool{}
 	deadline := time.After(testTimeout)
@@ -405,7 +458,9 @@ func (s *suite) events() {
 			s.Fatalf("saw %v", states)
 		}
 	}
+
 	cancel()
+
 	for {
 		select {
 		case _, ok := <-events:
@@ -424,40 +479,53 @@ func (s *suite) images() {
 	if err != nil || !strings.HasPrefix(i.Digest, "sha256:") || i.Size == 0 || i.StopSignal != "SIGTERM" {
 		s.Errorf("%+v %v", i, err)
 	}
+
 	if byDigest, err := s.Runtime.Image(ctx, i.Reference+"@"+i.Digest); err != nil || byDigest.Digest != i.Digest {
 		s.Errorf("by digest: %+v %v", byDigest, err)
 	}
+
 	all, err := s.Runtime.Images(ctx)
 	found := false
 	for _, have := range all {
 		found = found || reflect.DeepEqual(have, i)
 	}
+
 	if err != nil || !found {
 		s.Errorf("%v has no %v: %v", all, i, err)
 	}
+
 	if _, err := s.Runtime.Image(ctx, "absent:1"); !errors.Is(err, runtime.ErrNotFound) {
 		s.Errorf("absent: %v", err)
 	}
+
 	begin := time.Now()
-	if _, err := s.Runtime.Pull(ctx, runtime.Fetch{Reference: "127.0.0.1:1/team/missing:1"}); !errors.Is(err, runtime.ErrUnavailable) || time.Since(begin) > 10*time.Second {
+	if _, err := s.Runtime.Pull(
+		ctx, runtime.Fetch{Reference: "127.0.0.1:1/team/missing:1"},
+	); !errors.Is(err, runtime.ErrUnavailable) || time.Since(begin) > 10*time.Second {
 		s.Errorf("pull: %v after %v", err, time.Since(begin))
 	}
+
 	archive, reference := s.Archive(s.T)
 	got, err := s.Runtime.Import(ctx, strings.NewReader(string(archive)))
 	if err != nil || len(got) != 1 || got[0].Reference != reference {
 		s.Errorf("import: %+v %v", got, err)
 	}
+
 	if i, err := s.Runtime.Image(ctx, reference); err != nil || !reflect.DeepEqual(i, got[0]) {
 		s.Errorf("imported: %+v %v", i, err)
 	}
-	if _, err := s.Runtime.Resolve(ctx, runtime.Fetch{Reference: "127.0.0.1:1/team/missing:1"}); !errors.Is(err, runtime.ErrUnavailable) {
+
+	_, err = s.Runtime.Resolve(ctx, runtime.Fetch{Reference: "127.0.0.1:1/team/missing:1"})
+	if !errors.Is(err, runtime.ErrUnavailable) {
 		s.Errorf("resolve: %v", err)
 	}
+
 	for range 2 {
 		if err := s.Runtime.RemoveImage(ctx, reference); err != nil {
 			s.Errorf("remove: %v", err)
 		}
 	}
+
 	if _, err := s.Runtime.Image(ctx, reference); !errors.Is(err, runtime.ErrNotFound) {
 		s.Errorf("removed: %v", err)
 	}
@@ -473,44 +541,63 @@ func (s *suite) renamed() {
 		if err != nil || len(got) != 1 {
 			s.Fatalf("import: %+v %v", got, err)
 		}
+
 		return got[0]
 	}
 	first := load(string(archive))
+
 	before, err := s.Runtime.Images(ctx)
 	if err != nil {
 		s.Fatal(err)
 	}
+
 	load(string(archive))
+
 	if after, err := s.Runtime.Images(ctx); err != nil || len(after) != len(before) {
 		s.Errorf("loading the same image again changes %[2]v to %[1]v (%[3]v)", after, before, err)
 	}
+
 	check := func(named, other runtime.Image) {
 		s.Helper()
+
 		if i, err := s.Runtime.Image(ctx, reference); err != nil || i.Digest != named.Digest {
 			s.Errorf("%s is %+v, want %s: %v", reference, i, named.Digest, err)
 		}
+
 		if i, err := s.Runtime.Image(ctx, reference+"@"+other.Digest); err != nil || i.Digest != other.Digest {
 			s.Errorf("the new image is %+v, want %s: %v", i, other.Digest, err)
 		}
 	}
 	second := load(string(s.Reloaded(s.T)))
 	check(second, first)
+
 	c := s.container(s.Name())
 	c.Image = reference + "@" + first.Digest
 	if err := s.Runtime.Create(ctx, c); err != nil {
 		s.Errorf("run the image that has lost its name: %v", err)
 	}
+
 	var tar strings.Builder
 	if err := s.Runtime.Export(ctx, reference, &tar); err != nil {
 		s.Fatal(err)
 	}
+
 	load(string(archive))
 	check(first, second)
+
 	if _, err := s.Runtime.Receive(ctx, reference, second.Digest, strings.NewReader(tar.String())); err != nil {
 		s.Fatal(err)
 	}
+
 	check(second, first)
-	if err := errors.Join(s.Runtime.Remove(ctx, c.ID), s.Runtime.RemoveImage(ctx, reference), s.Runtime.RemoveImage(ctx, reference+"@"+first.Digest), s.Runtime.RemoveImage(ctx, reference+"@"+second.Digest)); err != nil {
+
+	err = errors.Join(
+		s.Runtime.Remove(ctx, c.ID),
+		s.Runtime.RemoveImage(ctx, reference),
+		s.Runtime.RemoveImage(ctx, reference+"@"+first.Digest),
+		s.Runtime.RemoveImage(ctx, reference+"@"+second.Digest),
+	)
+	if err != nil {
 		s.Error(err)
 	}
 }
@@ -524,39 +611,53 @@ func (s *suite) handover() {
 	if err != nil || len(got) != 1 {
 		s.Fatalf("import: %+v %v", got, err)
 	}
+
 	var tar strings.Builder
 	if err := s.Runtime.Export(ctx, reference, &tar); err != nil {
 		s.Fatal(err)
 	}
+
 	if err := s.Runtime.Export(ctx, "absent:1", &strings.Builder{}); !errors.Is(err, runtime.ErrNotFound) {
 		s.Errorf("export what is absent: %v", err)
 	}
+
 	if err := s.Runtime.RemoveImage(ctx, reference); err != nil {
 		s.Fatal(err)
 	}
+
 	other := "sha256:" + strings.Repeat("0", 64)
-	if i, err := s.Runtime.Receive(ctx, reference, other, strings.NewReader(tar.String())); !errors.Is(err, runtime.ErrUnavailable) {
+
+	i, err := s.Runtime.Receive(ctx, reference, other, strings.NewReader(tar.String()))
+	if !errors.Is(err, runtime.ErrUnavailable) {
 		s.Errorf("another digest: %+v %v", i, err)
 	}
-	if i, err := s.Runtime.Receive(ctx, reference, got[0].Digest, strings.NewReader(tar.String()[:tar.Len()/2])); err == nil {
+
+	if i, err := s.Runtime.Receive(ctx, reference, got[0].Digest,
+		strings.NewReader(tar.String()[:tar.Len()/2])); err == nil {
 		s.Errorf("half an archive: %+v", i)
 	}
+
 	if i, err := s.Runtime.Image(ctx, reference); !errors.Is(err, runtime.ErrNotFound) {
 		s.Errorf("a refused image exists: %+v %v", i, err)
 	}
+
 	for range 2 {
-		if i, err := s.Runtime.Receive(ctx, reference, got[0].Digest, strings.NewReader(tar.String())); err != nil || !reflect.DeepEqual(i, got[0]) {
+		i, err := s.Runtime.Receive(ctx, reference, got[0].Digest, strings.NewReader(tar.String()))
+		if err != nil || !reflect.DeepEqual(i, got[0]) {
 			s.Errorf("received %+v, want %+v: %v", i, got[0], err)
 		}
 	}
+
 	if i, err := s.Runtime.Image(ctx, reference); err != nil || !reflect.DeepEqual(i, got[0]) {
 		s.Errorf("received: %+v %v", i, err)
 	}
+
 	c := s.container(s.Name())
 	c.Image = reference
 	if err := s.Runtime.Create(ctx, c); err != nil {
 		s.Errorf("run what was received: %v", err)
 	}
+
 	if err := errors.Join(s.Runtime.Remove(ctx, c.ID), s.Runtime.RemoveImage(ctx, reference)); err != nil {
 		s.Error(err)
 	}

@@ -19,6 +19,7 @@ func GetAttributes(v tftypes.Value) Attributes {
 	if !IsSet(v) || v.As(&a) != nil {
 		return nil
 	}
+
 	return a
 }
 
@@ -35,6 +36,7 @@ func (a Attributes) GetBool(name string, unset bool) (b bool) {
 	if IsSet(a[name]) && a[name].As(&b) == nil {
 		return b
 	}
+
 	return unset
 }
 
@@ -45,6 +47,7 @@ func (a Attributes) GetInt(name string, unset int) int {
 		i, _ := n.Int64()
 		return int(i)
 	}
+
 	return unset
 }
 
@@ -57,5 +60,6 @@ func newObject(a Attributes) tftypes.Value {
 	for name, v := range a {
 		types[name] = v.Type()
 	}
+
 	return tftypes.NewValue(tftypes.Object{AttributeTypes: types}, map[string]tftypes.Value(a))
 }

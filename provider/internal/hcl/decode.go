@@ -55,14 +55,17 @@ func (d *Decoder) decode(v tftypes.Value, dst reflect.Value, at path.Path) {
 	if v.Type() == nil || v.IsNull() {
 		return
 	}
+
 	if !v.IsKnown() {
 		d.Unknown = append(d.Unknown, at)
 		return
 	}
+
 	if dst.Type() == timeType {
 		d.decodeTime(v, dst, at)
 		return
 	}
+
 	switch dst.Kind() {
 	case reflect.Pointer:
 		dst.Set(reflect.New(dst.Type().Elem()))
@@ -75,7 +78,9 @@ func (d *Decoder) decode(v tftypes.Value, dst reflect.Value, at path.Path) {
 			d.addError(at, "must be a list")
 			return
 		}
+
 		dst.Set(reflect.MakeSlice(dst.Type(), len(list), len(list)))
+
 		for i, e := range list {
 			d.decode(e, dst.Index(i), at.AtListIndex(i))
 		}
@@ -98,11 +103,13 @@ func (d *Decoder) decodeTime(v tftypes.Value, dst reflect.Value, at path.Path) {
 		d.addError(at, "must be a string")
 		return
 	}
+
 	t, err := time.Parse(time.RFC3339, s)
 	if err != nil {
 		d.addError(at, "must be a time in RFC 3339 format, such as 2030-01-02T15:04:05Z, got %q", s)
 		return
 	}
+
 	dst.Set(reflect.ValueOf(t.UTC()))
 }
 
@@ -124,6 +131,7 @@ func (d *Decoder) decodeScalar(v tftypes.Value, dst reflect.Value, at path.Path)
 		d.addError(at, "must be a string")
 		return
 	}
+
 	switch dst.Kind() {
 	case reflect.String:
 		dst.SetString(s)
@@ -132,12 +140,14 @@ func (d *Decoder) decodeScalar(v tftypes.Value, dst reflect.Value, at path.Path)
 		if err != nil {
 			d.addError(at, "must be true or false, got %q", s)
 		}
+
 		dst.SetBool(b)
 	case reflect.Int:
 		i, err := strconv.Atoi(s)
 		if err != nil {
 			d.addError(at, "must be a whole number, got %q", s)
 		}
+
 		dst.SetInt(int64(i))
 	}
 }
@@ -148,7 +158,9 @@ func (d *Decoder) decodeMap(v tftypes.Value, dst reflect.Value, at path.Path) {
 		d.addError(at, "must be a map: { key = value }")
 		return
 	}
+
 	dst.Set(reflect.MakeMapWithSize(dst.Type(), len(elems)))
+
 	for _, k := range slices.Sorted(maps.Keys(elems)) {
 		if !elems[k].IsNull() {
 			elem := reflect.New(dst.Type().Elem()).Elem()
@@ -165,12 +177,14 @@ func (d *Decoder) decodeStruct(v tftypes.Value, dst reflect.Value, at path.Path)
 		d.addError(at, "must be an object, such as { %s = … }", fields[0].name)
 		return
 	}
+
 	var names []string
 	for _, f := range fields {
 		d.decode(rest[f.name], dst.FieldByIndex(f.index), at.AtName(f.name))
 		delete(rest, f.name)
 		names = append(names, f.name)
 	}
+
 	for _, k := range slices.Sorted(maps.Keys(rest)) {
 		d.addError(at.AtName(k), "unsupported attribute; supported are %s", strings.Join(names, ", "))
 	}

@@ -31,6 +31,7 @@ func encodeFields(src reflect.Value, types map[string]tftypes.Type, prior Attrib
 			out[f.name] = encode(v, types[f.name])
 		}
 	}
+
 	return out
 }
 
@@ -49,6 +50,7 @@ func encodeOptional(src reflect.Value, t tftypes.Type, prior tftypes.Value) tfty
 	case prior.Type() != nil && prior.IsNull():
 		return prior // the null of a variable has the type of the variable
 	}
+
 	return tftypes.NewValue(t, nil)
 }
 
@@ -57,8 +59,11 @@ func isEquivalent(v tftypes.Value, want reflect.Value) bool {
 	if !IsSet(v) {
 		return false
 	}
-	d, have := &Decoder{}, reflect.New(want.Type()).Elem()
+
+	d := &Decoder{}
+	have := reflect.New(want.Type()).Elem()
 	d.decode(v, have, path.Empty())
+
 	return len(d.Unknown) == 0 && len(d.Errors) == 0 && isEqualJSON(have, want)
 }
 
@@ -67,8 +72,10 @@ func isEqualJSON(a, b reflect.Value) bool {
 	if isEmpty(a) && isEmpty(b) {
 		return true
 	}
+
 	x, err1 := json.Marshal(a.Interface())
 	y, err2 := json.Marshal(b.Interface())
+
 	return err1 == nil && err2 == nil && bytes.Equal(x, y)
 }
 
@@ -78,11 +85,13 @@ func encode(src reflect.Value, t tftypes.Type) tftypes.Value {
 	if at, ok := src.Interface().(time.Time); ok {
 		return NewString(at.UTC().Format(time.RFC3339Nano))
 	}
+
 	switch src.Kind() {
 	case reflect.Pointer:
 		if src.IsNil() {
 			return tftypes.NewValue(t, nil)
 		}
+
 		return encode(src.Elem(), t)
 	case reflect.String:
 		return NewString(src.String())
@@ -95,7 +104,9 @@ func encode(src reflect.Value, t tftypes.Type) tftypes.Value {
 		for i := range elems {
 			elems[i] = encode(src.Index(i), tftypes.DynamicPseudoType)
 		}
+
 		elemType := encode(reflect.Zero(src.Type().Elem()), tftypes.DynamicPseudoType).Type()
+
 		return tftypes.NewValue(tftypes.List{ElementType: elemType}, elems)
 	case reflect.Map:
 		return encodeMap(src, t)
@@ -103,14 +114,17 @@ func encode(src reflect.Value, t tftypes.Type) tftypes.Value {
 		if o, ok := t.(tftypes.Object); ok {
 			return tftypes.NewValue(t, map[string]tftypes.Value(encodeFields(src, o.AttributeTypes, nil)))
 		}
+
 		elems := Attributes{}
 		for _, f := range listFields(src.Type()) {
 			if v := src.FieldByIndex(f.index); !f.isOmitted(v) {
 				elems[f.name] = encode(v, t)
 			}
 		}
+
 		return newObject(elems)
 	}
+
 	panic("encode: unsupported type " + src.Type().String()) // BuildAttributes rejects such a field first
 }
 
@@ -120,16 +134,19 @@ func encodeMap(src reflect.Value, t tftypes.Type) tftypes.Value {
 	if m, ok := t.(tftypes.Map); ok {
 		elemType = m.ElementType
 	}
+
 	elems := Attributes{}
 	for it := src.MapRange(); it.Next(); {
 		elems[it.Key().String()] = encode(it.Value(), elemType)
 	}
+
 	switch {
 	case src.Type().Elem().Kind() == reflect.String:
 		return tftypes.NewValue(tftypes.Map{ElementType: tftypes.String}, map[string]tftypes.Value(elems))
 	case t.Is(tftypes.DynamicPseudoType):
 		return newObject(elems)
 	}
+
 	return tftypes.NewValue(t, map[string]tftypes.Value(elems))
 }
 
@@ -141,5 +158,6 @@ func isEmpty(v reflect.Value) bool {
 	case reflect.Struct:
 		return v.Type() == timeType && v.IsZero()
 	}
+
 	return v.IsZero()
 }

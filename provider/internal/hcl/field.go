@@ -27,6 +27,7 @@ func listFields(t reflect.Type) []field {
 	if all, ok := fieldCache.Load(t); ok {
 		return all.([]field)
 	}
+
 	var out []field
 	for f := range t.Fields() {
 		if f.Anonymous {
@@ -34,19 +35,29 @@ func listFields(t reflect.Type) []field {
 				in.index = append([]int{f.Index[0]}, in.index...)
 				out = append(out, in)
 			}
+
 			continue
 		}
+
 		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
 		if name == "-" {
 			continue
 		}
+
 		sparse := strings.Contains(options, "omit")
 		out = append(out, field{
-			name: name, index: f.Index, goType: f.Type, omitEmpty: sparse, keepsEmpty: options == "omitzero" && f.Type.Kind() == reflect.Slice, doc: describeField(f.Tag),
-			required: !sparse || f.Tag.Get("required") == "true",
+			name:       name,
+			index:      f.Index,
+			goType:     f.Type,
+			omitEmpty:  sparse,
+			keepsEmpty: options == "omitzero" && f.Type.Kind() == reflect.Slice,
+			doc:        describeField(f.Tag),
+			required:   !sparse || f.Tag.Get("required") == "true",
 		})
 	}
+
 	fieldCache.Store(t, out)
+
 	return out
 }
 
@@ -56,9 +67,11 @@ func describeField(tag reflect.StructTag) string {
 	if enum := tag.Get("enum"); enum != "" && !strings.Contains(doc, enum[:strings.IndexByte(enum+",", ',')]) {
 		doc += " One of `" + strings.ReplaceAll(enum, ",", "`, `") + "`."
 	}
+
 	if def := tag.Get("default"); def != "" {
 		doc += " Default: `" + def + "`."
 	}
+
 	return doc
 }
 
@@ -67,5 +80,6 @@ func (f field) isOmitted(v reflect.Value) bool {
 	if f.keepsEmpty {
 		return v.IsNil()
 	}
+
 	return f.omitEmpty && isEmpty(v)
 }

@@ -39,13 +39,16 @@ func testRoundTrip[S any](t *testing.T) {
 			decoded S
 		)
 		d.DecodeFields(encoded, &decoded, nil)
+
 		if len(d.Errors)+len(d.Unknown) > 0 {
 			t.Fatalf("the attributes cannot be decoded: %+v", d)
 		}
+
 		want, _ := json.Marshal(spec)
 		if got, _ := json.Marshal(decoded); string(got) != string(want) {
 			t.Fatalf("the decoded spec differs:\ngot  %s\nwant %s", got, want)
 		}
+
 		for name, v := range EncodeFields(&spec, types, encoded) {
 			if !v.Equal(encoded[name]) {
 				t.Errorf("%s is %s after the second encoding, want %s", name, v, encoded[name])
@@ -81,30 +84,57 @@ func TestToAttributePath(t *testing.T) {
 // TestDecodeNestedObjects checks the errors of dynamic attributes, which Terraform does not
 // check against a schema.
 func TestDecodeNestedObjects(t *testing.T) {
-	o, str := newObject, NewString
+	o := newObject
+	str := NewString
 	num := func(n int) tftypes.Value { return tftypes.NewValue(tftypes.Number, n) }
 	for name, test := range map[string]struct {
 		attribute string
 		value     tftypes.Value
 		want      string
 	}{
-		"number for a string":  {"health", o(Attributes{"http": str("/"), "port": num(80)}), ""},
-		"string for a number":  {"health", o(Attributes{"http": str("/"), "threshold": str("3")}), ""},
-		"unsupported key":      {"health", o(Attributes{"htpp": str("/")}), "health.htpp: unsupported attribute; supported are http, tcp, exec, grpc, port, interval, timeout, grace_period, threshold, start, ready, live"},
-		"unsupported null key": {"stop", o(Attributes{"sig": tftypes.NewValue(tftypes.String, nil)}), "stop.sig: unsupported attribute; supported are signal, pre_stop, grace_period"},
-		"fraction for an int":  {"health", o(Attributes{"threshold": tftypes.NewValue(tftypes.Number, 1.5)}), "health.threshold: must be a whole number, got \"1.5\""},
-		"string for a map":     {"sidecars", str("x"), "sidecars: must be a map: { key = value }"},
-		"list for an object":   {"update", tftypes.NewValue(tftypes.Tuple{}, []tftypes.Value{}), "update: must be an object, such as { strategy = … }"},
-		"error in a sidecar":   {"sidecars", o(Attributes{"log": o(Attributes{"env": str("x")})}), "sidecars[\"log\"].env: must be a map: { key = value }"},
-		"string for a bool":    {"health", o(Attributes{"tcp": str("perhaps")}), "health.tcp: must be true or false, got \"perhaps\""},
+		"number for a string": {"health", o(Attributes{"http": str("/"), "port": num(80)}), ""},
+		"string for a number": {"health", o(Attributes{"http": str("/"), "threshold": str("3")}), ""},
+		"unsupported key": {
+			"health",
+			o(Attributes{"htpp": str("/")}),
+			"health.htpp: unsupported attribute; supported are http, tcp, exec, grpc, port, interval, timeout, grace_period, threshold, start, ready, live",
+		},
+		"unsupported null key": {
+			"stop",
+			o(Attributes{"sig": tftypes.NewValue(tftypes.String, nil)}),
+			"stop.sig: unsupported attribute; supported are signal, pre_stop, grace_period",
+		},
+		"fraction for an int": {
+			"health",
+			o(Attributes{"threshold": tftypes.NewValue(tftypes.Number, 1.5)}),
+			"health.threshold: must be a whole number, got \"1.5\"",
+		},
+		"string for a map": {"sidecars", str("x"), "sidecars: must be a map: { key = value }"},
+		"list for an object": {
+			"update",
+			tftypes.NewValue(tftypes.Tuple{}, []tftypes.Value{}),
+			"update: must be an object, such as { strategy = … }",
+		},
+		"error in a sidecar": {
+			"sidecars",
+			o(Attributes{"log": o(Attributes{"env": str("x")})}),
+			"sidecars[\"log\"].env: must be a map: { key = value }",
+		},
+		"string for a bool": {
+			"health",
+			o(Attributes{"tcp": str("perhaps")}),
+			"health.tcp: must be true or false, got \"perhaps\"",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var d Decoder
 			d.DecodeFields(Attributes{test.attribute: test.value}, &api.AppSpec{}, nil)
+
 			got := ""
 			for _, e := range d.Errors {
 				got += e.Path.String() + ": " + e.Message
 			}
+
 			if got != test.want {
 				t.Errorf("the error is %q, want %q", got, test.want)
 			}
@@ -118,11 +148,22 @@ func TestKeepEquivalentQuantities(t *testing.T) {
 	sidecar := func(memory string) tftypes.Value {
 		return newObject(Attributes{"log": newObject(Attributes{"image": NewString("x"), "memory": NewString(memory)})})
 	}
-	prior := Attributes{"cpu": NewString("500m"), "memory": NewString("1Gi"), "sidecars": sidecar("1Gi"), "stop": newObject(Attributes{"grace_period": NewString("60s")})}
-	plan := Attributes{"cpu": NewString("0.5"), "memory": NewString("2Gi"), "sidecars": sidecar("1024Mi"), "stop": newObject(Attributes{"grace_period": NewString("1m")})}
+	prior := Attributes{
+		"cpu":      NewString("500m"),
+		"memory":   NewString("1Gi"),
+		"sidecars": sidecar("1Gi"),
+		"stop":     newObject(Attributes{"grace_period": NewString("60s")}),
+	}
+	plan := Attributes{
+		"cpu":      NewString("0.5"),
+		"memory":   NewString("2Gi"),
+		"sidecars": sidecar("1024Mi"),
+		"stop":     newObject(Attributes{"grace_period": NewString("1m")}),
+	}
 	want := maps.Clone(prior)
 	want["memory"] = NewString("2Gi")
 	KeepEquivalentQuantities(reflect.TypeFor[api.AppSpec](), plan, prior)
+
 	for name := range want {
 		if !plan[name].Equal(want[name]) {
 			t.Errorf("%s is planned as %s, want %s", name, plan[name], want[name])

@@ -12,21 +12,27 @@ import (
 // spec.env["A B"], meta.name) to the path of its attribute. If a field has no
 // attribute, it returns the closest parent that has one.
 func ToAttributePath(at string, spec reflect.Type) path.Path {
-	p, rest := path.Empty(), at
+	p := path.Empty()
+	rest := at
 	switch section, below := cutStep(at); section {
 	case "meta":
 		name, below := cutStep(below)
 		if name != "labels" {
 			return p.AtName(name)
 		}
-		p, rest, spec = p.AtName(name), below, reflect.TypeFor[map[string]string]()
+
+		p = p.AtName(name)
+		rest = below
+		spec = reflect.TypeFor[map[string]string]()
 	case "spec":
 		rest = below
 	}
+
 	for rest != "" {
 		for spec.Kind() == reflect.Pointer {
 			spec = spec.Elem()
 		}
+
 		var step string
 		step, rest = cutStep(rest)
 		switch spec.Kind() {
@@ -35,19 +41,25 @@ func ToAttributePath(at string, spec reflect.Type) path.Path {
 			if !ok {
 				return p
 			}
-			p, spec = p.AtName(step), f.goType
+
+			p = p.AtName(step)
+			spec = f.goType
 		case reflect.Map:
-			p, spec = p.AtMapKey(step), spec.Elem()
+			p = p.AtMapKey(step)
+			spec = spec.Elem()
 		case reflect.Slice:
 			i, err := strconv.Atoi(step)
 			if err != nil {
 				return p
 			}
-			p, spec = p.AtListIndex(i), spec.Elem()
+
+			p = p.AtListIndex(i)
+			spec = spec.Elem()
 		default:
 			return p
 		}
 	}
+
 	return p
 }
 
@@ -57,6 +69,7 @@ func findField(t reflect.Type, name string) (field, bool) {
 			return f, true
 		}
 	}
+
 	return field{}, false
 }
 
@@ -68,12 +81,16 @@ func cutStep(at string) (step, rest string) {
 			step, _ = strconv.Unquote(q)
 			return step, strings.TrimPrefix(quoted[len(q):], "]")
 		}
+
 		step, rest, _ = strings.Cut(quoted, "]")
+
 		return step, rest
 	}
+
 	end := strings.IndexAny(at, ".[")
 	if end < 0 {
 		return at, ""
 	}
+
 	return at[:end], at[end:]
 }

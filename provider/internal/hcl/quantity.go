@@ -19,6 +19,7 @@ var quantityParsers = map[reflect.Type]func(string) (int64, error){
 		if protocol == "udp" {
 			number = -number
 		}
+
 		return int64(number), err
 	},
 	reflect.TypeFor[api.Duration](): func(s string) (int64, error) {
@@ -31,15 +32,20 @@ var quantityParsers = map[reflect.Type]func(string) (int64, error){
 // the same. Writing 0.5 instead of 500m, or 1m instead of 60s, must not start a rollout.
 func KeepEquivalentQuantities(spec reflect.Type, plan, prior Attributes) {
 	for _, f := range listFields(spec) {
-		was, will := &Decoder{}, &Decoder{}
-		a, b := reflect.New(f.goType).Elem(), reflect.New(f.goType).Elem()
+		was := &Decoder{}
+		will := &Decoder{}
+		a := reflect.New(f.goType).Elem()
+		b := reflect.New(f.goType).Elem()
 		was.decode(prior[f.name], a, path.Empty())
 		will.decode(plan[f.name], b, path.Empty())
+
 		if len(was.Errors)+len(will.Errors)+len(will.Unknown) > 0 || !IsSet(prior[f.name]) || !IsSet(plan[f.name]) {
 			continue
 		}
+
 		normalizeQuantities(a)
 		normalizeQuantities(b)
+
 		if isEqualJSON(a, b) {
 			plan[f.name] = prior[f.name]
 		}

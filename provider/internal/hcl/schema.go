@@ -24,11 +24,14 @@ func BuildAttributes(t reflect.Type) map[string]schema.Attribute {
 	for _, f := range listFields(t) {
 		out[f.name] = buildAttribute(f)
 	}
+
 	return out
 }
 
 func buildAttribute(f field) schema.Attribute {
-	t, doc, optional := indirect(f.goType), f.doc, !f.required
+	t := indirect(f.goType)
+	doc := f.doc
+	optional := !f.required
 	switch {
 	case t.Kind() == reflect.String, t == timeType:
 		return schema.StringAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional}
@@ -38,14 +41,34 @@ func buildAttribute(f field) schema.Attribute {
 		// The decoder reports a value such as 1.5. The framework would report a provider bug.
 		return schema.NumberAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional}
 	case t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.String:
-		return schema.ListAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional, ElementType: types.StringType}
+		return schema.ListAttribute{
+			MarkdownDescription: doc,
+			Required:            f.required,
+			Optional:            optional,
+			ElementType:         types.StringType,
+		}
 	case t.Kind() == reflect.Map && t.Elem().Kind() == reflect.String:
-		return schema.MapAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional, ElementType: types.StringType}
+		return schema.MapAttribute{
+			MarkdownDescription: doc,
+			Required:            f.required,
+			Optional:            optional,
+			ElementType:         types.StringType,
+		}
 	case t == reflect.TypeFor[map[string][]string]():
-		return schema.MapAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional, ElementType: types.ListType{ElemType: types.StringType}}
+		return schema.MapAttribute{
+			MarkdownDescription: doc,
+			Required:            f.required,
+			Optional:            optional,
+			ElementType:         types.ListType{ElemType: types.StringType},
+		}
 	case isNested(t):
-		return schema.DynamicAttribute{MarkdownDescription: doc + " " + DescribeKeys(t), Required: f.required, Optional: optional}
+		return schema.DynamicAttribute{
+			MarkdownDescription: doc + " " + DescribeKeys(t),
+			Required:            f.required,
+			Optional:            optional,
+		}
 	}
+
 	panic(fmt.Sprintf("field %s: type %s has no equivalent in HCL", f.name, t))
 }
 
@@ -53,6 +76,7 @@ func indirect(t reflect.Type) reflect.Type {
 	if t.Kind() == reflect.Pointer {
 		return t.Elem()
 	}
+
 	return t
 }
 
@@ -68,21 +92,27 @@ func DescribeKeys(t reflect.Type) string { return describeKeys(t, 1) }
 func describeKeys(t reflect.Type, depth int) string {
 	var b strings.Builder
 	b.WriteString("An object of:")
+
 	if t.Kind() == reflect.Map {
 		b.Reset()
 		b.WriteString("A map of objects of:")
 		t = t.Elem()
 	}
+
 	for _, f := range listFields(t) {
-		in, need := indirect(f.goType), ""
+		in := indirect(f.goType)
+		need := ""
 		if f.required {
 			need = ", required"
 		}
+
 		fmt.Fprintf(&b, "\n%s- `%s` (%s%s) %s", strings.Repeat("  ", depth), f.name, hclTypeName(in), need, f.doc)
+
 		if isNested(in) {
 			b.WriteString(" " + describeKeys(in, depth+1))
 		}
 	}
+
 	return b.String()
 }
 
@@ -100,6 +130,7 @@ func hclTypeName(t reflect.Type) string {
 	case reflect.Map:
 		return "Map of " + hclTypeName(t.Elem())
 	}
+
 	return "Object"
 }
 
@@ -110,11 +141,13 @@ func BuildDataAttributes(t reflect.Type) map[string]dataschema.Attribute {
 	for _, f := range listFields(t) {
 		out[f.name] = buildDataAttribute(f)
 	}
+
 	return out
 }
 
 func buildDataAttribute(f field) dataschema.Attribute {
-	t, doc := indirect(f.goType), f.doc
+	t := indirect(f.goType)
+	doc := f.doc
 	switch {
 	case t.Kind() == reflect.String:
 		return dataschema.StringAttribute{MarkdownDescription: doc, Computed: true}
@@ -130,7 +163,12 @@ func buildDataAttribute(f field) dataschema.Attribute {
 		nested := dataschema.NestedAttributeObject{Attributes: BuildDataAttributes(t.Elem())}
 		return dataschema.MapNestedAttribute{MarkdownDescription: doc, Computed: true, NestedObject: nested}
 	case t.Kind() == reflect.Struct:
-		return dataschema.SingleNestedAttribute{MarkdownDescription: doc, Computed: true, Attributes: BuildDataAttributes(t)}
+		return dataschema.SingleNestedAttribute{
+			MarkdownDescription: doc,
+			Computed:            true,
+			Attributes:          BuildDataAttributes(t),
+		}
 	}
+
 	panic(fmt.Sprintf("field %s: type %s has no equivalent in HCL", f.name, t))
 }

@@ -65,12 +65,15 @@ func (c *Changes) addRequests(n int) {
 func (c *Changes) updateLastIdle(d time.Duration) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.lastIdle == nil {
 		c.lastIdle = map[time.Duration]time.Time{}
 	}
+
 	if c.requests == int(c.waiting.Load()) && time.Since(c.lastActive) >= d {
 		c.lastIdle[d] = time.Now()
 	}
+
 	return c.lastIdle[d]
 }
 
@@ -79,6 +82,7 @@ func (c *Changes) RecordWrite(ref api.Ref) {
 	if ref.Kind == api.Nodes.Name {
 		c.freesResources.Store(true)
 	}
+
 	c.writes.Store(ref, true)
 }
 
@@ -90,6 +94,7 @@ func (c *Changes) RecordDelete(ref api.Ref) {
 	case api.Services.Name:
 		c.deletesService.Store(true)
 	}
+
 	c.deletes.Store(ref, true)
 }
 
@@ -109,6 +114,7 @@ func (c *Changes) AwaitWarningResolved(ctx context.Context, w api.PlanWarning) b
 	if w.Lacks == (api.Ref{}) && w.Reason != api.WarnNoRoom {
 		return false
 	}
+
 	return c.AwaitBeforeWarning(ctx, func() bool {
 		return c.isWritten(w.Lacks) || w.Reason == api.WarnNoRoom && c.freesResources.Load()
 	})
@@ -146,6 +152,7 @@ func (c *Changes) AwaitBeforeError(ctx context.Context, isResolved func() bool) 
 	if !resolved {
 		c.hasFailed.Store(true)
 	}
+
 	return resolved
 }
 
@@ -153,15 +160,18 @@ func (c *Changes) await(ctx context.Context, l limits, isResolved func() bool) b
 	began := time.Now()
 	c.waiting.Add(1)
 	defer c.waiting.Add(-1)
+
 	for !isResolved() {
 		if c.hasFailed.Load() || !c.updateLastIdle(l.idle).Before(began) || time.Since(began) >= l.total {
 			return false
 		}
+
 		select {
 		case <-ctx.Done():
 			return false
 		case <-time.After(pollInterval):
 		}
 	}
+
 	return true
 }

@@ -43,6 +43,7 @@ func TestAwaitSlowChange(t *testing.T) {
 				c.RecordWrite(shop)
 				end()
 				wg.Wait()
+
 				if warns != test.warns || fails != test.fails {
 					t.Errorf("warns: %t, fails: %t; want %t and %t", warns, fails, test.warns, test.fails)
 				}
@@ -60,6 +61,7 @@ func TestWarningsDoNotDelayEachOther(t *testing.T) {
 			wg sync.WaitGroup
 		)
 		began := time.Now()
+
 		for range 10 {
 			wg.Go(func() {
 				defer c.BeginRequest()()
@@ -67,7 +69,9 @@ func TestWarningsDoNotDelayEachOther(t *testing.T) {
 			})
 			time.Sleep(time.Millisecond)
 		}
+
 		wg.Wait()
+
 		if took := time.Since(began); took >= 2*warningLimits.idle {
 			t.Errorf("ten warnings took %s, want about %s", took, warningLimits.idle)
 		}
@@ -79,9 +83,11 @@ func TestResourceWaitsOnceForAllItsWarnings(t *testing.T) {
 		var c Changes
 		defer c.BeginRequest()()
 		began := time.Now()
+
 		for range 5 {
 			c.AwaitBeforeWarning(t.Context(), never)
 		}
+
 		if took := time.Since(began); took != warningLimits.idle {
 			t.Errorf("five warnings took %s, want %s", took, warningLimits.idle)
 		}
@@ -92,11 +98,13 @@ func TestFailedPlanWaitsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c Changes
 		began := time.Now()
+
 		for range 100 {
 			end := c.BeginRequest()
 			c.AwaitBeforeError(t.Context(), never)
 			end()
 		}
+
 		if took := time.Since(began); took != errorLimits.idle {
 			t.Errorf("100 errors took %s, want %s", took, errorLimits.idle)
 		}

@@ -14,13 +14,19 @@ import (
 func TestProbeHost(t *testing.T) {
 	server := httptest.NewTLSServer(nil)
 	defer server.Close()
+
 	host, port, _ := net.SplitHostPort(server.Listener.Addr().String())
 	own := &api.Certificate{Fingerprint: fmt.Sprintf("%x", sha256.Sum256(server.Certificate().Raw))}
 	if err := probeHost(t.Context(), host, port, own); err != nil {
 		t.Error(err)
 	}
-	for port, want := range map[string]string{port: "a server without the route's certificate", "1": "port 1 is closed"} {
-		if err := probeHost(t.Context(), host, port, &api.Certificate{}); err == nil || !strings.Contains(err.Error(), want) {
+
+	for port, want := range map[string]string{
+		port: "a server without the route's certificate",
+		"1":  "port 1 is closed",
+	} {
+		err := probeHost(t.Context(), host, port, &api.Certificate{})
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)
 		}
 	}

@@ -38,7 +38,8 @@ func pause(ctx context.Context, began time.Time) error {
 func AwaitHosts(ctx context.Context, routes *client.Kind[*api.Route], route *api.Route) {
 	for began := time.Now(); time.Since(began) < parallelWait; {
 		_, err := routes.DryRun(ctx, route)
-		if e, ok := errors.AsType[*api.Error](err); !ok || e.Code != api.Conflict || len(e.Fields) == 0 || pause(ctx, began) != nil {
+		e, ok := errors.AsType[*api.Error](err)
+		if !ok || e.Code != api.Conflict || len(e.Fields) == 0 || pause(ctx, began) != nil {
 			return
 		}
 	}
@@ -52,36 +53,54 @@ type Result struct {
 
 // Await waits until a route answers, or until only a user can help. With an error, it returns
 // the last known state.
-func Await(ctx context.Context, c *client.Client, route *api.Route, outages *client.Backoff) (result Result, err error) {
-	namespace, name := route.Meta.Namespace, route.Meta.Name
+func Await(
+	ctx context.Context, c *client.Client, route *api.Route, outages *client.Backoff,
+) (result Result, err error) {
+	namespace := route.Meta.Namespace
+
+	name := route.Meta.Name
 	var state string
 	var waitsForEdges bool
 	for began, since := time.Now(), time.Now(); err == nil; {
 		var x api.Explanation
-		if err = c.Call(ctx, http.MethodGet, client.Path(api.Routes.Info(), namespace, name)+"/why", nil, nil, &x); err != nil {
+
+		err = c.Call(ctx, http.MethodGet, client.Path(api.Routes.Info(), namespace, name)+"/why", nil, nil, &x)
+		if err != nil {
 			err = outages.Wait(ctx, err)
 			continue
 		}
+
 		outages.Reset()
+
 		if problems := formatCauses(x); problems != result.Problems {
 			tflog.Info(ctx, "waiting for route", map[string]any{"route": namespace + "/" + name, "progress": x.Summary})
 			result.Problems = problems
 		}
+
 		if x.State != state || isWaitingForEdges(x) != waitsForEdges {
-			state, waitsForEdges, since = x.State, isWaitingForEdges(x), time.Now()
+			state = x.State
+			waitsForEdges = isWaitingForEdges(x)
+			since = time.Now()
 		}
+
 		switch {
 		case state == api.StateHealthy:
-			return Result{Answers: true, Problems: strings.TrimSpace(result.Problems + "\n\n" + probeRoute(ctx, c, x))}, nil
+			return Result{
+				Answers:  true,
+				Problems: strings.TrimSpace(result.Problems + "\n\n" + probeRoute(ctx, c, x)),
+			}, nil
 		case state == api.StateFailing, state == api.StateWaiting && time.Since(since) >= parallelWait:
 			return result, nil
 		case waitsForEdges && time.Since(since) >= edgeWait:
 			edges, err := c.RouteEdges(ctx, namespace, name, 0)
 			result.Answers = len(edges.Serving) > 0
+
 			return result, err
 		}
+
 		err = pause(ctx, began)
 	}
+
 	return result, err
 }
 
@@ -90,6 +109,7 @@ func isWaitingForEdges(x api.Explanation) bool {
 	has := func(reasons ...api.Reason) bool {
 		return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return slices.Contains(reasons, c.Reason) })
 	}
+
 	return has(api.EdgeOutdated, api.EdgeUnreachable) && !has(api.ReasonIssuing, api.ReasonPodsNotReady)
 }
 
@@ -97,9 +117,11 @@ func formatCauses(x api.Explanation) string {
 	if len(x.Causes) == 0 && x.State != api.StateHealthy {
 		return x.Summary
 	}
+
 	var paragraphs []string
 	for _, c := range x.Causes {
 		paragraphs = append(paragraphs, strings.TrimSpace("Cause: "+c.Message+".\n"+c.Fix))
 	}
+
 	return strings.Join(paragraphs, "\n\n")
 }

@@ -15,26 +15,31 @@ func markRestricted(t *Txn, o *state.Object, pod *api.Pod) error {
 	if api.Deref(pod.Spec.HostNetwork) {
 		return nil
 	}
+
 	keys := []string{state.Kinds["namespaces"].Key("", pod.Meta.Namespace)}
 	if pod.Spec.App != "" {
 		keys = append(keys, state.Kinds["apps"].Key(pod.Meta.Namespace, pod.Spec.App))
 	} else if pod.Spec.Job != "" {
 		keys = append(keys, state.Kinds["jobs"].Key(pod.Meta.Namespace, pod.Spec.Job))
 	}
+
 	for _, key := range keys {
 		owner := t.Peek(key)
 		if owner == nil || !bytes.Contains(owner.Spec, []byte(`"access"`)) { // much faster than decoding
 			continue
 		}
+
 		var spec struct{ Access *api.Access }
 		if err := json.Unmarshal(owner.Spec, &spec); err != nil {
 			return fmt.Errorf("decode spec of %s: %w", owner.Ref(), err)
 		}
+
 		if spec.Access.HasRules() {
 			pod.Spec.Restricted = true
 			o.Spec = state.Marshal(pod.Spec)
 			break
 		}
 	}
+
 	return nil
 }

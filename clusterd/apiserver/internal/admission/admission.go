@@ -66,9 +66,13 @@ func (c *Controller) Begin(snap *state.Snapshot, by state.Caller) *Txn {
 // newTxn wraps t. known contains the digests that registries returned to earlier attempts.
 func (c *Controller) newTxn(t *state.Txn, known digestResults) *Txn {
 	return &Txn{
-		Txn: t, Controller: c, Digests: ImageDigests{results: known},
-		boundLoad: map[string]state.Load{}, removedPods: map[string]bool{},
-		hostPorts: map[hostPort]string{}, createdPods: map[string]api.Charge{},
+		Txn:         t,
+		Controller:  c,
+		Digests:     ImageDigests{results: known},
+		boundLoad:   map[string]state.Load{},
+		removedPods: map[string]bool{},
+		hostPorts:   map[hostPort]string{},
+		createdPods: map[string]api.Charge{},
 	}
 }
 
@@ -80,6 +84,7 @@ func (t *Txn) Remove(key string) {
 			t.boundLoad[pod.Node] = t.boundLoad[pod.Node].Minus(pod.Load)
 		}
 	}
+
 	t.Txn.Remove(key)
 }
 
@@ -96,21 +101,25 @@ func (t *Txn) writeGuard(key string) {
 func (c *Controller) Commit(ctx context.Context, by state.Caller, plan func(*Txn) error) (int64, error) {
 	return c.withDigests(ctx, plan, func(plan func(*state.Txn) error) (int64, error) {
 		size := 0 // of the record of the last attempt
+
 		recorded := func(t *state.Txn) error {
 			size = 0
 			err := plan(t)
 			if err == nil && !c.Space.IsFull() {
 				size = changes.Record(t)
 			}
+
 			return err
 		}
 		revision, err := c.Committer.Commit(ctx, by, recorded)
 		if errors.Is(err, store.ErrFull) && c.Space.BecameFull(ctx) { // a full store gets smaller writes
 			revision, err = c.Committer.Commit(ctx, by, recorded)
 		}
+
 		if size > 0 { // also after an error: a write that timed out may have been committed
 			c.Changes.CountWritten(size)
 		}
+
 		return revision, err
 	})
 }
@@ -124,7 +133,9 @@ func (c *Controller) DryRun(ctx context.Context, by state.Caller, plan func(*Txn
 
 // withDigests calls run with plan. As long as plan lacks image digests, it queries the
 // registries and calls run again.
-func (c *Controller) withDigests(ctx context.Context, plan func(*Txn) error, run func(func(*state.Txn) error) (int64, error)) (int64, error) {
+func (c *Controller) withDigests(
+	ctx context.Context, plan func(*Txn) error, run func(func(*state.Txn) error) (int64, error),
+) (int64, error) {
 	var known digestResults
 	for {
 		var last *Txn
@@ -134,11 +145,13 @@ func (c *Controller) withDigests(ctx context.Context, plan func(*Txn) error, run
 			if len(last.Digests.missing) > 0 {
 				return errDigestsMissing
 			}
+
 			return err
 		})
 		if err == nil || last == nil || len(last.Digests.missing) == 0 {
 			return revision, err
 		}
+
 		known = c.queryRegistries(ctx, last)
 	}
 }

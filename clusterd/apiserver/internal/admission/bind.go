@@ -13,6 +13,7 @@ import (
 // BindPod assigns a pending pod to a node.
 func BindPod(t *Txn, b api.Binding) error {
 	k := state.Kinds["pods"]
+
 	ref := k.Ref(b.Namespace, b.Pod)
 	old := t.Read(k.Key(b.Namespace, b.Pod))
 	switch {
@@ -31,24 +32,31 @@ func BindPod(t *Txn, b api.Binding) error {
 	case state.PhaseOf(old).HasEnded():
 		return state.Conflict(api.Conflict, ref, "has ended: %s", state.PhaseOf(old))
 	}
+
 	o := old.Copy()
 	var err error
 	if o.Spec, err = SetNodeInSpec(old.Spec, b.Node); err != nil {
 		return fmt.Errorf("decode spec of %s: %w", ref, err)
 	}
+
 	o.Meta.Generation++
 	RecordWriter(t, o)
+
 	shared, err := old.Shared()
 	if err != nil {
 		return err
 	}
+
 	pod := *shared.(*api.Pod)
-	pod.Meta, pod.Spec.Node = *o.Meta, b.Node
+	pod.Meta = *o.Meta
+	pod.Spec.Node = b.Node
 	if err := checkPlacement(t, old, o, &pod); err != nil {
 		return err
 	}
+
 	o.Pod = &pod
 	t.Put(o)
+
 	return nil
 }
 
@@ -58,11 +66,14 @@ func SetNodeInSpec(spec json.RawMessage, node string) (json.RawMessage, error) {
 	if end := len(spec) - 1; end > 1 && spec[end] == '}' && !bytes.Contains(spec, []byte(`"node"`)) {
 		return slices.Concat(spec[:end], []byte(`,"node":`), state.Marshal(node), []byte(`}`)), nil
 	}
+
 	var fields map[string]json.RawMessage
 	if err := json.Unmarshal(spec, &fields); err != nil {
 		return nil, err
 	}
+
 	fields["node"] = state.Marshal(node)
+
 	return state.Marshal(fields), nil
 }
 
@@ -73,47 +84,63 @@ func SetNodeInSpec(spec json.RawMessage, node string) (json.RawMessage, error) {
 // The scheduler has checked the same, but possibly on older data. For example, it could bind
 // the replacement of a pod to the dead node that the pod was on.
 func checkPlacement(t *Txn, old, o *state.Object, pod *api.Pod) error {
-	previous, name := state.BoundNode(old), pod.Spec.Node
+	previous := state.BoundNode(old)
+	name := pod.Spec.Node
 	if previous == name {
 		return nil
 	}
+
 	if previous != "" {
-		return state.Invalid(o.Ref(), api.Errors{{Path: "spec.node", Message: fmt.Sprintf("cannot be changed: the pod is bound to node %s", previous)}})
+		return state.Invalid(o.Ref(), api.Errors{
+			{Path: "spec.node", Message: fmt.Sprintf("cannot be changed: the pod is bound to node %s", previous)},
+		})
 	}
+
 	object := t.Read(state.Kinds["nodes"].Key("", name))
 	if object == nil {
 		return state.Conflict(api.Conflict, o.Ref(), "node %s does not exist", name)
 	}
+
 	shared, err := object.Shared()
 	if err != nil {
 		return err
 	}
+
 	node := shared.(*api.Node)
 	if v := node.Status.Health.Verdict; v == api.VerdictDead || v == api.VerdictLeft || v == api.VerdictNotReady {
 		return state.Conflict(api.Conflict, o.Ref(), "node %s is %s", name, v)
 	}
+
 	if why := node.Effective.Refuses(node.Meta.Labels, pod.Spec.Placement); why != "" {
 		return state.Conflict(api.Conflict, o.Ref(), "node %s is %s", name, why)
 	}
+
 	if err := writeBindGuard(t, name); err != nil {
 		return err
 	}
+
 	ports := pod.Spec.NodePorts()
 	if port, user := findHostPortConflict(t, name, ports); user != "" {
 		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s uses host port %s", name, user, port)
 	}
+
 	cpu, memory := pod.Spec.Requests()
 	request := state.Load{Cpu: cpu, Memory: memory, Pods: 1}
-	if shortage := describeShortage(node.Status.Allocatable, t.Snapshot().LoadOf(name).Plus(t.boundLoad[name]), request); shortage != "" {
+
+	shortage := describeShortage(node.Status.Allocatable, t.Snapshot().LoadOf(name).Plus(t.boundLoad[name]), request)
+	if shortage != "" {
 		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s", name, shortage)
 	}
+
 	if err := bindVolumes(t, o, pod); err != nil {
 		return err
 	}
+
 	t.boundLoad[name] = t.boundLoad[name].Plus(request)
 	for _, port := range ports {
 		t.hostPorts[hostPort{name, port}] = o.Ref().String()
 	}
+
 	return nil
 }
 
@@ -135,10 +162,13 @@ func writeBindGuard(t *Txn, node string) error {
 	if err != nil {
 		return err
 	}
+
 	t.writeGuard(BindGuard)
+
 	if at.Level < bindGuardLevel {
 		t.writeGuard(NodeGuard(node))
 	}
+
 	return nil
 }
 
@@ -154,22 +184,28 @@ func findHostPortConflict(t *Txn, node string, ports []api.Port) (port api.Port,
 	if len(ports) == 0 {
 		return "", ""
 	}
+
 	for _, port := range ports {
 		if user := t.hostPorts[hostPort{node, port}]; user != "" {
 			return port, user
 		}
 	}
+
 	t.Snapshot().EachWhere(state.Kinds["pods"], "node", node, func(p *state.Object) bool {
 		if staged, isStaged := t.Staged[p.Key]; isStaged && staged == nil {
 			return true
 		}
+
 		for _, used := range p.Ports {
 			if slices.Contains(ports, used) {
-				port, user = used, p.Ref().String()
+				port = used
+				user = p.Ref().String()
 			}
 		}
+
 		return user == ""
 	})
+
 	return port, user
 }
 
@@ -181,9 +217,11 @@ func describeShortage(allocatable api.Resources, used, request state.Load) strin
 	case used.Cpu+request.Cpu > cpu:
 		return fmt.Sprintf("needs %dm cpu and %dm are free", request.Cpu, max(cpu-used.Cpu, 0))
 	case used.Memory+request.Memory > memory:
-		return fmt.Sprintf("needs %d MiB memory and %d MiB are free", (request.Memory+1<<20-1)>>20, max(memory-used.Memory, 0)>>20)
+		return fmt.Sprintf("needs %d MiB memory and %d MiB are free",
+			(request.Memory+1<<20-1)>>20, max(memory-used.Memory, 0)>>20)
 	case allocatable.Pods > 0 && used.Pods+request.Pods > allocatable.Pods:
 		return fmt.Sprintf("it already runs %d pods, which is its maximum", used.Pods)
 	}
+
 	return ""
 }

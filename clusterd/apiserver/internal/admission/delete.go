@@ -32,43 +32,56 @@ func DeleteObject(t *Txn, k *state.Kind, ref api.Ref, d Deletion) (*state.Object
 	if d.Final && k.Info.TwoStep {
 		verb = api.VerbFinalize
 	}
-	if err := auth.Authorize(t.By, auth.Action{Verb: verb, Kind: k, Namespace: ref.Namespace, Name: ref.Name, Object: old}); err != nil {
+
+	err := auth.Authorize(t.By, auth.Action{Verb: verb, Kind: k, Namespace: ref.Namespace, Name: ref.Name, Object: old})
+	if err != nil {
 		return nil, err
 	}
+
 	switch {
 	case old == nil:
 		return nil, t.Missing(ref)
 	case d.Claim != nil && *d.Claim != old.Meta.Claim:
 		return old, nil // another resource has taken it over
 	case d.UID != "" && d.UID != old.Meta.UID:
-		return nil, state.Conflict(api.Precondition, ref, "was deleted and created again: its uid is %s, not %s", old.Meta.UID, d.UID)
+		return nil, state.Conflict(api.Precondition, ref, "was deleted and created again: its uid is %s, not %s",
+			old.Meta.UID, d.UID)
 	case d.Generation != 0 && d.Generation != old.Meta.Generation:
 		return nil, newGenerationError(old, d.Generation)
 	case ref == api.Namespaces.Ref("", api.DefaultNamespace):
 		if d.Claim != nil { // the Terraform resource that manages it is destroyed
 			return old, resetDefaultNamespace(t, old)
 		}
-		return nil, state.Conflict(api.Conflict, ref, "the default namespace cannot be deleted: delete the objects in it instead")
+
+		return nil, state.Conflict(api.Conflict, ref,
+			"the default namespace cannot be deleted: delete the objects in it instead")
 	}
+
 	removeNow := d.Final || !k.Info.TwoStep
 	if !d.Final {
 		lost, err := checkDeletion(t, old, d.Force)
 		if err != nil {
 			return nil, err
 		}
+
 		removeNow = removeNow || lost
 	}
+
 	if !removeNow {
 		return markDeleted(t, old), nil
 	}
+
 	// Pods that no node runs any more are removed without being marked first.
 	if d.Final && k.Info.TwoStep && !old.Meta.IsDeleting() && k.Info.Name != api.Pods.Name {
 		return nil, state.Conflict(api.Conflict, ref, "is not being deleted: delete it without final first")
 	}
+
 	if err := releaseResources(t, k, old); err != nil {
 		return nil, err
 	}
+
 	t.Remove(old.Key)
+
 	return old, nil
 }
 
@@ -78,12 +91,15 @@ func WriteDefaultNamespace(t *Txn) error {
 	if err != nil {
 		return err
 	}
+
 	_, _, err = PutSpec(t, in, Precondition{})
+
 	return err
 }
 
 func parseDefaultNamespace() (*Write, error) {
-	return ParseSpec(state.Kinds["namespaces"], "", api.DefaultNamespace, []byte(`{"spec":{"description":"Default namespace"}}`))
+	return ParseSpec(state.Kinds["namespaces"], "", api.DefaultNamespace,
+		[]byte(`{"spec":{"description":"Default namespace"}}`))
 }
 
 // resetDefaultNamespace gives the namespace default the settings of a new cluster, when the
@@ -93,8 +109,10 @@ func resetDefaultNamespace(t *Txn, old *state.Object) error {
 	if err != nil {
 		return err
 	}
+
 	in.Takeover.Release = true
 	_, err = ReplaceObject(t, old, in)
+
 	return err
 }
 
@@ -107,12 +125,15 @@ func checkDeletion(t *Txn, old *state.Object, force bool) (removeNow bool, err e
 	case old.Meta.IsDeleting():
 		return false, nil
 	}
+
 	if obstacle := findDeletionObstacle(t, old); obstacle != "" {
 		return false, state.Conflict(api.Conflict, old.Ref(), "%s", obstacle)
 	}
+
 	if old.Kind.Info.Name == api.Namespaces.Name {
 		return false, checkNamespaceDeletion(t, old)
 	}
+
 	return false, nil
 }
 
@@ -121,16 +142,25 @@ func checkDeletion(t *Txn, old *state.Object, force bool) (removeNow bool, err e
 // and the volume can be deleted.
 func findDeletionObstacle(t *Txn, o *state.Object) string {
 	if isProtected(o, t.Now) {
-		return fmt.Sprintf("is protected from deletion: set deletion_protection = false first, or lift the protection for an hour with clusterd unprotect %s/%s -n %s", strings.ToLower(o.Kind.Info.Name), o.Meta.Name, o.Meta.Namespace)
+		return fmt.Sprintf(
+			"is protected from deletion: set deletion_protection = false first, or lift the protection for an hour with clusterd unprotect %s/%s -n %s",
+			strings.ToLower(o.Kind.Info.Name), o.Meta.Name, o.Meta.Namespace,
+		)
 	}
+
 	if o.Kind.Info.Name != api.Volumes.Name {
 		return ""
 	}
+
 	v, err := decodeVolume(o)
 	if err != nil || v.Status.Phase != api.VolumeLost || t.Peek(state.Kinds["nodes"].Key("", v.Status.Node)) == nil {
 		return ""
 	}
-	return fmt.Sprintf("has its data on node %s, which is dead: start the node again, or give up the data with clusterd delete volume %s -n %s --force", v.Status.Node, v.Meta.Name, v.Meta.Namespace)
+
+	return fmt.Sprintf(
+		"has its data on node %s, which is dead: start the node again, or give up the data with clusterd delete volume %s -n %s --force",
+		v.Status.Node, v.Meta.Name, v.Meta.Namespace,
+	)
 }
 
 // isProtected reports whether an object has deletion_protection, and no user has lifted it.
@@ -138,7 +168,9 @@ func isProtected(o *state.Object, now time.Time) bool {
 	var spec struct {
 		DeletionProtection bool `json:"deletion_protection"`
 	}
-	return !o.Meta.IsUnprotected(now) && len(o.Effective) > 0 && json.Unmarshal(o.Effective, &spec) == nil && spec.DeletionProtection
+
+	return !o.Meta.IsUnprotected(now) && len(o.Effective) > 0 && json.Unmarshal(o.Effective, &spec) == nil &&
+		spec.DeletionProtection
 }
 
 // markDeleted stages the first step of a deletion, unless that was done before.
@@ -146,9 +178,11 @@ func markDeleted(t *Txn, old *state.Object) *state.Object {
 	if old.Meta.IsDeleting() {
 		return old
 	}
+
 	o := old.Copy()
 	o.Meta.DeletedAt = &t.Now
 	t.Put(o)
+
 	return o
 }
 
@@ -159,6 +193,7 @@ func releaseResources(t *Txn, k *state.Kind, old *state.Object) error {
 	if err != nil {
 		return err
 	}
+
 	switch v := typed.(type) {
 	case *api.Service:
 		ipam.ReleaseService(t.Txn, v)
@@ -183,16 +218,20 @@ func releaseResources(t *Txn, k *state.Kind, old *state.Object) error {
 		t.RemoveIfExists(keyring.SealedKey(v.Meta.Namespace, v.Meta.Name))
 	case *api.Namespace:
 		t.RemoveIfExists(quotaGuard(v.Meta.Name))
+
 		if err := finalizeNamespace(t, old); err != nil {
 			return err
 		}
 	}
+
 	if k.Info.Name == api.EventRings.Name {
 		return nil
 	}
+
 	// Most objects have no events. Peek avoids a conflict if the first one is written now.
 	if key := state.EventsKey(old.Ref()); t.Peek(key) != nil {
 		t.RemoveIfExists(key)
 	}
+
 	return nil
 }

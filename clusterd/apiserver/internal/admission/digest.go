@@ -48,12 +48,15 @@ func pinImages(t *Txn, old *state.Object, in *Write) error {
 	case *api.App:
 		digests, err := resolveDigests(t, old, in, v.Effective.Template())
 		v.Effective = v.Effective.Pinned(digests)
+
 		return err
 	case *api.Job:
 		digests, err := resolveDigests(t, old, in, v.Effective.PodTemplate)
 		v.Effective = v.Effective.Pinned(digests)
+
 		return err
 	}
+
 	return nil
 }
 
@@ -66,49 +69,65 @@ func resolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTempla
 	case len(references) == 0:
 		return nil, nil
 	}
-	digests, planned := map[string]string{}, PlannedDigests{}
+
+	digests := map[string]string{}
+	planned := PlannedDigests{}
 	if !in.ResolveImages {
 		if old != nil {
 			declared, effective, err := ReadPodTemplates(old)
 			if err != nil {
 				return nil, err
 			}
+
 			digests = api.DigestsOf(declared, effective)
 			// If the template stays the same, images without a digest keep none: adding one
 			// would replace all pods.
 			unresolved := effective.Floating()
 			isNew := func(ref string) bool { return digests[ref] == "" && !slices.Contains(unresolved, ref) }
-			if !slices.ContainsFunc(references, isNew) && state.SameJSON(state.Marshal(effective), state.Marshal(template.Pinned(digests))) {
+			if !slices.ContainsFunc(references, isNew) &&
+				state.SameJSON(state.Marshal(effective), state.Marshal(template.Pinned(digests))) {
 				return digests, nil
 			}
 		}
+
 		var err error
 		if planned, err = takePlannedDigests(t, in.Ref()); err != nil {
 			return nil, err
 		}
 	}
+
 	ns, err := readNamespace(t, in.Ref().Namespace)
 	if err != nil {
 		return nil, err
 	}
+
 	query := digestQuery{namespace: in.Ref().Namespace, pullAuth: template.PullAuth}
 	if query.pullAuth == "" {
-		query.pullAuth, query.isDefault = api.Deref(ns.Defaults).PullAuth, true
+		query.pullAuth = api.Deref(ns.Defaults).PullAuth
+		query.isDefault = true
 	}
+
 	d := &t.Digests
-	d.PlannedAt, d.Resolved, d.Changed, d.Unresolved = t.Now, map[string]string{}, map[string]string{}, map[string]DigestResult{}
+	d.PlannedAt = t.Now
+
+	d.Resolved = map[string]string{}
+	d.Changed = map[string]string{}
+	d.Unresolved = map[string]DigestResult{}
 	for _, ref := range references {
 		if digests[ref] != "" {
 			continue
 		}
+
 		query.reference = ref
 		current := lookUpDigest(t, query, template.Pull)
 		switch digest := cmp.Or(planned.Images[ref], current.digest); {
 		case digest != "":
-			digests[ref], d.Resolved[ref] = digest, digest
+			digests[ref] = digest
+			d.Resolved[ref] = digest
 		case current.Err != nil:
 			d.Unresolved[ref] = current
 		}
+
 		if planned.Images[ref] != "" {
 			d.PlannedAt = planned.At
 			if current.digest != "" && current.digest != planned.Images[ref] {
@@ -116,9 +135,11 @@ func resolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTempla
 			}
 		}
 	}
+
 	if len(d.missing) > 0 {
 		return nil, errDigestsMissing
 	}
+
 	if in.ResolveImages {
 		for _, ref := range references {
 			if d.Resolved[ref] == "" { // the digests that are in use are better than none
@@ -126,6 +147,7 @@ func resolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTempla
 			}
 		}
 	}
+
 	return digests, nil
 }
 
@@ -135,6 +157,7 @@ func newUnresolvedError(ref api.Ref, image string, result DigestResult) error {
 	if cause == nil {
 		cause = errors.New("no node has it loaded, and the cluster does not query its registry")
 	}
+
 	return state.Conflict(api.Precondition, ref, "cannot resolve the digest of image %s: %v", image, cause)
 }
 
@@ -145,6 +168,7 @@ func readRolloutDigests(old *state.Object, in *Write) (map[string]string, error)
 		if err != nil {
 			return nil, err
 		}
+
 		if app, ok := typed.(*api.App); ok {
 			for _, r := range append([]api.Rollout{app.Status.Rollout}, app.Status.History...) {
 				if r.Number == in.RestoreRollout {
@@ -153,6 +177,7 @@ func readRolloutDigests(old *state.Object, in *Write) (map[string]string, error)
 			}
 		}
 	}
+
 	return nil, state.Conflict(api.Precondition, in.Ref(), "has no rollout %d in its history", in.RestoreRollout)
 }
 
@@ -167,13 +192,16 @@ func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 			}
 		}
 	}
+
 	if t.Controller.Registry == nil || t.Digests.NoQueries || pull == api.PullNever {
 		return DigestResult{}
 	}
+
 	result, ok := t.Digests.results[q]
 	if !ok && !slices.Contains(t.Digests.missing, q) {
 		t.Digests.missing = append(t.Digests.missing, q)
 	}
+
 	return result
 }
 
@@ -184,11 +212,13 @@ func ReadPodTemplates(o *state.Object) (declared, effective api.PodTemplate, err
 	if err != nil {
 		return declared, effective, err
 	}
+
 	switch v := typed.(type) {
 	case *api.App:
 		return v.Spec.Template(), v.Effective.Template(), nil
 	case *api.Job:
 		return v.Spec.PodTemplate, v.Effective.PodTemplate, nil
 	}
+
 	return declared, effective, nil
 }

@@ -18,9 +18,11 @@ func readNamespace(t *Txn, name string) (spec api.NamespaceSpec, err error) {
 	if o == nil || len(o.Effective) == 0 {
 		return spec, nil
 	}
+
 	if err := json.Unmarshal(o.Effective, &spec); err != nil {
 		return spec, fmt.Errorf("decode effective of %s: %w", o.Ref(), err)
 	}
+
 	return spec, nil
 }
 
@@ -31,15 +33,20 @@ func checkNamespaceAccepts(t *Txn, in *Write) error {
 	if !in.Kind.Namespaced() {
 		return nil
 	}
+
 	ref := in.Ref()
 	ns := t.Read(state.Kinds["namespaces"].Key("", ref.Namespace))
 	if ns == nil {
 		return state.MissingNamespace(ref)
 	}
+
 	replaces := t.By.Role == state.RoleSystem && (in.Kind.Info.Derived || in.Kind.Info.Name == api.Volumes.Name)
 	if ns.Meta.IsDeleting() && !replaces {
-		return state.Conflict(api.Conflict, ref, "namespace %s is being deleted (requested at %s): wait until it no longer exists and create it again, or cancel the deletion with clusterd undelete namespace %[1]s", ref.Namespace, FormatTime(*ns.Meta.DeletedAt))
+		return state.Conflict(api.Conflict, ref,
+			"namespace %s is being deleted (requested at %s): wait until it no longer exists and create it again, or cancel the deletion with clusterd undelete namespace %[1]s",
+			ref.Namespace, FormatTime(*ns.Meta.DeletedAt))
 	}
+
 	return nil
 }
 
@@ -50,16 +57,19 @@ func applyNamespaceDefaults(t *Txn, o *state.Object, typed api.Any) error {
 	if !state.TakesQuota(o.Kind) {
 		return nil
 	}
+
 	ns, err := readNamespace(t, o.Meta.Namespace)
 	if err != nil {
 		return err
 	}
+
 	switch v := typed.(type) {
 	case *api.App:
 		v.Effective = api.Clone(v.Spec).In(ns.Defaults).WithDefaults()
 	case *api.Job:
 		v.Effective = api.Clone(v.Spec).In(ns.Defaults).WithDefaults()
 	}
+
 	return nil
 }
 
@@ -70,16 +80,21 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 	if pod.Spec.PullAuth != "" || pod.Spec.Pull == api.PullNever {
 		return nil
 	}
+
 	ns, err := readNamespace(t, pod.Meta.Namespace)
 	name := api.Deref(ns.Defaults).PullAuth
 	if err != nil || name == "" {
 		return err
 	}
+
 	versions, err := listSecretVersions(t, pod.Meta.Namespace, name)
 	if err != nil {
 		return err
 	}
-	resolved := api.ResolveContents(api.PodTemplate{PullAuth: name}, func(string) []api.ContentCandidate { return versions })
+
+	resolved := api.ResolveContents(api.PodTemplate{PullAuth: name}, func(string) []api.ContentCandidate {
+		return versions
+	})
 	hasRegistry := slices.ContainsFunc(versions, func(v api.ContentCandidate) bool {
 		return v.Hash == resolved.Contents["secret/"+name] && slices.Contains(v.Keys, api.PullRegistryKey)
 	})
@@ -90,25 +105,35 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 	case !hasRegistry:
 		problem = describeMissingRegistry(name, pod.Meta.Namespace)
 	}
+
 	if problem != "" {
-		e := state.Conflict(api.Conflict, pod.Ref(), "needs the default pull secret of namespace %s", pod.Meta.Namespace)
+		e := state.Conflict(api.Conflict, pod.Ref(), "needs the default pull secret of namespace %s",
+			pod.Meta.Namespace)
 		e.Fields = api.Errors{{Path: api.DefaultPullAuthPath, Message: problem}}
+
 		return e
 	}
+
 	contents := maps.Clone(pod.Spec.Contents)
 	if contents == nil {
 		contents = map[string]string{}
 	}
+
 	maps.Copy(contents, resolved.Contents)
-	pod.Spec.PullAuth, pod.Spec.Contents = name, contents
+	pod.Spec.PullAuth = name
+	pod.Spec.Contents = contents
 	o.Spec = state.Marshal(pod.Spec)
+
 	return nil
 }
 
 // describeMissingRegistry returns why a secret cannot be the default pull secret of a namespace. The
 // default applies to all images, and without the key every registry would get the credentials.
 func describeMissingRegistry(secret, namespace string) string {
-	return fmt.Sprintf("secret %s has no key registry, which names the only registry that gets the credentials, such as registry.example.com; add the key, or correct pull_auth in the defaults of namespace %s", secret, namespace)
+	return fmt.Sprintf(
+		"secret %s has no key registry, which names the only registry that gets the credentials, such as registry.example.com; add the key, or correct pull_auth in the defaults of namespace %s",
+		secret, namespace,
+	)
 }
 
 // checkNamespaceDeletion refuses to delete a namespace with objects that cannot be deleted,
@@ -119,27 +144,35 @@ func checkNamespaceDeletion(t *Txn, ns *state.Object) error {
 		if !k.Namespaced() || k.Info.Derived {
 			continue
 		}
+
 		t.Snapshot().Each(k.Prefix(ns.Meta.Name), "", func(o *state.Object) bool {
 			if staged, ok := t.Staged[o.Key]; ok {
 				o = staged
 			}
+
 			if o == nil || o.Meta.IsDeleting() {
 				return true
 			}
+
 			if obstacle := findDeletionObstacle(t, o); obstacle != "" {
 				kept = append(kept, fmt.Sprintf("%s %s %s", strings.ToLower(k.Info.Name), o.Meta.Name, obstacle))
 			}
+
 			return true
 		})
 	}
+
 	if len(kept) == 0 {
 		return nil
 	}
+
 	slices.Sort(kept)
+
 	const maxListed = 5
 	if more := len(kept) - maxListed; more > 0 {
 		kept = append(kept[:maxListed], fmt.Sprintf("and %d more objects", more))
 	}
+
 	return state.Conflict(api.Conflict, ns.Ref(), "cannot be deleted: %s", strings.Join(kept, "; "))
 }
 
@@ -154,21 +187,27 @@ func finalizeNamespace(t *Txn, ns *state.Object) error {
 		if !k.Namespaced() {
 			continue
 		}
+
 		var left *state.Object
 		t.Snapshot().Each(k.Prefix(ns.Meta.Name), "", func(o *state.Object) bool {
 			if staged, ok := t.Staged[o.Key]; ok && staged == nil {
 				return true
 			}
+
 			if k.Info.Name == api.EventRings.Name && len(t.Staged) < maxEventRingsPerWrite {
 				t.RemoveIfExists(o.Key)
 				return true
 			}
+
 			left = o
+
 			return false
 		})
+
 		if left != nil {
 			return state.Conflict(api.Conflict, ns.Ref(), "is not empty: %s still exists", left.Ref())
 		}
 	}
+
 	return nil
 }

@@ -39,26 +39,33 @@ func Parse(k *state.Kind, namespace, name string, raw []byte, check strictjson.C
 	if errs := check(raw, reflect.TypeFor[state.Envelope](), ""); errs != nil {
 		return nil, state.Invalid(k.Ref(namespace, name), errs)
 	}
+
 	var env state.Envelope
 	if err := wire.Unmarshal(raw, &env); err != nil {
 		return nil, fmt.Errorf("decode object: %w", err)
 	}
+
 	var errs api.Errors
 	if env.Kind != "" && env.Kind != k.Info.Name {
 		errs.Addf("kind", "must be %s or left out, got %q", k.Info.Name, env.Kind)
 	}
+
 	if name != "" {
 		if env.Meta.Name != "" && env.Meta.Name != name {
 			errs.Addf("meta.name", "must be %s, as in the URL, or left out", name)
 		}
+
 		if env.Meta.Namespace != "" && env.Meta.Namespace != namespace {
 			errs.Addf("meta.namespace", "must be %s, as in the URL, or left out", namespace)
 		}
+
 		env.Meta.Name, env.Meta.Namespace = name, namespace
 	}
+
 	if errs != nil {
 		return nil, state.Invalid(k.Ref(env.Meta.Namespace, env.Meta.Name), errs)
 	}
+
 	return &Write{Kind: k, Meta: env.Meta, Spec: env.Spec, status: env.Status}, nil
 }
 
@@ -68,26 +75,33 @@ func ParseSpec(k *state.Kind, namespace, name string, raw []byte) (*Write, error
 	if err != nil {
 		return nil, err
 	}
+
 	if len(in.Spec) == 0 || string(in.Spec) == "null" {
 		in.Spec = json.RawMessage("{}")
 	}
+
 	if errs := strictjson.Check(in.Spec, k.Info.Spec, "spec"); errs != nil {
 		return nil, state.Invalid(in.Ref(), errs)
 	}
+
 	var compact bytes.Buffer
 	if err := json.Compact(&compact, in.Spec); err != nil {
 		return nil, fmt.Errorf("compact spec: %w", err)
 	}
+
 	in.Spec = compact.Bytes()
 	o := &state.Object{Kind: k, Meta: &in.Meta, Spec: in.Spec}
 	if in.Typed, err = o.View(); err != nil {
 		return nil, err
 	}
+
 	if err := k.Check(in.Typed); err != nil {
 		var errs api.Errors
 		errs.Add("", err)
+
 		return nil, state.Invalid(in.Ref(), errs)
 	}
+
 	return in, nil
 }
 
@@ -96,8 +110,10 @@ func (in *Write) CheckStatus(check strictjson.Checker) error {
 	if len(in.status) == 0 || string(in.status) == "null" {
 		in.status = json.RawMessage("{}")
 	}
+
 	if errs := check(in.status, in.Kind.Info.Status, "status"); errs != nil {
 		return state.Invalid(in.Ref(), errs)
 	}
+
 	return nil
 }

@@ -40,15 +40,20 @@ func (c *Controller) StorePlannedDigests(ctx context.Context, by state.Caller, r
 	if len(p.Images) == 0 {
 		return nil
 	}
+
 	_, err := c.Commit(ctx, by, func(t *Txn) error {
-		key, value := plannedDigestsKey(ref), state.Marshal(p)
+		key := plannedDigestsKey(ref)
+		value := state.Marshal(p)
 		if o := t.Read(key); o != nil && state.SameJSON(o.Value, value) {
 			return nil
 		}
+
 		t.Set(key, value)
 		deleteExpiredPlannedDigests(t)
+
 		return nil
 	})
+
 	return err
 }
 
@@ -56,17 +61,22 @@ func (c *Controller) StorePlannedDigests(ctx context.Context, by state.Caller, r
 // store. They are empty if there was no plan or it has expired.
 func takePlannedDigests(t *Txn, ref api.Ref) (p PlannedDigests, err error) {
 	key := plannedDigestsKey(ref)
+
 	o := t.Read(key)
 	if o == nil {
 		return p, nil
 	}
+
 	if err := json.Unmarshal(o.Value, &p); err != nil {
 		return p, fmt.Errorf("decode %s: %w", key, err)
 	}
+
 	t.Remove(key)
+
 	if t.Now.Sub(p.At) > PlannedDigestsTTL {
 		return PlannedDigests{}, nil
 	}
+
 	return p, nil
 }
 
@@ -77,6 +87,7 @@ func deleteExpiredPlannedDigests(t *Txn) {
 	if t.Controller.storedPlans.Add(1)%interval != 1 {
 		return
 	}
+
 	type entry struct {
 		key string
 		at  time.Time
@@ -86,14 +97,17 @@ func deleteExpiredPlannedDigests(t *Txn) {
 		var p PlannedDigests
 		_ = json.Unmarshal(o.Value, &p) // a damaged entry has no time, so it is deleted first
 		all = append(all, entry{o.Key, p.At})
+
 		return true
 	})
 	slices.SortFunc(all, func(a, b entry) int { return a.at.Compare(b.at) })
+
 	for i, e := range all {
 		isValid := t.Now.Sub(e.at) <= PlannedDigestsTTL && len(all)-i <= maxPlannedDigests
 		if i == maxDeletions || isValid {
 			return
 		}
+
 		if _, isStaged := t.Staged[e.key]; !isStaged {
 			t.Read(e.key)
 			t.Remove(e.key)

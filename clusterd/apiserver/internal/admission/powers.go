@@ -18,25 +18,33 @@ func checkPodPowers(t *state.Txn, ref api.Ref, pod api.PodTemplate) error {
 	if err != nil {
 		return err
 	}
+
 	if api.Deref(pod.HostNetwork) {
 		c.require("host_network", api.Deref(c.powers.HostNetwork), "host_network = true")
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(pod.Sysctls)) {
 		c.require(fmt.Sprintf("sysctls[%q]", name), c.powers.AllowsSysctl(name), fmt.Sprintf("sysctls = [%q]", name))
 	}
+
 	c.checkContainer("", pod.Container)
+
 	for _, name := range slices.Sorted(maps.Keys(pod.Init)) {
 		c.checkContainer("init."+name+".", api.Container(pod.Init[name]))
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(pod.Sidecars)) {
 		c.checkContainer("sidecars."+name+".", pod.Sidecars[name])
 	}
+
 	pod.EachMount(func(field, _ string, m api.Mount) {
 		if m.Host == "" {
 			return
 		}
+
 		c.require(field+".host", IsWithin(m.Host, c.powers.HostPaths), fmt.Sprintf("host_paths = [%q]", m.Host))
 	})
+
 	return c.err(ref)
 }
 
@@ -46,15 +54,18 @@ func checkServicePowers(t *state.Txn, s *api.Service) error {
 	if err != nil {
 		return err
 	}
+
 	allowed := c.powers.NodePorts == nil || *c.powers.NodePorts
 	for _, name := range slices.Sorted(maps.Keys(s.Spec.Ports)) {
 		if s.Spec.Ports[name].NodePort != nil {
 			c.require("ports."+name+".node_port", allowed, "node_ports = true")
 		}
 	}
+
 	if s.Spec.IsExternal() {
 		c.require("external", api.Deref(c.powers.External), "external = true")
 	}
+
 	return c.err(s.Ref())
 }
 
@@ -75,7 +86,8 @@ func newPowersCheck(t *state.Txn, namespace string) (*powersCheck, error) {
 // namespace that would allow it.
 func (c *powersCheck) require(field string, allowed bool, power string) {
 	if !allowed {
-		c.errs.Addf("spec."+field, "namespace %s does not allow it: remove it, or set powers = { %s } on the namespace", c.namespace, power)
+		c.errs.Addf("spec."+field, "namespace %s does not allow it: remove it, or set powers = { %s } on the namespace",
+			c.namespace, power)
 	}
 }
 
@@ -86,27 +98,37 @@ func (c *powersCheck) checkContainer(path string, container api.Container) {
 			c.require(path+"ulimits."+name, c.allowsCapability("SYS_NICE"), `capabilities = ["SYS_NICE"]`)
 		}
 	}
+
 	s := container.Security
 	if s == nil {
 		return
 	}
+
 	path += "security."
 	privileged := api.Deref(c.powers.Privileged)
 	if api.Deref(s.Privileged) {
 		c.require(path+"privileged", privileged, "privileged = true")
 	}
+
 	if s.Seccomp == "unconfined" {
 		c.require(path+"seccomp", privileged, "privileged = true")
 	}
+
 	if s.AppArmor == "unconfined" {
 		c.require(path+"apparmor", privileged, "privileged = true")
 	}
+
 	for i, name := range s.Add {
 		name = strings.TrimPrefix(name, "CAP_")
 		c.require(fmt.Sprintf("%sadd[%d]", path, i), c.allowsCapability(name), fmt.Sprintf("capabilities = [%q]", name))
 	}
+
 	for i, d := range s.Devices {
-		c.require(fmt.Sprintf("%sdevices[%d]", path, i), slices.Contains(c.powers.Devices, d), fmt.Sprintf("devices = [%q]", d))
+		c.require(
+			fmt.Sprintf("%sdevices[%d]", path, i),
+			slices.Contains(c.powers.Devices, d),
+			fmt.Sprintf("devices = [%q]", d),
+		)
 	}
 }
 
@@ -120,6 +142,7 @@ func (c *powersCheck) err(ref api.Ref) error {
 	if c.errs == nil {
 		return nil
 	}
+
 	return state.Invalid(ref, c.errs)
 }
 

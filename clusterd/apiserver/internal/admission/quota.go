@@ -28,19 +28,26 @@ func chargeSpec(t *Txn, old, o *state.Object, typed api.Any) error {
 	if !ok {
 		return nil
 	}
-	o.Charge, o.Elastic = charge, elastic
+
+	o.Charge = charge
+	o.Elastic = elastic
+
 	r := quotaRequest{namespace: o.Meta.Namespace, key: o.Key, after: charge}
 	if old != nil {
 		r.before = old.Charge
 	}
+
 	switch v := typed.(type) {
 	case *api.App:
-		r.field, r.pod = v.Spec.QuotaField, v.Effective.Template()
+		r.field = v.Spec.QuotaField
+		r.pod = v.Effective.Template()
 	case *api.Job:
-		r.field, r.pod = v.Spec.QuotaField, v.Effective.PodTemplate
+		r.field = v.Spec.QuotaField
+		r.pod = v.Effective.PodTemplate
 	case *api.Volume:
 		r.field = v.Spec.QuotaField
 	}
+
 	return checkQuota(t, o.Ref(), r)
 }
 
@@ -56,14 +63,22 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 	default:
 		return nil
 	}
+
 	owner := t.Read(key) // nil if the snapshot is older than the owner
 	if owner == nil || !owner.Elastic {
 		return nil
 	}
-	r := quotaRequest{namespace: pod.Meta.Namespace, key: key, before: currentCharge(t, owner), pod: pod.Spec.PodTemplate}
+
+	r := quotaRequest{
+		namespace: pod.Meta.Namespace,
+		key:       key,
+		before:    currentCharge(t, owner),
+		pod:       pod.Spec.PodTemplate,
+	}
 	t.createdPods[key] = t.createdPods[key].Plus(pod.Spec.Charge())
 	r.after = currentCharge(t, owner)
 	r.field = func(string) string { return api.QuotaPath }
+
 	return checkQuota(t, o.Ref(), r)
 }
 
@@ -72,16 +87,21 @@ func checkQuota(t *Txn, ref api.Ref, r quotaRequest) error {
 	if !r.after.Exceeds(r.before) {
 		return nil
 	}
+
 	ns, err := readNamespace(t, r.namespace)
 	if err != nil || ns.Quota == nil {
 		return err
 	}
+
 	t.writeGuard(quotaGuard(r.namespace))
+
 	if fields := r.compare(*ns.Quota, sumOtherCharges(t, r.namespace, r.key)); fields != nil {
 		e := state.Conflict(api.Conflict, ref, "exceeds the quota of namespace %s", r.namespace)
 		e.Fields = fields
+
 		return e
 	}
+
 	return nil
 }
 
@@ -100,21 +120,37 @@ func (r quotaRequest) compare(q api.Quota, others api.Charge) (errs api.Errors) 
 		perPod                       string // what each pod requests; "" if the request does not depend on that
 	}{
 		{"cpu", q.CPU != "", q.CPU.Milli(), others.CPU, r.before.CPU, r.after.CPU, api.Cores, "cpu", api.Cores(cpu)},
-		{"memory", q.Memory != "", q.Memory.Bytes(), others.Memory, r.before.Memory, r.after.Memory, api.Size, "memory", api.Size(memory)},
-		{"replicas", q.Replicas != nil, int64(api.Deref(q.Replicas)), others.Replicas, r.before.Replicas, r.after.Replicas, formatCount, "pods", ""},
-		{"volumes", q.Volumes != nil, int64(api.Deref(q.Volumes)), others.Volumes, r.before.Volumes, r.after.Volumes, formatCount, "volumes", ""},
-		{"storage", q.Storage != "", q.Storage.Bytes(), others.Storage, r.before.Storage, r.after.Storage, api.Size, "storage", ""},
+		{
+			"memory", q.Memory != "", q.Memory.Bytes(), others.Memory, r.before.Memory, r.after.Memory, api.Size,
+			"memory", api.Size(memory),
+		},
+		{
+			"replicas", q.Replicas != nil, int64(api.Deref(q.Replicas)), others.Replicas, r.before.Replicas,
+			r.after.Replicas, formatCount, "pods", "",
+		},
+		{
+			"volumes", q.Volumes != nil, int64(api.Deref(q.Volumes)), others.Volumes, r.before.Volumes,
+			r.after.Volumes, formatCount, "volumes", "",
+		},
+		{
+			"storage", q.Storage != "", q.Storage.Bytes(), others.Storage, r.before.Storage, r.after.Storage,
+			api.Size, "storage", "",
+		},
 	} {
 		if !c.isLimited || c.after <= c.before || c.others+c.after <= c.limit {
 			continue
 		}
+
 		request := fmt.Sprintf("requests %s %s", c.format(c.after), c.unit)
 		if c.perPod != "" {
-			request = fmt.Sprintf("%d pods with %s %s request %s", r.after.Replicas, c.perPod, c.unit, c.format(c.after))
+			request = fmt.Sprintf("%d pods with %s %s request %s",
+				r.after.Replicas, c.perPod, c.unit, c.format(c.after))
 		}
+
 		errs.Addf(r.field(c.resource), "%s, but namespace %s has only %s of %s %s left: request less, or raise quota.%s of the namespace",
 			request, r.namespace, c.format(max(c.limit-c.others, 0)), c.format(c.limit), c.unit, c.resource)
 	}
+
 	return errs
 }
 
@@ -134,12 +170,14 @@ func sumOtherCharges(t *Txn, namespace, key string) (sum api.Charge) {
 			add(t.Peek(o.Key))
 			return true
 		})
+
 		for at, o := range t.Staged {
 			if o != nil && o.Kind == k && o.Meta.Namespace == namespace && t.Snapshot().Get(at) == nil {
 				add(o)
 			}
 		}
 	}
+
 	return sum
 }
 
@@ -149,20 +187,24 @@ func currentCharge(t *Txn, o *state.Object) api.Charge {
 	if !o.Elastic {
 		return o.Charge
 	}
+
 	running := t.createdPods[o.Key]
 	for _, charged := range state.Charged {
 		if charged.Plural != o.Kind.Info.Plural {
 			continue
 		}
+
 		t.Snapshot().EachWhere(state.Kinds["pods"], charged.Index, o.Meta.Name, func(p *state.Object) bool {
 			staged, isStaged := t.Staged[p.Key]
 			isDeleted := isStaged && staged == nil
 			if p.Meta.Namespace == o.Meta.Namespace && p.Load.Pods > 0 && !isDeleted {
 				running = running.Plus(api.Charge{CPU: p.Load.Cpu, Memory: p.Load.Memory, Replicas: 1})
 			}
+
 			return true
 		})
 	}
+
 	return o.Charge.Max(running)
 }
 
@@ -174,19 +216,25 @@ func ComputeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 	if err != nil || ns.Quota == nil {
 		return nil, err
 	}
+
 	o := &state.Object{Key: in.Kind.Key(in.Meta.Namespace, in.Meta.Name), Kind: in.Kind, Meta: &in.Meta, Spec: in.Spec}
+
 	typed, err := o.Typed()
 	if err != nil {
 		return nil, err
 	}
+
 	if err := applyNamespaceDefaults(t, o, typed); err != nil {
 		return nil, err
 	}
+
 	o.Charge, o.Elastic, _ = state.DeclaredCharge(typed)
+
 	others := sumOtherCharges(t, in.Meta.Namespace, o.Key)
 	before := others
 	if old != nil {
 		before = others.Plus(currentCharge(t, old))
 	}
+
 	return ns.Quota.Effect(before, others.Plus(currentCharge(t, o))), nil
 }

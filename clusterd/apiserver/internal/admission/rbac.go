@@ -15,8 +15,11 @@ import (
 // checkRole refuses a role with permissions that the caller does not have.
 func checkRole(t *Txn, r *api.Role) error {
 	if api.BuiltIn(r.Meta.Name) {
-		return state.Invalid(r.Ref(), api.Errors{{Path: "meta.name", Message: fmt.Sprintf("%s is a built-in role: choose another name", r.Meta.Name)}})
+		return state.Invalid(r.Ref(), api.Errors{
+			{Path: "meta.name", Message: fmt.Sprintf("%s is a built-in role: choose another name", r.Meta.Name)},
+		})
 	}
+
 	return checkEscalation(t, r.Ref(), r.Spec.Rights())
 }
 
@@ -31,26 +34,32 @@ func checkToken(t *Txn, old *state.Object, token *api.Token) error {
 			errs.Addf(fmt.Sprintf("spec.roles[%d]", i), "role %s does not exist: create it first", name)
 		}
 	}
+
 	if errs != nil {
 		return state.Invalid(token.Ref(), errs)
 	}
+
 	specs := []api.TokenSpec{token.Spec}
 	if old != nil {
 		var spec api.TokenSpec
 		if err := json.Unmarshal(old.Spec, &spec); err != nil {
 			return fmt.Errorf("decode %s: %w", old.Ref(), err)
 		}
+
 		specs = append(specs, spec)
 	}
+
 	for _, spec := range specs {
 		rights, err := auth.TokenRights(spec, t.Read)
 		if err != nil {
 			return err
 		}
+
 		if err := checkEscalation(t, token.Ref(), rights); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -59,9 +68,13 @@ func checkEscalation(t *Txn, ref api.Ref, rights api.Rights) error {
 	if t.By.Role == state.RoleSystem {
 		return nil
 	}
+
 	if missing, found := t.By.Rights.FirstMissing(rights); found {
-		return state.Conflict(api.Denied, ref, "token %s cannot grant permissions it does not have: it lacks %s; use a token that has them, such as an admin token", t.By.Name, missing.Rule().HCL())
+		return state.Conflict(api.Denied, ref,
+			"token %s cannot grant permissions it does not have: it lacks %s; use a token that has them, such as an admin token",
+			t.By.Name, missing.Rule().HCL())
 	}
+
 	return nil
 }
 
@@ -78,11 +91,15 @@ func MarkDeployerRole(t *Txn) {
 // WriteDeployerRole creates the deployer role.
 func WriteDeployerRole(t *Txn) error {
 	MarkDeployerRole(t)
-	in, err := ParseSpec(state.Kinds["roles"], "", api.Deployer, state.Marshal(map[string]any{"spec": newDeployerRole()}))
+
+	in, err := ParseSpec(state.Kinds["roles"], "", api.Deployer,
+		state.Marshal(map[string]any{"spec": newDeployerRole()}))
 	if err != nil {
 		return err
 	}
+
 	_, _, err = PutSpec(t, in, Precondition{})
+
 	return err
 }
 
@@ -91,12 +108,28 @@ func WriteDeployerRole(t *Txn) error {
 // of quotas. A token has the role in only one namespace as shop/deployer.
 func newDeployerRole() api.RoleSpec {
 	every := []string{api.Every}
+
 	return api.RoleSpec{
-		Description: "Deploys workloads with Terraform, and reads what runs. For one namespace only: <namespace>/" + api.Deployer + ".",
+		Description: "Deploys workloads with Terraform, and reads what runs. For one namespace only: <namespace>/" +
+			api.Deployer + ".",
 		Rules: map[string]api.Rule{
-			"deploy": {Namespaces: every, Kinds: []string{api.Apps.Plural, api.Jobs.Plural, api.Services.Plural, api.Routes.Plural, api.Configs.Plural, api.Secrets.Plural, api.Volumes.Plural}, Verbs: []string{string(api.VerbRead), string(api.VerbWrite), string(api.VerbDelete)}},
-			"look":   {Namespaces: every, Kinds: []string{api.Namespaces.Plural, api.Pods.Plural, api.EndpointSlices.Plural, api.Contents.Plural, api.EventRings.Plural}, Verbs: []string{string(api.VerbRead)}},
-			"logs":   {Namespaces: every, Kinds: []string{api.Pods.Plural}, Verbs: []string{string(api.VerbLogs)}},
+			"deploy": {
+				Namespaces: every,
+				Kinds: []string{
+					api.Apps.Plural, api.Jobs.Plural, api.Services.Plural, api.Routes.Plural, api.Configs.Plural,
+					api.Secrets.Plural, api.Volumes.Plural,
+				},
+				Verbs: []string{string(api.VerbRead), string(api.VerbWrite), string(api.VerbDelete)},
+			},
+			"look": {
+				Namespaces: every,
+				Kinds: []string{
+					api.Namespaces.Plural, api.Pods.Plural, api.EndpointSlices.Plural, api.Contents.Plural,
+					api.EventRings.Plural,
+				},
+				Verbs: []string{string(api.VerbRead)},
+			},
+			"logs": {Namespaces: every, Kinds: []string{api.Pods.Plural}, Verbs: []string{string(api.VerbLogs)}},
 		},
 	}
 }

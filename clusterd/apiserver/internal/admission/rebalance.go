@@ -9,12 +9,15 @@ import (
 // longer exists or is being deleted.
 func MarkForRebalance(t *Txn, m api.PodMove) error {
 	k := state.Kinds["pods"]
+
 	key := k.Key(m.Namespace, m.Pod)
 	if o := t.Read(key); o == nil || o.Meta.UID != m.UID || o.Meta.IsDeleting() {
 		return nil
 	}
+
 	status := state.Marshal(api.PodStatus{Move: &api.Move{At: t.Now, Why: "rebalance"}})
 	in := &Write{Kind: k, Meta: api.Meta{Namespace: m.Namespace, Name: m.Pod, UID: m.UID}, status: status}
 	_, err := PutStatus(t, key, in, "move")
+
 	return err
 }

@@ -52,6 +52,7 @@ func (c *Controller) queryRegistries(ctx context.Context, t *Txn) digestResults 
 	defer cancel()
 	results := digestResults{}
 	maps.Copy(results, t.Digests.results)
+
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, maxParallelQueries)
@@ -65,7 +66,9 @@ func (c *Controller) queryRegistries(ctx context.Context, t *Txn) digestResults 
 			results[q] = result
 		})
 	}
+
 	wg.Wait()
+
 	return results
 }
 
@@ -74,17 +77,21 @@ func (c *Controller) queryRegistry(ctx context.Context, snap *state.Snapshot, q 
 	if q.pullAuth != "" {
 		pullSecret = state.Kinds["secrets"].Ref(q.namespace, q.pullAuth)
 	}
+
 	username, password, err := c.readPullSecret(snap, q)
 	if err != nil {
 		return DigestResult{Err: err, PullSecret: pullSecret}
 	}
+
 	digest, err := c.Registry.Digest(ctx, q.reference, username, password)
 	if err == nil {
 		return DigestResult{digest: digest}
 	}
+
 	if !api.Is(err, api.Denied) {
 		pullSecret = api.Ref{}
 	}
+
 	return DigestResult{Err: err, PullSecret: pullSecret}
 }
 
@@ -94,22 +101,31 @@ func (c *Controller) readPullSecret(snap *state.Snapshot, q digestQuery) (userna
 	if q.pullAuth == "" {
 		return "", "", nil
 	}
+
 	o := snap.Get(state.Kinds["secrets"].Key(q.namespace, q.pullAuth))
 	if o == nil {
 		return "", "", fmt.Errorf("pull secret %s (pull_auth) does not exist", q.pullAuth)
 	}
+
 	var secret api.SecretSpec
 	if err := json.Unmarshal(o.Spec, &secret); err != nil {
 		return "", "", fmt.Errorf("decode %s: %w", o.Ref(), err)
 	}
+
 	version := snap.Get(state.Kinds["contents"].Key(q.namespace, api.ContentName("secret/"+q.pullAuth, secret.Hash)))
 	if version == nil {
 		return "", "", fmt.Errorf("pull secret %s (pull_auth) has no values", q.pullAuth)
 	}
+
 	_, values, err := c.Keys.Contents(version, snap.Get)
 	if err == nil && q.isDefault && values[api.PullRegistryKey] == "" {
 		return "", "", errors.New(describeMissingRegistry(q.pullAuth, q.namespace))
 	}
-	username, password = api.PullCredentials(q.reference, func(key string) (string, bool) { v, exists := values[key]; return v, exists })
+
+	username, password = api.PullCredentials(q.reference, func(key string) (string, bool) {
+		v, exists := values[key]
+		return v, exists
+	})
+
 	return username, password, err
 }

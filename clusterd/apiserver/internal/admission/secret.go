@@ -30,30 +30,41 @@ func storeContent(t *Txn, old *state.Object, in *Write) (*Write, error) {
 	case *api.Secret:
 		return encryptSecret(t, old, in, v)
 	}
+
 	return in, nil
 }
 
 // encryptSecret generates missing values, stages the encrypted values, and returns the write
 // with their hash in place of the values.
 func encryptSecret(t *Txn, old *state.Object, in *Write, secret *api.Secret) (*Write, error) {
-	of, spec := "secret/"+in.Meta.Name, secret.Spec
+	of := "secret/" + in.Meta.Name
+
+	spec := secret.Spec
 	baseHash := spec.Hash // of the version whose values are kept
 	if baseHash == "" && old != nil {
 		var previous api.SecretSpec
 		if err := json.Unmarshal(old.Spec, &previous); err != nil {
 			return nil, fmt.Errorf("decode %s: %w", old.Ref(), err)
 		}
+
 		baseHash = previous.Hash
 	}
+
 	base, baseValues, err := ReadContent(t, in.Meta.Namespace, of, baseHash)
 	if err != nil {
 		return nil, err
 	}
+
 	if spec.Hash != "" && base == nil {
-		return nil, state.Invalid(in.Ref(), api.Errors{{Path: "spec.hash", Message: "the version with this hash is no longer stored: set data instead"}})
+		return nil, state.Invalid(in.Ref(), api.Errors{
+			{Path: "spec.hash", Message: "the version with this hash is no longer stored: set data instead"},
+		})
 	}
-	values, binaryKeys := map[string]string{}, slices.Sorted(maps.Keys(spec.BinaryData))
+
+	values := map[string]string{}
+	binaryKeys := slices.Sorted(maps.Keys(spec.BinaryData))
 	maps.Copy(values, api.MergeData(spec.Data, spec.BinaryData))
+
 	if len(values) == 0 && spec.Hash != "" {
 		binaryKeys = base.BinaryKeys
 		for k, v := range baseValues {
@@ -62,6 +73,7 @@ func encryptSecret(t *Txn, old *state.Object, in *Write, secret *api.Secret) (*W
 			}
 		}
 	}
+
 	for k, g := range spec.Generate {
 		if base != nil {
 			if previous, ok := base.Generate[k]; ok && previous.Same(g) {
@@ -69,25 +81,41 @@ func encryptSecret(t *Txn, old *state.Object, in *Write, secret *api.Secret) (*W
 				continue
 			}
 		}
+
 		if values[k], err = generateValue(g); err != nil {
 			return nil, err
 		}
 	}
+
 	keys, err := t.Controller.Keys.Read(t.Txn)
 	if err != nil {
 		return nil, err
 	}
+
 	hashed := in.Meta.Namespace + "/" + of + "\x00" + string(state.Marshal(api.Clone(spec).WithDefaults().Generate))
 	if len(binaryKeys) > 0 {
 		hashed += "\x00" + string(state.Marshal(binaryKeys))
 	}
-	c := api.ContentSpec{Of: of, Keys: slices.Sorted(maps.Keys(values)), BinaryKeys: binaryKeys, Generate: spec.Generate, Hash: keys.Secrets.HashValues(hashed, values)}
+
+	c := api.ContentSpec{
+		Of:         of,
+		Keys:       slices.Sorted(maps.Keys(values)),
+		BinaryKeys: binaryKeys,
+		Generate:   spec.Generate,
+		Hash:       keys.Secrets.HashValues(hashed, values),
+	}
 	if err := putContent(t, in, c, values); err != nil {
 		return nil, err
 	}
-	stored, concealed := *in, *secret
-	concealed.Spec.Data, concealed.Spec.BinaryData, concealed.Spec.Hash = nil, nil, c.Hash
-	stored.Typed, stored.Spec = &concealed, state.Marshal(concealed.Spec)
+
+	stored := *in
+	concealed := *secret
+	concealed.Spec.Data = nil
+	concealed.Spec.BinaryData = nil
+	concealed.Spec.Hash = c.Hash
+	stored.Typed = &concealed
+	stored.Spec = state.Marshal(concealed.Spec)
+
 	return &stored, nil
 }
 
@@ -97,18 +125,22 @@ func generateValue(g api.Generate) (string, error) {
 	if chars == "" {
 		chars = api.Charsets["alnum"]
 	}
+
 	length := 32
 	if g.Length != nil {
 		length = *g.Length
 	}
+
 	b := make([]byte, length)
 	for i := range b {
 		j, err := rand.Int(rand.Reader, big.NewInt(int64(len(chars))))
 		if err != nil {
 			return "", fmt.Errorf("generate a value: %w", err)
 		}
+
 		b[i] = chars[j.Int64()]
 	}
+
 	return string(b), nil
 }
 
@@ -116,26 +148,42 @@ func generateValue(g api.Generate) (string, error) {
 // encrypted.
 func putContent(t *Txn, in *Write, c api.ContentSpec, secretValues map[string]string) error {
 	k := state.Kinds["contents"]
-	ns, name := in.Meta.Namespace, api.ContentName(c.Of, c.Hash)
+	ns := in.Meta.Namespace
+	name := api.ContentName(c.Of, c.Hash)
 	if t.Read(k.Key(ns, name)) != nil {
 		return nil
 	}
+
 	owner := in.Ref()
-	o := &state.Object{Key: k.Key(ns, name), Kind: k, Spec: state.Marshal(c), Meta: &api.Meta{
-		Name: name, Namespace: ns, UID: api.NewUID(), Owner: &owner, Generation: 1, CreatedAt: t.Now,
-	}}
+	o := &state.Object{
+		Key:  k.Key(ns, name),
+		Kind: k,
+		Spec: state.Marshal(c),
+		Meta: &api.Meta{
+			Name:       name,
+			Namespace:  ns,
+			UID:        api.NewUID(),
+			Owner:      &owner,
+			Generation: 1,
+			CreatedAt:  t.Now,
+		},
+	}
 	RecordWriter(t, o)
 	t.Put(o)
+
 	if secretValues == nil {
 		return nil
 	}
+
 	keys, err := t.Controller.Keys.Read(t.Txn)
 	if err != nil {
 		return err
 	}
+
 	key := keyring.SealedKey(ns, name)
 	t.Read(key)
 	t.Set(key, keys.Secrets.Seal(keyring.SealedName(ns, name), state.Marshal(secretValues)))
+
 	return nil
 }
 
@@ -147,11 +195,14 @@ func markContentDeleted(t *Txn, ref api.Ref, hash string) {
 	if t.Controller.Space.IsFull() {
 		return
 	}
+
 	of := strings.ToLower(ref.Kind) + "/" + ref.Name
+
 	version := t.Read(state.Kinds["contents"].Key(ref.Namespace, api.ContentName(of, hash)))
 	if version == nil {
 		return
 	}
+
 	marked := version.Copy()
 	marked.Status = state.Marshal(api.ContentStatus{DeletedAt: t.Now})
 	t.Put(marked)
@@ -163,10 +214,12 @@ func ReadContent(t *Txn, namespace, of, hash string) (*api.ContentSpec, map[stri
 	if hash == "" {
 		return nil, nil, nil
 	}
+
 	o := t.Read(state.Kinds["contents"].Key(namespace, api.ContentName(of, hash)))
 	if o == nil {
 		return nil, nil, nil
 	}
+
 	return t.Controller.Keys.Contents(o, t.Peek)
 }
 
@@ -178,6 +231,7 @@ func checkContentsExist(t *Txn, pod *api.Pod) error {
 			return state.Conflict(api.Precondition, pod.Ref(), "version %s of %s no longer exists", hash, of)
 		}
 	}
+
 	return nil
 }
 
@@ -188,21 +242,27 @@ func listSecretVersions(t *Txn, namespace, name string) ([]api.ContentCandidate,
 	if o == nil {
 		return ListLastVersions(t, namespace, of), nil
 	}
+
 	secret, err := o.Shared()
 	if err != nil {
 		return nil, err
 	}
+
 	hash := secret.(*api.Secret).Spec.Hash
+
 	version := t.Read(state.Kinds["contents"].Key(namespace, api.ContentName(of, hash)))
 	if version == nil {
 		return nil, nil
 	}
+
 	content, err := version.Shared()
 	if err != nil {
 		return nil, err
 	}
+
 	declared := content.(*api.Content).Spec.Candidate()
 	declared.Declared = true
+
 	return []api.ContentCandidate{declared}, nil
 }
 
@@ -211,10 +271,13 @@ func listSecretVersions(t *Txn, namespace, name string) ([]api.ContentCandidate,
 func ListLastVersions(t *Txn, namespace, of string) (out []api.ContentCandidate) {
 	t.Snapshot().EachWhere(state.Kinds["contents"], "of", of, func(o *state.Object) bool {
 		typed, err := o.Shared()
-		if v, ok := typed.(*api.Content); err == nil && ok && v.Meta.Namespace == namespace && !v.Status.DeletedAt.IsZero() {
+		v, ok := typed.(*api.Content)
+		if err == nil && ok && v.Meta.Namespace == namespace && !v.Status.DeletedAt.IsZero() {
 			out = append(out, v.Spec.Candidate())
 		}
+
 		return true
 	})
+
 	return out
 }

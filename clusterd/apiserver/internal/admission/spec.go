@@ -24,12 +24,14 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 	if err := t.Controller.Space.Check(ref); err != nil {
 		return nil, false, err
 	}
+
 	old := t.Read(in.Kind.Key(ref.Namespace, ref.Name))
 	switch {
 	case old == nil && pre.Generation != 0:
 		return nil, false, t.Missing(ref)
 	case old == nil && in.Meta.UID != "" && !pre.CreateOnly:
-		return nil, false, state.Conflict(api.NotFound, ref, "was deleted since it was read: to create it again, leave out meta.uid")
+		return nil, false, state.Conflict(api.NotFound, ref,
+			"was deleted since it was read: to create it again, leave out meta.uid")
 	case old == nil:
 		o, err = createObject(t, in)
 		return o, true, err
@@ -38,22 +40,28 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 	case pre.CreateOnly && !old.Meta.IsDeleting():
 		return nil, false, state.Conflict(api.Conflict, ref, "already exists: %s", DescribeLastWrite(old))
 	case in.Meta.UID != "" && in.Meta.UID != old.Meta.UID:
-		return nil, false, state.Conflict(api.Precondition, ref, "was deleted and created again since it was read: %s", DescribeLastWrite(old))
+		return nil, false, state.Conflict(api.Precondition, ref, "was deleted and created again since it was read: %s",
+			DescribeLastWrite(old))
 	case pre.Generation != 0 && pre.Generation != old.Meta.Generation:
 		return nil, false, newGenerationError(old, pre.Generation)
 	case old.Meta.IsDeleting():
-		return nil, false, state.Conflict(api.Conflict, ref, "is being deleted (requested at %s): wait until it no longer exists", FormatTime(*old.Meta.DeletedAt))
+		return nil, false, state.Conflict(api.Conflict, ref,
+			"is being deleted (requested at %s): wait until it no longer exists", FormatTime(*old.Meta.DeletedAt))
 	}
+
 	if err := checkTakeover(t, old, in.Takeover); err != nil {
 		return nil, false, err
 	}
+
 	o, err = ReplaceObject(t, old, in)
+
 	return o, false, err
 }
 
 // newGenerationError returns the error for an object that does not have the required generation.
 func newGenerationError(o *state.Object, required int64) error {
-	return state.Conflict(api.Precondition, o.Ref(), "changed since it was read: its generation is %d, not %d; %s", o.Meta.Generation, required, DescribeLastWrite(o))
+	return state.Conflict(api.Precondition, o.Ref(), "changed since it was read: its generation is %d, not %d; %s",
+		o.Meta.Generation, required, DescribeLastWrite(o))
 }
 
 // FormatTime returns t as it appears in messages.
@@ -68,29 +76,48 @@ func createObject(t *Txn, in *Write) (*state.Object, error) {
 	if err := checkNamespaceAccepts(t, in); err != nil {
 		return nil, err
 	}
+
 	in, err := storeContent(t, nil, in)
 	if err != nil {
 		return nil, err
 	}
+
 	ref := in.Ref()
-	o := &state.Object{Key: in.Kind.Key(ref.Namespace, ref.Name), Kind: in.Kind, Spec: in.Spec, Meta: &api.Meta{
-		Name: ref.Name, Namespace: ref.Namespace, UID: in.UID,
-		Labels: in.Meta.Labels, Owner: in.Meta.Owner, Generation: 1, CreatedAt: t.Now,
-	}}
+
+	o := &state.Object{
+		Key:  in.Kind.Key(ref.Namespace, ref.Name),
+		Kind: in.Kind,
+		Spec: in.Spec,
+		Meta: &api.Meta{
+			Name:       ref.Name,
+			Namespace:  ref.Namespace,
+			UID:        in.UID,
+			Labels:     in.Meta.Labels,
+			Owner:      in.Meta.Owner,
+			Generation: 1,
+			CreatedAt:  t.Now,
+		},
+	}
 	if o.Meta.UID == "" {
 		o.Meta.UID = api.NewUID()
 	}
+
 	if o.Meta.Claim, err = chooseClaim(t, in); err != nil {
 		return nil, err
 	}
+
 	RecordWriter(t, o)
+
 	if err := AdmitSpec(t, nil, o, in); err != nil {
 		return nil, err
 	}
+
 	if pod, ok := in.Typed.(*api.Pod); ok {
 		o.Pod = pod
 	}
+
 	t.Put(o)
+
 	return o, nil
 }
 
@@ -100,36 +127,47 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 	if in.Takeover.isReplacement() {
 		previous = nil // generates new values for secrets, as for a new object
 	}
+
 	in, err := storeContent(t, previous, in)
 	if err != nil {
 		return nil, err
 	}
+
 	o := old.Copy()
 	o.Meta.Labels = in.Meta.Labels
 	if in.Meta.Owner != nil {
 		o.Meta.Owner = in.Meta.Owner
 	}
+
 	changesImages := in.RestoreRollout != 0 || in.ResolveImages // even if the spec stays the same
+
 	sameSpec := state.SameJSON(old.Spec, in.Spec) && !changesImages && !in.Takeover.isReplacement()
-	sameMeta := maps.Equal(old.Meta.Labels, o.Meta.Labels) && reflect.DeepEqual(old.Meta.Owner, o.Meta.Owner) && !in.Takeover.Adopt && !in.Takeover.Release
+	sameMeta := maps.Equal(old.Meta.Labels, o.Meta.Labels) && reflect.DeepEqual(old.Meta.Owner, o.Meta.Owner) &&
+		!in.Takeover.Adopt && !in.Takeover.Release
 	if sameSpec && sameMeta {
 		return old, nil
 	}
+
 	RecordWriter(t, o)
+
 	if err := applyTakeover(t, o, in.Takeover); err != nil {
 		return nil, err
 	}
+
 	if !sameSpec {
 		o.Spec = in.Spec
 		o.Meta.Generation++
 		if err := AdmitSpec(t, old, o, in); err != nil {
 			return nil, err
 		}
+
 		if changesImages && state.SameJSON(old.Spec, o.Spec) && state.SameJSON(old.Effective, o.Effective) {
 			return old, nil // the object has these digests already
 		}
 	}
+
 	t.Put(o)
+
 	return o, nil
 }
 
@@ -144,7 +182,10 @@ func RecordWriter(t *Txn, o *state.Object) {
 			o.Meta.Origin = t.By.Origin
 		}
 	}
-	o.Meta.WrittenBy, o.Meta.WrittenAt, o.Meta.WriteID = t.By.String(), t.Now, t.By.RequestID
+
+	o.Meta.WrittenBy = t.By.String()
+	o.Meta.WrittenAt = t.Now
+	o.Meta.WriteID = t.By.RequestID
 	if program, _, _ := strings.Cut(t.By.Program, " "); program != "" {
 		o.Meta.WrittenBy += " (" + program[:min(len(program), 64)] + ")"
 	}
@@ -156,22 +197,29 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 	if err := t.Base().CheckLevel(in.Typed); err != nil {
 		return err
 	}
+
 	o.Kind.Default(in.Typed)
+
 	if err := applyNamespaceDefaults(t, o, in.Typed); err != nil {
 		return err
 	}
+
 	if err := pinImages(t, old, in); err != nil {
 		return err
 	}
+
 	if err := admitKind(t, old, o, in.Typed); err != nil {
 		return err
 	}
+
 	if err := chargeSpec(t, old, o, in.Typed); err != nil {
 		return err
 	}
+
 	if !o.Kind.Info.Derived {
 		o.Effective = state.Section(in.Typed, "Effective")
 	}
+
 	return nil
 }
 
@@ -190,6 +238,7 @@ func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 		if err := checkServicePowers(t.Txn, v); err != nil {
 			return err
 		}
+
 		return t.Controller.Networks.AllocateService(t.Txn, old, v)
 	case *api.Route:
 		return hosts.Admit(t.Txn, old, v)
@@ -202,6 +251,7 @@ func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 	case *api.Token:
 		return checkToken(t, old, v)
 	}
+
 	return nil
 }
 
@@ -213,17 +263,22 @@ func admitPod(t *Txn, old, o *state.Object, pod *api.Pod) error {
 			return err
 		}
 	}
+
 	if err := checkPlacement(t, old, o, pod); err != nil || old != nil {
 		return err
 	}
+
 	if err := markRestricted(t, o, pod); err != nil {
 		return err
 	}
+
 	if err := setDefaultPullAuth(t, o, pod); err != nil {
 		return err
 	}
+
 	if err := checkContentsExist(t, pod); err != nil {
 		return err
 	}
+
 	return chargePod(t, o, pod)
 }

@@ -24,28 +24,43 @@ func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error
 		// node to clean up.
 		return nil, t.Missing(in.Ref())
 	}
-	if err := auth.Authorize(t.By, auth.Action{Verb: VerbOfPart(part), Kind: in.Kind, Namespace: in.Meta.Namespace, Name: in.Meta.Name, Part: part, Object: old}); err != nil {
+
+	if err := auth.Authorize(t.By, auth.Action{
+		Verb:      VerbOfPart(part),
+		Kind:      in.Kind,
+		Namespace: in.Meta.Namespace,
+		Name:      in.Meta.Name,
+		Part:      part,
+		Object:    old,
+	}); err != nil {
 		return nil, err
 	}
+
 	if old == nil {
 		return nil, t.Missing(in.Ref())
 	}
+
 	if in.Meta.UID != "" && in.Meta.UID != old.Meta.UID {
 		return nil, state.Conflict(api.Precondition, in.Ref(), "was deleted and created again since it was read")
 	}
+
 	o := old.Copy()
 	var err error
 	if o.Status, err = mergeStatus(old.Status, in.status, in.Kind.Info.Parts, part); err != nil {
 		return nil, fmt.Errorf("merge status of %s: %w", in.Ref(), err)
 	}
+
 	if state.SameJSON(old.Status, o.Status) {
 		return old, nil
 	}
+
 	if from, to := state.PhaseOf(old), state.PhaseOf(o); in.Kind.Info.Name == api.Pods.Name && !from.MayBecome(to) {
 		// For example, an agent was unreachable, and its pods were marked as lost meanwhile.
 		return nil, state.Conflict(api.Conflict, o.Ref(), "phase cannot change from %q to %q", from, to)
 	}
+
 	t.Put(o)
+
 	return o, nil
 }
 
@@ -55,35 +70,43 @@ func mergeStatus(old, next json.RawMessage, parts []string, part string) (json.R
 	if len(parts) == 0 {
 		return next, nil
 	}
+
 	var oldFields, nextFields map[string]json.RawMessage
 	if len(old) > 0 {
 		if err := json.Unmarshal(old, &oldFields); err != nil {
 			return nil, err
 		}
 	}
+
 	if err := json.Unmarshal(next, &nextFields); err != nil {
 		return nil, err
 	}
-	base, source := nextFields, oldFields
+
+	base := nextFields
+	source := oldFields
 	isFromSource := func(field string) bool {
 		// Go's JSON decoder ignores case, so a field "Health" would replace the part "health".
 		return slices.ContainsFunc(parts, func(p string) bool { return strings.EqualFold(p, field) })
 	}
 	if part != "" {
-		base, source = oldFields, nextFields
+		base = oldFields
+		source = nextFields
 		isFromSource = func(field string) bool { return field == part }
 	}
+
 	merged := map[string]json.RawMessage{}
 	for field, value := range base {
 		if !isFromSource(field) {
 			merged[field] = value
 		}
 	}
+
 	for field, value := range source {
 		if isFromSource(field) {
 			merged[field] = value
 		}
 	}
+
 	return state.Marshal(merged), nil
 }
 
@@ -96,5 +119,6 @@ func VerbOfPart(part string) api.Verb {
 	case "move":
 		return api.VerbMove
 	}
+
 	return api.VerbStatus
 }

@@ -47,9 +47,11 @@ func chooseClaim(t *Txn, in *Write) (api.Claim, error) {
 	if !in.Takeover.Adopt || in.Kind.Info.Derived {
 		return "", nil
 	}
+
 	if ok, err := CanStoreClaims(t); err != nil || !ok {
 		return "", err
 	}
+
 	return newClaim(), nil
 }
 
@@ -59,20 +61,28 @@ func checkTakeover(t *Txn, old *state.Object, by Takeover) error {
 	if !by.Adopt && !by.isReplacement() {
 		return nil
 	}
+
 	if ok, err := CanStoreClaims(t); err != nil {
 		return err
 	} else if !ok {
-		return state.Conflict(api.Conflict, old.Ref(), "cannot be taken over while the cluster is being upgraded: upgrade the remaining servers, then try again")
+		return state.Conflict(api.Conflict, old.Ref(),
+			"cannot be taken over while the cluster is being upgraded: upgrade the remaining servers, then try again")
 	}
+
 	if !by.isReplacement() {
 		return nil
 	}
+
 	if *by.Replaced != old.Meta.Claim {
-		return state.Conflict(api.Precondition, old.Ref(), "was taken over by another resource since it was read: %s", DescribeLastWrite(old))
+		return state.Conflict(api.Precondition, old.Ref(), "was taken over by another resource since it was read: %s",
+			DescribeLastWrite(old))
 	}
+
 	if node := state.DataNode(old); old.Kind.Info.Name == api.Volumes.Name && node != "" {
-		return state.Conflict(api.Conflict, old.Ref(), "has data on node %s, but a replacement must start empty: delete the volume first", node)
+		return state.Conflict(api.Conflict, old.Ref(),
+			"has data on node %s, but a replacement must start empty: delete the volume first", node)
 	}
+
 	return nil
 }
 
@@ -84,6 +94,7 @@ func applyTakeover(t *Txn, o *state.Object, by Takeover) error {
 		if *by.Replaced == "" {
 			o.Meta.Claim = newClaim()
 		}
+
 		if err := restartWorkload(t, o); err != nil {
 			return fmt.Errorf("restart %s: %w", o.Ref(), err)
 		}
@@ -94,7 +105,9 @@ func applyTakeover(t *Txn, o *state.Object, by Takeover) error {
 	default:
 		return nil
 	}
+
 	o.Meta.Successor = nil
+
 	return nil
 }
 
@@ -107,6 +120,7 @@ func restartWorkload(t *Txn, o *state.Object) (err error) {
 	case api.Jobs.Name:
 		o.Status, err = setField(o.Status, "", "revision") // revision of the last run
 	}
+
 	return err
 }
 
@@ -115,17 +129,21 @@ func setField(object json.RawMessage, value any, path ...string) (json.RawMessag
 	if len(path) == 0 {
 		return state.Marshal(value), nil
 	}
+
 	fields := map[string]json.RawMessage{}
 	if len(object) > 0 {
 		if err := json.Unmarshal(object, &fields); err != nil {
 			return nil, err
 		}
 	}
+
 	field, err := setField(fields[path[0]], value, path[1:]...)
 	if err != nil {
 		return nil, err
 	}
+
 	fields[path[0]] = field
+
 	return state.Marshal(fields), nil
 }
 
@@ -136,7 +154,9 @@ func MergeSuccessor(t *Txn, old *api.Successor, next api.Successor) *api.Success
 	if next.Config == "" {
 		return nil
 	}
+
 	next.Moves = next.Moves || old != nil && old.Moves
 	next.At = t.Now
+
 	return &next
 }

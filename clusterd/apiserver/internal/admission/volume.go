@@ -20,6 +20,7 @@ func decodeVolume(o *state.Object) (*api.Volume, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return typed.(*api.Volume), nil
 }
 
@@ -28,20 +29,28 @@ func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 	if old == nil {
 		return nil
 	}
+
 	previous, err := decodeVolume(old)
 	if err != nil {
 		return err
 	}
+
 	var errs api.Errors
 	if v.Spec.Size.Bytes() < previous.Effective.Size.Bytes() {
-		errs.Addf("spec.size", "cannot shrink from %s to %s: create a smaller volume and copy the data", previous.Effective.Size, v.Spec.Size)
+		errs.Addf("spec.size", "cannot shrink from %s to %s: create a smaller volume and copy the data",
+			previous.Effective.Size, v.Spec.Size)
 	}
+
 	if node := previous.Status.Node; node != "" && v.Spec.Node != "" && v.Spec.Node != node {
-		errs.Addf("spec.node", "cannot be changed, because the data is on node %s: create a volume on node %s and copy the data", node, v.Spec.Node)
+		errs.Addf("spec.node",
+			"cannot be changed, because the data is on node %s: create a volume on node %s and copy the data",
+			node, v.Spec.Node)
 	}
+
 	if errs != nil {
 		return state.Invalid(v.Ref(), errs)
 	}
+
 	return nil
 }
 
@@ -54,28 +63,38 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 		if object == nil {
 			return state.Conflict(api.Conflict, o.Ref(), "volume %s does not exist", use.Name)
 		}
+
 		v, err := decodeVolume(object)
 		if err != nil {
 			return err
 		}
+
 		if v.Meta.IsDeleting() {
 			return state.Conflict(api.Conflict, o.Ref(), "volume %s is being deleted", use.Name)
 		}
+
 		if node := cmp.Or(v.Status.Node, v.Effective.Node); node != "" && node != pod.Spec.Node {
 			return state.Conflict(api.Conflict, o.Ref(), "volume %s is on node %s", use.Name, node)
 		}
+
 		if writer := findVolumeUser(t, v, pod.Spec.Node, o.Key, true); writer != "" && !use.ReadOnly {
-			return state.Conflict(api.Conflict, o.Ref(), "volume %s is used by pod %s, and one pod at a time may write to it", use.Name, writer)
+			return state.Conflict(api.Conflict, o.Ref(),
+				"volume %s is used by pod %s, and one pod at a time may write to it", use.Name, writer)
 		}
+
 		t.writeGuard(volumeGuard(pod.Meta.Namespace, use.Name))
+
 		if v.Status.Node != "" {
 			continue
 		}
-		v.Status.Node, v.Status.Phase = pod.Spec.Node, api.VolumeBound
+
+		v.Status.Node = pod.Spec.Node
+		v.Status.Phase = api.VolumeBound
 		bound := object.Copy()
 		bound.Status = state.Marshal(v.Status)
 		t.Put(bound)
 	}
+
 	return nil
 }
 
@@ -84,27 +103,32 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 func findVolumeUser(t *Txn, v *api.Volume, node, except string, writersOnly bool) (user string) {
 	pods := state.Kinds["pods"]
 	check := func(p *state.Object) (found bool) {
-		found = p.Key != except && p.Meta.Namespace == v.Meta.Namespace && slices.ContainsFunc(p.Uses, func(u api.VolumeUse) bool {
-			return u.Name == v.Meta.Name && !(writersOnly && u.ReadOnly)
-		})
+		found = p.Key != except && p.Meta.Namespace == v.Meta.Namespace &&
+			slices.ContainsFunc(p.Uses, func(u api.VolumeUse) bool {
+				return u.Name == v.Meta.Name && !(writersOnly && u.ReadOnly)
+			})
 		if found {
 			user = p.Meta.Name
 		}
+
 		return found
 	}
 	t.Snapshot().EachWhere(pods, "node", node, func(p *state.Object) bool {
 		_, isStaged := t.Staged[p.Key]
 		return isStaged || !check(p)
 	})
+
 	for _, p := range t.Staged {
 		if p == nil || p.Kind != pods || state.BoundNode(p) != node {
 			continue
 		}
+
 		derived := *p // a staged object has no Uses yet
 		if derived.Derive() == nil && check(&derived) {
 			break
 		}
 	}
+
 	return user
 }
 
@@ -116,18 +140,23 @@ func checkVolumeDeletion(t *Txn, old *state.Object, force bool) (removeNow bool,
 	if err != nil {
 		return false, err
 	}
+
 	t.Read(volumeGuard(v.Meta.Namespace, v.Meta.Name))
+
 	if force && !isProtected(old, t.Now) {
 		return v.Status.Phase == api.VolumeLost, stopVolumeUsers(t, v)
 	}
+
 	if obstacle := findDeletionObstacle(t, old); obstacle != "" {
 		return false, state.Conflict(api.Conflict, old.Ref(), "%s", obstacle)
 	}
+
 	if node := v.Status.Node; node != "" {
 		if pod := findVolumeUser(t, v, node, "", false); pod != "" {
 			return false, state.Conflict(api.Conflict, old.Ref(), "is used by pod %s: stop its app or job first", pod)
 		}
 	}
+
 	return false, nil
 }
 
@@ -137,18 +166,22 @@ func stopVolumeUsers(t *Txn, v *api.Volume) error {
 	if v.Status.Node == "" {
 		return nil
 	}
+
 	var users []api.Ref
 	t.Snapshot().EachWhere(state.Kinds["pods"], "node", v.Status.Node, func(p *state.Object) bool {
 		mounts := slices.ContainsFunc(p.Uses, func(u api.VolumeUse) bool { return u.Name == v.Meta.Name })
 		if mounts && p.Meta.Namespace == v.Meta.Namespace && !p.Meta.IsDeleting() {
 			users = append(users, p.Ref())
 		}
+
 		return true
 	})
+
 	for _, pod := range users {
 		if _, err := DeleteObject(t, state.Kinds["pods"], pod, Deletion{}); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

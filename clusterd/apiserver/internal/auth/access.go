@@ -37,19 +37,25 @@ func Authorize(by state.Caller, a Action) error {
 		return api.Errorf(api.Denied, "versions cannot be written directly: write their config or secret instead")
 	case a.Verb == api.VerbStatus && kind == api.Tokens.Name && by.Role != state.RoleSystem:
 		return api.Errorf(api.Denied, "only servers can write the status of tokens")
-	case by.Role == state.RoleUser && a.canSetPodAddresses() && IsAllowed(by, a) && !IsAllowed(by, Action{Verb: a.Verb, Kind: a.Kind}):
-		return api.Errorf(api.Denied, "token %s may not %s %s: it needs this right in all namespaces, because nodes trust the addresses in them; change the app or service instead", by.Name, describeVerb(a.Verb), a.Kind.Info.Plural)
+	case by.Role == state.RoleUser && a.canSetPodAddresses() && IsAllowed(by, a) &&
+		!IsAllowed(by, Action{Verb: a.Verb, Kind: a.Kind}):
+		return api.Errorf(api.Denied,
+			"token %s may not %s %s: it needs this right in all namespaces, because nodes trust the addresses in them; change the app or service instead",
+			by.Name, describeVerb(a.Verb), a.Kind.Info.Plural)
 	}
+
 	switch {
 	case IsAllowed(by, a):
 		return nil
 	case by.Role == state.RoleUser:
 		return deniedError(by, a)
 	}
+
 	msg := "%s may not %s %s"
 	if by.Role == state.RoleNode && (a.Verb == api.VerbStatus || a.Verb == api.VerbRead && kind == api.Pods.Name) {
 		msg += " of another node"
 	}
+
 	return api.Errorf(api.Denied, msg, by.Identity, describeVerb(a.Verb), a.Kind.Info.Plural)
 }
 
@@ -67,6 +73,7 @@ func IsAllowed(by state.Caller, a Action) bool {
 	case state.RoleNode:
 		return isAllowedForNode(by.Name, a)
 	}
+
 	return false
 }
 
@@ -79,12 +86,14 @@ func ReadableNamespaces(by state.Caller, snap *state.Snapshot) []string {
 		return true
 	})
 	slices.Sort(all)
+
 	return slices.DeleteFunc(slices.Compact(all), func(namespace string) bool {
 		for _, k := range state.Kinds {
 			if k.Namespaced() && IsAllowed(by, Action{Verb: api.VerbRead, Kind: k, Namespace: namespace}) {
 				return false
 			}
 		}
+
 		return true
 	})
 }
@@ -111,6 +120,7 @@ func isAllowedForNode(node string, a Action) bool {
 			return a.Part == "data" && state.DataNode(a.Object) == node
 		}
 	}
+
 	return false
 }
 
@@ -123,6 +133,7 @@ func (a Action) canSetPodAddresses() bool {
 	case api.Pods.Name:
 		return a.Verb == api.VerbStatus
 	}
+
 	return false
 }
 
@@ -140,18 +151,26 @@ func deniedError(c state.Caller, a Action) error {
 	case right.Namespace == api.Every:
 		what += " of all namespaces"
 		if some := c.Rights.NamespacesOf(right); len(some) > 0 {
-			return api.Errorf(api.Denied, "token %s may not %s, only those of %s: ask for one namespace, or get a role with the rule %s", c.Name, what, strings.Join(some, ", "), right.Rule().HCL())
+			return api.Errorf(api.Denied,
+				"token %s may not %s, only those of %s: ask for one namespace, or get a role with the rule %s",
+				c.Name, what, strings.Join(some, ", "), right.Rule().HCL())
 		}
 	case right.Namespace != "" && len(c.Rights.In(right.Namespace)) == 0 && len(c.Rights.Namespaces()) > 0:
-		all, noun := c.Rights.Namespaces(), "namespace"
+		all := c.Rights.Namespaces()
+		noun := "namespace"
 		if len(all) > 1 {
 			noun = "namespaces"
 		}
-		return api.Errorf(api.Denied, "token %s has rights only in %s %s: use -n %s or set CLUSTERD_NAMESPACE=%[4]s; in Terraform, set namespace = %[4]q in the provider block", c.Name, noun, strings.Join(all, ", "), all[0])
+
+		return api.Errorf(api.Denied,
+			"token %s has rights only in %s %s: use -n %s or set CLUSTERD_NAMESPACE=%[4]s; in Terraform, set namespace = %[4]q in the provider block",
+			c.Name, noun, strings.Join(all, ", "), all[0])
 	case right.Namespace != "" && a.Kind.Namespaced():
 		what += " in " + right.Namespace
 	}
-	return api.Errorf(api.Denied, "token %s may not %s: it needs a role with the rule %s", c.Name, what, right.Rule().HCL())
+
+	return api.Errorf(api.Denied, "token %s may not %s: it needs a role with the rule %s",
+		c.Name, what, right.Rule().HCL())
 }
 
 // describeVerb returns a verb for use before the plural of a kind.
@@ -176,6 +195,7 @@ func describeVerb(v api.Verb) string {
 	case api.VerbSnapshot:
 		return "save a snapshot from"
 	}
+
 	return string(v)
 }
 
@@ -184,12 +204,20 @@ var readableByServers = []string{api.Nodes.Name, api.Servers.Name}
 
 // readableByNodes are the kinds of which every node may read all objects. None of them contains
 // the configuration of a workload, which only the node that runs it may read.
-var readableByNodes = []string{api.Nodes.Name, api.Servers.Name, api.Services.Name, api.EndpointSlices.Name, api.AccessGroups.Name, api.Images.Name, api.Namespaces.Name, api.Networks.Name, api.Routes.Name}
+var readableByNodes = []string{
+	api.Nodes.Name, api.Servers.Name, api.Services.Name, api.EndpointSlices.Name, api.AccessGroups.Name,
+	api.Images.Name, api.Namespaces.Name, api.Networks.Name, api.Routes.Name,
+}
 
 // ReadAction returns the action of a list or watch. Nodes may list pods and volumes only with a
 // selector for their own.
 func ReadAction(s *state.Selector, id state.Identity) Action {
-	return Action{Verb: api.VerbRead, Kind: s.Kind, Namespace: s.Namespace, ownOnly: id.Role == state.RoleNode && s.Fields["node"] == id.Name}
+	return Action{
+		Verb:      api.VerbRead,
+		Kind:      s.Kind,
+		Namespace: s.Namespace,
+		ownOnly:   id.Role == state.RoleNode && s.Fields["node"] == id.Name,
+	}
 }
 
 // AuthorizeNode returns an error if the caller may not report the status of node. Nodes may do
@@ -198,5 +226,6 @@ func AuthorizeNode(by state.Caller, node string) error {
 	if by.Role == state.RoleNode && by.Name != node {
 		return api.Errorf(api.Denied, "%s may not write the status of node %s", by.Identity, node)
 	}
+
 	return Authorize(by, Action{Verb: api.VerbStatus, Kind: state.Kinds["nodes"], Name: node})
 }

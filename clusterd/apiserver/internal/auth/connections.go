@@ -33,10 +33,13 @@ func (c *Connections) Add(by state.Caller, a Action, end context.CancelCauseFunc
 	conn := &connection{by, a, end}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.open == nil {
 		c.open = map[*connection]struct{}{}
 	}
+
 	c.open[conn] = struct{}{}
+
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -49,6 +52,7 @@ func (c *Connections) Review() {
 	c.mu.Lock()
 	all := slices.Collect(maps.Keys(c.open))
 	c.mu.Unlock()
+
 	for _, conn := range all {
 		if err := c.check(conn); err != nil {
 			conn.end(err)
@@ -62,11 +66,13 @@ func (c *Connections) check(conn *connection) (err error) {
 	if snap == nil {
 		return nil
 	}
+
 	by := conn.by
 	by.Rights, err = by.GetRights(snap)
 	if err == nil && by.Role == state.RoleUser && conn.action.Kind != nil {
 		err = Authorize(by, conn.action)
 	}
+
 	return err
 }
 
@@ -75,5 +81,6 @@ func RevocationReason(ctx context.Context) error {
 	if reason, ok := errors.AsType[*api.Error](context.Cause(ctx)); ok {
 		return reason
 	}
+
 	return nil
 }

@@ -20,22 +20,27 @@ func TokenRights(t api.TokenSpec, get func(key string) *state.Object) (all api.R
 	case api.RoleServer:
 		return rightsToJoin(state.Kinds["servers"]), nil
 	}
+
 	for _, ref := range t.Roles {
 		namespace, name := api.SplitRole(ref)
+
 		o := get(state.Kinds["roles"].Key("", name))
 		if o == nil {
 			continue
 		}
+
 		var role api.RoleSpec
 		if err := wire.Unmarshal(o.Spec, &role); err != nil {
 			return nil, fmt.Errorf("decode %s: %w", o.Ref(), err)
 		}
+
 		if namespace == "" {
 			all = append(all, role.Rights()...)
 		} else {
 			all = append(all, role.Rights().In(namespace)...)
 		}
 	}
+
 	return all, nil
 }
 

@@ -16,26 +16,35 @@ func (v *Vault) ServeKeyPair(w http.ResponseWriter, r *httpapi.Request) error {
 	if err != nil {
 		return err
 	}
+
 	snap, err := r.Latest(v.Cache)
 	if err != nil {
 		return err
 	}
+
 	if err := authorizeEdge(r.By.Identity, snap); err != nil {
 		return err
 	}
+
 	route, err := state.View[*api.Route](snap.Get(key))
 	if route == nil {
 		return cmp.Or(err, snap.Missing(r.Ref()))
 	}
+
 	var record routecert.Record
-	if err := v.open(snap.Get, recordKey(route.Meta.Namespace, api.Deref(route.Status.Certificate).ID), &record); err != nil {
+
+	err = v.open(snap.Get, recordKey(route.Meta.Namespace, api.Deref(route.Status.Certificate).ID), &record)
+	if err != nil {
 		return err
 	}
+
 	if record.Certificate == nil {
 		return state.Conflict(api.NotFound, r.Ref(), "has no certificate")
 	}
+
 	w.Header().Set("Cache-Control", "no-store")
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(record.Pair))
+
 	return nil
 }
 
@@ -45,10 +54,14 @@ func authorizeEdge(id state.Identity, snap *state.Snapshot) error {
 	if err != nil {
 		return err
 	}
+
 	node := snap.Get(state.Kinds["nodes"].Key("", id.Name))
 	if id.Role != state.RoleNode || node == nil || !network.Effective.IsEdge(node.Meta.Labels) {
-		return api.Errorf(api.Denied, "%s may not read the private keys of routes: only nodes that match edge.nodes of the network may read them", id)
+		return api.Errorf(api.Denied,
+			"%s may not read the private keys of routes: only nodes that match edge.nodes of the network may read them",
+			id)
 	}
+
 	return nil
 }
 
@@ -58,6 +71,8 @@ func (v *Vault) ServeAuthority(w http.ResponseWriter, r *httpapi.Request) error 
 	if err != nil {
 		return err
 	}
+
 	httpapi.Respond(w, http.StatusOK, v.Cache.Revision(), state.Marshal(api.RouteCA{Certificate: authority.Chain}))
+
 	return nil
 }

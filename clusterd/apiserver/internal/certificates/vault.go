@@ -38,7 +38,9 @@ type Vault struct {
 }
 
 func (v *Vault) commit(ctx context.Context, plan func(*state.Txn) error) (int64, error) {
-	return v.Committer.Commit(ctx, state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "certificates"}, Fence: v.Fence}, plan)
+	return v.Committer.Commit(
+		ctx, state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "certificates"}, Fence: v.Fence}, plan,
+	)
 }
 
 // open decrypts the value at key into out. It leaves out unchanged if there is none.
@@ -47,14 +49,17 @@ func (v *Vault) open(get func(key string) *state.Object, key string, out any) er
 	if sealed == nil {
 		return nil
 	}
+
 	set, err := v.Keyring.Open(get(keyring.Key))
 	if err != nil {
 		return err
 	}
+
 	plain, err := set.Secrets.Open(strings.TrimPrefix(key, keyring.SealedPrefix), sealed.Value)
 	if err == nil && json.Unmarshal(plain, out) != nil {
 		return fmt.Errorf("decode %s: invalid JSON", key) // without the cause, which may contain keys
 	}
+
 	return err
 }
 
@@ -64,8 +69,10 @@ func (v *Vault) seal(t *state.Txn, key string, value any) error {
 	if err != nil {
 		return err
 	}
+
 	t.Read(key)
 	t.Set(key, set.Secrets.Seal(strings.TrimPrefix(key, keyring.SealedPrefix), state.Marshal(value)))
+
 	return nil
 }
 
@@ -75,11 +82,14 @@ func readOrCreate[T any](ctx context.Context, v *Vault, key string, create func(
 		if t.Read(key) != nil {
 			return v.open(t.Read, key, &value)
 		}
+
 		if value, err = create(); err != nil {
 			return err
 		}
+
 		return v.seal(t, key, value)
 	})
+
 	return value, err
 }
 
@@ -99,25 +109,31 @@ func (v *Vault) ReadSecret(ctx context.Context, namespace, name string) (map[str
 	if err != nil {
 		return nil, err
 	}
+
 	secret, err := state.View[*api.Secret](snap.Get(state.Kinds["secrets"].Key(namespace, name)))
 	if secret == nil {
 		return nil, err
 	}
+
 	version := snap.Get(state.Kinds["contents"].Key(namespace, api.ContentName("secret/"+name, secret.Spec.Hash)))
 	if version == nil {
 		return nil, nil
 	}
+
 	content, values, err := v.Keyring.Contents(version, snap.Get)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, key := range content.BinaryKeys {
 		decoded, err := base64.StdEncoding.DecodeString(values[key])
 		if err != nil {
 			return nil, fmt.Errorf("decode key %s of %s: %w", key, secret.Ref(), err)
 		}
+
 		values[key] = string(decoded)
 	}
+
 	return values, nil
 }
 
@@ -127,6 +143,7 @@ func (v *Vault) ReadRecord(ctx context.Context, namespace, id string) (record ro
 	if err == nil {
 		err = v.open(snap.Get, recordKey(namespace, id), &record)
 	}
+
 	return record, err
 }
 
@@ -138,17 +155,21 @@ func (v *Vault) Write(ctx context.Context, route *api.Route, id string, record *
 		if old == nil || old.Meta.Revision != route.Meta.Revision {
 			return state.Conflict(api.Precondition, route.Ref(), "changed since it was read")
 		}
+
 		o := old.Copy()
 		o.Status = state.Marshal(route.Status)
 		t.Put(o)
+
 		if record == nil {
 			return nil
 		}
+
 		return v.seal(t, recordKey(route.Meta.Namespace, id), record)
 	})
 	if err == nil {
 		route.Meta.Revision = revision
 	}
+
 	return err
 }
 
@@ -158,20 +179,25 @@ func (v *Vault) RemoveUnused(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	routes, err := state.ViewAll(snap, api.Routes)
 	if err != nil {
 		return err
 	}
+
 	isUsed := map[string]bool{}
 	for _, r := range routes {
 		isUsed[recordKey(r.Meta.Namespace, api.Deref(r.Status.Certificate).ID)] = true
 	}
+
 	snap.Each(recordPrefix, "", func(o *state.Object) bool {
 		if !isUsed[o.Key] {
 			err = v.removeExpired(ctx, snap, o)
 		}
+
 		return err == nil
 	})
+
 	return err
 }
 
@@ -182,11 +208,14 @@ func (v *Vault) removeExpired(ctx context.Context, snap *state.Snapshot, sealed 
 	if err := v.open(snap.Get, sealed.Key, &record); err != nil || api.Now().Before(record.KeepUntil) {
 		return err
 	}
+
 	_, err := v.commit(ctx, func(t *state.Txn) error {
 		if now := t.Read(sealed.Key); now != nil && now.Meta.Revision == sealed.Meta.Revision {
 			t.Remove(sealed.Key)
 		}
+
 		return nil
 	})
+
 	return err
 }

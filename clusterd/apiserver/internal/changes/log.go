@@ -67,7 +67,9 @@ func (l *Log) CountWritten(size int) {
 	if l.written.Add(int64(size)) < int64(l.headroom()) {
 		return
 	}
+
 	l.written.Store(0)
+
 	select {
 	case l.full <- struct{}{}:
 	default:
@@ -88,30 +90,38 @@ func parseFilter(q url.Values, now time.Time) (f filter, err error) {
 	if err := httpapi.CheckParameters(q, "namespace", "kind", "name", "since", "limit", "continue"); err != nil {
 		return f, err
 	}
+
 	f = filter{namespace: q.Get("namespace"), name: q.Get("name"), limit: defaultLimit}
 	if word := q.Get("kind"); word != "" {
 		k, err := api.Lookup(word)
 		if err != nil {
 			return f, api.Errorf(api.BadRequest, "%s", err)
 		}
+
 		f.kind = state.Kinds[k.Info().Plural]
 	}
+
 	if v := q.Get("since"); v != "" {
 		ago, durationErr := time.ParseDuration(v)
-		if f.since = now.Add(-ago); durationErr != nil {
+		f.since = now.Add(-ago)
+		if durationErr != nil {
 			if f.since, err = time.Parse(time.RFC3339, v); err != nil {
-				return f, api.Errorf(api.BadRequest, "since must be a duration such as 24h, or a time such as %s, got %q", now.Format(time.RFC3339), v)
+				return f, api.Errorf(api.BadRequest,
+					"since must be a duration such as 24h, or a time such as %s, got %q", now.Format(time.RFC3339), v)
 			}
 		}
 	}
+
 	if v := q.Get("limit"); v != "" {
 		if f.limit, err = strconv.Atoi(v); err != nil || f.limit < 1 || f.limit > maxLimit {
 			return f, api.Errorf(api.BadRequest, "limit must be between 1 and %d, got %q", maxLimit, v)
 		}
 	}
+
 	if v := q.Get("continue"); v != "" {
 		f.after = Prefix + v
 	}
+
 	return f, nil
 }
 
@@ -123,6 +133,7 @@ func (f filter) mayMatch(record []byte) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -130,7 +141,9 @@ func (f filter) mayMatch(record []byte) bool {
 // object that declares it.
 func (f filter) matches(ref api.Ref) bool {
 	isOwn := ref.Kind == api.Namespaces.Name && ref.Name == f.namespace
-	return (f.kind == nil || f.kind.Info.Name == ref.Kind) && (f.name == "" || f.name == ref.Name) && (f.namespace == "" || f.namespace == ref.Namespace || isOwn)
+
+	return (f.kind == nil || f.kind.Info.Name == ref.Kind) && (f.name == "" || f.name == ref.Name) &&
+		(f.namespace == "" || f.namespace == ref.Namespace || isOwn)
 }
 
 // ServeChanges handles GET /v1/changes. It returns the changes of objects that the user may read.
@@ -138,64 +151,91 @@ func (l *Log) ServeChanges(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role == state.RoleNode || r.By.Role == state.RoleServer {
 		return api.Errorf(api.Denied, "%s may not read who changed objects: only users may", r.By.Identity)
 	}
+
 	f, err := parseFilter(r.URL.Query(), api.Now())
 	if err != nil {
 		return err
 	}
+
 	snap, err := r.Latest(l.Cache)
 	if err != nil {
 		return err
 	}
+
 	found, revision, err := l.find(r.Context(), f, func(ref api.Ref, at time.Time) bool {
 		k, err := state.FindKind(ref.Kind)
-		if err != nil || !auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: k, Namespace: ref.Namespace, Name: ref.Name}) {
+		if err != nil ||
+			!auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: k, Namespace: ref.Namespace, Name: ref.Name}) {
 			return false
 		}
+
 		// An earlier namespace with the same name may have belonged to another team.
 		ns := snap.Get(state.Kinds["namespaces"].Key("", ref.Namespace))
-		return ref.Namespace == "" || ns != nil && !at.Before(ns.Meta.CreatedAt) || auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: k})
+
+		return ref.Namespace == "" || ns != nil && !at.Before(ns.Meta.CreatedAt) ||
+			auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: k})
 	})
 	if err != nil {
 		return err
 	}
+
 	w.Header().Set("Cache-Control", "no-store")
 	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(found))
+
 	return nil
 }
 
 // find returns the newest changes that the filter selects and isReadable accepts, and the revision
 // of the store. It may return more than the limit, because it does not split a transaction.
-func (l *Log) find(ctx context.Context, f filter, isReadable func(ref api.Ref, at time.Time) bool) (found api.RecordedChanges, revision int64, err error) {
+func (l *Log) find(
+	ctx context.Context, f filter, isReadable func(ref api.Ref, at time.Time) bool,
+) (found api.RecordedChanges, revision int64, err error) {
 	found.Items = []api.RecordedChange{}
 	for e, err := range l.list(ctx, f.after, &revision) {
 		if err != nil {
 			return found, 0, err
 		}
+
 		if !f.since.IsZero() && e.Key > keyAt(f.since)+"~" {
 			break
 		}
+
 		if len(found.Items) >= f.limit {
 			found.Continue = strings.TrimPrefix(f.after, Prefix)
 			break
 		}
+
 		f.after = e.Key
 		if !f.mayMatch(e.Value) {
 			continue
 		}
+
 		var rec record
 		if err := json.Unmarshal(e.Value, &rec); err != nil {
 			return found, 0, fmt.Errorf("decode %s: %w", e.Key, err)
 		}
+
 		for _, c := range rec.Changes {
 			if f.matches(c.Ref) && isReadable(c.Ref, rec.At) {
-				found.Items = append(found.Items, api.RecordedChange{At: rec.At, Revision: e.Revision, Verb: c.Verb, Ref: c.Ref,
-					By: rec.By, Program: rec.Program, Origin: rec.Origin, Fields: c.Fields, More: c.More})
+				found.Items = append(found.Items, api.RecordedChange{
+					At:       rec.At,
+					Revision: e.Revision,
+					Verb:     c.Verb,
+					Ref:      c.Ref,
+					By:       rec.By,
+					Program:  rec.Program,
+					Origin:   rec.Origin,
+					Fields:   c.Fields,
+					More:     c.More,
+				})
 			}
 		}
 	}
+
 	slices.SortStableFunc(found.Items, func(a, b api.RecordedChange) int { // keys have no order within a millisecond
 		return cmp.Or(b.At.Compare(a.At), cmp.Compare(b.Revision, a.Revision))
 	})
+
 	return found, revision, nil
 }
 
@@ -208,13 +248,16 @@ func (l *Log) list(ctx context.Context, after string, revision *int64) func(yiel
 				yield(store.Entry{}, err)
 				return
 			}
+
 			*revision = max(*revision, p.Revision)
 			for _, e := range p.Entries {
 				if !yield(e, nil) {
 					return
 				}
+
 				after = e.Key
 			}
+
 			if !p.More {
 				return
 			}
@@ -235,6 +278,7 @@ func (l *Log) Run(ctx context.Context) {
 				continue
 			}
 		}
+
 		if err := l.trim(ctx); err != nil && ctx.Err() == nil {
 			l.Log.Warn("cannot remove old records of changes, retrying", "error", err)
 		}
@@ -245,27 +289,36 @@ func (l *Log) Run(ctx context.Context) {
 // MaxBytes minus the headroom.
 func (l *Log) trim(ctx context.Context) error {
 	var excess []string
-	size, revision, oldest := 0, int64(0), keyAt(api.Now().Add(-l.Retention))
+
+	size := 0
+	revision := int64(0)
+	oldest := keyAt(api.Now().Add(-l.Retention))
 	for e, err := range l.list(ctx, "", &revision) {
 		if err != nil {
 			return err
 		}
-		if size += len(e.Key) + len(e.Value); size > l.MaxBytes-l.headroom() || e.Key > oldest {
+
+		size += len(e.Key) + len(e.Value)
+		if size > l.MaxBytes-l.headroom() || e.Key > oldest {
 			excess = append(excess, e.Key)
 		}
 	}
+
 	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "changes"}}
 	for keys := range slices.Chunk(excess, maxRemoved) {
 		_, err := l.Committer.Commit(ctx, by, func(t *state.Txn) error {
 			for _, key := range keys {
 				t.Remove(key)
 			}
+
 			t.Set(trimKey, state.Marshal(t.Now))
+
 			return nil
 		})
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -50,24 +50,36 @@ func Record(t *state.Txn) int {
 	if t.By.Role != state.RoleUser && t.By.Role != state.RoleSystem {
 		return 0
 	}
+
 	var found []change
 	for key, next := range t.Staged {
 		if t.By.Role == state.RoleSystem && !isApp(next) {
 			continue // do not look up each of a thousand pods
 		}
+
 		if c := describeChange(t.By.Role, t.Base().Get(key), next); c.Verb != "" {
 			found = append(found, c)
 		}
 	}
+
 	if len(found) == 0 {
 		return 0
 	}
+
 	slices.SortFunc(found, func(a, b change) int { return strings.Compare(a.Ref.String(), b.Ref.String()) })
 	limitFields(found)
 	program, _, _ := strings.Cut(t.By.Program, " ")
-	r := record{At: t.Now, By: t.By.String(), Program: shorten(program, maxProgram), Origin: t.By.Origin, Changes: found}
-	key, value := newKey(t.Now), state.Marshal(r)
+	r := record{
+		At:      t.Now,
+		By:      t.By.String(),
+		Program: shorten(program, maxProgram),
+		Origin:  t.By.Origin,
+		Changes: found,
+	}
+	key := newKey(t.Now)
+	value := state.Marshal(r)
 	t.Set(key, value)
+
 	return len(key) + len(value)
 }
 
@@ -78,8 +90,10 @@ func limitFields(changes []change) {
 	for i := range changes {
 		c := &changes[i]
 		if removed := len(c.Fields) - left; removed > 0 {
-			c.Fields, c.More = c.Fields[:left], c.More+removed
+			c.Fields = c.Fields[:left]
+			c.More = c.More + removed
 		}
+
 		left -= len(c.Fields)
 	}
 }
@@ -91,12 +105,15 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 	if o == nil {
 		o = old
 	}
+
 	if o == nil || o.Kind == nil || o.Kind.Info.Derived {
 		return c
 	}
+
 	if by == state.RoleSystem && !isRollback(old, next) {
 		return c
 	}
+
 	c.Ref = o.Ref()
 	switch {
 	case old == nil:
@@ -110,7 +127,9 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 		c.Verb = api.ChangeRollback
 		c.addFields(old, next)
 	default:
-		if c.addFields(old, next); len(c.Fields) > 0 {
+		c.addFields(old, next)
+
+		if len(c.Fields) > 0 {
 			c.Verb = api.ChangeUpdate
 		} else if next.Meta.UnprotectedUntil.After(old.Meta.UnprotectedUntil) {
 			c.Verb = api.ChangeUnprotect
@@ -118,6 +137,7 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 			c.Verb = findRequest(old.Status, next.Status)
 		}
 	}
+
 	return c
 }
 
@@ -148,11 +168,13 @@ func findRequest(old, next json.RawMessage) api.ChangeVerb {
 	if bytes.Equal(old, next) {
 		return ""
 	}
+
 	for _, r := range requests {
 		if is := getField(next, r.path); len(is) > 0 && !state.SameJSON(getField(old, r.path), is) {
 			return r.verb
 		}
 	}
+
 	return ""
 }
 
@@ -163,8 +185,10 @@ func getField(object json.RawMessage, path []string) json.RawMessage {
 		if json.Unmarshal(object, &fields) != nil {
 			return nil
 		}
+
 		object = fields[name]
 	}
+
 	return object
 }
 
@@ -175,6 +199,7 @@ func (c *change) addFields(old, next *state.Object) {
 	if len(all) == 0 && old.Meta.Generation != next.Meta.Generation {
 		all = diff.Specs(old.Effective, next.Effective, "")
 	}
+
 	all = append(all, diff.Specs(marshalLabels(old), marshalLabels(next), "labels")...)
 	for _, d := range all {
 		switch {
@@ -182,7 +207,11 @@ func (c *change) addFields(old, next *state.Object) {
 		case len(c.Fields) == maxFields:
 			c.More++
 		default:
-			c.Fields = append(c.Fields, api.FieldChange{Path: shorten(d.Path, maxPath), Old: formatValue(d.From), New: formatValue(d.To)})
+			c.Fields = append(c.Fields, api.FieldChange{
+				Path: shorten(d.Path, maxPath),
+				Old:  formatValue(d.From),
+				New:  formatValue(d.To),
+			})
 		}
 	}
 }
@@ -191,6 +220,7 @@ func marshalLabels(o *state.Object) json.RawMessage {
 	if len(o.Meta.Labels) == 0 {
 		return json.RawMessage(`{}`)
 	}
+
 	return state.Marshal(o.Meta.Labels)
 }
 
@@ -202,8 +232,10 @@ func formatValue(value json.RawMessage) string {
 		if json.Compact(&compact, value) != nil {
 			return ""
 		}
+
 		text = compact.String()
 	}
+
 	return shorten(text, maxValue)
 }
 
@@ -212,6 +244,7 @@ func shorten(text string, limit int) string {
 	if len(text) <= limit {
 		return text
 	}
+
 	return strings.ToValidUTF8(text[:limit-len("…")], "") + "…"
 }
 

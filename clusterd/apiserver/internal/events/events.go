@@ -51,8 +51,17 @@ type Recorder struct {
 
 // New returns a Recorder.
 func New(cache *state.Cache, space *space.Monitor, admission *admission.Controller, log hclog.Logger) *Recorder {
-	return &Recorder{cache: cache, space: space, admission: admission, log: log,
-		buffer: buffer{pending: map[api.Ref][]api.Event{}, writtenAt: map[api.Ref]time.Time{}, wake: make(chan struct{}, 1)}}
+	return &Recorder{
+		cache:     cache,
+		space:     space,
+		admission: admission,
+		log:       log,
+		buffer: buffer{
+			pending:   map[api.Ref][]api.Event{},
+			writtenAt: map[api.Ref]time.Time{},
+			wake:      make(chan struct{}, 1),
+		},
+	}
 }
 
 // ServeEvent answers POST /v1/events.
@@ -61,48 +70,67 @@ func (rec *Recorder) ServeEvent(w http.ResponseWriter, r *httpapi.Request) error
 	if err != nil {
 		return err
 	}
+
 	k, err := state.FindKind(rep.Subject.Kind)
 	if err != nil {
 		return err
 	}
+
 	var errs api.Errors
 	if !httpapi.IsPlausibleName(rep.Subject.Name) || k.Namespaced() != httpapi.IsPlausibleName(rep.Subject.Namespace) {
 		errs.Addf("subject", "must have a kind, a name, and a namespace if the kind is namespaced")
 	}
+
 	if rep.Event.Reason == "" {
 		errs.Addf("event.reason", "is required")
 	}
+
 	if len(rep.Event.Reason) > maxReasonSize || len(rep.Event.By) > maxReasonSize {
 		errs.Addf("event", "reason and by must have at most %d bytes each", maxReasonSize)
 	}
+
 	if errs != nil {
 		return state.Invalid(api.Ref{}, errs)
 	}
+
 	if r.By.Role == state.RoleNode {
 		if err := rec.authorizeNode(r, k, rep.Subject); err != nil {
 			return err
 		}
+
 		rep.Event.By = r.By.String()
-	} else if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbReport, Kind: k, Namespace: rep.Subject.Namespace, Name: rep.Subject.Name}); err != nil {
+	} else if err := auth.Authorize(r.By, auth.Action{
+		Verb:      api.VerbReport,
+		Kind:      k,
+		Namespace: rep.Subject.Namespace,
+		Name:      rep.Subject.Name,
+	}); err != nil {
 		return err
 	}
+
 	e := rep.Event
+
 	e.Message = strings.ToValidUTF8(e.Message[:min(len(e.Message), maxMessageSize)], "")
 	e.Count = max(e.Count, 1)
 	now := api.Now()
 	if e.Last.IsZero() {
 		e.Last = now
 	}
+
 	if e.First.IsZero() {
 		e.First = e.Last
 	}
+
 	if e.By == "" {
 		e.By = r.By.String()
 	}
+
 	if !rec.buffer.add(rep.Subject, e) {
 		return api.Errorf(api.TooMany, "too many events are waiting to be written: retry later")
 	}
+
 	w.WriteHeader(http.StatusAccepted)
+
 	return nil
 }
 
@@ -111,33 +139,43 @@ func (rec *Recorder) authorizeNode(r *httpapi.Request, k *state.Kind, subject ap
 	if k.Info.Name == api.Nodes.Name && subject.Name == r.By.Name {
 		return nil
 	}
+
 	if k.Info.Name == api.Pods.Name {
 		snap, err := r.Latest(rec.cache)
 		if err != nil {
 			return err
 		}
+
 		if state.BoundNode(snap.Get(k.Key(subject.Namespace, subject.Name))) == r.By.Name {
 			return nil
 		}
 	}
-	return api.Errorf(api.Denied, "%s cannot record events of %s, only its own and those of its pods", r.By.Identity, subject)
+
+	return api.Errorf(api.Denied, "%s cannot record events of %s, only its own and those of its pods",
+		r.By.Identity, subject)
 }
 
 // add adds an event. It returns false if the buffer is full.
 func (b *buffer) add(subject api.Ref, e api.Event) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	isPending := b.pending[subject] != nil
 	if len(b.pending) >= maxPending && !isPending {
 		return false
 	}
-	if b.pending[subject] = appendEvent(b.pending[subject], e); isPending {
+
+	b.pending[subject] = appendEvent(b.pending[subject], e)
+
+	if isPending {
 		return true // the write is scheduled already
 	}
+
 	select {
 	case b.wake <- struct{}{}:
 	default:
 	}
+
 	return true
 }
 
@@ -151,9 +189,12 @@ func appendEvent(events []api.Event, e api.Event) []api.Event {
 			e.First = old.First
 			continue
 		}
+
 		out = append(out, old)
 	}
+
 	out = append(out, e)
+
 	return out[max(0, len(out)-api.MaxEvents):]
 }
 
@@ -162,21 +203,26 @@ func appendEvent(events []api.Event, e api.Event) []api.Event {
 func (b *buffer) take(now time.Time, all bool) (due map[api.Ref][]api.Event, wait time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	due, wait = map[api.Ref][]api.Event{}, time.Hour
+
+	due = map[api.Ref][]api.Event{}
+	wait = time.Hour
 	for subject, events := range b.pending {
 		if left := writeInterval - now.Sub(b.writtenAt[subject]); left > 0 && !all {
 			wait = min(wait, left)
 			continue
 		}
+
 		due[subject] = events
 		delete(b.pending, subject)
 		b.writtenAt[subject] = now
 	}
+
 	for subject, at := range b.writtenAt {
 		if now.Sub(at) > writeInterval && b.pending[subject] == nil {
 			delete(b.writtenAt, subject)
 		}
 	}
+
 	return due, wait
 }
 
@@ -184,9 +230,11 @@ func (b *buffer) take(now time.Time, all bool) (due map[api.Ref][]api.Event, wai
 func (b *buffer) restore(subject api.Ref, events []api.Event) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for _, e := range b.pending[subject] {
 		events = appendEvent(events, e)
 	}
+
 	b.pending[subject] = events
 }
 
@@ -197,16 +245,20 @@ func (rec *Recorder) Run(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			rec.log.Warn("events not written", "error", err, "retry_in", wait)
 		}
+
 		timer := time.NewTimer(wait)
 		select {
 		case <-ctx.Done():
 		case <-timer.C:
 		case <-rec.buffer.wake:
 		}
+
 		timer.Stop()
 	}
+
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
+
 	if err := rec.Flush(last); err != nil {
 		rec.log.Warn("events lost at shutdown", "error", err)
 	}
@@ -223,6 +275,7 @@ func (rec *Recorder) Flush(ctx context.Context) error {
 func (rec *Recorder) writePending(ctx context.Context, all bool) (wait time.Duration, err error) {
 	rec.writing.Lock()
 	defer rec.writing.Unlock()
+
 	due, wait := rec.buffer.take(time.Now(), all)
 	failed := 0
 	for subject, events := range due {
@@ -233,9 +286,11 @@ func (rec *Recorder) writePending(ctx context.Context, all bool) (wait time.Dura
 			err = fmt.Errorf("write events of %s: %w", subject, e)
 		}
 	}
+
 	if failed > 1 {
 		err = fmt.Errorf("%w (and of %d other objects)", err, failed-1)
 	}
+
 	return wait, err
 }
 
@@ -245,16 +300,20 @@ func (rec *Recorder) write(ctx context.Context, subject api.Ref, events []api.Ev
 	if err != nil {
 		return err
 	}
+
 	if rec.space.IsFull() { // the space that is left is for more important writes
 		return nil
 	}
+
 	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "events"}}
 	_, err = rec.admission.Commit(ctx, by, func(t *admission.Txn) error {
 		if t.Read(k.Key(subject.Namespace, subject.Name)) == nil {
 			return nil
 		}
+
 		kind := state.Kinds["events"]
 		ref := api.EventsOf(subject)
+
 		var spec api.EventsSpec
 		old := t.Read(kind.Key(ref.Namespace, ref.Name))
 		if old != nil {
@@ -262,24 +321,37 @@ func (rec *Recorder) write(ctx context.Context, subject api.Ref, events []api.Ev
 				return fmt.Errorf("decode %s: %w", old.Ref(), err)
 			}
 		}
+
 		spec.Subject = subject
 		for _, e := range events {
 			spec.Entries = appendEvent(spec.Entries, e)
 		}
-		in := &admission.Write{Kind: kind, Meta: api.Meta{Namespace: ref.Namespace, Name: ref.Name, Owner: &subject}, Spec: state.Marshal(spec)}
+
+		in := &admission.Write{
+			Kind: kind,
+			Meta: api.Meta{Namespace: ref.Namespace, Name: ref.Name, Owner: &subject},
+			Spec: state.Marshal(spec),
+		}
 		if old != nil {
 			_, err := admission.ReplaceObject(t, old, in)
 			return err
 		}
+
 		in.Typed = kind.New()
 		o := &state.Object{Key: kind.Key(ref.Namespace, ref.Name), Kind: kind, Spec: in.Spec, Meta: new(in.Meta)}
-		o.Meta.UID, o.Meta.Generation, o.Meta.CreatedAt = api.NewUID(), 1, t.Now
+		o.Meta.UID = api.NewUID()
+		o.Meta.Generation = 1
+		o.Meta.CreatedAt = t.Now
 		admission.RecordWriter(t, o)
+
 		if err := admission.AdmitSpec(t, nil, o, in); err != nil {
 			return err
 		}
+
 		t.Put(o)
+
 		return nil
 	})
+
 	return err
 }

@@ -74,8 +74,10 @@ type request struct {
 // New returns an empty queue.
 func New(cfg Config) *Queue {
 	const degree = 16
+
 	return &Queue{
-		cfg: cfg, clients: map[string]*client{},
+		cfg:      cfg,
+		clients:  map[string]*client{},
 		eligible: btree.NewG(degree, func(a, b *client) bool { return a.arrival() < b.arrival() }),
 		ahead: btree.NewG(degree, func(a, b *client) bool {
 			return a.nextTime < b.nextTime || a.nextTime == b.nextTime && a.arrival() < b.arrival()
@@ -91,29 +93,38 @@ func (q *Queue) Acquire(ctx context.Context, client string, slots int) (release 
 	q.mu.Lock()
 	r := q.enqueue(client, slots)
 	q.mu.Unlock()
+
 	if r == nil {
-		return nil, api.Errorf(api.TooMany, "%s already has %d requests waiting: try again in a moment, and send fewer requests at a time", client, q.cfg.QueuedPerClient)
+		return nil, api.Errorf(api.TooMany,
+			"%s already has %d requests waiting: try again in a moment, and send fewer requests at a time",
+			client, q.cfg.QueuedPerClient)
 	}
+
 	release = func() { q.release(client, r) }
 	select {
 	case <-r.started:
 		return release, nil
 	default:
 	}
+
 	timeout := time.NewTimer(QueueTimeout)
 	defer timeout.Stop()
+
 	select {
 	case <-r.started:
 		return release, nil
 	case <-ctx.Done():
 		err = ctx.Err()
 	case <-timeout.C:
-		err = api.Errorf(api.TooMany, "the server is busy: the request waited for %s; try again in a moment", QueueTimeout)
+		err = api.Errorf(api.TooMany, "the server is busy: the request waited for %s; try again in a moment",
+			QueueTimeout)
 		q.mu.Lock()
 		q.rejected++
 		q.mu.Unlock()
 	}
+
 	release()
+
 	return nil, err
 }
 
@@ -128,6 +139,7 @@ type Stats struct {
 func (q *Queue) Stats() Stats {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	return Stats{q.inUse, q.queued, q.rejected}
 }
 
@@ -139,15 +151,18 @@ func (q *Queue) enqueue(name string, slots int) *request {
 		c = &client{nextTime: q.virtualTime}
 		q.clients[name] = c
 	}
+
 	if len(c.waiting) >= q.cfg.QueuedPerClient {
 		q.rejected++
 		return nil
 	}
+
 	q.arrivals++
 	r := &request{slots: max(1, min(slots, q.cfg.SlotsPerClient)), arrival: q.arrivals, started: make(chan struct{})}
 	q.update(c, func() { c.waiting = append(c.waiting, r) })
 	q.queued++
 	q.startRequests()
+
 	return r
 }
 
@@ -158,6 +173,7 @@ func (q *Queue) startRequests() {
 		if c == nil || q.inUse+c.waiting[0].slots > q.cfg.Slots {
 			return
 		}
+
 		r := c.waiting[0]
 		q.queued--
 		q.virtualTime = max(q.virtualTime, c.nextTime)
@@ -180,12 +196,16 @@ func (q *Queue) next() *client {
 		if !ok || c.nextTime > q.virtualTime {
 			break
 		}
+
 		q.update(c, func() {}) // moves it to eligible
 	}
+
 	if c, ok := q.eligible.Min(); ok {
 		return c
 	}
+
 	c, _ := q.ahead.Min()
+
 	return c
 }
 
@@ -195,14 +215,18 @@ func (q *Queue) update(c *client, change func()) {
 		c.set.Delete(c)
 		c.set = nil
 	}
+
 	change()
+
 	if len(c.waiting) == 0 || c.inUse+c.waiting[0].slots > q.cfg.SlotsPerClient {
 		return
 	}
+
 	c.set = q.ahead
 	if c.nextTime <= q.virtualTime { // a client that was idle does not save up slots
 		c.set = q.eligible
 	}
+
 	c.set.ReplaceOrInsert(c)
 }
 
@@ -210,6 +234,7 @@ func (q *Queue) update(c *client, change func()) {
 func (q *Queue) release(name string, r *request) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	c := q.clients[name]
 	select {
 	case <-r.started:
@@ -221,8 +246,10 @@ func (q *Queue) release(name string, r *request) {
 			q.queued--
 		}
 	}
+
 	if c.inUse == 0 && len(c.waiting) == 0 {
 		delete(q.clients, name)
 	}
+
 	q.startRequests()
 }

@@ -40,10 +40,13 @@ func TestInvariants(t *testing.T) {
 				if c := q.clients[name]; c != nil {
 					waiting = len(c.waiting)
 				}
+
 				r := q.enqueue(name, rapid.IntRange(0, 10).Draw(t, "slots"))
 				if accepted := r != nil; accepted != (waiting < q.cfg.QueuedPerClient) {
-					t.Fatalf("accepted = %t with %d requests waiting, the limit is %d", accepted, waiting, q.cfg.QueuedPerClient)
+					t.Fatalf("accepted = %t with %d requests waiting, the limit is %d",
+						accepted, waiting, q.cfg.QueuedPerClient)
 				}
+
 				if r != nil {
 					open = append(open, entry{name, r})
 				}
@@ -52,17 +55,21 @@ func TestInvariants(t *testing.T) {
 				if len(open) == 0 {
 					t.Skip("no request is open")
 				}
+
 				i := rapid.IntRange(0, len(open)-1).Draw(t, "request")
 				q.release(open[i].client, open[i].request)
 				open = slices.Delete(open, i, i+1)
 			},
 			"": func(t *rapid.T) {
-				inUse, queued, byClient := 0, 0, map[string]int{}
+				inUse := 0
+				queued := 0
+				byClient := map[string]int{}
 				for _, r := range open {
 					if !hasStarted(r.request) {
 						queued++
 						continue
 					}
+
 					inUse += r.slots
 					byClient[r.client] += r.slots
 					if slices.ContainsFunc(open, func(o entry) bool {
@@ -71,20 +78,26 @@ func TestInvariants(t *testing.T) {
 						t.Fatalf("a request of %s started before an earlier one", r.client)
 					}
 				}
+
 				if inUse != q.inUse || inUse > q.cfg.Slots || queued != q.queued {
-					t.Fatalf("%d slots are in use and %d requests wait; the queue counts %d of %d and %d", inUse, queued, q.inUse, q.cfg.Slots, q.queued)
+					t.Fatalf("%d slots are in use and %d requests wait; the queue counts %d of %d and %d",
+						inUse, queued, q.inUse, q.cfg.Slots, q.queued)
 				}
+
 				for name, n := range byClient {
 					if n > q.cfg.SlotsPerClient {
 						t.Fatalf("%s uses %d slots, the limit is %d", name, n, q.cfg.SlotsPerClient)
 					}
 				}
+
 				if got, want := q.next(), slowNext(q); got != want {
 					t.Fatalf("next client is %+v, want %+v", got, want)
 				}
+
 				if c := q.next(); c != nil && q.inUse+c.waiting[0].slots <= q.cfg.Slots {
 					t.Fatal("the next request waits although its slots are free")
 				}
+
 				for name, c := range q.clients {
 					if c.inUse == 0 && len(c.waiting) == 0 {
 						t.Fatalf("client %s has no requests and is still stored", name)
@@ -102,10 +115,12 @@ func slowNext(q *Queue) (next *client) {
 		if len(c.waiting) == 0 || c.inUse+c.waiting[0].slots > q.cfg.SlotsPerClient {
 			continue
 		}
+
 		if next == nil || start(c) < start(next) || start(c) == start(next) && c.arrival() < next.arrival() {
 			next = c
 		}
 	}
+
 	return next
 }
 
@@ -122,29 +137,38 @@ func TestFloodDelaysNobodyElse(t *testing.T) {
 				if err != nil {
 					return // it waited for QueueTimeout
 				}
+
 				time.Sleep(work)
 				release()
 			})
 		}
+
 		var waits []time.Duration
 		for range 100 {
 			time.Sleep(7 * time.Millisecond)
 			began := time.Now()
+
 			release, err := q.Acquire(t.Context(), "user:other", 1)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			waits = append(waits, time.Since(began))
 			release()
 		}
+
 		slices.Sort(waits)
+
 		if p99 := waits[len(waits)*99/100]; p99 > work {
 			t.Errorf("the other client waits %s at the 99th percentile, want at most %s", p99, work)
 		}
+
 		if queued := q.Stats().Queued; queued < 1000 {
 			t.Errorf("only %d requests of the flood wait, want at least 1000", queued)
 		}
+
 		wg.Wait()
+
 		if s := q.Stats(); s.InUse != 0 || s.Queued != 0 || s.Rejected == 0 || len(q.clients) != 0 {
 			t.Errorf("after the flood: %+v and %d clients, want none of either but some rejected", s, len(q.clients))
 		}
@@ -160,10 +184,13 @@ func BenchmarkAcquire(b *testing.B) {
 			if others > 0 {
 				q.inUse = q.cfg.Slots
 			}
+
 			for i := range others {
 				q.enqueue(fmt.Sprint("user:", i), 1)
 			}
+
 			b.ReportAllocs()
+
 			for b.Loop() {
 				q.mu.Lock()
 				r := q.enqueue("user:me", 1)

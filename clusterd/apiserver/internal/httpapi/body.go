@@ -22,16 +22,20 @@ const BodyTimeout = 30 * time.Second
 func ReadBody(w http.ResponseWriter, r *Request, maxBytes int64) ([]byte, error) {
 	rc := http.NewResponseController(w)
 	rc.SetReadDeadline(time.Now().Add(BodyTimeout)) // not all writers support deadlines
+
 	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBytes))
 	if err == nil {
 		rc.SetReadDeadline(time.Time{})
 	}
+
 	if _, large := errors.AsType[*http.MaxBytesError](err); large {
 		return nil, api.Errorf(api.TooLarge, "the request body is larger than the limit of %d bytes", maxBytes)
 	}
+
 	if err != nil {
 		return nil, api.Errorf(api.BadRequest, "the request body is incomplete")
 	}
+
 	return b, nil
 }
 
@@ -43,6 +47,7 @@ func CheckerFor(by state.Caller) strictjson.Checker {
 	if by.Role == state.RoleUser {
 		return strictjson.Check
 	}
+
 	return strictjson.CheckKnown
 }
 
@@ -52,11 +57,14 @@ func DecodeBody[T any](w http.ResponseWriter, r *Request, maxBytes int64, check 
 	if err != nil {
 		return v, err
 	}
+
 	if errs := check(raw, reflect.TypeFor[T](), ""); errs != nil {
 		return v, state.Invalid(api.Ref{}, errs)
 	}
+
 	if err := wire.Unmarshal(raw, &v); err != nil {
 		return v, fmt.Errorf("decode the request body: %w", err)
 	}
+
 	return v, nil
 }

@@ -30,13 +30,17 @@ func NewBoundedWriter(w http.ResponseWriter) *BoundedWriter {
 
 func (w *BoundedWriter) Write(b []byte) (written int, err error) {
 	defer w.clearDeadline()
+
 	for chunk := range slices.Chunk(b, MaxChunk) {
 		w.setDeadline()
+
 		n, err := w.to.Write(chunk)
-		if written += n; err != nil {
+		written += n
+		if err != nil {
 			return written, err
 		}
 	}
+
 	return written, nil
 }
 
@@ -44,6 +48,7 @@ func (w *BoundedWriter) Write(b []byte) (written int, err error) {
 func (w *BoundedWriter) Flush() error {
 	defer w.clearDeadline()
 	w.setDeadline()
+
 	return w.rc.Flush()
 }
 

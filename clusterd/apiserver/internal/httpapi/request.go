@@ -50,17 +50,20 @@ func (r *Request) Ref() api.Ref { return r.Kind.Ref(r.PathValue("namespace"), r.
 // Key returns the store key of the object in the path. For an impossible name it returns the same
 // error as for an object that does not exist.
 func (r *Request) Key() (string, error) {
-	ns, name := r.PathValue("namespace"), r.PathValue("name")
+	ns := r.PathValue("namespace")
+	name := r.PathValue("name")
 	if r.Kind.Namespaced() && !IsPlausibleName(ns) || !IsPlausibleName(name) {
 		return "", state.NotFound(r.Ref())
 	}
+
 	return r.Kind.Key(ns, name), nil
 }
 
 // IsPlausibleName reports whether a name from a path or body can be part of a store key. Other
 // names could select the keys of other objects.
 func IsPlausibleName(name string) bool {
-	return name != "" && len(name) <= 253 && name[0] != '.' && !strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r == '/' || r == 0x7f })
+	return name != "" && len(name) <= 253 && name[0] != '.' &&
+		!strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r == '/' || r == 0x7f })
 }
 
 // Flag returns a boolean query parameter.
@@ -76,13 +79,20 @@ func CheckParameters(q url.Values, known ...string) error {
 			return api.Errorf(api.BadRequest, "unknown parameter %q (supported: %s)", name, strings.Join(known, ", "))
 		}
 	}
+
 	return nil
 }
 
 // Action returns the action on the object in the path. o is the object, or nil if it does not
 // exist.
 func (r *Request) Action(verb api.Verb, o *state.Object) auth.Action {
-	return auth.Action{Verb: verb, Kind: r.Kind, Namespace: r.PathValue("namespace"), Name: r.PathValue("name"), Object: o}
+	return auth.Action{
+		Verb:      verb,
+		Kind:      r.Kind,
+		Namespace: r.PathValue("namespace"),
+		Name:      r.PathValue("name"),
+		Object:    o,
+	}
 }
 
 // Latest returns a snapshot with all writes that were acknowledged before the request. It checks
@@ -93,6 +103,7 @@ func (r *Request) Latest(cache *state.Cache) (*state.Snapshot, error) {
 	if err == nil && r.By.GetRights != nil {
 		_, err = r.By.GetRights(snap)
 	}
+
 	return snap, err
 }
 
@@ -101,6 +112,7 @@ func (r *Request) Snapshot(cache *state.Cache) (*state.Snapshot, error) {
 	if r.Flag("stale") {
 		return cache.Stale(r.Context())
 	}
+
 	return r.Latest(cache)
 }
 
@@ -118,13 +130,16 @@ func (r *Request) ReleaseSlots() {
 // stop.
 func (r *Request) WithRevocation(connections *auth.Connections, a auth.Action) (open *Request, stop func()) {
 	r.ReleaseSlots()
+
 	if r.By.GetRights == nil {
 		return r, func() {}
 	}
+
 	ctx, cancel := context.WithCancelCause(r.Context())
 	remove := connections.Add(r.By, a, cancel)
 	revocable := *r
 	revocable.Request = r.WithContext(ctx)
+
 	return &revocable, func() { cancel(nil); remove() }
 }
 
@@ -135,9 +150,11 @@ func Respond(w http.ResponseWriter, code int, revision int64, body []byte) {
 	h.Set(api.HeaderRevision, strconv.FormatInt(revision, 10))
 	h.Set("Content-Length", strconv.Itoa(len(body)+1))
 	w.WriteHeader(code)
+
 	var out io.Writer = w
 	if len(body) > MaxChunk { // smaller bodies fit into buffers
 		out = NewBoundedWriter(w)
 	}
+
 	out.Write(append(body[:len(body):len(body)], '\n'))
 }

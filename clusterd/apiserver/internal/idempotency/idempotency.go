@@ -70,6 +70,7 @@ func (c *Recorder) Begin(r *httpapi.Request) *Request {
 	if r.By.Role == state.RoleUser && r.By.RequestID != "" && !r.Flag("dry_run") {
 		q.key = Prefix + pki.HashSecret(fmt.Sprintf("%s\n%s\n%s %s", r.By, r.By.RequestID, r.Method, r.URL))
 	}
+
 	return q
 }
 
@@ -85,14 +86,18 @@ func (q *Request) Do(t *admission.Txn, plan func() (Record, error)) error {
 		_, err := plan()
 		return err
 	}
-	if q.record = t.Read(q.key); q.record != nil {
+
+	q.record = t.Read(q.key)
+	if q.record != nil {
 		return nil
 	}
+
 	record, err := plan()
 	if err == nil && len(t.Staged) > 0 && !q.recorder.Space.IsFull() { // a full store accepts only deletes
 		record.At = t.Now
 		t.Set(q.key, state.Marshal(record))
 	}
+
 	return err
 }
 
@@ -103,24 +108,31 @@ func (q *Request) Result(ctx context.Context) (code int, revision int64, out *st
 	if err := json.Unmarshal(q.record.Value, &record); err != nil {
 		return 0, 0, nil, fmt.Errorf("decode %s: %w", q.record.Key, err)
 	}
+
 	revision = q.record.Meta.Revision
 	if record.Key == "" {
 		return record.Code, revision, nil, nil
 	}
+
 	r := store.Range{Prefix: record.Key, Limit: 1, Revision: revision}
 	if record.Delete {
 		r.Revision--
 	}
+
 	p, err := q.recorder.Store.List(ctx, r)
 	switch {
 	case errors.Is(err, store.ErrCompacted):
-		return 0, 0, nil, api.Errorf(api.Conflict, "this request was already executed at revision %d, and its response is no longer available: read the object instead", revision)
+		return 0, 0, nil, api.Errorf(api.Conflict,
+			"this request was already executed at revision %d, and its response is no longer available: read the object instead",
+			revision)
 	case err != nil:
 		return 0, 0, nil, err
 	case len(p.Entries) == 0 || p.Entries[0].Key != record.Key:
 		return 0, 0, nil, fmt.Errorf("store key %s does not exist at revision %d", record.Key, r.Revision)
 	}
+
 	out, err = state.Decode(p.Entries[0])
+
 	return record.Code, revision, out, err
 }
 
@@ -129,15 +141,18 @@ func (c *Recorder) Run(ctx context.Context) {
 	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "store"}}
 	for ctx.Err() == nil {
 		state.Pause(ctx, cleanupInterval)
+
 		snap := c.Cache.Current()
 		if snap == nil || !c.Leadership.IsLeader() {
 			continue
 		}
+
 		for expired := range slices.Chunk(listExpired(snap), maxRemoved) {
 			_, err := c.Admission.Commit(ctx, by, func(t *admission.Txn) error {
 				for _, key := range expired {
 					t.RemoveIfExists(key)
 				}
+
 				return nil
 			})
 			if err != nil && ctx.Err() == nil {
@@ -157,7 +172,9 @@ func listExpired(snap *state.Snapshot) (keys []string) {
 		if record.At.Before(cutoff) {
 			keys = append(keys, o.Key)
 		}
+
 		return true
 	})
+
 	return keys
 }

@@ -49,16 +49,20 @@ func (k *Keyring) Open(o *state.Object) (*keys.Set, error) {
 	if o == nil {
 		return nil, errors.New("the encryption keys of the cluster are missing in the store: restore a snapshot")
 	}
+
 	if last := k.last.Load(); last != nil && o.Meta.Revision != 0 && last.revision == o.Meta.Revision {
 		return last.set, nil
 	}
+
 	set, err := keys.Open(k.Root, o.Value)
 	if err != nil {
 		return nil, err
 	}
+
 	if o.Meta.Revision != 0 {
 		k.last.Store(&decryptedKeys{o.Meta.Revision, set})
 	}
+
 	return set, nil
 }
 
@@ -68,27 +72,37 @@ func (k *Keyring) Read(t *state.Txn) (*keys.Set, error) { return k.Open(t.Read(K
 
 // Contents decodes a version of a config or secret, and returns its values decrypted. get returns
 // objects by their key.
-func (k *Keyring) Contents(version *state.Object, get func(key string) *state.Object) (*api.ContentSpec, map[string]string, error) {
+func (k *Keyring) Contents(
+	version *state.Object, get func(key string) *state.Object,
+) (*api.ContentSpec, map[string]string, error) {
 	var c api.ContentSpec
 	if err := json.Unmarshal(version.Spec, &c); err != nil {
 		return nil, nil, fmt.Errorf("decode %s: %w", version.Ref(), err)
 	}
-	namespace, name := version.Meta.Namespace, version.Meta.Name
+
+	namespace := version.Meta.Namespace
+	name := version.Meta.Name
+
 	sealed := get(SealedKey(namespace, name))
 	if sealed == nil {
 		return &c, c.Data, nil
 	}
+
 	set, err := k.Open(get(Key))
 	if err != nil {
 		return nil, nil, err
 	}
+
 	plain, err := set.Secrets.Open(SealedName(namespace, name), sealed.Value)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	values := map[string]string{}
 	if json.Unmarshal(plain, &values) != nil {
-		return nil, nil, fmt.Errorf("decode decrypted values of %s: invalid JSON", version.Ref()) // without the cause, which contains values
+		// without the cause, which contains values
+		return nil, nil, fmt.Errorf("decode decrypted values of %s: invalid JSON", version.Ref())
 	}
+
 	return &c, values, nil
 }

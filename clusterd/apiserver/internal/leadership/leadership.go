@@ -30,7 +30,9 @@ type Leadership struct {
 // New returns the leadership of a server that grants run leases of the given length.
 func New(server string, st store.Store, cache *state.Cache, lease time.Duration, log hclog.Logger) *Leadership {
 	l := &Leadership{Server: server, Store: st, Cache: cache, Log: log, current: store.NewLeadership()}
-	l.leases.table.Length, l.leases.table.Margin = lease, LeaseMargin
+	l.leases.table.Length = lease
+	l.leases.table.Margin = LeaseMargin
+
 	return l
 }
 
@@ -39,6 +41,7 @@ func (l *Leadership) Run(ctx context.Context) {
 	for isLeader := range l.Store.WatchLeadership(ctx) {
 		l.current.Set(isLeader)
 	}
+
 	l.current.Set(false)
 }
 
@@ -57,20 +60,26 @@ func (l *Leadership) Terms(ctx context.Context) iter.Seq[int64] {
 		const retry = 500 * time.Millisecond
 		var fence int64
 		defer l.leases.endTerm()
+
 		for ctx.Err() == nil {
 			isLeader, leaderChanged := l.current.Get()
+
 			cacheChanged := l.Cache.Changed()
 			snap := l.Cache.Current()
 			isFenced := fence != 0 && snap != nil && snap.Revision >= fence && snap.RevisionOf(state.FenceKey) != fence
 			switch {
 			case fence != 0 && (!isLeader || isFenced):
 				l.leases.endTerm()
-				if fence = 0; !yield(0) {
+				fence = 0
+
+				if !yield(0) {
 					return
 				}
+
 				if isFenced { // two servers that consider themselves leaders must not alternate quickly
 					state.Pause(ctx, retry)
 				}
+
 				continue
 			case fence == 0 && isLeader:
 				token, previous, err := l.startTerm(ctx)
@@ -79,15 +88,21 @@ func (l *Leadership) Terms(ctx context.Context) iter.Seq[int64] {
 					state.Pause(ctx, retry)
 					continue
 				}
+
 				l.leases.beginTerm(token, previous)
-				if fence = token; !yield(token) {
+
+				fence = token
+				if !yield(token) {
 					return
 				}
+
 				continue
 			}
+
 			if fence == 0 {
 				cacheChanged = nil
 			}
+
 			select {
 			case <-ctx.Done():
 			case <-leaderChanged:
@@ -116,11 +131,14 @@ func (l *Leadership) startTerm(ctx context.Context) (fence int64, previous []byt
 	if err != nil {
 		return 0, nil, fmt.Errorf("read the fence key: %w", err)
 	}
+
 	if o := snap.Get(state.FenceKey); o != nil {
 		previous = o.Value
 	}
+
 	txn := l.NewFenceTxn()
 	txn.If = []store.Compare{{Key: state.FenceKey, Revision: snap.RevisionOf(state.FenceKey)}}
 	fence, err = l.Store.Commit(ctx, txn)
+
 	return fence, previous, err
 }

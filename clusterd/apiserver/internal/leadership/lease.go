@@ -45,8 +45,11 @@ type LeaseTable struct {
 
 // BeginTerm starts a term. previousLength is the length of the previous leader's leases.
 func (l *LeaseTable) BeginTerm(fence int64, previousLength time.Duration, now time.Time) {
-	l.fence, l.termStart, l.previousLength = fence, now, max(l.Length, previousLength)
-	l.granted, l.denied = map[string]time.Time{}, map[string]bool{}
+	l.fence = fence
+	l.termStart = now
+	l.previousLength = max(l.Length, previousLength)
+	l.granted = map[string]time.Time{}
+	l.denied = map[string]bool{}
 }
 
 // EndTerm ends the term.
@@ -57,10 +60,13 @@ func (l *LeaseTable) Grant(node string, fence int64, now time.Time) error {
 	if l.fence == 0 || l.fence != fence {
 		return notLeaderError()
 	}
+
 	if l.denied[node] {
 		return api.Errorf(api.Conflict, "node %s gets no run lease, because its pods are being replaced", node)
 	}
+
 	l.granted[node] = now
+
 	return nil
 }
 
@@ -70,14 +76,18 @@ func (l *LeaseTable) DenyLeases(node string, now time.Time) time.Duration {
 	if l.fence == 0 {
 		return l.Length + l.Margin
 	}
+
 	end := l.termStart.Add(l.previousLength + l.Margin)
 	if last, ok := l.granted[node]; ok && last.Add(l.Length+l.Margin).After(end) {
 		end = last.Add(l.Length + l.Margin)
 	}
+
 	if left := end.Sub(now); left > 0 {
 		return left
 	}
+
 	l.denied[node] = true
+
 	return 0
 }
 
@@ -85,7 +95,8 @@ func (l *LeaseTable) DenyLeases(node string, now time.Time) time.Duration {
 func (l *LeaseTable) AllowLeases(node string) { delete(l.denied, node) }
 
 func notLeaderError() error {
-	return api.Errorf(api.Unready, "this server is not the leader, and only the leader grants run leases: ask another server")
+	return api.Errorf(api.Unready,
+		"this server is not the leader, and only the leader grants run leases: ask another server")
 }
 
 // Leases is a LeaseTable that uses the current time. Its methods may be called concurrently.
@@ -102,6 +113,7 @@ func (l *Leadership) Leases() *Leases { return &l.leases }
 func (l *Leases) DenyLeases(node string) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.table.DenyLeases(node, time.Now())
 }
 
@@ -130,12 +142,14 @@ func (l *Leases) endTerm() {
 func (l *Leases) fence() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.table.fence
 }
 
 func (l *Leases) grant(node string, fence int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.table.Grant(node, fence, time.Now())
 }
 
@@ -145,23 +159,32 @@ func (l *Leadership) ServeLease(w http.ResponseWriter, r *httpapi.Request) error
 	if err := auth.AuthorizeNode(r.By, node); err != nil {
 		return err
 	}
+
 	fence := l.leases.fence()
 	if fence == 0 {
 		return notLeaderError()
 	}
+
 	snap, err := r.Latest(l.Cache)
 	if err != nil {
 		return err
 	}
+
 	if snap.RevisionOf(state.FenceKey) != fence {
 		return notLeaderError()
 	}
+
 	if snap.Get(state.Kinds["nodes"].Key("", node)) == nil {
 		return snap.Missing(api.Nodes.Ref("", node))
 	}
+
 	if err := l.leases.grant(node, fence); err != nil {
 		return err
 	}
-	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.LeaseAnswer{For: api.Duration(l.leases.table.Length.String())}))
+
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.LeaseAnswer{
+		For: api.Duration(l.leases.table.Length.String()),
+	}))
+
 	return nil
 }

@@ -15,10 +15,12 @@ func HasCluster(ctx context.Context, c store.ExternalConfig) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
 	_, err = s.Get(ctx, keyring.Key)
 	exists := err == nil
 	if errors.Is(err, store.ErrNotFound) {
 		err = nil
 	}
+
 	return exists, errors.Join(err, s.Close())
 }

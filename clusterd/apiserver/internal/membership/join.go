@@ -42,49 +42,64 @@ func (m *Manager) ServeJoin(w http.ResponseWriter, r *httpapi.Request) error {
 	if m.Issuer == nil {
 		return api.Errorf(api.Unready, "this server has no CA, so machines cannot join through it")
 	}
+
 	req, err := httpapi.DecodeBody[pki.JoinRequest](w, r, maxJoinBody, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err
 	}
+
 	req.Role = cmp.Or(req.Role, pki.Node)
 	r.Credential = "token:" + req.ID
 	k := state.Kinds["nodes"]
 	if req.Role == pki.Server {
 		k = state.Kinds["servers"]
 	}
+
 	r.AddAuditedAction(api.VerbJoin, k.Ref("", req.Name))
 	var errs api.Errors
 	errs.Add("name", api.CheckName(req.Name))
+
 	if req.CSR == "" {
 		errs.Add("csr", api.ErrRequired)
 	}
+
 	if req.Role != pki.Node && req.Role != pki.Server {
 		errs.Addf("role", "must be node or server, got %q", req.Role)
 	}
+
 	if errs != nil {
 		return state.Invalid(api.Ref{}, errs)
 	}
+
 	join := m.joinNode
 	if req.Role == pki.Server {
 		join = m.joinServer
 	}
+
 	var node pki.JoinNode
 	commit := func(t *admission.Txn) (err error) { node, err = join(t, req); return err }
 	// The request ID depends on the public key. A repeated request gets a certificate for the
 	// same key, which is useless to anyone else.
-	by := state.Caller{Identity: state.Identity{Role: state.Role(req.Role), Name: req.Name}, Program: r.UserAgent(), RequestID: joinRequestPrefix + pki.HashSecret(req.CSR)}
+	by := state.Caller{
+		Identity:  state.Identity{Role: state.Role(req.Role), Name: req.Name},
+		Program:   r.UserAgent(),
+		RequestID: joinRequestPrefix + pki.HashSecret(req.CSR),
+	}
 	// Sign before anything is written, so that an invalid request does not use the token.
 	if _, err := m.Admission.DryRun(r.Context(), by, commit); err != nil {
 		return err
 	}
+
 	cert, err := m.sign(req.CSR, req.Role, req.Name)
 	if err != nil {
 		return err
 	}
+
 	revision, err := m.Admission.Commit(r.Context(), by, commit)
 	if err != nil {
 		return err
 	}
+
 	r.By = by
 	resp := m.joinResponse(cert, node)
 	if req.Role == pki.Server {
@@ -92,9 +107,12 @@ func (m *Manager) ServeJoin(w http.ResponseWriter, r *httpapi.Request) error {
 			return err
 		}
 	}
-	m.Log.Info("machine joined", "role", req.Role, "name", req.Name, "address", req.Address, "subnet", node.Subnet, "token", req.ID)
+
+	m.Log.Info("machine joined",
+		"role", req.Role, "name", req.Name, "address", req.Address, "subnet", node.Subnet, "token", req.ID)
 	w.Header().Set("Cache-Control", "no-store")
 	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(resp))
+
 	return nil
 }
 
@@ -104,14 +122,21 @@ func (m *Manager) sign(csr string, role pki.Role, name string) ([]byte, error) {
 	if err != nil {
 		return nil, state.Invalid(api.Ref{}, api.Errors{{Path: "csr", Message: "cannot be signed: " + err.Error()}})
 	}
+
 	return cert, nil
 }
 
 // joinResponse returns what a machine needs to take part in the cluster.
 func (m *Manager) joinResponse(cert []byte, node pki.JoinNode) pki.JoinResponse {
 	return pki.JoinResponse{
-		Certificate: string(cert), CA: string(m.Issuer.CA()), GossipKeys: m.Issuer.GossipKeys(), Node: node,
-		Cluster: pki.JoinCluster{PodsCIDR: m.Admission.Networks.Pods.String(), ServicesCIDR: m.Admission.Networks.Services.String()},
+		Certificate: string(cert),
+		CA:          string(m.Issuer.CA()),
+		GossipKeys:  m.Issuer.GossipKeys(),
+		Node:        node,
+		Cluster: pki.JoinCluster{
+			PodsCIDR:     m.Admission.Networks.Pods.String(),
+			ServicesCIDR: m.Admission.Networks.Services.String(),
+		},
 		Servers: m.listServerAddresses(),
 	}
 }
@@ -125,9 +150,11 @@ func (m *Manager) listServerAddresses() []string {
 			if json.Unmarshal(o.Spec, &spec) == nil {
 				out = append(out, spec.Address)
 			}
+
 			return true
 		})
 	}
+
 	return out
 }
 
@@ -137,16 +164,21 @@ func (m *Manager) listServerAddresses() []string {
 func (m *Manager) joinNode(t *admission.Txn, req pki.JoinRequest) (pki.JoinNode, error) {
 	nodes := state.Kinds["nodes"]
 	isRetry := isRetriedJoin(t, nodes, req)
+
 	countUse, err := checkJoinToken(t, req, isRetry)
 	if err != nil {
 		return pki.JoinNode{}, err
 	}
+
 	node := t.Read(nodes.Key("", req.Name))
 	if node == nil {
-		in, err := admission.ParseSpec(nodes, "", req.Name, state.Marshal(api.Node{Meta: api.Meta{Name: req.Name, Labels: req.Labels}}))
+		in, err := admission.ParseSpec(nodes, "", req.Name, state.Marshal(api.Node{
+			Meta: api.Meta{Name: req.Name, Labels: req.Labels},
+		}))
 		if err != nil {
 			return pki.JoinNode{}, err
 		}
+
 		if node, _, err = admission.PutSpec(t, in, admission.Precondition{}); err != nil {
 			return pki.JoinNode{}, err
 		}
@@ -154,15 +186,19 @@ func (m *Manager) joinNode(t *admission.Txn, req pki.JoinRequest) (pki.JoinNode,
 		if err := m.checkNameIsFree(node); err != nil {
 			return pki.JoinNode{}, err
 		}
+
 		node = node.Copy()
 		admission.RecordWriter(t, node)
 		t.Put(node)
 	}
+
 	var eff api.NodeSpec
 	if err := json.Unmarshal(node.Effective, &eff); err != nil {
 		return pki.JoinNode{}, fmt.Errorf("decode effective of %s: %w", node.Ref(), err)
 	}
+
 	countUse()
+
 	return pki.JoinNode{Name: req.Name, Subnet: eff.Subnet}, nil
 }
 
@@ -172,12 +208,14 @@ func checkJoinToken(t *admission.Txn, req pki.JoinRequest, isRetry bool) (countU
 	var old *state.Object
 	var token api.Token
 	if httpapi.IsPlausibleName(req.ID) {
-		if old = t.Read(state.Kinds["tokens"].Key("", req.ID)); old != nil {
+		old = t.Read(state.Kinds["tokens"].Key("", req.ID))
+		if old != nil {
 			if err := json.Unmarshal(old.Body, &token); err != nil {
 				return nil, fmt.Errorf("decode %s: %w", old.Ref(), err)
 			}
 		}
 	}
+
 	fix := "create a new one with clusterd token create --role " + string(req.Role)
 	reject := func(format string, args ...any) (func(), error) {
 		return nil, api.Errorf(api.Unauthenticated, format, args...)
@@ -192,10 +230,12 @@ func checkJoinToken(t *admission.Txn, req pki.JoinRequest, isRetry bool) (countU
 	case auth.IsExpired(&token, t.Now):
 		return reject("the join token expired on %s; %s", admission.FormatTime(token.Spec.ExpiresAt), fix)
 	case token.Spec.Name != "" && token.Spec.Name != req.Name:
-		return reject("the join token is for %s %s, but this machine has the name %s: start it with --name %s, or %s", req.Role, token.Spec.Name, req.Name, token.Spec.Name, fix)
+		return reject("the join token is for %s %s, but this machine has the name %s: start it with --name %s, or %s",
+			req.Role, token.Spec.Name, req.Name, token.Spec.Name, fix)
 	case token.Spec.MaxUses > 0 && token.Status.Uses >= token.Spec.MaxUses && !isRetry:
 		return reject("the join token has reached its limit of %d uses; %s", token.Spec.MaxUses, fix)
 	}
+
 	return func() {
 		if !isRetry {
 			used := old.Copy()
@@ -214,17 +254,28 @@ func (m *Manager) checkNameIsFree(node *state.Object) error {
 			return fmt.Errorf("decode status of %s: %w", node.Ref(), err)
 		}
 	}
+
 	const fix = "if it is this machine, stop its nodeagent and wait until the node is dead; to replace it, first run clusterd delete node %s; otherwise start this machine with another --name"
 	switch verdict := st.Health.Verdict; {
 	case slices.Contains(m.ConnectedNodes(), node.Meta.Name):
 		return state.Conflict(api.Conflict, node.Ref(), "a machine with this name is connected: "+fix, node.Meta.Name)
 	case verdict == api.VerdictReady || verdict == api.VerdictNotReady || verdict == api.VerdictAgentDown:
-		return state.Conflict(api.Unready, node.Ref(), "a machine with this name was alive a moment ago, its node is %s: "+fix, verdict, node.Meta.Name)
+		return state.Conflict(
+			api.Unready,
+			node.Ref(),
+			"a machine with this name was alive a moment ago, its node is %s: "+fix,
+			verdict,
+			node.Meta.Name,
+		)
 	case verdict == "" || verdict == api.VerdictJoining:
-		if age := api.Now().Sub(node.Meta.WrittenAt); age < JoinGrace && strings.HasPrefix(node.Meta.WriteID, joinRequestPrefix) {
-			return state.Conflict(api.Unready, node.Ref(), "another machine joined with this name %s ago: start this machine with another --name; if it is the same machine, try again in a few seconds", age.Round(time.Second))
+		age := api.Now().Sub(node.Meta.WrittenAt)
+		if age < JoinGrace && strings.HasPrefix(node.Meta.WriteID, joinRequestPrefix) {
+			return state.Conflict(api.Unready, node.Ref(),
+				"another machine joined with this name %s ago: start this machine with another --name; if it is the same machine, try again in a few seconds",
+				age.Round(time.Second))
 		}
 	}
+
 	return nil
 }
 
@@ -241,30 +292,39 @@ func (m *Manager) ServeRenew(w http.ResponseWriter, r *httpapi.Request) error {
 	if m.Issuer == nil {
 		return api.Errorf(api.Unready, "this server has no CA, so it cannot renew certificates")
 	}
+
 	if r.By.Role != state.RoleNode {
-		return api.Errorf(api.Denied, "only nodes can renew their certificate here, and must use that certificate for the request")
+		return api.Errorf(api.Denied,
+			"only nodes can renew their certificate here, and must use that certificate for the request")
 	}
+
 	req, err := httpapi.DecodeBody[pki.RenewRequest](w, r, maxJoinBody, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err
 	}
+
 	snap, err := r.Latest(m.Cache)
 	if err != nil {
 		return err
 	}
+
 	o := snap.Get(state.Kinds["nodes"].Key("", r.By.Name))
 	if o == nil { // deleted after the request was authenticated
 		return state.NotFound(state.Kinds["nodes"].Ref("", r.By.Name))
 	}
+
 	typed, err := o.Typed()
 	if err != nil {
 		return err
 	}
+
 	cert, err := m.sign(req.CSR, pki.Node, r.By.Name)
 	if err != nil {
 		return err
 	}
+
 	node := pki.JoinNode{Name: r.By.Name, Subnet: typed.(*api.Node).Effective.Subnet}
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(m.joinResponse(cert, node)))
+
 	return nil
 }

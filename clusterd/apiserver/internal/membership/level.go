@@ -25,11 +25,14 @@ func (m *Manager) checkCompatibility(cluster state.Level) error {
 	if why == "" {
 		return nil
 	}
+
 	setBy := ""
 	if cluster.Server != "" {
 		setBy = fmt.Sprintf(" (set by server %s, version %s)", cluster.Server, cluster.Version)
 	}
-	return fmt.Errorf("the cluster is at level %d%s, but this server (version %s) supports level %d: %s", cluster.Level, setBy, m.Version, m.Level, why)
+
+	return fmt.Errorf("the cluster is at level %d%s, but this server (version %s) supports level %d: %s",
+		cluster.Level, setBy, m.Version, m.Level, why)
 }
 
 // CheckLevel returns an error if this server does not support the level of an existing cluster.
@@ -39,17 +42,21 @@ func (m *Manager) CheckLevel(ctx context.Context) error {
 	if errors.Is(err, store.ErrNotFound) { // the cluster is created later
 		return nil
 	}
+
 	if err != nil {
 		return fmt.Errorf("check whether the store contains a cluster: %w", err)
 	}
+
 	e, err := m.Store.Get(ctx, state.LevelKey)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("read the level of the cluster: %w", err)
 	}
+
 	cluster, err := state.DecodeLevel(e.Value)
 	if err != nil {
 		return err
 	}
+
 	return m.checkCompatibility(cluster)
 }
 
@@ -59,10 +66,12 @@ func planLevel(current int, supported []int) int {
 	if len(supported) == 0 { // the first server has not registered yet
 		return current
 	}
+
 	lowest := max(supported[0], state.FirstLevel) // the oldest servers report 0
 	for _, l := range supported[1:] {
 		lowest = min(lowest, max(l, state.FirstLevel))
 	}
+
 	return max(current, lowest)
 }
 
@@ -76,28 +85,36 @@ func (m *Manager) RunLevel(ctx context.Context) error {
 	const none = -1
 	checked := int64(none) // revision at which this server, as the leader, last checked the level
 	for {
-		if state.Pause(ctx, levelInterval); ctx.Err() != nil {
+		state.Pause(ctx, levelInterval)
+
+		if ctx.Err() != nil {
 			return nil
 		}
+
 		snap := m.Cache.Current()
 		if snap == nil {
 			continue
 		}
+
 		if snap.Revision == checked {
 			m.Cache.AwaitChange(ctx, checked)
 			continue
 		}
+
 		cluster, err := snap.ClusterLevel()
 		if err == nil {
 			err = m.checkCompatibility(cluster)
 		}
+
 		if err != nil {
 			return err
 		}
+
 		if !m.Leadership.IsLeader() {
 			checked = none
 			continue
 		}
+
 		checked = snap.Revision
 		if err := m.raiseLevel(ctx); err != nil && ctx.Err() == nil {
 			m.Log.Warn("cannot raise the level of the cluster, retrying", "error", err)
@@ -112,17 +129,21 @@ func readLevels(t *admission.Txn) (from, to int, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
+
 	var supported []int
 	for _, o := range listServers(t) {
 		t.Read(o.Key) // a changed level must conflict with this transaction
+
 		var st api.ServerStatus
 		if len(o.Status) > 0 {
 			if err := json.Unmarshal(o.Status, &st); err != nil {
 				return 0, 0, fmt.Errorf("decode status of %s: %w", o.Ref(), err)
 			}
 		}
+
 		supported = append(supported, st.Level)
 	}
+
 	return cluster.Level, planLevel(cluster.Level, supported), nil
 }
 
@@ -131,38 +152,47 @@ func (m *Manager) raiseLevel(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "level"}}
+
 	snap := m.Cache.Current()
 	if snap == nil {
 		return nil
 	}
+
 	if from, to, err := readLevels(m.Admission.Begin(snap, by)); err != nil || from == to {
 		return err
 	}
+
 	var from, to int
 	_, err := m.Admission.Commit(ctx, by, func(t *admission.Txn) (err error) {
 		if from, to, err = readLevels(t); err == nil && from != to {
 			t.Read(state.LevelKey)
 			t.Set(state.LevelKey, state.Marshal(state.Level{Level: to, Server: m.Server, Version: m.Version}))
 		}
+
 		return err
 	})
 	if err == nil && from != to {
 		m.Log.Info("level of the cluster raised: servers can no longer be downgraded", "from", from, "level", to)
 	}
+
 	return err
 }
 
 // checkJoinLevel returns an error if a new server does not support the level of the cluster.
 func checkJoinLevel(t *admission.Txn, req pki.JoinRequest) error {
 	t.Read(state.LevelKey)
+
 	cluster, err := t.Snapshot().ClusterLevel()
 	if err != nil {
 		return err
 	}
+
 	level := max(req.Level, state.FirstLevel)
 	if why := explainLevel(level, cluster.Level); why != "" {
-		return state.Conflict(api.Conflict, state.Kinds["servers"].Ref("", req.Name), "the cluster is at level %d, but this server supports level %d: %s", cluster.Level, level, why)
+		return state.Conflict(api.Conflict, state.Kinds["servers"].Ref("", req.Name),
+			"the cluster is at level %d, but this server supports level %d: %s", cluster.Level, level, why)
 	}
+
 	return nil
 }
 
@@ -175,5 +205,6 @@ func explainLevel(level, at int) string {
 	case level > at+1:
 		return "this server's version is too new for the cluster: first upgrade all servers to a version in between"
 	}
+
 	return ""
 }

@@ -30,9 +30,10 @@ type Manager struct {
 	Admission  *admission.Controller
 	Leadership *leadership.Leadership
 
-	Issuer         Issuer                                     // nil: machines cannot join
-	IsDead         func(server string, joined time.Time) bool // reports whether a server does not respond to the others; nil: all respond
-	ConnectedNodes func() []string                            // nodes whose agents are connected to this server
+	Issuer Issuer // nil: machines cannot join
+	// reports whether a server does not respond to the others; nil: all respond
+	IsDead         func(server string, joined time.Time) bool
+	ConnectedNodes func() []string // nodes whose agents are connected to this server
 
 	Log hclog.Logger
 }
@@ -54,14 +55,17 @@ func (m *Manager) Role() api.ServerRole {
 		if m.External != nil && !m.Leadership.IsLeader() {
 			return api.ServerStandby
 		}
+
 		return api.ServerLeader
 	}
+
 	switch self := st.Self(); {
 	case self.Leader:
 		return api.ServerLeader
 	case self.Learner:
 		return api.ServerLearner
 	}
+
 	return api.ServerVoter
 }
 
@@ -71,6 +75,7 @@ func (m *Manager) TransferLeadership(ctx context.Context) error {
 	if st, ok := m.Store.(store.LeadershipTransferrer); ok {
 		return st.TransferLeadership(ctx)
 	}
+
 	return nil
 }
 
@@ -80,9 +85,11 @@ func (m *Manager) StepDown(ctx context.Context) (bool, error) {
 	if !m.Leadership.IsLeader() {
 		return true, nil
 	}
+
 	if err := m.TransferLeadership(ctx); err != nil {
 		return false, err
 	}
+
 	return m.Role() != api.ServerLeader || m.isOnlyMember(ctx), nil
 }
 
@@ -91,6 +98,8 @@ func (m *Manager) isOnlyMember(ctx context.Context) bool {
 	if st == nil {
 		return true
 	}
+
 	members, err := st.Members(ctx)
+
 	return err == nil && len(members) == 1
 }

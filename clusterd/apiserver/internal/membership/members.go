@@ -27,12 +27,15 @@ func (p membersPlan) String() string {
 	for _, m := range p.promote {
 		fmt.Fprintf(&b, "~ %s learner -> voter\n", m.Address)
 	}
+
 	for _, m := range p.remove {
 		fmt.Fprintf(&b, "- %s\n", m.Address)
 	}
+
 	if p.transferLeadership {
 		b.WriteString("transfer leadership\n")
 	}
+
 	return b.String()
 }
 
@@ -41,6 +44,7 @@ func planMembers(members []store.Member, servers map[string]string) (p membersPl
 	if len(servers) == 0 { // the first server has not registered yet
 		return p
 	}
+
 	for _, m := range members {
 		switch {
 		case servers[m.Address] == "" && m.Self:
@@ -51,6 +55,7 @@ func planMembers(members []store.Member, servers map[string]string) (p membersPl
 			p.promote = append(p.promote, m)
 		}
 	}
+
 	return p
 }
 
@@ -64,9 +69,11 @@ func (m *Manager) RunMembers(ctx context.Context) {
 	if st == nil {
 		return
 	}
+
 	logged := map[string]bool{} // errors since the last success
 	for ctx.Err() == nil {
 		state.Pause(ctx, membersInterval)
+
 		revision := m.Cache.Revision()
 		matches := true
 		if m.Leadership.IsLeader() {
@@ -79,6 +86,7 @@ func (m *Manager) RunMembers(ctx context.Context) {
 				clear(logged)
 			}
 		}
+
 		if matches {
 			m.Cache.AwaitChange(ctx, revision)
 		}
@@ -90,32 +98,41 @@ func (m *Manager) RunMembers(ctx context.Context) {
 func (m *Manager) reconcileMembers(ctx context.Context, st store.Membership) (matches bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
+
 	members, err := st.Members(ctx)
 	if err != nil {
 		return false, err
 	}
+
 	// An old list of servers must not remove a member.
 	snap, err := m.Cache.Latest(ctx)
 	if err != nil {
 		return false, err
 	}
+
 	servers := serversByPeer(snap)
+
 	plan := planMembers(members, servers)
 	if plan.transferLeadership {
 		return false, st.TransferLeadership(ctx)
 	}
+
 	for _, member := range plan.remove {
 		if err := st.Remove(ctx, member.ID); err != nil {
 			return false, err
 		}
+
 		m.Log.Info("server removed from the store", "name", member.Name, "peer", member.Address)
 	}
+
 	for _, member := range plan.promote {
 		if err := st.Promote(ctx, member.ID); err != nil {
 			return false, err
 		}
+
 		m.Log.Info("server promoted to voter", "name", member.Name, "peer", member.Address)
 	}
+
 	return hasMatchingMembers(members, servers), nil
 }
 
@@ -126,6 +143,7 @@ func hasMatchingMembers(members []store.Member, servers map[string]string) bool 
 			return false
 		}
 	}
+
 	return len(members) == len(servers)
 }
 
@@ -137,7 +155,9 @@ func serversByPeer(snap *state.Snapshot) map[string]string {
 		if json.Unmarshal(o.Spec, &spec) == nil {
 			out[spec.Peer] = o.Meta.Name
 		}
+
 		return true
 	})
+
 	return out
 }

@@ -9,7 +9,8 @@ import (
 
 func TestPlanMembers(t *testing.T) {
 	self := store.Member{ID: 1, Name: "s1", Address: "a:1", Self: true, Leader: true}
-	two, three := store.Member{ID: 2, Name: "s2", Address: "b:1"}, store.Member{ID: 3, Name: "s3", Address: "c:1", Learner: true}
+	two := store.Member{ID: 2, Name: "s2", Address: "b:1"}
+	three := store.Member{ID: 3, Name: "s3", Address: "c:1", Learner: true}
 	for name, tc := range map[string]struct {
 		members []store.Member
 		peers   string // peer addresses of the registered servers
@@ -17,11 +18,23 @@ func TestPlanMembers(t *testing.T) {
 	}{
 		"first server has not registered": {[]store.Member{self}, "", ""},
 		"members match servers":           {[]store.Member{self, two}, "a:1 b:1", ""},
-		"learner has started":             {[]store.Member{self, two, three}, "a:1 b:1 c:1", "~ c:1 learner -> voter\n"},
-		"learner has not started":         {[]store.Member{self, {ID: 4, Address: "d:1", Learner: true}}, "a:1 d:1", ""},
-		"server was deleted":              {[]store.Member{self, two, three}, "a:1 c:1", "~ c:1 learner -> voter\n- b:1\n"},
-		"joining server was deleted":      {[]store.Member{self, two, three}, "a:1 b:1", "- c:1\n"},
-		"leader was deleted":              {[]store.Member{self, two}, "b:1", "transfer leadership\n"},
+		"learner has started": {
+			[]store.Member{self, two, three},
+			"a:1 b:1 c:1",
+			"~ c:1 learner -> voter\n",
+		},
+		"learner has not started": {
+			[]store.Member{self, {ID: 4, Address: "d:1", Learner: true}},
+			"a:1 d:1",
+			"",
+		},
+		"server was deleted": {
+			[]store.Member{self, two, three},
+			"a:1 c:1",
+			"~ c:1 learner -> voter\n- b:1\n",
+		},
+		"joining server was deleted": {[]store.Member{self, two, three}, "a:1 b:1", "- c:1\n"},
+		"leader was deleted":         {[]store.Member{self, two}, "b:1", "transfer leadership\n"},
 	} {
 		if got := planMembers(tc.members, nameServers(tc.peers)).String(); got != tc.want {
 			t.Errorf("%s: planned\n%s\nwant\n%s", name, got, tc.want)
@@ -30,7 +43,8 @@ func TestPlanMembers(t *testing.T) {
 }
 
 func TestHasMatchingMembers(t *testing.T) {
-	one, two := store.Member{ID: 1, Address: "a:1", Self: true}, store.Member{ID: 2, Address: "b:1"}
+	one := store.Member{ID: 1, Address: "a:1", Self: true}
+	two := store.Member{ID: 2, Address: "b:1"}
 	learner := store.Member{ID: 2, Address: "b:1", Learner: true}
 	for name, tc := range map[string]struct {
 		members []store.Member
@@ -56,5 +70,6 @@ func nameServers(peers string) map[string]string {
 	for _, address := range strings.Fields(peers) {
 		servers[address] = "s"
 	}
+
 	return servers
 }

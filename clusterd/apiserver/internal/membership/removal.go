@@ -36,6 +36,7 @@ func (e *RemovedError) Error() string {
 	if e.By == "" {
 		return "this server was removed from the cluster"
 	}
+
 	return fmt.Sprintf("this server was removed from the cluster by %s on %s", e.By, admission.FormatTime(e.At))
 }
 
@@ -44,6 +45,7 @@ func (m *Manager) RemoveServer(t *admission.Txn, server *state.Object) error {
 	if err := m.checkRemoval(t, server); err != nil {
 		return err
 	}
+
 	return recordRemoval(t, server.Meta.Name)
 }
 
@@ -53,27 +55,41 @@ func (m *Manager) RemoveServer(t *admission.Txn, server *state.Object) error {
 func (m *Manager) checkRemoval(t *admission.Txn, server *state.Object) error {
 	if m.External != nil {
 		if !m.isDead(server) {
-			return state.Conflict(api.Conflict, server.Ref(), "the server is running, or was a moment ago, and would continue to use the external etcd: stop it first, and delete it when clusterd get servers shows that it is dead")
+			return state.Conflict(
+				api.Conflict,
+				server.Ref(),
+				"the server is running, or was a moment ago, and would continue to use the external etcd: stop it first, and delete it when clusterd get servers shows that it is dead",
+			)
 		}
+
 		return nil
 	}
+
 	if m.storeMembership() == nil {
 		return nil
 	}
-	all, alive := listServers(t), 0
+
+	all := listServers(t)
+	alive := 0
 	for _, o := range all {
 		t.Read(o.Key) // a concurrent deletion of another server must conflict with this one
+
 		if o.Key != server.Key && !m.isDead(o) {
 			alive++
 		}
 	}
+
 	remaining := len(all) - 1
 	if remaining == 0 {
 		return state.Conflict(api.Conflict, server.Ref(), "the only server of a cluster cannot be deleted")
 	}
+
 	if alive <= remaining/2 {
-		return state.Conflict(api.Conflict, server.Ref(), "only %d of the %d remaining servers would be alive, but the cluster needs a majority: first add another server, or restart a dead one", alive, remaining)
+		return state.Conflict(api.Conflict, server.Ref(),
+			"only %d of the %d remaining servers would be alive, but the cluster needs a majority: first add another server, or restart a dead one",
+			alive, remaining)
 	}
+
 	return nil
 }
 
@@ -82,6 +98,7 @@ func recordRemoval(t *admission.Txn, name string) error {
 	if err == nil && at.Level >= removedLevel {
 		t.Set(removedKey(name), state.Marshal(RemovedError{t.By.String(), t.Now}))
 	}
+
 	return err
 }
 
@@ -90,6 +107,7 @@ func decodeRemoval(marker []byte) *RemovedError {
 	if json.Unmarshal(marker, e) != nil {
 		return &RemovedError{}
 	}
+
 	return e
 }
 
@@ -99,9 +117,11 @@ func (m *Manager) CheckNotRemoved(ctx context.Context) error {
 	if errors.Is(err, store.ErrNotFound) {
 		return nil
 	}
+
 	if err != nil {
 		return fmt.Errorf("check whether this server was removed: %w", err)
 	}
+
 	return decodeRemoval(e.Value)
 }
 
@@ -110,11 +130,13 @@ func (m *Manager) ExplainStop() error {
 	if m.storeMembership() == nil {
 		return errors.New("the store stopped unexpectedly: see its log messages")
 	}
+
 	if snap := m.Cache.Current(); snap != nil {
 		if marker := snap.Get(removedKey(m.Server)); marker != nil {
 			return decodeRemoval(marker.Value)
 		}
 	}
+
 	return &RemovedError{}
 }
 
@@ -127,13 +149,17 @@ func (m *Manager) ResetServers(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		for _, e := range page.Entries {
 			t.Then = append(t.Then, store.Delete(e.Key))
 		}
 	}
+
 	if len(t.Then) == 0 {
 		return nil
 	}
+
 	_, err := m.Store.Commit(ctx, t)
+
 	return err
 }

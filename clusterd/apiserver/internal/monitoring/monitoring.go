@@ -31,21 +31,25 @@ func (h *Handler) open(r *httpapi.Request, kinds ...string) (*view, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	v := &view{by: r.By, snap: snap}
 	snap.Each(state.Kinds["namespaces"].Prefix(""), "", func(o *state.Object) bool {
 		v.namespaces = append(v.namespaces, o.Meta.Name)
 		return true
 	})
+
 	for _, plural := range kinds {
 		if v.canRead(state.Kinds[plural], "") {
 			return v, nil
 		}
+
 		for _, namespace := range v.namespaces {
 			if state.Kinds[plural].Namespaced() && v.canRead(state.Kinds[plural], namespace) {
 				return v, nil
 			}
 		}
 	}
+
 	return nil, auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Kinds[kinds[0]]})
 }
 
@@ -63,6 +67,7 @@ func (v *view) each(plural string, yield func(*state.Object)) {
 		v.snap.Each(k.Prefix(""), "", visit)
 		return
 	}
+
 	for _, namespace := range v.namespaces {
 		if k.Namespaced() && v.canRead(k, namespace) {
 			v.snap.Each(k.Prefix(namespace), "", visit)
@@ -79,7 +84,9 @@ func list[T api.Any](v *view, plural string) (all []T, err error) {
 			err = errors.Join(err, decodeErr)
 			return
 		}
+
 		all = append(all, typed.(T))
 	})
+
 	return all, err
 }

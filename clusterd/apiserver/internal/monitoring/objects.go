@@ -22,6 +22,7 @@ func (h *Handler) ServeObjects(w http.ResponseWriter, r *httpapi.Request) error 
 	if err != nil {
 		return err
 	}
+
 	var pods []podRow
 	var decodeErr error
 	v.each("pods", func(o *state.Object) {
@@ -30,43 +31,75 @@ func (h *Handler) ServeObjects(w http.ResponseWriter, r *httpapi.Request) error 
 			decodeErr = errors.Join(decodeErr, err)
 			return
 		}
+
 		pods = append(pods, row)
 	})
 	apps, appErr := list[*api.App](v, "apps")
 	jobs, jobErr := list[*api.Job](v, "jobs")
 	volumes, volumeErr := list[*api.Volume](v, "volumes")
+
 	routes, routeErr := list[*api.Route](v, "routes")
 	nodes, nodeErr := list[*api.Node](v, "nodes")
 	namespaces, namespaceErr := list[*api.Namespace](v, "namespaces")
 	if err := errors.Join(decodeErr, appErr, jobErr, volumeErr, routeErr, nodeErr, namespaceErr); err != nil {
 		return err
 	}
+
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	w.Header().Set(api.HeaderRevision, strconv.FormatInt(v.snap.Revision, 10))
 	defer time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots).Stop()
 	out := newTextWriter(httpapi.NewBoundedWriter(w))
 	writeMetrics(out, pods, identifyPod, podMetrics)
 	writeMetrics(out, listRevisions(pods), identifyRevision, revisionMetrics)
+
 	for _, kind := range []string{deployment, statefulset, daemonset} {
 		ofKind := slices.DeleteFunc(slices.Clone(apps), func(a *api.App) bool { return workloadOf(a) != kind })
-		writeMetrics(out, ofKind, func(a *api.App) []string { return []string{"namespace", a.Meta.Namespace, kind, a.Meta.Name} }, appMetrics[kind])
+		writeMetrics(
+			out,
+			ofKind,
+			func(a *api.App) []string { return []string{"namespace", a.Meta.Namespace, kind, a.Meta.Name} },
+			appMetrics[kind],
+		)
 	}
-	writeMetrics(out, apps, func(a *api.App) []string { return []string{"namespace", a.Meta.Namespace, "app", a.Meta.Name} }, rolloutMetrics)
+
+	writeMetrics(
+		out,
+		apps,
+		func(a *api.App) []string { return []string{"namespace", a.Meta.Namespace, "app", a.Meta.Name} },
+		rolloutMetrics,
+	)
 	writeMetrics(out, listRuns(jobs), identifyRun, runMetrics)
 	writeMetrics(out, volumes, identifyVolume, volumeMetrics)
-	writeMetrics(out, routes, func(r *api.Route) []string { return []string{"namespace", r.Meta.Namespace, "route", r.Meta.Name} }, routeMetrics)
+	writeMetrics(
+		out,
+		routes,
+		func(r *api.Route) []string { return []string{"namespace", r.Meta.Namespace, "route", r.Meta.Name} },
+		routeMetrics,
+	)
 	writeMetrics(out, nodes, func(n *api.Node) []string { return []string{"node", n.Meta.Name} }, nodeMetrics)
-	writeMetrics(out, namespaces, func(n *api.Namespace) []string { return []string{"namespace", n.Meta.Name} }, namespaceMetrics)
+	writeMetrics(
+		out,
+		namespaces,
+		func(n *api.Namespace) []string { return []string{"namespace", n.Meta.Name} },
+		namespaceMetrics,
+	)
+
 	for _, kind := range []struct{ plural, name, label string }{
-		{"services", "kube_service_info", "service"}, {"configs", "kube_configmap_info", "configmap"}, {"secrets", "kube_secret_info", "secret"},
+		{"services", "kube_service_info", "service"},
+		{"configs", "kube_configmap_info", "configmap"},
+		{"secrets", "kube_secret_info", "secret"},
 	} {
 		var all []*api.Meta
 		v.each(kind.plural, func(o *state.Object) { all = append(all, o.Meta) })
-		writeMetrics(out, all, func(m *api.Meta) []string { return []string{"namespace", m.Namespace, kind.label, m.Name} }, []metric[*api.Meta]{
+		writeMetrics(out, all, func(m *api.Meta) []string {
+			return []string{"namespace", m.Namespace, kind.label, m.Name}
+		}, []metric[*api.Meta]{
 			{kind.name, "Information about the object.", func(_ *api.Meta, send sampler) { send(1) }},
 		})
 	}
+
 	out.Flush() // an error means that the client has disconnected
+
 	return nil
 }
 
@@ -81,6 +114,7 @@ func listRevisions(pods []podRow) (all []revision) {
 			all = append(all, r)
 		}
 	}
+
 	return all
 }
 
@@ -109,6 +143,7 @@ func workloadOf(a *api.App) string {
 	case api.Deref(a.Spec.PerNode):
 		return daemonset
 	}
+
 	return deployment
 }
 
@@ -118,7 +153,11 @@ func app(name, help string, value func(*api.App) int) metric[*api.App] {
 }
 
 func appLabels(name string) metric[*api.App] {
-	return metric[*api.App]{name, "Labels of the app.", func(a *api.App, send sampler) { send(1, formatLabels("label_", a.Meta.Labels)...) }}
+	return metric[*api.App]{
+		name,
+		"Labels of the app.",
+		func(a *api.App, send sampler) { send(1, formatLabels("label_", a.Meta.Labels)...) },
+	}
 }
 
 func countDesired(a *api.App) int     { return api.Desired(a) }
@@ -168,9 +207,13 @@ var rolloutMetrics = []metric[*api.App]{
 			send(1, "phase", string(phase))
 		}
 	}},
-	{"clusterd_app_rollout_rolled_back", "1 if the last change failed, and the previous version was restored.", func(a *api.App, send sampler) {
-		send(number(a.Status.HasRolledBack()))
-	}},
+	{
+		"clusterd_app_rollout_rolled_back",
+		"1 if the last change failed, and the previous version was restored.",
+		func(a *api.App, send sampler) {
+			send(number(a.Status.HasRolledBack()))
+		},
+	},
 }
 
 // run is a run of a job, which is a Job in Kubernetes.
@@ -187,6 +230,7 @@ func listRuns(jobs []*api.Job) (all []run) {
 			}
 		}
 	}
+
 	return all
 }
 
@@ -200,15 +244,32 @@ var runMetrics = []metric[run]{
 			send(1, "owner_kind", "", "owner_name", "", "owner_is_controller", "")
 			return
 		}
+
 		send(1, "owner_kind", "CronJob", "owner_name", r.job.Meta.Name, "owner_is_controller", "true")
 	}},
 	{"kube_job_status_active", "Pods that have not ended.", func(r run, send sampler) { send(float64(r.Active)) }},
 	{"kube_job_status_succeeded", "Pods that succeeded.", func(r run, send sampler) { send(float64(r.Succeeded)) }},
 	{"kube_job_status_failed", "Pods that failed.", func(r run, send sampler) { send(float64(r.Failed)) }},
-	{"kube_job_status_start_time", "Start of the run, as Unix time.", func(r run, send sampler) { sendTime(send, r.StartedAt) }},
-	{"kube_job_status_completion_time", "End of the run, as Unix time.", func(r run, send sampler) { sendTime(send, r.EndedAt) }},
-	{"kube_job_failed", "1 if the run has failed.", func(r run, send sampler) { send(number(r.Phase == api.RunFailed), "condition", "true") }},
-	{"kube_job_complete", "1 if the run has succeeded.", func(r run, send sampler) { send(number(r.Phase == api.RunSucceeded), "condition", "true") }},
+	{
+		"kube_job_status_start_time",
+		"Start of the run, as Unix time.",
+		func(r run, send sampler) { sendTime(send, r.StartedAt) },
+	},
+	{
+		"kube_job_status_completion_time",
+		"End of the run, as Unix time.",
+		func(r run, send sampler) { sendTime(send, r.EndedAt) },
+	},
+	{
+		"kube_job_failed",
+		"1 if the run has failed.",
+		func(r run, send sampler) { send(number(r.Phase == api.RunFailed), "condition", "true") },
+	},
+	{
+		"kube_job_complete",
+		"1 if the run has succeeded.",
+		func(r run, send sampler) { send(number(r.Phase == api.RunSucceeded), "condition", "true") },
+	},
 }
 
 func identifyVolume(v *api.Volume) []string {
@@ -216,27 +277,59 @@ func identifyVolume(v *api.Volume) []string {
 }
 
 var volumeMetrics = []metric[*api.Volume]{
-	{"kube_persistentvolumeclaim_info", "Information about the volume.", func(v *api.Volume, send sampler) { send(1, "volumename", v.Meta.Name) }},
-	{"kube_persistentvolumeclaim_resource_requests_storage_bytes", "Declared size of the volume.", func(v *api.Volume, send sampler) { send(float64(v.Effective.Size.Bytes())) }},
-	{"kube_persistentvolumeclaim_status_phase", "1 for the current phase of the volume.", func(v *api.Volume, send sampler) {
-		phase := cmp.Or(v.Status.Phase, api.VolumePending)
-		for name, of := range map[string]api.VolumePhase{"Pending": api.VolumePending, "Bound": api.VolumeBound, "Lost": api.VolumeLost} {
-			send(number(phase == of), "phase", name)
-		}
-	}},
+	{
+		"kube_persistentvolumeclaim_info",
+		"Information about the volume.",
+		func(v *api.Volume, send sampler) { send(1, "volumename", v.Meta.Name) },
+	},
+	{
+		"kube_persistentvolumeclaim_resource_requests_storage_bytes",
+		"Declared size of the volume.",
+		func(v *api.Volume, send sampler) { send(float64(v.Effective.Size.Bytes())) },
+	},
+	{
+		"kube_persistentvolumeclaim_status_phase",
+		"1 for the current phase of the volume.",
+		func(v *api.Volume, send sampler) {
+			phase := cmp.Or(v.Status.Phase, api.VolumePending)
+			for name, of := range map[string]api.VolumePhase{
+				"Pending": api.VolumePending,
+				"Bound":   api.VolumeBound,
+				"Lost":    api.VolumeLost,
+			} {
+				send(number(phase == of), "phase", name)
+			}
+		},
+	},
 }
 
 var nodeMetrics = []metric[*api.Node]{
 	{"kube_node_info", "Information about the node.", func(n *api.Node, send sampler) {
-		send(1, "internal_ip", n.Status.Address, "kubelet_version", n.Status.Version, "pod_cidr", n.Effective.Subnet, "system_uuid", n.Status.BootID)
+		send(
+			1, "internal_ip", n.Status.Address, "kubelet_version", n.Status.Version, "pod_cidr", n.Effective.Subnet,
+			"system_uuid", n.Status.BootID,
+		)
 	}},
-	{"kube_node_created", "When the node joined, as Unix time.", func(n *api.Node, send sampler) { sendTime(send, n.Meta.CreatedAt) }},
-	{"kube_node_labels", "Labels of the node.", func(n *api.Node, send sampler) { send(1, formatLabels("label_", n.Meta.Labels)...) }},
-	{"kube_node_spec_unschedulable", "1 if the node gets no new pods because it is cordoned or draining.", func(n *api.Node, send sampler) { send(number(n.Spec.Closed() != "")) }},
+	{
+		"kube_node_created",
+		"When the node joined, as Unix time.",
+		func(n *api.Node, send sampler) { sendTime(send, n.Meta.CreatedAt) },
+	},
+	{
+		"kube_node_labels",
+		"Labels of the node.",
+		func(n *api.Node, send sampler) { send(1, formatLabels("label_", n.Meta.Labels)...) },
+	},
+	{
+		"kube_node_spec_unschedulable",
+		"1 if the node gets no new pods because it is cordoned or draining.",
+		func(n *api.Node, send sampler) { send(number(n.Spec.Closed() != "")) },
+	},
 	{"kube_node_spec_taint", "Taints of the node.", func(n *api.Node, send sampler) {
 		for _, key := range sortedKeys(n.Spec.Taints) {
 			value, effect := api.SplitTaint(n.Spec.Taints[key])
-			send(1, "key", key, "value", value, "effect", map[string]string{api.NoSchedule: "NoSchedule", api.NoExecute: "NoExecute"}[effect])
+			send(1, "key", key, "value", value, "effect",
+				map[string]string{api.NoSchedule: "NoSchedule", api.NoExecute: "NoExecute"}[effect])
 		}
 	}},
 	{"kube_node_status_condition", "1 for the status of the condition.", func(n *api.Node, send sampler) {
@@ -247,12 +340,21 @@ var nodeMetrics = []metric[*api.Node]{
 		case api.VerdictNotReady, api.VerdictJoining, "":
 			status = "false"
 		}
+
 		for _, s := range []string{"true", "false", "unknown"} {
 			send(number(s == status), "condition", "Ready", "status", s)
 		}
 	}},
-	{"kube_node_status_capacity", "Resources of the machine.", func(n *api.Node, send sampler) { sendResources(send, n.Status.Capacity) }},
-	{"kube_node_status_allocatable", "Resources that pods can reserve.", func(n *api.Node, send sampler) { sendResources(send, n.Status.Allocatable) }},
+	{
+		"kube_node_status_capacity",
+		"Resources of the machine.",
+		func(n *api.Node, send sampler) { sendResources(send, n.Status.Capacity) },
+	},
+	{
+		"kube_node_status_allocatable",
+		"Resources that pods can reserve.",
+		func(n *api.Node, send sampler) { sendResources(send, n.Status.Allocatable) },
+	},
 }
 
 func sendResources(send sampler, r api.Resources) {
@@ -262,14 +364,23 @@ func sendResources(send sampler, r api.Resources) {
 }
 
 var namespaceMetrics = []metric[*api.Namespace]{
-	{"kube_namespace_created", "Creation of the namespace, as Unix time.", func(n *api.Namespace, send sampler) { sendTime(send, n.Meta.CreatedAt) }},
-	{"kube_namespace_labels", "Labels of the namespace.", func(n *api.Namespace, send sampler) { send(1, formatLabels("label_", n.Meta.Labels)...) }},
+	{
+		"kube_namespace_created",
+		"Creation of the namespace, as Unix time.",
+		func(n *api.Namespace, send sampler) { sendTime(send, n.Meta.CreatedAt) },
+	},
+	{
+		"kube_namespace_labels",
+		"Labels of the namespace.",
+		func(n *api.Namespace, send sampler) { send(1, formatLabels("label_", n.Meta.Labels)...) },
+	},
 	{"kube_namespace_status_phase", "1 for the current phase of the namespace.", func(n *api.Namespace, send sampler) {
 		send(number(!n.Meta.IsDeleting()), "phase", "Active")
 		send(number(n.Meta.IsDeleting()), "phase", "Terminating")
 	}},
 	{"kube_resourcequota", "Quota of the namespace, and what counts towards it.", func(n *api.Namespace, send sampler) {
-		quota, used := api.Deref(n.Spec.Quota), n.Status.Used
+		quota := api.Deref(n.Spec.Quota)
+		used := n.Status.Used
 		sendQuota := func(resource string, declared bool, hard, used float64) {
 			if declared {
 				send(hard, "resourcequota", "quota", "resource", resource, "type", "hard")
@@ -278,23 +389,35 @@ var namespaceMetrics = []metric[*api.Namespace]{
 		}
 		sendQuota("requests.cpu", quota.CPU != "", cores(quota.CPU), cores(used.CPU))
 		sendQuota("requests.memory", quota.Memory != "", float64(quota.Memory.Bytes()), float64(used.Memory.Bytes()))
-		sendQuota("requests.storage", quota.Storage != "", float64(quota.Storage.Bytes()), float64(used.Storage.Bytes()))
+		sendQuota(
+			"requests.storage", quota.Storage != "", float64(quota.Storage.Bytes()), float64(used.Storage.Bytes()),
+		)
 		sendQuota("pods", quota.Replicas != nil, float64(api.Deref(quota.Replicas)), float64(used.Replicas))
-		sendQuota("persistentvolumeclaims", quota.Volumes != nil, float64(api.Deref(quota.Volumes)), float64(used.Volumes))
+		sendQuota(
+			"persistentvolumeclaims", quota.Volumes != nil, float64(api.Deref(quota.Volumes)), float64(used.Volumes),
+		)
 	}},
 }
 
 var routeMetrics = []metric[*api.Route]{
-	{"clusterd_route_certificate_expiration_timestamp_seconds", "When the certificate of the route expires.", func(r *api.Route, send sampler) {
-		if c := r.Status.Certificate; c != nil {
-			send(float64(c.NotAfter.Unix()), "issuer", c.Issuer)
-		}
-	}},
-	{"clusterd_route_certificate_pending", "1 while the route needs a new certificate and does not have it.", func(r *api.Route, send sampler) {
-		if r.Status.Issuance != nil {
-			send(1)
-		} else {
-			send(0)
-		}
-	}},
+	{
+		"clusterd_route_certificate_expiration_timestamp_seconds",
+		"When the certificate of the route expires.",
+		func(r *api.Route, send sampler) {
+			if c := r.Status.Certificate; c != nil {
+				send(float64(c.NotAfter.Unix()), "issuer", c.Issuer)
+			}
+		},
+	},
+	{
+		"clusterd_route_certificate_pending",
+		"1 while the route needs a new certificate and does not have it.",
+		func(r *api.Route, send sampler) {
+			if r.Status.Issuance != nil {
+				send(1)
+			} else {
+				send(0)
+			}
+		},
+	},
 }

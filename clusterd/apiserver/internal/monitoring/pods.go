@@ -38,27 +38,42 @@ func newPodRow(v *view, o *state.Object) (podRow, error) {
 	if err != nil {
 		return podRow{}, err
 	}
+
 	p := typed.(*api.Pod)
 	row := podRow{
-		meta: o.Meta, node: p.Spec.Node, ip: p.Status.IP, hostNetwork: api.Deref(p.Spec.HostNetwork),
-		phase: p.Status.Phase, ready: p.Status.Ready, reason: p.Status.Reason, startedAt: p.Status.StartedAt,
+		meta:        o.Meta,
+		node:        p.Spec.Node,
+		ip:          p.Status.IP,
+		hostNetwork: api.Deref(p.Spec.HostNetwork),
+		phase:       p.Status.Phase,
+		ready:       p.Status.Ready,
+		reason:      p.Status.Reason,
+		startedAt:   p.Status.StartedAt,
 	}
 	row.ownerKind, row.ownerName = ownerOf(p)
 	if row.ownerKind == replicaSet {
-		row.app, row.revision = p.Spec.App, p.Spec.Revision
+		row.app = p.Spec.App
+		row.revision = p.Spec.Revision
 	}
+
 	if n := v.snap.Get(state.Kinds["nodes"].Key("", p.Spec.Node)); n != nil && n.Node != nil {
 		row.hostIP = n.Node.Status.Address
 	}
+
 	all := p.Spec.Containers()
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		c := all[name]
 		limits := api.Deref(c.Limits)
 		row.containers = append(row.containers, containerRow{
-			name: name, image: c.Image, cpu: cores(c.CPU), memory: float64(c.Memory.Bytes()),
-			limits: [2]float64{cores(limits.CPU), float64(limits.Memory.Bytes())}, status: p.Status.Containers[name],
+			name:   name,
+			image:  c.Image,
+			cpu:    cores(c.CPU),
+			memory: float64(c.Memory.Bytes()),
+			limits: [2]float64{cores(limits.CPU), float64(limits.Memory.Bytes())},
+			status: p.Status.Containers[name],
 		})
 	}
+
 	return row, nil
 }
 
@@ -84,6 +99,7 @@ func ownerOf(p *api.Pod) (kind, name string) {
 	case s.App != "":
 		return replicaSet, replicaSetOf(s.App, s.Revision)
 	}
+
 	return "", ""
 }
 
@@ -98,26 +114,44 @@ var podPhases = []struct {
 	name   string
 	phases []api.Phase
 }{
-	{"Pending", []api.Phase{"", api.PhasePending, api.PhaseStarting}}, {"Running", []api.Phase{api.PhaseRunning, api.PhaseStopping}},
-	{"Succeeded", []api.Phase{api.PhaseSucceeded}}, {"Failed", []api.Phase{api.PhaseFailed, api.PhaseLost}}, {"Unknown", nil},
+	{"Pending", []api.Phase{"", api.PhasePending, api.PhaseStarting}},
+	{"Running", []api.Phase{api.PhaseRunning, api.PhaseStopping}},
+	{"Succeeded", []api.Phase{api.PhaseSucceeded}},
+	{"Failed", []api.Phase{api.PhaseFailed, api.PhaseLost}},
+	{"Unknown", nil},
 }
 
 // waitingReasons has the names that Kubernetes gives to the reasons of a waiting container.
 var waitingReasons = map[api.Reason]string{
-	api.ReasonCrashLoop: "CrashLoopBackOff", api.ReasonRestarting: "CrashLoopBackOff", api.ReasonOutOfMemory: "CrashLoopBackOff",
-	api.ReasonImageUnavailable: "ImagePullBackOff", api.ReasonPullRefused: "ImagePullBackOff", api.ReasonCannotStart: "CreateContainerError",
-	api.ReasonInitializing: "PodInitializing",
+	api.ReasonCrashLoop:        "CrashLoopBackOff",
+	api.ReasonRestarting:       "CrashLoopBackOff",
+	api.ReasonOutOfMemory:      "CrashLoopBackOff",
+	api.ReasonImageUnavailable: "ImagePullBackOff",
+	api.ReasonPullRefused:      "ImagePullBackOff",
+	api.ReasonCannotStart:      "CreateContainerError",
+	api.ReasonInitializing:     "PodInitializing",
 }
 
 var podMetrics = []metric[podRow]{
 	{"kube_pod_info", "Information about the pod.", func(p podRow, send sampler) {
-		send(1, "node", p.node, "host_ip", p.hostIP, "pod_ip", p.ip, "created_by_kind", p.ownerKind, "created_by_name", p.ownerName, "host_network", strconv.FormatBool(p.hostNetwork))
+		send(
+			1, "node", p.node, "host_ip", p.hostIP, "pod_ip", p.ip, "created_by_kind", p.ownerKind, "created_by_name",
+			p.ownerName, "host_network", strconv.FormatBool(p.hostNetwork),
+		)
 	}},
 	{"kube_pod_owner", "Owner of the pod.", func(p podRow, send sampler) {
 		send(1, "owner_kind", p.ownerKind, "owner_name", p.ownerName, "owner_is_controller", "true")
 	}},
-	{"kube_pod_created", "Creation of the pod, as Unix time.", func(p podRow, send sampler) { sendTime(send, p.meta.CreatedAt) }},
-	{"kube_pod_start_time", "Start of the pod, as Unix time.", func(p podRow, send sampler) { sendTime(send, p.startedAt) }},
+	{
+		"kube_pod_created",
+		"Creation of the pod, as Unix time.",
+		func(p podRow, send sampler) { sendTime(send, p.meta.CreatedAt) },
+	},
+	{
+		"kube_pod_start_time",
+		"Start of the pod, as Unix time.",
+		func(p podRow, send sampler) { sendTime(send, p.startedAt) },
+	},
 	{"kube_pod_status_phase", "1 for the current phase of the pod.", func(p podRow, send sampler) {
 		for _, phase := range podPhases {
 			send(number(slices.Contains(phase.phases, p.phase)), "phase", phase.name)
@@ -141,7 +175,8 @@ var podMetrics = []metric[podRow]{
 			send(1, "reason", "NodeLost")
 		}
 	}},
-	containers("kube_pod_container_info", "Information about the container.", func(_ podRow, c containerRow, send sampler) { send(1, "image", c.image, "image_id", c.status.Image) }),
+	containers("kube_pod_container_info", "Information about the container.",
+		func(_ podRow, c containerRow, send sampler) { send(1, "image", c.image, "image_id", c.status.Image) }),
 	containers("kube_pod_container_resource_requests", "Resources that the container reserves.", func(p podRow, c containerRow, send sampler) {
 		send(c.cpu, "node", p.node, "resource", "cpu", "unit", "core")
 		send(c.memory, "node", p.node, "resource", "memory", "unit", "byte")
@@ -150,12 +185,15 @@ var podMetrics = []metric[podRow]{
 		if c.limits[0] > 0 {
 			send(c.limits[0], "node", p.node, "resource", "cpu", "unit", "core")
 		}
+
 		if c.limits[1] > 0 {
 			send(c.limits[1], "node", p.node, "resource", "memory", "unit", "byte")
 		}
 	}),
-	containers("kube_pod_container_status_restarts_total", "Restarts of the container.", func(_ podRow, c containerRow, send sampler) { send(float64(c.status.Restarts)) }),
-	containers("kube_pod_container_status_ready", "1 if the container is ready.", func(_ podRow, c containerRow, send sampler) { send(number(c.status.Ready)) }),
+	containers("kube_pod_container_status_restarts_total", "Restarts of the container.",
+		func(_ podRow, c containerRow, send sampler) { send(float64(c.status.Restarts)) }),
+	containers("kube_pod_container_status_ready", "1 if the container is ready.",
+		func(_ podRow, c containerRow, send sampler) { send(number(c.status.Ready)) }),
 	containers("kube_pod_container_status_running", "1 if the container is running.", func(_ podRow, c containerRow, send sampler) {
 		send(number(c.status.State == api.ContainerRunning))
 	}),
@@ -171,6 +209,7 @@ var podMetrics = []metric[podRow]{
 			if reason == "" {
 				reason = "ContainerCreating"
 			}
+
 			send(1, "reason", reason)
 		}
 	}),

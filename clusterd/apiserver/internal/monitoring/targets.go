@@ -36,15 +36,19 @@ func (h *Handler) ServeTargets(w http.ResponseWriter, r *httpapi.Request) error 
 	if err := httpapi.CheckParameters(q, "role", "through", "stale"); err != nil {
 		return err
 	}
+
 	through := q.Get("through")
 	if through != "" && through != "api" {
 		return api.Errorf(api.BadRequest, "through must be api or empty, got %q", through)
 	}
+
 	host := ""
 	if through == "api" {
 		host = r.Host
 	}
-	role, list := cmp.Or(q.Get("role"), "pod"), listPodTargets
+
+	role := cmp.Or(q.Get("role"), "pod")
+	list := listPodTargets
 	plural := map[string]string{"pod": "pods", "node": "nodes", "server": "servers"}[role]
 	switch role {
 	case "pod":
@@ -55,15 +59,19 @@ func (h *Handler) ServeTargets(w http.ResponseWriter, r *httpapi.Request) error 
 	default:
 		return api.Errorf(api.BadRequest, "role must be pod, node or server, got %q", role)
 	}
+
 	v, err := h.open(r, plural)
 	if err != nil {
 		return err
 	}
+
 	targets, err := list(v, host)
 	if err != nil {
 		return err
 	}
+
 	httpapi.Respond(w, http.StatusOK, v.snap.Revision, state.Marshal(targets))
+
 	return nil
 }
 
@@ -76,6 +84,7 @@ func listPodTargets(v *view, host string) ([]ScrapeTarget, error) {
 		if p.Status.Phase != api.PhaseRunning || p.Status.IP == "" {
 			continue
 		}
+
 		all := p.Spec.Containers()
 		for _, container := range sortedKeys(all) {
 			for _, port := range sortedKeys(all[container].Ports) {
@@ -86,6 +95,7 @@ func listPodTargets(v *view, host string) ([]ScrapeTarget, error) {
 			}
 		}
 	}
+
 	return targets, err
 }
 
@@ -93,24 +103,38 @@ func newPodTarget(p *api.Pod, container, port, number, host string) ScrapeTarget
 	// With "..", the path of a pod could lead Prometheus to any other path of the API.
 	metricsPath := path.Clean("/" + cmp.Or(p.Meta.Labels[metricsPathLabel], "metrics"))
 	address := p.Status.IP + ":" + number
-	t := ScrapeTarget{Targets: []string{address}, Labels: map[string]string{"instance": address, "__metrics_path__": metricsPath}}
+	t := ScrapeTarget{
+		Targets: []string{address},
+		Labels:  map[string]string{"instance": address, "__metrics_path__": metricsPath},
+	}
 	if host != "" {
 		t.Targets[0] = host
 		t.Labels["__scheme__"] = "https"
-		t.Labels["__metrics_path__"] = "/v1/namespaces/" + p.Meta.Namespace + "/pods/" + p.Meta.Name + "/proxy/" + number + metricsPath
+		t.Labels["__metrics_path__"] = "/v1/namespaces/" + p.Meta.Namespace + "/pods/" + p.Meta.Name + "/proxy/" +
+			number + metricsPath
 	}
+
 	labels := formatLabels("label_", p.Meta.Labels)
 	for pair := range slices.Chunk(labels, 2) {
 		t.Labels[metaLabel+pair[0]] = pair[1]
 	}
+
 	for name, value := range map[string]string{
-		"namespace": p.Meta.Namespace, "pod": p.Meta.Name, "container": container, "port": port, "node": p.Spec.Node, "app": p.Spec.App, "job_name": p.Spec.Job,
-		"revision": p.Spec.Revision, "ready": strconv.FormatBool(p.Status.Ready),
+		"namespace": p.Meta.Namespace,
+		"pod":       p.Meta.Name,
+		"container": container,
+		"port":      port,
+		"node":      p.Spec.Node,
+		"app":       p.Spec.App,
+		"job_name":  p.Spec.Job,
+		"revision":  p.Spec.Revision,
+		"ready":     strconv.FormatBool(p.Status.Ready),
 	} {
 		if value != "" {
 			t.Labels[metaLabel+name] = value
 		}
 	}
+
 	return t
 }
 
@@ -122,10 +146,18 @@ func listNodeTargets(v *view, host string) []ScrapeTarget {
 		if o.Node != nil && o.Node.Status.Health.Verdict == api.VerdictLeft {
 			return
 		}
-		targets = append(targets, ScrapeTarget{Targets: []string{host}, Labels: map[string]string{
-			"instance": o.Meta.Name, "__scheme__": "https", "__metrics_path__": "/v1/nodes/" + o.Meta.Name + "/metrics", metaLabel + "node": o.Meta.Name,
-		}})
+
+		targets = append(targets, ScrapeTarget{
+			Targets: []string{host},
+			Labels: map[string]string{
+				"instance":         o.Meta.Name,
+				"__scheme__":       "https",
+				"__metrics_path__": "/v1/nodes/" + o.Meta.Name + "/metrics",
+				metaLabel + "node": o.Meta.Name,
+			},
+		})
 	})
+
 	return targets
 }
 
@@ -134,9 +166,15 @@ func listServerTargets(v *view, _ string) ([]ScrapeTarget, error) {
 	targets := []ScrapeTarget{}
 	servers, err := list[*api.Server](v, "servers")
 	for _, s := range servers {
-		targets = append(targets, ScrapeTarget{Targets: []string{s.Spec.Address}, Labels: map[string]string{
-			"instance": s.Meta.Name, "__scheme__": "https", metaLabel + "server": s.Meta.Name,
-		}})
+		targets = append(targets, ScrapeTarget{
+			Targets: []string{s.Spec.Address},
+			Labels: map[string]string{
+				"instance":           s.Meta.Name,
+				"__scheme__":         "https",
+				metaLabel + "server": s.Meta.Name,
+			},
+		})
 	}
+
 	return targets, err
 }

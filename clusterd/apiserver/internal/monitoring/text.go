@@ -31,7 +31,9 @@ func writeMetrics[T any](out *bufio.Writer, objects []T, identify func(T) []stri
 		if strings.HasSuffix(m.name, "_total") {
 			kind = "counter"
 		}
+
 		out.WriteString("# HELP " + m.name + " " + m.help + "\n# TYPE " + m.name + " " + kind + "\n")
+
 		for _, o := range objects {
 			m.sample(o, func(value float64, labels ...string) {
 				line = append(append(line[:0], m.name...), '{')
@@ -52,6 +54,7 @@ func appendLabels(line []byte, labels []string) []byte {
 		line = append(append(line, pair[0]...), `="`...)
 		line = append(append(line, escapeLabel.Replace(pair[1])...), `",`...)
 	}
+
 	return line
 }
 
@@ -68,6 +71,7 @@ func formatLabels(prefix string, labels map[string]string) (pairs []string) {
 			pairs = append(pairs, name, labels[key])
 		}
 	}
+
 	return pairs
 }
 
@@ -75,6 +79,7 @@ func number(b bool) float64 {
 	if b {
 		return 1
 	}
+
 	return 0
 }
 

@@ -26,64 +26,82 @@ func (m *Manager) ServeArchive(w http.ResponseWriter, r *httpapi.Request) error 
 	if r.By.Role != state.RoleNode {
 		return api.Errorf(api.Denied, "only nodes can download images from the server")
 	}
+
 	if m.Tunnels == nil {
 		return errNoTunnels()
 	}
+
 	r.ReleaseSlots() // a large image takes minutes
+
 	key, err := r.Key()
 	if err != nil {
 		return err
 	}
+
 	snap, err := r.Latest(m.Cache)
 	if err != nil {
 		return err
 	}
+
 	o := snap.Get(key)
 	if o == nil {
 		return snap.Missing(r.Ref())
 	}
+
 	var img api.ImageSpec
 	if err := json.Unmarshal(o.Spec, &img); err != nil {
 		return fmt.Errorf("decode %s: %w", o.Ref(), err)
 	}
+
 	select {
 	case m.transfers <- struct{}{}:
 		defer func() { <-m.transfers }()
 	case <-r.Context().Done():
 		return r.Context().Err()
 	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), imageTimeout)
 	defer cancel()
+
 	from, err := m.openArchive(ctx, o.Ref(), img, r.By.Name)
 	if err != nil {
 		return err
 	}
 	defer from.Close()
 	w.Header().Set("Content-Type", "application/x-tar")
+
 	if _, err := io.Copy(w, from); err != nil {
 		m.Log.Warn("image transfer failed", "image", img.Reference, "to", r.By.Name, "error", err)
 		panic(http.ErrAbortHandler) // otherwise the node could take the part for the whole archive
 	}
+
 	img.Nodes = []string{r.By.Name}
 	if err := m.recordImage(r, img); err != nil {
 		m.Log.Warn("nodes of an image not recorded", "image", img.Reference, "error", err)
 	}
+
 	return nil
 }
 
 // openArchive returns the archive of an image from any node that has it, except for receiver.
-func (m *Manager) openArchive(ctx context.Context, ref api.Ref, img api.ImageSpec, receiver string) (io.ReadCloser, error) {
+func (m *Manager) openArchive(
+	ctx context.Context, ref api.Ref, img api.ImageSpec, receiver string,
+) (io.ReadCloser, error) {
 	nodes := slices.DeleteFunc(slices.Clone(img.Nodes), func(n string) bool { return n == receiver })
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+
 	query := url.Values{"reference": {img.Reference}, "digest": {img.Digest}}.Encode()
 	for _, node := range nodes {
 		body, err := m.requestArchive(ctx, node, query)
 		if err == nil {
 			return body, nil
 		}
+
 		m.Log.Debug("image not available on a node", "node", node, "image", img.Reference, "error", err)
 	}
+
 	slices.Sort(nodes)
+
 	return nil, state.Conflict(api.Conflict, ref, "%s was loaded into %s, and none of them is available now: load it again with clusterd image load",
 		img.Reference, strings.Join(nodes, ", "))
 }
@@ -93,17 +111,21 @@ func (m *Manager) requestArchive(ctx context.Context, node, query string) (io.Re
 	if err != nil {
 		return nil, err
 	}
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+node+"/v1/images/archive?"+query, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		return nil, err
 	}
+
 	if resp.StatusCode != http.StatusOK {
 		defer resp.Body.Close()
 		return nil, &agentError{api.Code(resp.StatusCode), readProblem(resp)}
 	}
+
 	return resp.Body, nil
 }

@@ -31,9 +31,11 @@ func newProxyRevisions() *proxyRevisions {
 func (a *proxyRevisions) set(node string, revision int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if revision == a.byNode[node] {
 		return
 	}
+
 	a.byNode[node] = revision // it may be lower than before if the proxy has restarted
 	close(a.changed)
 	a.changed = make(chan struct{})
@@ -43,6 +45,7 @@ func (a *proxyRevisions) set(node string, revision int64) {
 func (m *Manager) AppliedRevision(node string) int64 {
 	m.applied.mu.Lock()
 	defer m.applied.mu.Unlock()
+
 	return m.applied.byNode[node]
 }
 
@@ -50,12 +53,15 @@ func (m *Manager) AppliedRevision(node string) int64 {
 func (a *proxyRevisions) outdated(nodes []string, revision int64) (outdated []string, changed <-chan struct{}) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for _, n := range nodes {
 		if a.byNode[n] < revision {
 			outdated = append(outdated, n)
 		}
 	}
+
 	slices.Sort(outdated)
+
 	return outdated, a.changed
 }
 
@@ -65,12 +71,15 @@ func (m *Manager) ServeApplied(w http.ResponseWriter, r *httpapi.Request) error 
 	if err := auth.AuthorizeNode(r.By, node); err != nil {
 		return err
 	}
+
 	rep, err := httpapi.DecodeBody[api.AppliedReport](w, r, 1<<10, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err
 	}
+
 	m.applied.set(node, rep.Revision)
 	w.WriteHeader(http.StatusNoContent)
+
 	return nil
 }
 
@@ -86,10 +95,12 @@ func parseTimeout(r *httpapi.Request) (time.Duration, error) {
 	if q == "" {
 		return defaultTimeout, nil
 	}
+
 	d, err := time.ParseDuration(q)
 	if err != nil || d < 0 {
 		return 0, api.Errorf(api.BadRequest, "timeout must be a duration such as 2s, got %q", q)
 	}
+
 	return min(d, maxTimeout), nil
 }
 
@@ -100,33 +111,43 @@ func (m *Manager) ServeDrained(w http.ResponseWriter, r *httpapi.Request) error 
 	if err != nil {
 		return err
 	}
+
 	o, snap, err := m.pod(r, api.VerbRead)
 	if err != nil {
 		return err
 	}
+
 	r.ReleaseSlots()
+
 	ans, err := m.waitUntilDrained(r, o, snap, wait)
 	if err != nil {
 		return err
 	}
+
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(ans))
+
 	return nil
 }
 
-func (m *Manager) waitUntilDrained(r *httpapi.Request, pod *state.Object, snap *state.Snapshot, wait time.Duration) (ans api.DrainedAnswer, err error) {
+func (m *Manager) waitUntilDrained(
+	r *httpapi.Request, pod *state.Object, snap *state.Snapshot, wait time.Duration,
+) (ans api.DrainedAnswer, err error) {
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
+
 	removedAt := int64(0) // revision of the endpoints without the pod
 	for {
 		advanced := m.Cache.Changed()
 		if now := m.Cache.Current(); now != nil {
 			snap = now
 		}
+
 		if removedAt == 0 {
 			if removedAt, err = findRemoval(snap, pod); err != nil {
 				return ans, err
 			}
 		}
+
 		ans.Waiting = nil
 		var changed <-chan struct{}
 		if removedAt != 0 {
@@ -134,12 +155,16 @@ func (m *Manager) waitUntilDrained(r *httpapi.Request, pod *state.Object, snap *
 			if m.Tunnels != nil {
 				nodes = m.Tunnels.Connected()
 			}
-			if ans.Waiting, changed = m.applied.outdated(nodes, removedAt); ans.Waiting == nil {
+
+			ans.Waiting, changed = m.applied.outdated(nodes, removedAt)
+			if ans.Waiting == nil {
 				ans.Drained = true
 				return ans, nil
 			}
+
 			advanced = nil
 		}
+
 		select {
 		case <-advanced:
 		case <-changed:
@@ -158,30 +183,38 @@ const noEndpoints = -1
 // the endpoints of its app's services. It returns 0 if a service still uses the pod.
 func findRemoval(snap *state.Snapshot, pod *state.Object) (revision int64, err error) {
 	revision = noEndpoints
-	services, endpoints := state.Kinds["services"], state.Kinds["endpoints"]
+	services := state.Kinds["services"]
+	endpoints := state.Kinds["endpoints"]
 	snap.EachWhere(services, "app", pod.Indexed("app"), func(svc *state.Object) bool {
 		if svc.Meta.Namespace != pod.Meta.Namespace {
 			return true
 		}
+
 		snap.EachWhere(endpoints, "service", svc.Meta.Name, func(slice *state.Object) bool {
 			if slice.Meta.Namespace != pod.Meta.Namespace {
 				return true
 			}
+
 			var spec api.EndpointsSpec
 			if err = json.Unmarshal(slice.Spec, &spec); err != nil {
 				return false
 			}
+
 			for _, a := range spec.Addresses {
 				if a.UID == pod.Meta.UID && !a.Draining {
 					revision = 0
 				}
 			}
+
 			if revision != 0 {
 				revision = max(revision, slice.Meta.Revision)
 			}
+
 			return revision != 0
 		})
+
 		return err == nil && revision != 0
 	})
+
 	return revision, err
 }

@@ -36,39 +36,57 @@ func (m *Manager) ServeImages(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbLoad, Kind: state.Kinds["images"]}); err != nil {
 		return err
 	}
+
 	r.ReleaseSlots() // a large image takes minutes
+
 	path, size, err := m.spoolBody(w, r)
 	if err != nil {
 		return err
 	}
 	defer os.Remove(path)
+
 	found, err := readImageSpecs(path)
 	if err != nil {
 		return err
 	}
+
 	nodes, out, err := m.startProgress(w)
 	if err != nil {
 		return err
 	}
+
 	var names []string
 	for _, img := range found {
 		names = append(names, img.Reference)
 	}
+
 	out.write(api.ImageProgress{Status: api.ImageReceived, Images: names, Message: fmt.Sprintf("%d MB", size>>20)})
-	loaded := forEachNode(nodes, out, api.ImageLoading, func(node string) error { return m.loadImage(r.Context(), path, size, node) })
-	end := api.ImageProgress{Status: api.ImageDone, Images: names, Message: fmt.Sprintf("on %d of %d connected nodes", len(loaded), len(nodes))}
+
+	loaded := forEachNode(nodes, out, api.ImageLoading, func(node string) error {
+		return m.loadImage(r.Context(), path, size, node)
+	})
+	end := api.ImageProgress{
+		Status:  api.ImageDone,
+		Images:  names,
+		Message: fmt.Sprintf("on %d of %d connected nodes", len(loaded), len(nodes)),
+	}
 	if len(loaded) < len(nodes) {
 		end.Status = api.ImageFailed
 	}
+
 	for _, img := range found {
-		if img.Nodes = loaded; len(loaded) == 0 {
+		img.Nodes = loaded
+		if len(loaded) == 0 {
 			break
 		}
+
 		if err := m.recordImage(r, img); err != nil {
 			end = api.ImageProgress{Status: api.ImageFailed, Message: m.Problem(r.Request, err).Error()}
 		}
 	}
+
 	out.write(end)
+
 	return nil
 }
 
@@ -82,6 +100,7 @@ type progress struct {
 func (p *progress) write(line api.ImageProgress) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.enc.Encode(line) == nil { // an error means that the client has disconnected
 		p.flush()
 	}
@@ -93,18 +112,24 @@ func (m *Manager) spoolBody(w http.ResponseWriter, r *httpapi.Request) (path str
 	if err != nil {
 		return "", 0, err
 	}
+
 	size, err = io.Copy(f, http.MaxBytesReader(w, r.Body, maxImageSize))
+
 	err = errors.Join(err, f.Close())
 	if err == nil {
 		return f.Name(), size, nil
 	}
+
 	os.Remove(f.Name())
+
 	if _, large := errors.AsType[*http.MaxBytesError](err); large {
 		return "", 0, api.Errorf(api.TooLarge, "the image is larger than %d GiB", maxImageSize>>30)
 	}
+
 	if _, disk := errors.AsType[*os.PathError](err); disk {
 		return "", 0, fmt.Errorf("spool image: %w", err)
 	}
+
 	return "", 0, api.Errorf(api.BadRequest, "the connection closed before the whole image was received")
 }
 
@@ -113,12 +138,16 @@ func (m *Manager) startProgress(w http.ResponseWriter) (nodes []string, out *pro
 	if m.Tunnels == nil {
 		return nil, nil, errNoTunnels()
 	}
+
 	nodes = m.Tunnels.Connected()
 	slices.Sort(nodes)
+
 	if len(nodes) == 0 {
 		return nil, nil, api.Errorf(api.Unready, "no node is connected to this server")
 	}
+
 	w.Header().Set("Content-Type", "application/x-ndjson")
+
 	return nodes, &progress{enc: json.NewEncoder(w), flush: http.NewResponseController(w).Flush}, nil
 }
 
@@ -130,29 +159,35 @@ func forEachNode(nodes []string, out *progress, status string, do func(node stri
 	for _, node := range nodes {
 		wg.Go(func() {
 			out.write(api.ImageProgress{Node: node, Status: status})
+
 			if err := do(node); err != nil {
 				out.write(api.ImageProgress{Node: node, Status: api.ImageFailed, Message: err.Error()})
 				return
 			}
+
 			mu.Lock()
 			done = append(done, node)
 			mu.Unlock()
 			out.write(api.ImageProgress{Node: node, Status: api.ImageDone})
 		})
 	}
+
 	wg.Wait()
 	slices.Sort(done)
+
 	return done
 }
 
 func (m *Manager) loadImage(ctx context.Context, path string, size int64, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, imageTimeout)
 	defer cancel()
+
 	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	return m.callAgent(ctx, node, http.MethodPut, "/v1/images", f, size)
 }
 
@@ -162,23 +197,29 @@ func (m *Manager) callAgent(ctx context.Context, node, method, path string, body
 	if err != nil {
 		return err
 	}
+
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+node+path, body)
 	if err != nil {
 		return err
 	}
+
 	if body != nil {
 		req.ContentLength = size
 		req.Header.Set("Content-Type", "application/x-tar")
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		return fmt.Errorf("node %s stopped answering: %w", node, err)
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode >= 300 {
 		return &agentError{api.Code(resp.StatusCode), readProblem(resp)}
 	}
+
 	_, err = io.Copy(io.Discard, resp.Body)
+
 	return err
 }
 
@@ -202,22 +243,28 @@ func (m *Manager) forwardToNode(w http.ResponseWriter, r *httpapi.Request, path 
 	if err := auth.Authorize(r.By, a); err != nil {
 		return err
 	}
+
 	key, err := r.Key()
 	if err != nil {
 		return err
 	}
+
 	snap, err := r.Latest(m.Cache)
 	if err != nil {
 		return err
 	}
+
 	if snap.Get(key) == nil {
 		return state.NotFound(ref)
 	}
+
 	client, err := m.agent(ref, ref.Name)
 	if err != nil {
 		return err
 	}
+
 	m.forward(w, r, a, client, path, ref, ref.Name)
+
 	return nil
 }
 
@@ -227,50 +274,67 @@ func (m *Manager) ServeRemoveImage(w http.ResponseWriter, r *httpapi.Request) er
 	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbLoad, Kind: state.Kinds["images"]}); err != nil {
 		return err
 	}
+
 	parsed, err := api.ParseImage(r.URL.Query().Get("reference"))
 	if err != nil {
 		return api.Errorf(api.BadRequest, "reference: %s", err)
 	}
+
 	ref := parsed.String()
+
 	nodes, out, err := m.startProgress(w)
 	if err != nil {
 		return err
 	}
+
 	absent := 0
 	var mu sync.Mutex
+
 	removed := forEachNode(nodes, out, api.ImageRemoving, func(node string) error {
 		err := m.callAgent(r.Context(), node, http.MethodDelete, "/v1/images?reference="+url.QueryEscape(ref), nil, 0)
 		if refusal, ok := errors.AsType[*agentError](err); ok && refusal.code == api.NotFound {
 			mu.Lock()
 			absent++
 			mu.Unlock()
+
 			return nil
 		}
+
 		return err
 	})
-	end := api.ImageProgress{Status: api.ImageDone, Images: []string{ref}, Message: fmt.Sprintf("removed from %d of %d connected nodes", len(removed), len(nodes))}
+	end := api.ImageProgress{
+		Status:  api.ImageDone,
+		Images:  []string{ref},
+		Message: fmt.Sprintf("removed from %d of %d connected nodes", len(removed), len(nodes)),
+	}
 	switch {
 	case absent == len(nodes):
 		end.Message = "no connected node has it"
 	case len(removed) < len(nodes):
 		end.Status = api.ImageFailed
 	}
+
 	if end.Status == api.ImageDone {
 		by := r.By
 		by.Rights = api.AllRights() // removing an image from the nodes is all that the permission is about
+
 		_, err := m.Admission.Commit(context.WithoutCancel(r.Context()), by, func(t *admission.Txn) error {
 			k := state.Kinds["images"]
+
 			_, err := admission.DeleteObject(t, k, k.Ref("", api.ImageName(ref)), admission.Deletion{})
 			if api.Is(err, api.NotFound) {
 				return nil // nodes pulled it from a registry
 			}
+
 			return err
 		})
 		if err != nil {
 			end = api.ImageProgress{Status: api.ImageFailed, Message: m.Problem(r.Request, err).Error()}
 		}
 	}
+
 	out.write(end)
+
 	return nil
 }
 
@@ -296,6 +360,7 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 		return nil, fmt.Errorf("read image: %w", err)
 	}
 	defer f.Close()
+
 	invalid := func(format string, args ...any) error {
 		return api.Errorf(api.BadRequest, "the body is not an image in OCI layout: "+format, args...)
 	}
@@ -306,34 +371,47 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 		if errors.Is(err, io.EOF) {
 			break
 		}
+
 		if err != nil {
 			return nil, invalid("it is not a tar archive")
 		}
+
 		size += h.Size
 		if strings.TrimPrefix(h.Name, "./") != "index.json" {
 			continue
 		}
+
 		b, err := io.ReadAll(io.LimitReader(t, maxIndexSize))
 		if err != nil || json.Unmarshal(b, &index) != nil {
 			return nil, invalid("its index.json is not valid")
 		}
 	}
+
 	if index == nil {
-		return nil, invalid("it has no index.json; save it as one, for example with: skopeo copy … oci-archive:image.tar")
+		return nil, invalid(
+			"it has no index.json; save it as one, for example with: skopeo copy … oci-archive:image.tar",
+		)
 	}
+
 	var out []api.ImageSpec
 	for _, m := range index.Manifests {
 		name := m.Annotations[fullNameAnnotation]
 		if name == "" {
 			name = fullReference(m.Annotations[refNameAnnotation])
 		}
+
 		if name != "" {
 			out = append(out, api.ImageSpec{Reference: name, Digest: m.Digest, Size: size})
 		}
 	}
+
 	if len(out) == 0 {
-		return nil, invalid("its index.json has no image with a name: set the annotation %s to its full name, such as docker.io/library/nginx:1.27", fullNameAnnotation)
+		return nil, invalid(
+			"its index.json has no image with a name: set the annotation %s to its full name, such as docker.io/library/nginx:1.27",
+			fullNameAnnotation,
+		)
 	}
+
 	return out, nil
 }
 
@@ -343,10 +421,12 @@ func fullReference(ref string) string {
 	if !strings.ContainsAny(ref, ":/") {
 		return ""
 	}
+
 	r, err := api.ParseImage(ref)
 	if err != nil {
 		return ""
 	}
+
 	return r.String()
 }
 
@@ -362,19 +442,24 @@ func (m *Manager) recordImage(r *httpapi.Request, img api.ImageSpec) error {
 			if err := json.Unmarshal(old.Spec, &previous); err != nil {
 				return fmt.Errorf("decode %s: %w", old.Ref(), err)
 			}
+
 			if previous.Digest == img.Digest {
 				merged.Nodes = slices.Concat(previous.Nodes, img.Nodes)
 				slices.Sort(merged.Nodes)
 				merged.Nodes = slices.Compact(merged.Nodes)
 			}
 		}
+
 		in, err := admission.ParseSpec(k, "", name, state.Marshal(map[string]any{"spec": merged}))
 		if err != nil {
 			return err
 		}
+
 		in.Meta.Labels = nil
 		_, _, err = admission.PutSpec(t, in, admission.Precondition{})
+
 		return err
 	})
+
 	return err
 }

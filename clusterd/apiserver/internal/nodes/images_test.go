@@ -8,12 +8,18 @@ import (
 
 func TestFullReference(t *testing.T) {
 	for in, want := range map[string]string{
-		"nginx:1": "docker.io/library/nginx:1", "a/b": "docker.io/a/b:latest", "localhost:5000/x": "localhost:5000/x:latest",
-		"ghcr.io/a/b:2": "ghcr.io/a/b:2", "1.27": "", "": "", "localhost/x:1": "localhost/x:1",
+		"nginx:1":          "docker.io/library/nginx:1",
+		"a/b":              "docker.io/a/b:latest",
+		"localhost:5000/x": "localhost:5000/x:latest",
+		"ghcr.io/a/b:2":    "ghcr.io/a/b:2",
+		"1.27":             "",
+		"":                 "",
+		"localhost/x:1":    "localhost/x:1",
 	} {
 		if got := fullReference(in); got != want {
 			t.Errorf("%s is %s, want %s", in, got, want)
 		}
+
 		if name := api.ImageName(want); want != "" && api.CheckName(name) != nil {
 			t.Errorf("%s makes the name %s", want, name)
 		}

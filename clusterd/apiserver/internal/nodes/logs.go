@@ -28,21 +28,27 @@ func (m *Manager) ServeLogs(w http.ResponseWriter, r *httpapi.Request) error {
 	case err != nil && !api.Is(err, api.NotFound):
 		return err
 	}
+
 	a := r.Action(r.Permission, nil)
 	if err := auth.Authorize(r.By, a); err != nil { // m.pod does not refuse nodes if the pod does not exist
 		return err
 	}
+
 	ref := r.Ref()
+
 	l, err := m.findLog(r, ref, uid)
 	if err != nil {
 		return err
 	}
+
 	client, err := m.agent(ref, l.Node)
 	if err != nil {
 		return err
 	}
+
 	m.Audit(r)
 	m.forward(w, r, a, client, "/v1/pods/"+url.PathEscape(l.UID)+"/logs", ref, l.Node)
+
 	return nil
 }
 
@@ -52,25 +58,31 @@ func (m *Manager) findLog(r *httpapi.Request, ref api.Ref, uid string) (l api.Po
 	if err != nil {
 		return l, err
 	}
+
 	filter := url.Values{"pod": {ref.Name}}
 	if uid != "" {
 		filter.Set("uid", uid)
 	}
+
 	found, err := m.listLogs(r, snap, r.URL.Query().Get("node"), filter)
 	if err != nil {
 		return l, err
 	}
+
 	if len(found.Items) > 0 {
 		return found.Items[0], nil
 	}
+
 	if snap.Get(state.Kinds["namespaces"].Key("", ref.Namespace)) == nil {
 		return l, snap.Missing(ref)
 	}
+
 	e := state.NotFound(ref)
 	e.Message = "not found, and no node has its log"
 	if len(found.Unreachable) > 0 {
 		e.Message += ". Not reachable: " + strings.Join(found.Unreachable, ", ")
 	}
+
 	return l, e
 }
 
@@ -79,36 +91,46 @@ func (m *Manager) ServeLogList(w http.ResponseWriter, r *httpapi.Request) error 
 	if err := auth.Authorize(r.By, r.Action(r.Permission, nil)); err != nil {
 		return err
 	}
+
 	snap, err := r.Latest(m.Cache)
 	if err != nil {
 		return err
 	}
+
 	filter := url.Values{}
 	for _, field := range []string{"app", "job"} {
 		if q := r.URL.Query(); q.Has(field) {
 			filter.Set(field, q.Get(field))
 		}
 	}
+
 	out, err := m.listLogs(r, snap, "", filter)
 	if err != nil {
 		return err
 	}
+
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(out))
+
 	return nil
 }
 
 // listLogs asks all nodes, or only one, which logs of the request's namespace they have. Logs of an earlier namespace
 // with the same name are left out, because they may belong to another team.
-func (m *Manager) listLogs(r *httpapi.Request, snap *state.Snapshot, only string, filter url.Values) (out api.PodLogs, err error) {
+func (m *Manager) listLogs(
+	r *httpapi.Request, snap *state.Snapshot, only string, filter url.Values,
+) (out api.PodLogs, err error) {
 	if m.Tunnels == nil {
 		return out, errNoTunnels()
 	}
+
 	out.Items = []api.PodLog{}
 	name := r.PathValue("namespace")
+
 	ns := snap.Get(state.Kinds["namespaces"].Key("", name))
 	if ns == nil {
 		return out, nil
 	}
+
 	filter.Set("namespace", name)
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -117,13 +139,17 @@ func (m *Manager) listLogs(r *httpapi.Request, snap *state.Snapshot, only string
 		err := m.readFromAgent(ctx, node, "/v1/logs?"+filter.Encode(), &found)
 		mu.Lock()
 		defer mu.Unlock()
+
 		if err != nil {
 			m.Log.Debug("request for the list of logs failed", "node", node, "error", err)
 			out.Unreachable = append(out.Unreachable, node)
+
 			return
 		}
+
 		for _, l := range found.Items {
-			if l.Node = node; l.Namespace == name && !l.CreatedAt.Before(ns.Meta.CreatedAt) {
+			l.Node = node
+			if l.Namespace == name && !l.CreatedAt.Before(ns.Meta.CreatedAt) {
 				out.Items = append(out.Items, l)
 			}
 		}
@@ -132,6 +158,7 @@ func (m *Manager) listLogs(r *httpapi.Request, snap *state.Snapshot, only string
 		if only == "" || only == o.Meta.Name {
 			wg.Go(func() { ask(r.Context(), o.Meta.Name) })
 		}
+
 		return true
 	})
 	wg.Wait()
@@ -140,7 +167,9 @@ func (m *Manager) listLogs(r *httpapi.Request, snap *state.Snapshot, only string
 		if c := b.CreatedAt.Compare(a.CreatedAt); c != 0 {
 			return c
 		}
+
 		return strings.Compare(a.UID, b.UID)
 	})
+
 	return out, nil
 }

@@ -15,8 +15,18 @@ import (
 // Only these headers pass the proxy, in both directions. A pod never sees a credential of the caller. The
 // caller's browser never gets a cookie, a redirect or a permission for the address of the API from a pod.
 var (
-	headersToPods   = []string{"Accept", "Accept-Encoding", "Accept-Language", "If-Modified-Since", "If-None-Match", "User-Agent", "X-Prometheus-Scrape-Timeout-Seconds"}
-	headersFromPods = []string{"Cache-Control", "Content-Encoding", "Content-Length", "Content-Type", "Etag", "Last-Modified", "Retry-After"}
+	headersToPods = []string{
+		"Accept",
+		"Accept-Encoding",
+		"Accept-Language",
+		"If-Modified-Since",
+		"If-None-Match",
+		"User-Agent",
+		"X-Prometheus-Scrape-Timeout-Seconds",
+	}
+	headersFromPods = []string{
+		"Cache-Control", "Content-Encoding", "Content-Length", "Content-Type", "Etag", "Last-Modified", "Retry-After",
+	}
 )
 
 // ServePodProxy answers GET …/pods/{name}/proxy/{port}/{path…} with the response of a pod to the same GET
@@ -26,25 +36,31 @@ func (m *Manager) ServePodProxy(w http.ResponseWriter, r *httpapi.Request) error
 	if err != nil {
 		return err
 	}
+
 	node, client, err := m.agentOfPod(o)
 	if err != nil {
 		return err
 	}
+
 	r, stop := r.WithRevocation(m.Connections, r.Action(r.Permission, nil))
 	defer stop()
 	query := url.Values{"port": {r.PathValue("port")}, "path": {podURL(r)}}
 	to := "http://" + node + "/v1/pods/" + url.PathEscape(o.Meta.UID) + "/proxy?" + query.Encode()
+
 	req, err := http.NewRequestWithContext(r.Context(), http.MethodGet, to, nil)
 	if err != nil {
 		return err
 	}
+
 	req.Header["User-Agent"] = nil // otherwise Go adds its own
 	copyHeaders(req.Header, r.Header, headersToPods)
+
 	resp, err := client.Transport.RoundTrip(req) // a client would follow redirects
 	if err != nil {
 		if why := auth.RevocationReason(r.Context()); why != nil {
 			return why
 		}
+
 		return state.Conflict(api.Unready, o.Ref(), "node %s did not complete its response: %s", node, err)
 	}
 	defer resp.Body.Close()
@@ -52,19 +68,23 @@ func (m *Manager) ServePodProxy(w http.ResponseWriter, r *httpapi.Request) error
 	w.Header().Set("Content-Security-Policy", "sandbox") // scripts of a pod must not use the API as the caller
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(resp.StatusCode)
+
 	if _, err := io.Copy(httpapi.NewBoundedWriter(w), resp.Body); err != nil {
 		panic(http.ErrAbortHandler) // otherwise the part would look like the whole response
 	}
+
 	return nil
 }
 
 // podURL returns path and query of the request to the pod, as the caller has escaped them.
 func podURL(r *httpapi.Request) string {
 	const segments = 9 // /v1/namespaces/{namespace}/pods/{name}/proxy/{port}/{path…}
+
 	u := "/" + strings.SplitN(r.URL.EscapedPath(), "/", segments)[segments-1]
 	if r.URL.RawQuery != "" {
 		u += "?" + r.URL.RawQuery
 	}
+
 	return u
 }
 

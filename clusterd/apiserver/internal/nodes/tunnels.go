@@ -67,6 +67,7 @@ func (m *Manager) Connected() []string {
 	if m.Tunnels == nil {
 		return nil
 	}
+
 	return m.Tunnels.Connected()
 }
 
@@ -75,12 +76,15 @@ func (m *Manager) ServeTunnel(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role != state.RoleNode {
 		return api.Errorf(api.Denied, "only a node with a client certificate can open a tunnel")
 	}
+
 	if m.Tunnels == nil {
 		return errNoTunnels()
 	}
+
 	r, stop := r.WithRevocation(m.Connections, auth.Action{})
 	defer stop()
 	m.Tunnels.ServeUpgrade(w, r.Request, r.By.Name)
+
 	return nil
 }
 
@@ -94,19 +98,23 @@ func (m *Manager) pod(r *httpapi.Request, verb api.Verb) (*state.Object, *state.
 	if err != nil {
 		return nil, nil, err
 	}
+
 	snap, err := r.Latest(m.Cache)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	o := snap.Get(key)
 	if o != nil || r.By.Role != state.RoleNode { // a node may learn that its own pod was deleted
 		if err := auth.Authorize(r.By, r.Action(verb, o)); err != nil {
 			return nil, nil, err
 		}
 	}
+
 	if o == nil {
 		return nil, nil, snap.Missing(r.Ref())
 	}
+
 	return o, snap, nil
 }
 
@@ -117,6 +125,7 @@ func (m *Manager) ServePodStream(subpath string) func(http.ResponseWriter, *http
 		if err != nil {
 			return err
 		}
+
 		return m.streamFromPod(w, r, o, subpath)
 	}
 }
@@ -127,21 +136,29 @@ func (m *Manager) streamFromPod(w http.ResponseWriter, r *httpapi.Request, o *st
 	if err != nil {
 		return err
 	}
+
 	if r.Flag("dry_run") {
 		w.WriteHeader(http.StatusNoContent)
 		return nil
 	}
+
 	m.Audit(r)
-	m.forward(w, r, r.Action(r.Permission, nil), client, "/v1/pods/"+url.PathEscape(o.Meta.UID)+"/"+subpath, o.Ref(), node)
+	m.forward(
+		w, r, r.Action(r.Permission, nil), client, "/v1/pods/"+url.PathEscape(o.Meta.UID)+"/"+subpath, o.Ref(), node,
+	)
+
 	return nil
 }
 
 // agentOfPod returns the node of a pod, and a client of its agent.
 func (m *Manager) agentOfPod(o *state.Object) (node string, client *http.Client, err error) {
-	if node = state.BoundNode(o); node == "" {
+	node = state.BoundNode(o)
+	if node == "" {
 		return "", nil, state.Conflict(api.Conflict, o.Ref(), "has not started yet: %s", podMessage(o))
 	}
+
 	client, err = m.agent(o.Ref(), node)
+
 	return node, client, err
 }
 
@@ -150,16 +167,27 @@ func (m *Manager) agent(ref api.Ref, node string) (*http.Client, error) {
 	if m.Tunnels == nil {
 		return nil, errNoTunnels()
 	}
+
 	client, err := m.Tunnels.Client(node)
 	if err != nil {
-		return nil, state.Conflict(api.Unready, ref, "node %s is not connected: check that the machine and its nodeagent are running", node)
+		return nil, state.Conflict(api.Unready, ref,
+			"node %s is not connected: check that the machine and its nodeagent are running", node)
 	}
+
 	return client, nil
 }
 
 // forward forwards the request to an agent, and streams the response to the client. It also supports upgraded
 // connections.
-func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, a auth.Action, client *http.Client, path string, ref api.Ref, node string) {
+func (m *Manager) forward(
+	w http.ResponseWriter,
+	r *httpapi.Request,
+	a auth.Action,
+	client *http.Client,
+	path string,
+	ref api.Ref,
+	node string,
+) {
 	r, stop := r.WithRevocation(m.Connections, a)
 	defer stop()
 	answered := true
@@ -175,15 +203,18 @@ func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, a auth.Acti
 		ErrorLog:      m.stdlog(),
 		ErrorHandler: func(w http.ResponseWriter, hr *http.Request, err error) {
 			answered = false
+
 			switch why := auth.RevocationReason(hr.Context()); {
 			case why != nil:
 				m.Refuse(w, hr, why)
 			case hr.Context().Err() == nil:
-				m.Refuse(w, hr, state.Conflict(api.Unready, ref, "node %s did not complete its response: %s", node, err))
+				m.Refuse(w, hr,
+					state.Conflict(api.Unready, ref, "node %s did not complete its response: %s", node, err))
 			}
 		},
 	}
 	proxy.ServeHTTP(w, r.Request)
+
 	if answered && auth.RevocationReason(r.Context()) != nil {
 		// The client's permission was revoked. Its connection is aborted, because the response would look
 		// complete otherwise. Clients that follow a stream then retry, and get the reason.
@@ -201,6 +232,7 @@ func podMessage(o *state.Object) string {
 	if err != nil {
 		return ""
 	}
+
 	return explain.PodMessage(typed.(*api.Pod))
 }
 
@@ -208,11 +240,15 @@ func podMessage(o *state.Object) string {
 func readProblem(resp *http.Response) string {
 	b, _ := io.ReadAll(io.LimitReader(resp.Body, 4<<10))
 	var p struct{ Detail string }
-	if json.Unmarshal(b, &p); p.Detail != "" {
+	json.Unmarshal(b, &p)
+
+	if p.Detail != "" {
 		return p.Detail
 	}
+
 	if len(b) > 0 {
 		return resp.Status + ": " + string(b[:min(len(b), 300)])
 	}
+
 	return resp.Status
 }

@@ -39,10 +39,14 @@ type nodeUsage struct {
 
 // ServeUsage answers GET /v1/usage with the usage of all pods, or of those in a namespace or on a node.
 func (m *Manager) ServeUsage(w http.ResponseWriter, r *httpapi.Request) error {
-	ns, node := r.URL.Query().Get("namespace"), r.URL.Query().Get("node")
-	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Kinds["pods"], Namespace: ns}); err != nil {
+	ns := r.URL.Query().Get("namespace")
+	node := r.URL.Query().Get("node")
+
+	err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Kinds["pods"], Namespace: ns})
+	if err != nil {
 		return err
 	}
+
 	return m.serveUsage(w, r, ns, func(o *state.Object) bool { return node == "" || state.BoundNode(o) == node })
 }
 
@@ -52,26 +56,34 @@ func (m *Manager) ServePodUsage(w http.ResponseWriter, r *httpapi.Request) error
 	if err != nil {
 		return err
 	}
+
 	return m.serveUsage(w, r, o.Meta.Namespace, func(other *state.Object) bool { return other.Meta.UID == o.Meta.UID })
 }
 
 // serveUsage answers with the usage of the pods that isSelected accepts. It asks only their nodes.
-func (m *Manager) serveUsage(w http.ResponseWriter, r *httpapi.Request, namespace string, isSelected func(*state.Object) bool) error {
+func (m *Manager) serveUsage(
+	w http.ResponseWriter, r *httpapi.Request, namespace string, isSelected func(*state.Object) bool,
+) error {
 	if m.Tunnels == nil {
 		return errNoTunnels()
 	}
+
 	snap, err := r.Latest(m.Cache)
 	if err != nil {
 		return err
 	}
+
 	pods := map[string]*state.Object{} // by UID, those on a node
 	on := map[string]bool{}
 	snap.Each(state.Kinds["pods"].Prefix(namespace), "", func(o *state.Object) bool {
 		if node := state.BoundNode(o); node != "" && !state.PhaseOf(o).HasEnded() && isSelected(o) {
-			pods[o.Meta.UID], on[node] = o, true
+			pods[o.Meta.UID] = o
+			on[node] = true
 		}
+
 		return true
 	})
+
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	out := api.UsageAnswer{Items: []api.PodUsage{}}
@@ -80,25 +92,32 @@ func (m *Manager) serveUsage(w http.ResponseWriter, r *httpapi.Request, namespac
 			items, err := m.fetchUsage(r.Context(), node)
 			mu.Lock()
 			defer mu.Unlock()
+
 			if err != nil {
 				m.Log.Debug("resource usage request failed", "node", node, "error", err)
 				out.Mute = append(out.Mute, node)
+
 				return
 			}
+
 			for _, u := range items {
 				if o := pods[u.UID]; o != nil && state.BoundNode(o) == node { // nodes can report only their own pods
-					u.Namespace, u.Pod, u.Node = o.Meta.Namespace, o.Meta.Name, node
+					u.Namespace = o.Meta.Namespace
+					u.Pod = o.Meta.Name
+					u.Node = node
 					out.Items = append(out.Items, u)
 				}
 			}
 		})
 	}
+
 	wg.Wait()
 	slices.Sort(out.Mute)
 	slices.SortFunc(out.Items, func(a, b api.PodUsage) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Pod, b.Pod))
 	})
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(out))
+
 	return nil
 }
 
@@ -108,22 +127,31 @@ func (m *Manager) fetchUsage(ctx context.Context, node string) ([]api.PodUsage, 
 	if m.usages.byNode == nil {
 		m.usages.byNode = map[string]*nodeUsage{}
 	}
+
 	u := m.usages.byNode[node]
 	if u == nil {
 		u = &nodeUsage{}
 		m.usages.byNode[node] = u
 	}
+
 	m.usages.mu.Unlock()
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	if time.Since(u.fetchedAt) < usageTTL {
 		return u.items, nil
 	}
+
 	var usage api.UsageAnswer
-	if err := m.readFromAgent(context.WithoutCancel(ctx), node, "/v1/usage", &usage); err != nil { // other requests wait for the response, too
+
+	err := m.readFromAgent(context.WithoutCancel(ctx), node, "/v1/usage", &usage)
+	if err != nil { // other requests wait for the response, too
 		return nil, err
 	}
-	u.fetchedAt, u.items = time.Now(), usage.Items
+
+	u.fetchedAt = time.Now()
+	u.items = usage.Items
+
 	return u.items, nil
 }
 
@@ -133,25 +161,32 @@ func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any)
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+node+path, nil)
 	if err != nil {
 		return err
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode == http.StatusNotFound {
 		return api.Errorf(api.NotFound, "node %s: %s", node, readProblem(resp))
 	}
+
 	if resp.StatusCode != http.StatusOK {
 		return api.Errorf(api.Unready, "node %s: %s", node, readProblem(resp))
 	}
+
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxAgentResponse)).Decode(out); err != nil {
 		return api.Errorf(api.Unready, "invalid response of node %s: %s", node, err)
 	}
+
 	return nil
 }

@@ -28,9 +28,13 @@ func (h *Handler) ServeBatch(w http.ResponseWriter, r *httpapi.Request) error {
 	if err != nil {
 		return err
 	}
+
 	if n := len(b.Writes); n == 0 || n > api.MaxBatchWrites {
-		return state.Invalid(api.Ref{}, api.Errors{{Path: "writes", Message: fmt.Sprintf("must have 1 to %d entries, got %d", api.MaxBatchWrites, n)}})
+		return state.Invalid(api.Ref{}, api.Errors{
+			{Path: "writes", Message: fmt.Sprintf("must have 1 to %d entries, got %d", api.MaxBatchWrites, n)},
+		})
 	}
+
 	writes := make([]stagedWrite, len(b.Writes))
 	var errs batchErrors
 	for i, op := range b.Writes {
@@ -39,10 +43,13 @@ func (h *Handler) ServeBatch(w http.ResponseWriter, r *httpapi.Request) error {
 		writes[i], err = prepareWrite(r.By, op)
 		errs.add(i, err)
 	}
+
 	if err := errs.err(); err != nil {
 		return err
 	}
+
 	once := h.Idempotency.Begin(r)
+
 	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
 		return once.Do(t, func() (idempotency.Record, error) {
 			for i, p := range b.Preconditions {
@@ -50,35 +57,43 @@ func (h *Handler) ServeBatch(w http.ResponseWriter, r *httpapi.Request) error {
 					return idempotency.Record{}, addErrorPath(fmt.Sprintf("preconditions[%d]", i), err)
 				}
 			}
+
 			var errs batchErrors
 			for i, write := range writes {
 				errs.add(i, write(t))
 			}
+
 			return idempotency.Record{Code: http.StatusOK}, errs.err()
 		})
 	})
 	if errors.Is(err, store.ErrTooManyOps) {
 		return api.Errorf(api.TooLarge, "%s: split the batch into smaller ones", err)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	if once.IsRepeated() {
 		revision = once.Revision()
 	}
+
 	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(api.BatchAnswer{Revision: revision}))
+
 	return nil
 }
 
 // describeWrite returns the verb and object of a write for the audit log. The reference is
 // incomplete if the write is invalid.
 func describeWrite(op api.BatchWrite) (api.Verb, api.Ref) {
-	verb, raw := api.VerbWrite, op.Put
+	verb := api.VerbWrite
+	raw := op.Put
 	switch {
 	case op.Delete != nil:
 		if op.Delete.Final {
 			return api.VerbFinalize, op.Delete.Ref
 		}
+
 		return api.VerbDelete, op.Delete.Ref
 	case op.Bind != nil:
 		return api.VerbBind, api.Pods.Ref(op.Bind.Namespace, op.Bind.Pod)
@@ -87,12 +102,15 @@ func describeWrite(op api.BatchWrite) (api.Verb, api.Ref) {
 	case op.Create != nil:
 		raw = op.Create
 	case op.Status != nil:
-		verb, raw = api.VerbStatus, op.Status
+		verb = api.VerbStatus
+		raw = op.Status
 	}
+
 	k, ns, name, err := parseName(raw)
 	if err != nil {
 		return verb, api.Ref{}
 	}
+
 	return verb, k.Ref(ns, name)
 }
 
@@ -100,43 +118,63 @@ func describeWrite(op api.BatchWrite) (api.Verb, api.Ref) {
 // the cluster.
 func prepareWrite(by state.Caller, op api.BatchWrite) (stagedWrite, error) {
 	set := 0
-	for _, isSet := range []bool{op.Create != nil, op.Put != nil, op.Status != nil, op.Delete != nil, op.Bind != nil, op.CreatePods != nil} {
+	for _, isSet := range []bool{
+		op.Create != nil, op.Put != nil, op.Status != nil, op.Delete != nil, op.Bind != nil, op.CreatePods != nil,
+	} {
 		if isSet {
 			set++
 		}
 	}
+
 	if set != 1 {
-		return nil, api.Errorf(api.BadRequest, "must set exactly one of create, put, status, delete, bind and create_pods, got %d", set)
+		return nil, api.Errorf(api.BadRequest,
+			"must set exactly one of create, put, status, delete, bind and create_pods, got %d", set)
 	}
+
 	switch {
 	case op.Status != nil:
 		return prepareStatus(by, op.Status)
 	case op.Delete != nil:
 		return prepareDelete(op.Delete)
 	case op.Bind != nil:
-		if err := auth.Authorize(by, auth.Action{Verb: api.VerbBind, Kind: state.Kinds["pods"], Namespace: op.Bind.Namespace, Name: op.Bind.Pod}); err != nil {
+		err := auth.Authorize(by, auth.Action{
+			Verb:      api.VerbBind,
+			Kind:      state.Kinds["pods"],
+			Namespace: op.Bind.Namespace,
+			Name:      op.Bind.Pod,
+		})
+		if err != nil {
 			return nil, err
 		}
+
 		return func(t *admission.Txn) error { return admission.BindPod(t, *op.Bind) }, nil
 	case op.CreatePods != nil:
 		return preparePods(by, op.CreatePods)
 	}
-	raw, pre := op.Put, admission.Precondition{}
+
+	raw := op.Put
+	pre := admission.Precondition{}
 	if op.Create != nil {
-		raw, pre.CreateOnly = op.Create, true
+		raw = op.Create
+		pre.CreateOnly = true
 	}
+
 	k, ns, name, err := parseName(raw)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := auth.Authorize(by, auth.Action{Verb: api.VerbWrite, Kind: k, Namespace: ns, Name: name}); err != nil {
 		return nil, err
 	}
+
 	in, err := admission.ParseSpec(k, ns, name, raw)
 	if err != nil {
 		return nil, err
 	}
+
 	in.RestoreRollout = op.Rollout
+
 	return func(t *admission.Txn) error { _, _, err := admission.PutSpec(t, in, pre); return err }, nil
 }
 
@@ -146,11 +184,13 @@ func prepareDelete(op *api.BatchDelete) (stagedWrite, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return func(t *admission.Txn) error {
 		_, err := admission.DeleteObject(t, k, op.Ref, admission.Deletion{UID: op.UID, Final: op.Final})
 		if op.UID != "" && (api.Is(err, api.NotFound) || api.Is(err, api.Precondition)) {
 			return nil // the object with this UID was deleted before
 		}
+
 		return err
 	}, nil
 }
@@ -158,34 +198,46 @@ func prepareDelete(op *api.BatchDelete) (stagedWrite, error) {
 // preparePods prepares the creation of many pods. It validates their template only once.
 func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 	if by.Role != state.RoleSystem {
-		return nil, api.Errorf(api.Denied, "only the cluster's controllers may use create_pods: use create for each pod")
+		return nil, api.Errorf(api.Denied,
+			"only the cluster's controllers may use create_pods: use create for each pod")
 	}
+
 	for i, pod := range batch.Pods {
 		if !httpapi.IsPlausibleName(pod.Name) || pod.UID == "" {
 			return nil, api.Errorf(api.BadRequest, "create_pods.pods[%d] must have a valid name and a uid", i)
 		}
 	}
+
 	template, err := admission.ParseSpec(state.Kinds["pods"], "", "", batch.Template)
 	if err != nil {
 		return nil, err
 	}
+
 	return func(t *admission.Txn) error {
 		for _, each := range batch.Pods {
-			in, pod := *template, *template.Typed.(*api.Pod)
-			in.Meta.Name, in.UID = each.Name, each.UID
-			pod.Meta.Name, pod.Meta.UID, pod.Spec.Node = each.Name, each.UID, each.Node
+			in := *template
+			pod := *template.Typed.(*api.Pod)
+			in.Meta.Name = each.Name
+			in.UID = each.UID
+
+			pod.Meta.Name = each.Name
+			pod.Meta.UID = each.UID
+			pod.Spec.Node = each.Node
 			if each.Node != "" {
 				spec, err := admission.SetNodeInSpec(template.Spec, each.Node)
 				if err != nil {
 					return fmt.Errorf("decode spec of %s: %w", in.Ref(), err)
 				}
+
 				in.Spec = spec
 			}
+
 			in.Typed = &pod
 			if _, _, err := admission.PutSpec(t, &in, admission.Precondition{CreateOnly: true}); err != nil {
 				return err
 			}
 		}
+
 		return nil
 	}, nil
 }
@@ -196,13 +248,16 @@ func prepareStatus(by state.Caller, raw json.RawMessage) (stagedWrite, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	in, err := admission.Parse(k, ns, name, raw, httpapi.CheckerFor(by))
 	if err != nil {
 		return nil, err
 	}
+
 	if err := in.CheckStatus(httpapi.CheckerFor(by)); err != nil {
 		return nil, err
 	}
+
 	return func(t *admission.Txn) error { _, err := admission.PutStatus(t, k.Key(ns, name), in, ""); return err }, nil
 }
 
@@ -215,19 +270,24 @@ func parseName(raw json.RawMessage) (k *state.Kind, namespace, name string, err 
 	if wire.Unmarshal(raw, &head) != nil {
 		return nil, "", "", api.Errorf(api.BadRequest, "must be an object with kind, meta and spec")
 	}
+
 	if k, err = state.FindKind(head.Kind); err != nil {
 		return nil, "", "", err
 	}
+
 	if !httpapi.IsPlausibleName(head.Meta.Name) {
 		return nil, "", "", state.Invalid(api.Ref{}, api.Errors{{Path: "meta.name", Message: "must be a valid name"}})
 	}
+
 	if k.Namespaced() != httpapi.IsPlausibleName(head.Meta.Namespace) {
 		message := "must be a valid namespace"
 		if !k.Namespaced() {
 			message = "must be empty: objects of kind " + k.Info.Name + " have no namespace"
 		}
+
 		return nil, "", "", state.Invalid(api.Ref{}, api.Errors{{Path: "meta.namespace", Message: message}})
 	}
+
 	return k, head.Meta.Namespace, head.Meta.Name, nil
 }
 
@@ -237,11 +297,20 @@ func checkPrecondition(t *admission.Txn, p api.BatchPrecondition) error {
 	if err != nil {
 		return err
 	}
+
 	o := t.Read(k.Key(p.Ref.Namespace, p.Ref.Name))
 	// The result reveals the state of the object, so the caller must be allowed to read it.
-	if err := auth.Authorize(t.By, auth.Action{Verb: api.VerbRead, Kind: k, Namespace: p.Ref.Namespace, Name: p.Ref.Name, Object: o}); err != nil {
+	err = auth.Authorize(t.By, auth.Action{
+		Verb:      api.VerbRead,
+		Kind:      k,
+		Namespace: p.Ref.Namespace,
+		Name:      p.Ref.Name,
+		Object:    o,
+	})
+	if err != nil {
 		return err
 	}
+
 	switch {
 	case p.Absent && o == nil:
 		return nil
@@ -250,12 +319,14 @@ func checkPrecondition(t *admission.Txn, p api.BatchPrecondition) error {
 	case o == nil:
 		return state.Conflict(api.Precondition, p.Ref, "does not exist")
 	case p.UID != "" && p.UID != o.Meta.UID:
-		return state.Conflict(api.Precondition, p.Ref, "was deleted and created again: its uid is %s, not %s", o.Meta.UID, p.UID)
+		return state.Conflict(api.Precondition, p.Ref, "was deleted and created again: its uid is %s, not %s",
+			o.Meta.UID, p.UID)
 	case p.Generation != 0 && p.Generation != o.Meta.Generation:
 		return state.Conflict(api.Precondition, p.Ref, "generation is %d, not %d", o.Meta.Generation, p.Generation)
 	case p.Revision != 0 && p.Revision != o.Meta.Revision:
 		return state.Conflict(api.Precondition, p.Ref, "revision is %d, not %d", o.Meta.Revision, p.Revision)
 	}
+
 	return nil
 }
 
@@ -272,14 +343,17 @@ func (b *batchErrors) add(i int, err error) {
 	if err == nil {
 		return
 	}
+
 	e, ok := errors.AsType[*api.Error](addErrorPath(fmt.Sprintf("writes[%d]", i), err))
 	if !ok {
 		b.internal = err
 		return
 	}
+
 	if b.code == 0 {
 		b.code = e.Code
 	}
+
 	b.fields = append(b.fields, e.Fields...)
 }
 
@@ -287,7 +361,12 @@ func (b *batchErrors) err() error {
 	if b.internal != nil || b.code == 0 {
 		return b.internal
 	}
-	return &api.Error{Code: b.code, Message: "the batch was not applied, because some of its writes failed", Fields: b.fields}
+
+	return &api.Error{
+		Code:    b.code,
+		Message: "the batch was not applied, because some of its writes failed",
+		Fields:  b.fields,
+	}
 }
 
 // addErrorPath prefixes the fields of an API error with path. The message of the error becomes the
@@ -297,17 +376,21 @@ func addErrorPath(path string, err error) error {
 	if !ok {
 		return err
 	}
+
 	message := e.Message
 	if e.Ref != nil {
 		message = e.Ref.String() + ": " + message
 	}
+
 	fields := api.Errors{{Path: path, Message: message}}
 	for _, f := range e.Fields {
 		separator := "."
 		if strings.HasPrefix(f.Path, "[") {
 			separator = ""
 		}
+
 		fields = append(fields, api.FieldError{Path: path + separator + f.Path, Message: f.Message})
 	}
+
 	return &api.Error{Code: e.Code, Message: message, Fields: fields}
 }

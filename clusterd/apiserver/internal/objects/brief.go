@@ -45,19 +45,24 @@ func encodeBriefPod(o *state.Object, buffer []byte) []byte {
 	e.addText("job", o.Indexed("job"))
 	e.addText("node", o.Indexed("node"))
 	e.addText("revision", o.Brief.Revision)
+
 	if o.Load.Cpu > 0 {
 		e.addText("cpu", strconv.FormatInt(o.Load.Cpu, 10)+"m")
 	}
+
 	if o.Load.Memory > 0 {
 		e.addText("memory", strconv.FormatInt(o.Load.Memory, 10))
 	}
+
 	e.begin(`},"status":{`)
 	e.add("ready", strconv.FormatBool(o.Brief.Ready))
 	e.addText("phase", string(o.Brief.Phase))
 	e.addText("reason", string(o.Brief.Reason))
+
 	if o.Brief.Restarts > 0 {
 		e.add("containers", `{"`+api.MainContainer+`":{"restarts":`+strconv.Itoa(o.Brief.Restarts)+`}}`)
 	}
+
 	return append(e.buf, "}}"...)
 }
 
@@ -72,6 +77,7 @@ func (e *fieldEncoder) add(name, value string) {
 	if e.buf[len(e.buf)-1] != '{' {
 		e.buf = append(e.buf, ',')
 	}
+
 	e.buf = append(append(append(append(e.buf, '"'), name...), `":`...), value...)
 }
 
@@ -80,12 +86,14 @@ func (e *fieldEncoder) addText(name, text string) {
 	if text == "" {
 		return
 	}
+
 	for i := range len(text) {
 		if c := text[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
 			e.add(name, string(state.Marshal(text)))
 			return
 		}
 	}
+
 	e.add(name, `"`)
 	e.buf = append(append(e.buf, text...), '"')
 }

@@ -17,26 +17,37 @@ func (h *Handler) ServeVersion(w http.ResponseWriter, r *httpapi.Request) error 
 	if _, err := r.Key(); err != nil {
 		return err
 	}
+
 	snap, err := r.Latest(h.Cache) // the pod that gives a node access may have been deleted just before
 	if err != nil {
 		return err
 	}
-	ns, hash := r.PathValue("namespace"), r.PathValue("hash")
+
+	ns := r.PathValue("namespace")
+	hash := r.PathValue("hash")
 	of := strings.ToLower(r.Kind.Info.Name) + "/" + r.PathValue("name")
 	if err := authorizeVersion(r.By, snap, r.Kind, ns, of, hash); err != nil {
 		return err
 	}
+
 	o := snap.Get(state.Kinds["contents"].Key(ns, api.ContentName(of, hash)))
 	if o == nil {
 		return state.Conflict(api.NotFound, r.Ref(), "version %s does not exist", hash)
 	}
+
 	version, values, err := h.Keyring.Contents(o, snap.Get)
 	if err != nil {
 		return err
 	}
+
 	data, binary := version.SplitData(values)
 	w.Header().Set("Cache-Control", "no-store")
-	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.ContentVersion{Hash: hash, Data: data, BinaryData: binary}))
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.ContentVersion{
+		Hash:       hash,
+		Data:       data,
+		BinaryData: binary,
+	}))
+
 	return nil
 }
 
@@ -48,18 +59,30 @@ func authorizeVersion(by state.Caller, snap *state.Snapshot, k *state.Kind, name
 	id := by.Identity
 	if id.Role != state.RoleNode {
 		if k.Info.Name == api.Configs.Name {
-			return auth.Authorize(by, auth.Action{Verb: api.VerbRead, Kind: k, Namespace: namespace, Name: strings.TrimPrefix(of, "config/")})
+			return auth.Authorize(by, auth.Action{
+				Verb:      api.VerbRead,
+				Kind:      k,
+				Namespace: namespace,
+				Name:      strings.TrimPrefix(of, "config/"),
+			})
 		}
-		return api.Errorf(api.Denied, "%s may not read the values of %s: only nodes with a pod that uses the secret may read them", id, of)
+
+		return api.Errorf(api.Denied,
+			"%s may not read the values of %s: only nodes with a pod that uses the secret may read them", id, of)
 	}
+
 	isUsed := false
 	snap.EachWhere(state.Kinds["pods"], "node", id.Name, func(o *state.Object) bool {
 		var spec struct{ Contents map[string]string }
-		isUsed = o.Meta.Namespace == namespace && !state.PhaseOf(o).HasEnded() && json.Unmarshal(o.Spec, &spec) == nil && spec.Contents[of] == hash
+		isUsed = o.Meta.Namespace == namespace && !state.PhaseOf(o).HasEnded() &&
+			json.Unmarshal(o.Spec, &spec) == nil && spec.Contents[of] == hash
+
 		return !isUsed
 	})
+
 	if !isUsed {
 		return api.Errorf(api.Denied, "%s may not read %s: no pod on the node uses this version", id, of)
 	}
+
 	return nil
 }

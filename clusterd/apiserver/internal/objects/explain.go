@@ -20,36 +20,51 @@ func (h *Handler) ServeExplanation(w http.ResponseWriter, r *httpapi.Request) er
 	if err != nil {
 		return err
 	}
+
 	snap, err := r.Snapshot(h.Cache)
 	if err != nil {
 		return err
 	}
+
 	// The explanation contains log lines of pods, so the caller must also be allowed to read pods.
 	for _, k := range []*state.Kind{r.Kind, state.Kinds["pods"]} {
-		if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: k, Namespace: r.PathValue("namespace"), Name: r.PathValue("name")}); err != nil {
+		err := auth.Authorize(r.By, auth.Action{
+			Verb:      api.VerbRead,
+			Kind:      k,
+			Namespace: r.PathValue("namespace"),
+			Name:      r.PathValue("name"),
+		})
+		if err != nil {
 			return err
 		}
 	}
+
 	o := snap.Get(key)
 	if o == nil {
 		return snap.Missing(r.Ref())
 	}
+
 	typed, err := o.Typed()
 	if err != nil {
 		return err
 	}
+
 	x, err := h.explainObject(r, snap, typed)
 	if err != nil {
 		return fmt.Errorf("explain %s: %w", o.Ref(), err)
 	}
+
 	if e := snap.Get(state.EventsKey(o.Ref())); e != nil {
 		events, err := e.Typed()
 		if err != nil {
 			return err
 		}
+
 		x.Events = events.(*api.Events).Spec.Entries
 	}
+
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(x))
+
 	return nil
 }
 
@@ -60,14 +75,17 @@ func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.
 		Node: func(name string) *api.Node {
 			n, err := getTyped[*api.Node](snap, state.Kinds["nodes"].Key("", name))
 			depsErr = cmp.Or(depsErr, err)
+
 			return n
 		},
 		Volume: func(namespace, name string) *api.Volume {
 			v, err := getTyped[*api.Volume](snap, state.Kinds["volumes"].Key(namespace, name))
 			depsErr = cmp.Or(depsErr, err)
+
 			return v
 		},
 	}
+
 	var x api.Explanation
 	var pods []*api.Pod
 	var err error
@@ -92,45 +110,60 @@ func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.
 	default:
 		err = fmt.Errorf("objects of kind %s have no explanation", o.Ref().Kind)
 	}
+
 	return x, cmp.Or(err, depsErr)
 }
 
 // observeRoute collects what a route depends on, and asks the edges whether they serve it.
-func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *api.Route) (s explain.RouteState, err error) {
+func (h *Handler) observeRoute(
+	r *httpapi.Request, snap *state.Snapshot, route *api.Route,
+) (s explain.RouteState, err error) {
 	namespace := route.Meta.Namespace
-	s.Services, s.Backends = map[string]*api.Service{}, map[string]explain.Backend{}
+	s.Services = map[string]*api.Service{}
+	s.Backends = map[string]explain.Backend{}
 	for _, name := range route.Effective.ServiceNames() {
 		service, err := state.View[*api.Service](snap.Get(state.Kinds["services"].Key(namespace, name)))
 		if err != nil {
 			return s, err
 		}
-		if s.Services[name] = service; service == nil {
+
+		s.Services[name] = service
+		if service == nil {
 			continue
 		}
+
 		if s.Backends[name], err = readBackend(snap, service); err != nil {
 			return s, err
 		}
+
 		if service.Status.Endpoints > 0 {
 			continue
 		}
+
 		pods, err := listPods(snap, "app", namespace, service.Spec.App)
 		if err != nil {
 			return s, err
 		}
+
 		s.Pods = append(s.Pods, pods...)
 	}
+
 	grants, err := hosts.ReadGrants(snap)
 	if err != nil {
 		return s, err
 	}
+
 	for _, host := range route.Spec.Hosts {
 		s.Revoked = cmp.Or(s.Revoked, grants.Check(namespace, host))
 	}
+
 	if s.Network, err = snap.Network(); err != nil {
 		return s, err
 	}
+
 	r.ReleaseSlots()
 	s.Edges, err = h.AskEdges(r.Context(), snap, snap.Get(r.Kind.Key(namespace, route.Meta.Name)), 0)
+
 	return s, err
 }
 
@@ -138,6 +171,7 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 func readBackend(snap *state.Snapshot, s *api.Service) (explain.Backend, error) {
 	app, appErr := getTyped[*api.App](snap, state.Kinds["apps"].Key(s.Meta.Namespace, s.Spec.App))
 	namespace, err := getTyped[*api.Namespace](snap, state.Kinds["namespaces"].Key("", s.Meta.Namespace))
+
 	return explain.Backend{App: app, Namespace: namespace}, cmp.Or(appErr, err)
 }
 
@@ -147,10 +181,12 @@ func getTyped[O api.Any](snap *state.Snapshot, key string) (none O, err error) {
 	if o == nil {
 		return none, nil
 	}
+
 	typed, err := o.Typed()
 	if err != nil {
 		return none, err
 	}
+
 	return typed.(O), nil
 }
 
@@ -160,12 +196,16 @@ func listPods(snap *state.Snapshot, index, namespace, name string) (pods []*api.
 		if o.Meta.Namespace != namespace {
 			return true
 		}
+
 		var typed api.Any
 		if typed, err = o.Typed(); err != nil {
 			return false
 		}
+
 		pods = append(pods, typed.(*api.Pod))
+
 		return true
 	})
+
 	return pods, err
 }

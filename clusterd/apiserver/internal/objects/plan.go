@@ -45,38 +45,52 @@ func (p *writePlan) addRejection(err error) error {
 	if !ok {
 		return err
 	}
+
 	switch e.Code {
 	case api.Invalid:
 		p.Errors = append(p.Errors, e.Fields...)
 		if len(e.Fields) == 0 {
 			p.Errors = append(p.Errors, api.FieldError{Message: e.Message})
 		}
+
 		return nil
 	case api.Conflict, api.Precondition, api.NotFound:
 		const summary = "The cluster would reject this write now"
 		for _, f := range e.Fields {
 			p.warn(api.PlanWarning{Reason: api.WarnRefusedNow, Path: f.Path, Summary: summary, Message: e.At(f)})
 		}
+
 		if len(e.Fields) == 0 {
 			p.warn(api.PlanWarning{Reason: api.WarnRefusedNow, Summary: summary, Message: e.Error()})
 		}
+
 		return nil
 	}
+
 	return err
 }
 
 // addRollout adds how the change of an app replaces its current pods, and warns if all of them may be
 // down at once. It adds nothing if the pods stay. Parameter old is nil for a new app.
 func (p *writePlan) addRollout(old, next *api.App) {
-	if old == nil || old.Effective.Revision(nil, time.Time{}) == next.Effective.Revision(nil, time.Time{}) || old.Status.Replicas == 0 {
+	if old == nil || old.Effective.Revision(nil, time.Time{}) == next.Effective.Revision(nil, time.Time{}) ||
+		old.Status.Replicas == 0 {
 		return
 	}
+
 	u := api.Deref(next.Effective.Update)
-	p.Rolls = &api.Rolls{Pods: old.Status.Replicas, MaxParallel: max(api.Deref(u.MaxParallel), 1), Strategy: u.Strategy,
-		Outage: u.Strategy == "recreate" || api.Deref(u.Surge) == 0 && u.MinAvailable != nil && *u.MinAvailable == 0}
+
+	p.Rolls = &api.Rolls{
+		Pods:        old.Status.Replicas,
+		MaxParallel: max(api.Deref(u.MaxParallel), 1),
+		Strategy:    u.Strategy,
+		Outage: u.Strategy == "recreate" ||
+			api.Deref(u.Surge) == 0 && u.MinAvailable != nil && *u.MinAvailable == 0,
+	}
 	if !p.Rolls.Outage {
 		return
 	}
+
 	advice := "To avoid this, set strategy = \"rolling\" and surge = 1: then new pods are ready before old ones stop."
 	switch volume := next.Effective.Template().Writes(); {
 	case next.Spec.Stateful != nil && old.Status.Replicas == 1:
@@ -84,9 +98,16 @@ func (p *writePlan) addRollout(old, next *api.App) {
 	case next.Spec.Stateful != nil || api.Deref(next.Spec.PerNode):
 		advice = "An old pod always stops before its replacement starts. To keep other pods running, set max_parallel below the number of pods."
 	case volume != "":
-		advice = "Only one pod at a time can write to volume " + volume + ", so the old pod stops before the new one starts."
+		advice = "Only one pod at a time can write to volume " + volume +
+			", so the old pod stops before the new one starts."
 	}
-	p.warn(api.PlanWarning{Reason: api.WarnOutage, Path: "spec.update", Summary: p.Rolls.String(), Message: "The app is unavailable until new pods are ready. " + advice})
+
+	p.warn(api.PlanWarning{
+		Reason:  api.WarnOutage,
+		Path:    "spec.update",
+		Summary: p.Rolls.String(),
+		Message: "The app is unavailable until new pods are ready. " + advice,
+	})
 }
 
 // missingContent is a reference to a config or secret that does not exist.
@@ -102,18 +123,24 @@ func findMissingContents(t *admission.Txn, o *state.Object) (missing []missingCo
 	if err != nil {
 		return nil, err
 	}
-	lastVersions := api.ResolveContents(declared, func(of string) []api.ContentCandidate { return admission.ListLastVersions(t, o.Meta.Namespace, of) }).Contents
+
+	lastVersions := api.ResolveContents(declared, func(of string) []api.ContentCandidate {
+		return admission.ListLastVersions(t, o.Meta.Namespace, of)
+	}).Contents
 	for _, use := range declared.ContentUses() {
 		ref := api.ContentRef(o.Meta.Namespace, use.Of)
+
 		k, err := state.FindKind(ref.Kind)
 		if err != nil {
 			return nil, err
 		}
+
 		isListed := slices.ContainsFunc(missing, func(m missingContent) bool { return m.Of == use.Of })
 		if !isListed && t.Peek(k.Key(ref.Namespace, ref.Name)) == nil {
 			missing = append(missing, missingContent{use, lastVersions[use.Of] != ""})
 		}
 	}
+
 	return missing, nil
 }
 
@@ -124,20 +151,25 @@ func findBinaryVariables(t *admission.Txn, o *state.Object) (binary []api.Conten
 	if err != nil {
 		return nil, err
 	}
+
 	for _, use := range declared.ContentUses() {
 		ref := api.ContentRef(o.Meta.Namespace, use.Of)
+
 		k, err := state.FindKind(ref.Kind)
 		if err != nil {
 			return nil, err
 		}
+
 		source := t.Peek(k.Key(ref.Namespace, ref.Name))
 		if source == nil || use.IsFile {
 			continue
 		}
+
 		typed, err := source.Shared()
 		if err != nil {
 			return nil, err
 		}
+
 		var hash string
 		switch v := typed.(type) {
 		case *api.Config:
@@ -145,17 +177,21 @@ func findBinaryVariables(t *admission.Txn, o *state.Object) (binary []api.Conten
 		case *api.Secret:
 			hash = v.Spec.Hash
 		}
+
 		version := t.Peek(state.Kinds["contents"].Key(ref.Namespace, api.ContentName(use.Of, hash)))
 		if version == nil {
 			continue
 		}
+
 		if typed, err = version.Shared(); err != nil {
 			return nil, err
 		}
+
 		if v, ok := typed.(*api.Content); ok && slices.Contains(v.Spec.BinaryKeys, use.Key) {
 			binary = append(binary, use)
 		}
 	}
+
 	return binary, nil
 }
 
@@ -163,8 +199,13 @@ func findBinaryVariables(t *admission.Txn, o *state.Object) (binary []api.Conten
 func (p *writePlan) warnBinaryVariables(namespace string, binary []api.ContentUse) {
 	for _, use := range binary {
 		ref := api.ContentRef(namespace, use.Of)
-		p.warn(api.PlanWarning{Reason: api.WarnBinaryData, Path: "spec." + use.At, Summary: ref.Kind + " " + ref.Name + " has binary data in key " + use.Key, Lacks: ref,
-			Message: "Only files can have binary data. Use the key in files, or declare it in data."})
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnBinaryData,
+			Path:    "spec." + use.At,
+			Summary: ref.Kind + " " + ref.Name + " has binary data in key " + use.Key,
+			Lacks:   ref,
+			Message: "Only files can have binary data. Use the key in files, or declare it in data.",
+		})
 	}
 }
 
@@ -172,11 +213,20 @@ func (p *writePlan) warnBinaryVariables(namespace string, binary []api.ContentUs
 func (p *writePlan) warnMissingContents(namespace string, missing []missingContent) {
 	for _, m := range missing {
 		ref := api.ContentRef(namespace, m.Of)
-		summary, message := "does not exist yet", "Pods wait until it exists."
+		summary := "does not exist yet"
+		message := "Pods wait until it exists."
 		if m.hasLastVersion {
-			summary, message = "was deleted", "Pods use its last version until it is created again."
+			summary = "was deleted"
+			message = "Pods use its last version until it is created again."
 		}
-		p.warn(api.PlanWarning{Reason: api.WarnMissingObject, Path: "spec." + m.At, Summary: ref.Kind + " " + ref.Name + " " + summary, Message: message, Lacks: ref})
+
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnMissingObject,
+			Path:    "spec." + m.At,
+			Summary: ref.Kind + " " + ref.Name + " " + summary,
+			Message: message,
+			Lacks:   ref,
+		})
 	}
 }
 
@@ -186,6 +236,7 @@ func (p *writePlan) warnInsufficientRoom(o api.Any) {
 	if placement == nil || placement.Fits >= placement.Wanted {
 		return
 	}
+
 	field := "spec.image"
 	switch v := o.(type) {
 	case *api.App:
@@ -202,7 +253,13 @@ func (p *writePlan) warnInsufficientRoom(o api.Any) {
 			field = "spec.parallelism"
 		}
 	}
-	p.warn(api.PlanWarning{Reason: api.WarnNoRoom, Path: field, Summary: fmt.Sprintf("%d of %d pods fit now", placement.Fits, placement.Wanted), Message: placement.Message})
+
+	p.warn(api.PlanWarning{
+		Reason:  api.WarnNoRoom,
+		Path:    field,
+		Summary: fmt.Sprintf("%d of %d pods fit now", placement.Fits, placement.Wanted),
+		Message: placement.Message,
+	})
 }
 
 // warnImages adds a warning for each image tag that does not exist or could not be resolved to a
@@ -212,31 +269,68 @@ func (p *writePlan) warnImages(declared api.PodTemplate, images admission.ImageD
 		path := "spec." + image.Path
 		switch unresolved := images.Unresolved[image.Reference]; {
 		case api.Is(unresolved.Err, api.NotFound):
-			p.warn(api.PlanWarning{Reason: api.WarnMissingImage, Path: path, Summary: "Image " + image.Reference + " does not exist",
-				Message: fmt.Sprintf("Its registry does not have it (%v). Pods cannot start until it is pushed. Check the name and the tag.", unresolved.Err)})
+			p.warn(api.PlanWarning{
+				Reason:  api.WarnMissingImage,
+				Path:    path,
+				Summary: "Image " + image.Reference + " does not exist",
+				Message: fmt.Sprintf(
+					"Its registry does not have it (%v). Pods cannot start until it is pushed. Check the name and the tag.",
+					unresolved.Err,
+				),
+			})
 		case unresolved.Err != nil:
-			p.warn(api.PlanWarning{Reason: api.WarnUnknownImage, Path: path, Summary: "No digest for image " + image.Reference, Lacks: unresolved.PullSecret,
-				Message: fmt.Sprintf("The cluster could not resolve the tag: %v. Each node resolves it when it starts a pod. If the tag is pushed again in between, nodes run different images.", unresolved.Err)})
+			p.warn(api.PlanWarning{
+				Reason:  api.WarnUnknownImage,
+				Path:    path,
+				Summary: "No digest for image " + image.Reference,
+				Lacks:   unresolved.PullSecret,
+				Message: fmt.Sprintf(
+					"The cluster could not resolve the tag: %v. Each node resolves it when it starts a pod. If the tag is pushed again in between, nodes run different images.",
+					unresolved.Err,
+				),
+			})
 		}
+
 		if latest := images.Changed[image.Reference]; latest != "" {
-			p.warn(api.PlanWarning{Reason: api.WarnMovedImage, Path: path, Summary: "Image " + image.Reference + " has changed since it was planned",
-				Message: fmt.Sprintf("Writes until %s use the planned digest %s. To use the latest image, declare %s@%s.", admission.FormatTime(images.PlannedAt.Add(admission.PlannedDigestsTTL)), images.Resolved[image.Reference], image.Reference, latest)})
+			p.warn(api.PlanWarning{
+				Reason:  api.WarnMovedImage,
+				Path:    path,
+				Summary: "Image " + image.Reference + " has changed since it was planned",
+				Message: fmt.Sprintf(
+					"Writes until %s use the planned digest %s. To use the latest image, declare %s@%s.",
+					admission.FormatTime(images.PlannedAt.Add(admission.PlannedDigestsTTL)),
+					images.Resolved[image.Reference], image.Reference, latest,
+				),
+			})
 		}
 	}
 }
 
 // planImages adds the resolved image digests to the plan, and stores them, so that the write after the
 // plan uses the same ones.
-func (h *Handler) planImages(ctx context.Context, by state.Caller, o *state.Object, images admission.ImageDigests, p *writePlan) error {
-	if err := h.Admission.StorePlannedDigests(ctx, by, o.Ref(), admission.PlannedDigests{At: images.PlannedAt, Images: images.Resolved}); err != nil {
+func (h *Handler) planImages(
+	ctx context.Context,
+	by state.Caller,
+	o *state.Object,
+	images admission.ImageDigests,
+	p *writePlan,
+) error {
+	err := h.Admission.StorePlannedDigests(ctx, by, o.Ref(), admission.PlannedDigests{
+		At:     images.PlannedAt,
+		Images: images.Resolved,
+	})
+	if err != nil {
 		return fmt.Errorf("store planned digests of %s: %w", o.Ref(), err)
 	}
+
 	declared, effective, err := admission.ReadPodTemplates(o)
 	if err != nil {
 		return err
 	}
+
 	p.Images = api.DigestsOf(declared, effective)
 	p.warnImages(declared, images)
+
 	return nil
 }
 
@@ -246,87 +340,118 @@ func (h *Handler) ServePlan(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := auth.Authorize(r.By, r.Action(api.VerbPlan, nil)); err != nil {
 		return err
 	}
+
 	if _, err := r.Key(); err != nil {
 		return err
 	}
+
 	raw, err := httpapi.ReadBody(w, r, api.MaxObject)
 	if err != nil {
 		return err
 	}
-	p, revision, err := h.planWrite(r.Context(), r.By, r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw, r.Flag("nodes"))
+
+	p, revision, err := h.planWrite(
+		r.Context(), r.By, r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw, r.Flag("nodes"),
+	)
 	if err != nil {
 		return err
 	}
+
 	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(p.WritePlan))
+
 	return nil
 }
 
 // planWrite runs a write as a dry run on the latest state, and predicts the placement of its pods. With
 // nodes the placement covers each node, and image tags are not resolved.
-func (h *Handler) planWrite(ctx context.Context, by state.Caller, k *state.Kind, namespace, name string, raw []byte, nodes bool) (p writePlan, revision int64, err error) {
+func (h *Handler) planWrite(
+	ctx context.Context,
+	by state.Caller,
+	k *state.Kind,
+	namespace, name string,
+	raw []byte,
+	nodes bool,
+) (p writePlan, revision int64, err error) {
 	in, err := admission.ParseSpec(k, namespace, name, raw)
 	if err != nil {
 		err = p.addRejection(err)
 		return p, h.Cache.Revision(), err
 	}
+
 	var old, next *state.Object
 	var images admission.ImageDigests
 	var missing []missingContent
 	var binary []api.ContentUse
 	revision, err = h.Admission.DryRun(ctx, by, func(t *admission.Txn) (err error) {
 		old = t.Peek(k.Key(namespace, name))
+
 		t.Digests.NoQueries = nodes
 		next, _, err = admission.PutSpec(t, in, admission.Precondition{})
 		images = t.Digests
 		if err == nil {
 			missing, err = findMissingContents(t, next)
 		}
+
 		if err == nil {
 			binary, err = findBinaryVariables(t, next)
 		}
+
 		// A rejected write also shows its effect on the quota, which may be the reason.
 		quota, quotaErr := admission.ComputeQuotaEffect(t, in, old)
 		p.Quota = quota
+
 		return cmp.Or(quotaErr, err)
 	})
+
 	oldSpec := json.RawMessage(`{}`)
 	if old != nil {
 		oldSpec = old.Spec
 	}
+
 	p.Changes = diff.Specs(oldSpec, in.Spec, "spec")
 	if err != nil {
 		err = p.addRejection(err)
 		return p, cmp.Or(revision, h.Cache.Revision()), err
 	}
+
 	if err := h.planImages(ctx, by, next, images, &p); err != nil {
 		return p, revision, err
 	}
+
 	p.warnMissingContents(next.Meta.Namespace, missing)
 	p.warnBinaryVariables(next.Meta.Namespace, binary)
+
 	typed, err := next.Typed()
 	if err != nil {
 		return p, revision, err
 	}
+
 	var oldTyped api.Any
 	if old != nil {
 		if oldTyped, err = old.Typed(); err != nil {
 			return p, revision, err
 		}
 	}
+
 	switch v := typed.(type) {
 	case *api.App:
 		oldApp, _ := oldTyped.(*api.App)
 		p.addRollout(oldApp, v)
 	case *api.Job:
 		oldJob, _ := oldTyped.(*api.Job)
-		p.Runs = v.Spec.Schedule == "" && !api.Deref(v.Spec.Suspend) && (oldJob == nil || v.Effective.Revision() != oldJob.Status.Revision)
+		p.Runs = v.Spec.Schedule == "" && !api.Deref(v.Spec.Suspend) &&
+			(oldJob == nil || v.Effective.Revision() != oldJob.Status.Revision)
 	}
+
 	if h.Planner == nil {
 		return p, revision, nil
 	}
+
 	if p.Placement, err = h.Planner.Place(ctx, typed, nodes); err != nil {
 		return p, revision, fmt.Errorf("plan placement of %s: %w", next.Ref(), err)
 	}
+
 	p.warnInsufficientRoom(typed)
+
 	return p, revision, nil
 }

@@ -26,38 +26,51 @@ func (h *Handler) ServeGet(w http.ResponseWriter, r *httpapi.Request) error {
 	if err != nil {
 		return err
 	}
+
 	snap, err := r.Snapshot(h.Cache)
 	if err != nil {
 		return err
 	}
+
 	o := snap.Get(key)
 	if err := auth.Authorize(r.By, r.Action(api.VerbRead, o)); err != nil {
 		return err
 	}
+
 	if o == nil {
 		return snap.Missing(r.Ref())
 	}
+
 	w.Header().Set("ETag", `"`+strconv.FormatInt(o.Meta.Generation, 10)+`"`)
 	httpapi.Respond(w, http.StatusOK, snap.Revision, o.Body)
+
 	return nil
 }
 
 // parseSelector returns the filters in the query of a list or watch. It rejects unknown parameters,
 // because a misspelled filter would otherwise return too many objects.
 func parseSelector(r *httpapi.Request) (*state.Selector, error) {
-	sel := &state.Selector{Kind: r.Kind, Namespace: r.PathValue("namespace"), Labels: map[string]string{}, Fields: map[string]string{}}
+	sel := &state.Selector{
+		Kind:      r.Kind,
+		Namespace: r.PathValue("namespace"),
+		Labels:    map[string]string{},
+		Fields:    map[string]string{},
+	}
 	if r.Kind.Namespaced() && sel.Namespace != "" && !httpapi.IsPlausibleName(sel.Namespace) {
 		return nil, api.Errorf(api.BadRequest, "%q is not a valid namespace", sel.Namespace)
 	}
+
 	options := []string{"limit", "continue", "watch", "from", "label", "stale"}
 	if r.Kind.Info.Name == api.Pods.Name {
 		options = append(options, viewParam)
 	}
+
 	known := slices.Concat(options, r.Kind.Info.Indexes)
 	for name, values := range r.URL.Query() {
 		switch {
 		case !slices.Contains(known, name):
-			return nil, api.Errorf(api.BadRequest, "unknown parameter %q for %s%s (supported: %s)", name, r.Kind.Info.Plural, strictjson.DidYouMean(name, known), strings.Join(known, ", "))
+			return nil, api.Errorf(api.BadRequest, "unknown parameter %q for %s%s (supported: %s)",
+				name, r.Kind.Info.Plural, strictjson.DidYouMean(name, known), strings.Join(known, ", "))
 		case name == "label":
 			for _, l := range values {
 				if !sel.Label(l) {
@@ -71,6 +84,7 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 			sel.Fields[name] = values[0]
 		}
 	}
+
 	return sel, nil
 }
 
@@ -80,54 +94,68 @@ func (h *Handler) ServeList(w http.ResponseWriter, r *httpapi.Request) error {
 	if err != nil {
 		return err
 	}
+
 	if err := auth.Authorize(r.By, auth.ReadAction(sel, r.By.Identity)); err != nil {
 		return err
 	}
+
 	if r.Flag("watch") {
 		return h.ServeWatch(w, r, sel)
 	}
+
 	encode, err := chooseEncoder(r)
 	if err != nil {
 		return err
 	}
+
 	limit := 0
 	if l := r.URL.Query().Get("limit"); l != "" {
 		if limit, err = strconv.Atoi(l); err != nil || limit < 0 {
 			return api.Errorf(api.BadRequest, "limit must be the maximum number of objects, or 0 for all, got %q", l)
 		}
 	}
+
 	var p page
 	if token := r.URL.Query().Get("continue"); token != "" {
 		p, err = h.listNextPage(r, sel, token, limit)
 	} else {
 		p, err = h.listFirstPage(r, sel, limit)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	if limit == 0 {
 		h.RecordListSize(r.Kind, len(p.objects))
 	}
+
 	header := w.Header()
 	header.Set("Content-Type", "application/json")
 	header.Set(api.HeaderRevision, strconv.FormatInt(p.revision, 10))
 	defer time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots).Stop()
 	out := bufio.NewWriterSize(httpapi.NewBoundedWriter(w), httpapi.MaxChunk) // one write per object would be slow
 	out.WriteString(`{"items":[`)
+
 	for i, o := range p.objects {
 		if i > 0 {
 			out.WriteString(",\n")
 		}
+
 		if _, err := out.Write(encode(o, out.AvailableBuffer())); err != nil {
 			return nil // the client disconnected
 		}
 	}
+
 	fmt.Fprintf(out, `],"revision":%d`, p.revision)
+
 	if p.next != "" {
 		fmt.Fprintf(out, `,"continue":%q`, p.next)
 	}
+
 	out.WriteString("}\n")
 	out.Flush()
+
 	return nil
 }
 
@@ -145,7 +173,9 @@ func (p *page) add(o *state.Object, limit int) bool {
 		p.next = base64.RawURLEncoding.EncodeToString(fmt.Appendf(nil, "%d %s", p.revision, p.objects[limit-1].Key))
 		return false
 	}
+
 	p.objects = append(p.objects, o)
+
 	return true
 }
 
@@ -155,6 +185,7 @@ func (h *Handler) listFirstPage(r *httpapi.Request, sel *state.Selector, limit i
 	if err != nil {
 		return page{}, err
 	}
+
 	p := page{revision: snap.Revision}
 	add := func(o *state.Object) bool { return !sel.Matches(o) || p.add(o, limit) }
 	if len(sel.Fields) > 0 {
@@ -163,6 +194,7 @@ func (h *Handler) listFirstPage(r *httpapi.Request, sel *state.Selector, limit i
 	} else {
 		snap.Each(sel.Kind.Prefix(sel.Namespace), "", add)
 	}
+
 	return p, nil
 }
 
@@ -173,31 +205,43 @@ const storePageSize = 500
 // the cache has only the latest revision. Any server can therefore continue the list.
 func (h *Handler) listNextPage(r *httpapi.Request, sel *state.Selector, token string, limit int) (page, error) {
 	raw, err := base64.RawURLEncoding.DecodeString(token)
+
 	number, after, ok := strings.Cut(string(raw), " ")
 	revision, numberErr := strconv.ParseInt(number, 10, 64)
 	prefix := sel.Kind.Prefix(sel.Namespace)
 	if err != nil || !ok || numberErr != nil || revision <= 0 || !strings.HasPrefix(after, prefix) {
 		return page{}, api.Errorf(api.BadRequest, "continue is not a token of this list: list again without it")
 	}
+
 	p := page{revision: revision}
 	for {
-		sp, err := h.Store.List(r.Context(), store.Range{Prefix: prefix, After: after, Limit: storePageSize, Revision: revision})
+		sp, err := h.Store.List(r.Context(), store.Range{
+			Prefix:   prefix,
+			After:    after,
+			Limit:    storePageSize,
+			Revision: revision,
+		})
 		if errors.Is(err, store.ErrCompacted) {
 			return page{}, api.Errorf(api.Gone, "the continue token has expired: list again without it")
 		}
+
 		if err != nil {
 			return page{}, err
 		}
+
 		for _, e := range sp.Entries {
 			o, err := state.Decode(e)
 			if err != nil {
 				return page{}, err
 			}
+
 			if sel.Matches(o) && !p.add(o, limit) {
 				return p, nil
 			}
+
 			after = e.Key
 		}
+
 		if !sp.More {
 			return p, nil
 		}

@@ -14,40 +14,53 @@ import (
 // marked. The controller of their apps then replaces them, within the limits of each app's update
 // strategy. With ?dry_run=true no pod is marked.
 func (h *Handler) ServeRebalance(w http.ResponseWriter, r *httpapi.Request) error {
-	pods, query := state.Kinds["pods"], r.URL.Query()
-	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbMove, Kind: pods, Namespace: query.Get("namespace")}); err != nil {
+	pods := state.Kinds["pods"]
+	query := r.URL.Query()
+
+	err := auth.Authorize(r.By, auth.Action{Verb: api.VerbMove, Kind: pods, Namespace: query.Get("namespace")})
+	if err != nil {
 		return err
 	}
+
 	if h.Planner == nil {
 		return api.Errorf(api.Unready, "this server has no scheduler")
 	}
+
 	snap, err := r.Snapshot(h.Cache)
 	if err != nil {
 		return err
 	}
+
 	plan, err := h.Planner.Rebalance(r.Context(), func(pod *api.Pod) bool {
 		ns := query.Get("namespace")
-		return (ns == "" || ns == pod.Meta.Namespace) && !pod.Status.Move.IsPending(api.Now()) && isRolloutComplete(snap, pod)
+
+		return (ns == "" || ns == pod.Meta.Namespace) && !pod.Status.Move.IsPending(api.Now()) &&
+			isRolloutComplete(snap, pod)
 	})
 	if err != nil {
 		return err
 	}
+
 	if query.Get("dry_run") == "true" || len(plan.Moves) == 0 {
 		httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(plan))
 		return nil
 	}
+
 	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
 		for _, m := range plan.Moves {
 			if err := admission.MarkForRebalance(t, m); err != nil {
 				return err
 			}
 		}
+
 		return nil
 	})
 	if err != nil {
 		return err
 	}
+
 	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(plan))
+
 	return nil
 }
 
@@ -55,5 +68,7 @@ func (h *Handler) ServeRebalance(w http.ResponseWriter, r *httpapi.Request) erro
 // replaces the pod anyway, and chooses its node then.
 func isRolloutComplete(snap *state.Snapshot, pod *api.Pod) bool {
 	app, err := getTyped[*api.App](snap, state.Kinds["apps"].Key(pod.Meta.Namespace, pod.Spec.App))
-	return err == nil && app != nil && !app.Meta.IsDeleting() && app.Status.ObservedGeneration == app.Meta.Generation && app.Status.Rollout.Phase == api.RolloutComplete
+
+	return err == nil && app != nil && !app.Meta.IsDeleting() && app.Status.ObservedGeneration == app.Meta.Generation &&
+		app.Status.Rollout.Phase == api.RolloutComplete
 }

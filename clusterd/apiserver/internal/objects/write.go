@@ -19,41 +19,52 @@ func (h *Handler) ServePut(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.Flag("dry_run") {
 		verb = api.VerbPlan
 	}
+
 	if err := auth.Authorize(r.By, r.Action(verb, nil)); err != nil {
 		return err
 	}
+
 	if _, err := r.Key(); err != nil {
 		return err
 	}
+
 	pre, err := parsePrecondition(r)
 	if err != nil {
 		return err
 	}
+
 	raw, err := httpapi.ReadBody(w, r, api.MaxObject)
 	if err != nil {
 		return err
 	}
+
 	in, err := admission.ParseSpec(r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw)
 	if err != nil {
 		return err
 	}
+
 	if v := r.URL.Query().Get("rollout"); v != "" {
 		if in.RestoreRollout, err = strconv.ParseInt(v, 10, 64); err != nil || in.RestoreRollout <= 0 {
 			return api.Errorf(api.BadRequest, "rollout must be the number of a rollout in the app's history, got %q", v)
 		}
 	}
+
 	switch v := r.URL.Query().Get("images"); v {
 	case "", "anew":
 		in.ResolveImages = v != ""
 	default:
-		return api.Errorf(api.BadRequest, "images must be \"anew\" to resolve the image tags again, or empty, got %q", v)
+		return api.Errorf(api.BadRequest, "images must be \"anew\" to resolve the image tags again, or empty, got %q",
+			v)
 	}
+
 	in.Takeover = admission.Takeover{Replaced: parseClaim(r, "replaces"), Adopt: r.Flag("adopt")}
+
 	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
 		o, created, err := admission.PutSpec(t, in, pre)
 		if created {
 			return o, http.StatusCreated, err
 		}
+
 		return o, http.StatusOK, err
 	})
 }
@@ -64,49 +75,63 @@ func parsePrecondition(r *httpapi.Request) (pre admission.Precondition, err erro
 		if v != "*" {
 			return pre, api.Errorf(api.BadRequest, "If-None-Match must be * (create only), got %q", v)
 		}
+
 		pre.CreateOnly = true
 	}
+
 	if v := strings.Trim(r.Header.Get("If-Match"), `"`); v != "" {
 		if pre.Generation, err = strconv.ParseInt(v, 10, 64); err != nil || pre.Generation <= 0 {
-			return pre, api.Errorf(api.BadRequest, "If-Match must be the generation of the object when it was read, got %q", v)
+			return pre, api.Errorf(api.BadRequest,
+				"If-Match must be the generation of the object when it was read, got %q", v)
 		}
 	}
+
 	return pre, nil
 }
 
 // commit runs stage in a transaction and responds with the object and HTTP status that it returns.
 // With ?dry_run=true nothing is written.
-func (h *Handler) commit(w http.ResponseWriter, r *httpapi.Request, stage func(*admission.Txn) (*state.Object, int, error)) error {
+func (h *Handler) commit(
+	w http.ResponseWriter, r *httpapi.Request, stage func(*admission.Txn) (*state.Object, int, error),
+) error {
 	var out *state.Object
 	var code int
+
 	run := h.Admission.Commit
 	if r.Flag("dry_run") {
 		run = h.Admission.DryRun
 	}
+
 	once := h.Idempotency.Begin(r)
 	revision, err := run(r.Context(), r.By, func(t *admission.Txn) error {
 		return once.Do(t, func() (record idempotency.Record, err error) {
 			if out, code, err = stage(t); err != nil {
 				return record, err
 			}
+
 			staged, written := t.Staged[out.Key]
+
 			return idempotency.Record{Key: out.Key, Code: code, Delete: written && staged == nil}, nil
 		})
 	})
 	if err == nil && once.IsRepeated() {
 		code, revision, out, err = once.Result(r.Context())
 	}
+
 	if err != nil {
 		return err
 	}
+
 	body := out.Body
 	if out.Meta.Revision == 0 { // out was staged, and the cache shares it by now: change only a copy
 		written := out.Copy()
 		written.Meta.Revision = revision
 		body = written.Encode()
 	}
+
 	w.Header().Set("ETag", `"`+strconv.FormatInt(out.Meta.Generation, 10)+`"`)
 	httpapi.Respond(w, code, revision, body)
+
 	return nil
 }
 
@@ -118,17 +143,21 @@ func (h *Handler) ServeStatus(w http.ResponseWriter, r *httpapi.Request, part st
 	if err != nil {
 		return err
 	}
+
 	raw, err := httpapi.ReadBody(w, r, api.MaxObject)
 	if err != nil {
 		return err
 	}
+
 	in, err := admission.Parse(r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err
 	}
+
 	if err := in.CheckStatus(httpapi.CheckerFor(r.By)); err != nil {
 		return err
 	}
+
 	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
 		o, err := admission.PutStatus(t, key, in, part)
 		return o, http.StatusOK, err
@@ -141,6 +170,7 @@ func parseClaim(r *httpapi.Request, param string) *api.Claim {
 	if !r.URL.Query().Has(param) {
 		return nil
 	}
+
 	return new(api.Claim(r.URL.Query().Get(param)))
 }
 
@@ -153,28 +183,36 @@ func (h *Handler) ServeSuccessor(w http.ResponseWriter, r *httpapi.Request) erro
 			return err
 		}
 	}
+
 	key, err := r.Key()
 	if err != nil {
 		return err
 	}
+
 	successor, err := httpapi.DecodeBody[api.Successor](w, r, admission.MaxSuccessorSize, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err
 	}
+
 	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
 		old := t.Read(key)
 		if old == nil {
 			return nil, 0, t.Missing(r.Ref())
 		}
+
 		if !successor.Claim.IsRelated(old.Meta.Claim) {
-			return nil, 0, state.Conflict(api.Precondition, r.Ref(), "is managed by a resource of another state: %s", admission.DescribeLastWrite(old))
+			return nil, 0, state.Conflict(api.Precondition, r.Ref(), "is managed by a resource of another state: %s",
+				admission.DescribeLastWrite(old))
 		}
+
 		if canStore, err := admission.CanStoreClaims(t); err != nil || !canStore {
 			return old, http.StatusOK, err
 		}
+
 		o := old.Copy()
 		o.Meta.Successor = admission.MergeSuccessor(t, old.Meta.Successor, successor)
 		t.Put(o)
+
 		return o, http.StatusOK, nil
 	})
 }
@@ -184,17 +222,27 @@ func (h *Handler) ServeDelete(w http.ResponseWriter, r *httpapi.Request) error {
 	if _, err := r.Key(); err != nil {
 		return err
 	}
+
 	pre, err := parsePrecondition(r)
 	if err != nil {
 		return err
 	}
+
 	if r.Kind.Info.Name == api.Namespaces.Name {
 		// The transaction checks with the cache whether the namespace is empty. Update the cache first.
 		if _, err := r.Latest(h.Cache); err != nil {
 			return err
 		}
 	}
-	d := admission.Deletion{UID: r.URL.Query().Get("uid"), Generation: pre.Generation, Claim: parseClaim(r, "claim"), Final: r.Flag("final"), Force: r.Flag("force")}
+
+	d := admission.Deletion{
+		UID:        r.URL.Query().Get("uid"),
+		Generation: pre.Generation,
+		Claim:      parseClaim(r, "claim"),
+		Final:      r.Flag("final"),
+		Force:      r.Flag("force"),
+	}
+
 	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
 		o, err := admission.DeleteObject(t, r.Kind, r.Ref(), d)
 		return o, http.StatusOK, err
@@ -209,17 +257,29 @@ func (h *Handler) ServeUnprotect(w http.ResponseWriter, r *httpapi.Request) erro
 	if err != nil {
 		return err
 	}
+
 	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
 		old := t.Read(key)
-		if err := auth.Authorize(t.By, auth.Action{Verb: api.VerbWrite, Kind: r.Kind, Namespace: r.PathValue("namespace"), Name: r.PathValue("name"), Object: old}); err != nil {
+
+		err := auth.Authorize(t.By, auth.Action{
+			Verb:      api.VerbWrite,
+			Kind:      r.Kind,
+			Namespace: r.PathValue("namespace"),
+			Name:      r.PathValue("name"),
+			Object:    old,
+		})
+		if err != nil {
 			return nil, 0, err
 		}
+
 		if old == nil {
 			return nil, 0, t.Missing(r.Ref())
 		}
+
 		next := old.Copy()
 		next.Meta.UnprotectedUntil = t.Now.Add(api.UnprotectedFor)
 		t.Put(next)
+
 		return next, http.StatusOK, nil
 	})
 }
@@ -231,20 +291,31 @@ func (h *Handler) ServeCancelDeletion(w http.ResponseWriter, r *httpapi.Request)
 	if err != nil {
 		return err
 	}
+
 	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
 		old := t.Read(key)
-		if err := auth.Authorize(t.By, auth.Action{Verb: api.VerbDelete, Kind: r.Kind, Name: r.PathValue("name"), Object: old}); err != nil {
+
+		err := auth.Authorize(t.By, auth.Action{
+			Verb:   api.VerbDelete,
+			Kind:   r.Kind,
+			Name:   r.PathValue("name"),
+			Object: old,
+		})
+		if err != nil {
 			return nil, 0, err
 		}
+
 		switch {
 		case old == nil:
 			return nil, 0, t.Missing(r.Ref())
 		case !old.Meta.IsDeleting():
 			return old, http.StatusOK, nil
 		}
+
 		next := old.Copy()
 		next.Meta.DeletedAt = nil
 		t.Put(next)
+
 		return next, http.StatusOK, nil
 	})
 }

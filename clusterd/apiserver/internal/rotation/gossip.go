@@ -21,9 +21,11 @@ const (
 // Run completes rotations of the gossip key while this server is the leader.
 func (m *Manager) Run(ctx context.Context) {
 	var readySince time.Time
-	planned, logged := "", ""
+	planned := ""
+	logged := ""
 	for ctx.Err() == nil {
 		state.Pause(ctx, interval)
+
 		revision := m.Cache.Revision()
 		var next step
 		if m.Leadership.IsLeader() {
@@ -33,23 +35,30 @@ func (m *Manager) Run(ctx context.Context) {
 				continue
 			}
 		}
+
 		if next.keys == nil || len(next.blockers) > 0 || next.id() != planned {
-			readySince, planned = time.Now(), next.id()
+			readySince = time.Now()
+			planned = next.id()
 		}
+
 		if blockers := strings.Join(next.blockers, "; "); blockers != logged && blockers != "" {
 			m.Log.Info("gossip key rotation is waiting for members", "next", next.action, "waits_for", blockers)
 			logged = blockers
 		}
+
 		if next.keys == nil {
 			m.Cache.AwaitChange(ctx, revision)
 			continue
 		}
+
 		if time.Since(readySince) < StepDelay {
 			continue
 		}
+
 		if err := m.runStep(ctx, next); err != nil && ctx.Err() == nil {
 			m.Log.Warn("gossip key rotation failed, retrying", "error", err)
 		}
+
 		readySince = time.Now()
 	}
 }
@@ -60,14 +69,17 @@ func (m *Manager) planNextStep() (next step, err error) {
 	if snap == nil {
 		return next, nil
 	}
+
 	set, err := m.Keyring.Open(snap.Get(keyring.Key))
 	if err != nil {
 		return next, err
 	}
+
 	members, err := m.listMembers(snap)
 	if err != nil {
 		return next, err
 	}
+
 	return planGossip(set, members), nil
 }
 
@@ -76,19 +88,23 @@ func (m *Manager) runStep(ctx context.Context, planned step) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "keys"}}
+
 	_, err := m.UpdateKeys(ctx, by, func(snap *state.Snapshot, set *keys.Set) (*keys.Set, error) {
 		members, err := m.listMembers(snap)
 		if err != nil {
 			return nil, err
 		}
+
 		next := planGossip(set, members)
 		if next.keys == nil || next.id() != planned.id() || len(next.blockers) > 0 {
 			return nil, errors.New("the keys or the members have changed")
 		}
+
 		return next.keys, nil
 	})
 	if err == nil {
 		m.Log.Info("gossip key rotation has completed a step", "step", planned.action)
 	}
+
 	return err
 }

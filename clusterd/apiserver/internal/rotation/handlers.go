@@ -20,6 +20,7 @@ func (m *Manager) ServeKeys(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := authorizeRotation(r); err != nil {
 		return err
 	}
+
 	return m.respondWithKeys(w, r, api.Keys{})
 }
 
@@ -33,24 +34,31 @@ func (m *Manager) respondWithKeys(w http.ResponseWriter, r *httpapi.Request, out
 	if err != nil {
 		return err
 	}
+
 	set, err := m.Keyring.Open(snap.Get(keyring.Key))
 	if err != nil {
 		return err
 	}
+
 	members, err := m.listMembers(snap)
 	if err != nil {
 		return err
 	}
+
 	if out.KeyIDs, err = KeyIDs(set); err != nil {
 		return err
 	}
+
 	out.Secrets = append(set.Secrets.OlderIDs(), set.Secrets.CurrentID())
 	next := planGossip(set, members)
 	if next.keys == nil {
 		next = planAuthorities(set, members)
 	}
-	out.Next, out.Waits = next.action, next.blockers
+
+	out.Next = next.action
+	out.Waits = next.blockers
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(out))
+
 	return nil
 }
 
@@ -60,39 +68,62 @@ func (m *Manager) ServeRotate(w http.ResponseWriter, r *httpapi.Request) error {
 	if err := authorizeRotation(r); err != nil {
 		return err
 	}
+
 	var out api.Keys
 	var err error
 	switch what, forget := r.PathValue("what"), r.Flag("forget"); {
 	case what == api.KeysSecrets:
 		out, err = m.rotateSecrets(r, forget)
 	case what == api.KeysGossip && forget:
-		err = state.Invalid(api.Ref{}, api.Errors{{Path: "forget", Message: "old gossip keys are removed automatically, as soon as all members encrypt with the new one"}})
+		err = state.Invalid(api.Ref{}, api.Errors{
+			{
+				Path:    "forget",
+				Message: "old gossip keys are removed automatically, as soon as all members encrypt with the new one",
+			},
+		})
 	case what == api.KeysGossip:
-		err = m.rotateMemberKeys(r, func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) { return set.AddGossipKey() })
+		err = m.rotateMemberKeys(r, func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) {
+			return set.AddGossipKey()
+		})
 	case what == api.KeysAuthorities && forget:
 		err = m.rotateMemberKeys(r, m.removeOldAuthorities)
 	case what == api.KeysAuthorities:
-		err = m.rotateMemberKeys(r, func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) { return set.AddAuthority(m.Server) })
+		err = m.rotateMemberKeys(r, func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) {
+			return set.AddAuthority(m.Server)
+		})
 	default:
-		err = state.Invalid(api.Ref{}, api.Errors{{Path: "what", Message: fmt.Sprintf("must be %s, %s or %s, got %q", api.KeysGossip, api.KeysAuthorities, api.KeysSecrets, what)}})
+		err = state.Invalid(api.Ref{}, api.Errors{
+			{
+				Path: "what",
+				Message: fmt.Sprintf("must be %s, %s or %s, got %q",
+					api.KeysGossip, api.KeysAuthorities, api.KeysSecrets, what),
+			},
+		})
 	}
+
 	if err != nil {
 		return err
 	}
+
 	m.Log.Info("keys rotated", "keys", r.PathValue("what"), "forget", r.Flag("forget"), "by", r.By.String())
+
 	return m.respondWithKeys(w, r, out)
 }
 
 // rotateMemberKeys updates the shared keys of members. Errors of update become conflicts.
-func (m *Manager) rotateMemberKeys(r *httpapi.Request, update func(*state.Snapshot, *keys.Set) (*keys.Set, error)) error {
+func (m *Manager) rotateMemberKeys(
+	r *httpapi.Request, update func(*state.Snapshot, *keys.Set) (*keys.Set, error),
+) error {
 	var rejected error
 	_, err := m.UpdateKeys(r.Context(), r.By, func(snap *state.Snapshot, set *keys.Set) (next *keys.Set, err error) {
 		next, rejected = update(snap, set)
 		return next, rejected
 	})
+
 	if rejected != nil {
 		return api.Errorf(api.Conflict, "%s", rejected)
 	}
+
 	return err
 }
 
@@ -103,12 +134,16 @@ func (m *Manager) removeOldAuthorities(snap *state.Snapshot, set *keys.Set) (*ke
 	if err != nil {
 		return nil, err
 	}
+
 	next := planAuthorities(set, members)
 	switch {
 	case next.keys == nil:
-		return nil, errors.New("there is only one authority: create a new one first with clusterd keys rotate authorities")
+		return nil, errors.New(
+			"there is only one authority: create a new one first with clusterd keys rotate authorities",
+		)
 	case len(next.blockers) > 0:
 		return nil, fmt.Errorf("some members would lose their connection: %s", strings.Join(next.blockers, "; "))
 	}
+
 	return next.keys, nil
 }

@@ -40,6 +40,7 @@ func (m *Manager) Init(ctx context.Context) error {
 	if m.ClusterExists {
 		return m.checkKeys(ctx)
 	}
+
 	_, err := m.Store.Commit(ctx, store.Txn{
 		If:   []store.Compare{{Key: keyring.Key}},
 		Then: []store.Op{store.Put(keyring.Key, m.Initial.Seal())},
@@ -47,39 +48,51 @@ func (m *Manager) Init(ctx context.Context) error {
 	if _, exists := errors.AsType[*store.ConflictError](err); !exists {
 		return err
 	}
+
 	return m.checkKeys(ctx)
 }
 
 func (m *Manager) checkKeys(ctx context.Context) error {
 	e, err := m.Store.Get(ctx, keyring.Key)
 	if errors.Is(err, store.ErrNotFound) {
-		return errors.New("the store contains no cluster, but this server belongs to one: check that it uses the right store")
+		return errors.New(
+			"the store contains no cluster, but this server belongs to one: check that it uses the right store",
+		)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	_, err = m.Keyring.Open(&state.Object{Key: keyring.Key, Value: e.Value, Meta: new(api.Meta)})
+
 	return err
 }
 
 // UpdateKeys replaces the shared keys by the result of update, which gets a copy of the current
 // ones.
-func (m *Manager) UpdateKeys(ctx context.Context, by state.Caller, update func(*state.Snapshot, *keys.Set) (*keys.Set, error)) (set *keys.Set, err error) {
+func (m *Manager) UpdateKeys(
+	ctx context.Context, by state.Caller, update func(*state.Snapshot, *keys.Set) (*keys.Set, error),
+) (set *keys.Set, err error) {
 	_, err = m.Admission.Commit(ctx, by, func(t *admission.Txn) error {
 		current, err := m.Keyring.Read(t.Txn)
 		if err != nil {
 			return err
 		}
+
 		next := *current
 		if set, err = update(t.Snapshot(), &next); err != nil {
 			return err
 		}
+
 		t.Set(keyring.Key, set.Seal())
+
 		return nil
 	})
 	if err != nil {
 		return nil, fmt.Errorf("update the cluster's keys: %w", err)
 	}
+
 	return set, nil
 }
 
@@ -90,6 +103,7 @@ func (m *Manager) WatchKeys(ctx context.Context) iter.Seq[*keys.Set] {
 			changed := m.Cache.Changed()
 			if snap := m.Cache.Current(); snap != nil && snap.RevisionOf(keyring.Key) != last {
 				last = snap.RevisionOf(keyring.Key)
+
 				set, err := m.Keyring.Open(snap.Get(keyring.Key))
 				if err != nil {
 					m.Log.Error("cannot decrypt the cluster's keys", "error", err)
@@ -97,6 +111,7 @@ func (m *Manager) WatchKeys(ctx context.Context) iter.Seq[*keys.Set] {
 					return
 				}
 			}
+
 			select {
 			case <-changed:
 			case <-ctx.Done():

@@ -45,6 +45,7 @@ func (s step) id() string {
 	if s.keys == nil {
 		return ""
 	}
+
 	return pki.KeyIDs(s.keys.GossipKeys())
 }
 
@@ -52,6 +53,7 @@ func (s step) String() string {
 	if s.keys == nil {
 		return ""
 	}
+
 	return s.action + "\n" + strings.Join(s.blockers, "\n")
 }
 
@@ -61,6 +63,7 @@ func KeyIDs(set *keys.Set) (ids api.KeyIDs, err error) {
 	if err != nil {
 		return ids, err
 	}
+
 	return api.KeyIDs{Authorities: pki.AuthorityIDs(ca.PEM()), Gossip: pki.KeyIDs(set.GossipKeys())}, nil
 }
 
@@ -69,12 +72,15 @@ func planGossip(set *keys.Set, members []member) (s step) {
 	switch current := pki.KeyIDs(set.Gossip[len(set.Gossip)-1:]); {
 	case set.NextGossip != nil:
 		next := pki.KeyIDs([][]byte{set.NextGossip})
-		s.keys, s.action = set.PromoteGossipKey(), "encrypt gossip with the new key "+next
+		s.keys = set.PromoteGossipKey()
+		s.action = "encrypt gossip with the new key " + next
 		s.addBlockers(members, gossipIDs, func(ids []string) bool { return slices.Contains(ids, next) })
 	case len(set.Gossip) > 1:
-		s.keys, s.action = set.RemoveOldGossipKeys(), "remove the old gossip keys, and keep only "+current
+		s.keys = set.RemoveOldGossipKeys()
+		s.action = "remove the old gossip keys, and keep only " + current
 		s.addBlockers(members, gossipIDs, func(ids []string) bool { return ids[len(ids)-1] == current })
 	}
+
 	return s
 }
 
@@ -84,14 +90,22 @@ func planAuthorities(set *keys.Set, members []member) (s step) {
 	if err != nil || len(set.CA) == 1 {
 		return s
 	}
+
 	newest, _, _ := strings.Cut(pki.AuthorityIDs(ca.PEM()), ",")
-	s.keys, s.action = set.RemoveOldAuthorities(), "trust only the authority "+newest+": run clusterd keys rotate authorities --forget"
+	s.keys = set.RemoveOldAuthorities()
+	s.action = "trust only the authority " + newest + ": run clusterd keys rotate authorities --forget"
 	s.addBlockers(members, authorityIDs, func(ids []string) bool { return ids[0] == newest })
+
 	for _, m := range members {
 		if !m.startedAt.IsZero() && m.startedAt.Before(ca.CreatedAt()) {
-			s.blockers = append(s.blockers, m.name+" started before the new authority was created, so its store does not trust it: restart the servers, one at a time")
+			s.blockers = append(
+				s.blockers,
+				m.name+
+					" started before the new authority was created, so its store does not trust it: restart the servers, one at a time",
+			)
 		}
 	}
+
 	return s
 }
 
@@ -121,19 +135,24 @@ func (m *Manager) listMembers(snap *state.Snapshot) (all []member, err error) {
 		if len(o.Status) > 0 {
 			err = json.Unmarshal(o.Status, &st)
 		}
+
 		if err == nil && st.Role != api.ServerDead {
 			all = append(all, member{name: "server " + o.Meta.Name, keys: st.Keys, startedAt: st.StartedAt})
 		}
+
 		return err == nil
 	})
+
 	if err != nil {
 		return nil, fmt.Errorf("decode the status of a server: %w", err)
 	}
+
 	if len(all) < 2 || !m.HasPeers { // no server connects to the store of another one
 		for i := range all {
 			all[i].startedAt = time.Time{}
 		}
 	}
+
 	snap.Each(state.Kinds["nodes"].Prefix(""), "", func(o *state.Object) bool {
 		st := &o.Node.Status
 		node := member{name: "node " + o.Meta.Name, keys: st.Keys}
@@ -143,8 +162,11 @@ func (m *Manager) listMembers(snap *state.Snapshot) (all []member, err error) {
 		case api.VerdictAgentDown:
 			node.unreachable = "has no running agent, which would fetch the new keys"
 		}
+
 		all = append(all, node)
+
 		return true
 	})
+
 	return all, nil
 }

@@ -24,10 +24,12 @@ func (m *Manager) rotateSecrets(r *httpapi.Request, forget bool) (out api.Keys, 
 	}); err != nil {
 		return out, err
 	}
+
 	snap, err := r.Latest(m.Cache)
 	if err != nil {
 		return out, err
 	}
+
 	for part := range slices.Chunk(ListSealedKeys(snap), secretsPerTxn) {
 		n := 0
 		if _, err := m.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) (err error) {
@@ -36,23 +38,30 @@ func (m *Manager) rotateSecrets(r *httpapi.Request, forget bool) (out api.Keys, 
 		}); err != nil {
 			return out, err
 		}
+
 		out.Sealed += n
 	}
+
 	if !forget {
 		return out, nil
 	}
+
 	// The snapshot of the next transaction must include the re-encrypted secrets.
 	if _, err = r.Latest(m.Cache); err != nil {
 		return out, err
 	}
+
 	_, err = m.UpdateKeys(r.Context(), r.By, func(snap *state.Snapshot, next *keys.Set) (*keys.Set, error) {
 		needed := map[string]bool{}
 		for _, key := range ListSealedKeys(snap) {
 			needed[keys.KeyIDOf(snap.Get(key).Value)] = true
 		}
+
 		next.Secrets, out.Removed = next.Secrets.RemoveUnused(func(id string) bool { return needed[id] })
+
 		return next, nil
 	})
+
 	return out, err
 }
 
@@ -69,17 +78,21 @@ func (m *Manager) reencryptSecrets(t *admission.Txn, storeKeys []string) (n int,
 	if err != nil {
 		return 0, err
 	}
+
 	for _, key := range storeKeys {
 		o := t.Read(key)
 		if o == nil || keys.KeyIDOf(o.Value) == set.Secrets.CurrentID() {
 			continue
 		}
+
 		value, err := set.Secrets.Reseal(strings.TrimPrefix(key, keyring.SealedPrefix), o.Value)
 		if err != nil {
 			return 0, err
 		}
+
 		t.Set(key, value)
 		n++
 	}
+
 	return n, nil
 }

@@ -61,12 +61,15 @@ func (m *Monitor) BecameFull(ctx context.Context) bool {
 	if !ok || m.IsFull() {
 		return false
 	}
+
 	sp, err := st.Space(ctx)
 	if err != nil {
 		return false
 	}
+
 	m.last.Store(&sp)
 	m.disarmed.Store(false)
+
 	return !m.full.Swap(true)
 }
 
@@ -85,8 +88,12 @@ func (m *Monitor) Check(ref api.Ref) error {
 	if !m.IsFull() {
 		return nil
 	}
+
 	sp := m.Last()
-	return state.Conflict(Exhausted, ref, "the store is nearly full (%d of %d MB): only deletions and status updates are accepted; delete objects that you do not need, and look for their source with clusterd get events -A", sp.Size>>20, sp.Quota>>20)
+
+	return state.Conflict(Exhausted, ref,
+		"the store is nearly full (%d of %d MB): only deletions and status updates are accepted; delete objects that you do not need, and look for their source with clusterd get events -A",
+		sp.Size>>20, sp.Quota>>20)
 }
 
 // Used returns the used share of the quota in tenths, or 0 if it is unknown.
@@ -94,6 +101,7 @@ func (m *Monitor) Used() int {
 	if sp := m.Last(); sp != nil && sp.Quota > 0 {
 		return int(sp.Size * 10 / sp.Quota)
 	}
+
 	return 0
 }
 
@@ -103,10 +111,12 @@ func (m *Monitor) Run(ctx context.Context) {
 	if !ok {
 		return
 	}
+
 	for ctx.Err() == nil {
 		if err := m.Measure(ctx, st); err != nil && ctx.Err() == nil {
 			m.Log.Warn("measuring the space of the store failed", "error", err)
 		}
+
 		state.Pause(ctx, interval)
 	}
 }
@@ -117,30 +127,40 @@ func (m *Monitor) Measure(ctx context.Context, st store.SpaceManager) error {
 	if err != nil {
 		return err
 	}
+
 	m.last.Store(&sp)
+
 	switch full := isNearlyFull(sp); {
 	case full && !m.full.Swap(true):
 		m.disarmed.Store(false)
-		m.Log.Error("store nearly full; accepting only deletions and status updates", "size", sp.Size, "in_use", sp.InUse, "quota", sp.Quota)
+		m.Log.Error("store nearly full; accepting only deletions and status updates",
+			"size", sp.Size, "in_use", sp.InUse, "quota", sp.Quota)
 	case !full && m.full.Swap(false):
 		m.Log.Info("store has free space again", "size", sp.Size, "in_use", sp.InUse, "quota", sp.Quota)
 	}
+
 	if !m.IsFull() && !m.disarmed.Load() {
 		if err := st.DisarmAlarms(ctx); err != nil {
 			return err
 		}
+
 		m.disarmed.Store(true)
 	}
+
 	if !isFragmented(sp) {
 		return nil
 	}
+
 	if ok, err := m.acquireDefragmentation(ctx); err != nil || !ok {
 		return err
 	}
+
 	m.Log.Info("defragmenting the store", "size", sp.Size, "in_use", sp.InUse)
+
 	if err := st.Defragment(ctx); err != nil {
 		return err
 	}
+
 	return st.DisarmAlarms(ctx)
 }
 
@@ -156,23 +176,31 @@ func (m *Monitor) acquireDefragmentation(ctx context.Context) (acquired bool, er
 	if ok, err := m.StepDown(ctx); err != nil || !ok {
 		return false, err
 	}
-	_, err = m.Committer.Commit(ctx, state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "store"}}, func(t *state.Txn) error {
+
+	_, err = m.Committer.Commit(ctx, state.Caller{
+		Identity: state.Identity{Role: state.RoleSystem, Name: "store"},
+	}, func(t *state.Txn) error {
 		acquired = false
+
 		if o := t.Read(defragmentKey); o != nil {
 			var last defragmented
 			if err := json.Unmarshal(o.Value, &last); err != nil {
 				return fmt.Errorf("decode %s: %w", defragmentKey, err)
 			}
+
 			if t.Now.Sub(last.At) < defragmentPause {
 				return nil
 			}
 		}
+
 		t.Set(defragmentKey, state.Marshal(defragmented{m.Server, t.Now}))
 		acquired = true
+
 		return nil
 	})
 	if errors.Is(err, store.ErrFull) {
 		return true, nil // a full store must be defragmented before it accepts the record
 	}
+
 	return acquired, err
 }

@@ -21,7 +21,8 @@ func TestThresholds(t *testing.T) {
 		{store.Space{Size: 80 * mb, InUse: 30 * mb, Quota: 8000 * mb}, false, false}, // far below the quota
 	} {
 		if isNearlyFull(tc.space) != tc.full || isFragmented(tc.space) != tc.fragmented {
-			t.Errorf("%+v: got nearly full %v and fragmented %v, want %v and %v", tc.space, isNearlyFull(tc.space), isFragmented(tc.space), tc.full, tc.fragmented)
+			t.Errorf("%+v: got nearly full %v and fragmented %v, want %v and %v",
+				tc.space, isNearlyFull(tc.space), isFragmented(tc.space), tc.full, tc.fragmented)
 		}
 	}
 }

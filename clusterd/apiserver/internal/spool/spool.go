@@ -21,6 +21,7 @@ func (d Dir) Create() (*os.File, error) {
 			return nil, fmt.Errorf("create the spool directory: %w", err)
 		}
 	}
+
 	return os.CreateTemp(string(d), fileName)
 }
 
@@ -30,6 +31,7 @@ func (d Dir) Clean(log hclog.Logger) {
 	if d == "" {
 		return
 	}
+
 	left, _ := filepath.Glob(filepath.Join(string(d), fileName))
 	for _, path := range left {
 		if err := os.Remove(path); err != nil {

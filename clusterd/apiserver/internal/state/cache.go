@@ -54,9 +54,11 @@ func (c *Cache) Run(ctx context.Context) {
 			retry = minRetry
 			err = c.follow(ctx, building)
 		}
+
 		if ctx.Err() != nil {
 			return
 		}
+
 		c.log.Warn("reload cache", "error", err, "retry_in", retry)
 		Pause(ctx, retry)
 		retry = min(2*retry, maxRetry)
@@ -68,30 +70,37 @@ func (c *Cache) Run(ctx context.Context) {
 func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
 	building := NewSnapshot(0)
 	steps, ctx := errgroup.WithContext(ctx)
-	pages, decoded := make(chan store.Page, 1), make(chan []*Object, 1)
+	pages := make(chan store.Page, 1)
+	decoded := make(chan []*Object, 1)
 	steps.Go(func() error {
 		defer close(pages)
+
 		for r := (store.Range{Prefix: Root, Limit: loadPage}); ; {
 			p, err := c.store.List(ctx, r)
 			if err != nil {
 				return err
 			}
+
 			r.Revision, building.Revision = p.Revision, p.Revision
 			if err := send(ctx, pages, p); err != nil || !p.More {
 				return err
 			}
+
 			r.After = p.Entries[len(p.Entries)-1].Key
 		}
 	})
 	steps.Go(func() error {
 		defer close(decoded)
+
 		for p := range pages {
 			if err := send(ctx, decoded, c.decodeAll(p.Entries)); err != nil {
 				return err
 			}
 		}
+
 		return nil
 	})
+
 	for objects := range decoded {
 		for _, o := range objects {
 			if o != nil {
@@ -99,13 +108,16 @@ func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
 			}
 		}
 	}
+
 	if err := steps.Wait(); err != nil {
 		return nil, err
 	}
+
 	frozen := building.freeze()
 	c.ownWrites.clear()
 	c.broadcaster.reset(frozen.Revision, func() { c.current.Store(frozen) })
 	c.notify()
+
 	return building, nil
 }
 
@@ -132,7 +144,9 @@ func (c *Cache) decodeAll(entries []store.Entry) []*Object {
 			}
 		})
 	}
+
 	wg.Wait()
+
 	return out
 }
 
@@ -143,6 +157,7 @@ func (c *Cache) decode(e store.Entry) *Object {
 		c.log.Error("ignore unreadable object in the store", "error", err)
 		return nil
 	}
+
 	return o
 }
 
@@ -158,16 +173,20 @@ func (c *Cache) follow(ctx context.Context, building *Snapshot) error {
 				retry = minRetry
 			}
 		}
+
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+
 		if errors.Is(err, store.ErrCompacted) {
 			return err
 		}
+
 		level := hclog.Warn
 		if errors.Is(err, store.ErrLearner) { // expected while the server joins
 			level = hclog.Debug
 		}
+
 		c.log.Log(level, "store watch broke", "error", err, "retry_in", retry)
 		Pause(ctx, retry)
 		retry = min(2*retry, maxRetry)
@@ -181,19 +200,23 @@ func (c *Cache) apply(building *Snapshot, b store.Batch) {
 	for _, ev := range b.Events {
 		var o, old *Object
 		if !ev.Deleted {
-			if o = c.ownWrites.take(ev.Entry); o == nil {
+			o = c.ownWrites.take(ev.Entry)
+			if o == nil {
 				o = c.decode(ev.Entry)
 			}
 		}
+
 		if o != nil {
 			old = building.put(o)
 		} else {
 			old = building.remove(ev.Key)
 		}
+
 		if o != nil && o.Kind != nil || old != nil && old.Kind != nil {
 			changes = append(changes, change{ev.Revision, old, o})
 		}
 	}
+
 	building.Revision = max(building.Revision, b.Revision)
 	frozen := building.freeze()
 	c.broadcaster.publish(frozen.Revision, changes, func() { c.current.Store(frozen) })
@@ -212,6 +235,7 @@ func (c *Cache) notify() {
 func (c *Cache) Changed() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	return c.changed
 }
 
@@ -224,6 +248,7 @@ func (c *Cache) Revision() int64 {
 	if s := c.Current(); s != nil {
 		return s.Revision
 	}
+
 	return 0
 }
 
@@ -234,6 +259,7 @@ func (c *Cache) WaitForRevision(ctx context.Context, revision int64) (*Snapshot,
 		if s := c.Current(); s != nil && s.Revision >= revision {
 			return s, nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -261,6 +287,7 @@ const readTimeout = 10 * time.Second
 func (c *Cache) Stale(ctx context.Context) (*Snapshot, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
+
 	return c.WaitForRevision(ctx, 0)
 }
 
@@ -269,10 +296,12 @@ func (c *Cache) Stale(ctx context.Context) (*Snapshot, error) {
 func (c *Cache) Latest(ctx context.Context) (*Snapshot, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, readTimeout, ErrStoreTimeout)
 	defer cancel()
+
 	revision, err := c.readIndex.get(ctx, c.store.Revision)
 	if err != nil {
 		return nil, explainTimeout(ctx, err)
 	}
+
 	return c.WaitForRevision(ctx, revision)
 }
 

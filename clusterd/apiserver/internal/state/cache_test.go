@@ -26,6 +26,7 @@ func runCache(t *testing.T) (c *Cache, committer *Committer, stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() { c.Run(ctx) })
 	running.Go(func() { committer.Run(ctx) })
+
 	return c, committer, func() {
 		cancel()
 		running.Wait()
@@ -45,6 +46,7 @@ func TestCacheEqualsStore(t *testing.T) {
 		running.Go(func() { cache.Run(ctx) })
 		defer running.Wait()
 		defer cancel()
+
 		for i := range rapid.IntRange(1, 40).Draw(t, "changes") {
 			var txn store.Txn
 			for _, n := range rapid.SliceOfNDistinct(rapid.IntRange(0, 9), 1, 4, rapid.ID).Draw(t, "pods") {
@@ -56,22 +58,30 @@ func TestCacheEqualsStore(t *testing.T) {
 					txn.Then = append(txn.Then, store.Put(key, []byte(`not JSON`)))
 				default:
 					node := rapid.SampledFrom([]string{"", "w1", "w2"}).Draw(t, "node")
-					phase := rapid.SampledFrom([]api.Phase{api.PhasePending, api.PhaseRunning, api.PhaseFailed}).Draw(t, "phase")
-					txn.Then = append(txn.Then, store.Put(key, fmt.Appendf(nil, `{"kind":"Pod","meta":{"name":"p%d","namespace":"default"},"spec":{"image":"n:1","cpu":"%dm","node":%q},"status":{"phase":%q}}`, n, i, node, phase)))
+					phase := rapid.SampledFrom([]api.Phase{
+						api.PhasePending, api.PhaseRunning, api.PhaseFailed,
+					}).Draw(t, "phase")
+					txn.Then = append(txn.Then, store.Put(key, fmt.Appendf(nil,
+						`{"kind":"Pod","meta":{"name":"p%d","namespace":"default"},"spec":{"image":"n:1","cpu":"%dm","node":%q},"status":{"phase":%q}}`,
+						n, i, node, phase)))
 				}
 			}
+
 			if _, err := st.Commit(ctx, txn); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		have, err := cache.Latest(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		fresh := NewCache(st, hclog.NewNullLogger())
 		if _, err := fresh.load(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		if a, b := dump(have), dump(fresh.Current()); !slices.Equal(a, b) {
 			t.Fatalf("the cache has\n%s\nthe store\n%s", strings.Join(a, "\n"), strings.Join(b, "\n"))
 		}
@@ -92,6 +102,7 @@ func dump(s *Snapshot) (out []string) {
 		out = append(out, fmt.Sprintf("%s takes %+v", n.Node, n.Load))
 		return true
 	})
+
 	return append(out, strconv.FormatInt(s.Revision, 10))
 }
 
@@ -102,18 +113,24 @@ func TestReloadExpiresWatchers(t *testing.T) {
 		c, _, stop := runCache(t)
 		defer stop()
 		synctest.Wait()
+
 		w, ok := c.Watch(Selector{Kind: Kinds["apps"]}, c.Revision(), false)
 		if !ok {
 			t.Fatal("the watch did not start")
 		}
+
 		defer w.Close()
+
 		if events, _, isExpired := w.Take(); isExpired || len(events) != 1 || events[0].Kind != api.EventBookmark {
 			t.Fatalf("a new watch has the events %v, expired: %t", events, isExpired)
 		}
+
 		if _, err := c.load(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		<-w.Ready
+
 		if _, _, isExpired := w.Take(); !isExpired {
 			t.Error("the watch continues after a reload")
 		}

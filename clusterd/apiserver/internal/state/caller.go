@@ -25,6 +25,7 @@ func (i Identity) String() string {
 	if i == (Identity{}) {
 		return ""
 	}
+
 	return string(i.Role) + ":" + i.Name
 }
 

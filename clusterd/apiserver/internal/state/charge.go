@@ -17,6 +17,7 @@ func DeclaredCharge(typed api.Any) (c api.Charge, elastic, ok bool) {
 	case *api.Volume:
 		return v.Effective.Charge(), false, true
 	}
+
 	return c, false, false
 }
 

@@ -34,7 +34,12 @@ type Committer struct {
 // NewCommitter returns the committer of a server. It writes to the store of cache. Call Run
 // to start it.
 func NewCommitter(cache *Cache, server string) *Committer {
-	return &Committer{cache: cache, proposed: make(chan *proposal), ended: make(chan struct{}), reservations: reservations{key: reservationPrefix + server}}
+	return &Committer{
+		cache:        cache,
+		proposed:     make(chan *proposal),
+		ended:        make(chan struct{}),
+		reservations: reservations{key: reservationPrefix + server},
+	}
 }
 
 // Transactions returns how many transactions the store accepted, and how many it refused
@@ -92,16 +97,19 @@ func (c *Committer) propose(ctx context.Context, p *proposal) (int64, error) {
 	case <-ctx.Done():
 		return 0, explainTimeout(ctx, ctx.Err())
 	}
+
 	select {
 	case r := <-p.result:
 		if r.panicked != nil {
 			panic(r.panicked)
 		}
+
 		return r.revision, r.err
 	case <-ctx.Done():
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.withdrawn = true
+
 		return 0, explainTimeout(ctx, ctx.Err())
 	}
 }
@@ -113,6 +121,7 @@ func (c *Committer) Run(ctx context.Context) {
 	var commits sync.WaitGroup
 	defer commits.Wait()
 	defer close(c.ended)
+
 	var waiting []*proposal
 	for {
 		if len(waiting) == 0 {
@@ -123,14 +132,17 @@ func (c *Committer) Run(ctx context.Context) {
 				return
 			}
 		}
+
 		waiting = c.gather(waiting)
 		g := c.startGroup(ctx, waiting)
 		if ctx.Err() != nil {
 			for _, p := range waiting {
 				p.result <- result{err: errStopping}
 			}
+
 			return
 		}
+
 		waiting = c.plan(g, waiting)
 		if len(g.members) == 0 {
 			if len(waiting) > 0 { // other servers have reserved their keys
@@ -138,12 +150,15 @@ func (c *Committer) Run(ctx context.Context) {
 				c.cache.WaitForRevision(wait, g.base.Revision+1)
 				cancel()
 			}
+
 			continue
 		}
+
 		committed := make(chan struct{})
 		commits.Go(func() {
 			retry := c.commitGroup(ctx, g)
 			close(committed)
+
 			for _, p := range retry {
 				select {
 				case c.proposed <- p:
@@ -152,6 +167,7 @@ func (c *Committer) Run(ctx context.Context) {
 				}
 			}
 		})
+
 		select {
 		case <-committed:
 		case <-time.After(groupTimeout):
@@ -169,6 +185,7 @@ func (c *Committer) gather(waiting []*proposal) []*proposal {
 			return waiting
 		}
 	}
+
 	return waiting
 }
 
@@ -181,15 +198,19 @@ func (c *Committer) startGroup(ctx context.Context, waiting []*proposal) *group 
 	for _, p := range waiting {
 		after = max(after, p.after)
 	}
+
 	wait, cancel := context.WithTimeout(ctx, groupTimeout)
 	defer cancel()
+
 	s, err := c.cache.WaitForRevision(wait, after)
 	if err != nil {
 		s, err = c.cache.WaitForRevision(ctx, 0)
 	}
+
 	if err != nil {
 		return nil
 	}
+
 	return newGroup(s)
 }
 
@@ -201,10 +222,12 @@ func (c *Committer) plan(g *group, waiting []*proposal) (later []*proposal) {
 		if g.isFull || len(g.members) > 0 && (p.isAlone || g.members[0].isAlone) {
 			return append(later, waiting[i:]...)
 		}
+
 		if c.add(g, p) {
 			later = append(later, p)
 		}
 	}
+
 	return later
 }
 
@@ -215,6 +238,7 @@ func (c *Committer) add(g *group, p *proposal) (isPostponed bool) {
 		p.result <- result{}
 		return false
 	}
+
 	t := g.begin(p.by)
 	panicked, err := p.run(t)
 	switch {
@@ -227,15 +251,20 @@ func (c *Committer) add(g *group, p *proposal) (isPostponed bool) {
 		} else { // answered after the commit: the plan saw writes that may still fail
 			g.undecided = append(g.undecided, p)
 		}
+
 		return false
 	}
+
 	isContested := c.contested.includeAny(t.reads)
 	if g.writesReserved(t) || len(g.members) > 0 && (isContested != g.isContested || g.hidesChange(t) || g.exceeds(t)) {
 		return true
 	}
-	g.isContested, p.reads = isContested, t.reads
+
+	g.isContested = isContested
+	p.reads = t.reads
 	g.merge(t)
 	g.members = append(g.members, p)
+
 	return false
 }
 
@@ -243,14 +272,17 @@ func (c *Committer) add(g *group, p *proposal) (isPostponed bool) {
 func (p *proposal) run(t *Txn) (panicked any, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.withdrawn {
 		return nil, nil
 	}
+
 	defer func() {
 		if v := recover(); v != nil {
 			panicked = fmt.Sprintf("%v\n%s", v, debug.Stack())
 		}
 	}()
+
 	return nil, p.plan(t)
 }
 
@@ -267,20 +299,26 @@ func (c *Committer) commitGroup(ctx context.Context, g *group) (retry []*proposa
 	c.cache.ownWrites.add(g.staged)
 	txn := g.transaction()
 	released := c.reservations.release(&txn, g.isContested)
+
 	revision, err := c.cache.store.Commit(ctx, txn)
 	if err == nil {
 		c.committed.Add(1)
 		raise(&c.newest, revision)
 		released()
+
 		for _, p := range g.members {
 			p.result <- result{revision: revision}
 		}
+
 		return nil
 	}
+
 	c.cache.ownWrites.remove(g.staged)
+
 	if conflict, ok := errors.AsType[*store.ConflictError](err); ok {
 		c.conflicts.Add(1)
 		c.contested.add(conflict.Failed)
+
 		conflicts := 0 // of the member that had the most
 		for _, p := range g.members {
 			p.after = conflict.Revision
@@ -290,22 +328,29 @@ func (c *Committer) commitGroup(ctx context.Context, g *group) (retry []*proposa
 			}) {
 				p.conflicts++
 			}
+
 			conflicts = max(conflicts, p.conflicts)
 		}
+
 		if conflicts >= conflictsBeforeReservation {
 			raise(&c.newest, c.reservations.reserve(ctx, c.cache.store, conflict.Failed))
 		}
+
 		return g.members
 	}
+
 	if len(g.members) > 1 && store.IsTooLarge(err) { // smaller writes may still succeed
 		for _, p := range g.members {
 			p.isAlone = true
 		}
+
 		return g.members
 	}
+
 	for _, p := range g.members {
 		p.result <- result{err: explainTimeout(ctx, err)}
 	}
+
 	return nil
 }
 
@@ -320,7 +365,8 @@ func raise(v *atomic.Int64, n int64) {
 const WriteTimeout = 20 * time.Second
 
 // errFenced refuses a write of a former leader.
-var errFenced = api.Errorf(api.Precondition, "fenced off: another server has become the leader since this write was planned")
+var errFenced = api.Errorf(api.Precondition,
+	"fenced off: another server has become the leader since this write was planned")
 
 // isFenced reports whether the caller's fencing token is not that of the leader in snap.
 func (c Caller) isFenced(snap *Snapshot) bool {
@@ -329,13 +375,17 @@ func (c Caller) isFenced(snap *Snapshot) bool {
 
 // ErrStoreTimeout is returned when the store did not answer in time. It tells this case from
 // a deadline of the client.
-var ErrStoreTimeout = api.Errorf(api.Unready, "the store does not answer: perhaps no majority of the servers reaches each other; try again, or ask another server")
+var ErrStoreTimeout = api.Errorf(
+	api.Unready,
+	"the store does not answer: perhaps no majority of the servers reaches each other; try again, or ask another server",
+)
 
 // explainTimeout returns ErrStoreTimeout if err comes from a context that ended with it.
 func explainTimeout(ctx context.Context, err error) error {
 	if errors.Is(err, context.DeadlineExceeded) && errors.Is(context.Cause(ctx), ErrStoreTimeout) {
 		return ErrStoreTimeout
 	}
+
 	return err
 }
 
@@ -347,22 +397,27 @@ func explainTimeout(ctx context.Context, err error) error {
 func (c *Committer) Commit(ctx context.Context, by Caller, plan func(*Txn) error) (int64, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, WriteTimeout, ErrStoreTimeout)
 	defer cancel()
+
 	p := &proposal{by: by, plan: plan}
 	for {
 		if revision, err := c.propose(ctx, p); revision != 0 || err != nil {
 			return revision, err
 		}
+
 		snap, err := c.cache.Latest(ctx)
 		if err != nil {
 			return 0, err
 		}
+
 		if by.isFenced(snap) {
 			return 0, errFenced
 		}
+
 		t := NewTxn(snap, by)
 		if err := plan(t); err != nil || len(t.Staged) == 0 {
 			return snap.Revision, err
 		}
+
 		p.after = snap.Revision
 	}
 }
@@ -373,5 +428,6 @@ func (c *Committer) DryRun(ctx context.Context, by Caller, plan func(*Txn) error
 	if err != nil {
 		return 0, err
 	}
+
 	return snap.Revision, plan(NewTxn(snap, by))
 }

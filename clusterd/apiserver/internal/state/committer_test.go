@@ -15,9 +15,14 @@ func TestStopWithReservedWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, committer, stop := runCache(t)
 		key := GuardPrefix + "x"
-		if _, err := c.store.Commit(t.Context(), store.Txn{Then: []store.Op{store.Put(reservationPrefix+"s2", Marshal([]string{key}))}}); err != nil {
+
+		_, err := c.store.Commit(t.Context(), store.Txn{
+			Then: []store.Op{store.Put(reservationPrefix+"s2", Marshal([]string{key}))},
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
+
 		synctest.Wait()
 		written := make(chan error, 1)
 		go func() {
@@ -27,9 +32,11 @@ func TestStopWithReservedWrites(t *testing.T) {
 		time.Sleep(reservationTime / 2)
 		began := time.Now()
 		stop()
+
 		if err := <-written; !errors.Is(err, errStopping) {
 			t.Errorf("the write returned %v, want %v", err, errStopping)
 		}
+
 		if took := time.Since(began); took > 0 {
 			t.Errorf("the committer stopped after %s", took)
 		}
@@ -46,6 +53,7 @@ func TestContestedKeysExpire(t *testing.T) {
 		c.add([]store.Compare{{Key: "b"}})
 		check := func(key string, want bool) {
 			t.Helper()
+
 			if got := c.includeAny(map[string]int64{"other": 1, key: 1}); got != want {
 				t.Errorf("%s is contested: %t, want %t", key, got, want)
 			}
@@ -58,6 +66,7 @@ func TestContestedKeysExpire(t *testing.T) {
 		check("b", true)
 		time.Sleep(contestedTime / 2)
 		check("b", false)
+
 		if c.expires != nil {
 			t.Errorf("%d keys remain after all have expired", len(c.expires))
 		}

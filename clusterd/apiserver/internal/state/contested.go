@@ -26,9 +26,11 @@ func (c *contestedKeys) add(failed []store.Compare) {
 	defer c.mu.Unlock()
 	now := time.Now()
 	maps.DeleteFunc(c.expires, func(_ string, expires time.Time) bool { return !now.Before(expires) })
+
 	if c.expires == nil {
 		c.expires = map[string]time.Time{}
 	}
+
 	c.last = now.Add(contestedTime)
 	for _, f := range failed {
 		c.expires[f.Key] = c.last
@@ -40,18 +42,22 @@ func (c *contestedKeys) add(failed []store.Compare) {
 func (c *contestedKeys) includeAny(reads map[string]int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.expires == nil {
 		return false
 	}
+
 	now := time.Now()
 	if !now.Before(c.last) {
 		c.expires = nil
 		return false
 	}
+
 	for key := range reads {
 		if now.Before(c.expires[key]) {
 			return true
 		}
 	}
+
 	return false
 }

@@ -13,10 +13,12 @@ func Invalid(ref api.Ref, fields api.Errors) *api.Error {
 	if len(fields) == 1 {
 		msg = "one field is not valid"
 	}
+
 	e := &api.Error{Code: api.Invalid, Message: msg, Fields: fields}
 	if ref.Name != "" {
 		e.Ref = &ref
 	}
+
 	return e
 }
 
@@ -29,6 +31,7 @@ func NotFound(ref api.Ref) *api.Error {
 func Conflict(code api.Code, ref api.Ref, format string, args ...any) *api.Error {
 	e := api.Errorf(code, format, args...)
 	e.Ref = &ref
+
 	return e
 }
 

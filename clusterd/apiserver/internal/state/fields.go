@@ -11,10 +11,12 @@ func BoundNode(o *Object) string {
 	if o != nil && o.Index != nil && o.Kind.Info.Name == api.Pods.Name {
 		return o.Indexed("node")
 	}
+
 	var spec struct{ Node string }
 	if o == nil || json.Unmarshal(o.Spec, &spec) != nil {
 		return ""
 	}
+
 	return spec.Node
 }
 
@@ -24,6 +26,7 @@ func DataNode(o *Object) string {
 	if o == nil || len(o.Status) == 0 || json.Unmarshal(o.Status, &st) != nil {
 		return ""
 	}
+
 	return st.Node
 }
 
@@ -33,5 +36,6 @@ func PhaseOf(o *Object) api.Phase {
 	if len(o.Status) > 0 && json.Unmarshal(o.Status, &st) != nil {
 		return ""
 	}
+
 	return st.Phase
 }

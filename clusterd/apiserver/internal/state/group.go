@@ -34,6 +34,7 @@ func (g *group) peek(key string) *Object {
 	if o, ok := g.staged[key]; ok {
 		return o
 	}
+
 	return g.base.Get(key)
 }
 
@@ -43,9 +44,12 @@ func (g *group) snapshot() *Snapshot {
 	if len(g.members) == 0 {
 		return g.base
 	}
+
 	if g.state == nil {
-		g.state, g.pending = g.base.freeze(), slices.Collect(maps.Keys(g.staged))
+		g.state = g.base.freeze()
+		g.pending = slices.Collect(maps.Keys(g.staged))
 	}
+
 	for _, key := range g.pending {
 		if o := g.staged[key]; o == nil {
 			g.state.remove(key)
@@ -53,7 +57,9 @@ func (g *group) snapshot() *Snapshot {
 			g.state.put(o.stored())
 		}
 	}
+
 	g.pending = g.pending[:0]
+
 	return g.state
 }
 
@@ -62,33 +68,39 @@ func (o *Object) stored() *Object {
 	if o.Kind == nil {
 		return o
 	}
+
 	c := *o
 	if c.Pod != nil {
 		c.deriveFrom(c.Pod)
 	} else if err := c.Derive(); err != nil {
 		panic(err) // cannot happen: this server has encoded it
 	}
+
 	return &c
 }
 
 // merge makes the writes of t part of the group.
 func (g *group) merge(t *Txn) {
 	if len(g.members) == 0 {
-		g.reads, g.staged = maps.Clone(t.reads), t.Staged
+		g.reads = maps.Clone(t.reads)
+		g.staged = t.Staged
 	} else {
 		maps.Copy(g.reads, t.reads)
 		maps.Copy(g.staged, t.Staged)
 	}
+
 	if g.state != nil {
 		g.pending = slices.AppendSeq(g.pending, maps.Keys(t.Staged))
 	}
+
 	g.bytes += t.bytes
 	g.isFull = len(g.reads) >= store.MaxOps || len(g.staged) >= store.MaxOps || g.bytes >= maxGroupBytes
 }
 
 // exceeds reports whether one transaction cannot hold the writes of t as well.
 func (g *group) exceeds(t *Txn) bool {
-	return len(g.reads)+len(t.reads) > store.MaxOps || len(g.staged)+len(t.Staged) > store.MaxOps || g.bytes+t.bytes > maxGroupBytes
+	return len(g.reads)+len(t.reads) > store.MaxOps || len(g.staged)+len(t.Staged) > store.MaxOps ||
+		g.bytes+t.bytes > maxGroupBytes
 }
 
 // writesReserved reports whether t writes a key that another server has reserved.
@@ -98,6 +110,7 @@ func (g *group) writesReserved(t *Txn) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -110,6 +123,7 @@ func (g *group) hidesChange(t *Txn) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -119,6 +133,7 @@ func (g *group) transaction() store.Txn {
 	for key, revision := range g.reads {
 		txn.If = append(txn.If, store.Compare{Key: key, Revision: revision})
 	}
+
 	for key, o := range g.staged {
 		if o == nil {
 			txn.Then = append(txn.Then, store.Delete(key))
@@ -126,5 +141,6 @@ func (g *group) transaction() store.Txn {
 			txn.Then = append(txn.Then, store.Put(key, o.Value))
 		}
 	}
+
 	return txn
 }

@@ -33,6 +33,7 @@ var Kinds = func() map[string]*Kind {
 	for _, k := range api.Kinds {
 		m[k.Info().Plural] = &Kind{AnyKind: k, Info: k.Info()}
 	}
+
 	return m
 }()
 
@@ -43,8 +44,10 @@ func FindKind(name string) (*Kind, error) {
 		if k.Info.Name == name {
 			return k, nil
 		}
+
 		known = append(known, k.Info.Name)
 	}
+
 	return nil, api.Errorf(api.BadRequest, "there is no kind %q%s", name, strictjson.DidYouMean(name, known))
 }
 
@@ -69,6 +72,7 @@ func (k *Kind) Prefix(namespace string) string {
 	if namespace != "" {
 		p += namespace + "/"
 	}
+
 	return p
 }
 
@@ -85,9 +89,11 @@ func Marshal(v any) json.RawMessage {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
+
 	if err := enc.Encode(v); err != nil {
 		panic(err) // every api type marshals
 	}
+
 	return bytes.TrimSuffix(b.Bytes(), []byte("\n"))
 }
 
@@ -97,9 +103,12 @@ func SameJSON(a, b json.RawMessage) bool {
 	if bytes.Equal(a, b) {
 		return true
 	}
+
 	var x, y any
-	da, db := json.NewDecoder(bytes.NewReader(a)), json.NewDecoder(bytes.NewReader(b))
+	da := json.NewDecoder(bytes.NewReader(a))
+	db := json.NewDecoder(bytes.NewReader(b))
 	da.UseNumber()
 	db.UseNumber()
+
 	return da.Decode(&x) == nil && db.Decode(&y) == nil && reflect.DeepEqual(x, y)
 }

@@ -29,6 +29,7 @@ func DecodeLevel(raw []byte) (Level, error) {
 			return l, fmt.Errorf("decode the cluster's level: %w", err)
 		}
 	}
+
 	return l, nil
 }
 
@@ -37,6 +38,7 @@ func (s *Snapshot) ClusterLevel() (Level, error) {
 	if o := s.Get(LevelKey); o != nil {
 		return DecodeLevel(o.Value)
 	}
+
 	return DecodeLevel(nil)
 }
 
@@ -50,11 +52,15 @@ func (s *Snapshot) CheckLevel(o api.Any) error {
 	if feature == "" {
 		return nil
 	}
+
 	at, err := s.ClusterLevel()
 	if err != nil || at.Level >= networkLevel {
 		return err
 	}
-	return Conflict(api.Conflict, o.Ref(), "%s need cluster level %d, but the level is %d: upgrade all servers first, see clusterd get servers", feature, networkLevel, at.Level)
+
+	return Conflict(api.Conflict, o.Ref(),
+		"%s need cluster level %d, but the level is %d: upgrade all servers first, see clusterd get servers",
+		feature, networkLevel, at.Level)
 }
 
 // findNetworkFeature returns the name of a feature of networkLevel that an object uses, or "".
@@ -76,8 +82,10 @@ func findNetworkFeature(o api.Any) string {
 	case *api.Namespace:
 		access = v.Spec.Access
 	}
+
 	if access != nil {
 		return "access rules"
 	}
+
 	return ""
 }

@@ -81,18 +81,26 @@ func Decode(e store.Entry) (*Object, error) {
 		o.Value = e.Value
 		return o, nil
 	}
+
 	var env Envelope
 	if err := wire.Unmarshal(e.Value, &env); err != nil {
 		return nil, fmt.Errorf("decode %s: %w", e.Key, err)
 	}
-	o.Kind, o.Spec, o.Effective, o.Status = k, env.Spec, env.Effective, env.Status
+
+	o.Kind = k
+	o.Spec = env.Spec
+	o.Effective = env.Effective
+	o.Status = env.Status
+
 	*o.Meta = env.Meta
 	o.Meta.Revision = e.Revision
 	stored := e.Value
 	if env.Meta.Revision != 0 {
 		stored = nil // it was not written by a server, so it is encoded again
 	}
+
 	o.setBody(stored)
+
 	return o, o.Derive()
 }
 
@@ -113,6 +121,7 @@ func (o *Object) encodeHead(revision int64) []byte {
 	if revision != 0 {
 		b = append(strconv.AppendInt(append(b, `"revision":`...), revision, 10), ',')
 	}
+
 	return b
 }
 
@@ -127,14 +136,18 @@ func (o *Object) shareBody(body []byte) bool {
 		if len(*s.section) == 0 {
 			continue
 		}
+
 		from := end - len(*s.section)
 		if from < 0 || !bytes.Equal(body[from:end], *s.section) || !bytes.HasSuffix(body[:from], []byte(s.before)) {
 			return false
 		}
+
 		*s.section = body[from:end:end]
 		end = from - len(s.before)
 	}
+
 	o.Body = body
+
 	return true
 }
 
@@ -143,11 +156,14 @@ func (o *Object) Derive() error {
 	if len(o.Kind.Info.Indexes) == 0 && !TakesQuota(o.Kind) && o.Kind.Info.Name != api.Nodes.Name {
 		return nil
 	}
+
 	typed, err := o.View()
 	if err != nil {
 		return err
 	}
+
 	o.deriveFrom(typed)
+
 	return nil
 }
 
@@ -160,14 +176,22 @@ func (o *Object) deriveFrom(typed api.Any) {
 			o.Index[i] = indexName(o.Kind, field, v)
 		}
 	}
-	o.Load, o.Uses, o.Ports = Load{}, nil, nil
+
+	o.Load = Load{}
+	o.Uses = nil
+	o.Ports = nil
 	if pod, ok := typed.(*api.Pod); ok {
-		o.Brief = &PodBrief{pod.Spec.Revision, pod.Status.Phase, pod.Status.Reason, pod.Status.Ready, pod.Status.Restarts()}
+		o.Brief = &PodBrief{
+			pod.Spec.Revision, pod.Status.Phase, pod.Status.Reason, pod.Status.Ready, pod.Status.Restarts(),
+		}
 		if !pod.Status.Phase.HasEnded() {
 			cpu, memory := pod.Spec.Requests()
-			o.Load, o.Uses, o.Ports = Load{cpu, memory, 1}, pod.Spec.Uses(), pod.Spec.NodePorts()
+			o.Load = Load{cpu, memory, 1}
+			o.Uses = pod.Spec.Uses()
+			o.Ports = pod.Spec.NodePorts()
 		}
 	}
+
 	o.Node, _ = typed.(*api.Node)
 }
 
@@ -177,6 +201,7 @@ func (o *Object) Indexed(field string) string {
 	if i := slices.Index(o.Kind.Info.Indexes, field); i >= 0 && i < len(o.Index) {
 		return o.Index[i][strings.LastIndexByte(o.Index[i], 0)+1:]
 	}
+
 	return ""
 }
 
@@ -184,33 +209,42 @@ func (o *Object) Indexed(field string) string {
 func (o *Object) Encode() []byte {
 	stored := *o.Meta
 	stored.Revision = 0
+
 	meta, err := json.Marshal(stored)
 	if err != nil {
 		panic(err) // cannot happen: meta has only strings, numbers and times
 	}
+
 	b := make([]byte, 0, len(o.Spec)+len(o.Effective)+len(o.Status)+len(meta)+100)
+
 	b = append(append(b, o.encodeHead(o.Meta.Revision)...), meta[len("{"):]...)
 	b = append(b, `,"spec":`...)
 	b = append(b, o.Spec...)
 	if len(o.Effective) > 0 {
 		b = append(append(b, `,"effective":`...), o.Effective...)
 	}
+
 	if len(o.Status) > 0 {
 		b = append(append(b, `,"status":`...), o.Status...)
 	}
+
 	return append(b, '}')
 }
 
 // Typed returns a new value of the object's Go type, which the caller may change.
 func (o *Object) Typed() (api.Any, error) {
-	t, raw := o.Kind.New(), o.Body
+	t := o.Kind.New()
+	raw := o.Body
 	if raw == nil {
 		raw = o.Encode()
 	}
+
 	if err := wire.Unmarshal(raw, t); err != nil {
 		return nil, fmt.Errorf("decode %s: %w", o.Ref(), err)
 	}
+
 	t.GetMeta().Revision = o.Meta.Revision
+
 	return t, nil
 }
 
@@ -223,6 +257,7 @@ func (o *Object) Shared() (api.Any, error) {
 	case o.Node != nil:
 		return o.Node, nil
 	}
+
 	return o.View()
 }
 
@@ -238,10 +273,12 @@ func (o *Object) View() (api.Any, error) {
 		if len(section.raw) == 0 {
 			continue
 		}
+
 		if err := wire.Unmarshal(section.raw, section.into); err != nil {
 			return nil, fmt.Errorf("decode %s: %w", o.Ref(), err)
 		}
 	}
+
 	return t, nil
 }
 
@@ -253,6 +290,11 @@ func (o *Object) Ref() api.Ref { return o.Kind.Ref(o.Meta.Namespace, o.Meta.Name
 func (o *Object) Copy() *Object {
 	c := *o
 	c.Meta = new(*o.Meta)
-	c.Body, c.Index, c.Node, c.Pod, c.Brief = nil, nil, nil, nil, nil
+	c.Body = nil
+	c.Index = nil
+	c.Node = nil
+	c.Pod = nil
+	c.Brief = nil
+
 	return &c
 }

@@ -26,9 +26,11 @@ func TestServedAsStored(t *testing.T) {
 			t.Errorf("%s: %v", stored, err)
 			continue
 		}
+
 		if string(o.Body) != want || string(o.Value) != "" {
 			t.Errorf("%s is served as\n%s, want\n%s", stored, o.Body, want)
 		}
+
 		typed, err := o.Typed()
 		if err != nil || typed.GetMeta().Revision != 7 || typed.GetMeta().Name != o.Meta.Name {
 			t.Errorf("%s: %+v, %v", stored, typed, err)

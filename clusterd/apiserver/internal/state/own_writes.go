@@ -20,13 +20,16 @@ type ownWrites struct {
 func (w *ownWrites) add(staged map[string]*Object) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for key, o := range staged {
 		if o == nil || o.Pod == nil {
 			continue
 		}
+
 		if w.objects == nil {
 			w.objects = map[string]*Object{}
 		}
+
 		w.objects[key] = o
 	}
 }
@@ -35,6 +38,7 @@ func (w *ownWrites) add(staged map[string]*Object) {
 func (w *ownWrites) remove(staged map[string]*Object) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for key, o := range staged {
 		if o != nil && w.objects[key] == o { // otherwise it belongs to a later transaction
 			delete(w.objects, key)
@@ -53,18 +57,22 @@ func (w *ownWrites) clear() {
 // returns nil if this server has not written these bytes.
 func (w *ownWrites) take(e store.Entry) *Object {
 	w.mu.Lock()
+
 	written := w.objects[e.Key]
 	if written == nil || !bytes.Equal(written.Value, e.Value) {
 		w.mu.Unlock()
 		return nil
 	}
+
 	delete(w.objects, e.Key)
 	w.mu.Unlock()
 	o := *written
 	o.Pod = &api.Pod{Kind: o.Kind.Info.Name, Meta: *written.Meta, Spec: written.Pod.Spec, Status: written.Pod.Status}
 	o.Pod.Meta.Revision = e.Revision
-	o.Value, o.Meta = nil, &o.Pod.Meta
+	o.Value = nil
+	o.Meta = &o.Pod.Meta
 	o.setBody(e.Value)
 	o.deriveFrom(o.Pod)
+
 	return &o
 }

@@ -15,29 +15,44 @@ func TestTakeOwnWrites(t *testing.T) {
 	var w ownWrites
 	pod := &api.Pod{Kind: "Pod", Meta: api.Meta{Namespace: "default", Name: "a"}}
 	k := Kinds["pods"]
-	o := &Object{Key: k.Key("default", "a"), Kind: k, Meta: new(pod.Meta), Spec: json.RawMessage(`{"image":"n:1"}`), Pod: pod}
+	o := &Object{
+		Key:  k.Key("default", "a"),
+		Kind: k,
+		Meta: new(pod.Meta),
+		Spec: json.RawMessage(`{"image":"n:1"}`),
+		Pod:  pod,
+	}
 	o.Value = o.Encode()
 	staged := map[string]*Object{o.Key: o, "gone": nil, "plain": {Key: "plain", Value: []byte("{}")}}
 	w.add(staged)
+
 	if w.take(store.Entry{Key: o.Key, Value: []byte(`{"kind":"Pod"}`), Revision: 3}) != nil {
 		t.Error("it was taken for other bytes")
 	}
+
 	got := w.take(store.Entry{Key: o.Key, Value: o.Encode(), Revision: 4})
 	if got == nil || got.Meta.Revision != 4 || o.Meta.Revision != 0 {
 		t.Fatalf("took %+v", got)
 	}
+
 	if got.Meta != &got.Pod.Meta {
 		t.Error("the object has a second copy of its pod's meta")
 	}
-	if got.Copy().Meta.Generation++; got.Pod.Meta.Generation != 0 {
+
+	got.Copy().Meta.Generation++
+	if got.Pod.Meta.Generation != 0 {
 		t.Error("a change of a copy changed the pod")
 	}
+
 	w.add(staged)
 	w.remove(map[string]*Object{o.Key: o.Copy()}) // of another transaction
+
 	if len(w.objects) != 1 {
 		t.Error("the failure of another transaction removed it")
 	}
+
 	w.remove(staged)
+
 	if len(w.objects) != 0 {
 		t.Error("it remains although its transaction failed")
 	}
@@ -52,18 +67,23 @@ func TestOwnWritesReachCache(t *testing.T) {
 		k := Kinds["pods"]
 		pod := &api.Pod{Kind: "Pod", Meta: api.Meta{Namespace: "default", Name: "a"}}
 		key := k.Key("default", "a")
+
 		revision, err := committer.Commit(t.Context(), Caller{}, func(t *Txn) error {
 			t.Read(key)
 			t.Put(&Object{Key: key, Kind: k, Meta: new(pod.Meta), Spec: json.RawMessage(`{"image":"n:1"}`), Pod: pod})
+
 			return nil
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		synctest.Wait()
+
 		if o := c.Current().Get(key); o == nil || o.Pod == nil || o.Meta.Revision != revision {
 			t.Errorf("the cache has %+v", o)
 		}
+
 		if n := len(c.ownWrites.objects); n != 0 {
 			t.Errorf("%d pods remain", n)
 		}

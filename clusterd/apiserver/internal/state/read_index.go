@@ -32,12 +32,15 @@ func (r *readIndex) get(ctx context.Context, ask func(context.Context) (int64, e
 	if r.next == nil {
 		r.next = &readIndexCall{start: make(chan struct{}, 1), done: make(chan struct{})}
 	}
+
 	c := r.next
 	if !r.isBusy {
 		r.isBusy = true
 		c.start <- struct{}{}
 	}
+
 	r.mu.Unlock()
+
 	select {
 	case <-c.done:
 		return c.revision, c.err
@@ -46,6 +49,7 @@ func (r *readIndex) get(ctx context.Context, ask func(context.Context) (int64, e
 	case <-c.start:
 		go r.call(context.WithoutCancel(ctx), c, ask) // other reads need the answer even if this one ends
 	}
+
 	select {
 	case <-c.done:
 		return c.revision, c.err
@@ -66,7 +70,9 @@ func (r *readIndex) call(ctx context.Context, c *readIndexCall, ask func(context
 	close(c.done)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.isBusy = r.next != nil; r.isBusy {
+
+	r.isBusy = r.next != nil
+	if r.isBusy {
 		r.next.start <- struct{}{}
 	}
 }

@@ -55,22 +55,29 @@ func (r *reservations) reservedByOthers(s *Snapshot) map[string]bool {
 		if o.Key == r.key || now.Before(own.expires) && own.revision < o.Meta.Revision {
 			return true
 		}
+
 		other := r.others[o.Key]
 		if other.revision != o.Meta.Revision {
 			other = reservation{decodeKeys(o.Value), o.Meta.Revision, now.Add(reservationTime)}
+
 			if r.others == nil {
 				r.others = map[string]reservation{}
 			}
+
 			r.others[o.Key] = other
 		}
+
 		if now.Before(other.expires) {
 			if keys == nil {
 				keys = map[string]bool{}
 			}
+
 			maps.Copy(keys, other.keys)
 		}
+
 		return true
 	})
+
 	return keys
 }
 
@@ -82,6 +89,7 @@ func decodeKeys(value []byte) map[string]bool {
 	for _, key := range list {
 		keys[key] = true
 	}
+
 	return keys
 }
 
@@ -90,27 +98,37 @@ func decodeKeys(value []byte) map[string]bool {
 // again.
 func (r *reservations) reserve(ctx context.Context, st store.Store, failed []store.Compare) int64 {
 	r.mu.Lock()
+
 	keys := map[string]bool{}
 	if time.Now().Before(r.own.expires) {
 		maps.Copy(keys, r.own.keys)
 	}
+
 	r.mu.Unlock()
+
 	before := len(keys)
 	for _, c := range failed {
 		keys[c.Key] = true
 	}
+
 	if len(keys) == before {
 		return 0
 	}
-	revision, err := st.Commit(ctx, store.Txn{Then: []store.Op{store.Put(r.key, Marshal(slices.Sorted(maps.Keys(keys))))}})
+
+	revision, err := st.Commit(ctx, store.Txn{
+		Then: []store.Op{store.Put(r.key, Marshal(slices.Sorted(maps.Keys(keys))))},
+	})
 	if err != nil {
 		return 0
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if revision > r.own.revision { // otherwise a concurrent call has written a newer one
 		r.own = reservation{keys, revision, time.Now().Add(reservationTime)}
 	}
+
 	return revision
 }
 
@@ -120,14 +138,18 @@ func (r *reservations) reserve(ctx context.Context, st store.Store, failed []sto
 func (r *reservations) release(txn *store.Txn, isContested bool) (committed func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	own := r.own
 	if own.keys == nil || len(txn.Then) >= store.MaxOps || !isContested && time.Now().Before(own.expires) {
 		return func() {}
 	}
+
 	txn.Then = append(txn.Then, store.Delete(r.key))
+
 	return func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
+
 		if r.own.revision == own.revision {
 			r.own = reservation{}
 		}

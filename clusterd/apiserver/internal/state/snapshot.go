@@ -56,6 +56,7 @@ func (s *Snapshot) Get(key string) *Object {
 	defer searchKeys.Put(search)
 	search.Key = key
 	o, _ := s.objects.Get(search)
+
 	return o
 }
 
@@ -64,6 +65,7 @@ func (s *Snapshot) RevisionOf(key string) int64 {
 	if o := s.Get(key); o != nil {
 		return o.Meta.Revision
 	}
+
 	return 0
 }
 
@@ -73,13 +75,20 @@ func (s *Snapshot) Missing(ref api.Ref) error {
 	if ref.Namespace != "" && s.Get(Kinds["namespaces"].Key("", ref.Namespace)) == nil {
 		return MissingNamespace(ref)
 	}
+
 	return NotFound(ref)
 }
 
 // MissingNamespace returns the error for an object whose namespace does not exist.
 func MissingNamespace(ref api.Ref) *api.Error {
 	e := Conflict(api.NotFound, ref, "namespace %s does not exist", ref.Namespace)
-	e.Fields = api.Errors{{Path: "meta.namespace", Message: "create it first, with clusterd_namespace in Terraform or PUT /v1/namespaces/" + ref.Namespace}}
+	e.Fields = api.Errors{
+		{
+			Path:    "meta.namespace",
+			Message: "create it first, with clusterd_namespace in Terraform or PUT /v1/namespaces/" + ref.Namespace,
+		},
+	}
+
 	return e
 }
 
@@ -103,6 +112,7 @@ func (s *Snapshot) EachWhere(k *Kind, field, value string, yield func(*Object) b
 func (s *Snapshot) put(o *Object) (old *Object) {
 	old, _ = s.objects.ReplaceOrInsert(o)
 	s.reindex(old, o)
+
 	return old
 }
 
@@ -110,6 +120,7 @@ func (s *Snapshot) put(o *Object) (old *Object) {
 func (s *Snapshot) remove(key string) (old *Object) {
 	old, _ = s.objects.Delete(&Object{Key: key})
 	s.reindex(old, nil)
+
 	return old
 }
 
@@ -117,11 +128,13 @@ func (s *Snapshot) remove(key string) (old *Object) {
 func (s *Snapshot) reindex(old, o *Object) {
 	if old != nil {
 		for i, name := range old.Index {
-			if name != "" && (o == nil || i >= len(o.Index) || o.Index[i] != name) { // entries that both have are replaced below
+			// entries that both have are replaced below
+			if name != "" && (o == nil || i >= len(o.Index) || o.Index[i] != name) {
 				s.indexes.Delete(indexEntry{name, old})
 			}
 		}
 	}
+
 	if o != nil {
 		for _, name := range o.Index {
 			if name != "" {
@@ -129,6 +142,7 @@ func (s *Snapshot) reindex(old, o *Object) {
 			}
 		}
 	}
+
 	if before, after := old.NodeLoad(), o.NodeLoad(); before != after {
 		s.addLoad(before.Node, Load{}.Minus(before.Load))
 		s.addLoad(after.Node, after.Load)
@@ -141,6 +155,7 @@ func (o *Object) NodeLoad() NodeLoad {
 	if o == nil || o.Load == (Load{}) {
 		return NodeLoad{}
 	}
+
 	return NodeLoad{o.Indexed("node"), o.Load}
 }
 
@@ -149,6 +164,7 @@ func (s *Snapshot) addLoad(node string, l Load) {
 	if node == "" {
 		return
 	}
+
 	if sum := s.LoadOf(node).Plus(l); sum == (Load{}) {
 		s.loads.Delete(NodeLoad{Node: node})
 	} else {
@@ -173,10 +189,12 @@ func View[O api.Any](o *Object) (none O, err error) {
 	if o == nil {
 		return none, nil
 	}
+
 	typed, err := o.Shared()
 	if err != nil {
 		return none, err
 	}
+
 	return typed.(O), nil
 }
 
@@ -186,8 +204,10 @@ func ViewAll[O api.Any](s *Snapshot, k *api.Kind[O]) (all []O, err error) {
 		var typed O
 		typed, err = View[O](o)
 		all = append(all, typed)
+
 		return err == nil
 	})
+
 	return all, err
 }
 
@@ -198,6 +218,7 @@ func ViewStaged[O api.Any](t *Txn, k *api.Kind[O]) ([]O, error) {
 	if err != nil || len(t.Staged) == 0 {
 		return all, err
 	}
+
 	kind := Kinds[k.Plural]
 	all = slices.DeleteFunc(all, func(o O) bool {
 		_, isStaged := t.Staged[kind.Key(o.GetMeta().Namespace, o.GetMeta().Name)]
@@ -207,12 +228,15 @@ func ViewStaged[O api.Any](t *Txn, k *api.Kind[O]) ([]O, error) {
 		if o == nil || o.Kind != kind {
 			continue
 		}
+
 		typed, err := View[O](o)
 		if err != nil {
 			return nil, err
 		}
+
 		all = append(all, typed)
 	}
+
 	return all, nil
 }
 

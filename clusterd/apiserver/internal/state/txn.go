@@ -27,6 +27,7 @@ func (g *group) begin(by Caller) *Txn {
 	if by.Fence != 0 {
 		t.reads[FenceKey] = by.Fence
 	}
+
 	return t
 }
 
@@ -36,6 +37,7 @@ func (t *Txn) Read(key string) *Object {
 	if _, ok := t.reads[key]; !ok {
 		t.reads[key] = t.group.base.RevisionOf(key)
 	}
+
 	return t.Peek(key)
 }
 
@@ -44,6 +46,7 @@ func (t *Txn) Peek(key string) *Object {
 	if o, ok := t.Staged[key]; ok {
 		return o
 	}
+
 	return t.group.peek(key)
 }
 
@@ -84,7 +87,8 @@ func (t *Txn) RemoveIfExists(key string) {
 // stage records what the transaction writes at key; nil deletes it.
 func (t *Txn) stage(key string, o *Object) {
 	t.Staged[key] = o
-	if t.bytes += len(key); o != nil {
+	t.bytes += len(key)
+	if o != nil {
 		t.bytes += len(o.Value)
 	}
 }

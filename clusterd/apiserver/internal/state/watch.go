@@ -42,13 +42,18 @@ type broadcaster struct {
 }
 
 func newBroadcaster() broadcaster {
-	return broadcaster{minHistory: defaultHistory, maxPending: defaultPending, watchers: map[string]map[*Watcher]struct{}{}}
+	return broadcaster{
+		minHistory: defaultHistory,
+		maxPending: defaultPending,
+		watchers:   map[string]map[*Watcher]struct{}{},
+	}
 }
 
 func (b *broadcaster) limit(history, pending int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.minHistory, b.maxPending = history, pending
+	b.minHistory = history
+	b.maxPending = pending
 }
 
 // Selector selects the objects of a list or watch.
@@ -65,6 +70,7 @@ func (s *Selector) Label(filter string) bool {
 	if ok && k != "" {
 		s.Labels[k] = v
 	}
+
 	return ok && k != ""
 }
 
@@ -73,16 +79,19 @@ func (s *Selector) Matches(o *Object) bool {
 	if o == nil || o.Kind != s.Kind || s.Namespace != "" && o.Meta.Namespace != s.Namespace {
 		return false
 	}
+
 	for k, v := range s.Labels {
 		if have, ok := o.Meta.Labels[k]; !ok || have != v {
 			return false
 		}
 	}
+
 	for k, v := range s.Fields {
 		if o.Indexed(k) != v {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -93,6 +102,7 @@ func (s *Selector) topic() string {
 		field := slices.Sorted(maps.Keys(s.Fields))[0]
 		return indexName(s.Kind, field, s.Fields[field])
 	}
+
 	return s.Kind.Info.Plural
 }
 
@@ -112,6 +122,7 @@ func (s *Selector) eventOf(c change) (Event, bool) {
 	case s.Matches(c.old):
 		return Event{api.EventDelete, c.revision, c.old}, true
 	}
+
 	return Event{}, false
 }
 
@@ -135,19 +146,32 @@ type Watcher struct {
 func (b *broadcaster) watch(s Selector, from int64, bookmarkOften bool) (*Watcher, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if from < b.oldest {
 		return nil, false
 	}
-	w := &Watcher{Ready: make(chan struct{}, 1), selector: s, broadcaster: b, bookmarkOften: bookmarkOften, bookmarkDue: true}
-	first, _ := slices.BinarySearchFunc(b.history, from+1, func(c change, revision int64) int { return cmp.Compare(c.revision, revision) })
+
+	w := &Watcher{
+		Ready:         make(chan struct{}, 1),
+		selector:      s,
+		broadcaster:   b,
+		bookmarkOften: bookmarkOften,
+		bookmarkDue:   true,
+	}
+	first, _ := slices.BinarySearchFunc(b.history, from+1, func(c change, revision int64) int {
+		return cmp.Compare(c.revision, revision)
+	})
 	for _, c := range b.history[first:] {
 		w.add(c)
 	}
+
 	topic := s.topic()
 	if b.watchers[topic] == nil {
 		b.watchers[topic] = map[*Watcher]struct{}{}
 	}
+
 	b.watchers[topic][w] = struct{}{}
+
 	return w, true
 }
 
@@ -157,16 +181,20 @@ func (w *Watcher) add(c change) {
 	if !ok || w.isExpired {
 		return
 	}
-	if w.pending = append(w.pending, ev); len(w.pending) > w.broadcaster.maxPending {
+
+	w.pending = append(w.pending, ev)
+	if len(w.pending) > w.broadcaster.maxPending {
 		w.expire()
 		return
 	}
+
 	w.notify()
 }
 
 // expire ends a watcher that misses changes. The caller holds the lock.
 func (w *Watcher) expire() {
-	w.pending, w.isExpired = nil, true
+	w.pending = nil
+	w.isExpired = true
 	w.notify()
 }
 
@@ -185,14 +213,20 @@ func (w *Watcher) Take() (events []Event, revision int64, isExpired bool) {
 	b := w.broadcaster
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if w.isExpired {
 		return nil, b.revision, true
 	}
-	events, w.pending = w.pending, nil
+
+	events = w.pending
+	w.pending = nil
 	if w.bookmarkDue || len(events) > 0 {
 		events = append(events, Event{Kind: api.EventBookmark, Revision: b.revision})
-		w.bookmarkDue, w.bookmarkRevision, w.intervals = false, b.revision, 0
+		w.bookmarkDue = false
+		w.bookmarkRevision = b.revision
+		w.intervals = 0
 	}
+
 	return events, b.revision, false
 }
 
@@ -203,6 +237,7 @@ func (w *Watcher) Close() {
 	defer b.mu.Unlock()
 	topic := w.selector.topic()
 	delete(b.watchers[topic], w)
+
 	if len(b.watchers[topic]) == 0 {
 		delete(b.watchers, topic)
 	}
@@ -215,9 +250,12 @@ func (w *Watcher) Close() {
 func (b *broadcaster) scheduleBookmarks() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for _, watchers := range b.watchers {
 		for w := range watchers {
-			if w.intervals++; w.bookmarkOften || w.intervals >= BookmarkIntervals || b.revision-w.bookmarkRevision > int64(b.minHistory/4) {
+			w.intervals++
+			if w.bookmarkOften || w.intervals >= BookmarkIntervals ||
+				b.revision-w.bookmarkRevision > int64(b.minHistory/4) {
 				w.bookmarkDue = true
 				w.notify()
 			}
@@ -231,6 +269,7 @@ func (b *broadcaster) publish(revision int64, changes []change, setSnapshot func
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	setSnapshot()
+
 	b.revision = revision
 	for _, c := range changes {
 		b.history = append(b.history, c)
@@ -240,6 +279,7 @@ func (b *broadcaster) publish(revision int64, changes []change, setSnapshot func
 			}
 		}
 	}
+
 	if len(b.history) > 2*b.minHistory {
 		drop := len(b.history) - b.minHistory
 		b.oldest = b.history[drop-1].revision
@@ -254,6 +294,7 @@ func (c change) topics() []string {
 		if o == nil || o.Kind == nil {
 			continue
 		}
+
 		out = append(out, o.Kind.Info.Plural)
 		for _, name := range o.Index {
 			if name != "" {
@@ -261,7 +302,9 @@ func (c change) topics() []string {
 			}
 		}
 	}
+
 	slices.Sort(out)
+
 	return slices.Compact(out)
 }
 
@@ -271,7 +314,10 @@ func (b *broadcaster) reset(revision int64, setSnapshot func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	setSnapshot()
-	b.history, b.revision, b.oldest = nil, revision, revision
+
+	b.history = nil
+	b.revision = revision
+	b.oldest = revision
 	for _, watchers := range b.watchers {
 		for w := range watchers {
 			w.expire()
@@ -283,8 +329,10 @@ func (b *broadcaster) reset(revision int64, setSnapshot func()) {
 func (b *broadcaster) count() (n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for _, watchers := range b.watchers {
 		n += len(watchers)
 	}
+
 	return n
 }

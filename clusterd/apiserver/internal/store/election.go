@@ -29,19 +29,23 @@ const campaignRetry = 500 * time.Millisecond
 func (s *External) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 	return func(yield func(bool) bool) {
 		s.campaigning.Do(func() { s.campaigns.Go(s.campaign) })
+
 		for first, was := true, false; ; first = false {
 			is, changed := s.leadership.Get()
 			if first || is != was {
-				if was = is; !yield(is) {
+				was = is
+				if !yield(is) {
 					return
 				}
 			}
+
 			select {
 			case <-changed:
 			case <-s.ctx.Done():
 				if was {
 					yield(false)
 				}
+
 				return
 			case <-ctx.Done():
 				return
@@ -57,7 +61,9 @@ func (s *External) campaign() {
 		if err == nil || s.ctx.Err() != nil {
 			continue
 		}
+
 		s.log.Warn("leader election failed, retrying", "error", err, "retry_in", campaignRetry)
+
 		select {
 		case <-s.ctx.Done():
 		case <-time.After(campaignRetry):
@@ -71,6 +77,7 @@ func (s *External) runTerm() error {
 	if err != nil {
 		return wrap("create the leader lease", err)
 	}
+
 	session, err := concurrency.NewSession(s.client, concurrency.WithLease(lease.ID), concurrency.WithTTL(leaseSeconds))
 	if err != nil {
 		return wrap("keep the leader lease", err)
@@ -79,15 +86,19 @@ func (s *External) runTerm() error {
 	ctx, cancel := context.WithCancel(s.ctx)
 	defer cancel()
 	defer context.AfterFunc(session.Ctx(), cancel)()
+
 	if err := concurrency.NewElection(session, s.prefix+leaderKey).Campaign(ctx, s.name); err != nil {
 		return wrap("wait for leadership", err)
 	}
+
 	s.leadership.Set(true)
 	defer s.leadership.Set(false)
+
 	select {
 	case <-ctx.Done():
 	case <-s.resign:
 	}
+
 	return nil
 }
 
@@ -98,6 +109,7 @@ func (s *External) TransferLeadership(ctx context.Context) error {
 	if !isLeader {
 		return nil
 	}
+
 	select {
 	case s.resign <- struct{}{}:
 		return nil

@@ -39,26 +39,38 @@ type ExternalConfig struct {
 // clientConfig validates c and returns the configuration of an etcd client.
 func (c ExternalConfig) clientConfig() (clientv3.Config, error) {
 	conf := clientv3.Config{
-		Endpoints: c.Endpoints, Logger: zap.NewNop(), DialTimeout: dialTimeout,
+		Endpoints:   c.Endpoints,
+		Logger:      zap.NewNop(),
+		DialTimeout: dialTimeout,
 		// Replace a member that no longer responds.
-		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 3 * time.Second,
-		MaxCallSendMsgSize: maxRequest + 1<<20, BackoffWaitBetween: 50 * time.Millisecond,
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 3 * time.Second,
+		MaxCallSendMsgSize:   maxRequest + 1<<20,
+		BackoffWaitBetween:   50 * time.Millisecond,
 	}
 	if len(c.Endpoints) == 0 {
 		return conf, errors.New("there is no etcd endpoint")
 	}
+
 	if !strings.HasPrefix(c.Prefix, "/") || len(c.Prefix) < 2 || strings.HasSuffix(c.Prefix, "/") {
-		return conf, fmt.Errorf("the etcd prefix must begin with a slash and must not end with one, such as /clusterd, got %q", c.Prefix)
+		return conf, fmt.Errorf(
+			"the etcd prefix must begin with a slash and must not end with one, such as /clusterd, got %q",
+			c.Prefix,
+		)
 	}
+
 	if c.Username != "" {
-		conf.Username, conf.Password = c.Username, placeholder
+		conf.Username = c.Username
+		conf.Password = placeholder
 		conf.DialOptions = append(conf.DialOptions, grpc.WithChainUnaryInterceptor(c.authenticate))
 	}
+
 	secure := 0
 	for _, e := range c.Endpoints {
 		u, err := url.Parse(e)
 		switch {
-		case err != nil || u.Hostname() == "" || u.Port() == "" || u.Scheme != "https" && u.Scheme != "http" || strings.Trim(u.Path, "/") != "":
+		case err != nil || u.Hostname() == "" || u.Port() == "" || u.Scheme != "https" && u.Scheme != "http" ||
+			strings.Trim(u.Path, "/") != "":
 			return conf, fmt.Errorf("etcd endpoint %q is not a URL of the form https://host:port", e)
 		case u.Scheme == "https":
 			secure++
@@ -66,20 +78,25 @@ func (c ExternalConfig) clientConfig() (clientv3.Config, error) {
 			return conf, fmt.Errorf("etcd endpoint %s must use https: http is allowed only on loopback", e)
 		}
 	}
+
 	if secure == 0 {
 		return conf, nil
 	}
+
 	if secure < len(c.Endpoints) {
 		return conf, errors.New("either all etcd endpoints must use https, or none of them")
 	}
+
 	if (c.CertFile == "") != (c.KeyFile == "") {
 		return conf, errors.New("the etcd client certificate and its key must be set together")
 	}
+
 	info := transport.TLSInfo{CertFile: c.CertFile, KeyFile: c.KeyFile, TrustedCAFile: c.CAFile}
 	var err error
 	if conf.TLS, err = info.ClientConfig(); err != nil {
 		return conf, fmt.Errorf("read the TLS files for etcd: %w", err)
 	}
+
 	return conf, nil
 }
 
@@ -88,14 +105,23 @@ const placeholder = "-"
 
 // authenticate inserts the current password into login requests. The client logs in for
 // each new stream, and when its token has expired.
-func (c ExternalConfig) authenticate(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func (c ExternalConfig) authenticate(
+	ctx context.Context,
+	method string,
+	req, reply any,
+	conn *grpc.ClientConn,
+	call grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
 	if login, ok := req.(*etcdserverpb.AuthenticateRequest); ok {
 		password, err := c.Password()
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrAuth, err)
 		}
+
 		req = &etcdserverpb.AuthenticateRequest{Name: login.Name, Password: password}
 	}
+
 	return call(ctx, method, req, reply, conn, opts...)
 }
 
@@ -112,8 +138,10 @@ func checkReachable(ctx context.Context, conf clientv3.Config) error {
 		if err == nil {
 			return nil
 		}
+
 		all = append(all, fmt.Errorf("connect to etcd at %s: %w", endpoint, err))
 	}
+
 	return errors.Join(all...)
 }
 
@@ -125,10 +153,12 @@ const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + "\x00\x00\x00\x04\x00\x00\x
 func probeEndpoint(ctx context.Context, endpoint string, secure *tls.Config) error {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
+
 	u, err := url.Parse(endpoint)
 	if err != nil {
 		return err
 	}
+
 	var dial interface {
 		DialContext(ctx context.Context, network, addr string) (net.Conn, error)
 	} = &net.Dialer{}
@@ -137,18 +167,23 @@ func probeEndpoint(ctx context.Context, endpoint string, secure *tls.Config) err
 		secure.NextProtos = []string{"h2"}
 		dial = &tls.Dialer{Config: secure}
 	}
+
 	conn, err := dial.DialContext(ctx, "tcp", u.Host)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
+
 	until, _ := ctx.Deadline()
 	if err := conn.SetDeadline(until); err != nil {
 		return err
 	}
+
 	if _, err := conn.Write([]byte(preface)); err != nil {
 		return err
 	}
+
 	_, err = conn.Read(make([]byte, 1))
+
 	return err
 }

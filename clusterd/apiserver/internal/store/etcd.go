@@ -48,14 +48,17 @@ func OpenEtcd(ctx context.Context, c EtcdConfig) (*Etcd, error) {
 	if err != nil {
 		return nil, fmt.Errorf("configure etcd: %w", err)
 	}
+
 	member, err := c.startMember(ctx, cfg)
 	if err != nil {
 		removeSocketDir(socket)
 		return nil, fmt.Errorf("start etcd: %w", err)
 	}
+
 	s := &Etcd{member: member, kv: v3client.New(member.Server), socket: socket, log: c.logger()}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
+
 	select {
 	case <-member.Server.ReadyNotify():
 	case <-member.Server.StopNotify(): // see Stopped
@@ -64,18 +67,22 @@ func OpenEtcd(ctx context.Context, c EtcdConfig) (*Etcd, error) {
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
+
 	select {
 	case <-member.Server.StoppingNotify(): // more specific than the error from Err
 		err = ErrRemoved
 	default:
 	}
+
 	if err == nil {
 		s.watch, err = clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + socket}, Logger: zap.NewNop()})
 		s.tree = tree{keys: s.kv, changes: s.watch}
 	}
+
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("start etcd: %w", err), s.Close())
 	}
+
 	return s, nil
 }
 
@@ -95,16 +102,19 @@ func (s *Etcd) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 		for first, was := true, false; ; first = false {
 			changed := srv.LeaderChangedNotify()
 			if is := srv.Leader() == srv.MemberID(); first || is != was {
-				if was = is; !yield(is) {
+				was = is
+				if !yield(is) {
 					return
 				}
 			}
+
 			var poll <-chan time.Time // nil on followers, which learn of every new leader from etcd
 			if was && len(srv.Cluster().Members()) == 1 {
 				poll = time.After(soleMemberPoll)
 			} else if was {
 				poll = time.After(leaderPoll)
 			}
+
 			select {
 			case <-changed:
 			case <-poll:
@@ -112,6 +122,7 @@ func (s *Etcd) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 				if was {
 					yield(false)
 				}
+
 				return
 			case <-ctx.Done():
 				return
@@ -134,11 +145,14 @@ func (s *Etcd) close() error {
 	if s.watch != nil {
 		err = s.watch.Close()
 	}
+
 	err = errors.Join(err, s.kv.Close())
 	s.member.Close()
 	removeSocketDir(s.socket)
+
 	if errors.Is(err, context.Canceled) {
 		err = nil
 	}
+
 	return err
 }

@@ -54,34 +54,43 @@ func (c EtcdConfig) embed() (cfg *embed.Config, socket string, err error) {
 	if c.Dir == "" || c.PeerCert == "" || c.PeerKey == "" || c.PeerCA == "" {
 		return nil, "", errors.New("a data directory and the peer certificate, key and CA files are required")
 	}
+
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 		return nil, "", err
 	}
+
 	cfg = embed.NewConfig()
 	cfg.Dir = c.Dir
 	if c.Name != "" {
 		cfg.Name = c.Name
 	}
+
 	advertise := c.PeerAddress
 	if advertise == "" {
 		advertise = "127.0.0.1:0"
 	}
+
 	listen := c.PeerListen
 	if listen == "" {
 		listen = advertise
 	}
+
 	if socket, err = socketPath(c.Dir); err != nil {
 		return nil, "", err
 	}
+
 	client := []url.URL{{Scheme: "unix", Path: socket}}
-	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = client, client
+	cfg.ListenClientUrls = client
+	cfg.AdvertiseClientUrls = client
 	cfg.ListenPeerUrls = []url.URL{{Scheme: "https", Host: listen}}
+
 	cfg.AdvertisePeerUrls = []url.URL{{Scheme: "https", Host: advertise}}
 	cfg.PeerTLSInfo = c.peerTLS()
 	cfg.InitialCluster = cfg.InitialClusterFromName(cfg.Name)
 	if len(c.Members) > 0 {
 		cfg.InitialCluster = initialCluster(c.Members)
 	}
+
 	cfg.ForceNewCluster = c.singleMember
 	if c.Join {
 		cfg.ClusterState = embed.ClusterStateFlagExisting
@@ -91,22 +100,28 @@ func (c EtcdConfig) embed() (cfg *embed.Config, socket string, err error) {
 	if c.Quota == 0 {
 		cfg.QuotaBackendBytes = 8 << 30
 	}
-	cfg.MaxTxnOps, cfg.MaxRequestBytes = MaxOps, maxRequest
+
+	cfg.MaxTxnOps = MaxOps
+	cfg.MaxRequestBytes = maxRequest
 	// A transaction has up to a megabyte. With the defaults, a member would read gigabytes
 	// of log at its start, and keep the end of the log in memory.
-	cfg.SnapshotCount, cfg.SnapshotCatchUpEntries = 200, 200
+	cfg.SnapshotCount = 200
+	cfg.SnapshotCatchUpEntries = 200
 	// An idle server spends its CPU time on timers. The shortest election timeout stays
 	// 1 s; etcd requires at least five heartbeats in it.
-	cfg.TickMs, cfg.ElectionMs = 200, 1000
+	cfg.TickMs = 200
+	cfg.ElectionMs = 1000
 	// The write-ahead log makes writes durable. After a crash, etcd replays what is missing
 	// in the database.
 	cfg.BackendBatchInterval = 500 * time.Millisecond
 	// The history is for paginated lists and resumed watches, which need minutes, not
 	// hours.
-	cfg.AutoCompactionMode, cfg.AutoCompactionRetention = embed.CompactorModePeriodic, "5m"
+	cfg.AutoCompactionMode = embed.CompactorModePeriodic
+	cfg.AutoCompactionRetention = "5m"
 	cfg.EnableGRPCGateway = false
 	cfg.UnsafeNoFsync = c.NoSync
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.New(logCore{log: c.logger()}))
+
 	return cfg, socket, nil
 }
 
@@ -116,6 +131,7 @@ func (c EtcdConfig) peerTLS() transport.TLSInfo {
 	if c.PeerName != "" {
 		info.AllowedHostnames = []string{c.PeerName}
 	}
+
 	return info
 }
 
@@ -123,6 +139,7 @@ func (c EtcdConfig) logger() hclog.Logger {
 	if c.Log == nil {
 		return hclog.NewNullLogger()
 	}
+
 	return c.Log
 }
 
@@ -136,6 +153,7 @@ func socketPath(dir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	own := filepath.Join(abs, "client")
 	if len(own)+len("/sock") > maxSocketPath {
 		if own, err = os.MkdirTemp("", socketTemp); err != nil {
@@ -144,9 +162,11 @@ func socketPath(dir string) (string, error) {
 	} else if err := os.MkdirAll(own, 0o700); err != nil {
 		return "", err
 	}
+
 	if err := os.Chmod(own, 0o700); err != nil { // the directory may exist with other permissions
 		return "", fmt.Errorf("protect the client socket: %w", err)
 	}
+
 	return filepath.Join(own, "sock"), nil
 }
 

@@ -35,6 +35,7 @@ func (c logCore) Enabled(l zapcore.Level) bool {
 	case l == zapcore.InfoLevel:
 		return c.log.IsDebug()
 	}
+
 	return c.log.IsTrace()
 }
 
@@ -48,6 +49,7 @@ func (c logCore) Check(e zapcore.Entry, ce *zapcore.CheckedEntry) *zapcore.Check
 	if c.Enabled(e.Level) {
 		return ce.AddCore(e, c)
 	}
+
 	return ce
 }
 
@@ -62,20 +64,25 @@ func (c logCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
 	case e.Level == zapcore.WarnLevel:
 		level = hclog.Info
 	}
+
 	for _, u := range expectedMessages {
 		if strings.HasPrefix(e.Message, u) {
 			level = hclog.Trace
 		}
 	}
+
 	enc := zapcore.NewMapObjectEncoder()
 	for _, f := range append(c.fields[:len(c.fields):len(c.fields)], fields...) {
 		f.AddTo(enc)
 	}
+
 	var args []any
 	for k, v := range enc.Fields {
 		args = append(args, strings.ReplaceAll(k, "-", "_"), v)
 	}
+
 	c.log.Log(level, e.Message, args...)
+
 	return nil
 }
 

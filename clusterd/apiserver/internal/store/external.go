@@ -44,16 +44,25 @@ var _ Store = (*External)(nil)
 
 // errTransactionLimits is returned if etcd's default limits are too low for large
 // transactions.
-var errTransactionLimits = fmt.Errorf("the limits of etcd are too low for clusterd: start its members with --max-txn-ops=%d --max-request-bytes=%d", maxExternalOps, maxRequest)
+var errTransactionLimits = fmt.Errorf(
+	"the limits of etcd are too low for clusterd: start its members with --max-txn-ops=%d --max-request-bytes=%d",
+	maxExternalOps, maxRequest,
+)
 
 // Errors of authentication and authorization in etcd.
 var (
 	ErrAuth = errors.New("etcd rejected this server")
 
-	errNoUser     = fmt.Errorf("%w: etcd requires a user: set --etcd-username and --etcd-password-file", ErrAuth)
-	errLogin      = fmt.Errorf("%w: unknown user or wrong password: check --etcd-username with etcdctl user list, and set the password of --etcd-password-file with etcdctl user passwd", ErrAuth)
-	errPermission = fmt.Errorf("%w: the user must be allowed to read and write all keys below --etcd-prefix: etcdctl role grant-permission ROLE readwrite --prefix=true PREFIX/, and etcdctl user grant-role USER ROLE", ErrAuth)
-	errToken      = fmt.Errorf("%w: it rejected the auth token (expired or revoked)", ErrAuth)
+	errNoUser = fmt.Errorf("%w: etcd requires a user: set --etcd-username and --etcd-password-file", ErrAuth)
+	errLogin  = fmt.Errorf(
+		"%w: unknown user or wrong password: check --etcd-username with etcdctl user list, and set the password of --etcd-password-file with etcdctl user passwd",
+		ErrAuth,
+	)
+	errPermission = fmt.Errorf(
+		"%w: the user must be allowed to read and write all keys below --etcd-prefix: etcdctl role grant-permission ROLE readwrite --prefix=true PREFIX/, and etcdctl user grant-role USER ROLE",
+		ErrAuth,
+	)
+	errToken = fmt.Errorf("%w: it rejected the auth token (expired or revoked)", ErrAuth)
 )
 
 // maxExternalOps is MaxOps with room for the revision key.
@@ -74,31 +83,48 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
+
 	if err := checkReachable(ctx, conf); err != nil {
 		return nil, err
 	}
+
 	to := "etcd at " + strings.Join(c.Endpoints, ", ")
 	if c.Username != "" {
 		to += " as " + c.Username
 	}
+
 	client, err := connect(ctx, conf)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", to, err)
 	}
+
 	s := &External{
-		tree:   tree{keys: client, changes: client, prefix: c.Prefix + "/", objects: c.Prefix + "/objects", revisionKey: c.Prefix + "/revision"},
-		client: client, name: c.Name, log: c.Log, leadership: NewLeadership(), resign: make(chan struct{}),
+		tree: tree{
+			keys:        client,
+			changes:     client,
+			prefix:      c.Prefix + "/",
+			objects:     c.Prefix + "/objects",
+			revisionKey: c.Prefix + "/revision",
+		},
+		client:     client,
+		name:       c.Name,
+		log:        c.Log,
+		leadership: NewLeadership(),
+		resign:     make(chan struct{}),
 	}
 	if s.log == nil {
 		s.log = hclog.NewNullLogger()
 	}
+
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.lifetime = s.ctx
 	if err := s.verifyAccess(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("use %s: %w", to, err), s.Close())
 	}
+
 	return s, nil
 }
 
@@ -121,16 +147,21 @@ func (s *External) verifyAccess(ctx context.Context) error {
 	if _, err := s.client.Txn(ctx).Then(most...).Commit(); err != nil {
 		return wrap("read", err)
 	}
+
 	// etcd checks the permissions of both branches. The condition is never true, so nothing
 	// is written.
 	created := clientv3.CreateRevision(s.revisionKey)
+
 	_, err := s.client.Txn(ctx).If(clientv3.Compare(created, "<", 0)).
-		Then(clientv3.OpPut(s.revisionKey, ""), clientv3.OpPut(s.objects+"/", ""), clientv3.OpPut(s.prefix+leaderKey+"/", "")).
+		Then(clientv3.OpPut(s.revisionKey, ""), clientv3.OpPut(s.objects+"/", ""),
+			clientv3.OpPut(s.prefix+leaderKey+"/", "")).
 		Else(clientv3.OpGet(s.prefix, clientv3.WithPrefix(), clientv3.WithLimit(1), clientv3.WithKeysOnly())).Commit()
 	if err != nil {
 		return wrap("read and write", err)
 	}
+
 	_, err = s.client.Txn(ctx).If(clientv3.Compare(created, "=", 0)).Then(clientv3.OpPut(s.revisionKey, "")).Commit()
+
 	return wrap("write", err)
 }
 
@@ -144,14 +175,19 @@ func (s *External) Watch(ctx context.Context, prefix string, from int64) iter.Se
 			retry = false
 			own := metadata.AppendToOutgoingContext(ctx, "clusterd-watch", strconv.FormatInt(s.watches.Add(1), 10))
 			for b, err := range s.tree.Watch(own, prefix, from) {
-				if retry = errors.Is(err, errToken) && tries < tokenTries; retry {
+				retry = errors.Is(err, errToken) && tries < tokenTries
+				if retry {
 					break
 				}
+
 				if !yield(b, err) {
 					return
 				}
-				from, tries = max(from, b.Revision), 0
+
+				from = max(from, b.Revision)
+				tries = 0
 			}
+
 			if retry {
 				select {
 				case <-time.After(tokenRetry):
@@ -168,16 +204,22 @@ func (s *External) Watch(ctx context.Context, prefix string, from int64) iter.Se
 // and must start again.
 func (s *External) Revision(ctx context.Context) (int64, error) {
 	before := s.seen.Load()
+
 	rev, err := s.tree.Revision(ctx)
 	if err != nil {
 		return 0, err
 	}
+
 	if rev < before {
-		s.log.Error("etcd has lost committed writes, probably by a restore: restarting this server", "seen_revision", before, "revision", rev, "prefix", s.prefix)
+		s.log.Error("etcd has lost committed writes, probably by a restore: restarting this server",
+			"seen_revision", before, "revision", rev, "prefix", s.prefix)
 		s.stop()
+
 		return 0, fmt.Errorf("read index: %w", errLostWrites)
 	}
+
 	s.recordRevision(rev)
+
 	return rev, nil
 }
 
@@ -189,6 +231,7 @@ func (s *External) Commit(ctx context.Context, t Txn) (int64, error) {
 	if err == nil {
 		s.recordRevision(rev)
 	}
+
 	return rev, err
 }
 
@@ -201,6 +244,7 @@ func modRevision(kvs []*mvccpb.KeyValue) int64 {
 	if len(kvs) == 0 {
 		return 0
 	}
+
 	return kvs[0].ModRevision
 }
 
@@ -215,14 +259,19 @@ func (s *External) Close() error {
 		s.campaigning.Do(func() {}) // prevents a later start
 		ended := make(chan struct{})
 		go func() { defer close(ended); s.campaigns.Wait() }()
+
 		select {
 		case <-ended:
 		case <-time.After(closeWait): // without a connection the lease expires
 		}
-		if s.closed = s.client.Close(); errors.Is(s.closed, context.Canceled) {
+
+		s.closed = s.client.Close()
+		if errors.Is(s.closed, context.Canceled) {
 			s.closed = nil
 		}
+
 		<-ended
 	})
+
 	return s.closed
 }

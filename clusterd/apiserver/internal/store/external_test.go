@@ -20,11 +20,14 @@ import (
 
 func openExternal(t testing.TB, c store.ExternalConfig) *store.External {
 	t.Helper()
+
 	s, err := store.OpenExternal(t.Context(), c)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { s.Close() })
+
 	return s
 }
 
@@ -56,37 +59,46 @@ func TestExternalIsShared(t *testing.T) {
 	other := openExternal(t, neighbour)
 	put := func(s *store.External, key string) int64 {
 		t.Helper()
+
 		rev, err := s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, []byte("x"))}})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return rev
 	}
 	from := put(s, "/a")
 	put(other, "/b")
 	put(other, "/c")
+
 	if now, err := s.Revision(ctx); err != nil || now != from {
 		t.Errorf("revision is %d after a write at %d and writes of others: %v", now, from, err)
 	}
+
 	_, err := s.Commit(ctx, store.Txn{If: []store.Compare{{Key: "/a"}}, Then: []store.Op{store.Put("/a", nil)}})
 	if c, ok := errors.AsType[*store.ConflictError](err); !ok || c.Revision != from {
 		t.Errorf("the conflict has a revision that a watch cannot reach: %v", err)
 	}
+
 	if p, err := s.List(ctx, store.Range{}); err != nil || len(p.Entries) != 1 || p.Entries[0].Key != "/a" {
 		t.Errorf("List returned %+v: %v", p, err)
 	}
+
 	rev, err := s.Commit(ctx, store.Txn{Then: []store.Op{store.Delete("/absent")}})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for b, err := range s.Watch(ctx, "/", from) {
 		if err != nil || len(b.Events) > 0 {
 			t.Fatalf("the watch returned %+v: %v", b, err)
 		}
+
 		if b.Revision >= rev {
 			return
 		}
 	}
+
 	t.Errorf("the watch does not reach revision %d", rev)
 }
 
@@ -96,68 +108,84 @@ func TestExternalElection(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	end := etcdtest.Start(t, nil)
-	one, two := openExternal(t, at(end, "s1")), openExternal(t, at(end, "s2"))
+	one := openExternal(t, at(end, "s1"))
+	two := openExternal(t, at(end, "s2"))
 	await := func(s *store.External, want bool) {
 		t.Helper()
+
 		for is := range s.WatchLeadership(ctx) {
 			if is == want {
 				return
 			}
 		}
+
 		t.Fatalf("leadership did not become %v", want)
 	}
 	await(one, true)
 	await(two, false)
 	waiting := func(n int64) { // in the queue of candidates
 		t.Helper()
+
 		c, err := clientv3.New(clientv3.Config{Endpoints: []string{end}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		for {
 			r, err := c.Get(ctx, "/clusterd/leader/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if r.Count == n {
 				return
 			}
 		}
 	}
 	waiting(2)
+
 	if err := two.TransferLeadership(ctx); err != nil {
 		t.Errorf("TransferLeadership on a follower returned %v", err)
 	}
+
 	if err := one.TransferLeadership(ctx); err != nil {
 		t.Fatal(err)
 	}
+
 	await(two, true)
 	await(one, false)
 	waiting(2)
+
 	if err := two.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	await(two, false)
 	await(one, true)
 	three := openExternal(t, at(end, "s3"))
 	await(three, false)
 	waiting(2)
+
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{end}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	r, err := c.Get(ctx, "/clusterd/leader/", clientv3.WithFirstCreate()...)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if string(r.Kvs[0].Value) != "s1" {
 		t.Fatalf("the leader is %s", r.Kvs[0].Value)
 	}
+
 	if _, err := c.Revoke(ctx, clientv3.LeaseID(r.Kvs[0].Lease)); err != nil { // as if the lease had expired
 		t.Fatal(err)
 	}
+
 	await(three, true)
 	await(one, false)
 }
@@ -174,6 +202,7 @@ func leading(ctx context.Context, all *sync.WaitGroup, s *store.External) <-chan
 			}
 		}
 	})
+
 	return leads
 }
 
@@ -186,7 +215,10 @@ func TestExternalOutage(t *testing.T) {
 	dir := t.TempDir()
 	place := url.URL{Scheme: "http", Host: "127.0.0.1:0"}
 	run := func() (string, func()) {
-		return etcdtest.Run(t, func(cfg *embed.Config) { cfg.Dir, cfg.ListenClientUrls = dir, []url.URL{place} })
+		return etcdtest.Run(t, func(cfg *embed.Config) {
+			cfg.Dir = dir
+			cfg.ListenClientUrls = []url.URL{place}
+		})
 	}
 	endpoint, stop := run()
 	place.Host = strings.TrimPrefix(endpoint, "http://")
@@ -197,6 +229,7 @@ func TestExternalOutage(t *testing.T) {
 	leads := leading(ctx, &all, s)
 	until := func(want bool) {
 		t.Helper()
+
 		for is := range leads {
 			if is == want {
 				return
@@ -207,12 +240,15 @@ func TestExternalOutage(t *testing.T) {
 	put := func(key string) (int64, error) {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
+
 		return s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, nil)}})
 	}
+
 	from, err := put("/before")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	seen := make(chan string)
 	all.Go(func() {
 		for b, err := range s.Watch(ctx, "/", from) {
@@ -220,6 +256,7 @@ func TestExternalOutage(t *testing.T) {
 				t.Error(err)
 				return
 			}
+
 			for _, ev := range b.Events {
 				select {
 				case seen <- ev.Key:
@@ -230,17 +267,22 @@ func TestExternalOutage(t *testing.T) {
 		}
 	})
 	stop()
+
 	if _, err := put("/during"); err == nil {
 		t.Error("a write succeeded while etcd was down")
 	}
+
 	until(false)
 	run()
+
 	for _, err = put("/after"); err != nil && ctx.Err() == nil; { // until the client connects again
 		_, err = put("/after")
 	}
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	select {
 	case key := <-seen:
 		if key != "/after" {
@@ -249,9 +291,11 @@ func TestExternalOutage(t *testing.T) {
 	case <-ctx.Done():
 		t.Error("the watch did not continue")
 	}
+
 	until(true)
 	cancel() // the end of the watch is not an error
 	all.Wait()
+
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
@@ -264,20 +308,25 @@ func TestExternalLosesWrites(t *testing.T) {
 	if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Op{store.Put("/a", nil)}}); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := s.Revision(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{end}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	if _, err := c.Delete(t.Context(), "/clusterd/", clientv3.WithPrefix()); err != nil {
 		t.Fatal(err)
 	}
+
 	if rev, err := s.Revision(t.Context()); err == nil {
 		t.Errorf("got revision %d", rev)
 	}
+
 	<-s.Stopped()
 }
 
@@ -285,38 +334,79 @@ func TestExternalLosesWrites(t *testing.T) {
 func TestExternalErrors(t *testing.T) {
 	cert, key := selfSigned(t)
 	other, otherKey := selfSigned(t)
-	secure, small := etcdtest.Start(t, withTLS(cert, key)), etcdtest.Start(t, func(c *embed.Config) { c.MaxTxnOps = 128 })
-	openExternal(t, store.ExternalConfig{Endpoints: []string{"https://127.0.0.1:1", secure}, Prefix: "/clusterd", CAFile: cert, CertFile: cert, KeyFile: key})
+	secure := etcdtest.Start(t, withTLS(cert, key))
+	small := etcdtest.Start(t, func(c *embed.Config) { c.MaxTxnOps = 128 })
+	openExternal(t, store.ExternalConfig{
+		Endpoints: []string{"https://127.0.0.1:1", secure},
+		Prefix:    "/clusterd",
+		CAFile:    cert,
+		CertFile:  cert,
+		KeyFile:   key,
+	})
+
 	for name, c := range map[string]struct {
 		conf store.ExternalConfig
 		want string
 	}{
-		"no endpoint":            {store.ExternalConfig{}, "there is no etcd endpoint"},
-		"no scheme":              {store.ExternalConfig{Endpoints: []string{"10.0.0.1:2379"}}, "is not a URL of the form https://host:port"},
-		"no port":                {store.ExternalConfig{Endpoints: []string{"https://10.0.0.1"}}, "is not a URL of the form https://host:port"},
-		"without TLS":            {store.ExternalConfig{Endpoints: []string{"http://10.0.0.1:2379"}}, "must use https"},
-		"mixed schemes":          {store.ExternalConfig{Endpoints: []string{secure, small}}, "must use https, or none"},
-		"prefix":                 {store.ExternalConfig{Endpoints: []string{secure}, Prefix: "/x/"}, "must begin with a slash"},
-		"certificate alone":      {store.ExternalConfig{Endpoints: []string{secure}, CertFile: cert}, "must be set together"},
-		"no such file":           {store.ExternalConfig{Endpoints: []string{secure}, CAFile: "/nowhere"}, "/nowhere"},
-		"other CA":               {store.ExternalConfig{Endpoints: []string{secure}, CAFile: other, CertFile: cert, KeyFile: key}, secure + ": tls: failed to verify certificate"},
-		"system's CAs":           {store.ExternalConfig{Endpoints: []string{secure}, CertFile: cert, KeyFile: key}, "unknown authority"},
-		"other certificate":      {store.ExternalConfig{Endpoints: []string{secure}, CAFile: cert, CertFile: other, KeyFile: otherKey}, "unknown certificate authority"},
-		"no certificate":         {store.ExternalConfig{Endpoints: []string{secure}, CAFile: cert}, "certificate required"},
-		"no listener":            {store.ExternalConfig{Endpoints: []string{"http://127.0.0.1:1"}}, "http://127.0.0.1:1: dial tcp 127.0.0.1:1: connect: connection refused"},
-		"http instead of https":  {store.ExternalConfig{Endpoints: []string{strings.Replace(secure, "https", "http", 1)}}, "EOF"},
+		"no endpoint": {store.ExternalConfig{}, "there is no etcd endpoint"},
+		"no scheme": {
+			store.ExternalConfig{Endpoints: []string{"10.0.0.1:2379"}},
+			"is not a URL of the form https://host:port",
+		},
+		"no port": {
+			store.ExternalConfig{Endpoints: []string{"https://10.0.0.1"}},
+			"is not a URL of the form https://host:port",
+		},
+		"without TLS":   {store.ExternalConfig{Endpoints: []string{"http://10.0.0.1:2379"}}, "must use https"},
+		"mixed schemes": {store.ExternalConfig{Endpoints: []string{secure, small}}, "must use https, or none"},
+		"prefix": {
+			store.ExternalConfig{Endpoints: []string{secure}, Prefix: "/x/"},
+			"must begin with a slash",
+		},
+		"certificate alone": {
+			store.ExternalConfig{Endpoints: []string{secure}, CertFile: cert},
+			"must be set together",
+		},
+		"no such file": {store.ExternalConfig{Endpoints: []string{secure}, CAFile: "/nowhere"}, "/nowhere"},
+		"other CA": {
+			store.ExternalConfig{Endpoints: []string{secure}, CAFile: other, CertFile: cert, KeyFile: key},
+			secure + ": tls: failed to verify certificate",
+		},
+		"system's CAs": {
+			store.ExternalConfig{Endpoints: []string{secure}, CertFile: cert, KeyFile: key},
+			"unknown authority",
+		},
+		"other certificate": {
+			store.ExternalConfig{Endpoints: []string{secure}, CAFile: cert, CertFile: other, KeyFile: otherKey},
+			"unknown certificate authority",
+		},
+		"no certificate": {
+			store.ExternalConfig{Endpoints: []string{secure}, CAFile: cert},
+			"certificate required",
+		},
+		"no listener": {
+			store.ExternalConfig{Endpoints: []string{"http://127.0.0.1:1"}},
+			"http://127.0.0.1:1: dial tcp 127.0.0.1:1: connect: connection refused",
+		},
+		"http instead of https": {
+			store.ExternalConfig{Endpoints: []string{strings.Replace(secure, "https", "http", 1)}},
+			"EOF",
+		},
 		"default limits of etcd": {store.ExternalConfig{Endpoints: []string{small}}, "--max-txn-ops=1024"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			defer cancel()
+
 			if c.conf.Prefix == "" {
 				c.conf.Prefix = "/clusterd"
 			}
+
 			s, err := store.OpenExternal(ctx, c.conf)
 			if err == nil {
 				s.Close()
 			}
+
 			if err == nil || !strings.Contains(err.Error(), c.want) || ctx.Err() != nil {
 				t.Errorf("got %v, want %q", err, c.want)
 			}

@@ -37,25 +37,38 @@ func (c EtcdConfig) startMember(ctx context.Context, cfg *embed.Config) (*embed.
 	if _, err := os.Stat(filepath.Join(c.Dir, "member", "wal")); !c.Join || err == nil {
 		return embed.StartEtcd(cfg)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
+
 	var reason error // of the last attempt that ctx did not interrupt
 	for logged := ""; ; {
 		members, err := c.fetchMemberList(ctx)
 		if err == nil {
 			cfg.InitialCluster = initialCluster(members)
+
 			var member *embed.Etcd
-			if member, err = embed.StartEtcd(cfg); err == nil || !strings.Contains(err.Error(), "error validating peerURLs") {
+			member, err = embed.StartEtcd(cfg)
+			if err == nil || !strings.Contains(err.Error(), "error validating peerURLs") {
 				return member, err
 			}
 		}
+
 		if logged != err.Error() {
 			logged = err.Error()
-			c.logger().Warn("cannot join the store, retrying; members must reach each other at their peer addresses in both directions", "peer", c.PeerAddress, "error", err)
+			c.logger().Warn(
+				"cannot join the store, retrying; members must reach each other at their peer addresses in both directions",
+				"peer",
+				c.PeerAddress,
+				"error",
+				err,
+			)
 		}
+
 		if reason == nil || ctx.Err() == nil {
 			reason = err
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil, reason
@@ -74,14 +87,18 @@ func (c EtcdConfig) fetchMemberList(ctx context.Context) (map[string]string, err
 	}
 	defer via.CloseIdleConnections()
 	hc := &http.Client{Transport: via, Timeout: askTimeout}
+
 	var others []string
 	for name, address := range c.Members {
 		if name != c.Name {
 			others = append(others, address)
 		}
 	}
+
 	slices.Sort(others)
-	lists, errs := make([]map[string]string, len(others)), make([]error, len(others))
+
+	lists := make([]map[string]string, len(others))
+	errs := make([]error, len(others))
 	var wg sync.WaitGroup
 	for i, address := range others {
 		wg.Go(func() {
@@ -89,15 +106,19 @@ func (c EtcdConfig) fetchMemberList(ctx context.Context) (map[string]string, err
 			if err == nil {
 				lists[i], err = nameMembers(all, c.Name, c.PeerAddress)
 			}
+
 			errs[i] = err
 		})
 	}
+
 	wg.Wait()
+
 	for _, list := range lists {
 		if list != nil {
 			return list, nil
 		}
 	}
+
 	return nil, fmt.Errorf("no other member of the store lists this one as a member: %w", errors.Join(errs...))
 }
 
@@ -107,17 +128,21 @@ func fetchMembersFrom(ctx context.Context, hc *http.Client, address string) (all
 	if err != nil {
 		return nil, err
 	}
+
 	resp, err := hc.Do(req)
 	if err != nil {
 		return nil, err
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("%s: %s", req.URL, resp.Status)
 	}
+
 	if err := json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(&all); err != nil {
 		return nil, fmt.Errorf("%s: %w", req.URL, err)
 	}
+
 	return all, nil
 }
 
@@ -135,12 +160,16 @@ func nameMembers(all []*membership.Member, self, address string) (map[string]str
 			if name == "" || name == self { // the name of an earlier member
 				name = "at " + at
 			}
+
 			out[name] = at
 		}
 	}
+
 	if out[self] == "" {
-		return nil, fmt.Errorf("the store has the members %s, but none at %s", strings.Join(slices.Sorted(maps.Values(out)), ", "), address)
+		return nil, fmt.Errorf("the store has the members %s, but none at %s",
+			strings.Join(slices.Sorted(maps.Values(out)), ", "), address)
 	}
+
 	return out, nil
 }
 
@@ -152,6 +181,8 @@ func initialCluster(members map[string]string) string {
 	for name, address := range members {
 		all = append(all, name+"="+peerURL(address))
 	}
+
 	slices.Sort(all)
+
 	return strings.Join(all, ",")
 }

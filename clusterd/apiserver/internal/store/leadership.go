@@ -30,6 +30,7 @@ func (l *Leadership) Set(isLeader bool) {
 func (l *Leadership) Get() (isLeader bool, changed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	return l.isLeader, l.changed
 }
 

@@ -52,6 +52,7 @@ func (s *Etcd) Members(ctx context.Context) ([]Member, error) {
 	if err != nil {
 		return nil, wrap("list members", err)
 	}
+
 	return s.members(r.Members), nil
 }
 
@@ -62,27 +63,43 @@ func (s *Etcd) Self() Member {
 			return m
 		}
 	}
+
 	return Member{} // this member was removed
 }
 
 // localMembers returns the members from local data, without a request.
 func (s *Etcd) localMembers() (all []*etcdserverpb.Member) {
 	for _, m := range s.member.Server.Cluster().Members() {
-		all = append(all, &etcdserverpb.Member{ID: uint64(m.ID), Name: m.Name, PeerURLs: m.PeerURLs, IsLearner: m.IsLearner})
+		all = append(all, &etcdserverpb.Member{
+			ID:        uint64(m.ID),
+			Name:      m.Name,
+			PeerURLs:  m.PeerURLs,
+			IsLearner: m.IsLearner,
+		})
 	}
+
 	return all
 }
 
 func (s *Etcd) members(all []*etcdserverpb.Member) []Member {
 	var out []Member
 	for _, m := range all {
-		member := Member{ID: m.ID, Name: m.Name, Learner: m.IsLearner, Self: m.ID == uint64(s.member.Server.MemberID()), Leader: m.ID == uint64(s.member.Server.Leader())}
+		member := Member{
+			ID:      m.ID,
+			Name:    m.Name,
+			Learner: m.IsLearner,
+			Self:    m.ID == uint64(s.member.Server.MemberID()),
+			Leader:  m.ID == uint64(s.member.Server.Leader()),
+		}
 		if len(m.PeerURLs) > 0 {
 			member.Address = strings.TrimPrefix(m.PeerURLs[0], "https://")
 		}
+
 		out = append(out, member)
 	}
+
 	slices.SortFunc(out, func(a, b Member) int { return strings.Compare(a.Address, b.Address) })
+
 	return out
 }
 
@@ -92,6 +109,7 @@ func (s *Etcd) AddLearner(ctx context.Context, address string) error {
 	if errors.Is(err, rpctypes.ErrPeerURLExist) {
 		return nil // a repeated request
 	}
+
 	return wrapMembershipError("add a member", err)
 }
 
@@ -101,6 +119,7 @@ func (s *Etcd) Promote(ctx context.Context, id uint64) error {
 	if errors.Is(err, rpctypes.ErrMemberNotLearner) {
 		return nil
 	}
+
 	return wrapMembershipError("promote a member", err)
 }
 
@@ -110,6 +129,7 @@ func (s *Etcd) Remove(ctx context.Context, id uint64) error {
 	if errors.Is(err, rpctypes.ErrMemberNotFound) {
 		return nil
 	}
+
 	return wrapMembershipError("remove a member", err)
 }
 
@@ -121,6 +141,7 @@ func wrapMembershipError(what string, err error) error {
 			return fmt.Errorf("%s: %w: %w", what, ErrUnsettled, err)
 		}
 	}
+
 	return wrap(what, err)
 }
 
@@ -130,17 +151,21 @@ func (s *Etcd) TransferLeadership(ctx context.Context) error {
 	if srv.Leader() != srv.MemberID() {
 		return nil
 	}
+
 	members, err := s.Members(ctx)
 	if err != nil {
 		return err
 	}
+
 	for _, m := range members {
 		if m.Self || m.Learner || m.Name == "" {
 			continue
 		}
+
 		if _, err = s.kv.MoveLeader(ctx, m.ID); err == nil {
 			return nil
 		}
 	}
+
 	return wrap("transfer leadership", err)
 }

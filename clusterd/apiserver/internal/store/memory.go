@@ -48,12 +48,15 @@ func (m *Memory) Get(ctx context.Context, key string) (Entry, error) {
 	if err := m.checkUsable(ctx); err != nil {
 		return Entry{}, err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	e, ok := m.data[key]
 	if !ok {
 		return Entry{}, ErrNotFound
 	}
+
 	return e, nil
 }
 
@@ -62,8 +65,10 @@ func (m *Memory) Revision(ctx context.Context) (int64, error) {
 	if err := m.checkUsable(ctx); err != nil {
 		return 0, err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	return m.revision, nil
 }
 
@@ -72,25 +77,34 @@ func (m *Memory) List(ctx context.Context, r Range) (Page, error) {
 	if err := m.checkUsable(ctx); err != nil {
 		return Page{}, err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	at, data := m.revision, m.data
+
+	at := m.revision
+	data := m.data
 	if r.Revision != 0 && r.Revision < m.revision {
 		if r.Revision < m.compacted {
 			return Page{}, ErrCompacted
 		}
-		at, data = r.Revision, m.rewind(r.Revision)
+
+		at = r.Revision
+		data = m.rewind(r.Revision)
 	}
+
 	var found []Entry
 	for key, e := range data {
 		if strings.HasPrefix(key, r.Prefix) && key > r.After {
 			found = append(found, e)
 		}
 	}
+
 	slices.SortFunc(found, func(a, b Entry) int { return strings.Compare(a.Key, b.Key) })
+
 	if r.Limit > 0 && len(found) > r.Limit {
 		return Page{found[:r.Limit:r.Limit], at, true}, nil
 	}
+
 	return Page{found, at, false}, nil
 }
 
@@ -101,12 +115,14 @@ func (m *Memory) rewind(revision int64) map[string]Entry {
 		if c.Revision <= revision {
 			break
 		}
+
 		if c.before.Revision == 0 {
 			delete(data, c.Key)
 		} else {
 			data[c.Key] = c.before
 		}
 	}
+
 	return data
 }
 
@@ -115,20 +131,25 @@ func (m *Memory) Commit(ctx context.Context, t Txn) (int64, error) {
 	if err := m.checkUsable(ctx); err != nil {
 		return 0, err
 	}
+
 	if err := t.validate(); err != nil {
 		return 0, err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	var failed []Compare
 	for _, c := range t.If {
 		if have := m.data[c.Key].Revision; have != c.Revision {
 			failed = append(failed, Compare{c.Key, have})
 		}
 	}
+
 	if failed != nil {
 		return 0, &ConflictError{failed, m.revision}
 	}
+
 	next := m.revision + 1
 	for _, op := range t.Then {
 		before := m.data[op.Key]
@@ -142,16 +163,20 @@ func (m *Memory) Commit(ctx context.Context, t Txn) (int64, error) {
 			ev.Value = nil
 			delete(m.data, op.Key)
 		}
+
 		m.log = append(m.log, change{ev, before})
 		m.revision = next
 	}
+
 	if m.revision == next {
 		close(m.wake)
+
 		m.wake = make(chan struct{})
 		if len(m.log) > 2*keepRevisions {
 			m.compact(m.log[len(m.log)-keepRevisions].Revision)
 		}
 	}
+
 	return m.revision, nil
 }
 
@@ -163,14 +188,18 @@ func (m *Memory) Watch(ctx context.Context, prefix string, from int64) iter.Seq2
 				if ctx.Err() == nil {
 					yield(Batch{}, err)
 				}
+
 				return
 			}
+
 			m.mu.Lock()
 			if from < m.compacted {
 				m.mu.Unlock()
 				yield(Batch{}, ErrCompacted)
+
 				return
 			}
+
 			start := sort.Search(len(m.log), func(i int) bool { return m.log[i].Revision > from })
 			b := Batch{Revision: max(from, m.revision)}
 			for _, c := range m.log[start:] {
@@ -178,15 +207,19 @@ func (m *Memory) Watch(ctx context.Context, prefix string, from int64) iter.Seq2
 					b.Events = append(b.Events, c.Event)
 				}
 			}
+
 			wake := m.wake
 			m.mu.Unlock()
+
 			if b.Revision > from {
 				from = b.Revision
 				if !yield(b, nil) {
 					return
 				}
+
 				continue
 			}
+
 			select {
 			case <-ctx.Done():
 			case <-m.closed:
@@ -201,12 +234,16 @@ func (m *Memory) Compact(ctx context.Context, revision int64) error {
 	if err := m.checkUsable(ctx); err != nil {
 		return err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if revision <= m.compacted {
 		return ErrCompacted
 	}
+
 	m.compact(min(revision, m.revision))
+
 	return nil
 }
 
@@ -217,7 +254,9 @@ func (m *Memory) compact(revision int64) {
 	for i < len(m.log) && m.log[i].Revision <= revision {
 		i++
 	}
-	m.log, m.compacted = slices.Clone(m.log[i:]), revision
+
+	m.log = slices.Clone(m.log[i:])
+	m.compacted = revision
 }
 
 // WatchLeadership implements Store. The only member is always the leader.
@@ -226,6 +265,7 @@ func (m *Memory) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 		if !yield(true) {
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-m.closed:
@@ -240,11 +280,13 @@ func (m *Memory) Stopped() <-chan struct{} { return m.closed }
 func (m *Memory) Close() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	select {
 	case <-m.closed:
 	default:
 		close(m.closed)
 	}
+
 	return nil
 }
 
@@ -260,14 +302,18 @@ func (m *Memory) checkUsable(ctx context.Context) error {
 // validate returns an error for transactions that an implementation could not execute.
 func (t Txn) validate() error {
 	if len(t.If) > MaxOps || len(t.Then) > MaxOps {
-		return fmt.Errorf("%w: it may read and write at most %d keys each, got %d and %d", ErrTooManyOps, MaxOps, len(t.If), len(t.Then))
+		return fmt.Errorf("%w: it may read and write at most %d keys each, got %d and %d",
+			ErrTooManyOps, MaxOps, len(t.If), len(t.Then))
 	}
+
 	seen := make(map[string]bool, len(t.Then))
 	for _, op := range t.Then {
 		if seen[op.Key] {
 			return errors.New("the transaction changes " + op.Key + " twice")
 		}
+
 		seen[op.Key] = true
 	}
+
 	return nil
 }

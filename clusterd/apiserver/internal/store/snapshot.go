@@ -20,9 +20,11 @@ func (s *Etcd) Snapshot(ctx context.Context, w io.Writer) error {
 		return wrap("snapshot", err)
 	}
 	defer r.Close()
+
 	if _, err := io.Copy(w, r); err != nil {
 		return wrap("snapshot", err)
 	}
+
 	return nil
 }
 
@@ -34,14 +36,21 @@ const restoredBump = 1_000_000_000
 // that started earlier have to list again.
 func Restore(path string, c EtcdConfig) error {
 	url := "https://" + c.PeerAddress
+
 	err := snapshot.NewV3(zap.New(logCore{log: c.logger()})).Restore(snapshot.RestoreConfig{
-		SnapshotPath: path, Name: c.Name, OutputDataDir: c.Dir,
-		PeerURLs: []string{url}, InitialCluster: c.Name + "=" + url, InitialClusterToken: embed.NewConfig().InitialClusterToken,
-		RevisionBump: restoredBump, MarkCompacted: true,
+		SnapshotPath:        path,
+		Name:                c.Name,
+		OutputDataDir:       c.Dir,
+		PeerURLs:            []string{url},
+		InitialCluster:      c.Name + "=" + url,
+		InitialClusterToken: embed.NewConfig().InitialClusterToken,
+		RevisionBump:        restoredBump,
+		MarkCompacted:       true,
 	})
 	if err != nil {
 		return fmt.Errorf("restore the store: %w", err)
 	}
+
 	return nil
 }
 
@@ -51,6 +60,7 @@ func InspectSnapshot(path string) (revision int64, keys int, err error) {
 	if err != nil {
 		return 0, 0, fmt.Errorf("read the snapshot: %w", err)
 	}
+
 	return st.Revision, st.TotalKey, nil
 }
 
@@ -58,10 +68,13 @@ func InspectSnapshot(path string) (revision int64, keys int, err error) {
 // last resort when most members are lost. Writes that this member has not received are
 // lost, too.
 func Recover(ctx context.Context, c EtcdConfig, log hclog.Logger) error {
-	c.Log, c.singleMember = log, true
+	c.Log = log
+	c.singleMember = true
+
 	s, err := OpenEtcd(ctx, c)
 	if err != nil {
 		return err
 	}
+
 	return s.Close()
 }

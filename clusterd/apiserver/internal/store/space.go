@@ -36,11 +36,13 @@ func (s *Etcd) Space(context.Context) (Space, error) {
 		return Space{}, wrap("read the disk usage of the store", rpctypes.ErrStopped)
 	default:
 	}
+
 	file := member.Backend()
 	// ForceCommit writes to the disk even if nothing has changed.
 	if revision := member.KV().Rev(); s.measured.Swap(revision) != revision {
 		file.ForceCommit()
 	}
+
 	return Space{Size: file.Size(), InUse: file.SizeInUse(), Quota: member.Config().QuotaBackendBytes}, nil
 }
 
@@ -56,10 +58,12 @@ func (s *Etcd) DisarmAlarms(ctx context.Context) error {
 	if err != nil {
 		return wrap("list alarms", err)
 	}
+
 	for _, a := range alarms.Alarms {
 		if _, err := s.kv.AlarmDisarm(ctx, (*clientv3.AlarmMember)(a)); err != nil {
 			return fmt.Errorf("disarm alarm: %w", err)
 		}
 	}
+
 	return nil
 }

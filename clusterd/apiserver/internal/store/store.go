@@ -93,6 +93,7 @@ func (e *ConflictError) Error() string {
 	for i, c := range e.Failed {
 		keys[i] = fmt.Sprintf("%s is at revision %d", c.Key, c.Revision)
 	}
+
 	return "revision conflict: " + strings.Join(keys, ", ")
 }
 

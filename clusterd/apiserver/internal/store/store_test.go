@@ -31,6 +31,7 @@ func TestMemory(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) store.Store {
 		m := store.NewMemory()
 		t.Cleanup(func() { m.Close() })
+
 		return m
 	})
 }
@@ -57,16 +58,21 @@ func TestMemoryInBubble(t *testing.T) {
 			}
 		})
 		synctest.Wait()
+
 		for range 3 {
 			time.Sleep(time.Hour)
+
 			if _, err := m.Commit(ctx, store.Txn{Then: []store.Op{store.Put("/a", nil)}}); err != nil {
 				t.Fatal(err)
 			}
+
 			synctest.Wait()
 		}
+
 		if len(seen) != 4 {
 			t.Errorf("the watch returned %v", seen)
 		}
+
 		cancel()
 		wg.Wait()
 	})
@@ -76,16 +82,20 @@ func TestMemoryInBubble(t *testing.T) {
 func etcdConfig(t testing.TB, dir string) store.EtcdConfig {
 	cert, key := selfSigned(t)
 	log := hclog.New(&hclog.LoggerOptions{Name: "etcd", Level: hclog.Error, Output: testWriter{t}})
+
 	return store.EtcdConfig{Dir: dir, Name: "s1", PeerCert: cert, PeerKey: key, PeerCA: cert, Log: log}
 }
 
 func openEtcd(t testing.TB, dir string) *store.Etcd {
 	t.Helper()
+
 	s, err := store.OpenEtcd(t.Context(), etcdConfig(t, dir))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() { s.Close() })
+
 	return s
 }
 
@@ -100,33 +110,44 @@ func (w testWriter) Write(b []byte) (int, error) {
 
 func selfSigned(t testing.TB) (certFile, keyFile string) {
 	t.Helper()
+
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	tmpl := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "server:s1"},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
-		KeyUsage:    x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		SerialNumber:          big.NewInt(1),
+		Subject:               pkix.Name{CommonName: "server:s1"},
+		NotBefore:             time.Now().Add(-time.Hour),
+		NotAfter:              time.Now().Add(time.Hour),
+		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1)},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	raw, err := x509.MarshalECPrivateKey(key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir := t.TempDir()
 	write := func(name, kind string, der []byte) string {
 		path := filepath.Join(dir, name)
 		if err := os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		return path
 	}
+
 	return write("cert.pem", "CERTIFICATE", der), write("key.pem", "EC PRIVATE KEY", raw)
 }
 
@@ -139,34 +160,43 @@ func TestEtcdSurvivesKill(t *testing.T) {
 	if dir := os.Getenv(crashDir); dir != "" {
 		writeForever(t, dir)
 	}
+
 	dir := t.TempDir()
 	acked := map[string]int64{}
 	for round := range 3 {
 		cmd := exec.Command(os.Args[0], "-test.run=^TestEtcdSurvivesKill$")
 		cmd.Env = append(os.Environ(), crashDir+"="+dir, "TMPDIR="+t.TempDir()) // a killed process removes no files
+
 		out, err := cmd.StdoutPipe()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		lines, before := bufio.NewScanner(out), len(acked)
+
+		lines := bufio.NewScanner(out)
+		before := len(acked)
 		for lines.Scan() {
 			var key string
 			var rev int64
 			if n, _ := fmt.Sscanf(lines.Text(), "acked %s %d", &key, &rev); n == 2 {
 				acked[key] = rev
 			}
+
 			if len(acked) == before+200 {
 				cmd.Process.Kill()
 			}
 		}
+
 		cmd.Wait()
+
 		if len(acked) < before+200 {
 			t.Fatalf("round %d: the writer exited after %d writes", round, len(acked)-before)
 		}
 	}
+
 	s := openEtcd(t, dir)
 	for key, rev := range acked {
 		e, err := s.Get(t.Context(), key)
@@ -174,6 +204,7 @@ func TestEtcdSurvivesKill(t *testing.T) {
 			t.Fatalf("%s was acknowledged at revision %d, got %+v: %v", key, rev, e, err)
 		}
 	}
+
 	t.Logf("%d acknowledged writes survived three kills", len(acked))
 }
 
@@ -183,36 +214,43 @@ func writeForever(t *testing.T, dir string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var out sync.Mutex
 	var wg sync.WaitGroup
 	for w := range 4 {
 		wg.Go(func() {
 			for i := 0; ; i++ {
 				key := fmt.Sprintf("/c/%d/%d/%d", os.Getpid(), w, i)
+
 				rev, err := s.Commit(t.Context(), store.Txn{Then: []store.Op{store.Put(key, []byte(key))}})
 				if err != nil {
 					t.Error(err)
 					return
 				}
+
 				out.Lock()
 				fmt.Printf("acked %s %d\n", key, rev)
 				out.Unlock()
 			}
 		})
 	}
+
 	wg.Wait()
 }
 
 func TestEtcdReopens(t *testing.T) {
 	dir := t.TempDir()
 	s := openEtcd(t, dir)
+
 	rev, err := s.Commit(t.Context(), store.Txn{Then: []store.Op{store.Put("/a", []byte("1"))}})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	s = openEtcd(t, dir)
 	e, err := s.Get(t.Context(), "/a")
 	if err != nil || e.Revision != rev {
@@ -224,19 +262,24 @@ func TestEtcdReopens(t *testing.T) {
 func TestEtcdClientIsPrivate(t *testing.T) {
 	dir := t.TempDir()
 	openEtcd(t, dir)
+
 	st, err := os.Stat(filepath.Join(dir, "client"))
 	if err == nil && st.Mode().Perm() != 0o700 {
 		t.Errorf("the socket's directory has mode %v", st.Mode())
 	}
+
 	deep := filepath.Join(t.TempDir(), strings.Repeat("d", 120))
 	s := openEtcd(t, deep)
 	if _, err := s.Revision(t.Context()); err != nil {
 		t.Error(err)
 	}
+
 	left, _ := filepath.Glob(filepath.Join(os.TempDir(), "clusterd-store-*"))
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	now, _ := filepath.Glob(filepath.Join(os.TempDir(), "clusterd-store-*"))
 	if len(now) >= len(left) {
 		t.Errorf("files after Close: %v", now)
@@ -258,6 +301,7 @@ func BenchmarkCommit(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			s := open()
 			b.ReportAllocs()
+
 			for b.Loop() {
 				if _, err := s.Commit(b.Context(), store.Txn{Then: []store.Op{store.Put("/k", value)}}); err != nil {
 					b.Fatal(err)

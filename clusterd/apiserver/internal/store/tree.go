@@ -34,8 +34,10 @@ func (t *tree) withLifetime(ctx context.Context) (context.Context, context.Cance
 	if t.lifetime == nil {
 		return ctx, func() {}
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(t.lifetime, cancel)
+
 	return ctx, func() { stop(); cancel() }
 }
 
@@ -43,13 +45,16 @@ func (t *tree) withLifetime(ctx context.Context) (context.Context, context.Cance
 func (t *tree) Get(ctx context.Context, key string) (Entry, error) {
 	ctx, done := t.withLifetime(ctx)
 	defer done()
+
 	r, err := t.keys.Get(ctx, t.objects+key)
 	if err != nil {
 		return Entry{}, wrap("get", err)
 	}
+
 	if len(r.Kvs) == 0 {
 		return Entry{}, ErrNotFound
 	}
+
 	return Entry{key, r.Kvs[0].Value, r.Kvs[0].ModRevision}, nil
 }
 
@@ -58,17 +63,21 @@ func (t *tree) Get(ctx context.Context, key string) (Entry, error) {
 func (t *tree) Revision(ctx context.Context) (int64, error) {
 	ctx, done := t.withLifetime(ctx)
 	defer done()
+
 	if t.revisionKey == "" {
 		r, err := t.keys.Get(ctx, "/", clientv3.WithCountOnly())
 		if err != nil {
 			return 0, wrap("read index", err)
 		}
+
 		return r.Header.Revision, nil
 	}
+
 	r, err := t.keys.Get(ctx, t.revisionKey, clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, wrap("read index", err)
 	}
+
 	return modRevision(r.Kvs), nil
 }
 
@@ -76,6 +85,7 @@ func (t *tree) Revision(ctx context.Context) (int64, error) {
 func (t *tree) List(ctx context.Context, r Range) (Page, error) {
 	ctx, done := t.withLifetime(ctx)
 	defer done()
+
 	prefix := t.objects + r.Prefix
 	end := clientv3.GetPrefixRangeEnd(prefix)
 	from := max(prefix, t.objects+r.After+"\x00")
@@ -83,17 +93,23 @@ func (t *tree) List(ctx context.Context, r Range) (Page, error) {
 		rev, err := t.Revision(ctx)
 		return Page{Revision: rev}, err
 	}
-	resp, err := t.keys.Get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(int64(r.Limit)), clientv3.WithRev(r.Revision))
+
+	resp, err := t.keys.Get(
+		ctx, from, clientv3.WithRange(end), clientv3.WithLimit(int64(r.Limit)), clientv3.WithRev(r.Revision),
+	)
 	if err != nil {
 		return Page{}, wrap("list", err)
 	}
+
 	p := Page{Entries: make([]Entry, len(resp.Kvs)), Revision: resp.Header.Revision, More: resp.More}
 	if r.Revision != 0 {
 		p.Revision = r.Revision
 	}
+
 	for i, kv := range resp.Kvs {
 		p.Entries[i] = Entry{string(kv.Key[len(t.objects):]), kv.Value, kv.ModRevision}
 	}
+
 	return p, nil
 }
 
@@ -104,10 +120,12 @@ func (t *tree) Commit(ctx context.Context, txn Txn) (int64, error) {
 	if err := txn.validate(); err != nil {
 		return 0, err
 	}
+
 	cmps := make([]clientv3.Cmp, len(txn.If))
 	for i, c := range txn.If {
 		cmps[i] = clientv3.Compare(clientv3.ModRevision(t.objects+c.Key), "=", c.Revision)
 	}
+
 	ops := make([]clientv3.Op, len(txn.Then), len(txn.Then)+1)
 	for i, op := range txn.Then {
 		if op.Delete {
@@ -116,31 +134,39 @@ func (t *tree) Commit(ctx context.Context, txn Txn) (int64, error) {
 			ops[i] = clientv3.OpPut(t.objects+op.Key, string(op.Value))
 		}
 	}
+
 	if t.revisionKey != "" {
 		ops = append(ops, clientv3.OpPut(t.revisionKey, ""))
 	}
+
 	ctx, done := t.withLifetime(ctx)
 	defer done()
+
 	r, err := t.keys.Txn(ctx).If(cmps...).Then(ops...).Commit()
 	if err == nil && !r.Succeeded {
 		r, err = t.keys.Txn(ctx).If(cmps...).Then(ops...).Else(t.reads(txn.If)...).Commit()
 	}
+
 	if err != nil {
 		return 0, wrap("commit", err)
 	}
+
 	if r.Succeeded {
 		return r.Header.Revision, nil
 	}
+
 	found := func(i int) int64 { return modRevision(r.Responses[i].GetResponseRange().Kvs) }
 	conflict := &ConflictError{Revision: r.Header.Revision}
 	if t.revisionKey != "" {
 		conflict.Revision = found(len(txn.If))
 	}
+
 	for i, c := range txn.If {
 		if have := found(i); have != c.Revision {
 			conflict.Failed = append(conflict.Failed, Compare{c.Key, have})
 		}
 	}
+
 	return 0, conflict
 }
 
@@ -151,9 +177,11 @@ func (t *tree) reads(compared []Compare) []clientv3.Op {
 	for i, c := range compared {
 		gets[i] = clientv3.OpGet(t.objects+c.Key, clientv3.WithKeysOnly())
 	}
+
 	if t.revisionKey != "" {
 		gets = append(gets, clientv3.OpGet(t.revisionKey, clientv3.WithKeysOnly()))
 	}
+
 	return gets
 }
 
@@ -163,32 +191,45 @@ func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[B
 	return func(yield func(Batch, error) bool) {
 		ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 		defer cancel()
-		prefix, watched := t.objects+prefix, t.prefix
+
+		prefix := t.objects + prefix
+		watched := t.prefix
 		if watched == "" {
 			watched = prefix
 		}
-		for r := range t.changes.Watch(ctx, watched, clientv3.WithPrefix(), clientv3.WithRev(from+1), clientv3.WithProgressNotify()) {
+
+		for r := range t.changes.Watch(
+			ctx, watched, clientv3.WithPrefix(), clientv3.WithRev(from+1), clientv3.WithProgressNotify(),
+		) {
 			if err := r.Err(); err != nil {
 				if ctx.Err() == nil {
 					yield(Batch{}, wrap("watch", err))
 				}
+
 				return
 			}
+
 			b := Batch{Events: make([]Event, 0, len(r.Events))}
 			for _, ev := range r.Events {
 				b.Revision = ev.Kv.ModRevision
 				if key := string(ev.Kv.Key); strings.HasPrefix(key, prefix) {
-					b.Events = append(b.Events, Event{Entry{key[len(t.objects):], ev.Kv.Value, ev.Kv.ModRevision}, ev.Type == clientv3.EventTypeDelete})
+					b.Events = append(b.Events, Event{
+						Entry{key[len(t.objects):], ev.Kv.Value, ev.Kv.ModRevision},
+						ev.Type == clientv3.EventTypeDelete,
+					})
 				}
 			}
+
 			// The header of a response with events may run ahead of them.
 			if r.IsProgressNotify() {
 				b.Revision = r.Header.Revision
 			}
+
 			if b.Revision > 0 && !yield(b, nil) {
 				return
 			}
 		}
+
 		if ctx.Err() == nil {
 			yield(Batch{}, errors.New("watch: stream ended"))
 		}
@@ -224,11 +265,13 @@ func wrap(what string, err error) error {
 		err = fmt.Errorf("%w: %w", errToken, err)
 	case errors.Is(err, rpctypes.ErrNoLeader), errors.Is(err, rpctypes.ErrTimeout),
 		errors.Is(err, rpctypes.ErrTimeoutDueToLeaderFail), errors.Is(err, rpctypes.ErrTimeoutDueToConnectionLost),
-		errors.Is(err, rpctypes.ErrLeaderChanged), errors.Is(err, rpctypes.ErrNotCapable), errors.Is(err, rpctypes.ErrStopped),
+		errors.Is(err, rpctypes.ErrLeaderChanged), errors.Is(err, rpctypes.ErrNotCapable),
+		errors.Is(err, rpctypes.ErrStopped),
 		status.Code(err) == codes.Unavailable,                  // no member was reached
 		strings.Contains(err.Error(), "raft proposal dropped"): // etcd has no error value for this
 		err = fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
+
 	return fmt.Errorf("%s: %w", what, err)
 }
 

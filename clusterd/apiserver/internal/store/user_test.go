@@ -32,8 +32,11 @@ var clusterd = etcdtest.User{Name: "clusterd", Password: "only ours"}
 // as returns a configuration with the credentials of u.
 func as(u etcdtest.User, endpoints ...string) store.ExternalConfig {
 	return store.ExternalConfig{
-		Endpoints: endpoints, Prefix: "/clusterd", Name: "s1",
-		Username: u.Name, Password: func() (string, error) { return u.Password, nil },
+		Endpoints: endpoints,
+		Prefix:    "/clusterd",
+		Name:      "s1",
+		Username:  u.Name,
+		Password:  func() (string, error) { return u.Password, nil },
 	}
 }
 
@@ -49,6 +52,7 @@ func TestExternalThreeMembers(t *testing.T) {
 		c := as(clusterd, etcd.Endpoints...)
 		n++
 		c.Prefix += "/" + strconv.Itoa(n)
+
 		return compacted{openExternal(t, c), root}
 	})
 }
@@ -84,19 +88,23 @@ func TestExternalLosesMembers(t *testing.T) {
 	defer counting.Wait()
 	defer cancel()
 	defer stop()
+
 	counted := make(chan struct{})
 	acked := make([]int, writers) // last acknowledged number
 	for w := range writers {
 		counting.Go(func() { acked[w] = count(ctx, running, t, s, fmt.Sprint("/", w), math.MaxInt, counted) })
 	}
+
 	seen := make([]map[string]int, 3)
 	for i := range seen {
 		seen[i] = map[string]int{}
 		watching.Go(func() { follow(ctx, t, s, seen[i]) })
 	}
+
 	goesOn := func(when string) {
 		t.Helper()
 		began := time.Now()
+
 		for range 50 {
 			select {
 			case <-counted:
@@ -104,39 +112,49 @@ func TestExternalLosesMembers(t *testing.T) {
 				t.Fatalf("writes stopped %s", when)
 			}
 		}
+
 		t.Logf("%s: 50 writes after %v", when, time.Since(began).Round(time.Millisecond))
 	}
 	goesOn("at the start")
+
 	for i := range etcd.Endpoints {
 		etcd.Kill(i)
 		goesOn(fmt.Sprintf("while member %d is down", i))
 		etcd.Start(i)
 		goesOn(fmt.Sprintf("once member %d is back", i))
 	}
+
 	stop()
 	counting.Wait()
+
 	if count(ctx, ctx, t, s, end, 1, nil) != 1 {
 		t.Fatal("the last write failed")
 	}
+
 	page, err := s.List(ctx, store.Range{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	kept := map[string]int{}
 	for _, e := range page.Entries {
 		kept[e.Key], _ = strconv.Atoi(string(e.Value))
 	}
+
 	for w, n := range acked {
 		if key := fmt.Sprint("/", w); kept[key] != n {
 			t.Errorf("%s is %d, but %d was acknowledged", key, kept[key], n)
 		}
 	}
+
 	watching.Wait()
+
 	for i := range seen {
 		if !maps.Equal(seen[i], kept) {
 			t.Errorf("watch %d ended with %v, the store with %v", i, seen[i], kept)
 		}
 	}
+
 	t.Logf("%v", acked)
 }
 
@@ -153,12 +171,14 @@ func TestExternalWaitsForLeader(t *testing.T) {
 	etcd.Kill(0)
 	etcd.Kill(1)
 	var logins atomic.Int32
-	again, opened := make(chan struct{}), make(chan error, 1)
+	again := make(chan struct{})
+	opened := make(chan error, 1)
 	conf := as(clusterd, etcd.Endpoints...)
 	conf.Password = func() (string, error) {
 		if logins.Add(1) == 2 {
 			close(again)
 		}
+
 		return clusterd.Password, nil
 	}
 	go func() {
@@ -166,14 +186,17 @@ func TestExternalWaitsForLeader(t *testing.T) {
 		if err == nil {
 			err = s.Close()
 		}
+
 		opened <- err
 	}()
+
 	select {
 	case <-again:
 		etcd.Start(0)
 	case err := <-opened:
 		t.Fatalf("opened without a leader: %v", err)
 	}
+
 	if err := <-opened; err != nil {
 		t.Error(err)
 	}
@@ -182,7 +205,14 @@ func TestExternalWaitsForLeader(t *testing.T) {
 // count writes 1, 2, 3, … to key until last, or until running ends. It writes a number only
 // after the previous write is confirmed, and returns the last confirmed number. If the
 // result of a write is unknown, it finds out before it returns.
-func count(ctx, running context.Context, t *testing.T, s store.Store, key string, last int, counted chan<- struct{}) (n int) {
+func count(
+	ctx, running context.Context,
+	t *testing.T,
+	s store.Store,
+	key string,
+	last int,
+	counted chan<- struct{},
+) (n int) {
 	var rev int64
 	for unsure := false; n < last && ctx.Err() == nil && (unsure || running.Err() == nil); {
 		now, err := s.Commit(ctx, store.Txn{
@@ -197,25 +227,33 @@ func count(ctx, running context.Context, t *testing.T, s store.Store, key string
 				unsure = true
 				continue
 			}
+
 			if got, _ := strconv.Atoi(string(e.Value)); got != n+1 {
 				t.Errorf("%s is %d, want %d, after %v", key, got, n+1, c)
 				return n
 			}
+
 			now = e.Revision
 		} else if err != nil {
 			if !errors.Is(err, store.ErrNoLeader) && ctx.Err() == nil {
 				t.Errorf("write to %s: %v", key, err)
 				return n
 			}
+
 			unsure = true
 			continue
 		}
-		rev, n, unsure = now, n+1, false
+
+		rev = now
+		n = n + 1
+		unsure = false
+
 		select {
 		case counted <- struct{}{}:
 		default:
 		}
 	}
+
 	return n
 }
 
@@ -230,16 +268,22 @@ func follow(ctx context.Context, t *testing.T, s store.Store, seen map[string]in
 					t.Errorf("watch: %v", err)
 					return
 				}
+
 				break
 			}
+
 			for _, ev := range b.Events {
 				n, _ := strconv.Atoi(string(ev.Value))
 				if n != seen[ev.Key]+1 || ev.Revision <= from {
 					t.Errorf("%s is %d after %d, at revision %d after %d", ev.Key, n, seen[ev.Key], ev.Revision, from)
 				}
+
 				seen[ev.Key] = n
 			}
-			if from = b.Revision; seen[end] != 0 {
+
+			from = b.Revision
+
+			if seen[end] != 0 {
 				break
 			}
 		}
@@ -263,16 +307,20 @@ func TestExternalTokenExpires(t *testing.T) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer cancel()
+
 	leads := leading(ctx, &all, s)
 	for !<-leads {
 	}
+
 	put := func(key string) (int64, error) {
 		return s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, nil)}})
 	}
+
 	from, err := put("/before")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	watch := func() <-chan string {
 		seen := make(chan string)
 		all.Go(func() {
@@ -280,8 +328,10 @@ func TestExternalTokenExpires(t *testing.T) {
 				if err != nil && ctx.Err() == nil {
 					t.Errorf("a watch ended: %v", err)
 					cancel()
+
 					return
 				}
+
 				for _, ev := range b.Events {
 					select {
 					case seen <- ev.Key:
@@ -291,10 +341,12 @@ func TestExternalTokenExpires(t *testing.T) {
 				}
 			}
 		})
+
 		return seen
 	}
 	see := func(seen <-chan string, want string) {
 		t.Helper()
+
 		select {
 		case key := <-seen:
 			if key != want {
@@ -306,12 +358,14 @@ func TestExternalTokenExpires(t *testing.T) {
 	}
 	write := func(key string) {
 		t.Helper()
+
 		if _, err := put(key); err != nil {
 			t.Fatal(err)
 		}
 	}
 	change := func(to string) { // invalidates all tokens of the user
 		t.Helper()
+
 		if _, err := root.UserChangePassword(ctx, clusterd.Name, to); err != nil {
 			t.Fatal(err)
 		}
@@ -328,17 +382,23 @@ func TestExternalTokenExpires(t *testing.T) {
 	see(more, "/b")
 
 	change("another")
-	if _, err := put("/refused"); err == nil || !strings.Contains(err.Error(), "unknown user or wrong password") || strings.Contains(err.Error(), clusterd.Password) {
+
+	_, err = put("/refused")
+	if err == nil || !strings.Contains(err.Error(), "unknown user or wrong password") ||
+		strings.Contains(err.Error(), clusterd.Password) {
 		t.Errorf("write with the previous password: %v", err)
 	}
+
 	password.Store("another")
 	write("/c")
 	see(old, "/c")
 	see(more, "/c")
+
 	third := watch()
 	for _, key := range []string{"/a", "/b", "/c"} {
 		see(third, key)
 	}
+
 	select {
 	case is := <-leads:
 		if !is { // the lease may have expired without the new password
@@ -347,9 +407,11 @@ func TestExternalTokenExpires(t *testing.T) {
 		}
 	default:
 	}
+
 	if err := s.TransferLeadership(ctx); err != nil {
 		t.Error(err)
 	}
+
 	for !<-leads {
 	}
 }
@@ -361,18 +423,24 @@ func TestExternalCertificateUser(t *testing.T) {
 	cert, key := selfSigned(t)
 	etcd := etcdtest.Start(t, withTLS(cert, key))
 	with := func(c store.ExternalConfig) store.ExternalConfig {
-		c.CAFile, c.CertFile, c.KeyFile = cert, cert, key
+		c.CAFile = cert
+		c.CertFile = cert
+		c.KeyFile = key
+
 		return c
 	}
 	ours := with(at(etcd, "s1"))
+
 	conf, err := transport.TLSInfo{CertFile: cert, KeyFile: key, TrustedCAFile: cert}.ClientConfig()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	root := etcdtest.EnableAuthWith(t, clientv3.Config{Endpoints: []string{etcd}, TLS: conf})
 	if s, err := store.OpenExternal(t.Context(), ours); !errors.Is(err, store.ErrAuth) {
 		t.Errorf("without a user: got %v, %v", s, err)
 	}
+
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
 	openExternal(t, with(as(clusterd, etcd)))
 	etcdtest.AddUser(t, root, etcdtest.User{Name: "server:s1", Password: "unused"}, etcdtest.PermitPrefix("/clusterd"))
@@ -385,20 +453,31 @@ func TestExternalAuthIsEnabled(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	etcd := etcdtest.Start(t, nil)
-	etcdtest.AddUser(t, etcdtest.NewClient(t, clientv3.Config{Endpoints: []string{etcd}}), clusterd, etcdtest.PermitPrefix("/clusterd"))
-	ready, nobody := openExternal(t, as(clusterd, etcd)), openExternal(t, at(etcd, "s2"))
+	etcdtest.AddUser(
+		t,
+		etcdtest.NewClient(t, clientv3.Config{Endpoints: []string{etcd}}),
+		clusterd,
+		etcdtest.PermitPrefix("/clusterd"),
+	)
+	ready := openExternal(t, as(clusterd, etcd))
+	nobody := openExternal(t, at(etcd, "s2"))
 	etcdtest.EnableAuth(t, etcd)
+
 	rev, err := ready.Commit(ctx, store.Txn{Then: []store.Op{store.Put("/a", nil)}})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for b, err := range ready.Watch(ctx, "/", rev-1) {
 		if err != nil || len(b.Events) != 1 {
 			t.Errorf("the watch returned %+v: %v", b, err)
 		}
+
 		break
 	}
-	if _, err := nobody.Get(ctx, "/a"); err == nil || !strings.Contains(err.Error(), "set --etcd-username and --etcd-password-file") {
+
+	_, err = nobody.Get(ctx, "/a")
+	if err == nil || !strings.Contains(err.Error(), "set --etcd-username and --etcd-password-file") {
 		t.Errorf("read without a user: %v", err)
 	}
 }
@@ -412,6 +491,7 @@ func TestExternalUsers(t *testing.T) {
 	user := func(name string, rights ...etcdtest.Permission) store.ExternalConfig {
 		u := etcdtest.User{Name: name, Password: "of " + name}
 		etcdtest.AddUser(t, root, u, rights...)
+
 		return as(u, etcd)
 	}
 	with := func(c store.ExternalConfig, password string, err error) store.ExternalConfig {
@@ -419,6 +499,7 @@ func TestExternalUsers(t *testing.T) {
 		return c
 	}
 	good := user("good", whole)
+
 	read := etcdtest.Permission{Prefix: whole.Prefix, Type: clientv3.PermissionType(clientv3.PermRead)}
 	of := func(part string) etcdtest.Permission {
 		return etcdtest.Permission{Prefix: whole.Prefix + part, Type: whole.Type}
@@ -428,14 +509,26 @@ func TestExternalUsers(t *testing.T) {
 		conf store.ExternalConfig
 		want string
 	}{
-		"no user":          {at(etcd, "s1"), "etcd requires a user: set --etcd-username and --etcd-password-file"},
-		"unknown user":     {as(etcdtest.User{Name: "who", Password: "x"}, etcd), "as who: authenticate: etcd rejected this server: unknown user or wrong password"},
-		"wrong password":   {with(good, "hunter2", nil), "as good: authenticate: etcd rejected this server: unknown user or wrong password"},
-		"unreadable":       {with(good, "", errors.New("--etcd-password-file: gone")), "--etcd-password-file: gone"},
-		"no permissions":   {user("none"), "--etcd-prefix: etcdctl role grant-permission"},
-		"elsewhere":        {user("elsewhere", etcdtest.PermitPrefix("/clusterd2")), "--etcd-prefix"},
-		"reads":            {user("reads", read), fmt.Sprintf(rights, "reads")},
-		"writes":           {user("writes", etcdtest.Permission{Prefix: whole.Prefix, Type: clientv3.PermissionType(clientv3.PermWrite)}), "--etcd-prefix"},
+		"no user": {at(etcd, "s1"), "etcd requires a user: set --etcd-username and --etcd-password-file"},
+		"unknown user": {
+			as(etcdtest.User{Name: "who", Password: "x"}, etcd),
+			"as who: authenticate: etcd rejected this server: unknown user or wrong password",
+		},
+		"wrong password": {
+			with(good, "hunter2", nil),
+			"as good: authenticate: etcd rejected this server: unknown user or wrong password",
+		},
+		"unreadable":     {with(good, "", errors.New("--etcd-password-file: gone")), "--etcd-password-file: gone"},
+		"no permissions": {user("none"), "--etcd-prefix: etcdctl role grant-permission"},
+		"elsewhere":      {user("elsewhere", etcdtest.PermitPrefix("/clusterd2")), "--etcd-prefix"},
+		"reads":          {user("reads", read), fmt.Sprintf(rights, "reads")},
+		"writes": {
+			user("writes", etcdtest.Permission{
+				Prefix: whole.Prefix,
+				Type:   clientv3.PermissionType(clientv3.PermWrite),
+			}),
+			"--etcd-prefix",
+		},
 		"objects alone":    {user("objects", of("objects")), "--etcd-prefix"},
 		"all but objects":  {user("leader", read, of("revision"), of("leader")), fmt.Sprintf(rights, "leader")},
 		"all but election": {user("follower", read, of("revision"), of("objects")), fmt.Sprintf(rights, "follower")},
@@ -444,21 +537,26 @@ func TestExternalUsers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			defer cancel()
+
 			s, err := store.OpenExternal(ctx, c.conf)
 			if err == nil {
 				s.Close()
 			}
+
 			if err == nil || !strings.Contains(err.Error(), c.want) || ctx.Err() != nil {
 				t.Errorf("got %v, want %q", err, c.want)
 			}
+
 			if err != nil && strings.Contains(err.Error(), "hunter2") {
 				t.Errorf("the error contains the password: %v", err)
 			}
 		})
 	}
+
 	if r, err := root.Get(t.Context(), "", clientv3.WithPrefix()); err != nil || r.Count != 0 {
 		t.Errorf("etcd contains %v (%v)", r.Kvs, err)
 	}
+
 	openExternal(t, good)
 	openExternal(t, as(etcdtest.Root, etcd))
 }

@@ -32,7 +32,9 @@ func Check(raw []byte, into reflect.Type, path string) api.Errors {
 	if isValid(raw, into) {
 		return nil
 	}
+
 	var w walker
+
 	return w.walk(raw, into, path)
 }
 
@@ -41,7 +43,9 @@ func CheckKnown(raw []byte, into reflect.Type, path string) api.Errors {
 	if isValid(raw, into) {
 		return nil
 	}
+
 	w := walker{acceptsUnknown: true}
+
 	return w.walk(raw, into, path)
 }
 
@@ -61,16 +65,20 @@ type walker struct {
 func (w *walker) walk(raw []byte, into reflect.Type, path string) api.Errors {
 	w.dec = json.NewDecoder(bytes.NewReader(raw))
 	w.dec.UseNumber()
+
 	err := w.value(into, path)
 	if err == nil {
 		if _, err = w.dec.Token(); errors.Is(err, io.EOF) {
 			return w.errs
 		}
+
 		err = errors.New("more than one value")
 	}
+
 	if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return api.Errors{{Path: path, Message: fmt.Sprintf("invalid JSON after byte %d", w.dec.InputOffset())}}
 	}
+
 	return api.Errors{{Path: path, Message: "invalid JSON: unexpected end"}}
 }
 
@@ -85,23 +93,29 @@ func (w *walker) value(t reflect.Type, path string) error {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
+
 	if t == rawMessage || t.Kind() == reflect.Interface {
 		return w.skip()
 	}
+
 	if p := reflect.PointerTo(t); p.Implements(unmarshaler) || p.Implements(textUnmarshaler) {
 		var raw json.RawMessage
 		if err := w.dec.Decode(&raw); err != nil {
 			return err
 		}
+
 		if err := json.Unmarshal(raw, reflect.New(t).Interface()); err != nil {
 			w.errs.Addf(path, "not a valid %s", strings.ToLower(t.Name()))
 		}
+
 		return nil
 	}
+
 	tok, err := w.dec.Token()
 	if err != nil {
 		return err
 	}
+
 	switch v := tok.(type) {
 	case json.Delim:
 		return w.composite(v, t, path)
@@ -117,6 +131,7 @@ func (w *walker) value(t reflect.Type, path string) error {
 	case json.Number:
 		w.number(v, t, path)
 	}
+
 	return nil
 }
 
@@ -132,37 +147,47 @@ func (w *walker) composite(d json.Delim, t reflect.Type, path string) error {
 				return err
 			}
 		}
+
 		_, err := w.dec.Token()
+
 		return err
 	case d == '{':
 		w.addTypeError(t, path, "an object")
 		return w.members(path, func(string, string) error { return w.skip() })
 	default:
 		w.addTypeError(t, path, "a list")
+
 		for w.dec.More() {
 			if err := w.skip(); err != nil {
 				return err
 			}
 		}
+
 		_, err := w.dec.Token()
+
 		return err
 	}
 }
 
 func (w *walker) object(t reflect.Type, path string) error {
 	fields := fieldsOf(t)
+
 	return w.members(path, func(name, at string) error {
 		if ft, ok := fields[name]; ok {
 			return w.value(ft, at)
 		}
+
 		if w.acceptsUnknown {
 			return w.skip()
 		}
+
 		known := make([]string, 0, len(fields))
 		for name := range fields {
 			known = append(known, name)
 		}
+
 		w.errs.Addf(at, "unknown field%s", DidYouMean(name, known))
+
 		return w.skip()
 	})
 }
@@ -176,17 +201,21 @@ func (w *walker) members(path string, member func(name, at string) error) error 
 		if err != nil {
 			return err
 		}
+
 		name := tok.(string) // the decoder rejects everything else
 		at := appendPath(path, name)
 		if seen[name] {
 			w.errs.Addf(at, "set twice")
 		}
+
 		seen[name] = true
 		if err := member(name, at); err != nil {
 			return err
 		}
 	}
+
 	_, err := w.dec.Token()
+
 	return err
 }
 
@@ -233,6 +262,7 @@ func (w *walker) addTypeError(t reflect.Type, path, got string) {
 	default:
 		want = "a whole number"
 	}
+
 	w.errs.Addf(path, "must be %s, got %s", want, got)
 }
 
@@ -248,18 +278,23 @@ func fieldsOf(t reflect.Type) map[string]reflect.Type {
 	if known, ok := fieldsByType.Load(t); ok {
 		return known.(map[string]reflect.Type)
 	}
+
 	fields := map[string]reflect.Type{}
 	for _, f := range reflect.VisibleFields(t) {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		if !f.IsExported() || name == "-" || f.Anonymous && name == "" {
 			continue
 		}
+
 		if name == "" {
 			name = f.Name
 		}
+
 		fields[name] = f.Type
 	}
+
 	fieldsByType.Store(t, fields)
+
 	return fields
 }
 
@@ -269,12 +304,14 @@ func appendPath(path, name string) string {
 	for i, r := range name {
 		plain = plain && (r == '_' || unicode.IsLetter(r) && r < 128 || i > 0 && (r == '-' || '0' <= r && r <= '9'))
 	}
+
 	switch {
 	case !plain:
 		return path + "[" + strconv.Quote(name) + "]"
 	case path == "":
 		return name
 	}
+
 	return path + "." + name
 }
 
@@ -282,15 +319,20 @@ func appendPath(path, name string) string {
 // none is close.
 func DidYouMean(word string, known []string) string {
 	slices.Sort(known)
-	closest, least := "", max(2, len(word)/3)+1
+
+	closest := ""
+	least := max(2, len(word)/3) + 1
 	for _, k := range known {
 		if d := editDistance(strings.ToLower(word), k); d < least {
-			closest, least = k, d
+			closest = k
+			least = d
 		}
 	}
+
 	if closest == "" {
 		return ""
 	}
+
 	return ": did you mean " + closest + "?"
 }
 
@@ -300,10 +342,12 @@ func editDistance(a, b string) int {
 	if len(a) > 64 || len(b) > 64 {
 		return 64
 	}
+
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
 	}
+
 	for i := range len(a) {
 		diagonal := row[0]
 		row[0] = i + 1
@@ -312,9 +356,11 @@ func editDistance(a, b string) int {
 			if a[i] != b[j] {
 				cost++
 			}
+
 			diagonal = row[j+1]
 			row[j+1] = min(row[j]+1, row[j+1]+1, cost)
 		}
 	}
+
 	return row[len(b)]
 }

@@ -25,6 +25,7 @@ func specOf(t testing.TB, kind string) reflect.Type {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return k.Info().Spec
 }
 
@@ -43,10 +44,14 @@ func TestCheck(t *testing.T) {
 		F    float64          `json:"f"`
 		U    uint8            `json:"u"`
 	}
+
 	for _, tc := range []struct{ in, want string }{
 		{`{}`, ""},
 		{`null`, ""},
-		{`{"n":1,"s":"x","list":[{"n":2}],"map":{"k":{"n":3}},"raw":{"any":[1]},"b":"aGk=","f":1.5,"u":255,"t":"2026-01-01T00:00:00Z"}`, ""},
+		{
+			`{"n":1,"s":"x","list":[{"n":2}],"map":{"k":{"n":3}},"raw":{"any":[1]},"b":"aGk=","f":1.5,"u":255,"t":"2026-01-01T00:00:00Z"}`,
+			"",
+		},
 		{`{"s":null,"n":null,"list":null,"map":null}`, ""},
 		{`{"n":1.5}`, "n: must be a whole number"},
 		{`{"n":99999999999999999999}`, "n: must be a whole number"},
@@ -71,7 +76,9 @@ func TestCheck(t *testing.T) {
 			t.Errorf("Check(%s) =\n %q, want\n %q", tc.in, got, tc.want)
 		}
 	}
-	if errs := CheckKnown([]byte(`{"later":{"a":1},"n":"x"}`), reflect.TypeFor[outer](), ""); errs.Error() != "n: must be a whole number, got a string" {
+
+	errs := CheckKnown([]byte(`{"later":{"a":1},"n":"x"}`), reflect.TypeFor[outer](), "")
+	if errs.Error() != "n: must be a whole number, got a string" {
 		t.Errorf("CheckKnown = %v, want an error for n only", errs)
 	}
 }
@@ -84,6 +91,7 @@ func TestIsValid(t *testing.T) {
 		if !isValid([]byte(spec), into) {
 			t.Errorf("isValid rejects the %s %s", kind, spec)
 		}
+
 		for i := range spec {
 			for _, c := range []byte(`x"{}[]:,0 `) {
 				changed := bytes.Clone([]byte(spec))
@@ -102,29 +110,40 @@ func FuzzCheck(f *testing.F) {
 	for _, spec := range specs {
 		f.Add([]byte(spec))
 	}
-	f.Add([]byte(`{"image":"x","env":{"A":"b"},"sidecars":{"l":{"ports":{"h":"80"}}},"update":{"surge":0},"replicas":1e3}`))
+
+	f.Add([]byte(
+		`{"image":"x","env":{"A":"b"},"sidecars":{"l":{"ports":{"h":"80"}}},"update":{"surge":0},"replicas":1e3}`,
+	))
 	f.Add([]byte(`{"replicas":1.0,"health":{"tcp":true},"command":[null]}`))
 	f.Add([]byte("{\"a\":[[[[[[[[[[[{}]]]]]]]]]]]}"))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		for _, k := range api.Kinds {
 			var w walker
+
 			errs := w.walk(raw, k.Info().Spec, "spec")
 			if len(errs) > 0 && isValid(raw, k.Info().Spec) {
 				t.Errorf("isValid accepts the %s %q: %v", k.Info().Name, raw, errs)
 			}
-			got, want := reflect.New(k.Info().Spec).Interface(), reflect.New(k.Info().Spec).Interface()
-			gotErr, wantErr := wire.Unmarshal(raw, got), json.Unmarshal(raw, want)
+
+			got := reflect.New(k.Info().Spec).Interface()
+
+			want := reflect.New(k.Info().Spec).Interface()
+			gotErr := wire.Unmarshal(raw, got)
+			wantErr := json.Unmarshal(raw, want)
 			if len(errs) == 0 && (gotErr != nil || wantErr != nil || !reflect.DeepEqual(got, want)) {
-				t.Errorf("Check accepts the %s %q: %v, %v, %+v, want %+v", k.Info().Name, raw, gotErr, wantErr, got, want)
+				t.Errorf("Check accepts the %s %q: %v, %v, %+v, want %+v",
+					k.Info().Name, raw, gotErr, wantErr, got, want)
 			}
 		}
 	})
 }
 
 func BenchmarkCheck(b *testing.B) {
-	raw, into := []byte(specs["App"]), specOf(b, "App")
+	raw := []byte(specs["App"])
+	into := specOf(b, "App")
 	b.Run("valid", func(b *testing.B) {
 		b.ReportAllocs()
+
 		for b.Loop() {
 			Check(raw, into, "spec")
 		}
@@ -132,6 +151,7 @@ func BenchmarkCheck(b *testing.B) {
 	b.Run("invalid", func(b *testing.B) {
 		wrong := []byte(strings.Replace(string(raw), "replicas", "replica", 1))
 		b.ReportAllocs()
+
 		for b.Loop() {
 			Check(wrong, into, "spec")
 		}

@@ -23,6 +23,7 @@ const defaultJoinTTL = 24 * time.Hour
 func (c commands) token() *cobra.Command {
 	cmd := &cobra.Command{Use: "token", Short: "Create tokens for users, nodes and servers"}
 	cmd.AddCommand(c.tokenCreate())
+
 	return cmd
 }
 
@@ -60,30 +61,39 @@ Roles:
 				return err
 			}
 			defer cl.Close()
+
 			spec, err := opts.newSpec(cmd.Flags().Changed("ttl"))
 			if err != nil {
 				return err
 			}
+
 			name := ""
 			if len(args) > 0 {
 				name = args[0]
 			}
+
 			token := &api.Token{Spec: spec}
+
 			secret, err := c.generateSecret(token, name)
 			if err != nil {
 				return err
 			}
+
 			if _, err := client.Of(cl, api.Tokens).Create(cmd.Context(), token); err != nil {
 				return err
 			}
+
 			fmt.Fprintln(c.Out, secret)
+
 			return nil
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&opts.roles, "role", nil, "role of the token: node, server, admin, <role> or <namespace>/<role>; repeat for several roles of a user")
+	f.StringSliceVar(&opts.roles, "role", nil,
+		"role of the token: node, server, admin, <role> or <namespace>/<role>; repeat for several roles of a user")
 	f.StringVar(&opts.machine, "for", "", "name of the only machine that may join with the token")
-	f.DurationVar(&opts.ttl, "ttl", 0, "how long the token is valid; 0 for no expiry (default for node and server: 24h)")
+	f.DurationVar(&opts.ttl, "ttl", 0,
+		"how long the token is valid; 0 for no expiry (default for node and server: 24h)")
 	f.IntVar(&opts.uses, "uses", 0, "how many machines may join with the token; 0 for no limit")
 	f.StringVar(&opts.description, "description", "", "purpose of the token")
 	cmd.RegisterFlagCompletionFunc("role", func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
@@ -92,8 +102,10 @@ Roles:
 		for _, r := range roles {
 			names = append(names, r.Meta.Name)
 		}
+
 		return names, cobra.ShellCompDirectiveNoFileComp
 	})
+
 	return cmd
 }
 
@@ -102,27 +114,36 @@ func (o tokenOptions) newSpec(hasTTL bool) (spec api.TokenSpec, err error) {
 	spec = api.TokenSpec{Description: o.description, MaxUses: o.uses, Name: o.machine}
 	switch {
 	case len(o.roles) == 0:
-		return spec, fmt.Errorf("--role is required: %s, %s, %s, or a role such as shop/deployer; see clusterd get roles", api.RoleNode, api.RoleServer, api.RoleAdmin)
+		return spec, fmt.Errorf(
+			"--role is required: %s, %s, %s, or a role such as shop/deployer; see clusterd get roles",
+			api.RoleNode, api.RoleServer, api.RoleAdmin,
+		)
 	case len(o.roles) == 1 && api.BuiltIn(o.roles[0]):
 		spec.Role = o.roles[0]
 	case slices.ContainsFunc(o.roles, api.BuiltIn):
-		return spec, fmt.Errorf("--role %s: %s, %s and %s cannot be combined with other roles", strings.Join(o.roles, ","), api.RoleNode, api.RoleServer, api.RoleAdmin)
+		return spec, fmt.Errorf("--role %s: %s, %s and %s cannot be combined with other roles",
+			strings.Join(o.roles, ","), api.RoleNode, api.RoleServer, api.RoleAdmin)
 	default:
 		spec.Roles = o.roles
 	}
+
 	ttl := o.ttl
 	if spec.Joins() && !hasTTL {
 		ttl = defaultJoinTTL
 	}
+
 	if ttl < 0 {
 		return spec, fmt.Errorf("--ttl must be positive, or 0 for no expiry, got %s", ttl)
 	}
+
 	if ttl > 0 {
 		spec.ExpiresAt = api.Now().Add(ttl)
 	}
+
 	if !spec.Joins() && (o.uses > 0 || o.machine != "") {
 		return spec, errors.New("--uses and --for are only valid with --role node or --role server")
 	}
+
 	return spec, nil
 }
 
@@ -134,14 +155,20 @@ func (c commands) generateSecret(token *api.Token, name string) (string, error) 
 		if err != nil {
 			return "", err
 		}
+
 		t := pki.NewJoinToken(pin)
 		t.ID = cmp.Or(name, t.ID)
-		token.Meta.Name, token.Spec.Hash = t.ID, t.Hash()
+		token.Meta.Name = t.ID
+		token.Spec.Hash = t.Hash()
+
 		return t.Reveal(), nil
 	}
+
 	t := pki.NewUserToken()
 	t.ID = cmp.Or(name, t.ID)
-	token.Meta.Name, token.Spec.Hash = t.ID, t.Hash()
+	token.Meta.Name = t.ID
+	token.Spec.Hash = t.Hash()
+
 	return t.Reveal(), nil
 }
 
@@ -152,19 +179,23 @@ func (c commands) getCAPin() (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	if len(ca) == 0 {
 		return "", errors.New("CLUSTERD_CACERT is not set: a join token contains the hash of the cluster's CA; set it to the ca.crt in a server's data directory")
 	}
+
 	pin, err := pki.ReadPin(ca)
 	if err != nil {
 		return "", fmt.Errorf("CLUSTERD_CACERT: %w", err)
 	}
+
 	return pin, nil
 }
 
 func (c commands) role() *cobra.Command {
 	cmd := &cobra.Command{Use: "role", Short: "Define what tokens may do"}
 	cmd.AddCommand(c.roleSet())
+
 	return cmd
 }
 
@@ -187,23 +218,32 @@ clusterd token create ci --role shop/deployer`,
   clusterd token create alice --role on-call --ttl 720h`,
 		Args: cobra.ExactArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			role := &api.Role{Meta: api.Meta{Name: args[0]}, Spec: api.RoleSpec{Description: description, Rules: map[string]api.Rule{}}}
+			role := &api.Role{
+				Meta: api.Meta{Name: args[0]},
+				Spec: api.RoleSpec{Description: description, Rules: map[string]api.Rule{}},
+			}
 			for i, text := range rules {
 				rule, err := api.ParseRule(text)
 				if err != nil {
 					return fmt.Errorf("--rule %w", err)
 				}
+
 				role.Spec.Rules[fmt.Sprintf("rule-%d", i+1)] = rule
 			}
+
 			if _, err := client.Of(cl, api.Roles).Put(ctx, role); err != nil {
 				return err
 			}
+
 			fmt.Fprintf(c.Out, "role %s allows %s\n", role.Meta.Name, strings.Join(rules, "; "))
+
 			return nil
 		}),
 	}
-	cmd.Flags().StringArrayVar(&rules, "rule", nil, `rule such as "read,write apps in shop"; repeat for several; replaces all previous rules`)
+	cmd.Flags().StringArrayVar(&rules, "rule", nil,
+		`rule such as "read,write apps in shop"; repeat for several; replaces all previous rules`)
 	cmd.Flags().StringVar(&description, "description", "", "purpose of the role")
 	cmd.MarkFlagRequired("rule")
+
 	return cmd
 }

@@ -14,6 +14,7 @@ type commands struct{ *cli.Env }
 // Commands returns the commands of this package.
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
+
 	return append(cli.InGroup(cli.GroupChange, c.node(), c.rebalance(), c.image(), c.keys(), c.role(), c.token()),
 		cli.InGroup(cli.GroupOperate, newServerCommand(env), c.snapshot(), c.recover())...)
 }

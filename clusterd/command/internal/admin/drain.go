@@ -40,24 +40,30 @@ clusterd node undrain cancels it.`,
 				if deadline > 0 {
 					drain.Deadline = api.Duration(deadline.String())
 				}
+
 				if n.Spec.Drain != nil && (deadline == 0 || *n.Spec.Drain == drain) {
 					return false
 				}
+
 				n.Spec.Drain = &drain
+
 				return true
 			})
 			if err != nil {
 				return err
 			}
+
 			if noWait {
 				fmt.Fprintf(c.Out, "%s is draining\n", n.Ref())
 				return nil
 			}
+
 			return c.followDrain(ctx, cl, n)
 		}),
 	}
 	cmd.Flags().DurationVar(&deadline, "deadline", 0, "when to stop pods that cannot be replaced (default 10m)")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "start the drain and do not wait for its end")
+
 	return cmd
 }
 
@@ -65,6 +71,7 @@ func (c commands) undrain() *cobra.Command {
 	return c.newNodeCommand("undrain", "Cancel a drain, and place pods on the node again", func(n *api.Node) bool {
 		changed := n.Spec.Drain != nil
 		n.Spec.Drain = nil
+
 		return changed
 	}, func(n *api.Node) string { return n.Ref().String() + " accepts pods again" })
 }
@@ -81,6 +88,7 @@ func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Nod
 	defer c.SetWaiting("")
 	printedReasons := map[string]bool{}
 	var result error
+
 	err := client.Of(cl, api.Nodes).Follow(ctx, n, c.NewBackoff(), func(current *api.Node) bool {
 		switch {
 		case current == nil || current.Meta.UID != n.Meta.UID:
@@ -95,21 +103,29 @@ func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Nod
 		case current.Status.Drain.Phase == api.DrainDone:
 			fmt.Fprintf(c.Out, "%s is drained\n", n.Ref())
 			c.printVolumesOn(ctx, cl, n.Meta.Name)
+
 			return true
 		}
+
 		c.SetWaiting("")
 		printChange(current.Status.Drain.Summary())
+
 		for _, reason := range current.Status.Drain.Waits {
 			if !printedReasons[reason] {
 				printedReasons[reason] = true
 				printChange("  " + reason)
 			}
 		}
+
 		return false
 	})
 	if ctx.Err() != nil {
-		printChange(fmt.Sprintf("The drain continues. To see its progress: clusterd describe node %s. To cancel it: clusterd node undrain %s", n.Meta.Name, n.Meta.Name))
+		printChange(fmt.Sprintf(
+			"The drain continues. To see its progress: clusterd describe node %s. To cancel it: clusterd node undrain %s",
+			n.Meta.Name, n.Meta.Name,
+		))
 	}
+
 	return cmp.Or(err, result)
 }
 
@@ -120,13 +136,17 @@ func (c commands) printVolumesOn(ctx context.Context, cl *client.Client, node st
 		fmt.Fprintln(output.EscapeControls(c.Err), "cannot list the volumes with data on the node:", cli.Message(err))
 		return
 	}
+
 	var names []string
 	for _, v := range volumes {
 		if v.Status.Node == node {
 			names = append(names, v.Meta.Namespace+"/"+v.Meta.Name)
 		}
 	}
+
 	if len(names) > 0 {
-		fmt.Fprintf(c.Out, "The data of these volumes is on the node, and pods that mount them wait until you run clusterd node undrain %s: %s\n", node, strings.Join(names, ", "))
+		fmt.Fprintf(c.Out,
+			"The data of these volumes is on the node, and pods that mount them wait until you run clusterd node undrain %s: %s\n",
+			node, strings.Join(names, ", "))
 	}
 }

@@ -24,6 +24,7 @@ import (
 func (c commands) image() *cobra.Command {
 	cmd := &cobra.Command{Use: "image", Short: "List, load and remove container images on the nodes"}
 	cmd.AddCommand(c.imageList(), c.imageLoad(), c.imageRemove())
+
 	return cmd
 }
 
@@ -37,24 +38,36 @@ func (c commands) imageList() *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			nodesByImage := map[api.NodeImage][]string{}
 			for _, n := range nodes {
 				var images api.NodeImages
-				err := cl.Call(ctx, http.MethodGet, client.Path(api.Nodes.Info(), "", n.Meta.Name)+"/images", nil, nil, &images)
+
+				err := cl.Call(
+					ctx, http.MethodGet, client.Path(api.Nodes.Info(), "", n.Meta.Name)+"/images", nil, nil, &images,
+				)
 				if err != nil {
 					fmt.Fprintln(output.EscapeControls(c.Err), "Error:", cli.Message(err))
 					continue
 				}
+
 				for _, i := range images.Items {
 					nodesByImage[i] = append(nodesByImage[i], n.Meta.Name)
 				}
 			}
+
 			t := output.Table{Header: []string{"REFERENCE", "DIGEST", "SIZE", "NODES"}}
 			for _, i := range slices.SortedFunc(maps.Keys(nodesByImage), func(a, b api.NodeImage) int {
 				return cmp.Or(strings.Compare(a.Reference, b.Reference), strings.Compare(a.Digest, b.Digest))
 			}) {
-				t.Rows = append(t.Rows, []string{i.Reference, i.Digest[:min(len(i.Digest), 19)], fmt.Sprintf("%dMi", (i.Size+1<<20-1)>>20), strings.Join(nodesByImage[i], ",")})
+				t.Rows = append(t.Rows, []string{
+					i.Reference,
+					i.Digest[:min(len(i.Digest), 19)],
+					fmt.Sprintf("%dMi", (i.Size+1<<20-1)>>20),
+					strings.Join(nodesByImage[i], ","),
+				})
 			}
+
 			return t.Print(output.EscapeControls(c.Out))
 		}),
 	}
@@ -75,6 +88,7 @@ an OCI image layout as a tar file. docker save writes this format since Docker 2
 					return fmt.Errorf("load %s: %w", path, err)
 				}
 			}
+
 			return nil
 		}),
 	}
@@ -86,8 +100,11 @@ func (c commands) loadImage(ctx context.Context, cl *client.Client, path string)
 		return err
 	}
 	defer f.Close()
+
 	return c.printImageProgress(cl.Do(ctx, client.Request{
-		Method: http.MethodPost, Path: "/v1/images", Stream: f,
+		Method: http.MethodPost,
+		Path:   "/v1/images",
+		Stream: f,
 		Header: http.Header{"Content-Type": {"application/x-tar"}},
 	}))
 }
@@ -100,11 +117,16 @@ func (c commands) imageRemove() *cobra.Command {
 		Args:    cobra.MinimumNArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
 			for _, ref := range args {
-				err := c.printImageProgress(cl.Do(ctx, client.Request{Method: http.MethodDelete, Path: "/v1/images", Query: url.Values{"reference": {ref}}}))
+				err := c.printImageProgress(cl.Do(ctx, client.Request{
+					Method: http.MethodDelete,
+					Path:   "/v1/images",
+					Query:  url.Values{"reference": {ref}},
+				}))
 				if err != nil {
 					return fmt.Errorf("remove %s: %w", ref, err)
 				}
 			}
+
 			return nil
 		}),
 	}
@@ -116,14 +138,17 @@ func (c commands) printImageProgress(resp *http.Response, err error) error {
 	if err != nil {
 		return err
 	}
+
 	defer resp.Body.Close()
 	c.SetWaiting("the nodes to finish")
 	defer c.SetWaiting("")
+
 	for d := json.NewDecoder(resp.Body); ; {
 		var line api.ImageProgress
 		if err := d.Decode(&line); err != nil {
 			return fmt.Errorf("connection lost before the server reported the result: %w", err)
 		}
+
 		switch {
 		case line.Node == "" && line.Status == api.ImageFailed:
 			return errors.New(line.Message)

@@ -16,6 +16,7 @@ import (
 func (c commands) keys() *cobra.Command {
 	cmd := &cobra.Command{Use: "keys", Short: "Show and rotate the cluster's encryption keys and CA"}
 	cmd.AddCommand(c.keysShow(), c.keysRotate())
+
 	return cmd
 }
 
@@ -29,23 +30,30 @@ func (c commands) keysShow() *cobra.Command {
 			if format != "table" && format != "json" {
 				return fmt.Errorf("--output must be table or json, got %q", format)
 			}
+
 			keys, err := c.requestKeys(cmd, http.MethodGet, "/v1/keys", nil)
 			if err != nil {
 				return err
 			}
+
 			if format == "json" {
 				b, err := json.MarshalIndent(keys, "", "  ")
 				if err != nil {
 					return err
 				}
+
 				fmt.Fprintln(c.Out, string(b))
+
 				return nil
 			}
+
 			c.printKeys(keys)
+
 			return nil
 		},
 	}
 	cmd.Flags().StringVarP(&format, "output", "o", "table", "output format: table or json")
+
 	return cmd
 }
 
@@ -56,6 +64,7 @@ func (c commands) requestKeys(cmd *cobra.Command, method, path string, query url
 	}
 	defer cl.Close()
 	err = cl.Call(cmd.Context(), method, path, query, nil, &keys)
+
 	return keys, err
 }
 
@@ -66,10 +75,13 @@ func (c commands) printKeys(keys api.Keys) {
 	printIDs(api.KeysGossip, keys.Gossip, "the last one encrypts")
 	printIDs(api.KeysAuthorities, keys.Authorities, "the first one signs")
 	printIDs(api.KeysSecrets, strings.Join(keys.Secrets, ","), "the last one encrypts")
+
 	if keys.Next == "" {
 		return
 	}
+
 	fmt.Fprintf(c.Out, "next         %s\n", keys.Next)
+
 	for _, reason := range keys.Waits {
 		fmt.Fprintf(c.Out, "waits for    %s\n", reason)
 	}
@@ -96,20 +108,28 @@ secrets      the key that encrypts secrets. All secrets are encrypted again. Pre
 		Args:      cobra.MatchAll(cobra.ExactArgs(1), cobra.OnlyValidArgs),
 		ValidArgs: []string{api.KeysGossip, api.KeysAuthorities, api.KeysSecrets},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keys, err := c.requestKeys(cmd, http.MethodPost, "/v1/keys/"+args[0], url.Values{"forget": {strconv.FormatBool(forget)}})
+			keys, err := c.requestKeys(cmd, http.MethodPost, "/v1/keys/"+args[0], url.Values{
+				"forget": {strconv.FormatBool(forget)},
+			})
 			if err != nil {
 				return err
 			}
+
 			if args[0] == api.KeysSecrets {
 				fmt.Fprintf(c.Out, "re-encrypted %d secret versions\n", keys.Sealed)
 			}
+
 			if len(keys.Removed) > 0 {
 				fmt.Fprintf(c.Out, "removed keys: %s\n", strings.Join(keys.Removed, ", "))
 			}
+
 			c.printKeys(keys)
+
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&forget, "forget", false, "authorities: stop trusting previous CAs; secrets: remove previous keys, which makes older backups unreadable")
+	cmd.Flags().BoolVar(&forget, "forget", false,
+		"authorities: stop trusting previous CAs; secrets: remove previous keys, which makes older backups unreadable")
+
 	return cmd
 }

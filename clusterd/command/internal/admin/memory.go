@@ -15,11 +15,20 @@ type heapUse struct {
 }
 
 func readHeapUse() heapUse {
-	s := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"},
-		{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/unused:bytes"}, {Name: "/memory/classes/heap/free:bytes"}}
+	s := []metrics.Sample{
+		{Name: "/gc/heap/live:bytes"},
+		{Name: "/gc/heap/allocs:bytes"},
+		{Name: "/memory/classes/heap/objects:bytes"},
+		{Name: "/memory/classes/heap/unused:bytes"},
+		{Name: "/memory/classes/heap/free:bytes"},
+	}
 	metrics.Read(s)
-	return heapUse{live: s[0].Value.Uint64(), allocated: s[1].Value.Uint64(),
-		held: s[2].Value.Uint64() + s[3].Value.Uint64() + s[4].Value.Uint64()}
+
+	return heapUse{
+		live:      s[0].Value.Uint64(),
+		allocated: s[1].Value.Uint64(),
+		held:      s[2].Value.Uint64() + s[3].Value.Uint64() + s[4].Value.Uint64(),
+	}
 }
 
 // shouldFree reports whether a server should return memory to the machine: it holds 50 % more
@@ -34,16 +43,19 @@ func (is heapUse) shouldFree(before heapUse) bool {
 func freeUnusedMemory(ctx context.Context) {
 	tick := time.NewTicker(10 * time.Second)
 	defer tick.Stop()
+
 	for before := readHeapUse(); ; {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 			return
 		}
+
 		is := readHeapUse()
 		if is.shouldFree(before) {
 			debug.FreeOSMemory()
 		}
+
 		before = is
 	}
 }

@@ -18,22 +18,27 @@ func (c commands) node() *cobra.Command {
 		c.cordon("cordon", "Place no new pods on a node; running pods stay", true),
 		c.cordon("uncordon", "Place pods on a cordoned node again", false),
 		c.drain(), c.undrain(), c.label(), c.taint(), c.confirmOff())
+
 	return cmd
 }
 
 // updateNode changes the node that an argument names, and retries if somebody else has changed
 // it in the meantime. change reports whether it has changed anything.
-func (c commands) updateNode(ctx context.Context, cl *client.Client, arg string, change func(*api.Node) bool) (*api.Node, error) {
+func (c commands) updateNode(
+	ctx context.Context, cl *client.Client, arg string, change func(*api.Node) bool,
+) (*api.Node, error) {
 	_, name, err := c.FindObject(ctx, []string{arg}, api.Nodes)
 	if err != nil {
 		return nil, err
 	}
+
 	nodes := client.Of(cl, api.Nodes)
 	for {
 		n, err := nodes.Get(ctx, "", name)
 		if err != nil || !change(n) {
 			return n, err
 		}
+
 		if n, err = nodes.Replace(ctx, n, n.Meta.Generation); !api.Is(err, api.Precondition) {
 			return n, err
 		}
@@ -41,7 +46,9 @@ func (c commands) updateNode(ctx context.Context, cl *client.Client, arg string,
 }
 
 // newNodeCommand returns a command that changes one node and prints the result.
-func (c commands) newNodeCommand(use, short string, change func(*api.Node) bool, format func(*api.Node) string) *cobra.Command {
+func (c commands) newNodeCommand(
+	use, short string, change func(*api.Node) bool, format func(*api.Node) string,
+) *cobra.Command {
 	return &cobra.Command{
 		Use:               use + " <node>",
 		Short:             short,
@@ -52,7 +59,9 @@ func (c commands) newNodeCommand(use, short string, change func(*api.Node) bool,
 			if err != nil {
 				return err
 			}
+
 			fmt.Fprintln(c.Out, format(n))
+
 			return nil
 		}),
 	}
@@ -63,6 +72,7 @@ func (c commands) completeNode(cmd *cobra.Command, args []string, prefix string)
 	if len(args) > 0 {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
+
 	return c.CompleteObjects(api.Nodes)(cmd, nil, prefix)
 }
 
@@ -70,29 +80,37 @@ func (c commands) cordon(verb, short string, cordoned bool) *cobra.Command {
 	return c.newNodeCommand(verb, short, func(n *api.Node) bool {
 		changed := n.Spec.Cordoned != cordoned
 		n.Spec.Cordoned = cordoned
+
 		return changed
 	}, func(n *api.Node) string { return n.Ref().String() + " " + verb + "ed" })
 }
 
 func (c commands) label() *cobra.Command {
-	cmd := c.newMapCommand("label", "Set or remove labels of a node", nil, func(n *api.Node) *map[string]string { return &n.Meta.Labels })
+	cmd := c.newMapCommand("label", "Set or remove labels of a node", nil, func(n *api.Node) *map[string]string {
+		return &n.Meta.Labels
+	})
 	cmd.Example = "  clusterd node label w2 zone=a disk-    # sets zone, removes disk"
+
 	return cmd
 }
 
 func (c commands) taint() *cobra.Command {
-	cmd := c.newMapCommand("taint", "Set or remove taints of a node, which keep pods away", checkTaint, func(n *api.Node) *map[string]string { return &n.Spec.Taints })
+	cmd := c.newMapCommand("taint", "Set or remove taints of a node, which keep pods away", checkTaint,
+		func(n *api.Node) *map[string]string { return &n.Spec.Taints })
 	cmd.Long = fmt.Sprintf(`Set or remove taints of a node. A taint keeps away all pods that do not tolerate it.
 
 Effects:
   %-12s place no new pods without the toleration
   %-12s also move running pods without the toleration to other nodes`, api.NoSchedule, api.NoExecute)
 	cmd.Example = "  clusterd node taint w2 dedicated=shop:no_schedule gpu-    # sets dedicated, removes gpu"
+
 	return cmd
 }
 
 // newMapCommand returns a command that sets and removes keys in a map of a node.
-func (c commands) newMapCommand(verb, short string, check func(key, value string) error, field func(*api.Node) *map[string]string) *cobra.Command {
+func (c commands) newMapCommand(
+	verb, short string, check func(key, value string) error, field func(*api.Node) *map[string]string,
+) *cobra.Command {
 	return &cobra.Command{
 		Use:               verb + " <node> <key>=<value>… <key>-…",
 		Short:             short,
@@ -103,6 +121,7 @@ func (c commands) newMapCommand(verb, short string, check func(key, value string
 			if err != nil {
 				return err
 			}
+
 			for key, value := range edits {
 				if check != nil && value != nil {
 					if err := check(key, *value); err != nil {
@@ -110,20 +129,27 @@ func (c commands) newMapCommand(verb, short string, check func(key, value string
 					}
 				}
 			}
+
 			cl, err := c.Cluster.NewClient()
 			if err != nil {
 				return err
 			}
 			defer cl.Close()
-			n, err := c.updateNode(cmd.Context(), cl, args[0], func(n *api.Node) bool { return applyEdits(field(n), edits) })
+
+			n, err := c.updateNode(cmd.Context(), cl, args[0], func(n *api.Node) bool {
+				return applyEdits(field(n), edits)
+			})
 			if err != nil {
 				return err
 			}
+
 			result := output.FormatMap(*field(n))
 			if result == "" {
 				result = "has no " + verb + "s"
 			}
+
 			fmt.Fprintf(c.Out, "%s %s\n", n.Ref(), result)
+
 			return nil
 		},
 	}
@@ -133,6 +159,7 @@ func checkTaint(key, value string) error {
 	if strings.Contains(value, ":") {
 		return nil
 	}
+
 	return fmt.Errorf("taint %s=%s has no effect: use %[1]s=%[2]s:%[3]s to keep new pods away, or %[1]s=%[2]s:%[4]s to also move running pods",
 		key, value, api.NoSchedule, api.NoExecute)
 }
@@ -152,6 +179,7 @@ func parseEdits(args []string) (map[string]*string, error) {
 			return nil, fmt.Errorf("invalid argument %q: use <key>=<value> to set a key, or <key>- to remove it", arg)
 		}
 	}
+
 	return edits, nil
 }
 
@@ -167,10 +195,12 @@ func applyEdits(m *map[string]string, edits map[string]*string) (changed bool) {
 			if *m == nil {
 				*m = map[string]string{}
 			}
+
 			(*m)[key] = *value
 			changed = true
 		}
 	}
+
 	return changed
 }
 
@@ -190,20 +220,33 @@ The confirmation ends when the node is reachable again.`,
 			if err != nil {
 				return err
 			}
+
 			nodes := client.Of(cl, api.Nodes)
+
 			n, err := nodes.Get(ctx, "", name)
 			if err != nil {
 				return err
 			}
+
 			if h := n.Status.Health; !h.Gone() {
-				return fmt.Errorf("%s is %s, not dead: if the machine is off, its health changes to dead within seconds; try again then", n.Ref(), h.Verdict)
+				return fmt.Errorf(
+					"%s is %s, not dead: if the machine is off, its health changes to dead within seconds; try again then",
+					n.Ref(), h.Verdict,
+				)
 			}
+
 			n.Status.Off = api.NodeOff{Since: n.Status.Health.Since}
 			if _, err := nodes.PutPart(ctx, n, "off"); err != nil {
 				return err
 			}
-			_ = cl.RecordEvent(ctx, n.Ref(), api.Event{Reason: "confirmed_off", Message: "an operator confirmed that the machine is off", By: "operator"})
+
+			_ = cl.RecordEvent(ctx, n.Ref(), api.Event{
+				Reason:  "confirmed_off",
+				Message: "an operator confirmed that the machine is off",
+				By:      "operator",
+			})
 			fmt.Fprintf(c.Out, "%s confirmed off: its pods may run on other nodes now\n", n.Ref())
+
 			return nil
 		}),
 	}

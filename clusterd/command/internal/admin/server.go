@@ -44,50 +44,79 @@ store it in an etcd cluster that you operate.`,
 			if cfg.Log, err = log.New("clusterd", env.Err); err != nil {
 				return err
 			}
+
 			if cfg.Pods, err = parseNetwork("--pods", pods); err != nil {
 				return err
 			}
+
 			if cfg.Services, err = parseNetwork("--services", services); err != nil {
 				return err
 			}
+
 			if len(cfg.Join) > 0 {
 				if cfg.JoinToken, err = readJoinToken(tokenFile); err != nil {
 					return err
 				}
 			}
+
 			s, err := server.Open(cmd.Context(), cfg)
 			if err != nil {
 				return err
 			}
+
 			go freeUnusedMemory(cmd.Context())
+
 			return s.Run(cmd.Context())
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&cfg.DataDir, "data-dir", defaultDataDir, "directory for the state of the server")
 	f.StringVar(&cfg.Name, "name", "", "name of the server (default: the host name)")
-	f.StringVar(&cfg.Cluster, "cluster", "", "name of the cluster that users see, such as prod; set the same on all servers")
-	f.StringVar(&cfg.Listen, "listen", "", "host:port of the API (default: port "+server.DefaultPort+" on all addresses)")
-	f.StringVar(&cfg.Advertise, "advertise", "", "address at which others reach the server (default: the machine's first address)")
-	f.StringVar(&cfg.Gossip, "gossip", "", "host:port of gossip, UDP and TCP (default: port "+server.DefaultGossipPort+" on all addresses)")
-	f.StringVar(&cfg.Peer, "peer", "", "port or host:port for replication between servers (default "+server.DefaultPeerPort+")")
-	f.StringSliceVar(&cfg.Join, "join", nil, "host or host:port of a server of the cluster to join; repeat for several; only used by the first start")
+	f.StringVar(&cfg.Cluster, "cluster", "",
+		"name of the cluster that users see, such as prod; set the same on all servers")
+	f.StringVar(&cfg.Listen, "listen", "",
+		"host:port of the API (default: port "+server.DefaultPort+" on all addresses)")
+	f.StringVar(&cfg.Advertise, "advertise", "",
+		"address at which others reach the server (default: the machine's first address)")
+	f.StringVar(&cfg.Gossip, "gossip", "",
+		"host:port of gossip, UDP and TCP (default: port "+server.DefaultGossipPort+" on all addresses)")
+	f.StringVar(&cfg.Peer, "peer", "",
+		"port or host:port for replication between servers (default "+server.DefaultPeerPort+")")
+	f.StringSliceVar(&cfg.Join, "join", nil,
+		"host or host:port of a server of the cluster to join; repeat for several; only used by the first start")
 	f.StringVar(&tokenFile, "token-file", "", "file with the join token (CLUSTERD_JOIN_TOKEN)")
-	f.StringSliceVar(&cfg.Etcd.Endpoints, "etcd-endpoints", nil, "https://host:port of an external etcd for the cluster's state; repeat for several")
-	f.StringVar(&cfg.Etcd.Prefix, "etcd-prefix", server.DefaultEtcdPrefix, "prefix of all keys in the external etcd; nothing else may use it")
-	f.StringVar(&cfg.Etcd.CAFile, "etcd-ca-file", "", "PEM file with the CA of the external etcd (default: the CAs of the system)")
+	f.StringSliceVar(&cfg.Etcd.Endpoints, "etcd-endpoints", nil,
+		"https://host:port of an external etcd for the cluster's state; repeat for several")
+	f.StringVar(&cfg.Etcd.Prefix, "etcd-prefix", server.DefaultEtcdPrefix,
+		"prefix of all keys in the external etcd; nothing else may use it")
+	f.StringVar(&cfg.Etcd.CAFile, "etcd-ca-file", "",
+		"PEM file with the CA of the external etcd (default: the CAs of the system)")
 	f.StringVar(&cfg.Etcd.CertFile, "etcd-cert-file", "", "PEM file with the client certificate for the external etcd")
 	f.StringVar(&cfg.Etcd.KeyFile, "etcd-key-file", "", "PEM file with the key of the client certificate")
-	f.StringVar(&cfg.Etcd.Username, "etcd-username", "", "user of the external etcd, if it has authentication enabled; needs only readwrite on the prefix")
-	f.StringVar(&cfg.Etcd.PasswordFile, "etcd-password-file", "", "file with the password of that user, readable only by its owner; changes take effect without a restart")
-	f.StringSliceVar(&cfg.Hosts, "host", nil, "additional name or address for the server's certificate; repeat for several")
-	f.StringVar(&pods, "pods", server.DefaultPods, "network of the pods; each node gets a /24; only used by the first start")
-	f.StringVar(&services, "services", server.DefaultServices, "network of the services' virtual addresses; only used by the first start")
-	f.DurationVar(&cfg.Lease, "lease", 20*time.Second, "how long a disconnected node may run stateful pods; afterwards they can start on another node")
-	f.StringVar(&cfg.RegistriesDir, "registries-dir", registry.DefaultDir, "directory with mirrors, certificates and other settings for registries, in the format of containerd's certs.d")
-	f.StringVar(&cfg.AuditLog, "audit-log", "", "file for the audit log, one JSON object per line (default: audit.log in the data directory); "+server.AuditOff+" disables it")
+	f.StringVar(&cfg.Etcd.Username, "etcd-username", "",
+		"user of the external etcd, if it has authentication enabled; needs only readwrite on the prefix")
+	f.StringVar(&cfg.Etcd.PasswordFile, "etcd-password-file", "",
+		"file with the password of that user, readable only by its owner; changes take effect without a restart")
+	f.StringSliceVar(&cfg.Hosts, "host", nil,
+		"additional name or address for the server's certificate; repeat for several")
+	f.StringVar(&pods, "pods", server.DefaultPods,
+		"network of the pods; each node gets a /24; only used by the first start")
+	f.StringVar(&services, "services", server.DefaultServices,
+		"network of the services' virtual addresses; only used by the first start")
+	f.DurationVar(&cfg.Lease, "lease", 20*time.Second,
+		"how long a disconnected node may run stateful pods; afterwards they can start on another node")
+	f.StringVar(&cfg.RegistriesDir, "registries-dir", registry.DefaultDir,
+		"directory with mirrors, certificates and other settings for registries, in the format of containerd's certs.d")
+	f.StringVar(
+		&cfg.AuditLog,
+		"audit-log",
+		"",
+		"file for the audit log, one JSON object per line (default: audit.log in the data directory); "+
+			server.AuditOff+" disables it",
+	)
 	log.Register(f)
 	settings.Attach(cmd)
+
 	return cmd
 }
 
@@ -97,13 +126,16 @@ func readJoinToken(file string) (string, error) {
 	if file == "" {
 		return os.Getenv("CLUSTERD_JOIN_TOKEN"), nil
 	}
+
 	b, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
+
 	if err != nil {
 		return "", fmt.Errorf("--token-file: %w", err)
 	}
+
 	return string(b), nil
 }
 
@@ -112,5 +144,6 @@ func parseNetwork(flag, s string) (netip.Prefix, error) {
 	if err != nil || !p.Addr().Is4() || p != p.Masked() {
 		return p, fmt.Errorf("%s must be an IPv4 network such as 10.244.0.0/16, got %q", flag, s)
 	}
+
 	return p, nil
 }

@@ -20,6 +20,7 @@ func newTestServerCommand() *cobra.Command {
 func TestServerSettingsFile(t *testing.T) {
 	cmd := newTestServerCommand()
 	settingstest.Example(t, cmd, "../../../../packaging/etc/server.hcl", "help")
+
 	if got := cmd.Flag("join").Value.String(); got != "[10.0.0.1]" {
 		t.Errorf("join is %s, want [10.0.0.1]", got)
 	}
@@ -27,5 +28,7 @@ func TestServerSettingsFile(t *testing.T) {
 
 // TestServerSettingsInGuide checks that the settings in the operations guide are valid.
 func TestServerSettingsInGuide(t *testing.T) {
-	guidetest.CheckSettings(t, newTestServerCommand, "../../../../docs/guides/operations.md", "/etc/clusterd/server.hcl")
+	guidetest.CheckSettings(
+		t, newTestServerCommand, "../../../../docs/guides/operations.md", "/etc/clusterd/server.hcl",
+	)
 }

@@ -26,6 +26,7 @@ const defaultDataDir = "/var/lib/clusterd/server"
 func (c commands) snapshot() *cobra.Command {
 	cmd := &cobra.Command{Use: "snapshot", Short: "Save, inspect and restore snapshots of the cluster's state"}
 	cmd.AddCommand(c.snapshotSave(), c.snapshotInspect(), c.snapshotRestore())
+
 	return cmd
 }
 
@@ -34,14 +35,18 @@ func readPassphrase(file string) (string, error) {
 	if file == "" {
 		return "", nil
 	}
+
 	b, err := os.ReadFile(file)
 	if err != nil {
 		return "", fmt.Errorf("--passphrase-file: %w", err)
 	}
+
 	line, _, _ := strings.Cut(string(b), "\n")
-	if line = strings.TrimSpace(line); line == "" {
+	line = strings.TrimSpace(line)
+	if line == "" {
 		return "", fmt.Errorf("--passphrase-file: the first line of %s is empty", file)
 	}
+
 	return line, nil
 }
 
@@ -61,15 +66,20 @@ restore also needs the keys.json of a server: back it up separately.`,
 			if err != nil {
 				return err
 			}
+
 			snapshot, err := c.saveSnapshot(cmd.Context(), args[0], passphrase)
 			if err != nil {
 				return err
 			}
+
 			fmt.Fprintf(c.Out, "saved %s: %s\n", args[0], formatSnapshot(snapshot))
+
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "", "file with a passphrase that encrypts the cluster's keys in the snapshot")
+	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "",
+		"file with a passphrase that encrypts the cluster's keys in the snapshot")
+
 	return cmd
 }
 
@@ -79,28 +89,34 @@ func (c commands) saveSnapshot(ctx context.Context, file, passphrase string) (s 
 	if err != nil {
 		return s, err
 	}
+
 	cl, err := c.Cluster.NewClient()
 	if err != nil {
 		return s, err
 	}
 	defer cl.Close()
+
 	resp, err := cl.Do(ctx, client.Request{Method: http.MethodPost, Path: "/v1/snapshot", Body: body})
 	if err != nil {
 		return s, err
 	}
 	defer resp.Body.Close()
+
 	tmp, err := os.CreateTemp(filepath.Dir(file), ".snapshot-*")
 	if err != nil {
 		return s, err
 	}
 	defer os.Remove(tmp.Name())
+
 	_, err = io.Copy(tmp, resp.Body)
 	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
 		return s, fmt.Errorf("download the snapshot: %w", err)
 	}
+
 	if s, err = server.OpenSnapshot(tmp.Name(), ""); err != nil {
 		return s, err
 	}
+
 	return s, os.Rename(tmp.Name(), file)
 }
 
@@ -109,7 +125,9 @@ func formatSnapshot(s server.Snapshot) string {
 	if s.Root != nil {
 		keys = "with keys, encrypted by a passphrase"
 	}
-	return fmt.Sprintf("revision %d with %d entries, %.1f MB, saved by %s at %s, %s", s.Revision, s.Keys, float64(s.Size)/1e6, s.Server, s.CreatedAt.Format(time.RFC3339), keys)
+
+	return fmt.Sprintf("revision %d with %d entries, %.1f MB, saved by %s at %s, %s",
+		s.Revision, s.Keys, float64(s.Size)/1e6, s.Server, s.CreatedAt.Format(time.RFC3339), keys)
 }
 
 func (c commands) snapshotInspect() *cobra.Command {
@@ -123,7 +141,9 @@ func (c commands) snapshotInspect() *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			fmt.Fprintf(c.Out, "%s is valid: %s\n", args[0], formatSnapshot(snapshot))
+
 			return nil
 		},
 	}
@@ -151,21 +171,29 @@ created by users are valid as at the time of the snapshot.`,
 			if cfg.Passphrase, err = readPassphrase(passphraseFile); err != nil {
 				return err
 			}
+
 			if cfg.Log, err = log.New("clusterd", c.Err); err != nil {
 				return err
 			}
+
 			cfg.Snapshot = args[0]
+
 			snapshot, err := server.Restore(cfg)
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(c.Out, "restored %s to %s: %s\n%s\n", args[0], cfg.DataDir, formatSnapshot(snapshot), formatStartHint(cfg.Config))
+
+			fmt.Fprintf(c.Out, "restored %s to %s: %s\n%s\n",
+				args[0], cfg.DataDir, formatSnapshot(snapshot), formatStartHint(cfg.Config))
+
 			return nil
 		},
 	}
 	addOfflineFlags(cmd, &cfg.Config, &log)
 	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "", "file with the passphrase of the snapshot")
-	cmd.Flags().StringVar(&cfg.KeysFile, "keys", "", "keys.json of a server of the cluster, if the snapshot has no passphrase")
+	cmd.Flags().StringVar(&cfg.KeysFile, "keys", "",
+		"keys.json of a server of the cluster, if the snapshot has no passphrase")
+
 	return cmd
 }
 
@@ -188,14 +216,19 @@ let them join.`,
 			if cfg.Log, err = log.New("clusterd", c.Err); err != nil {
 				return err
 			}
+
 			if err := server.Recover(cmd.Context(), cfg); err != nil {
 				return err
 			}
-			fmt.Fprintf(c.Out, "%s is now the state of a single-member cluster\n%s\n", cfg.DataDir, formatStartHint(cfg))
+
+			fmt.Fprintf(c.Out, "%s is now the state of a single-member cluster\n%s\n",
+				cfg.DataDir, formatStartHint(cfg))
+
 			return nil
 		},
 	}
 	addOfflineFlags(cmd, &cfg, &log)
+
 	return cmd
 }
 
@@ -205,21 +238,30 @@ func addOfflineFlags(cmd *cobra.Command, cfg *server.Config, log *daemon.LogConf
 	f := cmd.Flags()
 	f.StringVar(&cfg.DataDir, "data-dir", defaultDataDir, "data directory of the server")
 	f.StringVar(&cfg.Name, "name", "", "name of the server (default: the host name)")
-	f.StringVar(&cfg.Advertise, "advertise", "", "address at which others reach the server (default: the machine's first address)")
-	f.StringVar(&cfg.Peer, "peer", "", "port or host:port for replication between servers (default "+server.DefaultPeerPort+")")
+	f.StringVar(&cfg.Advertise, "advertise", "",
+		"address at which others reach the server (default: the machine's first address)")
+	f.StringVar(&cfg.Peer, "peer", "",
+		"port or host:port for replication between servers (default "+server.DefaultPeerPort+")")
 	log.Register(f)
 }
 
 // formatStartHint returns how to start a server with these settings.
 func formatStartHint(cfg server.Config) string {
 	command := "clusterd server --data-dir " + cfg.DataDir
-	for _, f := range []struct{ name, value string }{{"name", cfg.Name}, {"advertise", cfg.Advertise}, {"peer", cfg.Peer}} {
+	for _, f := range []struct{ name, value string }{
+		{"name", cfg.Name}, {"advertise", cfg.Advertise}, {"peer", cfg.Peer},
+	} {
 		if f.value != "" {
 			command += " --" + f.name + " " + f.value
 		}
 	}
+
 	if os.Geteuid() != 0 || cfg.DataDir != defaultDataDir {
 		return "To start the server: " + command
 	}
-	return fmt.Sprintf("To start the server: chown -R clusterd: %s && systemctl start clusterd\nWithout the clusterd package: %s", cfg.DataDir, command)
+
+	return fmt.Sprintf(
+		"To start the server: chown -R clusterd: %s && systemctl start clusterd\nWithout the clusterd package: %s",
+		cfg.DataDir, command,
+	)
 }

@@ -35,10 +35,13 @@ type Cluster struct {
 // RegisterFlags adds the connection flags to cmd and all commands below it.
 func (c *Cluster) RegisterFlags(cmd *cobra.Command) {
 	f := cmd.PersistentFlags()
-	f.StringVar(&c.addr, "addr", "", "address of the API as https://host:port; separate several with commas (CLUSTERD_ADDR)")
-	f.StringVar(&c.Socket, "socket", "", "admin.sock in the data directory of a local server; replaces address and token, needs root")
+	f.StringVar(&c.addr, "addr", "",
+		"address of the API as https://host:port; separate several with commas (CLUSTERD_ADDR)")
+	f.StringVar(&c.Socket, "socket", "",
+		"admin.sock in the data directory of a local server; replaces address and token, needs root")
 	f.StringVar(&c.caCert, "cacert", "", "file with the cluster's CA certificate (CLUSTERD_CACERT)")
-	f.StringVarP(&c.namespace, "namespace", "n", "", "namespace of the objects (CLUSTERD_NAMESPACE, or else \"default\")")
+	f.StringVarP(&c.namespace, "namespace", "n", "",
+		"namespace of the objects (CLUSTERD_NAMESPACE, or else \"default\")")
 }
 
 // Namespace returns the namespace to work in.
@@ -55,8 +58,11 @@ func (c *Cluster) HasAddress() bool { return cmp.Or(c.addr, os.Getenv("CLUSTERD_
 func (c *Cluster) addresses() ([]string, error) {
 	addr := cmp.Or(c.addr, os.Getenv("CLUSTERD_ADDR"))
 	if addr == "" {
-		return nil, errors.New("CLUSTERD_ADDR is not set: set it to https://host:port of a server; for a local cluster run " + devEnvHint)
+		return nil, errors.New(
+			"CLUSTERD_ADDR is not set: set it to https://host:port of a server; for a local cluster run " + devEnvHint,
+		)
 	}
+
 	return strings.Split(addr, ","), nil
 }
 
@@ -65,11 +71,15 @@ func (c *Cluster) addresses() ([]string, error) {
 func (c *Cluster) UserToken() (string, error) {
 	token := os.Getenv("CLUSTERD_TOKEN")
 	if token == "" {
-		return "", errors.New("CLUSTERD_TOKEN is not set: set it to a user token; for a local cluster run " + devEnvHint)
+		return "", errors.New(
+			"CLUSTERD_TOKEN is not set: set it to a user token; for a local cluster run " + devEnvHint,
+		)
 	}
+
 	if _, err := pki.ParseUserToken(token); err != nil {
 		return "", fmt.Errorf("CLUSTERD_TOKEN: %w", err)
 	}
+
 	return strings.TrimSpace(token), nil
 }
 
@@ -79,6 +89,7 @@ func (c *Cluster) devCluster() string {
 	if c.addr != "" {
 		return ""
 	}
+
 	return os.Getenv(client.EnvDevCluster)
 }
 
@@ -89,13 +100,16 @@ func (c *Cluster) CACert() ([]byte, error) {
 	if ca == "" || strings.Contains(ca, "-----BEGIN") {
 		return []byte(ca), nil
 	}
+
 	b, err := os.ReadFile(ca)
 	if errors.Is(err, fs.ErrNotExist) && c.caCert == "" && c.devCluster() != "" {
 		return nil, client.DevClusterGone(c.devCluster()) // `clusterd dev down` removes the file
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("CLUSTERD_CACERT: read the CA certificate: %w", err)
 	}
+
 	return b, nil
 }
 
@@ -106,13 +120,17 @@ func (c *Cluster) TLSConfig() (*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	conf := &tls.Config{MinVersion: tls.VersionTLS13}
 	if len(ca) > 0 {
 		conf.RootCAs = x509.NewCertPool()
 		if !conf.RootCAs.AppendCertsFromPEM(ca) {
-			return nil, errors.New("CLUSTERD_CACERT contains no certificate: use the ca.crt in a server's data directory")
+			return nil, errors.New(
+				"CLUSTERD_CACERT contains no certificate: use the ca.crt in a server's data directory",
+			)
 		}
 	}
+
 	return conf, nil
 }
 
@@ -121,20 +139,31 @@ func (c *Cluster) NewClient() (*client.Client, error) {
 	if c.Socket != "" {
 		return client.New(client.Config{Socket: c.Socket, UserAgent: daemon.UserAgent("clusterd"), Waiting: c.onWait})
 	}
+
 	addresses, err := c.addresses()
 	if err != nil {
 		return nil, err
 	}
+
 	token, err := c.UserToken()
 	if err != nil {
 		return nil, err
 	}
+
 	conf, err := c.TLSConfig()
 	if err != nil {
 		return nil, err
 	}
-	return client.New(client.Config{Addresses: addresses, Token: token, TLS: conf, UserAgent: daemon.UserAgent("clusterd"),
-		DevCluster: c.devCluster(), Dial: c.Dial, Waiting: c.onWait})
+
+	return client.New(client.Config{
+		Addresses:  addresses,
+		Token:      token,
+		TLS:        conf,
+		UserAgent:  daemon.UserAgent("clusterd"),
+		DevCluster: c.devCluster(),
+		Dial:       c.Dial,
+		Waiting:    c.onWait,
+	})
 }
 
 // ListAll returns all objects of a kind, or those in the command's namespace if the
@@ -145,10 +174,13 @@ func ListAll[O api.Any](ctx context.Context, c *Cluster, k *api.Kind[O]) ([]O, e
 		return nil, err
 	}
 	defer cl.Close()
+
 	namespace := ""
 	if k.Scope == api.Namespaced {
 		namespace = c.Namespace()
 	}
+
 	items, _, err := client.Of(cl, k).List(ctx, namespace, nil)
+
 	return items, err
 }

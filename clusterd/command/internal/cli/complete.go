@@ -20,10 +20,12 @@ const completionTimeout = 2 * time.Second
 // completes these only, as KIND/NAME. With one kind, it completes names.
 func (e *Env) CompleteObjects(kinds ...api.AnyKind) cobra.CompletionFunc {
 	const noFiles = cobra.ShellCompDirectiveNoFileComp
+
 	needsSlash := len(kinds) > 0
 	if !needsSlash {
 		kinds = api.Kinds
 	}
+
 	return func(cmd *cobra.Command, args []string, prefix string) (out []string, _ cobra.ShellCompDirective) {
 		kind, name, hasSlash := strings.Cut(prefix, "/")
 		switch {
@@ -41,13 +43,16 @@ func (e *Env) CompleteObjects(kinds ...api.AnyKind) cobra.CompletionFunc {
 					out = append(out, p)
 				}
 			}
+
 			return out, noFiles | cobra.ShellCompDirectiveNoSpace
 		}
+
 		for _, k := range kinds {
 			if p := k.Info().Plural; strings.HasPrefix(p, prefix) {
 				out = append(out, p+"\t"+k.Info().Doc)
 			}
 		}
+
 		return out, noFiles
 	}
 }
@@ -56,13 +61,16 @@ func (e *Env) CompleteObjects(kinds ...api.AnyKind) cobra.CompletionFunc {
 // It returns none if the cluster does not answer in time.
 func (e *Env) completeNames(ctx context.Context, kind, lead, prefix string, kinds []api.AnyKind) (out []string) {
 	k, err := api.Lookup(kind)
-	if err != nil || !slices.ContainsFunc(kinds, func(allowed api.AnyKind) bool { return allowed.Info().Name == k.Info().Name }) {
+	if err != nil ||
+		!slices.ContainsFunc(kinds, func(allowed api.AnyKind) bool { return allowed.Info().Name == k.Info().Name }) {
 		return nil
 	}
+
 	q := Query{Kind: k}
 	if k.Info().Scope == api.Namespaced {
 		q.Namespace = e.Cluster.Namespace()
 	}
+
 	cl, err := e.Cluster.NewClient()
 	if err != nil {
 		return nil
@@ -70,15 +78,18 @@ func (e *Env) completeNames(ctx context.Context, kind, lead, prefix string, kind
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(ctx, completionTimeout)
 	defer cancel()
+
 	items, _, err := q.List(ctx, cl)
 	if err != nil {
 		return nil
 	}
+
 	for _, raw := range items {
 		var o struct{ Meta api.Meta }
 		if json.Unmarshal(raw, &o) == nil && strings.HasPrefix(o.Meta.Name, prefix) {
 			out = append(out, lead+o.Meta.Name)
 		}
 	}
+
 	return out
 }

@@ -28,6 +28,7 @@ func New(in io.Reader, out, errOut io.Writer) *Env {
 	e := &Env{In: in, Out: out, Err: &Stderr{to: errOut}}
 	e.progress.out = e.Err
 	e.Cluster.onWait = e.reportServerWait
+
 	return e
 }
 
@@ -53,6 +54,7 @@ func (e *Env) reportServerWait(server string, err error) {
 		e.progress.printNow("waiting for the cluster: " + Message(err))
 		return
 	}
+
 	e.progress.printNow("waiting for " + server + " to answer")
 }
 
@@ -68,5 +70,6 @@ func InGroup(group string, commands ...*cobra.Command) []*cobra.Command {
 	for _, cmd := range commands {
 		cmd.GroupID = group
 	}
+
 	return commands
 }

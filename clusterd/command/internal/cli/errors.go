@@ -21,21 +21,26 @@ func Message(err error) string {
 	if !ok {
 		return err.Error()
 	}
+
 	text := e.Message
 	if e.Ref != nil {
 		text = e.Ref.String() + ": " + text
 	}
+
 	for _, f := range e.Fields {
 		text += "\n  " + f.Error()
 	}
+
 	if errors.Is(errors.Unwrap(err), e) {
 		text = err.Error() // callers have added the failed step or the way out
 	}
+
 	switch {
 	case e.Code == api.Unauthenticated:
 		text += "\nIs CLUSTERD_TOKEN right? For a local cluster: " + devEnvHint
 	case e.Unreached:
 		text += "\nIs a server running? On its machine: systemctl status clusterd; for a local cluster: clusterd dev status"
 	}
+
 	return text
 }

@@ -33,18 +33,22 @@ func ParseObject(args []string) (kind api.AnyKind, name string, err error) {
 	case !hasSlash && len(args) > 1:
 		name = args[1]
 	}
+
 	kind, err = api.Lookup(word)
 	if err != nil {
 		return nil, "", err
 	}
+
 	if hasSlash && name == "" {
 		return nil, "", fmt.Errorf("%q has no name: use %s/<name>", args[0], word)
 	}
+
 	if kind.Info().Name == api.Images.Name && api.CheckName(name) != nil {
 		if ref, err := api.ParseImage(name); err == nil {
 			name = api.ImageName(ref.String())
 		}
 	}
+
 	return kind, name, nil
 }
 
@@ -53,12 +57,15 @@ func (e *Env) ParseOneObject(cmd *cobra.Command, args []string) (q Query, err er
 	if q.Kind, q.Name, err = ParseObject(args); err != nil {
 		return q, err
 	}
+
 	if q.Name == "" {
 		return q, fmt.Errorf("%q has no name: use clusterd %s %s/<name>", args[0], cmd.Name(), args[0])
 	}
+
 	if q.Kind.Info().Scope == api.Namespaced {
 		q.Namespace = e.Cluster.Namespace()
 	}
+
 	return q, nil
 }
 
@@ -67,38 +74,49 @@ func (e *Env) FindOneObject(cmd *cobra.Command, args []string) (q Query, err err
 	if _, err := api.Lookup(args[0]); err == nil || len(args) > 1 || strings.Contains(args[0], "/") {
 		return e.ParseOneObject(cmd, args)
 	}
+
 	q.Namespace = e.Cluster.Namespace()
 	q.Kind, q.Name, err = e.FindObject(cmd.Context(), args, api.Apps, api.Jobs, api.Pods)
+
 	return q, err
 }
 
 // FindObject returns the object that the arguments of a command name, for a command that works only with the given
 // kinds: KIND/NAME, KIND NAME, or only NAME. If several kinds are possible, it looks up which of them have an object with
 // the name.
-func (e *Env) FindObject(ctx context.Context, args []string, kinds ...api.AnyKind) (kind api.AnyKind, name string, err error) {
+func (e *Env) FindObject(
+	ctx context.Context, args []string, kinds ...api.AnyKind,
+) (kind api.AnyKind, name string, err error) {
 	isAllowed := func(k api.AnyKind) bool {
-		return slices.ContainsFunc(kinds, func(allowed api.AnyKind) bool { return allowed.Info().Name == k.Info().Name })
+		return slices.ContainsFunc(kinds, func(allowed api.AnyKind) bool {
+			return allowed.Info().Name == k.Info().Name
+		})
 	}
 	if len(args) > 1 || strings.Contains(args[0], "/") {
 		kind, name, err = ParseObject(args)
 		if err == nil && !isAllowed(kind) {
 			err = fmt.Errorf("%q has the wrong kind: use %s", strings.Join(args, " "), listKinds(kinds, "/<name>"))
 		}
+
 		return kind, name, err
 	}
+
 	name = args[0]
 	if len(kinds) == 1 {
 		return kinds[0], name, nil
 	}
+
 	found, err := e.findKinds(ctx, name, kinds)
 	switch {
 	case err != nil:
 		return nil, "", err
 	case len(found) == 0:
-		return nil, "", fmt.Errorf("no %s is named %q in namespace %s", listKinds(kinds, ""), name, e.Cluster.Namespace())
+		return nil, "", fmt.Errorf("no %s is named %q in namespace %s",
+			listKinds(kinds, ""), name, e.Cluster.Namespace())
 	case len(found) > 1:
 		return nil, "", fmt.Errorf("%q is ambiguous: use %s", name, listKinds(found, "/"+name))
 	}
+
 	return found[0], name, nil
 }
 
@@ -109,6 +127,7 @@ func (e *Env) findKinds(ctx context.Context, name string, kinds []api.AnyKind) (
 		return nil, err
 	}
 	defer cl.Close()
+
 	var denied error
 	for _, k := range kinds {
 		switch _, _, err := (Query{Kind: k, Namespace: e.Cluster.Namespace(), Name: name}).List(ctx, cl); {
@@ -120,9 +139,11 @@ func (e *Env) findKinds(ctx context.Context, name string, kinds []api.AnyKind) (
 			return nil, err
 		}
 	}
+
 	if len(found) == 0 {
 		return nil, denied
 	}
+
 	return found, nil
 }
 
@@ -135,8 +156,10 @@ func listKinds(kinds []api.AnyKind, suffix string) (text string) {
 		case i > 0:
 			text += ", "
 		}
+
 		text += strings.ToLower(k.Info().Name) + suffix
 	}
+
 	return text
 }
 
@@ -145,6 +168,7 @@ func (q Query) String() string {
 	if q.Namespace == "" {
 		return q.Kind.Info().Plural
 	}
+
 	return q.Kind.Info().Plural + " in namespace " + q.Namespace
 }
 
@@ -157,16 +181,20 @@ func (q Query) List(ctx context.Context, c *client.Client) (items []json.RawMess
 		if err := c.Call(ctx, http.MethodGet, path, nil, nil, &object); err != nil {
 			return nil, 0, err
 		}
+
 		var o struct{ Meta api.Meta }
 		if err := json.Unmarshal(object, &o); err != nil {
 			return nil, 0, fmt.Errorf("decode %s: %w", path, err)
 		}
+
 		return []json.RawMessage{object}, o.Meta.Revision, nil
 	}
+
 	params := url.Values{}
 	for k, v := range q.Filter {
 		params[k] = v
 	}
+
 	for {
 		var page struct {
 			Items    []json.RawMessage `json:"items"`
@@ -176,10 +204,12 @@ func (q Query) List(ctx context.Context, c *client.Client) (items []json.RawMess
 		if err := c.Call(ctx, http.MethodGet, path, params, nil, &page); err != nil {
 			return nil, 0, err
 		}
+
 		items = append(items, page.Items...)
 		if page.Continue == "" {
 			return items, page.Revision, nil
 		}
+
 		params.Set("continue", page.Continue)
 	}
 }

@@ -32,9 +32,11 @@ type progress struct {
 func (p *progress) setReason(reason string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if reason == p.reason {
 		return
 	}
+
 	p.reason = reason
 	switch {
 	case reason == "" && p.timer != nil:
@@ -48,6 +50,7 @@ func (p *progress) setReason(reason string) {
 func (p *progress) printReason() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.timer = nil
 	if p.reason != "" {
 		p.printLocked("waiting for " + p.reason)

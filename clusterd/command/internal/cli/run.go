@@ -10,25 +10,31 @@ import (
 
 // RunWithClient returns the RunE function of a command that needs a client of the cluster.
 // It closes the client after run.
-func (e *Env) RunWithClient(run func(ctx context.Context, cl *client.Client, args []string) error) func(*cobra.Command, []string) error {
+func (e *Env) RunWithClient(
+	run func(ctx context.Context, cl *client.Client, args []string) error,
+) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		cl, err := e.Cluster.NewClient()
 		if err != nil {
 			return err
 		}
 		defer cl.Close()
+
 		return run(cmd.Context(), cl, args)
 	}
 }
 
 // RunForObject returns the RunE function of a command that works on one object. find returns
 // the object that the arguments name: ParseOneObject or FindOneObject.
-func (e *Env) RunForObject(find func(*cobra.Command, []string) (Query, error), run func(ctx context.Context, cl *client.Client, q Query) error) func(*cobra.Command, []string) error {
+func (e *Env) RunForObject(
+	find func(*cobra.Command, []string) (Query, error), run func(ctx context.Context, cl *client.Client, q Query) error,
+) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		q, err := find(cmd, args)
 		if err != nil {
 			return err
 		}
+
 		return e.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
 			return run(ctx, cl, q)
 		})(cmd, args)

@@ -16,9 +16,11 @@ type Stderr struct {
 func (s *Stderr) Write(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closed {
 		return len(b), nil
 	}
+
 	return s.to.Write(b)
 }
 

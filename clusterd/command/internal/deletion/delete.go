@@ -44,35 +44,44 @@ An object that is in use is deleted only with --force:
 			if err := cl.Call(ctx, http.MethodGet, path, nil, nil, o); err != nil {
 				return err
 			}
+
 			if !force {
 				if err := checkUnused(ctx, cl, o); err != nil {
 					return err
 				}
 			}
+
 			params := url.Values{"uid": {o.GetMeta().UID}}
 			if q.Kind.Info().Name == api.Volumes.Name && force {
 				params.Set("force", "true")
 			}
+
 			marked := q.Kind.New()
 			if err := cl.Call(ctx, http.MethodDelete, path, params, nil, marked); err != nil {
 				return err
 			}
+
 			if wait && q.Kind.Info().TwoStep {
 				ctx, cancel := context.WithTimeout(ctx, timeout)
 				defer cancel()
-				if err := c.awaitDeletion(ctx, cl, q.Kind, path, marked.GetMeta()); errors.Is(err, errDeletionCancelled) {
+
+				err := c.awaitDeletion(ctx, cl, q.Kind, path, marked.GetMeta())
+				if errors.Is(err, errDeletionCancelled) {
 					return fmt.Errorf("%s was not deleted: %w", o.Ref(), err)
 				} else if err != nil {
 					return fmt.Errorf("%s is being deleted, but still exists: %w", o.Ref(), err)
 				}
 			}
+
 			fmt.Fprintf(c.Out, "%s deleted\n", o.Ref())
+
 			return nil
 		}),
 	}
 	cmd.Flags().BoolVar(&wait, "wait", true, "wait until the object no longer exists")
 	cmd.Flags().BoolVar(&force, "force", false, "delete the object even if it is in use")
 	cmd.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "how long to wait")
+
 	return cmd
 }
 
@@ -90,19 +99,24 @@ that were already deleted are not restored.`,
 			if err != nil {
 				return err
 			}
+
 			path := client.Path(api.Namespaces.Info(), "", name)
 			var ns api.Namespace
 			if err := cl.Call(ctx, http.MethodGet, path, nil, nil, &ns); err != nil {
 				return err
 			}
+
 			if !ns.Meta.IsDeleting() {
 				fmt.Fprintf(c.Out, "%s is not being deleted\n", ns.Ref())
 				return nil
 			}
+
 			if err := cl.Call(ctx, http.MethodDelete, path+"/deletion", nil, nil, nil); err != nil {
 				return err
 			}
+
 			fmt.Fprintf(c.Out, "%s: deletion cancelled\n", ns.Ref())
+
 			return nil
 		}),
 	}
@@ -122,11 +136,19 @@ declared spec does not change, so a Terraform plan shows no difference.`,
 			if !q.Kind.Info().HasProtection() {
 				return fmt.Errorf("%s has no deletion_protection: delete it with clusterd delete", q.Kind.Info().Plural)
 			}
+
 			o := q.Kind.New()
-			if err := cl.Call(ctx, http.MethodDelete, client.Path(q.Kind.Info(), q.Namespace, q.Name)+"/protection", nil, nil, o); err != nil {
+
+			err := cl.Call(
+				ctx, http.MethodDelete, client.Path(q.Kind.Info(), q.Namespace, q.Name)+"/protection", nil, nil, o,
+			)
+			if err != nil {
 				return err
 			}
-			fmt.Fprintf(c.Out, "%s can be deleted until %s\n", o.Ref(), o.GetMeta().UnprotectedUntil.Local().Format("15:04"))
+
+			fmt.Fprintf(c.Out, "%s can be deleted until %s\n",
+				o.Ref(), o.GetMeta().UnprotectedUntil.Local().Format("15:04"))
+
 			return nil
 		}),
 	}
@@ -137,8 +159,15 @@ var errDeletionCancelled = errors.New("the deletion was cancelled")
 
 // awaitDeletion waits until an object no longer exists, and prints what delays that.
 // marked is the object as the request for its deletion returned it.
-func (c commands) awaitDeletion(ctx context.Context, cl *client.Client, k api.AnyKind, path string, marked *api.Meta) error {
-	printed, backoff := "", c.NewBackoff()
+func (c commands) awaitDeletion(
+	ctx context.Context,
+	cl *client.Client,
+	k api.AnyKind,
+	path string,
+	marked *api.Meta,
+) error {
+	printed := ""
+	backoff := c.NewBackoff()
 	for {
 		o := k.New()
 		err := cl.Call(ctx, http.MethodGet, path, nil, nil, o)
@@ -155,11 +184,13 @@ func (c commands) awaitDeletion(ctx context.Context, cl *client.Client, k api.An
 			}
 		default:
 			backoff.Reset()
+
 			if reason := formatDeletionWait(ctx, cl, o); reason != printed {
 				printed = reason
 				fmt.Fprintln(output.EscapeControls(c.Err), reason)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("stopped waiting: %w; last state: %s", context.Cause(ctx), printed)
@@ -188,6 +219,7 @@ func formatDeletionWait(ctx context.Context, c *client.Client, o api.Any) string
 			return ref.String() + ": " + v.Status.Message
 		}
 	}
+
 	return "waiting for " + cli.LeadingServer + " to remove it"
 }
 
@@ -198,9 +230,11 @@ func formatPodStop(pods []*api.Pod) string {
 	if p.Spec.Node != "" {
 		text += " on node " + p.Spec.Node
 	}
+
 	text += " (" + explain.PodMessage(p) + ")"
 	if len(pods) > 1 {
 		text += fmt.Sprintf(", and %d more", len(pods)-1)
 	}
+
 	return text
 }

@@ -19,9 +19,11 @@ func checkUnused(ctx context.Context, cl *client.Client, o api.Any) error {
 	if n, ok := o.(*api.Node); ok {
 		return cmp.Or(checkNodeGone(n), checkNoVolumeData(ctx, cl, n))
 	}
+
 	if o.GetMeta().IsDeleting() {
 		return nil // it was checked before
 	}
+
 	ref := o.Ref()
 	var consequence string
 	switch ref.Kind {
@@ -30,7 +32,8 @@ func checkUnused(ctx context.Context, cl *client.Client, o api.Any) error {
 	case api.Configs.Name, api.Secrets.Name:
 		consequence = "They would keep its last version"
 		if s, ok := o.(*api.Secret); ok && len(s.Spec.Generate) > 0 {
-			consequence += ", but its generated values (" + strings.Join(slices.Sorted(maps.Keys(s.Spec.Generate)), ", ") +
+			consequence += ", but its generated values (" +
+				strings.Join(slices.Sorted(maps.Keys(s.Spec.Generate)), ", ") +
 				") would be lost: the next apply generates new ones, and a database that was set up with the previous password would reject them"
 		}
 	case api.Volumes.Name:
@@ -38,14 +41,18 @@ func checkUnused(ctx context.Context, cl *client.Client, o api.Any) error {
 	default:
 		return nil
 	}
+
 	users, err := listUsers(ctx, cl, ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether %s is in use; to delete it anyway, use --force: %w", ref, err)
 	}
+
 	if len(users) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s is used by %s. %s. Remove it from them first, or use --force", ref, strings.Join(users, ", "), consequence)
+
+	return fmt.Errorf("%s is used by %s. %s. Remove it from them first, or use --force",
+		ref, strings.Join(users, ", "), consequence)
 }
 
 // checkNodeGone returns an error if a node may still run pods.
@@ -53,8 +60,10 @@ func checkNodeGone(n *api.Node) error {
 	switch v := n.Status.Health.Verdict; v {
 	case api.VerdictReady, api.VerdictNotReady, api.VerdictAgentDown, api.VerdictPartitioned:
 		return fmt.Errorf("node %s is %s: deleting it stops its pods, and the machine needs a new join token to come back. "+
-			"Run nodeagent leave on the machine first, or use --force. To only keep new pods away: clusterd node cordon %s", n.Meta.Name, v, n.Meta.Name)
+			"Run nodeagent leave on the machine first, or use --force. To only keep new pods away: clusterd node cordon %s", n.Meta.Name,
+			v, n.Meta.Name)
 	}
+
 	return nil
 }
 
@@ -64,10 +73,12 @@ func checkNoVolumeData(ctx context.Context, cl *client.Client, n *api.Node) erro
 	if err != nil || len(volumes) == 0 {
 		return err
 	}
+
 	names := make([]string, len(volumes))
 	for i := range volumes {
 		names[i] = volumes[i].Meta.Namespace + "/" + volumes[i].Meta.Name
 	}
+
 	return fmt.Errorf("node %s has the only copy of the data of volume %s: deleting the node loses it permanently. "+
 		"Keep the node if the machine may come back, or use --force", n.Meta.Name, strings.Join(names, ", "))
 }
@@ -77,11 +88,15 @@ func checkEmpty(ctx context.Context, cl *client.Client, ref api.Ref) error {
 	if err != nil {
 		return fmt.Errorf("cannot list the objects in %s; to delete it with all of them, use --force: %w", ref, err)
 	}
+
 	if len(contained) == 0 {
 		return nil
 	}
+
 	count, names := client.CountObjects(contained)
-	return fmt.Errorf("%s is not empty. Deleting it also deletes %s: %s. To delete all of them, use --force", ref, count, names)
+
+	return fmt.Errorf("%s is not empty. Deleting it also deletes %s: %s. To delete all of them, use --force",
+		ref, count, names)
 }
 
 // listUsers returns the apps, jobs and routes that use a config, secret or volume, and the namespace if
@@ -92,34 +107,42 @@ func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []str
 		if err == nil && api.Deref(ns.Effective.Defaults).PullAuth == ref.Name {
 			users = append(users, "namespace/"+ref.Namespace)
 		}
+
 		routes, _, err := client.Of(cl, api.Routes).List(ctx, ref.Namespace, nil)
-		if err != nil && !api.Is(err, api.Denied) && !api.Is(err, api.NotFound) { // roles and servers may be older than routes
+		// roles and servers may be older than routes
+		if err != nil && !api.Is(err, api.Denied) && !api.Is(err, api.NotFound) {
 			return nil, err
 		}
+
 		for _, r := range routes {
 			if api.Deref(r.Spec.TLS).Secret == ref.Name {
 				users = append(users, "route/"+r.Meta.Name)
 			}
 		}
 	}
+
 	apps, _, err := client.Of(cl, api.Apps).List(ctx, ref.Namespace, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, a := range apps {
 		if usesObject(a.Effective.Template(), ref, api.Desired(a)) {
 			users = append(users, "app/"+a.Meta.Name)
 		}
 	}
+
 	jobs, _, err := client.Of(cl, api.Jobs).List(ctx, ref.Namespace, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, j := range jobs {
 		if usesObject(j.Effective.PodTemplate, ref, 0) {
 			users = append(users, "job/"+j.Meta.Name)
 		}
 	}
+
 	return users, nil
 }
 
@@ -127,17 +150,22 @@ func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []str
 // has a volume for each of its replicas.
 func usesObject(t api.PodTemplate, ref api.Ref, replicas int) bool {
 	if ref.Kind != api.Volumes.Name {
-		return slices.ContainsFunc(t.ContentUses(), func(u api.ContentUse) bool { return api.ContentRef(ref.Namespace, u.Of) == ref })
+		return slices.ContainsFunc(t.ContentUses(), func(u api.ContentUse) bool {
+			return api.ContentRef(ref.Namespace, u.Of) == ref
+		})
 	}
+
 	found := false
 	t.EachMount(func(_, _ string, m api.Mount) {
 		if m.Size == "" {
 			found = found || m.Volume == ref.Name
 			return
 		}
+
 		for ordinal := range replicas {
 			found = found || api.VolumeOfOrdinal(m.Volume, ordinal) == ref.Name
 		}
 	})
+
 	return found
 }

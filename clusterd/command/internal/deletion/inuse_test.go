@@ -18,8 +18,10 @@ func TestCheckNoVolumeData(t *testing.T) {
 		if node := r.URL.Query().Get("node"); node != "w2" {
 			t.Errorf("listed the volumes of node %q, want w2", node)
 		}
+
 		io.WriteString(w, `{"items":[{"kind":"Volume","meta":{"namespace":"shop","name":"db"}}]}`)
 	})
+
 	err := checkNoVolumeData(t.Context(), client.InProcess(h), &api.Node{Meta: api.Meta{Name: "w2"}})
 	if err == nil || !strings.Contains(err.Error(), "volume shop/db") || !strings.Contains(err.Error(), "--force") {
 		t.Errorf("got error %v, want one with the volume and --force", err)

@@ -37,41 +37,51 @@ The cluster keeps changes for 30 days. You see those of objects that you may rea
 			if !allNamespaces {
 				q.Set("namespace", c.Cluster.Namespace())
 			}
+
 			if since > 0 {
 				q.Set("since", since.String())
 			}
+
 			if len(args) > 0 {
 				if err := selectChanges(q, args); err != nil {
 					return err
 				}
 			}
+
 			cl, err := c.Cluster.NewClient()
 			if err != nil {
 				return err
 			}
 			defer cl.Close()
+
 			var found api.RecordedChanges
 			if err := cl.Call(cmd.Context(), http.MethodGet, "/v1/changes", q, nil, &found); err != nil {
 				return err
 			}
+
 			if len(found.Items) == 0 {
 				fmt.Fprintln(output.EscapeControls(c.Err), "No changes.")
 				return nil
 			}
+
 			if err := newChangeTable(found.Items).Print(output.EscapeControls(c.Out)); err != nil {
 				return err
 			}
+
 			if found.Continue != "" {
 				fmt.Fprintln(output.EscapeControls(c.Err), "There are older changes: list more with --limit.")
 			}
+
 			return nil
 		},
 		ValidArgsFunction: c.CompleteObjects(),
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false, "list the changes of all namespaces, and of objects without one")
+	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false,
+		"list the changes of all namespaces, and of objects without one")
 	f.DurationVar(&since, "since", 0, "list only changes of this last duration, such as 24h")
 	f.IntVar(&limit, "limit", 100, "number of changes, from 1 to 1000")
+
 	return cmd
 }
 
@@ -82,15 +92,19 @@ func selectChanges(q url.Values, args []string) error {
 		q.Set("name", args[0])
 		return nil
 	}
+
 	kind, name, err := cli.ParseObject(args)
 	if err != nil {
 		return err
 	}
+
 	q.Set("kind", kind.Info().Plural)
 	q.Set("name", name)
+
 	if kind.Info().Scope == api.Cluster {
 		q.Del("namespace")
 	}
+
 	return nil
 }
 
@@ -99,8 +113,16 @@ func newChangeTable(changes []api.RecordedChange) output.Table {
 	for _, ch := range changes {
 		origin := api.Deref(ch.Origin)
 		run := strings.Join(strings.Fields(origin.Workspace+" "+origin.Run), "/")
-		t.Rows = append(t.Rows, []string{ch.At.Local().Format("Jan _2 15:04:05"), strings.TrimPrefix(ch.By, "user:"), cmp.Or(run, "-"), string(ch.Verb), ch.Ref.String(), formatFieldChanges(ch)})
+		t.Rows = append(t.Rows, []string{
+			ch.At.Local().Format("Jan _2 15:04:05"),
+			strings.TrimPrefix(ch.By, "user:"),
+			cmp.Or(run, "-"),
+			string(ch.Verb),
+			ch.Ref.String(),
+			formatFieldChanges(ch),
+		})
 	}
+
 	return t
 }
 
@@ -113,6 +135,7 @@ func formatFieldChanges(ch api.RecordedChange) string {
 		if r := []rune(text); len(r) > maxShownValue {
 			return string(r[:maxShownValue-1]) + "…"
 		}
+
 		return text
 	}
 	var all []string
@@ -126,8 +149,10 @@ func formatFieldChanges(ch api.RecordedChange) string {
 			all = append(all, f.Path+": "+before+" -> "+after)
 		}
 	}
+
 	if ch.More > 0 {
 		all = append(all, fmt.Sprintf("%d more", ch.More))
 	}
+
 	return strings.Join(all, ", ")
 }

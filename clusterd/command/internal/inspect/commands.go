@@ -15,5 +15,9 @@ type commands struct{ *cli.Env }
 // Commands returns the commands of this package.
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
-	return cli.InGroup(cli.GroupInspect, c.get(), c.describe(), c.why(), c.events(), newChangesCommand(env), c.whoami(), c.top(), c.plan(), c.diff(), newExportCommand(env))
+
+	return cli.InGroup(
+		cli.GroupInspect, c.get(), c.describe(), c.why(), c.events(), newChangesCommand(env), c.whoami(), c.top(),
+		c.plan(), c.diff(), newExportCommand(env),
+	)
 }

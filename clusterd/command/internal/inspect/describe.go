@@ -49,17 +49,22 @@ func (d *describer) describe(ctx context.Context, q cli.Query) error {
 	if err != nil {
 		return err
 	}
+
 	var raw struct{ Spec, Status json.RawMessage }
 	o := q.Kind.New()
 	if err := cmp.Or(json.Unmarshal(objects[0], o), json.Unmarshal(objects[0], &raw)); err != nil {
 		return fmt.Errorf("decode %s %s: %w", q.Kind.Info().Name, q.Name, err)
 	}
+
 	d.printMeta(o)
+
 	if events, ok := o.(*api.Events); ok {
 		d.printSection("Events", formatEvents(events.Spec.Entries))
 		return d.writeErr
 	}
+
 	d.printSection("Spec", hclprint.FormatAttributes(raw.Spec))
+
 	switch v := o.(type) {
 	case *api.App:
 		err = d.printApp(ctx, v)
@@ -81,17 +86,21 @@ func (d *describer) describe(ctx context.Context, q cli.Query) error {
 	default:
 		d.printSection("Status", hclprint.FormatAttributes(raw.Status))
 	}
+
 	if err != nil {
 		return err
 	}
+
 	if explain.IsSupported(o.Ref().Kind) {
 		if err := d.printFixes(ctx, o.Ref()); err != nil {
 			return err
 		}
 	}
+
 	if err := d.printEvents(ctx, o.Ref()); err != nil {
 		return err
 	}
+
 	return d.writeErr
 }
 
@@ -106,7 +115,9 @@ func (d *describer) printSection(title string, lines []string) {
 	if len(lines) == 0 {
 		return
 	}
+
 	d.printf("\n%s\n", title)
+
 	for _, l := range lines {
 		d.printf("%s\n", strings.TrimRight("  "+l, " "))
 	}
@@ -115,16 +126,28 @@ func (d *describer) printSection(title string, lines []string) {
 func (d *describer) printMeta(o api.Any) {
 	m := o.GetMeta()
 	d.printf("%s\n", o.Ref())
-	lines := output.FormatFields("generation", fmt.Sprint(m.Generation), "created", output.FormatAge(m.CreatedAt), "labels", output.FormatMap(m.Labels))
+
+	lines := output.FormatFields(
+		"generation",
+		fmt.Sprint(m.Generation),
+		"created",
+		output.FormatAge(m.CreatedAt),
+		"labels",
+		output.FormatMap(m.Labels),
+	)
 	if m.WrittenBy != "" {
 		lines = append(lines, output.FormatFields("written", output.FormatAge(m.WrittenAt)+" by "+m.WrittenBy)...)
 	}
+
 	if o := m.Origin; o != nil {
-		lines = append(lines, output.FormatFields("workspace", o.Workspace, "run", o.Run, "commit", o.Commit, "url", o.URL)...)
+		lines = append(lines,
+			output.FormatFields("workspace", o.Workspace, "run", o.Run, "commit", o.Commit, "url", o.URL)...)
 	}
+
 	if m.IsDeleting() {
 		lines = append(lines, output.FormatFields("deleting", "since "+output.FormatAge(*m.DeletedAt))...)
 	}
+
 	for _, l := range lines {
 		d.printf("  %s\n", l)
 	}
@@ -136,26 +159,34 @@ func (d *describer) printFixes(ctx context.Context, ref api.Ref) error {
 	if err != nil {
 		return err
 	}
+
 	var lines []string
 	for _, cause := range x.Causes {
-		if line := fmt.Sprintf("%s (%s): %s", cause.Ref, cause.Reason, cause.Fix); cause.Fix != "" && !slices.Contains(lines, line) {
+		line := fmt.Sprintf("%s (%s): %s", cause.Ref, cause.Reason, cause.Fix)
+		if cause.Fix != "" && !slices.Contains(lines, line) {
 			lines = append(lines, line)
 		}
 	}
+
 	d.printSection("Fixes", lines)
+
 	return nil
 }
 
 func (d *describer) printEvents(ctx context.Context, subject api.Ref) error {
 	ref := api.EventsOf(subject)
+
 	events, err := client.Of(d.client, api.EventRings).Get(ctx, ref.Namespace, ref.Name)
 	if api.Is(err, api.NotFound) {
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	d.printSection("Events", formatEvents(events.Spec.Entries))
+
 	return nil
 }
 
@@ -163,13 +194,18 @@ func formatEvents(events []api.Event) []string {
 	if len(events) == 0 {
 		return nil
 	}
+
 	t := output.Table{Header: []string{"LAST", "COUNT", "REASON", "BY", "MESSAGE"}}
 	for _, e := range events {
 		reason := e.Reason
 		if e.Warning {
 			reason = "! " + reason
 		}
-		t.Rows = append(t.Rows, []string{output.FormatAge(e.Last), fmt.Sprint(max(e.Count, 1)), string(reason), e.By, e.Message})
+
+		t.Rows = append(t.Rows, []string{
+			output.FormatAge(e.Last), fmt.Sprint(max(e.Count, 1)), string(reason), e.By, e.Message,
+		})
 	}
+
 	return t.Lines()
 }

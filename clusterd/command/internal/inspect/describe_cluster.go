@@ -22,14 +22,19 @@ func (d *describer) printService(ctx context.Context, s *api.Service) error {
 		"dns", api.ServiceDNSName(s.Meta.Namespace, s.Meta.Name),
 		"endpoints", fmt.Sprint(s.Status.Endpoints),
 		"message", cmp.Or(s.Status.Message, s.Status.External.Message)))
-	slices, _, err := client.Of(d.client, api.EndpointSlices).List(ctx, s.Meta.Namespace, client.By("service", s.Meta.Name))
+
+	slices, _, err := client.Of(d.client, api.EndpointSlices).List(
+		ctx, s.Meta.Namespace, client.By("service", s.Meta.Name),
+	)
 	if api.Is(err, api.Denied) { // the right to read services does not include endpoints
 		d.printSection("Endpoints", []string{"not shown: " + cli.Message(err)})
 		return nil
 	}
+
 	if err != nil {
 		return err
 	}
+
 	t := output.Table{Header: []string{"POD", "NODE", "IP", "PORTS", "STATE"}}
 	for _, slice := range slices {
 		for _, e := range slice.Spec.Addresses {
@@ -37,16 +42,20 @@ func (d *describer) printService(ctx context.Context, s *api.Service) error {
 			if e.Draining {
 				state = "draining"
 			}
+
 			ports := map[string]string{}
 			for name, port := range e.Ports {
 				ports[name] = fmt.Sprint(port)
 			}
+
 			t.Rows = append(t.Rows, []string{e.Pod, e.Node, e.IP, output.FormatMap(ports), state})
 		}
 	}
+
 	if len(t.Rows) > 0 {
 		d.printSection("Endpoints", t.Lines())
 	}
+
 	return nil
 }
 
@@ -57,10 +66,12 @@ func (d *describer) findIPv6(ctx context.Context, ipv4 string) string {
 	if err != nil {
 		return ""
 	}
+
 	network, err := client.Of(d.client, api.Networks).Get(ctx, "", api.NetworkName)
 	if err != nil || network.Spec.IPv6 == "" {
 		return ""
 	}
+
 	return api.EmbedIPv4(network.Spec.IPv6Prefix(), ip).String()
 }
 
@@ -85,12 +96,16 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 		"platform", strings.Trim(s.OS+"/"+s.Arch, "/"),
 		"version", s.Version))
 	d.printSection("Paths to other nodes", formatPaths(s.Network.Paths))
+
 	if drain := s.Drain; drain != nil {
-		d.printSection("Drain", append([]string{drain.Summary(), "started " + output.FormatAge(drain.StartedAt)}, drain.Waits...))
+		d.printSection("Drain",
+			append([]string{drain.Summary(), "started " + output.FormatAge(drain.StartedAt)}, drain.Waits...))
 	}
+
 	if err := d.printWaitingApps(ctx, n); err != nil {
 		return err
 	}
+
 	return d.printPods(ctx, "", client.By("node", n.Meta.Name))
 }
 
@@ -101,14 +116,17 @@ func formatPaths(paths []api.NodePath) []string {
 		if p.More {
 			nodes += " and more"
 		}
+
 		switch {
 		case p.Public:
 			nodes += " (public address)"
 		case p.Path == api.PathNone:
 			nodes += " (needs a tunnel: upgrade nodeagent there)"
 		}
+
 		fields = append(fields, string(p.Path), nodes)
 	}
+
 	return output.FormatFields(fields...)
 }
 
@@ -118,25 +136,33 @@ func (d *describer) printWaitingApps(ctx context.Context, n *api.Node) error {
 	if err != nil {
 		return err
 	}
+
 	var lines []string
 	for _, p := range pods {
 		if p.Status.DataNode == n.Meta.Name && p.Spec.Node == "" {
-			lines = append(lines, fmt.Sprintf("%s/%s: pod %s", p.Meta.Namespace, cmp.Or(p.Spec.App, p.Spec.Job), p.Meta.Name))
+			lines = append(lines,
+				fmt.Sprintf("%s/%s: pod %s", p.Meta.Namespace, cmp.Or(p.Spec.App, p.Spec.Job), p.Meta.Name))
 		}
 	}
+
 	if len(lines) > 0 {
 		d.printSection("Waiting for data on this node", lines)
 	}
+
 	return nil
 }
 
 func formatResources(r api.Resources) string {
-	return joinAmounts(amount{string(r.CPU), "cpu"}, amount{string(r.Memory), "memory"}, amount{fmt.Sprint(r.Pods), "pods"})
+	return joinAmounts(
+		amount{string(r.CPU), "cpu"}, amount{string(r.Memory), "memory"}, amount{fmt.Sprint(r.Pods), "pods"},
+	)
 }
 
 // formatQuotaUsage returns what a namespace uses of its quota.
 func formatQuotaUsage(u api.Used) string {
-	return joinAmounts(amount{string(u.CPU), "cpu"}, amount{string(u.Memory), "memory"}, amount{fmt.Sprint(u.Replicas), "pods"},
+	return joinAmounts(amount{string(u.CPU), "cpu"}, amount{string(u.Memory), "memory"}, amount{
+		fmt.Sprint(u.Replicas), "pods",
+	},
 		amount{fmt.Sprint(u.Volumes), "volumes"}, amount{string(u.Storage), "storage"})
 }
 
@@ -150,5 +176,6 @@ func joinAmounts(amounts ...amount) string {
 			parts = append(parts, a.value+" "+a.resource)
 		}
 	}
+
 	return strings.Join(parts, ", ")
 }

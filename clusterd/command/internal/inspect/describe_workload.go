@@ -23,19 +23,26 @@ func (d *describer) printApp(ctx context.Context, a *api.App) error {
 		"missing", api.Deref(s.Missing).Message))
 	d.printSection("Images", formatImages(a.Spec.Template(), a.Effective.Template()))
 	d.printSection("Rollout", formatRollout(s.Rollout))
+
 	if !s.Rollout.Phase.Terminal() || s.Rollout.Cause == nil {
 		// After a rollback has begun, the rollout that failed is in the history.
 		if i := slices.IndexFunc(s.History, func(r api.Rollout) bool { return r.Cause != nil }); i >= 0 {
 			d.printSection("Last failed rollout", formatRollout(s.History[i]))
 		}
 	}
+
 	if len(s.History) > 0 {
 		t := output.Table{Header: []string{"GENERATION", "REVISION", "PHASE", "ENDED", "IMAGE", "REASON"}}
 		for _, r := range s.History {
-			t.Rows = append(t.Rows, []string{fmt.Sprint(r.Generation), r.Revision, string(r.Phase), output.FormatAge(r.EndedAt), formatRolloutImage(r), r.Reason})
+			t.Rows = append(t.Rows, []string{
+				fmt.Sprint(r.Generation), r.Revision, string(r.Phase), output.FormatAge(r.EndedAt),
+				formatRolloutImage(r), r.Reason,
+			})
 		}
+
 		d.printSection("History", t.Lines())
 	}
+
 	return d.printPods(ctx, a.Meta.Namespace, client.By("app", a.Meta.Name))
 }
 
@@ -43,6 +50,7 @@ func formatRollout(r api.Rollout) []string {
 	if r.Generation == 0 {
 		return nil
 	}
+
 	lines := output.FormatFields(
 		"phase", strings.ReplaceAll(string(r.Phase), "_", " "),
 		"generation", fmt.Sprintf("%d, revision %s", r.Generation, r.Revision),
@@ -53,6 +61,7 @@ func formatRollout(r api.Rollout) []string {
 	if r.Cause != nil {
 		lines = append(lines, explain.CauseLines(r.Cause)...)
 	}
+
 	return lines
 }
 
@@ -61,6 +70,7 @@ func formatRolloutImage(r api.Rollout) string {
 	if digest := r.Images[r.Image]; digest != "" {
 		return api.ShortImage(r.Image + "@" + digest)
 	}
+
 	return r.Image
 }
 
@@ -70,10 +80,12 @@ func formatImages(declared, effective api.PodTemplate) []string {
 	if len(images) == 0 {
 		return nil
 	}
+
 	t := output.Table{Header: []string{"REFERENCE", "DIGEST"}}
 	for _, ref := range slices.Sorted(maps.Keys(images)) {
 		t.Rows = append(t.Rows, []string{ref, images[ref]})
 	}
+
 	return t.Lines()
 }
 
@@ -83,25 +95,40 @@ func (d *describer) printJob(ctx context.Context, j *api.Job) error {
 	if !s.Next.IsZero() {
 		next = s.Next.Format(time.RFC3339)
 	}
-	d.printSection("Status", output.FormatFields("message", s.Message, "missing", api.Deref(s.Missing).Message, "next", next))
+
+	d.printSection("Status",
+		output.FormatFields("message", s.Message, "missing", api.Deref(s.Missing).Message, "next", next))
 	d.printSection("Images", formatImages(j.Spec.PodTemplate, j.Effective.PodTemplate))
+
 	if len(s.Runs) > 0 {
-		t := output.Table{Header: []string{"NAME", "PHASE", "SCHEDULED FOR", "STARTED", "ENDED", "SUCCEEDED", "FAILED", "REASON", "MESSAGE"}}
+		t := output.Table{
+			Header: []string{
+				"NAME", "PHASE", "SCHEDULED FOR", "STARTED", "ENDED", "SUCCEEDED", "FAILED", "REASON", "MESSAGE",
+			},
+		}
 		for _, r := range s.Runs {
 			scheduled := ""
 			if !r.ScheduledFor.IsZero() {
 				scheduled = r.ScheduledFor.Format("2006-01-02 15:04 MST")
 			}
+
 			if r.Ticks > 1 {
 				scheduled += fmt.Sprintf(" and %d more", r.Ticks-1)
 			}
-			t.Rows = append(t.Rows, []string{r.Name, string(r.Phase), scheduled, output.FormatAge(r.StartedAt), output.FormatAge(r.EndedAt), fmt.Sprint(r.Succeeded), fmt.Sprint(r.Failed), string(r.Reason), r.Message})
+
+			t.Rows = append(t.Rows, []string{
+				r.Name, string(r.Phase), scheduled, output.FormatAge(r.StartedAt), output.FormatAge(r.EndedAt),
+				fmt.Sprint(r.Succeeded), fmt.Sprint(r.Failed), string(r.Reason), r.Message,
+			})
 		}
+
 		d.printSection("Runs", t.Lines())
 	}
+
 	if i := slices.IndexFunc(s.Runs, func(r api.Run) bool { return r.Cause != nil }); i >= 0 {
 		d.printSection("Last failure, of run "+s.Runs[i].Name, explain.CauseLines(s.Runs[i].Cause))
 	}
+
 	return d.printPods(ctx, j.Meta.Namespace, client.By("job", j.Meta.Name))
 }
 
@@ -112,6 +139,7 @@ func (d *describer) printPods(ctx context.Context, namespace string, filter clie
 	if err != nil || len(pods) == 0 {
 		return err
 	}
+
 	t := output.Table{Header: append([]string{"NAME"}, api.Pods.Header(false)...)}
 	var problems []string
 	for _, p := range pods {
@@ -119,21 +147,27 @@ func (d *describer) printPods(ctx context.Context, namespace string, filter clie
 		if namespace == "" {
 			name = p.Meta.Namespace + "/" + name
 		}
+
 		t.Rows = append(t.Rows, append([]string{name}, api.Pods.Row(p, false)...))
 		if p.Status.Ready || p.Status.Phase == api.PhaseSucceeded {
 			continue
 		}
+
 		problems = append(problems, name+": "+explain.PodMessage(p))
 	}
+
 	d.printSection("Pods", append(t.Lines(), problems...))
+
 	return nil
 }
 
 func (d *describer) printPod(ctx context.Context, p *api.Pod) {
-	s, ipv6 := p.Status, ""
+	s := p.Status
+	ipv6 := ""
 	if !api.Deref(p.Spec.HostNetwork) {
 		ipv6 = d.findIPv6(ctx, s.IP)
 	}
+
 	d.printSection("Status", output.FormatFields(
 		"phase", string(s.Phase),
 		"ready", fmt.Sprint(s.Ready),
@@ -144,6 +178,7 @@ func (d *describer) printPod(ctx context.Context, p *api.Pod) {
 		"message", s.Message,
 		"started", output.FormatAge(s.StartedAt),
 		"ended", output.FormatAge(s.EndedAt)))
+
 	for _, name := range sortContainerNames(s.Containers) {
 		st := s.Containers[name]
 		lines := output.FormatFields(
@@ -157,14 +192,19 @@ func (d *describer) printPod(ctx context.Context, p *api.Pod) {
 		if st.PID != 0 && st.State == api.ContainerRunning {
 			lines = append(lines, output.FormatFields("pid", fmt.Sprint(st.PID))...)
 		}
+
 		if st.OOMKills > 0 {
-			lines = append(lines, output.FormatFields("oom kills", fmt.Sprintf("%d, the last %s", st.OOMKills, output.FormatAge(st.OOMKilledAt)))...)
+			lines = append(lines, output.FormatFields("oom kills",
+				fmt.Sprintf("%d, the last %s", st.OOMKills, output.FormatAge(st.OOMKilledAt)))...)
 		}
+
 		if st.Last != nil {
 			lines = append(lines, output.FormatFields("last exit", formatExit(*st.Last))...)
 		}
+
 		d.printSection("Container "+name, lines)
 	}
+
 	if s.Fatal != nil {
 		d.printSection("Cannot run", explain.CauseLines(s.Fatal))
 	}
@@ -175,6 +215,7 @@ func formatExit(e api.Exit) string {
 	if !e.At.IsZero() {
 		text += ", " + output.FormatAge(e.At)
 	}
+
 	return text
 }
 
@@ -187,6 +228,7 @@ func sortContainerNames(m map[string]api.ContainerStatus) []string {
 		case b == api.MainContainer:
 			return 1
 		}
+
 		return strings.Compare(a, b)
 	})
 }

@@ -21,6 +21,7 @@ type exporter struct{ *cli.Env }
 func newExportCommand(env *cli.Env) *cobra.Command {
 	cmd := &cobra.Command{Use: "export", Short: "Print objects as Terraform configuration"}
 	cmd.AddCommand(exporter{env}.newHCLCommand())
+
 	return cmd
 }
 
@@ -47,21 +48,27 @@ of secrets: the configuration has variables for them, which are optional.`,
 			if err != nil {
 				return err
 			}
+
 			objects, err := e.listExported(ctx, cl, queries, len(args) == 0)
 			if err != nil {
 				return err
 			}
+
 			if len(objects) == 0 {
 				fmt.Fprintln(e.Err, "No objects to export.")
 				return nil
 			}
+
 			if opts.Imports {
 				e.warnAboutManaged(objects)
 			}
+
 			return hclprint.Print(e.Out, objects, opts)
 		}),
 	}
-	cmd.Flags().BoolVar(&opts.Imports, "import", false, "add import blocks, with which terraform apply takes over the existing objects")
+	cmd.Flags().BoolVar(&opts.Imports, "import", false,
+		"add import blocks, with which terraform apply takes over the existing objects")
+
 	return cmd
 }
 
@@ -73,8 +80,10 @@ func (e exporter) parseExport(args []string, declared []api.AnyKind) (queries []
 		if err != nil {
 			return nil, err
 		}
+
 		queries = append(queries, cli.Query{Kind: kind, Name: name})
 	}
+
 	if len(args) == 0 {
 		queries = append(queries, cli.Query{Kind: api.Namespaces, Name: e.Cluster.Namespace()})
 		for _, k := range declared {
@@ -83,17 +92,21 @@ func (e exporter) parseExport(args []string, declared []api.AnyKind) (queries []
 			}
 		}
 	}
+
 	for i := range queries {
 		if queries[i].Kind.Info().Scope == api.Namespaced {
 			queries[i].Namespace = e.Cluster.Namespace()
 		}
 	}
+
 	return queries, nil
 }
 
 // listExported returns the selected objects. It leaves out what has no configuration, unless the
 // user has named it. With skipDenied, it also leaves out kinds that the user may not read.
-func (e exporter) listExported(ctx context.Context, cl *client.Client, queries []cli.Query, skipDenied bool) (objects []api.Any, err error) {
+func (e exporter) listExported(
+	ctx context.Context, cl *client.Client, queries []cli.Query, skipDenied bool,
+) (objects []api.Any, err error) {
 	seen := map[api.Ref]bool{}
 	for _, q := range queries {
 		items, _, err := q.List(ctx, cl)
@@ -102,24 +115,29 @@ func (e exporter) listExported(ctx context.Context, cl *client.Client, queries [
 			fmt.Fprintf(output.EscapeControls(e.Err), "Left out %s: %s\n", q.Kind.Info().Plural, cli.Message(err))
 			continue
 		}
+
 		if err != nil {
 			return nil, err
 		}
+
 		for _, item := range items {
 			o := q.Kind.New()
 			if err := json.Unmarshal(item, o); err != nil {
 				return nil, fmt.Errorf("decode %s: %w", q, err)
 			}
+
 			err := hclprint.CheckDeclarable(o)
 			if err != nil && q.Name != "" {
 				return nil, err
 			}
+
 			if err == nil && !seen[o.Ref()] && !o.GetMeta().IsDeleting() && !isUndeclaredDefault(o) {
 				seen[o.Ref()] = true
 				objects = append(objects, o)
 			}
 		}
 	}
+
 	return objects, nil
 }
 
@@ -127,7 +145,9 @@ func (e exporter) listExported(ctx context.Context, cl *client.Client, queries [
 // created it.
 func isUndeclaredDefault(o api.Any) bool {
 	m := o.GetMeta()
-	return o.Ref() == api.Namespaces.Ref("", api.DefaultNamespace) && m.Generation == 1 && m.Claim == "" && len(m.Labels) == 0
+
+	return o.Ref() == api.Namespaces.Ref("", api.DefaultNamespace) && m.Generation == 1 && m.Claim == "" &&
+		len(m.Labels) == 0
 }
 
 // warnAboutManaged warns about objects that Terraform has written: two configurations would
@@ -135,6 +155,8 @@ func isUndeclaredDefault(o api.Any) bool {
 func (e exporter) warnAboutManaged(objects []api.Any) {
 	managed := slices.DeleteFunc(slices.Clone(objects), func(o api.Any) bool { return o.GetMeta().Claim == "" })
 	if len(managed) > 0 {
-		fmt.Fprintf(e.Err, "Terraform created %d of these %d objects, such as %s. Import them only if no other configuration manages them.\n", len(managed), len(objects), managed[0].Ref())
+		fmt.Fprintf(e.Err,
+			"Terraform created %d of these %d objects, such as %s. Import them only if no other configuration manages them.\n",
+			len(managed), len(objects), managed[0].Ref())
 	}
 }

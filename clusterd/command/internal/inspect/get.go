@@ -34,41 +34,53 @@ Kinds: ` + listKinds(),
 			if q.Kind, q.Name, err = cli.ParseObject(args); err != nil {
 				return err
 			}
+
 			if format != "table" && format != "wide" && format != "json" {
 				return fmt.Errorf("--output must be table, wide or json, got %q", format)
 			}
+
 			if allNamespaces && q.Name != "" {
-				return fmt.Errorf("--all-namespaces cannot show a single object: select the namespace of %q with -n", q.Name)
+				return fmt.Errorf("--all-namespaces cannot show a single object: select the namespace of %q with -n",
+					q.Name)
 			}
+
 			if q.Kind.Info().Scope == api.Namespaced && !allNamespaces {
 				q.Namespace = c.Cluster.Namespace()
 			}
+
 			if len(labels) > 0 {
 				q.Filter = url.Values{"label": labels}
 			}
+
 			cl, err := c.Cluster.NewClient()
 			if err != nil {
 				return err
 			}
 			defer cl.Close()
+
 			if watch {
 				return newWatcher(c.Env, cl, q, c.newChangePrinter(q, format)).run(cmd.Context())
 			}
+
 			objects, _, err := q.List(cmd.Context(), cl)
 			if err != nil {
 				return err
 			}
+
 			if format == "json" {
 				return output.PrintJSON(c.Out, objects)
 			}
+
 			if len(objects) == 0 {
 				fmt.Fprintf(c.Err, "No %s.\n", q)
 				return nil
 			}
+
 			t, err := newTable(q, objects, format)
 			if err != nil {
 				return err
 			}
+
 			return t.Print(output.EscapeControls(c.Out))
 		},
 	}
@@ -77,6 +89,7 @@ Kinds: ` + listKinds(),
 	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false, "list the objects of all namespaces")
 	f.StringSliceVarP(&labels, "label", "l", nil, "list only objects with this label, as key=value")
 	f.BoolVarP(&watch, "watch", "w", false, "after the list, print each change")
+
 	return cmd
 }
 
@@ -88,16 +101,21 @@ func listKinds() string {
 		name := k.Info().Plural
 		if i > 0 {
 			b.WriteString(",")
-			if column += len(", ") + len(name); column > 80 {
+
+			column += len(", ") + len(name)
+			if column > 80 {
 				column = len("       ") + len(name)
 				b.WriteString("\n      ")
 			}
+
 			b.WriteString(" ")
 		} else {
 			column += len(name)
 		}
+
 		b.WriteString(name)
 	}
+
 	return b.String()
 }
 

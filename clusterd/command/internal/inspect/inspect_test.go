@@ -18,6 +18,7 @@ func TestFormatRollout(t *testing.T) {
 		if err := json.Unmarshal(in, &r); err != nil {
 			t.Fatal(err)
 		}
+
 		return strings.Join(formatRollout(r), "\n") + "\n"
 	})
 }
@@ -28,20 +29,32 @@ func TestFollowLimitsOldEvents(t *testing.T) {
 	events := api.Events{Spec: api.EventsSpec{Subject: api.Apps.Ref("shop", "web")}}
 	for i := range recentEvents + 5 {
 		at := time.Unix(int64(i), 0)
-		events.Spec.Entries = append(events.Spec.Entries, api.Event{Reason: "scaled", Message: fmt.Sprintf("to %d.", i), First: at, Last: at, Count: 1})
+		events.Spec.Entries = append(events.Spec.Entries, api.Event{
+			Reason:  "scaled",
+			Message: fmt.Sprintf("to %d.", i),
+			First:   at,
+			Last:    at,
+			Count:   1,
+		})
 	}
+
 	raw, err := json.Marshal(events)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var out, errOut bytes.Buffer
+
 	p := &eventPrinter{out: &out, errOut: &errOut, limit: recentEvents, printed: map[string]printedEvent{}}
 	if err := p.print([]json.RawMessage{raw}); err != nil {
 		t.Fatal(err)
 	}
-	if n := strings.Count(out.String(), "\n"); n != recentEvents || strings.Contains(out.String(), "to 4.") || !strings.Contains(out.String(), "to 24.") {
+
+	n := strings.Count(out.String(), "\n")
+	if n != recentEvents || strings.Contains(out.String(), "to 4.") || !strings.Contains(out.String(), "to 24.") {
 		t.Errorf("got %d lines, want the last %d:\n%s", n, recentEvents, out.String())
 	}
+
 	if !strings.HasPrefix(errOut.String(), "5 older events are not shown") {
 		t.Errorf("stderr: %q", errOut.String())
 	}

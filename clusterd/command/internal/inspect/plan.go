@@ -36,14 +36,23 @@ is 1 if the cluster would reject the object.`,
 			if err != nil {
 				return err
 			}
+
 			if len(p.Errors) > 0 { // the rest of the plan is invalid then
-				return &api.Error{Code: api.Invalid, Message: "the cluster would reject this object", Ref: &ref, Fields: p.Errors}
+				return &api.Error{
+					Code:    api.Invalid,
+					Message: "the cluster would reject this object",
+					Ref:     &ref,
+					Fields:  p.Errors,
+				}
 			}
+
 			printPlan(output.EscapeControls(c.Out), ref, p)
+
 			return nil
 		},
 	}
 	addFileFlag(cmd, &file)
+
 	return cmd
 }
 
@@ -60,13 +69,16 @@ func (c commands) diff() *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			for _, change := range p.Changes {
 				fmt.Fprintln(output.EscapeControls(c.Out), change)
 			}
+
 			return nil
 		},
 	}
 	addFileFlag(cmd, &file)
+
 	return cmd
 }
 
@@ -83,73 +95,97 @@ func (c commands) requestPlan(ctx context.Context, file string) (ref api.Ref, p 
 	} else {
 		raw, err = os.ReadFile(file)
 	}
+
 	if err != nil {
 		return ref, p, err
 	}
+
 	var o struct {
 		Kind string          `json:"kind"`
 		Meta api.Meta        `json:"meta"`
 		Spec json.RawMessage `json:"spec"`
 	}
+
 	var list struct{ Items []json.RawMessage }
 	if json.Unmarshal(raw, &list) == nil && len(list.Items) == 1 { // as printed by get -o json
 		raw = list.Items[0]
 	}
+
 	if err := json.Unmarshal(raw, &o); err != nil || o.Kind == "" {
-		return ref, p, fmt.Errorf("%s must contain one object in JSON, as printed by clusterd get <kind> <name> -o json", file)
+		return ref, p, fmt.Errorf(
+			"%s must contain one object in JSON, as printed by clusterd get <kind> <name> -o json",
+			file,
+		)
 	}
+
 	k, err := api.Lookup(o.Kind)
 	if err != nil {
 		return ref, p, fmt.Errorf("%s: kind: %w", file, err)
 	}
+
 	if o.Meta.Namespace == "" && k.Info().Scope == api.Namespaced {
 		o.Meta.Namespace = c.Cluster.Namespace()
 	}
+
 	ref = api.Ref{Kind: o.Kind, Namespace: o.Meta.Namespace, Name: o.Meta.Name}
 	o.Meta = api.Meta{Name: o.Meta.Name, Namespace: o.Meta.Namespace, Labels: o.Meta.Labels}
+
 	cl, err := c.Cluster.NewClient()
 	if err != nil {
 		return ref, p, err
 	}
 	defer cl.Close()
 	err = cl.Call(ctx, http.MethodPost, client.Path(k.Info(), ref.Namespace, ref.Name)+"/plan", nil, o, &p)
+
 	return ref, p, err
 }
 
 func printPlan(w io.Writer, ref api.Ref, p api.WritePlan) {
 	fmt.Fprintln(w, ref)
+
 	if len(p.Changes) == 0 {
 		fmt.Fprintln(w, "  no changes")
 	}
+
 	for _, change := range p.Changes {
 		fmt.Fprintf(w, "  %s\n", change)
 	}
+
 	if p.Rolls != nil {
 		fmt.Fprintf(w, "\n%s.\n", p.Rolls)
 	}
+
 	if p.Runs {
 		fmt.Fprintln(w, "\nThe job runs.")
 	}
+
 	for i, ref := range slices.Sorted(maps.Keys(p.Images)) {
 		if i == 0 {
 			fmt.Fprintln(w, "\nImages")
 		}
+
 		fmt.Fprintf(w, "  %s is %s\n", ref, p.Images[ref])
 	}
+
 	for i, q := range p.Quota {
 		if i == 0 {
 			fmt.Fprintf(w, "\nQuota of namespace %s\n", ref.Namespace)
 		}
+
 		fmt.Fprintf(w, "  %s\n", q)
 	}
+
 	if at := p.Placement; at != nil && at.Fits == at.Wanted {
 		fmt.Fprintf(w, "\nAll %d pods fit.\n", at.Wanted)
 	}
+
 	for _, warning := range p.Warnings {
 		fmt.Fprintf(w, "\nWarning: %s", warning.Summary)
+
 		if warning.Path != "" {
 			fmt.Fprintf(w, " (%s)", warning.Path)
 		}
+
 		fmt.Fprintf(w, "\n  %s\n", strings.ReplaceAll(warning.Message, "\n", "\n  "))
 	}
 }

@@ -18,6 +18,7 @@ import (
 func (c commands) top() *cobra.Command {
 	cmd := &cobra.Command{Use: "top", Short: "Show the CPU and memory usage of pods and nodes"}
 	cmd.AddCommand(c.topPods(), c.topNodes())
+
 	return cmd
 }
 
@@ -35,35 +36,44 @@ The columns OF show the usage in percent of what the pod requests.`,
 			if allNamespaces {
 				namespace = ""
 			}
+
 			cl, err := c.Cluster.NewClient()
 			if err != nil {
 				return err
 			}
 			defer cl.Close()
+
 			usage, err := c.getUsage(cmd.Context(), cl, namespace)
 			if err != nil {
 				return err
 			}
+
 			pods, _, err := client.Of(cl, api.Pods).List(cmd.Context(), namespace, nil)
 			if err != nil {
 				return err
 			}
+
 			byUID := map[string]*api.Pod{}
 			for _, p := range pods {
 				byUID[p.Meta.UID] = p
 			}
+
 			slices.SortStableFunc(usage, func(a, b api.PodUsage) int { return int(b.CPU - a.CPU) })
+
 			t := output.Table{Header: []string{"NAMESPACE", "NAME", "NODE", "CPU", "OF", "MEMORY", "OF"}}
 			for _, u := range usage {
 				if pod := byUID[u.UID]; pod != nil {
 					cpu, memory := pod.Spec.Requests()
-					t.Rows = append(t.Rows, append([]string{u.Namespace, u.Pod, u.Node}, formatUsage(u.CPU, cpu, u.Memory, memory)...))
+					t.Rows = append(t.Rows,
+						append([]string{u.Namespace, u.Pod, u.Node}, formatUsage(u.CPU, cpu, u.Memory, memory)...))
 				}
 			}
+
 			return t.Print(output.EscapeControls(c.Out))
 		},
 	}
 	cmd.Flags().BoolVarP(&allNamespaces, "all-namespaces", "A", false, "show the pods of all namespaces")
+
 	return cmd
 }
 
@@ -80,22 +90,29 @@ The columns OF show the usage in percent of what the node can allocate to pods.`
 			if err != nil {
 				return err
 			}
+
 			nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
 			if err != nil {
 				return err
 			}
+
 			t := output.Table{Header: []string{"NAME", "PODS", "CPU", "OF", "MEMORY", "OF"}}
 			for _, n := range nodes {
 				var cpu, memory int64
 				pods := 0
 				for _, u := range usage {
 					if u.Node == n.Meta.Name {
-						cpu, memory, pods = cpu+u.CPU, memory+u.Memory, pods+1
+						cpu = cpu + u.CPU
+						memory = memory + u.Memory
+						pods = pods + 1
 					}
 				}
+
 				total := n.Status.Allocatable
-				t.Rows = append(t.Rows, append([]string{n.Meta.Name, fmt.Sprint(pods)}, formatUsage(cpu, total.CPU.Milli(), memory, total.Memory.Bytes())...))
+				t.Rows = append(t.Rows, append([]string{n.Meta.Name, fmt.Sprint(pods)},
+					formatUsage(cpu, total.CPU.Milli(), memory, total.Memory.Bytes())...))
 			}
+
 			return t.Print(output.EscapeControls(c.Out))
 		}),
 	}
@@ -108,13 +125,17 @@ func (c commands) getUsage(ctx context.Context, cl *client.Client, namespace str
 	if namespace != "" {
 		q.Set("namespace", namespace)
 	}
+
 	var answer api.UsageAnswer
 	if err := cl.Call(ctx, http.MethodGet, "/v1/usage", q, nil, &answer); err != nil {
 		return nil, err
 	}
+
 	if len(answer.Mute) > 0 {
-		fmt.Fprintf(output.EscapeControls(c.Err), "pods of these nodes are missing, because the nodes did not answer: %s\n", strings.Join(answer.Mute, ", "))
+		fmt.Fprintf(output.EscapeControls(c.Err),
+			"pods of these nodes are missing, because the nodes did not answer: %s\n", strings.Join(answer.Mute, ", "))
 	}
+
 	return answer.Items, nil
 }
 
@@ -125,7 +146,11 @@ func formatUsage(cpu, totalCPU, memory, totalMemory int64) []string {
 		if total == 0 {
 			return "-"
 		}
+
 		return fmt.Sprintf("%d%%", used*100/total)
 	}
-	return []string{fmt.Sprintf("%dm", cpu), percent(cpu, totalCPU), fmt.Sprintf("%dMi", memory>>20), percent(memory, totalMemory)}
+
+	return []string{
+		fmt.Sprintf("%dm", cpu), percent(cpu, totalCPU), fmt.Sprintf("%dMi", memory>>20), percent(memory, totalMemory),
+	}
 }

@@ -42,7 +42,14 @@ type watcher struct {
 }
 
 func newWatcher(env *cli.Env, cl *client.Client, q cli.Query, show func(...change) error) *watcher {
-	return &watcher{env: env, client: cl, query: q, known: map[api.Ref]json.RawMessage{}, print: show, backoff: env.NewBackoff()}
+	return &watcher{
+		env:     env,
+		client:  cl,
+		query:   q,
+		known:   map[api.Ref]json.RawMessage{},
+		print:   show,
+		backoff: env.NewBackoff(),
+	}
 }
 
 // run lists and then watches until ctx ends. It resumes a broken watch at the last
@@ -51,17 +58,21 @@ func (w *watcher) run(ctx context.Context) error {
 	if err := w.list(ctx); err != nil {
 		return err
 	}
+
 	for {
 		err := w.watch(ctx)
 		if api.Is(err, api.Gone) {
 			err = w.list(ctx)
 		}
+
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		if err != nil {
 			err = w.backoff.Wait(ctx, err)
 		}
+
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
@@ -72,18 +83,23 @@ func (w *watcher) run(ctx context.Context) error {
 func (w *watcher) list(ctx context.Context) error {
 	all := w.query
 	all.Name = "" // an object that does not exist yet can be watched, but not read
+
 	objects, revision, err := all.List(ctx, w.client)
 	if err != nil {
 		return err
 	}
+
 	deleted := maps.Clone(w.known)
 	var changes []change
+
 	add := func(ch change) error {
 		ref, isNew, err := w.record(ch)
 		if isNew {
 			changes = append(changes, ch)
 		}
+
 		delete(deleted, ref)
+
 		return err
 	}
 	for _, raw := range objects {
@@ -91,13 +107,16 @@ func (w *watcher) list(ctx context.Context) error {
 			return err
 		}
 	}
+
 	for _, raw := range deleted {
 		if err := add(change{Type: api.EventDelete, Object: raw}); err != nil {
 			return err
 		}
 	}
+
 	w.revision = revision
 	w.updateProgress()
+
 	return w.print(changes...)
 }
 
@@ -108,6 +127,7 @@ func (w *watcher) record(ch change) (ref api.Ref, isNew bool, err error) {
 	if err := json.Unmarshal(ch.Object, o); err != nil {
 		return ref, false, fmt.Errorf("decode %s: %w", w.query.Kind.Info().Name, err)
 	}
+
 	ref = o.Ref()
 	known, isKnown := w.known[ref]
 	switch {
@@ -120,6 +140,7 @@ func (w *watcher) record(ch change) (ref api.Ref, isNew bool, err error) {
 	default:
 		w.known[ref] = ch.Object
 	}
+
 	return ref, true, nil
 }
 
@@ -129,30 +150,40 @@ func (w *watcher) watch(ctx context.Context) error {
 	for k, v := range w.query.Filter {
 		params[k] = v
 	}
-	resp, err := w.client.Do(ctx, client.Request{Method: http.MethodGet, Path: client.Path(w.query.Kind.Info(), w.query.Namespace, ""), Query: params})
+
+	resp, err := w.client.Do(ctx, client.Request{
+		Method: http.MethodGet,
+		Path:   client.Path(w.query.Kind.Info(), w.query.Namespace, ""),
+		Query:  params,
+	})
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
 	w.backoff.Reset()
+
 	for d := json.NewDecoder(resp.Body); ; {
 		var ch change
 		if err := d.Decode(&ch); err != nil {
 			return api.Errorf(api.Unready, "watch of %s: %s", w.query.Kind.Info().Plural, err)
 		}
+
 		switch ch.Type {
 		case api.EventError:
 			return ch.Error
 		case api.EventPut, api.EventDelete:
 			_, isNew, err := w.record(ch)
 			w.updateProgress()
+
 			if err == nil && isNew {
 				err = w.print(ch)
 			}
+
 			if err != nil {
 				return err
 			}
 		}
+
 		w.revision = max(w.revision, ch.resumeFrom())
 	}
 }
@@ -163,6 +194,7 @@ func (w *watcher) updateProgress() {
 	if len(w.known) == 0 {
 		reason = w.query.String() + ": there are none yet"
 	}
+
 	w.env.SetWaiting(reason)
 }
 
@@ -171,37 +203,47 @@ func (w *watcher) updateProgress() {
 func (c commands) newChangePrinter(q cli.Query, format string) func(...change) error {
 	if format == "json" {
 		enc := json.NewEncoder(c.Out)
+
 		return func(changes ...change) error {
 			for _, ch := range changes {
 				if err := enc.Encode(change{Type: ch.Type, Object: ch.Object}); err != nil {
 					return err
 				}
 			}
+
 			return nil
 		}
 	}
+
 	var widths []int // of the columns, which grow but never shrink
+
 	return func(changes ...change) error {
 		if len(changes) == 0 {
 			return nil
 		}
+
 		var objects []json.RawMessage
 		for _, ch := range changes {
 			objects = append(objects, ch.Object)
 		}
+
 		t, err := newTable(q, objects, format)
 		if err != nil {
 			return err
 		}
+
 		for i, ch := range changes {
 			if last := len(t.Rows[i]) - 1; ch.Type == api.EventDelete {
 				t.Rows[i][last] += " (deleted)"
 			}
 		}
+
 		if widths != nil {
 			t.Header = nil
 		}
+
 		widths = t.Widths(widths)
+
 		return t.PrintWidths(output.EscapeControls(c.Out), widths)
 	}
 }

@@ -25,7 +25,9 @@ func (c commands) whoami() *cobra.Command {
 			if err := cl.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {
 				return err
 			}
+
 			_, err := fmt.Fprintln(output.EscapeControls(c.Out), strings.Join(formatMe(me, cl.Address()), "\n"))
+
 			return err
 		}),
 	}
@@ -36,16 +38,19 @@ func formatMe(me api.Me, address string) []string {
 	if !me.ExpiresAt.IsZero() {
 		expires = me.ExpiresAt.UTC().Format(time.RFC3339)
 	}
+
 	lines := output.FormatFields("identity", me.Identity, "expires", expires,
 		"cluster", strings.TrimSpace(me.Cluster.Name+" "+address), "version", me.Cluster.Version,
 		"namespaces", cmp.Or(strings.Join(me.Namespaces, ", "), "none"))
 	if me.Admin {
 		return append(lines, output.FormatFields("may", "do everything")...)
 	}
+
 	name := "may"
 	for _, rule := range me.Rules {
 		lines = append(lines, fmt.Sprintf("%-12s %s", name, rule))
 		name = ""
 	}
+
 	return lines
 }

@@ -18,6 +18,7 @@ import (
 
 func (c commands) why() *cobra.Command {
 	var connection connectionFlags
+
 	return connection.addTo(&cobra.Command{
 		Use:   "why [kind] <name>",
 		Short: "Explain the state of an app, job, pod, service or route, and how to fix it",
@@ -35,13 +36,17 @@ func (c commands) why() *cobra.Command {
 			if connection != (connectionFlags{}) {
 				text, err := connection.explain(ctx, cl, ref)
 				fmt.Fprint(output.EscapeControls(c.Out), text)
+
 				return err
 			}
+
 			x, err := getExplanation(ctx, cl, ref)
 			if err != nil {
 				return err
 			}
+
 			printExplanation(output.EscapeControls(c.Out), x)
+
 			return nil
 		}),
 	})
@@ -52,27 +57,39 @@ func getExplanation(ctx context.Context, c *client.Client, ref api.Ref) (x api.E
 	if err != nil {
 		return x, err
 	}
+
 	if !explain.IsSupported(ref.Kind) {
 		kind := strings.ToLower(ref.Kind)
-		return x, fmt.Errorf("clusterd why supports apps, jobs, pods, services and routes, not %s; use clusterd describe %s %s", k.Info().Plural, kind, ref.Name)
+
+		return x, fmt.Errorf(
+			"clusterd why supports apps, jobs, pods, services and routes, not %s; use clusterd describe %s %s",
+			k.Info().Plural, kind, ref.Name,
+		)
 	}
+
 	err = c.Call(ctx, http.MethodGet, client.Path(k.Info(), ref.Namespace, ref.Name)+"/why", nil, nil, &x)
+
 	return x, err
 }
 
 func printExplanation(w io.Writer, x api.Explanation) {
 	fmt.Fprintf(w, "%s is %s: %s\n", x.Ref, x.State, x.Summary)
+
 	for _, cause := range x.Causes {
 		fmt.Fprintln(w)
+
 		for _, line := range explain.CauseLines(&cause.Cause) {
 			fmt.Fprintln(w, line)
 		}
+
 		if cause.Fix != "" {
 			fmt.Fprintln(w, "Fix: "+cause.Fix)
 		}
 	}
+
 	if lines := formatEvents(x.Events); len(lines) > 0 && len(x.Causes) > 0 {
 		fmt.Fprintln(w, "\nEvents")
+
 		for _, line := range lines {
 			fmt.Fprintln(w, "  "+line)
 		}

@@ -24,7 +24,9 @@ func DiffMaps(prefix string, before, after map[string]string) (lines []string) {
 	if keys == nil {
 		keys = map[string]string{}
 	}
+
 	maps.Copy(keys, after)
+
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
 		from, inBefore := before[key]
 		to, inAfter := after[key]
@@ -32,6 +34,7 @@ func DiffMaps(prefix string, before, after map[string]string) (lines []string) {
 		if prefix != "" {
 			name = prefix + "." + key
 		}
+
 		switch {
 		case !inBefore:
 			lines = append(lines, fmt.Sprintf("+ %s %s", name, to))
@@ -41,6 +44,7 @@ func DiffMaps(prefix string, before, after map[string]string) (lines []string) {
 			lines = append(lines, fmt.Sprintf("~ %s %s -> %s", name, from, to))
 		}
 	}
+
 	return lines
 }
 
@@ -51,7 +55,9 @@ func flattenJSON(raw json.RawMessage) map[string]string {
 	if len(raw) == 0 || json.Unmarshal(raw, &v) != nil {
 		return out
 	}
+
 	addLeaves(out, "", v)
+
 	return out
 }
 
@@ -61,16 +67,19 @@ func addLeaves(out map[string]string, path string, v any) {
 		if len(v) == 0 && path != "" {
 			out[path] = "{}"
 		}
+
 		for key, value := range v {
 			if path != "" {
 				key = path + "." + key
 			}
+
 			addLeaves(out, key, value)
 		}
 	case []any:
 		if len(v) == 0 {
 			out[path] = "[]"
 		}
+
 		for i, item := range v {
 			addLeaves(out, path+"["+strconv.Itoa(i)+"]", item)
 		}
@@ -81,6 +90,7 @@ func addLeaves(out map[string]string, path string, v any) {
 		if err != nil {
 			panic(err) // v was decoded from JSON
 		}
+
 		out[path] = string(b)
 	}
 }

@@ -18,10 +18,12 @@ func (e controlEscaper) Write(b []byte) (int, error) {
 		if r != '\n' && r != '\t' && unicode.IsControl(r) {
 			return '\u00b7'
 		}
+
 		return r
 	}, string(b))
 	if _, err := io.WriteString(e.to, text); err != nil {
 		return 0, err
 	}
+
 	return len(b), nil
 }

@@ -13,6 +13,7 @@ func TestEscapeControls(t *testing.T) {
 	if n, err := EscapeControls(&out).Write([]byte(in)); err != nil || n != len(in) {
 		t.Errorf("Write returned %d, %v; want %d", n, err, len(in))
 	}
+
 	if got, want := out.String(), "grün\t·[2J·]0;x···1m\n"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

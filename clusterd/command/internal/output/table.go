@@ -29,18 +29,22 @@ func NewObjectTable(kind api.AnyKind, objects []json.RawMessage, opts TableOptio
 	if opts.Namespace {
 		t.Header = append(t.Header, "NAMESPACE")
 	}
+
 	t.Header = append(append(t.Header, "NAME"), kind.Header(opts.Wide)...)
 	for _, raw := range objects {
 		o := kind.New()
 		if err := json.Unmarshal(raw, o); err != nil {
 			return t, fmt.Errorf("decode %s: %w", kind.Info().Name, err)
 		}
+
 		var row []string
 		if opts.Namespace {
 			row = append(row, o.GetMeta().Namespace)
 		}
+
 		t.Rows = append(t.Rows, append(append(row, o.GetMeta().Name), kind.Row(o, opts.Wide)...))
 	}
+
 	return t, nil
 }
 
@@ -55,9 +59,11 @@ func (t Table) Widths(minimum []int) []int {
 			if i == len(w) {
 				w = append(w, 0)
 			}
+
 			w[i] = max(w[i], utf8.RuneCountInString(joinLines(cell)))
 		}
 	}
+
 	return w
 }
 
@@ -67,22 +73,28 @@ func (t Table) Print(w io.Writer) error { return t.PrintWidths(w, t.Widths(nil))
 // PrintWidths writes the table to w with these column widths.
 func (t Table) PrintWidths(w io.Writer, widths []int) error {
 	var b strings.Builder
+
 	rows := t.Rows
 	if t.Header != nil {
 		rows = append([][]string{t.Header}, rows...)
 	}
+
 	for _, row := range rows {
 		var line strings.Builder
 		for i, cell := range row {
 			cell = joinLines(cell)
 			line.WriteString(cell)
+
 			if i < len(row)-1 {
 				line.WriteString(strings.Repeat(" ", widths[i]+columnGap-utf8.RuneCountInString(cell)))
 			}
 		}
+
 		b.WriteString(strings.TrimRight(line.String(), " ") + "\n")
 	}
+
 	_, err := io.WriteString(w, b.String())
+
 	return err
 }
 
@@ -90,6 +102,7 @@ func (t Table) PrintWidths(w io.Writer, widths []int) error {
 func (t Table) Lines() []string {
 	var b bytes.Buffer
 	t.Print(&b) // writing to a buffer cannot fail
+
 	return strings.Split(strings.TrimRight(b.String(), "\n"), "\n")
 }
 

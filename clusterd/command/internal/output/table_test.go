@@ -18,21 +18,26 @@ func TestObjectTable(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var list struct{ Items []json.RawMessage }
 		if err := json.Unmarshal(in, &list); err != nil {
 			t.Fatal(err)
 		}
+
 		var b bytes.Buffer
 		for _, opts := range []TableOptions{{}, {Wide: true}, {Namespace: kind.Info().Scope == api.Namespaced}} {
 			table, err := NewObjectTable(kind, list.Items, opts)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if err := table.Print(&b); err != nil {
 				t.Fatal(err)
 			}
+
 			b.WriteByte('\n')
 		}
+
 		return b.String()
 	})
 }
@@ -44,6 +49,7 @@ func TestDiffSpecs(t *testing.T) {
 	if got := DiffSpecs(before, after); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
+
 	if got := DiffSpecs(before, before); got != nil {
 		t.Errorf("equal specs: got %q, want none", got)
 	}

@@ -22,6 +22,7 @@ func FormatFields(namesAndValues ...string) (lines []string) {
 			lines = append(lines, fmt.Sprintf("%-12s %s", namesAndValues[i], v))
 		}
 	}
+
 	return lines
 }
 
@@ -31,7 +32,9 @@ func FormatMap(m map[string]string) string {
 	for k, v := range m {
 		out = append(out, k+"="+v)
 	}
+
 	slices.Sort(out)
+
 	return strings.Join(out, " ")
 }
 
@@ -40,6 +43,7 @@ func FormatAge(t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}
+
 	return api.Age(t) + " ago"
 }
 
@@ -49,15 +53,19 @@ func PrintJSON(w io.Writer, objects []json.RawMessage) error {
 	if objects == nil {
 		objects = []json.RawMessage{}
 	}
+
 	b, err := json.Marshal(map[string]any{"items": objects})
 	if err != nil {
 		return err
 	}
+
 	var pretty bytes.Buffer
 	if err := json.Indent(&pretty, b, "", "  "); err != nil {
 		return err
 	}
+
 	pretty.WriteByte('\n')
 	_, err = w.Write(pretty.Bytes())
+
 	return err
 }

@@ -13,14 +13,17 @@ func (l *logPrinter) printRoute(ctx context.Context, name string) error {
 	if l.opts.previous || l.opts.container != "" {
 		return errors.New("a route has only its access log: omit --previous and --container")
 	}
+
 	edges, err := l.client.RouteEdges(ctx, l.namespace, name, 0)
 	if err != nil {
 		return err
 	}
+
 	nodes := edges.Serving
 	for _, p := range slices.Concat(edges.Pending, edges.Failing) {
 		nodes = append(nodes, p.Node)
 	}
+
 	failed := 0 // guarded by l.mu
 	var wg sync.WaitGroup
 	for _, node := range nodes {
@@ -33,9 +36,12 @@ func (l *logPrinter) printRoute(ctx context.Context, name string) error {
 			}
 		})
 	}
+
 	wg.Wait()
+
 	if failed == len(nodes) {
 		return fmt.Errorf("could not read the access log of any node: run clusterd why route/%s", name)
 	}
+
 	return nil
 }

@@ -14,6 +14,7 @@ type commands struct{ *cli.Env }
 // Commands returns the commands of this package.
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
+
 	return append(cli.InGroup(cli.GroupInspect, c.logs(), c.ui()),
 		cli.InGroup(cli.GroupChange, c.exec(), c.copy(), c.portForward())...)
 }

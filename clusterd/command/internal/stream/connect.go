@@ -29,6 +29,7 @@ func (c commands) findPod(ctx context.Context, arg string) (string, error) {
 	if err != nil || k.Info().Name == api.Pods.Name {
 		return name, err
 	}
+
 	return c.findReadyPod(ctx, name)
 }
 
@@ -38,65 +39,83 @@ func (c commands) findReadyPod(ctx context.Context, app string) (string, error) 
 		return "", err
 	}
 	defer cl.Close()
+
 	if _, err := client.Of(cl, api.Apps).Get(ctx, c.Cluster.Namespace(), app); err != nil {
 		return "", err
 	}
+
 	pods, _, err := client.Of(cl, api.Pods).List(ctx, c.Cluster.Namespace(), client.By("app", app))
 	if err != nil {
 		return "", err
 	}
+
 	for _, p := range pods {
 		if p.Status.Ready {
 			return p.Meta.Name, nil
 		}
 	}
+
 	return "", fmt.Errorf("app %s has no ready pod; to see the reason: clusterd why app/%s", app, app)
 }
 
 // openStream opens a stream of frames to a subresource of a pod.
-func (c commands) openStream(ctx context.Context, cl *client.Client, namespace, pod, subresource string, q url.Values) (net.Conn, error) {
+func (c commands) openStream(
+	ctx context.Context, cl *client.Client, namespace, pod, subresource string, q url.Values,
+) (net.Conn, error) {
 	// The stream does not retry. This request finds a server that answers,
 	// and returns good errors if there is none.
 	target, err := client.Of(cl, api.Pods).Get(ctx, namespace, pod)
 	if err != nil {
 		return nil, err
 	}
+
 	if c.Cluster.Socket != "" {
 		return nil, errors.New("--socket does not support exec, cp and port-forward: create a token with clusterd token create --role admin, and use CLUSTERD_ADDR and CLUSTERD_TOKEN")
 	}
+
 	token, err := c.Cluster.UserToken()
 	if err != nil {
 		return nil, err
 	}
+
 	conf, err := c.Cluster.TLSConfig()
 	if err != nil {
 		return nil, err
 	}
+
 	host, err := getServerHost(cl)
 	if err != nil {
 		return nil, err
 	}
+
 	path := client.Path(api.Pods.Info(), namespace, pod) + "/" + subresource
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+host+path+"?"+q.Encode(), nil)
 	if err != nil {
 		return nil, err
 	}
+
 	req.Header.Set("Authorization", "Bearer "+token)
 	req.Header.Set("User-Agent", daemon.UserAgent("clusterd"))
 	c.SetWaiting(fmt.Sprintf("node %s to answer for pod/%s", target.Spec.Node, pod))
 	defer c.SetWaiting("")
+
 	conn, err := tunnel.DialWith(ctx, c.Cluster.Dial, host, conf, req, tunnel.ExecProtocol)
 	if status, ok := errors.AsType[*tunnel.StatusError](err); ok {
 		e := &api.Error{}
 		if json.Unmarshal(status.Body, e) != nil || e.Message == "" {
 			e.Message = status.Error()
 		}
+
 		e.Code = api.Code(status.Status)
+
 		return nil, e
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("%s in pod %s: %w", subresource, pod, err)
 	}
+
 	return conn, nil
 }
 
@@ -106,9 +125,11 @@ func getServerHost(c *client.Client) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	if u.Port() == "" {
 		return u.Host + ":443", nil
 	}
+
 	return u.Host, nil
 }
 
@@ -127,19 +148,28 @@ func isAccessError(err error) bool {
 
 // receive writes the output of a stream to out and stderr until it ends. A program that
 // failed is an exit code.
-func (c commands) receive(ctx context.Context, cl *client.Client, frames *tunnel.Frames, pod, subresource string, out io.Writer) error {
+func (c commands) receive(
+	ctx context.Context,
+	cl *client.Client,
+	frames *tunnel.Frames,
+	pod, subresource string,
+	out io.Writer,
+) error {
 	for {
 		kind, data, err := frames.Read()
 		if err != nil {
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
+
 			// A server closes the stream when the user loses the right to it.
 			if accessErr := c.checkAccess(ctx, cl, pod, subresource); isAccessError(accessErr) {
 				return accessErr
 			}
+
 			return fmt.Errorf("%s in pod %s: connection lost: %w", subresource, pod, err)
 		}
+
 		switch kind {
 		case tunnel.FrameStdout:
 			_, err = out.Write(data)
@@ -150,14 +180,18 @@ func (c commands) receive(ctx context.Context, cl *client.Client, frames *tunnel
 			if err := json.Unmarshal(data, &e); err != nil {
 				return fmt.Errorf("%s in pod %s: %w", subresource, pod, err)
 			}
+
 			if e.Error != "" {
 				fmt.Fprintf(c.Err, "Error: %s in pod %s: %s\n", subresource, pod, e.Error)
 			}
+
 			if e.Code != 0 {
 				return cli.ExitCode(e.Code)
 			}
+
 			return nil
 		}
+
 		if err != nil {
 			return err
 		}

@@ -37,21 +37,27 @@ must have the program tar. A local name with a colon needs a slash before it, su
   clusterd cp ./dump.sql db:/tmp/dump.sql`,
 		Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			source, target := parseLocation(args[0]), parseLocation(args[1])
+			source := parseLocation(args[0])
+			target := parseLocation(args[1])
 			if (source.pod == "") == (target.pod == "") {
 				return errors.New("cp needs one local path and one path in a container, written as <app or pod>:<path>")
 			}
+
 			if source.path == "" || target.path == "" {
 				return errors.New("the source and the target both need a path")
 			}
+
 			cp := copier{commands: c, container: container}
 			if source.pod != "" {
 				return cp.download(cmd.Context(), source, target.path)
 			}
+
 			return cp.upload(cmd.Context(), source.path, target)
 		},
 	}
-	cmd.Flags().StringVarP(&container, "container", "c", "", "container to copy to or from (default: the main container)")
+	cmd.Flags().StringVarP(&container, "container", "c", "",
+		"container to copy to or from (default: the main container)")
+
 	return cmd
 }
 
@@ -63,11 +69,14 @@ func parseLocation(arg string) location {
 		if k, err := api.Lookup(kind); err != nil || k.Info().Name != api.Apps.Name && k.Info().Name != api.Pods.Name {
 			return location{path: arg}
 		}
+
 		name = rest
 	}
+
 	if !hasColon || api.CheckName(name) != nil {
 		return location{path: arg}
 	}
+
 	return location{pod, path}
 }
 
@@ -78,19 +87,28 @@ type copier struct {
 
 // runTar runs tar in the container. It gets what writeInput writes as standard input; nil
 // for none. Its output goes to out.
-func (c copier) runTar(ctx context.Context, pod string, args []string, writeInput func(io.Writer) error, out io.Writer) error {
+func (c copier) runTar(
+	ctx context.Context,
+	pod string,
+	args []string,
+	writeInput func(io.Writer) error,
+	out io.Writer,
+) error {
 	cl, err := c.Cluster.NewClient()
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
+
 	if pod, err = c.findPod(ctx, pod); err != nil {
 		return err
 	}
+
 	q := url.Values{"command": append([]string{"tar"}, args...), "stdin": {fmt.Sprint(writeInput != nil)}}
 	if c.container != "" {
 		q.Set("container", c.container)
 	}
+
 	conn, err := c.openStream(ctx, cl, c.Cluster.Namespace(), pod, subresourceExec, q)
 	if err != nil {
 		return err
@@ -104,9 +122,11 @@ func (c copier) runTar(ctx context.Context, pod string, args []string, writeInpu
 		if writeInput != nil {
 			err = writeInput(frames.Writer(tunnel.FrameStdin))
 		}
+
 		frames.Write(tunnel.FrameCloseStdin, nil)
 		inputErr <- err
 	}()
+
 	err = c.receive(ctx, cl, frames, pod, subresourceExec, out)
 	if code, ok := errors.AsType[cli.ExitCode](err); ok {
 		err = fmt.Errorf("tar in the container failed with exit code %d", code)
@@ -114,7 +134,9 @@ func (c copier) runTar(ctx context.Context, pod string, args []string, writeInpu
 			err = errors.New("the container has no program tar, which cp needs")
 		}
 	}
+
 	conn.Close() // ends the writer if tar has not read all its input
+
 	return errors.Join(err, <-inputErr)
 }
 
@@ -124,15 +146,18 @@ func (c copier) upload(ctx context.Context, source string, target location) erro
 	if _, err := os.Stat(source); err != nil {
 		return err
 	}
+
 	dir, name := path.Split(target.path)
 	if name == "" || name == "." {
 		name = filepath.Base(source)
 	}
+
 	writeArchive := func(w io.Writer) error {
 		t := tar.NewWriter(w)
 		if err := pack(t, source, name); err != nil {
 			return err
 		}
+
 		return t.Close()
 	}
 	// -m and -o: owners and modification times of this machine mean nothing there.
@@ -146,14 +171,17 @@ func pack(t *tar.Writer, source, name string) error {
 		if err != nil {
 			return err
 		}
+
 		rel, err := filepath.Rel(source, file)
 		if err != nil {
 			return err
 		}
+
 		info, err := d.Info()
 		if err != nil {
 			return err
 		}
+
 		link := ""
 		switch {
 		case info.Mode().Type() == fs.ModeSymlink:
@@ -163,21 +191,29 @@ func pack(t *tar.Writer, source, name string) error {
 		case !info.Mode().IsRegular() && !info.IsDir():
 			return nil
 		}
+
 		h, err := tar.FileInfoHeader(info, link)
 		if err != nil {
 			return err
 		}
+
 		h.Name = path.Join(name, filepath.ToSlash(rel))
-		h.Uid, h.Gid, h.Uname, h.Gname = 0, 0, "", ""
+		h.Uid = 0
+
+		h.Gid = 0
+		h.Uname = ""
+		h.Gname = ""
 		if err := t.WriteHeader(h); err != nil || !info.Mode().IsRegular() {
 			return err
 		}
+
 		f, err := os.Open(file)
 		if err != nil {
 			return err
 		}
 		defer f.Close()
 		_, err = io.Copy(t, f)
+
 		return err
 	})
 }
@@ -189,13 +225,17 @@ func (c copier) download(ctx context.Context, source location, target string) er
 	if base == "" {
 		return errors.New("cannot copy the root directory of a container: name a file or directory in it")
 	}
+
 	parent, name := filepath.Split(target)
 	if info, err := os.Stat(target); err == nil && info.IsDir() {
-		parent, name = target, base
+		parent = target
+		name = base
 	}
+
 	if parent == "" {
 		parent = "."
 	}
+
 	// The archive is not trustworthy: os.Root keeps all files below parent.
 	root, err := os.OpenRoot(parent)
 	if err != nil {
@@ -209,14 +249,17 @@ func (c copier) download(ctx context.Context, source location, target string) er
 		if err == nil {
 			_, err = io.Copy(io.Discard, r) // padding after the archive
 		}
+
 		r.CloseWithError(err)
 		unpackErr <- err
 	}()
 	err = c.runTar(ctx, source.pod, []string{"-cf", "-", "-C", dir, "--", base}, nil, w)
 	w.CloseWithError(err)
+
 	if uerr := <-unpackErr; err == nil {
 		err = uerr
 	}
+
 	return err
 }
 
@@ -228,13 +271,16 @@ func unpack(root *os.Root, t *tar.Reader, base, name string) error {
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
+
 		if err != nil {
 			return err
 		}
+
 		rest, ok := strings.CutPrefix(path.Clean(h.Name), base)
 		if !ok || rest != "" && rest[0] != '/' {
 			return fmt.Errorf("the container sent the unexpected file %q", h.Name)
 		}
+
 		file := filepath.FromSlash(name + rest)
 		switch mode := h.FileInfo().Mode(); h.Typeflag {
 		case tar.TypeDir:
@@ -246,6 +292,7 @@ func unpack(root *os.Root, t *tar.Reader, base, name string) error {
 		case tar.TypeReg:
 			err = unpackFile(root, t, file, mode.Perm())
 		}
+
 		if err != nil {
 			return err
 		}
@@ -257,6 +304,8 @@ func unpackFile(root *os.Root, r io.Reader, file string, perm fs.FileMode) error
 	if err != nil {
 		return err
 	}
+
 	_, err = io.Copy(f, r)
+
 	return errors.Join(err, f.Close())
 }

@@ -10,32 +10,41 @@ import (
 
 // TestPackAndUnpack checks that a directory is the same after a copy.
 func TestPackAndUnpack(t *testing.T) {
-	from, to := t.TempDir(), t.TempDir()
+	from := t.TempDir()
+	to := t.TempDir()
 	if err := os.MkdirAll(filepath.Join(from, "a", "b"), 0o750); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, mode := range map[string]os.FileMode{"x.txt": 0o644, "a/run": 0o755, "a/b/y": 0o600} {
 		if err := os.WriteFile(filepath.Join(from, name), []byte(name), mode); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := os.Symlink("run", filepath.Join(from, "a", "link")); err != nil {
 		t.Fatal(err)
 	}
+
 	var b bytes.Buffer
+
 	w := tar.NewWriter(&b)
 	if err := pack(w, from, "site"); err != nil {
 		t.Fatal(err)
 	}
+
 	w.Close()
+
 	root, err := os.OpenRoot(to)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer root.Close()
+
 	if err := unpack(root, tar.NewReader(&b), "site", "copy"); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, mode := range map[string]os.FileMode{"x.txt": 0o644, "a/run": 0o755, "a/b/y": 0o600} {
 		got, err := os.ReadFile(filepath.Join(to, "copy", name))
 		info, _ := os.Stat(filepath.Join(to, "copy", name))
@@ -43,6 +52,7 @@ func TestPackAndUnpack(t *testing.T) {
 			t.Errorf("%s: %q %v (%v)", name, got, info, err)
 		}
 	}
+
 	if link, err := os.Readlink(filepath.Join(to, "copy", "a", "link")); err != nil || link != "run" {
 		t.Errorf("link to %q (%v)", link, err)
 	}
@@ -52,11 +62,14 @@ func TestPackAndUnpack(t *testing.T) {
 // target directory.
 func TestUnpackStaysInDirectory(t *testing.T) {
 	for name, send := range map[string][]tar.Header{
-		"another name":        {{Name: "other", Typeflag: tar.TypeReg}},
-		"a longer name":       {{Name: "sited", Typeflag: tar.TypeReg}},
-		"a path upwards":      {{Name: "site/../../escaped", Typeflag: tar.TypeReg}},
-		"an absolute path":    {{Name: "/escaped", Typeflag: tar.TypeReg}},
-		"a link, and through": {{Name: "site", Typeflag: tar.TypeSymlink, Linkname: ".."}, {Name: "site/escaped", Typeflag: tar.TypeReg}},
+		"another name":     {{Name: "other", Typeflag: tar.TypeReg}},
+		"a longer name":    {{Name: "sited", Typeflag: tar.TypeReg}},
+		"a path upwards":   {{Name: "site/../../escaped", Typeflag: tar.TypeReg}},
+		"an absolute path": {{Name: "/escaped", Typeflag: tar.TypeReg}},
+		"a link, and through": {
+			{Name: "site", Typeflag: tar.TypeSymlink, Linkname: ".."},
+			{Name: "site/escaped", Typeflag: tar.TypeReg},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -64,7 +77,9 @@ func TestUnpackStaysInDirectory(t *testing.T) {
 			if err := os.Mkdir(to, 0o755); err != nil {
 				t.Fatal(err)
 			}
+
 			var b bytes.Buffer
+
 			w := tar.NewWriter(&b)
 			for _, h := range send {
 				h.Mode = 0o644
@@ -72,15 +87,19 @@ func TestUnpackStaysInDirectory(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			w.Close()
+
 			root, err := os.OpenRoot(to)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer root.Close()
+
 			if err := unpack(root, tar.NewReader(&b), "site", "copy"); err == nil {
 				t.Error("unpack succeeded, want an error")
 			}
+
 			if _, err := os.Lstat(filepath.Join(dir, "escaped")); err == nil {
 				t.Error("a file was written outside the directory")
 			}

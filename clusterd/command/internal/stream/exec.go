@@ -44,14 +44,19 @@ processes are killed, except those started with nohup or setsid.`,
 			if err := cmd.ParseFlags(args[1:]); err != nil {
 				return err
 			}
-			if p.args = cmd.Flags().Args(); len(p.args) == 0 {
+
+			p.args = cmd.Flags().Args()
+			if len(p.args) == 0 {
 				return fmt.Errorf("no command to run: use clusterd exec %s -- <command>", args[0])
 			}
+
 			pod, err := c.findPod(cmd.Context(), args[0])
 			if err != nil {
 				return err
 			}
+
 			p.pod = pod
+
 			return c.run(cmd.Context(), p)
 		},
 	}
@@ -60,6 +65,7 @@ processes are killed, except those started with nohup or setsid.`,
 	f.StringVarP(&p.container, "container", "c", "", "container to run it in (default: the main container)")
 	f.BoolVarP(&p.stdin, "stdin", "i", false, "pass standard input to the command")
 	f.BoolVarP(&p.tty, "tty", "t", false, "allocate a terminal for the command")
+
 	return cmd
 }
 
@@ -70,16 +76,19 @@ func (c commands) run(ctx context.Context, p program) error {
 		return err
 	}
 	defer cl.Close()
+
 	q := url.Values{"command": p.args, "tty": {strconv.FormatBool(p.tty)}, "stdin": {strconv.FormatBool(p.stdin)}}
 	if p.container != "" {
 		q.Set("container", p.container)
 	}
+
 	conn, err := c.openStream(ctx, cl, c.Cluster.Namespace(), p.pod, subresourceExec, q)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	frames := tunnel.NewFrames(conn)
 	if in, ok := c.In.(*os.File); ok && p.tty && term.IsTerminal(int(in.Fd())) {
 		if p.stdin {
@@ -89,14 +98,18 @@ func (c commands) run(ctx context.Context, p program) error {
 			}
 			defer term.Restore(int(in.Fd()), state)
 		}
+
 		go sendTerminalSize(ctx, in, frames)
 	}
+
 	go func() {
 		if p.stdin {
 			io.Copy(frames.Writer(tunnel.FrameStdin), c.In)
 		}
+
 		frames.Write(tunnel.FrameCloseStdin, nil)
 	}()
+
 	return c.receive(ctx, cl, frames, p.pod, subresourceExec, c.Out)
 }
 
@@ -111,11 +124,13 @@ func sendTerminalSize(ctx context.Context, terminal *os.File, frames *tunnel.Fra
 	for {
 		if w, h, err := term.GetSize(int(terminal.Fd())); err == nil {
 			if size := (tunnel.Size{Cols: uint16(w), Rows: uint16(h)}); size != sent {
-				if sent = size; frames.WriteJSON(tunnel.FrameResize, size) != nil {
+				sent = size
+				if frames.WriteJSON(tunnel.FrameResize, size) != nil {
 					return
 				}
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return

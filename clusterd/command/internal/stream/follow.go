@@ -23,47 +23,65 @@ const recentRun = time.Minute
 // is the newest run; for a scheduled job, only one that is in progress or recent.
 func (l *logPrinter) awaitRunToFollow(ctx context.Context, job *api.Job) (*api.Job, api.Run, error) {
 	defer l.setMissingPods("")
-	ref, since := job.Ref(), time.Now().Add(-recentRun)
+	ref := job.Ref()
+	since := time.Now().Add(-recentRun)
 	var run api.Run
+
 	err := client.Of(l.client, api.Jobs).Follow(ctx, job, l.env.NewBackoff(), func(current *api.Job) bool {
-		if job = current; current == nil {
+		job = current
+		if current == nil {
 			return true
 		}
+
 		s := current.Status
 		i := slices.IndexFunc(s.Runs, func(r api.Run) bool {
-			return r.Phase != api.RunSkipped && (current.Spec.Schedule == "" || !r.Phase.HasEnded() || r.StartedAt.After(since))
+			return r.Phase != api.RunSkipped &&
+				(current.Spec.Schedule == "" || !r.Phase.HasEnded() || r.StartedAt.After(since))
 		})
 		switch {
 		case i >= 0 && s.ObservedGeneration >= current.Meta.Generation:
 			run = s.Runs[i]
 			return true
 		case !s.Next.IsZero():
-			l.setMissingPods(fmt.Sprintf("the next run of %s, scheduled for %s", ref, s.Next.Format("2006-01-02 15:04 MST")))
+			l.setMissingPods(
+				fmt.Sprintf("the next run of %s, scheduled for %s", ref, s.Next.Format("2006-01-02 15:04 MST")),
+			)
 		default:
 			l.setMissingPods(fmt.Sprintf("a run of %s: %s", ref, cmp.Or(s.Message, "none has started")))
 		}
+
 		return false
 	})
 	if err == nil && job == nil {
 		err = fmt.Errorf("%s was deleted", ref)
 	}
+
 	return job, run, err
 }
 
 // awaitRunEnd waits until a run of a job has ended. It returns nil if the run succeeded,
 // or else the exit code of the container that failed.
 func (l *logPrinter) awaitRunEnd(ctx context.Context, job *api.Job, run api.Run) error {
-	ref, deleted, removed := job.Ref(), false, false
+	ref := job.Ref()
+
+	deleted := false
+	removed := false
 	err := client.Of(l.client, api.Jobs).Follow(ctx, job, l.env.NewBackoff(), func(current *api.Job) bool {
-		if deleted = current == nil; deleted {
+		deleted = current == nil
+		if deleted {
 			return true
 		}
+
 		state := current.Status.RunOf(run.Name)
-		if removed = state == nil; removed {
+
+		removed = state == nil
+		if removed {
 			return true
 		}
+
 		run = *state
 		l.updateMissingPods("run "+run.Name, current.Status.Message, run.Active > 0 || run.Phase.HasEnded())
+
 		return run.Phase.HasEnded()
 	})
 	switch {
@@ -72,14 +90,20 @@ func (l *logPrinter) awaitRunEnd(ctx context.Context, job *api.Job, run api.Run)
 	case deleted:
 		return fmt.Errorf("%s was deleted", ref)
 	case removed:
-		return fmt.Errorf("run %s of %s has ended, but its result was already removed: increase keep of the job to retain more runs", run.Name, ref)
+		return fmt.Errorf(
+			"run %s of %s has ended, but its result was already removed: increase keep of the job to retain more runs",
+			run.Name, ref,
+		)
 	case run.Phase == api.RunSucceeded:
 		return nil
 	}
+
 	l.printNote(fmt.Sprintf("run %s %s: %s", run.Name, run.Phase, run.Message))
+
 	if c := run.Cause; run.Phase == api.RunFailed && c != nil && api.Deref(c.ExitCode) > 0 {
 		return cli.ExitCode(*c.ExitCode)
 	}
+
 	return cli.ExitCode(1)
 }
 
@@ -89,12 +113,15 @@ func (l *logPrinter) awaitAppDeletion(ctx context.Context, app *api.App) error {
 		if current == nil {
 			return true
 		}
+
 		l.updateMissingPods(current.Ref().String(), current.Status.Message, current.Status.Replicas > 0)
+
 		return false
 	})
 	if err == nil {
 		l.printNote(app.Ref().String() + " was deleted")
 	}
+
 	return err
 }
 
@@ -105,16 +132,21 @@ func (l *logPrinter) awaitPodStart(ctx context.Context, name string) error {
 		return err
 	}
 	defer l.env.SetWaiting("")
+
 	err = client.Of(l.client, api.Pods).Follow(ctx, pod, l.env.NewBackoff(), func(current *api.Pod) bool {
-		if pod = current; current == nil || client.HasLog(current) || current.Status.Phase.HasEnded() {
+		pod = current
+		if current == nil || client.HasLog(current) || current.Status.Phase.HasEnded() {
 			return true
 		}
+
 		l.env.SetWaiting(formatStart(current))
+
 		return false
 	})
 	if err == nil && pod == nil {
 		return errors.New("pod/" + name + " was deleted before it started")
 	}
+
 	return err
 }
 
@@ -138,15 +170,18 @@ func (l *logPrinter) setMissingPods(reason string) {
 func (l *logPrinter) updateStartingPod(p *api.Pod) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if !p.Status.Phase.HasEnded() {
 		l.missingPods = ""
 	}
+
 	switch {
 	case client.HasLog(p):
 		l.startingPod = ""
 	case !p.Status.Phase.HasEnded():
 		l.startingPod = formatStart(p)
 	}
+
 	l.updateProgressLocked()
 }
 

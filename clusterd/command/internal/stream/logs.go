@@ -62,6 +62,7 @@ restarted, or else of the pod that was replaced. Nodes keep the logs of a pod fo
 			case len(labels) == 0 && len(args) != 1:
 				return fmt.Errorf("name an app, a job or a pod, or select apps with -l <key>=<value>")
 			}
+
 			return nil
 		},
 		ValidArgsFunction: c.CompleteObjects(api.Apps, api.Jobs, api.Pods, api.Routes),
@@ -70,23 +71,35 @@ restarted, or else of the pod that was replaced. Nodes keep the logs of a pod fo
 			var name string
 			if len(args) > 0 {
 				kinds := []api.AnyKind{api.Apps, api.Jobs, api.Pods}
-				if strings.Contains(args[0], "/") { // a name alone would be ambiguous: routes often have that of their app
+				// a name alone would be ambiguous: routes often have that of their app
+				if strings.Contains(args[0], "/") {
 					kinds = append(kinds, api.Routes)
 				}
+
 				var err error
 				if kind, name, err = c.FindObject(cmd.Context(), args, kinds...); err != nil {
 					return err
 				}
 			}
+
 			cl, err := c.Cluster.NewClient()
 			if err != nil {
 				return err
 			}
 			defer cl.Close()
-			l := &logPrinter{env: c.Env, client: cl, namespace: c.Cluster.Namespace(), opts: opts, started: map[string]bool{}, printedErrors: map[string]bool{}}
+
+			l := &logPrinter{
+				env:           c.Env,
+				client:        cl,
+				namespace:     c.Cluster.Namespace(),
+				opts:          opts,
+				started:       map[string]bool{},
+				printedErrors: map[string]bool{},
+			}
 			if len(labels) > 0 {
 				return l.printSelected(cmd.Context(), labels)
 			}
+
 			return l.print(cmd.Context(), kind.Info(), name)
 		},
 	}
@@ -97,7 +110,9 @@ restarted, or else of the pod that was replaced. Nodes keep the logs of a pod fo
 	f.DurationVar(&opts.since, "since", 0, "print only lines that are newer than this, such as 10m")
 	f.BoolVarP(&opts.previous, "previous", "p", false, "print the logs from before the last restart or replacement")
 	f.BoolVar(&opts.timestamps, "timestamps", false, "print the time of each line")
-	f.StringSliceVarP(&labels, "selector", "l", nil, "print the logs of all apps with this label, as key=value; can be repeated")
+	f.StringSliceVarP(&labels, "selector", "l", nil,
+		"print the logs of all apps with this label, as key=value; can be repeated")
+
 	return cmd
 }
 
@@ -131,11 +146,14 @@ func (l *logPrinter) print(ctx context.Context, kind api.Info, name string) erro
 	case kind.Name == api.Jobs.Name:
 		return l.printJob(ctx, name)
 	}
+
 	if l.opts.follow {
-		if err := l.awaitPodStart(ctx, name); err != nil && !api.Is(err, api.NotFound) { // nodes keep the logs of deleted pods
+		err := l.awaitPodStart(ctx, name)
+		if err != nil && !api.Is(err, api.NotFound) { // nodes keep the logs of deleted pods
 			return err
 		}
 	}
+
 	return l.printLog(ctx, logSource{pod: name}, "")
 }
 
@@ -145,7 +163,10 @@ func (l *logPrinter) printApp(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	return l.printPods(ctx, client.By("app", name), func(*api.Pod) bool { return true }, func(ctx context.Context) error {
+
+	return l.printPods(ctx, client.By("app", name), func(*api.Pod) bool {
+		return true
+	}, func(ctx context.Context) error {
 		return l.awaitAppDeletion(ctx, app)
 	})
 }
@@ -158,43 +179,55 @@ func (l *logPrinter) printJob(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+
 	run := job.Status.LastRun()
 	if l.opts.follow {
 		if job, run, err = l.awaitRunToFollow(ctx, job); err != nil {
 			return err
 		}
 	}
-	return l.printPods(ctx, client.By("job", name), func(p *api.Pod) bool { return p.Spec.Run == run.Name }, func(ctx context.Context) error {
+
+	return l.printPods(ctx, client.By("job", name), func(p *api.Pod) bool {
+		return p.Spec.Run == run.Name
+	}, func(ctx context.Context) error {
 		return l.awaitRunEnd(ctx, job, run)
 	})
 }
 
 // printPods prints the logs of all pods that match filter and isIncluded. With --follow,
 // it includes new pods until awaitEnd returns, and returns the error of awaitEnd.
-func (l *logPrinter) printPods(ctx context.Context, filter client.Filter, isIncluded func(*api.Pod) bool, awaitEnd func(context.Context) error) error {
+func (l *logPrinter) printPods(
+	ctx context.Context, filter client.Filter, isIncluded func(*api.Pod) bool, awaitEnd func(context.Context) error,
+) error {
 	pods, revision, err := client.Of(l.client, api.Pods).List(ctx, l.namespace, filter)
 	if err != nil {
 		return err
 	}
+
 	pods = slices.DeleteFunc(pods, func(p *api.Pod) bool { return !isIncluded(p) })
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var wg sync.WaitGroup
 	failed := 0 // guarded by l.mu
+
 	printPod := func(pod *api.Pod) {
 		if !isIncluded(pod) {
 			return
 		}
+
 		if l.opts.follow {
 			l.updateStartingPod(pod)
 		}
+
 		l.mu.Lock()
 		skip := l.started[pod.Meta.Name] || !client.HasLog(pod)
 		l.started[pod.Meta.Name] = l.started[pod.Meta.Name] || !skip
 		l.mu.Unlock()
+
 		if skip {
 			return
 		}
+
 		wg.Go(func() {
 			switch err := l.printLog(ctx, logSource{pod: pod.Meta.Name}, "["+pod.Meta.Name+"] "); {
 			case err == nil || ctx.Err() != nil:
@@ -212,6 +245,7 @@ func (l *logPrinter) printPods(ctx context.Context, filter client.Filter, isIncl
 	for _, p := range pods {
 		printPod(p)
 	}
+
 	var result error
 	if l.opts.follow {
 		err := l.followPods(ctx, filter, revision, printPod, awaitEnd)
@@ -221,13 +255,16 @@ func (l *logPrinter) printPods(ctx context.Context, filter client.Filter, isIncl
 			cancel(err)
 		}
 	}
+
 	wg.Wait()
+
 	switch cause := context.Cause(ctx); {
 	case cause != nil && !errors.Is(cause, context.Canceled):
 		return cause
 	case len(pods) > 0 && failed == len(pods):
 		return errors.New("could not read the log of any pod")
 	}
+
 	return result
 }
 
@@ -236,7 +273,13 @@ const finalListTimeout = 10 * time.Second
 
 // followPods calls printPod for each pod that matches filter, and again for each change of
 // it, until awaitEnd returns. It returns the error of awaitEnd or of the watch.
-func (l *logPrinter) followPods(ctx context.Context, filter client.Filter, revision int64, printPod func(*api.Pod), awaitEnd func(context.Context) error) error {
+func (l *logPrinter) followPods(
+	ctx context.Context,
+	filter client.Filter,
+	revision int64,
+	printPod func(*api.Pod),
+	awaitEnd func(context.Context) error,
+) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	ended := make(chan error, 1)
@@ -246,6 +289,7 @@ func (l *logPrinter) followPods(ctx context.Context, filter client.Filter, revis
 		ended <- err
 		cancel(nil)
 	}()
+
 	list := func(ctx context.Context) (err error) {
 		var pods []*api.Pod
 		if pods, revision, err = client.Of(l.client, api.Pods).List(ctx, l.namespace, filter); err == nil {
@@ -253,6 +297,7 @@ func (l *logPrinter) followPods(ctx context.Context, filter client.Filter, revis
 				printPod(p)
 			}
 		}
+
 		return err
 	}
 	for backoff := l.env.NewBackoff(); ctx.Err() == nil; {
@@ -262,21 +307,26 @@ func (l *logPrinter) followPods(ctx context.Context, filter client.Filter, revis
 				watchErr = err
 				break
 			}
+
 			backoff.Reset()
+
 			revision = max(revision, ev.ResumeFrom())
 			if ev.Type == api.EventPut {
 				printPod(ev.Object)
 			}
 		}
+
 		if api.Is(watchErr, api.Gone) { // the revision is compacted
 			if watchErr = list(ctx); watchErr == nil {
 				continue
 			}
 		}
+
 		if err := backoff.Wait(ctx, watchErr); err != nil && ctx.Err() == nil {
 			return err
 		}
 	}
+
 	err := <-ended
 	if err == nil || errors.As(err, new(cli.ExitCode)) {
 		// The last pods may have started and ended after the last change was read.
@@ -284,6 +334,7 @@ func (l *logPrinter) followPods(ctx context.Context, filter client.Filter, revis
 		defer cancel()
 		_ = list(final) // without it the result is still valid
 	}
+
 	return err
 }
 
@@ -319,35 +370,45 @@ func (l *logPrinter) printLog(ctx context.Context, source logSource, prefix stri
 	setIf(source.uid != "", "uid", source.uid)
 	setIf(source.node != "", "node", source.node)
 	setIf(l.opts.since > 0, "since", l.opts.since.String())
-	read, name := l.client.ReadLog, source.pod
+
+	read := l.client.ReadLog
+	name := source.pod
 	if source.route != "" {
-		read, name = l.client.ReadAccessLog, source.route
+		read = l.client.ReadAccessLog
+		name = source.route
 	}
+
 	backoff := l.env.NewBackoff()
 	for everConnected := false; ; {
 		var last time.Time
+
 		connected, err := read(ctx, l.namespace, name, params, func(line client.LogLine) error {
 			if !line.At.IsZero() {
 				last = line.At
 			}
+
 			if l.opts.timestamps && line.Stamp != "" {
 				line.Text = line.Stamp + " " + line.Text
 			}
+
 			return l.printLine(prefix, line.Text)
 		})
 		if connected {
 			everConnected = true
 			backoff.Reset()
 		}
+
 		switch {
 		case ctx.Err() != nil || err == nil:
 			return nil
 		case !l.opts.follow || !everConnected || l.ended.Load():
 			return err
 		}
+
 		if !last.IsZero() {
 			client.ResumeLog(params, last)
 		}
+
 		if err := backoff.Wait(ctx, err); err != nil && ctx.Err() == nil {
 			return err
 		}
@@ -359,5 +420,6 @@ func (l *logPrinter) printLine(prefix, text string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	_, err := io.WriteString(l.env.Out, prefix+text+"\n")
+
 	return err
 }

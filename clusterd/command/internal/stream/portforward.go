@@ -47,16 +47,20 @@ clients use. Local port 0 selects a free port.`,
 				if err != nil {
 					return err
 				}
+
 				pairs = append(pairs, p)
 			}
+
 			target, err := c.findForwardTarget(cmd.Context(), args[0], pairs)
 			if err != nil {
 				return err
 			}
+
 			return c.forwardPorts(cmd.Context(), target, address, pairs)
 		},
 	}
 	cmd.Flags().StringVar(&address, "address", "127.0.0.1", "local address to listen on")
+
 	return cmd
 }
 
@@ -67,27 +71,33 @@ func (c commands) findForwardTarget(ctx context.Context, arg string, pairs []por
 	if err != nil {
 		return "", err
 	}
+
 	if k.Info().Name != api.Services.Name {
 		return strings.ToLower(k.Info().Name) + "/" + name, nil
 	}
+
 	cl, err := c.Cluster.NewClient()
 	if err != nil {
 		return "", err
 	}
 	defer cl.Close()
+
 	svc, err := client.Of(cl, api.Services).Get(ctx, c.Cluster.Namespace(), name)
 	if err != nil {
 		return "", err
 	}
+
 	app, err := client.Of(cl, api.Apps).Get(ctx, c.Cluster.Namespace(), svc.Spec.App)
 	if err != nil {
 		return "", err
 	}
+
 	for i, p := range pairs {
 		if pairs[i].remote, err = findTargetPort(svc, app, p.remote); err != nil {
 			return "", err
 		}
 	}
+
 	return "app/" + app.Meta.Name, nil
 }
 
@@ -99,9 +109,12 @@ func findTargetPort(svc *api.Service, app *api.App, port int) (int, error) {
 		if svc.Effective.Ports[name].Port == port {
 			return svc.Effective.TargetPort(name, podPorts)
 		}
+
 		servicePorts = append(servicePorts, strconv.Itoa(svc.Effective.Ports[name].Port))
 	}
-	return 0, fmt.Errorf("service %s has no port %d: its ports are %s", svc.Meta.Name, port, strings.Join(servicePorts, ", "))
+
+	return 0, fmt.Errorf("service %s has no port %d: its ports are %s",
+		svc.Meta.Name, port, strings.Join(servicePorts, ", "))
 }
 
 func parsePortPair(arg string) (p portPair, err error) {
@@ -109,6 +122,7 @@ func parsePortPair(arg string) (p portPair, err error) {
 	if !hasColon {
 		remote = local
 	}
+
 	for _, port := range []struct {
 		text    string
 		value   *int
@@ -118,8 +132,10 @@ func parsePortPair(arg string) (p portPair, err error) {
 		if err != nil || n < port.minimum || n > 65535 {
 			return p, fmt.Errorf("invalid port %q: use <port> or <local>:<port>, such as 8080:80", arg)
 		}
+
 		*port.value = n
 	}
+
 	return p, nil
 }
 
@@ -135,23 +151,29 @@ func (c commands) forwardPorts(ctx context.Context, target, address string, pair
 		return err
 	}
 	defer cl.Close()
+
 	pod, err := c.findPod(ctx, target)
 	if err != nil {
 		return err
 	}
+
 	// Other errors are ignored here: a pod may have started before the first connection.
-	if err := c.checkAccess(ctx, cl, pod, subresourceConnect); isAccessError(err) || api.Is(err, api.NotFound) || api.Is(err, api.Unready) {
+	if err := c.checkAccess(ctx, cl, pod, subresourceConnect); isAccessError(err) || api.Is(err, api.NotFound) ||
+		api.Is(err, api.Unready) {
 		return err
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	for _, p := range pairs {
 		l, err := net.Listen("tcp", net.JoinHostPort(address, strconv.Itoa(p.local)))
 		if err != nil {
 			return fmt.Errorf("listen for port %d: %w", p.remote, err)
 		}
+
 		fmt.Fprintf(c.Out, "%s -> %s port %d\n", l.Addr(), target, p.remote)
 		defer l.Close() // runs before wg.Wait and ends Accept
 		wg.Go(func() {
@@ -160,8 +182,10 @@ func (c commands) forwardPorts(ctx context.Context, target, address string, pair
 				if err != nil {
 					return
 				}
+
 				wg.Go(func() {
 					defer conn.Close()
+
 					switch err := c.forwardConnection(ctx, cl, target, p.remote, conn); {
 					case err == nil || ctx.Err() != nil:
 					case isAccessError(err):
@@ -173,6 +197,7 @@ func (c commands) forwardPorts(ctx context.Context, target, address string, pair
 			}
 		})
 	}
+
 	wg.Go(func() {
 		for tick := time.NewTicker(accessCheckInterval); ctx.Err() == nil; {
 			select {
@@ -186,19 +211,30 @@ func (c commands) forwardPorts(ctx context.Context, target, address string, pair
 		}
 	})
 	<-ctx.Done()
+
 	if err := context.Cause(ctx); isAccessError(err) {
 		return err
 	}
+
 	return nil
 }
 
 // forwardConnection connects to a port of a pod and copies data until both sides are closed.
-func (c commands) forwardConnection(ctx context.Context, cl *client.Client, target string, port int, local net.Conn) error {
+func (c commands) forwardConnection(
+	ctx context.Context,
+	cl *client.Client,
+	target string,
+	port int,
+	local net.Conn,
+) error {
 	pod, err := c.findPod(ctx, target)
 	if err != nil {
 		return err
 	}
-	conn, err := c.openStream(ctx, cl, c.Cluster.Namespace(), pod, subresourceConnect, url.Values{"port": {strconv.Itoa(port)}})
+
+	conn, err := c.openStream(
+		ctx, cl, c.Cluster.Namespace(), pod, subresourceConnect, url.Values{"port": {strconv.Itoa(port)}},
+	)
 	if err != nil {
 		return err
 	}
@@ -210,11 +246,14 @@ func (c commands) forwardConnection(ctx context.Context, cl *client.Client, targ
 			conn.Close() // pass the reset of the local connection on
 			return
 		}
+
 		frames.Write(tunnel.FrameCloseStdin, nil)
 	}()
+
 	err = c.receive(ctx, cl, frames, pod, subresourceConnect, local)
 	if _, ok := errors.AsType[cli.ExitCode](err); ok {
 		return nil // receive has printed the error
 	}
+
 	return err
 }

@@ -15,10 +15,15 @@ import (
 func TestFindPreviousLogs(t *testing.T) {
 	at := func(second int) time.Time { return time.Unix(int64(second), 0) }
 	newPod := func(uid string, created int, change func(*api.Pod)) *api.Pod {
-		p := &api.Pod{Meta: api.Meta{Name: uid, UID: uid, CreatedAt: at(created)}, Spec: api.PodSpec{App: "web"}, Status: api.PodStatus{Phase: api.PhaseRunning}}
+		p := &api.Pod{
+			Meta:   api.Meta{Name: uid, UID: uid, CreatedAt: at(created)},
+			Spec:   api.PodSpec{App: "web"},
+			Status: api.PodStatus{Phase: api.PhaseRunning},
+		}
 		if change != nil {
 			change(p)
 		}
+
 		return p
 	}
 	newLog := func(uid string, created int, revision string, ordinal *int) api.PodLog {
@@ -27,19 +32,33 @@ func TestFindPreviousLogs(t *testing.T) {
 	restarted := func(p *api.Pod) {
 		p.Status.Containers = map[string]api.ContainerStatus{api.MainContainer: {Restarts: 1}}
 	}
+
 	inRun := func(run string) func(*api.Pod) {
-		return func(p *api.Pod) { p.Spec.App, p.Spec.Job, p.Spec.Run = "", "migrate", run }
+		return func(p *api.Pod) {
+			p.Spec.App = ""
+			p.Spec.Job = "migrate"
+			p.Spec.Run = run
+		}
 	}
-	zero, one := 0, 1
+	zero := 0
+	one := 1
 	for name, test := range map[string]struct {
 		pods []*api.Pod
 		logs []api.PodLog
 		want string
 	}{
-		"restarted": {[]*api.Pod{newPod("a", 5, restarted)}, []api.PodLog{newLog("a", 5, "r1", nil), newLog("old", 1, "r1", nil)}, "a:a previous"},
+		"restarted": {
+			[]*api.Pod{newPod("a", 5, restarted)},
+			[]api.PodLog{newLog("a", 5, "r1", nil), newLog("old", 1, "r1", nil)},
+			"a:a previous",
+		},
 		"replaced by a rollout": {
 			[]*api.Pod{newPod("a", 5, nil), newPod("b", 5, nil)},
-			[]api.PodLog{newLog("a", 5, "r2", nil), newLog("b", 5, "r2", nil), newLog("x", 1, "r1", nil), newLog("y", 1, "r1", nil), newLog("older", 0, "r0", nil)}, "a:x b:y",
+			[]api.PodLog{
+				newLog("a", 5, "r2", nil), newLog("b", 5, "r2", nil), newLog("x", 1, "r1", nil),
+				newLog("y", 1, "r1", nil), newLog("older", 0, "r0", nil),
+			},
+			"a:x b:y",
 		},
 		"replaced after a rollout": {
 			[]*api.Pod{newPod("a", 5, nil), newPod("c", 9, nil)},
@@ -56,11 +75,21 @@ func TestFindPreviousLogs(t *testing.T) {
 		"nothing ran before": {[]*api.Pod{newPod("a", 5, nil)}, []api.PodLog{newLog("a", 5, "r1", nil)}, ""},
 		"rolled back before a pod was replaced": {
 			[]*api.Pod{newPod("a", 5, nil), newPod("b", 5, nil)},
-			[]api.PodLog{newLog("a", 5, "r1", nil), newLog("b", 5, "r1", nil), newLog("failed", 9, "r2", nil), newLog("old", 1, "r0", nil)}, "a:old failed:failed",
+			[]api.PodLog{
+				newLog("a", 5, "r1", nil), newLog("b", 5, "r1", nil), newLog("failed", 9, "r2", nil),
+				newLog("old", 1, "r0", nil),
+			},
+			"a:old failed:failed",
 		},
-		"no current pod": {nil, []api.PodLog{newLog("x", 5, "r2", nil), newLog("y", 6, "r2", nil), newLog("older", 1, "r1", nil)}, "x:x y:y"},
+		"no current pod": {
+			nil,
+			[]api.PodLog{newLog("x", 5, "r2", nil), newLog("y", 6, "r2", nil), newLog("older", 1, "r1", nil)},
+			"x:x y:y",
+		},
 		"earlier run of a job": {
-			[]*api.Pod{newPod("one", 1, inRun("1")), newPod("two", 2, inRun("2"))}, []api.PodLog{newLog("one", 1, "", nil), newLog("two", 2, "", nil)}, "two:one",
+			[]*api.Pod{newPod("one", 1, inRun("1")), newPod("two", 2, inRun("2"))},
+			[]api.PodLog{newLog("one", 1, "", nil), newLog("two", 2, "", nil)},
+			"two:one",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -71,8 +100,10 @@ func TestFindPreviousLogs(t *testing.T) {
 				if found[uid].previous {
 					text += " previous"
 				}
+
 				got = append(got, text)
 			}
+
 			if got := strings.Join(got, " "); got != test.want {
 				t.Errorf("got %q, want %q", got, test.want)
 			}
@@ -82,8 +113,14 @@ func TestFindPreviousLogs(t *testing.T) {
 
 func TestParseLocation(t *testing.T) {
 	for arg, want := range map[string]location{
-		"web:/tmp/a": {"web", "/tmp/a"}, "app/web:/tmp/a": {"app/web", "/tmp/a"}, "pods/web-1:a": {"pods/web-1", "a"},
-		"a.sql": {path: "a.sql"}, "./a:b": {path: "./a:b"}, `C:\a`: {path: `C:\a`}, "dir/a:b": {path: "dir/a:b"}, "node/w1:/a": {path: "node/w1:/a"},
+		"web:/tmp/a":     {"web", "/tmp/a"},
+		"app/web:/tmp/a": {"app/web", "/tmp/a"},
+		"pods/web-1:a":   {"pods/web-1", "a"},
+		"a.sql":          {path: "a.sql"},
+		"./a:b":          {path: "./a:b"},
+		`C:\a`:           {path: `C:\a`},
+		"dir/a:b":        {path: "dir/a:b"},
+		"node/w1:/a":     {path: "node/w1:/a"},
 	} {
 		if got := parseLocation(arg); got != want {
 			t.Errorf("%s is %+v, want %+v", arg, got, want)

@@ -18,22 +18,28 @@ func (l *logPrinter) printSelected(ctx context.Context, labels []string) error {
 		if !hasValue {
 			return fmt.Errorf("invalid --selector %q: use <key>=<value>", label)
 		}
+
 		required[key] = value
 	}
+
 	apps, _, err := client.Of(l.client, api.Apps).List(ctx, l.namespace, nil)
 	if err != nil {
 		return err
 	}
+
 	isSelected := map[string]bool{} // by app
 	var selected []string
 	for _, app := range apps {
-		if isSelected[app.Meta.Name] = hasLabels(app.Meta.Labels, required); isSelected[app.Meta.Name] {
+		isSelected[app.Meta.Name] = hasLabels(app.Meta.Labels, required)
+		if isSelected[app.Meta.Name] {
 			selected = append(selected, app.Meta.Name)
 		}
 	}
+
 	if len(selected) == 0 && !l.opts.follow {
 		return fmt.Errorf("no app in namespace %s has the labels %s", l.namespace, strings.Join(labels, ","))
 	}
+
 	if l.opts.previous {
 		for _, app := range selected {
 			if err := l.printPrevious(ctx, api.Apps.Info(), app); err != nil {
@@ -42,12 +48,16 @@ func (l *logPrinter) printSelected(ctx context.Context, labels []string) error {
 				l.mu.Unlock()
 			}
 		}
+
 		return nil
 	}
+
 	if l.opts.follow {
 		l.setMissingPods("a pod of an app with the labels " + strings.Join(labels, ","))
 	}
+
 	defer l.setMissingPods("")
+
 	return l.printPods(ctx, nil, func(p *api.Pod) bool {
 		// Pods have the labels that their app had when it created them. That decides only for new apps.
 		selected, isKnown := isSelected[p.Spec.App]
@@ -65,5 +75,6 @@ func hasLabels(labels, required map[string]string) bool {
 			return false
 		}
 	}
+
 	return true
 }

@@ -39,8 +39,10 @@ http://127.0.0.1:7440/apps/shop/web, which work for everybody who runs this comm
 			return c.serveUI(ctx, cl, port, !noBrowser)
 		}),
 	}
-	cmd.Flags().StringVar(&port, "port", "", "port on this machine (default "+defaultUIPort+", or another one if it is in use)")
+	cmd.Flags().StringVar(&port, "port", "",
+		"port on this machine (default "+defaultUIPort+", or another one if it is in use)")
 	cmd.Flags().BoolVar(&noBrowser, "no-browser", false, "only print the link")
+
 	return cmd
 }
 
@@ -49,12 +51,16 @@ func (c commands) serveUI(ctx context.Context, cl *client.Client, port string, o
 	if err := cl.Call(ctx, http.MethodGet, "/v1/me", nil, nil, nil); err != nil {
 		return err
 	}
+
 	listener, err := listenLocally(port)
 	if err != nil {
 		return err
 	}
+
 	ui, err := console.New(console.Config{
-		Client: cl, Host: listener.Addr().String(), Log: hclog.NewNullLogger(),
+		Client: cl,
+		Host:   listener.Addr().String(),
+		Log:    hclog.NewNullLogger(),
 		OpenExec: func(ctx context.Context, namespace, pod string, query url.Values) (net.Conn, error) {
 			return c.openStream(ctx, cl, namespace, pod, subresourceExec, query)
 		},
@@ -62,6 +68,7 @@ func (c commands) serveUI(ctx context.Context, cl *client.Client, port string, o
 	if err != nil {
 		return err
 	}
+
 	server := &http.Server{Handler: ui.Handler(), ReadHeaderTimeout: 10 * time.Second}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -69,14 +76,18 @@ func (c commands) serveUI(ctx context.Context, cl *client.Client, port string, o
 	go func() { cancel(server.Serve(listener)) }()
 	link := ui.Link()
 	fmt.Fprintln(c.Out, link)
+
 	if openBrowser && startBrowser(link) != nil {
 		fmt.Fprintln(c.Err, "open this link in a browser")
 	}
+
 	<-ctx.Done()
 	server.Close() // open pages would keep it from a graceful end
+
 	if err := context.Cause(ctx); !errors.Is(err, context.Canceled) {
 		return err
 	}
+
 	return ctx.Err()
 }
 
@@ -85,9 +96,11 @@ func listenLocally(port string) (net.Listener, error) {
 	if port != "" {
 		return net.Listen("tcp", net.JoinHostPort("127.0.0.1", port))
 	}
+
 	if l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", defaultUIPort)); err == nil {
 		return l, nil
 	}
+
 	return net.Listen("tcp", "127.0.0.1:0")
 }
 
@@ -101,11 +114,15 @@ func startBrowser(link string) error {
 	case "windows":
 		program = []string{"rundll32", "url.dll,FileProtocolHandler"}
 	}
+
 	cmd := exec.Command(program[0], append(program[1:], link)...)
 	ignoreInterrupts(cmd)
+
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	go cmd.Wait() // avoids a zombie while this process runs
+
 	return nil
 }

@@ -16,17 +16,27 @@ func TestBrowserKeepsRunning(t *testing.T) {
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "xdg-open"), []byte("#!/bin/sh\nread -r _ _ _ _ group session _ </proc/$$/stat\necho $$ $group $session $1 >"+pipe+"\n"), 0o700); err != nil {
+
+	err := os.WriteFile(
+		filepath.Join(dir, "xdg-open"),
+		[]byte("#!/bin/sh\nread -r _ _ _ _ group session _ </proc/$$/stat\necho $$ $group $session $1 >"+pipe+"\n"),
+		0o700,
+	)
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Setenv("PATH", dir)
+
 	if err := startBrowser("http://127.0.0.1:7440/#code"); err != nil {
 		t.Fatal(err)
 	}
+
 	b, err := os.ReadFile(pipe) // blocks until the browser has started
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := strings.Fields(string(b))
 	if len(f) != 4 || f[1] != f[0] || f[2] != f[0] || f[3] != "http://127.0.0.1:7440/#code" {
 		t.Errorf("process, group, session and link of the browser: %q", f)

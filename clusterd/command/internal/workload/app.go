@@ -45,15 +45,18 @@ func (c commands) runForApp(ctx context.Context, args []string, run func(context
 	if err != nil {
 		return err
 	}
+
 	cl, err := c.Cluster.NewClient()
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
+
 	app, err := client.Of(cl, api.Apps).Get(ctx, c.Cluster.Namespace(), name)
 	if err != nil {
 		return err
 	}
+
 	return run(ctx, &appCommand{Env: c.Env, client: cl, app: app, result: c.Out})
 }
 
@@ -63,6 +66,7 @@ func (a *appCommand) setIntent(ctx context.Context, change func(*api.Intent)) er
 	next := *a.app
 	change(&next.Status.Intent)
 	_, err := client.Of(a.client, api.Apps).PutPart(ctx, &next, "intent")
+
 	return err
 }
 
@@ -70,18 +74,22 @@ func (a *appCommand) setIntent(ctx context.Context, change func(*api.Intent)) er
 // rollout. It fails if somebody else has changed the app in the meantime.
 func (a *appCommand) replaceSpec(ctx context.Context, change func(json.RawMessage) (json.RawMessage, error)) error {
 	apps := client.Of(a.client, api.Apps)
+
 	declared, err := apps.GetDeclared(ctx, a.app.Meta.Namespace, a.app.Meta.Name)
 	if err != nil {
 		return err
 	}
+
 	generation := declared.Meta.Generation
 	if declared.Spec, err = change(declared.Spec); err != nil {
 		return err
 	}
+
 	written, err := apps.ReplaceDeclared(ctx, declared, generation)
 	if err != nil {
 		return err
 	}
+
 	return a.followSpecChange(ctx, generation, written)
 }
 
@@ -92,7 +100,11 @@ func (a *appCommand) followSpecChange(ctx context.Context, previousGeneration in
 		fmt.Fprintf(a.Out, "%s: no change, this is already declared\n", a.app.Ref())
 		return nil
 	}
-	fmt.Fprintf(a.Err, "%s: wrote generation %d. Make the same change in your Terraform configuration: otherwise the next terraform apply reverts it\n", a.app.Ref(), written.Meta.Generation)
+
+	fmt.Fprintf(a.Err,
+		"%s: wrote generation %d. Make the same change in your Terraform configuration: otherwise the next terraform apply reverts it\n",
+		a.app.Ref(), written.Meta.Generation)
+
 	return a.followGeneration(ctx, written.Meta.Generation)
 }
 
@@ -102,6 +114,7 @@ func (a *appCommand) followGeneration(ctx context.Context, generation int64) err
 		if app.Status.ObservedGeneration < generation {
 			return nil
 		}
+
 		return app.Status.RolloutOf(generation)
 	})
 }
@@ -117,19 +130,25 @@ func (a *appCommand) followRollout(ctx context.Context, find func(*api.App) *api
 			result = fmt.Errorf("%s was deleted", a.app.Ref())
 			return true
 		}
+
 		message := app.Status.Message
 		ro := find(app)
 		switch {
 		case ro == nil:
 			a.SetWaiting(cli.LeadingServer + " to start the rollout of " + app.Ref().String())
 		case ro.Phase == api.RolloutComplete:
-			fmt.Fprintf(output.EscapeControls(a.result), "%s: generation %d is complete, %d of %d pods are ready\n", app.Ref(), ro.Generation, app.Status.Ready, api.Desired(app))
+			fmt.Fprintf(output.EscapeControls(a.result), "%s: generation %d is complete, %d of %d pods are ready\n",
+				app.Ref(), ro.Generation, app.Status.Ready, api.Desired(app))
+
 			if missing := app.Status.Missing; missing != nil {
 				fmt.Fprintf(output.EscapeControls(a.Err), "%s: %s\n", app.Ref(), missing.Message)
 			}
+
 			return true
 		case ro.Phase == api.RolloutSuperseded:
-			result = fmt.Errorf("%s: the rollout of generation %d was superseded by a newer one", app.Ref(), ro.Generation)
+			result = fmt.Errorf("%s: the rollout of generation %d was superseded by a newer one",
+				app.Ref(), ro.Generation)
+
 			return true
 		case ro.Phase.Terminal():
 			result = errors.New(formatFailure(app, ro))
@@ -138,16 +157,20 @@ func (a *appCommand) followRollout(ctx context.Context, find func(*api.App) *api
 			fmt.Fprintln(output.EscapeControls(a.result), message)
 			return true
 		case message == "":
-			a.SetWaiting(fmt.Sprintf("the rollout of %s: %d of %d pods are ready", app.Ref(), app.Status.Ready, api.Desired(app)))
+			a.SetWaiting(fmt.Sprintf("the rollout of %s: %d of %d pods are ready",
+				app.Ref(), app.Status.Ready, api.Desired(app)))
 		default:
 			a.SetWaiting("")
 		}
+
 		if message != "" && message != printed {
 			fmt.Fprintln(output.EscapeControls(a.Err), message)
 			printed = message
 		}
+
 		return false
 	})
+
 	return cmp.Or(err, result)
 }
 
@@ -157,10 +180,12 @@ func formatFailure(app *api.App, ro *api.Rollout) string {
 	if ro.Phase == api.RolloutRolledBack {
 		first = fmt.Sprintf("%s: rollout of generation %d failed and was rolled back", app.Ref(), ro.Generation)
 	}
+
 	lines := []string{first}
 	if ro.Cause != nil {
 		lines = append(lines, explain.CauseLines(ro.Cause)...)
 	}
+
 	return strings.Join(lines, "\n")
 }
 

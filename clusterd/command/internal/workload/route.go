@@ -14,6 +14,7 @@ import (
 func (c commands) route() *cobra.Command {
 	cmd := &cobra.Command{Use: "route", Short: "Work with the certificates of routes"}
 	cmd.AddCommand(c.printRouteCA(), c.retryRoute())
+
 	return cmd
 }
 
@@ -28,7 +29,9 @@ func (c commands) printRouteCA() *cobra.Command {
 			if err := cl.Call(ctx, http.MethodGet, api.RouteCAPath, nil, nil, &ca); err != nil {
 				return err
 			}
+
 			_, err := fmt.Fprint(c.Out, ca.Certificate)
+
 			return err
 		}),
 	}
@@ -48,12 +51,16 @@ still apply. If the route has its certificate, ask the authority whether to rene
 			if err != nil {
 				return err
 			}
+
 			route := &api.Route{Meta: api.Meta{Namespace: c.Cluster.Namespace(), Name: name}}
 			route.Status.Intent.Retry = api.Now()
 			if _, err := client.Of(cl, api.Routes).PutPart(ctx, route, "intent"); err != nil {
 				return err
 			}
-			_, err = fmt.Fprintf(c.Out, "Retry requested. To see the result: clusterd why route/%s -n %s\n", name, route.Meta.Namespace)
+
+			_, err = fmt.Fprintf(c.Out, "Retry requested. To see the result: clusterd why route/%s -n %s\n",
+				name, route.Meta.Namespace)
+
 			return err
 		}),
 	}

@@ -43,6 +43,7 @@ It is the only output on stdout. Arguments after -- replace those of the image.`
 			case len(args) > 1 && dash != 1:
 				return fmt.Errorf("unexpected argument %q: put the arguments of the program after --", args[1])
 			}
+
 			return nil
 		},
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
@@ -50,6 +51,7 @@ It is the only output on stdout. Arguments after -- replace those of the image.`
 			if err != nil {
 				return err
 			}
+
 			return c.runNewApp(ctx, cl, app, svc)
 		}),
 	}
@@ -58,6 +60,7 @@ It is the only output on stdout. Arguments after -- replace those of the image.`
 	f.StringVar(&opts.port, "port", "", "port on which the program listens, such as 80 or 53/udp")
 	f.StringArrayVarP(&opts.env, "env", "e", nil, "environment variable as NAME=VALUE; can be repeated")
 	f.IntVar(&opts.replicas, "replicas", 1, "number of pods")
+
 	return cmd
 }
 
@@ -70,6 +73,7 @@ func (o runOptions) build(namespace, image string, args []string) (*api.App, *ap
 	if err != nil {
 		return nil, nil, err
 	}
+
 	name := o.name
 	if name == "" {
 		name = strings.Trim(invalidInName.ReplaceAllString(path.Base(ref.Repository), "-"), "-")
@@ -79,35 +83,53 @@ func (o runOptions) build(namespace, image string, args []string) (*api.App, *ap
 	} else if err := api.CheckName(name); err != nil {
 		return nil, nil, fmt.Errorf("--name: %w", err)
 	}
+
 	meta := api.Meta{Name: name, Namespace: namespace}
-	app := &api.App{Kind: api.Apps.Name, Meta: meta, Spec: api.AppSpec{Container: api.Container{Image: image, Args: args}}}
+
+	app := &api.App{
+		Kind: api.Apps.Name,
+		Meta: meta,
+		Spec: api.AppSpec{Container: api.Container{Image: image, Args: args}},
+	}
 	if o.replicas != 1 {
 		app.Spec.Replicas = &o.replicas
 	}
+
 	for _, variable := range o.env {
 		key, value, hasValue := strings.Cut(variable, "=")
 		if !hasValue || key == "" {
 			return nil, nil, fmt.Errorf("invalid --env %q: use NAME=VALUE", variable)
 		}
+
 		if app.Spec.Env == nil {
 			app.Spec.Env = map[string]string{}
 		}
+
 		app.Spec.Env[key] = value
 	}
+
 	if o.port == "" {
 		return app, nil, nil
 	}
+
 	port := api.Port(o.port)
+
 	number, protocol, err := port.Parse()
 	if err != nil {
 		return nil, nil, fmt.Errorf("--port: %w", err)
 	}
+
 	app.Spec.Ports = map[string]api.Port{protocol: port}
 	servicePort := api.ServicePort{Port: number}
 	if protocol != "tcp" {
 		servicePort.Protocol = protocol
 	}
-	return app, &api.Service{Kind: api.Services.Name, Meta: meta, Spec: api.ServiceSpec{App: name, Ports: map[string]api.ServicePort{protocol: servicePort}}}, nil
+
+	return app, &api.Service{
+		Kind: api.Services.Name,
+		Meta: meta,
+		Spec: api.ServiceSpec{App: name, Ports: map[string]api.ServicePort{protocol: servicePort}},
+	}, nil
 }
 
 // runNewApp creates an app and its service in one transaction, waits for the rollout, and prints how to reach and keep the
@@ -117,36 +139,49 @@ func (c commands) runNewApp(ctx context.Context, cl *client.Client, app *api.App
 	if svc != nil {
 		objects = append(objects, svc)
 	}
+
 	var writes []api.BatchWrite
 	for _, o := range objects {
 		b, err := json.Marshal(o)
 		if err != nil {
 			return err
 		}
+
 		writes = append(writes, api.BatchWrite{Create: b})
 	}
+
 	if _, err := cl.Batch(ctx, writes); err != nil {
 		return err
 	}
+
 	created, err := client.Of(cl, api.Apps).Get(ctx, app.Meta.Namespace, app.Meta.Name)
 	if err != nil {
 		return err
 	}
+
 	suffix := ""
 	if ns := c.Cluster.NamespaceFlag(); ns != "" {
 		suffix = " -n " + ns
 	}
+
 	a := &appCommand{Env: c.Env, client: cl, app: created, result: c.Err}
 	if err := a.followGeneration(ctx, created.Meta.Generation); err != nil {
 		if ctx.Err() == nil {
-			err = fmt.Errorf("%w\n%s still exists. To remove it: %s", err, created.Ref(), formatRemoval(svc, app, suffix))
+			err = fmt.Errorf("%w\n%s still exists. To remove it: %s",
+				err, created.Ref(), formatRemoval(svc, app, suffix))
 		}
+
 		return err
 	}
+
 	if svc != nil {
 		c.printAddress(svc, suffix)
 	}
-	fmt.Fprintf(c.Err, "To remove it: %s\nTo keep it, save this configuration in a .tf file, and run terraform apply:\n\n", formatRemoval(svc, app, suffix))
+
+	fmt.Fprintf(c.Err,
+		"To remove it: %s\nTo keep it, save this configuration in a .tf file, and run terraform apply:\n\n",
+		formatRemoval(svc, app, suffix))
+
 	return hclprint.Print(c.Out, objects, hclprint.Options{Imports: true})
 }
 
@@ -156,20 +191,26 @@ func formatRemoval(svc *api.Service, app *api.App, suffix string) string {
 	if svc != nil {
 		text += " && clusterd delete service/" + svc.Meta.Name + suffix
 	}
+
 	return text
 }
 
 // printAddress prints how pods and this machine reach a service.
 func (c commands) printAddress(svc *api.Service, suffix string) {
 	for protocol, p := range svc.Spec.Ports {
-		fmt.Fprintf(c.Err, "Address in the cluster: %s:%d\n", api.ServiceDNSName(svc.Meta.Namespace, svc.Meta.Name), p.Port)
+		fmt.Fprintf(c.Err, "Address in the cluster: %s:%d\n",
+			api.ServiceDNSName(svc.Meta.Namespace, svc.Meta.Name), p.Port)
+
 		if protocol != "tcp" {
 			continue // port-forward supports only TCP
 		}
+
 		local := p.Port
 		if local < 1024 { // only root may listen there
 			local += 8000
 		}
-		fmt.Fprintf(c.Err, "To reach it from here: clusterd port-forward app/%s %d:%d%s\n", svc.Spec.App, local, p.Port, suffix)
+
+		fmt.Fprintf(c.Err, "To reach it from here: clusterd port-forward app/%s %d:%d%s\n",
+			svc.Spec.App, local, p.Port, suffix)
 	}
 }

@@ -29,16 +29,23 @@ terraform apply reverts it.`,
 			if err != nil || replicas < 0 {
 				return fmt.Errorf("the number of replicas must be a whole number, 0 or more, got %q", args[1])
 			}
+
 			return c.runForApp(cmd.Context(), args[:1], func(ctx context.Context, a *appCommand) error {
 				if a.app.Spec.Scale != nil || api.Deref(a.app.Spec.PerNode) {
-					return fmt.Errorf("%s: cannot scale an app that sets scale or per_node: change these in its Terraform configuration", a.app.Ref())
+					return fmt.Errorf(
+						"%s: cannot scale an app that sets scale or per_node: change these in its Terraform configuration",
+						a.app.Ref(),
+					)
 				}
+
 				return a.replaceSpec(ctx, func(spec json.RawMessage) (json.RawMessage, error) {
 					fields := map[string]json.RawMessage{}
 					if err := json.Unmarshal(spec, &fields); err != nil {
 						return nil, fmt.Errorf("decode the declared spec: %w", err)
 					}
+
 					fields["replicas"] = json.RawMessage(strconv.Itoa(replicas))
+
 					return json.Marshal(fields)
 				})
 			})
@@ -52,10 +59,12 @@ func (c commands) restart() *cobra.Command {
 		if pull {
 			return a.resolveImages(ctx)
 		}
+
 		at := api.Now()
 		if err := a.setIntent(ctx, func(in *api.Intent) { in.Restart = at }); err != nil {
 			return err
 		}
+
 		return a.followRollout(ctx, func(app *api.App) *api.Rollout { return app.Status.RolloutOfRestart(at) })
 	})
 	cmd.Long = `Replace the pods of an app by new ones with the same spec and the same images.
@@ -67,7 +76,9 @@ With --pull, the tags of the app's images are resolved again. The pods are repla
 only if a tag points to a new image.`
 	cmd.Example = `  clusterd restart web
   clusterd restart web --pull`
-	cmd.Flags().BoolVar(&pull, "pull", false, "resolve image tags again, and replace the pods only if an image has changed")
+	cmd.Flags().BoolVar(&pull, "pull", false,
+		"resolve image tags again, and replace the pods only if an image has changed")
+
 	return cmd
 }
 
@@ -75,22 +86,27 @@ only if a tag points to a new image.`
 // digest has changed.
 func (a *appCommand) resolveImages(ctx context.Context) error {
 	apps := client.Of(a.client, api.Apps)
+
 	declared, err := apps.GetDeclared(ctx, a.app.Meta.Namespace, a.app.Meta.Name)
 	if err != nil {
 		return err
 	}
+
 	written, err := apps.RefreshImages(ctx, declared, declared.Meta.Generation)
 	if err != nil {
 		return err
 	}
+
 	if written.Meta.Generation == declared.Meta.Generation {
 		fmt.Fprintf(a.Out, "%s: its images are up to date, no pod is replaced\n", a.app.Ref())
 		return nil
 	}
+
 	before := api.DigestsOf(a.app.Spec.Template(), a.app.Effective.Template())
 	after := api.DigestsOf(written.Spec.Template(), written.Effective.Template())
 	for _, l := range output.DiffMaps("digest", before, after) {
 		fmt.Fprintf(output.EscapeControls(a.Err), "  %s\n", l)
 	}
+
 	return a.followGeneration(ctx, written.Meta.Generation)
 }

@@ -67,21 +67,27 @@ func RestoreApp(ref api.Ref, declared client.Declared, rollout int64) Write {
 // UID and node, so the API server receives and checks everything else once.
 func CreatePods(pods []*api.Pod) (writes []Write) {
 	for len(pods) > 0 {
-		first, n := pods[0], 1
+		first := pods[0]
+		n := 1
 		template := *first
-		template.Meta.UID, template.Spec.Node = "", ""
+		template.Meta.UID = ""
+		template.Spec.Node = ""
 		common := marshalObject(api.Pods, &template)
+
 		limit := min(len(pods), maxObjects, maxBytes/len(common))
 		for n < limit && pods[n].Spec.Revision == first.Spec.Revision && pods[n].Spec.Target == first.Spec.Target {
 			n++
 		}
+
 		op := &api.BatchPods{Template: common, Pods: make([]api.BatchPod, n)}
 		for i, pod := range pods[:n] {
 			op.Pods[i] = api.BatchPod{Name: pod.Meta.Name, UID: pod.Meta.UID, Node: pod.Spec.Node}
 		}
+
 		writes = append(writes, Write{Ref: RefOf(api.Pods, first), Op: api.BatchWrite{CreatePods: op}})
 		pods = pods[n:]
 	}
+
 	return writes
 }
 
@@ -100,45 +106,62 @@ func marshal(v any) json.RawMessage {
 	if err != nil {
 		panic(err) // all API types can be marshalled
 	}
+
 	return b
 }
 
 // Apply sends the writes in order, split into as many transactions as necessary. Each
 // transaction requires the preconditions. Writes that must not be visible before the others have
 // to come last. After each transaction, Apply calls onWritten for its objects with the revision.
-func Apply(ctx context.Context, c *client.Client, preconditions []api.BatchPrecondition, writes []Write, onWritten func(api.Ref, int64)) error {
+func Apply(
+	ctx context.Context,
+	c *client.Client,
+	preconditions []api.BatchPrecondition,
+	writes []Write,
+	onWritten func(api.Ref, int64),
+) error {
 	for part := range splitWrites(writes) {
 		ops := make([]api.BatchWrite, len(part))
 		for i, w := range part {
 			ops[i] = w.Op
 		}
+
 		revision, err := c.BatchIf(ctx, preconditions, ops)
 		if err != nil {
 			return locateRefusals(part, err)
 		}
+
 		for _, w := range part {
 			if onWritten != nil {
 				onWritten(w.Ref, revision)
 			}
 		}
 	}
+
 	return nil
 }
 
 // splitWrites splits writes into parts of at most maxObjects objects and maxBytes bytes.
 func splitWrites(writes []Write) iter.Seq[[]Write] {
 	return func(yield func([]Write) bool) {
-		first, objects, bytes := 0, 0, 0
+		first := 0
+		objects := 0
+		bytes := 0
 		for i, w := range writes {
 			n, size := w.size()
-			objects, bytes = objects+n, bytes+size
+			objects = objects + n
+			bytes = bytes + size
 			if i > first && (objects > maxObjects || bytes > maxBytes) {
 				if !yield(writes[first:i]) {
 					return
 				}
-				first, objects, bytes = i, n, size
+
+				first = i
+				objects = n
+				bytes = size
 			}
 		}
+
 		if first < len(writes) {
 			yield(writes[first:])
 		}
@@ -150,6 +173,7 @@ func (w Write) size() (objects, bytes int) {
 	if pods := w.Op.CreatePods; pods != nil {
 		return len(pods.Pods), len(pods.Pods) * len(pods.Template)
 	}
+
 	return 1, len(w.Op.Create) + len(w.Op.Put) + len(w.Op.Status)
 }
 
@@ -175,6 +199,7 @@ func CheckAbsent[O api.Any](ctx context.Context, k *client.Kind[O], namespace, n
 	case err == nil:
 		return ErrStale
 	}
+
 	return err
 }
 

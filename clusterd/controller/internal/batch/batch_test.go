@@ -16,7 +16,8 @@ func newPod(name, revision string) *api.Pod {
 // their own writes by kind.
 func TestCreatePodsNamesKind(t *testing.T) {
 	writes := CreatePods([]*api.Pod{newPod("web-a-1", "a"), newPod("web-a-2", "a"), newPod("web-b-1", "b")})
-	if len(writes) != 2 || writes[0].Ref != api.Pods.Ref("default", "web-a-1") || writes[1].Ref != api.Pods.Ref("default", "web-b-1") {
+	if len(writes) != 2 || writes[0].Ref != api.Pods.Ref("default", "web-a-1") ||
+		writes[1].Ref != api.Pods.Ref("default", "web-b-1") {
 		t.Errorf("got writes %+v, want one of kind Pod for each revision", writes)
 	}
 }
@@ -31,18 +32,22 @@ func TestWritesAreSplit(t *testing.T) {
 		pods[i].Spec.Env = map[string]string{"SCRIPT": strings.Repeat("x", 100_000)}
 		single = append(single, Create(api.Pods, pods[i]))
 	}
+
 	for name, writes := range map[string][]Write{"CreatePods": CreatePods(pods), "Create": single} {
 		created := 0
 		for part := range splitWrites(writes) {
 			size := 0
 			for _, w := range part {
 				objects, bytes := w.size()
-				created, size = created+objects, size+bytes
+				created = created + objects
+				size = size + bytes
 			}
+
 			if size > api.MaxBatch {
 				t.Errorf("%s: a transaction writes %d bytes, want at most %d", name, size, api.MaxBatch)
 			}
 		}
+
 		if created != len(pods) {
 			t.Errorf("%s: %d pods are created, want %d", name, created, len(pods))
 		}

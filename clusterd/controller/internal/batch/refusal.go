@@ -30,8 +30,10 @@ func (r Refusals) AddFrom(err error) bool {
 	if !ok {
 		return false
 	}
+
 	known := len(r)
 	maps.Copy(r, refused.refusals)
+
 	return len(r) > known
 }
 
@@ -52,6 +54,7 @@ func locateRefusals(writes []Write, err error) error {
 	if !ok || !IsRefusal(err) {
 		return err
 	}
+
 	reason := api.ReasonRefused
 	switch e.Code {
 	case api.Conflict:
@@ -59,29 +62,39 @@ func locateRefusals(writes []Write, err error) error {
 	case http.StatusInsufficientStorage:
 		reason = api.ReasonStoreFull
 	}
-	refusals, hasField := Refusals{}, map[api.Ref]bool{}
+
+	refusals := Refusals{}
+	hasField := map[api.Ref]bool{}
 	for _, f := range e.Fields {
-		i, field := 0, ""
+		i := 0
+		field := ""
 		if n, _ := fmt.Sscanf(f.Path, "writes[%d].%s", &i, &field); n == 0 || i >= len(writes) || !writes[i].hasSpec() {
 			continue
 		}
+
 		ref := writes[i].Ref
 		reason := reason
 		if e.Code == api.Conflict && ref.Kind == api.Pods.Name && field == api.DefaultPullAuthPath {
 			reason = api.MissingSecret
 		}
+
 		if reason == api.ReasonQuota && !isQuotaField(ref, field) || hasField[ref] {
 			continue
 		}
+
 		message := f.Message
 		if field != "" && reason == api.ReasonRefused {
 			message = field + ": " + message
 		}
-		refusals[ref], hasField[ref] = &api.Cause{Reason: reason, Message: message}, field != ""
+
+		refusals[ref] = &api.Cause{Reason: reason, Message: message}
+		hasField[ref] = field != ""
 	}
+
 	if len(refusals) == 0 {
 		return err
 	}
+
 	return &refusedError{refusals, err}
 }
 
@@ -92,10 +105,12 @@ func IsRefusal(err error) bool {
 	if !ok {
 		return false
 	}
+
 	switch e.Code {
 	case api.Conflict, http.StatusInsufficientStorage, api.Invalid, api.Denied, api.TooLarge, api.BadRequest:
 		return true
 	}
+
 	return false
 }
 
@@ -121,5 +136,6 @@ func DescribeRefusal(c *api.Cause) string {
 	case api.MissingSecret:
 		return "waits for the default pull secret: " + c.Message
 	}
+
 	return "the API refuses new pods: " + c.Message
 }

@@ -30,6 +30,7 @@ func Golden[G any](t *testing.T, dir string, compute func(*testing.T, G) fmt.Str
 		if err := json.Unmarshal(parts["given"], &given); err != nil {
 			t.Fatal(err)
 		}
+
 		return compute(t, given).String()
 	})
 }
@@ -39,6 +40,7 @@ func Golden[G any](t *testing.T, dir string, compute func(*testing.T, G) fmt.Str
 func ReplaceMessages[T any](v T) T {
 	c := api.Clone(v)
 	golden.ReplaceMessages(&c)
+
 	return c
 }
 
@@ -73,35 +75,65 @@ type Pod struct {
 
 // Build returns the pod.
 func (g Pod) Build(app, revision string) *api.Pod {
-	pod := &api.Pod{Kind: "Pod", Meta: api.Meta{Name: g.Name, Namespace: "default", UID: "uid-" + g.Name, CreatedAt: Ago(g.Age)}}
-	pod.Spec.App, pod.Spec.Revision, pod.Spec.Node, pod.Spec.Ports = app, revision, g.Node, g.Ports
+	pod := &api.Pod{
+		Kind: "Pod",
+		Meta: api.Meta{Name: g.Name, Namespace: "default", UID: "uid-" + g.Name, CreatedAt: Ago(g.Age)},
+	}
+	pod.Spec.App = app
+	pod.Spec.Revision = revision
+	pod.Spec.Node = g.Node
+	pod.Spec.Ports = g.Ports
+
 	pod.Spec.Target = g.Target
-	if pod.Spec.Ordinal, pod.Spec.Epoch = g.Ordinal, g.Epoch; g.Ordinal != nil {
+	pod.Spec.Ordinal = g.Ordinal
+	pod.Spec.Epoch = g.Epoch
+	if g.Ordinal != nil {
 		pod.Spec.Isolation = api.StopIsolated
 	}
+
 	if g.Writes != "" {
 		pod.Spec.Mounts = map[string]api.Mount{"/data": {Volume: g.Writes}}
 	}
+
 	if g.Sidecar != nil {
 		pod.Spec.Sidecars = map[string]api.Container{"sidecar": {Ports: g.Sidecar}}
 	}
-	pod.Status = api.PodStatus{Phase: g.Phase, Reason: g.Reason, Message: g.Message, Crowded: g.Crowded, AwaitsNode: g.AwaitsNode, Fatal: g.Fatal, IP: g.IP}
+
+	pod.Status = api.PodStatus{
+		Phase:      g.Phase,
+		Reason:     g.Reason,
+		Message:    g.Message,
+		Crowded:    g.Crowded,
+		AwaitsNode: g.AwaitsNode,
+		Fatal:      g.Fatal,
+		IP:         g.IP,
+	}
 	if g.Ready != nil {
 		pod.Status.Ready, pod.Status.ReadyAt = true, Ago(*g.Ready)
 		pod.Status.Phase = api.PhaseRunning
 	}
+
 	for name, since := range g.Exited {
 		if pod.Status.Containers == nil {
 			pod.Status.Containers = map[string]api.ContainerStatus{}
 		}
-		pod.Status.Containers[name] = api.ContainerStatus{State: api.ContainerRunning, Ready: true, Restarts: 1, Last: &api.Exit{Code: 1, At: Ago(since)}}
+
+		pod.Status.Containers[name] = api.ContainerStatus{
+			State:    api.ContainerRunning,
+			Ready:    true,
+			Restarts: 1,
+			Last:     &api.Exit{Code: 1, At: Ago(since)},
+		}
 	}
+
 	if g.Phase.HasEnded() {
 		pod.Status.EndedAt = Ago(g.Ended)
 	}
+
 	if g.Deleting != nil {
 		at := Ago(*g.Deleting)
 		pod.Meta.DeletedAt = &at
 	}
+
 	return pod
 }

@@ -21,6 +21,7 @@ func ListRefusal(refused *api.Cause) []string {
 	if refused == nil {
 		return nil
 	}
+
 	return []string{string(refused.Reason)}
 }
 
@@ -32,21 +33,27 @@ const ContentGrace = 10 * time.Second
 // template. It prefers the declared version. If that lacks a key which the template needs, it
 // tries the versions in used, in their order, and then the version at which the config or secret
 // was deleted.
-func NewResolver(caches *reconcile.Caches, namespace string, used []map[string]string) func(api.PodTemplate) api.ResolvedContents {
+func NewResolver(
+	caches *reconcile.Caches, namespace string, used []map[string]string,
+) func(api.PodTemplate) api.ResolvedContents {
 	candidates := func(of string) (out []api.ContentCandidate) {
 		if declared := declaredVersion(caches, namespace, of); declared.Hash != "" {
 			out = append(out, declared)
 		}
+
 		for _, contents := range used {
 			if v := caches.Contents.Get(namespace, api.ContentName(of, contents[of])); v != nil {
 				out = append(out, v.Spec.Candidate())
 			}
 		}
+
 		if v := DeletedVersion(caches.Contents.By("of", namespace, of)); v != nil {
 			out = append(out, v.Spec.Candidate())
 		}
+
 		return out
 	}
+
 	return func(t api.PodTemplate) api.ResolvedContents { return api.ResolveContents(t, candidates) }
 }
 
@@ -58,18 +65,24 @@ func declaredVersion(caches *reconcile.Caches, namespace, of string) api.Content
 		if c := caches.Configs.Get(namespace, ref.Name); c != nil {
 			declared := c.Spec.Content(of).Candidate()
 			declared.Declared = true
+
 			return declared
 		}
+
 		return api.ContentCandidate{}
 	}
+
 	s := caches.Secrets.Get(namespace, ref.Name)
 	if s == nil {
 		return api.ContentCandidate{}
 	}
+
 	declared := api.ContentCandidate{Hash: s.Spec.Hash, Declared: true}
 	if v := caches.Contents.Get(namespace, api.ContentName(of, s.Spec.Hash)); v != nil {
-		declared.Keys, declared.BinaryKeys = v.Spec.Keys, v.Spec.BinaryKeys
+		declared.Keys = v.Spec.Keys
+		declared.BinaryKeys = v.Spec.BinaryKeys
 	}
+
 	return declared
 }
 
@@ -80,6 +93,7 @@ func DeletedVersion(versions []*api.Content) (last *api.Content) {
 			last = v
 		}
 	}
+
 	return last
 }
 
@@ -97,5 +111,6 @@ func ListRouteContents(r *api.Route) []string {
 	if name := api.Deref(r.Effective.TLS).Secret; name != "" {
 		return []string{"secret/" + name}
 	}
+
 	return nil
 }

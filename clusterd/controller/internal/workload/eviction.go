@@ -37,22 +37,41 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 	if n == nil {
 		return Eviction{}, false
 	}
+
 	if d := n.Effective.Drain; d != nil {
 		startedAt := n.Meta.WrittenAt
 		if st := n.Status.Drain; st != nil {
 			startedAt = st.StartedAt // later writes of the node do not restart the drain
 		}
+
 		return Eviction{NodeDrained, "node " + n.Meta.Name + " is drained", startedAt.Add(d.Deadline.D()), true}, true
 	}
+
 	if taint := api.Untolerated(EvictingTaints(n), api.Deref(pod.Spec.Placement).Tolerate); taint != "" {
-		return Eviction{NodeTainted, fmt.Sprintf("node %s is tainted %s", n.Meta.Name, taint), n.Meta.WrittenAt.Add(taintDeadline), true}, true
+		return Eviction{
+			NodeTainted,
+			fmt.Sprintf("node %s is tainted %s", n.Meta.Name, taint),
+			n.Meta.WrittenAt.Add(taintDeadline),
+			true,
+		}, true
 	}
-	if canMove := pod.Spec.App != "" && pod.Spec.Target == "" && pod.Spec.Ordinal == nil; canMove && n.Status.Health.Reason == api.PodsUnreachable {
-		return Eviction{Reason: api.PodsUnreachable, Message: "pods of node " + n.Meta.Name + " cannot be reached"}, true
+
+	canMove := pod.Spec.App != "" && pod.Spec.Target == "" && pod.Spec.Ordinal == nil
+	if canMove && n.Status.Health.Reason == api.PodsUnreachable {
+		return Eviction{
+			Reason:  api.PodsUnreachable,
+			Message: "pods of node " + n.Meta.Name + " cannot be reached",
+		}, true
 	}
+
 	if m := pod.Status.Move; m.IsPending(s.Now) && pod.Spec.App != "" && pod.Spec.Target == "" {
-		return Eviction{Reason: PodMoved, Message: "moves off node " + n.Meta.Name + " (" + m.Why + ")", Deadline: m.At.Add(api.MoveTimeout)}, true
+		return Eviction{
+			Reason:   PodMoved,
+			Message:  "moves off node " + n.Meta.Name + " (" + m.Why + ")",
+			Deadline: m.At.Add(api.MoveTimeout),
+		}, true
 	}
+
 	return Eviction{}, false
 }
 
@@ -63,5 +82,6 @@ func EvictingTaints(n *api.Node) map[string]string {
 		_, effect := api.SplitTaint(taint)
 		return effect != api.NoExecute
 	})
+
 	return taints
 }

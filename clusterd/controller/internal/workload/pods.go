@@ -26,9 +26,11 @@ func DeletePods(ended []*api.Pod, stops []Stop) (writes []batch.Write) {
 	for _, pod := range ended {
 		writes = append(writes, batch.Finalize(pod.Ref(), pod.Meta.UID))
 	}
+
 	for _, s := range stops {
 		writes = append(writes, batch.Delete(s.Pod.Ref(), s.Pod.Meta.UID))
 	}
+
 	return writes
 }
 
@@ -55,6 +57,7 @@ func Filter(pods []*api.Pod, keep func(*api.Pod) bool) (out []*api.Pod) {
 			out = append(out, pod)
 		}
 	}
+
 	return out
 }
 
@@ -70,8 +73,10 @@ func Names(pods []*api.Pod) string {
 	for _, pod := range pods[:min(len(pods), limit)] {
 		names = append(names, pod.Meta.Name)
 	}
+
 	if others := len(pods) - limit; others > 0 {
 		names = append(names, fmt.Sprintf("%d more", others))
 	}
+
 	return strings.Join(names, ", ")
 }

@@ -39,7 +39,15 @@ func NewState(caches *reconcile.Caches, namespace string, pods []*api.Pod, now t
 			volumes[v.Meta.Name] = v
 		}
 	}
-	return State{Pods: pods, Nodes: caches.Nodes.ByName(), Volumes: volumes, Resolve: NewResolver(caches, namespace, nil), Refused: batch.Refusals{}, Now: now}
+
+	return State{
+		Pods:    pods,
+		Nodes:   caches.Nodes.ByName(),
+		Volumes: volumes,
+		Resolve: NewResolver(caches, namespace, nil),
+		Refused: batch.Refusals{},
+		Now:     now,
+	}
 }
 
 // ResolveContents returns the versions of the configs and secrets that pods with the template
@@ -48,6 +56,7 @@ func (s State) ResolveContents(t api.PodTemplate) api.ResolvedContents {
 	if s.Resolve == nil {
 		return api.ResolvedContents{}
 	}
+
 	return s.Resolve(t)
 }
 
@@ -57,5 +66,6 @@ func Earlier(a, b time.Duration) time.Duration {
 	if b > 0 && (a <= 0 || b < a) {
 		return b
 	}
+
 	return a
 }

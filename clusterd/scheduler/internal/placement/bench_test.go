@@ -15,39 +15,57 @@ import (
 // benchmark places pods of many apps in turn. placement returns the placement of an app by its number.
 func benchmark(b *testing.B, nodes, apps int, placement func(app int) *api.Placement) {
 	const pods, existing = 10_000, 200
+
 	s := NewState(false)
 	for i := range nodes {
 		n := placementtest.NewNode(fmt.Sprintf("w%04d", i), fmt.Sprint(8<<(i%3)), fmt.Sprintf("%dGi", 32<<(i%3)))
-		n.Meta.Labels, n.Status.Allocatable.Pods = map[string]string{"zone": fmt.Sprint("z", i%3), "pool": fmt.Sprint("p", i%8)}, 110
+		n.Meta.Labels = map[string]string{"zone": fmt.Sprint("z", i%3), "pool": fmt.Sprint("p", i%8)}
+		n.Status.Allocatable.Pods = 110
 		s.SetNode(n)
 	}
+
 	for app := range existing { // other apps may have an affinity for it
 		pod := placementtest.NewPod(fmt.Sprint("base-", app), fmt.Sprint("app-", app), "50m", "64Mi", nil)
-		pod.Spec.Node, pod.Spec.Revision = fmt.Sprintf("w%04d", app), "old"
+		pod.Spec.Node = fmt.Sprintf("w%04d", app)
+		pod.Spec.Revision = "old"
 		s.SetPod(pod)
 	}
+
 	var pending []Candidate
 	for i := range pods {
 		app := i % apps
-		pending = append(pending, NewCandidate(placementtest.NewPod(fmt.Sprintf("p%05d", i), fmt.Sprint("app-", app), fmt.Sprintf("%dm", 50+10*(app%20)), fmt.Sprintf("%dMi", 64+16*(app%10)), placement(app))))
+		pending = append(pending, NewCandidate(placementtest.NewPod(
+			fmt.Sprintf("p%05d", i),
+			fmt.Sprint("app-", app),
+			fmt.Sprintf("%dm", 50+10*(app%20)),
+			fmt.Sprintf("%dMi", 64+16*(app%10)),
+			placement(app),
+		)))
 	}
+
 	ordered := sorted(pending)
 	b.ResetTimer()
-	decisions, used := 0, time.Duration(0)
+
+	decisions := 0
+	used := time.Duration(0)
 	for b.Loop() {
 		before := getCPUTime(b)
 		plan := s.Plan(ordered, pods, nil)
 		decisions += len(plan)
 		used += getCPUTime(b) - before
 		b.StopTimer()
+
 		for _, d := range plan {
 			if d.Node == "" {
 				b.Fatal(d)
 			}
+
 			s.RemovePod(d.Pod.Meta.UID)
 		}
+
 		b.StartTimer()
 	}
+
 	b.ReportMetric(float64(decisions)/b.Elapsed().Seconds(), "decisions/s")
 	b.ReportMetric(float64(decisions)/used.Seconds(), "decisions/cpu-s")
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(decisions), "ns/decision")
@@ -59,6 +77,7 @@ func getCPUTime(b *testing.B) time.Duration {
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
 		b.Fatal(err)
 	}
+
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
@@ -70,6 +89,7 @@ func mixPlacements(app int) *api.Placement {
 	case 1:
 		return &api.Placement{Require: map[string]string{"pool": fmt.Sprint("p", app%8)}}
 	}
+
 	return nil
 }
 

@@ -30,10 +30,12 @@ func (c *constraint) allows(i int) bool {
 	if d < 0 {
 		return c.allowsOthers
 	}
+
 	var n int32
 	if c.pods != nil {
 		n = c.pods[d]
 	}
+
 	return n >= c.low && n <= c.high
 }
 
@@ -44,44 +46,65 @@ func allowsAll(constraints []constraint, i int) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
 // updateConstraints returns the constraints of a class for the current pods.
 func (s *State) updateConstraints(c *class) []constraint {
-	r, list := c.request, c.constraints[:0]
+	r := c.request
+	list := c.constraints[:0]
+
 	add := func(x constraint, key string) {
-		x.domainOf, x.pods = s.domainsOf(x.domain).of, s.countPerDomain(key, x.domain)
+		x.domainOf = s.domainsOf(x.domain).of
+		x.pods = s.countPerDomain(key, x.domain)
 		list = append(list, x)
 	}
 	for _, port := range r.ports {
 		add(constraint{field: "host_network", domain: api.DomainNode, app: string(port)}, portKey(port))
 	}
+
 	if r.onePer != "" {
 		add(constraint{field: "one_per", domain: r.onePer, app: r.app}, r.app)
 	}
+
 	if r.maxSkew > 0 {
 		high := r.maxSkew - 1 + c.countEmptiest(s.countPerDomain(r.revision, r.spread))
 		add(constraint{field: "max_skew", domain: r.spread, app: r.app, high: high}, r.revision)
 	}
+
 	for _, term := range r.affinity {
 		low := int32(1)
 		if term.app == r.app && s.counts[term.app] == nil {
 			low = 0 // the first pod of an app may have an affinity for the others
 		}
+
 		add(constraint{field: "affinity", domain: term.domain, app: term.app, low: low, high: math.MaxInt32}, term.app)
 	}
+
 	for _, term := range r.antiAffinity {
 		add(constraint{field: "anti_affinity", domain: term.domain, app: term.app, allowsOthers: true}, term.app)
 	}
+
 	if terms := s.repelled[r.app]; len(terms) > 0 {
 		for _, key := range slices.Sorted(maps.Keys(terms)) {
 			if term := terms[key]; term.app != r.app { // those of the app itself are in r.antiAffinity
-				add(constraint{field: "anti_affinity", domain: term.domain, app: term.app, owner: term.app, allowsOthers: true}, key)
+				add(
+					constraint{
+						field:        "anti_affinity",
+						domain:       term.domain,
+						app:          term.app,
+						owner:        term.app,
+						allowsOthers: true,
+					},
+					key,
+				)
 			}
 		}
 	}
+
 	c.constraints = list
+
 	return list
 }
 
@@ -91,15 +114,18 @@ func (c *class) countEmptiest(perDomain []int32) int32 {
 	if perDomain == nil {
 		return 0
 	}
+
 	fewest := int32(math.MaxInt32)
 	for d, hasCandidate := range c.hasCandidate {
 		if hasCandidate {
 			fewest = min(fewest, perDomain[d])
 		}
 	}
+
 	if fewest == math.MaxInt32 {
 		return 0
 	}
+
 	return fewest
 }
 
@@ -107,13 +133,18 @@ func (c *class) countEmptiest(perDomain []int32) int32 {
 func (c *constraint) describe(n int, lacksLabel bool) string {
 	has := plural(n, "has", "have")
 	if lacksLabel {
-		return fmt.Sprintf("%d %s no label %s (%s)", n, has, c.domain, cmp.Or(map[string]string{"max_skew": "spread"}[c.field], c.field))
+		return fmt.Sprintf("%d %s no label %s (%s)",
+			n, has, c.domain, cmp.Or(map[string]string{"max_skew": "spread"}[c.field], c.field))
 	}
-	with, without := " a pod", " no pod"
+
+	with := " a pod"
+	without := " no pod"
 	if c.domain != api.DomainNode {
 		has = plural(n, "is", "are") + " in a " + c.domain
-		with, without = " with a pod", " without a pod"
+		with = " with a pod"
+		without = " without a pod"
 	}
+
 	owner := describeOwner(c.app)
 	switch {
 	case c.field == "host_network":
@@ -121,12 +152,14 @@ func (c *constraint) describe(n int, lacksLabel bool) string {
 	case c.field == "one_per":
 		return fmt.Sprintf("%d %s%s of %s already (one_per)", n, has, with, owner)
 	case c.field == "max_skew":
-		return fmt.Sprintf("%d %s with more pods of %s than another (max_skew)", n, plural(n, "is", "are")+" in a "+c.domain, owner)
+		return fmt.Sprintf("%d %s with more pods of %s than another (max_skew)",
+			n, plural(n, "is", "are")+" in a "+c.domain, owner)
 	case c.field == "affinity":
 		return fmt.Sprintf("%d %s%s of %s (affinity)", n, has, without, owner)
 	case c.owner != "":
 		return fmt.Sprintf("%d %s%s of %s, which keeps others out (its anti_affinity)", n, has, with, owner)
 	}
+
 	return fmt.Sprintf("%d %s%s of %s (anti_affinity)", n, has, with, owner)
 }
 
@@ -136,11 +169,13 @@ func describeConstraints(q *query, refused []int) string {
 		constraint int
 		lacksLabel bool
 	}
+
 	count := map[violation]int{}
 	for _, i := range refused {
 		k := slices.IndexFunc(q.constraints, func(c constraint) bool { return !c.allows(i) })
 		count[violation{k, q.constraints[k].domainOf[i] < 0}]++
 	}
+
 	var parts []string
 	for k := range q.constraints {
 		for _, lacksLabel := range []bool{false, true} {
@@ -149,5 +184,6 @@ func describeConstraints(q *query, refused []int) string {
 			}
 		}
 	}
+
 	return strings.Join(parts, ", ")
 }

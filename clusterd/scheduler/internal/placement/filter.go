@@ -36,6 +36,7 @@ func isRecovering(n *api.Node) bool {
 	case api.VerdictReady, api.VerdictDead, api.VerdictLeft:
 		return false
 	}
+
 	return n.Spec.Closed() == ""
 }
 
@@ -62,7 +63,9 @@ var filters = append([]filter{
 		waitsFor: NodeChanged,
 		fits:     func(q *query, i int) bool { return q.nodes[i].closed == "" },
 		describe: func(q *query, refused []int) string {
-			return countReasons(refused, func(i int) string { return q.nodes[i].closed }, func(n int, reason string) string {
+			return countReasons(refused, func(i int) string {
+				return q.nodes[i].closed
+			}, func(n int, reason string) string {
 				return fmt.Sprintf("%d %s %s", n, plural(n, "is", "are"), reason)
 			})
 		},
@@ -71,14 +74,17 @@ var filters = append([]filter{
 		waitsFor: NodeChanged,
 		fits:     func(q *query, i int) bool { return api.SelectsAll(q.require, q.nodes[i].labels) },
 		describe: func(q *query, refused []int) string {
-			return fmt.Sprintf("%d %s not labelled %s", len(refused), plural(len(refused), "is", "are"), api.SelectorText(q.require))
+			return fmt.Sprintf("%d %s not labelled %s",
+				len(refused), plural(len(refused), "is", "are"), api.SelectorText(q.require))
 		},
 	},
 	{
 		waitsFor: NodeChanged,
 		fits:     func(q *query, i int) bool { return api.Untolerated(q.nodes[i].taints, q.tolerate) == "" },
 		describe: func(q *query, refused []int) string {
-			return countReasons(refused, func(i int) string { return api.Untolerated(q.nodes[i].taints, q.tolerate) }, func(n int, taint string) string {
+			return countReasons(refused, func(i int) string {
+				return api.Untolerated(q.nodes[i].taints, q.tolerate)
+			}, func(n int, taint string) string {
 				return fmt.Sprintf("%d %s tainted %s", n, plural(n, "is", "are"), taint)
 			})
 		},
@@ -96,9 +102,10 @@ var filters = append([]filter{
 		},
 	},
 	{
-		dependsOnLoad: true, waitsFor: PodsChanged,
-		fits:     func(q *query, i int) bool { return allowsAll(q.constraints, i) },
-		describe: describeConstraints,
+		dependsOnLoad: true,
+		waitsFor:      PodsChanged,
+		fits:          func(q *query, i int) bool { return allowsAll(q.constraints, i) },
+		describe:      describeConstraints,
 	},
 }, newResourceFilters()...)
 
@@ -106,11 +113,15 @@ var filters = append([]filter{
 func newResourceFilters() (list []filter) {
 	for k := range numResources {
 		list = append(list, filter{
-			dependsOnLoad: true, waitsFor: RoomFreed,
-			fits:     func(q *query, i int) bool { return q.loads[i].free[k] >= q.resources[k] },
-			describe: func(q *query, refused []int) string { return describeShortage(q.State, k, refused, q.resources[k]) },
+			dependsOnLoad: true,
+			waitsFor:      RoomFreed,
+			fits:          func(q *query, i int) bool { return q.loads[i].free[k] >= q.resources[k] },
+			describe: func(q *query, refused []int) string {
+				return describeShortage(q.State, k, refused, q.resources[k])
+			},
 		})
 	}
+
 	return list
 }
 
@@ -120,10 +131,12 @@ func countReasons(refused []int, reasonOf func(int) string, describe func(int, s
 	for _, i := range refused {
 		count[reasonOf(i)]++
 	}
+
 	var parts []string
 	for _, reason := range slices.Sorted(maps.Keys(count)) {
 		parts = append(parts, describe(count[reason], reason))
 	}
+
 	return strings.Join(parts, ", ")
 }
 
@@ -137,6 +150,7 @@ func (q *query) mayFitOpen(i int) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -149,6 +163,7 @@ func (s *State) hasRecoveringNode(r *request) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -161,7 +176,9 @@ func (q *query) findRefusal(i int) int {
 // for.
 func (s *State) wouldFitAlone(c *class, i int) bool {
 	return s.nodes[i].capacity.covers(&c.request.resources) &&
-		!slices.ContainsFunc(c.constraints, func(x constraint) bool { return x.low > 0 && !x.allows(i) || x.domainOf[i] < 0 && !x.allowsOthers })
+		!slices.ContainsFunc(c.constraints, func(x constraint) bool {
+			return x.low > 0 && !x.allows(i) || x.domainOf[i] < 0 && !x.allowsOthers
+		})
 }
 
 // Refusal is a reason for which some nodes do not fit.
@@ -179,10 +196,12 @@ func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
 		if n.isDeleted || !c.request.isAllowed(n.name) {
 			continue
 		}
+
 		if f := q.findRefusal(i); f >= 0 {
 			refused[f] = append(refused[f], i)
 		}
 	}
+
 	add := func(f int) {
 		if nodes := refused[f]; len(nodes) > 0 {
 			refusals = append(refusals, Refusal{len(nodes), filters[f].describe(q, nodes)})
@@ -194,11 +213,13 @@ func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
 			add(f)
 		}
 	}
+
 	for f := len(filters) - 1; f >= 0; f-- {
 		if !filters[f].dependsOnLoad {
 			add(f)
 		}
 	}
+
 	return refusals, waitsFor | NodeChanged // a new node may always help
 }
 
@@ -207,9 +228,11 @@ func joinRefusals(refusals []Refusal) string {
 	if len(refusals) == 0 {
 		return "no node fits: the cluster has no nodes; join one"
 	}
+
 	var parts []string
 	for _, r := range refusals {
 		parts = append(parts, r.Message)
 	}
+
 	return "no node fits: " + strings.Join(parts, ", ")
 }

@@ -19,15 +19,28 @@ type Workload struct {
 func NewWorkload(o api.Any) (w Workload, err error) {
 	switch v := o.(type) {
 	case *api.App:
-		w = Workload{v.Meta.Namespace, v.Meta.Namespace + "/" + v.Meta.Name, v.Effective.Template(), api.Deref(v.Effective.Replicas), api.Deref(v.Effective.PerNode)}
+		w = Workload{
+			v.Meta.Namespace,
+			v.Meta.Namespace + "/" + v.Meta.Name,
+			v.Effective.Template(),
+			api.Deref(v.Effective.Replicas),
+			api.Deref(v.Effective.PerNode),
+		}
 		if v.Effective.Scale != nil {
 			w.pods = api.Deref(v.Effective.Scale.Min)
 		}
 	case *api.Job:
-		w = Workload{v.Meta.Namespace, v.Meta.Namespace + "/" + jobPrefix + v.Meta.Name, v.Effective.PodTemplate, v.Effective.Width(), false}
+		w = Workload{
+			v.Meta.Namespace,
+			v.Meta.Namespace + "/" + jobPrefix + v.Meta.Name,
+			v.Effective.PodTemplate,
+			v.Effective.Width(),
+			false,
+		}
 	default:
 		err = fmt.Errorf("only apps and jobs have pods, got %s", o.Ref())
 	}
+
 	return w, err
 }
 
@@ -47,37 +60,45 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 		wanted = len(s.newClass(r).candidates)
 		r.onePer = api.DomainNode
 	}
+
 	out := &api.PlanPlacement{Wanted: wanted}
 	if perNode {
 		out.Nodes = s.explainNodes(r)
 	}
+
 	q := &query{State: s, request: r}
 	for uid, pod := range existing {
 		current := newTemplateRequest(w.namespace, w.owner, forecastRevision, &pod.Spec.PodTemplate)
-		if pod.Spec.Node != "" && !pod.Meta.IsDeleting() && current.key == r.key && q.mayFit(s.indexOf(pod.Spec.Node)) && out.Fits < wanted {
+		if pod.Spec.Node != "" && !pod.Meta.IsDeleting() && current.key == r.key &&
+			q.mayFit(s.indexOf(pod.Spec.Node)) && out.Fits < wanted {
 			out.Fits++
 			continue
 		}
+
 		s.RemovePod(uid)
 		defer s.SetPod(pod)
 	}
+
 	c := s.newClass(r)
 	for out.Fits < wanted {
 		i := s.chooseNode(c)
 		if i < 0 {
 			break
 		}
+
 		uid := fmt.Sprintf("%s %d", forecastRevision, out.Fits)
 		s.place(uid, r, i, nil)
 		defer s.RemovePod(uid)
 		out.Fits++
 	}
+
 	if out.Fits < wanted {
 		out.Message = c.message
 		for _, refusal := range c.refusals {
 			out.Reasons = append(out.Reasons, api.PlacementReason{Nodes: refusal.Nodes, Reason: refusal.Message})
 		}
 	}
+
 	return out
 }
 
@@ -89,10 +110,12 @@ func (s *State) explainNodes(r *request) map[string]string {
 		if n.isDeleted {
 			continue
 		}
+
 		out[n.name] = ""
 		if f := q.findRefusal(i); f >= 0 {
 			out[n.name] = strings.TrimPrefix(filters[f].describe(q, []int{i}), "1 ")
 		}
 	}
+
 	return out
 }

@@ -27,8 +27,16 @@ func (c Candidate) Priority() int { return c.priority }
 
 // Compare orders candidates by priority, and then by age.
 func Compare(a, b Candidate) int {
-	m, n := &a.Pod.Meta, &b.Pod.Meta
-	return cmp.Or(b.priority-a.priority, m.CreatedAt.Compare(n.CreatedAt), strings.Compare(m.Namespace, n.Namespace), strings.Compare(m.Name, n.Name), strings.Compare(m.UID, n.UID))
+	m := &a.Pod.Meta
+	n := &b.Pod.Meta
+
+	return cmp.Or(
+		b.priority-a.priority,
+		m.CreatedAt.Compare(n.CreatedAt),
+		strings.Compare(m.Namespace, n.Namespace),
+		strings.Compare(m.Name, n.Name),
+		strings.Compare(m.UID, n.UID),
+	)
 }
 
 // Decision is the node of a pod, or why it has none.
@@ -52,16 +60,20 @@ func (d Decision) String() string {
 	if d.Node != "" {
 		return fmt.Sprintf("~ %s on %s", d.Pod.Meta.Name, d.Node)
 	}
+
 	text := fmt.Sprintf("! %s: %s", d.Pod.Meta.Name, d.Message)
 	if d.Crowded {
 		text += " (crowded)"
 	}
+
 	if d.AwaitsNode {
 		text += " (awaits a node)"
 	}
+
 	for _, pod := range d.Preempted {
 		text += "\n- " + pod.Meta.Name
 	}
+
 	return text
 }
 
@@ -73,6 +85,7 @@ func (ds Decisions) String() string {
 	for _, d := range ds {
 		fmt.Fprintln(&b, d)
 	}
+
 	return b.String()
 }
 
@@ -104,11 +117,13 @@ func (s *State) newClass(r *request) *class {
 		if !r.isAllowed(s.nodes[i].name) || !q.mayFit(i) {
 			continue
 		}
+
 		c.candidates = append(c.candidates, int32(i))
 		if hasScores {
 			c.staticScores = append(c.staticScores, s.scoreStatic(r, i))
 		}
 	}
+
 	if r.spread != "" {
 		d := s.domainsOf(r.spread)
 		c.hasCandidate = make([]bool, len(d.number))
@@ -118,6 +133,7 @@ func (s *State) newClass(r *request) *class {
 			}
 		}
 	}
+
 	return c
 }
 
@@ -126,12 +142,16 @@ func (s *State) chooseNode(c *class) int {
 	if c.isFull {
 		return -1
 	}
+
 	if problem := s.describeVolumeProblem(c.request); problem != "" {
-		c.isFull, c.waitsFor = true, NodeChanged|PodsChanged
+		c.isFull = true
+		c.waitsFor = NodeChanged | PodsChanged
 		c.refusals = []Refusal{{len(c.candidates), problem}}
 		c.message = joinRefusals(c.refusals)
+
 		return -1
 	}
+
 	i := s.findNode(c)
 	if i < 0 {
 		c.isFull = true
@@ -141,6 +161,7 @@ func (s *State) chooseNode(c *class) int {
 		c.awaitsNode = s.hasRecoveringNode(c.request)
 		c.isCrowded = slices.ContainsFunc(c.candidates, func(i int32) bool { return s.wouldFitAlone(c, int(i)) })
 	}
+
 	return i
 }
 
@@ -155,10 +176,12 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 	waiting := map[string][]*class{} // by the key of the pods that they wait for
 	p := preemption{State: s, allowance: allowance}
 	defer p.release()
+
 	for pod := range pods {
 		if limit <= 0 {
 			break
 		}
+
 		c := classes[pod.key]
 		if c == nil {
 			c = s.newClass(pod.request)
@@ -167,28 +190,43 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 				waiting[key] = append(waiting[key], c)
 			}
 		}
+
 		if i := s.chooseNode(c); i >= 0 {
 			limit--
 			s.place(pod.Pod.Meta.UID, pod.request, i, pod.Pod)
+
 			for _, key := range []string{pod.app, pod.revision} {
 				for _, c := range waiting[key] {
-					c.isFull, c.isHopeless = false, false
+					c.isFull = false
+					c.isHopeless = false
 				}
 			}
+
 			decisions = append(decisions, Decision{Pod: pod.Pod, Node: s.nodes[i].name})
 			continue
 		}
-		d := Decision{Pod: pod.Pod, Message: c.message, DataNode: c.dataNode, Crowded: c.isCrowded, AwaitsNode: c.awaitsNode, WaitsFor: c.waitsFor}
+
+		d := Decision{
+			Pod:        pod.Pod,
+			Message:    c.message,
+			DataNode:   c.dataNode,
+			Crowded:    c.isCrowded,
+			AwaitsNode: c.awaitsNode,
+			WaitsFor:   c.waitsFor,
+		}
 		if c.isCrowded && !c.isHopeless {
 			d.Nominated, d.Preempted = p.preempt(c, pod)
 			c.isHopeless = d.Nominated == ""
 		}
+
 		if d.Nominated != "" {
 			d.Message = "waits for room on node " + d.Nominated + ", which pods of a lower priority leave"
 			d.Crowded = false // more room would not help
 		}
+
 		decisions = append(decisions, d)
 	}
+
 	return decisions
 }
 
@@ -196,6 +234,7 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 // without one. It returns the UIDs of the others.
 func (s *State) AssignNodes(pods []*api.Pod) (assigned []string) {
 	type template struct{ revision, target string } // identifies pods with equal requests
+
 	classes := map[template]*class{}
 	for _, pod := range pods {
 		key := template{pod.Spec.Revision, pod.Spec.Target}
@@ -204,14 +243,17 @@ func (s *State) AssignNodes(pods []*api.Pod) (assigned []string) {
 			c = s.newClass(newRequest(pod))
 			classes[key] = c
 		}
+
 		i := s.chooseNode(c)
 		if i < 0 {
 			continue
 		}
+
 		planned := *pod // without a node, so that it does not count as bound
 		s.place(pod.Meta.UID, c.request, i, &planned)
 		pod.Spec.Node = s.nodes[i].name
 		assigned = append(assigned, pod.Meta.UID)
 	}
+
 	return assigned
 }

@@ -45,11 +45,17 @@ type givenPod struct {
 
 func (g givenPod) build(name string) *api.Pod {
 	pod := placementtest.NewPod(name, g.App, g.CPU, g.Memory, g.Placement)
-	pod.Spec.Mounts, pod.Spec.Ports, pod.Spec.HostNetwork = g.Mounts, g.Ports, &g.HostNetwork
-	pod.Spec.Node, pod.Spec.Revision, pod.Status.Ready = g.Node, g.Revision, g.Ready
+	pod.Spec.Mounts = g.Mounts
+	pod.Spec.Ports = g.Ports
+	pod.Spec.HostNetwork = &g.HostNetwork
+
+	pod.Spec.Node = g.Node
+	pod.Spec.Revision = g.Revision
+	pod.Status.Ready = g.Ready
 	if g.Deleting {
 		pod.Meta.DeletedAt = new(time.Time)
 	}
+
 	return pod
 }
 
@@ -57,26 +63,35 @@ func (g given) build() (s *State, pending []Candidate) {
 	s = NewState(true)
 	for _, n := range g.Nodes {
 		o := placementtest.NewNode(n.Name, n.CPU, n.Memory)
-		o.Meta.Labels, o.Spec.Taints, o.Spec.Cordoned, o.Status.Allocatable.Pods = n.Labels, n.Taints, n.Cordoned, n.Pods
+		o.Meta.Labels = n.Labels
+		o.Spec.Taints = n.Taints
+
+		o.Spec.Cordoned = n.Cordoned
+		o.Status.Allocatable.Pods = n.Pods
 		o.Status.Health.Verdict = cmp.Or(n.Verdict, api.VerdictReady)
 		if n.Draining {
 			o.Spec.Drain = new(api.Drain)
 		}
+
 		s.SetNode(o)
 	}
+
 	for _, v := range g.Volumes {
 		o := &api.Volume{Meta: api.Meta{Namespace: "default", Name: v.Name}, Status: api.VolumeStatus{Node: v.Node}}
 		if v.Deleting {
 			o.Meta.DeletedAt = new(time.Time)
 		}
+
 		s.SetVolume(o)
 	}
+
 	for _, p := range g.Pods {
 		for i := range max(p.Count, 1) {
 			name := p.Name
 			if p.Count > 0 {
 				name = fmt.Sprintf("%s-%d", p.Name, i)
 			}
+
 			if pod := p.build(name); p.Node != "" {
 				s.SetPod(pod)
 			} else {
@@ -84,8 +99,10 @@ func (g given) build() (s *State, pending []Candidate) {
 			}
 		}
 	}
+
 	for revision, nodes := range g.Hurt {
 		app, revision, _ := strings.Cut(revision, "@")
+
 		pod := givenPod{App: app, Revision: revision}.build("failed")
 		for node, n := range nodes {
 			for range n {
@@ -93,6 +110,7 @@ func (g given) build() (s *State, pending []Candidate) {
 			}
 		}
 	}
+
 	return s, pending
 }
 
@@ -107,15 +125,18 @@ func TestPlanGolden(t *testing.T) {
 		if err := json.Unmarshal(parts["given"], &g); err != nil {
 			t.Fatal(err)
 		}
+
 		allowance := func(app string, ready int) int {
 			_, name, _ := strings.Cut(app, "/")
 			return ready - g.MinAvailable[name]
 		}
+
 		s, pending := g.build()
 		plan := s.Plan(sorted(pending), 1000, allowance)
 		if !g.Again {
 			return plan.String()
 		}
+
 		var next []Candidate
 		for _, d := range plan {
 			for _, pod := range d.Preempted {
@@ -123,12 +144,14 @@ func TestPlanGolden(t *testing.T) {
 				pod.Spec.Node = "" // its app creates another one
 				next = append(next, NewCandidate(pod))
 			}
+
 			if d.Node == "" {
 				c := NewCandidate(d.Pod)
 				c.Nominated = d.Nominated
 				next = append(next, c)
 			}
 		}
+
 		return plan.String() + "then\n" + s.Plan(sorted(next), 1000, allowance).String()
 	})
 }
@@ -143,7 +166,9 @@ func TestRebalanceGolden(t *testing.T) {
 		if err := json.Unmarshal(parts["given"], &g); err != nil {
 			t.Fatal(err)
 		}
+
 		s, _ := g.build()
+
 		return PlanRebalance(s, func(pod *api.Pod) bool { return pod.Spec.App != g.Stay }, cmp.Or(g.Limit, 10)).String()
 	})
 }

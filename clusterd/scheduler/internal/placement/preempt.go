@@ -44,38 +44,51 @@ func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []
 	if !p.hasLowerPriority(c.request.priority) {
 		return "", nil
 	}
+
 	p.sortPods()
-	best, isFound := option{}, false
+
+	best := option{}
+	isFound := false
 	for _, candidate := range c.candidates {
 		i := int(candidate)
 		if !p.wouldFitAlone(c, i) || !allowsAll(c.constraints, i) {
 			continue
 		}
+
 		o, ok := p.findOption(i, c.request)
 		if !ok {
 			continue
 		}
+
 		if p.nodes[i].name == pod.Nominated && len(o.pods) == 0 {
-			best, isFound = o, true
+			best = o
+			isFound = true
 			break
 		}
+
 		if !isFound || o.compare(best) < 0 {
-			best, isFound = o, true
+			best = o
+			isFound = true
 		}
 	}
+
 	if !isFound {
 		return "", nil
 	}
+
 	for _, victim := range best.pods {
 		p.isPreempted[victim.pod.Meta.UID] = true
 		if victim.pod.Status.Ready {
 			p.ready[victim.app]--
 		}
+
 		preempted = append(preempted, victim.pod)
 	}
+
 	uid := "for " + pod.Pod.Meta.UID
 	p.place(uid, &request{resources: c.request.resources, app: uid, revision: revisionKey(uid, "")}, best.node, nil)
 	p.reserved = append(p.reserved, uid)
+
 	return p.nodes[best.node].name, preempted
 }
 
@@ -95,8 +108,10 @@ func (p *preemption) hasLowerPriority(priority int) bool {
 				lowest = min(lowest, other.priority)
 			}
 		}
+
 		p.lowest = &lowest
 	}
+
 	return *p.lowest < priority
 }
 
@@ -105,16 +120,21 @@ func (p *preemption) sortPods() {
 	if p.onNode != nil {
 		return
 	}
-	p.onNode, p.ready, p.isPreempted = map[int][]string{}, map[string]int{}, map[string]bool{}
+
+	p.onNode = map[int][]string{}
+	p.ready = map[string]int{}
+	p.isPreempted = map[string]bool{}
 	for uid, other := range p.placed {
 		if !other.isBound() {
 			continue
 		}
+
 		p.onNode[other.node] = append(p.onNode[other.node], uid)
 		if other.pod.Status.Ready && !other.isLeaving() {
 			p.ready[other.app]++
 		}
 	}
+
 	for _, uids := range p.onNode {
 		slices.Sort(uids)
 	}
@@ -136,37 +156,46 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 			preemptible = append(preemptible, other)
 		}
 	}
+
 	taken := map[string]int{} // ready pods in the option, by app
 	violates := func(x placement) int {
 		if p.allowance != nil && x.pod.Status.Ready && p.allowance(x.app, p.ready[x.app]) <= taken[x.app] {
 			return 1
 		}
+
 		return 0
 	}
 	compareCost := func(a, b placement) int {
-		return cmp.Or(violates(a)-violates(b), a.priority-b.priority, cmp.Compare(b.size(), a.size()), strings.Compare(a.pod.Meta.UID, b.pod.Meta.UID))
+		return cmp.Or(violates(a)-violates(b), a.priority-b.priority, cmp.Compare(b.size(), a.size()),
+			strings.Compare(a.pod.Meta.UID, b.pod.Meta.UID))
 	}
 	for !free.covers(&r.resources) && len(preemptible) > 0 {
 		next := slices.MinFunc(preemptible, compareCost)
 		preemptible = slices.DeleteFunc(preemptible, func(x placement) bool { return x.pod == next.pod })
 		free.add(+1, &next.resources)
+
 		o.pods = append(o.pods, next)
 		if next.pod.Status.Ready {
 			taken[next.app]++
 		}
 	}
+
 	if !free.covers(&r.resources) {
 		return o, false
 	}
+
 	for k := len(o.pods) - 1; k >= 0; k-- { // keep pods that need not stop after all, the most costly first
 		without := free
 		without.add(-1, &o.pods[k].resources)
+
 		if without.covers(&r.resources) {
 			free = without
 			o.pods = slices.Delete(o.pods, k, k+1)
 		}
 	}
+
 	clear(taken)
+
 	for _, x := range o.pods {
 		o.highest = max(o.highest, x.priority)
 		o.violations += violates(x)
@@ -174,5 +203,6 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 			taken[x.app]++
 		}
 	}
+
 	return o, true
 }

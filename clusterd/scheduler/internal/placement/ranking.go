@@ -22,24 +22,29 @@ func (s *State) logChange(i int) {
 	if len(s.changed) > 4*len(s.nodes) {
 		s.changed, s.changedEpoch = s.changed[:0], s.changedEpoch+1
 	}
+
 	s.changed = append(s.changed, int32(i))
 }
 
 // updateRanking computes the scores of the nodes that have changed since the last search.
 func (s *State) updateRanking(c *class) {
-	r, scorer := &c.ranking, s.newScorer(c)
+	r := &c.ranking
+	scorer := s.newScorer(c)
 	if r.scores == nil || r.epoch != s.changedEpoch || 5*(len(s.changed)-r.seen) > len(c.candidates) {
 		if r.scores == nil {
 			r.scores = make([]float32, len(c.candidates))
 		}
+
 		for k := range r.scores {
 			r.scores[k] = scorer.score(k)
 		}
+
 		r.winners = nil
 	} else {
 		if r.candidateOf == nil {
 			r.candidateOf = invert(c.candidates, len(s.nodes))
 		}
+
 		for _, node := range s.changed[r.seen:] {
 			if k := r.candidateOf[node]; k >= 0 {
 				r.scores[k] = scorer.score(int(k))
@@ -47,7 +52,9 @@ func (s *State) updateRanking(c *class) {
 			}
 		}
 	}
-	r.epoch, r.seen = s.changedEpoch, len(s.changed)
+
+	r.epoch = s.changedEpoch
+	r.seen = len(s.changed)
 }
 
 // invert returns the index of each node among the candidates, or -1.
@@ -56,9 +63,11 @@ func invert(candidates []int32, nodes int) []int32 {
 	for i := range index {
 		index[i] = -1
 	}
+
 	for k, i := range candidates {
 		index[i] = int32(k)
 	}
+
 	return index
 }
 
@@ -67,9 +76,11 @@ func (r *ranking) findBest() int32 {
 	if r.winners == nil {
 		r.decideAll()
 	}
+
 	if w := r.winners[1]; w >= 0 && r.scores[w] != unfit {
 		return w
 	}
+
 	return -1
 }
 
@@ -79,6 +90,7 @@ func (r *ranking) decideAll() {
 	for r.size < len(r.scores) {
 		r.size *= 2
 	}
+
 	r.winners = make([]int32, 2*r.size)
 	for k := range r.size {
 		r.winners[r.size+k] = -1
@@ -86,6 +98,7 @@ func (r *ranking) decideAll() {
 			r.winners[r.size+k] = int32(k)
 		}
 	}
+
 	for m := r.size - 1; m > 0; m-- {
 		r.decideMatch(m)
 	}
@@ -96,9 +109,12 @@ func (r *ranking) repeatMatches(k int32) {
 	if r.winners == nil {
 		return
 	}
+
 	for m := (r.size + int(k)) / 2; m > 0; m /= 2 {
 		previous := r.winners[m]
-		if r.decideMatch(m); previous != k && r.winners[m] == previous {
+		r.decideMatch(m)
+
+		if previous != k && r.winners[m] == previous {
 			return
 		}
 	}
@@ -106,9 +122,11 @@ func (r *ranking) repeatMatches(k int32) {
 
 // decideMatch decides match m. The first candidate wins among equals.
 func (r *ranking) decideMatch(m int) {
-	a, b := r.winners[2*m], r.winners[2*m+1]
+	a := r.winners[2*m]
+	b := r.winners[2*m+1]
 	if b >= 0 && (a < 0 || r.scores[b] > r.scores[a]) {
 		a = b
 	}
+
 	r.winners[m] = a
 }

@@ -22,7 +22,9 @@ func (m Moves) String() string {
 	for _, move := range m.Moves {
 		fmt.Fprintln(&b, move)
 	}
+
 	fmt.Fprintf(&b, "= %d %% -> %d %%: %s\n", m.Before, m.After, m.Message)
+
 	return b.String()
 }
 
@@ -43,10 +45,12 @@ func PlanRebalance(s *State, mayMove func(*api.Pod) bool, limit int) (plan Moves
 			r.movePod(uid, i)
 		}
 	}()
+
 	nodes := r.listFullest()
 	if len(nodes) > 0 {
 		plan.Before, _ = r.loadOf(nodes[0], nil, 0)
 	}
+
 	plan.Message = "no other move is worth it"
 	for {
 		pod, to := r.findSpreadingMove(nodes)
@@ -54,23 +58,29 @@ func PlanRebalance(s *State, mayMove func(*api.Pod) bool, limit int) (plan Moves
 		if !isSpreading {
 			pod, to = r.findRelievingMove(nodes)
 		}
+
 		if pod == nil {
 			break
 		}
+
 		if len(plan.Moves) == limit {
 			plan.Message = fmt.Sprintf("no more than %d pods move at a time: ask again after them", limit)
 			break
 		}
-		uid, p := pod.Meta.UID, s.placed[pod.Meta.UID]
+
+		uid := pod.Meta.UID
+		p := s.placed[pod.Meta.UID]
 		plan.Moves = append(plan.Moves, r.newMove(p, to, isSpreading))
 		r.movable[p.node] = slices.DeleteFunc(r.movable[p.node], func(other *api.Pod) bool { return other == pod })
 		movedFrom[uid] = p.node
 		r.movePod(uid, to)
 		nodes = r.listFullest()
 	}
+
 	if len(nodes) > 0 {
 		plan.After, _ = r.loadOf(nodes[0], nil, 0)
 	}
+
 	return plan
 }
 
@@ -89,13 +99,23 @@ func (r *rebalance) movePod(uid string, to int) {
 }
 
 func (r *rebalance) newMove(p placement, to int, isSpreading bool) api.PodMove {
-	m := api.PodMove{Namespace: p.pod.Meta.Namespace, Pod: p.pod.Meta.Name, UID: p.pod.Meta.UID, From: r.nodes[p.node].name, To: r.nodes[to].name}
+	m := api.PodMove{
+		Namespace: p.pod.Meta.Namespace,
+		Pod:       p.pod.Meta.Name,
+		UID:       p.pod.Meta.UID,
+		From:      r.nodes[p.node].name,
+		To:        r.nodes[to].name,
+	}
 	before, k := r.loadOf(p.node, nil, 0)
-	m.Before, m.After, m.Resource = before, r.shareOf(k, p.node, &p.resources, -1), resourceKinds[k].name
+	m.Before = before
+
+	m.After = r.shareOf(k, p.node, &p.resources, -1)
+	m.Resource = resourceKinds[k].name
 	m.Why = fmt.Sprintf("%s %d %% -> %d %% %s", m.From, m.Before, m.After, m.Resource)
 	if isSpreading {
 		m.Why = r.describeSpread(p, to)
 	}
+
 	return m
 }
 
@@ -110,13 +130,17 @@ func listMovable(s *State, mayMove func(*api.Pod) bool) map[int][]*api.Pod {
 			!pod.Status.Ready || pod.Meta.IsDeleting() || s.nodes[p.node].closed != "" || !mayMove(pod) {
 			continue
 		}
+
 		movable[p.node] = append(movable[p.node], pod)
 	}
+
 	for _, pods := range movable {
 		slices.SortFunc(pods, func(a, b *api.Pod) int {
-			return cmp.Or(strings.Compare(a.Meta.Namespace, b.Meta.Namespace), strings.Compare(a.Meta.Name, b.Meta.Name))
+			return cmp.Or(strings.Compare(a.Meta.Namespace, b.Meta.Namespace),
+				strings.Compare(a.Meta.Name, b.Meta.Name))
 		})
 	}
+
 	return movable
 }
 
@@ -130,6 +154,7 @@ func listRequired(s *State) map[string][]string {
 			}
 		}
 	}
+
 	return required
 }
 
@@ -142,6 +167,7 @@ func (r *rebalance) findSpreadingMove(nodes []int) (pod *api.Pod, to int) {
 			}
 		}
 	}
+
 	return nil, 0
 }
 
@@ -158,14 +184,19 @@ func (r *rebalance) findRelievingMove(nodes []int) (best *api.Pod, to int) {
 			if here == before || r.compareSpread(p, i) > 0 {
 				continue // it relieves nothing, or its revision would be spread worse
 			}
+
 			if there <= before-minImprovement && max(there, here) < lowest {
-				best, to, lowest = pod, i, max(there, here)
+				best = pod
+				to = i
+				lowest = max(there, here)
 			}
 		}
+
 		if best != nil {
 			return best, to
 		}
 	}
+
 	return nil, 0
 }
 
@@ -179,11 +210,13 @@ func (r *rebalance) findTargets(from int, only func(placement) bool) iter.Seq2[*
 			if isChecked[p.key] || only != nil && !only(p) || r.isRequired(p) {
 				continue
 			}
+
 			isChecked[p.key] = true
 			i := r.chooseNode(r.newClass(p.request)) // while the pod runs, as its replacement
 			if i < 0 || i == from || !r.allowsMove(p, i) {
 				continue
 			}
+
 			if !yield(pod, i) {
 				return
 			}
@@ -196,10 +229,13 @@ func (r *rebalance) isCrowded(p placement) bool {
 	if r.counts[p.revision].onNode[p.node] > 1 {
 		return true
 	}
+
 	if p.spread == "" {
 		return false
 	}
+
 	d := r.domainsOf(p.spread).of[p.node]
+
 	return d < 0 || r.countPerDomain(p.revision, p.spread)[d] > 1
 }
 
@@ -221,23 +257,31 @@ func (r *rebalance) compareSpread(p placement, to int) int {
 			}
 		}
 	}
+
 	onNode := r.counts[p.revision].onNode
+
 	return cmp.Compare(onNode[to]+1, onNode[p.node])
 }
 
 // describeSpread returns why the revision of a pod is spread better after the pod has moved to a node.
 func (r *rebalance) describeSpread(p placement, to int) string {
-	owner, from, there := describeOwner(p.app), r.nodes[p.node], r.nodes[to]
+	owner := describeOwner(p.app)
+	from := r.nodes[p.node]
+	there := r.nodes[to]
 	if p.spread != "" && p.spread != api.DomainNode {
 		of := r.domainsOf(p.spread).of
 		switch perDomain := r.countPerDomain(p.revision, p.spread); {
 		case of[p.node] < 0:
 			return fmt.Sprintf("%s has no %s, which %s spreads over", from.name, p.spread, owner)
 		case of[p.node] != of[to] && perDomain[of[to]]+1 < perDomain[of[p.node]]:
-			return fmt.Sprintf("%s has %d pods in %s %s and %d in %s", owner, perDomain[of[p.node]], p.spread, from.labels[p.spread], perDomain[of[to]], there.labels[p.spread])
+			return fmt.Sprintf("%s has %d pods in %s %s and %d in %s",
+				owner, perDomain[of[p.node]], p.spread, from.labels[p.spread], perDomain[of[to]],
+				there.labels[p.spread])
 		}
 	}
+
 	onNode := r.counts[p.revision].onNode
+
 	return fmt.Sprintf("%s has %d pods on %s and %d on %s", owner, onNode[p.node], from.name, onNode[to], there.name)
 }
 
@@ -254,6 +298,7 @@ func (r *rebalance) allowsMove(p placement, i int) bool {
 	uid := p.pod.Meta.UID
 	r.RemovePod(uid)
 	defer r.place(uid, p.request, p.node, p.pod)
+
 	return allowsAll(r.updateConstraints(r.newClass(p.request)), i)
 }
 
@@ -266,9 +311,11 @@ func (r *rebalance) listFullest() (nodes []int) {
 			loads[i], _ = r.loadOf(i, nil, 0)
 		}
 	}
+
 	slices.SortFunc(nodes, func(a, b int) int {
 		return cmp.Or(loads[b]-loads[a], strings.Compare(r.nodes[a].name, r.nodes[b].name))
 	})
+
 	return nodes
 }
 
@@ -278,9 +325,11 @@ func (r *rebalance) loadOf(i int, request *resources, sign int64) (percent, reso
 	percent = -1
 	for k := range numScored {
 		if p := r.shareOf(k, i, request, sign); p > percent {
-			percent, resource = p, k
+			percent = p
+			resource = k
 		}
 	}
+
 	return percent, resource
 }
 
@@ -291,5 +340,6 @@ func (r *rebalance) shareOf(k, i int, request *resources, sign int64) int {
 	if request != nil {
 		used += sign * request[k]
 	}
+
 	return int(used * 100 / max(capacity, 1))
 }

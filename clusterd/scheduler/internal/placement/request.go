@@ -64,6 +64,7 @@ func OwnerOf(pod *api.Pod) string {
 	if pod.Spec.Job != "" {
 		owner = jobPrefix + pod.Spec.Job
 	}
+
 	return pod.Meta.Namespace + "/" + owner
 }
 
@@ -71,31 +72,50 @@ func revisionKey(owner, revision string) string { return owner + "@" + revision 
 
 func newRequest(pod *api.Pod) *request {
 	r := newTemplateRequest(pod.Meta.Namespace, OwnerOf(pod), pod.Spec.Revision, &pod.Spec.PodTemplate)
-	if r.target = pod.Spec.Target; r.target != "" {
+	r.target = pod.Spec.Target
+	if r.target != "" {
 		r.key += " on " + r.target
 	}
+
 	return r
 }
 
 func newTemplateRequest(namespace, owner, revision string, t *api.PodTemplate) *request {
-	r := &request{resources: requestOf(t), app: owner, revision: revisionKey(owner, revision), priority: api.DefaultPriority,
-		namespace: namespace, mounts: listMounts(namespace, t), ports: t.NodePorts()}
+	r := &request{
+		resources: requestOf(t),
+		app:       owner,
+		revision:  revisionKey(owner, revision),
+		priority:  api.DefaultPriority,
+		namespace: namespace,
+		mounts:    listMounts(namespace, t),
+		ports:     t.NodePorts(),
+	}
 	r.key = fmt.Sprint(r.revision, r.resources, r.mounts, r.ports)
 	at := t.Placement
 	if at == nil {
 		return r
 	}
-	r.require, r.prefer, r.tolerate = at.Require, at.Prefer, at.Tolerate
-	r.spread, r.maxSkew, r.onePer = at.Spread, int32(api.Deref(at.MaxSkew)), at.OnePer
-	r.affinity, r.antiAffinity = newTerms(namespace, at.Affinity), newTerms(namespace, at.AntiAffinity)
+
+	r.require = at.Require
+	r.prefer = at.Prefer
+	r.tolerate = at.Tolerate
+	r.spread = at.Spread
+	r.maxSkew = int32(api.Deref(at.MaxSkew))
+
+	r.onePer = at.OnePer
+	r.affinity = newTerms(namespace, at.Affinity)
+	r.antiAffinity = newTerms(namespace, at.AntiAffinity)
 	if at.Priority != nil {
 		r.priority = *at.Priority
 	}
+
 	placement, err := json.Marshal(at)
 	if err != nil {
 		panic(err) // a Placement has only strings and numbers
 	}
+
 	r.key += string(placement)
+
 	return r
 }
 
@@ -104,6 +124,7 @@ func newTerms(namespace string, domains map[string]string) (terms []affinityTerm
 	for _, app := range slices.Sorted(maps.Keys(domains)) {
 		terms = append(terms, affinityTerm{namespace + "/" + app, domains[app]})
 	}
+
 	return terms
 }
 
@@ -116,9 +137,11 @@ func (r *request) awaitedPods() (keys []string) {
 	for _, term := range r.affinity {
 		keys = append(keys, term.app)
 	}
+
 	if r.maxSkew > 0 {
 		keys = append(keys, r.revision)
 	}
+
 	return keys
 }
 
@@ -128,5 +151,6 @@ func describeOwner(key string) string {
 	if kind, name, ok := strings.Cut(owner, "/"); ok {
 		return kind + " " + name
 	}
+
 	return "app " + owner
 }

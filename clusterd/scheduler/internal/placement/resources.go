@@ -40,6 +40,7 @@ func capacityOf(n *api.Node) resources {
 	if a.Pods == 0 {
 		a.Pods = defaultPods
 	}
+
 	return resources{resourceCPU: a.CPU.Milli(), resourceMemory: a.Memory.Bytes(), resourcePods: int64(a.Pods)}
 }
 
@@ -55,6 +56,7 @@ func (r *resources) covers(request *resources) bool {
 	for k := range r {
 		missing |= r[k] - request[k]
 	}
+
 	return missing >= 0
 }
 
@@ -77,25 +79,32 @@ func describeShortage(s *State, k int, refused []int, request int64) string {
 	if k == resourcePods {
 		return fmt.Sprintf("%d %s no room for another pod", n, plural(n, "has", "have"))
 	}
+
 	var free, total int64 // of the node with most
 	for _, i := range refused {
-		free, total = max(free, s.loads[i].free[k]), max(total, s.nodes[i].capacity[k])
+		free = max(free, s.loads[i].free[k])
+		total = max(total, s.nodes[i].capacity[k])
 	}
+
 	kind := resourceKinds[k]
 	has := kind.format(free) + " free"
 	if total < request {
 		has = kind.format(total)
 	}
+
 	if n > 1 {
 		has += " at most"
 	}
-	return fmt.Sprintf("%d %s %s %s and %s %s", n, plural(n, "needs", "need"), kind.format(request), kind.name, plural(n, "has", "have"), has)
+
+	return fmt.Sprintf("%d %s %s %s and %s %s",
+		n, plural(n, "needs", "need"), kind.format(request), kind.name, plural(n, "has", "have"), has)
 }
 
 func plural(n int, one, many string) string {
 	if n == 1 {
 		return one
 	}
+
 	return many
 }
 
@@ -103,6 +112,7 @@ func formatCPU(n int64) string {
 	if n%1000 == 0 && n > 0 {
 		return fmt.Sprint(n / 1000)
 	}
+
 	return fmt.Sprintf("%dm", n)
 }
 
@@ -113,5 +123,6 @@ func formatMemory(n int64) string {
 	case n%(1<<20) == 0 || n > 100<<20:
 		return fmt.Sprintf("%dMi", n>>20)
 	}
+
 	return fmt.Sprintf("%dKi", n>>10)
 }

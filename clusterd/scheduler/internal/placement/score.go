@@ -35,11 +35,14 @@ type failure struct {
 // AvoidNode makes a node the last choice for pods of the same revision as the pod, until the given time.
 func (s *State) AvoidNode(pod *api.Pod, node string, until time.Time) {
 	f := failure{revisionKey(OwnerOf(pod), pod.Spec.Revision), s.indexOf(node), until}
-	i, _ := slices.BinarySearchFunc(s.expiring, until, func(other failure, until time.Time) int { return other.until.Compare(until) })
+	i, _ := slices.BinarySearchFunc(s.expiring, until, func(other failure, until time.Time) int {
+		return other.until.Compare(until)
+	})
 	s.expiring = slices.Insert(s.expiring, i, f)
 	if s.failures[f.revision] == nil {
 		s.failures[f.revision] = map[int]int{}
 	}
+
 	s.failures[f.revision][f.node]++
 }
 
@@ -48,10 +51,13 @@ func (s *State) ExpireFailures(now time.Time) {
 	for len(s.expiring) > 0 && !now.Before(s.expiring[0].until) {
 		f := s.expiring[0]
 		s.expiring = s.expiring[1:]
+
 		onNode := s.failures[f.revision]
-		if onNode[f.node]--; onNode[f.node] == 0 {
+		onNode[f.node]--
+		if onNode[f.node] == 0 {
 			delete(onNode, f.node)
 		}
+
 		if len(onNode) == 0 {
 			delete(s.failures, f.revision)
 		}
@@ -65,6 +71,7 @@ func (s *State) scoreStatic(r *request, i int) (score float32) {
 			score += bonusPreferred
 		}
 	}
+
 	return score - float32(min(s.failures[r.revision][i], maxScoredFailures))*penaltyFailure
 }
 
@@ -72,12 +79,16 @@ func (s *State) scoreStatic(r *request, i int) (score float32) {
 func (s *State) findNode(c *class) int {
 	constraints := s.updateConstraints(c)
 	s.updateRanking(c)
-	if c.searches++; c.searches == 1 || c.request.spread != "" || len(constraints) > 0 {
+
+	c.searches++
+	if c.searches == 1 || c.request.spread != "" || len(constraints) > 0 {
 		return s.findAllowed(c, constraints)
 	}
+
 	if k := c.ranking.findBest(); k >= 0 {
 		return int(c.candidates[k])
 	}
+
 	return -1
 }
 
@@ -85,35 +96,45 @@ func (s *State) findNode(c *class) int {
 // worse, so it need not look at the domains of most candidates.
 func (s *State) findAllowed(c *class, constraints []constraint) int {
 	var perDomain, domainOf []int32
-	emptiest, withoutDomain := int32(0), int32(0)
+	emptiest := int32(0)
+	withoutDomain := int32(0)
 	if r := c.request; r.spread != "" {
 		domains := s.domainsOf(r.spread)
-		domainOf, perDomain = domains.of, s.countPerDomain(r.revision, r.spread)
+		domainOf = domains.of
+		perDomain = s.countPerDomain(r.revision, r.spread)
 		if perDomain == nil {
 			perDomain = make([]int32, len(domains.number))
 		}
+
 		if len(perDomain) > 0 {
 			emptiest = c.countEmptiest(perDomain)
 			withoutDomain = slices.Max(perDomain) + 1 - emptiest // nodes without the label are the last choice
 		}
 	}
-	best, high := -1, unfit
+
+	best := -1
+	high := unfit
 	for k, score := range c.ranking.scores {
 		if score <= high {
 			continue
 		}
+
 		i := int(c.candidates[k])
 		if domainOf != nil {
 			more := withoutDomain
 			if d := domainOf[i]; d >= 0 {
 				more = perDomain[d] - emptiest
 			}
+
 			score -= float32(more) * penaltyPodInDomain
 		}
+
 		if score > high && allowsAll(constraints, i) {
-			best, high = i, score
+			best = i
+			high = score
 		}
 	}
+
 	return best
 }
 
@@ -129,29 +150,37 @@ func (s *State) newScorer(c *class) scorer {
 	if count := s.counts[c.request.revision]; count != nil {
 		sc.ofRevision = count.onNode
 	}
+
 	if count := s.counts[c.request.app]; count != nil {
 		sc.ofApp = count.onNode // includes those of the revision
 	}
+
 	return sc
 }
 
 // score returns the score of candidate k, or unfit.
 func (s *scorer) score(k int) float32 {
-	i, request := s.candidates[k], &s.request.resources
+	i := s.candidates[k]
+
+	request := &s.request.resources
 	l := &s.loads[i]
 	if !l.free.covers(request) {
 		return unfit
 	}
+
 	score := l.score(request)
 	if s.ofRevision != nil {
 		score -= float32(s.ofRevision[i]) * (penaltyPodOnNode - penaltyOtherOnNode)
 	}
+
 	if s.ofApp != nil {
 		score -= float32(s.ofApp[i]) * penaltyOtherOnNode
 	}
+
 	if s.staticScores != nil {
 		score += s.staticScores[k]
 	}
+
 	return score
 }
 
@@ -161,5 +190,6 @@ func (l *load) score(request *resources) float32 {
 	for k := 1; k < numScored; k++ {
 		least = min(least, float32(l.free[k]-request[k])*l.percent[k])
 	}
+
 	return 2 * least
 }

@@ -88,11 +88,18 @@ type domain struct {
 // NewState returns a State without nodes. If tracksVolumes is false, pods are placed without regard to their
 // volumes.
 func NewState(tracksVolumes bool) *State {
-	s := &State{index: map[string]int{}, placed: map[string]placement{}, counts: map[string]*podCount{}, domains: map[string]*domain{},
-		repelled: map[string]map[string]affinityTerm{}, failures: map[string]map[int]int{}}
+	s := &State{
+		index:    map[string]int{},
+		placed:   map[string]placement{},
+		counts:   map[string]*podCount{},
+		domains:  map[string]*domain{},
+		repelled: map[string]map[string]affinityTerm{},
+		failures: map[string]map[int]int{},
+	}
 	if tracksVolumes {
 		s.volumes = map[string]*volume{}
 	}
+
 	return s
 }
 
@@ -103,20 +110,25 @@ func (s *State) indexOf(name string) int {
 	if isKnown {
 		return i
 	}
+
 	unknown := node{name: name, closed: closedDeleted, isDeleted: true}
-	if i = s.findVacancy(); i >= 0 {
+	i = s.findVacancy()
+	if i >= 0 {
 		delete(s.index, s.nodes[i].name)
 		unknown.capacity = s.nodes[i].capacity
 		s.nodes[i] = unknown
 	} else {
 		i = len(s.nodes)
-		s.nodes, s.loads = append(s.nodes, unknown), append(s.loads, load{})
+		s.nodes = append(s.nodes, unknown)
+		s.loads = append(s.loads, load{})
 		for _, c := range s.counts {
 			c.onNode = append(c.onNode, 0)
 		}
 	}
+
 	s.index[name] = i
 	s.resetDomains()
+
 	return i
 }
 
@@ -127,20 +139,24 @@ func (s *State) findVacancy() int {
 		if !n.isDeleted || s.loads[i].free[resourcePods] != n.capacity[resourcePods] {
 			continue
 		}
+
 		hasFailures := false
 		for _, onNode := range s.failures {
 			hasFailures = hasFailures || onNode[i] > 0
 		}
+
 		if !hasFailures {
 			return i
 		}
 	}
+
 	return -1
 }
 
 // resetDomains drops everything that depends on labels. It is counted again on demand.
 func (s *State) resetDomains() {
 	clear(s.domains)
+
 	for _, c := range s.counts {
 		clear(c.inDomain)
 	}
@@ -149,37 +165,51 @@ func (s *State) resetDomains() {
 // SetNode adds or updates a node. It returns the changes for which pending pods may have waited.
 func (s *State) SetNode(o *api.Node) (changes Changes) {
 	i := s.indexOf(o.Meta.Name)
-	n, capacity, closed := &s.nodes[i], capacityOf(o), describeClosed(o)
+	n := &s.nodes[i]
+	capacity := capacityOf(o)
+	closed := describeClosed(o)
+
 	if capacity.hasMore(&n.capacity) {
 		changes |= RoomFreed
 	}
+
 	if closed == "" && n.closed != "" {
 		changes |= anyChange
 	}
+
 	if !maps.Equal(n.labels, o.Meta.Labels) {
 		n.labels = o.Meta.Labels
 		s.resetDomains()
 		changes |= NodeChanged | PodsChanged
 	}
+
 	if !maps.Equal(n.taints, o.Spec.Taints) {
 		n.taints = o.Spec.Taints
 		changes |= NodeChanged
 	}
-	n.closed, n.isRecovering, n.isDeleted = closed, isRecovering(o), false
+
+	n.closed = closed
+	n.isRecovering = isRecovering(o)
+	n.isDeleted = false
 	l := &s.loads[i]
 	l.free.add(+1, &capacity)
 	l.free.add(-1, &n.capacity)
+
 	n.capacity = capacity
 	for k := range l.percent {
 		l.percent[k] = 100 / float32(max(capacity[k], 1))
 	}
+
 	return changes
 }
 
 // DeleteNode marks a node as deleted. Pods may have waited for that: its domain does not count any more.
 func (s *State) DeleteNode(name string) Changes {
 	n := &s.nodes[s.indexOf(name)]
-	n.closed, n.isRecovering, n.isDeleted = closedDeleted, false, true
+	n.closed = closedDeleted
+	n.isRecovering = false
+	n.isDeleted = true
+
 	return PodsChanged
 }
 
@@ -190,14 +220,18 @@ func (s *State) SetPod(pod *api.Pod) Changes {
 	if pod.Spec.Node == "" || pod.Status.Phase.HasEnded() {
 		return s.RemovePod(uid)
 	}
+
 	p, isKnown := s.placed[uid]
 	if isKnown && p.node == s.indexOf(pod.Spec.Node) { // the request of a pod never changes
 		p.pod = pod
 		s.placed[uid] = p
+
 		return 0
 	}
+
 	s.RemovePod(uid)
 	s.place(uid, newRequest(pod), s.indexOf(pod.Spec.Node), pod)
+
 	return PodsChanged
 }
 
@@ -207,8 +241,10 @@ func (s *State) RemovePod(uid string) Changes {
 	if !ok {
 		return 0
 	}
+
 	delete(s.placed, uid)
 	s.count(p, -1)
+
 	return RoomFreed | PodsChanged
 }
 
@@ -227,11 +263,13 @@ func (s *State) MarkEvicted(uid string) {
 func (s *State) place(uid string, r *request, i int, pod *api.Pod) {
 	p := placement{node: i, request: r, pod: pod}
 	s.count(p, +1)
+
 	if c := s.counts[r.revision]; c.shared == nil {
 		c.shared = r
 	} else if c.shared.key == r.key {
 		p.request = c.shared
 	}
+
 	s.placed[uid] = p
 }
 
@@ -243,15 +281,20 @@ func (s *State) count(p placement, sign int32) {
 	s.loads[i].free.add(-int64(sign), &p.resources)
 	s.countIn(p.app, i, sign)
 	s.countIn(p.revision, i, sign)
+
 	for _, port := range p.ports {
 		s.countIn(portKey(port), i, sign)
 	}
+
 	for _, term := range p.antiAffinity {
 		key := term.key(p.app)
 		s.countIn(key, i, sign)
+
 		switch terms := s.repelled[term.app]; {
 		case s.counts[key] == nil:
-			if delete(terms, key); len(terms) == 0 {
+			delete(terms, key)
+
+			if len(terms) == 0 {
 				delete(s.repelled, term.app)
 			}
 		case terms == nil:
@@ -268,13 +311,16 @@ func (s *State) countIn(key string, i int, sign int32) {
 		c = &podCount{onNode: make([]int32, len(s.nodes)), inDomain: map[string][]int32{}}
 		s.counts[key] = c
 	}
+
 	c.onNode[i] += sign
 	for label, n := range c.inDomain {
 		if d := s.domains[label].of[i]; d >= 0 {
 			n[d] += sign
 		}
 	}
-	if c.total += int(sign); c.total == 0 {
+
+	c.total += int(sign)
+	if c.total == 0 {
 		delete(s.counts, key)
 	}
 }
@@ -285,24 +331,31 @@ func (s *State) domainsOf(label string) *domain {
 	if d != nil {
 		return d
 	}
+
 	d = &domain{of: make([]int32, len(s.nodes)), number: map[string]int32{}}
 	for i, n := range s.nodes {
 		value, ok := n.labels[label]
 		if label == api.DomainNode {
-			value, ok = n.name, true
+			value = n.name
+			ok = true
 		}
+
 		if !ok {
 			d.of[i] = -1
 			continue
 		}
+
 		number, isKnown := d.number[value]
 		if !isKnown {
 			number = int32(len(d.number))
 			d.number[value] = number
 		}
+
 		d.of[i] = number
 	}
+
 	s.domains[label] = d
+
 	return d
 }
 
@@ -313,6 +366,7 @@ func (s *State) countPerDomain(key, label string) []int32 {
 	if c == nil {
 		return nil
 	}
+
 	perDomain := c.inDomain[label]
 	if perDomain == nil {
 		d := s.domainsOf(label)
@@ -322,7 +376,9 @@ func (s *State) countPerDomain(key, label string) []int32 {
 				perDomain[d.of[i]] += n
 			}
 		}
+
 		c.inDomain[label] = perDomain
 	}
+
 	return perDomain
 }

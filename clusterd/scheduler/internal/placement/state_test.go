@@ -17,24 +17,31 @@ func TestNodeChanges(t *testing.T) {
 	early := placementtest.NewPod("early", "web", "500m", "64Mi", nil)
 	early.Spec.Node = "w1"
 	s.SetPod(early) // before its node is known
+
 	node := placementtest.NewNode("w1", "1", "1Gi")
 	if s.SetNode(node) == 0 {
 		t.Error("a new node is no change for pending pods")
 	}
+
 	if free := s.loads[0].free; free[resourceCPU] != 500 || free[resourcePods] != 99 {
 		t.Errorf("free are %v, want 500m cpu and 99 pods", free)
 	}
+
 	cordoned := *node
 	cordoned.Spec.Cordoned = true
 	if s.SetNode(&cordoned) != 0 {
 		t.Error("a cordoned node is a change for pending pods")
 	}
+
 	s.DeleteNode("w1")
+
 	refusals, _ := s.explain(s.newClass(newRequest(early)))
 	if got := joinRefusals(refusals); !strings.Contains(got, "no nodes") {
 		t.Errorf("without nodes the message is %q", got)
 	}
+
 	s.SetNode(placementtest.NewNode("w1", "2", "1Gi"))
+
 	if free := s.loads[0].free; free[resourceCPU] != 1500 {
 		t.Errorf("free are %v, want 1500m cpu", free)
 	}
@@ -44,15 +51,21 @@ func TestNodeChanges(t *testing.T) {
 func TestPodsShareRequests(t *testing.T) {
 	s := NewState(false)
 	s.SetNode(placementtest.NewNode("w1", "4", "4Gi"))
+
 	for _, name := range []string{"a", "b", "c"} {
 		pod := placementtest.NewPod(name, "web", map[string]string{"c": "1"}[name], "64Mi", nil)
 		pod.Spec.Node = "w1"
 		s.SetPod(pod)
 	}
-	a, b, c := s.placed["uid-a"], s.placed["uid-b"], s.placed["uid-c"]
+
+	a := s.placed["uid-a"]
+	b := s.placed["uid-b"]
+	c := s.placed["uid-c"]
+
 	if a.request == nil || a.request != b.request {
 		t.Error("equal pods have different requests")
 	}
+
 	if a.request == c.request || c.resources[resourceCPU] != 1000 {
 		t.Errorf("a pod that requests 1 cpu has %v", c.resources)
 	}
@@ -69,10 +82,20 @@ func TestRankingIsCurrent(t *testing.T) {
 			n.Status.Allocatable.Pods = rapid.IntRange(1, 4).Draw(t, "pods")
 			s.SetNode(n)
 		}
+
 		var classes []*class
-		for i, at := range []*api.Placement{nil, {Require: map[string]string{"disk": "ssd"}}, {Prefer: map[string]string{"disk": "hdd"}}, {Spread: "disk"}, {OnePer: "node"}} {
-			classes = append(classes, s.newClass(newRequest(placementtest.NewPod(fmt.Sprint("of", i), fmt.Sprint("app", i), "300m", "100Mi", at))))
+		for i, at := range []*api.Placement{
+			nil,
+			{Require: map[string]string{"disk": "ssd"}},
+			{Prefer: map[string]string{"disk": "hdd"}},
+			{Spread: "disk"},
+			{OnePer: "node"},
+		} {
+			classes = append(classes, s.newClass(
+				newRequest(placementtest.NewPod(fmt.Sprint("of", i), fmt.Sprint("app", i), "300m", "100Mi", at)),
+			))
 		}
+
 		var placed []string
 		for n := range rapid.IntRange(1, 60).Draw(t, "steps") {
 			if len(placed) > 0 && rapid.IntRange(0, 3).Draw(t, "remove") == 0 {
@@ -80,11 +103,14 @@ func TestRankingIsCurrent(t *testing.T) {
 				placed = placed[1:]
 				continue
 			}
+
 			c := rapid.SampledFrom(classes).Draw(t, "class")
-			want, got := s.findNode(s.newClass(c.request)), s.findNode(c)
+			want := s.findNode(s.newClass(c.request))
+			got := s.findNode(c)
 			if got != want {
 				t.Fatalf("step %d: the class finds node %d, a new one node %d", n, got, want)
 			}
+
 			if got >= 0 {
 				uid := fmt.Sprint("uid", n)
 				s.place(uid, c.request, got, nil)

@@ -18,6 +18,7 @@ func (v *volume) nodeOf() string {
 	if v.node != "" {
 		return v.node
 	}
+
 	return v.planned
 }
 
@@ -27,15 +28,19 @@ func (s *State) SetVolume(o *api.Volume) Changes {
 	v := s.volumes[key]
 	if v == nil {
 		v = &volume{}
+
 		s.volumes[key] = v
 		for _, p := range s.placed {
 			s.countMounts(p, +1)
 		}
 	}
+
 	v.isDeleting = o.Meta.IsDeleting()
-	if v.node = o.Status.Node; v.node == "" {
+	v.node = o.Status.Node
+	if v.node == "" {
 		v.node = o.Effective.Node
 	}
+
 	return NodeChanged
 }
 
@@ -49,17 +54,21 @@ func (s *State) countMounts(p placement, sign int32) {
 		if v == nil {
 			continue
 		}
+
 		name := "that was just placed"
 		if p.pod != nil {
 			name = p.pod.Meta.Name
 		}
+
 		if sign > 0 {
 			v.planned = s.nodes[p.node].name
 			if !m.ReadOnly {
 				v.writer = name
 			}
+
 			continue
 		}
+
 		v.planned = ""
 		if v.writer == name {
 			v.writer = ""
@@ -73,6 +82,7 @@ func listMounts(namespace string, t *api.PodTemplate) []api.VolumeUse {
 	for i := range mounts {
 		mounts[i].Name = namespace + "/" + mounts[i].Name
 	}
+
 	return mounts
 }
 
@@ -81,6 +91,7 @@ func (s *State) describeVolumeProblem(r *request) string {
 	if s.volumes == nil {
 		return ""
 	}
+
 	for _, m := range r.mounts {
 		name := m.Name[len(r.namespace)+1:]
 		switch v := s.volumes[m.Name]; {
@@ -92,6 +103,7 @@ func (s *State) describeVolumeProblem(r *request) string {
 			return fmt.Sprintf("volume %s is used by pod %s, and one pod at a time may write to it", name, v.writer)
 		}
 	}
+
 	return ""
 }
 
@@ -102,6 +114,7 @@ func (s *State) findDataNode(r *request) string {
 			return v.nodeOf()
 		}
 	}
+
 	return ""
 }
 
@@ -112,5 +125,6 @@ func (q *query) findRemoteVolume(i int) (name, node string) {
 			return m.Name[len(q.namespace)+1:], v.nodeOf()
 		}
 	}
+
 	return "", ""
 }

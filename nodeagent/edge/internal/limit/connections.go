@@ -38,16 +38,21 @@ func (s *Connections) Shed(isSpared func(client netip.Addr, load int64) bool) (a
 		c := key.(*Connection)
 		loads[c] = 1 + c.Requests.Load()
 	}
+
 	// The rank of a connection is the load that its client has without the busier ones.
 	all := slices.SortedFunc(maps.Keys(loads), func(a, b *Connection) int { return cmp.Compare(loads[a], loads[b]) })
-	byClient, ranks := map[netip.Addr]int64{}, map[*Connection]int64{}
+
+	byClient := map[netip.Addr]int64{}
+	ranks := map[*Connection]int64{}
 	var total, shed int64
 	for _, c := range all {
 		byClient[ClientKey(c.Peer)] += loads[c]
 		ranks[c] = byClient[ClientKey(c.Peer)]
 		total += loads[c]
 	}
+
 	slices.SortFunc(all, func(a, b *Connection) int { return cmp.Compare(ranks[b], ranks[a]) })
+
 	for _, c := range all {
 		if shed*8 < total && !isSpared(c.Peer, ranks[c]) {
 			s.Remove(c)
@@ -56,6 +61,7 @@ func (s *Connections) Shed(isSpared func(client netip.Addr, load int64) bool) (a
 			aborted++
 		}
 	}
+
 	return aborted
 }
 
@@ -65,6 +71,8 @@ func BoundSendQueue(c net.Conn) {
 	const maxUnsent = 128 << 10
 	if socket, ok := c.(syscall.Conn); ok {
 		raw, _ := socket.SyscallConn() // fails only for a nil connection
-		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent) })
+		_ = raw.Control(func(fd uintptr) {
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent)
+		})
 	}
 }

@@ -14,6 +14,7 @@ func ClientKey(client netip.Addr) netip.Addr {
 	if client.Is6() {
 		return netip.PrefixFrom(client, 64).Masked().Addr()
 	}
+
 	return client
 }
 
@@ -35,12 +36,15 @@ func NewShares[K comparable](slots int) *Shares[K] {
 func (s *Shares[K]) Acquire(key K, percent int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	used := s.used[key]
 	if used*100 >= (used+s.free)*percent {
 		return false
 	}
+
 	s.used[key] = used + 1
 	s.free--
+
 	return true
 }
 
@@ -48,6 +52,7 @@ func (s *Shares[K]) Acquire(key K, percent int) bool {
 func (s *Shares[K]) IsFull() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	return s.free == 0
 }
 
@@ -55,8 +60,10 @@ func (s *Shares[K]) IsFull() bool {
 func (s *Shares[K]) Release(key K) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.free++
-	if s.used[key]--; s.used[key] == 0 {
+	s.used[key]--
+	if s.used[key] == 0 {
 		delete(s.used, key)
 	}
 }
@@ -92,14 +99,20 @@ func (b *Buckets) Take(rate Rate, client netip.Addr) (wait time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	now := time.Since(b.start)
+
 	full := max(now, b.current[key], b.previous[key])
 	interval := rate.Period / time.Duration(rate.Count)
-	if wait = max(0, full+interval-now-rate.Period); wait == 0 {
+	wait = max(0, full+interval-now-rate.Period)
+	if wait == 0 {
 		full += interval
 	}
+
 	if len(b.current) >= generationSize {
-		b.previous, b.current = b.current, map[uint64]time.Duration{}
+		b.previous = b.current
+		b.current = map[uint64]time.Duration{}
 	}
+
 	b.current[key] = full
+
 	return wait
 }

@@ -14,11 +14,15 @@ func TestSharesLeaveSlotsForOthers(t *testing.T) {
 		for s.Acquire(key, 50) {
 			got++
 		}
+
 		if got != want {
 			t.Errorf("key %d got %d slots, want %d", key, got, want)
 		}
 	}
-	if s.Release(6); !s.Acquire(7, 50) || len(s.used) != 7 {
+
+	s.Release(6)
+
+	if !s.Acquire(7, 50) || len(s.used) != 7 {
 		t.Errorf("slots in use after a release: %v", s.used)
 	}
 }
@@ -26,9 +30,13 @@ func TestSharesLeaveSlotsForOthers(t *testing.T) {
 func TestBucketsRefill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewBuckets()
-		for i, step := range []struct{ pause, wait int }{{0, 0}, {0, 0}, {0, 30}, {10, 20}, {20, 0}, {0, 30}, {999, 0}, {0, 0}, {0, 30}} {
+		for i, step := range []struct{ pause, wait int }{
+			{0, 0}, {0, 0}, {0, 30}, {10, 20}, {20, 0}, {0, 30}, {999, 0}, {0, 0}, {0, 30},
+		} {
 			time.Sleep(time.Duration(step.pause) * time.Second)
-			if got := b.Take(Rate{Count: 2, Period: time.Minute}, netip.IPv6Loopback()); got.Seconds() != float64(step.wait) {
+
+			got := b.Take(Rate{Count: 2, Period: time.Minute}, netip.IPv6Loopback())
+			if got.Seconds() != float64(step.wait) {
 				t.Errorf("request %d must wait %s, want %ds", i, got, step.wait)
 			}
 		}
@@ -36,14 +44,20 @@ func TestBucketsRefill(t *testing.T) {
 }
 
 func TestBucketsAreBounded(t *testing.T) {
-	b, rate, other := NewBuckets(), Rate{Count: 1, Period: time.Hour}, netip.MustParseAddr("10.0.0.0")
+	b := NewBuckets()
+	rate := Rate{Count: 1, Period: time.Hour}
+	other := netip.MustParseAddr("10.0.0.0")
 	b.Take(rate, netip.IPv6Loopback())
+
 	for i := range 3 * generationSize {
 		other = other.Next()
-		if b.Take(rate, other); i%10_000 == 0 && b.Take(rate, netip.IPv6Loopback()) == 0 {
+		b.Take(rate, other)
+
+		if i%10_000 == 0 && b.Take(rate, netip.IPv6Loopback()) == 0 {
 			t.Fatalf("%d other clients have reset the bucket of an active one", i)
 		}
 	}
+
 	if n := len(b.current) + len(b.previous); n > 2*generationSize {
 		t.Errorf("there are %d buckets", n)
 	}
@@ -60,8 +74,11 @@ func TestShedTakesFromTheBusiestClient(t *testing.T) {
 	add("a", "10.99.0.1", 5)
 	add("b", "fd00::1", 3)
 	add("c", "fd00::2", 4)
+
 	for _, want := range []string{"c", "ca", "ca"} {
-		if all.Shed(func(_ netip.Addr, load int64) bool { return load <= 4 }); aborted != want {
+		all.Shed(func(_ netip.Addr, load int64) bool { return load <= 4 })
+
+		if aborted != want {
 			t.Errorf("aborted %q, want %q", aborted, want)
 		}
 	}

@@ -28,14 +28,18 @@ func (p *Pod) connect(ctx context.Context) (*http1Conn, error) {
 		if c.isQuiet() {
 			return c, nil
 		}
+
 		c.Close()
 	}
+
 	s, err := p.dial(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	c := &http1Conn{socket: s, limit: io.LimitedReader{R: s}, out: bufio.NewWriter(s)}
 	c.in = bufio.NewReader(&c.limit)
+
 	return c, nil
 }
 
@@ -44,6 +48,7 @@ func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Resp
 	if err != nil {
 		return nil, err
 	}
+
 	body := &responseBody{conn: c, detach: context.AfterFunc(ctx, func() { c.cancel(req) })}
 	if req.Body == nil {
 		c.writeRequest(req)
@@ -52,11 +57,13 @@ func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Resp
 		body.uploaded = make(chan bool, 1)
 		go func() { body.uploaded <- c.writeRequest(req) }()
 	}
+
 	resp, err := c.readResponse(req)
 	if err != nil {
 		body.Close()
 		return nil, err
 	}
+
 	body.reader = resp.Body
 	switch {
 	case resp.StatusCode == http.StatusSwitchingProtocols:
@@ -67,7 +74,9 @@ func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request) (*http.Resp
 	default:
 		body.isKeepAlive = !resp.Close && !slices.ContainsFunc(req.Header["Authorization"], isConnectionAuth)
 	}
+
 	resp.Body = body
+
 	return resp, nil
 }
 
@@ -77,6 +86,7 @@ func (c *http1Conn) cancel(req *http.Request) {
 	if req.Body != nil {
 		_ = c.SetLinger(0)
 	}
+
 	c.Close()
 }
 
@@ -84,7 +94,9 @@ func (c *http1Conn) cancel(req *http.Request) {
 // The pod would then treat the next client on it as the same user.
 func isConnectionAuth(credentials string) bool {
 	scheme, _, _ := strings.Cut(credentials, " ")
-	return strings.EqualFold(scheme, "Negotiate") || strings.EqualFold(scheme, "NTLM") || strings.EqualFold(scheme, "Kerberos")
+
+	return strings.EqualFold(scheme, "Negotiate") || strings.EqualFold(scheme, "NTLM") ||
+		strings.EqualFold(scheme, "Kerberos")
 }
 
 // writeRequest reports whether it wrote the whole request. If not, readResponse returns the
@@ -94,6 +106,7 @@ func (c *http1Conn) writeRequest(req *http.Request) bool {
 		_ = c.CloseWrite()
 		return false
 	}
+
 	return true
 }
 
@@ -105,6 +118,7 @@ func (c *http1Conn) readResponse(req *http.Request) (*http.Response, error) {
 		if _, err := c.in.Peek(1); err != nil {
 			return nil, err
 		}
+
 		resp, err := http.ReadResponse(c.in, req)
 		if err != nil || resp.StatusCode >= http.StatusOK || resp.StatusCode == http.StatusSwitchingProtocols {
 			c.limit.N = math.MaxInt64
@@ -126,6 +140,7 @@ type responseBody struct {
 func (b *responseBody) Read(p []byte) (int, error) {
 	n, err := b.reader.Read(p)
 	b.isComplete = errors.Is(err, io.EOF)
+
 	return n, err
 }
 
@@ -136,6 +151,7 @@ func (b *responseBody) Close() error {
 		b.conn.pod.putIdle(b.conn)
 		return nil
 	}
+
 	return b.conn.Close()
 }
 
@@ -145,6 +161,7 @@ func (b *responseBody) awaitUpload() bool {
 	if b.uploaded == nil {
 		return true
 	}
+
 	select {
 	case ok := <-b.uploaded:
 		return ok

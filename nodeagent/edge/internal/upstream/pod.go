@@ -47,20 +47,26 @@ type Pod struct {
 // close the body of the request to end its upload.
 func (p *Pod) RoundTrip(ctx context.Context, req *http.Request, isH2C bool) (resp *http.Response, err error) {
 	defer p.pending.Add(-1)
+
 	if isH2C {
 		req = req.Clone(ctx)
-		req.URL.Scheme, req.URL.Host = "http", p.Address.String()
+		req.URL.Scheme = "http"
+		req.URL.Host = p.Address.String()
 		if req.Body != nil {
 			req.Body = newPipedBody(req.Body)
 		}
+
 		resp, err = p.getH2C().RoundTrip(req)
 	} else {
 		resp, err = p.roundTripHTTP1(ctx, req)
 	}
+
 	// Other errors eject nothing, because a client could cause them with a crafted request.
-	if err != nil && ctx.Err() == nil && (errors.Is(err, ErrConnect) || errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH)) {
+	if err != nil && ctx.Err() == nil &&
+		(errors.Is(err, ErrConnect) || errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH)) {
 		p.eject()
 	}
+
 	return resp, err
 }
 
@@ -80,6 +86,7 @@ func (p *Pod) isEjected() bool {
 func (p *Pod) getH2C() *http.Transport {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.h2c == nil {
 		p.h2c = &http.Transport{
 			DialContext:            func(ctx context.Context, _, _ string) (net.Conn, error) { return p.dial(ctx) },
@@ -91,6 +98,7 @@ func (p *Pod) getH2C() *http.Transport {
 		}
 		p.h2c.Protocols.SetUnencryptedHTTP2(true)
 	}
+
 	return p.h2c
 }
 
@@ -104,6 +112,7 @@ type pipedBody struct {
 
 func newPipedBody(body io.Reader) pipedBody {
 	r, w := io.Pipe()
+
 	return pipedBody{r, sync.OnceFunc(func() {
 		go func() {
 			_, err := io.CopyBuffer(w, body, make([]byte, 8<<10))
@@ -121,23 +130,29 @@ func (b pipedBody) Read(p []byte) (int, error) {
 func (p *Pod) takeIdle() *http1Conn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	last := len(p.idle) - 1
 	if last < 0 {
 		return nil
 	}
+
 	c := p.idle[last]
 	p.idle = slices.Delete(p.idle, last, last+1)
+
 	return c
 }
 
 func (p *Pod) putIdle(c *http1Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.isRemoved.Load() || len(p.idle) >= maxIdle {
 		c.Close()
 		return
 	}
+
 	c.idleSince = time.Now()
+
 	p.idle = append(p.idle, c)
 	if p.expiry == nil {
 		p.expiry = time.AfterFunc(idleTimeout, p.expireIdle)
@@ -147,23 +162,28 @@ func (p *Pod) putIdle(c *http1Conn) {
 func (p *Pod) expireIdle() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for len(p.idle) > 0 {
 		if left := idleTimeout - time.Since(p.idle[0].idleSince); left > 0 {
 			p.expiry.Reset(left)
 			return
 		}
+
 		p.idle[0].Close()
 		p.idle = slices.Delete(p.idle, 0, 1)
 	}
+
 	p.expiry = nil
 }
 
 func (p *Pod) closeIdle() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, c := range p.idle {
 		c.Close()
 	}
+
 	p.idle = nil
 	if p.h2c != nil {
 		p.h2c.CloseIdleConnections()

@@ -31,6 +31,7 @@ type Pool struct {
 func (p *Pool) Set(targets []Target) (removed []*Pod) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	byID := make(map[string]*Pod, len(targets))
 	for _, target := range targets {
 		sum := sha256.Sum256([]byte(target.UID))
@@ -39,8 +40,10 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 		if pod == nil || pod.Target != target {
 			pod = &Pod{Target: target, ID: id}
 		}
+
 		byID[id] = pod
 	}
+
 	for _, pod := range p.pods {
 		if byID[pod.ID] != pod {
 			pod.isRemoved.Store(true)
@@ -48,7 +51,10 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 			removed = append(removed, pod)
 		}
 	}
-	p.byID, p.pods = byID, slices.Collect(maps.Values(byID))
+
+	p.byID = byID
+	p.pods = slices.Collect(maps.Values(byID))
+
 	return removed
 }
 
@@ -56,6 +62,7 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 func (p *Pool) Has(id string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	return p.byID[id] != nil
 }
 
@@ -65,14 +72,18 @@ func (p *Pool) Has(id string) bool {
 func (p *Pool) Pick(stickyID string, failed []*Pod) *Pod {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if len(p.pods) == 0 {
 		return nil
 	}
+
 	pod := p.byID[stickyID]
 	if pod == nil || computePenalty(pod, failed) > 0 {
 		pod = p.pickNext(failed)
 	}
+
 	pod.pending.Add(1)
+
 	return pod
 }
 
@@ -83,15 +94,19 @@ func (p *Pool) pickNext(failed []*Pod) *Pod {
 	least := computePenalty(best, failed)
 	for range p.pods {
 		p.next = (p.next + 1) % len(p.pods)
+
 		pod := p.pods[p.next]
 		penalty := computePenalty(pod, failed)
 		if penalty < least || penalty == least && pod.pending.Load() <= best.pending.Load() {
-			best, least = pod, penalty
+			best = pod
+			least = penalty
 		}
+
 		if penalty == 0 {
 			break
 		}
 	}
+
 	return best
 }
 
@@ -105,6 +120,7 @@ func computePenalty(pod *Pod, failed []*Pod) int {
 	case slices.ContainsFunc(failed, func(f *Pod) bool { return f.Node == pod.Node }):
 		return 1
 	}
+
 	return 0
 }
 

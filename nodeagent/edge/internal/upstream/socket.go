@@ -41,14 +41,17 @@ func (p *Pod) dial(ctx context.Context) (*socket, error) {
 	if p.isEjected() {
 		dialer.Timeout = lastResortTimeout
 	}
+
 	c, err := dialer.DialContext(ctx, "tcp", p.Address.String())
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConnect, err)
 	}
+
 	s := &socket{TCPConn: c.(*net.TCPConn), pod: p}
 	s.raw, _ = s.SyscallConn() // fails only for a nil connection
 	limit.BoundSendQueue(s)
 	time.AfterFunc(checkInterval, s.checkPeer)
+
 	return s, nil
 }
 
@@ -56,25 +59,35 @@ func (p *Pod) dial(ctx context.Context) (*socket, error) {
 // probes. It repeats until the socket is closed or relaxed.
 func (s *socket) checkPeer() {
 	var info *unix.TCPInfo
-	err := s.raw.Control(func(fd uintptr) { info, _ = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) })
+	err := s.raw.Control(func(fd uintptr) {
+		info, _ = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+	})
 	if err != nil || info == nil || s.isRelaxed.Load() {
 		return
 	}
+
 	silence := time.Duration(info.Last_ack_recv) * time.Millisecond
 	// The window of a pod that does not read can cause retransmissions, too. It answers them.
 	if (info.Retransmits >= 3 && info.Snd_wnd > 0 || info.Probes >= 3) && silence > checkInterval {
 		s.pod.eject()
 		_ = s.SetLinger(0) // the request must not arrive after it has failed
 		s.Close()
+
 		return
 	}
+
 	time.AfterFunc(checkInterval, s.checkPeer)
 }
 
 // relax lets a long-lived stream survive short network outages.
 func (s *socket) relax() {
 	s.isRelaxed.Store(true)
-	_ = s.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3})
+	_ = s.SetKeepAliveConfig(net.KeepAliveConfig{
+		Enable:   true,
+		Idle:     15 * time.Second,
+		Interval: 5 * time.Second,
+		Count:    3,
+	})
 }
 
 // isQuiet reports whether the peer has neither closed the connection nor sent data. On an idle
@@ -85,5 +98,6 @@ func (s *socket) isQuiet() bool {
 		var b [1]byte
 		_, _, err = unix.Recvfrom(int(fd), b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
 	})
+
 	return errors.Is(err, unix.EAGAIN)
 }

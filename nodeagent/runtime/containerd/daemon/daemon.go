@@ -49,24 +49,31 @@ func (c Config) Prepare() (args []string, err error) {
 	if !filepath.IsAbs(c.DataDir) || !filepath.IsAbs(c.RunDir) {
 		return nil, fmt.Errorf("the directories of containerd must be absolute, got %q and %q", c.DataDir, c.RunDir)
 	}
+
 	if n := len(c.socketDir()) + 1 + 64; n > maxSocketPath {
-		return nil, fmt.Errorf("run directory %s is %d bytes too long for the paths of sockets: use a shorter one", c.RunDir, n-maxSocketPath)
+		return nil, fmt.Errorf("run directory %s is %d bytes too long for the paths of sockets: use a shorter one",
+			c.RunDir, n-maxSocketPath)
 	}
+
 	for _, dir := range []string{c.DataDir, c.RunDir, c.socketDir()} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
 			return nil, err
 		}
 	}
+
 	if err := c.linkTempMounts(); err != nil {
 		return nil, fmt.Errorf("prepare containerd's temporary mounts: %w", err)
 	}
+
 	if err := os.WriteFile(c.file(), c.toml(), 0o600); err != nil {
 		return nil, err
 	}
+
 	level := c.LogLevel
 	if level == "" {
 		level = "warn"
 	}
+
 	return []string{"containerd", "--config", c.file(), "--log-level", level}, nil
 }
 
@@ -74,25 +81,31 @@ func (c Config) Prepare() (args []string, err error) {
 // an image. Its default is the data directory. A host mount of that directory would keep
 // the snapshots in use.
 func (c Config) linkTempMounts() error {
-	link, dir := filepath.Join(c.root(), "tmpmounts"), filepath.Join(c.RunDir, "tmpmounts")
+	link := filepath.Join(c.root(), "tmpmounts")
+	dir := filepath.Join(c.RunDir, "tmpmounts")
 	if err := errors.Join(os.MkdirAll(c.root(), 0o700), os.MkdirAll(dir, 0o700)); err != nil {
 		return err
 	}
+
 	if to, err := os.Readlink(link); err == nil && to == dir {
 		return nil
 	}
+
 	if _, err := mounts.Unmount(link); err != nil { // mounts of an earlier version that was killed
 		return err
 	}
+
 	left, err := filepath.Glob(link + "/*")
 	if err != nil {
 		return err
 	}
+
 	for _, path := range append(left, link) {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
+
 	return os.Symlink(dir, link)
 }
 
@@ -129,10 +142,12 @@ func (c Config) Wait(ctx context.Context) error {
 		if err == nil {
 			serving, err := client.IsServing(ctx)
 			client.Close()
+
 			if serving && err == nil {
 				return nil
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("containerd does not answer at %s: %w", c.Address(), errors.Join(ctx.Err(), err))
@@ -150,8 +165,10 @@ func Main(ctx context.Context, args []string) error {
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
+
 	if *config == "" {
 		return errors.New("--config is required: use nodeagent run, which writes the file and starts this command")
 	}
+
 	return command.App().Run(ctx, []string{"containerd", "--config", *config, "--log-level", *level})
 }

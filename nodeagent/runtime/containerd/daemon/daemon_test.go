@@ -18,11 +18,15 @@ func TestTwoDaemonsShareNothing(t *testing.T) {
 		if value == "" || strings.Contains(key, ".timeout.") {
 			continue
 		}
+
 		paths++
-		if value = strings.Trim(value, "\"\n"); !strings.HasPrefix(value, c.DataDir) && !strings.HasPrefix(value, c.RunDir) {
+
+		value = strings.Trim(value, "\"\n")
+		if !strings.HasPrefix(value, c.DataDir) && !strings.HasPrefix(value, c.RunDir) {
 			t.Errorf("%s", line)
 		}
 	}
+
 	if paths != 6 || !bytes.Contains(b, []byte("imports = []")) {
 		t.Errorf("%d paths in\n%s", paths, b)
 	}
@@ -37,6 +41,7 @@ func TestPrepareRefuses(t *testing.T) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
+
 	if err := Main(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "--config") {
 		t.Errorf("got %v", err)
 	}

@@ -55,13 +55,16 @@ func Load(dir, id string) (*Record, error) {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	var r Record
 	if err := json.Unmarshal(b, &r); err != nil {
 		return &Record{}, nil
 	}
+
 	return &r, nil
 }
 
@@ -72,13 +75,16 @@ func Save(dir, id string, r Record) error {
 	if err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+
 	next := path(dir, "."+id)
 	if err := os.WriteFile(next, b, 0o600); err != nil {
 		return err
 	}
+
 	return os.Rename(next, path(dir, id))
 }
 
@@ -88,5 +94,6 @@ func Remove(dir, id string) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+
 	return err
 }

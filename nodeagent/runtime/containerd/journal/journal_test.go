@@ -11,20 +11,25 @@ func TestSaveLoadRemove(t *testing.T) {
 	if r, err := Load(dir, "a.main.0"); r != nil || err != nil {
 		t.Errorf("never started: %v %v", r, err)
 	}
+
 	at := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
+
 	want := Record{StartedAt: at, Exit: &Exit{Code: 137, At: at.Add(time.Hour)}, OOMAt: at.Add(time.Hour)}
 	if err := Save(dir, "a.main.0", want); err != nil {
 		t.Fatal(err)
 	}
+
 	got, err := Load(dir, "a.main.0")
 	if err != nil || !got.StartedAt.Equal(at) || *got.Exit != *want.Exit || !got.OOM() {
 		t.Errorf("got %+v %v", got, err)
 	}
+
 	for range 2 {
 		if err := Remove(dir, "a.main.0"); err != nil {
 			t.Error(err)
 		}
 	}
+
 	if left, _ := os.ReadDir(dir); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
@@ -53,11 +58,16 @@ func TestOOM(t *testing.T) {
 // TestLoadAfterAPowerCut: a file whose content never reached the disk must not keep the
 // node from listing its containers.
 func TestLoadAfterAPowerCut(t *testing.T) {
-	for name, content := range map[string]string{"empty": "", "half": `{"started_at":"2026-`, "zeros": "\x00\x00\x00\x00"} {
+	for name, content := range map[string]string{
+		"empty": "",
+		"half":  `{"started_at":"2026-`,
+		"zeros": "\x00\x00\x00\x00",
+	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(path(dir, "c1"), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		if r, err := Load(dir, "c1"); err != nil || r == nil || r.Exit != nil {
 			t.Errorf("%s: %+v, %v", name, r, err)
 		}

@@ -46,6 +46,7 @@ func main() {
 			do(value)
 			continue
 		}
+
 		fmt.Fprintln(os.Stderr, "toolbox: no step", verb)
 		os.Exit(2)
 	}
@@ -89,16 +90,19 @@ var held []byte
 
 func use(v string) {
 	milli, bytes, _ := strings.Cut(v, ",")
+
 	held = make([]byte, number(bytes))
 	for i := 0; i < len(held); i += 4096 {
 		held[i] = 1
 	}
+
 	const period = 10 * time.Millisecond
 	busy := time.Duration(number(milli)) * period / 1000
 	go func() {
 		for {
 			for start := time.Now(); time.Since(start) < busy; {
 			}
+
 			time.Sleep(period - busy)
 		}
 	}()
@@ -107,12 +111,14 @@ func use(v string) {
 func number(v string) int {
 	n, err := strconv.Atoi(v)
 	report(err)
+
 	return n
 }
 
 func duration(v string) time.Duration {
 	d, err := time.ParseDuration(v)
 	report(err)
+
 	return d
 }
 
@@ -135,9 +141,11 @@ func onTerm(v string) {
 	signal.Notify(c, syscall.SIGTERM)
 	go func() {
 		<-c
+
 		if takes != "" {
 			time.Sleep(duration(takes))
 		}
+
 		fmt.Println("bye")
 		os.Exit(number(code))
 	}()
@@ -150,6 +158,7 @@ func oom() {
 		for i := 0; i < len(b); i += 4096 {
 			b[i] = 1
 		}
+
 		all = append(all, b)
 		runtime.KeepAlive(all)
 	}
@@ -168,10 +177,12 @@ func size(not string) {
 			report(err)
 			return
 		}
+
 		if s := fmt.Sprintf("%dx%d", ws.Col, ws.Row); s != "0x0" && s != not {
 			fmt.Println(s)
 			return
 		}
+
 		time.Sleep(5 * time.Millisecond)
 	}
 }
@@ -201,6 +212,7 @@ func fork(v string) {
 func flood(v string) {
 	out := bufio.NewWriter(os.Stdout)
 	defer out.Flush()
+
 	for i := range number(v) {
 		fmt.Fprintln(out, "line", i)
 	}
@@ -215,6 +227,7 @@ func open(v string) {
 func rights() {
 	b, err := os.ReadFile("/proc/self/status")
 	report(err)
+
 	var out []string
 	for _, key := range []string{"CapEff:", "CapAmb:", "NoNewPrivs:", "Seccomp:"} {
 		for line := range strings.Lines(string(b)) {
@@ -223,6 +236,7 @@ func rights() {
 			}
 		}
 	}
+
 	fmt.Println(strings.Join(out, " "))
 }
 

@@ -16,29 +16,38 @@ const guardKey = state.GuardPrefix + "hosts"
 // Admit checks the hosts of a route that is written. old is its previous version, or nil.
 func Admit(t *state.Txn, old *state.Object, route *api.Route) error {
 	t.Read(state.Kinds["namespaces"].Key("", route.Meta.Namespace)) // fails if a host is revoked meanwhile
+
 	namespaces, err := state.ViewStaged(t, api.Namespaces)
 	if err != nil {
 		return err
 	}
+
 	network, err := t.Snapshot().Network()
 	if err != nil {
 		return err
 	}
-	grants, spec := newGrants(namespaces), route.Effective
+
+	grants := newGrants(namespaces)
+	spec := route.Effective
 	var errs api.Errors
 	for i, host := range spec.Hosts {
 		errs.Add(hostPath(i), grants.Check(route.Meta.Namespace, host))
 	}
-	if network.Effective.ACME != nil && spec.HasWildcard() && spec.HTTP != api.HTTPOnly && api.Deref(spec.TLS) == (api.RouteTLS{}) {
+
+	if network.Effective.ACME != nil && spec.HasWildcard() && spec.HTTP != api.HTTPOnly &&
+		api.Deref(spec.TLS) == (api.RouteTLS{}) {
 		errs.Add("spec.hosts", api.ErrACMEWildcard)
 	}
+
 	if errs != nil {
 		return state.Invalid(route.Ref(), errs)
 	}
+
 	previous, err := state.View[*api.Route](old)
 	if err != nil {
 		return err
 	}
+
 	return claimHosts(t, grants, route, api.Deref(previous).Spec.Hosts)
 }
 
@@ -50,38 +59,54 @@ func claimHosts(t *state.Txn, grants Grants, route *api.Route, held []string) er
 	if !slices.ContainsFunc(route.Spec.Hosts, isNew) {
 		return nil
 	}
+
 	t.Read(guardKey)
+
 	routes, err := state.ViewStaged(t, api.Routes)
 	if err != nil {
 		return err
 	}
+
 	var errs api.Errors
 	for i, host := range route.Spec.Hosts {
 		if !isNew(host) {
 			continue
 		}
+
 		holder := slices.IndexFunc(routes, func(other *api.Route) bool {
 			return slices.ContainsFunc(other.Spec.Hosts, func(taken string) bool {
 				return grants.hasConflict(claim{route.Meta.Namespace, host}, claim{other.Meta.Namespace, taken})
 			})
 		})
 		if holder >= 0 {
-			errs.Addf(hostPath(i), "requests for %s already go to %s: choose another host, or remove it there, which the same apply may do", host, describeHolder(t.By, routes[holder]))
+			errs.Addf(hostPath(i),
+				"requests for %s already go to %s: choose another host, or remove it there, which the same apply may do",
+				host, describeHolder(t.By, routes[holder]))
 		}
 	}
+
 	if errs != nil {
 		conflict := state.Conflict(api.Conflict, route.Ref(), "a host belongs to another route")
 		conflict.Fields = errs
+
 		return conflict
 	}
+
 	t.Set(guardKey, []byte(`{}`))
+
 	return nil
 }
 
 // describeHolder names a route only to callers that may read it.
 func describeHolder(by state.Caller, r *api.Route) string {
-	if !auth.IsAllowed(by, auth.Action{Verb: api.VerbRead, Kind: state.Kinds["routes"], Namespace: r.Meta.Namespace, Name: r.Meta.Name}) {
+	if !auth.IsAllowed(by, auth.Action{
+		Verb:      api.VerbRead,
+		Kind:      state.Kinds["routes"],
+		Namespace: r.Meta.Namespace,
+		Name:      r.Meta.Name,
+	}) {
 		return "a route that you may not read"
 	}
+
 	return "route " + r.Meta.Namespace + "/" + r.Meta.Name
 }

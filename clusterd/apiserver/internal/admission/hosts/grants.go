@@ -24,6 +24,7 @@ func ReadGrants(snap *state.Snapshot) (Grants, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return newGrants(namespaces), nil
 }
 
@@ -32,6 +33,7 @@ func newGrants(namespaces []*api.Namespace) Grants {
 	for _, ns := range namespaces {
 		g[ns.Meta.Name] = api.Deref(ns.Effective.Powers).Hosts
 	}
+
 	return g
 }
 
@@ -41,16 +43,24 @@ func (g Grants) Check(namespace, host string) error {
 	own := rankMatch(g[namespace], host)
 	if own == 0 && !isImplicit {
 		if granted := g[namespace]; len(granted) > 0 {
-			return fmt.Errorf("namespace %s may not claim %s, only %s: add it to powers.hosts of the namespace", namespace, host, strings.Join(granted, ", "))
+			return fmt.Errorf("namespace %s may not claim %s, only %s: add it to powers.hosts of the namespace",
+				namespace, host, strings.Join(granted, ", "))
 		}
-		return fmt.Errorf("namespace %s may not claim %s: set powers = { hosts = [%[2]q] } on the namespace", namespace, host)
+
+		return fmt.Errorf("namespace %s may not claim %s: set powers = { hosts = [%[2]q] } on the namespace",
+			namespace, host)
 	}
+
 	isCovered := func(pattern string) bool { return api.MatchesHost(host, pattern) }
 	for _, patterns := range g {
 		if rankMatch(patterns, host) > own || isImplicit && slices.ContainsFunc(patterns, isCovered) {
-			return fmt.Errorf("%s overlaps with powers.hosts of another namespace: choose another host, or add it to powers.hosts of namespace %s", host, namespace)
+			return fmt.Errorf(
+				"%s overlaps with powers.hosts of another namespace: choose another host, or add it to powers.hosts of namespace %s",
+				host, namespace,
+			)
 		}
 	}
+
 	return nil
 }
 
@@ -61,6 +71,7 @@ func rankMatch(patterns []string, host string) (rank int) {
 			rank = max(rank, 1+strings.Count(strings.TrimPrefix(pattern, "*."), "."))
 		}
 	}
+
 	return rank
 }
 
@@ -74,5 +85,6 @@ func (g Grants) hasConflict(a, b claim) bool {
 	losesTo := func(wide, narrow claim) bool {
 		return api.MatchesHost(wide.host, narrow.host) && g.Check(wide.namespace, narrow.host) == nil
 	}
+
 	return a.host == b.host || a.namespace != b.namespace && (losesTo(a, b) || losesTo(b, a))
 }

@@ -24,7 +24,9 @@ const dependsOnHint = "; if this configuration does that, add depends_on = [clus
 
 // refuse returns the error for a field that conflicts with the settings of the network.
 func refuse(ref api.Ref, path, format string, args ...any) error {
-	return state.Invalid(ref, api.Errors{{Path: path, Message: fmt.Sprintf(format, args...), Reason: api.ReasonNetworkSettings}})
+	return state.Invalid(ref, api.Errors{
+		{Path: path, Message: fmt.Sprintf(format, args...), Reason: api.ReasonNetworkSettings},
+	})
 }
 
 // findUnallowedPort returns the name of a port whose node port the settings do not allow, or "".
@@ -34,62 +36,92 @@ func findUnallowedPort(s api.ServiceSpec, settings *api.NodePortSettings) string
 			return name
 		}
 	}
+
 	return ""
 }
 
 // admitToNetwork checks a service against the settings of the network, and allocates its
 // external addresses. previous has those of its previous version.
 func admitToNetwork(t *state.Txn, svc *api.Service, previous api.ExternalSpec) error {
-	ref, spec, hasIPv6 := svc.Ref(), &svc.Effective, api.Deref(svc.Effective.IPv6)
+	ref := svc.Ref()
+
+	spec := &svc.Effective
+	hasIPv6 := api.Deref(svc.Effective.IPv6)
 	if !spec.IsExternal() && !hasIPv6 && findUnallowedPort(*spec, nil) == "" {
 		return nil
 	}
+
 	writeNetworkGuard(t)
+
 	used, err := readUsage(t, ref)
 	if err != nil {
 		return err
 	}
+
 	if name := findUnallowedPort(*spec, used.network.NodePorts); name != "" {
-		return refuse(ref, "spec.ports."+name+".node_port", "must be from %d to %d, got %d: choose another port, or add it to node_ports.allow of the network"+dependsOnHint, api.MinNodePort, api.MaxNodePort, *spec.Ports[name].NodePort)
+		return refuse(
+			ref,
+			"spec.ports."+name+".node_port",
+			"must be from %d to %d, got %d: choose another port, or add it to node_ports.allow of the network"+
+				dependsOnHint,
+			api.MinNodePort,
+			api.MaxNodePort,
+			*spec.Ports[name].NodePort,
+		)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(spec.Ports)) {
 		port := api.Deref(spec.Ports[name].NodePort)
 		if machine, ok := used.ports[port]; ok && port != 0 {
-			return refuse(ref, "spec.ports."+name+".node_port", "%s listens on port %d: choose another port", machine, port)
+			return refuse(ref, "spec.ports."+name+".node_port", "%s listens on port %d: choose another port",
+				machine, port)
 		}
 	}
+
 	if hasIPv6 && used.network.IPv6 == "" {
 		return refuse(ref, "spec.ipv6", "pods have no IPv6 addresses: set ipv6 on the network"+dependsOnHint)
 	}
+
 	if !spec.IsExternal() {
 		return nil
 	}
+
 	a := allocator{owner: ref, path: "spec.", pool: used.network.Pool(), used: used, hint: dependsOnHint}
 	if err := a.allocate(ipv4, &spec.ExternalIP, previous.ExternalIP); err != nil || !hasIPv6 {
 		return err
 	}
+
 	return a.allocate(ipv6, &spec.ExternalIPv6, previous.ExternalIPv6)
 }
 
 // AllocateNetwork checks new settings of the network, and allocates the external addresses of
 // the edge: one of each family that the pool has.
 func (n Networks) AllocateNetwork(t *state.Txn, network *api.Network) error {
-	spec, pool := network.Effective, network.Effective.Pool()
+	spec := network.Effective
+	pool := network.Effective.Pool()
+
 	used, err := readUsage(t, api.NetworkRef)
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(n.checkPool(spec, used), checkServicesFit(t, spec)); err != nil || !api.Deref(spec.Edge).IsExternal() {
+
+	if err := cmp.Or(
+		n.checkPool(spec, used), checkServicesFit(t, spec),
+	); err != nil || !api.Deref(spec.Edge).IsExternal() {
 		return err
 	}
-	edge, previous := spec.Edge, api.Deref(used.network.Edge)
+
+	edge := spec.Edge
+	previous := api.Deref(used.network.Edge)
 	a := allocator{owner: api.NetworkRef, path: "spec.edge.", pool: pool, used: used}
 	if edge.ExternalIP != "" || len(pool) == 0 || slices.ContainsFunc(pool, ipv4.has) {
 		err = a.allocate(ipv4, &edge.ExternalIP, previous.ExternalIP)
 	}
+
 	if edge.ExternalIPv6 != "" || slices.ContainsFunc(pool, ipv6.has) {
 		err = cmp.Or(err, a.allocate(ipv6, &edge.ExternalIPv6, previous.ExternalIPv6))
 	}
+
 	return err
 }
 
@@ -104,26 +136,34 @@ func (n Networks) checkPool(spec api.NetworkSpec, used usage) error {
 		path := fmt.Sprintf("spec.addresses[%d]", i)
 		for _, p := range []netip.Prefix{n.Pods, n.Services, spec.IPv6Prefix()} {
 			if r.Overlaps(p) {
-				errs.Addf(path, "overlaps %s, which has the addresses of pods or services: use free addresses in a network of the nodes", p)
+				errs.Addf(path,
+					"overlaps %s, which has the addresses of pods or services: use free addresses in a network of the nodes",
+					p)
 			}
 		}
+
 		if at := slices.IndexFunc(machines, r.Contains); at >= 0 {
-			errs.Addf(path, "contains %s, the address of %s: list only addresses that no machine has", machines[at], used.machines[machines[at]])
+			errs.Addf(path, "contains %s, the address of %s: list only addresses that no machine has",
+				machines[at], used.machines[machines[at]])
 		}
 	}
+
 	if errs != nil {
 		return state.Invalid(api.NetworkRef, errs)
 	}
+
 	return nil
 }
 
 // checkServicesFit refuses settings that lack something that a service uses.
 func checkServicesFit(t *state.Txn, spec api.NetworkSpec) error {
 	writeNetworkGuard(t)
+
 	services, err := state.ViewStaged(t, api.Services)
 	if err != nil {
 		return err
 	}
+
 	const fix = ": change or delete the service first"
 	pool := spec.Pool()
 	for _, s := range services {
@@ -132,13 +172,22 @@ func checkServicesFit(t *state.Txn, spec api.NetworkSpec) error {
 				return refuse(api.NetworkRef, "spec.addresses", "%s still uses the address %s"+fix, s.Ref(), address)
 			}
 		}
+
 		if name := findUnallowedPort(s.Effective, spec.NodePorts); name != "" {
-			return refuse(api.NetworkRef, "spec.node_ports", "%s still uses node port %d"+fix, s.Ref(), *s.Effective.Ports[name].NodePort)
+			return refuse(
+				api.NetworkRef,
+				"spec.node_ports",
+				"%s still uses node port %d"+fix,
+				s.Ref(),
+				*s.Effective.Ports[name].NodePort,
+			)
 		}
+
 		if api.Deref(s.Effective.IPv6) && spec.IPv6 == "" {
 			return refuse(api.NetworkRef, "spec.ipv6", "%s still has ipv6 = true"+fix, s.Ref())
 		}
 	}
+
 	return nil
 }
 
@@ -170,20 +219,30 @@ type allocator struct {
 func (a allocator) allocate(f family, address *string, previous string) error {
 	if fixed, err := netip.ParseAddr(*address); err == nil {
 		if !a.pool.Contains(fixed) {
-			return refuse(a.owner, a.path+f.field, "%s is not in the pool: choose another address, or add it to addresses of the network%s", fixed, a.hint)
+			return refuse(a.owner, a.path+f.field,
+				"%s is not in the pool: choose another address, or add it to addresses of the network%s", fixed, a.hint)
 		}
+
 		if user := a.used.addresses[fixed]; user != "" {
-			return refuse(a.owner, a.path+f.field, "%s is used by %s: choose another address, or set only external = true", fixed, user)
+			return refuse(a.owner, a.path+f.field,
+				"%s is used by %s: choose another address, or set only external = true", fixed, user)
 		}
+
 		return nil
 	}
+
 	if kept, err := netip.ParseAddr(previous); err == nil {
 		if !a.pool.Contains(kept) {
-			return refuse(a.owner, a.path+"external", "%s is in use, but no longer in the pool: keep it in addresses, or choose its successor with %s", kept, f.field)
+			return refuse(a.owner, a.path+"external",
+				"%s is in use, but no longer in the pool: keep it in addresses, or choose its successor with %s",
+				kept, f.field)
 		}
+
 		*address = previous
+
 		return nil
 	}
+
 	for _, r := range a.pool {
 		for next := r.First; f.has(r) && r.Contains(next); next = next.Next() {
 			if a.used.addresses[next] == "" {
@@ -192,5 +251,7 @@ func (a allocator) allocate(f family, address *string, previous string) error {
 			}
 		}
 	}
-	return refuse(a.owner, a.path+"external", "the pool has no free %s address: add one to addresses of the network%s", f.name, a.hint)
+
+	return refuse(a.owner, a.path+"external", "the pool has no free %s address: add one to addresses of the network%s",
+		f.name, a.hint)
 }

@@ -28,20 +28,25 @@ func ParseNetworks(pods, services string) (n Networks, err error) {
 	if n.Pods, err = parseNetwork("pod", pods, "10.244.0.0/16"); err != nil {
 		return n, err
 	}
+
 	if n.Services, err = parseNetwork("service", services, "10.96.0.0/16"); err != nil {
 		return n, err
 	}
+
 	if n.Pods.Overlaps(n.Services) {
 		return n, fmt.Errorf("the pod range %s and the service range %s must not overlap", n.Pods, n.Services)
 	}
+
 	return n, nil
 }
 
 func parseNetwork(name, cidr, example string) (netip.Prefix, error) {
 	p, err := netip.ParsePrefix(cidr)
 	if err != nil || !p.Addr().Is4() || p != p.Masked() || p.Bits() > subnetBits {
-		return p, fmt.Errorf("the %s range must be an IPv4 network of /%d or larger, such as %s, got %q", name, subnetBits, example, cidr)
+		return p, fmt.Errorf("the %s range must be an IPv4 network of /%d or larger, such as %s, got %q",
+			name, subnetBits, example, cidr)
 	}
+
 	return p, nil
 }
 
@@ -63,15 +68,19 @@ func reserve(t *state.Txn, key string, ref api.Ref, field, resource string) erro
 		t.Set(key, state.Marshal(ref))
 		return nil
 	}
+
 	var owner api.Ref
 	if err := json.Unmarshal(o.Value, &owner); err != nil {
 		return fmt.Errorf("decode %s: %w", key, err)
 	}
+
 	if owner == ref {
 		return nil
 	}
+
 	e := state.Conflict(api.Conflict, ref, "%s is used by %s", resource, owner)
 	e.Fields = api.Errors{{Path: field, Message: "choose another, or remove the field to let the cluster choose"}}
+
 	return e
 }
 
@@ -82,22 +91,31 @@ const reservedIPs = 10
 // AllocateService allocates the address and node ports of a service, and releases those that only
 // its previous version had. old is the previous version, or nil.
 func (n Networks) AllocateService(t *state.Txn, old *state.Object, svc *api.Service) error {
-	ref, previous := svc.Ref(), api.ServiceSpec{}
+	ref := svc.Ref()
+	previous := api.ServiceSpec{}
 	if old != nil && len(old.Effective) > 0 {
 		if err := json.Unmarshal(old.Effective, &previous); err != nil {
 			return fmt.Errorf("decode effective of %s: %w", ref, err)
 		}
 	}
+
 	if err := admitToNetwork(t, svc, previous.ExternalSpec); err != nil {
 		return err
 	}
+
 	eff := &svc.Effective
 	switch {
 	case svc.Spec.IP != "":
 		ip, err := netip.ParseAddr(svc.Spec.IP)
 		if err != nil || !n.Services.Contains(ip) {
-			return state.Invalid(ref, api.Errors{{Path: "spec.ip", Message: fmt.Sprintf("must be in the cluster's service range %s, got %s", n.Services, svc.Spec.IP)}})
+			return state.Invalid(ref, api.Errors{
+				{
+					Path:    "spec.ip",
+					Message: fmt.Sprintf("must be in the cluster's service range %s, got %s", n.Services, svc.Spec.IP),
+				},
+			})
 		}
+
 		if err := reserve(t, vipKey(svc.Spec.IP), ref, "spec.ip", "address "+svc.Spec.IP); err != nil {
 			return err
 		}
@@ -108,20 +126,24 @@ func (n Networks) AllocateService(t *state.Txn, old *state.Object, svc *api.Serv
 		if err != nil {
 			return err
 		}
+
 		eff.IP = ip
 		if err := reserve(t, vipKey(ip), ref, "spec.ip", "address "+ip); err != nil {
 			return err
 		}
 	}
+
 	if previous.IP != "" && previous.IP != eff.IP {
 		t.RemoveIfExists(vipKey(previous.IP))
 	}
+
 	keep := map[string]bool{}
 	for _, name := range slices.Sorted(maps.Keys(eff.Ports)) {
 		p := eff.Ports[name]
 		if p.NodePort == nil {
 			continue
 		}
+
 		key := nodePortKey(p.Protocol, *p.NodePort)
 		keep[key] = true
 		resource := fmt.Sprintf("node port %d/%s", *p.NodePort, p.Protocol)
@@ -129,11 +151,13 @@ func (n Networks) AllocateService(t *state.Txn, old *state.Object, svc *api.Serv
 			return err
 		}
 	}
+
 	for _, p := range previous.Ports {
 		if p.NodePort != nil && !keep[nodePortKey(p.Protocol, *p.NodePort)] {
 			t.RemoveIfExists(nodePortKey(p.Protocol, *p.NodePort))
 		}
 	}
+
 	return nil
 }
 
@@ -145,13 +169,16 @@ func (n Networks) findFreeIP(t *state.Txn, ref api.Ref) (string, error) {
 	usable := size - reservedIPs - 1 // without the broadcast address
 	h := fnv.New32a()
 	h.Write([]byte(ref.String()))
+
 	for i := range usable {
 		ip := addToIP(n.Services.Addr(), reservedIPs+(h.Sum32()+i)%usable).String()
 		if t.Peek(vipKey(ip)) == nil {
 			return ip, nil
 		}
 	}
-	return "", state.Conflict(api.Conflict, ref, "the service range %s has no free address: delete services that you do not need", n.Services)
+
+	return "", state.Conflict(api.Conflict, ref,
+		"the service range %s has no free address: delete services that you do not need", n.Services)
 }
 
 // addToIP returns the IPv4 address that is n addresses after a.
@@ -159,6 +186,7 @@ func addToIP(a netip.Addr, n uint32) netip.Addr {
 	b := a.As4()
 	v := uint32(b[0])<<24 | uint32(b[1])<<16 | uint32(b[2])<<8 | uint32(b[3])
 	v += n
+
 	return netip.AddrFrom4([4]byte{byte(v >> 24), byte(v >> 16), byte(v >> 8), byte(v)})
 }
 
@@ -167,6 +195,7 @@ func ReleaseService(t *state.Txn, svc *api.Service) {
 	if svc.Effective.IP != "" {
 		t.RemoveIfExists(vipKey(svc.Effective.IP))
 	}
+
 	for _, p := range svc.Effective.Ports {
 		if p.NodePort != nil {
 			t.RemoveIfExists(nodePortKey(p.Protocol, *p.NodePort))
@@ -180,30 +209,52 @@ const subnetBits = 24
 // AllocateSubnet allocates the subnet of a new node. Existing nodes keep theirs, because their pods
 // have addresses in it.
 func (n Networks) AllocateSubnet(t *state.Txn, old *state.Object, node *api.Node) error {
-	ref, subnet := node.Ref(), node.Spec.Subnet
+	ref := node.Ref()
+	subnet := node.Spec.Subnet
 	if old != nil {
 		var previous api.NodeSpec
 		if err := json.Unmarshal(old.Effective, &previous); err != nil {
 			return fmt.Errorf("decode effective of %s: %w", ref, err)
 		}
+
 		if subnet != "" && subnet != previous.Subnet {
-			return state.Invalid(ref, api.Errors{{Path: "spec.subnet", Message: fmt.Sprintf("cannot be changed from %s to %s: delete the node, and let it join again", previous.Subnet, subnet)}})
+			return state.Invalid(ref, api.Errors{
+				{
+					Path: "spec.subnet",
+					Message: fmt.Sprintf("cannot be changed from %s to %s: delete the node, and let it join again",
+						previous.Subnet, subnet),
+				},
+			})
 		}
+
 		node.Effective.Subnet = previous.Subnet
+
 		return nil
 	}
+
 	if subnet != "" {
 		p, err := netip.ParsePrefix(subnet)
-		if err != nil || p != p.Masked() || p.Bits() != subnetBits || !n.Pods.Overlaps(p) || n.Pods.Bits() > subnetBits {
-			return state.Invalid(ref, api.Errors{{Path: "spec.subnet", Message: fmt.Sprintf("must be a /%d in the cluster's pod range %s, got %s", subnetBits, n.Pods, subnet)}})
+		if err != nil || p != p.Masked() || p.Bits() != subnetBits || !n.Pods.Overlaps(p) ||
+			n.Pods.Bits() > subnetBits {
+			return state.Invalid(ref, api.Errors{
+				{
+					Path: "spec.subnet",
+					Message: fmt.Sprintf("must be a /%d in the cluster's pod range %s, got %s",
+						subnetBits, n.Pods, subnet),
+				},
+			})
 		}
+
 		return reserve(t, subnetKey(subnet), ref, "spec.subnet", "subnet "+subnet)
 	}
+
 	if p, ok := n.findFreeSubnet(t); ok {
 		node.Effective.Subnet = p
 		return reserve(t, subnetKey(p), ref, "spec.subnet", "subnet "+p)
 	}
-	return state.Conflict(api.Conflict, ref, "the pod range %s has no free /%d: delete nodes that no longer exist", n.Pods, subnetBits)
+
+	return state.Conflict(api.Conflict, ref, "the pod range %s has no free /%d: delete nodes that no longer exist",
+		n.Pods, subnetBits)
 }
 
 // findFreeSubnet returns a free subnet, or false if there is none. Subnets are allocated in
@@ -214,20 +265,24 @@ func (n Networks) findFreeSubnet(t *state.Txn) (string, bool) {
 	at := func(i int) string {
 		return netip.PrefixFrom(addToIP(n.Pods.Addr(), uint32(i)<<(32-subnetBits)), subnetBits).String()
 	}
+
 	isFree := func(i int) bool { return t.Peek(subnetKey(at(i))) == nil }
 	end := 0
 	for end < count && !isFree(end) {
 		end = 2*end + 1
 	}
+
 	if end < count {
 		start := end / 2
 		return at(start + sort.Search(end-start, func(i int) bool { return isFree(start + i) })), true
 	}
+
 	for i := range count {
 		if isFree(i) {
 			return at(i), true
 		}
 	}
+
 	return "", false
 }
 

@@ -31,26 +31,32 @@ func readUsage(t *state.Txn, self api.Ref) (usage, error) {
 		u.network = n.Effective
 		addExternal(api.NetworkRef, api.Deref(n.Effective.Edge).ExternalSpec)
 	}
+
 	services, servicesErr := state.ViewStaged(t, api.Services)
 	for _, s := range services {
 		addExternal(s.Ref(), s.Effective.ExternalSpec)
 	}
+
 	servers, serversErr := state.ViewStaged(t, api.Servers)
 	for _, s := range servers {
 		u.addMachine(s.Ref(), s.Spec.Address, s.Spec.Gossip, s.Spec.Peer)
 	}
+
 	nodes, nodesErr := state.ViewStaged(t, api.Nodes)
 	for _, n := range nodes {
 		u.addNode(n)
 	}
+
 	return u, errors.Join(networksErr, servicesErr, serversErr, nodesErr)
 }
 
 func (u usage) addNode(n *api.Node) {
 	ref := api.Nodes.Ref("", n.Meta.Name)
 	u.addMachine(ref, n.Status.Address, n.Status.PublicAddress, n.Status.Gossip)
+
 	for _, p := range api.ParseNetworks(n.Status.Networks) {
 		u.addMachine(ref, p.Addr().String())
+
 		if r, err := api.ParseAddressRange(p.Masked().String()); err == nil {
 			u.addresses[r.First] = "its network, as the network address"
 			u.addresses[r.Last] = "its network, as the broadcast address"
@@ -63,8 +69,10 @@ func (u usage) addMachine(machine api.Ref, addresses ...string) {
 	for _, text := range addresses {
 		a, _ := netip.ParseAddr(text)
 		if withPort, err := netip.ParseAddrPort(text); err == nil {
-			a, u.ports[int(withPort.Port())] = withPort.Addr(), machine
+			a = withPort.Addr()
+			u.ports[int(withPort.Port())] = machine
 		}
+
 		if a.IsValid() {
 			u.machines[a], u.addresses[a] = machine, machine.String()
 		}

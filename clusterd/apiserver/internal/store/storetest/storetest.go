@@ -54,6 +54,7 @@ type harness struct {
 
 func (h *harness) ok(err error) {
 	h.Helper()
+
 	if err != nil {
 		h.Fatal(err)
 	}
@@ -63,6 +64,7 @@ func (h *harness) put(key, value string) int64 {
 	h.Helper()
 	rev, err := h.s.Commit(h.ctx, store.Txn{Then: []store.Op{store.Put(key, []byte(value))}})
 	h.ok(err)
+
 	return rev
 }
 
@@ -70,6 +72,7 @@ func (h *harness) del(key string) int64 {
 	h.Helper()
 	rev, err := h.s.Commit(h.ctx, store.Txn{Then: []store.Op{store.Delete(key)}})
 	h.ok(err)
+
 	return rev
 }
 
@@ -77,11 +80,13 @@ func (h *harness) revision() int64 {
 	h.Helper()
 	rev, err := h.s.Revision(h.ctx)
 	h.ok(err)
+
 	return rev
 }
 
 func (h *harness) want(got, want any) {
 	h.Helper()
+
 	if g, w := fmt.Sprint(got), fmt.Sprint(want); g != w {
 		h.Fatalf("got %s, want %s", g, w)
 	}
@@ -91,31 +96,40 @@ func (h *harness) list(r store.Range) (out []string, page store.Page) {
 	h.Helper()
 	page, err := h.s.List(h.ctx, r)
 	h.ok(err)
+
 	for _, e := range page.Entries {
 		out = append(out, e.Key+"="+string(e.Value))
 	}
+
 	return out, page
 }
 
 // watch collects events until done returns true.
 func (h *harness) watch(prefix string, from int64, done func(store.Event) bool) (out []string) {
 	h.Helper()
+
 	for b, err := range h.s.Watch(h.ctx, prefix, from) {
 		h.ok(err)
+
 		for _, ev := range b.Events {
 			if ev.Revision > b.Revision {
 				h.Fatalf("event of revision %d in a batch up to %d", ev.Revision, b.Revision)
 			}
+
 			line := ev.Key + "=" + string(ev.Value)
 			if ev.Deleted {
 				line = ev.Key + " gone"
 			}
-			if out = append(out, line); done(ev) {
+
+			out = append(out, line)
+			if done(ev) {
 				return out
 			}
 		}
 	}
+
 	h.Fatalf("watch ended after %v: %v", out, h.ctx.Err())
+
 	return nil
 }
 
@@ -128,17 +142,21 @@ func putAndGet(h *harness) {
 	if !errors.Is(err, store.ErrNotFound) {
 		h.Fatalf("got %v", err)
 	}
+
 	before := h.revision()
 	rev := h.put("/a", "1")
 	if rev <= before || h.revision() < rev {
 		h.Fatalf("Commit returned revision %d after %d, the store has %d", rev, before, h.revision())
 	}
+
 	e, err := h.s.Get(h.ctx, "/a")
 	h.ok(err)
 	h.want(fmt.Sprint(e.Key, string(e.Value), e.Revision), fmt.Sprint("/a", "1", rev))
+
 	if again := h.put("/a", "2"); again <= rev {
 		h.Fatalf("revision %d after %d", again, rev)
 	}
+
 	h.put("/empty", "")
 	e, err = h.s.Get(h.ctx, "/empty")
 	h.ok(err)
@@ -149,21 +167,29 @@ func compare(h *harness) {
 	create := store.Txn{If: []store.Compare{{Key: "/a"}}, Then: []store.Op{store.Put("/a", []byte("1"))}}
 	rev, err := h.s.Commit(h.ctx, create)
 	h.ok(err)
+
 	_, err = h.s.Commit(h.ctx, create)
 	c, ok := errors.AsType[*store.ConflictError](err)
 	if !ok || c.Revision < rev {
 		h.Fatalf("got %v", err)
 	}
+
 	h.want(c.Failed, []store.Compare{{Key: "/a", Revision: rev}})
-	_, err = h.s.Commit(h.ctx, store.Txn{If: []store.Compare{{Key: "/a", Revision: rev}}, Then: []store.Op{store.Put("/a", []byte("2"))}})
+	_, err = h.s.Commit(h.ctx, store.Txn{
+		If:   []store.Compare{{Key: "/a", Revision: rev}},
+		Then: []store.Op{store.Put("/a", []byte("2"))},
+	})
 	h.ok(err)
+
 	_, err = h.s.Commit(h.ctx, store.Txn{
 		If:   []store.Compare{{Key: "/gone", Revision: rev}, {Key: "/b"}, {Key: "/a", Revision: rev}},
 		Then: []store.Op{store.Put("/b", nil)},
 	})
-	if c, ok = errors.AsType[*store.ConflictError](err); !ok || len(c.Failed) != 2 || c.Failed[0].Key != "/gone" || c.Failed[0].Revision != 0 || c.Failed[1].Key != "/a" {
+	c, ok = errors.AsType[*store.ConflictError](err)
+	if !ok || len(c.Failed) != 2 || c.Failed[0].Key != "/gone" || c.Failed[0].Revision != 0 || c.Failed[1].Key != "/a" {
 		h.Fatalf("got %v", err)
 	}
+
 	_, err = h.s.Commit(h.ctx, store.Txn{Then: []store.Op{store.Put("/x", nil), store.Delete("/x")}})
 	if err == nil {
 		h.Fatal("a transaction with two changes of a key was accepted")
@@ -172,23 +198,32 @@ func compare(h *harness) {
 
 func oneRevision(h *harness) {
 	h.put("/c", "0")
-	rev, err := h.s.Commit(h.ctx, store.Txn{Then: []store.Op{store.Put("/a", []byte("1")), store.Put("/b", []byte("2")), store.Delete("/c")}})
+	rev, err := h.s.Commit(h.ctx, store.Txn{
+		Then: []store.Op{store.Put("/a", []byte("1")), store.Put("/b", []byte("2")), store.Delete("/c")},
+	})
 	h.ok(err)
 	got, page := h.list(store.Range{Prefix: "/"})
 	h.want(got, []string{"/a=1", "/b=2"})
+
 	for _, e := range page.Entries {
 		h.want(e.Revision, rev)
 	}
+
 	h.want(page.Revision, rev)
 }
 
 func conflictChangesNothing(h *harness) {
 	h.put("/a", "1")
 	before := h.revision()
-	_, err := h.s.Commit(h.ctx, store.Txn{If: []store.Compare{{Key: "/a"}}, Then: []store.Op{store.Put("/a", []byte("2")), store.Put("/b", nil)}})
+
+	_, err := h.s.Commit(h.ctx, store.Txn{
+		If:   []store.Compare{{Key: "/a"}},
+		Then: []store.Op{store.Put("/a", []byte("2")), store.Put("/b", nil)},
+	})
 	if err == nil {
 		h.Fatal("Commit succeeded despite a failed compare")
 	}
+
 	got, _ := h.list(store.Range{Prefix: "/"})
 	h.want(got, []string{"/a=1"})
 	h.want(h.revision(), before)
@@ -199,15 +234,21 @@ func deletes(h *harness) {
 	h.del("/absent")
 	h.put("/a", "1")
 	h.want(h.watch("/", before, last("/a")), []string{"/a=1"})
+
 	before = h.revision()
 	if rev := h.del("/a"); rev <= before {
 		h.Fatalf("revision %d", rev)
 	}
+
 	_, err := h.s.Get(h.ctx, "/a")
 	if !errors.Is(err, store.ErrNotFound) {
 		h.Fatalf("got %v", err)
 	}
-	_, err = h.s.Commit(h.ctx, store.Txn{If: []store.Compare{{Key: "/a"}}, Then: []store.Op{store.Put("/a", []byte("again"))}})
+
+	_, err = h.s.Commit(h.ctx, store.Txn{
+		If:   []store.Compare{{Key: "/a"}},
+		Then: []store.Op{store.Put("/a", []byte("again"))},
+	})
 	h.ok(err)
 }
 
@@ -215,6 +256,7 @@ func lists(h *harness) {
 	for _, k := range []string{"/b/2", "/a/1", "/b/10", "/b/1", "/c", "/b"} {
 		h.put(k, "v")
 	}
+
 	got, page := h.list(store.Range{Prefix: "/b/"})
 	h.want(got, []string{"/b/1=v", "/b/10=v", "/b/2=v"})
 	h.want(page.More, false)
@@ -280,34 +322,44 @@ func watchGroups(h *harness) {
 		for k := range keys {
 			ops = append(ops, store.Put(fmt.Sprintf("/g/%d", k), []byte(strconv.Itoa(i))))
 		}
+
 		_, err := h.s.Commit(h.ctx, store.Txn{Then: ops})
 		h.ok(err)
 	}
+
 	seen := map[int64]int{}
 	var before int64
 	for b, err := range h.s.Watch(h.ctx, "/g/", from) {
 		h.ok(err)
+
 		if b.Revision < before {
 			h.Fatalf("batch %d after %d", b.Revision, before)
 		}
+
 		inBatch := map[int64]int{}
 		for _, ev := range b.Events {
 			if seen[ev.Revision] != 0 {
 				h.Fatalf("revision %d is in two batches", ev.Revision)
 			}
+
 			inBatch[ev.Revision]++
 		}
+
 		for rev, n := range inBatch {
 			if n != keys {
 				h.Fatalf("revision %d has %d events in its batch, not %d", rev, n, keys)
 			}
+
 			seen[rev] = n
 		}
+
 		before = b.Revision
+
 		if len(seen) == txns {
 			return
 		}
 	}
+
 	h.Fatalf("watch ended after %d revisions", len(seen))
 }
 
@@ -316,6 +368,7 @@ func watchEnds(h *harness) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		for _, err := range h.s.Watch(ctx, "/", h.revision()) {
 			if err != nil {
 				h.Errorf("the cancelled watch returned %v", err)
@@ -323,6 +376,7 @@ func watchEnds(h *harness) {
 		}
 	}()
 	cancel()
+
 	select {
 	case <-done:
 	case <-h.ctx.Done():
@@ -332,27 +386,34 @@ func watchEnds(h *harness) {
 
 func compaction(h *harness) {
 	h.put("/a", "1")
+
 	old := h.revision()
 	for i := range 10 {
 		h.put("/a", strconv.Itoa(i))
 	}
+
 	now := h.revision()
 	h.ok(h.s.Compact(h.ctx, now))
 	got, _ := h.list(store.Range{Prefix: "/"})
 	h.want(got, []string{"/a=9"})
+
 	_, err := h.s.List(h.ctx, store.Range{Prefix: "/", Revision: old})
 	if !errors.Is(err, store.ErrCompacted) {
 		h.Fatalf("list at a compacted revision: %v", err)
 	}
+
 	ended := false
 	for _, err := range h.s.Watch(h.ctx, "/", old) {
-		if ended = errors.Is(err, store.ErrCompacted); !ended {
+		ended = errors.Is(err, store.ErrCompacted)
+		if !ended {
 			h.Fatalf("watch from a compacted revision: %v", err)
 		}
 	}
+
 	if !ended {
 		h.Fatal("a watch from a compacted revision ended without an error")
 	}
+
 	h.put("/b", "1")
 	h.want(h.watch("/", now, last("/b")), []string{"/b=1"})
 }
@@ -364,12 +425,15 @@ func largeTransaction(h *harness) {
 		t.If = append(t.If, store.Compare{Key: key})
 		t.Then = append(t.Then, store.Put(key, slices.Repeat([]byte("x"), 1000)))
 	}
+
 	_, err := h.s.Commit(h.ctx, t)
 	h.ok(err)
+
 	_, err = h.s.Commit(h.ctx, t)
 	if c, ok := errors.AsType[*store.ConflictError](err); !ok || len(c.Failed) != store.MaxOps {
 		h.Fatalf("second commit: %.200v", err)
 	}
+
 	t.Then = append(t.Then, store.Put("/k/one too many", nil))
 	if _, err = h.s.Commit(h.ctx, t); !errors.Is(err, store.ErrTooManyOps) {
 		h.Fatalf("a transaction with more than MaxOps changes: got %.200v, want ErrTooManyOps", err)
@@ -379,6 +443,7 @@ func largeTransaction(h *harness) {
 func racingIncrements(h *harness) {
 	const racers, each = 8, 20
 	h.put("/n", "0")
+
 	var wg sync.WaitGroup
 	for range racers {
 		wg.Go(func() {
@@ -388,7 +453,9 @@ func racingIncrements(h *harness) {
 					h.Error(err)
 					return
 				}
+
 				n, _ := strconv.Atoi(string(e.Value))
+
 				_, err = h.s.Commit(h.ctx, store.Txn{
 					If:   []store.Compare{{Key: "/n", Revision: e.Revision}},
 					Then: []store.Op{store.Put("/n", []byte(strconv.Itoa(n+1)))},
@@ -396,14 +463,17 @@ func racingIncrements(h *harness) {
 				if _, clash := errors.AsType[*store.ConflictError](err); clash {
 					continue
 				}
+
 				if err != nil {
 					h.Error(err)
 					return
 				}
+
 				done++
 			}
 		})
 	}
+
 	wg.Wait()
 	e, err := h.s.Get(h.ctx, "/n")
 	h.ok(err)
@@ -412,26 +482,32 @@ func racingIncrements(h *harness) {
 
 func concurrentWatch(h *harness) {
 	const writers, each, watchers = 4, 50, 3
+
 	from := h.revision()
 	var write, watch sync.WaitGroup
 	got := make([][]string, watchers)
 	for w := range watchers {
 		watch.Go(func() { got[w] = h.watch("/w/", from, last("/w/end")) })
 	}
+
 	for w := range writers {
 		write.Go(func() {
 			for i := range each {
-				_, err := h.s.Commit(h.ctx, store.Txn{Then: []store.Op{store.Put(fmt.Sprintf("/w/%d", w), []byte(strconv.Itoa(i)))}})
+				_, err := h.s.Commit(h.ctx, store.Txn{
+					Then: []store.Op{store.Put(fmt.Sprintf("/w/%d", w), []byte(strconv.Itoa(i)))},
+				})
 				if err != nil {
 					h.Error(err)
 				}
 			}
 		})
 	}
+
 	write.Wait()
 	h.put("/w/end", "")
 	watch.Wait()
 	h.want(len(got[0]), writers*each+1)
+
 	next := map[string]int{}
 	for _, line := range got[0][:len(got[0])-1] {
 		var w, i int
@@ -440,6 +516,7 @@ func concurrentWatch(h *harness) {
 		h.want(i, next[key])
 		next[key]++
 	}
+
 	for _, g := range got[1:] {
 		h.want(g, got[0])
 	}
@@ -451,20 +528,24 @@ func leading(h *harness) {
 			return
 		}
 	}
+
 	h.Fatal("the only member did not become the leader")
 }
 
 func closed(h *harness) {
 	h.put("/a", "1")
+
 	select {
 	case <-h.s.Stopped():
 		h.Fatal("the store stopped before Close")
 	default:
 	}
+
 	h.ok(h.s.Close())
 	<-h.s.Stopped()
 	ctx, cancel := context.WithTimeout(h.ctx, 5*time.Second)
 	defer cancel()
+
 	if _, err := h.s.Commit(ctx, store.Txn{Then: []store.Op{store.Put("/a", nil)}}); err == nil {
 		h.Fatal("a closed store accepted a write")
 	}
