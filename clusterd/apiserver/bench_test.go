@@ -141,7 +141,7 @@ func BenchmarkWatchFanOut(b *testing.B) {
 
 	watch := func(field, value string) *state.Watcher {
 		w, ok := s.cache.Watch(
-			state.Selector{Kind: state.Kinds["pods"], Fields: map[string]string{field: value}}, snap.Revision, false,
+			state.Selector{Kind: state.Pods, Fields: map[string]string{field: value}}, snap.Revision, false,
 		)
 		if !ok {
 			b.Fatal("gone")
@@ -152,7 +152,7 @@ func BenchmarkWatchFanOut(b *testing.B) {
 
 	var interested []*state.Watcher
 	for range 100 {
-		w, _ := s.cache.Watch(state.Selector{Kind: state.Kinds["pods"], Namespace: "default"}, snap.Revision, false)
+		w, _ := s.cache.Watch(state.Selector{Kind: state.Pods, Namespace: "default"}, snap.Revision, false)
 		interested = append(interested, w)
 	}
 
@@ -195,7 +195,7 @@ func BenchmarkColdCache(b *testing.B) {
 		p.Meta.Name = fmt.Sprintf("web-%05d", i)
 		p.Spec.Node = fmt.Sprint("w", i%100)
 
-		put := store.Txn{Then: []store.Op{store.Put(state.Kinds["pods"].Key("default", p.Meta.Name), state.Marshal(p))}}
+		put := store.Txn{Then: []store.Op{store.Put(state.Pods.Key("default", p.Meta.Name), state.Marshal(p))}}
 		if _, err := s.store.Commit(b.Context(), put); err != nil {
 			b.Fatal(err)
 		}

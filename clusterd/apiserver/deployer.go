@@ -49,7 +49,7 @@ func createDeployerRole(ctx context.Context, st store.Store, writes *admission.C
 func upgradeDeployerRole(ctx context.Context, cache *state.Cache, writes *admission.Controller, log hclog.Logger) {
 	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "bootstrap"}}
 	isOutdated := func(get func(key string) *state.Object) bool {
-		role, _ := state.View[*api.Role](get(state.Kinds["roles"].Key("", api.Deployer))) // nil if it is damaged
+		role, _ := state.View[*api.Role](get(state.Roles.Key("", api.Deployer))) // nil if it is damaged
 
 		return role != nil && role.Meta.WrittenBy == by.String() &&
 			!slices.Contains(role.Spec.Rules["deploy"].Kinds, api.Routes.Plural)
@@ -77,12 +77,12 @@ func upgradeDeployerRole(ctx context.Context, cache *state.Cache, writes *admiss
 // isDeployerTaken reports whether users have created a role with the name deployer, or tokens
 // still refer to such a role.
 func isDeployerTaken(ctx context.Context, st store.Store) (bool, error) {
-	_, err := st.Get(ctx, state.Kinds["roles"].Key("", api.Deployer))
+	_, err := st.Get(ctx, state.Roles.Key("", api.Deployer))
 	if !errors.Is(err, store.ErrNotFound) {
 		return err == nil, err
 	}
 
-	tokens, err := st.List(ctx, store.Range{Prefix: state.Kinds["tokens"].Prefix("")})
+	tokens, err := st.List(ctx, store.Range{Prefix: state.Tokens.Prefix("")})
 	if err != nil {
 		return false, err
 	}

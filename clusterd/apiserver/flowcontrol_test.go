@@ -111,7 +111,7 @@ func TestOverload(t *testing.T) {
 func TestListsUseMoreSlots(t *testing.T) {
 	t.Parallel()
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		k := state.Kinds["configs"]
+		k := state.Configs
 		slots := func(query string) int {
 			r := must(http.NewRequest("GET", "/v1/configs?"+query, nil))(t)
 			return s.slotsFor(&request{Request: r, Kind: k, Operation: "list"})

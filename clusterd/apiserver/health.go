@@ -41,7 +41,7 @@ const degradedTimeout = time.Second
 
 // serveMetrics serves GET /metrics.
 func (s *Server) serveMetrics(w http.ResponseWriter, r *request) error {
-	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Kinds["servers"]}); err != nil {
+	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Servers}); err != nil {
 		return err
 	}
 

@@ -179,7 +179,7 @@ func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body 
 		b.s.ServeHTTP(w, r)
 	case 1:
 		b.s.InProcess(state.Identity{Role: state.RoleNode, Name: "w1"}).ServeHTTP(w, r)
-		allowedKeys = []string{state.Kinds["nodes"].Key("", "w1"), state.EventsKey(api.Nodes.Ref("", "w1"))}
+		allowedKeys = []string{state.Nodes.Key("", "w1"), state.EventsKey(api.Nodes.Ref("", "w1"))}
 	case 2: // an admin
 		b.s.InProcess(state.Identity{Role: state.RoleUser, Name: "ada"}).ServeHTTP(w, r)
 	}

@@ -176,7 +176,7 @@ func (a *authenticator) tokenRights(snap *state.Snapshot, user pki.UserToken) (a
 // token returns the token with this ID, or an empty one if it does not exist.
 func (a *authenticator) token(snap *state.Snapshot, id string) *api.Token {
 	var t api.Token
-	if o := snap.Get(state.Kinds["tokens"].Key("", id)); o != nil {
+	if o := snap.Get(state.Tokens.Key("", id)); o != nil {
 		if wire.Unmarshal(o.Body, &t) != nil {
 			return &api.Token{}
 		}

@@ -165,7 +165,7 @@ func TestDeletedMemberReadsNothing(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			if o := s.cache.Current().Get(state.Kinds["nodes"].Key("", name)); o == nil || o.Meta.IsDeleting() {
+			if o := s.cache.Current().Get(state.Nodes.Key("", name)); o == nil || o.Meta.IsDeleting() {
 				t.Fatal("the cache has the deletion already")
 			}
 

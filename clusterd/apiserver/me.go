@@ -22,7 +22,7 @@ func (a *authenticator) serveMe(w http.ResponseWriter, r *request) error {
 		Rules:        append(api.Rights{}, r.By.Rights...),
 		Admin:        r.By.Role == state.RoleSystem || r.By.Rights.Allows(adminRight),
 		Namespaces:   auth.ReadableNamespaces(r.By, snap),
-		ClusterScope: auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Kinds["nodes"]}),
+		ClusterScope: auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Nodes}),
 		Cluster:      a.cluster,
 	}
 	switch {

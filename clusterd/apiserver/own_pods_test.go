@@ -50,7 +50,7 @@ func TestCachedPodsEqualStored(t *testing.T) {
 
 		synctest.Wait()
 
-		page, err := s.store.List(t.Context(), store.Range{Prefix: state.Kinds["pods"].Prefix(""), Limit: 100})
+		page, err := s.store.List(t.Context(), store.Range{Prefix: state.Pods.Prefix(""), Limit: 100})
 		if err != nil || len(page.Entries) != 5 {
 			t.Fatal(len(page.Entries), err)
 		}

@@ -86,7 +86,7 @@ func TestConcurrentHostClaims(t *testing.T) {
 		snap := must(s.cache.Latest(t.Context()))(t)
 		for i, name := range []string{"a", "b"} {
 			txn := s.admission.Begin(snap, state.Caller{Identity: system})
-			in := must(admission.ParseSpec(state.Kinds["routes"], "default", name, []byte(formatRoute("one.test"))))(t)
+			in := must(admission.ParseSpec(state.Routes, "default", name, []byte(formatRoute("one.test"))))(t)
 			if _, _, err := admission.PutSpec(txn, in, admission.Precondition{}); err != nil {
 				t.Fatal(err)
 			}

@@ -84,15 +84,15 @@ func (s *Server) routes() []route {
 		})
 	}
 
-	pods := state.Kinds["pods"]
-	nodes := state.Kinds["nodes"]
+	pods := state.Pods
+	nodes := state.Nodes
 
 	return append(all,
 		route{
 			method:     "DELETE",
 			path:       "/v1/namespaces/{name}/deletion",
 			operation:  "undelete",
-			kind:       state.Kinds["namespaces"],
+			kind:       state.Namespaces,
 			permission: api.VerbDelete,
 			serve:      s.objects.ServeCancelDeletion,
 			doc: doc{
@@ -214,7 +214,7 @@ func (s *Server) routes() []route {
 		route{
 			method:     "GET",
 			path:       "/v1/namespaces/{namespace}/routes/{name}/edges",
-			kind:       state.Kinds["routes"],
+			kind:       state.Routes,
 			permission: api.VerbRead,
 			serve:      s.nodes.ServeEdges,
 			doc: doc{
@@ -226,7 +226,7 @@ func (s *Server) routes() []route {
 		route{
 			method:     "GET",
 			path:       "/v1/namespaces/{namespace}/routes/{name}/logs",
-			kind:       state.Kinds["routes"],
+			kind:       state.Routes,
 			permission: api.VerbLogs,
 			serve:      s.nodes.ServeAccessLog,
 			doc: doc{
@@ -269,7 +269,7 @@ func (s *Server) routes() []route {
 		route{
 			method:     "GET",
 			path:       "/v1/namespaces/{namespace}/routes/{name}/certificate",
-			kind:       state.Kinds["routes"],
+			kind:       state.Routes,
 			permission: api.VerbRead,
 			serve:      s.Vault(0).ServeKeyPair,
 			doc: doc{
@@ -351,7 +351,7 @@ func (s *Server) routes() []route {
 		route{
 			method:     "GET",
 			path:       "/v1/images/{name}/archive",
-			kind:       state.Kinds["images"],
+			kind:       state.Images,
 			permission: api.VerbRead,
 			serve:      s.nodes.ServeArchive,
 			doc: doc{

@@ -29,7 +29,7 @@ func values(t *testing.T, s *Server, name string) map[string]string {
 		t.Fatal(err)
 	}
 
-	o := snap.Get(state.Kinds["secrets"].Key("default", name))
+	o := snap.Get(state.Secrets.Key("default", name))
 	var spec api.SecretSpec
 	if o == nil || json.Unmarshal(o.Spec, &spec) != nil {
 		t.Fatalf("secret %s does not exist", name)

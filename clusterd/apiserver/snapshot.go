@@ -51,7 +51,7 @@ type Snapshot struct {
 
 // serveSnapshot serves POST /v1/snapshot.
 func (s *Server) serveSnapshot(w http.ResponseWriter, r *request) error {
-	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbSnapshot, Kind: state.Kinds["servers"]}); err != nil {
+	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbSnapshot, Kind: state.Servers}); err != nil {
 		return err
 	}
 

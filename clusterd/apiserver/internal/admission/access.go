@@ -16,11 +16,11 @@ func markRestricted(t *Txn, o *state.Object, pod *api.Pod) error {
 		return nil
 	}
 
-	keys := []string{state.Kinds["namespaces"].Key("", pod.Meta.Namespace)}
+	keys := []string{state.Namespaces.Key("", pod.Meta.Namespace)}
 	if pod.Spec.App != "" {
-		keys = append(keys, state.Kinds["apps"].Key(pod.Meta.Namespace, pod.Spec.App))
+		keys = append(keys, state.Apps.Key(pod.Meta.Namespace, pod.Spec.App))
 	} else if pod.Spec.Job != "" {
-		keys = append(keys, state.Kinds["jobs"].Key(pod.Meta.Namespace, pod.Spec.Job))
+		keys = append(keys, state.Jobs.Key(pod.Meta.Namespace, pod.Spec.Job))
 	}
 
 	for _, key := range keys {

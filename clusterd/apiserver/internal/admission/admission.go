@@ -78,7 +78,7 @@ func (c *Controller) newTxn(t *state.Txn, known digestResults) *Txn {
 
 // Remove stages a deletion. The resources of a deleted pod are free for the following writes.
 func (t *Txn) Remove(key string) {
-	if strings.HasPrefix(key, state.Kinds["pods"].Prefix("")) && !t.removedPods[key] {
+	if strings.HasPrefix(key, state.Pods.Prefix("")) && !t.removedPods[key] {
 		if pod := t.Snapshot().Get(key).NodeLoad(); pod.Node != "" {
 			t.removedPods[key] = true
 			t.boundLoad[pod.Node] = t.boundLoad[pod.Node].Minus(pod.Load)

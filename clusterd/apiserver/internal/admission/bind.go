@@ -12,7 +12,7 @@ import (
 
 // BindPod assigns a pending pod to a node.
 func BindPod(t *Txn, b api.Binding) error {
-	k := state.Kinds["pods"]
+	k := state.Pods
 
 	ref := k.Ref(b.Namespace, b.Pod)
 	old := t.Read(k.Key(b.Namespace, b.Pod))
@@ -96,7 +96,7 @@ func checkPlacement(t *Txn, old, o *state.Object, pod *api.Pod) error {
 		})
 	}
 
-	object := t.Read(state.Kinds["nodes"].Key("", name))
+	object := t.Read(state.Nodes.Key("", name))
 	if object == nil {
 		return state.Conflict(api.Conflict, o.Ref(), "node %s does not exist", name)
 	}
@@ -191,7 +191,7 @@ func findHostPortConflict(t *Txn, node string, ports []api.Port) (port api.Port,
 		}
 	}
 
-	t.Snapshot().EachWhere(state.Kinds["pods"], "node", node, func(p *state.Object) bool {
+	t.Snapshot().EachWhere(state.Pods, "node", node, func(p *state.Object) bool {
 		if staged, isStaged := t.Staged[p.Key]; isStaged && staged == nil {
 			return true
 		}

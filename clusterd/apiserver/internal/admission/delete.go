@@ -98,7 +98,7 @@ func WriteDefaultNamespace(t *Txn) error {
 }
 
 func parseDefaultNamespace() (*Write, error) {
-	return ParseSpec(state.Kinds["namespaces"], "", api.DefaultNamespace,
+	return ParseSpec(state.Namespaces, "", api.DefaultNamespace,
 		[]byte(`{"spec":{"description":"Default namespace"}}`))
 }
 
@@ -153,7 +153,7 @@ func findDeletionObstacle(t *Txn, o *state.Object) string {
 	}
 
 	v, err := decodeVolume(o)
-	if err != nil || v.Status.Phase != api.VolumeLost || t.Peek(state.Kinds["nodes"].Key("", v.Status.Node)) == nil {
+	if err != nil || v.Status.Phase != api.VolumeLost || t.Peek(state.Nodes.Key("", v.Status.Node)) == nil {
 		return ""
 	}
 

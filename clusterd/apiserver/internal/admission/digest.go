@@ -185,7 +185,7 @@ func readRolloutDigests(old *state.Object, in *Write) (map[string]string, error)
 // registry. If the registry has not been queried yet, it adds q to the missing queries.
 func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 	if r, err := api.ParseImage(q.reference); err == nil {
-		if o := t.Peek(state.Kinds["images"].Key("", api.ImageName(r.String()))); o != nil {
+		if o := t.Peek(state.Images.Key("", api.ImageName(r.String()))); o != nil {
 			var loaded api.ImageSpec
 			if json.Unmarshal(o.Spec, &loaded) == nil && loaded.Reference == r.String() && len(loaded.Nodes) > 0 {
 				return DigestResult{digest: loaded.Digest}

@@ -14,7 +14,7 @@ import (
 // readNamespace returns the effective spec of a namespace. It is empty if the namespace does
 // not exist: checkNamespaceAccepts reports that.
 func readNamespace(t *Txn, name string) (spec api.NamespaceSpec, err error) {
-	o := t.Read(state.Kinds["namespaces"].Key("", name))
+	o := t.Read(state.Namespaces.Key("", name))
 	if o == nil || len(o.Effective) == 0 {
 		return spec, nil
 	}
@@ -35,7 +35,7 @@ func checkNamespaceAccepts(t *Txn, in *Write) error {
 	}
 
 	ref := in.Ref()
-	ns := t.Read(state.Kinds["namespaces"].Key("", ref.Namespace))
+	ns := t.Read(state.Namespaces.Key("", ref.Namespace))
 	if ns == nil {
 		return state.MissingNamespace(ref)
 	}

@@ -78,7 +78,7 @@ type powersCheck struct {
 }
 
 func newPowersCheck(t *state.Txn, namespace string) (*powersCheck, error) {
-	ns, err := state.View[*api.Namespace](t.Read(state.Kinds["namespaces"].Key("", namespace)))
+	ns, err := state.View[*api.Namespace](t.Read(state.Namespaces.Key("", namespace)))
 	return &powersCheck{namespace: namespace, powers: api.Deref(api.Deref(ns).Effective.Powers)}, err
 }
 

@@ -57,9 +57,9 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 	key := ""
 	switch {
 	case pod.Spec.App != "":
-		key = state.Kinds["apps"].Key(pod.Meta.Namespace, pod.Spec.App)
+		key = state.Apps.Key(pod.Meta.Namespace, pod.Spec.App)
 	case pod.Spec.Job != "":
-		key = state.Kinds["jobs"].Key(pod.Meta.Namespace, pod.Spec.Job)
+		key = state.Jobs.Key(pod.Meta.Namespace, pod.Spec.Job)
 	default:
 		return nil
 	}
@@ -194,7 +194,7 @@ func currentCharge(t *Txn, o *state.Object) api.Charge {
 			continue
 		}
 
-		t.Snapshot().EachWhere(state.Kinds["pods"], charged.Index, o.Meta.Name, func(p *state.Object) bool {
+		t.Snapshot().EachWhere(state.Pods, charged.Index, o.Meta.Name, func(p *state.Object) bool {
 			staged, isStaged := t.Staged[p.Key]
 			isDeleted := isStaged && staged == nil
 			if p.Meta.Namespace == o.Meta.Namespace && p.Load.Pods > 0 && !isDeleted {

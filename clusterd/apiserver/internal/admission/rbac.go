@@ -30,7 +30,7 @@ func checkToken(t *Txn, old *state.Object, token *api.Token) error {
 	var errs api.Errors
 	for i, ref := range token.Spec.Roles {
 		_, name := api.SplitRole(ref)
-		if t.Read(state.Kinds["roles"].Key("", name)) == nil {
+		if t.Read(state.Roles.Key("", name)) == nil {
 			errs.Addf(fmt.Sprintf("spec.roles[%d]", i), "role %s does not exist: create it first", name)
 		}
 	}
@@ -92,7 +92,7 @@ func MarkDeployerRole(t *Txn) {
 func WriteDeployerRole(t *Txn) error {
 	MarkDeployerRole(t)
 
-	in, err := ParseSpec(state.Kinds["roles"], "", api.Deployer,
+	in, err := ParseSpec(state.Roles, "", api.Deployer,
 		state.Marshal(map[string]any{"spec": newDeployerRole()}))
 	if err != nil {
 		return err

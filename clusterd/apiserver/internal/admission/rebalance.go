@@ -8,7 +8,7 @@ import (
 // MarkForRebalance requests the move of a pod to another node. It does nothing if the pod no
 // longer exists or is being deleted.
 func MarkForRebalance(t *Txn, m api.PodMove) error {
-	k := state.Kinds["pods"]
+	k := state.Pods
 
 	key := k.Key(m.Namespace, m.Pod)
 	if o := t.Read(key); o == nil || o.Meta.UID != m.UID || o.Meta.IsDeleting() {

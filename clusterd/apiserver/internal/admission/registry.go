@@ -75,7 +75,7 @@ func (c *Controller) queryRegistries(ctx context.Context, t *Txn) digestResults 
 func (c *Controller) queryRegistry(ctx context.Context, snap *state.Snapshot, q digestQuery) DigestResult {
 	var pullSecret api.Ref
 	if q.pullAuth != "" {
-		pullSecret = state.Kinds["secrets"].Ref(q.namespace, q.pullAuth)
+		pullSecret = state.Secrets.Ref(q.namespace, q.pullAuth)
 	}
 
 	username, password, err := c.readPullSecret(snap, q)
@@ -102,7 +102,7 @@ func (c *Controller) readPullSecret(snap *state.Snapshot, q digestQuery) (userna
 		return "", "", nil
 	}
 
-	o := snap.Get(state.Kinds["secrets"].Key(q.namespace, q.pullAuth))
+	o := snap.Get(state.Secrets.Key(q.namespace, q.pullAuth))
 	if o == nil {
 		return "", "", fmt.Errorf("pull secret %s (pull_auth) does not exist", q.pullAuth)
 	}
@@ -112,7 +112,7 @@ func (c *Controller) readPullSecret(snap *state.Snapshot, q digestQuery) (userna
 		return "", "", fmt.Errorf("decode %s: %w", o.Ref(), err)
 	}
 
-	version := snap.Get(state.Kinds["contents"].Key(q.namespace, api.ContentName("secret/"+q.pullAuth, secret.Hash)))
+	version := snap.Get(state.Contents.Key(q.namespace, api.ContentName("secret/"+q.pullAuth, secret.Hash)))
 	if version == nil {
 		return "", "", fmt.Errorf("pull secret %s (pull_auth) has no values", q.pullAuth)
 	}

@@ -147,7 +147,7 @@ func generateValue(g api.Generate) (string, error) {
 // putContent stages a version of a config or secret unless it exists. secretValues are stored
 // encrypted.
 func putContent(t *Txn, in *Write, c api.ContentSpec, secretValues map[string]string) error {
-	k := state.Kinds["contents"]
+	k := state.Contents
 	ns := in.Meta.Namespace
 	name := api.ContentName(c.Of, c.Hash)
 	if t.Read(k.Key(ns, name)) != nil {
@@ -198,7 +198,7 @@ func markContentDeleted(t *Txn, ref api.Ref, hash string) {
 
 	of := strings.ToLower(ref.Kind) + "/" + ref.Name
 
-	version := t.Read(state.Kinds["contents"].Key(ref.Namespace, api.ContentName(of, hash)))
+	version := t.Read(state.Contents.Key(ref.Namespace, api.ContentName(of, hash)))
 	if version == nil {
 		return
 	}
@@ -215,7 +215,7 @@ func ReadContent(t *Txn, namespace, of, hash string) (*api.ContentSpec, map[stri
 		return nil, nil, nil
 	}
 
-	o := t.Read(state.Kinds["contents"].Key(namespace, api.ContentName(of, hash)))
+	o := t.Read(state.Contents.Key(namespace, api.ContentName(of, hash)))
 	if o == nil {
 		return nil, nil, nil
 	}
@@ -227,7 +227,7 @@ func ReadContent(t *Txn, namespace, of, hash string) (*api.ContentSpec, map[stri
 // The transaction fails if one of them is removed before it commits.
 func checkContentsExist(t *Txn, pod *api.Pod) error {
 	for of, hash := range pod.Spec.Contents {
-		if t.Read(state.Kinds["contents"].Key(pod.Meta.Namespace, api.ContentName(of, hash))) == nil {
+		if t.Read(state.Contents.Key(pod.Meta.Namespace, api.ContentName(of, hash))) == nil {
 			return state.Conflict(api.Precondition, pod.Ref(), "version %s of %s no longer exists", hash, of)
 		}
 	}
@@ -238,7 +238,7 @@ func checkContentsExist(t *Txn, pod *api.Pod) error {
 // listSecretVersions returns the current version of a secret, or the last ones if it was deleted.
 func listSecretVersions(t *Txn, namespace, name string) ([]api.ContentCandidate, error) {
 	of := "secret/" + name
-	o := t.Read(state.Kinds["secrets"].Key(namespace, name))
+	o := t.Read(state.Secrets.Key(namespace, name))
 	if o == nil {
 		return ListLastVersions(t, namespace, of), nil
 	}
@@ -250,7 +250,7 @@ func listSecretVersions(t *Txn, namespace, name string) ([]api.ContentCandidate,
 
 	hash := secret.(*api.Secret).Spec.Hash
 
-	version := t.Read(state.Kinds["contents"].Key(namespace, api.ContentName(of, hash)))
+	version := t.Read(state.Contents.Key(namespace, api.ContentName(of, hash)))
 	if version == nil {
 		return nil, nil
 	}
@@ -269,7 +269,7 @@ func listSecretVersions(t *Txn, namespace, name string) ([]api.ContentCandidate,
 // ListLastVersions returns the versions of a config or secret that were current when it was deleted.
 // There are several if it was created again and deleted again.
 func ListLastVersions(t *Txn, namespace, of string) (out []api.ContentCandidate) {
-	t.Snapshot().EachWhere(state.Kinds["contents"], "of", of, func(o *state.Object) bool {
+	t.Snapshot().EachWhere(state.Contents, "of", of, func(o *state.Object) bool {
 		typed, err := o.Shared()
 		v, ok := typed.(*api.Content)
 		if err == nil && ok && v.Meta.Namespace == namespace && !v.Status.DeletedAt.IsZero() {

@@ -57,7 +57,7 @@ func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 // bindVolumes checks that a pod can use its volumes on the node to which it is being bound. A
 // volume that has no node yet is bound to the same node. Only one pod may write to a volume.
 func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
-	k := state.Kinds["volumes"]
+	k := state.Volumes
 	for _, use := range pod.Spec.Uses() {
 		object := t.Read(k.Key(pod.Meta.Namespace, use.Name))
 		if object == nil {
@@ -101,7 +101,7 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 // findVolumeUser returns the name of a pod on node that mounts the volume, or "". It ignores the
 // pod at key except and, with writersOnly, pods that mount the volume read-only.
 func findVolumeUser(t *Txn, v *api.Volume, node, except string, writersOnly bool) (user string) {
-	pods := state.Kinds["pods"]
+	pods := state.Pods
 	check := func(p *state.Object) (found bool) {
 		found = p.Key != except && p.Meta.Namespace == v.Meta.Namespace &&
 			slices.ContainsFunc(p.Uses, func(u api.VolumeUse) bool {
@@ -168,7 +168,7 @@ func stopVolumeUsers(t *Txn, v *api.Volume) error {
 	}
 
 	var users []api.Ref
-	t.Snapshot().EachWhere(state.Kinds["pods"], "node", v.Status.Node, func(p *state.Object) bool {
+	t.Snapshot().EachWhere(state.Pods, "node", v.Status.Node, func(p *state.Object) bool {
 		mounts := slices.ContainsFunc(p.Uses, func(u api.VolumeUse) bool { return u.Name == v.Meta.Name })
 		if mounts && p.Meta.Namespace == v.Meta.Namespace && !p.Meta.IsDeleting() {
 			users = append(users, p.Ref())
@@ -178,7 +178,7 @@ func stopVolumeUsers(t *Txn, v *api.Volume) error {
 	})
 
 	for _, pod := range users {
-		if _, err := DeleteObject(t, state.Kinds["pods"], pod, Deletion{}); err != nil {
+		if _, err := DeleteObject(t, state.Pods, pod, Deletion{}); err != nil {
 			return err
 		}
 	}

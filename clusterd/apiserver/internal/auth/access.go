@@ -81,7 +81,7 @@ func IsAllowed(by state.Caller, a Action) bool {
 // least one kind. Namespaces that its roles name are included even if they do not exist yet.
 func ReadableNamespaces(by state.Caller, snap *state.Snapshot) []string {
 	all := by.Rights.Namespaces()
-	snap.Each(state.Kinds["namespaces"].Prefix(""), "", func(o *state.Object) bool {
+	snap.Each(state.Namespaces.Prefix(""), "", func(o *state.Object) bool {
 		all = append(all, o.Meta.Name)
 		return true
 	})
@@ -227,5 +227,5 @@ func AuthorizeNode(by state.Caller, node string) error {
 		return api.Errorf(api.Denied, "%s may not write the status of node %s", by.Identity, node)
 	}
 
-	return Authorize(by, Action{Verb: api.VerbStatus, Kind: state.Kinds["nodes"], Name: node})
+	return Authorize(by, Action{Verb: api.VerbStatus, Kind: state.Nodes, Name: node})
 }

@@ -16,15 +16,15 @@ func TokenRights(t api.TokenSpec, get func(key string) *state.Object) (all api.R
 	case api.RoleAdmin:
 		return api.AllRights(), nil
 	case api.RoleNode:
-		return rightsToJoin(state.Kinds["nodes"]), nil
+		return rightsToJoin(state.Nodes), nil
 	case api.RoleServer:
-		return rightsToJoin(state.Kinds["servers"]), nil
+		return rightsToJoin(state.Servers), nil
 	}
 
 	for _, ref := range t.Roles {
 		namespace, name := api.SplitRole(ref)
 
-		o := get(state.Kinds["roles"].Key("", name))
+		o := get(state.Roles.Key("", name))
 		if o == nil {
 			continue
 		}

@@ -55,7 +55,7 @@ func authorizeEdge(id state.Identity, snap *state.Snapshot) error {
 		return err
 	}
 
-	node := snap.Get(state.Kinds["nodes"].Key("", id.Name))
+	node := snap.Get(state.Nodes.Key("", id.Name))
 	if id.Role != state.RoleNode || node == nil || !network.Effective.IsEdge(node.Meta.Labels) {
 		return api.Errorf(api.Denied,
 			"%s may not read the private keys of routes: only nodes that match edge.nodes of the network may read them",

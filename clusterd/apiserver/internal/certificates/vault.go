@@ -110,12 +110,12 @@ func (v *Vault) ReadSecret(ctx context.Context, namespace, name string) (map[str
 		return nil, err
 	}
 
-	secret, err := state.View[*api.Secret](snap.Get(state.Kinds["secrets"].Key(namespace, name)))
+	secret, err := state.View[*api.Secret](snap.Get(state.Secrets.Key(namespace, name)))
 	if secret == nil {
 		return nil, err
 	}
 
-	version := snap.Get(state.Kinds["contents"].Key(namespace, api.ContentName("secret/"+name, secret.Spec.Hash)))
+	version := snap.Get(state.Contents.Key(namespace, api.ContentName("secret/"+name, secret.Spec.Hash)))
 	if version == nil {
 		return nil, nil
 	}
@@ -151,7 +151,7 @@ func (v *Vault) ReadRecord(ctx context.Context, namespace, id string) (record ro
 // route still has its revision, and sets the new revision in route.
 func (v *Vault) Write(ctx context.Context, route *api.Route, id string, record *routecert.Record) error {
 	revision, err := v.commit(ctx, func(t *state.Txn) error {
-		old := t.Read(state.Kinds["routes"].Key(route.Meta.Namespace, route.Meta.Name))
+		old := t.Read(state.Routes.Key(route.Meta.Namespace, route.Meta.Name))
 		if old == nil || old.Meta.Revision != route.Meta.Revision {
 			return state.Conflict(api.Precondition, route.Ref(), "changed since it was read")
 		}

@@ -170,7 +170,7 @@ func (l *Log) ServeChanges(w http.ResponseWriter, r *httpapi.Request) error {
 		}
 
 		// An earlier namespace with the same name may have belonged to another team.
-		ns := snap.Get(state.Kinds["namespaces"].Key("", ref.Namespace))
+		ns := snap.Get(state.Namespaces.Key("", ref.Namespace))
 
 		return ref.Namespace == "" || ns != nil && !at.Before(ns.Meta.CreatedAt) ||
 			auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: k})

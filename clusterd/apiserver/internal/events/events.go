@@ -311,7 +311,7 @@ func (rec *Recorder) write(ctx context.Context, subject api.Ref, events []api.Ev
 			return nil
 		}
 
-		kind := state.Kinds["events"]
+		kind := state.EventRings
 		ref := api.EventsOf(subject)
 
 		var spec api.EventsSpec

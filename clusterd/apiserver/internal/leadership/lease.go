@@ -174,7 +174,7 @@ func (l *Leadership) ServeLease(w http.ResponseWriter, r *httpapi.Request) error
 		return notLeaderError()
 	}
 
-	if snap.Get(state.Kinds["nodes"].Key("", node)) == nil {
+	if snap.Get(state.Nodes.Key("", node)) == nil {
 		return snap.Missing(api.Nodes.Ref("", node))
 	}
 

@@ -50,9 +50,9 @@ func (m *Manager) ServeJoin(w http.ResponseWriter, r *httpapi.Request) error {
 
 	req.Role = cmp.Or(req.Role, pki.Node)
 	r.Credential = "token:" + req.ID
-	k := state.Kinds["nodes"]
+	k := state.Nodes
 	if req.Role == pki.Server {
-		k = state.Kinds["servers"]
+		k = state.Servers
 	}
 
 	r.AddAuditedAction(api.VerbJoin, k.Ref("", req.Name))
@@ -145,7 +145,7 @@ func (m *Manager) joinResponse(cert []byte, node pki.JoinNode) pki.JoinResponse 
 func (m *Manager) listServerAddresses() []string {
 	var out []string
 	if snap := m.Cache.Current(); snap != nil {
-		snap.Each(state.Kinds["servers"].Prefix(""), "", func(o *state.Object) bool {
+		snap.Each(state.Servers.Prefix(""), "", func(o *state.Object) bool {
 			var spec api.ServerSpec
 			if json.Unmarshal(o.Spec, &spec) == nil {
 				out = append(out, spec.Address)
@@ -162,7 +162,7 @@ func (m *Manager) listServerAddresses() []string {
 // node keeps its subnet, because its machine may have lost its key. It fails if a machine with
 // that name is alive.
 func (m *Manager) joinNode(t *admission.Txn, req pki.JoinRequest) (pki.JoinNode, error) {
-	nodes := state.Kinds["nodes"]
+	nodes := state.Nodes
 	isRetry := isRetriedJoin(t, nodes, req)
 
 	countUse, err := checkJoinToken(t, req, isRetry)
@@ -208,7 +208,7 @@ func checkJoinToken(t *admission.Txn, req pki.JoinRequest, isRetry bool) (countU
 	var old *state.Object
 	var token api.Token
 	if httpapi.IsPlausibleName(req.ID) {
-		old = t.Read(state.Kinds["tokens"].Key("", req.ID))
+		old = t.Read(state.Tokens.Key("", req.ID))
 		if old != nil {
 			if err := json.Unmarshal(old.Body, &token); err != nil {
 				return nil, fmt.Errorf("decode %s: %w", old.Ref(), err)
@@ -308,9 +308,9 @@ func (m *Manager) ServeRenew(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	o := snap.Get(state.Kinds["nodes"].Key("", r.By.Name))
+	o := snap.Get(state.Nodes.Key("", r.By.Name))
 	if o == nil { // deleted after the request was authenticated
-		return state.NotFound(state.Kinds["nodes"].Ref("", r.By.Name))
+		return state.NotFound(state.Nodes.Ref("", r.By.Name))
 	}
 
 	typed, err := o.Typed()

@@ -20,7 +20,7 @@ import (
 // dead servers, so the name of a dead server can be reused.
 func (m *Manager) joinServer(t *admission.Txn, req pki.JoinRequest) (pki.JoinNode, error) {
 	var none pki.JoinNode
-	servers := state.Kinds["servers"]
+	servers := state.Servers
 
 	isRetry := isRetriedJoin(t, servers, req)
 	countUse, err := checkJoinToken(t, req, isRetry)
@@ -124,7 +124,7 @@ func (m *Manager) checkStoreMode(req pki.JoinRequest) error {
 }
 
 func listServers(t *admission.Txn) (all []*state.Object) {
-	t.Snapshot().Each(state.Kinds["servers"].Prefix(""), "", func(o *state.Object) bool {
+	t.Snapshot().Each(state.Servers.Prefix(""), "", func(o *state.Object) bool {
 		all = append(all, o)
 		return true
 	})

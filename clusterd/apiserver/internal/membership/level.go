@@ -38,7 +38,7 @@ func (m *Manager) checkCompatibility(cluster state.Level) error {
 // CheckLevel returns an error if this server does not support the level of an existing cluster.
 // It must be called before anything is written.
 func (m *Manager) CheckLevel(ctx context.Context) error {
-	_, err := m.Store.Get(ctx, state.Kinds["namespaces"].Key("", api.DefaultNamespace))
+	_, err := m.Store.Get(ctx, state.Namespaces.Key("", api.DefaultNamespace))
 	if errors.Is(err, store.ErrNotFound) { // the cluster is created later
 		return nil
 	}
@@ -189,7 +189,7 @@ func checkJoinLevel(t *admission.Txn, req pki.JoinRequest) error {
 
 	level := max(req.Level, state.FirstLevel)
 	if why := explainLevel(level, cluster.Level); why != "" {
-		return state.Conflict(api.Conflict, state.Kinds["servers"].Ref("", req.Name),
+		return state.Conflict(api.Conflict, state.Servers.Ref("", req.Name),
 			"the cluster is at level %d, but this server supports level %d: %s", cluster.Level, level, why)
 	}
 

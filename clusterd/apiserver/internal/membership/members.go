@@ -150,7 +150,7 @@ func hasMatchingMembers(members []store.Member, servers map[string]string) bool 
 // serversByPeer returns the names of the servers by the address of their member of the store.
 func serversByPeer(snap *state.Snapshot) map[string]string {
 	out := map[string]string{}
-	snap.Each(state.Kinds["servers"].Prefix(""), "", func(o *state.Object) bool {
+	snap.Each(state.Servers.Prefix(""), "", func(o *state.Object) bool {
 		var spec api.ServerSpec
 		if json.Unmarshal(o.Spec, &spec) == nil {
 			out[spec.Peer] = o.Meta.Name

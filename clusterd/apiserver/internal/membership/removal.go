@@ -144,7 +144,7 @@ func (m *Manager) ExplainStop() error {
 // even if they had been removed.
 func (m *Manager) ResetServers(ctx context.Context) error {
 	var t store.Txn
-	for _, prefix := range []string{state.Kinds["servers"].Prefix(""), removedPrefix} {
+	for _, prefix := range []string{state.Servers.Prefix(""), removedPrefix} {
 		page, err := m.Store.List(ctx, store.Range{Prefix: prefix})
 		if err != nil {
 			return err

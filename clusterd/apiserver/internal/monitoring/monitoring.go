@@ -33,7 +33,7 @@ func (h *Handler) open(r *httpapi.Request, kinds ...string) (*view, error) {
 	}
 
 	v := &view{by: r.By, snap: snap}
-	snap.Each(state.Kinds["namespaces"].Prefix(""), "", func(o *state.Object) bool {
+	snap.Each(state.Namespaces.Prefix(""), "", func(o *state.Object) bool {
 		v.namespaces = append(v.namespaces, o.Meta.Name)
 		return true
 	})

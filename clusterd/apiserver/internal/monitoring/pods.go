@@ -56,7 +56,7 @@ func newPodRow(v *view, o *state.Object) (podRow, error) {
 		row.revision = p.Spec.Revision
 	}
 
-	if n := v.snap.Get(state.Kinds["nodes"].Key("", p.Spec.Node)); n != nil && n.Node != nil {
+	if n := v.snap.Get(state.Nodes.Key("", p.Spec.Node)); n != nil && n.Node != nil {
 		row.hostIP = n.Node.Status.Address
 	}
 

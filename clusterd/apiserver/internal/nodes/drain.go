@@ -183,8 +183,8 @@ const noEndpoints = -1
 // the endpoints of its app's services. It returns 0 if a service still uses the pod.
 func findRemoval(snap *state.Snapshot, pod *state.Object) (revision int64, err error) {
 	revision = noEndpoints
-	services := state.Kinds["services"]
-	endpoints := state.Kinds["endpoints"]
+	services := state.Services
+	endpoints := state.EndpointSlices
 	snap.EachWhere(services, "app", pod.Indexed("app"), func(svc *state.Object) bool {
 		if svc.Meta.Namespace != pod.Meta.Namespace {
 			return true

@@ -53,7 +53,7 @@ func (m *Manager) ServeEdges(w http.ResponseWriter, r *httpapi.Request) error {
 // ServeAccessLog answers GET …/routes/{name}/logs with the access log of one edge. It requires the permission to
 // read the logs of the namespace's pods, which get the same requests.
 func (m *Manager) ServeAccessLog(w http.ResponseWriter, r *httpapi.Request) error {
-	a := auth.Action{Verb: api.VerbLogs, Kind: state.Kinds["pods"], Namespace: r.PathValue("namespace")}
+	a := auth.Action{Verb: api.VerbLogs, Kind: state.Pods, Namespace: r.PathValue("namespace")}
 
 	route, _, err := findRoute(m.Cache, r, a)
 	if err != nil {

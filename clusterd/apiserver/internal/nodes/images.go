@@ -33,7 +33,7 @@ const (
 // layout, into all connected nodes. The response has an api.ImageProgress in JSON per line; the
 // last one has the result.
 func (m *Manager) ServeImages(w http.ResponseWriter, r *httpapi.Request) error {
-	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbLoad, Kind: state.Kinds["images"]}); err != nil {
+	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbLoad, Kind: state.Images}); err != nil {
 		return err
 	}
 
@@ -271,7 +271,7 @@ func (m *Manager) forwardToNode(w http.ResponseWriter, r *httpapi.Request, path 
 // ServeRemoveImage answers DELETE /v1/images. It removes an image from all connected nodes. Nodes with pods
 // that use the image keep it and report that.
 func (m *Manager) ServeRemoveImage(w http.ResponseWriter, r *httpapi.Request) error {
-	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbLoad, Kind: state.Kinds["images"]}); err != nil {
+	if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbLoad, Kind: state.Images}); err != nil {
 		return err
 	}
 
@@ -319,7 +319,7 @@ func (m *Manager) ServeRemoveImage(w http.ResponseWriter, r *httpapi.Request) er
 		by.Rights = api.AllRights() // removing an image from the nodes is all that the permission is about
 
 		_, err := m.Admission.Commit(context.WithoutCancel(r.Context()), by, func(t *admission.Txn) error {
-			k := state.Kinds["images"]
+			k := state.Images
 
 			_, err := admission.DeleteObject(t, k, k.Ref("", api.ImageName(ref)), admission.Deletion{})
 			if api.Is(err, api.NotFound) {
@@ -433,7 +433,7 @@ func fullReference(ref string) string {
 // recordImage stores that nodes have an image. If the name had another digest before, the nodes with the old
 // image are removed.
 func (m *Manager) recordImage(r *httpapi.Request, img api.ImageSpec) error {
-	k := state.Kinds["images"]
+	k := state.Images
 	name := api.ImageName(img.Reference)
 	_, err := m.Admission.Commit(context.WithoutCancel(r.Context()), r.By, func(t *admission.Txn) error {
 		merged := img

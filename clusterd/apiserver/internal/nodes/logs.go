@@ -73,7 +73,7 @@ func (m *Manager) findLog(r *httpapi.Request, ref api.Ref, uid string) (l api.Po
 		return found.Items[0], nil
 	}
 
-	if snap.Get(state.Kinds["namespaces"].Key("", ref.Namespace)) == nil {
+	if snap.Get(state.Namespaces.Key("", ref.Namespace)) == nil {
 		return l, snap.Missing(ref)
 	}
 
@@ -126,7 +126,7 @@ func (m *Manager) listLogs(
 	out.Items = []api.PodLog{}
 	name := r.PathValue("namespace")
 
-	ns := snap.Get(state.Kinds["namespaces"].Key("", name))
+	ns := snap.Get(state.Namespaces.Key("", name))
 	if ns == nil {
 		return out, nil
 	}
@@ -154,7 +154,7 @@ func (m *Manager) listLogs(
 			}
 		}
 	}
-	snap.Each(state.Kinds["nodes"].Prefix(""), "", func(o *state.Object) bool {
+	snap.Each(state.Nodes.Prefix(""), "", func(o *state.Object) bool {
 		if only == "" || only == o.Meta.Name {
 			wg.Go(func() { ask(r.Context(), o.Meta.Name) })
 		}

@@ -42,7 +42,7 @@ func (m *Manager) ServeUsage(w http.ResponseWriter, r *httpapi.Request) error {
 	ns := r.URL.Query().Get("namespace")
 	node := r.URL.Query().Get("node")
 
-	err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Kinds["pods"], Namespace: ns})
+	err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Pods, Namespace: ns})
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (m *Manager) serveUsage(
 
 	pods := map[string]*state.Object{} // by UID, those on a node
 	on := map[string]bool{}
-	snap.Each(state.Kinds["pods"].Prefix(namespace), "", func(o *state.Object) bool {
+	snap.Each(state.Pods.Prefix(namespace), "", func(o *state.Object) bool {
 		if node := state.BoundNode(o); node != "" && !state.PhaseOf(o).HasEnded() && isSelected(o) {
 			pods[o.Meta.UID] = o
 			on[node] = true
@@ -157,7 +157,7 @@ func (m *Manager) fetchUsage(ctx context.Context, node string) ([]api.PodUsage, 
 
 // readFromAgent reads a JSON response of a node's agent into out.
 func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any) error {
-	client, err := m.agent(state.Kinds["nodes"].Ref("", node), node)
+	client, err := m.agent(state.Nodes.Ref("", node), node)
 	if err != nil {
 		return err
 	}

@@ -139,7 +139,7 @@ func prepareWrite(by state.Caller, op api.BatchWrite) (stagedWrite, error) {
 	case op.Bind != nil:
 		err := auth.Authorize(by, auth.Action{
 			Verb:      api.VerbBind,
-			Kind:      state.Kinds["pods"],
+			Kind:      state.Pods,
 			Namespace: op.Bind.Namespace,
 			Name:      op.Bind.Pod,
 		})
@@ -208,7 +208,7 @@ func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 		}
 	}
 
-	template, err := admission.ParseSpec(state.Kinds["pods"], "", "", batch.Template)
+	template, err := admission.ParseSpec(state.Pods, "", "", batch.Template)
 	if err != nil {
 		return nil, err
 	}

@@ -30,7 +30,7 @@ func (h *Handler) ServeVersion(w http.ResponseWriter, r *httpapi.Request) error 
 		return err
 	}
 
-	o := snap.Get(state.Kinds["contents"].Key(ns, api.ContentName(of, hash)))
+	o := snap.Get(state.Contents.Key(ns, api.ContentName(of, hash)))
 	if o == nil {
 		return state.Conflict(api.NotFound, r.Ref(), "version %s does not exist", hash)
 	}
@@ -72,7 +72,7 @@ func authorizeVersion(by state.Caller, snap *state.Snapshot, k *state.Kind, name
 	}
 
 	isUsed := false
-	snap.EachWhere(state.Kinds["pods"], "node", id.Name, func(o *state.Object) bool {
+	snap.EachWhere(state.Pods, "node", id.Name, func(o *state.Object) bool {
 		var spec struct{ Contents map[string]string }
 		isUsed = o.Meta.Namespace == namespace && !state.PhaseOf(o).HasEnded() &&
 			json.Unmarshal(o.Spec, &spec) == nil && spec.Contents[of] == hash

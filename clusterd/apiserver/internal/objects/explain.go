@@ -27,7 +27,7 @@ func (h *Handler) ServeExplanation(w http.ResponseWriter, r *httpapi.Request) er
 	}
 
 	// The explanation contains log lines of pods, so the caller must also be allowed to read pods.
-	for _, k := range []*state.Kind{r.Kind, state.Kinds["pods"]} {
+	for _, k := range []*state.Kind{r.Kind, state.Pods} {
 		err := auth.Authorize(r.By, auth.Action{
 			Verb:      api.VerbRead,
 			Kind:      k,
@@ -73,13 +73,13 @@ func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.
 	var depsErr error // first error of the dependencies
 	deps := explain.Dependencies{
 		Node: func(name string) *api.Node {
-			n, err := getTyped[*api.Node](snap, state.Kinds["nodes"].Key("", name))
+			n, err := getTyped[*api.Node](snap, state.Nodes.Key("", name))
 			depsErr = cmp.Or(depsErr, err)
 
 			return n
 		},
 		Volume: func(namespace, name string) *api.Volume {
-			v, err := getTyped[*api.Volume](snap, state.Kinds["volumes"].Key(namespace, name))
+			v, err := getTyped[*api.Volume](snap, state.Volumes.Key(namespace, name))
 			depsErr = cmp.Or(depsErr, err)
 
 			return v
@@ -122,7 +122,7 @@ func (h *Handler) observeRoute(
 	s.Services = map[string]*api.Service{}
 	s.Backends = map[string]explain.Backend{}
 	for _, name := range route.Effective.ServiceNames() {
-		service, err := state.View[*api.Service](snap.Get(state.Kinds["services"].Key(namespace, name)))
+		service, err := state.View[*api.Service](snap.Get(state.Services.Key(namespace, name)))
 		if err != nil {
 			return s, err
 		}
@@ -169,8 +169,8 @@ func (h *Handler) observeRoute(
 
 // readBackend returns the objects with the access rules for the pods of a service.
 func readBackend(snap *state.Snapshot, s *api.Service) (explain.Backend, error) {
-	app, appErr := getTyped[*api.App](snap, state.Kinds["apps"].Key(s.Meta.Namespace, s.Spec.App))
-	namespace, err := getTyped[*api.Namespace](snap, state.Kinds["namespaces"].Key("", s.Meta.Namespace))
+	app, appErr := getTyped[*api.App](snap, state.Apps.Key(s.Meta.Namespace, s.Spec.App))
+	namespace, err := getTyped[*api.Namespace](snap, state.Namespaces.Key("", s.Meta.Namespace))
 
 	return explain.Backend{App: app, Namespace: namespace}, cmp.Or(appErr, err)
 }
@@ -192,7 +192,7 @@ func getTyped[O api.Any](snap *state.Snapshot, key string) (none O, err error) {
 
 // listPods returns the pods of a namespace that have the given name in an index, such as "app".
 func listPods(snap *state.Snapshot, index, namespace, name string) (pods []*api.Pod, err error) {
-	snap.EachWhere(state.Kinds["pods"], index, name, func(o *state.Object) bool {
+	snap.EachWhere(state.Pods, index, name, func(o *state.Object) bool {
 		if o.Meta.Namespace != namespace {
 			return true
 		}

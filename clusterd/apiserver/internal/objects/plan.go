@@ -178,7 +178,7 @@ func findBinaryVariables(t *admission.Txn, o *state.Object) (binary []api.Conten
 			hash = v.Spec.Hash
 		}
 
-		version := t.Peek(state.Kinds["contents"].Key(ref.Namespace, api.ContentName(use.Of, hash)))
+		version := t.Peek(state.Contents.Key(ref.Namespace, api.ContentName(use.Of, hash)))
 		if version == nil {
 			continue
 		}

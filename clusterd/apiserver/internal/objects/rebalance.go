@@ -14,7 +14,7 @@ import (
 // marked. The controller of their apps then replaces them, within the limits of each app's update
 // strategy. With ?dry_run=true no pod is marked.
 func (h *Handler) ServeRebalance(w http.ResponseWriter, r *httpapi.Request) error {
-	pods := state.Kinds["pods"]
+	pods := state.Pods
 	query := r.URL.Query()
 
 	err := auth.Authorize(r.By, auth.Action{Verb: api.VerbMove, Kind: pods, Namespace: query.Get("namespace")})
@@ -67,7 +67,7 @@ func (h *Handler) ServeRebalance(w http.ResponseWriter, r *httpapi.Request) erro
 // isRolloutComplete reports whether the app of a pod is fully rolled out. A rollout in progress
 // replaces the pod anyway, and chooses its node then.
 func isRolloutComplete(snap *state.Snapshot, pod *api.Pod) bool {
-	app, err := getTyped[*api.App](snap, state.Kinds["apps"].Key(pod.Meta.Namespace, pod.Spec.App))
+	app, err := getTyped[*api.App](snap, state.Apps.Key(pod.Meta.Namespace, pod.Spec.App))
 
 	return err == nil && app != nil && !app.Meta.IsDeleting() && app.Status.ObservedGeneration == app.Meta.Generation &&
 		app.Status.Rollout.Phase == api.RolloutComplete

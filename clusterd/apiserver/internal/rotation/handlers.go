@@ -25,7 +25,7 @@ func (m *Manager) ServeKeys(w http.ResponseWriter, r *httpapi.Request) error {
 }
 
 func authorizeRotation(r *httpapi.Request) error {
-	return auth.Authorize(r.By, auth.Action{Verb: api.VerbRotate, Kind: state.Kinds["servers"]})
+	return auth.Authorize(r.By, auth.Action{Verb: api.VerbRotate, Kind: state.Servers})
 }
 
 // respondWithKeys adds the IDs of all keys and the next step to out, and sends it.

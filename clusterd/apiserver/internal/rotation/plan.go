@@ -130,7 +130,7 @@ func (s *step) addBlockers(members []member, which func(api.KeyIDs) string, isRe
 // listMembers returns the servers and nodes that a rotation waits for. It omits dead ones:
 // they fetch the current keys when they return.
 func (m *Manager) listMembers(snap *state.Snapshot) (all []member, err error) {
-	snap.Each(state.Kinds["servers"].Prefix(""), "", func(o *state.Object) bool {
+	snap.Each(state.Servers.Prefix(""), "", func(o *state.Object) bool {
 		var st api.ServerStatus
 		if len(o.Status) > 0 {
 			err = json.Unmarshal(o.Status, &st)
@@ -153,7 +153,7 @@ func (m *Manager) listMembers(snap *state.Snapshot) (all []member, err error) {
 		}
 	}
 
-	snap.Each(state.Kinds["nodes"].Prefix(""), "", func(o *state.Object) bool {
+	snap.Each(state.Nodes.Prefix(""), "", func(o *state.Object) bool {
 		st := &o.Node.Status
 		node := member{name: "node " + o.Meta.Name, keys: st.Keys}
 		switch st.Health.Verdict {

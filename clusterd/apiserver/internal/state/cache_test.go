@@ -50,7 +50,7 @@ func TestCacheEqualsStore(t *testing.T) {
 		for i := range rapid.IntRange(1, 40).Draw(t, "changes") {
 			var txn store.Txn
 			for _, n := range rapid.SliceOfNDistinct(rapid.IntRange(0, 9), 1, 4, rapid.ID).Draw(t, "pods") {
-				key := Kinds["pods"].Key("default", fmt.Sprint("p", n))
+				key := Pods.Key("default", fmt.Sprint("p", n))
 				switch rapid.IntRange(0, 4).Draw(t, "what") {
 				case 0:
 					txn.Then = append(txn.Then, store.Delete(key))
@@ -114,7 +114,7 @@ func TestReloadExpiresWatchers(t *testing.T) {
 		defer stop()
 		synctest.Wait()
 
-		w, ok := c.Watch(Selector{Kind: Kinds["apps"]}, c.Revision(), false)
+		w, ok := c.Watch(Selector{Kind: Apps}, c.Revision(), false)
 		if !ok {
 			t.Fatal("the watch did not start")
 		}

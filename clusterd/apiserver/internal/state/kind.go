@@ -37,6 +37,29 @@ var Kinds = func() map[string]*Kind {
 	return m
 }()
 
+// The kinds, named as in package api.
+var (
+	Namespaces     = Kinds[api.Namespaces.Plural]
+	Apps           = Kinds[api.Apps.Plural]
+	Jobs           = Kinds[api.Jobs.Plural]
+	Pods           = Kinds[api.Pods.Plural]
+	Volumes        = Kinds[api.Volumes.Plural]
+	Services       = Kinds[api.Services.Plural]
+	Routes         = Kinds[api.Routes.Plural]
+	Configs        = Kinds[api.Configs.Plural]
+	Secrets        = Kinds[api.Secrets.Plural]
+	Contents       = Kinds[api.Contents.Plural]
+	EndpointSlices = Kinds[api.EndpointSlices.Plural]
+	AccessGroups   = Kinds[api.AccessGroups.Plural]
+	Networks       = Kinds[api.Networks.Plural]
+	Nodes          = Kinds[api.Nodes.Plural]
+	Servers        = Kinds[api.Servers.Plural]
+	Images         = Kinds[api.Images.Plural]
+	EventRings     = Kinds[api.EventRings.Plural]
+	Roles          = Kinds[api.Roles.Plural]
+	Tokens         = Kinds[api.Tokens.Plural]
+)
+
 // FindKind returns the kind with a name such as "Pod".
 func FindKind(name string) (*Kind, error) {
 	var known []string
@@ -54,7 +77,7 @@ func FindKind(name string) (*Kind, error) {
 // EventsKey returns the key of the events of an object.
 func EventsKey(subject api.Ref) string {
 	ring := api.EventsOf(subject)
-	return Kinds["events"].Key(ring.Namespace, ring.Name)
+	return EventRings.Key(ring.Namespace, ring.Name)
 }
 
 // Namespaced reports whether the objects of the kind are in namespaces.

@@ -9,7 +9,7 @@ import (
 // TestServedAsStored: the body of an object is what the store has, with the revision, also if
 // another writer has encoded it differently.
 func TestServedAsStored(t *testing.T) {
-	key := Kinds["configs"].Key("default", "a")
+	key := Configs.Key("default", "a")
 	const meta = `"meta":{"name":"a","namespace":"default"}`
 	for stored, want := range map[string]string{
 		`{"kind":"Config",` + meta + `,"spec":{"data":{"a":"}"}},"effective":{"data":{}},"status":{}}`: `{"kind":"Config","meta":{"revision":7,"name":"a","namespace":"default"},"spec":{"data":{"a":"}"}},"effective":{"data":{}},"status":{}}`,

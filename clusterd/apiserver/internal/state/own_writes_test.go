@@ -14,7 +14,7 @@ import (
 func TestTakeOwnWrites(t *testing.T) {
 	var w ownWrites
 	pod := &api.Pod{Kind: "Pod", Meta: api.Meta{Namespace: "default", Name: "a"}}
-	k := Kinds["pods"]
+	k := Pods
 	o := &Object{
 		Key:  k.Key("default", "a"),
 		Kind: k,
@@ -64,7 +64,7 @@ func TestOwnWritesReachCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, committer, stop := runCache(t)
 		defer stop()
-		k := Kinds["pods"]
+		k := Pods
 		pod := &api.Pod{Kind: "Pod", Meta: api.Meta{Namespace: "default", Name: "a"}}
 		key := k.Key("default", "a")
 

@@ -72,7 +72,7 @@ func (s *Snapshot) RevisionOf(key string) int64 {
 // Missing returns the error for an object that does not exist. If its namespace does not
 // exist either, the error is about the namespace.
 func (s *Snapshot) Missing(ref api.Ref) error {
-	if ref.Namespace != "" && s.Get(Kinds["namespaces"].Key("", ref.Namespace)) == nil {
+	if ref.Namespace != "" && s.Get(Namespaces.Key("", ref.Namespace)) == nil {
 		return MissingNamespace(ref)
 	}
 
@@ -243,6 +243,6 @@ func ViewStaged[O api.Any](t *Txn, k *api.Kind[O]) ([]O, error) {
 // Network returns the network of the cluster, which is empty if none is declared. Callers must
 // not change it.
 func (s *Snapshot) Network() (api.Network, error) {
-	network, err := View[*api.Network](s.Get(Kinds["networks"].Key("", api.NetworkName)))
+	network, err := View[*api.Network](s.Get(Networks.Key("", api.NetworkName)))
 	return api.Deref(network), err
 }

@@ -15,7 +15,7 @@ const guardKey = state.GuardPrefix + "hosts"
 
 // Admit checks the hosts of a route that is written. old is its previous version, or nil.
 func Admit(t *state.Txn, old *state.Object, route *api.Route) error {
-	t.Read(state.Kinds["namespaces"].Key("", route.Meta.Namespace)) // fails if a host is revoked meanwhile
+	t.Read(state.Namespaces.Key("", route.Meta.Namespace)) // fails if a host is revoked meanwhile
 
 	namespaces, err := state.ViewStaged(t, api.Namespaces)
 	if err != nil {
@@ -101,7 +101,7 @@ func claimHosts(t *state.Txn, grants Grants, route *api.Route, held []string) er
 func describeHolder(by state.Caller, r *api.Route) string {
 	if !auth.IsAllowed(by, auth.Action{
 		Verb:      api.VerbRead,
-		Kind:      state.Kinds["routes"],
+		Kind:      state.Routes,
 		Namespace: r.Meta.Namespace,
 		Name:      r.Meta.Name,
 	}) {
