@@ -10,44 +10,44 @@ import (
 
 // CreateClaimed is Create for a Terraform resource. The resource manages the object from
 // then on, and the object gets a claim.
-func (r *Kind[O]) CreateClaimed(ctx context.Context, o O) (O, error) {
-	return r.send(
-		ctx, o.GetMeta(), "", http.Header{"If-None-Match": {"*"}}, url.Values{"adopt": {"true"}}, o.WithKind(r.k.Name),
+func (k *Kind[O]) CreateClaimed(ctx context.Context, o O) (O, error) {
+	return k.send(
+		ctx, o.GetMeta(), "", http.Header{"If-None-Match": {"*"}}, url.Values{"adopt": {"true"}}, o.WithKind(k.kind.Name),
 	)
 }
 
 // ReplaceResource replaces spec and labels for a resource that replaces the holder of a
 // claim. The object gets the next claim, and its history starts again.
-func (r *Kind[O]) ReplaceResource(ctx context.Context, o O, generation int64, claim api.Claim) (O, error) {
-	return r.send(
-		ctx, o.GetMeta(), "", ifMatch(generation), url.Values{"replaces": {string(claim)}}, o.WithKind(r.k.Name),
+func (k *Kind[O]) ReplaceResource(ctx context.Context, o O, generation int64, claim api.Claim) (O, error) {
+	return k.send(
+		ctx, o.GetMeta(), "", ifMatch(generation), url.Values{"replaces": {string(claim)}}, o.WithKind(k.kind.Name),
 	)
 }
 
 // Adopt replaces spec and labels, and makes another resource the manager of the object.
-func (r *Kind[O]) Adopt(ctx context.Context, o O, generation int64) (O, error) {
-	return r.send(ctx, o.GetMeta(), "", ifMatch(generation), url.Values{"adopt": {"true"}}, o.WithKind(r.k.Name))
+func (k *Kind[O]) Adopt(ctx context.Context, o O, generation int64) (O, error) {
+	return k.send(ctx, o.GetMeta(), "", ifMatch(generation), url.Values{"adopt": {"true"}}, o.WithKind(k.kind.Name))
 }
 
 // AnnounceSuccessor records that a Terraform plan will replace the resource that manages an
 // object.
-func (r *Kind[O]) AnnounceSuccessor(ctx context.Context, namespace, name string, s api.Successor) (O, error) {
-	return r.send(ctx, &api.Meta{Namespace: namespace, Name: name}, "/successor", nil, nil, s)
+func (k *Kind[O]) AnnounceSuccessor(ctx context.Context, namespace, name string, s api.Successor) (O, error) {
+	return k.send(ctx, &api.Meta{Namespace: namespace, Name: name}, "/successor", nil, nil, s)
 }
 
 // DeleteClaimed is Delete for the resource that holds a claim. It returns the remaining
 // object: if that has another claim, nothing was deleted.
-func (r *Kind[O]) DeleteClaimed(ctx context.Context, namespace, name, uid string, claim api.Claim) (O, error) {
-	o := r.k.Make()
-	err := r.c.Call(
-		ctx, http.MethodDelete, r.path(namespace, name), url.Values{"uid": {uid}, "claim": {string(claim)}}, nil, o,
+func (k *Kind[O]) DeleteClaimed(ctx context.Context, namespace, name, uid string, claim api.Claim) (O, error) {
+	o := k.kind.Make()
+	err := k.client.Call(
+		ctx, http.MethodDelete, k.path(namespace, name), url.Values{"uid": {uid}, "claim": {string(claim)}}, nil, o,
 	)
 
 	return resultOrZero(o, err)
 }
 
 // CheckDelete is a dry run of DeleteClaimed.
-func (r *Kind[O]) CheckDelete(ctx context.Context, namespace, name, uid string, claim api.Claim) error {
+func (k *Kind[O]) CheckDelete(ctx context.Context, namespace, name, uid string, claim api.Claim) error {
 	query := url.Values{"uid": {uid}, "claim": {string(claim)}, "dry_run": {"true"}}
-	return r.c.Call(ctx, http.MethodDelete, r.path(namespace, name), query, nil, nil)
+	return k.client.Call(ctx, http.MethodDelete, k.path(namespace, name), query, nil, nil)
 }

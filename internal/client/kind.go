@@ -18,12 +18,12 @@ import (
 
 // Kind reads and writes the objects of one kind.
 type Kind[O api.Any] struct {
-	c *Client
-	k *api.Kind[O]
+	client *Client
+	kind   *api.Kind[O]
 }
 
 // Of returns a typed client for the objects of kind k.
-func Of[O api.Any](c *Client, k *api.Kind[O]) *Kind[O] { return &Kind[O]{c, k} }
+func Of[O api.Any](c *Client, k *api.Kind[O]) *Kind[O] { return &Kind[O]{client: c, kind: k} }
 
 // Path returns the URL path of an object, or of the whole collection when name is empty.
 func Path(i api.Info, namespace, name string) string {
@@ -40,12 +40,12 @@ func Path(i api.Info, namespace, name string) string {
 	return p
 }
 
-func (r *Kind[O]) path(namespace, name string) string { return Path(r.k.Info(), namespace, name) }
+func (k *Kind[O]) path(namespace, name string) string { return Path(k.kind.Info(), namespace, name) }
 
 // Get returns one object.
-func (r *Kind[O]) Get(ctx context.Context, namespace, name string) (O, error) {
-	o := r.k.Make()
-	err := r.c.Call(ctx, http.MethodGet, r.path(namespace, name), nil, nil, o)
+func (k *Kind[O]) Get(ctx context.Context, namespace, name string) (O, error) {
+	o := k.kind.Make()
+	err := k.client.Call(ctx, http.MethodGet, k.path(namespace, name), nil, nil, o)
 
 	return resultOrZero(o, err)
 }
@@ -59,16 +59,14 @@ func By(key, value string) Filter { return Filter{key: {value}} }
 
 // List returns the objects of a namespace, or of all namespaces when it is empty, sorted by
 // name, and the revision of the snapshot. It reads all pages.
-func (r *Kind[O]) List(ctx context.Context, namespace string, filter Filter) ([]O, int64, error) {
+func (k *Kind[O]) List(ctx context.Context, namespace string, filter Filter) ([]O, int64, error) {
 	q := url.Values{}
-	for k, v := range filter {
-		q[k] = v
-	}
+	maps.Copy(q, filter)
 
 	var items []O
 	for {
 		var page api.List[O]
-		if err := r.c.Call(ctx, http.MethodGet, r.path(namespace, ""), q, nil, &page); err != nil {
+		if err := k.client.Call(ctx, http.MethodGet, k.path(namespace, ""), q, nil, &page); err != nil {
 			return nil, 0, err
 		}
 
@@ -81,8 +79,8 @@ func (r *Kind[O]) List(ctx context.Context, namespace string, filter Filter) ([]
 	}
 }
 
-func (r *Kind[O]) put(ctx context.Context, o O, sub string, h http.Header) (O, error) {
-	return r.send(ctx, o.GetMeta(), sub, h, nil, o.WithKind(r.k.Name))
+func (k *Kind[O]) put(ctx context.Context, o O, sub string, h http.Header) (O, error) {
+	return k.send(ctx, o.GetMeta(), sub, h, nil, o.WithKind(k.kind.Name))
 }
 
 // resultOrZero returns the result, or the zero value if err is set.
@@ -96,7 +94,7 @@ func resultOrZero[O any](result O, err error) (O, error) {
 }
 
 // send writes body to the object that meta names, or to a subresource of it.
-func (r *Kind[O]) send(
+func (k *Kind[O]) send(
 	ctx context.Context,
 	meta *api.Meta,
 	sub string,
@@ -104,26 +102,26 @@ func (r *Kind[O]) send(
 	query url.Values,
 	body any,
 ) (O, error) {
-	out := r.k.Make()
-	req := Request{Method: http.MethodPut, Path: r.path(meta.Namespace, meta.Name) + sub, Header: h, Query: query}
-	err := r.c.call(ctx, req, body, out)
+	out := k.kind.Make()
+	req := Request{Method: http.MethodPut, Path: k.path(meta.Namespace, meta.Name) + sub, Header: h, Query: query}
+	err := k.client.call(ctx, req, body, out)
 
 	return resultOrZero(out, err)
 }
 
 // Create stores a new object. It fails if an object with this name exists.
-func (r *Kind[O]) Create(ctx context.Context, o O) (O, error) {
-	return r.put(ctx, o, "", http.Header{"If-None-Match": {"*"}})
+func (k *Kind[O]) Create(ctx context.Context, o O) (O, error) {
+	return k.put(ctx, o, "", http.Header{"If-None-Match": {"*"}})
 }
 
 // Put creates o, or replaces spec and labels of the existing object in any generation.
-func (r *Kind[O]) Put(ctx context.Context, o O) (O, error) {
-	return r.put(ctx, o, "", nil)
+func (k *Kind[O]) Put(ctx context.Context, o O) (O, error) {
+	return k.put(ctx, o, "", nil)
 }
 
 // Replace replaces spec and labels if the object still has this generation.
-func (r *Kind[O]) Replace(ctx context.Context, o O, generation int64) (O, error) {
-	return r.put(ctx, o, "", ifMatch(generation))
+func (k *Kind[O]) Replace(ctx context.Context, o O, generation int64) (O, error) {
+	return k.put(ctx, o, "", ifMatch(generation))
 }
 
 func ifMatch(generation int64) http.Header {
@@ -132,13 +130,13 @@ func ifMatch(generation int64) http.Header {
 
 // PutStatus replaces the status of o, except for parts that have another writer. If o has a
 // UID, an object with the same name and another UID stays unchanged (api.Precondition).
-func (r *Kind[O]) PutStatus(ctx context.Context, o O) (O, error) {
-	return r.put(ctx, o, "/status", nil)
+func (k *Kind[O]) PutStatus(ctx context.Context, o O) (O, error) {
+	return k.put(ctx, o, "/status", nil)
 }
 
 // PutPart replaces one part of the status, such as "health" of a node. It sends only that
 // part: an older server may not know other fields.
-func (r *Kind[O]) PutPart(ctx context.Context, o O, part string) (O, error) {
+func (k *Kind[O]) PutPart(ctx context.Context, o O, part string) (O, error) {
 	var status map[string]json.RawMessage
 	meta := o.GetMeta()
 
@@ -148,54 +146,52 @@ func (r *Kind[O]) PutPart(ctx context.Context, o O, part string) (O, error) {
 	}
 
 	if err != nil {
-		return resultOrZero(o, fmt.Errorf("encode the %s of %s: %w", part, r.k.Ref(meta.Namespace, meta.Name), err))
+		return resultOrZero(o, fmt.Errorf("encode the %s of %s: %w", part, k.kind.Ref(meta.Namespace, meta.Name), err))
 	}
 
 	maps.DeleteFunc(status, func(key string, _ json.RawMessage) bool { return key != part })
 
-	return r.send(ctx, meta, "/"+part, nil, nil, struct {
+	return k.send(ctx, meta, "/"+part, nil, nil, struct {
 		Kind   string                     `json:"kind"`
 		Meta   *api.Meta                  `json:"meta"`
 		Status map[string]json.RawMessage `json:"status"`
-	}{r.k.Name, meta, status})
+	}{k.kind.Name, meta, status})
 }
 
 // Delete deletes an object. Kinds with a finalizer are only marked as deleted. An empty uid
 // matches any object with this name.
-func (r *Kind[O]) Delete(ctx context.Context, namespace, name, uid string) error {
+func (k *Kind[O]) Delete(ctx context.Context, namespace, name, uid string) error {
 	q := url.Values{}
 	if uid != "" {
 		q.Set("uid", uid)
 	}
 
-	return r.c.Call(ctx, http.MethodDelete, r.path(namespace, name), q, nil, nil)
+	return k.client.Call(ctx, http.MethodDelete, k.path(namespace, name), q, nil, nil)
 }
 
 // Finalize removes an object that is marked as deleted.
-func (r *Kind[O]) Finalize(ctx context.Context, namespace, name, uid string) error {
-	return r.c.Call(
-		ctx, http.MethodDelete, r.path(namespace, name), url.Values{"final": {"true"}, "uid": {uid}}, nil, nil,
+func (k *Kind[O]) Finalize(ctx context.Context, namespace, name, uid string) error {
+	return k.client.Call(
+		ctx, http.MethodDelete, k.path(namespace, name), url.Values{"final": {"true"}, "uid": {uid}}, nil, nil,
 	)
 }
 
 // Watch yields all changes after revision from, and bookmarks. It ends with an error when
 // the stream breaks. After api.Gone, list again. Events of unknown types, which newer
 // servers send, are skipped.
-func (r *Kind[O]) Watch(
+func (k *Kind[O]) Watch(
 	ctx context.Context, namespace string, filter Filter, from int64,
 ) iter.Seq2[api.WatchEvent[O], error] {
 	return func(yield func(api.WatchEvent[O], error) bool) {
 		q := url.Values{"watch": {"true"}, "from": {strconv.FormatInt(from, 10)}}
-		for k, v := range filter {
-			q[k] = v
-		}
+		maps.Copy(q, filter)
 
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 
-		resp, err := r.c.Do(ctx, Request{
+		resp, err := k.client.Do(ctx, Request{
 			Method: http.MethodGet,
-			Path:   r.path(namespace, ""),
+			Path:   k.path(namespace, ""),
 			Query:  q,
 			Header: http.Header{"Accept": {MediaTypeObjects}},
 		})
@@ -216,9 +212,9 @@ func (r *Kind[O]) Watch(
 			case err != nil && ctx.Err() != nil:
 				err = ctx.Err()
 			case errors.Is(err, io.EOF):
-				err = api.Errorf(api.Unready, "watch of %s ended", r.k.Plural)
+				err = api.Errorf(api.Unready, "watch of %s ended", k.kind.Plural)
 			case err != nil:
-				err = api.Errorf(api.Unready, "watch of %s broke: %s", r.k.Plural, err)
+				err = api.Errorf(api.Unready, "watch of %s broke: %s", k.kind.Plural, err)
 			case ev.Type == api.EventError:
 				err = ev.Error
 			}

@@ -10,12 +10,12 @@ import (
 
 // Plan returns what a write of o would do, with errors and warnings. Only apps and jobs
 // support it.
-func (r *Kind[O]) Plan(ctx context.Context, o O, query url.Values) (p api.WritePlan, err error) {
-	err = r.c.Call(ctx, http.MethodPost, r.path(o.GetMeta().Namespace, o.GetMeta().Name)+"/plan", query, o, &p)
+func (k *Kind[O]) Plan(ctx context.Context, o O, query url.Values) (p api.WritePlan, err error) {
+	err = k.client.Call(ctx, http.MethodPost, k.path(o.GetMeta().Namespace, o.GetMeta().Name)+"/plan", query, o, &p)
 	return p, err
 }
 
 // DryRun validates a write of o. It returns the object as Put would, but stores nothing.
-func (r *Kind[O]) DryRun(ctx context.Context, o O) (O, error) {
-	return r.send(ctx, o.GetMeta(), "", nil, url.Values{"dry_run": {"true"}}, o)
+func (k *Kind[O]) DryRun(ctx context.Context, o O) (O, error) {
+	return k.send(ctx, o.GetMeta(), "", nil, url.Values{"dry_run": {"true"}}, o)
 }

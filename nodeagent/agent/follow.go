@@ -13,7 +13,7 @@ import (
 // ctx ends.
 func follow[O api.Any](ctx context.Context, c *client.Client, k *api.Kind[O], filter client.Filter, log hclog.Logger,
 	setAll func([]O), change func(api.WatchEvent[O])) {
-	client.Of(c, k).ListAndWatch(ctx, filter, client.Handlers[O]{
+	_ = client.Of(c, k).ListAndWatch(ctx, "", filter, client.Handlers[O]{
 		Listed:  func(all []O, _ int64) { setAll(all) },
 		Changed: change,
 		Failed:  logRetries(log.With("kind", k.Plural), "objects not followed"),

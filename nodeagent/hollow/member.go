@@ -17,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 )
 
@@ -172,54 +173,41 @@ func (m *Member) Seeds(ctx context.Context) []string {
 // acknowledge replaces the service proxy. It acknowledges each revision of the endpoints
 // without programming anything.
 func (m *Member) acknowledge(ctx context.Context) error {
-	endpoints := client.Of(m.client, api.EndpointSlices)
-	from := int64(0)
-	acknowledged := int64(0)
-	for ctx.Err() == nil {
-		wait := 100 * time.Millisecond
+	isAcknowledged := false // the servers know that all changes so far are applied
 
-		if from == 0 {
-			if _, rev, err := endpoints.List(ctx, "", nil); err == nil {
-				from = rev
-			}
+	watcher := client.Of(m.client, api.EndpointSlices).NewWatcher("", nil, client.Handlers[*api.Endpoints]{
+		Listed: func([]*api.Endpoints, int64) { isAcknowledged = false },
+	})
+	watcher.Changed = func(event api.WatchEvent[*api.Endpoints]) error {
+		if event.Type != api.EventBookmark { // a bookmark follows
+			isAcknowledged = false
+			return nil
 		}
 
-		changed := false
-		for ev, err := range endpoints.Watch(ctx, "", nil, from) {
-			if err != nil {
-				from = 0
-				break
-			}
-
-			if ev.Type != api.EventBookmark { // a bookmark follows
-				changed = true
-				continue
-			}
-
-			from = ev.Revision
-
-			if acknowledged > 0 && !changed {
-				continue
-			}
-
-			changed = false
-
-			acknowledged = from
-			if !m.reportApplied(ctx, from) {
-				wait = time.Second // the first bookmark of the next watch is acknowledged again
-				break
-			}
+		if !isAcknowledged && !m.reportApplied(ctx, event.Revision) {
+			return errNotAcknowledged
 		}
 
-		select {
-		case <-ctx.Done():
-		case <-time.After(wait):
-			acknowledged = 0
-		}
+		isAcknowledged = true
+
+		return nil
 	}
+	watcher.Retry = client.RetryFunc(func(ctx context.Context, err error) error {
+		isAcknowledged = false // the first bookmark of the next watch is acknowledged again
+
+		if errors.Is(err, errNotAcknowledged) {
+			return wait.Sleep(ctx, time.Second)
+		}
+
+		return wait.Sleep(ctx, 100*time.Millisecond)
+	})
+
+	_ = watcher.Run(ctx) // it ends only with ctx
 
 	return nil
 }
+
+var errNotAcknowledged = errors.New("a server did not receive the applied revision")
 
 // reportApplied sends the revision to every server and reports whether all have received
 // it.

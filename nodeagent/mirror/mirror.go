@@ -81,7 +81,7 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 			f(Snapshot[O]{Objects: all, Revision: revision, IsKnown: true})
 		}
 	}
-	client.Of(m.client, m.kind).ListAndWatch(ctx, nil, client.Handlers[O]{
+	_ = client.Of(m.client, m.kind).ListAndWatch(ctx, "", nil, client.Handlers[O]{
 		Listed: func(all []O, revision int64) {
 			objects = slices.SortedFunc(slices.Values(all), compareNames)
 			publish(revision)

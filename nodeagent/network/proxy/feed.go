@@ -104,7 +104,7 @@ func watch[O api.Any](ctx context.Context, f *Feed, k *api.Kind[O], from int64, 
 	// case: the node then reports its applied revision, which a restarted server does not know.
 	passBookmark := true
 
-	return client.Of(f.Client, k).KeepWatching(ctx, nil, from, client.Handlers[O]{
+	return client.Of(f.Client, k).KeepWatching(ctx, "", nil, from, client.Handlers[O]{
 		Changed: func(ev api.WatchEvent[O]) {
 			isBookmark := ev.Type == api.EventBookmark
 			if !isBookmark || passBookmark {
