@@ -396,7 +396,10 @@ func (c *cluster) deleteApp(t *testing.T, namespace, name string) {
 func appNameConflict(t *testing.T, c *cluster, ns string) scenario {
 	_, err := client.Of(c.Client(), api.Apps).Create(t.Context(), &api.App{
 		Meta: api.Meta{Namespace: ns, Name: "clash"},
-		Spec: api.AppSpec{Container: api.Container{Image: "theirs:1"}, Update: &api.Update{HealthyFor: "0s"}},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "theirs:1"}},
+			Update:      &api.Update{HealthyFor: "0s"},
+		},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -100,7 +100,7 @@ func newAppsData() datasource.DataSource {
 					Ready:    a.Status.Ready,
 					Phase:    string(a.Status.Rollout.Phase),
 					Revision: a.Status.Rollout.Revision,
-					Reason:   string(a.Status.CurrentReason()),
+					Reason:   string(a.Status.Reason),
 					Message:  a.Status.Message,
 					Labels:   a.Meta.Labels,
 				}
@@ -199,7 +199,7 @@ func readService(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag
 		DNSName:   api.ServiceDNSName(namespace, name),
 		Ports:     map[string]portView{},
 		Endpoints: map[string]endpointView{},
-		Reason:    string(s.Status.CurrentReason()),
+		Reason:    string(s.Status.Reason),
 		Message:   s.Status.Message,
 	}
 	for port, p := range s.Effective.Ports {

@@ -98,7 +98,7 @@ var apps = rapid.Custom(func(t *rapid.T) *api.App {
 	a := &api.App{
 		Kind: "App",
 		Meta: api.Meta{Namespace: "shop", Name: "web"},
-		Spec: api.AppSpec{Container: container(), Replicas: number("replicas")},
+		Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: container()}, Replicas: number("replicas")},
 	}
 	if maybe("labels") {
 		a.Meta.Labels = map[string]string{"team": "shop"}
@@ -228,28 +228,31 @@ func TestErrorsHaveAttributes(t *testing.T) {
 	a := &api.App{
 		Meta: api.Meta{Name: "X", Namespace: "Y", Labels: map[string]string{"b ad": "?"}},
 		Spec: api.AppSpec{
-			Container: api.Container{
-				Image:   "Not An Image",
-				CPU:     "abc",
-				Memory:  "64Q",
-				Env:     map[string]string{"1X": ""},
-				Ports:   map[string]api.Port{"http": "70000", "Bad": "80"},
-				Command: []string{""},
-				Health: &api.Health{
-					HTTP:        "healthz",
-					Port:        "nope",
-					Interval:    "often",
-					Timeout:     "x",
-					GracePeriod: "x",
-					Threshold:   &n,
+			PodTemplate: api.PodTemplate{
+				Container: api.Container{
+					Image:   "Not An Image",
+					CPU:     "abc",
+					Memory:  "64Q",
+					Env:     map[string]string{"1X": ""},
+					Ports:   map[string]api.Port{"http": "70000", "Bad": "80"},
+					Command: []string{""},
+					Health: &api.Health{
+						HTTP:        "healthz",
+						Port:        "nope",
+						Interval:    "often",
+						Timeout:     "x",
+						GracePeriod: "x",
+						Threshold:   &n,
+					},
 				},
+				Sidecars: map[string]api.Container{
+					"main": {Image: "x"},
+					"log":  {CPU: "1x", Ports: map[string]api.Port{"a": "x"}},
+				},
+				Placement: &api.Placement{Require: map[string]string{"?": "?"}, Spread: "?"},
+				Stop:      &api.Stop{Signal: "TERM", GracePeriod: "x"},
 			},
 			Replicas: &n,
-			Sidecars: map[string]api.Container{
-				"main": {Image: "x"},
-				"log":  {CPU: "1x", Ports: map[string]api.Port{"a": "x"}},
-			},
-			Placement: &api.Placement{Require: map[string]string{"?": "?"}, Spread: "?"},
 			Update: &api.Update{
 				MaxParallel:  &n,
 				Surge:        &n,
@@ -258,7 +261,6 @@ func TestErrorsHaveAttributes(t *testing.T) {
 				Deadline:     "-1s",
 				OnFailure:    "shrug",
 			},
-			Stop: &api.Stop{Signal: "TERM", GracePeriod: "x"},
 		},
 	}
 

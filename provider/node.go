@@ -149,5 +149,5 @@ func formatDrainProgress(n *api.Node) string {
 		return "the cluster has not started it"
 	}
 
-	return strings.Join(append([]string{n.Status.Drain.Summary()}, n.Status.Drain.Waits...), "\n  ")
+	return strings.Join(append([]string{n.Status.Drain.Summary()}, n.Status.Drain.WaitingFor...), "\n  ")
 }

@@ -254,7 +254,7 @@ func requestWritePlan[O api.Any](
 			w.Summary = rejectedNow
 		case api.WarnMissingObject:
 			w.Message += " If this configuration creates it, refer to it here, so that it is created first: clusterd_" +
-				strings.ToLower(w.Lacks.Kind) + ".NAME.name."
+				strings.ToLower(w.Requires.Kind) + ".NAME.name."
 		}
 
 		if w.Path == "" {

@@ -276,7 +276,11 @@ func testServiceWithoutEndpoints(t *testing.T, c *cluster) {
 
 	_, err := client.Of(c.Client(), api.Apps).Create(t.Context(), &api.App{
 		Meta: api.Meta{Namespace: ns, Name: "web"},
-		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1", Ports: map[string]api.Port{"http": "80"}}},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{
+				Container: api.Container{Image: "nginx:1", Ports: map[string]api.Port{"http": "80"}},
+			},
+		},
 	})
 	if err != nil {
 		t.Fatal(err)

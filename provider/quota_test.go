@@ -146,7 +146,10 @@ func testQuotaOfPlan(t *testing.T, c *cluster, there string) {
 
 	_, err := apps.Create(t.Context(), &api.App{
 		Meta: api.Meta{Namespace: there, Name: "a"},
-		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1"}, Replicas: new(5)},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1"}},
+			Replicas:    new(5),
+		},
 	})
 	if err != nil {
 		t.Fatal(err)

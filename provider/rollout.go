@@ -172,7 +172,7 @@ func awaitReverted(ctx context.Context, r *appResource, a *api.App) *api.App {
 // formatProgress returns the progress of an app in one line.
 func formatProgress(a *api.App) string {
 	s := fmt.Sprintf("%s, %d updated", formatReadyPods(a), a.Status.Updated)
-	if a.Status.CurrentReason() != "" {
+	if a.Status.Reason != "" {
 		s += " (" + a.Status.Message + ")"
 	}
 

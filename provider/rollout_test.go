@@ -26,7 +26,7 @@ func TestExplain(t *testing.T) {
 		return &api.App{
 			Kind:      "App",
 			Meta:      api.Meta{Namespace: "shop", Name: "web", Generation: generation},
-			Spec:      api.AppSpec{Container: api.Container{Image: image}},
+			Spec:      api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: image}}},
 			Effective: api.AppSpec{Replicas: &three},
 			Status:    api.AppStatus{Ready: 3, Updated: 1},
 		}
@@ -54,7 +54,7 @@ func TestExplain(t *testing.T) {
 	}
 	back := func(image string, phase api.RolloutPhase) *api.App {
 		a := app(image, 3)
-		a.Status.Rollout = api.Rollout{Generation: 3, Phase: phase, Reason: api.RollbackReason(2)}
+		a.Status.Rollout = api.Rollout{Generation: 3, Phase: phase, RollbackOf: 2, Reason: api.RollbackReason(2)}
 
 		return a
 	}
@@ -138,7 +138,7 @@ func TestFindOutcome(t *testing.T) {
 		"contents were restored": {
 			status(
 				2,
-				api.Rollout{Generation: 2, Phase: api.RolloutComplete, Reason: api.RollbackReason(2)},
+				api.Rollout{Generation: 2, Phase: api.RolloutComplete, RollbackOf: 2, Reason: api.RollbackReason(2)},
 				two(api.RolloutRolledBack),
 				two(api.RolloutComplete),
 			),
@@ -183,7 +183,7 @@ func TestRolloutProblem(t *testing.T) {
 	app := func(observed int64, phase api.RolloutPhase) *api.App {
 		return &api.App{
 			Meta:      api.Meta{Namespace: "shop", Name: "web", Generation: 2},
-			Spec:      api.AppSpec{Container: api.Container{Image: "nginx:2"}},
+			Spec:      api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:2"}}},
 			Effective: api.AppSpec{Replicas: new(3)},
 			Status: api.AppStatus{
 				ObservedGeneration: observed,
@@ -206,7 +206,10 @@ func TestRolloutProblem(t *testing.T) {
 				ContentsHash: api.HashContents(later, time.Time{}),
 			},
 		}
-		a.Status.Rollout.Reason, a.Status.Rollout.Contents, a.Status.Rollout.ContentsHash = api.RollbackReason(2), earlier, api.HashContents(declared, time.Time{})
+		a.Status.Rollout.RollbackOf = 2
+		a.Status.Rollout.Reason = api.RollbackReason(2)
+		a.Status.Rollout.Contents = earlier
+		a.Status.Rollout.ContentsHash = api.HashContents(declared, time.Time{})
 
 		return a
 	}

@@ -107,7 +107,7 @@ func checkTarget(ctx context.Context, r *serviceResource, s *api.Service) *failu
 		}
 	}
 
-	ports := app.Effective.Template().AllPorts()
+	ports := app.Effective.AllPorts()
 	for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
 		if _, err := s.Effective.TargetPort(name, ports); err != nil {
 			return &failure{

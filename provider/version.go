@@ -152,7 +152,7 @@ func awaitKeys[O api.Any](
 }
 
 func (v version) isUsedBy(a *api.App) bool {
-	return slices.ContainsFunc(a.Effective.Template().ContentUses(), func(u api.ContentUse) bool {
+	return slices.ContainsFunc(a.Effective.ContentUses(), func(u api.ContentUse) bool {
 		return u.Of == v.content
 	})
 }
@@ -160,7 +160,7 @@ func (v version) isUsedBy(a *api.App) bool {
 // findUnusableKey returns the attribute by which an app refers to a key that the version does
 // not have, or that has binary data instead of text. It returns "" if there is none.
 func (v version) findUnusableKey(a *api.App, stored api.ContentCandidate) string {
-	for _, u := range a.Effective.Template().ContentUses() {
+	for _, u := range a.Effective.ContentUses() {
 		if u.Of == v.content && !stored.Satisfies(u) {
 			return u.At
 		}

@@ -68,10 +68,10 @@ func TestWaitsEndWithExpiredToken(t *testing.T) {
 		Kind: "App",
 		Meta: meta,
 		Effective: api.AppSpec{
-			Container: api.Container{
+			PodTemplate: api.PodTemplate{Container: api.Container{
 				Configs: map[string]string{"LEVEL": "web/level"},
 				Secrets: map[string]string{"URL": "web/level"},
-			},
+			}},
 		},
 	}
 

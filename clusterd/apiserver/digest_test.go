@@ -322,7 +322,7 @@ func TestRestoredRolloutKeepsDigests(t *testing.T) {
 		a.Status.Rollout = api.Rollout{
 			Number:     4,
 			Generation: 1,
-			Images:     api.DigestsOf(a.Spec.Template(), a.Effective.Template()),
+			Images:     api.DigestsOf(a.Spec.PodTemplate, a.Effective.PodTemplate),
 		}
 		must(client.Of(c, api.Apps).PutStatus(t.Context(), a))(t)
 		writeApp(t, c, `{"image":"nginx:2"}`)

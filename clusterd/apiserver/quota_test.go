@@ -22,7 +22,10 @@ func makeNamespace(t *testing.T, c *client.Client, name string, spec api.Namespa
 func appOf(ns, name string, replicas int, cpu api.CPU) *api.App {
 	return &api.App{
 		Meta: api.Meta{Name: name, Namespace: ns},
-		Spec: api.AppSpec{Replicas: &replicas, Container: api.Container{Image: "nginx:1", CPU: cpu}},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1", CPU: cpu}},
+			Replicas:    &replicas,
+		},
 	}
 }
 
@@ -116,7 +119,10 @@ func TestQuotaOfElasticPods(t *testing.T) {
 		makeNamespace(t, c, "shop", api.NamespaceSpec{Quota: &api.Quota{Replicas: new(2)}})
 		agent := &api.App{
 			Meta: api.Meta{Name: "agent", Namespace: "shop"},
-			Spec: api.AppSpec{PerNode: new(true), Container: api.Container{Image: "a:1"}},
+			Spec: api.AppSpec{
+				PodTemplate: api.PodTemplate{Container: api.Container{Image: "a:1"}},
+				PerNode:     new(true),
+			},
 		}
 		must(client.Of(c, api.Apps).Create(ctx, agent))(t)
 		pod := func(name string) *api.Pod {

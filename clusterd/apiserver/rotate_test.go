@@ -60,8 +60,8 @@ func TestRotationSteps(t *testing.T) {
 				t.Fatalf("step %d began before node w1 had the keys", step)
 			}
 
-			if len(waiting.Waits) != 1 || !strings.Contains(waiting.Waits[0], "node w1") {
-				t.Errorf("step %d waits for %q, want node w1", step, waiting.Waits)
+			if len(waiting.WaitingFor) != 1 || !strings.Contains(waiting.WaitingFor[0], "node w1") {
+				t.Errorf("step %d waits for %q, want node w1", step, waiting.WaitingFor)
 			}
 
 			reportKeys(waiting.KeyIDs)

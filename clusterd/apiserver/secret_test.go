@@ -300,7 +300,7 @@ func TestRotateKeys(t *testing.T) {
 		var r api.Keys
 		for i, query := range []string{"", "?forget=true"} {
 			code, got := call(s, system, "POST", "/v1/keys/secrets"+query, "")
-			if code != 200 || json.Unmarshal([]byte(got), &r) != nil || r.Sealed != 3 {
+			if code != 200 || json.Unmarshal([]byte(got), &r) != nil || r.Reencrypted != 3 {
 				t.Fatalf("rotation %d: %d %s", i, code, got)
 			}
 		}

@@ -67,7 +67,7 @@ func wantCode(t *testing.T, err error, code api.Code) {
 func newApp(name string) *api.App {
 	return &api.App{
 		Meta: api.Meta{Name: name, Namespace: "default"},
-		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1"}},
+		Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1"}}},
 	}
 }
 

@@ -115,7 +115,10 @@ func TestCluster(t *testing.T) {
 
 	app := &api.App{
 		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
-		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1.27"}, Replicas: &replicas},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1.27"}},
+			Replicas:    &replicas,
+		},
 	}
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
@@ -756,12 +759,14 @@ func testDeleteUsed(t *testing.T, c *testcluster.Cluster) {
 
 	app := &api.App{
 		Meta: api.Meta{Name: "renamed", Namespace: "default"},
-		Spec: api.AppSpec{Container: api.Container{
-			Image:   "nginx:1.27",
-			Configs: map[string]string{"LEVEL": "conf-a/level"},
-			Secrets: map[string]string{"URL": "used/url"},
-			Mounts:  map[string]api.Mount{"/data": {Volume: "kept"}},
-		}},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{
+				Image:   "nginx:1.27",
+				Configs: map[string]string{"LEVEL": "conf-a/level"},
+				Secrets: map[string]string{"URL": "used/url"},
+				Mounts:  map[string]api.Mount{"/data": {Volume: "kept"}},
+			}},
+		},
 	}
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)

@@ -61,7 +61,10 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 
 	app := &api.App{
 		Meta: api.Meta{Name: "short", Namespace: api.DefaultNamespace},
-		Spec: api.AppSpec{Container: api.Container{Image: "toolbox", CPU: "9999"}, Replicas: new(1)},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "toolbox", CPU: "9999"}},
+			Replicas:    new(1),
+		},
 	}
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)

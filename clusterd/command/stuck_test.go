@@ -90,9 +90,9 @@ func TestWaitReportsStuckObject(t *testing.T) {
 	}
 	draining := *node
 	draining.Status.Drain = &api.DrainStatus{
-		Phase: "draining",
-		Left:  1,
-		Waits: []string{"default/web-1: no other node has room"},
+		Phase:      "draining",
+		Remaining:  1,
+		WaitingFor: []string{"default/web-1: no other node has room"},
 	}
 
 	const noImage, noNode, silentNode = "pulling nginx:nope: not found", "no node fits", "node w1 is unreachable"

@@ -70,12 +70,12 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 		a := &api.App{
 			Meta: api.Meta{Namespace: namespace, Name: name, Labels: map[string]string{"team": namespace}},
 			Spec: api.AppSpec{
-				Container: api.Container{
+				PodTemplate: api.PodTemplate{Container: api.Container{
 					Image:  image,
 					CPU:    "100m",
 					Memory: "64Mi",
 					Ports:  map[string]api.Port{"http": "8080"},
-				},
+				}},
 				Replicas: &replicas,
 				Update:   &api.Update{HealthyFor: "0s"},
 			},
@@ -576,8 +576,8 @@ func testQuestions(t *testing.T, r *runningConsole, c *testcluster.Cluster) {
 	create(t, c.Client(), api.Apps, &api.App{
 		Meta: api.Meta{Namespace: "data", Name: "ledger"},
 		Spec: api.AppSpec{
-			Container: api.Container{Image: "acme/ledger:1"},
-			Stateful:  &api.Stateful{OnIsolation: "keep"},
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "acme/ledger:1"}},
+			Stateful:    &api.Stateful{OnIsolation: "keep"},
 		},
 	})
 	var node string
@@ -611,7 +611,7 @@ func TestReconnect(t *testing.T) {
 	r.awaitText(t, "Live")
 	create(t, c.Client(), api.Apps, &api.App{
 		Meta: api.Meta{Namespace: "default", Name: "later"},
-		Spec: api.AppSpec{Container: api.Container{Image: "web:1"}},
+		Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "web:1"}}},
 	})
 	r.open(t, "/apps")
 	r.awaitText(t, "default/later")

@@ -53,7 +53,7 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 		set(&api.Drain{Deadline: "1m"})
 		tc.waitFor("the drain waits", 10*time.Second, func() bool {
 			d := drain()
-			return d != nil && d.Phase == api.DrainRunning && d.Left == 1 && len(d.Waits) == 1
+			return d != nil && d.Phase == api.DrainRunning && d.Remaining == 1 && len(d.WaitingFor) == 1
 		})
 
 		took := tc.waitFor("the drain is over", 2*time.Minute, func() bool { return drain().Phase == api.DrainDone })
@@ -95,7 +95,7 @@ func TestDrainFollowsTheApps(t *testing.T) {
 			}
 
 			d := node().Status.Drain
-			waited = waited || d != nil && d.Phase == api.DrainRunning && len(d.Waits) == 1
+			waited = waited || d != nil && d.Phase == api.DrainRunning && len(d.WaitingFor) == 1
 
 			return d != nil && d.Phase == api.DrainDone
 		})

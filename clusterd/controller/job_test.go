@@ -378,7 +378,7 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 	}
 
 	first := job.Meta.WrittenAt.Truncate(time.Minute).Add(time.Minute)
-	for at := first; !at.After(st.Ticked); at = at.Add(time.Minute) {
+	for at := first; !at.After(st.ScheduledUntil); at = at.Add(time.Minute) {
 		if ticks[at] == "" {
 			t.Errorf("tick %s has no result", at.Format(time.TimeOnly))
 		}
@@ -400,7 +400,7 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 		}
 	}
 
-	if st.Ticked.Before(time.Now().Add(-2*time.Minute)) || ran == 0 {
-		t.Errorf("ticks are decided up to %s only: %d ran, %d were skipped", st.Ticked, ran, skipped)
+	if st.ScheduledUntil.Before(time.Now().Add(-2*time.Minute)) || ran == 0 {
+		t.Errorf("ticks are decided up to %s only: %d ran, %d were skipped", st.ScheduledUntil, ran, skipped)
 	}
 }

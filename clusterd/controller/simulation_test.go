@@ -328,7 +328,7 @@ func (m *simMachine) enforceLease(now time.Time) {
 	}
 
 	for uid, model := range m.models {
-		if m.pods[uid].Spec.Isolation == api.StopIsolated {
+		if m.pods[uid].Spec.OnIsolation == api.StopIsolated {
 			model.KillContainers(now)
 		}
 	}

@@ -177,10 +177,10 @@ func (s *Scheduler) reportPending(
 
 		reason := api.Unschedulable
 		if d.Nominated != "" {
-			reason = api.MakingRoom
+			reason = api.Preempting
 		}
 
-		if st.Reason == reason && st.Message == d.Message && st.Crowded == d.Crowded && st.AwaitsNode == d.AwaitsNode &&
+		if st.Reason == reason && st.Message == d.Message && st.AwaitsCapacity == d.AwaitsCapacity && st.AwaitsNode == d.AwaitsNode &&
 			st.DataNode == d.DataNode {
 			continue
 		}
@@ -205,7 +205,7 @@ func (s *Scheduler) reportPending(
 		st.Phase = api.PhasePending
 		st.Reason = reason
 		st.Message = d.Message
-		st.Crowded = d.Crowded
+		st.AwaitsCapacity = d.AwaitsCapacity
 		st.AwaitsNode = d.AwaitsNode
 		st.DataNode = d.DataNode
 

@@ -34,7 +34,7 @@ func TestForecastExplainsNodes(t *testing.T) {
 
 		app, err := client.Of(c, api.Apps).Create(ctx, &api.App{
 			Meta: api.Meta{Namespace: "default", Name: "web"},
-			Spec: api.AppSpec{Container: api.Container{Image: "nginx:1", CPU: "2"}},
+			Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1", CPU: "2"}}},
 		})
 		if err != nil {
 			t.Fatal(err)

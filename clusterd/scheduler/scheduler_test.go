@@ -331,7 +331,7 @@ func TestPreemption(t *testing.T) {
 		addPod(t, ctx, c, "low-1", "800m") // the app controller replaces the preempted pod
 
 		all := listPods(t, ctx, c)
-		if !all[1].Meta.IsDeleting() || all[0].Status.Reason != api.MakingRoom || all[0].Spec.Node != "" {
+		if !all[1].Meta.IsDeleting() || all[0].Status.Reason != api.Preempting || all[0].Spec.Node != "" {
 			t.Fatalf("%+v\n%+v", all[0].Status, all[1])
 		}
 

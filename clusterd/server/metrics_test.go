@@ -25,7 +25,10 @@ func TestMetrics(t *testing.T) {
 
 	app := &api.App{
 		Meta: api.Meta{Name: "web", Namespace: "default"},
-		Spec: api.AppSpec{Container: api.Container{Image: "fake/run"}, Replicas: &one},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "fake/run"}},
+			Replicas:    &one,
+		},
 	}
 	if _, err := client.Of(c, api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)

@@ -59,7 +59,10 @@ func TestAccessIsValidated(t *testing.T) {
 	for want, err := range map[string]error{
 		"access.from[1]: ": NamespaceSpec{Access: &Access{From: []string{"api", "example.com"}}}.Validate(),
 		"access.to[0]: ":   JobSpec{Access: &Access{To: []string{"*"}}}.Validate(),
-		"access: ":         AppSpec{Access: &Access{To: []string{}}, HostNetwork: new(true)}.Validate(),
+		"access: ": AppSpec{
+			PodTemplate: PodTemplate{HostNetwork: new(true)},
+			Access:      &Access{To: []string{}},
+		}.Validate(),
 	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error at %s", err, want)

@@ -118,7 +118,9 @@ func checkDocs(t *testing.T, path string, typ reflect.Type) {
 // TestEffectiveSpecIsComplete requires that defaults are stored in the effective spec, so
 // that an upgrade with other defaults does not change running apps.
 func TestEffectiveSpecIsComplete(t *testing.T) {
-	eff := AppSpec{Container: Container{Image: "nginx", Health: &Health{HTTP: "/"}}}.WithDefaults()
+	eff := AppSpec{
+		PodTemplate: PodTemplate{Container: Container{Image: "nginx", Health: &Health{HTTP: "/"}}},
+	}.WithDefaults()
 	for name, unset := range map[string]bool{
 		"cpu": eff.CPU == "", "memory": eff.Memory == "", "replicas": eff.Replicas == nil,
 		"update.max_parallel": eff.Update.MaxParallel == nil, "update.surge": eff.Update.Surge == nil,
@@ -134,55 +136,16 @@ func TestEffectiveSpecIsComplete(t *testing.T) {
 	}
 }
 
-// TestAppHasTemplateFields requires that AppSpec has the fields of PodTemplate with the same
-// JSON names, and that Template and setTemplate copy all of them.
-func TestAppHasTemplateFields(t *testing.T) {
-	for f := range reflect.TypeFor[PodTemplate]().Fields() {
-		same, ok := reflect.TypeFor[AppSpec]().FieldByName(f.Name)
-		if !ok || same.Type != f.Type || same.Tag.Get("json") != f.Tag.Get("json") {
-			t.Errorf("AppSpec lacks the field %s of PodTemplate, or declares it differently", f.Name)
-			continue
-		}
-
-		var spec AppSpec
-		reflect.ValueOf(&spec).Elem().FieldByName(f.Name).Set(newNonZero(f.Type))
-
-		template := spec.Template()
-		if reflect.ValueOf(template).FieldByName(f.Name).IsZero() {
-			t.Errorf("AppSpec.Template does not copy %s, so pods would not get it", f.Name)
-		}
-
-		var back AppSpec
-		back.setTemplate(template)
-
-		if !reflect.DeepEqual(back, spec) {
-			t.Errorf("AppSpec.setTemplate does not copy %s, so it would lose its default", f.Name)
-		}
-	}
-}
-
-// newNonZero returns a value of the type that is not its zero value.
-func newNonZero(typ reflect.Type) reflect.Value {
-	v := reflect.New(typ).Elem()
-	switch typ.Kind() {
-	case reflect.Pointer:
-		v.Set(reflect.New(typ.Elem()))
-	case reflect.Map:
-		v.Set(reflect.MakeMap(typ))
-	case reflect.String:
-		v.SetString("x")
-	case reflect.Struct:
-		v.Field(0).Set(newNonZero(typ.Field(0).Type))
-	}
-
-	return v
-}
-
 // TestDefaultKeepsSpec requires that Default does not change the declared spec, and that the
 // effective spec shares no memory with it.
 func TestDefaultKeepsSpec(t *testing.T) {
 	app := &App{
-		Spec: AppSpec{Container: Container{Image: "nginx"}, Sidecars: map[string]Container{"log": {Image: "vector"}}},
+		Spec: AppSpec{
+			PodTemplate: PodTemplate{
+				Container: Container{Image: "nginx"},
+				Sidecars:  map[string]Container{"log": {Image: "vector"}},
+			},
+		},
 	}
 	before, _ := json.Marshal(app.Spec)
 	Apps.Default(app)
@@ -202,18 +165,20 @@ func TestAppValidationPaths(t *testing.T) {
 	n := -1
 	five := 5
 	spec := AppSpec{
-		Container: Container{
-			Image:  "Not An Image",
-			CPU:    "abc",
-			Memory: "64Q",
-			Env:    map[string]string{"1X": ""},
-			Ports:  map[string]Port{"http": "70000", "Bad": "80"},
-			Health: &Health{HTTP: "healthz", Port: "nope", Interval: "often"},
+		PodTemplate: PodTemplate{
+			Container: Container{
+				Image:  "Not An Image",
+				CPU:    "abc",
+				Memory: "64Q",
+				Env:    map[string]string{"1X": ""},
+				Ports:  map[string]Port{"http": "70000", "Bad": "80"},
+				Health: &Health{HTTP: "healthz", Port: "nope", Interval: "often"},
+			},
+			Sidecars: map[string]Container{"main": {Image: "x"}, "log": {Image: "", CPU: "1x"}},
+			Stop:     &Stop{Signal: "TERM"},
 		},
 		Replicas: &n,
-		Sidecars: map[string]Container{"main": {Image: "x"}, "log": {Image: "", CPU: "1x"}},
 		Update:   &Update{MaxParallel: &n, Surge: &n, MinAvailable: &five, Deadline: "-1s", OnFailure: "shrug"},
-		Stop:     &Stop{Signal: "TERM"},
 	}
 
 	errs, _ := spec.Validate().(Errors)
@@ -259,14 +224,16 @@ func TestInvalidZoneAndSchedule(t *testing.T) {
 func TestNULBytesAreRejected(t *testing.T) {
 	bad := []string{"sh", "a\x00b"}
 	spec := AppSpec{
-		Container: Container{
-			Image:   "nginx:1",
-			Command: bad,
-			Args:    bad,
-			Env:     map[string]string{"A": "a\x00b", "B": "fine"},
-			Health:  &Health{Live: &Check{Exec: bad}},
+		PodTemplate: PodTemplate{
+			Container: Container{
+				Image:   "nginx:1",
+				Command: bad,
+				Args:    bad,
+				Env:     map[string]string{"A": "a\x00b", "B": "fine"},
+				Health:  &Health{Live: &Check{Exec: bad}},
+			},
+			Stop: &Stop{PreStop: bad},
 		},
-		Stop: &Stop{PreStop: bad},
 	}
 
 	var got []string
@@ -288,10 +255,12 @@ func TestNULBytesAreRejected(t *testing.T) {
 func TestNodePortsAreReserved(t *testing.T) {
 	for _, hostNetwork := range []bool{true, false} {
 		spec := AppSpec{
-			Container:   Container{Image: "nginx:1", Ports: map[string]Port{"low": "29999", "first": "30000"}},
-			HostNetwork: &hostNetwork,
-			Sidecars: map[string]Container{
-				"log": {Image: "vector:1", Ports: map[string]Port{"last": "32767/udp", "high": "32768"}},
+			PodTemplate: PodTemplate{
+				Container:   Container{Image: "nginx:1", Ports: map[string]Port{"low": "29999", "first": "30000"}},
+				HostNetwork: &hostNetwork,
+				Sidecars: map[string]Container{
+					"log": {Image: "vector:1", Ports: map[string]Port{"last": "32767/udp", "high": "32768"}},
+				},
 			},
 		}
 
@@ -311,7 +280,7 @@ func TestNodePortsAreReserved(t *testing.T) {
 // TestRevisionFollowsTemplate requires that the revision depends on the pod template and on
 // no other field.
 func TestRevisionFollowsTemplate(t *testing.T) {
-	base := AppSpec{Container: Container{Image: "nginx:1"}}
+	base := AppSpec{PodTemplate: PodTemplate{Container: Container{Image: "nginx:1"}}}
 
 	rev := func(change func(*AppSpec)) string {
 		s := Clone(base)
@@ -411,7 +380,9 @@ func FuzzUnits(f *testing.F) {
 
 func TestClone(t *testing.T) {
 	a := AppSpec{
-		Container: Container{Command: []string{"a"}, Env: map[string]string{"k": "v"}, Health: &Health{HTTP: "/"}},
+		PodTemplate: PodTemplate{
+			Container: Container{Command: []string{"a"}, Env: map[string]string{"k": "v"}, Health: &Health{HTTP: "/"}},
+		},
 	}
 	b := Clone(a)
 	b.Command[0], b.Env["k"], b.Health.HTTP = "b", "w", "/x"
@@ -423,7 +394,7 @@ func TestClone(t *testing.T) {
 // TestDrainSummary requires that the deadline is left out if it is unknown, because leaders
 // of earlier versions do not write it.
 func TestDrainSummary(t *testing.T) {
-	d := DrainStatus{Phase: DrainRunning, Left: 2}
+	d := DrainStatus{Phase: DrainRunning, Remaining: 2}
 	if got := d.Summary(); got != "draining: 2 pods left" {
 		t.Errorf("summary is %q", got)
 	}

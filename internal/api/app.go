@@ -37,22 +37,12 @@ type App = Declared[AppSpec, AppStatus]
 // AppSpec declares an app. The fields of its main container are fields of the app itself:
 // image, command, args, env, cpu, memory, ports, health and so on.
 type AppSpec struct {
-	Container
-	Replicas  *int                 `json:"replicas,omitempty" doc:"Number of pods to run. Set only one of replicas, scale and per_node." default:"1"`
-	Scale     *Scale               `json:"scale,omitempty" doc:"Adjusts the number of pods to their load. Replaces replicas."`
-	PerNode   *bool                `json:"per_node,omitempty" doc:"Runs one pod on every node that placement allows. Replaces replicas. Default: false."`
-	Stateful  *Stateful            `json:"stateful,omitempty" doc:"Gives each pod a stable ordinal, with a name, a DNS name and volumes of its own: db-0, db-1, …. At most one pod of each ordinal runs at a time."`
-	Init      map[string]Init      `json:"init,omitempty" doc:"Containers that run to completion before the others start, one after another in alphabetical order."`
-	Sidecars  map[string]Container `json:"sidecars,omitempty" doc:"Containers that run beside the main container and share its network and storage. They start and become ready before it, and stop after it."`
-	Placement *Placement           `json:"placement,omitempty" doc:"On which nodes the pods run."`
-	Update    *Update              `json:"update,omitempty" doc:"How changes are rolled out."`
-	Restart   *Restart             `json:"restart,omitempty" doc:"How containers are restarted after they exit."`
-	Stop      *Stop                `json:"stop,omitempty" doc:"How containers are stopped."`
-
-	HostNetwork *bool             `json:"host_network,omitempty" doc:"The pods use the network of their node instead of one of their own. The namespace must allow it. Default: false."`
-	Sysctls     map[string]string `json:"sysctls,omitempty" doc:"Kernel parameters of the pod's own network and IPC namespaces, such as \"net.ipv4.ip_local_port_range\" = \"1024 65535\". The namespace must allow those that are not safe in Kubernetes either."`
-	Pull        string            `json:"pull,omitempty" doc:"When a node pulls an image. if_absent: if it does not have the image. always: before each start of a container. never: it uses only images that it already has." enum:"if_absent,always,never" default:"if_absent"`
-	PullAuth    string            `json:"pull_auth,omitempty" doc:"Name of the secret with the credentials for the registry of the images. It needs the keys username and password. If it also has the key registry, such as registry.example.com, only images of this registry get them."`
+	PodTemplate
+	Replicas *int      `json:"replicas,omitempty" doc:"Number of pods to run. Set only one of replicas, scale and per_node." default:"1"`
+	Scale    *Scale    `json:"scale,omitempty" doc:"Adjusts the number of pods to their load. Replaces replicas."`
+	PerNode  *bool     `json:"per_node,omitempty" doc:"Runs one pod on every node that placement allows. Replaces replicas. Default: false."`
+	Stateful *Stateful `json:"stateful,omitempty" doc:"Gives each pod a stable ordinal, with a name, a DNS name and volumes of its own: db-0, db-1, …. At most one pod of each ordinal runs at a time."`
+	Update   *Update   `json:"update,omitempty" doc:"How changes are rolled out."`
 
 	Access *Access `json:"access,omitempty" doc:"Who may connect to the pods, and where they may connect to. A list that is not set defaults to that of the namespace, and else allows every peer. A change restarts no pod."`
 
@@ -86,7 +76,7 @@ func (s AppSpec) Validate() error {
 	var errs Errors
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.validateCount())
-	errs.Add("", s.Template().validateParts())
+	errs.Add("", s.validateParts())
 	errs.Add("access", s.Access.validate(s.HostNetwork))
 
 	if s.Stateful != nil {
@@ -100,7 +90,7 @@ func (s AppSpec) Validate() error {
 		}
 	}
 
-	if name := s.Template().Writes(); name != "" && s.Stateful == nil {
+	if name := s.Writes(); name != "" && s.Stateful == nil {
 		for field, many := range map[string]bool{
 			"replicas": Deref(s.Replicas) > 1,
 			"scale":    s.Scale != nil,
@@ -149,7 +139,7 @@ func (s AppSpec) validateCount() error {
 
 // WithDefaults returns the spec with its defaults.
 func (s AppSpec) WithDefaults() AppSpec {
-	s.setTemplate(s.Template().withDefaults())
+	s.PodTemplate = s.PodTemplate.withDefaults()
 
 	if s.Stateful != nil {
 		in := *s.Stateful
@@ -185,37 +175,11 @@ func (s AppSpec) WithDefaults() AppSpec {
 // defaultSurge returns 0 where a second pod cannot run beside the first: pods of the same
 // ordinal or node, and pods that write to a volume.
 func (s AppSpec) defaultSurge() int {
-	if s.Stateful != nil || Deref(s.PerNode) || s.Template().Writes() != "" {
+	if s.Stateful != nil || Deref(s.PerNode) || s.Writes() != "" {
 		return 0
 	}
 
 	return 1
-}
-
-// Template returns the pod template of the app. Call it on an effective spec.
-func (s AppSpec) Template() PodTemplate {
-	return PodTemplate{
-		Container:   s.Container,
-		Init:        s.Init,
-		Sidecars:    s.Sidecars,
-		Placement:   s.Placement,
-		Restart:     s.Restart,
-		Stop:        s.Stop,
-		HostNetwork: s.HostNetwork,
-		Sysctls:     s.Sysctls,
-		Pull:        s.Pull,
-		PullAuth:    s.PullAuth,
-	}
-}
-
-func (s *AppSpec) setTemplate(t PodTemplate) {
-	s.Container = t.Container
-	s.Init = t.Init
-	s.Sidecars = t.Sidecars
-	s.Placement = t.Placement
-	s.Restart = t.Restart
-	s.Stop = t.Stop
-	s.HostNetwork, s.Sysctls, s.Pull, s.PullAuth = t.HostNetwork, t.Sysctls, t.Pull, t.PullAuth
 }
 
 // Revision returns a short hash of everything that requires new pods when it changes: the
@@ -223,7 +187,7 @@ func (s *AppSpec) setTemplate(t PodTemplate) {
 // The size of volumes of ordinals is left out, because these grow without a restart. Call it
 // on an effective spec.
 func (s AppSpec) Revision(contents map[string]string, restarted time.Time) string {
-	t := s.Template()
+	t := s.PodTemplate
 	if s.Stateful != nil {
 		t = t.unsized()
 	}

@@ -26,5 +26,5 @@ type ObjectCause struct {
 	Ref Ref `json:"ref" doc:"The object that the cause concerns."`
 	Cause
 	Since time.Time `json:"since,omitzero" doc:"When the problem began."`
-	Fix   string    `json:"way_out,omitempty" doc:"How to fix it."`
+	Fix   string    `json:"fix,omitempty" doc:"How to fix it."`
 }

@@ -202,11 +202,11 @@ type JobStatus struct {
 	Next               time.Time `json:"next,omitzero" doc:"Next scheduled run."`
 	Runs               []Run     `json:"runs,omitempty" doc:"Runs, newest first: all that are in progress, and as many finished ones as keep allows."`
 
-	Revision   string    `json:"revision,omitempty" doc:"Revision of template and triggers for which a run was last started."`
-	Schedule   string    `json:"schedule,omitempty" doc:"Schedule and time zone to which ticked applies."`
-	Ticked     time.Time `json:"ticked,omitzero" doc:"All scheduled times up to this one have been handled: each has a run or was skipped."`
-	LastIntent string    `json:"asked,omitempty" doc:"The last intent for which a run was started."`
-	Intent     JobIntent `json:"intent,omitzero" doc:"Requests of users."`
+	Revision       string    `json:"revision,omitempty" doc:"Revision of template and triggers for which a run was last started."`
+	Schedule       string    `json:"schedule,omitempty" doc:"Schedule and time zone to which scheduled_until applies."`
+	ScheduledUntil time.Time `json:"scheduled_until,omitzero" doc:"All scheduled times up to this one have been handled: each has a run or was skipped."`
+	LastIntent     string    `json:"last_intent,omitempty" doc:"The last intent for which a run was started."`
+	Intent         JobIntent `json:"intent,omitzero" doc:"Requests of users."`
 }
 
 // JobIntent is a user's request to run the job now.

@@ -29,9 +29,11 @@ func TestSysctls(t *testing.T) {
 		{"net.core.somaxconn", "1\n2", false, "must be one line"},
 	} {
 		err := AppSpec{
-			Container:   Container{Image: "nginx:1"},
-			HostNetwork: &c.hostNetwork,
-			Sysctls:     map[string]string{c.name: c.value},
+			PodTemplate: PodTemplate{
+				Container:   Container{Image: "nginx:1"},
+				HostNetwork: &c.hostNetwork,
+				Sysctls:     map[string]string{c.name: c.value},
+			},
 		}.Validate()
 		if (err == nil) != (c.want == "") ||
 			err != nil &&
@@ -82,17 +84,19 @@ func TestUlimits(t *testing.T) {
 	}
 
 	spec := AppSpec{
-		Container: Container{
-			Image:   "nginx:1",
-			Ulimits: map[string]string{"nofile": "2048:1024", "files": "1", "memlock": "-1"},
-		},
-		Sidecars: map[string]Container{
-			"log": {
-				Image:   "log:1",
-				Ulimits: map[string]string{"core": "-2", "cpu": "0", "data": "0", "nofile": "0:1024"},
+		PodTemplate: PodTemplate{
+			Container: Container{
+				Image:   "nginx:1",
+				Ulimits: map[string]string{"nofile": "2048:1024", "files": "1", "memlock": "-1"},
 			},
+			Sidecars: map[string]Container{
+				"log": {
+					Image:   "log:1",
+					Ulimits: map[string]string{"core": "-2", "cpu": "0", "data": "0", "nofile": "0:1024"},
+				},
+			},
+			Init: map[string]Init{"first": {Ulimits: map[string]string{"nproc": "1:"}}},
 		},
-		Init: map[string]Init{"first": {Ulimits: map[string]string{"nproc": "1:"}}},
 	}
 
 	var got []string

@@ -17,9 +17,9 @@ const (
 // Keys is the response to GET /v1/keys and to a rotation.
 type Keys struct {
 	KeyIDs
-	Secrets []string `json:"secrets" doc:"IDs of the keys that decrypt secrets. The last one encrypts. Backups may need the others."`
-	Next    string   `json:"next,omitempty" doc:"Next step of a rotation that is in progress."`
-	Waits   []string `json:"waits,omitempty" doc:"Members for which the rotation waits, and why."`
-	Sealed  int      `json:"sealed,omitempty" doc:"Number of secret versions that this request re-encrypted."`
-	Removed []string `json:"removed,omitempty" doc:"IDs of the encryption keys that this request removed."`
+	Secrets     []string `json:"secrets" doc:"IDs of the keys that decrypt secrets. The last one encrypts. Backups may need the others."`
+	Next        string   `json:"next,omitempty" doc:"Next step of a rotation that is in progress."`
+	WaitingFor  []string `json:"waiting_for,omitempty" doc:"Members for which the rotation waits, and why."`
+	Reencrypted int      `json:"reencrypted,omitempty" doc:"Number of secret versions that this request re-encrypted."`
+	Removed     []string `json:"removed,omitempty" doc:"IDs of the encryption keys that this request removed."`
 }

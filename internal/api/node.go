@@ -151,12 +151,12 @@ const (
 
 // DrainStatus is the progress of a drain.
 type DrainStatus struct {
-	Phase     string    `json:"phase" doc:"draining: pods are moving. deadline: the remaining pods are being stopped. drained: no pods are left." enum:"draining,deadline,drained"`
-	StartedAt time.Time `json:"started_at,omitzero" doc:"Start of the drain, from which the deadline counts."`
-	StopsAt   time.Time `json:"stops_at,omitzero" doc:"Deadline, when the remaining pods are stopped."`
-	EndedAt   time.Time `json:"ended_at,omitzero" doc:"When the last pod had left."`
-	Left      int       `json:"left" doc:"Number of pods that have not ended."`
-	Waits     []string  `json:"waits,omitempty" doc:"What the drain waits for, by pod, at most 10 lines."`
+	Phase      string    `json:"phase" doc:"draining: pods are moving. deadline: the remaining pods are being stopped. drained: no pods are left." enum:"draining,deadline,drained"`
+	StartedAt  time.Time `json:"started_at,omitzero" doc:"Start of the drain, from which the deadline counts."`
+	StopsAt    time.Time `json:"stops_at,omitzero" doc:"Deadline, when the remaining pods are stopped."`
+	EndedAt    time.Time `json:"ended_at,omitzero" doc:"When the last pod had left."`
+	Remaining  int       `json:"remaining" doc:"Number of pods that have not ended."`
+	WaitingFor []string  `json:"waiting_for,omitempty" doc:"What the drain waits for, by pod, at most 10 lines."`
 }
 
 // Summary returns the progress in one line.
@@ -165,10 +165,10 @@ func (d DrainStatus) Summary() string {
 	case DrainDone:
 		return "drained"
 	case DrainDeadline:
-		return "deadline passed: stopping the remaining " + countOf(d.Left, "pod")
+		return "deadline passed: stopping the remaining " + countOf(d.Remaining, "pod")
 	}
 
-	summary := "draining: " + countOf(d.Left, "pod") + " left"
+	summary := "draining: " + countOf(d.Remaining, "pod") + " left"
 	if !d.StopsAt.IsZero() { // leaders of earlier versions do not set it
 		summary += "; deadline at " + d.StopsAt.UTC().Format(time.TimeOnly+" MST")
 	}

@@ -94,7 +94,7 @@ func (t PodTemplate) Pinned(images map[string]string) PodTemplate {
 
 // Pinned returns the spec with the given digests added to its image references.
 func (s AppSpec) Pinned(images map[string]string) AppSpec {
-	s.setTemplate(s.Template().Pinned(images))
+	s.PodTemplate = s.PodTemplate.Pinned(images)
 	return s
 }
 

@@ -20,11 +20,11 @@ type WritePlan struct {
 
 // PlanWarning is a problem that a write would have now.
 type PlanWarning struct {
-	Reason  WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,binary_data,missing_image,unknown_image,moved_image,no_room"`
-	Path    string        `json:"path,omitempty" doc:"Field that the warning is about."`
-	Summary string        `json:"summary" doc:"Short description for people."`
-	Message string        `json:"message" doc:"Full description for people."`
-	Lacks   Ref           `json:"lacks,omitzero" doc:"Object that must be created or changed first. The same Terraform plan may do so."`
+	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,binary_data,missing_image,unknown_image,moved_image,no_room"`
+	Path     string        `json:"path,omitempty" doc:"Field that the warning is about."`
+	Summary  string        `json:"summary" doc:"Short description for people."`
+	Message  string        `json:"message" doc:"Full description for people."`
+	Requires Ref           `json:"requires,omitzero" doc:"Object that must be created or changed first. The same Terraform plan may do so."`
 }
 
 // WarningReason is the type of a PlanWarning.

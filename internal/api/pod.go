@@ -44,17 +44,17 @@ type Pod = Derived[PodSpec, PodStatus]
 // once.
 type PodSpec struct {
 	PodTemplate
-	App       string            `json:"app,omitempty" doc:"App of the pod."`
-	Job       string            `json:"job,omitempty" doc:"Job of the pod."`
-	Run       string            `json:"run,omitempty" doc:"Run of the job."`
-	Revision  string            `json:"revision,omitempty" doc:"Revision of the app from which the template is."`
-	Contents  map[string]string `json:"contents,omitempty" doc:"Versions of the configs and secrets that the pod uses: hash by config/name or secret/name."`
-	Ordinal   *int              `json:"ordinal,omitempty" doc:"Ordinal of the pod in its stateful app, from 0."`
-	Epoch     int64             `json:"epoch,omitempty" doc:"Orders the pods of one ordinal: a newer pod has a larger epoch."`
-	Isolation string            `json:"on_isolation,omitempty" doc:"Reaction of the node when it loses the control plane. stop: it stops the pod when its run lease has ended. keep: it keeps the pod running, and the pod is not replaced before somebody confirms that the node is off. Empty: it keeps the pod running."`
-	Once      bool              `json:"once,omitempty" doc:"The main container is not restarted. The pod ends with it."`
-	Target    string            `json:"target,omitempty" doc:"The only node on which the pod may be placed, for pods of per_node apps."`
-	Node      string            `json:"node,omitempty" doc:"Node of the pod. The scheduler sets it once."`
+	App         string            `json:"app,omitempty" doc:"App of the pod."`
+	Job         string            `json:"job,omitempty" doc:"Job of the pod."`
+	Run         string            `json:"run,omitempty" doc:"Run of the job."`
+	Revision    string            `json:"revision,omitempty" doc:"Revision of the app from which the template is."`
+	Contents    map[string]string `json:"contents,omitempty" doc:"Versions of the configs and secrets that the pod uses: hash by config/name or secret/name."`
+	Ordinal     *int              `json:"ordinal,omitempty" doc:"Ordinal of the pod in its stateful app, from 0."`
+	Epoch       int64             `json:"epoch,omitempty" doc:"Orders the pods of one ordinal: a newer pod has a larger epoch."`
+	OnIsolation string            `json:"on_isolation,omitempty" doc:"Reaction of the node when it loses the control plane. stop: it stops the pod when its run lease has ended. keep: it keeps the pod running, and the pod is not replaced before somebody confirms that the node is off. Empty: it keeps the pod running."`
+	Once        bool              `json:"once,omitempty" doc:"The main container is not restarted. The pod ends with it."`
+	Target      string            `json:"target,omitempty" doc:"The only node on which the pod may be placed, for pods of per_node apps."`
+	Node        string            `json:"node,omitempty" doc:"Node of the pod. The scheduler sets it once."`
 
 	Restricted bool `json:"restricted,omitempty" doc:"Access rules applied to the pod when it was created. Its node waits for them before it starts the pod."`
 }
@@ -118,20 +118,20 @@ func (p Phase) MayBecome(next Phase) bool {
 // and Message of pods without a node, the node controller writes the status of pods on dead
 // nodes, and users write Move.
 type PodStatus struct {
-	Phase      Phase                      `json:"phase,omitempty" doc:"Phase of the pod's lifecycle." enum:"pending,starting,running,stopping,succeeded,failed,lost"`
-	Ready      bool                       `json:"ready" doc:"The main container is healthy and the pod is not stopping. Services send requests to it."`
-	ReadyAt    time.Time                  `json:"ready_at,omitzero" doc:"Since when the pod has been ready."`
-	IP         string                     `json:"ip,omitempty" doc:"IP address of the pod."`
-	Reason     Reason                     `json:"reason,omitempty" doc:"Why the pod is not ready, such as unschedulable, pulling or crash_loop."`
-	Message    string                     `json:"message,omitempty" doc:"The reason for people."`
-	Crowded    bool                       `json:"crowded,omitempty" doc:"The pod is unschedulable because nodes are full. It fits when other pods leave."`
-	AwaitsNode bool                       `json:"awaits_node,omitempty" doc:"The pod is unschedulable, but it fits a node that is not ready now."`
-	DataNode   string                     `json:"data_node,omitempty" doc:"The pod is unschedulable, and this is the only node on which it can run, because it has the data of a volume."`
-	Fatal      *Cause                     `json:"fatal,omitempty" doc:"Why the pod can never run as declared."`
-	StartedAt  time.Time                  `json:"started_at,omitzero"`
-	EndedAt    time.Time                  `json:"ended_at,omitzero" doc:"When the pod ended."`
-	Containers map[string]ContainerStatus `json:"containers,omitempty" doc:"Containers of the pod by name. The main container is named main."`
-	Move       *Move                      `json:"move,omitempty" doc:"Request to replace the pod on another node."`
+	Phase          Phase                      `json:"phase,omitempty" doc:"Phase of the pod's lifecycle." enum:"pending,starting,running,stopping,succeeded,failed,lost"`
+	Ready          bool                       `json:"ready" doc:"The main container is healthy and the pod is not stopping. Services send requests to it."`
+	ReadyAt        time.Time                  `json:"ready_at,omitzero" doc:"Since when the pod has been ready."`
+	IP             string                     `json:"ip,omitempty" doc:"IP address of the pod."`
+	Reason         Reason                     `json:"reason,omitempty" doc:"Why the pod is not ready, such as unschedulable, pulling or crash_loop."`
+	Message        string                     `json:"message,omitempty" doc:"The reason for people."`
+	AwaitsCapacity bool                       `json:"awaits_capacity,omitempty" doc:"The pod is unschedulable because nodes are full. It fits when other pods leave."`
+	AwaitsNode     bool                       `json:"awaits_node,omitempty" doc:"The pod is unschedulable, but it fits a node that is not ready now."`
+	DataNode       string                     `json:"data_node,omitempty" doc:"The pod is unschedulable, and this is the only node on which it can run, because it has the data of a volume."`
+	Fatal          *Cause                     `json:"fatal,omitempty" doc:"Why the pod can never run as declared."`
+	StartedAt      time.Time                  `json:"started_at,omitzero"`
+	EndedAt        time.Time                  `json:"ended_at,omitzero" doc:"When the pod ended."`
+	Containers     map[string]ContainerStatus `json:"containers,omitempty" doc:"Containers of the pod by name. The main container is named main."`
+	Move           *Move                      `json:"move,omitempty" doc:"Request to replace the pod on another node."`
 }
 
 // States of a container.

@@ -166,7 +166,7 @@ func (s AppSpec) Charge() Charge {
 		n = max(n, s.Scale.Max)
 	}
 
-	return s.Template().pods(n)
+	return s.pods(n)
 }
 
 // Elastic reports whether the app may have more pods than declared. These are charged one by
@@ -214,7 +214,7 @@ func (s VolumeSpec) QuotaField(string) string { return "spec.size" }
 
 // In returns the spec with the namespace's defaults for containers without cpu or memory.
 func (s AppSpec) In(d *Defaults) AppSpec {
-	s.setTemplate(s.Template().in(d))
+	s.PodTemplate = s.in(d)
 	return s
 }
 

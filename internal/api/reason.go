@@ -24,7 +24,7 @@ const (
 	ReasonImageUnavailable Reason = "image_unavailable" // its registry does not have the image or does not respond
 	ReasonPullRefused      Reason = "pull_refused"      // its registry rejected the credentials
 	ReasonDiskUsage        Reason = "disk_usage"        // its node stopped it because its files fill the disk
-	ReasonUnseen           Reason = "unseen"            // it ended while its node did not observe it
+	ReasonExitUnknown      Reason = "exit_unknown"      // it ended while its node did not observe it
 )
 
 // Reasons of pods.
@@ -32,9 +32,9 @@ const (
 	// Unschedulable is the reason of a pod that fits on no node, and of a rollout that fails
 	// because of it.
 	Unschedulable Reason = "unschedulable"
-	// MakingRoom is the reason of a pod that waits until pods with lower priority have left
+	// Preempting is the reason of a pod that waits until pods with lower priority have left
 	// its node.
-	MakingRoom Reason = "making_room"
+	Preempting Reason = "preempting"
 	// Isolated is the reason of a pod that its node stopped because the node's run lease had
 	// ended. It is no failure of the pod.
 	Isolated Reason = "isolated"
@@ -46,7 +46,7 @@ const (
 	Unreachable Reason = "node_unreachable"
 
 	ReasonNoLease     Reason = "no_lease"     // its node waits for a run lease
-	ReasonNodeTrouble Reason = "node_trouble" // its node failed to do something that the pod needs
+	ReasonNodeError   Reason = "node_error"   // its node failed to do something that the pod needs
 	ReasonUnkillable  Reason = "unkillable"   // one of its processes survives SIGKILL
 	ReasonNodeDead    Reason = "node_dead"    // its node is dead
 	ReasonNodeSilent  Reason = "node_silent"  // its node does not respond, and its run lease has ended
@@ -90,10 +90,6 @@ const (
 
 	ReasonDeletionProtected Reason = "deletion_protection" // an object in the namespace may not be deleted
 	ReasonVolumeLost        Reason = "volume_lost"         // a volume in the namespace is on a dead node
-
-	// ReasonUnspecified is the reason of a status that an earlier version stored with only a
-	// message.
-	ReasonUnspecified Reason = "unspecified"
 )
 
 // Reasons of pods and rollouts that need a config or secret.

@@ -2,6 +2,7 @@ package api
 
 import (
 	"encoding/json"
+	"fmt"
 	"slices"
 	"time"
 )
@@ -58,7 +59,7 @@ type Rollout struct {
 	Images       map[string]string `json:"images,omitempty" doc:"Digests of the images of its pods, by declared reference. Unknown digests are missing."`
 	Contents     map[string]string `json:"contents,omitempty" doc:"Versions of the configs and secrets that its pods use."`
 	Restarted    time.Time         `json:"restarted,omitzero" doc:"Requested restart that the rollout contains."`
-	ContentsHash string            `json:"asked,omitempty" doc:"Hash of the versions of configs and secrets and of the restart that were current when it started. A rollback keeps earlier versions until these change again."`
+	ContentsHash string            `json:"contents_hash,omitempty" doc:"Hash of the versions of configs and secrets and of the restart that were current when it started. A rollback keeps earlier versions until these change again."`
 	Origin       *Origin           `json:"origin,omitempty" doc:"Run that declared the generation. Missing if the rollout has another cause."`
 	Reason       string            `json:"reason,omitempty" doc:"Why the rollout started, if not because of a change of the spec: rollback of generation N, restart and so on."`
 	RollbackOf   int64             `json:"rollback_of,omitempty" doc:"For an automatic rollback: the generation that failed."`
@@ -74,7 +75,12 @@ type Rollout struct {
 }
 
 // IsRollback reports whether the rollout is an automatic rollback.
-func (r *Rollout) IsRollback() bool { return r.RollbackOf > 0 || wasRollback(r) }
+func (r *Rollout) IsRollback() bool { return r.RollbackOf > 0 }
+
+// RollbackReason returns the text for Rollout.Reason of the rollback of a generation.
+func RollbackReason(generation int64) string {
+	return fmt.Sprint("rollback of generation ", generation)
+}
 
 // HasRolledBack reports whether the last change failed, and the previous version was restored.
 func (s *AppStatus) HasRolledBack() bool {

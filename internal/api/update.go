@@ -39,7 +39,7 @@ func (u Update) validate(s AppSpec) error {
 	if n := u.Surge; n != nil && *n > 0 && (s.Stateful != nil || Deref(s.PerNode)) {
 		errs.Addf("surge",
 			"must be 0 for stateful and per_node apps, which cannot run a second pod beside the first: remove it")
-	} else if volume := s.Template().Writes(); n != nil && *n > 0 && volume != "" {
+	} else if volume := s.Writes(); n != nil && *n > 0 && volume != "" {
 		errs.Addf("surge",
 			"only one pod at a time can write to volume %s: remove surge, or mount the volume with read_only = true",
 			volume)

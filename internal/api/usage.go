@@ -16,6 +16,6 @@ type PodUsage struct {
 
 // UsageAnswer is the response to a request for resource usage.
 type UsageAnswer struct {
-	Items []PodUsage `json:"items" doc:"Usage by pod."`
-	Mute  []string   `json:"mute,omitempty" doc:"Nodes that did not respond, so that their pods are missing."`
+	Items       []PodUsage `json:"items" doc:"Usage by pod."`
+	Unreachable []string   `json:"unreachable,omitempty" doc:"Nodes that did not respond, so that their pods are missing."`
 }

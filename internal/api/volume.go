@@ -95,9 +95,12 @@ type VolumeStatus struct {
 type VolumeData struct {
 	Size    Memory `json:"size,omitempty" doc:"Current size of the filesystem. Empty before it exists."`
 	Removed bool   `json:"removed,omitempty" doc:"The data of the deleted volume was removed."`
-	Reason  Reason `json:"reason,omitempty" doc:"Type of the problem with the volume on the node: node_trouble."`
+	Reason  Reason `json:"reason,omitempty" doc:"Type of the problem with the volume on the node: node_error."`
 	Message string `json:"message,omitempty" doc:"The problem for people."`
 }
+
+// HasProblem reports whether the node has a problem with the volume.
+func (d VolumeData) HasProblem() bool { return d.Reason != "" }
 
 // VolumeSizeProblem returns why a volume is smaller than declared, or "".
 func VolumeSizeProblem(v *Volume) string {

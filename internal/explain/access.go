@@ -51,7 +51,7 @@ func checkAccess(s *api.Service, portName string, b Backend, isPublic bool) api.
 	}
 
 	port := s.Effective.Ports[portName]
-	podPorts := b.App.Effective.Template().AllPorts()
+	podPorts := b.App.Effective.AllPorts()
 
 	number, err := s.Effective.TargetPort(portName, podPorts)
 	if err != nil {

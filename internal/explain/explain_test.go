@@ -140,9 +140,9 @@ func TestPod(t *testing.T) {
 		},
 		"room": {
 			"",
-			api.PodStatus{Phase: api.PhasePending, Reason: api.MakingRoom, Message: "waits for room on node w1"},
+			api.PodStatus{Phase: api.PhasePending, Reason: api.Preempting, Message: "waits for room on node w1"},
 			api.StateWaiting,
-			"making_room: waits for room on node w1: No action needed",
+			"preempting: waits for room on node w1: No action needed",
 		},
 		"lost": {
 			"w1",

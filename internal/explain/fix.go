@@ -9,7 +9,6 @@ import (
 // fixOf returns how to fix a cause, or "" if its message already says so. pod is the pod of
 // the cause, or nil if it no longer exists and has no logs to read.
 func fixOf(c api.Cause, pod *api.Pod) string {
-	c = c.WithLegacyFacts()
 	logs := ""
 	lastLogs := "" // of the current run, and of the run that ended
 	if pod != nil {
@@ -51,7 +50,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		}
 
 		return "Add a node, free capacity, or lower the pod's requirements: cpu, memory and placement."
-	case api.MakingRoom:
+	case api.Preempting:
 		return "No action needed: the pod starts when the pods that it displaces have stopped."
 	case api.ReasonCanaryHeld:
 		return "Check the canary, then run clusterd rollout promote or clusterd rollout abort."

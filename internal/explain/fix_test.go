@@ -7,24 +7,18 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// TestFixOfEarlierVersions requires the right fix for causes of earlier versions, which had
-// some facts only in the message.
-func TestFixOfEarlierVersions(t *testing.T) {
-	for want, c := range map[string]api.Cause{
-		"Raise memory": {Reason: "oom"},
-		"Enlarge the volume": {
-			Reason:  api.ReasonCrashLoop,
-			Message: "main exited with code 1 with its scratch space at /tmp (16Mi) full",
-		},
-		"Correct command": {Reason: api.ReasonCrashLoop, Message: "main exited with code 1"},
-		"Only node w2 has": {
-			Reason:  api.Unschedulable,
-			Message: "no node fits: volume data is on node w2 and not on 2 others",
-		},
-		"Add a node": {Reason: api.Unschedulable, Message: "no node fits: 2 are cordoned"},
+func TestFixFollowsTheFieldsOfTheCause(t *testing.T) {
+	for want, cause := range map[string]api.Cause{
+		"Raise memory":       {Reason: api.ReasonOutOfMemory},
+		"Enlarge the volume": {Reason: api.ReasonCrashLoop, StorageFull: true},
+		"Correct command":    {Reason: api.ReasonCrashLoop},
+		"Only node w2 has":   {Reason: api.Unschedulable, DataNode: "w2"},
+		"Add a node":         {Reason: api.Unschedulable},
 	} {
-		if got := fixOf(c, nil); !strings.Contains(got, want) {
-			t.Errorf("%s: %s: fix is %q, want %q in it", c.Reason, c.Message, got, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if got := fixOf(cause, nil); !strings.Contains(got, want) {
+				t.Errorf("fix of %+v is %q, want %q in it", cause, got, want)
+			}
+		})
 	}
 }

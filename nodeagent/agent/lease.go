@@ -180,6 +180,6 @@ func (k control) renewLease(node string) func(context.Context) (time.Duration, e
 		var ans api.LeaseAnswer
 		err := k.c.Call(ctx, http.MethodPost, path, nil, nil, &ans)
 
-		return ans.For.D(), err
+		return ans.Duration.D(), err
 	}
 }

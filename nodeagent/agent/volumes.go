@@ -136,7 +136,7 @@ func (k volumeKeeper) reconcile(ctx context.Context, v *api.Volume) {
 	}
 
 	if err != nil {
-		data.Reason = api.ReasonNodeTrouble
+		data.Reason = api.ReasonNodeError
 		data.Message = err.Error()
 		k.log.Warn("volume not resized or removed; retrying", "ref", v.Ref(), "error", err)
 	}

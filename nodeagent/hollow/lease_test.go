@@ -13,7 +13,7 @@ func stateful(isolation string) func(*api.PodSpec) {
 		s.App = "db"
 		s.Ordinal = &ordinal
 		s.Epoch = 7
-		s.Isolation = isolation
+		s.OnIsolation = isolation
 	}
 }
 

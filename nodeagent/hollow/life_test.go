@@ -393,7 +393,7 @@ func TestStepErrorIsReported(t *testing.T) {
 		c.after(2 * time.Second)
 
 		st := c.get("web-1").Status
-		if st.Reason != "node_trouble" || !strings.Contains(st.Message, "all addresses are in use") {
+		if st.Reason != "node_error" || !strings.Contains(st.Message, "all addresses are in use") {
 			t.Errorf("status is %+v", st)
 		}
 

@@ -389,7 +389,7 @@ func TestOnceNeverTwice(t *testing.T) {
 		c.after(5 * time.Second)
 
 		st := c.get("job-1").Status
-		if f := st.Fatal; st.Phase != api.PhaseFailed || f == nil || f.Reason != "unseen" {
+		if f := st.Fatal; st.Phase != api.PhaseFailed || f == nil || f.Reason != "exit_unknown" {
 			t.Errorf("after a reboot: %+v, %+v", st, f)
 		}
 

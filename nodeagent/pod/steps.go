@@ -230,7 +230,7 @@ func (w *worker) newContainer(
 			plan.LabelAttempt:   strconv.Itoa(s.Attempt),
 		},
 	}
-	if w.pod.Spec.Isolation == api.StopIsolated {
+	if w.pod.Spec.OnIsolation == api.StopIsolated {
 		c.Lease = w.cfg.LeaseFile
 	}
 

@@ -338,12 +338,12 @@ func TestNode(t *testing.T) {
 	app := &api.App{
 		Meta: api.Meta{Name: "web", Namespace: "default"},
 		Spec: api.AppSpec{
-			Container: api.Container{
+			PodTemplate: api.PodTemplate{Container: api.Container{
 				Image:  "nginx:1.0",
 				Memory: "32Mi",
 				Ports:  map[string]api.Port{"http": "80"},
 				Health: &api.Health{HTTP: "/"},
-			},
+			}},
 			Replicas: &two,
 		},
 	}

@@ -139,7 +139,7 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 		return 0, c.resolveUncertainty(ctx, ref)
 	}
 
-	if workload.IsVersionMissing(c.caches, ref.Namespace, app.Effective.Template()) {
+	if workload.IsVersionMissing(c.caches, ref.Namespace, app.Effective.PodTemplate) {
 		return 0, batch.ErrStale
 	}
 

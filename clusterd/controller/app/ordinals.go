@@ -39,7 +39,7 @@ func newOrdinals(p *planner) *ordinals {
 	}
 
 	isCurrent := func(pod *api.Pod) bool {
-		return ordinalOf(pod) < p.desired && pod.Spec.Isolation == p.app.Effective.Stateful.OnIsolation
+		return ordinalOf(pod) < p.desired && pod.Spec.OnIsolation == p.app.Effective.Stateful.OnIsolation
 	}
 	p.pods.outdated = append(slices.Clone(p.pods.outdated), workload.Filter(p.pods.current, func(pod *api.Pod) bool {
 		return !isCurrent(pod)
@@ -184,7 +184,7 @@ func (o *ordinals) createPods(vacant []int, revisionOf func(ordinal int) revisio
 				Contents:    rev.contents,
 				Ordinal:     &n,
 				Epoch:       epoch,
-				Isolation:   o.app.Effective.Stateful.OnIsolation,
+				OnIsolation: o.app.Effective.Stateful.OnIsolation,
 			},
 		})
 	}

@@ -25,6 +25,7 @@ type givenApp struct {
 	Since, Progress *float64
 	Phase           api.RolloutPhase // of that rollout
 	Reason          string
+	RollbackOf      int64 `json:"rollback_of"`
 	Healthy         int
 	Failed          int
 	Held            *float64 // since when its canary is held
@@ -120,6 +121,7 @@ func (g givenApp) build() *api.App {
 			Revision:   app.Effective.Revision(nil, time.Time{}),
 			Phase:      cmp.Or(g.Phase, api.RolloutInProgress),
 			Reason:     g.Reason,
+			RollbackOf: g.RollbackOf,
 			Healthy:    g.Healthy,
 			Spec:       g.Spec,
 			StartedAt:  plantest.Ago(*g.Since),

@@ -182,7 +182,7 @@ func (p *planner) observe() {
 	p.countPods(p.pods)
 	p.names = newPodNames(p.app.Meta.Name, p.pods.all)
 	p.evictions = findEvictions(p.state, p.pods.running())
-	p.target = revision{p.app.Effective.Template(), ro.Revision, ro.Contents}
+	p.target = revision{p.app.Effective.PodTemplate, ro.Revision, ro.Contents}
 
 	p.update = api.Deref(p.app.Effective.Update)
 	p.healthyFor = p.update.HealthyFor.D()
@@ -190,7 +190,7 @@ func (p *planner) observe() {
 	if last := p.Status.LastHealthy(); last != nil {
 		var spec api.AppSpec
 		if json.Unmarshal(last.Spec, &spec) == nil {
-			p.healthy = revision{spec.WithDefaults().Pinned(last.Images).Template(), last.Revision, last.Contents}
+			p.healthy = revision{spec.WithDefaults().Pinned(last.Images).PodTemplate, last.Revision, last.Contents}
 		}
 
 		if last.Revision == ro.Revision {

@@ -269,12 +269,12 @@ func (m *model) stepPod(i, fault int) {
 	case pod.Spec.Node == "" && fault == unschedulable:
 		st.Reason = "unschedulable"
 		st.Message = "no node fits: 1 is cordoned"
-		st.Crowded = true
+		st.AwaitsCapacity = true
 	case pod.Spec.Node == "":
 		pod.Spec.Node = cmp.Or(pod.Spec.Target, "w1")
 		st.Reason = ""
 		st.Message = ""
-		st.Crowded = false
+		st.AwaitsCapacity = false
 	case pod.Meta.IsDeleting():
 		st.Phase = api.PhaseSucceeded
 		st.Ready = false

@@ -37,7 +37,7 @@ func (p *planner) startRollout() {
 	spec := p.app.Effective
 	generation := p.app.Meta.Generation
 	st.ObservedGeneration = generation
-	resolved := p.state.ResolveContents(spec.Template())
+	resolved := p.state.ResolveContents(spec.PodTemplate)
 	st.Missing = cmp.Or(resolved.Missing, resolved.Outdated)
 	restart := st.Intent.Restart
 	asked := api.HashContents(resolved.Contents, restart)
@@ -61,7 +61,7 @@ func (p *planner) startRollout() {
 		Revision:     spec.Revision(resolved.Contents, restart),
 		Phase:        api.RolloutInProgress,
 		Image:        p.app.Spec.Image,
-		Images:       api.DigestsOf(p.app.Spec.Template(), spec.Template()),
+		Images:       api.DigestsOf(p.app.Spec.PodTemplate, spec.PodTemplate),
 		Contents:     resolved.Contents,
 		Restarted:    restart,
 		ContentsHash: asked,

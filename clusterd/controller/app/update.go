@@ -160,7 +160,7 @@ func (p *planner) stopReplaced(g podGroup, blocked, extra int) {
 func (p *planner) checkRoom(pods []*api.Pod) (lacksRoom bool, recheck time.Duration) {
 	unhealthy := workload.Filter(pods, func(pod *api.Pod) bool { return !p.isHealthy(pod) })
 	for _, pod := range unhealthy {
-		if !workload.IsUnschedulable(pod) || !pod.Status.Crowded {
+		if !workload.IsUnschedulable(pod) || !pod.Status.AwaitsCapacity {
 			return false, 0
 		}
 

@@ -79,7 +79,7 @@ func computePlan(s state, now time.Time) (p plan) {
 	if s.Hash != "" {
 		p.status = api.VersionedStatus{Hash: s.Hash, UsedBy: s.UsedBy}
 		if s.Status.Hash == s.Hash {
-			p.status.Reason = s.Status.CurrentReason()
+			p.status.Reason = s.Status.Reason
 			p.status.Message = s.Status.Message // why this version was restored
 		}
 	}
@@ -183,7 +183,7 @@ func listContents(t api.PodTemplate) (contents []string) {
 // that the rollouts use.
 func listVersions(app *api.App) map[string][]string {
 	versions := map[string][]string{}
-	for _, of := range listContents(app.Effective.Template()) {
+	for _, of := range listContents(app.Effective.PodTemplate) {
 		versions[of] = nil
 	}
 
@@ -262,7 +262,7 @@ func (c *controller) findUsers(namespace string, s *state) {
 			s.Needed[hash] = true
 		}
 
-		if slices.Contains(listContents(app.Effective.Template()), s.Of) {
+		if slices.Contains(listContents(app.Effective.PodTemplate), s.Of) {
 			s.UsedBy = append(s.UsedBy, "app/"+app.Meta.Name)
 		}
 	}

@@ -26,16 +26,16 @@ type givenRun struct {
 
 // givenJob describes a job in a golden file. All times are in seconds before plantest.Now.
 type givenJob struct {
-	Spec       json.RawMessage
-	Generation int64
-	Written    float64
-	Ticked     *float64 // last tick that was decided, or nil if there was none
-	Revision   string   // of the last run; "current" is that of the spec
-	Intent     string
-	Runs       []givenRun
-	Deleting   bool
-	Pods       []plantest.Pod     // Of is the run
-	Drains     map[string]float64 // by node: when its drain started
+	Spec           json.RawMessage
+	Generation     int64
+	Written        float64
+	ScheduledUntil *float64 `json:"scheduled_until"` // last tick that was decided, or nil if there was none
+	Revision       string   // of the last run; "current" is that of the spec
+	Intent         string
+	Runs           []givenRun
+	Deleting       bool
+	Pods           []plantest.Pod     // Of is the run
+	Drains         map[string]float64 // by node: when its drain started
 }
 
 func (g givenJob) build() *api.Job {
@@ -67,9 +67,9 @@ func (g givenJob) build() *api.Job {
 		st.Revision = job.Effective.Revision()
 	}
 
-	if g.Ticked != nil {
+	if g.ScheduledUntil != nil {
 		st.Schedule = job.Effective.Schedule + " " + job.Effective.TimeZone
-		st.Ticked = plantest.Ago(*g.Ticked)
+		st.ScheduledUntil = plantest.Ago(*g.ScheduledUntil)
 	}
 
 	for _, r := range g.Runs {

@@ -131,8 +131,8 @@ func (m *model) checkPods(p plan, hasNewPods map[string]bool) {
 // checkHistory checks that decided ticks and ended runs do not change.
 func (m *model) checkHistory(st api.JobStatus) {
 	previous := m.job.Status
-	if st.Schedule != "" && st.Schedule == previous.Schedule && st.Ticked.Before(previous.Ticked) {
-		m.t.Fatalf("ticks are decided up to %s, after %s", st.Ticked, previous.Ticked)
+	if st.Schedule != "" && st.Schedule == previous.Schedule && st.ScheduledUntil.Before(previous.ScheduledUntil) {
+		m.t.Fatalf("ticks are decided up to %s, after %s", st.ScheduledUntil, previous.ScheduledUntil)
 	}
 
 	exists := map[string]bool{}

@@ -194,7 +194,7 @@ func (p *planner) findTimeout(run *api.Run, pods []*api.Pod) (c *api.Cause, rech
 	}
 
 	needsNode := func(pod *api.Pod) bool {
-		return workload.IsUnschedulable(pod) && !pod.Status.Crowded && !pod.Status.AwaitsNode
+		return workload.IsUnschedulable(pod) && !pod.Status.AwaitsCapacity && !pod.Status.AwaitsNode
 	}
 	if len(active) == 0 || len(workload.Filter(active, needsNode)) < len(active) {
 		return nil, recheck // a pod runs, or will run when there is room

@@ -11,7 +11,7 @@ import (
 // A run starts when a user requests it, when the job changes, or when its schedule ticks. Its name
 // derives from that trigger, and an existing run is never started again.
 //
-// status.ticked is the time up to which all ticks are decided. It only increases, in the transaction
+// status.scheduled_until is the time up to which all ticks are decided. It only increases, in the transaction
 // that starts the run or reports why it was skipped. So no tick is decided twice when the clock is set
 // back. When the clock is set forward, the ticks in between are late, and catch_up decides about them.
 
@@ -36,7 +36,7 @@ func (p *planner) startRuns() {
 
 	if p.spec.Schedule == "" {
 		st.Schedule = ""
-		st.Ticked = time.Time{}
+		st.ScheduledUntil = time.Time{}
 		st.Next = time.Time{}
 		p.startRunOfChange()
 
@@ -93,14 +93,14 @@ func (p *planner) decideTicks() {
 	if schedule := p.spec.Schedule + " " + p.spec.TimeZone; st.Schedule != schedule {
 		// The ticks of a schedule count only from the time when it was declared.
 		st.Schedule = schedule
-		if declaredAt := p.job.Meta.WrittenAt; declaredAt.After(st.Ticked) {
-			st.Ticked = declaredAt
+		if declaredAt := p.job.Meta.WrittenAt; declaredAt.After(st.ScheduledUntil) {
+			st.ScheduledUntil = declaredAt
 		}
 	}
 
 	ticks := p.spec.Ticks()
 	started := 0
-	next := ticks.Next(st.Ticked)
+	next := ticks.Next(st.ScheduledUntil)
 	for n := 0; !next.After(p.now); n++ {
 		if n == maxTicks || started == maxStarted {
 			st.Next = next
@@ -113,7 +113,7 @@ func (p *planner) decideTicks() {
 			started++
 		}
 
-		st.Ticked = next
+		st.ScheduledUntil = next
 		next = ticks.Next(next)
 	}
 

@@ -17,7 +17,7 @@ const usageInterval = time.Second
 // was cancelled.
 func (c *controller) reportUsage(ctx context.Context, ns *api.Namespace) (requeueAfter time.Duration, err error) {
 	used := c.sumCharges(ns.Meta.Name).Used()
-	wasCancelled := ns.Status.CurrentReason() != ""
+	wasCancelled := ns.Status.Reason != ""
 	if used == ns.Status.Used && !wasCancelled {
 		return 0, nil
 	}

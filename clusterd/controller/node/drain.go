@@ -45,7 +45,7 @@ func (p drainPlan) String() string {
 	if st := p.status; st == nil {
 		b.WriteString("= no drain\n")
 	} else {
-		fmt.Fprintf(&b, "= %s left=%d\n", st.Phase, st.Left)
+		fmt.Fprintf(&b, "= %s left=%d\n", st.Phase, st.Remaining)
 	}
 
 	if p.requeueAfter > 0 {
@@ -76,7 +76,7 @@ func computeDrainPlan(
 	remaining := workload.Filter(pods, func(pod *api.Pod) bool { return !pod.Status.Phase.HasEnded() })
 	slices.SortFunc(remaining, func(a, b *api.Pod) int { return strings.Compare(a.Ref().String(), b.Ref().String()) })
 
-	st.Left = len(remaining)
+	st.Remaining = len(remaining)
 	if len(remaining) == 0 {
 		st.Phase = api.DrainDone
 		if st.EndedAt.IsZero() {
@@ -104,8 +104,8 @@ func computeDrainPlan(
 			})
 		}
 
-		if len(st.Waits) < maxDrainWaits {
-			st.Waits = append(st.Waits,
+		if len(st.WaitingFor) < maxDrainWaits {
+			st.WaitingFor = append(st.WaitingFor,
 				fmt.Sprintf("%s/%s %s", pod.Meta.Namespace, pod.Meta.Name, describeWait(n, pod, podsOfApp)))
 		}
 	}

@@ -41,7 +41,7 @@ func podGrace(h api.NodeHealth, now time.Time) (left time.Duration, isGone bool)
 
 // DependsOnLease reports whether a node stops the pod when its run lease ends.
 func DependsOnLease(pod *api.Pod) bool {
-	return pod.Spec.Isolation == api.StopIsolated && !pod.Status.Phase.HasEnded()
+	return pod.Spec.OnIsolation == api.StopIsolated && !pod.Status.Phase.HasEnded()
 }
 
 // MayBeIsolated reports whether a node with this health may be disconnected from all servers. It then
@@ -62,11 +62,11 @@ func confirmStopped(pod *api.Pod, node *api.Node, left time.Duration, isWithheld
 	switch {
 	case node != nil && node.Status.ConfirmedOff():
 		return "an operator confirmed that the machine is off", true
-	case pod.Spec.Isolation == api.StopIsolated && (!isWithheld || left > 0):
+	case pod.Spec.OnIsolation == api.StopIsolated && (!isWithheld || left > 0):
 		return fmt.Sprintf("node %s %s, and may run the pod until its run lease has ended", pod.Spec.Node, state), false
-	case pod.Spec.Isolation == api.StopIsolated:
+	case pod.Spec.OnIsolation == api.StopIsolated:
 		return "its run lease has ended", true
-	case pod.Spec.Isolation == api.KeepIsolated && node != nil:
+	case pod.Spec.OnIsolation == api.KeepIsolated && node != nil:
 		return fmt.Sprintf("node %s %s, and may still run the pod (on_isolation = keep): when the machine is off, run clusterd node confirm-off %s",
 			pod.Spec.Node, state, pod.Spec.Node), false
 	}

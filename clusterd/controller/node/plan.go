@@ -236,7 +236,7 @@ func (p *Plan) losePod(
 		p.Waiting = append(p.Waiting, LostPod{pod, api.Unreachable, why})
 	}
 
-	if pod.Spec.Isolation == api.StopIsolated {
+	if pod.Spec.OnIsolation == api.StopIsolated {
 		p.requeue(max(left, leaseCheck))
 	}
 }

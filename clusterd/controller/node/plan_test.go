@@ -73,7 +73,7 @@ func (g givenNode) pods() (pods []*api.Pod) {
 	for isolation, names := range map[string][]string{"": g.Pods, "stop": g.Stop, "keep": g.Keep} {
 		for _, name := range names {
 			pod := plantest.Pod{Name: name, Node: g.Name, Phase: api.PhaseRunning}.Build("web", "r")
-			pod.Spec.Isolation = isolation
+			pod.Spec.OnIsolation = isolation
 			pods = append(pods, pod)
 		}
 	}

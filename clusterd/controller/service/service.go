@@ -126,7 +126,7 @@ func describeNoEndpoints(svc *api.Service, app *api.App, pods []*api.Pod) (reaso
 		return api.ReasonDeleting, fmt.Sprintf("app %s is being deleted", name)
 	case api.Desired(app) == 0:
 		return api.ReasonNoReplicas, fmt.Sprintf("app %s has replicas = 0", name)
-	case app.Status.CurrentReason() != "":
+	case app.Status.Reason != "":
 		return api.ReasonPodsNotReady, fmt.Sprintf("no pod of app %s is ready: %s", name, app.Status.Message)
 	}
 

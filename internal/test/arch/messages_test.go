@@ -11,10 +11,9 @@ import (
 	"testing"
 )
 
-// readsForeignText lists the functions that may search text, by file. Except for those in
-// legacy.go, they read errors of other programs, which have no type or code.
+// readsForeignText lists the functions that may search text, by file. They read
+// errors of other programs, which have no type or code.
 var readsForeignText = map[string]string{
-	"internal/api/legacy.go":                       "wasRollback WithLegacyFacts",
 	"internal/client/client.go":                    "connectError",             // TLS alerts
 	"clusterd/apiserver/internal/store/joining.go": "startMember",              // etcd
 	"clusterd/apiserver/internal/store/tree.go":    "wrap hasText",             // etcd

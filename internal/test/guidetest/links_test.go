@@ -80,7 +80,7 @@ func TestSourcePaths(t *testing.T) {
 }
 
 // TestSourceNames checks that the code has the functions, types and fields that the documentation for
-// contributors names, such as `AppSpec.Template`. Names without an inner capital letter are too
+// contributors names, such as `AppSpec.Revision`. Names without an inner capital letter are too
 // similar to words of other languages to be checked.
 func TestSourceNames(t *testing.T) {
 	known := map[string]bool{}

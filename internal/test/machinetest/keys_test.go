@@ -54,7 +54,7 @@ func testKeys(t *testing.T, c *cluster) {
 
 	c.must(t, "keys", "rotate", "authorities")
 	both := steady("all have a certificate of the new authority", func(k api.Keys) bool {
-		return k.Next != "" && len(k.Waits) == 0
+		return k.Next != "" && len(k.WaitingFor) == 0
 	})
 	c.must(t, "keys", "rotate", "authorities", "--forget")
 

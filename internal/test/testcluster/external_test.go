@@ -36,7 +36,10 @@ func TestServersShareEtcd(t *testing.T) {
 		t.Helper()
 		app := &api.App{
 			Meta: api.Meta{Name: "web", Namespace: "default"},
-			Spec: api.AppSpec{Container: api.Container{Image: "fake/run"}, Replicas: &to},
+			Spec: api.AppSpec{
+				PodTemplate: api.PodTemplate{Container: api.Container{Image: "fake/run"}},
+				Replicas:    &to,
+			},
 		}
 		c.Await("the app is written", func(ctx context.Context) (bool, error) {
 			_, err := apps.Put(ctx, app)

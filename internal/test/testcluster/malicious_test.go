@@ -31,7 +31,11 @@ func TestMaliciousNode(t *testing.T) {
 
 	app := &api.App{
 		Meta: api.Meta{Name: "web", Namespace: "default"},
-		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1.27", Secrets: map[string]string{"URL": "db/url"}}},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{
+				Container: api.Container{Image: "nginx:1.27", Secrets: map[string]string{"URL": "db/url"}},
+			},
+		},
 	}
 	if _, err := client.Of(admin, api.Apps).Create(ctx, app); err != nil {
 		t.Fatal(err)

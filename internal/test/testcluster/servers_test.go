@@ -48,7 +48,10 @@ func TestAnyServerMayFail(t *testing.T) {
 
 	app := &api.App{
 		Meta: api.Meta{Name: "web", Namespace: "default"},
-		Spec: api.AppSpec{Container: api.Container{Image: "fake/run"}, Replicas: &one},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "fake/run"}},
+			Replicas:    &one,
+		},
 	}
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
@@ -228,8 +231,8 @@ func TestSnapshotAndRecovery(t *testing.T) {
 	app := &api.App{
 		Meta: api.Meta{Name: "web", Namespace: "default"},
 		Spec: api.AppSpec{
-			Container: api.Container{Image: "fake/run"},
-			Replicas:  &one,
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "fake/run"}},
+			Replicas:    &one,
 		},
 	}
 	secrets := client.Of(c.Client(), api.Secrets)

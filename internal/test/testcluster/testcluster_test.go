@@ -154,7 +154,10 @@ func TestAppSurvivesNodeFailure(t *testing.T) {
 
 	_, err := apps.Create(t.Context(), &api.App{
 		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
-		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1.27"}, Replicas: new(3)},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1.27"}},
+			Replicas:    new(3),
+		},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -194,7 +197,10 @@ func TestServerRestartDoesNotAffectPods(t *testing.T) {
 
 	_, err := client.Of(cl, api.Apps).Create(t.Context(), &api.App{
 		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
-		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1.27"}, Replicas: new(3)},
+		Spec: api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1.27"}},
+			Replicas:    new(3),
+		},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -249,7 +255,7 @@ func TestLogsAndExec(t *testing.T) {
 
 	_, err := client.Of(cl, api.Apps).Create(t.Context(), &api.App{
 		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
-		Spec: api.AppSpec{Container: api.Container{Image: "nginx:1.27"}},
+		Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1.27"}}},
 	})
 	if err != nil {
 		t.Fatal(err)

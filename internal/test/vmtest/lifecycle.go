@@ -127,9 +127,11 @@ func (s *suite) reboot() error {
 	})
 	if err == nil {
 		err = s.putApp("stops", "declared", api.AppSpec{
-			Container: signals("main"),
-			Sidecars:  map[string]api.Container{"sidecar": signals("sidecar")},
-			Stop:      &api.Stop{Signal: "SIGUSR1", GracePeriod: "60s"},
+			PodTemplate: api.PodTemplate{
+				Container: signals("main"),
+				Sidecars:  map[string]api.Container{"sidecar": signals("sidecar")},
+				Stop:      &api.Stop{Signal: "SIGUSR1", GracePeriod: "60s"},
+			},
 		})
 	}
 

@@ -51,14 +51,18 @@ func (s *suite) network() error {
 			Spec: api.NamespaceSpec{Powers: &api.Powers{External: new(true)}},
 		}),
 		s.putApp("guarded", "server", api.AppSpec{
-			Container: server,
-			Stop:      stop,
-			Access:    &api.Access{From: []string{"friend:80", "198.18.0.0/24", "fd00:18::/64"}},
+			PodTemplate: api.PodTemplate{
+				Container: server,
+				Stop:      stop,
+			},
+			Access: &api.Access{From: []string{"friend:80", "198.18.0.0/24", "fd00:18::/64"}},
 		}),
 		s.putApp("guarded", "friend", api.AppSpec{
-			Container: shell("exec sleep 100000"),
-			Stop:      stop,
-			Access:    &api.Access{To: []string{"server"}},
+			PodTemplate: api.PodTemplate{
+				Container: shell("exec sleep 100000"),
+				Stop:      stop,
+			},
+			Access: &api.Access{To: []string{"server"}},
 		}),
 		put(s, api.Services, &api.Service{
 			Meta: meta("server"),

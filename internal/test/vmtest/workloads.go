@@ -17,7 +17,9 @@ func (s *suite) limits() error {
 	greedy := shell("tail /dev/zero")
 	greedy.Memory = "32Mi"
 	for name, container := range map[string]api.Container{"held": held, "greedy": greedy} {
-		if err := s.putApp("default", name, api.AppSpec{Container: container}); err != nil {
+		if err := s.putApp("default", name, api.AppSpec{
+			PodTemplate: api.PodTemplate{Container: container},
+		}); err != nil {
 			return err
 		}
 	}
@@ -50,8 +52,10 @@ func (s *suite) containers() error {
 	user.Security = &api.Security{User: "1000:1000"}
 	root.Mounts, user.Mounts = scratch, scratch
 	if err := s.putApp("default", "shared", api.AppSpec{
-		Container: root,
-		Sidecars:  map[string]api.Container{"user": user},
+		PodTemplate: api.PodTemplate{
+			Container: root,
+			Sidecars:  map[string]api.Container{"user": user},
+		},
 	}); err != nil {
 		return err
 	}
@@ -84,8 +88,10 @@ func (s *suite) hostMounts() error {
 	}
 
 	err = s.putApp("default", "neighbour", api.AppSpec{
-		Container: shell("exec sleep 100000"),
-		Stop:      &api.Stop{GracePeriod: "1s"},
+		PodTemplate: api.PodTemplate{
+			Container: shell("exec sleep 100000"),
+			Stop:      &api.Stop{GracePeriod: "1s"},
+		},
 	})
 	if err != nil {
 		return err
@@ -98,7 +104,12 @@ func (s *suite) hostMounts() error {
 		look := shell("exec sleep 100000")
 		look.Mounts = map[string]api.Mount{"/host": {Host: path, ReadOnly: &yes}}
 
-		err := s.putApp("monitoring", name, api.AppSpec{Container: look, Stop: &api.Stop{GracePeriod: "1s"}})
+		err := s.putApp("monitoring", name, api.AppSpec{
+			PodTemplate: api.PodTemplate{
+				Container: look,
+				Stop:      &api.Stop{GracePeriod: "1s"},
+			},
+		})
 		if err != nil {
 			return err
 		}

@@ -177,7 +177,7 @@ func (p *planner) recordMainExit(r runtime.Status) {
 	}
 
 	if r.Exit.Unknown {
-		p.endPod(p.newCause(name, api.ReasonUnseen, "main ended with an unknown exit code: "+rebootMessage))
+		p.endPod(p.newCause(name, api.ReasonExitUnknown, "main ended with an unknown exit code: "+rebootMessage))
 		return
 	}
 

@@ -32,7 +32,7 @@ const minLeaseToStart = 2 * time.Second
 // checkLease binds a starting pod to the node's lease term, and records when that lease
 // has expired. Without a lease, the pod must not start.
 func (p *planner) checkLease() {
-	if p.pod.Spec.Isolation != api.StopIsolated || p.record.Isolated {
+	if p.pod.Spec.OnIsolation != api.StopIsolated || p.record.Isolated {
 		return
 	}
 

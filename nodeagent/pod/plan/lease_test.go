@@ -68,7 +68,7 @@ func TestCheckLease(t *testing.T) {
 			rec := tc.rec
 			p := &planner{
 				state: state{
-					pod:      &api.Pod{Spec: api.PodSpec{Isolation: tc.isolation}},
+					pod:      &api.Pod{Spec: api.PodSpec{OnIsolation: tc.isolation}},
 					observed: Observed{Lease: tc.lease},
 					now:      now,
 					record:   &rec,

@@ -32,7 +32,7 @@ func (p *planner) updateStatus() {
 	st.Reason = ""
 
 	st.Message = ""
-	st.Crowded = false
+	st.AwaitsCapacity = false
 	st.AwaitsNode = false
 	for _, name := range p.containers() {
 		c := p.containerStatus(name)
@@ -63,7 +63,7 @@ func (p *planner) updateStatus() {
 		st.Reason = api.ReasonNoLease
 		st.Message = fmt.Sprintf("waiting for a run lease: node %s cannot reach the leading server", p.pod.Spec.Node)
 	case !ready && p.observed.StepError != "":
-		st.Reason = api.ReasonNodeTrouble
+		st.Reason = api.ReasonNodeError
 		st.Message = p.observed.StepError
 		if !p.observed.DiskFullSince.IsZero() {
 			st.Reason = api.DiskFull
@@ -223,7 +223,7 @@ func (p *planner) explainStopping() (reason api.Reason, message string) {
 	}
 
 	if p.observed.StepError != "" {
-		return api.ReasonNodeTrouble, "the pod cannot be removed from its node: " + p.observed.StepError
+		return api.ReasonNodeError, "the pod cannot be removed from its node: " + p.observed.StepError
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(p.runningContainers())) {

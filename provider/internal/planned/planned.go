@@ -111,12 +111,12 @@ func (c *Changes) isWritten(ref api.Ref) bool {
 
 // AwaitWarningResolved reports whether another change in the plan resolves a warning.
 func (c *Changes) AwaitWarningResolved(ctx context.Context, w api.PlanWarning) bool {
-	if w.Lacks == (api.Ref{}) && w.Reason != api.WarnNoRoom {
+	if w.Requires == (api.Ref{}) && w.Reason != api.WarnNoRoom {
 		return false
 	}
 
 	return c.AwaitBeforeWarning(ctx, func() bool {
-		return c.isWritten(w.Lacks) || w.Reason == api.WarnNoRoom && c.freesResources.Load()
+		return c.isWritten(w.Requires) || w.Reason == api.WarnNoRoom && c.freesResources.Load()
 	})
 }
 

@@ -31,7 +31,7 @@ func TestAwaitSlowChange(t *testing.T) {
 				)
 				wg.Go(func() {
 					defer c.BeginRequest()()
-					warns = !c.AwaitWarningResolved(t.Context(), api.PlanWarning{Lacks: shop})
+					warns = !c.AwaitWarningResolved(t.Context(), api.PlanWarning{Requires: shop})
 				})
 				wg.Go(func() {
 					defer c.BeginRequest()()

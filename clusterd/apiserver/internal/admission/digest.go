@@ -46,7 +46,7 @@ var errDigestsMissing = errors.New("image digests must be queried first")
 func pinImages(t *Txn, old *state.Object, in *Write) error {
 	switch v := in.Typed.(type) {
 	case *api.App:
-		digests, err := resolveDigests(t, old, in, v.Effective.Template())
+		digests, err := resolveDigests(t, old, in, v.Effective.PodTemplate)
 		v.Effective = v.Effective.Pinned(digests)
 
 		return err
@@ -215,7 +215,7 @@ func ReadPodTemplates(o *state.Object) (declared, effective api.PodTemplate, err
 
 	switch v := typed.(type) {
 	case *api.App:
-		return v.Spec.Template(), v.Effective.Template(), nil
+		return v.Spec.PodTemplate, v.Effective.PodTemplate, nil
 	case *api.Job:
 		return v.Spec.PodTemplate, v.Effective.PodTemplate, nil
 	}

@@ -40,7 +40,7 @@ func chargeSpec(t *Txn, old, o *state.Object, typed api.Any) error {
 	switch v := typed.(type) {
 	case *api.App:
 		r.field = v.Spec.QuotaField
-		r.pod = v.Effective.Template()
+		r.pod = v.Effective.PodTemplate
 	case *api.Job:
 		r.field = v.Spec.QuotaField
 		r.pod = v.Effective.PodTemplate

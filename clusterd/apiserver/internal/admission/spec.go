@@ -227,7 +227,7 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 	switch v := typed.(type) {
 	case *api.App:
-		return checkPodPowers(t.Txn, v.Ref(), v.Effective.Template())
+		return checkPodPowers(t.Txn, v.Ref(), v.Effective.PodTemplate)
 	case *api.Job:
 		return checkPodPowers(t.Txn, v.Ref(), v.Effective.PodTemplate)
 	case *api.Pod:

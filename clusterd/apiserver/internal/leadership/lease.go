@@ -183,7 +183,7 @@ func (l *Leadership) ServeLease(w http.ResponseWriter, r *httpapi.Request) error
 	}
 
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.LeaseAnswer{
-		For: api.Duration(l.leases.table.Length.String()),
+		Duration: api.Duration(l.leases.table.Length.String()),
 	}))
 
 	return nil

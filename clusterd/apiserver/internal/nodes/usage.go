@@ -95,7 +95,7 @@ func (m *Manager) serveUsage(
 
 			if err != nil {
 				m.Log.Debug("resource usage request failed", "node", node, "error", err)
-				out.Mute = append(out.Mute, node)
+				out.Unreachable = append(out.Unreachable, node)
 
 				return
 			}
@@ -112,7 +112,7 @@ func (m *Manager) serveUsage(
 	}
 
 	wg.Wait()
-	slices.Sort(out.Mute)
+	slices.Sort(out.Unreachable)
 	slices.SortFunc(out.Items, func(a, b api.PodUsage) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Pod, b.Pod))
 	})

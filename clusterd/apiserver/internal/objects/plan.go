@@ -92,7 +92,7 @@ func (p *writePlan) addRollout(old, next *api.App) {
 	}
 
 	advice := "To avoid this, set strategy = \"rolling\" and surge = 1: then new pods are ready before old ones stop."
-	switch volume := next.Effective.Template().Writes(); {
+	switch volume := next.Effective.Writes(); {
 	case next.Spec.Stateful != nil && old.Status.Replicas == 1:
 		advice = "The old pod always stops before its replacement starts, and the app has only one."
 	case next.Spec.Stateful != nil || api.Deref(next.Spec.PerNode):
@@ -200,11 +200,11 @@ func (p *writePlan) warnBinaryVariables(namespace string, binary []api.ContentUs
 	for _, use := range binary {
 		ref := api.ContentRef(namespace, use.Of)
 		p.warn(api.PlanWarning{
-			Reason:  api.WarnBinaryData,
-			Path:    "spec." + use.At,
-			Summary: ref.Kind + " " + ref.Name + " has binary data in key " + use.Key,
-			Lacks:   ref,
-			Message: "Only files can have binary data. Use the key in files, or declare it in data.",
+			Reason:   api.WarnBinaryData,
+			Path:     "spec." + use.At,
+			Summary:  ref.Kind + " " + ref.Name + " has binary data in key " + use.Key,
+			Requires: ref,
+			Message:  "Only files can have binary data. Use the key in files, or declare it in data.",
 		})
 	}
 }
@@ -221,11 +221,11 @@ func (p *writePlan) warnMissingContents(namespace string, missing []missingConte
 		}
 
 		p.warn(api.PlanWarning{
-			Reason:  api.WarnMissingObject,
-			Path:    "spec." + m.At,
-			Summary: ref.Kind + " " + ref.Name + " " + summary,
-			Message: message,
-			Lacks:   ref,
+			Reason:   api.WarnMissingObject,
+			Path:     "spec." + m.At,
+			Summary:  ref.Kind + " " + ref.Name + " " + summary,
+			Message:  message,
+			Requires: ref,
 		})
 	}
 }
@@ -280,10 +280,10 @@ func (p *writePlan) warnImages(declared api.PodTemplate, images admission.ImageD
 			})
 		case unresolved.Err != nil:
 			p.warn(api.PlanWarning{
-				Reason:  api.WarnUnknownImage,
-				Path:    path,
-				Summary: "No digest for image " + image.Reference,
-				Lacks:   unresolved.PullSecret,
+				Reason:   api.WarnUnknownImage,
+				Path:     path,
+				Summary:  "No digest for image " + image.Reference,
+				Requires: unresolved.PullSecret,
 				Message: fmt.Sprintf(
 					"The cluster could not resolve the tag: %v. Each node resolves it when it starts a pod. If the tag is pushed again in between, nodes run different images.",
 					unresolved.Err,

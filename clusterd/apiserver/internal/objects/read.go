@@ -73,7 +73,7 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 				name, r.Kind.Info.Plural, strictjson.DidYouMean(name, known), strings.Join(known, ", "))
 		case name == "label":
 			for _, l := range values {
-				if !sel.Label(l) {
+				if !sel.AddLabel(l) {
 					return nil, api.Errorf(api.BadRequest, "label must have the form key=value, got %q", l)
 				}
 			}

@@ -56,7 +56,7 @@ func (m *Manager) respondWithKeys(w http.ResponseWriter, r *httpapi.Request, out
 	}
 
 	out.Next = next.action
-	out.Waits = next.blockers
+	out.WaitingFor = next.blockers
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(out))
 
 	return nil

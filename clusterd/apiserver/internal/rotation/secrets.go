@@ -39,7 +39,7 @@ func (m *Manager) rotateSecrets(r *httpapi.Request, forget bool) (out api.Keys, 
 			return out, err
 		}
 
-		out.Sealed += n
+		out.Reencrypted += n
 	}
 
 	if !forget {

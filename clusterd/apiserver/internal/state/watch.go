@@ -64,8 +64,8 @@ type Selector struct {
 	Fields    map[string]string // values of indexed fields; none is ""
 }
 
-// Label adds a filter of the form key=value. It returns false if filter has another form.
-func (s *Selector) Label(filter string) bool {
+// AddLabel adds a filter of the form key=value. It returns false if filter has another form.
+func (s *Selector) AddLabel(filter string) bool {
 	k, v, ok := strings.Cut(filter, "=")
 	if ok && k != "" {
 		s.Labels[k] = v

@@ -110,7 +110,7 @@ func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Nod
 		c.SetWaiting("")
 		printChange(current.Status.Drain.Summary())
 
-		for _, reason := range current.Status.Drain.Waits {
+		for _, reason := range current.Status.Drain.WaitingFor {
 			if !printedReasons[reason] {
 				printedReasons[reason] = true
 				printChange("  " + reason)

@@ -82,7 +82,7 @@ func (c commands) printKeys(keys api.Keys) {
 
 	fmt.Fprintf(c.Out, "next         %s\n", keys.Next)
 
-	for _, reason := range keys.Waits {
+	for _, reason := range keys.WaitingFor {
 		fmt.Fprintf(c.Out, "waits for    %s\n", reason)
 	}
 }
@@ -116,7 +116,7 @@ secrets      the key that encrypts secrets. All secrets are encrypted again. Pre
 			}
 
 			if args[0] == api.KeysSecrets {
-				fmt.Fprintf(c.Out, "re-encrypted %d secret versions\n", keys.Sealed)
+				fmt.Fprintf(c.Out, "re-encrypted %d secret versions\n", keys.Reencrypted)
 			}
 
 			if len(keys.Removed) > 0 {

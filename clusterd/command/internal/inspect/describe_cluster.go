@@ -99,7 +99,7 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 
 	if drain := s.Drain; drain != nil {
 		d.printSection("Drain",
-			append([]string{drain.Summary(), "started " + output.FormatAge(drain.StartedAt)}, drain.Waits...))
+			append([]string{drain.Summary(), "started " + output.FormatAge(drain.StartedAt)}, drain.WaitingFor...))
 	}
 
 	if err := d.printWaitingApps(ctx, n); err != nil {

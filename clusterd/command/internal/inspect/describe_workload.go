@@ -21,7 +21,7 @@ func (d *describer) printApp(ctx context.Context, a *api.App) error {
 		"ready", fmt.Sprintf("%d of %d", s.Ready, api.Desired(a)),
 		"message", s.Message,
 		"missing", api.Deref(s.Missing).Message))
-	d.printSection("Images", formatImages(a.Spec.Template(), a.Effective.Template()))
+	d.printSection("Images", formatImages(a.Spec.PodTemplate, a.Effective.PodTemplate))
 	d.printSection("Rollout", formatRollout(s.Rollout))
 
 	if !s.Rollout.Phase.Terminal() || s.Rollout.Cause == nil {

@@ -131,9 +131,9 @@ func (c commands) getUsage(ctx context.Context, cl *client.Client, namespace str
 		return nil, err
 	}
 
-	if len(answer.Mute) > 0 {
+	if len(answer.Unreachable) > 0 {
 		fmt.Fprintf(output.EscapeControls(c.Err),
-			"pods of these nodes are missing, because the nodes did not answer: %s\n", strings.Join(answer.Mute, ", "))
+			"pods of these nodes are missing, because the nodes did not answer: %s\n", strings.Join(answer.Unreachable, ", "))
 	}
 
 	return answer.Items, nil

@@ -80,7 +80,7 @@ func describeForwarding(ctx context.Context, c *client.Client, server api.Ref, p
 	for _, s := range slices.DeleteFunc(services, func(s *api.Service) bool { return s.Spec.App != server.Name }) {
 		for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
 			virtual := s.Effective.Ports[name].Port
-			target, err := s.Effective.TargetPort(name, app.Effective.Template().AllPorts())
+			target, err := s.Effective.TargetPort(name, app.Effective.AllPorts())
 			if err == nil && target != virtual && (port.Number == 0 || int(port.Number) == virtual) {
 				notes += fmt.Sprintf(
 					"Service %s forwards port %d to port %d of the pods. Use %[3]d in access rules and in --port.\n",

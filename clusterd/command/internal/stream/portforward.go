@@ -103,7 +103,7 @@ func (c commands) findForwardTarget(ctx context.Context, arg string, pairs []por
 
 // findTargetPort returns the port of the pods that belongs to a port of a service.
 func findTargetPort(svc *api.Service, app *api.App, port int) (int, error) {
-	podPorts := app.Effective.Template().AllPorts()
+	podPorts := app.Effective.AllPorts()
 	var servicePorts []string
 	for _, name := range slices.Sorted(maps.Keys(svc.Effective.Ports)) {
 		if svc.Effective.Ports[name].Port == port {

@@ -102,8 +102,8 @@ func (a *appCommand) resolveImages(ctx context.Context) error {
 		return nil
 	}
 
-	before := api.DigestsOf(a.app.Spec.Template(), a.app.Effective.Template())
-	after := api.DigestsOf(written.Spec.Template(), written.Effective.Template())
+	before := api.DigestsOf(a.app.Spec.PodTemplate, a.app.Effective.PodTemplate)
+	after := api.DigestsOf(written.Spec.PodTemplate, written.Effective.PodTemplate)
 	for _, l := range output.DiffMaps("digest", before, after) {
 		fmt.Fprintf(output.EscapeControls(a.Err), "  %s\n", l)
 	}

@@ -123,7 +123,7 @@ function Problem({ kind, o }) {
 export const Causes = ({ causes, summary }) => causes?.length ? causes.map((c, i) => html`
   <div class="cause" key=${i}><p>${c.message}</p>
     ${c.log?.length > 0 && html`<pre>${c.log.slice(-5).join('\n')}</pre>`}
-    ${c.way_out && html`<p class="fix">${c.way_out}</p>`}</div>`) : html`<p>${summary}</p>`
+    ${c.fix && html`<p class="fix">${c.fix}</p>`}</div>`) : html`<p>${summary}</p>`
 
 // listAppsOn returns the apps that have pods or volumes on a node.
 export function listAppsOn(node) {

@@ -62,7 +62,7 @@ type Pod struct {
 	Ended          float64
 	Reason         api.Reason
 	Message        string
-	Crowded        bool
+	AwaitsCapacity bool `json:"awaits_capacity"`
 	AwaitsNode     bool
 	Fatal          *api.Cause
 	IP             string
@@ -88,7 +88,7 @@ func (g Pod) Build(app, revision string) *api.Pod {
 	pod.Spec.Ordinal = g.Ordinal
 	pod.Spec.Epoch = g.Epoch
 	if g.Ordinal != nil {
-		pod.Spec.Isolation = api.StopIsolated
+		pod.Spec.OnIsolation = api.StopIsolated
 	}
 
 	if g.Writes != "" {
@@ -100,13 +100,13 @@ func (g Pod) Build(app, revision string) *api.Pod {
 	}
 
 	pod.Status = api.PodStatus{
-		Phase:      g.Phase,
-		Reason:     g.Reason,
-		Message:    g.Message,
-		Crowded:    g.Crowded,
-		AwaitsNode: g.AwaitsNode,
-		Fatal:      g.Fatal,
-		IP:         g.IP,
+		Phase:          g.Phase,
+		Reason:         g.Reason,
+		Message:        g.Message,
+		AwaitsCapacity: g.AwaitsCapacity,
+		AwaitsNode:     g.AwaitsNode,
+		Fatal:          g.Fatal,
+		IP:             g.IP,
 	}
 	if g.Ready != nil {
 		pod.Status.Ready, pod.Status.ReadyAt = true, Ago(*g.Ready)

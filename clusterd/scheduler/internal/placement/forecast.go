@@ -22,7 +22,7 @@ func NewWorkload(o api.Any) (w Workload, err error) {
 		w = Workload{
 			v.Meta.Namespace,
 			v.Meta.Namespace + "/" + v.Meta.Name,
-			v.Effective.Template(),
+			v.Effective.PodTemplate,
 			api.Deref(v.Effective.Replicas),
 			api.Deref(v.Effective.PerNode),
 		}

@@ -44,8 +44,8 @@ type Decision struct {
 	Pod     *api.Pod
 	Node    string // "" if the pod fits none
 	Message string // why it fits none
-	// Crowded is true if the pod would fit without other pods.
-	Crowded bool
+	// AwaitsCapacity is true if the pod would fit without other pods.
+	AwaitsCapacity bool
 	// AwaitsNode is true if the pod would fit a node that is not ready now.
 	AwaitsNode bool
 	DataNode   string  // the only node where the pod can run, because it has the data
@@ -62,7 +62,7 @@ func (d Decision) String() string {
 	}
 
 	text := fmt.Sprintf("! %s: %s", d.Pod.Meta.Name, d.Message)
-	if d.Crowded {
+	if d.AwaitsCapacity {
 		text += " (crowded)"
 	}
 
@@ -207,12 +207,12 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 		}
 
 		d := Decision{
-			Pod:        pod.Pod,
-			Message:    c.message,
-			DataNode:   c.dataNode,
-			Crowded:    c.isCrowded,
-			AwaitsNode: c.awaitsNode,
-			WaitsFor:   c.waitsFor,
+			Pod:            pod.Pod,
+			Message:        c.message,
+			DataNode:       c.dataNode,
+			AwaitsCapacity: c.isCrowded,
+			AwaitsNode:     c.awaitsNode,
+			WaitsFor:       c.waitsFor,
 		}
 		if c.isCrowded && !c.isHopeless {
 			d.Nominated, d.Preempted = p.preempt(c, pod)
@@ -221,7 +221,7 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 
 		if d.Nominated != "" {
 			d.Message = "waits for room on node " + d.Nominated + ", which pods of a lower priority leave"
-			d.Crowded = false // more room would not help
+			d.AwaitsCapacity = false // more room would not help
 		}
 
 		decisions = append(decisions, d)
