@@ -3,27 +3,17 @@
 package dev
 
 import (
-	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"math"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 
 	"golang.org/x/sys/unix"
-)
 
-// processRecord identifies a process. The start time is necessary because the kernel reuses
-// process IDs.
-type processRecord struct {
-	PID   int    `json:"pid"`
-	Start uint64 `json:"start"` // in clock ticks since the machine's boot
-}
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
+)
 
 // startProcess starts a program inside the member's network namespace and records its ID.
 func (c *Cluster) startProcess(m Member, program string, args ...string) error {
@@ -41,35 +31,31 @@ func (c *Cluster) startProcess(m Member, program string, args ...string) error {
 		return err
 	}
 	defer log.Close()
-	// The member must not inherit open files of this process, such as a lock.
-	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
-		return fmt.Errorf("start %s of %s: %w", program, m.Name, err)
+
+	cmd := detached.Command{
+		Path:  path,
+		Args:  append([]string{path}, args...),
+		Env:   newEnvironment(),
+		Files: []uintptr{detached.Null, log.Fd(), log.Fd()},
 	}
 
-	cmd := exec.Command(path, args...)
-	cmd.Dir = "/"
-	cmd.Stdout = log
+	var process *detached.Process
 
-	cmd.Stderr = log
-	cmd.Env = newEnvironment()
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // keeps running after the terminal is closed
-	if err := c.namespaceOf(m.Name).run(cmd.Start); err != nil {
-		return fmt.Errorf("start %s of %s: %w", program, m.Name, err)
-	}
-
-	go cmd.Wait() // avoids a zombie while this process runs
-
-	stat, err := readStat(cmd.Process.Pid)
+	err = c.namespaceOf(m.Name).run(func() (err error) {
+		process, err = detached.Start(cmd)
+		return err
+	})
 	if err != nil {
+		return fmt.Errorf("start %s of %s: %w", program, m.Name, err)
+	}
+	defer process.Release()
+
+	err = process.WritePIDFile(c.pidFile(m))
+	if errors.Is(err, detached.ErrExited) {
 		return fmt.Errorf("%s of %s ended immediately; see its log %s", program, m.Name, c.logFile(m))
 	}
 
-	b, err := json.Marshal(processRecord{cmd.Process.Pid, stat.start})
-	if err != nil {
-		return err
-	}
-
-	return os.WriteFile(c.pidFile(m), b, 0o644)
+	return err
 }
 
 // newEnvironment returns the environment of this process without the settings for clusterd,
@@ -88,49 +74,13 @@ func newEnvironment() (env []string) {
 
 // findProcess returns the recorded process of the member if it is still running.
 func (c *Cluster) findProcess(m Member) (pid int, ok bool) {
-	b, err := os.ReadFile(c.pidFile(m))
+	process, err := detached.FindByPIDFile(c.pidFile(m))
 	if err != nil {
 		return 0, false
 	}
+	defer process.Release()
 
-	var r processRecord
-	if json.Unmarshal(b, &r) != nil {
-		return 0, false
-	}
-
-	s, err := readStat(r.PID)
-
-	return r.PID, err == nil && s.start == r.Start && s.state != 'Z' && s.state != 'X'
-}
-
-type stat struct {
-	state byte
-	start uint64
-}
-
-// readStat reads /proc/PID/stat.
-func readStat(pid int) (s stat, err error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return s, err
-	}
-
-	return parseStat(b)
-}
-
-// parseStat returns the state and the start time, fields 3 and 22. The process name in field 2
-// may contain spaces and parentheses, but ends at the last parenthesis.
-func parseStat(b []byte) (s stat, err error) {
-	i := bytes.LastIndexByte(b, ')')
-	f := strings.Fields(string(b[i+1:]))
-	if i < 0 || len(f) < 20 {
-		return s, errors.New("invalid format of /proc/PID/stat")
-	}
-
-	s.state = f[0][0]
-	s.start, err = strconv.ParseUint(f[19], 10, 64)
-
-	return s, err
+	return process.PID, true
 }
 
 // processScope selects processes by network namespace and cgroup.

@@ -3,25 +3,9 @@
 package dev
 
 import (
-	"os"
 	"strings"
 	"testing"
 )
-
-func TestParseStat(t *testing.T) {
-	s, err := parseStat([]byte("42 (a) b (c) S 1 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 10 11"))
-	if err != nil || s.state != 'S' || s.start != 987654 {
-		t.Errorf("%+v %v", s, err)
-	}
-
-	if _, err := parseStat([]byte("nothing")); err == nil {
-		t.Error("parseStat accepted invalid input")
-	}
-
-	if s, err := readStat(os.Getpid()); err != nil || s.state == 'Z' || s.start == 0 {
-		t.Errorf("stat of this process: %+v %v", s, err)
-	}
-}
 
 func TestInCgroup(t *testing.T) {
 	file := "9:memory:/clusterd/demo/w1/pod\n0::/user.slice\n"

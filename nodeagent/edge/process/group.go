@@ -47,7 +47,7 @@ func (g *group) adopt(ctx context.Context) {
 		var err error
 		if g.sockets, err = copySockets(p); err != nil {
 			g.cfg.Log.Warn("sockets of the edge not copied; its next restart refuses connections until it has exited",
-				"pid", p.pid, "error", err)
+				"pid", p.PID, "error", err)
 		}
 	}
 }
@@ -72,7 +72,7 @@ func (g *group) serve(ctx context.Context, wanted *objects, isFromDisk bool) (*p
 		if err := g.update(ctx, p, wanted, isFromDisk); ctx.Err() != nil {
 			return nil, ctx.Err()
 		} else if err != nil && !p.isDraining.Load() {
-			g.cfg.Log.Error("edge has crashed or does not answer; restarting it", "pid", p.pid, "error", err)
+			g.cfg.Log.Error("edge has crashed or does not answer; restarting it", "pid", p.PID, "error", err)
 			copy(g.crashes[1:], g.crashes[:])
 			g.crashes[0] = time.Now()
 		}
@@ -153,7 +153,7 @@ func (g *group) start(ctx context.Context, wanted *objects, isFromDisk bool) (er
 	}
 
 	g.failedStarts = 0
-	g.cfg.Log.Info("edge started", "pid", p.pid, "routes", len(wanted.Routes))
+	g.cfg.Log.Info("edge started", "pid", p.PID, "routes", len(wanted.Routes))
 
 	return nil
 }
@@ -163,7 +163,7 @@ func (g *group) stop() {
 	g.terminateAllBut(nil)
 
 	for _, p := range slices.Clone(g.processes) {
-		if p.waitForExit(0) || time.Since(p.terminatedAt) > exitTimeout {
+		if p.HasExited() || time.Since(p.terminatedAt) > exitTimeout {
 			g.remove(p)
 		}
 	}

@@ -300,7 +300,7 @@ func (r result) findProblem(key string, revision int64, keyErr error) api.EdgePr
 func Stop(cfg Config) {
 	for _, p := range findProcesses(cfg.RunDir) {
 		p.terminate()
-		p.waitForExit(removeTimeout)
+		p.WaitForExit(removeTimeout)
 		p.remove()
 	}
 }

@@ -51,7 +51,7 @@ func (m *Manager) Gather() ([]*dto.MetricFamily, error) {
 
 	own.MustRegister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{
 		Namespace: metricsNamespace,
-		PidFn:     func() (int, error) { return r.process.pid, nil },
+		PidFn:     func() (int, error) { return r.process.PID, nil },
 	}))
 	up.Set(1)
 

@@ -25,6 +25,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
@@ -41,7 +42,7 @@ func TestMain(m *testing.M) {
 		runtime.LockOSThread() // exec keeps the namespace of the calling thread
 
 		if err = syscall.Unshare(syscall.CLONE_NEWNET); err == nil {
-			err = syscall.Exec(thisProgram, os.Args, append(os.Environ(), isolated+"=1"))
+			err = syscall.Exec(detached.ThisProgram, os.Args, append(os.Environ(), isolated+"=1"))
 		}
 	default:
 		testkit.Isolate()
@@ -166,7 +167,7 @@ func (n *node) waitForEdge(previous int) (pid int) {
 		defer n.mu.Unlock()
 
 		if p := n.result.process; p != nil {
-			pid = p.pid
+			pid = p.PID
 		}
 
 		return pid != 0 && pid != previous

@@ -4,7 +4,6 @@ package process
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -19,24 +18,24 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 )
 
 const (
-	// thisProgram is the agent's own program, also after an upgrade has replaced the file.
-	thisProgram   = "/proc/self/exe"
 	removeTimeout = 5 * time.Second // for which a process may take to exit when it is removed
 	maxResponse   = 32 << 20
 )
 
 // process is an edge as the agent sees it. Each has its own control socket.
 type process struct {
-	pid, pidfd int
-	socket     string
-	client     *http.Client
+	*detached.Process
+
+	socket string
+	client *http.Client
 
 	isDraining   atomic.Bool // it accepts no connections, and exits when its requests have ended
 	terminatedAt time.Time   // when the agent sent SIGTERM
@@ -45,16 +44,15 @@ type process struct {
 	hasFallback  bool        // it was offered the objects from disk
 }
 
-func newProcess(pid, pidfd int, socket string) *process {
+func newProcess(handle *detached.Process, socket string) *process {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	}
 
 	return &process{
-		pid:    pid,
-		pidfd:  pidfd,
-		socket: socket,
-		client: &http.Client{Transport: &http.Transport{DialContext: dial, DisableCompression: true}},
+		Process: handle,
+		socket:  socket,
+		client:  &http.Client{Transport: &http.Transport{DialContext: dial, DisableCompression: true}},
 	}
 }
 
@@ -73,33 +71,32 @@ func startProcess(cfg Config, s sockets) (*process, error) {
 	defer unix.Close(log)
 	_, _ = unix.FcntlInt(uintptr(log), unix.F_SETPIPE_SZ, logPipeSize) // the default size works, too
 
-	control, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	socket := filepath.Join(cfg.RunDir, strings.ToLower(rand.Text()[:8])+".sock")
+
+	control, err := detached.Listen(socket)
 	if err != nil {
 		return nil, err
 	}
-	defer unix.Close(control)
+	defer control.Close()
 
-	socket := filepath.Join(cfg.RunDir, strings.ToLower(rand.Text()[:8])+".sock")
-	if err := cmp.Or(unix.Bind(control, &unix.SockaddrUnix{Name: socket}), unix.Listen(control, backlog)); err != nil {
-		return nil, fmt.Errorf("listen on %s: %w", socket, err)
-	}
-
-	const closed = ^uintptr(0)
-	var pidfd int
-
-	pid, err := syscall.ForkExec(thisProgram, cfg.commandLine(), &syscall.ProcAttr{
+	handle, err := detached.Start(detached.Command{
+		Path: detached.ThisProgram,
+		Args: cfg.commandLine(),
+		Dir:  cfg.RunDir,
 		Files: []uintptr{
-			closed, 2, 2, fdHTTP: uintptr(s[0]), fdHTTPS: uintptr(s[1]), fdQUIC: uintptr(s[2]),
-			fdControl: uintptr(control), fdAccessLog: uintptr(log),
+			detached.Null, uintptr(unix.Stderr), uintptr(unix.Stderr),
+			fdHTTP:      uintptr(s[0]),
+			fdHTTPS:     uintptr(s[1]),
+			fdQUIC:      uintptr(s[2]),
+			fdControl:   control.Fd(),
+			fdAccessLog: uintptr(log),
 		},
-		Dir: cfg.RunDir,
-		Sys: &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd},
 	})
 	if err != nil {
 		return nil, errors.Join(err, os.Remove(socket))
 	}
 
-	return newProcess(pid, pidfd, socket), nil
+	return newProcess(handle, socket), nil
 }
 
 // findProcesses returns the edges that earlier agents have started, and removes the sockets of
@@ -109,7 +106,8 @@ func findProcesses(dir string) (found []*process) {
 	for _, socket := range sockets {
 		p, err := findProcess(socket)
 		// While an edge starts, its socket still names the agent that created it.
-		for deadline := time.Now().Add(removeTimeout); errors.Is(err, unix.ESRCH) && time.Now().Before(deadline); {
+		deadline := time.Now().Add(removeTimeout)
+		for errors.Is(err, errStarting) && time.Now().Before(deadline) {
 			time.Sleep(50 * time.Millisecond)
 			p, err = findProcess(socket)
 		}
@@ -125,41 +123,34 @@ func findProcesses(dir string) (found []*process) {
 	return found
 }
 
+// errStarting means that a control socket does not name an edge yet.
+var errStarting = errors.New("the edge is starting")
+
 // findProcess returns the process that listens on a control socket.
 func findProcess(socket string) (*process, error) {
-	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer unix.Close(fd)
-
-	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: socket}); err != nil {
-		return nil, err
+	handle, uid, err := detached.FindBySocket(socket)
+	if errors.Is(err, detached.ErrExited) {
+		return nil, errStarting
 	}
 
-	peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 	if err != nil {
 		return nil, err
 	}
 
-	if peer.Uid != edgeUID {
-		return nil, unix.ESRCH
+	if uid != edgeUID {
+		handle.Release()
+		return nil, errStarting
 	}
 
-	pidfd, err := unix.PidfdOpen(int(peer.Pid), 0)
-	if err != nil {
-		return nil, err
-	}
-
-	return newProcess(int(peer.Pid), pidfd, socket), nil
+	return newProcess(handle, socket), nil
 }
 
 // isStartedAs reports whether the process runs this program with the given arguments.
 func (p *process) isStartedAs(args []string) bool {
 	// After an error, the values differ.
-	ours, _ := os.Stat(thisProgram)
-	theirs, _ := os.Stat(fmt.Sprintf("/proc/%d/exe", p.pid))
-	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.pid))
+	ours, _ := os.Stat(detached.ThisProgram)
+	theirs, _ := os.Stat(fmt.Sprintf("/proc/%d/exe", p.PID))
+	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.PID))
 
 	return os.SameFile(ours, theirs) && string(line) == strings.Join(args, "\x00")+"\x00"
 }
@@ -227,26 +218,14 @@ func (p *process) terminate() {
 	if p.terminatedAt.IsZero() {
 		p.terminatedAt = time.Now()
 		p.isDraining.Store(true)
-		_ = unix.PidfdSendSignal(p.pidfd, unix.SIGTERM, nil, 0) // fails if it has exited
-	}
-}
-
-// waitForExit reports whether the process has exited before the timeout.
-func (p *process) waitForExit(timeout time.Duration) bool {
-	for deadline := time.Now().Add(timeout); ; {
-		n, err := unix.Poll([]unix.PollFd{{Fd: int32(p.pidfd), Events: unix.POLLIN}},
-			int(max(0, time.Until(deadline).Milliseconds())))
-		if !errors.Is(err, unix.EINTR) {
-			return n > 0
-		}
+		p.Terminate()
 	}
 }
 
 // remove kills the process if it still runs, and removes its socket.
 func (p *process) remove() {
-	_ = unix.PidfdSendSignal(p.pidfd, unix.SIGKILL, nil, 0)
-	p.waitForExit(removeTimeout)
-	_ = unix.Waitid(unix.P_PIDFD, p.pidfd, nil, unix.WEXITED|unix.WNOHANG, nil) // fails if it was adopted
+	p.Kill()
+	p.WaitForExit(removeTimeout)
 	os.Remove(p.socket)
 	p.release()
 }
@@ -254,5 +233,5 @@ func (p *process) remove() {
 // release closes the handles of the process.
 func (p *process) release() {
 	p.client.CloseIdleConnections()
-	unix.Close(p.pidfd)
+	p.Release()
 }

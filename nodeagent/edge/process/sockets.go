@@ -105,7 +105,7 @@ func bindPort(kind, port int) (int, error) {
 // copySockets returns the sockets of a running edge. That works even if the edge hangs.
 func copySockets(p *process) (s sockets, err error) {
 	for _, theirs := range []int{fdHTTP, fdHTTPS, fdQUIC} {
-		fd, err := unix.PidfdGetfd(p.pidfd, theirs, 0)
+		fd, err := p.CopyFile(theirs)
 		if err != nil {
 			s.close()
 			return nil, err

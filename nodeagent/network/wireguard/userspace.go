@@ -5,13 +5,10 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net"
 	"os"
-	"os/exec"
 	"strconv"
 	"strings"
 	"syscall"
@@ -21,6 +18,8 @@ import (
 	"golang.zx2c4.com/wireguard/device"
 	"golang.zx2c4.com/wireguard/tun"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 )
 
 // Command is the argument with which this program must call Serve.
@@ -91,61 +90,25 @@ func (u userspace) start() error {
 		return err
 	}
 
-	if err := closeFilesOnExec(); err != nil {
-		return err
-	}
-
-	listener, err := u.listen()
+	listener, err := detached.Listen(u.socket) // only for root, because the process returns its key
 	if err != nil {
 		return err
 	}
 
-	cmd := exec.Command(exe, Command)
+	process, err := detached.Start(detached.Command{
+		Path:  exe,
+		Args:  []string{exe, Command},
+		Env:   os.Environ(),
+		Files: []uintptr{listener.Fd(), detached.Null, uintptr(syscall.Stderr)},
+	})
+	_ = listener.Close() // so that the request below fails at once if the process exits
 
-	cmd.Stdin = listener
-	cmd.Stderr = os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	if err := errors.Join(cmd.Start(), listener.Close()); err != nil {
+	if err != nil {
 		return err
 	}
+	defer process.Release()
 
-	go cmd.Wait()
 	_, err = u.Device(LinkName)
-
-	return err
-}
-
-// listen creates the socket. Only root may connect, because the process returns its key.
-func (u userspace) listen() (*os.File, error) {
-	if err := os.Remove(u.socket); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
-	}
-
-	fd, err := syscall.Socket(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
-
-	f := os.NewFile(uintptr(fd), u.socket)
-
-	err = cmp.Or(f.Chmod(0o600), syscall.Bind(fd, &syscall.SockaddrUnix{Name: u.socket}), syscall.Listen(fd, 8))
-	if err != nil {
-		f.Close()
-		return nil, fmt.Errorf("listen at %s: %w", u.socket, err)
-	}
-
-	return f, nil
-}
-
-// closeFilesOnExec keeps the sockets that the agent has inherited from the new process. It
-// outlives the supervisor, and the next one could not open their ports.
-func closeFilesOnExec() error {
-	files, err := os.ReadDir("/proc/self/fd")
-	for _, f := range files {
-		if fd, _ := strconv.Atoi(f.Name()); fd > syscall.Stderr {
-			syscall.CloseOnExec(fd)
-		}
-	}
 
 	return err
 }

@@ -1,0 +1,167 @@
+//go:build linux
+
+package detached
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+)
+
+// ErrExited means that the process no longer runs.
+var ErrExited = errors.New("the process has exited")
+
+// backlog is the length of a socket's queue of connections. The kernel lowers it to net.core.somaxconn.
+const backlog = 1 << 16
+
+// Listen creates a Unix socket for a process to inherit, and replaces the one that a dead process has left.
+// Only this user may connect. Connections wait until the process accepts them.
+func Listen(path string) (*os.File, error) {
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("listen on %s: %w", path, err)
+	}
+
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("listen on %s: %w", path, err)
+	}
+
+	if err := listenPrivately(fd, path); err != nil {
+		_ = unix.Close(fd)
+		return nil, fmt.Errorf("listen on %s: %w", path, err)
+	}
+
+	return os.NewFile(uintptr(fd), path), nil
+}
+
+func listenPrivately(fd int, path string) error {
+	// Bind gives the file the mode of the socket, so nobody else can connect at any time.
+	if err := unix.Fchmod(fd, 0o600); err != nil {
+		return err
+	}
+
+	if err := unix.Bind(fd, &unix.SockaddrUnix{Name: path}); err != nil {
+		return err
+	}
+
+	return unix.Listen(fd, backlog)
+}
+
+// FindBySocket returns the process that was the last to call listen on a Unix socket, and the user that it had
+// then. A process that has inherited its socket must therefore call listen again. Until it does, the result
+// is the creator of the socket, or ErrExited. Other errors mean that nothing listens.
+func FindBySocket(path string) (process *Process, uid int, err error) {
+	peer, err := readPeer(path)
+	if err != nil {
+		return nil, 0, fmt.Errorf("connect to %s: %w", path, err)
+	}
+
+	process, err = open(int(peer.Pid))
+
+	return process, int(peer.Uid), err
+}
+
+func readPeer(path string) (*unix.Ucred, error) {
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(fd)
+
+	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: path}); err != nil {
+		return nil, err
+	}
+
+	return unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+}
+
+// identity is the content of a PID file. It has the start time, because the kernel reuses process IDs.
+type identity struct {
+	PID   int    `json:"pid"`
+	Start uint64 `json:"start"` // in clock ticks since the machine's boot
+}
+
+// WritePIDFile records the process for FindByPIDFile, or returns ErrExited. The file is valid until the next
+// boot, so it belongs below /run.
+func (p *Process) WritePIDFile(path string) error {
+	id, err := p.identify()
+	if err != nil {
+		return err
+	}
+
+	data, err := json.Marshal(id)
+	if err != nil {
+		return err
+	}
+
+	return atomicfile.WriteVolatile(path, data)
+}
+
+// FindByPIDFile returns the process that WritePIDFile has recorded, or ErrExited.
+func FindByPIDFile(path string) (*Process, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return nil, fmt.Errorf("read a PID file: %w", err)
+	}
+
+	var recorded identity
+	if err := json.Unmarshal(data, &recorded); err != nil {
+		return nil, fmt.Errorf("read %s: %w", path, err)
+	}
+
+	process, err := open(recorded.PID)
+	if err != nil {
+		return nil, err
+	}
+
+	if current, err := process.identify(); err != nil || current != recorded {
+		process.Release()
+		return nil, ErrExited
+	}
+
+	return process, nil
+}
+
+func open(pid int) (*Process, error) {
+	pidfd, err := unix.PidfdOpen(pid, 0)
+	if errors.Is(err, unix.ESRCH) {
+		return nil, ErrExited
+	}
+
+	if err != nil {
+		return nil, fmt.Errorf("open process %d: %w", pid, err)
+	}
+
+	return &Process{PID: pid, pidfd: pidfd}, nil
+}
+
+func (p *Process) identify() (identity, error) {
+	stat, err := readStat(p.PID)
+
+	// If the process still runs after the read, the ID was still its own.
+	if p.HasExited() {
+		return identity{}, ErrExited
+	}
+
+	if err != nil {
+		return identity{}, fmt.Errorf("read the start time of process %d: %w", p.PID, err)
+	}
+
+	return identity{PID: p.PID, Start: stat.Starttime}, nil
+}
+
+func readStat(pid int) (procfs.ProcStat, error) {
+	proc, err := procfs.NewProc(pid)
+	if err != nil {
+		return procfs.ProcStat{}, err
+	}
+
+	return proc.Stat()
+}
