@@ -1,5 +1,8 @@
 // Package mirror keeps a copy of all objects of a kind on a node, in memory and on disk. So a
 // node that restarts while no server answers continues with the last known state.
+//
+// Mirror works for any kind, and publishes snapshots. Services publishes single events, and Nodes
+// saves what the agent watches. All of them write in the background, and retry failed writes.
 package mirror
 
 import (
@@ -46,12 +49,19 @@ func Open[O api.Any](c *client.Client, kind *api.Kind[O], dir string, log hclog.
 		path:   filepath.Join(dir, kind.Plural+".json"),
 		log:    log.With("kind", kind.Plural),
 	}
-	var err error
-	if m.saved.Objects, m.saved.IsKnown, err = statefile.Read[[]O](m.path); err != nil {
-		m.log.Warn("saved objects not read; waiting for a server", "error", err)
-	}
+	m.saved.Objects, m.saved.IsKnown = readSaved[[]O](m.path, m.log)
 
 	return m
+}
+
+// readSaved decodes a file. ok is false if the file is missing or damaged.
+func readSaved[T any](path string, log hclog.Logger) (saved T, ok bool) {
+	saved, ok, err := statefile.Read[T](path)
+	if err != nil {
+		log.Warn("saved objects not read; waiting for a server", "error", err)
+	}
+
+	return saved, ok
 }
 
 // Saved returns the copy that Open has read. Call it before Run.
@@ -67,6 +77,7 @@ func (m *Mirror[O]) Subscribe(f func(Snapshot[O])) {
 // Run follows the objects until ctx ends.
 func (m *Mirror[O]) Run(ctx context.Context) error {
 	m.saved = Snapshot[O]{}
+
 	saver := statefile.StartSaver[[]O](m.path, saveInterval, m.log)
 	defer saver.Close()
 
@@ -81,52 +92,59 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 			f(Snapshot[O]{Objects: all, Revision: revision, IsKnown: true})
 		}
 	}
-	_ = client.Of(m.client, m.kind).ListAndWatch(ctx, "", nil, client.Handlers[O]{
+
+	return client.Of(m.client, m.kind).ListAndWatch(ctx, "", nil, client.Handlers[O]{
 		Listed: func(all []O, revision int64) {
-			objects = slices.SortedFunc(slices.Values(all), compareNames)
+			objects = sortByName(all)
 			publish(revision)
 		},
-		Changed: func(ev api.WatchEvent[O]) {
+		Changed: func(event api.WatchEvent[O]) {
 			switch {
-			case ev.Type == api.EventPut || ev.Type == api.EventDelete:
-				objects = applyEvent(objects, ev)
+			case isChange(event):
+				objects = applyEvent(objects, event)
 				changed = true
 			case changed: // a bookmark completes the changes before it
-				publish(ev.Revision)
+				publish(event.Revision)
 			}
 		},
-		Failed: func(err error, isFirst bool) {
-			saver.RequestFlush()
-			m.logFailure(err, isFirst)
-		},
+		Failed: newFailureHandler(saver, m.log),
 	})
-
-	return ctx.Err()
 }
 
-// logFailure logs a failed request. Servers of the previous version may not know the kind.
-func (m *Mirror[O]) logFailure(err error, isFirst bool) {
-	level := hclog.Debug
-	if isFirst && !api.Is(err, api.NotFound) {
-		level = hclog.Warn
-	}
+// newFailureHandler returns the function that handles a failed list or watch. It saves the last
+// changes at once, because a node that restarts without a server has only the file.
+func newFailureHandler[T any](saver *statefile.Saver[T], log hclog.Logger) func(err error, isFirst bool) {
+	return func(err error, isFirst bool) {
+		saver.RequestFlush()
 
-	m.log.Log(level, "watch ended; retrying", "error", err)
+		level := hclog.Debug
+		if isFirst && !api.Is(err, api.NotFound) { // during an upgrade, servers may not know a new kind yet
+			level = hclog.Warn
+		}
+
+		log.Log(level, "watch ended; retrying", "error", err)
+	}
+}
+
+// isChange reports whether an event is a put or a delete.
+func isChange[O api.Any](event api.WatchEvent[O]) bool {
+	return event.Type == api.EventPut || event.Type == api.EventDelete
 }
 
 // applyEvent puts or deletes an object in a sorted list.
-func applyEvent[O api.Any](objects []O, ev api.WatchEvent[O]) []O {
-	i, exists := slices.BinarySearchFunc(objects, ev.Object, compareNames)
+func applyEvent[O api.Any](objects []O, event api.WatchEvent[O]) []O {
+	i, exists := slices.BinarySearchFunc(objects, event.Object, compareNames)
+
 	end := i
 	if exists {
 		end++
 	}
 
-	if ev.Type == api.EventDelete {
+	if event.Type == api.EventDelete {
 		return slices.Delete(objects, i, end)
 	}
 
-	return slices.Replace(objects, i, end, ev.Object)
+	return slices.Replace(objects, i, end, event.Object)
 }
 
 // Diff yields the old and the new state of the objects that differ between two snapshots. One of
@@ -150,12 +168,12 @@ func Diff[O interface {
 			var was, is O
 			if order <= 0 {
 				was = before[i]
-				i = i + 1
+				i++
 			}
 
 			if order >= 0 {
 				is = after[j]
-				j = j + 1
+				j++
 			}
 
 			if was != is && !yield(was, is) {
@@ -163,6 +181,11 @@ func Diff[O interface {
 			}
 		}
 	}
+}
+
+// sortByName returns a sorted copy of a list.
+func sortByName[O api.Any](objects []O) []O {
+	return slices.SortedFunc(slices.Values(objects), compareNames)
 }
 
 func compareNames[O api.Any](a, b O) int {

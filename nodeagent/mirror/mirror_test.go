@@ -36,7 +36,7 @@ func TestCopySurvivesRestart(t *testing.T) {
 			})
 			ctx, cancel := context.WithTimeout(t.Context(), saveInterval/2)
 			defer cancel()
-			m.Run(ctx)
+			_ = m.Run(ctx)
 
 			if !slices.Equal(got, want) {
 				t.Errorf("got the snapshots %q, want %q", got, want)
@@ -90,7 +90,7 @@ func TestCopyIsSavedWhenTheServerIsLost(t *testing.T) {
 				t.Errorf("got %d saved routes, want 1", len(saved.Objects))
 			}
 		})
-		m.Run(ctx)
+		_ = m.Run(ctx)
 		time.Sleep(time.Second) // the handler ends
 	})
 }

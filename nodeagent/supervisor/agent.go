@@ -118,8 +118,10 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	}
 	defer rt.Close()
 	networks := mirror.Open(c, api.Networks, s.DataDir, log)
-	nodes := nodeFile{path: filepath.Join(s.DataDir, "nodes.json"), log: log}
-	savedNodes := nodes.load()
+
+	nodes := mirror.OpenNodes(s.DataDir, log)
+	defer nodes.Close()
+	savedNodes := nodes.Saved()
 
 	nw, err := openNetwork(s, m, savedNodes, networks, log)
 	if err != nil {
@@ -239,7 +241,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 			firewall.SetNodes(all)
 			nw.SetNodes(all)
 			edge.SetNodes(all)
-			nodes.save(all)
+			nodes.Save(all)
 		},
 		Servers:        m.Servers,
 		ServersChanged: servers.setServers,
@@ -269,12 +271,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 	nw.OnStatusChange(a.StatusChanged)
 	nodeMetrics.Pods = a.Pods
 	nodeMetrics.Lease = a.Lease
-	feed := &proxy.Feed{
-		Client: c,
-		Path:   filepath.Join(s.DataDir, "services.json"),
-		Sinks:  []proxy.Sink{px, announcer, resolver, edge},
-		Log:    log.Named("services"),
-	}
+	services := mirror.NewServices(c, s.DataDir, log, px, announcer, resolver, edge)
 
 	return daemon.Run(ctx,
 		daemon.WithName("network settings", networks),
@@ -284,7 +281,7 @@ func (s *settings) runAgent(ctx context.Context, log hclog.Logger) error {
 		daemon.WithName("access groups", groups),
 		daemon.WithName("access", firewall),
 		daemon.WithName("resolver", resolver),
-		daemon.WithName("services", feed),
+		daemon.WithName("services", services),
 		daemon.WithName("routes", routes),
 		daemon.WithName("edge", edge),
 		daemon.WithName("pods", daemon.Func(func(ctx context.Context) error {

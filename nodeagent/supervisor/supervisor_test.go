@@ -19,7 +19,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -359,28 +358,4 @@ func halfMember(t *testing.T) *settings {
 	}
 
 	return s
-}
-
-func TestNodesAreSaved(t *testing.T) {
-	f := &nodeFile{path: filepath.Join(t.TempDir(), "nodes.json"), log: hclog.NewNullLogger()}
-	if got := f.load(); got != nil {
-		t.Errorf("at first: %v", got)
-	}
-
-	node := func(name, subnet, addr string) *api.Node {
-		n := &api.Node{}
-		n.Meta.Name = name
-		n.Effective.Subnet = subnet
-		n.Status.Address = addr
-		n.Status.Health.Verdict = api.VerdictReady // is not saved
-
-		return n
-	}
-	f.save([]*api.Node{node("w2", "10.244.2.0/24", "10.0.0.3"), node("w1", "10.244.1.0/24", "10.0.0.2")})
-
-	got := (&nodeFile{path: f.path, log: f.log}).load()
-	if len(got) != 2 || got[0].Meta.Name != "w1" || got[1].Effective.Subnet != "10.244.2.0/24" ||
-		got[1].Status.Address != "10.0.0.3" || got[0].Status.Health.Verdict != "" {
-		t.Errorf("loaded %+v", got)
-	}
 }

@@ -45,7 +45,7 @@ type Config struct {
 // owners has the service or network that each address belongs to.
 type owners map[netip.Addr]api.Ref
 
-// Announcer holds the external addresses of one node. It is a proxy.Sink.
+// Announcer holds the external addresses of one node. It is a mirror.ServiceSink.
 type Announcer struct {
 	// StatusChanged is called when FillStatus has something new. Set it before Run.
 	StatusChanged func()

@@ -45,7 +45,7 @@ type Config struct {
 	Resolved func(client netip.Addr, host string, addresses []netip.Addr, ttl time.Duration) error
 }
 
-// Server answers the DNS queries of one node's pods. It is a sink of the proxy's Feed.
+// Server answers the DNS queries of one node's pods. It is a mirror.ServiceSink.
 type Server struct {
 	cfg       Config
 	log       hclog.Logger

@@ -28,6 +28,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Changes of services and endpoint slices.
+type (
+	ServiceEvent   = api.WatchEvent[*api.Service]
+	EndpointsEvent = api.WatchEvent[*api.Endpoints]
+)
+
 // Config configures the proxy of a node.
 type Config struct {
 	Node     string       // name of this node
@@ -43,7 +49,7 @@ type Config struct {
 	Log        hclog.Logger
 }
 
-// Proxy programs the services of the cluster on one node. It is a Sink.
+// Proxy programs the services of the cluster on one node. It is a mirror.ServiceSink.
 type Proxy struct {
 	cfg    Config
 	log    hclog.Logger
@@ -197,6 +203,11 @@ func (p *Proxy) Endpoints(ev EndpointsEvent) {
 	p.mustAck = p.mustAck || ev.Type == api.EventBookmark
 	p.mu.Unlock()
 	notify(p.wake)
+}
+
+// refOf returns a reference without the kind.
+func refOf(s *api.Service) api.Ref {
+	return api.Ref{Namespace: s.Meta.Namespace, Name: s.Meta.Name}
 }
 
 func serviceOf(e *api.Endpoints) api.Ref {

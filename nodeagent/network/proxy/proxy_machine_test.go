@@ -20,6 +20,7 @@ import (
 	mdns "github.com/miekg/dns"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
@@ -180,7 +181,7 @@ func (c *cluster) serveDraining(t testing.TB, spec api.ServiceSpec, pods, draini
 	c.services[spec.App], c.endpoints[spec.App] = s, e
 	c.revision++
 	for _, n := range c.nodes {
-		for _, sink := range []Sink{n.proxy, n.dns} {
+		for _, sink := range []mirror.ServiceSink{n.proxy, n.dns} {
 			if !known {
 				services := []*api.Service{}
 				endpoints := []*api.Endpoints{}

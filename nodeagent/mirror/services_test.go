@@ -1,4 +1,4 @@
-package proxy
+package mirror
 
 import (
 	"context"
@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +13,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -71,7 +72,7 @@ func (s *fakeServer) start() {
 	s.requests = nil
 }
 
-func (s *fakeServer) asked() []string {
+func (s *fakeServer) listRequests() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -137,17 +138,17 @@ func (s *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		changed := s.changed
 		s.mu.Unlock()
 
-		calls := false
+		hasEvents := false
 		for _, c := range log[from:] {
 			if c.plural == plural {
 				w.Write(append(c.line, '\n'))
-				calls = true
+				hasEvents = true
 			}
 
 			from = c.revision
 		}
 
-		if calls {
+		if hasEvents {
 			fmt.Fprintf(w, `{"type":"bookmark","revision":%d}`+"\n", from)
 		}
 
@@ -185,13 +186,13 @@ func (s *fakeSink) Reset(services []*api.Service, endpoints []*api.Endpoints, re
 	s.note("reset %d services, %d endpoints at %d", len(services), len(endpoints), revision)
 }
 
-func (s *fakeSink) Service(ev ServiceEvent) {
+func (s *fakeSink) Service(ev api.WatchEvent[*api.Service]) {
 	if ev.Object != nil {
 		s.note("%s service %s at %d", ev.Type, ev.Object.Meta.Name, ev.Revision)
 	}
 }
 
-func (s *fakeSink) Endpoints(ev EndpointsEvent) {
+func (s *fakeSink) Endpoints(ev api.WatchEvent[*api.Endpoints]) {
 	name := ""
 	if ev.Object != nil {
 		name = ev.Object.Meta.Name + " "
@@ -200,17 +201,33 @@ func (s *fakeSink) Endpoints(ev EndpointsEvent) {
 	s.note("%s endpoints %sat %d", ev.Type, name, ev.Revision)
 }
 
-// TestFeed runs a feed while the server stops, restarts and loses its history.
-func TestFeed(t *testing.T) {
+func newService() *api.Service {
+	service := &api.Service{}
+	service.Meta.Namespace = "shop"
+	service.Meta.Name = "dns"
+
+	return service
+}
+
+func newEndpoints() *api.Endpoints {
+	endpoints := &api.Endpoints{}
+	endpoints.Meta.Namespace = "shop"
+	endpoints.Meta.Name = "dns-0"
+
+	return endpoints
+}
+
+// The server stops, restarts and loses its history.
+func TestSinksFollowServices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		server := newServer()
 		sink := &fakeSink{}
-		path := filepath.Join(t.TempDir(), "services.json")
+		dir := t.TempDir()
 		run := func() (stop func()) {
-			f := &Feed{Client: client.InProcess(server), Path: path, Sinks: []Sink{sink}}
+			services := NewServices(client.InProcess(server), dir, hclog.NewNullLogger(), sink)
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error)
-			go func() { done <- f.Run(ctx) }()
+			go func() { done <- services.Run(ctx) }()
 
 			return func() {
 				cancel()
@@ -226,11 +243,11 @@ func TestFeed(t *testing.T) {
 			synctest.Wait()
 
 			if got := sink.take(); !slices.Equal(got, want) {
-				t.Errorf("%s: calls %q: want %q", when, got, want)
+				t.Errorf("%s: got the calls %q, want %q", when, got, want)
 			}
 		}
-		web := dnsService()
-		webSlice := dnsEndpoints(pod1)
+		web := newService()
+		webSlice := newEndpoints()
 		server.put("services", "dns", web)
 		server.put("endpoints", "dns-0", webSlice)
 		server.put("pods", "other", nil)
@@ -248,7 +265,7 @@ func TestFeed(t *testing.T) {
 		server.start()
 		expect("the server is back", "bookmark endpoints at 4", "bookmark endpoints at 6", "put endpoints dns-0 at 6")
 
-		if got := server.asked(); slices.Contains(got, "list endpoints") {
+		if got := server.listRequests(); slices.Contains(got, "list endpoints") {
 			t.Errorf("listed again without need: %v", got)
 		}
 
@@ -273,16 +290,16 @@ func TestFeed(t *testing.T) {
 func TestServicesAreSavedWhenTheServerIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		server := newServer()
-		f := &Feed{Client: client.InProcess(server), Path: filepath.Join(t.TempDir(), "services.json")}
+		services := NewServices(client.InProcess(server), t.TempDir(), hclog.NewNullLogger())
 		server.put("pods", "other", nil)
-		go f.Run(t.Context())
+		go func() { _ = services.Run(t.Context()) }()
 		synctest.Wait()
-		server.put("services", "dns", dnsService())
+		server.put("services", "dns", newService())
 		synctest.Wait()
 		server.stop()
 		synctest.Wait()
 
-		if saved, _, err := statefile.Read[savedServices](f.Path); len(saved.Services) != 1 {
+		if saved, _, err := statefile.Read[savedServices](services.path); len(saved.Services) != 1 {
 			t.Errorf("got %d saved services (%v), want 1", len(saved.Services), err)
 		}
 	})
