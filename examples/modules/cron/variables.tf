@@ -1,35 +1,7 @@
-variable "namespace" {
-  description = "Namespace of the team. Default: the provider's."
-  type        = string
-  default     = null
-}
-
 variable "name" {
   description = "Name of the job."
   type        = string
   nullable    = false
-}
-
-variable "image" {
-  description = "Image with a fixed tag."
-  type        = string
-  nullable    = false
-  validation {
-    condition     = provider::clusterd::parse_image(var.image).tag != "latest"
-    error_message = "Use a fixed tag. The content of latest changes."
-  }
-}
-
-variable "command" {
-  description = "Replaces the image's entrypoint."
-  type        = list(string)
-  default     = null
-}
-
-variable "args" {
-  description = "Replaces the image's default arguments."
-  type        = list(string)
-  default     = null
 }
 
 variable "schedule" {
@@ -65,80 +37,4 @@ variable "deadline" {
   type        = string
   default     = "30m"
   nullable    = false
-}
-
-variable "cpu" {
-  description = "CPU reserved for a run."
-  type        = string
-  default     = "100m"
-  nullable    = false
-}
-
-variable "memory" {
-  description = "Memory reserved for a run, which is also its limit."
-  type        = string
-  default     = "128Mi"
-  nullable    = false
-}
-
-variable "env" {
-  description = "Environment variables."
-  type        = map(string)
-  default     = {}
-  nullable    = false
-}
-
-variable "secrets" {
-  description = "Environment variables from secrets: NAME = \"secret/key\"."
-  type        = map(string)
-  default     = {}
-  nullable    = false
-}
-
-variable "configs" {
-  description = "Environment variables from configs: NAME = \"config/key\"."
-  type        = map(string)
-  default     = {}
-  nullable    = false
-}
-
-variable "files" {
-  description = "Files by absolute path. Each has content, or the key of a config or secret as name/key."
-  type = map(object({
-    content = optional(string)
-    config  = optional(string)
-    secret  = optional(string)
-    mode    = optional(string)
-  }))
-  default  = {}
-  nullable = false
-}
-
-variable "mounts" {
-  description = "Storage by absolute path: an existing volume, or scratch space of a size."
-  type = map(object({
-    volume    = optional(string)
-    scratch   = optional(string)
-    memory    = optional(bool)
-    read_only = optional(bool)
-    owner     = optional(string)
-    mode      = optional(string)
-  }))
-  default  = {}
-  nullable = false
-}
-
-variable "pull_auth" {
-  description = "Secret with username and password of the registry. Default: none."
-  type        = string
-  default     = null
-}
-
-variable "access" {
-  description = "Access rules: the peers that may connect (from), and those that the pods may connect to (to). Default: the namespace's."
-  type = object({
-    from = optional(list(string))
-    to   = optional(list(string))
-  })
-  default = null
 }

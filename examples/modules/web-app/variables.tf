@@ -1,35 +1,7 @@
-variable "namespace" {
-  description = "Namespace of the team. Default: the provider's."
-  type        = string
-  default     = null
-}
-
 variable "name" {
   description = "Name of the app and its service."
   type        = string
   nullable    = false
-}
-
-variable "image" {
-  description = "Image with a fixed tag."
-  type        = string
-  nullable    = false
-  validation {
-    condition     = provider::clusterd::parse_image(var.image).tag != "latest"
-    error_message = "Use a fixed tag. The content of latest changes, so a rollback would not restore it."
-  }
-}
-
-variable "command" {
-  description = "Replaces the image's entrypoint."
-  type        = list(string)
-  default     = null
-}
-
-variable "args" {
-  description = "Replaces the image's default arguments."
-  type        = list(string)
-  default     = null
 }
 
 variable "replicas" {
@@ -51,73 +23,6 @@ variable "scale" {
     cpu = optional(number, 70)
   })
   default = null
-}
-
-variable "cpu" {
-  description = "CPU reserved for each pod."
-  type        = string
-  default     = "100m"
-  nullable    = false
-}
-
-variable "memory" {
-  description = "Memory reserved for each pod, which is also its limit."
-  type        = string
-  default     = "128Mi"
-  nullable    = false
-}
-
-variable "env" {
-  description = "Environment variables."
-  type        = map(string)
-  default     = {}
-  nullable    = false
-}
-
-variable "secrets" {
-  description = "Environment variables from secrets: NAME = \"secret/key\"."
-  type        = map(string)
-  default     = {}
-  nullable    = false
-}
-
-variable "configs" {
-  description = "Environment variables from configs: NAME = \"config/key\"."
-  type        = map(string)
-  default     = {}
-  nullable    = false
-}
-
-variable "files" {
-  description = "Files by absolute path. Each has content, or the key of a config or secret as name/key."
-  type = map(object({
-    content = optional(string)
-    config  = optional(string)
-    secret  = optional(string)
-    mode    = optional(string)
-  }))
-  default  = {}
-  nullable = false
-}
-
-variable "mounts" {
-  description = "Storage by absolute path: an existing volume, or scratch space of a size."
-  type = map(object({
-    volume    = optional(string)
-    scratch   = optional(string)
-    memory    = optional(bool)
-    read_only = optional(bool)
-    owner     = optional(string)
-    mode      = optional(string)
-  }))
-  default  = {}
-  nullable = false
-}
-
-variable "pull_auth" {
-  description = "Secret with username and password of the registry. Default: none."
-  type        = string
-  default     = null
 }
 
 variable "writable" {
@@ -156,13 +61,4 @@ variable "hosts" {
   type        = list(string)
   default     = []
   nullable    = false
-}
-
-variable "access" {
-  description = "Access rules: the peers that may connect (from), and those that the pods may connect to (to). Default: the namespace's."
-  type = object({
-    from = optional(list(string))
-    to   = optional(list(string))
-  })
-  default = null
 }

@@ -1,0 +1,106 @@
+# The variables of the container. This file is the same in the modules web-app, worker and cron,
+# so that each can be copied alone. Change it in all three.
+
+variable "namespace" {
+  description = "Namespace of the team. Default: the provider's."
+  type        = string
+  default     = null
+}
+
+variable "image" {
+  description = "Image with a fixed tag."
+  type        = string
+  nullable    = false
+  validation {
+    condition     = provider::clusterd::parse_image(var.image).tag != "latest"
+    error_message = "Use a fixed tag. The content of latest changes, so a rollback would not restore it."
+  }
+}
+
+variable "command" {
+  description = "Replaces the image's entrypoint."
+  type        = list(string)
+  default     = null
+}
+
+variable "args" {
+  description = "Replaces the image's default arguments."
+  type        = list(string)
+  default     = null
+}
+
+variable "cpu" {
+  description = "CPU reserved for each pod."
+  type        = string
+  default     = "100m"
+  nullable    = false
+}
+
+variable "memory" {
+  description = "Memory reserved for each pod, which is also its limit."
+  type        = string
+  default     = "128Mi"
+  nullable    = false
+}
+
+variable "env" {
+  description = "Environment variables."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+}
+
+variable "secrets" {
+  description = "Environment variables from secrets: NAME = \"secret/key\"."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+}
+
+variable "configs" {
+  description = "Environment variables from configs: NAME = \"config/key\"."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+}
+
+variable "files" {
+  description = "Files by absolute path. Each has content, or the key of a config or secret as name/key."
+  type = map(object({
+    content = optional(string)
+    config  = optional(string)
+    secret  = optional(string)
+    mode    = optional(string)
+  }))
+  default  = {}
+  nullable = false
+}
+
+variable "mounts" {
+  description = "Storage by absolute path: an existing volume, or scratch space of a size."
+  type = map(object({
+    volume    = optional(string)
+    scratch   = optional(string)
+    memory    = optional(bool)
+    read_only = optional(bool)
+    owner     = optional(string)
+    mode      = optional(string)
+  }))
+  default  = {}
+  nullable = false
+}
+
+variable "pull_auth" {
+  description = "Secret with username and password of the registry. Default: none."
+  type        = string
+  default     = null
+}
+
+variable "access" {
+  description = "Access rules: the peers that may connect (from), and those that the pods may connect to (to). Default: the namespace's."
+  type = object({
+    from = optional(list(string))
+    to   = optional(list(string))
+  })
+  default = null
+}
