@@ -3,14 +3,15 @@
 MODULE  := github.com/clusterd/terraform-provider-clusterd
 VERSION ?= $(patsubst v%,%,$(shell git describe --tags --always --dirty 2>/dev/null || echo dev))
 LDFLAGS := -s -w -X $(MODULE)/internal/daemon.version=$(VERSION)
-# Without debug information the compiler is 10 % faster.
-BARE    := -gcflags all=-dwarf=false
-GOBUILD := CGO_ENABLED=0 go build -trimpath $(BARE) -ldflags '$(LDFLAGS)'
-# The same flags as for the binaries, so that both share the build cache.
-GORUN   := CGO_ENABLED=0 go run -trimpath $(BARE)
-GOTEST  := CGO_ENABLED=0 go test -trimpath $(BARE) -vet off
-# Without symbols, which race reports do not need, the tests link faster.
-GORACE  := go test -race $(BARE) -ldflags=-s -vet off
+
+# All targets compile with the same flags, so that programs, tests and linters share the build cache.
+# Without debug information the compiler is 10 % faster. Its garbage collector would take another eighth.
+export CGO_ENABLED := 0
+export GOFLAGS := $(sort $(shell go env GOFLAGS) -trimpath -gcflags=all=-dwarf=false)
+GOBUILD := GOGC=400 go build -ldflags '$(LDFLAGS)'
+
+PROGRAMS      := clusterd provider/terraform-provider-clusterd
+NODE_PROGRAMS := nodeagent nodeagent/clusterd-shim nodeagent/clusterd-init
 
 # Example images with the real nginx.
 IMAGES := .cache/images
@@ -19,7 +20,14 @@ IMAGES := .cache/images
 SUDO   := $(if $(filter 0,$(shell id -u)),,sudo -E env "PATH=$$PATH")
 ASROOT := $(if $(SUDO),-exec '$(SUDO)')
 
-GOLANGCI := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+# Tools are installed below .cache when a target needs them.
+GOTESTSUM := .cache/tools/gotest.tools/gotestsum@v1.13.0/gotestsum
+GOLANGCI  := .cache/tools/github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0/golangci-lint
+
+$(GOTESTSUM) $(GOLANGCI):
+	GOGC=400 GOBIN=$(CURDIR)/$(@D) go install -ldflags '-s -w' $(@D:.cache/tools/%=%)
+
+.DEFAULT_GOAL := help
 
 .PHONY: help
 help: ## List all tasks
@@ -32,15 +40,15 @@ deps: ## Install missing Debian packages (runc, curl, …)
 .PHONY: build
 build: ## Build bin/clusterd, nodeagent, clusterd-shim, clusterd-init and terraform-provider-clusterd
 	@mkdir -p bin
-	$(GOBUILD) -o bin/ ./clusterd ./nodeagent ./nodeagent/clusterd-shim ./nodeagent/clusterd-init ./provider/terraform-provider-clusterd
+	$(GOBUILD) -o bin/ $(addprefix ./,$(PROGRAMS) $(NODE_PROGRAMS))
 
 .PHONY: images
 images: ## Build the example images nginx:1.0 and nginx:2.0 from Debian packages
-	@$(GORUN) ./examples/images -out $(IMAGES) nginx
+	@go run ./examples/images -out $(IMAGES) nginx
 
 .PHONY: images-test
 images-test: images ## Build all images for tests: those of `make images`, postgres:15 and oven/bun:1.3
-	@$(GORUN) ./examples/images -out $(IMAGES) postgres bun
+	@go run ./examples/images -out $(IMAGES) postgres bun
 
 .PHONY: demo
 demo: deps build images ## Start a three-node cluster on this machine and apply examples/nginx
@@ -54,79 +62,22 @@ demo-down: ## Remove the demo completely
 dev: build ## Start a local cluster, or any stopped parts of it
 	@bin/clusterd dev up
 
-# Tests that run in process with the race detector. Those that need root or real containers
-# skip without them. The node test (nodeagent/supervisor) runs nginx, so it needs the
-# images and runs separately.
-# The order matters for the total time: the longest packages start first, and packages that
-# mostly wait run beside ones that compute. Tests in virtual time (COMPUTING) need only CPU
-# time, and use what the others leave idle.
-# Tests of pure functions and of the source (PURE) run without the race detector, which makes
-# them ten times slower. ./clusterd/controller runs the same controllers with it.
-PURE      := ./clusterd/controller/app ./clusterd/controller/job ./nodeagent/pod/plan ./provider/internal/hcl ./internal/test/arch ./internal/test/guidetest
-COMPUTING  = ./clusterd/apiserver $(filter-out $(PURE),$(filter ./clusterd/controller% ./clusterd/scheduler%,$(TESTED))) ./internal/reconcile ./provider
-LONGEST   := ./clusterd/console ./internal/test/testcluster ./nodeagent/runtime/containerd ./clusterd/apiserver/internal/store ./clusterd/command
-TESTED     = $(shell go list -f '{{if or .TestGoFiles .XTestGoFiles}}./{{slice .ImportPath (len "$(MODULE)/")}}{{end}}' ./...)
-WAITING    = $(LONGEST) $(filter-out $(LONGEST) $(COMPUTING) $(PURE) ./internal/test/machinetest ./examples/% ./nodeagent/supervisor,$(TESTED))
+# Tests use the programs of `make build`. The garbage collector would take a third of the time of the simulations.
+test test-race soak chaos test-upgrade: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
+test test-race lint check-cross: export GOGC ?= 400
 
-# The garbage collector takes an eighth of the compiler's time, and a third of the time of
-# the campaigns. Use more memory instead.
-build test test-unit test-waiting test-computing test-campaigns testacc test-node test-e2e lint: export GOGC ?= 400
-
-# Two groups in parallel: tests in real time, and tests that do not depend on it.
 .PHONY: test
-test: deps build ## Run all tests except `make lint`, like CI
-	@$(MAKE) --no-print-directory -j3 lane-timed lane-patient
+test: deps build images-test $(GOTESTSUM) ## Run the tests of layers 1 to 6, with real containers; needs root or sudo
+	@GOTESTSUM=$(GOTESTSUM) .ci/test
 
-.PHONY: lane-timed
-lane-timed:
-	@$(MAKE) --no-print-directory test-waiting
-	@$(MAKE) --no-print-directory images-test
-	@$(MAKE) --no-print-directory -Otarget test-e2e test-node
-
-.PHONY: lane-patient
-lane-patient: images-test
-	@nice $(MAKE) --no-print-directory testacc
-	@nice $(MAKE) --no-print-directory test-computing
-
-.PHONY: test-unit
-test-unit: test-waiting test-computing ## Run unit, controller, contract and cluster tests, most of them with the race detector
-
-.PHONY: test-waiting
-test-waiting:
-	$(GORACE) -timeout 15m $(ASROOT) $(WAITING)
-
-.PHONY: test-computing
-test-computing: test-campaigns
-	$(GOTEST) -timeout 15m $(PURE)
-	$(GORACE) -timeout 15m $(COMPUTING)
-
-# The race detector would be too slow for this many seeds, so these tests skip with it.
-.PHONY: test-campaigns
-test-campaigns: ## Run the simulations of partitions, crashes and stale caches
-	$(GOTEST) -timeout 15m -run 'TestSimulation$$|TestChaos$$|TestEachTickOnce$$|TestControllersTolerateFaults$$|TestCrashBetweenAnyTwoWrites$$' ./clusterd/controller
-
-.PHONY: testacc
-testacc: ## Test the provider with the real Terraform and an in-process cluster
-	$(GOTEST) -timeout 25m -count 1 ./provider
-
-.PHONY: test-machine
-test-machine: build images-test test-node test-e2e ## Run all tests with real containers and network namespaces; needs root
-	go test -timeout 10m -count 1 $(ASROOT) $(sort $(dir $(shell git ls-files '*_machine_test.go' | sed 's|^|./|')))
-
-# Tests a node with real containers and the race detector, and the memory limit of the edge without it.
-.PHONY: test-node
-test-node:
-	$(GORACE) -timeout 10m -count 1 $(ASROOT) ./nodeagent/supervisor
-	$(GOTEST) -count 1 -run TestOneClientCannotExhaustTheMemory $(ASROOT) ./nodeagent/edge/process
-
-.PHONY: test-e2e
-test-e2e:
-	$(GOTEST) -timeout 25m -count 1 $(ASROOT) ./internal/test/machinetest
+.PHONY: test-race
+test-race: deps build images $(GOTESTSUM) ## Run the tests that have goroutines with the race detector
+	@GOTESTSUM=$(GOTESTSUM) .ci/test race
 
 .PHONY: test-vm
 test-vm: export VM = yes
 test-vm: deps build images ## Test the packages and the operator's guide in a virtual machine with Debian 12 and systemd; needs root, but no KVM
-	@$(GORUN) $(ASROOT) ./internal/test/vmtest
+	@go run $(ASROOT) ./internal/test/vmtest
 
 .PHONY: bench
 bench: build images ## Run the benchmarks of API, scheduler, plans and pod starts
@@ -139,7 +90,7 @@ bench: build images ## Run the benchmarks of API, scheduler, plans and pod start
 .PHONY: bench-edge
 bench-edge: ## Compare the edge with haproxy, nginx and Caddy, and measure its memory
 	@PROXIES=yes .ci/deps
-	$(GOTEST) -run '^$$' -bench Proxy -benchtime 5x -timeout 10m $(ASROOT) ./nodeagent/edge
+	go test -run '^$$' -bench Proxy -benchtime 5x -timeout 10m $(ASROOT) ./nodeagent/edge
 
 .PHONY: sim
 sim: build ## Measure a large cluster with simulated nodes (SERVERS=1 NODES=1000 PODS=10000 RUN_NODES=300 RUN_PODS=3000)
@@ -154,7 +105,7 @@ chaos: build images ## Run long simulations of partitions and crashes (SEEDS=300
 
 .PHONY: soak
 soak: build images ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, and all servers stopped (OFF=5m)
-	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$' $(ASROOT) ./internal/test/machinetest
+	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestMachine$$|TestWorkloads$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
 
 # The previous build: the last tag, or a commit some changes ago.
 PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~30)
@@ -172,35 +123,41 @@ fuzz: ## Run each fuzz test for a few seconds (FUZZTIME=10s)
 		go test -run '^$$' -fuzz "^$$name$$" -fuzztime $(or $(FUZZTIME),10s) -fuzzminimizetime 1s ./$$dir || exit 1; done
 
 .PHONY: lint
-lint: ## Run gofmt, terraform fmt, go vet and golangci-lint; `make fmt` fixes the format
-	@test -z "$$(gofmt -l $$(git ls-files '*.go'))" || { gofmt -l $$(git ls-files '*.go'); echo 'not formatted: run make fmt'; exit 1; }
+lint: $(GOLANGCI) ## Check the format and run the linters; `make fmt` fixes the format
 	@terraform fmt -check -recursive examples || { echo 'not formatted: run make fmt'; exit 1; }
-	go vet ./...
 	$(GOLANGCI) run ./...
 
 .PHONY: fmt
-fmt: ## Format Go and Terraform
-	gofmt -w $$(git ls-files '*.go')
+fmt: $(GOLANGCI) ## Format Go, Terraform and the console's scripts
+	$(GOLANGCI) fmt ./...
+	$(GOLANGCI) run --enable-only wsl_v5 --fix ./...
 	terraform fmt -recursive examples
 
 .PHONY: generate
 generate: ## Generate openapi.json and the provider documentation in docs/; commit the result
-	$(GOTEST) ./clusterd/apiserver -run OpenAPI -update
+	go test -vet off ./clusterd/apiserver -run OpenAPI -update
 	provider/generate-docs.sh
 
-.PHONY: check
-check: lint generate test ## Run lint, generate and test, and check that generated files are up to date
-	@git diff --exit-code -- clusterd/apiserver/openapi.json docs || { echo 'generated files are outdated: run make generate, and commit the result'; exit 1; }
+# The tests of the API server compare openapi.json.
+.PHONY: check-generated
+check-generated: ## Check that the generated documentation is up to date
+	provider/generate-docs.sh --check
+
+PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64 windows/arm64
 
 .PHONY: cross
-cross: ## Build for the other platforms, into dist/
-	@set -e; for os in darwin windows; do for arch in amd64 arm64; do \
-		suffix=; test $$os != windows || suffix=.exe; echo $$os/$$arch; \
-		GOOS=$$os GOARCH=$$arch $(GOBUILD) -o dist/$${os}_$$arch/clusterd$$suffix ./clusterd; \
-		GOOS=$$os GOARCH=$$arch $(GOBUILD) -o dist/$${os}_$$arch/terraform-provider-clusterd$$suffix ./provider/terraform-provider-clusterd; \
-	done; done; for arch in amd64 arm64; do echo linux/$$arch; \
-		for p in clusterd:./clusterd nodeagent:./nodeagent clusterd-shim:./nodeagent/clusterd-shim clusterd-init:./nodeagent/clusterd-init terraform-provider-clusterd:./provider/terraform-provider-clusterd; do \
-			GOOS=linux GOARCH=$$arch $(GOBUILD) -o dist/linux_$$arch/$${p%%:*} $${p#*:}; done; done
+cross: ## Build for all PLATFORMS, into dist/
+	@set -e; for platform in $(PLATFORMS); do \
+		echo $$platform; os=$${platform%/*} arch=$${platform#*/}; \
+		programs='$(addprefix ./,$(PROGRAMS))'; \
+		test $$os != linux || programs="$$programs $(addprefix ./,$(NODE_PROGRAMS))"; \
+		GOOS=$$os GOARCH=$$arch $(GOBUILD) -o dist/$${os}_$$arch/ $$programs; \
+	done
+
+.PHONY: check-cross
+check-cross: ## Build for one platform of each system, and compile the tests for macOS
+	@$(MAKE) --no-print-directory cross PLATFORMS='linux/arm64 darwin/arm64 windows/amd64'
+	GOOS=darwin GOARCH=arm64 go list -export -test -deps ./... >/dev/null
 
 .PHONY: packages
 packages: build ## Build the Debian packages clusterd and nodeagent, into dist/

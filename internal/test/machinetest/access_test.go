@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -16,6 +18,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
@@ -68,7 +71,7 @@ resource "clusterd_job" "early" {
 func TestAccess(t *testing.T) {
 	t.Parallel()
 	c := startClusterWith(t, "access", 2, 1)
-	c.loadImages(t, "nginx-1.0.tar")
+	c.loadImages(t, "nginx-1.0")
 	outside := c.machine(t, "s1")
 	outsideAddress := c.serverAddress(t, "s1")
 	outside.Serve(t, "outside", 8080)
@@ -148,7 +151,8 @@ func (c *cluster) enterPods(t *testing.T, app string) map[string]*networktest.Ma
 	pods := map[string]*networktest.Machine{}
 	for _, p := range c.pods(t, app) {
 		m := networktest.At(t, fmt.Sprintf("/proc/%d/ns/net", p.Status.Containers[api.MainContainer].PID))
-		m.Name, pods[p.Spec.Node] = app+" on "+p.Spec.Node, m
+		m.Name = app + " on " + p.Spec.Node
+		pods[p.Spec.Node] = m
 	}
 
 	return pods
@@ -163,7 +167,7 @@ func waitForAccess(t *testing.T, isAllowed bool, from *networktest.Machine, to s
 			t.Logf("last result from %s to %s: %v", from.Name, to, last)
 		}
 	}()
-	eventually(t, time.Minute, fmt.Sprintf("access from %s to %s is %t", from.Name, to, isAllowed), func() bool {
+	testkit.Eventually(t, fmt.Sprintf("access from %s to %s is %t", from.Name, to, isAllowed), func() bool {
 		conn, err := from.Dial("tcp", to, 3*time.Second)
 		if err != nil {
 			last = err
@@ -197,13 +201,15 @@ func resolveAlias(t *testing.T, node, pod *networktest.Machine, name, address st
 	}
 
 	defer socket.Close()
-	go dns.ActivateAndServe(nil, socket, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+
+	answer := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		reply := new(dns.Msg).SetReply(q)
 		alias, _ := dns.NewRR(name + " 0 CNAME cdn.test.")
 		target, _ := dns.NewRR("cdn.test. 0 A " + address)
 		reply.Answer = []dns.RR{alias, target}
-		w.WriteMsg(reply)
-	}))
+		_ = w.WriteMsg(reply) // the lookup fails without it
+	})
+	go func() { _ = dns.ActivateAndServe(nil, socket, answer) }() // ends when the socket is closed
 
 	resolver := net.Resolver{
 		PreferGo: true,

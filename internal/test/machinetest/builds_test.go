@@ -1,14 +1,15 @@
+//go:build linux
+
 package machinetest
 
 import (
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestTwoBuilds upgrades servers and nodes one by one from an earlier build, whose programs
@@ -23,8 +24,8 @@ func TestTwoBuilds(t *testing.T) {
 		t.Skip("needs the programs of an earlier build: run make test-upgrade")
 	}
 
+	current := requirePrograms(t)
 	c := startClusterFrom(t, old, "builds", 3, 3)
-	current := filepath.Join(c.root, "bin")
 	c.startFleet(t, 30097)
 	c.waitForServers(t, 3)
 
@@ -88,5 +89,5 @@ func (c *cluster) waitForVersion(t testing.TB, who, bin string, version func() s
 	c.bin = bin
 	own, _, _ := strings.Cut(c.must(t, "version"), "\n") // the versions of the servers follow
 	want := strings.TrimPrefix(own, "clusterd ")
-	eventually(t, 30*time.Second, who+" has version "+want, func() bool { return version() == want })
+	testkit.Eventually(t, who+" has version "+want, func() bool { return version() == want })
 }

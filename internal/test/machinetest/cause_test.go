@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -28,7 +30,7 @@ type brokenApp struct {
 // testCauses applies all of these apps at once, and checks that every command reports the
 // cause.
 func testCauses(t *testing.T, c *cluster) {
-	r := c.registry(t, "nginx-1.0.tar")
+	r := c.registry(t, "nginx-1.0")
 	r.closed.Store(true)
 
 	var disk unix.Statfs_t
@@ -72,7 +74,7 @@ func testCauses(t *testing.T, c *cluster) {
 			reason: "disk_full",
 			words:  []string{"the disk of node", "is full"},
 		},
-		"brimful": {
+		"overfull": {
 			hcl: `mounts  = { "/full" = { scratch = "16Mi" } }
   command = ["bash", "-c", "dd if=/dev/zero of=/full/much bs=1M; exit 3"]`,
 			reason: "crash_loop",
@@ -120,11 +122,10 @@ func testCauses(t *testing.T, c *cluster) {
 
 		ro := all[i].Status.Rollout
 		cause := *ro.Cause
-		took := ro.EndedAt.Sub(ro.StartedAt)
-		t.Logf("%s after %s: %s: %s", name, took.Round(100*time.Millisecond), cause.Reason, cause.Message)
+		checkDuration(t, name+" had its cause", ro.EndedAt.Sub(ro.StartedAt), causeTimeout)
 
-		if cause.Reason != want.reason || cause.OOM != want.oom || took > causeTimeout {
-			t.Errorf("%s after %s: %+v, want %s within %s", name, took, cause, want.reason, causeTimeout)
+		if cause.Reason != want.reason || cause.OOM != want.oom {
+			t.Errorf("%s has the cause %+v, want %s", name, cause, want.reason)
 		}
 
 		if want.oom && cause.Container != "eater" {

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -5,7 +7,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,19 +14,46 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testbuild"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // cluster is a local cluster that is controlled by the command line.
 type cluster struct {
 	name string
-	root string // directory of the repository
 	bin  string // directory of the programs
 	env  []string
+}
+
+// buildPrograms builds the programs from the current source, once, and returns their directory.
+var buildPrograms = sync.OnceValues(func() (string, error) {
+	dir := testkit.Path(".cache/test-bin")
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return "", err
+	}
+
+	return dir, testbuild.Programs(dir,
+		"clusterd", "nodeagent", "nodeagent/clusterd-shim", "provider/terraform-provider-clusterd")
+})
+
+// requirePrograms returns the directory of the programs, if this machine can run clusters.
+func requirePrograms(t *testing.T) string {
+	t.Helper()
+	testkit.Require(t,
+		testkit.Root,
+		testkit.Program("runc", "nft", "curl", "terraform"),
+		testkit.Image("nginx-1.0", "nginx-2.0"))
+
+	dir, err := buildPrograms()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	return dir
 }
 
 // startCluster starts a cluster with three nodes, and removes it at the end of the test.
@@ -34,52 +62,50 @@ func startCluster(t *testing.T, name string) *cluster {
 	return startClusterWith(t, name, 3, 1)
 }
 
+// startClusterWith is startCluster with other numbers of members, and more flags for `clusterd dev up`.
 func startClusterWith(t *testing.T, name string, nodes, servers int, flags ...string) *cluster {
 	t.Helper()
-
-	const bin = "../../../bin"
-	for _, need := range []string{
-		"clusterd", "nodeagent", "clusterd-shim", "clusterd-init", "terraform-provider-clusterd",
-	} {
-		if _, err := os.Stat(filepath.Join(bin, need)); err != nil {
-			t.Skipf("needs %s in %s: run make build", need, bin)
-		}
-	}
-
-	return startClusterFrom(t, bin, name, nodes, servers, flags...)
+	return startClusterFrom(t, requirePrograms(t), name, nodes, servers, flags...)
 }
 
-// startClusterFrom is upWith with the programs in a directory.
+// startClusterFrom is startClusterWith for the programs in a directory.
 func startClusterFrom(t *testing.T, bin, name string, nodes, servers int, flags ...string) *cluster {
 	t.Helper()
 
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: containers and network namespaces")
-	}
-
-	root, err := filepath.Abs("../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	if bin, err = filepath.Abs(bin); err != nil {
-		t.Fatal(err)
-	}
-
-	c := &cluster{name: name, root: root, bin: bin}
+	c := &cluster{name: name, bin: bin}
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("status at the end:\n%s", c.try("dev", "status", "--name", name))
+			c.keepLogs(t)
 		}
 
 		c.must(t, "dev", "down", "--name", name)
 	})
-	c.must(t, append(
-		[]string{"dev", "up", "--name", name, "--nodes", fmt.Sprint(nodes), "--servers", fmt.Sprint(servers)}, flags...,
-	)...)
+
+	up := []string{"dev", "up", "--name", name, "--nodes", fmt.Sprint(nodes), "--servers", fmt.Sprint(servers)}
+	c.must(t, append(up, flags...)...)
 	c.readEnv(t)
 
 	return c
+}
+
+// keepLogs saves the logs of all servers and nodes, and the state of the cluster, beside the results of the tests.
+func (c *cluster) keepLogs(t *testing.T) {
+	dir := testkit.Path(".cache/test-results/logs/" + c.name)
+	if err := os.RemoveAll(dir); err != nil {
+		t.Error(err)
+	}
+
+	if err := os.CopyFS(dir, os.DirFS(filepath.Join("/var/lib/clusterd/dev", c.name, "logs"))); err != nil {
+		t.Logf("the logs of the cluster are incomplete: %v", err)
+	}
+
+	state := c.try("get", "nodes") + c.try("get", "pods", "-A", "-o", "wide") + c.try("events", "-A")
+	if err := os.WriteFile(filepath.Join(dir, "state.txt"), []byte(state), 0o644); err != nil {
+		t.Error(err)
+	}
+
+	t.Logf("the logs of the cluster are in %s", dir)
 }
 
 // readEnv reads the addresses of the cluster and the admin token.
@@ -116,6 +142,7 @@ func (c *cluster) command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
+// try runs clusterd and returns its output, followed by the error if it fails.
 func (c *cluster) try(args ...string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -172,230 +199,68 @@ func (c *cluster) nodes(t testing.TB) []*api.Node { return get(t, c, api.Nodes) 
 // nodeNumber returns the number of a node, which `clusterd dev` commands expect.
 func nodeNumber(node string) string { return regexp.MustCompile(`\d+$`).FindString(node) }
 
-// eventually polls until ok returns true, and returns how long that took.
-func eventually(t testing.TB, within time.Duration, what string, ok func() bool) time.Duration {
+// getHealth returns the health of a node, or the zero value if there is no such node.
+func (c *cluster) getHealth(t testing.TB, node string) api.NodeHealth {
+	t.Helper()
+
+	for _, n := range c.nodes(t) {
+		if n.Meta.Name == node {
+			return n.Status.Health
+		}
+	}
+
+	return api.NodeHealth{}
+}
+
+// waitForVerdict waits until a node has a verdict.
+func (c *cluster) waitForVerdict(t testing.TB, node string, want api.Verdict) {
+	t.Helper()
+
+	testkit.EventuallyNoError(t, fmt.Sprintf("node %s is %s", node, want), func() error {
+		if health := c.getHealth(t, node); health.Verdict != want {
+			return fmt.Errorf("its health is %+v", health)
+		}
+
+		return nil
+	})
+}
+
+// waitForReadyNodes waits until all nodes are ready.
+func (c *cluster) waitForReadyNodes(t testing.TB) {
+	t.Helper()
+
+	for _, n := range c.nodes(t) {
+		c.waitForVerdict(t, n.Meta.Name, api.VerdictReady)
+	}
+}
+
+// waitForReplacements waits until an app has this many ready pods on other nodes than one.
+func (c *cluster) waitForReplacements(t testing.TB, app string, replicas int, node string) {
+	t.Helper()
+
+	testkit.Eventually(t, fmt.Sprintf("%d pods of %s are ready on other nodes than %s", replicas, app, node), func() bool {
+		ready := slices.DeleteFunc(c.pods(t, app), func(p *api.Pod) bool { return !p.Status.Ready || p.Spec.Node == node })
+		return len(ready) == replicas
+	})
+}
+
+// measureWait is testkit.Eventually, and returns how long it waited.
+func measureWait(t testing.TB, what string, isTrue func() bool) time.Duration {
 	t.Helper()
 
 	start := time.Now()
-	for !ok() {
-		if time.Since(start) > within {
-			t.Fatalf("timeout after %s: %s", within, what)
-		}
-
-		time.Sleep(100 * time.Millisecond)
-	}
+	testkit.Eventually(t, what, isTrue)
 
 	return time.Since(start)
 }
 
-// module is a Terraform working directory.
-type module struct {
-	c   *cluster
-	dir string
-}
-
-// terraform creates and initializes a module.
-func (c *cluster) terraform(t *testing.T, hcl string) *module {
+// checkDuration logs how long something took. Only `make soak` compares that with its limit, because it has
+// the machine for itself.
+func checkDuration(t testing.TB, what string, took, limit time.Duration) {
 	t.Helper()
-	m := &module{c, t.TempDir()}
-	m.write(t, hcl)
-	m.must(t, "init", "-input=false", "-no-color")
+	t.Logf("%s: %s", what, took.Round(100*time.Millisecond))
 
-	return m
-}
-
-const header = `terraform {
-  required_providers {
-    clusterd = { source = "clusterd/clusterd" }
-  }
-}
-provider "clusterd" {}
-`
-
-func (m *module) write(t testing.TB, hcl string) {
-	t.Helper()
-
-	if err := os.WriteFile(filepath.Join(m.dir, "main.tf"), []byte(header+hcl), 0o600); err != nil {
-		t.Fatal(err)
+	if isSoak() && took > limit {
+		t.Errorf("%s: %s, want at most %s", what, took, limit)
 	}
-}
-
-// run runs terraform and returns its output and exit code.
-func (m *module) run(t testing.TB, args ...string) (string, int) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, "terraform", args...)
-	cmd.Dir = m.dir
-	// Terraform generates keys for each start of a provider, five times per plan, which
-	// takes half of the time of a run. The demo runs without this variable.
-	cmd.Env = append(append(os.Environ(), m.c.env...), "TF_DISABLE_PLUGIN_TLS=1")
-	out, err := cmd.CombinedOutput()
-	if err != nil && cmd.ProcessState == nil {
-		t.Fatalf("terraform %s: %v", strings.Join(args, " "), err)
-	}
-
-	return string(out), cmd.ProcessState.ExitCode()
-}
-
-func (m *module) must(t testing.TB, args ...string) string {
-	t.Helper()
-
-	out, code := m.run(t, args...)
-	if code != 0 {
-		t.Fatalf("terraform %s: exit code %d\n%s", strings.Join(args, " "), code, out)
-	}
-
-	return out
-}
-
-func (m *module) apply(t testing.TB) string {
-	t.Helper()
-	return m.must(t, "apply", "-auto-approve", "-input=false", "-no-color")
-}
-
-// mustBeEmpty requires an empty plan.
-func (m *module) mustBeEmpty(t testing.TB) {
-	t.Helper()
-
-	if out, code := m.run(t, "plan", "-detailed-exitcode", "-input=false", "-no-color"); code != 0 {
-		t.Errorf("plan is not empty (exit code %d):\n%s", code, out)
-	}
-}
-
-// planChanges requires a plan with one update in place, and returns the changed lines.
-func (m *module) planChanges(t testing.TB) []string {
-	t.Helper()
-
-	out, code := m.run(t, "plan", "-detailed-exitcode", "-input=false", "-no-color")
-	if code != 2 || !strings.Contains(out, "0 to add, 1 to change, 0 to destroy") {
-		t.Fatalf("the plan is not one update in place (exit code %d):\n%s", code, out)
-	}
-
-	var lines []string
-	for line := range strings.Lines(out) {
-		l := strings.TrimSpace(line)
-		if strings.HasPrefix(l, "~ ") && !strings.HasPrefix(l, "~ resource") && l != "~ update in-place" ||
-			strings.HasPrefix(l, "+ ") || strings.HasPrefix(l, "- ") {
-			lines = append(lines, l)
-		}
-	}
-
-	return lines
-}
-
-// load sends requests to URLs, each on a new connection like an external client.
-type load struct {
-	began        time.Time
-	sent, failed atomic.Int64
-	mu           sync.Mutex
-	errs         []failure
-	slowest      time.Duration
-	stop         context.CancelFunc
-	done         sync.WaitGroup
-}
-
-type failure struct {
-	at     time.Time
-	method string
-	url    string
-	err    string
-}
-
-// startLoad sends about 100 requests per second, for at most five minutes.
-func startLoad(urls ...string) *load { return startLoadOf(4, urls...) }
-
-// startLoadOf starts this many clients. Each sends 25 requests per second, one after
-// another.
-func startLoadOf(strangers int, urls ...string) *load {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
-	l := &load{stop: cancel, began: time.Now()}
-	client := &http.Client{Timeout: 3 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	for i := range strangers {
-		l.done.Go(func() {
-			tick := time.NewTicker(40 * time.Millisecond)
-			defer tick.Stop()
-
-			for n := i; ctx.Err() == nil; n++ {
-				l.request(client, urls[n%len(urls)])
-
-				select {
-				case <-ctx.Done():
-				case <-tick.C:
-				}
-			}
-		})
-	}
-
-	return l
-}
-
-func (l *load) request(client *http.Client, url string) {
-	start := time.Now()
-
-	resp, err := client.Get(url)
-	if err == nil {
-		resp.Body.Close()
-
-		if resp.StatusCode != http.StatusOK {
-			err = fmt.Errorf("status %s", resp.Status)
-		}
-	}
-
-	l.record(start, http.MethodGet, url, err)
-}
-
-// record counts a request that has ended.
-func (l *load) record(start time.Time, method, url string, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.sent.Add(1)
-
-	l.slowest = max(l.slowest, time.Since(start))
-	if err != nil {
-		l.failed.Add(1)
-		l.errs = append(l.errs, failure{start, method, url, err.Error()})
-	}
-}
-
-// finish stops the load, and returns the failed requests.
-func (l *load) finish() []failure {
-	l.stop()
-	l.done.Wait()
-
-	return l.errs
-}
-
-func (l *load) mustBeClean(t testing.TB, during string) {
-	t.Helper()
-	errs := l.finish()
-	took := time.Since(l.began).Seconds()
-	t.Logf("%s: %d requests in %.0f s (%.0f/s), %d failed, the slowest took %s",
-		during, l.sent.Load(), took, float64(l.sent.Load())/took, l.failed.Load(), l.slowest.Round(time.Millisecond))
-
-	if len(errs) > 0 {
-		t.Errorf("%s: %d of %d requests failed, the first ones:", during, len(errs), l.sent.Load())
-
-		for _, e := range errs[:min(len(errs), 10)] {
-			t.Logf("after %s: %s %s: %s", e.at.Sub(l.began).Round(time.Millisecond), e.method, e.url, e.err)
-		}
-	}
-}
-
-// fetch returns a page, using a new connection.
-func fetch(t testing.TB, url string) string {
-	t.Helper()
-
-	resp, err := (&http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}).Get(url)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer resp.Body.Close()
-
-	var b bytes.Buffer
-	if _, err := b.ReadFrom(resp.Body); err != nil || resp.StatusCode != http.StatusOK {
-		t.Fatalf("GET %s: %s, %v", url, resp.Status, err)
-	}
-
-	return b.String()
 }

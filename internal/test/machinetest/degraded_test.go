@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -126,7 +128,7 @@ func TestDegradedNodeIsNotDead(t *testing.T) {
 					t.Errorf("%s is %s, want %s", victim, last.Verdict, fault.want)
 				}
 			})
-			took := eventually(t, 30*time.Second, victim+" is ready again", func() bool {
+			took := measureWait(t, victim+" is ready again", func() bool {
 				return health().Verdict == api.VerdictReady
 			})
 			t.Logf("%s is ready %s after the fault ended", victim, took.Round(100*time.Millisecond))

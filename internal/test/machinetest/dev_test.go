@@ -1,15 +1,15 @@
+//go:build linux
+
 package machinetest
 
 import (
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -18,9 +18,7 @@ import (
 // partition is detected and ends, that a killed process can be restarted, and that removing
 // one cluster leaves no trace and does not affect the other one.
 func TestLocalClusters(t *testing.T) {
-	if _, err := os.Stat("/proc/self/ns/net"); err != nil {
-		t.Skip("needs Linux")
-	}
+	requirePrograms(t)
 
 	before := listTraces(t, "side-b")
 	a := startCluster(t, "side-a")
@@ -29,29 +27,15 @@ func TestLocalClusters(t *testing.T) {
 		t.Fatalf("both clusters are the same: %v", a.env)
 	}
 
-	verdict := func(node string) api.Verdict {
-		for _, n := range a.nodes(t) {
-			if n.Meta.Name == node {
-				return n.Status.Health.Verdict
-			}
-		}
-
-		return ""
-	}
-
 	a.must(t, "dev", "link", "2", "down", "--name", a.name)
-	eventually(t, 15*time.Second, "the disconnected node is dead", func() bool {
-		return verdict("w2") == api.VerdictDead
-	})
+	a.waitForVerdict(t, "w2", api.VerdictDead)
 
-	if v := verdict("w1"); v != api.VerdictReady {
+	if v := a.getHealth(t, "w1").Verdict; v != api.VerdictReady {
 		t.Errorf("w1 is %s", v)
 	}
 
 	a.must(t, "dev", "link", "w2", "up", "--name", a.name)
-	eventually(t, 15*time.Second, "the connected node is ready", func() bool {
-		return verdict("w2") == api.VerdictReady
-	})
+	a.waitForVerdict(t, "w2", api.VerdictReady)
 
 	for _, pid := range processes(t, "nodeagent run ", "/side-a/w3") {
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
@@ -93,14 +77,13 @@ func TestLocalClusters(t *testing.T) {
 
 	b.must(t, "dev", "down", "--name", b.name) // a second time has no effect
 
-	if v := verdict("w1"); v != api.VerdictReady {
+	if v := a.getHealth(t, "w1").Verdict; v != api.VerdictReady {
 		t.Errorf("the other cluster was affected: w1 is %s", v)
 	}
 
-	if out, err := exec.Command(
-		filepath.Join(a.root, "bin/clusterd"), "dev", "node", "stop", "9", "--name", a.name,
-	).CombinedOutput(); err == nil || !strings.Contains(string(out), "numbers are 1 to 3") {
-		t.Errorf("stop of an unknown node: %v %s", err, out)
+	out = a.try("dev", "node", "stop", "9", "--name", a.name)
+	if !strings.Contains(out, "numbers are 1 to 3") || !strings.Contains(out, "exit status") {
+		t.Errorf("stop of an unknown node printed %q, want an error with the valid numbers", out)
 	}
 }
 

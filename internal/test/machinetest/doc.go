@@ -1,8 +1,3 @@
-// Package machinetest tests the product like a user: with the built binaries, the real
-// Terraform, and a cluster of network namespaces with real containerd and nginx. It imports
-// only the API types, the client where a command line would be too slow, and networktest to
-// change the kernel state of a machine.
-//
-// The tests need root, bin/ (make build) and the example images (make images). Without them
-// they are skipped with a message.
+// The tests need root, and the example images (make images-test). They build the programs, and run in a
+// network namespace without a route out. A failed test keeps the logs of its cluster in .cache/test-results/logs.
 package machinetest

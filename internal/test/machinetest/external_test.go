@@ -1,10 +1,11 @@
+//go:build linux
+
 package machinetest
 
 import (
 	"fmt"
 	"net"
 	"net/netip"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/dev"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // externalConfig has two pods that answer with the address of their client. At /service, they ask
@@ -67,7 +69,7 @@ resource "clusterd_route" "peer" {
 // startExternal starts a cluster with externalConfig. The pool is in the network of the nodes.
 func startExternal(t *testing.T, name string) (*cluster, *module) {
 	c := startCluster(t, name)
-	c.must(t, "image", "load", filepath.Join(c.root, ".cache/images/nginx-1.0.tar"))
+	c.loadImages(t, "nginx-1.0")
 	node := netip.MustParseAddr(c.nodes(t)[0].Status.Address).As4()
 	pool := netip.AddrFrom4([4]byte{node[0], node[1], node[2], 240})
 	m := c.terraform(t, fmt.Sprintf(externalConfig, pool, dev.IPv6Of(pool)))
@@ -98,7 +100,7 @@ func (c *cluster) cutHolder(t *testing.T) time.Duration {
 	before := c.externalStatus(t)
 	began := time.Now()
 	c.must(t, "dev", "node", "stop", before.Node, "--name", c.name)
-	eventually(t, time.Minute, "the addresses answer again", func() bool { return canConnect(before, 80) })
+	testkit.Eventually(t, "the addresses answer again", func() bool { return canConnect(before, 80) })
 	took := time.Since(began)
 	successor := c.externalStatus(t).Node
 	c.must(t, "dev", "node", "start", before.Node, "--name", c.name)
@@ -112,6 +114,8 @@ func (c *cluster) cutHolder(t *testing.T) time.Duration {
 
 // TestExternalAddresses tests external addresses and IPv6 from Terraform to the pods.
 func TestExternalAddresses(t *testing.T) {
+	t.Parallel()
+
 	c, m := startExternal(t, "external")
 	s := c.externalStatus(t)
 	edge := get(t, c, api.Networks)[0].Status.External
@@ -129,7 +133,7 @@ func TestExternalAddresses(t *testing.T) {
 	}
 
 	m.mustBeEmpty(t)
-	eventually(t, time.Minute, "the edge answers at its addresses", func() bool { return canConnect(edge, 80) })
+	testkit.Eventually(t, "the edge answers at its addresses", func() bool { return canConnect(edge, 80) })
 	requireClientAddress := func() {
 		t.Helper()
 
@@ -172,7 +176,7 @@ func TestExternalAddressFailover(t *testing.T) {
 	c, _ := startExternal(t, "failover")
 	var took []time.Duration
 	for range 5 {
-		eventually(t, time.Minute, "two pods serve", func() bool {
+		testkit.Eventually(t, "two pods serve", func() bool {
 			return get(t, c, api.Services)[0].Status.Endpoints == 2
 		})
 		took = append(took, c.cutHolder(t))

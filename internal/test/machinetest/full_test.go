@@ -1,8 +1,12 @@
+//go:build linux
+
 package machinetest
 
 import (
 	"testing"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestAllDisksFull checks that when the disks of all servers are full, no write is
@@ -27,7 +31,7 @@ func TestAllDisksFull(t *testing.T) {
 		c.fillDisk(t, server)
 	}
 
-	eventually(t, 2*time.Minute, "all servers have exited", func() bool {
+	testkit.Eventually(t, "all servers have exited", func() bool {
 		return len(processes(t, "clusterd server ", "/"+c.name+"/")) == 0
 	})
 	w.NextRound()

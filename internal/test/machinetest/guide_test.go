@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -12,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // guideEnv returns the environment for the commands of a guide, with clusterd in the PATH.
@@ -20,11 +23,7 @@ import (
 func guideEnv(t *testing.T, name string) []string {
 	t.Helper()
 
-	bin, err := filepath.Abs("../../../bin")
-	if err != nil {
-		t.Fatal(err)
-	}
-
+	bin := requirePrograms(t)
 	dir := t.TempDir()
 	script := fmt.Sprintf("#!/bin/sh\n[ \"$1\" != dev ] || set -- \"$@\" --name %s\nexec %s/clusterd \"$@\"\n",
 		name, bin)
@@ -40,9 +39,9 @@ func guideEnv(t *testing.T, name string) []string {
 func (c *cluster) loadAs(t *testing.T, tag, name string) {
 	t.Helper()
 
-	from, err := os.Open(filepath.Join(c.root, ".cache/images/nginx-"+tag+".tar"))
+	from, err := os.Open(testkit.ImagePath("nginx-" + tag))
 	if err != nil {
-		t.Skipf("run make images: %v", err)
+		t.Fatal(err)
 	}
 	defer from.Close()
 	path := filepath.Join(t.TempDir(), "image.tar")
@@ -97,10 +96,10 @@ func TestFirstApp(t *testing.T) {
 	c := startCluster(t, "hello") // the guide's `clusterd dev up` finds this cluster
 	c.loadAs(t, "1.0", "nginx:1.27")
 	c.loadAs(t, "2.0", "nginx:1.28")
-	c.loadImages(t, "postgres-15.tar", "bun-1.3.tar")
+	c.loadImages(t, "postgres-15", "bun-1.3")
 
-	first := guidetest.Blocks(t, "../../../docs/guides/first-app.md")
-	shop := guidetest.Blocks(t, "../../../docs/guides/shop.md")
+	first := guidetest.Blocks(t, testkit.Path("docs/guides/first-app.md"))
+	shop := guidetest.Blocks(t, testkit.Path("docs/guides/shop.md"))
 	end := len(first) - 1 // removes the cluster, like the last block of the other guide
 	if removal := shop[len(shop)-1].Text; first[end].Text != removal {
 		t.Fatalf("the guides end with %q and %q, want the same removal of the cluster", first[end].Text, removal)
@@ -135,7 +134,7 @@ func TestTroubleshooting(t *testing.T) {
 
 	sections := map[string][]guidetest.Block{}
 	var order []string
-	for _, b := range guidetest.Blocks(t, "../../../docs/guides/troubleshooting.md") {
+	for _, b := range guidetest.Blocks(t, testkit.Path("docs/guides/troubleshooting.md")) {
 		if sections[b.Section] == nil {
 			order = append(order, b.Section)
 		}

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -11,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // testHostile runs a malicious container. It creates symbolic links in all writable
@@ -64,7 +67,7 @@ resource "clusterd_app" "evil" {
 	}
 
 	pod := "pod/" + p.Meta.Name
-	eventually(t, 20*time.Second, "its scratch space is full", func() bool {
+	testkit.Eventually(t, "its scratch space is full", func() bool {
 		return strings.Contains(c.try("logs", pod, "-n", "risky"), "No space left on device")
 	})
 
@@ -130,12 +133,7 @@ resource "clusterd_app" "through" {
 
 	start := time.Now()
 	m.must(t, "destroy", "-auto-approve", "-no-color")
-	took := time.Since(start)
-	t.Logf("everything was removed in %s", took.Round(100*time.Millisecond))
-
-	if took > 45*time.Second {
-		t.Errorf("the pod stopped after %s", took)
-	}
+	checkDuration(t, "everything was removed", time.Since(start), 45*time.Second)
 
 	if _, err := os.Lstat(filepath.Join(allowed, "out")); err != nil {
 		t.Errorf("removing the pod also removed files of the node: %v", err)

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -76,10 +78,7 @@ resource "clusterd_app" "db" {
 
 	start := time.Now()
 	db.must(t, "destroy", "-auto-approve", "-no-color")
-
-	if took := time.Since(start); took > 30*time.Second {
-		t.Errorf("deleting an app with a volume took %s", took)
-	}
+	checkDuration(t, "an app with a volume was deleted", time.Since(start), 30*time.Second)
 
 	monitor.must(t, "destroy", "-auto-approve", "-no-color")
 

@@ -1,43 +1,28 @@
+//go:build linux
+
 package machinetest
 
 import (
-	"os"
-	"path/filepath"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // loadImages loads example images on all nodes.
-func (c *cluster) loadImages(t *testing.T, files ...string) {
+func (c *cluster) loadImages(t *testing.T, names ...string) {
 	t.Helper()
+	testkit.Require(t, testkit.Image(names...))
 
-	for _, file := range files {
-		path := filepath.Join(c.root, ".cache/images", file)
-		if _, err := os.Stat(path); err != nil {
-			t.Skipf("needs %s: run make images-test", path)
-		}
-
-		c.must(t, "image", "load", path)
+	for _, name := range names {
+		c.must(t, "image", "load", testkit.ImagePath(name))
 	}
 }
 
 // testLateImage checks that a node which was down when an image was loaded gets it from
 // another node when a pod needs it.
 func testLateImage(t *testing.T, c *cluster) {
-	path := filepath.Join(c.root, ".cache/images/nginx-2.0.tar")
-	if _, err := os.Stat(path); err != nil {
-		t.Skipf("needs %s: run make images", path)
-	}
-
-	verdict := func(node string) api.Verdict {
-		all := c.nodes(t)
-		i := slices.IndexFunc(all, func(n *api.Node) bool { return n.Meta.Name == node })
-
-		return all[i].Status.Health.Verdict
-	}
 	loaded := func() []string {
 		images := get(t, c, api.Images)
 
@@ -51,15 +36,15 @@ func testLateImage(t *testing.T, c *cluster) {
 		return images[i].Spec.Nodes
 	}
 	c.must(t, "dev", "node", "stop", "3", "--name", c.name)
-	eventually(t, 30*time.Second, "the stopped node is dead", func() bool { return verdict("w3") == api.VerdictDead })
-	c.must(t, "image", "load", path)
+	c.waitForVerdict(t, "w3", api.VerdictDead)
+	c.loadImages(t, "nginx-2.0")
 
 	if on := loaded(); !slices.Equal(on, []string{"w1", "w2"}) {
 		t.Fatalf("the image is on %v", on)
 	}
 
 	c.must(t, "dev", "node", "start", "3", "--name", c.name)
-	eventually(t, 30*time.Second, "the started node is ready", func() bool { return verdict("w3") == api.VerdictReady })
+	c.waitForVerdict(t, "w3", api.VerdictReady)
 	m := c.terraform(t, `
 resource "clusterd_app" "late" {
   name     = "late"

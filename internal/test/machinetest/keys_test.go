@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -6,9 +8,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // testKeys rotates all keys that servers and nodes share. No request may fail, no container
@@ -26,7 +28,7 @@ func testKeys(t *testing.T, c *cluster) {
 	running := c.pids(t, "web")
 	load := startLoad(c.nodePorts(t)...)
 	steady := func(what string, done func(api.Keys) bool) (k api.Keys) {
-		eventually(t, time.Minute, what, func() bool {
+		testkit.Eventually(t, what, func() bool {
 			for _, n := range c.nodes(t) {
 				if n.Status.Health.Verdict != api.VerdictReady {
 					t.Fatalf("during %q node %s is %s", what, n.Meta.Name, n.Status.Health.Verdict)

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -13,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestKills kills agents, supervisors, containerds and the server at random times
@@ -33,7 +36,7 @@ func TestKills(t *testing.T) {
 	t.Logf("repeat this run with CLUSTERD_SEED=%d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	c := startCluster(t, "kills")
-	c.must(t, "image", "load", filepath.Join(c.root, ".cache/images/nginx-1.0.tar"))
+	c.loadImages(t, "nginx-1.0")
 	m := c.terraform(t, formatServedApp("steady", "nginx:1.0", 3, 30090, "")+`
 resource "clusterd_app" "churn" {
   name     = "churn"
@@ -46,7 +49,7 @@ resource "clusterd_app" "churn" {
 `)
 	m.apply(t)
 	settled := func(replicas int) {
-		eventually(t, 2*time.Minute, fmt.Sprintf("app churn has %d pods, and all nodes are ready",
+		testkit.Eventually(t, fmt.Sprintf("app churn has %d pods, and all nodes are ready",
 			replicas), func() bool {
 			if out := c.try("get", "nodes"); strings.Count(out, string(api.VerdictReady)) != 3 {
 				return false
@@ -98,7 +101,7 @@ resource "clusterd_app" "churn" {
 	}
 
 	var after []string
-	eventually(t, time.Minute, "no processes, mounts or cgroups are left over", func() bool {
+	testkit.Eventually(t, "no processes, mounts or cgroups are left over", func() bool {
 		after = c.listLeftovers(t)
 		return len(after) <= len(before) || t.Failed()
 	})

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -15,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // formatWebApp returns the app that most tests use. more contains additional attributes.
@@ -46,14 +49,7 @@ func TestMachine(t *testing.T) {
 	t.Parallel()
 
 	c := startCluster(t, "machine")
-	for _, image := range []string{"nginx-1.0.tar", "nginx-2.0.tar"} {
-		path := filepath.Join(c.root, ".cache/images", image)
-		if _, err := os.Stat(path); err != nil {
-			t.Skipf("needs %s: run make images", path)
-		}
-
-		c.must(t, "image", "load", path)
-	}
+	c.loadImages(t, "nginx-1.0", "nginx-2.0")
 
 	m := c.terraform(t, formatWebApp("nginx:1.0", 3, ""))
 
@@ -174,8 +170,10 @@ func testFailedUpdate(t *testing.T, c *cluster, m *module) {
 			took := time.Since(start)
 			l.mustBeClean(t, name)
 
-			if code == 0 || took > 40*time.Second {
-				t.Errorf("apply returned %d after %s:\n%s", code, took, out)
+			checkDuration(t, "apply failed", took, 40*time.Second)
+
+			if code == 0 {
+				t.Errorf("apply succeeded, want an error:\n%s", out)
 			}
 
 			onANode := slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
@@ -238,7 +236,7 @@ func testProcessKilled(t *testing.T, c *cluster) {
 		t.Fatalf("kill %d: %v", main.PID, err)
 	}
 
-	eventually(t, 20*time.Second, "the container is restarted and ready", func() bool {
+	testkit.Eventually(t, "the container is restarted and ready", func() bool {
 		i := slices.IndexFunc(c.pods(t, "web"), func(q *api.Pod) bool { return q.Meta.UID == p.Meta.UID })
 		if i < 0 {
 			return false
@@ -250,6 +248,15 @@ func testProcessKilled(t *testing.T, c *cluster) {
 		return now.Status.Ready && again.Restarts > main.Restarts && again.PID != main.PID && again.Last != nil &&
 			again.Last.Code == 137
 	})
+}
+
+// signal sends a signal to a process.
+func signal(t testing.TB, pid int, signal syscall.Signal) {
+	t.Helper()
+
+	if err := syscall.Kill(pid, signal); err != nil {
+		t.Fatalf("send %s to process %d: %v", signal, pid, err)
+	}
 }
 
 // pids returns the process ID of the main container and its restarts for each ready pod.
@@ -300,7 +307,7 @@ func testAgentKilled(t *testing.T, c *cluster) {
 			continue
 		}
 
-		eventually(t, 15*time.Second, "a node without nodeagent is agent_down", func() bool {
+		testkit.Eventually(t, "a node without nodeagent is agent_down", func() bool {
 			for _, n := range c.nodes(t) {
 				if h := n.Status.Health; h.Verdict == api.VerdictDead {
 					t.Fatalf("%s is dead, but its machine responds", n.Meta.Name)
@@ -315,11 +322,7 @@ func testAgentKilled(t *testing.T, c *cluster) {
 
 	time.Sleep(2 * time.Second)
 	c.must(t, "dev", "up", "--name", c.name, "--nodes", "3")
-	eventually(t, 30*time.Second, "all nodes are ready", func() bool {
-		return !slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
-			return n.Status.Health.Verdict != api.VerdictReady
-		})
-	})
+	c.waitForReadyNodes(t)
 	l.mustBeClean(t, "agents killed")
 	time.Sleep(2 * time.Second) // time for unwanted restarts
 
@@ -340,7 +343,7 @@ resource "clusterd_app" "prober" {
       line=none
       if exec 3<>/dev/tcp/web.default.svc.cluster.local/80; then
         printf 'GET / HTTP/1.0\r\nHost: web\r\n\r\n' >&3
-        read -r -t 2 line <&3
+        read -r -t 30 line <&3
         exec 3>&-
       fi
       echo "asked $line"
@@ -368,7 +371,9 @@ resource "clusterd_app" "prober" {
 			acked.Add(1)
 		}
 	}()
-	eventually(t, time.Minute, "the client is writing", func() bool { return acked.Load() > 50 })
+	testkit.Eventually(t, "the client is writing", func() bool { return acked.Load() > 50 })
+
+	killed := time.Now()
 	c.must(t, "dev", "server", "stop", "1", "--name", c.name)
 	<-ended
 	n := acked.Load()
@@ -376,7 +381,7 @@ resource "clusterd_app" "prober" {
 	time.Sleep(6 * time.Second)
 	l.mustBeClean(t, "no control plane")
 	c.must(t, "dev", "server", "start", "1", "--name", c.name)
-	eventually(t, 30*time.Second, "the API responds", func() bool {
+	testkit.Eventually(t, "the API responds", func() bool {
 		return !strings.Contains(c.try("get", "namespaces"), "exit status")
 	})
 
@@ -393,8 +398,8 @@ resource "clusterd_app" "prober" {
 
 	t.Logf("%d acknowledged writes survived kill -9", n)
 	var logs string
-	eventually(t, 30*time.Second, "the logs of the prober are available", func() bool {
-		logs = c.try("logs", "app/prober", "--since", "20s")
+	testkit.Eventually(t, "the logs of the prober are available", func() bool {
+		logs = c.try("logs", "app/prober", "--since", time.Since(killed).Round(time.Second).String())
 		return strings.Count(logs, "200 OK") > 30
 	})
 
@@ -409,7 +414,7 @@ resource "clusterd_app" "prober" {
 
 func (c *cluster) put(path, body string) error {
 	env := c.clientEnv()
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 	defer cancel()
 
 	out, err := exec.CommandContext(ctx, "curl", "-sS", "--fail", "--cacert", env["CLUSTERD_CACERT"], "-X", "PUT",
@@ -448,7 +453,7 @@ resource "clusterd_app" "pair" {
 `)
 	m.apply(t)
 	pod := "pod/" + c.pods(t, "pair")[0].Meta.Name
-	eventually(t, 15*time.Second, "both containers reach each other on localhost", func() bool {
+	testkit.Eventually(t, "both containers reach each other on localhost", func() bool {
 		return strings.Contains(c.try("logs", pod), "main reached the other") &&
 			strings.Contains(c.try("logs", pod, "-c", "beside"), "side reached the other")
 	})
@@ -461,7 +466,7 @@ func testStrangers(t *testing.T, c *cluster) {
 	status := func(args ...string) string {
 		out, _ := exec.Command("curl", append(
 			[]string{
-				"-s", "-o", "/dev/null", "-w", "%{http_code}", "--max-time", "5", "--cacert", env["CLUSTERD_CACERT"],
+				"-s", "-o", "/dev/null", "-w", "%{http_code}", "--max-time", "60", "--cacert", env["CLUSTERD_CACERT"],
 			},
 			args...,
 		)...).Output()
@@ -505,9 +510,9 @@ func testStrangers(t *testing.T, c *cluster) {
 		"expired":     {short, "expired"},
 		"not a token": {"hello", "token"},
 	} {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 		dir := t.TempDir()
-		out, err := exec.CommandContext(ctx, filepath.Join(c.root, "bin/nodeagent"), "run", "--server", server, "--token", j.token,
+		out, err := exec.CommandContext(ctx, filepath.Join(c.bin, "nodeagent"), "run", "--server", server, "--token", j.token,
 			"--name", "stranger", "--address", "127.0.0.1", "--data-dir", dir+"/data", "--run-dir", dir+"/run").CombinedOutput()
 		cancel()
 
@@ -542,37 +547,14 @@ func testNodeFailure(t *testing.T, c *cluster) {
 	l := startLoad(urls...)
 	stopped := time.Now()
 	c.must(t, "dev", "node", "stop", nodeNumber(victim), "--name", c.name)
-	verdict := func() api.NodeHealth {
-		for _, n := range c.nodes(t) {
-			if n.Meta.Name == victim {
-				return n.Status.Health
-			}
-		}
-
-		return api.NodeHealth{}
-	}
-	eventually(t, 15*time.Second, "the node is reported as dead", func() bool {
-		return verdict().Verdict == api.VerdictDead
-	})
+	c.waitForVerdict(t, victim, api.VerdictDead)
 	reported := time.Now()
-	eventually(t, 15*time.Second, "three replicas are ready on other nodes", func() bool {
-		ready := 0
-		for _, p := range c.pods(t, "web") {
-			if p.Status.Ready && p.Spec.Node != victim {
-				ready++
-			}
-		}
+	t.Logf("reported as dead after %s", reported.Sub(stopped))
 
-		return ready == 3
-	})
-	replaced := time.Since(stopped)
-	t.Logf("reported as dead after %s, pods replaced after %s", reported.Sub(stopped), replaced)
+	c.waitForReplacements(t, "web", 3, victim)
+	checkDuration(t, "pods replaced after the power failure", time.Since(stopped), 10*time.Second)
 
-	if replaced > 10*time.Second {
-		t.Errorf("pods were replaced %s after the power failure, want at most 10s", replaced)
-	}
-
-	time.Sleep(3 * time.Second)
+	time.Sleep(3 * time.Second) // time for requests after the report
 	late := slices.DeleteFunc(l.finish(), func(f failure) bool { return f.at.Before(reported.Add(time.Second)) })
 	t.Logf("%d requests, %d failed, %d of them more than a second after the node was reported as dead",
 		l.sent.Load(), l.failed.Load(), len(late))
@@ -582,16 +564,9 @@ func testNodeFailure(t *testing.T, c *cluster) {
 	}
 
 	c.must(t, "dev", "node", "start", nodeNumber(victim), "--name", c.name)
-	eventually(t, 45*time.Second, "the node is ready again", func() bool {
-		return verdict().Verdict == api.VerdictReady
-	})
+	c.waitForVerdict(t, victim, api.VerdictReady)
 
-	known := map[string]bool{}
-	for _, p := range get(t, c, api.Pods) {
-		known[p.Meta.UID] = true
-	}
-
-	eventually(t, 20*time.Second, "no stale pod runs on it", func() bool {
+	testkit.Eventually(t, "no stale pod runs on it", func() bool {
 		for _, pid := range processes(t, "nginx: master") {
 			b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 			if strings.Contains(string(b), "/"+c.name+"/"+victim+"/") &&

@@ -1,9 +1,10 @@
+//go:build linux
+
 package machinetest
 
 import (
 	"encoding/json"
 	"fmt"
-	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestMonitoring follows the guide "Monitoring" with Debian's Prometheus. It checks that Prometheus finds a new
@@ -24,22 +26,18 @@ import (
 func TestMonitoring(t *testing.T) {
 	t.Parallel()
 
-	for _, program := range []string{"prometheus", "promtool", "rsyslogd"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skipf("run make deps: %v", err)
-		}
-	}
+	testkit.Require(t, testkit.Program("prometheus", "promtool", "rsyslogd"))
 
 	c := startClusterWith(t, "monitor", 1, 1)
 	c.loadAs(t, "1.0", "nginx:1.27")
 	dir := t.TempDir()
 	logs := startCollector(t, dir, filepath.Join("/var/lib/clusterd/dev", c.name, "w1/logs"))
 
-	guide := guidetest.Blocks(t, "../../../docs/guides/monitoring.md")
+	guide := guidetest.Blocks(t, testkit.Path("docs/guides/monitoring.md"))
 	s := guidetest.NewSession(t, append(guideEnv(t, c.name), c.env...)...)
 	s.Follow(t, append(guide[:2:2], guidetest.Block{Language: "sh", Text: "cp token ca.crt " + dir}))
 	p := startPrometheus(t, c, dir)
-	eventually(t, 30*time.Second, "Prometheus scrapes the server, the node and the objects", func() bool {
+	testkit.Eventually(t, "Prometheus scrapes the server, the node and the objects", func() bool {
 		return len(p.query(t, "up == 1")) == 3
 	})
 
@@ -57,7 +55,7 @@ resource "clusterd_volume" "data" {
 		{Language: "hcl", Text: "# demo.tf\n" + demo},
 		{Language: "sh", Text: "terraform apply\n"},
 	})
-	took := eventually(t, 20*time.Second, "Prometheus scrapes the new pod", func() bool {
+	took := measureWait(t, "Prometheus scrapes the new pod", func() bool {
 		return len(p.query(t, `demo_orders_total{job="default/demo",namespace="default",container="main"} == 42`)) == 1
 	})
 	t.Logf("Prometheus has the metrics of the new pod %s after the apply", took.Round(100*time.Millisecond))
@@ -75,7 +73,7 @@ resource "clusterd_volume" "data" {
 	}
 
 	for title, expression := range expressions {
-		eventually(t, 15*time.Second, title+" has no data: "+expression, func() bool {
+		testkit.Eventually(t, title+" has data: "+expression, func() bool {
 			return len(p.query(t, expression)) > 0
 		})
 	}
@@ -83,7 +81,7 @@ resource "clusterd_volume" "data" {
 	p.checkRules(t)
 
 	line := regexp.MustCompile(`(?m)^default demo-\S+ main \S+ stdout F started$`)
-	eventually(t, 15*time.Second, "the collector reads the log of the pod", func() bool {
+	testkit.Eventually(t, "the collector reads the log of the pod", func() bool {
 		b, err := os.ReadFile(logs)
 		return err == nil && line.Match(b)
 	})
@@ -155,7 +153,7 @@ type prometheus struct{ url string }
 func startPrometheus(t *testing.T, c *cluster, dir string) prometheus {
 	t.Helper()
 
-	examples := filepath.Join(c.root, "examples/monitoring")
+	examples := testkit.Path("examples/monitoring")
 	for _, args := range [][]string{{"check", "rules", "rules.yml"}, {"test", "rules", "rules_test.yml"}} {
 		cmd := exec.Command("promtool", args...)
 		cmd.Dir = examples
@@ -178,34 +176,22 @@ func startPrometheus(t *testing.T, c *cluster, dir string) prometheus {
 	server, _, _ := strings.Cut(strings.TrimPrefix(c.clientEnv()["CLUSTERD_ADDR"], "https://"), ",")
 
 	short := strings.NewReplacer(
-		"SERVER",
-		server,
-		"scrape_interval: 15s",
-		"scrape_interval: 1s\n  evaluation_interval: 1s",
-		"refresh_interval: 10s",
-		"refresh_interval: 2s",
+		"SERVER", server,
+		"scrape_interval: 15s", "scrape_interval: 1s\n  evaluation_interval: 1s",
+		"refresh_interval: 10s", "refresh_interval: 2s",
 	)
 	if err := os.WriteFile(path, []byte(short.Replace(string(config))), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	address := l.Addr().String()
-	l.Close()
-	startInBackground(
-		t,
-		dir,
-		"prometheus",
+	address := testkit.FreeAddress(t)
+	startInBackground(t, dir, "prometheus",
 		"--config.file="+path,
 		"--storage.tsdb.path="+filepath.Join(dir, "data"),
-		"--web.listen-address="+address,
-	)
+		"--web.listen-address="+address)
+
 	p := prometheus{"http://" + address}
-	eventually(t, 20*time.Second, "Prometheus starts", func() bool {
+	testkit.Eventually(t, "Prometheus starts", func() bool {
 		resp, err := http.Get(p.url + "/-/ready")
 		if err != nil {
 			return false
@@ -272,7 +258,7 @@ func (p prometheus) checkRules(t *testing.T) {
 func readDashboard(t *testing.T) map[string]string {
 	t.Helper()
 
-	b, err := os.ReadFile("../../../examples/monitoring/dashboard.json")
+	b, err := os.ReadFile(testkit.Path("examples/monitoring/dashboard.json"))
 	if err != nil {
 		t.Fatal(err)
 	}

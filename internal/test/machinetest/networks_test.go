@@ -1,17 +1,18 @@
+//go:build linux
+
 package machinetest
 
 import (
 	"fmt"
 	"maps"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
@@ -19,14 +20,14 @@ import (
 func TestNetworks(t *testing.T) {
 	t.Parallel()
 	c := startClusterWith(t, "networks", 4, 1, "--networks", "3")
-	c.must(t, "image", "load", filepath.Join(c.root, ".cache/images/nginx-1.0.tar"))
+	c.loadImages(t, "nginx-1.0")
 	hcl := formatWebApp("nginx:1.0", 4, "")
 	m := c.terraform(t, hcl)
 	m.apply(t)
 	check := func(name, pathsOfW1, pathsOfW4 string) {
 		t.Run(name, func(t *testing.T) {
 			for node, paths := range map[string]string{"w1": pathsOfW1, "w4": pathsOfW4} {
-				eventually(t, time.Minute, node+" has the paths "+paths, func() bool {
+				testkit.Eventually(t, node+" has the paths "+paths, func() bool {
 					return strings.Contains(
 						strings.Join(strings.Fields(c.must(t, "describe", "node", node)), " "), paths,
 					)
@@ -42,7 +43,7 @@ func TestNetworks(t *testing.T) {
 	check("switch drops foreign addresses", "vxlan w2, w3, w4", "vxlan w1, w2, w3")
 
 	encrypted := hcl
-	for _, b := range guidetest.Blocks(t, "../../../docs/guides/networks.md") {
+	for _, b := range guidetest.Blocks(t, testkit.Path("docs/guides/networks.md")) {
 		if b.Section == "Encryption" && b.Language == "hcl" {
 			encrypted += b.Text
 		}
@@ -59,9 +60,9 @@ func TestNetworks(t *testing.T) {
 		}
 	}
 
-	eventually(t, time.Minute, "nodeagent has ended", func() bool { return len(c.supervisors(t, "w1")) == 0 })
+	testkit.Eventually(t, "nodeagent has ended", func() bool { return len(c.supervisors(t, "w1")) == 0 })
 	c.must(t, "dev", "node", "start", "1", "--name", c.name)
-	eventually(t, time.Minute, "the new agent answers", func() bool {
+	testkit.Eventually(t, "the new agent answers", func() bool {
 		return !slices.ContainsFunc(c.pods(t, "web"), func(p *api.Pod) bool {
 			return p.Spec.Node == "w1" && c.try("exec", "pod/"+p.Meta.Name, "--", "true") != ""
 		})

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -16,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
@@ -79,7 +82,7 @@ func TestNodeAlone(t *testing.T) {
 			t.Fatalf("flush %s: %v", f.what, err)
 		}
 
-		took := eventually(t, 10*time.Second, f.what+" are as before", func() bool {
+		took := measureWait(t, f.what+" are as before", func() bool {
 			return slices.Equal(listNetworkState(t, w1), was)
 		})
 		t.Logf("%s were restored %s after the flush", f.what, took.Round(time.Millisecond))
@@ -95,7 +98,7 @@ func TestNodeAlone(t *testing.T) {
 		}
 	}
 
-	took := eventually(t, 15*time.Second, "routes and rules that were flushed without the agent are restored",
+	took := measureWait(t, "routes and rules that were flushed without the agent are restored",
 		func() bool { return slices.Equal(listNetworkState(t, w1), was) })
 	t.Logf("routes and rules were restored %s after the agent was killed and both were flushed",
 		took.Round(time.Millisecond))
@@ -104,7 +107,7 @@ func TestNodeAlone(t *testing.T) {
 	cut := time.Now()
 	c.must(t, "dev", "node", "stop", "w1", "--name", c.name)
 	c.must(t, "dev", "node", "start", "w1", "--name", c.name)
-	eventually(t, time.Minute, "the pods of w1 run again", func() bool {
+	testkit.Eventually(t, "the pods of w1 run again", func() bool {
 		run := map[string]bool{}
 		for _, pid := range processes(t, "nginx: master") {
 			b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
@@ -118,7 +121,7 @@ func TestNodeAlone(t *testing.T) {
 	t.Logf("%d pods were running %s after a power failure of their node without a server",
 		len(rebooted), time.Since(cut).Round(time.Millisecond))
 	// nodes that know the old address have to learn the new one
-	eventually(t, 20*time.Second, "all nodes respond", func() bool {
+	testkit.Eventually(t, "all nodes respond", func() bool {
 		return !slices.ContainsFunc(urls, func(url string) bool {
 			return exec.Command("curl", "-sf", "--max-time", "1", "-o", "/dev/null", url).Run() != nil
 		})
@@ -128,7 +131,7 @@ func TestNodeAlone(t *testing.T) {
 	c.must(t, "dev", "server", "start", "1", "--name", c.name)
 	c.waitForServers(t, 1)
 	c.waitForPods(t, 6) // according to the data before the failure
-	told := eventually(t, 15*time.Second, "w1 has reported its current processes", func() bool {
+	told := measureWait(t, "w1 has reported its current processes", func() bool {
 		return !slices.ContainsFunc(c.pods(t, "steady"), func(p *api.Pod) bool {
 			_, booted := rebooted[p.Meta.UID]
 			return booted && syscall.Kill(p.Status.Containers[api.MainContainer].PID, 0) != nil

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -8,6 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestNodeFailures cuts the power of nodes ten times. It measures the median and maximum
@@ -25,12 +28,12 @@ func TestNodeFailures(t *testing.T) {
 		victim := c.pods(t, "steady")[0].Spec.Node
 		died := time.Now()
 		c.must(t, "dev", "node", "stop", victim, "--name", c.name)
-		eventually(t, 30*time.Second, victim+" is dead", func() bool {
+		testkit.Eventually(t, victim+" is dead", func() bool {
 			o, err := nodes.Get(t.Context(), "", victim)
 			return err == nil && o.Status.Health.Verdict == api.VerdictDead
 		})
 		reported = append(reported, time.Since(died).Round(time.Millisecond))
-		eventually(t, 30*time.Second, "six pods are ready on other nodes", func() bool {
+		testkit.Eventually(t, "six pods are ready on other nodes", func() bool {
 			all, _, err := pods.List(t.Context(), "default", nil)
 			ready := 0
 			for _, p := range all {
@@ -59,7 +62,7 @@ func TestNodeFailures(t *testing.T) {
 // waitForPods waits until this many pods are ready and no pod is stopping.
 func (c *cluster) waitForPods(t testing.TB, replicas int) {
 	t.Helper()
-	eventually(t, time.Minute, fmt.Sprintf("%d pods are ready", replicas), func() bool {
+	testkit.Eventually(t, fmt.Sprintf("%d pods are ready", replicas), func() bool {
 		pods := c.pods(t, "steady")
 		return len(pods) == replicas && !slices.ContainsFunc(pods, func(p *api.Pod) bool { return !p.Status.Ready })
 	})

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -11,6 +13,7 @@ import (
 	"github.com/google/nftables/expr"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // testPodNetworkCut drops the packets between the pods of two nodes, like a cloud network
@@ -36,7 +39,7 @@ func testPodNetworkCut(t *testing.T, c *cluster) {
 			matchSubnet(12, subnet),
 			matchSubnet(16, subnet),
 		)
-		eventually(t, 2*time.Minute, "one of the nodes is out of service", func() bool {
+		testkit.Eventually(t, "one of the nodes is out of service", func() bool {
 			for _, n := range c.nodes(t) {
 				if n.Status.Health.Reason == api.PodsUnreachable {
 					out = n.Meta.Name
@@ -55,7 +58,7 @@ func testPodNetworkCut(t *testing.T, c *cluster) {
 			t.Errorf("describe does not contain the reason or the fix:\n%s", described)
 		}
 
-		eventually(t, time.Minute, "its pods are replaced", func() bool {
+		testkit.Eventually(t, "its pods are replaced", func() bool {
 			pods := c.pods(t, "web")
 
 			return len(pods) == 3 &&
@@ -69,11 +72,7 @@ func testPodNetworkCut(t *testing.T, c *cluster) {
 		time.Sleep(2 * time.Second)
 		l.mustBeClean(t, "pods on nodes that reach each other")
 	})
-	eventually(t, time.Minute, out+" is ready again", func() bool {
-		return !slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
-			return n.Status.Health.Verdict != api.VerdictReady
-		})
-	})
+	c.waitForReadyNodes(t)
 }
 
 // nodeAddress returns the address of a node.

@@ -1,10 +1,11 @@
+//go:build linux
+
 package machinetest
 
 import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestState tests workloads with data: the configuration of an app, with valid and invalid
@@ -22,12 +24,12 @@ import (
 func TestState(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, "pg")
-	c.loadImages(t, "postgres-15.tar", "nginx-1.0.tar")
+	c.loadImages(t, "postgres-15", "nginx-1.0")
 	t.Run("late image", func(t *testing.T) { testLateImage(t, c) })
 	t.Run("config", func(t *testing.T) { testConfig(t, c) })
 	t.Run("secret", func(t *testing.T) { testSecret(t, c) })
 	t.Run("storage owner", func(t *testing.T) { testStorageOwner(t, c) })
-	db := c.terraform(t, database(c))
+	db := c.terraform(t, formatDatabase())
 	t.Run("postgres", func(t *testing.T) { testPostgres(t, c, db) })
 	t.Run("partition", func(t *testing.T) { testPartition(t, c) })
 	t.Run("destroy", func(t *testing.T) { testDestroy(t, c, db) })
@@ -37,7 +39,7 @@ func TestState(t *testing.T) {
 // waits.
 const lease, leaseMargin = 20 * time.Second, 5 * time.Second
 
-func database(c *cluster) string {
+func formatDatabase() string {
 	return fmt.Sprintf(`
 module "db" {
   source              = %q
@@ -47,7 +49,7 @@ module "db" {
   storage             = "256Mi"
   deletion_protection = false
 }
-`, filepath.Join(c.root, "examples/modules/postgres"))
+`, testkit.Path("examples/modules/postgres"))
 }
 
 // runSQL runs a query in the database's container.
@@ -115,7 +117,7 @@ func (c *cluster) watchDatabase(t *testing.T) (end func()) {
 }
 
 // waitForRows waits until the database returns these rows and has one process.
-func (c *cluster) waitForRows(t *testing.T, after, rows string, within time.Duration) {
+func (c *cluster) waitForRows(t *testing.T, after, rows string) {
 	t.Helper()
 	var got string
 	defer func() {
@@ -124,7 +126,7 @@ func (c *cluster) waitForRows(t *testing.T, after, rows string, within time.Dura
 				after, got, c.try("describe", "app", "db"), c.try("why", "app/db"))
 		}
 	}()
-	took := eventually(t, within, after+": the database has "+rows, func() bool {
+	took := measureWait(t, after+": the database has "+rows, func() bool {
 		got = c.runSQL("SELECT string_agg(word, ' ' ORDER BY n) FROM kept")
 		return got == rows && len(c.findPostgres(t, "")) == 1
 	})
@@ -139,7 +141,7 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 		t.Fatalf("the row was not written: %s", out)
 	}
 
-	c.waitForRows(t, "at first", "one", 10*time.Second)
+	c.waitForRows(t, "at first", "one")
 	defer c.watchDatabase(t)()
 
 	kill := func(pids []int) {
@@ -159,11 +161,11 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 	pod := c.pods(t, "db")[0]
 	was := c.findPostgres(t, "")
 	kill(was)
-	eventually(t, 20*time.Second, "a new process is running", func() bool {
+	testkit.Eventually(t, "a new process is running", func() bool {
 		now := c.findPostgres(t, "")
 		return len(now) == 1 && now[0] != was[0]
 	})
-	c.waitForRows(t, "process killed", "one", 30*time.Second)
+	c.waitForRows(t, "process killed", "one")
 	c.runSQL("INSERT INTO kept (word) VALUES ('two')")
 
 	// The database does not need these daemons, so its process must stay the same.
@@ -185,7 +187,7 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 
 	kill(slices.Concat(supervisor, agent, containerd))
 	c.must(t, "dev", "up", "--name", c.name, "--nodes", "3")
-	c.waitForRows(t, "agent and containerd killed", "one two", 40*time.Second)
+	c.waitForRows(t, "agent and containerd killed", "one two")
 
 	if now := c.findPostgres(t, ""); !slices.Equal(now, was) {
 		t.Errorf("the database was restarted without its agent: process %v, was %v", now, was)
@@ -194,11 +196,11 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 	c.runSQL("INSERT INTO kept (word) VALUES ('three')")
 	pod = c.pods(t, "db")[0]
 	c.must(t, "delete", "pod/"+pod.Meta.Name)
-	eventually(t, 60*time.Second, "another pod is ready", func() bool {
+	testkit.Eventually(t, "another pod is ready", func() bool {
 		now := c.pods(t, "db")
 		return len(now) == 1 && now[0].Meta.UID != pod.Meta.UID && now[0].Status.Ready
 	})
-	c.waitForRows(t, "pod deleted", "one two three", 30*time.Second)
+	c.waitForRows(t, "pod deleted", "one two three")
 	m.mustBeEmpty(t)
 }
 
@@ -214,10 +216,15 @@ func testPartition(t *testing.T, c *cluster) {
 	node := pods[0].Spec.Node
 	c.must(t, "dev", "link", nodeNumber(node), "down", "--name", c.name)
 	cut := time.Now()
-	stopped := eventually(t, lease+leaseMargin, "the disconnected node has stopped the database", func() bool {
+	stopped := measureWait(t, "the disconnected node has stopped the database", func() bool {
 		return len(c.findPostgres(t, node)) == 0
 	})
 	t.Logf("the disconnected node stopped the database after %s", stopped.Round(100*time.Millisecond))
+
+	// After this time the leader may start another pod of the ordinal.
+	if stopped > lease+leaseMargin {
+		t.Errorf("the node stopped the database after %s, want at most %s", stopped, lease+leaseMargin)
+	}
 
 	if stopped < 5*time.Second {
 		t.Errorf("the node stopped the database after %s: long before its lease expired", stopped)
@@ -225,7 +232,7 @@ func testPartition(t *testing.T, c *cluster) {
 
 	var why string
 	reason := "volume db-data-0 is on node " + node
-	eventually(t, 60*time.Second, "why reports what the database waits for", func() bool {
+	testkit.Eventually(t, "why reports what the database waits for", func() bool {
 		why = c.try("why", "app/db")
 		return strings.Contains(why, reason)
 	})
@@ -240,7 +247,7 @@ func testPartition(t *testing.T, c *cluster) {
 	}
 
 	c.must(t, "dev", "link", nodeNumber(node), "up", "--name", c.name)
-	c.waitForRows(t, "partition healed", "one two three", 60*time.Second)
+	c.waitForRows(t, "partition healed", "one two three")
 
 	if now := c.pods(t, "db"); len(now) != 1 || now[0].Spec.Node != node {
 		t.Errorf("the database does not run on %s, where its volume is:\n%s", node, c.try("get", "pods", "-o", "wide"))
@@ -271,7 +278,7 @@ func testDestroy(t *testing.T, c *cluster, m *module) {
 
 	m.apply(t)
 	m.mustBeEmpty(t)
-	c.waitForRows(t, "made anew", "one two three", 30*time.Second)
+	c.waitForRows(t, "created again", "one two three")
 
 	login := "PGPASSWORD=$POSTGRES_PASSWORD psql -h $HOSTNAME -U app -tAc 'select current_user' app"
 	if got := strings.TrimSpace(c.must(t, "exec", "app/db", "--", "bash", "-c", login)); got != "app" {

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -6,8 +8,9 @@ import (
 	"strconv"
 	"syscall"
 	"testing"
-	"time"
 	"unsafe"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestPowerLoss cuts the power of the only server repeatedly while clients write: its file
@@ -71,7 +74,7 @@ func cutPower(t testing.TB, at string) {
 // mustBeUnaffected fails the test if a pod was replaced or restarted.
 func (c *cluster) mustBeUnaffected(t testing.TB, before map[string][2]int) {
 	t.Helper()
-	eventually(t, 10*time.Second, "all previous pods are reported", func() bool {
+	testkit.Eventually(t, "all previous pods are reported", func() bool {
 		return len(c.pids(t, "steady")) == len(before)
 	})
 

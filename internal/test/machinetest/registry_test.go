@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -16,6 +18,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // registry serves one image to the nodes of a cluster. It listens on the loopback address
@@ -34,7 +38,7 @@ func (c *cluster) registry(t *testing.T, layout string) *registry {
 	t.Helper()
 	const address = "127.0.0.1:5000"
 	r := &registry{image: address + "/team/" + strings.TrimSuffix(layout, ".tar") + ":1", parts: map[string][]byte{}}
-	r.read(t, filepath.Join(c.root, ".cache/images", layout))
+	r.read(t, testkit.ImagePath(layout))
 
 	for _, n := range c.nodes(t) {
 		s := httptest.NewUnstartedServer(r)

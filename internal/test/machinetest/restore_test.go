@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -7,9 +9,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestServersReplaced follows the commands of the operator's guide. A fourth server joins
@@ -119,7 +121,7 @@ func TestServersReplaced(t *testing.T) {
 	step("read the secret again", func(t *testing.T) {
 		old := c.pods(t, "keeper")[0].Meta.UID
 		c.must(t, "restart", "app/keeper")
-		eventually(t, time.Minute, "another pod has the secret", func() bool {
+		testkit.Eventually(t, "another pod has the secret", func() bool {
 			pods := c.pods(t, "keeper")
 			return len(pods) == 1 && pods[0].Meta.UID != old && pods[0].Status.Ready
 		})

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -10,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // testUpdates runs twenty updates of image and env under load.
@@ -37,8 +40,9 @@ func testUpdates(t *testing.T, c *cluster) {
 	time.Sleep(time.Second) // time for requests on old connections
 	l.mustBeClean(t, "20 rolling updates")
 
-	if rate := float64(l.sent.Load()) / time.Since(l.began).Seconds(); rate < 100 {
-		t.Errorf("the load was only %.0f requests per second", rate)
+	// Count the requests, and not their rate, which depends on the machine.
+	if sent := l.sent.Load(); sent < 20*100 {
+		t.Errorf("sent %d requests during 20 updates, want at least 100 for each", sent)
 	}
 
 	f.mustHold(t, 3)
@@ -79,7 +83,7 @@ func testCanary(t *testing.T, c *cluster) {
 	only := func(image string) {
 		t.Helper()
 		var pods []*api.Pod
-		eventually(t, 30*time.Second, "there are three pods", func() bool { // the last one may still be stopping
+		testkit.Eventually(t, "there are three pods", func() bool { // the last one may still be stopping
 			pods = c.pods(t, "canary")
 			return len(pods) == 3
 		})
@@ -101,7 +105,7 @@ func testCanary(t *testing.T, c *cluster) {
 
 	try("nginx:1.0")
 	c.must(t, "rollout", "abort", "app/canary")
-	eventually(t, 30*time.Second, "the previous version is restored", func() bool {
+	testkit.Eventually(t, "the previous version is restored", func() bool {
 		return !slices.ContainsFunc(c.pods(t, "canary"), func(p *api.Pod) bool {
 			return declaredImage(p) != "nginx:2.0"
 		})
@@ -130,7 +134,7 @@ func declaredImage(p *api.Pod) string {
 // it. The previous version must be restored, with enough ready pods at any time.
 func testBadInTheMiddle(t *testing.T, c *cluster) {
 	const port, least = 30083, 8
-	r := c.registry(t, "nginx-2.0.tar")
+	r := c.registry(t, "nginx-2.0")
 	more := fmt.Sprintf(`pull   = "%%s"
   update = { healthy_for = "1s", max_parallel = 2, min_available = %d }`, least)
 	good := formatServedApp("ten", "nginx:1.0", 10, port, fmt.Sprintf(more, "if_absent"))
@@ -182,7 +186,7 @@ func testBadInTheMiddle(t *testing.T, c *cluster) {
 		}
 	}
 
-	eventually(t, time.Minute, "ten pods of the previous version are ready, and there are no others", func() bool {
+	testkit.Eventually(t, "ten pods of the previous version are ready, and there are no others", func() bool {
 		pods := c.pods(t, "ten")
 
 		return len(pods) == 10 &&
@@ -212,7 +216,7 @@ func testDrain(t *testing.T, c *cluster) {
 	l := startLoad(c.nodeURLs(t, port)...)
 	f := c.watchFloor(t, "single")
 
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	var out bytes.Buffer
 	cmd := c.command(ctx, "node", "drain", was.Spec.Node)

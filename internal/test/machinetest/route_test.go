@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -21,6 +23,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/dev"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 const (
@@ -107,7 +110,7 @@ func TestRoutes(t *testing.T) {
 
 func startShop(t *testing.T) *shop {
 	s := &shop{cluster: startClusterWith(t, "edge", 2, 1), roots: x509.NewCertPool()}
-	s.loadImages(t, "nginx-1.0.tar")
+	s.loadImages(t, "nginx-1.0")
 
 	nodes := s.nodes(t)
 	s.w1 = netip.MustParseAddr(nodeAddress(nodes, "w1"))
@@ -139,7 +142,7 @@ func (s *shop) testHTTPS(t *testing.T) {
 		}
 	}
 
-	eventually(t, 30*time.Second, "the access logs have the requests", func() bool {
+	testkit.Eventually(t, "the access logs have the requests", func() bool {
 		log := s.must(t, "logs", "route/shop")
 		return strings.Count(log, "[w1] {") == 2 && strings.Count(log, "[w2] {") == 1
 	})
@@ -172,7 +175,7 @@ func (s *shop) rollOut(t *testing.T) {
 	s.version++
 	s.module.write(t, fmt.Sprintf(shopConfig, s.version))
 	s.module.apply(t)
-	eventually(t, time.Minute, "the previous pods have ended", func() bool { return len(s.pods(t, "shop")) == 4 })
+	testkit.Eventually(t, "the previous pods have ended", func() bool { return len(s.pods(t, "shop")) == 4 })
 
 	got, err := askShop(s.newTransport(s.w1), http.MethodGet)
 	if !strings.HasPrefix(got, fmt.Sprintf("version %d ", s.version)) {
@@ -183,13 +186,13 @@ func (s *shop) rollOut(t *testing.T) {
 func (s *shop) testRestarts(t *testing.T, count int) {
 	l := s.startLoad(t, s.w1)
 	for range count {
-		s.replaceEdge(t, func(pid int) { syscall.Kill(pid, syscall.SIGTERM) })
+		s.replaceEdge(t, func(pid int) { signal(t, pid, syscall.SIGTERM) })
 		l.waitForRequests(t, 150)
 	}
 
 	l.mustBeClean(t, fmt.Sprint(count, " restarts of the edge"))
 	s.replaceEdge(t, func(pid int) {
-		syscall.Kill(pid, syscall.SIGKILL)
+		signal(t, pid, syscall.SIGKILL)
 
 		if _, err := askShop(s.newTransport(s.w1), http.MethodPost); err != nil {
 			t.Errorf("request after kill -9: %v", err)
@@ -208,8 +211,8 @@ func (s *shop) testUpgrade(t *testing.T, dir string) {
 	next := &cluster{bin: dir}
 	l := s.startLoad(t, s.w1)
 	s.replaceEdge(t, func(int) {
-		syscall.Kill(s.supervisors(t, "w1")[0], syscall.SIGTERM)
-		eventually(t, time.Minute, "nodeagent has ended", func() bool { return len(s.supervisors(t, "w1")) == 0 })
+		signal(t, s.supervisors(t, "w1")[0], syscall.SIGTERM)
+		testkit.Eventually(t, "nodeagent has ended", func() bool { return len(s.supervisors(t, "w1")) == 0 })
 		next.must(t, "dev", "node", "start", "w1", "--name", s.name)
 	})
 	l.mustBeClean(t, "upgrade of nodeagent")
@@ -219,7 +222,7 @@ func (s *shop) testUpgrade(t *testing.T, dir string) {
 func (s *shop) replaceEdge(t *testing.T, end func(pid int)) {
 	previous := s.findEdges(t, "w1")[0]
 	end(previous)
-	eventually(t, time.Minute, "the edge is replaced", func() bool {
+	testkit.Eventually(t, "the edge is replaced", func() bool {
 		pids := s.findEdges(t, "w1")
 		return len(pids) == 1 && pids[0] != previous
 	})
@@ -243,7 +246,7 @@ func (s *shop) testPowerCuts(t *testing.T, count int) {
 			s.must(t, "dev", "node", "start", "w2", "--name", s.name)
 		}
 
-		eventually(t, 2*time.Minute, "each node has half of the pods", func() bool {
+		testkit.Eventually(t, "each node has half of the pods", func() bool {
 			if countPods("w2") != 2 {
 				s.rollOut(t)
 			}
@@ -252,7 +255,7 @@ func (s *shop) testPowerCuts(t *testing.T, count int) {
 		})
 		l := s.startLoad(t, s.w1)
 		s.must(t, "dev", "node", "stop", "w2", "--name", s.name)
-		eventually(t, 2*time.Minute, "the pods of w2 are replaced", func() bool { return countPods("w1") == 4 })
+		testkit.Eventually(t, "the pods of w2 are replaced", func() bool { return countPods("w1") == 4 })
 
 		failed := map[string]int{}
 		for _, f := range l.finish() {
@@ -281,7 +284,7 @@ func (s *shop) testWithoutServers(t *testing.T) {
 	pods := s.pods(t, "shop")
 	l := s.startLoad(t, s.w1)
 	s.must(t, "dev", "server", "stop", "1", "--name", s.name)
-	eventually(t, time.Minute, "the node has saved one of its pods", func() bool {
+	testkit.Eventually(t, "the node has saved one of its pods", func() bool {
 		saved, _ := os.ReadFile(s.fileOfNode("services.json"))
 		return slices.ContainsFunc(pods, func(p *api.Pod) bool { return strings.Contains(string(saved), p.Meta.UID) })
 	})
@@ -291,7 +294,7 @@ func (s *shop) testWithoutServers(t *testing.T) {
 	s.must(t, "dev", "node", "stop", "w1", "--name", s.name)
 	s.must(t, "dev", "node", "start", "w1", "--name", s.name)
 	// Pods wait for a server before they start. A response of any kind shows that the edge has its certificate.
-	eventually(t, time.Minute, "the route answers after a reboot", func() bool {
+	testkit.Eventually(t, "the route answers after a reboot", func() bool {
 		body, err := askShop(s.newTransport(s.w1), http.MethodGet)
 		return err == nil || !isSoak() && body != ""
 	})
@@ -305,7 +308,7 @@ func (s *shop) testDestroy(t *testing.T) {
 	}
 
 	s.must(t, "delete", "route", "shop")
-	eventually(t, time.Minute, "the edge has ended, and its keys are deleted", func() bool {
+	testkit.Eventually(t, "the edge has ended, and its keys are deleted", func() bool {
 		_, err := os.Stat(keys)
 		return os.IsNotExist(err) && len(s.findEdges(t, "w1")) == 0
 	})
@@ -398,5 +401,5 @@ func (s *shop) startLoad(t *testing.T, nodes ...netip.Addr) *load {
 
 func (l *load) waitForRequests(t *testing.T, count int64) {
 	count += l.sent.Load()
-	eventually(t, time.Minute, "more requests have ended", func() bool { return l.sent.Load() >= count })
+	testkit.Eventually(t, "more requests have ended", func() bool { return l.sent.Load() >= count })
 }

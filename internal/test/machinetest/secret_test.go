@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -13,9 +15,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // keeper is an app that gets a secret as variable, as file and as binary file, and a config as
@@ -121,7 +123,7 @@ func testSecret(t *testing.T, c *cluster) {
 		t.Fatal(err)
 	}
 
-	eventually(t, 30*time.Second, "only the new pod is left", func() bool { return len(c.pods(t, "keeper")) == 1 })
+	testkit.Eventually(t, "only the new pod is left", func() bool { return len(c.pods(t, "keeper")) == 1 })
 
 	pod := c.pods(t, "keeper")[0].Meta.Name
 	for _, k := range api.Kinds {

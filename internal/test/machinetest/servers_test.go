@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -18,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/historytest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // skipUnlessSoak skips tests that take minutes, unless they are enabled.
@@ -106,7 +109,7 @@ func TestLeaders(t *testing.T) {
 	t.Run("disk full", func(t *testing.T) {
 		took := fault(t, func(leader string) {
 			c.fillDisk(t, leader)
-			eventually(t, 2*time.Minute, "another server is the leader", func() bool { return c.leader(t) != leader })
+			testkit.Eventually(t, "another server is the leader", func() bool { return c.leader(t) != leader })
 		}, func(leader string) {
 			c.freeDisk(t, leader)
 			start(leader)
@@ -122,14 +125,14 @@ func TestLeaders(t *testing.T) {
 // startFleet runs six pods with a service.
 func (c *cluster) startFleet(t *testing.T, port int) {
 	t.Helper()
-	c.must(t, "image", "load", filepath.Join(c.root, ".cache/images/nginx-1.0.tar"))
+	c.loadImages(t, "nginx-1.0")
 	c.terraform(t, formatServedApp("steady", "nginx:1.0", 6, port, "")).apply(t)
 }
 
 // waitForServers waits until this many servers can vote and all nodes are ready.
 func (c *cluster) waitForServers(t *testing.T, servers int) {
 	t.Helper()
-	eventually(t, time.Minute, "all servers can vote, and all nodes are ready", func() bool {
+	testkit.Eventually(t, "all servers can vote, and all nodes are ready", func() bool {
 		votes := 0
 		for word := range strings.FieldsSeq(c.try("get", "servers")) {
 			if word == string(api.ServerVoter) || word == string(api.ServerLeader) {
@@ -145,7 +148,7 @@ func (c *cluster) waitForServers(t *testing.T, servers int) {
 func (c *cluster) leader(t testing.TB) string {
 	t.Helper()
 	var leaders []string
-	eventually(t, 30*time.Second, "there is one leader", func() bool {
+	testkit.Eventually(t, "there is one leader", func() bool {
 		leaders = nil
 		for line := range strings.Lines(c.try("get", "servers")) {
 			if strings.Contains(line, string(api.ServerLeader)) {
@@ -188,7 +191,7 @@ func (c *cluster) mustRejectWrites(t *testing.T, server string) {
 	for n := range 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		cmd := exec.CommandContext(ctx, "nsenter", "--net=/run/clusterd/dev/"+c.name+"/netns/"+server,
-			filepath.Join(c.root, "bin/clusterd"), "role", "set", fmt.Sprintf("deposed-%d", n), "--rule", "read nodes")
+			filepath.Join(c.bin, "clusterd"), "role", "set", fmt.Sprintf("deposed-%d", n), "--rule", "read nodes")
 		cmd.Env = append(append(os.Environ(), c.env...), "CLUSTERD_ADDR="+own)
 		out, err := cmd.CombinedOutput()
 		cancel()
@@ -264,7 +267,7 @@ func (c *cluster) write(t *testing.T) *writers {
 func (w *writers) waitForWrites(t testing.TB, writes int) {
 	t.Helper()
 	from := w.Writes()
-	eventually(t, time.Minute, fmt.Sprintf("%d more writes are acknowledged", writes), func() bool {
+	testkit.Eventually(t, fmt.Sprintf("%d more writes are acknowledged", writes), func() bool {
 		return w.Writes() > from+writes
 	})
 }

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -11,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestServersOff stops all servers for the duration CLUSTERD_OFF. Pods must reach each
@@ -58,7 +61,7 @@ func TestServersOff(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	eventually(t, 20*time.Second, "the killed process is restarted", func() bool {
+	testkit.Eventually(t, "the killed process is restarted", func() bool {
 		return slices.ContainsFunc(processes(t, "nginx: master"), func(pid int) bool {
 			b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 			return pid != main.PID && strings.Contains(string(b), victim.Meta.UID)

@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -52,33 +54,13 @@ func testNodeShutdown(t *testing.T, c *cluster) {
 		}
 	}
 
-	eventually(t, 20*time.Second, "three replicas are ready on other nodes", func() bool {
-		ready := 0
-		for _, p := range c.pods(t, "web") {
-			if p.Status.Ready && p.Spec.Node != victim {
-				ready++
-			}
-		}
-
-		return ready == 3
-	})
+	c.waitForReplacements(t, "web", 3, victim)
 	l.mustBeClean(t, "shutdown of a node")
 
-	health := func() (h api.NodeHealth) {
-		for _, n := range c.nodes(t) {
-			if n.Meta.Name == victim {
-				h = n.Status.Health
-			}
-		}
-
-		return h
-	}
-	if h := health(); h.Reason != api.ShuttingDown {
+	if h := c.getHealth(t, victim); h.Reason != api.ShuttingDown {
 		t.Errorf("unexpected health of the node: %+v", h)
 	}
 
 	command("start-pods")
-	eventually(t, 20*time.Second, "the node is ready again", func() bool {
-		return health().Verdict == api.VerdictReady
-	})
+	c.waitForVerdict(t, victim, api.VerdictReady)
 }

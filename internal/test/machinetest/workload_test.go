@@ -1,3 +1,5 @@
+//go:build linux
+
 package machinetest
 
 import (
@@ -5,8 +7,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -17,15 +17,10 @@ import (
 // TestWorkloads tests successful and failed changes of workloads in parallel in one
 // cluster. Each subtest has its own apps. The drain affects all of them, so it runs last.
 func TestWorkloads(t *testing.T) {
-	c := startCluster(t, "work")
-	for _, image := range []string{"nginx-1.0.tar", "nginx-2.0.tar"} {
-		path := filepath.Join(c.root, ".cache/images", image)
-		if _, err := os.Stat(path); err != nil {
-			t.Skipf("needs %s: run make images", path)
-		}
+	t.Parallel()
 
-		c.must(t, "image", "load", path)
-	}
+	c := startCluster(t, "work")
+	c.loadImages(t, "nginx-1.0", "nginx-2.0")
 
 	t.Run("side by side", func(t *testing.T) {
 		for name, lane := range map[string]func(*testing.T, *cluster){

@@ -1,31 +1,66 @@
-// Package testbuild builds the programs of this module for tests.
+// Package testbuild gives tests the programs of this module, built from the current source.
 //
-// Invariant: it uses the same compiler flags as `make build`, so that both share the build
-// cache.
+// `make test` builds them once, and names their directory in CLUSTERD_TEST_BIN. Without that variable, each
+// call builds them, with the flags of `make build`, so that both share the build cache.
 package testbuild
 
 import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path"
+	"path/filepath"
+	"slices"
 	"strings"
 )
 
 const module = "github.com/clusterd/terraform-provider-clusterd/"
 
-// Programs builds packages of this module, such as "nodeagent/clusterd-shim", into dir.
+// Programs puts programs of this module, such as "nodeagent/clusterd-shim", into dir.
 // Each program is named after its directory.
 func Programs(dir string, packages ...string) error {
-	args := []string{"build", "-trimpath", "-gcflags", "all=-dwarf=false", "-ldflags", "-s -w", "-o", dir + "/"}
+	if slices.Contains(packages, "nodeagent/clusterd-shim") {
+		packages = append(packages, "nodeagent/clusterd-init") // a node needs both
+	}
+
+	var missing []string
+	for _, pkg := range packages {
+		prebuilt, ok := findPrebuilt(pkg)
+		if !ok {
+			missing = append(missing, pkg)
+			continue
+		}
+
+		// A child of this process could inherit a file that is open for writing here, and then nobody can run it.
+		if out, err := exec.Command("cp", "-f", prebuilt, dir).CombinedOutput(); err != nil {
+			return fmt.Errorf("copy %s: %w\n%s", prebuilt, err, out)
+		}
+	}
+
+	if len(missing) == 0 {
+		return nil
+	}
+
+	return build(dir, missing)
+}
+
+func findPrebuilt(pkg string) (program string, ok bool) {
+	dir := os.Getenv("CLUSTERD_TEST_BIN")
+	program = filepath.Join(dir, path.Base(pkg))
+	_, err := os.Stat(program)
+
+	return program, dir != "" && err == nil
+}
+
+func build(dir string, packages []string) error {
+	args := []string{"build", "-trimpath", "-gcflags=all=-dwarf=false", "-ldflags=-s -w", "-o", dir + "/"}
 	for _, pkg := range packages {
 		args = append(args, module+pkg)
-		if pkg == "nodeagent/clusterd-shim" {
-			args = append(args, module+"nodeagent/clusterd-init") // a node needs both
-		}
 	}
 
 	cmd := exec.Command("go", args...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build %s: %w\n%s", strings.Join(packages, ", "), err, out)
 	}
