@@ -65,7 +65,7 @@ func TestJoinAtLevel(t *testing.T) {
 	c := startTLS(t, Config{Level: 3})
 	tok := c.token(t, api.TokenSpec{Role: api.RoleServer, MaxUses: 1})
 	for level, want := range map[int]string{
-		0: "supports level 1: this server's version is too old", 2: "version is too old", 5: "version is too new",
+		1: "supports level 1: this server's version is too old", 2: "version is too old", 5: "version is too new",
 		// the level is accepted, and the next check fails
 		3: "keeps its state in memory", 4: "keeps its state in memory",
 	} {

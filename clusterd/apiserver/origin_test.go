@@ -51,20 +51,3 @@ func TestOrigin(t *testing.T) {
 		}
 	})
 }
-
-// TestNoOriginDuringUpgrade checks that no origin is stored while the cluster has a server whose
-// version would drop it, or refuse objects that have one.
-func TestNoOriginDuringUpgrade(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, stop := run(t, Config{Level: 3})
-		defer s.Close()
-		defer stop()
-
-		code, got := call(
-			s, ann, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"image":"nginx:1"}}`, api.HeaderOrigin, "run=1",
-		)
-		if code != 201 || strings.Contains(got, `"origin"`) {
-			t.Errorf("got %d %s, want an app without an origin", code, got)
-		}
-	})
-}

@@ -14,52 +14,48 @@ import (
 )
 
 // TestRemovedServerDoesNotStart checks that a deleted server finds its removal marker and does not
-// start. At level 1 there are no markers, because older servers would apply them to the next server
-// with the same name. A server that resets the servers ignores its marker.
+// start. A server that resets the servers ignores its marker.
 func TestRemovedServerDoesNotStart(t *testing.T) {
 	set := must(keys.New("test"))(t)
-	for level, refused := range map[int]bool{1: false, 2: true} {
-		synctest.Test(t, func(t *testing.T) {
-			memory := store.NewMemory()
-			s1, stop := run(t, Config{Name: "s1", Level: level, Keys: set, shared: memory})
-			c := client.InProcess(s1.InProcess(state.Identity{Role: state.RoleSystem, Name: "ada"}))
-			servers := client.Of(c, api.Servers)
-			must(servers.Create(t.Context(), &api.Server{
-				Meta: api.Meta{Name: "s2"},
-				Spec: api.ServerSpec{Address: "10.0.0.2:7443", Gossip: "10.0.0.2:7946"},
-			}))(t)
 
-			if err := servers.Delete(t.Context(), "", "s2", ""); err != nil {
-				t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		memory := store.NewMemory()
+		s1, stop := run(t, Config{Name: "s1", Keys: set, shared: memory})
+		c := client.InProcess(s1.InProcess(state.Identity{Role: state.RoleSystem, Name: "ada"}))
+		servers := client.Of(c, api.Servers)
+		must(servers.Create(t.Context(), &api.Server{
+			Meta: api.Meta{Name: "s2"},
+			Spec: api.ServerSpec{Address: "10.0.0.2:7443", Gossip: "10.0.0.2:7946"},
+		}))(t)
+
+		if err := servers.Delete(t.Context(), "", "s2", ""); err != nil {
+			t.Fatal(err)
+		}
+
+		stop()
+		open := func(name string, reset bool) error {
+			_, err := Open(t.Context(), Config{
+				Name:         name,
+				Keys:         set,
+				ResetServers: reset,
+				shared:       uncloseable{memory},
+			})
+
+			return err
+		}
+
+		err := open("s2", false)
+		gone, removed := errors.AsType[*RemovedError](err)
+		if !removed || !strings.HasPrefix(gone.By, "system:ada") {
+			t.Errorf("start of the removed server: got %v, want a RemovedError by system:ada", err)
+		}
+
+		for _, err := range []error{open("s3", false), open("s2", true), open("s2", false)} {
+			if err != nil {
+				t.Errorf("start of a server that was not removed, or that reset the servers: %v", err)
 			}
-
-			stop()
-			open := func(name string, reset bool) error {
-				_, err := Open(t.Context(), Config{
-					Name:         name,
-					Level:        2,
-					Keys:         set,
-					ResetServers: reset,
-					shared:       uncloseable{memory},
-				})
-
-				return err
-			}
-
-			err := open("s2", false)
-			gone, removed := errors.AsType[*RemovedError](err)
-			if removed != refused || removed && !strings.HasPrefix(gone.By, "system:ada") {
-				t.Errorf("level %d: start of the removed server: got %v, want a RemovedError: %t", level, err, refused)
-			}
-
-			for _, err := range []error{open("s3", false), open("s2", true), open("s2", false)} {
-				if err != nil {
-					t.Errorf("level %d: start of a server that was not removed, or that reset the servers: %v",
-						level, err)
-				}
-			}
-		})
-	}
+		}
+	})
 }
 
 // uncloseable is a store that remains open when the start of a server fails.

@@ -169,28 +169,6 @@ func TestRouteKeys(t *testing.T) {
 	})
 }
 
-func TestNetworkFeaturesNeedTheirLevel(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, stop := run(t, Config{Name: "s1", Level: 4})
-		defer s.Close()
-		defer stop()
-
-		for path, body := range map[string]string{
-			"namespaces/default/routes/a":   formatRoute("shop.test"),
-			"namespaces/default/apps/a":     `{"spec":{"image":"web:1","access":{"from":["api"]}}}`,
-			"namespaces/default/jobs/a":     `{"spec":{"image":"web:1","access":{"to":["api"]}}}`,
-			"namespaces/default/services/a": `{"spec":{"app":"a","ports":{"http":{"port":80}},"external":true}}`,
-			"namespaces/shop":               `{"spec":{"access":{"from":["api"]}}}`,
-			"networks/cluster":              `{}`,
-		} {
-			code, got := call(s, system, "PUT", "/v1/"+path, body)
-			if code != 409 || !strings.Contains(got, "upgrade all servers") {
-				t.Errorf("%s: %d %s", path, code, got)
-			}
-		}
-	})
-}
-
 // TestDeployerRoleGainsRoutes checks that an upgrade changes the role only if no user has written it.
 func TestDeployerRoleGainsRoutes(t *testing.T) {
 	const role = "/v1/roles/" + api.Deployer

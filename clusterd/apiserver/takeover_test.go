@@ -8,7 +8,6 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
@@ -197,34 +196,6 @@ func TestSuccessor(t *testing.T) {
 		now = metaOf(t, s, "PUT", path+"?replaces="+string(m.Claim), body, http.StatusOK)
 		if now.Successor != nil {
 			t.Errorf("the takeover did not remove the successor: %+v", now.Successor)
-		}
-	})
-}
-
-// TestNoClaimsDuringUpgrade checks that claims are not stored while the cluster has a server whose
-// version would drop them, and that takeovers are rejected until then.
-func TestNoClaimsDuringUpgrade(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, stop := run(t, Config{Level: admission.ClaimsLevel - 1})
-		defer s.Close()
-		defer stop()
-
-		const path, body = "/v1/namespaces/default/configs/web", `{"spec":{"data":{"a":"1"}}}`
-		if m := metaOf(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated); m.Claim != "" {
-			t.Errorf("an object has the claim %s during the upgrade", m.Claim)
-		}
-
-		for _, query := range []string{"?adopt=true", "?replaces="} {
-			code, got := call(s, ann, "PUT", path+query, body)
-			if code != http.StatusConflict || !strings.Contains(got, "upgrade") {
-				t.Errorf("takeover with %s: %d %s", query, code, got)
-			}
-		}
-
-		metaOf(t, s, "DELETE", path+"?claim=", "", http.StatusOK)
-
-		if code, _ := call(s, system, "GET", path, ""); code != http.StatusNotFound {
-			t.Error("the delete of an object without a claim was ignored")
 		}
 	})
 }

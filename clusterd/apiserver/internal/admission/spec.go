@@ -49,7 +49,7 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 			"is being deleted (requested at %s): wait until it no longer exists", FormatTime(*old.Meta.DeletedAt))
 	}
 
-	if err := checkTakeover(t, old, in.Takeover); err != nil {
+	if err := checkTakeover(old, in.Takeover); err != nil {
 		return nil, false, err
 	}
 
@@ -102,10 +102,7 @@ func createObject(t *Txn, in *Write) (*state.Object, error) {
 		o.Meta.UID = api.NewUID()
 	}
 
-	if o.Meta.Claim, err = chooseClaim(t, in); err != nil {
-		return nil, err
-	}
-
+	o.Meta.Claim = chooseClaim(in)
 	RecordWriter(t, o)
 
 	if err := AdmitSpec(t, nil, o, in); err != nil {
@@ -171,18 +168,9 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 	return o, nil
 }
 
-// originLevel is the cluster level from which objects have an origin.
-const originLevel = 4
-
 // RecordWriter stores the caller, its program, its run and its request ID in the object's metadata.
 func RecordWriter(t *Txn, o *state.Object) {
-	o.Meta.Origin = nil
-	if t.By.Origin != nil {
-		if at, err := t.Base().ClusterLevel(); err == nil && at.Level >= originLevel {
-			o.Meta.Origin = t.By.Origin
-		}
-	}
-
+	o.Meta.Origin = t.By.Origin
 	o.Meta.WrittenBy = t.By.String()
 	o.Meta.WrittenAt = t.Now
 	o.Meta.WriteID = t.By.RequestID
@@ -194,10 +182,6 @@ func RecordWriter(t *Txn, o *state.Object) {
 // AdmitSpec checks a new spec, reserves the resources that it needs, and sets the effective
 // spec of o. old is the previous version of the object, or nil.
 func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
-	if err := t.Base().CheckLevel(in.Typed); err != nil {
-		return err
-	}
-
 	o.Kind.Default(in.Typed)
 
 	if err := applyNamespaceDefaults(t, o, in.Typed); err != nil {

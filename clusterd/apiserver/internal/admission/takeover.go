@@ -11,9 +11,6 @@ import (
 // The claim of an object names the Terraform resource that manages it, see api.Claim. A write
 // can make another resource the manager, by replacement or by adoption.
 
-// ClaimsLevel is the cluster level from which objects have claims.
-const ClaimsLevel = 3
-
 // MaxSuccessorSize limits the body of a request that announces a successor, in bytes.
 const MaxSuccessorSize = 16 << 10
 
@@ -32,43 +29,21 @@ type Takeover struct {
 
 func (o Takeover) isReplacement() bool { return o.Replaced != nil }
 
-// CanStoreClaims reports whether all servers of the cluster support claims.
-func CanStoreClaims(t *Txn) (bool, error) {
-	at, err := t.Snapshot().ClusterLevel()
-	return at.Level >= ClaimsLevel, err
-}
-
 func newClaim() api.Claim { return api.Claim(api.NewUID()).Next() }
 
 // chooseClaim returns the claim of a new object. It is empty unless the client requests one: a
-// client without support for claims, such as an earlier version of the provider, could not
-// name the claim when it deletes the object.
-func chooseClaim(t *Txn, in *Write) (api.Claim, error) {
+// client that keeps no claims, such as the CLI, could not name the claim when it deletes the object.
+func chooseClaim(in *Write) api.Claim {
 	if !in.Takeover.Adopt || in.Kind.Info.Derived {
-		return "", nil
+		return ""
 	}
 
-	if ok, err := CanStoreClaims(t); err != nil || !ok {
-		return "", err
-	}
-
-	return newClaim(), nil
+	return newClaim()
 }
 
 // checkTakeover refuses to take over an object that another resource has taken over in the
 // meantime, and to replace a volume that has data.
-func checkTakeover(t *Txn, old *state.Object, by Takeover) error {
-	if !by.Adopt && !by.isReplacement() {
-		return nil
-	}
-
-	if ok, err := CanStoreClaims(t); err != nil {
-		return err
-	} else if !ok {
-		return state.Conflict(api.Conflict, old.Ref(),
-			"cannot be taken over while the cluster is being upgraded: upgrade the remaining servers, then try again")
-	}
-
+func checkTakeover(old *state.Object, by Takeover) error {
 	if !by.isReplacement() {
 		return nil
 	}

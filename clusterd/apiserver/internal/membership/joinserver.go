@@ -63,11 +63,7 @@ func (m *Manager) joinServer(t *admission.Txn, req pki.JoinRequest) (pki.JoinNod
 		case m.isDead(o):
 			t.Read(o.Key)
 			t.Remove(o.Key)
-
-			if err := recordRemoval(t, o.Meta.Name); err != nil {
-				return none, err
-			}
-
+			recordRemoval(t, o.Meta.Name)
 			m.Log.Warn("removing a dead server, because a new one joins", "server", o.Meta.Name, "new_server", req.Name)
 		case o.Meta.Name == req.Name:
 			return none, state.Conflict(api.Unready, o.Ref(),

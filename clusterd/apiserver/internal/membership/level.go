@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
@@ -26,33 +27,24 @@ func (m *Manager) checkCompatibility(cluster state.Level) error {
 		return nil
 	}
 
-	setBy := ""
-	if cluster.Server != "" {
-		setBy = fmt.Sprintf(" (set by server %s, version %s)", cluster.Server, cluster.Version)
-	}
-
-	return fmt.Errorf("the cluster is at level %d%s, but this server (version %s) supports level %d: %s",
-		cluster.Level, setBy, m.Version, m.Level, why)
+	return fmt.Errorf(
+		"the cluster is at level %d (set by server %s, version %s), but this server (version %s) supports level %d: %s",
+		cluster.Level, cluster.Server, cluster.Version, m.Version, m.Level, why)
 }
 
 // CheckLevel returns an error if this server does not support the level of an existing cluster.
 // It must be called before anything is written.
 func (m *Manager) CheckLevel(ctx context.Context) error {
-	_, err := m.Store.Get(ctx, state.Namespaces.Key("", api.DefaultNamespace))
+	entry, err := m.Store.Get(ctx, state.LevelKey)
 	if errors.Is(err, store.ErrNotFound) { // the cluster is created later
 		return nil
 	}
 
 	if err != nil {
-		return fmt.Errorf("check whether the store contains a cluster: %w", err)
-	}
-
-	e, err := m.Store.Get(ctx, state.LevelKey)
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("read the level of the cluster: %w", err)
 	}
 
-	cluster, err := state.DecodeLevel(e.Value)
+	cluster, err := state.DecodeLevel(entry.Value)
 	if err != nil {
 		return err
 	}
@@ -67,12 +59,7 @@ func planLevel(current int, supported []int) int {
 		return current
 	}
 
-	lowest := max(supported[0], state.FirstLevel) // the oldest servers report 0
-	for _, l := range supported[1:] {
-		lowest = min(lowest, max(l, state.FirstLevel))
-	}
-
-	return max(current, lowest)
+	return max(current, slices.Min(supported))
 }
 
 // levelInterval is the minimum time between two checks of the level.
@@ -187,10 +174,9 @@ func checkJoinLevel(t *admission.Txn, req pki.JoinRequest) error {
 		return err
 	}
 
-	level := max(req.Level, state.FirstLevel)
-	if why := explainLevel(level, cluster.Level); why != "" {
+	if why := explainLevel(req.Level, cluster.Level); why != "" {
 		return state.Conflict(api.Conflict, state.Servers.Ref("", req.Name),
-			"the cluster is at level %d, but this server supports level %d: %s", cluster.Level, level, why)
+			"the cluster is at level %d, but this server supports level %d: %s", cluster.Level, req.Level, why)
 	}
 
 	return nil

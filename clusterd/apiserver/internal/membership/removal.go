@@ -21,10 +21,6 @@ const removedPrefix = state.Root + ".removed/"
 
 func removedKey(name string) string { return removedPrefix + name }
 
-// removedLevel is the cluster level from which on markers are written. Older servers would not
-// remove the marker when a server with the same name joins.
-const removedLevel = 2
-
 // RemovedError means that this server was removed from its cluster. It is also the content of
 // the marker.
 type RemovedError struct {
@@ -46,7 +42,9 @@ func (m *Manager) RemoveServer(t *admission.Txn, server *state.Object) error {
 		return err
 	}
 
-	return recordRemoval(t, server.Meta.Name)
+	recordRemoval(t, server.Meta.Name)
+
+	return nil
 }
 
 // checkRemoval returns an error unless a majority of the remaining servers is alive. Servers
@@ -93,13 +91,9 @@ func (m *Manager) checkRemoval(t *admission.Txn, server *state.Object) error {
 	return nil
 }
 
-func recordRemoval(t *admission.Txn, name string) error {
-	at, err := t.Snapshot().ClusterLevel()
-	if err == nil && at.Level >= removedLevel {
-		t.Set(removedKey(name), state.Marshal(RemovedError{t.By.String(), t.Now}))
-	}
-
-	return err
+// recordRemoval stages the marker of a removed server.
+func recordRemoval(t *admission.Txn, name string) {
+	t.Set(removedKey(name), state.Marshal(RemovedError{By: t.By.String(), At: t.Now}))
 }
 
 func decodeRemoval(marker []byte) *RemovedError {

@@ -205,10 +205,6 @@ func (h *Handler) ServeSuccessor(w http.ResponseWriter, r *httpapi.Request) erro
 				admission.DescribeLastWrite(old))
 		}
 
-		if canStore, err := admission.CanStoreClaims(t); err != nil || !canStore {
-			return old, http.StatusOK, err
-		}
-
 		o := old.Copy()
 		o.Meta.Successor = admission.MergeSuccessor(t, old.Meta.Successor, successor)
 		t.Put(o)
