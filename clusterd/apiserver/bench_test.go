@@ -31,7 +31,7 @@ func (c *tlsCluster) adminToken(ctx context.Context, fatal func(...any)) string 
 
 // benches runs f in process and over TLS on loopback, both on etcd.
 func benches(b *testing.B, f func(b *testing.B, c *client.Client)) {
-	c := startTLS(b, Config{Etcd: etcdConfig(b, b.TempDir())})
+	c := startTLS(b, Config{Store: openEtcd(b, etcdConfig(b, b.TempDir()))})
 	over := c.client(b, c.adminToken(b.Context(), b.Fatal), nil)
 	b.Run("in-process", func(b *testing.B) { f(b, c.system) })
 	b.Run("tls", func(b *testing.B) { f(b, over) })

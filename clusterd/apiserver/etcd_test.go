@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -18,7 +19,7 @@ import (
 )
 
 // etcdConfig returns the configuration of an embedded etcd with its data in dir.
-func etcdConfig(t testing.TB, dir string) *EtcdConfig {
+func etcdConfig(t testing.TB, dir string) *etcdstore.Config {
 	t.Helper()
 
 	ca, err := pki.NewCA("test")
@@ -38,7 +39,18 @@ func etcdConfig(t testing.TB, dir string) *EtcdConfig {
 
 	cert, key, pem := pki.FilePaths(files)
 
-	return &EtcdConfig{Dir: dir, Name: "s1", PeerCert: cert, PeerKey: key, PeerCA: pem}
+	return &etcdstore.Config{Dir: dir, Name: "s1", PeerCert: cert, PeerKey: key, PeerCA: pem}
+}
+
+func openEtcd(t testing.TB, conf *etcdstore.Config) Store {
+	t.Helper()
+
+	member, err := etcdstore.Open(t.Context(), *conf)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	return member
 }
 
 // runningServer is a server that runs until stop is called.
@@ -49,10 +61,10 @@ type runningServer struct {
 }
 
 func runEtcd(t testing.TB, dir string) *runningServer {
-	return runEtcdWith(t, dir, func(*EtcdConfig) {})
+	return runEtcdWith(t, dir, func(*etcdstore.Config) {})
 }
 
-func runEtcdWith(t testing.TB, dir string, change func(*EtcdConfig)) *runningServer {
+func runEtcdWith(t testing.TB, dir string, change func(*etcdstore.Config)) *runningServer {
 	t.Helper()
 
 	path := filepath.Join(dir, "keys.json")
@@ -70,7 +82,7 @@ func runEtcdWith(t testing.TB, dir string, change func(*EtcdConfig)) *runningSer
 	conf := etcdConfig(t, dir)
 	change(conf)
 
-	s, err := Open(t.Context(), Config{Etcd: conf, Keys: set})
+	s, err := Open(t.Context(), Config{Store: openEtcd(t, conf), Keys: set})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -49,7 +49,7 @@ func (p *pacedStore) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 func inPacedBubble(t *testing.T, f func(t *testing.T, s *Server, st *pacedStore)) {
 	synctest.Test(t, func(t *testing.T) {
 		st := &pacedStore{Store: store.NewMemory()}
-		s, stop := run(t, Config{shared: st})
+		s, stop := run(t, Config{Store: st})
 		defer s.Close()
 		defer stop()
 		synctest.Wait()
@@ -340,12 +340,12 @@ func TestContestedWritesDelayNobodyElse(t *testing.T) {
 		memory := store.NewMemory()
 		set := must(keys.New("test"))(t)
 		defer memory.Close()
-		near, stop := run(t, Config{Name: "s1", Keys: set, shared: &pacedStore{Store: memory}})
+		near, stop := run(t, Config{Name: "s1", Keys: set, Store: &pacedStore{Store: memory}})
 		defer stop()
 		far, stop := run(t, Config{
-			Name:   "s2",
-			Keys:   set,
-			shared: &pacedStore{Store: memory, extra: 15 * time.Millisecond},
+			Name:  "s2",
+			Keys:  set,
+			Store: &pacedStore{Store: memory, extra: 15 * time.Millisecond},
 		})
 		defer stop()
 		synctest.Wait()
@@ -399,9 +399,9 @@ func TestDistantServersWriteContestedKeys(t *testing.T) {
 		var servers []*Server
 		for i, extra := range []time.Duration{0, 15 * time.Millisecond, 40 * time.Millisecond} {
 			s, stop := run(t, Config{
-				Name:   fmt.Sprint("s", i+1),
-				Keys:   set,
-				shared: &pacedStore{Store: memory, extra: extra},
+				Name:  fmt.Sprint("s", i+1),
+				Keys:  set,
+				Store: &pacedStore{Store: memory, extra: extra},
 			})
 			defer stop()
 			servers = append(servers, s)

@@ -149,7 +149,7 @@ func (l laggingStore) Watch(ctx context.Context, prefix string, after int64) ite
 // acknowledged, even if the cache of the server does not have the deletion yet.
 func TestDeletedMemberReadsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, stop := run(t, Config{shared: laggingStore{store.NewMemory()}})
+		s, stop := run(t, Config{Store: laggingStore{store.NewMemory()}})
 		defer s.Close()
 		defer stop()
 

@@ -34,7 +34,7 @@ func TestOpenStoreAtLevel(t *testing.T) {
 		conf := etcdConfig(t, filepath.Join(dir, "store"))
 		conf.NoSync = true
 
-		s, err := Open(t.Context(), Config{Name: "s1", Version: "0.9", Level: level, Etcd: conf, Keys: set})
+		s, err := Open(t.Context(), Config{Name: "s1", Version: "0.9", Level: level, Store: openEtcd(t, conf), Keys: set})
 		if err != nil {
 			return err
 		}
@@ -103,14 +103,14 @@ func TestConcurrentBindsConflict(t *testing.T) {
 		t.Run(fmt.Sprintf("level %d, old server %t", tc.level, tc.old), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				memory := store.NewMemory()
-				config1 := Config{Name: "s1", Level: tc.level, Keys: set, shared: memory}
+				config1 := Config{Name: "s1", Level: tc.level, Keys: set, Store: memory}
 				if tc.old {
-					config1.shared = level1Store{memory}
+					config1.Store = level1Store{memory}
 				}
 
 				s1, stop := run(t, config1)
 				defer stop()
-				s2, stop := run(t, Config{Name: "s2", Level: 2, Keys: set, shared: memory})
+				s2, stop := run(t, Config{Name: "s2", Level: 2, Keys: set, Store: memory})
 				defer stop()
 
 				c := client.InProcess(s2.InProcess(system))

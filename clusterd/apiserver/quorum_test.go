@@ -47,7 +47,7 @@ func TestMetricsWithoutQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := &stalledStore{Store: store.NewMemory()}
 		s, stop := run(t, Config{
-			shared: st,
+			Store: st,
 			Metrics: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				io.WriteString(w, "clusterd_store_up 0\n")
 			}),
@@ -75,7 +75,7 @@ func TestMetricsWithoutQuorum(t *testing.T) {
 			t.Errorf("nodes: got %d %s, want 503 and the reason", w.Code, w.Body)
 		}
 
-		s.cfg.External = &store.ExternalConfig{Endpoints: []string{"https://10.0.0.254:2379"}}
+		s.cfg.External = &store.ExternalEtcd{Endpoints: []string{"https://10.0.0.254:2379"}}
 		if w := sendRequest(s, nil, u.Reveal(), "GET", "/v1/nodes"); w.Code != http.StatusServiceUnavailable ||
 			!strings.Contains(w.Body.String(), "the etcd at https://10.0.0.254:2379 does not respond") {
 			t.Errorf("nodes with an external etcd: got %d %s, want 503 and the endpoint", w.Code, w.Body)
@@ -88,7 +88,7 @@ func TestMetricsWithoutQuorum(t *testing.T) {
 func TestRequestsWithoutQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := &stalledStore{Store: store.NewMemory()}
-		s, stop := run(t, Config{shared: st})
+		s, stop := run(t, Config{Store: st})
 		defer s.Close()
 		defer stop()
 		ctx := t.Context()

@@ -278,10 +278,10 @@ func TestDeployerRoleIsCreatedOnce(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				memory := store.NewMemory()
 				defer memory.Close()
-				s, stop := run(t, Config{Name: "s1", Keys: set, shared: memory})
+				s, stop := run(t, Config{Name: "s1", Keys: set, Store: memory})
 				tc.before(t, s)
 				stop()
-				s, stop = run(t, Config{Name: "s1", Keys: set, shared: memory})
+				s, stop = run(t, Config{Name: "s1", Keys: set, Store: memory})
 				defer stop()
 
 				if code, got := call(s, system, "GET", role, ""); code != tc.want {

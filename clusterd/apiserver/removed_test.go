@@ -20,7 +20,7 @@ func TestRemovedServerDoesNotStart(t *testing.T) {
 
 	synctest.Test(t, func(t *testing.T) {
 		memory := store.NewMemory()
-		s1, stop := run(t, Config{Name: "s1", Keys: set, shared: memory})
+		s1, stop := run(t, Config{Name: "s1", Keys: set, Store: memory})
 		c := client.InProcess(s1.InProcess(state.Identity{Role: state.RoleSystem, Name: "ada"}))
 		servers := client.Of(c, api.Servers)
 		must(servers.Create(t.Context(), &api.Server{
@@ -38,7 +38,7 @@ func TestRemovedServerDoesNotStart(t *testing.T) {
 				Name:         name,
 				Keys:         set,
 				ResetServers: reset,
-				shared:       uncloseable{memory},
+				Store:        uncloseable{memory},
 			})
 
 			return err

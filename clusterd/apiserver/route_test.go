@@ -174,8 +174,8 @@ func TestDeployerRoleGainsRoutes(t *testing.T) {
 	const role = "/v1/roles/" + api.Deployer
 	for writer, want := range map[string]bool{"bootstrap": true, "operator": false} {
 		synctest.Test(t, func(t *testing.T) {
-			cfg := Config{Name: "s1", Keys: must(keys.New("test"))(t), shared: store.NewMemory()}
-			defer cfg.shared.Close()
+			cfg := Config{Name: "s1", Keys: must(keys.New("test"))(t), Store: store.NewMemory()}
+			defer cfg.Store.Close()
 			s, stop := run(t, cfg)
 			synctest.Wait()
 

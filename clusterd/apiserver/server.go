@@ -73,11 +73,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// EtcdConfig configures the embedded etcd member of a server.
-type EtcdConfig = store.EtcdConfig
+// Store holds the state of a cluster. Package etcdstore opens those that are not in memory.
+type Store = store.Store
 
-// ExternalConfig configures the access to an external etcd.
-type ExternalConfig = store.ExternalConfig
+// ExternalEtcd is the location of a store that its operator runs.
+type ExternalEtcd = store.ExternalEtcd
 
 // Registry resolves the tags of images to digests.
 type Registry = admission.Registry
@@ -93,11 +93,6 @@ type Issuer = membership.Issuer
 
 // RemovedError reports that this server was removed from its cluster.
 type RemovedError = membership.RemovedError
-
-// HasCluster reports whether an external etcd contains a cluster.
-func HasCluster(ctx context.Context, c ExternalConfig) (bool, error) {
-	return membership.HasCluster(ctx, c)
-}
 
 // LeaseTable has the run leases that a leader has granted.
 type LeaseTable = leadership.LeaseTable
@@ -128,9 +123,10 @@ type Config struct {
 	Version     string // version of this program
 	Level       int    // highest level of the cluster that this server supports; defaults to api.Level
 
-	Etcd     *EtcdConfig     // embedded etcd; without Etcd and External, the state is in memory
-	External *ExternalConfig // external etcd
-	shared   store.Store     // store that several servers of a test share
+	// Store holds the state; by default it is in memory. The server closes it, also if Open fails.
+	Store Store
+	// External is the location of Store if it is an external etcd.
+	External *ExternalEtcd
 	// ClusterExists makes Open fail if the store has no cluster, because it is then the wrong store.
 	ClusterExists bool
 	// ResetServers removes all registered servers. It is set after the store was restored or
@@ -198,24 +194,21 @@ type Server struct {
 	rotation   *rotation.Manager
 }
 
-// Open opens the store, and creates a cluster in it if there is none. Call Run to serve requests, and
-// Close at the end.
+// Open creates a cluster in the store if there is none. Call Run to serve requests, and Close at the end.
 func Open(ctx context.Context, cfg Config) (*Server, error) {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
 
-	s := &Server{cfg: cfg, log: cfg.Log.Named("api"), stopped: make(chan struct{})}
+	if cfg.Store == nil {
+		cfg.Store = store.NewMemory()
+	}
+
+	s := &Server{cfg: cfg, log: cfg.Log.Named("api"), store: cfg.Store, stopped: make(chan struct{})}
 
 	networks, err := ipam.ParseNetworks(cmp.Or(cfg.PodsCIDR, DefaultPods), cmp.Or(cfg.ServicesCIDR, DefaultServices))
 	if err != nil {
-		return nil, err
-	}
-
-	if s.store, err = cfg.openStore(ctx); errors.Is(err, store.ErrRemoved) {
-		return nil, &membership.RemovedError{}
-	} else if err != nil {
-		return nil, err
+		return nil, errors.Join(err, s.store.Close())
 	}
 
 	if err := s.init(ctx, networks); err != nil {
@@ -223,26 +216,6 @@ func Open(ctx context.Context, cfg Config) (*Server, error) {
 	}
 
 	return s, nil
-}
-
-// openStore opens the configured store. Without configuration, it is in memory.
-func (c Config) openStore(ctx context.Context) (store.Store, error) {
-	switch {
-	case c.Etcd != nil:
-		etcd := *c.Etcd
-		etcd.Log = c.Log.Named("etcd")
-
-		return store.OpenEtcd(ctx, etcd)
-	case c.External != nil:
-		etcd := *c.External
-		etcd.Log = c.Log.Named("etcd")
-
-		return store.OpenExternal(ctx, etcd)
-	case c.shared != nil:
-		return c.shared, nil
-	}
-
-	return store.NewMemory(), nil
 }
 
 // init creates the parts of the server and prepares the cluster in the store.

@@ -14,8 +14,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
@@ -82,9 +80,7 @@ func (s *Server) serveSnapshot(w http.ResponseWriter, r *request) error {
 // Snapshot writes a snapshot of the cluster. It calls begin for the writer once the snapshot of the
 // store is complete, so that earlier errors can still be returned to the client.
 func (s *Server) Snapshot(ctx context.Context, passphrase string, begin func() io.Writer) error {
-	etcd, ok := s.store.(interface {
-		Snapshot(context.Context, io.Writer) error
-	})
+	etcd, ok := s.store.(store.Snapshotter)
 	if at := s.cfg.External; at != nil {
 		return api.Errorf(api.Conflict,
 			"the state of this cluster is in an external etcd, below the prefix %s: save it with etcdctl snapshot save, and keep the keys.json of a server with it",
@@ -108,7 +104,7 @@ func (s *Server) Snapshot(ctx context.Context, passphrase string, begin func() i
 	}
 
 	head := Snapshot{Server: s.cfg.Name, CreatedAt: api.Now(), SHA256: hex.EncodeToString(sum.Sum(nil))}
-	if head.Revision, head.Keys, err = store.InspectSnapshot(f.Name()); err != nil {
+	if head.Revision, head.Keys, err = etcd.InspectSnapshot(f.Name()); err != nil {
 		return err
 	}
 
@@ -214,12 +210,4 @@ func OpenSnapshot(path, db string) (head Snapshot, err error) {
 	}
 
 	return head, nil
-}
-
-// RestoreStore creates the data directory of a new store from the store file of a snapshot.
-func RestoreStore(db string, c EtcdConfig) error { return store.Restore(db, c) }
-
-// RecoverStore makes the member with this data directory the only member of its store.
-func RecoverStore(ctx context.Context, c EtcdConfig, log hclog.Logger) error {
-	return store.Recover(ctx, c, log)
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -17,7 +18,7 @@ import (
 func TestFullStore(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	s := runEtcdWith(t, dir, func(c *EtcdConfig) { c.Quota = 16 << 20 })
+	s := runEtcdWith(t, dir, func(c *etcdstore.Config) { c.Quota = 16 << 20 })
 	configs := client.Of(s.c, api.Configs)
 	st := s.store.(store.SpaceManager)
 

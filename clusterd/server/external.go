@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
@@ -23,6 +23,9 @@ type Etcd struct {
 	// Username and PasswordFile are for an etcd with authentication enabled.
 	Username, PasswordFile string
 }
+
+// isSet reports whether the server uses an external etcd.
+func (e Etcd) isSet() bool { return len(e.Endpoints) > 0 }
 
 // check returns an error if the user or the password is missing.
 func (e Etcd) check() error {
@@ -77,13 +80,10 @@ const DefaultEtcdPrefix = "/clusterd"
 // would stop all pods.
 const etcdPrefixFile = "etcd"
 
-func (s *Server) newExternalConfig() *apiserver.ExternalConfig {
+func (s *Server) newExternalConfig() etcdstore.ExternalConfig {
 	e := s.cfg.Etcd
-	if len(e.Endpoints) == 0 {
-		return nil
-	}
 
-	return &apiserver.ExternalConfig{
+	return etcdstore.ExternalConfig{
 		Endpoints: e.Endpoints,
 		Prefix:    e.Prefix,
 		CAFile:    e.CAFile,
@@ -92,6 +92,7 @@ func (s *Server) newExternalConfig() *apiserver.ExternalConfig {
 		Username:  e.Username,
 		Password:  e.password,
 		Name:      s.cfg.Name,
+		Log:       s.log.Named("etcd"),
 	}
 }
 
@@ -128,7 +129,7 @@ func (s *Server) checkStoreLocation(ctx context.Context) (exists bool, err error
 		return false, err
 	}
 
-	if len(e.Endpoints) == 0 {
+	if !e.isSet() {
 		return false, checkEmbedded(dir,
 			"start the server with --etcd-endpoints, or use another --data-dir for another cluster")
 	}
@@ -153,7 +154,7 @@ func (s *Server) checkStoreLocation(ctx context.Context) (exists bool, err error
 		}
 	}
 
-	exists, err = apiserver.HasCluster(ctx, *s.newExternalConfig())
+	exists, err = etcdstore.HasCluster(ctx, s.newExternalConfig())
 	if err != nil {
 		return false, fmt.Errorf("--etcd-endpoints: %w", err)
 	}
@@ -184,7 +185,7 @@ func (s *Server) checkStoreLocation(ctx context.Context) (exists bool, err error
 
 // saveEtcdPrefix writes etcdPrefixFile after the cluster exists.
 func (s *Server) saveEtcdPrefix() error {
-	if len(s.cfg.Etcd.Endpoints) == 0 {
+	if !s.cfg.Etcd.isSet() {
 		return nil
 	}
 

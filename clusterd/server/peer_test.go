@@ -8,7 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -23,9 +25,10 @@ func TestStoreRejectsNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	conf := (&Server{cfg: Config{Name: "s1", DataDir: dir, NoSync: true, Peer: at}, peer: at}).newStoreConfig(nil)
+	server := &Server{cfg: Config{Name: "s1", DataDir: dir, NoSync: true, Peer: at}, peer: at, log: hclog.NewNullLogger()}
+	conf := server.newStoreConfig(nil)
 
-	s, err := apiserver.Open(t.Context(), apiserver.Config{Name: "s1", Etcd: conf})
+	s, err := etcdstore.Open(t.Context(), conf)
 	if err != nil {
 		t.Fatal(err)
 	}

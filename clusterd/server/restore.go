@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
@@ -83,7 +84,7 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 		return head, err
 	}
 
-	if err := apiserver.RestoreStore(db, *s.newStoreConfig(nil)); err != nil {
+	if err := etcdstore.Restore(db, s.newStoreConfig(nil)); err != nil {
 		return head, err
 	}
 
@@ -133,7 +134,7 @@ func Recover(ctx context.Context, cfg Config) error {
 		return err
 	}
 
-	err = apiserver.RecoverStore(ctx, *s.newStoreConfig(nil), cfg.Log.Named("etcd"))
+	err = etcdstore.Recover(ctx, s.newStoreConfig(nil))
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return fmt.Errorf(
 			"the port of the store is in use: stop the server first, for example with systemctl stop clusterd: %w",

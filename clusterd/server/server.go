@@ -26,6 +26,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
@@ -161,29 +162,21 @@ func (s *Server) open(ctx context.Context) (err error) {
 		conf.Audit = s.audit
 	}
 
-	conf.External = s.newExternalConfig()
-	conf.ClusterExists = founded
-	if conf.External == nil && !s.cfg.InMemory {
-		if s.lock, err = lockDataDir(s.cfg.DataDir); err != nil {
-			return err
-		}
-
-		conf.Etcd = s.newStoreConfig(joined.members)
+	if s.cfg.Etcd.isSet() {
+		conf.External = &apiserver.ExternalEtcd{Endpoints: s.cfg.Etcd.Endpoints, Prefix: s.cfg.Etcd.Prefix}
 	}
 
 	marker := filepath.Join(s.cfg.DataDir, singleMemberFile)
 	_, missing := os.Stat(marker)
-
 	conf.ResetServers = missing == nil
-	if s.api, err = apiserver.Open(ctx, conf); err != nil {
-		if _, sure := errors.AsType[*apiserver.RemovedError](err); joined.members != nil && !sure {
-			err = fmt.Errorf(
-				"%w; if this server was removed from the cluster in the meantime, empty %s and join with a new token",
-				err, s.cfg.DataDir,
-			)
-		}
+	conf.ClusterExists = founded
 
-		return err
+	if conf.Store, err = s.openStore(ctx, joined.members); err != nil {
+		return s.explainFailedJoin(err, joined.members)
+	}
+
+	if s.api, err = apiserver.Open(ctx, conf); err != nil {
+		return s.explainFailedJoin(err, joined.members)
 	}
 
 	if err := s.saveStoreMembers(nil); err != nil {
@@ -207,6 +200,36 @@ func (s *Server) open(ctx context.Context) (err error) {
 	return nil
 }
 
+// openStore opens the external or the embedded etcd. It returns nil if the state is in memory.
+// members are those of the store that this server joins, or nil.
+func (s *Server) openStore(ctx context.Context, members map[string]string) (apiserver.Store, error) {
+	if s.cfg.Etcd.isSet() {
+		return etcdstore.OpenExternal(ctx, s.newExternalConfig())
+	}
+
+	if s.cfg.InMemory {
+		return nil, nil
+	}
+
+	var err error
+	if s.lock, err = lockDataDir(s.cfg.DataDir); err != nil {
+		return nil, err
+	}
+
+	return etcdstore.Open(ctx, s.newStoreConfig(members))
+}
+
+// explainFailedJoin adds advice to an error at the start of a server that joins members.
+func (s *Server) explainFailedJoin(err error, members map[string]string) error {
+	if _, isRemoved := errors.AsType[*apiserver.RemovedError](err); isRemoved || members == nil {
+		return err
+	}
+
+	return fmt.Errorf(
+		"%w; if this server was removed from the cluster in the meantime, empty %s and join with a new token",
+		err, s.cfg.DataDir)
+}
+
 // setAddresses sets the addresses at which others reach this server, which listens on bound,
 // and returns their host.
 func (s *Server) setAddresses(bound string) (host string, err error) {
@@ -214,7 +237,7 @@ func (s *Server) setAddresses(bound string) (host string, err error) {
 		return "", err
 	}
 
-	if len(s.cfg.Etcd.Endpoints) == 0 {
+	if !s.cfg.Etcd.isSet() {
 		s.peer, err = s.cfg.getPeerAddress(host)
 	}
 
@@ -222,14 +245,14 @@ func (s *Server) setAddresses(bound string) (host string, err error) {
 }
 
 // newStoreConfig returns the configuration of the embedded etcd.
-func (s *Server) newStoreConfig(members map[string]string) *apiserver.EtcdConfig {
+func (s *Server) newStoreConfig(members map[string]string) etcdstore.Config {
 	cert, key, ca := pki.FilePaths(filepath.Join(s.cfg.DataDir, identityDir))
 	listen := s.peer
 	if _, port, err := net.SplitHostPort(s.peer); err == nil && !s.cfg.isPeerLocal() {
 		listen = net.JoinHostPort("0.0.0.0", port)
 	}
 
-	return &apiserver.EtcdConfig{
+	return etcdstore.Config{
 		Dir:         filepath.Join(s.cfg.DataDir, storeDir),
 		Name:        s.cfg.Name,
 		Members:     members,
@@ -241,6 +264,7 @@ func (s *Server) newStoreConfig(members map[string]string) *apiserver.EtcdConfig
 		PeerCA:      ca,
 		PeerName:    pki.ServerName,
 		NoSync:      s.cfg.NoSync,
+		Log:         s.log.Named("etcd"),
 	}
 }
 

@@ -24,7 +24,7 @@ type Manager struct {
 	Level   int    // highest level of a cluster that this server supports
 
 	Store      store.Store
-	External   *store.ExternalConfig // if the operator runs the store
+	External   *store.ExternalEtcd // if the operator runs the store
 	Cache      *state.Cache
 	Keyring    *keyring.Keyring
 	Admission  *admission.Controller

@@ -38,8 +38,3 @@ func (l *Leadership) Get() (isLeader bool, changed <-chan struct{}) {
 type LeadershipTransferrer interface {
 	TransferLeadership(ctx context.Context) error
 }
-
-var (
-	_ LeadershipTransferrer = (*Etcd)(nil)
-	_ LeadershipTransferrer = (*External)(nil)
-)

@@ -3,7 +3,6 @@ package store
 import (
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 	"maps"
 	"slices"
@@ -132,7 +131,7 @@ func (m *Memory) Commit(ctx context.Context, t Txn) (int64, error) {
 		return 0, err
 	}
 
-	if err := t.validate(); err != nil {
+	if err := t.Validate(); err != nil {
 		return 0, err
 	}
 
@@ -297,23 +296,4 @@ func (m *Memory) checkUsable(ctx context.Context) error {
 	default:
 		return ctx.Err()
 	}
-}
-
-// validate returns an error for transactions that an implementation could not execute.
-func (t Txn) validate() error {
-	if len(t.If) > MaxOps || len(t.Then) > MaxOps {
-		return fmt.Errorf("%w: it may read and write at most %d keys each, got %d and %d",
-			ErrTooManyOps, MaxOps, len(t.If), len(t.Then))
-	}
-
-	seen := make(map[string]bool, len(t.Then))
-	for _, op := range t.Then {
-		if seen[op.Key] {
-			return errors.New("the transaction changes " + op.Key + " twice")
-		}
-
-		seen[op.Key] = true
-	}
-
-	return nil
 }

@@ -1,5 +1,5 @@
-// Package store stores bytes under keys, with revisions, transactions and watches. It is
-// the only package that uses etcd.
+// Package store stores bytes under keys, with revisions, transactions and watches. It has the
+// contract and an implementation in memory. Those with etcd are in package etcd below it.
 //
 // Invariants of all implementations, tested by storetest:
 //   - Every change has a revision that is larger than all previous ones. The changes of a
@@ -17,6 +17,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"iter"
 	"strings"
 )
@@ -36,12 +37,16 @@ var (
 	ErrLearner = errors.New("the member is still a learner")
 	// ErrNoLeader means that there is no connection to a majority of members.
 	ErrNoLeader = errors.New("no leader")
+	// ErrAuth means that an external etcd did not authenticate or authorize this server.
+	ErrAuth = errors.New("etcd rejected this server")
+	// ErrLimitsTooLow means that a valid transaction exceeds the configured limits of an external etcd.
+	ErrLimitsTooLow = errors.New("the limits of etcd are too low for clusterd")
 )
 
 // IsTooLarge reports whether the store had no space for a transaction, or the transaction
 // was too large. In both cases nothing was written.
 func IsTooLarge(err error) bool {
-	return errors.Is(err, ErrFull) || errors.Is(err, errTransactionLimits)
+	return errors.Is(err, ErrFull) || errors.Is(err, ErrLimitsTooLow)
 }
 
 // Entry is a value with the revision of its last write.
@@ -78,8 +83,27 @@ type Txn struct {
 	Then []Op
 }
 
+// Validate returns an error for transactions that an implementation could not execute.
+func (t Txn) Validate() error {
+	if len(t.If) > MaxOps || len(t.Then) > MaxOps {
+		return fmt.Errorf("%w: it may read and write at most %d keys each, got %d and %d",
+			ErrTooManyOps, MaxOps, len(t.If), len(t.Then))
+	}
+
+	seen := make(map[string]bool, len(t.Then))
+	for _, op := range t.Then {
+		if seen[op.Key] {
+			return errors.New("the transaction changes " + op.Key + " twice")
+		}
+
+		seen[op.Key] = true
+	}
+
+	return nil
+}
+
 // MaxOps is the maximum number of compares and of changes in a Txn. A batch of 500 configs needs
-// two for each config, and a few more. It must be less than maxExternalOps.
+// two for each config, and a few more. It must be less than the limit of an external etcd, 1024.
 const MaxOps = 1020
 
 // ConflictError lists the failed compares of a Txn with the current revisions.
@@ -151,4 +175,18 @@ type Store interface {
 	Stopped() <-chan struct{}
 	// Close releases all resources. Pending calls fail.
 	Close() error
+}
+
+// Snapshotter is implemented by stores that can be saved to a file.
+type Snapshotter interface {
+	// Snapshot writes the whole store at one revision.
+	Snapshot(ctx context.Context, w io.Writer) error
+	// InspectSnapshot returns the revision and the number of keys of a file that Snapshot wrote.
+	InspectSnapshot(path string) (revision int64, keys int, err error)
+}
+
+// ExternalEtcd is the location of a store that its operator runs.
+type ExternalEtcd struct {
+	Endpoints []string // URLs of its members
+	Prefix    string   // prefix of all keys of this cluster
 }

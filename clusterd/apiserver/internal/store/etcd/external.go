@@ -1,4 +1,4 @@
-package store
+package etcd
 
 import (
 	"context"
@@ -16,6 +16,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 )
 
 // External is a Store in an external etcd, which may be shared by several servers and other
@@ -31,7 +33,7 @@ type External struct {
 
 	campaigning sync.Once
 	campaigns   sync.WaitGroup
-	leadership  *Leadership
+	leadership  *store.Leadership
 	resign      chan struct{} // receives a token when the leader should resign
 
 	ctx     context.Context // cancelled by Close, or when etcd has lost writes
@@ -40,29 +42,30 @@ type External struct {
 	closed  error
 }
 
-var _ Store = (*External)(nil)
+var (
+	_ store.Store                 = (*External)(nil)
+	_ store.LeadershipTransferrer = (*External)(nil)
+)
 
 // errTransactionLimits is returned if etcd's default limits are too low for large
 // transactions.
 var errTransactionLimits = fmt.Errorf(
-	"the limits of etcd are too low for clusterd: start its members with --max-txn-ops=%d --max-request-bytes=%d",
-	maxExternalOps, maxRequest,
+	"%w: start its members with --max-txn-ops=%d --max-request-bytes=%d",
+	store.ErrLimitsTooLow, maxExternalOps, maxRequest,
 )
 
 // Errors of authentication and authorization in etcd.
 var (
-	ErrAuth = errors.New("etcd rejected this server")
-
-	errNoUser = fmt.Errorf("%w: etcd requires a user: set --etcd-username and --etcd-password-file", ErrAuth)
+	errNoUser = fmt.Errorf("%w: etcd requires a user: set --etcd-username and --etcd-password-file", store.ErrAuth)
 	errLogin  = fmt.Errorf(
 		"%w: unknown user or wrong password: check --etcd-username with etcdctl user list, and set the password of --etcd-password-file with etcdctl user passwd",
-		ErrAuth,
+		store.ErrAuth,
 	)
 	errPermission = fmt.Errorf(
 		"%w: the user must be allowed to read and write all keys below --etcd-prefix: etcdctl role grant-permission ROLE readwrite --prefix=true PREFIX/, and etcdctl user grant-role USER ROLE",
-		ErrAuth,
+		store.ErrAuth,
 	)
-	errToken = fmt.Errorf("%w: it rejected the auth token (expired or revoked)", ErrAuth)
+	errToken = fmt.Errorf("%w: it rejected the auth token (expired or revoked)", store.ErrAuth)
 )
 
 // maxExternalOps is MaxOps with room for the revision key.
@@ -112,7 +115,7 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 		client:     client,
 		name:       c.Name,
 		log:        c.Log,
-		leadership: NewLeadership(),
+		leadership: store.NewLeadership(),
 		resign:     make(chan struct{}),
 	}
 	if s.log == nil {
@@ -143,7 +146,7 @@ func connect(ctx context.Context, conf clientv3.Config) (*clientv3.Client, error
 // nothing, that the limits and permissions are sufficient. Then it creates the revision
 // key.
 func (s *External) verifyAccess(ctx context.Context) error {
-	most := slices.Repeat([]clientv3.Op{clientv3.OpGet(s.revisionKey, clientv3.WithCountOnly())}, MaxOps+1)
+	most := slices.Repeat([]clientv3.Op{clientv3.OpGet(s.revisionKey, clientv3.WithCountOnly())}, store.MaxOps+1)
 	if _, err := s.client.Txn(ctx).Then(most...).Commit(); err != nil {
 		return wrap("read", err)
 	}
@@ -165,12 +168,12 @@ func (s *External) verifyAccess(ctx context.Context) error {
 	return wrap("write", err)
 }
 
-// Watch implements Store. Each watch gets its own stream, for which the client requests a
+// Watch implements store.Store. Each watch gets its own stream, for which the client requests a
 // new token: on an existing stream, etcd would use the token of that stream, which may have
 // expired. A member may not know a new token yet. The client retries in that case, except
 // for watches, so Watch does.
-func (s *External) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[Batch, error] {
-	return func(yield func(Batch, error) bool) {
+func (s *External) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[store.Batch, error] {
+	return func(yield func(store.Batch, error) bool) {
 		for tries, retry := 0, true; retry; tries++ {
 			retry = false
 			own := metadata.AppendToOutgoingContext(ctx, "clusterd-watch", strconv.FormatInt(s.watches.Add(1), 10))
@@ -199,7 +202,7 @@ func (s *External) Watch(ctx context.Context, prefix string, from int64) iter.Se
 	}
 }
 
-// Revision implements Store. If etcd has lost committed writes, for example because it was
+// Revision implements store.Store. If etcd has lost committed writes, for example because it was
 // restored from a backup, the store stops: this server has read data that no longer exists,
 // and must start again.
 func (s *External) Revision(ctx context.Context) (int64, error) {
@@ -225,8 +228,8 @@ func (s *External) Revision(ctx context.Context) (int64, error) {
 
 var errLostWrites = errors.New("etcd went back to an earlier revision")
 
-// Commit implements Store.
-func (s *External) Commit(ctx context.Context, t Txn) (int64, error) {
+// Commit implements store.Store.
+func (s *External) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	rev, err := s.tree.Commit(ctx, t)
 	if err == nil {
 		s.recordRevision(rev)
@@ -248,7 +251,7 @@ func modRevision(kvs []*mvccpb.KeyValue) int64 {
 	return kvs[0].ModRevision
 }
 
-// Stopped implements Store.
+// Stopped implements store.Store.
 func (s *External) Stopped() <-chan struct{} { return s.ctx.Done() }
 
 // Close ends the leadership of this server and closes the connections. It may be called

@@ -1,4 +1,4 @@
-package store
+package etcd
 
 import (
 	"context"
@@ -16,6 +16,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 )
 
 // ExternalConfig has the address of an external etcd, and the credentials for it.
@@ -116,7 +118,7 @@ func (c ExternalConfig) authenticate(
 	if login, ok := req.(*etcdserverpb.AuthenticateRequest); ok {
 		password, err := c.Password()
 		if err != nil {
-			return fmt.Errorf("%w: %w", ErrAuth, err)
+			return fmt.Errorf("%w: %w", store.ErrAuth, err)
 		}
 
 		req = &etcdserverpb.AuthenticateRequest{Name: login.Name, Password: password}

@@ -1,4 +1,7 @@
-package store
+// Package etcd implements store.Store with an embedded etcd member, and with an external etcd. It is
+// the only package that uses etcd. Programs reach it through package etcdstore, so that the API server
+// can be linked without etcd.
+package etcd
 
 import (
 	"context"
@@ -14,11 +17,13 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
 	"go.uber.org/zap"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 )
 
-// Etcd is a Store with an embedded etcd member. Clients use a unix socket that only this
+// Embedded is a Store with an embedded etcd member. Clients use a unix socket that only this
 // user can access.
-type Etcd struct {
+type Embedded struct {
 	tree
 	member *embed.Etcd
 	// kv calls the member in this process, which needs half the CPU time of a loopback
@@ -36,14 +41,14 @@ type Etcd struct {
 	closed  error
 }
 
-var _ Store = (*Etcd)(nil)
+var _ store.Store = (*Embedded)(nil)
 
 // startTimeout is how long a member may take until it is ready. Replaying a large log takes
 // seconds; waiting for other members takes longer.
 const startTimeout = 2 * time.Minute
 
-// OpenEtcd starts the member and waits until it is ready.
-func OpenEtcd(ctx context.Context, c EtcdConfig) (*Etcd, error) {
+// Open starts the member and waits until it is ready.
+func Open(ctx context.Context, c Config) (*Embedded, error) {
 	cfg, socket, err := c.embed()
 	if err != nil {
 		return nil, fmt.Errorf("configure etcd: %w", err)
@@ -55,14 +60,14 @@ func OpenEtcd(ctx context.Context, c EtcdConfig) (*Etcd, error) {
 		return nil, fmt.Errorf("start etcd: %w", err)
 	}
 
-	s := &Etcd{member: member, kv: v3client.New(member.Server), socket: socket, log: c.logger()}
+	s := &Embedded{member: member, kv: v3client.New(member.Server), socket: socket, log: c.logger()}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 
 	select {
 	case <-member.Server.ReadyNotify():
 	case <-member.Server.StopNotify(): // see Stopped
-		err = ErrRemoved
+		err = store.ErrRemoved
 	case err = <-member.Err():
 	case <-ctx.Done():
 		err = ctx.Err()
@@ -70,7 +75,7 @@ func OpenEtcd(ctx context.Context, c EtcdConfig) (*Etcd, error) {
 
 	select {
 	case <-member.Server.StoppingNotify(): // more specific than the error from Err
-		err = ErrRemoved
+		err = store.ErrRemoved
 	default:
 	}
 
@@ -95,8 +100,8 @@ const (
 	soleMemberPoll = time.Second
 )
 
-// WatchLeadership implements Store. The leader is the raft leader.
-func (s *Etcd) WatchLeadership(ctx context.Context) iter.Seq[bool] {
+// WatchLeadership implements store.Store. The leader is the raft leader.
+func (s *Embedded) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 	return func(yield func(bool) bool) {
 		srv := s.member.Server
 		for first, was := true, false; ; first = false {
@@ -131,16 +136,16 @@ func (s *Etcd) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 	}
 }
 
-// Stopped implements Store. A member also stops when it is removed from the cluster.
-func (s *Etcd) Stopped() <-chan struct{} { return s.member.Server.StopNotify() }
+// Stopped implements store.Store. A member also stops when it is removed from the cluster.
+func (s *Embedded) Stopped() <-chan struct{} { return s.member.Server.StopNotify() }
 
 // Close stops the member. It may be called more than once.
-func (s *Etcd) Close() error {
+func (s *Embedded) Close() error {
 	s.closing.Do(func() { s.closed = s.close() })
 	return s.closed
 }
 
-func (s *Etcd) close() error {
+func (s *Embedded) close() error {
 	var err error
 	if s.watch != nil {
 		err = s.watch.Close()

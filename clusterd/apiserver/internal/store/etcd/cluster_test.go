@@ -1,4 +1,4 @@
-package store_test
+package etcd
 
 import (
 	"context"
@@ -23,7 +23,7 @@ func TestEtcdThreeMembers(t *testing.T) {
 
 	cert, key := selfSigned(t)
 	stores := openThree(ctx, t, cert, key)
-	put := func(s *store.Etcd, key string) int64 {
+	put := func(s *Embedded, key string) int64 {
 		t.Helper()
 
 		for {
@@ -50,7 +50,7 @@ func TestEtcdThreeMembers(t *testing.T) {
 	}
 
 	leader := waitForLeader(ctx, t, stores)
-	var rest []*store.Etcd
+	var rest []*Embedded
 	for i, s := range stores {
 		if i != leader {
 			rest = append(rest, s)
@@ -147,8 +147,8 @@ func TestJoinWithOutdatedList(t *testing.T) {
 
 	retry(t, func() error { return stores[leader].AddLearner(ctx, addresses["s3"]) })
 	retry(t, func() error { return stores[leader].Remove(ctx, goes.ID) })
-	open := func(ctx context.Context, address string) (*store.Etcd, error) {
-		return store.OpenEtcd(ctx, store.EtcdConfig{
+	open := func(ctx context.Context, address string) (*Embedded, error) {
+		return Open(ctx, Config{
 			Dir:         t.TempDir(),
 			Name:        "s3",
 			PeerAddress: address,
@@ -222,7 +222,7 @@ func unusedAddress(t *testing.T) string {
 }
 
 // openThree opens a store with three members that use this certificate.
-func openThree(ctx context.Context, t *testing.T, cert, key string) []*store.Etcd {
+func openThree(ctx context.Context, t *testing.T, cert, key string) []*Embedded {
 	t.Helper()
 
 	members := map[string]string{}
@@ -230,13 +230,13 @@ func openThree(ctx context.Context, t *testing.T, cert, key string) []*store.Etc
 		members[fmt.Sprint("s", i)] = unusedAddress(t)
 	}
 
-	stores := make([]*store.Etcd, 3)
+	stores := make([]*Embedded, 3)
 	var wg sync.WaitGroup
 	for i := range stores {
 		wg.Go(func() {
 			name := fmt.Sprint("s", i)
 
-			s, err := store.OpenEtcd(ctx, store.EtcdConfig{
+			s, err := Open(ctx, Config{
 				Dir:         t.TempDir(),
 				Name:        name,
 				PeerAddress: members[name],
@@ -265,7 +265,7 @@ func openThree(ctx context.Context, t *testing.T, cert, key string) []*store.Etc
 }
 
 // waitForLeader returns the index of the store that is the leader.
-func waitForLeader(ctx context.Context, t *testing.T, stores []*store.Etcd) int {
+func waitForLeader(ctx context.Context, t *testing.T, stores []*Embedded) int {
 	t.Helper()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

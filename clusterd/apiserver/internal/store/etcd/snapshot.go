@@ -1,4 +1,4 @@
-package store
+package etcd
 
 import (
 	"context"
@@ -6,15 +6,18 @@ import (
 	"io"
 	"path/filepath"
 
-	"github.com/hashicorp/go-hclog"
 	"go.etcd.io/etcd/etcdutl/v3/snapshot"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 )
+
+var _ store.Snapshotter = (*Embedded)(nil)
 
 // Snapshot writes the whole store at one revision, followed by its SHA-256. Use Restore to
 // read it.
-func (s *Etcd) Snapshot(ctx context.Context, w io.Writer) error {
+func (s *Embedded) Snapshot(ctx context.Context, w io.Writer) error {
 	r, err := s.kv.Snapshot(ctx)
 	if err != nil {
 		return wrap("snapshot", err)
@@ -34,7 +37,7 @@ const restoredBump = 1_000_000_000
 
 // Restore creates the data directory of a single-member cluster from a snapshot. Watches
 // that started earlier have to list again.
-func Restore(path string, c EtcdConfig) error {
+func Restore(path string, c Config) error {
 	url := "https://" + c.PeerAddress
 
 	err := snapshot.NewV3(zap.New(logCore{log: c.logger()})).Restore(snapshot.RestoreConfig{
@@ -55,7 +58,7 @@ func Restore(path string, c EtcdConfig) error {
 }
 
 // InspectSnapshot returns the revision and the number of keys of a snapshot.
-func InspectSnapshot(path string) (revision int64, keys int, err error) {
+func (*Embedded) InspectSnapshot(path string) (revision int64, keys int, err error) {
 	st, err := snapshot.NewV3(zap.NewNop()).Status(filepath.Clean(path))
 	if err != nil {
 		return 0, 0, fmt.Errorf("read the snapshot: %w", err)
@@ -67,11 +70,10 @@ func InspectSnapshot(path string) (revision int64, keys int, err error) {
 // Recover makes the member with the data of c the only member of its cluster. It is the
 // last resort when most members are lost. Writes that this member has not received are
 // lost, too.
-func Recover(ctx context.Context, c EtcdConfig, log hclog.Logger) error {
-	c.Log = log
+func Recover(ctx context.Context, c Config) error {
 	c.singleMember = true
 
-	s, err := OpenEtcd(ctx, c)
+	s, err := Open(ctx, c)
 	if err != nil {
 		return err
 	}

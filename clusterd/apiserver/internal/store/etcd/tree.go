@@ -1,4 +1,4 @@
-package store
+package etcd
 
 import (
 	"context"
@@ -11,6 +11,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 )
 
 // tree is a Store in an etcd: in all of it, or in a part with a common prefix.
@@ -41,24 +43,24 @@ func (t *tree) withLifetime(ctx context.Context) (context.Context, context.Cance
 	return ctx, func() { stop(); cancel() }
 }
 
-// Get implements Store.
-func (t *tree) Get(ctx context.Context, key string) (Entry, error) {
+// Get implements store.Store.
+func (t *tree) Get(ctx context.Context, key string) (store.Entry, error) {
 	ctx, done := t.withLifetime(ctx)
 	defer done()
 
 	r, err := t.keys.Get(ctx, t.objects+key)
 	if err != nil {
-		return Entry{}, wrap("get", err)
+		return store.Entry{}, wrap("get", err)
 	}
 
 	if len(r.Kvs) == 0 {
-		return Entry{}, ErrNotFound
+		return store.Entry{}, store.ErrNotFound
 	}
 
-	return Entry{key, r.Kvs[0].Value, r.Kvs[0].ModRevision}, nil
+	return store.Entry{Key: key, Value: r.Kvs[0].Value, Revision: r.Kvs[0].ModRevision}, nil
 }
 
-// Revision implements Store. A linearizable read of any key waits until the member has
+// Revision implements store.Store. A linearizable read of any key waits until the member has
 // applied all committed changes, so any key works if there is no revisionKey.
 func (t *tree) Revision(ctx context.Context) (int64, error) {
 	ctx, done := t.withLifetime(ctx)
@@ -81,8 +83,8 @@ func (t *tree) Revision(ctx context.Context) (int64, error) {
 	return modRevision(r.Kvs), nil
 }
 
-// List implements Store.
-func (t *tree) List(ctx context.Context, r Range) (Page, error) {
+// List implements store.Store.
+func (t *tree) List(ctx context.Context, r store.Range) (store.Page, error) {
 	ctx, done := t.withLifetime(ctx)
 	defer done()
 
@@ -91,33 +93,33 @@ func (t *tree) List(ctx context.Context, r Range) (Page, error) {
 	from := max(prefix, t.objects+r.After+"\x00")
 	if from >= end && end != "\x00" {
 		rev, err := t.Revision(ctx)
-		return Page{Revision: rev}, err
+		return store.Page{Revision: rev}, err
 	}
 
 	resp, err := t.keys.Get(
 		ctx, from, clientv3.WithRange(end), clientv3.WithLimit(int64(r.Limit)), clientv3.WithRev(r.Revision),
 	)
 	if err != nil {
-		return Page{}, wrap("list", err)
+		return store.Page{}, wrap("list", err)
 	}
 
-	p := Page{Entries: make([]Entry, len(resp.Kvs)), Revision: resp.Header.Revision, More: resp.More}
+	p := store.Page{Entries: make([]store.Entry, len(resp.Kvs)), Revision: resp.Header.Revision, More: resp.More}
 	if r.Revision != 0 {
 		p.Revision = r.Revision
 	}
 
 	for i, kv := range resp.Kvs {
-		p.Entries[i] = Entry{string(kv.Key[len(t.objects):]), kv.Value, kv.ModRevision}
+		p.Entries[i] = store.Entry{Key: string(kv.Key[len(t.objects):]), Value: kv.Value, Revision: kv.ModRevision}
 	}
 
 	return p, nil
 }
 
-// Commit implements Store. After a conflict it repeats the transaction with reads of the
+// Commit implements store.Store. After a conflict it repeats the transaction with reads of the
 // compared keys, to find out which of them changed. The first attempt has no reads, because
 // etcd would write them to the raft log each time.
-func (t *tree) Commit(ctx context.Context, txn Txn) (int64, error) {
-	if err := txn.validate(); err != nil {
+func (t *tree) Commit(ctx context.Context, txn store.Txn) (int64, error) {
+	if err := txn.Validate(); err != nil {
 		return 0, err
 	}
 
@@ -156,14 +158,14 @@ func (t *tree) Commit(ctx context.Context, txn Txn) (int64, error) {
 	}
 
 	found := func(i int) int64 { return modRevision(r.Responses[i].GetResponseRange().Kvs) }
-	conflict := &ConflictError{Revision: r.Header.Revision}
+	conflict := &store.ConflictError{Revision: r.Header.Revision}
 	if t.revisionKey != "" {
 		conflict.Revision = found(len(txn.If))
 	}
 
 	for i, c := range txn.If {
 		if have := found(i); have != c.Revision {
-			conflict.Failed = append(conflict.Failed, Compare{c.Key, have})
+			conflict.Failed = append(conflict.Failed, store.Compare{Key: c.Key, Revision: have})
 		}
 	}
 
@@ -172,7 +174,7 @@ func (t *tree) Commit(ctx context.Context, txn Txn) (int64, error) {
 
 // reads returns operations that read the revisions of the compared keys, followed by that
 // of revisionKey.
-func (t *tree) reads(compared []Compare) []clientv3.Op {
+func (t *tree) reads(compared []store.Compare) []clientv3.Op {
 	gets := make([]clientv3.Op, len(compared), len(compared)+1)
 	for i, c := range compared {
 		gets[i] = clientv3.OpGet(t.objects+c.Key, clientv3.WithKeysOnly())
@@ -185,10 +187,10 @@ func (t *tree) reads(compared []Compare) []clientv3.Op {
 	return gets
 }
 
-// Watch implements Store. With a revisionKey it watches the whole prefix, since events of
+// Watch implements store.Store. With a revisionKey it watches the whole prefix, since events of
 // that key show the progress.
-func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[Batch, error] {
-	return func(yield func(Batch, error) bool) {
+func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[store.Batch, error] {
+	return func(yield func(store.Batch, error) bool) {
 		ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 		defer cancel()
 
@@ -203,19 +205,19 @@ func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[B
 		) {
 			if err := r.Err(); err != nil {
 				if ctx.Err() == nil {
-					yield(Batch{}, wrap("watch", err))
+					yield(store.Batch{}, wrap("watch", err))
 				}
 
 				return
 			}
 
-			b := Batch{Events: make([]Event, 0, len(r.Events))}
+			b := store.Batch{Events: make([]store.Event, 0, len(r.Events))}
 			for _, ev := range r.Events {
 				b.Revision = ev.Kv.ModRevision
 				if key := string(ev.Kv.Key); strings.HasPrefix(key, prefix) {
-					b.Events = append(b.Events, Event{
-						Entry{key[len(t.objects):], ev.Kv.Value, ev.Kv.ModRevision},
-						ev.Type == clientv3.EventTypeDelete,
+					b.Events = append(b.Events, store.Event{
+						Entry:   store.Entry{Key: key[len(t.objects):], Value: ev.Kv.Value, Revision: ev.Kv.ModRevision},
+						Deleted: ev.Type == clientv3.EventTypeDelete,
 					})
 				}
 			}
@@ -231,12 +233,12 @@ func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[B
 		}
 
 		if ctx.Err() == nil {
-			yield(Batch{}, errors.New("watch: stream ended"))
+			yield(store.Batch{}, errors.New("watch: stream ended"))
 		}
 	}
 }
 
-// Compact implements Store.
+// Compact implements store.Store.
 func (t *tree) Compact(ctx context.Context, revision int64) error {
 	_, err := t.keys.Compact(ctx, revision)
 	return wrap("compact", err)
@@ -248,13 +250,13 @@ func wrap(what string, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, rpctypes.ErrCompacted):
-		err = ErrCompacted
+		err = store.ErrCompacted
 	case errors.Is(err, rpctypes.ErrNoSpace):
-		err = ErrFull
+		err = store.ErrFull
 	case errors.Is(err, rpctypes.ErrTooManyOps), errors.Is(err, rpctypes.ErrRequestTooLarge):
 		err = fmt.Errorf("%w: %w", errTransactionLimits, err)
 	case hasText(err, rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner)):
-		err = ErrLearner
+		err = store.ErrLearner
 	case hasText(err, rpctypes.ErrUserEmpty):
 		err = fmt.Errorf("%w: %w", errNoUser, err)
 	case hasText(err, rpctypes.ErrAuthFailed):
@@ -269,7 +271,7 @@ func wrap(what string, err error) error {
 		errors.Is(err, rpctypes.ErrStopped),
 		status.Code(err) == codes.Unavailable,                  // no member was reached
 		strings.Contains(err.Error(), "raft proposal dropped"): // etcd has no error value for this
-		err = fmt.Errorf("%w: %w", ErrNoLeader, err)
+		err = fmt.Errorf("%w: %w", store.ErrNoLeader, err)
 	}
 
 	return fmt.Errorf("%s: %w", what, err)

@@ -1,4 +1,4 @@
-package store_test
+package etcd
 
 import (
 	"context"
@@ -30,8 +30,8 @@ func TestMain(m *testing.M) {
 var clusterd = etcdtest.User{Name: "clusterd", Password: "only ours"}
 
 // as returns a configuration with the credentials of u.
-func as(u etcdtest.User, endpoints ...string) store.ExternalConfig {
-	return store.ExternalConfig{
+func as(u etcdtest.User, endpoints ...string) ExternalConfig {
+	return ExternalConfig{
 		Endpoints: endpoints,
 		Prefix:    "/clusterd",
 		Name:      "s1",
@@ -44,12 +44,12 @@ func as(u etcdtest.User, endpoints ...string) store.ExternalConfig {
 // user may only access keys below the prefix.
 func TestExternalThreeMembers(t *testing.T) {
 	t.Parallel()
-	etcd := etcdtest.StartMembers(t, 3)
-	root := etcdtest.EnableAuth(t, etcd.Endpoints...)
+	members := etcdtest.StartMembers(t, 3)
+	root := etcdtest.EnableAuth(t, members.Endpoints...)
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
 	n := 0
 	storetest.Run(t, func(t *testing.T) store.Store {
-		c := as(clusterd, etcd.Endpoints...)
+		c := as(clusterd, members.Endpoints...)
 		n++
 		c.Prefix += "/" + strconv.Itoa(n)
 
@@ -60,7 +60,7 @@ func TestExternalThreeMembers(t *testing.T) {
 // compacted is a store that root compacts. Servers do not compact an external etcd, and are
 // not allowed to.
 type compacted struct {
-	*store.External
+	*External
 	root *clientv3.Client
 }
 
@@ -77,10 +77,10 @@ func TestExternalLosesMembers(t *testing.T) {
 	const writers = 3
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	etcd := etcdtest.StartMembers(t, 3)
-	root := etcdtest.EnableAuth(t, etcd.Endpoints...)
+	members := etcdtest.StartMembers(t, 3)
+	root := etcdtest.EnableAuth(t, members.Endpoints...)
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
-	s := openExternal(t, as(clusterd, etcd.Endpoints...))
+	s := openExternal(t, as(clusterd, members.Endpoints...))
 
 	running, stop := context.WithCancel(ctx)
 	var counting, watching sync.WaitGroup
@@ -117,10 +117,10 @@ func TestExternalLosesMembers(t *testing.T) {
 	}
 	goesOn("at the start")
 
-	for i := range etcd.Endpoints {
-		etcd.Kill(i)
+	for i := range members.Endpoints {
+		members.Kill(i)
 		goesOn(fmt.Sprintf("while member %d is down", i))
-		etcd.Start(i)
+		members.Start(i)
 		goesOn(fmt.Sprintf("once member %d is back", i))
 	}
 
@@ -165,15 +165,15 @@ const end = "/end"
 // first, and therefore cannot authenticate it.
 func TestExternalWaitsForLeader(t *testing.T) {
 	t.Parallel()
-	etcd := etcdtest.StartMembers(t, 3)
-	root := etcdtest.EnableAuth(t, etcd.Endpoints...)
+	members := etcdtest.StartMembers(t, 3)
+	root := etcdtest.EnableAuth(t, members.Endpoints...)
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
-	etcd.Kill(0)
-	etcd.Kill(1)
+	members.Kill(0)
+	members.Kill(1)
 	var logins atomic.Int32
 	again := make(chan struct{})
 	opened := make(chan error, 1)
-	conf := as(clusterd, etcd.Endpoints...)
+	conf := as(clusterd, members.Endpoints...)
 	conf.Password = func() (string, error) {
 		if logins.Add(1) == 2 {
 			close(again)
@@ -182,7 +182,7 @@ func TestExternalWaitsForLeader(t *testing.T) {
 		return clusterd.Password, nil
 	}
 	go func() {
-		s, err := store.OpenExternal(t.Context(), conf)
+		s, err := OpenExternal(t.Context(), conf)
 		if err == nil {
 			err = s.Close()
 		}
@@ -192,7 +192,7 @@ func TestExternalWaitsForLeader(t *testing.T) {
 
 	select {
 	case <-again:
-		etcd.Start(0)
+		members.Start(0)
 	case err := <-opened:
 		t.Fatalf("opened without a leader: %v", err)
 	}
@@ -422,7 +422,7 @@ func TestExternalTokenExpires(t *testing.T) {
 func TestExternalCertificateUser(t *testing.T) {
 	cert, key := selfSigned(t)
 	etcd := etcdtest.Start(t, withTLS(cert, key))
-	with := func(c store.ExternalConfig) store.ExternalConfig {
+	with := func(c ExternalConfig) ExternalConfig {
 		c.CAFile = cert
 		c.CertFile = cert
 		c.KeyFile = key
@@ -437,7 +437,7 @@ func TestExternalCertificateUser(t *testing.T) {
 	}
 
 	root := etcdtest.EnableAuthWith(t, clientv3.Config{Endpoints: []string{etcd}, TLS: conf})
-	if s, err := store.OpenExternal(t.Context(), ours); !errors.Is(err, store.ErrAuth) {
+	if s, err := OpenExternal(t.Context(), ours); !errors.Is(err, store.ErrAuth) {
 		t.Errorf("without a user: got %v, %v", s, err)
 	}
 
@@ -488,13 +488,13 @@ func TestExternalUsers(t *testing.T) {
 	etcd := etcdtest.Start(t, nil)
 	root := etcdtest.EnableAuth(t, etcd)
 	whole := etcdtest.PermitPrefix("/clusterd")
-	user := func(name string, rights ...etcdtest.Permission) store.ExternalConfig {
+	user := func(name string, rights ...etcdtest.Permission) ExternalConfig {
 		u := etcdtest.User{Name: name, Password: "of " + name}
 		etcdtest.AddUser(t, root, u, rights...)
 
 		return as(u, etcd)
 	}
-	with := func(c store.ExternalConfig, password string, err error) store.ExternalConfig {
+	with := func(c ExternalConfig, password string, err error) ExternalConfig {
 		c.Password = func() (string, error) { return password, err }
 		return c
 	}
@@ -506,7 +506,7 @@ func TestExternalUsers(t *testing.T) {
 	}
 	const rights = "as %s: read and write: etcd rejected this server: the user must be allowed to read and write all keys below --etcd-prefix"
 	for name, c := range map[string]struct {
-		conf store.ExternalConfig
+		conf ExternalConfig
 		want string
 	}{
 		"no user": {at(etcd, "s1"), "etcd requires a user: set --etcd-username and --etcd-password-file"},
@@ -538,7 +538,7 @@ func TestExternalUsers(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			defer cancel()
 
-			s, err := store.OpenExternal(ctx, c.conf)
+			s, err := OpenExternal(ctx, c.conf)
 			if err == nil {
 				s.Close()
 			}

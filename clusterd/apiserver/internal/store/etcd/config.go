@@ -1,4 +1,4 @@
-package store
+package etcd
 
 import (
 	"errors"
@@ -13,10 +13,12 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 )
 
-// EtcdConfig configures a member of the cluster's store.
-type EtcdConfig struct {
+// Config configures a member of the cluster's store.
+type Config struct {
 	Dir  string // data directory, created with mode 0700
 	Name string // name of this member, unique in the cluster
 
@@ -50,7 +52,7 @@ type EtcdConfig struct {
 const maxRequest = 16 << 20
 
 // embed returns the configuration for etcd, and the path of the client socket.
-func (c EtcdConfig) embed() (cfg *embed.Config, socket string, err error) {
+func (c Config) embed() (cfg *embed.Config, socket string, err error) {
 	if c.Dir == "" || c.PeerCert == "" || c.PeerKey == "" || c.PeerCA == "" {
 		return nil, "", errors.New("a data directory and the peer certificate, key and CA files are required")
 	}
@@ -101,7 +103,7 @@ func (c EtcdConfig) embed() (cfg *embed.Config, socket string, err error) {
 		cfg.QuotaBackendBytes = 8 << 30
 	}
 
-	cfg.MaxTxnOps = MaxOps
+	cfg.MaxTxnOps = store.MaxOps
 	cfg.MaxRequestBytes = maxRequest
 	// A transaction has up to a megabyte. With the defaults, a member would read gigabytes
 	// of log at its start, and keep the end of the log in memory.
@@ -126,7 +128,7 @@ func (c EtcdConfig) embed() (cfg *embed.Config, socket string, err error) {
 }
 
 // peerTLS returns the TLS configuration for connections between members.
-func (c EtcdConfig) peerTLS() transport.TLSInfo {
+func (c Config) peerTLS() transport.TLSInfo {
 	info := transport.TLSInfo{CertFile: c.PeerCert, KeyFile: c.PeerKey, TrustedCAFile: c.PeerCA, ClientCertAuth: true}
 	if c.PeerName != "" {
 		info.AllowedHostnames = []string{c.PeerName}
@@ -135,7 +137,7 @@ func (c EtcdConfig) peerTLS() transport.TLSInfo {
 	return info
 }
 
-func (c EtcdConfig) logger() hclog.Logger {
+func (c Config) logger() hclog.Logger {
 	if c.Log == nil {
 		return hclog.NewNullLogger()
 	}

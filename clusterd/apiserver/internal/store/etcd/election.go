@@ -1,4 +1,4 @@
-package store
+package etcd
 
 import (
 	"context"
@@ -24,7 +24,7 @@ const leaseSeconds = 3
 // campaignRetry is the delay before a failed campaign is repeated.
 const campaignRetry = 500 * time.Millisecond
 
-// WatchLeadership implements Store. The first call makes this server a candidate until
+// WatchLeadership implements store.Store. The first call makes this server a candidate until
 // Close.
 func (s *External) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 	return func(yield func(bool) bool) {

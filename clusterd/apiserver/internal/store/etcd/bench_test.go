@@ -1,4 +1,4 @@
-package store_test
+package etcd
 
 import (
 	"fmt"
@@ -13,8 +13,8 @@ import (
 func BenchmarkBareBinds(b *testing.B) {
 	const pods, batch = 10_000, 100
 
-	s, err := store.OpenEtcd(b.Context(),
-		func() store.EtcdConfig { c := etcdConfig(b, b.TempDir()); c.NoSync = false; return c }())
+	s, err := Open(b.Context(),
+		func() Config { c := etcdConfig(b, b.TempDir()); c.NoSync = false; return c }())
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package store
+package etcd
 
 import (
 	"context"
@@ -33,7 +33,7 @@ const (
 
 // startMember starts the member. If it has to join a cluster, it uses the current list of
 // members.
-func (c EtcdConfig) startMember(ctx context.Context, cfg *embed.Config) (*embed.Etcd, error) {
+func (c Config) startMember(ctx context.Context, cfg *embed.Config) (*embed.Etcd, error) {
 	if _, err := os.Stat(filepath.Join(c.Dir, "member", "wal")); !c.Join || err == nil {
 		return embed.StartEtcd(cfg)
 	}
@@ -80,7 +80,7 @@ func (c EtcdConfig) startMember(ctx context.Context, cfg *embed.Config) (*embed.
 // fetchMemberList requests the current members from all other members. A member that lags
 // behind may not know this one yet, so the result is the first list that contains it, in
 // the order of addresses.
-func (c EtcdConfig) fetchMemberList(ctx context.Context) (map[string]string, error) {
+func (c Config) fetchMemberList(ctx context.Context) (map[string]string, error) {
 	via, err := transport.NewTransport(c.peerTLS(), askTimeout)
 	if err != nil {
 		return nil, err

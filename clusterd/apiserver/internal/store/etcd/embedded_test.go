@@ -1,8 +1,7 @@
-package store_test
+package etcd
 
 import (
 	"bufio"
-	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -18,7 +17,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -27,69 +25,22 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store/storetest"
 )
 
-func TestMemory(t *testing.T) {
-	storetest.Run(t, func(t *testing.T) store.Store {
-		m := store.NewMemory()
-		t.Cleanup(func() { m.Close() })
-
-		return m
-	})
-}
-
 func TestEtcd(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) store.Store { return openEtcd(t, t.TempDir()) })
 }
 
-// TestMemoryInBubble checks that a watch of Memory is durably blocked, so that virtual time
-// advances.
-func TestMemoryInBubble(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m := store.NewMemory()
-		var seen []int64
-		ctx, cancel := context.WithCancel(t.Context())
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			for b := range m.Watch(ctx, "/", 0) {
-				seen = append(seen, b.Revision)
-			}
-		})
-		wg.Go(func() {
-			for range m.WatchLeadership(ctx) {
-			}
-		})
-		synctest.Wait()
-
-		for range 3 {
-			time.Sleep(time.Hour)
-
-			if _, err := m.Commit(ctx, store.Txn{Then: []store.Op{store.Put("/a", nil)}}); err != nil {
-				t.Fatal(err)
-			}
-
-			synctest.Wait()
-		}
-
-		if len(seen) != 4 {
-			t.Errorf("the watch returned %v", seen)
-		}
-
-		cancel()
-		wg.Wait()
-	})
-}
-
 // etcdConfig returns the configuration of a single-member cluster with a peer certificate.
-func etcdConfig(t testing.TB, dir string) store.EtcdConfig {
+func etcdConfig(t testing.TB, dir string) Config {
 	cert, key := selfSigned(t)
 	log := hclog.New(&hclog.LoggerOptions{Name: "etcd", Level: hclog.Error, Output: testWriter{t}})
 
-	return store.EtcdConfig{Dir: dir, Name: "s1", PeerCert: cert, PeerKey: key, PeerCA: cert, Log: log}
+	return Config{Dir: dir, Name: "s1", PeerCert: cert, PeerKey: key, PeerCA: cert, Log: log}
 }
 
-func openEtcd(t testing.TB, dir string) *store.Etcd {
+func openEtcd(t testing.TB, dir string) *Embedded {
 	t.Helper()
 
-	s, err := store.OpenEtcd(t.Context(), etcdConfig(t, dir))
+	s, err := Open(t.Context(), etcdConfig(t, dir))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -210,7 +161,7 @@ func TestEtcdSurvivesKill(t *testing.T) {
 
 // writeForever writes from four goroutines, and prints acknowledged writes.
 func writeForever(t *testing.T, dir string) {
-	s, err := store.OpenEtcd(t.Context(), etcdConfig(t, dir))
+	s, err := Open(t.Context(), etcdConfig(t, dir))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -287,7 +238,7 @@ func TestEtcdClientIsPrivate(t *testing.T) {
 }
 
 func TestEtcdRequiresPeerCertificates(t *testing.T) {
-	if _, err := store.OpenEtcd(t.Context(), store.EtcdConfig{Dir: t.TempDir()}); err == nil {
+	if _, err := Open(t.Context(), Config{Dir: t.TempDir()}); err == nil {
 		t.Fatal("opened a store without peer certificates")
 	}
 }

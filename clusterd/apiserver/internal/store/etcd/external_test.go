@@ -1,4 +1,4 @@
-package store_test
+package etcd
 
 import (
 	"context"
@@ -18,10 +18,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/etcdtest"
 )
 
-func openExternal(t testing.TB, c store.ExternalConfig) *store.External {
+func openExternal(t testing.TB, c ExternalConfig) *External {
 	t.Helper()
 
-	s, err := store.OpenExternal(t.Context(), c)
+	s, err := OpenExternal(t.Context(), c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,8 +31,8 @@ func openExternal(t testing.TB, c store.ExternalConfig) *store.External {
 	return s
 }
 
-func at(endpoint, name string) store.ExternalConfig {
-	return store.ExternalConfig{Endpoints: []string{endpoint}, Prefix: "/clusterd", Name: name}
+func at(endpoint, name string) ExternalConfig {
+	return ExternalConfig{Endpoints: []string{endpoint}, Prefix: "/clusterd", Name: name}
 }
 
 // withTLS makes an etcd server use a certificate, and require one from clients.
@@ -57,7 +57,7 @@ func TestExternalIsShared(t *testing.T) {
 	neighbour := at(end, "s1")
 	neighbour.Prefix = "/clusterd2"
 	other := openExternal(t, neighbour)
-	put := func(s *store.External, key string) int64 {
+	put := func(s *External, key string) int64 {
 		t.Helper()
 
 		rev, err := s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, []byte("x"))}})
@@ -110,7 +110,7 @@ func TestExternalElection(t *testing.T) {
 	end := etcdtest.Start(t, nil)
 	one := openExternal(t, at(end, "s1"))
 	two := openExternal(t, at(end, "s2"))
-	await := func(s *store.External, want bool) {
+	await := func(s *External, want bool) {
 		t.Helper()
 
 		for is := range s.WatchLeadership(ctx) {
@@ -191,7 +191,7 @@ func TestExternalElection(t *testing.T) {
 }
 
 // leading sends every change of the leadership of s, until ctx ends.
-func leading(ctx context.Context, all *sync.WaitGroup, s *store.External) <-chan bool {
+func leading(ctx context.Context, all *sync.WaitGroup, s *External) <-chan bool {
 	leads := make(chan bool)
 	all.Go(func() {
 		for is := range s.WatchLeadership(ctx) {
@@ -336,7 +336,7 @@ func TestExternalErrors(t *testing.T) {
 	other, otherKey := selfSigned(t)
 	secure := etcdtest.Start(t, withTLS(cert, key))
 	small := etcdtest.Start(t, func(c *embed.Config) { c.MaxTxnOps = 128 })
-	openExternal(t, store.ExternalConfig{
+	openExternal(t, ExternalConfig{
 		Endpoints: []string{"https://127.0.0.1:1", secure},
 		Prefix:    "/clusterd",
 		CAFile:    cert,
@@ -345,54 +345,54 @@ func TestExternalErrors(t *testing.T) {
 	})
 
 	for name, c := range map[string]struct {
-		conf store.ExternalConfig
+		conf ExternalConfig
 		want string
 	}{
-		"no endpoint": {store.ExternalConfig{}, "there is no etcd endpoint"},
+		"no endpoint": {ExternalConfig{}, "there is no etcd endpoint"},
 		"no scheme": {
-			store.ExternalConfig{Endpoints: []string{"10.0.0.1:2379"}},
+			ExternalConfig{Endpoints: []string{"10.0.0.1:2379"}},
 			"is not a URL of the form https://host:port",
 		},
 		"no port": {
-			store.ExternalConfig{Endpoints: []string{"https://10.0.0.1"}},
+			ExternalConfig{Endpoints: []string{"https://10.0.0.1"}},
 			"is not a URL of the form https://host:port",
 		},
-		"without TLS":   {store.ExternalConfig{Endpoints: []string{"http://10.0.0.1:2379"}}, "must use https"},
-		"mixed schemes": {store.ExternalConfig{Endpoints: []string{secure, small}}, "must use https, or none"},
+		"without TLS":   {ExternalConfig{Endpoints: []string{"http://10.0.0.1:2379"}}, "must use https"},
+		"mixed schemes": {ExternalConfig{Endpoints: []string{secure, small}}, "must use https, or none"},
 		"prefix": {
-			store.ExternalConfig{Endpoints: []string{secure}, Prefix: "/x/"},
+			ExternalConfig{Endpoints: []string{secure}, Prefix: "/x/"},
 			"must begin with a slash",
 		},
 		"certificate alone": {
-			store.ExternalConfig{Endpoints: []string{secure}, CertFile: cert},
+			ExternalConfig{Endpoints: []string{secure}, CertFile: cert},
 			"must be set together",
 		},
-		"no such file": {store.ExternalConfig{Endpoints: []string{secure}, CAFile: "/nowhere"}, "/nowhere"},
+		"no such file": {ExternalConfig{Endpoints: []string{secure}, CAFile: "/nowhere"}, "/nowhere"},
 		"other CA": {
-			store.ExternalConfig{Endpoints: []string{secure}, CAFile: other, CertFile: cert, KeyFile: key},
+			ExternalConfig{Endpoints: []string{secure}, CAFile: other, CertFile: cert, KeyFile: key},
 			secure + ": tls: failed to verify certificate",
 		},
 		"system's CAs": {
-			store.ExternalConfig{Endpoints: []string{secure}, CertFile: cert, KeyFile: key},
+			ExternalConfig{Endpoints: []string{secure}, CertFile: cert, KeyFile: key},
 			"unknown authority",
 		},
 		"other certificate": {
-			store.ExternalConfig{Endpoints: []string{secure}, CAFile: cert, CertFile: other, KeyFile: otherKey},
+			ExternalConfig{Endpoints: []string{secure}, CAFile: cert, CertFile: other, KeyFile: otherKey},
 			"unknown certificate authority",
 		},
 		"no certificate": {
-			store.ExternalConfig{Endpoints: []string{secure}, CAFile: cert},
+			ExternalConfig{Endpoints: []string{secure}, CAFile: cert},
 			"certificate required",
 		},
 		"no listener": {
-			store.ExternalConfig{Endpoints: []string{"http://127.0.0.1:1"}},
+			ExternalConfig{Endpoints: []string{"http://127.0.0.1:1"}},
 			"http://127.0.0.1:1: dial tcp 127.0.0.1:1: connect: connection refused",
 		},
 		"http instead of https": {
-			store.ExternalConfig{Endpoints: []string{strings.Replace(secure, "https", "http", 1)}},
+			ExternalConfig{Endpoints: []string{strings.Replace(secure, "https", "http", 1)}},
 			"EOF",
 		},
-		"default limits of etcd": {store.ExternalConfig{Endpoints: []string{small}}, "--max-txn-ops=1024"},
+		"default limits of etcd": {ExternalConfig{Endpoints: []string{small}}, "--max-txn-ops=1024"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
@@ -402,7 +402,7 @@ func TestExternalErrors(t *testing.T) {
 				c.conf.Prefix = "/clusterd"
 			}
 
-			s, err := store.OpenExternal(ctx, c.conf)
+			s, err := OpenExternal(ctx, c.conf)
 			if err == nil {
 				s.Close()
 			}

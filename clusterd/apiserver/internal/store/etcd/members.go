@@ -1,0 +1,140 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+)
+
+var _ store.Membership = (*Embedded)(nil)
+
+// Members implements store.Membership.
+func (s *Embedded) Members(ctx context.Context) ([]store.Member, error) {
+	r, err := s.kv.MemberList(ctx)
+	if err != nil {
+		return nil, wrap("list members", err)
+	}
+
+	return s.members(r.Members), nil
+}
+
+// Self implements store.Membership.
+func (s *Embedded) Self() store.Member {
+	for _, m := range s.members(s.localMembers()) {
+		if m.Self {
+			return m
+		}
+	}
+
+	return store.Member{} // this member was removed
+}
+
+// localMembers returns the members from local data, without a request.
+func (s *Embedded) localMembers() (all []*etcdserverpb.Member) {
+	for _, m := range s.member.Server.Cluster().Members() {
+		all = append(all, &etcdserverpb.Member{
+			ID:        uint64(m.ID),
+			Name:      m.Name,
+			PeerURLs:  m.PeerURLs,
+			IsLearner: m.IsLearner,
+		})
+	}
+
+	return all
+}
+
+func (s *Embedded) members(all []*etcdserverpb.Member) []store.Member {
+	var out []store.Member
+	for _, m := range all {
+		member := store.Member{
+			ID:      m.ID,
+			Name:    m.Name,
+			Learner: m.IsLearner,
+			Self:    m.ID == uint64(s.member.Server.MemberID()),
+			Leader:  m.ID == uint64(s.member.Server.Leader()),
+		}
+		if len(m.PeerURLs) > 0 {
+			member.Address = strings.TrimPrefix(m.PeerURLs[0], "https://")
+		}
+
+		out = append(out, member)
+	}
+
+	slices.SortFunc(out, func(a, b store.Member) int { return strings.Compare(a.Address, b.Address) })
+
+	return out
+}
+
+// AddLearner implements store.Membership.
+func (s *Embedded) AddLearner(ctx context.Context, address string) error {
+	_, err := s.kv.MemberAddAsLearner(ctx, []string{"https://" + address})
+	if errors.Is(err, rpctypes.ErrPeerURLExist) {
+		return nil // a repeated request
+	}
+
+	return wrapMembershipError("add a member", err)
+}
+
+// Promote implements store.Membership.
+func (s *Embedded) Promote(ctx context.Context, id uint64) error {
+	_, err := s.kv.MemberPromote(ctx, id)
+	if errors.Is(err, rpctypes.ErrMemberNotLearner) {
+		return nil
+	}
+
+	return wrapMembershipError("promote a member", err)
+}
+
+// Remove implements store.Membership.
+func (s *Embedded) Remove(ctx context.Context, id uint64) error {
+	_, err := s.kv.MemberRemove(ctx, id)
+	if errors.Is(err, rpctypes.ErrMemberNotFound) {
+		return nil
+	}
+
+	return wrapMembershipError("remove a member", err)
+}
+
+// wrapMembershipError maps errors of membership changes.
+func wrapMembershipError(what string, err error) error {
+	for _, soon := range []error{rpctypes.ErrUnhealthy, rpctypes.ErrTooManyLearners, rpctypes.ErrMemberNotEnoughStarted,
+		rpctypes.ErrMemberLearnerNotReady, rpctypes.ErrMemberExist} {
+		if errors.Is(err, soon) {
+			return fmt.Errorf("%s: %w: %w", what, store.ErrUnsettled, err)
+		}
+	}
+
+	return wrap(what, err)
+}
+
+// TransferLeadership implements store.Membership.
+func (s *Embedded) TransferLeadership(ctx context.Context) error {
+	srv := s.member.Server
+	if srv.Leader() != srv.MemberID() {
+		return nil
+	}
+
+	members, err := s.Members(ctx)
+	if err != nil {
+		return err
+	}
+
+	for _, m := range members {
+		if m.Self || m.Learner || m.Name == "" {
+			continue
+		}
+
+		if _, err = s.kv.MoveLeader(ctx, m.ID); err == nil {
+			return nil
+		}
+	}
+
+	return wrap("transfer leadership", err)
+}
