@@ -61,7 +61,8 @@ func TestDependencies(t *testing.T) {
 	}
 	mounts := &api.Pod{Meta: api.Meta{Name: "db-1", Namespace: "shop"}}
 	mounts.Spec.Mounts = map[string]api.Mount{"/a": {Volume: "gone"}, "/b": {Volume: "lost"}, "/c": {Volume: "fine"}}
-	small := &api.Volume{Status: api.VolumeStatus{Node: "w1", Data: api.VolumeData{Size: "64Mi", Message: "disk full"}}}
+	small := &api.Volume{Status: api.VolumeStatus{Node: "w1"}}
+	small.Status.Data = api.VolumeData{Size: "64Mi", Reason: api.ReasonNodeError, Message: "disk full"}
 	small.Effective.Size = "256Mi"
 	onSmall := &api.Pod{
 		Meta:   api.Meta{Name: "db-2", Namespace: "shop"},
