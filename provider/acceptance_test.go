@@ -17,13 +17,14 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestAcceptance runs the real Terraform against a real cluster with simulated nodes (layer 5).
 // These tests are not built with the race detector, which would not see the hundreds of
 // processes that take most of the time.
 func TestAcceptance(t *testing.T) {
-	skipIfShort(t)
+	requireTerraform(t)
 
 	c := &cluster{
 		testcluster.Start(t, testcluster.Config{Nodes: 3}),
@@ -103,7 +104,7 @@ func TestEveryKindHasCasesAndExample(t *testing.T) {
 		}
 
 		for _, file := range []string{"resource.tf", "import.sh"} {
-			_, err := os.Stat(filepath.Join("../examples/resources/clusterd_"+strings.ToLower(i.Name), file))
+			_, err := os.Stat(filepath.Join(testkit.Path("examples/resources/clusterd_")+strings.ToLower(i.Name), file))
 			if err != nil {
 				t.Errorf("kind %s has no example: %v", i.Name, err)
 			}
@@ -111,13 +112,11 @@ func TestEveryKindHasCasesAndExample(t *testing.T) {
 	}
 }
 
-// skipIfShort skips a test that runs the real Terraform in short mode.
-func skipIfShort(t *testing.T) {
+// requireTerraform starts a test that runs the real Terraform (layer 5), in parallel to the others.
+func requireTerraform(t *testing.T) {
 	t.Helper()
-
-	if testing.Short() {
-		t.Skip("runs Terraform (layer 5): use make testacc, or leave out -short")
-	}
+	testkit.Require(t, testkit.Program("terraform"))
+	t.Parallel()
 }
 
 // buildConfig returns a configuration with a provider block for the cluster.

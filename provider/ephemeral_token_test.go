@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // testEphemeralToken checks that the token of a run has only the permissions of its roles, and
@@ -38,7 +39,7 @@ func testEphemeralToken(t *testing.T, c *cluster) {
 	}
 
 	w := newWorkspace(t, c.provider(), env)
-	example := readFile(t, "../examples/ephemeral-resources/clusterd_token/ephemeral-resource.tf")
+	example := readFile(t, testkit.Path("examples/ephemeral-resources/clusterd_token/ephemeral-resource.tf"))
 	for _, step := range []struct {
 		name, from, to, more string
 		code                 int

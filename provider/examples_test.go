@@ -20,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // testExamples applies the examples of the registry documentation with the shipped binary. The
@@ -40,7 +41,7 @@ func testExamples(t *testing.T, c *cluster) {
 		t.Fatal(err)
 	}
 
-	dirs, err := filepath.Glob("../examples/resources/*")
+	dirs, err := filepath.Glob(testkit.Path("examples/resources/*"))
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no examples found", err)
 	}
@@ -82,7 +83,7 @@ func testExamples(t *testing.T, c *cluster) {
 		w.run(0, "plan", "-detailed-exitcode")
 
 		for _, e := range examples {
-			words := strings.Fields(readFile(t, filepath.Join("../examples/resources", e.kind, "import.sh")))
+			words := strings.Fields(readFile(t, filepath.Join(testkit.Path("examples/resources"), e.kind, "import.sh")))
 			id := strings.Replace(words[len(words)-1], "default/", e.namespace+"/", 1)
 			checkImportable(t, c, e.kind, id)
 		}
@@ -94,7 +95,7 @@ func testExamples(t *testing.T, c *cluster) {
 // dataSourceExamples applies the examples of data sources and functions, with the app and the
 // service of dataLists.
 func dataSourceExamples(t *testing.T, _ *cluster, _ string) scenario {
-	dirs, err := filepath.Glob("../examples/data-sources/*")
+	dirs, err := filepath.Glob(testkit.Path("examples/data-sources/*"))
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no examples found", err)
 	}
@@ -104,7 +105,7 @@ func dataSourceExamples(t *testing.T, _ *cluster, _ string) scenario {
 		data += readFile(t, filepath.Join(dir, "data-source.tf"))
 	}
 
-	dirs, err = filepath.Glob("../examples/functions/*")
+	dirs, err = filepath.Glob(testkit.Path("examples/functions/*"))
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no examples found", err)
 	}
@@ -186,10 +187,10 @@ const requiredProviders = `terraform {
 // testProviderExample configures the provider like the first page of the registry documentation,
 // with the address of this cluster, and applies the first app of the operations guide.
 func testProviderExample(t *testing.T, c *cluster) {
-	config := mustReplace(t, readFile(t, "../examples/provider/provider.tf"), requiredProviders, "",
+	config := mustReplace(t, readFile(t, testkit.Path("examples/provider/provider.tf")), requiredProviders, "",
 		`"https://10.0.0.1:7443,https://10.0.0.2:7443"`, fmt.Sprintf("%q", c.URL()+","+c.URL()),
 		`"ca.crt"`, fmt.Sprintf("%q", c.CAFile()))
-	guide := guidetest.Blocks(t, "../docs/guides/operations.md")
+	guide := guidetest.Blocks(t, testkit.Path("docs/guides/operations.md"))
 	first := slices.IndexFunc(guide, func(b guidetest.Block) bool { return strings.HasPrefix(b.Text, "# main.tf\n") })
 	if first < 0 {
 		t.Fatal("the operations guide has no first app")
@@ -217,19 +218,19 @@ func testGuideExamples(t *testing.T, c *cluster) {
 		t.Fatal(err)
 	}
 
-	guides, err := filepath.Glob("../docs/guides/from-*.md")
+	guides, err := filepath.Glob(testkit.Path("docs/guides/from-*.md"))
 	if err != nil || len(guides) == 0 {
 		t.Fatal("no guides found", err)
 	}
 
 	guides = append(
 		guides,
-		"../docs/guides/access.md",
-		"../docs/guides/external-addresses.md",
-		"../docs/guides/names.md",
-		"../docs/guides/registries.md",
-		"../docs/guides/routes.md",
-		"../docs/guides/route-rules.md",
+		testkit.Path("docs/guides/access.md"),
+		testkit.Path("docs/guides/external-addresses.md"),
+		testkit.Path("docs/guides/names.md"),
+		testkit.Path("docs/guides/registries.md"),
+		testkit.Path("docs/guides/routes.md"),
+		testkit.Path("docs/guides/route-rules.md"),
 	)
 	for _, guide := range guides {
 		t.Run(strings.TrimSuffix(filepath.Base(guide), ".md"), func(t *testing.T) {
@@ -269,13 +270,13 @@ func testNginxExample(t *testing.T, c *cluster) {
 	c.grantHosts(t, ns, "web.test")
 	config := mustReplace(
 		t,
-		readFile(t, "../examples/nginx/main.tf"),
+		readFile(t, testkit.Path("examples/nginx/main.tf")),
 		requiredProviders,
 		"",
 		"provider \"clusterd\" {}\n",
 		c.buildConfig(ns, ""),
 	) +
-		readFile(t, "../examples/nginx/variables.tf") + readFile(t, "../examples/nginx/outputs.tf")
+		readFile(t, testkit.Path("examples/nginx/variables.tf")) + readFile(t, testkit.Path("examples/nginx/outputs.tf"))
 	step := func(name, value string, action plancheck.ResourceActionType) resource.TestStep {
 		// Another test uses the default port of the module.
 		variables := tfconfig.Variables{"node_port": tfconfig.StringVariable("31702")}

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // modules has the variables for each module in examples/modules.
@@ -48,7 +49,7 @@ func (c *cluster) createDeployerToken(t *testing.T, namespace string) string {
 // one configuration. The role deployer is sufficient, except for the module that creates a
 // namespace.
 func testModules(t *testing.T, c *cluster) {
-	dirs, err := filepath.Glob("../examples/modules/*/main.tf")
+	dirs, err := filepath.Glob(testkit.Path("examples/modules/*/main.tf"))
 	if err != nil || len(dirs) != len(modules) {
 		t.Fatalf("there are test variables for %d modules, and the modules %v (%v)", len(modules), dirs, err)
 	}
@@ -56,7 +57,7 @@ func testModules(t *testing.T, c *cluster) {
 	caller := newWorkspace(t, c.provider(), c.Env())
 	var calls strings.Builder
 	for name, variables := range modules {
-		err := os.CopyFS(filepath.Join(caller.dir, name), os.DirFS(filepath.Join("../examples/modules", name)))
+		err := os.CopyFS(filepath.Join(caller.dir, name), os.DirFS(filepath.Join(testkit.Path("examples/modules"), name)))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -42,7 +42,8 @@ func createPool(t *testing.T, c *cluster, namespace string) {
 
 // TestPoolInPlans requires that a plan fails if the pool is too small, unless it also enlarges it.
 func TestPoolInPlans(t *testing.T) {
-	skipIfShort(t)
+	requireTerraform(t)
+
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
 	createServiceTargets(t, c, "default")
 	createPool(t, c, "default")

@@ -14,12 +14,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestNode waits for a machine, then labels, cordons, drains and uncordons it. Destroy drains and
 // deletes the node. The first step is the example of the documentation.
 func TestNode(t *testing.T) {
-	skipIfShort(t)
+	requireTerraform(t)
+
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 1})}
 	nodes := client.Of(c.Client(), api.Nodes)
 	const w9 = "clusterd_node.w9"
@@ -45,7 +47,7 @@ func TestNode(t *testing.T) {
 	}
 	apply(t, late)
 	c.AddNode("w9") // it becomes ready shortly after
-	example := readFile(t, filepath.Join("../examples/resources/clusterd_node", "resource.tf"))
+	example := readFile(t, filepath.Join(testkit.Path("examples/resources/clusterd_node"), "resource.tf"))
 	apply(t,
 		resource.TestStep{
 			Config:           c.buildConfig("default", "%s", example),
@@ -86,7 +88,8 @@ func TestNode(t *testing.T) {
 // TestNodeAttributes runs the attribute tests for nodes. The machine must join before the node is
 // created, and again after it was deleted.
 func TestNodeAttributes(t *testing.T) {
-	skipIfShort(t)
+	requireTerraform(t)
+
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
 	c.AddNode("w9")
 

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // plugin calls the provider like Terraform, for tests that a configuration cannot express.
@@ -396,8 +397,8 @@ func testInterruptedCreate(t *testing.T, c *cluster) {
 		if err != nil || state.IsNull() {
 			t.Errorf("an interrupted create did not save the state (%v)", err)
 		}
-	case <-time.After(10 * time.Second):
-		t.Fatal("the create still runs 10 s after the interrupt")
+	case <-time.After(testkit.Timeout):
+		t.Fatal("the create still runs after the interrupt")
 	}
 }
 
@@ -463,8 +464,8 @@ func testEndedToken(t *testing.T, c *cluster) {
 			if err != nil || state.IsNull() {
 				t.Errorf("%s: the state was not saved (%v)", kind, err)
 			}
-		case <-time.After(20 * time.Second):
-			t.Fatalf("%s: apply still runs 20 s after the end of its token", kind)
+		case <-time.After(testkit.Timeout):
+			t.Fatalf("%s: apply still runs after the end of its token", kind)
 		}
 	}
 }
@@ -607,8 +608,8 @@ func TestServerRestart(t *testing.T) {
 		if got := formatDiagnostics(resp.Diagnostics); got != "" {
 			t.Errorf("the diagnostics of apply are %q", got)
 		}
-	case <-time.After(time.Minute):
-		t.Fatal("apply still runs a minute after the restart")
+	case <-time.After(testkit.Timeout):
+		t.Fatal("apply still runs after the restart")
 	}
 
 	a := c.getApp(t, "default", "web")

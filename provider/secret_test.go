@@ -25,7 +25,7 @@ import (
 // all logs at the trace level. No value may appear in Terraform's state, plans, output and logs, in
 // API responses, in the logs of servers and agents, in the store, or on the disk of a node.
 func TestSecretValuesDoNotLeak(t *testing.T) {
-	skipIfShort(t)
+	requireTerraform(t)
 
 	logs, err := os.Create(filepath.Join(t.TempDir(), "cluster.log"))
 	if err != nil {

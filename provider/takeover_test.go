@@ -96,7 +96,8 @@ func (c *cluster) getUIDs(t *testing.T) map[string]string {
 // TestTakeover replaces resources of every type with create_before_destroy. The replacement takes
 // the object over, and the deletion of the previous resource does not delete it.
 func TestTakeover(t *testing.T) {
-	skipIfShort(t)
+	requireTerraform(t)
+
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 2})}
 	w := newWorkspace(t, buildProvider(t), c.Env())
 	replace := func(addresses []string) (args []string) {
@@ -160,7 +161,8 @@ func TestTakeover(t *testing.T) {
 // TestTakeoverAfterInterruption checks that the next apply corrects the state and keeps the object
 // if Terraform was killed during a replacement.
 func TestTakeoverAfterInterruption(t *testing.T) {
-	skipIfShort(t)
+	requireTerraform(t)
+
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 1})}
 	folder := buildProvider(t)
 	w := newWorkspace(t, folder, c.Env())
@@ -256,7 +258,8 @@ resource "clusterd_config" "web" {
 // killed between the takeover and the saving of the state. It keeps an object that another resource
 // in the state manages.
 func TestDestroyAfterInterruption(t *testing.T) {
-	skipIfShort(t)
+	requireTerraform(t)
+
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 1})}
 	w := newWorkspace(t, buildProvider(t), c.Env())
 

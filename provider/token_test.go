@@ -21,6 +21,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // tokenLifecycle checks that only the current secret of a token is valid. A plan detects a new secret,
@@ -102,7 +103,7 @@ func (c *cluster) newClient(t *testing.T, token string) *client.Client {
 func testJoinToken(t *testing.T, c *cluster) {
 	w := newWorkspace(t, c.provider(), c.Env())
 	example := strings.ReplaceAll(
-		readFile(t, "../examples/ephemeral-resources/clusterd_join_token/ephemeral-resource.tf"), "w9", "guest",
+		readFile(t, testkit.Path("examples/ephemeral-resources/clusterd_join_token/ephemeral-resource.tf")), "w9", "guest",
 	)
 
 	mistakes := map[string]string{"role": `"admin"`, "ttl": `"1s"`, "uses": "0", "machine": `"W9!"`}
