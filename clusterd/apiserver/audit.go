@@ -43,12 +43,16 @@ const (
 // audit records the actions of a request. Reads, dry runs and routine reports of nodes are only
 // recorded if they were denied.
 func (s *Server) audit(r *request, code api.Code, err error) {
-	denied := code == api.Denied || code == api.Unauthenticated
-	if s.cfg.Audit == nil || r.Audited || !denied && !isAudited(r) {
+	if s.cfg.Audit == nil || r.Audited {
 		return
 	}
 
-	e := AuditEntry{
+	denied := code == api.Denied || code == api.Unauthenticated
+	if !denied && !isAudited(r) {
+		return
+	}
+
+	entry := AuditEntry{
 		At:        api.Now(),
 		Who:       r.By.Identity.String(),
 		With:      clip(r.Credential),
@@ -58,13 +62,13 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 		RequestID: clip(r.Header.Get(api.HeaderRequestID)),
 	}
 	if err != nil {
-		e.Outcome = OutcomeFailed
-		e.Code = int(code)
+		entry.Outcome = OutcomeFailed
+		entry.Code = int(code)
 	}
 
 	if apiErr, ok := errors.AsType[*api.Error](err); denied && ok {
-		e.Outcome = OutcomeDenied
-		e.Reason = apiErr.Message
+		entry.Outcome = OutcomeDenied
+		entry.Reason = apiErr.Message
 	}
 
 	if r.AuditedActions == nil {
@@ -77,11 +81,11 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 	}
 
 	for _, action := range r.AuditedActions {
-		e.Verb = action.Verb
-		e.Kind = clip(action.Ref.Kind)
-		e.Namespace = clip(action.Ref.Namespace)
-		e.Name = clip(action.Ref.Name)
-		s.cfg.Audit.Record(e)
+		entry.Verb = action.Verb
+		entry.Kind = clip(action.Ref.Kind)
+		entry.Namespace = clip(action.Ref.Namespace)
+		entry.Name = clip(action.Ref.Name)
+		s.cfg.Audit.Record(entry)
 	}
 }
 

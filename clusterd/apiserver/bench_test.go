@@ -141,7 +141,7 @@ func BenchmarkWatchFanOut(b *testing.B) {
 
 	watch := func(field, value string) *state.Watcher {
 		w, ok := s.cache.Watch(
-			state.Selector{Kind: state.Pods, Fields: map[string]string{field: value}}, snap.Revision, false,
+			state.Selector{Kind: state.Pods, Fields: map[string]string{field: value}}, snap.Revision, state.RareBookmarks,
 		)
 		if !ok {
 			b.Fatal("gone")
@@ -152,7 +152,7 @@ func BenchmarkWatchFanOut(b *testing.B) {
 
 	var interested []*state.Watcher
 	for range 100 {
-		w, _ := s.cache.Watch(state.Selector{Kind: state.Pods, Namespace: "default"}, snap.Revision, false)
+		w, _ := s.cache.Watch(state.Selector{Kind: state.Pods, Namespace: "default"}, snap.Revision, state.RareBookmarks)
 		interested = append(interested, w)
 	}
 

@@ -7,7 +7,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
@@ -328,6 +333,50 @@ func TestLargestBatch(t *testing.T) {
 			if code != test.code || !strings.Contains(got, test.want) {
 				t.Errorf("%s: got %d %.300s, want %d %s", test.kind, code, got, test.code, test.want)
 			}
+		}
+	})
+}
+
+// TestConcurrentBindsConflict checks that two servers cannot bind pods to the same free space of a
+// node. The second transaction fails.
+func TestConcurrentBindsConflict(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		set := must(keys.New("test"))(t)
+		memory := store.NewMemory()
+
+		s1, stop := run(t, Config{Name: "s1", Keys: set, Store: memory})
+		defer stop()
+
+		s2, stop := run(t, Config{Name: "s2", Keys: set, Store: memory})
+		defer stop()
+
+		c := client.InProcess(s2.InProcess(system))
+		planBind := func(s *Server, pod, node string) store.Txn {
+			txn := s.admission.Begin(must(s.cache.Latest(t.Context()))(t), state.Caller{Identity: system})
+			if err := admission.BindPod(txn, api.Binding{Namespace: "default", Pod: pod, Node: node}); err != nil {
+				t.Fatal(err)
+			}
+
+			return txn.Transaction()
+		}
+
+		for node, order := range map[string][]*Server{"w1": {s1, s2}, "w2": {s2, s1}} {
+			makeNode(t, c, node, "1", "1Gi")
+			makePod(t, c, node+"-first", "600m", "64Mi")
+			makePod(t, c, node+"-second", "600m", "64Mi")
+
+			first := planBind(order[0], node+"-first", node)
+			second := planBind(order[1], node+"-second", node)
+			must(memory.Commit(t.Context(), first))(t)
+
+			_, err := memory.Commit(t.Context(), second)
+			if _, isConflict := errors.AsType[*store.ConflictError](err); !isConflict {
+				t.Errorf("second bind to %s, through %s: got %v, want a conflict", node, order[1].cfg.Name, err)
+			}
+		}
+
+		if guards := must(memory.List(t.Context(), store.Range{Prefix: state.GuardPrefix}))(t); len(guards.Entries) != 1 {
+			t.Errorf("got the guard keys %v, want one for all nodes", guards.Entries)
 		}
 	})
 }

@@ -37,17 +37,19 @@ func (s *Server) acquireSlots(r *request) error {
 	}
 
 	release, err := queue.Acquire(r.Context(), r.By.Identity.String(), s.slotsFor(r))
-	if err == nil {
-		r.Release = sync.OnceFunc(release)
+	if err != nil {
+		return err
 	}
 
-	return err
+	r.Release = sync.OnceFunc(release)
+
+	return nil
 }
 
 // slotsFor returns how many slots r needs. The size of a list is only known afterwards,
 // so it is estimated by that of earlier ones.
 func (s *Server) slotsFor(r *request) int {
-	if r.Operation != "list" || r.URL.Query().Get("from") != "" {
+	if r.Operation != operationList || r.URL.Query().Get("from") != "" {
 		return 1
 	}
 

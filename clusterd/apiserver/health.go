@@ -62,17 +62,17 @@ type Meter interface {
 }
 
 // measure reports a request to the meter.
-func (s *Server) measure(rt route, r *http.Request, code int, took time.Duration) {
-	if s.cfg.Meter == nil || rt.operation == "" || (&request{Request: r}).Flag("watch") {
+func (s *Server) measure(r *request, code int, took time.Duration) {
+	if s.cfg.Meter == nil || r.Operation == "" || r.Flag("watch") {
 		return
 	}
 
 	kind := ""
-	if rt.kind != nil {
-		kind = rt.kind.Info.Name
+	if r.Kind != nil {
+		kind = r.Kind.Info.Name
 	}
 
-	s.cfg.Meter.ObserveRequest(rt.operation, kind, code, took)
+	s.cfg.Meter.ObserveRequest(r.Operation, kind, code, took)
 }
 
 // Stats are the current figures of a server, for its metrics.
@@ -93,8 +93,13 @@ type Stats struct {
 
 // Stats returns the current figures of the server.
 func (s *Server) Stats(ctx context.Context) Stats {
-	stats := Stats{IsLeader: s.leadership.IsLeader(), Watches: s.cache.CountWatchers(), Behind: -1}
+	stats := Stats{
+		IsLeader: s.leadership.IsLeader(),
+		Watches:  s.cache.CountWatchers(),
+		Behind:   -1,
+	}
 	stats.Transactions, stats.Conflicts = s.committer.Transactions()
+
 	for _, queue := range []*flowcontrol.Queue{s.userQueue, s.adminQueue} {
 		load := queue.Stats()
 		stats.Requests.InUse += load.InUse

@@ -3,6 +3,7 @@ package apiserver
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"net/http"
 	"strings"
 	"time"
@@ -35,9 +36,9 @@ type authenticator struct {
 type identityKey struct{}
 
 // identify authenticates the caller of r. by.GetRights checks later whether the caller still has
-// access; it is nil for controllers. After an error, by has the identity that the request claimed. If
-// degraded, the last known state decides when the store does not respond in time.
-func (a *authenticator) identify(r *http.Request, degraded bool) (by state.Caller, err error) {
+// access; it is nil for controllers. After an error, by has the identity that the request claimed.
+// readState returns the state in which a token is looked up.
+func (a *authenticator) identify(r *http.Request, readState stateReader) (by state.Caller, err error) {
 	if id, ok := r.Context().Value(identityKey{}).(state.Identity); ok {
 		by.Identity = id
 		by.GetRights = a.memberRights(id, nil)
@@ -48,22 +49,35 @@ func (a *authenticator) identify(r *http.Request, degraded bool) (by state.Calle
 		return by, a.checkMember(r.Context(), by.GetRights)
 	}
 
-	if a.peer != nil && r.TLS != nil {
-		role, name, ok := a.peer(r.TLS)
-		if ok && (state.Role(role) == state.RoleNode || state.Role(role) == state.RoleServer) {
-			by.Identity = state.Identity{Role: state.Role(role), Name: name}
-			by.GetRights = a.memberRights(by.Identity, r.TLS)
+	if id, ok := a.identifyPeer(r.TLS); ok {
+		by.Identity = id
+		by.GetRights = a.memberRights(id, r.TLS)
 
-			return by, a.checkMember(r.Context(), by.GetRights)
-		}
+		return by, a.checkMember(r.Context(), by.GetRights)
 	}
 
+	return a.identifyUser(r, readState)
+}
+
+// identifyPeer returns the node or server that the client certificate of a connection names.
+func (a *authenticator) identifyPeer(conn *tls.ConnectionState) (id state.Identity, ok bool) {
+	if a.peer == nil || conn == nil {
+		return id, false
+	}
+
+	role, name, isVerified := a.peer(conn)
+	id = state.Identity{Role: state.Role(role), Name: name}
+
+	return id, isVerified && memberKinds[id.Role] != nil
+}
+
+// identifyUser authenticates the bearer token of r.
+func (a *authenticator) identifyUser(r *http.Request, readState stateReader) (by state.Caller, err error) {
 	scheme, bearer, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	if !strings.EqualFold(scheme, "Bearer") {
-		return by, api.Errorf(
-			api.Unauthenticated,
-			"no token: send the header Authorization: Bearer ct_<id>_<secret>, or use a client certificate (the CLI reads CLUSTERD_TOKEN)",
-		)
+		return by, api.Errorf(api.Unauthenticated,
+			"no token: send the header Authorization: Bearer ct_<id>_<secret>, "+
+				"or use a client certificate (the CLI reads CLUSTERD_TOKEN)")
 	}
 
 	user, err := pki.ParseUserToken(strings.TrimSpace(bearer))
@@ -74,19 +88,7 @@ func (a *authenticator) identify(r *http.Request, degraded bool) (by state.Calle
 	by.Identity = state.Identity{Role: state.RoleUser, Name: user.ID}
 	by.GetRights = func(snap *state.Snapshot) (api.Rights, error) { return a.tokenRights(snap, user) }
 
-	ctx := r.Context()
-	if degraded {
-		timeoutCtx, cancel := context.WithTimeout(ctx, degradedTimeout)
-		defer cancel()
-		ctx = timeoutCtx
-	}
-
-	snap, err := a.cache.Latest(ctx) // the newest state, so that a revoked token is rejected at once
-	if last := a.cache.Current(); err != nil && degraded && last != nil {
-		snap = last
-		err = nil
-	}
-
+	snap, err := readState(r.Context())
 	if err != nil {
 		return by, err
 	}
@@ -94,6 +96,22 @@ func (a *authenticator) identify(r *http.Request, degraded bool) (by state.Calle
 	by.Rights, err = by.GetRights(snap)
 
 	return by, err
+}
+
+// stateReader returns a snapshot of the cluster.
+type stateReader func(context.Context) (*state.Snapshot, error)
+
+// readLatestOrLast returns the newest state, or the last known one if the store does not respond in time.
+func (a *authenticator) readLatestOrLast(ctx context.Context) (*state.Snapshot, error) {
+	ctx, cancel := context.WithTimeout(ctx, degradedTimeout)
+	defer cancel()
+
+	snap, err := a.cache.Latest(ctx)
+	if last := a.cache.Current(); err != nil && last != nil {
+		return last, nil
+	}
+
+	return snap, err
 }
 
 // checkMember rejects nodes and servers that were deleted. Their certificates remain valid, and
@@ -123,20 +141,22 @@ func (a *authenticator) checkMember(ctx context.Context, getRights state.GetRigh
 // A certificate that is older than this belongs to a previous machine with the same name.
 const maxJoinTime = state.WriteTimeout + 10*time.Second
 
+// memberKinds has the roles that authenticate with a certificate, and the kinds that register them.
+var memberKinds = map[state.Role]*state.Kind{state.RoleNode: state.Nodes, state.RoleServer: state.Servers}
+
 // memberRights returns a function that fails if the node or server was deleted, or if its certificate
 // has expired during the connection. It returns nil for other roles.
 func (a *authenticator) memberRights(id state.Identity, conn *tls.ConnectionState) state.GetRights {
-	plural, ok := map[state.Role]string{state.RoleNode: "nodes", state.RoleServer: "servers"}[id.Role]
-	if !ok {
+	kind := memberKinds[id.Role]
+	if kind == nil {
 		return nil
 	}
 
 	return func(snap *state.Snapshot) (api.Rights, error) {
-		o := snap.Get(state.Kinds[plural].Key("", id.Name))
+		member := snap.Get(kind.Key("", id.Name))
+
 		switch {
-		case o == nil,
-			conn != nil && len(conn.PeerCertificates) > 0 &&
-				pki.IssuedAt(conn.PeerCertificates[0]).Before(o.Meta.CreatedAt.Add(-maxJoinTime)):
+		case member == nil || isCertificateOlder(conn, member):
 			return nil, api.Errorf(api.Unauthenticated, "%s %s was deleted: join it again with a new token",
 				id.Role, id.Name)
 		case isCertificateExpired(conn):
@@ -148,14 +168,32 @@ func (a *authenticator) memberRights(id state.Identity, conn *tls.ConnectionStat
 	}
 }
 
+// isCertificateOlder reports whether the client certificate belongs to a previous machine with the
+// name of member.
+func isCertificateOlder(conn *tls.ConnectionState, member *state.Object) bool {
+	certificate := clientCertificate(conn)
+	return certificate != nil && pki.IssuedAt(certificate).Before(member.Meta.CreatedAt.Add(-maxJoinTime))
+}
+
 // isCertificateExpired reports whether the client certificate has expired since the connection began.
 func isCertificateExpired(conn *tls.ConnectionState) bool {
-	return conn != nil && len(conn.PeerCertificates) > 0 && time.Now().After(conn.PeerCertificates[0].NotAfter)
+	certificate := clientCertificate(conn)
+	return certificate != nil && time.Now().After(certificate.NotAfter)
+}
+
+// clientCertificate returns the certificate of the client, or nil. conn is nil without TLS.
+func clientCertificate(conn *tls.ConnectionState) *x509.Certificate {
+	if conn == nil || len(conn.PeerCertificates) == 0 {
+		return nil
+	}
+
+	return conn.PeerCertificates[0]
 }
 
 // tokenRights returns the permissions of a user's token, or why the token is not accepted.
 func (a *authenticator) tokenRights(snap *state.Snapshot, user pki.UserToken) (api.Rights, error) {
-	t := a.token(snap, user.ID)
+	t := a.findToken(snap, user.ID)
+
 	// Compare the hash even if the token does not exist, so that the response time does not reveal it.
 	match := pki.HashMatches(t.Spec.Hash, user.Secret)
 	switch {
@@ -173,14 +211,17 @@ func (a *authenticator) tokenRights(snap *state.Snapshot, user pki.UserToken) (a
 	return auth.TokenRights(t.Spec, snap.Get)
 }
 
-// token returns the token with this ID, or an empty one if it does not exist.
-func (a *authenticator) token(snap *state.Snapshot, id string) *api.Token {
-	var t api.Token
-	if o := snap.Get(state.Tokens.Key("", id)); o != nil {
-		if wire.Unmarshal(o.Body, &t) != nil {
-			return &api.Token{}
-		}
+// findToken returns the token with this ID, or an empty one if it does not exist.
+func (a *authenticator) findToken(snap *state.Snapshot, id string) *api.Token {
+	o := snap.Get(state.Tokens.Key("", id))
+	if o == nil {
+		return &api.Token{}
 	}
 
-	return &t
+	var token api.Token
+	if err := wire.Unmarshal(o.Body, &token); err != nil {
+		return &api.Token{}
+	}
+
+	return &token
 }

@@ -25,11 +25,12 @@ func (a *authenticator) serveMe(w http.ResponseWriter, r *request) error {
 		ClusterScope: auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Nodes}),
 		Cluster:      a.cluster,
 	}
-	switch {
+
+	switch certificate := clientCertificate(r.TLS); {
 	case r.By.Role == state.RoleUser && r.By.GetRights != nil: // users of the local socket have no token
-		me.ExpiresAt = a.token(snap, r.By.Name).Spec.ExpiresAt
-	case r.By.Role != state.RoleUser && r.TLS != nil && len(r.TLS.PeerCertificates) > 0:
-		me.ExpiresAt = r.TLS.PeerCertificates[0].NotAfter
+		me.ExpiresAt = a.findToken(snap, r.By.Name).Spec.ExpiresAt
+	case r.By.Role != state.RoleUser && certificate != nil:
+		me.ExpiresAt = certificate.NotAfter
 	}
 
 	w.Header().Set("Cache-Control", "no-store")

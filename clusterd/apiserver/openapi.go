@@ -3,6 +3,7 @@ package apiserver
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"reflect"
 	"regexp"
@@ -20,10 +21,13 @@ import (
 // the Go types.
 func OpenAPI() ([]byte, error) {
 	s := &Server{}
-	doc := s.describe()
-	b, err := json.MarshalIndent(doc, "", "  ")
 
-	return append(b, '\n'), err
+	document, err := json.MarshalIndent(s.describe(), "", "  ")
+	if err != nil {
+		return nil, fmt.Errorf("encode the OpenAPI document: %w", err)
+	}
+
+	return append(document, '\n'), nil
 }
 
 // serveOpenAPI serves GET /v1/openapi.json.
@@ -46,9 +50,8 @@ type describer struct {
 	problem  *huma.Schema
 }
 
-// describe returns the OpenAPI document of all routes.
-func (s *Server) describe() *huma.OpenAPI {
-	d := describer{names: map[reflect.Type]string{}}
+func newDescriber() *describer {
+	d := &describer{names: map[reflect.Type]string{}}
 	taken := map[string]bool{}
 	for _, k := range state.Kinds {
 		d.names[k.Info.Object] = k.Info.Name
@@ -70,12 +73,22 @@ func (s *Server) describe() *huma.OpenAPI {
 	})
 	d.problem = d.registry.Schema(reflect.TypeFor[api.Error](), true, "")
 
+	return d
+}
+
+// describe returns the OpenAPI document of all routes.
+func (s *Server) describe() *huma.OpenAPI {
+	d := newDescriber()
+
 	doc := &huma.OpenAPI{
 		OpenAPI: "3.1.0",
 		Info: &huma.Info{
-			Title:       "clusterd",
-			Version:     "v1",
-			Description: "All objects have kind, meta, spec, effective and status, and all kinds have the same operations. Errors have the media type application/problem+json (RFC 9457). Their field errors lists the violations with the paths of the fields.",
+			Title:   "clusterd",
+			Version: "v1",
+			Description: "All objects have kind, meta, spec, effective and status, " +
+				"and all kinds have the same operations. " +
+				"Errors have the media type application/problem+json (RFC 9457). " +
+				"Their field errors lists the violations with the paths of the fields.",
 		},
 		Paths: map[string]*huma.PathItem{},
 		Components: &huma.Components{
@@ -87,19 +100,21 @@ func (s *Server) describe() *huma.OpenAPI {
 		},
 		Security: []map[string][]string{{"token": {}}, {"certificate": {}}},
 	}
+
 	for _, k := range api.Kinds {
 		doc.Tags = append(doc.Tags, &huma.Tag{Name: k.Info().Plural, Description: k.Info().Doc})
 	}
 
 	for _, rt := range s.routes() {
 		rt.path = strings.Replace(rt.path, "...}", "}", 1) // OpenAPI has no parameters for the rest of a path
+
 		item := doc.Paths[rt.path]
 		if item == nil {
 			item = &huma.PathItem{}
 			doc.Paths[rt.path] = item
 		}
 
-		op := d.operation(rt)
+		op := d.describeOperation(rt)
 		switch rt.method {
 		case http.MethodGet:
 			item.Get = op
@@ -117,8 +132,12 @@ func (s *Server) describe() *huma.OpenAPI {
 
 var pathParam = regexp.MustCompile(`\{(\w+)\}`)
 
-func (d *describer) operation(rt route) *huma.Operation {
-	op := &huma.Operation{OperationID: operationID(rt), Summary: rt.doc.summary, Responses: map[string]*huma.Response{}}
+func (d *describer) describeOperation(rt route) *huma.Operation {
+	op := &huma.Operation{
+		OperationID: operationID(rt),
+		Summary:     rt.doc.summary,
+		Parameters:  describeParameters(rt),
+	}
 	if rt.kind != nil {
 		op.Tags = []string{rt.kind.Info.Plural}
 	}
@@ -127,71 +146,77 @@ func (d *describer) operation(rt route) *huma.Operation {
 		op.Security = []map[string][]string{{}}
 	}
 
-	text := func() *huma.Schema { return &huma.Schema{Type: huma.TypeString} }
-	for _, m := range pathParam.FindAllStringSubmatch(rt.path, -1) {
-		op.Parameters = append(op.Parameters, &huma.Param{Name: m[1], In: "path", Required: true, Schema: text()})
-	}
-
-	for _, q := range rt.doc.query {
-		op.Parameters = append(op.Parameters, &huma.Param{
-			Name:        q.name,
-			In:          "query",
-			Description: q.doc,
-			Schema:      text(),
-		})
-	}
-
-	for _, h := range rt.doc.header {
-		op.Parameters = append(op.Parameters, &huma.Param{
-			Name:        h.name,
-			In:          "header",
-			Description: h.doc,
-			Schema:      text(),
-		})
-	}
-
 	if rt.doc.in != nil || rt.doc.body != "" {
 		op.RequestBody = &huma.RequestBody{
 			Required: true,
-			Content:  d.content(rt.doc.in, cmp.Or(rt.doc.body, "application/json")),
+			Content:  d.describeContent(rt.doc.in, cmp.Or(rt.doc.body, "application/json")),
 		}
 	}
 
+	op.Responses = d.describeResponses(rt)
+
+	return op
+}
+
+// describeParameters returns the parameters in the path, the query and the headers of a route.
+func describeParameters(rt route) (all []*huma.Param) {
+	for _, match := range pathParam.FindAllStringSubmatch(rt.path, -1) {
+		all = append(all, &huma.Param{Name: match[1], In: "path", Required: true, Schema: newTextSchema()})
+	}
+
+	for _, p := range rt.doc.query {
+		all = append(all, &huma.Param{Name: p.name, In: "query", Description: p.doc, Schema: newTextSchema()})
+	}
+
+	for _, p := range rt.doc.header {
+		all = append(all, &huma.Param{Name: p.name, In: "header", Description: p.doc, Schema: newTextSchema()})
+	}
+
+	return all
+}
+
+func newTextSchema() *huma.Schema { return &huma.Schema{Type: huma.TypeString} }
+
+// describeResponses returns the responses of a route by status code.
+func (d *describer) describeResponses(rt route) map[string]*huma.Response {
 	success := &huma.Response{Description: "Success"}
 	switch {
 	case rt.doc.list:
 		success.Content = map[string]*huma.MediaType{
-			"application/json":     {Schema: d.listOf(rt.doc.out)},
-			"application/x-ndjson": {Schema: d.changeOf(rt.doc.out)},
+			"application/json":     {Schema: d.describeList(rt.doc.out)},
+			"application/x-ndjson": {Schema: d.describeChange(rt.doc.out)},
 		}
 	case rt.doc.out != nil || rt.doc.media != "":
-		success.Content = d.content(rt.doc.out, cmp.Or(rt.doc.media, "application/json"))
+		success.Content = d.describeContent(rt.doc.out, cmp.Or(rt.doc.media, "application/json"))
 	}
 
-	op.Responses[strconv.Itoa(cmp.Or(rt.doc.status, http.StatusOK))] = success
+	responses := map[string]*huma.Response{}
+	responses[strconv.Itoa(cmp.Or(rt.doc.status, http.StatusOK))] = success
+
 	if slices.Contains(rt.doc.header, ifAbsent) {
-		op.Responses[strconv.Itoa(http.StatusCreated)] = &huma.Response{
+		responses[strconv.Itoa(http.StatusCreated)] = &huma.Response{
 			Description: "Created",
 			Content:     success.Content,
 		}
 	}
 
-	op.Responses["default"] = &huma.Response{
+	responses["default"] = &huma.Response{
 		Description: "Description of the error, and how to fix it",
 		Content:     map[string]*huma.MediaType{"application/problem+json": {Schema: d.problem}},
 	}
+
 	if !rt.public {
-		for _, r := range op.Responses {
+		for _, r := range responses {
 			r.Headers = map[string]*huma.Param{
-				api.HeaderRevision: {Description: "Store revision of the state in the response.", Schema: text()},
+				api.HeaderRevision: {Description: "Store revision of the state in the response.", Schema: newTextSchema()},
 			}
 		}
 	}
 
-	return op
+	return responses
 }
 
-func (d *describer) content(t reflect.Type, media string) map[string]*huma.MediaType {
+func (d *describer) describeContent(t reflect.Type, media string) map[string]*huma.MediaType {
 	m := &huma.MediaType{}
 	if t != nil {
 		m.Schema = d.registry.Schema(t, true, "")
@@ -200,8 +225,8 @@ func (d *describer) content(t reflect.Type, media string) map[string]*huma.Media
 	return map[string]*huma.MediaType{media: m}
 }
 
-// listOf returns the schema of a list.
-func (d *describer) listOf(t reflect.Type) *huma.Schema {
+// describeList returns the schema of a list.
+func (d *describer) describeList(t reflect.Type) *huma.Schema {
 	return &huma.Schema{
 		Type:     huma.TypeObject,
 		Required: []string{"items", "revision"},
@@ -220,8 +245,8 @@ func (d *describer) listOf(t reflect.Type) *huma.Schema {
 	}
 }
 
-// changeOf returns the schema of one line of a watch.
-func (d *describer) changeOf(t reflect.Type) *huma.Schema {
+// describeChange returns the schema of one line of a watch.
+func (d *describer) describeChange(t reflect.Type) *huma.Schema {
 	return &huma.Schema{
 		Type:     huma.TypeObject,
 		Required: []string{"type", "revision"},
@@ -231,12 +256,16 @@ func (d *describer) changeOf(t reflect.Type) *huma.Schema {
 				Enum: []any{
 					string(api.EventPut), string(api.EventDelete), string(api.EventBookmark), string(api.EventError),
 				},
-				Description: "put: the object was created or changed. delete: it was deleted. bookmark: all changes up to the revision have been sent. error: the watch ends.",
+				Description: "put: the object was created or changed. delete: it was deleted. " +
+					"bookmark: all changes up to the revision have been sent. error: the watch ends.",
 			},
 			"revision": {
-				Type:        huma.TypeInteger,
-				Format:      "int64",
-				Description: "Store revision of the change. One transaction may change several objects at the same revision. To continue an interrupted watch, use the revision of the last bookmark, or the revision of the last change minus one.",
+				Type:   huma.TypeInteger,
+				Format: "int64",
+				Description: "Store revision of the change. " +
+					"One transaction may change several objects at the same revision. " +
+					"To continue an interrupted watch, use the revision of the last bookmark, " +
+					"or the revision of the last change minus one.",
 			},
 			"object": d.registry.Schema(t, true, ""),
 			"error":  d.problem,
@@ -249,7 +278,8 @@ func operationID(rt route) string {
 	id := strings.ToLower(rt.method)
 	for part := range strings.SplitSeq(strings.TrimPrefix(rt.path, "/v1"), "/") {
 		switch {
-		case part == "" || part == "namespaces" && strings.Contains(rt.path, "{namespace}"):
+		case part == "":
+		case part == "namespaces" && strings.Contains(rt.path, "{namespace}"):
 		case part == "{namespace}":
 			id += "-namespaced"
 		case part == "{name}":

@@ -4,28 +4,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
-
-func TestIsWithin(t *testing.T) {
-	for _, c := range []struct {
-		path, dir string
-		want      bool
-	}{
-		{"/var/log", "/var/log", true},
-		{"/var/log/web", "/var/log", true},
-		{"/var/logs", "/var/log", false},
-		{"/var", "/var/log", false},
-		{"/etc", "/", true},
-	} {
-		if got := admission.IsWithin(c.path, []string{"/opt", c.dir}); got != c.want {
-			t.Errorf("IsWithin(%q, %q) = %v", c.path, c.dir, got)
-		}
-	}
-}
 
 // TestPodSecurity checks that each setting that needs a power is refused with an error at its field,
 // and accepted when the namespace has the power.

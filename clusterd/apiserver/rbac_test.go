@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -251,7 +250,7 @@ func TestRoleInANamespace(t *testing.T) {
 	})
 }
 
-// TestDeployerRoleIsCreatedOnce checks that the role is created with the cluster or by an upgrade. If
+// TestDeployerRoleIsCreatedOnce checks that the role is created with the cluster. If
 // it was deleted, it is not created again, because tokens may still name it.
 func TestDeployerRoleIsCreatedOnce(t *testing.T) {
 	const role = "/v1/roles/" + api.Deployer
@@ -262,22 +261,12 @@ func TestDeployerRoleIsCreatedOnce(t *testing.T) {
 	}{
 		"new":     {func(*testing.T, *Server) {}, 200},
 		"deleted": {func(_ *testing.T, s *Server) { call(s, system, "DELETE", role, "") }, 404},
-		"cluster created before the role existed": {func(t *testing.T, s *Server) { forgetDeployer(t, s) }, 200},
-		"deleted before an upgrade": {func(t *testing.T, s *Server) {
-			put(
-				t,
-				s,
-				"/v1/tokens/ci",
-				`{"spec":{"roles":["`+api.Deployer+`"],"hash":"`+strings.Repeat("0", 64)+`"}}`,
-				201,
-			)
-			forgetDeployer(t, s)
-		}, 404},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				memory := store.NewMemory()
 				defer memory.Close()
+
 				s, stop := run(t, Config{Name: "s1", Keys: set, Store: memory})
 				tc.before(t, s)
 				stop()
@@ -289,15 +278,5 @@ func TestDeployerRoleIsCreatedOnce(t *testing.T) {
 				}
 			})
 		})
-	}
-}
-
-// forgetDeployer restores the state of a cluster that never had the deployer role.
-func forgetDeployer(t *testing.T, s *Server) {
-	call(s, system, "DELETE", "/v1/roles/"+api.Deployer, "")
-
-	_, err := s.store.Commit(t.Context(), store.Txn{Then: []store.Op{store.Delete(admission.DeployerKey)}})
-	if err != nil {
-		t.Fatal(err)
 	}
 }

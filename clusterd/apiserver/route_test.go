@@ -6,13 +6,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -167,32 +164,4 @@ func TestRouteKeys(t *testing.T) {
 			t.Errorf("the metrics lack the certificate:\n%s", got)
 		}
 	})
-}
-
-// TestDeployerRoleGainsRoutes checks that an upgrade changes the role only if no user has written it.
-func TestDeployerRoleGainsRoutes(t *testing.T) {
-	const role = "/v1/roles/" + api.Deployer
-	for writer, want := range map[string]bool{"bootstrap": true, "operator": false} {
-		synctest.Test(t, func(t *testing.T) {
-			cfg := Config{Name: "s1", Keys: must(keys.New("test"))(t), Store: store.NewMemory()}
-			defer cfg.Store.Close()
-			s, stop := run(t, cfg)
-			synctest.Wait()
-
-			code, got := call(s, state.Identity{Role: state.RoleSystem, Name: writer}, "PUT", role,
-				`{"spec":{"rules":{"deploy":{"namespaces":["*"],"kinds":["apps"],"verbs":["write"]}}}}`)
-			if code != 200 {
-				t.Error(got)
-			}
-
-			stop()
-			s, stop = run(t, cfg)
-			defer stop()
-			time.Sleep(time.Second)
-
-			if _, got := call(s, system, "GET", role, ""); strings.Contains(got, `"routes"`) != want {
-				t.Errorf("the role of %s is %s", writer, got)
-			}
-		})
-	}
 }

@@ -4,7 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
+	"maps"
 	"net/http"
 	"runtime/debug"
 	"slices"
@@ -36,33 +36,16 @@ type route struct {
 // handler serves an authenticated request. The router writes the response for its error.
 type handler func(w http.ResponseWriter, r *request) error
 
-// mux builds the handler of all routes.
-func (s *Server) mux() http.Handler {
+// canDryRun reports whether the route has the parameter dry_run.
+func (rt route) canDryRun() bool {
+	return slices.Contains(rt.doc.query, dryRunParam) || slices.Contains(rt.doc.query, checkOnlyParam)
+}
+
+// newMux returns the handler of all routes.
+func (s *Server) newMux() http.Handler {
 	mux := http.NewServeMux()
 	for _, rt := range s.routes() {
-		mux.HandleFunc(rt.method+" "+rt.path, func(w http.ResponseWriter, r *http.Request) {
-			began := time.Now()
-			code := api.Code(http.StatusOK)
-			canDryRun := slices.ContainsFunc(rt.doc.query, func(p param) bool {
-				return p == dryRunParam || p == checkOnlyParam
-			})
-			req := &request{
-				Request:    r,
-				Kind:       rt.kind,
-				Operation:  rt.operation,
-				Permission: rt.permission,
-				Routine:    rt.routine,
-				CanDryRun:  canDryRun,
-			}
-
-			err := s.serveRoute(w, req, rt)
-			if err != nil {
-				code = s.writeError(w, r, err)
-			}
-
-			s.audit(req, code, err)
-			s.measure(rt, r, int(code), time.Since(began))
-		})
+		mux.HandleFunc(rt.method+" "+rt.path, func(w http.ResponseWriter, r *http.Request) { s.serveRoute(w, r, rt) })
 	}
 
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
@@ -72,53 +55,97 @@ func (s *Server) mux() http.Handler {
 	return mux
 }
 
-// serveRoute authenticates the caller, waits for a slot of flow control and calls the handler.
-func (s *Server) serveRoute(w http.ResponseWriter, r *request, rt route) error {
-	if !rt.public {
-		if isCertificateExpired(r.TLS) {
-			w.Header().Set("Connection", "close") // the client reconnects with its renewed certificate
-		}
-
-		by, err := s.authenticator.identify(r.Request, rt.degraded)
-		if err != nil {
-			r.Credential = by.Identity.String()
-			return err
-		}
-
-		s.setRevision(w)
-
-		r.By = by
-		r.By.Program, r.By.RequestID = r.UserAgent(), r.Header.Get(api.HeaderRequestID)
-		if len(r.By.RequestID) > 128 {
-			return api.Errorf(api.BadRequest, "%s is longer than 128 bytes", api.HeaderRequestID)
-		}
-
-		if r.By.Origin, err = origin.Parse(r.Header.Get(api.HeaderOrigin)); err != nil {
-			return api.Errorf(api.BadRequest, "%s: %s", api.HeaderOrigin, err)
-		}
-
-		if f := r.Header.Get(api.HeaderFence); f != "" {
-			if r.By.Fence, err = strconv.ParseInt(f, 10, 64); err != nil || r.By.Fence <= 0 {
-				return api.Errorf(api.BadRequest, "%s must be the revision of the leader's fencing key, got %q",
-					api.HeaderFence, f)
-			}
-		}
+// serveRoute serves a request, writes its error, and records it in the audit log and the metrics.
+func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt route) {
+	began := time.Now()
+	req := &request{
+		Request:    r,
+		Kind:       rt.kind,
+		Operation:  rt.operation,
+		Permission: rt.permission,
+		Routine:    rt.routine,
+		CanDryRun:  rt.canDryRun(),
 	}
 
-	if !rt.public {
-		if err := s.acquireSlots(r); err != nil {
-			return err
-		}
-
-		defer r.ReleaseSlots()
+	var err error
+	if rt.public {
+		err = rt.serve(w, req)
+	} else {
+		err = s.serveAuthenticated(w, req, rt)
 	}
 
-	err := rt.serve(w, r)
-	if err != nil && !rt.public {
+	code := api.Code(http.StatusOK)
+	if err != nil {
+		code = s.writeError(w, r, err)
+	}
+
+	s.audit(req, code, err)
+	s.measure(req, int(code), time.Since(began))
+}
+
+// serveAuthenticated authenticates the caller, waits for a slot of flow control and calls the handler.
+func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt route) error {
+	if isCertificateExpired(r.TLS) {
+		w.Header().Set("Connection", "close") // the client reconnects with its renewed certificate
+	}
+
+	readState := s.cache.Latest // the newest state, so that a revoked token is rejected at once
+	if rt.degraded {
+		readState = s.authenticator.readLatestOrLast
+	}
+
+	by, err := s.authenticator.identify(r.Request, readState)
+	if err != nil {
+		r.Credential = by.Identity.String()
+		return err
+	}
+
+	r.By = by
+	s.setRevision(w)
+
+	if err := parseCallerHeaders(r); err != nil {
+		return err
+	}
+
+	if err := s.acquireSlots(r); err != nil {
+		return err
+	}
+	defer r.ReleaseSlots()
+
+	err = rt.serve(w, r)
+	if err != nil {
 		s.setRevision(w) // the cache may have been empty before
 	}
 
 	return err
+}
+
+// maxRequestID is the maximum length of an idempotency key in bytes.
+const maxRequestID = 128
+
+// parseCallerHeaders sets the fields of r.By that come from headers.
+func parseCallerHeaders(r *request) (err error) {
+	r.By.Program = r.UserAgent()
+
+	r.By.RequestID = r.Header.Get(api.HeaderRequestID)
+	if len(r.By.RequestID) > maxRequestID {
+		return api.Errorf(api.BadRequest, "%s is longer than %d bytes", api.HeaderRequestID, maxRequestID)
+	}
+
+	r.By.Origin, err = origin.Parse(r.Header.Get(api.HeaderOrigin))
+	if err != nil {
+		return api.Errorf(api.BadRequest, "%s: %s", api.HeaderOrigin, err)
+	}
+
+	if token := r.Header.Get(api.HeaderFence); token != "" {
+		r.By.Fence, err = strconv.ParseInt(token, 10, 64)
+		if err != nil || r.By.Fence <= 0 {
+			return api.Errorf(api.BadRequest,
+				"%s must be the revision of the leader's fencing key, got %q", api.HeaderFence, token)
+		}
+	}
+
+	return nil
 }
 
 // setRevision sets the revision header to that of the cache. Handlers that read a snapshot or write
@@ -131,49 +158,52 @@ func (s *Server) setRevision(w http.ResponseWriter) {
 
 // explainNotFound returns the error for a request that matches no route.
 func (s *Server) explainNotFound(mux *http.ServeMux, w http.ResponseWriter, r *http.Request) error {
-	if _, err := s.authenticator.identify(r, false); err != nil {
+	if _, err := s.authenticator.identify(r, s.cache.Latest); err != nil {
 		return err
 	}
 
 	s.setRevision(w)
 
-	var allowed []string
-	for _, m := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
-		other := r.Clone(r.Context())
-		other.Method = m
-		if _, pattern := mux.Handler(other); pattern != "/" {
-			allowed = append(allowed, m)
-		}
+	if allowed := strings.Join(listMethods(mux, r), ", "); allowed != "" {
+		w.Header().Set("Allow", allowed)
+		return api.Errorf(http.StatusMethodNotAllowed,
+			"method %s is not supported by this path: use %s", r.Method, allowed)
 	}
 
-	if allowed != nil {
-		w.Header().Set("Allow", strings.Join(allowed, ", "))
-
-		return &api.Error{
-			Code: http.StatusMethodNotAllowed,
-			Message: fmt.Sprintf("method %s is not supported by this path: use %s",
-				r.Method, strings.Join(allowed, ", ")),
-		}
-	}
-
-	parts := strings.Split(strings.Trim(r.URL.Path, "/"), "/")
-	if len(parts) > 1 && parts[0] == "v1" {
-		word := parts[1]
-		if word == "namespaces" && len(parts) > 3 {
-			word = parts[3]
-		}
-
-		var known []string
-		for plural := range state.Kinds {
-			known = append(known, plural)
-		}
-
-		if !slices.Contains(known, word) {
-			return api.Errorf(api.NotFound, "there is no kind %q%s", word, strictjson.DidYouMean(word, known))
-		}
+	if plural, ok := findPlural(r.URL.Path); ok && state.Kinds[plural] == nil {
+		known := slices.Collect(maps.Keys(state.Kinds))
+		return api.Errorf(api.NotFound, "there is no kind %q%s", plural, strictjson.DidYouMean(plural, known))
 	}
 
 	return api.Errorf(api.NotFound, "the API has no path %s: see /v1/openapi.json", r.URL.Path)
+}
+
+// listMethods returns the methods for which the path of r has a route.
+func listMethods(mux *http.ServeMux, r *http.Request) (methods []string) {
+	for _, method := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
+		other := r.Clone(r.Context())
+		other.Method = method
+
+		if _, pattern := mux.Handler(other); pattern != "/" {
+			methods = append(methods, method)
+		}
+	}
+
+	return methods
+}
+
+// findPlural returns the part of a path that would name a kind, such as "apps".
+func findPlural(path string) (plural string, ok bool) {
+	parts := strings.Split(strings.Trim(path, "/"), "/")
+
+	switch {
+	case len(parts) < 2 || parts[0] != "v1":
+		return "", false
+	case parts[1] == "namespaces" && len(parts) > 3:
+		return parts[3], true
+	}
+
+	return parts[1], true
 }
 
 // ServeHTTP serves the API.
@@ -189,6 +219,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			s.writeError(w, r, api.Errorf(api.Internal, "internal error: see the log of the server"))
 		}
 	}()
+
 	s.handler.ServeHTTP(w, r)
 }
 
@@ -210,10 +241,9 @@ func (s *Server) toAPIError(r *http.Request, err error) *api.Error {
 		copied := *e
 		e = &copied
 	case errors.Is(err, store.ErrFull) && s.cfg.External != nil:
-		e = api.Errorf(
-			space.Exhausted,
-			"the external etcd is full and accepts no writes, not even deletions: compact and defragment it, or raise its quota, then run etcdctl alarm disarm",
-		)
+		e = api.Errorf(space.Exhausted,
+			"the external etcd is full and accepts no writes, not even deletions: "+
+				"compact and defragment it, or raise its quota, then run etcdctl alarm disarm")
 	case errors.Is(err, store.ErrFull):
 		e = api.Errorf(space.Exhausted, "%s", store.ErrFull)
 	case errors.Is(err, store.ErrCompacted):
@@ -256,7 +286,7 @@ func (s *Server) writeError(w http.ResponseWriter, r *http.Request, err error) a
 	}
 
 	w.WriteHeader(int(e.Code))
-	json.NewEncoder(w).Encode(e)
+	_ = json.NewEncoder(w).Encode(e) // fails if the client has disconnected
 
 	return e.Code
 }
@@ -271,7 +301,8 @@ func (s *Server) storeTimeoutError() *api.Error {
 	timeout := *state.ErrStoreTimeout
 	if c := s.cfg.External; c != nil {
 		timeout = *api.Errorf(api.Unready,
-			"the etcd at %s does not respond: running pods keep running, but nothing can be changed until it responds again",
+			"the etcd at %s does not respond: "+
+				"running pods keep running, but nothing can be changed until it responds again",
 			strings.Join(c.Endpoints, ", "))
 	}
 

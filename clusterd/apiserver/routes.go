@@ -49,13 +49,15 @@ var (
 	}
 	originParam = param{
 		api.HeaderOrigin,
-		"Run that makes the write, stored as meta.origin: workspace, run, commit and url in the form of a query string, such as run=42&commit=3f2c1d0.",
+		"Run that makes the write, stored as meta.origin: workspace, run, " +
+			"commit and url in the form of a query string, such as run=42&commit=3f2c1d0.",
 	}
 	writeHeaders    = []param{requestID, fence}
 	ownershipParams = []param{
 		{
 			"replaces",
-			"Claim that the object must have. The writer replaces the resource with this claim: the object gets the next claim, apps restart, jobs run again, and secrets are generated again.",
+			"Claim that the object must have. The writer replaces the resource with this claim: " +
+				"the object gets the next claim, apps restart, jobs run again, and secrets are generated again.",
 		},
 		{"adopt", "true: take over an existing object from the resource that manages it. The object gets a new claim."},
 	}
@@ -63,18 +65,36 @@ var (
 
 const podPath = "/v1/namespaces/{namespace}/pods/{name}"
 
-// routes returns all routes of the API: those that every kind has, and some special ones.
+// operationList is the operation of lists and watches.
+const operationList = "list"
+
+// routes returns all routes of the API: those that every kind has, and the special ones.
 func (s *Server) routes() []route {
 	var all []route
 	for _, k := range api.Kinds {
-		all = append(all, s.kindRoutes(state.Kinds[k.Info().Plural])...)
+		all = append(all, s.kindRoutes(state.KindOf(k))...)
 	}
 
-	for _, plural := range []string{"configs", "secrets"} {
+	return slices.Concat(all,
+		s.versionRoutes(),
+		s.podRoutes(),
+		s.edgeRoutes(),
+		s.nodeRoutes(),
+		s.objectRoutes(),
+		s.imageRoutes(),
+		s.monitoringRoutes(),
+		s.clusterRoutes(),
+		s.serverRoutes(),
+	)
+}
+
+// versionRoutes returns the routes for the values of configs and secrets.
+func (s *Server) versionRoutes() (all []route) {
+	for _, k := range []*state.Kind{state.Configs, state.Secrets} {
 		all = append(all, route{
 			method:     "GET",
-			path:       "/v1/namespaces/{namespace}/" + plural + "/{name}/versions/{hash}",
-			kind:       state.Kinds[plural],
+			path:       "/v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/versions/{hash}",
+			kind:       k,
 			permission: api.VerbRead,
 			serve:      s.objects.ServeVersion,
 			doc: doc{
@@ -84,27 +104,16 @@ func (s *Server) routes() []route {
 		})
 	}
 
-	pods := state.Pods
-	nodes := state.Nodes
+	return all
+}
 
-	return append(all,
-		route{
-			method:     "DELETE",
-			path:       "/v1/namespaces/{name}/deletion",
-			operation:  "undelete",
-			kind:       state.Namespaces,
-			permission: api.VerbDelete,
-			serve:      s.objects.ServeCancelDeletion,
-			doc: doc{
-				summary: "Cancel the deletion of a namespace. Objects that still exist are kept",
-				out:     reflect.TypeFor[api.Namespace](),
-				header:  writeHeaders,
-			},
-		},
-		route{
+// podRoutes returns the routes that reach pods through the agents of their nodes.
+func (s *Server) podRoutes() []route {
+	return []route{
+		{
 			method:     "GET",
 			path:       podPath + "/logs",
-			kind:       pods,
+			kind:       state.Pods,
 			permission: api.VerbLogs,
 			serve:      s.nodes.ServeLogs,
 			doc: doc{
@@ -122,23 +131,25 @@ func (s *Server) routes() []route {
 				},
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/v1/namespaces/{namespace}/logs",
-			kind:       pods,
+			kind:       state.Pods,
 			permission: api.VerbLogs,
 			serve:      s.nodes.ServeLogList,
 			doc: doc{
 				summary: "List the pods whose logs can be read, including deleted pods",
 				out:     reflect.TypeFor[api.PodLogs](),
 				query: []param{
-					{"app", "Only pods of this app."}, {"job", "Only pods of this job."}},
+					{"app", "Only pods of this app."},
+					{"job", "Only pods of this job."},
+				},
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       podPath + "/usage",
-			kind:       pods,
+			kind:       state.Pods,
 			permission: api.VerbRead,
 			serve:      s.nodes.ServePodUsage,
 			doc: doc{
@@ -146,7 +157,7 @@ func (s *Server) routes() []route {
 				out:     reflect.TypeFor[api.UsageAnswer](),
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/v1/usage",
 			permission: api.VerbRead,
@@ -157,10 +168,10 @@ func (s *Server) routes() []route {
 				query:   []param{{"namespace", "Only pods of this namespace."}, {"node", "Only pods on this node."}},
 			},
 		},
-		route{
+		{
 			method:     "POST",
 			path:       podPath + "/exec",
-			kind:       pods,
+			kind:       state.Pods,
 			permission: api.VerbExec,
 			serve:      s.nodes.ServePodStream("exec"),
 			doc: doc{
@@ -175,23 +186,22 @@ func (s *Server) routes() []route {
 				},
 			},
 		},
-		route{
+		{
 			method:     "POST",
 			path:       podPath + "/connect",
-			kind:       pods,
+			kind:       state.Pods,
 			permission: api.VerbConnect,
 			serve:      s.nodes.ServePodStream("connect"),
 			doc: doc{
 				summary: "Connect to a port of a pod, over a connection that is upgraded to clusterd-exec",
 				status:  http.StatusSwitchingProtocols,
-				query: []param{
-					{"port", "Port number."}, checkOnlyParam},
+				query:   []param{{"port", "Port number."}, checkOnlyParam},
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       podPath + "/proxy/{port}/{path...}",
-			kind:       pods,
+			kind:       state.Pods,
 			permission: api.VerbConnect,
 			serve:      s.nodes.ServePodProxy,
 			doc: doc{
@@ -199,10 +209,10 @@ func (s *Server) routes() []route {
 				media:   "*/*",
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       podPath + "/drained",
-			kind:       pods,
+			kind:       state.Pods,
 			permission: api.VerbRead,
 			serve:      s.nodes.ServeDrained,
 			doc: doc{
@@ -211,7 +221,13 @@ func (s *Server) routes() []route {
 				query:   []param{{"timeout", "Maximum time to wait. Defaults to 2s."}},
 			},
 		},
-		route{
+	}
+}
+
+// edgeRoutes returns the routes about the edges and certificates of the kind Route.
+func (s *Server) edgeRoutes() []route {
+	return []route{
+		{
 			method:     "GET",
 			path:       "/v1/namespaces/{namespace}/routes/{name}/edges",
 			kind:       state.Routes,
@@ -223,15 +239,16 @@ func (s *Server) routes() []route {
 				query:   []param{{"timeout", "Maximum time to wait. Defaults to 2s."}},
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/v1/namespaces/{namespace}/routes/{name}/logs",
 			kind:       state.Routes,
 			permission: api.VerbLogs,
 			serve:      s.nodes.ServeAccessLog,
 			doc: doc{
-				summary: "Read the access log of the route on one node. It requires the permission to read the logs of pods",
-				media:   "text/plain",
+				summary: "Read the access log of the route on one node. " +
+					"It requires the permission to read the logs of pods",
+				media: "text/plain",
 				query: []param{
 					{"node", "Name of the node."},
 					{"follow", "true: continue with new lines."},
@@ -241,43 +258,19 @@ func (s *Server) routes() []route {
 				},
 			},
 		},
-		route{
-			method:     "POST",
-			path:       "/v1/nodes/{name}/applied",
-			kind:       nodes,
-			permission: api.VerbStatus,
-			routine:    true,
-			serve:      s.nodes.ServeApplied,
-			doc: doc{
-				summary: "Acknowledge the endpoint changes that a node's service proxy has applied",
-				in:      reflect.TypeFor[api.AppliedReport](),
-				status:  http.StatusNoContent,
-			},
-		},
-		route{
-			method:     "POST",
-			path:       "/v1/nodes/{name}/lease",
-			kind:       nodes,
-			permission: api.VerbStatus,
-			routine:    true,
-			serve:      s.leadership.ServeLease,
-			doc: doc{
-				summary: "Renew the run lease of a node",
-				out:     reflect.TypeFor[api.LeaseAnswer](),
-			},
-		},
-		route{
+		{
 			method:     "GET",
 			path:       "/v1/namespaces/{namespace}/routes/{name}/certificate",
 			kind:       state.Routes,
 			permission: api.VerbRead,
 			serve:      s.Vault(0).ServeKeyPair,
 			doc: doc{
-				summary: "Read the certificate of a route with its private key. Only nodes that serve routes may read it",
-				out:     reflect.TypeFor[api.KeyPair](),
+				summary: "Read the certificate of a route with its private key. " +
+					"Only nodes that serve routes may read it",
+				out: reflect.TypeFor[api.KeyPair](),
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       api.RouteCAPath,
 			permission: api.VerbRead,
@@ -287,7 +280,78 @@ func (s *Server) routes() []route {
 				out:     reflect.TypeFor[api.RouteCA](),
 			},
 		},
-		route{
+	}
+}
+
+// nodeRoutes returns the routes that only nodes call.
+func (s *Server) nodeRoutes() []route {
+	return []route{
+		{
+			method:     "POST",
+			path:       "/v1/nodes/{name}/applied",
+			kind:       state.Nodes,
+			permission: api.VerbStatus,
+			routine:    true,
+			serve:      s.nodes.ServeApplied,
+			doc: doc{
+				summary: "Acknowledge the endpoint changes that a node's service proxy has applied",
+				in:      reflect.TypeFor[api.AppliedReport](),
+				status:  http.StatusNoContent,
+			},
+		},
+		{
+			method:     "POST",
+			path:       "/v1/nodes/{name}/lease",
+			kind:       state.Nodes,
+			permission: api.VerbStatus,
+			routine:    true,
+			serve:      s.leadership.ServeLease,
+			doc: doc{
+				summary: "Renew the run lease of a node",
+				out:     reflect.TypeFor[api.LeaseAnswer](),
+			},
+		},
+		{
+			method:     "POST",
+			path:       "/v1/renew",
+			permission: api.VerbJoin,
+			serve:      s.members.ServeRenew,
+			doc: doc{
+				summary: "Renew the certificate of the calling node",
+				in:      reflect.TypeFor[pki.RenewRequest](),
+				out:     reflect.TypeFor[pki.JoinResponse](),
+			},
+		},
+		{
+			method:     "GET",
+			path:       "/v1/tunnel",
+			permission: api.VerbConnect,
+			serve:      s.nodes.ServeTunnel,
+			doc: doc{
+				summary: "Connect the agent of a node, over a connection that is upgraded to clusterd-tunnel",
+				status:  http.StatusSwitchingProtocols,
+			},
+		},
+	}
+}
+
+// objectRoutes returns the routes that read or write objects, and that not every kind has.
+func (s *Server) objectRoutes() []route {
+	return []route{
+		{
+			method:     "DELETE",
+			path:       "/v1/namespaces/{name}/deletion",
+			operation:  "undelete",
+			kind:       state.Namespaces,
+			permission: api.VerbDelete,
+			serve:      s.objects.ServeCancelDeletion,
+			doc: doc{
+				summary: "Cancel the deletion of a namespace. Objects that still exist are kept",
+				out:     reflect.TypeFor[api.Namespace](),
+				header:  writeHeaders,
+			},
+		},
+		{
 			method:     "POST",
 			path:       "/v1/rebalance",
 			permission: api.VerbMove,
@@ -298,7 +362,7 @@ func (s *Server) routes() []route {
 				query:   []param{{"namespace", "Only pods of this namespace."}, dryRunParam},
 			},
 		},
-		route{
+		{
 			method:     "POST",
 			path:       "/v1/batch",
 			operation:  "batch",
@@ -312,7 +376,7 @@ func (s *Server) routes() []route {
 				header:  writeHeaders,
 			},
 		},
-		route{
+		{
 			method:     "POST",
 			path:       "/v1/events",
 			permission: api.VerbReport,
@@ -324,7 +388,36 @@ func (s *Server) routes() []route {
 				status:  http.StatusAccepted,
 			},
 		},
-		route{
+		{
+			method:     "GET",
+			path:       "/v1/changes",
+			permission: api.VerbRead,
+			serve:      s.changes.ServeChanges,
+			doc: doc{
+				summary: "List who changed which declared object in the last 30 days, newest first. " +
+					"Only objects that the caller may read are included",
+				out: reflect.TypeFor[api.RecordedChanges](),
+				query: []param{
+					{"namespace", "Only objects of this namespace, and the namespace itself."},
+					{"kind", "Only objects of this kind, such as apps."},
+					{"name", "Only objects with this name."},
+					{"since", "Only changes of this last duration, such as 24h, or after this time."},
+					{
+						"limit",
+						"Number of changes, from 1 to 1000. Defaults to 100. " +
+							"The changes of one transaction are never split, so there may be more.",
+					},
+					{"continue", "The value continue of the previous page."},
+				},
+			},
+		},
+	}
+}
+
+// imageRoutes returns the routes that load, list and remove images.
+func (s *Server) imageRoutes() []route {
+	return []route{
+		{
 			method:     "POST",
 			path:       "/v1/images",
 			permission: api.VerbLoad,
@@ -336,7 +429,7 @@ func (s *Server) routes() []route {
 				out:     reflect.TypeFor[api.ImageProgress](),
 			},
 		},
-		route{
+		{
 			method:     "DELETE",
 			path:       "/v1/images",
 			permission: api.VerbLoad,
@@ -348,7 +441,7 @@ func (s *Server) routes() []route {
 				query:   []param{{"reference", "Reference of the image."}},
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/v1/images/{name}/archive",
 			kind:       state.Images,
@@ -359,10 +452,10 @@ func (s *Server) routes() []route {
 				media:   "application/x-tar",
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/v1/nodes/{name}/images",
-			kind:       nodes,
+			kind:       state.Nodes,
 			permission: api.VerbRead,
 			serve:      s.nodes.ForwardToNode("/v1/images"),
 			doc: doc{
@@ -370,10 +463,16 @@ func (s *Server) routes() []route {
 				out:     reflect.TypeFor[api.NodeImages](),
 			},
 		},
-		route{
+	}
+}
+
+// monitoringRoutes returns the routes that Prometheus uses to scrape the cluster.
+func (s *Server) monitoringRoutes() []route {
+	return []route{
+		{
 			method:     "GET",
 			path:       "/v1/nodes/{name}/metrics",
-			kind:       nodes,
+			kind:       state.Nodes,
 			permission: api.VerbRead,
 			serve:      s.nodes.ForwardToNode("/metrics"),
 			doc: doc{
@@ -381,18 +480,19 @@ func (s *Server) routes() []route {
 				media:   "text/plain",
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/v1/metrics/objects",
 			permission: api.VerbRead,
 			serve:      s.monitoring.ServeObjects,
 			doc: doc{
-				summary: "Read Prometheus metrics of pods, apps, jobs, volumes, nodes and namespaces, under the names of kube-state-metrics",
-				media:   "text/plain",
-				query:   []param{staleParam},
+				summary: "Read Prometheus metrics of pods, apps, jobs, volumes, nodes and namespaces, " +
+					"under the names of kube-state-metrics",
+				media: "text/plain",
+				query: []param{staleParam},
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/v1/prometheus/targets",
 			permission: api.VerbRead,
@@ -403,17 +503,25 @@ func (s *Server) routes() []route {
 				query: []param{
 					{
 						"role",
-						"pod: TCP ports of running pods. node: metrics of nodes and their containers. server: metrics of servers. Defaults to pod.",
+						"pod: TCP ports of running pods. node: metrics of nodes and their containers. server: " +
+							"metrics of servers. Defaults to pod.",
 					},
 					{
 						"through",
-						"api: scrape pods through the API, from outside the cluster. The token of Prometheus needs the permission to connect to pods.",
+						"api: scrape pods through the API, from outside the cluster. " +
+							"The token of Prometheus needs the permission to connect to pods.",
 					},
 					staleParam,
 				},
 			},
 		},
-		route{
+	}
+}
+
+// clusterRoutes returns the routes for the keys, snapshots and joins of the cluster.
+func (s *Server) clusterRoutes() []route {
+	return []route{
+		{
 			method:     "GET",
 			path:       "/v1/keys",
 			permission: api.VerbRotate,
@@ -423,7 +531,7 @@ func (s *Server) routes() []route {
 				out:     reflect.TypeFor[api.Keys](),
 			},
 		},
-		route{
+		{
 			method:     "POST",
 			path:       "/v1/keys/{what}",
 			permission: api.VerbRotate,
@@ -434,11 +542,14 @@ func (s *Server) routes() []route {
 				query: []param{
 					{
 						"forget",
-						"true: trust only the newest certificate authority, or remove the previous encryption keys of secrets. Earlier backups can then no longer be read.",
-					}},
+						"true: trust only the newest certificate authority, " +
+							"or remove the previous encryption keys of secrets. " +
+							"Earlier backups can then no longer be read.",
+					},
+				},
 			},
 		},
-		route{
+		{
 			method:     "POST",
 			path:       "/v1/snapshot",
 			permission: api.VerbSnapshot,
@@ -449,7 +560,7 @@ func (s *Server) routes() []route {
 				media:   "application/x-tar",
 			},
 		},
-		route{
+		{
 			method:     "POST",
 			path:       "/v1/join",
 			public:     true,
@@ -461,49 +572,13 @@ func (s *Server) routes() []route {
 				out:     reflect.TypeFor[pki.JoinResponse](),
 			},
 		},
-		route{
-			method:     "POST",
-			path:       "/v1/renew",
-			permission: api.VerbJoin,
-			serve:      s.members.ServeRenew,
-			doc: doc{
-				summary: "Renew the certificate of the calling node",
-				in:      reflect.TypeFor[pki.RenewRequest](),
-				out:     reflect.TypeFor[pki.JoinResponse](),
-			},
-		},
-		route{
-			method:     "GET",
-			path:       "/v1/tunnel",
-			permission: api.VerbConnect,
-			serve:      s.nodes.ServeTunnel,
-			doc: doc{
-				summary: "Connect the agent of a node, over a connection that is upgraded to clusterd-tunnel",
-				status:  http.StatusSwitchingProtocols,
-			},
-		},
-		route{
-			method:     "GET",
-			path:       "/v1/changes",
-			permission: api.VerbRead,
-			serve:      s.changes.ServeChanges,
-			doc: doc{
-				summary: "List who changed which declared object in the last 30 days, newest first. Only objects that the caller may read are included",
-				out:     reflect.TypeFor[api.RecordedChanges](),
-				query: []param{
-					{"namespace", "Only objects of this namespace, and the namespace itself."},
-					{"kind", "Only objects of this kind, such as apps."},
-					{"name", "Only objects with this name."},
-					{"since", "Only changes of this last duration, such as 24h, or after this time."},
-					{
-						"limit",
-						"Number of changes, from 1 to 1000. Defaults to 100. The changes of one transaction are never split, so there may be more.",
-					},
-					{"continue", "The value continue of the previous page."},
-				},
-			},
-		},
-		route{
+	}
+}
+
+// serverRoutes returns the routes about this server and its caller.
+func (s *Server) serverRoutes() []route {
+	return []route{
+		{
 			method:     "GET",
 			path:       "/v1/me",
 			permission: api.VerbRead,
@@ -513,14 +588,14 @@ func (s *Server) routes() []route {
 				out:     reflect.TypeFor[api.Me](),
 			},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/v1/openapi.json",
 			permission: api.VerbRead,
 			serve:      s.serveOpenAPI,
 			doc:        doc{summary: "Read this document", media: "application/json"},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/metrics",
 			permission: api.VerbRead,
@@ -528,7 +603,7 @@ func (s *Server) routes() []route {
 			serve:      s.serveMetrics,
 			doc:        doc{summary: "Read the Prometheus metrics of this server", media: "text/plain"},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/healthz",
 			public:     true,
@@ -536,7 +611,7 @@ func (s *Server) routes() []route {
 			serve:      s.serveHealth,
 			doc:        doc{summary: "Check that the server process responds", media: "text/plain"},
 		},
-		route{
+		{
 			method:     "GET",
 			path:       "/readyz",
 			public:     true,
@@ -544,13 +619,11 @@ func (s *Server) routes() []route {
 			serve:      s.serveReady,
 			doc:        doc{summary: "Check that the server can read and write", media: "text/plain"},
 		},
-	)
+	}
 }
 
-// kindRoutes returns the routes of a kind.
-func (s *Server) kindRoutes(k *state.Kind) []route {
-	all := "/v1/" + k.Info.Plural
-	one := "/v1/" + k.Info.Plural + "/{name}"
+// describeList returns the description of the lists and watches of a kind.
+func describeList(k *state.Kind) doc {
 	list := doc{
 		summary: "List or watch " + k.Info.Plural,
 		list:    true,
@@ -566,10 +639,11 @@ func (s *Server) kindRoutes(k *state.Kind) []route {
 			staleParam,
 		},
 	}
-	if k.Info.Name == api.Pods.Name {
+	if k == state.Pods {
 		list.query = append(list.query, param{
 			"view",
-			"brief: return only what an overview of many pods needs: name, namespace, uid, created_at, app, job, node, revision, phase, ready, reason, restarts, and the sums of the requested cpu and memory.",
+			"brief: return only what an overview of many pods needs: name, namespace, uid, created_at, app, job, " +
+				"node, revision, phase, ready, reason, restarts, and the sums of the requested cpu and memory.",
 		})
 	}
 
@@ -577,46 +651,75 @@ func (s *Server) kindRoutes(k *state.Kind) []route {
 		list.query = append(list.query, param{name, "Only objects with this " + name + "."})
 	}
 
-	var rows []route
-	if k.Namespaced() {
-		one = "/v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}"
-		rows = append(rows, route{
-			method:     "GET",
-			path:       "/v1/namespaces/{namespace}/" + k.Info.Plural,
-			operation:  "list",
-			permission: api.VerbRead,
-			serve:      s.objects.ServeList,
-			doc:        list,
-		})
-	}
+	return list
+}
 
-	remove := "Delete one object"
+// describeDeletion returns the description of the deletion of an object.
+func describeDeletion(k *state.Kind) doc {
+	summary := "Delete one object"
 	query := []param{
 		{"uid", "Delete only the object with this UID."},
 		{
 			"claim",
-			"Delete the object only if it has this claim, or no claim if the value is empty. Otherwise the object is returned unchanged.",
+			"Delete the object only if it has this claim, or no claim if the value is empty. " +
+				"Otherwise the object is returned unchanged.",
 		},
 		dryRunParam,
 	}
 	if k.Info.TwoStep {
-		remove = "Request the deletion of one object. It is removed when nothing depends on it any more"
+		summary = "Request the deletion of one object. It is removed when nothing depends on it any more"
 		query = append(query, param{
 			"final",
 			"true: remove an object whose deletion was requested. Only controllers may use it.",
 		})
 	}
 
-	rows = append(rows,
-		route{
-			method:     "GET",
-			path:       all,
-			operation:  "list",
-			permission: api.VerbRead,
-			serve:      s.objects.ServeList,
-			doc:        list,
-		},
-		route{
+	return doc{
+		summary: summary,
+		query:   query,
+		header:  append([]param{ifMatch, originParam}, writeHeaders...),
+	}
+}
+
+// kindRoutes returns the routes of a kind.
+func (s *Server) kindRoutes(k *state.Kind) []route {
+	collection := "/v1/" + k.Info.Plural
+	rows := []route{s.listRoute(k, collection)}
+
+	if k.Namespaced() {
+		collection = "/v1/namespaces/{namespace}/" + k.Info.Plural
+		rows = append(rows, s.listRoute(k, collection))
+	}
+
+	one := collection + "/{name}"
+	rows = slices.Concat(rows, s.commonRoutes(k, one), s.optionalRoutes(k, one))
+
+	for i := range rows {
+		rows[i].kind = k
+		if rows[i].doc.out == nil {
+			rows[i].doc.out = k.Info.Object
+		}
+	}
+
+	return rows
+}
+
+// listRoute returns the route that lists and watches the collection at path.
+func (s *Server) listRoute(k *state.Kind, path string) route {
+	return route{
+		method:     "GET",
+		path:       path,
+		operation:  operationList,
+		permission: api.VerbRead,
+		serve:      s.objects.ServeList,
+		doc:        describeList(k),
+	}
+}
+
+// commonRoutes returns the routes that every object has at its path one.
+func (s *Server) commonRoutes(k *state.Kind, one string) []route {
+	return []route{
+		{
 			method:     "GET",
 			path:       one,
 			operation:  "get",
@@ -624,7 +727,7 @@ func (s *Server) kindRoutes(k *state.Kind) []route {
 			serve:      s.objects.ServeGet,
 			doc:        doc{summary: "Read one object", query: []param{staleParam}},
 		},
-		route{
+		{
 			method:     "PUT",
 			path:       one,
 			operation:  "put",
@@ -637,19 +740,15 @@ func (s *Server) kindRoutes(k *state.Kind) []route {
 				header:  append([]param{ifAbsent, ifMatch, originParam}, writeHeaders...),
 			},
 		},
-		route{
+		{
 			method:     "DELETE",
 			path:       one,
 			operation:  "delete",
 			permission: api.VerbDelete,
 			serve:      s.objects.ServeDelete,
-			doc: doc{
-				summary: remove,
-				query:   query,
-				header:  append([]param{ifMatch, originParam}, writeHeaders...),
-			},
+			doc:        describeDeletion(k),
 		},
-		route{
+		{
 			method:     "PUT",
 			path:       one + "/status",
 			operation:  "status",
@@ -658,7 +757,11 @@ func (s *Server) kindRoutes(k *state.Kind) []route {
 			serve:      s.statusHandler(""),
 			doc:        doc{summary: "Replace the status of one object", in: k.Info.Object, header: writeHeaders},
 		},
-	)
+	}
+}
+
+// optionalRoutes returns the routes below the path one that only the objects of some kinds have.
+func (s *Server) optionalRoutes(k *state.Kind, one string) (rows []route) {
 	if !k.Info.Derived {
 		rows = append(rows, route{
 			method:     "PUT",
@@ -734,13 +837,6 @@ func (s *Server) kindRoutes(k *state.Kind) []route {
 				header:  writeHeaders,
 			},
 		})
-	}
-
-	for i := range rows {
-		rows[i].kind = k
-		if rows[i].doc.out == nil {
-			rows[i].doc.out = k.Info.Object
-		}
 	}
 
 	return rows

@@ -7,14 +7,16 @@
 //   - state: kinds, snapshots, the cache with its watches, and transactions on objects
 //   - objects: handlers for reads, writes, watches, batches, plans and explanations
 //   - admission: validation, quotas, permissions of namespaces, bindings and image digests
+//   - admission/hosts, admission/ipam: hosts of routes; addresses, node ports and subnets
 //   - auth: authorization, and the end of streams whose caller has lost access
 //   - flowcontrol: fair queuing of requests
 //   - idempotency: results of requests, for retries with the same idempotency key
-//   - ipam: service addresses, node ports and the subnets of nodes
 //   - leadership: leader election, fencing and the run leases of nodes
 //   - membership: joins, removed servers, and the level of the cluster
 //   - keyring, rotation: the keys that servers share, and their rotation
 //   - nodes: requests to the agents of nodes, such as logs, exec and images
+//   - certificates: the certificates of routes, and their private keys
+//   - monitoring: metrics of objects, and the targets of Prometheus
 //   - events: the latest events of each object
 //   - changes: who changed which object
 //   - space, spool: disk space of the store, and temporary files
@@ -71,6 +73,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Store holds the state of a cluster. Package etcdstore opens those that are not in memory.
@@ -220,34 +223,68 @@ func Open(ctx context.Context, cfg Config) (*Server, error) {
 
 // init creates the parts of the server and prepares the cluster in the store.
 func (s *Server) init(ctx context.Context, networks ipam.Networks) error {
-	s.cache = state.NewCache(s.store, s.log.Named("cache"))
-	s.committer = state.NewCommitter(s.cache, s.cfg.Name)
 	if s.cfg.Keys == nil {
 		set, err := keys.New(s.cfg.Name)
 		if err != nil {
-			return err
+			return fmt.Errorf("create the keys of the cluster: %w", err)
 		}
 
 		s.cfg.Keys = set
 	}
 
+	s.initState(networks)
+	s.initHandlers()
+	s.initMembership()
+	s.initRouter()
+
+	spool.Dir(s.cfg.SpoolDir).Clean(s.log)
+
+	return s.prepareCluster(ctx)
+}
+
+// initState creates the parts that read and write the state of the cluster.
+func (s *Server) initState(networks ipam.Networks) {
+	s.cache = state.NewCache(s.store, s.log.Named("cache"))
+	s.committer = state.NewCommitter(s.cache, s.cfg.Name)
 	s.connections = &auth.Connections{Cache: s.cache}
 	s.leadership = leadership.New(s.cfg.Name, s.store, s.cache, cmp.Or(s.cfg.Lease, LeaseDefault), s.log)
 	s.keyring = &keyring.Keyring{Root: s.cfg.Keys.Root}
 	s.space = &space.Monitor{Server: s.cfg.Name, Store: s.store, Committer: s.committer, Log: s.log}
+
+	s.changes = changes.NewLog(changes.Config{
+		Store:     s.store,
+		Cache:     s.cache,
+		Committer: s.committer,
+		IsLeader:  s.leadership.IsLeader,
+		Log:       s.log,
+		Retention: changesRetention,
+		MaxBytes:  maxChangesSize,
+	})
+
 	s.admission = &admission.Controller{
 		Committer: s.committer,
 		Networks:  networks,
 		Keys:      s.keyring,
 		Space:     s.space,
 		Registry:  s.cfg.Registry,
+		Changes:   s.changes,
 	}
-	s.authenticator = &authenticator{
-		s.cache,
-		s.cfg.Peer,
-		api.MyCluster{Name: s.cfg.ClusterName, Version: s.cfg.Version},
+
+	s.idempotency = &idempotency.Recorder{
+		Store:      s.store,
+		Cache:      s.cache,
+		Space:      s.space,
+		Admission:  s.admission,
+		Leadership: s.leadership,
+		Log:        s.log,
 	}
+}
+
+// initHandlers creates the parts that serve objects, events, metrics and the requests to nodes.
+func (s *Server) initHandlers() {
+	s.monitoring = &monitoring.Handler{Cache: s.cache}
 	s.events = events.New(s.cache, s.space, s.admission, s.log)
+
 	s.nodes = nodes.New(nodes.Config{
 		Tunnels:     s.cfg.Tunnels,
 		Cache:       s.cache,
@@ -259,6 +296,24 @@ func (s *Server) init(ctx context.Context, networks ipam.Networks) error {
 		Problem:     s.toAPIError,
 		Audit:       s.auditStream,
 	})
+
+	s.objects = &objects.Handler{
+		Store:          s.store,
+		Cache:          s.cache,
+		Keyring:        s.keyring,
+		Admission:      s.admission,
+		Idempotency:    s.idempotency,
+		Connections:    s.connections,
+		Planner:        s.cfg.Planner,
+		AskEdges:       s.nodes.AskEdges,
+		Log:            s.log,
+		RecordListSize: s.recordListSize,
+		Ended:          s.stopped,
+	}
+}
+
+// initMembership creates the parts that manage the servers of the cluster and their shared keys.
+func (s *Server) initMembership() {
 	s.members = &membership.Manager{
 		Server:         s.cfg.Name,
 		Version:        s.cfg.Version,
@@ -276,6 +331,7 @@ func (s *Server) init(ctx context.Context, networks ipam.Networks) error {
 	}
 	s.space.StepDown = s.members.StepDown
 	s.admission.RemoveServer = s.members.RemoveServer
+
 	_, hasPeers := s.store.(store.Membership)
 	s.rotation = &rotation.Manager{
 		Server:        s.cfg.Name,
@@ -289,44 +345,25 @@ func (s *Server) init(ctx context.Context, networks ipam.Networks) error {
 		Leadership:    s.leadership,
 		Log:           s.log,
 	}
-	s.idempotency = &idempotency.Recorder{
-		Store:      s.store,
-		Cache:      s.cache,
-		Space:      s.space,
-		Admission:  s.admission,
-		Leadership: s.leadership,
-		Log:        s.log,
+}
+
+// initRouter creates authentication, flow control and the handler of all routes.
+func (s *Server) initRouter() {
+	s.authenticator = &authenticator{
+		cache:   s.cache,
+		peer:    s.cfg.Peer,
+		cluster: api.MyCluster{Name: s.cfg.ClusterName, Version: s.cfg.Version},
 	}
-	s.changes = changes.NewLog(changes.Config{
-		Store:     s.store,
-		Cache:     s.cache,
-		Committer: s.committer,
-		IsLeader:  s.leadership.IsLeader,
-		Log:       s.log,
-		Retention: changesRetention,
-		MaxBytes:  maxChangesSize,
-	})
-	s.admission.Changes = s.changes
-	s.objects = &objects.Handler{
-		Store:          s.store,
-		Cache:          s.cache,
-		Keyring:        s.keyring,
-		Admission:      s.admission,
-		Idempotency:    s.idempotency,
-		Connections:    s.connections,
-		Planner:        s.cfg.Planner,
-		AskEdges:       s.nodes.AskEdges,
-		Log:            s.log,
-		RecordListSize: s.recordListSize,
-		Ended:          s.stopped,
-	}
-	s.monitoring = &monitoring.Handler{Cache: s.cache}
+
 	s.userQueue = flowcontrol.New(userLimits)
 	s.adminQueue = flowcontrol.New(adminLimits)
-	s.handler = s.mux()
-	spool.Dir(s.cfg.SpoolDir).Clean(s.log)
 
 	s.openapi = sync.OnceValues(OpenAPI)
+	s.handler = s.newMux()
+}
+
+// prepareCluster checks that this server may use the store, and creates the cluster if there is none.
+func (s *Server) prepareCluster(ctx context.Context) error {
 	steps := []func(context.Context) error{s.members.CheckLevel}
 	if s.cfg.ResetServers {
 		steps = append(steps, s.rotation.Init, s.members.ResetServers)
@@ -334,11 +371,8 @@ func (s *Server) init(ctx context.Context, networks ipam.Networks) error {
 		steps = append(steps, s.members.CheckNotRemoved, s.rotation.Init)
 	}
 
-	steps = append(steps, s.bootstrap, func(ctx context.Context) error {
-		return createDeployerRole(ctx, s.store, s.admission)
-	})
-	for _, step := range steps {
-		if err := retryWithoutLeader(ctx, s.log, step); err != nil {
+	for _, step := range append(steps, s.bootstrap) {
+		if err := s.retryWithoutLeader(ctx, step); err != nil {
 			return err
 		}
 	}
@@ -348,24 +382,22 @@ func (s *Server) init(ctx context.Context, networks ipam.Networks) error {
 
 // retryWithoutLeader repeats step while the store has no leader. So a server can start while another
 // server fails.
-func retryWithoutLeader(ctx context.Context, log hclog.Logger, step func(context.Context) error) error {
+func (s *Server) retryWithoutLeader(ctx context.Context, step func(context.Context) error) error {
 	for {
 		err := step(ctx)
 		if !errors.Is(err, store.ErrNoLeader) || ctx.Err() != nil {
 			return err
 		}
 
-		log.Warn("waiting for a majority of the servers", "error", err)
-		state.Pause(ctx, time.Second)
+		s.log.Warn("waiting for a majority of the servers", "error", err)
+		_ = wait.Sleep(ctx, time.Second) // the next attempt returns the error
 	}
 }
 
 // bootstrap creates the default namespace and the deployer role in a new store, and sets the level of
 // the cluster. The default namespace cannot be deleted, so it shows that the cluster exists.
 func (s *Server) bootstrap(ctx context.Context) error {
-	t := s.admission.Begin(state.NewSnapshot(0), state.Caller{
-		Identity: state.Identity{Role: state.RoleSystem, Name: "bootstrap"},
-	})
+	t := s.admission.Begin(state.NewSnapshot(0), state.SystemCaller("bootstrap"))
 	if err := admission.WriteDefaultNamespace(t); err != nil {
 		return err
 	}
@@ -397,22 +429,32 @@ func (s *Server) bootstrap(ctx context.Context) error {
 // served while it runs.
 func (s *Server) Run(ctx context.Context) error {
 	defer close(s.stopped)
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+
 	// The cache and the committer stop last, because the other parts write through them.
-	baseCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
-	var base, parts sync.WaitGroup
+	var base sync.WaitGroup
+	defer base.Wait()
+
+	baseCtx, stopBase := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopBase()
+
 	base.Go(func() { s.cache.Run(baseCtx) })
 	base.Go(func() { s.committer.Run(baseCtx) })
+
+	var parts sync.WaitGroup
+	defer parts.Wait()
+
+	ctx, stopParts := context.WithCancel(ctx)
+	defer stopParts()
+
 	parts.Go(func() { s.leadership.Run(ctx) })
 	parts.Go(func() { s.events.Run(ctx) })
-	parts.Go(func() { reviewStreams(ctx, s.cache, s.connections) })
+	parts.Go(func() { s.reviewStreams(ctx) })
 	parts.Go(func() { s.members.RunMembers(ctx) })
 	parts.Go(func() { s.rotation.Run(ctx) })
 	parts.Go(func() { s.space.Run(ctx) })
 	parts.Go(func() { s.idempotency.Run(ctx) })
 	parts.Go(func() { s.changes.Run(ctx) })
-	parts.Go(func() { upgradeDeployerRole(ctx, s.cache, s.admission, s.log) })
+
 	levelErr := make(chan error, 1)
 	parts.Go(func() {
 		if err := s.members.RunLevel(ctx); err != nil {
@@ -420,20 +462,14 @@ func (s *Server) Run(ctx context.Context) error {
 		}
 	})
 
-	var err error
 	select {
 	case <-ctx.Done():
-	case err = <-levelErr:
+		return nil
+	case err := <-levelErr:
+		return err
 	case <-s.store.Stopped():
-		err = s.members.ExplainStop()
+		return s.members.ExplainStop()
 	}
-
-	cancel()
-	parts.Wait()
-	stop()
-	base.Wait()
-
-	return err
 }
 
 // Close closes the store. Call it after Run has returned.

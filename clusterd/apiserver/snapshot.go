@@ -33,6 +33,12 @@ const (
 	snapshotStore  = "store.db"
 )
 
+// Size limits in bytes.
+const (
+	maxSnapshotRequest = 4 << 10
+	maxSnapshotHeader  = 1 << 20
+)
+
 // Snapshot describes a snapshot. It is the first file of the archive.
 type Snapshot struct {
 	Server    string    `json:"server"` // server that created the snapshot
@@ -53,7 +59,7 @@ func (s *Server) serveSnapshot(w http.ResponseWriter, r *request) error {
 		return err
 	}
 
-	req, err := httpapi.DecodeBody[api.SnapshotRequest](w, r, 4<<10, strictjson.Check)
+	req, err := httpapi.DecodeBody[api.SnapshotRequest](w, r, maxSnapshotRequest, strictjson.Check)
 	if err != nil {
 		return err
 	}
@@ -80,38 +86,63 @@ func (s *Server) serveSnapshot(w http.ResponseWriter, r *request) error {
 // Snapshot writes a snapshot of the cluster. It calls begin for the writer once the snapshot of the
 // store is complete, so that earlier errors can still be returned to the client.
 func (s *Server) Snapshot(ctx context.Context, passphrase string, begin func() io.Writer) error {
-	etcd, ok := s.store.(store.Snapshotter)
 	if at := s.cfg.External; at != nil {
 		return api.Errorf(api.Conflict,
-			"the state of this cluster is in an external etcd, below the prefix %s: save it with etcdctl snapshot save, and keep the keys.json of a server with it",
+			"the state of this cluster is in an external etcd, below the prefix %s: "+
+				"save it with etcdctl snapshot save, and keep the keys.json of a server with it",
 			at.Prefix)
 	}
 
+	etcd, ok := s.store.(store.Snapshotter)
 	if !ok {
 		return api.Errorf(api.Conflict, "this server keeps its state in memory, so it cannot create a snapshot")
 	}
 
-	f, err := spool.Dir(s.cfg.SpoolDir).Create()
+	db, err := spool.Dir(s.cfg.SpoolDir).Create()
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name())
-	defer f.Close()
+	defer os.Remove(db.Name())
+	defer db.Close()
 
+	head, err := s.saveStore(ctx, etcd, db)
+	if err != nil {
+		return err
+	}
+
+	if err := s.addKeys(ctx, &head, passphrase); err != nil {
+		return err
+	}
+
+	return writeArchive(begin(), head, io.NewSectionReader(db, 0, head.Size))
+}
+
+// saveStore writes a snapshot of the store to db, and returns its description without the keys.
+func (s *Server) saveStore(ctx context.Context, etcd store.Snapshotter, db *os.File) (head Snapshot, err error) {
 	sum := sha256.New()
-	if err := etcd.Snapshot(ctx, io.MultiWriter(f, sum)); err != nil {
-		return err
+	if err := etcd.Snapshot(ctx, io.MultiWriter(db, sum)); err != nil {
+		return head, err
 	}
 
-	head := Snapshot{Server: s.cfg.Name, CreatedAt: api.Now(), SHA256: hex.EncodeToString(sum.Sum(nil))}
-	if head.Revision, head.Keys, err = etcd.InspectSnapshot(f.Name()); err != nil {
-		return err
+	head = Snapshot{
+		Server:    s.cfg.Name,
+		CreatedAt: api.Now(),
+		SHA256:    hex.EncodeToString(sum.Sum(nil)),
 	}
 
-	if head.Size, err = f.Seek(0, io.SeekEnd); err != nil {
-		return err
+	head.Revision, head.Keys, err = etcd.InspectSnapshot(db.Name())
+	if err != nil {
+		return head, err
 	}
 
+	head.Size, err = db.Seek(0, io.SeekEnd)
+
+	return head, err
+}
+
+// addKeys adds the shared keys to the description of a snapshot. With a passphrase it also adds the
+// root key.
+func (s *Server) addKeys(ctx context.Context, head *Snapshot, passphrase string) error {
 	snap, err := s.cache.Latest(ctx)
 	if err != nil {
 		return err
@@ -124,37 +155,40 @@ func (s *Server) Snapshot(ctx context.Context, passphrase string, begin func() i
 
 	head.Sealed = set.Seal()
 	if passphrase != "" {
-		wrapped := keys.Wrap(passphrase, set.Root)
-		head.Root = &wrapped
+		head.Root = new(keys.Wrap(passphrase, set.Root))
 	}
 
-	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return err
-	}
+	return nil
+}
 
-	out := tar.NewWriter(begin())
-
-	b, err := json.MarshalIndent(head, "", "  ")
+// writeArchive writes the tar archive of a snapshot.
+func writeArchive(w io.Writer, head Snapshot, db io.Reader) error {
+	description, err := json.MarshalIndent(head, "", "  ")
 	if err != nil {
-		return err
+		return fmt.Errorf("encode %s: %w", snapshotHeader, err)
 	}
 
-	for _, part := range []struct {
-		name string
-		size int64
-		from io.Reader
-	}{{snapshotHeader, int64(len(b)), bytes.NewReader(b)}, {snapshotStore, head.Size, f}} {
-		err := out.WriteHeader(&tar.Header{Name: part.name, Mode: 0o600, Size: part.size, ModTime: head.CreatedAt})
+	archive := tar.NewWriter(w)
+	addFile := func(name string, size int64, content io.Reader) error {
+		err := archive.WriteHeader(&tar.Header{Name: name, Mode: 0o600, Size: size, ModTime: head.CreatedAt})
 		if err != nil {
 			return err
 		}
 
-		if _, err := io.Copy(out, part.from); err != nil {
-			return err
-		}
+		_, err = io.Copy(archive, content)
+
+		return err
 	}
 
-	return out.Close()
+	if err := addFile(snapshotHeader, int64(len(description)), bytes.NewReader(description)); err != nil {
+		return fmt.Errorf("write %s: %w", snapshotHeader, err)
+	}
+
+	if err := addFile(snapshotStore, head.Size, db); err != nil {
+		return fmt.Errorf("write %s: %w", snapshotStore, err)
+	}
+
+	return archive.Close()
 }
 
 // OpenSnapshot reads the snapshot at path and checks its hash. It writes the store to a new file db,
@@ -165,8 +199,8 @@ func OpenSnapshot(path, db string) (head Snapshot, err error) {
 		return head, err
 	}
 	defer f.Close()
-	in := tar.NewReader(f)
 
+	in := tar.NewReader(f)
 	next := func(name string) error {
 		h, err := in.Next()
 		if err == nil && h.Name != name {
@@ -179,11 +213,12 @@ func OpenSnapshot(path, db string) (head Snapshot, err error) {
 
 		return nil
 	}
+
 	if err := next(snapshotHeader); err != nil {
 		return head, err
 	}
 
-	if err := json.NewDecoder(io.LimitReader(in, 1<<20)).Decode(&head); err != nil {
+	if err := json.NewDecoder(io.LimitReader(in, maxSnapshotHeader)).Decode(&head); err != nil {
 		return head, fmt.Errorf("%s: decode %s: %w", path, snapshotHeader, err)
 	}
 
@@ -193,13 +228,15 @@ func OpenSnapshot(path, db string) (head Snapshot, err error) {
 
 	out := io.Discard
 	if db != "" {
-		o, err := os.OpenFile(db, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+		var file *os.File
+
+		file, err = os.OpenFile(db, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 		if err != nil {
 			return head, err
 		}
+		defer func() { err = errors.Join(err, file.Close()) }()
 
-		defer func() { err = errors.Join(err, o.Close()) }()
-		out = o
+		out = file
 	}
 
 	sum := sha256.New()

@@ -4,8 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // reviewInterval is the interval at which the server reviews its open streams. A stream whose
@@ -14,15 +13,13 @@ import (
 const reviewInterval = 5 * time.Second
 
 // reviewStreams sends bookmarks to watches and ends streams without permission, until ctx ends.
-func reviewStreams(ctx context.Context, cache *state.Cache, connections *auth.Connections) {
+func (s *Server) reviewStreams(ctx context.Context) {
 	for {
-		state.Pause(ctx, reviewInterval)
-
-		if ctx.Err() != nil {
+		if err := wait.Sleep(ctx, reviewInterval); err != nil {
 			return
 		}
 
-		cache.ScheduleBookmarks()
-		connections.Review()
+		s.cache.ScheduleBookmarks()
+		s.connections.Review()
 	}
 }

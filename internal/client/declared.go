@@ -42,7 +42,7 @@ func (k *Kind[O]) RestoreRollout(ctx context.Context, o *Declared, generation, r
 // RefreshImages is ReplaceDeclared, and also resolves the digests of all image tags again.
 // The generation stays the same if no digest changed.
 func (k *Kind[O]) RefreshImages(ctx context.Context, o *Declared, generation int64) (O, error) {
-	return k.replace(ctx, o, generation, url.Values{"images": {"anew"}})
+	return k.replace(ctx, o, generation, url.Values{"images": {"resolve"}})
 }
 
 func (k *Kind[O]) replace(ctx context.Context, o *Declared, generation int64, query url.Values) (O, error) {

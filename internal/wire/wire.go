@@ -12,7 +12,9 @@ import (
 // These options match encoding/json, so that stored data stays readable and keeps its
 // meaning.
 var lenient = json.JoinOptions(
-	jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true), json.MatchCaseInsensitiveNames(true),
+	jsontext.AllowDuplicateNames(true),
+	jsontext.AllowInvalidUTF8(true),
+	json.MatchCaseInsensitiveNames(true),
 )
 
 // Unmarshal decodes raw, which holds one value.

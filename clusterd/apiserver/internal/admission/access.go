@@ -10,7 +10,7 @@ import (
 )
 
 // markRestricted marks a new pod to which access rules apply. Pods and rules reach a node
-// separately, so the node could otherwise start the pod before it has heard of the rules.
+// separately, so the node could otherwise start the pod before it has the rules.
 func markRestricted(t *Txn, o *state.Object, pod *api.Pod) error {
 	if api.Deref(pod.Spec.HostNetwork) {
 		return nil

@@ -4,7 +4,7 @@
 // PutSpec, PutStatus, BindPod and DeleteObject stage a write. They call the checks in the
 // other files:
 //   - quota.go and namespace.go: quota and defaults of the namespace
-//   - packages powers and hosts: permissions of the namespace for its pods, services and routes
+//   - powers.go and package hosts: permissions of the namespace for its pods, services and routes
 //   - rbac.go: nobody grants permissions that they do not have
 //   - bind.go and volume.go: free capacity, host ports and volumes of the pod's node
 //   - digest.go: tags of images become digests
@@ -88,29 +88,26 @@ func (t *Txn) Remove(key string) {
 	t.Txn.Remove(key)
 }
 
-// writeGuard reads and writes a guard key. Of two concurrent transactions that write the
-// same guard key, one fails and is planned again with the result of the other.
-func (t *Txn) writeGuard(key string) {
-	t.Read(key)
-	t.Set(key, []byte(`{}`))
-}
-
 // Commit runs plan and writes what it staged, see state.Committer.Commit. In the same transaction,
 // it records the changes that users make to declared objects. If plan needs
 // image digests that are not known, Commit queries the registries and runs plan again.
 func (c *Controller) Commit(ctx context.Context, by state.Caller, plan func(*Txn) error) (int64, error) {
 	return c.withDigests(ctx, plan, func(plan func(*state.Txn) error) (int64, error) {
 		size := 0 // of the record of the last attempt
-
 		recorded := func(t *state.Txn) error {
 			size = 0
-			err := plan(t)
-			if err == nil && !c.Space.IsFull() {
+
+			if err := plan(t); err != nil {
+				return err
+			}
+
+			if !c.Space.IsFull() {
 				size = changes.Record(t)
 			}
 
-			return err
+			return nil
 		}
+
 		revision, err := c.Committer.Commit(ctx, by, recorded)
 		if errors.Is(err, store.ErrFull) && c.Space.BecameFull(ctx) { // a full store gets smaller writes
 			revision, err = c.Committer.Commit(ctx, by, recorded)
@@ -141,6 +138,7 @@ func (c *Controller) withDigests(
 		var last *Txn
 		revision, err := run(func(t *state.Txn) error {
 			last = c.newTxn(t, known)
+
 			err := plan(last)
 			if len(last.Digests.missing) > 0 {
 				return errDigestsMissing

@@ -12,13 +12,12 @@ import (
 
 // BindPod assigns a pending pod to a node.
 func BindPod(t *Txn, b api.Binding) error {
-	k := state.Pods
+	ref := state.Pods.Ref(b.Namespace, b.Pod)
+	old := t.Read(state.Pods.Key(b.Namespace, b.Pod))
 
-	ref := k.Ref(b.Namespace, b.Pod)
-	old := t.Read(k.Key(b.Namespace, b.Pod))
 	switch {
 	case b.Node == "":
-		return state.Invalid(ref, api.Errors{{Path: "bind.node", Message: "is required: the name of a node"}})
+		return state.InvalidField(ref, "bind.node", "is required: the name of a node")
 	case old == nil:
 		return t.Missing(ref)
 	case b.UID != "" && b.UID != old.Meta.UID:
@@ -33,23 +32,25 @@ func BindPod(t *Txn, b api.Binding) error {
 		return state.Conflict(api.Conflict, ref, "has ended: %s", state.PhaseOf(old))
 	}
 
-	o := old.Copy()
-	var err error
-	if o.Spec, err = SetNodeInSpec(old.Spec, b.Node); err != nil {
+	spec, err := SetNodeInSpec(old.Spec, b.Node)
+	if err != nil {
 		return fmt.Errorf("decode spec of %s: %w", ref, err)
 	}
 
+	o := old.Copy()
+	o.Spec = spec
 	o.Meta.Generation++
 	RecordWriter(t, o)
 
-	shared, err := old.Shared()
+	unbound, err := state.View[*api.Pod](old)
 	if err != nil {
 		return err
 	}
 
-	pod := *shared.(*api.Pod)
+	pod := *unbound
 	pod.Meta = *o.Meta
 	pod.Spec.Node = b.Node
+
 	if err := checkPlacement(t, old, o, &pod); err != nil {
 		return err
 	}
@@ -91,44 +92,49 @@ func checkPlacement(t *Txn, old, o *state.Object, pod *api.Pod) error {
 	}
 
 	if previous != "" {
-		return state.Invalid(o.Ref(), api.Errors{
-			{Path: "spec.node", Message: fmt.Sprintf("cannot be changed: the pod is bound to node %s", previous)},
-		})
+		return state.InvalidField(o.Ref(), "spec.node", "cannot be changed: the pod is bound to node %s", previous)
 	}
 
-	object := t.Read(state.Nodes.Key("", name))
-	if object == nil {
-		return state.Conflict(api.Conflict, o.Ref(), "node %s does not exist", name)
-	}
-
-	shared, err := object.Shared()
+	node, err := state.View[*api.Node](t.Read(state.Nodes.Key("", name)))
 	if err != nil {
 		return err
 	}
 
-	node := shared.(*api.Node)
-	if v := node.Status.Health.Verdict; v == api.VerdictDead || v == api.VerdictLeft || v == api.VerdictNotReady {
-		return state.Conflict(api.Conflict, o.Ref(), "node %s is %s", name, v)
+	if node == nil {
+		return state.Conflict(api.Conflict, o.Ref(), "node %s does not exist", name)
+	}
+
+	switch verdict := node.Status.Health.Verdict; verdict {
+	case api.VerdictDead, api.VerdictLeft, api.VerdictNotReady:
+		return state.Conflict(api.Conflict, o.Ref(), "node %s is %s", name, verdict)
 	}
 
 	if why := node.Effective.Refuses(node.Meta.Labels, pod.Spec.Placement); why != "" {
 		return state.Conflict(api.Conflict, o.Ref(), "node %s is %s", name, why)
 	}
 
-	if err := writeBindGuard(t, name); err != nil {
-		return err
-	}
+	return reserveResources(t, o, pod, node)
+}
 
+// bindGuard is the guard key that each bind writes, so that two concurrent binds cannot use
+// the same capacity. There is one for all nodes, because one scheduler does nearly all
+// binds: one guard per node would double the number of keys that it writes.
+const bindGuard = state.GuardPrefix + "binds"
+
+// reserveResources reserves the host ports, capacity and volumes of a pod on its node.
+func reserveResources(t *Txn, o *state.Object, pod *api.Pod, node *api.Node) error {
+	t.WriteGuard(bindGuard)
+
+	name := node.Meta.Name
 	ports := pod.Spec.NodePorts()
 	if port, user := findHostPortConflict(t, name, ports); user != "" {
 		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s uses host port %s", name, user, port)
 	}
 
 	cpu, memory := pod.Spec.Requests()
-	request := state.Load{Cpu: cpu, Memory: memory, Pods: 1}
-
-	shortage := describeShortage(node.Status.Allocatable, t.Snapshot().LoadOf(name).Plus(t.boundLoad[name]), request)
-	if shortage != "" {
+	request := state.Load{CPU: cpu, Memory: memory, Pods: 1}
+	used := t.Snapshot().LoadOf(name).Plus(t.boundLoad[name])
+	if shortage := describeShortage(node.Status.Allocatable, used, request); shortage != "" {
 		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s", name, shortage)
 	}
 
@@ -139,34 +145,6 @@ func checkPlacement(t *Txn, old, o *state.Object, pod *api.Pod) error {
 	t.boundLoad[name] = t.boundLoad[name].Plus(request)
 	for _, port := range ports {
 		t.hostPorts[hostPort{name, port}] = o.Ref().String()
-	}
-
-	return nil
-}
-
-const (
-	// BindGuard is the guard key that each bind writes, so that two concurrent binds cannot use
-	// the same capacity. There is one for all nodes, because one scheduler does nearly all
-	// binds: one guard per node would double the number of keys that it writes.
-	BindGuard = state.GuardPrefix + "binds"
-	// bindGuardLevel is the cluster level from which all servers use BindGuard. Servers of lower
-	// levels only write the guards of nodes.
-	bindGuardLevel = 2
-)
-
-// NodeGuard returns the guard key for binds to a node, for servers without BindGuard.
-func NodeGuard(name string) string { return state.GuardPrefix + "node/" + name }
-
-func writeBindGuard(t *Txn, node string) error {
-	at, err := t.Snapshot().ClusterLevel()
-	if err != nil {
-		return err
-	}
-
-	t.writeGuard(BindGuard)
-
-	if at.Level < bindGuardLevel {
-		t.writeGuard(NodeGuard(node))
 	}
 
 	return nil
@@ -192,7 +170,7 @@ func findHostPortConflict(t *Txn, node string, ports []api.Port) (port api.Port,
 	}
 
 	t.Snapshot().EachWhere(state.Pods, "node", node, func(p *state.Object) bool {
-		if staged, isStaged := t.Staged[p.Key]; isStaged && staged == nil {
+		if t.IsRemoved(p.Key) {
 			return true
 		}
 
@@ -214,8 +192,8 @@ func describeShortage(allocatable api.Resources, used, request state.Load) strin
 	switch cpu, memory := allocatable.CPU.Milli(), allocatable.Memory.Bytes(); {
 	case cpu == 0 && memory == 0:
 		return "the node has not reported its allocatable resources yet"
-	case used.Cpu+request.Cpu > cpu:
-		return fmt.Sprintf("needs %dm cpu and %dm are free", request.Cpu, max(cpu-used.Cpu, 0))
+	case used.CPU+request.CPU > cpu:
+		return fmt.Sprintf("needs %dm cpu and %dm are free", request.CPU, max(cpu-used.CPU, 0))
 	case used.Memory+request.Memory > memory:
 		return fmt.Sprintf("needs %d MiB memory and %d MiB are free",
 			(request.Memory+1<<20-1)>>20, max(memory-used.Memory, 0)>>20)

@@ -28,6 +28,7 @@ type Deletion struct {
 // one.
 func DeleteObject(t *Txn, k *state.Kind, ref api.Ref, d Deletion) (*state.Object, error) {
 	old := t.Read(k.Key(ref.Namespace, ref.Name))
+
 	verb := api.VerbDelete
 	if d.Final && k.Info.TwoStep {
 		verb = api.VerbFinalize
@@ -57,14 +58,21 @@ func DeleteObject(t *Txn, k *state.Kind, ref api.Ref, d Deletion) (*state.Object
 			"the default namespace cannot be deleted: delete the objects in it instead")
 	}
 
+	return stageDeletion(t, old, d)
+}
+
+// stageDeletion marks or removes an object that the caller may delete.
+func stageDeletion(t *Txn, old *state.Object, d Deletion) (*state.Object, error) {
+	k := old.Kind
+
 	removeNow := d.Final || !k.Info.TwoStep
 	if !d.Final {
-		lost, err := checkDeletion(t, old, d.Force)
+		isLost, err := checkDeletion(t, old, d)
 		if err != nil {
 			return nil, err
 		}
 
-		removeNow = removeNow || lost
+		removeNow = removeNow || isLost
 	}
 
 	if !removeNow {
@@ -72,11 +80,12 @@ func DeleteObject(t *Txn, k *state.Kind, ref api.Ref, d Deletion) (*state.Object
 	}
 
 	// Pods that no node runs any more are removed without being marked first.
-	if d.Final && k.Info.TwoStep && !old.Meta.IsDeleting() && k.Info.Name != api.Pods.Name {
-		return nil, state.Conflict(api.Conflict, ref, "is not being deleted: delete it without final first")
+	needsMark := k.Info.TwoStep && k != state.Pods
+	if d.Final && needsMark && !old.Meta.IsDeleting() {
+		return nil, state.Conflict(api.Conflict, old.Ref(), "is not being deleted: delete it without final first")
 	}
 
-	if err := releaseResources(t, k, old); err != nil {
+	if err := releaseResources(t, old); err != nil {
 		return nil, err
 	}
 
@@ -118,11 +127,13 @@ func resetDefaultNamespace(t *Txn, old *state.Object) error {
 
 // checkDeletion refuses to start the deletion of an object that is protected or in use. It
 // reports whether the object must be removed at once, because nothing is left to clean up.
-func checkDeletion(t *Txn, old *state.Object, force bool) (removeNow bool, err error) {
-	switch {
-	case old.Kind.Info.Name == api.Volumes.Name && (force || !old.Meta.IsDeleting()):
-		return checkVolumeDeletion(t, old, force)
-	case old.Meta.IsDeleting():
+func checkDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err error) {
+	isNewOrForced := !old.Meta.IsDeleting() || d.Force
+	if old.Kind == state.Volumes && isNewOrForced {
+		return checkVolumeDeletion(t, old, d)
+	}
+
+	if old.Meta.IsDeleting() {
 		return false, nil
 	}
 
@@ -130,7 +141,7 @@ func checkDeletion(t *Txn, old *state.Object, force bool) (removeNow bool, err e
 		return false, state.Conflict(api.Conflict, old.Ref(), "%s", obstacle)
 	}
 
-	if old.Kind.Info.Name == api.Namespaces.Name {
+	if old.Kind == state.Namespaces {
 		return false, checkNamespaceDeletion(t, old)
 	}
 
@@ -143,34 +154,41 @@ func checkDeletion(t *Txn, old *state.Object, force bool) (removeNow bool, err e
 func findDeletionObstacle(t *Txn, o *state.Object) string {
 	if isProtected(o, t.Now) {
 		return fmt.Sprintf(
-			"is protected from deletion: set deletion_protection = false first, or lift the protection for an hour with clusterd unprotect %s/%s -n %s",
+			"is protected from deletion: set deletion_protection = false first, "+
+				"or lift the protection for an hour with clusterd unprotect %s/%s -n %s",
 			strings.ToLower(o.Kind.Info.Name), o.Meta.Name, o.Meta.Namespace,
 		)
 	}
 
-	if o.Kind.Info.Name != api.Volumes.Name {
+	if o.Kind != state.Volumes {
 		return ""
 	}
 
-	v, err := decodeVolume(o)
+	v, err := state.View[*api.Volume](o)
 	if err != nil || v.Status.Phase != api.VolumeLost || t.Peek(state.Nodes.Key("", v.Status.Node)) == nil {
 		return ""
 	}
 
 	return fmt.Sprintf(
-		"has its data on node %s, which is dead: start the node again, or give up the data with clusterd delete volume %s -n %s --force",
+		"has its data on node %s, which is dead: "+
+			"start the node again, or give up the data with clusterd delete volume %s -n %s --force",
 		v.Status.Node, v.Meta.Name, v.Meta.Namespace,
 	)
 }
 
 // isProtected reports whether an object has deletion_protection, and no user has lifted it.
 func isProtected(o *state.Object, now time.Time) bool {
+	if o.Meta.IsUnprotected(now) || len(o.Effective) == 0 {
+		return false
+	}
+
 	var spec struct {
 		DeletionProtection bool `json:"deletion_protection"`
 	}
 
-	return !o.Meta.IsUnprotected(now) && len(o.Effective) > 0 && json.Unmarshal(o.Effective, &spec) == nil &&
-		spec.DeletionProtection
+	err := json.Unmarshal(o.Effective, &spec)
+
+	return err == nil && spec.DeletionProtection
 }
 
 // markDeleted stages the first step of a deletion, unless that was done before.
@@ -188,7 +206,7 @@ func markDeleted(t *Txn, old *state.Object) *state.Object {
 
 // releaseResources releases what an object has reserved, and removes data that belongs to it,
 // such as its events.
-func releaseResources(t *Txn, k *state.Kind, old *state.Object) error {
+func releaseResources(t *Txn, old *state.Object) error {
 	typed, err := old.Shared()
 	if err != nil {
 		return err
@@ -203,7 +221,6 @@ func releaseResources(t *Txn, k *state.Kind, old *state.Object) error {
 		}
 	case *api.Node:
 		ipam.ReleaseSubnet(t.Txn, v)
-		t.RemoveIfExists(NodeGuard(v.Meta.Name)) // exists if the cluster was ever below bindGuardLevel
 	case *api.Volume:
 		t.RemoveIfExists(volumeGuard(v.Meta.Namespace, v.Meta.Name))
 	case *api.Server:
@@ -224,7 +241,7 @@ func releaseResources(t *Txn, k *state.Kind, old *state.Object) error {
 		}
 	}
 
-	if k.Info.Name == api.EventRings.Name {
+	if old.Kind == state.EventRings {
 		return nil
 	}
 

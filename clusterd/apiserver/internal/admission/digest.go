@@ -1,9 +1,9 @@
 package admission
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -16,7 +16,7 @@ import (
 // An image reference that the object already had keeps its digest, so a tag that moved does not
 // start a rollout. ResolveImages overrides this. A new reference gets its digest from the first
 // of these sources:
-//  1. the last plan of this object, see planneddigest.go
+//  1. the last plan of this object, see planned_digest.go
 //  2. the image that a user loaded on nodes
 //  3. the registry
 //
@@ -62,93 +62,127 @@ func pinImages(t *Txn, old *state.Object, in *Write) error {
 
 // resolveDigests returns the digests of a template's images by reference.
 func resolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTemplate) (map[string]string, error) {
-	references := template.Floating()
 	switch {
 	case in.RestoreRollout != 0:
 		return readRolloutDigests(old, in)
-	case len(references) == 0:
+	case len(template.Floating()) == 0:
 		return nil, nil
+	case in.ResolveImages:
+		return resolveAllAgain(t, in.Ref(), template)
 	}
 
-	digests := map[string]string{}
-	planned := PlannedDigests{}
-	if !in.ResolveImages {
-		if old != nil {
-			declared, effective, err := ReadPodTemplates(old)
-			if err != nil {
-				return nil, err
-			}
-
-			digests = api.DigestsOf(declared, effective)
-			// If the template stays the same, images without a digest keep none: adding one
-			// would replace all pods.
-			unresolved := effective.Floating()
-			isNew := func(ref string) bool { return digests[ref] == "" && !slices.Contains(unresolved, ref) }
-			if !slices.ContainsFunc(references, isNew) &&
-				state.SameJSON(state.Marshal(effective), state.Marshal(template.Pinned(digests))) {
-				return digests, nil
-			}
-		}
-
-		var err error
-		if planned, err = takePlannedDigests(t, in.Ref()); err != nil {
-			return nil, err
-		}
+	digests, isUnchanged, err := readCurrentDigests(old, template)
+	if err != nil || isUnchanged {
+		return digests, err
 	}
 
-	ns, err := readNamespace(t, in.Ref().Namespace)
+	planned, err := takePlannedDigests(t, in.Ref())
 	if err != nil {
 		return nil, err
 	}
 
-	query := digestQuery{namespace: in.Ref().Namespace, pullAuth: template.PullAuth}
-	if query.pullAuth == "" {
-		query.pullAuth = api.Deref(ns.Defaults).PullAuth
-		query.isDefault = true
+	if err := addMissingDigests(t, in.Meta.Namespace, template, planned, digests); err != nil {
+		return nil, err
 	}
 
-	d := &t.Digests
-	d.PlannedAt = t.Now
+	return digests, nil
+}
 
-	d.Resolved = map[string]string{}
-	d.Changed = map[string]string{}
-	d.Unresolved = map[string]DigestResult{}
-	for _, ref := range references {
-		if digests[ref] != "" {
-			continue
-		}
-
-		query.reference = ref
-		current := lookUpDigest(t, query, template.Pull)
-		switch digest := cmp.Or(planned.Images[ref], current.digest); {
-		case digest != "":
-			digests[ref] = digest
-			d.Resolved[ref] = digest
-		case current.Err != nil:
-			d.Unresolved[ref] = current
-		}
-
-		if planned.Images[ref] != "" {
-			d.PlannedAt = planned.At
-			if current.digest != "" && current.digest != planned.Images[ref] {
-				d.Changed[ref] = current.digest
-			}
-		}
+// readCurrentDigests returns the digests that an object has, which may be nil. isUnchanged is true if
+// template is the one that it has. Images without a digest then keep none: adding one would replace
+// all pods.
+func readCurrentDigests(
+	old *state.Object, template api.PodTemplate,
+) (digests map[string]string, isUnchanged bool, err error) {
+	if old == nil {
+		return map[string]string{}, false, nil
 	}
 
-	if len(d.missing) > 0 {
-		return nil, errDigestsMissing
+	declared, effective, err := ReadPodTemplates(old)
+	if err != nil {
+		return nil, false, err
 	}
 
-	if in.ResolveImages {
-		for _, ref := range references {
-			if d.Resolved[ref] == "" { // the digests that are in use are better than none
-				return nil, newUnresolvedError(in.Ref(), ref, d.Unresolved[ref])
-			}
+	digests = api.DigestsOf(declared, effective)
+	unresolved := effective.Floating()
+
+	isNew := func(image string) bool { return digests[image] == "" && !slices.Contains(unresolved, image) }
+	if slices.ContainsFunc(template.Floating(), isNew) {
+		return digests, false, nil
+	}
+
+	return digests, state.SameJSON(state.Marshal(effective), state.Marshal(template.Pinned(digests))), nil
+}
+
+// resolveAllAgain returns the current digests of all images. It fails if one is unknown, because the
+// digests that are in use are better than none.
+func resolveAllAgain(t *Txn, ref api.Ref, template api.PodTemplate) (map[string]string, error) {
+	digests := map[string]string{}
+	if err := addMissingDigests(t, ref.Namespace, template, PlannedDigests{}, digests); err != nil {
+		return nil, err
+	}
+
+	for _, image := range template.Floating() {
+		if digests[image] == "" {
+			return nil, newUnresolvedError(ref, image, t.Digests.Unresolved[image])
 		}
 	}
 
 	return digests, nil
+}
+
+// addMissingDigests adds the digests of the images that digests lacks, as far as they are known, and
+// records the results in t.Digests.
+func addMissingDigests(
+	t *Txn, namespace string, template api.PodTemplate, planned PlannedDigests, digests map[string]string,
+) error {
+	settings, err := readNamespace(t, namespace)
+	if err != nil {
+		return err
+	}
+
+	query := digestQuery{namespace: namespace, pullAuth: template.PullAuth}
+	if query.pullAuth == "" {
+		query.pullAuth = api.Deref(settings.Defaults).PullAuth
+		query.isDefault = true
+	}
+
+	t.Digests.PlannedAt = t.Now
+	t.Digests.Resolved = map[string]string{}
+	t.Digests.Changed = map[string]string{}
+	t.Digests.Unresolved = map[string]DigestResult{}
+
+	for _, image := range template.Floating() {
+		if digests[image] == "" {
+			query.reference = image
+			t.Digests.record(image, planned, lookUpDigest(t, query, template.Pull))
+		}
+	}
+
+	if len(t.Digests.missing) > 0 {
+		return errDigestsMissing
+	}
+
+	maps.Copy(digests, t.Digests.Resolved)
+
+	return nil
+}
+
+// record chooses the digest of an image: the planned one, or else the current one.
+func (d *ImageDigests) record(image string, planned PlannedDigests, current DigestResult) {
+	switch digest := planned.Images[image]; {
+	case digest != "":
+		d.Resolved[image] = digest
+		d.PlannedAt = planned.At
+
+		if current.digest != "" && current.digest != digest {
+			d.Changed[image] = current.digest
+		}
+	case current.digest != "":
+		d.Resolved[image] = current.digest
+	case current.Err != nil:
+		d.Unresolved[image] = current
+	}
 }
 
 // newUnresolvedError returns the error for a reference that was to be resolved again.
@@ -184,13 +218,8 @@ func readRolloutDigests(old *state.Object, in *Write) (map[string]string, error)
 // lookUpDigest returns the digest of an image that is loaded on nodes, or the result of its
 // registry. If the registry has not been queried yet, it adds q to the missing queries.
 func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
-	if r, err := api.ParseImage(q.reference); err == nil {
-		if o := t.Peek(state.Images.Key("", api.ImageName(r.String()))); o != nil {
-			var loaded api.ImageSpec
-			if json.Unmarshal(o.Spec, &loaded) == nil && loaded.Reference == r.String() && len(loaded.Nodes) > 0 {
-				return DigestResult{digest: loaded.Digest}
-			}
-		}
+	if loaded := findLoadedImage(t, q.reference); loaded != nil {
+		return DigestResult{digest: loaded.Digest}
 	}
 
 	if t.Controller.Registry == nil || t.Digests.NoQueries || pull == api.PullNever {
@@ -203,6 +232,28 @@ func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 	}
 
 	return result
+}
+
+// findLoadedImage returns the image with a reference if it is loaded on a node, or nil.
+func findLoadedImage(t *Txn, reference string) *api.ImageSpec {
+	parsed, err := api.ParseImage(reference)
+	if err != nil {
+		return nil
+	}
+
+	o := t.Peek(state.Images.Key("", api.ImageName(parsed.String())))
+	if o == nil {
+		return nil
+	}
+
+	var image api.ImageSpec
+
+	err = json.Unmarshal(o.Spec, &image)
+	if err != nil || image.Reference != parsed.String() || len(image.Nodes) == 0 {
+		return nil
+	}
+
+	return &image
 }
 
 // ReadPodTemplates returns the pod templates of the spec and of the effective spec of an app or

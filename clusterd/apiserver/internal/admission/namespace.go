@@ -40,10 +40,12 @@ func checkNamespaceAccepts(t *Txn, in *Write) error {
 		return state.MissingNamespace(ref)
 	}
 
-	replaces := t.By.Role == state.RoleSystem && (in.Kind.Info.Derived || in.Kind.Info.Name == api.Volumes.Name)
-	if ns.Meta.IsDeleting() && !replaces {
+	canBeReplaced := in.Kind.Info.Derived || in.Kind == state.Volumes
+	isReplacement := t.By.Role == state.RoleSystem && canBeReplaced
+	if ns.Meta.IsDeleting() && !isReplacement {
 		return state.Conflict(api.Conflict, ref,
-			"namespace %s is being deleted (requested at %s): wait until it no longer exists and create it again, or cancel the deletion with clusterd undelete namespace %[1]s",
+			"namespace %s is being deleted (requested at %s): wait until it no longer exists and create it again, "+
+				"or cancel the deletion with clusterd undelete namespace %[1]s",
 			ref.Namespace, FormatTime(*ns.Meta.DeletedAt))
 	}
 
@@ -82,9 +84,13 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 	}
 
 	ns, err := readNamespace(t, pod.Meta.Namespace)
-	name := api.Deref(ns.Defaults).PullAuth
-	if err != nil || name == "" {
+	if err != nil {
 		return err
+	}
+
+	name := api.Deref(ns.Defaults).PullAuth
+	if name == "" {
+		return nil
 	}
 
 	versions, err := listSecretVersions(t, pod.Meta.Namespace, name)
@@ -98,6 +104,7 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 	hasRegistry := slices.ContainsFunc(versions, func(v api.ContentCandidate) bool {
 		return v.Hash == resolved.Contents["secret/"+name] && slices.Contains(v.Keys, api.PullRegistryKey)
 	})
+
 	problem := ""
 	switch {
 	case resolved.Missing != nil:
@@ -120,6 +127,7 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 	}
 
 	maps.Copy(contents, resolved.Contents)
+
 	pod.Spec.PullAuth = name
 	pod.Spec.Contents = contents
 	o.Spec = state.Marshal(pod.Spec)
@@ -131,7 +139,8 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 // default applies to all images, and without the key every registry would get the credentials.
 func describeMissingRegistry(secret, namespace string) string {
 	return fmt.Sprintf(
-		"secret %s has no key registry, which names the only registry that gets the credentials, such as registry.example.com; add the key, or correct pull_auth in the defaults of namespace %s",
+		"secret %s has no key registry, which names the only registry that gets the credentials, "+
+			"such as registry.example.com; add the key, or correct pull_auth in the defaults of namespace %s",
 		secret, namespace,
 	)
 }
@@ -139,7 +148,7 @@ func describeMissingRegistry(secret, namespace string) string {
 // checkNamespaceDeletion refuses to delete a namespace with objects that cannot be deleted,
 // because the deletion would never end.
 func checkNamespaceDeletion(t *Txn, ns *state.Object) error {
-	var kept []string
+	var obstacles []string
 	for _, k := range state.Kinds {
 		if !k.Namespaced() || k.Info.Derived {
 			continue
@@ -155,25 +164,25 @@ func checkNamespaceDeletion(t *Txn, ns *state.Object) error {
 			}
 
 			if obstacle := findDeletionObstacle(t, o); obstacle != "" {
-				kept = append(kept, fmt.Sprintf("%s %s %s", strings.ToLower(k.Info.Name), o.Meta.Name, obstacle))
+				obstacles = append(obstacles, fmt.Sprintf("%s %s %s", strings.ToLower(k.Info.Name), o.Meta.Name, obstacle))
 			}
 
 			return true
 		})
 	}
 
-	if len(kept) == 0 {
+	if len(obstacles) == 0 {
 		return nil
 	}
 
-	slices.Sort(kept)
+	slices.Sort(obstacles)
 
 	const maxListed = 5
-	if more := len(kept) - maxListed; more > 0 {
-		kept = append(kept[:maxListed], fmt.Sprintf("and %d more objects", more))
+	if more := len(obstacles) - maxListed; more > 0 {
+		obstacles = append(obstacles[:maxListed], fmt.Sprintf("and %d more objects", more))
 	}
 
-	return state.Conflict(api.Conflict, ns.Ref(), "cannot be deleted: %s", strings.Join(kept, "; "))
+	return state.Conflict(api.Conflict, ns.Ref(), "cannot be deleted: %s", strings.Join(obstacles, "; "))
 }
 
 // maxEventRingsPerWrite limits the transaction that removes a namespace. If the namespace has
@@ -190,11 +199,11 @@ func finalizeNamespace(t *Txn, ns *state.Object) error {
 
 		var left *state.Object
 		t.Snapshot().Each(k.Prefix(ns.Meta.Name), "", func(o *state.Object) bool {
-			if staged, ok := t.Staged[o.Key]; ok && staged == nil {
+			if t.IsRemoved(o.Key) {
 				return true
 			}
 
-			if k.Info.Name == api.EventRings.Name && len(t.Staged) < maxEventRingsPerWrite {
+			if k == state.EventRings && len(t.Staged) < maxEventRingsPerWrite {
 				t.RemoveIfExists(o.Key)
 				return true
 			}

@@ -33,9 +33,9 @@ type Write struct {
 // Ref returns the reference of the written object.
 func (in *Write) Ref() api.Ref { return in.Kind.Ref(in.Meta.Namespace, in.Meta.Name) }
 
-// Parse decodes a request to write an object, without its spec and status. The body may leave
-// out kind, name and namespace if the URL has them.
-func Parse(k *state.Kind, namespace, name string, raw []byte, check strictjson.Checker) (*Write, error) {
+// parseEnvelope decodes a request to write an object, without its spec and status. The body
+// may leave out kind, name and namespace if the URL has them.
+func parseEnvelope(k *state.Kind, namespace, name string, raw []byte, check strictjson.Checker) (*Write, error) {
 	if errs := check(raw, reflect.TypeFor[state.Envelope](), ""); errs != nil {
 		return nil, state.Invalid(k.Ref(namespace, name), errs)
 	}
@@ -59,7 +59,8 @@ func Parse(k *state.Kind, namespace, name string, raw []byte, check strictjson.C
 			errs.Addf("meta.namespace", "must be %s, as in the URL, or left out", namespace)
 		}
 
-		env.Meta.Name, env.Meta.Namespace = name, namespace
+		env.Meta.Name = name
+		env.Meta.Namespace = namespace
 	}
 
 	if errs != nil {
@@ -71,15 +72,12 @@ func Parse(k *state.Kind, namespace, name string, raw []byte, check strictjson.C
 
 // ParseSpec decodes and validates a request to write the spec of an object.
 func ParseSpec(k *state.Kind, namespace, name string, raw []byte) (*Write, error) {
-	in, err := Parse(k, namespace, name, raw, strictjson.Check)
+	in, err := parseEnvelope(k, namespace, name, raw, strictjson.Check)
 	if err != nil {
 		return nil, err
 	}
 
-	if len(in.Spec) == 0 || string(in.Spec) == "null" {
-		in.Spec = json.RawMessage("{}")
-	}
-
+	in.Spec = orEmptyObject(in.Spec)
 	if errs := strictjson.Check(in.Spec, k.Info.Spec, "spec"); errs != nil {
 		return nil, state.Invalid(in.Ref(), errs)
 	}
@@ -90,6 +88,7 @@ func ParseSpec(k *state.Kind, namespace, name string, raw []byte) (*Write, error
 	}
 
 	in.Spec = compact.Bytes()
+
 	o := &state.Object{Kind: k, Meta: &in.Meta, Spec: in.Spec}
 	if in.Typed, err = o.View(); err != nil {
 		return nil, err
@@ -105,15 +104,26 @@ func ParseSpec(k *state.Kind, namespace, name string, raw []byte) (*Write, error
 	return in, nil
 }
 
-// CheckStatus validates the JSON of a status write. An empty status may be left out.
-func (in *Write) CheckStatus(check strictjson.Checker) error {
-	if len(in.status) == 0 || string(in.status) == "null" {
-		in.status = json.RawMessage("{}")
+// ParseStatus decodes and validates a request to write the status of an object.
+func ParseStatus(k *state.Kind, namespace, name string, raw []byte, check strictjson.Checker) (*Write, error) {
+	in, err := parseEnvelope(k, namespace, name, raw, check)
+	if err != nil {
+		return nil, err
 	}
 
-	if errs := check(in.status, in.Kind.Info.Status, "status"); errs != nil {
-		return state.Invalid(in.Ref(), errs)
+	in.status = orEmptyObject(in.status)
+	if errs := check(in.status, k.Info.Status, "status"); errs != nil {
+		return nil, state.Invalid(in.Ref(), errs)
 	}
 
-	return nil
+	return in, nil
+}
+
+// orEmptyObject returns {} for a spec or status that was left out.
+func orEmptyObject(section json.RawMessage) json.RawMessage {
+	if len(section) == 0 || string(section) == "null" {
+		return json.RawMessage("{}")
+	}
+
+	return section
 }

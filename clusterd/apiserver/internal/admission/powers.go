@@ -13,7 +13,7 @@ import (
 // checkPodPowers refuses pods that need powers which their namespace does not have, such as
 // privileged containers or host networking. The write depends on the namespace, so a power
 // that is revoked at the same time cannot be used.
-func checkPodPowers(t *state.Txn, ref api.Ref, pod api.PodTemplate) error {
+func checkPodPowers(t *Txn, ref api.Ref, pod api.PodTemplate) error {
 	c, err := newPowersCheck(t, ref.Namespace)
 	if err != nil {
 		return err
@@ -42,14 +42,14 @@ func checkPodPowers(t *state.Txn, ref api.Ref, pod api.PodTemplate) error {
 			return
 		}
 
-		c.require(field+".host", IsWithin(m.Host, c.powers.HostPaths), fmt.Sprintf("host_paths = [%q]", m.Host))
+		c.require(field+".host", isWithin(m.Host, c.powers.HostPaths), fmt.Sprintf("host_paths = [%q]", m.Host))
 	})
 
 	return c.err(ref)
 }
 
 // checkServicePowers refuses node ports and external addresses that the namespace does not allow.
-func checkServicePowers(t *state.Txn, s *api.Service) error {
+func checkServicePowers(t *Txn, s *api.Service) error {
 	c, err := newPowersCheck(t, s.Meta.Namespace)
 	if err != nil {
 		return err
@@ -77,9 +77,13 @@ type powersCheck struct {
 	errs      api.Errors
 }
 
-func newPowersCheck(t *state.Txn, namespace string) (*powersCheck, error) {
+func newPowersCheck(t *Txn, namespace string) (*powersCheck, error) {
 	ns, err := state.View[*api.Namespace](t.Read(state.Namespaces.Key("", namespace)))
-	return &powersCheck{namespace: namespace, powers: api.Deref(api.Deref(ns).Effective.Powers)}, err
+	if err != nil {
+		return nil, err
+	}
+
+	return &powersCheck{namespace: namespace, powers: api.Deref(api.Deref(ns).Effective.Powers)}, nil
 }
 
 // require adds an error for the field unless it is allowed. power is the setting of the
@@ -99,36 +103,34 @@ func (c *powersCheck) checkContainer(path string, container api.Container) {
 		}
 	}
 
-	s := container.Security
-	if s == nil {
+	security := container.Security
+	if security == nil {
 		return
 	}
 
 	path += "security."
 	privileged := api.Deref(c.powers.Privileged)
-	if api.Deref(s.Privileged) {
+
+	if api.Deref(security.Privileged) {
 		c.require(path+"privileged", privileged, "privileged = true")
 	}
 
-	if s.Seccomp == "unconfined" {
+	if security.Seccomp == "unconfined" {
 		c.require(path+"seccomp", privileged, "privileged = true")
 	}
 
-	if s.AppArmor == "unconfined" {
+	if security.AppArmor == "unconfined" {
 		c.require(path+"apparmor", privileged, "privileged = true")
 	}
 
-	for i, name := range s.Add {
+	for i, name := range security.Add {
 		name = strings.TrimPrefix(name, "CAP_")
 		c.require(fmt.Sprintf("%sadd[%d]", path, i), c.allowsCapability(name), fmt.Sprintf("capabilities = [%q]", name))
 	}
 
-	for i, d := range s.Devices {
-		c.require(
-			fmt.Sprintf("%sdevices[%d]", path, i),
-			slices.Contains(c.powers.Devices, d),
-			fmt.Sprintf("devices = [%q]", d),
-		)
+	for i, device := range security.Devices {
+		field := fmt.Sprintf("%sdevices[%d]", path, i)
+		c.require(field, slices.Contains(c.powers.Devices, device), fmt.Sprintf("devices = [%q]", device))
 	}
 }
 
@@ -146,9 +148,9 @@ func (c *powersCheck) err(ref api.Ref) error {
 	return state.Invalid(ref, c.errs)
 }
 
-// IsWithin reports whether path is one of dirs or below one of them. All paths must be clean.
+// isWithin reports whether path is one of dirs or below one of them. All paths must be clean.
 // The node checks that no part of the path is a symbolic link.
-func IsWithin(path string, dirs []string) bool {
+func isWithin(path string, dirs []string) bool {
 	return slices.ContainsFunc(dirs, func(dir string) bool {
 		return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 	})

@@ -2,6 +2,7 @@ package admission
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -73,11 +74,12 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 		namespace: pod.Meta.Namespace,
 		key:       key,
 		before:    currentCharge(t, owner),
+		field:     func(string) string { return api.QuotaPath },
 		pod:       pod.Spec.PodTemplate,
 	}
+
 	t.createdPods[key] = t.createdPods[key].Plus(pod.Spec.Charge())
 	r.after = currentCharge(t, owner)
-	r.field = func(string) string { return api.QuotaPath }
 
 	return checkQuota(t, o.Ref(), r)
 }
@@ -93,7 +95,7 @@ func checkQuota(t *Txn, ref api.Ref, r quotaRequest) error {
 		return err
 	}
 
-	t.writeGuard(quotaGuard(r.namespace))
+	t.WriteGuard(quotaGuard(r.namespace))
 
 	if fields := r.compare(*ns.Quota, sumOtherCharges(t, r.namespace, r.key)); fields != nil {
 		e := state.Conflict(api.Conflict, ref, "exceeds the quota of namespace %s", r.namespace)
@@ -109,49 +111,90 @@ func quotaGuard(namespace string) string { return state.GuardPrefix + "quota/" +
 
 // compare returns an error for each resource of which r requests more than is left. others is
 // the use by all other objects of the namespace.
-func (r quotaRequest) compare(q api.Quota, others api.Charge) (errs api.Errors) {
-	cpu, memory := r.pod.Requests()
-	for _, c := range []struct {
-		resource                     string
-		isLimited                    bool
-		limit, others, before, after int64
-		format                       func(int64) string
-		unit                         string
-		perPod                       string // what each pod requests; "" if the request does not depend on that
-	}{
-		{"cpu", q.CPU != "", q.CPU.Milli(), others.CPU, r.before.CPU, r.after.CPU, api.Cores, "cpu", api.Cores(cpu)},
-		{
-			"memory", q.Memory != "", q.Memory.Bytes(), others.Memory, r.before.Memory, r.after.Memory, api.Size,
-			"memory", api.Size(memory),
-		},
-		{
-			"replicas", q.Replicas != nil, int64(api.Deref(q.Replicas)), others.Replicas, r.before.Replicas,
-			r.after.Replicas, formatCount, "pods", "",
-		},
-		{
-			"volumes", q.Volumes != nil, int64(api.Deref(q.Volumes)), others.Volumes, r.before.Volumes,
-			r.after.Volumes, formatCount, "volumes", "",
-		},
-		{
-			"storage", q.Storage != "", q.Storage.Bytes(), others.Storage, r.before.Storage, r.after.Storage,
-			api.Size, "storage", "",
-		},
-	} {
-		if !c.isLimited || c.after <= c.before || c.others+c.after <= c.limit {
+func (r quotaRequest) compare(quota api.Quota, others api.Charge) (errs api.Errors) {
+	for _, resource := range listLimitedResources(quota, r.pod) {
+		after := resource.amount(r.after)
+		left := resource.limit - resource.amount(others)
+
+		if after <= resource.amount(r.before) || after <= left {
 			continue
 		}
 
-		request := fmt.Sprintf("requests %s %s", c.format(c.after), c.unit)
-		if c.perPod != "" {
+		request := fmt.Sprintf("requests %s %s", resource.format(after), resource.unit)
+		if resource.perPod != "" {
 			request = fmt.Sprintf("%d pods with %s %s request %s",
-				r.after.Replicas, c.perPod, c.unit, c.format(c.after))
+				r.after.Replicas, resource.perPod, resource.unit, resource.format(after))
 		}
 
-		errs.Addf(r.field(c.resource), "%s, but namespace %s has only %s of %s %s left: request less, or raise quota.%s of the namespace",
-			request, r.namespace, c.format(max(c.limit-c.others, 0)), c.format(c.limit), c.unit, c.resource)
+		errs.Addf(r.field(resource.name),
+			"%s, but namespace %s has only %s of %s %s left: request less, or raise quota.%s of the namespace",
+			request, r.namespace, resource.format(max(left, 0)), resource.format(resource.limit), resource.unit,
+			resource.name)
 	}
 
 	return errs
+}
+
+// quotaResource is a resource that a quota can limit.
+type quotaResource struct {
+	name      string // field of the quota
+	isLimited bool
+	limit     int64
+	amount    func(api.Charge) int64
+	format    func(int64) string
+	unit      string
+	perPod    string // what each pod requests; "" if the request does not depend on that
+}
+
+// listLimitedResources returns the resources that a quota limits, for an object with such pods.
+func listLimitedResources(quota api.Quota, pod api.PodTemplate) []quotaResource {
+	cpu, memory := pod.Requests()
+	all := []quotaResource{
+		{
+			name:      "cpu",
+			isLimited: quota.CPU != "",
+			limit:     quota.CPU.Milli(),
+			amount:    func(c api.Charge) int64 { return c.CPU },
+			format:    api.Cores,
+			unit:      "cpu",
+			perPod:    api.Cores(cpu),
+		},
+		{
+			name:      "memory",
+			isLimited: quota.Memory != "",
+			limit:     quota.Memory.Bytes(),
+			amount:    func(c api.Charge) int64 { return c.Memory },
+			format:    api.Size,
+			unit:      "memory",
+			perPod:    api.Size(memory),
+		},
+		{
+			name:      "replicas",
+			isLimited: quota.Replicas != nil,
+			limit:     int64(api.Deref(quota.Replicas)),
+			amount:    func(c api.Charge) int64 { return c.Replicas },
+			format:    formatCount,
+			unit:      "pods",
+		},
+		{
+			name:      "volumes",
+			isLimited: quota.Volumes != nil,
+			limit:     int64(api.Deref(quota.Volumes)),
+			amount:    func(c api.Charge) int64 { return c.Volumes },
+			format:    formatCount,
+			unit:      "volumes",
+		},
+		{
+			name:      "storage",
+			isLimited: quota.Storage != "",
+			limit:     quota.Storage.Bytes(),
+			amount:    func(c api.Charge) int64 { return c.Storage },
+			format:    api.Size,
+			unit:      "storage",
+		},
+	}
+
+	return slices.DeleteFunc(all, func(r quotaResource) bool { return !r.isLimited })
 }
 
 func formatCount(n int64) string { return fmt.Sprint(n) }
@@ -159,20 +202,21 @@ func formatCount(n int64) string { return fmt.Sprint(n) }
 // sumOtherCharges returns the quota that the objects of a namespace use after the transaction,
 // without the object at key.
 func sumOtherCharges(t *Txn, namespace, key string) (sum api.Charge) {
-	for _, charged := range state.Charged {
-		k := state.Kinds[charged.Plural]
-		add := func(o *state.Object) {
-			if o != nil && o.Key != key {
-				sum = sum.Plus(currentCharge(t, o))
-			}
+	add := func(o *state.Object) {
+		if o != nil && o.Key != key {
+			sum = sum.Plus(currentCharge(t, o))
 		}
-		t.Snapshot().Each(k.Prefix(namespace), "", func(o *state.Object) bool {
+	}
+
+	for _, charged := range state.Charged {
+		t.Snapshot().Each(charged.Kind.Prefix(namespace), "", func(o *state.Object) bool {
 			add(t.Peek(o.Key))
 			return true
 		})
 
-		for at, o := range t.Staged {
-			if o != nil && o.Kind == k && o.Meta.Namespace == namespace && t.Snapshot().Get(at) == nil {
+		for _, o := range t.Staged {
+			isInNamespace := o != nil && o.Kind == charged.Kind && o.Meta.Namespace == namespace
+			if isInNamespace && t.Snapshot().Get(o.Key) == nil { // the transaction creates it
 				add(o)
 			}
 		}
@@ -190,15 +234,13 @@ func currentCharge(t *Txn, o *state.Object) api.Charge {
 
 	running := t.createdPods[o.Key]
 	for _, charged := range state.Charged {
-		if charged.Plural != o.Kind.Info.Plural {
+		if charged.Kind != o.Kind {
 			continue
 		}
 
 		t.Snapshot().EachWhere(state.Pods, charged.Index, o.Meta.Name, func(p *state.Object) bool {
-			staged, isStaged := t.Staged[p.Key]
-			isDeleted := isStaged && staged == nil
-			if p.Meta.Namespace == o.Meta.Namespace && p.Load.Pods > 0 && !isDeleted {
-				running = running.Plus(api.Charge{CPU: p.Load.Cpu, Memory: p.Load.Memory, Replicas: 1})
+			if p.Meta.Namespace == o.Meta.Namespace && p.Load.Pods > 0 && !t.IsRemoved(p.Key) {
+				running = running.Plus(api.Charge{CPU: p.Load.CPU, Memory: p.Load.Memory, Replicas: 1})
 			}
 
 			return true

@@ -15,9 +15,7 @@ import (
 // checkRole refuses a role with permissions that the caller does not have.
 func checkRole(t *Txn, r *api.Role) error {
 	if api.BuiltIn(r.Meta.Name) {
-		return state.Invalid(r.Ref(), api.Errors{
-			{Path: "meta.name", Message: fmt.Sprintf("%s is a built-in role: choose another name", r.Meta.Name)},
-		})
+		return state.InvalidField(r.Ref(), "meta.name", "%s is a built-in role: choose another name", r.Meta.Name)
 	}
 
 	return checkEscalation(t, r.Ref(), r.Spec.Rights())
@@ -71,29 +69,20 @@ func checkEscalation(t *Txn, ref api.Ref, rights api.Rights) error {
 
 	if missing, found := t.By.Rights.FirstMissing(rights); found {
 		return state.Conflict(api.Denied, ref,
-			"token %s cannot grant permissions it does not have: it lacks %s; use a token that has them, such as an admin token",
+			"token %s cannot grant permissions it does not have: it lacks %s; "+
+				"use a token that has them, such as an admin token",
 			t.By.Name, missing.Rule().HCL())
 	}
 
 	return nil
 }
 
-// DeployerKey exists once the deployer role has been created. If an administrator deletes the
-// role, it is not created again, because that would restore the permissions of tokens that
-// still name it.
-const DeployerKey = state.Root + ".deployer"
-
-// MarkDeployerRole records that the deployer role must not be created any more.
-func MarkDeployerRole(t *Txn) {
-	t.writeGuard(DeployerKey)
-}
-
-// WriteDeployerRole creates the deployer role.
+// WriteDeployerRole creates the deployer role of a new cluster. If an administrator deletes the
+// role, it must not be created again: that would restore the permissions of tokens that still name it.
 func WriteDeployerRole(t *Txn) error {
-	MarkDeployerRole(t)
+	body := state.Marshal(map[string]any{"spec": newDeployerRole()})
 
-	in, err := ParseSpec(state.Roles, "", api.Deployer,
-		state.Marshal(map[string]any{"spec": newDeployerRole()}))
+	in, err := ParseSpec(state.Roles, "", api.Deployer, body)
 	if err != nil {
 		return err
 	}
@@ -121,7 +110,7 @@ func newDeployerRole() api.RoleSpec {
 				},
 				Verbs: []string{string(api.VerbRead), string(api.VerbWrite), string(api.VerbDelete)},
 			},
-			"look": {
+			"read": {
 				Namespaces: every,
 				Kinds: []string{
 					api.Namespaces.Plural, api.Pods.Plural, api.EndpointSlices.Plural, api.Contents.Plural,

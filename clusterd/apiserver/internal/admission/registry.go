@@ -50,6 +50,7 @@ type digestResults map[digestQuery]DigestResult
 func (c *Controller) queryRegistries(ctx context.Context, t *Txn) digestResults {
 	ctx, cancel := context.WithTimeout(ctx, DigestTimeout)
 	defer cancel()
+
 	results := digestResults{}
 	maps.Copy(results, t.Digests.results)
 
@@ -60,9 +61,12 @@ func (c *Controller) queryRegistries(ctx context.Context, t *Txn) digestResults 
 		wg.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
+
 			result := c.queryRegistry(ctx, t.Base(), q)
+
 			mu.Lock()
 			defer mu.Unlock()
+
 			results[q] = result
 		})
 	}
@@ -118,7 +122,11 @@ func (c *Controller) readPullSecret(snap *state.Snapshot, q digestQuery) (userna
 	}
 
 	_, values, err := c.Keys.Contents(version, snap.Get)
-	if err == nil && q.isDefault && values[api.PullRegistryKey] == "" {
+	if err != nil {
+		return "", "", err
+	}
+
+	if q.isDefault && values[api.PullRegistryKey] == "" {
 		return "", "", errors.New(describeMissingRegistry(q.pullAuth, q.namespace))
 	}
 
@@ -127,5 +135,5 @@ func (c *Controller) readPullSecret(snap *state.Snapshot, q digestQuery) (userna
 		return v, exists
 	})
 
-	return username, password, err
+	return username, password, nil
 }

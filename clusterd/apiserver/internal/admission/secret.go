@@ -39,52 +39,14 @@ func storeContent(t *Txn, old *state.Object, in *Write) (*Write, error) {
 func encryptSecret(t *Txn, old *state.Object, in *Write, secret *api.Secret) (*Write, error) {
 	of := "secret/" + in.Meta.Name
 
-	spec := secret.Spec
-	baseHash := spec.Hash // of the version whose values are kept
-	if baseHash == "" && old != nil {
-		var previous api.SecretSpec
-		if err := json.Unmarshal(old.Spec, &previous); err != nil {
-			return nil, fmt.Errorf("decode %s: %w", old.Ref(), err)
-		}
-
-		baseHash = previous.Hash
-	}
-
-	base, baseValues, err := ReadContent(t, in.Meta.Namespace, of, baseHash)
+	base, baseValues, err := readBaseVersion(t, old, in, secret.Spec.Hash)
 	if err != nil {
 		return nil, err
 	}
 
-	if spec.Hash != "" && base == nil {
-		return nil, state.Invalid(in.Ref(), api.Errors{
-			{Path: "spec.hash", Message: "the version with this hash is no longer stored: set data instead"},
-		})
-	}
-
-	values := map[string]string{}
-	binaryKeys := slices.Sorted(maps.Keys(spec.BinaryData))
-	maps.Copy(values, api.MergeData(spec.Data, spec.BinaryData))
-
-	if len(values) == 0 && spec.Hash != "" {
-		binaryKeys = base.BinaryKeys
-		for k, v := range baseValues {
-			if _, isGenerated := base.Generate[k]; !isGenerated {
-				values[k] = v
-			}
-		}
-	}
-
-	for k, g := range spec.Generate {
-		if base != nil {
-			if previous, ok := base.Generate[k]; ok && previous.Same(g) {
-				values[k] = baseValues[k]
-				continue
-			}
-		}
-
-		if values[k], err = generateValue(g); err != nil {
-			return nil, err
-		}
+	values, binaryKeys, err := completeValues(secret.Spec, base, baseValues)
+	if err != nil {
+		return nil, err
 	}
 
 	keys, err := t.Controller.Keys.Read(t.Txn)
@@ -92,31 +54,97 @@ func encryptSecret(t *Txn, old *state.Object, in *Write, secret *api.Secret) (*W
 		return nil, err
 	}
 
-	hashed := in.Meta.Namespace + "/" + of + "\x00" + string(state.Marshal(api.Clone(spec).WithDefaults().Generate))
+	generators := api.Clone(secret.Spec).WithDefaults().Generate
+
+	hashed := in.Meta.Namespace + "/" + of + "\x00" + string(state.Marshal(generators))
 	if len(binaryKeys) > 0 {
 		hashed += "\x00" + string(state.Marshal(binaryKeys))
 	}
 
-	c := api.ContentSpec{
+	version := api.ContentSpec{
 		Of:         of,
 		Keys:       slices.Sorted(maps.Keys(values)),
 		BinaryKeys: binaryKeys,
-		Generate:   spec.Generate,
+		Generate:   secret.Spec.Generate,
 		Hash:       keys.Secrets.HashValues(hashed, values),
 	}
-	if err := putContent(t, in, c, values); err != nil {
+	if err := putContent(t, in, version, values); err != nil {
 		return nil, err
 	}
 
-	stored := *in
 	concealed := *secret
 	concealed.Spec.Data = nil
 	concealed.Spec.BinaryData = nil
-	concealed.Spec.Hash = c.Hash
+	concealed.Spec.Hash = version.Hash
+
+	stored := *in
 	stored.Typed = &concealed
 	stored.Spec = state.Marshal(concealed.Spec)
 
 	return &stored, nil
+}
+
+// readBaseVersion returns the version of a secret whose values a write keeps: the one with the
+// declared hash, or else the current one. It is nil for a new secret.
+func readBaseVersion(
+	t *Txn, old *state.Object, in *Write, declared string,
+) (*api.ContentSpec, map[string]string, error) {
+	hash := declared
+	if hash == "" && old != nil {
+		var previous api.SecretSpec
+		if err := json.Unmarshal(old.Spec, &previous); err != nil {
+			return nil, nil, fmt.Errorf("decode %s: %w", old.Ref(), err)
+		}
+
+		hash = previous.Hash
+	}
+
+	base, values, err := ReadContent(t, in.Meta.Namespace, "secret/"+in.Meta.Name, hash)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	if declared != "" && base == nil {
+		return nil, nil, state.InvalidField(in.Ref(), "spec.hash",
+			"the version with this hash is no longer stored: set data instead")
+	}
+
+	return base, values, nil
+}
+
+// completeValues returns all values of a secret. A spec with a hash and without data keeps the data of
+// base. A generated value stays as long as its settings do.
+func completeValues(
+	spec api.SecretSpec, base *api.ContentSpec, baseValues map[string]string,
+) (values map[string]string, binaryKeys []string, err error) {
+	generated := api.Deref(base).Generate
+
+	values = map[string]string{}
+	maps.Copy(values, api.MergeData(spec.Data, spec.BinaryData))
+	binaryKeys = slices.Sorted(maps.Keys(spec.BinaryData))
+
+	if len(values) == 0 && spec.Hash != "" {
+		binaryKeys = base.BinaryKeys
+		for key, value := range baseValues {
+			if _, isGenerated := generated[key]; !isGenerated {
+				values[key] = value
+			}
+		}
+	}
+
+	for key, settings := range spec.Generate {
+		if previous, ok := generated[key]; ok && previous.Same(settings) {
+			values[key] = baseValues[key]
+			continue
+		}
+
+		values[key], err = generateValue(settings)
+		if err != nil {
+			return nil, nil, err
+		}
+	}
+
+	return values, binaryKeys, nil
 }
 
 // generateValue returns a random value of a secret.
@@ -147,17 +175,16 @@ func generateValue(g api.Generate) (string, error) {
 // putContent stages a version of a config or secret unless it exists. secretValues are stored
 // encrypted.
 func putContent(t *Txn, in *Write, c api.ContentSpec, secretValues map[string]string) error {
-	k := state.Contents
 	ns := in.Meta.Namespace
 	name := api.ContentName(c.Of, c.Hash)
-	if t.Read(k.Key(ns, name)) != nil {
+	if t.Read(state.Contents.Key(ns, name)) != nil {
 		return nil
 	}
 
 	owner := in.Ref()
 	o := &state.Object{
-		Key:  k.Key(ns, name),
-		Kind: k,
+		Key:  state.Contents.Key(ns, name),
+		Kind: state.Contents,
 		Spec: state.Marshal(c),
 		Meta: &api.Meta{
 			Name:       name,
@@ -238,29 +265,24 @@ func checkContentsExist(t *Txn, pod *api.Pod) error {
 // listSecretVersions returns the current version of a secret, or the last ones if it was deleted.
 func listSecretVersions(t *Txn, namespace, name string) ([]api.ContentCandidate, error) {
 	of := "secret/" + name
-	o := t.Read(state.Secrets.Key(namespace, name))
-	if o == nil {
+
+	secret, err := state.View[*api.Secret](t.Read(state.Secrets.Key(namespace, name)))
+	if err != nil {
+		return nil, err
+	}
+
+	if secret == nil {
 		return ListLastVersions(t, namespace, of), nil
 	}
 
-	secret, err := o.Shared()
-	if err != nil {
+	versionKey := state.Contents.Key(namespace, api.ContentName(of, secret.Spec.Hash))
+
+	version, err := state.View[*api.Content](t.Read(versionKey))
+	if err != nil || version == nil {
 		return nil, err
 	}
 
-	hash := secret.(*api.Secret).Spec.Hash
-
-	version := t.Read(state.Contents.Key(namespace, api.ContentName(of, hash)))
-	if version == nil {
-		return nil, nil
-	}
-
-	content, err := version.Shared()
-	if err != nil {
-		return nil, err
-	}
-
-	declared := content.(*api.Content).Spec.Candidate()
+	declared := version.Spec.Candidate()
 	declared.Declared = true
 
 	return []api.ContentCandidate{declared}, nil
@@ -270,10 +292,9 @@ func listSecretVersions(t *Txn, namespace, name string) ([]api.ContentCandidate,
 // There are several if it was created again and deleted again.
 func ListLastVersions(t *Txn, namespace, of string) (out []api.ContentCandidate) {
 	t.Snapshot().EachWhere(state.Contents, "of", of, func(o *state.Object) bool {
-		typed, err := o.Shared()
-		v, ok := typed.(*api.Content)
-		if err == nil && ok && v.Meta.Namespace == namespace && !v.Status.DeletedAt.IsZero() {
-			out = append(out, v.Spec.Candidate())
+		version, err := state.View[*api.Content](o)
+		if err == nil && version.Meta.Namespace == namespace && !version.Status.DeletedAt.IsZero() {
+			out = append(out, version.Spec.Candidate())
 		}
 
 		return true

@@ -26,6 +26,7 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 	}
 
 	old := t.Read(in.Kind.Key(ref.Namespace, ref.Name))
+
 	switch {
 	case old == nil && pre.Generation != 0:
 		return nil, false, t.Missing(ref)
@@ -35,8 +36,8 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 	case old == nil:
 		o, err = createObject(t, in)
 		return o, true, err
-	case t.By.RequestID != "" && old.Meta.WriteID == t.By.RequestID && old.Meta.Revision != 0:
-		return old, false, nil // a retry: the first attempt was stored, but its response was lost
+	case isRetry(t, old):
+		return old, false, nil
 	case pre.CreateOnly && !old.Meta.IsDeleting():
 		return nil, false, state.Conflict(api.Conflict, ref, "already exists: %s", DescribeLastWrite(old))
 	case in.Meta.UID != "" && in.Meta.UID != old.Meta.UID:
@@ -56,6 +57,12 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 	o, err = ReplaceObject(t, old, in)
 
 	return o, false, err
+}
+
+// isRetry reports whether an earlier attempt of the request has written old, and its response was lost.
+func isRetry(t *Txn, old *state.Object) bool {
+	isStored := old.Meta.Revision != 0
+	return isStored && t.By.RequestID != "" && old.Meta.WriteID == t.By.RequestID
 }
 
 // newGenerationError returns the error for an object that does not have the required generation.
@@ -137,11 +144,11 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 	}
 
 	changesImages := in.RestoreRollout != 0 || in.ResolveImages // even if the spec stays the same
-
 	sameSpec := state.SameJSON(old.Spec, in.Spec) && !changesImages && !in.Takeover.isReplacement()
-	sameMeta := maps.Equal(old.Meta.Labels, o.Meta.Labels) && reflect.DeepEqual(old.Meta.Owner, o.Meta.Owner) &&
-		!in.Takeover.Adopt && !in.Takeover.Release
-	if sameSpec && sameMeta {
+	sameMeta := maps.Equal(old.Meta.Labels, o.Meta.Labels) && reflect.DeepEqual(old.Meta.Owner, o.Meta.Owner)
+	sameManager := !in.Takeover.Adopt && !in.Takeover.Release
+
+	if sameSpec && sameMeta && sameManager {
 		return old, nil
 	}
 
@@ -174,6 +181,7 @@ func RecordWriter(t *Txn, o *state.Object) {
 	o.Meta.WrittenBy = t.By.String()
 	o.Meta.WrittenAt = t.Now
 	o.Meta.WriteID = t.By.RequestID
+
 	if program, _, _ := strings.Cut(t.By.Program, " "); program != "" {
 		o.Meta.WrittenBy += " (" + program[:min(len(program), 64)] + ")"
 	}
@@ -211,15 +219,15 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 func admitKind(t *Txn, old, o *state.Object, typed api.Any) error {
 	switch v := typed.(type) {
 	case *api.App:
-		return checkPodPowers(t.Txn, v.Ref(), v.Effective.PodTemplate)
+		return checkPodPowers(t, v.Ref(), v.Effective.PodTemplate)
 	case *api.Job:
-		return checkPodPowers(t.Txn, v.Ref(), v.Effective.PodTemplate)
+		return checkPodPowers(t, v.Ref(), v.Effective.PodTemplate)
 	case *api.Pod:
 		return admitPod(t, old, o, v)
 	case *api.Volume:
 		return checkVolumeUpdate(old, v)
 	case *api.Service:
-		if err := checkServicePowers(t.Txn, v); err != nil {
+		if err := checkServicePowers(t, v); err != nil {
 			return err
 		}
 
@@ -243,13 +251,17 @@ func admitPod(t *Txn, old, o *state.Object, pod *api.Pod) error {
 	// Controllers create pods from templates that were checked, but the namespace may have lost powers
 	// since. As in Kubernetes, that applies to new pods, and running ones stay.
 	if old == nil || t.By.Role == state.RoleUser {
-		if err := checkPodPowers(t.Txn, pod.Ref(), pod.Spec.PodTemplate); err != nil {
+		if err := checkPodPowers(t, pod.Ref(), pod.Spec.PodTemplate); err != nil {
 			return err
 		}
 	}
 
-	if err := checkPlacement(t, old, o, pod); err != nil || old != nil {
+	if err := checkPlacement(t, old, o, pod); err != nil {
 		return err
+	}
+
+	if old != nil { // the other steps apply to new pods
+		return nil
 	}
 
 	if err := markRestricted(t, o, pod); err != nil {

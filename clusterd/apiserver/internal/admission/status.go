@@ -25,14 +25,15 @@ func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error
 		return nil, t.Missing(in.Ref())
 	}
 
-	if err := auth.Authorize(t.By, auth.Action{
+	action := auth.Action{
 		Verb:      VerbOfPart(part),
 		Kind:      in.Kind,
 		Namespace: in.Meta.Namespace,
 		Name:      in.Meta.Name,
 		Part:      part,
 		Object:    old,
-	}); err != nil {
+	}
+	if err := auth.Authorize(t.By, action); err != nil {
 		return nil, err
 	}
 
@@ -44,24 +45,40 @@ func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error
 		return nil, state.Conflict(api.Precondition, in.Ref(), "was deleted and created again since it was read")
 	}
 
-	o := old.Copy()
-	var err error
-	if o.Status, err = mergeStatus(old.Status, in.status, in.Kind.Info.Parts, part); err != nil {
+	status, err := mergeStatus(old.Status, in.status, in.Kind.Info.Parts, part)
+	if err != nil {
 		return nil, fmt.Errorf("merge status of %s: %w", in.Ref(), err)
 	}
 
-	if state.SameJSON(old.Status, o.Status) {
+	if state.SameJSON(old.Status, status) {
 		return old, nil
 	}
 
-	if from, to := state.PhaseOf(old), state.PhaseOf(o); in.Kind.Info.Name == api.Pods.Name && !from.MayBecome(to) {
-		// For example, an agent was unreachable, and its pods were marked as lost meanwhile.
-		return nil, state.Conflict(api.Conflict, o.Ref(), "phase cannot change from %q to %q", from, to)
+	o := old.Copy()
+	o.Status = status
+
+	if in.Kind == state.Pods {
+		if err := checkPhaseChange(old, o); err != nil {
+			return nil, err
+		}
 	}
 
 	t.Put(o)
 
 	return o, nil
+}
+
+// checkPhaseChange refuses a phase that a pod cannot reach any more. For example, an agent was
+// unreachable, and its pods were marked as lost meanwhile.
+func checkPhaseChange(old, next *state.Object) error {
+	from := state.PhaseOf(old)
+	to := state.PhaseOf(next)
+
+	if !from.MayBecome(to) {
+		return state.Conflict(api.Conflict, next.Ref(), "phase cannot change from %q to %q", from, to)
+	}
+
+	return nil
 }
 
 // mergeStatus returns next with the parts of old. If part is not empty, it returns old with that

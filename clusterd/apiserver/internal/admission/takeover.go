@@ -53,7 +53,7 @@ func checkTakeover(old *state.Object, by Takeover) error {
 			DescribeLastWrite(old))
 	}
 
-	if node := state.DataNode(old); old.Kind.Info.Name == api.Volumes.Name && node != "" {
+	if node := state.DataNode(old); old.Kind == state.Volumes && node != "" {
 		return state.Conflict(api.Conflict, old.Ref(),
 			"has data on node %s, but a replacement must start empty: delete the volume first", node)
 	}
@@ -89,10 +89,10 @@ func applyTakeover(t *Txn, o *state.Object, by Takeover) error {
 // restartWorkload makes the controllers treat a replaced app or job like a new one: the app
 // gets new pods, and the job starts a run.
 func restartWorkload(t *Txn, o *state.Object) (err error) {
-	switch o.Kind.Info.Name {
-	case api.Apps.Name:
+	switch o.Kind {
+	case state.Apps:
 		o.Status, err = setField(o.Status, t.Now, "intent", "restart")
-	case api.Jobs.Name:
+	case state.Jobs:
 		o.Status, err = setField(o.Status, "", "revision") // revision of the last run
 	}
 
@@ -130,7 +130,7 @@ func MergeSuccessor(t *Txn, old *api.Successor, next api.Successor) *api.Success
 		return nil
 	}
 
-	next.Moves = next.Moves || old != nil && old.Moves
+	next.Moves = next.Moves || api.Deref(old).Moves
 	next.At = t.Now
 
 	return &next

@@ -15,6 +15,7 @@ func volumeGuard(namespace, name string) string {
 	return state.GuardPrefix + "volume/" + namespace + "/" + name
 }
 
+// decodeVolume returns a volume that the caller may change.
 func decodeVolume(o *state.Object) (*api.Volume, error) {
 	typed, err := o.Typed()
 	if err != nil {
@@ -57,9 +58,10 @@ func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 // bindVolumes checks that a pod can use its volumes on the node to which it is being bound. A
 // volume that has no node yet is bound to the same node. Only one pod may write to a volume.
 func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
-	k := state.Volumes
+	isOtherWriter := func(p *state.Object, use api.VolumeUse) bool { return p.Key != o.Key && !use.ReadOnly }
+
 	for _, use := range pod.Spec.Uses() {
-		object := t.Read(k.Key(pod.Meta.Namespace, use.Name))
+		object := t.Read(state.Volumes.Key(pod.Meta.Namespace, use.Name))
 		if object == nil {
 			return state.Conflict(api.Conflict, o.Ref(), "volume %s does not exist", use.Name)
 		}
@@ -77,12 +79,12 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 			return state.Conflict(api.Conflict, o.Ref(), "volume %s is on node %s", use.Name, node)
 		}
 
-		if writer := findVolumeUser(t, v, pod.Spec.Node, o.Key, true); writer != "" && !use.ReadOnly {
+		if writer := findVolumeUser(t, v, pod.Spec.Node, isOtherWriter); writer != "" && !use.ReadOnly {
 			return state.Conflict(api.Conflict, o.Ref(),
 				"volume %s is used by pod %s, and one pod at a time may write to it", use.Name, writer)
 		}
 
-		t.writeGuard(volumeGuard(pod.Meta.Namespace, use.Name))
+		t.WriteGuard(volumeGuard(pod.Meta.Namespace, use.Name))
 
 		if v.Status.Node != "" {
 			continue
@@ -90,6 +92,7 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 
 		v.Status.Node = pod.Spec.Node
 		v.Status.Phase = api.VolumeBound
+
 		bound := object.Copy()
 		bound.Status = state.Marshal(v.Status)
 		t.Put(bound)
@@ -98,44 +101,48 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 	return nil
 }
 
-// findVolumeUser returns the name of a pod on node that mounts the volume, or "". It ignores the
-// pod at key except and, with writersOnly, pods that mount the volume read-only.
-func findVolumeUser(t *Txn, v *api.Volume, node, except string, writersOnly bool) (user string) {
-	pods := state.Pods
-	check := func(p *state.Object) (found bool) {
-		found = p.Key != except && p.Meta.Namespace == v.Meta.Namespace &&
-			slices.ContainsFunc(p.Uses, func(u api.VolumeUse) bool {
-				return u.Name == v.Meta.Name && !(writersOnly && u.ReadOnly)
-			})
-		if found {
-			user = p.Meta.Name
-		}
+// userFilter selects pods by how they use a volume.
+type userFilter func(pod *state.Object, use api.VolumeUse) bool
 
-		return found
-	}
-	t.Snapshot().EachWhere(pods, "node", node, func(p *state.Object) bool {
-		_, isStaged := t.Staged[p.Key]
-		return isStaged || !check(p)
+func anyUser(*state.Object, api.VolumeUse) bool { return true }
+
+// mountsVolume reports whether a pod mounts the volume in a way that the filter selects.
+func mountsVolume(pod *state.Object, v *api.Volume, isSelected userFilter) bool {
+	return pod.Meta.Namespace == v.Meta.Namespace && slices.ContainsFunc(pod.Uses, func(use api.VolumeUse) bool {
+		return use.Name == v.Meta.Name && isSelected(pod, use)
 	})
+}
 
-	for _, p := range t.Staged {
-		if p == nil || p.Kind != pods || state.BoundNode(p) != node {
+// findVolumeUser returns the name of a selected pod on node that mounts the volume, or "".
+func findVolumeUser(t *Txn, v *api.Volume, node string, isSelected userFilter) (user string) {
+	for _, pod := range t.Staged {
+		if pod == nil || pod.Kind != state.Pods || state.BoundNode(pod) != node {
 			continue
 		}
 
-		derived := *p // a staged object has no Uses yet
-		if derived.Derive() == nil && check(&derived) {
-			break
+		derived := *pod // a staged object has no Uses yet
+
+		err := derived.Derive()
+		if err == nil && mountsVolume(&derived, v, isSelected) {
+			return pod.Meta.Name
 		}
 	}
+
+	t.Snapshot().EachWhere(state.Pods, "node", node, func(pod *state.Object) bool {
+		if _, isStaged := t.Staged[pod.Key]; !isStaged && mountsVolume(pod, v, isSelected) {
+			user = pod.Meta.Name
+		}
+
+		return user == ""
+	})
 
 	return user
 }
 
-// checkVolumeDeletion refuses to delete a volume that is protected or that pods use. With force
+// checkVolumeDeletion refuses to delete a volume that is protected or that pods use. With d.Force
 // it stops these pods instead, and reports whether the volume must be removed at once, because
 // its node is dead and cannot delete the data.
-func checkVolumeDeletion(t *Txn, old *state.Object, force bool) (removeNow bool, err error) {
+func checkVolumeDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err error) {
 	v, err := decodeVolume(old)
 	if err != nil {
 		return false, err
@@ -143,7 +150,7 @@ func checkVolumeDeletion(t *Txn, old *state.Object, force bool) (removeNow bool,
 
 	t.Read(volumeGuard(v.Meta.Namespace, v.Meta.Name))
 
-	if force && !isProtected(old, t.Now) {
+	if d.Force && !isProtected(old, t.Now) {
 		return v.Status.Phase == api.VolumeLost, stopVolumeUsers(t, v)
 	}
 
@@ -152,7 +159,7 @@ func checkVolumeDeletion(t *Txn, old *state.Object, force bool) (removeNow bool,
 	}
 
 	if node := v.Status.Node; node != "" {
-		if pod := findVolumeUser(t, v, node, "", false); pod != "" {
+		if pod := findVolumeUser(t, v, node, anyUser); pod != "" {
 			return false, state.Conflict(api.Conflict, old.Ref(), "is used by pod %s: stop its app or job first", pod)
 		}
 	}
@@ -169,8 +176,7 @@ func stopVolumeUsers(t *Txn, v *api.Volume) error {
 
 	var users []api.Ref
 	t.Snapshot().EachWhere(state.Pods, "node", v.Status.Node, func(p *state.Object) bool {
-		mounts := slices.ContainsFunc(p.Uses, func(u api.VolumeUse) bool { return u.Name == v.Meta.Name })
-		if mounts && p.Meta.Namespace == v.Meta.Namespace && !p.Meta.IsDeleting() {
+		if mountsVolume(p, v, anyUser) && !p.Meta.IsDeleting() {
 			users = append(users, p.Ref())
 		}
 

@@ -31,32 +31,47 @@ type Action struct {
 //   - Servers may read who is a member. They have no other rights here, because they
 //     access the store directly.
 func Authorize(by state.Caller, a Action) error {
-	kind := a.Kind.Info.Name
-	switch {
-	case a.Verb == api.VerbWrite && kind == api.Contents.Name:
-		return api.Errorf(api.Denied, "versions cannot be written directly: write their config or secret instead")
-	case a.Verb == api.VerbStatus && kind == api.Tokens.Name && by.Role != state.RoleSystem:
-		return api.Errorf(api.Denied, "only servers can write the status of tokens")
-	case by.Role == state.RoleUser && a.canSetPodAddresses() && IsAllowed(by, a) &&
-		!IsAllowed(by, Action{Verb: a.Verb, Kind: a.Kind}):
-		return api.Errorf(api.Denied,
-			"token %s may not %s %s: it needs this right in all namespaces, because nodes trust the addresses in them; change the app or service instead",
-			by.Name, describeVerb(a.Verb), a.Kind.Info.Plural)
+	if err := checkReservedWrite(by, a); err != nil {
+		return err
 	}
 
 	switch {
 	case IsAllowed(by, a):
 		return nil
 	case by.Role == state.RoleUser:
-		return deniedError(by, a)
+		return newUserDeniedError(by, a)
 	}
 
-	msg := "%s may not %s %s"
-	if by.Role == state.RoleNode && (a.Verb == api.VerbStatus || a.Verb == api.VerbRead && kind == api.Pods.Name) {
-		msg += " of another node"
+	format := "%s may not %s %s"
+	readsPods := a.Verb == api.VerbRead && a.Kind == state.Pods
+	isAllowedForOwn := a.Verb == api.VerbStatus || readsPods
+	if by.Role == state.RoleNode && isAllowedForOwn {
+		format += " of another node"
 	}
 
-	return api.Errorf(api.Denied, msg, by.Identity, describeVerb(a.Verb), a.Kind.Info.Plural)
+	return api.Errorf(api.Denied, format, by.Identity, describeVerb(a.Verb), a.Kind.Info.Plural)
+}
+
+// checkReservedWrite refuses the writes for which the matching rule of a role is not enough.
+func checkReservedWrite(by state.Caller, a Action) error {
+	switch {
+	case a.Verb == api.VerbWrite && a.Kind == state.Contents:
+		return api.Errorf(api.Denied, "versions cannot be written directly: write their config or secret instead")
+	case a.Verb == api.VerbStatus && a.Kind == state.Tokens && by.Role != state.RoleSystem:
+		return api.Errorf(api.Denied, "only servers can write the status of tokens")
+	case by.Role != state.RoleUser || !a.canSetPodAddresses():
+		return nil
+	}
+
+	inAllNamespaces := Action{Verb: a.Verb, Kind: a.Kind}
+	if IsAllowed(by, a) && !IsAllowed(by, inAllNamespaces) {
+		return api.Errorf(api.Denied,
+			"token %s may not %s %s: it needs this right in all namespaces, "+
+				"because nodes trust the addresses in them; change the app or service instead",
+			by.Name, describeVerb(a.Verb), a.Kind.Info.Plural)
+	}
+
+	return nil
 }
 
 // IsAllowed reports whether the role of the caller allows a. Unlike Authorize, it does not know
@@ -99,26 +114,35 @@ func ReadableNamespaces(by state.Caller, snap *state.Snapshot) []string {
 }
 
 func isAllowedForNode(node string, a Action) bool {
-	switch kind := a.Kind.Info.Name; a.Verb {
+	switch a.Verb {
 	case api.VerbRead:
-		switch {
-		case a.Part != "":
-		case kind == api.Pods.Name:
-			return a.ownOnly || state.BoundNode(a.Object) == node
-		case kind == api.Volumes.Name:
-			return a.ownOnly || state.DataNode(a.Object) == node
-		default:
-			return slices.Contains(readableByNodes, kind)
-		}
+		return a.Part == "" && canNodeRead(node, a)
 	case api.VerbStatus:
-		switch kind {
-		case api.Nodes.Name:
-			return a.Part == "" && a.Name == node
-		case api.Pods.Name:
-			return a.Part == "" && state.BoundNode(a.Object) == node
-		case api.Volumes.Name:
-			return a.Part == "data" && state.DataNode(a.Object) == node
-		}
+		return canNodeWriteStatus(node, a)
+	}
+
+	return false
+}
+
+func canNodeRead(node string, a Action) bool {
+	switch a.Kind {
+	case state.Pods:
+		return a.ownOnly || state.BoundNode(a.Object) == node
+	case state.Volumes:
+		return a.ownOnly || state.DataNode(a.Object) == node
+	}
+
+	return slices.Contains(readableByNodes, a.Kind.Info.Name)
+}
+
+func canNodeWriteStatus(node string, a Action) bool {
+	switch a.Kind {
+	case state.Nodes:
+		return a.Part == "" && a.Name == node
+	case state.Pods:
+		return a.Part == "" && state.BoundNode(a.Object) == node
+	case state.Volumes:
+		return a.Part == "data" && state.DataNode(a.Object) == node
 	}
 
 	return false
@@ -127,10 +151,10 @@ func isAllowedForNode(node string, a Action) bool {
 // canSetPodAddresses reports whether the action tells nodes which addresses belong to a workload.
 // With a forged one, a route reaches other namespaces and the node itself, as in CVE-2021-25740.
 func (a Action) canSetPodAddresses() bool {
-	switch a.Kind.Info.Name {
-	case api.EndpointSlices.Name, api.AccessGroups.Name:
+	switch a.Kind {
+	case state.EndpointSlices, state.AccessGroups:
 		return a.Verb == api.VerbWrite
-	case api.Pods.Name:
+	case state.Pods:
 		return a.Verb == api.VerbStatus
 	}
 
@@ -142,35 +166,36 @@ func (a Action) requiredRight() api.Right {
 	return api.RightTo(a.Verb, a.Kind.Info, a.Namespace, a.Name)
 }
 
-// deniedError returns the error for a user without the required right. It includes the missing
+// newUserDeniedError returns the error for a user without the required right. It includes the missing
 // rule.
-func deniedError(c state.Caller, a Action) error {
+func newUserDeniedError(by state.Caller, a Action) error {
 	right := a.requiredRight()
 	what := describeVerb(a.Verb) + " " + a.Kind.Info.Plural
 	switch {
 	case right.Namespace == api.Every:
 		what += " of all namespaces"
-		if some := c.Rights.NamespacesOf(right); len(some) > 0 {
+		if some := by.Rights.NamespacesOf(right); len(some) > 0 {
 			return api.Errorf(api.Denied,
 				"token %s may not %s, only those of %s: ask for one namespace, or get a role with the rule %s",
-				c.Name, what, strings.Join(some, ", "), right.Rule().HCL())
+				by.Name, what, strings.Join(some, ", "), right.Rule().HCL())
 		}
-	case right.Namespace != "" && len(c.Rights.In(right.Namespace)) == 0 && len(c.Rights.Namespaces()) > 0:
-		all := c.Rights.Namespaces()
+	case right.Namespace != "" && len(by.Rights.In(right.Namespace)) == 0 && len(by.Rights.Namespaces()) > 0:
+		all := by.Rights.Namespaces()
 		noun := "namespace"
 		if len(all) > 1 {
 			noun = "namespaces"
 		}
 
 		return api.Errorf(api.Denied,
-			"token %s has rights only in %s %s: use -n %s or set CLUSTERD_NAMESPACE=%[4]s; in Terraform, set namespace = %[4]q in the provider block",
-			c.Name, noun, strings.Join(all, ", "), all[0])
+			"token %s has rights only in %s %s: use -n %s or set CLUSTERD_NAMESPACE=%[4]s; "+
+				"in Terraform, set namespace = %[4]q in the provider block",
+			by.Name, noun, strings.Join(all, ", "), all[0])
 	case right.Namespace != "" && a.Kind.Namespaced():
 		what += " in " + right.Namespace
 	}
 
 	return api.Errorf(api.Denied, "token %s may not %s: it needs a role with the rule %s",
-		c.Name, what, right.Rule().HCL())
+		by.Name, what, right.Rule().HCL())
 }
 
 // describeVerb returns a verb for use before the plural of a kind.

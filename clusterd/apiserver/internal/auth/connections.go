@@ -30,7 +30,8 @@ type connection struct {
 // Add registers a connection. The caller must call remove when the connection has ended. Review
 // calls end with the reason when by may no longer do a.
 func (c *Connections) Add(by state.Caller, a Action, end context.CancelCauseFunc) (remove func()) {
-	conn := &connection{by, a, end}
+	conn := &connection{by: by, action: a, end: end}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -43,6 +44,7 @@ func (c *Connections) Add(by state.Caller, a Action, end context.CancelCauseFunc
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
+
 		delete(c.open, conn)
 	}
 }
@@ -61,19 +63,25 @@ func (c *Connections) Review() {
 }
 
 // check returns an error if the caller of a connection is no longer authorized.
-func (c *Connections) check(conn *connection) (err error) {
+func (c *Connections) check(conn *connection) error {
 	snap := c.Cache.Current()
 	if snap == nil {
 		return nil
 	}
 
-	by := conn.by
-	by.Rights, err = by.GetRights(snap)
-	if err == nil && by.Role == state.RoleUser && conn.action.Kind != nil {
-		err = Authorize(by, conn.action)
+	rights, err := conn.by.GetRights(snap)
+	if err != nil {
+		return err
 	}
 
-	return err
+	if conn.by.Role != state.RoleUser || conn.action.Kind == nil {
+		return nil
+	}
+
+	by := conn.by
+	by.Rights = rights
+
+	return Authorize(by, conn.action)
 }
 
 // RevocationReason returns why Review ended the connection with ctx, or nil if it did not.

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"iter"
 	"net/http"
 	"net/url"
 	"slices"
@@ -21,6 +22,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -34,7 +36,8 @@ const (
 	maxRemoved   = 500 // records that one transaction removes
 	pageSize     = 500 // records that are read from the store at once
 
-	defaultLimit, maxLimit = 100, 1000
+	defaultLimit = 100
+	maxLimit     = 1000
 )
 
 // Config configures a Log.
@@ -51,12 +54,12 @@ type Config struct {
 // Log reads the records of changes, and removes old ones.
 type Log struct {
 	Config
-	written atomic.Int64  // bytes of records that this server wrote since it last requested a trim
-	full    chan struct{} // requests a trim
+	written atomic.Int64 // bytes of records that this server wrote since it last requested a trim
+	full    wait.Signal  // requests a trim
 }
 
 // NewLog returns a Log. Call Run to remove old records.
-func NewLog(cfg Config) *Log { return &Log{Config: cfg, full: make(chan struct{}, 1)} }
+func NewLog(cfg Config) *Log { return &Log{Config: cfg, full: wait.NewSignal()} }
 
 // headroom returns how many bytes a trim leaves free. A trim reads all records, so it must not
 // be needed after every write.
@@ -69,11 +72,7 @@ func (l *Log) CountWritten(size int) {
 	}
 
 	l.written.Store(0)
-
-	select {
-	case l.full <- struct{}{}:
-	default:
-	}
+	l.full.Notify()
 }
 
 // filter selects changes.
@@ -98,22 +97,19 @@ func parseFilter(q url.Values, now time.Time) (f filter, err error) {
 			return f, api.Errorf(api.BadRequest, "%s", err)
 		}
 
-		f.kind = state.Kinds[k.Info().Plural]
+		f.kind = state.KindOf(k)
 	}
 
 	if v := q.Get("since"); v != "" {
-		ago, durationErr := time.ParseDuration(v)
-		f.since = now.Add(-ago)
-		if durationErr != nil {
-			if f.since, err = time.Parse(time.RFC3339, v); err != nil {
-				return f, api.Errorf(api.BadRequest,
-					"since must be a duration such as 24h, or a time such as %s, got %q", now.Format(time.RFC3339), v)
-			}
+		f.since, err = parseSince(v, now)
+		if err != nil {
+			return f, err
 		}
 	}
 
 	if v := q.Get("limit"); v != "" {
-		if f.limit, err = strconv.Atoi(v); err != nil || f.limit < 1 || f.limit > maxLimit {
+		f.limit, err = strconv.Atoi(v)
+		if err != nil || f.limit < 1 || f.limit > maxLimit {
 			return f, api.Errorf(api.BadRequest, "limit must be between 1 and %d, got %q", maxLimit, v)
 		}
 	}
@@ -123,6 +119,21 @@ func parseFilter(q url.Values, now time.Time) (f filter, err error) {
 	}
 
 	return f, nil
+}
+
+// parseSince parses a time, or a duration before now.
+func parseSince(text string, now time.Time) (time.Time, error) {
+	if ago, err := time.ParseDuration(text); err == nil {
+		return now.Add(-ago), nil
+	}
+
+	since, err := time.Parse(time.RFC3339, text)
+	if err != nil {
+		return since, api.Errorf(api.BadRequest,
+			"since must be a duration such as 24h, or a time such as %s, got %q", now.Format(time.RFC3339), text)
+	}
+
+	return since, nil
 }
 
 // mayMatch reports whether an encoded record may have a change that the filter selects. That costs
@@ -140,10 +151,12 @@ func (f filter) mayMatch(record []byte) bool {
 // matches reports whether the filter selects the changes of an object. A namespace includes the
 // object that declares it.
 func (f filter) matches(ref api.Ref) bool {
-	isOwn := ref.Kind == api.Namespaces.Name && ref.Name == f.namespace
+	isNamespaceItself := ref.Kind == api.Namespaces.Name && ref.Name == f.namespace
+	isInNamespace := f.namespace == "" || f.namespace == ref.Namespace || isNamespaceItself
+	hasKind := f.kind == nil || f.kind.Info.Name == ref.Kind
+	hasName := f.name == "" || f.name == ref.Name
 
-	return (f.kind == nil || f.kind.Info.Name == ref.Kind) && (f.name == "" || f.name == ref.Name) &&
-		(f.namespace == "" || f.namespace == ref.Namespace || isOwn)
+	return isInNamespace && hasKind && hasName
 }
 
 // ServeChanges handles GET /v1/changes. It returns the changes of objects that the user may read.
@@ -163,17 +176,7 @@ func (l *Log) ServeChanges(w http.ResponseWriter, r *httpapi.Request) error {
 	}
 
 	found, revision, err := l.find(r.Context(), f, func(ref api.Ref, at time.Time) bool {
-		k, err := state.FindKind(ref.Kind)
-		if err != nil ||
-			!auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: k, Namespace: ref.Namespace, Name: ref.Name}) {
-			return false
-		}
-
-		// An earlier namespace with the same name may have belonged to another team.
-		ns := snap.Get(state.Namespaces.Key("", ref.Namespace))
-
-		return ref.Namespace == "" || ns != nil && !at.Before(ns.Meta.CreatedAt) ||
-			auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: k})
+		return canRead(r.By, snap, ref, at)
 	})
 	if err != nil {
 		return err
@@ -183,6 +186,28 @@ func (l *Log) ServeChanges(w http.ResponseWriter, r *httpapi.Request) error {
 	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(found))
 
 	return nil
+}
+
+// canRead reports whether the caller may read a change that was made to an object at a time.
+func canRead(by state.Caller, snap *state.Snapshot, ref api.Ref, at time.Time) bool {
+	k, err := state.FindKind(ref.Kind)
+	if err != nil {
+		return false
+	}
+
+	if !auth.IsAllowed(by, auth.Action{Verb: api.VerbRead, Kind: k, Namespace: ref.Namespace, Name: ref.Name}) {
+		return false
+	}
+
+	if ref.Namespace == "" {
+		return true
+	}
+
+	// An earlier namespace with the same name may have belonged to another team.
+	namespace := snap.Get(state.Namespaces.Key("", ref.Namespace))
+	isOfCurrentNamespace := namespace != nil && !at.Before(namespace.Meta.CreatedAt)
+
+	return isOfCurrentNamespace || auth.IsAllowed(by, auth.Action{Verb: api.VerbRead, Kind: k})
 }
 
 // find returns the newest changes that the filter selects and isReadable accepts, and the revision
@@ -240,12 +265,12 @@ func (l *Log) find(
 }
 
 // list yields the records after a key, newest first, and sets revision to that of the store.
-func (l *Log) list(ctx context.Context, after string, revision *int64) func(yield func(store.Entry, error) bool) {
+func (l *Log) list(ctx context.Context, after string, revision *int64) iter.Seq2[store.Entry, error] {
 	return func(yield func(store.Entry, error) bool) {
 		for {
 			p, err := l.Store.List(ctx, store.Range{Prefix: Prefix, After: after, Limit: pageSize})
 			if err != nil {
-				yield(store.Entry{}, err)
+				yield(store.Entry{}, fmt.Errorf("list the records of changes: %w", err))
 				return
 			}
 
@@ -304,9 +329,8 @@ func (l *Log) trim(ctx context.Context) error {
 		}
 	}
 
-	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "changes"}}
 	for keys := range slices.Chunk(excess, maxRemoved) {
-		_, err := l.Committer.Commit(ctx, by, func(t *state.Txn) error {
+		_, err := l.Committer.Commit(ctx, state.SystemCaller("changes"), func(t *state.Txn) error {
 			for _, key := range keys {
 				t.Remove(key)
 			}

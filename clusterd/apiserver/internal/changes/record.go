@@ -68,6 +68,7 @@ func Record(t *state.Txn) int {
 
 	slices.SortFunc(found, func(a, b change) int { return strings.Compare(a.Ref.String(), b.Ref.String()) })
 	limitFields(found)
+
 	program, _, _ := strings.Cut(t.By.Program, " ")
 	r := record{
 		At:      t.Now,
@@ -76,6 +77,7 @@ func Record(t *state.Txn) int {
 		Origin:  t.By.Origin,
 		Changes: found,
 	}
+
 	key := newKey(t.Now)
 	value := state.Marshal(r)
 	t.Set(key, value)
@@ -91,7 +93,7 @@ func limitFields(changes []change) {
 		c := &changes[i]
 		if removed := len(c.Fields) - left; removed > 0 {
 			c.Fields = c.Fields[:left]
-			c.More = c.More + removed
+			c.More += removed
 		}
 
 		left -= len(c.Fields)
@@ -115,34 +117,42 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 	}
 
 	c.Ref = o.Ref()
+	wasDeleting := old != nil && old.Meta.IsDeleting()
+	isDeleting := next == nil || next.Meta.IsDeleting()
+
 	switch {
 	case old == nil:
 		c.Verb = api.ChangeCreate
-	case next == nil && !old.Meta.IsDeleting(), next != nil && next.Meta.IsDeleting() && !old.Meta.IsDeleting():
+	case isDeleting && !wasDeleting:
 		c.Verb = api.ChangeDelete
 	case next == nil: // the deletion was recorded when it was requested
-	case old.Meta.IsDeleting() && !next.Meta.IsDeleting():
+	case wasDeleting && !isDeleting:
 		c.Verb = api.ChangeUndelete
 	case by == state.RoleSystem:
 		c.Verb = api.ChangeRollback
 		c.addFields(old, next)
 	default:
 		c.addFields(old, next)
-
-		if len(c.Fields) > 0 {
-			c.Verb = api.ChangeUpdate
-		} else if next.Meta.UnprotectedUntil.After(old.Meta.UnprotectedUntil) {
-			c.Verb = api.ChangeUnprotect
-		} else {
-			c.Verb = findRequest(old.Status, next.Status)
-		}
+		c.Verb = c.chooseUpdateVerb(old, next)
 	}
 
 	return c
 }
 
+// chooseUpdateVerb returns the verb of a user's write to an object that stays, or "".
+func (c *change) chooseUpdateVerb(old, next *state.Object) api.ChangeVerb {
+	switch {
+	case len(c.Fields) > 0:
+		return api.ChangeUpdate
+	case next.Meta.UnprotectedUntil.After(old.Meta.UnprotectedUntil):
+		return api.ChangeUnprotect
+	}
+
+	return findRequest(old.Status, next.Status)
+}
+
 func isApp(o *state.Object) bool {
-	return o != nil && o.Kind != nil && o.Kind.Info.Name == api.Apps.Name
+	return o != nil && o.Kind == state.Apps
 }
 
 // isRollback reports whether a write of the system changes the spec of an app. Only automatic
@@ -170,7 +180,8 @@ func findRequest(old, next json.RawMessage) api.ChangeVerb {
 	}
 
 	for _, r := range requests {
-		if is := getField(next, r.path); len(is) > 0 && !state.SameJSON(getField(old, r.path), is) {
+		requested := getField(next, r.path)
+		if len(requested) > 0 && !state.SameJSON(getField(old, r.path), requested) {
 			return r.verb
 		}
 	}
@@ -203,7 +214,7 @@ func (c *change) addFields(old, next *state.Object) {
 	all = append(all, diff.Specs(marshalLabels(old), marshalLabels(next), "labels")...)
 	for _, d := range all {
 		switch {
-		case old.Kind.Info.Name == api.Tokens.Name && d.Path == "hash": // of the token's secret
+		case old.Kind == state.Tokens && d.Path == "hash": // of the token's secret
 		case len(c.Fields) == maxFields:
 			c.More++
 		default:

@@ -19,6 +19,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -36,7 +37,7 @@ type buffer struct {
 	mu        sync.Mutex
 	pending   map[api.Ref][]api.Event
 	writtenAt map[api.Ref]time.Time // within the last writeInterval
-	wake      chan struct{}         // receives an element when an object gets its first pending event
+	wake      wait.Signal           // notified when an object gets its first pending event
 }
 
 // Recorder records events.
@@ -59,73 +60,33 @@ func New(cache *state.Cache, space *space.Monitor, admission *admission.Controll
 		buffer: buffer{
 			pending:   map[api.Ref][]api.Event{},
 			writtenAt: map[api.Ref]time.Time{},
-			wake:      make(chan struct{}, 1),
+			wake:      wait.NewSignal(),
 		},
 	}
 }
 
 // ServeEvent answers POST /v1/events.
 func (rec *Recorder) ServeEvent(w http.ResponseWriter, r *httpapi.Request) error {
-	rep, err := httpapi.DecodeBody[api.EventReport](w, r, maxBodySize, httpapi.CheckerFor(r.By))
+	report, err := httpapi.DecodeBody[api.EventReport](w, r, maxBodySize, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err
 	}
 
-	k, err := state.FindKind(rep.Subject.Kind)
+	k, err := state.FindKind(report.Subject.Kind)
 	if err != nil {
 		return err
 	}
 
-	var errs api.Errors
-	if !httpapi.IsPlausibleName(rep.Subject.Name) || k.Namespaced() != httpapi.IsPlausibleName(rep.Subject.Namespace) {
-		errs.Addf("subject", "must have a kind, a name, and a namespace if the kind is namespaced")
-	}
-
-	if rep.Event.Reason == "" {
-		errs.Addf("event.reason", "is required")
-	}
-
-	if len(rep.Event.Reason) > maxReasonSize || len(rep.Event.By) > maxReasonSize {
-		errs.Addf("event", "reason and by must have at most %d bytes each", maxReasonSize)
-	}
-
-	if errs != nil {
+	if errs := validateReport(k, report); errs != nil {
 		return state.Invalid(api.Ref{}, errs)
 	}
 
-	if r.By.Role == state.RoleNode {
-		if err := rec.authorizeNode(r, k, rep.Subject); err != nil {
-			return err
-		}
-
-		rep.Event.By = r.By.String()
-	} else if err := auth.Authorize(r.By, auth.Action{
-		Verb:      api.VerbReport,
-		Kind:      k,
-		Namespace: rep.Subject.Namespace,
-		Name:      rep.Subject.Name,
-	}); err != nil {
+	if err := rec.authorize(r, k, report.Subject); err != nil {
 		return err
 	}
 
-	e := rep.Event
-
-	e.Message = strings.ToValidUTF8(e.Message[:min(len(e.Message), maxMessageSize)], "")
-	e.Count = max(e.Count, 1)
-	now := api.Now()
-	if e.Last.IsZero() {
-		e.Last = now
-	}
-
-	if e.First.IsZero() {
-		e.First = e.Last
-	}
-
-	if e.By == "" {
-		e.By = r.By.String()
-	}
-
-	if !rec.buffer.add(rep.Subject, e) {
+	isAdded := rec.buffer.add(report.Subject, completeEvent(report.Event, r.By))
+	if !isAdded {
 		return api.Errorf(api.TooMany, "too many events are waiting to be written: retry later")
 	}
 
@@ -134,13 +95,63 @@ func (rec *Recorder) ServeEvent(w http.ResponseWriter, r *httpapi.Request) error
 	return nil
 }
 
+// validateReport returns the invalid fields of a report about an object of kind k.
+func validateReport(k *state.Kind, report api.EventReport) (errs api.Errors) {
+	hasNamespace := httpapi.IsPlausibleName(report.Subject.Namespace)
+	if !httpapi.IsPlausibleName(report.Subject.Name) || hasNamespace != k.Namespaced() {
+		errs.Addf("subject", "must have a kind, a name, and a namespace if the kind is namespaced")
+	}
+
+	if report.Event.Reason == "" {
+		errs.Addf("event.reason", "is required")
+	}
+
+	if len(report.Event.Reason) > maxReasonSize || len(report.Event.By) > maxReasonSize {
+		errs.Addf("event", "reason and by must have at most %d bytes each", maxReasonSize)
+	}
+
+	return errs
+}
+
+// completeEvent shortens the message of an event, and sets the fields that its reporter left out.
+// A node cannot report in the name of somebody else.
+func completeEvent(e api.Event, by state.Caller) api.Event {
+	e.Message = strings.ToValidUTF8(e.Message[:min(len(e.Message), maxMessageSize)], "")
+	e.Count = max(e.Count, 1)
+
+	if e.Last.IsZero() {
+		e.Last = api.Now()
+	}
+
+	if e.First.IsZero() {
+		e.First = e.Last
+	}
+
+	if e.By == "" || by.Role == state.RoleNode {
+		e.By = by.String()
+	}
+
+	return e
+}
+
+// authorize returns an error unless the caller may report events of the subject.
+func (rec *Recorder) authorize(r *httpapi.Request, k *state.Kind, subject api.Ref) error {
+	if r.By.Role == state.RoleNode {
+		return rec.authorizeNode(r, k, subject)
+	}
+
+	action := auth.Action{Verb: api.VerbReport, Kind: k, Namespace: subject.Namespace, Name: subject.Name}
+
+	return auth.Authorize(r.By, action)
+}
+
 // authorizeNode returns an error unless the subject is the node itself or one of its pods.
 func (rec *Recorder) authorizeNode(r *httpapi.Request, k *state.Kind, subject api.Ref) error {
-	if k.Info.Name == api.Nodes.Name && subject.Name == r.By.Name {
+	if k == state.Nodes && subject.Name == r.By.Name {
 		return nil
 	}
 
-	if k.Info.Name == api.Pods.Name {
+	if k == state.Pods {
 		snap, err := r.Latest(rec.cache)
 		if err != nil {
 			return err
@@ -167,13 +178,8 @@ func (b *buffer) add(subject api.Ref, e api.Event) bool {
 
 	b.pending[subject] = appendEvent(b.pending[subject], e)
 
-	if isPending {
-		return true // the write is scheduled already
-	}
-
-	select {
-	case b.wake <- struct{}{}:
-	default:
+	if !isPending { // otherwise the write is scheduled already
+		b.wake.Notify()
 	}
 
 	return true
@@ -198,17 +204,17 @@ func appendEvent(events []api.Event, e api.Event) []api.Event {
 	return out[max(0, len(out)-api.MaxEvents):]
 }
 
-// take removes and returns the events of all objects that were not written within writeInterval, or of all objects.
-// wait is the time until the next events are due.
-func (b *buffer) take(now time.Time, all bool) (due map[api.Ref][]api.Event, wait time.Duration) {
+// take removes and returns the events of all objects that were not written within minInterval.
+// delay is the time until the next events are due.
+func (b *buffer) take(now time.Time, minInterval time.Duration) (due map[api.Ref][]api.Event, delay time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	due = map[api.Ref][]api.Event{}
-	wait = time.Hour
+	delay = time.Hour
 	for subject, events := range b.pending {
-		if left := writeInterval - now.Sub(b.writtenAt[subject]); left > 0 && !all {
-			wait = min(wait, left)
+		if left := minInterval - now.Sub(b.writtenAt[subject]); left > 0 {
+			delay = min(delay, left)
 			continue
 		}
 
@@ -223,7 +229,7 @@ func (b *buffer) take(now time.Time, all bool) (due map[api.Ref][]api.Event, wai
 		}
 	}
 
-	return due, wait
+	return due, delay
 }
 
 // restore adds events whose write has failed, before those that have been added since.
@@ -241,12 +247,12 @@ func (b *buffer) restore(subject api.Ref, events []api.Event) {
 // Run writes events until ctx ends, and then those that are left.
 func (rec *Recorder) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		wait, err := rec.writePending(ctx, false)
+		delay, err := rec.writePending(ctx, writeInterval)
 		if err != nil && ctx.Err() == nil {
-			rec.log.Warn("events not written", "error", err, "retry_in", wait)
+			rec.log.Warn("events not written", "error", err, "retry_in", delay)
 		}
 
-		timer := time.NewTimer(wait)
+		timer := time.NewTimer(delay)
 		select {
 		case <-ctx.Done():
 		case <-timer.C:
@@ -266,24 +272,24 @@ func (rec *Recorder) Run(ctx context.Context) {
 
 // Flush writes all pending events, and waits for those that are being written.
 func (rec *Recorder) Flush(ctx context.Context) error {
-	_, err := rec.writePending(ctx, true)
+	_, err := rec.writePending(ctx, 0)
 	return err
 }
 
-// writePending writes the events that are due, or all. Those that it could not write are
-// pending again. wait is the time until the next events are due.
-func (rec *Recorder) writePending(ctx context.Context, all bool) (wait time.Duration, err error) {
+// writePending writes the events of all objects that were not written within minInterval. Those
+// that it could not write are pending again. delay is the time until the next events are due.
+func (rec *Recorder) writePending(ctx context.Context, minInterval time.Duration) (delay time.Duration, err error) {
 	rec.writing.Lock()
 	defer rec.writing.Unlock()
 
-	due, wait := rec.buffer.take(time.Now(), all)
+	due, delay := rec.buffer.take(time.Now(), minInterval)
 	failed := 0
 	for subject, events := range due {
-		if e := rec.write(ctx, subject, events); e != nil {
+		if writeErr := rec.write(ctx, subject, events); writeErr != nil {
 			rec.buffer.restore(subject, events)
-			wait = min(wait, writeInterval)
+			delay = min(delay, writeInterval)
 			failed++
-			err = fmt.Errorf("write events of %s: %w", subject, e)
+			err = fmt.Errorf("write events of %s: %w", subject, writeErr)
 		}
 	}
 
@@ -291,7 +297,7 @@ func (rec *Recorder) writePending(ctx context.Context, all bool) (wait time.Dura
 		err = fmt.Errorf("%w (and of %d other objects)", err, failed-1)
 	}
 
-	return wait, err
+	return delay, err
 }
 
 // write adds events to the stored ones of subject. It drops the events of an object that does not exist any more.
@@ -305,53 +311,69 @@ func (rec *Recorder) write(ctx context.Context, subject api.Ref, events []api.Ev
 		return nil
 	}
 
-	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "events"}}
-	_, err = rec.admission.Commit(ctx, by, func(t *admission.Txn) error {
+	_, err = rec.admission.Commit(ctx, state.SystemCaller("events"), func(t *admission.Txn) error {
 		if t.Read(k.Key(subject.Namespace, subject.Name)) == nil {
 			return nil
 		}
 
-		kind := state.EventRings
-		ref := api.EventsOf(subject)
-
-		var spec api.EventsSpec
-		old := t.Read(kind.Key(ref.Namespace, ref.Name))
-		if old != nil {
-			if err := json.Unmarshal(old.Spec, &spec); err != nil {
-				return fmt.Errorf("decode %s: %w", old.Ref(), err)
-			}
-		}
-
-		spec.Subject = subject
-		for _, e := range events {
-			spec.Entries = appendEvent(spec.Entries, e)
-		}
-
-		in := &admission.Write{
-			Kind: kind,
-			Meta: api.Meta{Namespace: ref.Namespace, Name: ref.Name, Owner: &subject},
-			Spec: state.Marshal(spec),
-		}
-		if old != nil {
-			_, err := admission.ReplaceObject(t, old, in)
-			return err
-		}
-
-		in.Typed = kind.New()
-		o := &state.Object{Key: kind.Key(ref.Namespace, ref.Name), Kind: kind, Spec: in.Spec, Meta: new(in.Meta)}
-		o.Meta.UID = api.NewUID()
-		o.Meta.Generation = 1
-		o.Meta.CreatedAt = t.Now
-		admission.RecordWriter(t, o)
-
-		if err := admission.AdmitSpec(t, nil, o, in); err != nil {
-			return err
-		}
-
-		t.Put(o)
-
-		return nil
+		return stageEvents(t, subject, events)
 	})
 
 	return err
+}
+
+// stageEvents adds events to the ring of subject, and creates the ring if it has none.
+func stageEvents(t *admission.Txn, subject api.Ref, events []api.Event) error {
+	ring := api.EventsOf(subject)
+	old := t.Read(state.EventsKey(subject))
+
+	var spec api.EventsSpec
+	if old != nil {
+		if err := json.Unmarshal(old.Spec, &spec); err != nil {
+			return fmt.Errorf("decode %s: %w", old.Ref(), err)
+		}
+	}
+
+	spec.Subject = subject
+	for _, e := range events {
+		spec.Entries = appendEvent(spec.Entries, e)
+	}
+
+	in := &admission.Write{
+		Kind: state.EventRings,
+		Meta: api.Meta{Namespace: ring.Namespace, Name: ring.Name, Owner: &subject},
+		Spec: state.Marshal(spec),
+	}
+	if old == nil {
+		return createRing(t, in)
+	}
+
+	_, err := admission.ReplaceObject(t, old, in)
+
+	return err
+}
+
+// createRing stages the first events of an object. Unlike admission.PutSpec, it does not check the
+// namespace.
+func createRing(t *admission.Txn, in *admission.Write) error {
+	in.Typed = in.Kind.New()
+
+	o := &state.Object{
+		Key:  in.Kind.Key(in.Meta.Namespace, in.Meta.Name),
+		Kind: in.Kind,
+		Spec: in.Spec,
+		Meta: new(in.Meta),
+	}
+	o.Meta.UID = api.NewUID()
+	o.Meta.Generation = 1
+	o.Meta.CreatedAt = t.Now
+	admission.RecordWriter(t, o)
+
+	if err := admission.AdmitSpec(t, nil, o, in); err != nil {
+		return err
+	}
+
+	t.Put(o)
+
+	return nil
 }

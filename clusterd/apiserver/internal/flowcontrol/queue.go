@@ -80,7 +80,11 @@ func New(cfg Config) *Queue {
 		clients:  map[string]*client{},
 		eligible: btree.NewG(degree, func(a, b *client) bool { return a.arrival() < b.arrival() }),
 		ahead: btree.NewG(degree, func(a, b *client) bool {
-			return a.nextTime < b.nextTime || a.nextTime == b.nextTime && a.arrival() < b.arrival()
+			if a.nextTime != b.nextTime {
+				return a.nextTime < b.nextTime
+			}
+
+			return a.arrival() < b.arrival()
 		}),
 	}
 }
@@ -101,6 +105,7 @@ func (q *Queue) Acquire(ctx context.Context, client string, slots int) (release 
 	}
 
 	release = func() { q.release(client, r) }
+
 	select {
 	case <-r.started:
 		return release, nil
@@ -116,16 +121,21 @@ func (q *Queue) Acquire(ctx context.Context, client string, slots int) (release 
 	case <-ctx.Done():
 		err = ctx.Err()
 	case <-timeout.C:
-		err = api.Errorf(api.TooMany, "the server is busy: the request waited for %s; try again in a moment",
-			QueueTimeout)
-		q.mu.Lock()
-		q.rejected++
-		q.mu.Unlock()
+		q.countRejection()
+		err = api.Errorf(api.TooMany,
+			"the server is busy: the request waited for %s; try again in a moment", QueueTimeout)
 	}
 
 	release()
 
 	return nil, err
+}
+
+func (q *Queue) countRejection() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	q.rejected++
 }
 
 // Stats is the load of a queue.
@@ -140,7 +150,7 @@ func (q *Queue) Stats() Stats {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	return Stats{q.inUse, q.queued, q.rejected}
+	return Stats{InUse: q.inUse, Queued: q.queued, Rejected: q.rejected}
 }
 
 // enqueue adds a request and starts those that can start now. It returns nil if the
@@ -158,7 +168,12 @@ func (q *Queue) enqueue(name string, slots int) *request {
 	}
 
 	q.arrivals++
-	r := &request{slots: max(1, min(slots, q.cfg.SlotsPerClient)), arrival: q.arrivals, started: make(chan struct{})}
+	r := &request{
+		slots:   max(1, min(slots, q.cfg.SlotsPerClient)),
+		arrival: q.arrivals,
+		started: make(chan struct{}),
+	}
+
 	q.update(c, func() { c.waiting = append(c.waiting, r) })
 	q.queued++
 	q.startRequests()

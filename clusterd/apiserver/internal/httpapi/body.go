@@ -20,15 +20,11 @@ const BodyTimeout = 30 * time.Second
 
 // ReadBody returns the body of a request, which may have up to maxBytes.
 func ReadBody(w http.ResponseWriter, r *Request, maxBytes int64) ([]byte, error) {
-	rc := http.NewResponseController(w)
-	rc.SetReadDeadline(time.Now().Add(BodyTimeout)) // not all writers support deadlines
+	controller := http.NewResponseController(w)
+	_ = controller.SetReadDeadline(time.Now().Add(BodyTimeout)) // not all writers support deadlines
 
-	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBytes))
-	if err == nil {
-		rc.SetReadDeadline(time.Time{})
-	}
-
-	if _, large := errors.AsType[*http.MaxBytesError](err); large {
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBytes))
+	if _, isTooLarge := errors.AsType[*http.MaxBytesError](err); isTooLarge {
 		return nil, api.Errorf(api.TooLarge, "the request body is larger than the limit of %d bytes", maxBytes)
 	}
 
@@ -36,7 +32,9 @@ func ReadBody(w http.ResponseWriter, r *Request, maxBytes int64) ([]byte, error)
 		return nil, api.Errorf(api.BadRequest, "the request body is incomplete")
 	}
 
-	return b, nil
+	_ = controller.SetReadDeadline(time.Time{})
+
+	return body, nil
 }
 
 // CheckerFor returns the checker for bodies of a caller. Users get an error for unknown fields,

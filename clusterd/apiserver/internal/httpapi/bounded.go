@@ -19,13 +19,13 @@ const (
 // BoundedWriter writes a response in chunks, with a deadline for each. A client with a slow
 // connection still gets a large response, and a client that reads nothing is disconnected.
 type BoundedWriter struct {
-	to http.ResponseWriter
-	rc *http.ResponseController
+	to         http.ResponseWriter
+	controller *http.ResponseController
 }
 
 // NewBoundedWriter returns a BoundedWriter for w.
 func NewBoundedWriter(w http.ResponseWriter) *BoundedWriter {
-	return &BoundedWriter{w, http.NewResponseController(w)}
+	return &BoundedWriter{to: w, controller: http.NewResponseController(w)}
 }
 
 func (w *BoundedWriter) Write(b []byte) (written int, err error) {
@@ -47,15 +47,16 @@ func (w *BoundedWriter) Write(b []byte) (written int, err error) {
 // Flush sends buffered data.
 func (w *BoundedWriter) Flush() error {
 	defer w.clearDeadline()
+
 	w.setDeadline()
 
-	return w.rc.Flush()
+	return w.controller.Flush()
 }
 
 func (w *BoundedWriter) setDeadline() {
-	w.rc.SetWriteDeadline(time.Now().Add(WriteTimeout)) // not all writers support deadlines
+	_ = w.controller.SetWriteDeadline(time.Now().Add(WriteTimeout)) // not all writers support deadlines
 }
 
 // clearDeadline must follow the last chunk, because the connection may then be idle, or serve
 // other requests.
-func (w *BoundedWriter) clearDeadline() { w.rc.SetWriteDeadline(time.Time{}) }
+func (w *BoundedWriter) clearDeadline() { _ = w.controller.SetWriteDeadline(time.Time{}) }

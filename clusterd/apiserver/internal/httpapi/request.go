@@ -50,20 +50,26 @@ func (r *Request) Ref() api.Ref { return r.Kind.Ref(r.PathValue("namespace"), r.
 // Key returns the store key of the object in the path. For an impossible name it returns the same
 // error as for an object that does not exist.
 func (r *Request) Key() (string, error) {
-	ns := r.PathValue("namespace")
-	name := r.PathValue("name")
-	if r.Kind.Namespaced() && !IsPlausibleName(ns) || !IsPlausibleName(name) {
-		return "", state.NotFound(r.Ref())
+	ref := r.Ref()
+
+	hasNamespace := !r.Kind.Namespaced() || IsPlausibleName(ref.Namespace)
+	if !hasNamespace || !IsPlausibleName(ref.Name) {
+		return "", state.NotFound(ref)
 	}
 
-	return r.Kind.Key(ns, name), nil
+	return r.Kind.Key(ref.Namespace, ref.Name), nil
 }
 
 // IsPlausibleName reports whether a name from a path or body can be part of a store key. Other
 // names could select the keys of other objects.
 func IsPlausibleName(name string) bool {
-	return name != "" && len(name) <= 253 && name[0] != '.' &&
-		!strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r == '/' || r == 0x7f })
+	const maxLength = 253
+
+	if name == "" || len(name) > maxLength || name[0] == '.' {
+		return false
+	}
+
+	return !strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r == '/' || r == 0x7f })
 }
 
 // Flag returns a boolean query parameter.
@@ -137,10 +143,14 @@ func (r *Request) WithRevocation(connections *auth.Connections, a auth.Action) (
 
 	ctx, cancel := context.WithCancelCause(r.Context())
 	remove := connections.Add(r.By, a, cancel)
+
 	revocable := *r
 	revocable.Request = r.WithContext(ctx)
 
-	return &revocable, func() { cancel(nil); remove() }
+	return &revocable, func() {
+		cancel(nil)
+		remove()
+	}
 }
 
 // Respond writes a response with a JSON body.
@@ -156,5 +166,5 @@ func Respond(w http.ResponseWriter, code int, revision int64, body []byte) {
 		out = NewBoundedWriter(w)
 	}
 
-	out.Write(append(body[:len(body):len(body)], '\n'))
+	_, _ = out.Write(append(slices.Clip(body), '\n')) // fails if the client has disconnected
 }

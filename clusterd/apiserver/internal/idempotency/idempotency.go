@@ -20,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Recorder records in the store which requests were executed.
@@ -40,7 +41,7 @@ type Recorder struct {
 
 const (
 	// Prefix is the prefix of the store keys of records.
-	Prefix = state.Root + ".done/"
+	Prefix = state.Root + ".idempotency/"
 	// retention is how long records are kept. It is much longer than any client retries. It
 	// equals the time for which the store keeps old revisions, which Result reads.
 	retention       = 5 * time.Minute
@@ -93,74 +94,96 @@ func (q *Request) Do(t *admission.Txn, plan func() (Record, error)) error {
 	}
 
 	record, err := plan()
-	if err == nil && len(t.Staged) > 0 && !q.recorder.Space.IsFull() { // a full store accepts only deletes
+	if err != nil {
+		return err
+	}
+
+	if len(t.Staged) > 0 && !q.recorder.Space.IsFull() { // a full store accepts only deletes
 		record.At = t.Now
 		t.Set(q.key, state.Marshal(record))
 	}
 
-	return err
+	return nil
 }
 
-// Result returns the response to the first execution of a repeated request. out is the object at
-// that revision, or nil if the response has none.
-func (q *Request) Result(ctx context.Context) (code int, revision int64, out *state.Object, err error) {
+// Response is the result of a write.
+type Response struct {
+	Code     int           // HTTP status
+	Revision int64         // revision of the changes
+	Object   *state.Object // nil if the response has none
+}
+
+// Result returns the response to the first execution of a repeated request, with the object as
+// it was then.
+func (q *Request) Result(ctx context.Context) (Response, error) {
 	var record Record
 	if err := json.Unmarshal(q.record.Value, &record); err != nil {
-		return 0, 0, nil, fmt.Errorf("decode %s: %w", q.record.Key, err)
+		return Response{}, fmt.Errorf("decode %s: %w", q.record.Key, err)
 	}
 
-	revision = q.record.Meta.Revision
+	response := Response{Code: record.Code, Revision: q.Revision()}
 	if record.Key == "" {
-		return record.Code, revision, nil, nil
+		return response, nil
 	}
 
-	r := store.Range{Prefix: record.Key, Limit: 1, Revision: revision}
+	written := store.Range{Prefix: record.Key, Limit: 1, Revision: response.Revision}
 	if record.Delete {
-		r.Revision--
+		written.Revision--
 	}
 
-	p, err := q.recorder.Store.List(ctx, r)
+	page, err := q.recorder.Store.List(ctx, written)
 	switch {
 	case errors.Is(err, store.ErrCompacted):
-		return 0, 0, nil, api.Errorf(api.Conflict,
-			"this request was already executed at revision %d, and its response is no longer available: read the object instead",
-			revision)
+		return Response{}, api.Errorf(api.Conflict,
+			"this request was already executed at revision %d, and its response is no longer available: "+
+				"read the object instead",
+			response.Revision)
 	case err != nil:
-		return 0, 0, nil, err
-	case len(p.Entries) == 0 || p.Entries[0].Key != record.Key:
-		return 0, 0, nil, fmt.Errorf("store key %s does not exist at revision %d", record.Key, r.Revision)
+		return Response{}, fmt.Errorf("read the result of a repeated request: %w", err)
+	case len(page.Entries) == 0 || page.Entries[0].Key != record.Key:
+		return Response{}, fmt.Errorf("store key %s does not exist at revision %d", record.Key, written.Revision)
 	}
 
-	out, err = state.Decode(p.Entries[0])
+	response.Object, err = state.Decode(page.Entries[0])
 
-	return record.Code, revision, out, err
+	return response, err
 }
 
 // Run removes old records while this server is the leader, until ctx ends.
 func (c *Recorder) Run(ctx context.Context) {
-	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "store"}}
-	for ctx.Err() == nil {
-		state.Pause(ctx, cleanupInterval)
+	for {
+		if err := wait.Sleep(ctx, cleanupInterval); err != nil {
+			return
+		}
 
 		snap := c.Cache.Current()
 		if snap == nil || !c.Leadership.IsLeader() {
 			continue
 		}
 
-		for expired := range slices.Chunk(listExpired(snap), maxRemoved) {
-			_, err := c.Admission.Commit(ctx, by, func(t *admission.Txn) error {
-				for _, key := range expired {
-					t.RemoveIfExists(key)
-				}
-
-				return nil
-			})
-			if err != nil && ctx.Err() == nil {
-				c.Log.Warn("cannot remove old idempotency records, retrying", "error", err)
-				break
-			}
+		err := c.removeExpired(ctx, snap)
+		if err != nil && ctx.Err() == nil {
+			c.Log.Warn("cannot remove old idempotency records, retrying", "error", err)
 		}
 	}
+}
+
+// removeExpired removes the records in snap that are older than retention.
+func (c *Recorder) removeExpired(ctx context.Context, snap *state.Snapshot) error {
+	for expired := range slices.Chunk(listExpired(snap), maxRemoved) {
+		_, err := c.Admission.Commit(ctx, state.SystemCaller("store"), func(t *admission.Txn) error {
+			for _, key := range expired {
+				t.RemoveIfExists(key)
+			}
+
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 // listExpired returns the store keys of records that are older than retention.

@@ -24,46 +24,21 @@ type stagedWrite func(t *admission.Txn) error
 
 // ServeBatch handles POST /v1/batch. It applies all writes in one transaction, or none.
 func (h *Handler) ServeBatch(w http.ResponseWriter, r *httpapi.Request) error {
-	b, err := httpapi.DecodeBody[api.Batch](w, r, api.MaxBatch, strictjson.Check)
+	batch, err := httpapi.DecodeBody[api.Batch](w, r, api.MaxBatch, strictjson.Check)
 	if err != nil {
 		return err
 	}
 
-	if n := len(b.Writes); n == 0 || n > api.MaxBatchWrites {
-		return state.Invalid(api.Ref{}, api.Errors{
-			{Path: "writes", Message: fmt.Sprintf("must have 1 to %d entries, got %d", api.MaxBatchWrites, n)},
-		})
-	}
-
-	writes := make([]stagedWrite, len(b.Writes))
-	var errs batchErrors
-	for i, op := range b.Writes {
-		r.AddAuditedAction(describeWrite(op))
-		var err error
-		writes[i], err = prepareWrite(r.By, op)
-		errs.add(i, err)
-	}
-
-	if err := errs.err(); err != nil {
+	writes, err := prepareWrites(r, batch.Writes)
+	if err != nil {
 		return err
 	}
 
-	once := h.Idempotency.Begin(r)
+	request := h.Idempotency.Begin(r)
 
 	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
-		return once.Do(t, func() (idempotency.Record, error) {
-			for i, p := range b.Preconditions {
-				if err := checkPrecondition(t, p); err != nil {
-					return idempotency.Record{}, addErrorPath(fmt.Sprintf("preconditions[%d]", i), err)
-				}
-			}
-
-			var errs batchErrors
-			for i, write := range writes {
-				errs.add(i, write(t))
-			}
-
-			return idempotency.Record{Code: http.StatusOK}, errs.err()
+		return request.Do(t, func() (idempotency.Record, error) {
+			return idempotency.Record{Code: http.StatusOK}, stageBatch(t, batch.Preconditions, writes)
 		})
 	})
 	if errors.Is(err, store.ErrTooManyOps) {
@@ -74,13 +49,50 @@ func (h *Handler) ServeBatch(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	if once.IsRepeated() {
-		revision = once.Revision()
+	if request.IsRepeated() {
+		revision = request.Revision()
 	}
 
 	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(api.BatchAnswer{Revision: revision}))
 
 	return nil
+}
+
+// prepareWrites prepares all writes of a batch, and adds them to the audit log.
+func prepareWrites(r *httpapi.Request, ops []api.BatchWrite) ([]stagedWrite, error) {
+	if len(ops) == 0 || len(ops) > api.MaxBatchWrites {
+		return nil, state.InvalidField(api.Ref{}, "writes",
+			"must have 1 to %d entries, got %d", api.MaxBatchWrites, len(ops))
+	}
+
+	var errs batchErrors
+	writes := make([]stagedWrite, len(ops))
+	for i, op := range ops {
+		r.AddAuditedAction(describeWrite(op))
+
+		write, err := prepareWrite(r.By, op)
+		writes[i] = write
+		errs.add(i, err)
+	}
+
+	return writes, errs.err()
+}
+
+// stageBatch checks the preconditions of a batch and stages its writes. It continues after a write
+// that fails, to report all of them.
+func stageBatch(t *admission.Txn, preconditions []api.BatchPrecondition, writes []stagedWrite) error {
+	for i, p := range preconditions {
+		if err := checkPrecondition(t, p); err != nil {
+			return addErrorPath(fmt.Sprintf("preconditions[%d]", i), err)
+		}
+	}
+
+	var errs batchErrors
+	for i, write := range writes {
+		errs.add(i, write(t))
+	}
+
+	return errs.err()
 }
 
 // describeWrite returns the verb and object of a write for the audit log. The reference is
@@ -106,29 +118,17 @@ func describeWrite(op api.BatchWrite) (api.Verb, api.Ref) {
 		raw = op.Status
 	}
 
-	k, ns, name, err := parseName(raw)
-	if err != nil {
-		return verb, api.Ref{}
-	}
+	_, ref, _ := parseRef(raw) // prepareWrite reports the error
 
-	return verb, k.Ref(ns, name)
+	return verb, ref
 }
 
 // prepareWrite authorizes and validates one write as far as that is possible without the state of
 // the cluster.
 func prepareWrite(by state.Caller, op api.BatchWrite) (stagedWrite, error) {
-	set := 0
-	for _, isSet := range []bool{
-		op.Create != nil, op.Put != nil, op.Status != nil, op.Delete != nil, op.Bind != nil, op.CreatePods != nil,
-	} {
-		if isSet {
-			set++
-		}
-	}
-
-	if set != 1 {
+	if n := countOperations(op); n != 1 {
 		return nil, api.Errorf(api.BadRequest,
-			"must set exactly one of create, put, status, delete, bind and create_pods, got %d", set)
+			"must set exactly one of create, put, status, delete, bind and create_pods, got %d", n)
 	}
 
 	switch {
@@ -137,45 +137,66 @@ func prepareWrite(by state.Caller, op api.BatchWrite) (stagedWrite, error) {
 	case op.Delete != nil:
 		return prepareDelete(op.Delete)
 	case op.Bind != nil:
-		err := auth.Authorize(by, auth.Action{
-			Verb:      api.VerbBind,
-			Kind:      state.Pods,
-			Namespace: op.Bind.Namespace,
-			Name:      op.Bind.Pod,
-		})
-		if err != nil {
-			return nil, err
-		}
-
-		return func(t *admission.Txn) error { return admission.BindPod(t, *op.Bind) }, nil
+		return prepareBind(by, op.Bind)
 	case op.CreatePods != nil:
 		return preparePods(by, op.CreatePods)
 	}
 
-	raw := op.Put
-	pre := admission.Precondition{}
-	if op.Create != nil {
-		raw = op.Create
-		pre.CreateOnly = true
+	return prepareSpec(by, op)
+}
+
+// countOperations returns how many of the alternatives of a write are set.
+func countOperations(op api.BatchWrite) (n int) {
+	alternatives := []bool{
+		op.Create != nil, op.Put != nil, op.Status != nil, op.Delete != nil, op.Bind != nil, op.CreatePods != nil,
+	}
+	for _, isSet := range alternatives {
+		if isSet {
+			n++
+		}
 	}
 
-	k, ns, name, err := parseName(raw)
+	return n
+}
+
+// prepareSpec prepares a create or a put.
+func prepareSpec(by state.Caller, op api.BatchWrite) (stagedWrite, error) {
+	raw := op.Put
+	if op.Create != nil {
+		raw = op.Create
+	}
+
+	k, ref, err := parseRef(raw)
 	if err != nil {
 		return nil, err
 	}
 
-	if err := auth.Authorize(by, auth.Action{Verb: api.VerbWrite, Kind: k, Namespace: ns, Name: name}); err != nil {
+	action := auth.Action{Verb: api.VerbWrite, Kind: k, Namespace: ref.Namespace, Name: ref.Name}
+	if err := auth.Authorize(by, action); err != nil {
 		return nil, err
 	}
 
-	in, err := admission.ParseSpec(k, ns, name, raw)
+	in, err := admission.ParseSpec(k, ref.Namespace, ref.Name, raw)
 	if err != nil {
 		return nil, err
 	}
 
 	in.RestoreRollout = op.Rollout
 
-	return func(t *admission.Txn) error { _, _, err := admission.PutSpec(t, in, pre); return err }, nil
+	return func(t *admission.Txn) error {
+		_, _, err := admission.PutSpec(t, in, admission.Precondition{CreateOnly: op.Create != nil})
+		return err
+	}, nil
+}
+
+// prepareBind prepares the binding of a pod to a node.
+func prepareBind(by state.Caller, binding *api.Binding) (stagedWrite, error) {
+	action := auth.Action{Verb: api.VerbBind, Kind: state.Pods, Namespace: binding.Namespace, Name: binding.Pod}
+	if err := auth.Authorize(by, action); err != nil {
+		return nil, err
+	}
+
+	return func(t *admission.Txn) error { return admission.BindPod(t, *binding) }, nil
 }
 
 // prepareDelete prepares a deletion. DeleteObject authorizes it.
@@ -187,7 +208,8 @@ func prepareDelete(op *api.BatchDelete) (stagedWrite, error) {
 
 	return func(t *admission.Txn) error {
 		_, err := admission.DeleteObject(t, k, op.Ref, admission.Deletion{UID: op.UID, Final: op.Final})
-		if op.UID != "" && (api.Is(err, api.NotFound) || api.Is(err, api.Precondition)) {
+		isGone := api.Is(err, api.NotFound) || api.Is(err, api.Precondition)
+		if op.UID != "" && isGone {
 			return nil // the object with this UID was deleted before
 		}
 
@@ -216,13 +238,15 @@ func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 	return func(t *admission.Txn) error {
 		for _, each := range batch.Pods {
 			in := *template
-			pod := *template.Typed.(*api.Pod)
 			in.Meta.Name = each.Name
 			in.UID = each.UID
 
+			pod := *template.Typed.(*api.Pod)
 			pod.Meta.Name = each.Name
 			pod.Meta.UID = each.UID
 			pod.Spec.Node = each.Node
+			in.Typed = &pod
+
 			if each.Node != "" {
 				spec, err := admission.SetNodeInSpec(template.Spec, each.Node)
 				if err != nil {
@@ -232,7 +256,6 @@ func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 				in.Spec = spec
 			}
 
-			in.Typed = &pod
 			if _, _, err := admission.PutSpec(t, &in, admission.Precondition{CreateOnly: true}); err != nil {
 				return err
 			}
@@ -244,51 +267,49 @@ func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 
 // prepareStatus prepares a write of an object's status. PutStatus authorizes it.
 func prepareStatus(by state.Caller, raw json.RawMessage) (stagedWrite, error) {
-	k, ns, name, err := parseName(raw)
+	k, ref, err := parseRef(raw)
 	if err != nil {
 		return nil, err
 	}
 
-	in, err := admission.Parse(k, ns, name, raw, httpapi.CheckerFor(by))
+	in, err := admission.ParseStatus(k, ref.Namespace, ref.Name, raw, httpapi.CheckerFor(by))
 	if err != nil {
 		return nil, err
 	}
 
-	if err := in.CheckStatus(httpapi.CheckerFor(by)); err != nil {
-		return nil, err
-	}
-
-	return func(t *admission.Txn) error { _, err := admission.PutStatus(t, k.Key(ns, name), in, ""); return err }, nil
+	return func(t *admission.Txn) error {
+		_, err := admission.PutStatus(t, k.Key(ref.Namespace, ref.Name), in, "")
+		return err
+	}, nil
 }
 
-// parseName returns the kind, namespace and name in the JSON of an object.
-func parseName(raw json.RawMessage) (k *state.Kind, namespace, name string, err error) {
+// parseRef returns the kind and the reference in the JSON of an object.
+func parseRef(raw json.RawMessage) (*state.Kind, api.Ref, error) {
 	var head struct {
 		Kind string
 		Meta struct{ Namespace, Name string }
 	}
 	if wire.Unmarshal(raw, &head) != nil {
-		return nil, "", "", api.Errorf(api.BadRequest, "must be an object with kind, meta and spec")
+		return nil, api.Ref{}, api.Errorf(api.BadRequest, "must be an object with kind, meta and spec")
 	}
 
-	if k, err = state.FindKind(head.Kind); err != nil {
-		return nil, "", "", err
+	k, err := state.FindKind(head.Kind)
+	if err != nil {
+		return nil, api.Ref{}, err
 	}
 
-	if !httpapi.IsPlausibleName(head.Meta.Name) {
-		return nil, "", "", state.Invalid(api.Ref{}, api.Errors{{Path: "meta.name", Message: "must be a valid name"}})
+	hasNamespace := httpapi.IsPlausibleName(head.Meta.Namespace)
+	switch {
+	case !httpapi.IsPlausibleName(head.Meta.Name):
+		return nil, api.Ref{}, state.InvalidField(api.Ref{}, "meta.name", "must be a valid name")
+	case k.Namespaced() && !hasNamespace:
+		return nil, api.Ref{}, state.InvalidField(api.Ref{}, "meta.namespace", "must be a valid namespace")
+	case !k.Namespaced() && hasNamespace:
+		return nil, api.Ref{}, state.InvalidField(api.Ref{}, "meta.namespace",
+			"must be empty: objects of kind %s have no namespace", k.Info.Name)
 	}
 
-	if k.Namespaced() != httpapi.IsPlausibleName(head.Meta.Namespace) {
-		message := "must be a valid namespace"
-		if !k.Namespaced() {
-			message = "must be empty: objects of kind " + k.Info.Name + " have no namespace"
-		}
-
-		return nil, "", "", state.Invalid(api.Ref{}, api.Errors{{Path: "meta.namespace", Message: message}})
-	}
-
-	return k, head.Meta.Namespace, head.Meta.Name, nil
+	return k, k.Ref(head.Meta.Namespace, head.Meta.Name), nil
 }
 
 // checkPrecondition returns an error if the object in the transaction does not match p.
@@ -299,6 +320,7 @@ func checkPrecondition(t *admission.Txn, p api.BatchPrecondition) error {
 	}
 
 	o := t.Read(k.Key(p.Ref.Namespace, p.Ref.Name))
+
 	// The result reveals the state of the object, so the caller must be allowed to read it.
 	err = auth.Authorize(t.By, auth.Action{
 		Verb:      api.VerbRead,

@@ -40,14 +40,15 @@ func encodeBriefPod(o *state.Object, buffer []byte) []byte {
 	e.addText("namespace", o.Meta.Namespace)
 	e.addText("uid", o.Meta.UID)
 	e.addText("created_at", o.Meta.CreatedAt.Format(time.RFC3339Nano))
+
 	e.begin(`},"spec":{`)
 	e.addText("app", o.Indexed("app"))
 	e.addText("job", o.Indexed("job"))
 	e.addText("node", o.Indexed("node"))
 	e.addText("revision", o.Brief.Revision)
 
-	if o.Load.Cpu > 0 {
-		e.addText("cpu", strconv.FormatInt(o.Load.Cpu, 10)+"m")
+	if o.Load.CPU > 0 {
+		e.addText("cpu", strconv.FormatInt(o.Load.CPU, 10)+"m")
 	}
 
 	if o.Load.Memory > 0 {
@@ -78,7 +79,10 @@ func (e *fieldEncoder) add(name, value string) {
 		e.buf = append(e.buf, ',')
 	}
 
-	e.buf = append(append(append(append(e.buf, '"'), name...), `":`...), value...)
+	e.buf = append(e.buf, '"')
+	e.buf = append(e.buf, name...)
+	e.buf = append(e.buf, `":`...)
+	e.buf = append(e.buf, value...)
 }
 
 // addText appends a text, unless it is empty.
@@ -95,5 +99,6 @@ func (e *fieldEncoder) addText(name, text string) {
 	}
 
 	e.add(name, `"`)
-	e.buf = append(append(e.buf, text...), '"')
+	e.buf = append(e.buf, text...)
+	e.buf = append(e.buf, '"')
 }

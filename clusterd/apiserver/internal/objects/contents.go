@@ -58,7 +58,7 @@ func (h *Handler) ServeVersion(w http.ResponseWriter, r *httpapi.Request) error 
 func authorizeVersion(by state.Caller, snap *state.Snapshot, k *state.Kind, namespace, of, hash string) error {
 	id := by.Identity
 	if id.Role != state.RoleNode {
-		if k.Info.Name == api.Configs.Name {
+		if k == state.Configs {
 			return auth.Authorize(by, auth.Action{
 				Verb:      api.VerbRead,
 				Kind:      k,
@@ -73,9 +73,7 @@ func authorizeVersion(by state.Caller, snap *state.Snapshot, k *state.Kind, name
 
 	isUsed := false
 	snap.EachWhere(state.Pods, "node", id.Name, func(o *state.Object) bool {
-		var spec struct{ Contents map[string]string }
-		isUsed = o.Meta.Namespace == namespace && !state.PhaseOf(o).HasEnded() &&
-			json.Unmarshal(o.Spec, &spec) == nil && spec.Contents[of] == hash
+		isUsed = o.Meta.Namespace == namespace && usesVersion(o, of, hash)
 
 		return !isUsed
 	})
@@ -85,4 +83,16 @@ func authorizeVersion(by state.Caller, snap *state.Snapshot, k *state.Kind, name
 	}
 
 	return nil
+}
+
+// usesVersion reports whether a pod that has not ended uses a version of a config or secret.
+func usesVersion(pod *state.Object, of, hash string) bool {
+	if state.PhaseOf(pod).HasEnded() {
+		return false
+	}
+
+	var spec struct{ Contents map[string]string }
+	err := json.Unmarshal(pod.Spec, &spec)
+
+	return err == nil && spec.Contents[of] == hash
 }

@@ -28,13 +28,9 @@ func (h *Handler) ServeExplanation(w http.ResponseWriter, r *httpapi.Request) er
 
 	// The explanation contains log lines of pods, so the caller must also be allowed to read pods.
 	for _, k := range []*state.Kind{r.Kind, state.Pods} {
-		err := auth.Authorize(r.By, auth.Action{
-			Verb:      api.VerbRead,
-			Kind:      k,
-			Namespace: r.PathValue("namespace"),
-			Name:      r.PathValue("name"),
-		})
-		if err != nil {
+		action := r.Action(api.VerbRead, nil)
+		action.Kind = k
+		if err := auth.Authorize(r.By, action); err != nil {
 			return err
 		}
 	}
@@ -49,21 +45,21 @@ func (h *Handler) ServeExplanation(w http.ResponseWriter, r *httpapi.Request) er
 		return err
 	}
 
-	x, err := h.explainObject(r, snap, typed)
+	explanation, err := h.explainObject(r, snap, typed)
 	if err != nil {
 		return fmt.Errorf("explain %s: %w", o.Ref(), err)
 	}
 
-	if e := snap.Get(state.EventsKey(o.Ref())); e != nil {
-		events, err := e.Typed()
-		if err != nil {
-			return err
-		}
-
-		x.Events = events.(*api.Events).Spec.Entries
+	events, err := getTyped[*api.Events](snap, state.EventsKey(o.Ref()))
+	if err != nil {
+		return err
 	}
 
-	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(x))
+	if events != nil {
+		explanation.Events = events.Spec.Entries
+	}
+
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(explanation))
 
 	return nil
 }
@@ -86,54 +82,56 @@ func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.
 		},
 	}
 
-	var x api.Explanation
+	var explanation api.Explanation
 	var pods []*api.Pod
 	var err error
 	switch v := o.(type) {
 	case *api.App:
 		pods, err = listPods(snap, "app", v.Meta.Namespace, v.Meta.Name)
-		x = explain.App(v, pods, deps)
+		explanation = explain.App(v, pods, deps)
 	case *api.Job:
 		pods, err = listPods(snap, "job", v.Meta.Namespace, v.Meta.Name)
-		x = explain.Job(v, pods, deps)
+		explanation = explain.Job(v, pods, deps)
 	case *api.Service:
 		pods, err = listPods(snap, "app", v.Meta.Namespace, v.Spec.App)
 		var backend explain.Backend
 		backend, depsErr = readBackend(snap, v)
-		x = explain.Service(v, backend, pods, deps)
+		explanation = explain.Service(v, backend, pods, deps)
 	case *api.Route:
 		var observed explain.RouteState
 		observed, err = h.observeRoute(r, snap, v)
-		x = explain.Route(v, observed, deps)
+		explanation = explain.Route(v, observed, deps)
 	case *api.Pod:
-		x = explain.Pod(v, deps)
+		explanation = explain.Pod(v, deps)
 	default:
 		err = fmt.Errorf("objects of kind %s have no explanation", o.Ref().Kind)
 	}
 
-	return x, cmp.Or(err, depsErr)
+	return explanation, cmp.Or(err, depsErr)
 }
 
 // observeRoute collects what a route depends on, and asks the edges whether they serve it.
-func (h *Handler) observeRoute(
-	r *httpapi.Request, snap *state.Snapshot, route *api.Route,
-) (s explain.RouteState, err error) {
+func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *api.Route) (explain.RouteState, error) {
 	namespace := route.Meta.Namespace
-	s.Services = map[string]*api.Service{}
-	s.Backends = map[string]explain.Backend{}
+	observed := explain.RouteState{
+		Services: map[string]*api.Service{},
+		Backends: map[string]explain.Backend{},
+	}
+
 	for _, name := range route.Effective.ServiceNames() {
 		service, err := state.View[*api.Service](snap.Get(state.Services.Key(namespace, name)))
 		if err != nil {
-			return s, err
+			return observed, err
 		}
 
-		s.Services[name] = service
+		observed.Services[name] = service
 		if service == nil {
 			continue
 		}
 
-		if s.Backends[name], err = readBackend(snap, service); err != nil {
-			return s, err
+		observed.Backends[name], err = readBackend(snap, service)
+		if err != nil {
+			return observed, err
 		}
 
 		if service.Status.Endpoints > 0 {
@@ -142,37 +140,42 @@ func (h *Handler) observeRoute(
 
 		pods, err := listPods(snap, "app", namespace, service.Spec.App)
 		if err != nil {
-			return s, err
+			return observed, err
 		}
 
-		s.Pods = append(s.Pods, pods...)
+		observed.Pods = append(observed.Pods, pods...)
 	}
 
 	grants, err := hosts.ReadGrants(snap)
 	if err != nil {
-		return s, err
+		return observed, err
 	}
 
 	for _, host := range route.Spec.Hosts {
-		s.Revoked = cmp.Or(s.Revoked, grants.Check(namespace, host))
+		observed.Revoked = cmp.Or(observed.Revoked, grants.Check(namespace, host))
 	}
 
-	if s.Network, err = snap.Network(); err != nil {
-		return s, err
+	observed.Network, err = snap.Network()
+	if err != nil {
+		return observed, err
 	}
 
 	r.ReleaseSlots()
-	s.Edges, err = h.AskEdges(r.Context(), snap, snap.Get(r.Kind.Key(namespace, route.Meta.Name)), 0)
+	observed.Edges, err = h.AskEdges(r.Context(), snap, snap.Get(r.Kind.Key(namespace, route.Meta.Name)), 0)
 
-	return s, err
+	return observed, err
 }
 
 // readBackend returns the objects with the access rules for the pods of a service.
 func readBackend(snap *state.Snapshot, s *api.Service) (explain.Backend, error) {
-	app, appErr := getTyped[*api.App](snap, state.Apps.Key(s.Meta.Namespace, s.Spec.App))
+	app, err := getTyped[*api.App](snap, state.Apps.Key(s.Meta.Namespace, s.Spec.App))
+	if err != nil {
+		return explain.Backend{}, err
+	}
+
 	namespace, err := getTyped[*api.Namespace](snap, state.Namespaces.Key("", s.Meta.Namespace))
 
-	return explain.Backend{App: app, Namespace: namespace}, cmp.Or(appErr, err)
+	return explain.Backend{App: app, Namespace: namespace}, err
 }
 
 // getTyped returns the object at key, or nil if it does not exist.

@@ -29,7 +29,9 @@ type Handler struct {
 	Log         hclog.Logger
 
 	// AskEdges returns which nodes serve the current revision of a route.
-	AskEdges func(ctx context.Context, snap *state.Snapshot, route *state.Object, wait time.Duration) (api.RouteEdges, error)
+	AskEdges func(
+		ctx context.Context, snap *state.Snapshot, route *state.Object, wait time.Duration,
+	) (api.RouteEdges, error)
 	// RecordListSize is called with the number of objects in each list without a limit.
 	RecordListSize func(k *state.Kind, n int)
 	// Ended is closed when the server stops. It ends all watches.

@@ -73,41 +73,49 @@ func (p *writePlan) addRejection(err error) error {
 // addRollout adds how the change of an app replaces its current pods, and warns if all of them may be
 // down at once. It adds nothing if the pods stay. Parameter old is nil for a new app.
 func (p *writePlan) addRollout(old, next *api.App) {
-	if old == nil || old.Effective.Revision(nil, time.Time{}) == next.Effective.Revision(nil, time.Time{}) ||
-		old.Status.Replicas == 0 {
+	if old == nil || old.Status.Replicas == 0 {
 		return
 	}
 
-	u := api.Deref(next.Effective.Update)
+	if old.Effective.Revision(nil, time.Time{}) == next.Effective.Revision(nil, time.Time{}) {
+		return
+	}
+
+	update := api.Deref(next.Effective.Update)
+	mayStopAll := api.Deref(update.Surge) == 0 && update.MinAvailable != nil && *update.MinAvailable == 0
 
 	p.Rolls = &api.Rolls{
 		Pods:        old.Status.Replicas,
-		MaxParallel: max(api.Deref(u.MaxParallel), 1),
-		Strategy:    u.Strategy,
-		Outage: u.Strategy == "recreate" ||
-			api.Deref(u.Surge) == 0 && u.MinAvailable != nil && *u.MinAvailable == 0,
+		MaxParallel: max(api.Deref(update.MaxParallel), 1),
+		Strategy:    update.Strategy,
+		Outage:      update.Strategy == "recreate" || mayStopAll,
 	}
 	if !p.Rolls.Outage {
 		return
-	}
-
-	advice := "To avoid this, set strategy = \"rolling\" and surge = 1: then new pods are ready before old ones stop."
-	switch volume := next.Effective.Writes(); {
-	case next.Spec.Stateful != nil && old.Status.Replicas == 1:
-		advice = "The old pod always stops before its replacement starts, and the app has only one."
-	case next.Spec.Stateful != nil || api.Deref(next.Spec.PerNode):
-		advice = "An old pod always stops before its replacement starts. To keep other pods running, set max_parallel below the number of pods."
-	case volume != "":
-		advice = "Only one pod at a time can write to volume " + volume +
-			", so the old pod stops before the new one starts."
 	}
 
 	p.warn(api.PlanWarning{
 		Reason:  api.WarnOutage,
 		Path:    "spec.update",
 		Summary: p.Rolls.String(),
-		Message: "The app is unavailable until new pods are ready. " + advice,
+		Message: "The app is unavailable until new pods are ready. " + describeOutageAdvice(old, next),
 	})
+}
+
+// describeOutageAdvice returns how to avoid the outage during a rollout, or why that is not possible.
+func describeOutageAdvice(old, next *api.App) string {
+	switch volume := next.Effective.Writes(); {
+	case next.Spec.Stateful != nil && old.Status.Replicas == 1:
+		return "The old pod always stops before its replacement starts, and the app has only one."
+	case next.Spec.Stateful != nil || api.Deref(next.Spec.PerNode):
+		return "An old pod always stops before its replacement starts. " +
+			"To keep other pods running, set max_parallel below the number of pods."
+	case volume != "":
+		return "Only one pod at a time can write to volume " + volume +
+			", so the old pod stops before the new one starts."
+	}
+
+	return "To avoid this, set strategy = \"rolling\" and surge = 1: then new pods are ready before old ones stop."
 }
 
 // missingContent is a reference to a config or secret that does not exist.
@@ -127,16 +135,15 @@ func findMissingContents(t *admission.Txn, o *state.Object) (missing []missingCo
 	lastVersions := api.ResolveContents(declared, func(of string) []api.ContentCandidate {
 		return admission.ListLastVersions(t, o.Meta.Namespace, of)
 	}).Contents
-	for _, use := range declared.ContentUses() {
-		ref := api.ContentRef(o.Meta.Namespace, use.Of)
 
-		k, err := state.FindKind(ref.Kind)
+	for _, use := range declared.ContentUses() {
+		source, err := peekContentSource(t, o.Meta.Namespace, use)
 		if err != nil {
 			return nil, err
 		}
 
 		isListed := slices.ContainsFunc(missing, func(m missingContent) bool { return m.Of == use.Of })
-		if !isListed && t.Peek(k.Key(ref.Namespace, ref.Name)) == nil {
+		if source == nil && !isListed {
 			missing = append(missing, missingContent{use, lastVersions[use.Of] != ""})
 		}
 	}
@@ -153,46 +160,56 @@ func findBinaryVariables(t *admission.Txn, o *state.Object) (binary []api.Conten
 	}
 
 	for _, use := range declared.ContentUses() {
-		ref := api.ContentRef(o.Meta.Namespace, use.Of)
+		if use.IsFile {
+			continue
+		}
 
-		k, err := state.FindKind(ref.Kind)
+		version, err := peekCurrentVersion(t, o.Meta.Namespace, use)
 		if err != nil {
 			return nil, err
 		}
 
-		source := t.Peek(k.Key(ref.Namespace, ref.Name))
-		if source == nil || use.IsFile {
-			continue
-		}
-
-		typed, err := source.Shared()
-		if err != nil {
-			return nil, err
-		}
-
-		var hash string
-		switch v := typed.(type) {
-		case *api.Config:
-			hash = v.Spec.Hash(use.Of)
-		case *api.Secret:
-			hash = v.Spec.Hash
-		}
-
-		version := t.Peek(state.Contents.Key(ref.Namespace, api.ContentName(use.Of, hash)))
-		if version == nil {
-			continue
-		}
-
-		if typed, err = version.Shared(); err != nil {
-			return nil, err
-		}
-
-		if v, ok := typed.(*api.Content); ok && slices.Contains(v.Spec.BinaryKeys, use.Key) {
+		if version != nil && slices.Contains(version.Spec.BinaryKeys, use.Key) {
 			binary = append(binary, use)
 		}
 	}
 
 	return binary, nil
+}
+
+// peekContentSource returns the config or secret of a reference, or nil if it does not exist.
+func peekContentSource(t *admission.Txn, namespace string, use api.ContentUse) (*state.Object, error) {
+	ref := api.ContentRef(namespace, use.Of)
+
+	k, err := state.FindKind(ref.Kind)
+	if err != nil {
+		return nil, err
+	}
+
+	return t.Peek(k.Key(ref.Namespace, ref.Name)), nil
+}
+
+// peekCurrentVersion returns the current version of the config or secret of a reference, or nil.
+func peekCurrentVersion(t *admission.Txn, namespace string, use api.ContentUse) (*api.Content, error) {
+	source, err := peekContentSource(t, namespace, use)
+	if err != nil || source == nil {
+		return nil, err
+	}
+
+	typed, err := source.Shared()
+	if err != nil {
+		return nil, err
+	}
+
+	var hash string
+	switch v := typed.(type) {
+	case *api.Config:
+		hash = v.Spec.Hash(use.Of)
+	case *api.Secret:
+		hash = v.Spec.Hash
+	}
+
+	return state.View[*api.Content](t.Peek(state.Contents.Key(namespace, api.ContentName(use.Of, hash))))
 }
 
 // warnBinaryVariables adds a warning for each reference that needs text and gets binary data.
@@ -274,7 +291,8 @@ func (p *writePlan) warnImages(declared api.PodTemplate, images admission.ImageD
 				Path:    path,
 				Summary: "Image " + image.Reference + " does not exist",
 				Message: fmt.Sprintf(
-					"Its registry does not have it (%v). Pods cannot start until it is pushed. Check the name and the tag.",
+					"Its registry does not have it (%v). "+
+						"Pods cannot start until it is pushed. Check the name and the tag.",
 					unresolved.Err,
 				),
 			})
@@ -285,7 +303,8 @@ func (p *writePlan) warnImages(declared api.PodTemplate, images admission.ImageD
 				Summary:  "No digest for image " + image.Reference,
 				Requires: unresolved.PullSecret,
 				Message: fmt.Sprintf(
-					"The cluster could not resolve the tag: %v. Each node resolves it when it starts a pod. If the tag is pushed again in between, nodes run different images.",
+					"The cluster could not resolve the tag: %v. Each node resolves it when it starts a pod. "+
+						"If the tag is pushed again in between, nodes run different images.",
 					unresolved.Err,
 				),
 			})
@@ -308,14 +327,8 @@ func (p *writePlan) warnImages(declared api.PodTemplate, images admission.ImageD
 
 // planImages adds the resolved image digests to the plan, and stores them, so that the write after the
 // plan uses the same ones.
-func (h *Handler) planImages(
-	ctx context.Context,
-	by state.Caller,
-	o *state.Object,
-	images admission.ImageDigests,
-	p *writePlan,
-) error {
-	err := h.Admission.StorePlannedDigests(ctx, by, o.Ref(), admission.PlannedDigests{
+func (h *Handler) planImages(r *httpapi.Request, o *state.Object, images admission.ImageDigests, p *writePlan) error {
+	err := h.Admission.StorePlannedDigests(r.Context(), r.By, o.Ref(), admission.PlannedDigests{
 		At:     images.PlannedAt,
 		Images: images.Resolved,
 	})
@@ -350,9 +363,7 @@ func (h *Handler) ServePlan(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	p, revision, err := h.planWrite(
-		r.Context(), r.By, r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw, r.Flag("nodes"),
-	)
+	p, revision, err := h.planWrite(r, raw)
 	if err != nil {
 		return err
 	}
@@ -362,96 +373,137 @@ func (h *Handler) ServePlan(w http.ResponseWriter, r *httpapi.Request) error {
 	return nil
 }
 
-// planWrite runs a write as a dry run on the latest state, and predicts the placement of its pods. With
-// nodes the placement covers each node, and image tags are not resolved.
-func (h *Handler) planWrite(
-	ctx context.Context,
-	by state.Caller,
-	k *state.Kind,
-	namespace, name string,
-	raw []byte,
-	nodes bool,
-) (p writePlan, revision int64, err error) {
-	in, err := admission.ParseSpec(k, namespace, name, raw)
+// planWrite runs the write of raw as a dry run on the latest state, and predicts the placement of its
+// pods. With ?nodes=true the placement covers each node, and image tags are not resolved.
+func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p writePlan, revision int64, err error) {
+	in, err := admission.ParseSpec(r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw)
 	if err != nil {
 		err = p.addRejection(err)
 		return p, h.Cache.Revision(), err
 	}
 
-	var old, next *state.Object
-	var images admission.ImageDigests
-	var missing []missingContent
-	var binary []api.ContentUse
-	revision, err = h.Admission.DryRun(ctx, by, func(t *admission.Txn) (err error) {
-		old = t.Peek(k.Key(namespace, name))
-
-		t.Digests.NoQueries = nodes
-		next, _, err = admission.PutSpec(t, in, admission.Precondition{})
-		images = t.Digests
-		if err == nil {
-			missing, err = findMissingContents(t, next)
-		}
-
-		if err == nil {
-			binary, err = findBinaryVariables(t, next)
-		}
-
-		// A rejected write also shows its effect on the quota, which may be the reason.
-		quota, quotaErr := admission.ComputeQuotaEffect(t, in, old)
-		p.Quota = quota
-
-		return cmp.Or(quotaErr, err)
+	var run dryRun
+	revision, err = h.Admission.DryRun(r.Context(), r.By, func(t *admission.Txn) error {
+		t.Digests.NoQueries = r.Flag("nodes")
+		return run.stage(t, in)
 	})
 
-	oldSpec := json.RawMessage(`{}`)
-	if old != nil {
-		oldSpec = old.Spec
-	}
+	p.Quota = run.quota
+	p.Changes = diff.Specs(run.oldSpec(), in.Spec, "spec")
 
-	p.Changes = diff.Specs(oldSpec, in.Spec, "spec")
 	if err != nil {
 		err = p.addRejection(err)
 		return p, cmp.Or(revision, h.Cache.Revision()), err
 	}
 
-	if err := h.planImages(ctx, by, next, images, &p); err != nil {
-		return p, revision, err
-	}
+	err = h.planEffects(r, &run, &p)
 
-	p.warnMissingContents(next.Meta.Namespace, missing)
-	p.warnBinaryVariables(next.Meta.Namespace, binary)
+	return p, revision, err
+}
 
-	typed, err := next.Typed()
+// dryRun is what the transaction of a planned write has found.
+type dryRun struct {
+	old     *state.Object // nil if the write creates the object
+	next    *state.Object
+	images  admission.ImageDigests
+	missing []missingContent
+	binary  []api.ContentUse
+	quota   []api.QuotaEffect
+}
+
+// stage stages a write, and records what it would do.
+func (d *dryRun) stage(t *admission.Txn, in *admission.Write) (err error) {
+	d.old = t.Peek(in.Kind.Key(in.Meta.Namespace, in.Meta.Name))
+	writeErr := d.stageSpec(t, in)
+
+	// A rejected write also shows its effect on the quota, which may be the reason.
+	d.quota, err = admission.ComputeQuotaEffect(t, in, d.old)
 	if err != nil {
-		return p, revision, err
+		return err
 	}
 
-	var oldTyped api.Any
-	if old != nil {
-		if oldTyped, err = old.Typed(); err != nil {
-			return p, revision, err
-		}
+	return writeErr
+}
+
+func (d *dryRun) stageSpec(t *admission.Txn, in *admission.Write) (err error) {
+	d.next, _, err = admission.PutSpec(t, in, admission.Precondition{})
+	if err != nil {
+		return err
 	}
 
-	switch v := typed.(type) {
-	case *api.App:
-		oldApp, _ := oldTyped.(*api.App)
-		p.addRollout(oldApp, v)
-	case *api.Job:
-		oldJob, _ := oldTyped.(*api.Job)
-		p.Runs = v.Spec.Schedule == "" && !api.Deref(v.Spec.Suspend) &&
-			(oldJob == nil || v.Effective.Revision() != oldJob.Status.Revision)
+	d.images = t.Digests
+
+	d.missing, err = findMissingContents(t, d.next)
+	if err != nil {
+		return err
+	}
+
+	d.binary, err = findBinaryVariables(t, d.next)
+
+	return err
+}
+
+// oldSpec returns the spec before the write, which is empty for a new object.
+func (d *dryRun) oldSpec() json.RawMessage {
+	if d.old == nil {
+		return json.RawMessage(`{}`)
+	}
+
+	return d.old.Spec
+}
+
+// planEffects adds what follows from a write that would be accepted: its images, its rollout or run,
+// and the placement of its pods.
+func (h *Handler) planEffects(r *httpapi.Request, run *dryRun, p *writePlan) error {
+	if err := h.planImages(r, run.next, run.images, p); err != nil {
+		return err
+	}
+
+	p.warnMissingContents(run.next.Meta.Namespace, run.missing)
+	p.warnBinaryVariables(run.next.Meta.Namespace, run.binary)
+
+	next, err := run.next.Typed()
+	if err != nil {
+		return err
+	}
+
+	if err := p.addNewPods(run.old, next); err != nil {
+		return err
 	}
 
 	if h.Planner == nil {
-		return p, revision, nil
+		return nil
 	}
 
-	if p.Placement, err = h.Planner.Place(ctx, typed, nodes); err != nil {
-		return p, revision, fmt.Errorf("plan placement of %s: %w", next.Ref(), err)
+	p.Placement, err = h.Planner.Place(r.Context(), next, r.Flag("nodes"))
+	if err != nil {
+		return fmt.Errorf("plan placement of %s: %w", next.Ref(), err)
 	}
 
-	p.warnInsufficientRoom(typed)
+	p.warnInsufficientRoom(next)
 
-	return p, revision, nil
+	return nil
+}
+
+// addNewPods adds the rollout of an app, or the run of a job, that the write starts. old may be nil.
+func (p *writePlan) addNewPods(old *state.Object, next api.Any) error {
+	switch v := next.(type) {
+	case *api.App:
+		oldApp, err := state.View[*api.App](old)
+		if err != nil {
+			return err
+		}
+
+		p.addRollout(oldApp, v)
+	case *api.Job:
+		oldJob, err := state.View[*api.Job](old)
+		if err != nil {
+			return err
+		}
+
+		isChanged := oldJob == nil || v.Effective.Revision() != oldJob.Status.Revision
+		p.Runs = isChanged && v.Spec.Schedule == "" && !api.Deref(v.Spec.Suspend)
+	}
+
+	return nil
 }

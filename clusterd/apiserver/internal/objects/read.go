@@ -41,10 +41,15 @@ func (h *Handler) ServeGet(w http.ResponseWriter, r *httpapi.Request) error {
 		return snap.Missing(r.Ref())
 	}
 
-	w.Header().Set("ETag", `"`+strconv.FormatInt(o.Meta.Generation, 10)+`"`)
+	setETag(w, o)
 	httpapi.Respond(w, http.StatusOK, snap.Revision, o.Body)
 
 	return nil
+}
+
+// setETag sets the header ETag to the generation of an object, which If-Match accepts.
+func setETag(w http.ResponseWriter, o *state.Object) {
+	w.Header().Set("ETag", `"`+strconv.FormatInt(o.Meta.Generation, 10)+`"`)
 }
 
 // parseSelector returns the filters in the query of a list or watch. It rejects unknown parameters,
@@ -61,7 +66,7 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 	}
 
 	options := []string{"limit", "continue", "watch", "from", "label", "stale"}
-	if r.Kind.Info.Name == api.Pods.Name {
+	if r.Kind == state.Pods {
 		options = append(options, viewParam)
 	}
 
@@ -72,10 +77,13 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 			return nil, api.Errorf(api.BadRequest, "unknown parameter %q for %s%s (supported: %s)",
 				name, r.Kind.Info.Plural, strictjson.DidYouMean(name, known), strings.Join(known, ", "))
 		case name == "label":
-			for _, l := range values {
-				if !sel.AddLabel(l) {
-					return nil, api.Errorf(api.BadRequest, "label must have the form key=value, got %q", l)
+			for _, label := range values {
+				key, value, hasValue := strings.Cut(label, "=")
+				if key == "" || !hasValue {
+					return nil, api.Errorf(api.BadRequest, "label must have the form key=value, got %q", label)
 				}
+
+				sel.Labels[key] = value
 			}
 		case slices.Contains(options, name):
 		case values[0] == "":
@@ -108,11 +116,9 @@ func (h *Handler) ServeList(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	limit := 0
-	if l := r.URL.Query().Get("limit"); l != "" {
-		if limit, err = strconv.Atoi(l); err != nil || limit < 0 {
-			return api.Errorf(api.BadRequest, "limit must be the maximum number of objects, or 0 for all, got %q", l)
-		}
+	limit, err := parseLimit(r)
+	if err != nil {
+		return err
 	}
 
 	var p page
@@ -130,20 +136,46 @@ func (h *Handler) ServeList(w http.ResponseWriter, r *httpapi.Request) error {
 		h.RecordListSize(r.Kind, len(p.objects))
 	}
 
+	slowClient := time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots)
+	defer slowClient.Stop()
+
+	writePage(w, p, encode)
+
+	return nil
+}
+
+// parseLimit returns the maximum number of objects in a page, or 0 for all.
+func parseLimit(r *httpapi.Request) (int, error) {
+	text := r.URL.Query().Get("limit")
+	if text == "" {
+		return 0, nil
+	}
+
+	limit, err := strconv.Atoi(text)
+	if err != nil || limit < 0 {
+		return 0, api.Errorf(api.BadRequest, "limit must be the maximum number of objects, or 0 for all, got %q", text)
+	}
+
+	return limit, nil
+}
+
+// writePage writes the response to a list. It ignores errors, which mean that the client has
+// disconnected.
+func writePage(w http.ResponseWriter, p page, encode encoder) {
 	header := w.Header()
 	header.Set("Content-Type", "application/json")
 	header.Set(api.HeaderRevision, strconv.FormatInt(p.revision, 10))
-	defer time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots).Stop()
+
 	out := bufio.NewWriterSize(httpapi.NewBoundedWriter(w), httpapi.MaxChunk) // one write per object would be slow
-	out.WriteString(`{"items":[`)
+	_, _ = out.WriteString(`{"items":[`)
 
 	for i, o := range p.objects {
 		if i > 0 {
-			out.WriteString(",\n")
+			_, _ = out.WriteString(",\n")
 		}
 
 		if _, err := out.Write(encode(o, out.AvailableBuffer())); err != nil {
-			return nil // the client disconnected
+			return
 		}
 	}
 
@@ -153,10 +185,8 @@ func (h *Handler) ServeList(w http.ResponseWriter, r *httpapi.Request) error {
 		fmt.Fprintf(out, `,"continue":%q`, p.next)
 	}
 
-	out.WriteString("}\n")
-	out.Flush()
-
-	return nil
+	_, _ = out.WriteString("}\n")
+	_ = out.Flush()
 }
 
 // page is a part of a list. All pages of a list show the same revision.
@@ -170,13 +200,31 @@ type page struct {
 // instead. A limit of 0 means no limit.
 func (p *page) add(o *state.Object, limit int) bool {
 	if limit > 0 && len(p.objects) == limit {
-		p.next = base64.RawURLEncoding.EncodeToString(fmt.Appendf(nil, "%d %s", p.revision, p.objects[limit-1].Key))
+		p.next = formatContinueToken(p.revision, p.objects[limit-1].Key)
 		return false
 	}
 
 	p.objects = append(p.objects, o)
 
 	return true
+}
+
+// formatContinueToken returns the token of the page that follows the key after, at a revision.
+func formatContinueToken(revision int64, after string) string {
+	return base64.RawURLEncoding.EncodeToString(fmt.Appendf(nil, "%d %s", revision, after))
+}
+
+// parseContinueToken is the reverse of formatContinueToken.
+func parseContinueToken(token string) (revision int64, after string, isValid bool) {
+	raw, err := base64.RawURLEncoding.DecodeString(token)
+	if err != nil {
+		return 0, "", false
+	}
+
+	number, after, hasKey := strings.Cut(string(raw), " ")
+	revision, err = strconv.ParseInt(number, 10, 64)
+
+	return revision, after, hasKey && err == nil && revision > 0
 }
 
 // listFirstPage lists objects from the cache.
@@ -204,18 +252,16 @@ const storePageSize = 500
 // listNextPage continues a list at the revision of its first page. It reads from the store, because
 // the cache has only the latest revision. Any server can therefore continue the list.
 func (h *Handler) listNextPage(r *httpapi.Request, sel *state.Selector, token string, limit int) (page, error) {
-	raw, err := base64.RawURLEncoding.DecodeString(token)
-
-	number, after, ok := strings.Cut(string(raw), " ")
-	revision, numberErr := strconv.ParseInt(number, 10, 64)
 	prefix := sel.Kind.Prefix(sel.Namespace)
-	if err != nil || !ok || numberErr != nil || revision <= 0 || !strings.HasPrefix(after, prefix) {
+
+	revision, after, isValid := parseContinueToken(token)
+	if !isValid || !strings.HasPrefix(after, prefix) {
 		return page{}, api.Errorf(api.BadRequest, "continue is not a token of this list: list again without it")
 	}
 
 	p := page{revision: revision}
 	for {
-		sp, err := h.Store.List(r.Context(), store.Range{
+		stored, err := h.Store.List(r.Context(), store.Range{
 			Prefix:   prefix,
 			After:    after,
 			Limit:    storePageSize,
@@ -229,20 +275,24 @@ func (h *Handler) listNextPage(r *httpapi.Request, sel *state.Selector, token st
 			return page{}, err
 		}
 
-		for _, e := range sp.Entries {
+		for _, e := range stored.Entries {
 			o, err := state.Decode(e)
 			if err != nil {
 				return page{}, err
 			}
 
-			if sel.Matches(o) && !p.add(o, limit) {
-				return p, nil
+			after = e.Key
+
+			if !sel.Matches(o) {
+				continue
 			}
 
-			after = e.Key
+			if isAdded := p.add(o, limit); !isAdded {
+				return p, nil
+			}
 		}
 
-		if !sp.More {
+		if !stored.More {
 			return p, nil
 		}
 	}

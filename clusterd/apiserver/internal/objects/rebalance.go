@@ -14,10 +14,10 @@ import (
 // marked. The controller of their apps then replaces them, within the limits of each app's update
 // strategy. With ?dry_run=true no pod is marked.
 func (h *Handler) ServeRebalance(w http.ResponseWriter, r *httpapi.Request) error {
-	pods := state.Pods
 	query := r.URL.Query()
+	namespace := query.Get("namespace")
 
-	err := auth.Authorize(r.By, auth.Action{Verb: api.VerbMove, Kind: pods, Namespace: query.Get("namespace")})
+	err := auth.Authorize(r.By, auth.Action{Verb: api.VerbMove, Kind: state.Pods, Namespace: namespace})
 	if err != nil {
 		return err
 	}
@@ -32,10 +32,8 @@ func (h *Handler) ServeRebalance(w http.ResponseWriter, r *httpapi.Request) erro
 	}
 
 	plan, err := h.Planner.Rebalance(r.Context(), func(pod *api.Pod) bool {
-		ns := query.Get("namespace")
-
-		return (ns == "" || ns == pod.Meta.Namespace) && !pod.Status.Move.IsPending(api.Now()) &&
-			isRolloutComplete(snap, pod)
+		isSelected := namespace == "" || namespace == pod.Meta.Namespace
+		return isSelected && !pod.Status.Move.IsPending(api.Now()) && isRolloutComplete(snap, pod)
 	})
 	if err != nil {
 		return err
@@ -68,7 +66,9 @@ func (h *Handler) ServeRebalance(w http.ResponseWriter, r *httpapi.Request) erro
 // replaces the pod anyway, and chooses its node then.
 func isRolloutComplete(snap *state.Snapshot, pod *api.Pod) bool {
 	app, err := getTyped[*api.App](snap, state.Apps.Key(pod.Meta.Namespace, pod.Spec.App))
+	if err != nil || app == nil || app.Meta.IsDeleting() {
+		return false
+	}
 
-	return err == nil && app != nil && !app.Meta.IsDeleting() && app.Status.ObservedGeneration == app.Meta.Generation &&
-		app.Status.Rollout.Phase == api.RolloutComplete
+	return app.Status.ObservedGeneration == app.Meta.Generation && app.Status.Rollout.Phase == api.RolloutComplete
 }

@@ -2,6 +2,7 @@ package objects
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"net/http"
 	"strconv"
@@ -23,11 +24,9 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 		return err
 	}
 
-	var from int64
-	if f := r.URL.Query().Get("from"); f != "" {
-		if from, err = strconv.ParseInt(f, 10, 64); err != nil || from < 0 {
-			return api.Errorf(api.BadRequest, "from must be the revision of a list, got %q", f)
-		}
+	from, err := parseFrom(r)
+	if err != nil {
+		return err
 	}
 
 	snap, err := r.Latest(h.Cache)
@@ -35,73 +34,124 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 		return err
 	}
 
-	var first []state.Event
-	if from == 0 {
-		from = snap.Revision
-		snap.Each(sel.Kind.Prefix(sel.Namespace), "", func(o *state.Object) bool {
-			if sel.Matches(o) {
-				first = append(first, state.Event{Kind: api.EventPut, Revision: o.Meta.Revision, Object: o})
-			}
-
-			return true
-		})
-	} else if from > snap.Revision { // the revision is from before the cluster was restored from a snapshot
+	if from > snap.Revision { // the revision is from before the cluster was restored from a snapshot
 		return api.Errorf(api.Gone, "revision %d is newer than the store, which is at revision %d: list again",
 			from, snap.Revision)
 	}
 
-	eventWriter, inProcess := w.(client.EventWriter)
-	inProcess = inProcess && r.Header.Get("Accept") == client.MediaTypeObjects
+	var existing []state.Event
+	if from == 0 {
+		from = snap.Revision
+		existing = listAsEvents(snap, sel)
+	}
 
-	watch, ok := h.Cache.Watch(*sel, from, inProcess)
+	send, bookmarks := h.chooseSender(w, r, encode)
+
+	watcher, ok := h.Cache.Watch(*sel, from, bookmarks)
 	if !ok {
 		return api.Errorf(api.Gone, "changes since revision %d are no longer available: list again", from)
 	}
+	defer watcher.Close()
 
-	defer watch.Close()
 	r, stop := r.WithRevocation(h.Connections, auth.ReadAction(sel, r.By.Identity))
 	defer stop()
+
 	header := w.Header()
 	header.Set("Content-Type", "application/x-ndjson")
 	header.Set("Cache-Control", "no-store")
 	header.Set("X-Accel-Buffering", "no")
 	header.Set(api.HeaderRevision, strconv.FormatInt(snap.Revision, 10))
 
-	out := httpapi.NewBoundedWriter(w)
+	h.streamEvents(r.Context(), watcher, existing, send)
+
+	return nil
+}
+
+// parseFrom returns the revision after which a watch starts, or 0.
+func parseFrom(r *httpapi.Request) (int64, error) {
+	text := r.URL.Query().Get("from")
+	if text == "" {
+		return 0, nil
+	}
+
+	from, err := strconv.ParseInt(text, 10, 64)
+	if err != nil || from < 0 {
+		return 0, api.Errorf(api.BadRequest, "from must be the revision of a list, got %q", text)
+	}
+
+	return from, nil
+}
+
+// listAsEvents returns a put event for each selected object.
+func listAsEvents(snap *state.Snapshot, sel *state.Selector) (events []state.Event) {
+	snap.Each(sel.Kind.Prefix(sel.Namespace), "", func(o *state.Object) bool {
+		if sel.Matches(o) {
+			events = append(events, state.Event{Kind: api.EventPut, Revision: o.Meta.Revision, Object: o})
+		}
+
+		return true
+	})
+
+	return events
+}
+
+// eventSender sends events to the client of a watch, and then failed at revision, unless it is nil.
+type eventSender func(events []state.Event, revision int64, failed *api.Error) error
+
+// chooseSender returns how events reach the client, and how often it needs bookmarks. A client in
+// this process may ask for decoded objects instead of JSON.
+func (h *Handler) chooseSender(
+	w http.ResponseWriter, r *httpapi.Request, encode encoder,
+) (eventSender, state.Bookmarks) {
+	inProcess, isInProcess := w.(client.EventWriter)
+	if !isInProcess || r.Header.Get("Accept") != client.MediaTypeObjects {
+		out := httpapi.NewBoundedWriter(w)
+		sendJSON := func(events []state.Event, revision int64, failed *api.Error) error {
+			return writeEvents(out, events, encode, revision, failed)
+		}
+
+		return sendJSON, state.RareBookmarks
+	}
+
+	sendObjects := func(events []state.Event, revision int64, failed *api.Error) error {
+		shared, err := convertEvents(events, revision, failed)
+		if err != nil {
+			h.Log.Error("in-process watch failed", "kind", r.Kind.Info.Plural, "error", err)
+			return err
+		}
+
+		return inProcess.WriteEvents(shared)
+	}
+
+	return sendObjects, state.FrequentBookmarks
+}
+
+// streamEvents sends first, and then the events of watcher, until the watch or the server ends.
+func (h *Handler) streamEvents(ctx context.Context, watcher *state.Watcher, first []state.Event, send eventSender) {
 	for {
-		events, revision, isExpired := watch.Take()
+		events, revision, isExpired := watcher.Take()
 		events = append(first, events...)
 		first = nil
 
-		var failed *api.Error
 		if isExpired {
-			failed = api.Errorf(api.Gone, "the client reads events too slowly: list again")
+			tooSlow := api.Errorf(api.Gone, "the client reads events too slowly: list again")
+			_ = send(events, revision, tooSlow) // the watch ends in any case
+
+			return
 		}
 
-		if inProcess {
-			shared, err := convertEvents(events, revision, failed)
-			if err != nil {
-				h.Log.Error("in-process watch failed", "kind", sel.Kind.Info.Plural, "error", err)
-				return nil
+		if len(events) > 0 {
+			if err := send(events, revision, nil); err != nil {
+				return // the client disconnected or does not read
 			}
-
-			if len(shared) > 0 && eventWriter.WriteEvents(shared) != nil {
-				return nil
-			}
-		} else if (len(events) > 0 || failed != nil) && writeEvents(out, events, encode, revision, failed) != nil {
-			return nil // the client disconnected or does not read
-		}
-
-		if isExpired {
-			return nil
 		}
 
 		select {
-		case <-watch.Ready:
-		case <-r.Context().Done():
-			return nil
+		case <-watcher.Ready:
+		case <-ctx.Done():
+			return
 		case <-h.Ended:
-			return nil
+			return
 		}
 	}
 }
@@ -116,15 +166,15 @@ func writeEvents(
 	failed *api.Error,
 ) error {
 	var b bytes.Buffer
-	for _, ev := range events {
+	for _, event := range events {
 		b.WriteString(`{"type":"`)
-		b.WriteString(string(ev.Kind))
+		b.WriteString(string(event.Kind))
 		b.WriteString(`","revision":`)
-		b.WriteString(strconv.FormatInt(ev.Revision, 10))
+		b.WriteString(strconv.FormatInt(event.Revision, 10))
 
-		if ev.Object != nil {
+		if event.Object != nil {
 			b.WriteString(`,"object":`)
-			b.Write(encode(ev.Object, nil))
+			b.Write(encode(event.Object, nil))
 		}
 
 		b.WriteString("}\n")
@@ -140,7 +190,11 @@ func writeEvents(
 
 	if failed != nil {
 		failed.Title = http.StatusText(int(failed.Code))
-		json.NewEncoder(&b).Encode(map[string]any{"type": api.EventError, "revision": revision, "error": failed})
+
+		event := map[string]any{"type": api.EventError, "revision": revision, "error": failed}
+		if err := json.NewEncoder(&b).Encode(event); err != nil {
+			return err
+		}
 	}
 
 	if _, err := to.Write(b.Bytes()); err != nil {
@@ -154,11 +208,11 @@ func writeEvents(
 // objects in decoded form already.
 func convertEvents(events []state.Event, revision int64, failed *api.Error) ([]client.SharedEvent, error) {
 	out := make([]client.SharedEvent, 0, len(events)+1)
-	for _, ev := range events {
-		s := client.SharedEvent{Type: ev.Kind, Revision: ev.Revision}
-		if ev.Object != nil {
+	for _, event := range events {
+		s := client.SharedEvent{Type: event.Kind, Revision: event.Revision}
+		if event.Object != nil {
 			var err error
-			if s.Object, err = ev.Object.Shared(); err != nil {
+			if s.Object, err = event.Object.Shared(); err != nil {
 				return nil, err
 			}
 		}

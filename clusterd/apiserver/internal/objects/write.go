@@ -43,21 +43,9 @@ func (h *Handler) ServePut(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	if v := r.URL.Query().Get("rollout"); v != "" {
-		if in.RestoreRollout, err = strconv.ParseInt(v, 10, 64); err != nil || in.RestoreRollout <= 0 {
-			return api.Errorf(api.BadRequest, "rollout must be the number of a rollout in the app's history, got %q", v)
-		}
+	if err := parseWriteOptions(r, in); err != nil {
+		return err
 	}
-
-	switch v := r.URL.Query().Get("images"); v {
-	case "", "anew":
-		in.ResolveImages = v != ""
-	default:
-		return api.Errorf(api.BadRequest, "images must be \"anew\" to resolve the image tags again, or empty, got %q",
-			v)
-	}
-
-	in.Takeover = admission.Takeover{Replaced: parseClaim(r, "replaces"), Adopt: r.Flag("adopt")}
 
 	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
 		o, created, err := admission.PutSpec(t, in, pre)
@@ -67,6 +55,34 @@ func (h *Handler) ServePut(w http.ResponseWriter, r *httpapi.Request) error {
 
 		return o, http.StatusOK, err
 	})
+}
+
+// parseWriteOptions sets the fields of in that come from the query of a PUT.
+func parseWriteOptions(r *httpapi.Request, in *admission.Write) error {
+	query := r.URL.Query()
+
+	if text := query.Get("rollout"); text != "" {
+		number, err := strconv.ParseInt(text, 10, 64)
+		if err != nil || number <= 0 {
+			return api.Errorf(api.BadRequest,
+				"rollout must be the number of a rollout in the app's history, got %q", text)
+		}
+
+		in.RestoreRollout = number
+	}
+
+	switch images := query.Get("images"); images {
+	case "":
+	case "resolve":
+		in.ResolveImages = true
+	default:
+		return api.Errorf(api.BadRequest,
+			"images must be \"resolve\" to resolve the image tags again, or empty, got %q", images)
+	}
+
+	in.Takeover = admission.Takeover{Replaced: parseClaim(r, "replaces"), Adopt: r.Flag("adopt")}
+
+	return nil
 }
 
 // parsePrecondition parses the headers If-None-Match: * and If-Match: GENERATION.
@@ -80,7 +96,8 @@ func parsePrecondition(r *httpapi.Request) (pre admission.Precondition, err erro
 	}
 
 	if v := strings.Trim(r.Header.Get("If-Match"), `"`); v != "" {
-		if pre.Generation, err = strconv.ParseInt(v, 10, 64); err != nil || pre.Generation <= 0 {
+		pre.Generation, err = strconv.ParseInt(v, 10, 64)
+		if err != nil || pre.Generation <= 0 {
 			return pre, api.Errorf(api.BadRequest,
 				"If-Match must be the generation of the object when it was read, got %q", v)
 		}
@@ -94,43 +111,48 @@ func parsePrecondition(r *httpapi.Request) (pre admission.Precondition, err erro
 func (h *Handler) commit(
 	w http.ResponseWriter, r *httpapi.Request, stage func(*admission.Txn) (*state.Object, int, error),
 ) error {
-	var out *state.Object
-	var code int
-
 	run := h.Admission.Commit
 	if r.Flag("dry_run") {
 		run = h.Admission.DryRun
 	}
 
-	once := h.Idempotency.Begin(r)
+	var response idempotency.Response
+	request := h.Idempotency.Begin(r)
+
 	revision, err := run(r.Context(), r.By, func(t *admission.Txn) error {
-		return once.Do(t, func() (record idempotency.Record, err error) {
-			if out, code, err = stage(t); err != nil {
-				return record, err
+		return request.Do(t, func() (idempotency.Record, error) {
+			o, code, err := stage(t)
+			if err != nil {
+				return idempotency.Record{}, err
 			}
 
-			staged, written := t.Staged[out.Key]
+			response = idempotency.Response{Code: code, Object: o}
 
-			return idempotency.Record{Key: out.Key, Code: code, Delete: written && staged == nil}, nil
+			return idempotency.Record{Key: o.Key, Code: code, Delete: t.IsRemoved(o.Key)}, nil
 		})
 	})
-	if err == nil && once.IsRepeated() {
-		code, revision, out, err = once.Result(r.Context())
-	}
-
 	if err != nil {
 		return err
 	}
 
-	body := out.Body
-	if out.Meta.Revision == 0 { // out was staged, and the cache shares it by now: change only a copy
-		written := out.Copy()
-		written.Meta.Revision = revision
+	response.Revision = revision
+
+	if request.IsRepeated() {
+		response, err = request.Result(r.Context())
+		if err != nil {
+			return err
+		}
+	}
+
+	body := response.Object.Body
+	if response.Object.Meta.Revision == 0 { // it was staged, and the cache shares it by now: change only a copy
+		written := response.Object.Copy()
+		written.Meta.Revision = response.Revision
 		body = written.Encode()
 	}
 
-	w.Header().Set("ETag", `"`+strconv.FormatInt(out.Meta.Generation, 10)+`"`)
-	httpapi.Respond(w, code, revision, body)
+	setETag(w, response.Object)
+	httpapi.Respond(w, response.Code, response.Revision, body)
 
 	return nil
 }
@@ -149,12 +171,10 @@ func (h *Handler) ServeStatus(w http.ResponseWriter, r *httpapi.Request, part st
 		return err
 	}
 
-	in, err := admission.Parse(r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw, httpapi.CheckerFor(r.By))
-	if err != nil {
-		return err
-	}
+	ref := r.Ref()
 
-	if err := in.CheckStatus(httpapi.CheckerFor(r.By)); err != nil {
+	in, err := admission.ParseStatus(r.Kind, ref.Namespace, ref.Name, raw, httpapi.CheckerFor(r.By))
+	if err != nil {
 		return err
 	}
 
@@ -224,7 +244,7 @@ func (h *Handler) ServeDelete(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	if r.Kind.Info.Name == api.Namespaces.Name {
+	if r.Kind == state.Namespaces {
 		// The transaction checks with the cache whether the namespace is empty. Update the cache first.
 		if _, err := r.Latest(h.Cache); err != nil {
 			return err
@@ -256,15 +276,7 @@ func (h *Handler) ServeUnprotect(w http.ResponseWriter, r *httpapi.Request) erro
 
 	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
 		old := t.Read(key)
-
-		err := auth.Authorize(t.By, auth.Action{
-			Verb:      api.VerbWrite,
-			Kind:      r.Kind,
-			Namespace: r.PathValue("namespace"),
-			Name:      r.PathValue("name"),
-			Object:    old,
-		})
-		if err != nil {
+		if err := auth.Authorize(t.By, r.Action(api.VerbWrite, old)); err != nil {
 			return nil, 0, err
 		}
 
@@ -290,14 +302,7 @@ func (h *Handler) ServeCancelDeletion(w http.ResponseWriter, r *httpapi.Request)
 
 	return h.commit(w, r, func(t *admission.Txn) (*state.Object, int, error) {
 		old := t.Read(key)
-
-		err := auth.Authorize(t.By, auth.Action{
-			Verb:   api.VerbDelete,
-			Kind:   r.Kind,
-			Name:   r.PathValue("name"),
-			Object: old,
-		})
-		if err != nil {
+		if err := auth.Authorize(t.By, r.Action(api.VerbDelete, old)); err != nil {
 			return nil, 0, err
 		}
 

@@ -32,7 +32,7 @@ func (d Dir) Clean(log hclog.Logger) {
 		return
 	}
 
-	left, _ := filepath.Glob(filepath.Join(string(d), fileName))
+	left, _ := filepath.Glob(filepath.Join(string(d), fileName)) // fails only for a malformed pattern
 	for _, path := range left {
 		if err := os.Remove(path); err != nil {
 			log.Warn("spool file not removed", "path", path, "error", err)

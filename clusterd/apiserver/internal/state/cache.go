@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Cache has all objects of the cluster in memory. It follows the store with one watch,
@@ -47,11 +48,11 @@ const (
 
 // Run loads the cache and follows the store until ctx ends.
 func (c *Cache) Run(ctx context.Context) {
-	retry := minRetry
+	retry := wait.Backoff{Min: minRetry, Max: maxRetry}
 	for ctx.Err() == nil {
 		building, err := c.load(ctx)
 		if err == nil {
-			retry = minRetry
+			retry.Reset()
 			err = c.follow(ctx, building)
 		}
 
@@ -59,36 +60,28 @@ func (c *Cache) Run(ctx context.Context) {
 			return
 		}
 
-		c.log.Warn("reload cache", "error", err, "retry_in", retry)
-		Pause(ctx, retry)
-		retry = min(2*retry, maxRetry)
+		delay := retry.Next()
+		c.log.Warn("reload cache", "error", err, "retry_in", delay)
+		_ = wait.Sleep(ctx, delay) // the loop checks ctx
 	}
 }
 
 // load reads all objects at one revision and publishes them. It returns the snapshot that
 // follow continues to change. Reading, decoding and indexing of pages overlap.
 func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
-	building := NewSnapshot(0)
 	steps, ctx := errgroup.WithContext(ctx)
 	pages := make(chan store.Page, 1)
 	decoded := make(chan []*Object, 1)
-	steps.Go(func() error {
+
+	var revision int64
+	steps.Go(func() (err error) {
 		defer close(pages)
 
-		for r := (store.Range{Prefix: Root, Limit: loadPage}); ; {
-			p, err := c.store.List(ctx, r)
-			if err != nil {
-				return err
-			}
+		revision, err = c.readPages(ctx, pages)
 
-			r.Revision, building.Revision = p.Revision, p.Revision
-			if err := send(ctx, pages, p); err != nil || !p.More {
-				return err
-			}
-
-			r.After = p.Entries[len(p.Entries)-1].Key
-		}
+		return err
 	})
+
 	steps.Go(func() error {
 		defer close(decoded)
 
@@ -101,6 +94,7 @@ func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
 		return nil
 	})
 
+	building := NewSnapshot(0)
 	for objects := range decoded {
 		for _, o := range objects {
 			if o != nil {
@@ -113,12 +107,36 @@ func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
 		return nil, err
 	}
 
+	building.Revision = revision
 	frozen := building.freeze()
+
 	c.ownWrites.clear()
 	c.broadcaster.reset(frozen.Revision, func() { c.current.Store(frozen) })
 	c.notify()
 
 	return building, nil
+}
+
+// readPages sends all entries of the store at one revision, and returns that revision.
+func (c *Cache) readPages(ctx context.Context, pages chan<- store.Page) (int64, error) {
+	next := store.Range{Prefix: Root, Limit: loadPage}
+	for {
+		page, err := c.store.List(ctx, next)
+		if err != nil {
+			return 0, err
+		}
+
+		if err := send(ctx, pages, page); err != nil {
+			return 0, err
+		}
+
+		if !page.More {
+			return page.Revision, nil
+		}
+
+		next.Revision = page.Revision
+		next.After = page.Entries[len(page.Entries)-1].Key
+	}
 }
 
 // send sends v, unless ctx ends before somebody receives it.
@@ -136,6 +154,7 @@ func send[T any](ctx context.Context, to chan<- T, v T) error {
 func (c *Cache) decodeAll(entries []store.Entry) []*Object {
 	out := make([]*Object, len(entries))
 	share := (len(entries) + runtime.GOMAXPROCS(0) - 1) / runtime.GOMAXPROCS(0)
+
 	var wg sync.WaitGroup
 	for from := 0; from < len(entries); from += share {
 		wg.Go(func() {
@@ -164,13 +183,14 @@ func (c *Cache) decode(e store.Entry) *Object {
 // follow applies the store's changes to building. A watch that breaks continues where it
 // ended. follow returns when ctx ends, or when the store no longer has the changes.
 func (c *Cache) follow(ctx context.Context, building *Snapshot) error {
-	retry := minRetry
+	retry := wait.Backoff{Min: minRetry, Max: maxRetry}
 	for {
 		var err error
-		for b, failed := range c.store.Watch(ctx, Root, building.Revision) {
-			if err = failed; err == nil {
-				c.apply(building, b)
-				retry = minRetry
+		for batch, watchErr := range c.store.Watch(ctx, Root, building.Revision) {
+			err = watchErr
+			if err == nil {
+				c.apply(building, batch)
+				retry.Reset()
 			}
 		}
 
@@ -187,38 +207,42 @@ func (c *Cache) follow(ctx context.Context, building *Snapshot) error {
 			level = hclog.Debug
 		}
 
-		c.log.Log(level, "store watch broke", "error", err, "retry_in", retry)
-		Pause(ctx, retry)
-		retry = min(2*retry, maxRetry)
+		delay := retry.Next()
+		c.log.Log(level, "store watch broke", "error", err, "retry_in", delay)
+
+		if err := wait.Sleep(ctx, delay); err != nil {
+			return err
+		}
 	}
 }
 
 // apply publishes the changes of one batch in one snapshot, so that no reader sees half of
 // a transaction.
-func (c *Cache) apply(building *Snapshot, b store.Batch) {
+func (c *Cache) apply(building *Snapshot, batch store.Batch) {
 	var changes []change
-	for _, ev := range b.Events {
-		var o, old *Object
-		if !ev.Deleted {
-			o = c.ownWrites.take(ev.Entry)
-			if o == nil {
-				o = c.decode(ev.Entry)
+	for _, event := range batch.Events {
+		var old, next *Object
+		if !event.Deleted {
+			next = c.ownWrites.take(event.Entry)
+			if next == nil {
+				next = c.decode(event.Entry)
 			}
 		}
 
-		if o != nil {
-			old = building.put(o)
+		if next != nil {
+			old = building.put(next)
 		} else {
-			old = building.remove(ev.Key)
+			old = building.remove(event.Key)
 		}
 
-		if o != nil && o.Kind != nil || old != nil && old.Kind != nil {
-			changes = append(changes, change{ev.Revision, old, o})
+		if next.hasKind() || old.hasKind() {
+			changes = append(changes, change{revision: event.Revision, old: old, next: next})
 		}
 	}
 
-	building.Revision = max(building.Revision, b.Revision)
+	building.Revision = max(building.Revision, batch.Revision)
 	frozen := building.freeze()
+
 	c.broadcaster.publish(frozen.Revision, changes, func() { c.current.Store(frozen) })
 	c.notify()
 }
@@ -227,6 +251,7 @@ func (c *Cache) apply(building *Snapshot, b store.Batch) {
 func (c *Cache) notify() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
@@ -276,7 +301,8 @@ const changeTimeout = 30 * time.Second
 func (c *Cache) AwaitChange(ctx context.Context, revision int64) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	c.WaitForRevision(ctx, revision+1)
+
+	_, _ = c.WaitForRevision(ctx, revision+1) // callers check the state again in any case
 }
 
 // readTimeout is how long a read waits for the store and the cache.
@@ -307,8 +333,8 @@ func (c *Cache) Latest(ctx context.Context) (*Snapshot, error) {
 
 // Watch registers a watcher for the changes after revision from. It returns false if the
 // cache no longer has all of them. The caller must close the watcher.
-func (c *Cache) Watch(s Selector, from int64, bookmarkOften bool) (*Watcher, bool) {
-	return c.broadcaster.watch(s, from, bookmarkOften)
+func (c *Cache) Watch(s Selector, from int64, bookmarks Bookmarks) (*Watcher, bool) {
+	return c.broadcaster.watch(s, from, bookmarks)
 }
 
 // ScheduleBookmarks gives a bookmark to the watchers that need one now. The server calls it

@@ -35,11 +35,12 @@ func runCache(t *testing.T) (c *Cache, committer *Committer, stop func()) {
 }
 
 // TestCacheEqualsStore: after any sequence of changes, the cache has the same objects and
-// indexes as a cache that loads the store anew.
+// indexes as a cache that loads the store again.
 func TestCacheEqualsStore(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		st := store.NewMemory()
 		defer st.Close()
+
 		cache := NewCache(st, hclog.NewNullLogger())
 		ctx, cancel := context.WithCancel(context.Background())
 		var running sync.WaitGroup
@@ -112,9 +113,10 @@ func TestReloadExpiresWatchers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _, stop := runCache(t)
 		defer stop()
+
 		synctest.Wait()
 
-		w, ok := c.Watch(Selector{Kind: Apps}, c.Revision(), false)
+		w, ok := c.Watch(Selector{Kind: Apps}, c.Revision(), RareBookmarks)
 		if !ok {
 			t.Fatal("the watch did not start")
 		}

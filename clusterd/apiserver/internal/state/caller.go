@@ -29,6 +29,11 @@ func (i Identity) String() string {
 	return string(i.Role) + ":" + i.Name
 }
 
+// SystemCaller returns the caller for writes of a part of the server, such as "events".
+func SystemCaller(name string) Caller {
+	return Caller{Identity: Identity{Role: RoleSystem, Name: name}}
+}
+
 // Caller is an authenticated client, with the headers of its request that matter for writes.
 type Caller struct {
 	Identity

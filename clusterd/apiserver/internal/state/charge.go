@@ -23,14 +23,18 @@ func DeclaredCharge(typed api.Any) (c api.Charge, elastic, ok bool) {
 
 // TakesQuota reports whether objects of a kind use quota.
 func TakesQuota(k *Kind) bool {
-	return slices.ContainsFunc(Charged, func(c ChargedKind) bool { return c.Plural == k.Info.Plural })
+	return slices.ContainsFunc(Charged, func(c ChargedKind) bool { return c.Kind == k })
 }
 
 // ChargedKind is a kind whose objects use quota.
 type ChargedKind struct {
-	Plural string
-	Index  string // index of pods by their owner of this kind; "" if it has none
+	Kind  *Kind
+	Index string // index of pods by their owner of this kind; "" if it has none
 }
 
 // Charged are the kinds whose objects use quota.
-var Charged = []ChargedKind{{"apps", "app"}, {"jobs", "job"}, {"volumes", ""}}
+var Charged = []ChargedKind{
+	{Kind: Apps, Index: "app"},
+	{Kind: Jobs, Index: "job"},
+	{Kind: Volumes},
+}

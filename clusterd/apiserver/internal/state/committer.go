@@ -108,6 +108,7 @@ func (c *Committer) propose(ctx context.Context, p *proposal) (int64, error) {
 	case <-ctx.Done():
 		p.mu.Lock()
 		defer p.mu.Unlock()
+
 		p.withdrawn = true
 
 		return 0, explainTimeout(ctx, ctx.Err())
@@ -134,6 +135,7 @@ func (c *Committer) Run(ctx context.Context) {
 		}
 
 		waiting = c.gather(waiting)
+
 		g := c.startGroup(ctx, waiting)
 		if ctx.Err() != nil {
 			for _, p := range waiting {
@@ -146,9 +148,7 @@ func (c *Committer) Run(ctx context.Context) {
 		waiting = c.plan(g, waiting)
 		if len(g.members) == 0 {
 			if len(waiting) > 0 { // other servers have reserved their keys
-				wait, cancel := context.WithTimeout(ctx, reservationRetry)
-				c.cache.WaitForRevision(wait, g.base.Revision+1)
-				cancel()
+				c.awaitRelease(ctx, g.base)
 			}
 
 			continue
@@ -158,19 +158,32 @@ func (c *Committer) Run(ctx context.Context) {
 		commits.Go(func() {
 			retry := c.commitGroup(ctx, g)
 			close(committed)
-
-			for _, p := range retry {
-				select {
-				case c.proposed <- p:
-				case <-ctx.Done():
-					p.result <- result{err: errStopping}
-				}
-			}
+			c.requeue(ctx, retry)
 		})
 
 		select {
 		case <-committed:
 		case <-time.After(groupTimeout):
+		}
+	}
+}
+
+// awaitRelease waits for a state after base, in which other servers may have released their
+// reservations. Reservations also expire without a change, so it waits at most reservationRetry.
+func (c *Committer) awaitRelease(ctx context.Context, base *Snapshot) {
+	ctx, cancel := context.WithTimeout(ctx, reservationRetry)
+	defer cancel()
+
+	_, _ = c.cache.WaitForRevision(ctx, base.Revision+1)
+}
+
+// requeue hands proposals back to Run.
+func (c *Committer) requeue(ctx context.Context, proposals []*proposal) {
+	for _, p := range proposals {
+		select {
+		case c.proposed <- p:
+		case <-ctx.Done():
+			p.result <- result{err: errStopping}
 		}
 	}
 }
@@ -199,31 +212,33 @@ func (c *Committer) startGroup(ctx context.Context, waiting []*proposal) *group 
 		after = max(after, p.after)
 	}
 
-	wait, cancel := context.WithTimeout(ctx, groupTimeout)
+	waitCtx, cancel := context.WithTimeout(ctx, groupTimeout)
 	defer cancel()
 
-	s, err := c.cache.WaitForRevision(wait, after)
+	base, err := c.cache.WaitForRevision(waitCtx, after)
 	if err != nil {
-		s, err = c.cache.WaitForRevision(ctx, 0)
+		base, err = c.cache.WaitForRevision(ctx, 0)
 	}
 
 	if err != nil {
 		return nil
 	}
 
-	return newGroup(s)
+	return newGroup(base)
 }
 
 // plan runs the plans of the proposals on g, and returns those that have to wait
 // for the next group.
 func (c *Committer) plan(g *group, waiting []*proposal) (later []*proposal) {
 	g.reserved = c.reservations.reservedByOthers(g.base)
+
 	for i, p := range waiting {
-		if g.isFull || len(g.members) > 0 && (p.isAlone || g.members[0].isAlone) {
+		if !g.hasRoomFor(p) {
 			return append(later, waiting[i:]...)
 		}
 
-		if c.add(g, p) {
+		isPostponed := c.add(g, p)
+		if isPostponed {
 			later = append(later, p)
 		}
 	}
@@ -240,6 +255,7 @@ func (c *Committer) add(g *group, p *proposal) (isPostponed bool) {
 	}
 
 	t := g.begin(p.by)
+
 	panicked, err := p.run(t)
 	switch {
 	case panicked != nil:
@@ -255,8 +271,9 @@ func (c *Committer) add(g *group, p *proposal) (isPostponed bool) {
 		return false
 	}
 
-	isContested := c.contested.includeAny(t.reads)
-	if g.writesReserved(t) || len(g.members) > 0 && (isContested != g.isContested || g.hidesChange(t) || g.exceeds(t)) {
+	isContested := c.contested.includesAny(t.reads)
+	needsOtherGroup := len(g.members) > 0 && (isContested != g.isContested || g.hidesChange(t) || g.exceeds(t))
+	if needsOtherGroup || g.writesReserved(t) {
 		return true
 	}
 
@@ -296,15 +313,16 @@ func (c *Committer) commitGroup(ctx context.Context, g *group) (retry []*proposa
 			p.result <- result{}
 		}
 	}()
+
 	c.cache.ownWrites.add(g.staged)
 	txn := g.transaction()
-	released := c.reservations.release(&txn, g.isContested)
+	markReleased := c.reservations.release(&txn, g.isContested)
 
 	revision, err := c.cache.store.Commit(ctx, txn)
 	if err == nil {
 		c.committed.Add(1)
 		raise(&c.newest, revision)
-		released()
+		markReleased()
 
 		for _, p := range g.members {
 			p.result <- result{revision: revision}
@@ -316,26 +334,7 @@ func (c *Committer) commitGroup(ctx context.Context, g *group) (retry []*proposa
 	c.cache.ownWrites.remove(g.staged)
 
 	if conflict, ok := errors.AsType[*store.ConflictError](err); ok {
-		c.conflicts.Add(1)
-		c.contested.add(conflict.Failed)
-
-		conflicts := 0 // of the member that had the most
-		for _, p := range g.members {
-			p.after = conflict.Revision
-			if slices.ContainsFunc(conflict.Failed, func(failed store.Compare) bool {
-				_, ok := p.reads[failed.Key]
-				return ok
-			}) {
-				p.conflicts++
-			}
-
-			conflicts = max(conflicts, p.conflicts)
-		}
-
-		if conflicts >= conflictsBeforeReservation {
-			raise(&c.newest, c.reservations.reserve(ctx, c.cache.store, conflict.Failed))
-		}
-
+		c.handleConflict(ctx, g, conflict)
 		return g.members
 	}
 
@@ -354,10 +353,40 @@ func (c *Committer) commitGroup(ctx context.Context, g *group) (retry []*proposa
 	return nil
 }
 
+// handleConflict prepares the next attempt of a group that conflicted with another server. It
+// reserves the keys if a member has conflicted too often.
+func (c *Committer) handleConflict(ctx context.Context, g *group, conflict *store.ConflictError) {
+	c.conflicts.Add(1)
+	c.contested.add(conflict.Failed)
+
+	mostConflicts := 0
+	for _, p := range g.members {
+		p.after = conflict.Revision
+		if slices.ContainsFunc(conflict.Failed, p.hasRead) {
+			p.conflicts++
+		}
+
+		mostConflicts = max(mostConflicts, p.conflicts)
+	}
+
+	if mostConflicts >= conflictsBeforeReservation {
+		revision := c.reservations.reserve(ctx, c.cache.store, conflict.Failed)
+		raise(&c.newest, revision)
+	}
+}
+
+// hasRead reports whether the plan has read the key of a comparison.
+func (p *proposal) hasRead(comparison store.Compare) bool {
+	_, ok := p.reads[comparison.Key]
+	return ok
+}
+
 // raise sets v to n, unless it is larger already.
 func raise(v *atomic.Int64, n int64) {
-	for old := v.Load(); old < n && !v.CompareAndSwap(old, n); {
-		old = v.Load()
+	for old := v.Load(); old < n; old = v.Load() {
+		if v.CompareAndSwap(old, n) {
+			return
+		}
 	}
 }
 
@@ -391,7 +420,7 @@ func explainTimeout(ctx context.Context, err error) error {
 
 // Commit runs plan and writes what it staged. It repeats that until nothing that the
 // plan read has changed in between. The committer plans on the state that this server
-// has, which may be old. So if that plan refuses the request or writes nothing, commit
+// has, which may be old. So if that plan refuses the request or writes nothing, Commit
 // runs it again on the newest state, and only that result counts. It returns the
 // revision of the write, or of the state that needed none.
 func (c *Committer) Commit(ctx context.Context, by Caller, plan func(*Txn) error) (int64, error) {

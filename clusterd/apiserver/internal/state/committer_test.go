@@ -54,7 +54,7 @@ func TestContestedKeysExpire(t *testing.T) {
 		check := func(key string, want bool) {
 			t.Helper()
 
-			if got := c.includeAny(map[string]int64{"other": 1, key: 1}); got != want {
+			if got := c.includesAny(map[string]int64{"other": 1, key: 1}); got != want {
 				t.Errorf("%s is contested: %t, want %t", key, got, want)
 			}
 		}

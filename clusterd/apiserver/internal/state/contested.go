@@ -24,6 +24,7 @@ const contestedTime = 2 * time.Second
 func (c *contestedKeys) add(failed []store.Compare) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	now := time.Now()
 	maps.DeleteFunc(c.expires, func(_ string, expires time.Time) bool { return !now.Before(expires) })
 
@@ -37,9 +38,9 @@ func (c *contestedKeys) add(failed []store.Compare) {
 	}
 }
 
-// includeAny reports whether one of the keys is contested. Each write calls it, so it looks
+// includesAny reports whether one of the keys is contested. Each write calls it, so it looks
 // at the keys only within contestedTime after a conflict.
-func (c *contestedKeys) includeAny(reads map[string]int64) bool {
+func (c *contestedKeys) includesAny(reads map[string]int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 

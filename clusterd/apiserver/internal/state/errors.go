@@ -2,12 +2,13 @@ package state
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Invalid makes the error of a body that breaks rules.
+// Invalid returns the error for a body with fields that are not valid.
 func Invalid(ref api.Ref, fields api.Errors) *api.Error {
 	msg := "the object is not valid"
 	if len(fields) == 1 {
@@ -22,12 +23,17 @@ func Invalid(ref api.Ref, fields api.Errors) *api.Error {
 	return e
 }
 
-// NotFound says that ref does not exist.
+// InvalidField is Invalid for the one field at path.
+func InvalidField(ref api.Ref, path, format string, args ...any) *api.Error {
+	return Invalid(ref, api.Errors{{Path: path, Message: fmt.Sprintf(format, args...)}})
+}
+
+// NotFound returns the error for an object that does not exist.
 func NotFound(ref api.Ref) *api.Error {
 	return &api.Error{Code: api.NotFound, Message: "not found", Ref: &ref}
 }
 
-// Conflict makes an error about ref of class code.
+// Conflict returns an error with the given code about the object ref.
 func Conflict(code api.Code, ref api.Ref, format string, args ...any) *api.Error {
 	e := api.Errorf(code, format, args...)
 	e.Ref = &ref

@@ -8,7 +8,7 @@ import (
 
 // BoundNode returns the node that a pod is bound to, or "".
 func BoundNode(o *Object) string {
-	if o != nil && o.Index != nil && o.Kind.Info.Name == api.Pods.Name {
+	if o != nil && o.Index != nil && o.Kind == Pods {
 		return o.Indexed("node")
 	}
 
@@ -22,20 +22,20 @@ func BoundNode(o *Object) string {
 
 // DataNode returns the node that has a volume's data, or "".
 func DataNode(o *Object) string {
-	var st struct{ Node string }
-	if o == nil || len(o.Status) == 0 || json.Unmarshal(o.Status, &st) != nil {
+	var status struct{ Node string }
+	if o == nil || len(o.Status) == 0 || json.Unmarshal(o.Status, &status) != nil {
 		return ""
 	}
 
-	return st.Node
+	return status.Node
 }
 
 // PhaseOf returns the phase of a pod.
 func PhaseOf(o *Object) api.Phase {
-	var st struct{ Phase api.Phase }
-	if len(o.Status) > 0 && json.Unmarshal(o.Status, &st) != nil {
+	var status struct{ Phase api.Phase }
+	if len(o.Status) > 0 && json.Unmarshal(o.Status, &status) != nil {
 		return ""
 	}
 
-	return st.Phase
+	return status.Phase
 }

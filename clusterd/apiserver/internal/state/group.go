@@ -97,9 +97,19 @@ func (g *group) merge(t *Txn) {
 	g.isFull = len(g.reads) >= store.MaxOps || len(g.staged) >= store.MaxOps || g.bytes >= maxGroupBytes
 }
 
+// hasRoomFor reports whether p may be planned in g.
+func (g *group) hasRoomFor(p *proposal) bool {
+	if len(g.members) == 0 {
+		return true
+	}
+
+	return !g.isFull && !p.isAlone && !g.members[0].isAlone
+}
+
 // exceeds reports whether one transaction cannot hold the writes of t as well.
 func (g *group) exceeds(t *Txn) bool {
-	return len(g.reads)+len(t.reads) > store.MaxOps || len(g.staged)+len(t.Staged) > store.MaxOps ||
+	return len(g.reads)+len(t.reads) > store.MaxOps ||
+		len(g.staged)+len(t.Staged) > store.MaxOps ||
 		g.bytes+t.bytes > maxGroupBytes
 }
 
@@ -129,7 +139,11 @@ func (g *group) hidesChange(t *Txn) bool {
 
 // transaction returns what the store has to check and to write.
 func (g *group) transaction() store.Txn {
-	txn := store.Txn{If: make([]store.Compare, 0, len(g.reads)), Then: make([]store.Op, 0, len(g.staged))}
+	txn := store.Txn{
+		If:   make([]store.Compare, 0, len(g.reads)),
+		Then: make([]store.Op, 0, len(g.staged)),
+	}
+
 	for key, revision := range g.reads {
 		txn.If = append(txn.If, store.Compare{Key: key, Revision: revision})
 	}

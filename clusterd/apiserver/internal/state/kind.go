@@ -102,6 +102,9 @@ func (k *Kind) Prefix(namespace string) string {
 // Key returns the key of an object in the store.
 func (k *Kind) Key(namespace, name string) string { return k.Prefix(namespace) + name }
 
+// KindOf returns the kind that stores the objects of a kind of package api.
+func KindOf(k api.AnyKind) *Kind { return Kinds[k.Info().Plural] }
+
 // Section marshals a field of a typed object, such as Effective.
 func Section(typed api.Any, field string) json.RawMessage {
 	return Marshal(reflect.ValueOf(typed).Elem().FieldByName(field).Interface())
@@ -127,11 +130,21 @@ func SameJSON(a, b json.RawMessage) bool {
 		return true
 	}
 
-	var x, y any
-	da := json.NewDecoder(bytes.NewReader(a))
-	db := json.NewDecoder(bytes.NewReader(b))
-	da.UseNumber()
-	db.UseNumber()
+	x, isValid := decodeExactly(a)
+	if !isValid {
+		return false
+	}
 
-	return da.Decode(&x) == nil && db.Decode(&y) == nil && reflect.DeepEqual(x, y)
+	y, isValid := decodeExactly(b)
+
+	return isValid && reflect.DeepEqual(x, y)
+}
+
+// decodeExactly decodes any JSON value without rounding its numbers.
+func decodeExactly(raw json.RawMessage) (value any, isValid bool) {
+	decoder := json.NewDecoder(bytes.NewReader(raw))
+	decoder.UseNumber()
+	err := decoder.Decode(&value)
+
+	return value, err == nil
 }

@@ -15,16 +15,19 @@ import (
 
 // Load is what pods reserve on a node. Pods that have ended reserve nothing.
 type Load struct {
-	Cpu, Memory int64
-	Pods        int
+	CPU    int64 // millicores
+	Memory int64 // bytes
+	Pods   int
 }
 
 // Plus returns the sum of l and m.
-func (l Load) Plus(m Load) Load { return Load{l.Cpu + m.Cpu, l.Memory + m.Memory, l.Pods + m.Pods} }
+func (l Load) Plus(m Load) Load {
+	return Load{CPU: l.CPU + m.CPU, Memory: l.Memory + m.Memory, Pods: l.Pods + m.Pods}
+}
 
 // Minus returns l without m.
 func (l Load) Minus(m Load) Load {
-	return Load{l.Cpu - m.Cpu, l.Memory - m.Memory, l.Pods - m.Pods}
+	return Load{CPU: l.CPU - m.CPU, Memory: l.Memory - m.Memory, Pods: l.Pods - m.Pods}
 }
 
 // Object is the value of a key in the store. It is immutable: change a Copy. Spec, effective
@@ -75,6 +78,7 @@ type Envelope struct {
 // Decode returns the object of an entry in the store.
 func Decode(e store.Entry) (*Object, error) {
 	o := &Object{Key: e.Key, Meta: &api.Meta{Revision: e.Revision}}
+
 	plural, _, _ := strings.Cut(strings.TrimPrefix(e.Key, Root), "/")
 	k := Kinds[plural]
 	if k == nil {
@@ -91,9 +95,9 @@ func Decode(e store.Entry) (*Object, error) {
 	o.Spec = env.Spec
 	o.Effective = env.Effective
 	o.Status = env.Status
-
 	*o.Meta = env.Meta
 	o.Meta.Revision = e.Revision
+
 	stored := e.Value
 	if env.Meta.Revision != 0 {
 		stored = nil // it was not written by a server, so it is encoded again
@@ -104,22 +108,33 @@ func Decode(e store.Entry) (*Object, error) {
 	return o, o.Derive()
 }
 
+// hasKind reports whether o is an object of the API, and not nil or the value of an internal key.
+func (o *Object) hasKind() bool { return o != nil && o.Kind != nil }
+
 // setBody sets Body to the stored bytes with the revision inserted. That is faster than to
 // encode the object, which is only necessary if no server has written the bytes, or one of a
 // later version.
 func (o *Object) setBody(stored []byte) {
-	rest, ok := bytes.CutPrefix(stored, o.encodeHead(0))
-	if !ok || bytes.HasPrefix(rest, []byte("}")) || !o.shareBody(slices.Concat(o.encodeHead(o.Meta.Revision), rest)) {
-		o.shareBody(o.Encode())
+	rest, hasHead := bytes.CutPrefix(stored, o.encodeHead(0))
+	if hasHead && !bytes.HasPrefix(rest, []byte("}")) {
+		isShared := o.shareBody(slices.Concat(o.encodeHead(o.Meta.Revision), rest))
+		if isShared {
+			return
+		}
 	}
+
+	o.shareBody(o.Encode())
 }
 
 // encodeHead returns the beginning of the encoded object, up to the revision in its meta.
 func (o *Object) encodeHead(revision int64) []byte {
 	b := append([]byte(`{"kind":"`), o.Kind.Info.Name...)
 	b = append(b, `","meta":{`...)
+
 	if revision != 0 {
-		b = append(strconv.AppendInt(append(b, `"revision":`...), revision, 10), ',')
+		b = append(b, `"revision":`...)
+		b = strconv.AppendInt(b, revision, 10)
+		b = append(b, ',')
 	}
 
 	return b
@@ -128,11 +143,17 @@ func (o *Object) encodeHead(revision int64) []byte {
 // shareBody sets Body, and makes spec, effective and status parts of it, so that each byte is
 // in memory once. It returns false if body does not end with them as Encode writes them.
 func (o *Object) shareBody(body []byte) bool {
-	end := len(body) - len("}")
-	for _, s := range []struct {
+	lastToFirst := []struct {
 		section *json.RawMessage
 		before  string
-	}{{&o.Status, `,"status":`}, {&o.Effective, `,"effective":`}, {&o.Spec, `,"spec":`}} {
+	}{
+		{&o.Status, `,"status":`},
+		{&o.Effective, `,"effective":`},
+		{&o.Spec, `,"spec":`},
+	}
+
+	end := len(body) - len("}")
+	for _, s := range lastToFirst {
 		if len(*s.section) == 0 {
 			continue
 		}
@@ -153,7 +174,7 @@ func (o *Object) shareBody(body []byte) bool {
 
 // Derive sets the derived fields of an object whose other fields are complete.
 func (o *Object) Derive() error {
-	if len(o.Kind.Info.Indexes) == 0 && !TakesQuota(o.Kind) && o.Kind.Info.Name != api.Nodes.Name {
+	if len(o.Kind.Info.Indexes) == 0 && !TakesQuota(o.Kind) && o.Kind != Nodes {
 		return nil
 	}
 
@@ -170,6 +191,8 @@ func (o *Object) Derive() error {
 // deriveFrom sets the derived fields from the object's Go type.
 func (o *Object) deriveFrom(typed api.Any) {
 	o.Charge, o.Elastic, _ = DeclaredCharge(typed)
+	o.Node, _ = typed.(*api.Node)
+
 	o.Index = make([]string, len(o.Kind.Info.Indexes))
 	for i, field := range o.Kind.Info.Indexes {
 		if v := o.Kind.Index(field, typed); v != "" {
@@ -180,19 +203,30 @@ func (o *Object) deriveFrom(typed api.Any) {
 	o.Load = Load{}
 	o.Uses = nil
 	o.Ports = nil
+
 	if pod, ok := typed.(*api.Pod); ok {
-		o.Brief = &PodBrief{
-			pod.Spec.Revision, pod.Status.Phase, pod.Status.Reason, pod.Status.Ready, pod.Status.Restarts(),
-		}
-		if !pod.Status.Phase.HasEnded() {
-			cpu, memory := pod.Spec.Requests()
-			o.Load = Load{cpu, memory, 1}
-			o.Uses = pod.Spec.Uses()
-			o.Ports = pod.Spec.NodePorts()
-		}
+		o.deriveFromPod(pod)
+	}
+}
+
+// deriveFromPod sets the derived fields that only pods have.
+func (o *Object) deriveFromPod(pod *api.Pod) {
+	o.Brief = &PodBrief{
+		Revision: pod.Spec.Revision,
+		Phase:    pod.Status.Phase,
+		Reason:   pod.Status.Reason,
+		Ready:    pod.Status.Ready,
+		Restarts: pod.Status.Restarts(),
 	}
 
-	o.Node, _ = typed.(*api.Node)
+	if pod.Status.Phase.HasEnded() {
+		return
+	}
+
+	cpu, memory := pod.Spec.Requests()
+	o.Load = Load{CPU: cpu, Memory: memory, Pods: 1}
+	o.Uses = pod.Spec.Uses()
+	o.Ports = pod.Spec.NodePorts()
 }
 
 // Indexed returns the value of an indexed field; "" if the object has none, or while it is
@@ -216,16 +250,19 @@ func (o *Object) Encode() []byte {
 	}
 
 	b := make([]byte, 0, len(o.Spec)+len(o.Effective)+len(o.Status)+len(meta)+100)
-
-	b = append(append(b, o.encodeHead(o.Meta.Revision)...), meta[len("{"):]...)
+	b = append(b, o.encodeHead(o.Meta.Revision)...)
+	b = append(b, meta[len("{"):]...)
 	b = append(b, `,"spec":`...)
 	b = append(b, o.Spec...)
+
 	if len(o.Effective) > 0 {
-		b = append(append(b, `,"effective":`...), o.Effective...)
+		b = append(b, `,"effective":`...)
+		b = append(b, o.Effective...)
 	}
 
 	if len(o.Status) > 0 {
-		b = append(append(b, `,"status":`...), o.Status...)
+		b = append(b, `,"status":`...)
+		b = append(b, o.Status...)
 	}
 
 	return append(b, '}')
@@ -233,19 +270,19 @@ func (o *Object) Encode() []byte {
 
 // Typed returns a new value of the object's Go type, which the caller may change.
 func (o *Object) Typed() (api.Any, error) {
-	t := o.Kind.New()
 	raw := o.Body
 	if raw == nil {
 		raw = o.Encode()
 	}
 
-	if err := wire.Unmarshal(raw, t); err != nil {
+	typed := o.Kind.New()
+	if err := wire.Unmarshal(raw, typed); err != nil {
 		return nil, fmt.Errorf("decode %s: %w", o.Ref(), err)
 	}
 
-	t.GetMeta().Revision = o.Meta.Revision
+	typed.GetMeta().Revision = o.Meta.Revision
 
-	return t, nil
+	return typed, nil
 }
 
 // Shared returns the object's Go type for callers that do not change it. That is faster than
@@ -264,12 +301,18 @@ func (o *Object) Shared() (api.Any, error) {
 // View returns a new value of the object's Go type. It shares the labels and other maps of
 // the object's meta, so the caller must not change these.
 func (o *Object) View() (api.Any, error) {
-	t := o.Kind.New()
-	*t.GetMeta() = *o.Meta
-	for _, section := range []struct {
+	typed := o.Kind.New()
+	*typed.GetMeta() = *o.Meta
+
+	sections := []struct {
 		raw  json.RawMessage
 		into any
-	}{{o.Spec, t.GetSpec()}, {o.Effective, t.GetEffective()}, {o.Status, t.GetStatus()}} {
+	}{
+		{o.Spec, typed.GetSpec()},
+		{o.Effective, typed.GetEffective()},
+		{o.Status, typed.GetStatus()},
+	}
+	for _, section := range sections {
 		if len(section.raw) == 0 {
 			continue
 		}
@@ -279,7 +322,7 @@ func (o *Object) View() (api.Any, error) {
 		}
 	}
 
-	return t, nil
+	return typed, nil
 }
 
 // Ref returns a reference to the object.

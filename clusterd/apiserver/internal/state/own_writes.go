@@ -50,29 +50,47 @@ func (w *ownWrites) remove(staged map[string]*Object) {
 func (w *ownWrites) clear() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.objects = nil
 }
 
 // take removes the pod of an entry and returns it as Decode would, with its Go type. It
 // returns nil if this server has not written these bytes.
 func (w *ownWrites) take(e store.Entry) *Object {
+	written := w.removeMatching(e)
+	if written == nil {
+		return nil
+	}
+
+	pod := &api.Pod{
+		Kind:   written.Kind.Info.Name,
+		Meta:   *written.Meta,
+		Spec:   written.Pod.Spec,
+		Status: written.Pod.Status,
+	}
+	pod.Meta.Revision = e.Revision
+
+	o := *written
+	o.Pod = pod
+	o.Meta = &pod.Meta
+	o.Value = nil
+	o.setBody(e.Value)
+	o.deriveFrom(pod)
+
+	return &o
+}
+
+// removeMatching removes and returns the pod with the key and the bytes of an entry, or nil.
+func (w *ownWrites) removeMatching(e store.Entry) *Object {
 	w.mu.Lock()
+	defer w.mu.Unlock()
 
 	written := w.objects[e.Key]
 	if written == nil || !bytes.Equal(written.Value, e.Value) {
-		w.mu.Unlock()
 		return nil
 	}
 
 	delete(w.objects, e.Key)
-	w.mu.Unlock()
-	o := *written
-	o.Pod = &api.Pod{Kind: o.Kind.Info.Name, Meta: *written.Meta, Spec: written.Pod.Spec, Status: written.Pod.Status}
-	o.Pod.Meta.Revision = e.Revision
-	o.Value = nil
-	o.Meta = &o.Pod.Meta
-	o.setBody(e.Value)
-	o.deriveFrom(o.Pod)
 
-	return &o
+	return written
 }

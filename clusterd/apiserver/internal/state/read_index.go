@@ -28,18 +28,7 @@ type readIndexCall struct {
 
 // get returns a revision that ask has returned for a call which started after get.
 func (r *readIndex) get(ctx context.Context, ask func(context.Context) (int64, error)) (int64, error) {
-	r.mu.Lock()
-	if r.next == nil {
-		r.next = &readIndexCall{start: make(chan struct{}, 1), done: make(chan struct{})}
-	}
-
-	c := r.next
-	if !r.isBusy {
-		r.isBusy = true
-		c.start <- struct{}{}
-	}
-
-	r.mu.Unlock()
+	c := r.joinNextCall()
 
 	select {
 	case <-c.done:
@@ -58,16 +47,36 @@ func (r *readIndex) get(ctx context.Context, ask func(context.Context) (int64, e
 	}
 }
 
+// joinNextCall returns the next call, and lets it start if none is under way.
+func (r *readIndex) joinNextCall() *readIndexCall {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if r.next == nil {
+		r.next = &readIndexCall{start: make(chan struct{}, 1), done: make(chan struct{})}
+	}
+
+	if !r.isBusy {
+		r.isBusy = true
+		r.next.start <- struct{}{}
+	}
+
+	return r.next
+}
+
 // call runs c, and then lets one of the reads that wait for the next call start it.
 func (r *readIndex) call(ctx context.Context, c *readIndexCall, ask func(context.Context) (int64, error)) {
 	r.mu.Lock()
 	r.next = nil // reads that begin from now on need a later answer
 	r.mu.Unlock()
+
 	ctx, cancel := context.WithTimeoutCause(ctx, readIndexTimeout, ErrStoreTimeout)
 	defer cancel()
+
 	c.revision, c.err = ask(ctx)
 	c.err = explainTimeout(ctx, c.err)
 	close(c.done)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 

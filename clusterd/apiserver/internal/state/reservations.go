@@ -46,34 +46,26 @@ type reservation struct {
 // reservedByOthers returns the keys that this server must not write now. Of two servers
 // with reservations, the one with the lower revision writes first.
 func (r *reservations) reservedByOthers(s *Snapshot) map[string]bool {
-	var keys map[string]bool
 	now := time.Now()
-	r.mu.Lock()
-	own := r.own
-	r.mu.Unlock()
+	own := r.getOwn()
+
+	var keys map[string]bool
 	s.Each(reservationPrefix, "", func(o *Object) bool {
-		if o.Key == r.key || now.Before(own.expires) && own.revision < o.Meta.Revision {
+		hasPriority := now.Before(own.expires) && own.revision < o.Meta.Revision
+		if o.Key == r.key || hasPriority {
 			return true
 		}
 
-		other := r.others[o.Key]
-		if other.revision != o.Meta.Revision {
-			other = reservation{decodeKeys(o.Value), o.Meta.Revision, now.Add(reservationTime)}
-
-			if r.others == nil {
-				r.others = map[string]reservation{}
-			}
-
-			r.others[o.Key] = other
+		other := r.observe(o, now)
+		if !now.Before(other.expires) {
+			return true
 		}
 
-		if now.Before(other.expires) {
-			if keys == nil {
-				keys = map[string]bool{}
-			}
-
-			maps.Copy(keys, other.keys)
+		if keys == nil {
+			keys = map[string]bool{}
 		}
+
+		maps.Copy(keys, other.keys)
 
 		return true
 	})
@@ -81,10 +73,38 @@ func (r *reservations) reservedByOthers(s *Snapshot) map[string]bool {
 	return keys
 }
 
+// getOwn returns the reservation of this server, which may have expired.
+func (r *reservations) getOwn() reservation {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	return r.own
+}
+
+// observe returns the reservation of another server. Its time starts when this server first sees it.
+func (r *reservations) observe(o *Object, now time.Time) reservation {
+	if known := r.others[o.Key]; known.revision == o.Meta.Revision {
+		return known
+	}
+
+	if r.others == nil {
+		r.others = map[string]reservation{}
+	}
+
+	r.others[o.Key] = reservation{
+		keys:     decodeKeys(o.Value),
+		revision: o.Meta.Revision,
+		expires:  now.Add(reservationTime),
+	}
+
+	return r.others[o.Key]
+}
+
 // decodeKeys returns the keys in the value of a reservation. A damaged one reserves nothing.
 func decodeKeys(value []byte) map[string]bool {
 	var list []string
 	_ = json.Unmarshal(value, &list)
+
 	keys := make(map[string]bool, len(list))
 	for _, key := range list {
 		keys[key] = true
@@ -97,14 +117,10 @@ func decodeKeys(value []byte) map[string]bool {
 // revision of the reservation, or 0 if nothing was written: then the writes are just tried
 // again.
 func (r *reservations) reserve(ctx context.Context, st store.Store, failed []store.Compare) int64 {
-	r.mu.Lock()
-
 	keys := map[string]bool{}
-	if time.Now().Before(r.own.expires) {
-		maps.Copy(keys, r.own.keys)
+	if own := r.getOwn(); time.Now().Before(own.expires) {
+		maps.Copy(keys, own.keys)
 	}
-
-	r.mu.Unlock()
 
 	before := len(keys)
 	for _, c := range failed {
@@ -115,9 +131,9 @@ func (r *reservations) reserve(ctx context.Context, st store.Store, failed []sto
 		return 0
 	}
 
-	revision, err := st.Commit(ctx, store.Txn{
-		Then: []store.Op{store.Put(r.key, Marshal(slices.Sorted(maps.Keys(keys))))},
-	})
+	put := store.Put(r.key, Marshal(slices.Sorted(maps.Keys(keys))))
+
+	revision, err := st.Commit(ctx, store.Txn{Then: []store.Op{put}})
 	if err != nil {
 		return 0
 	}
@@ -126,7 +142,7 @@ func (r *reservations) reserve(ctx context.Context, st store.Store, failed []sto
 	defer r.mu.Unlock()
 
 	if revision > r.own.revision { // otherwise a concurrent call has written a newer one
-		r.own = reservation{keys, revision, time.Now().Add(reservationTime)}
+		r.own = reservation{keys: keys, revision: revision, expires: time.Now().Add(reservationTime)}
 	}
 
 	return revision
@@ -136,11 +152,9 @@ func (r *reservations) reserve(ctx context.Context, st store.Store, failed []sto
 // writes or the reservation has expired. The caller must call the returned function once
 // txn is committed.
 func (r *reservations) release(txn *store.Txn, isContested bool) (committed func()) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	own := r.own
-	if own.keys == nil || len(txn.Then) >= store.MaxOps || !isContested && time.Now().Before(own.expires) {
+	own := r.getOwn()
+	isNeeded := !isContested && time.Now().Before(own.expires)
+	if own.keys == nil || isNeeded || len(txn.Then) >= store.MaxOps {
 		return func() {}
 	}
 

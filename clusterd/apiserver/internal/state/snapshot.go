@@ -33,12 +33,23 @@ type NodeLoad struct {
 
 // NewSnapshot returns a snapshot without objects.
 func NewSnapshot(revision int64) *Snapshot {
-	return &Snapshot{revision,
-		btree.NewG(32, func(a, b *Object) bool { return a.Key < b.Key }),
-		btree.NewG(32, func(a, b indexEntry) bool {
-			return a.name < b.name || a.name == b.name && a.object.Key < b.object.Key
-		}),
-		btree.NewG(32, func(a, b NodeLoad) bool { return a.Node < b.Node })}
+	const degree = 32
+
+	return &Snapshot{
+		Revision: revision,
+		objects:  btree.NewG(degree, func(a, b *Object) bool { return a.Key < b.Key }),
+		indexes:  btree.NewG(degree, isIndexedBefore),
+		loads:    btree.NewG(degree, func(a, b NodeLoad) bool { return a.Node < b.Node }),
+	}
+}
+
+// isIndexedBefore orders the entries of indexes by name, and then by the key of their object.
+func isIndexedBefore(a, b indexEntry) bool {
+	if a.name != b.name {
+		return a.name < b.name
+	}
+
+	return a.object.Key < b.object.Key
 }
 
 // indexName identifies a value of an indexed field. Values never contain the separator.
@@ -54,6 +65,7 @@ var searchKeys = sync.Pool{New: func() any { return new(Object) }}
 func (s *Snapshot) Get(key string) *Object {
 	search := searchKeys.Get().(*Object)
 	defer searchKeys.Put(search)
+
 	search.Key = key
 	o, _ := s.objects.Get(search)
 
@@ -82,12 +94,8 @@ func (s *Snapshot) Missing(ref api.Ref) error {
 // MissingNamespace returns the error for an object whose namespace does not exist.
 func MissingNamespace(ref api.Ref) *api.Error {
 	e := Conflict(api.NotFound, ref, "namespace %s does not exist", ref.Namespace)
-	e.Fields = api.Errors{
-		{
-			Path:    "meta.namespace",
-			Message: "create it first, with clusterd_namespace in Terraform or PUT /v1/namespaces/" + ref.Namespace,
-		},
-	}
+	fix := "create it first, with clusterd_namespace in Terraform or PUT /v1/namespaces/" + ref.Namespace
+	e.Fields = api.Errors{{Path: "meta.namespace", Message: fix}}
 
 	return e
 }
@@ -128,8 +136,8 @@ func (s *Snapshot) remove(key string) (old *Object) {
 func (s *Snapshot) reindex(old, o *Object) {
 	if old != nil {
 		for i, name := range old.Index {
-			// entries that both have are replaced below
-			if name != "" && (o == nil || i >= len(o.Index) || o.Index[i] != name) {
+			isReplacedBelow := o != nil && i < len(o.Index) && o.Index[i] == name
+			if name != "" && !isReplacedBelow {
 				s.indexes.Delete(indexEntry{name, old})
 			}
 		}
@@ -181,7 +189,12 @@ func (s *Snapshot) LoadOf(node string) Load {
 // freeze returns a copy that does not change with s. It shares all nodes of the trees that
 // do not change.
 func (s *Snapshot) freeze() *Snapshot {
-	return &Snapshot{s.Revision, s.objects.Clone(), s.indexes.Clone(), s.loads.Clone()}
+	return &Snapshot{
+		Revision: s.Revision,
+		objects:  s.objects.Clone(),
+		indexes:  s.indexes.Clone(),
+		loads:    s.loads.Clone(),
+	}
 }
 
 // View returns the typed form of an object, or nil for nil. Callers must not change it.
@@ -224,6 +237,7 @@ func ViewStaged[O api.Any](t *Txn, k *api.Kind[O]) ([]O, error) {
 		_, isStaged := t.Staged[kind.Key(o.GetMeta().Namespace, o.GetMeta().Name)]
 		return isStaged
 	})
+
 	for _, o := range t.Staged {
 		if o == nil || o.Kind != kind {
 			continue

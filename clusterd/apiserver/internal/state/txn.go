@@ -23,7 +23,13 @@ func NewTxn(snap *Snapshot, by Caller) *Txn { return newGroup(snap).begin(by) }
 
 // begin starts a transaction that sees what the members of g write.
 func (g *group) begin(by Caller) *Txn {
-	t := &Txn{By: by, group: g, Now: api.Now(), reads: map[string]int64{}, Staged: map[string]*Object{}}
+	t := &Txn{
+		By:     by,
+		Now:    api.Now(),
+		Staged: map[string]*Object{},
+		group:  g,
+		reads:  map[string]int64{},
+	}
 	if by.Fence != 0 {
 		t.reads[FenceKey] = by.Fence
 	}
@@ -82,6 +88,19 @@ func (t *Txn) RemoveIfExists(key string) {
 	if t.Read(key) != nil {
 		t.Remove(key)
 	}
+}
+
+// WriteGuard reads and writes a guard key. Of two concurrent transactions that write the
+// same guard key, one fails and is planned again with the result of the other.
+func (t *Txn) WriteGuard(key string) {
+	t.Read(key)
+	t.Set(key, []byte(`{}`))
+}
+
+// IsRemoved reports whether the transaction deletes key.
+func (t *Txn) IsRemoved(key string) bool {
+	o, isStaged := t.Staged[key]
+	return isStaged && o == nil
 }
 
 // stage records what the transaction writes at key; nil deletes it.

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -21,11 +21,21 @@ const (
 	BookmarkIntervals = 6
 )
 
+// Bookmarks is how often a watch gets a bookmark while nothing changes.
+type Bookmarks int
+
+const (
+	// RareBookmarks are enough to continue a broken watch.
+	RareBookmarks Bookmarks = iota
+	// FrequentBookmarks come at each interval, for controllers that wait for their own writes.
+	FrequentBookmarks
+)
+
 // change is one object before and after a write. One of them is nil if the write created
 // or deleted the object.
 type change struct {
-	revision int64
-	old, new *Object
+	revision  int64
+	old, next *Object
 }
 
 // broadcaster sends changes to watchers, like watch.Broadcaster of Kubernetes. It finds the
@@ -52,6 +62,7 @@ func newBroadcaster() broadcaster {
 func (b *broadcaster) limit(history, pending int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	b.minHistory = history
 	b.maxPending = pending
 }
@@ -64,19 +75,13 @@ type Selector struct {
 	Fields    map[string]string // values of indexed fields; none is ""
 }
 
-// AddLabel adds a filter of the form key=value. It returns false if filter has another form.
-func (s *Selector) AddLabel(filter string) bool {
-	k, v, ok := strings.Cut(filter, "=")
-	if ok && k != "" {
-		s.Labels[k] = v
-	}
-
-	return ok && k != ""
-}
-
 // Matches reports whether o is selected. o may be nil.
 func (s *Selector) Matches(o *Object) bool {
-	if o == nil || o.Kind != s.Kind || s.Namespace != "" && o.Meta.Namespace != s.Namespace {
+	if o == nil || o.Kind != s.Kind {
+		return false
+	}
+
+	if s.Namespace != "" && o.Meta.Namespace != s.Namespace {
 		return false
 	}
 
@@ -117,10 +122,10 @@ type Event struct {
 // gets none. An object that the selector no longer matches is deleted for the watcher.
 func (s *Selector) eventOf(c change) (Event, bool) {
 	switch {
-	case s.Matches(c.new):
-		return Event{api.EventPut, c.revision, c.new}, true
+	case s.Matches(c.next):
+		return Event{Kind: api.EventPut, Revision: c.revision, Object: c.next}, true
 	case s.Matches(c.old):
-		return Event{api.EventDelete, c.revision, c.old}, true
+		return Event{Kind: api.EventDelete, Revision: c.revision, Object: c.old}, true
 	}
 
 	return Event{}, false
@@ -129,21 +134,21 @@ func (s *Selector) eventOf(c change) (Event, bool) {
 // Watcher collects the events of one watch.
 type Watcher struct {
 	// Ready receives a value when Take has something to return.
-	Ready chan struct{}
+	Ready wait.Signal
 
 	selector    Selector
 	broadcaster *broadcaster // its lock protects the fields below
 	pending     []Event
 	isExpired   bool // it has missed changes
 
-	bookmarkOften    bool  // it gets a bookmark at each interval
+	bookmarks        Bookmarks
 	bookmarkDue      bool  // it gets a bookmark with the next events
 	bookmarkRevision int64 // revision of the last bookmark
 	intervals        int   // number of intervals since the last bookmark
 }
 
 // watch registers a watcher, see Cache.Watch.
-func (b *broadcaster) watch(s Selector, from int64, bookmarkOften bool) (*Watcher, bool) {
+func (b *broadcaster) watch(s Selector, from int64, bookmarks Bookmarks) (*Watcher, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
@@ -152,12 +157,13 @@ func (b *broadcaster) watch(s Selector, from int64, bookmarkOften bool) (*Watche
 	}
 
 	w := &Watcher{
-		Ready:         make(chan struct{}, 1),
-		selector:      s,
-		broadcaster:   b,
-		bookmarkOften: bookmarkOften,
-		bookmarkDue:   true,
+		Ready:       wait.NewSignal(),
+		selector:    s,
+		broadcaster: b,
+		bookmarks:   bookmarks,
+		bookmarkDue: true,
 	}
+
 	first, _ := slices.BinarySearchFunc(b.history, from+1, func(c change, revision int64) int {
 		return cmp.Compare(c.revision, revision)
 	})
@@ -188,21 +194,14 @@ func (w *Watcher) add(c change) {
 		return
 	}
 
-	w.notify()
+	w.Ready.Notify()
 }
 
 // expire ends a watcher that misses changes. The caller holds the lock.
 func (w *Watcher) expire() {
 	w.pending = nil
 	w.isExpired = true
-	w.notify()
-}
-
-func (w *Watcher) notify() {
-	select {
-	case w.Ready <- struct{}{}:
-	default:
-	}
+	w.Ready.Notify()
 }
 
 // Take returns the events since the last call, and the revision up to which they are
@@ -220,6 +219,7 @@ func (w *Watcher) Take() (events []Event, revision int64, isExpired bool) {
 
 	events = w.pending
 	w.pending = nil
+
 	if w.bookmarkDue || len(events) > 0 {
 		events = append(events, Event{Kind: api.EventBookmark, Revision: b.revision})
 		w.bookmarkDue = false
@@ -235,6 +235,7 @@ func (w *Watcher) Close() {
 	b := w.broadcaster
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	topic := w.selector.topic()
 	delete(b.watchers[topic], w)
 
@@ -254,13 +255,18 @@ func (b *broadcaster) scheduleBookmarks() {
 	for _, watchers := range b.watchers {
 		for w := range watchers {
 			w.intervals++
-			if w.bookmarkOften || w.intervals >= BookmarkIntervals ||
-				b.revision-w.bookmarkRevision > int64(b.minHistory/4) {
+			if b.needsBookmark(w) {
 				w.bookmarkDue = true
-				w.notify()
+				w.Ready.Notify()
 			}
 		}
 	}
+}
+
+// needsBookmark reports whether w gets a bookmark at this interval. The caller holds the lock.
+func (b *broadcaster) needsBookmark(w *Watcher) bool {
+	mayLeaveHistory := b.revision-w.bookmarkRevision > int64(b.minHistory/4)
+	return w.bookmarks == FrequentBookmarks || w.intervals >= BookmarkIntervals || mayLeaveHistory
 }
 
 // publish sends the changes of one batch to the watchers. It calls setSnapshot first, under
@@ -268,6 +274,7 @@ func (b *broadcaster) scheduleBookmarks() {
 func (b *broadcaster) publish(revision int64, changes []change, setSnapshot func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	setSnapshot()
 
 	b.revision = revision
@@ -290,8 +297,8 @@ func (b *broadcaster) publish(revision int64, changes []change, setSnapshot func
 // topics returns the topics of all watchers that may get an event for c.
 func (c change) topics() []string {
 	var out []string
-	for _, o := range []*Object{c.old, c.new} {
-		if o == nil || o.Kind == nil {
+	for _, o := range []*Object{c.old, c.next} {
+		if !o.hasKind() {
 			continue
 		}
 
@@ -313,11 +320,13 @@ func (c change) topics() []string {
 func (b *broadcaster) reset(revision int64, setSnapshot func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	setSnapshot()
 
 	b.history = nil
 	b.revision = revision
 	b.oldest = revision
+
 	for _, watchers := range b.watchers {
 		for w := range watchers {
 			w.expire()

@@ -9,13 +9,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"unicode"
 
+	"github.com/agext/levenshtein"
 	jsonv2 "github.com/go-json-experiment/json"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -62,24 +63,24 @@ type walker struct {
 	acceptsUnknown bool
 }
 
+// walk returns the errors of a whole document. A syntax error replaces all others.
 func (w *walker) walk(raw []byte, into reflect.Type, path string) api.Errors {
 	w.dec = json.NewDecoder(bytes.NewReader(raw))
 	w.dec.UseNumber()
 
-	err := w.value(into, path)
+	err := w.checkValue(into, path)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return api.Errors{{Path: path, Message: "invalid JSON: unexpected end"}}
+	}
+
 	if err == nil {
-		if _, err = w.dec.Token(); errors.Is(err, io.EOF) {
+		_, err = w.dec.Token()
+		if errors.Is(err, io.EOF) { // nothing follows the value
 			return w.errs
 		}
-
-		err = errors.New("more than one value")
 	}
 
-	if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
-		return api.Errors{{Path: path, Message: fmt.Sprintf("invalid JSON after byte %d", w.dec.InputOffset())}}
-	}
-
-	return api.Errors{{Path: path, Message: "invalid JSON: unexpected end"}}
+	return api.Errors{{Path: path, Message: fmt.Sprintf("invalid JSON after byte %d", w.dec.InputOffset())}}
 }
 
 var (
@@ -88,8 +89,8 @@ var (
 	unmarshaler     = reflect.TypeFor[json.Unmarshaler]()
 )
 
-// value reads one JSON value and compares it with t. It returns only syntax errors.
-func (w *walker) value(t reflect.Type, path string) error {
+// checkValue reads one JSON value and compares it with t. It returns only syntax errors.
+func (w *walker) checkValue(t reflect.Type, path string) error {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
@@ -118,7 +119,7 @@ func (w *walker) value(t reflect.Type, path string) error {
 
 	switch v := tok.(type) {
 	case json.Delim:
-		return w.composite(v, t, path)
+		return w.checkComposite(v, t, path)
 	case nil: // null leaves a field unset
 	case string:
 		if t.Kind() != reflect.String && !isBytes(t) {
@@ -129,72 +130,69 @@ func (w *walker) value(t reflect.Type, path string) error {
 			w.addTypeError(t, path, "a boolean")
 		}
 	case json.Number:
-		w.number(v, t, path)
+		w.checkNumber(v, t, path)
 	}
 
 	return nil
 }
 
-func (w *walker) composite(d json.Delim, t reflect.Type, path string) error {
+// checkComposite reads the rest of an object or list that began with opening.
+func (w *walker) checkComposite(opening json.Delim, t reflect.Type, path string) error {
+	isObject := opening == '{'
+	wantsList := t.Kind() == reflect.Slice || t.Kind() == reflect.Array
+
 	switch {
-	case d == '{' && t.Kind() == reflect.Struct:
-		return w.object(t, path)
-	case d == '{' && t.Kind() == reflect.Map:
-		return w.members(path, func(_, at string) error { return w.value(t.Elem(), at) })
-	case d == '[' && (t.Kind() == reflect.Slice || t.Kind() == reflect.Array) && !isBytes(t):
-		for i := 0; w.dec.More(); i++ {
-			if err := w.value(t.Elem(), path+"["+strconv.Itoa(i)+"]"); err != nil {
-				return err
-			}
-		}
-
-		_, err := w.dec.Token()
-
-		return err
-	case d == '{':
+	case isObject && t.Kind() == reflect.Struct:
+		return w.checkStruct(t, path)
+	case isObject && t.Kind() == reflect.Map:
+		return w.readMembers(path, func(_, at string) error { return w.checkValue(t.Elem(), at) })
+	case isObject:
 		w.addTypeError(t, path, "an object")
-		return w.members(path, func(string, string) error { return w.skip() })
+		return w.readMembers(path, func(string, string) error { return w.skip() })
+	case wantsList && !isBytes(t):
+		return w.readElements(path, func(at string) error { return w.checkValue(t.Elem(), at) })
 	default:
 		w.addTypeError(t, path, "a list")
-
-		for w.dec.More() {
-			if err := w.skip(); err != nil {
-				return err
-			}
-		}
-
-		_, err := w.dec.Token()
-
-		return err
+		return w.readElements(path, func(string) error { return w.skip() })
 	}
 }
 
-func (w *walker) object(t reflect.Type, path string) error {
+// readElements calls element for each element of a list whose opening bracket was read. at is
+// the path of the element.
+func (w *walker) readElements(path string, element func(at string) error) error {
+	for i := 0; w.dec.More(); i++ {
+		if err := element(path + "[" + strconv.Itoa(i) + "]"); err != nil {
+			return err
+		}
+	}
+
+	_, err := w.dec.Token()
+
+	return err
+}
+
+func (w *walker) checkStruct(t reflect.Type, path string) error {
 	fields := fieldsOf(t)
 
-	return w.members(path, func(name, at string) error {
+	return w.readMembers(path, func(name, at string) error {
 		if ft, ok := fields[name]; ok {
-			return w.value(ft, at)
+			return w.checkValue(ft, at)
 		}
 
 		if w.acceptsUnknown {
 			return w.skip()
 		}
 
-		known := make([]string, 0, len(fields))
-		for name := range fields {
-			known = append(known, name)
-		}
-
+		known := slices.Collect(maps.Keys(fields))
 		w.errs.Addf(at, "unknown field%s", DidYouMean(name, known))
 
 		return w.skip()
 	})
 }
 
-// members calls member for each member of an object whose opening brace was read. at is
+// readMembers calls member for each member of an object whose opening brace was read. at is
 // the path of the member.
-func (w *walker) members(path string, member func(name, at string) error) error {
+func (w *walker) readMembers(path string, member func(name, at string) error) error {
 	seen := map[string]bool{}
 	for w.dec.More() {
 		tok, err := w.dec.Token()
@@ -203,7 +201,7 @@ func (w *walker) members(path string, member func(name, at string) error) error 
 		}
 
 		name := tok.(string) // the decoder rejects everything else
-		at := appendPath(path, name)
+		at := api.FieldPath(path, name)
 		if seen[name] {
 			w.errs.Addf(at, "set twice")
 		}
@@ -224,7 +222,7 @@ func (w *walker) skip() error {
 	return w.dec.Decode(&raw)
 }
 
-func (w *walker) number(n json.Number, t reflect.Type, path string) {
+func (w *walker) checkNumber(n json.Number, t reflect.Type, path string) {
 	switch t.Kind() {
 	case reflect.Int, reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
 		if _, err := strconv.ParseInt(n.String(), 10, t.Bits()); err != nil {
@@ -282,7 +280,8 @@ func fieldsOf(t reflect.Type) map[string]reflect.Type {
 	fields := map[string]reflect.Type{}
 	for _, f := range reflect.VisibleFields(t) {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		if !f.IsExported() || name == "-" || f.Anonymous && name == "" {
+		isEmbedded := f.Anonymous && name == ""
+		if !f.IsExported() || name == "-" || isEmbedded {
 			continue
 		}
 
@@ -298,34 +297,21 @@ func fieldsOf(t reflect.Type) map[string]reflect.Type {
 	return fields
 }
 
-// appendPath appends the name of a member to a path, in the form that package api uses.
-func appendPath(path, name string) string {
-	plain := name != ""
-	for i, r := range name {
-		plain = plain && (r == '_' || unicode.IsLetter(r) && r < 128 || i > 0 && (r == '-' || '0' <= r && r <= '9'))
-	}
-
-	switch {
-	case !plain:
-		return path + "[" + strconv.Quote(name) + "]"
-	case path == "":
-		return name
-	}
-
-	return path + "." + name
-}
-
 // DidYouMean returns text that suggests the known word closest to a misspelt one, or "" if
 // none is close.
 func DidYouMean(word string, known []string) string {
-	slices.Sort(known)
+	const maxLength = 64 // comparisons of longer words would cost too much
+
+	if len(word) > maxLength {
+		return ""
+	}
 
 	closest := ""
 	least := max(2, len(word)/3) + 1
-	for _, k := range known {
-		if d := editDistance(strings.ToLower(word), k); d < least {
-			closest = k
-			least = d
+	for _, candidate := range slices.Sorted(slices.Values(known)) {
+		if distance := levenshtein.Distance(strings.ToLower(word), candidate, nil); distance < least {
+			closest = candidate
+			least = distance
 		}
 	}
 
@@ -334,33 +320,4 @@ func DidYouMean(word string, known []string) string {
 	}
 
 	return ": did you mean " + closest + "?"
-}
-
-// editDistance returns the Levenshtein distance of a and b, and 64 if one is longer than
-// 64 bytes.
-func editDistance(a, b string) int {
-	if len(a) > 64 || len(b) > 64 {
-		return 64
-	}
-
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			cost := diagonal
-			if a[i] != b[j] {
-				cost++
-			}
-
-			diagonal = row[j+1]
-			row[j+1] = min(row[j]+1, row[j+1]+1, cost)
-		}
-	}
-
-	return row[len(b)]
 }

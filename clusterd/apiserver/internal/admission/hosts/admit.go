@@ -29,13 +29,14 @@ func Admit(t *state.Txn, old *state.Object, route *api.Route) error {
 
 	grants := newGrants(namespaces)
 	spec := route.Effective
+
 	var errs api.Errors
 	for i, host := range spec.Hosts {
 		errs.Add(hostPath(i), grants.Check(route.Meta.Namespace, host))
 	}
 
-	if network.Effective.ACME != nil && spec.HasWildcard() && spec.HTTP != api.HTTPOnly &&
-		api.Deref(spec.TLS) == (api.RouteTLS{}) {
+	usesDefaultIssuer := spec.HTTP != api.HTTPOnly && api.Deref(spec.TLS) == (api.RouteTLS{})
+	if network.Effective.ACME != nil && usesDefaultIssuer && spec.HasWildcard() {
 		errs.Add("spec.hosts", api.ErrACMEWildcard)
 	}
 
@@ -80,7 +81,8 @@ func claimHosts(t *state.Txn, grants Grants, route *api.Route, held []string) er
 		})
 		if holder >= 0 {
 			errs.Addf(hostPath(i),
-				"requests for %s already go to %s: choose another host, or remove it there, which the same apply may do",
+				"requests for %s already go to %s: "+
+					"choose another host, or remove it there, which the same apply may do",
 				host, describeHolder(t.By, routes[holder]))
 		}
 	}
@@ -92,19 +94,15 @@ func claimHosts(t *state.Txn, grants Grants, route *api.Route, held []string) er
 		return conflict
 	}
 
-	t.Set(guardKey, []byte(`{}`))
+	t.WriteGuard(guardKey)
 
 	return nil
 }
 
 // describeHolder names a route only to callers that may read it.
 func describeHolder(by state.Caller, r *api.Route) string {
-	if !auth.IsAllowed(by, auth.Action{
-		Verb:      api.VerbRead,
-		Kind:      state.Routes,
-		Namespace: r.Meta.Namespace,
-		Name:      r.Meta.Name,
-	}) {
+	read := auth.Action{Verb: api.VerbRead, Kind: state.Routes, Namespace: r.Meta.Namespace, Name: r.Meta.Name}
+	if !auth.IsAllowed(by, read) {
 		return "a route that you may not read"
 	}
 

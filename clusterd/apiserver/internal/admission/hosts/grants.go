@@ -53,9 +53,13 @@ func (g Grants) Check(namespace, host string) error {
 
 	isCovered := func(pattern string) bool { return api.MatchesHost(host, pattern) }
 	for _, patterns := range g {
-		if rankMatch(patterns, host) > own || isImplicit && slices.ContainsFunc(patterns, isCovered) {
+		isMoreSpecific := rankMatch(patterns, host) > own
+		coversGrant := isImplicit && slices.ContainsFunc(patterns, isCovered)
+
+		if isMoreSpecific || coversGrant {
 			return fmt.Errorf(
-				"%s overlaps with powers.hosts of another namespace: choose another host, or add it to powers.hosts of namespace %s",
+				"%s overlaps with powers.hosts of another namespace: "+
+					"choose another host, or add it to powers.hosts of namespace %s",
 				host, namespace,
 			)
 		}
@@ -86,5 +90,13 @@ func (g Grants) hasConflict(a, b claim) bool {
 		return api.MatchesHost(wide.host, narrow.host) && g.Check(wide.namespace, narrow.host) == nil
 	}
 
-	return a.host == b.host || a.namespace != b.namespace && (losesTo(a, b) || losesTo(b, a))
+	if a.host == b.host {
+		return true
+	}
+
+	if a.namespace == b.namespace {
+		return false
+	}
+
+	return losesTo(a, b) || losesTo(b, a)
 }

@@ -1,7 +1,6 @@
 package ipam
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -14,11 +13,6 @@ import (
 // networkGuard is written by all transactions that change the network, or a service that depends
 // on it. So they run one after another, and can search the objects for what is in use.
 const networkGuard = state.AllocPrefix + "network"
-
-func writeNetworkGuard(t *state.Txn) {
-	t.Read(networkGuard)
-	t.Set(networkGuard, []byte(`{}`))
-}
 
 const dependsOnHint = "; if this configuration does that, add depends_on = [clusterd_network.NAME]"
 
@@ -44,38 +38,22 @@ func findUnallowedPort(s api.ServiceSpec, settings *api.NodePortSettings) string
 // external addresses. previous has those of its previous version.
 func admitToNetwork(t *state.Txn, svc *api.Service, previous api.ExternalSpec) error {
 	ref := svc.Ref()
-
 	spec := &svc.Effective
 	hasIPv6 := api.Deref(svc.Effective.IPv6)
+
 	if !spec.IsExternal() && !hasIPv6 && findUnallowedPort(*spec, nil) == "" {
 		return nil
 	}
 
-	writeNetworkGuard(t)
+	t.WriteGuard(networkGuard)
 
 	used, err := readUsage(t, ref)
 	if err != nil {
 		return err
 	}
 
-	if name := findUnallowedPort(*spec, used.network.NodePorts); name != "" {
-		return refuse(
-			ref,
-			"spec.ports."+name+".node_port",
-			"must be from %d to %d, got %d: choose another port, or add it to node_ports.allow of the network"+
-				dependsOnHint,
-			api.MinNodePort,
-			api.MaxNodePort,
-			*spec.Ports[name].NodePort,
-		)
-	}
-
-	for _, name := range slices.Sorted(maps.Keys(spec.Ports)) {
-		port := api.Deref(spec.Ports[name].NodePort)
-		if machine, ok := used.ports[port]; ok && port != 0 {
-			return refuse(ref, "spec.ports."+name+".node_port", "%s listens on port %d: choose another port",
-				machine, port)
-		}
+	if err := checkNodePorts(ref, *spec, used); err != nil {
+		return err
 	}
 
 	if hasIPv6 && used.network.IPv6 == "" {
@@ -94,6 +72,25 @@ func admitToNetwork(t *state.Txn, svc *api.Service, previous api.ExternalSpec) e
 	return a.allocate(ipv6, &spec.ExternalIPv6, previous.ExternalIPv6)
 }
 
+// checkNodePorts refuses node ports that the network does not allow, or on which a machine listens.
+func checkNodePorts(ref api.Ref, spec api.ServiceSpec, used usage) error {
+	if name := findUnallowedPort(spec, used.network.NodePorts); name != "" {
+		return refuse(ref, "spec.ports."+name+".node_port",
+			"must be from %d to %d, got %d: choose another port, or add it to node_ports.allow of the network%s",
+			api.MinNodePort, api.MaxNodePort, *spec.Ports[name].NodePort, dependsOnHint)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(spec.Ports)) {
+		port := api.Deref(spec.Ports[name].NodePort)
+		if machine, ok := used.ports[port]; ok && port != 0 {
+			return refuse(ref, "spec.ports."+name+".node_port",
+				"%s listens on port %d: choose another port", machine, port)
+		}
+	}
+
+	return nil
+}
+
 // AllocateNetwork checks new settings of the network, and allocates the external addresses of
 // the edge: one of each family that the pool has.
 func (n Networks) AllocateNetwork(t *state.Txn, network *api.Network) error {
@@ -105,24 +102,33 @@ func (n Networks) AllocateNetwork(t *state.Txn, network *api.Network) error {
 		return err
 	}
 
-	if err := cmp.Or(
-		n.checkPool(spec, used), checkServicesFit(t, spec),
-	); err != nil || !api.Deref(spec.Edge).IsExternal() {
+	if err := n.checkPool(spec, used); err != nil {
+		return err
+	}
+
+	if err := checkServicesFit(t, spec); err != nil {
 		return err
 	}
 
 	edge := spec.Edge
+	if !api.Deref(edge).IsExternal() {
+		return nil
+	}
+
 	previous := api.Deref(used.network.Edge)
 	a := allocator{owner: api.NetworkRef, path: "spec.edge.", pool: pool, used: used}
+
 	if edge.ExternalIP != "" || len(pool) == 0 || slices.ContainsFunc(pool, ipv4.has) {
-		err = a.allocate(ipv4, &edge.ExternalIP, previous.ExternalIP)
+		if err := a.allocate(ipv4, &edge.ExternalIP, previous.ExternalIP); err != nil {
+			return err
+		}
 	}
 
 	if edge.ExternalIPv6 != "" || slices.ContainsFunc(pool, ipv6.has) {
-		err = cmp.Or(err, a.allocate(ipv6, &edge.ExternalIPv6, previous.ExternalIPv6))
+		return a.allocate(ipv6, &edge.ExternalIPv6, previous.ExternalIPv6)
 	}
 
-	return err
+	return nil
 }
 
 // ReleaseNetwork refuses the deletion of the network while a service depends on it.
@@ -137,7 +143,8 @@ func (n Networks) checkPool(spec api.NetworkSpec, used usage) error {
 		for _, p := range []netip.Prefix{n.Pods, n.Services, spec.IPv6Prefix()} {
 			if r.Overlaps(p) {
 				errs.Addf(path,
-					"overlaps %s, which has the addresses of pods or services: use free addresses in a network of the nodes",
+					"overlaps %s, which has the addresses of pods or services: "+
+						"use free addresses in a network of the nodes",
 					p)
 			}
 		}
@@ -157,7 +164,7 @@ func (n Networks) checkPool(spec api.NetworkSpec, used usage) error {
 
 // checkServicesFit refuses settings that lack something that a service uses.
 func checkServicesFit(t *state.Txn, spec api.NetworkSpec) error {
-	writeNetworkGuard(t)
+	t.WriteGuard(networkGuard)
 
 	services, err := state.ViewStaged(t, api.Services)
 	if err != nil {
@@ -174,13 +181,8 @@ func checkServicesFit(t *state.Txn, spec api.NetworkSpec) error {
 		}
 
 		if name := findUnallowedPort(s.Effective, spec.NodePorts); name != "" {
-			return refuse(
-				api.NetworkRef,
-				"spec.node_ports",
-				"%s still uses node port %d"+fix,
-				s.Ref(),
-				*s.Effective.Ports[name].NodePort,
-			)
+			port := *s.Effective.Ports[name].NodePort
+			return refuse(api.NetworkRef, "spec.node_ports", "%s still uses node port %d"+fix, s.Ref(), port)
 		}
 
 		if api.Deref(s.Effective.IPv6) && spec.IPv6 == "" {
@@ -199,8 +201,8 @@ type family struct {
 }
 
 var (
-	ipv4 = family{"IPv4", "external_ip", 32}
-	ipv6 = family{"IPv6", "external_ipv6", 128}
+	ipv4 = family{name: "IPv4", field: "external_ip", bits: 32}
+	ipv6 = family{name: "IPv6", field: "external_ipv6", bits: 128}
 )
 
 func (f family) has(r api.AddressRange) bool { return r.First.BitLen() == f.bits }

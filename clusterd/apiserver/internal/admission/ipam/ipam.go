@@ -6,6 +6,7 @@
 package ipam
 
 import (
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"hash/fnv"
@@ -103,51 +104,60 @@ func (n Networks) AllocateService(t *state.Txn, old *state.Object, svc *api.Serv
 		return err
 	}
 
-	eff := &svc.Effective
-	switch {
-	case svc.Spec.IP != "":
-		ip, err := netip.ParseAddr(svc.Spec.IP)
-		if err != nil || !n.Services.Contains(ip) {
-			return state.Invalid(ref, api.Errors{
-				{
-					Path:    "spec.ip",
-					Message: fmt.Sprintf("must be in the cluster's service range %s, got %s", n.Services, svc.Spec.IP),
-				},
-			})
-		}
-
-		if err := reserve(t, vipKey(svc.Spec.IP), ref, "spec.ip", "address "+svc.Spec.IP); err != nil {
-			return err
-		}
-	case previous.IP != "":
-		eff.IP = previous.IP
-	default:
-		ip, err := n.findFreeIP(t, ref)
-		if err != nil {
-			return err
-		}
-
-		eff.IP = ip
-		if err := reserve(t, vipKey(ip), ref, "spec.ip", "address "+ip); err != nil {
-			return err
-		}
+	if err := n.allocateIP(t, svc, previous.IP); err != nil {
+		return err
 	}
 
-	if previous.IP != "" && previous.IP != eff.IP {
+	if previous.IP != "" && previous.IP != svc.Effective.IP {
 		t.RemoveIfExists(vipKey(previous.IP))
 	}
 
+	return allocateNodePorts(t, svc, previous)
+}
+
+// allocateIP reserves the virtual IP of a service: the declared one, the previous one, or a free one.
+func (n Networks) allocateIP(t *state.Txn, svc *api.Service, previous string) error {
+	ref := svc.Ref()
+
+	if declared := svc.Spec.IP; declared != "" {
+		ip, err := netip.ParseAddr(declared)
+		if err != nil || !n.Services.Contains(ip) {
+			return state.InvalidField(ref, "spec.ip",
+				"must be in the cluster's service range %s, got %s", n.Services, declared)
+		}
+
+		return reserve(t, vipKey(declared), ref, "spec.ip", "address "+declared)
+	}
+
+	if previous != "" {
+		svc.Effective.IP = previous
+		return nil
+	}
+
+	free, err := n.findFreeIP(t, ref)
+	if err != nil {
+		return err
+	}
+
+	svc.Effective.IP = free
+
+	return reserve(t, vipKey(free), ref, "spec.ip", "address "+free)
+}
+
+// allocateNodePorts reserves the node ports of a service, and releases those that only previous has.
+func allocateNodePorts(t *state.Txn, svc *api.Service, previous api.ServiceSpec) error {
 	keep := map[string]bool{}
-	for _, name := range slices.Sorted(maps.Keys(eff.Ports)) {
-		p := eff.Ports[name]
+	for _, name := range slices.Sorted(maps.Keys(svc.Effective.Ports)) {
+		p := svc.Effective.Ports[name]
 		if p.NodePort == nil {
 			continue
 		}
 
 		key := nodePortKey(p.Protocol, *p.NodePort)
 		keep[key] = true
+
 		resource := fmt.Sprintf("node port %d/%s", *p.NodePort, p.Protocol)
-		if err := reserve(t, key, ref, "spec.ports."+name+".node_port", resource); err != nil {
+		if err := reserve(t, key, svc.Ref(), "spec.ports."+name+".node_port", resource); err != nil {
 			return err
 		}
 	}
@@ -167,6 +177,7 @@ func (n Networks) AllocateService(t *state.Txn, old *state.Object, svc *api.Serv
 func (n Networks) findFreeIP(t *state.Txn, ref api.Ref) (string, error) {
 	size := uint32(1) << (32 - n.Services.Bits())
 	usable := size - reservedIPs - 1 // without the broadcast address
+
 	h := fnv.New32a()
 	h.Write([]byte(ref.String()))
 
@@ -184,10 +195,9 @@ func (n Networks) findFreeIP(t *state.Txn, ref api.Ref) (string, error) {
 // addToIP returns the IPv4 address that is n addresses after a.
 func addToIP(a netip.Addr, n uint32) netip.Addr {
 	b := a.As4()
-	v := uint32(b[0])<<24 | uint32(b[1])<<16 | uint32(b[2])<<8 | uint32(b[3])
-	v += n
+	binary.BigEndian.PutUint32(b[:], binary.BigEndian.Uint32(b[:])+n)
 
-	return netip.AddrFrom4([4]byte{byte(v >> 24), byte(v >> 16), byte(v >> 8), byte(v)})
+	return netip.AddrFrom4(b)
 }
 
 // ReleaseService releases the address and node ports of a service.
@@ -209,52 +219,57 @@ const subnetBits = 24
 // AllocateSubnet allocates the subnet of a new node. Existing nodes keep theirs, because their pods
 // have addresses in it.
 func (n Networks) AllocateSubnet(t *state.Txn, old *state.Object, node *api.Node) error {
-	ref := node.Ref()
-	subnet := node.Spec.Subnet
 	if old != nil {
-		var previous api.NodeSpec
-		if err := json.Unmarshal(old.Effective, &previous); err != nil {
-			return fmt.Errorf("decode effective of %s: %w", ref, err)
-		}
-
-		if subnet != "" && subnet != previous.Subnet {
-			return state.Invalid(ref, api.Errors{
-				{
-					Path: "spec.subnet",
-					Message: fmt.Sprintf("cannot be changed from %s to %s: delete the node, and let it join again",
-						previous.Subnet, subnet),
-				},
-			})
-		}
-
-		node.Effective.Subnet = previous.Subnet
-
-		return nil
+		return keepSubnet(old, node)
 	}
 
-	if subnet != "" {
-		p, err := netip.ParsePrefix(subnet)
-		if err != nil || p != p.Masked() || p.Bits() != subnetBits || !n.Pods.Overlaps(p) ||
-			n.Pods.Bits() > subnetBits {
-			return state.Invalid(ref, api.Errors{
-				{
-					Path: "spec.subnet",
-					Message: fmt.Sprintf("must be a /%d in the cluster's pod range %s, got %s",
-						subnetBits, n.Pods, subnet),
-				},
-			})
+	ref := node.Ref()
+
+	if declared := node.Spec.Subnet; declared != "" {
+		if !n.isNodeSubnet(declared) {
+			return state.InvalidField(ref, "spec.subnet",
+				"must be a /%d in the cluster's pod range %s, got %s", subnetBits, n.Pods, declared)
 		}
 
-		return reserve(t, subnetKey(subnet), ref, "spec.subnet", "subnet "+subnet)
+		return reserve(t, subnetKey(declared), ref, "spec.subnet", "subnet "+declared)
 	}
 
-	if p, ok := n.findFreeSubnet(t); ok {
-		node.Effective.Subnet = p
-		return reserve(t, subnetKey(p), ref, "spec.subnet", "subnet "+p)
+	free, ok := n.findFreeSubnet(t)
+	if !ok {
+		return state.Conflict(api.Conflict, ref,
+			"the pod range %s has no free /%d: delete nodes that no longer exist", n.Pods, subnetBits)
 	}
 
-	return state.Conflict(api.Conflict, ref, "the pod range %s has no free /%d: delete nodes that no longer exist",
-		n.Pods, subnetBits)
+	node.Effective.Subnet = free
+
+	return reserve(t, subnetKey(free), ref, "spec.subnet", "subnet "+free)
+}
+
+// keepSubnet gives a node the subnet of its previous version, and refuses to change it.
+func keepSubnet(old *state.Object, node *api.Node) error {
+	var previous api.NodeSpec
+	if err := json.Unmarshal(old.Effective, &previous); err != nil {
+		return fmt.Errorf("decode effective of %s: %w", node.Ref(), err)
+	}
+
+	if declared := node.Spec.Subnet; declared != "" && declared != previous.Subnet {
+		return state.InvalidField(node.Ref(), "spec.subnet",
+			"cannot be changed from %s to %s: delete the node, and let it join again", previous.Subnet, declared)
+	}
+
+	node.Effective.Subnet = previous.Subnet
+
+	return nil
+}
+
+// isNodeSubnet reports whether cidr is one of the subnets into which the pod range is divided.
+func (n Networks) isNodeSubnet(cidr string) bool {
+	subnet, err := netip.ParsePrefix(cidr)
+	if err != nil || subnet != subnet.Masked() || subnet.Bits() != subnetBits {
+		return false
+	}
+
+	return n.Pods.Bits() <= subnetBits && n.Pods.Overlaps(subnet)
 }
 
 // findFreeSubnet returns a free subnet, or false if there is none. Subnets are allocated in
@@ -265,8 +280,8 @@ func (n Networks) findFreeSubnet(t *state.Txn) (string, bool) {
 	at := func(i int) string {
 		return netip.PrefixFrom(addToIP(n.Pods.Addr(), uint32(i)<<(32-subnetBits)), subnetBits).String()
 	}
-
 	isFree := func(i int) bool { return t.Peek(subnetKey(at(i))) == nil }
+
 	end := 0
 	for end < count && !isFree(end) {
 		end = 2*end + 1

@@ -1,7 +1,6 @@
 package ipam
 
 import (
-	"errors"
 	"net/netip"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -18,39 +17,80 @@ type usage struct {
 
 // readUsage returns what is in use by others than self.
 func readUsage(t *state.Txn, self api.Ref) (usage, error) {
-	u := usage{addresses: map[netip.Addr]string{}, machines: map[netip.Addr]api.Ref{}, ports: map[int]api.Ref{}}
-	addExternal := func(owner api.Ref, spec api.ExternalSpec) {
-		for _, a := range spec.ExternalAddresses() {
-			if owner != self {
-				u.addresses[a] = owner.String()
-			}
-		}
-	}
-	networks, networksErr := state.ViewStaged(t, api.Networks)
-	for _, n := range networks {
-		u.network = n.Effective
-		addExternal(api.NetworkRef, api.Deref(n.Effective.Edge).ExternalSpec)
+	u := usage{
+		addresses: map[netip.Addr]string{},
+		machines:  map[netip.Addr]api.Ref{},
+		ports:     map[int]api.Ref{},
 	}
 
-	services, servicesErr := state.ViewStaged(t, api.Services)
-	for _, s := range services {
-		addExternal(s.Ref(), s.Effective.ExternalSpec)
+	if err := u.addExternalAddresses(t, self); err != nil {
+		return u, err
 	}
 
-	servers, serversErr := state.ViewStaged(t, api.Servers)
-	for _, s := range servers {
-		u.addMachine(s.Ref(), s.Spec.Address, s.Spec.Gossip, s.Spec.Peer)
-	}
+	err := u.addMachines(t)
 
-	nodes, nodesErr := state.ViewStaged(t, api.Nodes)
-	for _, n := range nodes {
-		u.addNode(n)
-	}
-
-	return u, errors.Join(networksErr, servicesErr, serversErr, nodesErr)
+	return u, err
 }
 
-func (u usage) addNode(n *api.Node) {
+// addExternalAddresses sets the settings of the network, and adds the external addresses of the edge and
+// of services, except for those of self.
+func (u *usage) addExternalAddresses(t *state.Txn, self api.Ref) error {
+	add := func(owner api.Ref, spec api.ExternalSpec) {
+		if owner == self {
+			return
+		}
+
+		for _, address := range spec.ExternalAddresses() {
+			u.addresses[address] = owner.String()
+		}
+	}
+
+	networks, err := state.ViewStaged(t, api.Networks)
+	if err != nil {
+		return err
+	}
+
+	for _, network := range networks {
+		u.network = network.Effective
+		add(api.NetworkRef, api.Deref(network.Effective.Edge).ExternalSpec)
+	}
+
+	services, err := state.ViewStaged(t, api.Services)
+	if err != nil {
+		return err
+	}
+
+	for _, service := range services {
+		add(service.Ref(), service.Effective.ExternalSpec)
+	}
+
+	return nil
+}
+
+// addMachines adds the addresses and ports of all servers and nodes.
+func (u *usage) addMachines(t *state.Txn) error {
+	servers, err := state.ViewStaged(t, api.Servers)
+	if err != nil {
+		return err
+	}
+
+	for _, server := range servers {
+		u.addMachine(server.Ref(), server.Spec.Address, server.Spec.Gossip, server.Spec.Peer)
+	}
+
+	nodes, err := state.ViewStaged(t, api.Nodes)
+	if err != nil {
+		return err
+	}
+
+	for _, node := range nodes {
+		u.addNode(node)
+	}
+
+	return nil
+}
+
+func (u *usage) addNode(n *api.Node) {
 	ref := api.Nodes.Ref("", n.Meta.Name)
 	u.addMachine(ref, n.Status.Address, n.Status.PublicAddress, n.Status.Gossip)
 
@@ -65,7 +105,7 @@ func (u usage) addNode(n *api.Node) {
 }
 
 // addMachine adds addresses with or without a port. It ignores host names.
-func (u usage) addMachine(machine api.Ref, addresses ...string) {
+func (u *usage) addMachine(machine api.Ref, addresses ...string) {
 	for _, text := range addresses {
 		a, _ := netip.ParseAddr(text)
 		if withPort, err := netip.ParseAddrPort(text); err == nil {
@@ -74,7 +114,8 @@ func (u usage) addMachine(machine api.Ref, addresses ...string) {
 		}
 
 		if a.IsValid() {
-			u.machines[a], u.addresses[a] = machine, machine.String()
+			u.machines[a] = machine
+			u.addresses[a] = machine.String()
 		}
 	}
 }

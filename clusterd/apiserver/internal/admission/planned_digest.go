@@ -44,6 +44,7 @@ func (c *Controller) StorePlannedDigests(ctx context.Context, by state.Caller, r
 	_, err := c.Commit(ctx, by, func(t *Txn) error {
 		key := plannedDigestsKey(ref)
 		value := state.Marshal(p)
+
 		if o := t.Read(key); o != nil && state.SameJSON(o.Value, value) {
 			return nil
 		}
@@ -83,7 +84,11 @@ func takePlannedDigests(t *Txn, ref api.Ref) (p PlannedDigests, err error) {
 // deleteExpiredPlannedDigests deletes planned digests that have expired, and the oldest if there
 // are too many. It does so once in 64 calls, and deletes at most 100 entries.
 func deleteExpiredPlannedDigests(t *Txn) {
-	const interval, maxDeletions = 64, 100
+	const (
+		interval     = 64
+		maxDeletions = 100
+	)
+
 	if t.Controller.storedPlans.Add(1)%interval != 1 {
 		return
 	}
@@ -92,6 +97,7 @@ func deleteExpiredPlannedDigests(t *Txn) {
 		key string
 		at  time.Time
 	}
+
 	var all []entry
 	t.Snapshot().Each(PlannedDigestsPrefix, "", func(o *state.Object) bool {
 		var p PlannedDigests
@@ -100,6 +106,7 @@ func deleteExpiredPlannedDigests(t *Txn) {
 
 		return true
 	})
+
 	slices.SortFunc(all, func(a, b entry) int { return a.at.Compare(b.at) })
 
 	for i, e := range all {
