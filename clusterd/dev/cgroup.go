@@ -5,13 +5,11 @@ package dev
 import (
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 )
 
 // killTimeout is how long processes may take to end after SIGKILL.
@@ -49,54 +47,19 @@ func (t processScope) killAll() (killed int, err error) {
 	}
 }
 
-const cgroupRoot = "/sys/fs/cgroup"
-
-// findCgroupDirs returns the directories of a cgroup in all hierarchies.
-func findCgroupDirs(group string) (dirs []string) {
-	candidates, _ := filepath.Glob(filepath.Join(cgroupRoot, "*", group))
-	for _, d := range append(candidates, filepath.Join(cgroupRoot, group)) {
-		if fi, err := os.Lstat(d); err == nil && fi.IsDir() {
-			dirs = append(dirs, d)
-		}
-	}
-
-	return dirs
-}
-
 // removeCgroups removes a cgroup with its children. It retries, because the kernel needs
 // some time after the end of the last process.
-func removeCgroups(group string) (n int, err error) {
-	for deadline := time.Now().Add(killTimeout); ; time.Sleep(20 * time.Millisecond) {
-		var last error
-		for _, top := range findCgroupDirs(group) {
-			var all []string
-			filepath.WalkDir(top, func(path string, d fs.DirEntry, err error) error {
-				if err == nil && d.IsDir() {
-					all = append(all, path)
-				}
+func removeCgroups(group string) (total int, err error) {
+	deadline := time.Now().Add(killTimeout)
 
-				return nil
-			})
-			slices.Reverse(all) // children before parents
+	for {
+		removed, err := cgroup.Remove(cgroup.Root, group)
+		total += removed
 
-			for _, d := range all {
-				if err := unix.Rmdir(d); err == nil {
-					n++
-				} else if !errors.Is(err, unix.ENOENT) {
-					last = fmt.Errorf("remove cgroup %s: %w", d, err)
-				}
-			}
+		if err == nil || time.Now().After(deadline) {
+			return total, err
 		}
 
-		if last == nil || time.Now().After(deadline) {
-			return n, last
-		}
-	}
-}
-
-// removeEmptyCgroup removes a cgroup if it has no children.
-func removeEmptyCgroup(group string) {
-	for _, d := range findCgroupDirs(group) {
-		_ = unix.Rmdir(d) // fails while another cluster uses it
+		time.Sleep(20 * time.Millisecond)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
@@ -49,7 +50,7 @@ func (c *Cluster) Down(purge bool) error {
 		_ = os.Remove(dir) // fails unless it is empty
 	}
 
-	removeEmptyCgroup("/clusterd")
+	cgroup.RemoveIfEmpty(cgroup.Root, "/clusterd") // another cluster may use it
 
 	if r == (Removed{}) {
 		c.cfg.Printf("cluster %s does not exist, nothing to remove", c.name)
@@ -171,7 +172,7 @@ func (c *Cluster) checkRemoved() error {
 		left = append(left, "mount "+m.Mountpoint)
 	}
 
-	for _, dir := range append(findCgroupDirs(c.cgroupOf("")), c.run, c.dir) {
+	for _, dir := range append(cgroup.FindDirs(cgroup.Root, c.cgroupOf("")), c.run, c.dir) {
 		if _, err := os.Lstat(dir); err == nil && !(dir == c.dir && isEmptyDisk(c.dir)) {
 			left = append(left, dir)
 		}

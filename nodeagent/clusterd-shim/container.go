@@ -16,12 +16,16 @@ import (
 	"github.com/containerd/containerd/v2/pkg/shim"
 	"github.com/containerd/log"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup/stats"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
 )
 
 // drainTimeout limits how long to wait for the end of a log whose pipe is still open in a
 // process outside the container.
 const drainTimeout = 2 * time.Second
+
+// oomKillTimeout limits how long to wait for the counter of out-of-memory kills after a notification.
+const oomKillTimeout = 200 * time.Millisecond
 
 // container has the state of a container that the shim records.
 type container struct {
@@ -31,8 +35,8 @@ type container struct {
 	lease string // file of the run lease; empty: not needed
 
 	mu       sync.Mutex
-	pid      int    // 0 until the container is created
-	cgroup   string // directory of its memory controller
+	pid      int          // 0 until the container is created
+	cgroup   *stats.Group // nil if it is unknown
 	record   journal.Record
 	recorded chan struct{} // closed once the exit status is in the journal
 }
@@ -51,7 +55,8 @@ func (c *container) recordStart() error {
 }
 
 func (c *container) setPID(pid int) {
-	cgroup := memoryCgroup(pid)
+	cgroup, _ := stats.OfProcess(pid) // fails if the process has been killed
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pid = pid
@@ -72,6 +77,29 @@ func (c *container) recordOOM() {
 	if err := c.save(); err != nil {
 		log.L.WithError(err).WithField("id", c.id).Error("journal not written")
 	}
+}
+
+// waitForOOMKill returns the number of killed processes once it exceeds the known number, or after
+// oomKillTimeout. Cgroup version 1 sends the notification shortly before it updates the
+// counter, and sometimes without a kill.
+func waitForOOMKill(cgroup *stats.Group, known int) int {
+	deadline := time.Now().Add(oomKillTimeout)
+
+	for {
+		if kills := countOOMKills(cgroup); kills > known || time.Now().After(deadline) {
+			return kills
+		}
+
+		time.Sleep(5 * time.Millisecond)
+	}
+}
+
+func countOOMKills(cgroup *stats.Group) int {
+	if cgroup == nil {
+		return 0
+	}
+
+	return cgroup.CountOOMKills()
 }
 
 func (c *container) recordExit(pid, code int, at time.Time) {
@@ -96,7 +124,7 @@ func (c *container) recordExit(pid, code int, at time.Time) {
 	c.record.Exit = &journal.Exit{Code: code, At: at}
 	// The notification of an out-of-memory kill may arrive after the exit. The counter is
 	// always current.
-	c.record.OOMKills = max(c.record.OOMKills, readOOMKills(c.cgroup))
+	c.record.OOMKills = max(c.record.OOMKills, countOOMKills(c.cgroup))
 	if c.record.OOMAt.IsZero() && code != 0 && c.record.OOMKills > 0 {
 		c.record.OOMAt = at
 	}

@@ -5,13 +5,13 @@ package supervisor
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
@@ -19,9 +19,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
 )
-
-// cgroupRoot is where control groups are mounted.
-const cgroupRoot = "/sys/fs/cgroup"
 
 func newCleanCommand() *cobra.Command {
 	var s settings
@@ -73,8 +70,9 @@ func (s *settings) clean() error {
 		err = os.RemoveAll(s.RunDir)
 	}
 
-	return errors.Join(err, proxy.Clean(), access.Clean(), network.Clean(),
-		removeCgroup(filepath.Join(cgroupRoot, s.Cgroup)))
+	_, cgroupErr := cgroup.Remove(cgroup.Root, s.Cgroup)
+
+	return errors.Join(err, proxy.Clean(), access.Clean(), network.Clean(), cgroupErr)
 }
 
 // findShims returns the IDs of the shim processes on this machine. Each pod has one.
@@ -97,26 +95,4 @@ func (s *settings) findShims() (pids []string, err error) {
 	}
 
 	return pids, nil
-}
-
-// removeCgroup removes a control group and its children. None may have processes.
-func removeCgroup(dir string) error {
-	children, err := os.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-
-	if err != nil {
-		return err
-	}
-
-	for _, d := range children {
-		if d.IsDir() {
-			if err := removeCgroup(filepath.Join(dir, d.Name())); err != nil {
-				return err
-			}
-		}
-	}
-
-	return os.Remove(dir)
 }

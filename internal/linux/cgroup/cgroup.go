@@ -1,10 +1,12 @@
-// Package cgroup reads the resource usage and limits of containers from their cgroups,
-// version 2 or 1.
+// Package cgroup creates, limits and removes cgroups, version 2 or 1. Package stats reads their usage.
+//
+// A group is a path below the root of each hierarchy, such as /clusterd/w1/edge.
 package cgroup
 
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,66 +18,57 @@ import (
 // Root is where the cgroups of a machine are mounted.
 const Root = "/sys/fs/cgroup"
 
+// IsUnified reports whether the cgroups at root have version 2. Version 1 has a hierarchy for each controller.
+func IsUnified(root string) bool { return exists(filepath.Join(root, "cgroup.controllers")) }
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
 // Check returns an error if the cgroups at root lack a controller. Without it the node would
 // be ready but could not start any pod.
 func Check(root string) error {
-	b, err := os.ReadFile(filepath.Join(root, "cgroup.controllers"))
-	unified := strings.Fields(string(b))
-	var missing []string
-	for _, c := range []string{"cpu", "memory", "pids"} {
-		exists := slices.Contains(unified, c)
-		if err != nil { // version 1 has a hierarchy for each controller
-			_, statErr := os.Stat(filepath.Join(root, c, "cgroup.procs"))
-			exists = statErr == nil
-		}
-
-		if !exists {
-			missing = append(missing, c)
-		}
+	missing := slices.DeleteFunc([]string{"cpu", "memory", "pids"}, func(controller string) bool {
+		return hasController(root, controller)
+	})
+	if len(missing) == 0 {
+		return nil
 	}
 
-	if missing != nil {
-		return fmt.Errorf(
-			"cgroup controllers are missing at %s: %s; mount them, or enable them in the kernel's command line",
-			root, strings.Join(missing, ", "),
-		)
+	return fmt.Errorf(
+		"cgroup controllers are missing at %s: %s; mount them, or enable them in the kernel's command line",
+		root, strings.Join(missing, ", "),
+	)
+}
+
+func hasController(root, controller string) bool {
+	unified, err := os.ReadFile(filepath.Join(root, "cgroup.controllers"))
+	if err != nil {
+		return exists(filepath.Join(root, controller, "cgroup.procs"))
 	}
 
-	return nil
+	return slices.Contains(strings.Fields(string(unified)), controller)
 }
 
 // Enter creates a cgroup with a memory controller, and moves this process into it. The process leaves
 // its systemd unit.
 func Enter(root, group string) error {
-	hierarchies := []string{root}
-	_, err := os.Stat(filepath.Join(root, "cgroup.controllers"))
-	isUnified := err == nil
-	if !isUnified {
-		hierarchies = []string{filepath.Join(root, "memory"), filepath.Join(root, "systemd")}
+	if IsUnified(root) {
+		if err := delegateMemory(root, group); err != nil {
+			return fmt.Errorf("enable the memory controller for cgroup %s: %w", group, err)
+		}
+
+		return enterHierarchy(root, group)
 	}
 
-	for _, dir := range hierarchies {
-		if _, err := os.Stat(dir); err != nil {
+	for _, name := range []string{"memory", "systemd"} {
+		hierarchy := filepath.Join(root, name)
+		if !exists(hierarchy) {
 			continue // the machine has no systemd
 		}
 
-		if err := os.MkdirAll(filepath.Join(dir, group), 0o755); err != nil {
-			return err
-		}
-
-		for name := range strings.SplitSeq(strings.Trim(group, "/"), "/") {
-			if isUnified { // each parent must pass the controller on
-				err := os.WriteFile(filepath.Join(dir, "cgroup.subtree_control"), []byte("+memory"), 0o644)
-				if err != nil {
-					return err
-				}
-			}
-
-			dir = filepath.Join(dir, name)
-		}
-
-		err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte(strconv.Itoa(os.Getpid())), 0o644)
-		if err != nil {
+		if err := enterHierarchy(hierarchy, group); err != nil {
 			return err
 		}
 	}
@@ -83,44 +76,93 @@ func Enter(root, group string) error {
 	return nil
 }
 
-// LimitMemory sets the memory limit of a cgroup, in bytes, and lets it use no swap. With version 1, the
-// kernel refuses a limit that is below the current usage: the cgroup then keeps its previous limit.
-func LimitMemory(root, group, limit string, hasSwap bool) error {
-	dir := filepath.Join(root, "memory", group)
-
-	file := "memory.limit_in_bytes"
-	swapFile := "memory.memsw.limit_in_bytes"
-	swap := limit
-	if _, err := os.Stat(dir); err != nil { // version 2
-		dir = filepath.Join(root, group)
-		file = "memory.max"
-		swapFile = "memory.swap.max"
-		swap = "0"
+// delegateMemory makes each parent of a group pass the memory controller on.
+func delegateMemory(root, group string) error {
+	if err := os.MkdirAll(filepath.Join(root, group), 0o755); err != nil {
+		return err
 	}
 
-	err := os.WriteFile(filepath.Join(dir, file), []byte(limit), 0)
-	if err == nil && hasSwap {
-		err = os.WriteFile(filepath.Join(dir, swapFile), []byte(swap), 0)
+	parent := root
+	for name := range strings.SplitSeq(strings.Trim(group, "/"), "/") {
+		if err := write(parent, "cgroup.subtree_control", "+memory"); err != nil {
+			return err
+		}
+
+		parent = filepath.Join(parent, name)
 	}
 
-	if errors.Is(err, syscall.EBUSY) {
-		return nil
+	return nil
+}
+
+func enterHierarchy(hierarchy, group string) error {
+	dir := filepath.Join(hierarchy, group)
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return fmt.Errorf("create a cgroup: %w", err)
 	}
 
-	return err
+	if err := write(dir, "cgroup.procs", strconv.Itoa(os.Getpid())); err != nil {
+		return fmt.Errorf("enter a cgroup: %w", err)
+	}
+
+	return nil
+}
+
+func write(dir, file, value string) error {
+	return os.WriteFile(filepath.Join(dir, file), []byte(value), 0o644)
+}
+
+// Swap says what LimitMemory does about swap.
+type Swap bool
+
+const (
+	// IgnoreSwap leaves the limit of swap as it is.
+	IgnoreSwap Swap = false
+	// ForbidSwap lets the cgroup use no swap. It fails if the kernel cannot limit swap.
+	ForbidSwap Swap = true
+)
+
+// LimitMemory sets the memory limit of a cgroup, in bytes. With version 1, the kernel refuses a limit
+// that is below the current usage: the cgroup then keeps its previous limit.
+func LimitMemory(root, group, limit string, swap Swap) error {
+	type setting struct{ file, value string }
+
+	dir := filepath.Join(root, group)
+	settings := []setting{{"memory.max", limit}, {"memory.swap.max", "0"}}
+
+	if legacy := filepath.Join(root, "memory", group); exists(legacy) {
+		dir = legacy
+		settings = []setting{{"memory.limit_in_bytes", limit}, {"memory.memsw.limit_in_bytes", limit}}
+	}
+
+	if swap == IgnoreSwap {
+		settings = settings[:1]
+	}
+
+	for _, s := range settings {
+		err := write(dir, s.file, s.value)
+		if errors.Is(err, syscall.EBUSY) {
+			return nil
+		}
+
+		if err != nil {
+			return fmt.Errorf("limit the memory of a cgroup: %w", err)
+		}
+	}
+
+	return nil
 }
 
 // OpenSocketMemory returns a function that reads how many bytes of socket buffers count against
 // the memory limit of a cgroup. In version 1, none do. The function also works after chroot.
 func OpenSocketMemory(root, group string) (read func() int64) {
-	f, err := os.Open(filepath.Join(root, group, "memory.stat"))
+	file, err := os.Open(filepath.Join(root, group, "memory.stat"))
 	if err != nil {
 		return func() int64 { return 0 }
 	}
 
 	return func() (size int64) {
 		var stat [1024]byte // the field is one of the first
-		n, _ := f.ReadAt(stat[:], 0)
+		n, _ := file.ReadAt(stat[:], 0)
 		_, rest, _ := strings.Cut(string(stat[:n]), "\nsock ")
 		_, _ = fmt.Sscan(rest, &size)
 
@@ -128,93 +170,56 @@ func OpenSocketMemory(root, group string) (read func() int64) {
 	}
 }
 
-// HasOOMKill reports whether the kernel has killed a process of a cgroup because memory ran out.
-func HasOOMKill(root, group string) bool {
-	events, err := readFields(filepath.Join(root, "memory", group, "memory.oom_control"))
-	if err != nil {
-		events, _ = readFields(filepath.Join(root, group, "memory.events"))
+// FindDirs returns the directories that a cgroup has, in all hierarchies.
+func FindDirs(root, group string) []string {
+	hierarchies := []string{root}
+	if !IsUnified(root) {
+		hierarchies, _ = filepath.Glob(filepath.Join(root, "*")) // the pattern is valid
 	}
 
-	return events["oom_kill"] > 0
-}
-
-// ReadPIDs returns the number of processes and threads in a process's cgroup, and its limit.
-// The limit is 0 if there is none.
-func ReadPIDs(pid int) (used, limit int64, err error) {
-	groups, err := readGroups(pid)
-	if err != nil {
-		return 0, 0, err
-	}
-
-	dir := filepath.Join(Root, groups[""])
-	if v1, ok := groups["pids"]; ok {
-		dir = filepath.Join(Root, "pids", v1)
-	}
-
-	if used, err = readNumber(filepath.Join(dir, "pids.current")); err != nil {
-		return 0, 0, err
-	}
-
-	limit, err = readLimit(filepath.Join(dir, "pids.max"))
-
-	return used, limit, err
-}
-
-// readGroups returns the cgroups of a process by controller. The key of version 2 is "".
-func readGroups(pid int) (map[string]string, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
-	if err != nil {
-		return nil, err
-	}
-
-	groups := map[string]string{}
-	for line := range strings.Lines(string(b)) {
-		parts := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		if len(parts) != 3 {
-			continue
-		}
-
-		for controller := range strings.SplitSeq(parts[1], ",") {
-			groups[controller] = parts[2]
+	var dirs []string
+	for _, hierarchy := range hierarchies {
+		if dir := filepath.Join(hierarchy, group); exists(dir) {
+			dirs = append(dirs, dir)
 		}
 	}
 
-	return groups, nil
+	return dirs
 }
 
-func readNumber(path string) (int64, error) {
-	b, err := os.ReadFile(path)
-	if err != nil {
-		return 0, err
+// RemoveIfEmpty removes a cgroup from each hierarchy in which it has no processes and no children.
+func RemoveIfEmpty(root, group string) {
+	for _, dir := range FindDirs(root, group) {
+		_ = syscall.Rmdir(dir)
 	}
-
-	return strconv.ParseInt(strings.TrimSpace(string(b)), 10, 64)
 }
 
-// readLimit returns the number in a file, or 0 if it has "max".
-func readLimit(path string) (int64, error) {
-	n, err := readNumber(path)
-	if errors.Is(err, strconv.ErrSyntax) {
-		return 0, nil
-	}
-
-	return n, err
-}
-
-// readFields returns the values of the lines "name value" in a file.
-func readFields(path string) (map[string]int64, error) {
-	b, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-
-	fields := map[string]int64{}
-	for line := range strings.Lines(string(b)) {
-		name, value, _ := strings.Cut(strings.TrimSpace(line), " ")
-		if n, err := strconv.ParseInt(value, 10, 64); err == nil {
-			fields[name] = n
+// Remove removes a cgroup with its children from all hierarchies, and returns how many directories that were.
+// It fails for those that have processes, and continues with the others.
+func Remove(root, group string) (removed int, err error) {
+	for _, top := range FindDirs(root, group) {
+		for _, dir := range slices.Backward(listTree(top)) {
+			switch failure := syscall.Rmdir(dir); {
+			case failure == nil:
+				removed++
+			case err == nil && !errors.Is(failure, fs.ErrNotExist):
+				err = fmt.Errorf("remove cgroup %s: %w", dir, failure)
+			}
 		}
 	}
 
-	return fields, nil
+	return removed, err
+}
+
+// listTree returns a directory and those below it, parents first. It skips those that disappear meanwhile.
+func listTree(top string) (dirs []string) {
+	_ = filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.IsDir() {
+			dirs = append(dirs, path)
+		}
+
+		return nil
+	})
+
+	return dirs
 }

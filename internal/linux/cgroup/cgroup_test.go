@@ -1,9 +1,9 @@
 package cgroup
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -18,44 +18,77 @@ func TestLimitMemory(t *testing.T) {
 		},
 		"version 2": {"pods/a/memory.max": "4096", "pods/a/memory.swap.max": "0"},
 	} {
-		root := t.TempDir()
-		for path := range files {
-			err := errors.Join(os.MkdirAll(filepath.Dir(filepath.Join(root, path)), 0o755),
-				os.WriteFile(filepath.Join(root, path), []byte("max"), 0o600))
-			if err != nil {
+		t.Run(name, func(t *testing.T) {
+			root := t.TempDir()
+			for path := range files {
+				createFile(t, filepath.Join(root, path), "max")
+			}
+
+			if err := LimitMemory(root, "/pods/a", "4096", ForbidSwap); err != nil {
 				t.Fatal(err)
 			}
-		}
 
-		if err := LimitMemory(root, "/pods/a", "4096", true); err != nil {
-			t.Error(name, err)
-		}
-
-		for path, want := range files {
-			if b, err := os.ReadFile(filepath.Join(root, path)); string(b) != want {
-				t.Errorf("%s: %s has %q, want %s: %v", name, path, b, want, err)
+			for path, want := range files {
+				if got, err := os.ReadFile(filepath.Join(root, path)); string(got) != want {
+					t.Errorf("%s has %q (%v), want %q", path, got, err, want)
+				}
 			}
-		}
+		})
 	}
 }
 
-// TestHasOOMKill checks both cgroup versions.
-func TestHasOOMKill(t *testing.T) {
-	for _, path := range []string{"memory/pods/a/memory.oom_control", "pods/a/memory.events"} {
-		for kills, want := range map[string]bool{"0": false, "2": true} {
+func createFile(t *testing.T, path, text string) {
+	t.Helper()
+
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Remove finds a group in every hierarchy of version 1. In version 2, it does not mistake other groups
+// for hierarchies.
+func TestRemove(t *testing.T) {
+	for name, tc := range map[string]struct {
+		marker  string
+		removed []string
+		kept    []string
+	}{
+		"version 1": {
+			marker:  "cpu/cgroup.procs",
+			removed: []string{"cpu/w1", "cpu/w1/pod", "memory/w1"},
+			kept:    []string{"cpu/w2"},
+		},
+		"version 2": {
+			marker:  "cgroup.controllers",
+			removed: []string{"w1", "w1/pod", "w1/pod/main"},
+			kept:    []string{"w2", "system.slice/w1"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
 			root := t.TempDir()
-			file := filepath.Join(root, path)
+			createFile(t, filepath.Join(root, tc.marker), "")
 
-			err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755),
-				os.WriteFile(file, []byte("under_oom 0\noom_kill "+kills+"\n"), 0o600))
-			if err != nil {
-				t.Fatal(err)
+			dirs := slices.Concat(tc.removed, tc.kept)
+			for _, dir := range dirs {
+				if err := os.MkdirAll(filepath.Join(root, dir), 0o755); err != nil {
+					t.Fatal(err)
+				}
 			}
 
-			if got := HasOOMKill(root, "/pods/a"); got != want {
-				t.Errorf("%s with %s kills: got %t", path, kills, got)
+			if got, err := Remove(root, "/w1"); err != nil || got != len(tc.removed) {
+				t.Errorf("removed %d directories (%v), want %d", got, err, len(tc.removed))
 			}
-		}
+
+			for _, dir := range dirs {
+				if got, want := exists(filepath.Join(root, dir)), slices.Contains(tc.kept, dir); got != want {
+					t.Errorf("%s exists: got %t, want %t", dir, got, want)
+				}
+			}
+		})
 	}
 }
 
@@ -91,18 +124,14 @@ func TestCheck(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			root := t.TempDir()
 			for path, text := range tc.files {
-				if err := os.MkdirAll(filepath.Dir(filepath.Join(root, path)), 0o755); err != nil {
-					t.Fatal(err)
-				}
-
-				if err := os.WriteFile(filepath.Join(root, path), []byte(text), 0o600); err != nil {
-					t.Fatal(err)
-				}
+				createFile(t, filepath.Join(root, path), text)
 			}
 
-			err := Check(root)
-			if got := err == nil; got != (tc.lacks == "") || err != nil && !strings.Contains(err.Error(), tc.lacks) {
-				t.Errorf("got %v", err)
+			switch err := Check(root); {
+			case tc.lacks == "" && err != nil:
+				t.Errorf("got %v, want no error", err)
+			case tc.lacks != "" && (err == nil || !strings.Contains(err.Error(), tc.lacks)):
+				t.Errorf("got %v, want an error with %q", err, tc.lacks)
 			}
 		})
 	}

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup/stats"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
 )
@@ -167,7 +168,7 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 	}
 
 	if err := t.Start(ctx); err != nil {
-		if cgroup.HasOOMKill(cgroup.Root, filepath.Join(r.config.Cgroup, pod, c.ID())) {
+		if stats.At(cgroup.Root, filepath.Join(r.config.Cgroup, pod, c.ID())).CountOOMKills() > 0 {
 			err = fmt.Errorf("%s: %w", initOOMKilled, err)
 		}
 
@@ -187,9 +188,12 @@ func (r *Runtime) limitPodMemory(ctx context.Context, c client.Container) (pod s
 		return pod, err
 	}
 
-	return pod, cgroup.LimitMemory(
-		cgroup.Root, filepath.Join(r.config.Cgroup, pod), info.Labels[podMemoryLabel], canLimitSwap(),
-	)
+	swap := cgroup.IgnoreSwap
+	if canLimitSwap() {
+		swap = cgroup.ForbidSwap
+	}
+
+	return pod, cgroup.LimitMemory(cgroup.Root, filepath.Join(r.config.Cgroup, pod), info.Labels[podMemoryLabel], swap)
 }
 
 // deleteTask kills and deletes a task.
@@ -430,8 +434,5 @@ func (r *Runtime) removeSnapshot(ctx context.Context, id string) error {
 // cgroup as a parent of its containers' and never removes it. If other containers of the
 // pod still have a cgroup in it, it stays.
 func (r *Runtime) removeCgroup(name string) {
-	dirs, _ := filepath.Glob("/sys/fs/cgroup/*")
-	for _, hierarchy := range append(dirs, "/sys/fs/cgroup") {
-		_ = os.Remove(filepath.Join(hierarchy, r.config.Cgroup, name))
-	}
+	cgroup.RemoveIfEmpty(cgroup.Root, filepath.Join(r.config.Cgroup, name))
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/containerd/errdefs"
 	"github.com/containerd/errdefs/pkg/errgrpc"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup/stats"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -252,7 +252,12 @@ const startPIDs = 8
 // checkPIDLimit returns an error if the container has so many processes that no command
 // can start in it.
 func checkPIDLimit(pid int) error {
-	used, limit, err := cgroup.ReadPIDs(pid)
+	group, err := stats.OfProcess(pid)
+	if err != nil {
+		return nil // the container has ended
+	}
+
+	used, limit, err := group.ReadPIDs()
 	if err != nil || limit == 0 || used+startPIDs <= limit {
 		return nil
 	}

@@ -8,6 +8,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 )
 
 // shimGroup is the cgroup of all shims. If they were in the cgroup of nodeagent's systemd
@@ -18,7 +20,7 @@ func (c Config) shimGroup() string { return filepath.Join(c.Cgroup, "shims") }
 // returns its name. With cgroup version 1 and without systemd, it returns "", and shims
 // stay in the agent's cgroup.
 func (c Config) makeShimGroup(root string) (string, error) {
-	if _, err := os.Stat(filepath.Join(root, "cgroup.controllers")); err != nil {
+	if !cgroup.IsUnified(root) {
 		root = filepath.Join(root, "systemd")
 		if _, err := os.Stat(root); errors.Is(err, fs.ErrNotExist) {
 			return "", nil

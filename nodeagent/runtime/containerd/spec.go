@@ -110,8 +110,7 @@ func withCgroup(isPrivileged bool) oci.SpecOpts {
 			},
 		}),
 	}
-	var fs unix.Statfs_t
-	if unix.Statfs(cgroup.Root, &fs) == nil && fs.Type == unix.CGROUP2_SUPER_MAGIC && !isPrivileged {
+	if cgroup.IsUnified(cgroup.Root) && !isPrivileged {
 		opts = append(opts, oci.WithLinuxNamespace(specs.LinuxNamespace{Type: specs.CgroupNamespace}))
 	}
 
@@ -198,11 +197,11 @@ func canLimitSwap() bool {
 		return false
 	}
 
-	if _, err := os.Stat("/sys/fs/cgroup/memory"); err != nil {
-		return true // version 2
+	if cgroup.IsUnified(cgroup.Root) {
+		return true
 	}
 
-	_, err = os.Stat("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes")
+	_, err = os.Stat(cgroup.Root + "/memory/memory.memsw.limit_in_bytes")
 
 	return err == nil
 }

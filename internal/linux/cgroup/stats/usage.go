@@ -1,0 +1,224 @@
+//go:build linux
+
+package stats
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/containerd/cgroups/v3/cgroup1"
+	stats1 "github.com/containerd/cgroups/v3/cgroup1/stats"
+	"github.com/containerd/cgroups/v3/cgroup2"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+)
+
+// ReadUsage returns the usage and the limits of CPU, memory and disks.
+// The error is fs.ErrNotExist if the cgroup has been removed.
+func (g *Group) ReadUsage() (runtime.Usage, error) {
+	var usage runtime.Usage
+
+	// The quota comes last. Unlike the library, it fails if the cgroup was removed meanwhile.
+	for _, read := range []func(*runtime.Usage) error{g.readCPU, g.readMemory, g.readDisks, g.readCPUQuota} {
+		if err := read(&usage); err != nil {
+			return runtime.Usage{}, fmt.Errorf("read a cgroup: %w", err)
+		}
+	}
+
+	return usage, nil
+}
+
+func (g *Group) readCPU(usage *runtime.Usage) error {
+	if path, isLegacy := g.legacy["cpu"]; isLegacy {
+		return g.readLegacyCPU(path, usage)
+	}
+
+	metrics, err := g.statUnified(cgroup2.StatCPU)
+	if err != nil {
+		return err
+	}
+
+	usage.CPU = time.Duration(metrics.CPU.UsageUsec) * time.Microsecond
+	usage.Periods = int64(metrics.CPU.NrPeriods)
+	usage.ThrottledPeriods = int64(metrics.CPU.NrThrottled)
+	usage.Throttled = time.Duration(metrics.CPU.ThrottledUsec) * time.Microsecond
+
+	return nil
+}
+
+func (g *Group) readLegacyCPU(path string, usage *runtime.Usage) error {
+	cpu := &stats1.CPUStat{Usage: &stats1.CPUUsage{}, Throttling: &stats1.Throttle{}}
+	metrics := &stats1.Metrics{CPU: cpu}
+
+	if err := cgroup1.NewCpuacct(g.root).Stat(g.legacy["cpuacct"], metrics); err != nil {
+		return err
+	}
+
+	if err := cgroup1.NewCpu(g.root).Stat(path, metrics); err != nil {
+		return err
+	}
+
+	usage.CPU = time.Duration(cpu.Usage.Total)
+	usage.Periods = int64(cpu.Throttling.Periods)
+	usage.ThrottledPeriods = int64(cpu.Throttling.ThrottledPeriods)
+	usage.Throttled = time.Duration(cpu.Throttling.ThrottledTime)
+
+	return nil
+}
+
+// readCPUQuota reads the files itself, because the library can only write them.
+func (g *Group) readCPUQuota(usage *runtime.Usage) error {
+	dir := filepath.Join(g.root, g.unified)
+	files := []string{"cpu.max"}
+
+	if path, isLegacy := g.legacy["cpu"]; isLegacy {
+		dir = filepath.Join(g.root, "cpu", path)
+		files = []string{"cpu.cfs_quota_us", "cpu.cfs_period_us"}
+	}
+
+	var values []string
+	for _, file := range files {
+		data, err := os.ReadFile(filepath.Join(dir, file))
+		if err != nil {
+			return err
+		}
+
+		values = append(values, strings.Fields(string(data))...)
+	}
+
+	if len(values) != 2 {
+		return fmt.Errorf("CPU limit in %s must be a quota and a period, got %q", dir, values)
+	}
+
+	var err error
+	if quota := values[0]; quota != "max" && quota != "-1" {
+		if usage.CPUQuota, err = strconv.ParseInt(quota, 10, 64); err != nil {
+			return err
+		}
+	}
+
+	usage.CPUPeriod, err = strconv.ParseInt(values[1], 10, 64)
+
+	return err
+}
+
+func (g *Group) readMemory(usage *runtime.Usage) error {
+	if path, isLegacy := g.legacy["memory"]; isLegacy {
+		return g.readLegacyMemory(path, usage)
+	}
+
+	metrics, err := g.statUnified(cgroup2.StatMemory)
+	if err != nil {
+		return err
+	}
+
+	memory := metrics.Memory
+	usage.MemoryUsage = int64(memory.Usage)
+	usage.Memory = max(0, usage.MemoryUsage-int64(memory.InactiveFile))
+	usage.RSS = int64(memory.Anon)
+	usage.PageCache = int64(memory.File)
+	usage.Swap = int64(memory.SwapUsage)
+	usage.MemoryLimit = toLimit(memory.UsageLimit)
+
+	return nil
+}
+
+func (g *Group) readLegacyMemory(path string, usage *runtime.Usage) error {
+	var metrics stats1.Metrics
+	if err := g.statLegacyMemory(path, &metrics); err != nil {
+		return err
+	}
+
+	memory := metrics.Memory
+	usage.MemoryUsage = int64(memory.Usage.Usage)
+	usage.Memory = max(0, usage.MemoryUsage-int64(memory.TotalInactiveFile))
+	usage.RSS = int64(memory.TotalRSS)
+	usage.PageCache = int64(memory.TotalCache)
+	usage.MemoryLimit = toLimit(memory.Usage.Limit)
+
+	// The library skips this counter. A kernel that does not account for swap has none.
+	stat, err := os.ReadFile(filepath.Join(g.root, "memory", path, "memory.stat"))
+	_, swap, _ := strings.Cut(string(stat), "\ntotal_swap ")
+	_, _ = fmt.Sscan(swap, &usage.Swap)
+
+	return err
+}
+
+// readDisks reports no disks if the controller is off. Nothing else needs it.
+func (g *Group) readDisks(usage *runtime.Usage) error {
+	if path, isLegacy := g.legacy["blkio"]; isLegacy {
+		return g.readLegacyDisks(path, usage)
+	}
+
+	metrics, err := g.statUnified(cgroup2.StatIO)
+	if err != nil {
+		return err
+	}
+
+	for _, entry := range metrics.Io.Usage {
+		disk := ensureDisk(usage, entry.Major, entry.Minor)
+		disk.Reads = int64(entry.Rios)
+		disk.Writes = int64(entry.Wios)
+		disk.ReadBytes = int64(entry.Rbytes)
+		disk.WrittenBytes = int64(entry.Wbytes)
+	}
+
+	return nil
+}
+
+func (g *Group) readLegacyDisks(path string, usage *runtime.Usage) error {
+	var metrics stats1.Metrics
+
+	err := cgroup1.NewBlkio(g.root).Stat(path, &metrics)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+
+	if err != nil {
+		return err
+	}
+
+	for _, entry := range metrics.Blkio.IoServicedRecursive {
+		switch entry.Op {
+		case "Read":
+			ensureDisk(usage, entry.Major, entry.Minor).Reads = int64(entry.Value)
+		case "Write":
+			ensureDisk(usage, entry.Major, entry.Minor).Writes = int64(entry.Value)
+		}
+	}
+
+	for _, entry := range metrics.Blkio.IoServiceBytesRecursive {
+		switch entry.Op {
+		case "Read":
+			ensureDisk(usage, entry.Major, entry.Minor).ReadBytes = int64(entry.Value)
+		case "Write":
+			ensureDisk(usage, entry.Major, entry.Minor).WrittenBytes = int64(entry.Value)
+		}
+	}
+
+	return nil
+}
+
+// ensureDisk returns the counters of a disk, and adds them if necessary. A disk without a name in sysfs
+// is named by its number, such as 8:0.
+func ensureDisk(usage *runtime.Usage, major, minor uint64) *runtime.DiskIO {
+	device := fmt.Sprintf("%d:%d", major, minor)
+	if target, err := os.Readlink("/sys/dev/block/" + device); err == nil {
+		device = "/dev/" + filepath.Base(target)
+	}
+
+	i := slices.IndexFunc(usage.Disks, func(disk runtime.DiskIO) bool { return disk.Device == device })
+	if i < 0 {
+		i = len(usage.Disks)
+		usage.Disks = append(usage.Disks, runtime.DiskIO{Device: device})
+	}
+
+	return &usage.Disks[i]
+}
