@@ -15,12 +15,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
 )
 
 const (
 	eventDelay     = 20 * time.Millisecond // a flush causes many events, which are handled together
 	assertInterval = 30 * time.Second      // without events
+	maxCheckPause  = time.Second           // between two checks of the firewall
 )
 
 // Run restores the network whenever a link, an address, a route or the firewall changes. It
@@ -52,18 +54,38 @@ func (n *Network) Run(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// watchFirewall requests an Assert whenever another program has changed the table, until ctx ends.
 func (n *Network) watchFirewall(ctx context.Context) {
-	err := n.mesh.firewall.table.Watch(ctx, func() {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-
-		if !n.mesh.firewall.isIntact() {
-			n.requestAssert()
-		}
-	})
-	if ctx.Err() == nil {
-		n.log.Warn("firewall not watched; checking it periodically", "error", err)
+	loop := nft.RepairLoop{
+		Watch:     n.mesh.firewall.watch,
+		IsMissing: n.isFirewallMissing,
+		Check:     n.checkFirewall,
+		MaxPause:  maxCheckPause,
+		Log:       n.log,
 	}
+	loop.Run(ctx)
+}
+
+func (n *Network) isFirewallMissing() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	exists, err := n.mesh.firewall.table.Exists()
+
+	return err == nil && !exists
+}
+
+// checkFirewall compares the table with what was programmed, and requests an Assert if they differ.
+func (n *Network) checkFirewall() (isIntact bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	isIntact = n.mesh.firewall.isIntact()
+	if !isIntact {
+		n.requestAssert()
+	}
+
+	return isIntact
 }
 
 func (n *Network) watch(ctx context.Context) error {

@@ -1,6 +1,7 @@
 package network
 
 import (
+	"context"
 	"net/netip"
 	"slices"
 
@@ -24,6 +25,7 @@ const (
 type firewall struct {
 	cfg   Config
 	table *nft.Table
+	watch func(ctx context.Context, changed func()) error // table.Watch, except in tests
 
 	// The contents of the table:
 	settings
@@ -32,7 +34,11 @@ type firewall struct {
 
 func openFirewall(cfg Config) (*firewall, error) {
 	table, err := nft.Open(nftables.TableFamilyINet, tableName)
-	return &firewall{cfg: cfg, table: table}, err
+	if err != nil {
+		return nil, err
+	}
+
+	return &firewall{cfg: cfg, table: table, watch: table.Watch}, nil
 }
 
 func (f *firewall) isIntact() bool {

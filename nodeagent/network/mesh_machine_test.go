@@ -1,14 +1,12 @@
 package network
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -77,11 +75,7 @@ func startMembers(t testing.TB, machines []*networktest.Machine, public ...strin
 
 func (m *member) start(t testing.TB) {
 	m.open(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	var wg sync.WaitGroup
-	wg.Go(func() { m.Network.Run(ctx) })
-	m.stop = func() { cancel(); wg.Wait() }
-	t.Cleanup(m.stop)
+	m.stop = m.run(t)
 }
 
 func (m *member) restart(t testing.TB) {

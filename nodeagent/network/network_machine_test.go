@@ -1,6 +1,7 @@
 package network
 
 import (
+	"context"
 	"errors"
 	"net"
 	"net/netip"
@@ -9,6 +10,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -17,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
@@ -76,6 +79,22 @@ func (n *node) open(t testing.TB) {
 		opened.Teardown(t.Context(), ProbeUID)
 		opened.Close()
 	})
+}
+
+// run runs the network until stop is called or the test ends.
+func (n *node) run(t testing.TB) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = n.Run(ctx) })
+
+	stop = func() {
+		cancel()
+		wg.Wait()
+	}
+	t.Cleanup(stop)
+
+	return stop
 }
 
 func (n *node) pod(t testing.TB, uid string) (*networktest.Machine, Sandbox) {
@@ -326,9 +345,7 @@ func TestFlushIsRepaired(t *testing.T) {
 	a.Serve(t, "a", 81)
 
 	for _, nd := range n {
-		done := make(chan struct{})
-		go func() { nd.Run(t.Context()); close(done) }()
-		t.Cleanup(func() { <-done })
+		nd.run(t)
 	}
 
 	h := n[0].Netlink(t)
@@ -367,6 +384,32 @@ func TestFlushIsRepaired(t *testing.T) {
 		reach(t, a, as.IP, cs.IP, "80")
 		t.Logf("%s: repaired after %s", what, time.Since(begun).Round(time.Millisecond))
 	}
+}
+
+// Without a watch, pods could forge their addresses until the next periodic check.
+func TestFirewallIsWatchedAgainAfterAnError(t *testing.T) {
+	t.Parallel()
+
+	n := nodes(t, 1)[0]
+	firewall := n.mesh.firewall
+	restarted := make(chan struct{})
+	hasFailed := false
+	firewall.watch = func(ctx context.Context, changed func()) error {
+		if !hasFailed {
+			hasFailed = true
+			return unix.EMFILE
+		}
+
+		close(restarted)
+
+		return firewall.table.Watch(ctx, changed)
+	}
+
+	n.run(t)
+	testkit.Receive(t, "the watch is restarted", restarted)
+
+	n.Shell(t, "nft flush ruleset")
+	await(t, tableName, func() string { return n.Shell(t, "nft list tables") })
 }
 
 // whole returns which part of the node's network is missing, or "".

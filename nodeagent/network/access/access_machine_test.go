@@ -249,7 +249,8 @@ func TestNames(t *testing.T) {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		n.state.expireResolved(time.Now().Add(d))
-		must(t, n.program())
+		n.programOrRetry()
+		must(t, n.failure)
 	}
 
 	resolve("badexample.com", c.outside.ip)

@@ -27,6 +27,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
 
@@ -61,9 +62,9 @@ type Firewall struct {
 	failure   error         // of the last attempt to program the kernel
 
 	// Work for Run:
-	unsaved   chan struct{} // the checkpoint must be written
-	staleGate chan struct{} // the edge needs new rules
-	suspect   chan struct{} // the tables must be checked
+	unsaved   wait.Signal // the checkpoint must be written
+	staleGate wait.Signal // the edge needs new rules
+	failed    wait.Signal // programming the kernel must be repeated
 }
 
 // Open enforces the saved rules. If nothing is saved, the kernel keeps the rules that it has.
@@ -79,9 +80,9 @@ func Open(cfg Config) (*Firewall, error) {
 		kernel:    k,
 		isKnown:   cfg.Groups.IsKnown,
 		newGroups: make(chan struct{}),
-		unsaved:   make(chan struct{}, 1),
-		staleGate: make(chan struct{}, 1),
-		suspect:   make(chan struct{}, 1),
+		unsaved:   wait.NewSignal(),
+		staleGate: wait.NewSignal(),
+		failed:    wait.NewSignal(),
 		state: state{
 			pods:        cfg.Pods,
 			subnet:      cfg.Subnet,
@@ -103,7 +104,7 @@ func Open(cfg Config) (*Firewall, error) {
 	}
 
 	f.state.expireResolved(time.Now())
-	f.program()
+	f.programOrRetry()
 	f.publishGate()
 
 	return f, nil
@@ -112,19 +113,29 @@ func Open(cfg Config) (*Firewall, error) {
 // Close releases the handles to the kernel. The rules keep working.
 func (f *Firewall) Close() { f.kernel.close() }
 
-// program brings the kernel up to date. After an error, Run tries again. The caller holds mu.
-func (f *Firewall) program() error {
-	if f.failure != nil || !f.isKnown && !f.state.isActive() {
-		return f.failure
+// programOrRetry brings the kernel up to date. After a failure, only Run tries again. The caller holds mu.
+func (f *Firewall) programOrRetry() {
+	if f.failure != nil {
+		return
+	}
+
+	f.program()
+
+	if f.failure != nil {
+		f.failed.Notify()
+	}
+}
+
+// program brings the kernel up to date, and sets failure. The caller holds mu.
+func (f *Firewall) program() {
+	if !f.isKnown && !f.state.isActive() {
+		return // the kernel may have rules that this agent does not know yet
 	}
 
 	f.failure = f.kernel.apply(&f.state)
 	if f.failure != nil {
 		f.log.Warn("programming the access rules failed; retrying", "error", f.failure)
-		time.AfterFunc(retryDelay, func() { notify(f.suspect) })
 	}
-
-	return f.failure
 }
 
 // Failure returns why the rules could not be programmed, or nil.
@@ -146,11 +157,11 @@ func (f *Firewall) SetGroups(s mirror.Snapshot[*api.AccessGroup]) {
 
 	f.isKnown = true
 	if f.state.setGroups(s.Objects) {
-		notify(f.unsaved)
-		notify(f.staleGate)
+		f.unsaved.Notify()
+		f.staleGate.Notify()
 	}
 
-	f.program()
+	f.programOrRetry()
 	close(f.newGroups)
 	f.newGroups = make(chan struct{})
 }
@@ -164,8 +175,8 @@ func (f *Firewall) SetNodes(all []*api.Node) {
 	if !maps.Equal(nodes, f.state.nodes) {
 		f.state.nodes = nodes
 		f.state.changed[allNodes{}] = true
-		f.program()
-		notify(f.staleGate)
+		f.programOrRetry()
+		f.staleGate.Notify()
 	}
 }
 
@@ -189,8 +200,8 @@ func (f *Firewall) SetIPv6(prefix netip.Prefix) {
 	if prefix != f.state.ipv6 {
 		f.state.ipv6 = prefix
 		f.kernel.invalidate()
-		f.program()
-		notify(f.staleGate)
+		f.programOrRetry()
+		f.staleGate.Notify()
 	}
 }
 
@@ -237,12 +248,13 @@ func (f *Firewall) AddPod(p Pod, address netip.Addr) error {
 	f.mu.Lock()
 	isNew := f.state.local[address] != p
 	f.state.local[address], f.state.changed[podAddress(address)] = p, true
-	err := f.program()
+	f.programOrRetry()
+	err := f.failure
 	isActive := f.state.isActive()
 	f.mu.Unlock()
 
 	if isActive && isNew {
-		notify(f.staleGate)
+		f.staleGate.Notify()
 		f.saveOrRetry()
 	}
 
@@ -271,15 +283,15 @@ func (f *Firewall) RemovePod(uid string) error {
 			return err
 		}
 
-		defer notify(f.unsaved)
-		defer notify(f.staleGate)
+		defer f.unsaved.Notify()
+		defer f.staleGate.Notify()
 	}
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.state.local, address)
 	f.state.changed[podAddress(address)] = true
-	f.program()
+	f.programOrRetry()
 
 	return nil
 }

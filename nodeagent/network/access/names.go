@@ -64,11 +64,13 @@ func (f *Firewall) AllowResolved(client netip.Addr, host string, addresses []net
 	expiry := time.Now().Add(min(max(ttl, minNameTTL), maxNameTTL) + expiryStep).Truncate(expiryStep)
 	for _, name.Address = range addresses[:min(len(addresses), maxResolved/2)] {
 		if f.state.addResolved(name, expiry) {
-			notify(f.unsaved)
+			f.unsaved.Notify()
 		}
 	}
 
-	return f.program()
+	f.programOrRetry()
+
+	return f.failure
 }
 
 // addResolved reports whether the name is new or expires later than before.

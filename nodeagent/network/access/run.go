@@ -4,45 +4,64 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
 const (
-	retryDelay = time.Second
-	// restFactor limits each background task to about 5% of a CPU. Other programs may change
-	// their own firewall rules all the time, and reading large tables is expensive.
-	restFactor = 20
-	// maxUpdateRest and maxRepairRest limit that pause, because a task that has waited for the
-	// disk or a lock must not delay the next change of a rule.
-	maxUpdateRest = time.Second
-	maxRepairRest = 10 * time.Second
+	saveRetryDelay = time.Second
+	// pauseFactor limits the updates of the checkpoint and of the edge to about 5% of a CPU each.
+	pauseFactor = 20
+	// maxUpdatePause and maxRepairPause limit the pause after a task, because one that has waited for
+	// the disk or a lock must not delay the next change of a rule.
+	maxUpdatePause = time.Second
+	maxRepairPause = 10 * time.Second
 )
 
 // Run saves the checkpoint, updates the edge, repairs the tables and expires DNS names, until
 // ctx ends.
 func (f *Firewall) Run(ctx context.Context) error {
-	var wg sync.WaitGroup
-	wg.Go(func() { runOnRequest(ctx, f.unsaved, maxUpdateRest, f.saveOrRetry) })
-	wg.Go(func() { runOnRequest(ctx, f.staleGate, maxUpdateRest, f.publishGate) })
-	wg.Go(func() { runOnRequest(ctx, f.suspect, maxRepairRest, func() { f.repair(f.kernel.isIntact) }) })
-	wg.Go(func() { f.watchTables(ctx) })
-
-	for sleep(ctx, expiryStep) {
-		f.mu.Lock()
-		f.state.expireResolved(time.Now())
-		f.program()
-		f.mu.Unlock()
+	repairs := nft.RepairLoop{
+		Watch:     f.kernel.tables[ipv4].Watch,
+		IsMissing: f.areTablesMissing,
+		Check:     f.checkTables,
+		Program:   f.programAgain,
+		Wake:      f.failed,
+		MaxPause:  maxRepairPause,
+		Log:       f.log,
 	}
 
+	var wg sync.WaitGroup
+	wg.Go(func() { runOnRequest(ctx, f.unsaved, f.saveOrRetry) })
+	wg.Go(func() { runOnRequest(ctx, f.staleGate, f.publishGate) })
+	wg.Go(func() { repairs.Run(ctx) })
+	wg.Go(func() { f.expireNames(ctx) })
 	wg.Wait()
+
 	f.saveOrRetry()
 
 	return ctx.Err()
 }
 
+// expireNames removes the addresses of DNS names when they expire, until ctx ends.
+func (f *Firewall) expireNames(ctx context.Context) {
+	for {
+		if err := wait.Sleep(ctx, expiryStep); err != nil {
+			return
+		}
+
+		f.mu.Lock()
+		f.state.expireResolved(time.Now())
+		f.programOrRetry()
+		f.mu.Unlock()
+	}
+}
+
 func (f *Firewall) saveOrRetry() {
 	if err := f.save(); err != nil {
 		f.log.Warn("checkpoint of access rules not saved; retrying", "error", err)
-		time.AfterFunc(retryDelay, func() { notify(f.unsaved) })
+		time.AfterFunc(saveRetryDelay, f.unsaved.Notify)
 	}
 }
 
@@ -50,70 +69,64 @@ func (f *Firewall) publishGate() {
 	f.mu.Lock()
 	gate := f.state.buildGate()
 	f.mu.Unlock()
+
 	f.cfg.GateChanged(gate)
 }
 
-// repair replaces the tables if they fail a check, or if programming them has failed.
-func (f *Firewall) repair(check func() (bool, error)) {
+func (f *Firewall) areTablesMissing() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	if f.kernel.isCurrent {
-		ok, err := check()
-		if ok && err == nil {
-			return
-		}
+	hasTables, err := f.kernel.hasTables()
 
-		f.log.Warn("another program changed the access rules; restoring them", "error", err)
-		f.kernel.invalidate()
-	}
-
-	f.failure = nil
-	f.program()
+	return f.kernel.isCurrent && err == nil && !hasTables
 }
 
-func (f *Firewall) watchTables(ctx context.Context) {
-	for {
-		err := f.kernel.tables[ipv4].Watch(ctx, func() {
-			f.repair(f.kernel.hasTables) // cheap, so it need not wait for its turn
-			notify(f.suspect)
-		})
-		if !sleep(ctx, retryDelay) {
-			return
-		}
+// checkTables compares the tables with the plan. If they differ, the next change replaces them.
+func (f *Firewall) checkTables() (isIntact bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 
-		f.log.Warn("watching the firewall rules failed; retrying", "error", err)
+	if !f.kernel.isCurrent {
+		return true // nothing is programmed yet, or the tables are replaced anyway
 	}
+
+	isIntact, err := f.kernel.isIntact()
+	if isIntact && err == nil {
+		return true
+	}
+
+	f.log.Warn("another program changed the access rules; restoring them", "error", err)
+	f.kernel.invalidate()
+
+	return false
+}
+
+// programAgain brings the kernel up to date, even if the last attempt has failed.
+func (f *Firewall) programAgain() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	f.program()
+
+	return f.failure
 }
 
 // runOnRequest calls task after each request, until ctx ends.
-func runOnRequest(ctx context.Context, requests <-chan struct{}, maxRest time.Duration, task func()) {
+func runOnRequest(ctx context.Context, requests wait.Signal, task func()) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-requests:
-			startedAt := time.Now()
-			task()
-			sleep(ctx, min(restFactor*time.Since(startedAt), maxRest))
+		}
+
+		startedAt := time.Now()
+		task()
+
+		pause := min(pauseFactor*time.Since(startedAt), maxUpdatePause)
+		if err := wait.Sleep(ctx, pause); err != nil {
+			return
 		}
 	}
-}
-
-// notify sends a request to runOnRequest, unless one is waiting.
-func notify(requests chan<- struct{}) {
-	select {
-	case requests <- struct{}{}:
-	default:
-	}
-}
-
-// sleep waits for d, and reports whether ctx is still alive.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-
-	return ctx.Err() == nil
 }

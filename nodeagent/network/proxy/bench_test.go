@@ -58,7 +58,7 @@ func benchProxy(b *testing.B, services int) (*Proxy, func()) {
 		p.Reset(s, e, 1)
 
 		p.ready = false
-		if err := p.program(false); err != nil {
+		if err := p.program(); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -93,7 +93,7 @@ func BenchmarkChange(b *testing.B) {
 				e := manySlice(i%n, i/n+1)
 				p.Endpoints(EndpointsEvent{Type: api.EventPut, Revision: int64(i), Object: e})
 
-				if err := p.program(false); err != nil {
+				if err := p.program(); err != nil {
 					b.Fatal(err)
 				}
 			}

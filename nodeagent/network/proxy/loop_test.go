@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
 // fakeKernel stores rules like the real kernel, and can be made to fail.
@@ -204,7 +205,7 @@ func TestAppliedFollowsTheKernel(t *testing.T) {
 		}
 
 		k.failing = nil
-		pass(p, retryDelay)
+		pass(p, nft.RetryDelay)
 
 		if !slices.Equal(*applied, []int64{7, 8}) || k.replaced != 3 {
 			t.Fatalf("applied %v after the kernel recovered, replaced %d times", *applied, k.replaced)
@@ -282,7 +283,7 @@ func TestTouchedTableIsReplaced(t *testing.T) {
 		}
 
 		k.touched <- struct{}{} // and nobody says so
-		pass(p, checkInterval)
+		pass(p, nft.CheckInterval)
 
 		if k.replaced != was+2 {
 			t.Fatal("a touched table was not found")

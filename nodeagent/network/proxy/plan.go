@@ -125,7 +125,7 @@ func (p *Proxy) applyPlans(plans []servicePlan) delta {
 		p.mu.Lock()
 		maps.Copy(p.dirty, p.contested)
 		p.mu.Unlock()
-		notify(p.wake)
+		p.wake.Notify()
 	}
 
 	var d delta

@@ -26,6 +26,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
 // Changes of services and endpoint slices.
@@ -71,9 +73,9 @@ type Proxy struct {
 	settings       settings
 	hasNewSettings bool // the tables must be replaced
 
-	wake    chan struct{}
+	wake    wait.Signal
 	applied chan int64
-	sweeps  chan struct{}
+	sweeps  wait.Signal
 
 	// The following fields belong to the goroutine of Run.
 	rules           Ruleset
@@ -81,7 +83,6 @@ type Proxy struct {
 	owned           map[api.Ref][]Frontend
 	contested       map[api.Ref]bool // services that need a frontend which another service has
 	ready           bool             // the table was programmed by this Proxy
-	pause           time.Duration    // minimum time between two comparisons of the whole table
 	inherited       Ruleset          // rules of the previous agent, whose slots are kept
 	inheritedActive bool             // the inherited rules are still in the kernel
 }
@@ -125,9 +126,9 @@ func newProxy(cfg Config, k kernel) *Proxy {
 		services:  map[api.Ref]*api.Service{},
 		endpoints: map[api.Ref]map[string]*api.Endpoints{},
 		dirty:     map[api.Ref]bool{},
-		wake:      make(chan struct{}, 1),
+		wake:      wait.NewSignal(),
 		applied:   make(chan int64, 1),
-		sweeps:    make(chan struct{}, 1),
+		sweeps:    wait.NewSignal(),
 		rules:     Ruleset{},
 		owner:     map[Frontend]api.Ref{},
 		owned:     map[api.Ref][]Frontend{},
@@ -159,7 +160,7 @@ func (p *Proxy) Reset(services []*api.Service, endpoints []*api.Endpoints, revis
 	p.revision = revision
 	p.mustAck = revision > 0
 	p.mu.Unlock()
-	notify(p.wake)
+	p.wake.Notify()
 }
 
 // Service takes in a change of a service.
@@ -178,7 +179,7 @@ func (p *Proxy) Service(ev ServiceEvent) {
 
 	p.dirty[ref] = true
 	p.mu.Unlock()
-	notify(p.wake)
+	p.wake.Notify()
 }
 
 // Endpoints takes in a change of an endpoint slice.
@@ -202,7 +203,7 @@ func (p *Proxy) Endpoints(ev EndpointsEvent) {
 	p.revision = max(p.revision, ev.ResumeFrom())
 	p.mustAck = p.mustAck || ev.Type == api.EventBookmark
 	p.mu.Unlock()
-	notify(p.wake)
+	p.wake.Notify()
 }
 
 // refOf returns a reference without the kind.
@@ -223,20 +224,12 @@ func (p *Proxy) putSlice(e *api.Endpoints) {
 	p.endpoints[ref][e.Meta.Name] = e
 }
 
-// notify sends to a channel of size one, unless a value is already waiting.
-func notify(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}
-
 const (
+	// retryDelay is the time until Applied is called again after an error.
 	retryDelay = time.Second
 	// sweepPause is the delay before each sweep, so that packets on their way arrive, and
 	// the minimum time between two sweeps.
-	sweepPause    = 100 * time.Millisecond
-	checkInterval = 5 * time.Minute // between comparisons of the table without an event
+	sweepPause = 100 * time.Millisecond
 )
 
 // inheritRules reads the rules of the previous agent. If there are none, it must not wait
@@ -263,64 +256,22 @@ func (p *Proxy) inheritRules() error {
 
 // Run programs the services until ctx ends.
 func (p *Proxy) Run(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
+	loop := nft.RepairLoop{
+		Watch:     p.watch,
+		IsMissing: p.isTableMissing,
+		Check:     p.checkTable,
+		Program:   p.programAndReport,
+		Wake:      p.wake,
+		Log:       p.log,
+	}
+
 	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer cancel()
-	changed := make(chan struct{}, 1)
 	wg.Go(func() { p.reportApplied(ctx) })
 	wg.Go(func() { p.sweepConnections(ctx) })
+	wg.Go(func() { loop.Run(ctx) })
+	wg.Wait()
 
-	if p.watch != nil {
-		wg.Go(func() { p.watchTable(ctx, changed) })
-	}
-
-	retry := newStoppedTimer()
-	nextCheck := time.NewTimer(checkInterval)
-	defer retry.Stop()
-	defer nextCheck.Stop()
-
-	var noCheckBefore time.Time
-	for {
-		check := false
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-p.wake:
-		case <-retry.C:
-		case <-changed:
-			if ok, err := p.kernel.exists(); ok || err != nil {
-				nextCheck.Reset(time.Until(noCheckBefore))
-			} else {
-				check = true // the table was deleted, which is visible without reading it
-			}
-		case <-nextCheck.C:
-			check = true
-		}
-
-		err := p.program(check)
-		p.mu.Lock()
-		p.failure = err
-		p.mu.Unlock()
-
-		if err != nil {
-			p.log.Warn("programming the services failed; retrying", "error", err)
-			p.ready = false // the next attempt replaces the whole table
-			retry.Reset(retryDelay)
-		}
-
-		if check {
-			noCheckBefore = time.Now().Add(p.pause)
-			nextCheck.Reset(checkInterval)
-		}
-	}
-}
-
-func newStoppedTimer() *time.Timer {
-	t := time.NewTimer(time.Hour)
-	t.Stop()
-
-	return t
+	return ctx.Err()
 }
 
 // sendNewest replaces the value in a channel of size one. Only one goroutine may send.
@@ -347,101 +298,154 @@ func (p *Proxy) observeDuration(took time.Duration) {
 	}
 }
 
-// program updates the kernel to the current services. With check, it first compares the
-// table with the expected rules.
-func (p *Proxy) program(check bool) error {
+// programAndReport programs the services, and sets Failure.
+func (p *Proxy) programAndReport() error {
+	err := p.program()
+	if err != nil {
+		p.log.Warn("programming the services failed; retrying", "error", err)
+		p.ready = false // the next attempt replaces the whole table
+	}
+
 	p.mu.Lock()
-	known := p.known
-	fromDisk := p.revision == 0
-	p.mu.Unlock()
+	defer p.mu.Unlock()
 
-	if !known || fromDisk && p.hasInheritedRules(check) {
-		return nil // the inherited rules are the newest information
+	p.failure = err
+
+	return err
+}
+
+// program updates the kernel to the current services.
+func (p *Proxy) program() error {
+	work, ok := p.takeWork()
+	if !ok {
+		return nil
 	}
 
-	p.inheritedActive = false
-	p.mu.Lock()
-	plans := p.planServices()
-	revision := p.revision
-	mustAck := p.mustAck
-	settings := p.settings
-	p.ready = p.ready && !p.hasNewSettings
-	p.mustAck = false
-	p.hasNewSettings = false
-	p.mu.Unlock()
+	changed := p.applyPlans(work.plans)
 
-	if p.ready && check {
-		if ok, err := p.checkTable(p.rules); err != nil || !ok {
-			p.log.Warn("another program changed the rules of services; restoring them", "error", err)
-			p.ready = false
-		}
+	var err error
+	if p.ready {
+		err = p.updateTables(changed)
+	} else {
+		err = p.replaceTables(work.settings)
 	}
 
-	d := p.applyPlans(plans)
-	startedAt := time.Now()
-	switch {
-	case !p.ready:
-		if err := p.kernel.replace(p.rules, settings); err != nil {
-			return p.deferAck(mustAck, err)
-		}
+	if err != nil {
+		p.mu.Lock()
+		p.mustAck = p.mustAck || work.mustAck // the next success acknowledges the revision
+		p.mu.Unlock()
 
-		p.ready = true
-		p.inherited = nil
-		p.requestSweep(maps.Clone(p.rules))
-		p.observeDuration(time.Since(startedAt))
-		p.log.Info("services programmed", "frontends", len(p.rules), "took", time.Since(startedAt))
-	case len(d) > 0:
-		if err := p.kernel.update(d); err != nil {
-			return p.deferAck(mustAck, err)
-		}
-
-		p.observeDuration(time.Since(startedAt))
-		p.requestSweep(d.listSweepTargets())
-
-		if p.log.IsDebug() {
-			p.log.Debug("services changed", "plan", d.String())
-		}
+		return err
 	}
 
-	if mustAck && revision > 0 {
-		sendNewest(p.applied, revision)
+	if work.mustAck && work.revision > 0 {
+		sendNewest(p.applied, work.revision)
 	}
 
 	return nil
 }
 
-// checkTable compares the table with rules, and sets the time until the next comparison.
-// Others may change their own rules all the time, and reading a large table is expensive.
-// After a damage, the next one may follow soon.
-func (p *Proxy) checkTable(rules Ruleset) (intact bool, err error) {
-	startedAt := time.Now()
-
-	intact, err = p.kernel.intact(rules)
-	p.pause = time.Since(startedAt)
-	if intact {
-		p.pause *= 20
-	}
-
-	return intact, err
+// pendingWork is what has changed since the kernel was last programmed.
+type pendingWork struct {
+	plans    []servicePlan
+	settings settings
+	revision int64 // of the endpoints
+	mustAck  bool  // the revision must be passed to Applied
 }
 
-// hasInheritedRules reports whether the rules of the previous agent are still in the
-// kernel. They are newer than the services on disk.
-func (p *Proxy) hasInheritedRules(check bool) bool {
-	if !p.inheritedActive || !check {
-		return p.inheritedActive
+// takeWork returns the pending changes, and clears them. ok is false while the kernel has the
+// newest information: the rules of the previous agent are newer than the services on disk.
+func (p *Proxy) takeWork() (work pendingWork, ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	prefersInherited := p.revision == 0 && p.inheritedActive
+	if !p.known || prefersInherited {
+		return pendingWork{}, false
 	}
 
-	ok, err := p.checkTable(p.inherited)
-	if err != nil || !ok {
-		p.log.Warn(
-			"another program changed the rules of services, and no server answers; restoring the services saved on disk",
-			"error",
-			err,
-		)
+	work = pendingWork{
+		plans:    p.planServices(),
+		settings: p.settings,
+		revision: p.revision,
+		mustAck:  p.mustAck,
 	}
 
-	return err == nil && ok
+	if p.hasNewSettings {
+		p.ready = false
+	}
+
+	p.inheritedActive = false
+	p.mustAck = false
+	p.hasNewSettings = false
+
+	return work, true
+}
+
+func (p *Proxy) replaceTables(s settings) error {
+	startedAt := time.Now()
+	if err := p.kernel.replace(p.rules, s); err != nil {
+		return err
+	}
+
+	p.ready = true
+	p.inherited = nil
+	p.requestSweep(p.rules)
+
+	took := time.Since(startedAt)
+	p.observeDuration(took)
+	p.log.Info("services programmed", "frontends", len(p.rules), "took", took)
+
+	return nil
+}
+
+func (p *Proxy) updateTables(changed delta) error {
+	if len(changed) == 0 {
+		return nil
+	}
+
+	startedAt := time.Now()
+	if err := p.kernel.update(changed); err != nil {
+		return err
+	}
+
+	p.observeDuration(time.Since(startedAt))
+	p.requestSweep(changed.listSweepTargets())
+
+	if p.log.IsDebug() {
+		p.log.Debug("services changed", "plan", changed.String())
+	}
+
+	return nil
+}
+
+// isTableMissing reports whether the table was deleted, which is visible without reading it.
+func (p *Proxy) isTableMissing() bool {
+	exists, err := p.kernel.exists()
+	return err == nil && !exists
+}
+
+// checkTable compares the table with the expected rules. If they differ, program replaces it.
+func (p *Proxy) checkTable() (isIntact bool) {
+	expected := p.rules
+	switch {
+	case p.inheritedActive:
+		expected = p.inherited
+	case !p.ready:
+		return true // the table is replaced anyway
+	}
+
+	isIntact, err := p.kernel.intact(expected)
+	if isIntact && err == nil {
+		return true
+	}
+
+	p.log.Warn("another program changed the rules of services; restoring them",
+		"from_disk", p.inheritedActive, "error", err)
+	p.ready = false
+	p.inheritedActive = false
+
+	return false
 }
 
 // requestSweep schedules a sweep of the connections to frontends.
@@ -457,17 +461,7 @@ func (p *Proxy) requestSweep(stale Ruleset) {
 
 	maps.Copy(p.stale, stale)
 	p.mu.Unlock()
-	notify(p.sweeps)
-}
-
-// deferAck makes the next successful update acknowledge the revision that could not be
-// programmed.
-func (p *Proxy) deferAck(mustAck bool, err error) error {
-	p.mu.Lock()
-	p.mustAck = p.mustAck || mustAck
-	p.mu.Unlock()
-
-	return err
+	p.sweeps.Notify()
 }
 
 // reportApplied passes programmed revisions to Applied. It has its own goroutine, so that
@@ -508,7 +502,7 @@ func (p *Proxy) sweepConnections(ctx context.Context) {
 		case <-p.sweeps:
 		}
 
-		if !sleep(ctx, sweepPause) {
+		if err := wait.Sleep(ctx, sweepPause); err != nil {
 			return
 		}
 
@@ -526,30 +520,8 @@ func (p *Proxy) sweepConnections(ctx context.Context) {
 			p.log.Debug("removed stale connections", "count", n)
 		}
 
-		if !sleep(ctx, sweepPause) {
+		if err := wait.Sleep(ctx, sweepPause); err != nil {
 			return
 		}
-	}
-}
-
-// sleep reports whether d has passed before ctx ended.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
-func (p *Proxy) watchTable(ctx context.Context, changed chan struct{}) {
-	for ctx.Err() == nil {
-		err := p.watch(ctx, func() { notify(changed) })
-		if ctx.Err() != nil {
-			return
-		}
-
-		p.log.Warn("watching the firewall rules failed; retrying", "error", err)
-		sleep(ctx, retryDelay)
 	}
 }

@@ -45,6 +45,6 @@ func (p *Proxy) SetNetwork(spec api.NetworkSpec) {
 		p.settings = next
 		p.hasNewSettings = true
 		p.allDirty = true
-		notify(p.wake)
+		p.wake.Notify()
 	}
 }
