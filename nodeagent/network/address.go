@@ -7,7 +7,8 @@ import (
 	"io/fs"
 	"net/netip"
 	"os"
-	"path/filepath"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 // lease is a pod's claim on an address. It has no address if the pod uses the node's
@@ -123,28 +124,13 @@ func nextAddress(subnet netip.Prefix, last netip.Addr, used map[netip.Addr]bool)
 	return netip.Addr{}, false
 }
 
-// save replaces the file atomically.
+// save replaces the file, and waits for the disk. The file must survive a power loss: a pod keeps its
+// address across a reboot, and its endpoints would otherwise lead to the pod that gets the address next.
 func (l *leases) save() error {
-	b, err := json.Marshal(l)
+	content, err := json.Marshal(l)
 	if err != nil {
-		return err
+		return fmt.Errorf("encode %s: %w", l.path, err)
 	}
 
-	if err := os.MkdirAll(filepath.Dir(l.path), 0o700); err != nil {
-		return err
-	}
-
-	tmp := l.path + ".new"
-
-	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-
-	_, err = f.Write(b)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-
-	return os.Rename(tmp, l.path)
+	return atomicfile.Write(l.path, content)
 }
