@@ -17,12 +17,11 @@ const (
 	PathDirect    Path = "direct" // a plain route
 	PathVXLAN     Path = "vxlan"
 	PathWireGuard Path = "wireguard"
-	PathNone      Path = "none" // a tunnel is needed, but one of the nodes has none
 )
 
 // NodeNetwork describes how a node is connected to the other nodes.
 type NodeNetwork struct {
-	PublicKey string     `json:"public_key,omitempty" doc:"WireGuard public key of the node. Nodes of versions without tunnels have none."`
+	PublicKey string     `json:"public_key,omitempty" doc:"WireGuard public key of the node."`
 	Encrypted bool       `json:"encrypted,omitempty" doc:"The node exchanges packets with the pods of other nodes only through WireGuard."`
 	Paths     []NodePath `json:"paths,omitempty" doc:"How the node reaches the pods of other nodes."`
 }
@@ -33,7 +32,7 @@ const MaxPathNodes = 8
 
 // NodePath lists the nodes that a node reaches in the same way.
 type NodePath struct {
-	Path   Path     `json:"path" doc:"direct: a plain route. vxlan, wireguard: a tunnel. none: a tunnel is needed, but one of the nodes has none." enum:"direct,vxlan,wireguard,none"`
+	Path   Path     `json:"path" doc:"direct: a plain route. vxlan, wireguard: a tunnel." enum:"direct,vxlan,wireguard"`
 	Public bool     `json:"public,omitempty" doc:"The tunnel leads to the public addresses of the nodes."`
 	Nodes  []string `json:"nodes" doc:"Names of the nodes, at most 8."`
 	More   bool     `json:"more,omitempty" doc:"The path leads to more nodes than are listed."`

@@ -49,9 +49,8 @@ func (f *firewall) isIntact() bool {
 func (f *firewall) assert(s settings, peers []peer) (err error) {
 	nodes := map[netip.Addr]bool{}
 	for _, p := range peers {
-		if p.hasTunnels() { // other nodes do not stop the VXLAN packets of their pods
-			nodes[p.Address], nodes[p.Public] = true, true
-		}
+		nodes[p.Address] = true
+		nodes[p.Public] = true
 	}
 
 	delete(nodes, netip.Addr{})

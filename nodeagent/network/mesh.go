@@ -146,9 +146,7 @@ func (m *mesh) choosePaths(peers []peer) {
 		r, err := m.nl.RouteGet(p.Address.AsSlice())
 		peers[i].IsOnLink = err == nil && len(r) == 1 && r[0].Type == unix.RTN_UNICAST && r[0].Gw == nil &&
 			r[0].Via == nil
-		if p.hasTunnels() {
-			targets = append(targets, peers[i].Peer)
-		}
+		targets = append(targets, peers[i].Peer)
 	}
 
 	choices := m.prober.SetPeers(targets, m.isEncrypted)
@@ -160,11 +158,10 @@ func (m *mesh) choosePaths(peers []peer) {
 	for i := range peers {
 		p := &peers[i]
 		p.path, p.endpoint = planPath(*p, choices[p.Subnet], m.settings)
-		switch was, isKnown := previous[p.name]; {
-		case was.path == p.path && was.endpoint == p.endpoint:
-		case p.path == api.PathNone:
-			m.log.Warn("no route to the pods of a node, because its version has no tunnels; upgrade it", "node", p.name)
-		case isKnown:
+
+		was, isKnown := previous[p.name]
+		hasChanged := was.path != p.path || was.endpoint != p.endpoint
+		if isKnown && hasChanged {
 			m.log.Info("path to a node changed", "node", p.name, "path", p.path, "address", p.endpoint)
 		}
 	}

@@ -31,7 +31,7 @@ type node struct {
 	cfg Config
 }
 
-// nodes opens the network on n machines. They see each other as versions without tunnels.
+// nodes opens the network on n machines. Until it runs, no probe changes the direct routes between them.
 func nodes(t testing.TB, n int) []*node {
 	var all []*node
 	var objects []*api.Node
@@ -450,9 +450,7 @@ func (n *node) whole(t *testing.T, pods map[string]netip.Addr) string {
 
 func TestStrangeNextHopIsNoError(t *testing.T) {
 	n := nodes(t, 1)[0]
-	o := &api.Node{Effective: api.NodeSpec{Subnet: "10.244.9.0/24"}, Status: api.NodeStatus{Address: "203.0.113.9"}}
-	o.Meta.Name = "far"
-	n.SetNodes([]*api.Node{o})
+	n.SetNodes([]*api.Node{newObject("far", "10.244.9.0/24", "203.0.113.9")})
 	must(t, n.Assert())
 	must(t, n.Assert())
 }

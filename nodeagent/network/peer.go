@@ -26,9 +26,6 @@ type peer struct {
 	endpoint netip.Addr
 }
 
-// hasTunnels reports whether the peer's version supports VXLAN and WireGuard.
-func (p peer) hasTunnels() bool { return p.key != wgtypes.Key{} }
-
 // problem is the reason why there is no route to a node's pods.
 type problem struct{ node, text string }
 
@@ -42,8 +39,9 @@ func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, 
 	keys := map[wgtypes.Key]bool{}
 	for _, node := range nodes {
 		subnet := cmp.Or(node.Effective.Subnet, node.Spec.Subnet)
-		if node.Meta.Name == self || subnet == "" || node.Status.Address == "" {
-			continue // this node, or one that has not reported its status yet
+		hasReported := subnet != "" && node.Status.Address != "" && node.Status.Network.PublicKey != ""
+		if node.Meta.Name == self || !hasReported {
+			continue
 		}
 
 		p, err := parsePeer(node, subnet)
@@ -52,7 +50,7 @@ func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, 
 			problems = append(problems, problem{p.name, err.Error()})
 		case subnets[p.Subnet] || p.Subnet.Overlaps(own):
 			problems = append(problems, problem{p.name, fmt.Sprintf("subnet %s belongs to another node", p.Subnet)})
-		case p.hasTunnels() && keys[p.key]:
+		case keys[p.key]:
 			problems = append(problems, problem{
 				p.name,
 				"its WireGuard key belongs to another node: delete network/" + keyFile +
@@ -86,8 +84,8 @@ func parsePeer(node *api.Node, subnet string) (p peer, err error) {
 		p.Public = public
 	}
 
-	if key, err := wgtypes.ParseKey(st.Network.PublicKey); err == nil {
-		p.key = key
+	if p.key, err = wgtypes.ParseKey(st.Network.PublicKey); err != nil {
+		return p, fmt.Errorf("public key must be a WireGuard key, got %q", st.Network.PublicKey)
 	}
 
 	return p, nil
@@ -139,11 +137,9 @@ func (s settings) toIPv6(p netip.Prefix) netip.Prefix {
 // planPath returns the path to a peer, and the address at which it ends.
 func planPath(p peer, probed pathprobe.Candidate, s settings) (api.Path, netip.Addr) {
 	switch {
-	case !p.hasTunnels() && (s.isEncrypted || !p.IsOnLink):
-		return api.PathNone, p.Address
 	case s.isEncrypted:
 		return api.PathWireGuard, p.Endpoint(probed)
-	case !p.hasTunnels() || probed == pathprobe.Direct:
+	case probed == pathprobe.Direct:
 		return api.PathDirect, p.Address
 	}
 
@@ -169,7 +165,7 @@ func planPeerRoutes(p peer, s settings, links tunnelLinks) (routes []route) {
 			routes = append(routes, route{dst: dst, link: links.wireguard, mtu: mtu})
 		case p.path == api.PathDirect && dst.Addr().Is4():
 			routes = append(routes, route{dst: dst, via: p.Address})
-		case p.hasTunnels() && links.vxlan != 0:
+		case links.vxlan != 0:
 			routes = append(routes, route{dst: dst, via: vxlanNextHop(p.Subnet, dst), link: links.vxlan, mtu: mtu})
 		}
 	}

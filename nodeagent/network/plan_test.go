@@ -1,6 +1,7 @@
 package network
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -96,17 +97,17 @@ func newObject(name, subnet, address string) *api.Node {
 	n.Meta.Name = name
 	n.Effective.Subnet = subnet
 	n.Status.Address = address
+	n.Status.Network.PublicKey = wgtypes.Key(sha256.Sum256([]byte(name))).String()
 
 	return n
 }
 
-// newObjects returns nodes with tunnels, the oldest first.
+// newObjects returns nodes, the oldest first.
 func newObjects(count int) (all []*api.Node) {
 	for i := range count {
 		n := newObject(fmt.Sprint("w", i), fmt.Sprintf("10.%d.%d.0/24", i/256, i%256),
 			fmt.Sprintf("198.18.%d.%d", i/256, i%256))
 		n.Meta.CreatedAt = time.Unix(int64(i), 0)
-		n.Status.Network.PublicKey = wgtypes.Key{1, byte(i / 256), byte(i)}.String()
 		all = append(all, n)
 	}
 
@@ -120,12 +121,13 @@ func TestJoinsDoNotChangeStatus(t *testing.T) {
 	}
 }
 
-// A new node does not know the settings yet. One peer encrypts, one has no tunnels, and one
-// claims the key of the first.
+// A new node does not know the settings yet. One peer encrypts, one has not reported its key, and
+// one claims the key of the first.
 func TestEncryptionHasNoFallback(t *testing.T) {
 	all := newObjects(3)
 	all[0].Status.Network.Encrypted = true
-	all[1].Status.Network, all[2].Status.Network = api.NodeNetwork{}, all[0].Status.Network
+	all[1].Status.Network = api.NodeNetwork{}
+	all[2].Status.Network = all[0].Status.Network
 
 	peers, _ := planPeers("", netip.Prefix{}, all)
 	s := planSettings(nil, peers)

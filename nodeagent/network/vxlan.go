@@ -48,10 +48,6 @@ func (m *mesh) assertVXLAN(source netip.Addr, mtu int) error {
 	// Peers with a direct path get entries, too. So a change of the path only replaces a route.
 	want := map[neighbour]bool{}
 	for _, p := range m.peers {
-		if !p.hasTunnels() {
-			continue
-		}
-
 		mac := string(vxlanMAC(p.Subnet))
 		want[neighbour{p.endpoint, mac, true}] = true
 		for _, dst := range m.dualStack(p.Subnet) {

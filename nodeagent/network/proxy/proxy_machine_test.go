@@ -84,6 +84,7 @@ func newCluster(t testing.TB, nodes int) *cluster {
 			t.Fatal(err)
 		}
 
+		o.Status.Network = n.network.Status()
 		c.nodes = append(c.nodes, n)
 	}
 

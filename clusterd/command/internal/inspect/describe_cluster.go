@@ -117,11 +117,8 @@ func formatPaths(paths []api.NodePath) []string {
 			nodes += " and more"
 		}
 
-		switch {
-		case p.Public:
+		if p.Public {
 			nodes += " (public address)"
-		case p.Path == api.PathNone:
-			nodes += " (needs a tunnel: upgrade nodeagent there)"
 		}
 
 		fields = append(fields, string(p.Path), nodes)
