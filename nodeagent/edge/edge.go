@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package edge is the reverse proxy that serves routes. It sends requests directly to ready
 // pods.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package network provides the pod network of a node. Each pod has a network namespace
 // with an address, and routes to other pods, services and the world.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package access enforces the access rules of apps, jobs and namespaces on one node, with
 // nftables (see table.go). Package netpolicy defines what the rules mean.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package announce holds the external addresses that the leader has assigned to this node. It
 // adds them to the node's links, and notifies the neighbours with gratuitous ARP and unsolicited
 // neighbour advertisements. The proxy forwards their connections.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package networktest simulates machines with network namespaces. They are connected by a
 // switch. Everything in them is removed when the test ends, because only open files of
 // the test keep the namespaces alive.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package nft programs an nftables table that has fixed rules and changing sets.
 //
 // Invariants:

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package proxy distributes connections to a service's virtual IP, external address or node
 // port to the service's pods. The kernel does the work: the proxy keeps an nftables table for
 // each version of IP up to date with the services and their endpoints (see table.go).

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package wireguard runs the WireGuard link of a node: in the kernel if that supports it, and
 // otherwise in a separate process.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package upstream balances requests over the pods of a service, and keeps the connections
 // to them.
 package upstream
