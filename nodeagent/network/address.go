@@ -34,12 +34,14 @@ type leases struct {
 
 func openLeases(path string, subnet netip.Prefix) (*leases, error) {
 	l := &leases{path: path, subnet: subnet.Masked()}
-	switch b, err := os.ReadFile(path); {
-	case errors.Is(err, fs.ErrNotExist):
-	case err != nil:
-		return nil, err
-	default:
-		if err := json.Unmarshal(b, l); err != nil {
+
+	content, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read the addresses of pods: %w", err)
+	}
+
+	if err == nil {
+		if err := json.Unmarshal(content, l); err != nil {
 			return nil, fmt.Errorf("%s: %w: remove the file when no pod is running on the node", path, err)
 		}
 	}
@@ -52,14 +54,14 @@ func openLeases(path string, subnet netip.Prefix) (*leases, error) {
 }
 
 // acquire returns the lease of a pod, and creates it if there is none.
-func (l *leases) acquire(uid, hostname string, hostNetwork bool) (lease, error) {
+func (l *leases) acquire(uid string, spec SandboxSpec) (lease, error) {
 	if existing, ok := l.Pods[uid]; ok {
 		return existing, nil
 	}
 
 	before := l.Last
-	next := lease{Hostname: hostname}
-	if !hostNetwork {
+	next := lease{Hostname: spec.Hostname}
+	if !spec.HostNetwork {
 		used := make(map[netip.Addr]bool, len(l.Pods))
 		for _, p := range l.Pods {
 			used[p.IP] = true

@@ -3,12 +3,12 @@
 package network
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"reflect"
 	"sync"
 	"time"
@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
 )
@@ -24,7 +25,8 @@ import (
 const (
 	eventDelay     = 20 * time.Millisecond // a flush causes many events, which are handled together
 	assertInterval = 30 * time.Second      // without events
-	maxCheckPause  = time.Second           // between two checks of the firewall
+	retryDelay     = time.Second
+	maxCheckPause  = time.Second // between two checks of the firewall
 )
 
 // Run restores the network whenever a link, an address, a route or the firewall changes. It
@@ -32,13 +34,14 @@ const (
 func (n *Network) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	wg.Go(func() { n.mesh.prober.Run(ctx) })
 	wg.Go(func() { n.mesh.mtuProber.Run(ctx) })
 	wg.Go(func() { n.mesh.socket.receive(ctx, n.mesh.handleProbe) })
 	wg.Go(func() { n.watchFirewall(ctx) })
 
 	for ctx.Err() == nil {
-		err := n.watch(ctx)
+		err := n.watchLinks(ctx)
 		if ctx.Err() != nil {
 			break
 		}
@@ -47,10 +50,7 @@ func (n *Network) Run(ctx context.Context) error {
 		// so no change is missed.
 		n.log.Debug("watch of links and routes ended", "error", err)
 
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
+		_ = wait.Sleep(ctx, retryDelay) // the loop checks ctx
 	}
 
 	return ctx.Err()
@@ -90,46 +90,74 @@ func (n *Network) checkFirewall() (isIntact bool) {
 	return isIntact
 }
 
-func (n *Network) watch(ctx context.Context) error {
+// subscription has the changes of links, addresses and routes.
+type subscription struct {
+	links  chan netlink.LinkUpdate
+	addrs  chan netlink.AddrUpdate
+	routes chan netlink.RouteUpdate
+}
+
+// subscribe receives changes until done is closed.
+func (n *Network) subscribe(done <-chan struct{}) (*subscription, error) {
+	s := &subscription{
+		links:  make(chan netlink.LinkUpdate, 64),
+		addrs:  make(chan netlink.AddrUpdate, 64),
+		routes: make(chan netlink.RouteUpdate, 64),
+	}
+
+	err := netlink.LinkSubscribeWithOptions(s.links, done, netlink.LinkSubscribeOptions{Namespace: &n.ns})
+	if err != nil {
+		return nil, fmt.Errorf("subscribe to links: %w", err)
+	}
+
+	err = netlink.AddrSubscribeWithOptions(s.addrs, done, netlink.AddrSubscribeOptions{Namespace: &n.ns})
+	if err != nil {
+		return nil, fmt.Errorf("subscribe to addresses: %w", err)
+	}
+
+	err = netlink.RouteSubscribeWithOptions(s.routes, done, netlink.RouteSubscribeOptions{Namespace: &n.ns})
+	if err != nil {
+		return nil, fmt.Errorf("subscribe to routes: %w", err)
+	}
+
+	return s, nil
+}
+
+// watchLinks restores the network at once and after each change, until ctx or the subscription ends.
+func (n *Network) watchLinks(ctx context.Context) error {
 	done := make(chan struct{})
 	defer close(done)
-	var (
-		links  = make(chan netlink.LinkUpdate, 64)
-		addrs  = make(chan netlink.AddrUpdate, 64)
-		routes = make(chan netlink.RouteUpdate, 64)
-	)
 
-	err := errors.Join(
-		netlink.LinkSubscribeWithOptions(links, done, netlink.LinkSubscribeOptions{Namespace: &n.ns}),
-		netlink.AddrSubscribeWithOptions(addrs, done, netlink.AddrSubscribeOptions{Namespace: &n.ns}),
-		netlink.RouteSubscribeWithOptions(routes, done, netlink.RouteSubscribeOptions{Namespace: &n.ns}),
-	)
+	changes, err := n.subscribe(done)
 	if err != nil {
-		return fmt.Errorf("subscribe: %w", err)
+		return err
 	}
 
 	ticker := time.NewTicker(assertInterval)
 	defer ticker.Stop()
+
 	next := time.NewTimer(0)
 	defer next.Stop()
+
 	// Checking the tunnels takes longer with every node, so changes of pods do not cause it.
 	onlyPods := false
 	for {
-		ok := true
+		isSubscribed := true
 		isOfPod := false
 		delay := eventDelay
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case e, isOpen := <-links:
-			ok = isOpen
-			isOfPod = isOpen && hostLinkRE.MatchString(e.Attrs().Name)
-		case e, isOpen := <-addrs:
-			ok = isOpen
-			isOfPod = e.LinkAddress.IP.IsLinkLocalUnicast()
-		case e, isOpen := <-routes:
-			ok = isOpen
-			isOfPod = e.Protocol == protocol || e.Family == unix.AF_INET6 // no influence on paths
+		case event, isOpen := <-changes.links:
+			isSubscribed = isOpen
+			isOfPod = isOpen && hostLinkRE.MatchString(event.Attrs().Name)
+		case event, isOpen := <-changes.addrs:
+			isSubscribed = isOpen
+			isOfPod = event.LinkAddress.IP.IsLinkLocalUnicast()
+		case event, isOpen := <-changes.routes:
+			isSubscribed = isOpen
+			isOfPod = event.Protocol == protocol || event.Family == unix.AF_INET6 // no influence on paths
 		case <-ticker.C:
 			delay = 0
 		case <-n.wake:
@@ -145,13 +173,13 @@ func (n *Network) watch(ctx context.Context) error {
 			onlyPods = err == nil
 			if err != nil {
 				n.log.Warn("restoring the pod network failed; retrying", "error", err)
-				next.Reset(time.Second)
+				next.Reset(retryDelay)
 			}
 
 			continue
 		}
 
-		if !ok {
+		if !isSubscribed {
 			return errors.New("subscription closed")
 		}
 
@@ -164,15 +192,19 @@ func (n *Network) watch(ctx context.Context) error {
 // all of them exist.
 func (n *Network) Assert() error {
 	n.assertMesh()
-	return errors.Join(n.assertLocal(), n.Failure())
+	err := n.assertLocal()
+
+	return errors.Join(err, n.Failure())
 }
 
 // assertMesh restores the tunnels and the firewall, and sets Failure.
 func (n *Network) assertMesh() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	n.hasPeers = n.peers.Load() != nil
 	peers := api.Deref(n.peers.Load())
+
 	err := runInNamespace(n.ns, func() error { return n.mesh.assert(peers, planSettings(n.spec.Load(), peers)) })
 	n.failure.Store(&err)
 }
@@ -195,16 +227,26 @@ func (n *Network) assertLocal() error {
 		want = append(want, route{dst: n.cfg.Services.Masked(), link: lo.Attrs().Index})
 	}
 
-	err = errors.Join(podErr, n.assertForwarding(), n.assertGateway(lo), n.assertRoutes(append(want, n.mesh.routes...)))
+	want = append(want, n.mesh.routes...)
+
+	// A failed step does not stop the next ones.
+	errs := []error{podErr}
+	errs = append(errs, n.assertForwarding())
+	errs = append(errs, n.assertGateway(lo))
+	errs = append(errs, n.assertRoutes(want))
+
 	if !n.mesh.isEncrypted { // only now that no route needs it
-		err = errors.Join(err, removeLink(n.nl, wireguard.LinkName))
+		errs = append(errs, removeLink(n.nl, wireguard.LinkName))
 	}
 
-	if status := n.mesh.status(); !reflect.DeepEqual(n.status.Swap(&status), &status) {
+	status := n.mesh.status()
+
+	previous := n.status.Swap(&status)
+	if !reflect.DeepEqual(previous, &status) {
 		n.statusChanged()
 	}
 
-	return err
+	return errors.Join(errs...)
 }
 
 // assertPods reconnects pods that have lost their link, removes links without a pod, and
@@ -217,8 +259,8 @@ func (n *Network) assertPods() (want []route, err error) {
 
 	podLinks := map[string]*netlink.LinkAttrs{}
 	for _, l := range links {
-		if a := l.Attrs(); l.Type() == "veth" && hostLinkRE.MatchString(a.Name) {
-			podLinks[a.Name] = a
+		if isPodLink(l) {
+			podLinks[l.Attrs().Name] = l.Attrs()
 		}
 	}
 
@@ -229,45 +271,20 @@ func (n *Network) assertPods() (want []route, err error) {
 		}
 
 		name := hostLink(uid)
-		a := podLinks[name]
+		link := podLinks[name]
 		delete(podLinks, name)
 
 		if !isPinned(n.dir(uid)) {
 			continue // its sandbox was not created since the reboot
 		}
 
-		if a == nil || a.Flags&net.FlagUp == 0 {
-			if err := n.connectPod(uid, l.IP); err != nil {
-				errs = append(errs, fmt.Errorf("network of pod %s: %w", uid, err))
-				continue
-			}
-
-			link, err := n.nl.LinkByName(name)
-			if err != nil {
-				errs = append(errs, fmt.Errorf("link %s: %w", name, err))
-				continue
-			}
-
-			n.log.Info("network of a pod restored", "uid", uid, "ip", l.IP)
-			a = link.Attrs()
-		}
-
-		addresses := n.mesh.dualStack(hostPrefix(l.IP))
-		if has, ok := n.podIPv6[uid]; !ok || has != n.mesh.ipv6 {
-			// The node stays ready, because a pod with NET_ADMIN can cause it.
-			if err := n.configureIPv6(uid, l.IP, a); err != nil {
-				n.log.Warn("IPv6 of a pod not configured", "uid", uid, "error", err)
-				addresses = addresses[:1]
-			}
-		}
-
-		for _, p := range addresses {
-			want = append(want, podRoute(p.Addr(), a.Index))
-		}
+		routes, err := n.assertPod(uid, l.IP, link)
+		errs = append(errs, err)
+		want = append(want, routes...)
 	}
 
 	for name, a := range podLinks { // a namespace outlives its sandbox while a process uses it
-		if err := n.nl.LinkDel(&netlink.GenericLink{LinkAttrs: *a}); err != nil && !notFound(err) {
+		if err := n.nl.LinkDel(&netlink.GenericLink{LinkAttrs: *a}); err != nil && !isNotFound(err) {
 			errs = append(errs, fmt.Errorf("remove link %s: %w", name, err))
 		}
 	}
@@ -275,13 +292,45 @@ func (n *Network) assertPods() (want []route, err error) {
 	return want, errors.Join(errs...)
 }
 
+// assertPod reconnects a pod if its link is nil or down, and returns the routes to it.
+func (n *Network) assertPod(uid string, ip netip.Addr, link *netlink.LinkAttrs) (routes []route, err error) {
+	if link == nil || link.Flags&net.FlagUp == 0 {
+		if err := n.connectPod(uid, ip); err != nil {
+			return nil, fmt.Errorf("network of pod %s: %w", uid, err)
+		}
+
+		restored, err := n.nl.LinkByName(hostLink(uid))
+		if err != nil {
+			return nil, fmt.Errorf("link %s: %w", hostLink(uid), err)
+		}
+
+		n.log.Info("network of a pod restored", "uid", uid, "ip", ip)
+		link = restored.Attrs()
+	}
+
+	addresses := n.mesh.dualStack(hostPrefix(ip))
+	if configured, ok := n.podIPv6[uid]; !ok || configured != n.mesh.ipv6 {
+		// The node stays ready, because a pod with NET_ADMIN can cause this error.
+		if err := n.configureIPv6(uid, ip, link); err != nil {
+			n.log.Warn("IPv6 of a pod not configured", "uid", uid, "error", err)
+			addresses = addresses[:1]
+		}
+	}
+
+	for _, address := range addresses {
+		routes = append(routes, podRoute(address.Addr(), link.Index))
+	}
+
+	return routes, nil
+}
+
 func (n *Network) assertForwarding() error {
-	var b [1]byte
-	if _, err := n.forward.ReadAt(b[:], 0); err != nil && err != io.EOF {
+	var value [1]byte
+	if _, err := n.forward.ReadAt(value[:], 0); err != nil && err != io.EOF {
 		return fmt.Errorf("net.ipv4.ip_forward: %w", err)
 	}
 
-	if bytes.Equal(b[:], []byte("1")) {
+	if value[0] == '1' {
 		return nil
 	}
 
@@ -321,37 +370,40 @@ func (n *Network) assertGateway(lo netlink.Link) error {
 }
 
 func (n *Network) assertRoutes(want []route) error {
-	have, err := n.ownRoutes()
+	have, err := n.listOwnRoutes()
 	if err != nil {
 		return err
 	}
 
 	remove, add := planRoutes(have, want)
+
 	var errs []error
-	for _, h := range add {
-		err := n.replaceRoute(h)
-		if h.via.IsValid() && (errors.Is(err, unix.ENETUNREACH) || errors.Is(err, unix.EHOSTUNREACH)) {
+	for _, r := range add {
+		err := n.replaceRoute(r)
+
+		isUnreachable := errors.Is(err, unix.ENETUNREACH) || errors.Is(err, unix.EHOSTUNREACH)
+		if r.via.IsValid() && isUnreachable {
 			// Logged once. An immediate retry would not help: only a change of a link or of
 			// the node's address does, and both trigger Assert.
-			if !n.warned[h.dst] {
+			if !n.warned[r.dst] {
 				n.log.Warn("pods of a node are unreachable, because the node's address is in no network of this node",
-					"subnet", h.dst, "address", h.via)
-				n.warned[h.dst] = true
+					"subnet", r.dst, "address", r.via)
+				n.warned[r.dst] = true
 			}
 
 			continue
 		}
 
-		delete(n.warned, h.dst)
+		delete(n.warned, r.dst)
 		errs = append(errs, err)
 	}
 
-	for _, h := range remove {
-		if h.via.IsValid() && !n.hasPeers && !n.mesh.isEncrypted {
+	for _, r := range remove {
+		if r.via.IsValid() && !n.hasPeers && !n.mesh.isEncrypted {
 			continue // a route to another node; a restarted agent does not know the nodes yet
 		}
 
-		errs = append(errs, n.removeRoute(h))
+		errs = append(errs, n.removeRoute(r))
 	}
 
 	return errors.Join(errs...)

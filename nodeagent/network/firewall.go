@@ -85,14 +85,16 @@ func subtractNodes(a, b map[netip.Addr]bool) nft.Elements {
 }
 
 var (
-	accept = nft.Verdict(expr.VerdictAccept)
-	drop   = nft.Verdict(expr.VerdictDrop)
+	accept  = nft.Verdict(expr.VerdictAccept)
+	drop    = nft.Verdict(expr.VerdictDrop)
+	noTrack = []expr.Any{&expr.Notrack{}}
 
 	fromPod    = nft.MetaIs(expr.MetaKeyIIFNAME, []byte("pod")...)
 	fromTunnel = nft.MetaIs(expr.MetaKeyIIFNAME, []byte(tunnelPrefix)...)
 	toTunnel   = nft.MetaIs(expr.MetaKeyOIFNAME, []byte(tunnelPrefix)...)
 	isIPv4     = nft.MetaIs(expr.MetaKeyNFPROTO, unix.NFPROTO_IPV4)
 	isIPv6     = nft.MetaIs(expr.MetaKeyNFPROTO, unix.NFPROTO_IPV6)
+	isVXLAN    = slices.Concat(isIPv4, nft.PortIs(unix.IPPROTO_UDP, api.VXLANPort))
 	isDNAT     = nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT)
 )
 
@@ -104,14 +106,11 @@ func (f *firewall) declare(l *nft.Layout) {
 
 	// A VXLAN packet can contain any source address, so only nodes may send one. Forwarded
 	// packets would get the node's address by masquerading.
-	isVXLAN := slices.Concat(isIPv4, nft.PortIs(unix.IPPROTO_UDP, api.VXLANPort))
-	input := l.AddBaseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, nftables.ChainPriorityMangle)
+	input := l.AddFilterChain("input", nftables.ChainHookInput, nftables.ChainPriorityMangle)
 	l.AddRule(input, isVXLAN, nft.IPv4.Source.Load(nft.Reg(0)), l.InSet(setNodes), accept)
 	l.AddRule(input, isVXLAN, drop)
 
-	forward := l.AddBaseChain(
-		"forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityMangle,
-	)
+	forward := l.AddFilterChain("forward", nftables.ChainHookForward, nftables.ChainPriorityMangle)
 	for _, isMasqueraded := range [][]expr.Any{nft.IPv4.Source.In(f.cfg.Pods), isDNAT} {
 		l.AddRule(forward, isVXLAN, isMasqueraded, nft.IPv4.Destination.NotIn(f.cfg.Pods), drop)
 	}
@@ -125,27 +124,19 @@ func (f *firewall) declare(l *nft.Layout) {
 // port depends on the inner connection, so each of those would take two more entries.
 func declareNoTrack(l *nft.Layout) {
 	addChain := func(name string, hook *nftables.ChainHook, peer nft.Field, match []expr.Any) {
-		chain := l.AddBaseChain(name, nftables.ChainTypeFilter, hook, nftables.ChainPriorityRaw)
-		l.AddRule(
-			chain,
-			isIPv4,
-			nft.PortIs(unix.IPPROTO_UDP, api.VXLANPort),
-			peer.Load(nft.Reg(0)),
-			l.InSet(setNodes),
-			match,
-			[]expr.Any{&expr.Notrack{}},
-		)
+		chain := l.AddFilterChain(name, hook, nftables.ChainPriorityRaw)
+		l.AddRule(chain, isVXLAN, peer.Load(nft.Reg(0)), l.InSet(setNodes), match, noTrack)
 	}
-	addChain("vxlan_in", nftables.ChainHookPrerouting, nft.IPv4.Source,
-		nft.FibIs(expr.Fib{FlagDADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL))
+
+	isForNode := nft.FibIs(expr.Fib{FlagDADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
+	addChain("vxlan_in", nftables.ChainHookPrerouting, nft.IPv4.Source, isForNode)
 	addChain("vxlan_out", nftables.ChainHookOutput, nft.IPv4.Destination, nil)
 }
 
 // declareSourceChecks drops packets that cannot come from the pod whose address they have.
 func (f *firewall) declareSourceChecks(l *nft.Layout) {
-	chain := l.AddBaseChain(
-		"prerouting", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw,
-	)
+	chain := l.AddFilterChain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
+
 	// fib saddr . iif oif 0: the route to the source does not use the link of the packet.
 	l.AddRule(chain, fromPod, nft.FibIs(expr.Fib{FlagSADDR: true, FlagIIF: true, ResultOIF: true}, 0), drop)
 
@@ -163,13 +154,8 @@ func (f *firewall) declareSourceChecks(l *nft.Layout) {
 	}
 
 	if f.isEncrypted {
-		l.AddRule(
-			chain,
-			isIPv4,
-			nft.IPv4.Destination.In(hostPrefix(f.cfg.Subnet.Masked().Addr())),
-			nft.PortIs(unix.IPPROTO_UDP, pathProbePort),
-			accept,
-		)
+		toProbeAddress := nft.IPv4.Destination.In(hostPrefix(f.cfg.Subnet.Masked().Addr()))
+		l.AddRule(chain, isIPv4, toProbeAddress, nft.PortIs(unix.IPPROTO_UDP, pathProbePort), accept)
 		l.AddRule(chain, fromTunnel, drop)
 		l.AddRule(chain, isIPv4, nft.IPv4.Source.In(f.cfg.Pods), drop)
 	}
@@ -179,9 +165,8 @@ func (f *firewall) declareSourceChecks(l *nft.Layout) {
 // those that it forwards for a service. Replies to another address would bypass the tunnel.
 // Unlike masquerading, this keeps the connections when the path changes.
 func (f *firewall) declareSNAT(l *nft.Layout) {
-	chain := l.AddBaseChain(
-		"postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, new(*nftables.ChainPriorityNATSource-1),
-	)
+	chain := l.AddNATChain("postrouting", nftables.ChainHookPostrouting, new(*nftables.ChainPriorityNATSource-1))
+
 	isLocal := nft.FibIs(expr.Fib{FlagSADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
 	own := f.dualStack(hostPrefix(api.TunnelAddress(f.cfg.Subnet)))
 	for i, pods := range f.dualStack(f.cfg.Pods) {
@@ -195,15 +180,10 @@ func (f *firewall) declareSNAT(l *nft.Layout) {
 				FullyRandom: true,
 			},
 		}
+
+		isOfFamily := nft.MetaIs(expr.MetaKeyNFPROTO, byte(family.Table))
 		for _, origin := range [][]expr.Any{isLocal, isDNAT} {
-			l.AddRule(
-				chain,
-				toTunnel,
-				nft.MetaIs(expr.MetaKeyNFPROTO, byte(family.Table)),
-				family.Source.NotIn(pods),
-				origin,
-				snat,
-			)
+			l.AddRule(chain, toTunnel, isOfFamily, family.Source.NotIn(pods), origin, snat)
 		}
 	}
 }
@@ -217,12 +197,18 @@ func matchInputLink(name string) []expr.Any {
 
 // clampMSS is: tcp flags syn tcp option maxseg size set rt mtu.
 func clampMSS() []expr.Any {
-	const flagsOffset, syn, maxseg = 13, 0x02, 2
+	const (
+		flagsOffset = 13 // in the TCP header
+		syn         = 0x02
+		maxseg      = 2 // kind of the option
+	)
+
 	reg := nft.Reg(0)
 
 	return append(nft.MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_TCP),
 		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1},
-		nft.Mask(reg, []byte{syn}), &expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: []byte{0}},
+		nft.Mask(reg, []byte{syn}),
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: []byte{0}},
 		&expr.Rt{Register: reg, Key: expr.RtTCPMSS},
 		&expr.Byteorder{SourceRegister: reg, DestRegister: reg, Op: expr.ByteorderHton, Len: 2, Size: 2},
 		&expr.Exthdr{SourceRegister: reg, Op: expr.ExthdrOpTcpopt, Type: maxseg, Offset: 2, Len: 2})

@@ -23,7 +23,7 @@ var ipv6Gateway = netip.MustParseAddr("fe80::1")
 // cluster has no IPv6.
 func (n *Network) configureIPv6(uid string, ip netip.Addr, host *netlink.LinkAttrs) error {
 	s := n.mesh.settings
-	if err := runInNamespace(n.ns, func() error { return setLinkIPv6(host.Name, s.ipv6.IsValid()) }); err != nil {
+	if err := runInNamespace(n.ns, func() error { return s.setLinkIPv6(host.Name) }); err != nil {
 		return err
 	}
 
@@ -41,10 +41,12 @@ func (n *Network) configureIPv6(uid string, ip netip.Addr, host *netlink.LinkAtt
 
 	for _, p := range want {
 		entry := neighbour{ip: p.Addr(), mac: string(podMAC)}
+		if err := n.nl.NeighSet(entry.toNetlink(host.Index)); err != nil {
+			return fmt.Errorf("neighbour %s: %w", p.Addr(), err)
+		}
 
-		err := errors.Join(n.nl.NeighSet(entry.toNetlink(host.Index)), n.replaceRoute(podRoute(p.Addr(), host.Index)))
-		if err != nil {
-			return fmt.Errorf("address %s: %w", p.Addr(), err)
+		if err := n.replaceRoute(podRoute(p.Addr(), host.Index)); err != nil {
+			return err
 		}
 	}
 
@@ -68,10 +70,18 @@ func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix) error {
 	r := &netlink.Route{LinkIndex: eth.Attrs().Index, Gw: ipv6Gateway.AsSlice()}
 	if len(want) > 0 {
 		gateway := neighbour{ip: ipv6Gateway, mac: string(hostMAC)}
-		return errors.Join(pod.NeighSet(gateway.toNetlink(r.LinkIndex)), pod.RouteReplace(r))
+		if err := pod.NeighSet(gateway.toNetlink(r.LinkIndex)); err != nil {
+			return fmt.Errorf("neighbour %s: %w", ipv6Gateway, err)
+		}
+
+		if err := pod.RouteReplace(r); err != nil {
+			return fmt.Errorf("add the IPv6 default route: %w", err)
+		}
+
+		return nil
 	}
 
-	if err := pod.RouteDel(r); err != nil && !notFound(err) && !errors.Is(err, errors.ErrUnsupported) {
+	if err := pod.RouteDel(r); err != nil && !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported) {
 		return fmt.Errorf("remove the IPv6 default route: %w", err)
 	}
 
@@ -80,15 +90,20 @@ func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix) error {
 
 // setLinkIPv6 enables or disables IPv6 on a link to pods. The node never accepts router
 // advertisements from there.
-func setLinkIPv6(link string, isEnabled bool) error {
-	if isEnabled {
-		return errors.Join(ensureSysctl("ipv6", link, "accept_ra", "0"), ensureSysctl("ipv6", link, "accept_dad", "0"),
-			ensureSysctl("ipv6", link, "disable_ipv6", "0"))
+func (s settings) setLinkIPv6(link string) error {
+	if !s.ipv6.IsValid() {
+		err := ensureSysctl("ipv6", link, "disable_ipv6", "1")
+		if errors.Is(err, fs.ErrNotExist) { // the kernel has no IPv6
+			return nil
+		}
+
+		return err
 	}
 
-	err := ensureSysctl("ipv6", link, "disable_ipv6", "1")
-	if !errors.Is(err, fs.ErrNotExist) { // the kernel may have no IPv6
-		return err
+	for _, name := range []string{"accept_ra", "accept_dad", "disable_ipv6"} {
+		if err := ensureSysctl("ipv6", link, name, "0"); err != nil {
+			return err
+		}
 	}
 
 	return nil

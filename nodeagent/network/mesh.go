@@ -122,11 +122,10 @@ func (m *mesh) assert(peers []peer, s settings) error {
 	}
 
 	if s.ipv6.IsValid() {
+		m.routes = append(m.routes, blackholeRoute(s.toIPv6(m.cfg.Pods)))
+
 		// Services need any link except lo, on which the kernel refuses IPv6 packets.
-		m.routes = append(m.routes, blackholeRoute(s.toIPv6(m.cfg.Pods)), route{
-			dst:  s.toIPv6(m.cfg.Services),
-			link: links.vxlan,
-		})
+		m.routes = append(m.routes, route{dst: s.toIPv6(m.cfg.Services), link: links.vxlan})
 	}
 
 	return errors.Join(ipv6Err, err)
@@ -145,13 +144,12 @@ func (m *mesh) findLink(name string) int {
 func (m *mesh) choosePaths(peers []peer) {
 	var targets []pathprobe.Peer
 	for i, p := range peers {
-		r, err := m.nl.RouteGet(p.Address.AsSlice())
-		peers[i].IsOnLink = err == nil && len(r) == 1 && r[0].Type == unix.RTN_UNICAST && r[0].Gw == nil &&
-			r[0].Via == nil
+		peers[i].IsOnLink = m.isOnLink(p.Address)
 		targets = append(targets, peers[i].Peer)
 	}
 
-	choices := m.prober.SetPeers(targets, m.isEncrypted)
+	choices := m.prober.SetPeers(targets, m.selectProbeMode())
+
 	previous := map[string]peer{}
 	for _, p := range m.peers {
 		previous[p.name] = p
@@ -169,6 +167,24 @@ func (m *mesh) choosePaths(peers []peer) {
 	}
 
 	m.peers = peers
+}
+
+func (m *mesh) selectProbeMode() pathprobe.Mode {
+	if m.isEncrypted {
+		return pathprobe.TunnelsOnly
+	}
+
+	return pathprobe.AllPaths
+}
+
+// isOnLink reports whether the kernel reaches an address without a gateway.
+func (m *mesh) isOnLink(address netip.Addr) bool {
+	routes, err := m.nl.RouteGet(address.AsSlice())
+	if err != nil || len(routes) != 1 {
+		return false
+	}
+
+	return routes[0].Type == unix.RTN_UNICAST && routes[0].Gw == nil && routes[0].Via == nil
 }
 
 // chooseMTUs asks the prober for the MTUs of the peers behind a tunnel.
@@ -203,6 +219,7 @@ func (m *mesh) assertTunnels() error {
 
 	m.socket.source.Store(&source)
 	m.chooseMTUs(mtu)
+
 	// The VXLAN link always exists, because it receives probes.
 	var errs []error
 	needsVXLAN := m.ipv6.IsValid() || slices.ContainsFunc(m.peers, func(p peer) bool { return p.path == api.PathVXLAN })
@@ -280,8 +297,11 @@ func (m *mesh) configureTunnel(link netlink.Link, mtu int) error {
 	}
 
 	// Probes arrive from peers whose route is still direct, so the reverse path filter must be loose.
-	err := errors.Join(ensureSysctl("ipv4", attrs.Name, "rp_filter", "2"), setLinkIPv6(attrs.Name, m.ipv6.IsValid()))
-	if err != nil {
+	if err := ensureSysctl("ipv4", attrs.Name, "rp_filter", "2"); err != nil {
+		return err
+	}
+
+	if err := m.setLinkIPv6(attrs.Name); err != nil {
 		return err
 	}
 
@@ -291,9 +311,9 @@ func (m *mesh) configureTunnel(link netlink.Link, mtu int) error {
 		}
 	}
 
-	return setAddresses(
-		m.nl, link, m.dualStack(hostPrefix(api.TunnelAddress(m.cfg.Subnet))), netip.Addr.IsGlobalUnicast,
-	)
+	addresses := m.dualStack(hostPrefix(api.TunnelAddress(m.cfg.Subnet)))
+
+	return setAddresses(m.nl, link, addresses, netip.Addr.IsGlobalUnicast)
 }
 
 func listAddresses(h *netlink.Handle, link netlink.Link, family int) ([]netlink.Addr, error) {
@@ -312,10 +332,8 @@ func setAddresses(h *netlink.Handle, link netlink.Link, want []netip.Prefix, isO
 	}
 
 	for _, p := range want {
-		err = errors.Join(err, h.AddrReplace(link, &netlink.Addr{
-			IPNet: ipNet(p),
-			Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE,
-		}))
+		address := &netlink.Addr{IPNet: ipNet(p), Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}
+		err = errors.Join(err, h.AddrReplace(link, address))
 	}
 
 	if err != nil {
@@ -332,7 +350,7 @@ func removeLink(h *netlink.Handle, name string) error {
 		err = h.LinkDel(link)
 	}
 
-	if err != nil && !notFound(err) {
+	if err != nil && !isNotFound(err) {
 		return fmt.Errorf("remove link %s: %w", name, err)
 	}
 

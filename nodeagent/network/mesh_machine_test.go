@@ -464,7 +464,7 @@ func TestDualStack(t *testing.T) {
 	a.Shell(t, "(echo flush ruleset; nft list ruleset) | nft --check -f -")
 
 	a.stop()
-	have, err := a.ownRoutes()
+	have, err := a.listOwnRoutes()
 	must(t, err)
 
 	if _, add := planRoutes(have, a.mesh.routes); len(add) > 0 {

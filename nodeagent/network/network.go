@@ -38,6 +38,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // DefaultGateway is the gateway and DNS resolver of every pod.
@@ -98,7 +99,7 @@ type Network struct {
 	failure atomic.Pointer[error]
 
 	statusChanged func()
-	wake          chan struct{}
+	wake          wait.Signal
 }
 
 // Open creates the pod network of the node, and adopts what an earlier agent left.
@@ -130,52 +131,53 @@ func Open(cfg Config) (*Network, error) {
 		leases:        leases,
 		warned:        map[netip.Prefix]bool{},
 		podIPv6:       map[string]netip.Prefix{},
-		wake:          make(chan struct{}, 1),
+		wake:          wait.NewSignal(),
 		statusChanged: func() {},
 	}
 	n.spec.Store(cfg.Spec)
 
 	if n.ns, err = netns.Get(); err != nil {
-		return nil, fmt.Errorf("network namespace: %w", err)
+		return nil, fmt.Errorf("open the network namespace: %w", err)
 	}
 
 	if n.nl, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
 		n.ns.Close()
-		return nil, fmt.Errorf("netlink: %w", err)
+		return nil, fmt.Errorf("open a netlink socket: %w", err)
 	}
 
-	if n.forward, err = os.OpenFile("/proc/sys/net/ipv4/ip_forward", os.O_RDWR, 0); err != nil {
-		n.Close()
-		return nil, err
-	}
-
-	if cfg.Nodes != nil {
-		n.SetNodes(cfg.Nodes)
-	}
-
-	if err := n.openProbe(); err != nil {
-		n.Close()
-		return nil, err
-	}
-
-	if err := n.removeOrphans(); err != nil {
-		n.Close()
-		return nil, err
-	}
-
-	if n.mesh, err = n.openMesh(); err != nil {
-		n.Close()
-		return nil, err
-	}
-
-	n.assertMesh() // the node starts without tunnels, too, and reports the Failure
-
-	if err := n.assertLocal(); err != nil {
+	if err := n.configure(); err != nil {
 		n.Close()
 		return nil, err
 	}
 
 	return n, nil
+}
+
+// configure opens the remaining handles, and restores the network for the first time.
+func (n *Network) configure() (err error) {
+	if n.forward, err = os.OpenFile("/proc/sys/net/ipv4/ip_forward", os.O_RDWR, 0); err != nil {
+		return fmt.Errorf("enable forwarding: %w", err)
+	}
+
+	if n.cfg.Nodes != nil {
+		n.SetNodes(n.cfg.Nodes)
+	}
+
+	if err := n.openProbe(); err != nil {
+		return err
+	}
+
+	if err := n.removeOrphans(); err != nil {
+		return fmt.Errorf("remove orphaned sandboxes: %w", err)
+	}
+
+	if n.mesh, err = n.openMesh(); err != nil {
+		return err
+	}
+
+	n.assertMesh() // the node also starts if its tunnels fail, and reports the Failure
+
+	return n.assertLocal()
 }
 
 // Close releases the handles. Pods and routes keep working.
@@ -234,40 +236,40 @@ func (n *Network) Setup(ctx context.Context, uid string, spec SandboxSpec) (Sand
 		return Sandbox{}, err
 	}
 
-	l, err := n.leases.acquire(uid, spec.Hostname, spec.HostNetwork)
+	lease, err := n.leases.acquire(uid, spec)
 	if err != nil {
 		return Sandbox{}, fmt.Errorf("address of pod %s: %w", uid, err)
 	}
 
-	fresh := !isPinned(n.dir(uid))
+	isFresh := !isPinned(n.dir(uid))
 	network := netns.None()
-	if l.isHostNetwork() {
+	if lease.isHostNetwork() {
 		network = n.ns
 	}
 
-	if err := pin(n.dir(uid), l.Hostname, network, spec.Sysctls); err != nil {
+	if err := pin(n.dir(uid), lease.Hostname, network, spec.Sysctls); err != nil {
 		return Sandbox{}, fmt.Errorf("sandbox of pod %s: %w", uid, err)
 	}
 
-	if !l.isHostNetwork() {
-		if err := n.connectPod(uid, l.IP); err != nil {
+	if !lease.isHostNetwork() {
+		if err := n.connectPod(uid, lease.IP); err != nil {
 			return Sandbox{}, fmt.Errorf("network of pod %s: %w", uid, err)
 		}
 	}
 
-	sb := n.sandbox(uid, l)
-	sb.Fresh = fresh
+	sandbox := n.sandbox(uid, lease)
+	sandbox.Fresh = isFresh
 
-	return sb, nil
+	return sandbox, nil
 }
 
 func (n *Network) sandbox(uid string, l lease) Sandbox {
-	d := n.dir(uid)
+	dir := n.dir(uid)
 
 	return Sandbox{
-		Net:      filepath.Join(d, "net"),
-		IPC:      filepath.Join(d, "ipc"),
-		UTS:      filepath.Join(d, "uts"),
+		Net:      filepath.Join(dir, "net"),
+		IPC:      filepath.Join(dir, "ipc"),
+		UTS:      filepath.Join(dir, "uts"),
 		Hostname: l.Hostname,
 		IP:       l.IP,
 	}
@@ -284,9 +286,9 @@ func (n *Network) Teardown(_ context.Context, uid string) error {
 	defer n.mu.Unlock()
 	delete(n.podIPv6, uid)
 
-	l, known := n.leases.Pods[uid]
-	if known && !l.isHostNetwork() {
-		if err := n.removePodRoute(l.IP); err != nil {
+	lease, isKnown := n.leases.Pods[uid]
+	if isKnown && !lease.isHostNetwork() {
+		if err := n.removePodRoute(lease.IP); err != nil {
 			return fmt.Errorf("network of pod %s: %w", uid, err)
 		}
 	}
@@ -325,7 +327,8 @@ func (n *Network) SetNodes(nodes []*api.Node) {
 		n.log.Warn("no route to the pods of a node", "node", p.node, "problem", p.text)
 	}
 
-	if previous := n.peers.Swap(&peers); previous == nil || !slices.Equal(*previous, peers) {
+	previous := n.peers.Swap(&peers)
+	if previous == nil || !slices.Equal(*previous, peers) {
 		n.requestAssert()
 	}
 }
@@ -336,12 +339,7 @@ func (n *Network) SetSpec(spec *api.NetworkSpec) {
 	n.requestAssert()
 }
 
-func (n *Network) requestAssert() {
-	select {
-	case n.wake <- struct{}{}:
-	default:
-	}
-}
+func (n *Network) requestAssert() { n.wake.Notify() }
 
 // Status returns how the node is connected to the other nodes.
 func (n *Network) Status() api.NodeNetwork { return *n.status.Load() }

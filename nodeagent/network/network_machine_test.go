@@ -241,7 +241,7 @@ func TestRestartAdoptsPods(t *testing.T) {
 	}
 
 	reach(t, a, as.IP, bs.IP, "80")
-	hops, err := n.ownRoutes()
+	hops, err := n.listOwnRoutes()
 	must(t, err)
 
 	if !slices.Contains(hops, route{dst: netip.MustParsePrefix("10.244.2.0/24"), via: two[1].IP}) {
@@ -251,7 +251,7 @@ func TestRestartAdoptsPods(t *testing.T) {
 	n.SetNodes(nil)
 	must(t, n.Assert())
 
-	hops, err = n.ownRoutes()
+	hops, err = n.listOwnRoutes()
 	if err != nil || slices.ContainsFunc(hops, func(h route) bool { return h.via.IsValid() }) {
 		t.Errorf("the route to a removed node still exists: %v, %v", hops, err)
 	}
@@ -432,7 +432,7 @@ func (n *node) whole(t *testing.T, pods map[string]netip.Addr) string {
 	}
 
 	n.mu.Lock()
-	hops, err := n.ownRoutes()
+	hops, err := n.listOwnRoutes()
 	n.mu.Unlock()
 	must(t, err)
 
@@ -492,7 +492,7 @@ func TestHostNetwork(t *testing.T) {
 		ns.Close()
 		must(t, n.Assert())
 
-		if _, err := n.nl.LinkByName(hostLink("h")); !notFound(err) {
+		if _, err := n.nl.LinkByName(hostLink("h")); !isNotFound(err) {
 			t.Errorf("it has a link: %v", err)
 		}
 

@@ -37,6 +37,7 @@ func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, 
 	nodes = slices.SortedFunc(slices.Values(nodes), func(a, b *api.Node) int {
 		return cmp.Or(a.Meta.CreatedAt.Compare(b.Meta.CreatedAt), cmp.Compare(a.Meta.Name, b.Meta.Name))
 	})
+
 	subnets := map[netip.Prefix]bool{}
 	keys := map[wgtypes.Key]bool{}
 	for _, node := range nodes {
@@ -47,47 +48,52 @@ func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, 
 		}
 
 		p, err := parsePeer(node, subnet)
+
+		var text string
 		switch {
 		case err != nil:
-			problems = append(problems, problem{p.name, err.Error()})
+			text = err.Error()
 		case subnets[p.Subnet] || p.Subnet.Overlaps(own):
-			problems = append(problems, problem{p.name, fmt.Sprintf("subnet %s belongs to another node", p.Subnet)})
+			text = fmt.Sprintf("subnet %s belongs to another node", p.Subnet)
 		case keys[p.key]:
-			problems = append(problems, problem{
-				p.name,
-				"its WireGuard key belongs to another node: delete network/" + keyFile +
-					" in its data directory, and restart nodeagent",
-			})
-		default:
-			peers = append(peers, p)
-			subnets[p.Subnet] = true
-			keys[p.key] = true
+			text = "its WireGuard key belongs to another node: delete network/" + keyFile +
+				" in its data directory, and restart nodeagent"
 		}
+
+		if text != "" {
+			problems = append(problems, problem{node: p.name, text: text})
+			continue
+		}
+
+		peers = append(peers, p)
+		subnets[p.Subnet] = true
+		keys[p.key] = true
 	}
 
 	return peers, problems
 }
 
 func parsePeer(node *api.Node, subnet string) (p peer, err error) {
-	st := &node.Status
+	status := &node.Status
 
 	p.name = node.Meta.Name
-	p.isEncrypted = st.Network.Encrypted
+	p.isEncrypted = status.Network.Encrypted
+
 	if p.Subnet, err = netip.ParsePrefix(subnet); err != nil || !p.Subnet.Addr().Is4() {
 		return p, fmt.Errorf("subnet must be an IPv4 network, got %q", subnet)
 	}
 
 	p.Subnet = p.Subnet.Masked()
-	if p.Address, err = parseHost(st.Address); err != nil {
-		return p, fmt.Errorf("address must be an IPv4 address, got %q", st.Address)
+	if p.Address, err = parseHost(status.Address); err != nil {
+		return p, fmt.Errorf("address must be an IPv4 address, got %q", status.Address)
 	}
 
-	if public, err := parseHost(st.PublicAddress); err == nil && public != p.Address {
+	if public, err := parseHost(status.PublicAddress); err == nil && public != p.Address {
 		p.Public = public
 	}
 
-	if p.key, err = wgtypes.ParseKey(st.Network.PublicKey); err != nil {
-		return p, fmt.Errorf("public key must be a WireGuard key, got %q", st.Network.PublicKey)
+	if p.key, err = wgtypes.ParseKey(status.Network.PublicKey); err != nil {
+		return p, fmt.Errorf("public key must be a WireGuard key, got %q", status.Network.PublicKey)
 	}
 
 	return p, nil
@@ -100,11 +106,15 @@ func parseHost(s string) (netip.Addr, error) {
 	}
 
 	a, err := netip.ParseAddr(s)
-	if err == nil && (!a.Is4() || a.IsUnspecified() || a.IsMulticast()) {
-		err = errors.New("not the IPv4 address of a machine")
+	if err != nil {
+		return a, err
 	}
 
-	return a, err
+	if !a.Is4() || a.IsUnspecified() || a.IsMulticast() {
+		return a, errors.New("not the IPv4 address of a machine")
+	}
+
+	return a, nil
 }
 
 // settings are the parts of the cluster's network settings that this package implements.
@@ -120,7 +130,7 @@ func planSettings(spec *api.NetworkSpec, peers []peer) settings {
 		return settings{isEncrypted: slices.ContainsFunc(peers, func(p peer) bool { return p.isEncrypted })}
 	}
 
-	return settings{api.Deref(spec.Encrypt), spec.IPv6Prefix()}
+	return settings{isEncrypted: api.Deref(spec.Encrypt), ipv6: spec.IPv6Prefix()}
 }
 
 // dualStack returns an IPv4 network, followed by its IPv6 counterpart if pods have IPv6.

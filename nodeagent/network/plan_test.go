@@ -56,9 +56,9 @@ func TestAddresses(t *testing.T) {
 func TestAddressesAreKept(t *testing.T) {
 	l, err := openLeases(filepath.Join(t.TempDir(), "node", "addresses.json"), netip.MustParsePrefix("10.244.3.0/24"))
 	must(t, err)
-	a, err := l.acquire("a", "web-1", false)
+	a, err := l.acquire("a", SandboxSpec{Hostname: "web-1"})
 	must(t, err)
-	_, err = l.acquire("b", "web-2", false)
+	_, err = l.acquire("b", SandboxSpec{Hostname: "web-2"})
 	must(t, err)
 	must(t, l.release("b"))
 	again, err := openLeases(l.path, l.subnet)
@@ -68,8 +68,8 @@ func TestAddressesAreKept(t *testing.T) {
 		t.Errorf("read back %+v: want %+v", again, l)
 	}
 
-	if got, err := again.acquire("a", "other", false); err != nil || got != a {
-		t.Errorf("%+v, %v: want %+v", got, err, a)
+	if got, err := again.acquire("a", SandboxSpec{Hostname: "other"}); err != nil || got != a {
+		t.Errorf("got %+v (%v), want %+v", got, err, a)
 	}
 }
 
@@ -79,18 +79,18 @@ func TestFreedAddressIsLast(t *testing.T) {
 		subnet: netip.MustParsePrefix("10.244.3.0/29"),
 		path:   filepath.Join(t.TempDir(), "a.json"),
 	}
-	first, err := l.acquire("a", "a", false)
+	first, err := l.acquire("a", SandboxSpec{Hostname: "a"})
 	must(t, err)
 	must(t, l.release("a"))
 
 	for _, uid := range []string{"b", "c", "d", "e", "f"} {
-		if got, err := l.acquire(uid, uid, false); err != nil || got.IP == first.IP {
-			t.Fatalf("%s, %v before the circle was full", got.IP, err)
+		if got, err := l.acquire(uid, SandboxSpec{Hostname: uid}); err != nil || got.IP == first.IP {
+			t.Fatalf("got %s (%v), want an address that was never used", got.IP, err)
 		}
 	}
 
-	if got, err := l.acquire("g", "g", false); err != nil || got.IP != first.IP {
-		t.Fatalf("%s, %v: want %s", got.IP, err, first.IP)
+	if got, err := l.acquire("g", SandboxSpec{Hostname: "g"}); err != nil || got.IP != first.IP {
+		t.Fatalf("got %s (%v), want %s", got.IP, err, first.IP)
 	}
 }
 
@@ -156,22 +156,22 @@ func TestPlanPeers(t *testing.T) {
 		newObject("w7", "10.244.1.128/25", "192.0.2.7"), // ours
 	})
 	if len(peers) != 1 || peers[0].Subnet.String() != "10.244.2.0/24" || peers[0].Address.String() != "192.0.2.2" {
-		t.Errorf("peers: %v", peers)
+		t.Errorf("got the peers %v, want only w2", peers)
 	}
 
-	var who []string
+	var names []string
 	for _, p := range problems {
-		who = append(who, p.node)
+		names = append(names, p.node)
 	}
 
-	if !slices.Equal(who, []string{"w5", "w6", "w7"}) {
-		t.Errorf("problems: %v", problems)
+	if !slices.Equal(names, []string{"w5", "w6", "w7"}) {
+		t.Errorf("got the problems %v, want those of w5, w6 and w7", problems)
 	}
 }
 
 // After applying a plan, the next plan is empty.
 func TestPlanRoutesConverges(t *testing.T) {
-	hops := rapid.SliceOfDistinct(rapid.Custom(func(t *rapid.T) route {
+	routes := rapid.SliceOfDistinct(rapid.Custom(func(t *rapid.T) route {
 		ip := netip.AddrFrom4([4]byte{10, 244, byte(rapid.IntRange(0, 5).Draw(t, "dst")), 0})
 		if rapid.Bool().Draw(t, "via") {
 			return route{
@@ -183,8 +183,8 @@ func TestPlanRoutesConverges(t *testing.T) {
 		return route{dst: netip.PrefixFrom(ip, 24), link: rapid.IntRange(1, 3).Draw(t, "link")}
 	}), func(h route) netip.Prefix { return h.dst })
 	rapid.Check(t, func(t *rapid.T) {
-		have := hops.Draw(t, "have")
-		want := hops.Draw(t, "want")
+		have := routes.Draw(t, "have")
+		want := routes.Draw(t, "want")
 
 		remove, add := planRoutes(have, want)
 		table := map[netip.Prefix]route{}
@@ -201,12 +201,12 @@ func TestPlanRoutesConverges(t *testing.T) {
 		}
 
 		if len(table) != len(want) {
-			t.Fatalf("%v: want %v", table, want)
+			t.Fatalf("got the routes %v, want %v", table, want)
 		}
 
 		for _, h := range want {
 			if table[h.dst] != h {
-				t.Fatalf("%v: want %v", table, want)
+				t.Fatalf("got the routes %v, want %v", table, want)
 			}
 		}
 

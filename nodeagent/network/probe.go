@@ -61,6 +61,7 @@ func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.
 		reached bool
 		err     error
 	}
+
 	results := make(chan result, len(addresses))
 	for _, address := range addresses {
 		go func() {

@@ -49,23 +49,33 @@ func openProbeSocket(namespace string, subnet netip.Prefix) (*probeSocket, error
 		return nil, err
 	}
 
-	err = errors.Join(
-		// Packets to dead peers stay in the buffer until ARP gives up.
-		s.out.SetWriteBuffer(4<<20),
-		// Probes that exceed the MTU of their route must not be fragmented.
-		s.control(func(fd int) error {
-			return unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE)
-		}),
-		runInNamespace(ns, func() (err error) {
-			s.in, err = net.ListenUDP("udp4", &net.UDPAddr{Port: pathProbePort})
-			return err
-		}))
+	if err := s.configureSender(); err != nil {
+		s.out.Close()
+		return nil, err
+	}
+
+	err = runInNamespace(ns, func() (err error) {
+		s.in, err = net.ListenUDP("udp4", &net.UDPAddr{Port: pathProbePort})
+		return err
+	})
 	if err != nil {
 		s.out.Close()
 		return nil, err
 	}
 
 	return s, nil
+}
+
+func (s *probeSocket) configureSender() error {
+	// Packets to dead peers stay in the buffer until ARP gives up.
+	if err := s.out.SetWriteBuffer(4 << 20); err != nil {
+		return err
+	}
+
+	// Probes that exceed the MTU of their route must not be fragmented.
+	return s.control(func(fd int) error {
+		return unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE)
+	})
 }
 
 func (s *probeSocket) close() {
@@ -77,8 +87,8 @@ func (s *probeSocket) close() {
 func (s *probeSocket) send(to pathprobe.Peer, c pathprobe.Candidate, message []byte) error {
 	packet := newUDPPacket(s.subnet.Addr(), to.Subnet.Addr(), pathProbePort, message)
 	if c != pathprobe.Direct {
-		packet = newUDPPacket(api.Deref(s.source.Load()), to.Endpoint(c), api.VXLANPort,
-			newVXLANFrame(s.subnet, to.Subnet, packet))
+		frame := newVXLANFrame(s.subnet, to.Subnet, packet)
+		packet = newUDPPacket(api.Deref(s.source.Load()), to.Endpoint(c), api.VXLANPort, frame)
 	}
 
 	return s.write(to.Endpoint(c), packet)
@@ -110,10 +120,13 @@ func (s *probeSocket) control(f func(fd int) error) error {
 
 // receive calls handle with each message until ctx ends.
 func (s *probeSocket) receive(ctx context.Context, handle func(from netip.Addr, message []byte)) {
-	defer context.AfterFunc(ctx, func() { s.in.SetReadDeadline(time.Unix(1, 0)) })()
+	stop := context.AfterFunc(ctx, func() { _ = s.in.SetReadDeadline(time.Unix(1, 0)) })
+	defer stop()
 
-	for buf := make([]byte, 64); ; {
-		switch n, from, err := s.in.ReadFromUDPAddrPort(buf); {
+	buf := make([]byte, 64)
+	for {
+		n, from, err := s.in.ReadFromUDPAddrPort(buf)
+		switch {
 		case err == nil:
 			handle(from.Addr(), buf[:n])
 		case errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed):
@@ -125,20 +138,26 @@ func (s *probeSocket) receive(ctx context.Context, handle func(from netip.Addr, 
 // newVXLANFrame adds the headers of VXLAN (RFC 7348) and Ethernet to an IPv4 packet.
 func newVXLANFrame(from, to netip.Prefix, packet []byte) []byte {
 	header := []byte{0: 0x08, 6: vxlanID, 7: 0}
+	etherType := binary.BigEndian.AppendUint16(nil, unix.ETH_P_IP)
 
-	return slices.Concat(
-		header, []byte(vxlanMAC(to)), []byte(vxlanMAC(from)), binary.BigEndian.AppendUint16(nil, unix.ETH_P_IP), packet,
-	)
+	return slices.Concat(header, []byte(vxlanMAC(to)), []byte(vxlanMAC(from)), etherType, packet)
 }
 
 // newUDPPacket adds the headers of IPv4 (RFC 791) and UDP to a payload.
 func newUDPPacket(from, to netip.Addr, port uint16, payload []byte) []byte {
-	const ipSize, udpSize, ttl = 20, 8, 64
-	b := append(make([]byte, ipSize+udpSize), payload...)
-	ip := b[:ipSize]
-	udp := b[ipSize:]
-	ip[0], ip[8], ip[9] = 4<<4|ipSize/4, ttl, unix.IPPROTO_UDP
-	binary.BigEndian.PutUint16(ip[2:], uint16(len(b)))
+	const (
+		ipSize  = 20
+		udpSize = 8
+		ttl     = 64
+	)
+
+	packet := append(make([]byte, ipSize+udpSize), payload...)
+
+	ip := packet[:ipSize]
+	ip[0] = 4<<4 | ipSize/4 // version and length of the header
+	ip[8] = ttl
+	ip[9] = unix.IPPROTO_UDP
+	binary.BigEndian.PutUint16(ip[2:], uint16(len(packet)))
 	copy(ip[12:], from.AsSlice())
 	copy(ip[16:], to.AsSlice())
 
@@ -148,9 +167,11 @@ func newUDPPacket(from, to netip.Addr, port uint16, payload []byte) []byte {
 	}
 
 	binary.BigEndian.PutUint16(ip[10:], ^uint16(sum%0xffff))
+
+	udp := packet[ipSize:]
 	binary.BigEndian.PutUint16(udp[0:], probeSourcePort)
 	binary.BigEndian.PutUint16(udp[2:], port)
 	binary.BigEndian.PutUint16(udp[4:], uint16(len(udp)))
 
-	return b
+	return packet
 }

@@ -15,6 +15,9 @@ import (
 // those of others.
 const protocol = 205
 
+// byTableAndProtocol is the filter mask that selects those routes.
+const byTableAndProtocol = netlink.RT_FILTER_TABLE | netlink.RT_FILTER_PROTOCOL
+
 // route is a route of this package. Routes can be compared.
 type route struct {
 	dst  netip.Prefix
@@ -44,13 +47,12 @@ func (r route) String() string {
 
 // planRoutes returns the routes to remove and to add to get from have to want.
 func planRoutes(have, want []route) (remove, add []route) {
-	exists := map[route]bool{}
-
 	isWanted := map[netip.Prefix]bool{}
 	for _, w := range want {
 		isWanted[w.dst] = true
 	}
 
+	exists := map[route]bool{}
 	for _, h := range have {
 		exists[h] = true
 		if !isWanted[h.dst] {
@@ -67,55 +69,57 @@ func planRoutes(have, want []route) (remove, add []route) {
 	return remove, add
 }
 
-// ownRoutes returns the kernel's routes that belong to this package.
-func (n *Network) ownRoutes() ([]route, error) {
+// listOwnRoutes returns the kernel's routes that belong to this package.
+func (n *Network) listOwnRoutes() ([]route, error) {
 	filter := &netlink.Route{Table: unix.RT_TABLE_MAIN, Protocol: protocol}
 
-	list, err := n.nl.RouteListFiltered(netlink.FAMILY_ALL, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
+	list, err := n.nl.RouteListFiltered(netlink.FAMILY_ALL, filter, byTableAndProtocol)
 	if err != nil {
 		return nil, fmt.Errorf("list routes: %w", err)
 	}
 
 	var routes []route
-	for _, r := range list {
-		if r.Dst == nil {
+	for _, entry := range list {
+		if entry.Dst == nil {
 			continue
 		}
 
-		bits, _ := r.Dst.Mask.Size()
-		h := route{dst: netip.PrefixFrom(addrOf(r.Dst.IP), bits), via: addrOf(r.Gw), link: r.LinkIndex, mtu: r.MTU}
-		if h.via.Is4() && r.Flags&unix.RTNH_F_ONLINK == 0 {
-			h.link = 0
+		bits, _ := entry.Dst.Mask.Size()
+		r := route{dst: netip.PrefixFrom(addrOf(entry.Dst.IP), bits), via: addrOf(entry.Gw), link: entry.LinkIndex, mtu: entry.MTU}
+		if r.via.Is4() && entry.Flags&unix.RTNH_F_ONLINK == 0 {
+			r.link = 0
 		}
 
-		if r.Type == unix.RTN_BLACKHOLE {
-			h.link = 0
+		if entry.Type == unix.RTN_BLACKHOLE {
+			r.link = 0
 		}
 
-		routes = append(routes, h)
+		routes = append(routes, r)
 	}
 
 	return routes, nil
 }
 
 // replaceRoute adds a route, or replaces the one to the same destination.
-func (n *Network) replaceRoute(h route) error {
-	r := &netlink.Route{Dst: ipNet(h.dst), LinkIndex: h.link, Protocol: protocol, Table: unix.RT_TABLE_MAIN}
-	r.MTU, r.MTULock = h.mtu, h.mtu != 0 && h.dst.Addr().Is6() // IPv6 forwarding ignores an MTU without a lock
+func (n *Network) replaceRoute(r route) error {
+	entry := &netlink.Route{Dst: ipNet(r.dst), LinkIndex: r.link, Protocol: protocol, Table: unix.RT_TABLE_MAIN}
+	entry.MTU = r.mtu
+	entry.MTULock = r.mtu != 0 && r.dst.Addr().Is6() // IPv6 forwarding ignores an MTU without a lock
+
 	switch {
-	case h.via.IsValid():
-		r.Gw = net.IP(h.via.AsSlice())
-		if h.via.Is4() && h.link != 0 {
-			r.Flags = unix.RTNH_F_ONLINK
+	case r.via.IsValid():
+		entry.Gw = net.IP(r.via.AsSlice())
+		if r.via.Is4() && r.link != 0 {
+			entry.Flags = unix.RTNH_F_ONLINK
 		}
-	case h.link == 0:
-		r.Type = unix.RTN_BLACKHOLE
+	case r.link == 0:
+		entry.Type = unix.RTN_BLACKHOLE
 	default:
-		r.Scope = netlink.SCOPE_LINK
+		entry.Scope = netlink.SCOPE_LINK
 	}
 
-	if err := n.nl.RouteReplace(r); err != nil {
-		return fmt.Errorf("route %s: %w", h, err)
+	if err := n.nl.RouteReplace(entry); err != nil {
+		return fmt.Errorf("route %s: %w", r, err)
 	}
 
 	return nil
@@ -132,15 +136,15 @@ func (n *Network) removePodRoute(ip netip.Addr) error {
 	return nil
 }
 
-func (n *Network) removeRoute(h route) error {
+func (n *Network) removeRoute(r route) error {
 	err := n.nl.RouteDel(&netlink.Route{
-		Dst:      ipNet(h.dst),
+		Dst:      ipNet(r.dst),
 		Protocol: protocol,
 		Table:    unix.RT_TABLE_MAIN,
 		Scope:    netlink.SCOPE_NOWHERE,
 	})
-	if err != nil && !notFound(err) {
-		return fmt.Errorf("remove route %s: %w", h, err)
+	if err != nil && !isNotFound(err) {
+		return fmt.Errorf("remove route %s: %w", r, err)
 	}
 
 	return nil

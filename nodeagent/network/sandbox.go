@@ -74,16 +74,9 @@ func unshare(dir, hostname string, network netns.NsHandle, sysctls map[string]st
 		return fmt.Errorf("hostname %q: %w", hostname, err)
 	}
 
-	// Containers may ping and listen on port 80 without CAP_NET_RAW and
-	// CAP_NET_BIND_SERVICE, because the namespace belongs to the pod.
 	if !network.IsOpen() { // otherwise the namespace belongs to the node
-		for name, value := range map[string]string{
-			"ping_group_range":           "0 2147483647",
-			"ip_unprivileged_port_start": "0",
-		} {
-			if err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0); err != nil {
-				return err
-			}
+		if err := allowUnprivilegedNetworking(); err != nil {
+			return err
 		}
 	}
 
@@ -94,13 +87,23 @@ func unshare(dir, hostname string, network netns.NsHandle, sysctls map[string]st
 	}
 
 	for _, kind := range namespaces {
-		src := fmt.Sprintf("/proc/thread-self/ns/%s", kind)
+		src := "/proc/thread-self/ns/" + kind
 		if err := unix.Mount(src, filepath.Join(dir, kind), "", unix.MS_BIND, ""); err != nil {
 			return fmt.Errorf("pin %s namespace: %w", kind, err)
 		}
 	}
 
 	return nil
+}
+
+// allowUnprivilegedNetworking lets containers ping and listen on port 80 without CAP_NET_RAW and
+// CAP_NET_BIND_SERVICE. Call it in a network namespace that belongs to the pod.
+func allowUnprivilegedNetworking() error {
+	if err := os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 2147483647"), 0); err != nil {
+		return err
+	}
+
+	return os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0)
 }
 
 // runInNamespace calls f on a thread in a network namespace.
@@ -132,12 +135,14 @@ func setSysctl(name, value string) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, fs.ErrNotExist):
-		return &SysctlError{name, "the kernel of the node has no such parameter for pods"}
+		return &SysctlError{Name: name, Reason: "the kernel of the node has no such parameter for pods"}
 	case errors.Is(err, fs.ErrPermission):
-		return &SysctlError{name, "the kernel of the node does not let pods change it"}
+		return &SysctlError{Name: name, Reason: "the kernel of the node does not let pods change it"}
 	}
 
-	return &SysctlError{name, fmt.Sprintf("the kernel of the node does not accept %q: %v", value, errors.Unwrap(err))}
+	reason := fmt.Sprintf("the kernel of the node does not accept %q: %v", value, errors.Unwrap(err))
+
+	return &SysctlError{Name: name, Reason: reason}
 }
 
 // isPinned reports whether dir has a complete sandbox. After a reboot the files still

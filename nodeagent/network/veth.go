@@ -31,6 +31,11 @@ var (
 
 var hostLinkRE = regexp.MustCompile(`^pod[0-9a-f]{12}$`)
 
+// isPodLink reports whether a link is the node's interface of a pod's veth pair.
+func isPodLink(link netlink.Link) bool {
+	return link.Type() == "veth" && hostLinkRE.MatchString(link.Attrs().Name)
+}
+
 // hostLink returns the name of a pod's veth interface on the node. Linux limits names to
 // 15 bytes.
 func hostLink(uid string) string {
@@ -75,7 +80,11 @@ func (n *Network) connectPod(uid string, ip netip.Addr) error {
 		return err
 	}
 
-	return errors.Join(waitForLink(n.nl, host.Attrs().Name), waitForLink(pod, podLink))
+	if err := waitForLink(n.nl, host.Attrs().Name); err != nil {
+		return err
+	}
+
+	return waitForLink(pod, podLink)
 }
 
 // openPod opens the network namespace of a pod. Callers must close both results.
@@ -88,7 +97,7 @@ func (n *Network) openPod(uid string) (netns.NsHandle, *netlink.Handle, error) {
 	pod, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
 	if err != nil {
 		ns.Close()
-		return ns, nil, fmt.Errorf("netlink: %w", err)
+		return ns, nil, fmt.Errorf("open a netlink socket: %w", err)
 	}
 
 	return ns, pod, nil
@@ -97,7 +106,9 @@ func (n *Network) openPod(uid string) (netns.NsHandle, *netlink.Handle, error) {
 // waitForLink waits until a link that was set up is operational. The kernel drops packets
 // that are sent before, and a lost SYN delays a connection by a second.
 func waitForLink(h *netlink.Handle, name string) error {
-	for deadline := time.Now().Add(time.Second); ; time.Sleep(time.Millisecond) {
+	deadline := time.Now().Add(time.Second)
+
+	for {
 		l, err := h.LinkByName(name) // since Linux 6.8, the request itself completes the change
 		switch {
 		case err != nil:
@@ -107,6 +118,8 @@ func waitForLink(h *netlink.Handle, name string) error {
 		case time.Now().After(deadline):
 			return fmt.Errorf("link %s is %s", name, l.Attrs().OperState)
 		}
+
+		time.Sleep(time.Millisecond)
 	}
 }
 
@@ -114,12 +127,12 @@ func waitForLink(h *netlink.Handle, name string) error {
 // necessary. The other interface is created directly in the pod's namespace.
 func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string) (netlink.Link, error) {
 	host, err := n.nl.LinkByName(name)
-	if err != nil && !notFound(err) {
+	if err != nil && !isNotFound(err) {
 		return nil, fmt.Errorf("link %s: %w", name, err)
 	}
 
 	_, podErr := pod.LinkByName(podLink)
-	if podErr != nil && !notFound(podErr) {
+	if podErr != nil && !isNotFound(podErr) {
 		return nil, fmt.Errorf("link %s: %w", podLink, podErr)
 	}
 
@@ -132,20 +145,20 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 	}
 
 	if err == nil { // its peer is in an earlier namespace
-		if err := n.nl.LinkDel(host); err != nil && !notFound(err) {
+		if err := n.nl.LinkDel(host); err != nil && !isNotFound(err) {
 			return nil, fmt.Errorf("remove link %s: %w", name, err)
 		}
 	}
 
 	mtu := n.mtu()
-	v := &netlink.Veth{
+	pair := &netlink.Veth{
 		LinkAttrs:        netlink.LinkAttrs{Name: name, HardwareAddr: hostMAC, Flags: net.FlagUp, MTU: mtu},
 		PeerName:         podLink,
 		PeerHardwareAddr: podMAC,
 		PeerMTU:          uint32(mtu),
 		PeerNamespace:    netlink.NsFd(int(ns)),
 	}
-	if err := n.nl.LinkAdd(v); err != nil {
+	if err := n.nl.LinkAdd(pair); err != nil {
 		return nil, fmt.Errorf("add link %s: %w", name, err)
 	}
 
@@ -181,14 +194,15 @@ func (n *Network) configurePod(pod *netlink.Handle, ip netip.Addr) error {
 		return fmt.Errorf("link %s: %w", podLink, err)
 	}
 
-	gw := net.IP(n.cfg.Gateway.AsSlice())
+	gateway := net.IP(n.cfg.Gateway.AsSlice())
 
-	err = pod.NeighSet(&netlink.Neigh{LinkIndex: index, State: netlink.NUD_PERMANENT, IP: gw, HardwareAddr: hostMAC})
-	if err != nil {
-		return fmt.Errorf("neighbour %s: %w", gw, err)
+	entry := &netlink.Neigh{LinkIndex: index, State: netlink.NUD_PERMANENT, IP: gateway, HardwareAddr: hostMAC}
+	if err := pod.NeighSet(entry); err != nil {
+		return fmt.Errorf("neighbour %s: %w", gateway, err)
 	}
 
-	if err := pod.RouteReplace(&netlink.Route{LinkIndex: index, Gw: gw, Flags: int(netlink.FLAG_ONLINK)}); err != nil {
+	defaultRoute := &netlink.Route{LinkIndex: index, Gw: gateway, Flags: int(netlink.FLAG_ONLINK)}
+	if err := pod.RouteReplace(defaultRoute); err != nil {
 		return fmt.Errorf("default route: %w", err)
 	}
 
@@ -206,8 +220,9 @@ func (n *Network) mtu() int {
 	least := 0
 	for _, l := range links {
 		a := l.Attrs()
-		if a.Flags&net.FlagLoopback != 0 || a.Flags&net.FlagUp == 0 || hostLinkRE.MatchString(a.Name) ||
-			strings.HasPrefix(a.Name, tunnelPrefix) || a.MTU < minMTU {
+		isOwn := hostLinkRE.MatchString(a.Name) || strings.HasPrefix(a.Name, tunnelPrefix)
+		isUplink := a.Flags&net.FlagLoopback == 0 && a.Flags&net.FlagUp != 0 && !isOwn
+		if !isUplink || a.MTU < minMTU {
 			continue
 		}
 
@@ -235,7 +250,7 @@ func dump[T any](list func() ([]T, error)) (all []T, err error) {
 	return all, err
 }
 
-func notFound(err error) bool {
+func isNotFound(err error) bool {
 	if errors.Is(err, unix.ENODEV) || errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) {
 		return true
 	}

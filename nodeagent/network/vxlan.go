@@ -51,9 +51,10 @@ func (m *mesh) assertVXLAN(source netip.Addr, mtu int) error {
 	want := map[neighbour]bool{}
 	for _, p := range m.peers {
 		mac := string(vxlanMAC(p.Subnet))
-		want[neighbour{p.endpoint, mac, true}] = true
+		want[neighbour{ip: p.endpoint, mac: mac, isFDB: true}] = true
+
 		for _, dst := range m.dualStack(p.Subnet) {
-			want[neighbour{vxlanNextHop(p.Subnet, dst), mac, false}] = true
+			want[neighbour{ip: vxlanNextHop(p.Subnet, dst), mac: mac}] = true
 		}
 	}
 
@@ -65,7 +66,7 @@ func (m *mesh) ensureVXLAN(source netip.Addr) (netlink.Link, error) {
 	mac := vxlanMAC(m.cfg.Subnet)
 
 	link, err := m.nl.LinkByName(vxlanLink)
-	if err != nil && !notFound(err) {
+	if err != nil && !isNotFound(err) {
 		return nil, err
 	}
 
@@ -124,7 +125,8 @@ func (m *mesh) setNeighbours(link int, want map[neighbour]bool) error {
 
 		for _, n := range list {
 			if n.State&netlink.NUD_PERMANENT != 0 && n.IP != nil {
-				have[neighbour{addrOf(n.IP), string(n.HardwareAddr), n.Family == unix.AF_BRIDGE}] = true
+				entry := neighbour{ip: addrOf(n.IP), mac: string(n.HardwareAddr), isFDB: n.Family == unix.AF_BRIDGE}
+				have[entry] = true
 			}
 		}
 	}

@@ -14,9 +14,9 @@ import (
 // checkpoint is what only this node knows, and the lists of its pods. The saved copy of the
 // groups has the lists, too, but a pod may start before that is written.
 type checkpoint struct {
-	Pods  map[netip.Addr]Pod
-	Lists map[netpolicy.Direction][]*netpolicy.List
-	Names []savedName
+	Pods  map[netip.Addr]Pod                        `json:"pods"`
+	Lists map[netpolicy.Direction][]*netpolicy.List `json:"lists"`
+	Names []savedName                               `json:"names"`
 }
 
 type savedName struct {
@@ -43,7 +43,7 @@ func (s *state) buildCheckpoint() *checkpoint {
 
 	for _, names := range s.resolved {
 		for name, expiry := range names {
-			c.Names = append(c.Names, savedName{name, expiry})
+			c.Names = append(c.Names, savedName{resolvedName: name, Expiry: expiry})
 		}
 	}
 

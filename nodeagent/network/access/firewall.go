@@ -98,9 +98,10 @@ func Open(cfg Config) (*Firewall, error) {
 			changed:     map[source]bool{},
 		},
 	}
-	f.state.setGroups(cfg.Groups.Objects)
 
+	f.state.setGroups(cfg.Groups.Objects)
 	f.cfg.Groups.Objects = nil // they will be replaced, and are many
+
 	if err := f.state.restore(cfg.Path); err != nil {
 		f.log.Warn("checkpoint of access rules not read", "error", err)
 	}
@@ -158,12 +159,15 @@ func (f *Firewall) SetGroups(s mirror.Snapshot[*api.AccessGroup]) {
 	defer f.mu.Unlock()
 
 	f.isKnown = true
-	if f.state.setGroups(s.Objects) {
+
+	haveListsChanged := f.state.setGroups(s.Objects)
+	if haveListsChanged {
 		f.unsaved.Notify()
 		f.staleGate.Notify()
 	}
 
 	f.programOrRetry()
+
 	close(f.newGroups)
 	f.newGroups = make(chan struct{})
 }
@@ -187,7 +191,8 @@ func indexNodes(nodes []*api.Node, own string) map[netip.Addr]bool {
 	for _, n := range nodes {
 		for _, a := range netpolicy.AddressesOf(n) {
 			wasOwn, isShared := isOwn[a] // such as the public address of a NAT gateway
-			isOwn[a] = n.Meta.Name == own && (wasOwn || !isShared)
+			isOfOtherNode := isShared && !wasOwn
+			isOwn[a] = n.Meta.Name == own && !isOfOtherNode
 		}
 	}
 
@@ -227,8 +232,9 @@ func (f *Firewall) WaitForRules(ctx context.Context, p Pod, hadAddress bool) err
 	listsPod := func(g *api.AccessGroup) bool { return slices.Contains(g.Spec.Starting, p.UID) }
 	for {
 		f.mu.Lock()
-		hasRules := f.state.findAddress(p.UID).IsValid() || hadAddress && f.isKnown ||
-			slices.ContainsFunc(f.state.groups, listsPod)
+		isRunning := f.state.findAddress(p.UID).IsValid()
+		hasSavedRules := hadAddress && f.isKnown
+		hasRules := isRunning || hasSavedRules || slices.ContainsFunc(f.state.groups, listsPod)
 		changed := f.newGroups
 		f.mu.Unlock()
 
@@ -249,7 +255,8 @@ func (f *Firewall) WaitForRules(ctx context.Context, p Pod, hadAddress bool) err
 func (f *Firewall) AddPod(p Pod, address netip.Addr) error {
 	f.mu.Lock()
 	isNew := f.state.local[address] != p
-	f.state.local[address], f.state.changed[podAddress(address)] = p, true
+	f.state.local[address] = p
+	f.state.changed[podAddress(address)] = true
 	f.programOrRetry()
 	err := f.failure
 	isActive := f.state.isActive()

@@ -29,7 +29,7 @@ type kernel struct {
 func openKernel(resolver netip.AddrPort) (*kernel, error) {
 	conntrack, err := netlink.NewHandle(unix.NETLINK_NETFILTER)
 	if err != nil {
-		return nil, fmt.Errorf("conntrack: %w", err)
+		return nil, fmt.Errorf("open a conntrack socket: %w", err)
 	}
 
 	k := &kernel{resolver: resolver, conntrack: conntrack}
@@ -84,7 +84,9 @@ func (k *kernel) apply(s *state) (err error) {
 
 func (k *kernel) deleteTables() error {
 	k.planner = nil
-	if ok, err := k.hasTables(); ok || err != nil {
+
+	areDeleted, err := k.hasTables() // true if none is planned, and none exists
+	if areDeleted || err != nil {
 		return err
 	}
 
@@ -94,8 +96,8 @@ func (k *kernel) deleteTables() error {
 func (k *kernel) replaceTables(s *state) (err error) {
 	k.planner = newPlanner(s, k.resolver)
 	for v := range versions {
-		err = errors.Join(err,
-			k.tables[v].Replace(k.planner.shapes[v].declare, selectElements(maps.Keys(k.planner.uses), v)))
+		elements := selectElements(maps.Keys(k.planner.uses), v)
+		err = errors.Join(err, k.tables[v].Replace(k.planner.shapes[v].declare, elements))
 	}
 
 	return err

@@ -55,17 +55,23 @@ func (n resolvedName) planElements(p *planner) (all []element) {
 func (f *Firewall) AllowResolved(client netip.Addr, host string, addresses []netip.Addr, ttl time.Duration) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	workload, _ := f.state.findWorkload(client)
 
+	workload, _ := f.state.findWorkload(client)
 	list := api.Deref(f.state.findList(workload, netpolicy.To))
+
 	name := resolvedName{Owner: list.Owner, Host: host}
 	if !slices.ContainsFunc(list.Peers, name.isNamedBy) {
 		return nil
 	}
 
-	expiry := time.Now().Add(min(max(ttl, minNameTTL), maxNameTTL) + expiryStep).Truncate(expiryStep)
-	for _, name.Address = range addresses[:min(len(addresses), maxResolved/2)] {
-		if f.state.addResolved(name, expiry) {
+	ttl = min(max(ttl, minNameTTL), maxNameTTL)
+	expiry := time.Now().Add(ttl + expiryStep).Truncate(expiryStep)
+
+	for _, address := range addresses[:min(len(addresses), maxResolved/2)] {
+		name.Address = address
+
+		hasChanged := f.state.addResolved(name, expiry)
+		if hasChanged {
 			f.unsaved.Notify()
 		}
 	}

@@ -62,14 +62,21 @@ type planner struct {
 func newPlanner(s *state, resolver netip.AddrPort) *planner {
 	p := &planner{state: s, numbers: map[api.Ref]uint32{}, elements: map[source][]element{}, uses: map[element]int{}}
 
-	p.shapes[ipv4] = shape{nft.IPv4, s.pods, s.subnet, resolver, []int{32, 0}}
-	p.shapes[ipv6] = shape{
-		nft.IPv6,
-		api.EmbedIPv4Network(s.ipv6, s.pods),
-		api.EmbedIPv4Network(s.ipv6, s.subnet),
-		resolver,
-		[]int{128, 0},
+	p.shapes[ipv4] = shape{
+		family:   nft.IPv4,
+		pods:     s.pods,
+		subnet:   s.subnet,
+		resolver: resolver,
+		lengths:  []int{32, 0},
 	}
+	p.shapes[ipv6] = shape{
+		family:   nft.IPv6,
+		pods:     api.EmbedIPv4Network(s.ipv6, s.pods),
+		subnet:   api.EmbedIPv4Network(s.ipv6, s.subnet),
+		resolver: resolver,
+		lengths:  []int{128, 0},
+	}
+
 	s.changed[allNodes{}] = true
 	for key := range s.lists {
 		s.changed[key] = true
@@ -148,8 +155,14 @@ func (pod podAddress) planElements(p *planner) (all []element) {
 
 	for _, a := range p.withIPv6(netip.Addr(pod)) {
 		put := func(name string, ref api.Ref) {
-			all = append(all, element{versionOf(a), name, string(a.AsSlice()), string(p.encodeNumber(ref))})
+			all = append(all, element{
+				version: versionOf(a),
+				set:     name,
+				key:     string(a.AsSlice()),
+				value:   string(p.encodeNumber(ref)),
+			})
 		}
+
 		put(mapWorkloads, workload)
 		put(mapNamespaces, netpolicy.NamespaceOf(workload))
 
@@ -277,7 +290,7 @@ func (p *planner) encodePermit(v version, set string, ref api.Ref, a netip.Addr,
 			protocol = unix.IPPROTO_UDP
 		}
 
-		set = set + withPort
+		set += withPort
 		key = append(key, nft.EncodePort(protocol, port.Number)...)
 	}
 

@@ -49,20 +49,7 @@ func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
 	for was, is := range mirror.Diff(s.groups, groups) {
 		before := api.Deref(was).Spec
 		after := api.Deref(is).Spec
-		for a := range subtractAddresses(before, after) {
-			i := slices.Index(s.published[a], before.Of)
-			s.published[a] = slices.Delete(s.published[a], i, i+1)
-			if len(s.published[a]) == 0 {
-				delete(s.published, a)
-			}
-
-			s.changed[podAddress(a)] = true
-		}
-
-		for a := range subtractAddresses(after, before) {
-			s.published[a] = append(s.published[a], after.Of)
-			s.changed[podAddress(a)] = true
-		}
+		s.updateAddresses(before, after)
 
 		if _, isSet := rules[before.Of]; before.Access != nil && !isSet {
 			rules[before.Of] = nil // removed, unless another changed group has them
@@ -77,19 +64,39 @@ func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
 	s.restored = nil
 	for owner, access := range rules {
 		for _, d := range netpolicy.Directions {
-			haveListsChanged = s.setList(listKey{owner, d}, netpolicy.Parse(owner, d.Entries(access))) ||
-				haveListsChanged
+			hasChanged := s.setList(listKey{owner, d}, netpolicy.Parse(owner, d.Entries(access)))
+			haveListsChanged = haveListsChanged || hasChanged
 		}
 	}
 
 	return haveListsChanged
 }
 
+// updateAddresses replaces the published addresses of a group.
+func (s *state) updateAddresses(before, after api.AccessGroupSpec) {
+	for a := range subtractAddresses(before, after) {
+		i := slices.Index(s.published[a], before.Of)
+
+		s.published[a] = slices.Delete(s.published[a], i, i+1)
+		if len(s.published[a]) == 0 {
+			delete(s.published, a)
+		}
+
+		s.changed[podAddress(a)] = true
+	}
+
+	for a := range subtractAddresses(after, before) {
+		s.published[a] = append(s.published[a], after.Of)
+		s.changed[podAddress(a)] = true
+	}
+}
+
 // subtractAddresses yields each address once that a has and b does not.
 func subtractAddresses(a, b api.AccessGroupSpec) iter.Seq[netip.Addr] {
 	return func(yield func(netip.Addr) bool) {
 		for i, text := range a.Addresses {
-			if a.Of == b.Of && slices.Contains(b.Addresses, text) || slices.Contains(a.Addresses[:i], text) {
+			isInBoth := a.Of == b.Of && slices.Contains(b.Addresses, text)
+			if isInBoth || slices.Contains(a.Addresses[:i], text) {
 				continue
 			}
 
@@ -113,7 +120,13 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 	}
 
 	s.reindexList(key, old, list)
+	s.markDependents(key, old, list)
 
+	return true
+}
+
+// markDependents marks the sources whose elements depend on a list that has changed.
+func (s *state) markDependents(key listKey, old, list *netpolicy.List) {
 	s.changed[key] = true
 	for name := range s.resolved[key.Owner] {
 		s.changed[name] = true
@@ -122,6 +135,7 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 	isSubject := func(workload api.Ref) bool {
 		return key.Owner == workload || key.Owner == netpolicy.NamespaceOf(workload)
 	}
+
 	peers := slices.Concat(api.Deref(old).Peers, api.Deref(list).Peers)
 	for a, workload := range s.localPods() {
 		if isSubject(workload) || slices.ContainsFunc(peers, netpolicy.Endpoint{Workload: workload}.Matches) {
@@ -130,7 +144,7 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 	}
 
 	if old != nil && list != nil {
-		return true // pods of other nodes refer only to the owner of their list
+		return // pods of other nodes refer only to the owner of their list
 	}
 
 	for _, g := range s.groups {
@@ -140,8 +154,6 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 			}
 		}
 	}
-
-	return true
 }
 
 func (s *state) reindexList(key listKey, old, list *netpolicy.List) {
@@ -218,7 +230,7 @@ func (s *state) withIPv6(a netip.Addr) []netip.Addr {
 
 // buildGate returns the rules for the edge. Without any, the edge still needs to know the nodes.
 func (s *state) buildGate() *netpolicy.Gate {
-	g := &netpolicy.Gate{
+	gate := &netpolicy.Gate{
 		From:        map[string]map[string]*netpolicy.List{},
 		Pods:        map[netip.Addr]api.Ref{},
 		PodNetworks: []netip.Prefix{s.pods, api.EmbedIPv4Network(s.ipv6, s.pods)},
@@ -236,18 +248,18 @@ func (s *state) buildGate() *netpolicy.Gate {
 			app = ""
 		}
 
-		if g.From[namespace] == nil {
-			g.From[namespace] = map[string]*netpolicy.List{}
+		if gate.From[namespace] == nil {
+			gate.From[namespace] = map[string]*netpolicy.List{}
 		}
 
-		g.From[namespace][app] = list
+		gate.From[namespace][app] = list
 	}
 
 	for ipv4, workload := range s.localPods() {
 		for _, a := range s.withIPv6(ipv4) {
-			g.Pods[a] = workload
+			gate.Pods[a] = workload
 		}
 	}
 
-	return g
+	return gate
 }

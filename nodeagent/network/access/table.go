@@ -82,13 +82,14 @@ type builder struct {
 }
 
 func (s shape) declare(l *nft.Layout) {
-	b := builder{l, s, l.AddChain("allowed"), l.AddRefuseChain()}
+	b := builder{Layout: l, shape: s}
+	b.allowed = l.AddChain("allowed")
+	b.refuse = l.AddRefuseChain()
 	b.AddRule(b.allowed, []expr.Any{&expr.Immediate{Register: nft.Reg(0), Data: make([]byte, 4)}}, storeNumber)
-	forward := b.AddBaseChain(
-		"forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityFilter,
-	)
 
-	input := b.AddBaseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, nftables.ChainPriorityFilter)
+	forward := b.AddFilterChain("forward", nftables.ChainHookForward, nftables.ChainPriorityFilter)
+	input := b.AddFilterChain("input", nftables.ChainHookInput, nftables.ChainPriorityFilter)
+
 	source := s.family.Source
 	destination := s.family.Destination
 	if s.family.Table == nftables.TableFamilyIPv6 {
@@ -107,8 +108,9 @@ func (s shape) declare(l *nft.Layout) {
 	b.addMap(mapWorkloads)
 	b.addMap(mapNamespaces)
 	b.AddSet(nftables.Set{Name: setNodes, KeyType: s.family.Address})
-	to, toNode := check{b, netpolicy.To, source, destination}.declare()
-	from, _ := check{b, netpolicy.From, destination, source}.declare()
+
+	to, toNode := check{builder: b, direction: netpolicy.To, subject: source, peer: destination}.declare()
+	from, _ := check{builder: b, direction: netpolicy.From, subject: destination, peer: source}.declare()
 
 	// The pod's node cannot check a client that this node masquerades. So the client waits until
 	// this node knows the pod.
@@ -116,25 +118,21 @@ func (s shape) declare(l *nft.Layout) {
 	b.AddRuleTwice(relay, b.findNumber(mapWorkloads, destination), nft.Goto(b.allowed))
 	b.AddRule(relay, drop)
 
+	isMasqueraded := slices.Concat(isDNAT, source.NotIn(s.pods), destination.In(s.pods), destination.NotIn(s.subnet))
 	b.AddRule(forward, isEstablished, accept)
-	b.AddRule(
-		forward, isDNAT, source.NotIn(s.pods), destination.In(s.pods), destination.NotIn(s.subnet), nft.Jump(relay),
-	)
+	b.AddRule(forward, isMasqueraded, nft.Jump(relay))
 	b.AddRule(forward, nft.Jump(to))
 	b.AddRule(forward, nft.Jump(from))
+
 	b.AddRule(input, isEstablished, accept)
 	b.AddRuleTwice(input, b.findNumber(qualify(netpolicy.To, mapOwners), source), nft.Goto(toNode))
 }
 
 // acceptQueries lets all pods use the resolver.
 func (b builder) acceptQueries(input *nftables.Chain) {
+	toResolver := b.family.Destination.In(singleAddress(b.resolver.Addr()))
 	for _, protocol := range []byte{unix.IPPROTO_UDP, unix.IPPROTO_TCP} {
-		b.AddRule(
-			input,
-			b.family.Destination.In(singleAddress(b.resolver.Addr())),
-			nft.PortIs(protocol, b.resolver.Port()),
-			accept,
-		)
+		b.AddRule(input, toResolver, nft.PortIs(protocol, b.resolver.Port()), accept)
 	}
 }
 
@@ -178,9 +176,10 @@ func (c check) declare() (first, node *nftables.Chain) {
 	}
 
 	denied := c.addChain(chainDenied)
-	// a reset could end an allowed connection
+	// Invalid packets are dropped, because a reset could end an allowed connection.
 	c.AddRule(denied, nft.CtHas(expr.CtKeySTATE, expr.CtStateBitINVALID), drop)
 	c.AddRule(denied, []expr.Any{&expr.Counter{}}, nft.Goto(c.refuse))
+
 	node = c.addNodeChain(denied)
 	pod := c.addPodChain(denied)
 
@@ -224,9 +223,10 @@ func (c check) addPodChain(denied *nftables.Chain) *nftables.Chain {
 	c.addPermits(permitRemote, c.family.Address)
 	peer := c.peer.Load(nft.Reg(1))
 	subject := c.subject.Load(nft.Reg(1))
+
 	c.allow(chain, permitPods, nil, nil)
 	c.allow(chain, permitLocal, nil, peer)
-	// the same workload, if the owner is a namespace
+	// Pods of one workload also reach each other if the owner of their list is a namespace.
 	c.allow(chain, permitLocal, c.findNumber(mapWorkloads, c.subject), peer)
 
 	known := c.addChain("known_pod")
@@ -267,8 +267,9 @@ func (c check) allow(chain *nftables.Chain, name string, findNumber, loadAddress
 }
 
 func (c check) allowNetworks(chain *nftables.Chain, bits int) {
-	c.allow(chain, permitNetworks(bits), nil,
-		append(c.peer.Load(nft.Reg(1)), nft.Mask(nft.Reg(1), net.CIDRMask(bits, c.lengths[0]))))
+	mask := nft.Mask(nft.Reg(1), net.CIDRMask(bits, c.lengths[0]))
+	loadNetwork := append(c.peer.Load(nft.Reg(1)), mask)
+	c.allow(chain, permitNetworks(bits), nil, loadNetwork)
 }
 
 func singleAddress(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }

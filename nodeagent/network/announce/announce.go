@@ -26,6 +26,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -56,7 +57,7 @@ type Announcer struct {
 	log      hclog.Logger
 	machine  *machine
 	interval time.Duration
-	wake     chan struct{}
+	wake     wait.Signal
 
 	mu       sync.Mutex
 	assigned owners
@@ -86,7 +87,7 @@ func Open(cfg Config) (*Announcer, error) {
 		log:           log,
 		machine:       m,
 		interval:      repeatInterval,
-		wake:          make(chan struct{}, 1),
+		wake:          wait.NewSignal(),
 		assigned:      owners{},
 		isLive:        map[string]bool{},
 	}
@@ -113,20 +114,22 @@ func (a *Announcer) FillStatus(s *api.NodeStatus) {
 func (a *Announcer) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	probed := make(chan map[netip.Addr]bool)
 	wg.Go(func() { a.probeRegularly(ctx, probed) })
 
 	for {
-		shouldRepeat := false
+		var toRepeat map[netip.Addr]bool
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-a.wake:
 		case a.mayHold = <-probed:
-			shouldRepeat = true
+			toRepeat = a.mayHold
 		}
 
-		err := a.reconcile(shouldRepeat)
+		err := a.reconcile(toRepeat)
 		if err != nil && !a.isFailing {
 			a.log.Warn("external addresses not configured; retrying", "error", err)
 		}
@@ -151,7 +154,13 @@ func planAddresses(assigned, held owners, isLive map[string]bool, mayHold map[ne
 
 	for address, owner := range wanted {
 		_, isHeld := held[address]
-		if may, isProbed := mayHold[address]; may || !isProbed && (isHeld || isLive[owner.Kind]) {
+
+		may, isProbed := mayHold[address]
+		if !isProbed {
+			may = isHeld || isLive[owner.Kind]
+		}
+
+		if may {
 			hold[address] = owner
 		}
 	}
@@ -159,14 +168,15 @@ func planAddresses(assigned, held owners, isLive map[string]bool, mayHold map[ne
 	return wanted, hold
 }
 
-// reconcile adds and removes addresses, and announces the new ones. With shouldRepeat, it also
-// announces those that passed the last probe.
-func (a *Announcer) reconcile(shouldRepeat bool) error {
+// reconcile adds and removes addresses, and announces the new ones. It also announces
+// those for which toRepeat is true.
+func (a *Announcer) reconcile(toRepeat map[netip.Addr]bool) error {
 	before := maps.Clone(a.machine.held)
 	a.mu.Lock()
 	wanted, hold := planAddresses(a.assigned, before, a.isLive, a.mayHold)
 	a.wanted = wanted
 	a.mu.Unlock()
+
 	maps.DeleteFunc(a.mayHold, func(address netip.Addr, _ bool) bool { return wanted[address] == api.Ref{} })
 
 	links, err := a.machine.hold(hold)
@@ -176,7 +186,7 @@ func (a *Announcer) reconcile(shouldRepeat bool) error {
 			a.log.Info("external address taken", "address", address, "ref", hold[address])
 		}
 
-		if !wasHeld || shouldRepeat && a.mayHold[address] {
+		if !wasHeld || toRepeat[address] {
 			err = errors.Join(err, a.machine.neighbours.announce(address, link))
 		}
 	}
@@ -215,10 +225,8 @@ func (a *Announcer) updateStatus() error {
 func (a *Announcer) probeRegularly(ctx context.Context, results chan<- map[netip.Addr]bool) {
 	var logged conflicts
 	for {
-		select {
-		case <-ctx.Done():
+		if err := wait.Sleep(ctx, a.interval/2+rand.N(a.interval)); err != nil {
 			return
-		case <-time.After(a.interval/2 + rand.N(a.interval)):
 		}
 
 		a.mu.Lock()

@@ -24,10 +24,10 @@ func (a *Announcer) Reset(services []*api.Service, _ []*api.Endpoints, revision 
 }
 
 // Service takes in a change of a service.
-func (a *Announcer) Service(ev api.WatchEvent[*api.Service]) {
-	if s := ev.Object; s != nil {
+func (a *Announcer) Service(event api.WatchEvent[*api.Service]) {
+	if s := event.Object; s != nil {
 		holder := s.Status.External.Node
-		if ev.Type == api.EventDelete {
+		if event.Type == api.EventDelete {
 			holder = ""
 		}
 
@@ -58,10 +58,7 @@ func (a *Announcer) changeAssignments(change func()) {
 	change()
 
 	if !maps.Equal(assigned, a.assigned) || !maps.Equal(isLive, a.isLive) {
-		select {
-		case a.wake <- struct{}{}:
-		default:
-		}
+		a.wake.Notify()
 	}
 }
 

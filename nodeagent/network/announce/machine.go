@@ -33,9 +33,10 @@ type machine struct {
 
 func openMachine(runDir string, log hclog.Logger) (*machine, error) {
 	m := &machine{path: filepath.Join(runDir, "external-addresses.json")}
+
 	var err error
 	if m.netlink, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
-		return nil, fmt.Errorf("netlink: %w", err)
+		return nil, fmt.Errorf("open a netlink socket: %w", err)
 	}
 
 	if m.table, err = nft.Open(nftables.TableFamilyINet, tableName); err != nil {
@@ -45,7 +46,8 @@ func openMachine(runDir string, log hclog.Logger) (*machine, error) {
 
 	m.neighbours = openNeighbours()
 	if m.held, _, err = statefile.Read[owners](m.path); err != nil {
-		log.Warn("saved external addresses not read; taking them again", "error", errors.Join(err, m.reset()))
+		resetErr := m.reset()
+		log.Warn("saved external addresses not read; taking them again", "error", errors.Join(err, resetErr))
 	}
 
 	return m, nil
@@ -79,6 +81,7 @@ func Clean(runDir string) error {
 		return err
 	}
 	defer m.close()
+
 	_, err = m.hold(nil)
 
 	return err
@@ -97,7 +100,7 @@ type observed struct {
 }
 
 func (m *machine) observe() (observed, error) {
-	o := observed{addresses: map[netip.Addr]netlink.Addr{}}
+	state := observed{addresses: map[netip.Addr]netlink.Addr{}}
 
 	all, err := m.netlink.AddrList(nil, netlink.FAMILY_ALL)
 	for attempt := 0; errors.Is(err, netlink.ErrDumpInterrupted) && attempt < 10; attempt++ { // pods start or stop
@@ -105,15 +108,15 @@ func (m *machine) observe() (observed, error) {
 	}
 
 	if err != nil {
-		return o, fmt.Errorf("list addresses: %w", err)
+		return state, fmt.Errorf("list addresses: %w", err)
 	}
 
 	for _, a := range all {
 		ip, _ := netip.AddrFromSlice(a.IP)
 		bits, _ := a.Mask.Size()
-
 		p := netip.PrefixFrom(ip.Unmap(), bits)
-		o.addresses[p.Addr()] = a
+		state.addresses[p.Addr()] = a
+
 		isTemporary := p.Addr().Is6() && a.Flags&unix.IFA_F_TEMPORARY != 0
 		if isTemporary || p.IsSingleIP() || !ip.IsGlobalUnicast() {
 			continue
@@ -121,16 +124,27 @@ func (m *machine) observe() (observed, error) {
 
 		l, err := m.netlink.LinkByIndex(a.LinkIndex)
 		if err != nil {
-			return o, fmt.Errorf("link of %s: %w", p, err)
+			return state, fmt.Errorf("link of %s: %w", p, err)
 		}
 
-		const usable = unix.IFF_UP | unix.IFF_LOWER_UP | unix.IFF_BROADCAST
-		if attrs := l.Attrs(); attrs.RawFlags&(usable|unix.IFF_NOARP) == usable && len(attrs.HardwareAddr) == macSize {
-			o.links = append(o.links, link{attrs, p})
+		if hasNeighbours(l.Attrs()) {
+			state.links = append(state.links, link{LinkAttrs: l.Attrs(), address: p})
 		}
 	}
 
-	return o, nil
+	return state, nil
+}
+
+func (o observed) hasAddress(address netip.Addr) bool {
+	_, exists := o.addresses[address]
+	return exists
+}
+
+// hasNeighbours reports whether a link is a working Ethernet link with ARP.
+func hasNeighbours(attrs *netlink.LinkAttrs) bool {
+	const usable = unix.IFF_UP | unix.IFF_LOWER_UP | unix.IFF_BROADCAST
+
+	return attrs.RawFlags&(usable|unix.IFF_NOARP) == usable && len(attrs.HardwareAddr) == macSize
 }
 
 // findLinks returns the link of each address that is in a network of the node.
@@ -147,13 +161,13 @@ func (o observed) findLinks(addresses owners) map[netip.Addr]link {
 
 // readStatus returns the networks of the node and its external addresses, both sorted.
 func (m *machine) readStatus() (networks, held []string, err error) {
-	o, err := m.observe()
-	for _, l := range o.links {
+	state, err := m.observe()
+	for _, l := range state.links {
 		networks = append(networks, l.address.String())
 	}
 
 	for address := range m.held {
-		if _, exists := o.addresses[address]; exists {
+		if state.hasAddress(address) {
 			held = append(held, address.String())
 		}
 	}
@@ -167,52 +181,70 @@ func (m *machine) readStatus() (networks, held []string, err error) {
 // hold replaces the external addresses of the node. It returns the links of those that are
 // in a network of the node. An address only exists while the file and the firewall have it.
 func (m *machine) hold(want owners) (map[netip.Addr]link, error) {
-	o, err := m.observe()
+	state, err := m.observe()
 	if err != nil {
 		return nil, err
 	}
 
-	links := o.findLinks(want)
+	var errs []error // of single addresses
+	links := state.findLinks(want)
 	next := owners{}
+
 	for address := range links {
 		_, isOurs := m.held[address]
-		if _, exists := o.addresses[address]; exists && !isOurs {
-			err = errors.Join(err, fmt.Errorf(
-				"%s is an address of the machine itself: remove it from the machine or from the pool",
-				address,
-			))
+		if state.hasAddress(address) && !isOurs {
+			const advice = "remove it from the machine or from the pool"
+			errs = append(errs, fmt.Errorf("%s is an address of the machine itself: %s", address, advice))
 			delete(links, address)
-		} else {
-			next[address] = want[address]
+
+			continue
 		}
+
+		next[address] = want[address]
 	}
 
 	for address := range m.held {
 		if _, isWanted := want[address]; isWanted {
 			next[address] = want[address] // even while its link is down
-		} else if a, exists := o.addresses[address]; exists {
-			if err := m.netlink.AddrDel(nil, newAddress(address, a.LinkIndex)); err != nil {
-				return nil, fmt.Errorf("remove address %s: %w", address, err)
-			}
+		} else if err := m.removeAddress(state, address); err != nil {
+			return nil, err
 		}
 	}
 
-	if err := errors.Join(m.save(next), protect(m.table, next)); err != nil {
+	// The firewall is also repaired while the file cannot be written.
+	saveErr := m.save(next)
+	protectErr := protect(m.table, next)
+
+	if err := errors.Join(saveErr, protectErr); err != nil {
 		return nil, err
 	}
 
 	for address, l := range links {
-		if _, exists := o.addresses[address]; exists {
+		if state.hasAddress(address) {
 			continue
 		}
 
-		if failure := m.netlink.AddrAdd(nil, newAddress(address, l.Index)); failure != nil {
-			err = errors.Join(err, fmt.Errorf("add address %s to %s: %w", address, l.Name, failure))
+		if err := m.netlink.AddrAdd(nil, newAddress(address, l.Index)); err != nil {
+			errs = append(errs, fmt.Errorf("add address %s to %s: %w", address, l.Name, err))
 			delete(links, address)
 		}
 	}
 
-	return links, err
+	return links, errors.Join(errs...)
+}
+
+// removeAddress removes an address from its link, if it exists.
+func (m *machine) removeAddress(state observed, address netip.Addr) error {
+	existing, ok := state.addresses[address]
+	if !ok {
+		return nil
+	}
+
+	if err := m.netlink.AddrDel(nil, newAddress(address, existing.LinkIndex)); err != nil {
+		return fmt.Errorf("remove address %s: %w", address, err)
+	}
+
+	return nil
 }
 
 // newAddress returns an address that the node does not choose for its own connections: it has
@@ -248,12 +280,12 @@ func (m *machine) findConflicts(addresses owners) (conflicts, error) {
 		return nil, nil
 	}
 
-	o, err := m.observe()
+	state, err := m.observe()
 	if err != nil {
 		return nil, err
 	}
 
-	return m.neighbours.probe(o.findLinks(addresses), m.hasMAC)
+	return m.neighbours.probe(state.findLinks(addresses), m.hasMAC)
 }
 
 // hasMAC reports whether a link of the node has the MAC address. A node with two links to one

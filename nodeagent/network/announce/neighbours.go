@@ -52,19 +52,31 @@ type neighbours struct{ arp, ndp socket }
 
 func openNeighbours() *neighbours {
 	const flags = unix.SOCK_CLOEXEC | unix.SOCK_NONBLOCK
+
 	arp := socket{parse: parseARP}
+	arp.fd, arp.err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|flags, int(etherTypeARP))
 
 	ndp := socket{parse: parseAdvertisement}
-	arp.fd, arp.err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|flags, int(etherTypeARP))
 	ndp.fd, ndp.err = unix.Socket(unix.AF_INET6, unix.SOCK_RAW|flags, unix.IPPROTO_ICMPV6)
 	if ndp.err == nil {
-		ndp.err = errors.Join(
-			unix.SetsockoptInt(ndp.fd, unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1),
-			unix.SetsockoptInt(ndp.fd, unix.IPPROTO_IPV6, unix.IPV6_MULTICAST_HOPS, 255), // receivers require it
-			unix.SetsockoptInt(ndp.fd, unix.IPPROTO_IPV6, unix.IPV6_MULTICAST_LOOP, 0))
+		ndp.err = configureNDP(ndp.fd)
 	}
 
-	return &neighbours{arp, ndp}
+	return &neighbours{arp: arp, ndp: ndp}
+}
+
+func configureNDP(fd int) error {
+	for option, value := range map[int]int{
+		unix.IPV6_RECVPKTINFO:    1,
+		unix.IPV6_MULTICAST_HOPS: 255, // receivers require it
+		unix.IPV6_MULTICAST_LOOP: 0,
+	} {
+		if err := unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, option, value); err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 func (n *neighbours) close() {
@@ -112,7 +124,12 @@ func (n *neighbours) solicit(address netip.Addr, l link) error {
 // sendARP broadcasts a request.
 func (n *neighbours) sendARP(l link, sender, target netip.Addr) error {
 	packet := slices.Concat(
-		arpHeader, []byte{0, 1}, []byte(l.HardwareAddr), sender.AsSlice(), make([]byte, macSize), target.AsSlice(),
+		arpHeader,
+		[]byte{0, 1}, // request
+		[]byte(l.HardwareAddr),
+		sender.AsSlice(),
+		make([]byte, macSize),
+		target.AsSlice(),
 	)
 
 	return n.arp.send(l, packet, &unix.SockaddrLinklayer{
@@ -137,6 +154,7 @@ func (n *neighbours) probe(links map[netip.Addr]link, isOwn func(net.HardwareAdd
 		n.arp.receive(record)
 		n.ndp.receive(record)
 	}
+
 	receive() // discards earlier packets, because nothing is probed yet
 
 	for address, l := range links {
@@ -169,6 +187,7 @@ func (s socket) send(l link, packet []byte, to unix.Sockaddr) error {
 // receive passes on the address that each waiting packet claims.
 func (s socket) receive(claimed func(address netip.Addr, mac net.HardwareAddr, linkIndex int)) {
 	const maxPackets = 4096 // more than the socket's buffer holds; a flood must not block us
+
 	buf := make([]byte, 256)
 	control := make([]byte, unix.CmsgSpace(unix.SizeofInet6Pktinfo))
 	for range maxPackets {

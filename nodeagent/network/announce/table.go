@@ -92,21 +92,24 @@ func listProtected(t *nft.Table) (owners, error) {
 }
 
 func declareTable(l *nft.Layout) {
-	input := l.AddBaseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, nftables.ChainPriorityFilter)
+	input := l.AddFilterChain("input", nftables.ChainHookInput, nftables.ChainPriorityFilter)
 	accept := nft.Verdict(expr.VerdictAccept)
 	refuse := nft.Goto(l.AddRefuseChain())
 	l.AddRule(input, nft.CtHas(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED), accept)
+
 	addFamily := func(version string, f nft.Family, icmp byte) {
 		l.AddSet(nftables.Set{Name: "held" + version, KeyType: f.Address})
 		l.AddSet(nftables.Set{
 			Name:    "edge" + version,
 			KeyType: nftables.MustConcatSetType(f.Address, nftables.TypeInetProto, nftables.TypeInetService),
 		})
+
 		destination := append(nft.MetaIs(expr.MetaKeyNFPROTO, byte(f.Table)), f.Destination.Load(nft.Reg(0))...)
 		l.AddRule(input, nft.MetaIs(expr.MetaKeyL4PROTO, icmp), accept)
 		l.AddRule(input, destination, nft.LoadPort(f.Words), l.InSet("edge"+version), accept)
 		l.AddRule(input, destination, l.InSet("held"+version), refuse)
 	}
+
 	addFamily("4", nft.IPv4, unix.IPPROTO_ICMP)
 	addFamily("6", nft.IPv6, unix.IPPROTO_ICMPV6)
 }

@@ -254,7 +254,7 @@ func upstreamServer(t *testing.T, ip string) netip.AddrPort {
 			}
 
 			r := new(dns.Msg).SetReply(q)
-			r.Answer = []dns.RR{a(q.Question[0].Name, netip.MustParseAddr(ip))}
+			r.Answer = []dns.RR{newA(q.Question[0].Name, netip.MustParseAddr(ip))}
 			w.WriteMsg(r)
 		}),
 	}
@@ -323,7 +323,7 @@ func FuzzAnswer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, name string, typ uint16) {
 		q := new(dns.Msg)
 		q.Question = []dns.Question{{Name: name, Qtype: typ, Qclass: dns.ClassINET}}
-		r := s.answer(q, false)
+		r := s.answer(q, "udp")
 
 		lower := strings.ToLower(dns.Fqdn(name))
 		inside := dns.IsSubDomain(Domain, lower)
@@ -430,6 +430,6 @@ func BenchmarkAnswer(b *testing.B) {
 
 	q := new(dns.Msg).SetQuestion("web.shop.svc.cluster.local.", dns.TypeA)
 	for b.Loop() {
-		s.answer(q, false)
+		s.answer(q, "udp")
 	}
 }

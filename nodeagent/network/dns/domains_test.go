@@ -14,7 +14,7 @@ func TestLongestDomainSelectsUpstream(t *testing.T) {
 	check := func(name, want string) {
 		t.Helper()
 
-		if got := text(s.answer(new(dns.Msg).SetQuestion(name, dns.TypeA), false)); got != want {
+		if got := text(s.answer(new(dns.Msg).SetQuestion(name, dns.TypeA), "udp")); got != want {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
 	}

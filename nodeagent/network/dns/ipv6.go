@@ -49,7 +49,7 @@ func (z *zone) addIPv6(records []dns.RR, isRequested bool) []dns.RR {
 		ip, _ := netip.AddrFromSlice(record.A)
 		if _, isVIP := z.vips[ip]; isVIP || z.pods.Contains(ip) { // pods with host_network have none
 			records = append(records, &dns.AAAA{
-				Hdr:  header(record.Hdr.Name, dns.TypeAAAA),
+				Hdr:  newHeader(record.Hdr.Name, dns.TypeAAAA),
 				AAAA: api.EmbedIPv4(z.ipv6, ip).AsSlice(),
 			})
 		}
@@ -71,7 +71,9 @@ func (z *zone) parseReverse(name string) netip.Addr {
 	}
 
 	b, err := hex.DecodeString(strings.Join(labels, ""))
-	if ip, _ := netip.AddrFromSlice(b); err != nil || len(labels) != 32 || !z.ipv6.Contains(ip) {
+	ip, _ := netip.AddrFromSlice(b)
+
+	if err != nil || len(labels) != 32 || !z.ipv6.Contains(ip) {
 		return netip.Addr{}
 	}
 

@@ -66,17 +66,20 @@ const startTimeout = 3 * time.Second
 
 // Listen creates the server's sockets in the network namespace of the calling thread.
 func Listen(cfg Config) (*Server, error) {
-	s := newServer(cfg)
 	sockets := cfg.Sockets
-	err := error(nil)
 	if sockets == nil {
-		if sockets, err = Bind(cfg.Address); err != nil {
+		bound, err := Bind(cfg.Address)
+		if err != nil {
 			return nil, err
 		}
+		defer bound.Close()
 
-		defer sockets.Close()
+		sockets = bound
 	}
 
+	s := newServer(cfg)
+
+	var err error
 	if s.udp, s.tcp, err = sockets.open(); err != nil {
 		return nil, listenError(err)
 	}
@@ -86,10 +89,8 @@ func Listen(cfg Config) (*Server, error) {
 
 func listenError(err error) error {
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf(
-			"resolver: %w: another DNS server on this machine listens on all addresses; configure it to listen on a specific one",
-			err,
-		)
+		return fmt.Errorf("resolver: %w: another DNS server on this machine listens on all addresses; "+
+			"configure it to listen on a specific one", err)
 	}
 
 	return fmt.Errorf("resolver: %w", err)
@@ -128,19 +129,21 @@ func (s *Server) Run(ctx context.Context) error {
 		{PacketConn: s.udp, Handler: s, UDPSize: dns.DefaultMsgSize},
 		{Listener: s.tcp, Handler: s, ReadTimeout: tcpTimeout, WriteTimeout: tcpTimeout},
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
 	var wg sync.WaitGroup
-	for _, d := range servers {
+	for _, server := range servers {
 		wg.Go(func() {
-			if err := d.ActivateAndServe(); err != nil {
+			if err := server.ActivateAndServe(); err != nil {
 				cancel(fmt.Errorf("resolver: %w", err))
 			}
 		})
 	}
 
 	<-ctx.Done()
+
 	// Closing the sockets ends both servers, even one that has not started to serve yet.
 	s.udp.Close()
 	s.tcp.Close()
@@ -150,10 +153,10 @@ func (s *Server) Run(ctx context.Context) error {
 }
 
 // ServeDNS answers one query.
-func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
-	reply := s.answer(q, w.RemoteAddr().Network() == "tcp")
-	if s.reportResolved(w.RemoteAddr(), q, reply) != nil {
-		reply = new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)
+func (s *Server) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
+	reply := s.answer(query, w.RemoteAddr().Network())
+	if err := s.reportResolved(w.RemoteAddr(), query, reply); err != nil {
+		reply = new(dns.Msg).SetRcode(query, dns.RcodeServerFailure)
 	}
 
 	if err := w.WriteMsg(reply); err != nil {
@@ -161,30 +164,32 @@ func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	}
 }
 
-func (s *Server) answer(q *dns.Msg, tcp bool) *dns.Msg {
+// answer returns the reply to a query. network is "udp" or "tcp".
+func (s *Server) answer(query *dns.Msg, network string) *dns.Msg {
 	size := dns.MinMsgSize
-	if opt := q.IsEdns0(); opt != nil {
+	if opt := query.IsEdns0(); opt != nil {
 		size = max(size, int(opt.UDPSize()))
 	}
 
-	if tcp {
+	if network == "tcp" {
 		size = dns.MaxMsgSize
 	}
 
-	reply := new(dns.Msg).SetReply(q)
+	reply := new(dns.Msg).SetReply(query)
 	reply.RecursionAvailable = true
 	switch {
-	case q.Opcode != dns.OpcodeQuery:
+	case query.Opcode != dns.OpcodeQuery:
 		reply.Rcode = dns.RcodeNotImplemented
-	case len(q.Question) != 1 || q.Question[0].Qclass != dns.ClassINET:
+	case len(query.Question) != 1 || query.Question[0].Qclass != dns.ClassINET:
 		reply.Rcode = dns.RcodeRefused
 	default:
-		if !s.zone.answer(q.Question[0], reply) {
-			return s.selectUpstreams(q.Question[0].Name).forward(q, reply, tcp, size)
+		isOfCluster := s.zone.answer(query.Question[0], reply)
+		if !isOfCluster {
+			return s.selectUpstreams(query.Question[0].Name).forward(query, reply, network, size)
 		}
 	}
 
-	if opt := q.IsEdns0(); opt != nil {
+	if opt := query.IsEdns0(); opt != nil {
 		reply.SetEdns0(uint16(dns.DefaultMsgSize), false)
 	}
 

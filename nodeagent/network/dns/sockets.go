@@ -23,19 +23,14 @@ type Sockets struct {
 // Bind creates the sockets in the network namespace of the calling thread. The address
 // may be configured later.
 func Bind(at netip.AddrPort) (*Sockets, error) {
-	freeBind := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
-		var err error
-
-		return errors.Join(c.Control(func(fd uintptr) {
-			err = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
-		}), err)
-	}}
+	freeBind := net.ListenConfig{Control: allowFreeBind}
 
 	udp, err := freeBind.ListenPacket(context.Background(), "udp4", at.String())
 	if err != nil {
 		return nil, listenError(err)
 	}
 	defer udp.Close()
+
 	// For port 0, TCP uses the free port that was selected for UDP.
 	if at.Port() == 0 {
 		at = netip.AddrPortFrom(at.Addr(), udp.LocalAddr().(*net.UDPAddr).AddrPort().Port())
@@ -57,6 +52,17 @@ func Bind(at netip.AddrPort) (*Sockets, error) {
 	}
 
 	return s, nil
+}
+
+// allowFreeBind lets a socket bind to an address that the machine does not have yet.
+func allowFreeBind(_, _ string, socket syscall.RawConn) error {
+	var optionErr error
+
+	err := socket.Control(func(fd uintptr) {
+		optionErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
+	})
+
+	return errors.Join(err, optionErr)
 }
 
 // Inherited returns the sockets that a parent process has passed on. first is the first

@@ -25,7 +25,6 @@ func Upstreams(path string) ([]netip.AddrPort, error) {
 	if err != nil {
 		return nil, err
 	}
-
 	defer f.Close()
 
 	conf, err := dns.ClientConfigFromReader(f)
@@ -60,11 +59,11 @@ type upstreams struct {
 // itself.
 func newUpstreams(servers []netip.AddrPort, own netip.AddrPort) upstreams {
 	servers = slices.DeleteFunc(slices.Clone(servers), func(s netip.AddrPort) bool { return s == own })
-	return upstreams{servers, make(chan struct{}, maxForwarded), upstreamTimeout}
+	return upstreams{servers: servers, slots: make(chan struct{}, maxForwarded), timeout: upstreamTimeout}
 }
 
 // forward returns the answer of the first resolver that has one.
-func (u upstreams) forward(q, reply *dns.Msg, tcp bool, size int) *dns.Msg {
+func (u upstreams) forward(query, reply *dns.Msg, network string, size int) *dns.Msg {
 	if len(u.servers) == 0 {
 		reply.Rcode = dns.RcodeRefused // programs then do not retry
 		return reply
@@ -78,14 +77,11 @@ func (u upstreams) forward(q, reply *dns.Msg, tcp bool, size int) *dns.Msg {
 		return reply
 	}
 
-	c := &dns.Client{
-		Net:     "udp",
+	client := &dns.Client{
+		Net:     network,
 		Timeout: u.timeout,
 		UDPSize: uint16(min(size, dns.DefaultMsgSize)),
 		Dialer:  &net.Dialer{Timeout: u.timeout},
-	}
-	if tcp {
-		c.Net = "tcp"
 	}
 
 	deadline := time.Now().Add(forwardTimeout)
@@ -94,15 +90,15 @@ func (u upstreams) forward(q, reply *dns.Msg, tcp bool, size int) *dns.Msg {
 			break
 		}
 
-		r, _, err := c.Exchange(q, server.String())
-		if err != nil || r.Rcode == dns.RcodeServerFailure || r.Rcode == dns.RcodeRefused {
+		answer, _, err := client.Exchange(query, server.String())
+		if err != nil || answer.Rcode == dns.RcodeServerFailure || answer.Rcode == dns.RcodeRefused {
 			continue // the next one may have an answer
 		}
 
-		r.Id = q.Id
-		r.Truncate(size)
+		answer.Id = query.Id
+		answer.Truncate(size)
 
-		return r
+		return answer
 	}
 
 	reply.Rcode = dns.RcodeServerFailure

@@ -28,8 +28,8 @@ type key struct{ namespace, name string }
 // zone has the names of the cluster.
 type zone struct {
 	mu        sync.RWMutex
-	known     bool
-	ready     chan struct{} // closed once known is true
+	isKnown   bool
+	ready     chan struct{} // closed once isKnown is true
 	services  map[key]*api.Service
 	endpoints map[key]map[string]*api.Endpoints // of services, by slice name
 	apps      map[key]map[string]bool           // names of the services of each app
@@ -47,20 +47,20 @@ func (s *Server) Reset(services []*api.Service, endpoints []*api.Endpoints, _ in
 	z.mu.Lock()
 	defer z.mu.Unlock()
 
-	if !z.known {
+	if !z.isKnown {
 		close(z.ready)
 	}
 
-	z.known = true
+	z.isKnown = true
 	z.services = map[key]*api.Service{}
 	z.endpoints = map[key]map[string]*api.Endpoints{}
 	z.headless = map[key]map[string]*api.Endpoints{}
-
 	z.apps = map[key]map[string]bool{}
 	z.vips = map[netip.Addr]key{}
 	z.names = map[string]int{}
-	for _, s := range services {
-		z.putService(s)
+
+	for _, service := range services {
+		z.putService(service)
 	}
 
 	for _, e := range endpoints {
@@ -69,39 +69,39 @@ func (s *Server) Reset(services []*api.Service, endpoints []*api.Endpoints, _ in
 }
 
 // Service takes in a change of a service.
-func (s *Server) Service(ev api.WatchEvent[*api.Service]) {
-	if ev.Object == nil {
+func (s *Server) Service(event api.WatchEvent[*api.Service]) {
+	if event.Object == nil {
 		return
 	}
 
 	s.zone.mu.Lock()
 	defer s.zone.mu.Unlock()
-	s.zone.removeService(key{ev.Object.Meta.Namespace, ev.Object.Meta.Name})
+	s.zone.removeService(key{event.Object.Meta.Namespace, event.Object.Meta.Name})
 
-	if ev.Type != api.EventDelete {
-		s.zone.putService(ev.Object)
+	if event.Type != api.EventDelete {
+		s.zone.putService(event.Object)
 	}
 }
 
 // Endpoints takes in a change of an endpoint slice.
-func (s *Server) Endpoints(ev api.WatchEvent[*api.Endpoints]) {
-	if ev.Object == nil {
+func (s *Server) Endpoints(event api.WatchEvent[*api.Endpoints]) {
+	if event.Object == nil {
 		return
 	}
 
 	s.zone.mu.Lock()
 	defer s.zone.mu.Unlock()
 
-	if ev.Type != api.EventDelete {
-		s.zone.putSlice(ev.Object)
+	if event.Type != api.EventDelete {
+		s.zone.putSlice(event.Object)
 		return
 	}
 
-	slices, owner := s.zone.slicesOf(ev.Object)
-	delete(slices[owner], ev.Object.Meta.Name)
+	byOwner, owner := s.zone.slicesOf(event.Object)
+	delete(byOwner[owner], event.Object.Meta.Name)
 
-	if len(slices[owner]) == 0 {
-		delete(slices, owner)
+	if len(byOwner[owner]) == 0 {
+		delete(byOwner, owner)
 	}
 }
 
@@ -148,7 +148,7 @@ func (z *zone) removeService(k key) {
 
 // slicesOf returns the map that a slice belongs to, and its key there: a service, or an
 // app.
-func (z *zone) slicesOf(e *api.Endpoints) (slices map[key]map[string]*api.Endpoints, owner key) {
+func (z *zone) slicesOf(e *api.Endpoints) (byOwner map[key]map[string]*api.Endpoints, owner key) {
 	if e.Spec.App != "" {
 		return z.headless, key{e.Meta.Namespace, e.Spec.App}
 	}
@@ -157,12 +157,12 @@ func (z *zone) slicesOf(e *api.Endpoints) (slices map[key]map[string]*api.Endpoi
 }
 
 func (z *zone) putSlice(e *api.Endpoints) {
-	slices, owner := z.slicesOf(e)
-	if slices[owner] == nil {
-		slices[owner] = map[string]*api.Endpoints{}
+	byOwner, owner := z.slicesOf(e)
+	if byOwner[owner] == nil {
+		byOwner[owner] = map[string]*api.Endpoints{}
 	}
 
-	slices[owner][e.Meta.Name] = e
+	byOwner[owner][e.Meta.Name] = e
 }
 
 // answer adds the cluster's answer to reply. It returns false for names outside the
@@ -182,7 +182,7 @@ func (z *zone) answer(q dns.Question, reply *dns.Msg) bool {
 	}
 
 	reply.Authoritative = true
-	if !z.known {
+	if !z.isKnown {
 		reply.Rcode = dns.RcodeServerFailure
 		return true
 	}
@@ -199,7 +199,7 @@ func (z *zone) answer(q dns.Question, reply *dns.Msg) bool {
 	}
 
 	if len(reply.Answer) == 0 {
-		reply.Ns = []dns.RR{soa()} // its TTL limits how long the negative answer is cached
+		reply.Ns = []dns.RR{newSOA()} // its TTL limits how long the negative answer is cached
 	}
 
 	return true
@@ -218,15 +218,18 @@ func (z *zone) lookup(name string, q dns.Question) (exists bool, records []dns.R
 
 		return ""
 	}
+
 	kind := label(0)
 	k := key{label(1), label(2)}
 	switch {
 	case name == "":
-		return true, []dns.RR{soa()}
+		return true, []dns.RR{newSOA()}
 	case len(labels) == 1:
 		return kind == "svc" || kind == "app", nil
-	case len(labels) == 2:
-		return kind == "svc" && z.names[k.namespace] > 0 || kind == "app" && z.hasAppNames(k.namespace), nil
+	case kind == "svc" && len(labels) == 2:
+		return z.names[k.namespace] > 0, nil
+	case kind == "app" && len(labels) == 2:
+		return z.hasAppNames(k.namespace), nil
 	case kind == "svc" && len(labels) <= 5:
 		svc := z.services[k]
 		if svc == nil {
@@ -237,21 +240,26 @@ func (z *zone) lookup(name string, q dns.Question) (exists bool, records []dns.R
 
 		return exists, z.addIPv6(records, api.Deref(svc.Effective.IPv6))
 	case kind == "app" && len(labels) == 3:
-		if z.apps[k] == nil && z.headless[k] == nil {
-			return false, nil
-		}
-
-		endpoints := []map[string]*api.Endpoints{z.headless[k]}
-		for svc := range z.apps[k] {
-			endpoints = append(endpoints, z.endpoints[key{k.namespace, svc}])
-		}
-
-		return true, z.addIPv6(readyPods(q.Name, endpoints...), z.hasIPv6Service(k))
+		return z.lookupApp(k, q)
 	case kind == "app" && len(labels) == 4:
 		return z.lookupOrdinal(k, label(3), q)
 	}
 
 	return false, nil
+}
+
+// lookupApp returns the addresses of the ready pods of an app.
+func (z *zone) lookupApp(app key, q dns.Question) (exists bool, records []dns.RR) {
+	if z.apps[app] == nil && z.headless[app] == nil {
+		return false, nil
+	}
+
+	endpoints := []map[string]*api.Endpoints{z.headless[app]}
+	for service := range z.apps[app] {
+		endpoints = append(endpoints, z.endpoints[key{app.namespace, service}])
+	}
+
+	return true, z.addIPv6(listReadyPods(q.Name, endpoints...), z.hasIPv6Service(app))
 }
 
 // lookupOrdinal returns the address of one ordinal of a stateful app, even if it is not
@@ -261,7 +269,7 @@ func (z *zone) lookupOrdinal(app key, host string, q dns.Question) (exists bool,
 		for _, e := range s.Spec.Addresses {
 			ip, err := netip.ParseAddr(e.IP)
 			if err == nil && e.Host == host {
-				records = append(records, a(q.Name, ip))
+				records = append(records, newA(q.Name, ip))
 			}
 		}
 	}
@@ -286,41 +294,42 @@ func (z *zone) lookupService(svc *api.Service, below []string, q dns.Question) (
 	ip, err := netip.ParseAddr(svc.Effective.IP)
 	if len(below) == 0 {
 		if err == nil {
-			records = append(records, a(q.Name, ip))
+			records = append(records, newA(q.Name, ip))
 		}
 
 		for _, name := range slices.Sorted(maps.Keys(svc.Effective.Ports)) {
-			records = append(records, srv(q.Name, svc, svc.Effective.Ports[name].Port))
+			records = append(records, newSRV(q.Name, svc, svc.Effective.Ports[name].Port))
 		}
 
 		return true, records
 	}
 
 	if len(below) == 1 && below[0] == "tasks" {
-		return true, readyPods(q.Name, z.endpoints[key{svc.Meta.Namespace, svc.Meta.Name}])
+		return true, listReadyPods(q.Name, z.endpoints[key{svc.Meta.Namespace, svc.Meta.Name}])
 	}
 
 	for name, p := range svc.Effective.Ports {
-		if below[0] != "_"+p.Protocol || len(below) == 2 && below[1] != "_"+name {
+		namesOtherPort := len(below) == 2 && below[1] != "_"+name
+		if below[0] != "_"+p.Protocol || namesOtherPort {
 			continue
 		}
 
 		exists = true
 
 		if len(below) == 2 {
-			records = append(records, srv(q.Name, svc, p.Port))
+			records = append(records, newSRV(q.Name, svc, p.Port))
 		}
 	}
 
 	return exists, records
 }
 
-// readyPods returns a record for each pod in the endpoints that accepts new connections, in
+// listReadyPods returns a record for each pod in the endpoints that accepts new connections, in
 // random order.
-func readyPods(name string, endpoints ...map[string]*api.Endpoints) (records []dns.RR) {
+func listReadyPods(name string, endpoints ...map[string]*api.Endpoints) (records []dns.RR) {
 	ips := map[netip.Addr]bool{}
-	for _, slices := range endpoints {
-		for _, s := range slices {
+	for _, bySlice := range endpoints {
+		for _, s := range bySlice {
 			for _, e := range s.Spec.Addresses {
 				if ip, err := netip.ParseAddr(e.IP); err == nil && !e.Draining {
 					ips[ip] = true
@@ -330,7 +339,7 @@ func readyPods(name string, endpoints ...map[string]*api.Endpoints) (records []d
 	}
 
 	for ip := range ips {
-		records = append(records, a(name, ip))
+		records = append(records, newA(name, ip))
 	}
 
 	rand.Shuffle(len(records), func(i, j int) { records[i], records[j] = records[j], records[i] })
@@ -348,23 +357,27 @@ func (z *zone) answerReverse(name string, q dns.Question, reply *dns.Msg) bool {
 	var target string
 	if k, ok := z.vips[ip]; ok {
 		target = api.ServiceDNSName(k.namespace, k.name)
-	} else if target = z.ordinalOf(ip); target == "" {
+	} else {
+		target = z.findOrdinalName(ip)
+	}
+
+	if target == "" {
 		return false
 	}
 
 	reply.Authoritative = true
 	if q.Qtype == dns.TypePTR || q.Qtype == dns.TypeANY {
-		reply.Answer = []dns.RR{&dns.PTR{Hdr: header(q.Name, dns.TypePTR), Ptr: target + "."}}
+		reply.Answer = []dns.RR{&dns.PTR{Hdr: newHeader(q.Name, dns.TypePTR), Ptr: target + "."}}
 	}
 
 	return true
 }
 
-// ordinalOf returns the name of the pod with an address if it belongs to a stateful app, or "".
-func (z *zone) ordinalOf(ip netip.Addr) string {
+// findOrdinalName returns the name of the pod with an address if it belongs to a stateful app, or "".
+func (z *zone) findOrdinalName(ip netip.Addr) string {
 	text := ip.String()
-	for app, slices := range z.headless {
-		for _, s := range slices {
+	for app, bySlice := range z.headless {
+		for _, s := range bySlice {
 			for _, e := range s.Spec.Addresses {
 				if e.IP == text && e.Host != "" {
 					return e.Host + "." + app.name + "." + app.namespace + ".app." + api.ClusterDomain
@@ -376,26 +389,26 @@ func (z *zone) ordinalOf(ip netip.Addr) string {
 	return ""
 }
 
-func header(name string, typ uint16) dns.RR_Header {
+func newHeader(name string, typ uint16) dns.RR_Header {
 	return dns.RR_Header{Name: name, Rrtype: typ, Class: dns.ClassINET, Ttl: ttl}
 }
 
-func a(name string, ip netip.Addr) dns.RR {
-	return &dns.A{Hdr: header(name, dns.TypeA), A: ip.AsSlice()}
+func newA(name string, ip netip.Addr) dns.RR {
+	return &dns.A{Hdr: newHeader(name, dns.TypeA), A: ip.AsSlice()}
 }
 
-func srv(name string, svc *api.Service, port int) dns.RR {
+func newSRV(name string, svc *api.Service, port int) dns.RR {
 	return &dns.SRV{
-		Hdr:    header(name, dns.TypeSRV),
+		Hdr:    newHeader(name, dns.TypeSRV),
 		Weight: 100,
 		Port:   uint16(port),
 		Target: api.ServiceDNSName(svc.Meta.Namespace, svc.Meta.Name) + ".",
 	}
 }
 
-func soa() dns.RR {
+func newSOA() dns.RR {
 	return &dns.SOA{
-		Hdr:     header(Domain, dns.TypeSOA),
+		Hdr:     newHeader(Domain, dns.TypeSOA),
 		Ns:      "ns." + Domain,
 		Mbox:    "hostmaster." + Domain,
 		Serial:  1,

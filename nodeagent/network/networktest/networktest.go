@@ -4,8 +4,7 @@
 // switch. Everything in them is removed when the test ends, because only open files of
 // the test keep the namespaces alive.
 //
-// Nothing is visible outside of the namespaces. Tests that may not create them are
-// skipped.
+// Nothing is visible outside of the namespaces. The tests require root.
 package networktest
 
 import (
@@ -21,6 +20,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // Machine is a network namespace.
@@ -31,23 +32,16 @@ type Machine struct {
 	ns   netns.NsHandle
 }
 
-// Need skips tests that may not create network namespaces.
-func Need(t testing.TB) {
-	t.Helper()
-
-	if os.Geteuid() != 0 {
-		t.Skip("skipped: network namespaces need root")
-	}
-}
-
 // New returns n machines on a new switch: 192.0.2.1, 192.0.2.2, …
 func New(t testing.TB, n int) []*Machine {
 	t.Helper()
-	Need(t)
+	testkit.Require(t, testkit.Root)
+
 	hub := create(t, "hub")
-	at := hub.netlink(t)
-	must(t, at.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "switch", Flags: net.FlagUp}}))
-	br, err := at.LinkByName("switch")
+	hubLinks := hub.Netlink(t)
+	must(t, hubLinks.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "switch", Flags: net.FlagUp}}))
+
+	bridge, err := hubLinks.LinkByName("switch")
 	must(t, err)
 
 	var all []*Machine
@@ -55,13 +49,13 @@ func New(t testing.TB, n int) []*Machine {
 		m := create(t, fmt.Sprintf("m%d", i+1))
 		m.Hub = hub
 		m.IP = netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)})
-		must(t, at.LinkAdd(&netlink.Veth{
-			LinkAttrs:     netlink.LinkAttrs{Name: m.Name, MasterIndex: br.Attrs().Index, Flags: net.FlagUp},
+		must(t, hubLinks.LinkAdd(&netlink.Veth{
+			LinkAttrs:     netlink.LinkAttrs{Name: m.Name, MasterIndex: bridge.Attrs().Index, Flags: net.FlagUp},
 			PeerName:      "eth0",
 			PeerNamespace: netlink.NsFd(int(m.ns)),
 		}))
 
-		own := m.netlink(t)
+		own := m.Netlink(t)
 		for _, name := range []string{"lo", "eth0"} {
 			l, err := own.LinkByName(name)
 			must(t, err)
@@ -106,17 +100,16 @@ func At(t testing.TB, path string) *Machine {
 	return &Machine{Name: path, ns: ns}
 }
 
-func (m *Machine) netlink(t testing.TB) *netlink.Handle {
-	t.Helper()
-	h, err := netlink.NewHandleAt(m.ns, unix.NETLINK_ROUTE)
-	must(t, err)
-	t.Cleanup(h.Close)
-
-	return h
-}
-
 // Netlink returns the machine's links, addresses and routes.
-func (m *Machine) Netlink(t testing.TB) *netlink.Handle { return m.netlink(t) }
+func (m *Machine) Netlink(t testing.TB) *netlink.Handle {
+	t.Helper()
+
+	handle, err := netlink.NewHandleAt(m.ns, unix.NETLINK_ROUTE)
+	must(t, err)
+	t.Cleanup(handle.Close)
+
+	return handle
+}
 
 // FD returns the file descriptor of the machine's network namespace.
 func (m *Machine) FD() int { return int(m.ns) }
@@ -156,46 +149,59 @@ func (m *Machine) Dial(network, address string, timeout time.Duration) (c net.Co
 // Call stop to end it.
 func (m *Machine) Serve(t testing.TB, name string, port int) (stop func()) {
 	t.Helper()
+
 	var (
-		l          net.Listener
-		u          net.PacketConn
-		err1, err2 error
-		at         = fmt.Sprintf(":%d", port)
+		tcp            net.Listener
+		udp            net.PacketConn
+		tcpErr, udpErr error
 	)
+
+	address := fmt.Sprintf(":%d", port)
 	m.Do(func() {
-		l, err1 = net.Listen("tcp", at)
-		u, err2 = net.ListenPacket("udp", at)
+		tcp, tcpErr = net.Listen("tcp", address)
+		udp, udpErr = net.ListenPacket("udp", address)
 	})
-	must(t, err1)
-	must(t, err2)
-	go func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
+	must(t, tcpErr)
+	must(t, udpErr)
 
-			go func() {
-				defer c.Close()
-				fmt.Fprintf(c, "%s %s\n", name, host(c.RemoteAddr()))
-				io.Copy(c, c)
-			}()
-		}
-	}()
-	go func() {
-		for buf := make([]byte, 2048); ; {
-			_, from, err := u.ReadFrom(buf)
-			if err != nil {
-				return
-			}
+	go serveTCP(tcp, name)
+	go serveUDP(udp, name)
 
-			u.WriteTo(fmt.Appendf(nil, "%s %s\n", name, host(from)), from)
-		}
-	}()
-	stop = func() { l.Close(); u.Close() }
+	stop = func() {
+		tcp.Close()
+		udp.Close()
+	}
 	t.Cleanup(stop)
 
 	return stop
+}
+
+func serveTCP(listener net.Listener, name string) {
+	for {
+		c, err := listener.Accept()
+		if err != nil {
+			return
+		}
+
+		go func() {
+			defer c.Close()
+
+			fmt.Fprintf(c, "%s %s\n", name, host(c.RemoteAddr()))
+			_, _ = io.Copy(c, c)
+		}()
+	}
+}
+
+func serveUDP(socket net.PacketConn, name string) {
+	buf := make([]byte, 2048)
+	for {
+		_, from, err := socket.ReadFrom(buf)
+		if err != nil {
+			return
+		}
+
+		_, _ = socket.WriteTo(fmt.Appendf(nil, "%s %s\n", name, host(from)), from)
+	}
 }
 
 // Ask connects from the machine to a port of Serve and returns the answer.

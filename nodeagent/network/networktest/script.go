@@ -12,6 +12,7 @@ import (
 func (m *Machine) Shell(t testing.TB, format string, args ...any) string {
 	t.Helper()
 	script := fmt.Sprintf(format, args...)
+
 	var out []byte
 	var err error
 	m.Do(func() { out, err = exec.Command("sh", "-ec", script).CombinedOutput() })
@@ -27,9 +28,9 @@ func (m *Machine) Shell(t testing.TB, format string, args ...any) string {
 // network, like the source and destination check of a cloud. Call stop to end it.
 func (m *Machine) DropForeign(t testing.TB, network string) (stop func()) {
 	t.Helper()
-	m.Shell(t,
-		`nft 'table bridge cloud { chain check { type filter hook prerouting priority 0; ip saddr != %[1]s drop; ip daddr != %[1]s drop; }; }'`,
-		network)
+	m.Shell(t, `nft 'table bridge cloud {
+		chain check { type filter hook prerouting priority 0; ip saddr != %[1]s drop; ip daddr != %[1]s drop; }
+	}'`, network)
 
 	return func() { m.Shell(t, "nft delete table bridge cloud") }
 }

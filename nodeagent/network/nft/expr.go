@@ -36,8 +36,20 @@ type Family struct {
 
 // The versions of IP.
 var (
-	IPv4 = Family{nftables.TableFamilyIPv4, nftables.TypeIPAddr, 1, Field{12, 4}, Field{16, 4}}
-	IPv6 = Family{nftables.TableFamilyIPv6, nftables.TypeIP6Addr, 4, Field{8, 16}, Field{24, 16}}
+	IPv4 = Family{
+		Table:       nftables.TableFamilyIPv4,
+		Address:     nftables.TypeIPAddr,
+		Words:       1,
+		Source:      Field{offset: 12, size: 4},
+		Destination: Field{offset: 16, size: 4},
+	}
+	IPv6 = Family{
+		Table:       nftables.TableFamilyIPv6,
+		Address:     nftables.TypeIP6Addr,
+		Words:       4,
+		Source:      Field{offset: 8, size: 16},
+		Destination: Field{offset: 24, size: 16},
+	}
 )
 
 // Load loads the address into the registers from reg on.
@@ -68,7 +80,8 @@ func (f Field) Between(first, last netip.Addr) []expr.Any {
 }
 
 func (f Field) compare(op expr.CmpOp, p netip.Prefix) []expr.Any {
-	return append(f.Load(Reg(0)), Mask(Reg(0), net.CIDRMask(p.Bits(), p.Addr().BitLen())),
+	return append(f.Load(Reg(0)),
+		Mask(Reg(0), net.CIDRMask(p.Bits(), p.Addr().BitLen())),
 		&expr.Cmp{Op: op, Register: Reg(0), Data: p.Masked().Addr().AsSlice()})
 }
 
@@ -123,7 +136,8 @@ const StatusDNAT = 1 << 5
 // CtHas matches connections that have one of the bits set.
 func CtHas(key expr.CtKey, bits uint32) []expr.Any {
 	return []expr.Any{
-		&expr.Ct{Key: key, Register: Reg(0)}, Mask(Reg(0), binaryutil.NativeEndian.PutUint32(bits)),
+		&expr.Ct{Key: key, Register: Reg(0)},
+		Mask(Reg(0), binaryutil.NativeEndian.PutUint32(bits)),
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: Reg(0), Data: make([]byte, 4)},
 	}
 }
@@ -152,9 +166,8 @@ var portUnreachable = map[nftables.TableFamily]*expr.Reject{
 // the kernel sends only a few ICMP errors per second to each client.
 func (l *Layout) AddRefuseChain() *nftables.Chain {
 	chain := l.AddChain("refuse")
-	l.AddRule(chain, MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_TCP), []expr.Any{
-		&expr.Reject{Type: unix.NFT_REJECT_TCP_RST},
-	})
+	reset := []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_TCP_RST}}
+	l.AddRule(chain, MetaIs(expr.MetaKeyL4PROTO, unix.IPPROTO_TCP), reset)
 	l.AddRule(chain, []expr.Any{portUnreachable[l.table.Family]})
 
 	return chain

@@ -22,10 +22,10 @@ type Layout struct {
 
 // AddSet adds a set or map.
 func (l *Layout) AddSet(s nftables.Set) {
-	// The library would number sets with a global counter of the process.
 	s.Table = l.table
-	s.ID = uint32(len(l.sets) + 1)
+	s.ID = uint32(len(l.sets) + 1) // the library would use a global counter of the process
 	s.Concatenation = len(nftables.ConcatSetTypeElements(s.KeyType)) > 1
+
 	if err := l.conn.AddSet(&s, nil); err != nil {
 		l.err = errors.Join(l.err, fmt.Errorf("set %s: %w", s.Name, err))
 	}
@@ -38,11 +38,21 @@ func (l *Layout) AddChain(name string) *nftables.Chain {
 	return l.conn.AddChain(&nftables.Chain{Table: l.table, Name: name})
 }
 
-// AddBaseChain adds a chain that gets the packets of a hook.
-func (l *Layout) AddBaseChain(
-	name string, typ nftables.ChainType, hook *nftables.ChainHook, priority *nftables.ChainPriority,
+// AddFilterChain adds a chain that filters the packets of a hook.
+func (l *Layout) AddFilterChain(
+	name string, hook *nftables.ChainHook, priority *nftables.ChainPriority,
 ) *nftables.Chain {
-	return l.conn.AddChain(&nftables.Chain{Table: l.table, Name: name, Type: typ, Hooknum: hook, Priority: priority})
+	return l.addBaseChain(nftables.Chain{Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: priority})
+}
+
+// AddNATChain adds a chain that translates the connections of a hook.
+func (l *Layout) AddNATChain(name string, hook *nftables.ChainHook, priority *nftables.ChainPriority) *nftables.Chain {
+	return l.addBaseChain(nftables.Chain{Name: name, Type: nftables.ChainTypeNAT, Hooknum: hook, Priority: priority})
+}
+
+func (l *Layout) addBaseChain(chain nftables.Chain) *nftables.Chain {
+	chain.Table = l.table
+	return l.conn.AddChain(&chain)
 }
 
 // AddRule appends a rule to a chain.

@@ -40,7 +40,7 @@ type Table struct {
 func Open(family nftables.TableFamily, name string) (*Table, error) {
 	ns, err := netns.Get()
 	if err != nil {
-		return nil, fmt.Errorf("network namespace: %w", err)
+		return nil, fmt.Errorf("open the network namespace: %w", err)
 	}
 
 	t := &Table{ns: ns, table: &nftables.Table{Family: family, Name: name}}
@@ -56,30 +56,17 @@ func Open(family nftables.TableFamily, name string) (*Table, error) {
 func (t *Table) dial() error {
 	siblings.Delete(t.senderAt(t.port.Load()))
 
-	conn, err := nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(t.ns)), nftables.WithSockOptions(func(c *netlink.Conn) error {
-		// A transaction is one message, but the kernel answers each part of it. The default
-		// buffers overflow at about 200 parts.
-		if err := errors.Join(c.SetReadBuffer(16<<20), c.SetWriteBuffer(64<<20)); err != nil {
-			return err
-		}
-
-		raw, err := c.SyscallConn()
-		if err != nil {
-			return err
-		}
-
-		return raw.Control(func(fd uintptr) {
-			if sa, err := unix.Getsockname(int(fd)); err == nil {
-				t.port.Store(sa.(*unix.SockaddrNetlink).Pid)
-			}
-		})
-	}))
+	conn, err := nftables.New(
+		nftables.AsLasting(),
+		nftables.WithNetNSFd(int(t.ns)),
+		nftables.WithSockOptions(t.configureSocket),
+	)
 	if err != nil {
-		return fmt.Errorf("nftables: %w", err)
+		return fmt.Errorf("connect to nftables: %w", err)
 	}
 
 	if t.conn != nil {
-		t.conn.CloseLasting()
+		_ = t.conn.CloseLasting()
 	}
 
 	t.conn = conn
@@ -87,24 +74,50 @@ func (t *Table) dial() error {
 	return nil
 }
 
+// configureSocket enlarges the buffers of a new socket, and records its port.
+func (t *Table) configureSocket(socket *netlink.Conn) error {
+	// A transaction is one message, but the kernel answers each part of it. The default
+	// buffers overflow at about 200 parts.
+	if err := socket.SetReadBuffer(16 << 20); err != nil {
+		return err
+	}
+
+	if err := socket.SetWriteBuffer(64 << 20); err != nil {
+		return err
+	}
+
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return err
+	}
+
+	return raw.Control(func(fd uintptr) {
+		if address, err := unix.Getsockname(int(fd)); err == nil {
+			t.port.Store(address.(*unix.SockaddrNetlink).Pid)
+		}
+	})
+}
+
 // Close releases the handles to the kernel. The table keeps working.
 func (t *Table) Close() {
 	siblings.Delete(t.senderAt(t.port.Load()))
-	t.conn.CloseLasting()
+	_ = t.conn.CloseLasting()
 	t.ns.Close()
 }
 
-// commit sends the transaction, or discards it if building it has failed with err.
-func (t *Table) commit(err error) error {
-	if err == nil {
-		err = t.conn.Flush()
-	}
-
-	if err != nil {
-		return fmt.Errorf("nftables table %s: %w", t.table.Name, errors.Join(err, t.dial()))
+// commit sends the transaction.
+func (t *Table) commit() error {
+	if err := t.conn.Flush(); err != nil {
+		return t.abort(err)
 	}
 
 	return nil
+}
+
+// abort discards the transaction after it has failed with err.
+func (t *Table) abort(err error) error {
+	dialErr := t.dial()
+	return fmt.Errorf("nftables table %s: %w", t.table.Name, errors.Join(err, dialErr))
 }
 
 // Exists reports whether the table exists. It is cheap.
@@ -152,17 +165,28 @@ func (t *Table) Rules(chain string) ([]*nftables.Rule, error) {
 func (t *Table) Replace(declare func(*Layout), elements Elements) (err error) {
 	t.queueDelete()
 	t.conn.AddTable(t.table)
-	l := &Layout{conn: t.conn, table: t.table, sets: map[string]*nftables.Set{}, rules: map[string]int{}}
-	declare(l)
-	siblings.Store(t.senderAt(t.port.Load()), nil) // first, because Watch may get the event before commit returns
 
-	if err := t.commit(errors.Join(l.err, l.queue(t.conn.SetAddElements, elements))); err != nil {
+	layout := &Layout{conn: t.conn, table: t.table, sets: map[string]*nftables.Set{}, rules: map[string]int{}}
+	declare(layout)
+
+	if layout.err != nil {
+		return t.abort(layout.err)
+	}
+
+	if err := layout.queue(t.conn.SetAddElements, elements); err != nil {
+		return t.abort(err)
+	}
+
+	// Watch may get the event before commit returns.
+	siblings.Store(t.senderAt(t.port.Load()), nil)
+
+	if err := t.commit(); err != nil {
 		return err
 	}
 
-	t.layout = l
+	t.layout = layout
 	t.handles = map[string][]uint64{}
-	for chain := range l.rules {
+	for chain := range layout.rules {
 		if t.handles[chain], err = t.readHandles(chain); err != nil {
 			return err
 		}
@@ -177,9 +201,15 @@ func (t *Table) Update(remove, add Elements) error {
 		return errors.New("the table was not created yet")
 	}
 
-	return t.commit(
-		errors.Join(t.layout.queue(t.conn.SetDeleteElements, remove), t.layout.queue(t.conn.SetAddElements, add)),
-	)
+	if err := t.layout.queue(t.conn.SetDeleteElements, remove); err != nil {
+		return t.abort(err)
+	}
+
+	if err := t.layout.queue(t.conn.SetAddElements, add); err != nil {
+		return t.abort(err)
+	}
+
+	return t.commit()
 }
 
 // Delete removes the table if it exists.
@@ -187,7 +217,7 @@ func (t *Table) Delete() error {
 	t.layout = nil
 	t.queueDelete()
 
-	return t.commit(nil)
+	return t.commit()
 }
 
 func (t *Table) queueDelete() {
@@ -224,10 +254,10 @@ func (t *Table) IsIntact(want Elements) (bool, error) {
 		return false, err
 	}
 
-	for chain, n := range t.layout.rules {
+	for chain, count := range t.layout.rules {
 		have, err := t.readHandles(chain)
 		// The count detects changes before the handles were read.
-		if err != nil || len(have) != n || !slices.Equal(have, t.handles[chain]) {
+		if err != nil || len(have) != count || !slices.Equal(have, t.handles[chain]) {
 			return false, err
 		}
 	}
@@ -238,7 +268,7 @@ func (t *Table) IsIntact(want Elements) (bool, error) {
 			return false, fmt.Errorf("read set %s: %w", name, err)
 		}
 
-		if !sameElements(have, want[name]) {
+		if !areSameElements(have, want[name]) {
 			return false, nil
 		}
 	}
@@ -246,18 +276,20 @@ func (t *Table) IsIntact(want Elements) (bool, error) {
 	return true, nil
 }
 
-func sameElements(have, want []nftables.SetElement) bool {
+func areSameElements(have, want []nftables.SetElement) bool {
 	if len(have) != len(want) {
 		return false
 	}
 
-	vals := make(map[string][]byte, len(want))
+	values := make(map[string][]byte, len(want))
 	for _, e := range want {
-		vals[string(e.Key)] = e.Val
+		values[string(e.Key)] = e.Val
 	}
 
 	return !slices.ContainsFunc(have, func(e nftables.SetElement) bool {
-		val, ok := vals[string(e.Key)]
-		return !ok || val != nil && !bytes.Equal(e.Val, val)
+		value, ok := values[string(e.Key)]
+		hasOtherValue := value != nil && !bytes.Equal(e.Val, value)
+
+		return !ok || hasOtherValue
 	})
 }

@@ -30,16 +30,20 @@ func (t *Table) Watch(ctx context.Context, changed func()) error {
 		return fmt.Errorf("watch rules: %w", err)
 	}
 
-	// the socket is non-blocking, so reads wait in the poller of the Go runtime
-	f := os.NewFile(uintptr(fd), "nftables")
-	defer f.Close()
-	defer context.AfterFunc(ctx, func() { f.Close() })()
+	// The socket is non-blocking, so reads wait in the poller of the Go runtime.
+	socket := os.NewFile(uintptr(fd), "nftables")
+	defer socket.Close()
+
+	stop := context.AfterFunc(ctx, func() { socket.Close() })
+	defer stop()
 
 	due := time.Now().Add(eventDelay) // zero if there is nothing to report
-	for buf := make([]byte, 8192); ; {
-		f.SetReadDeadline(due)
+	buf := make([]byte, 8192)
 
-		n, err := f.Read(buf)
+	for {
+		_ = socket.SetReadDeadline(due) // fails only if the socket is closed, and Read reports that
+		n, err := socket.Read(buf)
+
 		hasLostEvents := errors.Is(err, unix.ENOBUFS)
 		switch {
 		case ctx.Err() != nil:
@@ -49,54 +53,71 @@ func (t *Table) Watch(ctx context.Context, changed func()) error {
 			changed()
 		case err != nil && !hasLostEvents:
 			return fmt.Errorf("watch rules: %w", err)
-		case !due.IsZero():
-		case hasLostEvents, n >= unix.NLMSG_HDRLEN && t.isForeign(binary.NativeEndian.Uint32(buf[12:])):
+		case !due.IsZero(): // a report is already scheduled
+		case hasLostEvents, t.isForeignMessage(buf[:n]):
 			due = time.Now().Add(eventDelay)
 		}
 	}
 }
 
+// isForeignMessage reports whether a netlink message ends a transaction that may have changed the table.
+func (t *Table) isForeignMessage(message []byte) bool {
+	const portOffset = 12 // of nlmsg_pid
+
+	return len(message) >= unix.NLMSG_HDRLEN && t.isForeign(binary.NativeEndian.Uint32(message[portOffset:]))
+}
+
 // listen opens a socket that receives the end of every transaction in ns.
-func listen(ns netns.NsHandle) (fd int, err error) {
+func listen(ns netns.NsHandle) (int, error) {
+	fd, err := openSocket(ns)
+	if err != nil {
+		return -1, fmt.Errorf("open a socket: %w", err)
+	}
+
+	if err := unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, newEndFilter()); err != nil {
+		unix.Close(fd)
+		return -1, fmt.Errorf("attach a filter: %w", err)
+	}
+
+	events := &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: 1 << (unix.NFNLGRP_NFTABLES - 1)}
+	if err := unix.Bind(fd, events); err != nil {
+		unix.Close(fd)
+		return -1, fmt.Errorf("subscribe: %w", err)
+	}
+
+	return fd, nil
+}
+
+// openSocket opens a non-blocking netfilter socket in ns.
+func openSocket(ns netns.NsHandle) (fd int, err error) {
+	const flags = unix.SOCK_RAW | unix.SOCK_CLOEXEC | unix.SOCK_NONBLOCK
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		runtime.LockOSThread() // never unlocked, because the thread stays in the other namespace
 
 		if err = netns.Set(ns); err == nil {
-			fd, err = unix.Socket(
-				unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_NETFILTER,
-			)
+			fd, err = unix.Socket(unix.AF_NETLINK, flags, unix.NETLINK_NETFILTER)
 		}
 	}()
 	<-done
 
-	if err != nil {
-		return -1, err
-	}
+	return fd, err
+}
 
+// newEndFilter returns a socket filter that only passes the last message of each transaction.
+func newEndFilter() *unix.SockFprog {
 	// Filters load nlmsg_type, the two bytes at offset 4, as big-endian.
-	last := uint32(unix.NFNL_SUBSYS_NFTABLES)<<8 | unix.NFT_MSG_NEWGEN
-	var swapped [2]byte
-	binary.NativeEndian.PutUint16(swapped[:], uint16(last))
+	native := binary.NativeEndian.AppendUint16(nil, unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_NEWGEN)
+	endType := uint32(binary.BigEndian.Uint16(native))
+
 	program := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: 4},
-		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, Jf: 1, K: uint32(binary.BigEndian.Uint16(swapped[:]))},
+		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, Jf: 1, K: endType},
 		{Code: unix.BPF_RET | unix.BPF_K, K: 0xffff},
 		{Code: unix.BPF_RET | unix.BPF_K, K: 0},
 	}
 
-	err = errors.Join(
-		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{
-			Len:    uint16(len(program)),
-			Filter: &program[0],
-		}),
-		unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: 1 << (unix.NFNLGRP_NFTABLES - 1)}),
-	)
-	if err != nil {
-		unix.Close(fd)
-		return -1, err
-	}
-
-	return fd, nil
+	return &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
 }

@@ -89,13 +89,13 @@ func (c choice) next(replied []Candidate) choice {
 	}
 
 	best := slices.Min(replied)
-	rounds := 1
-	needed := failoverRounds
 
+	rounds := 1
 	if best == c.pending {
 		rounds += c.rounds
 	}
 
+	needed := failoverRounds
 	if slices.Contains(replied, c.current) {
 		needed = upgradeRounds
 	}

@@ -60,8 +60,9 @@ func (s mtuSearch) next(largestAcked int) mtuSearch {
 	}
 
 	s.best = max(s.best, largestAcked)
-	s.rounds = s.rounds + 1
+	s.rounds++
 	s.silent = 0
+
 	if s.best == s.current || s.rounds == searchRounds {
 		return mtuSearch{current: s.best}
 	}
@@ -120,6 +121,7 @@ func (p *MTUProber) SetPeers(peers []netip.Addr, linkMTU, overhead int) map[neti
 	}
 
 	sizes = append(sizes, linkMTU)
+
 	targets := map[netip.Addr]*mtuTarget{}
 	reduced := map[netip.Addr]int{}
 	for _, id := range peers {
@@ -146,6 +148,7 @@ func (p *MTUProber) SetPeers(peers []netip.Addr, linkMTU, overhead int) map[neti
 func (p *MTUProber) Run(ctx context.Context) {
 	saver := statefile.StartSaver[map[netip.Addr]int](p.cfg.File, roundTime, p.cfg.Log)
 	defer saver.Close()
+
 	runRounds(ctx, p, saver, p.cfg.Changed)
 }
 

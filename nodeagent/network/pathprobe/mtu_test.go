@@ -21,44 +21,46 @@ func TestMTUIsStableAndCheap(t *testing.T) {
 		"below all sizes":        {1, 1000, 0, 1230},
 		"peer is down":           {1, 0, 0, 0},
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			var p *MTUProber
-			var sent, changes atomic.Int64
-			random := rand.New(rand.NewPCG(1, 1))
-			send := func(to netip.Addr, m []byte) error {
-				sent.Add(1)
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var p *MTUProber
+				var sent, changes atomic.Int64
+				random := rand.New(rand.NewPCG(1, 1))
+				send := func(to netip.Addr, m []byte) error {
+					sent.Add(1)
 
-				if len(m)+headersSize <= c.limit && random.IntN(100) >= c.lossPercent {
-					go p.Receive(to, []byte{typeMTUReply, m[1], m[2]})
+					if len(m)+headersSize <= c.limit && random.IntN(100) >= c.lossPercent {
+						go p.Receive(to, []byte{typeMTUReply, m[1], m[2]})
+					}
+
+					return nil
+				}
+				p = NewMTUProber(MTUConfig{
+					File:    filepath.Join(t.TempDir(), "mtus.json"),
+					Send:    send,
+					Changed: func() { changes.Add(1) },
+					Log:     hclog.NewNullLogger(),
+				})
+
+				var peers []netip.Addr
+				for _, peer := range newPeers(c.peers) {
+					peers = append(peers, peer.Address)
 				}
 
-				return nil
-			}
-			p = NewMTUProber(MTUConfig{
-				File:    filepath.Join(t.TempDir(), "mtus.json"),
-				Send:    send,
-				Changed: func() { changes.Add(1) },
-				Log:     hclog.NewNullLogger(),
+				p.SetPeers(peers, 1450, 50)
+				go p.Run(t.Context())
+				time.Sleep(time.Minute)
+				sent.Store(0)
+				changes.Store(0)
+				time.Sleep(600 * time.Second)
+
+				got := NewMTUProber(p.cfg).SetPeers(peers, 1450, 50)[peers[0]]
+				rate := sent.Load() / 600
+				if got != c.want || changes.Load() > 0 || rate > 30 {
+					t.Errorf("got MTU %d, %d changes and %d requests per second, want %d, 0 and at most 30",
+						got, changes.Load(), rate, c.want)
+				}
 			})
-
-			var peers []netip.Addr
-			for _, peer := range newPeers(c.peers) {
-				peers = append(peers, peer.Address)
-			}
-
-			p.SetPeers(peers, 1450, 50)
-			go p.Run(t.Context())
-			time.Sleep(time.Minute)
-			sent.Store(0)
-			changes.Store(0)
-			time.Sleep(600 * time.Second)
-
-			got := NewMTUProber(p.cfg).SetPeers(peers, 1450, 50)[peers[0]]
-			rate := sent.Load() / 600
-			if got != c.want || changes.Load() > 0 || rate > 30 {
-				t.Errorf("%s: got MTU %d, %d changes and %d requests per second, want %d, 0 and at most 30",
-					name, got, changes.Load(), rate, c.want)
-			}
 		})
 	}
 }

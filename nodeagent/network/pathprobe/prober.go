@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
@@ -33,6 +34,15 @@ const (
 // maxPeersPerRound limits the burst of probes when a node of a large cluster starts.
 const maxPeersPerRound = 100
 
+// Mode selects the candidates that are probed.
+type Mode int
+
+// The modes.
+const (
+	AllPaths    Mode = iota
+	TunnelsOnly      // with encryption: probes only decide between the private and the public address
+)
+
 // Config configures a Prober.
 type Config struct {
 	File    string                                           // for the choices
@@ -45,10 +55,10 @@ type Config struct {
 type Prober struct {
 	cfg Config
 
-	mu          sync.Mutex
-	targets     map[netip.Addr]*target
-	probed      map[netip.Addr]Candidate // the choices that probes have changed
-	isEncrypted bool
+	mu      sync.Mutex
+	targets map[netip.Addr]*target
+	probed  map[netip.Addr]Candidate // the choices that probes have changed
+	mode    Mode
 }
 
 // target is a peer with the state of its probes.
@@ -74,9 +84,8 @@ func New(cfg Config) *Prober {
 	return p
 }
 
-// SetPeers replaces the peers, and returns the current choice for each, by subnet. With
-// isEncrypted, probes only decide between the private and the public address.
-func (p *Prober) SetPeers(peers []Peer, isEncrypted bool) map[netip.Prefix]Candidate {
+// SetPeers replaces the peers, and returns the current choice for each, by subnet.
+func (p *Prober) SetPeers(peers []Peer, mode Mode) map[netip.Prefix]Candidate {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -85,7 +94,7 @@ func (p *Prober) SetPeers(peers []Peer, isEncrypted bool) map[netip.Prefix]Candi
 	for _, peer := range peers {
 		id := peer.Subnet.Addr()
 		t := p.targets[id]
-		if t == nil || t.Peer != peer || isEncrypted != p.isEncrypted {
+		if t == nil || t.Peer != peer || mode != p.mode {
 			t = &target{Peer: peer, choice: choice{current: peer.choose(p.probed[id])}}
 		}
 
@@ -95,7 +104,7 @@ func (p *Prober) SetPeers(peers []Peer, isEncrypted bool) map[netip.Prefix]Candi
 
 	maps.DeleteFunc(p.probed, func(id netip.Addr, _ Candidate) bool { return targets[id] == nil })
 	p.targets = targets
-	p.isEncrypted = isEncrypted
+	p.mode = mode
 
 	return choices
 }
@@ -104,6 +113,7 @@ func (p *Prober) SetPeers(peers []Peer, isEncrypted bool) map[netip.Prefix]Candi
 func (p *Prober) Run(ctx context.Context) {
 	saver := statefile.StartSaver[map[netip.Addr]Candidate](p.cfg.File, roundTime, p.cfg.Log)
 	defer saver.Close()
+
 	runRounds(ctx, p, saver, p.cfg.Changed)
 }
 
@@ -116,17 +126,16 @@ type roundProber[T any] interface {
 // runRounds probes until ctx ends. It saves new results and calls changed for them.
 func runRounds[T any](ctx context.Context, p roundProber[T], saver *statefile.Saver[map[netip.Addr]T], changed func()) {
 	for {
-		if results := p.endRound(); results != nil {
+		results := p.endRound()
+		if results != nil {
 			saver.Save(func() map[netip.Addr]T { return results })
 			changed()
 		}
 
 		p.startRound()
 
-		select {
-		case <-ctx.Done():
+		if err := wait.Sleep(ctx, roundTime); err != nil {
 			return
-		case <-time.After(roundTime):
 		}
 	}
 }
@@ -179,7 +188,7 @@ func (p *Prober) endRound() map[netip.Addr]Candidate {
 			continue
 		}
 
-		if p.isEncrypted && t.current == Direct && slices.Contains(t.replied, Private) {
+		if p.mode == TunnelsOnly && t.current == Direct && slices.Contains(t.replied, Private) {
 			t.replied = append(t.replied, Direct) // both have the same endpoint
 		}
 
@@ -227,7 +236,11 @@ func (p *Prober) Receive(from netip.Addr, message []byte) {
 }
 
 func (p *Prober) canSend(t *target, c Candidate) bool {
-	return c == Private || c == Public || c == Direct && t.IsOnLink && !p.isEncrypted
+	if c == Direct {
+		return t.IsOnLink && p.mode == AllPaths
+	}
+
+	return c == Private || c == Public
 }
 
 func (p *Prober) send(t *target, typ byte, c Candidate) {

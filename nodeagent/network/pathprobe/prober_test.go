@@ -28,14 +28,16 @@ func TestChoice(t *testing.T) {
 		"tunnel closed":          {"tttddd", Direct},
 		"peer is down, filtered": {"ttt-------", Private},
 	} {
-		got := choice{current: Direct}
-		for _, r := range c.rounds {
-			got = got.next(replies[r])
-		}
+		t.Run(name, func(t *testing.T) {
+			got := choice{current: Direct}
+			for _, r := range c.rounds {
+				got = got.next(replies[r])
+			}
 
-		if got.current != c.want {
-			t.Errorf("%s: got candidate %d, want %d", name, got.current, c.want)
-		}
+			if got.current != c.want {
+				t.Errorf("got candidate %d, want %d", got.current, c.want)
+			}
+		})
 	}
 }
 
@@ -67,11 +69,11 @@ func TestLargeClusterNeedsFewProbes(t *testing.T) {
 			},
 		})
 		peers := newPeers(1000)
-		p.SetPeers(peers, false)
+		p.SetPeers(peers, AllPaths)
 		go p.Run(t.Context())
 		time.Sleep(10 * time.Second)
 
-		for subnet, c := range New(p.cfg).SetPeers(peers, false) {
+		for subnet, c := range New(p.cfg).SetPeers(peers, AllPaths) {
 			if c != Private {
 				t.Fatalf("the saved choice for %s is %d, want the tunnel", subnet, c)
 			}
@@ -95,7 +97,7 @@ func FuzzReceive(f *testing.F) {
 	f.Fuzz(func(t *testing.T, message []byte) {
 		p := New(Config{Send: func(Peer, Candidate, []byte) error { return nil }})
 		peers := newPeers(1)
-		p.SetPeers(peers, false)
+		p.SetPeers(peers, AllPaths)
 
 		for range failoverRounds {
 			p.startRound()
@@ -103,7 +105,7 @@ func FuzzReceive(f *testing.F) {
 			p.endRound()
 		}
 
-		if c := p.SetPeers(peers, false)[peers[0].Subnet]; !slices.Contains(peers[0].candidates(), c) {
+		if c := p.SetPeers(peers, AllPaths)[peers[0].Subnet]; !slices.Contains(peers[0].candidates(), c) {
 			t.Errorf("got candidate %d", c)
 		}
 	})

@@ -5,6 +5,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"iter"
 	"maps"
 	"net/netip"
 
@@ -89,21 +90,31 @@ func (k *netfilter) read() (Ruleset, bool, error) {
 		err = k.ipv6.readSlots(rules)
 	}
 
-	return rules, true, errors.Join(err, k.ipv4.readSlots(rules))
+	ipv4Err := k.ipv4.readSlots(rules)
+
+	return rules, true, errors.Join(err, ipv4Err)
 }
 
 // readSlots adds the frontends of the table that have pods to rules.
 func (t table) readSlots(rules Ruleset) error {
-	all, err := t.Read(func(set string) bool { _, _, ok := slotsOf(set); return ok })
+	all, err := t.Read(func(set string) bool {
+		_, ok := findSlotMap(set)
+		return ok
+	})
+
 	for name, elements := range all {
-		slots, isSticky, _ := slotsOf(name)
+		m, _ := findSlotMap(name)
 		for _, e := range elements {
 			f, slot, pod, ok := parseSlotElement(e)
-			if ok && rules[f].IsClosed() {
-				rules[f] = Balance{Sticky: isSticky, Slots: make([]netip.AddrPort, slots)}
+			if !ok {
+				continue
 			}
 
-			if ok && slot < len(rules[f].Slots) {
+			if rules[f].IsClosed() {
+				rules[f] = Balance{Sticky: m.isSticky, Slots: make([]netip.AddrPort, m.slots)}
+			}
+
+			if slot < len(rules[f].Slots) {
 				rules[f].Slots[slot] = pod
 			}
 		}
@@ -116,13 +127,15 @@ func (k *netfilter) replace(rules Ruleset, s settings) error {
 	k.active = []table{k.ipv4}
 	hadIPv6, err := k.ipv6.Exists()
 	if s.ipv6.IsValid() {
-		k.active = append(k.active, table{k.ipv6.Table, k.ipv4.embedIn(s.ipv6)})
+		k.active = append(k.active, table{Table: k.ipv6.Table, ranges: k.ipv4.embedIn(s.ipv6)})
 	} else if hadIPv6 {
 		err = k.ipv6.Delete()
 	}
 
 	for _, t := range k.active {
-		declare := func(l *nft.Layout) { layout{l, t.family(), t.ranges, s}.declare() }
+		declare := func(l *nft.Layout) {
+			layout{Layout: l, Family: t.family(), ranges: t.ranges, settings: s}.declare()
+		}
 		err = errors.Join(err, t.Replace(declare, contents(rules, t.ranges).add))
 	}
 
@@ -165,17 +178,15 @@ func (k *netfilter) isAsInherited(rules Ruleset) (bool, error) {
 	return len(entry) > 0 && maps.EqualFunc(have, rules, Balance.equal), err
 }
 
-// slotsOf parses the name of a slot map.
-func slotsOf(name string) (slots int, isSticky, ok bool) {
-	for _, slots := range slotCounts {
-		for _, isSticky := range []bool{false, true} {
-			if name == slotMap(isSticky, slots) {
-				return slots, isSticky, true
-			}
+// findSlotMap returns the slot map with a name.
+func findSlotMap(name string) (_ slotMap, ok bool) {
+	for _, m := range listSlotMaps() {
+		if m.name() == name {
+			return m, true
 		}
 	}
 
-	return 0, false, false
+	return slotMap{}, false
 }
 
 // contents returns the elements of a table with the given rules.
@@ -195,7 +206,7 @@ func contents(rules Ruleset, r ranges) *changes {
 }
 
 // podsOf yields the addresses of a subnet, at most the first 8192.
-func podsOf(subnet netip.Prefix) func(yield func(netip.Addr) bool) {
+func podsOf(subnet netip.Prefix) iter.Seq[netip.Addr] {
 	return func(yield func(netip.Addr) bool) {
 		ip := subnet.Masked().Addr()
 		for range min(1<<(subnet.Addr().BitLen()-subnet.Bits()), 1<<13) {

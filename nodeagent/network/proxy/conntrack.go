@@ -15,11 +15,11 @@ import (
 
 // flow is a connection in the kernel's connection table.
 type flow struct {
-	protocol Protocol
-	to       netip.AddrPort // destination before translation: the frontend
-	pod      netip.AddrPort // destination after translation
-	opening  bool           // TCP only: the SYN was not answered yet
-	isLocal  bool           // to is an address of this node
+	protocol  Protocol
+	to        netip.AddrPort // destination before translation: the frontend
+	pod       netip.AddrPort // destination after translation
+	isOpening bool           // TCP only: the SYN was not answered yet
+	isLocal   bool           // to is an address of this node
 }
 
 // staleFlows returns a function that reports whether a connection must be deleted from
@@ -30,12 +30,14 @@ type flow struct {
 // Established TCP connections are never deleted.
 func staleFlows(rules Ruleset) func(flow) bool {
 	return func(f flow) bool {
-		if f.protocol == TCP && !f.opening {
+		if f.protocol == TCP && !f.isOpening {
 			return false
 		}
 
 		b, ok := rules[Frontend{f.to.Addr(), f.protocol, f.to.Port()}]
-		if !ok && (f.pod != f.to || f.isLocal) { // this may be a node port
+
+		mayBeNodePort := f.pod != f.to || f.isLocal
+		if !ok && mayBeNodePort {
 			b, ok = rules[Frontend{unspecifiedOf(f.to.Addr()), f.protocol, f.to.Port()}]
 		}
 
@@ -53,7 +55,7 @@ type conntrack struct{ nl *netlink.Handle }
 func openConntrack() (*conntrack, error) {
 	h, err := netlink.NewHandle(unix.NETLINK_NETFILTER, unix.NETLINK_ROUTE)
 	if err != nil {
-		return nil, fmt.Errorf("conntrack: %w", err)
+		return nil, fmt.Errorf("open a conntrack socket: %w", err)
 	}
 
 	return &conntrack{h}, nil
@@ -77,12 +79,13 @@ func (c *conntrack) sweep(stale func(flow) bool) (int, error) {
 		f.isLocal = local[f.to.Addr()]
 		return stale(f)
 	})
+
 	deleted := 0
 	for _, family := range []netlink.InetFamily{unix.AF_INET, unix.AF_INET6} {
 		n, err := c.nl.ConntrackDeleteFilters(netlink.ConntrackTable, family, matches)
 		deleted += int(n)
 		if err != nil {
-			return deleted, fmt.Errorf("conntrack: %w", err)
+			return deleted, fmt.Errorf("delete connections: %w", err)
 		}
 	}
 
@@ -93,9 +96,9 @@ func (c *conntrack) sweep(stale func(flow) bool) (int, error) {
 type filter func(flow) bool
 
 func (stale filter) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
-	to, ok1 := netip.AddrFromSlice(f.Forward.DstIP)
-	pod, ok2 := netip.AddrFromSlice(f.Reverse.SrcIP)
-	if !ok1 || !ok2 {
+	to, hasTo := netip.AddrFromSlice(f.Forward.DstIP)
+	pod, hasPod := netip.AddrFromSlice(f.Reverse.SrcIP)
+	if !hasTo || !hasPod {
 		return false
 	}
 
@@ -107,7 +110,7 @@ func (stale filter) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 	switch out.protocol {
 	case TCP:
 		tcp, ok := f.ProtoInfo.(*netlink.ProtoInfoTCP)
-		out.opening = ok && tcp.State == nl.TCP_CONNTRACK_SYN_SENT
+		out.isOpening = ok && tcp.State == nl.TCP_CONNTRACK_SYN_SENT
 	case UDP:
 	default:
 		return false

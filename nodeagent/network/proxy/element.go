@@ -32,11 +32,11 @@ func parseSlotElement(e nftables.SetElement) (f Frontend, slot int, pod netip.Ad
 	}
 
 	podIP, _ := netip.AddrFromSlice(e.Val[:size])
-	f = Frontend{ip, Protocol(e.Key[size]), binary.BigEndian.Uint16(e.Key[size+4:])}
+	pod = netip.AddrPortFrom(podIP, binary.BigEndian.Uint16(e.Val[size:]))
+	f = Frontend{IP: ip, Protocol: Protocol(e.Key[size]), Port: binary.BigEndian.Uint16(e.Key[size+4:])}
+	slot = int(binary.NativeEndian.Uint32(e.Key[size+8:]))
 
-	return f, int(binary.NativeEndian.Uint32(e.Key[size+8:])), netip.AddrPortFrom(
-		podIP, binary.BigEndian.Uint16(e.Val[size:]),
-	), true
+	return f, slot, pod, true
 }
 
 func slotElement(key []byte, slot int, pod netip.AddrPort) nftables.SetElement {
@@ -71,10 +71,10 @@ func (c *changes) change(f Frontend, from, to *Balance) {
 		}
 	}
 
-	same := before == after && before.slots != ""
+	isSameMap := before == after && before.slots != ""
 	if before.slots != "" {
 		for i, pod := range from.Slots {
-			if !same || to.Slots[i] != pod {
+			if !isSameMap || to.Slots[i] != pod {
 				c.remove.Put(before.slots, slotElement(key, i, netip.AddrPort{}))
 			}
 		}
@@ -82,7 +82,7 @@ func (c *changes) change(f Frontend, from, to *Balance) {
 
 	if after.slots != "" {
 		for i, pod := range to.Slots {
-			if !same || from.Slots[i] != pod {
+			if !isSameMap || from.Slots[i] != pod {
 				c.add.Put(after.slots, slotElement(key, i, pod))
 			}
 		}
@@ -92,7 +92,7 @@ func (c *changes) change(f Frontend, from, to *Balance) {
 // changes are the elements of one transaction. Removals come first.
 type changes struct{ remove, add nft.Elements }
 
-func newChanges() *changes { return &changes{nft.Elements{}, nft.Elements{}} }
+func newChanges() *changes { return &changes{remove: nft.Elements{}, add: nft.Elements{}} }
 
 // place is where a frontend is in the table: its set, and the chain and map of its slots.
 type place struct{ set, chain, slots string }
@@ -105,15 +105,15 @@ func placeOf(f Frontend, b *Balance) place {
 		return place{set: setClosed}
 	}
 
-	return place{setFrontends, chainOf(f, *b), slotMap(b.Sticky, len(b.Slots))}
+	return place{set: setFrontends, chain: chainOf(f, *b), slots: slotMapOf(*b).name()}
 }
 
 // changesIn returns the changes of the table with the given ranges.
 func (d delta) changesIn(r ranges) *changes {
 	c := newChanges()
 	for _, l := range d {
-		if r.isOfFamily(l.f.IP) {
-			c.change(l.f, l.from, l.to)
+		if r.isOfFamily(l.frontend.IP) {
+			c.change(l.frontend, l.from, l.to)
 		}
 	}
 

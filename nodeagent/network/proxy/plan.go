@@ -34,17 +34,18 @@ func (p *Proxy) planServices() []servicePlan {
 		}
 	}
 
-	planner := planner{p.cfg.Node, p.cfg.Pods, p.settings.ipv6}
+	planner := planner{node: p.cfg.Node, pods: p.cfg.Pods, ipv6: p.settings.ipv6}
+
 	var plans []servicePlan
 	for ref := range p.dirty {
-		svc := p.services[ref]
-		if svc == nil {
+		service := p.services[ref]
+		if service == nil {
 			plans = append(plans, servicePlan{ref: ref, deleted: true})
 			continue
 		}
 
-		eps := slices.Collect(maps.Values(p.endpoints[ref]))
-		plans = append(plans, servicePlan{ref: ref, want: planner.planService(svc, eps, have)})
+		endpoints := slices.Collect(maps.Values(p.endpoints[ref]))
+		plans = append(plans, servicePlan{ref: ref, want: planner.planService(service, endpoints, have)})
 	}
 
 	clear(p.dirty)
@@ -74,75 +75,98 @@ func (a servicePlan) compare(b servicePlan) int {
 // applyPlans updates the rules and returns what has changed. If two services need the
 // same frontend, it stays with the one that had it first.
 func (p *Proxy) applyPlans(plans []servicePlan) delta {
-	changed := map[Frontend]*Balance{} // previous values
+	previous := previousBalances{}
+	hasFreed := false
 
-	set := func(f Frontend, to *Balance) {
-		if _, seen := changed[f]; !seen {
-			changed[f] = nil
-			if old, ok := p.rules[f]; ok {
-				changed[f] = &old
-			}
-		}
-
-		if to == nil {
-			delete(p.rules, f)
-			return
-		}
-
-		p.rules[f] = *to
-	}
-	freed := false
 	for _, plan := range plans {
-		var owned []Frontend
-		for _, f := range p.owned[plan.ref] {
-			if _, ok := plan.want[f]; !ok {
-				delete(p.owner, f)
-				set(f, nil)
-				freed = true
-			}
-		}
+		freed := p.releaseFrontends(plan, previous)
+		hasFreed = hasFreed || freed > 0
 
-		delete(p.contested, plan.ref)
-
-		for f, b := range plan.want {
-			if owner, taken := p.owner[f]; taken && owner != plan.ref {
-				p.log.Warn("two services use the same address; only the first one works",
-					"address", f, "owner", owner, "waiting", plan.ref)
-				p.contested[plan.ref] = true
-				continue
-			}
-
-			p.owner[f] = plan.ref
-			owned = append(owned, f)
-			set(f, &b)
-		}
-
-		p.owned[plan.ref] = owned
-		if owned == nil {
-			delete(p.owned, plan.ref)
-		}
+		p.claimFrontends(plan, previous)
 	}
 
-	if freed && len(p.contested) > 0 {
+	if hasFreed && len(p.contested) > 0 {
 		p.mu.Lock()
 		maps.Copy(p.dirty, p.contested)
 		p.mu.Unlock()
+
 		p.wake.Notify()
 	}
 
-	var d delta
-	for f, old := range changed {
-		current, ok := p.rules[f]
+	return previous.diff(p.rules)
+}
+
+// releaseFrontends removes the frontends that a service no longer needs, and returns their number.
+func (p *Proxy) releaseFrontends(plan servicePlan, previous previousBalances) (freed int) {
+	for _, f := range p.owned[plan.ref] {
+		if _, isWanted := plan.want[f]; isWanted {
+			continue
+		}
+
+		previous.record(f, p.rules)
+		delete(p.rules, f)
+		delete(p.owner, f)
+		freed++
+	}
+
+	return freed
+}
+
+// claimFrontends sets the frontends of a service, except those that another service has.
+func (p *Proxy) claimFrontends(plan servicePlan, previous previousBalances) {
+	delete(p.contested, plan.ref)
+
+	var owned []Frontend
+	for f, balance := range plan.want {
+		if owner, isTaken := p.owner[f]; isTaken && owner != plan.ref {
+			p.log.Warn("two services use the same address; only the first one works",
+				"address", f, "owner", owner, "waiting", plan.ref)
+			p.contested[plan.ref] = true
+
+			continue
+		}
+
+		previous.record(f, p.rules)
+		p.rules[f] = balance
+		p.owner[f] = plan.ref
+		owned = append(owned, f)
+	}
+
+	p.owned[plan.ref] = owned
+	if owned == nil {
+		delete(p.owned, plan.ref)
+	}
+}
+
+// previousBalances has the balances of frontends before they were changed. It has nil for new frontends.
+type previousBalances map[Frontend]*Balance
+
+// record saves the balance of a frontend before its first change.
+func (previous previousBalances) record(f Frontend, rules Ruleset) {
+	if _, isRecorded := previous[f]; isRecorded {
+		return
+	}
+
+	previous[f] = nil
+	if balance, ok := rules[f]; ok {
+		previous[f] = &balance
+	}
+}
+
+// diff returns the recorded frontends that differ in rules, sorted.
+func (previous previousBalances) diff(rules Ruleset) (d delta) {
+	for f, old := range previous {
+		current, exists := rules[f]
 		switch {
-		case !ok && old == nil:
-		case !ok:
-			d = append(d, deltaLine{f, old, nil})
+		case !exists && old == nil:
+		case !exists:
+			d = append(d, deltaLine{frontend: f, from: old})
 		case old == nil || !old.equal(current):
-			d = append(d, deltaLine{f, old, &current})
+			d = append(d, deltaLine{frontend: f, from: old, to: &current})
 		}
 	}
 
-	slices.SortFunc(d, func(a, b deltaLine) int { return a.f.compare(b.f) })
+	slices.SortFunc(d, func(a, b deltaLine) int { return a.frontend.compare(b.frontend) })
 
 	return d
 }
@@ -151,7 +175,7 @@ func (p *Proxy) applyPlans(plans []servicePlan) delta {
 type delta []deltaLine
 
 type deltaLine struct {
-	f        Frontend
+	frontend Frontend
 	from, to *Balance
 }
 
@@ -160,11 +184,11 @@ func (d delta) String() string {
 	for _, l := range d {
 		switch {
 		case l.from == nil:
-			fmt.Fprintf(&out, "+ %s %s\n", l.f, l.to)
+			fmt.Fprintf(&out, "+ %s %s\n", l.frontend, l.to)
 		case l.to == nil:
-			fmt.Fprintf(&out, "- %s\n", l.f)
+			fmt.Fprintf(&out, "- %s\n", l.frontend)
 		default:
-			fmt.Fprintf(&out, "~ %s %s\n", l.f, l.to)
+			fmt.Fprintf(&out, "~ %s %s\n", l.frontend, l.to)
 		}
 	}
 
@@ -174,25 +198,24 @@ func (d delta) String() string {
 // listSweepTargets returns the frontends that may have stale connections: those that have lost
 // a pod, and new ones for UDP. A frontend that was removed has no slots.
 func (d delta) listSweepTargets() Ruleset {
-	out := Ruleset{}
-	for _, l := range d {
-		to := Balance{}
-		if l.to != nil {
-			to = *l.to
-		}
-
-		lost := false
-		if l.from != nil {
-			lost = slices.ContainsFunc(l.from.Slots, func(pod netip.AddrPort) bool {
-				return !slices.Contains(to.Slots, pod)
-			}) ||
-				slices.ContainsFunc(l.from.Draining, func(pod netip.AddrPort) bool { return !to.hasPod(pod) })
-		}
-
-		if lost || l.from == nil && l.f.Protocol == UDP {
-			out[l.f] = to
+	targets := Ruleset{}
+	for _, line := range d {
+		isNewUDP := line.from == nil && line.frontend.Protocol == UDP
+		if isNewUDP || line.hasLostPod() {
+			targets[line.frontend] = api.Deref(line.to)
 		}
 	}
 
-	return out
+	return targets
+}
+
+// hasLostPod reports whether a pod has lost its slots, or a draining pod is gone.
+func (l deltaLine) hasLostPod() bool {
+	from := api.Deref(l.from)
+	to := api.Deref(l.to)
+
+	hasNoSlot := func(pod netip.AddrPort) bool { return !slices.Contains(to.Slots, pod) }
+	isGone := func(pod netip.AddrPort) bool { return !to.hasPod(pod) }
+
+	return slices.ContainsFunc(from.Slots, hasNoSlot) || slices.ContainsFunc(from.Draining, isGone)
 }

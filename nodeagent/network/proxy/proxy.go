@@ -99,7 +99,7 @@ func Open(cfg Config) (*Proxy, error) {
 		}
 	}
 
-	k, err := openNetfilter(ranges{cfg.Pods, cfg.Subnet, cfg.Services})
+	k, err := openNetfilter(ranges{pods: cfg.Pods, subnet: cfg.Subnet, services: cfg.Services})
 	if err != nil {
 		return nil, err
 	}
@@ -107,9 +107,10 @@ func Open(cfg Config) (*Proxy, error) {
 	p := newProxy(cfg, k)
 	p.watch = k.watch
 	p.close = k.close
+
 	if err := p.inheritRules(); err != nil {
 		k.close()
-		return nil, err
+		return nil, fmt.Errorf("adopt the rules of services: %w", err)
 	}
 
 	return p, nil
@@ -166,16 +167,16 @@ func (p *Proxy) Reset(services []*api.Service, endpoints []*api.Endpoints, revis
 }
 
 // Service takes in a change of a service.
-func (p *Proxy) Service(ev ServiceEvent) {
-	if ev.Object == nil {
+func (p *Proxy) Service(event ServiceEvent) {
+	if event.Object == nil {
 		return
 	}
 
 	p.mu.Lock()
 
-	ref := refOf(ev.Object)
-	p.services[ref] = ev.Object
-	if ev.Type == api.EventDelete {
+	ref := refOf(event.Object)
+	p.services[ref] = event.Object
+	if event.Type == api.EventDelete {
 		delete(p.services, ref)
 	}
 
@@ -185,25 +186,21 @@ func (p *Proxy) Service(ev ServiceEvent) {
 }
 
 // Endpoints takes in a change of an endpoint slice.
-func (p *Proxy) Endpoints(ev EndpointsEvent) {
+func (p *Proxy) Endpoints(event EndpointsEvent) {
 	p.mu.Lock()
-	if e := ev.Object; e != nil && e.Spec.Service != "" { // slices of an app without a service need no rules
-		ref := serviceOf(e)
-		if ev.Type == api.EventDelete {
-			delete(p.endpoints[ref], e.Meta.Name)
 
-			if len(p.endpoints[ref]) == 0 {
-				delete(p.endpoints, ref)
-			}
+	if slice := event.Object; slice != nil && slice.Spec.Service != "" { // an app without a service needs no rules
+		if event.Type == api.EventDelete {
+			p.deleteSlice(slice)
 		} else {
-			p.putSlice(e)
+			p.putSlice(slice)
 		}
 
-		p.dirty[ref] = true
+		p.dirty[serviceOf(slice)] = true
 	}
 
-	p.revision = max(p.revision, ev.ResumeFrom())
-	p.mustAck = p.mustAck || ev.Type == api.EventBookmark
+	p.revision = max(p.revision, event.ResumeFrom())
+	p.mustAck = p.mustAck || event.Type == api.EventBookmark
 	p.mu.Unlock()
 	p.wake.Notify()
 }
@@ -224,6 +221,15 @@ func (p *Proxy) putSlice(e *api.Endpoints) {
 	}
 
 	p.endpoints[ref][e.Meta.Name] = e
+}
+
+func (p *Proxy) deleteSlice(e *api.Endpoints) {
+	ref := serviceOf(e)
+	delete(p.endpoints[ref], e.Meta.Name)
+
+	if len(p.endpoints[ref]) == 0 {
+		delete(p.endpoints, ref)
+	}
 }
 
 const (
@@ -248,7 +254,9 @@ func (p *Proxy) inheritRules() error {
 			"error", err)
 	}
 
-	p.inherited, p.inheritedActive = rules, exists && err == nil
+	p.inherited = rules
+	p.inheritedActive = exists && err == nil
+
 	if !exists { // masquerades, and refuses connections to services
 		return p.kernel.replace(Ruleset{}, settings{})
 	}
@@ -481,7 +489,12 @@ func (p *Proxy) reportApplied(ctx context.Context) {
 			continue
 		}
 
-		for err := p.cfg.Applied(ctx, revision); err != nil && ctx.Err() == nil; err = p.cfg.Applied(ctx, revision) {
+		for {
+			err := p.cfg.Applied(ctx, revision)
+			if err == nil || ctx.Err() != nil {
+				break
+			}
+
 			p.log.Debug("applied revision not reported; retrying", "revision", revision, "error", err)
 
 			select {
@@ -513,13 +526,13 @@ func (p *Proxy) sweepConnections(ctx context.Context) {
 		p.stale = nil
 		p.mu.Unlock()
 
-		n, err := p.kernel.sweep(staleFlows(stale))
+		removed, err := p.kernel.sweep(staleFlows(stale))
 		if err != nil {
 			p.log.Warn("stale connections not removed", "error", err)
 		}
 
-		if n > 0 {
-			p.log.Debug("removed stale connections", "count", n)
+		if removed > 0 {
+			p.log.Debug("removed stale connections", "count", removed)
 		}
 
 		if err := wait.Sleep(ctx, sweepPause); err != nil {

@@ -136,15 +136,15 @@ type planner struct {
 
 // planService returns the frontends of one service. have has the current ones: a slot
 // only moves if its pod is gone or has too many slots.
-func (p planner) planService(svc *api.Service, eps []*api.Endpoints, have Ruleset) Ruleset {
+func (p planner) planService(service *api.Service, endpoints []*api.Endpoints, have Ruleset) Ruleset {
 	want := Ruleset{}
-	spec := svc.Effective
+	spec := service.Effective
 	isSticky := spec.Affinity == "client_ip"
 	for _, name := range slices.Sorted(maps.Keys(spec.Ports)) {
 		port := spec.Ports[name]
-		proto := TCP
+		protocol := TCP
 		if port.Protocol == "udp" {
-			proto = UDP
+			protocol = UDP
 		}
 
 		add := func(ip netip.Addr, number int, to targets) {
@@ -153,17 +153,15 @@ func (p planner) planService(svc *api.Service, eps []*api.Endpoints, have Rulese
 					return
 				}
 
-				to = targets{p.toIPv6(to.ready), p.toIPv6(to.draining)}
+				to = targets{ready: p.toIPv6(to.ready), draining: p.toIPv6(to.draining)}
 			}
 
-			f := Frontend{ip, proto, uint16(number)}
-			want[f] = Balance{
-				isSticky,
-				assignSlots(have[f].Slots, to.ready, slotCountOf(len(to.ready), isSticky), f),
-				to.draining,
-			}
+			f := Frontend{IP: ip, Protocol: protocol, Port: uint16(number)}
+			slots := assignSlots(have[f].Slots, to.ready, slotCountOf(len(to.ready), isSticky), f)
+			want[f] = Balance{Sticky: isSticky, Slots: slots, Draining: to.draining}
 		}
-		inside, outside := p.selectTargets(spec, eps, name)
+
+		inside, outside := p.selectTargets(spec, endpoints, name)
 		if vip, _ := netip.ParseAddr(spec.IP); vip.Is4() {
 			add(vip, port.Port, inside)
 			add(api.EmbedIPv4(p.ipv6, vip), port.Port, inside)
@@ -187,16 +185,20 @@ type targets struct{ ready, draining []netip.AddrPort }
 
 // selectTargets returns the targets of a port: inside for the virtual IP, and outside for node
 // ports and external addresses.
-func (p planner) selectTargets(spec api.ServiceSpec, eps []*api.Endpoints, port string) (inside, outside targets) {
-	inside.ready, inside.draining = backends(eps, port, "")
+func (p planner) selectTargets(
+	spec api.ServiceSpec, endpoints []*api.Endpoints, port string,
+) (inside, outside targets) {
+	inside.ready, inside.draining = listBackends(endpoints, port, "")
 	if len(inside.ready) == 0 {
 		inside = targets{ready: inside.draining} // a draining pod is better than none
 	}
 
 	if api.Deref(spec.KeepClientAddress) {
-		if local, _ := backends(eps, port, p.node); len(local) > 0 {
+		if local, _ := listBackends(endpoints, port, p.node); len(local) > 0 {
 			isLocal := func(pod netip.AddrPort) bool { return slices.Contains(local, pod) }
-			return inside, targets{local, slices.DeleteFunc(slices.Concat(inside.ready, inside.draining), isLocal)}
+			others := slices.DeleteFunc(slices.Concat(inside.ready, inside.draining), isLocal)
+
+			return inside, targets{ready: local, draining: others}
 		}
 	}
 
@@ -214,22 +216,28 @@ func (p planner) toIPv6(pods []netip.AddrPort) (out []netip.AddrPort) {
 	return out
 }
 
-// backends returns the addresses behind a service port, sorted. A pod that is in two
+// listBackends returns the addresses behind a service port, sorted. A pod that is in two
 // slices, because it moves from one to the other, is draining only if both say so. If node
 // is not empty, only its pods count.
-func backends(all []*api.Endpoints, port, node string) (ready, draining []netip.AddrPort) {
+func listBackends(all []*api.Endpoints, port, node string) (ready, draining []netip.AddrPort) {
 	isDraining := map[netip.AddrPort]bool{}
 	for _, s := range all {
 		for _, e := range s.Spec.Addresses {
-			ip, err := netip.ParseAddr(e.IP)
-			n, ok := e.Ports[port]
-			if err != nil || !ip.Is4() || !ok || n < 1 || n > 65535 || node != "" && e.Node != node {
+			if node != "" && e.Node != node {
 				continue
 			}
 
-			pod := netip.AddrPortFrom(ip, uint16(n))
-			draining, seen := isDraining[pod]
-			isDraining[pod] = e.Draining && (draining || !seen)
+			ip, err := netip.ParseAddr(e.IP)
+			number := e.Ports[port]
+
+			if err != nil || !ip.Is4() || number < 1 || number > 65535 {
+				continue
+			}
+
+			pod := netip.AddrPortFrom(ip, uint16(number))
+			wasDraining, isSeen := isDraining[pod]
+			isReadyElsewhere := isSeen && !wasDraining
+			isDraining[pod] = e.Draining && !isReadyElsewhere
 		}
 	}
 

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
 	"golang.org/x/tools/txtar"
 	"pgregory.net/rapid"
 
@@ -88,8 +89,8 @@ func TestGolden(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			if string(got) != string(want) {
-				t.Errorf("not as in %s (go test -update rewrites it):\n%s", path, got)
+			if diff := cmp.Diff(string(want), string(got)); diff != "" {
+				t.Errorf("%s differs; go test -update rewrites it (-want +got):\n%s", path, diff)
 			}
 		})
 	}
@@ -150,7 +151,9 @@ func traceAll(t *testing.T, rules Ruleset, text string) string {
 
 // pods generates a set of pod addresses.
 func pods(most int) *rapid.Generator[[]netip.AddrPort] {
-	return rapid.Map(rapid.SliceOfNDistinct(rapid.IntRange(1, 4*most), 0, most, rapid.ID), func(ids []int) []netip.AddrPort {
+	numbers := rapid.SliceOfNDistinct(rapid.IntRange(1, 4*most), 0, most, rapid.ID)
+
+	return rapid.Map(numbers, func(ids []int) []netip.AddrPort {
 		out := make([]netip.AddrPort, len(ids))
 		for i, id := range ids {
 			out[i] = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 244, byte(id / 250), byte(id%250 + 1)}), 8080)
@@ -170,9 +173,9 @@ func TestShares(t *testing.T) {
 		have := pods(300).Draw(t, "have")
 		want := pods(300).Draw(t, "want")
 
-		stickySeed := rapid.Bool().Draw(t, "sticky")
-		slots := assignSlots(nil, have, slotCountOf(len(have), stickySeed), web)
-		slots = assignSlots(slots, want, slotCountOf(len(want), stickySeed), web)
+		isSticky := rapid.Bool().Draw(t, "sticky")
+		slots := assignSlots(nil, have, slotCountOf(len(have), isSticky), web)
+		slots = assignSlots(slots, want, slotCountOf(len(want), isSticky), web)
 		if len(want) == 0 {
 			if slots != nil {
 				t.Fatalf("slots without pods: %v", slots)
@@ -275,7 +278,7 @@ func TestRulesFollow(t *testing.T) {
 				d := p.applyPlans(p.planServices())
 				c := newChanges()
 				for _, l := range d {
-					c.change(l.f, l.from, l.to)
+					c.change(l.frontend, l.from, l.to)
 				}
 
 				applyElements(t, kernel, c)
@@ -322,7 +325,7 @@ func TestRulesFollow(t *testing.T) {
 					continue
 				}
 
-				ready, draining := backends(slices.Collect(maps.Values(p.endpoints[p.owner[f]])), name, "")
+				ready, draining := listBackends(slices.Collect(maps.Values(p.endpoints[p.owner[f]])), name, "")
 				if len(ready) == 0 {
 					ready = draining
 				}
@@ -462,8 +465,10 @@ func TestStaleFlows(t *testing.T) {
 		{"udp to a service without pods", flow{UDP, at("10.96.0.10:53"), old, false, false}, true},
 		{"udp to anything else", flow{UDP, at("10.96.0.99:80"), old, false, false}, false},
 	} {
-		if got := stale(c.f); got != c.want {
-			t.Errorf("%s: stale is %v", c.what, got)
-		}
+		t.Run(c.what, func(t *testing.T) {
+			if got := stale(c.f); got != c.want {
+				t.Errorf("got stale = %t, want %t", got, c.want)
+			}
+		})
 	}
 }

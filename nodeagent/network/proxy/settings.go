@@ -27,7 +27,7 @@ func (r ranges) family() nft.Family {
 // embedIn returns the IPv6 ranges that belong to IPv4 ranges.
 func (r ranges) embedIn(ipv6 netip.Prefix) ranges {
 	embed := func(p netip.Prefix) netip.Prefix { return api.EmbedIPv4Network(ipv6, p) }
-	return ranges{embed(r.pods), embed(r.subnet), embed(r.services)}
+	return ranges{pods: embed(r.pods), subnet: embed(r.subnet), services: embed(r.services)}
 }
 
 // settings are what the rules need of the cluster's network object.
@@ -39,7 +39,11 @@ type settings struct {
 
 // SetNetwork takes in the settings of the cluster's network.
 func (p *Proxy) SetNetwork(spec api.NetworkSpec) {
-	next := settings{spec.IPv6Prefix(), spec.Pool(), api.ParseNetworks(api.Deref(spec.NodePorts).Addresses)}
+	next := settings{
+		ipv6:         spec.IPv6Prefix(),
+		pool:         spec.Pool(),
+		nodeNetworks: api.ParseNetworks(api.Deref(spec.NodePorts).Addresses),
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 

@@ -3,6 +3,7 @@
 package proxy
 
 import (
+	"cmp"
 	"hash/fnv"
 	"net/netip"
 	"slices"
@@ -16,14 +17,15 @@ var slotCounts = [...]int{12, 60, 240, 960}
 // pods have equal shares, or shares that differ by at most a quarter. Sticky frontends
 // avoid changes of the number, because these move clients to other pods. With more than
 // 960 pods, not every pod has a slot on every node.
-func slotCountOf(n int, stickySeed bool) int {
-	for _, c := range slotCounts {
-		if stickySeed && c == slotCounts[0] {
+func slotCountOf(n int, isSticky bool) int {
+	for _, count := range slotCounts {
+		if isSticky && count == slotCounts[0] {
 			continue
 		}
 
-		if c >= 4*n || !stickySeed && n > 0 && c%n == 0 {
-			return c
+		hasEqualShares := !isSticky && n > 0 && count%n == 0
+		if hasEqualShares || count >= 4*n {
+			return count
 		}
 	}
 
@@ -46,29 +48,7 @@ func assignSlots(have, pods []netip.AddrPort, size int, f Frontend) []netip.Addr
 		copy(slots, have)
 	}
 
-	held := make(map[netip.AddrPort]int, len(pods))
-	for _, pod := range slots {
-		held[pod]++
-	}
-
-	// Each pod gets share slots. The extra slots stay with pods that already have more.
-	share := size / len(pods)
-	extra := size % len(pods)
-	quota := make(map[netip.AddrPort]int, len(pods))
-	for _, pod := range pods {
-		quota[pod] = share
-		if held[pod] > share && extra > 0 {
-			quota[pod]++
-			extra--
-		}
-	}
-
-	for _, pod := range pods {
-		if extra > 0 && quota[pod] == share {
-			quota[pod]++
-			extra--
-		}
-	}
+	quota := computeQuotas(slots, pods)
 
 	var free []int
 	for i, pod := range slots {
@@ -90,6 +70,35 @@ func assignSlots(have, pods []netip.AddrPort, size int, f Frontend) []netip.Addr
 	return slots
 }
 
+// computeQuotas returns how many of the slots each pod gets.
+func computeQuotas(slots, pods []netip.AddrPort) map[netip.AddrPort]int {
+	held := make(map[netip.AddrPort]int, len(pods))
+	for _, pod := range slots {
+		held[pod]++
+	}
+
+	// Each pod gets share slots. The extra slots stay with pods that already have more.
+	share := len(slots) / len(pods)
+	extra := len(slots) % len(pods)
+	quota := make(map[netip.AddrPort]int, len(pods))
+	for _, pod := range pods {
+		quota[pod] = share
+		if held[pod] > share && extra > 0 {
+			quota[pod]++
+			extra--
+		}
+	}
+
+	for _, pod := range pods {
+		if extra > 0 && quota[pod] == share {
+			quota[pod]++
+			extra--
+		}
+	}
+
+	return quota
+}
+
 // shuffled orders pods by a hash of the pod and the frontend, so that different frontends
 // give their extra slots to different pods.
 func shuffled(pods []netip.AddrPort, f Frontend) []netip.AddrPort {
@@ -100,6 +109,7 @@ func shuffled(pods []netip.AddrPort, f Frontend) []netip.AddrPort {
 
 		return h.Sum64()
 	}
+
 	keys := make(map[netip.AddrPort]uint64, len(pods))
 	for _, pod := range pods {
 		keys[pod] = hash(pod)
@@ -107,14 +117,7 @@ func shuffled(pods []netip.AddrPort, f Frontend) []netip.AddrPort {
 
 	pods = slices.Clone(pods)
 	slices.SortFunc(pods, func(a, b netip.AddrPort) int {
-		switch x, y := keys[a], keys[b]; {
-		case x < y:
-			return -1
-		case x > y:
-			return 1
-		}
-
-		return a.Compare(b)
+		return cmp.Or(cmp.Compare(keys[a], keys[b]), a.Compare(b))
 	})
 
 	return pods

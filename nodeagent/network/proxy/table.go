@@ -67,18 +67,34 @@ const (
 // every node.
 const stickySeed = 0x636c7573
 
-// slotMap returns the name of the map, and of the chain, for a number of slots.
-func slotMap(isSticky bool, slots int) string {
-	if isSticky {
-		return fmt.Sprintf("sticky%d", slots)
+// slotMap is the map, and the chain, for the frontends with one number of slots.
+type slotMap struct {
+	slots    int
+	isSticky bool
+}
+
+func slotMapOf(b Balance) slotMap { return slotMap{slots: len(b.Slots), isSticky: b.Sticky} }
+
+// listSlotMaps returns all slot maps of a table.
+func listSlotMaps() (all []slotMap) {
+	for _, slots := range slotCounts {
+		all = append(all, slotMap{slots: slots}, slotMap{slots: slots, isSticky: true})
 	}
 
-	return fmt.Sprintf("random%d", slots)
+	return all
+}
+
+func (m slotMap) name() string {
+	if m.isSticky {
+		return fmt.Sprintf("sticky%d", m.slots)
+	}
+
+	return fmt.Sprintf("random%d", m.slots)
 }
 
 // chainOf returns the chain that sends a frontend's connections to pods.
 func chainOf(f Frontend, b Balance) string {
-	name := slotMap(b.Sticky, len(b.Slots))
+	name := slotMapOf(b).name()
 	if f.IP.IsUnspecified() {
 		return "node_" + name
 	}
@@ -99,11 +115,11 @@ func (l layout) declare() {
 	l.AddSet(nftables.Set{Name: setFrontends, IsMap: true, KeyType: frontend, DataType: nftables.TypeVerdict})
 	l.AddSet(nftables.Set{Name: setClosed, KeyType: frontend})
 	l.AddSet(nftables.Set{Name: setHairpin, KeyType: nftables.MustConcatSetType(l.Address, l.Address)})
+
 	l.addServices()
 
-	for _, slots := range slotCounts {
-		l.addSlots(false, slots)
-		l.addSlots(true, slots)
+	for _, m := range listSlotMaps() {
+		l.addSlots(m)
 	}
 
 	l.addMasquerading()
@@ -114,20 +130,18 @@ func (l layout) addServices() {
 	services := l.AddChain("services")
 	nodePorts := l.AddChain("node_ports")
 	follow := l.Find(setFrontends, unix.NFT_REG_VERDICT)
+
 	l.AddRuleTwice(services, l.loadFrontend(), follow)
 	l.addNodePortRule(services, nft.Goto(nodePorts))
+
 	isLocal := nft.FibIs(expr.Fib{FlagDADDR: true, ResultADDRTYPE: true}, unix.RTN_LOCAL)
 	l.AddRuleTwice(nodePorts, isLocal, l.loadNodePort(), follow)
-	l.AddRule(
-		l.AddBaseChain(
-			"prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest,
-		),
-		nft.Jump(services),
-	)
-	l.AddRule(
-		l.AddBaseChain("output", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest),
-		nft.Jump(services),
-	)
+
+	prerouting := l.AddNATChain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest)
+	l.AddRule(prerouting, nft.Jump(services))
+
+	output := l.AddNATChain("output", nftables.ChainHookOutput, nftables.ChainPriorityNATDest)
+	l.AddRule(output, nft.Jump(services))
 }
 
 // Packets from loopback addresses cannot leave the node, so these have no node ports.
@@ -162,8 +176,8 @@ func (l layout) addNodePortRule(chain *nftables.Chain, rule ...[]expr.Any) {
 }
 
 // addSlots adds the map and the chains that select a pod from a number of slots.
-func (l layout) addSlots(isSticky bool, slots int) {
-	name := slotMap(isSticky, slots)
+func (l layout) addSlots(m slotMap) {
+	name := m.name()
 	l.AddSet(nftables.Set{
 		Name:  name,
 		IsMap: true,
@@ -172,6 +186,7 @@ func (l layout) addSlots(isSticky bool, slots int) {
 		),
 		DataType: nftables.MustConcatSetType(l.Address, nftables.TypeInetService),
 	})
+
 	loadSlot := []expr.Any{&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg(l.Words + 2)}}
 	dnat := append(l.Find(name, nft.Reg(0)),
 		&expr.NAT{
@@ -181,42 +196,34 @@ func (l layout) addSlots(isSticky bool, slots int) {
 			RegProtoMin: nft.Reg(l.Words),
 			Specified:   true,
 		})
-	l.AddRuleTwice(l.AddChain(name), l.chooseSlot(isSticky, slots), l.loadFrontend(), loadSlot, dnat)
-	l.AddRuleTwice(l.AddChain("node_"+name), l.chooseSlot(isSticky, slots), l.loadNodePort(), loadSlot, dnat)
+
+	l.AddRuleTwice(l.AddChain(name), l.chooseSlot(m), l.loadFrontend(), loadSlot, dnat)
+	l.AddRuleTwice(l.AddChain("node_"+name), l.chooseSlot(m), l.loadNodePort(), loadSlot, dnat)
 }
 
 func (l layout) addMasquerading() {
-	post := l.AddBaseChain(
-		"postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
-	)
+	post := l.AddNATChain("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
+
 	from := l.Source
 	to := l.Destination
+	isDNAT := nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT)
 	masquerade := []expr.Any{&expr.Masq{FullyRandom: true}}
+
 	l.AddRule(post, from.Load(nft.Reg(0)), to.Load(nft.Reg(l.Words)), l.InSet(setHairpin), masquerade)
-	l.AddRule(
-		post,
-		nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT),
-		from.NotIn(l.pods),
-		to.In(l.pods),
-		to.NotIn(l.subnet),
-		masquerade,
-	)
+	l.AddRule(post, isDNAT, from.NotIn(l.pods), to.In(l.pods), to.NotIn(l.subnet), masquerade)
 	l.AddRule(post, from.In(l.subnet), to.NotIn(l.pods), masquerade)
 }
 
 func (l layout) addRefusals() {
 	refuse := nft.Goto(l.AddRefuseChain())
 	isNew := nft.CtHas(expr.CtKeySTATE, expr.CtStateBitNEW)
+	isInvalid := nft.CtHas(expr.CtKeySTATE, expr.CtStateBitINVALID)
+
 	addFilter := func(name string, hook *nftables.ChainHook) *nftables.Chain {
-		chain := l.AddBaseChain(name, nftables.ChainTypeFilter, hook, nftables.ChainPriorityFilter)
+		chain := l.AddFilterChain(name, hook, nftables.ChainPriorityFilter)
 		// The kernel does not translate packets back that belong to no known connection. A client
 		// would receive them from the pod's own address and reset its connection.
-		l.AddRule(
-			chain,
-			nft.CtHas(expr.CtKeySTATE, expr.CtStateBitINVALID),
-			l.Source.In(l.pods),
-			nft.Verdict(expr.VerdictDrop),
-		)
+		l.AddRule(chain, isInvalid, l.Source.In(l.pods), nft.Verdict(expr.VerdictDrop))
 
 		return chain
 	}
@@ -246,11 +253,11 @@ func (l layout) loadNodePort() []expr.Any {
 
 // chooseSlot stores a slot number in the packet's priority: at random, or by the hash of
 // the client's address.
-func (l layout) chooseSlot(isSticky bool, slots int) []expr.Any {
+func (l layout) chooseSlot(m slotMap) []expr.Any {
 	reg := nft.Reg(0)
 	store := &expr.Meta{Key: expr.MetaKeyPRIORITY, SourceRegister: true, Register: reg}
-	if !isSticky {
-		return []expr.Any{&expr.Numgen{Register: reg, Modulus: uint32(slots), Type: unix.NFT_NG_RANDOM}, store}
+	if !m.isSticky {
+		return []expr.Any{&expr.Numgen{Register: reg, Modulus: uint32(m.slots), Type: unix.NFT_NG_RANDOM}, store}
 	}
 
 	return append(l.Source.Load(reg),
@@ -258,7 +265,7 @@ func (l layout) chooseSlot(isSticky bool, slots int) []expr.Any {
 			SourceRegister: reg,
 			DestRegister:   reg,
 			Length:         l.Address.Bytes,
-			Modulus:        uint32(slots),
+			Modulus:        uint32(m.slots),
 			Seed:           stickySeed,
 			Type:           expr.HashTypeJenkins,
 		},

@@ -49,21 +49,11 @@ func Serve(ctx context.Context) error {
 	defer dev.Close()
 
 	if err := dev.Up(); err != nil {
-		return err
+		return fmt.Errorf("start WireGuard: %w", err)
 	}
 
 	failed := make(chan error, 1)
-	go func() {
-		for {
-			c, err := listener.Accept()
-			if err != nil {
-				failed <- err
-				return
-			}
-
-			go dev.IpcHandle(c)
-		}
-	}()
+	go func() { failed <- acceptRequests(listener, dev) }()
 
 	select {
 	case <-ctx.Done():
@@ -72,6 +62,18 @@ func Serve(ctx context.Context) error {
 	}
 
 	return err
+}
+
+// acceptRequests passes the agent's connections to the device, until the listener fails.
+func acceptRequests(listener net.Listener, dev *device.Device) error {
+	for {
+		c, err := listener.Accept()
+		if err != nil {
+			return fmt.Errorf("accept a request: %w", err)
+		}
+
+		go dev.IpcHandle(c)
+	}
 }
 
 // alwaysUp hides the state of a link. So the device opens its port when it is configured, and
@@ -120,30 +122,30 @@ func (u userspace) Device(string) (*wgtypes.Device, error) { return u.call("get=
 
 // ConfigureDevice applies the settings that Configure uses.
 func (u userspace) ConfigureDevice(_ string, cfg wgtypes.Config) error {
-	var b strings.Builder
-	fmt.Fprintf(&b, "set=1\nprivate_key=%x\n", cfg.PrivateKey[:])
+	var request strings.Builder
+	fmt.Fprintf(&request, "set=1\nprivate_key=%x\n", cfg.PrivateKey[:])
 
 	if cfg.ListenPort != nil {
-		fmt.Fprintf(&b, "listen_port=%d\n", *cfg.ListenPort)
+		fmt.Fprintf(&request, "listen_port=%d\n", *cfg.ListenPort)
 	}
 
 	for _, p := range cfg.Peers {
-		fmt.Fprintf(&b, "public_key=%x\n", p.PublicKey[:])
+		fmt.Fprintf(&request, "public_key=%x\n", p.PublicKey[:])
 
 		if p.Remove {
-			b.WriteString("remove=true\n")
+			request.WriteString("remove=true\n")
 			continue
 		}
 
-		fmt.Fprintf(&b, "endpoint=%s\npersistent_keepalive_interval=%.0f\nreplace_allowed_ips=true\n",
+		fmt.Fprintf(&request, "endpoint=%s\npersistent_keepalive_interval=%.0f\nreplace_allowed_ips=true\n",
 			p.Endpoint, p.PersistentKeepaliveInterval.Seconds())
 
 		for _, subnet := range p.AllowedIPs {
-			fmt.Fprintf(&b, "allowed_ip=%s\n", &subnet)
+			fmt.Fprintf(&request, "allowed_ip=%s\n", &subnet)
 		}
 	}
 
-	_, err := u.call(b.String())
+	_, err := u.call(request.String())
 
 	return err
 }
@@ -154,6 +156,7 @@ func (u userspace) call(request string) (*wgtypes.Device, error) {
 		return nil, err
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(callTimeout))
 
 	if _, err := io.WriteString(c, request+"\n"); err != nil {

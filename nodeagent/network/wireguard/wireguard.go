@@ -56,23 +56,28 @@ type driver interface {
 // Open reads the node's private key, or creates it. socket is the path at which the process
 // is configured.
 func Open(keyFile, socket string) (*Device, error) {
-	b, err := os.ReadFile(keyFile)
+	text, err := os.ReadFile(keyFile)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
+		return nil, fmt.Errorf("read the WireGuard key: %w", err)
 	}
 
-	key, err := wgtypes.ParseKey(string(b))
+	key, err := wgtypes.ParseKey(string(text))
 	if err != nil { // missing or damaged; peers learn the new key from the node's status
-		if key, err = wgtypes.GeneratePrivateKey(); err == nil {
-			err = atomicfile.Write(keyFile, []byte(key.String()+"\n"))
+		if key, err = createKey(keyFile); err != nil {
+			return nil, fmt.Errorf("create the WireGuard key: %w", err)
 		}
 	}
 
+	return &Device{key: key, process: userspace{socket: socket}}, nil
+}
+
+func createKey(path string) (wgtypes.Key, error) {
+	key, err := wgtypes.GeneratePrivateKey()
 	if err != nil {
-		return nil, fmt.Errorf("create the WireGuard key: %w", err)
+		return key, err
 	}
 
-	return &Device{key: key, process: userspace{socket}}, nil
+	return key, atomicfile.Write(path, []byte(key.String()+"\n"))
 }
 
 // PublicKey returns the node's public key.
@@ -86,16 +91,12 @@ func (d *Device) EnsureLink() (netlink.Link, error) {
 
 	err := netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: LinkName, TxQLen: -1}})
 	if errors.Is(err, errors.ErrUnsupported) {
-		if err = d.process.start(); err != nil {
-			err = fmt.Errorf(
-				"the kernel has no module wireguard, and the replacement, which needs /dev/net/tun, did not start: %w",
-				err,
-			)
+		if err := d.process.start(); err != nil {
+			return nil, fmt.Errorf("the kernel has no module wireguard, and the replacement, "+
+				"which needs /dev/net/tun, did not start: %w", err)
 		}
-	}
-
-	if err != nil {
-		return nil, err
+	} else if err != nil {
+		return nil, fmt.Errorf("add link %s: %w", LinkName, err)
 	}
 
 	return netlink.LinkByName(LinkName)
@@ -103,19 +104,20 @@ func (d *Device) EnsureLink() (netlink.Link, error) {
 
 // Configure sets the key, the port and the peers of the link.
 func (d *Device) Configure(link netlink.Link, peers map[wgtypes.Key]Peer) error {
-	var drv driver = d.process
+	var implementation driver = d.process
 	if link.Type() == "wireguard" {
 		kernel, err := wgctrl.New()
 		if err != nil {
-			return err
+			return fmt.Errorf("connect to the kernel: %w", err)
 		}
 		defer kernel.Close()
-		drv = kernel
+
+		implementation = kernel
 	}
 
-	have, err := drv.Device(LinkName)
+	have, err := implementation.Device(LinkName)
 	if err != nil {
-		return err
+		return fmt.Errorf("read link %s: %w", LinkName, err)
 	}
 
 	cfg := wgtypes.Config{PrivateKey: &d.key, Peers: planPeers(have.Peers, d.applied, peers)}
@@ -125,8 +127,8 @@ func (d *Device) Configure(link netlink.Link, peers map[wgtypes.Key]Peer) error 
 
 	d.applied = nil // unknown after an error
 
-	if err := drv.ConfigureDevice(LinkName, cfg); err != nil {
-		return err
+	if err := implementation.ConfigureDevice(LinkName, cfg); err != nil {
+		return fmt.Errorf("configure link %s: %w", LinkName, err)
 	}
 
 	d.applied = peers
