@@ -20,6 +20,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 const rawGet = "GET / HTTP/1.1\r\nHost: shop.test\r\n"
@@ -249,7 +250,7 @@ func TestHostilePods(t *testing.T) {
 		f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
 			c, buffered, err := http.NewResponseController(w).Hijack()
 			for ; err == nil; _, err = http.ReadRequest(buffered.Reader) {
-				io.WriteString(c, response)
+				_, _ = io.WriteString(c, response)
 			}
 
 			c.Close()
@@ -265,7 +266,7 @@ func TestPodClosesIdleConnection(t *testing.T) {
 	closed := make(chan error, 1)
 	f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
 		c, _, _ := http.NewResponseController(w).Hijack()
-		io.WriteString(c, "HTTP/1.1 204 No Content\r\n\r\n")
+		_, _ = io.WriteString(c, "HTTP/1.1 204 No Content\r\n\r\n")
 		<-answered
 		closed <- c.Close()
 	})
@@ -273,7 +274,7 @@ func TestPodClosesIdleConnection(t *testing.T) {
 	for range 2 {
 		f.expect("POST / -> 204")
 		answered <- true
-		receive(t, closed)
+		testkit.Receive(t, "the pod closes the connection", closed)
 	}
 }
 
@@ -298,6 +299,8 @@ func TestSlowSenders(t *testing.T) {
 }
 
 func TestClientStopsReading(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for a timeout")
+
 	forEachProtocol(t, func(t *testing.T, f *fixture) {
 		released := make(chan bool)
 		f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
@@ -314,7 +317,7 @@ func TestClientStopsReading(t *testing.T) {
 			defer resp.Body.Close()
 		}
 
-		receive(t, released)
+		testkit.Receive(t, "the pod is released", released)
 	}, func(p *Proxy) { p.stallTimeout = time.Second })
 }
 
@@ -335,7 +338,7 @@ func TestOpenRequestsAreShared(t *testing.T) {
 
 	occupy := func(client int) {
 		clients.Go(func() { f.expect(fmt.Sprintf("GET /slow | X-Forwarded-For: 10.99.0.%d -> 200", client)) })
-		receive(t, arrived)
+		testkit.Receive(t, "the request arrives", arrived)
 	}
 	for range 6 {
 		occupy(1)
@@ -362,7 +365,7 @@ func TestConnectionsPerClient(t *testing.T) {
 	f.check("above the limit", f.sendRaw(rawGet+"\r\n"), "none")
 	other := dialFrom(2, f.listeners.HTTP.Addr().String())
 	defer other.Close()
-	io.WriteString(other, rawGet+"\r\n")
+	_, _ = io.WriteString(other, rawGet+"\r\n")
 	f.check("another client", flatten(http.ReadResponse(bufio.NewReader(other), nil)), "404")
 }
 

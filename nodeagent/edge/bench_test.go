@@ -19,19 +19,19 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/procfs"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestMain is also the edge that the benchmarks measure as a process:
 //
 //	edge.test edge HTTP-PORT TLS-PORT POD-PORT ROUTES [ACCESS-LOG]
 func TestMain(m *testing.M) {
-	flag.Set("test.parallel", "8") // most tests wait for timeouts
+	_ = flag.Set("test.parallel", "8") // most tests wait for timeouts
 	flag.Parse()
 
 	if flag.Arg(0) != "edge" {
@@ -90,14 +90,16 @@ func startProcess(b *testing.B, name, command string, backend process) process {
 	p := process{name: name, ports: map[string]string{}}
 	dir := b.TempDir()
 
-	for scheme, l := range map[string]net.Listener{"http": listen(), "https": listen()} {
-		_, p.ports[scheme], _ = net.SplitHostPort(l.Addr().String())
-		l.Close()
+	for _, scheme := range []string{"http", "https"} {
+		_, p.ports[scheme], _ = net.SplitHostPort(testkit.FreeAddress(b))
 	}
 
 	fill := strings.NewReplacer(
-		"@HTTP", p.ports["http"], "@TLS", p.ports["https"], "@POD", backend.ports["http"], "@DIR", dir, "@SELF",
-		must(os.Executable()),
+		"@HTTP", p.ports["http"],
+		"@TLS", p.ports["https"],
+		"@POD", backend.ports["http"],
+		"@DIR", dir,
+		"@SELF", must(os.Executable()),
 	).Replace
 	config, _ := os.ReadFile("testdata/" + name + ".conf") // the edge has none
 	pair := newKeyPair("localhost")
@@ -118,16 +120,16 @@ func startProcess(b *testing.B, name, command string, backend process) process {
 		b.Fatalf("%v: make bench-edge installs it", err)
 	}
 
-	b.Cleanup(func() { cmd.Wait() })
+	b.Cleanup(func() { _ = cmd.Wait() })
 
 	p.pid = cmd.Process.Pid
-	for began := time.Now(); time.Since(began) < patience; time.Sleep(50 * time.Millisecond) {
-		if flatten(http.Get("http://localhost:"+p.ports["http"])).Get("Status") == "200" {
-			return p
+	testkit.EventuallyNoError(b, name+" answers", func() error {
+		if got := flatten(http.Get("http://localhost:" + p.ports["http"])).Get("Status"); got != "200" {
+			return fmt.Errorf("got the status %s, want 200; its log: %s", got, must(os.ReadFile(log.Name())))
 		}
-	}
 
-	b.Fatalf("%s does not answer: %s", name, must(os.ReadFile(log.Name())))
+		return nil
+	})
 
 	return p
 }

@@ -21,15 +21,17 @@ func isPreflight(r *http.Request) bool {
 func isAllowedOrigin(cors *api.RouteCORS, origin string) bool {
 	return origin != "" && slices.ContainsFunc(cors.Origins, func(pattern string) bool {
 		scheme, domain, isWildcard := strings.Cut(pattern, "*")
-		return pattern == origin || isWildcard && strings.HasPrefix(origin, scheme) && strings.HasSuffix(origin, domain)
+		matchesWildcard := isWildcard && strings.HasPrefix(origin, scheme) && strings.HasSuffix(origin, domain)
+
+		return pattern == origin || matchesWildcard
 	})
 }
 
 // setCORSHeaders replaces the CORS headers of the response.
 func (x *exchange) setCORSHeaders(cors *api.RouteCORS) {
-	h := x.w.Header()
-	maps.DeleteFunc(h, func(name string, _ []string) bool { return strings.HasPrefix(name, "Access-Control-") })
-	h.Add("Vary", "Origin")
+	header := x.w.Header()
+	maps.DeleteFunc(header, func(name string, _ []string) bool { return strings.HasPrefix(name, "Access-Control-") })
+	header.Add("Vary", "Origin")
 
 	if !isAllowedOrigin(cors, x.origin) {
 		return
@@ -37,9 +39,10 @@ func (x *exchange) setCORSHeaders(cors *api.RouteCORS) {
 
 	set := func(name, value string) {
 		if value != "" {
-			h.Set("Access-Control-"+name, value)
+			header.Set("Access-Control-"+name, value)
 		}
 	}
+
 	set("Allow-Origin", x.origin)
 	set("Expose-Headers", strings.Join(cors.Expose, ", "))
 
@@ -51,7 +54,7 @@ func (x *exchange) setCORSHeaders(cors *api.RouteCORS) {
 		return
 	}
 
-	h.Add("Vary", "Access-Control-Request-Method, Access-Control-Request-Headers")
+	header.Add("Vary", "Access-Control-Request-Method, Access-Control-Request-Headers")
 	set("Allow-Methods", cmp.Or(strings.Join(cors.Methods, ", "), x.in.Header.Get("Access-Control-Request-Method")))
 	set("Allow-Headers", cmp.Or(strings.Join(cors.Headers, ", "), x.in.Header.Get("Access-Control-Request-Headers")))
 

@@ -98,6 +98,7 @@ const (
 func New(config Config) *Proxy {
 	config.Log = cmp.Or(config.Log, hclog.NewNullLogger())
 	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, 30*time.Second)
+
 	// A tenth remains for idle connections to pods, and for files.
 	tenth := cmp.Or(config.MaxSockets, detectMaxSockets()) / 10
 	p := &Proxy{
@@ -140,6 +141,7 @@ func (p *Proxy) Update(state State) {
 	defer p.updateMu.Unlock()
 	previous := p.table.Load()
 	next := buildTable(state, previous, p.config.Log)
+
 	// New backends need their pods before they get requests. Pods are only removed after
 	// that, so that a route can leave a service in the update that drains it.
 	services := indexServices(state)

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // large exceeds the buffers of all sockets between client and pod.
@@ -34,9 +35,12 @@ func TestBodies(t *testing.T) {
 		for _, path := range []string{"/", "/h2"} {
 			f.setService("web") // forgets which pod is ejected
 			f.setService("web", f.startPod("good", echo), refusingPod)
-			f.expect("POST "+path+" | Body: "+text+" -> 200 | Body: "+text, "PUT "+path+
-				" | Expect: 100-continue | Body: x -> 200 | Body: x",
-				"GET "+path+" | Body: x -> 200 | Body: x", "HEAD "+path+" -> 200", "POST "+path+" -> 200 | Body:")
+			f.expect(
+				"POST "+path+" | Body: "+text+" -> 200 | Body: "+text,
+				"PUT "+path+" | Expect: 100-continue | Body: x -> 200 | Body: x",
+				"GET "+path+" | Body: x -> 200 | Body: x",
+				"HEAD "+path+" -> 200",
+				"POST "+path+" -> 200 | Body:")
 		}
 
 		f.setService("web", refusingPod)
@@ -50,7 +54,7 @@ func TestStreams(t *testing.T) {
 		f.setPaths(`"/h2": {"protocol": "h2c"}`)
 		f.startService("web", func(w http.ResponseWriter, r *http.Request) {
 			control := http.NewResponseController(w)
-			control.EnableFullDuplex()
+			_ = control.EnableFullDuplex()
 			w.Header().Set("Content-Type", "text/event-stream")
 
 			for lines := bufio.NewScanner(r.Body); control.Flush() == nil && lines.Scan(); {
@@ -100,7 +104,7 @@ func TestResponseBeforeEndOfUpload(t *testing.T) {
 func TestTruncatedResponse(t *testing.T) {
 	forEachProtocol(t, func(t *testing.T, f *fixture) {
 		f.startService("web", func(w http.ResponseWriter, r *http.Request) {
-			io.WriteString(w, large[:10_000])
+			_, _ = io.WriteString(w, large[:10_000])
 			abort(w, r)
 		})
 
@@ -124,8 +128,9 @@ func TestOnlySafeRequestsAreRepeated(t *testing.T) {
 		} {
 			f.expect(request + " -> 502 | Clusterd-Error: pod_failed")
 
-			if tries.Swap(0) != want {
-				t.Errorf("%s did not reach the pod %d times", request, want)
+			got := tries.Swap(0)
+			if got != want {
+				t.Errorf("%s reached the pod %d times, want %d", request, got, want)
 			}
 		}
 	})
@@ -134,9 +139,8 @@ func TestOnlySafeRequestsAreRepeated(t *testing.T) {
 func TestPlainHTTP(t *testing.T) {
 	f := start(t)
 	f.startService("web", echo)
-	putRoute(
-		&f.state, "shop", `"service": "web", "http": "redirect", "paths": {"/": {"allow": ["10.99.0.1"]}}`,
-	).Status.Challenges = map[string]string{"token": "proof"}
+	shop := putRoute(&f.state, "shop", `"service": "web", "http": "redirect", "paths": {"/": {"allow": ["10.99.0.1"]}}`)
+	shop.Status.Challenges = map[string]string{"token": "proof"}
 	f.setRoute("plain", `"service": "web", "http": "only"`)
 	f.expect(
 		"GET http://shop.test/a%2Fb?q -> 308 | Location: https://shop.test/a%2Fb?q",
@@ -218,10 +222,10 @@ func TestWebSocketHeadersKeepTheirSpelling(t *testing.T) {
 	f.setService("web", newEndpoint("web", l.Addr()))
 	const headers = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Protocol: chat\r\n\r\n"
 	client := f.open(rawGet + headers)
-	l.(*net.TCPListener).SetDeadline(time.Now().Add(patience))
+	l.(*net.TCPListener).SetDeadline(time.Now().Add(testkit.Timeout))
 	pod := must(l.Accept())
 	defer pod.Close()
-	io.WriteString(pod, "HTTP/1.1 101 Switching Protocols\r\n"+headers)
+	_, _ = io.WriteString(pod, "HTTP/1.1 101 Switching Protocols\r\n"+headers)
 	pod.(*net.TCPConn).CloseWrite()
 
 	for _, c := range []net.Conn{client, pod} {
@@ -232,6 +236,8 @@ func TestWebSocketHeadersKeepTheirSpelling(t *testing.T) {
 }
 
 func TestWebSocketSurvivesChanges(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for a timeout")
+
 	f := start(t)
 	f.setPaths(`"/": {"timeout": "2s"}`)
 	f.startService("web", echo)
@@ -272,7 +278,7 @@ func (f *fixture) underLoad(n int, step func(i int)) {
 
 	for i := range n {
 		for range 8 {
-			receive(f.t, answered)
+			testkit.Receive(f.t, "a client gets an answer", answered)
 		}
 
 		step(i)
@@ -297,6 +303,8 @@ func TestRollouts(t *testing.T) {
 }
 
 func TestRestarts(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for edges to drain")
+
 	t.Parallel()
 
 	for major := 1; major <= 2; major++ {
@@ -322,8 +330,10 @@ func TestRestarts(t *testing.T) {
 }
 
 func TestShutdownWaitsForRequests(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for the edge to drain")
+
 	f := start(t)
-	f.proxy.config.ShutdownTimeout = patience
+	f.proxy.config.ShutdownTimeout = testkit.Timeout
 	f.setPaths("")
 	f.startService("web", func(http.ResponseWriter, *http.Request) {
 		go f.stop()
@@ -359,6 +369,8 @@ func (n *node) cutPower() {
 }
 
 func TestDeadNode(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for timeouts of TCP")
+
 	t.Parallel()
 
 	for _, name := range []string{
@@ -399,6 +411,8 @@ func TestDeadNode(t *testing.T) {
 // TestPodPausesUpload requires that a full TCP window counts neither as a dead node nor as a
 // slow client.
 func TestPodPausesUpload(t *testing.T) {
+	testkit.SkipIfShort(t, "its pod pauses for seconds")
+
 	p := New(Config{})
 	p.stallTimeout = 3 * time.Second
 	f := startProxy(t, p)

@@ -22,67 +22,83 @@ const statusClientClosed = 499
 
 var (
 	errBadRequest = &failure{
-		http.StatusBadRequest,
-		"bad_request",
-		"The method, host or URL is invalid or ambiguous.",
+		status:  http.StatusBadRequest,
+		reason:  "bad_request",
+		message: "The method, host or URL is invalid or ambiguous.",
 	}
 	errBadBody = &failure{
-		http.StatusBadRequest,
-		"bad_body",
-		"The request body is malformed, incomplete or too slow.",
+		status:  http.StatusBadRequest,
+		reason:  "bad_body",
+		message: "The request body is malformed, incomplete or too slow.",
 	}
-	errAddressDenied = &failure{http.StatusForbidden, "address_denied", "The route does not allow your address."}
-	errAccessDenied  = &failure{
-		http.StatusForbidden,
-		"access_denied",
-		"The access rules of the app do not allow your address.",
+	errAddressDenied = &failure{
+		status:  http.StatusForbidden,
+		reason:  "address_denied",
+		message: "The route does not allow your address.",
 	}
-	errNoRoute     = &failure{http.StatusNotFound, "no_route", "No route has this host."}
-	errNoRule      = &failure{http.StatusNotFound, "no_rule", "No rule of the route matches this request."}
+	errAccessDenied = &failure{
+		status:  http.StatusForbidden,
+		reason:  "access_denied",
+		message: "The access rules of the app do not allow your address.",
+	}
+	errNoRoute = &failure{
+		status:  http.StatusNotFound,
+		reason:  "no_route",
+		message: "No route has this host.",
+	}
+	errNoRule = &failure{
+		status:  http.StatusNotFound,
+		reason:  "no_rule",
+		message: "No rule of the route matches this request.",
+	}
 	errMisdirected = &failure{
-		http.StatusMisdirectedRequest,
-		"misdirected",
-		"The TLS connection is for another host. Open a new connection.",
+		status:  http.StatusMisdirectedRequest,
+		reason:  "misdirected",
+		message: "The TLS connection is for another host. Open a new connection.",
 	}
 	errRateLimited = &failure{
-		http.StatusTooManyRequests,
-		"rate_limited",
-		"Your address has sent too many requests. Try again later.",
+		status:  http.StatusTooManyRequests,
+		reason:  "rate_limited",
+		message: "Your address has sent too many requests. Try again later.",
 	}
 	errTooManyOpen = &failure{
-		http.StatusTooManyRequests,
-		"too_many_open",
-		"Your address has too many open requests.",
+		status:  http.StatusTooManyRequests,
+		reason:  "too_many_open",
+		message: "Your address has too many open requests.",
 	}
 	errClientClosed = &failure{
-		statusClientClosed,
-		"client_closed",
-		"The client closed the connection, or stopped reading.",
+		status:  statusClientClosed,
+		reason:  "client_closed",
+		message: "The client closed the connection, or stopped reading.",
 	}
 	errServiceMissing = &failure{
-		http.StatusInternalServerError,
-		"service_missing",
-		"The service of the route, or its port, does not exist.",
+		status:  http.StatusInternalServerError,
+		reason:  "service_missing",
+		message: "The service of the route, or its port, does not exist.",
 	}
 	errPodUnreachable = &failure{
-		http.StatusBadGateway,
-		"pod_unreachable",
-		"No pod of the service accepted the connection.",
+		status:  http.StatusBadGateway,
+		reason:  "pod_unreachable",
+		message: "No pod of the service accepted the connection.",
 	}
 	errPodFailed = &failure{
-		http.StatusBadGateway,
-		"pod_failed",
-		"The connection to the pod broke, or its response was invalid.",
+		status:  http.StatusBadGateway,
+		reason:  "pod_failed",
+		message: "The connection to the pod broke, or its response was invalid.",
 	}
-	errNoReadyPods = &failure{http.StatusServiceUnavailable, "no_ready_pods", "The service has no ready pod."}
-	errOverloaded  = &failure{
-		http.StatusServiceUnavailable,
-		"overloaded",
-		"The service has too many open requests. Try again later.",
+	errNoReadyPods = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "no_ready_pods",
+		message: "The service has no ready pod.",
+	}
+	errOverloaded = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  "overloaded",
+		message: "The service has too many open requests. Try again later.",
 	}
 	errTimeout = &failure{
-		http.StatusGatewayTimeout,
-		"timeout",
-		"The service did not answer within the timeout of the route.",
+		status:  http.StatusGatewayTimeout,
+		reason:  "timeout",
+		message: "The service did not answer within the timeout of the route.",
 	}
 )

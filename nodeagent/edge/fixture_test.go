@@ -28,10 +28,8 @@ import (
 	"github.com/quic-go/quic-go/http3"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
-
-// patience bounds each wait for something that should happen.
-const patience = 30 * time.Second
 
 // fixture is a proxy on loopback. Its routes and services are in the namespace team.
 type fixture struct {
@@ -57,6 +55,7 @@ func start(t *testing.T) *fixture { return startProxy(t, New(Config{})) }
 
 func startProxy(t *testing.T, p *Proxy) *fixture {
 	t.Parallel()
+
 	p.config.ShutdownTimeout = 50 * time.Millisecond
 	f := &fixture{t: t, proxy: p, state: State{KeyPairs: map[string]api.KeyPair{}}}
 	f.listeners = Listeners{HTTP: listen(), HTTPS: listen(), QUIC: must(net.ListenPacket("udp", "127.0.0.1:0"))}
@@ -74,7 +73,10 @@ func serve(t *testing.T, p *Proxy, l Listeners) (stop func()) {
 			t.Error(err)
 		}
 	})
-	stop = func() { cancel(); running.Wait() }
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
 	t.Cleanup(stop)
 
 	return stop
@@ -93,7 +95,7 @@ func (f *fixture) dial(_ context.Context, _, address string) (net.Conn, error) {
 func (f *fixture) useProtocol(major int) {
 	config := &tls.Config{InsecureSkipVerify: true}
 	f.client = &http.Client{
-		Timeout:       patience,
+		Timeout:       testkit.Timeout,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
 			DialContext:         f.dial,
@@ -230,7 +232,7 @@ func (f *fixture) startPodOn(l net.Listener, name string, handler http.HandlerFu
 	}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
-	go server.Serve(l)
+	go func() { _ = server.Serve(l) }()
 	f.t.Cleanup(func() { server.Close() })
 
 	return newEndpoint(name, l.Addr()), server
@@ -300,8 +302,8 @@ func (f *fixture) sendRaw(text string) http.Header {
 func (f *fixture) open(text string) net.Conn {
 	c := must(f.dial(f.t.Context(), "", ""))
 	f.t.Cleanup(func() { c.Close() })
-	c.SetDeadline(time.Now().Add(patience))
-	io.WriteString(c, text)
+	c.SetDeadline(time.Now().Add(testkit.Timeout))
+	_, _ = io.WriteString(c, text)
 
 	return c
 }
@@ -330,7 +332,7 @@ func (f *fixture) check(request string, got http.Header, want string) {
 	for part := range strings.SplitSeq("Status: "+want, " | ") {
 		name, value, _ := strings.Cut(part, ":")
 		if strings.Join(got.Values(name), ",") != strings.TrimSpace(value) {
-			f.t.Errorf("%.200q: want %.200s, got %.200q", request, part, got)
+			f.t.Errorf("%.200q: got %.200q, want %.200s", request, got, part)
 		}
 	}
 }
@@ -368,25 +370,13 @@ func (f *fixture) openWebSocket() (ping func()) {
 
 	return func() {
 		f.t.Helper()
-		c.SetReadDeadline(time.Now().Add(patience))
-		c.WriteMessage(websocket.TextMessage, []byte("ping"))
+		c.SetReadDeadline(time.Now().Add(testkit.Timeout))
+		_ = c.WriteMessage(websocket.TextMessage, []byte("ping"))
 
 		if _, got, err := c.ReadMessage(); string(got) != "ping" {
 			f.t.Fatalf("the websocket returned %q, %v", got, err)
 		}
 	}
-}
-
-func receive[T any](t *testing.T, c <-chan T) (v T) {
-	t.Helper()
-
-	select {
-	case v = <-c:
-	case <-time.After(patience):
-		t.Fatal("timed out")
-	}
-
-	return v
 }
 
 // dialFrom connects from the address 127.0.0.n.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
@@ -28,17 +29,19 @@ const (
 // forward sends the request to a pod, and its response to the client.
 func (x *exchange) forward() *failure {
 	client := limit.ClientKey(x.client)
-	if !x.proxy.clientRequests.Acquire(client, x.table.getClientShare(x.client)) {
+
+	hasSlot := x.proxy.clientRequests.Acquire(client, x.table.getClientShare(x.client))
+	if !hasSlot {
 		return errTooManyOpen
 	}
-
 	defer x.proxy.clientRequests.Release(client)
 
 	stickyID := x.selectBackend()
-	if !x.proxy.acquire(x.backend, backendShare) {
+
+	hasSlot = x.proxy.tryAcquire(x.backend, backendShare)
+	if !hasSlot {
 		return errOverloaded
 	}
-
 	defer x.proxy.release(x.backend)
 
 	ctx, stopTimeout := withTimeout(x.in.Context(), x.rule.timeout)
@@ -57,7 +60,9 @@ func (x *exchange) forward() *failure {
 
 	isUpgrade := resp.StatusCode == http.StatusSwitchingProtocols && x.isWebSocket &&
 		strings.EqualFold(resp.Header.Get("Upgrade"), "websocket")
-	if !isUpgrade && (resp.StatusCode < http.StatusOK || resp.StatusCode > 999) {
+	isFinal := http.StatusOK <= resp.StatusCode && resp.StatusCode <= 999
+
+	if !isUpgrade && !isFinal {
 		return errPodFailed
 	}
 
@@ -88,21 +93,29 @@ func withTimeout(ctx context.Context, timeout time.Duration) (_ context.Context,
 // selectBackend chooses the service, and returns the ID of the client's pod if it has one.
 func (x *exchange) selectBackend() (stickyID string) {
 	if x.rule.cookie != "" {
-		// The name of the cookie changes when the rule gets another service, so all count.
-		for _, cookie := range slices.Concat(x.in.CookiesNamed(x.rule.cookie), x.in.Cookies()) {
-			for _, s := range x.rule.services {
-				b := x.table.backends[s.backend]
-				if strings.HasPrefix(cookie.Name, cookiePrefix) && b.pods.Has(cookie.Value) {
-					x.backend = b
-					return cookie.Value
-				}
+		x.backend, stickyID = x.findStickyBackend()
+	}
+
+	if x.backend == nil {
+		x.backend = x.table.backends[x.rule.pickService()]
+	}
+
+	return stickyID
+}
+
+// findStickyBackend returns the backend with the pod that a cookie names, or nil.
+func (x *exchange) findStickyBackend() (_ *backend, stickyID string) {
+	// The name of the cookie changes when the rule gets another service, so all count.
+	for _, cookie := range slices.Concat(x.in.CookiesNamed(x.rule.cookie), x.in.Cookies()) {
+		for _, s := range x.rule.services {
+			b := x.table.backends[s.backend]
+			if strings.HasPrefix(cookie.Name, cookiePrefix) && b.pods.Has(cookie.Value) {
+				return b, cookie.Value
 			}
 		}
 	}
 
-	x.backend = x.table.backends[x.rule.pickService()]
-
-	return ""
+	return nil, ""
 }
 
 // setStickyCookie names the pod that answered, unless the client's cookie does already.
@@ -146,8 +159,8 @@ func (x *exchange) pickPod(b *backend, stickyID string, failed []*upstream.Pod) 
 	return pod, nil
 }
 
-// acquire takes a slot for a request to a backend. If it returns true, callers must call release.
-func (p *Proxy) acquire(b *backend, percent int) bool {
+// tryAcquire takes a slot for a request to a backend. If it returns true, callers must call release.
+func (p *Proxy) tryAcquire(b *backend, percent int) bool {
 	if !p.namespaceRequests.Acquire(b.service.namespace, namespaceShare) {
 		return false
 	}
@@ -186,8 +199,7 @@ func (x *exchange) buildRequest() *http.Request {
 		out.Header["User-Agent"] = nil // or net/http would add its own
 	}
 
-	// In HTTP/3, only a read shows that a GET has no body.
-	if x.body != nil && (x.in.ProtoMajor < 3 || !isSafeMethod(out.Method) || x.body.peek()) {
+	if x.hasBody() {
 		out.Body = x.body
 		out.ContentLength = x.in.ContentLength
 	}
@@ -195,8 +207,25 @@ func (x *exchange) buildRequest() *http.Request {
 	return out
 }
 
+// hasBody reports whether the request has a body. In HTTP/3, only a read shows that a GET has none.
+func (x *exchange) hasBody() bool {
+	if x.body == nil {
+		return false
+	}
+
+	return x.in.ProtoMajor < 3 || !isSafeMethod(x.in.Method) || x.body.peek()
+}
+
+// isH2C reports whether the pod gets the request with HTTP/2.
 func (x *exchange) isH2C() bool {
-	return !x.isWebSocket && (x.rule.Protocol == api.ProtocolH2C || x.rule.Protocol == "" && isGRPC(x.in))
+	switch {
+	case x.isWebSocket:
+		return false
+	case x.rule.Protocol == "":
+		return isGRPC(x.in)
+	}
+
+	return x.rule.Protocol == api.ProtocolH2C
 }
 
 // sendWithRetries returns the first response that the rule accepts, or the last result.
@@ -218,10 +247,9 @@ func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stick
 		}
 
 		failed = append(failed, x.pod)
-		select {
-		case <-time.After(x.rule.backoff):
-		case <-ctx.Done():
-			return nil, ctx.Err()
+
+		if err := wait.Sleep(ctx, x.rule.backoff); err != nil {
+			return nil, err
 		}
 	}
 }
@@ -230,7 +258,9 @@ func (x *exchange) sendWithRetries(ctx context.Context, out *http.Request, stick
 func (x *exchange) send(ctx context.Context, out *http.Request) (*http.Response, error) {
 	ctx, stopTimeout := withTimeout(ctx, x.rule.tryTimeout)
 	resp, err := x.pod.RoundTrip(ctx, out, x.isH2C())
-	if stopTimeout() {
+
+	isInTime := stopTimeout()
+	if isInTime {
 		return resp, err
 	}
 
@@ -242,8 +272,11 @@ func (x *exchange) send(ctx context.Context, out *http.Request) (*http.Response,
 }
 
 func (x *exchange) shouldRetry(out *http.Request, resp *http.Response, err error) bool {
-	hasFailed := err != nil || x.rule.Retry != nil && slices.Contains(x.rule.Retry.Statuses, resp.StatusCode)
-	isSafe := errors.Is(err, upstream.ErrConnect) || out.Body == nil && isSafeMethod(out.Method)
+	hasRetryStatus := err == nil && x.rule.Retry != nil && slices.Contains(x.rule.Retry.Statuses, resp.StatusCode)
+	hasFailed := err != nil || hasRetryStatus
+
+	isRepeatable := out.Body == nil && isSafeMethod(out.Method)
+	isSafe := isRepeatable || errors.Is(err, upstream.ErrConnect)
 
 	return hasFailed && isSafe && x.retries < x.rule.retries
 }
@@ -292,7 +325,12 @@ func (x *exchange) startMirrors(out *http.Request) (err error) {
 
 	for _, mirror := range x.rule.mirrors {
 		b := x.table.backends[mirror.backend]
-		if rand.N(100) >= mirror.weight || !x.proxy.acquire(b, mirrorShare) {
+		if rand.N(100) >= mirror.weight {
+			continue
+		}
+
+		hasSlot := x.proxy.tryAcquire(b, mirrorShare)
+		if !hasSlot {
 			continue
 		}
 

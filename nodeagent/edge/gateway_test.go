@@ -17,6 +17,8 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 const (
@@ -228,7 +230,7 @@ var gatewayFeatures = []struct {
 			f.count(400, "GET /", "")
 
 			for range 35 {
-				receive(f.t, copies)
+				testkit.Receive(f.t, "a mirror gets a copy", copies)
 			}
 
 			if got := 35 + len(copies); got > 135 {
@@ -391,7 +393,7 @@ func checkMirrors(f *fixture, services ...string) {
 	f.expect("POST /a | Body: text -> 200 | Pod: web | Body: text")
 
 	for range services {
-		if got := receive(f.t, copies); got != "POST /a text" {
+		if got := testkit.Receive(f.t, "a mirror gets a copy", copies); got != "POST /a text" {
 			f.t.Errorf("a mirror got %q", got)
 		}
 	}
@@ -403,10 +405,10 @@ func checkGRPC(f *fixture) {
 	service := health.NewServer()
 	l := listen()
 	healthpb.RegisterHealthServer(server, service)
-	go server.Serve(l)
+	go func() { _ = server.Serve(l) }()
 	defer server.Stop()
 	f.setService("rpc", newEndpoint("rpc", l.Addr()), refusingPod)
-	ctx, cancel := context.WithTimeout(f.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(f.t.Context(), testkit.Timeout)
 	defer cancel()
 
 	for address, security := range map[string]credentials.TransportCredentials{

@@ -51,6 +51,7 @@ type exchange struct {
 
 func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	defer p.logPanic()
+
 	connection := r.Context().Value(connectionKey{}).(*limit.Connection)
 	connection.Requests.Add(1)
 	defer connection.Requests.Add(-1)
@@ -67,6 +68,7 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	x.client, x.scheme = identifyClient(r, x.table.trustedProxies)
 	x.host, x.port = parseHost(r.Host)
+
 	if r.ContentLength != 0 {
 		x.body = newRequestBody(x)
 		defer x.body.Close()
@@ -89,13 +91,16 @@ func (p *Proxy) serveHTTP(w http.ResponseWriter, r *http.Request) {
 
 // logPanic reports a bug. The server would log it at the debug level, like the errors of clients.
 func (p *Proxy) logPanic() {
-	if v := recover(); v != nil {
-		if err, _ := v.(error); !errors.Is(err, http.ErrAbortHandler) {
-			p.config.Log.Error("request handler panicked", "error", v, "stack", string(debug.Stack()))
-		}
-
-		panic(http.ErrAbortHandler)
+	value := recover()
+	if value == nil {
+		return
 	}
+
+	if err, _ := value.(error); !errors.Is(err, http.ErrAbortHandler) {
+		p.config.Log.Error("request handler panicked", "error", value, "stack", string(debug.Stack()))
+	}
+
+	panic(http.ErrAbortHandler)
 }
 
 // serve answers the request, or returns why it did not.
@@ -160,7 +165,10 @@ func (x *exchange) serve() *failure {
 func (x *exchange) selectRule() {
 	normalized, hasDotSegments := normalizePath(x.url.Path)
 	x.rule = x.findRule(normalized)
-	if strict := decodeSegments(&x.url); hasDotSegments || strict != normalized && x.findRule(strict) != x.rule {
+
+	strict := decodeSegments(&x.url)
+	hasOtherRule := strict != normalized && x.findRule(strict) != x.rule
+	if hasDotSegments || hasOtherRule {
 		x.url.Path = normalized
 		x.url.RawPath = ""
 	}
@@ -187,13 +195,16 @@ func (x *exchange) getQuery() url.Values {
 // admitClient applies the address lists and the rate limit of the rule.
 func (x *exchange) admitClient() *failure {
 	r := x.rule
-	if r.deny.contains(x.client) || len(r.allow) > 0 && !r.allow.contains(x.client) {
+
+	isAllowed := len(r.allow) == 0 || r.allow.contains(x.client)
+	if !isAllowed || r.deny.contains(x.client) {
 		return errAddressDenied
 	}
 
 	if r.rate.Count > 0 {
-		if wait := x.proxy.buckets.Take(r.rate, x.client); wait > 0 {
-			x.w.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(wait.Seconds()))))
+		delay := x.proxy.buckets.Take(r.rate, x.client)
+		if delay > 0 {
+			x.w.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(delay.Seconds()))))
 			return errRateLimited
 		}
 	}
@@ -214,15 +225,16 @@ func (x *exchange) respond(status int, text string) {
 
 	_ = x.control.SetWriteDeadline(time.Now().Add(x.proxy.stallTimeout))
 	x.writeHeader(status)
+
 	n, _ := io.WriteString(x.w, text)
 	x.bytes = int64(n)
 }
 
 // writeHeader adds the headers of the edge and the rule, and begins the response.
 func (x *exchange) writeHeader(status int) {
-	h := x.w.Header()
+	header := x.w.Header()
 	if x.in.TLS != nil && x.table.hasHTTP3 {
-		h["Alt-Svc"] = x.proxy.altSvc
+		header["Alt-Svc"] = x.proxy.altSvc
 	}
 
 	if x.rule != nil {
@@ -230,18 +242,18 @@ func (x *exchange) writeHeader(status int) {
 			x.setCORSHeaders(x.rule.CORS)
 		}
 
-		changeHeaders(h, x.rule.ResponseHeaders)
+		changeHeaders(header, x.rule.ResponseHeaders)
 	}
 
 	switch {
 	case status == http.StatusSwitchingProtocols:
-		h["Connection"], h["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
-		respellWebSocketHeaders(h)
+		setUpgradeHeaders(header)
+		respellWebSocketHeaders(header)
 	case x.in.ProtoMajor == 1 && x.body != nil && !x.body.isComplete.Load():
 		_ = x.control.EnableFullDuplex() // or the server would discard the rest of the body
-		h.Set("Connection", "close")
+		header.Set("Connection", "close")
 	case x.in.ProtoMajor < 3 && x.proxy.isStopping.Load():
-		h.Set("Connection", "close") // GOAWAY in HTTP/2
+		header.Set("Connection", "close") // GOAWAY in HTTP/2
 	}
 
 	x.status = status

@@ -16,6 +16,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // metrics has no label whose values a client can choose.
@@ -27,56 +29,55 @@ type metrics struct {
 }
 
 func newMetrics(registerer prometheus.Registerer) *metrics {
-	f := promauto.With(registerer)
+	factory := promauto.With(registerer)
 	perRoute := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help},
+		return factory.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help},
 			append([]string{"namespace", "route"}, labels...))
 	}
 
 	return &metrics{
 		requests: perRoute("clusterd_edge_requests_total", "Requests, by service and status code.", "service", "code"),
-		errors: perRoute(
-			"clusterd_edge_errors_total", "Requests that the edge refused or could not complete.", "reason",
-		),
+		errors: perRoute("clusterd_edge_errors_total",
+			"Requests that the edge refused or could not complete.", "reason"),
 		retries: perRoute("clusterd_edge_retries_total", "Retries of requests."),
 		bytes:   perRoute("clusterd_edge_response_bytes_total", "Bytes of response bodies."),
-		duration: f.NewHistogramVec(prometheus.HistogramOpts{
+		duration: factory.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "clusterd_edge_request_duration_seconds",
 			Help: "Time until a response is complete, without websockets.",
 		}, []string{"namespace", "route"}),
-		connections: f.NewGauge(prometheus.GaugeOpts{
+		connections: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "clusterd_edge_connections",
 			Help: "Open connections of clients.",
 		}),
-		refused: f.NewCounter(prometheus.CounterOpts{
+		refused: factory.NewCounter(prometheus.CounterOpts{
 			Name: "clusterd_edge_connections_refused_total",
 			Help: "Connections that were closed because the client or the edge had too many.",
 		}),
-		shed: f.NewCounter(prometheus.CounterOpts{
+		shed: factory.NewCounter(prometheus.CounterOpts{
 			Name: "clusterd_edge_connections_shed_total",
 			Help: "Open connections that were closed because the edge ran out of memory or connections.",
 		}),
-		droppedLines: f.NewCounter(prometheus.CounterOpts{
+		droppedLines: factory.NewCounter(prometheus.CounterOpts{
 			Name: "clusterd_edge_access_log_dropped_total",
 			Help: "Lines that could not be written to the access log.",
 		}),
 	}
 }
 
-func (m *metrics) add(e *logEntry, isWebSocket bool) {
-	m.requests.WithLabelValues(e.Namespace, e.Route, e.Service, formatCode(e.Status)).Inc()
-	m.bytes.WithLabelValues(e.Namespace, e.Route).Add(float64(e.Bytes))
+func (m *metrics) add(entry *logEntry, isWebSocket bool) {
+	m.requests.WithLabelValues(entry.Namespace, entry.Route, entry.Service, formatCode(entry.Status)).Inc()
+	m.bytes.WithLabelValues(entry.Namespace, entry.Route).Add(float64(entry.Bytes))
 
 	if !isWebSocket {
-		m.duration.WithLabelValues(e.Namespace, e.Route).Observe(e.Seconds)
+		m.duration.WithLabelValues(entry.Namespace, entry.Route).Observe(entry.Seconds)
 	}
 
-	if e.Reason != "" {
-		m.errors.WithLabelValues(e.Namespace, e.Route, e.Reason).Inc()
+	if entry.Reason != "" {
+		m.errors.WithLabelValues(entry.Namespace, entry.Route, entry.Reason).Inc()
 	}
 
-	if e.Retries > 0 {
-		m.retries.WithLabelValues(e.Namespace, e.Route).Add(float64(e.Retries))
+	if entry.Retries > 0 {
+		m.retries.WithLabelValues(entry.Namespace, entry.Route).Add(float64(entry.Retries))
 	}
 }
 
@@ -125,7 +126,7 @@ type logEntry struct {
 func (p *Proxy) observe(x *exchange, failed *failure) {
 	clip := func(s string) string { return s[:min(len(s), 1024)] }
 
-	e := &logEntry{
+	entry := &logEntry{
 		Client:   x.client,
 		Protocol: x.in.Proto,
 		Method:   clip(x.in.Method),
@@ -137,38 +138,40 @@ func (p *Proxy) observe(x *exchange, failed *failure) {
 		Retries:  x.retries,
 	}
 	if x.route != nil {
-		e.Namespace = x.route.namespace
-		e.Route = x.route.name
+		entry.Namespace = x.route.namespace
+		entry.Route = x.route.name
 	}
 
 	if x.rule != nil {
-		e.Rule = x.rule.key
+		entry.Rule = x.rule.key
 	}
 
 	if x.backend != nil {
-		e.Service = x.backend.service.name
+		entry.Service = x.backend.service.name
 	}
 
 	if x.pod != nil {
-		e.Pod = x.pod.Name
+		entry.Pod = x.pod.Name
 	}
 
 	if failed != nil {
-		e.Reason = failed.reason
+		entry.Reason = failed.reason
 	}
 
 	if x.cause != nil {
-		e.Error = clip(x.cause.Error())
+		entry.Error = clip(x.cause.Error())
 	}
 
 	// A request that outlives its route must not create the route's series again.
 	if x.route == nil || p.table.Load().routes[x.route.objectName] != nil {
-		p.metrics.add(e, x.isWebSocket)
+		p.metrics.add(entry, x.isWebSocket)
 	}
 
 	if x.table.hasAccessLog && p.config.AccessLog != nil {
-		e.Time, e.Path, e.UserAgent = x.start.UTC().Format(time.RFC3339Nano), clip(x.in.URL.EscapedPath()), clip(x.in.UserAgent())
-		p.accessLog.add(e)
+		entry.Time = x.start.UTC().Format(time.RFC3339Nano)
+		entry.Path = clip(x.in.URL.EscapedPath())
+		entry.UserAgent = clip(x.in.UserAgent())
+		p.accessLog.add(entry)
 	}
 }
 
@@ -182,17 +185,17 @@ type accessLog struct {
 	out     io.Writer
 	log     hclog.Logger
 	dropped prometheus.Counter
-	added   chan struct{}
+	added   wait.Signal
 
 	mu      sync.Mutex
 	backlog []byte
 }
 
 func newAccessLog(config Config, dropped prometheus.Counter) *accessLog {
-	return &accessLog{out: config.AccessLog, log: config.Log, dropped: dropped, added: make(chan struct{}, 1)}
+	return &accessLog{out: config.AccessLog, log: config.Log, dropped: dropped, added: wait.NewSignal()}
 }
 
-func (l *accessLog) add(e *logEntry) { _ = json.NewEncoder(l).Encode(e) }
+func (l *accessLog) add(entry *logEntry) { _ = json.NewEncoder(l).Encode(entry) }
 
 // Write queues one line.
 func (l *accessLog) Write(line []byte) (int, error) {
@@ -205,10 +208,7 @@ func (l *accessLog) Write(line []byte) (int, error) {
 		l.dropped.Inc()
 	}
 
-	select {
-	case l.added <- struct{}{}:
-	default:
-	}
+	l.added.Notify()
 
 	return len(line), nil
 }
@@ -216,7 +216,9 @@ func (l *accessLog) Write(line []byte) (int, error) {
 // run writes the backlog until ctx ends, and then flushes it.
 func (l *accessLog) run(ctx context.Context) {
 	var batch []byte
-	for isLast, wasFailing := false, false; !isLast; {
+	wasFailing := false
+
+	for isLast := false; !isLast; {
 		select {
 		case <-l.added:
 			time.Sleep(logInterval)
@@ -224,10 +226,7 @@ func (l *accessLog) run(ctx context.Context) {
 			isLast = true
 		}
 
-		l.mu.Lock()
-		batch, l.backlog = l.backlog, batch[:0]
-		l.mu.Unlock()
-
+		batch = l.takeBacklog(batch)
 		if len(batch) == 0 {
 			continue
 		}
@@ -241,4 +240,15 @@ func (l *accessLog) run(ctx context.Context) {
 
 		wasFailing = err != nil
 	}
+}
+
+// takeBacklog returns the queued lines. The next ones reuse the memory of spare.
+func (l *accessLog) takeBacklog(spare []byte) []byte {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	lines := l.backlog
+	l.backlog = spare[:0]
+
+	return lines
 }

@@ -62,14 +62,17 @@ func (p *Proxy) freeMemory() (closed int) {
 	defer close(resume)
 	defer p.pause.Store(nil)
 
-	for runtime.GC(); p.isOutOfMemory(); runtime.GC() {
-		n := p.clients.Shed(func(netip.Addr, int64) bool { return false })
-		if n == 0 {
+	runtime.GC()
+
+	for p.isOutOfMemory() {
+		shed := p.clients.Shed(func(netip.Addr, int64) bool { return false })
+		if shed == 0 {
 			break
 		}
 
-		closed += n
+		closed += shed
 		time.Sleep(10 * time.Millisecond) // their requests end
+		runtime.GC()
 	}
 
 	return closed

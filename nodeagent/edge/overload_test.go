@@ -10,7 +10,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // logSignal reports writes to the access log.
@@ -48,10 +49,10 @@ func TestStalledUploadsAreShed(t *testing.T) {
 
 			f.client.Timeout = 0
 			for range uploads {
-				go f.client.Post("https://shop.test/", "", strings.NewReader(large))
+				go func() { _, _ = f.client.Post("https://shop.test/", "", strings.NewReader(large)) }()
 			}
 
-			receive(t, logged) // a request has ended
+			testkit.Receive(t, "a request ends", logged)
 			stalled.Store(0)
 		})
 	}
@@ -63,7 +64,7 @@ func TestManyAddressesCannotTakeAllConnections(t *testing.T) {
 	isServed := func(client int) bool {
 		c := dialFrom(client, f.listeners.HTTP.Addr().String())
 		t.Cleanup(func() { c.Close() })
-		io.WriteString(c, rawGet+"\r\n")
+		_, _ = io.WriteString(c, rawGet+"\r\n")
 
 		return flatten(http.ReadResponse(bufio.NewReader(c), nil)).Get("Status") == "404"
 	}
@@ -76,15 +77,5 @@ func TestManyAddressesCannotTakeAllConnections(t *testing.T) {
 		}
 	}
 
-	waitUntil(t, "a new client is served", func() bool { return isServed(1) })
-}
-
-func waitUntil(t *testing.T, what string, isTrue func() bool) {
-	t.Helper()
-
-	for deadline := time.Now().Add(patience); !isTrue(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timeout: %s", what)
-		}
-	}
+	testkit.Eventually(t, "a new client is served", func() bool { return isServed(1) })
 }

@@ -77,25 +77,30 @@ func parseHost(header string) (name, port string) {
 		}
 	}
 
-	isInvalid := func(c rune) bool {
-		return !('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '.' ||
-			c == '_')
-	}
-	if len(name) > 254 || strings.HasPrefix(name, ".") || strings.ContainsFunc(name, isInvalid) {
+	if len(name) > 254 || strings.HasPrefix(name, ".") || strings.ContainsFunc(name, isInvalidInHost) {
 		return "", ""
 	}
 
 	return strings.ToLower(strings.TrimSuffix(name, ".")), port
 }
 
+func isInvalidInHost(c rune) bool {
+	switch {
+	case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9':
+		return false
+	}
+
+	return c != '-' && c != '.' && c != '_'
+}
+
 // hasValidRequestLine reports whether method and URL have one meaning in HTTP/1.1. HTTP/2 and
 // HTTP/3 can carry bytes that would split the request line.
 func hasValidRequestLine(r *http.Request) bool {
-	u := r.URL
+	isToken := httpguts.ValidHeaderFieldName(r.Method) && r.Method == strings.ToUpper(r.Method)
+	isValidPath := strings.HasPrefix(r.URL.Path, "/") && !strings.Contains(r.URL.Path, "\x00")
+	isValidQuery := !strings.ContainsAny(r.URL.RawQuery, " #")
 
-	return httpguts.ValidHeaderFieldName(r.Method) && r.Method != http.MethodConnect &&
-		r.Method == strings.ToUpper(r.Method) &&
-		strings.HasPrefix(u.Path, "/") && !strings.Contains(u.Path, "\x00") && !strings.ContainsAny(u.RawQuery, " #")
+	return isToken && r.Method != http.MethodConnect && isValidPath && isValidQuery
 }
 
 var (
@@ -209,7 +214,8 @@ func respellWebSocketHeaders(h http.Header) {
 // isReservedHeader reports whether programs trust a request header because they expect that
 // their proxy has set it.
 func isReservedHeader(name string) bool {
-	switch name = foldHeaderName(name); name {
+	name = foldHeaderName(name)
+	switch name {
 	case "Forwarded", "X-Real-Ip", "X-Client-Ip", "Client-Ip", "True-Client-Ip", "X-Original-Url", "X-Rewrite-Url",
 		"Proxy", "Content-Length", "Transfer-Encoding":
 		return true
@@ -220,33 +226,49 @@ func isReservedHeader(name string) bool {
 
 // sanitizeHeaders turns the client's headers into those for the pod.
 func (x *exchange) sanitizeHeaders() {
-	h := x.in.Header
-	// Other upgrades, such as h2c, would open a tunnel for requests that bypass the rules.
-	x.isWebSocket = x.in.ProtoMajor == 1 && x.in.Method == http.MethodGet && x.in.ContentLength == 0 &&
-		httpguts.HeaderValuesContainsToken(h["Connection"], "upgrade") &&
-		strings.EqualFold(h.Get("Upgrade"), "websocket")
-	acceptsTrailers := httpguts.HeaderValuesContainsToken(h["Te"], "trailers")
-	removeHopHeaders(h)
+	header := x.in.Header
+	x.isWebSocket = isWebSocketHandshake(x.in)
+	acceptsTrailers := httpguts.HeaderValuesContainsToken(header["Te"], "trailers")
+	removeHopHeaders(header)
 
-	for name := range h {
+	for name := range header {
 		if name == "Expect" || isReservedHeader(name) {
-			delete(h, name)
+			delete(header, name)
 		}
 	}
 
 	if x.isWebSocket {
-		h["Connection"], h["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
+		setUpgradeHeaders(header)
 	}
 
 	if acceptsTrailers {
-		h["Te"] = []string{"trailers"}
+		header["Te"] = []string{"trailers"}
 	}
 
 	client := []string{x.client.String()}
-	h["X-Forwarded-For"], h["X-Real-Ip"] = client, client
-	h["X-Forwarded-Host"] = []string{x.in.Host}
-	h["X-Forwarded-Port"] = []string{cmp.Or(x.port, defaultPorts[x.scheme])}
-	h["X-Forwarded-Proto"] = []string{x.scheme}
+	header["X-Forwarded-For"] = client
+	header["X-Real-Ip"] = client
+	header["X-Forwarded-Host"] = []string{x.in.Host}
+	header["X-Forwarded-Port"] = []string{cmp.Or(x.port, defaultPorts[x.scheme])}
+	header["X-Forwarded-Proto"] = []string{x.scheme}
+}
+
+// isWebSocketHandshake reports whether a request opens a websocket. The edge allows no other upgrade:
+// h2c, for example, would open a tunnel for requests that bypass the rules.
+func isWebSocketHandshake(r *http.Request) bool {
+	if r.ProtoMajor != 1 || r.Method != http.MethodGet || r.ContentLength != 0 {
+		return false
+	}
+
+	isUpgrade := httpguts.HeaderValuesContainsToken(r.Header["Connection"], "upgrade")
+
+	return isUpgrade && strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
+}
+
+// setUpgradeHeaders adds the hop-by-hop headers of a websocket's handshake.
+func setUpgradeHeaders(h http.Header) {
+	h["Connection"] = []string{"Upgrade"}
+	h["Upgrade"] = []string{"websocket"}
 }
 
 // isGRPC reports whether a request needs HTTP/2 up to the pod. gRPC-Web does not.

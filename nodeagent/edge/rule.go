@@ -60,7 +60,8 @@ func compileRule(route objectName, key string, path api.RoutePath) *rule {
 	listShares := func(weights map[string]int) (shares []share) {
 		for service, weight := range weights {
 			if weight > 0 {
-				shares = append(shares, share{backendKey{objectName{route.namespace, service}, path.Port}, weight})
+				backend := backendKey{service: objectName{route.namespace, service}, port: path.Port}
+				shares = append(shares, share{backend: backend, weight: weight})
 			}
 		}
 
@@ -97,10 +98,11 @@ func compileRule(route objectName, key string, path api.RoutePath) *rule {
 // computeRank returns the criteria of precedence, in the order of the Gateway API.
 func (r *rule) computeRank() []int {
 	exact := 0
-	when := api.Deref(r.When)
 	if api.Deref(r.Exact) {
 		exact = 1
 	}
+
+	when := api.Deref(r.When)
 
 	return []int{exact, len(r.prefix), min(len(when.Methods), 1), len(when.Headers), len(when.Query)}
 }
@@ -183,24 +185,25 @@ var defaultPorts = map[string]string{"http": "80", "https": "443"}
 // buildLocation returns the target of the rule's redirect.
 func (r *rule) buildLocation(x *exchange) string {
 	to := r.Redirect
-	u := x.url
+
+	location := x.url
+	location.Scheme = cmp.Or(to.Scheme, x.scheme)
+	location.Host = cmp.Or(to.Host, x.host)
 
 	port := x.port
-	u.Scheme = cmp.Or(to.Scheme, x.scheme)
-	u.Host = cmp.Or(to.Host, x.host)
 	if to.Port != nil {
 		port = strconv.Itoa(*to.Port)
 	} else if to.Scheme != "" {
 		port = ""
 	}
 
-	if port != "" && port != defaultPorts[u.Scheme] {
-		u.Host += ":" + port
+	if port != "" && port != defaultPorts[location.Scheme] {
+		location.Host += ":" + port
 	}
 
-	r.replacePath(&u, to.Path, to.Prefix)
+	r.replacePath(&location, to.Path, to.Prefix)
 
-	return u.String()
+	return location.String()
 }
 
 func changeHeaders(h http.Header, changes *api.RouteHeaders) {

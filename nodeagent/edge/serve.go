@@ -48,13 +48,46 @@ type Listeners struct {
 
 // Serve answers requests until ctx ends or a listener fails. Then it closes the listeners and
 // waits for open requests, while another process can accept from the same sockets. Call it once.
-func (p *Proxy) Serve(ctx context.Context, l Listeners) error {
+func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
 	requests, abort := context.WithCancel(context.WithoutCancel(ctx))
+
 	var background sync.WaitGroup
 	background.Go(func() { p.shedLoad(requests) })
 	background.Go(func() { p.accessLog.run(requests) })
 	defer background.Wait()
 	defer abort()
+
+	server := p.newServer(requests)
+
+	group, ctx := errgroup.WithContext(ctx)
+	context.AfterFunc(ctx, func() { p.isStopping.Store(true) })
+
+	if listeners.QUIC != nil {
+		_, port, _ := net.SplitHostPort(listeners.QUIC.LocalAddr().String())
+		p.altSvc = []string{fmt.Sprintf("h3=%q; ma=3600", ":"+port)}
+		group.Go(func() error { return p.serveQUIC(ctx, listeners.QUIC) })
+	}
+
+	if listeners.HTTP != nil {
+		group.Go(func() error { return serveTCP(ctx, server, listener{listeners.HTTP, p}) })
+	}
+
+	if listeners.HTTPS != nil {
+		encrypted := tls.NewListener(listener{listeners.HTTPS, p}, p.newTLSConfig("h2", "http/1.1"))
+		group.Go(func() error { return serveTCP(ctx, server, encrypted) })
+	}
+
+	<-ctx.Done()
+	err := group.Wait()
+	p.shutDown(requests, server)
+
+	return err
+}
+
+// newServer returns the server for HTTP/1.1 and HTTP/2. Its requests end with the context requests.
+func (p *Proxy) newServer(requests context.Context) *http.Server {
+	// Anyone can cause the messages of the server, such as a failed handshake.
+	errorLog := p.config.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
 
 	server := &http.Server{
 		Handler:           http.HandlerFunc(p.serveHTTP),
@@ -70,46 +103,21 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) error {
 			MaxReceiveBufferPerStream: streamWindow,
 			WriteByteTimeout:          p.stallTimeout,
 		},
-		// Anyone can cause these messages, such as a failed handshake.
-		ErrorLog: p.config.Log.StandardLogger(
-			&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug},
-		),
+		ErrorLog:                     errorLog,
 		DisableGeneralOptionsHandler: true,
 	}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetHTTP2(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 
-	group, ctx := errgroup.WithContext(ctx)
-	context.AfterFunc(ctx, func() { p.isStopping.Store(true) })
-
-	if l.QUIC != nil {
-		_, port, _ := net.SplitHostPort(l.QUIC.LocalAddr().String())
-		p.altSvc = []string{fmt.Sprintf("h3=%q; ma=3600", ":"+port)}
-		group.Go(func() error { return p.serveQUIC(ctx, l.QUIC) })
-	}
-
-	if l.HTTP != nil {
-		group.Go(func() error { return serveTCP(ctx, server, listener{l.HTTP, p}) })
-	}
-
-	if l.HTTPS != nil {
-		group.Go(func() error {
-			return serveTCP(ctx, server, tls.NewListener(listener{l.HTTPS, p}, p.newTLSConfig("h2", "http/1.1")))
-		})
-	}
-
-	<-ctx.Done()
-	err := group.Wait()
-	p.shutDown(requests, server)
-
-	return err
+	return server
 }
 
 func serveTCP(ctx context.Context, server *http.Server, l net.Listener) error {
 	context.AfterFunc(ctx, func() { l.Close() })
 
-	if err := server.Serve(l); ctx.Err() == nil {
+	err := server.Serve(l)
+	if ctx.Err() == nil {
 		return fmt.Errorf("serve on %s: %w", l.Addr(), err)
 	}
 
@@ -136,14 +144,16 @@ func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 
 func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 	defer socket.Close()
+
 	transport := &quic.Transport{
 		Conn:                socket,
 		VerifySourceAddress: func(net.Addr) bool { return p.buckets.Take(unverifiedHandshakes, netip.Addr{}) > 0 },
 		ConnContext:         p.admitQUIC,
 	}
 	defer transport.Close()
+
 	// There is no 0-RTT, because an attacker could replay its requests.
-	l, err := transport.Listen(p.newTLSConfig(http3.NextProtoH3), &quic.Config{
+	listener, err := transport.Listen(p.newTLSConfig(http3.NextProtoH3), &quic.Config{
 		KeepAlivePeriod:            15 * time.Second,
 		InitialStreamReceiveWindow: streamWindow,
 		MaxStreamReceiveWindow:     streamWindow,
@@ -160,8 +170,9 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 	}
+
 	failed := make(chan error, 1)
-	go func() { failed <- server.ServeListener(l) }()
+	go func() { failed <- server.ServeListener(listener) }()
 
 	select {
 	case err := <-failed:
@@ -169,7 +180,8 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket net.PacketConn) error {
 	case <-ctx.Done():
 	}
 
-	l.Close()
+	listener.Close()
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quicShutdownTimeout)
 	defer cancel()
 	_ = server.Shutdown(ctx)
@@ -241,7 +253,9 @@ func (t *table) getClientShare(a netip.Addr) int {
 // slot, or nil if the peer has too many.
 func (p *Proxy) admitConnection(peer netip.Addr) (release func()) {
 	key := limit.ClientKey(peer)
-	if !p.connections.Acquire(key, p.table.Load().getClientShare(peer)) {
+
+	hasSlot := p.connections.Acquire(key, p.table.Load().getClientShare(peer))
+	if !hasSlot {
 		p.metrics.refused.Inc()
 		return nil
 	}
@@ -274,27 +288,34 @@ func (l listener) Accept() (net.Conn, error) {
 			continue
 		}
 
-		limit.BoundSendQueue(socket)
-		l.proxy.open.Add(1)
-
-		c := &clientConn{
-			Conn:   socket,
-			socket: socket,
-			proxy:  l.proxy,
-			release: sync.OnceFunc(func() {
-				release()
-				l.proxy.open.Done()
-			}),
-		}
-		c.load.Peer = peer
-		c.load.Abort = c.abort
-		if l.proxy.table.Load().expectsProxyHeader(peer) {
-			c.Conn = proxyproto.NewConn(socket, proxyproto.WithPolicy(proxyproto.REQUIRE),
-				proxyproto.SetReadHeaderTimeout(l.proxy.headerTimeout))
-		}
-
-		return c, nil
+		return l.proxy.newClientConn(socket, peer, release), nil
 	}
+}
+
+// newClientConn wraps an admitted connection. Closing the result calls release once.
+func (p *Proxy) newClientConn(socket net.Conn, peer netip.Addr, release func()) *clientConn {
+	limit.BoundSendQueue(socket)
+	p.open.Add(1)
+
+	c := &clientConn{
+		Conn:   socket,
+		socket: socket,
+		proxy:  p,
+		release: sync.OnceFunc(func() {
+			release()
+			p.open.Done()
+		}),
+	}
+	c.load.Peer = peer
+	c.load.Abort = c.abort
+
+	if p.table.Load().expectsProxyHeader(peer) {
+		c.Conn = proxyproto.NewConn(socket,
+			proxyproto.WithPolicy(proxyproto.REQUIRE),
+			proxyproto.SetReadHeaderTimeout(p.headerTimeout))
+	}
+
+	return c
 }
 
 // clientConn releases its slot when it is closed.

@@ -42,7 +42,8 @@ func (b *requestBody) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 
-	if !b.beginRead() {
+	isOpen := b.beginRead()
+	if !isOpen {
 		return 0, http.ErrBodyReadAfterClose
 	}
 
@@ -108,6 +109,7 @@ func (b *requestBody) Close() error {
 
 		_ = b.control.SetReadDeadline(time.Unix(1, 0))
 		b.reads.Wait()
+
 		// The server discards some of the rest, so that no TCP reset destroys the response.
 		_ = b.control.SetReadDeadline(time.Now().Add(time.Second))
 	})
@@ -117,6 +119,7 @@ func (b *requestBody) Close() error {
 
 func (x *exchange) copyHeaders(resp *http.Response) {
 	removeHopHeaders(resp.Header)
+
 	h := x.w.Header()
 	h["Content-Type"] = nil // or net/http would guess one
 	maps.Copy(h, resp.Header)
@@ -134,22 +137,32 @@ var buffers = sync.Pool{New: func() any { return new(buffer) }}
 func (x *exchange) copyResponse(resp *http.Response) error {
 	x.writeHeader(resp.StatusCode)
 
-	if resp.ContentLength < 0 && x.write(nil, false) != nil {
-		return errClientClosed
+	if resp.ContentLength < 0 { // a stream: the client must not wait for its headers
+		if err := x.writeAndFlush(nil); err != nil {
+			return errClientClosed
+		}
 	}
 
 	buf := buffers.Get().(*buffer)
 	defer buffers.Put(buf)
 
-	for isLast := false; !isLast; {
-		n, err := resp.Body.Read(buf[:])
-		isLast = errors.Is(err, io.EOF)
-		if x.write(buf[:n], isLast) != nil {
+	for {
+		n, readErr := resp.Body.Read(buf[:])
+		if errors.Is(readErr, io.EOF) {
+			// The server flushes the last part with the trailers.
+			if err := x.write(buf[:n]); err != nil {
+				return errClientClosed
+			}
+
+			break
+		}
+
+		if err := x.writeAndFlush(buf[:n]); err != nil {
 			return errClientClosed
 		}
 
-		if err != nil && !isLast {
-			return err
+		if readErr != nil {
+			return readErr
 		}
 	}
 
@@ -160,23 +173,31 @@ func (x *exchange) copyResponse(resp *http.Response) error {
 	return nil
 }
 
-// write sends a part of the response. The server flushes the last one with the trailers.
-func (x *exchange) write(part []byte, isLast bool) error {
+// write adds a part to the response. The client has stallTimeout to take it.
+func (x *exchange) write(part []byte) error {
 	_ = x.control.SetWriteDeadline(time.Now().Add(x.proxy.stallTimeout))
-	if len(part) > 0 {
-		n, err := x.w.Write(part)
-		x.bytes += int64(n)
 
-		if err != nil {
-			return err
-		}
-	}
-
-	if isLast {
+	if len(part) == 0 {
 		return nil
 	}
 
-	return errors.Join(x.control.Flush(), x.control.SetWriteDeadline(time.Time{}))
+	n, err := x.w.Write(part)
+	x.bytes += int64(n)
+
+	return err
+}
+
+// writeAndFlush sends a part of the response now. The time until the next one is not limited.
+func (x *exchange) writeAndFlush(part []byte) error {
+	if err := x.write(part); err != nil {
+		return err
+	}
+
+	if err := x.control.Flush(); err != nil {
+		return err
+	}
+
+	return x.control.SetWriteDeadline(time.Time{})
 }
 
 // tunnel connects a websocket with the pod until one side closes it.
@@ -193,6 +214,7 @@ func (x *exchange) tunnel(pod io.ReadWriteCloser) error {
 		copyFrames(pod, buffered)
 		pod.Close()
 	})
+
 	x.bytes = copyFrames(client, pod)
 	client.Close()
 	pod.Close()

@@ -51,7 +51,7 @@ func buildTable(state State, previous *table, log hclog.Logger) *table {
 		hosts:            make(map[string]*route, len(previous.hosts)),
 		backends:         make(map[backendKey]*backend, len(previous.backends)),
 		access:           state.Access,
-		trustedProxies:   proxies{parseNetworks(settings.TrustedProxies), api.Deref(state.Access)},
+		trustedProxies:   proxies{listed: parseNetworks(settings.TrustedProxies), cluster: api.Deref(state.Access)},
 		hasProxyProtocol: api.Deref(settings.ProxyProtocol),
 		hasHTTP3:         settings.HTTP3 == nil || *settings.HTTP3,
 		hasAccessLog:     settings.AccessLog == nil || *settings.AccessLog,
@@ -96,15 +96,19 @@ func (t *table) addRoute(r *route) {
 	t.routes[r.objectName] = r
 	for _, host := range r.source.Effective.Hosts {
 		host = strings.TrimPrefix(host, "*")
+
 		// Admission gives a host to one route. If two have it anyway, all edges choose the older.
 		other := t.hosts[host]
-		if other == nil ||
-			cmp.Or(
-				r.source.Meta.CreatedAt.Compare(other.source.Meta.CreatedAt), cmp.Compare(r.String(), other.String()),
-			) < 0 {
+		if other == nil || r.isOlderThan(other) {
 			t.hosts[host] = r
 		}
 	}
+}
+
+// isOlderThan orders routes by their creation, and then by name.
+func (r *route) isOlderThan(other *route) bool {
+	byAge := r.source.Meta.CreatedAt.Compare(other.source.Meta.CreatedAt)
+	return cmp.Or(byAge, cmp.Compare(r.String(), other.String())) < 0
 }
 
 func (t *table) addBackends(shares []share, previous *table) {
@@ -189,8 +193,8 @@ type backend struct {
 
 // update sets the ready pods, and returns those that it removed.
 func (b *backend) update(s serviceState) []*upstream.Pod {
-	if isSameRevision(s.service, b.source.service) &&
-		slices.EqualFunc(s.endpoints, b.source.endpoints, isSameRevision) {
+	isSameService := isSameRevision(s.service, b.source.service)
+	if isSameService && slices.EqualFunc(s.endpoints, b.source.endpoints, isSameRevision) {
 		return nil
 	}
 
@@ -202,24 +206,31 @@ func (b *backend) update(s serviceState) []*upstream.Pod {
 		return b.pods.Set(nil)
 	}
 
-	var targets []upstream.Target
-	for _, slice := range s.endpoints {
-		for _, e := range slice.Spec.Addresses {
-			ip, err := netip.ParseAddr(e.IP)
-			if number := e.Ports[port]; err == nil && number != 0 && !e.Draining {
-				targets = append(targets, upstream.Target{
-					Name:    e.Pod,
-					UID:     e.UID,
-					Node:    e.Node,
-					Address: netip.AddrPortFrom(ip, uint16(number)),
-				})
-			}
-		}
-	}
-
+	targets := listReadyTargets(s.endpoints, port)
 	b.app.Store(&s.service.Effective.App)
 
 	return b.pods.Set(targets)
+}
+
+// listReadyTargets returns the pods that have the named port, and accept new requests.
+func listReadyTargets(endpoints []*api.Endpoints, port string) (targets []upstream.Target) {
+	for _, slice := range endpoints {
+		for _, e := range slice.Spec.Addresses {
+			ip, err := netip.ParseAddr(e.IP)
+			if err != nil || e.Ports[port] == 0 || e.Draining {
+				continue
+			}
+
+			targets = append(targets, upstream.Target{
+				Name:    e.Pod,
+				UID:     e.UID,
+				Node:    e.Node,
+				Address: netip.AddrPortFrom(ip, uint16(e.Ports[port])),
+			})
+		}
+	}
+
+	return targets
 }
 
 // networks is an address list.

@@ -42,22 +42,28 @@ func (c Config) createLogPipe() (*os.File, error) {
 // copyAccessLog copies the pipe to the log until ctx ends, and closes it then.
 func (m *Manager) copyAccessLog(ctx context.Context, pipe *os.File) {
 	context.AfterFunc(ctx, func() { pipe.Close() })
+
 	lines := bufio.NewReader(pipe)
-	client.Retry(ctx, func(context.Context) error {
-		if _, err := lines.Peek(1); err != nil { // a node without requests has no log
-			return err
-		}
+	store := func(context.Context) error { return m.storeAccessLog(lines) }
 
-		log, err := logfile.Open(m.AccessLogPath())
-		if err != nil {
-			return err
-		}
-		defer log.Close()
-
-		return log.Copy(logfile.Stdout, lines)
-	}, func(err error, first bool) {
-		if first {
+	client.Retry(ctx, store, func(err error, isFirst bool) {
+		if isFirst {
 			m.cfg.Log.Warn("access log not written; retrying", "error", err)
 		}
 	})
+}
+
+// storeAccessLog appends lines to the log, until reading or writing fails.
+func (m *Manager) storeAccessLog(lines *bufio.Reader) error {
+	if _, err := lines.Peek(1); err != nil { // a node without requests has no log
+		return err
+	}
+
+	log, err := logfile.Open(m.AccessLogPath())
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+
+	return log.Copy(logfile.Stdout, lines)
 }

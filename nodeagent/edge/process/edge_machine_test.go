@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
 
@@ -37,10 +38,10 @@ func TestEdgeIsConfinedAndObservable(t *testing.T) {
 	}
 
 	wantAnswer(t, "a")
-	eventually(t, "the metrics have the request", func() bool {
+	testkit.Eventually(t, "the metrics have the request", func() bool {
 		return n.readMetric("clusterd_edge_requests_total") == 1 && n.readMetric("clusterd_edge_up") == 1
 	})
-	eventually(t, "the access log has the request", func() bool {
+	testkit.Eventually(t, "the access log has the request", func() bool {
 		return strings.Contains(readFile(n.AccessLogPath()), `"namespace":"shop","route":"web"`)
 	})
 }
@@ -49,7 +50,7 @@ func TestRestartsLoseNoRequest(t *testing.T) {
 	n := newNode(t)
 	n.startAgent("a", 1)
 	pid := n.waitForEdge(0)
-	load, stop := context.WithTimeout(t.Context(), time.Minute)
+	load, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop()
@@ -74,7 +75,7 @@ func TestRestartsLoseNoRequest(t *testing.T) {
 	n.cfg.Process.Log.Level = "warn" // like an upgrade
 	n.startAgent("a", 3)
 	next := n.waitForEdge(pid)
-	eventually(t, "the outdated edge exits", func() bool { return syscall.Kill(pid, 0) != nil })
+	testkit.Eventually(t, "the outdated edge exits", func() bool { return syscall.Kill(pid, 0) != nil })
 	stop()
 	wg.Wait()
 
@@ -101,22 +102,23 @@ func TestObjectsFromDiskAreOnlyForANewEdge(t *testing.T) {
 
 func TestDrainBarrierWaitsUntilAHungEdgeIsReplaced(t *testing.T) {
 	n := newNode(t)
-	n.timeout = 2 * time.Second
+	n.timeout = 2 * time.Second // a new edge that needs longer is started again
 	n.startAgent("a", 1)
 	n.waitForProblem("", "")
 	pid := n.waitForEdge(0)
 	check(t, syscall.Kill(pid, syscall.SIGSTOP))
-	eventually(t, "the edge hangs", func() bool {
+	testkit.Eventually(t, "the edge hangs", func() bool {
 		return strings.Contains(readFile(fmt.Sprintf("/proc/%d/status", pid)), "(stopped)")
 	})
 	n.feed("b", 2)
-	check(t, n.HoldBack(func(context.Context, int64) error {
+	acknowledge := n.HoldBack(func(context.Context, int64) error {
 		if syscall.Kill(pid, 0) == nil {
 			t.Error("the endpoints were acknowledged while an edge did not have them")
 		}
 
 		return nil
-	})(t.Context(), 2))
+	})
+	testkit.EventuallyNoError(t, "the endpoints are acknowledged", func() error { return acknowledge(t.Context(), 2) })
 	n.waitForEdge(pid)
 	wantAnswer(t, "b")
 }
@@ -160,9 +162,9 @@ func TestAccessRulesReachTheEdge(t *testing.T) {
 	n.startAgent("a", 1)
 	n.waitForProblem("", "")
 	n.SetAccess(&netpolicy.Gate{From: map[string]map[string]*netpolicy.List{"shop": {"web": {}}}})
-	eventually(t, "requests are refused", func() bool { return strings.HasPrefix(post(), "access_denied") })
+	testkit.Eventually(t, "requests are refused", func() bool { return strings.HasPrefix(post(), "access_denied") })
 	n.SetAccess(nil)
-	eventually(t, "requests are allowed again", func() bool { return post() == "a" })
+	testkit.Eventually(t, "requests are allowed again", func() bool { return post() == "a" })
 }
 
 func TestKeysAreKeptOnlyWhileNeeded(t *testing.T) {
@@ -194,7 +196,7 @@ func TestKeysAreKeptOnlyWhileNeeded(t *testing.T) {
 
 	others := &api.Network{Effective: api.NetworkSpec{Edge: &api.Edge{Nodes: map[string]string{"role": "edge"}}}}
 	n.SetNetwork(mirror.Snapshot[*api.Network]{Objects: []*api.Network{others}, Revision: 9})
-	eventually(t, "the keys are deleted, and the ports are free", func() bool {
+	testkit.Eventually(t, "the keys are deleted, and the ports are free", func() bool {
 		s, err := bindSockets()
 		s.close()
 

@@ -27,7 +27,7 @@ type group struct {
 	timeout time.Duration // for each answer of a process
 
 	sockets      sockets // nil: the ports are not bound
-	processes    []*process
+	instances    []*instance
 	startedAt    time.Time
 	starts       atomic.Int64
 	failedStarts int                   // in a row
@@ -36,7 +36,7 @@ type group struct {
 
 // adopt takes over the processes and sockets of the previous agent.
 func (g *group) adopt(ctx context.Context) {
-	for _, p := range findProcesses(g.cfg.RunDir) {
+	for _, p := range findInstances(g.cfg.RunDir) {
 		p.isOutdated = !p.isStartedAs(g.cfg.commandLine())
 		g.add(ctx, p)
 
@@ -53,8 +53,8 @@ func (g *group) adopt(ctx context.Context) {
 }
 
 // add adds a process, and notices when it starts to drain or exits.
-func (g *group) add(ctx context.Context, p *process) {
-	g.processes = append(g.processes, p)
+func (g *group) add(ctx context.Context, p *instance) {
+	g.instances = append(g.instances, p)
 	go func() {
 		if _, err := p.call(ctx, requestDraining, nil); err == nil {
 			p.isDraining.Store(true)
@@ -66,12 +66,15 @@ func (g *group) add(ctx context.Context, p *process) {
 
 // serve makes all processes serve wanted, and returns the one that accepts connections. It starts
 // one if necessary.
-func (g *group) serve(ctx context.Context, wanted *objects, isFromDisk bool) (*process, error) {
+func (g *group) serve(ctx context.Context, wanted *objects, isFromDisk bool) (*instance, error) {
 	// Draining processes still get requests on open connections, so they need the endpoints, too.
-	for _, p := range slices.Clone(g.processes) {
-		if err := g.update(ctx, p, wanted, isFromDisk); ctx.Err() != nil {
+	for _, p := range slices.Clone(g.instances) {
+		err := g.update(ctx, p, wanted, isFromDisk)
+		if ctx.Err() != nil {
 			return nil, ctx.Err()
-		} else if err != nil && !p.isDraining.Load() {
+		}
+
+		if err != nil && !p.isDraining.Load() {
 			g.cfg.Log.Error("edge has crashed or does not answer; restarting it", "pid", p.PID, "error", err)
 			copy(g.crashes[1:], g.crashes[:])
 			g.crashes[0] = time.Now()
@@ -79,20 +82,21 @@ func (g *group) serve(ctx context.Context, wanted *objects, isFromDisk bool) (*p
 	}
 
 	// An outdated process stays until a server answers, because its successor would get older objects.
-	i := slices.IndexFunc(g.processes, func(p *process) bool {
-		return !p.isDraining.Load() && (!p.isOutdated || isFromDisk)
+	i := slices.IndexFunc(g.instances, func(p *instance) bool {
+		mustBeReplaced := p.isOutdated && !isFromDisk
+		return !p.isDraining.Load() && !mustBeReplaced
 	})
 	if i < 0 {
 		if err := g.start(ctx, wanted, isFromDisk); err != nil {
 			return nil, err
 		}
 
-		i = len(g.processes) - 1
+		i = len(g.instances) - 1
 	}
 
-	g.terminateAllBut(g.processes[i])
+	g.terminateAllBut(g.instances[i])
 
-	return g.processes[i], nil
+	return g.instances[i], nil
 }
 
 // describeFailure returns why clients should use another node, or "". err is the result of serve.
@@ -111,7 +115,7 @@ func (g *group) describeFailure(err error) string {
 }
 
 // update updates a process, or removes it if that fails.
-func (g *group) update(ctx context.Context, p *process, wanted *objects, isFromDisk bool) error {
+func (g *group) update(ctx context.Context, p *instance, wanted *objects, isFromDisk bool) error {
 	limited, cancel := context.WithTimeout(ctx, g.timeout)
 	defer cancel()
 
@@ -137,7 +141,7 @@ func (g *group) start(ctx context.Context, wanted *objects, isFromDisk bool) (er
 	g.startedAt = time.Now()
 	g.starts.Add(1)
 
-	p, err := startProcess(g.cfg, g.sockets)
+	p, err := startInstance(g.cfg, g.sockets)
 	if err == nil {
 		g.add(ctx, p)
 		err = g.update(ctx, p, wanted, isFromDisk)
@@ -162,7 +166,7 @@ func (g *group) start(ctx context.Context, wanted *objects, isFromDisk bool) (er
 func (g *group) stop() {
 	g.terminateAllBut(nil)
 
-	for _, p := range slices.Clone(g.processes) {
+	for _, p := range slices.Clone(g.instances) {
 		if p.HasExited() || time.Since(p.terminatedAt) > exitTimeout {
 			g.remove(p)
 		}
@@ -171,29 +175,29 @@ func (g *group) stop() {
 	g.closeUnusedSockets()
 }
 
-func (g *group) terminateAllBut(keep *process) {
-	for _, p := range g.processes {
+func (g *group) terminateAllBut(keep *instance) {
+	for _, p := range g.instances {
 		if p != keep {
 			p.terminate()
 		}
 	}
 }
 
-func (g *group) remove(p *process) {
+func (g *group) remove(p *instance) {
 	p.remove()
-	g.processes = slices.DeleteFunc(g.processes, func(other *process) bool { return other == p })
+	g.instances = slices.DeleteFunc(g.instances, func(other *instance) bool { return other == p })
 }
 
 // closeUnusedSockets frees the ports if no process runs, so that clients try another node.
 func (g *group) closeUnusedSockets() {
-	if len(g.processes) == 0 {
+	if len(g.instances) == 0 {
 		g.sockets.close()
 	}
 }
 
 // release closes all handles. The processes keep running.
 func (g *group) release() {
-	for _, p := range g.processes {
+	for _, p := range g.instances {
 		p.release()
 	}
 

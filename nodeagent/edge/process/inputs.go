@@ -44,7 +44,8 @@ func (in *inputs) routesToServe() map[string]*api.Route {
 
 // isFromDisk reports whether a running edge may have newer objects than the agent.
 func (in *inputs) isFromDisk() bool {
-	return in.revision == 0 || !in.hasKeys && time.Since(in.listedAt) < listTimeout
+	isWaitingForKeys := !in.hasKeys && time.Since(in.listedAt) < listTimeout
+	return in.revision == 0 || isWaitingForKeys
 }
 
 // change changes the inputs, and schedules an update of the edge.
@@ -53,7 +54,7 @@ func (m *Manager) change(f func(in *inputs)) {
 	defer m.mu.Unlock()
 	f(&m.in)
 	m.wanted = nil
-	m.wake.notify()
+	m.wake.Notify()
 }
 
 // SetRoutes replaces the routes.
@@ -62,7 +63,7 @@ func (m *Manager) SetRoutes(s mirror.Snapshot[*api.Route]) {
 		in.Routes = indexByKey(s.Objects)
 		in.hasRoutes = s.Revision > 0
 	})
-	m.wakeKeys.notify()
+	m.wakeKeys.Notify()
 }
 
 // SetNetwork replaces the network settings.
@@ -71,7 +72,7 @@ func (m *Manager) SetNetwork(s mirror.Snapshot[*api.Network]) {
 		in.Network = mirror.NetworkOf(s).Effective
 		in.hasNetwork = s.Revision > 0
 	})
-	m.wakeKeys.notify()
+	m.wakeKeys.Notify()
 }
 
 // SetAccess replaces the access rules that the edge checks. Nil allows all clients.
@@ -82,8 +83,12 @@ func (m *Manager) SetAccess(gate *netpolicy.Gate) {
 // SetNodes takes the labels of this node from the list of all nodes.
 func (m *Manager) SetNodes(all []*api.Node) {
 	i := slices.IndexFunc(all, func(n *api.Node) bool { return n.Meta.Name == m.cfg.Node })
+	if i < 0 {
+		return
+	}
+
 	m.mu.Lock()
-	isUnchanged := i < 0 || m.in.hasLabels && maps.Equal(m.in.labels, all[i].Meta.Labels)
+	isUnchanged := m.in.hasLabels && maps.Equal(m.in.labels, all[i].Meta.Labels)
 	m.mu.Unlock()
 
 	if !isUnchanged {
@@ -91,7 +96,7 @@ func (m *Manager) SetNodes(all []*api.Node) {
 			in.labels = all[i].Meta.Labels
 			in.hasLabels = true
 		})
-		m.wakeKeys.notify()
+		m.wakeKeys.Notify()
 	}
 }
 
@@ -109,23 +114,23 @@ func (m *Manager) Reset(services []*api.Service, endpoints []*api.Endpoints, rev
 }
 
 // Service takes in a change of a service.
-func (m *Manager) Service(ev api.WatchEvent[*api.Service]) {
-	m.change(func(in *inputs) { applyEvent(in.Services, ev) })
+func (m *Manager) Service(event api.WatchEvent[*api.Service]) {
+	m.change(func(in *inputs) { applyEvent(in.Services, event) })
 }
 
 // Endpoints takes in a change of an endpoint slice.
-func (m *Manager) Endpoints(ev api.WatchEvent[*api.Endpoints]) {
+func (m *Manager) Endpoints(event api.WatchEvent[*api.Endpoints]) {
 	m.change(func(in *inputs) {
-		applyEvent(in.Endpoints, ev)
-		in.revision = max(in.revision, ev.ResumeFrom())
+		applyEvent(in.Endpoints, event)
+		in.revision = max(in.revision, event.ResumeFrom())
 	})
 }
 
-func applyEvent[O api.Any](byKey map[string]O, ev api.WatchEvent[O]) {
-	switch ev.Type {
+func applyEvent[O api.Any](byKey map[string]O, event api.WatchEvent[O]) {
+	switch event.Type {
 	case api.EventPut:
-		byKey[keyOf(ev.Object)] = ev.Object
+		byKey[keyOf(event.Object)] = event.Object
 	case api.EventDelete:
-		delete(byKey, keyOf(ev.Object))
+		delete(byKey, keyOf(event.Object))
 	}
 }

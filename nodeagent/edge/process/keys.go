@@ -31,7 +31,11 @@ func (p *keyPair) isOf(r *api.Route) bool {
 
 // isCurrent reports whether the route needs no other pair.
 func (p *keyPair) isCurrent(r *api.Route) bool {
-	return r.Status.Certificate == nil || p.isOf(r) && p.Fingerprint == r.Status.Certificate.Fingerprint
+	if r.Status.Certificate == nil {
+		return true
+	}
+
+	return p.isOf(r) && p.Fingerprint == r.Status.Certificate.Fingerprint
 }
 
 // keyFile has the key pairs on disk, by route. The file exists exactly while the node serves routes,
@@ -105,5 +109,9 @@ func fetchKeyPair(ctx context.Context, c *client.Client, r *api.Route) (*keyPair
 	pair := &keyPair{RouteUID: r.Meta.UID, Fingerprint: r.Status.Certificate.Fingerprint}
 	path := client.Path(api.Routes.Info(), r.Meta.Namespace, r.Meta.Name) + "/certificate"
 
-	return pair, c.Call(ctx, http.MethodGet, path, nil, nil, &pair.KeyPair)
+	if err := c.Call(ctx, http.MethodGet, path, nil, nil, &pair.KeyPair); err != nil {
+		return nil, err
+	}
+
+	return pair, nil
 }

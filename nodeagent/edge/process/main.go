@@ -48,27 +48,28 @@ type Settings struct {
 	Log    daemon.LogConfig `json:"log"`
 }
 
-// Main runs the edge until it gets SIGTERM. settings is the argument that the Manager has appended.
-func Main(settings string) error {
+// Main runs the edge until it gets SIGTERM. argument has the Settings that the Manager has appended.
+func Main(argument string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
+
 	signal.Ignore(syscall.SIGPIPE) // the reader of standard error may end with the supervisor
 
-	var s Settings
-	if err := json.Unmarshal([]byte(settings), &s); err != nil {
+	var settings Settings
+	if err := json.Unmarshal([]byte(argument), &settings); err != nil {
 		return fmt.Errorf("read settings: %w; use nodeagent run, which starts the edge", err)
 	}
 
-	log, err := s.Log.New("edge", os.Stderr)
+	log, err := settings.Log.New("edge", os.Stderr)
 	if err != nil {
 		return err
 	}
 
-	if err := s.limitResources(); err != nil {
+	if err := settings.limitResources(); err != nil {
 		return fmt.Errorf("limit the resources of the edge: %w", err)
 	}
 
-	socketMemory := cgroup.OpenSocketMemory(cgroup.Root, s.Cgroup)
+	socketMemory := cgroup.OpenSocketMemory(cgroup.Root, settings.Cgroup)
 
 	if err := dropPrivileges(); err != nil {
 		return fmt.Errorf("drop the privileges of the edge: %w", err)
@@ -76,35 +77,40 @@ func Main(settings string) error {
 
 	listeners, control, err := openInherited()
 	if err != nil {
-		return err
+		return fmt.Errorf("open the inherited sockets: %w", err)
 	}
 
 	metrics := prometheus.NewRegistry()
-	c := &controlServer{
+	server := &controlServer{
 		proxy: edge.New(edge.Config{
 			Log:             log,
 			Metrics:         metrics,
 			AccessLog:       os.NewFile(fdAccessLog, "access log"),
 			ShutdownTimeout: drainTimeout,
-			MaxMemory:       s.Memory / 2,
-			SocketMemory:    socketMemory, // the garbage collector needs the other half
+			MaxMemory:       settings.Memory / 2, // the garbage collector needs the other half
+			SocketMemory:    socketMemory,
 		}),
 		ready: make(chan struct{}),
 	}
+
 	done := make(chan error, 3)
-	go func() { done <- http.Serve(control, c.newHandler(ctx.Done(), metrics)) }()
+	go func() { done <- http.Serve(control, server.newHandler(ctx.Done(), metrics)) }()
 
 	select {
-	case <-c.ready:
+	case <-server.ready:
 	case <-ctx.Done():
 		return nil
 	case <-time.After(2 * answerTimeout):
 		return errors.New("the agent has not sent any routes")
 	}
 
-	go func() { done <- c.proxy.Serve(ctx, listeners) }()
+	go func() { done <- server.proxy.Serve(ctx, listeners) }()
+
 	// Without an agent, the last write of the access log may block.
-	context.AfterFunc(ctx, func() { time.Sleep(exitTimeout); done <- nil })
+	context.AfterFunc(ctx, func() {
+		time.Sleep(exitTimeout)
+		done <- nil
+	})
 
 	return <-done
 }
@@ -135,22 +141,53 @@ func dropPrivileges() error {
 		return err
 	}
 
-	return errors.Join(
-		syscall.Chroot(root), os.Chdir("/"), syscall.Setgroups(nil), syscall.Setgid(edgeUID), syscall.Setuid(edgeUID),
-	)
+	if err := syscall.Chroot(root); err != nil {
+		return fmt.Errorf("chroot: %w", err)
+	}
+
+	if err := os.Chdir("/"); err != nil {
+		return err
+	}
+
+	if err := syscall.Setgroups(nil); err != nil {
+		return fmt.Errorf("setgroups: %w", err)
+	}
+
+	if err := syscall.Setgid(edgeUID); err != nil {
+		return fmt.Errorf("setgid: %w", err)
+	}
+
+	if err := syscall.Setuid(edgeUID); err != nil {
+		return fmt.Errorf("setuid: %w", err)
+	}
+
+	return nil
 }
 
 // openInherited returns listeners for the inherited sockets.
 func openInherited() (l edge.Listeners, control net.Listener, err error) {
-	var errs [5]error
-	l.HTTP, errs[0] = openCopy(fdHTTP, net.FileListener)
-	l.HTTPS, errs[1] = openCopy(fdHTTPS, net.FileListener)
-	l.QUIC, errs[2] = openCopy(fdQUIC, net.FilePacketConn)
-	control, errs[3] = openCopy(fdControl, net.FileListener)
-	// SO_PEERCRED names the process that called listen last. That is how the next agent finds this one.
-	errs[4] = syscall.Listen(fdControl, backlog)
+	if l.HTTP, err = openCopy(fdHTTP, net.FileListener); err != nil {
+		return l, nil, fmt.Errorf("HTTP: %w", err)
+	}
 
-	return l, control, errors.Join(errs[:]...)
+	if l.HTTPS, err = openCopy(fdHTTPS, net.FileListener); err != nil {
+		return l, nil, fmt.Errorf("HTTPS: %w", err)
+	}
+
+	if l.QUIC, err = openCopy(fdQUIC, net.FilePacketConn); err != nil {
+		return l, nil, fmt.Errorf("QUIC: %w", err)
+	}
+
+	if control, err = openCopy(fdControl, net.FileListener); err != nil {
+		return l, nil, fmt.Errorf("control socket: %w", err)
+	}
+
+	// SO_PEERCRED names the process that called listen last. That is how the next agent finds this one.
+	if err := syscall.Listen(fdControl, backlog); err != nil {
+		return l, nil, fmt.Errorf("listen on the control socket: %w", err)
+	}
+
+	return l, control, nil
 }
 
 // openCopy opens a copy of a socket. The descriptor itself stays open for the next agent.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
@@ -35,7 +36,7 @@ type Config struct {
 	Log     hclog.Logger
 }
 
-// Manager keeps the edge of a node running and up to date. It is a sink of the feed of services.
+// Manager keeps the edge of a node running and up to date. It is a mirror.ServiceSink.
 type Manager struct {
 	// StatusChanged is called when FillStatus has something new. Set it before Run.
 	StatusChanged func()
@@ -43,7 +44,7 @@ type Manager struct {
 	cfg            Config
 	keys           keyFile
 	group          *group
-	wake, wakeKeys trigger
+	wake, wakeKeys wait.Signal
 
 	mu      sync.Mutex
 	in      inputs
@@ -55,27 +56,19 @@ type Manager struct {
 // result is the outcome of an update of the edge.
 type result struct {
 	served   objects
-	revision int64    // no request goes to a pod that was removed up to this revision
-	isWanted bool     // the node must serve routes
-	process  *process // that accepts connections; nil if there is none
-	failure  string   // for the status of the node
+	revision int64     // no request goes to a pod that was removed up to this revision
+	isWanted bool      // the node must serve routes
+	instance *instance // that accepts connections; nil if there is none
+	failure  string    // for the status of the node
 	err      error
-}
-
-// trigger wakes a loop. Several notifications count as one.
-type trigger chan struct{}
-
-func (t trigger) notify() {
-	select {
-	case t <- struct{}{}:
-	default:
-	}
 }
 
 // repeat calls f after each notification, and after checkInterval without one, until ctx ends.
 // It passes an error to failed unless the previous call has failed, too.
-func (t trigger) repeat(ctx context.Context, f func(context.Context) error, failed func(error)) {
-	for hasFailed := false; ; {
+func repeat(ctx context.Context, wake wait.Signal, f func(context.Context) error, failed func(error)) {
+	hasFailed := false
+
+	for {
 		err := f(ctx)
 		if ctx.Err() != nil {
 			return
@@ -90,7 +83,7 @@ func (t trigger) repeat(ctx context.Context, f func(context.Context) error, fail
 		select {
 		case <-ctx.Done():
 			return
-		case <-t:
+		case <-wake:
 		case <-time.After(checkInterval):
 		}
 	}
@@ -102,11 +95,12 @@ func New(cfg Config) *Manager {
 		StatusChanged: func() {},
 		cfg:           cfg,
 		keys:          cfg.keyFile(),
-		wake:          make(trigger, 1),
-		wakeKeys:      make(trigger, 1),
+		wake:          wait.NewSignal(),
+		wakeKeys:      wait.NewSignal(),
 		updated:       make(chan struct{}),
 	}
-	m.group = &group{cfg: cfg, changed: m.wake.notify, timeout: answerTimeout}
+	m.group = &group{cfg: cfg, changed: m.wake.Notify, timeout: answerTimeout}
+
 	if err := m.keys.load(); err != nil {
 		cfg.Log.Warn("saved certificates not read; waiting for a server", "error", err)
 	}
@@ -122,24 +116,30 @@ func (c Config) keyFile() keyFile { return keyFile{path: filepath.Join(c.DataDir
 // Run manages the edge until ctx ends. The edge keeps running after that.
 func (m *Manager) Run(ctx context.Context) error {
 	if err := os.MkdirAll(m.cfg.RunDir, 0o700); err != nil {
-		return err
+		return fmt.Errorf("create the run directory of the edge: %w", err)
 	}
 
 	pipe, err := m.cfg.createLogPipe()
 	if err != nil {
 		return err
 	}
-	defer m.group.release()
+
 	m.group.adopt(ctx)
+	defer m.group.release()
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	wg.Go(func() { m.copyAccessLog(ctx, pipe) })
 	wg.Go(func() {
-		m.wakeKeys.repeat(ctx, m.updateKeys, func(err error) {
+		repeat(ctx, m.wakeKeys, m.updateKeys, func(err error) {
 			m.cfg.Log.Warn("certificates not updated; retrying", "error", err)
 		})
 	})
-	m.wake.repeat(ctx, m.updateEdge, func(err error) { m.cfg.Log.Error("routes not served; retrying", "error", err) })
+
+	repeat(ctx, m.wake, m.updateEdge, func(err error) {
+		m.cfg.Log.Error("routes not served; retrying", "error", err)
+	})
 
 	return ctx.Err()
 }
@@ -157,6 +157,7 @@ func (m *Manager) updateKeys(ctx context.Context) error {
 
 	pairs, errs := fetchKeyPairs(ctx, m.cfg.Client, in.routesToServe(), in.KeyPairs)
 	err := m.keys.save(pairs)
+
 	if !in.hasKeys || len(errs) > 0 || !maps.Equal(pairs, in.KeyPairs) {
 		m.change(func(in *inputs) {
 			in.KeyPairs = pairs
@@ -171,24 +172,17 @@ func (m *Manager) updateKeys(ctx context.Context) error {
 // updateEdge starts, updates or stops the edge.
 func (m *Manager) updateEdge(ctx context.Context) error {
 	m.mu.Lock()
-	if m.wanted == nil {
-		m.wanted = &objects{}
-		if len(m.in.routesToServe()) > 0 {
-			*m.wanted = m.in.selectUsed(m.result.served.Routes)
-		}
-	}
-
-	wanted := m.wanted
+	wanted := m.selectWanted()
 	revision := m.in.revision
 	isFromDisk := m.in.isFromDisk()
 	hasServices := m.in.Services != nil
 	m.mu.Unlock()
 
-	r := result{isWanted: len(wanted.Routes) > 0}
+	outcome := result{isWanted: len(wanted.Routes) > 0}
 	switch {
-	case r.isWanted && hasServices:
-		r.process, r.err = m.group.serve(ctx, wanted, isFromDisk)
-		r.failure = m.group.describeFailure(r.err)
+	case outcome.isWanted && hasServices:
+		outcome.instance, outcome.err = m.group.serve(ctx, wanted, isFromDisk)
+		outcome.failure = m.group.describeFailure(outcome.err)
 	case !isFromDisk:
 		m.group.stop()
 	}
@@ -198,26 +192,45 @@ func (m *Manager) updateEdge(ctx context.Context) error {
 	}
 
 	// An error does not hold the revision back, because a process that missed the update was killed.
-	if !isFromDisk || len(m.group.processes) == 0 {
-		r.revision = revision
+	if !isFromDisk || len(m.group.instances) == 0 {
+		outcome.revision = revision
 	}
 
-	if !isFromDisk && r.err == nil {
-		r.served = *wanted
+	if !isFromDisk && outcome.err == nil {
+		outcome.served = *wanted
 	}
 
+	m.publish(outcome)
+
+	return outcome.err
+}
+
+// selectWanted returns the objects that the edge must serve. The caller holds mu.
+func (m *Manager) selectWanted() *objects {
+	if m.wanted != nil {
+		return m.wanted
+	}
+
+	m.wanted = &objects{}
+	if len(m.in.routesToServe()) > 0 {
+		*m.wanted = m.in.selectUsed(m.result.served.Routes)
+	}
+
+	return m.wanted
+}
+
+// publish stores the result of an update, and wakes the callers of waitUntil.
+func (m *Manager) publish(r result) {
 	m.mu.Lock()
 	isChanged := r.failure != m.result.failure
-	close(m.updated)
 	m.result = r
+	close(m.updated)
 	m.updated = make(chan struct{})
 	m.mu.Unlock()
 
 	if isChanged {
 		m.StatusChanged()
 	}
-
-	return r.err
 }
 
 // FillStatus sets the failure of the edge in the status of the node.
@@ -298,7 +311,7 @@ func (r result) findProblem(key string, revision int64, keyErr error) api.EdgePr
 
 // Stop stops the edge of a node whose agent does not run.
 func Stop(cfg Config) {
-	for _, p := range findProcesses(cfg.RunDir) {
+	for _, p := range findInstances(cfg.RunDir) {
 		p.terminate()
 		p.WaitForExit(removeTimeout)
 		p.remove()

@@ -6,6 +6,8 @@ import (
 	"net"
 	"strconv"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestOneClientCannotExhaustTheMemory sends headers that take many times their size, and never end.
@@ -25,11 +27,11 @@ func TestOneClientCannotExhaustTheMemory(t *testing.T) {
 	for range 240 {
 		if c, err := attacker.Dial("tcp", "127.0.0.1:80"); err == nil {
 			defer c.Close()
-			c.Write(request)
+			_, _ = c.Write(request)
 		}
 	}
 
-	eventually(t, "the edge sheds load or crashes", func() bool {
+	testkit.Eventually(t, "the edge sheds load or crashes", func() bool {
 		return n.readMetric("clusterd_edge_connections_shed_total") > 0 || n.group.starts.Load() > 1
 	})
 	wantAnswer(t, "a")

@@ -24,10 +24,10 @@ const (
 // an error, because that would hide the other metrics of the node.
 func (m *Manager) Gather() ([]*dto.MetricFamily, error) {
 	m.mu.Lock()
-	r := m.result
+	last := m.result
 	m.mu.Unlock()
 
-	if !r.isWanted {
+	if !last.isWanted {
 		return nil, nil
 	}
 
@@ -42,20 +42,21 @@ func (m *Manager) Gather() ([]*dto.MetricFamily, error) {
 		Help:      "Times that the agent has started the edge.",
 	})
 	starts.Add(float64(m.group.starts.Load()))
+
 	own := prometheus.NewRegistry()
 	own.MustRegister(up, starts)
 
-	if r.process == nil {
+	if last.instance == nil {
 		return own.Gather()
 	}
 
 	own.MustRegister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{
 		Namespace: metricsNamespace,
-		PidFn:     func() (int, error) { return r.process.PID, nil },
+		PidFn:     func() (int, error) { return last.instance.PID, nil },
 	}))
 	up.Set(1)
 
-	all, err := prometheus.Gatherers{own, prometheus.GathererFunc(r.process.readMetrics)}.Gather()
+	all, err := prometheus.Gatherers{own, prometheus.GathererFunc(last.instance.readMetrics)}.Gather()
 	if err != nil {
 		m.cfg.Log.Debug("metrics of the edge not read", "error", err)
 		up.Set(0)
@@ -68,7 +69,7 @@ func (m *Manager) Gather() ([]*dto.MetricFamily, error) {
 
 // readMetrics returns the metrics of the proxy. It drops other names, so that a compromised edge
 // cannot forge metrics of the node.
-func (p *process) readMetrics() (families []*dto.MetricFamily, err error) {
+func (p *instance) readMetrics() (families []*dto.MetricFamily, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), metricsTimeout)
 	defer cancel()
 

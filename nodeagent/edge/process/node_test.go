@@ -12,47 +12,32 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/vishvananda/netlink"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
 
-// isolated is set in the environment when the tests have their own network namespace.
-const isolated = "CLUSTERD_TEST_NETWORK"
-
 func TestMain(m *testing.M) {
-	var err error
-	switch {
-	case os.Args[0] == "test-edge":
-		err = Main(os.Args[1])
-	case os.Geteuid() == 0 && os.Getenv(isolated) == "":
-		runtime.LockOSThread() // exec keeps the namespace of the calling thread
-
-		if err = syscall.Unshare(syscall.CLONE_NEWNET); err == nil {
-			err = syscall.Exec(detached.ThisProgram, os.Args, append(os.Environ(), isolated+"=1"))
+	if os.Args[0] == "test-edge" {
+		if err := Main(os.Args[1]); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
 		}
-	default:
-		testkit.Isolate()
-		os.Exit(m.Run())
+
+		return
 	}
 
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
+	testkit.Isolate()
+	testkit.Main(m)
 }
 
 // node is a node with a real edge. The test plays the servers.
@@ -67,11 +52,8 @@ type node struct {
 }
 
 func newNode(t *testing.T) *node {
-	if os.Getenv(isolated) == "" {
-		t.Skip("needs root: ports, cgroups and a network namespace")
-	}
+	testkit.Require(t, testkit.Root)
 
-	check(t, netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
 	run, err := os.MkdirTemp("", "edge") //nolint:usetesting // t.TempDir is too long for sockets
 	check(t, err)
 	n := &node{
@@ -96,7 +78,7 @@ func newNode(t *testing.T) *node {
 				w.WriteHeader(http.StatusForbidden)
 			}
 
-			json.NewEncoder(w).Encode(api.KeyPair{Key: key})
+			_ = json.NewEncoder(w).Encode(api.KeyPair{Key: key})
 		})),
 	}
 	t.Cleanup(func() {
@@ -121,8 +103,11 @@ func (n *node) startAgent(pod string, revision int64) {
 	n.feed(pod, revision)
 	ctx, cancel := context.WithCancel(n.t.Context())
 	var wg sync.WaitGroup
-	wg.Go(func() { m.Run(ctx) })
-	n.stopAgent = func() { cancel(); wg.Wait() }
+	wg.Go(func() { _ = m.Run(ctx) })
+	n.stopAgent = func() {
+		cancel()
+		wg.Wait()
+	}
 }
 
 // feed gives the agent all objects, with a new pod that responds with its name.
@@ -153,7 +138,7 @@ func (n *node) waitForProblem(reason api.Reason, text string) {
 	n.t.Helper()
 	now, cancel := context.WithCancel(n.t.Context())
 	cancel()
-	eventually(n.t, fmt.Sprintf("the route has the problem %q %q", reason, text), func() bool {
+	testkit.Eventually(n.t, fmt.Sprintf("the route has the problem %q %q", reason, text), func() bool {
 		p := n.WaitForRoute(now, "shop", "web", n.route.Meta.Revision)
 		return p.Reason == reason && strings.Contains(p.Message, text)
 	})
@@ -162,11 +147,11 @@ func (n *node) waitForProblem(reason api.Reason, text string) {
 // waitForEdge returns the ID of the process that accepts connections, once that is not previous.
 func (n *node) waitForEdge(previous int) (pid int) {
 	n.t.Helper()
-	eventually(n.t, "a new edge runs", func() bool {
+	testkit.Eventually(n.t, "a new edge runs", func() bool {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 
-		if p := n.result.process; p != nil {
+		if p := n.result.instance; p != nil {
 			pid = p.PID
 		}
 
@@ -182,7 +167,7 @@ func (n *node) wantFailure(text string) {
 	var s api.NodeStatus
 	n.FillStatus(&s)
 
-	if !strings.Contains(s.EdgeFailure, text) || text == "" && s.EdgeFailure != "" {
+	if !strings.Contains(s.EdgeFailure, text) || (text == "" && s.EdgeFailure != "") {
 		n.t.Errorf("got the failure %q, want %q", s.EdgeFailure, text)
 	}
 }
@@ -203,7 +188,7 @@ func (n *node) readMetric(name string) float64 {
 
 // post sends a request on a new connection, and returns the body of the response, or the error.
 func post() string {
-	c := http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}
+	c := http.Client{Timeout: testkit.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}
 
 	resp, err := c.Post("http://localhost/", "text/plain", strings.NewReader("order"))
 	if err != nil {
@@ -220,16 +205,6 @@ func wantAnswer(t *testing.T, pod string) {
 
 	if got := post(); got != pod {
 		t.Errorf("got %q, want an answer of pod %s", got, pod)
-	}
-}
-
-func eventually(t *testing.T, what string, isTrue func() bool) {
-	t.Helper()
-
-	for deadline := time.Now().Add(30 * time.Second); !isTrue(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timeout: %s", what)
-		}
 	}
 }
 

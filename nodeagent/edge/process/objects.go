@@ -53,11 +53,9 @@ func (o objects) selectUsed(previous map[string]*api.Route) objects {
 
 	routes := slices.AppendSeq(slices.Collect(maps.Values(o.Routes)), maps.Values(diff(o.Routes, previous)))
 	for _, r := range slices.DeleteFunc(routes, (*api.Route).IsNil) {
-		for _, rule := range r.Effective.Rules() {
-			for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(rule.Weights())), maps.Keys(rule.Mirror)) {
-				if s := o.Services[r.Meta.Namespace+"/"+name]; s != nil {
-					used.Services[keyOf(s)] = s
-				}
+		for _, key := range listServiceKeys(r) {
+			if s := o.Services[key]; s != nil {
+				used.Services[key] = s
 			}
 		}
 	}
@@ -69,6 +67,19 @@ func (o objects) selectUsed(previous map[string]*api.Route) objects {
 	}
 
 	return used
+}
+
+// listServiceKeys returns the keys of the services and mirrors of a route.
+func listServiceKeys(r *api.Route) (keys []string) {
+	for _, rule := range r.Effective.Rules() {
+		for _, services := range []map[string]int{rule.Weights(), rule.Mirror} {
+			for name := range services {
+				keys = append(keys, r.Meta.Namespace+"/"+name)
+			}
+		}
+	}
+
+	return keys
 }
 
 // diffFrom returns the patch that turns old into o. It has nil for each deleted object.

@@ -3,7 +3,6 @@
 package process
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 
@@ -36,10 +35,8 @@ type portError struct {
 }
 
 func (e portError) Error() string {
-	return fmt.Sprintf(
-		"cannot listen on %s: %v; stop the program that uses it (ss -lntup shows it), or select other nodes with edge.nodes of the network",
-		e.port, e.err,
-	)
+	return fmt.Sprintf("cannot listen on %s: %v; stop the program that uses it (ss -lntup shows it), "+
+		"or select other nodes with edge.nodes of the network", e.port, e.err)
 }
 
 // bindSockets binds all ports of the edge, or none. It listens last, so that failing attempts do not
@@ -57,15 +54,17 @@ func bindSockets() (s sockets, err error) {
 		fd, err := bindPort(p.kind, p.number)
 		if err != nil {
 			s.close()
-			return nil, portError{p.name, err}
+			return nil, portError{port: p.name, err: err}
 		}
 
 		s = append(s, fd)
 	}
 
-	if err := cmp.Or(unix.Listen(s[0], backlog), unix.Listen(s[1], backlog)); err != nil {
-		s.close()
-		return nil, portError{"TCP ports 80 and 443", err}
+	for _, fd := range s[:2] { // the TCP sockets
+		if err := unix.Listen(fd, backlog); err != nil {
+			s.close()
+			return nil, portError{port: "TCP ports 80 and 443", err: err}
+		}
 	}
 
 	return s, nil
@@ -103,7 +102,7 @@ func bindPort(kind, port int) (int, error) {
 }
 
 // copySockets returns the sockets of a running edge. That works even if the edge hangs.
-func copySockets(p *process) (s sockets, err error) {
+func copySockets(p *instance) (s sockets, err error) {
 	for _, theirs := range []int{fdHTTP, fdHTTPS, fdQUIC} {
 		fd, err := p.CopyFile(theirs)
 		if err != nil {

@@ -31,8 +31,8 @@ func (s *Connections) Add(c *Connection) { s.open.Store(c, nil) }
 func (s *Connections) Remove(c *Connection) { s.open.Delete(c) }
 
 // Shed aborts connections with an eighth of all load, and returns their number. It always takes
-// the busiest connection of the client with the highest load, unless isSpared is true for it.
-func (s *Connections) Shed(isSpared func(client netip.Addr, load int64) bool) (aborted int) {
+// the busiest connection of the client with the highest load, unless isExempt is true for it.
+func (s *Connections) Shed(isExempt func(client netip.Addr, load int64) bool) (aborted int) {
 	loads := map[*Connection]int64{}
 	for key := range s.open.Range {
 		c := key.(*Connection)
@@ -54,7 +54,7 @@ func (s *Connections) Shed(isSpared func(client netip.Addr, load int64) bool) (a
 	slices.SortFunc(all, func(a, b *Connection) int { return cmp.Compare(ranks[b], ranks[a]) })
 
 	for _, c := range all {
-		if shed*8 < total && !isSpared(c.Peer, ranks[c]) {
+		if shed*8 < total && !isExempt(c.Peer, ranks[c]) {
 			s.Remove(c)
 			c.Abort()
 			shed += loads[c]
@@ -69,6 +69,7 @@ func (s *Connections) Shed(isSpared func(client netip.Addr, load int64) bool) (a
 // a small send buffer, it does not slow down distant peers.
 func BoundSendQueue(c net.Conn) {
 	const maxUnsent = 128 << 10
+
 	if socket, ok := c.(syscall.Conn); ok {
 		raw, _ := socket.SyscallConn() // fails only for a nil connection
 		_ = raw.Control(func(fd uintptr) {

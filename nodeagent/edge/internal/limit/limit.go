@@ -98,13 +98,14 @@ func (b *Buckets) Take(rate Rate, client netip.Addr) (wait time.Duration) {
 	key := maphash.Comparable(b.seed, rate) ^ maphash.Comparable(b.seed, ClientKey(client))
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	now := time.Since(b.start)
 
-	full := max(now, b.current[key], b.previous[key])
+	now := time.Since(b.start)
+	fullAt := max(now, b.current[key], b.previous[key])
 	interval := rate.Period / time.Duration(rate.Count)
-	wait = max(0, full+interval-now-rate.Period)
+
+	wait = max(0, fullAt+interval-now-rate.Period)
 	if wait == 0 {
-		full += interval
+		fullAt += interval
 	}
 
 	if len(b.current) >= generationSize {
@@ -112,7 +113,7 @@ func (b *Buckets) Take(rate Rate, client netip.Addr) (wait time.Duration) {
 		b.current = map[uint64]time.Duration{}
 	}
 
-	b.current[key] = full
+	b.current[key] = fullAt
 
 	return wait
 }

@@ -26,7 +26,12 @@ type http1Conn struct {
 }
 
 func (p *Pod) connect(ctx context.Context) (*http1Conn, error) {
-	for c := p.takeIdle(); c != nil; c = p.takeIdle() {
+	for {
+		c := p.takeIdle()
+		if c == nil {
+			break
+		}
+
 		if c.isQuiet() {
 			return c, nil
 		}
@@ -104,7 +109,12 @@ func isConnectionAuth(credentials string) bool {
 // writeRequest reports whether it wrote the whole request. If not, readResponse returns the
 // pod's response or the error.
 func (c *http1Conn) writeRequest(req *http.Request) bool {
-	if req.Write(c.out) != nil || c.out.Flush() != nil {
+	err := req.Write(c.out)
+	if err == nil {
+		err = c.out.Flush()
+	}
+
+	if err != nil {
 		_ = c.CloseWrite()
 		return false
 	}
@@ -149,7 +159,10 @@ func (b *responseBody) Read(p []byte) (int, error) {
 func (b *responseBody) Write(p []byte) (int, error) { return b.conn.Write(p) }
 
 func (b *responseBody) Close() error {
-	if b.detach() && b.isKeepAlive && b.isComplete && b.conn.in.Buffered() == 0 && b.awaitUpload() {
+	isOpen := b.detach()
+
+	isReusable := isOpen && b.isKeepAlive && b.isComplete && b.conn.in.Buffered() == 0
+	if isReusable && b.awaitUpload() {
 		b.conn.pod.putIdle(b.conn)
 		return nil
 	}

@@ -63,13 +63,17 @@ func (p *Pod) RoundTrip(ctx context.Context, req *http.Request, isH2C bool) (res
 		resp, err = p.roundTripHTTP1(ctx, req)
 	}
 
-	// Other errors eject nothing, because a client could cause them with a crafted request.
-	if err != nil && ctx.Err() == nil &&
-		(errors.Is(err, ErrConnect) || errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH)) {
+	if err != nil && ctx.Err() == nil && isUnreachable(err) {
 		p.eject()
 	}
 
 	return resp, err
+}
+
+// isUnreachable reports whether an error shows that a pod is down. Other errors must not eject it,
+// because a client could cause them with a crafted request.
+func isUnreachable(err error) bool {
+	return errors.Is(err, ErrConnect) || errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH)
 }
 
 // Skip ends a request that picked the pod, but is not sent.
@@ -113,14 +117,15 @@ type pipedBody struct {
 }
 
 func newPipedBody(body io.Reader) pipedBody {
-	r, w := io.Pipe()
-
-	return pipedBody{r, sync.OnceFunc(func() {
+	reader, writer := io.Pipe()
+	start := sync.OnceFunc(func() {
 		go func() {
-			_, err := io.CopyBuffer(w, body, make([]byte, 8<<10))
-			w.CloseWithError(err)
+			_, err := io.CopyBuffer(writer, body, make([]byte, 8<<10))
+			writer.CloseWithError(err)
 		}()
-	})}
+	})
+
+	return pipedBody{PipeReader: reader, start: start}
 }
 
 func (b pipedBody) Read(p []byte) (int, error) {
@@ -154,8 +159,8 @@ func (p *Pod) putIdle(c *http1Conn) {
 	}
 
 	c.idleSince = time.Now()
-
 	p.idle = append(p.idle, c)
+
 	if p.expiry == nil {
 		p.expiry = time.AfterFunc(idleTimeout, p.expireIdle)
 	}

@@ -96,10 +96,12 @@ func (p *Pool) pickNext(failed []*Pod) *Pod {
 	least := computePenalty(best, failed)
 	for range p.pods {
 		p.next = (p.next + 1) % len(p.pods)
-
 		pod := p.pods[p.next]
+
 		penalty := computePenalty(pod, failed)
-		if penalty < least || penalty == least && pod.pending.Load() <= best.pending.Load() {
+		winsTie := penalty == least && pod.pending.Load() <= best.pending.Load()
+
+		if penalty < least || winsTie {
 			best = pod
 			least = penalty
 		}

@@ -68,9 +68,12 @@ func (s *socket) checkPeer() {
 		return
 	}
 
-	silence := time.Duration(info.Last_ack_recv) * time.Millisecond
 	// The window of a pod that does not read can cause retransmissions, too. It answers them.
-	if (info.Retransmits >= 3 && info.Snd_wnd > 0 || info.Probes >= 3) && silence > checkInterval {
+	isRetransmitting := info.Retransmits >= 3 && info.Snd_wnd > 0
+	isRepeating := isRetransmitting || info.Probes >= 3
+	silence := time.Duration(info.Last_ack_recv) * time.Millisecond
+
+	if isRepeating && silence > checkInterval {
 		s.pod.eject()
 		_ = s.SetLinger(0) // the request must not arrive after it has failed
 		s.Close()

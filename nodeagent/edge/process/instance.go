@@ -30,8 +30,8 @@ const (
 	maxResponse   = 32 << 20
 )
 
-// process is an edge as the agent sees it. Each has its own control socket.
-type process struct {
+// instance is one process of the edge, as the agent sees it. Each has its own control socket.
+type instance struct {
 	*detached.Process
 
 	socket string
@@ -40,16 +40,16 @@ type process struct {
 	isDraining   atomic.Bool // it accepts no connections, and exits when its requests have ended
 	terminatedAt time.Time   // when the agent sent SIGTERM
 	isOutdated   bool        // it has another program or other settings than the agent would start
-	has          *objects    // objects that it serves; nil if they are unknown
+	served       *objects    // objects that it serves; nil if they are unknown
 	hasFallback  bool        // it was offered the objects from disk
 }
 
-func newProcess(handle *detached.Process, socket string) *process {
+func newInstance(handle *detached.Process, socket string) *instance {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	}
 
-	return &process{
+	return &instance{
 		Process: handle,
 		socket:  socket,
 		client:  &http.Client{Transport: &http.Transport{DialContext: dial, DisableCompression: true}},
@@ -62,13 +62,14 @@ func (c Config) commandLine() []string {
 	return append(slices.Clone(c.Command), string(settings))
 }
 
-// startProcess starts an edge in its own session. It accepts connections after its first update.
-func startProcess(cfg Config, s sockets) (*process, error) {
+// startInstance starts an edge in its own session. It accepts connections after its first update.
+func startInstance(cfg Config, s sockets) (*instance, error) {
 	log, err := unix.Open(cfg.logPipePath(), unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", cfg.logPipePath(), err)
 	}
 	defer unix.Close(log)
+
 	_, _ = unix.FcntlInt(uintptr(log), unix.F_SETPIPE_SZ, logPipeSize) // the default size works, too
 
 	socket := filepath.Join(cfg.RunDir, strings.ToLower(rand.Text()[:8])+".sock")
@@ -84,7 +85,9 @@ func startProcess(cfg Config, s sockets) (*process, error) {
 		Args: cfg.commandLine(),
 		Dir:  cfg.RunDir,
 		Files: []uintptr{
-			detached.Null, uintptr(unix.Stderr), uintptr(unix.Stderr),
+			0:           detached.Null,
+			1:           uintptr(unix.Stderr),
+			2:           uintptr(unix.Stderr),
 			fdHTTP:      uintptr(s[0]),
 			fdHTTPS:     uintptr(s[1]),
 			fdQUIC:      uintptr(s[2]),
@@ -96,24 +99,25 @@ func startProcess(cfg Config, s sockets) (*process, error) {
 		return nil, errors.Join(err, os.Remove(socket))
 	}
 
-	return newProcess(handle, socket), nil
+	return newInstance(handle, socket), nil
 }
 
-// findProcesses returns the edges that earlier agents have started, and removes the sockets of
+// findInstances returns the edges that earlier agents have started, and removes the sockets of
 // those that have exited.
-func findProcesses(dir string) (found []*process) {
+func findInstances(dir string) (found []*instance) {
 	sockets, _ := filepath.Glob(filepath.Join(dir, "*.sock")) // the pattern is valid
 	for _, socket := range sockets {
-		p, err := findProcess(socket)
+		p, err := findInstance(socket)
+
 		// While an edge starts, its socket still names the agent that created it.
 		deadline := time.Now().Add(removeTimeout)
 		for errors.Is(err, errStarting) && time.Now().Before(deadline) {
 			time.Sleep(50 * time.Millisecond)
-			p, err = findProcess(socket)
+			p, err = findInstance(socket)
 		}
 
 		if err != nil {
-			os.Remove(socket)
+			_ = os.Remove(socket)
 			continue
 		}
 
@@ -126,8 +130,8 @@ func findProcesses(dir string) (found []*process) {
 // errStarting means that a control socket does not name an edge yet.
 var errStarting = errors.New("the edge is starting")
 
-// findProcess returns the process that listens on a control socket.
-func findProcess(socket string) (*process, error) {
+// findInstance returns the process that listens on a control socket.
+func findInstance(socket string) (*instance, error) {
 	handle, uid, err := detached.FindBySocket(socket)
 	if errors.Is(err, detached.ErrExited) {
 		return nil, errStarting
@@ -142,11 +146,11 @@ func findProcess(socket string) (*process, error) {
 		return nil, errStarting
 	}
 
-	return newProcess(handle, socket), nil
+	return newInstance(handle, socket), nil
 }
 
 // isStartedAs reports whether the process runs this program with the given arguments.
-func (p *process) isStartedAs(args []string) bool {
+func (p *instance) isStartedAs(args []string) bool {
 	// After an error, the values differ.
 	ours, _ := os.Stat(detached.ThisProgram)
 	theirs, _ := os.Stat(fmt.Sprintf("/proc/%d/exe", p.PID))
@@ -156,7 +160,7 @@ func (p *process) isStartedAs(args []string) bool {
 }
 
 // call sends a request to the control socket, and returns the body of the response.
-func (p *process) call(ctx context.Context, request string, in *objects) ([]byte, error) {
+func (p *instance) call(ctx context.Context, request string, in *objects) ([]byte, error) {
 	var body bytes.Buffer
 	if in != nil {
 		if err := json.NewEncoder(&body).Encode(in); err != nil {
@@ -186,26 +190,28 @@ func (p *process) call(ctx context.Context, request string, in *objects) ([]byte
 }
 
 // update sends the process what it lacks of wanted. If that is nothing, it checks that it answers.
-func (p *process) update(ctx context.Context, wanted *objects, isFromDisk bool) error {
+func (p *instance) update(ctx context.Context, wanted *objects, isFromDisk bool) error {
 	request := requestHealth
-	body := (*objects)(nil)
+	var body *objects
+
 	switch {
-	case isFromDisk && p.hasFallback, p.has == wanted:
+	case isFromDisk && p.hasFallback, p.served == wanted: // nothing to send
 	case isFromDisk:
 		request = requestFallback
 		body = wanted
 		p.hasFallback = true
-	case p.has == nil:
+	case p.served == nil:
 		request = requestReplace
 		body = wanted
-		p.has = wanted
+		p.served = wanted
 	default:
-		if patch := wanted.diffFrom(*p.has); !reflect.DeepEqual(patch, objects{Network: p.has.Network}) {
+		patch := wanted.diffFrom(*p.served)
+		if !reflect.DeepEqual(patch, objects{Network: p.served.Network}) {
 			request = requestPatch
 			body = &patch
 		}
 
-		p.has = wanted
+		p.served = wanted
 	}
 
 	_, err := p.call(ctx, request, body)
@@ -214,7 +220,7 @@ func (p *process) update(ctx context.Context, wanted *objects, isFromDisk bool) 
 }
 
 // terminate makes the process drain its connections and exit.
-func (p *process) terminate() {
+func (p *instance) terminate() {
 	if p.terminatedAt.IsZero() {
 		p.terminatedAt = time.Now()
 		p.isDraining.Store(true)
@@ -223,15 +229,15 @@ func (p *process) terminate() {
 }
 
 // remove kills the process if it still runs, and removes its socket.
-func (p *process) remove() {
+func (p *instance) remove() {
 	p.Kill()
 	p.WaitForExit(removeTimeout)
-	os.Remove(p.socket)
+	_ = os.Remove(p.socket)
 	p.release()
 }
 
 // release closes the handles of the process.
-func (p *process) release() {
+func (p *instance) release() {
 	p.client.CloseIdleConnections()
 	p.Release()
 }
