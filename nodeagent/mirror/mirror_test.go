@@ -16,7 +16,10 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 // Subscribers see only complete revisions, and the last one is there after a restart.
 func TestCopySurvivesRestart(t *testing.T) {
@@ -44,7 +47,7 @@ func TestCopySurvivesRestart(t *testing.T) {
 		}
 		check(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Query().Get("watch") == "" {
-				io.WriteString(w, `{"items":[{"meta":{"name":"c"}},{"meta":{"name":"b"}}],"revision":4}`)
+				_, _ = io.WriteString(w, `{"items":[{"meta":{"name":"c"}},{"meta":{"name":"b"}}],"revision":4}`)
 				return
 			}
 
@@ -73,7 +76,7 @@ func TestCopyIsSavedWhenTheServerIsLost(t *testing.T) {
 		dir := t.TempDir()
 		m := Open(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Query().Get("watch") == "" {
-				io.WriteString(w, `{"items":[],"revision":4}`)
+				_, _ = io.WriteString(w, `{"items":[],"revision":4}`)
 				return
 			}
 

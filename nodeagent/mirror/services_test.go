@@ -118,7 +118,7 @@ func (s *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			items = append(items, o)
 		}
 
-		json.NewEncoder(w).Encode(map[string]any{"items": items, "revision": len(log)})
+		_ = json.NewEncoder(w).Encode(map[string]any{"items": items, "revision": len(log)})
 
 		return
 	}

@@ -21,5 +21,5 @@ func TestMain(m *testing.M) {
 	}
 
 	testkit.Isolate()
-	os.Exit(m.Run())
+	testkit.Main(m)
 }

@@ -15,12 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
 )
-
-// patience covers a machine under heavy load, and several handshakes of WireGuard.
-const patience = 40 * time.Second
 
 // member is a running node with a strict reverse path filter and one pod.
 type member struct {
@@ -41,7 +39,8 @@ func startMembers(t testing.TB, machines []*networktest.Machine, public ...strin
 		m := &member{node: newNode(t, machine, i)}
 		o := newObject(machine.Name, m.cfg.Subnet.String(), machine.IP.String())
 		if i < len(public) {
-			m.cfg.PublicAddress, o.Status.PublicAddress = netip.MustParseAddr(public[i]), public[i]
+			m.cfg.PublicAddress = netip.MustParseAddr(public[i])
+			o.Status.PublicAddress = public[i]
 		}
 
 		t.Cleanup(func() {
@@ -116,23 +115,25 @@ func (all members) awaitPaths(t testing.TB, want ...string) {
 func await(t testing.TB, want string, get func() string) {
 	t.Helper()
 
-	for deadline := time.Now().Add(patience); !strings.Contains(get(), want); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("got %q, want %q", get(), want)
+	testkit.EventuallyNoError(t, "the text appears", func() error {
+		if got := get(); !strings.Contains(got, want) {
+			return fmt.Errorf("got %q, want %q in it", got, want)
 		}
-	}
+
+		return nil
+	})
 }
 
 // connect opens a connection to an app, which must see the given client address.
 func connect(t testing.TB, from *networktest.Machine, d net.Dialer, client, to netip.Addr) (c net.Conn) {
 	t.Helper()
 	var err error
-	d.Timeout = patience
+	d.Timeout = testkit.Timeout
 	from.Do(func() { c, err = d.Dial("tcp", netip.AddrPortFrom(to, 80).String()) })
 	must(t, err)
 	t.Cleanup(func() { c.Close() })
 
-	if _, got, err := networktest.Answer(c, patience); err != nil || got != client.String() {
+	if _, got, err := networktest.Answer(c, testkit.Timeout); err != nil || got != client.String() {
 		t.Fatalf("%s sees the client %s, want %s: %v", to, got, client, err)
 	}
 
@@ -144,7 +145,7 @@ func connect(t testing.TB, from *networktest.Machine, d net.Dialer, client, to n
 // exchange sends packets of the full size in both directions. Apps ignore ICMP.
 func exchange(t testing.TB, c net.Conn) {
 	t.Helper()
-	c.SetDeadline(time.Now().Add(patience))
+	c.SetDeadline(time.Now().Add(testkit.Timeout))
 	data := make([]byte, 20_000)
 	_, err := c.Write(data)
 	must(t, err)
@@ -204,7 +205,7 @@ func countPackets(t *testing.T, m *networktest.Machine, match string) (hasAny fu
 
 func sendUDP(t *testing.T, from *networktest.Machine, to netip.Addr, port uint16, payload []byte) {
 	t.Helper()
-	c, err := from.Dial("udp", netip.AddrPortFrom(to, port).String(), patience)
+	c, err := from.Dial("udp", netip.AddrPortFrom(to, port).String(), testkit.Timeout)
 	must(t, err)
 	defer c.Close()
 	_, err = c.Write(payload)

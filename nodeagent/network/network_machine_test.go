@@ -5,6 +5,7 @@ package network
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
@@ -14,7 +15,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
@@ -24,8 +24,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
-
-const answerTimeout = 2 * time.Second
 
 type node struct {
 	*Network
@@ -75,10 +73,10 @@ func (n *node) open(t testing.TB) {
 	opened := n.Network
 	t.Cleanup(func() {
 		for uid := range opened.Pods() {
-			opened.Teardown(t.Context(), uid)
+			_ = opened.Teardown(t.Context(), uid)
 		}
 
-		opened.Teardown(t.Context(), ProbeUID)
+		_ = opened.Teardown(t.Context(), ProbeUID)
 		opened.Close()
 	})
 }
@@ -118,15 +116,17 @@ func must(t testing.TB, err error) {
 // reach requires that a server in pod to answers pod from, and sees its own address.
 func reach(t *testing.T, from *networktest.Machine, fromIP, to netip.Addr, port string) {
 	t.Helper()
-	_, client, err := from.Ask("tcp", net.JoinHostPort(to.String(), port), answerTimeout)
+	_, client, err := from.Ask("tcp", net.JoinHostPort(to.String(), port), testkit.Timeout)
 	must(t, err)
 
 	if client != fromIP.String() {
-		t.Fatalf("the pod sees %s instead of %s", client, fromIP)
+		t.Fatalf("the pod sees the client %s, want %s", client, fromIP)
 	}
 }
 
 func TestPodsReachEachOther(t *testing.T) {
+	t.Parallel()
+
 	n := nodes(t, 2)
 	a, as := n[0].pod(t, "a")
 	b, bs := n[0].pod(t, "b")
@@ -139,7 +139,7 @@ func TestPodsReachEachOther(t *testing.T) {
 	n[0].Serve(t, "node", 7000)
 
 	for _, p := range []*networktest.Machine{a, b} { // the gateway is the node, whoever asks
-		if name, _, err := p.Ask("tcp", "169.254.1.1:7000", answerTimeout); err != nil || name != "node" {
+		if name, _, err := p.Ask("tcp", "169.254.1.1:7000", testkit.Timeout); err != nil || name != "node" {
 			t.Fatalf("gateway: %q, %v", name, err)
 		}
 	}
@@ -147,6 +147,8 @@ func TestPodsReachEachOther(t *testing.T) {
 
 // The probe also detects packets that are lost on the way back.
 func TestProbeFindsLostPackets(t *testing.T) {
+	t.Parallel()
+
 	n := nodes(t, 3)
 	probe := func(want ...bool) {
 		t.Helper()
@@ -172,6 +174,8 @@ func TestProbeFindsLostPackets(t *testing.T) {
 }
 
 func TestSandboxIsWhatPodsShare(t *testing.T) {
+	t.Parallel()
+
 	n := nodes(t, 1)[0]
 	a, s := n.pod(t, "0a1b")
 	a.Do(func() {
@@ -221,6 +225,8 @@ func TestSandboxIsWhatPodsShare(t *testing.T) {
 }
 
 func TestRestartAdoptsPods(t *testing.T) {
+	t.Parallel()
+
 	two := nodes(t, 2)
 	n := two[0]
 	a, as := n.pod(t, "a")
@@ -241,23 +247,25 @@ func TestRestartAdoptsPods(t *testing.T) {
 	}
 
 	reach(t, a, as.IP, bs.IP, "80")
-	hops, err := n.listOwnRoutes()
+	routes, err := n.listOwnRoutes()
 	must(t, err)
 
-	if !slices.Contains(hops, route{dst: netip.MustParsePrefix("10.244.2.0/24"), via: two[1].IP}) {
-		t.Errorf("the way to the other node is gone before the nodes are known: %v", hops)
+	if !slices.Contains(routes, route{dst: netip.MustParsePrefix("10.244.2.0/24"), via: two[1].IP}) {
+		t.Errorf("the way to the other node is gone before the nodes are known: %v", routes)
 	}
 
 	n.SetNodes(nil)
 	must(t, n.Assert())
 
-	hops, err = n.listOwnRoutes()
-	if err != nil || slices.ContainsFunc(hops, func(h route) bool { return h.via.IsValid() }) {
-		t.Errorf("the route to a removed node still exists: %v, %v", hops, err)
+	routes, err = n.listOwnRoutes()
+	if err != nil || slices.ContainsFunc(routes, func(h route) bool { return h.via.IsValid() }) {
+		t.Errorf("the route to a removed node still exists: %v, %v", routes, err)
 	}
 }
 
 func TestRebootKeepsAddress(t *testing.T) {
+	t.Parallel()
+
 	n := nodes(t, 1)[0]
 	_, s := n.pod(t, "a")
 	n.Close()
@@ -339,6 +347,8 @@ func TestSysctls(t *testing.T) {
 // TestFlushIsRepaired deletes the parts of the network one by one, and waits until Run
 // has restored them.
 func TestFlushIsRepaired(t *testing.T) {
+	t.Parallel()
+
 	n := nodes(t, 2)
 	a, as := n[0].pod(t, "a")
 	_, bs := n[0].pod(t, "b")
@@ -374,17 +384,15 @@ func TestFlushIsRepaired(t *testing.T) {
 	} {
 		breakIt()
 
-		begun := time.Now()
-		for n[0].whole(t, map[string]netip.Addr{"a": as.IP, "b": bs.IP}) != "" {
-			if time.Since(begun) > 5*time.Second {
-				t.Fatalf("%s: not repaired: %s", what, n[0].whole(t, map[string]netip.Addr{"a": as.IP, "b": bs.IP}))
+		pods := map[string]netip.Addr{"a": as.IP, "b": bs.IP}
+		testkit.EventuallyNoError(t, "the damage is repaired: "+what, func() error {
+			if missing := n[0].findMissing(t, pods); missing != "" {
+				return fmt.Errorf("missing: %s", missing)
 			}
 
-			time.Sleep(5 * time.Millisecond)
-		}
-
+			return nil
+		})
 		reach(t, a, as.IP, cs.IP, "80")
-		t.Logf("%s: repaired after %s", what, time.Since(begun).Round(time.Millisecond))
 	}
 }
 
@@ -414,8 +422,8 @@ func TestFirewallIsWatchedAgainAfterAnError(t *testing.T) {
 	await(t, tableName, func() string { return n.Shell(t, "nft list tables") })
 }
 
-// whole returns which part of the node's network is missing, or "".
-func (n *node) whole(t *testing.T, pods map[string]netip.Addr) string {
+// findMissing returns which part of the node's network is missing, or "".
+func (n *node) findMissing(t *testing.T, pods map[string]netip.Addr) string {
 	h := n.Netlink(t)
 	lo, err := h.LinkByName("lo")
 	must(t, err)
@@ -432,11 +440,11 @@ func (n *node) whole(t *testing.T, pods map[string]netip.Addr) string {
 	}
 
 	n.mu.Lock()
-	hops, err := n.listOwnRoutes()
+	routes, err := n.listOwnRoutes()
 	n.mu.Unlock()
 	must(t, err)
 
-	if want := len(pods) + 4; len(hops) != want { // services, the other node, the blackhole, the namespace for probes
+	if want := len(pods) + 4; len(routes) != want { // services, the other node, the blackhole, the namespace for probes
 		return "routes"
 	}
 
@@ -451,6 +459,8 @@ func (n *node) whole(t *testing.T, pods map[string]netip.Addr) string {
 }
 
 func TestStrangeNextHopIsNoError(t *testing.T) {
+	t.Parallel()
+
 	n := nodes(t, 1)[0]
 	n.SetNodes([]*api.Node{newObject("far", "10.244.9.0/24", "203.0.113.9")})
 	must(t, n.Assert())
@@ -477,6 +487,8 @@ func BenchmarkSetup(b *testing.B) {
 // A pod with host_network has the node's network namespace, and no address or link. That
 // does not change when the agent restarts.
 func TestHostNetwork(t *testing.T) {
+	t.Parallel()
+
 	n := nodes(t, 1)[0]
 	s, err := n.Setup(t.Context(), "h", SandboxSpec{Hostname: "h", HostNetwork: true})
 	must(t, err)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
@@ -70,6 +71,8 @@ func (c *cluster) changeRandomRule(r *rand.Rand) {
 // After each random change, the kernels and the edge decide like package netpolicy, on every way
 // from a client to a server.
 func TestKernelFollowsPolicy(t *testing.T) {
+	t.Parallel()
+
 	for name, spec := range map[string]api.NetworkSpec{"IPv4": {}, "IPv6": {IPv6: ipv6Network.String()}} {
 		t.Run(name, func(t *testing.T) { testRandomRules(t, newClusterWith(t, spec)) })
 	}
@@ -109,19 +112,11 @@ func testRandomRules(t *testing.T, c *cluster) {
 			if otherNode.config.Subnet.Contains(from.ip) {
 				checkEdge(from)
 				c.expect(resultOf[c.allows(from, server, 80)], from, otherNode.ip, nodePort)
-				c.expect(
-					resultOf[c.allows(from, serverNode.host, nodePort) && c.allows(otherNode.host, server, 80)],
-					from,
-					serverNode.ip,
-					nodePort,
-				)
+				isAllowed := c.allows(from, serverNode.host, nodePort) && c.allows(otherNode.host, server, 80)
+				c.expect(resultOf[isAllowed], from, serverNode.ip, nodePort)
 			} else {
-				c.expect(
-					resultOf[c.allows(from, otherNode.host, nodePort) && c.allows(serverNode.host, server, 80)],
-					from,
-					otherNode.ip,
-					nodePort,
-				)
+				isAllowed := c.allows(from, otherNode.host, nodePort) && c.allows(serverNode.host, server, 80)
+				c.expect(resultOf[isAllowed], from, otherNode.ip, nodePort)
 			}
 		}
 
@@ -179,16 +174,16 @@ func TestReusedAddress(t *testing.T) {
 	server := c.startPod(1, db)
 	c.rules[db] = &api.Access{From: []string{"web:80/udp"}}
 	c.publish()
-	conn, err := client.Dial("udp", server.ip.String()+":80", patience)
+	conn, err := client.Dial("udp", server.ip.String()+":80", testkit.Timeout)
 	must(t, err)
 	defer conn.Close()
-	_, _, err = networktest.Answer(conn, patience)
+	_, _, err = networktest.Answer(conn, testkit.Timeout)
 	must(t, err)
 
 	must(t, c.nodes[0].RemovePod("pod0"))
 	must(t, c.nodes[0].AddPod(Pod{"next", report}, client.ip))
 
-	if _, _, err := networktest.Answer(conn, patience); describeResult(err) != refused {
+	if _, _, err := networktest.Answer(conn, testkit.Timeout); describeResult(err) != refused {
 		t.Errorf("the connection of the previous pod is %s", describeResult(err))
 	}
 }
@@ -197,12 +192,12 @@ func TestOpenConnectionsContinue(t *testing.T) {
 	c := newCluster(t)
 	client := c.startPod(0, web)
 	server := c.startPod(1, db)
-	conn, err := client.Dial("udp", server.ip.String()+":80", patience)
+	conn, err := client.Dial("udp", server.ip.String()+":80", testkit.Timeout)
 	must(t, err)
 	defer conn.Close()
 
 	for range 2 {
-		_, _, err = networktest.Answer(conn, patience)
+		_, _, err = networktest.Answer(conn, testkit.Timeout)
 		must(t, err)
 		c.rules[db] = &api.Access{From: []string{}}
 		c.publish()
@@ -237,7 +232,8 @@ func TestNames(t *testing.T) {
 	n := c.nodes[0]
 	client := c.startPod(0, web)
 	other := c.startPod(0, db)
-	c.rules[web], c.rules[db] = &api.Access{To: []string{"*.example.com:80"}}, &api.Access{To: []string{}}
+	c.rules[web] = &api.Access{To: []string{"*.example.com:80"}}
+	c.rules[db] = &api.Access{To: []string{}}
 	c.publish()
 	n.Serve(t, "resolver", int(resolver.Port()))
 	c.expect(allowed, other, resolver.Addr(), resolver.Port())

@@ -73,7 +73,7 @@ func followGroups(b *testing.B, groups []*api.AccessGroup) (put func(*api.Access
 	programmed := make(chan error, 1)
 	m := mirror.Open(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Query().Get("watch") == "" {
-			json.NewEncoder(w).Encode(api.List[*api.AccessGroup]{Items: groups, Revision: 1})
+			_ = json.NewEncoder(w).Encode(api.List[*api.AccessGroup]{Items: groups, Revision: 1})
 			return
 		}
 
@@ -85,8 +85,8 @@ func followGroups(b *testing.B, groups []*api.AccessGroup) (put func(*api.Access
 	m.Subscribe(func(s mirror.Snapshot[*api.AccessGroup]) { f.SetGroups(s); programmed <- f.Failure() })
 	must(b, <-programmed) // the saved copy
 	var wg sync.WaitGroup
-	wg.Go(func() { m.Run(b.Context()) })
-	wg.Go(func() { f.Run(b.Context()) })
+	wg.Go(func() { _ = m.Run(b.Context()) })
+	wg.Go(func() { _ = f.Run(b.Context()) })
 	b.Cleanup(func() { close(events); wg.Wait(); f.Close() })
 	must(b, <-programmed) // the list
 

@@ -21,6 +21,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
@@ -36,9 +37,6 @@ var (
 	db     = api.Apps.Ref("shop", "db")
 	report = api.Jobs.Ref("billing", "report")
 )
-
-// patience is how long tests wait for something that must happen.
-const patience = 20 * time.Second
 
 // cluster has two nodes and a machine outside. No packet can leave their switch.
 type cluster struct {
@@ -127,7 +125,7 @@ func newClusterWith(t *testing.T, spec api.NetworkSpec) *cluster {
 		n.proxy.SetNetwork(spec)
 		c.run(n.proxy.Run, n.proxy.Close)
 		t.Cleanup(func() {
-			n.network.Teardown(context.Background(), network.ProbeUID)
+			_ = n.network.Teardown(context.Background(), network.ProbeUID)
 			n.network.Close()
 		})
 		o := &api.Node{}
@@ -174,7 +172,7 @@ func (c *cluster) startFirewall(n *node) {
 func (c *cluster) run(part func(context.Context) error, release func()) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
-	wg.Go(func() { part(ctx) })
+	wg.Go(func() { _ = part(ctx) })
 	stop = sync.OnceFunc(func() { cancel(); wg.Wait(); release() })
 	c.Cleanup(stop)
 
@@ -195,7 +193,7 @@ func (c *cluster) startPod(node int, workload api.Ref) *host {
 	uid := fmt.Sprint("pod", len(c.pods))
 	sandbox, err := n.network.Setup(c.Context(), uid, network.SandboxSpec{Hostname: uid})
 	must(c, err)
-	c.Cleanup(func() { n.network.Teardown(context.Background(), uid) })
+	c.Cleanup(func() { _ = n.network.Teardown(context.Background(), uid) })
 	must(c, n.AddPod(Pod{uid, workload}, sandbox.IP))
 	pod := c.listen(networktest.At(c, sandbox.Net), sandbox.IP, netpolicy.Endpoint{Workload: workload})
 	c.pods = append(c.pods, pod)
@@ -251,7 +249,9 @@ func (c *cluster) expose(pod *host) {
 		IP:    virtualIP.String(),
 		Ports: map[string]api.ServicePort{"p": {Port: 8000, NodePort: new(nodePort)}},
 	}
-	s.Effective.External, s.Effective.ExternalIP = new(true), externalIP.String()
+	s.Effective.External = new(true)
+	s.Effective.ExternalIP = externalIP.String()
+
 	if c.isIPv6 {
 		s.Effective.IPv6 = new(true)
 		s.Effective.ExternalIPv6 = c.translate(externalIP).String()
@@ -301,7 +301,7 @@ func (h *host) connect(to netip.Addr, port uint16, timeout time.Duration) string
 func (c *cluster) expect(want string, from *host, to netip.Addr, port uint16) {
 	c.Helper()
 
-	timeout := patience
+	timeout := testkit.Timeout
 	if want == dropped {
 		timeout = 300 * time.Millisecond
 	}
@@ -318,10 +318,13 @@ func (c *cluster) expect(want string, from *host, to netip.Addr, port uint16) {
 func (c *cluster) waitFor(want string, from *host, to netip.Addr, port uint16) {
 	c.Helper()
 
-	for end := time.Now().Add(patience); time.Now().Before(end) &&
-		from.connect(c.translate(to), port, time.Second) != want; {
-		time.Sleep(10 * time.Millisecond)
-	}
+	testkit.EventuallyNoError(c, fmt.Sprintf("a connection to %s port %d is %s", to, port, want), func() error {
+		if got := from.connect(c.translate(to), port, time.Second); got != want {
+			return fmt.Errorf("it is %s", got)
+		}
+
+		return nil
+	})
 
 	c.expect(want, from, to, port)
 }

@@ -3,7 +3,6 @@
 package access
 
 import (
-	"os"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -11,5 +10,5 @@ import (
 
 func TestMain(m *testing.M) {
 	testkit.Isolate()
-	os.Exit(m.Run())
+	testkit.Main(m)
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
@@ -84,7 +85,7 @@ func (n *testNode) start() {
 	n.interval = 50 * time.Millisecond
 	ctx, cancel := context.WithCancel(n.t.Context())
 	var wg sync.WaitGroup
-	wg.Go(func() { n.Run(ctx) })
+	wg.Go(func() { _ = n.Run(ctx) })
 	n.stop = sync.OnceFunc(func() { cancel(); wg.Wait(); n.Close() })
 	n.t.Cleanup(n.stop)
 }
@@ -102,16 +103,6 @@ func (n *testNode) setService(spec api.ExternalSpec) {
 	n.Reset([]*api.Service{s}, nil, fromServer)
 }
 
-func (n *testNode) await(what string, ok func() bool) {
-	n.t.Helper()
-
-	for deadline := time.Now().Add(20 * time.Second); !ok(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			n.t.Fatalf("%s: timeout until %s", n.Name, what)
-		}
-	}
-}
-
 func (n *testNode) countHeld() int {
 	var s api.NodeStatus
 	n.FillStatus(&s)
@@ -121,14 +112,14 @@ func (n *testNode) countHeld() int {
 
 func (n *testNode) awaitHeld(count int) {
 	n.t.Helper()
-	n.await(fmt.Sprintf("it holds %d addresses", count), func() bool { return n.countHeld() == count })
+	testkit.Eventually(n.t, fmt.Sprintf("%s holds %d addresses", n.Name, count), func() bool { return n.countHeld() == count })
 }
 
 func (n *testNode) awaitAnswer(from *testNode) {
 	n.t.Helper()
 
 	for _, address := range ofEdge.ExternalAddresses() {
-		n.await(fmt.Sprintf("%s answers at %s", from.Name, address), func() bool {
+		testkit.Eventually(n.t, fmt.Sprintf("%s answers at %s", from.Name, address), func() bool {
 			name, _, _ := n.Ask("tcp", netip.AddrPortFrom(address, 80).String(), 200*time.Millisecond)
 			return name == from.Name
 		})
@@ -152,7 +143,7 @@ func TestAddressMoves(t *testing.T) {
 	client.awaitAnswer(a)
 
 	for to, want := range map[string]string{"192.0.2.3:80": "192.0.2.1", "[fd00:1::3]:80": "fd00:1::1"} {
-		if _, source, err := a.Ask("tcp", to, 5*time.Second); source != want {
+		if _, source, err := a.Ask("tcp", to, testkit.Timeout); source != want {
 			t.Errorf("the holder connects from %q (%v), want %s", source, err, want)
 		}
 	}
@@ -175,7 +166,7 @@ func TestOutdatedHolderReleasesAddress(t *testing.T) {
 	a.conflicts.Store(0)
 	a.start()
 	a.setHolder(a, fromDisk)
-	a.await("it has probed twice", func() bool {
+	testkit.Eventually(a.t, "it has probed twice", func() bool {
 		if a.countHeld() > 0 {
 			t.Fatal("the previous holder took the address back")
 		}
@@ -239,24 +230,24 @@ func TestPortsOfTheNodeAreHidden(t *testing.T) {
 	a.awaitHeld(4)
 	a.Shell(t, "nft list ruleset | unshare -n nft -f -")
 
-	areRefused := func() bool {
+	areRefused := func(timeout time.Duration) bool {
 		return !slices.ContainsFunc([]string{
 			"192.0.2.100:22", "[fd00:1::100]:22", "192.0.2.101:80", "[fd00:1::101]:80",
 		}, func(address string) bool {
-			_, _, err := client.Ask("tcp", address, 5*time.Second)
+			_, _, err := client.Ask("tcp", address, timeout)
 			return !errors.Is(err, syscall.ECONNREFUSED)
 		})
 	}
-	if !areRefused() {
+	if !areRefused(testkit.Timeout) {
 		t.Error("a port of the node is not refused at an external address")
 	}
 
-	if _, _, err := client.Ask("tcp", net.JoinHostPort(a.IP.String(), "22"), 5*time.Second); err != nil {
+	if _, _, err := client.Ask("tcp", net.JoinHostPort(a.IP.String(), "22"), testkit.Timeout); err != nil {
 		t.Errorf("the node's own address: %v", err)
 	}
 
 	a.Shell(t, "nft flush ruleset; ip addr del 192.0.2.100/32 dev eth0")
-	a.await("the address and the rules are restored", areRefused)
+	testkit.Eventually(a.t, "the address and the rules are restored", func() bool { return areRefused(time.Second) })
 }
 
 func FuzzParse(f *testing.F) {

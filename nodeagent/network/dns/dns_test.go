@@ -19,18 +19,20 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 // start runs a server on a free loopback port.
 func start(t *testing.T, upstreams ...netip.AddrPort) *Server {
 	t.Helper()
 
-	s, err := Listen(Config{Address: netip.MustParseAddrPort("127.0.0.1:0"), Upstreams: upstreams})
+	s, err := Listen(Config{Address: netip.MustParseAddrPort(testkit.FreeAddress(t)), Upstreams: upstreams})
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	s.upstreams.timeout = 100 * time.Millisecond
 	s.startTimeout = 0
 	run(t, s)
 
@@ -101,7 +103,7 @@ func exchange(t *testing.T, s *Server, network, name string, typ uint16) *dns.Ms
 	t.Helper()
 	q := new(dns.Msg).SetQuestion(name, typ)
 
-	r, _, err := (&dns.Client{Net: network, Timeout: 5 * time.Second}).Exchange(q, s.Address().String())
+	r, _, err := (&dns.Client{Net: network, Timeout: testkit.Timeout}).Exchange(q, s.Address().String())
 	if err != nil {
 		t.Fatalf("%s %s: %v", network, name, err)
 	}
@@ -165,16 +167,18 @@ func TestNamesOfTheCluster(t *testing.T) {
 		{"example.com.", dns.TypeA, "REFUSED"},
 		{"notcluster.local.", dns.TypeA, "REFUSED"},
 	} {
-		for _, network := range []string{"udp", "tcp"} {
-			r := exchange(t, s, network, c.name, c.typ)
-			if got := text(r); got != c.want {
-				t.Errorf("%s %s %s: %s: want %s", network, c.name, dns.TypeToString[c.typ], got, c.want)
-			}
+		t.Run(dns.TypeToString[c.typ]+" "+c.name, func(t *testing.T) {
+			for _, network := range []string{"udp", "tcp"} {
+				r := exchange(t, s, network, c.name, c.typ)
+				if got := text(r); got != c.want {
+					t.Errorf("%s: got %s, want %s", network, got, c.want)
+				}
 
-			if strings.HasSuffix(c.name, ".cluster.local.") && len(r.Answer) == 0 && len(r.Ns) != 1 {
-				t.Errorf("%s: the negative answer has no SOA record", c.name)
+				if strings.HasSuffix(c.name, ".cluster.local.") && len(r.Answer) == 0 && len(r.Ns) != 1 {
+					t.Errorf("%s: the negative answer has no SOA record", network)
+				}
 			}
-		}
+		})
 	}
 }
 
@@ -216,7 +220,7 @@ func TestChangesAreSeen(t *testing.T) {
 		t.Helper()
 
 		if got := text(exchange(t, s, "udp", name, dns.TypeA)); got != want {
-			t.Errorf("%s: %s: want %s", name, got, want)
+			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
 	}
 	put(service("bank", "db", "db", "10.96.0.20"))
@@ -255,34 +259,44 @@ func upstreamServer(t *testing.T, ip string) netip.AddrPort {
 
 			r := new(dns.Msg).SetReply(q)
 			r.Answer = []dns.RR{newA(q.Question[0].Name, netip.MustParseAddr(ip))}
-			w.WriteMsg(r)
+			_ = w.WriteMsg(r)
 		}),
 	}
-	go server.ActivateAndServe()
+	go func() { _ = server.ActivateAndServe() }()
 	t.Cleanup(func() { conn.Close() })
 
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort()
 }
 
-func TestOthersAreAsked(t *testing.T) {
+func TestOtherNamesAreForwarded(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for the timeout of a silent server")
+	t.Parallel()
+
 	s := start(t, upstreamServer(t, ""), upstreamServer(t, "198.51.100.7"))
 	fill(s)
 
-	begun := time.Now()
-	if got := text(exchange(t, s, "udp", "example.com.", dns.TypeA)); got != "NOERROR ; 198.51.100.7" {
-		t.Errorf("%s after %s", got, time.Since(begun))
+	if got, want := text(exchange(t, s, "udp", "example.com.", dns.TypeA)), "NOERROR ; 198.51.100.7"; got != want {
+		t.Errorf("got %s, want the answer of the second server, %s", got, want)
 	}
 
-	// A name of the cluster stays inside.
 	if got := text(exchange(t, s, "udp", "nobody.shop.svc.cluster.local.", dns.TypeA)); got != "NXDOMAIN" {
-		t.Error(got)
+		t.Errorf("got %s for a name of the cluster, want NXDOMAIN", got)
+	}
+}
+
+// The resolver gives up after forwardTimeout, however many servers are left.
+func TestSilentServersCauseServerFailure(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for the timeouts of silent servers")
+	t.Parallel()
+
+	var servers []netip.AddrPort
+	for range forwardTimeout / upstreamTimeout {
+		servers = append(servers, upstreamServer(t, ""))
 	}
 
-	silent := start(t, upstreamServer(t, ""))
-	begun = time.Now()
-	got := text(exchange(t, silent, "udp", "example.com.", dns.TypeA))
-	if got != "SERVFAIL" || time.Since(begun) > forwardTimeout {
-		t.Errorf("%s after %s", got, time.Since(begun))
+	s := start(t, append(servers, upstreamServer(t, "198.51.100.7"))...)
+	if got := text(exchange(t, s, "udp", "example.com.", dns.TypeA)); got != "SERVFAIL" {
+		t.Errorf("got %s, want SERVFAIL before the last server is asked", got)
 	}
 }
 
@@ -344,8 +358,8 @@ func TestNeverAsksItself(t *testing.T) {
 }
 
 // Queries that arrive while the agent restarts are answered by its next server.
-func TestQuestionsWaitForTheNextServer(t *testing.T) {
-	sockets, err := Bind(netip.MustParseAddrPort("127.0.0.1:0"))
+func TestQueriesWaitForTheNextServer(t *testing.T) {
+	sockets, err := Bind(netip.MustParseAddrPort(testkit.FreeAddress(t)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -361,7 +375,7 @@ func TestQuestionsWaitForTheNextServer(t *testing.T) {
 
 	answers := make(chan string, 2)
 	for _, network := range []string{"udp", "tcp"} {
-		c, err := dns.DialTimeout(network, at, time.Second)
+		c, err := dns.DialTimeout(network, at, testkit.Timeout)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -393,7 +407,7 @@ func TestQuestionsWaitForTheNextServer(t *testing.T) {
 	}
 }
 
-func TestTakenPortNamesTheWayOut(t *testing.T) {
+func TestTakenPortErrorHasAdvice(t *testing.T) {
 	s := start(t)
 	_, err := Listen(Config{Address: s.Address()})
 	if err == nil || !strings.Contains(err.Error(), "another DNS server") {
@@ -402,8 +416,9 @@ func TestTakenPortNamesTheWayOut(t *testing.T) {
 }
 
 func TestFiles(t *testing.T) {
-	if got, want := ResolvConf("shop", netip.MustParseAddr("169.254.1.1")),
-		"search shop.svc.cluster.local svc.cluster.local cluster.local\nnameserver 169.254.1.1\noptions ndots:5\n"; got != want {
+	const want = "search shop.svc.cluster.local svc.cluster.local cluster.local\n" +
+		"nameserver 169.254.1.1\noptions ndots:5\n"
+	if got := ResolvConf("shop", netip.MustParseAddr("169.254.1.1")); got != want {
 		t.Errorf("resolv.conf: %q: want %q", got, want)
 	}
 
@@ -417,7 +432,10 @@ func TestFiles(t *testing.T) {
 		t.Errorf("no file: %v, %v", got, err)
 	}
 
-	os.WriteFile(path, []byte("# by hand\nsearch example.com\nnameserver 192.0.2.53\nnameserver 2001:db8::53\n"), 0o644)
+	const content = "# by hand\nsearch example.com\nnameserver 192.0.2.53\nnameserver 2001:db8::53\n"
+	if err := os.WriteFile(path, []byte(content), 0o644); err != nil {
+		t.Fatal(err)
+	}
 
 	if got, err := Upstreams(path); err != nil || fmt.Sprint(got) != "[192.0.2.53:53 [2001:db8::53]:53]" {
 		t.Errorf("%v, %v", got, err)

@@ -9,11 +9,13 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestAnswerNeedsSuccessOfResolved(t *testing.T) {
 	s, err := Listen(Config{
-		Address:   netip.MustParseAddrPort("127.0.0.1:0"),
+		Address:   netip.MustParseAddrPort(testkit.FreeAddress(t)),
 		Upstreams: []netip.AddrPort{upstreamServer(t, "198.18.0.1")},
 		Resolved:  func(netip.Addr, string, []netip.Addr, time.Duration) error { return errors.New("no firewall") },
 	})

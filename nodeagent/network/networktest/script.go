@@ -6,11 +6,15 @@ import (
 	"fmt"
 	"os/exec"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // Shell runs a script in the machine's network namespace, and returns its output.
 func (m *Machine) Shell(t testing.TB, format string, args ...any) string {
 	t.Helper()
+	testkit.Require(t, testkit.Program("ip", "nft"))
+
 	script := fmt.Sprintf(format, args...)
 
 	var out []byte

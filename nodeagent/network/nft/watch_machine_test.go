@@ -5,7 +5,6 @@ package nft
 import (
 	"context"
 	"errors"
-	"os"
 	"sync"
 	"testing"
 	"time"
@@ -16,7 +15,7 @@ import (
 
 func TestMain(m *testing.M) {
 	testkit.Isolate()
-	os.Exit(m.Run())
+	testkit.Main(m)
 }
 
 func TestWatchReportsAtStartAndDuringConstantChanges(t *testing.T) {
@@ -33,7 +32,7 @@ func TestWatchReportsAtStartAndDuringConstantChanges(t *testing.T) {
 
 	defer ours.Close()
 	defer theirs.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
@@ -49,7 +48,9 @@ func TestWatchReportsAtStartAndDuringConstantChanges(t *testing.T) {
 	const want = 5
 	calls := 0
 	err := ours.Watch(ctx, func() {
-		switch calls++; calls {
+		calls++
+
+		switch calls {
 		case 1:
 			wg.Go(keepChanging)
 		case want:

@@ -19,12 +19,12 @@ import (
 
 // fakeKernel stores rules like the real kernel, and can be made to fail.
 type fakeKernel struct {
-	left    Ruleset // by an earlier run
-	there   bool
-	reading time.Duration // how long it takes to read the table
-	sets    map[string]map[string]string
-	failing error
-	touched chan struct{} // by others, until the next look
+	left     Ruleset // by an earlier run
+	hasTable bool
+	reading  time.Duration // how long it takes to read the table
+	sets     map[string]map[string]string
+	failing  error
+	touched  chan struct{} // by others, until the next look
 
 	replaced, updated int
 	swept             []bool // whether a UDP flow to gone was found stale, per sweep
@@ -33,7 +33,7 @@ type fakeKernel struct {
 
 var gone = netip.MustParseAddrPort("10.244.2.9:8080")
 
-func (k *fakeKernel) read() (Ruleset, bool, error) { return k.left, k.there, nil }
+func (k *fakeKernel) read() (Ruleset, bool, error) { return k.left, k.hasTable, nil }
 
 func (k *fakeKernel) replace(rules Ruleset, _ settings) error {
 	if k.failing != nil {
@@ -41,7 +41,7 @@ func (k *fakeKernel) replace(rules Ruleset, _ settings) error {
 	}
 
 	k.replaced++
-	k.there = true
+	k.hasTable = true
 	k.sets = elementsOf(contents(rules, testNode.ranges))
 
 	return nil
@@ -58,7 +58,7 @@ func (k *fakeKernel) update(d delta) error {
 	return nil
 }
 
-func (k *fakeKernel) exists() (bool, error) { return k.there, nil }
+func (k *fakeKernel) exists() (bool, error) { return k.hasTable, nil }
 
 func (k *fakeKernel) intact(rules Ruleset) (bool, error) {
 	time.Sleep(k.reading)
@@ -231,7 +231,7 @@ func TestAppliedFollowsTheKernel(t *testing.T) {
 	})
 }
 
-func TestAppliedIsToldAgainAndNewestOnly(t *testing.T) {
+func TestOnlyTheNewestRevisionIsReportedAgain(t *testing.T) {
 	k := &fakeKernel{}
 	loop(t, k, func(p *Proxy, applied *[]int64) {
 		var down atomic.Bool
@@ -258,7 +258,7 @@ func TestAppliedIsToldAgainAndNewestOnly(t *testing.T) {
 		pass(p, 2*retryDelay)
 
 		if !slices.Equal(*applied, []int64{14}) {
-			t.Fatalf("applied %v", *applied)
+			t.Fatalf("applied %v, want [14]", *applied)
 		}
 	})
 }
@@ -284,7 +284,7 @@ func TestTouchedTableIsReplaced(t *testing.T) {
 			t.Fatal("a touched table was not replaced")
 		}
 
-		k.touched <- struct{}{} // and nobody says so
+		k.touched <- struct{}{} // without an event
 		pass(p, nft.CheckInterval)
 
 		if k.replaced != was+2 {
@@ -299,28 +299,30 @@ func TestSecondDamageIsRepairedSoon(t *testing.T) {
 	const reading = 2 * time.Second // on a slow machine
 	for what, damage := range map[string]func(k *fakeKernel){
 		"flush of all rules": func(k *fakeKernel) {
-			k.there = false
+			k.hasTable = false
 			k.sets = nil
 		},
 		"flush of a map": func(k *fakeKernel) { clear(k.sets["random12"]) },
 	} {
-		k := &fakeKernel{reading: reading}
-		loop(t, k, func(p *Proxy, _ *[]int64) {
-			p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints(pod1)}, 7)
-			synctest.Wait()
+		t.Run(what, func(t *testing.T) {
+			k := &fakeKernel{reading: reading}
+			loop(t, k, func(p *Proxy, _ *[]int64) {
+				p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints(pod1)}, 7)
+				synctest.Wait()
 
-			for range 3 {
-				was := k.replaced
-				damage(k)
-				k.watch <- struct{}{}
-				pass(p, 2*reading)
+				for range 3 {
+					was := k.replaced
+					damage(k)
+					k.watch <- struct{}{}
+					pass(p, 2*reading)
 
-				if k.replaced != was+1 {
-					t.Errorf("%s: repaired %d times within %s", what, k.replaced-was, 2*reading)
+					if k.replaced != was+1 {
+						t.Errorf("repaired %d times within %s, want once", k.replaced-was, 2*reading)
+					}
+
+					pass(p, time.Second)
 				}
-
-				pass(p, time.Second)
-			}
+			})
 		})
 	}
 }
@@ -336,7 +338,7 @@ func TestLostPodIsSwept(t *testing.T) {
 		pass(p, time.Second)
 
 		if !slices.Equal(k.swept, []bool{false, true}) {
-			t.Fatalf("swept %v", k.swept)
+			t.Fatalf("got the sweeps %v, want [false true]", k.swept)
 		}
 
 		s := dnsService()
@@ -359,7 +361,7 @@ func TestRestartKeepsSlots(t *testing.T) {
 		slots[i] = []netip.AddrPort{pod1, gone}[i/6] // as history had it
 	}
 
-	k := &fakeKernel{there: true, left: Ruleset{f: {Slots: slots}}}
+	k := &fakeKernel{hasTable: true, left: Ruleset{f: {Slots: slots}}}
 	loop(t, k, func(p *Proxy, _ *[]int64) {
 		if k.replaced != 0 {
 			t.Fatal("replaced the table of the earlier run without knowing better")
@@ -391,32 +393,34 @@ func TestRestartKeepsSlots(t *testing.T) {
 func TestKernelRulesAreNewerThanSavedServices(t *testing.T) {
 	newer := planner{}.planService(dnsService(), []*api.Endpoints{dnsEndpoints(pod1, pod2)}, nil)
 	left := func() *fakeKernel {
-		return &fakeKernel{there: true, left: newer, sets: elementsOf(contents(newer, testNode.ranges))}
+		return &fakeKernel{hasTable: true, left: newer, sets: elementsOf(contents(newer, testNode.ranges))}
 	}
 	for name, tc := range map[string]struct {
 		then func(k *fakeKernel, p *Proxy)
 		want int // replaced
 	}{
 		"nothing else is known":   {func(*fakeKernel, *Proxy) {}, 0},
-		"somebody looks":          {func(k *fakeKernel, p *Proxy) { k.watch <- struct{}{} }, 0},
-		"somebody takes it away":  {func(k *fakeKernel, p *Proxy) { clear(k.sets); k.watch <- struct{}{} }, 1},
-		"a server says otherwise": {func(k *fakeKernel, p *Proxy) { p.Reset([]*api.Service{dnsService()}, nil, 9) }, 1},
+		"another table changes":   {func(k *fakeKernel, p *Proxy) { k.watch <- struct{}{} }, 0},
+		"the table is flushed":    {func(k *fakeKernel, p *Proxy) { clear(k.sets); k.watch <- struct{}{} }, 1},
+		"a server sends services": {func(k *fakeKernel, p *Proxy) { p.Reset([]*api.Service{dnsService()}, nil, 9) }, 1},
 	} {
-		k := left()
-		loop(t, k, func(p *Proxy, applied *[]int64) {
-			p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints()}, 0)
-			synctest.Wait()
+		t.Run(name, func(t *testing.T) {
+			k := left()
+			loop(t, k, func(p *Proxy, applied *[]int64) {
+				p.Reset([]*api.Service{dnsService()}, []*api.Endpoints{dnsEndpoints()}, 0)
+				synctest.Wait()
 
-			if k.replaced != 0 || len(*applied) > 0 {
-				t.Errorf("%s: replaced %d times, applied %v, by what is remembered", name, k.replaced, *applied)
-			}
+				if k.replaced != 0 || len(*applied) > 0 {
+					t.Errorf("saved services caused %d replacements and the revisions %v, want none", k.replaced, *applied)
+				}
 
-			tc.then(k, p)
-			pass(p, time.Minute)
+				tc.then(k, p)
+				pass(p, time.Minute)
 
-			if k.replaced != tc.want {
-				t.Errorf("%s: replaced %d times, want %d", name, k.replaced, tc.want)
-			}
+				if k.replaced != tc.want {
+					t.Errorf("replaced %d times, want %d", k.replaced, tc.want)
+				}
+			})
 		})
 	}
 }

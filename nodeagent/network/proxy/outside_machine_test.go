@@ -5,10 +5,12 @@ package proxy
 import (
 	"errors"
 	"net/netip"
+	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
@@ -16,13 +18,15 @@ func requireRefused(t *testing.T, from *networktest.Machine, addresses ...string
 	t.Helper()
 
 	for _, address := range addresses {
-		if name, _, err := from.Ask("tcp", address, answerTimeout); !errors.Is(err, syscall.ECONNREFUSED) {
+		if name, _, err := from.Ask("tcp", address, testkit.Timeout); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("%s is answered by %q (%v), want a refusal", address, name, err)
 		}
 	}
 }
 
 func TestClientAddressIsKept(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 2)
 	n := c.nodes[0]
 	near := n.pod(t, "near")
@@ -52,6 +56,8 @@ func TestClientAddressIsKept(t *testing.T) {
 }
 
 func TestNodePortsAnswerAtChosenAddresses(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	n.Shell(t, "for i in 100 110 200; do ip addr add 192.0.2.$i/32 dev eth0; done")
@@ -69,6 +75,8 @@ func TestNodePortsAnswerAtChosenAddresses(t *testing.T) {
 }
 
 func TestServicesHaveIPv6(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	n.Shell(t, "ip addr add fd00:1::1/64 dev eth0 nodad; ip addr add fd00:1::100/128 dev eth0 nodad preferred_lft 0")
@@ -82,7 +90,10 @@ func TestServicesHaveIPv6(t *testing.T) {
 	}
 
 	// Nodes need their link-local address to find the neighbours to which they forward.
-	n.Shell(t, "for i in $(seq 100); do ip addr show eth0 | grep -q tentative || break; sleep 0.1; done")
+	testkit.Eventually(t, "no address is tentative", func() bool {
+		return !strings.Contains(n.Shell(t, "ip addr show eth0"), "tentative")
+	})
+
 	a := n.pod(t, "a")
 	b := n.pod(t, "b")
 	client := n.pod(t, "client")
@@ -103,7 +114,7 @@ func TestServicesHaveIPv6(t *testing.T) {
 	} {
 		for _, protocol := range []string{"tcp", "udp"} {
 			by, clients := answers(t, path.from, protocol, path.to, 40)
-			if len(by) != 2 || path.seen != "" && !clients[path.seen] {
+			if len(by) != 2 || (path.seen != "" && !clients[path.seen]) {
 				t.Errorf("%s to %s from %s: %v saw %v", protocol, path.to, path.from.Name, by, clients)
 			}
 		}

@@ -9,8 +9,12 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -22,13 +26,12 @@ import (
 	mdns "github.com/miekg/dns"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
-
-const answerTimeout = 2 * time.Second
 
 // cluster has nodes, each with a proxy and a resolver, and one machine outside of the
 // cluster.
@@ -57,7 +60,7 @@ func newCluster(t testing.TB, nodes int) *cluster {
 	for i, m := range machines[:nodes] {
 		n := &clusterNode{Machine: m, applied: make(chan int64, 100)}
 		n.cfg = Config{
-			Log:      hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: testWriter{t}}),
+			Log:      hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: t.Output()}),
 			Node:     m.Name,
 			Pods:     testNode.pods,
 			Services: testNode.services,
@@ -69,20 +72,20 @@ func newCluster(t testing.TB, nodes int) *cluster {
 		o.Effective.Subnet = n.cfg.Subnet.String()
 		o.Status.Address = m.IP.String()
 		objects = append(objects, o)
-		var err1, err2, err3 error
+		var networkErr, proxyErr, dnsErr error
 		n.Do(func() {
-			n.network, err1 = network.Open(network.Config{
+			n.network, networkErr = network.Open(network.Config{
 				RunDir:   t.TempDir(),
 				DataDir:  t.TempDir(),
 				Node:     m.Name,
 				Subnet:   n.cfg.Subnet,
 				Services: n.cfg.Services,
 			})
-			n.proxy, err2 = Open(n.cfg)
-			n.dns, err3 = dns.Listen(dns.Config{Address: netip.AddrPortFrom(network.DefaultGateway, 53)})
+			n.proxy, proxyErr = Open(n.cfg)
+			n.dns, dnsErr = dns.Listen(dns.Config{Address: netip.AddrPortFrom(network.DefaultGateway, 53)})
 		})
 
-		if err := errors.Join(err1, err2, err3); err != nil {
+		if err := errors.Join(networkErr, proxyErr, dnsErr); err != nil {
 			t.Fatal(err)
 		}
 
@@ -99,10 +102,10 @@ func newCluster(t testing.TB, nodes int) *cluster {
 
 		t.Cleanup(func() {
 			for uid := range n.network.Pods() {
-				n.network.Teardown(context.Background(), uid)
+				_ = n.network.Teardown(context.Background(), uid)
 			}
 
-			n.network.Teardown(context.Background(), network.ProbeUID)
+			_ = n.network.Teardown(context.Background(), network.ProbeUID)
 			n.network.Close()
 		})
 		t.Cleanup(n.proxy.Close)
@@ -181,7 +184,8 @@ func (c *cluster) serveDraining(t testing.TB, spec api.ServiceSpec, pods, draini
 	}
 
 	_, known := c.services[spec.App]
-	c.services[spec.App], c.endpoints[spec.App] = s, e
+	c.services[spec.App] = s
+	c.endpoints[spec.App] = e
 	c.revision++
 	for _, n := range c.nodes {
 		for _, sink := range []mirror.ServiceSink{n.proxy, n.dns} {
@@ -210,14 +214,9 @@ func (c *cluster) serveDraining(t testing.TB, spec api.ServiceSpec, pods, draini
 func (n *clusterNode) wait(t testing.TB, revision int64) {
 	t.Helper()
 
-	for late := time.After(10 * time.Second); ; {
-		select {
-		case got := <-n.applied:
-			if got >= revision {
-				return
-			}
-		case <-late:
-			t.Fatalf("%s: revision %d is not applied", n.Name, revision)
+	for {
+		if testkit.Receive(t, n.Name+" applies a revision", n.applied) >= revision {
+			return
 		}
 	}
 }
@@ -246,7 +245,7 @@ func answers(
 	by = map[string]int{}
 	clients = map[string]bool{}
 	for range n {
-		name, client, err := from.Ask(network, address, answerTimeout)
+		name, client, err := from.Ask(network, address, testkit.Timeout)
 		if err != nil {
 			t.Fatalf("%s %s from %s: %v, after %v", network, address, from.Name, err, by)
 		}
@@ -259,6 +258,8 @@ func answers(
 }
 
 func TestServiceReachesPods(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 2)
 	n1 := c.nodes[0]
 	n2 := c.nodes[1]
@@ -315,6 +316,9 @@ func TestServiceReachesPods(t *testing.T) {
 // nftables.service loads them at boot. If nft cannot load one table, it loads none, and
 // the machine has no firewall.
 func TestSavedRulesCanBeLoaded(t *testing.T) {
+	testkit.Require(t, testkit.Program("nft", "unshare"))
+	t.Parallel()
+
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	a := n.pod(t, "a")
@@ -361,6 +365,8 @@ func TestSavedRulesCanBeLoaded(t *testing.T) {
 }
 
 func TestStickyClients(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 2)
 	pods := []*clusterPod{c.nodes[0].pod(t, "a"), c.nodes[1].pod(t, "b"), c.nodes[1].pod(t, "d")}
 	spec := webSpec()
@@ -398,14 +404,56 @@ func TestStickyClients(t *testing.T) {
 	}
 }
 
+// dialOnce opens a TCP connection, and reads the answer of a pod. It fails if the machine had to repeat the
+// SYN, which delays a client by a second. Unlike the duration, that does not depend on the load.
+func dialOnce(t *testing.T, from *networktest.Machine, address string) error {
+	before := countRepeatedSYNs(t, from)
+	_, _, err := from.Ask("tcp", address, testkit.Timeout)
+
+	if repeated := countRepeatedSYNs(t, from) - before; repeated > 0 {
+		return fmt.Errorf("%d repeated SYNs, and then the result %v", repeated, err)
+	}
+
+	return err
+}
+
+// countRepeatedSYNs returns the counter TCPSynRetrans of a machine.
+func countRepeatedSYNs(t *testing.T, m *networktest.Machine) int {
+	return readCounter(t, m, "netstat", "TCPSynRetrans")
+}
+
+// readCounter returns a counter from a file in /proc/net of a machine. Lines with names alternate with their values.
+func readCounter(t *testing.T, m *networktest.Machine, file, name string) int {
+	t.Helper()
+
+	var text []byte
+	var err error
+	m.Do(func() { text, err = os.ReadFile("/proc/thread-self/net/" + file) })
+
+	lines := strings.Split(string(text), "\n")
+	for i, line := range lines {
+		if column := slices.Index(strings.Fields(line), name); column >= 0 {
+			if count, err := strconv.Atoi(strings.Fields(lines[i+1])[column]); err == nil {
+				return count
+			}
+		}
+	}
+
+	t.Fatalf("/proc/net/%s has no counter %s (%v)", file, name, err)
+
+	return 0
+}
+
 func TestNoEndpointsIsRefusedAtOnce(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	client := n.pod(t, "client")
 	c.serve(t, webSpec())
 	nodePort := net.JoinHostPort(n.IP.String(), "30080")
 
-	_, _, err := n.Ask("udp", vip, answerTimeout)
+	_, _, err := n.Ask("udp", vip, testkit.Timeout)
 	if !errors.Is(err, syscall.EPERM) { // no ICMP error reaches the sender itself
 		t.Errorf("udp from the node: %v", err)
 	}
@@ -420,14 +468,12 @@ func TestNoEndpointsIsRefusedAtOnce(t *testing.T) {
 		{c.outside, nodePort},
 		{client.Machine, nodePort},
 	} {
-		begun := time.Now()
-		_, err := try.from.Dial("tcp", try.to, answerTimeout)
-		if !errors.Is(err, syscall.ECONNREFUSED) || time.Since(begun) > time.Second {
-			t.Errorf("%s to %s: %v after %s", try.from.Name, try.to, err, time.Since(begun))
+		if err := dialOnce(t, try.from, try.to); !errors.Is(err, syscall.ECONNREFUSED) {
+			t.Errorf("%s to %s: got %v, want a refusal of the first SYN", try.from.Name, try.to, err)
 		}
 	}
 
-	if _, _, err := client.Ask("udp", vip, answerTimeout); !errors.Is(err, syscall.ECONNREFUSED) {
+	if _, _, err := client.Ask("udp", vip, testkit.Timeout); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("udp: %v", err)
 	}
 
@@ -441,6 +487,8 @@ func TestNoEndpointsIsRefusedAtOnce(t *testing.T) {
 // TestDrainLosesNothing replaces the pods of a service while clients connect. No
 // connection fails, and none reaches a draining pod after the change is applied.
 func TestDrainLosesNothing(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 2)
 	n1 := c.nodes[0]
 	n2 := c.nodes[1]
@@ -449,21 +497,21 @@ func TestDrainLosesNothing(t *testing.T) {
 	c.serve(t, webSpec(), old...)
 
 	// One connection stays open across everything that follows.
-	kept, err := client.Dial("tcp", vip, answerTimeout)
+	kept, err := client.Dial("tcp", vip, testkit.Timeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer kept.Close()
 
-	owner, _, err := networktest.Answer(kept, answerTimeout)
+	owner, _, err := networktest.Answer(kept, testkit.Timeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	var wg sync.WaitGroup
-	var count, failed atomic.Int64
+	var finished [3]atomic.Int64 // connections of each client
 	stop := make(chan struct{})
-	load := func(from *networktest.Machine, address string) {
+	load := func(count *atomic.Int64, from *networktest.Machine, address string) {
 		wg.Go(func() {
 			from.Do(func() {
 				for {
@@ -473,33 +521,34 @@ func TestDrainLosesNothing(t *testing.T) {
 					default:
 					}
 
-					conn, err := net.DialTimeout("tcp", address, answerTimeout)
+					conn, err := net.DialTimeout("tcp", address, testkit.Timeout)
 					if err == nil {
-						_, _, err = networktest.Answer(conn, answerTimeout)
+						_, _, err = networktest.Answer(conn, testkit.Timeout)
 						conn.Close()
 					}
 
 					count.Add(1)
 
 					if err != nil {
-						failed.Add(1)
 						t.Errorf("%s: %v", address, err)
 					}
 				}
 			})
 		})
 	}
-	load(client.Machine, vip)
-	load(c.outside, net.JoinHostPort(n2.IP.String(), "30080"))
-	load(n1.Machine, vip)
+	load(&finished[0], client.Machine, vip)
+	load(&finished[1], c.outside, net.JoinHostPort(n2.IP.String(), "30080"))
+	load(&finished[2], n1.Machine, vip)
 
 	for round := range 5 {
 		next := []*clusterPod{n1.pod(t, fmt.Sprintf("a%d", round+1)), n2.pod(t, fmt.Sprintf("b%d", round+1))}
 		c.serve(t, webSpec(), append(old[:2:2], next...)...)
 		c.serveDraining(t, webSpec(), next, old)
-		// Applied: no new connection comes. Those that came before get the time to
-		// be accepted, as a server that shuts down well would take it.
-		time.Sleep(200 * time.Millisecond)
+		// No new connection reaches the old pods now. Those that are open may finish.
+		for i := range finished {
+			before := finished[i].Load()
+			testkit.Eventually(t, "the open connection ends", func() bool { return finished[i].Load() > before })
+		}
 
 		for _, p := range old {
 			if p.name != owner {
@@ -520,7 +569,7 @@ func TestDrainLosesNothing(t *testing.T) {
 
 	close(stop)
 	wg.Wait()
-	kept.SetDeadline(time.Now().Add(answerTimeout))
+	kept.SetDeadline(time.Now().Add(testkit.Timeout))
 
 	if _, err := fmt.Fprintln(kept, "still there"); err != nil {
 		t.Error(err)
@@ -529,26 +578,26 @@ func TestDrainLosesNothing(t *testing.T) {
 	if _, err := io.ReadFull(kept, make([]byte, 11)); err != nil {
 		t.Errorf("the open connection broke: %v", err)
 	}
-
-	t.Logf("%d connections, %d failed", count.Load(), failed.Load())
 }
 
 // A UDP client that keeps its port, and a TCP client that repeats its SYN, reach another
 // pod when theirs is gone.
 func TestRemovedEndpointIsForgotten(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 2)
 	a := c.nodes[0].pod(t, "a")
 	b := c.nodes[1].pod(t, "b")
 	client := c.nodes[0].pod(t, "client")
 	c.serve(t, webSpec(), a)
 
-	u, err := client.Dial("udp", vip, answerTimeout)
+	u, err := client.Dial("udp", vip, testkit.Timeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer u.Close()
 
-	if name, _, err := networktest.Answer(u, answerTimeout); err != nil || name != "a" {
+	if name, _, err := networktest.Answer(u, testkit.Timeout); err != nil || name != "a" {
 		t.Fatalf("%q, %v", name, err)
 	}
 
@@ -557,32 +606,31 @@ func TestRemovedEndpointIsForgotten(t *testing.T) {
 	c.serve(t, webSpec(), dead)
 	opened := make(chan error, 1)
 	go func() {
-		_, _, err := client.Ask("tcp", vip, 10*time.Second)
+		_, _, err := client.Ask("tcp", vip, testkit.Timeout)
 		opened <- err
 	}()
-	time.Sleep(200 * time.Millisecond) // the SYN is on its way
+	testkit.Eventually(t, "a SYN was lost", func() bool { return countRepeatedSYNs(t, client.Machine) > 0 })
 	c.serve(t, webSpec(), b)
 
 	if err := <-opened; err != nil {
 		t.Errorf("the connection did not find the living pod: %v", err)
 	}
 
-	for begun := time.Now(); ; {
-		name, _, err := networktest.Answer(u, 200*time.Millisecond)
-		if name == "b" {
-			break
+	testkit.EventuallyNoError(t, "UDP reaches the new pod", func() error {
+		if name, _, err := networktest.Answer(u, 200*time.Millisecond); name != "b" {
+			return fmt.Errorf("got an answer of %q (%v), want b", name, err)
 		}
 
-		if time.Since(begun) > answerTimeout {
-			t.Fatalf("udp still goes to %q: %v", name, err)
-		}
-	}
+		return nil
+	})
 }
 
 // TestDeadNodeIsLeftBehind disconnects a node while clients connect through another one.
 // After the endpoints are updated, every connection succeeds, including those that were
 // being opened to the dead node.
 func TestDeadNodeIsLeftBehind(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 2)
 	n1 := c.nodes[0]
 	n2 := c.nodes[1]
@@ -602,15 +650,18 @@ func TestDeadNodeIsLeftBehind(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	before := readCounter(t, client.Machine, "snmp", "ActiveOpens")
 	opening := make(chan error)
 	for range 8 { // about half of them to the dead node
 		go func() {
-			_, _, err := client.Ask("tcp", vip, 10*time.Second)
+			_, _, err := client.Ask("tcp", vip, testkit.Timeout)
 			opening <- err
 		}()
 	}
 
-	time.Sleep(300 * time.Millisecond)
+	testkit.Eventually(t, "all connections have begun", func() bool {
+		return readCounter(t, client.Machine, "snmp", "ActiveOpens") >= before+8
+	})
 	c.nodes = c.nodes[:1] // the other node cannot confirm new endpoints
 	c.serve(t, webSpec(), a)
 
@@ -625,9 +676,8 @@ func TestDeadNodeIsLeftBehind(t *testing.T) {
 			from *networktest.Machine
 			to   string
 		}{{client.Machine, vip}, {c.outside, net.JoinHostPort(n1.IP.String(), "30080")}} {
-			begun := time.Now()
-			if _, _, err := try.from.Ask("tcp", try.to, answerTimeout); err != nil || time.Since(begun) > time.Second {
-				t.Fatalf("%s: %v after %s", try.to, err, time.Since(begun))
+			if err := dialOnce(t, try.from, try.to); err != nil {
+				t.Fatalf("%s to %s: got %v, want that a pod answers the first SYN", try.from.Name, try.to, err)
 			}
 		}
 	}
@@ -635,6 +685,8 @@ func TestDeadNodeIsLeftBehind(t *testing.T) {
 
 // The table is restored if another program deletes it or parts of it.
 func TestTouchedTableIsRepaired(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	a := n.pod(t, "a")
@@ -659,24 +711,18 @@ func TestTouchedTableIsRepaired(t *testing.T) {
 			t.Fatalf("%s: %v", what, err)
 		}
 
-		begun := time.Now()
-		for {
-			if _, _, err := client.Ask("tcp", vip, 100*time.Millisecond); err == nil {
-				break
-			}
-
-			if time.Since(begun) > 5*time.Second {
-				t.Fatalf("%s: not repaired", what)
-			}
-		}
-
-		t.Logf("%s: answers again after %s", what, time.Since(begun).Round(time.Millisecond))
+		testkit.EventuallyNoError(t, "the service answers after the loss of the "+what, func() error {
+			_, _, err := client.Ask("tcp", vip, time.Second)
+			return err
+		})
 	}
 }
 
 // A new proxy adopts the table of the previous one. It changes nothing until it has the
 // services, and slots keep their pods.
 func TestRestartKeepsServing(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	client := n.pod(t, "client")
@@ -742,6 +788,8 @@ func TestRestartKeepsServing(t *testing.T) {
 }
 
 func TestPodsLeaveTheCluster(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 1)
 	client := c.nodes[0].pod(t, "client")
 	c.outside.Serve(t, "world", 443)
@@ -753,6 +801,8 @@ func TestPodsLeaveTheCluster(t *testing.T) {
 }
 
 func TestNamesResolveInPods(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	a := n.pod(t, "a")
@@ -764,7 +814,7 @@ func TestNamesResolveInPods(t *testing.T) {
 		var reply *mdns.Msg
 		var err error
 		client.Do(func() {
-			reply, _, err = (&mdns.Client{Net: network, Timeout: answerTimeout}).Exchange(q, "169.254.1.1:53")
+			reply, _, err = (&mdns.Client{Net: network, Timeout: testkit.Timeout}).Exchange(q, "169.254.1.1:53")
 		})
 
 		if err != nil {
@@ -777,17 +827,15 @@ func TestNamesResolveInPods(t *testing.T) {
 	}
 }
 
-type testWriter struct{ t testing.TB }
-
-func (w testWriter) Write(b []byte) (int, error) { w.t.Log(string(b)); return len(b), nil }
-
 // Senders of syslog and NetFlow keep their port, and may start before the service exists.
 func TestEarlyUDPClientReachesNewNodePort(t *testing.T) {
+	t.Parallel()
+
 	c := newCluster(t, 2)
 	a := c.nodes[0].pod(t, "a")
 	c.serve(t, api.ServiceSpec{App: "other"}) // creates the table, which turns on connection tracking
 
-	u, err := c.nodes[1].Dial("udp", netip.AddrPortFrom(c.nodes[0].IP, 30080).String(), answerTimeout)
+	u, err := c.nodes[1].Dial("udp", netip.AddrPortFrom(c.nodes[0].IP, 30080).String(), testkit.Timeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -799,11 +847,8 @@ func TestEarlyUDPClientReachesNewNodePort(t *testing.T) {
 
 	c.serve(t, webSpec(), a)
 
-	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
-		if _, _, err = networktest.Answer(u, 200*time.Millisecond); err == nil {
-			return
-		}
-	}
-
-	t.Errorf("the client did not reach the pod: %v", err)
+	testkit.EventuallyNoError(t, "the client reaches the pod", func() error {
+		_, _, err := networktest.Answer(u, 200*time.Millisecond)
+		return err
+	})
 }
