@@ -67,9 +67,16 @@ func newNode(t testing.TB, m *networktest.Machine, i int) *node {
 
 func (n *node) open(t testing.TB) {
 	t.Helper()
+
+	// After a restart, the port for probes may still be in use: while a parallel test starts a program,
+	// the child has a copy of the previous socket.
 	var err error
-	n.Do(func() { n.Network, err = Open(n.cfg) })
+	testkit.Eventually(t, "the port for probes is free", func() bool {
+		n.Do(func() { n.Network, err = Open(n.cfg) })
+		return !errors.Is(err, unix.EADDRINUSE)
+	})
 	must(t, err)
+
 	opened := n.Network
 	t.Cleanup(func() {
 		for uid := range opened.Pods() {

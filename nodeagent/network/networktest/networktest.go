@@ -8,6 +8,7 @@
 package networktest
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -164,7 +165,7 @@ func (m *Machine) Serve(t testing.TB, name string, port int) (stop func()) {
 	must(t, tcpErr)
 	must(t, udpErr)
 
-	go serveTCP(tcp, name)
+	go serveTCP(t.Context(), tcp, name)
 	go serveUDP(udp, name)
 
 	stop = func() {
@@ -176,7 +177,8 @@ func (m *Machine) Serve(t testing.TB, name string, port int) (stop func()) {
 	return stop
 }
 
-func serveTCP(listener net.Listener, name string) {
+// serveTCP answers connections. They stay open until ctx ends, even if the listener is closed before.
+func serveTCP(ctx context.Context, listener net.Listener, name string) {
 	for {
 		c, err := listener.Accept()
 		if err != nil {
@@ -185,6 +187,9 @@ func serveTCP(listener net.Listener, name string) {
 
 		go func() {
 			defer c.Close()
+
+			stop := context.AfterFunc(ctx, func() { c.Close() })
+			defer stop()
 
 			fmt.Fprintf(c, "%s %s\n", name, host(c.RemoteAddr()))
 			_, _ = io.Copy(c, c)
