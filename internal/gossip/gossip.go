@@ -27,6 +27,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/memberlist"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // MaxMeta is the maximum size of a member's metadata in bytes.
@@ -95,12 +97,12 @@ func Open(c Config) (*Gossip, error) {
 		return nil, err
 	}
 
-	host, p, err := net.SplitHostPort(c.Bind)
+	host, portText, err := net.SplitHostPort(c.Bind)
 	if err != nil {
 		return nil, fmt.Errorf("gossip: bind address: %w", err)
 	}
 
-	port, err := strconv.ParseUint(p, 10, 16)
+	port, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil {
 		return nil, fmt.Errorf("gossip: bind address %s: the port must be a number from 0 to 65535", c.Bind)
 	}
@@ -119,11 +121,11 @@ func Open(c Config) (*Gossip, error) {
 		members:   map[string]Member{},
 		suspected: map[string]*time.Timer{},
 		meta:      c.Meta,
-		changed:   make(chan struct{}, 1),
+		changed:   wait.NewSignal(),
 		log:       log,
 	}
 
-	conf := memberlist.DefaultLANConfig()
+	conf := newTunedConfig()
 	conf.Name = c.Name
 	conf.BindAddr = cmp.Or(host, "0.0.0.0")
 	conf.BindPort = int(port)
@@ -132,21 +134,7 @@ func Open(c Config) (*Gossip, error) {
 	conf.Keyring = ring
 	conf.Delegate = v
 	conf.Events = v
-	// With these values a dead machine is detected in about 4 s instead of 10.
-	conf.ProbeInterval = 500 * time.Millisecond
-	conf.ProbeTimeout = 250 * time.Millisecond
-	conf.SuspicionMult = 3
-	conf.SuspicionMaxTimeoutMult = 4
-	// Every round costs CPU even without changes, so rounds are rare, and each one reaches
-	// more members than memberlist's default of 3.
-	conf.GossipInterval = 200 * time.Millisecond
-	conf.GossipNodes = 8
-	conf.AwarenessMaxMultiplier = 4
-	conf.PushPullInterval = 15 * time.Second
-	conf.TCPTimeout = 3 * time.Second
-	conf.DeadNodeReclaimTime = 5 * time.Second // a restarted node may have a new address
-	// Compression causes most of the CPU load when many members join at once.
-	conf.EnableCompression = false
+
 	// memberlist logs single packets as warnings and errors, so log everything at debug
 	// level.
 	conf.Logger = log.Named("memberlist").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
@@ -162,6 +150,32 @@ func Open(c Config) (*Gossip, error) {
 	}
 
 	return &Gossip{list: list, ring: ring, seeds: seeds, log: log, view: v}, nil
+}
+
+// newTunedConfig returns memberlist's settings for a LAN, with faster detection and less CPU time.
+func newTunedConfig() *memberlist.Config {
+	conf := memberlist.DefaultLANConfig()
+
+	// With these values a dead machine is detected in about 4 s instead of 10.
+	conf.ProbeInterval = 500 * time.Millisecond
+	conf.ProbeTimeout = 250 * time.Millisecond
+	conf.SuspicionMult = 3
+	conf.SuspicionMaxTimeoutMult = 4
+
+	// Every round costs CPU even without changes, so rounds are rare, and each one reaches
+	// more members than memberlist's default of 3.
+	conf.GossipInterval = 200 * time.Millisecond
+	conf.GossipNodes = 8
+
+	conf.AwarenessMaxMultiplier = 4
+	conf.PushPullInterval = 15 * time.Second
+	conf.TCPTimeout = 3 * time.Second
+	conf.DeadNodeReclaimTime = 5 * time.Second // a restarted node may have a new address
+
+	// Compression causes most of the CPU load when many members join at once.
+	conf.EnableCompression = false
+
+	return conf
 }
 
 func checkKeys(keys [][]byte) error {
@@ -219,16 +233,16 @@ func (g *Gossip) Changes() <-chan struct{} { return g.view.changed }
 // Run joins the other members, and joins again when necessary, until ctx is done. It then
 // stops without an announcement; call Leave first for that.
 func (g *Gossip) Run(ctx context.Context) error {
-	defer g.list.Shutdown()
+	defer g.Close()
+
 	// Spread the load when all members start together after a power failure. The second
 	// join follows soon, because announcements get lost under that load.
-	wait := rand.N(200 * time.Millisecond)
+	delay := rand.N(200 * time.Millisecond)
 	var lastFailure time.Time // of a probe
+
 	for try := 0; ; try++ {
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, delay) != nil {
 			return nil
-		case <-time.After(wait):
 		}
 
 		// Failed probes may mean that this member was disconnected. The others then
@@ -237,9 +251,12 @@ func (g *Gossip) Run(ctx context.Context) error {
 			lastFailure = time.Now()
 		}
 
-		wait = 2*time.Second + rand.N(2*time.Second)
-		if !g.join(try < 2 || time.Since(lastFailure) < 15*time.Second) {
-			wait = time.Second + rand.N(time.Second)
+		mayBeUnknown := try < 2 || time.Since(lastFailure) < 15*time.Second
+		isConnected := g.join(mayBeUnknown)
+
+		delay = time.Second + rand.N(time.Second)
+		if isConnected {
+			delay *= 2
 		}
 	}
 }
@@ -260,9 +277,11 @@ func (g *Gossip) join(all bool) bool {
 
 	missing := func() []string {
 		return slices.DeleteFunc(slices.Clone(g.lastSeeds), func(s string) bool {
-			return s == g.Addr() || !all && alive[s]
+			isSkipped := alive[s] && !all
+			return s == g.Addr() || isSkipped
 		})
 	}
+
 	// Seeds may need a request to an API server, so skip it while all seeds are alive.
 	if all || len(g.lastSeeds) == 0 || len(missing()) > 0 || time.Since(g.seedsAt) > 15*time.Second {
 		if known := g.seeds(); len(known) > 0 { // if there is no response, keep the previous seeds
@@ -301,7 +320,7 @@ func (g *Gossip) Leave(timeout time.Duration) error {
 // view is this member's view of the cluster. memberlist updates it by callbacks, which must
 // not block or call memberlist.
 type view struct {
-	changed chan struct{}
+	changed wait.Signal
 	log     hclog.Logger
 
 	mu        sync.Mutex
@@ -348,15 +367,17 @@ const refuteTimeout = 500 * time.Millisecond
 
 func (v *view) NotifyJoin(n *memberlist.Node)   { v.set(n.Name, newMember(n, Alive)) }
 func (v *view) NotifyUpdate(n *memberlist.Node) { v.set(n.Name, newMember(n, Alive)) }
+
 func (v *view) NotifyLeave(n *memberlist.Node) {
 	if len(n.Meta) > 0 && n.Meta[0] == leaving {
 		v.set(n.Name, newMember(n, Left))
 		return
 	}
 
-	m := newMember(n, Dead)
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
+	m := newMember(n, Dead)
 	v.suspected[m.Name] = time.AfterFunc(refuteTimeout, func() { v.set(m.Name, m) })
 }
 
@@ -391,10 +412,7 @@ func (v *view) set(name string, m Member) {
 		v.log.Info("member state changed", "member", name, "state", m.State, "address", m.Addr)
 	}
 
-	select {
-	case v.changed <- struct{}{}:
-	default:
-	}
+	v.changed.Notify()
 }
 
 // These methods of memberlist.Delegate are not used: there are no messages besides

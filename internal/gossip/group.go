@@ -10,7 +10,7 @@ import (
 // nodes in one process would overload each other with probes, and they start and stop
 // together anyway. The state of the member applies to each of its nodes.
 
-const groupPrefix = "crew:"
+const groupPrefix = "group:"
 
 // MaxGroupNodes limits how many nodes one member may represent.
 const MaxGroupNodes = 20_000
@@ -27,9 +27,9 @@ func GroupNodeName(name string, i int) string { return fmt.Sprintf("%s-%d", name
 // GroupNodes returns the names of the nodes that m represents. It is empty for ordinary
 // members.
 func (m Member) GroupNodes() []string {
-	name, is := strings.CutPrefix(m.Name, groupPrefix)
+	name, isGroup := strings.CutPrefix(m.Name, groupPrefix)
 	n, err := strconv.Atoi(string(m.Meta))
-	if !is || err != nil || n < 0 || n > MaxGroupNodes {
+	if !isGroup || err != nil || n < 0 || n > MaxGroupNodes {
 		return nil
 	}
 

@@ -12,8 +12,8 @@ func TestGroupNodes(t *testing.T) {
 	}
 
 	for _, m := range []Member{
-		{Name: "node:h", Meta: []byte("3")}, {Name: "crew:h"}, {Name: "crew:h", Meta: []byte("-1")},
-		{Name: "crew:h", Meta: []byte("20001")}, {Name: "crew:h", Meta: []byte("many")},
+		{Name: "node:h", Meta: []byte("3")}, {Name: "group:h"}, {Name: "group:h", Meta: []byte("-1")},
+		{Name: "group:h", Meta: []byte("20001")}, {Name: "group:h", Meta: []byte("many")},
 	} {
 		if got := m.GroupNodes(); got != nil {
 			t.Errorf("%+v represents %d nodes", m, len(got))

@@ -6,12 +6,14 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Simulated is a Source with members that are set by its user. It is for tests and
 // simulated nodes.
 type Simulated struct {
-	changed chan struct{}
+	changed wait.Signal
 
 	mu      sync.Mutex
 	members map[string]Member
@@ -19,22 +21,19 @@ type Simulated struct {
 
 // NewSimulated returns a Source without members.
 func NewSimulated() *Simulated {
-	return &Simulated{changed: make(chan struct{}, 1), members: map[string]Member{}}
+	return &Simulated{changed: wait.NewSignal(), members: map[string]Member{}}
 }
 
 // Set adds the member name, or changes its state to s.
 func (f *Simulated) Set(name string, s State) {
 	f.mu.Lock()
+	defer f.mu.Unlock()
+
 	if f.members[name].State != s {
 		f.members[name] = Member{Name: name, State: s, Since: time.Now()}
 	}
 
-	f.mu.Unlock()
-
-	select {
-	case f.changed <- struct{}{}:
-	default:
-	}
+	f.changed.Notify()
 }
 
 // Members implements Source.

@@ -37,12 +37,11 @@ func Attach(cmd *cobra.Command, except ...string) {
 			own[strings.ReplaceAll(f.Name, "-", "_")] = f
 		}
 	})
-	path := cmd.Flags().String(
-		file,
-		"",
+
+	path := cmd.Flags().String(file, "",
 		"HCL file with settings. Names are those of the flags with _ instead of - ("+EnvName(file)+
-			"). Each setting can also be an environment variable, such as "+EnvName("log-level"),
-	)
+			"). Each setting can also be an environment variable, such as "+EnvName("log-level"))
+
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		return load(cmp.Or(*path, os.Getenv(EnvName(file))), own, os.LookupEnv)
 	}
@@ -121,12 +120,9 @@ func parse(path string, src []byte) ([]*hcl.Attribute, error) {
 		return nil, firstError(diags)
 	}
 
-	var attrs []*hcl.Attribute
-	for _, a := range byName {
-		attrs = append(attrs, a)
-	}
-
-	slices.SortFunc(attrs, func(a, b *hcl.Attribute) int { return a.Range.Start.Byte - b.Range.Start.Byte })
+	attrs := slices.SortedFunc(maps.Values(byName), func(a, b *hcl.Attribute) int {
+		return a.Range.Start.Byte - b.Range.Start.Byte
+	})
 
 	return attrs, nil
 }

@@ -40,47 +40,55 @@ func evaluate(expr hcl.Expression) (v value, err error) {
 		text, err := formatScalar(expr)
 		return value{one, []string{text}}, err
 	case t.IsTupleType():
-		items, diags := hcl.ExprList(expr)
-		if diags.HasErrors() {
-			return v, errors.New("must be a list of constants, such as [\"a\", \"b\"]")
-		}
-
-		v.shape = list
-		for _, item := range items {
-			text, err := formatScalar(item)
-			if err != nil {
-				return v, err
-			}
-
-			v.texts = append(v.texts, text)
-		}
-
-		return v, nil
+		return evaluateList(expr)
 	case t.IsObjectType():
-		pairs, diags := hcl.ExprMap(expr)
-		if diags.HasErrors() {
-			return v, errors.New("must be a map of constants, such as { zone = \"a\" }")
-		}
-
-		v.shape = keyed
-		for _, p := range pairs {
-			key, err := formatScalar(p.Key)
-			if err != nil {
-				return v, err
-			}
-
-			text, err := formatScalar(p.Value)
-			if err != nil {
-				return v, err
-			}
-
-			v.texts = append(v.texts, key+"="+text)
-		}
-
-		return v, nil
+		return evaluateMap(expr)
 	default:
 		return v, fmt.Errorf("must be a string, number, bool, list or map, got %s", t.FriendlyName())
 	}
+}
+
+func evaluateList(expr hcl.Expression) (value, error) {
+	items, diags := hcl.ExprList(expr)
+	if diags.HasErrors() {
+		return value{}, errors.New(`must be a list of constants, such as ["a", "b"]`)
+	}
+
+	v := value{shape: list}
+	for _, item := range items {
+		text, err := formatScalar(item)
+		if err != nil {
+			return value{}, err
+		}
+
+		v.texts = append(v.texts, text)
+	}
+
+	return v, nil
+}
+
+func evaluateMap(expr hcl.Expression) (value, error) {
+	pairs, diags := hcl.ExprMap(expr)
+	if diags.HasErrors() {
+		return value{}, errors.New(`must be a map of constants, such as { zone = "a" }`)
+	}
+
+	v := value{shape: keyed}
+	for _, pair := range pairs {
+		key, err := formatScalar(pair.Key)
+		if err != nil {
+			return value{}, err
+		}
+
+		text, err := formatScalar(pair.Value)
+		if err != nil {
+			return value{}, err
+		}
+
+		v.texts = append(v.texts, key+"="+text)
+	}
+
+	return v, nil
 }
 
 // formatScalar returns a string, number or bool as a flag would accept it.

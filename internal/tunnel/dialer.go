@@ -16,13 +16,14 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/yamux"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // A server sends a heartbeat every heartbeatInterval and expects a response within heartbeatTimeout. A node does
@@ -59,49 +60,42 @@ type Dialer struct {
 
 // Run keeps the connection open until ctx is done. It retries forever.
 func (d *Dialer) Run(ctx context.Context) error {
-	const first, most = 100 * time.Millisecond, 2 * time.Second
-
 	log := d.Log
 	if log == nil {
 		log = hclog.NewNullLogger()
 	}
 
 	log = log.With("server", d.Addr)
-	for wait, quiet := first, false; ; {
+
+	retry := wait.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second, Jitter: 0.5}
+	isOutageLogged := false
+
+	for {
 		began := time.Now()
 
-		up, err := d.serve(ctx, log)
+		wasConnected, err := d.serve(ctx, log)
 		if ctx.Err() != nil {
 			return nil
 		}
 
-		if up {
-			quiet = false
-		}
-
 		// Log one line per outage, not one per attempt.
-		if !quiet {
+		if wasConnected || !isOutageLogged {
 			log.Warn("tunnel to server failed, retrying", "error", err)
-			quiet = true
+			isOutageLogged = true
 		}
 
 		if time.Since(began) > 5*time.Second {
-			wait = first
+			retry.Reset()
 		}
 
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx) != nil {
 			return nil
-		case <-time.After(wait/2 + rand.N(wait)):
 		}
-
-		wait = min(2*wait, most)
 	}
 }
 
-// serve connects and serves requests until the connection ends. up is true if the
-// connection was established.
-func (d *Dialer) serve(ctx context.Context, log hclog.Logger) (up bool, err error) {
+// serve connects and serves requests until the connection ends.
+func (d *Dialer) serve(ctx context.Context, log hclog.Logger) (wasConnected bool, err error) {
 	conn, err := d.connect(ctx)
 	if err != nil {
 		return false, err
@@ -123,17 +117,24 @@ func (d *Dialer) serve(ctx context.Context, log hclog.Logger) (up bool, err erro
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	srv := &http.Server{
 		Handler:           d.Handler,
 		ReadHeaderTimeout: handshakeTimeout,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		ErrorLog:          log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
-	defer context.AfterFunc(ctx, func() { mux.Close(); srv.Close() })()
+
+	closeAll := func() {
+		mux.Close()
+		srv.Close()
+	}
+	defer context.AfterFunc(ctx, closeAll)()
+
 	err = srv.Serve(streamListener{mux})
+
 	cancel()
-	mux.Close()
-	srv.Close()
+	closeAll()
 
 	return true, fmt.Errorf("connection closed: %w", err)
 }

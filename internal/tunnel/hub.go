@@ -11,6 +11,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/yamux"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // NotConnectedError means that a node has no connection to this server.
@@ -23,7 +25,7 @@ func (e *NotConnectedError) Error() string {
 // Hub holds the connections of all nodes to a server.
 type Hub struct {
 	log     hclog.Logger
-	changed chan struct{}
+	changed wait.Signal
 
 	mu     sync.Mutex
 	nodes  map[string]*link
@@ -42,7 +44,7 @@ func NewHub(log hclog.Logger) *Hub {
 		log = hclog.NewNullLogger()
 	}
 
-	return &Hub{log: log, changed: make(chan struct{}, 1), nodes: map[string]*link{}}
+	return &Hub{log: log, changed: wait.NewSignal(), nodes: map[string]*link{}}
 }
 
 // ServeUpgrade turns a request into the connection of node, and returns when that has
@@ -73,6 +75,7 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 	// net/http does not cancel the context of a hijacked connection. The caller cancels it
 	// to disconnect the node.
 	defer context.AfterFunc(r.Context(), func() { mux.Close() })()
+
 	go func() {
 		if sendHeartbeats(mux.Ping, mux.CloseChan()) {
 			h.log.Debug("node does not respond to heartbeats", "node", node)
@@ -95,6 +98,7 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 	}
 
 	h.log.Info("node connected", "node", node, "address", r.RemoteAddr)
+
 	// Nodes open no streams, but Accept returns when the connection ends.
 	for {
 		s, err := mux.Accept()
@@ -111,29 +115,30 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 }
 
 // sendHeartbeats sends a heartbeat regularly. It returns true if the peer does not respond,
-// and false when over is closed. If this server was late itself, because it is overloaded
+// and false when the connection has ended. If this server was late itself, because it is overloaded
 // or its machine was suspended, the response may have arrived without being read. In that
 // case it sends the next one at once; otherwise the server would lose all nodes at once.
-func sendHeartbeats(ping func() (time.Duration, error), over <-chan struct{}) bool {
+func sendHeartbeats(ping func() (time.Duration, error), ended <-chan struct{}) bool {
 	const late = time.Second
-	for wait := heartbeatInterval; ; {
+
+	for delay := heartbeatInterval; ; {
 		select {
-		case <-over:
+		case <-ended:
 			return false
-		case <-time.After(wait):
+		case <-time.After(delay):
 		}
 
 		began := time.Now()
 		_, err := ping()
 		switch {
 		case err == nil:
-			wait = heartbeatInterval
+			delay = heartbeatInterval
 		case errors.Is(err, yamux.ErrSessionShutdown):
 			return false
 		case time.Since(began) < heartbeatTimeout+late:
 			return true
 		default:
-			wait = 0
+			delay = 0
 		}
 	}
 }
@@ -151,7 +156,7 @@ func (h *Hub) add(node string, l *link) bool {
 	}
 
 	h.nodes[node] = l
-	h.signal()
+	h.changed.Notify()
 
 	return true
 }
@@ -166,16 +171,9 @@ func (h *Hub) remove(node string, l *link) bool {
 	}
 
 	delete(h.nodes, node)
-	h.signal()
+	h.changed.Notify()
 
 	return true
-}
-
-func (h *Hub) signal() {
-	select {
-	case h.changed <- struct{}{}:
-	default:
-	}
 }
 
 func (h *Hub) findLink(node string) (*link, error) {

@@ -28,6 +28,7 @@ func detectPeerFailure(conn net.Conn) {
 	}
 
 	const lost = 1500 * time.Millisecond // the second probe is later than this
+
 	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2})
 	if raw, err := c.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,8 +12,6 @@ import (
 	"net/http"
 	"strings"
 	"time"
-
-	"encoding/json"
 )
 
 // Protocols for upgrades of HTTP/1.1 connections.
@@ -32,9 +31,7 @@ type StatusError struct {
 
 func (e *StatusError) Error() string {
 	var problem struct{ Detail string }
-	json.Unmarshal(e.Body, &problem)
-
-	if problem.Detail != "" {
+	if json.Unmarshal(e.Body, &problem) == nil && problem.Detail != "" {
 		return problem.Detail
 	}
 

@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -17,6 +16,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // cluster consists of servers and simulated nodes, each of them a process.
@@ -31,6 +32,8 @@ type cluster struct {
 	others  []*process
 	hollows []*process
 	client  *client.Client
+
+	releases []func() // end the reservations of the addresses
 }
 
 // start starts a server with a new data directory, and waits until it responds.
@@ -50,7 +53,7 @@ func start(ctx context.Context, s sizes) (*cluster, error) {
 	}
 
 	for _, addr := range []*string{&c.addr, &c.gossip, &c.peer} {
-		if *addr, err = freePort(); err != nil {
+		if *addr, err = c.reserveAddress(); err != nil {
 			return nil, err
 		}
 	}
@@ -83,7 +86,7 @@ func (c *cluster) addServers(ctx context.Context) error {
 			"--token-file", file, "--join", c.addr,
 		}
 		for _, flag := range []string{"--listen", "--gossip", "--peer"} {
-			addr, err := freePort()
+			addr, err := c.reserveAddress()
 			if err != nil {
 				return err
 			}
@@ -176,8 +179,13 @@ func (c *cluster) startNodes(ctx context.Context, n, processes int, args ...stri
 			some++
 		}
 
-		p, err := run(filepath.Join(c.bin, "nodeagent"), filepath.Join(c.dir, fmt.Sprintf("hollow-%d.log", i)), append([]string{"hollow",
-			"--nodes", fmt.Sprint(some), "--name", fmt.Sprintf("h%d", i), "--server", c.addr, "--token-file", file}, args...)...)
+		command := []string{
+			"hollow", "--nodes", fmt.Sprint(some), "--name", fmt.Sprintf("h%d", i),
+			"--server", c.addr, "--token-file", file,
+		}
+		log := filepath.Join(c.dir, fmt.Sprintf("hollow-%d.log", i))
+
+		p, err := run(filepath.Join(c.bin, "nodeagent"), log, append(command, args...)...)
 		if err != nil {
 			return err
 		}
@@ -188,6 +196,7 @@ func (c *cluster) startNodes(ctx context.Context, n, processes int, args ...stri
 	// Use a cache: listing thousands of nodes repeatedly would cause most of the load.
 	watching, stop := context.WithCancel(ctx)
 	defer stop()
+
 	nodes := reconcile.NewCache(c.client, api.Nodes, hclog.NewNullLogger())
 	go func() { _ = nodes.Run(watching) }() // ends with watching
 
@@ -240,10 +249,8 @@ func (c *cluster) await(ctx context.Context, what string, met func() bool) error
 			return fmt.Errorf("%s: %w", what, dead)
 		}
 
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, 50*time.Millisecond) != nil {
 			return fmt.Errorf("timeout after %s: %s", c.timeout, what)
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 
@@ -276,6 +283,10 @@ func (c *cluster) stop() {
 		c.client.Close()
 	}
 
+	for _, release := range c.releases {
+		release()
+	}
+
 	if !c.keep {
 		os.RemoveAll(c.dir)
 	}
@@ -290,13 +301,14 @@ func (c *cluster) stopNodes() {
 	c.hollows = nil
 }
 
-func freePort() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+// reserveAddress returns a free address on loopback. It stays reserved until the cluster stops.
+func (c *cluster) reserveAddress() (string, error) {
+	address, release, err := testkit.ReserveAddress()
 	if err != nil {
 		return "", err
 	}
 
-	addr := l.Addr().String()
+	c.releases = append(c.releases, release)
 
-	return addr, l.Close()
+	return address.String(), nil
 }

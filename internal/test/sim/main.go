@@ -57,6 +57,7 @@ func main() {
 	flag.DurationVar(&s.steady, "steady", 20*time.Second, "how long to measure an idle cluster")
 	flag.DurationVar(&s.timeout, "timeout", 10*time.Minute, "timeout of each step")
 	flag.Parse()
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
@@ -67,10 +68,9 @@ func main() {
 }
 
 func (s sizes) run(ctx context.Context) error {
-	fmt.Printf(
-		"goos: %s\ngoarch: %s\npkg: github.com/clusterd/terraform-provider-clusterd/internal/test/sim\nservers: %d\n# load at the start: %s\n",
-		runtime.GOOS, runtime.GOARCH, s.servers, readLoad(),
-	)
+	fmt.Printf("goos: %s\ngoarch: %s\n", runtime.GOOS, runtime.GOARCH)
+	fmt.Println("pkg: github.com/clusterd/terraform-provider-clusterd/internal/test/sim")
+	fmt.Printf("servers: %d\n# load at the start: %s\n", s.servers, readLoad())
 
 	for _, part := range []struct {
 		name    string

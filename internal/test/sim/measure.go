@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // idleDelay is how long the cluster must be left alone before it counts as idle.
@@ -25,7 +26,7 @@ const idleDelay = 15 * time.Second
 // measureIdle measures CPU usage and memory of the processes, and writes to the store, while
 // nothing changes.
 func (s sizes) measureIdle(ctx context.Context, name string, c *cluster, processes ...*process) error {
-	if err := pause(ctx, idleDelay); err != nil {
+	if err := wait.Sleep(ctx, idleDelay); err != nil {
 		return err
 	}
 
@@ -46,7 +47,7 @@ func (s sizes) measureIdle(ctx context.Context, name string, c *cluster, process
 
 	began := time.Now()
 
-	if err := pause(ctx, s.steady); err != nil {
+	if err := wait.Sleep(ctx, s.steady); err != nil {
 		return err
 	}
 
@@ -57,16 +58,18 @@ func (s sizes) measureIdle(ctx context.Context, name string, c *cluster, process
 		return err
 	}
 
-	values := []value{{float64(after-before) / took.Seconds(), "writes/s"}}
 	share := func(p *process, was time.Duration) float64 { return 100 * (p.cpu() - was).Seconds() / took.Seconds() }
-	values = append(values, value{processes[0].memory(), "server-MB"}, value{
-		share(processes[0], was[0]), "server-%core",
-	})
+	values := []value{
+		{float64(after-before) / took.Seconds(), "writes/s"},
+		{processes[0].memory(), "server-MB"},
+		{share(processes[0], was[0]), "server-%core"},
+	}
+
 	if len(processes) > 1 {
-		mb := 0.0
-		core := 0.0
+		var mb, core float64
 		for i, p := range processes[1:] {
-			mb, core = mb+p.memory(), core+share(p, was[i+1])
+			mb += p.memory()
+			core += share(p, was[i+1])
 		}
 
 		values = append(values, value{mb, "nodes-MB"}, value{core, "nodes-%core"})
@@ -75,15 +78,6 @@ func (s sizes) measureIdle(ctx context.Context, name string, c *cluster, process
 	report(name, 1, took, values...)
 
 	return nil
-}
-
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
 }
 
 // measurePods measures the time from the creation of apps until all their pods have a node, or
@@ -119,10 +113,10 @@ func (s sizes) measurePods(ctx context.Context, c *cluster, what string, nodes, 
 		pods:   pods,
 		uids:   map[string]bool{},
 		from:   from,
-		counts: func(p *light) bool { return p.Spec.Node != "" },
+		counts: func(p *countedPod) bool { return p.Spec.Node != "" },
 	}
 	if what == "Running" {
-		watch.counts = func(p *light) bool { return p.Status.Ready }
+		watch.counts = func(p *countedPod) bool { return p.Status.Ready }
 	}
 
 	if err := watch.follow(ctx, c.client); err != nil {
@@ -144,15 +138,18 @@ func (s sizes) measurePods(ctx context.Context, c *cluster, what string, nodes, 
 		return err
 	}
 
-	if all, refused, err := c.readTransactions(ctx); err != nil {
+	committedNow, conflictsNow, err := c.readTransactions(ctx)
+	if err != nil {
 		return err
-	} else if all, refused = all-committed, refused-conflicts; all+refused > 0 {
-		values = append(values, value{100 * refused / (all + refused), "conflict-%"})
 	}
 
-	report(fmt.Sprintf("%s/nodes=%d/pods=%d", what, nodes, pods), pods, took, append(values, value{
-		float64(to-from) / each, "txns/pod",
-	})...)
+	refused := conflictsNow - conflicts
+	if all := committedNow - committed + refused; all > 0 {
+		values = append(values, value{100 * refused / all, "conflict-%"})
+	}
+
+	values = append(values, value{float64(to-from) / each, "txns/pod"})
+	report(fmt.Sprintf("%s/nodes=%d/pods=%d", what, nodes, pods), pods, took, values...)
 
 	return <-failed
 }
@@ -196,7 +193,6 @@ func (s sizes) createApps(ctx context.Context, c *cluster, pods int) error {
 			for i := range todo {
 				app := &api.App{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: fmt.Sprintf("app-%d", i)}}
 				app.Spec.Image = "web:1"
-
 				app.Spec.CPU = "50m"
 				app.Spec.Memory = "32Mi"
 				app.Spec.Replicas = new(min(s.replicas, pods-i*s.replicas))
@@ -357,7 +353,9 @@ func (s sizes) measureColdStart(ctx context.Context, c *cluster) error {
 func (s sizes) measureChanges(ctx context.Context, c *cluster) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
+
 	const pods, rounds = 100, 200
+
 	app := &api.App{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "web"}}
 
 	app.Spec.Image = "web:1"
@@ -385,7 +383,7 @@ func (s sizes) measureChanges(ctx context.Context, c *cluster) error {
 			for i := range all {
 				if all[i].Status.Ready && !all[i].Meta.IsDeleting() {
 					victim = all[i]
-					ready = ready + 1
+					ready++
 				}
 			}
 

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // process is a started process of the cluster.
@@ -25,16 +27,21 @@ func run(program, log string, args ...string) (*process, error) {
 		return nil, err
 	}
 	defer out.Close()
-	p := &process{cmd: exec.Command(program, args...), log: log, ended: make(chan struct{})}
 
+	p := &process{cmd: exec.Command(program, args...), log: log, ended: make(chan struct{})}
 	p.cmd.Stdout = out
 	p.cmd.Stderr = out
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+
 	if err := p.cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w; build it with: make build", program, err)
 	}
 
-	go func() { p.cmd.Wait(); close(p.ended) }()
+	go func() {
+		defer close(p.ended)
+
+		_ = p.cmd.Wait() // its log has the cause
+	}()
 
 	return p, nil
 }
@@ -43,19 +50,19 @@ func run(program, log string, args ...string) (*process, error) {
 const stopTimeout = 20 * time.Second
 
 func (p *process) stop() {
-	p.cmd.Process.Signal(syscall.SIGTERM)
+	_ = p.cmd.Process.Signal(syscall.SIGTERM) // it may have exited
 
 	select {
 	case <-p.ended:
 	case <-time.After(stopTimeout):
-		p.cmd.Process.Kill()
+		_ = p.cmd.Process.Kill()
 		<-p.ended
 	}
 }
 
 // memory returns the proportional set size of the process in MB, so that a sum counts
 // shared pages only once. It excludes the pages of the store's database, which the kernel
-// can drop at any time.
+// can drop at any time. procfs has only the sum of all mappings.
 func (p *process) memory() float64 {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps", p.cmd.Process.Pid))
 	if err != nil {
@@ -77,25 +84,17 @@ func (p *process) memory() float64 {
 	return float64(sum) / 1000
 }
 
-// ticks is the number of clock ticks per second in /proc.
-const ticks = 100
-
-// cpu returns the CPU time that the process has used.
+// cpu returns the CPU time that the process has used, or 0 after it has exited.
 func (p *process) cpu() time.Duration {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
+	proc, err := procfs.NewProc(p.cmd.Process.Pid)
 	if err != nil {
 		return 0
 	}
 
-	_, after, _ := strings.Cut(string(b), ") ") // the process name may contain spaces
-
-	f := strings.Fields(after)
-	if len(f) < 13 {
+	stat, err := proc.Stat()
+	if err != nil {
 		return 0
 	}
 
-	user, _ := strconv.Atoi(f[11])
-	system, _ := strconv.Atoi(f[12])
-
-	return time.Duration(user+system) * time.Second / ticks
+	return time.Duration(stat.CPUTime() * float64(time.Second))
 }

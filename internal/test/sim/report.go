@@ -4,11 +4,11 @@ package main
 
 import (
 	"fmt"
-	"os"
 	"runtime"
 	"slices"
-	"strings"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // value is a result with its unit.
@@ -46,10 +46,15 @@ func computeQuantile(times []time.Duration, q float64) float64 {
 
 // readLoad returns the load averages of the machine.
 func readLoad() string {
-	b, err := os.ReadFile("/proc/loadavg")
+	proc, err := procfs.NewDefaultFS()
 	if err != nil {
 		return "unknown"
 	}
 
-	return strings.Join(strings.Fields(string(b))[:3], " ")
+	load, err := proc.LoadAvg()
+	if err != nil {
+		return "unknown"
+	}
+
+	return fmt.Sprintf("%.2f %.2f %.2f", load.Load1, load.Load5, load.Load15)
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// light contains the fields of a pod that are necessary to count it.
-type light struct {
+// countedPod contains the fields of a pod that are necessary to count it.
+type countedPod struct {
 	Meta   struct{ UID string }
 	Spec   struct{ Node string }
 	Status struct{ Ready bool }
@@ -26,7 +26,7 @@ type light struct {
 // tally counts pods with a watch.
 type tally struct {
 	pods   int // number of pods to wait for
-	counts func(*light) bool
+	counts func(*countedPod) bool
 	from   int64 // revision to continue from
 
 	uids map[string]bool // of counted pods
@@ -66,7 +66,7 @@ func (t *tally) read(body io.Reader) error {
 			Type     api.EventType
 			Revision int64
 			Error    *api.Error
-			Object   light
+			Object   countedPod
 		}
 		if err := d.Decode(&ev); err != nil {
 			return err

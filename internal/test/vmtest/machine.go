@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // bootLimit is how long the machine may take to boot. It is emulated, and other programs
@@ -59,28 +60,19 @@ func (m *machine) create(ctx context.Context) error {
 	}
 
 	for _, service := range []string{"ssh", "api"} {
-		port, err := freePort()
-		if err == nil {
-			err = os.WriteFile(filepath.Join(m.dir, service+".port"), []byte(port), 0o644)
-		}
-
+		address, release, err := testkit.ReserveAddress()
 		if err != nil {
+			return err
+		}
+		defer release() // by then, qemu listens on it
+
+		port := fmt.Append(nil, address.Port())
+		if err := os.WriteFile(filepath.Join(m.dir, service+".port"), port, 0o644); err != nil {
 			return err
 		}
 	}
 
 	return m.boot(ctx)
-}
-
-func freePort() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", err
-	}
-	defer l.Close()
-	_, port, err := net.SplitHostPort(l.Addr().String())
-
-	return port, err
 }
 
 // port returns the port on the host that is forwarded to the machine's ssh or API port.
@@ -98,14 +90,18 @@ func (m *machine) boot(ctx context.Context) error {
 		m.port("ssh"), m.port("api"),
 	)
 
-	out, err := exec.CommandContext(ctx, "qemu-system-x86_64", "-daemonize", "-display", "none", "-pidfile", at("pid"), "-serial", "file:"+
-		at("console.log"),
+	qemu := exec.CommandContext(ctx, "qemu-system-x86_64",
+		"-daemonize", "-display", "none", "-pidfile", at("pid"), "-serial", "file:"+at("console.log"),
 		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "Westmere", "-smp", "1", "-m", "3G",
-		"-kernel", filepath.Join(m.image, "vmlinuz"), "-initrd", filepath.Join(m.image, "initrd"), "-append",
-		kernelOptions,
-		"-drive", "format=raw,if=virtio,discard=unmap,cache=unsafe,file="+at("disk.img"), "-drive",
-		"format=raw,if=virtio,readonly=on,file="+at("media.img"),
-		"-device", "virtio-rng-pci", "-nic", network).CombinedOutput()
+		"-kernel", filepath.Join(m.image, "vmlinuz"),
+		"-initrd", filepath.Join(m.image, "initrd"),
+		"-append", kernelOptions,
+		"-drive", "format=raw,if=virtio,discard=unmap,cache=unsafe,file="+at("disk.img"),
+		"-drive", "format=raw,if=virtio,readonly=on,file="+at("media.img"),
+		"-device", "virtio-rng-pci",
+		"-nic", network)
+
+	out, err := qemu.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("start qemu: %w: %s", err, out)
 	}
