@@ -1,6 +1,7 @@
 package api
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"strconv"
@@ -25,33 +26,48 @@ func (a *Access) validate(hostNetwork *bool) error {
 	}
 
 	if Deref(hostNetwork) {
-		return fmt.Errorf(
+		return errors.New(
 			"cannot be combined with host_network, whose pods have the address of their node: remove one of them",
 		)
 	}
 
 	var errs Errors
-	check := func(field string, entries []string, acceptsHosts bool) {
-		if len(entries) > MaxPeers {
-			errs.Addf(field, "must have at most %d entries, got %d", MaxPeers, len(entries))
-		}
-
-		for i, entry := range entries {
-			p, err := ParsePeer(entry, DefaultNamespace)
-			if err == nil && p.Type == PeerHost && !acceptsHosts {
-				err = fmt.Errorf(
-					"%q is a DNS name, which cannot identify a client: use its address, or namespace/name for an app",
-					entry,
-				)
-			}
-
-			errs.Add(index(field, i), err)
-		}
-	}
-	check("from", a.From, false)
-	check("to", a.To, true)
+	errs.Add("from", checkPeerCount(a.From))
+	errs.Add("from", checkEach(a.From, checkSource))
+	errs.Add("to", checkPeerCount(a.To))
+	errs.Add("to", checkEach(a.To, checkDestination))
 
 	return errs.Err()
+}
+
+func checkPeerCount(entries []string) error {
+	if len(entries) > MaxPeers {
+		return fmt.Errorf("must have at most %d entries, got %d", MaxPeers, len(entries))
+	}
+
+	return nil
+}
+
+// checkSource checks an entry of Access.From.
+func checkSource(entry string) error {
+	peer, err := ParsePeer(entry, DefaultNamespace)
+	if err != nil {
+		return err
+	}
+
+	if peer.Type == PeerHost {
+		return fmt.Errorf(
+			"%q is a DNS name, which cannot identify a client: use its address, or namespace/name for an app", entry,
+		)
+	}
+
+	return nil
+}
+
+// checkDestination checks an entry of Access.To.
+func checkDestination(entry string) error {
+	_, err := ParsePeer(entry, DefaultNamespace)
+	return err
 }
 
 // PeerType is the type of an entry of Access.
@@ -69,10 +85,11 @@ const (
 
 // Peer is a parsed entry of Access.
 type Peer struct {
-	Type            PeerType
-	Namespace, Name string
-	Network         netip.Prefix
-	Port            PeerPort // zero: all ports and protocols
+	Type      PeerType
+	Namespace string
+	Name      string
+	Network   netip.Prefix
+	Port      PeerPort // zero: all ports and protocols
 }
 
 // PeerPort is the destination port of a connection.
@@ -89,7 +106,7 @@ func ParsePeerPort(s string) (PeerPort, error) {
 		return PeerPort{}, fmt.Errorf("port must be a number from 1 to 65535, such as 443 or 53/udp, got %q", s)
 	}
 
-	return PeerPort{uint16(n), protocol == "udp"}, nil
+	return PeerPort{Number: uint16(n), IsUDP: protocol == "udp"}, nil
 }
 
 func (p PeerPort) String() string {
@@ -102,19 +119,25 @@ func (p PeerPort) String() string {
 
 var peerKeywords = map[string]PeerType{"outside": PeerOutside, "nodes": PeerNodes, "*/*": PeerPods}
 
-// ParsePeer parses an entry of an Access in the given namespace.
-func ParsePeer(entry, namespace string) (p Peer, err error) {
-	s := entry
-	port := ""
-	hasPort := false
+// cutPeerPort splits an entry such as api:443 or [fd00::/8]:443.
+func cutPeerPort(entry string) (peer, port string, hasPort bool) {
 	if rest, ok := strings.CutPrefix(entry, "["); ok && strings.Contains(rest, "]:") {
-		s, port, hasPort = strings.Cut(rest, "]:")
-	} else if strings.Count(entry, ":") == 1 && !strings.Contains(entry, "://") {
-		s, port, hasPort = strings.Cut(entry, ":")
+		return strings.Cut(rest, "]:")
 	}
 
+	if strings.Count(entry, ":") == 1 && !strings.Contains(entry, "://") {
+		return strings.Cut(entry, ":")
+	}
+
+	return entry, "", false
+}
+
+// ParsePeer parses an entry of an Access in the given namespace.
+func ParsePeer(entry, namespace string) (p Peer, err error) {
+	s, port, hasPort := cutPeerPort(entry)
 	if hasPort {
-		if p.Port, err = ParsePeerPort(port); err != nil {
+		p.Port, err = ParsePeerPort(port)
+		if err != nil {
 			return Peer{}, err
 		}
 	}
@@ -146,7 +169,8 @@ func ParsePeer(entry, namespace string) (p Peer, err error) {
 		p.Name = s
 	default:
 		return Peer{}, fmt.Errorf(
-			"%q is not a peer: use an entry such as api, billing/report, billing/*, */*, outside, nodes, 10.0.0.0/8 or api.example.com:443",
+			"%q is not a peer: use an entry such as api, billing/report, billing/*, */*, outside, nodes, "+
+				"10.0.0.0/8 or api.example.com:443",
 			entry,
 		)
 	}

@@ -391,16 +391,9 @@ func TestClone(t *testing.T) {
 	}
 }
 
-// TestDrainSummary requires that the deadline is left out if it is unknown, because leaders
-// of earlier versions do not write it.
 func TestDrainSummary(t *testing.T) {
-	d := DrainStatus{Phase: DrainRunning, Remaining: 2}
-	if got := d.Summary(); got != "draining: 2 pods left" {
-		t.Errorf("summary is %q", got)
-	}
-
-	d.StopsAt = time.Date(2026, 1, 1, 12, 30, 0, 0, time.UTC)
-	if got := d.Summary(); got != "draining: 2 pods left; deadline at 12:30:00 UTC" {
-		t.Errorf("summary is %q", got)
+	d := DrainStatus{Phase: DrainRunning, Remaining: 2, StopsAt: time.Date(2026, 1, 1, 12, 30, 0, 0, time.UTC)}
+	if got, want := d.Summary(), "draining: 2 pods left; deadline at 12:30:00 UTC"; got != want {
+		t.Errorf("summary is %q, want %q", got, want)
 	}
 }

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/base32"
 	"encoding/json"
@@ -34,8 +33,8 @@ var Apps = &Kind[*App]{
 // App runs identical pods and keeps them running.
 type App = Declared[AppSpec, AppStatus]
 
-// AppSpec declares an app. The fields of its main container are fields of the app itself:
-// image, command, args, env, cpu, memory, ports, health and so on.
+// AppSpec declares an app. The fields of its pod template, and so of its main container, are fields
+// of the app itself: image, command, env, ports, sidecars, placement and so on.
 type AppSpec struct {
 	PodTemplate
 	Replicas *int      `json:"replicas,omitempty" doc:"Number of pods to run. Set only one of replicas, scale and per_node." default:"1"`
@@ -44,9 +43,8 @@ type AppSpec struct {
 	Stateful *Stateful `json:"stateful,omitempty" doc:"Gives each pod a stable ordinal, with a name, a DNS name and volumes of its own: db-0, db-1, …. At most one pod of each ordinal runs at a time."`
 	Update   *Update   `json:"update,omitempty" doc:"How changes are rolled out."`
 
-	Access *Access `json:"access,omitempty" doc:"Who may connect to the pods, and where they may connect to. A list that is not set defaults to that of the namespace, and else allows every peer. A change restarts no pod."`
-
-	DeletionProtection *bool `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the app. Default: false."`
+	Access             *Access `json:"access,omitempty" doc:"Who may connect to the pods, and where they may connect to. A list that is not set defaults to that of the namespace, and else allows every peer. A change restarts no pod."`
+	DeletionProtection *bool   `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the app. Default: false."`
 }
 
 // Desired returns the number of pods that an app should have now: the declared replicas, or
@@ -62,10 +60,16 @@ func Desired(a *App) int {
 // MinAvailable returns the number of ready pods below which only failures may take an app:
 // min_available, or its default for the current number of pods.
 func MinAvailable(a *App) int {
-	u := Deref(a.Effective.Update)
-	want := Desired(a)
+	update := Deref(a.Effective.Update)
+	desired := Desired(a)
 
-	return min(*or(u.MinAvailable, max(0, want-max(Deref(u.MaxParallel), 1))), want)
+	if update.MinAvailable != nil {
+		return min(*update.MinAvailable, desired)
+	}
+
+	maxParallel := max(Deref(update.MaxParallel), 1)
+
+	return max(0, desired-maxParallel)
 }
 
 // MaxReplicas is the maximum number of pods of one app.
@@ -81,31 +85,45 @@ func (s AppSpec) Validate() error {
 
 	if s.Stateful != nil {
 		errs.Add("stateful", s.Stateful.validate())
+	} else {
+		errs.Add("", s.validateSharedVolumes())
 	}
 
-	for _, at := range sortedKeys(s.Mounts) {
-		if s.Mounts[at].Size != "" && s.Stateful == nil {
-			errs.Addf(join("mounts", keyPath(at))+".size",
+	if s.Update != nil {
+		errs.Add("update", s.Update.validate(s))
+	}
+
+	return errs.Err()
+}
+
+// validateSharedVolumes checks the volumes of an app that is not stateful, whose pods all mount the same ones.
+func (s AppSpec) validateSharedVolumes() error {
+	var errs Errors
+	for _, target := range sortedKeys(s.Mounts) {
+		if s.Mounts[target].Size != "" {
+			errs.Addf(FieldPath("mounts", target)+".size",
 				"only stateful apps create volumes: remove size and name an existing volume, or set stateful = {}")
 		}
 	}
 
-	if name := s.Writes(); name != "" && s.Stateful == nil {
-		for field, many := range map[string]bool{
-			"replicas": Deref(s.Replicas) > 1,
-			"scale":    s.Scale != nil,
-			"per_node": Deref(s.PerNode),
-		} {
-			if many {
-				errs.Addf(field,
-					"only one pod at a time can write to volume %s: run one pod, mount the volume with read_only = true, or set stateful = {} to give each pod its own volume",
-					name)
-			}
-		}
+	volume := s.Writes()
+	if volume == "" {
+		return errs.Err()
 	}
 
-	if u := s.Update; u != nil {
-		errs.Add("update", u.validate(s))
+	const oneWriter = "only one pod at a time can write to volume %s: " +
+		"run one pod, mount the volume with read_only = true, or set stateful = {} to give each pod its own volume"
+
+	if Deref(s.Replicas) > 1 {
+		errs.Addf("replicas", oneWriter, volume)
+	}
+
+	if s.Scale != nil {
+		errs.Addf("scale", oneWriter, volume)
+	}
+
+	if Deref(s.PerNode) {
+		errs.Addf("per_node", oneWriter, volume)
 	}
 
 	return errs.Err()
@@ -140,42 +158,32 @@ func (s AppSpec) validateCount() error {
 // WithDefaults returns the spec with its defaults.
 func (s AppSpec) WithDefaults() AppSpec {
 	s.PodTemplate = s.PodTemplate.withDefaults()
+	update := Deref(s.Update).withDefaults(s.defaultSurge())
 
 	if s.Stateful != nil {
-		in := *s.Stateful
-		in.OnIsolation = cmp.Or(in.OnIsolation, "stop")
-		in.Order = cmp.Or(in.Order, "ordered")
-		s.Stateful = &in
+		s.Stateful = new(s.Stateful.withDefaults())
 	}
 
-	u := Deref(s.Update)
-
-	u.Strategy = cmp.Or(u.Strategy, "rolling")
-	u.MaxParallel = or(u.MaxParallel, 1)
-	u.Surge = or(u.Surge, s.defaultSurge())
 	switch {
 	case s.Scale != nil:
-		in := s.Scale.withDefaults()
-		s.Scale = &in
-	case Deref(s.PerNode):
-	default:
+		s.Scale = new(s.Scale.withDefaults())
+	case !Deref(s.PerNode):
 		s.Replicas = or(s.Replicas, 1)
-		u.MinAvailable = or(u.MinAvailable, max(0, *s.Replicas-*u.MaxParallel))
+		update.MinAvailable = or(update.MinAvailable, max(0, *s.Replicas-*update.MaxParallel))
 	}
 
-	u.HealthyFor = cmp.Or(u.HealthyFor, "5s")
-	u.Deadline = cmp.Or(u.Deadline, "5m")
-	u.FailureBudget = or(u.FailureBudget, 0)
-	u.OnFailure = cmp.Or(u.OnFailure, "rollback")
-	s.Update = &u
+	s.Update = &update
 
 	return s
 }
 
+// hasFixedPods reports whether each pod belongs to an ordinal or a node, so that no second one can run beside it.
+func (s AppSpec) hasFixedPods() bool { return s.Stateful != nil || Deref(s.PerNode) }
+
 // defaultSurge returns 0 where a second pod cannot run beside the first: pods of the same
 // ordinal or node, and pods that write to a volume.
 func (s AppSpec) defaultSurge() int {
-	if s.Stateful != nil || Deref(s.PerNode) || s.Writes() != "" {
+	if s.hasFixedPods() || s.Writes() != "" {
 		return 0
 	}
 
@@ -189,7 +197,7 @@ func (s AppSpec) defaultSurge() int {
 func (s AppSpec) Revision(contents map[string]string, restarted time.Time) string {
 	t := s.PodTemplate
 	if s.Stateful != nil {
-		t = t.unsized()
+		t = t.withoutVolumeSizes()
 	}
 
 	return shortHash(struct {
@@ -199,8 +207,8 @@ func (s AppSpec) Revision(contents map[string]string, restarted time.Time) strin
 	}{t, contents, restarted})
 }
 
-// unsized returns the template with the same size for all volumes of ordinals.
-func (t PodTemplate) unsized() PodTemplate {
+// withoutVolumeSizes returns the template with the same size for all volumes of ordinals.
+func (t PodTemplate) withoutVolumeSizes() PodTemplate {
 	t = Clone(t)
 	for _, mounts := range t.AllMounts() {
 		for at, m := range mounts {

@@ -53,20 +53,35 @@ func (a *ACME) validate() error {
 		errs.Addf("email", "must be one address, such as ops@example.com, got %q", a.Email)
 	}
 
-	if u, err := url.Parse(a.Directory); a.Directory != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
+	if a.Directory != "" && !isHTTPSURL(a.Directory) {
 		errs.Addf("directory", "must be an HTTPS URL, such as https://ca.example.com/acme/directory, got %q",
 			a.Directory)
 	}
 
-	if block, _ := pem.Decode([]byte(a.CA)); a.CA != "" && (block == nil || block.Type != "CERTIFICATE") {
+	if a.CA != "" && !isPEMCertificate(a.CA) {
 		errs.Addf("ca", `must be certificates as PEM, such as file("ca.crt")`)
 	}
 
-	namespace, name, _ := strings.Cut(a.ExternalAccount, "/")
-	if a.ExternalAccount != "" && (CheckName(namespace) != nil || CheckName(name) != nil) {
+	if a.ExternalAccount != "" && !isQualifiedName(a.ExternalAccount) {
 		errs.Addf("external_account", "must be a secret as namespace/name, such as platform/acme, got %q",
 			a.ExternalAccount)
 	}
 
 	return errs.Err()
+}
+
+func isHTTPSURL(s string) bool {
+	u, err := url.Parse(s)
+	return err == nil && u.Scheme == "https" && u.Host != ""
+}
+
+func isPEMCertificate(s string) bool {
+	block, _ := pem.Decode([]byte(s))
+	return block != nil && block.Type == "CERTIFICATE"
+}
+
+// isQualifiedName reports whether s has the form namespace/name.
+func isQualifiedName(s string) bool {
+	namespace, name, _ := strings.Cut(s, "/")
+	return CheckName(namespace) == nil && CheckName(name) == nil
 }

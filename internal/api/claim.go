@@ -10,16 +10,18 @@ import (
 // Claim identifies the resource that manages an object, such as a resource in a Terraform
 // state. It has the form LINEAGE.NUMBER. A replacement of the resource gets the next number; a
 // resource of another state that adopts the object starts a new lineage. Objects without a
-// claim were created by the system, by clients without claims, or by versions before claims
-// existed.
+// claim were created by the system, or by clients without claims.
 type Claim string
 
 // Next returns the claim of the resource that replaces the holder of c.
-func (c Claim) Next() Claim {
+func (c Claim) Next() Claim { return Claim(c.lineage() + "." + strconv.Itoa(c.number()+1)) }
+
+func (c Claim) lineage() string {
 	lineage, _, _ := strings.Cut(string(c), ".")
-	return Claim(lineage + "." + strconv.Itoa(c.number()+1))
+	return lineage
 }
 
+// number returns the number of the claim, or 0 if it has none.
 func (c Claim) number() int {
 	_, number, _ := strings.Cut(string(c), ".")
 	n, _ := strconv.Atoi(number)
@@ -33,19 +35,11 @@ func (c Claim) Compare(other Claim) int { return cmp.Compare(c.number(), other.n
 
 // Superseded returns a claim of the same lineage that no object has. A state stores it instead
 // of c after the object got a later claim.
-func (c Claim) Superseded() Claim {
-	lineage, _, _ := strings.Cut(string(c), ".")
-	return Claim(lineage + ".0")
-}
+func (c Claim) Superseded() Claim { return Claim(c.lineage() + ".0") }
 
 // IsRelated reports whether c and other have the same lineage, so that their resources belong
 // to the same state.
-func (c Claim) IsRelated(other Claim) bool {
-	a, _, _ := strings.Cut(string(c), ".")
-	b, _, _ := strings.Cut(string(other), ".")
-
-	return a == b
-}
+func (c Claim) IsRelated(other Claim) bool { return c.lineage() == other.lineage() }
 
 // Successor announces that a plan replaces the resource that manages an object. Terraform
 // passes no information about the previous resource to the creation of its replacement, so the

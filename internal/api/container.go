@@ -49,43 +49,24 @@ const (
 func (c Container) validate() error {
 	var errs Errors
 	errs.Add("image", checkImage(c.Image))
-
-	if len(c.Command) > 0 && c.Command[0] == "" {
-		errs.Addf("command", "must start with the name of a program, got an empty string")
-	}
-
+	errs.Add("command", checkProgram(c.Command))
 	errs.Add("command", checkWords(c.Command))
 	errs.Add("args", checkWords(c.Args))
 
 	for _, k := range sortedKeys(c.Env) {
-		if !envRE.MatchString(k) {
-			errs.Addf(join("env", keyPath(k)),
-				"not a valid variable name: use letters, digits, _, . and -, and do not start with a digit")
-		}
-
-		errs.Add(join("env", keyPath(k)), checkText(c.Env[k]))
+		errs.Add(FieldPath("env", k), checkVariableName(k))
+		errs.Add(FieldPath("env", k), checkText(c.Env[k]))
 	}
 
-	if c.CPU != "" {
-		if n, err := ParseCPU(string(c.CPU)); err != nil {
-			errs.Add("cpu", err)
-		} else if n < 1 {
-			errs.Addf("cpu", "must be at least 1m (a thousandth of a core)")
-		}
-	}
-
-	if c.Memory != "" {
-		if n, err := ParseMemory(string(c.Memory)); err != nil {
-			errs.Add("memory", err)
-		} else if n < 4<<20 {
-			errs.Addf("memory", "must be at least 4Mi: a container cannot start with less")
-		}
-	}
+	errs.Add("cpu", checkReservedCPU(c.CPU))
+	errs.Add("memory", checkReservedMemory(c.Memory))
 
 	for _, name := range sortedKeys(c.Ports) {
-		errs.Add(join("ports", keyPath(name)), CheckName(name))
+		at := FieldPath("ports", name)
+		errs.Add(at, CheckName(name))
+
 		_, _, err := c.Ports[name].Parse()
-		errs.Add(join("ports", keyPath(name)), err)
+		errs.Add(at, err)
 	}
 
 	if c.Limits != nil {
@@ -96,7 +77,9 @@ func (c Container) validate() error {
 		errs.Add("health", c.Health.validate(c.Ports))
 	}
 
-	errs.Add("", validateContent(c.Env, c.Secrets, c.Configs, c.Files, c.Mounts))
+	errs.Add("", c.validateReferences())
+	errs.Add("files", c.validateFiles())
+	errs.Add("mounts", c.validateMounts())
 
 	if c.Security != nil {
 		errs.Add("security", c.Security.validate())
@@ -110,16 +93,87 @@ func (c Container) validate() error {
 // checkText rejects text that cannot be an argument or environment variable.
 func checkText(s string) error {
 	if strings.ContainsRune(s, 0) {
-		return errors.New("contains a NUL byte, which arguments and environment variables cannot have: remove it, or pass the value in a file")
+		return errors.New("contains a NUL byte, which arguments and environment variables cannot have: " +
+			"remove it, or pass the value in a file")
 	}
 
 	return nil
 }
 
-func checkWords(words []string) error {
+func checkWords(words []string) error { return checkEach(words, checkText) }
+
+// checkProgram requires that a command, if there is one, names a program.
+func checkProgram(command []string) error {
+	if len(command) > 0 && command[0] == "" {
+		return errors.New("must start with the name of a program, got an empty string")
+	}
+
+	return nil
+}
+
+func checkVariableName(name string) error {
+	if !envRE.MatchString(name) {
+		return errors.New("not a valid variable name: use letters, digits, _, . and -, and do not start with a digit")
+	}
+
+	return nil
+}
+
+func checkReservedCPU(cpu CPU) error {
+	if err := checkCPU(cpu); err != nil {
+		return err
+	}
+
+	if cpu != "" && cpu.Milli() < 1 {
+		return errors.New("must be at least 1m (a thousandth of a core)")
+	}
+
+	return nil
+}
+
+func checkReservedMemory(memory Memory) error {
+	if err := checkMemory(memory); err != nil {
+		return err
+	}
+
+	if memory != "" && memory.Bytes() < 4<<20 {
+		return errors.New("must be at least 4Mi: a container cannot start with less")
+	}
+
+	return nil
+}
+
+// validateReferences checks the environment variables with values of secrets and configs.
+func (c Container) validateReferences() error {
 	var errs Errors
-	for i, w := range words {
-		errs.Add(index("", i), checkText(w))
+	for _, variable := range sortedKeys(c.Secrets) {
+		errs.Add(FieldPath("secrets", variable), c.checkReference("secrets", variable, c.Secrets[variable]))
+	}
+
+	for _, variable := range sortedKeys(c.Configs) {
+		at := FieldPath("configs", variable)
+		errs.Add(at, c.checkReference("configs", variable, c.Configs[variable]))
+
+		if _, dup := c.Secrets[variable]; dup {
+			errs.Addf(at, "secrets also sets %s: remove one of them", variable)
+		}
+	}
+
+	return errs.Err()
+}
+
+// checkReference checks one entry of the field secrets or configs.
+func (c Container) checkReference(field, variable, ref string) error {
+	var errs Errors
+	errs.Add("", checkVariableName(variable))
+
+	if !contentRE.MatchString(ref) {
+		errs.Addf("", "%q is not valid: use the name and a key of one of the namespace's %s, such as db/url",
+			ref, field)
+	}
+
+	if _, dup := c.Env[variable]; dup {
+		errs.Addf("", "env also sets %s: remove one of them", variable)
 	}
 
 	return errs.Err()
@@ -127,20 +181,22 @@ func checkWords(words []string) error {
 
 func (l Limits) validate(c Container) error {
 	var errs Errors
+
 	if l.CPU != "" {
-		if n, err := ParseCPU(string(l.CPU)); err != nil {
+		reserved := cmp.Or(c.CPU, DefaultCPU)
+		if milli, err := ParseCPU(string(l.CPU)); err != nil {
 			errs.Add("cpu", err)
-		} else if n < cmp.Or(c.CPU, DefaultCPU).Milli() {
-			errs.Addf("cpu", "must be at least the reserved cpu (%s), got %s", cmp.Or(c.CPU, DefaultCPU), l.CPU)
+		} else if milli < reserved.Milli() {
+			errs.Addf("cpu", "must be at least the reserved cpu (%s), got %s", reserved, l.CPU)
 		}
 	}
 
 	if l.Memory != "" {
-		if n, err := ParseMemory(string(l.Memory)); err != nil {
+		reserved := cmp.Or(c.Memory, DefaultMemory)
+		if bytes, err := ParseMemory(string(l.Memory)); err != nil {
 			errs.Add("memory", err)
-		} else if n < cmp.Or(c.Memory, DefaultMemory).Bytes() {
-			errs.Addf("memory", "must be at least the reserved memory (%s), got %s",
-				cmp.Or(c.Memory, DefaultMemory), l.Memory)
+		} else if bytes < reserved.Bytes() {
+			errs.Addf("memory", "must be at least the reserved memory (%s), got %s", reserved, l.Memory)
 		}
 	}
 
@@ -152,18 +208,17 @@ func (l Limits) validate(c Container) error {
 func (c Container) withDefaults() Container {
 	c.CPU = cmp.Or(c.CPU, DefaultCPU)
 	c.Memory = cmp.Or(c.Memory, DefaultMemory)
-	l := Deref(c.Limits)
-	l.Memory = cmp.Or(l.Memory, c.Memory)
-	l.PIDs = or(l.PIDs, DefaultPIDs)
+	c.Files = defaultFiles(c.Files)
+	c.Security = new(Deref(c.Security).withDefaults())
 
-	c.Limits = &l
+	limits := Deref(c.Limits)
+	limits.Memory = cmp.Or(limits.Memory, c.Memory)
+	limits.PIDs = or(limits.PIDs, DefaultPIDs)
+	c.Limits = &limits
+
 	if c.Health != nil {
 		c.Health = c.Health.withDefaults()
 	}
-
-	c.Files = defaultFiles(c.Files)
-	sec := Deref(c.Security).withDefaults()
-	c.Security = &sec
 
 	return c
 }

@@ -3,254 +3,277 @@ package api
 import (
 	"cmp"
 	"fmt"
-	"path"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
+	"time"
 )
 
-// File is a file in a container.
-type File struct {
-	Content string `json:"content,omitempty" doc:"Text of the file."`
-	Config  string `json:"config,omitempty" doc:"Config and key with the text of the file, such as web/nginx.conf."`
-	Secret  string `json:"secret,omitempty" doc:"Secret and key with the contents of the file, such as tls/key. The file is kept in memory only."`
-	Mode    string `json:"mode,omitempty" doc:"Permissions in octal. Defaults to 0444, and to 0400 for files from secrets."`
+// Contents are the versions of configs and secrets.
+var Contents = &Kind[*Content]{
+	Name:    "Content",
+	Plural:  "contents",
+	Aliases: []string{"content"},
+	Scope:   Namespaced,
+	Derived: true,
+	Doc:     "One version of a config or secret. The cluster keeps it while it is the current version, in use, or needed for a rollback.",
+	Indexes: map[string]func(*Content) string{"of": func(c *Content) string { return c.Spec.Of }},
+	Columns: []Column[*Content]{
+		{Name: "OF", Of: func(c *Content) string { return c.Spec.Of }},
+		{Name: "HASH", Of: func(c *Content) string { return c.Spec.Hash }},
+		{Name: "KEYS", Of: func(c *Content) string { return dash(strings.Join(c.Spec.Keys, ",")) }},
+		{Name: "AGE", Of: func(c *Content) string { return Age(c.Meta.CreatedAt) }},
+	},
 }
 
-// Mount is storage in a container. Exactly one of volume, scratch and host must be set.
-type Mount struct {
-	Volume   string `json:"volume,omitempty" doc:"Name of a volume. If size is set, each ordinal of the stateful app gets a volume of its own, named <volume>-<ordinal>."`
-	Size     Memory `json:"size,omitempty" doc:"Only for stateful apps: creates a volume of this size for each ordinal, such as 10Gi."`
-	Scratch  Memory `json:"scratch,omitempty" doc:"Size of an empty directory that is deleted with the pod, such as 1Gi. Containers of a pod that mount scratch space at the same path share it."`
-	Host     string `json:"host,omitempty" doc:"Absolute path of a directory on the node. The namespace must allow it."`
-	Memory   *bool  `json:"memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
-	ReadOnly *bool  `json:"read_only,omitempty" doc:"The container cannot write to the mount. Default: false."`
-	Owner    string `json:"owner,omitempty" doc:"User that owns the directory at the top of the mount, with a group after a colon, such as 999:999. Names are those of the image. It is set at each start of the container, not for the files in the directory. Default: the user of the container, or of the main container if several write to the mount. The default applies until somebody changes the owner or mode of the directory."`
-	Mode     string `json:"mode,omitempty" doc:"Permissions of the directory at the top of the mount in octal, such as 0700. They are set at each start of the container. New directories have 0777, so that containers with different users can share them."`
+// Content is one version of a config or secret.
+type Content = Derived[ContentSpec, ContentStatus]
+
+// ContentSpec is written by the API server when a config or secret changes. It is immutable.
+type ContentSpec struct {
+	Of         string              `json:"of" doc:"Config or secret of this version: config/web or secret/db."`
+	Hash       string              `json:"hash" doc:"Identifier of the version. The hash of a secret reveals nothing about its values."`
+	Keys       []string            `json:"keys,omitempty" doc:"Keys of the version."`
+	BinaryKeys []string            `json:"binary_keys,omitempty" doc:"Keys with binary data."`
+	Data       map[string]string   `json:"data,omitempty" doc:"Texts by key, and binary data as base64 text. Only for configs: the values of secrets are in no object."`
+	Generate   map[string]Generate `json:"generate,omitempty" doc:"Keys of a secret with generated values, and how they were generated."`
 }
 
-// contentRE matches <name>/<key>.
-var contentRE = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,61}[a-z0-9])?/[A-Za-z0-9._-]{1,253}$`)
+// SplitData returns the texts and the binary data among the values of the version.
+func (s ContentSpec) SplitData(values map[string]string) (data, binary map[string]string) {
+	if len(s.BinaryKeys) == 0 {
+		return values, nil
+	}
 
-// ContentKey splits a reference to a key of a config or secret, such as db/url.
-func ContentKey(ref string) (name, key string) {
-	name, key, _ = strings.Cut(ref, "/")
-	return name, key
+	data = map[string]string{}
+	binary = map[string]string{}
+	for k, v := range values {
+		if slices.Contains(s.BinaryKeys, k) {
+			binary[k] = v
+		} else {
+			data[k] = v
+		}
+	}
+
+	return data, binary
 }
 
-var (
-	modeRE    = regexp.MustCompile(`^0?[0-7]{3}$`)
-	dirModeRE = regexp.MustCompile(`^0?[0-7]?[0-7]{3}$`) // also with setgid and the sticky bit
-)
-
-func validateContent(env, secrets, configs map[string]string, files map[string]File, mounts map[string]Mount) error {
+// Validate returns all violations.
+func (s ContentSpec) Validate() error {
 	var errs Errors
-	for _, from := range []struct {
-		field string
-		refs  map[string]string
-	}{{"secrets", secrets}, {"configs", configs}} {
-		for _, k := range sortedKeys(from.refs) {
-			at := join(from.field, keyPath(k))
-			if !envRE.MatchString(k) {
-				errs.Addf(at,
-					"not a valid variable name: use letters, digits, _, . and -, and do not start with a digit")
-			}
-
-			if !contentRE.MatchString(from.refs[k]) {
-				errs.Addf(at, "%q is not valid: use the name and a key of one of the namespace's %s, such as db/url",
-					from.refs[k], from.field)
-			}
-
-			if _, dup := env[k]; dup {
-				errs.Addf(at, "env also sets %s: remove one of them", k)
-			}
-
-			if _, dup := secrets[k]; dup && from.field == "configs" {
-				errs.Addf(at, "secrets also sets %s: remove one of them", k)
-			}
-		}
+	if s.Of == "" {
+		errs.Add("of", ErrRequired)
 	}
 
-	for _, p := range sortedKeys(files) {
-		f := files[p]
-		at := join("files", keyPath(p))
-		errs.Add(at, checkContainerPath(p))
-
-		set := 0
-		for _, v := range []string{f.Config, f.Secret} {
-			if v != "" {
-				set++
-
-				if !contentRE.MatchString(v) {
-					errs.Addf(at, "%q is not valid: use a name and a key, such as web/nginx.conf", v)
-				}
-			}
-		}
-
-		if set > 1 || set == 1 && f.Content != "" {
-			errs.Addf(at, "set only one of content, config and secret")
-		}
-
-		if f.Mode != "" && !modeRE.MatchString(f.Mode) {
-			errs.Addf(at+".mode", "%q is not valid: use three octal digits, such as 0644", f.Mode)
-		}
-
-		if _, dup := mounts[p]; dup {
-			errs.Addf(at, "mounts uses the same path: change one of them")
-		}
-
-		for _, outer := range listParents(p) {
-			if _, isFile := files[outer]; isFile {
-				errs.Addf(at, "files also has %s, which therefore cannot be a directory: change one of the paths",
-					outer)
-			}
-		}
-	}
-
-	for _, p := range sortedKeys(mounts) {
-		m := mounts[p]
-		at := join("mounts", keyPath(p))
-		errs.Add(at, checkContainerPath(p))
-
-		for _, outer := range listParents(p) {
-			if _, isFile := files[outer]; isFile {
-				errs.Addf(at, "files has %s, which therefore cannot be a directory: change one of the paths", outer)
-			}
-		}
-
-		set := 0
-		for _, v := range []string{m.Volume, string(m.Scratch), m.Host} {
-			if v != "" {
-				set++
-			}
-		}
-
-		if set != 1 {
-			errs.Addf(at, "set exactly one of volume, scratch and host")
-		}
-
-		if m.Volume != "" {
-			errs.Add(at+".volume", CheckName(m.Volume))
-		}
-
-		errs.Add(at+".scratch", checkSize(m.Scratch))
-		errs.Add(at+".size", checkSize(m.Size))
-
-		if m.Size != "" && m.Volume == "" {
-			errs.Addf(at+".size", "requires volume, which names the volumes")
-		}
-
-		if m.Host != "" {
-			errs.Add(at+".host", checkHostPath(m.Host))
-		}
-
-		if Deref(m.Memory) && m.Scratch == "" {
-			errs.Addf(at+".memory", "requires scratch, which sets the size")
-		}
-
-		errs.Add(at, m.checkOwner())
+	if s.Hash == "" {
+		errs.Add("hash", ErrRequired)
 	}
 
 	return errs.Err()
 }
 
-// checkOwner checks the owner and the mode.
-func (m Mount) checkOwner() error {
-	var errs Errors
-	for _, f := range []struct{ name, value string }{{"owner", m.Owner}, {"mode", m.Mode}} {
-		switch {
-		case f.value == "":
-		case m.Host != "":
-			errs.Addf(f.name,
-				"cannot be set for a directory of the node: change the directory on the node, or use a volume")
-		case Deref(m.ReadOnly):
-			errs.Addf(f.name,
-				"cannot be set for a read-only mount: remove read_only, or set %s where the volume is mounted writable",
-				f.name)
+// WithDefaults returns s, which has no defaults.
+func (s ContentSpec) WithDefaults() ContentSpec { return s }
+
+// ContentStatus is written by the API server.
+type ContentStatus struct {
+	DeletedAt time.Time `json:"deleted_at,omitzero" doc:"When the config or secret was deleted while this was its current version. Apps and jobs that still reference it keep using this version."`
+}
+
+// Prefixes of ContentSpec.Of.
+const (
+	configPrefix = "config/"
+	secretPrefix = "secret/"
+)
+
+// ContentName returns the name of the Content object for a version of config/web or secret/db.
+func ContentName(of, hash string) string {
+	name := strings.Replace(of, "/", "-", 1)
+	return name[:min(len(name), 62-len(hash))] + "-" + hash
+}
+
+// ContentRef returns the reference of a config or secret given as config/web or secret/db.
+func ContentRef(namespace, of string) Ref {
+	kind, name, _ := strings.Cut(of, "/")
+	if kind == "secret" {
+		return Secrets.Ref(namespace, name)
+	}
+
+	return Configs.Ref(namespace, name)
+}
+
+// ContentUse is a reference of a pod template to a key of a config or secret.
+type ContentUse struct {
+	Of     string // config/web or secret/db
+	Key    string
+	At     string // field with the reference, such as secrets.DATABASE_URL
+	IsFile bool   // otherwise it must be text
+}
+
+// Noun returns the config or secret as messages name it, such as "secret db".
+func (u ContentUse) Noun() string { return strings.Replace(u.Of, "/", " ", 1) }
+
+// ContentUses returns the references of a template to configs and secrets, in a fixed order.
+func (t PodTemplate) ContentUses() []ContentUse {
+	uses := t.appendContentUses(nil, "")
+
+	for _, name := range sortedKeys(t.Init) {
+		uses = Container(t.Init[name]).appendContentUses(uses, "init."+name)
+	}
+
+	for _, name := range sortedKeys(t.Sidecars) {
+		uses = t.Sidecars[name].appendContentUses(uses, "sidecars."+name)
+	}
+
+	if t.PullAuth != "" {
+		uses = append(uses,
+			ContentUse{Of: secretPrefix + t.PullAuth, Key: "username", At: "pull_auth"},
+			ContentUse{Of: secretPrefix + t.PullAuth, Key: "password", At: "pull_auth"},
+		)
+	}
+
+	return uses
+}
+
+// ContentCandidate is a version of a config or secret that pods may use.
+type ContentCandidate struct {
+	Hash       string
+	Keys       []string
+	BinaryKeys []string // the keys among them that cannot be used as text
+	// Declared reports that this is the current version of an existing config or secret.
+	Declared bool
+}
+
+// Candidate returns the version as one that pods may use.
+func (s ContentSpec) Candidate() ContentCandidate {
+	return ContentCandidate{Hash: s.Hash, Keys: s.Keys, BinaryKeys: s.BinaryKeys}
+}
+
+// Satisfies reports whether pods with the use can use the version.
+func (c ContentCandidate) Satisfies(u ContentUse) bool {
+	isUsable := u.IsFile || !slices.Contains(c.BinaryKeys, u.Key)
+	return isUsable && slices.Contains(c.Keys, u.Key)
+}
+
+// ResolvedContents are the versions of configs and secrets for the pods of a template.
+type ResolvedContents struct {
+	Contents map[string]string // hash by config/name or secret/name
+	// Undeclared has the keys of Contents whose version is not the declared one.
+	Undeclared map[string]bool
+	// Missing is the first missing config, secret or key that prevents pods from running.
+	Missing *Cause
+	// Outdated is the first config or secret that was deleted or lacks a needed key, while
+	// pods can use an earlier version.
+	Outdated *Cause
+}
+
+// ResolveContents selects a version of each config and secret that a template references: the
+// first candidate with all referenced keys.
+func ResolveContents(t PodTemplate, candidates func(of string) []ContentCandidate) (r ResolvedContents) {
+	uses := t.ContentUses()
+	for i, use := range uses {
+		isResolved := slices.ContainsFunc(uses[:i], func(earlier ContentUse) bool { return earlier.Of == use.Of })
+		if !isResolved {
+			r.resolve(use, uses, candidates(use.Of))
 		}
 	}
 
-	if m.Owner != "" {
-		errs.Add("owner", checkUser(m.Owner))
-	}
-
-	if m.Mode != "" && (!dirModeRE.MatchString(m.Mode) || strings.Trim(m.Mode, "0") == "") {
-		errs.Addf("mode", "%q is not valid: use octal digits, such as 0700", m.Mode)
-	}
-
-	return errs.Err()
+	return r
 }
 
-// Permissions returns the mode as a number, or 0 if it is not set.
-func (m Mount) Permissions() uint32 {
-	n, err := strconv.ParseUint(m.Mode, 8, 32)
-	if err != nil {
-		return 0
+// resolve selects the version of one config or secret. first is the first of all uses that references it.
+func (r *ResolvedContents) resolve(first ContentUse, all []ContentUse, candidates []ContentCandidate) {
+	chosen := slices.IndexFunc(candidates, func(c ContentCandidate) bool {
+		return c.findUnsatisfied(first.Of, all) == nil
+	})
+	if chosen < 0 {
+		use, problem, fix := explainUnusable(first, all, candidates)
+		message := fmt.Sprintf("%s %s; %s, or correct %s", use.Noun(), problem, fix, use.At)
+		r.Missing = cmp.Or(r.Missing, &Cause{Reason: missingReason(first.Of), Message: message})
+
+		return
 	}
 
-	return uint32(n)
-}
-
-// kernelPaths are the paths of the kernel's file systems, and of the devices without which no container
-// starts.
-var kernelPaths = []string{"/proc", "/sys", "/dev", "/dev/null", "/dev/ptmx", "/dev/pts"}
-
-// listParents returns the directories above a clean absolute path, without the root.
-func listParents(p string) (parents []string) {
-	for p = path.Dir(p); p != "/" && p != "."; p = path.Dir(p) {
-		parents = append(parents, p)
+	if r.Contents == nil {
+		r.Contents = map[string]string{}
 	}
 
-	return parents
+	r.Contents[first.Of] = candidates[chosen].Hash
+	if candidates[chosen].Declared {
+		return
+	}
+
+	if r.Undeclared == nil {
+		r.Undeclared = map[string]bool{}
+	}
+
+	r.Undeclared[first.Of] = true
+
+	use, problem, fix := explainUnusable(first, all, candidates)
+	used := "an earlier version"
+	if !candidates[0].Declared {
+		used = "its last version"
+		fix = "create it again"
+	}
+
+	message := fmt.Sprintf("%s %s: pods use %s; %s, or correct %s", use.Noun(), problem, used, fix, use.At)
+	r.Outdated = cmp.Or(r.Outdated, &Cause{Reason: PreviousVersion, Message: message})
 }
 
-// checkContainerPath accepts clean absolute paths outside the kernel's file systems.
-func checkContainerPath(p string) error {
-	switch {
-	case !path.IsAbs(p) || path.Clean(p) != p || p == "/":
-		return fmt.Errorf("%q is not valid: use an absolute path without . and .., such as /etc/web/web.conf", p)
-	case slices.Contains(kernelPaths, p) || strings.HasPrefix(p, "/proc/") || strings.HasPrefix(p, "/sys/"):
-		return fmt.Errorf("%s is reserved for the kernel: choose another path", p)
+// findUnsatisfied returns the first use of the config or secret that the version does not satisfy, or nil.
+func (c ContentCandidate) findUnsatisfied(of string, uses []ContentUse) *ContentUse {
+	for i, use := range uses {
+		if use.Of == of && !c.Satisfies(use) {
+			return &uses[i]
+		}
 	}
 
 	return nil
 }
 
-// checkHostPath accepts clean absolute paths.
-func checkHostPath(p string) error {
-	if !path.IsAbs(p) || path.Clean(p) != p {
-		return fmt.Errorf("%q is not valid: use an absolute path without . and .., such as /var/log", p)
+// explainUnusable returns why pods cannot use the declared version of a config or secret, and the use that
+// fails. The declared version, if there is one, is the first candidate and must not satisfy all uses.
+func explainUnusable(
+	first ContentUse, all []ContentUse, candidates []ContentCandidate,
+) (use ContentUse, problem, fix string) {
+	if len(candidates) == 0 || !candidates[0].Declared {
+		return first, "does not exist", "create it"
 	}
 
-	return nil
+	declared := candidates[0]
+
+	use = *declared.findUnsatisfied(first.Of, all)
+	if slices.Contains(declared.BinaryKeys, use.Key) {
+		return use, "has binary data in key " + use.Key + ", which can only be used in files", "declare the key in data"
+	}
+
+	return use, "has no key " + use.Key, "add the key"
 }
 
-const minSize = 1 << 20
-
-func checkSize(m Memory) error {
-	if m == "" {
-		return nil
+func missingReason(of string) Reason {
+	if strings.HasPrefix(of, secretPrefix) {
+		return MissingSecret
 	}
 
-	n, err := ParseMemory(string(m))
-	if err == nil && n < minSize {
-		return fmt.Errorf("must be at least 1Mi, got %s", m)
-	}
-
-	return err
+	return MissingConfig
 }
 
-func defaultFiles(files map[string]File) map[string]File {
-	for p, f := range files {
-		mode := "0444"
-		if f.Secret != "" {
-			mode = "0400"
+// appendContentUses appends the references of the container with the given field path.
+func (c Container) appendContentUses(uses []ContentUse, at string) []ContentUse {
+	for _, variable := range sortedKeys(c.Secrets) {
+		name, key := ContentKey(c.Secrets[variable])
+		uses = append(uses, ContentUse{Of: secretPrefix + name, Key: key, At: join(at, FieldPath("secrets", variable))})
+	}
+
+	for _, variable := range sortedKeys(c.Configs) {
+		name, key := ContentKey(c.Configs[variable])
+		uses = append(uses, ContentUse{Of: configPrefix + name, Key: key, At: join(at, FieldPath("configs", variable))})
+	}
+
+	for _, target := range sortedKeys(c.Files) {
+		if of, key := c.Files[target].source(); of != "" {
+			uses = append(uses, ContentUse{Of: of, Key: key, At: join(at, FieldPath("files", target)), IsFile: true})
 		}
-
-		f.Mode = cmp.Or(f.Mode, mode)
-		files[p] = f
 	}
 
-	return files
+	return uses
 }

@@ -19,7 +19,8 @@ func ParseDNSServer(s string) (netip.AddrPort, error) {
 
 	if err != nil || server.Port() == 0 || server.Addr().IsUnspecified() || server.Addr().IsMulticast() {
 		return netip.AddrPort{}, fmt.Errorf(
-			"%q is not the address of a DNS server: use an IP address with an optional port, such as 10.0.0.2 or 10.0.0.2:8600",
+			"%q is not the address of a DNS server: "+
+				"use an IP address with an optional port, such as 10.0.0.2 or 10.0.0.2:8600",
 			s,
 		)
 	}
@@ -35,9 +36,10 @@ func checkDNS(domains map[string][]string) error {
 		servers := domains[domain]
 		switch {
 		case domain == ".":
-		case checkHostPattern(domain) != nil || domain[0] == '*':
+		case !isHostName(domain):
 			errs.Addf(at,
-				"%q is not a domain: use lower case without * and without a dot at the end, such as corp.example; it includes all names below it",
+				"%q is not a domain: use lower case without * and without a dot at the end, such as corp.example; "+
+					"it includes all names below it",
 				domain)
 		case MatchesHost("*."+ClusterDomain, "."+domain):
 			errs.Addf(at, "the cluster itself resolves %s: use another domain", ClusterDomain)

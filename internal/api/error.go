@@ -1,9 +1,9 @@
 package api
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -61,7 +61,12 @@ func (e *Error) Error() string {
 	b.WriteString(e.Message)
 
 	for i, f := range e.Fields {
-		b.WriteString([]string{": ", "; "}[min(i, 1)] + f.Error())
+		separator := "; "
+		if i == 0 {
+			separator = ": "
+		}
+
+		b.WriteString(separator + f.Error())
 	}
 
 	return b.String()
@@ -119,7 +124,7 @@ func (e *Errors) Add(path string, err error) {
 
 	if nested, ok := errors.AsType[Errors](err); ok {
 		for _, f := range nested {
-			*e = append(*e, FieldError{join(path, f.Path), f.Message, f.Reason})
+			*e = append(*e, FieldError{Path: join(path, f.Path), Message: f.Message, Reason: f.Reason})
 		}
 
 		return
@@ -147,16 +152,7 @@ func (e Errors) Err() error {
 	return e
 }
 
-func join(a, b string) string {
-	switch {
-	case a == "" || b == "":
-		return cmp.Or(a, b)
-	case strings.HasPrefix(b, "["):
-		return a + b
-	}
-
-	return a + "." + b
+// sortByPath gives errors that were found by iterating over a map a fixed order.
+func (e Errors) sortByPath() {
+	slices.SortStableFunc(e, func(a, b FieldError) int { return strings.Compare(a.Path, b.Path) })
 }
-
-// index returns the path of a list element.
-func index(field string, i int) string { return fmt.Sprintf("%s[%d]", field, i) }

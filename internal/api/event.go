@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"fmt"
 	"strings"
 	"time"
 )
@@ -60,13 +59,12 @@ type EventReport struct {
 
 // Validate returns all violations.
 func (s EventsSpec) Validate() error {
+	var errs Errors
 	if len(s.Entries) > MaxEvents {
-		return Errors{
-			{Path: "entries", Message: fmt.Sprintf("must have at most %d events, got %d", MaxEvents, len(s.Entries))},
-		}
+		errs.Addf("entries", "must have at most %d events, got %d", MaxEvents, len(s.Entries))
 	}
 
-	return nil
+	return errs.Err()
 }
 
 // WithDefaults returns s, which has no defaults.

@@ -27,11 +27,11 @@ func (s ExternalSpec) ExternalAddresses() []netip.Addr {
 
 func (s ExternalSpec) validate() error {
 	var errs Errors
-	if a, _ := netip.ParseAddr(s.ExternalIP); s.ExternalIP != "" && !a.Is4() {
+	if s.ExternalIP != "" && !isIPv4(s.ExternalIP) {
 		errs.Addf("external_ip", "%q is not an IPv4 address", s.ExternalIP)
 	}
 
-	if a, _ := netip.ParseAddr(s.ExternalIPv6); s.ExternalIPv6 != "" && (!a.Is6() || !isUnicast(a)) {
+	if s.ExternalIPv6 != "" && !isIPv6Unicast(s.ExternalIPv6) {
 		errs.Addf("external_ipv6", "%q is not an IPv6 unicast address", s.ExternalIPv6)
 	}
 
@@ -81,6 +81,28 @@ func parseAddresses(texts ...string) (valid []netip.Addr) {
 
 func isUnicast(a netip.Addr) bool { return a.IsGlobalUnicast() && !a.Is4In6() && a.Zone() == "" }
 
+func isIPv4(text string) bool {
+	a, err := netip.ParseAddr(text)
+	return err == nil && a.Is4()
+}
+
+func isIPv6Unicast(text string) bool {
+	a, err := netip.ParseAddr(text)
+	return err == nil && a.Is6() && isUnicast(a)
+}
+
+// lastAddress returns the highest address of a network.
+func lastAddress(network netip.Prefix) netip.Addr {
+	bytes := network.Addr().AsSlice()
+	for bit := network.Bits(); bit < network.Addr().BitLen(); bit++ {
+		bytes[bit/8] |= 0x80 >> (bit % 8)
+	}
+
+	last, _ := netip.AddrFromSlice(bytes)
+
+	return last
+}
+
 // AddressRange has all addresses from First to Last. Both are of the same family.
 type AddressRange struct{ First, Last netip.Addr }
 
@@ -92,14 +114,9 @@ func ParseAddressRange(text string) (r AddressRange, err error) {
 				text, p.Masked(), p.Addr())
 		}
 
-		last := p.Addr().AsSlice()
-		for bit := p.Bits(); bit < p.Addr().BitLen(); bit++ {
-			last[bit/8] |= 0x80 >> (bit % 8)
-		}
-
-		r.First = p.Addr()
-		r.Last, _ = netip.AddrFromSlice(last)
+		r = AddressRange{First: p.Addr(), Last: lastAddress(p)}
 	} else {
+		// An invalid address stays zero, which the check below rejects.
 		first, last := splitRange(text)
 		r.First, _ = netip.ParseAddr(first)
 		r.Last, _ = netip.ParseAddr(last)
@@ -107,7 +124,8 @@ func ParseAddressRange(text string) (r AddressRange, err error) {
 
 	if !isUnicast(r.First) || !isUnicast(r.Last) || r.First.Is4() != r.Last.Is4() || r.Last.Less(r.First) {
 		return r, fmt.Errorf(
-			"must be a unicast address, a range such as 203.0.113.10-203.0.113.20, or a network such as 203.0.113.16/28, got %q",
+			"must be a unicast address, a range such as 203.0.113.10-203.0.113.20, "+
+				"or a network such as 203.0.113.16/28, got %q",
 			text,
 		)
 	}

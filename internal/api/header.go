@@ -2,9 +2,8 @@ package api
 
 // HTTP headers of the API.
 const (
-	// idempotency key: a repeated write with the same value returns the first result
-	HeaderRequestID = "Clusterd-Request-Id"
-	HeaderFence     = "Clusterd-Fence"    // revision of the leader's fencing key: writes of a former leader fail
-	HeaderOrigin    = "Clusterd-Origin"   // run that makes the write, see package origin
-	HeaderRevision  = "Clusterd-Revision" // revision of the state that the response shows
+	HeaderRequestID = "Clusterd-Request-Id" // idempotency key: a repeated write returns the first result
+	HeaderFence     = "Clusterd-Fence"      // revision of the leader's fencing key: writes of a former leader fail
+	HeaderOrigin    = "Clusterd-Origin"     // run that makes the write, see package origin
+	HeaderRevision  = "Clusterd-Revision"   // revision of the state that the response shows
 )

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 )
@@ -53,15 +52,17 @@ func (h Health) check() Check {
 	}
 }
 
-// asks reports whether a check method is set.
-func (c Check) asks() bool {
+// hasMethod reports whether a check method is set.
+func (c Check) hasMethod() bool {
 	return c.HTTP != "" || Deref(c.TCP) || len(c.Exec) > 0 || c.GRPC != nil
 }
 
 func (h Health) validate(ports map[string]Port) error {
 	var errs Errors
+
 	own := h.check()
-	if own.asks() || h.Ready == nil && h.Live == nil && h.Start == nil {
+	hasOtherChecks := h.Start != nil || h.Ready != nil || h.Live != nil
+	if own.hasMethod() || !hasOtherChecks {
 		errs.Add("", own.validate(ports))
 	}
 
@@ -75,7 +76,7 @@ func (h Health) validate(ports map[string]Port) error {
 		}
 	}
 
-	slices.SortStableFunc(errs, func(a, b FieldError) int { return strings.Compare(a.Path, b.Path) })
+	errs.sortByPath()
 
 	return errs.Err()
 }
@@ -84,17 +85,17 @@ func (c Check) validate(ports map[string]Port) error {
 	var errs Errors
 	errs.Add("exec", checkWords(c.Exec))
 
-	ways := 0
+	methods := 0
 	for _, set := range []bool{c.HTTP != "", Deref(c.TCP), len(c.Exec) > 0, c.GRPC != nil} {
 		if set {
-			ways++
+			methods++
 		}
 	}
 
 	switch {
-	case ways > 1:
+	case methods > 1:
 		errs.Addf("http", "set only one of http, tcp, exec and grpc")
-	case ways == 0:
+	case methods == 0:
 		errs.Addf("http", "set a check: http = \"/path\", tcp = true, exec = [\"command\"] or grpc = \"\"")
 	case c.HTTP != "" && !strings.HasPrefix(c.HTTP, "/"):
 		errs.Addf("http", "%q is not a path: it must start with /", c.HTTP)
@@ -120,20 +121,23 @@ func (h Health) withDefaults() *Health {
 	h.Timeout = cmp.Or(h.Timeout, "1s")
 	h.GracePeriod = cmp.Or(h.GracePeriod, "10s")
 	h.Threshold = or(h.Threshold, 3)
-	h.Start, h.Ready, h.Live = h.Start.withDefaults(h, 30), h.Ready.withDefaults(h, 3), h.Live.withDefaults(h, 3)
+
+	h.Start = h.Start.withDefaults(h, 30)
+	h.Ready = h.Ready.withDefaults(h, 3)
+	h.Live = h.Live.withDefaults(h, 3)
 
 	return &h
 }
 
-func (c *Check) withDefaults(around Health, threshold int) *Check {
+func (c *Check) withDefaults(health Health, threshold int) *Check {
 	if c == nil {
 		return nil
 	}
 
 	in := *c
-	in.Port = cmp.Or(in.Port, around.Port)
-	in.Interval = cmp.Or(in.Interval, around.Interval)
-	in.Timeout = cmp.Or(in.Timeout, around.Timeout)
+	in.Port = cmp.Or(in.Port, health.Port)
+	in.Interval = cmp.Or(in.Interval, health.Interval)
+	in.Timeout = cmp.Or(in.Timeout, health.Timeout)
 	in.Threshold = or(in.Threshold, threshold)
 
 	return &in
@@ -146,7 +150,7 @@ func (h *Health) Readiness() *Check {
 		return nil
 	}
 
-	if own := h.check(); h.Ready == nil && own.asks() {
+	if own := h.check(); h.Ready == nil && own.hasMethod() {
 		return &own
 	}
 
@@ -160,8 +164,8 @@ func (h *Health) Liveness() *Check {
 		return nil
 	}
 
-	if own := h.check(); h.Live == nil && own.asks() {
-		own.Threshold = or(nil, 3*Deref(own.Threshold))
+	if own := h.check(); h.Live == nil && own.hasMethod() {
+		own.Threshold = new(3 * Deref(own.Threshold))
 		return &own
 	}
 
@@ -170,43 +174,22 @@ func (h *Health) Liveness() *Check {
 
 // PortOf returns the number of the port to check.
 func (c Check) PortOf(ports map[string]Port) (int, error) {
-	if c.Port == "" {
-		if len(ports) == 1 {
-			for _, p := range ports {
-				return p.Number(), nil
-			}
-		}
-
-		if p, ok := ports["http"]; ok {
-			return p.Number(), nil
-		}
-
-		if len(ports) == 0 {
-			return 0, errors.New("must be set, because the container declares no ports")
-		}
-
-		return 0, fmt.Errorf("must be set, because the container has %d ports and none is named http", len(ports))
+	if c.Port != "" {
+		return ResolvePort(c.Port, ports)
 	}
 
-	return ResolvePort(c.Port, ports)
+	if len(ports) == 0 {
+		return 0, errors.New("must be set, because the container declares no ports")
+	}
+
+	for name, port := range ports {
+		if len(ports) == 1 || name == "http" {
+			return port.Number(), nil
+		}
+	}
+
+	return 0, fmt.Errorf("must be set, because the container has %d ports and none is named http", len(ports))
 }
 
 // PortOf returns the port number of the health's own check.
 func (h Health) PortOf(ports map[string]Port) (int, error) { return h.check().PortOf(ports) }
-
-// ResolvePort returns the number of a port that is given by name or number.
-func ResolvePort(port string, ports map[string]Port) (int, error) {
-	if p, ok := ports[port]; ok {
-		return p.Number(), nil
-	}
-
-	if n, proto, err := Port(port).Parse(); err == nil && proto == "tcp" {
-		return n, nil
-	}
-
-	if len(ports) == 0 {
-		return 0, fmt.Errorf("no port %q: the container declares no ports", port)
-	}
-
-	return 0, fmt.Errorf("no port %q: use a number or one of %s", port, strings.Join(sortedKeys(ports), ", "))
-}

@@ -12,7 +12,7 @@ var Images = &Kind[*Image]{
 	Doc:     "A container image that was loaded onto nodes with clusterd image load, without a registry.",
 	Columns: []Column[*Image]{
 		{Name: "REFERENCE", Of: func(i *Image) string { return i.Spec.Reference }},
-		{Name: "DIGEST", Of: func(i *Image) string { return short(i.Spec.Digest) }},
+		{Name: "DIGEST", Of: func(i *Image) string { return shortDigest(i.Spec.Digest) }},
 		{Name: "NODES", Of: func(i *Image) string { return fmt.Sprint(len(i.Spec.Nodes)) }},
 		{Name: "AGE", Of: func(i *Image) string { return Age(i.Meta.CreatedAt) }},
 	},
@@ -43,7 +43,8 @@ func (s ImageSpec) WithDefaults() ImageSpec { return s }
 // ImageStatus is empty: images have only a spec.
 type ImageStatus struct{}
 
-func short(digest string) string { return digest[:min(len(digest), 19)] }
+// shortDigest returns sha256: and the first 12 digits.
+func shortDigest(digest string) string { return digest[:min(len(digest), 19)] }
 
 // NodeImages is the response to GET …/nodes/{name}/images: the images of one node.
 type NodeImages struct {

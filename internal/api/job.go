@@ -89,7 +89,7 @@ func (s JobSpec) Validate() error {
 
 	for _, at := range sortedKeys(s.Mounts) {
 		if s.Mounts[at].Size != "" {
-			errs.Addf(join("mounts", keyPath(at))+".size",
+			errs.Addf(FieldPath("mounts", at)+".size",
 				"is only for stateful apps: remove it and name an existing volume")
 		}
 	}
@@ -120,6 +120,8 @@ func (s JobSpec) validateSchedule() error {
 			}
 		}
 
+		errs.sortByPath()
+
 		return errs.Err()
 	}
 
@@ -143,10 +145,10 @@ func (s JobSpec) validateSchedule() error {
 func (s JobSpec) WithDefaults() JobSpec {
 	s.PodTemplate = s.withDefaults()
 	s.Completions = or(s.Completions, 1)
-
 	s.Parallelism = or(s.Parallelism, 1)
 	s.Retries = or(s.Retries, 2)
 	s.Keep = or(s.Keep, 5)
+
 	if s.Schedule != "" {
 		s.TimeZone = cmp.Or(s.TimeZone, "UTC")
 		s.Concurrency = cmp.Or(s.Concurrency, ConcurrencyForbid)

@@ -2,7 +2,6 @@ package api
 
 import (
 	"fmt"
-	"maps"
 	"math"
 	"regexp"
 	"slices"
@@ -36,14 +35,15 @@ var (
 // maxSysctl is the maximum length of the value of a kernel parameter.
 const maxSysctl = 256
 
-// checkSysctl checks the name of a kernel parameter. A pattern may end with *.
+// checkSysctl checks the name of a kernel parameter.
 func checkSysctl(name string) error {
 	switch {
 	case !sysctlRE.MatchString(name):
 		return fmt.Errorf("%q is not a kernel parameter: use a name such as net.core.somaxconn", name)
 	case !podSysctlRE.MatchString(name):
 		return fmt.Errorf(
-			"pods have no kernel parameter %s of their own, only net.*, fs.mqueue.*, kernel.shm*, kernel.msg* and kernel.sem: set it on the node",
+			"pods have no kernel parameter %s of their own, only net.*, fs.mqueue.*, kernel.shm*, "+
+				"kernel.msg* and kernel.sem: set it on the node",
 			name,
 		)
 	}
@@ -74,26 +74,24 @@ func (t PodTemplate) validateSysctls() error {
 
 // AllowsSysctl reports whether pods may set a kernel parameter.
 func (p Powers) AllowsSysctl(name string) bool {
-	return slices.Contains(SafeSysctls, name) || slices.ContainsFunc(p.Sysctls, func(pattern string) bool {
-		prefix, isPrefix := strings.CutSuffix(pattern, "*")
-		return pattern == name || isPrefix && strings.HasPrefix(name, prefix)
-	})
-}
-
-// validateSysctls checks the patterns of kernel parameters that a namespace allows.
-func (p Powers) validateSysctls() error {
-	var errs Errors
-	for i, pattern := range p.Sysctls {
-		prefix, isPrefix := strings.CutSuffix(pattern, "*")
-		if isPrefix && prefix != "" { // any name that the pattern matches
-			errs.Add(index("", i), checkSysctl(prefix+"x"))
-			continue
+	matches := func(pattern string) bool {
+		if prefix, isPrefix := strings.CutSuffix(pattern, "*"); isPrefix {
+			return strings.HasPrefix(name, prefix)
 		}
 
-		errs.Add(index("", i), checkSysctl(pattern))
+		return name == pattern
 	}
 
-	return errs.Err()
+	return slices.Contains(SafeSysctls, name) || slices.ContainsFunc(p.Sysctls, matches)
+}
+
+// checkSysctlPattern checks a kernel parameter that a namespace allows. It may end with *.
+func checkSysctlPattern(pattern string) error {
+	if prefix, isPrefix := strings.CutSuffix(pattern, "*"); isPrefix && prefix != "" {
+		return checkSysctl(prefix + "x") // any name that the pattern matches
+	}
+
+	return checkSysctl(pattern)
 }
 
 // Ulimits are the limits for processes that containers can set, with their names in Linux.
@@ -126,16 +124,19 @@ const MinOpenFiles = 64
 // ParseUlimit parses a limit such as "65536", "1024:65536" or "unlimited" and returns the soft
 // and the hard limit.
 func ParseUlimit(s string) (soft, hard uint64, err error) {
-	first, second, both := strings.Cut(s, ":")
-	if soft, err = parseRlimit(first); err != nil {
+	softText, hardText, hasBoth := strings.Cut(s, ":")
+	if !hasBoth {
+		hardText = softText
+	}
+
+	soft, err = parseRlimit(softText)
+	if err != nil {
 		return 0, 0, err
 	}
 
-	hard = soft
-	if both {
-		if hard, err = parseRlimit(second); err != nil {
-			return 0, 0, err
-		}
+	hard, err = parseRlimit(hardText)
+	if err != nil {
+		return 0, 0, err
 	}
 
 	if soft > hard {
@@ -166,7 +167,7 @@ func validateUlimits(ulimits map[string]string) error {
 	for _, name := range sortedKeys(ulimits) {
 		if Ulimits[name] == "" {
 			errs.Addf(keyPath(name), "must be one of %s, got %q",
-				strings.Join(slices.Sorted(maps.Keys(Ulimits)), ", "), name)
+				strings.Join(sortedKeys(Ulimits), ", "), name)
 		}
 
 		soft, _, err := ParseUlimit(ulimits[name])

@@ -99,7 +99,8 @@ func (s NamespaceSpec) Validate() error {
 	}
 
 	if d := s.Defaults; d != nil {
-		errs.Add("defaults", Container{Image: "any", CPU: d.CPU, Memory: d.Memory}.validate())
+		errs.Add("defaults.cpu", checkReservedCPU(d.CPU))
+		errs.Add("defaults.memory", checkReservedMemory(d.Memory))
 
 		if d.PullAuth != "" {
 			errs.Add("defaults.pull_auth", CheckName(d.PullAuth))
@@ -107,17 +108,9 @@ func (s NamespaceSpec) Validate() error {
 	}
 
 	if p := s.Powers; p != nil {
-		for i, dir := range p.HostPaths {
-			if err := checkHostPath(dir); err != nil {
-				errs.Add("powers."+index("host_paths", i), err)
-			}
-		}
-
-		for i, host := range p.Hosts {
-			errs.Add("powers."+index("hosts", i), checkHostPattern(host))
-		}
-
-		errs.Add("powers.sysctls", p.validateSysctls())
+		errs.Add("powers.host_paths", checkEach(p.HostPaths, checkHostPath))
+		errs.Add("powers.hosts", checkEach(p.Hosts, checkHostPattern))
+		errs.Add("powers.sysctls", checkEach(p.Sysctls, checkSysctlPattern))
 		errs.Add("powers", Security{Add: p.Capabilities, Devices: p.Devices}.validate())
 	}
 

@@ -142,3 +142,15 @@ func EmbedIPv4Network(prefix, ipv4 netip.Prefix) netip.Prefix {
 type NetworkStatus struct {
 	External ExternalStatus `json:"external,omitzero" doc:"External addresses of routes, and their node. Written only by the address controller."`
 }
+
+// validateProxies returns the violations of the settings for load balancers.
+func (e Edge) validateProxies() error {
+	var errs Errors
+	errs.Add("trusted_proxies", checkEach(e.TrustedProxies, checkAddressOrNetwork))
+
+	if Deref(e.ProxyProtocol) && len(e.TrustedProxies) == 0 {
+		errs.Addf("proxy_protocol", "needs trusted_proxies: set it to the addresses of your load balancers")
+	}
+
+	return errs.Err()
+}

@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"fmt"
 	"net/netip"
 	"strings"
 	"time"
@@ -17,7 +16,7 @@ var Nodes = &Kind[*Node]{
 	Parts:   []string{"health", "drain", "off"},
 	Doc:     "A machine that runs pods, with its capacity, labels and health.",
 	Columns: []Column[*Node]{
-		{Name: "HEALTH", Of: func(n *Node) string { return nodeHealthColumn(n) }},
+		{Name: "HEALTH", Of: nodeHealthColumn},
 		{Name: "ADDRESS", Of: func(n *Node) string { return dash(n.Status.Address) }},
 		{Name: "SUBNET", Of: func(n *Node) string { return dash(n.Effective.Subnet) }},
 		{Name: "CPU", Of: func(n *Node) string { return dash(string(n.Status.Allocatable.CPU)) }},
@@ -51,8 +50,8 @@ func (s NodeSpec) Validate() error {
 
 	for _, k := range sortedKeys(s.Taints) {
 		value, effect := SplitTaint(s.Taints[k])
-		if !labelRE.MatchString(k) || value != "" && !labelRE.MatchString(value) ||
-			effect != NoSchedule && effect != NoExecute {
+		isEffect := effect == NoSchedule || effect == NoExecute
+		if !labelRE.MatchString(k) || !isLabelValue(value) || !isEffect {
 			errs.Addf("taints."+keyPath(k), "%q is not a taint: use a value and an effect, such as shop:%s or shop:%s",
 				s.Taints[k], NoSchedule, NoExecute)
 		}
@@ -168,12 +167,9 @@ func (d DrainStatus) Summary() string {
 		return "deadline passed: stopping the remaining " + countOf(d.Remaining, "pod")
 	}
 
-	summary := "draining: " + countOf(d.Remaining, "pod") + " left"
-	if !d.StopsAt.IsZero() { // leaders of earlier versions do not set it
-		summary += "; deadline at " + d.StopsAt.UTC().Format(time.TimeOnly+" MST")
-	}
+	deadline := d.StopsAt.UTC().Format(time.TimeOnly + " MST")
 
-	return summary
+	return "draining: " + countOf(d.Remaining, "pod") + " left; deadline at " + deadline
 }
 
 // Resources are amounts that a node has or a pod reserves.
@@ -195,32 +191,28 @@ func (s *NodeStatus) ConfirmedOff() bool {
 }
 
 func nodeHealthColumn(n *Node) string {
-	h := string(cmp.Or(n.Status.Health.Verdict, VerdictJoining))
+	health := string(cmp.Or(n.Status.Health.Verdict, VerdictJoining))
 	if n.Status.Health.Reason != "" {
-		h += "," + string(n.Status.Health.Reason)
+		health += "," + string(n.Status.Health.Reason)
 	}
 
 	switch {
 	case n.Spec.Drain != nil && n.Status.Drain != nil:
-		h += "," + n.Status.Drain.Phase
+		health += "," + n.Status.Drain.Phase
 	case n.Spec.Drain != nil:
-		h += "," + DrainRunning
+		health += "," + DrainRunning
 	case n.Spec.Cordoned:
-		h += ",cordoned"
+		health += ",cordoned"
 	}
 
-	return h
+	return health
 }
 
-func labelsColumn(m map[string]string) string {
-	out := ""
-	for i, k := range sortedKeys(m) {
-		if i > 0 {
-			out += ","
-		}
-
-		out += fmt.Sprintf("%s=%s", k, m[k])
+func labelsColumn(labels map[string]string) string {
+	var pairs []string
+	for _, key := range sortedKeys(labels) {
+		pairs = append(pairs, key+"="+labels[key])
 	}
 
-	return dash(out)
+	return dash(strings.Join(pairs, ","))
 }

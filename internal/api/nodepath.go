@@ -40,11 +40,4 @@ type NodePath struct {
 
 // TunnelAddress returns the source address of a node's own connections through a tunnel. It is
 // the last address of the node's IPv4 subnet, which pods never get.
-func TunnelAddress(subnet netip.Prefix) netip.Addr {
-	b := subnet.Addr().As4()
-	for bit := subnet.Bits(); bit < 32; bit++ {
-		b[bit/8] |= 0x80 >> (bit % 8)
-	}
-
-	return netip.AddrFrom4(b)
-}
+func TunnelAddress(subnet netip.Prefix) netip.Addr { return lastAddress(subnet) }

@@ -32,7 +32,11 @@ func parsePortRange(text string) (first, last int, err error) {
 
 // Allows reports whether a port is in the default range or in an allowed one.
 func (s NodePortSettings) Allows(port int) bool {
-	return MinNodePort <= port && port <= MaxNodePort || slices.ContainsFunc(s.Allow, func(text string) bool {
+	if MinNodePort <= port && port <= MaxNodePort {
+		return true
+	}
+
+	return slices.ContainsFunc(s.Allow, func(text string) bool {
 		first, last, err := parsePortRange(text)
 		return err == nil && first <= port && port <= last
 	})
@@ -93,7 +97,8 @@ var reservedPorts = map[int]string{
 func checkNodePort(port int) error {
 	if purpose := reservedPorts[port]; purpose != "" {
 		return fmt.Errorf(
-			"nodes need port %d for %s: use a port from %d to %d, or external = true for an address on which all ports are free",
+			"nodes need port %d for %s: use a port from %d to %d, or external = true for an address on which all "+
+				"ports are free",
 			port, purpose, MinNodePort, MaxNodePort,
 		)
 	}

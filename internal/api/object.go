@@ -9,7 +9,6 @@ package api
 
 import (
 	"crypto/rand"
-	"fmt"
 	"reflect"
 	"strings"
 	"time"
@@ -192,14 +191,18 @@ func (k *Kind[O]) Ref(namespace, name string) Ref { return Ref{k.Name, namespace
 
 // Info describes a kind without type parameters.
 type Info struct {
-	Name, Plural, Doc string
-	Aliases           []string
-	Scope             Scope
-	Derived, TwoStep  bool
-	Parts             []string
-	Indexes           []string
-	Object            reflect.Type // Object[S, E, T]
-	Spec, Status      reflect.Type
+	Name    string
+	Plural  string
+	Doc     string
+	Aliases []string
+	Scope   Scope
+	Derived bool
+	TwoStep bool
+	Parts   []string
+	Indexes []string
+	Object  reflect.Type // Object[S, E, T]
+	Spec    reflect.Type
+	Status  reflect.Type
 }
 
 // HasProtection reports whether objects of the kind can have deletion_protection.
@@ -231,8 +234,18 @@ func (k *Kind[O]) Info() Info {
 	status, _ := object.FieldByName("Status")
 
 	return Info{
-		k.Name, k.Plural, k.Doc, k.Aliases, k.Scope, k.Derived, k.TwoStep, k.Parts, sortedKeys(k.Indexes), object,
-		spec.Type, status.Type,
+		Name:    k.Name,
+		Plural:  k.Plural,
+		Doc:     k.Doc,
+		Aliases: k.Aliases,
+		Scope:   k.Scope,
+		Derived: k.Derived,
+		TwoStep: k.TwoStep,
+		Parts:   k.Parts,
+		Indexes: sortedKeys(k.Indexes),
+		Object:  object,
+		Spec:    spec.Type,
+		Status:  status.Type,
 	}
 }
 
@@ -344,28 +357,6 @@ func (e WatchEvent[O]) ResumeFrom() int64 {
 	}
 
 	return e.Revision - 1
-}
-
-// Lookup returns the kind with the given name, plural or alias, ignoring case.
-func Lookup(word string) (AnyKind, error) {
-	w := strings.ToLower(word)
-	var known []string
-	for _, k := range Kinds {
-		i := k.Info()
-		if w == strings.ToLower(i.Name) || w == i.Plural {
-			return k, nil
-		}
-
-		for _, a := range i.Aliases {
-			if w == a {
-				return k, nil
-			}
-		}
-
-		known = append(known, i.Plural)
-	}
-
-	return nil, fmt.Errorf("unknown kind %q: use one of %s", word, strings.Join(known, ", "))
 }
 
 // NewUID returns a unique ID for a new object.

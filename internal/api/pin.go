@@ -13,20 +13,20 @@ import (
 // DigestsOf returns the digests of a template's images by declared reference, except those
 // declared with a digest. Both templates must belong to the same object.
 func DigestsOf(declared, effective PodTemplate) map[string]string {
-	out := map[string]string{}
-	said := declared.All()
+	digests := map[string]string{}
+	containers := declared.All()
 	for name, c := range effective.All() {
-		ref := said[name].Image
+		ref := containers[name].Image
 		if ref == "" { // an init container with the image of the main container
 			ref = declared.Image
 		}
 
 		if digest, ok := strings.CutPrefix(c.Image, ref+"@"); ok {
-			out[ref] = digest
+			digests[ref] = digest
 		}
 	}
 
-	return out
+	return digests
 }
 
 // Floating returns the sorted references of a template that have no digest. With pull =
@@ -111,11 +111,11 @@ func ShortImage(ref string) string {
 		return ref
 	}
 
-	return name + "@" + short(digest)
+	return name + "@" + shortDigest(digest)
 }
 
 // digestColumn returns the shortened digest of an effective image.
 func digestColumn(image string) string {
 	_, digest, _ := strings.Cut(image, "@")
-	return dash(short(digest))
+	return dash(shortDigest(digest))
 }

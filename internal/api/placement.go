@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 )
@@ -40,32 +41,13 @@ func (p Placement) validate() error {
 		errs.Addf("max_skew", "requires spread: set the node label to spread over")
 	}
 
-	if p.OnePer != "" && !labelRE.MatchString(p.OnePer) {
-		errs.Addf("one_per", "%q is not valid: use \"node\" or a node label", p.OnePer)
+	if p.OnePer != "" {
+		errs.Add("one_per", checkDomain(p.OnePer))
 	}
 
-	for _, rel := range []struct {
-		field string
-		to    map[string]string
-	}{{"affinity", p.Affinity}, {"anti_affinity", p.AntiAffinity}} {
-		for _, app := range sortedKeys(rel.to) {
-			at := join(rel.field, keyPath(app))
-			errs.Add(at, CheckName(app))
-
-			if !labelRE.MatchString(rel.to[app]) {
-				errs.Addf(at, "%q is not valid: use \"node\" or a node label", rel.to[app])
-			}
-		}
-	}
-
-	for i, t := range p.Tolerate {
-		key, value, _ := strings.Cut(t, "=")
-		if !labelRE.MatchString(key) || value != "" && !labelRE.MatchString(value) {
-			errs.Addf(index("tolerate", i), "%q is not a taint: use key=value, or only the key to tolerate any value",
-				t)
-		}
-	}
-
+	errs.Add("affinity", checkAffinity(p.Affinity))
+	errs.Add("anti_affinity", checkAffinity(p.AntiAffinity))
+	errs.Add("tolerate", checkEach(p.Tolerate, checkToleration))
 	errs.Add("priority", checkRange(p.Priority, 0, 100))
 
 	return errs.Err()
@@ -138,27 +120,49 @@ func Untolerated(taints map[string]string, tolerate []string) string {
 }
 
 // checkSelector validates labels whose values may have the forms a|b and !a.
-func checkSelector(m map[string]string) error {
+func checkSelector(selector map[string]string) error {
 	var errs Errors
-	for _, k := range sortedKeys(m) {
-		if !labelRE.MatchString(k) {
-			errs.Addf(
-				keyPath(k),
-				"key must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit",
-			)
+	for _, key := range sortedKeys(selector) {
+		if !labelRE.MatchString(key) {
+			errs.Addf(keyPath(key), "key must be %s", labelSyntax)
 		}
 
-		for v := range strings.SplitSeq(strings.TrimPrefix(m[k], "!"), "|") {
-			if v != "" && !labelRE.MatchString(v) {
-				errs.Addf(
-					keyPath(k),
-					"value must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit",
-				)
+		for value := range strings.SplitSeq(strings.TrimPrefix(selector[key], "!"), "|") {
+			if !isLabelValue(value) {
+				errs.Addf(keyPath(key), "value must be %s", labelSyntax)
 			}
 		}
 	}
 
 	return errs.Err()
+}
+
+// checkAffinity validates topology domains by app name.
+func checkAffinity(domains map[string]string) error {
+	var errs Errors
+	for _, app := range sortedKeys(domains) {
+		errs.Add(keyPath(app), CheckName(app))
+		errs.Add(keyPath(app), checkDomain(domains[app]))
+	}
+
+	return errs.Err()
+}
+
+func checkDomain(domain string) error {
+	if !labelRE.MatchString(domain) {
+		return fmt.Errorf("%q is not valid: use %q or a node label", domain, DomainNode)
+	}
+
+	return nil
+}
+
+func checkToleration(toleration string) error {
+	key, value, _ := strings.Cut(toleration, "=")
+	if !labelRE.MatchString(key) || !isLabelValue(value) {
+		return fmt.Errorf("%q is not a taint: use key=value, or only the key to tolerate any value", toleration)
+	}
+
+	return nil
 }
 
 // Selects reports whether the value of a label matches a selector's value: the same value, one

@@ -71,7 +71,7 @@ type Rolls struct {
 }
 
 func (r Rolls) String() string {
-	if r.Strategy == "recreate" {
+	if r.Strategy == StrategyRecreate {
 		return "Replaces " + countOf(r.Pods, "pod") + ": all stop before new ones start"
 	}
 

@@ -26,7 +26,7 @@ var Pods = &Kind[*Pod]{
 	},
 	Columns: []Column[*Pod]{
 		{Name: "READY", Of: readyColumn},
-		{Name: "PHASE", Of: func(p *Pod) string { return phaseColumn(p) }},
+		{Name: "PHASE", Of: phaseColumn},
 		{Name: "RESTARTS", Of: func(p *Pod) string { return fmt.Sprint(p.Status.Restarts()) }},
 		{Name: "NODE", Of: func(p *Pod) string { return dash(p.Spec.Node) }},
 		{Name: "IP", Of: func(p *Pod) string { return dash(p.Status.IP) }},
@@ -94,24 +94,32 @@ const (
 	PhaseLost      Phase = "lost"      // ended because its node died or shut down
 )
 
+// orderEnded is the position of all final phases in phaseOrder.
+const orderEnded = 4
+
 var phaseOrder = map[Phase]int{
 	"":             0,
 	PhasePending:   0,
 	PhaseStarting:  1,
 	PhaseRunning:   2,
 	PhaseStopping:  3,
-	PhaseSucceeded: 4,
-	PhaseFailed:    4,
-	PhaseLost:      4,
+	PhaseSucceeded: orderEnded,
+	PhaseFailed:    orderEnded,
+	PhaseLost:      orderEnded,
 }
 
 // HasEnded reports whether the pod has ended and uses no resources of its node.
-func (p Phase) HasEnded() bool { return phaseOrder[p] == 4 }
+func (p Phase) HasEnded() bool { return phaseOrder[p] == orderEnded }
 
 // MayBecome reports whether a pod may change from phase p to next.
 func (p Phase) MayBecome(next Phase) bool {
-	to, ok := phaseOrder[next]
-	return ok && (p == next || !p.HasEnded() && to >= phaseOrder[p])
+	if p.HasEnded() {
+		return p == next
+	}
+
+	order, isKnown := phaseOrder[next]
+
+	return isKnown && order >= phaseOrder[p]
 }
 
 // PodStatus is written by the node's agent, with these exceptions. The scheduler writes Reason

@@ -10,9 +10,11 @@ import (
 // Charge is the use of a namespace's quota. It is computed from the objects only, so it cannot
 // differ from them.
 type Charge struct {
-	CPU, Memory       int64 // thousandths of a core, and bytes
-	Replicas, Volumes int64
-	Storage           int64 // bytes
+	CPU      int64 // thousandths of a core
+	Memory   int64 // bytes
+	Replicas int64
+	Volumes  int64
+	Storage  int64 // bytes
 }
 
 // Used is a Charge with units, for a status.
@@ -27,22 +29,33 @@ type Used struct {
 // Plus returns the sum of c and d.
 func (c Charge) Plus(d Charge) Charge {
 	return Charge{
-		c.CPU + d.CPU, c.Memory + d.Memory, c.Replicas + d.Replicas, c.Volumes + d.Volumes, c.Storage + d.Storage,
+		CPU:      c.CPU + d.CPU,
+		Memory:   c.Memory + d.Memory,
+		Replicas: c.Replicas + d.Replicas,
+		Volumes:  c.Volumes + d.Volumes,
+		Storage:  c.Storage + d.Storage,
 	}
 }
 
 // Minus returns c minus d.
 func (c Charge) Minus(d Charge) Charge {
 	return Charge{
-		c.CPU - d.CPU, c.Memory - d.Memory, c.Replicas - d.Replicas, c.Volumes - d.Volumes, c.Storage - d.Storage,
+		CPU:      c.CPU - d.CPU,
+		Memory:   c.Memory - d.Memory,
+		Replicas: c.Replicas - d.Replicas,
+		Volumes:  c.Volumes - d.Volumes,
+		Storage:  c.Storage - d.Storage,
 	}
 }
 
 // Max returns the larger value for each resource.
 func (c Charge) Max(d Charge) Charge {
 	return Charge{
-		max(c.CPU, d.CPU), max(c.Memory, d.Memory), max(c.Replicas, d.Replicas), max(c.Volumes, d.Volumes),
-		max(c.Storage, d.Storage),
+		CPU:      max(c.CPU, d.CPU),
+		Memory:   max(c.Memory, d.Memory),
+		Replicas: max(c.Replicas, d.Replicas),
+		Volumes:  max(c.Volumes, d.Volumes),
+		Storage:  max(c.Storage, d.Storage),
 	}
 }
 
@@ -82,11 +95,20 @@ func (u Used) Charge() Charge {
 // and the change affects.
 func (q Quota) Effect(before, after Charge) (out []QuotaEffect) {
 	count := func(n int64) string { return fmt.Sprint(n) }
-	add := func(resource string, limited bool, limit, was, is int64, text func(int64) string) {
-		if limited && was != is {
-			out = append(out, QuotaEffect{resource, text(was), text(is), text(limit), is > was && is > limit})
+	add := func(resource string, isLimited bool, limit, was, is int64, format func(int64) string) {
+		if !isLimited || was == is {
+			return
 		}
+
+		out = append(out, QuotaEffect{
+			Resource: resource,
+			Before:   format(was),
+			After:    format(is),
+			Limit:    format(limit),
+			Exceeded: is > was && is > limit,
+		})
 	}
+
 	add("cpu", q.CPU != "", q.CPU.Milli(), before.CPU, after.CPU, Cores)
 	add("memory", q.Memory != "", q.Memory.Bytes(), before.Memory, after.Memory, Size)
 	add("replicas", q.Replicas != nil, int64(Deref(q.Replicas)), before.Replicas, after.Replicas, count)
@@ -98,61 +120,36 @@ func (q Quota) Effect(before, after Charge) (out []QuotaEffect) {
 
 // column returns the used amounts, with the limit where there is one.
 func (q Quota) column(u Used) string {
-	limit := func(n *int) string {
+	var parts []string
+	add := func(resource, used, limit string) {
+		used = cmp.Or(used, "0")
+
+		switch {
+		case limit != "":
+			parts = append(parts, resource+" "+used+"/"+limit)
+		case used != "0":
+			parts = append(parts, resource+" "+used)
+		}
+	}
+	formatLimit := func(n *int) string {
 		if n == nil {
 			return ""
 		}
 
-		return "/" + strconv.Itoa(*n)
+		return strconv.Itoa(*n)
 	}
-	of := func(amount string) string {
-		if amount == "" {
-			return ""
-		}
 
-		return "/" + amount
-	}
-	var parts []string
-	for _, r := range []struct{ name, used, limit string }{
-		{"cpu", string(u.CPU), of(string(q.CPU))},
-		{"memory", string(u.Memory), of(string(q.Memory))},
-		{"replicas", strconv.FormatInt(u.Replicas, 10), limit(q.Replicas)},
-		{"volumes", strconv.FormatInt(u.Volumes, 10), limit(q.Volumes)},
-		{"storage", string(u.Storage), of(string(q.Storage))},
-	} {
-		if used := cmp.Or(r.used, "0"); used != "0" || r.limit != "" {
-			parts = append(parts, r.name+" "+used+r.limit)
-		}
-	}
+	add("cpu", string(u.CPU), string(q.CPU))
+	add("memory", string(u.Memory), string(q.Memory))
+	add("replicas", strconv.FormatInt(u.Replicas, 10), formatLimit(q.Replicas))
+	add("volumes", strconv.FormatInt(u.Volumes, 10), formatLimit(q.Volumes))
+	add("storage", string(u.Storage), string(q.Storage))
 
 	return dash(strings.Join(parts, ", "))
 }
 
-// Cores formats thousandths of a core, such as 500m, 1.2 or 4.
-func Cores(milli int64) string {
-	if milli != 0 && milli < 1000 && milli > -1000 {
-		return fmt.Sprintf("%dm", milli)
-	}
-
-	return strconv.FormatFloat(float64(milli)/1000, 'f', -1, 64)
-}
-
-// Size formats bytes, such as 64Mi or 2Gi.
-func Size(bytes int64) string {
-	for _, u := range []struct {
-		name string
-		size int64
-	}{{"Gi", 1 << 30}, {"Mi", 1 << 20}, {"Ki", 1 << 10}} {
-		if bytes != 0 && bytes%u.size == 0 {
-			return fmt.Sprintf("%d%s", bytes/u.size, u.name)
-		}
-	}
-
-	return fmt.Sprint(bytes)
-}
-
-// pods returns the charge of n pods of the template.
-func (t PodTemplate) pods(n int) Charge {
+// chargePods returns the charge of n pods of the template.
+func (t PodTemplate) chargePods(n int) Charge {
 	cpu, memory := t.Requests()
 	return Charge{CPU: int64(n) * cpu, Memory: int64(n) * memory, Replicas: int64(n)}
 }
@@ -166,7 +163,7 @@ func (s AppSpec) Charge() Charge {
 		n = max(n, s.Scale.Max)
 	}
 
-	return s.pods(n)
+	return s.chargePods(n)
 }
 
 // Elastic reports whether the app may have more pods than declared. These are charged one by
@@ -175,14 +172,14 @@ func (s AppSpec) Elastic() bool { return Deref(s.PerNode) }
 
 // Charge returns the use of the quota by the pods of one run, whether the job runs or not.
 // Call it on an effective spec.
-func (s JobSpec) Charge() Charge { return s.pods(s.Width()) }
+func (s JobSpec) Charge() Charge { return s.chargePods(s.Width()) }
 
 // Elastic reports whether the job may have more pods than declared, because runs may overlap.
 func (s JobSpec) Elastic() bool { return s.Concurrency == ConcurrencyAllow }
 
 // Charge returns the use of the quota by a pod whose owner is elastic. Pods that ended are
 // free.
-func (s PodSpec) Charge() Charge { return s.pods(1) }
+func (s PodSpec) Charge() Charge { return s.chargePods(1) }
 
 // Charge returns the use of the quota by the volume. Call it on an effective spec.
 func (s VolumeSpec) Charge() Charge { return Charge{Volumes: 1, Storage: s.Size.Bytes()} }
@@ -214,32 +211,28 @@ func (s VolumeSpec) QuotaField(string) string { return "spec.size" }
 
 // In returns the spec with the namespace's defaults for containers without cpu or memory.
 func (s AppSpec) In(d *Defaults) AppSpec {
-	s.PodTemplate = s.in(d)
+	s.PodTemplate = s.withNamespaceDefaults(d)
 	return s
 }
 
 // In returns the spec with the namespace's defaults for containers without cpu or memory.
 func (s JobSpec) In(d *Defaults) JobSpec {
-	s.PodTemplate = s.in(d)
+	s.PodTemplate = s.withNamespaceDefaults(d)
 	return s
 }
 
-// in returns the template with the namespace's defaults for containers without cpu or memory.
-// It changes the maps of t.
-func (t PodTemplate) in(d *Defaults) PodTemplate {
+// withNamespaceDefaults returns the template with the namespace's defaults for containers without
+// cpu or memory. It changes the maps of t.
+func (t PodTemplate) withNamespaceDefaults(d *Defaults) PodTemplate {
 	if d == nil {
 		return t
 	}
 
 	fill := func(cpu *CPU, memory *Memory) {
-		if *cpu == "" {
-			*cpu = d.CPU
-		}
-
-		if *memory == "" {
-			*memory = d.Memory
-		}
+		*cpu = cmp.Or(*cpu, d.CPU)
+		*memory = cmp.Or(*memory, d.Memory)
 	}
+
 	fill(&t.CPU, &t.Memory)
 
 	for name, c := range t.Sidecars {

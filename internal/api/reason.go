@@ -115,10 +115,9 @@ const (
 
 // Problems of a node that its own agent reports.
 const (
-	RuntimeUnavailable  Reason = "runtime_unavailable"  // containerd does not respond
-	RuntimeIncompatible Reason = "runtime_incompatible" // the agent does not support this version of containerd
-	// of the agent's data; also of a pod that cannot start because of it
-	DiskFull            Reason = "disk_full"
+	RuntimeUnavailable  Reason = "runtime_unavailable"   // containerd does not respond
+	RuntimeIncompatible Reason = "runtime_incompatible"  // the agent does not support this version of containerd
+	DiskFull            Reason = "disk_full"             // of the agent's data; also the reason of a pod that it blocks
 	InodesExhausted     Reason = "inodes_exhausted"      // of the agent's data
 	DiskReadOnly        Reason = "disk_read_only"        // of the agent's data
 	CgroupsMissing      Reason = "cgroups_missing"       // no container can start

@@ -31,7 +31,8 @@ func ParseImage(ref string) (ImageRef, error) {
 	rest, digest, _ := strings.Cut(ref, "@")
 	r.Digest = digest
 	if at := strings.LastIndex(rest, ":"); at > strings.LastIndex(rest, "/") {
-		rest, r.Tag = rest[:at], rest[at+1:]
+		r.Tag = rest[at+1:]
+		rest = rest[:at]
 	}
 
 	if r.Tag == "" && digest == "" {
@@ -40,7 +41,7 @@ func ParseImage(ref string) (ImageRef, error) {
 
 	r.Registry = DefaultRegistry
 	r.Repository = rest
-	if host, path, ok := strings.Cut(rest, "/"); ok && (strings.ContainsAny(host, ".:") || host == "localhost") {
+	if host, path, ok := strings.Cut(rest, "/"); ok && isRegistryHost(host) {
 		r.Registry = host
 		r.Repository = path
 	}
@@ -51,6 +52,9 @@ func ParseImage(ref string) (ImageRef, error) {
 
 	return r, nil
 }
+
+// isRegistryHost reports whether the first element of a reference is a registry, and not a part of the repository.
+func isRegistryHost(s string) bool { return strings.ContainsAny(s, ".:") || s == "localhost" }
 
 // String returns the full reference, such as docker.io/library/nginx:latest.
 func (r ImageRef) String() string {
@@ -69,16 +73,19 @@ func (r ImageRef) String() string {
 // ImageName returns the name of the Image object for a full reference. It is readable and
 // unique.
 func ImageName(ref string) string {
-	h := fnv.New32a()
-	h.Write([]byte(ref))
+	hash := fnv.New32a()
+	hash.Write([]byte(ref))
+
 	base := ref[strings.LastIndex(ref, "/")+1:]
+	base = strings.ToLower(base[:min(len(base), 48)])
 	base = strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
+		switch {
+		case 'a' <= r && r <= 'z', '0' <= r && r <= '9':
 			return r
+		default:
+			return '-'
 		}
+	}, base)
 
-		return '-'
-	}, strings.ToLower(base[:min(len(base), 48)]))
-
-	return fmt.Sprintf("i-%s-%08x", strings.Trim(base, "-"), h.Sum32())
+	return fmt.Sprintf("i-%s-%08x", strings.Trim(base, "-"), hash.Sum32())
 }

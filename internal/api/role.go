@@ -16,7 +16,7 @@ var Roles = &Kind[*Role]{
 	Columns: []Column[*Role]{
 		{Name: "RULES", Of: func(r *Role) string { return fmt.Sprint(len(r.Spec.Rules)) }},
 		{
-			Name: "GIVES",
+			Name: "GRANTS",
 			Wide: true,
 			Of: func(r *Role) string {
 				var all []string
@@ -93,7 +93,8 @@ func (r Rule) String() string {
 // ParseRule parses a rule: verbs, kinds, and optionally "in" and namespaces.
 func ParseRule(text string) (Rule, error) {
 	words := strings.Fields(text)
-	if len(words) != 2 && (len(words) != 4 || words[2] != "in") {
+	hasNamespaces := len(words) == 4 && words[2] == "in"
+	if len(words) != 2 && !hasNamespaces {
 		return Rule{}, fmt.Errorf(
 			"%q is not a rule: use verbs, kinds and namespaces, such as \"read,logs pods in shop\", or \"read nodes\"",
 			text,
@@ -101,7 +102,7 @@ func ParseRule(text string) (Rule, error) {
 	}
 
 	r := Rule{Verbs: strings.Split(words[0], ","), Kinds: strings.Split(words[1], ",")}
-	if len(words) == 4 {
+	if hasNamespaces {
 		r.Namespaces = strings.Split(words[3], ",")
 	}
 
@@ -129,8 +130,9 @@ func (r Rule) HCL() string {
 // Right is a single permission: a verb on a kind, given by its plural, in a namespace.
 // Namespace is empty for cluster-scoped kinds.
 type Right struct {
-	Namespace, Kind string
-	Verb            Verb
+	Namespace string
+	Kind      string
+	Verb      Verb
 }
 
 // Rule returns a rule that grants only this right.
@@ -155,7 +157,7 @@ func RightTo(verb Verb, k Info, namespace, name string) Right {
 		namespace = name
 	}
 
-	return Right{namespace, k.Plural, verb}
+	return Right{Namespace: namespace, Kind: k.Plural, Verb: verb}
 }
 
 // Allows reports whether the rule grants the right.
@@ -164,10 +166,21 @@ func (r Rule) Allows(right Right) bool {
 	has := func(words []string, want string) bool {
 		return slices.Contains(words, want) || slices.Contains(words, Every)
 	}
-	verbs := has(r.Verbs, string(right.Verb)) || right.Verb == VerbPlan && has(r.Verbs, string(VerbWrite))
 
-	return verbs && has(r.Kinds, right.Kind) &&
-		(right.Namespace == "" && len(r.Namespaces) == 0 || has(r.Namespaces, right.Namespace))
+	isImplied := right.Verb == VerbPlan && has(r.Verbs, string(VerbWrite))
+	if !isImplied && !has(r.Verbs, string(right.Verb)) {
+		return false
+	}
+
+	if !has(r.Kinds, right.Kind) {
+		return false
+	}
+
+	if len(r.Namespaces) == 0 {
+		return right.Namespace == ""
+	}
+
+	return has(r.Namespaces, right.Namespace)
 }
 
 // Rights are the rules of one or more roles.
@@ -234,7 +247,7 @@ func (s RoleSpec) Validate() error {
 	}
 
 	for _, name := range sortedKeys(s.Rules) {
-		at := join("rules", keyPath(name))
+		at := FieldPath("rules", name)
 		errs.Add(at, CheckName(name))
 		errs.Add(at, s.Rules[name].validate())
 	}
@@ -258,7 +271,7 @@ func (r Rule) validate() error {
 	var errs Errors
 	for i, ns := range r.Namespaces {
 		if ns != Every {
-			errs.Add(fmt.Sprintf("namespaces[%d]", i), CheckName(ns))
+			errs.Add(index("namespaces", i), CheckName(ns))
 		}
 	}
 
@@ -272,29 +285,30 @@ func (r Rule) validate() error {
 
 	var kinds []Info
 	for i, word := range r.Kinds {
-		k := kindCalled(word)
+		k := findKind(word)
 		if k == nil {
 			if word != Every {
-				errs.Addf(fmt.Sprintf("kinds[%d]", i), "unknown kind %q: use one of %s",
-					word, strings.Join(plurals(), ", "))
+				errs.Addf(index("kinds", i), "unknown kind %q: use one of %s",
+					word, strings.Join(listPlurals(), ", "))
 			}
 
 			continue
 		}
 
 		kinds = append(kinds, *k)
-		errs.Add(fmt.Sprintf("kinds[%d]", i), r.reaches(*k))
+		errs.Add(index("kinds", i), r.checkScope(*k))
 	}
 
 	for i, word := range r.Verbs {
 		verb := Verb(word)
+		applies := slices.ContainsFunc(kinds, func(k Info) bool { return slices.Contains(VerbsOf(k), verb) })
+
 		switch {
 		case word == Every:
 		case !slices.Contains(verbs, verb):
-			errs.Addf(fmt.Sprintf("verbs[%d]", i), "unknown verb %q: use one of %s", word, joined(verbs))
-		case len(kinds) == len(r.Kinds) &&
-			!slices.ContainsFunc(kinds, func(k Info) bool { return slices.Contains(VerbsOf(k), verb) }):
-			errs.Addf(fmt.Sprintf("verbs[%d]", i), "verb %s does not apply to %s: remove it",
+			errs.Addf(index("verbs", i), "unknown verb %q: use one of %s", word, formatVerbs(verbs))
+		case len(kinds) == len(r.Kinds) && !applies:
+			errs.Addf(index("verbs", i), "verb %s does not apply to %s: remove it",
 				word, strings.Join(r.Kinds, " or "))
 		}
 	}
@@ -302,39 +316,23 @@ func (r Rule) validate() error {
 	return errs.Err()
 }
 
-// reaches returns an error if the rule can never apply to objects of k.
-func (r Rule) reaches(k Info) error {
-	all := slices.Contains(r.Namespaces, Every)
+// checkScope returns an error if the rule can never apply to objects of k.
+func (r Rule) checkScope(k Info) error {
+	isLimited := len(r.Namespaces) > 0 && !slices.Contains(r.Namespaces, Every)
+	allowsRead := slices.Contains(r.Verbs, string(VerbRead)) || slices.Contains(r.Verbs, Every)
+
 	switch {
 	case k.Scope == Namespaced && len(r.Namespaces) == 0:
 		return fmt.Errorf("%s are in namespaces: set namespaces to their names, or to \"*\"", k.Plural)
-	case k.Name == Namespaces.Name && !all && len(r.Namespaces) > 0 && !slices.Contains(r.Verbs, string(VerbRead)) &&
-		!slices.Contains(r.Verbs, Every):
+	case k.Name == Namespaces.Name && isLimited && !allowsRead:
 		return fmt.Errorf(
-			"a rule for certain namespaces allows only read on the namespaces themselves: remove namespaces to allow %s",
+			"a rule for certain namespaces allows only read on the namespaces themselves: "+
+				"remove namespaces to allow %s",
 			strings.Join(r.Verbs, ", "),
 		)
-	case k.Scope == Cluster && k.Name != Namespaces.Name && !all && len(r.Namespaces) > 0:
+	case k.Scope == Cluster && k.Name != Namespaces.Name && isLimited:
 		return fmt.Errorf("%s are cluster-scoped: put them into a rule without namespaces", k.Plural)
 	}
 
 	return nil
-}
-
-func kindCalled(plural string) *Info {
-	for _, k := range Kinds {
-		if i := k.Info(); i.Plural == plural {
-			return &i
-		}
-	}
-
-	return nil
-}
-
-func plurals() (all []string) {
-	for _, k := range Kinds {
-		all = append(all, k.Info().Plural)
-	}
-
-	return all
 }

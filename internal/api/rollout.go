@@ -3,7 +3,6 @@ package api
 import (
 	"encoding/json"
 	"fmt"
-	"slices"
 	"time"
 )
 
@@ -109,12 +108,10 @@ func HashContents(contents map[string]string, restart time.Time) string {
 
 // LastHealthy returns the newest completed rollout, or nil.
 func (s *AppStatus) LastHealthy() *Rollout {
-	if s.Rollout.Phase == RolloutComplete {
-		return &s.Rollout
-	}
-
-	if i := slices.IndexFunc(s.History, func(r Rollout) bool { return r.Phase == RolloutComplete }); i >= 0 {
-		return &s.History[i]
+	for r := range s.rollouts {
+		if r.Phase == RolloutComplete {
+			return r
+		}
 	}
 
 	return nil
@@ -123,9 +120,9 @@ func (s *AppStatus) LastHealthy() *Rollout {
 // RolloutOfRestart returns the rollout of the restart that was requested at the given time, or
 // nil if it has not started.
 func (s *AppStatus) RolloutOfRestart(at time.Time) *Rollout {
-	for _, r := range append([]Rollout{s.Rollout}, s.History...) {
+	for r := range s.rollouts {
 		if r.Restarted.Equal(at) {
-			return &r
+			return r
 		}
 	}
 
@@ -135,27 +132,32 @@ func (s *AppStatus) RolloutOfRestart(at time.Time) *Rollout {
 // RolloutOf returns the newest rollout of a generation, or nil if it is unknown. If the
 // generation was changed by a rollback of configs, secrets or a restart, it returns the
 // rollout that failed.
-func (s *AppStatus) RolloutOf(generation int64) (ro *Rollout) {
-	for i := -1; i < len(s.History); i++ {
-		r := &s.Rollout
-		if i >= 0 {
-			r = &s.History[i]
-		}
-
-		if r.Generation != generation {
-			continue
-		}
-
-		if !r.IsRollback() {
+func (s *AppStatus) RolloutOf(generation int64) *Rollout {
+	var rollback *Rollout
+	for r := range s.rollouts {
+		switch {
+		case r.Generation != generation:
+		case !r.IsRollback():
 			return r
-		}
-
-		if ro == nil {
-			ro = r
+		case rollback == nil:
+			rollback = r
 		}
 	}
 
-	return ro
+	return rollback
+}
+
+// rollouts yields the current rollout and the history, newest first.
+func (s *AppStatus) rollouts(yield func(*Rollout) bool) {
+	if !yield(&s.Rollout) {
+		return
+	}
+
+	for i := range s.History {
+		if !yield(&s.History[i]) {
+			return
+		}
+	}
 }
 
 // ReasonRestart is the reason of a rollout that only replaces the pods.

@@ -203,8 +203,7 @@ const (
 	ReasonHostUnreachable    Reason = "host_unreachable"    // it cannot connect to port 80 of the address
 	ReasonHostElsewhere      Reason = "host_elsewhere"      // another server answers at the address
 	ReasonRateLimited        Reason = "rate_limited"        // a rate limit of the authority is exceeded
-	// the authority is unavailable, or refuses for another reason
-	ReasonACMEFailed Reason = "acme_failed"
+	ReasonACMEFailed         Reason = "acme_failed"         // the authority is unavailable, or refuses otherwise
 )
 
 var hostPatternRE = regexp.MustCompile(
@@ -215,7 +214,8 @@ var hostPatternRE = regexp.MustCompile(
 func checkHostPattern(host string) error {
 	if len(host) > 253 || !hostPatternRE.MatchString(host) {
 		return fmt.Errorf(
-			"%q is not a host name: use lower-case letters, digits, dashes and dots, such as shop.example.com or *.example.com",
+			"%q is not a host name: use lower-case letters, digits, dashes and dots, "+
+				"such as shop.example.com or *.example.com",
 			host,
 		)
 	}
@@ -226,5 +226,12 @@ func checkHostPattern(host string) error {
 // MatchesHost reports whether a host name is the pattern itself, or is below the domain of a
 // pattern such as *.example.com.
 func MatchesHost(pattern, host string) bool {
-	return pattern == host || isWildcard(pattern) && strings.HasSuffix(host, pattern[1:])
+	if isWildcard(pattern) {
+		return strings.HasSuffix(host, pattern[1:])
+	}
+
+	return host == pattern
 }
+
+// isHostName reports whether s is a DNS name in lower case, and not a wildcard.
+func isHostName(s string) bool { return checkHostPattern(s) == nil && !isWildcard(s) }

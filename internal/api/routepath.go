@@ -117,11 +117,11 @@ func (p RoutePath) matchKey() string {
 // requests, it adds a rule for the route's service, with the key "/", or "*" if that key is
 // in use. Call it on an effective spec.
 func (s RouteSpec) Rules() map[string]RoutePath {
-	rules := map[string]RoutePath{}
-
 	fallback := RoutePath{Path: "/", Service: s.Service}
 	fallbackKey := "/"
 	needsFallback := s.Service != ""
+
+	rules := map[string]RoutePath{}
 	for key, p := range s.Paths {
 		if !p.hasTarget() {
 			p.Service = s.Service
@@ -226,7 +226,25 @@ func (p RoutePath) validate() error {
 	errs.Add("path", checkURLPath(p.Path))
 	errs.Add("when.methods", checkEach(Deref(p.When).Methods, checkMethod))
 	errs.Add("when.headers", checkHeaders(Deref(p.When).Headers, checkHeaderName))
+	errs.Add("", p.validateTarget())
+	errs.Add("rewrite", Deref(p.Rewrite).validate())
+	errs.Add("request_headers", Deref(p.RequestHeaders).validate())
+	errs.Add("response_headers", Deref(p.ResponseHeaders).validate())
 
+	if p.CORS != nil {
+		errs.Add("cors", p.CORS.validate())
+	}
+
+	errs.Add("timeout", p.Timeout.Check(time.Millisecond, 24*time.Hour))
+	errs.Add("retry", Deref(p.Retry).validate())
+	errs.Add("", p.validateClients())
+
+	return errs.Err()
+}
+
+// validateTarget checks the fields that decide where requests go.
+func (p RoutePath) validateTarget() error {
+	var errs Errors
 	if p.Service != "" {
 		errs.Add("service", checkServiceName(p.Service))
 
@@ -238,7 +256,8 @@ func (p RoutePath) validate() error {
 	errs.Add("services", checkShares(p.Services, 1_000_000))
 
 	names := sortedKeys(p.Services)
-	if len(names) > 0 && !slices.ContainsFunc(names, func(n string) bool { return p.Services[n] != 0 }) {
+	hasWeight := slices.ContainsFunc(names, func(name string) bool { return p.Services[name] != 0 })
+	if len(names) > 0 && !hasWeight {
 		errs.Addf("services", "must have at least one weight above 0")
 	}
 
@@ -258,17 +277,12 @@ func (p RoutePath) validate() error {
 		errs.Addf("mirror", "must have at most %d services, got %d", maxMirrors, len(p.Mirror))
 	}
 
-	errs.Add("rewrite", Deref(p.Rewrite).validate())
-	errs.Add("request_headers", Deref(p.RequestHeaders).validate())
-	errs.Add("response_headers", Deref(p.ResponseHeaders).validate())
+	return errs.Err()
+}
 
-	if p.CORS != nil {
-		errs.Add("cors", p.CORS.validate())
-	}
-
-	errs.Add("timeout", p.Timeout.Check(time.Millisecond, 24*time.Hour))
-	errs.Add("retry", Deref(p.Retry).validate())
-
+// validateClients checks the fields that decide which clients are served.
+func (p RoutePath) validateClients() error {
+	var errs Errors
 	if p.RateLimit != "" {
 		_, _, err := ParseRate(p.RateLimit)
 		errs.Add("rate_limit", err)
@@ -323,7 +337,7 @@ func (p RoutePath) validateRedirect() error {
 
 func (r RouteRewrite) validate() error {
 	var errs Errors
-	if r.Host != "" && (checkHostPattern(r.Host) != nil || r.Host[0] == '*') {
+	if r.Host != "" && !isHostName(r.Host) {
 		errs.Addf("host", "must be a host name in lower case, such as shop.example.com, got %q", r.Host)
 	}
 
@@ -379,34 +393,12 @@ func (r RouteRetry) validate() error {
 	return errs.Err()
 }
 
-// validateProxies returns the violations of the settings for load balancers.
-func (e Edge) validateProxies() error {
-	var errs Errors
-	errs.Add("trusted_proxies", checkEach(e.TrustedProxies, checkAddressOrNetwork))
-
-	if Deref(e.ProxyProtocol) && len(e.TrustedProxies) == 0 {
-		errs.Addf("proxy_protocol", "needs trusted_proxies: set it to the addresses of your load balancers")
-	}
-
-	return errs.Err()
-}
-
 var (
 	corsOriginRE = regexp.MustCompile(`^[a-z][a-z0-9+.-]*://(\*\.)?[a-z0-9.-]+(:[0-9]{1,5})?$`)
 	headerNameRE = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,256}$`)
 	methodRE     = regexp.MustCompile(`^[A-Z][A-Z-]*$`)
 	badURLPathRE = regexp.MustCompile(`^[^/]|//|/\.\.?(/|$)|[[:cntrl:]?#%*;\\]`)
 )
-
-// checkEach checks all elements of a list.
-func checkEach[T any](list []T, check func(T) error) error {
-	var errs Errors
-	for i, v := range list {
-		errs.Add(index("", i), check(v))
-	}
-
-	return errs.Err()
-}
 
 func checkServiceName(name string) error {
 	if strings.ContainsAny(name, "/.:") {

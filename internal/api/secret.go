@@ -2,8 +2,6 @@ package api
 
 import (
 	"cmp"
-	"maps"
-	"slices"
 	"strings"
 )
 
@@ -49,7 +47,11 @@ var Charsets = map[string]string{
 	"ascii": "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789!#*+,-.:;=_~^",
 }
 
-const minGenerated, maxGenerated = 8, 1024
+// Limits of Generate.Length.
+const (
+	minGenerated = 8
+	maxGenerated = 1024
+)
 
 // Validate returns all violations. The errors contain no values.
 func (s SecretSpec) Validate() error {
@@ -66,11 +68,11 @@ func (s SecretSpec) Validate() error {
 	errs.Add("", checkData(s.Data, s.BinaryData))
 
 	for _, k := range sortedKeys(s.Generate) {
-		at := join("generate", keyPath(k))
+		at := FieldPath("generate", k)
 		g := s.Generate[k].withDefaults()
 		errs.Add(at, checkKey(k))
 		errs.Add(at+".length", checkRange(g.Length, minGenerated, maxGenerated))
-		errs.Add(at+".charset", checkOneOf(g.Charset, slices.Sorted(maps.Keys(Charsets))...))
+		errs.Add(at+".charset", checkOneOf(g.Charset, sortedKeys(Charsets)...))
 
 		if _, dup := s.Data[k]; dup {
 			errs.Addf(at, "data also has this key: remove one of them")

@@ -26,6 +26,12 @@ type Security struct {
 	Privileged      *bool    `json:"privileged,omitempty" doc:"The container has all privileges of root on the node. The namespace must allow it. Default: false."`
 }
 
+// Values of Security.Seccomp and Security.AppArmor.
+const (
+	ProfileDefault    = "default"
+	ProfileUnconfined = "unconfined"
+)
+
 var (
 	userRE       = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,31}(:[A-Za-z0-9_][A-Za-z0-9_.-]{0,31})?$`)
 	capabilityRE = regexp.MustCompile(`^[A-Z][A-Z_]{1,30}$`)
@@ -48,7 +54,8 @@ func checkUser(user string) error {
 
 	for part := range strings.SplitSeq(user, ":") {
 		n, err := strconv.ParseUint(part, 10, 64)
-		if err == nil && n > math.MaxInt32 || errors.Is(err, strconv.ErrRange) {
+		isNumber := !errors.Is(err, strconv.ErrSyntax)
+		if isNumber && n > math.MaxInt32 {
 			return fmt.Errorf("number of a user or group must be at most %d, got %s", math.MaxInt32, part)
 		}
 	}
@@ -74,8 +81,8 @@ func (s Security) validate() error {
 		}
 	}
 
-	errs.Add("seccomp", checkOneOf(s.Seccomp, "default", "unconfined"))
-	errs.Add("apparmor", checkOneOf(s.AppArmor, "default", "unconfined"))
+	errs.Add("seccomp", checkOneOf(s.Seccomp, ProfileDefault, ProfileUnconfined))
+	errs.Add("apparmor", checkOneOf(s.AppArmor, ProfileDefault, ProfileUnconfined))
 
 	for i, d := range s.Devices {
 		if !strings.HasPrefix(d, "/dev/") || path.Clean(d) != d {
@@ -83,29 +90,30 @@ func (s Security) validate() error {
 		}
 	}
 
-	slices.SortStableFunc(errs, func(a, b FieldError) int { return strings.Compare(a.Path, b.Path) })
+	errs.sortByPath()
 
 	return errs.Err()
 }
 
 func (s Security) withDefaults() Security {
 	s.NoNewPrivileges = or(s.NoNewPrivileges, !Deref(s.Privileged))
-	s.Seccomp = cmp.Or(s.Seccomp, "default")
+	s.Seccomp = cmp.Or(s.Seccomp, ProfileDefault)
 
 	return s
 }
 
 // Capabilities returns the sorted capabilities of the container, without the prefix CAP_.
 func (s Security) Capabilities() []string {
-	plain := func(caps []string) (out []string) {
+	trimPrefixes := func(caps []string) (out []string) {
 		for _, c := range caps {
 			out = append(out, strings.TrimPrefix(c, "CAP_"))
 		}
 
 		return out
 	}
-	drop := plain(s.Drop)
-	add := plain(s.Add)
+
+	drop := trimPrefixes(s.Drop)
+	add := trimPrefixes(s.Add)
 
 	var out []string
 	for _, c := range DefaultCapabilities {

@@ -59,6 +59,8 @@ func (s ServerSpec) Validate() error {
 		}
 	}
 
+	errs.sortByPath()
+
 	return errs.Err()
 }
 

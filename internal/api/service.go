@@ -2,8 +2,8 @@ package api
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
-	"net/netip"
 	"strings"
 )
 
@@ -44,6 +44,12 @@ type ServiceSpec struct {
 	IPv6              *bool `json:"ipv6,omitempty" doc:"Publishes the IPv6 addresses of the service and its pods in DNS. With external, the service also takes an IPv6 address from the pool. The app must listen on IPv6, and the network must have ipv6. Default: false."`
 }
 
+// Values of ServiceSpec.Affinity.
+const (
+	AffinityNone     = "none"
+	AffinityClientIP = "client_ip"
+)
+
 // ServicePort is one port of a service.
 type ServicePort struct {
 	Port     int    `json:"port" doc:"Port of the virtual IP address, from 1 to 65535."`
@@ -56,55 +62,54 @@ type ServicePort struct {
 func (s ServiceSpec) Validate() error {
 	var errs Errors
 	errs.Add("app", CheckName(s.App))
-
-	if len(s.Ports) == 0 {
-		errs.Addf("ports", "must have at least one port, such as http = { port = 80 }")
-	}
-
-	seen := map[string]string{}
-	for _, name := range sortedKeys(s.Ports) {
-		p := s.Ports[name]
-		at := join("ports", keyPath(name))
-		errs.Add(at, CheckName(name))
-		errs.Add(at+".port", checkRange(&p.Port, 1, 65535))
-		errs.Add(at+".protocol", checkOneOf(p.Protocol, "tcp", "udp"))
-
-		proto := cmp.Or(p.Protocol, "tcp")
-		if n := p.NodePort; n != nil {
-			errs.Add(at+".node_port", checkNodePort(*n))
-
-			key := fmt.Sprintf("node port %d/%s", *n, proto)
-			if other, dup := seen[key]; dup {
-				errs.Addf(at+".node_port", "%s is already used by port %s", key, other)
-			}
-
-			seen[key] = name
-		}
-
-		key := fmt.Sprintf("port %d/%s", p.Port, proto)
-		if other, dup := seen[key]; dup {
-			errs.Addf(at+".port", "%s is already used by port %s", key, other)
-		}
-
-		seen[key] = name
-
-		if p.Target != "" && CheckName(p.Target) != nil {
-			if _, _, err := Port(p.Target).Parse(); err != nil {
-				errs.Addf(at+".target", "%q is not a port: use a port name of the app, or a number", p.Target)
-			}
-		}
-	}
-
-	errs.Add("affinity", checkOneOf(s.Affinity, "none", "client_ip"))
+	errs.Add("ports", s.validatePorts())
+	errs.Add("affinity", checkOneOf(s.Affinity, AffinityNone, AffinityClientIP))
 	errs.Add("", s.ExternalSpec.validate())
 
 	if s.ExternalIPv6 != "" && !Deref(s.IPv6) {
 		errs.Addf("external_ipv6", "requires ipv6 = true")
 	}
 
-	if s.IP != "" {
-		if a, err := netip.ParseAddr(s.IP); err != nil || !a.Is4() {
-			errs.Addf("ip", "%q is not an IPv4 address", s.IP)
+	if s.IP != "" && !isIPv4(s.IP) {
+		errs.Addf("ip", "%q is not an IPv4 address", s.IP)
+	}
+
+	return errs.Err()
+}
+
+// validatePorts returns the violations below the field ports.
+func (s ServiceSpec) validatePorts() error {
+	if len(s.Ports) == 0 {
+		return errors.New("must have at least one port, such as http = { port = 80 }")
+	}
+
+	var errs Errors
+	usedBy := map[string]string{} // port names by number, such as "node port 30080/tcp"
+	reserve := func(at, number, name string) {
+		if other, dup := usedBy[number]; dup {
+			errs.Addf(at, "%s is already used by port %s", number, other)
+		}
+
+		usedBy[number] = name
+	}
+
+	for _, name := range sortedKeys(s.Ports) {
+		p := s.Ports[name]
+		at := keyPath(name)
+		errs.Add(at, CheckName(name))
+		errs.Add(at+".port", checkRange(&p.Port, 1, 65535))
+		errs.Add(at+".protocol", checkOneOf(p.Protocol, "tcp", "udp"))
+
+		protocol := cmp.Or(p.Protocol, "tcp")
+		if p.NodePort != nil {
+			errs.Add(at+".node_port", checkNodePort(*p.NodePort))
+			reserve(at+".node_port", fmt.Sprintf("node port %d/%s", *p.NodePort, protocol), name)
+		}
+
+		reserve(at+".port", fmt.Sprintf("port %d/%s", p.Port, protocol), name)
+
+		if p.Target != "" && CheckName(p.Target) != nil && Port(p.Target).Number() == 0 {
+			errs.Addf(at+".target", "%q is not a port: use a port name of the app, or a number", p.Target)
 		}
 	}
 
@@ -114,7 +119,7 @@ func (s ServiceSpec) Validate() error {
 // WithDefaults returns the spec with its defaults, except the addresses, which the server
 // allocates.
 func (s ServiceSpec) WithDefaults() ServiceSpec {
-	s.Affinity = cmp.Or(s.Affinity, "none")
+	s.Affinity = cmp.Or(s.Affinity, AffinityNone)
 	for name, p := range s.Ports {
 		p.Protocol = cmp.Or(p.Protocol, "tcp")
 		s.Ports[name] = p
@@ -235,8 +240,8 @@ func (s EndpointsSpec) Validate() error {
 	}
 
 	for i, a := range s.Addresses {
-		if ip, err := netip.ParseAddr(a.IP); err != nil || !ip.Is4() {
-			errs.Addf(fmt.Sprintf("addresses[%d].ip", i), "%q is not an IPv4 address", a.IP)
+		if !isIPv4(a.IP) {
+			errs.Addf(index("addresses", i)+".ip", "%q is not an IPv4 address", a.IP)
 		}
 	}
 

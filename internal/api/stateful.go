@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"hash/fnv"
 )
@@ -29,3 +30,30 @@ const (
 	StopIsolated = "stop"
 	KeepIsolated = "keep"
 )
+
+// Values of Stateful.Order.
+const (
+	OrderOrdered  = "ordered"
+	OrderParallel = "parallel"
+)
+
+// Stateful declares that the pods of an app have stable identities: db-0, db-1 and so on.
+type Stateful struct {
+	OnIsolation string `json:"on_isolation,omitempty" doc:"Reaction of a node that loses the control plane. stop: it stops the pod when its run lease has ended, and the pod can safely start on another node. keep: it keeps the pod running, and the pod is replaced only after somebody confirms that the node is off." enum:"stop,keep" default:"stop"`
+	Order       string `json:"order,omitempty" doc:"ordered: pods start in ascending and change in descending order, each when the previous one is ready. parallel: all at the same time." enum:"ordered,parallel" default:"ordered"`
+}
+
+func (s Stateful) validate() error {
+	var errs Errors
+	errs.Add("on_isolation", checkOneOf(s.OnIsolation, StopIsolated, KeepIsolated))
+	errs.Add("order", checkOneOf(s.Order, OrderOrdered, OrderParallel))
+
+	return errs.Err()
+}
+
+func (s Stateful) withDefaults() Stateful {
+	s.OnIsolation = cmp.Or(s.OnIsolation, StopIsolated)
+	s.Order = cmp.Or(s.Order, OrderOrdered)
+
+	return s
+}

@@ -60,49 +60,8 @@ func (i Init) withDefaults(image string) Init {
 // validateParts checks everything except the main container.
 func (t PodTemplate) validateParts() error {
 	var errs Errors
-
-	seen := map[Port]string{}
-	for _, name := range sortedKeys(t.Ports) {
-		seen[t.Ports[name]] = "ports." + name
-	}
-
-	for _, name := range sortedKeys(t.Init) {
-		at := "init." + keyPath(name)
-		c := Container(t.Init[name])
-		errs.Add(at, CheckName(name))
-
-		if c.Image == "" {
-			c.Image = t.Image
-		}
-
-		if _, dup := t.Sidecars[name]; dup || name == MainContainer {
-			errs.Addf(at, "another container of the pod has the name %s: choose another name", name)
-		}
-
-		errs.Add(at, c.validate())
-	}
-
-	for _, name := range sortedKeys(t.Sidecars) {
-		at := "sidecars." + keyPath(name)
-		errs.Add(at, CheckName(name))
-
-		if name == MainContainer {
-			errs.Addf(at, "%q is reserved for the main container: choose another name", name)
-		}
-
-		c := t.Sidecars[name]
-		errs.Add(at, c.validate())
-
-		for _, port := range sortedKeys(c.Ports) {
-			if other, dup := seen[c.Ports[port]]; dup {
-				errs.Addf(join(at+".ports", keyPath(port)),
-					"port %s is already used by %s: containers of a pod share one network", c.Ports[port], other)
-			}
-
-			seen[c.Ports[port]] = at + ".ports." + port
-		}
-	}
-
+	errs.Add("", t.validateInit())
+	errs.Add("", t.validateSidecars())
 	errs.Add("", t.validateNodePorts())
 	errs.Add("", t.validateSharedMounts())
 	errs.Add("sysctls", t.validateSysctls())
@@ -128,6 +87,55 @@ func (t PodTemplate) validateParts() error {
 	return errs.Err()
 }
 
+func (t PodTemplate) validateInit() error {
+	var errs Errors
+	for _, name := range sortedKeys(t.Init) {
+		at := "init." + keyPath(name)
+		errs.Add(at, CheckName(name))
+
+		if _, dup := t.Sidecars[name]; dup || name == MainContainer {
+			errs.Addf(at, "another container of the pod has the name %s: choose another name", name)
+		}
+
+		c := Container(t.Init[name])
+		c.Image = cmp.Or(c.Image, t.Image)
+		errs.Add(at, c.validate())
+	}
+
+	return errs.Err()
+}
+
+func (t PodTemplate) validateSidecars() error {
+	usedBy := map[Port]string{} // field paths by port
+	for _, name := range sortedKeys(t.Ports) {
+		usedBy[t.Ports[name]] = "ports." + name
+	}
+
+	var errs Errors
+	for _, name := range sortedKeys(t.Sidecars) {
+		at := "sidecars." + keyPath(name)
+		errs.Add(at, CheckName(name))
+
+		if name == MainContainer {
+			errs.Addf(at, "%q is reserved for the main container: choose another name", name)
+		}
+
+		c := t.Sidecars[name]
+		errs.Add(at, c.validate())
+
+		for _, port := range sortedKeys(c.Ports) {
+			if other, dup := usedBy[c.Ports[port]]; dup {
+				errs.Addf(FieldPath(at+".ports", port),
+					"port %s is already used by %s: containers of a pod share one network", c.Ports[port], other)
+			}
+
+			usedBy[c.Ports[port]] = at + ".ports." + port
+		}
+	}
+
+	return errs.Err()
+}
+
 // withDefaults returns the template with its defaults.
 func (t PodTemplate) withDefaults() PodTemplate {
 	t.Container = t.Container.withDefaults()
@@ -139,10 +147,10 @@ func (t PodTemplate) withDefaults() PodTemplate {
 		t.Sidecars[name] = c.withDefaults()
 	}
 
-	t.Placement, t.Restart, t.Stop = t.Placement.withDefaults(), t.Restart.withDefaults(), t.Stop.withDefaults()
-	if t.Pull == "" {
-		t.Pull = PullIfAbsent
-	}
+	t.Placement = t.Placement.withDefaults()
+	t.Restart = t.Restart.withDefaults()
+	t.Stop = t.Stop.withDefaults()
+	t.Pull = cmp.Or(t.Pull, PullIfAbsent)
 
 	return t
 }
@@ -151,9 +159,7 @@ func (t PodTemplate) withDefaults() PodTemplate {
 // container.
 func (t PodTemplate) Containers() map[string]Container {
 	all := map[string]Container{MainContainer: t.Container}
-	for name, c := range t.Sidecars {
-		all[name] = c
-	}
+	maps.Copy(all, t.Sidecars)
 
 	return all
 }
@@ -178,13 +184,14 @@ func (t PodTemplate) validateNodePorts() error {
 	var errs Errors
 	check := func(at string, ports map[string]Port) {
 		for _, name := range sortedKeys(ports) {
-			if n, _, err := ports[name].Parse(); err == nil && n >= MinNodePort && n <= MaxNodePort {
-				errs.Addf(join(at, keyPath(name)),
+			if n := ports[name].Number(); MinNodePort <= n && n <= MaxNodePort {
+				errs.Addf(FieldPath(at, name),
 					"ports %d to %d are reserved for services on nodes: choose another port, or remove host_network",
 					MinNodePort, MaxNodePort)
 			}
 		}
 	}
+
 	check("ports", t.Ports)
 
 	for _, name := range sortedKeys(t.Sidecars) {

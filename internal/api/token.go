@@ -76,7 +76,7 @@ func (s TokenSpec) Validate() error {
 	}
 
 	for i, role := range s.Roles {
-		at := fmt.Sprintf("roles[%d]", i)
+		at := index("roles", i)
 		namespace, name := SplitRole(role)
 		errs.Add(at, CheckName(name))
 

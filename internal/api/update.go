@@ -2,6 +2,8 @@ package api
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"time"
 )
 
@@ -24,53 +26,27 @@ type Update struct {
 // and the check has shown that it works.
 const FirstHealthyFor = time.Second
 
-func (u Update) validate(s AppSpec) error {
+// Values of Update.Strategy.
+const (
+	StrategyRolling  = "rolling"
+	StrategyRecreate = "recreate"
+)
+
+// Values of Update.OnFailure.
+const (
+	OnFailureRollback = "rollback"
+	OnFailurePause    = "pause"
+)
+
+func (u Update) validate(app AppSpec) error {
 	var errs Errors
-	errs.Add("strategy", checkOneOf(u.Strategy, "rolling", "recreate"))
-
-	replicas := *or(s.Replicas, 1)
-	if s.Scale != nil {
-		replicas = *or(s.Scale.Min, 1)
-	}
-
+	errs.Add("strategy", checkOneOf(u.Strategy, StrategyRolling, StrategyRecreate))
 	errs.Add("max_parallel", checkMin(u.MaxParallel, 1))
-	errs.Add("surge", checkMin(u.Surge, 0))
-
-	if n := u.Surge; n != nil && *n > 0 && (s.Stateful != nil || Deref(s.PerNode)) {
-		errs.Addf("surge",
-			"must be 0 for stateful and per_node apps, which cannot run a second pod beside the first: remove it")
-	} else if volume := s.Writes(); n != nil && *n > 0 && volume != "" {
-		errs.Addf("surge",
-			"only one pod at a time can write to volume %s: remove surge, or mount the volume with read_only = true",
-			volume)
-	}
-
+	errs.Add("surge", u.checkSurge(app))
 	errs.Add("min_available", checkMin(u.MinAvailable, 0))
-
-	if m := u.MinAvailable; m != nil {
-		surge := *or(u.Surge, s.defaultSurge())
-		switch {
-		case Deref(s.PerNode):
-		case *m > replicas:
-			errs.Addf("min_available", "must be at most replicas (%d), got %d", replicas, *m)
-		case *m == replicas && replicas > 0 && surge == 0:
-			errs.Addf("min_available",
-				"must be less than replicas (%d) if surge is 0, or a rollout cannot replace any pod: lower it, or raise surge",
-				replicas)
-		}
-	}
-
+	errs.Add("min_available", u.checkMinAvailable(app))
 	errs.Add("canary", checkMin(u.Canary, 1))
-
-	if u.Canary != nil {
-		switch {
-		case u.Strategy == "recreate":
-			errs.Addf("canary", "cannot be combined with strategy = \"recreate\", which stops all old pods first")
-		case s.Stateful != nil || Deref(s.PerNode):
-			errs.Addf("canary",
-				"cannot be used for stateful and per_node apps, which cannot run a second pod beside the first")
-		}
-	}
+	errs.Add("canary", u.checkCanary(app))
 
 	if u.AutoPromote != "" && u.Canary == nil {
 		errs.Addf("auto_promote", "requires canary: set the number of pods to test")
@@ -80,58 +56,80 @@ func (u Update) validate(s AppSpec) error {
 	errs.Add("healthy_for", u.HealthyFor.Check(0, 24*time.Hour))
 	errs.Add("deadline", u.Deadline.Check(time.Second, 24*time.Hour))
 	errs.Add("failure_budget", checkMin(u.FailureBudget, 0))
-	errs.Add("on_failure", checkOneOf(u.OnFailure, "rollback", "pause"))
+	errs.Add("on_failure", checkOneOf(u.OnFailure, OnFailureRollback, OnFailurePause))
 
 	return errs.Err()
 }
 
-// Scale declares how the number of pods follows their load. The autoscaler writes the required
-// number to status.desired, and never changes the spec.
-type Scale struct {
-	Min        *int     `json:"min,omitempty" doc:"Minimum number of pods." default:"1"`
-	Max        int      `json:"max" doc:"Maximum number of pods, up to 10000. It counts towards the quota."`
-	CPU        *int     `json:"cpu,omitempty" doc:"Target for the average CPU use of the pods, in percent of the reserved cpu. Set cpu, memory or both." `
-	Memory     *int     `json:"memory,omitempty" doc:"Target for the average memory use of the pods, in percent of the reserved memory."`
-	DownWindow Duration `json:"down_window,omitempty" doc:"Time for which fewer pods must have been enough before the number decreases." default:"5m"`
-	UpWindow   Duration `json:"up_window,omitempty" doc:"Time for which more pods must have been needed before the number increases." default:"15s"`
-}
-
-func (s Scale) validate() error {
-	var errs Errors
-	low := *or(s.Min, 1)
-	errs.Add("min", checkMin(s.Min, 1))
-	errs.Add("max", checkRange(&s.Max, max(low, 1), MaxReplicas))
-
-	if s.CPU == nil && s.Memory == nil {
-		errs.Addf("cpu", "set cpu or memory, in percent of the reserved amount")
+// checkSurge requires that the app can run the additional pods.
+func (u Update) checkSurge(app AppSpec) error {
+	if Deref(u.Surge) <= 0 {
+		return checkMin(u.Surge, 0)
 	}
 
-	errs.Add("cpu", checkRange(s.CPU, 1, 1000))
-	errs.Add("memory", checkRange(s.Memory, 1, 1000))
-	errs.Add("down_window", s.DownWindow.Check(0, 24*time.Hour))
-	errs.Add("up_window", s.UpWindow.Check(0, time.Hour))
+	if app.hasFixedPods() {
+		return errors.New(
+			"must be 0 for stateful and per_node apps, which cannot run a second pod beside the first: remove it",
+		)
+	}
 
-	return errs.Err()
+	if volume := app.Writes(); volume != "" {
+		return fmt.Errorf("only one pod at a time can write to volume %s: "+
+			"remove surge, or mount the volume with read_only = true", volume)
+	}
+
+	return nil
 }
 
-func (s Scale) withDefaults() Scale {
-	s.Min = or(s.Min, 1)
-	s.DownWindow = cmp.Or(s.DownWindow, "5m")
-	s.UpWindow = cmp.Or(s.UpWindow, "15s")
+// checkMinAvailable requires that a rollout can replace a pod, also with the fewest replicas that the app can have.
+func (u Update) checkMinAvailable(app AppSpec) error {
+	if u.MinAvailable == nil || Deref(app.PerNode) {
+		return nil
+	}
 
-	return s
+	replicas := *or(app.Replicas, 1)
+	if app.Scale != nil {
+		replicas = *or(app.Scale.Min, 1)
+	}
+
+	surge := *or(u.Surge, app.defaultSurge())
+
+	switch minAvailable := *u.MinAvailable; {
+	case minAvailable > replicas:
+		return fmt.Errorf("must be at most replicas (%d), got %d", replicas, minAvailable)
+	case minAvailable == replicas && replicas > 0 && surge == 0:
+		return fmt.Errorf("must be less than replicas (%d) if surge is 0, or a rollout cannot replace any pod: "+
+			"lower it, or raise surge", replicas)
+	}
+
+	return nil
 }
 
-// Stateful declares that the pods of an app have stable identities: db-0, db-1 and so on.
-type Stateful struct {
-	OnIsolation string `json:"on_isolation,omitempty" doc:"Reaction of a node that loses the control plane. stop: it stops the pod when its run lease has ended, and the pod can safely start on another node. keep: it keeps the pod running, and the pod is replaced only after somebody confirms that the node is off." enum:"stop,keep" default:"stop"`
-	Order       string `json:"order,omitempty" doc:"ordered: pods start in ascending and change in descending order, each when the previous one is ready. parallel: all at the same time." enum:"ordered,parallel" default:"ordered"`
+// checkCanary requires that a canary can run beside the old pods.
+func (u Update) checkCanary(app AppSpec) error {
+	switch {
+	case u.Canary == nil:
+		return nil
+	case u.Strategy == StrategyRecreate:
+		return errors.New(`cannot be combined with strategy = "recreate", which stops all old pods first`)
+	case app.hasFixedPods():
+		return errors.New(
+			"cannot be used for stateful and per_node apps, which cannot run a second pod beside the first",
+		)
+	}
+
+	return nil
 }
 
-func (s Stateful) validate() error {
-	var errs Errors
-	errs.Add("on_isolation", checkOneOf(s.OnIsolation, "stop", "keep"))
-	errs.Add("order", checkOneOf(s.Order, "ordered", "parallel"))
+// withDefaults returns u with its defaults, except min_available, which depends on the number of pods.
+func (u Update) withDefaults(surge int) Update {
+	u.Strategy = cmp.Or(u.Strategy, StrategyRolling)
+	u.MaxParallel = or(u.MaxParallel, 1)
+	u.Surge = or(u.Surge, surge)
+	u.HealthyFor = cmp.Or(u.HealthyFor, "5s")
+	u.Deadline = cmp.Or(u.Deadline, "5m")
+	u.FailureBudget = or(u.FailureBudget, 0)
+	u.OnFailure = cmp.Or(u.OnFailure, OnFailureRollback)
 
-	return errs.Err()
+	return u
 }

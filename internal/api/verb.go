@@ -28,12 +28,17 @@ const (
 	VerbSnapshot Verb = "snapshot" // download a snapshot of the whole cluster
 )
 
-var verbs = []Verb{VerbRead, VerbPlan, VerbWrite, VerbDelete, VerbFinalize, VerbStatus, VerbReport, VerbLogs, VerbExec,
-	VerbConnect, VerbMove, VerbBind, VerbLoad, VerbJoin, VerbRotate, VerbSnapshot}
+// commonVerbs apply to all kinds.
+var commonVerbs = []Verb{VerbRead, VerbPlan, VerbWrite, VerbDelete, VerbFinalize, VerbStatus, VerbReport}
+
+// verbs are all verbs.
+var verbs = slices.Concat(commonVerbs, []Verb{
+	VerbLogs, VerbExec, VerbConnect, VerbMove, VerbBind, VerbLoad, VerbJoin, VerbRotate, VerbSnapshot,
+})
 
 // VerbsOf returns the verbs that apply to objects of a kind.
 func VerbsOf(k Info) []Verb {
-	all := slices.Clone(verbs[:slices.Index(verbs, VerbLogs)])
+	all := slices.Clone(commonVerbs)
 	switch k.Name {
 	case Pods.Name:
 		all = append(all, VerbLogs, VerbExec, VerbConnect, VerbMove, VerbBind)
@@ -48,7 +53,7 @@ func VerbsOf(k Info) []Verb {
 	return all
 }
 
-func joined(all []Verb) string {
+func formatVerbs(all []Verb) string {
 	words := make([]string, len(all))
 	for i, v := range all {
 		words[i] = string(v)

@@ -22,7 +22,7 @@ var Volumes = &Kind[*Volume]{
 	},
 	Columns: []Column[*Volume]{
 		{Name: "SIZE", Of: func(v *Volume) string { return dash(string(cmp.Or(v.Status.Data.Size, v.Spec.Size))) }},
-		{Name: "PHASE", Of: func(v *Volume) string { return volumePhaseColumn(v) }},
+		{Name: "PHASE", Of: volumePhaseColumn},
 		{Name: "NODE", Of: func(v *Volume) string { return dash(v.Status.Node) }},
 		{Name: "USED BY", Of: func(v *Volume) string { return dash(strings.Join(v.Status.UsedBy, ",")) }},
 		{Name: "AGE", Of: func(v *Volume) string { return Age(v.Meta.CreatedAt) }},
@@ -50,11 +50,14 @@ const minVolume = 16 << 20
 // Validate returns all violations.
 func (s VolumeSpec) Validate() error {
 	var errs Errors
-	if n, err := ParseMemory(string(s.Size)); s.Size == "" {
+
+	size, err := ParseMemory(string(s.Size))
+	switch {
+	case s.Size == "":
 		errs.Add("size", ErrRequired)
-	} else if err != nil {
+	case err != nil:
 		errs.Add("size", err)
-	} else if n < minVolume {
+	case size < minVolume:
 		errs.Addf("size", "must be at least 16Mi, got %s", s.Size)
 	}
 
@@ -104,12 +107,16 @@ func (d VolumeData) HasProblem() bool { return d.Reason != "" }
 
 // VolumeSizeProblem returns why a volume is smaller than declared, or "".
 func VolumeSizeProblem(v *Volume) string {
-	is := v.Status.Data
-	if !is.HasProblem() || is.Size == "" || v.Meta.IsDeleting() || is.Size.Bytes() >= v.Effective.Size.Bytes() {
+	data := v.Status.Data
+	if !data.HasProblem() || v.Meta.IsDeleting() {
 		return ""
 	}
 
-	return fmt.Sprintf("has size %s instead of %s: %s", is.Size, v.Effective.Size, is.Message)
+	if data.Size == "" || data.Size.Bytes() >= v.Effective.Size.Bytes() {
+		return ""
+	}
+
+	return fmt.Sprintf("has size %s instead of %s: %s", data.Size, v.Effective.Size, data.Message)
 }
 
 func volumePhaseColumn(v *Volume) string {
@@ -141,12 +148,13 @@ func (t PodTemplate) Uses() []VolumeUse {
 
 		i := slices.IndexFunc(out, func(u VolumeUse) bool { return u.Name == m.Volume })
 		if i < 0 {
-			out = append(out, VolumeUse{m.Volume, true})
+			out = append(out, VolumeUse{Name: m.Volume, ReadOnly: true})
 			i = len(out) - 1
 		}
 
 		out[i].ReadOnly = out[i].ReadOnly && Deref(m.ReadOnly)
 	})
+
 	slices.SortFunc(out, func(a, b VolumeUse) int { return strings.Compare(a.Name, b.Name) })
 
 	return out
@@ -179,7 +187,7 @@ func (t PodTemplate) AllMounts() iter.Seq2[string, map[string]Mount] {
 func (t PodTemplate) EachMount(visit func(field, target string, m Mount)) {
 	for field, mounts := range t.AllMounts() {
 		for _, target := range sortedKeys(mounts) {
-			visit(join(field, join("mounts", keyPath(target))), target, mounts[target])
+			visit(join(field, FieldPath("mounts", target)), target, mounts[target])
 		}
 	}
 }
@@ -216,7 +224,8 @@ func (t PodTemplate) validateSharedMounts() error {
 				seen.Owner)
 		case strings.Trim(m.Owner, "0123456789:") != "":
 			errs.Addf(at+".owner",
-				"must be a number such as 999:999, because several containers of the pod set it, and their images can have different numbers for %s",
+				"must be a number such as 999:999, because several containers of the pod set it, "+
+					"and their images can have different numbers for %s",
 				m.Owner)
 		}
 
@@ -261,14 +270,24 @@ func (t PodTemplate) OwnsMount(container, source string) bool {
 		}
 	}
 
-	return owner == container || owner != "" && haveSameUser(all[owner], all[container])
+	if owner == container {
+		return true
+	}
+
+	return owner != "" && haveSameUser(all[owner], all[container])
 }
 
 // haveSameUser reports whether two containers certainly have the same user and group. Their images can
 // have different numbers for a name, and different groups for a user.
 func haveSameUser(a, b Container) bool {
 	user := Deref(a.Security).User
-	return user == Deref(b.Security).User && (a.Image == b.Image || strings.Trim(user, "0123456789") == ":")
+	if user != Deref(b.Security).User {
+		return false
+	}
+
+	isNumeric := strings.Trim(user, "0123456789") == ":"
+
+	return isNumeric || a.Image == b.Image
 }
 
 // Source identifies the mounted storage. It is the same for all containers that share it.

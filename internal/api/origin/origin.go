@@ -35,23 +35,36 @@ func fieldsOf(o *api.Origin) []field {
 func (f field) check() error {
 	limit := maxID
 	if f.name == "url" {
-		limit = maxURL
-
-		u, err := url.Parse(*f.value)
-		if err != nil || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" || u.User != nil {
+		if !isSafeLink(*f.value) {
 			return errors.New("url must start with https:// or http://, and have no credentials")
 		}
+
+		limit = maxURL
 	}
 
 	if len(*f.value) > limit {
 		return fmt.Errorf("%s must have at most %d bytes, got %d", f.name, limit, len(*f.value))
 	}
 
-	if !utf8.ValidString(*f.value) || strings.ContainsFunc(*f.value, func(r rune) bool { return !unicode.IsPrint(r) }) {
+	if !isPrintable(*f.value) {
 		return fmt.Errorf("%s must have only printable characters, got %q", f.name, *f.value)
 	}
 
 	return nil
+}
+
+// isSafeLink reports whether s is the URL of a web page, without credentials.
+func isSafeLink(s string) bool {
+	u, err := url.Parse(s)
+	if err != nil || u.Host == "" || u.User != nil {
+		return false
+	}
+
+	return u.Scheme == "https" || u.Scheme == "http"
+}
+
+func isPrintable(s string) bool {
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
 // Parse returns the origin in a header, or nil for an empty header. It ignores unknown fields,
@@ -73,10 +86,12 @@ func Parse(header string) (*api.Origin, error) {
 	o := &api.Origin{}
 	for _, f := range fieldsOf(o) {
 		*f.value = values.Get(f.name)
-		if *f.value != "" {
-			if err := f.check(); err != nil {
-				return nil, err
-			}
+		if *f.value == "" {
+			continue
+		}
+
+		if err := f.check(); err != nil {
+			return nil, err
 		}
 	}
 
@@ -119,10 +134,13 @@ func Detect(getenv func(string) string, selected string) api.Origin {
 		Workspace: cmp.Or(get("TFC_WORKSPACE_NAME", "TF_WORKSPACE"), selected),
 		Run:       get("TFC_RUN_ID", "GITHUB_RUN_ID", "CI_JOB_ID", "BUILD_ID", "BUILD_NUMBER"),
 		Commit:    get("TFC_CONFIGURATION_VERSION_GIT_COMMIT_SHA", "GITHUB_SHA", "CI_COMMIT_SHA", "GIT_COMMIT"),
+		URL:       get("BUILD_URL", "CI_JOB_URL"),
 	}
+
 	organization, workspace, _ := strings.Cut(get("TFC_WORKSPACE_SLUG"), "/")
 	repository := get("GITHUB_REPOSITORY")
-	switch o.URL = get("BUILD_URL", "CI_JOB_URL"); {
+
+	switch {
 	case o.URL != "":
 	case get("TFC_RUN_ID") != "" && workspace != "":
 		o.URL = "https://app.terraform.io/app/" + organization + "/workspaces/" + workspace + "/runs/" + o.Run

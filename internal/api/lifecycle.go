@@ -17,11 +17,7 @@ var signals = []string{"SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIG
 func (s Stop) validate() error {
 	var errs Errors
 	errs.Add("signal", checkOneOf(s.Signal, signals...))
-
-	if len(s.PreStop) > 0 && s.PreStop[0] == "" {
-		errs.Addf("pre_stop", "must start with the name of a program, got an empty string")
-	}
-
+	errs.Add("pre_stop", checkProgram(s.PreStop))
 	errs.Add("pre_stop", checkWords(s.PreStop))
 	errs.Add("grace_period", s.GracePeriod.Check(0, time.Hour))
 

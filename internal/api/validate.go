@@ -27,40 +27,26 @@ func CheckName(s string) error {
 
 var labelRE = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._/-]{0,61}[A-Za-z0-9])?$`)
 
-func checkLabels(m map[string]string) error {
+// labelSyntax describes labelRE in errors.
+const labelSyntax = "at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit"
+
+// isLabelValue reports whether s can be the value of a label. Unlike a key, it may be empty.
+func isLabelValue(s string) bool { return s == "" || labelRE.MatchString(s) }
+
+func checkLabels(labels map[string]string) error {
 	var errs Errors
-	for _, k := range sortedKeys(m) {
-		if !labelRE.MatchString(k) {
-			errs.Addf(
-				keyPath(k),
-				"key must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit",
-			)
+	for _, key := range sortedKeys(labels) {
+		if !labelRE.MatchString(key) {
+			errs.Addf(keyPath(key), "key must be %s", labelSyntax)
 		}
 
-		if v := m[k]; v != "" && !labelRE.MatchString(v) {
-			errs.Addf(
-				keyPath(k),
-				"value must be at most 63 letters, digits, '.', '_', '/' and '-', and start and end with a letter or digit",
-			)
+		if !isLabelValue(labels[key]) {
+			errs.Addf(keyPath(key), "value must be %s", labelSyntax)
 		}
 	}
 
 	return errs.Err()
 }
-
-var plainKeyRE = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]*$`)
-
-// keyPath returns a map key as an element of a field path, such as web or ["a b"].
-func keyPath(k string) string {
-	if plainKeyRE.MatchString(k) {
-		return k
-	}
-
-	return fmt.Sprintf("[%q]", k)
-}
-
-// FieldPath returns the path of a field or map key below path.
-func FieldPath(path, key string) string { return join(path, keyPath(key)) }
 
 func sortedKeys[V any](m map[string]V) []string {
 	keys := make([]string, 0, len(m))
@@ -71,26 +57,6 @@ func sortedKeys[V any](m map[string]V) []string {
 	slices.Sort(keys)
 
 	return keys
-}
-
-func checkCPU(c CPU) error {
-	if c == "" {
-		return nil
-	}
-
-	_, err := ParseCPU(string(c))
-
-	return err
-}
-
-func checkMemory(m Memory) error {
-	if m == "" {
-		return nil
-	}
-
-	_, err := ParseMemory(string(m))
-
-	return err
 }
 
 // checkRange requires that n is between least and most, or nil.
@@ -120,4 +86,25 @@ func checkOneOf(value string, accepted ...string) error {
 	last := len(accepted) - 1
 
 	return fmt.Errorf("must be %s or %s, got %q", strings.Join(accepted[:last], ", "), accepted[last], value)
+}
+
+// countSet returns the number of values that are not empty.
+func countSet(values ...string) (n int) {
+	for _, value := range values {
+		if value != "" {
+			n++
+		}
+	}
+
+	return n
+}
+
+// checkEach checks all elements of a list.
+func checkEach[T any](list []T, check func(T) error) error {
+	var errs Errors
+	for i, v := range list {
+		errs.Add(index("", i), check(v))
+	}
+
+	return errs.Err()
 }

@@ -1,0 +1,249 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// File is a file in a container.
+type File struct {
+	Content string `json:"content,omitempty" doc:"Text of the file."`
+	Config  string `json:"config,omitempty" doc:"Config and key with the text of the file, such as web/nginx.conf."`
+	Secret  string `json:"secret,omitempty" doc:"Secret and key with the contents of the file, such as tls/key. The file is kept in memory only."`
+	Mode    string `json:"mode,omitempty" doc:"Permissions in octal. Defaults to 0444, and to 0400 for files from secrets."`
+}
+
+// Mount is storage in a container. Exactly one of volume, scratch and host must be set.
+type Mount struct {
+	Volume   string `json:"volume,omitempty" doc:"Name of a volume. If size is set, each ordinal of the stateful app gets a volume of its own, named <volume>-<ordinal>."`
+	Size     Memory `json:"size,omitempty" doc:"Only for stateful apps: creates a volume of this size for each ordinal, such as 10Gi."`
+	Scratch  Memory `json:"scratch,omitempty" doc:"Size of an empty directory that is deleted with the pod, such as 1Gi. Containers of a pod that mount scratch space at the same path share it."`
+	Host     string `json:"host,omitempty" doc:"Absolute path of a directory on the node. The namespace must allow it."`
+	Memory   *bool  `json:"memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
+	ReadOnly *bool  `json:"read_only,omitempty" doc:"The container cannot write to the mount. Default: false."`
+	Owner    string `json:"owner,omitempty" doc:"User that owns the directory at the top of the mount, with a group after a colon, such as 999:999. Names are those of the image. It is set at each start of the container, not for the files in the directory. Default: the user of the container, or of the main container if several write to the mount. The default applies until somebody changes the owner or mode of the directory."`
+	Mode     string `json:"mode,omitempty" doc:"Permissions of the directory at the top of the mount in octal, such as 0700. They are set at each start of the container. New directories have 0777, so that containers with different users can share them."`
+}
+
+// contentRE matches <name>/<key>.
+var contentRE = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,61}[a-z0-9])?/[A-Za-z0-9._-]{1,253}$`)
+
+// ContentKey splits a reference to a key of a config or secret, such as db/url.
+func ContentKey(ref string) (name, key string) {
+	name, key, _ = strings.Cut(ref, "/")
+	return name, key
+}
+
+var (
+	modeRE    = regexp.MustCompile(`^0?[0-7]{3}$`)
+	dirModeRE = regexp.MustCompile(`^0?[0-7]?[0-7]{3}$`) // also with setgid and the sticky bit
+)
+
+// source returns the config or secret of the file, such as config/web, and the key. Both are empty
+// if the file has its own content.
+func (f File) source() (of, key string) {
+	switch {
+	case f.Secret != "":
+		name, key := ContentKey(f.Secret)
+		return secretPrefix + name, key
+	case f.Config != "":
+		name, key := ContentKey(f.Config)
+		return configPrefix + name, key
+	}
+
+	return "", ""
+}
+
+// validateFiles returns the violations below the field files.
+func (c Container) validateFiles() error {
+	var errs Errors
+	for _, target := range sortedKeys(c.Files) {
+		at := keyPath(target)
+		errs.Add(at, checkContainerPath(target))
+		errs.Add(at, c.Files[target].validate())
+
+		if _, dup := c.Mounts[target]; dup {
+			errs.Addf(at, "mounts uses the same path: change one of them")
+		}
+
+		for _, file := range c.listFilesAbove(target) {
+			errs.Addf(at, "files also has %s, which therefore cannot be a directory: change one of the paths", file)
+		}
+	}
+
+	return errs.Err()
+}
+
+func (f File) validate() error {
+	var errs Errors
+	for _, ref := range []string{f.Config, f.Secret} {
+		if ref != "" && !contentRE.MatchString(ref) {
+			errs.Addf("", "%q is not valid: use a name and a key, such as web/nginx.conf", ref)
+		}
+	}
+
+	if countSet(f.Content, f.Config, f.Secret) > 1 {
+		errs.Addf("", "set only one of content, config and secret")
+	}
+
+	if f.Mode != "" && !modeRE.MatchString(f.Mode) {
+		errs.Addf("mode", "%q is not valid: use three octal digits, such as 0644", f.Mode)
+	}
+
+	return errs.Err()
+}
+
+// validateMounts returns the violations below the field mounts.
+func (c Container) validateMounts() error {
+	var errs Errors
+	for _, target := range sortedKeys(c.Mounts) {
+		at := keyPath(target)
+		errs.Add(at, checkContainerPath(target))
+
+		for _, file := range c.listFilesAbove(target) {
+			errs.Addf(at, "files has %s, which therefore cannot be a directory: change one of the paths", file)
+		}
+
+		errs.Add(at, c.Mounts[target].validate())
+	}
+
+	return errs.Err()
+}
+
+func (m Mount) validate() error {
+	var errs Errors
+	if countSet(m.Volume, string(m.Scratch), m.Host) != 1 {
+		errs.Addf("", "set exactly one of volume, scratch and host")
+	}
+
+	if m.Volume != "" {
+		errs.Add("volume", CheckName(m.Volume))
+	}
+
+	errs.Add("scratch", checkSize(m.Scratch))
+	errs.Add("size", checkSize(m.Size))
+
+	if m.Size != "" && m.Volume == "" {
+		errs.Addf("size", "requires volume, which names the volumes")
+	}
+
+	if m.Host != "" {
+		errs.Add("host", checkHostPath(m.Host))
+	}
+
+	if Deref(m.Memory) && m.Scratch == "" {
+		errs.Addf("memory", "requires scratch, which sets the size")
+	}
+
+	errs.Add("", m.checkOwner())
+
+	return errs.Err()
+}
+
+// checkOwner checks the owner and the mode.
+func (m Mount) checkOwner() error {
+	var errs Errors
+	for _, f := range []struct{ name, value string }{{"owner", m.Owner}, {"mode", m.Mode}} {
+		switch {
+		case f.value == "":
+		case m.Host != "":
+			errs.Addf(f.name,
+				"cannot be set for a directory of the node: change the directory on the node, or use a volume")
+		case Deref(m.ReadOnly):
+			errs.Addf(f.name,
+				"cannot be set for a read-only mount: remove read_only, or set %s where the volume is mounted writable",
+				f.name)
+		}
+	}
+
+	if m.Owner != "" {
+		errs.Add("owner", checkUser(m.Owner))
+	}
+
+	isValidMode := dirModeRE.MatchString(m.Mode) && m.Permissions() != 0
+	if m.Mode != "" && !isValidMode {
+		errs.Addf("mode", "%q is not valid: use octal digits, such as 0700", m.Mode)
+	}
+
+	return errs.Err()
+}
+
+// Permissions returns the mode as a number, or 0 if it is not set.
+func (m Mount) Permissions() uint32 {
+	n, err := strconv.ParseUint(m.Mode, 8, 32)
+	if err != nil {
+		return 0
+	}
+
+	return uint32(n)
+}
+
+// kernelPaths are the paths of the kernel's file systems, and of the devices without which no container
+// starts.
+var kernelPaths = []string{"/proc", "/sys", "/dev", "/dev/null", "/dev/ptmx", "/dev/pts"}
+
+// listFilesAbove returns the files of the container whose paths are directories above target.
+func (c Container) listFilesAbove(target string) (files []string) {
+	for dir := path.Dir(target); dir != "/" && dir != "."; dir = path.Dir(dir) {
+		if _, isFile := c.Files[dir]; isFile {
+			files = append(files, dir)
+		}
+	}
+
+	return files
+}
+
+// checkContainerPath accepts clean absolute paths outside the kernel's file systems.
+func checkContainerPath(p string) error {
+	switch {
+	case !path.IsAbs(p) || path.Clean(p) != p || p == "/":
+		return fmt.Errorf("%q is not valid: use an absolute path without . and .., such as /etc/web/web.conf", p)
+	case slices.Contains(kernelPaths, p) || strings.HasPrefix(p, "/proc/") || strings.HasPrefix(p, "/sys/"):
+		return fmt.Errorf("%s is reserved for the kernel: choose another path", p)
+	}
+
+	return nil
+}
+
+// checkHostPath accepts clean absolute paths.
+func checkHostPath(p string) error {
+	if !path.IsAbs(p) || path.Clean(p) != p {
+		return fmt.Errorf("%q is not valid: use an absolute path without . and .., such as /var/log", p)
+	}
+
+	return nil
+}
+
+const minSize = 1 << 20
+
+func checkSize(m Memory) error {
+	if m == "" {
+		return nil
+	}
+
+	n, err := ParseMemory(string(m))
+	if err == nil && n < minSize {
+		return fmt.Errorf("must be at least 1Mi, got %s", m)
+	}
+
+	return err
+}
+
+func defaultFiles(files map[string]File) map[string]File {
+	for p, f := range files {
+		mode := "0444"
+		if f.Secret != "" {
+			mode = "0400"
+		}
+
+		f.Mode = cmp.Or(f.Mode, mode)
+		files[p] = f
+	}
+
+	return files
+}
