@@ -28,12 +28,14 @@ func newApp() resource.Resource {
 		kind: api.Apps,
 		options: map[string]schema.Attribute{
 			"wait": schema.BoolAttribute{
-				Optional:            true,
-				MarkdownDescription: "Wait until the rollout has ended, and fail with its cause if it failed. Default: `true`.",
+				Optional: true,
+				MarkdownDescription: "Wait until the rollout has ended, and fail with its cause if it failed. " +
+					"Default: `true`.",
 			},
 			"on_create_failure": newCreateFailureAttribute("app whose first rollout failed"),
 		},
-		renameDoc:    "To rename an app behind a service without downtime, set `lifecycle { create_before_destroy = true }`: the new app is then ready before the old one stops.",
+		renameDoc: "To rename an app behind a service without downtime, " +
+			"set `lifecycle { create_before_destroy = true }`: the new app is then ready before the old one stops.",
 		checkOptions: checkCreateFailure,
 		validatedWith: map[string][]string{
 			"health.http":          {"health.tcp"},
@@ -54,21 +56,30 @@ func newApp() resource.Resource {
 	}
 }
 
+// Values of on_create_failure.
+const (
+	keepOnFailure   = "keep"
+	deleteOnFailure = "delete"
+)
+
 // newCreateFailureAttribute returns the attribute on_create_failure.
 func newCreateFailureAttribute(of string) schema.Attribute {
 	return schema.StringAttribute{
 		Optional: true,
 		MarkdownDescription: "What to do with a new " + of +
-			". `keep`: keep it with its logs; the next apply replaces it. `delete`: delete it immediately, for CI. Default: `keep`.",
+			". `keep`: keep it with its logs; the next apply replaces it. `delete`: delete it immediately, for CI. " +
+			"Default: `keep`.",
 	}
 }
 
-func checkCreateFailure(v hcl.Attributes) []hcl.AttributeError {
-	if s, ok := v.GetString("on_create_failure"); ok && s != "keep" && s != "delete" {
-		return []hcl.AttributeError{
-			{Path: path.Root("on_create_failure"), Message: fmt.Sprintf("must be keep or delete, got %q", s)},
-		}
+func checkCreateFailure(config hcl.Attributes) []hcl.AttributeError {
+	value, ok := config.GetString("on_create_failure")
+	if !ok || value == keepOnFailure || value == deleteOnFailure {
+		return nil
 	}
 
-	return nil
+	return []hcl.AttributeError{{
+		Path:    path.Root("on_create_failure"),
+		Message: fmt.Sprintf("must be keep or delete, got %q", value),
+	}}
 }

@@ -93,12 +93,18 @@ func (r *kindResource[O]) getRef(m *api.Meta) api.Ref { return r.kind.Ref(m.Name
 // recordManaged records a resource in the state. Terraform sends every one of them to the
 // provider before it plans or applies a change.
 func (r *kindResource[O]) recordManaged(ctx context.Context, state []byte) {
-	var s struct {
-		Name, Namespace, Claim string
-		Protection             *bool `json:"deletion_protection"`
-	}
-	if r.cluster == nil || json.Unmarshal(state, &s) != nil || s.Name == "" {
+	if r.cluster == nil {
 		return
+	}
+
+	var s struct {
+		Name       string
+		Namespace  string
+		Claim      string
+		Protection *bool `json:"deletion_protection"`
+	}
+	if err := json.Unmarshal(state, &s); err != nil || s.Name == "" {
+		return // the framework reports an invalid state
 	}
 
 	ref := r.kind.Ref(s.Namespace, s.Name)
@@ -127,13 +133,16 @@ func announceReplacement[O api.Any](ctx context.Context, r *kindResource[O], ref
 	lock.Lock()
 	defer lock.Unlock()
 
-	if known := r.cluster.inventory.get(ref); known.created != "" && len(known.claims) > 0 && known.taken == nil {
-		writeSuccessor(ctx, r, ref, api.Successor{
-			Claim:  slices.MaxFunc(known.claims, api.Claim.Compare),
-			Config: known.created,
-			Moves:  known.destroyed,
-		})
+	known := r.cluster.inventory.get(ref)
+	if known.created == "" || len(known.claims) == 0 || known.taken != nil {
+		return
 	}
+
+	writeSuccessor(ctx, r, ref, api.Successor{
+		Claim:  slices.MaxFunc(known.claims, api.Claim.Compare),
+		Config: known.created,
+		Moves:  known.destroyed,
+	})
 }
 
 func writeSuccessor[O api.Any](ctx context.Context, r *kindResource[O], ref api.Ref, s api.Successor) {
@@ -178,13 +187,15 @@ const orphaned = "orphaned"
 func recordDestroyOfPrevious[O api.Any](ctx context.Context, r *kindResource[O], claim api.Claim, now O) {
 	m := now.GetMeta()
 	ref := r.getRef(m)
+
 	lock := r.cluster.inventory.get(ref).announcing
 	lock.Lock()
 	defer lock.Unlock()
 
+	wasInterrupted := claim.IsRelated(m.Claim) && hasSuccessor(m) && m.Successor.Claim != m.Claim
 	known := r.cluster.inventory.get(ref)
-	if !claim.IsRelated(m.Claim) || !hasSuccessor(m) || m.Successor.Claim == m.Claim || known.created != "" ||
-		known.hasClaim(m.Claim) {
+	hasResource := known.created != "" || known.hasClaim(m.Claim)
+	if !wasInterrupted || hasResource {
 		return
 	}
 
@@ -212,12 +223,17 @@ func hasSuccessor(m *api.Meta) bool {
 // fields, in the form UNKNOWN,…:HASH.
 func computeFingerprint[O api.Any](r *kindResource[O], o O, unknown []string) string {
 	spec, err := json.Marshal(o.GetSpec())
-	fields := map[string]json.RawMessage{}
-	if err != nil || json.Unmarshal(spec, &fields) != nil {
+	if err != nil {
 		return ""
 	}
 
-	fields["labels"], _ = json.Marshal(o.GetMeta().Labels)
+	fields := map[string]json.RawMessage{}
+	if err := json.Unmarshal(spec, &fields); err != nil {
+		return ""
+	}
+
+	fields["labels"], _ = json.Marshal(o.GetMeta().Labels) // strings can be marshaled
+
 	for _, name := range unknown {
 		delete(fields, name)
 	}
@@ -263,6 +279,7 @@ func isSuccessor[O api.Any](r *kindResource[O], o, now O) bool {
 	}
 
 	unknown, _, _ := strings.Cut(m.Successor.Config, ":")
+
 	var names []string
 	if unknown != "" {
 		names = strings.Split(unknown, ",")
@@ -274,9 +291,10 @@ func isSuccessor[O api.Any](r *kindResource[O], o, now O) bool {
 // planClaim returns the planned claim. It stays the same, unless an interrupted apply has
 // already replaced the resource: then the update stores the claim of the object.
 func planClaim(prior hcl.Attributes) tftypes.Value {
-	was, _ := prior.GetString("claim")
-	if prior == nil || was != "" && api.Claim(was) == api.Claim(was).Superseded() {
-		return tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
+	claim := getClaim(prior)
+	isSuperseded := claim == claim.Superseded()
+	if prior == nil || isSuperseded {
+		return hcl.UnknownString()
 	}
 
 	return prior["claim"]
@@ -285,8 +303,14 @@ func planClaim(prior hcl.Attributes) tftypes.Value {
 // newClaimValue returns the claim of an object as an attribute, null if it has none.
 func newClaimValue(m *api.Meta) tftypes.Value {
 	if m.Claim == "" {
-		return tftypes.NewValue(tftypes.String, nil)
+		return hcl.NullString()
 	}
 
 	return hcl.NewString(string(m.Claim))
+}
+
+// getClaim returns the claim in the state of a resource, or "" if it has none.
+func getClaim(state hcl.Attributes) api.Claim {
+	claim, _ := state.GetString("claim")
+	return api.Claim(claim)
 }

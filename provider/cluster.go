@@ -28,6 +28,9 @@ type cluster struct {
 	unreachable error // set if the cluster did not respond; further checks of the plan are skipped
 }
 
+// hasClient reports whether the provider is configured, and its configuration is known. c may be nil.
+func (c *cluster) hasClient() bool { return c != nil && c.client != nil }
+
 // planTimeout limits each check of a plan. Without a response the plan continues unchecked.
 const planTimeout = 8 * time.Second
 
@@ -125,5 +128,6 @@ func (oc *objectCache[O]) getListed(ctx context.Context, name string) (o O) {
 func (oc *objectCache[O]) invalidate(name string) {
 	oc.mu.Lock()
 	defer oc.mu.Unlock()
+
 	oc.dirty[name] = true
 }

@@ -26,6 +26,7 @@ func newConfig() resource.Resource {
 }
 
 var waitForApps = schema.BoolAttribute{
-	Optional:            true,
-	MarkdownDescription: "Wait until all apps that use it have rolled out the change, and fail with the cause if a rollout fails. Default: `true`.",
+	Optional: true,
+	MarkdownDescription: "Wait until all apps that use it have rolled out the change, " +
+		"and fail with the cause if a rollout fails. Default: `true`.",
 }

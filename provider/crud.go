@@ -2,6 +2,7 @@ package provider
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,7 +14,6 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/path"
 	"github.com/hashicorp/terraform-plugin-framework/resource"
 	"github.com/hashicorp/terraform-plugin-framework/tfsdk"
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
 	"github.com/hashicorp/terraform-plugin-log/tflog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -43,72 +43,91 @@ func getTimeout(v hcl.Attributes, operation string, unset time.Duration) time.Du
 func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest, resp *resource.CreateResponse) {
 	plan := hcl.GetAttributes(req.Plan.Raw)
 
-	o, ok := r.readDeclared(plan, nil, hcl.GetAttributes(req.Config.Raw), &resp.Diagnostics)
+	declared, ok := r.readDeclared(plan, nil, hcl.GetAttributes(req.Config.Raw), &resp.Diagnostics)
 	if !ok {
 		return
 	}
 
 	if r.prepareWrite != nil {
-		r.prepareWrite(ctx, r.objects, o)
+		r.prepareWrite(ctx, r.objects, declared)
 	}
 
-	made, source, err := createOrTakeOver(ctx, r, o, plan)
+	written, source, err := createOrTakeOver(ctx, r, declared, plan)
 	if err != nil {
-		addCreateError(ctx, r, o, err, &resp.Diagnostics)
+		addCreateError(ctx, r, declared, err, &resp.Diagnostics)
 		return
 	}
 
-	r.recordWrite(ctx, made, "created")
-	r.addWarning(ctx, made, &resp.Diagnostics)
-	resp.State.Raw = r.buildState(made, plan, resp.State.Raw.Type())
-	r.setIdentity(ctx, resp.Identity, made.GetMeta(), &resp.Diagnostics)
+	r.recordWrite(ctx, written, "object created")
+	r.addWarning(ctx, written, &resp.Diagnostics)
 
-	if r.follow == nil || !plan.GetBool("wait", true) {
-		return
+	resp.State.Raw = r.buildState(written, plan, resp.State.Raw.Type())
+	r.setIdentity(ctx, resp.Identity, written.GetMeta(), &resp.Diagnostics)
+
+	if r.shouldWait(plan) {
+		r.followCreation(ctx, written, source, plan, resp)
 	}
+}
 
-	limited, done := context.WithTimeout(ctx, getTimeout(plan, "create", rolloutTimeout))
-	defer done()
+// shouldWait reports whether apply waits until the cluster runs what it has written.
+func (r *kindResource[O]) shouldWait(plan hcl.Attributes) bool {
+	return r.follow != nil && plan.GetBool("wait", true)
+}
 
-	fail := r.follow(limited, r, made)
+// followCreation waits for the first rollout. If it fails, followCreation decides whether the resource
+// stays in the state.
+func (r *kindResource[O]) followCreation(
+	ctx context.Context, written O, source origin, plan hcl.Attributes, resp *resource.CreateResponse,
+) {
+	limited, cancel := context.WithTimeout(ctx, getTimeout(plan, "create", rolloutTimeout))
+	defer cancel()
+
+	fail := r.follow(limited, r, written)
 	if fail == nil {
 		return
 	}
 
-	if (fail.unknownOutcome || fail.superseded) && source != adopted {
+	mayBeHealthy := fail.unknownOutcome || fail.superseded
+	if mayBeHealthy && source != adopted {
 		fail.detail += "\n\n" + formatUntaintHint(r)
 	}
 
 	fail.addTo(&resp.Diagnostics)
 
-	if fail.pending || fail.unknownOutcome && source != adopted {
+	onFailure, _ := plan.GetString("on_create_failure")
+
+	switch {
+	case fail.pending:
+	case source == adopted:
+		resp.State.RemoveResource(ctx) // the next apply must not replace an object that existed before
+	case fail.unknownOutcome:
+	case source == replaced && fail.reverted:
+		resp.State.RemoveResource(ctx) // the previous version serves again, and must not be replaced
+	case source == created && onFailure == deleteOnFailure && ctx.Err() == nil:
+		r.deleteFailed(ctx, written.GetMeta(), plan, resp)
+	}
+}
+
+// deleteFailed deletes an object whose creation has failed, and removes its resource from the state.
+func (r *kindResource[O]) deleteFailed(
+	ctx context.Context, m *api.Meta, plan hcl.Attributes, resp *resource.CreateResponse,
+) {
+	ctx, cancel := context.WithTimeout(ctx, getTimeout(plan, "delete", deleteTimeout))
+	defer cancel()
+
+	if _, err := r.deleteObject(ctx, m); err != nil {
+		r.addError(&resp.Diagnostics, "Cannot delete "+r.formatObject(m)+" after its failed creation", err)
 		return
 	}
 
-	onFailure, _ := plan.GetString("on_create_failure")
-	switch {
-	case source == adopted || source == replaced && fail.reverted:
-		resp.State.RemoveResource(ctx) // the previous version serves again, and must not be replaced
-	case source == created && onFailure == "delete" && ctx.Err() == nil:
-		ctx, done := context.WithTimeout(ctx, getTimeout(plan, "delete", deleteTimeout))
-		defer done()
-
-		if _, err := r.deleteObject(ctx, made.GetMeta()); err != nil {
-			r.addError(
-				&resp.Diagnostics, "Cannot delete "+r.formatObject(made.GetMeta())+" after its failed creation", err,
-			)
-
-			return
-		}
-
-		resp.State.RemoveResource(ctx)
-	}
+	resp.State.RemoveResource(ctx)
 }
 
 // formatUntaintHint returns how to keep an object that may be healthy although its creation
 // ended with an error.
 func formatUntaintHint[O api.Any](r *kindResource[O]) string {
-	return "Terraform will replace the object, because its creation ended with an error. If it is healthy, keep it with: terraform untaint " +
+	return "Terraform will replace the object, because its creation ended with an error. " +
+		"If it is healthy, keep it with: terraform untaint " +
 		r.getResourceType() + ".NAME"
 }
 
@@ -135,14 +154,16 @@ func (r *kindResource[O]) readDeclared(plan, prior, config hcl.Attributes, diags
 		addAttributeError(f, diags)
 	}
 
-	return o, r.requireClient(diags) && len(dec.Errors) == 0
+	hasClient := r.requireClient(diags)
+
+	return o, hasClient && len(dec.Errors) == 0
 }
 
 // completeWrite sends a write and waits for its response even if Terraform is interrupted.
 // Otherwise the cluster might have an object that is not in the state.
 func completeWrite[O any](ctx context.Context, write func(context.Context) (O, error)) (O, error) {
-	ctx, done := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
-	defer done()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
+	defer cancel()
 
 	return write(ctx)
 }
@@ -153,7 +174,7 @@ func (r *kindResource[O]) Read(ctx context.Context, req resource.ReadRequest, re
 	was, _ := r.readObject(prior)
 	r.setIdentity(ctx, resp.Identity, was.GetMeta(), &resp.Diagnostics)
 
-	if r.cluster == nil || r.cluster.client == nil {
+	if !r.cluster.hasClient() {
 		return // keep the state until the cluster is known
 	}
 
@@ -174,7 +195,7 @@ func (r *kindResource[O]) Read(ctx context.Context, req resource.ReadRequest, re
 	refreshClaim(r, prior, o.GetMeta(), &resp.Diagnostics)
 
 	if r.canResume() {
-		prior[unfinished] = tftypes.NewValue(tftypes.String, nil)
+		prior[unfinished] = hcl.NullString()
 	}
 
 	if r.findProblem != nil {
@@ -196,54 +217,59 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	plan := hcl.GetAttributes(req.Plan.Raw)
 	prior := hcl.GetAttributes(req.State.Raw)
 
-	o, ok := r.readDeclared(plan, prior, hcl.GetAttributes(req.Config.Raw), &resp.Diagnostics)
+	declared, ok := r.readDeclared(plan, prior, hcl.GetAttributes(req.Config.Raw), &resp.Diagnostics)
 	if !ok {
 		return
 	}
 
-	was, _ := r.readObject(prior)
-	r.setIdentity(ctx, resp.Identity, o.GetMeta(), &resp.Diagnostics)
+	previous, _ := r.readObject(prior)
+	r.setIdentity(ctx, resp.Identity, declared.GetMeta(), &resp.Diagnostics)
 
 	if r.prepareWrite != nil {
-		r.prepareWrite(ctx, r.objects, o)
+		r.prepareWrite(ctx, r.objects, declared)
 	}
 
-	now, err := r.replaceObject(ctx, o, was)
+	written, err := r.replaceObject(ctx, declared, previous)
 	if err != nil {
-		r.addError(&resp.Diagnostics, "Cannot update "+r.formatObject(o.GetMeta()), err)
+		r.addError(&resp.Diagnostics, "Cannot update "+r.formatObject(declared.GetMeta()), err)
 		return
 	}
 
-	r.recordWrite(ctx, now, "updated")
-	r.addWarning(ctx, now, &resp.Diagnostics)
+	r.recordWrite(ctx, written, "object updated")
+	r.addWarning(ctx, written, &resp.Diagnostics)
 
-	changes := !sameSpec(o, was)
+	changesSpec := !hasSameSpec(declared, previous)
 	resumes := hcl.IsSet(prior[unfinished]) && !hcl.IsSet(plan[unfinished])
-	if r.follow != nil && plan.GetBool("wait", true) && (changes || resumes) {
-		ctx, done := context.WithTimeout(ctx, getTimeout(plan, "update", rolloutTimeout))
-		defer done()
+	hasWork := changesSpec || resumes
+	if !hasWork || !r.shouldWait(plan) {
+		resp.State.Raw = r.buildState(written, plan, resp.State.Raw.Type())
+		return
+	}
 
-		if !changes && r.retry != nil {
-			if now, err = r.retry(ctx, r, now); err != nil {
-				r.addError(&resp.Diagnostics, "Cannot retry "+r.formatObject(o.GetMeta()), err)
-				return
-			}
-		}
+	ctx, cancel := context.WithTimeout(ctx, getTimeout(plan, "update", rolloutTimeout))
+	defer cancel()
 
-		if fail := r.follow(ctx, r, now); fail != nil {
-			fail.addTo(&resp.Diagnostics)
-
-			if fail.reverted {
-				return
-			}
-
-			if r.canResume() && !fail.pending {
-				plan[unfinished] = hcl.NewString(fail.summary)
-			}
+	if !changesSpec && r.retry != nil {
+		written, err = r.retry(ctx, r, written)
+		if err != nil {
+			r.addError(&resp.Diagnostics, "Cannot retry "+r.formatObject(declared.GetMeta()), err)
+			return
 		}
 	}
 
-	resp.State.Raw = r.buildState(now, plan, resp.State.Raw.Type())
+	if fail := r.follow(ctx, r, written); fail != nil {
+		fail.addTo(&resp.Diagnostics)
+
+		if fail.reverted {
+			return
+		}
+
+		if r.canResume() && !fail.pending {
+			plan[unfinished] = hcl.NewString(fail.summary)
+		}
+	}
+
+	resp.State.Raw = r.buildState(written, plan, resp.State.Raw.Type())
 }
 
 // replaceObject writes o if the object still has the declaration that the plan was made
@@ -260,11 +286,12 @@ func (r *kindResource[O]) replaceObject(ctx context.Context, o, was O) (next O, 
 		case now.GetMeta().IsDeleting():
 			return next, fmt.Errorf("it is being deleted since %s: wait until it no longer exists, and plan again",
 				formatTime(*now.GetMeta().DeletedAt))
-		case sameSpec(now, o) && maps.Equal(now.GetMeta().Labels, o.GetMeta().Labels):
+		case hasSameDeclaration(now, o):
 			return now, nil
-		case !sameSpec(now, was) || !maps.Equal(now.GetMeta().Labels, was.GetMeta().Labels):
+		case !hasSameDeclaration(now, was):
 			return next, fmt.Errorf(
-				"it was changed by %s at %s, after the plan was made: plan again to review that change before it is overwritten",
+				"it was changed by %s at %s, after the plan was made: "+
+					"plan again to review that change before it is overwritten",
 				now.GetMeta().WrittenBy, formatTime(now.GetMeta().WrittenAt),
 			)
 		}
@@ -278,12 +305,17 @@ func (r *kindResource[O]) replaceObject(ctx context.Context, o, was O) (next O, 
 	}
 }
 
-// sameSpec reports whether two objects have the same spec.
-func sameSpec[O api.Any](a, b O) bool {
-	x, err1 := json.Marshal(a.GetSpec())
-	y, err2 := json.Marshal(b.GetSpec())
+// hasSameDeclaration reports whether two objects have the same spec and labels.
+func hasSameDeclaration[O api.Any](a, b O) bool {
+	return hasSameSpec(a, b) && maps.Equal(a.GetMeta().Labels, b.GetMeta().Labels)
+}
 
-	return err1 == nil && err2 == nil && bytes.Equal(x, y)
+// hasSameSpec reports whether the specs of two objects are equal as JSON.
+func hasSameSpec[O api.Any](a, b O) bool {
+	specA, errA := json.Marshal(a.GetSpec())
+	specB, errB := json.Marshal(b.GetSpec())
+
+	return errA == nil && errB == nil && bytes.Equal(specA, specB)
 }
 
 // Delete deletes the object and waits until it no longer exists.
@@ -295,25 +327,33 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 		return
 	}
 
-	ctx, done := context.WithTimeout(ctx, getTimeout(state, "delete", deleteTimeout))
-	defer done()
-	claim, _ := state.GetString("claim")
+	ctx, cancel := context.WithTimeout(ctx, getTimeout(state, "delete", deleteTimeout))
+	defer cancel()
 
-	o.GetMeta().Claim = api.Claim(claim)
-	spared, err := r.deleteObject(ctx, o.GetMeta())
-	switch {
-	case err != nil:
-		r.addError(&resp.Diagnostics, "Cannot delete "+r.formatObject(o.GetMeta()), err)
-	case spared != nil && !hasSuccessor(spared) && !r.cluster.inventory.get(r.getRef(spared)).hasClaim(spared.Claim):
-		resp.Diagnostics.AddWarning(capitalize(r.formatObject(spared))+" was not deleted",
-			"Another resource has taken it over and manages it now. It was last written by "+spared.WrittenBy+" at "+
-				formatTime(spared.WrittenAt)+".")
+	m := o.GetMeta()
+	m.Claim = getClaim(state)
+
+	kept, err := r.deleteObject(ctx, m)
+	if err != nil {
+		r.addError(&resp.Diagnostics, "Cannot delete "+r.formatObject(m), err)
+		return
+	}
+
+	if kept == nil {
+		return
+	}
+
+	staysInState := hasSuccessor(kept) || r.cluster.inventory.get(r.getRef(kept)).hasClaim(kept.Claim)
+	if !staysInState {
+		resp.Diagnostics.AddWarning(capitalize(r.formatObject(kept))+" was not deleted",
+			fmt.Sprintf("Another resource has taken it over and manages it now. It was last written by %s at %s.",
+				kept.WrittenBy, formatTime(kept.WrittenAt)))
 	}
 }
 
 // deleteObject deletes the object that m names, and waits until it no longer exists. An
 // object with another claim than m is not deleted, and its metadata is returned.
-func (r *kindResource[O]) deleteObject(ctx context.Context, m *api.Meta) (spared *api.Meta, err error) {
+func (r *kindResource[O]) deleteObject(ctx context.Context, m *api.Meta) (kept *api.Meta, err error) {
 	o, err := r.objects.Get(ctx, m.Namespace, m.Name)
 	if api.Is(err, api.NotFound) {
 		return nil, nil
@@ -327,7 +367,7 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, m *api.Meta) (spared
 		m.Claim = o.GetMeta().Claim
 	}
 
-	if isTaken(r, m, o.GetMeta()) {
+	if isTaken(o.GetMeta(), m.Claim) {
 		return o.GetMeta(), nil
 	}
 
@@ -349,7 +389,7 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, m *api.Meta) (spared
 		return nil, nil
 	case err != nil:
 		return nil, err
-	case isTaken(r, m, now.GetMeta()):
+	case isTaken(now.GetMeta(), m.Claim):
 		return now.GetMeta(), nil
 	case isDefaultNamespace(r.getRef(m)):
 		return nil, nil // it was reset
@@ -358,17 +398,11 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, m *api.Meta) (spared
 	return nil, awaitGone(ctx, r, now)
 }
 
-// isTaken reports whether another resource than the one with m in its state manages the
-// object, or will after a rename. Clusters of older versions store no claims. There a
-// resource of this run may have taken the object over.
-func isTaken[O api.Any](r *kindResource[O], m, now *api.Meta) bool {
-	taken := r.cluster.inventory.get(r.getRef(m)).taken
-
-	if hasSuccessor(now) && now.Successor.Moves {
-		return true
-	}
-
-	return now.Claim != m.Claim || taken != nil && *taken == "" && m.Claim == ""
+// isTaken reports whether another resource than the one with the claim manages the object, or
+// will after a rename.
+func isTaken(m *api.Meta, claim api.Claim) bool {
+	isRenamed := hasSuccessor(m) && m.Successor.Moves
+	return isRenamed || m.Claim != claim
 }
 
 // errDeletionCancelled ends the wait for a deletion that a user has cancelled.
@@ -405,14 +439,13 @@ func awaitGone[O api.Any](ctx context.Context, r *kindResource[O], marked O) err
 
 	why := "the cluster has not reported what it is waiting for"
 	if r.describeBlocker != nil {
-		if b := r.describeBlocker(last); b != "" {
-			why = b
-		}
+		why = cmp.Or(r.describeBlocker(last), why)
 	}
 
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf(
-			"it is marked for deletion, but still exists: %s; apply again to continue waiting, or increase timeouts.delete",
+			"it is marked for deletion, but still exists: "+
+				"%s; apply again to continue waiting, or increase timeouts.delete",
 			why,
 		)
 	}
@@ -440,20 +473,24 @@ func (r *kindResource[O]) setIdentity(
 }
 
 // recordWrite logs a write, and makes later reads bypass the cache.
-func (r *kindResource[O]) recordWrite(ctx context.Context, o O, what string) {
-	getCache(r.cluster, r.kind, o.GetMeta().Namespace).invalidate(o.GetMeta().Name)
-	tflog.Info(ctx, r.formatObject(o.GetMeta())+" "+what, map[string]any{
-		"generation": o.GetMeta().Generation,
-		"revision":   o.GetMeta().Revision,
+func (r *kindResource[O]) recordWrite(ctx context.Context, o O, message string) {
+	m := o.GetMeta()
+	getCache(r.cluster, r.kind, m.Namespace).invalidate(m.Name)
+
+	tflog.Info(ctx, message, map[string]any{
+		"ref":        r.getRef(m).String(),
+		"generation": m.Generation,
+		"revision":   m.Revision,
 	})
 }
 
 // requireClient adds an error if the provider has no cluster, and returns whether it has one.
 func (r *kindResource[O]) requireClient(diags *diag.Diagnostics) bool {
-	if r.cluster == nil || r.cluster.client == nil {
+	if !r.cluster.hasClient() {
 		diags.AddError(
 			"The cluster is not known",
-			"The address, token or CA certificate in the provider block is still unknown during apply. Derive them from resources that are created first.",
+			"The address, token or CA certificate in the provider block is still unknown during apply. "+
+				"Derive them from resources that are created first.",
 		)
 
 		return false

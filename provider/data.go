@@ -15,10 +15,11 @@ import (
 
 // dataSource implements a data source. Its computed attributes are the fields of V.
 type dataSource[V any] struct {
-	name, doc string
-	inputs    map[string]schema.Attribute
-	read      func(context.Context, *cluster, hcl.Attributes, *diag.Diagnostics) *V
-	cluster   *cluster
+	name    string
+	doc     string
+	inputs  map[string]schema.Attribute
+	read    func(context.Context, *cluster, hcl.Attributes, *diag.Diagnostics) *V
+	cluster *cluster
 }
 
 // Metadata satisfies datasource.DataSource.
@@ -40,9 +41,10 @@ func (d *dataSource[V]) Configure(_ context.Context, req datasource.ConfigureReq
 
 // Read satisfies datasource.DataSource.
 func (d *dataSource[V]) Read(ctx context.Context, req datasource.ReadRequest, resp *datasource.ReadResponse) {
-	if d.cluster == nil || d.cluster.client == nil {
+	if !d.cluster.hasClient() {
 		resp.Diagnostics.AddError("The cluster is not known yet",
-			"This data source is read during plan, while the provider's address, token or CA certificate is unknown. Set its depends_on to the resources that create the cluster, so that it is read during apply.")
+			"This data source is read during plan, while the provider's address, token or CA certificate is unknown. "+
+				"Set its depends_on to the resources that create the cluster, so that it is read during apply.")
 
 		return
 	}

@@ -84,7 +84,7 @@ func readApp(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Dia
 	a, err := client.Of(c.client, api.Apps).Get(ctx, namespace, name)
 	if err != nil {
 		at := "name"
-		if in, e := c.findNamespace(ctx, namespace); e == nil && in == nil {
+		if usage, err := c.findNamespace(ctx, namespace); err == nil && usage == nil {
 			at = "namespace"
 		}
 
@@ -114,6 +114,7 @@ func viewApp(a *api.App, pods []*api.Pod) *appView {
 		Rollout:   viewRollout(&a.Status.Rollout),
 		Pods:      map[string]podView{},
 	}
+
 	nodes := map[string]bool{}
 	for _, p := range pods {
 		if p.Status.Phase.HasEnded() {
@@ -155,8 +156,18 @@ func viewRollout(r *api.Rollout) rolloutView {
 		StartedAt:  formatRFC3339(r.StartedAt),
 		EndedAt:    formatRFC3339(r.EndedAt),
 	}
+
 	if c := r.Cause; c != nil {
-		v.Cause = &causeView{string(c.Reason), c.Message, c.Pod, c.Node, c.Container, c.ExitCode, c.OOM, c.Log}
+		v.Cause = &causeView{
+			Reason:    string(c.Reason),
+			Message:   c.Message,
+			Pod:       c.Pod,
+			Node:      c.Node,
+			Container: c.Container,
+			ExitCode:  c.ExitCode,
+			OOM:       c.OOM,
+			Log:       c.Log,
+		}
 	}
 
 	return v

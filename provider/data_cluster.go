@@ -39,8 +39,14 @@ type resourcesView struct {
 // resourceSum is a sum of resources.
 type resourceSum struct{ cpu, memory, pods int64 }
 
-func (a resourceSum) toView() resourcesView {
-	return resourcesView{int(a.cpu), fmt.Sprintf("%dMi", a.memory>>20), int(a.pods)}
+func (s *resourceSum) add(milliCPU, memory, pods int64) {
+	s.cpu += milliCPU
+	s.memory += memory
+	s.pods += pods
+}
+
+func (s resourceSum) toView() resourcesView {
+	return resourcesView{MilliCPU: int(s.cpu), Memory: fmt.Sprintf("%dMi", s.memory>>20), Pods: int(s.pods)}
 }
 
 // newClusterData returns the data source clusterd_cluster.
@@ -55,10 +61,15 @@ func newClusterData() datasource.DataSource {
 func readCluster(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.Diagnostics) *clusterView {
 	v := &clusterView{Servers: map[string]serverView{}}
 	for _, s := range listAll(ctx, c, api.Servers, "", nil, diags) {
-		v.Servers[s.Meta.Name] = serverView{s.Spec.Address, string(s.Status.Role), s.Status.Version}
+		v.Servers[s.Meta.Name] = serverView{
+			Address: s.Spec.Address,
+			Role:    string(s.Status.Role),
+			Version: s.Status.Version,
+		}
+
 		if s.Status.Role == api.ServerLeader {
 			v.Leader = s.Meta.Name
-			v.Version = s.Status.Version
+			v.Version = strings.TrimPrefix(s.Status.Version, "v")
 		}
 	}
 
@@ -71,31 +82,27 @@ func readCluster(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.
 			continue
 		}
 
-		total := n.Status.Allocatable
 		ready[n.Meta.Name] = true
 		v.Ready++
-		capacity = resourceSum{
-			capacity.cpu + total.CPU.Milli(),
-			capacity.memory + total.Memory.Bytes(),
-			capacity.pods + int64(total.Pods),
-		}
+
+		total := n.Status.Allocatable
+		capacity.add(total.CPU.Milli(), total.Memory.Bytes(), int64(total.Pods))
 	}
 
 	for _, p := range listAll(ctx, c, api.Pods, "", nil, diags) {
 		if ready[p.Spec.Node] && !p.Status.Phase.HasEnded() {
 			cpu, memory := p.Spec.Requests()
-			reserved = resourceSum{reserved.cpu + cpu, reserved.memory + memory, reserved.pods + 1}
+			reserved.add(cpu, memory, 1)
 		}
 	}
 
 	v.Capacity = capacity.toView()
 	v.Reserved = reserved.toView()
 	v.Free = resourceSum{
-		capacity.cpu - reserved.cpu,
-		capacity.memory - reserved.memory,
-		capacity.pods - reserved.pods,
+		cpu:    capacity.cpu - reserved.cpu,
+		memory: capacity.memory - reserved.memory,
+		pods:   capacity.pods - reserved.pods,
 	}.toView()
-	v.Version = strings.TrimPrefix(v.Version, "v")
 
 	return v
 }

@@ -202,13 +202,14 @@ func readService(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag
 		Reason:    string(s.Status.Reason),
 		Message:   s.Status.Message,
 	}
+
 	for port, p := range s.Effective.Ports {
-		v.Ports[port] = portView{p.Port, p.NodePort, p.Protocol}
+		v.Ports[port] = portView{Port: p.Port, NodePort: p.NodePort, Protocol: p.Protocol}
 	}
 
 	for _, slice := range listAll(ctx, c, api.EndpointSlices, namespace, client.By("service", name), diags) {
 		for _, e := range slice.Spec.Addresses {
-			v.Endpoints[e.Pod] = endpointView{e.IP, e.Node, e.Draining}
+			v.Endpoints[e.Pod] = endpointView{IP: e.IP, Node: e.Node, Draining: e.Draining}
 		}
 	}
 
@@ -276,7 +277,12 @@ func readEvents(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.
 
 	for i, e := range ring.Spec.Entries {
 		v.Events[fmt.Sprintf("%02d", i+1)] = eventView{
-			e.Warning, string(e.Reason), e.Message, e.By, max(e.Count, 1), formatRFC3339(e.Last),
+			Warning: e.Warning,
+			Reason:  string(e.Reason),
+			Message: e.Message,
+			By:      e.By,
+			Count:   max(e.Count, 1),
+			Last:    formatRFC3339(e.Last),
 		}
 	}
 

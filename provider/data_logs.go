@@ -40,7 +40,8 @@ const (
 func newLogsData() datasource.DataSource {
 	return &dataSource[logsView]{
 		name: "logs",
-		doc:  "Reads the last lines of the logs of an app's pods. The state will contain them, so do not read logs with secrets.",
+		doc: "Reads the last lines of the logs of an app's pods. " +
+			"The state will contain them, so do not read logs with secrets.",
 		inputs: map[string]schema.Attribute{
 			"app":       schema.StringAttribute{Required: true, MarkdownDescription: "Name of the app."},
 			"namespace": inputNamespace,
@@ -77,17 +78,17 @@ func readLogs(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Di
 		return nil
 	}
 
-	q := url.Values{"tail": {strconv.Itoa(tail)}}
+	query := url.Values{"tail": {strconv.Itoa(tail)}}
 	if container, ok := in.GetString("container"); ok {
-		q.Set("container", container)
+		query.Set("container", container)
 	}
 
 	if in.GetBool("previous", false) {
-		q.Set("previous", "true")
+		query.Set("previous", "true")
 	}
 
 	for _, p := range listAll(ctx, c, api.Pods, v.Namespace, client.By("app", app), diags) {
-		lines, err := c.readLogLines(ctx, &p.Meta, q)
+		lines, err := c.readLogLines(ctx, &p.Meta, query)
 		log := logView{Lines: lines}
 		if err != nil {
 			log.Error = err.Error()
@@ -99,22 +100,23 @@ func readLogs(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Di
 	return v
 }
 
-func (c *cluster) readLogLines(ctx context.Context, pod *api.Meta, q url.Values) (lines []string, err error) {
+func (c *cluster) readLogLines(ctx context.Context, pod *api.Meta, query url.Values) (lines []string, err error) {
 	resp, err := c.client.Do(ctx, client.Request{
 		Method: http.MethodGet,
 		Path:   client.Path(api.Pods.Info(), pod.Namespace, pod.Name) + "/logs",
-		Query:  q,
+		Query:  query,
 	})
 	if err != nil {
 		return nil, err
 	}
 	defer resp.Body.Close()
-	s := bufio.NewScanner(resp.Body)
-	s.Buffer(nil, 1<<20)
 
-	for s.Scan() {
-		lines = append(lines, strings.ToValidUTF8(s.Text(), "\u00b7"))
+	scanner := bufio.NewScanner(resp.Body)
+	scanner.Buffer(nil, 1<<20)
+
+	for scanner.Scan() {
+		lines = append(lines, strings.ToValidUTF8(scanner.Text(), "\u00b7"))
 	}
 
-	return slices.Clip(lines), s.Err()
+	return slices.Clip(lines), scanner.Err()
 }

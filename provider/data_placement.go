@@ -39,7 +39,8 @@ type nodeFits struct {
 func newPlacementData() datasource.DataSource {
 	return &dataSource[placementView]{
 		name: "placement",
-		doc:  "Asks the scheduler where pods would run now, and why they do not fit on other nodes. It reserves no resources.",
+		doc: "Asks the scheduler where pods would run now, and why they do not fit on other nodes. " +
+			"It reserves no resources.",
 		inputs: map[string]schema.Attribute{
 			"namespace": inputNamespace,
 			"replicas":  schema.NumberAttribute{Optional: true, MarkdownDescription: "Number of pods. Default: `1`."},
@@ -75,14 +76,15 @@ func readPlacement(ctx context.Context, c *cluster, in hcl.Attributes, diags *di
 	}
 
 	v := &placementView{Namespace: c.getNamespace(in), Nodes: map[string]nodeFits{}}
+
 	// Ask for the plan of an app that is never created.
 	app := &api.App{Kind: api.Apps.Name, Meta: api.Meta{Name: "placement-is-asked", Namespace: v.Namespace}}
 	app.Spec.Image = "any"
 	app.Spec.Replicas = input.Replicas
 	app.Spec.CPU = input.CPU
 	app.Spec.Memory = input.Memory
-
 	app.Spec.Placement = input.Placement
+
 	p, err := client.Of(c.client, api.Apps).Plan(ctx, app, url.Values{"nodes": {"true"}})
 	switch {
 	case err != nil:
@@ -90,11 +92,8 @@ func readPlacement(ctx context.Context, c *cluster, in hcl.Attributes, diags *di
 		return nil
 	case len(p.Errors) > 0:
 		for _, e := range p.Errors {
-			diags.AddAttributeError(
-				toVisiblePath(hcl.ToAttributePath(e.Path, reflect.TypeFor[api.AppSpec]())),
-				"Invalid value",
-				toSentence(e.Message),
-			)
+			at := hcl.ToAttributePath(e.Path, reflect.TypeFor[api.AppSpec]())
+			diags.AddAttributeError(toVisiblePath(at), "Invalid value", toSentence(e.Message))
 		}
 
 		return nil
@@ -109,7 +108,7 @@ func readPlacement(ctx context.Context, c *cluster, in hcl.Attributes, diags *di
 	v.Fits = p.Placement.Fits
 	v.Message = p.Placement.Message
 	for name, why := range p.Placement.Nodes {
-		v.Nodes[name] = nodeFits{why == "", why}
+		v.Nodes[name] = nodeFits{Fits: why == "", Reason: why}
 	}
 
 	return v

@@ -44,7 +44,11 @@ func (*ephemeralJoinToken) Metadata(
 
 func (*ephemeralJoinToken) Schema(_ context.Context, _ ephemeral.SchemaRequest, resp *ephemeral.SchemaResponse) {
 	resp.Schema = schema.Schema{
-		MarkdownDescription: "Creates a token with which a machine joins the cluster. Pass it to a write-only attribute of the resource that creates the machine. Plan and state do not contain it. It expires after `ttl` or when it was used `uses` times, and not at the end of the run, because the machine starts later. Terraform creates one token per plan and per apply.",
+		MarkdownDescription: "Creates a token with which a machine joins the cluster. " +
+			"Pass it to a write-only attribute of the resource that creates the machine. " +
+			"Plan and state do not contain it. " +
+			"It expires after `ttl` or when it was used `uses` times, and not at the end of the run, " +
+			"because the machine starts later. Terraform creates one token per plan and per apply.",
 		Attributes: map[string]schema.Attribute{
 			"role": schema.StringAttribute{
 				Optional: true,
@@ -99,9 +103,10 @@ func (*ephemeralJoinToken) ValidateConfig(
 			fmt.Sprintf("Must be at least 1, got %d.", m.Uses.ValueInt64()))
 	}
 
-	if machine := m.Machine.ValueString(); machine != "" && api.CheckName(machine) != nil {
-		resp.Diagnostics.AddAttributeError(path.Root("machine"), "Invalid machine",
-			toSentence(api.CheckName(machine).Error()))
+	if machine := m.Machine.ValueString(); machine != "" {
+		if err := api.CheckName(machine); err != nil {
+			resp.Diagnostics.AddAttributeError(path.Root("machine"), "Invalid machine", toSentence(err.Error()))
+		}
 	}
 }
 
@@ -118,7 +123,9 @@ func (e *ephemeralJoinToken) Open(ctx context.Context, req ephemeral.OpenRequest
 	if len(e.cluster.ca) == 0 {
 		resp.Diagnostics.AddError(
 			"Cannot create a join token without the cluster's CA certificate",
-			"Machines identify the cluster by the hash of its CA certificate, which is part of the token. Set ca_certificate or ca_file in the provider block, or CLUSTERD_CACERT. The certificate is the file ca.crt in the data directory of a server.",
+			"Machines identify the cluster by the hash of its CA certificate, which is part of the token. "+
+				"Set ca_certificate or ca_file in the provider block, or CLUSTERD_CACERT. "+
+				"The certificate is the file ca.crt in the data directory of a server.",
 		)
 
 		return
@@ -130,7 +137,7 @@ func (e *ephemeralJoinToken) Open(ctx context.Context, req ephemeral.OpenRequest
 		return
 	}
 
-	tok := pki.NewJoinToken(pin)
+	token := pki.NewJoinToken(pin)
 
 	uses := joinUses
 	if !m.Uses.IsNull() {
@@ -140,10 +147,10 @@ func (e *ephemeralJoinToken) Open(ctx context.Context, req ephemeral.OpenRequest
 	ttl := cmp.Or(api.Duration(m.TTL.ValueString()), joinTTL)
 
 	_, err = client.Of(e.cluster.client, api.Tokens).Create(ctx, &api.Token{
-		Meta: api.Meta{Name: tok.ID},
+		Meta: api.Meta{Name: token.ID},
 		Spec: api.TokenSpec{
 			Role:        cmp.Or(m.Role.ValueString(), api.RoleNode),
-			Hash:        tok.Hash(),
+			Hash:        token.Hash(),
 			MaxUses:     uses,
 			Name:        m.Machine.ValueString(),
 			Description: m.Description.ValueString(),
@@ -155,7 +162,7 @@ func (e *ephemeralJoinToken) Open(ctx context.Context, req ephemeral.OpenRequest
 		return
 	}
 
-	m.Name = types.StringValue(tok.ID)
-	m.Token = types.StringValue(tok.Reveal())
+	m.Name = types.StringValue(token.ID)
+	m.Token = types.StringValue(token.Reveal())
 	resp.Diagnostics.Append(resp.Result.Set(ctx, m)...)
 }

@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -59,12 +60,15 @@ func (*ephemeralToken) Metadata(_ context.Context, req ephemeral.MetadataRequest
 
 func (*ephemeralToken) Schema(_ context.Context, _ ephemeral.SchemaRequest, resp *ephemeral.SchemaResponse) {
 	resp.Schema = schema.Schema{
-		MarkdownDescription: "Creates a token for one run of Terraform. Plan and state do not contain it. It is revoked at the end of the run; after a failed run it expires after `ttl`. You can only grant permissions that you have.",
+		MarkdownDescription: "Creates a token for one run of Terraform. Plan and state do not contain it. " +
+			"It is revoked at the end of the run; after a failed run it expires after `ttl`. " +
+			"You can only grant permissions that you have.",
 		Attributes: map[string]schema.Attribute{
 			"roles": schema.ListAttribute{
-				Required:            true,
-				ElementType:         types.StringType,
-				MarkdownDescription: "Names of roles whose permissions the token gets. With a prefix, such as `shop/deployer`, a role applies only in that namespace.",
+				Required:    true,
+				ElementType: types.StringType,
+				MarkdownDescription: "Names of roles whose permissions the token gets. " +
+					"With a prefix, such as `shop/deployer`, a role applies only in that namespace.",
 			},
 			"ttl": schema.StringAttribute{
 				Optional: true,
@@ -102,10 +106,11 @@ func (*ephemeralToken) ValidateConfig(
 
 // requireClient adds an error if the provider has no cluster.
 func (c *cluster) requireClient(diags *diag.Diagnostics) {
-	if c == nil || c.client == nil {
+	if !c.hasClient() {
 		diags.AddError(
 			"The cluster is not known yet",
-			"A token can be created only when the provider's address, token and CA certificate are known. First apply the resources that create the cluster.",
+			"A token can be created only when the provider's address, token and CA certificate are known. "+
+				"First apply the resources that create the cluster.",
 		)
 	}
 }
@@ -122,6 +127,7 @@ func checkTTL(ttl types.String, diags *diag.Diagnostics) {
 func (e *ephemeralToken) Open(ctx context.Context, req ephemeral.OpenRequest, resp *ephemeral.OpenResponse) {
 	var m tokenModel
 	resp.Diagnostics.Append(req.Config.Get(ctx, &m)...)
+
 	var roles []string
 	resp.Diagnostics.Append(m.Roles.ElementsAs(ctx, &roles, false)...)
 	e.cluster.requireClient(&resp.Diagnostics)
@@ -130,19 +136,14 @@ func (e *ephemeralToken) Open(ctx context.Context, req ephemeral.OpenRequest, re
 		return
 	}
 
-	open := openToken{TTL: tokenTTL}
-	if ttl := m.TTL.ValueString(); ttl != "" {
-		open.TTL = api.Duration(ttl)
-	}
-
-	tok := pki.NewUserToken()
-	open.Name = tok.ID
+	token := pki.NewUserToken()
+	open := openToken{Name: token.ID, TTL: cmp.Or(api.Duration(m.TTL.ValueString()), tokenTTL)}
 
 	_, err := client.Of(e.cluster.client, api.Tokens).Create(ctx, &api.Token{
-		Meta: api.Meta{Name: tok.ID},
+		Meta: api.Meta{Name: token.ID},
 		Spec: api.TokenSpec{
 			Roles:       roles,
-			Hash:        tok.Hash(),
+			Hash:        token.Hash(),
 			Description: m.Description.ValueString(),
 			ExpiresAt:   api.Now().Add(open.TTL.D()),
 		},
@@ -160,8 +161,9 @@ func (e *ephemeralToken) Open(ctx context.Context, req ephemeral.OpenRequest, re
 
 	resp.Diagnostics.Append(resp.Private.SetKey(ctx, openTokenKey, private)...)
 	resp.RenewAt = time.Now().Add(open.TTL.D() / 2)
-	m.Name = types.StringValue(tok.ID)
-	m.Token = types.StringValue(tok.Reveal())
+
+	m.Name = types.StringValue(token.ID)
+	m.Token = types.StringValue(token.Reveal())
 	resp.Diagnostics.Append(resp.Result.Set(ctx, m)...)
 }
 
@@ -205,10 +207,13 @@ func (e *ephemeralToken) Close(ctx context.Context, req ephemeral.CloseRequest, 
 	}
 }
 
+// privateData is what Terraform keeps for an open ephemeral resource. The framework does not export its type.
+type privateData interface {
+	GetKey(ctx context.Context, key string) ([]byte, diag.Diagnostics)
+}
+
 // readOpenToken returns the private data that Open stored.
-func readOpenToken(ctx context.Context, private interface {
-	GetKey(context.Context, string) ([]byte, diag.Diagnostics)
-}, diags *diag.Diagnostics) (open openToken) {
+func readOpenToken(ctx context.Context, private privateData, diags *diag.Diagnostics) (open openToken) {
 	b, more := private.GetKey(ctx, openTokenKey)
 	diags.Append(more...)
 

@@ -18,8 +18,10 @@ func (*clusterdProvider) Functions(context.Context) []func() function.Function {
 				name:     "parse_image",
 				argument: "image",
 				result:   function.ObjectReturn{AttributeTypes: imageType},
-				doc:      "Parses an image reference into registry, repository, tag and digest. Missing parts get the usual defaults: `nginx` has the registry `docker.io`, the repository `library/nginx` and the tag `latest`.",
-				eval:     parseImage,
+				doc: "Parses an image reference into registry, repository, tag and digest. " +
+					"Missing parts get the usual defaults: " +
+					"`nginx` has the registry `docker.io`, the repository `library/nginx` and the tag `latest`.",
+				eval: parseImage,
 			}
 		},
 		func() function.Function {
@@ -45,9 +47,11 @@ func (*clusterdProvider) Functions(context.Context) []func() function.Function {
 
 // stringFunction is a function with one string argument.
 type stringFunction struct {
-	name, argument, doc string
-	result              function.Return
-	eval                func(string) (any, error)
+	name     string
+	argument string
+	doc      string
+	result   function.Return
+	eval     func(string) (any, error)
 }
 
 // Metadata satisfies function.Function.

@@ -30,8 +30,9 @@ func newJob() resource.Resource {
 		kind: api.Jobs,
 		options: map[string]schema.Attribute{
 			"wait": schema.BoolAttribute{
-				Optional:            true,
-				MarkdownDescription: "Wait until the run has ended, and fail with its cause if it failed. Has no effect for a job with a `schedule`. Default: `true`.",
+				Optional: true,
+				MarkdownDescription: "Wait until the run has ended, and fail with its cause if it failed. " +
+					"Has no effect for a job with a `schedule`. Default: `true`.",
 			},
 			"on_create_failure": newCreateFailureAttribute("job whose first run failed"),
 		},
@@ -68,8 +69,8 @@ func followRun(ctx context.Context, r *jobResource, written *api.Job) *failure {
 		name:     "the run",
 		progress: formatRunProgress,
 		hasEnded: func(now *api.Job) bool {
-			run := findRunOfChange(now)
-			return now.Meta.Generation > written.Meta.Generation || run != nil && run.Phase.HasEnded()
+			isSuperseded := now.Meta.Generation > written.Meta.Generation
+			return isSuperseded || api.Deref(findRunOfChange(now)).Phase.HasEnded()
 		},
 		advice: "To wait longer, increase timeouts. To end the run earlier, set deadline.",
 	})
@@ -102,24 +103,30 @@ func findRunOfChange(j *api.Job) *api.Run {
 // findRunProblem returns that the last run of a job has failed or not ended, or nil. For a
 // job that runs once, the failure is unfinished: resources that depend on the job must wait
 // until a run has succeeded.
-func findRunProblem(j *api.Job) (f *failure) {
+func findRunProblem(j *api.Job) *failure {
 	run := findRunOfChange(j)
-	once := j.Spec.Schedule == "" && !api.Deref(j.Spec.Suspend)
-	switch {
-	case run != nil && (run.Phase.HasEnded() || !once):
-		if once || run.Phase != api.RunCancelled {
-			f = explainRun(j, run)
+
+	runsOnce := j.Spec.Schedule == "" && !api.Deref(j.Spec.Suspend)
+	if !runsOnce {
+		if run == nil || run.Phase == api.RunCancelled {
+			return nil
 		}
-	case once:
-		f = &failure{
-			object:  j.Ref(),
-			summary: "Job " + formatID(&j.Meta) + ": the run has not ended",
-			detail:  "Current state: " + formatRunProgress(j) + ".",
+
+		return explainRun(j, run)
+	}
+
+	if run == nil || !run.Phase.HasEnded() {
+		return &failure{
+			object:     j.Ref(),
+			unfinished: true,
+			summary:    "Job " + formatID(&j.Meta) + ": the run has not ended",
+			detail:     "Current state: " + formatRunProgress(j) + ".",
 		}
 	}
 
+	f := explainRun(j, run)
 	if f != nil {
-		f.unfinished = once
+		f.unfinished = true
 	}
 
 	return f
@@ -127,7 +134,8 @@ func findRunProblem(j *api.Job) (f *failure) {
 
 // retryRun starts another run of a job whose last run failed.
 func retryRun(ctx context.Context, r *jobResource, j *api.Job) (*api.Job, error) {
-	if run := findRunOfChange(j); run == nil || run.Phase != api.RunFailed && run.Phase != api.RunCancelled {
+	phase := api.Deref(findRunOfChange(j)).Phase
+	if phase != api.RunFailed && phase != api.RunCancelled {
 		return j, nil // it is still in progress, or was restarted in the meantime
 	}
 
@@ -163,7 +171,8 @@ func explainRun(j *api.Job, run *api.Run) *failure {
 		run.EndedAt.Sub(run.StartedAt).Round(time.Second))
 	if j.Spec.Schedule == "" {
 		f.detail += fmt.Sprintf(
-			"\nThe pods and their logs are kept. The next apply runs the job again, unless wait = false. To run it now: clusterd job run %s -n %s",
+			"\nThe pods and their logs are kept. The next apply runs the job again, unless wait = false. "+
+				"To run it now: clusterd job run %s -n %s",
 			j.Meta.Name, j.Meta.Namespace,
 		)
 	}

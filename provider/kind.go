@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema/planmodifier"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema/stringdefault"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema/stringplanmodifier"
+	"github.com/hashicorp/terraform-plugin-framework/tfsdk"
 	"github.com/hashicorp/terraform-plugin-framework/types"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
@@ -136,8 +137,6 @@ func (r *kindResource[O]) Metadata(_ context.Context, req resource.MetadataReque
 
 // Schema satisfies resource.Resource.
 func (r *kindResource[O]) Schema(_ context.Context, _ resource.SchemaRequest, resp *resource.SchemaResponse) {
-	keep := []planmodifier.String{stringplanmodifier.UseStateForUnknown()}
-
 	attrs := hcl.BuildAttributes(r.getSpecType())
 	for field := range r.hclNames {
 		delete(attrs, field) // the options define it under its other name
@@ -145,30 +144,10 @@ func (r *kindResource[O]) Schema(_ context.Context, _ resource.SchemaRequest, re
 
 	attrs["id"] = schema.StringAttribute{
 		Computed:            true,
-		PlanModifiers:       keep,
+		PlanModifiers:       []planmodifier.String{stringplanmodifier.UseStateForUnknown()},
 		MarkdownDescription: "ID for `terraform import`.",
 	}
-
-	unique := "Unique among all objects of this kind"
-	if r.isNamespaced() {
-		unique = "Unique among the objects of this kind in the namespace"
-	}
-
-	attrs["name"] = schema.StringAttribute{
-		Required:      true,
-		PlanModifiers: []planmodifier.String{stringplanmodifier.RequiresReplace()},
-		MarkdownDescription: strings.TrimSpace(
-			unique + ": lower-case letters, digits and dashes. Changing it replaces the object. " + r.renameDoc,
-		),
-	}
-	if only := r.kind.OnlyName; only != "" {
-		attrs["name"] = schema.StringAttribute{
-			Optional:            true,
-			Computed:            true,
-			Default:             stringdefault.StaticString(only),
-			MarkdownDescription: "Always `" + only + "`.",
-		}
-	}
+	attrs["name"] = r.buildNameAttribute()
 
 	if r.isNamespaced() {
 		attrs["namespace"] = schema.StringAttribute{
@@ -184,12 +163,16 @@ func (r *kindResource[O]) Schema(_ context.Context, _ resource.SchemaRequest, re
 		MarkdownDescription: "Key/value pairs by which objects can be selected.",
 	}
 	attrs["adopt"] = schema.BoolAttribute{
-		Optional:            true,
-		MarkdownDescription: "Take over an existing object of this name that another configuration manages, instead of failing. The other configuration can then no longer delete it. A resource that replaces another one of the same state does not need this. Default: `false`.",
+		Optional: true,
+		MarkdownDescription: "Take over an existing object of this name that another configuration manages, " +
+			"instead of failing. The other configuration can then no longer delete it. " +
+			"A resource that replaces another one of the same state does not need this. Default: `false`.",
 	}
 	attrs["claim"] = schema.StringAttribute{
-		Computed:            true,
-		MarkdownDescription: "Identifies this resource as the manager of the object. Destroying the resource deletes the object only while the object has this claim, so a replacement can take over from its predecessor.",
+		Computed: true,
+		MarkdownDescription: "Identifies this resource as the manager of the object. " +
+			"Destroying the resource deletes the object only while the object has this claim, " +
+			"so a replacement can take over from its predecessor.",
 	}
 	attrs["timeouts"] = schema.DynamicAttribute{
 		Optional: true,
@@ -200,8 +183,10 @@ func (r *kindResource[O]) Schema(_ context.Context, _ resource.SchemaRequest, re
 
 	if r.canResume() {
 		attrs[unfinished] = schema.StringAttribute{
-			Computed:            true,
-			MarkdownDescription: "A rollout, run or setup of a route that failed or has not ended, although the cluster has the declared configuration. The next apply retries it or waits for it, unless `wait = false`. Null if there is none.",
+			Computed: true,
+			MarkdownDescription: "A rollout, run or setup of a route that failed or has not ended, " +
+				"although the cluster has the declared configuration. " +
+				"The next apply retries it or waits for it, unless `wait = false`. Null if there is none.",
 		}
 	}
 
@@ -210,6 +195,30 @@ func (r *kindResource[O]) Schema(_ context.Context, _ resource.SchemaRequest, re
 	}
 
 	resp.Schema = schema.Schema{MarkdownDescription: r.kind.Doc, Attributes: attrs}
+}
+
+func (r *kindResource[O]) buildNameAttribute() schema.Attribute {
+	if only := r.kind.OnlyName; only != "" {
+		return schema.StringAttribute{
+			Optional:            true,
+			Computed:            true,
+			Default:             stringdefault.StaticString(only),
+			MarkdownDescription: "Always `" + only + "`.",
+		}
+	}
+
+	doc := "Unique among all objects of this kind"
+	if r.isNamespaced() {
+		doc = "Unique among the objects of this kind in the namespace"
+	}
+
+	doc += ": lower-case letters, digits and dashes. Changing it replaces the object. " + r.renameDoc
+
+	return schema.StringAttribute{
+		Required:            true,
+		PlanModifiers:       []planmodifier.String{stringplanmodifier.RequiresReplace()},
+		MarkdownDescription: strings.TrimSpace(doc),
+	}
 }
 
 // followTimeouts are the timeouts of kinds with follow, and deleteTimeouts those of
@@ -265,11 +274,13 @@ func (r *kindResource[O]) readObject(v hcl.Attributes) (O, *hcl.Decoder) {
 	o := r.kind.Make()
 	dec := &hcl.Decoder{}
 	m := o.GetMeta()
+
 	dec.Decode(v["name"], &m.Name, path.Root("name"))
-	m.Name = cmp.Or(m.Name, r.kind.OnlyName)
 	dec.Decode(v["namespace"], &m.Namespace, path.Root("namespace"))
 	dec.Decode(v["labels"], &m.Labels, path.Root("labels"))
 	dec.DecodeFields(v, o.GetSpec(), r.hclNames)
+
+	m.Name = cmp.Or(m.Name, r.kind.OnlyName)
 
 	return o, dec
 }
@@ -281,7 +292,8 @@ func (r *kindResource[O]) buildState(o O, prior hcl.Attributes, t tftypes.Type) 
 	out := maps.Clone(prior)
 	maps.Copy(out, hcl.EncodeFields(o.GetSpec(), attrs, prior))
 
-	out["id"], out["name"] = hcl.NewString(formatID(o.GetMeta())), hcl.NewString(o.GetMeta().Name)
+	out["id"] = hcl.NewString(formatID(o.GetMeta()))
+	out["name"] = hcl.NewString(o.GetMeta().Name)
 	if r.isNamespaced() {
 		out["namespace"] = hcl.NewString(o.GetMeta().Namespace)
 	}
@@ -310,22 +322,15 @@ func (r *kindResource[O]) ImportState(
 	}
 
 	if req.ID == "" && req.Identity != nil {
-		var n, ns types.String
-		resp.Diagnostics.Append(req.Identity.GetAttribute(ctx, path.Root("name"), &n)...)
-
-		if r.isNamespaced() {
-			resp.Diagnostics.Append(req.Identity.GetAttribute(ctx, path.Root("namespace"), &ns)...)
-		}
-
-		namespace = ns.ValueString()
-		name = n.ValueString()
+		namespace, name = r.readIdentity(ctx, req.Identity, &resp.Diagnostics)
 	}
 
 	if r.isNamespaced() && namespace == "" && r.cluster != nil {
 		namespace = r.cluster.namespace
 	}
 
-	if api.CheckName(name) != nil || r.isNamespaced() && api.CheckName(namespace) != nil {
+	isNamespaceValid := !r.isNamespaced() || api.CheckName(namespace) == nil
+	if !isNamespaceValid || api.CheckName(name) != nil {
 		want := "name"
 		if r.isNamespaced() {
 			want = "namespace/name, such as default/web"
@@ -343,4 +348,18 @@ func (r *kindResource[O]) ImportState(
 	}
 
 	r.setIdentity(ctx, resp.Identity, &api.Meta{Namespace: namespace, Name: name}, &resp.Diagnostics)
+}
+
+// readIdentity returns the object that a resource identity names. The namespace may be empty.
+func (r *kindResource[O]) readIdentity(
+	ctx context.Context, identity *tfsdk.ResourceIdentity, diags *diag.Diagnostics,
+) (namespace, name string) {
+	var namespaceValue, nameValue types.String
+	diags.Append(identity.GetAttribute(ctx, path.Root("name"), &nameValue)...)
+
+	if r.isNamespaced() {
+		diags.Append(identity.GetAttribute(ctx, path.Root("namespace"), &namespaceValue)...)
+	}
+
+	return namespaceValue.ValueString(), nameValue.ValueString()
 }

@@ -28,7 +28,8 @@ func newNetwork() resource.Resource {
 				changesWith: []string{"addresses", "edge"},
 			},
 			"external_address_ipv6": {
-				doc: "External IPv6 address of routes, for the AAAA records of their hosts. It requires `edge.external`, and IPv6 addresses in the pool.",
+				doc: "External IPv6 address of routes, for the AAAA records of their hosts. " +
+					"It requires `edge.external`, and IPv6 addresses in the pool.",
 				value: func(n *api.Network) string {
 					return api.Deref(cmp.Or(n.Effective.Edge, n.Spec.Edge)).ExternalIPv6
 				},
@@ -65,8 +66,8 @@ func awaitExternal[O api.Any](
 		name:     "the announcement of its external address",
 		progress: func(o O) string { return cmp.Or(status(o).Message, "the leader chooses a node") },
 		hasEnded: func(o O) bool {
-			return slices.Equal(status(o).Addresses(), want.ExternalAddresses()) &&
-				status(o).Reason != api.ReasonNotAnnounced
+			isAssigned := slices.Equal(status(o).Addresses(), want.ExternalAddresses())
+			return isAssigned && status(o).Reason != api.ReasonNotAnnounced
 		},
 		advice: "See the log of nodeagent on the node.",
 	})

@@ -31,41 +31,46 @@ func newNode() resource.Resource {
 				value: func(n *api.Node) string { return n.Status.Address },
 			},
 		},
-		awaitObject: awaitNode,
-		follow:      awaitDrained,
-		findProblem: func(n *api.Node) *failure {
-			if isDrained(n) {
-				return nil
-			}
-
-			return &failure{
-				object:     n.Ref(),
-				unfinished: true,
-				summary:    "Node " + n.Meta.Name + ": the drain has not ended",
-				detail:     "It continues in the cluster: " + formatDrainProgress(n) + ".",
-			}
-		},
+		awaitObject:     awaitNode,
+		follow:          awaitDrained,
+		findProblem:     findDrainProblem,
 		prepareDeletion: drainBeforeDeletion,
+	}
+}
+
+// findDrainProblem returns that the drain of a node has not ended, or nil.
+func findDrainProblem(n *api.Node) *failure {
+	if isDrained(n) {
+		return nil
+	}
+
+	return &failure{
+		object:     n.Ref(),
+		unfinished: true,
+		summary:    "Node " + n.Meta.Name + ": the drain has not ended",
+		detail:     "It continues in the cluster: " + formatDrainProgress(n) + ".",
 	}
 }
 
 // awaitNode waits until the machine has joined and is ready.
 func awaitNode(ctx context.Context, r *kindResource[*api.Node], o *api.Node) (*api.Node, error) {
-	last := "no machine with this name has joined; run nodeagent join on it"
+	var (
+		progress = "no machine with this name has joined; run nodeagent join on it"
+		ready    bool
+		node     *api.Node
+		err      error
+	)
 
-	ready := false
-	var node *api.Node
-	var err error
 	for err == nil && !ready { // the watch of a node that does not exist ends without an error
 		err = r.watch(ctx, &api.Node{Meta: api.Meta{Name: o.Meta.Name}}, func(now *api.Node) bool {
 			node = now
 			if now != nil && now.Meta.UID != "" {
-				last = fmt.Sprintf("it is %s", now.Status.Health.Verdict)
+				progress = fmt.Sprintf("it is %s", now.Status.Health.Verdict)
 				ready = now.Status.Health.Schedulable()
 			}
 
 			if ready && now.Status.Address == "" { // the health signal can arrive before the first report
-				last = "nodeagent has not reported its address"
+				progress = "nodeagent has not reported its address"
 				ready = false
 			}
 
@@ -75,7 +80,7 @@ func awaitNode(ctx context.Context, r *kindResource[*api.Node], o *api.Node) (*a
 
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		return nil, fmt.Errorf("the node was not ready in time: %s", last)
+		return nil, fmt.Errorf("the node was not ready in time: %s", progress)
 	case err != nil:
 		return nil, err
 	}
@@ -85,7 +90,7 @@ func awaitNode(ctx context.Context, r *kindResource[*api.Node], o *api.Node) (*a
 
 // isDrained reports whether the drain of a node has ended or was not requested.
 func isDrained(n *api.Node) bool {
-	return n.Spec.Drain == nil || n.Status.Drain != nil && n.Status.Drain.Phase == api.DrainDone
+	return n.Spec.Drain == nil || api.Deref(n.Status.Drain).Phase == api.DrainDone
 }
 
 // awaitDrained waits until a node is drained, if that was requested.
@@ -127,7 +132,7 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 		}
 
 		if err != nil {
-			return err
+			return fmt.Errorf("request the drain: %w", err)
 		}
 
 		n = now

@@ -22,17 +22,17 @@ import (
 func (r *kindResource[O]) ModifyPlan(
 	ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse,
 ) {
-	plan := hcl.GetAttributes(req.Plan.Raw)
-	prior := hcl.GetAttributes(req.State.Raw)
-	config := hcl.GetAttributes(req.Config.Raw)
-
 	if r.cluster == nil {
 		return
 	}
 
+	plan := hcl.GetAttributes(req.Plan.Raw)
+	prior := hcl.GetAttributes(req.State.Raw)
+	config := hcl.GetAttributes(req.Config.Raw)
+	previous, _ := r.readObject(prior)
+
 	if plan == nil {
-		was, _ := r.readObject(prior)
-		r.cluster.changes.RecordDelete(r.getRef(was.GetMeta()))
+		r.cluster.changes.RecordDelete(r.getRef(previous.GetMeta()))
 		planDestroy(ctx, r, prior, &resp.Diagnostics)
 
 		return
@@ -56,46 +56,62 @@ func (r *kindResource[O]) ModifyPlan(
 		resp.RequiresReplace = append(resp.RequiresReplace, path.Root("namespace"))
 	}
 
-	was, _ := r.readObject(prior)
-	if prior != nil && formatID(was.GetMeta()) != formatID(o.GetMeta()) { // the object is replaced
-		if isProtected(r.kind, was) && !isUnprotected(ctx, r, was.GetMeta()) {
-			addProtected(r, was.GetMeta(), true, &resp.Diagnostics)
+	isReplaced := prior != nil && formatID(previous.GetMeta()) != formatID(o.GetMeta())
+	if isReplaced {
+		m := previous.GetMeta()
+		if isProtected(r.kind, previous) && !isUnprotected(ctx, r, m) {
+			addProtectedFromReplacement(r, m, &resp.Diagnostics)
 			return
 		}
 
-		r.cluster.changes.RecordDelete(r.getRef(was.GetMeta()))
-		claim, _ := prior.GetString("claim")
-		was.GetMeta().Claim = api.Claim(claim)
-		checkContained(ctx, r, was.GetMeta(), &resp.Diagnostics)
+		m.Claim = getClaim(prior)
+		r.cluster.changes.RecordDelete(r.getRef(m))
+		checkContained(ctx, r, m, &resp.Diagnostics)
 	}
 
-	unchanged := prior != nil && resp.Plan.Raw.Equal(req.State.Raw)
-	if f, ok := r.cluster.problems.Load(r.getRef(o.GetMeta())); ok && unchanged {
-		f.(*failure).addWarning(&resp.Diagnostics) // a change may correct it, so only without changes
-	}
+	if prior != nil && resp.Plan.Raw.Equal(req.State.Raw) {
+		// A change may correct the problem, so only a plan without changes shows it.
+		if problem, ok := r.cluster.problems.Load(r.getRef(o.GetMeta())); ok {
+			problem.(*failure).addWarning(&resp.Diagnostics)
+		}
 
-	if r.cluster.client == nil || unchanged {
 		return
 	}
 
-	if spec, ok := o.GetSpec().(*api.NamespaceSpec); ok {
-		r.cluster.recordNamespace(ctx, o.GetMeta().Name, *spec, prior == nil)
+	if r.cluster.hasClient() {
+		r.planWrite(ctx, o, plan, prior, dec.Unknown, &resp.Diagnostics)
 	}
+}
 
-	r.cluster.changes.RecordWrite(r.getRef(o.GetMeta()))
+// planWrite records that the plan creates or changes an object, and checks that with the cluster.
+func (r *kindResource[O]) planWrite(
+	ctx context.Context, o O, plan, prior hcl.Attributes, unknown []path.Path, diags *diag.Diagnostics,
+) {
+	m := o.GetMeta()
 
-	if prior == nil {
-		known := recordCreate(ctx, r, o, dec.Unknown)
-		switch {
-		case known.protected && !plan.GetBool("adopt", false) && !isUnprotected(ctx, r, o.GetMeta()):
-			addProtected(r, o.GetMeta(), true, &resp.Diagnostics)
-			return
-		case known.destroyed:
-			checkRename(ctx, r, o.GetMeta(), &resp.Diagnostics)
+	if spec, ok := o.GetSpec().(*api.NamespaceSpec); ok {
+		if prior == nil {
+			r.cluster.recordNewNamespace(m.Name, *spec)
+		} else {
+			r.cluster.recordChangedNamespace(ctx, m.Name, *spec)
 		}
 	}
 
-	checkPlannedWrite(ctx, r, o, dec.Unknown, &resp.Diagnostics)
+	r.cluster.changes.RecordWrite(r.getRef(m))
+
+	if prior == nil {
+		known := recordCreate(ctx, r, o, unknown)
+		if known.protected && !plan.GetBool("adopt", false) && !isUnprotected(ctx, r, m) {
+			addProtectedFromReplacement(r, m, diags)
+			return
+		}
+
+		if known.destroyed {
+			checkRename(ctx, r, m, diags)
+		}
+	}
+
+	checkPlannedWrite(ctx, r, o, unknown, diags)
 }
 
 // setNamespace sets the provider's namespace in a resource that has none.
@@ -110,82 +126,94 @@ func (r *kindResource[O]) setNamespace(plan, prior, config hcl.Attributes) {
 	case prior != nil:
 		plan["namespace"] = prior["namespace"]
 	default:
-		plan["namespace"] = tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
+		plan["namespace"] = hcl.UnknownString()
 	}
 }
 
 // planComputed plans the id and the other computed attributes. It sets those that follow
 // from the plan, keeps those that no change affects, and marks the others as unknown.
 func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o O) {
-	if o.GetMeta().Name != "" && (o.GetMeta().Namespace != "" || !r.isNamespaced()) {
-		plan["id"] = hcl.NewString(formatID(o.GetMeta()))
+	m := o.GetMeta()
+	isNamespaceKnown := m.Namespace != "" || !r.isNamespaced()
+	if m.Name != "" && isNamespaceKnown {
+		plan["id"] = hcl.NewString(formatID(m))
 	}
 
 	plan["claim"] = planClaim(prior)
 	if r.canResume() {
-		plan[unfinished] = tftypes.NewValue(tftypes.String, nil)
+		plan[unfinished] = hcl.NullString()
 		if prior != nil && !plan.GetBool("wait", true) {
 			plan[unfinished] = prior[unfinished] // apply will not wait for it
 		}
 	}
 
-	was, _ := r.readObject(prior)
-	isChanged := func(name string) bool { return !plan[name].Equal(prior[name]) }
-	for name, f := range r.computed {
-		now := f.value(o)
-		switch {
-		case slices.ContainsFunc(f.derivedFrom, func(from string) bool { return !plan[from].IsFullyKnown() }):
-			plan[name] = tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
-		case now != "":
-			plan[name] = hcl.NewString(now)
-		case prior != nil && !slices.ContainsFunc(f.changesWith, isChanged) &&
-			formatID(was.GetMeta()) == formatID(o.GetMeta()) && f.value(was) == "" &&
-			(f.setBy == "" || plan[f.setBy].IsKnown()):
+	previous, _ := r.readObject(prior)
+	isSameObject := prior != nil && formatID(previous.GetMeta()) == formatID(m)
+
+	for name, attribute := range r.computed {
+		switch value := attribute.value(o); {
+		case !attribute.canBePlanned(plan):
+			plan[name] = hcl.UnknownString()
+		case value != "":
+			plan[name] = hcl.NewString(value)
+		case isSameObject && attribute.isKept(previous, plan, prior):
 			plan[name] = prior[name]
 		default:
-			plan[name] = tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
+			plan[name] = hcl.UnknownString()
 		}
 	}
+}
+
+// canBePlanned reports whether all attributes are known from which the value is derived.
+func (a computedAttribute[O]) canBePlanned(plan hcl.Attributes) bool {
+	return !slices.ContainsFunc(a.derivedFrom, func(name string) bool { return !plan[name].IsFullyKnown() })
+}
+
+// isKept reports whether the cluster chose the value in the state, and no change in the plan affects it.
+func (a computedAttribute[O]) isKept(previous O, plan, prior hcl.Attributes) bool {
+	isChanged := func(name string) bool { return !plan[name].Equal(prior[name]) }
+	mayBeSet := a.setBy != "" && !plan[a.setBy].IsKnown()
+
+	return a.value(previous) == "" && !mayBeSet && !slices.ContainsFunc(a.changesWith, isChanged)
 }
 
 // checkPlannedWrite checks a planned write with the cluster. Rejections are errors only if
 // no other change in the plan can resolve them.
 func checkPlannedWrite[O api.Any](
-	ctx context.Context,
-	r *kindResource[O],
-	o O,
-	unknown []path.Path,
-	diags *diag.Diagnostics,
+	ctx context.Context, r *kindResource[O], o O, unknown []path.Path, diags *diag.Diagnostics,
 ) {
-	var in *namespaceUsage
-	if r.isNamespaced() && o.GetMeta().Namespace != "" {
+	namespace := o.GetMeta().Namespace
+
+	var usage *namespaceUsage
+	if r.isNamespaced() && namespace != "" {
 		err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
-			in, err = r.cluster.findNamespace(ctx, o.GetMeta().Namespace)
+			usage, err = r.cluster.findNamespace(ctx, namespace)
 			return err
 		})
-		switch {
-		case err != nil:
+		if err != nil {
 			r.addPlanError(diags, err)
 			return
-		case in == nil:
-			diags.AddAttributeWarning(path.Root("namespace"), "Namespace "+o.GetMeta().Namespace+" does not exist yet",
-				"Apply fails unless the namespace is created first. If this configuration creates it, refer to it: namespace = clusterd_namespace."+
-					o.GetMeta().Namespace+
-					".name. This plan was not checked against the namespace's quota, defaults and permissions.")
+		}
 
+		if usage == nil {
+			addMissingNamespace(namespace, diags)
 			return
 		}
 	}
 
-	rejected := false
-	var found diag.Diagnostics
+	var (
+		rejected bool
+		found    diag.Diagnostics // those that a change of the namespace may resolve
+	)
+
 	switch {
-	case in != nil && in.planned: // the cluster cannot check objects in a namespace that does not exist
+	case usage != nil && usage.planned: // the cluster cannot check objects in a namespace that does not exist
 	case len(unknown) > 0:
 	case r.hasWritePlan:
 		rejected = requestWritePlan(ctx, r, o, &found)
 	default:
-		switch _, err := r.dryRun(ctx, o); {
+		_, err := r.dryRun(ctx, o)
+		switch {
 		case planned.IsNetworkRejection(err): // no change of the namespace resolves it
 			if !r.cluster.changes.AwaitNetworkChange(ctx, r.kind.Name) {
 				rejected = r.addPlanError(diags, err)
@@ -195,16 +223,24 @@ func checkPlannedWrite[O api.Any](
 		}
 	}
 
-	if in != nil && found.HasError() && r.cluster.changes.AwaitNamespace(ctx, o.GetMeta().Namespace) {
-		addUnorderedNamespace(o.GetMeta().Namespace, found.Errors(), diags)
+	if usage != nil && found.HasError() && r.cluster.changes.AwaitNamespace(ctx, namespace) {
+		addUnorderedNamespace(namespace, found.Errors(), diags)
 		return
 	}
 
 	diags.Append(found...)
 
-	if in != nil && !rejected {
-		checkQuota(ctx, r, in, o, unknown, diags)
+	if usage != nil && !rejected {
+		checkQuota(ctx, r, usage, o, unknown, diags)
 	}
+}
+
+// addMissingNamespace warns that neither the cluster nor the plan so far has the namespace of an object.
+func addMissingNamespace(name string, diags *diag.Diagnostics) {
+	diags.AddAttributeWarning(path.Root("namespace"), "Namespace "+name+" does not exist yet",
+		"Apply fails unless the namespace is created first. "+
+			"If this configuration creates it, refer to it: namespace = clusterd_namespace."+name+".name. "+
+			"This plan was not checked against the namespace's quota, defaults and permissions.")
 }
 
 // addUnorderedNamespace warns that the cluster rejected a write because of a namespace that the
@@ -212,9 +248,8 @@ func checkPlannedWrite[O api.Any](
 func addUnorderedNamespace(name string, rejections diag.Diagnostics, diags *diag.Diagnostics) {
 	for _, d := range rejections {
 		diags.AddAttributeWarning(path.Root("namespace"), "Apply may do this before it changes namespace "+name,
-			d.Detail()+
-				"\n\nThis plan also changes the namespace. Refer to it, so that it is changed first: namespace = clusterd_namespace."+
-				name+".name.")
+			d.Detail()+"\n\nThis plan also changes the namespace. "+
+				"Refer to it, so that it is changed first: namespace = clusterd_namespace."+name+".name.")
 	}
 }
 
@@ -293,8 +328,7 @@ func (r *kindResource[O]) addPlanError(diags *diag.Diagnostics, err error) (reje
 			toSentence(err.Error())+" The plan is still valid, but apply needs the cluster.")
 
 		return false
-	case ok &&
-		(e.Code == api.Invalid || e.Code == api.Denied || e.Code == api.Unauthenticated || e.Code == api.BadRequest):
+	case ok && isPermanentRejection(e.Code):
 		r.addError(diags, "The cluster rejected this", err)
 	case ok && len(e.Fields) > 0:
 		for _, f := range e.Fields {
@@ -305,4 +339,9 @@ func (r *kindResource[O]) addPlanError(diags *diag.Diagnostics, err error) (reje
 	}
 
 	return true
+}
+
+// isPermanentRejection reports whether the cluster would reject a write in the same way during apply.
+func isPermanentRejection(code api.Code) bool {
+	return code == api.Invalid || code == api.Denied || code == api.Unauthenticated || code == api.BadRequest
 }

@@ -47,13 +47,16 @@ func isProtected[O api.Any](k *api.Kind[O], o O) bool {
 // object does not exist. Terraform plans the second half of a replacement again after it has
 // deleted the object.
 func isUnprotected[O api.Any](ctx context.Context, r *kindResource[O], m *api.Meta) bool {
-	if r.cluster.client == nil {
+	if !r.cluster.hasClient() {
 		return false
 	}
 
 	now, err := getCache(r.cluster, r.kind, m.Namespace).get(ctx, m.Name)
+	if err != nil {
+		return api.Is(err, api.NotFound)
+	}
 
-	return api.Is(err, api.NotFound) || err == nil && now.GetMeta().IsUnprotected(time.Now())
+	return now.GetMeta().IsUnprotected(time.Now())
 }
 
 // planDestroy checks the plan to destroy a resource. Errors of the deletion are reported during
@@ -61,14 +64,15 @@ func isUnprotected[O api.Any](ctx context.Context, r *kindResource[O], m *api.Me
 func planDestroy[O api.Any](ctx context.Context, r *kindResource[O], prior hcl.Attributes, diags *diag.Diagnostics) {
 	o, _ := r.readObject(prior)
 	m := o.GetMeta()
-	claim, _ := prior.GetString("claim")
-	if isProtected(r.kind, o) && !isUnprotected(ctx, r, m) &&
-		!r.cluster.inventory.get(r.getRef(m)).isTakenFrom(api.Claim(claim)) {
-		addProtected(r, m, false, diags)
+	claim := getClaim(prior)
+
+	isTakenOver := r.cluster.inventory.get(r.getRef(m)).isTakenFrom(claim)
+	if isProtected(r.kind, o) && !isUnprotected(ctx, r, m) && !isTakenOver {
+		addProtectedFromDeletion(r, m, diags)
 		return
 	}
 
-	if r.cluster.client == nil {
+	if !r.cluster.hasClient() {
 		return
 	}
 
@@ -77,12 +81,13 @@ func planDestroy[O api.Any](ctx context.Context, r *kindResource[O], prior hcl.A
 		return // the object does not exist, or apply will report the error
 	}
 
-	if now.GetMeta().Claim != api.Claim(claim) {
-		recordDestroyOfPrevious(ctx, r, api.Claim(claim), now)
+	if now.GetMeta().Claim != claim {
+		recordDestroyOfPrevious(ctx, r, claim, now)
 		return
 	}
 
-	if known := recordDestroy(ctx, r, now); known.created != "" {
+	known := recordDestroy(ctx, r, now)
+	if known.created != "" {
 		checkRename(ctx, r, m, diags)
 		return
 	}
@@ -95,14 +100,15 @@ func planDestroy[O api.Any](ctx context.Context, r *kindResource[O], prior hcl.A
 // warns of the objects that are lost. Apply would fail only after it had destroyed the resources
 // that refer to the namespace.
 func checkContained[O api.Any](ctx context.Context, r *kindResource[O], m *api.Meta, diags *diag.Diagnostics) {
-	if r.kind.Name != api.Namespaces.Name || r.cluster.client == nil || isDefaultNamespace(r.getRef(m)) {
+	if r.kind.Name != api.Namespaces.Name || !r.cluster.hasClient() || isDefaultNamespace(r.getRef(m)) {
 		return
 	}
+
+	isRenamed := func() bool { return r.cluster.inventory.get(r.getRef(m)).created != "" }
 
 	err := r.cluster.callForPlan(ctx, func(ctx context.Context) error {
 		return r.objects.CheckDelete(ctx, m.Namespace, m.Name, m.UID, m.Claim)
 	})
-	isRenamed := func() bool { return r.cluster.inventory.get(r.getRef(m)).created != "" }
 	if !api.Is(err, api.Conflict) { // apply reports all other errors
 		warnAboutContained(ctx, r, m, isRenamed, diags)
 		return
@@ -126,14 +132,10 @@ func warnAboutContained[O api.Any](
 	isRenamed func() bool,
 	diags *diag.Diagnostics,
 ) {
-	if r.kind.Name != api.Namespaces.Name || r.cluster.client == nil {
-		return
-	}
-
-	var held []api.Ref
+	var contained []api.Ref
 
 	err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
-		held, err = client.ListContained(ctx, r.cluster.client, m.Name)
+		contained, err = client.ListContained(ctx, r.cluster.client, m.Name)
 		return err
 	})
 	if err != nil {
@@ -144,7 +146,7 @@ func warnAboutContained[O api.Any](
 	}
 
 	unplanned := func() (refs []api.Ref) {
-		for _, ref := range held {
+		for _, ref := range contained {
 			if !r.cluster.changes.IsDeleted(ref) {
 				refs = append(refs, ref)
 			}
@@ -159,7 +161,8 @@ func warnAboutContained[O api.Any](
 	count, names := client.CountObjects(unplanned())
 	diags.AddWarning("Deleting namespace "+m.Name+" also deletes "+count,
 		"It contains "+names+
-			". Objects that this plan does not show belong to other configurations, users or apps, and will be lost. To keep them, keep the namespace.")
+			". Objects that this plan does not show belong to other configurations, users or apps, and will be lost. "+
+			"To keep them, keep the namespace.")
 }
 
 // checkRename adds an error if a plan destroys a resource and creates another one for the same
@@ -175,22 +178,38 @@ func checkRename[O api.Any](ctx context.Context, r *kindResource[O], m *api.Meta
 	}
 
 	diags.AddError(capitalize(r.formatObject(m))+" has data, and its resource was renamed",
-		"This plan destroys the resource at its previous address and creates it at a new one. To keep the data on "+
-			r.dataLocation(now)+", add a moved block:\n\n"+
-			"  moved {\n    from = "+r.getResourceType()+".PREVIOUS\n    to   = "+r.getResourceType()+
-			".NEW\n  }\n\nTo delete the data, first apply without the resource.")
+		fmt.Sprintf(renameAdvice, r.dataLocation(now), r.getResourceType()))
 }
 
-// addProtected adds the error that a protected object cannot be deleted, or replaced.
-func addProtected[O api.Any](r *kindResource[O], m *api.Meta, replaced bool, diags *diag.Diagnostics) {
-	unprotect := fmt.Sprintf("clusterd unprotect %s/%s -n %s", strings.ToLower(r.kind.Name), m.Name, m.Namespace)
-	advice := "Nothing was changed. To delete it, set deletion_protection = false in its resource and apply that first, or run " +
-		unprotect + " and plan again. If the resource was only renamed, add a moved block instead."
-	if replaced { // Terraform always replaces a tainted resource, so an apply could not change its deletion_protection
-		advice = "This plan replaces it. Nothing was changed. If its creation failed, run terraform untaint for the resource: the next apply then updates the object in place. " +
-			"To replace it anyway, run " + unprotect +
-			" and plan again. If the resource was only renamed, add a moved block instead."
-	}
+// renameAdvice has the location of the data and the resource type as arguments.
+const renameAdvice = "This plan destroys the resource at its previous address and creates it at a new one. " +
+	`To keep the data on %[1]s, add a moved block:
 
-	diags.AddError(capitalize(r.formatObject(m))+" is protected from deletion: set deletion_protection = false", advice)
+  moved {
+    from = %[2]s.PREVIOUS
+    to   = %[2]s.NEW
+  }
+
+To delete the data, first apply without the resource.`
+
+// addProtectedFromDeletion adds the error that a protected object cannot be deleted.
+func addProtectedFromDeletion[O api.Any](r *kindResource[O], m *api.Meta, diags *diag.Diagnostics) {
+	addProtected(r, m, diags, "Nothing was changed. "+
+		"To delete it, set deletion_protection = false in its resource and apply that first, or run")
+}
+
+// addProtectedFromReplacement adds the error that a protected object cannot be replaced. Terraform always
+// replaces a tainted resource, so an apply could not change its deletion_protection.
+func addProtectedFromReplacement[O api.Any](r *kindResource[O], m *api.Meta, diags *diag.Diagnostics) {
+	addProtected(r, m, diags, "This plan replaces it. Nothing was changed. If its creation failed, "+
+		"run terraform untaint for the resource: the next apply then updates the object in place. "+
+		"To replace it anyway, run")
+}
+
+// addProtected adds the error of a protected object. The command that lifts the protection follows advice.
+func addProtected[O api.Any](r *kindResource[O], m *api.Meta, diags *diag.Diagnostics, advice string) {
+	unprotect := fmt.Sprintf("clusterd unprotect %s/%s -n %s", strings.ToLower(r.kind.Name), m.Name, m.Namespace)
+
+	diags.AddError(capitalize(r.formatObject(m))+" is protected from deletion: set deletion_protection = false",
+		advice+" "+unprotect+" and plan again. If the resource was only renamed, add a moved block instead.")
 }

@@ -17,7 +17,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -72,11 +71,13 @@ type settings struct {
 
 func (*clusterdProvider) Schema(_ context.Context, _ provider.SchemaRequest, resp *provider.SchemaResponse) {
 	resp.Schema = schema.Schema{
-		MarkdownDescription: "Runs workloads on a clusterd cluster. The same configuration may create the cluster: checks that need the cluster then run during apply.",
+		MarkdownDescription: "Runs workloads on a clusterd cluster. " +
+			"The same configuration may create the cluster: checks that need the cluster then run during apply.",
 		Attributes: map[string]schema.Attribute{
 			"address": schema.StringAttribute{
-				Optional:            true,
-				MarkdownDescription: "URL of the API, `https://host:port`. Separate several servers with commas. Required here or in the environment variable `CLUSTERD_ADDR`.",
+				Optional: true,
+				MarkdownDescription: "URL of the API, `https://host:port`. Separate several servers with commas. " +
+					"Required here or in the environment variable `CLUSTERD_ADDR`.",
 			},
 			"token": schema.StringAttribute{
 				Optional:            true,
@@ -84,16 +85,20 @@ func (*clusterdProvider) Schema(_ context.Context, _ provider.SchemaRequest, res
 				MarkdownDescription: "Bearer token. Required here or in the environment variable `CLUSTERD_TOKEN`.",
 			},
 			"ca_certificate": schema.StringAttribute{
-				Optional:            true,
-				MarkdownDescription: "The cluster's CA certificate in PEM format. Environment variable: `CLUSTERD_CACERT`, with a file name or the certificate itself. Default: the system's certificate authorities.",
+				Optional: true,
+				MarkdownDescription: "The cluster's CA certificate in PEM format. " +
+					"Environment variable: `CLUSTERD_CACERT`, with a file name or the certificate itself. " +
+					"Default: the system's certificate authorities.",
 			},
 			"ca_file": schema.StringAttribute{
-				Optional:            true,
-				MarkdownDescription: "File with the cluster's CA certificate in PEM format. Conflicts with `ca_certificate`.",
+				Optional: true,
+				MarkdownDescription: "File with the cluster's CA certificate in PEM format. " +
+					"Conflicts with `ca_certificate`.",
 			},
 			"namespace": schema.StringAttribute{
-				Optional:            true,
-				MarkdownDescription: "Namespace for resources and data sources that do not set `namespace`. Environment variable: `CLUSTERD_NAMESPACE`. Default: `default`.",
+				Optional: true,
+				MarkdownDescription: "Namespace for resources and data sources that do not set `namespace`. " +
+					"Environment variable: `CLUSTERD_NAMESPACE`. Default: `default`.",
 			},
 		},
 	}
@@ -111,10 +116,10 @@ func (p *clusterdProvider) Configure(
 
 	c := &cluster{}
 	p.cluster = c
-
 	resp.ResourceData = c
 	resp.DataSourceData = c
 	resp.EphemeralResourceData = c
+
 	if !s.Namespace.IsUnknown() {
 		c.namespace = cmp.Or(s.Namespace.ValueString(), os.Getenv("CLUSTERD_NAMESPACE"), api.DefaultNamespace)
 		if err := api.CheckName(c.namespace); err != nil {
@@ -132,7 +137,8 @@ func (p *clusterdProvider) Configure(
 		if v.IsUnknown() {
 			resp.Diagnostics.AddAttributeWarning(path.Root(name), "The cluster is not known yet",
 				"The provider's "+name+
-					" is known only during apply. This plan was made without the cluster: the state was not refreshed, and checks that need the cluster run during apply.")
+					" is known only during apply. This plan was made without the cluster: "+
+					"the state was not refreshed, and checks that need the cluster run during apply.")
 
 			return
 		}
@@ -148,22 +154,21 @@ func (c *cluster) connect(s settings, userAgent string, resp *provider.Configure
 
 	if address == "" {
 		resp.Diagnostics.AddAttributeError(path.Root("address"), "Missing cluster address",
-			"Set address in the provider block, or the environment variable CLUSTERD_ADDR, to https://host:port of a server. For a local cluster, clusterd dev env prints it.")
+			"Set address in the provider block, or the environment variable CLUSTERD_ADDR, "+
+				"to https://host:port of a server. For a local cluster, clusterd dev env prints it.")
 	}
 
 	if token == "" {
 		resp.Diagnostics.AddAttributeError(path.Root("token"), "Missing token",
-			"Set token in the provider block, or the environment variable CLUSTERD_TOKEN. For a local cluster, clusterd dev env prints it.")
+			"Set token in the provider block, or the environment variable CLUSTERD_TOKEN. "+
+				"For a local cluster, clusterd dev env prints it.")
 	}
 
 	pem, at, err := readCACertificates(s)
-	roots := x509.NewCertPool()
-	switch {
-	case err != nil:
-	case len(pem) == 0:
-		roots = nil // use the system's certificate authorities
-	case !roots.AppendCertsFromPEM(pem):
-		err = errors.New("it contains no certificate in PEM format, which starts with -----BEGIN CERTIFICATE-----")
+
+	var roots *x509.CertPool
+	if err == nil {
+		roots, err = parseRoots(pem)
 	}
 
 	if err != nil {
@@ -194,6 +199,22 @@ func (c *cluster) connect(s settings, userAgent string, resp *provider.Configure
 	}
 }
 
+// parseRoots parses CA certificates. Without any it returns nil, which selects those of the system.
+func parseRoots(pem []byte) (*x509.CertPool, error) {
+	if len(pem) == 0 {
+		return nil, nil
+	}
+
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(pem) {
+		return nil, errors.New(
+			"it contains no certificate in PEM format, which starts with -----BEGIN CERTIFICATE-----",
+		)
+	}
+
+	return roots, nil
+}
+
 // readSelectedWorkspace returns the workspace that the user has selected with terraform workspace
 // select, or "" if that is unknown. Terraform starts the provider in its own working directory.
 func readSelectedWorkspace() string {
@@ -213,7 +234,7 @@ func readCACertificates(s settings) (ca []byte, at path.Path, err error) {
 	at = path.Root("ca_certificate")
 	switch env := os.Getenv("CLUSTERD_CACERT"); {
 	case pem != "" && file != "":
-		return nil, at, fmt.Errorf("set ca_certificate or ca_file, not both")
+		return nil, at, errors.New("set ca_certificate or ca_file, not both")
 	case pem == "" && file == "" && strings.Contains(env, "-----BEGIN"):
 		pem = env
 	case pem == "" && file == "":

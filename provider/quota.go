@@ -2,6 +2,7 @@ package provider
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -58,19 +59,26 @@ func newNamespaceUsage(spec api.NamespaceSpec, used api.Charge) *namespaceUsage 
 	}
 }
 
-// recordNamespace records that the plan creates or changes a namespace.
-func (c *cluster) recordNamespace(ctx context.Context, name string, spec api.NamespaceSpec, fresh bool) {
-	var used api.Charge
-	if !fresh {
-		if n, err := getCache(c, api.Namespaces, "").get(ctx, name); err == nil {
-			used = n.Status.Used.Charge()
-		}
+// recordNewNamespace records that the plan creates a namespace.
+func (c *cluster) recordNewNamespace(name string, spec api.NamespaceSpec) {
+	usage := newNamespaceUsage(spec, api.Charge{})
+	usage.planned = true
+	usage.isNew = true
+
+	c.namespaces.Store(name, usage)
+}
+
+// recordChangedNamespace records that the plan changes a namespace.
+func (c *cluster) recordChangedNamespace(ctx context.Context, name string, spec api.NamespaceSpec) {
+	usage := newNamespaceUsage(spec, api.Charge{})
+	usage.planned = true
+
+	// If the namespace cannot be read, only the planned changes count.
+	if current, err := getCache(c, api.Namespaces, "").get(ctx, name); err == nil {
+		usage.used = current.Status.Used.Charge()
 	}
 
-	s := newNamespaceUsage(spec, used)
-	s.planned = true
-	s.isNew = fresh
-	c.namespaces.Store(name, s)
+	c.namespaces.Store(name, usage)
 }
 
 // add records what the plan of an object requests, and returns the effect of all planned
@@ -78,6 +86,7 @@ func (c *cluster) recordNamespace(ctx context.Context, name string, spec api.Nam
 func (u *namespaceUsage) add(object string, c api.Charge) []api.QuotaEffect {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	delete(u.adds, object)
 
 	before := u.used
@@ -108,49 +117,48 @@ func computeCharge(spec any, d *api.Defaults) (api.Charge, func(resource string)
 // checkQuota warns if the planned changes exceed a quota. It ignores objects whose requests are
 // not known yet.
 func checkQuota[O api.Any](
-	ctx context.Context,
-	r *kindResource[O],
-	in *namespaceUsage,
-	o O,
-	unknown []path.Path,
-	diags *diag.Diagnostics,
+	ctx context.Context, r *kindResource[O], usage *namespaceUsage, o O, unknown []path.Path, diags *diag.Diagnostics,
 ) {
-	meta := o.GetMeta()
-
-	is, field := computeCharge(o.GetSpec(), in.defaults)
-	if field == nil || in.quota == (api.Quota{}) || slices.ContainsFunc(unknown, affectsQuota) {
+	charge, fieldOf := computeCharge(o.GetSpec(), usage.defaults)
+	if fieldOf == nil || usage.quota == (api.Quota{}) || slices.ContainsFunc(unknown, affectsQuota) {
 		return
 	}
 
-	if !in.isNew { // the object may exist: subtract its current usage
-		switch live, err := getCache(r.cluster, r.kind, meta.Namespace).get(ctx, meta.Name); {
+	m := o.GetMeta()
+
+	if !usage.isNew { // the object may exist: subtract its current usage
+		current, err := getCache(r.cluster, r.kind, m.Namespace).get(ctx, m.Name)
+		switch {
 		case err == nil:
-			was, _ := computeCharge(live.GetEffective(), nil)
-			is = is.Minus(was)
+			currentCharge, _ := computeCharge(current.GetEffective(), nil)
+			charge = charge.Minus(currentCharge)
 		case !api.Is(err, api.NotFound):
 			return
 		}
 	}
 
-	for _, e := range in.add(r.kind.Name+" "+meta.Name, is) {
-		if e.Exceeded {
-			diags.AddAttributeWarning(toVisiblePath(r.toAttributePath(field(e.Resource))), "This plan exceeds the quota of namespace "+
-				meta.Namespace,
-				"With this change, the namespace would use "+e.After+" of "+e.Limit+" "+e.Resource+
-					", so the cluster will reject the last changes of this plan. Request less, or increase quota."+
-					e.Resource+" of the namespace.")
+	effects := usage.add(r.kind.Name+" "+m.Name, charge)
+	for _, effect := range effects {
+		if !effect.Exceeded {
+			continue
 		}
+
+		at := toVisiblePath(r.toAttributePath(fieldOf(effect.Resource)))
+		detail := fmt.Sprintf("With this change, the namespace would use %s of %s %s, "+
+			"so the cluster will reject the last changes of this plan. "+
+			"Request less, or increase quota.%s of the namespace.",
+			effect.After, effect.Limit, effect.Resource, effect.Resource)
+		diags.AddAttributeWarning(at, "This plan exceeds the quota of namespace "+m.Namespace, detail)
 	}
+}
+
+// quotaAttributes determine what an object requests of a quota.
+var quotaAttributes = []string{
+	"replicas", "scale", "per_node", "completions", "parallelism", "cpu", "memory", "sidecars", "init", "size",
 }
 
 // affectsQuota reports whether the attribute at p determines what an object requests of a quota.
 func affectsQuota(p path.Path) bool {
 	top, _ := p.Steps()[0].(path.PathStepAttributeName)
-
-	return slices.Contains(
-		[]string{
-			"replicas", "scale", "per_node", "completions", "parallelism", "cpu", "memory", "sidecars", "init", "size",
-		},
-		string(top),
-	)
+	return slices.Contains(quotaAttributes, string(top))
 }

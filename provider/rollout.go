@@ -26,8 +26,11 @@ func followRollout(ctx context.Context, r *appResource, written *api.App) *failu
 	last, f := awaitEnd(ctx, r, written, process[*api.App]{
 		name:     "the rollout",
 		progress: formatProgress,
-		hasEnded: func(now *api.App) bool { ended, _ := findOutcome(now, generation); return ended },
-		advice:   "To wait longer, increase timeouts. To give up earlier, reduce update.deadline.",
+		hasEnded: func(now *api.App) bool {
+			ended, _ := findOutcome(now, generation)
+			return ended
+		},
+		advice: "To wait longer, increase timeouts. To give up earlier, reduce update.deadline.",
 	})
 	if f != nil {
 		return f
@@ -83,7 +86,8 @@ func newPromotionNotice(a *api.App) *failure {
 		awaitsPromotion: true,
 		summary:         "App " + formatID(&a.Meta) + ": the canary is waiting for promotion",
 		detail: capitalize(a.Status.Message) +
-			".\n\nThe Terraform state has the new configuration. Until the canary is promoted, the previous pods keep running.",
+			".\n\nThe Terraform state has the new configuration. " +
+			"Until the canary is promoted, the previous pods keep running.",
 	}
 }
 
@@ -96,9 +100,7 @@ func findRolloutProblem(a *api.App) *failure {
 	switch {
 	case ended && rollout != nil && isAwaitingPromotion(rollout):
 		return newPromotionNotice(a)
-	case ended && rollout != nil && rollout.Phase == api.RolloutRolledBack &&
-		a.Status.Rollout.Generation == rollout.Generation && a.Status.Rollout.HasOutdatedContents():
-		// The rollback restored earlier contents of configs or secrets, not an earlier spec.
+	case ended && rollout != nil && isContentRollback(a, rollout):
 		return &failure{
 			object:     a.Ref(),
 			unfinished: true,
@@ -109,11 +111,11 @@ func findRolloutProblem(a *api.App) *failure {
 		}
 	case !ended:
 		// The apply of a config or secret waits for the rollout of its change.
-		own := rollout == nil || rollout.Reason == "" || rollout.Reason == api.ReasonRestart
+		isOwn := rollout == nil || rollout.Reason == "" || rollout.Reason == api.ReasonRestart
 
 		return &failure{
 			object:     a.Ref(),
-			unfinished: own,
+			unfinished: isOwn,
 			summary:    app + ": the rollout is still in progress",
 			detail:     "Current state: " + formatProgress(a) + ".",
 		}
@@ -130,6 +132,15 @@ func findRolloutProblem(a *api.App) *failure {
 	}
 
 	return nil
+}
+
+// isContentRollback reports whether the rollback of a failed rollout restored earlier contents of configs
+// or secrets, and not an earlier spec.
+func isContentRollback(a *api.App, failed *api.Rollout) bool {
+	current := &a.Status.Rollout
+	keepsSpec := current.Generation == failed.Generation
+
+	return failed.Phase == api.RolloutRolledBack && keepsSpec && current.HasOutdatedContents()
 }
 
 // retryRollout restarts an app whose rollout failed. That starts a new rollout.
@@ -151,6 +162,7 @@ func retryRollout(ctx context.Context, r *appResource, a *api.App) (*api.App, er
 func awaitReverted(ctx context.Context, r *appResource, a *api.App) *api.App {
 	ctx, cancel := context.WithTimeout(ctx, revertTimeout)
 	defer cancel()
+
 	last := a
 
 	err := r.watch(ctx, a, func(now *api.App) bool {
@@ -211,7 +223,9 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 		switch {
 		case failed.Generation != 1:
 		case api.Deref(a.Spec.DeletionProtection): // the next plan would replace it, which the protection prevents
-			next = "Correct the configuration, run terraform untaint for the resource, and apply again: that updates the app in place. Without untaint, the next plan replaces the app, which deletion_protection refuses."
+			next = "Correct the configuration, run terraform untaint for the resource, and apply again: " +
+				"that updates the app in place. Without untaint, the next plan replaces the app, " +
+				"which deletion_protection refuses."
 		default:
 			next += " The app and its logs are kept until then, and the next plan replaces the app."
 		}
@@ -223,7 +237,7 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 	}
 
 	now := formatReadyPods(a)
-	if r := a.Status.Rollout; f.reverted && r.IsRollback() && !r.Phase.Terminal() && a.Status.Updated < a.Status.Ready {
+	if f.reverted && isRollingBack(a) && a.Status.Updated < a.Status.Ready {
 		now += fmt.Sprintf(", %d of them with the previous version; the others follow", a.Status.Updated)
 	}
 
@@ -236,9 +250,14 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 func describeRollback(a *api.App, failed *api.Rollout) string {
 	r := a.Status.Rollout
 	decided := r.Phase == api.RolloutRolledBack && r.Generation == failed.Generation
-	if decided || r.IsRollback() && !r.Phase.Terminal() {
+	if decided || isRollingBack(a) {
 		return "is being rolled back"
 	}
 
 	return "was rolled back"
+}
+
+// isRollingBack reports whether an automatic rollback is in progress.
+func isRollingBack(a *api.App) bool {
+	return a.Status.Rollout.IsRollback() && !a.Status.Rollout.Phase.Terminal()
 }

@@ -3,6 +3,7 @@ package provider
 import (
 	"context"
 	"errors"
+	"net/http"
 
 	"github.com/hashicorp/terraform-plugin-framework/datasource"
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -26,8 +27,9 @@ func newRoute() resource.Resource {
 	return &routeResource{
 		kind: api.Routes,
 		options: map[string]schema.Attribute{"wait": schema.BoolAttribute{
-			Optional:            true,
-			MarkdownDescription: "Wait until the route has its certificate, the edges serve it and its services have ready pods. Otherwise fail with the cause. Default: `true`.",
+			Optional: true,
+			MarkdownDescription: "Wait until the route has its certificate, the edges serve it and its services have " +
+				"ready pods. Otherwise fail with the cause. Default: `true`.",
 		}},
 		computed: map[string]computedAttribute[*api.Route]{"url": {
 			doc:         "Address of the first host that is not a wildcard, such as `https://shop.example.com`.",
@@ -51,8 +53,10 @@ type routeResource = kindResource[*api.Route]
 func followRoute(ctx context.Context, r *routeResource, route *api.Route) *failure {
 	object := "Route " + formatID(&route.Meta)
 	result, err := routewait.Await(ctx, r.cluster.client, route, &client.Backoff{GiveUpAfter: outageLimit})
+	isExplainedTimeout := errors.Is(err, context.DeadlineExceeded) && result.Problems != ""
+
 	switch {
-	case err != nil && (result.Problems == "" || !errors.Is(err, context.DeadlineExceeded)):
+	case err != nil && !isExplainedTimeout:
 		return newWatchFailure(object, "the setup of the route", err)
 	case !result.Answers:
 		return &failure{object: route.Ref(), summary: object + " is not ready", detail: result.Problems}
@@ -90,7 +94,7 @@ func newRouteCAData() datasource.DataSource {
 		doc:  "Reads the certificate authority of routes with the issuer `cluster`. The API has another one.",
 		read: func(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.Diagnostics) *api.RouteCA {
 			var ca api.RouteCA
-			if err := c.client.Call(ctx, "GET", api.RouteCAPath, nil, nil, &ca); err != nil {
+			if err := c.client.Call(ctx, http.MethodGet, api.RouteCAPath, nil, nil, &ca); err != nil {
 				diags.AddError("Cannot read the certificate authority of routes", toSentence(err.Error()))
 			}
 

@@ -9,7 +9,6 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/resource"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
 	"github.com/hashicorp/terraform-plugin-framework/types"
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
@@ -33,20 +32,25 @@ func newSecret() resource.Resource {
 		options: map[string]schema.Attribute{
 			"wait": waitForApps,
 			dataWO: schema.MapAttribute{
-				Optional:            true,
-				WriteOnly:           true,
-				ElementType:         types.StringType,
-				MarkdownDescription: "All values by key; other keys are removed. Plan and state do not contain them. Each plan detects values that differ from those in the cluster. An imported secret keeps its values if this is omitted. Requires Terraform 1.11.",
+				Optional:    true,
+				WriteOnly:   true,
+				ElementType: types.StringType,
+				MarkdownDescription: "All values by key; other keys are removed. Plan and state do not contain them. " +
+					"Each plan detects values that differ from those in the cluster. " +
+					"An imported secret keeps its values if this is omitted. Requires Terraform 1.11.",
 			},
 			binaryDataWO: schema.MapAttribute{
-				Optional:            true,
-				WriteOnly:           true,
-				ElementType:         types.StringType,
-				MarkdownDescription: "Binary values by key, as base64 text, such as `filebase64(\"key.jks\")`. Containers get the decoded bytes, and only as files. They belong to the same version as `data_wo`: a change of one writes both.",
+				Optional:    true,
+				WriteOnly:   true,
+				ElementType: types.StringType,
+				MarkdownDescription: "Binary values by key, as base64 text, such as `filebase64(\"key.jks\")`. " +
+					"Containers get the decoded bytes, and only as files. " +
+					"They belong to the same version as `data_wo`: a change of one writes both.",
 			},
-			dataWO + "_version": schema.NumberAttribute{
-				Optional:            true,
-				MarkdownDescription: "Any number. If it is set, `data_wo` and `binary_data_wo` are written only when the number changes. Use it for values that differ on every run.",
+			dataWOVersion: schema.NumberAttribute{
+				Optional: true,
+				MarkdownDescription: "Any number. If it is set, `data_wo` and `binary_data_wo` are written only when " +
+					"the number changes. Use it for values that differ on every run.",
 			},
 			"hash": schema.StringAttribute{
 				Computed:            true,
@@ -55,7 +59,7 @@ func newSecret() resource.Resource {
 		},
 		writeOnly: secretData{},
 		assumeKept: func(s *api.Secret) {
-			if len(s.Spec.Data)+len(s.Spec.BinaryData)+len(s.Spec.Generate) == 0 {
+			if !hasValues(s) {
 				s.Spec.Hash = "kept"
 			}
 		},
@@ -64,8 +68,9 @@ func newSecret() resource.Resource {
 }
 
 const (
-	dataWO       = "data_wo"
-	binaryDataWO = "binary_data_wo"
+	dataWO        = "data_wo"
+	binaryDataWO  = "binary_data_wo"
+	dataWOVersion = "data_wo_version"
 )
 
 // secretData handles the values of a secret, which a plan must not contain.
@@ -73,49 +78,64 @@ type secretData struct{}
 
 // plan keeps the hash if neither the values nor generate have changed.
 //
-//nolint:unused // used as a hidden; the linter does not follow it through generics
+//nolint:unused // used as a writeOnlyHandler; the linter does not follow it through generics
 func (secretData) plan(
 	ctx context.Context, r *kindResource[*api.Secret], plan, prior, config hcl.Attributes, diags *diag.Diagnostics,
 ) {
-	unknown := tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
-	plan["hash"] = unknown
-	was, _ := r.readObject(prior)
+	plan["hash"] = hcl.UnknownString()
 
-	o, dec := r.readObject(config)
-	o.Meta.Namespace = was.Meta.Namespace
-	moved := prior == nil || was.Meta.Name != o.Meta.Name || !plan["namespace"].Equal(prior["namespace"])
-	if moved && len(o.Spec.Data)+len(o.Spec.BinaryData)+len(o.Spec.Generate)+len(dec.Unknown) == 0 {
-		addAttributeError(
-			hcl.AttributeError{
-				Path:    path.Root(dataWO),
-				Message: "must have at least one value, unless binary_data_wo or generate is set",
-			},
-			diags,
-		)
+	previous, _ := r.readObject(prior)
+	secret, dec := r.readObject(config)
+	secret.Meta.Namespace = previous.Meta.Namespace
+
+	isNew := prior == nil || previous.Meta.Name != secret.Meta.Name || !plan["namespace"].Equal(prior["namespace"])
+	if isNew && !hasValues(secret) && len(dec.Unknown) == 0 {
+		addAttributeError(hcl.AttributeError{
+			Path:    path.Root(dataWO),
+			Message: "must have at least one value, unless binary_data_wo or generate is set",
+		}, diags)
 	}
 
+	if isNew || !hcl.IsSet(prior["hash"]) || len(dec.Unknown) > 0 {
+		return
+	}
+
+	if !maps.EqualFunc(previous.Spec.Generate, secret.Spec.Generate, api.Generate.Same) {
+		return
+	}
+
+	omitsData := !hcl.IsSet(config[dataWO]) && !hcl.IsSet(config[binaryDataWO])
+	isVersioned := hcl.IsSet(config[dataWOVersion]) && hcl.IsSet(prior[dataWOVersion])
+
+	var isKept bool
+
 	switch {
-	case moved || !hcl.IsSet(prior["hash"]) || len(dec.Unknown) > 0:
-	case !maps.EqualFunc(was.Spec.Generate, o.Spec.Generate, api.Generate.Same):
-	case !hcl.IsSet(config[dataWO]) && !hcl.IsSet(config[binaryDataWO]),
-		hcl.IsSet(config[dataWO+"_version"]) && config[dataWO+"_version"].Equal(prior[dataWO+"_version"]):
-		plan["hash"] = prior["hash"]
-	case hcl.IsSet(config[dataWO+"_version"]) && hcl.IsSet(prior[dataWO+"_version"]), r.cluster.client == nil:
-	default:
-		stored, err := r.dryRun(ctx, o)
+	case omitsData:
+		isKept = true
+	case isVersioned:
+		isKept = config[dataWOVersion].Equal(prior[dataWOVersion])
+	case r.cluster.hasClient():
+		stored, err := r.dryRun(ctx, secret)
 		if err != nil {
 			r.addPlanError(diags, err)
 		}
 
-		if err != nil || stored.Spec.Hash == was.Spec.Hash {
-			plan["hash"] = prior["hash"]
-		}
+		isKept = err != nil || stored.Spec.Hash == previous.Spec.Hash
 	}
+
+	if isKept {
+		plan["hash"] = prior["hash"]
+	}
+}
+
+// hasValues reports whether a secret declares or generates at least one value.
+func hasValues(s *api.Secret) bool {
+	return len(s.Spec.Data)+len(s.Spec.BinaryData)+len(s.Spec.Generate) > 0
 }
 
 // complete adds the values.
 //
-//nolint:unused // used as a hidden; the linter does not follow it through generics
+//nolint:unused // used as a writeOnlyHandler; the linter does not follow it through generics
 func (secretData) complete(o *api.Secret, plan, prior, config hcl.Attributes) {
 	if hcl.IsSet(plan["hash"]) {
 		return // the version stays

@@ -149,10 +149,18 @@ func (s *Server) isUnchanged(req *tfprotov6.PlanResourceChangeRequest) bool {
 		return false
 	}
 
-	prior, err1 := req.PriorState.Unmarshal(r.schemaType)
-	config, err2 := req.Config.Unmarshal(r.schemaType)
+	// The framework reports values that cannot be decoded.
+	prior, err := req.PriorState.Unmarshal(r.schemaType)
+	if err != nil {
+		return false
+	}
 
-	return err1 == nil && err2 == nil && r.isUnchanged(hcl.GetAttributes(prior), hcl.GetAttributes(config))
+	config, err := req.Config.Unmarshal(r.schemaType)
+	if err != nil {
+		return false
+	}
+
+	return r.isUnchanged(hcl.GetAttributes(prior), hcl.GetAttributes(config))
 }
 
 // listPlanners returns an unchangedPlanner for each resource type that supports it.
@@ -161,21 +169,24 @@ func (p *clusterdProvider) listPlanners(ctx context.Context) map[string]unchange
 	for _, newResource := range p.Resources(ctx) {
 		r := newResource()
 
-		known, ok := r.(changeDetector)
+		detector, ok := r.(changeDetector)
 		if !ok {
 			continue
 		}
 
-		r.(resource.ResourceWithConfigure).Configure(
-			ctx, resource.ConfigureRequest{ProviderData: p.cluster}, &resource.ConfigureResponse{},
-		)
-		var (
-			name   resource.MetadataResponse
-			schema resource.SchemaResponse
-		)
-		r.Metadata(ctx, resource.MetadataRequest{ProviderTypeName: providerName}, &name)
+		configuration := resource.ConfigureRequest{ProviderData: p.cluster}
+		r.(resource.ResourceWithConfigure).Configure(ctx, configuration, &resource.ConfigureResponse{})
+
+		var metadata resource.MetadataResponse
+		r.Metadata(ctx, resource.MetadataRequest{ProviderTypeName: providerName}, &metadata)
+
+		var schema resource.SchemaResponse
 		r.Schema(ctx, resource.SchemaRequest{}, &schema)
-		all[name.TypeName] = unchangedPlanner{known, schema.Schema.Type().TerraformType(ctx)}
+
+		all[metadata.TypeName] = unchangedPlanner{
+			changeDetector: detector,
+			schemaType:     schema.Schema.Type().TerraformType(ctx),
+		}
 	}
 
 	return all

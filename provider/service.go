@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // newService returns clusterd_service:
@@ -32,7 +33,8 @@ func newService() resource.Resource {
 				setBy: "ip",
 			},
 			"external_address": {
-				doc:         "External IPv4 address of the service: `external_ip`, or an address that the cluster took from the pool. It requires `external`.",
+				doc: "External IPv4 address of the service: " +
+					"`external_ip`, or an address that the cluster took from the pool. It requires `external`.",
 				value:       func(s *api.Service) string { return cmp.Or(s.Effective.ExternalIP, s.Spec.ExternalIP) },
 				changesWith: []string{"external", "external_ip", "external_ipv6"},
 			},
@@ -56,7 +58,11 @@ func newService() resource.Resource {
 		},
 		findWarning: func(ctx context.Context, r *serviceResource, s *api.Service) *failure {
 			status := func(s *api.Service) api.ExternalStatus { return s.Status.External }
-			return cmp.Or(awaitExternal(ctx, r, s, s.Effective.ExternalSpec, status), findTargetProblem(ctx, r, s))
+			if f := awaitExternal(ctx, r, s, s.Effective.ExternalSpec, status); f != nil {
+				return f
+			}
+
+			return findTargetProblem(ctx, r, s)
 		},
 		validatedWith: map[string][]string{
 			"external_ipv6":     {"ipv6"},
@@ -81,10 +87,8 @@ func findTargetProblem(ctx context.Context, r *serviceResource, s *api.Service) 
 			return f
 		}
 
-		select {
-		case <-ctx.Done():
+		if err := wait.Sleep(ctx, appWait/10); err != nil {
 			return f
-		case <-time.After(appWait / 10):
 		}
 	}
 }
@@ -95,7 +99,8 @@ func checkTarget(ctx context.Context, r *serviceResource, s *api.Service) *failu
 		return &failure{
 			summary: fmt.Sprintf("Service %s has no endpoints: app %s does not exist in namespace %s",
 				formatID(&s.Meta), s.Effective.App, s.Meta.Namespace),
-			detail: "The service works once the app exists. If this configuration creates the app, refer to it: app = clusterd_app." +
+			detail: "The service works once the app exists. " +
+				"If this configuration creates the app, refer to it: app = clusterd_app." +
 				s.Effective.App + ".name.",
 		}
 	}
@@ -117,7 +122,7 @@ func checkTarget(ctx context.Context, r *serviceResource, s *api.Service) *failu
 		}
 	}
 
-	// without it, only the app's rules are checked
+	// If the namespace cannot be read, only the rules of the app are checked.
 	namespace, _ := client.Of(r.cluster.client, api.Namespaces).Get(ctx, "", s.Meta.Namespace)
 	if problems := explain.FindAccessProblems(s, explain.Backend{App: app, Namespace: namespace}); len(problems) > 0 {
 		return &failure{

@@ -33,12 +33,12 @@ var errExists = errors.New("it already exists")
 // createOrTakeOver creates the object, or takes over an existing object of the same name.
 func createOrTakeOver[O api.Any](
 	ctx context.Context, r *kindResource[O], o O, plan hcl.Attributes,
-) (made O, source origin, err error) {
+) (written O, source origin, err error) {
 	defer r.cluster.inventory.update(r.getRef(o.GetMeta()), func(n *record) { n.created = "" })
 
 	if r.awaitObject != nil {
-		limited, done := context.WithTimeout(ctx, getTimeout(plan, "create", rolloutTimeout))
-		defer done()
+		limited, cancel := context.WithTimeout(ctx, getTimeout(plan, "create", rolloutTimeout))
+		defer cancel()
 
 		now, err := r.awaitObject(limited, r, o)
 		if err != nil {
@@ -48,34 +48,37 @@ func createOrTakeOver[O api.Any](
 		return takeOver(ctx, r, o, now, plan)
 	}
 
-	limited, done := context.WithTimeout(ctx, predecessorTimeout)
-	defer done()
+	limited, cancel := context.WithTimeout(ctx, predecessorTimeout)
+	defer cancel()
 
 	for vanished := false; ; {
-		made, err = completeWrite(ctx, func(ctx context.Context) (O, error) { return r.objects.CreateClaimed(ctx, o) })
+		written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
+			return r.objects.CreateClaimed(ctx, o)
+		})
 		if !api.Is(err, api.Conflict) {
-			return made, created, err
+			return written, created, err
 		}
 
-		now, e := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
+		now, getErr := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
 		switch {
-		case api.Is(e, api.NotFound) && !vanished:
+		case api.Is(getErr, api.NotFound) && !vanished:
 			vanished = true // it was deleted in between, or the conflict is with another object
 			continue
-		case e != nil:
-			return made, created, err
+		case getErr != nil:
+			return written, created, err
 		case now.GetMeta().IsDeleting():
-			if e := awaitGone(limited, r, now); e != nil && !errors.Is(e, errDeletionCancelled) {
-				return made, created, fmt.Errorf("the previous %s was not deleted within %s: %w",
-					r.formatObject(now.GetMeta()), predecessorTimeout, e)
+			err := awaitGone(limited, r, now)
+			if err != nil && !errors.Is(err, errDeletionCancelled) {
+				return written, created, fmt.Errorf("the previous %s was not deleted within %s: %w",
+					r.formatObject(now.GetMeta()), predecessorTimeout, err)
 			}
 
 			continue
 		}
 
-		made, source, err = takeOver(ctx, r, o, now, plan)
+		written, source, err = takeOver(ctx, r, o, now, plan)
 		if !api.Is(err, api.Precondition) || limited.Err() != nil {
-			return made, source, err
+			return written, source, err
 		}
 	}
 }
@@ -84,21 +87,25 @@ func createOrTakeOver[O api.Any](
 // successor of the resource that manages it, or with adopt = true.
 func takeOver[O api.Any](
 	ctx context.Context, r *kindResource[O], o, now O, plan hcl.Attributes,
-) (made O, source origin, err error) {
+) (written O, source origin, err error) {
 	m := now.GetMeta()
 	ref := r.getRef(m)
+
 	err = errExists
 	if isSuccessor(r, o, now) {
 		r.cluster.inventory.update(ref, func(n *record) { n.taken = new(m.Claim.Next()) })
-		made, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
+		written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
 			return r.objects.ReplaceResource(ctx, o, m.Generation, m.Claim)
 		})
 		source = replaced
 	}
 
-	unmanaged := m.Claim == "" && (r.awaitObject != nil || isDefaultNamespace(ref))
-	if (errors.Is(err, errExists) || api.Is(err, api.Conflict)) && (plan.GetBool("adopt", false) || unmanaged) {
-		made, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
+	isCreatedByCluster := r.awaitObject != nil || isDefaultNamespace(ref)
+	unmanaged := m.Claim == "" && isCreatedByCluster
+	mayAdopt := unmanaged || plan.GetBool("adopt", false)
+	isRefused := errors.Is(err, errExists) || api.Is(err, api.Conflict)
+	if isRefused && mayAdopt {
+		written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
 			return r.objects.Adopt(ctx, o, m.Generation)
 		})
 
@@ -111,11 +118,11 @@ func takeOver[O api.Any](
 	r.cluster.inventory.update(ref, func(n *record) {
 		n.taken = nil
 		if err == nil {
-			n.taken = new(made.GetMeta().Claim)
+			n.taken = new(written.GetMeta().Claim)
 		}
 	})
 
-	return made, source, err
+	return written, source, err
 }
 
 // isDefaultNamespace reports whether ref is the namespace that the cluster has created. It is
@@ -127,21 +134,23 @@ func isDefaultNamespace(ref api.Ref) bool {
 // addCreateError adds the error of a failed create. For an existing object it shows the
 // import block.
 func addCreateError[O api.Any](ctx context.Context, r *kindResource[O], o O, err error, diags *diag.Diagnostics) {
-	now, e := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
+	now, getErr := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
 	switch {
-	case e == nil && errors.Is(err, errExists):
+	case getErr == nil && errors.Is(err, errExists):
 		diags.AddAttributeError(
 			path.Root("name"),
 			capitalize(r.formatObject(o.GetMeta()))+" already exists",
 			describeExisting(r.kind, now.GetMeta()),
 		)
-	case e != nil || !api.Is(err, api.Conflict) || r.dataLocation == nil || r.dataLocation(now) == "":
+	case getErr != nil || !api.Is(err, api.Conflict) || r.dataLocation == nil || r.dataLocation(now) == "":
 		r.addError(diags, "Cannot create "+r.formatObject(o.GetMeta()), err)
 	default: // the existing object has data that the new one would not have
 		diags.AddAttributeError(path.Root("name"), "Cannot replace "+r.formatObject(o.GetMeta())+" while it exists",
 			toSentence(err.Error())+
-				"\n\nNothing was changed. To keep the data, undo what replaces the resource (-replace or terraform taint), or set adopt = true. "+
-				"To start without the data, remove create_before_destroy from this resource and from resources that depend on it, or choose another name.")
+				"\n\nNothing was changed. To keep the data, undo what replaces the resource (-replace or terraform "+
+				"taint), or set adopt = true. "+
+				"To start without the data, remove create_before_destroy from this resource and from resources that "+
+				"depend on it, or choose another name.")
 	}
 }
 
@@ -174,15 +183,15 @@ Or set adopt = true to take it over as it is declared here, or %s.`,
 func refreshClaim[O api.Any](r *kindResource[O], prior hcl.Attributes, m *api.Meta, diags *diag.Diagnostics) {
 	r.cluster.inventory.update(r.getRef(m), func(n *record) { n.current = new(m.Claim) })
 
-	was, ok := prior.GetString("claim")
-	switch claim := api.Claim(was); {
-	case !ok || claim == m.Claim:
+	switch claim := getClaim(prior); {
+	case claim == "" || claim == m.Claim:
 	case claim.IsRelated(m.Claim):
 		prior["claim"] = hcl.NewString(string(claim.Superseded()))
 	default:
 		diags.AddWarning(capitalize(r.formatObject(m))+" is managed by another configuration",
-			fmt.Sprintf("A resource in another Terraform state has adopted it. It was last written by %s at %s. Remove it from this configuration: destroying it here does not delete the object. "+
-				"To take it back, run terraform state rm for this resource, and apply with adopt = true.", m.WrittenBy,
-				formatTime(m.WrittenAt)))
+			fmt.Sprintf("A resource in another Terraform state has adopted it. It was last written by %s at %s. "+
+				"Remove it from this configuration: destroying it here does not delete the object. "+
+				"To take it back, run terraform state rm for this resource, and apply with adopt = true.",
+				m.WrittenBy, formatTime(m.WrittenAt)))
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/path"
 	"github.com/hashicorp/terraform-plugin-framework/resource"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
@@ -35,16 +34,23 @@ func newToken() resource.Resource {
 			"role": schema.StringAttribute{
 				Optional: true,
 				MarkdownDescription: "`" + api.RoleAdmin +
-					"` for all permissions. Omit it if `roles` is set. For tokens with which machines join, use the ephemeral resource `clusterd_join_token`.",
+					"` for all permissions. Omit it if `roles` is set. " +
+					"For tokens with which machines join, use the ephemeral resource `clusterd_join_token`.",
 			},
 			secretWO: schema.StringAttribute{
-				Optional:            true,
-				WriteOnly:           true,
-				MarkdownDescription: "Secret of the token, which is `ct_NAME_SECRET`: 40 to 128 random letters and digits, for example from a password generator. Plan, state and cluster store only its hash. Each plan detects a new secret, which replaces the previous one immediately. Required for a new token; an imported token keeps its secret if this is omitted. Requires Terraform 1.11.",
+				Optional:  true,
+				WriteOnly: true,
+				MarkdownDescription: "Secret of the token, which is `ct_NAME_SECRET`: " +
+					"40 to 128 random letters and digits, for example from a password generator. " +
+					"Plan, state and cluster store only its hash. " +
+					"Each plan detects a new secret, which replaces the previous one immediately. " +
+					"Required for a new token; an imported token keeps its secret if this is omitted. " +
+					"Requires Terraform 1.11.",
 			},
-			secretWO + "_version": schema.NumberAttribute{
-				Optional:            true,
-				MarkdownDescription: "Any number. If it is set, the secret is updated only when the number changes. Use it for secrets that differ on every run.",
+			secretWOVersion: schema.NumberAttribute{
+				Optional: true,
+				MarkdownDescription: "Any number. If it is set, the secret is updated only when the number changes. " +
+					"Use it for secrets that differ on every run.",
 			},
 			"hash": schema.StringAttribute{
 				Computed:            true,
@@ -57,7 +63,10 @@ func newToken() resource.Resource {
 	}
 }
 
-const secretWO = "secret_wo"
+const (
+	secretWO        = "secret_wo"
+	secretWOVersion = "secret_wo_version"
+)
 
 // checkUserToken rejects roles of join tokens and invalid secrets.
 func checkUserToken(v hcl.Attributes) (errs []hcl.AttributeError) {
@@ -65,7 +74,8 @@ func checkUserToken(v hcl.Attributes) (errs []hcl.AttributeError) {
 		errs = append(errs, hcl.AttributeError{
 			Path: path.Root("role"),
 			Message: fmt.Sprintf(
-				"must be %s or omitted, got %q; for tokens with which machines join, use the ephemeral resource clusterd_join_token",
+				"must be %s or omitted, got %q; for tokens with which machines join, "+
+					"use the ephemeral resource clusterd_join_token",
 				api.RoleAdmin, role,
 			),
 		})
@@ -85,42 +95,60 @@ type tokenSecret struct{}
 
 // plan keeps the hash if the secret has not changed.
 //
-//nolint:unused // used as a hidden; the linter does not follow it through generics
+//nolint:unused // used as a writeOnlyHandler; the linter does not follow it through generics
 func (tokenSecret) plan(
 	_ context.Context, _ *kindResource[*api.Token], plan, prior, config hcl.Attributes, diags *diag.Diagnostics,
 ) {
-	was, stays := prior.GetString("hash")
-	stays = stays && plan["name"].Equal(prior["name"])
-	if version := secretWO + "_version"; hcl.IsSet(config[version]) && hcl.IsSet(prior[version]) {
-		stays = stays && config[version].Equal(prior[version])
-	} else {
-		secret, known := config.GetString(secretWO)
-		stays = stays && (config[secretWO].IsNull() || known && pki.HashSecret(secret) == was)
-	}
-
-	plan["hash"] = tftypes.NewValue(tftypes.String, tftypes.UnknownValue)
-	if stays {
+	plan["hash"] = hcl.UnknownString()
+	if isSecretKept(plan, prior, config) {
 		plan["hash"] = prior["hash"]
 	} else if config[secretWO].IsNull() {
 		addAttributeError(hcl.AttributeError{Path: path.Root(secretWO), Reason: api.ReasonRequired}, diags)
 	}
 
-	if ends, ok := plan.GetString("expires_at"); ok && prior == nil {
-		if t, err := time.Parse(time.RFC3339, ends); err == nil && !t.After(time.Now()) {
-			addAttributeError(
-				hcl.AttributeError{
-					Path:    path.Root("expires_at"),
-					Message: fmt.Sprintf("must be in the future, got %s", ends),
-				},
-				diags,
-			)
-		}
+	if prior == nil {
+		checkNotExpired(plan, diags)
 	}
+}
+
+// isSecretKept reports whether an existing token keeps its secret.
+func isSecretKept(plan, prior, config hcl.Attributes) bool {
+	hash, exists := prior.GetString("hash")
+	if !exists || !plan["name"].Equal(prior["name"]) {
+		return false
+	}
+
+	if hcl.IsSet(config[secretWOVersion]) && hcl.IsSet(prior[secretWOVersion]) {
+		return config[secretWOVersion].Equal(prior[secretWOVersion])
+	}
+
+	if config[secretWO].IsNull() {
+		return true
+	}
+
+	secret, isKnown := config.GetString(secretWO)
+
+	return isKnown && pki.HashSecret(secret) == hash
+}
+
+// checkNotExpired adds an error if expires_at is in the past. Validation reports invalid times.
+func checkNotExpired(plan hcl.Attributes, diags *diag.Diagnostics) {
+	text, _ := plan.GetString("expires_at")
+
+	expiresAt, err := time.Parse(time.RFC3339, text)
+	if err != nil || expiresAt.After(time.Now()) {
+		return
+	}
+
+	addAttributeError(hcl.AttributeError{
+		Path:    path.Root("expires_at"),
+		Message: "must be in the future, got " + text,
+	}, diags)
 }
 
 // complete adds the hash of the secret.
 //
-//nolint:unused // used as a hidden; the linter does not follow it through generics
+//nolint:unused // used as a writeOnlyHandler; the linter does not follow it through generics
 func (tokenSecret) complete(o *api.Token, plan, _, config hcl.Attributes) {
 	if secret, ok := config.GetString(secretWO); ok && !hcl.IsSet(plan["hash"]) {
 		o.Spec.Hash = pki.HashSecret(secret)

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/path"
 	"github.com/hashicorp/terraform-plugin-framework/resource"
+	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
@@ -38,22 +39,7 @@ func (r *kindResource[O]) validate(config hcl.Attributes) []hcl.AttributeError {
 		r.assumeKept(o)
 	}
 
-	errs := dec.Errors
-	timeouts := &hcl.Decoder{}
-	timeouts.Decode(config["timeouts"], reflect.New(r.getTimeoutsType()).Interface(), path.Root("timeouts"))
-
-	errs = append(errs, timeouts.Errors...)
-	for _, operation := range []string{"create", "update", "delete"} {
-		if s, ok := hcl.GetAttributes(config["timeouts"]).GetString(operation); ok {
-			if _, err := time.ParseDuration(s); err != nil {
-				errs = append(errs, hcl.AttributeError{
-					Path:    path.Root("timeouts").AtName(operation),
-					Message: fmt.Sprintf("must be a duration with a unit, such as 45s or 10m, got %q", s),
-				})
-			}
-		}
-	}
-
+	errs := slices.Concat(dec.Errors, r.checkTimeouts(config["timeouts"]))
 	if r.checkOptions != nil {
 		errs = append(errs, r.checkOptions(config)...)
 	}
@@ -64,6 +50,29 @@ func (r *kindResource[O]) validate(config hcl.Attributes) []hcl.AttributeError {
 		misread := slices.ContainsFunc(dec.Errors, func(x hcl.AttributeError) bool { return isWithin(at, x.Path) })
 		if !misread && !isReadOnly(r, at) && !isUndecided(r, at, dec.Unknown) {
 			errs = append(errs, hcl.AttributeError{Path: at, Message: f.Message, Reason: f.Reason})
+		}
+	}
+
+	return errs
+}
+
+// checkTimeouts returns the errors in the attribute timeouts.
+func (r *kindResource[O]) checkTimeouts(timeouts tftypes.Value) []hcl.AttributeError {
+	var dec hcl.Decoder
+	dec.Decode(timeouts, reflect.New(r.getTimeoutsType()).Interface(), path.Root("timeouts"))
+
+	errs := dec.Errors
+	for _, operation := range []string{"create", "update", "delete"} {
+		text, ok := hcl.GetAttributes(timeouts).GetString(operation)
+		if !ok {
+			continue
+		}
+
+		if _, err := time.ParseDuration(text); err != nil {
+			errs = append(errs, hcl.AttributeError{
+				Path:    path.Root("timeouts").AtName(operation),
+				Message: fmt.Sprintf("must be a duration with a unit, such as 45s or 10m, got %q", text),
+			})
 		}
 	}
 

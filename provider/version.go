@@ -25,69 +25,77 @@ type version struct {
 // has rolled out its new version, or failed. hash returns the version of an object.
 func followVersion[O api.Any](hash func(O) string) func(context.Context, *kindResource[O], O) *failure {
 	return func(ctx context.Context, r *kindResource[O], written O) *failure {
-		m := written.GetMeta()
-		v := version{
-			object:    r.formatObject(m),
-			content:   strings.ToLower(r.kind.Name) + "/" + m.Name,
-			hash:      hash(written),
-			writtenAt: m.WrittenAt,
+		return followApps(ctx, r, written, hash)
+	}
+}
+
+// followApps waits for the rollouts of a written config or secret, one app after the other. It returns
+// the first failure, or else a warning.
+func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O, hash func(O) string) *failure {
+	const process = "the rollouts of its apps"
+
+	m := written.GetMeta()
+	v := version{
+		object:    r.formatObject(m),
+		content:   strings.ToLower(r.kind.Name) + "/" + m.Name,
+		hash:      hash(written),
+		writtenAt: m.WrittenAt,
+	}
+	apps := &appResource{kind: api.Apps, objects: client.Of(r.cluster.client, api.Apps)}
+
+	users, _, err := apps.objects.List(ctx, m.Namespace, nil)
+	if err != nil {
+		return newWatchFailure(capitalize(v.object), process, err)
+	}
+
+	users = slices.DeleteFunc(users, func(a *api.App) bool { return !v.isUsedBy(a) })
+	if len(users) == 0 {
+		return nil
+	}
+
+	stored, isCurrent, err := awaitKeys(ctx, r, written, hash)
+	if err != nil {
+		return newWatchFailure(capitalize(v.object), process, err)
+	}
+
+	versionCtx, done := watchVersion(ctx, r, written, hash)
+	defer done()
+
+	var pending, superseded *failure
+	for _, app := range users {
+		if at := v.findUnusableKey(app, stored); isCurrent && at != "" {
+			pending = v.newRemovedKeyNotice(app, at)
+			continue
 		}
-		apps := &appResource{kind: api.Apps, objects: client.Of(r.cluster.client, api.Apps)}
 
-		all, _, err := apps.objects.List(ctx, m.Namespace, nil)
-		all = slices.DeleteFunc(all, func(a *api.App) bool { return !v.isUsedBy(a) })
-		if err == nil && len(all) == 0 {
-			return nil
-		}
-
-		var stored api.ContentCandidate
-		current := false
-		if err == nil {
-			stored, current, err = awaitKeys(ctx, r, written, hash)
-		}
-
-		if err != nil {
-			return newWatchFailure(capitalize(v.object), "the rollouts of its apps", err)
-		}
-
-		versionCtx, done := watchVersion(ctx, r, written, hash)
-		defer done()
-
-		var pending, superseded *failure
-		for _, app := range all {
-			if at := v.findUnusableKey(app, stored); current && at != "" {
-				// This is only a warning, because the same apply may change the app next.
-				pending = &failure{
-					pending: true,
-					summary: fmt.Sprintf("%s: app %s needs a key that was removed",
-						capitalize(v.object), formatID(&app.Meta)),
-					detail: fmt.Sprintf(
-						"The pods of the app use the previous version until the app is changed. If this apply does not change it, add the key again, or correct %s of the app.",
-						at,
-					),
-				}
-				continue
+		f := v.followApp(versionCtx, apps, app)
+		switch {
+		case f == nil:
+		case f.awaitsPromotion:
+			pending = f // a user has to promote it; continue with the other apps
+		case f.superseded:
+			superseded = explainSuperseded(ctx, r, app, m) // the failure of another app comes first
+		default:
+			if f.reverted {
+				now, err := r.objects.Get(ctx, m.Namespace, m.Name)
+				f.reverted = err == nil && hash(now) != v.hash
 			}
 
-			f := v.followApp(versionCtx, apps, app)
-			switch {
-			case f == nil:
-			case f.awaitsPromotion:
-				pending = f // a user has to promote it; continue with the other apps
-			case f.superseded:
-				// report the failure of another app first, if there is one
-				superseded = explainSuperseded(ctx, r, app, m)
-			default:
-				if f.reverted {
-					now, err := r.objects.Get(ctx, m.Namespace, m.Name)
-					f.reverted = err == nil && hash(now) != v.hash
-				}
-
-				return f
-			}
+			return f
 		}
+	}
 
-		return cmp.Or(superseded, pending)
+	return cmp.Or(superseded, pending)
+}
+
+// newRemovedKeyNotice returns the notice that the attribute at of an app refers to a key that the version
+// lacks. It is only a warning, because the same apply may change the app next.
+func (v version) newRemovedKeyNotice(app *api.App, at string) *failure {
+	return &failure{
+		pending: true,
+		summary: fmt.Sprintf("%s: app %s needs a key that was removed", capitalize(v.object), formatID(&app.Meta)),
+		detail: "The pods of the app use the previous version until the app is changed. " +
+			"If this apply does not change it, add the key again, or correct " + at + " of the app.",
 	}
 }
 
@@ -111,7 +119,10 @@ func watchVersion[O api.Any](
 		}
 	}()
 
-	return current, func() { end(nil); <-watched }
+	return current, func() {
+		end(nil)
+		<-watched
+	}
 }
 
 // explainSuperseded returns who wrote the newer version.
@@ -122,7 +133,8 @@ func explainSuperseded[O api.Any](ctx context.Context, r *kindResource[O], app *
 		detail:     "It was deleted before app " + formatID(&app.Meta) + " rolled this version out.",
 	}
 	if now, err := r.objects.Get(ctx, m.Namespace, m.Name); err == nil {
-		f.detail = fmt.Sprintf("%s wrote another version at %s, before app %s had rolled this one out. The app uses the newer one. Plan again to see the current state.",
+		f.detail = fmt.Sprintf("%s wrote another version at %s, before app %s had rolled this one out. "+
+			"The app uses the newer one. Plan again to see the current state.",
 			now.GetMeta().WrittenBy, formatTime(now.GetMeta().WrittenAt), formatID(&app.Meta))
 	}
 
@@ -175,12 +187,15 @@ func (v version) followApp(ctx context.Context, apps *appResource, app *api.App)
 	last, f := awaitEnd(ctx, apps, app, process[*api.App]{
 		name:     "the rollout of " + v.object,
 		progress: formatProgress,
-		hasEnded: func(now *api.App) bool { ended, _ := v.findOutcome(now); return ended || !v.isUsedBy(now) },
-		advice:   "To wait longer, increase timeouts.",
+		hasEnded: func(now *api.App) bool {
+			ended, _ := v.findOutcome(now)
+			return ended || !v.isUsedBy(now)
+		},
+		advice: "To wait longer, increase timeouts.",
 	})
 	if f != nil && errors.Is(context.Cause(ctx), errSuperseded) {
-		ctx, done := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
-		defer done()
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
+		defer cancel()
 
 		now, err := apps.objects.Get(ctx, app.Meta.Namespace, app.Meta.Name)
 		if err != nil {

@@ -16,8 +16,9 @@ import (
 
 // failure describes why an object does not run as declared.
 type failure struct {
-	object          api.Ref // for commands that show more; may be empty
-	summary, detail string
+	object  api.Ref // for commands that show more; may be empty
+	summary string
+	detail  string
 	// deleted means that the object no longer exists.
 	deleted bool
 	// reverted means that the cluster has restored the previous declaration.
@@ -101,8 +102,8 @@ type process[O api.Any] struct {
 func awaitEnd[O api.Any](ctx context.Context, r *kindResource[O], o O, p process[O]) (last O, f *failure) {
 	last = o
 	logged := ""
-
 	deleted := false
+
 	err := r.watch(ctx, o, func(now O) bool {
 		deleted = now.IsNil() || now.GetMeta().UID != o.GetMeta().UID || now.GetMeta().IsDeleting()
 		if deleted {
@@ -110,13 +111,14 @@ func awaitEnd[O api.Any](ctx context.Context, r *kindResource[O], o O, p process
 		}
 
 		last = now
-		if s := p.progress(now); s != logged {
-			tflog.Info(ctx, "waiting for "+r.formatObject(o.GetMeta()), map[string]any{"progress": s})
-			logged = s
+		if progress := p.progress(now); progress != logged {
+			tflog.Info(ctx, "waiting for "+r.formatObject(o.GetMeta()), map[string]any{"progress": progress})
+			logged = progress
 		}
 
 		return p.hasEnded(now)
 	})
+
 	object := capitalize(r.formatObject(o.GetMeta()))
 	switch {
 	case deleted:
@@ -134,7 +136,7 @@ func awaitEnd[O api.Any](ctx context.Context, r *kindResource[O], o O, p process
 	case err != nil:
 		f = newWatchFailure(object, p.name, err)
 		f.object = r.getRef(o.GetMeta())
-		f.detail = f.detail + " Last known state: " + p.progress(last) + "."
+		f.detail += " Last known state: " + p.progress(last) + "."
 	}
 
 	return last, f

@@ -47,7 +47,7 @@ func reduceCPUTime() {
 
 	for _, subsystem := range []string{"TF_LOG_SDK", "TF_LOG_SDK_FRAMEWORK", "TF_LOG_SDK_PROTO"} {
 		if os.Getenv(subsystem) == "" {
-			os.Setenv(subsystem, "OFF")
+			_ = os.Setenv(subsystem, "OFF") // a failure only costs time
 		}
 	}
 }

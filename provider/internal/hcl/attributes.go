@@ -28,7 +28,13 @@ func IsSet(v tftypes.Value) bool { return v.Type() != nil && v.IsKnown() && !v.I
 
 // GetString returns a string attribute. ok is false if it is null or unknown.
 func (a Attributes) GetString(name string) (s string, ok bool) {
-	return s, IsSet(a[name]) && a[name].As(&s) == nil
+	if !IsSet(a[name]) {
+		return "", false
+	}
+
+	err := a[name].As(&s)
+
+	return s, err == nil
 }
 
 // GetBool returns a bool attribute, or unset if it is null or unknown.
@@ -53,6 +59,12 @@ func (a Attributes) GetInt(name string, unset int) int {
 
 // NewString returns a string value.
 func NewString(s string) tftypes.Value { return tftypes.NewValue(tftypes.String, s) }
+
+// NullString returns a string value that is null.
+func NullString() tftypes.Value { return tftypes.NewValue(tftypes.String, nil) }
+
+// UnknownString returns a string value that is known only after apply.
+func UnknownString() tftypes.Value { return tftypes.NewValue(tftypes.String, tftypes.UnknownValue) }
 
 // newObject returns an object with the given attributes.
 func newObject(a Attributes) tftypes.Value {

@@ -73,17 +73,7 @@ func (d *Decoder) decode(v tftypes.Value, dst reflect.Value, at path.Path) {
 	case reflect.String, reflect.Bool, reflect.Int:
 		d.decodeScalar(v, dst, at)
 	case reflect.Slice:
-		var list []tftypes.Value
-		if v.As(&list) != nil {
-			d.addError(at, "must be a list")
-			return
-		}
-
-		dst.Set(reflect.MakeSlice(dst.Type(), len(list), len(list)))
-
-		for i, e := range list {
-			d.decode(e, dst.Index(i), at.AtListIndex(i))
-		}
+		d.decodeList(v, dst, at)
 	case reflect.Map:
 		d.decodeMap(v, dst, at)
 	case reflect.Struct:
@@ -115,19 +105,8 @@ func (d *Decoder) decodeTime(v tftypes.Value, dst reflect.Value, at path.Path) {
 
 // decodeScalar converts between strings, numbers and bools as HCL does: 80 equals "80".
 func (d *Decoder) decodeScalar(v tftypes.Value, dst reflect.Value, at path.Path) {
-	var (
-		s    string
-		b    bool
-		n    big.Float
-		kind = v.Type()
-	)
-	switch {
-	case kind.Is(tftypes.String) && v.As(&s) == nil:
-	case kind.Is(tftypes.Bool) && v.As(&b) == nil:
-		s = strconv.FormatBool(b)
-	case kind.Is(tftypes.Number) && v.As(&n) == nil:
-		s = n.Text('f', -1)
-	case dst.Kind() == reflect.String:
+	s, isScalar := formatScalar(v)
+	if !isScalar && dst.Kind() == reflect.String {
 		d.addError(at, "must be a string")
 		return
 	}
@@ -149,6 +128,41 @@ func (d *Decoder) decodeScalar(v tftypes.Value, dst reflect.Value, at path.Path)
 		}
 
 		dst.SetInt(int64(i))
+	}
+}
+
+// formatScalar returns a string, bool or number as text. ok is false for other types.
+func formatScalar(v tftypes.Value) (text string, ok bool) {
+	switch {
+	case v.Type().Is(tftypes.String):
+		err := v.As(&text)
+		return text, err == nil
+	case v.Type().Is(tftypes.Bool):
+		var b bool
+		err := v.As(&b)
+
+		return strconv.FormatBool(b), err == nil
+	case v.Type().Is(tftypes.Number):
+		var n big.Float
+		err := v.As(&n)
+
+		return n.Text('f', -1), err == nil
+	}
+
+	return "", false
+}
+
+func (d *Decoder) decodeList(v tftypes.Value, dst reflect.Value, at path.Path) {
+	var elems []tftypes.Value
+	if err := v.As(&elems); err != nil {
+		d.addError(at, "must be a list")
+		return
+	}
+
+	dst.Set(reflect.MakeSlice(dst.Type(), len(elems), len(elems)))
+
+	for i, elem := range elems {
+		d.decode(elem, dst.Index(i), at.AtListIndex(i))
 	}
 }
 

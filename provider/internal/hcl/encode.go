@@ -21,9 +21,12 @@ func EncodeFields(src any, types map[string]tftypes.Type, prior Attributes) Attr
 func encodeFields(src reflect.Value, types map[string]tftypes.Type, prior Attributes) Attributes {
 	out := Attributes{}
 	for _, f := range listFields(src.Type()) {
-		switch v := src.FieldByIndex(f.index); {
+		v := src.FieldByIndex(f.index)
+		isEmptyKept := f.keepsEmpty && !v.IsNil()
+
+		switch {
 		case types[f.name] == nil: // write-only, or an attribute with another name
-		case f.omitEmpty && (!f.keepsEmpty || v.IsNil()):
+		case f.omitEmpty && !isEmptyKept:
 			out[f.name] = encodeOptional(v, types[f.name], prior[f.name])
 		case isEquivalent(prior[f.name], v):
 			out[f.name] = prior[f.name]
@@ -73,10 +76,10 @@ func isEqualJSON(a, b reflect.Value) bool {
 		return true
 	}
 
-	x, err1 := json.Marshal(a.Interface())
-	y, err2 := json.Marshal(b.Interface())
+	jsonA, errA := json.Marshal(a.Interface())
+	jsonB, errB := json.Marshal(b.Interface())
 
-	return err1 == nil && err2 == nil && bytes.Equal(x, y)
+	return errA == nil && errB == nil && bytes.Equal(jsonA, jsonB)
 }
 
 // encode converts an API value to type t. If t is dynamic, the result has the type that HCL
@@ -111,21 +114,26 @@ func encode(src reflect.Value, t tftypes.Type) tftypes.Value {
 	case reflect.Map:
 		return encodeMap(src, t)
 	case reflect.Struct:
-		if o, ok := t.(tftypes.Object); ok {
-			return tftypes.NewValue(t, map[string]tftypes.Value(encodeFields(src, o.AttributeTypes, nil)))
-		}
-
-		elems := Attributes{}
-		for _, f := range listFields(src.Type()) {
-			if v := src.FieldByIndex(f.index); !f.isOmitted(v) {
-				elems[f.name] = encode(v, t)
-			}
-		}
-
-		return newObject(elems)
+		return encodeStruct(src, t)
 	}
 
 	panic("encode: unsupported type " + src.Type().String()) // BuildAttributes rejects such a field first
+}
+
+// encodeStruct converts a struct to type t. A dynamic object has only the fields that JSON has.
+func encodeStruct(src reflect.Value, t tftypes.Type) tftypes.Value {
+	if object, ok := t.(tftypes.Object); ok {
+		return tftypes.NewValue(t, map[string]tftypes.Value(encodeFields(src, object.AttributeTypes, nil)))
+	}
+
+	elems := Attributes{}
+	for _, f := range listFields(src.Type()) {
+		if v := src.FieldByIndex(f.index); !f.isOmitted(v) {
+			elems[f.name] = encode(v, t)
+		}
+	}
+
+	return newObject(elems)
 }
 
 // encodeMap converts a map of strings to a map, and a map of structs to type t.

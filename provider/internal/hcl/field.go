@@ -44,15 +44,15 @@ func listFields(t reflect.Type) []field {
 			continue
 		}
 
-		sparse := strings.Contains(options, "omit")
+		omitEmpty := strings.Contains(options, "omit")
 		out = append(out, field{
 			name:       name,
 			index:      f.Index,
 			goType:     f.Type,
-			omitEmpty:  sparse,
+			omitEmpty:  omitEmpty,
 			keepsEmpty: options == "omitzero" && f.Type.Kind() == reflect.Slice,
 			doc:        describeField(f.Tag),
-			required:   !sparse || f.Tag.Get("required") == "true",
+			required:   !omitEmpty || f.Tag.Get("required") == "true",
 		})
 	}
 
@@ -64,7 +64,11 @@ func listFields(t reflect.Type) []field {
 // describeField returns the documentation of a field with its allowed values and default.
 func describeField(tag reflect.StructTag) string {
 	doc := tag.Get("doc")
-	if enum := tag.Get("enum"); enum != "" && !strings.Contains(doc, enum[:strings.IndexByte(enum+",", ',')]) {
+	enum := tag.Get("enum")
+
+	// A doc that names the first value explains all of them.
+	firstValue, _, _ := strings.Cut(enum, ",")
+	if enum != "" && !strings.Contains(doc, firstValue) {
 		doc += " One of `" + strings.ReplaceAll(enum, ",", "`, `") + "`."
 	}
 

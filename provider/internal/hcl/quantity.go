@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/path"
+	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -32,24 +33,31 @@ var quantityParsers = map[reflect.Type]func(string) (int64, error){
 // the same. Writing 0.5 instead of 500m, or 1m instead of 60s, must not start a rollout.
 func KeepEquivalentQuantities(spec reflect.Type, plan, prior Attributes) {
 	for _, f := range listFields(spec) {
-		was := &Decoder{}
-		will := &Decoder{}
-		a := reflect.New(f.goType).Elem()
-		b := reflect.New(f.goType).Elem()
-		was.decode(prior[f.name], a, path.Empty())
-		will.decode(plan[f.name], b, path.Empty())
-
-		if len(was.Errors)+len(will.Errors)+len(will.Unknown) > 0 || !IsSet(prior[f.name]) || !IsSet(plan[f.name]) {
+		previous, ok := decodeNormalized(prior[f.name], f.goType)
+		if !ok {
 			continue
 		}
 
-		normalizeQuantities(a)
-		normalizeQuantities(b)
-
-		if isEqualJSON(a, b) {
+		planned, ok := decodeNormalized(plan[f.name], f.goType)
+		if ok && isEqualJSON(previous, planned) {
 			plan[f.name] = prior[f.name]
 		}
 	}
+}
+
+// decodeNormalized returns v as a value of type t, with all quantities in the same notation. ok is false
+// if v is null, invalid or not fully known.
+func decodeNormalized(v tftypes.Value, t reflect.Type) (decoded reflect.Value, ok bool) {
+	if !IsSet(v) {
+		return reflect.Value{}, false
+	}
+
+	var d Decoder
+	decoded = reflect.New(t).Elem()
+	d.decode(v, decoded, path.Empty())
+	normalizeQuantities(decoded)
+
+	return decoded, len(d.Errors) == 0 && len(d.Unknown) == 0
 }
 
 // normalizeQuantities rewrites all quantities in v in the same notation.

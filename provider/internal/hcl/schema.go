@@ -82,7 +82,11 @@ func indirect(t reflect.Type) reflect.Type {
 
 // isNested reports whether t is an object or a map of objects.
 func isNested(t reflect.Type) bool {
-	return t.Kind() == reflect.Struct || t.Kind() == reflect.Map && t.Elem().Kind() == reflect.Struct
+	if t.Kind() == reflect.Map {
+		t = t.Elem()
+	}
+
+	return t.Kind() == reflect.Struct
 }
 
 // DescribeKeys returns the documentation of an object's keys, or of the keys of a map's
@@ -91,12 +95,11 @@ func DescribeKeys(t reflect.Type) string { return describeKeys(t, 1) }
 
 func describeKeys(t reflect.Type, depth int) string {
 	var b strings.Builder
-	b.WriteString("An object of:")
-
 	if t.Kind() == reflect.Map {
-		b.Reset()
 		b.WriteString("A map of objects of:")
 		t = t.Elem()
+	} else {
+		b.WriteString("An object of:")
 	}
 
 	for _, f := range listFields(t) {

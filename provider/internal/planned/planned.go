@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Changes are the changes of one run. The zero value has none. It is safe for concurrent use.
@@ -56,6 +57,7 @@ func (c *Changes) BeginRequest() (end func()) {
 func (c *Changes) addRequests(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.requests += n
 	c.lastActive = time.Now()
 }
@@ -116,7 +118,8 @@ func (c *Changes) AwaitWarningResolved(ctx context.Context, w api.PlanWarning) b
 	}
 
 	return c.AwaitBeforeWarning(ctx, func() bool {
-		return c.isWritten(w.Requires) || w.Reason == api.WarnNoRoom && c.freesResources.Load()
+		getsRoom := w.Reason == api.WarnNoRoom && c.freesResources.Load()
+		return getsRoom || c.isWritten(w.Requires)
 	})
 }
 
@@ -135,7 +138,8 @@ func IsNetworkRejection(err error) bool {
 // object of a kind because of the network's settings.
 func (c *Changes) AwaitNetworkChange(ctx context.Context, kind string) bool {
 	return c.AwaitBeforeError(ctx, func() bool {
-		return c.isWritten(api.NetworkRef) && kind != api.Networks.Name || c.deletesService.Load()
+		changesNetwork := kind != api.Networks.Name && c.isWritten(api.NetworkRef)
+		return changesNetwork || c.deletesService.Load()
 	})
 }
 
@@ -162,14 +166,17 @@ func (c *Changes) await(ctx context.Context, l limits, isResolved func() bool) b
 	defer c.waiting.Add(-1)
 
 	for !isResolved() {
-		if c.hasFailed.Load() || !c.updateLastIdle(l.idle).Before(began) || time.Since(began) >= l.total {
+		if c.hasFailed.Load() {
 			return false
 		}
 
-		select {
-		case <-ctx.Done():
+		lastIdle := c.updateLastIdle(l.idle)
+		if !lastIdle.Before(began) || time.Since(began) >= l.total {
 			return false
-		case <-time.After(pollInterval):
+		}
+
+		if err := wait.Sleep(ctx, pollInterval); err != nil {
+			return false
 		}
 	}
 

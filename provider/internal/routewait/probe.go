@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
+	"encoding/hex"
 	"fmt"
 	"net"
 	"slices"
@@ -25,11 +26,11 @@ var reservedDomains = []string{
 
 // probeRoute connects to the hosts of a healthy route like a client, and returns what is wrong, or "".
 // That is only a warning, because Terraform may run in another network than the clients.
-func probeRoute(ctx context.Context, c *client.Client, x api.Explanation) string {
+func probeRoute(ctx context.Context, c *client.Client, explanation api.Explanation) string {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
-	route, err := client.Of(c, api.Routes).Get(ctx, x.Ref.Namespace, x.Ref.Name)
+	route, err := client.Of(c, api.Routes).Get(ctx, explanation.Ref.Namespace, explanation.Ref.Name)
 	if err != nil {
 		return fmt.Sprintf("DNS for the hosts was not checked: %s.", err)
 	}
@@ -42,8 +43,7 @@ func probeRoute(ctx context.Context, c *client.Client, x api.Explanation) string
 	errs := make([]error, len(route.Spec.Hosts))
 	var wg sync.WaitGroup
 	for i, host := range route.Spec.Hosts {
-		if host[0] != '*' &&
-			!slices.ContainsFunc(reservedDomains, func(d string) bool { return strings.HasSuffix("."+host, d) }) {
+		if shouldResolve(host) {
 			wg.Go(func() { errs[i] = probeHost(ctx, host, port, route.Status.Certificate) })
 		}
 	}
@@ -52,10 +52,19 @@ func probeRoute(ctx context.Context, c *client.Client, x api.Explanation) string
 
 	if err := cmp.Or(errs...); err != nil {
 		return fmt.Sprintf("From this machine, %s. Check the DNS record and the firewall. The cluster %s.",
-			err, x.Summary)
+			err, explanation.Summary)
 	}
 
 	return ""
+}
+
+// shouldResolve reports whether a host needs a DNS record: it is neither a wildcard nor in a reserved domain.
+func shouldResolve(host string) bool {
+	isReserved := slices.ContainsFunc(reservedDomains, func(domain string) bool {
+		return strings.HasSuffix("."+host, domain)
+	})
+
+	return !isReserved && !strings.HasPrefix(host, "*")
 }
 
 // probeHost checks that a host accepts connections, and that it presents want, unless that is nil.
@@ -77,12 +86,22 @@ func probeHost(ctx context.Context, host, port string, want *api.Certificate) er
 		return nil
 	}
 
-	// the fingerprint is compared instead
-	secure := tls.Client(conn, &tls.Config{ServerName: host, InsecureSkipVerify: true})
-	if secure.HandshakeContext(ctx) != nil ||
-		fmt.Sprintf("%x", sha256.Sum256(secure.ConnectionState().PeerCertificates[0].Raw)) != want.Fingerprint {
+	if fingerprint, err := readFingerprint(ctx, conn, host); err != nil || fingerprint != want.Fingerprint {
 		return fmt.Errorf("%s, where a server without the route's certificate answers", resolves)
 	}
 
 	return nil
+}
+
+// readFingerprint returns the SHA-256 of the certificate that a server presents for a host. It does not
+// verify the certificate, because the caller compares it with the route's.
+func readFingerprint(ctx context.Context, conn net.Conn, host string) (string, error) {
+	secure := tls.Client(conn, &tls.Config{ServerName: host, InsecureSkipVerify: true})
+	if err := secure.HandshakeContext(ctx); err != nil {
+		return "", err
+	}
+
+	sum := sha256.Sum256(secure.ConnectionState().PeerCertificates[0].Raw)
+
+	return hex.EncodeToString(sum[:]), nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -25,12 +26,7 @@ const (
 
 // pause sleeps between two polls of a wait, longer as the wait goes on.
 func pause(ctx context.Context, began time.Time) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(min(50*time.Millisecond+time.Since(began)/10, 2*time.Second)):
-		return nil
-	}
+	return wait.Sleep(ctx, min(50*time.Millisecond+time.Since(began)/10, 2*time.Second))
 }
 
 // AwaitHosts waits for a moment while a host of route belongs to another route. Terraform does not
@@ -38,11 +34,20 @@ func pause(ctx context.Context, began time.Time) error {
 func AwaitHosts(ctx context.Context, routes *client.Kind[*api.Route], route *api.Route) {
 	for began := time.Now(); time.Since(began) < parallelWait; {
 		_, err := routes.DryRun(ctx, route)
-		e, ok := errors.AsType[*api.Error](err)
-		if !ok || e.Code != api.Conflict || len(e.Fields) == 0 || pause(ctx, began) != nil {
+		if !isHostConflict(err) {
+			return
+		}
+
+		if err := pause(ctx, began); err != nil {
 			return
 		}
 	}
+}
+
+// isHostConflict reports whether the cluster rejected a route because another one has one of its hosts.
+func isHostConflict(err error) bool {
+	e, ok := errors.AsType[*api.Error](err)
+	return ok && e.Code == api.Conflict && len(e.Fields) > 0
 }
 
 // Result is the state of a route at the end of a wait.
@@ -57,14 +62,20 @@ func Await(
 	ctx context.Context, c *client.Client, route *api.Route, outages *client.Backoff,
 ) (result Result, err error) {
 	namespace := route.Meta.Namespace
-
 	name := route.Meta.Name
-	var state string
-	var waitsForEdges bool
-	for began, since := time.Now(), time.Now(); err == nil; {
+	whyPath := client.Path(api.Routes.Info(), namespace, name) + "/why"
+	began := time.Now()
+
+	var (
+		state         string
+		waitsForEdges bool
+		since         = began // when one of the two last changed
+	)
+
+	for err == nil {
 		var x api.Explanation
 
-		err = c.Call(ctx, http.MethodGet, client.Path(api.Routes.Info(), namespace, name)+"/why", nil, nil, &x)
+		err = c.Call(ctx, http.MethodGet, whyPath, nil, nil, &x)
 		if err != nil {
 			err = outages.Wait(ctx, err)
 			continue
@@ -85,10 +96,8 @@ func Await(
 
 		switch {
 		case state == api.StateHealthy:
-			return Result{
-				Answers:  true,
-				Problems: strings.TrimSpace(result.Problems + "\n\n" + probeRoute(ctx, c, x)),
-			}, nil
+			warning := probeRoute(ctx, c, x)
+			return Result{Answers: true, Problems: strings.TrimSpace(result.Problems + "\n\n" + warning)}, nil
 		case state == api.StateFailing, state == api.StateWaiting && time.Since(since) >= parallelWait:
 			return result, nil
 		case waitsForEdges && time.Since(since) >= edgeWait:
