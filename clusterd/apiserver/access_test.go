@@ -164,6 +164,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 		w := &deadlineRecorder{ResponseRecorder: httptest.NewRecorder()}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		r := httptest.NewRequest("POST", "/v1/join", &slowBody{w: w, ctx: ctx}).WithContext(ctx)
 		began := time.Now()
 		s.ServeHTTP(w, r)
@@ -180,7 +181,10 @@ type deadlineRecorder struct {
 	until time.Time
 }
 
-func (d *deadlineRecorder) SetReadDeadline(t time.Time) error { d.until = t; return nil }
+func (d *deadlineRecorder) SetReadDeadline(t time.Time) error {
+	d.until = t
+	return nil
+}
 
 // slowBody returns one byte per second, until the read deadline of w.
 type slowBody struct {

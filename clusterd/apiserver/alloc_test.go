@@ -7,23 +7,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
-
-func newService(name string, nodePort int) *api.Service {
-	p := api.ServicePort{Port: 80}
-	if nodePort != 0 {
-		p.NodePort = &nodePort
-	}
-
-	return &api.Service{
-		Meta: api.Meta{Namespace: "default", Name: name},
-		Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": p}},
-	}
-}
 
 // allocationKeys returns the keys of all allocated addresses, ports and subnets.
 func allocationKeys(s *Server) (keys []string) {
@@ -52,7 +41,7 @@ func TestServiceAddresses(t *testing.T) {
 		e, ok := errors.AsType[*api.Error](err)
 		if !ok || e.Code != api.Conflict || e.Fields[0].Path != "spec.ports.http.node_port" ||
 			!strings.Contains(e.Message, "node port 30080/tcp is used by service/default/web") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want a conflict at the node port that names service web", err)
 		}
 
 		// The same port number is free for another protocol.
@@ -73,11 +62,7 @@ func TestServiceAddresses(t *testing.T) {
 		must(services.Create(ctx, fixed))(t)
 		fixed.Meta.Name = "fixed2"
 		_, err = services.Create(ctx, fixed)
-		wantCode(t, err, api.Conflict)
-
-		if !strings.Contains(err.Error(), "service/default/fixed") {
-			t.Error(err)
-		}
+		wantError(t, err, api.Conflict, "service/default/fixed")
 
 		fixed.Spec.IP = "10.97.0.5"
 		_, err = services.Create(ctx, fixed)
@@ -238,31 +223,32 @@ func TestSubnetsInOrder(t *testing.T) {
 }
 
 func TestPodRangeExhausted(t *testing.T) {
-	s, err := Open(t.Context(), Config{PodsCIDR: "10.0.0.0/23"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-	go s.Run(t.Context())
+	synctest.Test(t, func(t *testing.T) {
+		s, stop := run(t, Config{PodsCIDR: "10.0.0.0/23"})
+		defer s.Close()
+		defer stop()
 
-	c := client.InProcess(s.InProcess(system))
-	for i, want := range []bool{true, true, false} {
-		_, err := client.Of(c, api.Nodes).Create(t.Context(), &api.Node{Meta: api.Meta{Name: fmt.Sprint("w", i)}})
-		if (err == nil) != want {
-			t.Errorf("node %d: %v", i, err)
-		}
+		nodes := client.Of(client.InProcess(s.InProcess(system)), api.Nodes)
+		must(nodes.Create(t.Context(), &api.Node{Meta: api.Meta{Name: "w0"}}))(t)
+		must(nodes.Create(t.Context(), &api.Node{Meta: api.Meta{Name: "w1"}}))(t)
 
-		if err != nil && !strings.Contains(err.Error(), "the pod range 10.0.0.0/23 has no free /24") {
-			t.Error(err)
-		}
-	}
+		_, err := nodes.Create(t.Context(), &api.Node{Meta: api.Meta{Name: "w2"}})
+		wantError(t, err, api.Conflict, "the pod range 10.0.0.0/23 has no free /24")
+	})
+}
 
-	for _, bad := range []Config{
-		{PodsCIDR: "10.0.0.0/25"}, {PodsCIDR: "x"}, {PodsCIDR: "10.96.0.0/12"}, {ServicesCIDR: "10.96.0.1/16"},
-		{ServicesCIDR: "fd00::/64"},
+func TestInvalidRanges(t *testing.T) {
+	for name, cfg := range map[string]Config{
+		"smaller than a subnet": {PodsCIDR: "10.0.0.0/25"},
+		"not a network":         {PodsCIDR: "x"},
+		"overlaps the services": {PodsCIDR: "10.96.0.0/12"},
+		"host bits":             {ServicesCIDR: "10.96.0.1/16"},
+		"IPv6":                  {ServicesCIDR: "fd00::/64"},
 	} {
-		if _, err := Open(t.Context(), bad); err == nil {
-			t.Errorf("Open accepted the ranges %q and %q", bad.PodsCIDR, bad.ServicesCIDR)
-		}
+		t.Run(name, func(t *testing.T) {
+			if _, err := Open(t.Context(), cfg); err == nil {
+				t.Errorf("Open accepted the ranges %q and %q, want an error", cfg.PodsCIDR, cfg.ServicesCIDR)
+			}
+		})
 	}
 }

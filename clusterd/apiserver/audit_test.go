@@ -24,6 +24,7 @@ type testAuditor struct {
 func (a *testAuditor) Record(e AuditEntry) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	a.entries = append(a.entries, e)
 }
 
@@ -108,7 +109,8 @@ func TestAudit(t *testing.T) {
 				"user:ann write App/default/b1 done 0\nuser:ann delete Service/default/none done 0\n",
 			},
 			{ann, "POST", "/v1/batch", `{"writes":[{"put":"` + secret + `"}]}`, "user:ann write // failed 400\n"},
-			{ann, "POST", "/v1/snapshot?dry_run=true", `{}`, "user:ann snapshot // failed 409\n"}, // this route has no dry run
+			// This route has no dry run.
+			{ann, "POST", "/v1/snapshot?dry_run=true", `{}`, "user:ann snapshot // failed 409\n"},
 			{
 				ann,
 				"POST",
@@ -185,10 +187,8 @@ func TestAuditLimitsEntries(t *testing.T) {
 		auditor := &testAuditor{}
 		s.cfg.Audit = auditor
 		long := strings.Repeat("x", 1<<16)
-		call(
-			s, state.Identity{Role: state.RoleNode, Name: "w1"}, "PUT", "/v1/namespaces/"+long+"/apps/"+long, "",
-			"User-Agent", long, api.HeaderRequestID, long,
-		)
+		call(s, state.Identity{Role: state.RoleNode, Name: "w1"}, "PUT", "/v1/namespaces/"+long+"/apps/"+long, "",
+			"User-Agent", long, api.HeaderRequestID, long)
 
 		if _, whole := auditor.take(); len(whole) == 0 || len(whole) > 2000 {
 			t.Errorf("the entry has %d bytes, want 1 to 2000", len(whole))

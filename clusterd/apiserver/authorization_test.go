@@ -303,7 +303,8 @@ func TestAuthorizationTable(t *testing.T) {
 					t.Error(w)
 				}
 
-				if allowed == 0 || denied == 0 && name != "everything" {
+				lacksDenials := denied == 0 && name != "everything"
+				if allowed == 0 || lacksDenials {
 					t.Errorf("%d attempts are allowed and %d are denied, want some of each", allowed, denied)
 				}
 			})
@@ -325,9 +326,8 @@ func TestRandomRoles(t *testing.T) {
 		for range rapid.IntRange(1, 3).Draw(t, "rules") {
 			rules = append(rules, api.Rule{
 				Namespaces: draw(t, "namespaces", 0, "shop", "other", "*"),
-				Kinds: draw(
-					t, "kinds", 1, "apps", "pods", "secrets", "namespaces", "nodes", "tokens", "images", "*",
-				),
+				Kinds: draw(t, "kinds", 1,
+					"apps", "pods", "secrets", "namespaces", "nodes", "tokens", "images", "*"),
 				Verbs: draw(
 					t, "verbs", 1, "read", "plan", "write", "delete", "status", "logs", "exec", "move", "load", "*",
 				),

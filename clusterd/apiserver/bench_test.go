@@ -3,12 +3,9 @@ package apiserver
 import (
 	"context"
 	"fmt"
-	"runtime"
-	"sync"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
@@ -125,7 +122,15 @@ func BenchmarkWatchFanOut(b *testing.B) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
-	defer func() { cancel(); <-done; s.Close() }()
+	defer func() {
+		cancel()
+
+		if err := <-done; err != nil {
+			b.Error(err)
+		}
+
+		s.Close()
+	}()
 
 	c := client.InProcess(s.InProcess(system))
 	pod := &api.Pod{Meta: api.Meta{Namespace: "default", Name: "p"}}
@@ -140,11 +145,11 @@ func BenchmarkWatchFanOut(b *testing.B) {
 	}
 
 	watch := func(field, value string) *state.Watcher {
-		w, ok := s.cache.Watch(
-			state.Selector{Kind: state.Pods, Fields: map[string]string{field: value}}, snap.Revision, state.RareBookmarks,
-		)
+		selector := state.Selector{Kind: state.Pods, Fields: map[string]string{field: value}}
+
+		w, ok := s.cache.Watch(selector, snap.Revision, state.RareBookmarks)
 		if !ok {
-			b.Fatal("gone")
+			b.Fatal("the watch did not start")
 		}
 
 		return w
@@ -152,7 +157,8 @@ func BenchmarkWatchFanOut(b *testing.B) {
 
 	var interested []*state.Watcher
 	for range 100 {
-		w, _ := s.cache.Watch(state.Selector{Kind: state.Pods, Namespace: "default"}, snap.Revision, state.RareBookmarks)
+		selector := state.Selector{Kind: state.Pods, Namespace: "default"}
+		w, _ := s.cache.Watch(selector, snap.Revision, state.RareBookmarks)
 		interested = append(interested, w)
 	}
 
@@ -171,63 +177,6 @@ func BenchmarkWatchFanOut(b *testing.B) {
 			w.Take()
 		}
 	}
-}
-
-// BenchmarkColdCache loads 10,000 pods as a server does when it starts.
-func BenchmarkColdCache(b *testing.B) {
-	s, err := Open(b.Context(), Config{})
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer s.Close()
-
-	p := &api.Pod{
-		Kind: "Pod",
-		Meta: api.Meta{Namespace: "default", UID: api.NewUID(), Labels: map[string]string{"app": "web"}},
-	}
-	p.Spec.Container = benchApp(1).Spec.Container
-	p.Status = api.PodStatus{
-		Phase:      api.PhaseRunning,
-		IP:         "10.244.3.7",
-		Containers: map[string]api.ContainerStatus{"main": {State: "running", Image: "sha256:0123456789abcdef"}},
-	}
-	for i := range 10_000 {
-		p.Meta.Name = fmt.Sprintf("web-%05d", i)
-		p.Spec.Node = fmt.Sprint("w", i%100)
-
-		put := store.Txn{Then: []store.Op{store.Put(state.Pods.Key("default", p.Meta.Name), state.Marshal(p))}}
-		if _, err := s.store.Commit(b.Context(), put); err != nil {
-			b.Fatal(err)
-		}
-	}
-
-	heap := func() uint64 {
-		runtime.GC()
-		var m runtime.MemStats
-		runtime.ReadMemStats(&m)
-
-		return m.HeapAlloc
-	}
-	before := heap()
-	var c *state.Cache
-	b.ReportAllocs()
-
-	for b.Loop() {
-		ctx, stop := context.WithCancel(b.Context())
-		c = state.NewCache(s.store, s.log)
-		var running sync.WaitGroup
-		running.Go(func() { c.Run(ctx) })
-
-		if _, err := c.Stale(ctx); err != nil {
-			b.Fatal(err)
-		}
-
-		stop()
-		running.Wait()
-	}
-
-	b.ReportMetric(float64(heap()-before)/10_000, "heap-B/pod")
-	runtime.KeepAlive(c)
 }
 
 // BenchmarkObjectMetrics measures a scrape of the metrics of 10,000 pods.

@@ -17,38 +17,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// makeNode creates a node with these allocatable resources.
-func makeNode(t *testing.T, c *client.Client, name string, cpu api.CPU, memory api.Memory) *api.Node {
-	t.Helper()
-	nodes := client.Of(c, api.Nodes)
-	n := must(nodes.Create(t.Context(), &api.Node{Meta: api.Meta{Name: name}}))(t)
-	n.Status.Allocatable = api.Resources{CPU: cpu, Memory: memory, Pods: 100}
-
-	return must(nodes.PutStatus(t.Context(), n))(t)
-}
-
-// makePod creates a pod without a node.
-func makePod(t *testing.T, c *client.Client, name string, cpu api.CPU, memory api.Memory) *api.Pod {
-	t.Helper()
-	p := &api.Pod{Meta: api.Meta{Namespace: "default", Name: name}}
-	p.Spec.Container = api.Container{Image: "nginx:1", CPU: cpu, Memory: memory}
-
-	return must(client.Of(c, api.Pods).Create(t.Context(), p))(t)
-}
-
-func bindPod(t *testing.T, c *client.Client, pod, node string) {
-	t.Helper()
-
-	if err := tryBind(t, c, pod, node); err != nil {
-		t.Fatal(err)
-	}
-}
-
-func tryBind(t *testing.T, c *client.Client, pod, node string) error {
-	_, err := c.Batch(t.Context(), []api.BatchWrite{{Bind: &api.Binding{Namespace: "default", Pod: pod, Node: node}}})
-	return err
-}
-
 // TestBind checks that a pod is bound to one node only, and only if the node has enough free resources.
 func TestBind(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
@@ -60,30 +28,16 @@ func TestBind(t *testing.T) {
 		bindPod(t, c, "a", "w1")
 		bindPod(t, c, "a", "w1") // a repeated bind succeeds
 
-		if err := tryBind(t, c, "b", ""); !api.Is(err, api.Invalid) ||
-			!strings.Contains(err.Error(), "name of a node") {
-			t.Errorf("bind without a node: %v", err)
-		}
-
-		if err := tryBind(t, c, "a", "w2"); !api.Is(err, api.Conflict) ||
-			!strings.Contains(err.Error(), "already bound to node w1") {
-			t.Errorf("bind a bound pod to another node: %v", err)
-		}
-
-		if err := tryBind(t, c, "b", "w1"); !api.Is(err, api.Conflict) ||
-			!strings.Contains(err.Error(), "needs 600m cpu and 400m are free") {
-			t.Errorf("bind to a node without enough cpu: %v", err)
-		}
-
-		if err := tryBind(t, c, "b", "w9"); !api.Is(err, api.Conflict) {
-			t.Errorf("bind to a missing node: %v", err)
-		}
+		wantError(t, tryBind(t, c, "b", ""), api.Invalid, "name of a node")
+		wantError(t, tryBind(t, c, "a", "w2"), api.Conflict, "already bound to node w1")
+		wantError(t, tryBind(t, c, "b", "w1"), api.Conflict, "needs 600m cpu and 400m are free")
+		wantError(t, tryBind(t, c, "b", "w9"), api.Conflict, "node w9 does not exist")
 
 		pods := client.Of(c, api.Pods)
 
 		p := must(pods.Get(ctx, "default", "a"))(t)
 		if p.Spec.Node != "w1" || p.Spec.Image != "nginx:1" || p.Meta.Generation != 2 {
-			t.Errorf("pod after the bind: %+v", p)
+			t.Errorf("pod after the bind: got %+v, want its image on w1 at generation 2", p)
 		}
 
 		p.Spec.Node = "w2"
@@ -119,10 +73,7 @@ func TestBindRejectsUnhealthyNodes(t *testing.T) {
 		for _, v := range []api.Verdict{api.VerdictDead, api.VerdictLeft} {
 			n.Status.Health.Verdict = v
 			n = must(client.Of(c, api.Nodes).PutPart(t.Context(), n, "health"))(t)
-			err := tryBind(t, c, "a", "w1")
-			if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "node w1 is "+string(v)) {
-				t.Errorf("bind to a node that is %s: %v", v, err)
-			}
+			wantError(t, tryBind(t, c, "a", "w1"), api.Conflict, "node w1 is "+string(v))
 		}
 
 		n.Status.Health.Verdict = api.VerdictReady
@@ -182,7 +133,7 @@ func TestBatchIsAtomic(t *testing.T) {
 
 		a := must(client.Of(c, api.Apps).Get(ctx, "shop", "web"))(t)
 		if a.Spec.Image != "n:2" || a.Meta.Generation != 2 {
-			t.Errorf("app after the batch: %+v", a)
+			t.Errorf("app after the batch: got %+v, want image n:2 at generation 2", a)
 		}
 
 		_, err = c.BatchIf(ctx, []api.BatchPrecondition{{Ref: a.Ref(), Generation: 1}}, ops[:1])
@@ -287,18 +238,13 @@ func TestHostPortConflict(t *testing.T) {
 		}
 
 		_, err := c.Batch(t.Context(), []api.BatchWrite{bind("a", "w1"), bind("b", "w1")})
-		if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "uses host port 53/udp") {
-			t.Errorf("bind two pods with the same port in one batch: %v", err)
-		}
+		wantError(t, err, api.Conflict, "uses host port 53/udp")
 
 		if _, err := c.Batch(t.Context(), []api.BatchWrite{bind("a", "w1"), bind("c", "w1")}); err != nil {
 			t.Error(err)
 		}
 
-		if err := tryBind(t, c, "b", "w1"); !api.Is(err, api.Conflict) ||
-			!strings.Contains(err.Error(), "default/a uses host port 53/udp") {
-			t.Errorf("bind a second pod with the same port: %v", err)
-		}
+		wantError(t, tryBind(t, c, "b", "w1"), api.Conflict, "default/a uses host port 53/udp")
 
 		_, err = pods.Create(t.Context(), newPod("d", "w1", map[string]api.Port{"dns": "53/udp"}))
 		wantCode(t, err, api.Conflict)
@@ -375,7 +321,8 @@ func TestConcurrentBindsConflict(t *testing.T) {
 			}
 		}
 
-		if guards := must(memory.List(t.Context(), store.Range{Prefix: state.GuardPrefix}))(t); len(guards.Entries) != 1 {
+		guards := must(memory.List(t.Context(), store.Range{Prefix: state.GuardPrefix}))(t)
+		if len(guards.Entries) != 1 {
 			t.Errorf("got the guard keys %v, want one for all nodes", guards.Entries)
 		}
 	})

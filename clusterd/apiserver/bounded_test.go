@@ -24,8 +24,11 @@ type slowReader struct {
 	maxWrite int // largest write in bytes
 }
 
-func (r *slowReader) Flush()                             {}
-func (r *slowReader) SetWriteDeadline(t time.Time) error { r.deadline = t; return nil }
+func (r *slowReader) Flush() {}
+func (r *slowReader) SetWriteDeadline(t time.Time) error {
+	r.deadline = t
+	return nil
+}
 
 func (r *slowReader) Write(b []byte) (int, error) {
 	r.maxWrite = max(r.maxWrite, len(b))
@@ -58,13 +61,8 @@ func TestSlowClients(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const objects, size = 50, 100_000
 		for i := range objects {
-			put(
-				t,
-				s,
-				fmt.Sprint("/v1/namespaces/default/configs/c", i),
-				fmt.Sprintf(`{"spec":{"data":{"k":%q}}}`, strings.Repeat("x", size)),
-				http.StatusCreated,
-			)
+			put(t, s, fmt.Sprint("/v1/namespaces/default/configs/c", i),
+				fmt.Sprintf(`{"spec":{"data":{"k":%q}}}`, strings.Repeat("x", size)), http.StatusCreated)
 		}
 
 		for _, query := range []string{"", "?watch=true"} {
@@ -77,6 +75,7 @@ func TestSlowClients(t *testing.T) {
 				served := make(chan struct{})
 				go func() {
 					defer close(served)
+
 					s.InProcess(ann).ServeHTTP(w,
 						httptest.NewRequestWithContext(ctx, http.MethodGet, "/v1/configs"+query, nil))
 				}()

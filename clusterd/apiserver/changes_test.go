@@ -36,7 +36,12 @@ func listChanges(t *testing.T, s *Server, token, query string) (lines []string, 
 	for _, c := range got.Items {
 		line := fmt.Sprintf("%s %s by %s", c.Verb, c.Ref, c.By)
 		for i, f := range c.Fields {
-			line += fmt.Sprintf("%s %s %s -> %s", map[bool]string{true: ":", false: ","}[i == 0], f.Path, f.Old, f.New)
+			separator := ","
+			if i == 0 {
+				separator = ":"
+			}
+
+			line += fmt.Sprintf("%s %s %s -> %s", separator, f.Path, f.Old, f.New)
 		}
 
 		if c.More > 0 {
@@ -383,7 +388,7 @@ func TestChangesOfEarlierNamespace(t *testing.T) {
 		reader := must(createToken(s, "reader", []api.Rule{rule("shop", "services", "read")}))(t)
 		lines, _ := listChanges(t, s, reader, "")
 		if len(lines) != 1 || !strings.Contains(lines[0], "service/shop/ours") {
-			t.Errorf("the new owner sees %q", lines)
+			t.Errorf("the new owner sees %q, want only the change of service ours", lines)
 		}
 
 		if lines, _ := listChanges(t, s, "", "?kind=service"); len(lines) != 3 {
@@ -414,6 +419,7 @@ func TestChangesAreRemoved(t *testing.T) {
 			l.MaxBytes = maxBytes
 			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 			defer cancel()
+
 			l.Run(ctx)
 		}
 

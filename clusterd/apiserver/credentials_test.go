@@ -156,7 +156,8 @@ func TestInvalidCredentials(t *testing.T) {
 				}
 			}
 
-			if api.CodeOf(err) != tc.code || err != nil && !strings.Contains(err.Error(), tc.want) {
+			lacksReason := err != nil && !strings.Contains(err.Error(), tc.want)
+			if api.CodeOf(err) != tc.code || lacksReason {
 				t.Errorf("got %v, want code %d and %q", err, tc.code, tc.want)
 			}
 		})
@@ -195,6 +196,8 @@ func TestInvalidServers(t *testing.T) {
 		"an expired certificate":      newIdentity(t, ca, time.Nanosecond, s1),
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel() // clients retry for a while
+
 			srv := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 				t.Errorf("the client sent %s %s with the credentials %q",
 					r.Method, r.URL, r.Header.Get("Authorization"))
@@ -213,10 +216,12 @@ func TestInvalidServers(t *testing.T) {
 				defer cl.Close()
 
 				err := cl.Call(t.Context(), http.MethodGet, "/v1/nodes", nil, nil, nil)
-				want := map[bool]string{
-					false: "does not belong to a server of this cluster",
-					true:  "is not signed by this cluster's CA",
-				}[cfg.Token != ""]
+
+				want := "does not belong to a server of this cluster"
+				if cfg.Token != "" {
+					want = "is not signed by this cluster's CA"
+				}
+
 				if err == nil || !strings.Contains(err.Error(), want) {
 					t.Errorf("got %v, want %q", err, want)
 				}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"strings"
 	"sync"
@@ -38,30 +39,30 @@ func (s *fakeRegistry) Digest(_ context.Context, ref, username, password string)
 func (s *fakeRegistry) set(ref, digest string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.has[ref] = digest
 }
 
-// log returns the queries since the last call.
-func (s *fakeRegistry) log() string {
+// takeQueries returns the queries since the last call.
+func (s *fakeRegistry) takeQueries() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	out := strings.Join(s.asked, ", ")
 	s.asked = nil
 
 	return out
 }
 
-// sha is the n-th digest.
-func sha(n int) string { return fmt.Sprintf("sha256:%064x", n) }
+// fakeDigest is the n-th digest.
+func fakeDigest(n int) string { return fmt.Sprintf("sha256:%064x", n) }
 
-func withRegistry(
-	t *testing.T, has map[string]string, f func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry),
-) {
-	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		r := &fakeRegistry{has: has}
-		s.admission.Registry = r
-		f(t, s, c, r)
-	})
+// useFakeRegistry gives s a registry with these digests by reference.
+func useFakeRegistry(s *Server, digests map[string]string) *fakeRegistry {
+	registry := &fakeRegistry{has: digests}
+	s.admission.Registry = registry
+
+	return registry
 }
 
 // writeApp writes the app web as a user declares it.
@@ -69,14 +70,8 @@ func writeApp(t *testing.T, c *client.Client, spec string) *api.App {
 	t.Helper()
 	a := new(api.App)
 
-	err := c.Call(
-		t.Context(),
-		http.MethodPut,
-		client.Path(api.Apps.Info(), "default", "web"),
-		nil,
-		json.RawMessage(`{"spec":`+spec+`}`),
-		a,
-	)
+	err := c.Call(t.Context(), http.MethodPut, client.Path(api.Apps.Info(), "default", "web"), nil,
+		json.RawMessage(`{"spec":`+spec+`}`), a)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,29 +82,33 @@ func writeApp(t *testing.T, c *client.Client, spec string) *api.App {
 // TestWriteUsesPlannedDigests checks that a write uses the digests of its plan even if the tag has
 // moved since, and that the spec keeps the tag.
 func TestWriteUsesPlannedDigests(t *testing.T) {
-	withRegistry(t, map[string]string{"nginx:1": sha(1), "log:1": sha(2)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		r := useFakeRegistry(s, map[string]string{"nginx:1": fakeDigest(1), "log:1": fakeDigest(2)})
+
 		const spec = `{"image":"nginx:1","sidecars":{"log":{"image":"log:1"}},"init":{"first":{"command":["x"]}}}`
 
-		p := planOf(t, c, spec)
-		if len(p.Warnings) > 0 || p.Images["nginx:1"] != sha(1) || p.Images["log:1"] != sha(2) || len(p.Images) != 2 {
-			t.Errorf("%+v", p)
+		p := planApp(t, c, spec)
+		want := map[string]string{"nginx:1": fakeDigest(1), "log:1": fakeDigest(2)}
+		if len(p.Warnings) > 0 || !maps.Equal(p.Images, want) {
+			t.Errorf("got the plan %+v, want both digests and no warning", p)
 		}
 
-		r.set("nginx:1", sha(3))
+		r.set("nginx:1", fakeDigest(3))
 
-		p = planOf(t, c, spec) // Terraform plans again during apply
-		if p.Images["nginx:1"] != sha(1) || len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.image" ||
-			!strings.Contains(p.Warnings[0].Message, "declare nginx:1@"+sha(3)) {
-			t.Errorf("after the tag moved: %+v", p)
+		p = planApp(t, c, spec) // Terraform plans again during apply
+		if p.Images["nginx:1"] != fakeDigest(1) || len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.image" ||
+			!strings.Contains(p.Warnings[0].Message, "declare nginx:1@"+fakeDigest(3)) {
+			t.Errorf("after the tag moved: got %+v, want the planned digest and a warning", p)
 		}
 
-		r.log()
+		r.takeQueries()
 
 		a := writeApp(t, c, spec)
-		if a.Spec.Image != "nginx:1" || a.Effective.Image != "nginx:1@"+sha(1) ||
-			a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) ||
-			a.Effective.Init["first"].Image != "nginx:1@"+sha(1) {
-			t.Errorf("%+v\n%+v", a.Spec, a.Effective)
+		if a.Spec.Image != "nginx:1" || a.Effective.Image != "nginx:1@"+fakeDigest(1) ||
+			a.Effective.Sidecars["log"].Image != "log:1@"+fakeDigest(2) ||
+			a.Effective.Init["first"].Image != "nginx:1@"+fakeDigest(1) {
+			t.Errorf("got the spec %+v\nand effective %+v,\nwant the planned digests only in effective",
+				a.Spec, a.Effective)
 		}
 
 		left := 0
@@ -127,44 +126,47 @@ func TestWriteUsesPlannedDigests(t *testing.T) {
 // TestUnchangedReferenceKeepsDigest checks that an image keeps its digest when other fields change, even
 // if its tag has moved, and that no registry is queried for it.
 func TestUnchangedReferenceKeepsDigest(t *testing.T) {
-	withRegistry(t, map[string]string{"nginx:1": sha(1), "nginx:2": sha(2)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
-		was := writeApp(t, c, `{"image":"nginx:1"}`)
-		r.set("nginx:1", sha(9))
-		r.log()
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		r := useFakeRegistry(s, map[string]string{"nginx:1": fakeDigest(1), "nginx:2": fakeDigest(2)})
 
-		is := writeApp(t, c, `{"image":"nginx:1","replicas":3}`)
-		if was.Effective.Revision(nil, time.Time{}) != is.Effective.Revision(nil, time.Time{}) ||
-			is.Meta.Generation != 2 {
-			t.Errorf("%+v", is.Effective)
+		before := writeApp(t, c, `{"image":"nginx:1"}`)
+		r.set("nginx:1", fakeDigest(9))
+		r.takeQueries()
+
+		after := writeApp(t, c, `{"image":"nginx:1","replicas":3}`)
+		if before.Effective.Revision(nil, time.Time{}) != after.Effective.Revision(nil, time.Time{}) ||
+			after.Meta.Generation != 2 {
+			t.Errorf("after scaling: got %+v, want the same revision at generation 2", after.Effective)
 		}
 
-		is = writeApp(t, c, `{"image":"nginx:1","env":{"A":"b"}}`)
-		if is.Effective.Image != "nginx:1@"+sha(1) {
-			t.Errorf("another part of the template changed: %s", is.Effective.Image)
+		after = writeApp(t, c, `{"image":"nginx:1","env":{"A":"b"}}`)
+		if after.Effective.Image != "nginx:1@"+fakeDigest(1) {
+			t.Errorf("after a change of env: got the image %s, want its first digest", after.Effective.Image)
 		}
 
-		if p := planOf(t, c, `{"image":"nginx:1","replicas":5}`); len(p.Warnings) > 0 || p.Images["nginx:1"] != sha(1) {
-			t.Errorf("%+v", p)
+		p := planApp(t, c, `{"image":"nginx:1","replicas":5}`)
+		if len(p.Warnings) > 0 || p.Images["nginx:1"] != fakeDigest(1) {
+			t.Errorf("got the plan %+v, want the first digest and no warning", p)
 		}
 
-		if asked := r.log(); asked != "" {
+		if asked := r.takeQueries(); asked != "" {
 			t.Errorf("registries were queried: %s", asked)
 		}
 
-		is = writeApp(t, c, `{"image":"nginx:2"}`)
-		if is.Effective.Image != "nginx:2@"+sha(2) {
-			t.Errorf("%s", is.Effective.Image)
+		after = writeApp(t, c, `{"image":"nginx:2"}`)
+		if after.Effective.Image != "nginx:2@"+fakeDigest(2) {
+			t.Errorf("after a change of the tag: got the image %s, want its digest", after.Effective.Image)
 		}
 
-		is = writeApp(t, c, `{"image":"nginx:1"}`)
-		if is.Effective.Image != "nginx:1@"+sha(9) {
+		after = writeApp(t, c, `{"image":"nginx:1"}`)
+		if after.Effective.Image != "nginx:1@"+fakeDigest(9) {
 			t.Errorf("a reference that was removed and added again has the digest %s, want the current one",
-				is.Effective.Image)
+				after.Effective.Image)
 		}
 
-		is = writeApp(t, c, `{"image":"nginx:1","pull":"always"}`)
-		if is.Effective.Image != "nginx:1" {
-			t.Errorf("image with pull = always: %s, want no digest", is.Effective.Image)
+		after = writeApp(t, c, `{"image":"nginx:1","pull":"always"}`)
+		if after.Effective.Image != "nginx:1" {
+			t.Errorf("image with pull = always: %s, want no digest", after.Effective.Image)
 		}
 	})
 }
@@ -172,19 +174,21 @@ func TestUnchangedReferenceKeepsDigest(t *testing.T) {
 // TestUnknownImageHasNoDigest checks that an image that its registry does not have is stored without a
 // digest, with a warning in the plan. It gets a digest with the next change that replaces the pods.
 func TestUnknownImageHasNoDigest(t *testing.T) {
-	withRegistry(t, map[string]string{"nginx:1": sha(1)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
-		p := planOf(t, c, `{"image":"nginx:1","sidecars":{"log":{"image":"log:1"}}}`)
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		r := useFakeRegistry(s, map[string]string{"nginx:1": fakeDigest(1)})
+
+		p := planApp(t, c, `{"image":"nginx:1","sidecars":{"log":{"image":"log:1"}}}`)
 		if len(p.Errors) > 0 || len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.sidecars.log.image" ||
 			!strings.Contains(p.Warnings[0].Message, "has no such image") {
-			t.Errorf("%+v", p)
+			t.Errorf("got the plan %+v, want one warning about the sidecar's image", p)
 		}
 
 		a := writeApp(t, c, `{"image":"nginx:1","sidecars":{"log":{"image":"log:1"}}}`)
-		if a.Effective.Image != "nginx:1@"+sha(1) || a.Effective.Sidecars["log"].Image != "log:1" {
-			t.Errorf("%+v", a.Effective)
+		if a.Effective.Image != "nginx:1@"+fakeDigest(1) || a.Effective.Sidecars["log"].Image != "log:1" {
+			t.Errorf("got %+v, want a digest only for nginx", a.Effective)
 		}
 
-		r.set("log:1", sha(2))
+		r.set("log:1", fakeDigest(2))
 
 		a = writeApp(t, c, `{"image":"nginx:1","replicas":2,"sidecars":{"log":{"image":"log:1"}}}`)
 		if a.Effective.Sidecars["log"].Image != "log:1" {
@@ -192,8 +196,8 @@ func TestUnknownImageHasNoDigest(t *testing.T) {
 		}
 
 		a = writeApp(t, c, `{"image":"nginx:1","replicas":2,"env":{"A":"b"},"sidecars":{"log":{"image":"log:1"}}}`)
-		if a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) {
-			t.Errorf("%+v", a.Effective)
+		if a.Effective.Sidecars["log"].Image != "log:1@"+fakeDigest(2) {
+			t.Errorf("after a change of env: got %+v, want a digest for the sidecar", a.Effective)
 		}
 	})
 }
@@ -201,19 +205,23 @@ func TestUnknownImageHasNoDigest(t *testing.T) {
 // TestLoadedImageHasPriority checks that the digest of an image that was loaded on nodes is used, and that
 // no registry is queried for it.
 func TestLoadedImageHasPriority(t *testing.T) {
-	withRegistry(t, map[string]string{"team/web:2": sha(8)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		r := useFakeRegistry(s, map[string]string{"team/web:2": fakeDigest(8)})
+
 		img := &api.Image{
 			Meta: api.Meta{Name: api.ImageName("docker.io/team/web:2")},
-			Spec: api.ImageSpec{Reference: "docker.io/team/web:2", Digest: sha(7), Nodes: []string{"w1"}},
+			Spec: api.ImageSpec{Reference: "docker.io/team/web:2", Digest: fakeDigest(7), Nodes: []string{"w1"}},
 		}
 		must(client.Of(c, api.Images).Create(t.Context(), img))(t)
 
-		if a := writeApp(t, c, `{"image":"team/web:2"}`); a.Effective.Image != "team/web:2@"+sha(7) || r.log() != "" {
-			t.Errorf("%s", a.Effective.Image)
+		a := writeApp(t, c, `{"image":"team/web:2"}`)
+		if a.Effective.Image != "team/web:2@"+fakeDigest(7) || r.takeQueries() != "" {
+			t.Errorf("got the image %s, want the loaded digest and no query", a.Effective.Image)
 		}
 
-		if a := writeApp(t, c, `{"image":"other","pull":"never"}`); a.Effective.Image != "other" || r.log() != "" {
-			t.Errorf("%s", a.Effective.Image)
+		a = writeApp(t, c, `{"image":"other","pull":"never"}`)
+		if a.Effective.Image != "other" || r.takeQueries() != "" {
+			t.Errorf("with pull = never: got the image %s, want no digest and no query", a.Effective.Image)
 		}
 	})
 }
@@ -221,12 +229,14 @@ func TestLoadedImageHasPriority(t *testing.T) {
 // TestRegistryGetsPullSecret checks that the credentials of pull_auth are sent to the registry, and do not
 // appear in plans.
 func TestRegistryGetsPullSecret(t *testing.T) {
-	withRegistry(t, map[string]string{"r.example/web:1": sha(1)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
-		p := planOf(t, c, `{"image":"r.example/web:1","pull_auth":"hub"}`)
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		r := useFakeRegistry(s, map[string]string{"r.example/web:1": fakeDigest(1)})
+
+		p := planApp(t, c, `{"image":"r.example/web:1","pull_auth":"hub"}`)
 		if len(p.Warnings) != 2 ||
 			!strings.Contains(p.Warnings[0].Message, "pull secret hub (pull_auth) does not exist") ||
-			p.Warnings[1].Summary != "Secret hub does not exist yet" || r.log() != "" {
-			t.Errorf("without its secret: %+v", p)
+			p.Warnings[1].Summary != "Secret hub does not exist yet" || r.takeQueries() != "" {
+			t.Errorf("without its secret: got %+v, want two warnings and no query", p)
 		}
 
 		must(client.Of(c, api.Secrets).Create(t.Context(), &api.Secret{
@@ -238,13 +248,14 @@ func TestRegistryGetsPullSecret(t *testing.T) {
 		}))(t)
 
 		a := writeApp(t, c, `{"image":"r.example/web:1","pull_auth":"hub"}`)
-		if asked := r.log(); asked != "r.example/web:1 ada sesame" || a.Effective.Image != "r.example/web:1@"+sha(1) {
-			t.Errorf("queried %q, image %s", asked, a.Effective.Image)
+		asked := r.takeQueries()
+		if asked != "r.example/web:1 ada sesame" || a.Effective.Image != "r.example/web:1@"+fakeDigest(1) {
+			t.Errorf("got the query %q and the image %s, want credentials and a digest", asked, a.Effective.Image)
 		}
 
-		p = planOf(t, c, `{"image":"r.example/web:2","pull_auth":"hub"}`)
+		p = planApp(t, c, `{"image":"r.example/web:2","pull_auth":"hub"}`)
 		if text := string(state.Marshal(p)); strings.Contains(text, "sesame") || len(p.Warnings) != 1 {
-			t.Error(text)
+			t.Errorf("got the plan %s, want one warning and no password", text)
 		}
 	})
 }
@@ -253,12 +264,14 @@ func TestRegistryGetsPullSecret(t *testing.T) {
 // without their own, and does not become part of them. Only the registry that the secret names gets
 // the credentials.
 func TestRegistryGetsDefaultPullSecret(t *testing.T) {
-	withRegistry(t, map[string]string{
-		"r.example/web:1": sha(1),
-		"r.example/web:2": sha(2),
-		"nginx:1":         sha(3),
-		"nginx:2":         sha(4),
-	}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		r := useFakeRegistry(s, map[string]string{
+			"r.example/web:1": fakeDigest(1),
+			"r.example/web:2": fakeDigest(2),
+			"nginx:1":         fakeDigest(3),
+			"nginx:2":         fakeDigest(4),
+		})
+
 		before := writeApp(t, c, `{"image":"r.example/web:1"}`)
 		makeNamespace(t, c, "default", api.NamespaceSpec{Defaults: &api.Defaults{PullAuth: "hub"}})
 
@@ -274,7 +287,7 @@ func TestRegistryGetsDefaultPullSecret(t *testing.T) {
 			}))(t)
 		}
 
-		r.log()
+		r.takeQueries()
 
 		a := writeApp(t, c, `{"image":"r.example/web:1","replicas":2}`)
 		if a.Effective.PullAuth != "" ||
@@ -284,20 +297,20 @@ func TestRegistryGetsDefaultPullSecret(t *testing.T) {
 
 		writeApp(t, c, `{"image":"r.example/web:2"}`)
 
-		if asked := r.log(); asked != "r.example/web:2 ada sesame" {
-			t.Errorf("queried %q", asked)
+		if asked := r.takeQueries(); asked != "r.example/web:2 ada sesame" {
+			t.Errorf("got the query %q, want the default credentials", asked)
 		}
 
 		writeApp(t, c, `{"image":"r.example/web:1","pull_auth":"own"}`)
 
-		if asked := r.log(); asked != "r.example/web:1 eve sesame" {
-			t.Errorf("queried %q", asked)
+		if asked := r.takeQueries(); asked != "r.example/web:1 eve sesame" {
+			t.Errorf("got the query %q, want the app's own credentials", asked)
 		}
 
 		writeApp(t, c, `{"image":"nginx:1"}`)
 		writeApp(t, c, `{"image":"nginx:2","pull_auth":"own"}`)
 
-		if asked := r.log(); asked != "nginx:1, nginx:2" {
+		if asked := r.takeQueries(); asked != "nginx:1, nginx:2" {
 			t.Errorf("queried %q, want no credentials for another registry", asked)
 		}
 
@@ -306,9 +319,9 @@ func TestRegistryGetsDefaultPullSecret(t *testing.T) {
 			Spec: api.SecretSpec{Data: map[string]string{"username": "ada", "password": "sesame"}},
 		}))(t)
 
-		p := planOf(t, c, `{"image":"r.example/web:2"}`)
+		p := planApp(t, c, `{"image":"r.example/web:2"}`)
 		if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0].Message, "secret hub has no key registry") ||
-			r.log() != "" {
+			r.takeQueries() != "" {
 			t.Errorf("with a default secret for any registry: %+v", p)
 		}
 	})
@@ -317,7 +330,9 @@ func TestRegistryGetsDefaultPullSecret(t *testing.T) {
 // TestRestoredRolloutKeepsDigests checks that restoring an earlier rollout uses its digests, even if the
 // tags have moved since.
 func TestRestoredRolloutKeepsDigests(t *testing.T) {
-	withRegistry(t, map[string]string{"nginx:1": sha(1), "nginx:2": sha(2)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		r := useFakeRegistry(s, map[string]string{"nginx:1": fakeDigest(1), "nginx:2": fakeDigest(2)})
+
 		a := writeApp(t, c, `{"image":"nginx:1"}`)
 		a.Status.Rollout = api.Rollout{
 			Number:     4,
@@ -326,34 +341,28 @@ func TestRestoredRolloutKeepsDigests(t *testing.T) {
 		}
 		must(client.Of(c, api.Apps).PutStatus(t.Context(), a))(t)
 		writeApp(t, c, `{"image":"nginx:2"}`)
-		r.set("nginx:1", sha(9))
+		r.set("nginx:1", fakeDigest(9))
 
-		back := func(rollout int64) error {
+		restore := func(rollout int64) error {
 			body := state.Marshal(client.Declared{
 				Kind: "App",
 				Meta: api.Meta{Name: "web", Namespace: "default"},
 				Spec: json.RawMessage(`{"image":"nginx:1"}`),
 			})
 
-			return c.Call(
-				t.Context(),
-				http.MethodPost,
-				"/v1/batch",
-				nil,
-				api.Batch{Writes: []api.BatchWrite{{Put: body, Rollout: rollout}}},
-				nil,
-			)
+			return c.Call(t.Context(), http.MethodPost, "/v1/batch", nil,
+				api.Batch{Writes: []api.BatchWrite{{Put: body, Rollout: rollout}}}, nil)
 		}
-		if err := back(4); err != nil {
+		if err := restore(4); err != nil {
 			t.Fatal(err)
 		}
 
 		a = must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t)
-		if a.Effective.Image != "nginx:1@"+sha(1) || a.Meta.Generation != 3 {
-			t.Errorf("%s at generation %d", a.Effective.Image, a.Meta.Generation)
+		if a.Effective.Image != "nginx:1@"+fakeDigest(1) || a.Meta.Generation != 3 {
+			t.Errorf("got %s at generation %d, want the first digest at 3", a.Effective.Image, a.Meta.Generation)
 		}
 
-		if err := back(4); err != nil {
+		if err := restore(4); err != nil {
 			t.Fatal(err)
 		}
 
@@ -362,60 +371,60 @@ func TestRestoredRolloutKeepsDigests(t *testing.T) {
 			t.Errorf("restoring the current rollout created generation %d, want 3", a.Meta.Generation)
 		}
 
-		wantCode(t, back(5), api.Precondition)
+		wantCode(t, restore(5), api.Precondition)
 	})
 }
 
 // TestRefreshImages checks that refreshing resolves all tags again. It changes nothing if the digests are
 // the same, and fails if one cannot be resolved.
 func TestRefreshImages(t *testing.T) {
-	withRegistry(t, map[string]string{"nginx:1": sha(1), "log:1": sha(2)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		r := useFakeRegistry(s, map[string]string{"nginx:1": fakeDigest(1), "log:1": fakeDigest(2)})
+
 		const spec = `{"image":"nginx:1","sidecars":{"log":{"image":"log:1"}}}`
 		writeApp(t, c, spec)
 
 		refresh := func() (*api.App, error) {
-			was := must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t)
+			before := must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t)
 			d := &client.Declared{Meta: api.Meta{Namespace: "default", Name: "web"}, Spec: json.RawMessage(spec)}
 
-			return client.Of(c, api.Apps).RefreshImages(t.Context(), d, was.Meta.Generation)
+			return client.Of(c, api.Apps).RefreshImages(t.Context(), d, before.Meta.Generation)
 		}
 		if a := must(refresh())(t); a.Meta.Generation != 1 {
 			t.Errorf("refreshing unchanged images created generation %d, want 1", a.Meta.Generation)
 		}
 
-		r.set("nginx:1", sha(9))
+		r.set("nginx:1", fakeDigest(9))
 
 		a := must(refresh())(t)
-		if a.Meta.Generation != 2 || a.Effective.Image != "nginx:1@"+sha(9) ||
-			a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) {
-			t.Errorf("generation %d runs %+v", a.Meta.Generation, a.Effective)
+		if a.Meta.Generation != 2 || a.Effective.Image != "nginx:1@"+fakeDigest(9) ||
+			a.Effective.Sidecars["log"].Image != "log:1@"+fakeDigest(2) {
+			t.Errorf("generation %d runs %+v, want generation 2 with a new digest of nginx",
+				a.Meta.Generation, a.Effective)
 		}
 
 		r.set("log:1", "")
 		_, err := refresh()
-		wantCode(t, err, api.Precondition)
+		wantError(t, err, api.Precondition, "cannot resolve the digest of image log:1: the registry has no such image")
 
-		if !strings.Contains(err.Error(), "cannot resolve the digest of image log:1: the registry has no such image") {
-			t.Error(err)
-		}
-
-		if a := must(
-			client.Of(c, api.Apps).Get(t.Context(), "default", "web"),
-		)(t); a.Meta.Generation != 2 || a.Effective.Sidecars["log"].Image != "log:1@"+sha(2) {
-			t.Errorf("generation %d runs %+v", a.Meta.Generation, a.Effective)
+		a = must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t)
+		if a.Meta.Generation != 2 || a.Effective.Sidecars["log"].Image != "log:1@"+fakeDigest(2) {
+			t.Errorf("generation %d runs %+v, want generation 2 unchanged", a.Meta.Generation, a.Effective)
 		}
 	})
 }
 
 // TestPlannedDigestsExpire checks that the digests of a plan are ignored and deleted after a day.
 func TestPlannedDigestsExpire(t *testing.T) {
-	withRegistry(t, map[string]string{"nginx:1": sha(1), "nginx:2": sha(2)}, func(t *testing.T, s *Server, c *client.Client, r *fakeRegistry) {
-		planOf(t, c, `{"image":"nginx:1"}`)
-		r.set("nginx:1", sha(9))
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		r := useFakeRegistry(s, map[string]string{"nginx:1": fakeDigest(1), "nginx:2": fakeDigest(2)})
+
+		planApp(t, c, `{"image":"nginx:1"}`)
+		r.set("nginx:1", fakeDigest(9))
 		time.Sleep(admission.PlannedDigestsTTL + time.Minute)
 
-		if a := writeApp(t, c, `{"image":"nginx:1"}`); a.Effective.Image != "nginx:1@"+sha(9) {
-			t.Errorf("a day later: %s", a.Effective.Image)
+		if a := writeApp(t, c, `{"image":"nginx:1"}`); a.Effective.Image != "nginx:1@"+fakeDigest(9) {
+			t.Errorf("a day later: got the image %s, want the current digest", a.Effective.Image)
 		}
 
 		count := func() (n int) {
@@ -431,14 +440,8 @@ func TestPlannedDigestsExpire(t *testing.T) {
 			t.Helper()
 			path := client.Path(api.Apps.Info(), "default", name) + "/plan"
 
-			err := c.Call(
-				t.Context(),
-				http.MethodPost,
-				path,
-				nil,
-				json.RawMessage(`{"spec":{"image":"nginx:2"}}`),
-				&api.WritePlan{},
-			)
+			err := c.Call(t.Context(), http.MethodPost, path, nil,
+				json.RawMessage(`{"spec":{"image":"nginx:2"}}`), &api.WritePlan{})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -467,7 +470,7 @@ func TestPlannedDigestsExpire(t *testing.T) {
 // in a batch with many images.
 func TestSilentRegistryDelaysWritesBriefly(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		s.admission.Registry = silence{}
+		s.admission.Registry = silentRegistry{}
 
 		var b api.Batch
 		for i := range 40 {
@@ -485,15 +488,15 @@ func TestSilentRegistryDelaysWritesBriefly(t *testing.T) {
 		}
 
 		if took := time.Since(began); took > admission.DigestTimeout+100*time.Millisecond {
-			t.Errorf("the batch took %s", took)
+			t.Errorf("the batch took %s, want at most %s", took, admission.DigestTimeout)
 		}
 	})
 }
 
-// silence is a Registry that never answers.
-type silence struct{}
+// silentRegistry is a Registry that never answers.
+type silentRegistry struct{}
 
-func (silence) Digest(ctx context.Context, _, _, _ string) (string, error) {
+func (silentRegistry) Digest(ctx context.Context, _, _, _ string) (string, error) {
 	<-ctx.Done()
 	return "", ctx.Err()
 }

@@ -29,11 +29,9 @@ func TestRouteEdges(t *testing.T) {
 		Spec: api.RouteSpec{Hosts: []string{"shop.example.com"}, Service: "web"},
 	}))(t)
 	setHealth := func(node string, v api.Verdict) {
-		must(client.Of(c, api.Nodes).PutPart(
-			ctx,
+		must(client.Of(c, api.Nodes).PutPart(ctx,
 			&api.Node{Meta: api.Meta{Name: node}, Status: api.NodeStatus{Health: api.NodeHealth{Verdict: v}}},
-			"health",
-		))(t)
+			"health"))(t)
 	}
 	for name, labels := range map[string]map[string]string{
 		"fast":   edge,
@@ -55,7 +53,7 @@ func TestRouteEdges(t *testing.T) {
 				t.Errorf("node %s got the request %s", node, r.URL)
 			}
 
-			json.NewEncoder(w).Encode(api.EdgeProblem{
+			_ = json.NewEncoder(w).Encode(api.EdgeProblem{
 				Node:   "forged",
 				Reason: reasons[min(int(requests.Add(1)), len(reasons))-1],
 			})

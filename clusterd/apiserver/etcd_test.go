@@ -9,13 +9,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // etcdConfig returns the configuration of an embedded etcd with its data in dir.
@@ -44,6 +44,7 @@ func etcdConfig(t testing.TB, dir string) *etcdstore.Config {
 
 func openEtcd(t testing.TB, conf *etcdstore.Config) Store {
 	t.Helper()
+	testkit.SkipIfShort(t, "it starts etcd")
 
 	member, err := etcdstore.Open(t.Context(), *conf)
 	if err != nil {
@@ -70,7 +71,8 @@ func runEtcdWith(t testing.TB, dir string, change func(*etcdstore.Config)) *runn
 	path := filepath.Join(dir, "keys.json")
 	set, err := keys.Load(path)
 	if errors.Is(err, os.ErrNotExist) {
-		if set, err = keys.New("test"); err == nil {
+		set, err = keys.New("test")
+		if err == nil {
 			err = set.Save(path)
 		}
 	}
@@ -106,6 +108,8 @@ func runEtcdWith(t testing.TB, dir string, change func(*etcdstore.Config)) *runn
 // grows. A watch continues without a gap, or ends with the error gone if its revision was
 // compacted.
 func TestEtcdRestart(t *testing.T) {
+	t.Parallel()
+
 	dir := t.TempDir()
 	s := runEtcd(t, dir)
 
@@ -187,9 +191,10 @@ func TestEtcdRestart(t *testing.T) {
 // TestEtcdConcurrency checks concurrent binds and reads with etcd. Other tests do so with the store
 // in memory.
 func TestEtcdConcurrency(t *testing.T) {
+	t.Parallel()
+
 	s := runEtcd(t, t.TempDir())
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
+	ctx := t.Context()
 	makeNode(t, s.c, "w1", "1", "10Gi")
 
 	for i := range 40 {

@@ -1,7 +1,6 @@
 package apiserver
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"testing"
@@ -32,7 +31,7 @@ func TestRepeatedEventsAreBatched(t *testing.T) {
 			}
 
 			if i%100 == 0 {
-				c.RecordEvent(ctx, a.Ref(), api.Event{Reason: "other", Message: fmt.Sprint(i)})
+				mustSucceed(t, c.RecordEvent(ctx, a.Ref(), api.Event{Reason: "other", Message: fmt.Sprint(i)}))
 			}
 
 			time.Sleep(100 * time.Millisecond)
@@ -54,7 +53,7 @@ func TestRepeatedEventsAreBatched(t *testing.T) {
 
 		// The latest events are kept.
 		for i := range 50 {
-			c.RecordEvent(ctx, a.Ref(), api.Event{Reason: "step", Message: fmt.Sprint(i)})
+			mustSucceed(t, c.RecordEvent(ctx, a.Ref(), api.Event{Reason: "step", Message: fmt.Sprint(i)}))
 		}
 
 		time.Sleep(3 * time.Second)
@@ -73,7 +72,7 @@ func TestRepeatedEventsAreBatched(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		c.RecordEvent(ctx, a.Ref(), api.Event{Reason: "late", Message: "after the deletion"})
+		mustSucceed(t, c.RecordEvent(ctx, a.Ref(), api.Event{Reason: "late", Message: "after the deletion"}))
 		time.Sleep(3 * time.Second)
 		_, err := client.Of(c, api.EventRings).Get(ctx, "default", "app-web")
 		wantCode(t, err, api.NotFound)
@@ -85,14 +84,10 @@ func TestRepeatedEventsAreBatched(t *testing.T) {
 // TestEventsAreWrittenOnShutdown checks that a server which stops writes its pending events.
 func TestEventsAreWrittenOnShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, err := Open(t.Context(), Config{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		s, stop := run(t, Config{})
 		defer s.Close()
-		ctx, cancel := context.WithCancel(t.Context())
-		done := make(chan error, 1)
-		go func() { done <- s.Run(ctx) }()
+
+		ctx := t.Context()
 
 		c := client.InProcess(s.InProcess(system))
 		n := must(client.Of(c, api.Nodes).Create(ctx, &api.Node{Meta: api.Meta{Name: "w1"}}))(t)
@@ -102,8 +97,7 @@ func TestEventsAreWrittenOnShutdown(t *testing.T) {
 			}
 		}
 
-		cancel()
-		<-done
+		stop()
 
 		e, err := s.store.Get(t.Context(), state.EventsKey(n.Ref()))
 		if err != nil {

@@ -64,7 +64,7 @@ func TestOverload(t *testing.T) {
 
 		for name, token := range map[string]string{"another client": other, "an admin": admin} {
 			if w := sendRequest(s, nil, token, "GET", "/v1/nodes/w1"); w.Code != 200 {
-				t.Errorf("%s: %d %s", name, w.Code, w.Body)
+				t.Errorf("%s: got %d %s, want 200", name, w.Code, w.Body)
 			}
 		}
 
@@ -126,7 +126,7 @@ func TestListsUseMoreSlots(t *testing.T) {
 		}
 
 		if code, _ := call(s, system, "GET", "/v1/configs", ""); code != 200 {
-			t.Fatal(code)
+			t.Fatalf("list of configs: got %d, want 200", code)
 		}
 
 		all := 1 + 600/objectsPerSlot
@@ -145,6 +145,7 @@ func TestListsUseMoreSlots(t *testing.T) {
 		user := client.InProcess(s.InProcess(state.Identity{Role: state.RoleUser, Name: "ada"}))
 		resp := must(user.Do(t.Context(), client.Request{Method: "GET", Path: "/v1/configs?watch=true"}))(t)
 		defer resp.Body.Close()
+
 		synctest.Wait()
 
 		if got := s.adminQueue.Stats().InUse; got != 0 {

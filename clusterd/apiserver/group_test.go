@@ -21,7 +21,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// pacedStore takes its time for a transaction, as a disk does, so that writes wait
+// pacedStore delays each transaction, as a disk does, so that writes wait
 // and are committed together.
 type pacedStore struct {
 	store.Store
@@ -52,6 +52,7 @@ func inPacedBubble(t *testing.T, f func(t *testing.T, s *Server, st *pacedStore)
 		s, stop := run(t, Config{Store: st})
 		defer s.Close()
 		defer stop()
+
 		synctest.Wait()
 		f(t, s, st)
 	})
@@ -77,7 +78,7 @@ func together(n int, f func(i int) (code int, body string)) map[int]int {
 
 const configBody = `{"spec":{"data":{"k":"v"}}}`
 
-// TestWritesAreCommittedTogether: writes that wait share a transaction, and do not
+// TestWritesAreCommittedTogether checks that writes that wait share a transaction, and do not
 // conflict with each other.
 func TestWritesAreCommittedTogether(t *testing.T) {
 	inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
@@ -87,21 +88,21 @@ func TestWritesAreCommittedTogether(t *testing.T) {
 			return call(s, ann, "PUT", fmt.Sprintf("/v1/namespaces/default/configs/c%d", i), configBody)
 		})
 		if codes[http.StatusCreated] != 100 {
-			t.Errorf("answers: %v", codes)
+			t.Errorf("got the counts %v by status code, want only successes", codes)
 		}
 
 		if n := st.commits.Load() - before; n > 5 {
-			t.Errorf("100 writes took %d transactions", n)
+			t.Errorf("100 writes took %d transactions, want at most 5", n)
 		}
 
 		if _, n := s.committer.Transactions(); n > 0 {
-			t.Errorf("%d conflicts", n)
+			t.Errorf("got %d conflicts, want none", n)
 		}
 	})
 }
 
-// TestGroupedWritesSeeEachOther: of writes that each fit, but not all, only as many
-// succeed as fit.
+// TestGroupedWritesSeeEachOther checks that only as many writes succeed as fit together,
+// although each would fit alone.
 func TestGroupedWritesSeeEachOther(t *testing.T) {
 	for name, tc := range map[string]struct {
 		prepare []string // method, path and body
@@ -111,13 +112,8 @@ func TestGroupedWritesSeeEachOther(t *testing.T) {
 		"quota of a namespace": {
 			[]string{"PUT", "/v1/namespaces/small", `{"spec":{"quota":{"replicas":3}}}`},
 			func(s *Server, i int) (int, string) {
-				return call(
-					s,
-					ann,
-					"PUT",
-					fmt.Sprintf("/v1/namespaces/small/apps/a%d", i),
-					`{"spec":{"image":"a:1","replicas":1}}`,
-				)
+				return call(s, ann, "PUT", fmt.Sprintf("/v1/namespaces/small/apps/a%d", i),
+					`{"spec":{"image":"a:1","replicas":1}}`)
 			}, 3,
 		},
 		"node port": {
@@ -151,10 +147,10 @@ func TestGroupedWritesSeeEachOther(t *testing.T) {
 	}
 }
 
-// TestGroupedWritesHideNothing: a watcher sees each generation and each deletion,
+// TestGroupedWritesHideNothing checks that a watcher sees each generation and each deletion,
 // also when many writes of an object wait together.
 func TestGroupedWritesHideNothing(t *testing.T) {
-	for seed := range uint64(10) {
+	for seed := range countSeeds() {
 		inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
 			configs := client.Of(client.InProcess(s.InProcess(system)), api.Configs)
 			ctx, cancel := context.WithCancel(t.Context())
@@ -171,14 +167,19 @@ func TestGroupedWritesHideNothing(t *testing.T) {
 					}
 
 					m := ev.Object.Meta
-					was, known := seen[m.Name]
+					previous, known := seen[m.Name]
+					isNext := m.Generation == 1
+					if known {
+						isNext = m.UID == previous.UID && m.Generation <= previous.Generation+1
+					}
+
 					switch {
 					case ev.Type == api.EventDelete:
 						delete(seen, m.Name)
 						continue
-					case known && (m.UID != was.UID || m.Generation > was.Generation+1), !known && m.Generation != 1:
+					case !isNext:
 						t.Errorf("%s is %s at generation %d after %s at %d",
-							m.Name, m.UID, m.Generation, was.UID, was.Generation)
+							m.Name, m.UID, m.Generation, previous.UID, previous.Generation)
 					}
 
 					seen[m.Name] = m
@@ -208,7 +209,7 @@ func TestGroupedWritesHideNothing(t *testing.T) {
 	}
 }
 
-// TestAnswersMatchTheirRevision: a client that follows an object from the revision of
+// TestAnswersMatchTheirRevision checks that a client that follows an object from the revision of
 // its answer misses no state of it, also when many statuses are written at once.
 func TestAnswersMatchTheirRevision(t *testing.T) {
 	inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
@@ -222,7 +223,7 @@ func TestAnswersMatchTheirRevision(t *testing.T) {
 			return code, bodies[i]
 		})
 		if codes[http.StatusOK] != len(bodies) {
-			t.Fatalf("answers: %v", codes)
+			t.Fatalf("got the counts %v by status code, want only successes", codes)
 		}
 
 		at := map[int64]string{}
@@ -241,7 +242,7 @@ func TestAnswersMatchTheirRevision(t *testing.T) {
 	})
 }
 
-// TestRetriesInOneGroupWriteOnce: a client may send a write again while the first one
+// TestRetriesInOneGroupWriteOnce checks that a client may send a write again while the first one
 // still waits. All get the same answer.
 func TestRetriesInOneGroupWriteOnce(t *testing.T) {
 	inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
@@ -254,7 +255,7 @@ func TestRetriesInOneGroupWriteOnce(t *testing.T) {
 			return code, bodies[i]
 		})
 		if codes[http.StatusCreated] != len(bodies) {
-			t.Errorf("answers: %v", codes)
+			t.Errorf("got the counts %v by status code, want only successes", codes)
 		}
 
 		for _, body := range bodies {
@@ -265,7 +266,7 @@ func TestRetriesInOneGroupWriteOnce(t *testing.T) {
 	})
 }
 
-// TestFailureOfOneWriteIsItsOwn: the others of its group are written.
+// TestFailureOfOneWriteIsItsOwn checks that the others of its group are written.
 func TestFailureOfOneWriteIsItsOwn(t *testing.T) {
 	for name, tc := range map[string]struct {
 		refuse func(context.Context, store.Txn) error
@@ -273,7 +274,8 @@ func TestFailureOfOneWriteIsItsOwn(t *testing.T) {
 	}{
 		"its plan panics": {fail: func(s *Server) (failed bool) {
 			defer func() { failed = strings.Contains(fmt.Sprint(recover()), "a bug") }()
-			s.admission.Commit(context.Background(), state.Caller{Identity: ann}, func(*admission.Txn) error {
+
+			_, _ = s.admission.Commit(context.Background(), state.Caller{Identity: ann}, func(*admission.Txn) error {
 				panic("a bug")
 			})
 
@@ -326,28 +328,32 @@ func TestFailureOfOneWriteIsItsOwn(t *testing.T) {
 					return call(s, ann, "PUT", fmt.Sprintf("/v1/namespaces/default/configs/c%d", i), configBody)
 				})
 				if codes[http.StatusCreated] != 19 || !failed {
-					t.Errorf("answers: %v, failed: %t", codes, failed)
+					t.Errorf("got the counts %v by status code and a failure: %t, want 19 created and one failure",
+						codes, failed)
 				}
 			})
 		})
 	}
 }
 
-// TestContestedWritesDelayNobodyElse: another server, closer to the leader, writes the
-// same keys all the time. Writes that have nothing to do with these do not wait.
+// TestContestedWritesDelayNobodyElse checks that unrelated writes do not wait while another server,
+// closer to the leader, writes the same keys as this one all the time.
 func TestContestedWritesDelayNobodyElse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := store.NewMemory()
 		set := must(keys.New("test"))(t)
 		defer memory.Close()
+
 		near, stop := run(t, Config{Name: "s1", Keys: set, Store: &pacedStore{Store: memory}})
 		defer stop()
+
 		far, stop := run(t, Config{
 			Name:  "s2",
 			Keys:  set,
 			Store: &pacedStore{Store: memory, extra: 15 * time.Millisecond},
 		})
 		defer stop()
+
 		synctest.Wait()
 		put(t, near, "/v1/namespaces/small", `{"spec":{"quota":{"replicas":1000000}}}`, http.StatusCreated)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -383,13 +389,13 @@ func TestContestedWritesDelayNobodyElse(t *testing.T) {
 		t.Logf("the slowest uncontested write took %s", took)
 
 		if took > bound {
-			t.Errorf("a write that nobody contests took %s", took)
+			t.Errorf("a write that nobody contests took %s, want at most %s", took, bound)
 		}
 	})
 }
 
-// TestDistantServersWriteContestedKeys: a server that is close to the leader commits its
-// writes before those of a distant one. That one must still write the same keys soon.
+// TestDistantServersWriteContestedKeys checks that a distant server soon writes the keys that a server
+// close to the leader writes all the time.
 func TestDistantServersWriteContestedKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := store.NewMemory()
@@ -404,6 +410,7 @@ func TestDistantServersWriteContestedKeys(t *testing.T) {
 				Store: &pacedStore{Store: memory, extra: extra},
 			})
 			defer stop()
+
 			servers = append(servers, s)
 		}
 
@@ -426,14 +433,14 @@ func TestDistantServersWriteContestedKeys(t *testing.T) {
 						t.Errorf("%s: %d %s", s.cfg.Name, code, body)
 					}
 
-					written = written + 1
+					written++
 					slowest = max(slowest, time.Since(began))
 				}
 
 				t.Logf("%s: %d writes, the slowest took %s", s.cfg.Name, written, slowest)
 
 				if slowest > time.Second {
-					t.Errorf("a write of %s took %s", s.cfg.Name, slowest)
+					t.Errorf("a write of %s took %s, want at most 1s", s.cfg.Name, slowest)
 				}
 			})
 		}
@@ -442,8 +449,8 @@ func TestDistantServersWriteContestedKeys(t *testing.T) {
 	})
 }
 
-// TestLostTransactionDelaysNobodyElse: a leader that dies may leave a transaction
-// without an answer. Later writes do not wait for it.
+// TestLostTransactionDelaysNobodyElse checks that later writes do not wait for a transaction that gets
+// no answer, as after the death of a leader.
 func TestLostTransactionDelaysNobodyElse(t *testing.T) {
 	inPacedBubble(t, func(t *testing.T, s *Server, st *pacedStore) {
 		var isLost atomic.Bool
@@ -466,15 +473,15 @@ func TestLostTransactionDelaysNobodyElse(t *testing.T) {
 
 		code, body := call(s, ann, "PUT", "/v1/namespaces/default/configs/next", configBody)
 		if code != http.StatusCreated {
-			t.Errorf("%d %s", code, body)
+			t.Errorf("the next write: got %d %s, want 201", code, body)
 		}
 
 		if took := time.Since(began); took > time.Second {
-			t.Errorf("the next write took %s", took)
+			t.Errorf("the next write took %s, want at most 1s", took)
 		}
 
 		if code := <-lost; code != http.StatusServiceUnavailable {
-			t.Errorf("the lost write is answered with %d", code)
+			t.Errorf("the lost write is answered with %d, want 503", code)
 		}
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // hostileBodies returns request bodies that often break parsers: incomplete, deeply nested, very
@@ -83,7 +84,13 @@ func newHostileTarget(t testing.TB) *hostileTarget {
 	parts.Go(func() { s.cache.Run(ctx) })
 	parts.Go(func() { s.committer.Run(ctx) })
 	parts.Go(func() { s.leadership.Run(ctx) })
-	t.Cleanup(func() { cancel(); parts.Wait(); s.Close() })
+	t.Cleanup(func() {
+		cancel()
+		parts.Wait()
+		s.Close()
+	})
+
+	testkit.Eventually(t, "the server has written its term", s.leadership.IsLeader)
 
 	c := client.InProcess(s.InProcess(system))
 	if _, err := client.Of(c, api.Nodes).Create(ctx, &api.Node{Meta: api.Meta{Name: "w1"}}); err != nil {
@@ -109,14 +116,14 @@ func (b *hostileTarget) cleanUp(t testing.TB, rt route) {
 		t.Errorf("remove previous encryption keys of secrets: %d %s", code, got)
 	}
 
-	_, err := b.s.rotation.UpdateKeys(ctx, state.Caller{Identity: system}, func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) {
+	restoreKeys := func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) {
 		set.CA = b.keys.CA
 		set.Gossip = b.keys.Gossip
 		set.NextGossip = b.keys.NextGossip
 
 		return set, nil
-	})
-	if err != nil {
+	}
+	if _, err := b.s.rotation.UpdateKeys(ctx, state.Caller{Identity: system}, restoreKeys); err != nil {
 		t.Error(err)
 	}
 }
@@ -159,7 +166,13 @@ func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body 
 		t.Fatal(err)
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond) // ends streams
+	// A write that times out may still be committed, so only reads get the timeout that ends streams.
+	timeout := testkit.Timeout
+	if rt.method == http.MethodGet {
+		timeout = 100 * time.Millisecond
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 
 	path := strings.NewReplacer(
@@ -241,16 +254,12 @@ func TestHostileRequests(t *testing.T) {
 func TestHostileSnapshots(t *testing.T) {
 	t.Parallel()
 	s := runEtcd(t, t.TempDir())
+	testkit.Eventually(t, "the server has written its term", s.leadership.IsLeader)
 	must(client.Of(s.c, api.Nodes).Create(t.Context(), &api.Node{Meta: api.Meta{Name: "w1"}}))(t)
 
 	before := must(s.store.Revision(t.Context()))(t)
-	bodies := append(
-		hostileBodies(),
-		`{"passphrase":7}`,
-		`{"passphrase":"a","passphrase":"b"}`,
-		`{"passphrase":"`+strings.Repeat("a", 5<<10)+`"}`,
-		`{"passphrase":"\u0000\ud800"}`,
-	)
+	bodies := append(hostileBodies(), `{"passphrase":7}`, `{"passphrase":"a","passphrase":"b"}`,
+		`{"passphrase":"`+strings.Repeat("a", 5<<10)+`"}`, `{"passphrase":"\u0000\ud800"}`)
 	saved := 0
 	for _, body := range bodies {
 		for who, want := range map[state.Identity]int{
@@ -268,7 +277,10 @@ func TestHostileSnapshots(t *testing.T) {
 				code, got = call(s.Server, who, "POST", "/v1/snapshot", body)
 			}
 
-			switch path := filepath.Join(t.TempDir(), "s"); {
+			path := filepath.Join(t.TempDir(), "s")
+			isInvalidBody := want == 200 && code >= 400 && code < 500
+
+			switch {
 			case code == 200 && want == 200:
 				saved++
 
@@ -279,7 +291,7 @@ func TestHostileSnapshots(t *testing.T) {
 				if head, err := OpenSnapshot(path, ""); err != nil || head.Revision != before {
 					t.Errorf("%.80q: invalid snapshot: %+v, %v", body, head, err)
 				}
-			case code != want && (want != 200 || code < 400 || code >= 500):
+			case code != want && !isInvalidBody:
 				t.Errorf("%s, %.80q: got %d %.200s, want %d", who, body, code, got, want)
 			}
 		}

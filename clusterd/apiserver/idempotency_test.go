@@ -21,15 +21,15 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/historytest"
 )
 
-var ann = state.Identity{Role: state.RoleUser, Name: "ann"}
-
 // TestRepeatedWriteIsNotExecuted checks that a repeated write gets the first response again, and does not
 // change what was written to its object in between.
 func TestRepeatedWriteIsNotExecuted(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const path = "/v1/namespaces/default/configs/a"
 		value := func(v string) string { return `{"spec":{"data":{"k":"` + v + `"}}}` }
-		request := func(caller state.Identity, id, method, path, body string, want int, header ...string) (config api.Config) {
+		request := func(
+			caller state.Identity, id, method, path, body string, want int, header ...string,
+		) (config api.Config) {
 			t.Helper()
 
 			code, got := call(s, caller, method, path, body, append(header, api.HeaderRequestID, id)...)
@@ -49,7 +49,10 @@ func TestRepeatedWriteIsNotExecuted(t *testing.T) {
 				t.Errorf("%s: first response %+v, repeated %+v", name, a, b)
 			}
 		}
-		read := func(want int) api.Config { t.Helper(); return request(ann, "", "GET", path, "", want) }
+		read := func(want int) api.Config {
+			t.Helper()
+			return request(ann, "", "GET", path, "", want)
+		}
 
 		create := func() api.Config {
 			t.Helper()
@@ -79,10 +82,8 @@ func TestRepeatedWriteIsNotExecuted(t *testing.T) {
 		}
 
 		// request IDs are separate for each user
-		request(
-			state.Identity{Role: state.RoleUser, Name: "bob"}, "create", "PUT", path, value("1"), 409,
-			"If-None-Match", "*",
-		)
+		request(state.Identity{Role: state.RoleUser, Name: "bob"}, "create", "PUT", path, value("1"), 409,
+			"If-None-Match", "*")
 		request(ann, "create", "PUT", path+"b", value("1"), 201, "If-None-Match", "*")
 	})
 }
@@ -91,7 +92,9 @@ func TestRepeatedWriteIsNotExecuted(t *testing.T) {
 // executed once.
 func TestRepeatedBatchIsNotExecuted(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		body := `{"writes":[{"create":{"kind":"Config","meta":{"namespace":"default","name":"a"},"spec":{"data":{"k":"1"}}}},{"create":{"kind":"Config","meta":{"namespace":"default","name":"b"},"spec":{"data":{"k":"1"}}}}]}`
+		body := `{"writes":[` +
+			`{"create":{"kind":"Config","meta":{"namespace":"default","name":"a"},"spec":{"data":{"k":"1"}}}},` +
+			`{"create":{"kind":"Config","meta":{"namespace":"default","name":"b"},"spec":{"data":{"k":"1"}}}}]}`
 		responses := make([]string, 8)
 		var all sync.WaitGroup
 		for i := range responses {
@@ -144,7 +147,7 @@ func TestIdempotencyRecordsExpire(t *testing.T) {
 		}
 
 		if code, got := put(); code != 201 {
-			t.Fatal(code, got)
+			t.Fatalf("create a config: got %d %s, want 201", code, got)
 		}
 
 		if err := client.Of(c, api.Configs).Delete(t.Context(), "default", "a", ""); err != nil {
@@ -165,17 +168,10 @@ func TestIdempotencyRecordsExpire(t *testing.T) {
 		}
 
 		for i := range 2*500 + 1 {
-			code, got := call(
-				s,
-				ann,
-				"PUT",
-				fmt.Sprintf("/v1/namespaces/default/configs/c%d", i),
-				configBody,
-				api.HeaderRequestID,
-				"x",
-			)
+			code, got := call(s, ann, "PUT", fmt.Sprintf("/v1/namespaces/default/configs/c%d", i), configBody,
+				api.HeaderRequestID, "x")
 			if code != 201 {
-				t.Fatal(code, got)
+				t.Fatalf("create a config: got %d %s, want 201", code, got)
 			}
 		}
 
@@ -198,7 +194,7 @@ func TestIdempotencyRecordsExpire(t *testing.T) {
 // TestRetriesAreLinearizable checks that the history of clients is linearizable although responses get
 // lost and some requests are executed late.
 func TestRetriesAreLinearizable(t *testing.T) {
-	for seed := range uint64(10) {
+	for seed := range countSeeds() {
 		var history historytest.History
 		bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 			network := &unreliableNetwork{server: s.InProcess(ann), random: rand.New(rand.NewPCG(3, seed))}

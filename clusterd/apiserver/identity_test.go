@@ -8,7 +8,6 @@ import (
 	"io"
 	"iter"
 	"net/http"
-	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -54,52 +53,40 @@ func newTLSState(t *testing.T, ca *pki.CA, id pki.ID) *tls.ConnectionState {
 	return &tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}
 }
 
-// sendRequest sends a request on a connection with this state, and with a token. Both are optional.
-func sendRequest(s *Server, conn *tls.ConnectionState, token, method, path string) *httptest.ResponseRecorder {
-	r := httptest.NewRequest(method, path, nil)
-	r.TLS = conn
-	if token != "" {
-		r.Header.Set("Authorization", "Bearer "+token)
-	}
-
-	w := httptest.NewRecorder()
-	s.ServeHTTP(w, r)
-
-	return w
-}
-
 // TestDeletedMemberCertificate checks that the certificate of a deleted node or server is rejected,
 // even after another machine has joined with the same name.
 func TestDeletedMemberCertificate(t *testing.T) {
 	for role, path := range map[pki.Role]string{pki.Node: "/v1/nodes/", pki.Server: "/v1/servers/"} {
-		bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
-			id := pki.ID{Role: role, Name: "m1"}
-			ca := useTestCA(t, s)
-			want := func(what string, conn *tls.ConnectionState, code int) {
-				t.Helper()
-				synctest.Wait() // until the cache has the last write
+		t.Run(string(role), func(t *testing.T) {
+			bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+				id := pki.ID{Role: role, Name: "m1"}
+				ca := useTestCA(t, s)
+				want := func(what string, conn *tls.ConnectionState, code int) {
+					t.Helper()
+					synctest.Wait() // until the cache has the last write
 
-				if w := sendRequest(s, conn, "", "GET", path+"m1"); w.Code != code {
-					t.Errorf("certificate of %s: got %d %s, want %d", what, w.Code, w.Body, code)
+					if w := sendRequest(s, conn, "", "GET", path+"m1"); w.Code != code {
+						t.Errorf("certificate of %s: got %d %s, want %d", what, w.Code, w.Body, code)
+					}
 				}
-			}
 
-			body := `{"spec":{}}`
-			if role == pki.Server {
-				body = `{"spec":{"address":"10.0.0.1:7443"}}`
-			}
+				body := `{"spec":{}}`
+				if role == pki.Server {
+					body = `{"spec":{"address":"10.0.0.1:7443"}}`
+				}
 
-			old := newTLSState(t, ca, id)
-			want("a member that does not exist", old, 401)
-			put(t, s, path+"m1", body, 201)
-			want("the member", old, 200)
-			time.Sleep(time.Hour)
-			call(s, system, "DELETE", path+"m1", "")
-			want("the deleted member", old, 401)
-			fresh := newTLSState(t, ca, id)
-			put(t, s, path+"m1", body, 201)
-			want("the deleted member after its name was reused", old, 401)
-			want("the new member", fresh, 200)
+				old := newTLSState(t, ca, id)
+				want("a member that does not exist", old, 401)
+				put(t, s, path+"m1", body, 201)
+				want("the member", old, 200)
+				time.Sleep(time.Hour)
+				call(s, system, "DELETE", path+"m1", "")
+				want("the deleted member", old, 401)
+				fresh := newTLSState(t, ca, id)
+				put(t, s, path+"m1", body, 201)
+				want("the deleted member after its name was reused", old, 401)
+				want("the new member", fresh, 200)
+			})
 		})
 	}
 }
@@ -220,6 +207,11 @@ func TestRevocationEndsConnections(t *testing.T) {
 
 	nodes := []string{"/v1/nodes?watch=true", "/v1/tunnel"}
 	users := []string{"/v1/apps?watch=true", "/v1/namespaces/default/pods/web/logs?follow=true"}
+	letExpire := func(context.Context, *client.Client) error {
+		time.Sleep(time.Hour)
+		return nil
+	}
+
 	for name, tc := range map[string]struct {
 		open   []string
 		revoke func(ctx context.Context, c *client.Client) error
@@ -227,14 +219,11 @@ func TestRevocationEndsConnections(t *testing.T) {
 		"a node is deleted": {nodes, func(ctx context.Context, c *client.Client) error {
 			return client.Of(c, api.Nodes).Delete(ctx, "", "w1", "")
 		}},
-		"a certificate expires": {
-			nodes,
-			func(context.Context, *client.Client) error { time.Sleep(time.Hour); return nil },
-		},
+		"a certificate expires": {nodes, letExpire},
 		"a token is revoked": {users, func(ctx context.Context, c *client.Client) error {
 			return client.Of(c, api.Tokens).Delete(ctx, "", "ci", "")
 		}},
-		"a token expires": {users, func(context.Context, *client.Client) error { time.Sleep(time.Hour); return nil }},
+		"a token expires": {users, letExpire},
 		"a token gets a new secret": {users, func(ctx context.Context, c *client.Client) error {
 			_, err := client.Of(c, api.Tokens).Put(ctx, newUserToken("ci", pki.NewUserToken().Hash()))
 			return err
@@ -294,7 +283,7 @@ type streamingAgent struct{}
 func (streamingAgent) RoundTrip(r *http.Request) (*http.Response, error) {
 	body, w := io.Pipe()
 	go func() {
-		io.WriteString(w, "line\n")
+		_, _ = io.WriteString(w, "line\n")
 		<-r.Context().Done()
 		w.Close()
 	}()
@@ -315,6 +304,7 @@ func TestRevokedStreamIsAborted(t *testing.T) {
 		panicked := make(chan any, 1)
 		go func() {
 			defer func() { panicked <- recover() }()
+
 			sendRequest(s, nil, u.Reveal(), "GET", "/v1/namespaces/default/pods/web/logs?follow=true")
 		}()
 		time.Sleep(time.Minute)

@@ -24,7 +24,9 @@ func TestNodeFetchesLoadedImage(t *testing.T) {
 	var isMissing, isInterrupted atomic.Bool // faults of the nodes that have the image
 	agent := func(isMissing *atomic.Bool) http.Handler {
 		mux := http.NewServeMux()
-		mux.HandleFunc("PUT /v1/images", func(_ http.ResponseWriter, r *http.Request) { io.Copy(io.Discard, r.Body) })
+		mux.HandleFunc("PUT /v1/images", func(_ http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+		})
 		mux.HandleFunc("GET /v1/images/archive", func(w http.ResponseWriter, r *http.Request) {
 			if isMissing.Load() {
 				http.Error(w, `{"detail":"not found"}`, http.StatusNotFound)
@@ -34,7 +36,7 @@ func TestNodeFetchesLoadedImage(t *testing.T) {
 			fmt.Fprint(w, "the image ", r.URL.RawQuery)
 
 			if isInterrupted.Load() {
-				http.NewResponseController(w).Flush()
+				_ = http.NewResponseController(w).Flush()
 				panic(http.ErrAbortHandler)
 			}
 		})
@@ -49,12 +51,12 @@ func TestNodeFetchesLoadedImage(t *testing.T) {
 		Path:   "/v1/images",
 		Stream: bytes.NewReader(ociTar("nginx:1.27")),
 	}))(t)
-	io.Copy(io.Discard, resp.Body)
+	must(io.Copy(io.Discard, resp.Body))(t)
 	resp.Body.Close()
 	image := func() *api.Image {
 		images, _, err := client.Of(c.system, api.Images).List(t.Context(), "", nil)
 		if err != nil || len(images) != 1 {
-			t.Fatal(images, err)
+			t.Fatalf("got the images %v (error %v), want one", images, err)
 		}
 
 		return images[0]
@@ -64,15 +66,8 @@ func TestNodeFetchesLoadedImage(t *testing.T) {
 	makeNode(t, c.system, "w3", "1", "1Gi")
 	makeNode(t, c.system, "w4", "1", "1Gi")
 
-	if code, got := call(
-		c.Server, state.Identity{Role: state.RoleUser, Name: "ann"}, "GET", path, "",
-	); code != 403 || !strings.Contains(got, "only nodes") {
-		t.Errorf("request of a user: %d %s, want 403", code, got)
-	}
-
-	if code, got := call(c.Server, w3, "GET", "/v1/images/absent/archive", ""); code != 404 {
-		t.Errorf("image that was never loaded: %d %s, want 404", code, got)
-	}
+	wantResponse(t, c.Server, ann, "GET", path, "", 403, "only nodes")
+	wantResponse(t, c.Server, w3, "GET", "/v1/images/absent/archive", "", 404, "")
 
 	isMissing.Store(true)
 

@@ -79,7 +79,11 @@ func startTLS(t testing.TB, cfg Config) *tlsCluster {
 	h.StartTLS()
 	t.Cleanup(func() {
 		cancel()
-		<-done
+
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+
 		h.CloseClientConnections()
 		h.Close()
 		s.Close()
@@ -138,7 +142,7 @@ func TestJoin(t *testing.T) {
 
 	if res.Node.Subnet != "10.244.0.0/24" || res.Cluster.ServicesCIDR != "10.96.0.0/16" || len(res.GossipKeys) != 1 ||
 		res.Identity.ID() != (pki.ID{Role: pki.Node, Name: "w1"}) {
-		t.Errorf("unexpected response: %+v", res.JoinResponse)
+		t.Errorf("got %+v, want the first subnet, the service range and one gossip key", res.JoinResponse)
 	}
 
 	// The node authenticates with its certificate.
@@ -146,7 +150,7 @@ func TestJoin(t *testing.T) {
 	n := must(client.Of(agent, api.Nodes).Get(ctx, "", "w1"))(t)
 	if n.Meta.WrittenBy != "node:w1 (nodeagent/1)" || n.Meta.Labels["zone"] != "a" ||
 		n.Effective.Subnet != res.Node.Subnet {
-		t.Errorf("node is %+v", n)
+		t.Errorf("got the node %+v, want it written by itself, with its label and subnet", n)
 	}
 
 	n.Status.Address = "10.0.0.1"
@@ -159,9 +163,8 @@ func TestJoin(t *testing.T) {
 	}
 
 	// The name is reserved for a moment, because several machines may start with the same name.
-	if _, err := pki.Join(
-		ctx, c.addr, tok, pki.JoinRequest{Name: "w1", Address: "10.0.0.2:7946"},
-	); err == nil || !strings.Contains(err.Error(), "another machine joined with this name") {
+	_, err = pki.Join(ctx, c.addr, tok, pki.JoinRequest{Name: "w1", Address: "10.0.0.2:7946"})
+	if err == nil || !strings.Contains(err.Error(), "another machine joined with this name") {
 		t.Errorf("a second machine joined as w1: %v", err)
 	}
 
@@ -220,14 +223,16 @@ func TestJoin(t *testing.T) {
 			want: "is for node w8, but this machine has the name w9",
 		},
 	} {
-		_, err := pki.Join(ctx, c.addr, tc.tok, pki.JoinRequest{Name: "w9", Address: "10.0.0.9:7946", Role: tc.as})
-		if err == nil || !strings.Contains(err.Error(), tc.want) {
-			t.Errorf("%s: got %v, want %q", name, err, tc.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			_, err := pki.Join(ctx, c.addr, tc.tok, pki.JoinRequest{Name: "w9", Address: "10.0.0.9:7946", Role: tc.as})
+			if err == nil || !strings.Contains(err.Error(), tc.want) {
+				t.Errorf("got %v, want %q", err, tc.want)
+			}
 
-		if r, ok := errors.AsType[*pki.RejectedError](err); ok && r.Status != 401 {
-			t.Errorf("%s: got HTTP status %d, want 401", name, r.Status)
-		}
+			if r, ok := errors.AsType[*pki.RejectedError](err); ok && r.Status != 401 {
+				t.Errorf("got HTTP status %d, want 401", r.Status)
+			}
+		})
 	}
 
 	_, err = client.Of(c.system, api.Nodes).Get(ctx, "", "w9")
@@ -247,6 +252,8 @@ func TestJoin(t *testing.T) {
 // access to others. The same holds for its certificate without the key, and for a certificate
 // with the same name from another CA.
 func TestReplayedJoin(t *testing.T) {
+	t.Parallel()
+
 	c := startTLS(t, Config{})
 	ctx := t.Context()
 	tok := c.token(t, api.TokenSpec{MaxUses: 1})
@@ -452,7 +459,8 @@ func TestJoinWithUsedName(t *testing.T) {
 			}
 
 			code, got := join()
-			if code != tc.want || code != 200 && !strings.Contains(got, "clusterd delete node w1") {
+			lacksFix := code != 200 && !strings.Contains(got, "clusterd delete node w1")
+			if code != tc.want || lacksFix {
 				t.Errorf("join as a node that is %s, connected: %v: got %d %s, want %d",
 					tc.verdict, tc.connected, code, got, tc.want)
 			}
@@ -494,11 +502,8 @@ func TestRepeatedJoin(t *testing.T) {
 			Spec: api.TokenSpec{Role: api.RoleNode, Hash: tok.Hash(), MaxUses: 1},
 		}))(t)
 
-		first, err1 := signingRequest()
-		other, err2 := signingRequest()
-		if err1 != nil || err2 != nil {
-			t.Fatal(err1, err2)
-		}
+		first := must(signingRequest())(t)
+		other := must(signingRequest())(t)
 
 		for i, tc := range []struct {
 			csr  []byte

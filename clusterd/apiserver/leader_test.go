@@ -15,6 +15,7 @@ func TestFencedWrites(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		tokens := make(chan int64, 10)
 		done := make(chan struct{})
 		go func() {

@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"fmt"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -25,7 +26,9 @@ func TestOpenStoreAtLevel(t *testing.T) {
 		conf := etcdConfig(t, filepath.Join(dir, "store"))
 		conf.NoSync = true
 
-		s, err := Open(t.Context(), Config{Name: "s1", Version: "0.9", Level: level, Store: openEtcd(t, conf), Keys: set})
+		cfg := Config{Name: "s1", Version: "0.9", Level: level, Store: openEtcd(t, conf), Keys: set}
+
+		s, err := Open(t.Context(), cfg)
 		if err != nil {
 			return err
 		}
@@ -39,12 +42,13 @@ func TestOpenStoreAtLevel(t *testing.T) {
 		{3, ""}, {3, ""}, {4, ""},
 		{
 			2,
-			"the cluster is at level 3 (set by server s1, version 0.9), but this server (version 0.9) supports level 2: this server's version is too old",
+			"the cluster is at level 3 (set by server s1, version 0.9), " +
+				"but this server (version 0.9) supports level 2: this server's version is too old",
 		},
 		{5, "supports level 5: this server's version is too new for the cluster"},
 	} {
 		err := open(tc.level)
-		if tc.want == "" && err != nil || tc.want != "" && (err == nil || !strings.Contains(err.Error(), tc.want)) {
+		if (err == nil) != (tc.want == "") || !strings.Contains(fmt.Sprint(err), tc.want) {
 			t.Errorf("open at level %d: got %v, want %q", tc.level, err, tc.want)
 		}
 	}
@@ -60,9 +64,11 @@ func TestJoinAtLevel(t *testing.T) {
 		// the level is accepted, and the next check fails
 		3: "keeps its state in memory", 4: "keeps its state in memory",
 	} {
-		_, err := pki.Join(t.Context(), c.addr, tok, pki.JoinRequest{Role: pki.Server, Name: "s2", Level: level})
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("join at level %d: got %v, want %q", level, err, want)
-		}
+		t.Run(fmt.Sprint("level ", level), func(t *testing.T) {
+			_, err := pki.Join(t.Context(), c.addr, tok, pki.JoinRequest{Role: pki.Server, Name: "s2", Level: level})
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		})
 	}
 }

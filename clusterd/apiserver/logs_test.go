@@ -43,8 +43,10 @@ func TestLogsOfDeletedPods(t *testing.T) {
 			out := api.PodLogs{}
 			for _, l := range logs {
 				q := r.URL.Query()
-				if l.Namespace == q.Get("namespace") && (!q.Has("pod") || q.Get("pod") == l.Pod) &&
-					(!q.Has("uid") || q.Get("uid") == l.UID) {
+				hasPod := !q.Has("pod") || q.Get("pod") == l.Pod
+				hasUID := !q.Has("uid") || q.Get("uid") == l.UID
+
+				if l.Namespace == q.Get("namespace") && hasPod && hasUID {
 					out.Items = append(out.Items, l)
 				}
 			}
@@ -79,10 +81,12 @@ func TestLogsOfDeletedPods(t *testing.T) {
 		{reader, "shop/logs", 403, "may not"},
 		{shop, "shop/logs", 200, `"unreachable":["w3"]`},
 	} {
-		got := sendRequest(c.Server, nil, test.token, "GET", "/v1/namespaces/"+test.path)
-		if got.Code != test.code || !strings.Contains(got.Body.String(), test.want) {
-			t.Errorf("%s: %d %s, want %d %s", test.path, got.Code, got.Body, test.code, test.want)
-		}
+		t.Run(test.path, func(t *testing.T) {
+			got := sendRequest(c.Server, nil, test.token, "GET", "/v1/namespaces/"+test.path)
+			if got.Code != test.code || !strings.Contains(got.Body.String(), test.want) {
+				t.Errorf("got %d %s, want %d %s", got.Code, got.Body, test.code, test.want)
+			}
+		})
 	}
 
 	var list api.PodLogs

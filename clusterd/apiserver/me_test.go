@@ -25,13 +25,9 @@ func TestMe(t *testing.T) {
 		expires := api.Now().Add(time.Hour)
 		u := pki.NewUserToken()
 		u.ID = "boss"
-		put(
-			t,
-			s,
-			"/v1/tokens/boss",
+		put(t, s, "/v1/tokens/boss",
 			`{"spec":{"role":"admin","expires_at":"`+expires.Format(time.RFC3339Nano)+`","hash":"`+u.Hash()+`"}}`,
-			201,
-		)
+			201)
 		synctest.Wait() // until the cache has the node and the server
 		all := []string{"default", "shop"}
 		shop := rule("shop", "apps pods", "read logs")

@@ -30,7 +30,15 @@ func TestAgainstModel(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		done := make(chan error, 1)
 		go func() { done <- s.Run(ctx) }()
-		defer func() { cancel(); <-done; s.Close() }()
+		defer func() {
+			cancel()
+
+			if err := <-done; err != nil {
+				t.Error(err)
+			}
+
+			s.Close()
+		}()
 		apps := client.Of(client.InProcess(s.InProcess(system)), api.Apps)
 		model := map[string]*modelApp{}
 		name := rapid.SampledFrom([]string{"a", "b", "c"})
@@ -141,6 +149,7 @@ func TestStaleReads(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()

@@ -24,13 +24,9 @@ func makeShop(t *testing.T, s *Server, c *client.Client) {
 	node.Status.Address = "10.0.0.5"
 	must(client.Of(c, api.Nodes).PutStatus(t.Context(), node))(t)
 	put(t, s, "/v1/nodes/w1/health", `{"status":{"health":{"verdict":"ready"}}}`, 200)
-	put(
-		t,
-		s,
-		"/v1/namespaces/shop/apps/web",
+	put(t, s, "/v1/namespaces/shop/apps/web",
 		`{"meta":{"labels":{"team":"shop","app.kubernetes.io/name":"web"}},"spec":{"image":"nginx:1","replicas":3}}`,
-		201,
-	)
+		201)
 
 	pods := client.Of(c, api.Pods)
 	for i, phase := range []api.Phase{api.PhaseRunning, api.PhasePending, api.PhaseFailed} {
@@ -86,7 +82,7 @@ func TestObjectMetrics(t *testing.T) {
 		read := func(token string) []string {
 			got := sendRequest(s, nil, token, "GET", "/v1/metrics/objects")
 			if got.Code != 200 {
-				t.Fatalf("%d %s", got.Code, got.Body)
+				t.Fatalf("got %d %s, want 200", got.Code, got.Body)
 			}
 
 			return strings.Split(
@@ -186,7 +182,7 @@ func TestScrapeTargets(t *testing.T) {
 
 			got := sendRequest(s, nil, token, "GET", "/v1/prometheus/targets"+query)
 			if err := json.Unmarshal(got.Body.Bytes(), &targets); got.Code != 200 || err != nil || targets == nil {
-				t.Fatalf("%d %s: %v", got.Code, got.Body, err)
+				t.Fatalf("got %d %s (error %v), want a list", got.Code, got.Body, err)
 			}
 
 			return targets
@@ -221,7 +217,8 @@ func TestScrapeTargets(t *testing.T) {
 		}
 
 		want.Targets = []string{"example.com"}
-		want.Labels["__scheme__"], want.Labels["__metrics_path__"] = "https", "/v1/namespaces/shop/pods/web-0/proxy/9102/actuator/prometheus"
+		want.Labels["__scheme__"] = "https"
+		want.Labels["__metrics_path__"] = "/v1/namespaces/shop/pods/web-0/proxy/9102/actuator/prometheus"
 		if got := read(reader, "?through=api"); len(got) != 2 || !reflect.DeepEqual(got[0], want) {
 			t.Errorf("got the targets %v through the API, want %v and the port http", got, want)
 		}
@@ -321,7 +318,7 @@ func TestPodProxy(t *testing.T) {
 	c.ServeHTTP(w, r)
 
 	if w.Code != 302 || w.Body.String() != "<script>" {
-		t.Fatalf("got %d %s", w.Code, w.Body)
+		t.Fatalf("got %d %s, want the pod's 302 and its body", w.Code, w.Body)
 	}
 
 	got := <-requests

@@ -18,13 +18,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // twoNodes is a TLS server with the nodes w1 and w2. Each node runs a pod with its own secret, config
@@ -60,7 +60,8 @@ func startTwoNodes(t *testing.T) *twoNodes {
 	tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
 	p.tlsCluster = startTLS(t, Config{Tunnels: tunnels})
 	ctx := t.Context()
-	put(t, p.Server, "/v1/networks/"+api.NetworkName, `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 201) // neither node is an edge
+	// Neither node is an edge.
+	put(t, p.Server, "/v1/networks/"+api.NetworkName, `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 201)
 
 	tok := p.token(t, api.TokenSpec{MaxUses: 2})
 	for _, n := range []string{"w1", "w2"} {
@@ -128,7 +129,7 @@ func startTwoNodes(t *testing.T) *twoNodes {
 // a watch, which does not end.
 func (p *twoNodes) sendAs(t *testing.T, node, method, path, body string) (int, string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 
 	r, err := http.NewRequestWithContext(ctx, method, "https://"+p.addr+path, strings.NewReader(body))
@@ -298,8 +299,9 @@ func TestNodePermissionsOnAllRoutes(t *testing.T) {
 		for _, rt := range p.routes() {
 			pattern := rt.method + " " + rt.path
 
-			allowed := slices.Contains(allowedForNodes, pattern) ||
-				node == "w1" && slices.Contains(allowedForOwnObjects, pattern)
+			isOwnObject := node == "w1" && slices.Contains(allowedForOwnObjects, pattern)
+
+			allowed := slices.Contains(allowedForNodes, pattern) || isOwnObject
 			path, body := p.buildRequest(rt, node)
 			paths := []string{path}
 			if rt.operation == "list" {
@@ -313,9 +315,13 @@ func TestNodePermissionsOnAllRoutes(t *testing.T) {
 
 			for _, path := range paths {
 				code, got := p.sendAs(t, "w1", rt.method, path, body)
-				ok := code < 300 || code == expectedFailures[pattern]
-				if allowed && !ok || !allowed && code != http.StatusForbidden ||
-					!strings.Contains(path, "/versions/") && strings.Contains(got, "hunter2") {
+				isExpected := code == http.StatusForbidden
+				if allowed {
+					isExpected = code < 300 || code == expectedFailures[pattern]
+				}
+
+				leaksSecret := !strings.Contains(path, "/versions/") && strings.Contains(got, "hunter2")
+				if !isExpected || leaksSecret {
 					t.Errorf("%s %s: got %d %s, want it allowed: %v", rt.method, path, code, got, allowed)
 				}
 			}
@@ -375,7 +381,8 @@ func TestNodeForgesRequests(t *testing.T) {
 			"POST",
 			"/v1/batch",
 			batch(
-				`{"create":{"kind":"Pod","meta":{"name":"mine","namespace":"default"},"spec":{"image":"nginx:1","node":"w1","contents":{"secret/x-w2":"` +
+				`{"create":{"kind":"Pod","meta":{"name":"mine","namespace":"default"},` +
+					`"spec":{"image":"nginx:1","node":"w1","contents":{"secret/x-w2":"` +
 					p.hash["secret/x-w2"] + `"}}}}`,
 			),
 			403,
@@ -433,10 +440,12 @@ func TestNodeForgesRequests(t *testing.T) {
 		{"DELETE", "/v1/nodes/w2", "", 403},
 		{"DELETE", "/v1/nodes/w1", "", 403},
 	} {
-		code, got := p.sendAs(t, "w1", tc.method, tc.path, tc.body)
-		if code != tc.want || strings.Contains(got, "hunter2") {
-			t.Errorf("%s %s %s: got %d %s, want %d", tc.method, tc.path, tc.body, code, got, tc.want)
-		}
+		t.Run(tc.method+" "+tc.path, func(t *testing.T) {
+			code, got := p.sendAs(t, "w1", tc.method, tc.path, tc.body)
+			if code != tc.want || strings.Contains(got, "hunter2") {
+				t.Errorf("body %s: got %d %s, want %d", tc.body, code, got, tc.want)
+			}
+		})
 	}
 
 	if after := p.readRevisions(t, "none"); !maps.Equal(before, after) {
@@ -447,12 +456,11 @@ func TestNodeForgesRequests(t *testing.T) {
 	_, got := call(p.Server, system, "GET", "/v1/pods?limit=1", "")
 	var page struct{ Continue string }
 	if err := json.Unmarshal([]byte(got), &page); err != nil || page.Continue == "" {
-		t.Fatal(got, err)
+		t.Fatalf("got the page %s (error %v), want a continue token", got, err)
 	}
 
-	if code, got := p.sendAs(
-		t, "w1", "GET", "/v1/pods?node=w1&node=w2&continue="+url.QueryEscape(page.Continue), "",
-	); strings.Contains(got, "x-w2") {
+	code, got := p.sendAs(t, "w1", "GET", "/v1/pods?node=w1&node=w2&continue="+url.QueryEscape(page.Continue), "")
+	if strings.Contains(got, "x-w2") {
 		t.Errorf("the next page contains a pod of w2: %d %s", code, got)
 	}
 
@@ -465,11 +473,11 @@ func TestNodeForgesRequests(t *testing.T) {
 	}, key))(t)
 	csr := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
 
-	code, got := p.sendAs(t, "w1", "POST", "/v1/renew",
+	code, got = p.sendAs(t, "w1", "POST", "/v1/renew",
 		string(must(json.Marshal(pki.RenewRequest{CSR: string(csr)}))(t)))
 	var renewed pki.JoinResponse
 	if err := json.Unmarshal([]byte(got), &renewed); err != nil || code != 200 {
-		t.Fatal(code, got, err)
+		t.Fatalf("renewal: got %d %s (error %v), want 200", code, got, err)
 	}
 
 	c := parseCertificate(t, renewed.Certificate)
@@ -479,19 +487,17 @@ func TestNodeForgesRequests(t *testing.T) {
 	}
 
 	// A node can read the secrets of its pods only until these have ended.
-	if code, got := p.sendAs(
-		t, "w1", "GET", "/v1/namespaces/default/secrets/x-w1"+own, "",
-	); code != 200 || !strings.Contains(got, "hunter2 of w1") {
+	code, got = p.sendAs(t, "w1", "GET", "/v1/namespaces/default/secrets/x-w1"+own, "")
+	if code != 200 || !strings.Contains(got, "hunter2 of w1") {
 		t.Errorf("secret of a running pod: got %d %s, want 200", code, got)
 	}
 
 	if code, got := p.sendAs(t, "w1", "PUT", pods+"x-w1/status", `{"status":{"phase":"failed"}}`); code != 200 {
-		t.Fatal(code, got)
+		t.Fatalf("end the pod: got %d %s, want 200", code, got)
 	}
 
-	if code, got := p.sendAs(
-		t, "w1", "GET", "/v1/namespaces/default/secrets/x-w1"+own, "",
-	); code != 403 || strings.Contains(got, "hunter2") {
+	code, got = p.sendAs(t, "w1", "GET", "/v1/namespaces/default/secrets/x-w1"+own, "")
+	if code != 403 || strings.Contains(got, "hunter2") {
 		t.Errorf("secret of an ended pod: got %d %s, want 403", code, got)
 	}
 }

@@ -206,10 +206,9 @@ func (d *describer) describeResponses(rt route) map[string]*huma.Response {
 	}
 
 	if !rt.public {
+		revision := &huma.Param{Description: "Store revision of the state in the response.", Schema: newTextSchema()}
 		for _, r := range responses {
-			r.Headers = map[string]*huma.Param{
-				api.HeaderRevision: {Description: "Store revision of the state in the response.", Schema: newTextSchema()},
-			}
+			r.Headers = map[string]*huma.Param{api.HeaderRevision: revision}
 		}
 	}
 

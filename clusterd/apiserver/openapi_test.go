@@ -124,7 +124,10 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 			}
 
 			status := `{"status":` + string(whole.Status) + `}`
-			tested[all], tested[one], tested[one+"/status"] = true, true, true
+			tested[all] = true
+			tested[one] = true
+			tested[one+"/status"] = true
+
 			send("GET", one, path, "")
 			send("PUT", one, path, `{"spec":{"bogus":1}}`)
 			send("PUT", one, path, `{"meta":{"labels":{"team":"a"}},"spec":`+spec+`}`, "If-None-Match", "*")

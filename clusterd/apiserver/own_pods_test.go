@@ -52,7 +52,7 @@ func TestCachedPodsEqualStored(t *testing.T) {
 
 		page, err := s.store.List(t.Context(), store.Range{Prefix: state.Pods.Prefix(""), Limit: 100})
 		if err != nil || len(page.Entries) != 5 {
-			t.Fatal(len(page.Entries), err)
+			t.Fatalf("got %d pods (error %v), want 5", len(page.Entries), err)
 		}
 
 		typed := 0

@@ -43,8 +43,8 @@ func (fakePlanner) Rebalance(context.Context, func(*api.Pod) bool) (*api.Rebalan
 	return &api.Rebalance{}, nil
 }
 
-// planOf returns the plan of a write of the app web.
-func planOf(t *testing.T, c *client.Client, spec string) (p api.WritePlan) {
+// planApp returns the plan of a write of the app web.
+func planApp(t *testing.T, c *client.Client, spec string) (p api.WritePlan) {
 	t.Helper()
 	body := json.RawMessage(`{"spec":` + spec + `}`)
 
@@ -62,23 +62,17 @@ func TestPlanOfApp(t *testing.T) {
 		s.objects.Planner = fakePlanner(2)
 		apps := client.Of(c, api.Apps)
 
-		p := planOf(t, c, `{"image":"nginx:1","replicas":3}`)
+		p := planApp(t, c, `{"image":"nginx:1","replicas":3}`)
 		if len(p.Errors) > 0 || len(p.Changes) != 2 || p.Rolls != nil || p.Placement.Fits != 2 ||
 			p.Placement.Wanted != 3 {
-			t.Errorf("plan of a new app: %+v", p)
+			t.Errorf("plan of a new app: got %+v, want 2 changes, and room for 2 of 3 pods", p)
 		}
 
 		var perNode api.WritePlan
 		body := json.RawMessage(`{"spec":{"image":"nginx:1"}}`)
 
-		err := c.Call(
-			t.Context(),
-			http.MethodPost,
-			client.Path(api.Apps.Info(), "default", "web")+"/plan",
-			url.Values{"nodes": {"true"}},
-			body,
-			&perNode,
-		)
+		err := c.Call(t.Context(), http.MethodPost, client.Path(api.Apps.Info(), "default", "web")+"/plan",
+			url.Values{"nodes": {"true"}}, body, &perNode)
 		if err != nil || perNode.Placement.Nodes["w1"] != "is cordoned" || p.Placement.Nodes != nil {
 			t.Errorf("placement with nodes=true: %+v, without: %+v (%v); only the first must list nodes",
 				perNode.Placement, p.Placement, err)
@@ -86,14 +80,14 @@ func TestPlanOfApp(t *testing.T) {
 
 		if len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.replicas" ||
 			p.Warnings[0].Summary != "2 of 3 pods fit now" {
-			t.Errorf("warnings without enough room: %+v", p.Warnings)
+			t.Errorf("without enough room: got the warnings %+v, want one at spec.replicas", p.Warnings)
 		}
 
 		if _, err := apps.Get(t.Context(), "default", "web"); !api.Is(err, api.NotFound) {
 			t.Fatalf("the app after its plan: %v, want not found", err)
 		}
 
-		p = planOf(t, c, `{"image":"","replicas":-1,"repicas":2}`)
+		p = planApp(t, c, `{"image":"","replicas":-1,"repicas":2}`)
 		if len(p.Errors) == 0 ||
 			!slices.ContainsFunc(p.Errors, func(f api.FieldError) bool { return strings.HasPrefix(f.Path, "spec.") }) {
 			t.Errorf("plan of an invalid app has no errors at its fields: %+v", p)
@@ -103,30 +97,30 @@ func TestPlanOfApp(t *testing.T) {
 		a.Status.Replicas = 2
 		must(apps.PutStatus(t.Context(), a))(t)
 
-		p = planOf(t, c, `{"image":"nginx:2","update":{"strategy":"recreate"}}`)
+		p = planApp(t, c, `{"image":"nginx:2","update":{"strategy":"recreate"}}`)
 		if p.Rolls == nil || p.Rolls.Pods != 2 || !p.Rolls.Outage || len(p.Warnings) != 1 ||
 			!strings.HasPrefix(p.Warnings[0].Summary, "Replaces 2 pods: all stop before") {
-			t.Errorf("plan with strategy recreate: %+v, warnings %+v", p.Rolls, p.Warnings)
+			t.Errorf("with strategy recreate: got %+v and the warnings %+v, want an outage", p.Rolls, p.Warnings)
 		}
 
-		p = planOf(t, c, `{"image":"nginx:2"}`)
+		p = planApp(t, c, `{"image":"nginx:2"}`)
 		if p.Rolls == nil || p.Rolls.Outage || len(p.Warnings) != 0 || len(p.Changes) != 1 ||
 			p.Changes[0].String() != `~ spec.image = "nginx:1" -> "nginx:2"` {
-			t.Errorf("plan of a rolling update: %+v", p)
+			t.Errorf("plan of a rolling update: got %+v, want a change of the image without an outage", p)
 		}
 
-		p = planOf(t, c, `{"image":"nginx:1"}`)
+		p = planApp(t, c, `{"image":"nginx:1"}`)
 		if p.Rolls != nil || p.Changes != nil {
-			t.Errorf("plan without changes: %+v", p)
+			t.Errorf("plan of the same spec: got %+v, want no changes", p)
 		}
 
 		if err := apps.Delete(t.Context(), "default", "web", ""); err != nil {
 			t.Fatal(err)
 		}
 
-		p = planOf(t, c, `{"image":"nginx:2"}`)
+		p = planApp(t, c, `{"image":"nginx:2"}`)
 		if len(p.Errors) > 0 || len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0].Message, "is being deleted") {
-			t.Errorf("plan of an app that is being deleted: %+v", p)
+			t.Errorf("plan of an app that is being deleted: got %+v, want one warning", p)
 		}
 	})
 }
@@ -144,14 +138,9 @@ func TestPlanOfJob(t *testing.T) {
 		plan := func(spec string) (p api.WritePlan) {
 			t.Helper()
 
-			err := c.Call(
-				t.Context(),
-				http.MethodPost,
-				client.Path(api.Jobs.Info(), "default", "report")+"/plan",
-				nil,
-				json.RawMessage(`{"spec":`+spec+`}`),
-				&p,
-			)
+			err := c.Call(t.Context(), http.MethodPost,
+				client.Path(api.Jobs.Info(), "default", "report")+"/plan", nil,
+				json.RawMessage(`{"spec":`+spec+`}`), &p)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -161,18 +150,18 @@ func TestPlanOfJob(t *testing.T) {
 		p := plan(`{"image":"report:1","cpu":"500m","completions":3,"parallelism":3}`)
 		if !p.Runs || p.Placement == nil || p.Placement.Wanted != 3 || len(p.Warnings) != 1 ||
 			p.Warnings[0].Path != "spec.parallelism" {
-			t.Errorf("plan of a job with 3 pods and room for 2: %+v", p)
+			t.Errorf("plan of a job with 3 pods and room for 2: got %+v, want a run and a warning", p)
 		}
 
 		if len(p.Quota) != 2 || p.Quota[0].String() != "cpu: 0 -> 1.5 of 2" ||
 			p.Quota[1].String() != "replicas: 0 -> 3 of 10" {
-			t.Errorf("effect on the quota: %+v", p.Quota)
+			t.Errorf("effect on the quota: got %+v, want 1.5 cpu and 3 replicas", p.Quota)
 		}
 
 		p = plan(`{"image":"report:1","cpu":"500m","completions":5,"parallelism":5}`)
 		if len(p.Errors) > 0 || len(p.Warnings) == 0 || len(p.Quota) != 2 || !p.Quota[0].Exceeded ||
 			p.Quota[1].Exceeded {
-			t.Errorf("plan of a job that exceeds the quota of cpu: %+v", p)
+			t.Errorf("plan of a job that exceeds the quota of cpu: got %+v, want a warning about cpu only", p)
 		}
 
 		p = plan(`{"image":"report:1","schedule":"0 1 * * *"}`)
@@ -215,7 +204,7 @@ func TestExplanationIsDeniedToNodes(t *testing.T) {
 
 			if x.State == api.StateHealthy || len(x.Causes) != 1 || x.Causes[0].Log[0] != "no such file" ||
 				x.Causes[0].Fix == "" {
-				t.Errorf("explanation of %s %s: %+v", k.Name, name, x)
+				t.Errorf("explanation of %s %s: got %+v, want one cause with its log and a fix", k.Name, name, x)
 			}
 
 			node := client.InProcess(s.InProcess(state.Identity{Role: state.RoleNode, Name: "w1"}))
@@ -262,9 +251,10 @@ func TestPlanWarnsAboutMissingConfigs(t *testing.T) {
 			"web/level":   "Config web was deleted: Pods use its last version until it is created again.",
 			"web/other":   "Config web does not exist yet: Pods wait until it exists.",
 			"other/level": "Config other does not exist yet: Pods wait until it exists.",
-			"trust/jks":   "Config trust has binary data in key jks: Only files can have binary data. Use the key in files, or declare it in data.",
+			"trust/jks": "Config trust has binary data in key jks: " +
+				"Only files can have binary data. Use the key in files, or declare it in data.",
 		} {
-			p := planOf(t, c, `{"image":"nginx:1","configs":{"LEVEL":"`+use+`"}}`)
+			p := planApp(t, c, `{"image":"nginx:1","configs":{"LEVEL":"`+use+`"}}`)
 			if !slices.ContainsFunc(p.Warnings, func(w api.PlanWarning) bool {
 				return w.Summary+": "+w.Message == want
 			}) {

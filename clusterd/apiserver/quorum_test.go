@@ -49,11 +49,12 @@ func TestMetricsWithoutQuorum(t *testing.T) {
 		s, stop := run(t, Config{
 			Store: st,
 			Metrics: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-				io.WriteString(w, "clusterd_store_up 0\n")
+				_, _ = io.WriteString(w, "clusterd_store_up 0\n")
 			}),
 		})
 		defer s.Close()
 		defer stop()
+
 		c := client.InProcess(s.InProcess(system))
 		u := pki.NewUserToken()
 		must(client.Of(c, api.Tokens).Create(t.Context(), newUserToken(u.ID, u.Hash())))(t)
@@ -63,7 +64,7 @@ func TestMetricsWithoutQuorum(t *testing.T) {
 		w := sendRequest(s, nil, u.Reveal(), "GET", "/metrics")
 		if w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "store_up 0") ||
 			time.Since(began) > degradedTimeout {
-			t.Errorf("metrics: got %d %s after %s", w.Code, w.Body, time.Since(began))
+			t.Errorf("metrics: got %d %s after %s, want 200 in time", w.Code, w.Body, time.Since(began))
 		}
 
 		if w := sendRequest(s, nil, pki.NewUserToken().Reveal(), "GET", "/metrics"); w.Code != http.StatusUnauthorized {
@@ -91,6 +92,7 @@ func TestRequestsWithoutQuorum(t *testing.T) {
 		s, stop := run(t, Config{Store: st})
 		defer s.Close()
 		defer stop()
+
 		ctx := t.Context()
 		apps := client.Of(client.InProcess(s.InProcess(system)), api.Apps)
 		synctest.Wait()

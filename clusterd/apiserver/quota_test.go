@@ -14,12 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-func makeNamespace(t *testing.T, c *client.Client, name string, spec api.NamespaceSpec) {
-	t.Helper()
-	must(client.Of(c, api.Namespaces).Put(t.Context(), &api.Namespace{Meta: api.Meta{Name: name}, Spec: spec}))(t)
-}
-
-func appOf(ns, name string, replicas int, cpu api.CPU) *api.App {
+func newSizedApp(ns, name string, replicas int, cpu api.CPU) *api.App {
 	return &api.App{
 		Meta: api.Meta{Name: name, Namespace: ns},
 		Spec: api.AppSpec{
@@ -29,8 +24,8 @@ func appOf(ns, name string, replicas int, cpu api.CPU) *api.App {
 	}
 }
 
-// messages returns the messages of an error by field path.
-func messages(err error) map[string]string {
+// fieldMessages returns the messages of an error by field path.
+func fieldMessages(err error) map[string]string {
 	e, ok := errors.AsType[*api.Error](err)
 	if !ok {
 		return nil
@@ -52,20 +47,21 @@ func TestQuotaRefusesGrowth(t *testing.T) {
 		apps := client.Of(c, api.Apps)
 		jobs := client.Of(c, api.Jobs)
 		makeNamespace(t, c, "shop", api.NamespaceSpec{Quota: &api.Quota{CPU: "4", Replicas: new(10)}})
-		must(apps.Create(ctx, appOf("shop", "web", 7, "400m")))(t)
-		_, err := apps.Create(ctx, appOf("shop", "api", 5, "500m"))
+		must(apps.Create(ctx, newSizedApp("shop", "web", 7, "400m")))(t)
+		_, err := apps.Create(ctx, newSizedApp("shop", "api", 5, "500m"))
 		wantCode(t, err, api.Conflict)
-		fields := messages(err)
-		const want = "5 pods with 500m cpu request 2.5, but namespace shop has only 1.2 of 4 cpu left: request less, or raise quota.cpu of the namespace"
+		fields := fieldMessages(err)
+		const want = "5 pods with 500m cpu request 2.5, but namespace shop has only 1.2 of 4 cpu left: " +
+			"request less, or raise quota.cpu of the namespace"
 		// Both resources that exceed the quota are reported at the same field.
 		e, _ := errors.AsType[*api.Error](err)
 		if len(e.Fields) != 2 || e.Fields[0].Path != "spec.replicas" || e.Fields[0].Message != want ||
 			!strings.HasPrefix(fields["spec.replicas"],
 				"requests 5 pods, but namespace shop has only 3 of 10 pods left") {
-			t.Errorf("%v", err)
+			t.Errorf("got %v, want errors about cpu and pods at spec.replicas", err)
 		}
 
-		must(apps.Create(ctx, appOf("shop", "api", 2, "500m")))(t)
+		must(apps.Create(ctx, newSizedApp("shop", "api", 2, "500m")))(t)
 		job := &api.Job{
 			Meta: api.Meta{Name: "mend", Namespace: "shop"},
 			Spec: api.JobSpec{Completions: new(8), Parallelism: new(2)},
@@ -73,8 +69,8 @@ func TestQuotaRefusesGrowth(t *testing.T) {
 		job.Spec.Image = "mend:1"
 
 		_, err = jobs.Create(ctx, job)
-		if f := messages(err); !strings.HasPrefix(f["spec.parallelism"], "requests 2 pods") {
-			t.Errorf("%v", err)
+		if f := fieldMessages(err); !strings.HasPrefix(f["spec.parallelism"], "requests 2 pods") {
+			t.Errorf("got %v, want an error at spec.parallelism", err)
 		}
 
 		job.Spec.Parallelism = new(1)
@@ -82,30 +78,31 @@ func TestQuotaRefusesGrowth(t *testing.T) {
 
 		// A quota below the current use only refuses changes that use more.
 		makeNamespace(t, c, "shop", api.NamespaceSpec{Quota: &api.Quota{CPU: "1", Replicas: new(3)}})
-		web := appOf("shop", "web", 7, "400m")
+		web := newSizedApp("shop", "web", 7, "400m")
 		web.Spec.Env = map[string]string{"A": "1"}
 		must(apps.Put(ctx, web))(t)
-		must(apps.Put(ctx, appOf("shop", "web", 6, "400m")))(t)
+		must(apps.Put(ctx, newSizedApp("shop", "web", 6, "400m")))(t)
 
-		_, err = apps.Put(ctx, appOf("shop", "web", 7, "100m")) // more pods with less cpu
-		if f := messages(err); len(f) != 1 || !strings.HasPrefix(f["spec.replicas"], "requests 7 pods") {
-			t.Errorf("%v", err)
+		_, err = apps.Put(ctx, newSizedApp("shop", "web", 7, "100m")) // more pods with less cpu
+		if f := fieldMessages(err); len(f) != 1 || !strings.HasPrefix(f["spec.replicas"], "requests 7 pods") {
+			t.Errorf("got %v, want only an error about 7 pods", err)
 		}
 
 		// A namespace without a quota is not limited.
-		must(apps.Create(ctx, appOf("default", "web", 5000, "1")))(t)
+		must(apps.Create(ctx, newSizedApp("default", "web", 5000, "1")))(t)
 
 		// The writes of a batch are added up.
 		makeNamespace(t, c, "tiny", api.NamespaceSpec{Quota: &api.Quota{Replicas: new(3)}})
-		a := appOf("tiny", "a", 2, "")
-		b := appOf("tiny", "b", 2, "")
-		a.Kind, b.Kind = "App", "App"
+		a := newSizedApp("tiny", "a", 2, "")
+		b := newSizedApp("tiny", "b", 2, "")
+		a.Kind = "App"
+		b.Kind = "App"
 
 		_, err = c.Batch(ctx, []api.BatchWrite{{Create: state.Marshal(a)}, {Create: state.Marshal(b)}})
-		f := messages(err)
+		f := fieldMessages(err)
 		if !strings.HasPrefix(f["writes[1].spec.replicas"],
 			"requests 2 pods, but namespace tiny has only 1 of 3 pods left") {
-			t.Errorf("%v", err)
+			t.Errorf("got %v, want an error about the second write", err)
 		}
 	})
 }
@@ -135,13 +132,13 @@ func TestQuotaOfElasticPods(t *testing.T) {
 		must(pods.Create(ctx, pod("agent-1")))(t)
 
 		_, err := pods.Create(ctx, pod("agent-2"))
-		f := messages(err)
+		f := fieldMessages(err)
 		if !api.Is(err, api.Conflict) ||
 			!strings.HasPrefix(f[api.QuotaPath], "requests 3 pods, but namespace shop has only 2 of 2 pods left") {
-			t.Errorf("%v", err)
+			t.Errorf("got %v, want a conflict about the third pod", err)
 		}
 
-		_, err = client.Of(c, api.Apps).Create(ctx, appOf("shop", "web", 1, ""))
+		_, err = client.Of(c, api.Apps).Create(ctx, newSizedApp("shop", "web", 1, ""))
 		wantCode(t, err, api.Conflict)
 		first.Status.Phase = api.PhaseFailed // ended pods do not use the quota
 		must(pods.PutStatus(ctx, first))(t)
@@ -163,7 +160,7 @@ func TestRacingWritersNeverExceedQuota(t *testing.T) {
 				apps := client.Of(client.InProcess(s.InProcess(system)), api.Apps)
 				for n := range 6 {
 					_, err := apps.Put(t.Context(),
-						appOf("shop", fmt.Sprintf("app-%d", (writer+n)%15), 1+(writer*n)%4, "250m"))
+						newSizedApp("shop", fmt.Sprintf("app-%d", (writer+n)%15), 1+(writer*n)%4, "250m"))
 					mu.Lock()
 					if api.Is(err, api.Conflict) {
 						refused++
@@ -178,24 +175,24 @@ func TestRacingWritersNeverExceedQuota(t *testing.T) {
 
 		all.Wait()
 
-		sum := func(ns string) (c2 api.Charge) {
+		sum := func(ns string) (total api.Charge) {
 			apps, _, err := client.Of(c, api.Apps).List(t.Context(), ns, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
 
 			for _, a := range apps {
-				c2 = c2.Plus(a.Effective.Charge())
+				total = total.Plus(a.Effective.Charge())
 			}
 
-			return c2
+			return total
 		}
 		if got := sum("shop"); got.CPU > 5000 || got.Replicas > 20 || got.Replicas < 10 || refused == 0 {
 			t.Errorf("apps use %+v of 5 cpu and 20 pods, and %d writes were refused", got, refused)
 		}
 
 		// The use of one namespace does not count for another.
-		must(client.Of(c, api.Apps).Create(t.Context(), appOf("bank", "web", 20, "250m")))(t)
+		must(client.Of(c, api.Apps).Create(t.Context(), newSizedApp("bank", "web", 20, "250m")))(t)
 	})
 }
 
@@ -222,23 +219,20 @@ func TestQuotaMatchesObjects(t *testing.T) {
 				}
 
 				if n < 0 {
-					if _, there := have[name]; !there {
+					if _, exists := have[name]; !exists {
 						continue
 					}
 
 					a := must(apps.Get(t.Context(), "shop", name))(t)
 
-					err := errors.Join(apps.Delete(t.Context(), "shop", name, ""),
-						apps.Finalize(t.Context(), "shop", name, a.Meta.UID))
-					if err != nil {
-						t.Fatal(err)
-					}
+					mustSucceed(t, apps.Delete(t.Context(), "shop", name, ""))
+					mustSucceed(t, apps.Finalize(t.Context(), "shop", name, a.Meta.UID))
 
 					delete(have, name)
 					continue
 				}
 
-				_, err := apps.Put(t.Context(), appOf("shop", name, n, ""))
+				_, err := apps.Put(t.Context(), newSizedApp("shop", name, n, ""))
 				if fits := n <= have[name] || others+n <= quota; fits != (err == nil) {
 					wrong = fmt.Sprintf("app %s with %d replicas in addition to %v: %v", name, n, have, err)
 					return
@@ -263,14 +257,14 @@ func TestNamespaceDefaults(t *testing.T) {
 		ctx := t.Context()
 		apps := client.Of(c, api.Apps)
 		makeNamespace(t, c, "shop", api.NamespaceSpec{Defaults: &api.Defaults{CPU: "250m", Memory: "96Mi"}})
-		a := appOf("shop", "web", 1, "")
+		a := newSizedApp("shop", "web", 1, "")
 
 		a.Spec.Sidecars = map[string]api.Container{"log": {Image: "l:1", Memory: "32Mi"}}
 		got := must(apps.Create(ctx, a))(t)
 		e := got.Effective
 		if e.CPU != "250m" || e.Memory != "96Mi" || e.Limits.Memory != "96Mi" || e.Sidecars["log"].CPU != "250m" ||
 			e.Sidecars["log"].Memory != "32Mi" {
-			t.Errorf("%+v", e)
+			t.Errorf("got the effective spec %+v, want the defaults where nothing is declared", e)
 		}
 
 		if got.Spec.CPU != "" || got.Spec.Sidecars["log"].CPU != "" {
@@ -294,10 +288,7 @@ func TestDeletionProtection(t *testing.T) {
 		a.Spec.DeletionProtection = new(true)
 		must(apps.Create(ctx, a))(t)
 
-		err := apps.Delete(ctx, "default", "web", "")
-		if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "set deletion_protection = false first") {
-			t.Errorf("delete a protected app: %v", err)
-		}
+		wantError(t, apps.Delete(ctx, "default", "web", ""), api.Conflict, "set deletion_protection = false first")
 
 		a.Spec.DeletionProtection = nil
 		must(apps.Put(ctx, a))(t)

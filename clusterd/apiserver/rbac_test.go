@@ -25,13 +25,8 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 			rule("shop", "apps services", "read write"),
 			rule("shop", "pods", "read logs"),
 		}))(t)
-		put(
-			t,
-			s,
-			"/v1/roles/strong",
-			`{"spec":{"rules":{"r0":{"namespaces":["*"],"kinds":["apps"],"verbs":["read"]}}}}`,
-			201,
-		)
+		put(t, s, "/v1/roles/strong",
+			`{"spec":{"rules":{"r0":{"namespaces":["*"],"kinds":["apps"],"verbs":["read"]}}}}`, 201)
 		put(t, s, "/v1/tokens/boss", `{"spec":{"role":"admin","hash":"`+hash+`"}}`, 201)
 		put(t, s, "/v1/tokens/strong", `{"spec":{"roles":["strong"],"hash":"`+hash+`"}}`, 201)
 
@@ -118,9 +113,14 @@ func TestDeniedErrorsNameTheRule(t *testing.T) {
 		} {
 			w := attempt{method: "GET", path: path}.send(s, token)
 			var p struct{ Detail string }
-			err := json.Unmarshal(w.Body.Bytes(), &p)
-			if err != nil || w.Code != map[bool]int{true: 200, false: 403}[want == ""] ||
-				!strings.Contains(p.Detail, want) {
+			mustSucceed(t, json.Unmarshal(w.Body.Bytes(), &p))
+
+			wantStatus := http.StatusForbidden
+			if want == "" {
+				wantStatus = http.StatusOK
+			}
+
+			if w.Code != wantStatus || !strings.Contains(p.Detail, want) {
 				t.Errorf("%s: %d %s, want %s", path, w.Code, p.Detail, want)
 			}
 		}
@@ -135,16 +135,14 @@ func TestRoleChangesApplyImmediately(t *testing.T) {
 		token := must(createToken(s, "ci", []api.Rule{rule("shop", "apps", "read")}))(t)
 		list := attempt{method: "GET", path: "/v1/namespaces/shop/apps"}
 		ended := make(chan bool, 1)
-		go func() { attempt{method: "GET", path: list.path + "?watch=true"}.send(s, token); ended <- true }()
+		go func() {
+			attempt{method: "GET", path: list.path + "?watch=true"}.send(s, token)
+			ended <- true
+		}()
 		time.Sleep(time.Minute)
 		// A change that still allows the watch does not end it.
-		put(
-			t,
-			s,
-			"/v1/roles/ci",
-			`{"spec":{"rules":{"r0":{"namespaces":["*"],"kinds":["apps"],"verbs":["read"]}}}}`,
-			200,
-		)
+		put(t, s, "/v1/roles/ci",
+			`{"spec":{"rules":{"r0":{"namespaces":["*"],"kinds":["apps"],"verbs":["read"]}}}}`, 200)
 		time.Sleep(time.Minute)
 		synctest.Wait()
 
@@ -165,13 +163,8 @@ func TestRoleChangesApplyImmediately(t *testing.T) {
 			t.Error("the watch did not end when the role was deleted")
 		}
 
-		put(
-			t,
-			s,
-			"/v1/roles/ci",
-			`{"spec":{"rules":{"r0":{"namespaces":["shop"],"kinds":["apps"],"verbs":["read"]}}}}`,
-			201,
-		)
+		put(t, s, "/v1/roles/ci",
+			`{"spec":{"rules":{"r0":{"namespaces":["shop"],"kinds":["apps"],"verbs":["read"]}}}}`, 201)
 
 		if w := list.send(s, token); w.Code != 200 {
 			t.Errorf("with the role again: %d %s", w.Code, w.Body)

@@ -65,7 +65,10 @@ func TestFrequentRenewals(t *testing.T) {
 			go func() {
 				done <- id.KeepRenewed(
 					ctx,
-					func(context.Context) error { n.Add(1); return ca.Reissue(id) },
+					func(context.Context) error {
+						n.Add(1)
+						return ca.Reissue(id)
+					},
 					func(err error) { t.Error(err) },
 				)
 			}()

@@ -22,7 +22,7 @@ func TestRotationSteps(t *testing.T) {
 		getKeys := func() (k api.Keys) {
 			code, got := call(s, system, "GET", "/v1/keys", "")
 			if code != 200 || json.Unmarshal([]byte(got), &k) != nil {
-				t.Fatalf("%d %s", code, got)
+				t.Fatalf("read the keys: got %d %s, want 200", code, got)
 			}
 
 			return k

@@ -65,11 +65,12 @@ func TestHostClaims(t *testing.T) {
 		call(s, system, "DELETE", revoked, "")
 		put(t, s, "/v1/namespaces/wide/routes/next", formatRoute("s.corp.test"), 201)
 
-		const write = `{"put":{"kind":"Route","meta":{"namespace":"default","name":%q},"spec":{"service":"web","hosts":["twice.test"]}}}`
+		const write = `{"put":{"kind":"Route","meta":{"namespace":"default","name":%q},` +
+			`"spec":{"service":"web","hosts":["twice.test"]}}}`
 
 		code, got := call(s, system, "POST", "/v1/batch", fmt.Sprintf(`{"writes":[`+write+`,`+write+`]}`, "a", "b"))
 		if code != 409 {
-			t.Errorf("a batch with the same host twice: %d %s", code, got)
+			t.Errorf("a batch with the same host twice: got %d %s, want 409", code, got)
 		}
 
 		put(t, s, "/v1/networks/cluster", `{"spec":{"acme":{"email":"ops@example.com"}}}`, 201)
@@ -103,7 +104,7 @@ func TestConcurrentHostClaims(t *testing.T) {
 		wg.Wait()
 
 		if routes, _, err := client.Of(c, api.Routes).List(t.Context(), "", nil); len(routes) != 2 {
-			t.Errorf("%d routes for two hosts (%v)", len(routes), err)
+			t.Errorf("%d routes for two hosts (error %v), want 2", len(routes), err)
 		}
 	})
 }
@@ -159,7 +160,8 @@ func TestRouteKeys(t *testing.T) {
 			}
 		}
 
-		if _, got := call(s, system, "GET", "/v1/metrics/objects", ""); !strings.Contains(got,
+		_, got = call(s, system, "GET", "/v1/metrics/objects", "")
+		if !strings.Contains(got,
 			`expiration_timestamp_seconds{namespace="default",route="shop",issuer="cluster"}`) {
 			t.Errorf("the metrics lack the certificate:\n%s", got)
 		}

@@ -110,6 +110,7 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt route)
 	if err := s.acquireSlots(r); err != nil {
 		return err
 	}
+
 	defer r.ReleaseSlots()
 
 	err = rt.serve(w, r)
@@ -166,6 +167,7 @@ func (s *Server) explainNotFound(mux *http.ServeMux, w http.ResponseWriter, r *h
 
 	if allowed := strings.Join(listMethods(mux, r), ", "); allowed != "" {
 		w.Header().Set("Allow", allowed)
+
 		return api.Errorf(http.StatusMethodNotAllowed,
 			"method %s is not supported by this path: use %s", r.Method, allowed)
 	}

@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	db   = "/v1/namespaces/default/secrets/db"
-	cred = "hunter2-swordfish"
+	secretPath = "/v1/namespaces/default/secrets/db"
+	cred       = "hunter2-swordfish"
 )
 
-// values returns the decrypted values of a secret.
-func values(t *testing.T, s *Server, name string) map[string]string {
+// readSecretValues returns the decrypted values of a secret.
+func readSecretValues(t *testing.T, s *Server, name string) map[string]string {
 	t.Helper()
 
 	snap, err := s.cache.Latest(t.Context())
@@ -43,23 +43,6 @@ func values(t *testing.T, s *Server, name string) map[string]string {
 	return v
 }
 
-func put(t *testing.T, s *Server, path, body string, want int) (o api.Secret) {
-	t.Helper()
-
-	code, got := call(s, system, "PUT", path, body)
-	if code != want || strings.Contains(got, cred) {
-		t.Fatalf("PUT %s: %d %s, want %d and no secret value", path, code, got, want)
-	}
-
-	if code < 300 {
-		if err := json.Unmarshal([]byte(got), &o); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	return o
-}
-
 // TestSecretIsWriteOnly checks that no response, error or key of the store contains the values of a
 // secret in plain text.
 func TestSecretIsWriteOnly(t *testing.T) {
@@ -69,17 +52,17 @@ func TestSecretIsWriteOnly(t *testing.T) {
 			method, path, body string
 			want               int
 		}{
-			{"PUT", db + "?dry_run=true", ok, 201},
-			{"PUT", db, ok, 201},
-			{"PUT", db, ok, 200},
-			{"PUT", db, `{"spec":{"data":{"url":["` + cred + `"]}}}`, 422},
-			{"PUT", db, `{"spec":{"binary_data":{"url":"` + cred + `"}}}`, 422},
-			{"PUT", db, `{"spec":{"data":"` + cred + `"}}`, 422},
-			{"PUT", db, `{"spec":{"data":{"bad key":"` + cred + `"}}}`, 422},
-			{"PUT", db, `{"spec":{"data":{"url":"` + cred + `\u0000"}}}`, 422},
-			{"PUT", db, `{"spec":{"data":{"url":"` + cred + `"},"datum":{"x":"` + cred + `"}}}`, 422},
-			{"PUT", db, `{"spec":{"data":{"url":"` + cred + `"` + "\x01" + `}}}`, 422},
-			{"PUT", db, `{"spec":{"data":{"url":"` + cred + `"},"hash":"0123456789abcdef"}}`, 422},
+			{"PUT", secretPath + "?dry_run=true", ok, 201},
+			{"PUT", secretPath, ok, 201},
+			{"PUT", secretPath, ok, 200},
+			{"PUT", secretPath, `{"spec":{"data":{"url":["` + cred + `"]}}}`, 422},
+			{"PUT", secretPath, `{"spec":{"binary_data":{"url":"` + cred + `"}}}`, 422},
+			{"PUT", secretPath, `{"spec":{"data":"` + cred + `"}}`, 422},
+			{"PUT", secretPath, `{"spec":{"data":{"bad key":"` + cred + `"}}}`, 422},
+			{"PUT", secretPath, `{"spec":{"data":{"url":"` + cred + `\u0000"}}}`, 422},
+			{"PUT", secretPath, `{"spec":{"data":{"url":"` + cred + `"},"datum":{"x":"` + cred + `"}}}`, 422},
+			{"PUT", secretPath, `{"spec":{"data":{"url":"` + cred + `"` + "\x01" + `}}}`, 422},
+			{"PUT", secretPath, `{"spec":{"data":{"url":"` + cred + `"},"hash":"0123456789abcdef"}}`, 422},
 			{
 				"POST",
 				"/v1/batch",
@@ -94,7 +77,7 @@ func TestSecretIsWriteOnly(t *testing.T) {
 					cred + `"}}}}]}`,
 				200,
 			},
-			{"GET", db, "", 200},
+			{"GET", secretPath, "", 200},
 			{"GET", "/v1/secrets", "", 200},
 			{"GET", "/v1/contents", "", 200},
 			{"GET", "/v1/events", "", 200},
@@ -106,9 +89,9 @@ func TestSecretIsWriteOnly(t *testing.T) {
 			}
 		}
 
-		v := values(t, s, "db")
+		v := readSecretValues(t, s, "db")
 		if v["url"] != cred || len(v["key"]) != 32 {
-			t.Fatalf("the values are %v", v)
+			t.Fatalf("got the values %v, want the declared url and a key of 32 characters", v)
 		}
 
 		snap, err := s.cache.Latest(t.Context())
@@ -131,7 +114,8 @@ func TestSecretIsWriteOnly(t *testing.T) {
 			{Role: state.RoleServer, Name: "s1"},
 		} {
 			hash := must(client.Of(c, api.Secrets).Get(t.Context(), "default", "db"))(t).Spec.Hash
-			if code, got := call(s, who, "GET", db+"/versions/"+hash, ""); code != 403 || strings.Contains(got, cred) {
+			code, got := call(s, who, "GET", secretPath+"/versions/"+hash, "")
+			if code != 403 || strings.Contains(got, cred) {
 				t.Errorf("%s reads a version: %d %s", who, code, got)
 			}
 		}
@@ -142,39 +126,39 @@ func TestSecretIsWriteOnly(t *testing.T) {
 // its version, and that generated values stay until their settings change.
 func TestSecretUpdates(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
-		one := put(t, s, db, `{"spec":{"data":{"a":"1","b":"2"},"generate":{"key":{}}}}`, 201)
-		v1 := values(t, s, "db")
-		same := put(t, s, db, `{"spec":{"data":{"b":"2","a":"1"},"generate":{"key":{}}}}`, 200)
+		one := put(t, s, secretPath, `{"spec":{"data":{"a":"1","b":"2"},"generate":{"key":{}}}}`, 201)
+		v1 := readSecretValues(t, s, "db")
+		same := put(t, s, secretPath, `{"spec":{"data":{"b":"2","a":"1"},"generate":{"key":{}}}}`, 200)
 		if same.Spec.Hash != one.Spec.Hash || same.Meta.Generation != 1 {
 			t.Errorf("writing the same values: generation %d, hash %s", same.Meta.Generation, same.Spec.Hash)
 		}
 
-		back := put(t, s, db, `{"spec":`+string(state.Marshal(one.Spec))+`}`, 200)
+		back := put(t, s, secretPath, `{"spec":`+string(state.Marshal(one.Spec))+`}`, 200)
 		if back.Meta.Generation != 1 {
 			t.Errorf("writing the spec that was read: generation %d, want 1", back.Meta.Generation)
 		}
 
-		two := put(t, s, db, `{"spec":{"data":{"a":"3"},"generate":{"key":{}}}}`, 200)
-		v2 := values(t, s, "db")
+		two := put(t, s, secretPath, `{"spec":{"data":{"a":"3"},"generate":{"key":{}}}}`, 200)
+		v2 := readSecretValues(t, s, "db")
 		if _, b := v2["b"]; b || v2["a"] != "3" || v2["key"] != v1["key"] || two.Meta.Generation != 2 {
 			t.Errorf("after new data: %v, before: %v; want only the new data and the generated value", v2, v1)
 		}
 
-		put(t, s, db, `{"spec":{"hash":"`+two.Spec.Hash+`","generate":{"key":{"version":1}}}}`, 200)
+		put(t, s, secretPath, `{"spec":{"hash":"`+two.Spec.Hash+`","generate":{"key":{"version":1}}}}`, 200)
 
-		v3 := values(t, s, "db")
+		v3 := readSecretValues(t, s, "db")
 		if v3["a"] != "3" || v3["key"] == v1["key"] || len(v3["key"]) != 32 {
 			t.Errorf("after a change of generate: %v, want another generated value and the same data", v3)
 		}
 
-		put(t, s, db, `{"spec":`+string(state.Marshal(one.Spec))+`}`, 200)
+		put(t, s, secretPath, `{"spec":`+string(state.Marshal(one.Spec))+`}`, 200)
 
-		if v := values(t, s, "db"); v["a"] != "1" || v["b"] != "2" || v["key"] != v1["key"] {
+		if v := readSecretValues(t, s, "db"); v["a"] != "1" || v["b"] != "2" || v["key"] != v1["key"] {
 			t.Errorf("restored %v, want %v", v, v1)
 		}
 
-		put(t, s, db, `{"spec":{"hash":"ffffffffffffffff"}}`, 422)
-		put(t, s, db, `{"spec":{}}`, 422)
+		put(t, s, secretPath, `{"spec":{"hash":"ffffffffffffffff"}}`, 422)
+		put(t, s, secretPath, `{"spec":{}}`, 422)
 	})
 }
 
@@ -182,19 +166,20 @@ func TestSecretUpdates(t *testing.T) {
 // it.
 func TestBinarySecret(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
-		one := put(t, s, db, `{"spec":{"data":{"a":"1"},"binary_data":{"jks":"/u3+7Q=="}}}`, 201)
+		one := put(t, s, secretPath, `{"spec":{"data":{"a":"1"},"binary_data":{"jks":"/u3+7Q=="}}}`, 201)
 		if one.Spec.BinaryData != nil {
 			t.Errorf("the response has binary data: %v", one.Spec.BinaryData)
 		}
 
-		same := put(t, s, db, `{"spec":{"data":{"a":"1"},"binary_data":{"jks":"/u3+7Q=="}}}`, 200)
-		text := put(t, s, db, `{"spec":{"data":{"a":"1","jks":"/u3+7Q=="}}}`, 200)
+		same := put(t, s, secretPath, `{"spec":{"data":{"a":"1"},"binary_data":{"jks":"/u3+7Q=="}}}`, 200)
+		text := put(t, s, secretPath, `{"spec":{"data":{"a":"1","jks":"/u3+7Q=="}}}`, 200)
 		if same.Spec.Hash != one.Spec.Hash || text.Spec.Hash == one.Spec.Hash {
 			t.Errorf("versions: %s, the same again: %s, as text: %s", one.Spec.Hash, same.Spec.Hash, text.Spec.Hash)
 		}
 
-		restored := put(t, s, db, `{"spec":{"hash":"`+one.Spec.Hash+`"}}`, 200)
-		if v := values(t, s, "db"); restored.Spec.Hash != one.Spec.Hash || v["jks"] != "/u3+7Q==" || v["a"] != "1" {
+		restored := put(t, s, secretPath, `{"spec":{"hash":"`+one.Spec.Hash+`"}}`, 200)
+		v := readSecretValues(t, s, "db")
+		if restored.Spec.Hash != one.Spec.Hash || v["jks"] != "/u3+7Q==" || v["a"] != "1" {
 			t.Errorf("restored %s with %v, want %s", restored.Spec.Hash, v, one.Spec.Hash)
 		}
 
@@ -216,9 +201,9 @@ func TestBinarySecret(t *testing.T) {
 // secrets that its pods use, until these have ended.
 func TestNodesReadOnlyContentsOfTheirPods(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		secret := put(t, s, db, `{"spec":{"data":{"url":"new"}}}`, 201)
+		secret := put(t, s, secretPath, `{"spec":{"data":{"url":"new"}}}`, 201)
 		old := secret.Spec.Hash
-		secret = put(t, s, db, `{"spec":{"data":{"url":"`+cred+`"}}}`, 200)
+		secret = put(t, s, secretPath, `{"spec":{"data":{"url":"`+cred+`"}}}`, 200)
 		call(s, system, "PUT", "/v1/namespaces/default/configs/web", `{"spec":{"data":{"level":"debug"}}}`)
 		config := api.ConfigSpec{Data: map[string]string{"level": "debug"}}.Hash("config/web")
 
@@ -235,7 +220,8 @@ func TestNodesReadOnlyContentsOfTheirPods(t *testing.T) {
 			t.Helper()
 
 			code, got := call(s, caller, "GET", "/v1/namespaces/default/"+path, "")
-			if code != want || !strings.Contains(got, has) || code != 200 && strings.Contains(got, cred) {
+			leaksValue := code != 200 && strings.Contains(got, cred)
+			if code != want || !strings.Contains(got, has) || leaksValue {
 				t.Errorf("%s reads %s: %d %s, want %d with %q", caller, path, code, got, want, has)
 			}
 		}
@@ -281,7 +267,7 @@ func TestPodNeedsItsContents(t *testing.T) {
 
 		_, err := client.Of(c, api.Pods).Create(t.Context(), p)
 		if !api.Is(err, api.Precondition) || !strings.Contains(err.Error(), "no longer exists") {
-			t.Errorf("created: %v", err)
+			t.Errorf("got %v, want an error about the missing version", err)
 		}
 	})
 }
@@ -305,7 +291,7 @@ func TestRotateKeys(t *testing.T) {
 			}
 		}
 
-		snap, _ := s.cache.Latest(t.Context())
+		snap := must(s.cache.Latest(t.Context()))(t)
 
 		set, err := s.keyring.Open(snap.Get(keyring.Key))
 		if err != nil {
@@ -318,8 +304,8 @@ func TestRotateKeys(t *testing.T) {
 		}
 
 		for name, hash := range before {
-			if v := values(t, s, name); v["k"] != name+"-value" {
-				t.Errorf("%s is %v", name, v)
+			if v := readSecretValues(t, s, name); v["k"] != name+"-value" {
+				t.Errorf("secret %s has the values %v, want those from before the rotation", name, v)
 			}
 
 			o := put(t, s, "/v1/namespaces/default/secrets/"+name, `{"spec":{"data":{"k":"`+name+`-value"}}}`, 200)
@@ -328,7 +314,7 @@ func TestRotateKeys(t *testing.T) {
 			}
 		}
 
-		snap, _ = s.cache.Latest(t.Context())
+		snap = must(s.cache.Latest(t.Context()))(t)
 		for _, key := range rotation.ListSealedKeys(snap) {
 			if keys.KeyIDOf(snap.Get(key).Value) != current {
 				t.Errorf("%s is encrypted with an old key", key)

@@ -234,6 +234,7 @@ func OpenSnapshot(path, db string) (head Snapshot, err error) {
 		if err != nil {
 			return head, err
 		}
+
 		defer func() { err = errors.Join(err, file.Close()) }()
 
 		out = file

@@ -4,13 +4,13 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestFullStore checks that a store near its quota still accepts deletions and status updates, and
@@ -75,13 +75,10 @@ func TestFullStore(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for until := time.Now().Add(20 * time.Second); s.space.IsFull() && time.Now().Before(until); {
-		if err := s.space.Measure(t.Context(), st); err != nil {
-			t.Fatal(err)
-		}
-
-		time.Sleep(50 * time.Millisecond)
-	}
+	testkit.Eventually(t, "the store has space again", func() bool {
+		mustSucceed(t, s.space.Measure(t.Context(), st))
+		return !s.space.IsFull()
+	})
 
 	_, err = configs.Create(t.Context(), &api.Config{
 		Meta: api.Meta{Name: "small", Namespace: "default"},

@@ -30,7 +30,7 @@ func TestTakeover(t *testing.T) {
 			body := `{"spec":` + sample(i) + `}`
 			put := func(query string, want int) api.Meta {
 				t.Helper()
-				return metaOf(t, s, "PUT", path+query, body, want)
+				return requestMeta(t, s, "PUT", path+query, body, want)
 			}
 
 			first := put("?adopt=true", http.StatusCreated)
@@ -57,16 +57,18 @@ func TestTakeover(t *testing.T) {
 			}
 
 			for _, claim := range []api.Claim{first.Claim, second.Claim, ""} {
-				if m := metaOf(t, s, "DELETE", path+"?claim="+string(claim), "", http.StatusOK); m.IsDeleting() {
+				if m := requestMeta(t, s, "DELETE", path+"?claim="+string(claim), "", http.StatusOK); m.IsDeleting() {
 					t.Errorf("%s: a delete with the previous claim %q was not ignored", i.Name, claim)
 				}
 
-				metaOf(t, s, "GET", path, "", http.StatusOK)
+				requestMeta(t, s, "GET", path, "", http.StatusOK)
 			}
 
-			m := metaOf(t, s, "DELETE", path+"?claim="+string(third.Claim), "", http.StatusOK)
+			m := requestMeta(t, s, "DELETE", path+"?claim="+string(third.Claim), "", http.StatusOK)
 			code, _ := call(s, system, "GET", path, "")
-			if m.IsDeleting() != i.TwoStep || code == http.StatusOK && !i.TwoStep {
+
+			stillExists := code == http.StatusOK && !i.TwoStep
+			if m.IsDeleting() != i.TwoStep || stillExists {
 				t.Errorf("%s: a delete with the current claim was ignored", i.Name)
 			}
 		}
@@ -74,16 +76,16 @@ func TestTakeover(t *testing.T) {
 }
 
 // TestObjectsWithoutClaim checks that a client which does not use claims can delete its objects, and
-// that so can a later version of the client which does.
+// that a client which uses claims can delete them too.
 func TestObjectsWithoutClaim(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const path, body = "/v1/namespaces/default/configs/web", `{"spec":{"data":{"a":"1"}}}`
 		for _, query := range []string{"", "?claim="} {
-			if m := metaOf(t, s, "PUT", path, body, http.StatusCreated); m.Claim != "" {
+			if m := requestMeta(t, s, "PUT", path, body, http.StatusCreated); m.Claim != "" {
 				t.Errorf("an object that was created without a claim has the claim %s", m.Claim)
 			}
 
-			metaOf(t, s, "DELETE", path+query, "", http.StatusOK)
+			requestMeta(t, s, "DELETE", path+query, "", http.StatusOK)
 
 			if code, _ := call(s, system, "GET", path, ""); code != http.StatusNotFound {
 				t.Errorf("a delete with query %q was ignored", query)
@@ -92,8 +94,8 @@ func TestObjectsWithoutClaim(t *testing.T) {
 	})
 }
 
-// metaOf sends a request as a user and returns the meta of the object in the response.
-func metaOf(t *testing.T, s *Server, method, path, body string, want int) api.Meta {
+// requestMeta sends a request as a user and returns the meta of the object in the response.
+func requestMeta(t *testing.T, s *Server, method, path, body string, want int) api.Meta {
 	t.Helper()
 
 	code, got := call(s, ann, method, path, body)
@@ -116,9 +118,9 @@ func TestReplacementActsLikeNewObject(t *testing.T) {
 		replace := func(path, spec string) (before, after string) {
 			t.Helper()
 			body := `{"spec":` + spec + `}`
-			m := metaOf(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
+			m := requestMeta(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
 			_, before = call(s, system, "GET", path, "")
-			metaOf(t, s, "PUT", path+"?replaces="+string(m.Claim), body, http.StatusOK)
+			requestMeta(t, s, "PUT", path+"?replaces="+string(m.Claim), body, http.StatusOK)
 			_, after = call(s, system, "GET", path, "")
 
 			return before, after
@@ -149,19 +151,11 @@ func TestReplacementOfVolumeWithData(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const path, body = "/v1/namespaces/default/volumes/data", `{"spec":{"size":"1Gi"}}`
 
-		m := metaOf(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
-		code, got := call(s, system, "PUT", path+"/status", `{"status":{"phase":"bound","node":"w1"}}`)
-		if code != http.StatusOK {
-			t.Fatal(code, got)
-		}
+		m := requestMeta(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
+		wantResponse(t, s, system, "PUT", path+"/status", `{"status":{"phase":"bound","node":"w1"}}`, 200, "")
+		wantResponse(t, s, ann, "PUT", path+"?replaces="+string(m.Claim), body, 409, "has data on node w1")
 
-		if code, got := call(
-			s, ann, "PUT", path+"?replaces="+string(m.Claim), body,
-		); code != http.StatusConflict || !strings.Contains(got, "has data on node w1") {
-			t.Errorf("replace a volume with data: %d %s", code, got)
-		}
-
-		if now := metaOf(t, s, "PUT", path+"?adopt=true", body, http.StatusOK); now.Claim == m.Claim {
+		if now := requestMeta(t, s, "PUT", path+"?adopt=true", body, http.StatusOK); now.Claim == m.Claim {
 			t.Error("the volume was not adopted")
 		}
 	})
@@ -173,7 +167,7 @@ func TestSuccessor(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const path, body = "/v1/namespaces/default/configs/web", `{"spec":{"data":{"a":"1"}}}`
 
-		m := metaOf(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
+		m := requestMeta(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
 		planner := must(createToken(s, "planner", []api.Rule{rule("default", "configs", "plan")}))(t)
 		w := (attempt{
 			method: "PUT",
@@ -184,15 +178,17 @@ func TestSuccessor(t *testing.T) {
 			t.Errorf("announcement with permission to plan, but not to read: %d %s, want 403", w.Code, w.Body)
 		}
 
-		metaOf(t, s, "PUT", path+"/successor", `{"claim":"someone.1","config":"x"}`, http.StatusPreconditionFailed)
+		requestMeta(t, s, "PUT", path+"/successor", `{"claim":"someone.1","config":"x"}`, http.StatusPreconditionFailed)
 
-		now := metaOf(t, s, "PUT", path+"/successor", `{"claim":"`+string(m.Claim)+`","config":"x"}`, http.StatusOK)
+		successor := `{"claim":"` + string(m.Claim) + `","config":"x"}`
+
+		now := requestMeta(t, s, "PUT", path+"/successor", successor, http.StatusOK)
 		if now.Successor == nil || now.Successor.Config != "x" || now.Successor.At.IsZero() ||
 			now.Generation != m.Generation || now.Claim != m.Claim {
 			t.Errorf("meta after the announcement: %+v, before: %+v", now, m)
 		}
 
-		now = metaOf(t, s, "PUT", path+"?replaces="+string(m.Claim), body, http.StatusOK)
+		now = requestMeta(t, s, "PUT", path+"?replaces="+string(m.Claim), body, http.StatusOK)
 		if now.Successor != nil {
 			t.Errorf("the takeover did not remove the successor: %+v", now.Successor)
 		}

@@ -63,6 +63,7 @@ func (a *fakeTunnels) connect(t *testing.T, node string, h http.Handler) {
 	addr := srv.Listener.Addr().String()
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	a.nodes[node] = &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -98,11 +99,7 @@ func TestPodStreams(t *testing.T) {
 		t.Errorf("logs of a pod on a disconnected node: %d %s, want 503", code, got)
 	}
 
-	if code, got := call(
-		c.Server, system, "POST", "/v1/namespaces/default/pods/web-1/connect?dry_run=true", "",
-	); code != 503 {
-		t.Errorf("dry run of connect to a pod on a disconnected node: %d %s, want 503", code, got)
-	}
+	wantResponse(t, c.Server, system, "POST", "/v1/namespaces/default/pods/web-1/connect?dry_run=true", "", 503, "")
 
 	release := make(chan struct{})
 	mux := http.NewServeMux()
@@ -113,7 +110,7 @@ func TestPodStreams(t *testing.T) {
 		}
 
 		fmt.Fprintln(w, "first", r.URL.RawQuery)
-		http.NewResponseController(w).Flush()
+		_ = http.NewResponseController(w).Flush()
 		<-release
 		fmt.Fprintln(w, "second")
 	})
@@ -124,6 +121,7 @@ func TestPodStreams(t *testing.T) {
 			return
 		}
 		defer conn.Close()
+
 		fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n",
 			r.Header.Get("Upgrade"))
 		line, _ := rw.ReadString('\n')
@@ -131,11 +129,7 @@ func TestPodStreams(t *testing.T) {
 	})
 	tunnels.connect(t, "w1", mux)
 
-	if code, got := call(
-		c.Server, system, "GET", "/v1/nodes/w9/metrics", "",
-	); code != 404 || !strings.Contains(got, "not found") {
-		t.Errorf("metrics of a missing node: %d %s, want 404", code, got)
-	}
+	wantResponse(t, c.Server, system, "GET", "/v1/nodes/w9/metrics", "", 404, "not found")
 
 	for _, action := range []string{"exec", "connect"} { // a dry run sends nothing to the agent
 		code, got := call(c.Server, system, "POST", "/v1/namespaces/default/pods/web-1/"+action+"?dry_run=true", "")
@@ -149,13 +143,13 @@ func TestPodStreams(t *testing.T) {
 
 	lines := bufio.NewScanner(resp.Body)
 	if !lines.Scan() || lines.Text() != "first container=main&follow=true" { // sent before the agent has finished
-		t.Fatalf("first log line is %q", lines.Text())
+		t.Fatalf("first log line is %q, want the query", lines.Text())
 	}
 
 	close(release)
 
 	if !lines.Scan() || lines.Text() != "second" {
-		t.Fatalf("second log line is %q", lines.Text())
+		t.Fatalf("second log line is %q, want second", lines.Text())
 	}
 
 	conf := c.id.ClientTLS().Clone()
@@ -168,14 +162,16 @@ func TestPodStreams(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	fmt.Fprintf(conn,
-		"POST /v1/namespaces/default/pods/web-1/exec?command=cat HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer %s\r\nConnection: Upgrade\r\nUpgrade: clusterd-exec\r\n\r\n",
+		"POST /v1/namespaces/default/pods/web-1/exec?command=cat HTTP/1.1\r\nHost: x\r\n"+
+			"Authorization: Bearer %s\r\nConnection: Upgrade\r\nUpgrade: clusterd-exec\r\n\r\n",
 		c.newUserToken(t))
 	br := bufio.NewReader(conn)
 
 	up, err := http.ReadResponse(br, nil)
 	if err != nil || up.StatusCode != 101 || up.Header.Get("Upgrade") != "clusterd-exec" {
-		t.Fatalf("exec: %+v, %v", up, err)
+		t.Fatalf("exec: got %+v (error %v), want an upgrade to clusterd-exec", up, err)
 	}
 
 	fmt.Fprintln(conn, "hello")
@@ -228,12 +224,15 @@ func ociTar(names ...string) []byte {
 	index["manifests"] = ms
 	b, _ := json.Marshal(index)
 	var out bytes.Buffer
-	tw := tar.NewWriter(&out)
-	tw.WriteHeader(&tar.Header{Name: "oci-layout", Size: 2, Mode: 0o644})
-	tw.Write([]byte("{}"))
-	tw.WriteHeader(&tar.Header{Name: "index.json", Size: int64(len(b)), Mode: 0o644})
-	tw.Write(b)
-	tw.Close()
+	archive := tar.NewWriter(&out)
+	addFile := func(name string, content []byte) { // writes to a buffer cannot fail
+		_ = archive.WriteHeader(&tar.Header{Name: name, Size: int64(len(content)), Mode: 0o644})
+		_, _ = archive.Write(content)
+	}
+
+	addFile("oci-layout", []byte("{}"))
+	addFile("index.json", b)
+	_ = archive.Close()
 
 	return out.Bytes()
 }
@@ -303,7 +302,7 @@ func TestLoadImage(t *testing.T) {
 	images, _, err := client.Of(c.system, api.Images).List(t.Context(), "", nil)
 	if err != nil || len(images) != 1 || images[0].Spec.Reference != "docker.io/library/nginx:1.27" ||
 		!slices.Equal(images[0].Spec.Nodes, []string{"w1", "w2"}) {
-		t.Errorf("images are %+v: %v", images, err)
+		t.Errorf("got the images %+v (error %v), want nginx:1.27 on w1 and w2", images, err)
 	}
 
 	for want, archive := range map[string][]byte{
@@ -311,9 +310,10 @@ func TestLoadImage(t *testing.T) {
 		"has no image with a name": ociTar("1.27"),
 		"it has no index.json":     {},
 	} {
-		if _, err := load(archive); !api.Is(err, api.BadRequest) || !strings.Contains(err.Error(), want) {
-			t.Errorf("upload of an invalid archive: %v, want %q", err, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			_, err := load(archive)
+			wantError(t, err, api.BadRequest, want)
+		})
 	}
 }
 
@@ -332,14 +332,8 @@ func TestWaitUntilDrained(t *testing.T) {
 		drained := func(timeout string) (ans api.DrainedAnswer, took time.Duration) {
 			start := time.Now()
 
-			err := c.Call(
-				ctx,
-				"GET",
-				"/v1/namespaces/default/pods/web-1/drained",
-				map[string][]string{"timeout": {timeout}},
-				nil,
-				&ans,
-			)
+			err := c.Call(ctx, "GET", "/v1/namespaces/default/pods/web-1/drained",
+				map[string][]string{"timeout": {timeout}}, nil, &ans)
 			if err != nil {
 				t.Error(err)
 			}
@@ -369,13 +363,8 @@ func TestWaitUntilDrained(t *testing.T) {
 		eps.Spec.Addresses[0].Draining = true
 		revision := must(client.Of(c, api.EndpointSlices).Put(ctx, eps))(t).Meta.Revision
 		apply := func(node string, revision int64) {
-			code, got := call(
-				s,
-				state.Identity{Role: state.RoleNode, Name: node},
-				"POST",
-				"/v1/nodes/"+node+"/applied",
-				fmt.Sprintf(`{"revision":%d}`, revision),
-			)
+			code, got := call(s, state.Identity{Role: state.RoleNode, Name: node}, "POST",
+				"/v1/nodes/"+node+"/applied", fmt.Sprintf(`{"revision":%d}`, revision))
 			if code != 204 {
 				t.Errorf("%s reports applied endpoints: %d %s", node, code, got)
 			}

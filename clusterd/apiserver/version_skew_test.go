@@ -53,7 +53,7 @@ func TestNewerMachines(t *testing.T) {
 		s.members.Issuer = testIssuer{ca}
 		makeNode(t, c, "w1", "2", "1Gi")
 		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi"})
-		makeUser(t, c, "web", map[string]api.Mount{"/d": {Volume: "data"}})
+		makePodWithMounts(t, c, "web", map[string]api.Mount{"/d": {Volume: "data"}})
 		bindPod(t, c, "web", "w1")
 		tok := pki.NewJoinToken(ca.Pin())
 		must(client.Of(c, api.Tokens).Create(t.Context(), &api.Token{
@@ -71,7 +71,8 @@ func TestNewerMachines(t *testing.T) {
 			CSR:     csr,
 			Labels:  map[string]string{"zone": "a"},
 		})
-		const pod = `{"kind":"Pod","meta":{"name":"web","namespace":"default"},"status":{"phase":"running","containers":{"main":{"state":"running"}}}}`
+		const pod = `{"kind":"Pod","meta":{"name":"web","namespace":"default"},` +
+			`"status":{"phase":"running","containers":{"main":{"state":"running"}}}}`
 		covered := []string{"/v1/batch"} // tested below
 		for _, tc := range []struct {
 			method, route, path, body string
@@ -128,7 +129,8 @@ func TestNewerMachines(t *testing.T) {
 				{Role: state.RoleUser, Name: "ada"}: tc.wantUser,
 			} {
 				code, got := call(s, who, tc.method, tc.path, tc.body)
-				if code != want || code == 422 && !strings.Contains(got, "unknown field") {
+				hasOtherReason := code == 422 && !strings.Contains(got, "unknown field")
+				if code != want || hasOtherReason {
 					t.Errorf("%s: %s %s %s: got %d %s, want %d", who, tc.method, tc.path, tc.body, code, got, want)
 				}
 			}
@@ -188,7 +190,8 @@ func TestNewerMachines(t *testing.T) {
 			},
 		} {
 			code, got := call(s, tc.who, "POST", tc.path, tc.body)
-			if code != tc.want || code == 422 && !strings.Contains(got, `later","message":"`+"unknown field") {
+			hasOtherReason := code == 422 && !strings.Contains(got, `later","message":"`+"unknown field")
+			if code != tc.want || hasOtherReason {
 				t.Errorf("%s: %s: got %d %s, want %d", tc.who, tc.body, code, got, tc.want)
 			}
 		}
@@ -198,9 +201,12 @@ func TestNewerMachines(t *testing.T) {
 			// machines write only some statuses; controllers and users write the others
 			if rt.kind != nil && rt.operation == "status" {
 				_, part, _ := strings.Cut(rt.path, "{name}/")
-				forMachines = rt.kind.Info.Plural == "nodes" && part == "status" ||
-					rt.kind.Info.Plural == "pods" && part == "status" ||
-					rt.kind.Info.Plural == "volumes" && part == "data"
+				machineParts := map[*state.Kind]string{
+					state.Nodes:   "status",
+					state.Pods:    "status",
+					state.Volumes: "data",
+				}
+				forMachines = machineParts[rt.kind] == part
 			}
 
 			if forMachines && rt.doc.in != nil && !slices.Contains(covered, rt.path) {

@@ -2,7 +2,6 @@ package apiserver
 
 import (
 	"encoding/json"
-	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -42,7 +41,7 @@ func TestBriefPods(t *testing.T) {
 
 	whole, revision, err := pods.List(ctx, "", nil)
 	if err != nil || len(whole) != 3 {
-		t.Fatalf("got %d pods (%v)", len(whole), err)
+		t.Fatalf("got %d pods (error %v), want 3", len(whole), err)
 	}
 
 	want := func(i int) *api.Pod {
@@ -85,7 +84,7 @@ func TestBriefPods(t *testing.T) {
 	remote := client.Of(c.client(t, c.adminToken(ctx, t.Fatal), nil), api.Pods)
 	brief, _, err := remote.List(ctx, "", client.Filter{"view": {"brief"}, "limit": {"2"}}) // two pages
 	if err != nil || len(brief) != 3 {
-		t.Fatalf("got %d brief pods (%v)", len(brief), err)
+		t.Fatalf("got %d brief pods (error %v), want 3", len(brief), err)
 	}
 
 	for i, p := range brief {
@@ -111,8 +110,6 @@ func TestBriefPods(t *testing.T) {
 		"/v1/pods?view=short&watch=true": "view must be",
 		"/v1/apps?view=brief":            `unknown parameter \"view\"`,
 	} {
-		if code, got := call(c.Server, system, "GET", path, ""); code != 400 || !strings.Contains(got, want) {
-			t.Errorf("%s: %d %s", path, code, got)
-		}
+		wantResponse(t, c.Server, system, "GET", path, "", 400, want)
 	}
 }

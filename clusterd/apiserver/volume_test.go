@@ -19,19 +19,11 @@ func makeVolume(t *testing.T, c *client.Client, name string, spec api.VolumeSpec
 	}))(t)
 }
 
-func makeUser(t *testing.T, c *client.Client, name string, mounts map[string]api.Mount) {
+func makePodWithMounts(t *testing.T, c *client.Client, name string, mounts map[string]api.Mount) {
 	t.Helper()
 	p := &api.Pod{Meta: api.Meta{Namespace: "default", Name: name}}
 	p.Spec.Container = api.Container{Image: "nginx:1", CPU: "10m", Memory: "8Mi", Mounts: mounts}
 	must(client.Of(c, api.Pods).Create(t.Context(), p))(t)
-}
-
-func refusedWith(t *testing.T, err error, code api.Code, words string) {
-	t.Helper()
-
-	if !api.Is(err, code) || !strings.Contains(err.Error(), words) {
-		t.Errorf("got error %v, want %q", err, words)
-	}
 }
 
 // TestVolumeLifecycle checks that a volume is bound to the node of its first pod and stays there,
@@ -45,37 +37,35 @@ func TestVolumeLifecycle(t *testing.T) {
 		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi"})
 		makeVolume(t, c, "pinned", api.VolumeSpec{Size: "1Gi", Node: "w2"})
 		write := map[string]api.Mount{"/d": {Volume: "data"}}
-		read := map[string]api.Mount{"/d": {Volume: "data", ReadOnly: new(bool)}}
-		*read["/d"].ReadOnly = true
-		makeUser(t, c, "a", write)
-		makeUser(t, c, "b", write)
-		makeUser(t, c, "r", read)
-		makeUser(t, c, "p", map[string]api.Mount{"/d": {Volume: "pinned"}})
-		makeUser(t, c, "n", map[string]api.Mount{"/d": {Volume: "none"}})
+		read := map[string]api.Mount{"/d": {Volume: "data", ReadOnly: new(true)}}
+		makePodWithMounts(t, c, "a", write)
+		makePodWithMounts(t, c, "b", write)
+		makePodWithMounts(t, c, "r", read)
+		makePodWithMounts(t, c, "p", map[string]api.Mount{"/d": {Volume: "pinned"}})
+		makePodWithMounts(t, c, "n", map[string]api.Mount{"/d": {Volume: "none"}})
 		bindPod(t, c, "a", "w1")
 
 		v := must(volumes.Get(ctx, "default", "data"))(t)
 		if v.Status.Node != "w1" || v.Status.Phase != api.VolumeBound {
-			t.Errorf("after the bind: %+v", v.Status)
+			t.Errorf("after the bind: got the status %+v, want bound on w1", v.Status)
 		}
 
-		refusedWith(t, tryBind(t, c, "b", "w1"), api.Conflict, "volume data is used by pod a")
-		refusedWith(t, tryBind(t, c, "b", "w2"), api.Conflict, "volume data is on node w1")
-		refusedWith(t, tryBind(t, c, "p", "w1"), api.Conflict, "volume pinned is on node w2")
-		refusedWith(t, tryBind(t, c, "n", "w1"), api.Conflict, "volume none does not exist")
+		wantError(t, tryBind(t, c, "b", "w1"), api.Conflict, "volume data is used by pod a")
+		wantError(t, tryBind(t, c, "b", "w2"), api.Conflict, "volume data is on node w1")
+		wantError(t, tryBind(t, c, "p", "w1"), api.Conflict, "volume pinned is on node w2")
+		wantError(t, tryBind(t, c, "n", "w1"), api.Conflict, "volume none does not exist")
 		bindPod(t, c, "r", "w1")
 
 		v.Spec.Size = "512Mi"
 		_, err := volumes.Put(ctx, v)
-		refusedWith(t, err, api.Invalid, "cannot shrink")
+		wantError(t, err, api.Invalid, "cannot shrink")
 		v.Spec = api.VolumeSpec{Size: "2Gi", Node: "w2"}
 		_, err = volumes.Put(ctx, v)
-		refusedWith(t, err, api.Invalid, "the data is on node w1")
-		refusedWith(t, volumes.Delete(ctx, "default", "data", ""), api.Conflict, "deletion_protection = false")
-		off := false
-		v.Spec = api.VolumeSpec{Size: "2Gi", DeletionProtection: &off}
+		wantError(t, err, api.Invalid, "the data is on node w1")
+		wantError(t, volumes.Delete(ctx, "default", "data", ""), api.Conflict, "deletion_protection = false")
+		v.Spec = api.VolumeSpec{Size: "2Gi", DeletionProtection: new(false)}
 		must(volumes.Put(ctx, v))(t)
-		refusedWith(t, volumes.Delete(ctx, "default", "data", ""), api.Conflict, "is used by pod")
+		wantError(t, volumes.Delete(ctx, "default", "data", ""), api.Conflict, "is used by pod")
 
 		pods := client.Of(c, api.Pods)
 		for _, name := range []string{"a", "r"} {
@@ -93,12 +83,12 @@ func TestVolumeLifecycle(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		makeUser(t, c, "late", write)
-		refusedWith(t, tryBind(t, c, "late", "w1"), api.Conflict, "volume data is being deleted")
+		makePodWithMounts(t, c, "late", write)
+		wantError(t, tryBind(t, c, "late", "w1"), api.Conflict, "volume data is being deleted")
 
 		force := client.Path(api.Volumes.Info(), "default", "data") + "?force=true"
 		if code, got := call(s, system, "DELETE", force, ""); code != 200 || !strings.Contains(got, `"deleted_at"`) {
-			t.Errorf("force: %d %s", code, got)
+			t.Errorf("forced deletion: got %d %s, want 200", code, got)
 		}
 
 		if _, err := volumes.Get(ctx, "default", "data"); err != nil {
@@ -110,7 +100,7 @@ func TestVolumeLifecycle(t *testing.T) {
 		must(volumes.PutStatus(ctx, v))(t)
 
 		if code, got := call(s, system, "DELETE", force, ""); code != 200 {
-			t.Errorf("force: %d %s", code, got)
+			t.Errorf("forced deletion: got %d %s, want 200", code, got)
 		}
 
 		if _, err := volumes.Get(ctx, "default", "data"); !api.Is(err, api.NotFound) {
@@ -124,21 +114,16 @@ func TestVolumeLifecycle(t *testing.T) {
 func TestForcedDeletionStopsPods(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		makeNode(t, c, "w1", "1", "1Gi")
-		off := false
-		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi", DeletionProtection: &off})
-		makeUser(t, c, "mounts", map[string]api.Mount{"/d": {Volume: "data"}})
-		makeUser(t, c, "other", nil)
+		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi", DeletionProtection: new(false)})
+		makePodWithMounts(t, c, "mounts", map[string]api.Mount{"/d": {Volume: "data"}})
+		makePodWithMounts(t, c, "other", nil)
 
 		for _, pod := range []string{"mounts", "other"} {
 			bindPod(t, c, pod, "w1")
 		}
 
-		refusedWith(
-			t,
-			client.Of(c, api.Volumes).Delete(t.Context(), "default", "data", ""),
-			api.Conflict,
-			"is used by pod mounts",
-		)
+		wantError(t, client.Of(c, api.Volumes).Delete(t.Context(), "default", "data", ""), api.Conflict,
+			"is used by pod mounts")
 
 		code, got := call(s, system, "DELETE", client.Path(api.Volumes.Info(), "default", "data")+"?force=true", "")
 		if code != 200 {
@@ -168,7 +153,7 @@ func TestVolumeHasOneWriter(t *testing.T) {
 		var batch []api.BatchWrite
 		for i := range 8 {
 			name := fmt.Sprintf("p%d", i)
-			makeUser(t, c, name, map[string]api.Mount{"/d": {Volume: "data"}})
+			makePodWithMounts(t, c, name, map[string]api.Mount{"/d": {Volume: "data"}})
 			batch = append(batch, api.BatchWrite{Bind: &api.Binding{Namespace: "default", Pod: name, Node: "w1"}})
 		}
 
@@ -178,7 +163,7 @@ func TestVolumeHasOneWriter(t *testing.T) {
 
 		var wg sync.WaitGroup
 		for i := range 8 {
-			wg.Go(func() { tryBind(t, c, fmt.Sprintf("p%d", i), []string{"w1", "w2"}[i%2]) })
+			wg.Go(func() { _ = tryBind(t, c, fmt.Sprintf("p%d", i), []string{"w1", "w2"}[i%2]) }) // all but one fail
 		}
 
 		wg.Wait()
@@ -192,7 +177,7 @@ func TestVolumeHasOneWriter(t *testing.T) {
 		}
 
 		if err != nil || bound != 1 {
-			t.Errorf("%d pods are bound: %v", bound, err)
+			t.Errorf("%d pods are bound (error %v), want 1", bound, err)
 		}
 	})
 }
@@ -204,7 +189,7 @@ func TestNodeAccessesOnlyItsVolumes(t *testing.T) {
 		makeNode(t, c, "w1", "1", "1Gi")
 		makeNode(t, c, "w2", "1", "1Gi")
 		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi"})
-		makeUser(t, c, "a", map[string]api.Mount{"/d": {Volume: "data"}})
+		makePodWithMounts(t, c, "a", map[string]api.Mount{"/d": {Volume: "data"}})
 		bindPod(t, c, "a", "w1")
 
 		for name, may := range map[string]bool{"w1": true, "w2": false} {

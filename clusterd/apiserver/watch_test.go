@@ -64,7 +64,10 @@ func TestWatchReturnsEveryWrite(t *testing.T) {
 
 				name := ev.Object.Meta.Name
 				gen := ev.Object.Meta.Generation
-				if was, ok := last[name]; ok && gen != was+1 || from == 1 && !ok && gen != 1 {
+				was, isKnown := last[name]
+				hasFullHistory := isKnown || from == 1
+
+				if hasFullHistory && gen != was+1 {
 					t.Errorf("%s: generation %d follows generation %d", name, gen, was)
 				}
 
@@ -205,6 +208,7 @@ func TestSlowWatchEnds(t *testing.T) {
 			Query:  map[string][]string{"watch": {"true"}},
 		}))(t)
 		defer resp.Body.Close()
+
 		s.cache.LimitWatches(100, 20)
 
 		for i := range 20 + 10 { // the client does not read the response yet
@@ -275,7 +279,7 @@ func TestListPages(t *testing.T) {
 			code, got := call(s, system, "GET", "/v1/apps?limit=4&label=even=true&continue="+next, "")
 			var l api.List[*api.App]
 			if err := json.Unmarshal([]byte(got), &l); err != nil || code != 200 || len(l.Items) > 4 {
-				t.Fatalf("%d %s: %v", code, got, err)
+				t.Fatalf("got %d %s (error %v), want a page of at most 4 apps", code, got, err)
 			}
 
 			if revision == 0 {
@@ -332,23 +336,18 @@ func TestListPages(t *testing.T) {
 // TestWatchEndsWithServer checks that a server ends its watches when it stops.
 func TestWatchEndsWithServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, err := Open(t.Context(), Config{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		s, stop := run(t, Config{})
 		defer s.Close()
-		ctx, cancel := context.WithCancel(t.Context())
-		done := make(chan error, 1)
-		go func() { done <- s.Run(ctx) }()
+
 		r := httptest.NewRequest(http.MethodGet, "/v1/apps?watch=true", nil)
 		served := make(chan struct{})
 		go func() {
 			defer close(served)
+
 			s.InProcess(system).ServeHTTP(httptest.NewRecorder(), r)
 		}()
 		synctest.Wait()
-		cancel()
-		<-done
+		stop()
 		<-served
 	})
 }
@@ -365,6 +364,7 @@ func (d *writeDeadlineRecorder) Flush() {}
 func (d *writeDeadlineRecorder) SetWriteDeadline(t time.Time) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	d.deadline = t
 	d.wasSet = d.wasSet || !t.IsZero()
 
@@ -380,6 +380,7 @@ func TestIdleWatchHasNoDeadline(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
+
 			r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/v1/pods?watch=true", nil)
 			s.InProcess(state.Identity{Role: state.RoleSystem, Name: "test"}).ServeHTTP(w, r)
 		}()

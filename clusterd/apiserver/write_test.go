@@ -14,50 +14,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// samples has a valid spec for each kind whose empty spec is invalid.
-var samples = map[string]string{
-	"App":         `{"image":"nginx:1"}`,
-	"Job":         `{"image":"nginx:1"}`,
-	"Pod":         `{"image":"nginx:1","app":"web"}`,
-	"Service":     `{"app":"web","ports":{"http":{"port":80}}}`,
-	"Route":       `{"hosts":["shop.test"],"service":"web"}`,
-	"AccessGroup": `{"of":{"kind":"App","namespace":"default","name":"web"}}`,
-	"Volume":      `{"size":"1Gi","deletion_protection":false}`,
-	"Endpoints":   `{"service":"web"}`,
-	"Config":      `{"data":{"a":"1"}}`,
-	"Secret":      `{"data":{"a":"1"}}`,
-	"Server":      `{"address":"127.0.0.1:7443"}`,
-	"Image":       `{"reference":"docker.io/library/nginx:1","digest":"sha256:00"}`,
-	"Role":        `{"rules":{"see":{"kinds":["nodes"],"verbs":["read"]}}}`,
-	"Token":       `{"role":"admin","hash":"` + strings.Repeat("0", 64) + `"}`,
-}
-
-// sampleName is a name that objects of every kind can have.
-const sampleName = api.NetworkName
-
-// sample returns a valid spec of a kind.
-func sample(k api.Info) string {
-	if s := samples[k.Name]; s != "" {
-		return s
-	}
-
-	return `{}`
-}
-
-// call sends a request as a caller, and returns the status and body of the response. Headers are
-// given as names and values in turn.
-func call(s *Server, caller state.Identity, method, path, body string, header ...string) (int, string) {
-	r := httptest.NewRequest(method, path, strings.NewReader(body))
-	for i := 0; i < len(header); i += 2 {
-		r.Header.Set(header[i], header[i+1])
-	}
-
-	w := httptest.NewRecorder()
-	s.InProcess(caller).ServeHTTP(w, r)
-
-	return w.Code, w.Body.String()
-}
-
 // TestLifecycleOfEachKind creates, reads, changes, lists and deletes an object of each kind, and
 // checks the most important errors.
 func TestLifecycleOfEachKind(t *testing.T) {
@@ -95,31 +51,19 @@ func TestLifecycleOfEachKind(t *testing.T) {
 			step("wrong name", "PUT", path, `{"meta":{"name":"other"},"spec":`+sample(i)+`}`, 422, `"path":"meta.name"`)
 			step("replace a missing object", "PUT", path, `{"spec":`+sample(i)+`}`, 404, "", "If-Match", "1")
 			step("create", "PUT", path, `{"spec":`+sample(i)+`}`, 201, `"generation":1`, "If-None-Match", "*")
-			step(
-				"create again", "PUT", path, `{"spec":`+sample(i)+`}`, 409,
-				"already exists: last written by system:test", "If-None-Match", "*",
-			)
+			step("create again", "PUT", path, `{"spec":`+sample(i)+`}`, 409,
+				"already exists: last written by system:test", "If-None-Match", "*")
 			step("write without changes", "PUT", path, `{"spec":`+sample(i)+`}`, 200, `"generation":1`)
 			step("read", "GET", path, "", 200, `"spec":`+readSpec)
-			step(
-				"change labels", "PUT", path, `{"meta":{"labels":{"team":"a"}},"spec":`+sample(i)+`}`, 200,
-				`"labels":{"team":"a"}`, "If-Match", "1",
-			)
+			step("change labels", "PUT", path, `{"meta":{"labels":{"team":"a"}},"spec":`+sample(i)+`}`, 200,
+				`"labels":{"team":"a"}`, "If-Match", "1")
 			step("list", "GET", collection+"?label=team=a", "", 200, `"name":"`+sampleName+`"`)
 			step("list with another label", "GET", collection+"?label=team=b", "", 200, `"items":[]`)
 			step("unknown filter", "GET", collection+"?lable=team=b", "", 400, "did you mean label?")
-			step(
-				"status with an unknown field",
-				"PUT",
-				path+"/status",
-				`{"status":{"future_field":{"a":1}}}`,
-				200,
-				`"status":{"future_field":{"a":1}}`,
-			)
-			step(
-				"replace another generation", "PUT", path, `{"spec":`+sample(i)+`}`, 412, "generation is 1, not 7",
-				"If-Match", "7",
-			)
+			step("status with an unknown field", "PUT", path+"/status", `{"status":{"future_field":{"a":1}}}`,
+				200, `"status":{"future_field":{"a":1}}`)
+			step("replace another generation", "PUT", path, `{"spec":`+sample(i)+`}`, 412, "generation is 1, not 7",
+				"If-Match", "7")
 			step("unsupported method", "POST", path, "", 405, "")
 			step("delete another uid", "DELETE", path+"?uid=other", "", 412, "was deleted and created again")
 			step("delete", "DELETE", path, "", 200, `"name":"`+sampleName+`"`)
@@ -179,10 +123,11 @@ func TestRoutesRequireAuthentication(t *testing.T) {
 // no values, which may be secret.
 func TestErrorsNameFields(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
-		code, got := call(s, system, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"image":7,"replicsa":3,"health":{"htpp":"/","interval":false},
+		code, got := call(s, system, "PUT", "/v1/namespaces/default/apps/web",
+			`{"spec":{"image":7,"replicsa":3,"health":{"htpp":"/","interval":false},
 			"env":{"PASSWORD":["hunter2"]},"ports":"80","sidecars":{"log":{"immage":"x"}}},"meta":{"lables":{}}}`)
 		if code != 422 {
-			t.Fatalf("%d %s", code, got)
+			t.Fatalf("got %d %s, want 422", code, got)
 		}
 
 		var e api.Error
@@ -198,7 +143,8 @@ func TestErrorsNameFields(t *testing.T) {
 			t.Errorf("errors outside the spec: %v, want only meta.lables", e.Fields)
 		}
 
-		_, got = call(s, system, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"image":7,"replicsa":3,"health":{"htpp":"/","interval":false},
+		_, got = call(s, system, "PUT", "/v1/namespaces/default/apps/web",
+			`{"spec":{"image":7,"replicsa":3,"health":{"htpp":"/","interval":false},
 			"env":{"PASSWORD":["hunter2"]},"ports":"80","sidecars":{"log":{"immage":"x"}}}}`)
 		e = api.Error{}
 		if err := json.Unmarshal([]byte(got), &e); err != nil {
@@ -390,13 +336,8 @@ func TestPodPhaseNeverGoesBack(t *testing.T) {
 		bindPod(t, c, "p", "w1")
 
 		put := func(phase string) int {
-			code, _ := call(
-				s,
-				state.Identity{Role: state.RoleNode, Name: "w1"},
-				"PUT",
-				"/v1/namespaces/default/pods/p/status",
-				`{"status":{"phase":"`+phase+`"}}`,
-			)
+			code, _ := call(s, state.Identity{Role: state.RoleNode, Name: "w1"}, "PUT",
+				"/v1/namespaces/default/pods/p/status", `{"status":{"phase":"`+phase+`"}}`)
 
 			return code
 		}
@@ -574,11 +515,7 @@ func TestNamespaceDeletion(t *testing.T) {
 		_, err := apps.Create(ctx, b)
 		wantCode(t, err, api.Conflict)
 		err = namespaces.Finalize(ctx, "", "shop", "")
-		wantCode(t, err, api.Conflict)
-
-		if !strings.Contains(err.Error(), "app/shop/web still exists") {
-			t.Error(err)
-		}
+		wantError(t, err, api.Conflict, "app/shop/web still exists")
 
 		wantCode(t, apps.Finalize(ctx, "shop", "web", ""), api.Conflict)
 

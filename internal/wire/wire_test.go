@@ -35,18 +35,18 @@ func FuzzAsEncodingJSON(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if errors.Is(jsonv2.Unmarshal(raw, new(any), jsontext.AllowInvalidUTF8(true)), jsontext.ErrDuplicateName) {
-			t.Skip()
+			t.Skip("the input has duplicate names")
 		}
 
 		var want, got any
 
-		wanted := json.Unmarshal(raw, &want)
+		wantErr := json.Unmarshal(raw, &want)
 		err := Unmarshal(raw, &got)
-		if (wanted == nil) != (err == nil) {
-			t.Fatalf("%q: %v, want %v", raw, err, wanted)
+		if (wantErr == nil) != (err == nil) {
+			t.Fatalf("%q: %v, want %v", raw, err, wantErr)
 		}
 
-		if wanted == nil && !reflect.DeepEqual(want, got) {
+		if wantErr == nil && !reflect.DeepEqual(want, got) {
 			t.Errorf("%q is %#v, want %#v", raw, got, want)
 		}
 	})
@@ -57,7 +57,7 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 		Known string `json:"known"`
 	}
 	if err := Read(strings.NewReader(`{"later":{"it":[1]},"known":"x"}`+"\n"), &got); err != nil || got.Known != "x" {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v (error %v), want the value x", got, err)
 	}
 }
 
@@ -66,7 +66,7 @@ func TestNamesMatchCaseInsensitively(t *testing.T) {
 	var got struct{ Items []struct{ Name string } }
 	err := Unmarshal([]byte(`{"items":[{"name":"x"}]}`), &got)
 	if err != nil || len(got.Items) != 1 || got.Items[0].Name != "x" {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("got %+v (error %v), want the value x", got, err)
 	}
 }
 
@@ -80,18 +80,18 @@ func TestStreamEndsWithEOF(t *testing.T) {
 		err := next(&got)
 		if want == 3 {
 			if !errors.Is(err, io.ErrUnexpectedEOF) {
-				t.Errorf("incomplete value: %v", err)
+				t.Errorf("incomplete value: got %v, want io.ErrUnexpectedEOF", err)
 			}
 
 			break
 		}
 
 		if err != nil || got.N != want {
-			t.Fatalf("%+v, %v, want %d", got, err, want)
+			t.Fatalf("got %+v (error %v), want %d", got, err, want)
 		}
 	}
 
 	if err := Stream(strings.NewReader("\n"))(new(any)); !errors.Is(err, io.EOF) {
-		t.Errorf("at the end: %v", err)
+		t.Errorf("at the end: got %v, want io.EOF", err)
 	}
 }

@@ -41,6 +41,7 @@ func checkNamespaceAccepts(t *Txn, in *Write) error {
 	}
 
 	canBeReplaced := in.Kind.Info.Derived || in.Kind == state.Volumes
+
 	isReplacement := t.By.Role == state.RoleSystem && canBeReplaced
 	if ns.Meta.IsDeleting() && !isReplacement {
 		return state.Conflict(api.Conflict, ref,
@@ -164,7 +165,7 @@ func checkNamespaceDeletion(t *Txn, ns *state.Object) error {
 			}
 
 			if obstacle := findDeletionObstacle(t, o); obstacle != "" {
-				obstacles = append(obstacles, fmt.Sprintf("%s %s %s", strings.ToLower(k.Info.Name), o.Meta.Name, obstacle))
+				obstacles = append(obstacles, strings.ToLower(k.Info.Name)+" "+o.Meta.Name+" "+obstacle)
 			}
 
 			return true

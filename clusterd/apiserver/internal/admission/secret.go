@@ -125,6 +125,7 @@ func completeValues(
 
 	if len(values) == 0 && spec.Hash != "" {
 		binaryKeys = base.BinaryKeys
+
 		for key, value := range baseValues {
 			if _, isGenerated := generated[key]; !isGenerated {
 				values[key] = value

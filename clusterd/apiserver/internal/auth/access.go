@@ -44,6 +44,7 @@ func Authorize(by state.Caller, a Action) error {
 
 	format := "%s may not %s %s"
 	readsPods := a.Verb == api.VerbRead && a.Kind == state.Pods
+
 	isAllowedForOwn := a.Verb == api.VerbStatus || readsPods
 	if by.Role == state.RoleNode && isAllowedForOwn {
 		format += " of another node"

@@ -1,6 +1,7 @@
 package flowcontrol
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"sync"
@@ -9,7 +10,11 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 // TestInvariants checks the invariants of Queue after any sequence of requests.
 func TestInvariants(t *testing.T) {
@@ -116,7 +121,7 @@ func slowNext(q *Queue) (next *client) {
 			continue
 		}
 
-		if next == nil || start(c) < start(next) || start(c) == start(next) && c.arrival() < next.arrival() {
+		if next == nil || cmp.Or(cmp.Compare(start(c), start(next)), cmp.Compare(c.arrival(), next.arrival())) < 0 {
 			next = c
 		}
 	}

@@ -51,6 +51,7 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 	if !ok {
 		return api.Errorf(api.Gone, "changes since revision %d are no longer available: list again", from)
 	}
+
 	defer watcher.Close()
 
 	r, stop := r.WithRevocation(h.Connections, auth.ReadAction(sel, r.By.Identity))

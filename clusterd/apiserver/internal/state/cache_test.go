@@ -15,7 +15,10 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 // runCache runs a cache over a store in memory, and a committer of server s1, until stop is
 // called.
@@ -34,8 +37,8 @@ func runCache(t *testing.T) (c *Cache, committer *Committer, stop func()) {
 	}
 }
 
-// TestCacheEqualsStore: after any sequence of changes, the cache has the same objects and
-// indexes as a cache that loads the store again.
+// TestCacheEqualsStore checks that after any sequence of changes, the cache has the same
+// objects and indexes as a cache that loads the store again.
 func TestCacheEqualsStore(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		st := store.NewMemory()
@@ -63,7 +66,8 @@ func TestCacheEqualsStore(t *testing.T) {
 						api.PhasePending, api.PhaseRunning, api.PhaseFailed,
 					}).Draw(t, "phase")
 					txn.Then = append(txn.Then, store.Put(key, fmt.Appendf(nil,
-						`{"kind":"Pod","meta":{"name":"p%d","namespace":"default"},"spec":{"image":"n:1","cpu":"%dm","node":%q},"status":{"phase":%q}}`,
+						`{"kind":"Pod","meta":{"name":"p%d","namespace":"default"},`+
+							`"spec":{"image":"n:1","cpu":"%dm","node":%q},"status":{"phase":%q}}`,
 						n, i, node, phase)))
 				}
 			}
@@ -107,8 +111,8 @@ func dump(s *Snapshot) (out []string) {
 	return append(out, strconv.FormatInt(s.Revision, 10))
 }
 
-// TestReloadExpiresWatchers: the cache does not know what has changed before a load, so
-// watchers must list again.
+// TestReloadExpiresWatchers checks that watchers must list again after a load, because the cache
+// does not know what has changed before it.
 func TestReloadExpiresWatchers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _, stop := runCache(t)
@@ -124,7 +128,7 @@ func TestReloadExpiresWatchers(t *testing.T) {
 		defer w.Close()
 
 		if events, _, isExpired := w.Take(); isExpired || len(events) != 1 || events[0].Kind != api.EventBookmark {
-			t.Fatalf("a new watch has the events %v, expired: %t", events, isExpired)
+			t.Fatalf("a new watch has the events %v, expired: %t; want one bookmark", events, isExpired)
 		}
 
 		if _, err := c.load(t.Context()); err != nil {

@@ -404,10 +404,9 @@ func (c Caller) isFenced(snap *Snapshot) bool {
 
 // ErrStoreTimeout is returned when the store did not answer in time. It tells this case from
 // a deadline of the client.
-var ErrStoreTimeout = api.Errorf(
-	api.Unready,
-	"the store does not answer: perhaps no majority of the servers reaches each other; try again, or ask another server",
-)
+var ErrStoreTimeout = api.Errorf(api.Unready,
+	"the store does not answer: perhaps no majority of the servers reaches each other; "+
+		"try again, or ask another server")
 
 // explainTimeout returns ErrStoreTimeout if err comes from a context that ended with it.
 func explainTimeout(ctx context.Context, err error) error {

@@ -9,7 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 )
 
-// TestStopWithReservedWrites: a server that stops does not wait for the keys that another
+// TestStopWithReservedWrites checks that a server that stops does not wait for the keys that another
 // server has reserved.
 func TestStopWithReservedWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -26,7 +26,10 @@ func TestStopWithReservedWrites(t *testing.T) {
 		synctest.Wait()
 		written := make(chan error, 1)
 		go func() {
-			_, err := committer.Commit(t.Context(), Caller{}, func(t *Txn) error { t.Set(key, nil); return nil })
+			_, err := committer.Commit(t.Context(), Caller{}, func(t *Txn) error {
+				t.Set(key, nil)
+				return nil
+			})
 			written <- err
 		}()
 		time.Sleep(reservationTime / 2)
@@ -38,12 +41,12 @@ func TestStopWithReservedWrites(t *testing.T) {
 		}
 
 		if took := time.Since(began); took > 0 {
-			t.Errorf("the committer stopped after %s", took)
+			t.Errorf("the committer stopped after %s, want at once", took)
 		}
 	})
 }
 
-// TestContestedKeysExpire: keys are contested for some time after a conflict, and cost
+// TestContestedKeysExpire checks that keys are contested for some time after a conflict, and cost
 // nothing later.
 func TestContestedKeysExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

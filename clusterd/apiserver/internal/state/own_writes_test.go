@@ -9,15 +9,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// TestTakeOwnWrites: the cache takes a pod only for the bytes that this server has written,
+// TestTakeOwnWrites checks that the cache takes a pod only for the bytes that this server has written,
 // and not after its transaction failed.
 func TestTakeOwnWrites(t *testing.T) {
 	var w ownWrites
 	pod := &api.Pod{Kind: "Pod", Meta: api.Meta{Namespace: "default", Name: "a"}}
-	k := Pods
 	o := &Object{
-		Key:  k.Key("default", "a"),
-		Kind: k,
+		Key:  Pods.Key("default", "a"),
+		Kind: Pods,
 		Meta: new(pod.Meta),
 		Spec: json.RawMessage(`{"image":"n:1"}`),
 		Pod:  pod,
@@ -32,7 +31,7 @@ func TestTakeOwnWrites(t *testing.T) {
 
 	got := w.take(store.Entry{Key: o.Key, Value: o.Encode(), Revision: 4})
 	if got == nil || got.Meta.Revision != 4 || o.Meta.Revision != 0 {
-		t.Fatalf("took %+v", got)
+		t.Fatalf("took %+v, want a copy of the pod at revision 4", got)
 	}
 
 	if got.Meta != &got.Pod.Meta {
@@ -58,19 +57,20 @@ func TestTakeOwnWrites(t *testing.T) {
 	}
 }
 
-// TestOwnWritesReachCache: the cache keeps the Go type of a pod that this server has
+// TestOwnWritesReachCache checks that the cache keeps the Go type of a pod that this server has
 // written, and nothing remains in ownWrites.
 func TestOwnWritesReachCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, committer, stop := runCache(t)
 		defer stop()
-		k := Pods
+
 		pod := &api.Pod{Kind: "Pod", Meta: api.Meta{Namespace: "default", Name: "a"}}
-		key := k.Key("default", "a")
+		key := Pods.Key("default", "a")
 
 		revision, err := committer.Commit(t.Context(), Caller{}, func(t *Txn) error {
 			t.Read(key)
-			t.Put(&Object{Key: key, Kind: k, Meta: new(pod.Meta), Spec: json.RawMessage(`{"image":"n:1"}`), Pod: pod})
+			spec := json.RawMessage(`{"image":"n:1"}`)
+			t.Put(&Object{Key: key, Kind: Pods, Meta: new(pod.Meta), Spec: spec, Pod: pod})
 
 			return nil
 		})
@@ -81,11 +81,11 @@ func TestOwnWritesReachCache(t *testing.T) {
 		synctest.Wait()
 
 		if o := c.Current().Get(key); o == nil || o.Pod == nil || o.Meta.Revision != revision {
-			t.Errorf("the cache has %+v", o)
+			t.Errorf("the cache has %+v, want a typed pod at revision %d", o, revision)
 		}
 
 		if n := len(c.ownWrites.objects); n != 0 {
-			t.Errorf("%d pods remain", n)
+			t.Errorf("%d pods remain, want none", n)
 		}
 	})
 }

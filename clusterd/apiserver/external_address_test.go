@@ -22,7 +22,8 @@ func TestServicesFitTheNetwork(t *testing.T) {
 		node.Status = api.NodeStatus{Address: "10.0.0.9", Gossip: "10.0.0.9:8001", Networks: []string{"10.0.0.9/24"}}
 		must(nodes.PutStatus(t.Context(), node))(t)
 		const (
-			a, b  = servicesPath + "a", servicesPath + "b"
+			a     = servicesPath + "a"
+			b     = servicesPath + "b"
 			web   = `"app":"web","ports":{"http":{"port":80}},`
 			port  = `"app":"web","ports":{"http":{"port":80,"node_port":`
 			pool  = `"addresses":["10.0.0.0-10.0.0.2","fd00:1::10/127"],"edge":{"external":true}`

@@ -64,13 +64,13 @@ func TestPodSecurity(t *testing.T) {
 			if code != 422 || !strings.Contains(got, `"path":"`+one.path+`"`) ||
 				!strings.Contains(got, "namespace default does not allow it") ||
 				!strings.Contains(got, "set powers = {") {
-				t.Errorf("%s: %d %s", one.spec, code, got)
+				t.Errorf("%s: got %d %s, want 422 and the missing power", one.spec, code, got)
 			}
 
 			set(one.powers)
 
 			if code, got := write(); code >= 300 {
-				t.Errorf("%s with %s: %d %s", one.spec, one.powers, code, got)
+				t.Errorf("%s with %s: got %d %s, want success", one.spec, one.powers, code, got)
 			}
 		}
 
@@ -81,23 +81,22 @@ func TestPodSecurity(t *testing.T) {
 		set(`{"node_ports":false}`)
 
 		if code, got := service(); code != 422 || !strings.Contains(got, `"path":"spec.ports.http.node_port"`) {
-			t.Errorf("service with a node port: %d %s", code, got)
+			t.Errorf("node port without the power: got %d %s, want 422", code, got)
 		}
 
 		set(`{}`)
 
 		if code, got := service(); code >= 300 {
-			t.Errorf("service with a node port: %d %s", code, got)
+			t.Errorf("node port with the default powers: got %d %s, want success", code, got)
 		}
 
 		pod := &api.Pod{Meta: api.Meta{Namespace: "default", Name: "own"}}
 		pod.Spec.Container = api.Container{Image: "nginx:1"}
 
-		pod.Spec.HostNetwork = new(bool)
-		*pod.Spec.HostNetwork = true
+		pod.Spec.HostNetwork = new(true)
 		user := client.InProcess(s.InProcess(state.Identity{Role: state.RoleUser, Name: "ada"}))
 		if _, err := client.Of(user, api.Pods).Create(t.Context(), pod); !api.Is(err, api.Invalid) {
-			t.Errorf("pod with host_network that a user creates: %v", err)
+			t.Errorf("pod with host_network that a user creates: got %v, want it refused", err)
 		}
 	})
 }
