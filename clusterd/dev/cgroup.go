@@ -17,25 +17,33 @@ const killTimeout = 10 * time.Second
 
 // killAll kills all processes of the scope, including those that are forked in the
 // meantime, and returns their number after the last has ended.
-func (t processScope) killAll() (killed int, err error) {
+func (s processScope) killAll() (killed int, err error) {
+	// One empty list is not enough: it misses a process that was forked while it was made,
+	// if the parent has ended since.
+	const emptyListsNeeded = 3
+
+	deadline := time.Now().Add(killTimeout)
 	seen := map[int]bool{}
-	none := 0 // lists without a process
-	for deadline := time.Now().Add(killTimeout); ; time.Sleep(10 * time.Millisecond) {
-		pids, err := t.listProcesses()
+	emptyLists := 0
+
+	for {
+		pids, err := s.listProcesses()
 		if err != nil {
 			return len(seen), err
 		}
 
+		emptyLists++
 		if len(pids) > 0 {
-			none = 0
-		} else if none++; none == 3 {
-			// One list is not enough: it misses a process that was forked while it was made,
-			// if the parent has ended since.
+			emptyLists = 0
+		}
+
+		if emptyLists == emptyListsNeeded {
 			return len(seen), nil
 		}
 
 		for _, pid := range pids {
 			seen[pid] = true
+
 			if err := unix.Kill(pid, unix.SIGKILL); err != nil && !errors.Is(err, unix.ESRCH) {
 				return len(seen), fmt.Errorf("kill %d: %w", pid, err)
 			}
@@ -44,6 +52,8 @@ func (t processScope) killAll() (killed int, err error) {
 		if time.Now().After(deadline) {
 			return len(seen), fmt.Errorf("processes %v are still running %s after SIGKILL", pids, killTimeout)
 		}
+
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 

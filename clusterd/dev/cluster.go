@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -39,6 +40,7 @@ type Config struct {
 // Cluster is a local cluster. It may be stopped or not exist yet.
 type Cluster struct {
 	layout
+
 	cfg Config
 	// previousBoot has the boot ID that the control plane last knew of each node that was
 	// started. Until the node reports another one, its health is that of the previous boot.
@@ -54,8 +56,8 @@ func Open(cfg Config) (*Cluster, error) {
 	run := filepath.Join(runRoot, cfg.Name)
 	if cfg.Dir == "" {
 		cfg.Dir = filepath.Join(Root, cfg.Name)
-		if d, err := os.Readlink(filepath.Join(run, dirLinkName)); err == nil {
-			cfg.Dir = d
+		if dir, err := os.Readlink(filepath.Join(run, dirLinkName)); err == nil {
+			cfg.Dir = dir
 		}
 	}
 
@@ -80,7 +82,7 @@ var ErrNotFound = errors.New("the cluster does not exist")
 
 // Plan returns the plan of the cluster, or ErrNotFound.
 func (c *Cluster) Plan() (p Plan, err error) {
-	b, err := os.ReadFile(c.planFile())
+	data, err := os.ReadFile(c.planFile())
 	if errors.Is(err, os.ErrNotExist) {
 		return p, fmt.Errorf("cluster %[1]s: %[2]w; to create it: clusterd dev up --name %[1]s", c.name, ErrNotFound)
 	}
@@ -89,7 +91,7 @@ func (c *Cluster) Plan() (p Plan, err error) {
 		return p, err
 	}
 
-	if err := json.Unmarshal(b, &p); err != nil {
+	if err := json.Unmarshal(data, &p); err != nil {
 		return p, fmt.Errorf("%s: %w", c.planFile(), err)
 	}
 
@@ -106,27 +108,8 @@ func (c *Cluster) preparePlan(size Size) (Plan, error) {
 	p, err := c.Plan()
 	switch {
 	case errors.Is(err, ErrNotFound):
-		if err := c.checkDirEmpty(); err != nil {
+		if p, err = c.newPlan(size.Networks); err != nil {
 			return p, err
-		}
-
-		taken, err := c.listUsedNetworks()
-		if err != nil {
-			return p, err
-		}
-
-		p = Plan{Name: c.name}
-		if p.Subnet, err = findFreeSubnet(taken); err != nil {
-			return p, err
-		}
-
-		for len(p.networks()) < size.Networks {
-			next, err := findFreeSubnet(append(p.networks(), taken...))
-			if err != nil {
-				return p, err
-			}
-
-			p.Routed = append(p.Routed, next)
 		}
 	case err != nil:
 		return p, err
@@ -143,25 +126,56 @@ func (c *Cluster) preparePlan(size Size) (Plan, error) {
 
 	p.Nodes = max(p.Nodes, size.Nodes)
 	p.Servers = max(p.Servers, size.Servers)
+
 	if err := p.Check(); err != nil {
 		return p, err
 	}
 
-	if err := errors.Join(os.MkdirAll(c.dir, 0o755), os.MkdirAll(c.run, 0o755)); err != nil {
-		return p, err
+	return p, c.savePlan(p)
+}
+
+// newPlan returns the plan of a new cluster: free networks, and no members yet.
+func (c *Cluster) newPlan(networks int) (Plan, error) {
+	if err := c.checkDirEmpty(); err != nil {
+		return Plan{}, err
 	}
 
-	link := filepath.Join(c.run, dirLinkName)
-	if err := errors.Join(removeFile(link), os.Symlink(c.dir, link)); err != nil {
-		return p, err
-	}
-
-	b, err := json.MarshalIndent(p, "", "  ")
+	taken, err := c.listUsedNetworks()
 	if err != nil {
-		return p, err
+		return Plan{}, err
 	}
 
-	return p, os.WriteFile(c.planFile(), append(b, '\n'), 0o644)
+	var subnets []netip.Prefix
+	for range max(1, networks) {
+		subnet, err := findFreeSubnet(slices.Concat(subnets, taken))
+		if err != nil {
+			return Plan{}, err
+		}
+
+		subnets = append(subnets, subnet)
+	}
+
+	return Plan{Name: c.name, Subnet: subnets[0], Routed: subnets[1:]}, nil
+}
+
+// savePlan creates the directories of the cluster, and writes its plan.
+func (c *Cluster) savePlan(p Plan) error {
+	for _, dir := range []string{c.dir, c.run} {
+		if err := os.MkdirAll(dir, 0o755); err != nil {
+			return err
+		}
+	}
+
+	if err := ensureSymlink(c.dir, filepath.Join(c.run, dirLinkName)); err != nil {
+		return err
+	}
+
+	data, err := json.MarshalIndent(p, "", "  ")
+	if err != nil {
+		return err
+	}
+
+	return os.WriteFile(c.planFile(), append(data, '\n'), 0o644)
 }
 
 // checkDirEmpty returns an error if the directory of a new cluster contains other files,
@@ -191,20 +205,25 @@ func (c *Cluster) checkDirEmpty() error {
 // listUsedNetworks returns the networks that a new cluster must not use: those that this
 // machine has routes to, and those of stopped clusters.
 func (c *Cluster) listUsedNetworks() ([]netip.Prefix, error) {
-	out, err := listRoutedNetworks()
+	used, err := listRoutedNetworks()
 	if err != nil {
 		return nil, err
 	}
 
 	others, _ := filepath.Glob(filepath.Join(Root, "*", "cluster.json"))
 	for _, path := range others {
-		var p Plan
-		if b, err := os.ReadFile(path); err == nil && json.Unmarshal(b, &p) == nil && p.Subnet.IsValid() {
-			out = append(out, p.networks()...)
+		data, err := os.ReadFile(path)
+		if err != nil {
+			continue // the cluster was removed meanwhile
+		}
+
+		var other Plan
+		if err := json.Unmarshal(data, &other); err == nil && other.Subnet.IsValid() {
+			used = append(used, other.networks()...)
 		}
 	}
 
-	return out, nil
+	return used, nil
 }
 
 // lock prevents concurrent changes of the local clusters. It waits for other commands.
@@ -213,46 +232,46 @@ func lock() (unlock func(), err error) {
 		return nil, err
 	}
 
-	d, err := os.Open(runRoot)
+	dir, err := os.Open(runRoot)
 	if err != nil {
 		return nil, err
 	}
 
-	if err := unix.Flock(int(d.Fd()), unix.LOCK_EX); err != nil {
-		d.Close()
+	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX); err != nil {
+		dir.Close()
 		return nil, fmt.Errorf("lock %s: %w", runRoot, err)
 	}
 
-	return func() { d.Close() }, nil
+	return func() { dir.Close() }, nil
 }
 
-// readCredentials returns the addresses, the admin token and the CA file of the cluster.
-func (c *Cluster) readCredentials(p Plan) (addr, token, cacert string, err error) {
-	s := p.Members()[0]
-
-	b, err := os.ReadFile(filepath.Join(c.dataDir(s), "admin.token"))
+// readAdminToken returns the token that the first server has created.
+func (c *Cluster) readAdminToken(p Plan) (string, error) {
+	token, err := os.ReadFile(filepath.Join(c.dataDir(p.servers()[0]), "admin.token"))
 	if err != nil {
-		return "", "", "", fmt.Errorf("read the admin token of cluster %s, which its first server creates: %w",
-			p.Name, err)
+		return "", fmt.Errorf("read the admin token of cluster %s, which its first server creates: %w", p.Name, err)
 	}
 
-	return strings.Join(p.addresses(), ","), strings.TrimSpace(string(b)), filepath.Join(c.dataDir(s), "ca.crt"), nil
+	return strings.TrimSpace(string(token)), nil
 }
 
-// client returns a client of the cluster.
-func (c *Cluster) client(p Plan) (*client.Client, error) {
-	addr, token, cacert, err := c.readCredentials(p)
+// caFile has the certificate of the cluster's certificate authority.
+func (c *Cluster) caFile(p Plan) string { return filepath.Join(c.dataDir(p.servers()[0]), "ca.crt") }
+
+// newClient returns a client with the admin token.
+func (c *Cluster) newClient(p Plan) (*client.Client, error) {
+	token, err := c.readAdminToken(p)
 	if err != nil {
 		return nil, err
 	}
 
-	roots, err := pki.LoadRoots(cacert)
+	roots, err := pki.LoadRoots(c.caFile(p))
 	if err != nil {
 		return nil, err
 	}
 
 	return client.New(client.Config{
-		Addresses: strings.Split(addr, ","),
+		Addresses: p.addresses(),
 		Token:     token,
 		TLS:       roots,
 		UserAgent: "clusterd-dev",

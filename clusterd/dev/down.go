@@ -26,15 +26,7 @@ func (c *Cluster) Down(purge bool) error {
 		return err
 	}
 
-	r, err := c.down()
-	// A process that was being started may have been missed. The next attempt finds it.
-	for attempt := 1; err != nil && attempt < 3; attempt++ {
-		time.Sleep(200 * time.Millisecond)
-		var again Removed
-		again, err = c.down()
-		r.add(again)
-	}
-
+	removed, err := c.downWithRetries()
 	if purge {
 		err = errors.Join(err, os.RemoveAll(c.terraformDir()))
 		_ = os.Remove(filepath.Dir(c.terraformDir())) // fails while another cluster has a provider there
@@ -52,19 +44,37 @@ func (c *Cluster) Down(purge bool) error {
 
 	cgroup.RemoveIfEmpty(cgroup.Root, "/clusterd") // another cluster may use it
 
-	if r == (Removed{}) {
+	if removed == (Removed{}) {
 		c.cfg.Printf("cluster %s does not exist, nothing to remove", c.name)
 		return nil
 	}
 
-	c.cfg.Printf("cluster %s: removed %d processes, %d mounts, %d network namespaces with their nft tables, %d cgroups, and its files",
-		c.name, r.Processes, r.Mounts, r.Namespaces, r.Cgroups)
+	c.cfg.Printf(
+		"cluster %s: removed %d processes, %d mounts, %d network namespaces with their nft tables, %d cgroups, and its files",
+		c.name, removed.Processes, removed.Mounts, removed.Namespaces, removed.Cgroups,
+	)
 
 	return nil
 }
 
+// downWithRetries repeats down after an error. An attempt may miss a process that was being started.
+func (c *Cluster) downWithRetries() (total Removed, err error) {
+	const attempts = 3
+
+	for attempt := 1; ; attempt++ {
+		removed, err := c.down()
+		total.add(removed)
+
+		if err == nil || attempt == attempts {
+			return total, err
+		}
+
+		time.Sleep(200 * time.Millisecond)
+	}
+}
+
 // down removes all parts of the cluster. It continues after errors.
-func (c *Cluster) down() (r Removed, err error) {
+func (c *Cluster) down() (total Removed, err error) {
 	p, err := c.Plan()
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		c.cfg.Printf("%s", err)
@@ -72,41 +82,54 @@ func (c *Cluster) down() (r Removed, err error) {
 
 	var failed []error
 	for _, m := range c.findMembers(p) {
-		one, err := c.removeMember(m)
-		r.add(one)
+		removed, err := c.removeMember(m)
+		total.add(removed)
 
 		if err != nil {
 			failed = append(failed, fmt.Errorf("remove %s: %w", m.Name, err))
 		}
 	}
 
-	if p.Subnet.IsValid() {
-		if link, err := netlink.LinkByName(p.rootLink()); err == nil {
-			if err := netlink.LinkDel(link); err != nil {
-				failed = append(failed, fmt.Errorf("remove the link %s: %w", p.rootLink(), err))
-			}
-		}
+	if c.hub().exists() {
+		total.Namespaces++
 	}
 
-	hub := c.namespaceOf("hub")
-	if hub.exists() {
-		r.Namespaces++
-	}
+	failed = append(failed, removeRootLink(p), c.hub().remove())
 
-	failed = append(failed, hub.remove())
-	n, err := removeCgroups(c.cgroupOf(""))
-	r.Cgroups += n
+	cgroups, err := removeCgroups(c.cgroupOf(""))
+	total.Cgroups += cgroups
 	failed = append(failed, err)
+
 	// The slash keeps the directory itself mounted: it may be a disk of the user.
-	n, err = mounts.Unmount(c.run, c.dir+"/")
-	r.Mounts += n
-
+	unmounted, err := mounts.Unmount(c.run, c.dir+"/")
+	total.Mounts += unmounted
 	failed = append(failed, err)
+
 	if err == nil { // otherwise the files in the remaining mounts would be removed, too
 		failed = append(failed, os.RemoveAll(c.run), c.removeDir())
 	}
 
-	return r, errors.Join(append(failed, c.checkRemoved())...)
+	failed = append(failed, c.checkRemoved())
+
+	return total, errors.Join(failed...)
+}
+
+// removeRootLink removes the link between this machine and the hub, if it exists.
+func removeRootLink(p Plan) error {
+	if !p.Subnet.IsValid() {
+		return nil
+	}
+
+	link, err := netlink.LinkByName(p.rootLink())
+	if err != nil {
+		return nil
+	}
+
+	if err := netlink.LinkDel(link); err != nil {
+		return fmt.Errorf("remove the link %s: %w", p.rootLink(), err)
+	}
+
+	return nil
 }
 
 // removeDir removes the cluster's directory. If it is a mount point, it removes only the
@@ -135,7 +158,7 @@ func isEmptyDisk(dir string) bool {
 // namespace.
 func (c *Cluster) findMembers(p Plan) []Member {
 	members := p.Members()
-	known := map[string]bool{"hub": true}
+	known := map[string]bool{hubName: true}
 	for _, m := range members {
 		known[m.Name] = true
 	}
@@ -172,8 +195,13 @@ func (c *Cluster) checkRemoved() error {
 		left = append(left, "mount "+m.Mountpoint)
 	}
 
-	for _, dir := range append(cgroup.FindDirs(cgroup.Root, c.cgroupOf("")), c.run, c.dir) {
-		if _, err := os.Lstat(dir); err == nil && !(dir == c.dir && isEmptyDisk(c.dir)) {
+	dirs := append(cgroup.FindDirs(cgroup.Root, c.cgroupOf("")), c.run)
+	if !isEmptyDisk(c.dir) {
+		dirs = append(dirs, c.dir)
+	}
+
+	for _, dir := range dirs {
+		if _, err := os.Lstat(dir); err == nil {
 			left = append(left, dir)
 		}
 	}

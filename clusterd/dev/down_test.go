@@ -14,7 +14,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -22,7 +21,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) {
+	testkit.Isolate()
+	os.Exit(m.Run())
+}
 
 // inOwnNamespaces runs the test again in a process with its own network and mount
 // namespaces, and reports whether this is that process.
@@ -37,9 +42,8 @@ func inOwnNamespaces(t *testing.T) bool {
 		return true
 	}
 
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: namespaces")
-	}
+	testkit.Require(t, testkit.Root)
+	t.Parallel()
 
 	cmd := exec.Command(os.Args[0], "-test.run", "^"+t.Name()+"$", "-test.v")
 	cmd.Env = append(os.Environ(), "CLUSTERD_TEST_INSIDE="+t.Name())
@@ -99,13 +103,12 @@ func TestClientOfRemovedCluster(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-		began := time.Now()
+		ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 		_, err = client.Of(cl, api.Apps).Get(ctx, "default", "web")
 		cancel()
 
 		if err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s after %s: %v, want %q", c.address, time.Since(began), err, c.want)
+			t.Errorf("%s: got %v, want %q", c.address, err, c.want)
 		}
 	}
 }
@@ -146,7 +149,7 @@ func TestDownKeepsMountedDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	defer unix.Unmount(disk, unix.MNT_DETACH)
+	defer func() { _ = unix.Unmount(disk, unix.MNT_DETACH) }()
 
 	left, err := mounts.Below(disk, c.run)
 	if err != nil || len(left) != 1 || left[0].Mountpoint != disk {
@@ -223,7 +226,8 @@ tun0	00000080	00000000	0001	0	0	0	00000080	0	0	0
 clusterd0	0000590A	00000000	0001	0	0	0	00FFFFFF	0	0	0
 *	0000590A	00000000	0201	0	0	0	0000FFFF	0	0	0
 `
-	if got := fmt.Sprint(parseRoutes(table)); got != "[0.0.0.0/0 128.0.0.0/1 10.89.0.0/24 10.89.0.0/16]" {
-		t.Error(got)
+	want := "[0.0.0.0/0 128.0.0.0/1 10.89.0.0/24 10.89.0.0/16]"
+	if got := fmt.Sprint(parseRoutes(table)); got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }

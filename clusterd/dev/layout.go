@@ -18,6 +18,12 @@ type layout struct {
 func (l layout) namespaceOf(member string) netNamespace {
 	return netNamespace{filepath.Join(l.run, "netns", member)}
 }
+
+// hubName is the name of the network namespace with the bridges.
+const hubName = "hub"
+
+func (l layout) hub() netNamespace { return l.namespaceOf(hubName) }
+
 func (l layout) runDir(m Member) string  { return filepath.Join(l.run, m.Name) }
 func (l layout) dataDir(m Member) string { return filepath.Join(l.dir, m.Name) }
 func (l layout) pidFile(m Member) string { return filepath.Join(l.run, m.Name+".pid") }

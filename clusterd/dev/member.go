@@ -14,20 +14,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
-// StopNode simulates a power failure of a node: it disables the link and kills all processes.
-func (c *Cluster) StopNode(word string) error { return c.stop(word, false) }
-
-// StopServer kills a server with SIGKILL.
-func (c *Cluster) StopServer(word string) error { return c.stop(word, true) }
-
 // lockMember finds a member of the cluster, and prevents concurrent commands until unlock.
-func (c *Cluster) lockMember(word string, server bool) (p Plan, m Member, unlock func(), err error) {
+func (c *Cluster) lockMember(kind memberKind, name string) (p Plan, m Member, unlock func(), err error) {
 	if unlock, err = lock(); err != nil {
 		return p, m, nil, err
 	}
 
 	if p, err = c.Plan(); err == nil {
-		m, err = p.Member(word, server)
+		m, err = p.findMember(kind, name)
 	}
 
 	if err != nil {
@@ -37,79 +31,93 @@ func (c *Cluster) lockMember(word string, server bool) (p Plan, m Member, unlock
 	return p, m, unlock, err
 }
 
-func (c *Cluster) stop(word string, server bool) error {
-	_, m, unlock, err := c.lockMember(word, server)
+// StopNode simulates a power failure of a node: it disables the link and kills all processes.
+func (c *Cluster) StopNode(name string) error { return c.stop(kindNode, name) }
+
+// StopServer kills a server with SIGKILL.
+func (c *Cluster) StopServer(name string) error { return c.stop(kindServer, name) }
+
+func (c *Cluster) stop(kind memberKind, name string) error {
+	_, m, unlock, err := c.lockMember(kind, name)
 	if err != nil {
 		return err
 	}
 	defer unlock()
 
-	if !c.namespaceOf(m.Name).exists() {
+	switch {
+	case !c.namespaceOf(m.Name).exists():
 		c.cfg.Printf("%s is already stopped", m.Name)
 		return nil
+	case m.Server:
+		return c.killServer(m)
+	default:
+		return c.powerOff(m)
 	}
+}
 
-	if server { // the network namespace of a server remains
-		t, err := c.scopeOf(m)
-		if err != nil {
-			return err
-		}
-
-		_, err = t.killAll()
-		c.cfg.Printf("server %s: killed", m.Name)
-
-		return err
-	}
-
-	if err := setLink(c.namespaceOf("hub"), m, false); err != nil {
-		return err
-	}
-
-	n, err := c.removeMember(m)
+// killServer kills the processes of a server. Its network namespace remains.
+func (c *Cluster) killServer(server Member) error {
+	scope, err := c.scopeOf(server)
 	if err != nil {
-		return fmt.Errorf("stop %s: %w", m.Name, err)
+		return err
 	}
 
-	c.cfg.Printf("node %s: stopped, killed %d processes", m.Name, n.Processes)
+	if _, err := scope.killAll(); err != nil {
+		return fmt.Errorf("stop %s: %w", server.Name, err)
+	}
+
+	c.cfg.Printf("server %s: killed", server.Name)
+
+	return nil
+}
+
+func (c *Cluster) powerOff(node Member) error {
+	if err := setLink(c.hub(), node, linkDown); err != nil {
+		return err
+	}
+
+	removed, err := c.removeMember(node)
+	if err != nil {
+		return fmt.Errorf("stop %s: %w", node.Name, err)
+	}
+
+	c.cfg.Printf("node %s: stopped, killed %d processes", node.Name, removed.Processes)
 
 	return nil
 }
 
 // StartNode starts a node and waits until it is ready.
-func (c *Cluster) StartNode(ctx context.Context, word string) error {
-	return c.restart(ctx, word, false)
-}
-
-// StartServer starts a server and waits until it answers.
-func (c *Cluster) StartServer(ctx context.Context, word string) error {
-	return c.restart(ctx, word, true)
-}
-
-func (c *Cluster) restart(ctx context.Context, word string, server bool) error {
-	p, m, err := c.startOne(ctx, word, server)
+func (c *Cluster) StartNode(ctx context.Context, name string) error {
+	p, node, err := c.startOne(ctx, kindNode, name)
 	if err != nil {
 		return err
 	}
 
-	if server {
-		return c.awaitServer(ctx, p, m)
-	}
-
-	return c.awaitNodes(ctx, p, []Member{m})
+	return c.awaitNodes(ctx, p, []Member{node})
 }
 
-func (c *Cluster) startOne(ctx context.Context, word string, server bool) (p Plan, m Member, err error) {
-	p, m, unlock, err := c.lockMember(word, server)
+// StartServer starts a server and waits until it answers.
+func (c *Cluster) StartServer(ctx context.Context, name string) error {
+	p, server, err := c.startOne(ctx, kindServer, name)
+	if err != nil {
+		return err
+	}
+
+	return c.awaitServer(ctx, p, server)
+}
+
+func (c *Cluster) startOne(ctx context.Context, kind memberKind, name string) (Plan, Member, error) {
+	p, m, unlock, err := c.lockMember(kind, name)
 	if err != nil {
 		return p, m, err
 	}
 	defer unlock()
 
-	if !c.namespaceOf("hub").exists() {
+	if !c.hub().exists() {
 		return p, m, fmt.Errorf("cluster %s is not running; to start it: clusterd dev up --name %s", p.Name, p.Name)
 	}
 
-	if _, ok := c.findProcess(m); ok {
+	if c.isRunning(m) {
 		c.cfg.Printf("%s is already running", m.Name)
 		return p, m, nil
 	}
@@ -119,18 +127,28 @@ func (c *Cluster) startOne(ctx context.Context, word string, server bool) (p Pla
 
 // Link connects a running member to the network, or disconnects it. A number selects a node,
 // and a name such as s2 a server.
-func (c *Cluster) Link(word string, up bool) error {
-	_, m, unlock, err := c.lockMember(word, strings.HasPrefix(word, "s"))
+func (c *Cluster) Link(name string, up bool) error {
+	kind := kindNode
+	if strings.HasPrefix(name, "s") {
+		kind = kindServer
+	}
+
+	state := linkDown
+	if up {
+		state = linkUp
+	}
+
+	_, m, unlock, err := c.lockMember(kind, name)
 	if err != nil {
 		return err
 	}
 	defer unlock()
 
-	if err := setLink(c.namespaceOf("hub"), m, up); err != nil {
+	if err := setLink(c.hub(), m, state); err != nil {
 		return err
 	}
 
-	c.cfg.Printf("%s: link %s", m.Name, map[bool]string{true: "up", false: "down"}[up])
+	c.cfg.Printf("%s: link %s", m.Name, state)
 
 	return nil
 }
@@ -138,22 +156,20 @@ func (c *Cluster) Link(word string, up bool) error {
 // scopeOf returns the scope of all processes of a member: its network namespace, those of its
 // pods, and its cgroup.
 func (c *Cluster) scopeOf(m Member) (processScope, error) {
-	t := processScope{namespaces: map[uint64]bool{}, cgroup: c.cgroupOf(m.Name)}
-	if ino, err := c.namespaceOf(m.Name).getInode(); err == nil {
-		t.namespaces[ino] = true
+	scope := processScope{namespaces: map[uint64]bool{}, cgroup: c.cgroupOf(m.Name)}
+	if inode, err := c.namespaceOf(m.Name).getInode(); err == nil {
+		scope.namespaces[inode] = true
 	}
 
 	pinned, err := mounts.Below(c.runDir(m))
 	if err != nil {
-		return t, err
+		return scope, err
 	}
 
-	for _, mnt := range pinned {
-		var ino uint64
-		if strings.HasPrefix(mnt.Root, "net:[") {
-			if _, err := fmt.Sscanf(mnt.Root, "net:[%d]", &ino); err == nil {
-				t.namespaces[ino] = true
-			}
+	for _, mount := range pinned {
+		var inode uint64
+		if _, err := fmt.Sscanf(mount.Root, "net:[%d]", &inode); err == nil {
+			scope.namespaces[inode] = true
 		}
 	}
 
@@ -161,11 +177,11 @@ func (c *Cluster) scopeOf(m Member) (processScope, error) {
 	for _, pid := range []string{"self", "1"} {
 		var st unix.Stat_t
 		if unix.Stat("/proc/"+pid+"/ns/net", &st) == nil {
-			delete(t.namespaces, st.Ino)
+			delete(scope.namespaces, st.Ino)
 		}
 	}
 
-	return t, nil
+	return scope, nil
 }
 
 // Removed counts the removed parts of a cluster.
@@ -180,16 +196,16 @@ func (r *Removed) add(o Removed) {
 
 // removeMember removes all parts of a member except its data directory.
 func (c *Cluster) removeMember(m Member) (r Removed, err error) {
-	t, err := c.scopeOf(m)
+	scope, err := c.scopeOf(m)
 	if err != nil {
 		return r, err
 	}
 
-	if r.Processes, err = t.killAll(); err != nil {
+	if r.Processes, err = scope.killAll(); err != nil {
 		return r, err
 	}
 
-	if err := disconnectMember(c.namespaceOf("hub"), m.Name); err != nil {
+	if err := disconnectMember(c.hub(), m.Name); err != nil {
 		return r, err
 	}
 

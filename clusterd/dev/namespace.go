@@ -3,7 +3,6 @@
 package dev
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -21,28 +20,28 @@ import (
 type netNamespace struct{ path string }
 
 // exists reports whether a namespace is mounted on the file.
-func (s netNamespace) exists() bool {
+func (ns netNamespace) exists() bool {
 	var st unix.Statfs_t
-	return unix.Statfs(s.path, &st) == nil && st.Type == unix.NSFS_MAGIC
+	return unix.Statfs(ns.path, &st) == nil && st.Type == unix.NSFS_MAGIC
 }
 
 // create creates the namespace, unless it exists.
-func (s netNamespace) create() error {
-	if s.exists() {
+func (ns netNamespace) create() error {
+	if ns.exists() {
 		return nil
 	}
 
-	dir := filepath.Dir(s.path)
+	dir := filepath.Dir(ns.path)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
 
 	// Pods may mount directories of this machine. These mounts must not include the namespace.
-	if err := mounts.Isolate(dir); err != nil && !errors.Is(err, mounts.ErrInUse) {
+	if err := mounts.Isolate(dir); err != nil {
 		return err
 	}
 
-	if err := os.WriteFile(s.path, nil, 0o444); err != nil {
+	if err := os.WriteFile(ns.path, nil, 0o444); err != nil {
 		return err
 	}
 
@@ -52,8 +51,8 @@ func (s netNamespace) create() error {
 		}
 
 		self := fmt.Sprintf("/proc/self/task/%d/ns/net", unix.Gettid())
-		if err := unix.Mount(self, s.path, "", unix.MS_BIND, ""); err != nil {
-			return fmt.Errorf("mount the network namespace on %s: %w", s.path, err)
+		if err := unix.Mount(self, ns.path, "", unix.MS_BIND, ""); err != nil {
+			return fmt.Errorf("mount the network namespace on %s: %w", ns.path, err)
 		}
 
 		lo, err := netlink.LinkByName("lo")
@@ -66,16 +65,16 @@ func (s netNamespace) create() error {
 }
 
 // run calls f on a thread inside the namespace. Processes that f starts are inside it, too.
-func (s netNamespace) run(f func() error) error {
-	h, err := netns.GetFromPath(s.path)
+func (ns netNamespace) run(f func() error) error {
+	handle, err := netns.GetFromPath(ns.path)
 	if err != nil {
-		return fmt.Errorf("open network namespace %s: %w", s.path, err)
+		return fmt.Errorf("open network namespace %s: %w", ns.path, err)
 	}
-	defer h.Close()
+	defer handle.Close()
 
 	return runOnNewThread(func() error {
-		if err := netns.Set(h); err != nil {
-			return fmt.Errorf("enter network namespace %s: %w", s.path, err)
+		if err := netns.Set(handle); err != nil {
+			return fmt.Errorf("enter network namespace %s: %w", ns.path, err)
 		}
 
 		return f()
@@ -95,13 +94,13 @@ func runOnNewThread(f func() error) error {
 }
 
 // getInode returns the inode that identifies the namespace, as in net:[INODE].
-func (s netNamespace) getInode() (uint64, error) {
-	if !s.exists() {
+func (ns netNamespace) getInode() (uint64, error) {
+	if !ns.exists() {
 		return 0, os.ErrNotExist
 	}
 
 	var st unix.Stat_t
-	if err := unix.Stat(s.path, &st); err != nil {
+	if err := unix.Stat(ns.path, &st); err != nil {
 		return 0, err
 	}
 
@@ -109,27 +108,23 @@ func (s netNamespace) getInode() (uint64, error) {
 }
 
 // remove unmounts the namespace. The kernel removes it when its last process has ended.
-func (s netNamespace) remove() error {
-	for s.exists() {
-		if err := unix.Unmount(s.path, unix.MNT_DETACH); err != nil {
-			return fmt.Errorf("unmount network namespace %s: %w", s.path, err)
+func (ns netNamespace) remove() error {
+	for ns.exists() {
+		if err := unix.Unmount(ns.path, unix.MNT_DETACH); err != nil {
+			return fmt.Errorf("unmount network namespace %s: %w", ns.path, err)
 		}
 	}
 
-	if err := os.Remove(s.path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-
-	return nil
+	return removeFile(ns.path)
 }
 
 // openNetlink returns a handle for the network devices of the namespace.
-func (s netNamespace) openNetlink() (*netlink.Handle, error) {
-	h, err := netns.GetFromPath(s.path)
+func (ns netNamespace) openNetlink() (*netlink.Handle, error) {
+	handle, err := netns.GetFromPath(ns.path)
 	if err != nil {
-		return nil, fmt.Errorf("open network namespace %s: %w", s.path, err)
+		return nil, fmt.Errorf("open network namespace %s: %w", ns.path, err)
 	}
-	defer h.Close()
+	defer handle.Close()
 
-	return netlink.NewHandleAt(h)
+	return netlink.NewHandleAt(handle)
 }

@@ -30,14 +30,14 @@ func createHub(hub netNamespace, p Plan) error {
 		return err
 	}
 
-	in, err := hub.openNetlink()
+	hubLinks, err := hub.openNetlink()
 	if err != nil {
 		return err
 	}
-	defer in.Close()
+	defer hubLinks.Close()
 
 	for _, network := range p.networks() {
-		if err := p.createBridge(in, network); err != nil {
+		if err := p.createBridge(hubLinks, network); err != nil {
 			return fmt.Errorf("create the bridge for %s: %w", network, err)
 		}
 	}
@@ -58,8 +58,8 @@ func createHub(hub netNamespace, p Plan) error {
 	}
 	defer root.Close()
 
-	if err := p.createVeth(in, Member{Name: "root", Addr: p.Gateway()}, root, p.rootLink()); err != nil {
-		return fmt.Errorf("link this machine to the hub: %w", errors.Join(err, removeLink(in, "root")))
+	if err := p.createVeth(hubLinks, Member{Name: "root", Addr: p.Gateway()}, root, p.rootLink()); err != nil {
+		return fmt.Errorf("link this machine to the hub: %w", errors.Join(err, removeLink(hubLinks, "root")))
 	}
 
 	return nil
@@ -70,18 +70,19 @@ func (p Plan) createBridge(hub *netlink.Handle, network netip.Prefix) error {
 	name := p.bridgeOf(network.Addr())
 	// Without a fixed MAC address, a bridge changes it when members come and go.
 	mac := append(net.HardwareAddr{0x0a, 0xc1}, routerIn(network).AsSlice()...)
+	attributes := netlink.LinkAttrs{Name: name, HardwareAddr: mac, Flags: net.FlagUp}
 
-	err := hub.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name, HardwareAddr: mac, Flags: net.FlagUp}})
+	err := hub.LinkAdd(&netlink.Bridge{LinkAttrs: attributes})
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
 
-	br, err := hub.LinkByName(name)
+	bridge, err := hub.LinkByName(name)
 	if err != nil || len(p.Routed) == 0 {
 		return err
 	}
 
-	return configureLink(hub, br, routerIn(network), nil)
+	return configureLink(hub, bridge, routerIn(network), nil)
 }
 
 // enableForwarding makes the network namespace of the calling thread a router.
@@ -102,23 +103,23 @@ func connectMember(hub, member netNamespace, p Plan, m Member) error {
 		return err
 	}
 
-	in, err := hub.openNetlink()
+	hubLinks, err := hub.openNetlink()
 	if err != nil {
 		return err
 	}
-	defer in.Close()
+	defer hubLinks.Close()
 
-	if _, err := in.LinkByName(m.Name); err == nil {
+	if _, err := hubLinks.LinkByName(m.Name); err == nil {
 		return nil
 	}
 
-	h, err := netns.GetFromPath(member.path)
+	peer, err := netns.GetFromPath(member.path)
 	if err != nil {
 		return err
 	}
-	defer h.Close()
+	defer peer.Close()
 
-	if err := p.createVeth(in, m, h, "eth0"); err != nil {
+	if err := p.createVeth(hubLinks, m, peer, "eth0"); err != nil {
 		return fmt.Errorf("link %s to the hub: %w", m.Name, err)
 	}
 
@@ -128,13 +129,13 @@ func connectMember(hub, member netNamespace, p Plan, m Member) error {
 // createVeth creates a pair of devices: a port with the member's name on the hub's bridge, and
 // name with the member's addresses inside the namespace peer.
 func (p Plan) createVeth(hub *netlink.Handle, m Member, peer netns.NsHandle, name string) error {
-	br, err := hub.LinkByName(p.bridgeOf(m.Addr))
+	bridge, err := hub.LinkByName(p.bridgeOf(m.Addr))
 	if err != nil {
 		return err
 	}
 
 	veth := &netlink.Veth{
-		LinkAttrs:     netlink.LinkAttrs{Name: m.Name, MasterIndex: br.Attrs().Index},
+		LinkAttrs:     netlink.LinkAttrs{Name: m.Name, MasterIndex: bridge.Attrs().Index},
 		PeerName:      name,
 		PeerNamespace: netlink.NsFd(peer),
 	}
@@ -146,38 +147,38 @@ func (p Plan) createVeth(hub *netlink.Handle, m Member, peer netns.NsHandle, nam
 		return err
 	}
 
-	there, err := netlink.NewHandleAt(peer)
+	peerLinks, err := netlink.NewHandleAt(peer)
 	if err != nil {
 		return err
 	}
-	defer there.Close()
+	defer peerLinks.Close()
 
-	end, err := there.LinkByName(name)
+	end, err := peerLinks.LinkByName(name)
 	if err != nil {
 		return err
 	}
 
-	if err := there.LinkSetUp(end); err != nil {
+	if err := peerLinks.LinkSetUp(end); err != nil {
 		return err
 	}
 
-	return configureLink(there, end, m.Addr, slices.DeleteFunc(p.networks(), func(n netip.Prefix) bool {
-		return n.Contains(m.Addr)
-	}))
+	others := slices.DeleteFunc(p.networks(), func(network netip.Prefix) bool { return network.Contains(m.Addr) })
+
+	return configureLink(peerLinks, end, m.Addr, others)
 }
 
 // configureLink gives a link an address, and routes to other networks through the hub. It does
 // the same for IPv6, unless that is disabled.
-func configureLink(h *netlink.Handle, link netlink.Link, addr netip.Addr, others []netip.Prefix) error {
+func configureLink(links *netlink.Handle, link netlink.Link, addr netip.Addr, others []netip.Prefix) error {
 	router := routerIn(netip.PrefixFrom(addr, subnetBits))
 
 	configure := func(convert func(netip.Addr) *net.IPNet) error {
-		if err := h.AddrReplace(link, &netlink.Addr{IPNet: convert(addr), Flags: unix.IFA_F_NODAD}); err != nil {
+		if err := links.AddrReplace(link, &netlink.Addr{IPNet: convert(addr), Flags: unix.IFA_F_NODAD}); err != nil {
 			return err
 		}
 
 		for _, other := range others {
-			err := h.RouteReplace(&netlink.Route{
+			err := links.RouteReplace(&netlink.Route{
 				LinkIndex: link.Attrs().Index,
 				Dst:       convert(other.Addr()),
 				Gw:        convert(router).IP,
@@ -193,11 +194,12 @@ func configureLink(h *netlink.Handle, link netlink.Link, addr netip.Addr, others
 		return err
 	}
 
-	if err := configure(toIPv6Net); !errors.Is(err, unix.EACCES) && !errors.Is(err, errors.ErrUnsupported) {
-		return err
+	err := configure(toIPv6Net)
+	if errors.Is(err, unix.EACCES) || errors.Is(err, errors.ErrUnsupported) {
+		return nil // IPv6 is disabled
 	}
 
-	return nil
+	return err
 }
 
 func toIPv4Net(a netip.Addr) *net.IPNet {
@@ -208,35 +210,44 @@ func toIPv6Net(a netip.Addr) *net.IPNet {
 	return &net.IPNet{IP: IPv6Of(a).AsSlice(), Mask: net.CIDRMask(64, 128)}
 }
 
+// linkState says whether a member's link is enabled.
+type linkState string
+
+const (
+	linkUp   linkState = "up"
+	linkDown linkState = "down"
+)
+
 // setLink enables or disables a member's link at the hub's end. While it is disabled, the
 // member's device has no carrier, as with an unplugged cable.
-func setLink(hub netNamespace, m Member, up bool) error {
-	in, err := hub.openNetlink()
+func setLink(hub netNamespace, m Member, state linkState) error {
+	hubLinks, err := hub.openNetlink()
 	if err != nil {
 		return err
 	}
-	defer in.Close()
+	defer hubLinks.Close()
 
-	port, err := in.LinkByName(m.Name)
+	port, err := hubLinks.LinkByName(m.Name)
 	if err != nil {
 		return fmt.Errorf("%s is stopped and has no link; start it first: %w", m.Name, err)
 	}
 
-	if up {
-		return in.LinkSetUp(port)
+	if state == linkUp {
+		return hubLinks.LinkSetUp(port)
 	}
 
-	return in.LinkSetDown(port)
+	return hubLinks.LinkSetDown(port)
 }
 
 // isLinkUp reports whether the member's link is enabled.
 func isLinkUp(hub netNamespace, m Member) bool {
-	in, err := hub.openNetlink()
+	hubLinks, err := hub.openNetlink()
 	if err != nil {
 		return false
 	}
-	defer in.Close()
-	port, err := in.LinkByName(m.Name)
+	defer hubLinks.Close()
+
+	port, err := hubLinks.LinkByName(m.Name)
 
 	return err == nil && port.Attrs().Flags&net.FlagUp != 0
 }
@@ -247,17 +258,17 @@ func disconnectMember(hub netNamespace, name string) error {
 		return nil
 	}
 
-	in, err := hub.openNetlink()
+	hubLinks, err := hub.openNetlink()
 	if err != nil {
 		return err
 	}
-	defer in.Close()
+	defer hubLinks.Close()
 
-	return removeLink(in, name)
+	return removeLink(hubLinks, name)
 }
 
-func removeLink(in *netlink.Handle, name string) error {
-	link, err := in.LinkByName(name)
+func removeLink(hubLinks *netlink.Handle, name string) error {
+	link, err := hubLinks.LinkByName(name)
 	if _, gone := errors.AsType[netlink.LinkNotFoundError](err); gone {
 		return nil
 	}
@@ -266,7 +277,7 @@ func removeLink(in *netlink.Handle, name string) error {
 		return err
 	}
 
-	return in.LinkDel(link)
+	return hubLinks.LinkDel(link)
 }
 
 // listRoutedNetworks returns the IPv4 networks that this machine has routes to.
@@ -280,17 +291,18 @@ func listRoutedNetworks() ([]netip.Prefix, error) {
 }
 
 // parseRoutes returns the destinations in /proc/net/route. Unlike a netlink dump, this file
-// has no unknown route types, and concurrent changes cause no error.
+// has no unknown route types, and concurrent changes cause no error. procfs is not used, because it
+// rejects the whole table for one field that it cannot parse, such as a negative metric.
 func parseRoutes(table string) (out []netip.Prefix) {
 	for line := range strings.Lines(table) {
-		f := strings.Fields(line)
-		if len(f) < 8 {
+		fields := strings.Fields(line)
+		if len(fields) < 8 {
 			continue
 		}
 
-		dst, err1 := strconv.ParseUint(f[1], 16, 32)
-		mask, err2 := strconv.ParseUint(f[7], 16, 32)
-		if err1 != nil || err2 != nil {
+		dst, dstErr := strconv.ParseUint(fields[1], 16, 32)
+		mask, maskErr := strconv.ParseUint(fields[7], 16, 32)
+		if dstErr != nil || maskErr != nil {
 			continue // header
 		}
 

@@ -18,6 +18,7 @@ import (
 	"net/netip"
 	"regexp"
 	"slices"
+	"strconv"
 )
 
 // Plan describes the members of a cluster. It is stored as cluster.json.
@@ -32,21 +33,23 @@ type Plan struct {
 
 // Size is the requested size of a cluster.
 type Size struct {
-	Nodes, Servers int
-	Networks       int // 0: those of the existing cluster, or else one
+	Nodes    int
+	Servers  int
+	Networks int // 0: those of the existing cluster, or else one
 }
 
-// MaxNetworks is the maximum number of networks.
-const MaxNetworks = 8
+// Limits of a cluster's size.
+const (
+	MaxNetworks = 8
+	MaxNodes    = 100 // limited by the addresses in a subnet
+	MaxServers  = 7   // more would not increase availability
+)
+
+// apiPort is the port of each server's API.
+const apiPort = 7443
 
 // networks returns all networks. The first has the servers and this machine.
 func (p Plan) networks() []netip.Prefix { return append([]netip.Prefix{p.Subnet}, p.Routed...) }
-
-// MaxNodes is the maximum number of nodes, limited by the addresses in a subnet.
-const MaxNodes = 100
-
-// MaxServers is the maximum number of servers. More would not increase availability.
-const MaxServers = 7
 
 // Check returns an error if a value is out of range.
 func (p Plan) Check() error {
@@ -85,52 +88,64 @@ type Member struct {
 
 // Members returns the servers s1, s2, … and then the nodes w1, w2, …. Nodes are assigned to
 // the networks round-robin.
-func (p Plan) Members() []Member {
-	var out []Member
+func (p Plan) Members() []Member { return append(p.servers(), p.nodes()...) }
+
+// servers returns the servers. The first one creates the cluster.
+func (p Plan) servers() (servers []Member) {
 	for i := range p.Servers {
-		out = append(out, Member{fmt.Sprintf("s%d", i+1), hostIn(p.Subnet, 11+i), true})
+		servers = append(servers, Member{Name: fmt.Sprintf("s%d", i+1), Addr: hostIn(p.Subnet, 11+i), Server: true})
 	}
 
-	networks := p.networks()
-	for i := range p.Nodes {
-		out = append(out, Member{fmt.Sprintf("w%d", i+1), hostIn(networks[i%len(networks)], 101+i), false})
-	}
-
-	return out
+	return servers
 }
 
-// url returns the address of a server's API.
-func (m Member) url() string { return "https://" + netip.AddrPortFrom(m.Addr, 7443).String() }
+func (p Plan) nodes() (nodes []Member) {
+	networks := p.networks()
+
+	for i := range p.Nodes {
+		network := networks[i%len(networks)]
+		nodes = append(nodes, Member{Name: fmt.Sprintf("w%d", i+1), Addr: hostIn(network, 101+i)})
+	}
+
+	return nodes
+}
+
+// apiAddress returns the host and the port of a server's API.
+func (m Member) apiAddress() string { return netip.AddrPortFrom(m.Addr, apiPort).String() }
+
+func (m Member) url() string { return "https://" + m.apiAddress() }
 
 // addresses returns the API addresses of all servers.
-func (p Plan) addresses() (out []string) {
-	for _, m := range p.Members() {
-		if m.Server {
-			out = append(out, m.url())
-		}
+func (p Plan) addresses() (urls []string) {
+	for _, server := range p.servers() {
+		urls = append(urls, server.url())
 	}
 
-	return out
+	return urls
 }
 
-// Member returns a server or a node by its number or name, such as 2 or w2.
-func (p Plan) Member(word string, server bool) (Member, error) {
-	letter := "w"
-	what := "node"
-	most := p.Nodes
-	if server {
-		letter = "s"
-		what = "server"
-		most = p.Servers
+// memberKind says whether a number that a user has typed selects a server or a node.
+type memberKind string
+
+const (
+	kindServer memberKind = "server"
+	kindNode   memberKind = "node"
+)
+
+// findMember returns a server or a node by its number or name, such as 2 or w2.
+func (p Plan) findMember(kind memberKind, name string) (Member, error) {
+	members := p.nodes()
+	if kind == kindServer {
+		members = p.servers()
 	}
 
-	for _, m := range p.Members() {
-		if m.Server == server && (m.Name == word || m.Name == letter+word) {
+	for i, m := range members {
+		if name == m.Name || name == strconv.Itoa(i+1) {
 			return m, nil
 		}
 	}
 
-	return Member{}, fmt.Errorf("cluster %s has no %s %q: its numbers are 1 to %d", p.Name, what, word, most)
+	return Member{}, fmt.Errorf("cluster %s has no %s %q: its numbers are 1 to %d", p.Name, kind, name, len(members))
 }
 
 // Gateway returns the address of this machine in the cluster's network.
@@ -159,9 +174,11 @@ func hostIn(network netip.Prefix, n int) netip.Addr {
 func findFreeSubnet(taken []netip.Prefix) (netip.Prefix, error) {
 	for _, shortest := range []int{1, subnetBits} { // 0, the default route, never conflicts
 		for i := range 256 {
-			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 89, byte(i), 0}), subnetBits)
-			if !slices.ContainsFunc(taken, func(t netip.Prefix) bool { return t.Bits() >= shortest && t.Overlaps(p) }) {
-				return p, nil
+			subnet := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 89, byte(i), 0}), subnetBits)
+			conflicts := func(route netip.Prefix) bool { return route.Bits() >= shortest && route.Overlaps(subnet) }
+
+			if !slices.ContainsFunc(taken, conflicts) {
+				return subnet, nil
 			}
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestPlanCheck(t *testing.T) {
@@ -69,35 +71,40 @@ func TestFindFreeSubnet(t *testing.T) {
 		everySubnet = append(everySubnet, fmt.Sprintf("10.89.%d.0/24", i))
 	}
 
-	for _, c := range []struct {
+	for name, c := range map[string]struct {
 		taken []string
 		want  string
 	}{
-		{nil, "10.89.0.0/24"},
-		{[]string{"0.0.0.0/0", "192.168.1.0/24"}, "10.89.0.0/24"},
-		{[]string{"10.89.0.0/24", "10.89.2.0/24"}, "10.89.1.0/24"},
-		{[]string{"10.89.0.0/23"}, "10.89.2.0/24"},
-		{[]string{"10.89.0.128/25"}, "10.89.1.0/24"},
-		// Routes of VPNs: half of the internet each, or all of the private network.
-		{[]string{"0.0.0.0/1", "128.0.0.0/1"}, "10.89.0.0/24"},
-		{[]string{"10.0.0.0/8", "10.89.0.7/32"}, "10.89.1.0/24"},
-		{everySubnet, ""},
+		"no routes":          {nil, "10.89.0.0/24"},
+		"default route":      {[]string{"0.0.0.0/0", "192.168.1.0/24"}, "10.89.0.0/24"},
+		"gap":                {[]string{"10.89.0.0/24", "10.89.2.0/24"}, "10.89.1.0/24"},
+		"wider route":        {[]string{"10.89.0.0/23"}, "10.89.2.0/24"},
+		"narrower route":     {[]string{"10.89.0.128/25"}, "10.89.1.0/24"},
+		"VPN for everything": {[]string{"0.0.0.0/1", "128.0.0.0/1"}, "10.89.0.0/24"},
+		"VPN for 10.0.0.0/8": {[]string{"10.0.0.0/8", "10.89.0.7/32"}, "10.89.1.0/24"},
+		"all taken":          {everySubnet, ""},
 	} {
-		var taken []netip.Prefix
-		for _, s := range c.taken {
-			taken = append(taken, netip.MustParsePrefix(s))
-		}
+		t.Run(name, func(t *testing.T) {
+			var taken []netip.Prefix
+			for _, s := range c.taken {
+				taken = append(taken, netip.MustParsePrefix(s))
+			}
 
-		got, err := findFreeSubnet(taken)
-		if (err == nil) != (c.want != "") || err == nil && got.String() != c.want {
-			t.Errorf("used networks %v: got %s, %v; want %s", c.taken, got, err, c.want)
-		}
+			got, err := findFreeSubnet(taken)
+			if c.want == "" {
+				if err == nil {
+					t.Errorf("got %s, want an error", got)
+				}
+			} else if err != nil || got.String() != c.want {
+				t.Errorf("used networks %v: got %s, %v; want %s", c.taken, got, err, c.want)
+			}
+		})
 	}
 }
 
 func TestFindMember(t *testing.T) {
 	p := Plan{Name: "demo", Subnet: netip.MustParsePrefix("10.89.0.0/24"), Servers: 1, Nodes: 12}
-	for word, want := range map[string]string{
+	for name, want := range map[string]string{
 		"1":   "w1",
 		"w12": "w12",
 		"12":  "w12",
@@ -107,20 +114,20 @@ func TestFindMember(t *testing.T) {
 		"w":   "",
 		"":    "",
 	} {
-		m, err := p.Member(word, false)
+		m, err := p.findMember(kindNode, name)
 		if m.Name != want || (err == nil) != (want != "") {
-			t.Errorf("node %q: %q %v, want %q", word, m.Name, err, want)
+			t.Errorf("node %q: %q %v, want %q", name, m.Name, err, want)
 		}
 	}
 
-	if m, err := p.Member("1", true); err != nil || m.Name != "s1" {
-		t.Errorf("server 1: %v %v", m, err)
+	if m, err := p.findMember(kindServer, "1"); err != nil || m.Name != "s1" {
+		t.Errorf("server 1: got %v (%v), want s1", m, err)
 	}
 }
 
 func TestDivideResources(t *testing.T) {
 	if cpu, mem := divideResources(2, 24<<30, 3); cpu != "666m" || mem != "8192Mi" {
-		t.Errorf("%s %s", cpu, mem)
+		t.Errorf("got %s and %s, want 666m and 8192Mi", cpu, mem)
 	}
 }
 
@@ -137,6 +144,8 @@ func TestFormatExports(t *testing.T) {
 // hash of the provider, stays valid for a new cluster and a new build of the provider.
 // Terraform must run the newest build.
 func TestLockFileStaysValid(t *testing.T) {
+	testkit.Require(t, testkit.Program("terraform"))
+
 	module := t.TempDir()
 
 	err := os.WriteFile(
@@ -190,6 +199,6 @@ func TestLockFileStaysValid(t *testing.T) {
 	}
 
 	if err := writeMirror(t.TempDir(), "/nonexistent"); err == nil || !strings.Contains(err.Error(), "make build") {
-		t.Errorf("no provider: %v", err)
+		t.Errorf("no provider: got %v, want the advice to run make build", err)
 	}
 }

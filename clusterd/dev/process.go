@@ -7,9 +7,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/detached"
@@ -61,13 +62,12 @@ func (c *Cluster) startProcess(m Member, program string, args ...string) error {
 // newEnvironment returns the environment of this process without the settings for clusterd,
 // sudo and Terraform. Its PATH includes the directories of system programs such as runc,
 // which some root shells leave out.
-func newEnvironment() (env []string) {
-	for _, kv := range os.Environ() {
-		if !strings.HasPrefix(kv, "CLUSTERD_") && !strings.HasPrefix(kv, "SUDO_") && !strings.HasPrefix(kv, "TF_") &&
-			!strings.HasPrefix(kv, "PATH=") {
-			env = append(env, kv)
-		}
-	}
+func newEnvironment() []string {
+	omitted := []string{"CLUSTERD_", "SUDO_", "TF_", "PATH="}
+
+	env := slices.DeleteFunc(os.Environ(), func(variable string) bool {
+		return slices.ContainsFunc(omitted, func(prefix string) bool { return strings.HasPrefix(variable, prefix) })
+	})
 
 	return append(env, "PATH="+os.Getenv("PATH")+":/usr/local/sbin:/usr/sbin:/sbin")
 }
@@ -83,6 +83,11 @@ func (c *Cluster) findProcess(m Member) (pid int, ok bool) {
 	return process.PID, true
 }
 
+func (c *Cluster) isRunning(m Member) bool {
+	_, ok := c.findProcess(m)
+	return ok
+}
+
 // processScope selects processes by network namespace and cgroup.
 type processScope struct {
 	namespaces map[uint64]bool // inodes of network namespaces, never that of this process
@@ -90,51 +95,40 @@ type processScope struct {
 }
 
 // listProcesses returns the processes in the scope, without zombies.
-func (t processScope) listProcesses() (pids []int, err error) {
-	dirs, err := os.ReadDir("/proc")
+func (s processScope) listProcesses() (pids []int, err error) {
+	processes, err := procfs.AllProcs()
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("list processes: %w", err)
 	}
 
-	for _, d := range dirs {
-		pid, err := strconv.Atoi(d.Name())
-		if err != nil || pid == os.Getpid() {
-			continue
-		}
-
-		var st unix.Stat_t
-		if unix.Stat(fmt.Sprintf("/proc/%d/ns/net", pid), &st) != nil {
-			// The main thread has ended. Other threads may still change files.
-			if threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid)); len(threads) > 1 && t.hasInCgroup(pid) {
-				pids = append(pids, pid)
-			}
-
-			continue
-		}
-
-		if t.namespaces[st.Ino] || t.hasInCgroup(pid) {
-			pids = append(pids, pid)
+	for _, process := range processes {
+		if process.PID != os.Getpid() && s.contains(process) {
+			pids = append(pids, process.PID)
 		}
 	}
 
 	return pids, nil
 }
 
-func (t processScope) hasInCgroup(pid int) bool {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
-	return err == nil && t.cgroup != "" && inCgroup(string(b), t.cgroup)
-}
-
-// inCgroup reports whether a /proc/PID/cgroup names the group or one below it.
-func inCgroup(file, group string) bool {
-	for line := range strings.Lines(file) {
-		_, rest, _ := strings.Cut(line, ":")
-
-		_, path, _ := strings.Cut(strings.TrimSpace(rest), ":")
-		if path == group || strings.HasPrefix(path, group+"/") {
-			return true
-		}
+func (s processScope) contains(process procfs.Proc) bool {
+	var namespace unix.Stat_t
+	if unix.Stat(fmt.Sprintf("/proc/%d/ns/net", process.PID), &namespace) != nil {
+		// The main thread has ended. Other threads may still change files.
+		threads, _ := procfs.AllThreads(process.PID)
+		return len(threads) > 1 && s.hasInCgroup(process)
 	}
 
-	return false
+	return s.namespaces[namespace.Ino] || s.hasInCgroup(process)
+}
+
+func (s processScope) hasInCgroup(process procfs.Proc) bool {
+	groups, err := process.Cgroups()
+	return err == nil && s.cgroup != "" && isInCgroup(groups, s.cgroup)
+}
+
+// isInCgroup reports whether one of a process's cgroups is the given one, or below it.
+func isInCgroup(groups []procfs.Cgroup, parent string) bool {
+	return slices.ContainsFunc(groups, func(group procfs.Cgroup) bool {
+		return group.Path == parent || strings.HasPrefix(group.Path, parent+"/")
+	})
 }

@@ -5,16 +5,18 @@ package dev
 import (
 	"strings"
 	"testing"
+
+	"github.com/prometheus/procfs"
 )
 
 func TestInCgroup(t *testing.T) {
-	file := "9:memory:/clusterd/demo/w1/pod\n0::/user.slice\n"
+	groups := []procfs.Cgroup{{Path: "/clusterd/demo/w1/pod"}, {Path: "/user.slice"}}
 	for group, want := range map[string]bool{
 		"/clusterd/demo/w1": true, "/clusterd/demo": true, "/clusterd/demo/w1/pod": true,
 		"/clusterd/demo/w": false, "/clusterd/dem": false, "/clusterd/demo/w2": false,
 	} {
-		if got := inCgroup(file, group); got != want {
-			t.Errorf("%s: %v", group, got)
+		if got := isInCgroup(groups, group); got != want {
+			t.Errorf("%s: got %t, want %t", group, got, want)
 		}
 	}
 }
@@ -27,17 +29,17 @@ func TestScopeExcludesThisMachine(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	terr, err := c.scopeOf(Member{Name: "w1"})
-	if err != nil || len(terr.namespaces) != 0 {
-		t.Errorf("%+v %v", terr, err)
+	scope, err := c.scopeOf(Member{Name: "w1"})
+	if err != nil || len(scope.namespaces) != 0 {
+		t.Errorf("got %+v (%v), want no namespaces", scope, err)
 	}
 
-	pids, err := terr.listProcesses()
+	pids, err := scope.listProcesses()
 	if err != nil || len(pids) != 0 {
 		t.Errorf("processes of a cluster that does not exist: %v (%v)", pids, err)
 	}
 
 	if _, err := c.Plan(); err == nil || !strings.Contains(err.Error(), "clusterd dev up") {
-		t.Errorf("plan: %v", err)
+		t.Errorf("plan: got %v, want the advice to run clusterd dev up", err)
 	}
 }

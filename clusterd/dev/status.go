@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"time"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -30,26 +30,42 @@ func (c *Cluster) Status(ctx context.Context) ([]State, error) {
 	}
 
 	health := c.getHealth(ctx, p)
-	var out []State
+
+	var states []State
 	for _, m := range p.Members() {
-		s := State{Member: m, Process: "ended", Link: "down", Health: health(m), Log: c.logFile(m)}
-		if pid, ok := c.findProcess(m); ok {
-			s.Process = fmt.Sprintf("running (pid %d)", pid)
-		} else if !c.namespaceOf(m.Name).exists() {
-			s.Process = "stopped"
-		}
-
-		switch {
-		case !c.namespaceOf(m.Name).exists():
-			s.Link = "none"
-		case isLinkUp(c.namespaceOf("hub"), m):
-			s.Link = "up"
-		}
-
-		out = append(out, s)
+		states = append(states, State{
+			Member:  m,
+			Process: c.describeProcess(m),
+			Link:    c.describeLink(m),
+			Health:  health(m),
+			Log:     c.logFile(m),
+		})
 	}
 
-	return out, nil
+	return states, nil
+}
+
+func (c *Cluster) describeProcess(m Member) string {
+	if pid, ok := c.findProcess(m); ok {
+		return fmt.Sprintf("running (pid %d)", pid)
+	}
+
+	if c.namespaceOf(m.Name).exists() {
+		return "ended"
+	}
+
+	return "stopped"
+}
+
+func (c *Cluster) describeLink(m Member) string {
+	switch {
+	case !c.namespaceOf(m.Name).exists():
+		return "none"
+	case isLinkUp(c.hub(), m):
+		return string(linkUp)
+	default:
+		return string(linkDown)
+	}
 }
 
 // getHealth lists the nodes once and returns a function for the health of each member.
@@ -58,29 +74,39 @@ func (c *Cluster) getHealth(ctx context.Context, p Plan) func(Member) string {
 		return func(Member) string { return "unknown: no server is running" }
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
-	defer cancel()
-
-	cl, err := c.client(p)
-	var nodes []*api.Node
-	if err == nil {
-		defer cl.Close()
-		nodes, _, err = client.Of(cl, api.Nodes).List(ctx, "", nil)
+	nodes, err := c.listNodes(ctx, p)
+	if err != nil {
+		return func(Member) string { return "unknown: the control plane does not answer" }
 	}
 
 	return func(m Member) string {
-		if m.Server || err != nil {
-			return map[bool]string{true: "answers", false: "unknown: the control plane does not answer"}[err == nil]
+		if m.Server {
+			return "answers"
 		}
 
-		for _, n := range nodes {
-			if n.Meta.Name == m.Name {
-				return formatHealth(n, nil)
+		for _, node := range nodes {
+			if node.Meta.Name == m.Name {
+				return formatHealth(node, nil)
 			}
 		}
 
 		return "not joined yet"
 	}
+}
+
+func (c *Cluster) listNodes(ctx context.Context, p Plan) ([]*api.Node, error) {
+	ctx, cancel := context.WithTimeout(ctx, outageTimeout)
+	defer cancel()
+
+	admin, err := c.newClient(p)
+	if err != nil {
+		return nil, err
+	}
+	defer admin.Close()
+
+	nodes, _, err := client.Of(admin, api.Nodes).List(ctx, "", nil)
+
+	return nodes, err
 }
 
 // Env returns shell commands that select the cluster for clusterd and Terraform: address,
@@ -91,7 +117,7 @@ func (c *Cluster) Env() (string, error) {
 		return "", err
 	}
 
-	addr, token, cacert, err := c.readCredentials(p)
+	token, err := c.readAdminToken(p)
 	if err != nil {
 		return "", err
 	}
@@ -100,8 +126,13 @@ func (c *Cluster) Env() (string, error) {
 		return "", err
 	}
 
-	return formatExports("CLUSTERD_ADDR", addr, "CLUSTERD_TOKEN", token, "CLUSTERD_CACERT", cacert,
-		client.EnvDevCluster, p.Name, "TF_CLI_CONFIG_FILE", c.cliConfigFile()), nil
+	return formatExports(
+		"CLUSTERD_ADDR", strings.Join(p.addresses(), ","),
+		"CLUSTERD_TOKEN", token,
+		"CLUSTERD_CACERT", c.caFile(p),
+		client.EnvDevCluster, p.Name,
+		"TF_CLI_CONFIG_FILE", c.cliConfigFile(),
+	), nil
 }
 
 // configureTerraform writes the provider mirror and the Terraform CLI configuration.

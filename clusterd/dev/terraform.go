@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -32,43 +33,42 @@ func writeMirror(dir, provider string) error {
 		return fmt.Errorf("the provider is not in the directory of clusterd: run make build (%w)", err)
 	}
 
+	platform := runtime.GOOS + "_" + runtime.GOARCH
+	program := "terraform-provider-clusterd_v" + mirrorVersion
+
 	for _, host := range registries {
-		home := filepath.Join(dir, host, "clusterd", "clusterd")
-
-		versions, err := os.ReadDir(home)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-
-		for _, v := range versions { // previous versions of clusterd created one per build
-			if v.Name() != mirrorVersion {
-				if err := os.RemoveAll(filepath.Join(home, v.Name())); err != nil {
-					return err
-				}
-			}
-		}
-
-		file := filepath.Join(home, mirrorVersion, runtime.GOOS+"_"+runtime.GOARCH,
-			"terraform-provider-clusterd_v"+mirrorVersion)
-		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
-			return err
-		}
-
-		if have, err := os.ReadFile(file); err == nil && string(have) == launcher {
-			continue // writing would fail while it runs
-		}
-
-		if err := os.WriteFile(file, []byte(launcher), 0o755); err != nil {
-			return err
+		path := filepath.Join(dir, host, "clusterd", "clusterd", mirrorVersion, platform, program)
+		if err := writeLauncher(path); err != nil {
+			return fmt.Errorf("write the provider mirror: %w", err)
 		}
 	}
 
-	link := filepath.Join(dir, "terraform-provider-clusterd")
-	if to, err := os.Readlink(link); err == nil && to == provider {
+	return ensureSymlink(provider, filepath.Join(dir, "terraform-provider-clusterd"))
+}
+
+func writeLauncher(path string) error {
+	if current, err := os.ReadFile(path); err == nil && string(current) == launcher {
+		return nil // writing would fail while it runs
+	}
+
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+
+	return os.WriteFile(path, []byte(launcher), 0o755)
+}
+
+// ensureSymlink creates a symbolic link, or replaces one that has another target.
+func ensureSymlink(target, link string) error {
+	if current, err := os.Readlink(link); err == nil && current == target {
 		return nil
 	}
 
-	return errors.Join(removeFile(link), os.Symlink(provider, link))
+	if err := removeFile(link); err != nil {
+		return err
+	}
+
+	return os.Symlink(target, link)
 }
 
 func removeFile(path string) error {
@@ -106,10 +106,11 @@ provider_installation {
 
 // formatExports returns shell commands that set environment variables.
 func formatExports(namesAndValues ...string) string {
-	var b strings.Builder
-	for i := 0; i < len(namesAndValues); i += 2 {
-		fmt.Fprintf(&b, "export %s='%s'\n", namesAndValues[i], strings.ReplaceAll(namesAndValues[i+1], "'", `'\''`))
+	var commands strings.Builder
+	for pair := range slices.Chunk(namesAndValues, 2) {
+		escaped := strings.ReplaceAll(pair[1], "'", `'\''`)
+		fmt.Fprintf(&commands, "export %s='%s'\n", pair[0], escaped)
 	}
 
-	return b.String()
+	return commands.String()
 }

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Up creates the cluster, or starts its stopped members, and waits until all nodes are ready.
@@ -36,7 +38,7 @@ func (c *Cluster) Up(ctx context.Context, size Size) error {
 		return err
 	}
 
-	return c.awaitNodes(ctx, p, p.Members())
+	return c.awaitNodes(ctx, p, p.nodes())
 }
 
 func (c *Cluster) up(ctx context.Context, size Size) (Plan, error) {
@@ -49,54 +51,57 @@ func (c *Cluster) up(ctx context.Context, size Size) (Plan, error) {
 		return p, err
 	}
 
-	if err := createHub(c.namespaceOf("hub"), p); err != nil {
+	if err := createHub(c.hub(), p); err != nil {
 		return p, err
 	}
 
-	// Existing servers need a majority of each other to start. New servers join afterwards.
-	var back []Member
-	for _, m := range p.Members() {
-		if !m.Server || !c.isMember(m) {
+	// Existing servers need a majority of each other to start. New servers join afterwards, one at a time.
+	existing := slices.DeleteFunc(p.servers(), func(server Member) bool { return !c.isMember(server) })
+	if err := c.startServers(ctx, p, existing...); err != nil {
+		return p, err
+	}
+
+	for _, server := range p.servers() {
+		if c.isMember(server) {
 			continue
 		}
 
-		if err := c.startMember(ctx, p, m); err != nil {
-			return p, err
-		}
-
-		back = append(back, m)
-	}
-
-	for _, m := range back {
-		if err := c.awaitServer(ctx, p, m); err != nil {
+		if err := c.startServers(ctx, p, server); err != nil {
 			return p, err
 		}
 	}
 
-	for _, m := range p.Members() {
-		if m.Server && c.isMember(m) {
-			continue
-		}
-
-		if err := c.startMember(ctx, p, m); err != nil {
+	for _, node := range p.nodes() {
+		if err := c.startMember(ctx, p, node); err != nil {
 			return p, err
-		}
-
-		if m.Server {
-			if err := c.awaitServer(ctx, p, m); err != nil {
-				return p, err
-			}
 		}
 	}
 
 	return p, nil
 }
 
+// startServers starts servers together, and waits until they answer.
+func (c *Cluster) startServers(ctx context.Context, p Plan, servers ...Member) error {
+	for _, server := range servers {
+		if err := c.startMember(ctx, p, server); err != nil {
+			return err
+		}
+	}
+
+	for _, server := range servers {
+		if err := c.awaitServer(ctx, p, server); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
 // startMember starts a member unless it is running. A stopped member starts like a machine
 // after a power failure, only with its data directory. If only its process has ended, it
 // keeps its network namespace.
 func (c *Cluster) startMember(ctx context.Context, p Plan, m Member) error {
-	if _, ok := c.findProcess(m); ok {
+	if c.isRunning(m) {
 		return nil
 	}
 
@@ -113,28 +118,16 @@ func (c *Cluster) startMember(ctx context.Context, p Plan, m Member) error {
 		c.previousBoot[m.Name] = boot
 	}
 
-	if err := connectMember(c.namespaceOf("hub"), c.namespaceOf(m.Name), p, m); err != nil {
+	if err := connectMember(c.hub(), c.namespaceOf(m.Name), p, m); err != nil {
 		return err
 	}
 
 	if m.Server {
 		c.cfg.Printf("server %s: starting at %s", m.Name, m.Addr)
 
-		args := []string{
-			"server", "--name", m.Name, "--cluster", p.Name, "--data-dir", c.dataDir(m), "--advertise", m.Addr.String(),
-		}
-		if m != p.Members()[0] { // the first server creates the cluster
-			token, err := c.createJoinToken(ctx, p, api.RoleServer, c.keysFile(m))
-			if err != nil {
-				return err
-			}
-
-			args = append(args, "--token-file", token)
-			for _, o := range p.Members() {
-				if o.Server && c.isMember(o) {
-					args = append(args, "--join", o.Addr.String())
-				}
-			}
+		args, err := c.newServerArgs(ctx, p, m)
+		if err != nil {
+			return err
 		}
 
 		return c.startProcess(m, filepath.Base(c.cfg.Exe), args...)
@@ -153,16 +146,20 @@ func (c *Cluster) startMember(ctx context.Context, p Plan, m Member) error {
 // getBootID returns the boot ID that the control plane has of a node; empty if unknown. If the
 // node was deleted from the cluster, it removes the node's certificate, so that it joins again.
 func (c *Cluster) getBootID(ctx context.Context, p Plan, m Member) (string, error) {
-	cl, err := c.client(p)
-	if err != nil || m.Server {
-		return "", nil // the control plane has not started yet
+	if m.Server {
+		return "", nil
 	}
 
-	defer cl.Close()
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	admin, err := c.newClient(p)
+	if err != nil {
+		return "", nil // the control plane has not started yet
+	}
+	defer admin.Close()
+
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	n, err := client.Of(cl, api.Nodes).Get(ctx, "", m.Name)
+	node, err := client.Of(admin, api.Nodes).Get(ctx, "", m.Name)
 	switch {
 	case api.Is(err, api.NotFound):
 		return "", os.RemoveAll(c.identityDir(m))
@@ -170,7 +167,36 @@ func (c *Cluster) getBootID(ctx context.Context, p Plan, m Member) (string, erro
 		return "", nil // the control plane does not answer
 	}
 
-	return n.Status.BootID, nil
+	return node.Status.BootID, nil
+}
+
+func (c *Cluster) newServerArgs(ctx context.Context, p Plan, m Member) ([]string, error) {
+	args := []string{
+		"server",
+		"--name", m.Name,
+		"--cluster", p.Name,
+		"--data-dir", c.dataDir(m),
+		"--advertise", m.Addr.String(),
+	}
+	if m == p.servers()[0] {
+		return args, nil // the first server creates the cluster
+	}
+
+	if !c.isMember(m) {
+		if err := c.ensureJoinToken(ctx, p, api.RoleServer); err != nil {
+			return nil, err
+		}
+	}
+
+	args = append(args, "--token-file", c.tokenFile(api.RoleServer))
+
+	for _, server := range p.servers() {
+		if c.isMember(server) {
+			args = append(args, "--join", server.Addr.String())
+		}
+	}
+
+	return args, nil
 }
 
 func (c *Cluster) newNodeArgs(ctx context.Context, p Plan, m Member) ([]string, error) {
@@ -179,79 +205,73 @@ func (c *Cluster) newNodeArgs(ctx context.Context, p Plan, m Member) ([]string, 
 		return nil, fmt.Errorf("get the size of the memory: %w", err)
 	}
 
-	cpu, mem := divideResources(runtime.NumCPU(), info.Totalram*uint64(info.Unit), p.Nodes)
+	cpu, memory := divideResources(runtime.NumCPU(), info.Totalram*uint64(info.Unit), p.Nodes)
 
-	token, err := c.createNodeToken(ctx, p, m)
-	if err != nil {
-		return nil, err
+	// A node with a valid certificate needs no token, so it can start without the control plane.
+	if !c.hasValidCertificate(m) {
+		if err := c.ensureJoinToken(ctx, p, api.RoleNode); err != nil {
+			return nil, err
+		}
 	}
 
-	server := p.Members()[0]
-
-	return []string{"run", "--name", m.Name, "--address", m.Addr.String(), "--server", server.Addr.String() + ":7443",
-		"--token-file", token, "--data-dir", c.dataDir(m), "--run-dir", c.runDir(m), "--cgroup", c.cgroupOf(m.Name),
-		"--allocatable-cpu", cpu, "--allocatable-memory", mem}, nil
+	return []string{
+		"run",
+		"--name", m.Name,
+		"--address", m.Addr.String(),
+		"--server", p.servers()[0].apiAddress(),
+		"--token-file", c.tokenFile(api.RoleNode),
+		"--data-dir", c.dataDir(m),
+		"--run-dir", c.runDir(m),
+		"--cgroup", c.cgroupOf(m.Name),
+		"--allocatable-cpu", cpu,
+		"--allocatable-memory", memory,
+	}, nil
 }
 
-// createNodeToken returns the file with a join token for a node. A node with a valid
-// certificate needs no token, so it can start without the control plane.
-func (c *Cluster) createNodeToken(ctx context.Context, p Plan, m Member) (path string, err error) {
-	if id, err := pki.LoadIdentity(c.identityDir(m)); err == nil && time.Now().Before(id.Leaf().NotAfter) {
-		return c.tokenFile(api.RoleNode), nil
-	}
-
-	return c.createJoinToken(ctx, p, api.RoleNode, "")
+func (c *Cluster) hasValidCertificate(node Member) bool {
+	identity, err := pki.LoadIdentity(c.identityDir(node))
+	return err == nil && time.Now().Before(identity.Leaf().NotAfter)
 }
 
-// createJoinToken returns the file with a join token for a role. It creates no token if the
-// file proof exists, which shows that the member has joined.
-func (c *Cluster) createJoinToken(ctx context.Context, p Plan, role, proof string) (path string, err error) {
-	path = c.tokenFile(role)
-	if _, err := os.Stat(proof); err == nil {
-		return path, nil
+// ensureJoinToken writes a join token to the token file of a role, unless the file has a recent one.
+func (c *Cluster) ensureJoinToken(ctx context.Context, p Plan, role string) error {
+	path := c.tokenFile(role)
+	if file, err := os.Stat(path); err == nil && time.Since(file.ModTime()) < joinTokenTTL/2 {
+		return nil
 	}
 
-	if fi, err := os.Stat(path); err == nil && time.Since(fi.ModTime()) < joinTokenTTL/2 {
-		return path, nil
-	}
-
-	cl, err := c.client(p)
+	admin, err := c.newClient(p)
 	if err != nil {
-		return "", err
+		return err
 	}
-	defer cl.Close()
+	defer admin.Close()
 
-	_, _, cacert, err := c.readCredentials(p)
+	ca, err := os.ReadFile(c.caFile(p))
 	if err != nil {
-		return "", err
-	}
-
-	ca, err := os.ReadFile(cacert)
-	if err != nil {
-		return "", err
+		return err
 	}
 
 	pin, err := pki.ReadPin(ca)
 	if err != nil {
-		return "", err
+		return err
 	}
 
-	tok := pki.NewJoinToken(pin)
-
-	o := &api.Token{
-		Meta: api.Meta{Name: tok.ID},
+	secret := pki.NewJoinToken(pin)
+	token := &api.Token{
+		Meta: api.Meta{Name: secret.ID},
 		Spec: api.TokenSpec{
 			Role:        role,
-			Hash:        tok.Hash(),
+			Hash:        secret.Hash(),
 			Description: "clusterd dev",
 			ExpiresAt:   time.Now().Add(joinTokenTTL).UTC().Truncate(time.Second),
 		},
 	}
-	if _, err := client.Of(cl, api.Tokens).Create(ctx, o); err != nil {
-		return "", fmt.Errorf("create a join token: %w", err)
+
+	if _, err := client.Of(admin, api.Tokens).Create(ctx, token); err != nil {
+		return fmt.Errorf("create a join token: %w", err)
 	}
 
-	return path, atomicfile.Write(path, []byte(tok.Reveal()+"\n"))
+	return atomicfile.Write(path, []byte(secret.Reveal()+"\n"))
 }
 
 // joinTokenTTL is how long a join token is valid.
@@ -260,7 +280,8 @@ const joinTokenTTL = time.Hour
 const (
 	serverTimeout  = 30 * time.Second
 	nodeTimeout    = 90 * time.Second
-	silenceTimeout = 3 * time.Second // after which the control plane counts as down
+	requestTimeout = 2 * time.Second
+	outageTimeout  = 3 * time.Second // after which the control plane counts as down
 	pollInterval   = 100 * time.Millisecond
 )
 
@@ -270,31 +291,20 @@ func (c *Cluster) awaitServer(ctx context.Context, p Plan, m Member) error {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
 
-	var last error
+	var lastErr error
 	for {
-		if _, ok := c.findProcess(m); !ok {
+		if !c.isRunning(m) {
 			return newExitError(m, c.logFile(m))
 		}
 
-		cl, err := c.client(p)
-		if err == nil {
-			err = cl.SetAddresses([]string{m.url()})
-		}
-
-		if err == nil {
-			try, done := context.WithTimeout(ctx, 2*time.Second)
-			_, err = client.Of(cl, api.Servers).Get(try, "", m.Name)
-			done()
-			cl.Close()
-		}
-
+		err := c.probeServer(ctx, p, m)
 		if err == nil {
 			c.cfg.Printf("server %s: ready", m.Name)
 			return nil
 		}
 
-		if ctx.Err() == nil || last == nil {
-			last = err
+		if ctx.Err() == nil || lastErr == nil {
+			lastErr = err
 		}
 
 		if up, all := c.countServers(p); all > 1 && up <= all/2 {
@@ -306,24 +316,42 @@ func (c *Cluster) awaitServer(ctx context.Context, p Plan, m Member) error {
 			return nil
 		}
 
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("server %s does not answer: %w; see its log %s", m.Name, last, c.logFile(m))
-		case <-time.After(pollInterval):
+		if wait.Sleep(ctx, pollInterval) != nil {
+			return fmt.Errorf("server %s does not answer: %w; see its log %s", m.Name, lastErr, c.logFile(m))
 		}
 	}
 }
 
+// probeServer asks a server for its own object.
+func (c *Cluster) probeServer(ctx context.Context, p Plan, server Member) error {
+	admin, err := c.newClient(p)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+
+	if err := admin.SetAddresses([]string{server.url()}); err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	_, err = client.Of(admin, api.Servers).Get(ctx, "", server.Name)
+
+	return err
+}
+
 // countServers returns how many servers are members, and how many of these are running.
 func (c *Cluster) countServers(p Plan) (up, all int) {
-	for _, m := range p.Members() {
-		if !m.Server || !c.isMember(m) {
+	for _, server := range p.servers() {
+		if !c.isMember(server) {
 			continue
 		}
 
 		all++
 
-		if _, ok := c.findProcess(m); ok {
+		if c.isRunning(server) {
 			up++
 		}
 	}
@@ -331,76 +359,74 @@ func (c *Cluster) countServers(p Plan) (up, all int) {
 	return up, all
 }
 
-// awaitNodes waits until all nodes among members are ready, and prints each that is.
-func (c *Cluster) awaitNodes(ctx context.Context, p Plan, members []Member) error {
+// awaitNodes waits until the nodes are ready, and prints each that is.
+func (c *Cluster) awaitNodes(ctx context.Context, p Plan, nodes []Member) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 
-	cl, err := c.client(p)
+	admin, err := c.newClient(p)
 	if err != nil {
 		return err
 	}
-	defer cl.Close()
+	defer admin.Close()
 
-	said := map[string]bool{}
-	silent := time.Now().Add(silenceTimeout)
+	start := time.Now()
+
 	for {
-		waiting := ""
-		for _, m := range members {
-			if m.Server || said[m.Name] {
-				continue
-			}
+		var pending []Member
+		var problem string // of the last pending node
 
-			if _, ok := c.findProcess(m); !ok {
+		for _, m := range nodes {
+			if !c.isRunning(m) {
 				return newExitError(m, c.logFile(m))
 			}
 
-			n, err := client.Of(cl, api.Nodes).Get(ctx, "", m.Name)
-			if api.Is(err, api.Unready) && time.Now().After(silent) {
+			node, err := client.Of(admin, api.Nodes).Get(ctx, "", m.Name)
+			switch {
+			case api.Is(err, api.Unready) && time.Since(start) > outageTimeout:
 				c.cfg.Printf("node %s: running, health unknown because the control plane does not answer", m.Name)
-				said[m.Name] = true
-				continue
-			}
-
-			booted := err == nil && (n.Status.BootID != c.previousBoot[m.Name] || n.Status.BootID == "")
-			if booted && n.Status.Health.Verdict == api.VerdictReady {
-				said[m.Name] = true
+			case err == nil && c.isOfPreviousBoot(node):
+				pending = append(pending, m)
+				problem = "node " + m.Name + " has not reported since it started"
+			case err == nil && node.Status.Health.Verdict == api.VerdictReady:
 				c.cfg.Printf("node %s: ready", m.Name)
-				continue
-			}
-
-			waiting = "node " + m.Name + " is " + formatHealth(n, err)
-			if err == nil && !booted {
-				waiting = "node " + m.Name + " has not reported since it started"
+			default:
+				pending = append(pending, m)
+				problem = "node " + m.Name + " is " + formatHealth(node, err)
 			}
 		}
 
-		if waiting == "" {
+		if len(pending) == 0 {
 			return nil
 		}
 
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%s; see its log in %s", waiting, c.logDir())
-		case <-time.After(pollInterval):
+		if wait.Sleep(ctx, pollInterval) != nil {
+			return fmt.Errorf("%s; see its log in %s", problem, c.logDir())
 		}
+
+		nodes = pending
 	}
 }
 
+// isOfPreviousBoot reports whether a node has not written its status since it was started.
+func (c *Cluster) isOfPreviousBoot(node *api.Node) bool {
+	return node.Status.BootID != "" && node.Status.BootID == c.previousBoot[node.Meta.Name]
+}
+
 // formatHealth returns the health of a node with its message.
-func formatHealth(n *api.Node, err error) string {
+func formatHealth(node *api.Node, err error) string {
 	switch {
 	case api.Is(err, api.NotFound):
 		return "not joined yet"
 	case err != nil:
 		return "unknown: " + err.Error()
-	case n.Status.Health.Message != "":
-		return string(n.Status.Health.Verdict) + ": " + n.Status.Health.Message
-	case n.Status.Health.Verdict == "":
+	case node.Status.Health.Message != "":
+		return string(node.Status.Health.Verdict) + ": " + node.Status.Health.Message
+	case node.Status.Health.Verdict == "":
 		return string(api.VerdictJoining)
 	}
 
-	return string(n.Status.Health.Verdict)
+	return string(node.Status.Health.Verdict)
 }
 
 // newExitError returns an error with the last log lines of a member that should be running.

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 )
 
 // Write replaces the file at path atomically and durably.
@@ -51,7 +52,7 @@ func Create(path string) (*File, error) {
 		return nil, fmt.Errorf("replace %s: %w", path, err)
 	}
 
-	temporary, err := os.CreateTemp(dir, "."+filepath.Base(path)+"-*")
+	temporary, err := os.CreateTemp(dir, temporaryPrefix(path)+"*")
 	if err != nil {
 		return nil, fmt.Errorf("replace %s: %w", path, err)
 	}
@@ -90,6 +91,31 @@ func (f *File) Discard() {
 	_ = f.Close()
 	_ = os.Remove(f.Name())
 }
+
+// RemoveLeftovers removes the uncommitted content that killed processes have left for path. Callers with large
+// files need that. Nobody may be replacing the file at the same time.
+func RemoveLeftovers(path string) error {
+	dir := filepath.Dir(path)
+
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("remove the leftovers of %s: %w", path, err)
+	}
+
+	for _, entry := range entries {
+		if !strings.HasPrefix(entry.Name(), temporaryPrefix(path)) {
+			continue
+		}
+
+		if err := os.Remove(filepath.Join(dir, entry.Name())); err != nil {
+			return fmt.Errorf("remove the leftovers of %s: %w", path, err)
+		}
+	}
+
+	return nil
+}
+
+func temporaryPrefix(path string) string { return "." + filepath.Base(path) + "-" }
 
 // SyncDir makes the creation, renaming and removal of the files in a directory durable.
 // It does nothing on Windows, which cannot sync directories.

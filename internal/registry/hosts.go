@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -36,8 +37,9 @@ const (
 // a new one for each pull.
 type Resolver struct {
 	remotes.Resolver
-	client *Client
-	as     Credentials
+
+	client      *Client
+	credentials Credentials
 
 	mu        sync.Mutex
 	registry  string // whose hosts were read
@@ -47,8 +49,8 @@ type Resolver struct {
 }
 
 // NewResolver returns a resolver that authenticates with the credentials.
-func (c *Client) NewResolver(as Credentials) *Resolver {
-	r := &Resolver{client: c, as: as}
+func (c *Client) NewResolver(credentials Credentials) *Resolver {
+	r := &Resolver{client: c, credentials: credentials}
 	r.Resolver = docker.NewResolver(docker.ResolverOptions{Hosts: r.listHosts})
 
 	return r
@@ -64,32 +66,49 @@ func (r *Resolver) listHosts(registry string) ([]docker.RegistryHost, error) {
 		return r.hosts, nil
 	}
 
-	own := registry
+	hosts, err := r.configureHosts(registry)
+	if err != nil {
+		return nil, err
+	}
+
+	r.registry = registry
+	r.hosts = hosts
+
+	return hosts, nil
+}
+
+// configureHosts reads the settings of a registry, and sets file and endpoints.
+func (r *Resolver) configureHosts(registry string) ([]docker.RegistryHost, error) {
+	r.hosts = nil
+	r.file = ""
+	r.endpoints = nil
+
+	ownHost := registry
 	if registry == "docker.io" {
-		own = "registry-1.docker.io"
+		ownHost = "registry-1.docker.io"
 	}
 
 	// Mirrors and the targets of redirects do not get the credentials.
 	credentials := func(host string) (string, string, error) {
-		if host != own {
+		if host != ownHost {
 			return "", "", nil
 		}
 
-		return r.as.Username, r.as.Password, nil
+		return r.credentials.Username, r.credentials.Password, nil
 	}
+
 	dir, err := config.HostDirFromRoot(r.client.dir)(registry)
 	if r.client.dir == "" || errdefs.IsNotFound(err) {
-		r.registry = registry
-		r.file = ""
-		r.endpoints = nil
-		r.hosts, err = docker.ConfigureDefaultRegistries(
-			docker.WithClient(r.client.http), docker.WithPlainHTTP(docker.MatchLocalhost),
-			docker.WithAuthorizer(
-				docker.NewDockerAuthorizer(docker.WithAuthClient(r.client.http), docker.WithAuthCreds(credentials)),
-			),
-		)(registry)
+		authorizer := docker.NewDockerAuthorizer(
+			docker.WithAuthClient(r.client.http),
+			docker.WithAuthCreds(credentials),
+		)
 
-		return r.hosts, err
+		return docker.ConfigureDefaultRegistries(
+			docker.WithClient(r.client.http),
+			docker.WithPlainHTTP(docker.MatchLocalhost),
+			docker.WithAuthorizer(authorizer),
+		)(registry)
 	}
 
 	if err != nil {
@@ -110,31 +129,38 @@ func (r *Resolver) listHosts(registry string) ([]docker.RegistryHost, error) {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
 
-	if last := hosts[len(hosts)-1]; filepath.Base(dir) != defaultFor {
-		own = last.Host // the operator has declared where this registry is
+	if filepath.Base(dir) != defaultFor {
+		ownHost = hosts[len(hosts)-1].Host // the operator has declared where this registry is
 	}
 
-	r.registry = registry
 	r.file = file
-	r.endpoints = nil
-	for i := range hosts {
-		e := &endpoint{
-			url:        hosts[i].Scheme + "://" + hosts[i].Host,
-			isMirror:   i < len(hosts)-1,
-			transport:  hosts[i].Client.Transport,
-			authorizer: hosts[i].Authorizer,
-		}
-		_, project, _ := strings.Cut(hosts[i].Path, "/v2/")
-		e.isRenamed = project != ""
-		recorded := *hosts[i].Client
-		recorded.Transport = e
-		hosts[i].Client, hosts[i].Authorizer = &recorded, e
-		r.endpoints = append(r.endpoints, e)
-	}
-
-	r.hosts = hosts
+	r.endpoints = insertEndpoints(hosts)
 
 	return hosts, nil
+}
+
+// insertEndpoints makes the requests of each host go through an endpoint. The last host is the registry itself.
+func insertEndpoints(hosts []docker.RegistryHost) (endpoints []*endpoint) {
+	for i := range hosts {
+		host := &hosts[i]
+		_, project, _ := strings.Cut(host.Path, "/v2/")
+
+		e := &endpoint{
+			url:        host.Scheme + "://" + host.Host,
+			isMirror:   i < len(hosts)-1,
+			isRenamed:  project != "",
+			transport:  host.Client.Transport,
+			authorizer: host.Authorizer,
+		}
+		endpoints = append(endpoints, e)
+
+		client := *host.Client
+		client.Transport = e
+		host.Client = &client
+		host.Authorizer = e
+	}
+
+	return endpoints
 }
 
 // SettingsTime returns when the operator's settings for a registry last changed. It is zero if
@@ -172,10 +198,11 @@ func setTimeoutsOnce() config.UpdateClientFunc {
 // Explain returns why a pull with the resolver failed. If the registry has settings, and no host
 // has returned the image, the message has the problem of each host, and the file.
 func (r *Resolver) Explain(err error) *Error {
-	t := *ClassifyError(err)
-	isOutage := true
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
+	result := *ClassifyError(err)
+	isOutage := true
 
 	var failures []string
 	for _, e := range r.endpoints {
@@ -183,18 +210,18 @@ func (r *Resolver) Explain(err error) *Error {
 		case succeeded:
 			return ClassifyError(err) // the cause is something else, such as a full disk
 		case problem != nil:
-			t = *problem // the last one is that of the registry itself, which decides whether the image exists
-			isOutage = isOutage && t.Unreachable
+			result = *problem // the last one is that of the registry itself, which decides whether the image exists
+			isOutage = isOutage && result.Unreachable
 			failures = append(failures, e.describe()+": "+problem.Message)
 		}
 	}
 
 	if len(failures) > 0 {
-		t.Unreachable = isOutage // otherwise a mirror may have other images
-		t.Message = strings.Join(failures, "; ") + " (set in " + r.file + ")"
+		result.Unreachable = isOutage // otherwise a mirror may have other images
+		result.Message = strings.Join(failures, "; ") + " (set in " + r.file + ")"
 	}
 
-	return &t
+	return &result
 }
 
 // endpoint is a mirror, or the registry itself. It records why its last request failed. A
@@ -240,17 +267,19 @@ func (e *endpoint) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 
 	resp, err := e.transport.RoundTrip(req)
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
 	e.problem = nil
 	e.outage = err
+
 	switch {
 	case err != nil:
 		e.problem = ClassifyError(err)
 	case resp.StatusCode == http.StatusNotFound:
 		e.problem = &Error{NotFound: true, Message: notFound}
-	case resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden:
+	case isDenial(resp.StatusCode):
 		e.problem = &Error{Denied: true, Message: accessDenied}
 	case resp.StatusCode >= http.StatusBadRequest:
 		e.problem = &Error{Message: "responded with " + resp.Status}
@@ -286,6 +315,7 @@ func (e *endpoint) recordAuth(err error) error {
 	if err != nil {
 		e.mu.Lock()
 		defer e.mu.Unlock()
+
 		e.problem = ClassifyError(err)
 		e.succeeded = false
 	}
@@ -308,7 +338,7 @@ type hostSettings struct {
 // containerd ignores such a file, and unknown settings, and connects to the registry without
 // its mirrors.
 func checkHostsFile(path string) error {
-	b, err := os.ReadFile(path)
+	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // the directory may have only certificates
 	}
@@ -317,37 +347,26 @@ func checkHostsFile(path string) error {
 		return err
 	}
 
-	var f struct {
+	var file struct {
 		hostSettings
 		Server string                  `toml:"server"`
 		Host   map[string]hostSettings `toml:"host"`
 	}
-	d := toml.NewDecoder(strings.NewReader(string(b))).DisallowUnknownFields()
-	if err := d.Decode(&f); err != nil {
-		if unknown, ok := errors.AsType[*toml.StrictMissingError](err); ok && len(unknown.Errors) > 0 {
-			line, _ := unknown.Errors[0].Position()
-			return fmt.Errorf("%s:%d: unknown setting %s", path, line, strings.Join(unknown.Errors[0].Key(), "."))
-		}
-
-		if invalid, ok := errors.AsType[*toml.DecodeError](err); ok {
-			line, _ := invalid.Position()
-			return fmt.Errorf("%s:%d: %w", path, line, err)
-		}
-
-		return fmt.Errorf("%s: %w", path, err)
+	if err := toml.NewDecoder(bytes.NewReader(data)).DisallowUnknownFields().Decode(&file); err != nil {
+		return locateDecodeError(path, err)
 	}
 
-	if f.Server != "" {
-		if err := checkHostURL(f.Server); err != nil {
+	if file.Server != "" {
+		if err := checkHostURL(file.Server); err != nil {
 			return fmt.Errorf("%s: server %w", path, err)
 		}
 	}
 
-	if err := f.check(); err != nil {
+	if err := file.check(); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 
-	for host, settings := range f.Host {
+	for host, settings := range file.Host {
 		err := checkHostURL(host)
 		if err == nil {
 			err = settings.check()
@@ -359,6 +378,21 @@ func checkHostsFile(path string) error {
 	}
 
 	return nil
+}
+
+// locateDecodeError adds the file and the line to an error of the TOML decoder.
+func locateDecodeError(path string, err error) error {
+	if unknown, ok := errors.AsType[*toml.StrictMissingError](err); ok && len(unknown.Errors) > 0 {
+		line, _ := unknown.Errors[0].Position()
+		return fmt.Errorf("%s:%d: unknown setting %s", path, line, strings.Join(unknown.Errors[0].Key(), "."))
+	}
+
+	if invalid, ok := errors.AsType[*toml.DecodeError](err); ok {
+		line, _ := invalid.Position()
+		return fmt.Errorf("%s:%d: %w", path, line, err)
+	}
+
+	return fmt.Errorf("%s: %w", path, err)
 }
 
 func checkHostURL(text string) error {

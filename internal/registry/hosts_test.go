@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -16,6 +15,8 @@ import (
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/registry"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // writeHosts writes the hosts.toml of a registry below dir.
@@ -32,19 +33,6 @@ func writeHosts(t *testing.T, dir, registry, text string) (path string) {
 	}
 
 	return path
-}
-
-// closedPort returns an address of loopback on which nothing listens.
-func closedPort(t *testing.T) string {
-	t.Helper()
-
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-
-	return l.Addr().String()
 }
 
 func clientWith(t *testing.T, dir string) *Client {
@@ -74,7 +62,7 @@ func TestMirrors(t *testing.T) {
 		{fmt.Sprintf("server = \"http://%s\"\n", own), inOwn},
 		{
 			fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n[host.\"http://%s\"]\n[host.\"http://%s\"]\n",
-				own, closedPort(t), empty, mirror),
+				own, testkit.FreeAddress(t), empty, mirror),
 			inMirror,
 		},
 		{fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n", own, empty), inOwn},
@@ -93,14 +81,14 @@ func TestMirrors(t *testing.T) {
 
 	got, err := c.ResolveDigest(t.Context(), "other.example/team/web:1", Credentials{})
 	if err != nil || got != inMirror {
-		t.Errorf("with a mirror for all registries: %s, %v", got, err)
+		t.Errorf("with a mirror for all registries: got %s (%v), want %s", got, err, inMirror)
 	}
 }
 
 // TestMirrorErrors checks that the error has each host with its own problem, and the file.
 func TestMirrorErrors(t *testing.T) {
 	dir := t.TempDir()
-	closed := closedPort(t)
+	closed := testkit.FreeAddress(t)
 	empty := serve(t, "")
 
 	private := serve(t, "sesame")
@@ -124,27 +112,29 @@ func TestMirrorErrors(t *testing.T) {
 func TestRegistryDecidesOverMirrors(t *testing.T) {
 	empty := serve(t, "")
 	private := serve(t, "sesame")
-	closed := closedPort(t)
-	for _, c := range []struct {
+	closed := testkit.FreeAddress(t)
+	for name, c := range map[string]struct {
 		mirror, own string
 		want        Error
 	}{
-		{empty, closed, Error{}},
-		{private, closed, Error{}},
-		{closed, closed, Error{Unreachable: true}},
-		{private, empty, Error{NotFound: true}},
-		{closed, private, Error{Denied: true}},
+		"mirror lacks it":    {empty, closed, Error{}},
+		"mirror denies it":   {private, closed, Error{}},
+		"no host responds":   {closed, closed, Error{Unreachable: true}},
+		"registry lacks it":  {private, empty, Error{NotFound: true}},
+		"registry denies it": {closed, private, Error{Denied: true}},
 	} {
-		dir := t.TempDir()
-		writeHosts(t, dir, "shop.example",
-			fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n", c.own, c.mirror))
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			writeHosts(t, dir, "shop.example",
+				fmt.Sprintf("server = \"http://%s\"\n[host.\"http://%s\"]\n", c.own, c.mirror))
 
-		_, err := clientWith(t, dir).ResolveDigest(t.Context(), "shop.example/team/web:1", Credentials{})
-		got := *ClassifyError(err)
-		got.Message = ""
-		if got != c.want {
-			t.Errorf("%v is %+v, want %+v", err, got, c.want)
-		}
+			_, err := clientWith(t, dir).ResolveDigest(t.Context(), "shop.example/team/web:1", Credentials{})
+			got := *ClassifyError(err)
+			got.Message = ""
+			if got != c.want {
+				t.Errorf("%v is %+v, want %+v", err, got, c.want)
+			}
+		})
 	}
 }
 
@@ -238,6 +228,7 @@ func TestAnonymousToken(t *testing.T) {
 		}
 	}))
 	defer hub.Close()
+
 	url = hub.URL
 
 	image := strings.TrimPrefix(url, "http://") + "/team/web:1"
@@ -271,10 +262,11 @@ func TestTokenOfRenamedImage(t *testing.T) {
 		}
 	}))
 	defer mirror.Close()
+
 	url = mirror.URL
 	want := push(t, strings.TrimPrefix(url, "http://")+"/cache/hub/team/web:1", Credentials{})
 	dir := t.TempDir()
-	writeHosts(t, dir, "hub.example", `server = "http://`+closedPort(t)+`"
+	writeHosts(t, dir, "hub.example", `server = "http://`+testkit.FreeAddress(t)+`"
 [host."`+url+`/v2/cache/hub"]
 override_path = true
 `)
@@ -292,6 +284,7 @@ func TestCompanyCA(t *testing.T) {
 	s.Config.ErrorLog = log.New(io.Discard, "", 0)
 	s.StartTLS()
 	defer s.Close()
+
 	dir := t.TempDir()
 	hosts := fmt.Sprintf("server = %q\n", s.URL)
 	writeHosts(t, dir, "shop.example", hosts)
@@ -319,21 +312,37 @@ func TestCompanyCA(t *testing.T) {
 // line or the value at fault. containerd would ignore the file.
 func TestInvalidHostsFile(t *testing.T) {
 	dir := t.TempDir()
-	for text, want := range map[string]string{
-		"server = \"https://a.example\"\nskip_verfy = true\n":            ":2: unknown setting skip_verfy",
-		"[host.\"https://a.example\"]\ncapabilties = [\"pull\"]\n":       ":2: unknown setting host.https://a.example.capabilties",
-		"server = https://a.example\n":                                   ":1: ",
-		"[host.\"https://a.example\"]\ncapabilities = [\"fetch\"]\n":     `capabilities must be pull, resolve, push or referrers, got "fetch"`,
-		"[host.\"https://a.example\"]\ndial_timeout = \"2\"\n":           `dial_timeout must be a duration such as 2s, got "2"`,
-		"server = \"http://\"\n":                                         `server must be a URL such as https://mirror.example:5000, got "http://"`,
-		"server = \"https://a.example\"\nca = 5\n":                       "ca must be a file or a list of files, got 5",
-		"server = \"https://a.example\"\nca = \"missing.crt\"\n":         "missing.crt",
-		"[host.\"https://a.example\"]\nskip_verify = \"yes, certainly\"": ":2: ",
+	const (
+		server = `server = "https://a.example"` + "\n"
+		host   = `[host."https://a.example"]` + "\n"
+	)
+
+	for name, tc := range map[string]struct{ text, want string }{
+		"unknown setting": {server + "skip_verfy = true", ":2: unknown setting skip_verfy"},
+		"unknown setting of a host": {
+			host + `capabilties = ["pull"]`,
+			":2: unknown setting host.https://a.example.capabilties",
+		},
+		"no quotes": {"server = https://a.example\n", ":1: "},
+		"unknown capability": {
+			host + `capabilities = ["fetch"]`,
+			`capabilities must be pull, resolve, push or referrers, got "fetch"`,
+		},
+		"no unit": {host + `dial_timeout = "2"`, `dial_timeout must be a duration such as 2s, got "2"`},
+		"no host": {
+			`server = "http://"`,
+			`server must be a URL such as https://mirror.example:5000, got "http://"`,
+		},
+		"number as CA": {server + "ca = 5", "ca must be a file or a list of files, got 5"},
+		"missing CA":   {server + `ca = "missing.crt"`, "missing.crt"},
+		"wrong type":   {host + `skip_verify = "yes, certainly"`, ":2: "},
 	} {
-		path := writeHosts(t, dir, "shop.example", text)
-		_, err := clientWith(t, dir).ResolveDigest(t.Context(), "shop.example/web:1", Credentials{})
-		if err == nil || !strings.HasPrefix(err.Error(), path) || !strings.Contains(err.Error(), want) {
-			t.Errorf("with\n%s%v, want the path and %q", text, err, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			path := writeHosts(t, dir, "shop.example", tc.text)
+			_, err := clientWith(t, dir).ResolveDigest(t.Context(), "shop.example/web:1", Credentials{})
+			if err == nil || !strings.HasPrefix(err.Error(), path) || !strings.Contains(err.Error(), tc.want) {
+				t.Errorf("got %v, want the path and %q", err, tc.want)
+			}
+		})
 	}
 }

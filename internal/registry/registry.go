@@ -40,24 +40,24 @@ func New(dir string) (*Client, error) {
 		return nil, err
 	}
 
-	t := http.DefaultTransport.(*http.Transport).Clone()
-	setTimeouts(t)
+	transport := http.DefaultTransport.(*http.Transport).Clone()
+	setTimeouts(transport)
 
-	return &Client{http: &http.Client{Transport: t}, dir: dir}, nil
+	return &Client{http: &http.Client{Transport: transport}, dir: dir}, nil
 }
 
 // ResolveDigest returns the current digest of an image tag. The error is a *Error.
-func (c *Client) ResolveDigest(ctx context.Context, name string, as Credentials) (string, error) {
+func (c *Client) ResolveDigest(ctx context.Context, name string, credentials Credentials) (string, error) {
 	ref, err := Normalize(name)
 	if err != nil {
 		return "", &Error{Message: err.Error()}
 	}
 
-	r := c.NewResolver(as)
+	resolver := c.NewResolver(credentials)
 
-	_, desc, err := r.Resolve(ctx, ref.String())
+	_, desc, err := resolver.Resolve(ctx, ref.String())
 	if err != nil {
-		return "", r.Explain(err)
+		return "", resolver.Explain(err)
 	}
 
 	return desc.Digest.String(), nil
@@ -82,7 +82,7 @@ type Error struct {
 	Message     string
 }
 
-func (t *Error) Error() string { return t.Message }
+func (e *Error) Error() string { return e.Message }
 
 const (
 	accessDenied = "access denied: the image is private, or the credentials are wrong"
@@ -91,16 +91,16 @@ const (
 
 // ClassifyError turns an error of a resolver into a *Error.
 func ClassifyError(err error) *Error {
-	if t, ok := errors.AsType[*Error](err); ok {
-		return t
+	if classified, ok := errors.AsType[*Error](err); ok {
+		return classified
 	}
 
-	status, unexpected := errors.AsType[remoteerrors.ErrUnexpectedStatus](err)
+	status, _ := errors.AsType[remoteerrors.ErrUnexpectedStatus](err)
 	dns, unresolved := errors.AsType[*net.DNSError](err)
 	op, unreachable := errors.AsType[*net.OpError](err)
+
 	switch {
-	case errors.Is(err, docker.ErrInvalidAuthorization),
-		unexpected && (status.StatusCode == http.StatusUnauthorized || status.StatusCode == http.StatusForbidden):
+	case errors.Is(err, docker.ErrInvalidAuthorization), isDenial(status.StatusCode):
 		return &Error{Denied: true, Message: accessDenied}
 	case errdefs.IsNotFound(err):
 		return &Error{NotFound: true, Message: notFound}
@@ -113,4 +113,8 @@ func ClassifyError(err error) *Error {
 	}
 
 	return &Error{Message: err.Error()}
+}
+
+func isDenial(status int) bool {
+	return status == http.StatusUnauthorized || status == http.StatusForbidden
 }

@@ -17,6 +17,8 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/registry"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 const hex = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"
@@ -29,7 +31,7 @@ func TestNormalize(t *testing.T) {
 		"nginx:1@sha256:" + hex: "docker.io/library/nginx@sha256:" + hex,
 	} {
 		if got, err := Normalize(name); err != nil || got.String() != want {
-			t.Errorf("%s: %v %v", name, got, err)
+			t.Errorf("%s: got %v (%v), want %s", name, got, err, want)
 		}
 	}
 
@@ -42,6 +44,7 @@ func TestNormalize(t *testing.T) {
 // password.
 func serve(t *testing.T, password string) (host string) {
 	t.Helper()
+
 	h := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if u, p, _ := r.BasicAuth(); password != "" && (u != "ada" || p != password) {
@@ -61,6 +64,7 @@ func serve(t *testing.T, password string) (host string) {
 // push stores a new image with the tag host/repository:tag, and returns its digest.
 func push(t *testing.T, image string, as Credentials) (digest string) {
 	t.Helper()
+
 	host, rest, _ := strings.Cut(image, "/")
 	repository, tag, _ := strings.Cut(rest, ":")
 	body := fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"manifests":[],"annotations":{"of":%q}}`,
@@ -117,7 +121,7 @@ func TestResolveDigest(t *testing.T) {
 	_, err := c.ResolveDigest(t.Context(), strings.Replace(image, "web", "nope", 1), Credentials{})
 	registryErr, ok := errors.AsType[*Error](err)
 	if !ok || registryErr.Denied || registryErr.Unreachable || registryErr.Message != "the registry has no such image" {
-		t.Errorf("%#v", err)
+		t.Errorf("got %#v, want not found", err)
 	}
 }
 
@@ -129,7 +133,7 @@ func TestCredentials(t *testing.T) {
 	image := serve(t, "sesame") + "/team/web:1"
 	digest := push(t, image, Credentials{"ada", "sesame"})
 	if got, err := c.ResolveDigest(t.Context(), image, Credentials{"ada", "sesame"}); err != nil || got != digest {
-		t.Errorf("%s %v", got, err)
+		t.Errorf("got %s (%v), want %s", got, err, digest)
 	}
 
 	for _, as := range []Credentials{{}, {"ada", "hunter2"}} {
@@ -137,7 +141,7 @@ func TestCredentials(t *testing.T) {
 		registryErr, ok := errors.AsType[*Error](err)
 		if !ok || !registryErr.Denied || registryErr.Unreachable || strings.Contains(err.Error(), "hunter2") ||
 			strings.Contains(err.Error(), "YWRhOmh1bnRlcjI") {
-			t.Errorf("as %s: %v", as.Username, err)
+			t.Errorf("as %s: got %v, want access denied without the password", as.Username, err)
 		}
 	}
 }
@@ -145,27 +149,20 @@ func TestCredentials(t *testing.T) {
 // TestUnreachableRegistry checks a name that does not resolve, a closed port, and a
 // registry that accepts connections and does not respond.
 func TestUnreachableRegistry(t *testing.T) {
-	mute, err := net.Listen("tcp", "127.0.0.1:0")
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer mute.Close()
-
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	closed.Close()
+	defer silent.Close()
 
 	c := client(t)
-	for _, host := range []string{mute.Addr().String(), closed.Addr().String()} {
+	for _, host := range []string{silent.Addr().String(), testkit.FreeAddress(t)} {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		_, err := c.ResolveDigest(ctx, host+"/web:1", Credentials{})
 		cancel()
 
 		if registryErr, ok := errors.AsType[*Error](err); !ok || !registryErr.Unreachable {
-			t.Errorf("%s: %#v", host, err)
+			t.Errorf("%s: got %#v, want unreachable", host, err)
 		}
 	}
 
@@ -174,6 +171,6 @@ func TestUnreachableRegistry(t *testing.T) {
 		Err: &net.DNSError{Err: "no such host", Name: "example.test", IsNotFound: true},
 	})
 	if !registryErr.Unreachable || !strings.Contains(registryErr.Message, "no such host") {
-		t.Errorf("%+v", registryErr)
+		t.Errorf("got %+v, want unreachable because of the name", registryErr)
 	}
 }

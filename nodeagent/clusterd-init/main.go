@@ -46,44 +46,62 @@ const (
 	reapTimeout   = 50 * time.Millisecond  // for background processes that end with the command
 )
 
+// Modes, which the package comment explains.
+const (
+	modeEnd  = "end"
+	modeKeep = "keep"
+	modeInit = "init"
+)
+
+// Exit codes of this program itself, as in a shell.
+const (
+	exitUsage       = 2
+	exitCannotStart = 126
+	exitNotFound    = 127
+)
+
 func main() {
 	runtime.GOMAXPROCS(1) // threads count against the container's limits.pids
 
 	if len(os.Args) < 3 {
-		fail(2, usage)
+		fail(exitUsage, usage)
 	}
 
 	mode := os.Args[1]
 	args := os.Args[2:]
+
 	switch mode {
-	case "end", "keep":
-		os.Exit(runCommand(args, mode == "keep"))
-	case "init":
+	case modeEnd, modeKeep:
+		os.Exit(runCommand(mode, args))
+	case modeInit:
 		os.Exit(runAsInit(args))
 	}
 
-	fail(2, usage)
+	fail(exitUsage, usage)
 }
 
 const usage = "usage: clusterd-init end|keep|init COMMAND [ARG…]"
 
 // runCommand runs a command besides the container's program.
-func runCommand(args []string, keep bool) (code int) {
+func runCommand(mode string, args []string) (code int) {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		fail(126, err.Error())
+		fail(exitCannotStart, err.Error())
 	}
 
 	// A terminal also sends its signals to this process. It catches them instead of ignoring
 	// them, because the command would inherit ignored signals.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM,
 		syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGPIPE)
+
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, stopSignal)
+
 	command := start(args)
+
 	go func() {
 		<-stop
 
-		if keep {
+		if mode == modeKeep {
 			hangUp(command)
 		} else {
 			killDescendants()
@@ -91,17 +109,27 @@ func runCommand(args []string, keep bool) (code int) {
 	}()
 
 	code = wait(command)
-	if !keep {
-		reap(killTimeout, killDescendants)
-	} else if !reap(reapTimeout, func() {}) {
-		detach(code)
 
-		for err := error(nil); !errors.Is(err, syscall.ECHILD); {
-			_, err = syscall.Wait4(-1, nil, 0, nil)
-		}
+	if mode == modeEnd {
+		reap(killTimeout, killDescendants)
+		return code
+	}
+
+	if allEnded := reap(reapTimeout, func() {}); !allEnded {
+		detach(code)
+		reapAll()
 	}
 
 	return code
+}
+
+// reapAll waits until there are no children.
+func reapAll() {
+	for {
+		if _, err := syscall.Wait4(-1, nil, 0, nil); errors.Is(err, syscall.ECHILD) {
+			return
+		}
+	}
 }
 
 // detach reports the exit code to the agent and closes the streams.
@@ -123,7 +151,9 @@ func detach(code int) {
 func runAsInit(args []string) (code int) {
 	signals := make(chan os.Signal, 64)
 	signal.Notify(signals)
+
 	command := start(args)
+
 	go func() {
 		for s := range signals {
 			// The Go runtime sends SIGURG to its own process.
@@ -137,19 +167,19 @@ func runAsInit(args []string) (code int) {
 }
 
 func fail(code int, message string) {
-	os.Stderr.WriteString("clusterd-init: " + message + "\n")
+	_, _ = os.Stderr.WriteString("clusterd-init: " + message + "\n")
 	os.Exit(code)
 }
 
 func start(args []string) (pid int) {
 	path, err := exec.LookPath(args[0])
 	if err != nil {
-		fail(127, err.Error())
+		fail(exitNotFound, err.Error())
 	}
 
 	pid, err = syscall.ForkExec(path, args, &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}})
 	if err != nil {
-		fail(126, `exec: "`+args[0]+`": `+err.Error())
+		fail(exitCannotStart, `exec: "`+args[0]+`": `+err.Error())
 	}
 
 	return pid
@@ -159,16 +189,17 @@ func start(args []string) (pid int) {
 // shell.
 func wait(command int) int {
 	for {
-		var ws syscall.WaitStatus
-		pid, err := syscall.Wait4(-1, &ws, 0, nil)
+		var status syscall.WaitStatus
+		pid, err := syscall.Wait4(-1, &status, 0, nil)
 		switch {
 		case err == syscall.ECHILD:
-			return 126 // impossible: no other process can wait for the command
+			return exitCannotStart // impossible: no other process can wait for the command
 		case err != nil || pid != command:
-		case ws.Signaled():
-			return 128 + int(ws.Signal())
+			continue
+		case status.Signaled():
+			return 128 + int(status.Signal())
 		default:
-			return ws.ExitStatus()
+			return status.ExitStatus()
 		}
 	}
 }
@@ -176,24 +207,19 @@ func wait(command int) int {
 // reap waits until there are no children, and reports whether that succeeded within
 // timeout. It calls kill before each check.
 func reap(timeout time.Duration, kill func()) bool {
-	for startedAt := time.Now(); ; {
-		for {
-			pid, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
-			if err == syscall.ECHILD {
-				return true
-			}
+	deadline := time.Now().Add(timeout)
 
-			if time.Since(startedAt) > timeout {
-				return false
-			}
-
-			if pid <= 0 {
-				break
-			}
+	for {
+		pid, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
+		switch {
+		case err == syscall.ECHILD:
+			return true
+		case time.Now().After(deadline):
+			return false
+		case pid <= 0: // the remaining children still run
+			kill()
+			time.Sleep(2 * time.Millisecond)
 		}
-
-		kill()
-		time.Sleep(2 * time.Millisecond)
 	}
 }
 

@@ -12,25 +12,25 @@ import (
 type process struct{ pid, parent, session int }
 
 // descendants returns the living processes below a process.
-func descendants(of int) []process {
+func descendants(ancestor int) []process {
 	dirs, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil
 	}
 
 	children := map[int][]process{}
-	for _, d := range dirs {
-		if _, err := strconv.Atoi(d.Name()); err != nil {
+	for _, dir := range dirs {
+		if _, err := strconv.Atoi(dir.Name()); err != nil {
 			continue
 		}
 
-		stat, err := os.ReadFile("/proc/" + d.Name() + "/stat")
+		stat, err := os.ReadFile("/proc/" + dir.Name() + "/stat")
 		if p, ok := parseStat(string(stat)); err == nil && ok {
 			children[p.parent] = append(children[p.parent], p)
 		}
 	}
 
-	found := children[of]
+	found := children[ancestor]
 	for i := 0; i < len(found); i++ {
 		found = append(found, children[found[i].pid]...)
 	}
@@ -47,15 +47,15 @@ func parseStat(stat string) (p process, ok bool) {
 		return p, false
 	}
 
-	f := strings.Fields(stat[end+1:])
-	if len(f) < 4 || f[0] == "Z" || f[0] == "X" {
+	fields := strings.Fields(stat[end+1:])
+	if len(fields) < 4 || fields[0] == "Z" || fields[0] == "X" {
 		return p, false
 	}
 
 	var errs [3]error
 	p.pid, errs[0] = strconv.Atoi(stat[:begin])
-	p.parent, errs[1] = strconv.Atoi(f[1])
-	p.session, errs[2] = strconv.Atoi(f[3])
+	p.parent, errs[1] = strconv.Atoi(fields[1])
+	p.session, errs[2] = strconv.Atoi(fields[3])
 
 	return p, errs == [3]error{}
 }

@@ -59,6 +59,7 @@ func (c *container) setPID(pid int) {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.pid = pid
 	c.cgroup = cgroup
 }
@@ -68,15 +69,15 @@ func (c *container) recordOOM() {
 	cgroup := c.cgroup
 	known := c.record.OOMKills
 	c.mu.Unlock()
+
 	kills := waitForOOMKill(cgroup, known)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	c.record.OOMAt = time.Now()
 	c.record.OOMKills = max(kills, c.record.OOMKills)
-	if err := c.save(); err != nil {
-		log.L.WithError(err).WithField("id", c.id).Error("journal not written")
-	}
+	c.saveOrLog()
 }
 
 // waitForOOMKill returns the number of killed processes once it exceeds the known number, or after
@@ -122,6 +123,7 @@ func (c *container) recordExit(pid, code int, at time.Time) {
 	}
 
 	c.record.Exit = &journal.Exit{Code: code, At: at}
+
 	// The notification of an out-of-memory kill may arrive after the exit. The counter is
 	// always current.
 	c.record.OOMKills = max(c.record.OOMKills, countOOMKills(c.cgroup))
@@ -129,9 +131,7 @@ func (c *container) recordExit(pid, code int, at time.Time) {
 		c.record.OOMAt = at
 	}
 
-	if err := c.save(); err != nil {
-		log.L.WithError(err).WithField("id", c.id).Error("journal not written")
-	}
+	c.saveOrLog()
 }
 
 func (c *container) save() error {
@@ -140,6 +140,13 @@ func (c *container) save() error {
 	}
 
 	return journal.Save(c.dir, c.id, c.record)
+}
+
+// saveOrLog is for events, which have no caller that could handle an error.
+func (c *container) saveOrLog() {
+	if err := c.save(); err != nil {
+		log.L.WithError(err).WithField("id", c.id).Error("journal not written")
+	}
 }
 
 // waitUntilRecorded waits until the exit status is in the journal.
@@ -160,6 +167,7 @@ type containers struct {
 func (s *containers) add(c *container) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.byID[c.id] = c
 }
 
@@ -184,6 +192,7 @@ func (s *containers) remove(id string) {
 // recordingPublisher records events before it publishes them.
 type recordingPublisher struct {
 	shim.Publisher
+
 	containers *containers
 }
 
@@ -230,7 +239,7 @@ func (r cleanupShim) Stop(ctx context.Context, id string) (shim.StopStatus, erro
 // recordLostExit writes an exit status to the journal if the dead shim has not done so.
 func recordLostExit(bundle, id string, status shim.StopStatus) error {
 	settings, err := readAnnotations(bundle)
-	if errors.Is(err, os.ErrNotExist) || err == nil && settings[journal.DirAnnotation] == "" {
+	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 
@@ -239,6 +248,9 @@ func recordLostExit(bundle, id string, status shim.StopStatus) error {
 	}
 
 	dir := settings[journal.DirAnnotation]
+	if dir == "" {
+		return nil
+	}
 
 	record, err := journal.Load(dir, id)
 	if err != nil || record == nil || record.Exit != nil {
@@ -258,15 +270,19 @@ func removeDeadSocket(bundle string) error {
 		return nil
 	}
 
+	if err != nil {
+		return err
+	}
+
 	var started struct {
 		Address string `json:"address"`
 	}
-	if err == nil {
-		err = json.Unmarshal(b, &started)
+	if err := json.Unmarshal(b, &started); err != nil {
+		return err
 	}
 
-	if err != nil || started.Address == "" || shim.CanConnect(started.Address) {
-		return err
+	if started.Address == "" || shim.CanConnect(started.Address) {
+		return nil
 	}
 
 	if err := shim.RemoveSocket(started.Address); !errors.Is(err, os.ErrNotExist) {

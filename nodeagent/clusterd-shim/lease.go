@@ -44,17 +44,23 @@ func (s *service) enforceLease(id, path string, ended <-chan struct{}) {
 			continue
 		}
 
-		if l, err := lease.Read(path); err == nil {
-			until = l.Until
+		if current, err := lease.Read(path); err == nil {
+			until = current.Until
 		}
 
 		if lease.Boot() < until {
 			continue
 		}
 
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-		// repeated after a failure
-		_, _ = s.TTRPCTaskService.Kill(ctx, &taskapi.KillRequest{ID: id, Signal: uint32(unix.SIGKILL), All: true})
-		cancel()
+		_ = s.killAll(id) // the next tick retries
 	}
+}
+
+func (s *service) killAll(id string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+
+	_, err := s.TTRPCTaskService.Kill(ctx, &taskapi.KillRequest{ID: id, Signal: uint32(unix.SIGKILL), All: true})
+
+	return err
 }

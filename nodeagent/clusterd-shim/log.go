@@ -44,7 +44,7 @@ func openLog(path string) (*containerLog, error) {
 	for i, stream := range []string{logfile.Stdout, logfile.Stderr} {
 		copies.Go(func() {
 			if err := file.Copy(stream, l.in[i]); err != nil {
-				log.L.WithError(err).WithField("log", path).Warn("copy " + stream)
+				log.L.WithError(err).WithField("log", path).WithField("stream", stream).Warn("output not copied")
 			}
 		})
 	}
@@ -54,7 +54,7 @@ func openLog(path string) (*containerLog, error) {
 		l.closeReaders()
 
 		if err := file.Close(); err != nil {
-			log.L.WithError(err).Warn("close log")
+			log.L.WithError(err).Warn("log not closed")
 		}
 
 		close(l.drained)

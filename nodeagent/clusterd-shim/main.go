@@ -35,32 +35,35 @@ func main() {
 		Requires: []plugin.Type{plugins.EventPlugin, plugins.InternalPlugin},
 		InitFn:   open,
 	})
+
 	shim.RunShim(context.Background(), cleanupShim{manager.NewShimManager("io.containerd.runc.v2")})
 }
 
 func open(ic *plugin.InitContext) (any, error) {
-	publisher, err := ic.GetByID(plugins.EventPlugin, "publisher")
+	eventPlugin, err := ic.GetByID(plugins.EventPlugin, "publisher")
 	if err != nil {
 		return nil, err
 	}
 
-	stopper, err := ic.GetByID(plugins.InternalPlugin, "shutdown")
+	shutdownPlugin, err := ic.GetByID(plugins.InternalPlugin, "shutdown")
 	if err != nil {
 		return nil, err
 	}
 
-	p, isPublisher := publisher.(shim.Publisher)
-	s, isStopper := stopper.(shutdown.Service)
+	publisher, isPublisher := eventPlugin.(shim.Publisher)
+	stopper, isStopper := shutdownPlugin.(shutdown.Service)
+
 	if !isPublisher || !isStopper {
 		return nil, errors.New(
 			"unsupported version of containerd's shim library: publisher or shutdown service has another type",
 		)
 	}
 
-	s.RegisterCallback(removeSocket())
+	stopper.RegisterCallback(newSocketRemover())
+
 	containers := &containers{byID: map[string]*container{}}
 
-	inner, err := task.NewTaskService(ic.Context, recordingPublisher{p, containers}, s)
+	inner, err := task.NewTaskService(ic.Context, recordingPublisher{publisher, containers}, stopper)
 	if err != nil {
 		return nil, err
 	}
@@ -68,21 +71,21 @@ func open(ic *plugin.InitContext) (any, error) {
 	return &service{TTRPCTaskService: inner, containers: containers}, nil
 }
 
-// removeSocket returns a function that removes the socket of this shim. containerd's
+// newSocketRemover returns a function that removes the socket of this shim. containerd's
 // library would look for a socket that is named after a container, but this one is named
 // after the pod. If the pod's next shim has replaced the socket, it stays.
-func removeSocket() func(context.Context) error {
+func newSocketRemover() func(context.Context) error {
 	var path string
-	var own os.FileInfo
-	if address, err := unix.Getsockname(socketFD); err == nil {
-		if a, ok := address.(*unix.SockaddrUnix); ok {
-			path = a.Name
-			own, _ = os.Stat(path)
-		}
+
+	address, _ := unix.Getsockname(socketFD) // nil after an error
+	if socket, ok := address.(*unix.SockaddrUnix); ok {
+		path = socket.Name
 	}
 
+	own, _ := os.Stat(path) // nil after an error, which is the same as no other file
+
 	return func(context.Context) error {
-		if current, err := os.Stat(path); own == nil || err != nil || !os.SameFile(current, own) {
+		if current, err := os.Stat(path); err != nil || !os.SameFile(current, own) {
 			return nil
 		}
 

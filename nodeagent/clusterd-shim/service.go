@@ -19,6 +19,7 @@ import (
 // service is containerd's task service, which also records the containers.
 type service struct {
 	taskapi.TTRPCTaskService
+
 	containers *containers
 }
 
@@ -33,19 +34,25 @@ func (s *service) Create(ctx context.Context, r *taskapi.CreateTaskRequest) (*ta
 		return nil, err
 	}
 
-	c := &container{id: r.ID, dir: settings[journal.DirAnnotation], recorded: make(chan struct{})}
-	if path := settings[journal.LogAnnotation]; path != "" && r.Stdout == "" && r.Stderr == "" && !r.Terminal {
-		l, err := openLog(path)
+	c := &container{
+		id:       r.ID,
+		dir:      settings[journal.DirAnnotation],
+		lease:    settings[journal.LeaseAnnotation],
+		recorded: make(chan struct{}),
+	}
+
+	hasStreams := r.Stdout != "" || r.Stderr != "" || r.Terminal
+	if path := settings[journal.LogAnnotation]; path != "" && !hasStreams {
+		output, err := openLog(path)
 		if err != nil {
 			return nil, fmt.Errorf("open log of container %s: %w", r.ID, err)
 		}
+		defer output.closeWriters()
 
-		c.log = l
-		r.Stdout, r.Stderr = l.paths()
-		defer l.closeWriters()
+		c.log = output
+		r.Stdout, r.Stderr = output.paths()
 	}
 
-	c.lease = settings[journal.LeaseAnnotation]
 	if err := checkLease(r.ID, c.lease); err != nil {
 		return nil, err
 	}
@@ -83,12 +90,16 @@ func (s *service) Start(ctx context.Context, r *taskapi.StartRequest) (*taskapi.
 
 func (s *service) State(ctx context.Context, r *taskapi.StateRequest) (*taskapi.StateResponse, error) {
 	state, err := s.TTRPCTaskService.State(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+
 	c := s.containers.get(r.ID)
-	if err == nil && c != nil && r.ExecID == "" && state.Status == tasktypes.Status_STOPPED {
+	if c != nil && r.ExecID == "" && state.Status == tasktypes.Status_STOPPED {
 		c.waitUntilRecorded(ctx)
 	}
 
-	return state, err
+	return state, nil
 }
 
 func (s *service) Delete(ctx context.Context, r *taskapi.DeleteRequest) (*taskapi.DeleteResponse, error) {

@@ -17,17 +17,17 @@ import (
 )
 
 var (
-	// ErrNotFound: the container or image does not exist.
+	// ErrNotFound means that the container or image does not exist.
 	ErrNotFound = errors.New("not found")
-	// ErrCannotStart: the container can never start as declared, for example because its
+	// ErrCannotStart means that the container can never start as declared, for example because its
 	// program is not in the image. A retry cannot help.
 	ErrCannotStart = errors.New("cannot start")
-	// ErrNotRunning: the container must be running for this call.
+	// ErrNotRunning means that the container must be running for this call.
 	ErrNotRunning = errors.New("not running")
-	// ErrUnavailable: the image is not on the node, and its registry does not have it or
+	// ErrUnavailable means that the image is not on the node, and its registry does not have it or
 	// does not answer.
 	ErrUnavailable = errors.New("image unavailable")
-	// ErrRefused: the registry requires other credentials.
+	// ErrRefused means that the registry requires other credentials.
 	ErrRefused = errors.New("refused by the registry")
 )
 
@@ -116,9 +116,10 @@ type Security struct {
 
 // Mount makes a file or directory of the node available in a container.
 type Mount struct {
-	Source, Target string
-	ReadOnly       bool // including mounts below the source
-	Follow         bool // later mounts and unmounts below the source are visible in the container
+	Source   string // path on the node
+	Target   string // path in the container
+	ReadOnly bool   // including mounts below the source
+	Follow   bool   // later mounts and unmounts below the source are visible in the container
 	// Owned makes the container's user the owner of the source. A directory whose owner or
 	// mode has been changed keeps them.
 	Owned bool
@@ -181,8 +182,11 @@ type Usage struct {
 
 // DiskIO counts what a container has read from a disk and written to it.
 type DiskIO struct {
-	Device                                 string // such as /dev/sda
-	Reads, Writes, ReadBytes, WrittenBytes int64
+	Device       string // such as /dev/sda
+	Reads        int64
+	Writes       int64
+	ReadBytes    int64
+	WrittenBytes int64
 }
 
 // Interface is the traffic of a network interface.

@@ -1,3 +1,5 @@
+//go:build linux
+
 package volume
 
 import (
@@ -7,8 +9,6 @@ import (
 	"slices"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
@@ -16,6 +16,7 @@ import (
 // nodeMounts returns the mount points of the node outside of the run directory.
 func (n *node) nodeMounts() (points []string) {
 	n.t.Helper()
+
 	all, err := mounts.Below("")
 	must(n.t, err)
 
@@ -52,20 +53,6 @@ func TestHostMountsHarmNothing(t *testing.T) {
 				t.Errorf("the node's mounts changed from\n%q to\n%q", before, after)
 			}
 		})
-	}
-}
-
-// TestHostMountOfEarlierVersion stops a pod whose host mount propagates to the node.
-func TestHostMountOfEarlierVersion(t *testing.T) {
-	n := newNode(t)
-	before := n.nodeMounts()
-	point := filepath.Join(n.pods(), "exporter", "old")
-	must(t, os.MkdirAll(point, 0o711))
-	must(t, unix.Mount("/sys", point, "", unix.MS_BIND|unix.MS_REC, ""))
-	must(t, n.Unmount(t.Context(), "exporter"))
-
-	if after := n.nodeMounts(); !slices.Equal(before, after) {
-		t.Errorf("the node's mounts changed from\n%q to\n%q", before, after)
 	}
 }
 

@@ -1,3 +1,5 @@
+//go:build linux
+
 package volume
 
 import (
@@ -11,32 +13,37 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
-// create creates a file with an empty file system of size bytes. The file gets its name
+// create creates a file with an empty file system of size bytes. commit gives the file its name
 // last, so an existing file is always complete.
-func create(image string, size int64) error {
+func create(image string, size int64, commit func(*atomicfile.File) error) error {
 	if size <= 0 {
 		return errors.New("its size is unknown: the API server does not answer")
 	}
 
-	next := image + ".new"
-
-	err := reserve(next, size)
-	if err == nil {
-		err = run("mkfs.ext4", "-q", "-F", "-m", "0", "-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1", next)
+	if err := atomicfile.RemoveLeftovers(image); err != nil {
+		return err
 	}
 
-	if err == nil {
-		err = os.Rename(next, image)
-	}
-
+	file, err := atomicfile.Create(image)
 	if err != nil {
-		return errors.Join(err, removeFile(next))
+		return err
+	}
+	defer file.Discard()
+
+	if err := reserve(file.Name(), size); err != nil {
+		return err
 	}
 
-	return nil
+	const options = "nodiscard,lazy_itable_init=1,lazy_journal_init=1"
+	if err := run("mkfs.ext4", "-q", "-F", "-m", "0", "-E", options, file.Name()); err != nil {
+		return err
+	}
+
+	return commit(file)
 }
 
 func removeFile(path string) error {
@@ -47,14 +54,15 @@ func removeFile(path string) error {
 	return nil
 }
 
-// reserve creates or grows a file and allocates its blocks, if the disk's file system
+// reserve grows a file and allocates its blocks, if the disk's file system
 // supports that.
 func reserve(path string, size int64) error {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	// The free space is checked first. A failing allocation first takes all free blocks, so
 	// that writes of other programs fail meanwhile.
 	if err = checkFreeSpace(f, size); err == nil {
@@ -75,8 +83,12 @@ func reserve(path string, size int64) error {
 // checkFreeSpace returns an ENOSPC error if the disk has no space for f to grow to size bytes.
 func checkFreeSpace(f *os.File, size int64) error {
 	var disk unix.Statfs_t
+	if err := unix.Fstatfs(int(f.Fd()), &disk); err != nil {
+		return err
+	}
+
 	var file unix.Stat_t
-	if err := errors.Join(unix.Fstatfs(int(f.Fd()), &disk), unix.Fstat(int(f.Fd()), &file)); err != nil {
+	if err := unix.Fstat(int(f.Fd()), &file); err != nil {
 		return err
 	}
 
@@ -129,8 +141,8 @@ func run(name string, args ...string) error {
 	return nil
 }
 
-// mountImage mounts the filesystem of a file at point, which is made. Nothing
-// is done where something is mounted already.
+// mountImage creates the directory point, and mounts the file system of a file there.
+// It does nothing if something is mounted there already.
 func mountImage(image, point string) error {
 	if mounts.IsPoint(point) {
 		return nil
@@ -174,7 +186,8 @@ func prepareRoot(point string) error {
 		return err
 	}
 
-	if isNew := len(entries) == 1 && st.Uid == 0 && st.Mode&0o7777 == 0o755; isNew {
+	isNew := len(entries) == 1 && st.Uid == 0 && st.Mode&0o7777 == 0o755
+	if isNew {
 		if err := os.Chmod(point, 0o777); err != nil {
 			return err
 		}
@@ -255,7 +268,8 @@ func grow(image, point string, size int64) error {
 
 	mounted := mounts.IsPoint(point)
 	if mounted && !canResizeOnline() {
-		return errors.New("a volume in use can only be resized with CAP_SYS_RESOURCE, which the node's agent lacks: it is resized once no pod uses it")
+		return errors.New("a volume in use can only be resized with CAP_SYS_RESOURCE, " +
+			"which the node's agent lacks: it is resized once no pod uses it")
 	}
 
 	if err := reserve(image, size); err != nil {

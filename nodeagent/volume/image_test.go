@@ -1,21 +1,25 @@
+//go:build linux
+
 package volume
 
 import "testing"
 
 func TestHasRoom(t *testing.T) {
-	for _, c := range []struct {
+	for name, c := range map[string]struct {
 		free, more int64
 		want       bool
 	}{
-		{free: 500, more: 400, want: true},
-		{free: 500, more: 420, want: true},
-		{free: 500, more: 421, want: false},
-		{free: 500, more: 501, want: false},
-		{free: 10, more: 1, want: false},
-		{free: 10, more: 0, want: true}, // its blocks are reserved already
+		"fits":                    {free: 500, more: 400, want: true},
+		"leaves the minimum":      {free: 500, more: 420, want: true},
+		"leaves too little":       {free: 500, more: 421, want: false},
+		"exceeds the disk":        {free: 500, more: 501, want: false},
+		"disk nearly full":        {free: 10, more: 1, want: false},
+		"blocks reserved already": {free: 10, more: 0, want: true},
 	} {
-		if got := hasRoom(1000, c.free, c.more); got != c.want {
-			t.Errorf("%+v: %v", c, got)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := hasRoom(1000, c.free, c.more); got != c.want {
+				t.Errorf("got %t, want %t", got, c.want)
+			}
+		})
 	}
 }

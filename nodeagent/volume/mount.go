@@ -1,9 +1,10 @@
+//go:build linux
+
 package volume
 
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"unsafe"
 
@@ -25,10 +26,6 @@ func (e *HostPathError) Error() string { return e.Field + ": " + e.Message }
 // symbolic link. So the pod gets the directory that its namespace permits, even if
 // somebody replaces a part of the path by a link. The field of the mount is for errors.
 func mountHost(field, dir, point string) error {
-	if mounts.IsPoint(point) {
-		return nil
-	}
-
 	how := unix.OpenHow{
 		Flags:   unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC,
 		Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_MAGICLINKS,
@@ -74,13 +71,13 @@ func mountHost(field, dir, point string) error {
 // mountMemory mounts an empty file system in memory at point. The kernel charges its files to the
 // containers that write them.
 func mountMemory(size int64, target, point string) error {
-	err := os.MkdirAll(point, 0o711)
-	if err == nil {
-		err = unix.Mount(
-			"scratch", point, "tmpfs", unix.MS_NODEV|unix.MS_NOSUID, fmt.Sprintf("size=%d,mode=0777", size),
-		)
+	if err := os.MkdirAll(point, 0o711); err != nil {
+		return fmt.Errorf("scratch space in memory at %s: %w", target, err)
 	}
 
+	options := fmt.Sprintf("size=%d,mode=0777", size)
+
+	err := unix.Mount("scratch", point, "tmpfs", unix.MS_NODEV|unix.MS_NOSUID, options)
 	if err != nil {
 		return fmt.Errorf("scratch space in memory at %s: %w", target, err)
 	}
@@ -92,88 +89,97 @@ func mountMemory(size int64, target, point string) error {
 // the directory is not empty, so data is never deleted.
 func unmount(point string, flags int) error {
 	for mounts.IsPoint(point) {
-		// Host mounts of earlier versions propagate to the node. Without Release, unmounting
-		// them would unmount the node's own file systems.
-		if err := mounts.Release(point); err != nil {
-			return err
-		}
-
 		if err := unix.Unmount(point, flags); err != nil {
 			return fmt.Errorf("unmount %s: %w", point, err)
 		}
 	}
 
-	if err := os.Remove(point); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-
-	return nil
+	return removeFile(point)
 }
 
 // attach returns the loop device of a file. If there is none, it creates one that is
 // removed automatically when it is neither mounted nor open. A second device would allow
 // a second file system on the same blocks.
 func attach(image string) (device string, release func(), err error) {
-	f, err := os.OpenFile(image, os.O_RDWR, 0)
+	file, err := os.OpenFile(image, os.O_RDWR, 0)
 	if err != nil {
 		return "", nil, err
 	}
-	defer f.Close()
+	defer file.Close()
 
-	loops, err := os.ReadDir("/sys/block")
+	loop, err := findLoopDevice(file)
+	if err == nil && loop == nil {
+		loop, err = createLoopDevice(file)
+	}
+
 	if err != nil {
 		return "", nil, err
 	}
 
-	for _, e := range loops {
-		if _, err := os.Stat("/sys/block/" + e.Name() + "/loop/backing_file"); err != nil {
+	return loop.Name(), func() { loop.Close() }, nil
+}
+
+// findLoopDevice opens the loop device of a file. It returns nil if there is none.
+func findLoopDevice(file *os.File) (*os.File, error) {
+	devices, err := os.ReadDir("/sys/block")
+	if err != nil {
+		return nil, err
+	}
+
+	for _, device := range devices {
+		if _, err := os.Stat("/sys/block/" + device.Name() + "/loop/backing_file"); err != nil {
 			continue // not a loop device, or an unused one
 		}
 
-		d, err := os.OpenFile("/dev/"+e.Name(), os.O_RDWR, 0)
+		loop, err := os.OpenFile("/dev/"+device.Name(), os.O_RDWR, 0)
 		if err != nil {
 			continue
 		}
 
-		if isBackedBy(d, f) {
-			return d.Name(), func() { d.Close() }, nil
+		if isBackedBy(loop, file) {
+			return loop, nil
 		}
 
-		d.Close()
+		loop.Close()
 	}
 
+	return nil, nil
+}
+
+func createLoopDevice(file *os.File) (*os.File, error) {
 	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
 	if err != nil {
-		return "", nil, err
+		return nil, err
 	}
 	defer control.Close()
 
+	config := unix.LoopConfig{Fd: uint32(file.Fd()), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
+	copy(config.Info.File_name[:len(config.Info.File_name)-1], file.Name())
+
 	for range 64 { // another program may take the free device first
-		n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+		number, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
 		if err != nil {
-			return "", nil, err
+			return nil, err
 		}
 
-		d, err := os.OpenFile(fmt.Sprintf("/dev/loop%d", n), os.O_RDWR, 0)
+		loop, err := os.OpenFile(fmt.Sprintf("/dev/loop%d", number), os.O_RDWR, 0)
 		if err != nil {
-			return "", nil, err
+			return nil, err
 		}
 
-		conf := unix.LoopConfig{Fd: uint32(f.Fd()), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
-		copy(conf.Info.File_name[:len(conf.Info.File_name)-1], image)
-
-		if err = unix.IoctlLoopConfigure(int(d.Fd()), &conf); err == nil {
-			return d.Name(), func() { d.Close() }, nil
+		err = unix.IoctlLoopConfigure(int(loop.Fd()), &config)
+		if err == nil {
+			return loop, nil
 		}
 
-		d.Close()
+		loop.Close()
 
 		if !errors.Is(err, unix.EBUSY) {
-			return "", nil, err
+			return nil, err
 		}
 	}
 
-	return "", nil, errors.New("no free loop device")
+	return nil, errors.New("no free loop device")
 }
 
 // isBackedBy reports whether a loop device uses the file.
@@ -190,13 +196,13 @@ func isBackedBy(device, file *os.File) bool {
 
 // refresh updates the size of a loop device after its file has grown.
 func refresh(device string) error {
-	d, err := os.OpenFile(device, os.O_RDWR, 0)
+	loop, err := os.OpenFile(device, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	defer d.Close()
+	defer loop.Close()
 
-	return unix.IoctlSetInt(int(d.Fd()), unix.LOOP_SET_CAPACITY, 0)
+	return unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_CAPACITY, 0)
 }
 
 func ioctlUint64(fd uintptr, request uint, value uint64) error {

@@ -1,3 +1,5 @@
+//go:build linux
+
 package volume
 
 import (
@@ -25,24 +27,43 @@ const (
 )
 
 func parseSuperblock(b []byte) (superblock, error) {
+	// Offsets of the fields.
+	const (
+		blocksLow         = 0x4
+		logBlockSize      = 0x18
+		blocksPerGroup    = 0x20
+		inodesPerGroup    = 0x28
+		magic             = 0x38
+		inodeSize         = 0x58
+		features          = 0x60
+		reservedGDTBlocks = 0xCE
+		blocksHigh        = 0x150
+	)
+
 	u16 := func(at int) int64 { return int64(binary.LittleEndian.Uint16(b[at:])) }
 	u32 := func(at int) int64 { return int64(binary.LittleEndian.Uint32(b[at:])) }
 
-	if u16(0x38) != ext4Magic {
+	if u16(magic) != ext4Magic {
 		return superblock{}, errors.New("no ext4 file system found")
 	}
 
-	if u32(0x18) > 6 {
+	if u32(logBlockSize) > 6 {
 		return superblock{}, errors.New("invalid block size of the ext4 file system")
 	}
 
-	s := superblock{blocks: u32(0x4), blockSize: 1024 << u32(0x18), blocksPerGroup: u32(0x20)}
-	if u32(0x60)&feature64Bit != 0 {
-		s.blocks |= u32(0x150) << 32
+	s := superblock{
+		blocks:         u32(blocksLow),
+		blockSize:      1024 << u32(logBlockSize),
+		blocksPerGroup: u32(blocksPerGroup),
+	}
+	if u32(features)&feature64Bit != 0 {
+		s.blocks |= u32(blocksHigh) << 32
 	}
 
 	const bitmapsAndSpare = 2 + 1 + 50 // resize2fs drops a group that has less than 50 blocks for data
-	s.groupOverhead = u32(0x28)*u16(0x58)/s.blockSize + u16(0xCE) + bitmapsAndSpare
+
+	inodeTable := u32(inodesPerGroup) * u16(inodeSize) / s.blockSize
+	s.groupOverhead = inodeTable + u16(reservedGDTBlocks) + bitmapsAndSpare
 
 	return s, nil
 }
@@ -61,7 +82,10 @@ func (s superblock) size(file int64) int64 {
 	}
 
 	rest := file/s.blockSize - s.blocks
-	if rest <= 0 || rest < s.groupOverhead && (s.blocks-first)%s.blocksPerGroup == 0 {
+	endsWithFullGroup := (s.blocks-first)%s.blocksPerGroup == 0
+	isRestUnusable := endsWithFullGroup && rest < s.groupOverhead
+
+	if rest <= 0 || isRestUnusable {
 		return file
 	}
 
@@ -83,6 +107,7 @@ func sizeOf(image, point string) (int64, error) {
 			return 0, fmt.Errorf("loop device: %w", err)
 		}
 		defer release()
+
 		source = device
 	}
 

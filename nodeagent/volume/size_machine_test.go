@@ -1,3 +1,5 @@
+//go:build linux
+
 package volume
 
 import (
@@ -39,7 +41,7 @@ func (n *node) failsToGrow(has int64) {
 
 	for range 3 {
 		if size, err := n.Resize(n.t.Context(), n.volumes["data"]); err == nil || size != has {
-			n.t.Errorf("growth that fails: %d MiB, %v", size>>20, err)
+			n.t.Errorf("got %d MiB (%v), want %d MiB and an error", size>>20, err, has>>20)
 		}
 	}
 }
@@ -116,7 +118,7 @@ func TestDamagedVolume(t *testing.T) {
 
 	_, err = n.Mount(t.Context(), pod("b", data))
 	if err == nil || !strings.Contains(err.Error(), "e2fsck -f "+image) {
-		t.Errorf("a destroyed file system: %v", err)
+		t.Errorf("a destroyed file system: got %v, want the command that repairs it", err)
 	}
 }
 

@@ -1,9 +1,9 @@
+//go:build linux
+
 package volume
 
 import (
-	"encoding/json"
 	"os"
-	"path/filepath"
 
 	"golang.org/x/sys/unix"
 
@@ -12,29 +12,34 @@ import (
 
 // Usage is how full a volume is.
 type Usage struct {
-	Namespace, Name       string
-	Size, Used, Available int64 // bytes
-	Files, UsedFiles      int64
+	Namespace string
+	Name      string
+	Size      int64 // bytes
+	Used      int64 // bytes
+	Available int64 // bytes
+	Files     int64
+	UsedFiles int64
 }
 
-// Usages returns the usage of the volumes that are mounted. Only then it is known.
+// Usages returns the usage of the volumes that are mounted. The usage of others is unknown.
 func (s *Store) Usages() (all []Usage) {
 	entries, _ := os.ReadDir(s.volumes()) // a node without volumes has no directory
-	for _, e := range entries {
-		var of label
-		b, err := os.ReadFile(filepath.Join(s.volumes(), e.Name(), "volume.json"))
-		if err != nil || json.Unmarshal(b, &of) != nil || !mounts.IsPoint(s.point(e.Name())) {
+	for _, entry := range entries {
+		uid := entry.Name()
+
+		volume, ok := s.readLabel(uid)
+		if !ok || !mounts.IsPoint(s.point(uid)) {
 			continue
 		}
 
 		var st unix.Statfs_t
-		if err := unix.Statfs(s.point(e.Name()), &st); err != nil {
+		if err := unix.Statfs(s.point(uid), &st); err != nil {
 			continue // it was unmounted meanwhile
 		}
 
 		all = append(all, Usage{
-			Namespace: of.Namespace,
-			Name:      of.Name,
+			Namespace: volume.Namespace,
+			Name:      volume.Name,
 			Size:      int64(st.Blocks) * st.Bsize,
 			Used:      int64(st.Blocks-st.Bfree) * st.Bsize,
 			Available: int64(st.Bavail) * st.Bsize,

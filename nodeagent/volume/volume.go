@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package volume provides the storage of a node's pods: volumes, which outlive pods,
 // scratch space, which is deleted with its pod, and directories of the node.
 //
@@ -31,6 +33,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
@@ -62,7 +65,7 @@ func Open(cfg Config) (*Store, error) {
 	s := &Store{cfg: cfg, log: cfg.Log.Named("volume")}
 	for _, dir := range []string{s.volumes(), s.scratch(), s.points(), s.pods()} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
-			return nil, err
+			return nil, fmt.Errorf("create the directories for volumes: %w", err)
 		}
 	}
 
@@ -74,13 +77,27 @@ func (s *Store) scratch() string { return filepath.Join(s.cfg.DataDir, "scratch"
 func (s *Store) points() string  { return filepath.Join(s.cfg.RunDir, "volumes") }  // by UID
 func (s *Store) pods() string    { return filepath.Join(s.cfg.RunDir, "pods") }     // by pod UID
 
-func (s *Store) image(uid string) string { return filepath.Join(s.volumes(), uid, "image") }
-func (s *Store) point(uid string) string { return filepath.Join(s.points(), uid) }
+func (s *Store) image(uid string) string     { return filepath.Join(s.volumes(), uid, "image") }
+func (s *Store) labelFile(uid string) string { return filepath.Join(s.volumes(), uid, "volume.json") }
+func (s *Store) point(uid string) string     { return filepath.Join(s.points(), uid) }
 
 // label identifies the volume of a directory, for when the API server does not answer.
 type label struct {
 	Namespace string `json:"namespace"`
 	Name      string `json:"name"`
+}
+
+func (l label) String() string { return l.Namespace + "/" + l.Name }
+
+func (s *Store) readLabel(uid string) (volume label, ok bool) {
+	data, err := os.ReadFile(s.labelFile(uid))
+	if err != nil {
+		return label{}, false
+	}
+
+	err = json.Unmarshal(data, &volume)
+
+	return volume, err == nil
 }
 
 // find returns the UID of a volume and its declared size. The size is 0 if it is unknown.
@@ -101,11 +118,9 @@ func (s *Store) find(ctx context.Context, namespace, name string) (uid string, s
 		return "", 0, readErr
 	}
 
-	for _, e := range entries {
-		var of label
-		b, err := os.ReadFile(filepath.Join(s.volumes(), e.Name(), "volume.json"))
-		if err == nil && json.Unmarshal(b, &of) == nil && of == (label{namespace, name}) {
-			return e.Name(), 0, nil
+	for _, entry := range entries {
+		if volume, ok := s.readLabel(entry.Name()); ok && volume == (label{namespace, name}) {
+			return entry.Name(), 0, nil
 		}
 	}
 
@@ -114,15 +129,16 @@ func (s *Store) find(ctx context.Context, namespace, name string) (uid string, s
 
 // lock locks a volume until the caller calls unlock.
 func (s *Store) lock(uid string) (unlock func()) {
-	mu, _ := s.locks.LoadOrStore(uid, new(sync.Mutex))
-	mu.(*sync.Mutex).Lock()
+	stored, _ := s.locks.LoadOrStore(uid, new(sync.Mutex))
+	mu := stored.(*sync.Mutex)
+	mu.Lock()
 
-	return mu.(*sync.Mutex).Unlock
+	return mu.Unlock
 }
 
-// mountVolume mounts a volume for the pod with the directory dir. A new volume is created
-// first.
-func (s *Store) mountVolume(ctx context.Context, dir, namespace, name string) (uid string, err error) {
+// mountVolume mounts a volume for the pod with the directory dir, and returns its mount point.
+// A new volume is created first.
+func (s *Store) mountVolume(ctx context.Context, dir, namespace, name string) (point string, err error) {
 	uid, size, err := s.find(ctx, namespace, name)
 	if err != nil {
 		return "", err
@@ -133,8 +149,9 @@ func (s *Store) mountVolume(ctx context.Context, dir, namespace, name string) (u
 	}
 
 	defer s.lock(uid)()
+
 	// The claim comes first, because the end of another pod unmounts volumes without claims.
-	if err := os.MkdirAll(filepath.Join(dir, claim+uid), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(dir, claimPrefix+uid), 0o700); err != nil {
 		return "", err
 	}
 
@@ -142,15 +159,15 @@ func (s *Store) mountVolume(ctx context.Context, dir, namespace, name string) (u
 		return "", fmt.Errorf("volume %s: %w", name, err)
 	}
 
-	return uid, nil
+	return s.point(uid), nil
 }
 
 // ensure mounts a volume. Before that it creates, repairs or grows the file system if
 // necessary.
-func (s *Store) ensure(uid string, of label, size int64) error {
+func (s *Store) ensure(uid string, volume label, size int64) error {
 	image := s.image(uid)
-
 	point := s.point(uid)
+
 	if mounts.IsPoint(point) {
 		return nil
 	}
@@ -158,7 +175,7 @@ func (s *Store) ensure(uid string, of label, size int64) error {
 	_, err := os.Stat(image)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		if err := s.createVolume(uid, of, size); err != nil {
+		if err := s.createVolume(uid, volume, size); err != nil {
 			return err
 		}
 	case err != nil:
@@ -170,34 +187,36 @@ func (s *Store) ensure(uid string, of label, size int64) error {
 
 		// The pod can run with less space than declared. Resize reports the problem.
 		if err := grow(image, point, size); err != nil {
-			s.log.Warn("volume not resized",
-				"volume", of.Namespace+"/"+of.Name, "uid", uid, "bytes", size, "error", err)
+			s.log.Warn("volume not resized", "volume", volume.String(), "uid", uid, "bytes", size, "error", err)
 		}
 	}
 
 	return mountImage(image, point)
 }
 
-func (s *Store) createVolume(uid string, of label, size int64) error {
-	dir := filepath.Dir(s.image(uid))
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+// createVolume creates the files of a volume durably. If a power loss took their names, the next pod
+// would get a new, empty volume.
+func (s *Store) createVolume(uid string, volume label, size int64) error {
+	data, err := json.Marshal(volume)
+	if err != nil {
 		return err
 	}
 
-	b, err := json.Marshal(of)
-	if err == nil {
-		err = os.WriteFile(filepath.Join(dir, "volume.json"), b, 0o600)
+	if err := atomicfile.Write(s.labelFile(uid), data); err != nil {
+		return err
 	}
 
-	if err == nil {
-		err = create(s.image(uid), size)
+	if err := atomicfile.SyncDir(s.volumes()); err != nil {
+		return err
 	}
 
-	if err == nil {
-		s.log.Info("volume created", "volume", of.Namespace+"/"+of.Name, "uid", uid, "bytes", size)
+	if err := create(s.image(uid), size, (*atomicfile.File).Commit); err != nil {
+		return err
 	}
 
-	return err
+	s.log.Info("volume created", "volume", volume.String(), "uid", uid, "bytes", size)
+
+	return nil
 }
 
 func checkUID(uid string) error {
@@ -217,6 +236,7 @@ func (s *Store) Resize(_ context.Context, v *api.Volume) (size int64, err error)
 	}
 
 	defer s.lock(v.Meta.UID)()
+
 	image := s.image(v.Meta.UID)
 	point := s.point(v.Meta.UID)
 	want := v.Effective.Size.Bytes()
@@ -258,17 +278,17 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 		return fmt.Errorf("volume %s: %w", uid, err)
 	}
 
-	for _, name := range []string{"image", "image.new", "volume.json"} {
-		if err := os.Remove(filepath.Join(s.volumes(), uid, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
+	for _, path := range []string{s.image(uid), s.labelFile(uid)} {
+		if err := atomicfile.RemoveLeftovers(path); err != nil {
+			return fmt.Errorf("volume %s: %w", uid, err)
+		}
+
+		if err := removeFile(path); err != nil {
+			return fmt.Errorf("volume %s: %w", uid, err)
 		}
 	}
 
-	if err := os.Remove(filepath.Join(s.volumes(), uid)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-
-	return nil
+	return removeFile(filepath.Join(s.volumes(), uid))
 }
 
 // Mount prepares all mounts of a pod and returns their directories on the node, by
@@ -279,74 +299,71 @@ func (s *Store) Mount(ctx context.Context, p *api.Pod) (map[string]string, error
 		return nil, err
 	}
 
-	at := map[string]string{}
-	dir := filepath.Join(s.pods(), p.Meta.UID)
+	points := map[string]string{}
+
 	var err error
+
 	p.Spec.EachMount(func(field, target string, m api.Mount) {
 		source := m.Source(target)
-		if _, done := at[source]; done || err != nil {
-			return
+		if _, done := points[source]; !done && err == nil {
+			points[source], err = s.mountOne(ctx, p, field, target, m)
 		}
-
-		if err = os.MkdirAll(dir, 0o711); err != nil {
-			return
-		}
-
-		sum := sha256.Sum256([]byte(source))
-
-		name := hex.EncodeToString(sum[:8])
-		point := filepath.Join(dir, name)
-		switch {
-		case m.Volume != "":
-			var uid string
-			if uid, err = s.mountVolume(ctx, dir, p.Meta.Namespace, m.Volume); err == nil {
-				point = s.point(uid)
-			}
-		case m.Host != "":
-			err = mountHost(field+".host", m.Host, point)
-		default:
-			err = s.mountScratch(p.Meta.UID, name, target, m, point)
-		}
-
-		at[source] = point
 	})
 
-	return at, err
+	return points, err
 }
 
-// claim is the name prefix of the directory that marks a volume as used by a pod. It is a
+// mountOne prepares one mount of a pod, and returns its directory on the node. The field is for errors.
+func (s *Store) mountOne(ctx context.Context, p *api.Pod, field, target string, m api.Mount) (string, error) {
+	dir := filepath.Join(s.pods(), p.Meta.UID)
+	if err := os.MkdirAll(dir, 0o711); err != nil {
+		return "", err
+	}
+
+	if m.Volume != "" {
+		return s.mountVolume(ctx, dir, p.Meta.Namespace, m.Volume)
+	}
+
+	sum := sha256.Sum256([]byte(m.Source(target)))
+	name := hex.EncodeToString(sum[:8])
+	point := filepath.Join(dir, name)
+
+	switch {
+	case mounts.IsPoint(point):
+		return point, nil
+	case m.Host != "":
+		return point, mountHost(field+".host", m.Host, point)
+	case api.Deref(m.Memory):
+		return point, mountMemory(m.Scratch.Bytes(), target, point)
+	}
+
+	image := filepath.Join(s.scratch(), p.Meta.UID, name)
+	if err := mountScratch(image, point, m.Scratch.Bytes()); err != nil {
+		return "", fmt.Errorf("scratch space at %s: %w", target, err)
+	}
+
+	return point, nil
+}
+
+// claimPrefix is the name prefix of the directory that marks a volume as used by a pod. It is a
 // directory because only empty directories are ever removed here, never files.
-const claim = "volume-"
+const claimPrefix = "volume-"
 
-func (s *Store) mountScratch(uid, name, target string, m api.Mount, point string) error {
-	if mounts.IsPoint(point) {
-		return nil
-	}
-
-	if api.Deref(m.Memory) {
-		return mountMemory(m.Scratch.Bytes(), target, point)
-	}
-
-	image := filepath.Join(s.scratch(), uid, name)
-
-	err := os.MkdirAll(filepath.Dir(image), 0o700)
+// mountScratch mounts scratch space on the disk. It replaces a file system that a power failure has damaged,
+// because scratch space has no data worth a manual repair.
+func mountScratch(image, point string, size int64) error {
+	_, err := os.Stat(image)
 	if err == nil {
-		// A file system that was damaged by a power failure is replaced. Scratch space has no
-		// data worth a manual repair.
-		if _, missing := os.Stat(image); missing != nil || repair(image) != nil {
-			err = create(image, m.Scratch.Bytes())
-		}
-	}
-
-	if err == nil {
-		err = mountImage(image, point)
+		err = repair(image)
 	}
 
 	if err != nil {
-		return fmt.Errorf("scratch space at %s: %w", target, err)
+		if err := create(image, size, (*atomicfile.File).CommitVolatile); err != nil {
+			return err
+		}
 	}
 
-	return nil
+	return mountImage(image, point)
 }
 
 // IsFull reports whether a directory has almost no space left: less than 1 MiB, or less
@@ -358,10 +375,14 @@ func (s *Store) IsFull(dir string) bool {
 		return false
 	}
 
-	const smallest, largest = 1 << 20, 64 << 20
-	block := uint64(st.Bsize)
+	const minFree, maxFree = 1 << 20, 64 << 20
 
-	return st.Bavail*block < max(smallest, min(st.Blocks*block/100, largest)) || st.Files > 0 && st.Ffree*100 < st.Files
+	blockSize := uint64(st.Bsize)
+	needed := max(minFree, min(st.Blocks*blockSize/100, maxFree))
+	lacksSpace := st.Bavail*blockSize < needed
+	lacksInodes := st.Files > 0 && st.Ffree*100 < st.Files
+
+	return lacksSpace || lacksInodes
 }
 
 // Unmount releases the mounts of a pod and deletes its scratch space. The pod's processes
@@ -379,19 +400,19 @@ func (s *Store) Unmount(_ context.Context, uid string) error {
 	}
 
 	var used []string
-	for _, e := range entries {
-		if of, ok := strings.CutPrefix(e.Name(), claim); ok {
-			used = append(used, of)
+	for _, entry := range entries {
+		if volume, ok := strings.CutPrefix(entry.Name(), claimPrefix); ok {
+			used = append(used, volume)
 		}
 
 		// A lazy unmount, because a process outside the pod that uses the mount must not keep
 		// the pod from being removed.
-		if err := unmount(filepath.Join(dir, e.Name()), unix.MNT_DETACH); err != nil {
+		if err := unmount(filepath.Join(dir, entry.Name()), unix.MNT_DETACH); err != nil {
 			return err
 		}
 	}
 
-	if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := removeFile(dir); err != nil {
 		return err
 	}
 
@@ -407,7 +428,7 @@ func (s *Store) Unmount(_ context.Context, uid string) error {
 func (s *Store) unmountUnused(uid string) {
 	defer s.lock(uid)()
 
-	if claims, _ := filepath.Glob(filepath.Join(s.pods(), "*", claim+uid)); len(claims) > 0 {
+	if claims, _ := filepath.Glob(filepath.Join(s.pods(), "*", claimPrefix+uid)); len(claims) > 0 {
 		return
 	}
 
@@ -425,8 +446,8 @@ func (s *Store) List(context.Context) ([]string, error) {
 			return nil, err
 		}
 
-		for _, e := range entries {
-			uids = append(uids, e.Name())
+		for _, entry := range entries {
+			uids = append(uids, entry.Name())
 		}
 	}
 

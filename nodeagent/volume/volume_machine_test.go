@@ -1,3 +1,5 @@
+//go:build linux
+
 package volume
 
 import (
@@ -12,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -30,16 +33,18 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
+func hasLoopDevices() error {
+	if _, err := os.Stat("/dev/loop-control"); err != nil {
+		return errors.New("needs a kernel with loop devices")
+	}
+
+	return nil
+}
+
 func newNode(t *testing.T) *node {
 	t.Helper()
 
-	if os.Getuid() != 0 {
-		t.Skip("loop devices and mounts need root: run as root, such as by sudo make test")
-	}
-
-	if _, err := os.Stat("/dev/loop-control"); err != nil {
-		t.Skip("this kernel has no loop devices")
-	}
+	testkit.Require(t, testkit.Root, hasLoopDevices)
 
 	n := &node{t: t, volumes: map[string]*api.Volume{}}
 	n.cfg = Config{
@@ -145,7 +150,7 @@ func TestVolumeOutlivesAll(t *testing.T) {
 
 		b, err := os.ReadFile(filepath.Join(n.mount(pod("b", data))["volume:data"], "file"))
 		if err != nil || string(b) != "kept" {
-			t.Errorf("%s: %q %v", what, b, err)
+			t.Errorf("%s: got %q (%v), want kept", what, b, err)
 		}
 	}
 	n.open()
@@ -167,7 +172,7 @@ func TestVolumeOutlivesAll(t *testing.T) {
 	must(t, n.Remove(t.Context(), "uid-data"))
 
 	if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "volumes", "uid-data")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("removed: %v", err)
+		t.Errorf("removed: got %v, want %v", err, os.ErrNotExist)
 	}
 
 	if _, err := n.Mount(t.Context(), pod("c", data)); err == nil {
@@ -178,6 +183,7 @@ func TestVolumeOutlivesAll(t *testing.T) {
 // fill writes until the file system is full.
 func fill(t *testing.T, dir string) (written int64) {
 	t.Helper()
+
 	f, err := os.Create(filepath.Join(dir, "fill"))
 	must(t, err)
 	defer f.Close()
@@ -214,7 +220,7 @@ func TestSizeIsEnforced(t *testing.T) {
 
 	at := n.mount(p)
 	if len(at) != 4 {
-		t.Errorf("mounted %v", at)
+		t.Errorf("mounted %v, want 4 sources", at)
 	}
 
 	for source, most := range map[string]int64{
@@ -223,7 +229,7 @@ func TestSizeIsEnforced(t *testing.T) {
 		"scratch:/memory": 8 << 20,
 	} {
 		if got := fill(t, at[source]); got > most || got < most/4 {
-			t.Errorf("%s takes %d KiB", source, got>>10)
+			t.Errorf("%s takes %d KiB, want up to %d", source, got>>10, most>>10)
 		}
 	}
 
@@ -233,10 +239,10 @@ func TestSizeIsEnforced(t *testing.T) {
 	switch {
 	case canResizeOnline():
 		if err != nil || size != 48<<20 {
-			t.Errorf("while it is used: %d %v", size, err)
+			t.Errorf("while it is used: got %d bytes (%v), want 48 MiB, or 16 MiB and an error", size, err)
 		}
 	case err == nil || !strings.Contains(err.Error(), "once no pod uses it") || size != 16<<20:
-		t.Errorf("while it is used: %d %v", size, err)
+		t.Errorf("while it is used: got %d bytes (%v), want 48 MiB, or 16 MiB and an error", size, err)
 	}
 
 	must(t, n.Unmount(t.Context(), "a"))
@@ -250,12 +256,12 @@ func TestSizeIsEnforced(t *testing.T) {
 	}
 
 	if size, err := n.Resize(t.Context(), v); err != nil || size != 48<<20 {
-		t.Errorf("grown: %d %v", size, err)
+		t.Errorf("got %d bytes (%v), want 48 MiB", size, err)
 	}
 
 	at = n.mount(p)
 	if got := fill(t, at["volume:data"]); got < 32<<20 {
-		t.Errorf("the grown volume takes %d MiB", got>>20)
+		t.Errorf("the grown volume takes %d MiB, want at least 32", got>>20)
 	}
 }
 
@@ -270,7 +276,7 @@ func TestScratchInMemory(t *testing.T) {
 		var dir unix.Stat_t
 		err := errors.Join(unix.Statfs(at, &fs), unix.Stat(at, &dir))
 		if err != nil || fs.Type != unix.TMPFS_MAGIC || dir.Mode&0o7777 != 0o777 {
-			t.Errorf("file system %x, mode %o: %v", fs.Type, dir.Mode, err)
+			t.Errorf("got file system %x with mode %o (%v), want tmpfs with 777", fs.Type, dir.Mode, err)
 		}
 
 		if files, _ := filepath.Glob(filepath.Join(n.cfg.DataDir, "scratch", "*")); len(files) > 0 {
@@ -292,37 +298,70 @@ func TestOwnerSurvivesGrowth(t *testing.T) {
 		mode uint32
 		file string
 	}{"database": {102, 0o700, ""}, "web server": {0, 0o755, "index.html"}} {
-		n := newNode(t)
-		v := n.volume("data", "16Mi")
-		data := map[string]api.Mount{"/data": {Volume: "data"}}
-		at := n.mount(pod("a", data))["volume:data"]
-		must(t, errors.Join(os.Chown(at, dir.uid, dir.uid), unix.Chmod(at, dir.mode)))
+		t.Run(name, func(t *testing.T) {
+			n := newNode(t)
+			v := n.volume("data", "16Mi")
+			data := map[string]api.Mount{"/data": {Volume: "data"}}
+			at := n.mount(pod("a", data))["volume:data"]
+			must(t, errors.Join(os.Chown(at, dir.uid, dir.uid), unix.Chmod(at, dir.mode)))
 
-		if dir.file != "" {
-			must(t, os.WriteFile(filepath.Join(at, dir.file), nil, 0o600))
-		}
+			if dir.file != "" {
+				must(t, os.WriteFile(filepath.Join(at, dir.file), nil, 0o600))
+			}
 
-		must(t, n.Unmount(t.Context(), "a"))
+			must(t, n.Unmount(t.Context(), "a"))
 
-		v.Effective.Size = "32Mi"
-		if size, err := n.Resize(t.Context(), v); err != nil || size != 32<<20 {
-			t.Fatalf("%s: grown to %d: %v", name, size, err)
-		}
+			v.Effective.Size = "32Mi"
+			if size, err := n.Resize(t.Context(), v); err != nil || size != 32<<20 {
+				t.Fatalf("grown to %d: %v", size, err)
+			}
 
-		n.mount(pod("a", data))
-		var st unix.Stat_t
-		must(t, unix.Stat(at, &st))
+			n.mount(pod("a", data))
+			var st unix.Stat_t
+			must(t, unix.Stat(at, &st))
 
-		if st.Uid != uint32(dir.uid) || st.Mode&0o7777 != dir.mode {
-			t.Errorf("%s: user %d and mode %o after the volume has grown, want %d and %o",
-				name, st.Uid, st.Mode&0o7777, dir.uid, dir.mode)
-		}
+			if st.Uid != uint32(dir.uid) || st.Mode&0o7777 != dir.mode {
+				t.Errorf("%s: user %d and mode %o after the volume has grown, want %d and %o",
+					name, st.Uid, st.Mode&0o7777, dir.uid, dir.mode)
+			}
 
-		if _, err := os.Stat(filepath.Join(at, "lost+found")); err == nil {
-			t.Errorf("%s: the volume has a directory lost+found", name)
-		}
+			if _, err := os.Stat(filepath.Join(at, "lost+found")); err == nil {
+				t.Errorf("the volume has a directory lost+found")
+			}
 
-		must(t, n.Unmount(t.Context(), "a"))
+			must(t, n.Unmount(t.Context(), "a"))
+		})
+	}
+}
+
+// An agent that is killed while it creates a volume leaves a file with allocated blocks. The next attempt
+// removes it, and so does the removal of the volume.
+func TestInterruptedCreationLeavesNothing(t *testing.T) {
+	n := newNode(t)
+	n.volume("data", "16Mi")
+
+	interrupt := func() (leftover string) {
+		file, err := atomicfile.Create(n.image("uid-data"))
+		must(t, err)
+		must(t, file.Close())
+
+		return file.Name()
+	}
+
+	leftover := interrupt()
+	n.mount(pod("a", map[string]api.Mount{"/data": {Volume: "data"}}))
+
+	if _, err := os.Stat(leftover); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("after the next attempt: got %v, want %v", err, os.ErrNotExist)
+	}
+
+	must(t, n.Unmount(t.Context(), "a"))
+
+	leftover = interrupt()
+	must(t, n.Remove(t.Context(), "uid-data"))
+
+	if _, err := os.Stat(filepath.Dir(leftover)); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("after the removal: got %v, want %v", err, os.ErrNotExist)
 	}
 }
 
@@ -336,7 +375,7 @@ func TestDiskFull(t *testing.T) {
 
 	for _, m := range []api.Mount{{Volume: "data"}, {Scratch: more}} {
 		if _, err := n.Mount(t.Context(), pod("a", map[string]api.Mount{"/data": m})); !errors.Is(err, unix.ENOSPC) {
-			t.Errorf("%+v: %v", m, err)
+			t.Errorf("%+v: got %v, want %v", m, err, unix.ENOSPC)
 		}
 	}
 
@@ -371,11 +410,11 @@ func TestHostPath(t *testing.T) {
 		"/allowed/none": "does not exist", "/allowed/logs/file": "not a directory",
 	} {
 		if _, err := host(dir + path); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", path, err)
+			t.Errorf("%s: got %v, want %q", path, err, want)
 		}
 	}
 
-	// A pod's end takes away the view, and nothing that is seen.
+	// Unmounting keeps the files of the node.
 	must(t, n.Unmount(t.Context(), "a"))
 
 	if _, err := os.Stat(filepath.Join(dir, "allowed", "logs", "file")); err != nil {

@@ -41,7 +41,7 @@ var ErrIsolated = errors.New("it belongs to the node agent")
 func Isolate(dir string) error {
 	dir, err := filepath.EvalSymlinks(dir)
 	if err != nil {
-		return err
+		return fmt.Errorf("isolate mounts: %w", err)
 	}
 
 	if err := isolate(dir); err != nil {
@@ -57,14 +57,15 @@ func isolate(dir string) error {
 		return err
 	}
 
-	at := func(m *mountinfo.Info) bool { return m.Mountpoint == dir }
-	lower := slices.IndexFunc(all, func(m *mountinfo.Info) bool { return at(m) && isUnbindable(m) })
-	if lower >= 0 &&
-		slices.ContainsFunc(all, func(m *mountinfo.Info) bool { return at(m) && m.Parent == all[lower].ID }) {
+	isAtDir := func(m *mountinfo.Info) bool { return m.Mountpoint == dir }
+	lower := slices.IndexFunc(all, func(m *mountinfo.Info) bool { return isAtDir(m) && isUnbindable(m) })
+	isUpper := func(m *mountinfo.Info) bool { return isAtDir(m) && m.Parent == all[lower].ID }
+
+	if lower >= 0 && slices.ContainsFunc(all, isUpper) {
 		return propagate(dir, unix.MS_SHARED)
 	}
 
-	if slices.ContainsFunc(all, func(m *mountinfo.Info) bool { return !at(m) }) {
+	if slices.ContainsFunc(all, func(m *mountinfo.Info) bool { return !isAtDir(m) }) {
 		return ErrInUse
 	}
 
@@ -110,13 +111,13 @@ func isUnbindable(m *mountinfo.Info) bool {
 func Copy(fd int, point string) error {
 	depth, err := isolationDepth(fd)
 	if err != nil {
-		return err
+		return fmt.Errorf("find its mount: %w", err)
 	}
 
 	flags := uint(unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC | unix.AT_EMPTY_PATH | unix.AT_RECURSIVE)
 	switch depth {
-	case 0:
-	case 1:
+	case 0: // not isolated
+	case 1: // the isolated directory itself
 		flags &^= unix.AT_RECURSIVE
 	default:
 		return ErrIsolated
@@ -127,6 +128,7 @@ func Copy(fd int, point string) error {
 		return fmt.Errorf("copy its mounts: %w", err)
 	}
 	defer unix.Close(tree)
+
 	// Do this before the copy is attached: until it is a slave, it could change the
 	// original.
 	attr := &unix.MountAttr{Propagation: unix.MS_SLAVE}
@@ -181,97 +183,47 @@ func IsPoint(path string) bool {
 // Below returns the mounts at and below the directories, newest first. For a directory with
 // a trailing slash, it returns only those below.
 func Below(dirs ...string) ([]*mountinfo.Info, error) {
-	below, _, err := split(dirs)
-	return below, err
-}
-
-// split returns the mounts that Below returns, and all others.
-func split(dirs []string) (below, others []*mountinfo.Info, err error) {
 	all, err := mountinfo.GetMounts(nil)
 	if err != nil {
-		return nil, nil, err
+		return nil, fmt.Errorf("list mounts: %w", err)
 	}
 
-	for _, m := range slices.Backward(all) {
-		inside := func(dir string) bool {
-			return m.Mountpoint == dir || strings.HasPrefix(m.Mountpoint, strings.TrimSuffix(dir, "/")+"/")
+	var below []*mountinfo.Info
+	for _, mount := range slices.Backward(all) {
+		containsMount := func(dir string) bool {
+			return mount.Mountpoint == dir || strings.HasPrefix(mount.Mountpoint, strings.TrimSuffix(dir, "/")+"/")
 		}
-		if slices.ContainsFunc(dirs, inside) {
-			below = append(below, m)
-		} else {
-			others = append(others, m)
+		if slices.ContainsFunc(dirs, containsMount) {
+			below = append(below, mount)
 		}
 	}
 
-	return below, others, nil
+	return below, nil
 }
 
 // Unmount removes every mount that Below returns, and returns how many there were.
-// Nothing outside of the directories changes, even if an earlier version has made
-// copies that are not slaves.
-func Unmount(dirs ...string) (n int, err error) {
+func Unmount(dirs ...string) (unmounted int, err error) {
 	const passes = 10 // a mount that covers another one hides it from the first pass
+
+	var lastErr error
+
 	for pass := 0; ; pass++ {
-		below, others, listErr := split(dirs)
-		switch {
-		case listErr != nil:
-			return n, listErr
-		case len(below) == 0:
-			return n, nil
-		case pass == passes:
-			return n, errors.Join(fmt.Errorf("%s is still mounted", below[0].Mountpoint), err)
+		below, err := Below(dirs...)
+		if err != nil || len(below) == 0 {
+			return unmounted, err
 		}
 
-		if err := releaseCopies(below, others); err != nil {
-			return n, err
+		if pass == passes {
+			return unmounted, errors.Join(fmt.Errorf("%s is still mounted", below[0].Mountpoint), lastErr)
 		}
 
-		for _, m := range below {
-			if e := unix.Unmount(m.Mountpoint, unix.MNT_DETACH); e == nil {
-				n++
-			} else {
-				err = fmt.Errorf("unmount %s: %w", m.Mountpoint, e)
+		for _, mount := range below {
+			if err := unix.Unmount(mount.Mountpoint, unix.MNT_DETACH); err != nil {
+				lastErr = fmt.Errorf("unmount %s: %w", mount.Mountpoint, err)
+				continue
 			}
+
+			unmounted++
 		}
 	}
-}
-
-// releaseCopies turns mounts that are copies of others into slaves.
-func releaseCopies(mounts, others []*mountinfo.Info) error {
-	groups := map[string]bool{}
-	for _, m := range others {
-		groups[peerGroup(m)] = true
-	}
-
-	for _, m := range mounts {
-		if g := peerGroup(m); g != "" && groups[g] {
-			if err := Release(m.Mountpoint); err != nil {
-				return err
-			}
-		}
-	}
-
-	return nil
-}
-
-// peerGroup returns the group of mounts that see each other's changes, or "".
-func peerGroup(m *mountinfo.Info) string {
-	for f := range strings.FieldsSeq(m.Optional) {
-		if strings.HasPrefix(f, "shared:") {
-			return f
-		}
-	}
-
-	return ""
-}
-
-// Release turns the mount at point and all mounts below it into slaves of their originals,
-// so that unmounting them changes nothing else.
-func Release(point string) error {
-	err := propagate(point, unix.MS_SLAVE|unix.MS_REC)
-	if err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) { // not mounted
-		return fmt.Errorf("make %s a slave: %w", point, err)
-	}
-
-	return nil
 }

@@ -33,6 +33,7 @@ func must(t *testing.T, err error) {
 // tmpfs mounts a file system at dir/… that contains a file called name.
 func tmpfs(t *testing.T, name string, dir ...string) string {
 	t.Helper()
+
 	point := filepath.Join(dir...)
 	must(t, os.MkdirAll(point, 0o755))
 	must(t, unix.Mount("test", point, "tmpfs", 0, ""))
@@ -46,12 +47,14 @@ func tmpfs(t *testing.T, name string, dir ...string) string {
 func machine(t *testing.T, propagation uintptr) (root string) {
 	t.Helper()
 
-	if os.Geteuid() != 0 {
-		t.Skip("this test needs root to mount file systems")
-	}
+	testkit.Require(t, testkit.Root)
 
 	root = tmpfs(t, "file", t.TempDir())
-	t.Cleanup(func() { _, err := Unmount(root); must(t, err) })
+	t.Cleanup(func() {
+		_, err := Unmount(root)
+		must(t, err)
+	})
+
 	must(t, propagate(root, propagation))
 	tmpfs(t, "file", root, "sys", "cgroup")
 
@@ -60,6 +63,7 @@ func machine(t *testing.T, propagation uintptr) (root string) {
 
 func copyOf(t *testing.T, dir, point string) error {
 	t.Helper()
+
 	must(t, os.MkdirAll(point, 0o755))
 	d, err := os.Open(dir)
 	must(t, err)
@@ -70,6 +74,7 @@ func copyOf(t *testing.T, dir, point string) error {
 
 func points(t *testing.T, dir string) (out []string) {
 	t.Helper()
+
 	all, err := Below(dir)
 	must(t, err)
 
@@ -144,13 +149,15 @@ func TestCopyOfIsolatedDirectory(t *testing.T) {
 	equal(t, "the copy", points(t, copied), "")
 
 	if err := copyOf(t, volume, filepath.Join(root, "copy2")); !errors.Is(err, ErrIsolated) {
-		t.Errorf("copy of a volume: %v", err)
+		t.Errorf("copy of a volume: got %v, want %v", err, ErrIsolated)
 	}
 }
 
 // TestUnmountInOtherNamespaces checks that another mount namespace, such as that of a
 // service with PrivateTmp=yes, does not keep a volume in use.
 func TestUnmountInOtherNamespaces(t *testing.T) {
+	testkit.Require(t, testkit.Program("unshare"))
+
 	root := machine(t, unix.MS_SHARED)
 	run := filepath.Join(root, "run")
 	must(t, os.Mkdir(run, 0o755))
@@ -162,7 +169,12 @@ func TestUnmountInOtherNamespaces(t *testing.T) {
 	out, err := service.StdoutPipe()
 	must(t, err)
 	must(t, service.Start())
-	defer func() { in.Close(); must(t, service.Wait()) }()
+
+	defer func() {
+		in.Close()
+		must(t, service.Wait())
+	}()
+
 	_, err = out.Read(make([]byte, 1))
 	must(t, err)
 
@@ -183,21 +195,19 @@ func TestUnmountInOtherNamespaces(t *testing.T) {
 	}
 }
 
-// TestUnmountOfOldCopies checks copies that an earlier version has created. They are not
-// slaves, and unmounting them must not change anything else either.
-func TestUnmountOfOldCopies(t *testing.T) {
+// TestDirectoryInUse checks that Isolate does not hide mounts, and that Unmount removes only those.
+func TestDirectoryInUse(t *testing.T) {
 	root := machine(t, unix.MS_SHARED)
-	old := filepath.Join(root, "run", "pods", "a")
-	must(t, os.MkdirAll(old, 0o755))
-	must(t, unix.Mount(filepath.Join(root, "sys"), old, "", unix.MS_BIND|unix.MS_REC, ""))
+	pod := tmpfs(t, "file", root, "run", "pods", "a")
+	tmpfs(t, "file", pod, "nested")
 
 	if err := Isolate(filepath.Join(root, "run")); !errors.Is(err, ErrInUse) {
-		t.Errorf("Isolate of a directory in use returned %v", err)
+		t.Errorf("Isolate of a directory in use: got %v, want %v", err, ErrInUse)
 	}
 
 	n, err := Unmount(filepath.Join(root, "run"))
 	if err != nil || n != 2 {
-		t.Errorf("unmounted %d: %v", n, err)
+		t.Errorf("unmounted %d (%v), want 2", n, err)
 	}
 
 	equal(t, "the machine", points(t, root), "", "/sys/cgroup")

@@ -32,32 +32,34 @@ func TestAppArmorProfile(t *testing.T) {
 		"no AppArmor":       {disabled: true},
 		"no parser program": {broken: true},
 	} {
-		r := &Runtime{appArmor: &appArmor{
-			enabled: !c.disabled,
-			load: func(string) error {
-				if c.broken {
-					return errors.New("exec: apparmor_parser: not found")
-				}
+		t.Run(name, func(t *testing.T) {
+			r := &Runtime{appArmor: &appArmor{
+				enabled: !c.disabled,
+				load: func(string) error {
+					if c.broken {
+						return errors.New("exec: apparmor_parser: not found")
+					}
 
-				return nil
-			},
-		}}
-		spec := &specs.Spec{
-			Process: &specs.Process{Capabilities: &specs.LinuxCapabilities{}},
-			Linux:   &specs.Linux{Resources: &specs.LinuxResources{}},
-			Root:    &specs.Root{},
-		}
-		if err := oci.ApplyOpts(t.Context(), nil, nil, spec, securityOpts(c.security, r.appArmor)...); err != nil {
-			t.Errorf("%s: %v", name, err)
-		}
+					return nil
+				},
+			}}
+			spec := &specs.Spec{
+				Process: &specs.Process{Capabilities: &specs.LinuxCapabilities{}},
+				Linux:   &specs.Linux{Resources: &specs.LinuxResources{}},
+				Root:    &specs.Root{},
+			}
+			if err := oci.ApplyOpts(t.Context(), nil, nil, spec, securityOpts(c.security, r.appArmor)...); err != nil {
+				t.Error(err)
+			}
 
-		if err := r.AppArmorProblem(); (err != nil) != c.broken {
-			t.Errorf("%s: problem %v", name, err)
-		}
+			if err := r.AppArmorProblem(); (err != nil) != c.broken {
+				t.Errorf("problem = %v, want one: %t", err, c.broken)
+			}
 
-		if got := spec.Process.ApparmorProfile; got != c.want {
-			t.Errorf("%s: profile %q, want %q", name, got, c.want)
-		}
+			if got := spec.Process.ApparmorProfile; got != c.want {
+				t.Errorf("profile %q, want %q", got, c.want)
+			}
+		})
 	}
 }
 
@@ -78,7 +80,7 @@ func TestIsAppArmorEnabled(t *testing.T) {
 		}
 
 		if got := isAppArmorEnabled(sys); got != want {
-			t.Errorf("parameter %q: %v", text, got)
+			t.Errorf("parameter %q: got %t, want %t", text, got, want)
 		}
 	}
 

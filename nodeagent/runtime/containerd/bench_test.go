@@ -28,41 +28,27 @@ import (
 func BenchmarkPodStart(b *testing.B) {
 	for _, burst := range []int{1, 50} {
 		b.Run(fmt.Sprintf("at-once=%d", burst), func(b *testing.B) {
-			m := open(b)
+			m := acquireMachine(b)
 			logs := b.TempDir()
 
 			bare := bareClient(b, m)
+			startOurs := func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error) {
+				return startWithRuntime(b.Context(), m, id, filepath.Join(logs, id), sandbox)
+			}
+			startFloor := func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error) {
+				return startBare(b.Context(), m, bare, id, filepath.Join(logs, id), sandbox)
+			}
+
 			n := 0
 			var ours, floor, last, lastFloor []time.Duration // of all pods; of each burst
 			for b.Loop() {
 				n++
-				took := together(b, m, burst, fmt.Sprintf("ours-%d-%d", burst, n), func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error) {
-					c := runtime.Container{
-						ID:          id,
-						Pod:         id,
-						Image:       toolboxImage,
-						Args:        []string{"forever"},
-						Sandbox:     sandbox,
-						CPU:         500,
-						CPULimit:    500,
-						MemoryLimit: 64 << 20,
-						PIDLimit:    100,
-						LogPath:     filepath.Join(logs, id),
-					}
-					if err := m.runtime.Create(b.Context(), c); err != nil {
-						return nil, err
-					}
 
-					_, err := m.runtime.Start(b.Context(), id)
-
-					return func(ctx context.Context) error { return m.runtime.Remove(ctx, id) }, err
-				})
+				took := together(b, m, burst, fmt.Sprintf("ours-%d-%d", burst, n), startOurs)
 				ours = append(ours, took...)
 				last = append(last, slices.Max(took))
 				b.StopTimer()
-				took = together(b, m, burst, fmt.Sprintf("bare-%d-%d", burst, n), func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error) {
-					return startBare(b.Context(), m, bare, id, filepath.Join(logs, id), sandbox)
-				})
+				took = together(b, m, burst, fmt.Sprintf("bare-%d-%d", burst, n), startFloor)
 				floor = append(floor, took...)
 				lastFloor = append(lastFloor, slices.Max(took))
 				b.StartTimer()
@@ -96,6 +82,7 @@ func together(
 	start func(id string, sandbox runtime.Sandbox) (func(context.Context) error, error),
 ) []time.Duration {
 	b.Helper()
+
 	b.StopTimer()
 	took := make([]time.Duration, n)
 
@@ -138,6 +125,34 @@ func together(
 func quantile(all []time.Duration, q float64) time.Duration {
 	slices.Sort(all)
 	return all[min(len(all)-1, int(q*float64(len(all))))]
+}
+
+// startWithRuntime starts a container like the agent does. It returns a function that ends it.
+func startWithRuntime(
+	ctx context.Context,
+	m *machine,
+	id, log string,
+	sandbox runtime.Sandbox,
+) (func(context.Context) error, error) {
+	c := runtime.Container{
+		ID:          id,
+		Pod:         id,
+		Image:       toolboxImage,
+		Args:        []string{"forever"},
+		Sandbox:     sandbox,
+		CPU:         500,
+		CPULimit:    500,
+		MemoryLimit: 64 << 20,
+		PIDLimit:    100,
+		LogPath:     log,
+	}
+	if err := m.runtime.Create(ctx, c); err != nil {
+		return nil, err
+	}
+
+	_, err := m.runtime.Start(ctx, id)
+
+	return func(ctx context.Context) error { return m.runtime.Remove(ctx, id) }, err
 }
 
 // startBare starts a container with containerd's client only. It returns a function that

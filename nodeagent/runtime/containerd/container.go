@@ -9,7 +9,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -19,7 +19,6 @@ import (
 	"github.com/containerd/containerd/v2/pkg/cio"
 	"github.com/containerd/containerd/v2/pkg/oci"
 	"github.com/containerd/errdefs"
-	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
@@ -41,8 +40,10 @@ func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
 		return fmt.Errorf("create container %s: %w", c.ID, err)
 	}
 
-	// remains of a call that a crash interrupted
-	if err := r.removeState(ctx, c.Pod, c.ID, c.PodMemoryLimit > 0); err != nil {
+	// A crash may have interrupted an earlier call.
+	r.removeCgroups(c.Pod, c.ID, c.PodMemoryLimit)
+
+	if err := r.removeState(ctx, c.ID); err != nil {
 		return fmt.Errorf("create container %s: %w", c.ID, err)
 	}
 
@@ -72,9 +73,15 @@ func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
 // isUnknownUser reports whether the image lacks the container's user, or the files that
 // list users.
 func isUnknownUser(err error) bool {
-	return errors.Is(err, oci.ErrNoUsersFound) || errors.Is(err, oci.ErrNoGroupsFound) ||
-		errors.Is(err, os.ErrNotExist) &&
-			(strings.Contains(err.Error(), "etc/passwd") || strings.Contains(err.Error(), "etc/group"))
+	if errors.Is(err, os.ErrNotExist) && containsAny(err.Error(), "etc/passwd", "etc/group") {
+		return true
+	}
+
+	return errors.Is(err, oci.ErrNoUsersFound) || errors.Is(err, oci.ErrNoGroupsFound)
+}
+
+func containsAny(text string, parts ...string) bool {
+	return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(text, part) })
 }
 
 func (r *Runtime) newContainer(ctx context.Context, c runtime.Container, image client.Image) error {
@@ -83,7 +90,9 @@ func (r *Runtime) newContainer(ctx context.Context, c runtime.Container, image c
 		labels = map[string]string{}
 	}
 
-	labels[podLabel], labels[digestLabel] = c.Pod, image.Target().Digest.String()
+	labels[podLabel] = c.Pod
+	labels[digestLabel] = image.Target().Digest.String()
+
 	if c.PodMemoryLimit > 0 {
 		labels[podMemoryLabel] = strconv.FormatInt(c.PodMemoryLimit, 10)
 	}
@@ -142,18 +151,7 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 		return err
 	}
 
-	t, err := c.NewTask(ctx, cio.NullIO)
-	if errdefs.IsAlreadyExists(err) {
-		// An earlier call was interrupted between creating and starting the task.
-		if t, err = task(ctx, c); err == nil && t != nil {
-			err = deleteTask(ctx, t)
-		}
-
-		if err == nil {
-			t, err = c.NewTask(ctx, cio.NullIO)
-		}
-	}
-
+	t, err := createTask(ctx, c)
 	if err != nil {
 		if spec, specErr := c.Spec(ctx); specErr == nil && spec.Process != nil {
 			err = ulimitError(err, spec.Process.Rlimits)
@@ -168,7 +166,8 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 	}
 
 	if err := t.Start(ctx); err != nil {
-		if stats.At(cgroup.Root, filepath.Join(r.config.Cgroup, pod, c.ID())).CountOOMKills() > 0 {
+		group := stats.At(cgroup.Root, filepath.Join(r.config.Cgroup, pod, c.ID()))
+		if group.CountOOMKills() > 0 {
 			err = fmt.Errorf("%s: %w", initOOMKilled, err)
 		}
 
@@ -176,6 +175,20 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 	}
 
 	return nil
+}
+
+// createTask creates the task of a container. It replaces one that an interrupted call has created but not started.
+func createTask(ctx context.Context, c client.Container) (client.Task, error) {
+	t, err := c.NewTask(ctx, cio.NullIO)
+	if !errdefs.IsAlreadyExists(err) {
+		return t, err
+	}
+
+	if err := deleteTaskOf(ctx, c); err != nil {
+		return nil, err
+	}
+
+	return c.NewTask(ctx, cio.NullIO)
 }
 
 // limitPodMemory sets the memory limit of the cgroup of a container's pod, and returns the pod. The
@@ -205,111 +218,19 @@ func deleteTask(ctx context.Context, t client.Task) error {
 	return nil
 }
 
-func podOf(ctx context.Context, c client.Container) (string, error) {
-	info, err := c.Info(ctx, client.WithoutRefreshedMetadata)
-	return info.Labels[podLabel], err
-}
-
-// initOOMKilled is in the message of runc if memory ran out before the program started.
-const initOOMKilled = "container init was OOM-killed"
-
-// permanentErrors are the beginnings of messages of runc for errors that a retry cannot
-// fix. The rest of the message is for users.
-var permanentErrors = []string{
-	`exec: "`,
-	"exec format error",
-	"chdir to cwd",
-	"unable to find user",
-	"unable to find group",
-	"environment variable value can't contain null",
-}
-
-var (
-	// mountError has the path in the container, and the last part of the error.
-	mountError  = regexp.MustCompile(`error mounting ".*?" to rootfs at "([^"]+)": .*?([^:]+)(?:: unknown)?$`)
-	rlimitError = regexp.MustCompile(`error setting rlimit type (\d+): ([^:]+)`)
-	// ulimitNames are the names of ulimits by their number in Linux.
-	ulimitNames = []string{
-		"cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as", "locks", "sigpending",
-		"msgqueue", "nice", "rtprio", "rttime",
-	}
-)
-
-// ulimitError returns which of a container's ulimits prevents its start, and otherwise err. The limits
-// also apply to runc, which needs some files and memory before it starts the program.
-func ulimitError(err error, limits []specs.POSIXRlimit) error {
-	for _, l := range limits {
-		for _, tooLow := range []struct {
-			limit, field, symptom string
-			below                 uint64
-		}{
-			{"RLIMIT_NOFILE", "ulimits.nofile", "too many open files", 64},
-			{"RLIMIT_DATA", "ulimits.data", "cannot allocate memory", 1 << 30},
-		} {
-			if l.Type == tooLow.limit && l.Soft < tooLow.below &&
-				strings.HasSuffix(strings.TrimSuffix(err.Error(), ": unknown"), tooLow.symptom) {
-				return &runtime.SettingError{
-					Field:   tooLow.field,
-					Message: fmt.Sprintf("the container cannot start with a limit of %d: %s", l.Soft, tooLow.symptom),
-					Advice:  "increase or remove the limit",
-				}
-			}
-		}
-	}
-
-	return err
-}
-
-// startError returns ErrCannotStart with the part of the message for users if a retry
-// cannot help, and otherwise err.
-func startError(err error) error {
-	if _, ok := errors.AsType[*runtime.SettingError](err); ok {
+// deleteTaskOf kills and deletes the task of a container, if it has one.
+func deleteTaskOf(ctx context.Context, c client.Container) error {
+	t, err := loadTask(ctx, c)
+	if err != nil || t == nil {
 		return err
 	}
 
-	if m := rlimitError.FindStringSubmatch(err.Error()); m != nil {
-		if n, err := strconv.Atoi(m[1]); err == nil && n < len(ulimitNames) {
-			return &runtime.SettingError{
-				Field:   "ulimits." + ulimitNames[n],
-				Message: "the kernel of the node refuses the limit: " + m[2],
-				Advice:  "change or remove the setting",
-			}
-		}
-	}
+	return deleteTask(ctx, t)
+}
 
-	if m := mountError.FindStringSubmatch(err.Error()); m != nil {
-		switch strings.TrimSpace(m[2]) {
-		case "not a directory":
-			return &runtime.SettingError{
-				Field:   m[1],
-				Message: "a file or directory with this path is in the way, or a directory above it is a file",
-				Advice:  "choose another path for the file or mount",
-			}
-		case "read-only file system":
-			return &runtime.SettingError{
-				Field:   m[1],
-				Message: "does not exist in the read-only mount above it, and cannot be created there",
-				Advice:  "create it in the volume, or choose a path outside the mount",
-			}
-		}
-	}
-
-	if strings.Contains(err.Error(), initOOMKilled) {
-		return &runtime.SettingError{
-			Field:   "memory",
-			Message: "the container cannot start within its limit",
-			Advice:  "increase memory or limits.memory; files in mounts with memory = true count, too, until the pod is replaced",
-		}
-	}
-
-	for _, begin := range permanentErrors {
-		if i := strings.Index(err.Error(), begin); i >= 0 {
-			reason := strings.TrimSuffix(strings.TrimSpace(err.Error()[i:]), ": unknown")
-			return fmt.Errorf("%w: %s", runtime.ErrCannotStart, reason)
-		}
-	}
-
-	return err
+func podOf(ctx context.Context, c client.Container) (string, error) {
+	info, err := c.Info(ctx, client.WithoutRefreshedMetadata)
+	return info.Labels[podLabel], err
 }
 
 // Signal sends a signal to the first process. SIGKILL ends all processes, because they
@@ -325,7 +246,7 @@ func (r *Runtime) Signal(ctx context.Context, id, name string) error {
 		return fmt.Errorf("signal %w", err)
 	}
 
-	t, err := task(ctx, c)
+	t, err := loadTask(ctx, c)
 	if err != nil || t == nil {
 		return err
 	}
@@ -339,18 +260,21 @@ func (r *Runtime) Signal(ctx context.Context, id, name string) error {
 
 // signalNumber parses names and numbers such as SIGTERM, TERM, 15 and SIGRTMIN+3.
 func signalNumber(name string) (syscall.Signal, error) {
-	if n, err := strconv.Atoi(name); err == nil && n > 0 && n < 65 {
+	const firstRealTime, last = 34, 64
+
+	if n, err := strconv.Atoi(name); err == nil && n > 0 && n <= last {
 		return syscall.Signal(n), nil
 	}
 
 	full := "SIG" + strings.TrimPrefix(strings.ToUpper(name), "SIG")
-	if n, ok := strings.CutPrefix(full, "SIGRTMIN"); ok {
-		if n == "" {
-			return 34, nil
+	if suffix, ok := strings.CutPrefix(full, "SIGRTMIN"); ok {
+		if suffix == "" {
+			return firstRealTime, nil
 		}
 
-		if d, err := strconv.Atoi(strings.TrimPrefix(n, "+")); err == nil && d >= 0 && d <= 30 {
-			return syscall.Signal(34 + d), nil
+		offset, err := strconv.Atoi(strings.TrimPrefix(suffix, "+"))
+		if err == nil && offset >= 0 && offset <= last-firstRealTime {
+			return syscall.Signal(firstRealTime + offset), nil
 		}
 	}
 
@@ -365,7 +289,7 @@ func signalNumber(name string) (syscall.Signal, error) {
 func (r *Runtime) Remove(ctx context.Context, id string) error {
 	c, err := r.load(ctx, id)
 	if errors.Is(err, runtime.ErrNotFound) {
-		return r.removeState(ctx, "", id, false)
+		return r.removeState(ctx, id)
 	}
 
 	if err != nil {
@@ -380,12 +304,7 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 	pod := info.Labels[podLabel]
 	defer r.pods.lock(pod)()
 
-	t, err := task(ctx, c)
-	if err == nil && t != nil {
-		err = deleteTask(ctx, t)
-	}
-
-	if err != nil {
+	if err := deleteTaskOf(ctx, c); err != nil {
 		return fmt.Errorf("remove container %s: %w", id, err)
 	}
 
@@ -393,7 +312,10 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 		return fmt.Errorf("remove container %s: %w", id, err)
 	}
 
-	if err := r.removeState(ctx, pod, id, info.Labels[podMemoryLabel] != ""); err != nil {
+	podMemoryLimit, _ := strconv.ParseInt(info.Labels[podMemoryLabel], 10, 64) // 0 without the label
+	r.removeCgroups(pod, id, podMemoryLimit)
+
+	if err := r.removeState(ctx, id); err != nil {
 		return fmt.Errorf("remove container %s: %w", id, err)
 	}
 
@@ -403,20 +325,26 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 // RemovePod removes the cgroup of a pod.
 func (r *Runtime) RemovePod(pod string) {
 	defer r.pods.lock(pod)()
+
 	r.removeCgroup(pod)
 }
 
-// removeState deletes the cgroup, the snapshot and the journal of a container. With keepPod, the
-// pod's cgroup stays until RemovePod: the memory of ended containers no longer counts without it.
-func (r *Runtime) removeState(ctx context.Context, pod, id string, keepPod bool) error {
-	if pod != "" {
-		r.removeCgroup(filepath.Join(pod, id))
-
-		if !keepPod {
-			r.removeCgroup(pod)
-		}
+// removeCgroups removes the cgroup of a container, and that of its pod if it is empty. If the pod has a memory
+// limit, its cgroup stays until RemovePod: the memory of ended containers no longer counts without it.
+func (r *Runtime) removeCgroups(pod, id string, podMemoryLimit int64) {
+	if pod == "" {
+		return
 	}
 
+	r.removeCgroup(filepath.Join(pod, id))
+
+	if podMemoryLimit == 0 {
+		r.removeCgroup(pod)
+	}
+}
+
+// removeState deletes the snapshot and the journal of a container.
+func (r *Runtime) removeState(ctx context.Context, id string) error {
 	r.lostExits.Delete(id)
 
 	return errors.Join(r.removeSnapshot(ctx, id), journal.Remove(r.config.journal(), id))

@@ -14,22 +14,51 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-func TestStartErrorSaysWhatAUserCanRead(t *testing.T) {
-	const runc = "failed to create shim task: OCI runtime create failed: runc create failed: unable to start container process: "
-	for text, want := range map[string]string{
-		runc + `error during container init: exec: "/nope": stat /nope: no such file or directory: unknown`: `cannot start: exec: "/nope": stat /nope: no such file or directory`,
-		runc + `exec: "nope": executable file not found in $PATH: unknown`:                                  `cannot start: exec: "nope": executable file not found in $PATH`,
-		runc + "container init was OOM-killed (memory limit too low?): unknown":                             "memory: the container cannot start within its limit",
-		runc +
-			`error during container init: error mounting "/x/f" to rootfs at "/a/b": open o_path procfd: open /run/rootfs/a/b: not a directory: unknown`: "/a/b: a file or directory with this path is in the way, or a directory above it is a file",
-		runc +
-			`error during container init: error mounting "/x/f" to rootfs at "/ro/new": open /run/rootfs/ro/new: read-only file system: unknown`: "/ro/new: does not exist in the read-only mount above it, and cannot be created there",
-		"failed to create shim task: ttrpc: closed": "failed to create shim task: ttrpc: closed",
+func TestStartError(t *testing.T) {
+	const (
+		runc = "failed to create shim task: OCI runtime create failed: runc create failed: " +
+			"unable to start container process: "
+		inInit = runc + "error during container init: "
+	)
+
+	for name, tc := range map[string]struct{ message, want string }{
+		"missing file": {
+			message: inInit + `exec: "/nope": stat /nope: no such file or directory: unknown`,
+			want:    `cannot start: exec: "/nope": stat /nope: no such file or directory`,
+		},
+		"not in PATH": {
+			message: runc + `exec: "nope": executable file not found in $PATH: unknown`,
+			want:    `cannot start: exec: "nope": executable file not found in $PATH`,
+		},
+		"out of memory": {
+			message: runc + "container init was OOM-killed (memory limit too low?): unknown",
+			want:    "memory: the container cannot start within its limit",
+		},
+		"mount below a file": {
+			message: inInit + `error mounting "/x/f" to rootfs at "/a/b": open o_path procfd: ` +
+				`open /run/rootfs/a/b: not a directory: unknown`,
+			want: "/a/b: a file or directory with this path is in the way, or a directory above it is a file",
+		},
+		"mount below a read-only mount": {
+			message: inInit + `error mounting "/x/f" to rootfs at "/ro/new": ` +
+				`open /run/rootfs/ro/new: read-only file system: unknown`,
+			want: "/ro/new: does not exist in the read-only mount above it, and cannot be created there",
+		},
+		"temporary": {
+			message: "failed to create shim task: ttrpc: closed",
+			want:    "failed to create shim task: ttrpc: closed",
+		},
 	} {
-		got := startError(errors.New(text))
-		if got.Error() != want || errors.Is(got, runtime.ErrCannotStart) != (want != text) {
-			t.Errorf("got %v", got)
-		}
+		t.Run(name, func(t *testing.T) {
+			err := startError(errors.New(tc.message))
+			if err.Error() != tc.want {
+				t.Errorf("got %q, want %q", err, tc.want)
+			}
+
+			if got, want := errors.Is(err, runtime.ErrCannotStart), tc.want != tc.message; got != want {
+				t.Errorf("is ErrCannotStart: got %t, want %t", got, want)
+			}
+		})
 	}
 }
 
@@ -41,22 +70,29 @@ func TestUlimitError(t *testing.T) {
 			{Type: "RLIMIT_DATA", Soft: data, Hard: data},
 		}
 	}
-	const files, memory = "runc: error closing exec fds: open /proc/self/fd: too many open files: unknown", "runc: unable to init seccomp: cannot allocate memory"
-	for _, c := range []struct {
+
+	const (
+		files  = "runc: error closing exec fds: open /proc/self/fd: too many open files: unknown"
+		memory = "runc: unable to init seccomp: cannot allocate memory"
+	)
+
+	for name, c := range map[string]struct {
 		text   string
 		limits []specs.POSIXRlimit
 		want   string
 	}{
-		{files, limits(0, math.MaxUint64), "ulimits.nofile"},
-		{files, limits(65536, 0), ""},
-		{memory, limits(0, 0), "ulimits.data"},
-		{memory, limits(0, math.MaxUint64), ""},
-		{memory, nil, ""},
+		"few files":      {files, limits(0, math.MaxUint64), "ulimits.nofile"},
+		"enough files":   {files, limits(65536, 0), ""},
+		"little data":    {memory, limits(0, 0), "ulimits.data"},
+		"unlimited data": {memory, limits(0, math.MaxUint64), ""},
+		"no ulimits":     {memory, nil, ""},
 	} {
-		setting, _ := errors.AsType[*runtime.SettingError](startError(ulimitError(errors.New(c.text), c.limits)))
-		if got := api.Deref(setting).Field; got != c.want {
-			t.Errorf("%s with %+v names %q, want %q", c.text, c.limits, got, c.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			setting, _ := errors.AsType[*runtime.SettingError](startError(ulimitError(errors.New(c.text), c.limits)))
+			if got := api.Deref(setting).Field; got != c.want {
+				t.Errorf("%s with %+v names %q, want %q", c.text, c.limits, got, c.want)
+			}
+		})
 	}
 }
 
@@ -66,13 +102,13 @@ func TestSignalNumber(t *testing.T) {
 		"SIGRTMIN+3": 37, "SIGRTMIN": 34,
 	} {
 		if got, err := signalNumber(name); err != nil || got != want {
-			t.Errorf("%s: %v %v", name, got, err)
+			t.Errorf("%s: got %d (%v), want %d", name, got, err, want)
 		}
 	}
 
 	for _, name := range []string{"", "SIGNONE", "0", "SIGRTMIN+99", "-1"} {
 		if got, err := signalNumber(name); err == nil {
-			t.Errorf("%q is %v", name, got)
+			t.Errorf("%q: got %d, want an error", name, got)
 		}
 	}
 }

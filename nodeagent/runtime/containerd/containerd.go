@@ -15,8 +15,8 @@
 package containerd
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -64,6 +64,7 @@ const (
 // Runtime implements runtime.Runtime.
 type Runtime struct {
 	*imageStore
+
 	config    Config
 	client    *client.Client
 	appArmor  *appArmor
@@ -81,12 +82,8 @@ func Open(c Config) (*Runtime, error) {
 		c.Log = hclog.NewNullLogger()
 	}
 
-	if c.Runc == "" {
-		c.Runc = "runc"
-	}
-
 	var err error
-	if c.Runc, err = exec.LookPath(c.Runc); err != nil {
+	if c.Runc, err = exec.LookPath(cmp.Or(c.Runc, "runc")); err != nil {
 		return nil, fmt.Errorf("%w: install it, for example with apt-get install runc", err)
 	}
 
@@ -100,20 +97,8 @@ func Open(c Config) (*Runtime, error) {
 		}
 	}
 
-	// To read the users of an image, its files are mounted temporarily. A killed agent may
-	// have left such mounts, and pipes of commands.
-	tmp := filepath.Join(c.RunDir, "mounts")
-	if err := errors.Join(
-		os.RemoveAll(c.pipes()),
-		os.MkdirAll(tmp, 0o700),
-		os.MkdirAll(c.journal(), 0o700),
-		mount.SetTempMountLocation(tmp),
-	); err != nil {
-		return nil, err
-	}
-
-	if _, err := mount.CleanupTempMounts(0); err != nil {
-		return nil, err
+	if err := c.prepareDirs(); err != nil {
+		return nil, fmt.Errorf("prepare the directories of the runtime: %w", err)
 	}
 
 	if err := raiseSharedLimits("/proc/sys"); err != nil {
@@ -130,18 +115,41 @@ func Open(c Config) (*Runtime, error) {
 		return nil, err
 	}
 
-	cl, err := client.New(c.Address, client.WithDefaultNamespace(namespace), client.WithTimeout(time.Second))
+	daemon, err := client.New(c.Address, client.WithDefaultNamespace(namespace), client.WithTimeout(time.Second))
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("connect to containerd: %w", err)
 	}
 
 	return &Runtime{
-		imageStore: &imageStore{client: cl, registries: registries},
+		imageStore: &imageStore{client: daemon, registries: registries},
 		config:     c,
-		client:     cl,
+		client:     daemon,
 		shimGroup:  shimGroup,
 		appArmor:   newAppArmor(),
 	}, nil
+}
+
+// prepareDirs creates the directories, and removes the pipes of commands and the temporary mounts that a killed
+// agent has left. The files of an image are mounted temporarily to read its users.
+func (c Config) prepareDirs() error {
+	if err := os.RemoveAll(c.pipes()); err != nil {
+		return err
+	}
+
+	tempMounts := filepath.Join(c.RunDir, "mounts")
+	for _, dir := range []string{tempMounts, c.journal()} {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return err
+		}
+	}
+
+	if err := mount.SetTempMountLocation(tempMounts); err != nil {
+		return err
+	}
+
+	_, err := mount.CleanupTempMounts(0)
+
+	return err
 }
 
 func (c Config) journal() string { return filepath.Join(c.DataDir, "journal") }
@@ -168,8 +176,8 @@ func (r *Runtime) load(ctx context.Context, id string) (client.Container, error)
 	return c, nil
 }
 
-// task returns the task of a container, or nil if it has none.
-func task(ctx context.Context, c client.Container) (client.Task, error) {
+// loadTask returns the task of a container, or nil if it has none.
+func loadTask(ctx context.Context, c client.Container) (client.Task, error) {
 	t, err := c.Task(ctx, nil)
 	if errdefs.IsNotFound(err) {
 		return nil, nil
@@ -200,23 +208,25 @@ func (l *namedLocks) lock(name string) (unlock func()) {
 		l.locks = map[string]*namedLock{}
 	}
 
-	k := l.locks[name]
-	if k == nil {
-		k = &namedLock{}
-		l.locks[name] = k
+	entry := l.locks[name]
+	if entry == nil {
+		entry = &namedLock{}
+		l.locks[name] = entry
 	}
 
-	k.users++
+	entry.users++
 	l.mu.Unlock()
-	k.Lock()
+
+	entry.Lock()
 
 	return func() {
-		k.Unlock()
+		entry.Unlock()
+
 		l.mu.Lock()
 		defer l.mu.Unlock()
 
-		k.users--
-		if k.users == 0 {
+		entry.users--
+		if entry.users == 0 {
 			delete(l.locks, name)
 		}
 	}

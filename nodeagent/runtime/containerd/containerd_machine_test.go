@@ -8,22 +8,26 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/runtimetest"
 )
 
 func TestConformance(t *testing.T) {
-	m := open(t)
+	testkit.Require(t, testkit.Root, testkit.Program("runc"))
+
 	runtimetest.Run(t, func(t *testing.T) *runtimetest.Node {
+		m := acquireMachine(t)
+
 		n := &runtimetest.Node{
 			Runtime: m.runtime,
 			Image:   "toolbox:1",
 			Beat:    300 * time.Millisecond,
 			Sandbox: func(t *testing.T, pod string) runtime.Sandbox { return m.sandbox(t, pod) },
 			Leaks:   m.leaks,
+			Crash:   m.crash,
 		}
-		n.Crash = func(t *testing.T, during func()) { m.crash(t, n.Runtime, during) }
 		n.Reopen = func(t *testing.T) {
 			if err := m.runtime.Close(); err != nil {
 				t.Error(err)
@@ -38,7 +42,7 @@ func TestConformance(t *testing.T) {
 			n.Runtime = next
 		}
 		n.Archive = func(t *testing.T) ([]byte, string) {
-			b, err := toolboxArchive(m.dir+"/toolbox", "loaded:2", func(c *v1.Config) { c.StopSignal = "SIGQUIT" })
+			b, err := toolboxArchive("loaded:2", func(c *v1.Config) { c.StopSignal = "SIGQUIT" })
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -46,7 +50,7 @@ func TestConformance(t *testing.T) {
 			return b, "docker.io/library/loaded:2"
 		}
 		n.Reloaded = func(t *testing.T) []byte {
-			b, err := toolboxArchive(m.dir+"/toolbox", "loaded:2", func(c *v1.Config) { c.StopSignal = "SIGINT" })
+			b, err := toolboxArchive("loaded:2", func(c *v1.Config) { c.StopSignal = "SIGINT" })
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -27,39 +27,48 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 
 	ctx, cancel := context.WithCancel(ctx)
 	in, errs := r.client.Subscribe(ctx, "namespace=="+namespace+`,topic~="^/(tasks|containers|clusterd)/"`)
-	out := make(chan runtime.Event)
 
 	if err := r.waitForSubscription(ctx, in, errs); err != nil {
 		cancel()
 		return nil, fmt.Errorf("subscribe to containerd's events: %w", err)
 	}
 
+	out := make(chan runtime.Event)
+
 	go func() {
 		defer close(out)
 		defer cancel()
 
-		for {
-			select {
-			case e := <-in:
-				id := containerOf(e)
-				if id == "" {
-					continue
-				}
-
-				select {
-				case out <- runtime.Event{ID: id}:
-				case <-ctx.Done():
-					return
-				}
-			case <-errs:
-				return
-			case <-ctx.Done():
-				return
-			}
-		}
+		forwardEvents(ctx, in, errs, out)
 	}()
 
 	return out, nil
+}
+
+// forwardEvents passes the events about containers on, until ctx or the subscription ends.
+func forwardEvents(ctx context.Context, in <-chan *events.Envelope, errs <-chan error, out chan<- runtime.Event) {
+	for {
+		var id string
+
+		select {
+		case envelope := <-in:
+			id = containerOf(envelope)
+		case <-errs:
+			return
+		case <-ctx.Done():
+			return
+		}
+
+		if id == "" {
+			continue
+		}
+
+		select {
+		case out <- runtime.Event{ID: id}:
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // waitForSubscription waits until the daemon has registered the subscription, which it
@@ -75,11 +84,9 @@ func (r *Runtime) waitForSubscription(ctx context.Context, in <-chan *events.Env
 		retry := time.After(20 * time.Millisecond)
 		for waiting := true; waiting; {
 			select {
-			case e := <-in:
-				if v, err := typeurl.UnmarshalAny(e.Event); err == nil {
-					if m, ok := v.(*eventsapi.NamespaceUpdate); ok && m.Name == name {
-						return nil
-					}
+			case envelope := <-in:
+				if isMarker(envelope, name) {
+					return nil
 				}
 			case err := <-errs:
 				return err
@@ -92,30 +99,37 @@ func (r *Runtime) waitForSubscription(ctx context.Context, in <-chan *events.Env
 	}
 }
 
+func isMarker(envelope *events.Envelope, name string) bool {
+	event, _ := typeurl.UnmarshalAny(envelope.Event) // nil after an error
+	marker, ok := event.(*eventsapi.NamespaceUpdate)
+
+	return ok && marker.Name == name
+}
+
 // containerOf returns the container that an event is about, or "".
 func containerOf(e *events.Envelope) string {
-	v, err := typeurl.UnmarshalAny(e.Event)
+	event, err := typeurl.UnmarshalAny(e.Event)
 	if err != nil {
 		return ""
 	}
 
-	switch v := v.(type) {
+	switch event := event.(type) {
 	case *eventsapi.TaskStart:
-		return v.ContainerID
+		return event.ContainerID
 	case *eventsapi.TaskExit:
-		if v.ID != v.ContainerID {
+		if event.ID != event.ContainerID {
 			return "" // a command that was run in the container
 		}
 
-		return v.ContainerID
+		return event.ContainerID
 	case *eventsapi.TaskOOM:
-		return v.ContainerID
+		return event.ContainerID
 	case *eventsapi.TaskDelete:
-		return v.ContainerID
+		return event.ContainerID
 	case *eventsapi.ContainerCreate:
-		return v.ID
+		return event.ID
 	case *eventsapi.ContainerDelete:
-		return v.ID
+		return event.ID
 	}
 
 	return ""

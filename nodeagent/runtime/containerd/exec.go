@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"github.com/containerd/containerd/v2/pkg/cio"
 	"github.com/containerd/errdefs"
 	"github.com/containerd/errdefs/pkg/errgrpc"
+	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup/stats"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -45,111 +45,102 @@ func (r *Runtime) Exec(
 		return 0, fmt.Errorf("exec in %w", err)
 	}
 
-	t, err := task(ctx, c)
-	if err != nil {
-		return 0, fmt.Errorf("exec in %w", err)
-	}
-
-	if t == nil {
-		return 0, fmt.Errorf("exec in container %s: %w", id, runtime.ErrNotRunning)
-	}
-
-	spec, err := c.Spec(ctx)
+	cmd, err := newCommand(ctx, c, command, streams)
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", id, err)
 	}
 
-	process := *spec.Process
+	ioOptions := cmd.connectStreams(r.config.pipes())
 
-	process.Args = command
-	process.Terminal = tty
-	useInit := hasInit(spec) && canRun(int(t.Pid()), &process)
-	if useInit {
-		process.Args = initArgs(command, streams.KeepBackground)
-	}
-
+	cmd.spec.Terminal = tty
 	if tty {
-		process.Env = append([]string{"TERM=xterm"}, process.Env...)
+		cmd.spec.Env = append([]string{"TERM=xterm"}, cmd.spec.Env...)
+		ioOptions = append(ioOptions, cio.WithTerminal)
 	}
-
-	var output *activity
-	if streams.KeepBackground {
-		output = watchOutput(&streams)
-	}
-
-	stdin, opts := r.connectStreams(tty, streams)
-	name := "exec-" + strconv.FormatInt(time.Now().UnixNano(), 36) + strconv.FormatInt(execSerial.Add(1), 36)
 
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
 
-	starting, cancel := startContext(ctx)
-	defer cancel()
-
-	p, err := t.Exec(starting, name, &process, cio.NewCreator(opts...))
-	if err != nil {
+	if err := cmd.create(ctx, ioOptions); err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", id, execError(err))
 	}
 
-	code, err := runProcess(ctx, t, p, stdin, streams.Resize, output)
+	code, err := cmd.run(ctx)
 	if errors.Is(err, errBackground) {
-		go waitForBackground(context.WithoutCancel(ctx), p, output)
+		go waitForBackground(context.WithoutCancel(ctx), cmd.process, cmd.output)
 		return code, nil
 	}
 
-	// The process and its pipes are removed in any case.
-	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-	defer cancel()
-
-	switch {
-	case useInit && err != nil:
-		stopInit(cleanup, p)
-	case useInit && isInitFailure(code):
-		err = checkPIDLimit(int(t.Pid()))
-	case errors.Is(err, runtime.ErrCannotStart) && !canRun(int(t.Pid()), &process):
-		err = &runtime.MissingProgramError{Err: err}
-	}
-
-	_, deleteErr := p.Delete(cleanup, client.WithProcessKill)
-	if deleteErr != nil && err == nil && !errdefs.IsNotFound(deleteErr) {
-		err = deleteErr
-	}
-
-	if err != nil {
+	if err := cmd.cleanUp(ctx, code, err); err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", id, cmp.Or(ctx.Err(), err))
 	}
 
 	return code, nil
 }
 
+// execCommand is one call of Exec.
+type execCommand struct {
+	task     client.Task // of the container
+	spec     *specs.Process
+	usesInit bool // it runs below clusterd-init
+	streams  runtime.ExecIO
+
+	stdinEnded chan struct{} // nil without standard input
+	output     *activity     // nil unless background processes are kept
+	process    client.Process
+}
+
+func newCommand(ctx context.Context, c client.Container, args []string, streams runtime.ExecIO) (*execCommand, error) {
+	t, err := loadTask(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+
+	if t == nil {
+		return nil, runtime.ErrNotRunning
+	}
+
+	spec, err := c.Spec(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	cmd := &execCommand{task: t, spec: spec.Process, streams: streams}
+	cmd.spec.Args = args
+
+	cmd.usesInit = hasInit(spec) && canRun(cmd.containerPID(), cmd.spec)
+	if cmd.usesInit {
+		cmd.spec.Args = initArgs(args, streams.KeepBackground)
+	}
+
+	return cmd, nil
+}
+
+func (c *execCommand) containerPID() int { return int(c.task.Pid()) }
+
 // connectStreams returns the options for the streams of a process. Output without a
 // reader is discarded, so that the process never blocks.
-func (r *Runtime) connectStreams(tty bool, streams runtime.ExecIO) (*endReader, []cio.Opt) {
-	var in io.Reader
-	var end *endReader
+func (c *execCommand) connectStreams(pipeDir string) []cio.Opt {
+	streams := c.streams
+	if streams.KeepBackground {
+		c.output = watchOutput(&streams)
+	}
+
 	if streams.Stdin != nil {
-		end = &endReader{Reader: streams.Stdin, ended: make(chan struct{})}
-		in = end
+		c.stdinEnded = make(chan struct{})
+		streams.Stdin = &endReader{Reader: streams.Stdin, ended: c.stdinEnded}
 	}
 
-	out := streams.Stdout
-	errs := streams.Stderr
-
-	if out == nil {
-		out = io.Discard
+	if streams.Stdout == nil {
+		streams.Stdout = io.Discard
 	}
 
-	if errs == nil {
-		errs = io.Discard
+	if streams.Stderr == nil {
+		streams.Stderr = io.Discard
 	}
 
-	opts := []cio.Opt{cio.WithStreams(in, out, errs), cio.WithFIFODir(r.config.pipes())}
-	if tty {
-		opts = append(opts, cio.WithTerminal)
-	}
-
-	return end, opts
+	return []cio.Opt{cio.WithStreams(streams.Stdin, streams.Stdout, streams.Stderr), cio.WithFIFODir(pipeDir)}
 }
 
 // startContext returns a context for the start of a command. It does not end with the
@@ -159,16 +150,20 @@ func startContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), startTimeout)
 }
 
-// runProcess starts a prepared process and waits until it has ended.
-func runProcess(
-	ctx context.Context,
-	t client.Task,
-	p client.Process,
-	stdin *endReader,
-	sizes <-chan runtime.Size,
-	output *activity,
-) (int, error) {
-	exited, err := p.Wait(ctx)
+// create prepares the process. After a success, it must be cleaned up.
+func (c *execCommand) create(ctx context.Context, ioOptions []cio.Opt) (err error) {
+	starting, cancel := startContext(ctx)
+	defer cancel()
+
+	name := "exec-" + strconv.FormatInt(time.Now().UnixNano(), 36) + strconv.FormatInt(execSerial.Add(1), 36)
+	c.process, err = c.task.Exec(starting, name, c.spec, cio.NewCreator(ioOptions...))
+
+	return err
+}
+
+// run starts the process and waits until it has ended.
+func (c *execCommand) run(ctx context.Context) (code int, err error) {
+	exited, err := c.process.Wait(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -176,40 +171,44 @@ func runProcess(
 	starting, cancel := startContext(ctx)
 	defer cancel()
 
-	if err := p.Start(starting); err != nil {
-		if limitErr := checkPIDLimit(int(t.Pid())); limitErr != nil && ctx.Err() == nil {
+	if err := c.process.Start(starting); err != nil {
+		if limitErr := checkPIDLimit(c.containerPID()); limitErr != nil && ctx.Err() == nil {
 			return 0, limitErr
 		}
 
 		return 0, execError(err)
 	}
 
+	return c.wait(ctx, exited)
+}
+
+// wait passes the end of standard input and the sizes of the terminal on, until the process has ended.
+func (c *execCommand) wait(ctx context.Context, exited <-chan client.ExitStatus) (code int, err error) {
 	ticker := time.NewTicker(quietTime / 4)
 	defer ticker.Stop()
 
-	var stdinEnded <-chan struct{}
-	if stdin != nil {
-		stdinEnded = stdin.ended
-	}
+	stdinEnded := c.stdinEnded
+	sizes := c.streams.Resize
+
+	// NotFound means that the command has just ended.
+	isFailure := func(err error) bool { return err != nil && !errdefs.IsNotFound(err) && ctx.Err() == nil }
 
 	for {
 		select {
 		case <-stdinEnded:
 			stdinEnded = nil
+
 			// The shim keeps the pipe open until CloseIO is called.
-			if err := p.CloseIO(ctx, client.WithStdinCloser); err != nil && !errdefs.IsNotFound(err) &&
-				ctx.Err() == nil {
+			if err := c.process.CloseIO(ctx, client.WithStdinCloser); isFailure(err) {
 				return 0, fmt.Errorf("close stdin: %w", err)
 			}
-		case s, ok := <-sizes:
+		case size, ok := <-sizes:
 			if !ok {
 				sizes = nil
 				continue
 			}
 
-			// The command may have just ended.
-			if err := p.Resize(ctx, uint32(s.Cols), uint32(s.Rows)); err != nil && !errdefs.IsNotFound(err) &&
-				ctx.Err() == nil {
+			if err := c.process.Resize(ctx, uint32(size.Cols), uint32(size.Rows)); isFailure(err) {
 				return 0, fmt.Errorf("resize terminal: %w", err)
 			}
 		case status := <-exited:
@@ -218,15 +217,45 @@ func runProcess(
 				return 0, errgrpc.ToNative(err)
 			}
 
-			return int(code), waitForOutput(ctx, p, output)
+			return int(code), waitForOutput(ctx, c.process, c.output)
 		case <-ticker.C:
-			if code, exited := readInitExit(int(p.Pid())); output != nil && exited {
-				return code, cmp.Or(waitForOutput(ctx, p, output), errBackground)
+			code, hasExited := readInitExit(int(c.process.Pid()))
+			if c.output == nil || !hasExited {
+				continue
 			}
+
+			if err := waitForOutput(ctx, c.process, c.output); err != nil {
+				return code, err
+			}
+
+			return code, errBackground
 		case <-ctx.Done():
 			return 0, ctx.Err()
 		}
 	}
+}
+
+// cleanUp removes the process and its pipes, even if ctx has ended. It gets the result of run, and returns the
+// most specific error.
+func (c *execCommand) cleanUp(ctx context.Context, code int, err error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+
+	switch {
+	case c.usesInit && err != nil:
+		stopInit(ctx, c.process)
+	case c.usesInit && isInitFailure(code):
+		err = checkPIDLimit(c.containerPID())
+	case errors.Is(err, runtime.ErrCannotStart) && !canRun(c.containerPID(), c.spec):
+		err = &runtime.MissingProgramError{Err: err}
+	}
+
+	_, deleteErr := c.process.Delete(ctx, client.WithProcessKill)
+	if err != nil || errdefs.IsNotFound(deleteErr) {
+		return err
+	}
+
+	return deleteErr
 }
 
 // endReader closes ended when its reader has ended.
@@ -269,12 +298,12 @@ func checkPIDLimit(pid int) error {
 // execError returns ErrCannotStart or ErrNotRunning for errors that have one of these
 // causes.
 func execError(err error) error {
-	if s := startError(err); errors.Is(s, runtime.ErrCannotStart) {
-		return s
+	if explained := startError(err); errors.Is(explained, runtime.ErrCannotStart) {
+		return explained
 	}
 
-	if errdefs.IsFailedPrecondition(err) || strings.Contains(err.Error(), "not running") ||
-		strings.Contains(err.Error(), "stopped") || errors.Is(err, syscall.ESRCH) {
+	isStopped := errdefs.IsFailedPrecondition(err) || containsAny(err.Error(), "not running", "stopped")
+	if isStopped || errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("%w: %w", runtime.ErrNotRunning, err)
 	}
 

@@ -8,18 +8,21 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/prometheus/procfs"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/logfile"
 )
 
-// processes returns the number of processes of a container, including zombies. first is
+// listProcesses returns the processes of a container, including zombies. first is
 // its first process, whose PID namespace identifies the others.
-func processes(t *testing.T, first int) (n int) {
+func listProcesses(t *testing.T, first int) procfs.Procs {
 	t.Helper()
 
 	own, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", first))
@@ -27,14 +30,15 @@ func processes(t *testing.T, first int) (n int) {
 		t.Fatal(err)
 	}
 
-	links, _ := filepath.Glob("/proc/[0-9]*/ns/pid")
-	for _, l := range links {
-		if to, err := os.Readlink(l); err == nil && to == own {
-			n++
-		}
+	all, err := procfs.AllProcs()
+	if err != nil {
+		t.Fatal(err)
 	}
 
-	return n
+	return slices.DeleteFunc(all, func(process procfs.Proc) bool {
+		namespace, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", process.PID))
+		return namespace != own
+	})
 }
 
 // All processes of a command end with it and are reaped, although the container's PID 1
@@ -49,14 +53,14 @@ func TestExecLeavesNoProcesses(t *testing.T) {
 		first := p.start(c).PID
 		command := []string{"/toolbox", "zombies=2", "orphans=1", "fork=1", "exit=3"}
 		if code, err := p.m.runtime.Exec(t.Context(), c.ID, command, false, runtime.ExecIO{}); err != nil || code != 3 {
-			t.Errorf("%s: %d %v", name, code, err)
+			t.Errorf("%s: got code %d (%v), want 3", name, code, err)
 		}
 
-		if n := processes(t, first); n != 1 {
-			t.Errorf("%s: %d processes", name, n)
+		if n := len(listProcesses(t, first)); n != 1 {
+			t.Errorf("%s: got %d processes, want 1", name, n)
 		}
 
-		// Short ones are over while the command is being started.
+		// The short timeouts expire while the command is being started.
 		for _, timeout := range []time.Duration{30 * time.Millisecond, 90 * time.Millisecond, time.Second} {
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			_, err := p.m.runtime.Exec(
@@ -64,8 +68,8 @@ func TestExecLeavesNoProcesses(t *testing.T) {
 			)
 			cancel()
 
-			if n := processes(t, first); !errors.Is(err, context.DeadlineExceeded) || n != 1 {
-				t.Errorf("%s, after %s: %d processes, %v", name, timeout, n, err)
+			if n := len(listProcesses(t, first)); !errors.Is(err, context.DeadlineExceeded) || n != 1 {
+				t.Errorf("%s, after %s: got %d processes and %v, want 1 and a timeout", name, timeout, n, err)
 			}
 		}
 	}
@@ -75,18 +79,14 @@ func TestExecLeavesNoProcesses(t *testing.T) {
 func endOthers(t *testing.T, first int) {
 	t.Helper()
 
-	own, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", first))
-	links, _ := filepath.Glob("/proc/[0-9]*/ns/pid")
-	for _, l := range links {
-		var pid int
-		fmt.Sscanf(l, "/proc/%d/", &pid)
+	for _, process := range listProcesses(t, first) {
+		args, _ := process.CmdLine()
+		if process.PID == first || !slices.Equal(args, []string{"/toolbox", "forever"}) {
+			continue
+		}
 
-		cmd, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		to, err := os.Readlink(l)
-		if err == nil && to == own && pid != first && string(cmd) == "/toolbox\x00forever\x00" {
-			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-				t.Fatal(err)
-			}
+		if err := syscall.Kill(process.PID, syscall.SIGKILL); err != nil {
+			t.Fatal(err)
 		}
 	}
 }
@@ -94,11 +94,13 @@ func endOthers(t *testing.T, first int) {
 func awaitProcesses(t *testing.T, first, want int) {
 	t.Helper()
 
-	for until := time.Now().Add(10 * time.Second); processes(t, first) != want; time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(until) {
-			t.Fatalf("%d processes, want %d", processes(t, first), want)
+	testkit.EventuallyNoError(t, "processes have ended", func() error {
+		if got := len(listProcesses(t, first)); got != want {
+			return fmt.Errorf("got %d processes, want %d", got, want)
 		}
-	}
+
+		return nil
+	})
 }
 
 // A user's command may leave background processes. The command does not wait for them,
@@ -109,15 +111,15 @@ func TestExecKeepsBackground(t *testing.T) {
 	first := p.start(c).PID
 
 	var out bytes.Buffer
-	code, err := p.m.runtime.Exec(t.Context(), c.ID, []string{
-		"/toolbox", "zombies=3", "fork=1", "orphans=1", "print=left", "exit=4",
-	}, false,
-		runtime.ExecIO{KeepBackground: true, Stdout: &out})
+
+	command := []string{"/toolbox", "zombies=3", "fork=1", "orphans=1", "print=left", "exit=4"}
+
+	code, err := p.m.runtime.Exec(t.Context(), c.ID, command, false, runtime.ExecIO{KeepBackground: true, Stdout: &out})
 	if err != nil || code != 4 || out.String() != "left\n" {
-		t.Errorf("code %d, %v, printed %q", code, err, &out)
+		t.Errorf("got code %d (%v) and %q, want 4 and the line", code, err, &out)
 	}
 
-	awaitProcesses(t, first, 4) // PID 1, the two, and who waits for them
+	awaitProcesses(t, first, 4) // PID 1, the two, and clusterd-init
 	endOthers(t, first)
 	awaitProcesses(t, first, 1)
 }
@@ -138,14 +140,15 @@ func TestInitProcess(t *testing.T) {
 	}
 
 	if e := p.exit(c.ID); e.Code != 7 {
-		t.Errorf("exit %+v", e)
+		t.Errorf("got the exit %+v, want code 7", e)
 	}
 }
 
 // waitFor waits until a container has printed a line.
 func (p *pod) waitFor(c runtime.Container, line string) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), 20*time.Second)
+
+	ctx, cancel := context.WithTimeout(p.t.Context(), testkit.Timeout)
 	defer cancel()
 
 	for l := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {

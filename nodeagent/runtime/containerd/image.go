@@ -35,9 +35,9 @@ func (s *imageStore) image(ctx context.Context, name string) (client.Image, erro
 		return nil, err
 	}
 
-	i, err := s.client.GetImage(ctx, ref.String())
+	image, err := s.client.GetImage(ctx, ref.String())
 	if err == nil {
-		return i, nil
+		return image, nil
 	}
 
 	if !errdefs.IsNotFound(err) {
@@ -50,9 +50,9 @@ func (s *imageStore) image(ctx context.Context, name string) (client.Image, erro
 			return nil, fmt.Errorf("image %s: %w", name, err)
 		}
 
-		for _, i := range same {
-			if have, err := registry.Normalize(i.Name()); err == nil && have.Name() == ref.Name() {
-				return i, nil
+		for _, image := range same {
+			if have, err := registry.Normalize(image.Name()); err == nil && have.Name() == ref.Name() {
+				return image, nil
 			}
 		}
 	}
@@ -61,35 +61,35 @@ func (s *imageStore) image(ctx context.Context, name string) (client.Image, erro
 }
 
 // describe returns an image's metadata. It only depends on the digest, so it is cached.
-func (s *imageStore) describe(ctx context.Context, i client.Image) (runtime.Image, error) {
-	digest := i.Target().Digest.String()
+func (s *imageStore) describe(ctx context.Context, image client.Image) (runtime.Image, error) {
+	digest := image.Target().Digest.String()
 	if cached, ok := s.described.Load(digest); ok {
-		d := cached.(runtime.Image)
-		d.Reference = i.Name()
+		described := cached.(runtime.Image)
+		described.Reference = image.Name()
 
-		return d, nil
+		return described, nil
 	}
 
-	spec, err := i.Spec(ctx)
+	spec, err := image.Spec(ctx)
 	if err != nil {
-		return runtime.Image{}, fmt.Errorf("image %s: %w", i.Name(), err)
+		return runtime.Image{}, fmt.Errorf("image %s: %w", image.Name(), err)
 	}
 
-	size, err := i.Size(ctx)
+	size, err := image.Size(ctx)
 	if err != nil {
-		return runtime.Image{}, fmt.Errorf("image %s: %w", i.Name(), err)
+		return runtime.Image{}, fmt.Errorf("image %s: %w", image.Name(), err)
 	}
 
-	d := runtime.Image{
-		Reference:  i.Name(),
+	described := runtime.Image{
+		Reference:  image.Name(),
 		Digest:     digest,
 		Size:       size,
 		StopSignal: spec.Config.StopSignal,
 		Env:        spec.Config.Env,
 	}
-	s.described.Store(digest, d)
+	s.described.Store(digest, described)
 
-	return d, nil
+	return described, nil
 }
 
 // Images returns the images of the node. It leaves out images that cannot be read, such
@@ -101,8 +101,8 @@ func (s *imageStore) Images(ctx context.Context) ([]runtime.Image, error) {
 	}
 
 	var out []runtime.Image
-	for _, i := range all {
-		d, err := s.describe(ctx, i)
+	for _, image := range all {
+		described, err := s.describe(ctx, image)
 		if errdefs.IsNotFound(err) {
 			continue
 		}
@@ -111,7 +111,7 @@ func (s *imageStore) Images(ctx context.Context) ([]runtime.Image, error) {
 			return nil, fmt.Errorf("list images: %w", err)
 		}
 
-		out = append(out, d)
+		out = append(out, described)
 	}
 
 	return out, nil
@@ -119,24 +119,24 @@ func (s *imageStore) Images(ctx context.Context) ([]runtime.Image, error) {
 
 // Image returns one image.
 func (s *imageStore) Image(ctx context.Context, name string) (runtime.Image, error) {
-	i, err := s.image(ctx, name)
+	image, err := s.image(ctx, name)
 	if err != nil {
 		return runtime.Image{}, err
 	}
 
-	return s.describe(ctx, i)
+	return s.describe(ctx, image)
 }
 
 // RemoveImage deletes an image. containerd's garbage collection then removes the layers
 // that no other image uses.
 func (s *imageStore) RemoveImage(ctx context.Context, name string) error {
-	i, err := s.image(ctx, name)
+	image, err := s.image(ctx, name)
 	if errors.Is(err, runtime.ErrNotFound) {
 		return nil
 	}
 
 	if err == nil {
-		err = s.client.ImageService().Delete(ctx, i.Name(), images.SynchronousDelete())
+		err = s.client.ImageService().Delete(ctx, image.Name(), images.SynchronousDelete())
 	}
 
 	if err != nil && !errdefs.IsNotFound(err) {
@@ -154,35 +154,47 @@ func (s *imageStore) Import(ctx context.Context, tar io.Reader) ([]runtime.Image
 	}
 	defer removeUnused()
 
-	got, err := s.client.Import(ctx, tar, client.WithImageRefTranslator(fullName))
+	records, err := s.client.Import(ctx, tar, client.WithImageRefTranslator(fullName))
 	if err != nil {
 		return nil, fmt.Errorf("import images: %w", err)
 	}
 
-	if len(got) == 0 {
-		return nil, errors.New("import images: the archive has no named image: add the annotation io.containerd.image.name to the manifests in its index.json")
+	if len(records) == 0 {
+		return nil, errors.New("import images: the archive has no named image: " +
+			"add the annotation io.containerd.image.name to the manifests in its index.json")
 	}
 
 	var out []runtime.Image
-	for _, record := range got {
-		if record, err = s.normalizeName(ctx, record); err != nil {
-			return nil, fmt.Errorf("import image %s: %w", record.Name, err)
-		}
-
-		i := client.NewImageWithPlatform(s.client, record, platforms.Default())
-		if err := i.Unpack(ctx, snapshotter); err != nil {
-			return nil, fmt.Errorf("import image %s: %w", record.Name, err)
-		}
-
-		d, err := s.describe(ctx, i)
+	for _, record := range records {
+		described, err := s.finishImport(ctx, record)
 		if err != nil {
-			return nil, fmt.Errorf("import %w", err)
+			return nil, err
 		}
 
-		out = append(out, d)
+		out = append(out, described)
 	}
 
 	return out, nil
+}
+
+// finishImport normalizes the name of an imported image, and unpacks it.
+func (s *imageStore) finishImport(ctx context.Context, record images.Image) (runtime.Image, error) {
+	record, err := s.normalizeName(ctx, record)
+	if err != nil {
+		return runtime.Image{}, fmt.Errorf("import image %s: %w", record.Name, err)
+	}
+
+	image := client.NewImageWithPlatform(s.client, record, platforms.Default())
+	if err := image.Unpack(ctx, snapshotter); err != nil {
+		return runtime.Image{}, fmt.Errorf("import image %s: %w", record.Name, err)
+	}
+
+	described, err := s.describe(ctx, image)
+	if err != nil {
+		return runtime.Image{}, fmt.Errorf("import %w", err)
+	}
+
+	return described, nil
 }
 
 // nameByDigest adds a name with the digest to each image. An import may take the original
@@ -197,20 +209,21 @@ func (s *imageStore) nameByDigest(ctx context.Context) (removeUnused func(), err
 	}
 
 	created := map[string]images.Image{}
-	for _, i := range all {
-		ref, err := registry.Normalize(i.Name)
+	for _, image := range all {
+		ref, err := registry.Normalize(image.Name)
 		if err != nil {
 			continue // not created by clusterd
 		}
 
-		byDigest, err := reference.WithDigest(reference.TrimNamed(ref), i.Target.Digest)
+		byDigest, err := reference.WithDigest(reference.TrimNamed(ref), image.Target.Digest)
 		if err != nil {
 			return nil, err
 		}
 
-		switch _, err := store.Create(ctx, images.Image{Name: byDigest.String(), Target: i.Target, Labels: i.Labels}); {
+		_, err = store.Create(ctx, images.Image{Name: byDigest.String(), Target: image.Target, Labels: image.Labels})
+		switch {
 		case err == nil:
-			created[byDigest.String()] = i
+			created[byDigest.String()] = image
 		case !errdefs.IsAlreadyExists(err):
 			return nil, err
 		}
@@ -218,8 +231,8 @@ func (s *imageStore) nameByDigest(ctx context.Context) (removeUnused func(), err
 
 	return func() {
 		ctx := context.WithoutCancel(ctx)
-		for name, i := range created {
-			if current, err := store.Get(ctx, i.Name); err == nil && current.Target.Digest == i.Target.Digest {
+		for name, image := range created {
+			if current, err := store.Get(ctx, image.Name); err == nil && current.Target.Digest == image.Target.Digest {
 				_ = store.Delete(ctx, name) // an unused name does no harm
 			}
 		}
@@ -236,23 +249,23 @@ func fullName(name string) string {
 }
 
 // normalizeName changes the name of an imported image to its normalized reference.
-func (s *imageStore) normalizeName(ctx context.Context, i images.Image) (images.Image, error) {
-	ref, err := registry.Normalize(i.Name)
-	if err != nil || ref.String() == i.Name {
-		return i, err
+func (s *imageStore) normalizeName(ctx context.Context, image images.Image) (images.Image, error) {
+	ref, err := registry.Normalize(image.Name)
+	if err != nil || ref.String() == image.Name {
+		return image, err
 	}
 
-	old := i.Name
-
-	i.Name = ref.String()
+	old := image.Name
+	image.Name = ref.String()
 	store := s.client.ImageService()
-	renamed, err := store.Create(ctx, i)
+
+	renamed, err := store.Create(ctx, image)
 	if errdefs.IsAlreadyExists(err) {
-		renamed, err = store.Update(ctx, i, "target")
+		renamed, err = store.Update(ctx, image, "target")
 	}
 
 	if err != nil {
-		return i, err
+		return image, err
 	}
 
 	return renamed, store.Delete(ctx, old)

@@ -52,8 +52,7 @@ func (c Config) initMount(own []runtime.Mount) []specs.Mount {
 	}
 }
 
-// hasInit reports whether a container has clusterd-init mounted. Containers of older
-// agents lack it.
+// hasInit reports whether a container has clusterd-init mounted. See initMount.
 func hasInit(spec *specs.Spec) bool {
 	return slices.ContainsFunc(spec.Mounts, func(m specs.Mount) bool { return m.Destination == initTarget })
 }
@@ -129,8 +128,8 @@ func canRun(pid int, p *specs.Process) bool {
 		return isProgram(root, p.Cwd, name)
 	}
 
-	for _, kv := range slices.Backward(p.Env) {
-		if path, ok := strings.CutPrefix(kv, "PATH="); ok {
+	for _, variable := range slices.Backward(p.Env) {
+		if path, ok := strings.CutPrefix(variable, "PATH="); ok {
 			return slices.ContainsFunc(filepath.SplitList(path), func(dir string) bool {
 				return isProgram(root, p.Cwd, filepath.Join(dir, name))
 			})
@@ -147,15 +146,19 @@ func isProgram(root int, cwd, path string) bool {
 		path = filepath.Join(cwd, path)
 	}
 
-	f, err := unix.Openat2(root, path, &unix.OpenHow{
+	fd, err := unix.Openat2(root, path, &unix.OpenHow{
 		Flags:   unix.O_PATH | unix.O_CLOEXEC,
 		Resolve: unix.RESOLVE_IN_ROOT,
 	})
 	if err != nil {
 		return false
 	}
-	defer unix.Close(f)
-	var st unix.Stat_t
+	defer unix.Close(fd)
 
-	return unix.Fstat(f, &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFREG && st.Mode&0o111 != 0
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return false
+	}
+
+	return st.Mode&unix.S_IFMT == unix.S_IFREG && st.Mode&0o111 != 0
 }

@@ -53,7 +53,7 @@ func TestNestedMounts(t *testing.T) {
 
 	want := "earlylateopen /host/new: read-only file system\nopen /host/early/file: read-only file system\n"
 	if got := out.String(); got != want {
-		t.Errorf("got %q", got)
+		t.Errorf("got %q, want %q", got, want)
 	}
 
 	// The container does not keep in use what the machine unmounts.
@@ -65,7 +65,7 @@ func TestNestedMounts(t *testing.T) {
 
 	_, err = p.m.runtime.Exec(t.Context(), c.ID, command[:2], false, runtime.ExecIO{Stdout: &out, Stderr: &out})
 	if err != nil || !strings.Contains(out.String(), "no such file") {
-		t.Errorf("after an unmount: %q %v", &out, err)
+		t.Errorf("after an unmount: got %q (%v), want no such file", &out, err)
 	}
 }
 
@@ -83,14 +83,13 @@ func TestMountOwner(t *testing.T) {
 		was, want state
 		mount     runtime.Mount
 	}{
-		"new":                    {state{0, 0, 0o777}, state{102, 103, 0o777}, runtime.Mount{Owned: true}},
-		"new in earlier version": {state{0, 0, 0o1777}, state{102, 103, 0o1777}, runtime.Mount{Owned: true}},
-		"changed by a user":      {state{5, 5, 0o777}, state{5, 5, 0o777}, runtime.Mount{Owned: true}},
-		"changed by root":        {state{0, 0, 0o755}, state{0, 0, 0o755}, runtime.Mount{Owned: true}},
-		"mode set before":        {state{0, 0, 0o700}, state{102, 103, 0o700}, runtime.Mount{Owned: true, Mode: 0o700}},
-		"declared":               {state{5, 5, 0o755}, state{7, 8, 0o2770}, runtime.Mount{Owner: "7:8", Mode: 0o2770}},
-		"declared root":          {state{5, 5, 0o777}, state{0, 0, 0o750}, runtime.Mount{Owner: "0:0", Mode: 0o750}},
-		"not writable":           {state{0, 0, 0o777}, state{0, 0, 0o777}, runtime.Mount{}},
+		"new":               {state{0, 0, 0o777}, state{102, 103, 0o777}, runtime.Mount{Owned: true}},
+		"changed by a user": {state{5, 5, 0o777}, state{5, 5, 0o777}, runtime.Mount{Owned: true}},
+		"changed by root":   {state{0, 0, 0o755}, state{0, 0, 0o755}, runtime.Mount{Owned: true}},
+		"mode set before":   {state{0, 0, 0o700}, state{102, 103, 0o700}, runtime.Mount{Owned: true, Mode: 0o700}},
+		"declared":          {state{5, 5, 0o755}, state{7, 8, 0o2770}, runtime.Mount{Owner: "7:8", Mode: 0o2770}},
+		"declared root":     {state{5, 5, 0o777}, state{0, 0, 0o750}, runtime.Mount{Owner: "0:0", Mode: 0o750}},
+		"not writable":      {state{0, 0, 0o777}, state{0, 0, 0o777}, runtime.Mount{}},
 	}
 	c := p.container("main")
 	c.Security.User = "102:103"

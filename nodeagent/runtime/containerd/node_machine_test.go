@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	goruntime "runtime"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -26,8 +27,11 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"github.com/google/go-containerregistry/pkg/v1/types"
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testbuild"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -52,56 +56,109 @@ func TestMain(m *testing.M) {
 	}
 
 	code := m.Run()
-	shared.stop()
+	pool.stop()
 	os.Exit(code)
 }
 
-// machine has one containerd daemon with the toolbox image for all tests.
-type machine struct {
-	once    sync.Once
-	err     error
-	dir     string
-	daemon  daemon.Config
-	config  containerd.Config
-	process *exec.Cmd
-	runtime *containerd.Runtime
-	archive []byte
+// poolSize is how many tests run at a time. Each has a daemon to itself, so it may kill it, and whatever is left
+// after the test is a leak. Daemons are reused, because starting one costs more than most tests.
+const poolSize = 6
+
+// machinePool has the machines of all tests.
+type machinePool struct {
+	once sync.Once
+	err  error // of the start
+	dir  string
+	all  []*machine
+	idle chan *machine
 }
 
-var shared machine
+var pool machinePool
 
-// open returns the machine, or skips the test if that is not possible.
-func open(tb testing.TB) *machine {
+// machine is a containerd daemon with the toolbox image.
+type machine struct {
+	dir       string
+	daemon    daemon.Config
+	config    containerd.Config
+	process   *exec.Cmd
+	runtime   *containerd.Runtime
+	hasLeaked bool
+}
+
+// acquireMachine returns a machine that no other test uses until this one ends.
+func acquireMachine(tb testing.TB) *machine {
 	tb.Helper()
 
-	if os.Getuid() != 0 {
-		tb.Skip("real containers need root: run as root, such as by sudo make test")
+	testkit.Require(tb, testkit.Root, testkit.Program("runc"))
+
+	pool.once.Do(func() { pool.err = pool.start(tb.Context()) })
+
+	if pool.err != nil {
+		tb.Fatal(pool.err)
 	}
 
-	if _, err := exec.LookPath("runc"); err != nil {
-		tb.Skip("real containers need runc: apt-get install runc")
-	}
+	m := <-pool.idle
+	tb.Cleanup(func() { pool.idle <- m })
 
-	shared.once.Do(func() { shared.err = shared.start(tb) })
-
-	if shared.err != nil {
-		tb.Fatal(shared.err)
-	}
-
-	return &shared
+	return m
 }
 
-func (m *machine) start(tb testing.TB) error {
-	var err error
-	//nolint:usetesting // it outlives the test that needs it first, and sockets need a short path
-	if m.dir, err = os.MkdirTemp("/tmp", "cd"); err != nil {
+// start starts all machines before any test uses one: containerd.Open sets the directory for temporary mounts
+// of the whole process.
+func (p *machinePool) start(ctx context.Context) (err error) {
+	if p.dir, err = os.MkdirTemp("/tmp", "cd"); err != nil { // sockets need a short path
 		return err
 	}
 
-	if err := testbuild.Programs(
-		m.dir, "nodeagent/clusterd-shim", "nodeagent/runtime/runtimetest/toolbox",
-	); err != nil {
+	err = testbuild.Programs(p.dir, "nodeagent/clusterd-shim", "nodeagent/runtime/runtimetest/toolbox")
+	if err != nil {
 		return err
+	}
+
+	archive, err := toolboxArchive(toolboxImage, nil)
+	if err != nil {
+		return err
+	}
+
+	p.idle = make(chan *machine, poolSize)
+
+	for i := range poolSize {
+		m := &machine{dir: filepath.Join(p.dir, strconv.Itoa(i))}
+		p.all = append(p.all, m)
+
+		if err := m.start(p.dir); err != nil {
+			return err
+		}
+
+		if _, err := m.runtime.Import(ctx, bytes.NewReader(archive)); err != nil {
+			return err
+		}
+
+		p.idle <- m
+	}
+
+	return nil
+}
+
+func (p *machinePool) stop() {
+	for _, m := range p.all {
+		m.stop()
+	}
+
+	_ = os.RemoveAll(p.dir)
+}
+
+// start starts the daemon and opens the runtime. The machine gets its own path of the shim, which identifies
+// its processes.
+func (m *machine) start(programDir string) (err error) {
+	if err := os.Mkdir(m.dir, 0o700); err != nil {
+		return err
+	}
+
+	for _, program := range []string{"clusterd-shim", "clusterd-init"} {
+		if err := os.Link(filepath.Join(programDir, program), filepath.Join(m.dir, program)); err != nil {
+			return err
+		}
 	}
 
 	m.daemon = daemon.Config{DataDir: m.dir + "/data/containerd", RunDir: m.dir + "/run"}
@@ -109,22 +166,14 @@ func (m *machine) start(tb testing.TB) error {
 		Address: m.daemon.Address(),
 		DataDir: m.dir + "/data",
 		RunDir:  m.dir + "/run",
-		Cgroup:  fmt.Sprintf("/clusterd-test-%d", os.Getpid()),
+		Cgroup:  fmt.Sprintf("/clusterd-test-%d-%s", os.Getpid(), filepath.Base(m.dir)),
 		Shim:    m.dir + "/clusterd-shim",
 	}
 	if err := m.boot(); err != nil {
 		return err
 	}
 
-	if m.runtime, err = containerd.Open(m.config); err != nil {
-		return err
-	}
-
-	if m.archive, err = toolboxArchive(m.dir+"/toolbox", toolboxImage, nil); err != nil {
-		return err
-	}
-
-	_, err = m.runtime.Import(tb.Context(), bytes.NewReader(m.archive))
+	m.runtime, err = containerd.Open(m.config)
 
 	return err
 }
@@ -149,7 +198,7 @@ func (m *machine) boot() error {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 	defer cancel()
 
 	if err := m.daemon.Wait(ctx); err != nil {
@@ -161,83 +210,75 @@ func (m *machine) boot() error {
 }
 
 // crash kills the daemon, calls during and restarts it.
-func (m *machine) crash(t *testing.T, rt runtime.Runtime, during func()) {
+func (m *machine) crash(t *testing.T, during func()) {
 	t.Helper()
-	m.process.Process.Kill()
-	m.process.Wait()
+
+	m.signalDaemon(syscall.SIGKILL)
 	during()
 
 	if err := m.boot(); err != nil {
 		t.Fatal(err)
 	}
 
-	deadline := time.Now().Add(10 * time.Second)
-	for {
-		_, err := rt.List(t.Context())
-		if err == nil {
-			return
-		}
+	testkit.EventuallyNoError(t, "the runtime has reconnected", func() error {
+		_, err := m.runtime.List(t.Context())
+		return err
+	})
+}
 
-		if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-
-		time.Sleep(10 * time.Millisecond)
+// signalDaemon ends the daemon, if it runs, and waits for that.
+func (m *machine) signalDaemon(signal syscall.Signal) {
+	if m.process != nil && m.process.Process != nil {
+		_ = m.process.Process.Signal(signal)
+		_ = m.process.Wait()
 	}
 }
 
 func (m *machine) stop() {
-	if m.dir == "" {
-		return
-	}
-
 	if m.runtime != nil {
 		// Remove the containers that a failed test left behind.
-		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 		defer cancel()
 
 		all, _ := m.runtime.List(ctx)
 		for _, st := range all {
-			m.runtime.Remove(ctx, st.ID)
+			_ = m.runtime.Remove(ctx, st.ID)
 		}
 
 		m.runtime.Close()
 	}
 
-	if m.process != nil && m.process.Process != nil {
-		m.process.Process.Signal(syscall.SIGTERM)
-		m.process.Wait()
-	}
+	m.signalDaemon(syscall.SIGTERM)
 
-	os.RemoveAll(m.dir)
-
-	dirs, _ := filepath.Glob("/sys/fs/cgroup/*" + m.config.Cgroup)
-	for _, d := range append(dirs, "/sys/fs/cgroup"+m.config.Cgroup) {
-		os.Remove(filepath.Join(d, "shims"))
-		os.Remove(d)
+	if m.config.Cgroup != "" {
+		_, _ = cgroup.Remove(cgroup.Root, m.config.Cgroup)
 	}
 }
 
-// leaks returns the remains of removed containers.
+// leaks returns the remains of removed containers. It waits for them to disappear, because a shim needs a
+// moment to exit.
 func (m *machine) leaks() []string {
-	var left []string
 	// containerd deletes the files of removed snapshots later, unless its garbage collection is triggered.
 	if err := m.collect(); err != nil {
-		left = append(left, err.Error())
+		return []string{err.Error()}
 	}
 
-	deadline := time.Now().Add(10 * time.Second) // a shim needs a moment to leave
-	for len(left) == 0 {
-		left = m.look()
-		if len(left) == 0 || time.Now().After(deadline) {
+	deadline := time.Now().Add(testkit.Timeout)
+
+	for {
+		left := m.listRemains()
+		if len(left) == 0 {
+			return nil
+		}
+
+		// The tests after the first leak would wait in vain.
+		if m.hasLeaked || time.Now().After(deadline) {
+			m.hasLeaked = true
 			return left
 		}
 
-		left = nil
-		time.Sleep(20 * time.Millisecond)
+		time.Sleep(50 * time.Millisecond)
 	}
-
-	return left
 }
 
 // collect runs the daemon's garbage collection.
@@ -256,29 +297,47 @@ func (m *machine) collect() error {
 	return c.LeasesService().Delete(context.Background(), l, leases.SynchronousDelete)
 }
 
-func (m *machine) look() []string {
-	var left []string
-	mounts, _ := os.ReadFile("/proc/self/mountinfo")
-	for line := range strings.Lines(string(mounts)) {
-		if f := strings.Fields(line); len(f) > 4 && strings.HasPrefix(f[4], m.dir) && !strings.Contains(f[4], "/ns-") {
-			left = append(left, "mount "+f[4])
+// listMounts returns the mounts of containers, without those of sandboxes.
+func (m *machine) listMounts() (points []string) {
+	all, _ := mounts.Below(m.dir)
+	for _, mount := range all {
+		if !strings.Contains(mount.Mountpoint, "/ns-") {
+			points = append(points, mount.Mountpoint)
 		}
 	}
 
-	for _, pattern := range []string{"/sys/fs/cgroup/*" + m.config.Cgroup, "/sys/fs/cgroup" + m.config.Cgroup} {
-		dirs, _ := filepath.Glob(pattern + "/*")
-		for _, d := range dirs {
-			if fi, err := os.Stat(d); err == nil && fi.IsDir() && filepath.Base(d) != "shims" {
-				left = append(left, "cgroup "+d)
+	return points
+}
+
+// listShims returns the process IDs of the machine's shims.
+func (m *machine) listShims() (pids []int) {
+	processes, _ := procfs.AllProcs()
+	for _, process := range processes {
+		if args, _ := process.CmdLine(); len(args) > 0 && args[0] == m.config.Shim {
+			pids = append(pids, process.PID)
+		}
+	}
+
+	return pids
+}
+
+// listRemains returns everything that exists for containers.
+func (m *machine) listRemains() (left []string) {
+	for _, point := range m.listMounts() {
+		left = append(left, "mount "+point)
+	}
+
+	for _, dir := range cgroup.FindDirs(cgroup.Root, m.config.Cgroup) {
+		entries, _ := os.ReadDir(dir)
+		for _, entry := range entries {
+			if entry.IsDir() && entry.Name() != "shims" {
+				left = append(left, "cgroup "+filepath.Join(dir, entry.Name()))
 			}
 		}
 	}
 
-	commands, _ := filepath.Glob("/proc/[0-9]*/cmdline")
-	for _, c := range commands {
-		if b, err := os.ReadFile(c); err == nil && strings.HasPrefix(string(b), m.config.Shim) {
-			left = append(left, "process "+strings.ReplaceAll(string(b), "\x00", " "))
-		}
+	for _, pid := range m.listShims() {
+		left = append(left, fmt.Sprintf("shim %d", pid))
 	}
 
 	for _, pattern := range []string{
@@ -309,38 +368,11 @@ func (m *machine) sandbox(tb testing.TB, pod string) runtime.Sandbox {
 		tb.Fatal(err)
 	}
 
-	kinds := []string{"net", "ipc", "uts"}
 	done := make(chan error)
+
 	go func() {
 		goruntime.LockOSThread() // never unlocked: the thread ends with the goroutine
-		done <- func() error {
-			if err := unix.Unshare(unix.CLONE_NEWNET | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS); err != nil {
-				return err
-			}
-
-			if err := unix.Sethostname([]byte(pod)); err != nil {
-				return err
-			}
-
-			for _, k := range kinds {
-				if err := os.WriteFile(filepath.Join(dir, k), nil, 0o600); err != nil {
-					return err
-				}
-
-				err := unix.Mount(
-					fmt.Sprintf("/proc/self/task/%d/ns/%s", unix.Gettid(), k),
-					filepath.Join(dir, k),
-					"",
-					unix.MS_BIND,
-					"",
-				)
-				if err != nil {
-					return err
-				}
-			}
-
-			return nil
-		}()
+		done <- pinNewNamespaces(dir, pod)
 	}()
 
 	if err := <-done; err != nil {
@@ -348,8 +380,8 @@ func (m *machine) sandbox(tb testing.TB, pod string) runtime.Sandbox {
 	}
 
 	tb.Cleanup(func() {
-		for _, k := range kinds {
-			if err := unix.Unmount(filepath.Join(dir, k), unix.MNT_DETACH); err != nil {
+		for _, kind := range sandboxNamespaces {
+			if err := unix.Unmount(filepath.Join(dir, kind), unix.MNT_DETACH); err != nil {
 				tb.Error(err)
 			}
 		}
@@ -365,9 +397,35 @@ func (m *machine) sandbox(tb testing.TB, pod string) runtime.Sandbox {
 	}
 }
 
-// toolbox returns an image with the toolbox program.
-func toolbox(program string, change func(*v1.Config)) (v1.Image, error) {
-	b, err := os.ReadFile(program)
+var sandboxNamespaces = []string{"net", "ipc", "uts"}
+
+// pinNewNamespaces moves the calling thread into new namespaces, and mounts them on files in dir.
+func pinNewNamespaces(dir, hostname string) error {
+	if err := unix.Unshare(unix.CLONE_NEWNET | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS); err != nil {
+		return err
+	}
+
+	if err := unix.Sethostname([]byte(hostname)); err != nil {
+		return err
+	}
+
+	for _, kind := range sandboxNamespaces {
+		file := filepath.Join(dir, kind)
+		if err := os.WriteFile(file, nil, 0o600); err != nil {
+			return err
+		}
+
+		if err := unix.Mount("/proc/thread-self/ns/"+kind, file, "", unix.MS_BIND, ""); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// toolboxLayer returns the files of the toolbox image. They are compressed only once.
+var toolboxLayer = sync.OnceValues(func() (v1.Layer, error) {
+	b, err := os.ReadFile(filepath.Join(pool.dir, "toolbox"))
 	if err != nil {
 		return nil, err
 	}
@@ -393,9 +451,14 @@ func toolbox(program string, change func(*v1.Config)) (v1.Image, error) {
 		return nil, err
 	}
 
-	layer, err := tarball.LayerFromOpener(func() (io.ReadCloser, error) {
+	return tarball.LayerFromOpener(func() (io.ReadCloser, error) {
 		return io.NopCloser(bytes.NewReader(files.Bytes())), nil
-	}, tarball.WithMediaType(types.OCILayer))
+	}, tarball.WithMediaType(types.OCILayer), tarball.WithCompressedCaching)
+})
+
+// toolbox returns an image with the toolbox program.
+func toolbox(change func(*v1.Config)) (v1.Image, error) {
+	layer, err := toolboxLayer()
 	if err != nil {
 		return nil, err
 	}
@@ -425,8 +488,8 @@ func toolbox(program string, change func(*v1.Config)) (v1.Image, error) {
 }
 
 // toolboxArchive returns an OCI layout tar with that image.
-func toolboxArchive(program, name string, change func(*v1.Config)) ([]byte, error) {
-	image, err := toolbox(program, change)
+func toolboxArchive(name string, change func(*v1.Config)) ([]byte, error) {
+	image, err := toolbox(change)
 	if err != nil {
 		return nil, err
 	}
@@ -454,5 +517,7 @@ func toolboxArchive(program, name string, change func(*v1.Config)) ([]byte, erro
 		return nil, err
 	}
 
-	return out.Bytes(), archive.Close()
+	err = archive.Close()
+
+	return out.Bytes(), err
 }

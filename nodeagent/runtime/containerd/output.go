@@ -24,9 +24,9 @@ const quietTime = time.Second
 
 // activity tracks the output of a command.
 type activity struct {
-	writing atomic.Int32
-	last    atomic.Int64 // Unix nanoseconds
-	over    atomic.Bool  // the caller has left, so further output is discarded
+	writing  atomic.Int32
+	last     atomic.Int64 // Unix nanoseconds
+	discards atomic.Bool  // the caller has left, so further output is discarded
 }
 
 // watchOutput makes the streams of a command record their activity.
@@ -51,7 +51,7 @@ type activeWriter struct {
 }
 
 func (w activeWriter) Write(b []byte) (int, error) {
-	if w.over.Load() {
+	if w.discards.Load() {
 		return len(b), nil
 	}
 
@@ -68,15 +68,18 @@ func waitForOutput(ctx context.Context, p client.Process, output *activity) erro
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+
 		p.IO().Wait()
 	}()
 
-	var progressInterval <-chan time.Time
+	var ticks <-chan time.Time
 	if output != nil {
 		output.last.Store(time.Now().UnixNano())
+
 		ticker := time.NewTicker(quietTime / 4)
 		defer ticker.Stop()
-		progressInterval = ticker.C
+
+		ticks = ticker.C
 	}
 
 	for {
@@ -85,7 +88,7 @@ func waitForOutput(ctx context.Context, p client.Process, output *activity) erro
 			return nil
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-progressInterval:
+		case <-ticks:
 			if output.isQuiet() {
 				return errBackground
 			}
@@ -96,7 +99,7 @@ func waitForOutput(ctx context.Context, p client.Process, output *activity) erro
 // waitForBackground discards the output of a command's background processes, and removes
 // the command once they have ended.
 func waitForBackground(ctx context.Context, p client.Process, output *activity) {
-	output.over.Store(true)
+	output.discards.Store(true)
 
 	if exited, err := p.Wait(ctx); err == nil {
 		<-exited
@@ -104,5 +107,6 @@ func waitForBackground(ctx context.Context, p client.Process, output *activity) 
 
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
+
 	_, _ = p.Delete(ctx) // fails if the container was removed
 }

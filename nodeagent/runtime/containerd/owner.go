@@ -16,7 +16,7 @@ import (
 
 // withMountOwners sets the owners and the modes of the sources of mounts.
 func withMountOwners(mounts []runtime.Mount) oci.SpecOpts {
-	return func(ctx context.Context, c oci.Client, of *containers.Container, s *specs.Spec) error {
+	return func(ctx context.Context, c oci.Client, container *containers.Container, s *specs.Spec) error {
 		for _, m := range mounts {
 			if !m.Owned && m.Owner == "" && m.Mode == 0 {
 				continue
@@ -26,7 +26,7 @@ func withMountOwners(mounts []runtime.Mount) oci.SpecOpts {
 			if m.Owner != "" {
 				owner := specs.Spec{Root: s.Root, Linux: s.Linux}
 
-				err := oci.WithUser(m.Owner)(ctx, c, of, &owner)
+				err := oci.WithUser(m.Owner)(ctx, c, container, &owner)
 				if isUnknownUser(err) {
 					return fmt.Errorf(
 						"%w: owner %s of %s is not in the image's /etc/passwd or /etc/group: use numbers, such as 999:999",
@@ -64,7 +64,8 @@ func setOwner(m runtime.Mount, uid, gid int) error {
 		return err
 	}
 
-	if m.Owner != "" || m.Owned && !isCustomized(st, m.Mode) {
+	belongsToUser := m.Owned && !isCustomized(st, m.Mode)
+	if m.Owner != "" || belongsToUser {
 		if err := unix.Fchown(fd, uid, gid); err != nil {
 			return err
 		}
@@ -78,14 +79,14 @@ func setOwner(m runtime.Mount, uid, gid int) error {
 }
 
 // isCustomized reports whether somebody has changed the owner or the mode of a directory that
-// clusterd has created. declared is the mode that the pod declares for it. Earlier versions
-// created directories with the sticky bit.
+// clusterd has created. declared is the mode that the pod declares for it.
 func isCustomized(st unix.Stat_t, declared uint32) bool {
 	if st.Mode&unix.S_IFMT != unix.S_IFDIR {
 		return false
 	}
 
 	mode := st.Mode &^ unix.S_IFMT
+	hasOtherMode := mode != 0o777 && mode != declared
 
-	return st.Uid != 0 || st.Gid != 0 || mode&^unix.S_ISVTX != 0o777 && mode != declared
+	return st.Uid != 0 || st.Gid != 0 || hasOtherMode
 }

@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/logfile"
 )
@@ -37,8 +38,15 @@ type pod struct {
 	logs    string
 }
 
+// newPod returns a pod on its own machine. The test runs in parallel with others.
 func newPod(t *testing.T) *pod {
-	m := open(t)
+	t.Parallel()
+	return newSerialPod(t)
+}
+
+// newSerialPod is newPod for tests that change the directory for temporary mounts, which all machines share.
+func newSerialPod(t *testing.T) *pod {
+	m := acquireMachine(t)
 	p := &pod{t: t, m: m, uid: strings.ToLower(strings.ReplaceAll(t.Name(), "/", "-")), logs: t.TempDir()}
 	p.sandbox = m.sandbox(t, p.uid)
 	t.Cleanup(func() {
@@ -90,7 +98,8 @@ func (p *pod) start(c runtime.Container) runtime.Status {
 // exit waits until a container has ended.
 func (p *pod) exit(id string) runtime.Exit {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), 20*time.Second)
+
+	ctx, cancel := context.WithTimeout(p.t.Context(), testkit.Timeout)
 	defer cancel()
 
 	events, err := p.m.runtime.Events(ctx)
@@ -114,7 +123,7 @@ func (p *pod) exit(id string) runtime.Exit {
 	}
 }
 
-func (p *pod) said(c runtime.Container) string {
+func (p *pod) output(c runtime.Container) string {
 	p.t.Helper()
 
 	var b strings.Builder
@@ -132,26 +141,14 @@ func (p *pod) said(c runtime.Container) string {
 // run runs a container until it ends and returns its output.
 func (p *pod) run(c runtime.Container) string {
 	p.t.Helper()
+
 	p.start(c)
 
 	if e := p.exit(c.ID); e.Code != 0 {
-		p.t.Fatalf("%s ended with %+v: %s", c.ID, e, p.said(c))
+		p.t.Fatalf("%s ended with %+v: %s", c.ID, e, p.output(c))
 	}
 
-	return p.said(c)
-}
-
-func shims(m *machine) (pids []int) {
-	commands, _ := filepath.Glob("/proc/[0-9]*/cmdline")
-	for _, c := range commands {
-		var pid int
-		if b, err := os.ReadFile(c); err == nil && strings.HasPrefix(string(b), m.config.Shim) {
-			fmt.Sscanf(c, "/proc/%d/", &pid)
-			pids = append(pids, pid)
-		}
-	}
-
-	return pids
+	return p.output(c)
 }
 
 // The containers of a pod share one shim and their network, IPC and UTS namespaces. They
@@ -161,22 +158,27 @@ func TestPodShares(t *testing.T) {
 	spaces := []string{
 		"link=/proc/self/ns/net", "link=/proc/self/ns/ipc", "link=/proc/self/ns/uts", "hostname", "env=HOSTNAME",
 	}
-	one := p.container("one", append(spaces, "forever")...)
-	two := p.container("two", spaces...)
+	one := p.container("one", append(spaces, "print=done", "forever")...)
+	two := p.container("two", append(spaces, "print=done")...)
 	p.start(one)
+	p.waitFor(one, "done")
 
 	other := p.run(two)
-	if first := p.said(one); first != other || !strings.HasSuffix(other, p.uid+"\n"+p.uid+"\n") {
+	if first := p.output(one); first != other || !strings.HasSuffix(other, p.uid+"\n"+p.uid+"\ndone\n") {
 		t.Errorf("one has\n%s two has\n%s", first, other)
 	}
 
 	three := p.container("three", "forever")
 	st := p.start(three)
-	if pids := shims(p.m); len(pids) != 1 {
-		t.Errorf("%d shims", len(pids))
-	} else if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pids[0])); err != nil ||
-		!strings.Contains(string(b), p.m.config.Cgroup+"/shims\n") {
-		t.Errorf("the shim is in the control group of the agent: %s %v", b, err)
+
+	shims := p.m.listShims()
+	if len(shims) != 1 {
+		t.Fatalf("got %d shims, want 1", len(shims))
+	}
+
+	groups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", shims[0]))
+	if want := p.m.config.Cgroup + "/shims\n"; !strings.Contains(string(groups), want) {
+		t.Errorf("cgroups of the shim = %s (%v), want %s", groups, err, want)
 	}
 
 	for _, id := range []string{one.ID, two.ID} {
@@ -187,7 +189,7 @@ func TestPodShares(t *testing.T) {
 
 	now, err := p.m.runtime.Status(t.Context(), three.ID)
 	if err != nil || now.State != runtime.Running || now.PID != st.PID {
-		t.Errorf("after the others: %+v %v", now, err)
+		t.Errorf("after the others were removed: got %+v (%v), want the same running process", now, err)
 	}
 }
 
@@ -207,7 +209,7 @@ func TestContainerHasNoMoreThanItNeeds(t *testing.T) {
 	for line := range strings.Lines(status) {
 		var soft, hard int
 		if n, _ := fmt.Sscanf(line, "Max open files %d %d", &soft, &hard); n == 2 && soft < 10_000 {
-			t.Errorf("%s", line)
+			t.Errorf("got %q, want at least 10000", line)
 		}
 	}
 }
@@ -228,11 +230,11 @@ func TestFiles(t *testing.T) {
 	}
 	want := "10.1.2.3 web\nfrom the image\nopen /etc/hosts: read-only file system\n"
 	if got := p.run(c); got != want {
-		t.Errorf("got %q", got)
+		t.Errorf("got %q, want %q", got, want)
 	}
 
 	if b, _ := os.ReadFile(filepath.Join(dir, "data")); string(b) != "x" {
-		t.Errorf("wrote %q", b)
+		t.Errorf("the file has %q, want x", b)
 	}
 }
 
@@ -243,7 +245,7 @@ func TestCommand(t *testing.T) {
 	c.Command = []string{"/toolbox", "print=command"}
 	c.Env = []string{"A=b=c"}
 	if got := p.run(c); got != "command\nargs\nb=c\n/usr/bin:/bin\n" {
-		t.Errorf("got %q", got)
+		t.Errorf("got %q, want %q", got, "command\nargs\nb=c\n/usr/bin:/bin\n")
 	}
 }
 
@@ -283,26 +285,29 @@ func TestLimitsAreVisible(t *testing.T) {
 func TestLimits(t *testing.T) {
 	p := newPod(t)
 	c := p.container("main", "wait=100ms", "fork=64", "forever")
-	c.CPU, c.CPULimit, c.MemoryLimit, c.PIDLimit = 500, 750, 64<<20, 16
+	c.CPU = 500
+	c.CPULimit = 750
+	c.MemoryLimit = 64 << 20
+	c.PIDLimit = 16
 	p.start(c)
 
 	if got := p.cgroupFile(c, "memory", "memory.limit_in_bytes", "memory.max"); got != "67108864" {
-		t.Errorf("memory %s", got)
+		t.Errorf("memory: got %q, want %q", got, "67108864")
 	}
 
 	if got := p.cgroupFile(c, "cpu", "cpu.cfs_quota_us", "cpu.max"); got != "75000" && got != "75000 100000" {
-		t.Errorf("cpu quota %s", got)
+		t.Errorf("CPU quota = %s, want 75000", got)
 	}
 
 	if got := p.cgroupFile(c, "cpu", "cpu.shares", "cpu.weight"); got != "512" && got != "20" {
-		t.Errorf("cpu share %s", got)
+		t.Errorf("CPU share = %s, want 512, or a weight of 20", got)
 	}
 
 	if got := p.cgroupFile(c, "pids", "pids.max", "pids.max"); got != "16" {
-		t.Errorf("pids %s", got)
+		t.Errorf("pids: got %q, want %q", got, "16")
 	}
 
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 
 	for l := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
@@ -312,7 +317,7 @@ func TestLimits(t *testing.T) {
 		}
 	}
 
-	t.Errorf("64 children fit into 16 processes: %s", p.said(c))
+	t.Errorf("64 children fit into 16 processes: %s", p.output(c))
 }
 
 // TestFilesInMemory checks that the files which ended containers have left in memory count towards the
@@ -406,7 +411,7 @@ func TestImpossibleSettings(t *testing.T) {
 		c.Mounts = change.mounts
 		err := p.tryStart(c)
 		if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != change.field {
-			t.Errorf("%s: %v", change.field, err)
+			t.Errorf("got %v, want an error about %s", err, change.field)
 		}
 	}
 }
@@ -452,14 +457,17 @@ func TestFlood(t *testing.T) {
 	p.start(c)
 
 	if e := p.exit(c.ID); e.Code != 0 {
-		t.Fatalf("%+v", e)
+		t.Fatalf("got the exit %+v, want code 0", e)
 	}
 
 	first := -1
 	next := 0
 	for l, err := range logfile.Read(t.Context(), c.LogPath, logfile.Query{}) {
 		var n int
-		if _, bad := fmt.Sscanf(l.Text, "line %d", &n); err != nil || bad != nil || first >= 0 && n != next {
+		_, bad := fmt.Sscanf(l.Text, "line %d", &n)
+
+		isGap := first >= 0 && n != next
+		if err != nil || bad != nil || isGap {
 			t.Fatalf("after line %d: %+v %v %v", next-1, l, err, bad)
 		}
 
@@ -471,7 +479,7 @@ func TestFlood(t *testing.T) {
 	}
 
 	if next != lines {
-		t.Errorf("ends with line %d", next-1)
+		t.Errorf("last line = %d, want %d", next-1, lines-1)
 	}
 
 	if _, err := os.Stat(c.LogPath + ".1"); err != nil {
@@ -489,7 +497,7 @@ func TestRestartInPlace(t *testing.T) {
 		p.start(c)
 
 		if e := p.exit(c.ID); e.Code != 1 {
-			t.Errorf("try %d: %+v", i, e)
+			t.Errorf("exit of container %d = %+v, want code 1", i, e)
 		}
 
 		if err := p.m.runtime.Remove(t.Context(), c.ID); err != nil {
@@ -503,13 +511,13 @@ func TestSlowShimSurvivesRestart(t *testing.T) {
 	p := newPod(t)
 	c := p.container("main", "forever")
 	before := p.start(c)
-	p.m.crash(t, p.m.runtime, func() {
-		for _, pid := range shims(p.m) {
+	p.m.crash(t, func() {
+		for _, pid := range p.m.listShims() {
 			if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 				t.Error(err)
 			}
 
-			time.AfterFunc(8*time.Second, func() { syscall.Kill(pid, syscall.SIGCONT) })
+			time.AfterFunc(8*time.Second, func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
 		}
 	})
 
@@ -525,14 +533,14 @@ func TestShimDies(t *testing.T) {
 	c := p.container("main", "forever")
 	p.start(c)
 
-	for _, pid := range shims(p.m) {
+	for _, pid := range p.m.listShims() {
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
 	}
 
 	if e := p.exit(c.ID); e.Code != 137 || e.Unknown {
-		t.Errorf("%+v", e)
+		t.Errorf("got the exit %+v, want code 137", e)
 	}
 
 	again := p.container("again", "exit=0")
@@ -550,8 +558,8 @@ func TestPowerCut(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	p.m.crash(t, p.m.runtime, func() {
-		for _, pid := range append(shims(p.m), st.PID) {
+	p.m.crash(t, func() {
+		for _, pid := range append(p.m.listShims(), st.PID) {
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 				t.Fatal(err)
 			}
@@ -559,38 +567,36 @@ func TestPowerCut(t *testing.T) {
 	})
 
 	if e := p.exit(c.ID); e.Code != 137 && !e.Unknown {
-		t.Errorf("%+v", e)
+		t.Errorf("exit = %+v, want code 137 or unknown", e)
 	}
 
 	if st, err := p.m.runtime.Status(t.Context(), created.ID); err != nil || st.State != runtime.Created {
-		t.Errorf("never started: %+v %v", st, err)
+		t.Errorf("never started: got %+v (%v), want created", st, err)
 	}
 
 	if st, err := p.m.runtime.Start(t.Context(), c.ID); err != nil || st.State != runtime.Exited {
-		t.Errorf("started again: %+v %v", st, err)
+		t.Errorf("started again: got %+v (%v), want exited", st, err)
 	}
 }
 
 // After a reboot, files in memory and exit statuses are lost.
 func TestReboot(t *testing.T) {
-	p := newPod(t)
+	p := newSerialPod(t)
 	c := p.container("main", "forever")
 	st := p.start(c)
 	ended := p.container("ended", "exit=3")
 	p.start(ended)
 	p.exit(ended.ID)
-	p.m.crash(t, p.m.runtime, func() {
-		for _, pid := range append(shims(p.m), st.PID) {
+	p.m.crash(t, func() {
+		for _, pid := range append(p.m.listShims(), st.PID) {
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 				t.Fatal(err)
 			}
 		}
 
-		for _, l := range p.m.look() {
-			if dir, ok := strings.CutPrefix(l, "mount "); ok {
-				if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
-					t.Fatal(err)
-				}
+		for _, point := range p.m.listMounts() {
+			if err := syscall.Unmount(point, syscall.MNT_DETACH); err != nil {
+				t.Fatal(err)
 			}
 		}
 
@@ -600,11 +606,11 @@ func TestReboot(t *testing.T) {
 	})
 
 	if e := p.exit(c.ID); !e.Unknown {
-		t.Errorf("%+v", e)
+		t.Errorf("exit = %+v, want unknown", e)
 	}
 
 	if e := p.exit(ended.ID); e.Code != 3 || e.Unknown {
-		t.Errorf("ended before: %+v", e)
+		t.Errorf("ended before: got the exit %+v, want code 3", e)
 	}
 
 	if err := p.m.runtime.Remove(t.Context(), c.ID); err != nil {
@@ -624,33 +630,26 @@ func TestCrashWithEndedSibling(t *testing.T) {
 	st := p.start(c)
 	ends := p.container("ends", "wait=500ms", "exit=4")
 	p.start(ends)
-	p.m.crash(t, p.m.runtime, func() {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
-
-		for range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
-			return
-		}
-	})
+	p.m.crash(t, func() { p.waitFor(c, "still here") })
 
 	now, err := p.m.runtime.Status(t.Context(), c.ID)
 	if err != nil || now.State != runtime.Running || now.PID != st.PID {
-		t.Errorf("was %d: %+v %v", st.PID, now, err)
+		t.Errorf("got %+v (%v), want the running process %d", now, err, st.PID)
 	}
 
 	if e := p.exit(first.ID); e.Code != 0 || e.Unknown {
-		t.Errorf("init: %+v", e)
+		t.Errorf("init: got the exit %+v, want code 0", e)
 	}
 
 	if e := p.exit(ends.ID); e.Code != 4 {
-		t.Errorf("ended meanwhile: %+v", e)
+		t.Errorf("ended meanwhile: got the exit %+v, want code 4", e)
 	}
 
 	p.run(p.container("late", "exit=0")) // the shim takes another
 
 	code, err := p.m.runtime.Exec(t.Context(), c.ID, []string{"/toolbox", "exit=5"}, false, runtime.ExecIO{})
 	if err != nil || code != 5 {
-		t.Errorf("exec: %d %v", code, err)
+		t.Errorf("exec: got code %d (%v), want 5", code, err)
 	}
 
 	if err := p.m.runtime.Signal(t.Context(), c.ID, "SIGKILL"); err != nil {
@@ -658,7 +657,7 @@ func TestCrashWithEndedSibling(t *testing.T) {
 	}
 
 	if e := p.exit(c.ID); e.Code != 137 {
-		t.Errorf("main: %+v", e)
+		t.Errorf("main: got the exit %+v, want code 137", e)
 	}
 }
 
@@ -673,7 +672,7 @@ func TestAgentDiesWhileStarting(t *testing.T) {
 	makeTask(t, p.m, c.ID)
 
 	if st, err := p.m.runtime.Status(t.Context(), c.ID); err != nil || st.State != runtime.Created {
-		t.Errorf("%+v %v", st, err)
+		t.Errorf("status = %+v (%v), want created", st, err)
 	}
 
 	if _, err := p.m.runtime.Start(t.Context(), c.ID); err != nil {
@@ -681,7 +680,7 @@ func TestAgentDiesWhileStarting(t *testing.T) {
 	}
 
 	if e := p.exit(c.ID); e.Code != 3 {
-		t.Errorf("%+v", e)
+		t.Errorf("got the exit %+v, want code 3", e)
 	}
 }
 
@@ -690,7 +689,7 @@ func TestUserOfImage(t *testing.T) {
 	for user, want := range map[string]string{"1000:1001": "Uid:\t1000\t1000\t1000\t1000", "nobody": ""} {
 		ref := "user-" + user[:4] + ":1"
 
-		archive, err := toolboxArchive(p.m.dir+"/toolbox", ref, func(c *v1.Config) { c.User = user })
+		archive, err := toolboxArchive(ref, func(c *v1.Config) { c.User = user })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -703,14 +702,14 @@ func TestUserOfImage(t *testing.T) {
 		c.Image = ref
 		if want == "" {
 			if err := p.m.runtime.Create(t.Context(), c); !errors.Is(err, runtime.ErrCannotStart) {
-				t.Errorf("%s: %v", user, err)
+				t.Errorf("%s: got %v, want %v", user, err, runtime.ErrCannotStart)
 			}
 
 			continue
 		}
 
 		if got := p.run(c); !strings.Contains(got, want+"\n") {
-			t.Errorf("%s: %s", user, got)
+			t.Errorf("%s: got %s, want %q", user, got, want)
 		}
 	}
 }
@@ -721,7 +720,7 @@ func TestPull(t *testing.T) {
 	server := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
 	defer server.Close()
 
-	image, err := toolbox(p.m.dir+"/toolbox", nil)
+	image, err := toolbox(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -732,13 +731,13 @@ func TestPull(t *testing.T) {
 
 	got, err := p.m.runtime.Pull(t.Context(), runtime.Fetch{Reference: repository + ":9"})
 	if err != nil || got.Reference != repository+":9" {
-		t.Fatalf("%+v %v", got, err)
+		t.Fatalf("got %+v (%v), want %s:9", got, err, repository)
 	}
 
 	c := p.container("main", "print=pulled")
 	c.Image = repository + "@" + got.Digest
-	if said := p.run(c); said != "pulled\n" {
-		t.Errorf("said %q", said)
+	if got := p.run(c); got != "pulled\n" {
+		t.Errorf("got %q, want %q", got, "pulled\n")
 	}
 
 	_, err = p.m.runtime.Pull(t.Context(), runtime.Fetch{Reference: repository + ":none"})
@@ -751,7 +750,10 @@ func TestPull(t *testing.T) {
 // unreachable registry. The pull reports its progress.
 func TestPrivateRegistry(t *testing.T) {
 	p := newPod(t)
-	open := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
+	hasProgress, noteProgress := context.WithTimeout(t.Context(), testkit.Timeout)
+	defer noteProgress()
+
+	images := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if user, password, _ := r.BasicAuth(); r.Method == http.MethodGet || r.Method == http.MethodHead {
 			if user != "shop" || password != "sesame" {
@@ -761,14 +763,17 @@ func TestPrivateRegistry(t *testing.T) {
 				return
 			}
 
-			time.Sleep(700 * time.Millisecond) // long enough for a tick
+			if strings.Contains(r.URL.Path, "/blobs/") {
+				<-hasProgress.Done() // so the pull lasts until its first report
+			}
 		}
 
-		open.ServeHTTP(w, r)
+		images.ServeHTTP(w, r)
 	}))
 	defer server.Close()
+
 	// not on the node yet
-	image, err := toolbox(p.m.dir+"/toolbox", func(c *v1.Config) { c.Labels = map[string]string{"private": "yes"} })
+	image, err := toolbox(func(c *v1.Config) { c.Labels = map[string]string{"private": "yes"} })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -777,21 +782,25 @@ func TestPrivateRegistry(t *testing.T) {
 
 	f := runtime.Fetch{Reference: strings.TrimPrefix(server.URL, "http://") + "/team/private:1"}
 	if _, err := p.m.runtime.Pull(t.Context(), f); !errors.Is(err, runtime.ErrRefused) {
-		t.Errorf("as anybody: %v", err)
+		t.Errorf("as anybody: got %v, want %v", err, runtime.ErrRefused)
 	}
 
 	f.Credentials = runtime.Credentials{Username: "shop", Password: "guess"}
 	if _, err := p.m.runtime.Resolve(t.Context(), f); !errors.Is(err, runtime.ErrRefused) {
-		t.Errorf("with a wrong password: %v", err)
+		t.Errorf("with a wrong password: got %v, want %v", err, runtime.ErrRefused)
 	}
 
 	f.Credentials.Password = "sesame"
 	reported := int64(0)
-	f.Progress = func(_, total int64) { reported = total }
+	f.Progress = func(_, total int64) {
+		reported = total
+
+		noteProgress()
+	}
 
 	got, err := p.m.runtime.Pull(t.Context(), f)
 	if err != nil || reported == 0 {
-		t.Errorf("%v, %d bytes reported", err, reported)
+		t.Errorf("got %v and a total of %d bytes, want a pull with progress", err, reported)
 	}
 
 	if digest, err := p.m.runtime.Resolve(t.Context(), f); err != nil || digest != got.Digest {
@@ -802,6 +811,7 @@ func TestPrivateRegistry(t *testing.T) {
 // push pushes an image with one layer to a registry.
 func push(t *testing.T, repository, tag string, image v1.Image) {
 	t.Helper()
+
 	send := func(method, url, kind string, body io.Reader) {
 		request, err := http.NewRequestWithContext(t.Context(), method, url, body)
 		if err != nil {

@@ -27,12 +27,12 @@ const maxIndexSize = 4 << 20
 
 // Export writes an image as an OCI layout tar.
 func (s *imageStore) Export(ctx context.Context, name string, w io.Writer) error {
-	i, err := s.image(ctx, name)
+	image, err := s.image(ctx, name)
 	if err != nil {
 		return err
 	}
 
-	err = s.client.Export(ctx, w, archive.WithImage(s.client.ImageService(), i.Name()),
+	err = s.client.Export(ctx, w, archive.WithImage(s.client.ImageService(), image.Name()),
 		archive.WithSkipMissing(s.client.ContentStore()), archive.WithSkipDockerManifest())
 	if err != nil {
 		return fmt.Errorf("export image %s: %w", name, err)
@@ -43,7 +43,7 @@ func (s *imageStore) Export(ctx context.Context, name string, w io.Writer) error
 
 // Receive adds one image of an OCI layout tar. Its parts are addressed by their digests,
 // so an archive cannot contain another image under this digest.
-func (s *imageStore) Receive(ctx context.Context, name, digest string, t io.Reader) (runtime.Image, error) {
+func (s *imageStore) Receive(ctx context.Context, name, digest string, from io.Reader) (runtime.Image, error) {
 	ref, err := registry.Normalize(name)
 	if err != nil {
 		return runtime.Image{}, err
@@ -54,12 +54,14 @@ func (s *imageStore) Receive(ctx context.Context, name, digest string, t io.Read
 		return runtime.Image{}, fmt.Errorf("receive image %s: %w", name, err)
 	}
 	defer removeUnused()
+
 	filtered, w := io.Pipe()
-	go func() { w.CloseWithError(filterArchive(w, t, ref.String(), digest)) }()
 	defer filtered.Close()
 
-	got, err := s.client.Import(ctx, filtered)
-	if err == nil && len(got) != 1 {
+	go func() { w.CloseWithError(filterArchive(w, from, ref.String(), digest)) }()
+
+	records, err := s.client.Import(ctx, filtered)
+	if err == nil && len(records) != 1 {
 		err = fmt.Errorf("%w: the image is not in the archive", runtime.ErrUnavailable)
 	}
 
@@ -67,21 +69,23 @@ func (s *imageStore) Receive(ctx context.Context, name, digest string, t io.Read
 		return runtime.Image{}, fmt.Errorf("receive image %s: %w", name, err)
 	}
 
-	i := client.NewImageWithPlatform(s.client, got[0], platforms.Default())
-	if err := i.Unpack(ctx, snapshotter); err != nil {
-		return runtime.Image{}, errors.Join(fmt.Errorf("receive image %s: %w", name, err),
-			s.RemoveImage(context.WithoutCancel(ctx), name))
+	image := client.NewImageWithPlatform(s.client, records[0], platforms.Default())
+	if err := image.Unpack(ctx, snapshotter); err != nil {
+		removeErr := s.RemoveImage(context.WithoutCancel(ctx), name)
+		return runtime.Image{}, errors.Join(fmt.Errorf("receive image %s: %w", name, err), removeErr)
 	}
 
-	return s.describe(ctx, i)
+	return s.describe(ctx, image)
 }
 
 // filterArchive copies an archive, but with only one image in its index.
 func filterArchive(to io.Writer, from io.Reader, name, digest string) error {
+	in := tar.NewReader(from)
 	out := tar.NewWriter(to)
-	found := false
-	for in := tar.NewReader(from); ; {
-		h, err := in.Next()
+	hasIndex := false
+
+	for {
+		header, err := in.Next()
 		if errors.Is(err, io.EOF) {
 			break
 		}
@@ -91,21 +95,21 @@ func filterArchive(to io.Writer, from io.Reader, name, digest string) error {
 		}
 
 		body := io.Reader(in)
-		switch path.Clean(h.Name) {
+		switch path.Clean(header.Name) {
 		case "manifest.json": // the index of Docker's own format
 			continue
 		case ocispec.ImageIndexFile:
-			b, err := filterIndex(in, name, digest)
+			data, err := filterIndex(in, name, digest)
 			if err != nil {
 				return err
 			}
 
-			found = true
-			body = bytes.NewReader(b)
-			h.Size = int64(len(b))
+			hasIndex = true
+			body = bytes.NewReader(data)
+			header.Size = int64(len(data))
 		}
 
-		if err := out.WriteHeader(h); err != nil {
+		if err := out.WriteHeader(header); err != nil {
 			return err
 		}
 
@@ -114,7 +118,7 @@ func filterArchive(to io.Writer, from io.Reader, name, digest string) error {
 		}
 	}
 
-	if !found {
+	if !hasIndex {
 		return fmt.Errorf("%w: the archive has no index", runtime.ErrUnavailable)
 	}
 
@@ -123,21 +127,20 @@ func filterArchive(to io.Writer, from io.Reader, name, digest string) error {
 
 // filterIndex returns an index with only one of the images, under the given name.
 func filterIndex(from io.Reader, name, digest string) ([]byte, error) {
-	var index ocispec.Index
-
-	b, err := io.ReadAll(io.LimitReader(from, maxIndexSize))
-	if err == nil {
-		err = json.Unmarshal(b, &index)
-	}
-
+	data, err := io.ReadAll(io.LimitReader(from, maxIndexSize))
 	if err != nil {
 		return nil, fmt.Errorf("read the archive's index: %w", err)
 	}
 
-	for _, m := range index.Manifests {
-		if m.Digest.String() == digest {
-			m.Annotations = map[string]string{images.AnnotationImageName: name}
-			index.Manifests = []ocispec.Descriptor{m}
+	var index ocispec.Index
+	if err := json.Unmarshal(data, &index); err != nil {
+		return nil, fmt.Errorf("read the archive's index: %w", err)
+	}
+
+	for _, manifest := range index.Manifests {
+		if manifest.Digest.String() == digest {
+			manifest.Annotations = map[string]string{images.AnnotationImageName: name}
+			index.Manifests = []ocispec.Descriptor{manifest}
 
 			return json.Marshal(index)
 		}

@@ -15,6 +15,7 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -33,12 +34,14 @@ func (s *imageStore) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, 
 		client.WithResolver(resolver),
 	}
 	if f.Progress != nil {
-		w := &pullProgress{store: s.client.ContentStore()}
-		opts = append(opts, client.WithImageHandlerWrapper(w.wrap))
-		defer w.report(ctx, f.Progress)()
+		progress := &pullProgress{store: s.client.ContentStore()}
+		opts = append(opts, client.WithImageHandlerWrapper(progress.wrap))
+
+		stopReports := progress.report(ctx, f.Progress)
+		defer stopReports()
 	}
 
-	i, err := s.client.Pull(ctx, ref.String(), opts...)
+	image, err := s.client.Pull(ctx, ref.String(), opts...)
 	if ctx.Err() != nil {
 		return runtime.Image{}, fmt.Errorf("pull %s: %w", ref, ctx.Err())
 	}
@@ -47,7 +50,7 @@ func (s *imageStore) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, 
 		return runtime.Image{}, fmt.Errorf("pull %s: %w", ref, registryError(resolver.Explain(err)))
 	}
 
-	return s.describe(ctx, i)
+	return s.describe(ctx, image)
 }
 
 // Resolve returns the digest of an image in its registry.
@@ -62,13 +65,14 @@ func (s *imageStore) Resolve(ctx context.Context, f runtime.Fetch) (string, erro
 
 // registryError converts an error of the registry to ErrUnavailable or ErrRefused.
 func registryError(err error) error {
-	t := registry.ClassifyError(err)
+	cause := registry.ClassifyError(err)
+
 	kind := runtime.ErrUnavailable
-	if t.Denied {
+	if cause.Denied {
 		kind = runtime.ErrRefused
 	}
 
-	return fmt.Errorf("%w: %w", kind, t)
+	return fmt.Errorf("%w: %w", kind, cause)
 }
 
 // pullProgress has the parts of an image that is being pulled.
@@ -80,17 +84,17 @@ type pullProgress struct {
 }
 
 // wrap records every part that is requested.
-func (w *pullProgress) wrap(next images.Handler) images.Handler {
-	return images.HandlerFunc(func(ctx context.Context, d ocispec.Descriptor) ([]ocispec.Descriptor, error) {
-		w.mu.Lock()
-		if w.parts == nil {
-			w.parts = map[string]ocispec.Descriptor{}
+func (p *pullProgress) wrap(next images.Handler) images.Handler {
+	return images.HandlerFunc(func(ctx context.Context, part ocispec.Descriptor) ([]ocispec.Descriptor, error) {
+		p.mu.Lock()
+		if p.parts == nil {
+			p.parts = map[string]ocispec.Descriptor{}
 		}
 
-		w.parts[remotes.MakeRefKey(ctx, d)] = d
-		w.mu.Unlock()
+		p.parts[remotes.MakeRefKey(ctx, part)] = part
+		p.mu.Unlock()
 
-		return next.Handle(ctx, d)
+		return next.Handle(ctx, part)
 	})
 }
 
@@ -98,30 +102,28 @@ func (w *pullProgress) wrap(next images.Handler) images.Handler {
 const progressInterval = 500 * time.Millisecond
 
 // report reports the progress until the returned function is called.
-func (w *pullProgress) report(ctx context.Context, progress func(done, total int64)) (stop func()) {
+func (p *pullProgress) report(ctx context.Context, progress func(done, total int64)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan struct{})
+
 	go func() {
 		defer close(ended)
 
-		for t := time.NewTicker(progressInterval); ; {
-			select {
-			case <-ctx.Done():
-				t.Stop()
-				return
-			case <-t.C:
-				if done, total, err := w.count(ctx); err == nil && total > 0 {
-					progress(done, total)
-				}
+		for wait.Sleep(ctx, progressInterval) == nil {
+			if done, total, err := p.count(ctx); err == nil && total > 0 {
+				progress(done, total)
 			}
 		}
 	}()
 
-	return func() { cancel(); <-ended }
+	return func() {
+		cancel()
+		<-ended
+	}
 }
 
-func (w *pullProgress) count(ctx context.Context) (done, total int64, err error) {
-	active, err := w.store.ListStatuses(ctx, "")
+func (p *pullProgress) count(ctx context.Context) (done, total int64, err error) {
+	active, err := p.store.ListStatuses(ctx, "")
 	if err != nil {
 		return 0, 0, err
 	}
@@ -131,15 +133,15 @@ func (w *pullProgress) count(ctx context.Context) (done, total int64, err error)
 		offset[s.Ref] = s.Offset
 	}
 
-	w.mu.Lock()
-	defer w.mu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
 
-	for key, d := range w.parts {
-		total += d.Size
+	for key, part := range p.parts {
+		total += part.Size
 		if at, fetching := offset[key]; fetching {
 			done += at
-		} else if _, err := w.store.Info(ctx, d.Digest); err == nil {
-			done += d.Size
+		} else if _, err := p.store.Info(ctx, part.Digest); err == nil {
+			done += part.Size
 		}
 	}
 

@@ -59,8 +59,8 @@ func securityOpts(s runtime.Security, profile *appArmor) (opts []oci.SpecOpts) {
 }
 
 // withUserGroups adds the supplementary groups of the container's user.
-func withUserGroups(ctx context.Context, c oci.Client, of *containers.Container, s *oci.Spec) error {
-	return oci.WithAdditionalGIDs(strconv.FormatUint(uint64(s.Process.User.UID), 10))(ctx, c, of, s)
+func withUserGroups(ctx context.Context, c oci.Client, container *containers.Container, s *oci.Spec) error {
+	return oci.WithAdditionalGIDs(strconv.FormatUint(uint64(s.Process.User.UID), 10))(ctx, c, container, s)
 }
 
 // kernelNames adds the prefix CAP_ to capabilities.
@@ -88,8 +88,8 @@ func withAmbient(capabilities []string) oci.SpecOpts {
 
 // withDevice adds a device of the node under the same path.
 func withDevice(path string) oci.SpecOpts {
-	return func(ctx context.Context, c oci.Client, of *containers.Container, s *oci.Spec) error {
-		err := oci.WithLinuxDevice(path, "rwm")(ctx, c, of, s)
+	return func(ctx context.Context, c oci.Client, container *containers.Container, s *oci.Spec) error {
+		err := oci.WithLinuxDevice(path, "rwm")(ctx, c, container, s)
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, oci.ErrNotADevice) {
 			return fmt.Errorf("%w: the node has no device %s", runtime.ErrCannotStart, path)
 		}

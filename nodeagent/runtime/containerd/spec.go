@@ -73,6 +73,7 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 			journal.LeaseAnnotation: c.Lease,
 		}),
 	)
+
 	for kind, file := range map[specs.LinuxNamespaceType]string{
 		specs.NetworkNamespace: c.Sandbox.Net,
 		specs.IPCNamespace:     c.Sandbox.IPC,
@@ -87,8 +88,10 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 		opts = append(opts, oci.WithRlimit(&specs.POSIXRlimit{Type: l.Name, Soft: l.Soft, Hard: l.Hard}))
 	}
 
-	return slices.Concat(opts, []oci.SpecOpts{withLimits(c)}, securityOpts(c.Security, r.appArmor),
-		[]oci.SpecOpts{withMountOwners(c.Mounts)})
+	opts = append(opts, withLimits(c))
+	opts = append(opts, securityOpts(c.Security, r.appArmor)...)
+
+	return append(opts, withMountOwners(c.Mounts))
 }
 
 // withCgroup shows a container its own cgroup in /sys/fs/cgroup, where programs such as Java
@@ -118,8 +121,9 @@ func withCgroup(isPrivileged bool) oci.SpecOpts {
 }
 
 func newFileLimit() *specs.POSIXRlimit {
-	var own unix.Rlimit
 	hard := uint64(openFiles)
+
+	var own unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &own) == nil {
 		hard = min(maxOpenFiles, own.Max)
 	}
@@ -155,34 +159,30 @@ func withLimits(c runtime.Container) oci.SpecOpts {
 			s.Linux.Resources = &specs.LinuxResources{}
 		}
 
-		res := s.Linux.Resources
+		resources := s.Linux.Resources
 		if c.CPU > 0 || c.CPULimit > 0 {
-			res.CPU = &specs.LinuxCPU{}
+			resources.CPU = &specs.LinuxCPU{}
 		}
 
 		if c.CPU > 0 {
-			shares := uint64(max(2, c.CPU*1024/1000))
-			res.CPU.Shares = &shares
+			resources.CPU.Shares = new(uint64(max(2, c.CPU*1024/1000)))
 		}
 
 		if c.CPULimit > 0 {
-			quota := max(1000, c.CPULimit*cpuPeriod/1000)
-			period := uint64(cpuPeriod)
-			res.CPU.Quota = &quota
-			res.CPU.Period = &period
+			resources.CPU.Quota = new(max(1000, c.CPULimit*cpuPeriod/1000))
+			resources.CPU.Period = new(uint64(cpuPeriod))
 		}
 
 		if c.MemoryLimit > 0 {
 			limit := c.MemoryLimit
-			res.Memory = &specs.LinuxMemory{Limit: &limit}
+			resources.Memory = &specs.LinuxMemory{Limit: &limit}
 			if canLimitSwap() {
-				res.Memory.Swap = &limit // for memory and swap together, so there is no swap
+				resources.Memory.Swap = &limit // for memory and swap together, so there is no swap
 			}
 		}
 
 		if c.PIDLimit > 0 {
-			n := c.PIDLimit
-			res.Pids = &specs.LinuxPids{Limit: &n}
+			resources.Pids = &specs.LinuxPids{Limit: new(c.PIDLimit)}
 		}
 
 		return nil

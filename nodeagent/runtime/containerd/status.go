@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"strings"
 	"time"
 
 	tasks "github.com/containerd/containerd/api/services/tasks/v1"
@@ -29,21 +30,17 @@ func (r *Runtime) Status(ctx context.Context, id string) (runtime.Status, error)
 		return runtime.Status{}, fmt.Errorf("container %s: %w", id, err)
 	}
 
-	var process *tasktypes.Process
-
-	got, err := r.client.TaskService().Get(ctx, &tasks.GetRequest{ContainerID: id})
-	if err == nil {
-		process = got.Process
-	} else if err = errgrpc.ToNative(err); !errdefs.IsNotFound(err) {
+	task, err := r.client.TaskService().Get(ctx, &tasks.GetRequest{ContainerID: id})
+	if err := errgrpc.ToNative(err); err != nil && !errdefs.IsNotFound(err) {
 		return runtime.Status{}, fmt.Errorf("container %s: %w", id, err)
 	}
 
-	st, err := r.newStatus(c, process)
-	if err != nil || !st.Exit.Unknown {
-		return st, err
+	status, err := r.newStatus(c, task.GetProcess())
+	if err != nil || !status.Exit.Unknown {
+		return status, err
 	}
 
-	all := []runtime.Status{st}
+	all := []runtime.Status{status}
 	err = r.waitForExits(ctx, all)
 
 	return all[0], err
@@ -62,18 +59,18 @@ func (r *Runtime) List(ctx context.Context) ([]runtime.Status, error) {
 	}
 
 	processes := map[string]*tasktypes.Process{}
-	for _, p := range running.Tasks {
-		processes[p.ID] = p
+	for _, process := range running.Tasks {
+		processes[process.ID] = process
 	}
 
 	list := make([]runtime.Status, 0, len(all))
 	for _, c := range all {
-		st, err := r.newStatus(c, processes[c.ID])
+		status, err := r.newStatus(c, processes[c.ID])
 		if err != nil {
 			return nil, fmt.Errorf("list containers: %w", err)
 		}
 
-		list = append(list, st)
+		list = append(list, status)
 	}
 
 	return list, r.waitForExits(ctx, list)
@@ -84,27 +81,9 @@ func (r *Runtime) List(ctx context.Context) ([]runtime.Status, error) {
 func (r *Runtime) waitForExits(ctx context.Context, list []runtime.Status) error {
 	deadline := time.After(exitTimeout)
 	for {
-		waiting := false
-		for i, st := range list {
-			if _, lost := r.lostExits.Load(st.ID); lost || !st.Exit.Unknown {
-				continue
-			}
-
-			record, err := journal.Load(r.config.journal(), st.ID)
-			if err != nil {
-				return err
-			}
-
-			if record == nil || record.Exit == nil {
-				waiting = true
-				continue
-			}
-
-			list[i].Exit = newExit(record)
-		}
-
-		if !waiting {
-			return nil
+		isComplete, err := r.loadExits(list)
+		if err != nil || isComplete {
+			return err
 		}
 
 		select {
@@ -112,9 +91,9 @@ func (r *Runtime) waitForExits(ctx context.Context, list []runtime.Status) error
 			return ctx.Err()
 		case <-time.After(20 * time.Millisecond):
 		case <-deadline:
-			for _, st := range list {
-				if st.Exit.Unknown {
-					r.lostExits.Store(st.ID, nil)
+			for _, status := range list {
+				if status.Exit.Unknown {
+					r.lostExits.Store(status.ID, nil)
 				}
 			}
 
@@ -123,7 +102,33 @@ func (r *Runtime) waitForExits(ctx context.Context, list []runtime.Status) error
 	}
 }
 
-// exitTimeout is how long containerd may take for that.
+// loadExits fills in the unknown exit statuses that the journal has by now. It reports whether all others
+// count as lost.
+func (r *Runtime) loadExits(list []runtime.Status) (isComplete bool, err error) {
+	isComplete = true
+
+	for i, status := range list {
+		if _, isLost := r.lostExits.Load(status.ID); isLost || !status.Exit.Unknown {
+			continue
+		}
+
+		record, err := journal.Load(r.config.journal(), status.ID)
+		if err != nil {
+			return false, err
+		}
+
+		if record == nil || record.Exit == nil {
+			isComplete = false
+			continue
+		}
+
+		list[i].Exit = newExit(record)
+	}
+
+	return isComplete, nil
+}
+
+// exitTimeout is how long containerd may take to record the exit status of a dead shim's container.
 const exitTimeout = 2 * time.Second
 
 func newExit(r *journal.Record) runtime.Exit {
@@ -132,53 +137,51 @@ func newExit(r *journal.Record) runtime.Exit {
 
 // newStatus combines the current state of containerd with the journal. A task shows that
 // a container is running. For other containers, only the journal has the exit status.
-func (r *Runtime) newStatus(c containers.Container, p *tasktypes.Process) (runtime.Status, error) {
-	st := runtime.Status{
+func (r *Runtime) newStatus(c containers.Container, process *tasktypes.Process) (runtime.Status, error) {
+	status := runtime.Status{
 		ID:     c.ID,
 		Pod:    c.Labels[podLabel],
 		Image:  c.Labels[digestLabel],
 		State:  runtime.Created,
 		Labels: maps.Clone(c.Labels),
 	}
-	for l := range c.Labels {
-		if l == podLabel || l == digestLabel || l == podMemoryLabel || isContainerdLabel(l) {
-			delete(st.Labels, l)
-		}
-	}
+	maps.DeleteFunc(status.Labels, func(label, _ string) bool { return isInternalLabel(label) })
 
 	record, err := journal.Load(r.config.journal(), c.ID)
 	if err != nil {
-		return st, err
+		return status, err
 	}
 
 	if record == nil {
-		return st, nil
+		return status, nil
 	}
 
-	st.StartedAt = record.StartedAt
-	st.OOMKills = record.OOMKills
+	status.StartedAt = record.StartedAt
+	status.OOMKills = record.OOMKills
+
 	switch {
 	case record.Exit != nil:
-		st.State = runtime.Exited
-		st.Exit = newExit(record)
-	case p == nil || p.Status == tasktypes.Status_UNKNOWN:
-		st.State = runtime.Exited
-		st.Exit = runtime.Exit{Unknown: true}
-	case p.Status == tasktypes.Status_STOPPED:
+		status.State = runtime.Exited
+		status.Exit = newExit(record)
+	case process == nil || process.Status == tasktypes.Status_UNKNOWN:
+		status.State = runtime.Exited
+		status.Exit = runtime.Exit{Unknown: true}
+	case process.Status == tasktypes.Status_STOPPED:
 		// The shim could not write the journal, so containerd's exit status is used.
-		st.State = runtime.Exited
-		st.Exit = runtime.Exit{Code: int(p.ExitStatus), At: p.ExitedAt.AsTime()}
-	case p.Status == tasktypes.Status_CREATED:
+		status.State = runtime.Exited
+		status.Exit = runtime.Exit{Code: int(process.ExitStatus), At: process.ExitedAt.AsTime()}
+	case process.Status == tasktypes.Status_CREATED:
 		// The container is being started.
 	default:
-		st.State = runtime.Running
-		st.PID = int(p.Pid)
+		status.State = runtime.Running
+		status.PID = int(process.Pid)
 	}
 
-	return st, nil
+	return status, nil
 }
 
-// isContainerdLabel reports whether containerd has added a label.
-func isContainerdLabel(label string) bool {
-	return len(label) > len("io.containerd.") && label[:len("io.containerd.")] == "io.containerd."
+// isInternalLabel reports whether this package or containerd has added a label.
+func isInternalLabel(label string) bool {
+	isOurs := label == podLabel || label == digestLabel || label == podMemoryLabel
+	return isOurs || strings.HasPrefix(label, "io.containerd.")
 }

@@ -30,23 +30,24 @@ func (r *Runtime) Verify(ctx context.Context) error {
 		return nil // the built-in containerd always fits the shim
 	}
 
-	v, err := r.client.Version(ctx)
+	running, err := r.client.Version(ctx)
 	if err != nil {
 		return fmt.Errorf("containerd at %s does not answer: %w", r.config.Address, err)
 	}
 
-	if r.verified.Load() == v {
+	if r.verified.Load() == running {
 		return nil
 	}
 
 	if err := r.runTestContainer(ctx); err != nil {
 		ours, _, _ := strings.Cut(version.Version, "+")
 
-		return fmt.Errorf("containerd %s at %s cannot run containers with clusterd-shim, which needs containerd %s: upgrade it, or remove containerd_address to use the one in nodeagent: %w",
-			v.Version, r.config.Address, ours, err)
+		return fmt.Errorf("containerd %s at %s cannot run containers with clusterd-shim, which needs containerd %s: "+
+			"upgrade it, or remove containerd_address to use the one in nodeagent: %w",
+			running.Version, r.config.Address, ours, err)
 	}
 
-	r.verified.Store(v)
+	r.verified.Store(running)
 
 	return nil
 }
@@ -94,9 +95,14 @@ func (r *Runtime) runTestContainer(ctx context.Context) (err error) {
 		return err
 	}
 
+	code, _, err := (<-exited).Result()
+	if err != nil {
+		return fmt.Errorf("wait for the test container: %w", err)
+	}
+
 	const usage = 2
-	if code, _, err := (<-exited).Result(); err != nil || code != usage {
-		return errors.Join(err, fmt.Errorf("the test container exited with code %d, want %d", code, usage))
+	if code != usage {
+		return fmt.Errorf("the test container exited with code %d, want %d", code, usage)
 	}
 
 	return nil
@@ -104,16 +110,9 @@ func (r *Runtime) runTestContainer(ctx context.Context) (err error) {
 
 // removeTestContainer removes the test container, if it exists.
 func (r *Runtime) removeTestContainer(ctx context.Context) error {
-	c, err := r.client.LoadContainer(ctx, verifyID)
-	if err == nil {
-		var t client.Task
-		if t, err = task(ctx, c); err == nil && t != nil {
-			err = deleteTask(ctx, t)
-		}
-
-		err = errors.Join(err, c.Delete(ctx))
-	} else {
-		err = nil
+	var err error
+	if c, loadErr := r.client.LoadContainer(ctx, verifyID); loadErr == nil {
+		err = errors.Join(deleteTaskOf(ctx, c), c.Delete(ctx))
 	}
 
 	r.removeCgroup(verifyID)

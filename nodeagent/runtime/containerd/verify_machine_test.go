@@ -14,7 +14,7 @@ import (
 // Verify accepts a containerd that can run containers with clusterd-shim. For others, the
 // error has both versions.
 func TestVerify(t *testing.T) {
-	p := newPod(t) // finds what is left behind
+	p := newSerialPod(t) // finds what is left behind
 	other := p.m.config
 	other.External = true
 
@@ -58,6 +58,6 @@ func TestVerify(t *testing.T) {
 	err = r.Verify(t.Context())
 	if err == nil ||
 		!strings.Contains(err.Error(), "cannot run containers with clusterd-shim, which needs containerd 2.") {
-		t.Errorf("a shim that containerd does not understand: %v", err)
+		t.Errorf("a shim that containerd does not understand: got %v, want an error with the needed version", err)
 	}
 }

@@ -14,6 +14,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/logfile"
 )
 
+// Exit codes of a process that a signal has ended.
+const (
+	exitKilled     = 137
+	exitTerminated = 143
+)
+
 // container is one simulated container. The runtime's mutex guards it.
 type container struct {
 	rt     *Runtime
@@ -29,7 +35,7 @@ type container struct {
 	ignoreTerm bool
 	oom        bool // a child process was killed because memory ran out
 	termCode   int
-	termTakes  time.Duration
+	termDelay  time.Duration
 	log        *logfile.Writer
 
 	used   runtime.Usage // at usedAt
@@ -87,8 +93,8 @@ func (r *Runtime) Create(_ context.Context, c runtime.Container) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if r.down != nil {
-		return r.down
+	if r.failure != nil {
+		return r.failure
 	}
 
 	if r.containers[c.ID] != nil {
@@ -104,19 +110,19 @@ func (r *Runtime) Create(_ context.Context, c runtime.Container) error {
 		return fmt.Errorf("create container %s: %w: %s", c.ID, runtime.ErrCannotStart, why)
 	}
 
-	n := &container{rt: r, spec: c, image: image, script: image.Script, termCode: 143}
+	created := &container{rt: r, spec: c, image: image, script: image.Script, termCode: exitTerminated}
 	if image.ArgsReplace && len(c.Args) > 0 {
-		n.script = c.Args
+		created.script = c.Args
 	}
 
-	n.status = runtime.Status{
+	created.status = runtime.Status{
 		ID:     c.ID,
 		Pod:    c.Pod,
 		Labels: maps.Clone(c.Labels),
 		State:  runtime.Created,
 		Image:  image.describe(ref).Digest,
 	}
-	r.containers[c.ID] = n
+	r.containers[c.ID] = created
 	r.notify(c.ID)
 
 	return nil
@@ -125,10 +131,10 @@ func (r *Runtime) Create(_ context.Context, c runtime.Container) error {
 // Start starts a created container.
 func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) {
 	r.mu.Lock()
-	takes := r.startTakes
+	delay := r.startDelay
 	r.mu.Unlock()
 
-	if err := sleep(ctx, takes); err != nil {
+	if err := sleep(ctx, delay); err != nil {
 		return runtime.Status{}, err
 	}
 
@@ -179,16 +185,13 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 
 // enforceLease kills the container when the lease has expired.
 func (c *container) enforceLease(left time.Duration) {
-	c.lease = time.AfterFunc(left, func() {
-		c.rt.mu.Lock()
-		defer c.rt.mu.Unlock()
-
+	c.lease = c.after(left, func() {
 		if left := lease.Remaining(c.spec.Lease, c.rt.clock); left > 0 {
 			c.lease.Reset(left)
 			return
 		}
 
-		c.end(runtime.Exit{Code: 137, At: time.Now()})
+		c.exit(exitKilled)
 	})
 }
 
@@ -219,77 +222,92 @@ func (i Image) findProgram(command []string) (string, bool) {
 func (c *container) run() {
 	for c.status.State == runtime.Running {
 		if len(c.script) == 0 {
-			c.end(runtime.Exit{At: time.Now()})
+			c.exit(0)
 			return
 		}
 
 		verb, value, _ := strings.Cut(c.script[0], "=")
 		c.script = c.script[1:]
+
 		switch verb {
-		case "print":
-			c.print(logfile.Stdout, value)
-		case "warn":
-			c.print(logfile.Stderr, value)
-		case "env":
-			for _, kv := range c.spec.Env {
-				if v, ok := strings.CutPrefix(kv, value+"="); ok {
-					c.print(logfile.Stdout, v)
-				}
-			}
-		case "exit-if":
-			if slices.Contains(c.spec.Env, value) {
-				c.print(logfile.Stderr, "will not run with "+value)
-				c.end(runtime.Exit{Code: 1, At: time.Now()})
-			}
-		case "listen":
-			c.listening = true
-		case "deaf":
-			c.listening = false
-		case "commands":
-			c.commands = atoi(value)
-		case "ignore-term":
-			c.ignoreTerm = true
-		case "on-term":
-			code, takes, _ := strings.Cut(value, ",")
-			c.termCode = atoi(code)
-			c.termTakes = duration(cmp.Or(takes, "0s"))
-		case "write", "id", "rights", "open", "fork":
-			if text := c.tryAccess(verb, value); text != "" {
-				c.print(logfile.Stdout, text)
-			}
-		case "use":
-			milli, bytes, _ := strings.Cut(value, ",")
-			c.used, c.usedAt = c.usage(), time.Now()
-			c.milli = atoi(milli)
-			c.used.Memory = int64(atoi(bytes))
-		case "fill":
-			c.disk.Bytes += int64(atoi(value))
-		case "files":
-			c.disk.Files += int64(atoi(value))
-		case "oom-child":
-			c.oom = true
-			c.status.OOMKills++
-			c.rt.notify(c.spec.ID)
-		case "exit":
-			c.end(runtime.Exit{Code: atoi(value), At: time.Now()})
-		case "oom":
-			c.status.OOMKills++
-			c.end(runtime.Exit{Code: 137, OOM: true, At: time.Now()})
 		case "forever":
 			return
 		case "wait":
-			if d := duration(value); d > 0 {
-				c.timer = time.AfterFunc(d, func() {
-					c.rt.mu.Lock()
-					defer c.rt.mu.Unlock()
-					c.run()
-				})
-
+			if delay := duration(value); delay > 0 {
+				c.timer = c.after(delay, c.run)
 				return
 			}
 		default:
-			panic("fake: no step " + verb)
+			c.step(verb, value)
 		}
+	}
+}
+
+// after calls f after a delay, with the runtime's mutex held.
+func (c *container) after(delay time.Duration, f func()) *time.Timer {
+	return time.AfterFunc(delay, func() {
+		c.rt.mu.Lock()
+		defer c.rt.mu.Unlock()
+
+		f()
+	})
+}
+
+// step executes a step that takes no time.
+func (c *container) step(verb, value string) {
+	switch verb {
+	case "print":
+		c.print(logfile.Stdout, value)
+	case "warn":
+		c.print(logfile.Stderr, value)
+	case "env":
+		for _, kv := range c.spec.Env {
+			if v, ok := strings.CutPrefix(kv, value+"="); ok {
+				c.print(logfile.Stdout, v)
+			}
+		}
+	case "exit-if":
+		if slices.Contains(c.spec.Env, value) {
+			c.print(logfile.Stderr, "will not run with "+value)
+			c.exit(1)
+		}
+	case "listen":
+		c.listening = true
+	case "deaf":
+		c.listening = false
+	case "commands":
+		c.commands = atoi(value)
+	case "ignore-term":
+		c.ignoreTerm = true
+	case "on-term":
+		code, delay, _ := strings.Cut(value, ",")
+		c.termCode = atoi(code)
+		c.termDelay = duration(cmp.Or(delay, "0s"))
+	case "write", "id", "rights", "open", "fork":
+		if text := c.tryAccess(verb, value); text != "" {
+			c.print(logfile.Stdout, text)
+		}
+	case "use":
+		milli, bytes, _ := strings.Cut(value, ",")
+		c.used = c.usage()
+		c.usedAt = time.Now()
+		c.milli = atoi(milli)
+		c.used.Memory = int64(atoi(bytes))
+	case "fill":
+		c.disk.Bytes += int64(atoi(value))
+	case "files":
+		c.disk.Files += int64(atoi(value))
+	case "oom-child":
+		c.oom = true
+		c.status.OOMKills++
+		c.rt.notify(c.spec.ID)
+	case "exit":
+		c.exit(atoi(value))
+	case "oom":
+		c.status.OOMKills++
+		c.end(runtime.Exit{Code: exitKilled, OOM: true, At: time.Now()})
+	default:
+		panic("fake: no step " + verb)
 	}
 }
 
@@ -307,6 +325,9 @@ func (c *container) print(stream, text string) {
 		c.log.Print(stream, text)
 	}
 }
+
+// exit ends the container with an exit code, if it is running.
+func (c *container) exit(code int) { c.end(runtime.Exit{Code: code, At: time.Now()}) }
 
 // end ends the container if it is running.
 func (c *container) end(exit runtime.Exit) {
@@ -326,7 +347,10 @@ func (c *container) end(exit runtime.Exit) {
 		c.log.Close()
 	}
 
-	exit.OOM = exit.OOM || c.oom && exit.Code != 0
+	if c.oom && exit.Code != 0 {
+		exit.OOM = true
+	}
+
 	c.status.State = runtime.Exited
 	c.status.PID = 0
 	c.status.Exit = exit
@@ -354,14 +378,14 @@ func (r *Runtime) Signal(_ context.Context, id, signal string) error {
 		return fmt.Errorf("signal container %s: %w", id, err)
 	}
 
-	number, deadly := signals[signal]
+	number, isFatal := signals[signal]
 	switch {
 	case signal == "SIGKILL":
-		c.end(runtime.Exit{Code: 137, At: time.Now()})
+		c.exit(exitKilled)
 	case signal == "SIGTERM" || signal == c.image.StopSignal:
 		c.term()
-	case deadly:
-		c.end(runtime.Exit{Code: 128 + number, At: time.Now()})
+	case isFatal:
+		c.exit(128 + number)
 	}
 
 	return nil
@@ -377,15 +401,13 @@ func (c *container) term() {
 		c.timer.Stop()
 	}
 
-	if c.termTakes == 0 {
-		c.end(runtime.Exit{Code: c.termCode, At: time.Now()})
+	if c.termDelay == 0 {
+		c.exit(c.termCode)
 		return
 	}
 
-	c.timer = time.AfterFunc(c.termTakes, func() {
-		c.rt.mu.Lock()
-		defer c.rt.mu.Unlock()
-		c.end(runtime.Exit{Code: c.termCode, At: time.Now()})
+	c.timer = c.after(c.termDelay, func() {
+		c.exit(c.termCode)
 	})
 }
 
@@ -394,8 +416,8 @@ func (r *Runtime) Remove(_ context.Context, id string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if r.down != nil {
-		return r.down
+	if r.failure != nil {
+		return r.failure
 	}
 
 	c := r.containers[id]
@@ -403,7 +425,7 @@ func (r *Runtime) Remove(_ context.Context, id string) error {
 		return nil
 	}
 
-	c.end(runtime.Exit{Code: 137, At: time.Now()})
+	c.exit(exitKilled)
 	delete(r.containers, id)
 	r.notify(id)
 
@@ -428,8 +450,8 @@ func (r *Runtime) List(context.Context) ([]runtime.Status, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if r.down != nil {
-		return nil, r.down
+	if r.failure != nil {
+		return nil, r.failure
 	}
 
 	all := []runtime.Status{}
@@ -441,8 +463,8 @@ func (r *Runtime) List(context.Context) ([]runtime.Status, error) {
 }
 
 func (r *Runtime) get(id string) (*container, error) {
-	if r.down != nil {
-		return nil, r.down
+	if r.failure != nil {
+		return nil, r.failure
 	}
 
 	if c := r.containers[id]; c != nil {

@@ -2,49 +2,45 @@ package fake
 
 import (
 	"context"
+	"slices"
 	"sync"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// pump sends events to one subscriber. It keeps at most one pending event per container,
+// subscription sends events to one subscriber. It keeps at most one pending event per container,
 // so a slow subscriber neither delays others nor misses a change.
-type pump struct {
+type subscription struct {
 	mu      sync.Mutex
 	pending []string
-	wake    chan struct{}
+	wake    wait.Signal
 	stop    context.CancelFunc
 }
 
 // notify sends an event about a container. The caller holds the runtime's mutex.
 func (r *Runtime) notify(id string) {
-	for p := range r.pumps {
-		p.add(id)
+	for s := range r.subscriptions {
+		s.add(id)
 	}
 }
 
-func (p *pump) add(id string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (s *subscription) add(id string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 
-	for _, have := range p.pending {
-		if have == id {
-			return
-		}
-	}
-
-	p.pending = append(p.pending, id)
-	select {
-	case p.wake <- struct{}{}:
-	default:
+	if !slices.Contains(s.pending, id) {
+		s.pending = append(s.pending, id)
+		s.wake.Notify()
 	}
 }
 
-func (p *pump) take() []string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	ids := p.pending
-	p.pending = nil
+func (s *subscription) take() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	ids := s.pending
+	s.pending = nil
 
 	return ids
 }
@@ -54,20 +50,22 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if r.down != nil {
-		return nil, r.down
+	if r.failure != nil {
+		return nil, r.failure
 	}
 
 	ctx, stop := context.WithCancel(ctx)
-	p := &pump{wake: make(chan struct{}, 1), stop: stop}
-	r.pumps[p] = true
+	s := &subscription{wake: wait.NewSignal(), stop: stop}
+	r.subscriptions[s] = true
+
 	out := make(chan runtime.Event)
+
 	go func() {
 		defer close(out)
-		defer r.unsubscribe(p)
+		defer r.unsubscribe(s)
 
 		for {
-			for _, id := range p.take() {
+			for _, id := range s.take() {
 				select {
 				case out <- runtime.Event{ID: id}:
 				case <-ctx.Done():
@@ -76,7 +74,7 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 			}
 
 			select {
-			case <-p.wake:
+			case <-s.wake:
 			case <-ctx.Done():
 				return
 			}
@@ -86,9 +84,18 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 	return out, nil
 }
 
-func (r *Runtime) unsubscribe(p *pump) {
-	p.stop()
+func (r *Runtime) unsubscribe(s *subscription) {
+	s.stop()
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.pumps, p)
+
+	delete(r.subscriptions, s)
+}
+
+// endSubscriptions closes all channels of Events. The caller holds the runtime's mutex.
+func (r *Runtime) endSubscriptions() {
+	for s := range r.subscriptions {
+		s.stop()
+	}
 }

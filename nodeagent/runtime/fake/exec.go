@@ -21,43 +21,17 @@ func (r *Runtime) Exec(
 	tty bool,
 	streams runtime.ExecIO,
 ) (int, error) {
-	r.mu.Lock()
-	c, err := r.get(id)
-	var state runtime.State
-	var missing string
-
-	found := true
-	code := 0
-	var spec runtime.Container
-	if err == nil {
-		state = c.status.State
-		spec = c.spec
-		code = c.commands
-		missing, found = c.image.findProgram(command)
-	}
-
-	r.mu.Unlock()
-
-	switch {
-	case err != nil:
-		return 0, fmt.Errorf("exec in container %s: %w", id, err)
-	case state != runtime.Running:
-		return 0, fmt.Errorf("exec in container %s: it is %s: %w", id, state, runtime.ErrNotRunning)
-	case !found:
-		return 0, &runtime.MissingProgramError{Err: fmt.Errorf("%w: %s", runtime.ErrCannotStart, missing)}
-	}
-
-	if code != 0 {
-		return code, nil
+	env, code, err := r.prepareExec(id, command)
+	if err != nil || code != 0 {
+		return code, err
 	}
 
 	p := &process{
-		ctx:    ctx,
 		out:    streams.Stdout,
 		err:    streams.Stderr,
 		in:     streams.Stdin,
 		resize: streams.Resize,
-		env:    spec.Env,
+		env:    env,
 	}
 	if p.out == nil {
 		p.out = io.Discard
@@ -67,22 +41,43 @@ func (r *Runtime) Exec(
 		p.err = p.out
 	}
 
-	return p.run(command)
+	return p.run(ctx, command)
 }
 
+// prepareExec returns the environment of a command, and the exit code that SetCommands or the script has set.
+func (r *Runtime) prepareExec(id string, command []string) (env []string, code int, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	c, err := r.get(id)
+	if err != nil {
+		return nil, 0, fmt.Errorf("exec in container %s: %w", id, err)
+	}
+
+	if state := c.status.State; state != runtime.Running {
+		return nil, 0, fmt.Errorf("exec in container %s: it is %s: %w", id, state, runtime.ErrNotRunning)
+	}
+
+	if message, found := c.image.findProgram(command); !found {
+		return nil, 0, &runtime.MissingProgramError{Err: fmt.Errorf("%w: %s", runtime.ErrCannotStart, message)}
+	}
+
+	return c.spec.Env, c.commands, nil
+}
+
+// process is a simulated command.
 type process struct {
-	ctx      context.Context
 	in       io.Reader
 	out, err io.Writer
 	resize   <-chan runtime.Size
 	env      []string
 }
 
-func (p *process) run(command []string) (int, error) {
+func (p *process) run(ctx context.Context, command []string) (int, error) {
 	args := command[1:]
 	switch command[0] {
 	case "/toolbox":
-		return p.steps(args)
+		return p.steps(ctx, args)
 	case "true", "pg_isready":
 		return 0, nil
 	case "false":
@@ -91,19 +86,19 @@ func (p *process) run(command []string) (int, error) {
 		fmt.Fprintln(p.out, strings.Join(args, " "))
 		return 0, nil
 	case "cat":
-		return p.steps([]string{"cat"})
+		return p.steps(ctx, []string{"cat"})
 	case "sleep":
-		return 0, sleep(p.ctx, duration(args[0]+"s"))
+		return 0, sleep(ctx, duration(args[0]+"s"))
 	case "sh", "/bin/sh", "bash", "/bin/bash":
 		if len(args) == 2 && args[0] == "-c" {
 			if code, ok := strings.CutPrefix(args[1], "exit "); ok {
 				return atoi(code), nil
 			}
 
-			return p.run(strings.Fields(args[1]))
+			return p.run(ctx, strings.Fields(args[1]))
 		}
 
-		return p.steps([]string{"cat"})
+		return p.steps(ctx, []string{"cat"})
 	}
 
 	return 0, &runtime.MissingProgramError{
@@ -112,7 +107,7 @@ func (p *process) run(command []string) (int, error) {
 }
 
 // steps runs a toolbox script in the foreground.
-func (p *process) steps(script []string) (int, error) {
+func (p *process) steps(ctx context.Context, script []string) (int, error) {
 	for _, step := range script {
 		verb, value, _ := strings.Cut(step, "=")
 		switch verb {
@@ -143,18 +138,18 @@ func (p *process) steps(script []string) (int, error) {
 				fmt.Fprintf(p.out, "%dx%d\n", s.Cols, s.Rows)
 			case <-time.After(10 * time.Second):
 				return 1, nil
-			case <-p.ctx.Done():
-				return 0, p.ctx.Err()
+			case <-ctx.Done():
+				return 0, ctx.Err()
 			}
 		case "wait":
-			if err := sleep(p.ctx, duration(value)); err != nil {
+			if err := sleep(ctx, duration(value)); err != nil {
 				return 0, err
 			}
 		case "exit":
 			return atoi(value), nil
 		case "forever":
-			<-p.ctx.Done()
-			return 0, p.ctx.Err()
+			<-ctx.Done()
+			return 0, ctx.Err()
 		}
 	}
 

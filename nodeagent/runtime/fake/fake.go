@@ -47,6 +47,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
 )
@@ -96,19 +97,20 @@ func Named(reference string) (Image, bool) {
 	name, _, _ := strings.Cut(path.Base(reference), "@")
 	name, _, _ = strings.Cut(name, ":")
 	verb, after, _ := strings.Cut(name, "-after-")
-	wait := "wait=" + cmp.Or(after, "0s")
+	delay := "wait=" + cmp.Or(after, "0s")
 
 	code, isExit := strings.CutPrefix(verb, "exit-")
 	commands, isCommands := strings.CutPrefix(verb, "commands-")
 	milli, uses := strings.CutPrefix(verb, "uses-")
+
 	switch {
 	case name == "missing":
 		return Image{}, false
 	case name == "private":
-		i := Serve()
-		i.Password = "sesame"
+		image := Serve()
+		image.Password = "sesame"
 
-		return i, true
+		return image, true
 	case name == "toolbox":
 		return Toolbox(), true
 	case name == "migrate" || name == "report":
@@ -116,17 +118,17 @@ func Named(reference string) (Image, bool) {
 	case name == "cannot-start":
 		return Image{Programs: []string{"/none"}}, true
 	case isExit:
-		return Image{Script: []string{"print=about to exit with " + code, wait, "exit=" + code}}, true
+		return Image{Script: []string{"print=about to exit with " + code, delay, "exit=" + code}}, true
 	case isCommands:
-		return Image{Script: []string{"listen", "on-term=0", wait, "commands=" + commands, "forever"}}, true
+		return Image{Script: []string{"listen", "on-term=0", delay, "commands=" + commands, "forever"}}, true
 	case uses:
 		return Image{Script: append([]string{"use=" + milli + ",67108864"}, Serve().Script...)}, true
 	case verb == "oom":
-		return Image{Script: []string{"listen", wait, "oom"}}, true
+		return Image{Script: []string{"listen", delay, "oom"}}, true
 	case verb == "never-ready":
 		return Image{Script: []string{"on-term=0", "forever"}}, true
 	case verb == "ready":
-		return Image{Script: []string{"on-term=0", wait, "listen", "forever"}}, true
+		return Image{Script: []string{"on-term=0", delay, "listen", "forever"}}, true
 	case verb == "ignores-term":
 		return Image{Script: []string{"listen", "ignore-term", "forever"}}, true
 	}
@@ -136,16 +138,16 @@ func Named(reference string) (Image, bool) {
 
 // Runtime is the simulated runtime. Use New.
 type Runtime struct {
-	mu         sync.Mutex
-	registry   func(reference string) (Image, bool)
-	pullTakes  time.Duration
-	startTakes time.Duration
-	down       error
-	images     map[string]Image // on the node
-	containers map[string]*container
-	pumps      map[*pump]bool
-	pid        int
-	clock      lease.Clock
+	mu            sync.Mutex
+	registry      func(reference string) (Image, bool)
+	pullDelay     time.Duration
+	startDelay    time.Duration
+	failure       error            // of every call; see Break
+	images        map[string]Image // on the node
+	containers    map[string]*container
+	subscriptions map[*subscription]bool
+	pid           int
+	clock         lease.Clock
 }
 
 var _ runtime.Runtime = (*Runtime)(nil)
@@ -153,12 +155,12 @@ var _ runtime.Runtime = (*Runtime)(nil)
 // New returns a runtime without images. Its registry is Named.
 func New() *Runtime {
 	return &Runtime{
-		registry:   Named,
-		images:     map[string]Image{},
-		containers: map[string]*container{},
-		pumps:      map[*pump]bool{},
-		pid:        100,
-		clock:      lease.Boot,
+		registry:      Named,
+		images:        map[string]Image{},
+		containers:    map[string]*container{},
+		subscriptions: map[*subscription]bool{},
+		pid:           100,
+		clock:         lease.Boot,
 	}
 }
 
@@ -166,6 +168,7 @@ func New() *Runtime {
 func (r *Runtime) SetRegistry(find func(reference string) (Image, bool)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.registry = find
 }
 
@@ -173,22 +176,25 @@ func (r *Runtime) SetRegistry(find func(reference string) (Image, bool)) {
 func (r *Runtime) SetDelays(pull, start time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.pullTakes = pull
-	r.startTakes = start
+
+	r.pullDelay = pull
+	r.startDelay = start
 }
 
 // SetClock sets the clock for run leases.
 func (r *Runtime) SetClock(clock lease.Clock) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.clock = clock
 }
 
 // AddImage adds an image to the node, as if it had been loaded.
-func (r *Runtime) AddImage(reference string, i Image) {
+func (r *Runtime) AddImage(reference string, image Image) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.images[normalize(reference)] = i
+
+	r.images[normalize(reference)] = image
 }
 
 // Break makes every call fail with err and ends all subscriptions, as if the runtime had
@@ -197,11 +203,9 @@ func (r *Runtime) Break(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.down = err
+	r.failure = err
 	if err != nil {
-		for p := range r.pumps {
-			p.stop()
-		}
+		r.endSubscriptions()
 	}
 }
 
@@ -250,6 +254,7 @@ func (r *Runtime) SetCommands(id string, code int) {
 func (r *Runtime) IsListening(id string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	c := r.containers[id]
 
 	return c != nil && c.status.State == runtime.Running && c.listening
@@ -281,7 +286,9 @@ func (r *Runtime) Container(id string) (runtime.Container, bool) {
 // docker.io/library/nginx:latest.
 func normalize(reference string) string {
 	host, rest, found := strings.Cut(reference, "/")
-	if !found || !strings.ContainsAny(host, ".:") && host != "localhost" {
+
+	isHost := strings.ContainsAny(host, ".:") || host == "localhost"
+	if !found || !isHost {
 		host = "docker.io"
 		rest = reference
 	}
@@ -298,16 +305,16 @@ func normalize(reference string) string {
 }
 
 // Digest returns the digest of an image in the registry.
-func Digest(reference string, i Image) string { return i.describe(normalize(reference)).Digest }
+func Digest(reference string, image Image) string { return image.describe(normalize(reference)).Digest }
 
-func (i Image) describe(reference string) runtime.Image {
-	sum := sha256.Sum256(fmt.Append(nil, reference, i.Script))
+func (image Image) describe(reference string) runtime.Image {
+	sum := sha256.Sum256(fmt.Append(nil, reference, image.Script))
 
 	return runtime.Image{
 		Reference:  reference,
-		Digest:     cmp.Or(i.digest, fmt.Sprintf("sha256:%x", sum)),
-		Size:       cmp.Or(i.Size, 1<<20),
-		StopSignal: i.StopSignal,
+		Digest:     cmp.Or(image.digest, fmt.Sprintf("sha256:%x", sum)),
+		Size:       cmp.Or(image.Size, 1<<20),
+		StopSignal: image.StopSignal,
 	}
 }
 
@@ -321,7 +328,7 @@ func (r *Runtime) Images(context.Context) ([]runtime.Image, error) {
 		all = append(all, r.images[ref].describe(ref))
 	}
 
-	return all, r.down
+	return all, r.failure
 }
 
 // Image returns one image.
@@ -329,29 +336,29 @@ func (r *Runtime) Image(_ context.Context, reference string) (runtime.Image, err
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if r.down != nil {
-		return runtime.Image{}, r.down
+	if r.failure != nil {
+		return runtime.Image{}, r.failure
 	}
 
-	ref, i, ok := r.find(reference)
+	ref, image, ok := r.find(reference)
 	if !ok {
 		return runtime.Image{}, fmt.Errorf("image %s: %w", reference, runtime.ErrNotFound)
 	}
 
-	return i.describe(ref), nil
+	return image.describe(ref), nil
 }
 
 // find returns an image by its reference, or by the digest after an @.
 func (r *Runtime) find(reference string) (string, Image, bool) {
 	ref := normalize(reference)
-	if i, ok := r.images[ref]; ok {
-		return ref, i, true
+	if image, ok := r.images[ref]; ok {
+		return ref, image, true
 	}
 
 	name, digest, byDigest := strings.Cut(ref, "@")
-	for have, i := range r.images {
-		if byDigest && i.describe(have).Digest == digest && repository(have) == repository(name) {
-			return have, i, true
+	for have, image := range r.images {
+		if byDigest && image.describe(have).Digest == digest && repository(have) == repository(name) {
+			return have, image, true
 		}
 	}
 
@@ -360,13 +367,13 @@ func (r *Runtime) find(reference string) (string, Image, bool) {
 
 // setName gives an image its name. An image that loses the name can be found by its
 // digest.
-func (r *Runtime) setName(ref string, i Image) {
-	if old, ok := r.images[ref]; ok && old.describe(ref).Digest != i.describe(ref).Digest {
+func (r *Runtime) setName(ref string, image Image) {
+	if old, ok := r.images[ref]; ok && old.describe(ref).Digest != image.describe(ref).Digest {
 		old.digest = old.describe(ref).Digest
 		r.images[repository(ref)+"@"+old.digest] = old
 	}
 
-	r.images[ref] = i
+	r.images[ref] = image
 }
 
 // repository returns a reference without its tag and digest.
@@ -381,28 +388,28 @@ func repository(ref string) string {
 // Pull gets an image from the registry.
 func (r *Runtime) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, error) {
 	r.mu.Lock()
-	takes := r.pullTakes
+	delay := r.pullDelay
 	r.mu.Unlock()
 
-	if f.Progress != nil && takes > 0 {
+	if f.Progress != nil && delay > 0 {
 		f.Progress(0, 1<<20)
 	}
 
-	if err := sleep(ctx, takes); err != nil {
+	if err := sleep(ctx, delay); err != nil {
 		return runtime.Image{}, err
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	ref, i, err := r.findInRegistry(f)
+	ref, image, err := r.findInRegistry(f)
 	if err != nil {
 		return runtime.Image{}, fmt.Errorf("pull %w", err)
 	}
 
-	r.images[ref] = i
+	r.images[ref] = image
 
-	return i.describe(ref), nil
+	return image.describe(ref), nil
 }
 
 // Resolve returns the digest of an image in the registry.
@@ -410,31 +417,31 @@ func (r *Runtime) Resolve(_ context.Context, f runtime.Fetch) (string, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	ref, i, err := r.findInRegistry(f)
+	ref, image, err := r.findInRegistry(f)
 	if err != nil {
 		return "", fmt.Errorf("resolve %w", err)
 	}
 
-	return i.describe(ref).Digest, nil
+	return image.describe(ref).Digest, nil
 }
 
 // findInRegistry returns an image from the registry, if the credentials are sufficient.
 func (r *Runtime) findInRegistry(f runtime.Fetch) (string, Image, error) {
-	if r.down != nil {
-		return "", Image{}, r.down
+	if r.failure != nil {
+		return "", Image{}, r.failure
 	}
 
 	name, digest, _ := strings.Cut(f.Reference, "@")
 	ref := normalize(name)
-	i, ok := r.registry(ref)
+	image, ok := r.registry(ref)
 	switch {
-	case !ok, digest != "" && digest != i.describe(ref).Digest:
-		return ref, i, fmt.Errorf("%s: %w: not found", ref, runtime.ErrUnavailable)
-	case i.Password != "" && i.Password != f.Credentials.Password:
-		return ref, i, fmt.Errorf("%s: %w: it requires other credentials", ref, runtime.ErrRefused)
+	case !ok, digest != "" && digest != image.describe(ref).Digest:
+		return ref, image, fmt.Errorf("%s: %w: not found", ref, runtime.ErrUnavailable)
+	case image.Password != "" && image.Password != f.Credentials.Password:
+		return ref, image, fmt.Errorf("%s: %w: it requires other credentials", ref, runtime.ErrRefused)
 	}
 
-	return ref, i, nil
+	return ref, image, nil
 }
 
 // RemoveImage deletes an image.
@@ -446,7 +453,7 @@ func (r *Runtime) RemoveImage(_ context.Context, reference string) error {
 		delete(r.images, ref)
 	}
 
-	return r.down
+	return r.failure
 }
 
 // Import reads lines "reference step;step;…" instead of a tar. A line with only a
@@ -460,20 +467,20 @@ func (r *Runtime) Import(_ context.Context, tar io.Reader) ([]runtime.Image, err
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if r.down != nil {
-		return nil, r.down
+	if r.failure != nil {
+		return nil, r.failure
 	}
 
 	var got []runtime.Image
 	for line := range strings.Lines(string(b)) {
 		ref, script, scripted := strings.Cut(strings.TrimSpace(line), " ")
-		i := Image{Script: strings.Split(script, ";")}
+		image := Image{Script: strings.Split(script, ";")}
 		if !scripted {
-			i, _ = r.registry(normalize(ref))
+			image, _ = r.registry(normalize(ref))
 		}
 
-		r.setName(normalize(ref), i)
-		got = append(got, i.describe(normalize(ref)))
+		r.setName(normalize(ref), image)
+		got = append(got, image.describe(normalize(ref)))
 	}
 
 	return got, nil
@@ -482,8 +489,8 @@ func (r *Runtime) Import(_ context.Context, tar io.Reader) ([]runtime.Image, err
 // Export writes an image in the format of Import.
 func (r *Runtime) Export(_ context.Context, reference string, tar io.Writer) error {
 	r.mu.Lock()
-	ref, i, ok := r.find(reference)
-	err := r.down
+	ref, image, ok := r.find(reference)
+	err := r.failure
 	r.mu.Unlock()
 
 	switch {
@@ -493,7 +500,7 @@ func (r *Runtime) Export(_ context.Context, reference string, tar io.Writer) err
 		return fmt.Errorf("image %s: %w", reference, runtime.ErrNotFound)
 	}
 
-	_, err = fmt.Fprintln(tar, ref, strings.Join(i.Script, ";"))
+	_, err = fmt.Fprintln(tar, ref, strings.Join(image.Script, ";"))
 
 	return err
 }
@@ -508,16 +515,16 @@ func (r *Runtime) Receive(_ context.Context, reference, digest string, tar io.Re
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if r.down != nil {
-		return runtime.Image{}, r.down
+	if r.failure != nil {
+		return runtime.Image{}, r.failure
 	}
 
 	for line := range strings.Lines(string(b)) {
 		ref, script, _ := strings.Cut(strings.TrimSpace(line), " ")
-		i := Image{Script: strings.Split(script, ";")}
-		if ref == reference && i.describe(ref).Digest == digest {
-			r.setName(ref, i)
-			return i.describe(ref), nil
+		image := Image{Script: strings.Split(script, ";")}
+		if ref == reference && image.describe(ref).Digest == digest {
+			r.setName(ref, image)
+			return image.describe(ref), nil
 		}
 	}
 
@@ -531,24 +538,18 @@ func (r *Runtime) Close() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	for p := range r.pumps {
-		p.stop()
-	}
+	r.endSubscriptions()
 
 	return nil
 }
 
+// sleep is wait.Sleep, but returns at once without a delay: most simulated calls have none.
 func sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()
 	}
 
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
+	return wait.Sleep(ctx, d)
 }
 
 func atoi(s string) int {

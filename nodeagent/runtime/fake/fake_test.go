@@ -8,11 +8,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/logfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/runtimetest"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 func TestConformance(t *testing.T) {
 	runtimetest.Run(t, func(t *testing.T) *runtimetest.Node {
@@ -85,13 +88,13 @@ func TestVirtualTime(t *testing.T) {
 
 		st, err := rt.Status(t.Context(), "b")
 		if err != nil || st.Exit.Code != 3 || st.Exit.At.Sub(st.StartedAt) != time.Minute {
-			t.Errorf("%+v %v", st, err)
+			t.Errorf("got %+v (%v), want code 3 after a minute", st, err)
 		}
 
 		c, _ := rt.Container("b")
 		for l, err := range logfile.Read(t.Context(), c.LogPath, logfile.Query{}) {
 			if err != nil || l.Text != "about to exit with 3" || l.At != st.StartedAt.UTC() {
-				t.Errorf("%+v %v", l, err)
+				t.Errorf("got %+v (%v), want the first line at the time of the start", l, err)
 			}
 		}
 	})
@@ -103,7 +106,7 @@ func TestReboot(t *testing.T) {
 	rt.Reboot()
 
 	if st, err := rt.Status(t.Context(), "a"); err != nil || st.State != runtime.Exited || !st.Exit.Unknown {
-		t.Errorf("%+v %v", st, err)
+		t.Errorf("got %+v (%v), want an unknown exit", st, err)
 	}
 }
 
@@ -118,7 +121,7 @@ func TestNamed(t *testing.T) {
 	} {
 		i, _ := fake.Named(ref)
 		if got := strings.Join(i.Script, " "); got != want {
-			t.Errorf("%s: %s", ref, got)
+			t.Errorf("%s: got %q, want %q", ref, got, want)
 		}
 	}
 }

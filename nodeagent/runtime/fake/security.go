@@ -15,7 +15,10 @@ var devices = []string{"/dev/fuse", "/dev/kvm", "/dev/net/tun"}
 // checkSecurity returns why a container cannot have these privileges, or "".
 func checkSecurity(s runtime.Security, i Image) string {
 	name, _, _ := strings.Cut(s.User, ":")
-	if _, err := strconv.Atoi(name); err != nil && name != "" && len(i.Users) > 0 && !slices.Contains(i.Users, name) {
+	_, err := strconv.Atoi(name)
+	isName := err != nil && name != ""
+
+	if isName && len(i.Users) > 0 && !slices.Contains(i.Users, name) {
 		return fmt.Sprintf("user %s is not in the image's /etc/passwd or /etc/group", s.User)
 	}
 
@@ -63,27 +66,31 @@ func number(s string) int {
 // isReadOnly reports whether the container cannot write to a path.
 func (c *container) isReadOnly(path string) bool {
 	longest := ""
-	ro := c.spec.Security.ReadOnlyRoot
+	isReadOnly := c.spec.Security.ReadOnlyRoot
 	for _, m := range c.spec.Mounts {
-		if (path == m.Target || strings.HasPrefix(path, m.Target+"/")) && len(m.Target) > len(longest) {
+		isInside := path == m.Target || strings.HasPrefix(path, m.Target+"/")
+		if isInside && len(m.Target) > len(longest) {
 			longest = m.Target
-			ro = m.ReadOnly
+			isReadOnly = m.ReadOnly
 		}
 	}
 
-	return ro
+	return isReadOnly
 }
 
 // capabilityNames are the capabilities of the kernel, ordered by bit.
-var capabilityNames = strings.Fields(`CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE
-	NET_BIND_SERVICE NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT SYS_PTRACE SYS_PACCT
+var capabilityNames = strings.Fields(`
+	CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE NET_BIND_SERVICE
+	NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT SYS_PTRACE SYS_PACCT
 	SYS_ADMIN SYS_BOOT SYS_NICE SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP
-	MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE`)
+	MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE
+`)
 
 // defaultCapabilities are those of a container that declares none.
-var defaultCapabilities = bits(
-	strings.Fields("AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE NET_RAW SETFCAP SETGID SETPCAP SETUID SYS_CHROOT"),
-)
+var defaultCapabilities = bits(strings.Fields(`
+	AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE NET_RAW SETFCAP SETGID SETPCAP SETUID
+	SYS_CHROOT
+`))
 
 func bits(capabilities []string) (b uint64) {
 	for _, c := range capabilities {
@@ -97,31 +104,31 @@ func bits(capabilities []string) (b uint64) {
 
 // rights returns capabilities and restrictions in the form of /proc/self/status.
 func rights(s runtime.Security) string {
-	has := defaultCapabilities
+	effective := defaultCapabilities
 	ambient := uint64(0)
-	bound := 1
+	noNewPrivileges := 1
 	seccomp := 2
 
 	if s.Capabilities != nil {
-		has = bits(s.Capabilities)
+		effective = bits(s.Capabilities)
 	}
 
 	if user, _, _ := strings.Cut(s.User, ":"); number(user) != 0 {
 		ambient = bits(s.Ambient)
-		has = ambient
+		effective = ambient
 	}
 
 	if s.Privileged {
-		has = bits(capabilityNames)
+		effective = bits(capabilityNames)
 	}
 
 	if s.NewRights {
-		bound = 0
+		noNewPrivileges = 0
 	}
 
 	if s.Unconfined || s.Privileged {
 		seccomp = 0
 	}
 
-	return fmt.Sprintf("%x %x %d %d", has, ambient, bound, seccomp)
+	return fmt.Sprintf("%x %x %d %d", effective, ambient, noNewPrivileges, seccomp)
 }

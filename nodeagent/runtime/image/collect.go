@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -28,17 +29,13 @@ func (s *Store) Run(ctx context.Context) error {
 		return nil
 	}
 
-	for t := time.NewTicker(diskCheckInterval); ; {
-		select {
-		case <-ctx.Done():
-			t.Stop()
-			return nil
-		case <-t.C:
-			if err := s.Collect(ctx); err != nil && ctx.Err() == nil {
-				s.cfg.Log.Warn("removing unused images failed", "error", err)
-			}
+	for wait.Sleep(ctx, diskCheckInterval) == nil {
+		if err := s.Collect(ctx); err != nil && ctx.Err() == nil {
+			s.cfg.Log.Warn("removing unused images failed", "error", err)
 		}
 	}
+
+	return nil
 }
 
 // Collect removes unused images if the disk is too full.
@@ -58,8 +55,10 @@ func (s *Store) Collect(ctx context.Context) error {
 	}
 
 	inUse := s.inUse(ctx)
+	excess := used - int64(targetDiskUsage*float64(size))
+
 	s.mu.Lock()
-	p := planCollect(all, s.notes, inUse, used-int64(targetDiskUsage*float64(size)), time.Now())
+	p := planCollect(all, s.records, inUse, excess, time.Now())
 	s.mu.Unlock()
 
 	if len(p.remove) == 0 {
@@ -72,7 +71,7 @@ func (s *Store) Collect(ctx context.Context) error {
 			return err
 		}
 
-		s.removeNote(img.Reference)
+		s.removeRecord(img.Reference)
 		s.cfg.Log.Info("removed an unused image because the disk is nearly full",
 			"image", img.Reference, "size_mib", img.Size>>20)
 	}
@@ -85,8 +84,8 @@ type collectPlan struct{ remove []runtime.Image }
 
 func (p collectPlan) String() string {
 	var b strings.Builder
-	for _, i := range p.remove {
-		fmt.Fprintf(&b, "- %s %d MiB\n", i.Reference, i.Size>>20)
+	for _, img := range p.remove {
+		fmt.Fprintf(&b, "- %s %d MiB\n", img.Reference, img.Size>>20)
 	}
 
 	return b.String()
@@ -95,26 +94,27 @@ func (p collectPlan) String() string {
 // planCollect chooses images to free a number of bytes, those that were unused for
 // longest first. It skips images that a pod needs, that were loaded by hand, or that were
 // used within minUnusedTime.
-func planCollect(all []runtime.Image, known notes, inUse map[string]bool, free int64, now time.Time) (p collectPlan) {
+func planCollect(all []runtime.Image, known records, inUse map[string]bool, free int64, now time.Time) collectPlan {
 	all = slices.Clone(all)
 	slices.SortFunc(all, func(a, b runtime.Image) int {
-		return cmp.Or(known[a.Reference].Used.Compare(known[b.Reference].Used),
-			strings.Compare(a.Reference, b.Reference))
+		byLastUse := known[a.Reference].UsedAt.Compare(known[b.Reference].UsedAt)
+		return cmp.Or(byLastUse, strings.Compare(a.Reference, b.Reference))
 	})
 
-	for _, i := range all {
-		n, seen := known[i.Reference]
+	var p collectPlan
 
+	for _, img := range all {
 		if free <= 0 {
 			return p
 		}
 
-		if inUse[i.Digest] || n.Loaded || !seen || now.Sub(n.Used) < minUnusedTime {
+		r, isKnown := known[img.Reference]
+		if inUse[img.Digest] || r.Loaded || !isKnown || now.Sub(r.UsedAt) < minUnusedTime {
 			continue
 		}
 
-		p.remove = append(p.remove, i)
-		free -= i.Size
+		p.remove = append(p.remove, img)
+		free -= img.Size
 	}
 
 	return p

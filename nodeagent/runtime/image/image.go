@@ -62,9 +62,9 @@ type Store struct {
 	rt    runtime.Runtime
 	slots chan struct{}
 
-	mu    sync.Mutex
-	pulls map[string]*pull // by pullKey
-	notes notes
+	mu      sync.Mutex
+	pulls   map[string]*pull // by pullKey
+	records records
 }
 
 // pull is a pull in progress. All callers that need the same image wait for it.
@@ -81,34 +81,22 @@ func New(cfg Config) *Store {
 		cfg.Log = hclog.NewNullLogger()
 	}
 
-	s := &Store{cfg: cfg, rt: cfg.Runtime, slots: make(chan struct{}, maxParallelPulls), pulls: map[string]*pull{}}
-	s.notes = loadNotes(cfg.Path, cfg.Log)
-
-	return s
+	return &Store{
+		cfg:     cfg,
+		rt:      cfg.Runtime,
+		slots:   make(chan struct{}, maxParallelPulls),
+		pulls:   map[string]*pull{},
+		records: loadRecords(cfg.Path, cfg.Log),
+	}
 }
 
 // Ensure returns an image. It pulls the image if the node does not have it, or if the
 // policy requires that.
 func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (runtime.Image, error) {
 	for {
-		img, err := s.rt.Image(ctx, f.Reference)
-		switch {
-		case errors.Is(err, runtime.ErrNotFound) && policy == Never:
-			return img, fmt.Errorf("image %s: %w: it is not on the node, and the pod has pull = never",
-				f.Reference, runtime.ErrUnavailable)
-		case errors.Is(err, runtime.ErrNotFound):
-		case err != nil:
+		img, isUsable, err := s.findLocal(ctx, f, policy)
+		if err != nil || isUsable {
 			return img, err
-		default:
-			current, err := s.isCurrent(ctx, img, f, policy)
-			if err != nil {
-				return runtime.Image{}, err
-			}
-
-			if current {
-				s.noteUse(img.Reference)
-				return img, nil
-			}
 		}
 
 		p, isNew := s.joinPull(f)
@@ -132,6 +120,30 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 	}
 }
 
+// findLocal returns the image on the node, and whether it can be used. Without an error, one that cannot be
+// used must be pulled.
+func (s *Store) findLocal(ctx context.Context, f runtime.Fetch, policy string) (runtime.Image, bool, error) {
+	img, err := s.rt.Image(ctx, f.Reference)
+	switch {
+	case errors.Is(err, runtime.ErrNotFound) && policy == Never:
+		return img, false, fmt.Errorf("image %s: %w: it is not on the node, and the pod has pull = never",
+			f.Reference, runtime.ErrUnavailable)
+	case errors.Is(err, runtime.ErrNotFound):
+		return img, false, nil
+	case err != nil:
+		return img, false, err
+	}
+
+	isCurrent, err := s.revalidate(ctx, img, f, policy)
+	if err != nil || !isCurrent {
+		return runtime.Image{}, false, err
+	}
+
+	s.recordUse(img.Reference)
+
+	return img, true, nil
+}
+
 // Lookup returns an image that is on the node and may be used without asking a registry.
 // Otherwise it returns runtime.ErrNotFound.
 func (s *Store) Lookup(ctx context.Context, f runtime.Fetch, policy string) (runtime.Image, error) {
@@ -145,7 +157,7 @@ func (s *Store) Lookup(ctx context.Context, f runtime.Fetch, policy string) (run
 			f.Reference, runtime.ErrNotFound)
 	}
 
-	s.noteUse(img.Reference)
+	s.recordUse(img.Reference)
 
 	return img, nil
 }
@@ -154,15 +166,13 @@ func (s *Store) allows(img runtime.Image, c runtime.Credentials) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	return s.notes.allows(img.Reference, keyOf(c))
+	return s.records.allows(img.Reference, keyOf(c))
 }
 
-// isCurrent reports whether an image on the node can be used. It asks the registry if the
+// revalidate reports whether an image on the node can be used. It asks the registry if the
 // policy requires that, or if the registry has not accepted these credentials for the
 // image yet.
-func (s *Store) isCurrent(
-	ctx context.Context, img runtime.Image, f runtime.Fetch, policy string,
-) (current bool, err error) {
+func (s *Store) revalidate(ctx context.Context, img runtime.Image, f runtime.Fetch, policy string) (bool, error) {
 	if policy != Always && s.allows(img, f.Credentials) {
 		return true, nil
 	}
@@ -173,7 +183,7 @@ func (s *Store) isCurrent(
 	}
 
 	if digest == img.Digest {
-		s.updateNote(img.Reference, func(n *note) { n.allow(keyOf(f.Credentials)) })
+		s.updateRecord(img.Reference, func(r *record) { r.allow(keyOf(f.Credentials)) })
 	}
 
 	// With another digest the tag has moved. Pulling the new image shows whether these
@@ -184,7 +194,7 @@ func (s *Store) isCurrent(
 // keyOf identifies credentials without revealing them.
 func keyOf(c runtime.Credentials) string {
 	if c == (runtime.Credentials{}) {
-		return anybody
+		return anonymous
 	}
 
 	sum := sha256.Sum256([]byte(c.Username + "\x00" + c.Password))
@@ -218,6 +228,7 @@ func (s *Store) finishPull(f runtime.Fetch, p *pull) {
 	s.mu.Lock()
 	delete(s.pulls, pullKey(f))
 	s.mu.Unlock()
+
 	close(p.done)
 }
 
@@ -238,6 +249,7 @@ func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string, p *pul
 			setProgress(done, total)
 		}
 	}
+
 	var loadedErr error
 	if policy != Always {
 		img, err := s.receive(ctx, f)
@@ -252,20 +264,22 @@ func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string, p *pul
 
 	img, err := s.rt.Pull(ctx, f)
 	if err != nil && loadedErr != nil {
-		err = fmt.Errorf("%w; other nodes have it loaded by hand, but %w", err, loadedErr)
+		return img, fmt.Errorf("%w; other nodes have it loaded by hand, but %w", err, loadedErr)
 	}
 
-	if err == nil {
-		s.updateNote(img.Reference, func(n *note) {
-			if n.Digest != img.Digest {
-				*n = note{Digest: img.Digest}
-			}
-
-			n.allow(keyOf(f.Credentials))
-		})
+	if err != nil {
+		return img, err
 	}
 
-	return img, err
+	s.updateRecord(img.Reference, func(r *record) {
+		if r.Digest != img.Digest {
+			*r = record{Digest: img.Digest}
+		}
+
+		r.allow(keyOf(f.Credentials))
+	})
+
+	return img, nil
 }
 
 // List returns the images of the node.
@@ -279,7 +293,7 @@ func (s *Store) Import(ctx context.Context, tar io.Reader) ([]runtime.Image, err
 	}
 
 	for _, i := range imgs {
-		s.noteLoaded(i)
+		s.recordLoaded(i)
 	}
 
 	if s.cfg.ImageAdded != nil {
@@ -307,7 +321,7 @@ func (s *Store) Remove(ctx context.Context, reference string) error {
 		return err
 	}
 
-	s.removeNote(img.Reference)
+	s.removeRecord(img.Reference)
 
 	return nil
 }

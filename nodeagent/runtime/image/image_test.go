@@ -10,23 +10,30 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
 )
 
+func TestMain(m *testing.M) { testkit.Main(m) }
+
 // counting counts pulls, and how many run in parallel.
 type counting struct {
 	*fake.Runtime
-	pulls, now, most atomic.Int32
+
+	pulls, now atomic.Int32
+
+	mu   sync.Mutex
+	most int32
 }
 
 func (c *counting) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, error) {
 	c.pulls.Add(1)
 
-	if n := c.now.Add(1); n > c.most.Load() {
-		c.most.Store(n)
-	}
+	c.mu.Lock()
+	c.most = max(c.most, c.now.Add(1))
+	c.mu.Unlock()
 
 	defer c.now.Add(-1)
 
@@ -50,7 +57,7 @@ func TestFetchedOnceForAll(t *testing.T) {
 			wg.Go(func() {
 				img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "nginx:1"}, "")
 				if err != nil || img.Reference != "docker.io/library/nginx:1" {
-					t.Errorf("%+v, %v", img, err)
+					t.Errorf("got %+v (%v), want nginx:1", img, err)
 				}
 			})
 		}
@@ -79,8 +86,8 @@ func TestFewAtATime(t *testing.T) {
 
 		wg.Wait()
 
-		if n := rt.most.Load(); n != 3 {
-			t.Errorf("%d at a time", n)
+		if n := rt.most; n != 3 {
+			t.Errorf("got %d pulls at a time, want 3", n)
 		}
 	})
 }
@@ -94,7 +101,7 @@ func TestCancelledPullDoesNotAffectOthers(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			if _, err := s.Ensure(ctx, runtime.Fetch{Reference: "nginx:1"}, ""); !errors.Is(err, context.Canceled) {
-				t.Errorf("the cancelled pull: %v", err)
+				t.Errorf("the cancelled pull: got %v, want %v", err, context.Canceled)
 			}
 		})
 		time.Sleep(time.Second)
@@ -109,26 +116,26 @@ func TestCancelledPullDoesNotAffectOthers(t *testing.T) {
 	})
 }
 
-func TestUnavailableIsSaid(t *testing.T) {
+func TestMissingImageIsUnavailable(t *testing.T) {
 	s := image.New(image.Config{Runtime: fake.New()})
 
 	_, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "missing:1"}, "")
 	if !errors.Is(err, runtime.ErrUnavailable) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want %v", err, runtime.ErrUnavailable)
 	}
 }
 
-func TestImportTells(t *testing.T) {
+func TestImportCallsImageAdded(t *testing.T) {
 	calls := 0
 	s := image.New(image.Config{Runtime: fake.New(), ImageAdded: func() { calls++ }})
 
 	imgs, err := s.Import(t.Context(), strings.NewReader("web:2 forever"))
 	if err != nil || len(imgs) != 1 || calls != 1 {
-		t.Errorf("%v, %v, calls %d times", imgs, err, calls)
+		t.Errorf("got %v (%v) and %d calls, want one image and one call", imgs, err, calls)
 	}
 
 	if img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "web:2"}, ""); err != nil || img.Digest == "" {
-		t.Errorf("%+v, %v", img, err)
+		t.Errorf("got %+v (%v), want the imported image", img, err)
 	}
 }
 
@@ -164,7 +171,7 @@ func TestPrivateStaysPrivate(t *testing.T) {
 	ensure(wrong, runtime.ErrRefused)
 
 	if _, err := s.Lookup(t.Context(), other, ""); !errors.Is(err, runtime.ErrNotFound) {
-		t.Errorf("unproved credentials: %v", err)
+		t.Errorf("unproved credentials: got %v, want %v", err, runtime.ErrNotFound)
 	}
 
 	ensure(other, nil)
@@ -184,7 +191,7 @@ func TestPolicies(t *testing.T) {
 	s := image.New(image.Config{Runtime: rt})
 	f := runtime.Fetch{Reference: "nginx:1"}
 	if _, err := s.Ensure(t.Context(), f, image.Never); !errors.Is(err, runtime.ErrUnavailable) {
-		t.Errorf("never: %v", err)
+		t.Errorf("never: got %v, want %v", err, runtime.ErrUnavailable)
 	}
 
 	old, err := s.Ensure(t.Context(), f, image.IfAbsent)
@@ -202,11 +209,11 @@ func TestPolicies(t *testing.T) {
 	})
 
 	if img, err := s.Ensure(t.Context(), f, image.IfAbsent); err != nil || img.Digest != old.Digest {
-		t.Errorf("if_absent: %+v, %v", img, err)
+		t.Errorf("if_absent: got %+v (%v), want the old image", img, err)
 	}
 
 	if img, err := s.Ensure(t.Context(), f, image.Always); err != nil || img.Digest == old.Digest {
-		t.Errorf("always: %+v, %v", img, err)
+		t.Errorf("always: got %+v (%v), want the new image", img, err)
 	}
 
 	if n := rt.pulls.Load(); n != 2 {
@@ -272,17 +279,17 @@ func TestCollect(t *testing.T) {
 			return strings.Join(names, " ")
 		}
 		if got := left(); got != "loaded needed old older recent" {
-			t.Errorf("with room: %s", got)
+			t.Errorf("with room: got %q, want %q", got, "loaded needed old older recent")
 		}
 
 		used = 86 << 20 // each image is 1 MiB; 11 are too much
 
 		if got := left(); got != "loaded needed" {
-			t.Errorf("nearly full: %s", got)
+			t.Errorf("nearly full: got %q, want %q", got, "loaded needed")
 		}
 
 		if err := s.Remove(t.Context(), "needed:1"); !errors.Is(err, image.ErrInUse) {
-			t.Errorf("remove what is needed: %v", err)
+			t.Errorf("remove what is needed: got %v, want %v", err, image.ErrInUse)
 		}
 
 		if err := s.Remove(t.Context(), "loaded:1"); err != nil {
@@ -326,6 +333,7 @@ func TestAnImageThatLostItsNameStaysWhileItIsNeeded(t *testing.T) {
 		load("web:2 print=new;forever")
 		collect := func() error {
 			t.Helper()
+
 			used = 90 << 20
 			time.Sleep(time.Hour)
 
@@ -339,7 +347,7 @@ func TestAnImageThatLostItsNameStaysWhileItIsNeeded(t *testing.T) {
 		}
 
 		if img, err := s.Ensure(t.Context(), pinned, image.Never); err != nil || img.Digest != old.Digest {
-			t.Errorf("%+v, %v", img, err)
+			t.Errorf("got %+v (%v), want the old image", img, err)
 		}
 
 		if err := collect(); err != nil {
@@ -349,12 +357,12 @@ func TestAnImageThatLostItsNameStaysWhileItIsNeeded(t *testing.T) {
 		needed = nil
 
 		if err := collect(); !errors.Is(err, runtime.ErrNotFound) {
-			t.Errorf("nobody needs it: %v", err)
+			t.Errorf("nobody needs it: got %v, want %v", err, runtime.ErrNotFound)
 		}
 
 		img, err := s.Ensure(t.Context(), runtime.Fetch{Reference: "web:2"}, image.Never)
 		if err != nil || img.Digest == old.Digest || rt.pulls.Load() != 0 {
-			t.Errorf("%+v after %d fetches, %v", img, rt.pulls.Load(), err)
+			t.Errorf("got %+v after %d pulls (%v), want the new image without a pull", img, rt.pulls.Load(), err)
 		}
 	})
 }

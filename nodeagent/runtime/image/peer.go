@@ -34,12 +34,14 @@ func (s *Store) receive(ctx context.Context, f runtime.Fetch) (runtime.Image, er
 	}
 	defer from.Body.Close()
 
-	img, err := s.rt.Receive(ctx, from.Reference, from.Digest, &progressReader{from.Body, from.Size, 0, f.Progress})
+	body := &progressReader{Reader: from.Body, total: from.Size, setProgress: f.Progress}
+
+	img, err := s.rt.Receive(ctx, from.Reference, from.Digest, body)
 	if err != nil {
 		return runtime.Image{}, err
 	}
 
-	s.noteLoaded(img)
+	s.recordLoaded(img)
 	s.cfg.Log.Info("image received from another node", "image", img.Reference, "digest", img.Digest)
 
 	return img, nil

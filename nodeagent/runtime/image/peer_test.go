@@ -31,7 +31,7 @@ func TestFromAnotherNode(t *testing.T) {
 	}
 
 	if err := other.Export(t.Context(), web.Reference, "sha256:0", nil); !errors.Is(err, runtime.ErrNotFound) {
-		t.Errorf("another digest is exported: %v", err)
+		t.Errorf("another digest is exported: got %v, want %v", err, runtime.ErrNotFound)
 	}
 
 	rt := newCounting()
@@ -80,7 +80,7 @@ func TestFromAnotherNode(t *testing.T) {
 	answer = nil
 
 	if _, err := s.Ensure(t.Context(), f, image.Always); !errors.Is(err, runtime.ErrUnavailable) {
-		t.Errorf("the registry is to be asked: %v", err)
+		t.Errorf("the registry is to be asked: got %v, want %v", err, runtime.ErrUnavailable)
 	}
 
 	asked := rt.pulls.Load()
@@ -94,9 +94,8 @@ func TestFromAnotherNode(t *testing.T) {
 		t.Errorf("the registry was asked %d more times", n-asked)
 	}
 
-	if img, err := s.Ensure(
-		t.Context(), runtime.Fetch{Reference: "nginx:1"}, "",
-	); err != nil || rt.pulls.Load() != asked+1 {
+	img, err = s.Ensure(t.Context(), runtime.Fetch{Reference: "nginx:1"}, "")
+	if err != nil || rt.pulls.Load() != asked+1 {
 		t.Errorf("one that nobody loaded does not come from its registry: %+v, %v", img, err)
 	}
 }

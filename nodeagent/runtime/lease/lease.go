@@ -16,12 +16,14 @@ import (
 	"os"
 	"strings"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 // Lease is the content of the file.
 type Lease struct {
 	Boot  string        `json:"boot"`
-	Term  int64         `json:"era"`   // start of the uninterrupted lease, in nanoseconds of the clock
+	Term  int64         `json:"term"`  // start of the uninterrupted lease, in nanoseconds of the clock
 	Until time.Duration `json:"until"` // expiry, since boot
 }
 
@@ -30,20 +32,19 @@ type Clock func() time.Duration
 
 // BootID returns an ID of the current boot.
 func BootID() string {
-	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return strings.TrimSpace(string(b))
+	data, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // empty on other systems than Linux
+	return strings.TrimSpace(string(data))
 }
 
 // Read returns the lease of the current boot.
 func Read(path string) (Lease, error) {
-	var l Lease
-
-	b, err := os.ReadFile(path)
+	data, err := os.ReadFile(path)
 	if err != nil {
-		return l, err
+		return Lease{}, fmt.Errorf("read the run lease: %w", err)
 	}
 
-	if err := json.Unmarshal(b, &l); err != nil {
+	var l Lease
+	if err := json.Unmarshal(data, &l); err != nil {
 		return Lease{}, fmt.Errorf("%s: %w", path, err)
 	}
 
@@ -54,21 +55,16 @@ func Read(path string) (Lease, error) {
 	return l, nil
 }
 
-// Write replaces the file atomically.
+// Write replaces the file atomically. It does not wait for the disk, because a reboot ends the lease.
 func Write(path string, l Lease) error {
 	l.Boot = BootID()
 
-	b, err := json.Marshal(l)
+	data, err := json.Marshal(l)
 	if err != nil {
 		return err
 	}
 
-	tmp := path + ".new"
-	if err := os.WriteFile(tmp, b, 0o600); err != nil {
-		return err
-	}
-
-	return os.Rename(tmp, path)
+	return atomicfile.WriteVolatile(path, data)
 }
 
 // Remaining returns how long the lease in the file remains valid. It is 0 if the file

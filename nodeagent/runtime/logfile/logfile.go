@@ -40,7 +40,7 @@ const (
 	Stderr = "stderr"
 )
 
-const stamp = "2006-01-02T15:04:05.000000000Z"
+const timeLayout = "2006-01-02T15:04:05.000000000Z"
 
 // Line is one record of a log.
 type Line struct {
@@ -50,17 +50,20 @@ type Line struct {
 	Text    string // without the newline
 }
 
+// recordTag says whether a record ends its line.
+type recordTag byte
+
+const (
+	tagFull    recordTag = 'F'
+	tagPartial recordTag = 'P'
+)
+
 // appendRecord appends a record to b.
-func appendRecord(b []byte, at time.Time, stream string, partial bool, text []byte) []byte {
-	b = at.UTC().AppendFormat(b, stamp)
+func appendRecord(b []byte, at time.Time, stream string, tag recordTag, text []byte) []byte {
+	b = at.UTC().AppendFormat(b, timeLayout)
 	b = append(b, ' ')
 	b = append(b, stream...)
-	if partial {
-		b = append(b, " P "...)
-	} else {
-		b = append(b, " F "...)
-	}
-
+	b = append(b, ' ', byte(tag), ' ')
 	b = append(b, text...)
 
 	return append(b, '\n')
@@ -68,10 +71,11 @@ func appendRecord(b []byte, at time.Time, stream string, partial bool, text []by
 
 // Parse parses a record without its newline.
 func Parse(record []byte) (Line, error) {
-	at, rest, ok := bytes.Cut(record, []byte(" "))
-	stream, rest, ok2 := bytes.Cut(rest, []byte(" "))
-	tag, text, ok3 := bytes.Cut(rest, []byte(" "))
-	if !ok || !ok2 || !ok3 || len(tag) != 1 {
+	at, rest, _ := bytes.Cut(record, []byte(" "))
+	stream, rest, _ := bytes.Cut(rest, []byte(" "))
+
+	tag, text, isComplete := bytes.Cut(rest, []byte(" "))
+	if !isComplete || len(tag) != 1 {
 		return Line{}, fmt.Errorf("log record must consist of time, stream, F or P, and text, got %.40q", record)
 	}
 
@@ -80,7 +84,7 @@ func Parse(record []byte) (Line, error) {
 		return Line{}, fmt.Errorf("log record %.40q: %w", record, err)
 	}
 
-	return Line{At: t, Stream: string(stream), Partial: tag[0] == 'P', Text: string(text)}, nil
+	return Line{At: t, Stream: string(stream), Partial: recordTag(tag[0]) == tagPartial, Text: string(text)}, nil
 }
 
 // rotatedPath returns the path of the n-th newest file of a log.

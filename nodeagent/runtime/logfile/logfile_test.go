@@ -15,7 +15,24 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
+
+// copyFromPipe copies what is written to the pipe to the log, until the pipe is closed.
+func copyFromPipe(t *testing.T, w *Writer) *io.PipeWriter {
+	out, in := io.Pipe()
+
+	go func() {
+		if err := w.Copy(Stdout, out); err != nil {
+			t.Error(err)
+		}
+	}()
+
+	return in
+}
 
 func read(t *testing.T, path string, q Query) []Line {
 	t.Helper()
@@ -56,13 +73,12 @@ func TestUnfinishedLine(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		out, in := io.Pipe()
-		go w.Copy(Stdout, out)
-		io.WriteString(in, "version 1.2\nconnecting to db ... ")
+		in := copyFromPipe(t, w)
+		fmt.Fprint(in, "version 1.2\nconnecting to db ... ")
 		synctest.Wait()
 
 		if got := texts(read(t, path, Query{})); got != "version 1.2\n" {
-			t.Errorf("the log has %q", got)
+			t.Errorf("the log has: got %q, want %q", got, "version 1.2\n")
 		}
 
 		in.Close()
@@ -88,7 +104,7 @@ func TestFormat(t *testing.T) {
 			"2000-01-01T00:00:00.000000000Z stderr F \n" +
 			"2000-01-01T00:00:00.000000000Z stderr F no newline\n"
 		if string(got) != want {
-			t.Errorf("got\n%s", got)
+			t.Errorf("got\n%swant\n%s", got, want)
 		}
 	})
 }
@@ -103,7 +119,7 @@ func TestLongLineIsSplitAndJoined(t *testing.T) {
 
 	lines := read(t, path, Query{})
 	if len(lines) != 5 || texts(lines) != long {
-		t.Errorf("%d records, %d bytes", len(lines), len(texts(lines)))
+		t.Errorf("got %d records with %d bytes, want 5 with %d", len(lines), len(texts(lines)), len(long))
 	}
 }
 
@@ -134,6 +150,7 @@ func TestRotationLosesNothing(t *testing.T) {
 			rt.Fatal(err)
 		}
 		defer w.Close()
+
 		r := &reader{path: path}
 		defer r.close()
 
@@ -171,7 +188,8 @@ func TestRotationLosesNothing(t *testing.T) {
 			if want == written {
 				first, _ := strconv.Atoi(l.Text)
 				want = first
-				if written-first > tail || written > tail && written-first < min(tail, 12) {
+				isTooShort := written > tail && written-first < min(tail, 12)
+				if written-first > tail || isTooShort {
 					rt.Fatalf("tail %d of %d begins at %d", tail, written, first)
 				}
 			}
@@ -221,7 +239,7 @@ func TestFollow(t *testing.T) {
 		<-read
 
 		if s := strings.Join(got, " "); s != "0 1 2 3 4 5 6 7 last words" {
-			t.Errorf("followed %s", s)
+			t.Errorf("followed: got %q, want %q", s, "0 1 2 3 4 5 6 7 last words")
 		}
 	})
 }
@@ -236,6 +254,7 @@ func TestSlowReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer w.Close()
+
 	w.Print(Stdout, "0")
 	done := make(chan struct{})
 	var got []string
@@ -294,15 +313,15 @@ func TestSinceAndNone(t *testing.T) {
 		w.Print(Stdout, "new")
 
 		if got := texts(read(t, path, Query{Since: since})); got != "new\n" {
-			t.Errorf("since: %q", got)
+			t.Errorf("since: got %q, want %q", got, "new\n")
 		}
 
 		if got := texts(read(t, path, Query{Tail: -1})); got != "" {
-			t.Errorf("none: %q", got)
+			t.Errorf("none: got %q, want %q", got, "")
 		}
 
 		if got := texts(read(t, path, Query{Tail: 1})); got != "new\n" {
-			t.Errorf("last: %q", got)
+			t.Errorf("last: got %q, want %q", got, "new\n")
 		}
 	})
 }
@@ -312,23 +331,23 @@ func TestSinceAndNone(t *testing.T) {
 func TestFullDisk(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	w, _ := Open(path)
-	w.f.Close()
+	w.file.Close()
 
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	if err != nil {
 		t.Skip(err)
 	}
 
-	w.f = full
+	w.file = full
 	w.Print(Stdout, "a")
 	w.Print(Stdout, "b")
-	w.f = nil
+	w.file = nil
 	w.Print(Stdout, "c")
 
 	got := texts(read(t, path, Query{}))
 	if !strings.HasPrefix(got,
 		"clusterd: 2 lines before this one were lost: write /dev/full: no space left on device\nc\n") {
-		t.Errorf("got %q", got)
+		t.Errorf("got %q, want a note about 2 lost lines, and then c", got)
 	}
 }
 
@@ -379,43 +398,45 @@ func TestRotationOfLongLines(t *testing.T) {
 		"stderr between the parts": {lines: 16, parts: 5, hasStderr: true},
 		"endless line":             {lines: 1, parts: 200, isSplit: true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			path := filepath.Join(t.TempDir(), "log")
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				path := filepath.Join(t.TempDir(), "log")
 
-			w, err := open(path, maxSize, Keep)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer w.Close()
-			out, in := io.Pipe()
-			go w.Copy(Stdout, out)
+				w, err := open(path, maxSize, Keep)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer w.Close()
 
-			for range test.lines {
-				for range test.parts {
-					io.WriteString(in, strings.Repeat("x", MaxLine))
-					synctest.Wait()
+				in := copyFromPipe(t, w)
 
-					if test.hasStderr {
-						w.Print(Stderr, "warning")
+				for range test.lines {
+					for range test.parts {
+						fmt.Fprint(in, strings.Repeat("x", MaxLine))
+						synctest.Wait()
+
+						if test.hasStderr {
+							w.Print(Stderr, "warning")
+						}
+					}
+
+					fmt.Fprint(in, "end\n")
+				}
+
+				in.Close()
+				synctest.Wait()
+
+				for n := 1; n < Keep; n++ {
+					b, err := os.ReadFile(rotatedPath(path, n))
+					if err != nil || len(b) > maxSize+maxSize/5 {
+						t.Fatalf("file %d has %d bytes (%v)", n, len(b), err)
+					}
+
+					if isSplit := !strings.HasSuffix(string(b), " stdout F end\n"); isSplit != test.isSplit {
+						t.Errorf("file %d ends within a line: %t, want %t", n, isSplit, test.isSplit)
 					}
 				}
-
-				io.WriteString(in, "end\n")
-			}
-
-			in.Close()
-			synctest.Wait()
-
-			for n := 1; n < Keep; n++ {
-				b, err := os.ReadFile(rotatedPath(path, n))
-				if err != nil || len(b) > maxSize+maxSize/5 {
-					t.Fatalf("%s: file %d has %d bytes (%v)", name, n, len(b), err)
-				}
-
-				if isSplit := !strings.HasSuffix(string(b), " stdout F end\n"); isSplit != test.isSplit {
-					t.Errorf("%s: file %d ends within a line: %t, want %t", name, n, isSplit, test.isSplit)
-				}
-			}
+			})
 		})
 	}
 }

@@ -43,36 +43,9 @@ func Read(ctx context.Context, path string, q Query) iter.Seq2[Line, error] {
 
 		for {
 			// Checked before reading, so that everything written before Done was closed is read.
-			last := !q.Follow || isClosed(q.Done)
-			for {
-				record, err := r.next()
-				if errors.Is(err, io.EOF) {
-					break
-				}
+			isLastPass := !q.Follow || isClosed(q.Done)
 
-				var l Line
-				if err == nil {
-					l, err = Parse(record)
-				}
-
-				if err == nil && l.At.Before(q.Since) {
-					continue
-				}
-
-				if r.missed {
-					r.missed = false
-
-					if !yield(Line{At: l.At, Stream: Stderr, Text: gapNote}, nil) {
-						return
-					}
-				}
-
-				if !yield(l, err) || err != nil {
-					return
-				}
-			}
-
-			if last {
+			if wantsMore := r.yieldAvailable(q.Since, yield); !wantsMore || isLastPass {
 				return
 			}
 
@@ -90,6 +63,38 @@ func Read(ctx context.Context, path string, q Query) iter.Seq2[Line, error] {
 	}
 }
 
+// yieldAvailable yields the records up to the current end of the log. It returns false after an error,
+// and if yield does.
+func (r *reader) yieldAvailable(since time.Time, yield func(Line, error) bool) bool {
+	for {
+		record, err := r.next()
+		if errors.Is(err, io.EOF) {
+			return true
+		}
+
+		var line Line
+		if err == nil {
+			line, err = Parse(record)
+		}
+
+		if err == nil && line.At.Before(since) {
+			continue
+		}
+
+		if r.missed {
+			r.missed = false
+
+			if !yield(Line{At: line.At, Stream: Stderr, Text: gapNote}, nil) {
+				return false
+			}
+		}
+
+		if !yield(line, err) || err != nil {
+			return false
+		}
+	}
+}
+
 func isClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
@@ -102,7 +107,7 @@ func isClosed(c <-chan struct{}) bool {
 // reader reads the files of a log from the oldest to the newest.
 type reader struct {
 	path   string
-	f      *os.File
+	file   *os.File
 	buf    []byte // data that was read
 	at     int    // offset of the next record in buf
 	missed bool   // files between the previous and the current one may have been deleted
@@ -139,16 +144,18 @@ func (r *reader) next() ([]byte, error) {
 	}
 }
 
+// fill reads from the current file, and reports whether it had more data.
 func (r *reader) fill() (bool, error) {
-	if r.f == nil {
+	if r.file == nil {
 		return false, nil
 	}
 
 	r.buf = r.buf[:copy(r.buf, r.buf[r.at:])]
 	r.at = 0
+
 	have := len(r.buf)
 	r.buf = append(r.buf, make([]byte, 4*MaxLine)...)
-	n, err := r.f.Read(r.buf[have:])
+	n, err := r.file.Read(r.buf[have:])
 	r.buf = r.buf[:have+n]
 
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -170,15 +177,16 @@ func (r *reader) openNext() (bool, error) {
 	defer func() { closeAll(files) }()
 
 	next := 0
-	deleted := r.f != nil // the current file
-	if r.f != nil {
-		current, err := r.f.Stat()
+	deleted := r.file != nil // the current file
+
+	if r.file != nil {
+		current, err := r.file.Stat()
 		if err != nil {
 			return false, err
 		}
 
-		for i, f := range files {
-			if fi, err := f.Stat(); err == nil && os.SameFile(current, fi) {
+		for i, file := range files {
+			if info, err := file.Stat(); err == nil && os.SameFile(current, info) {
 				next = i + 1
 				deleted = false
 			}
@@ -201,16 +209,16 @@ func (r *reader) openNext() (bool, error) {
 	return true, nil
 }
 
-func (r *reader) use(f *os.File) {
+func (r *reader) use(file *os.File) {
 	r.close()
-	r.f = f
+	r.file = file
 	r.buf = r.buf[:0]
 	r.at = 0
 }
 
 func (r *reader) close() {
-	if r.f != nil {
-		r.f.Close()
+	if r.file != nil {
+		r.file.Close()
 	}
 }
 
@@ -221,28 +229,28 @@ func (r *reader) openFiles() ([]*os.File, error) {
 	var files []*os.File
 	var last os.FileInfo
 	for n := range Keep {
-		f, err := os.Open(rotatedPath(r.path, n))
+		file, err := os.Open(rotatedPath(r.path, n))
 		if errors.Is(err, os.ErrNotExist) {
 			continue
 		}
 
-		var fi os.FileInfo
+		var info os.FileInfo
 		if err == nil {
-			fi, err = f.Stat()
+			info, err = file.Stat()
 		}
 
 		if err != nil {
-			closeAll(append(files, f))
+			closeAll(append(files, file))
 			return nil, err
 		}
 
-		if last != nil && os.SameFile(last, fi) {
-			f.Close()
+		if last != nil && os.SameFile(last, info) {
+			file.Close()
 			continue
 		}
 
-		files = append(files, f)
-		last = fi
+		files = append(files, file)
+		last = info
 	}
 
 	slices.Reverse(files)
@@ -252,9 +260,9 @@ func (r *reader) openFiles() ([]*os.File, error) {
 
 // closeAll closes files and skips nil.
 func closeAll(files []*os.File) {
-	for _, f := range files {
-		if f != nil {
-			f.Close()
+	for _, file := range files {
+		if file != nil {
+			file.Close()
 		}
 	}
 }
@@ -295,10 +303,10 @@ func (r *reader) seek(n int) error {
 	return nil
 }
 
-// findTail returns the offset of the last n records of f, and how many there are (at most
+// findTail returns the offset of the last n records of file, and how many there are (at most
 // n).
-func findTail(f *os.File, n int) (at int64, found int, err error) {
-	size, err := f.Seek(0, io.SeekEnd)
+func findTail(file *os.File, n int) (at int64, found int, err error) {
+	size, err := file.Seek(0, io.SeekEnd)
 	if err != nil || n == 0 {
 		return size, 0, err
 	}
@@ -308,7 +316,7 @@ func findTail(f *os.File, n int) (at int64, found int, err error) {
 	for end := size; end > 0; {
 		start := max(0, end-int64(len(block)))
 		b := block[:end-start]
-		if _, err := f.ReadAt(b, start); err != nil && !errors.Is(err, io.EOF) {
+		if _, err := file.ReadAt(b, start); err != nil && !errors.Is(err, io.EOF) {
 			return 0, 0, err
 		}
 

@@ -19,7 +19,7 @@ type Writer struct {
 	keep    int
 
 	mu      sync.Mutex
-	f       *os.File
+	file    *os.File
 	size    int64
 	lost    int   // records dropped since the last successful write
 	lostErr error // of the last dropped record
@@ -52,7 +52,7 @@ func open(path string, maxSize int64, keep int) (*Writer, error) {
 		backlogAt:  time.Now(),
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("create the directory of a log: %w", err)
 	}
 
 	return w, w.reopen()
@@ -69,7 +69,7 @@ func (w *Writer) reopen() error {
 		return errors.Join(err, f.Close())
 	}
 
-	w.f = f
+	w.file = f
 	w.size = fi.Size()
 
 	return nil
@@ -77,32 +77,42 @@ func (w *Writer) reopen() error {
 
 // Print writes one line.
 func (w *Writer) Print(stream, text string) {
-	w.write(stream, appendRecord(nil, time.Now(), stream, false, []byte(text)), 1, false)
+	w.write(stream, appendRecord(nil, time.Now(), stream, tagFull, []byte(text)), 1, tagFull)
 }
 
 // Copy writes the lines of r until it ends.
 func (w *Writer) Copy(stream string, r io.Reader) error {
 	in := bufio.NewReaderSize(r, MaxLine)
+
 	var batch []byte
-	records := 0
+	var records int
+
 	for {
 		text, err := in.ReadSlice('\n')
-		partial := errors.Is(err, bufio.ErrBufferFull)
+
+		tag := tagFull
+		if errors.Is(err, bufio.ErrBufferFull) {
+			tag = tagPartial
+		}
+
 		if n := len(text); n > 0 {
 			if text[n-1] == '\n' {
 				text = text[:n-1]
 			}
 
-			batch = appendRecord(batch, time.Now(), stream, partial, text)
+			batch = appendRecord(batch, time.Now(), stream, tag, text)
 			records++
 		}
 
-		ended := err != nil && !partial
+		ended := err != nil && tag != tagPartial
+
 		// All lines that are already buffered are written at once, and none is delayed, also if an
 		// unfinished one follows.
 		rest, _ := in.Peek(in.Buffered())
-		if len(batch) > 0 && (ended || bytes.IndexByte(rest, '\n') < 0 || len(batch) > 4*MaxLine) {
-			w.write(stream, batch, records, partial)
+		isBatchComplete := ended || bytes.IndexByte(rest, '\n') < 0 || len(batch) > 4*MaxLine
+
+		if len(batch) > 0 && isBatchComplete {
+			w.write(stream, batch, records, tag)
 			time.Sleep(w.throttle(len(batch)))
 			batch = batch[:0]
 			records = 0
@@ -123,6 +133,7 @@ func (w *Writer) Copy(stream string, r io.Reader) error {
 func (w *Writer) throttle(n int) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	now := time.Now()
 	w.backlog = max(0, w.backlog-w.rate.perSecond*now.Sub(w.backlogAt).Seconds()) + float64(n)
 	w.backlogAt = now
@@ -131,9 +142,8 @@ func (w *Writer) throttle(n int) time.Duration {
 	return time.Duration(over / w.rate.perSecond * float64(time.Second))
 }
 
-// write appends records of a stream, or counts them as lost. partial is true if the last one
-// does not end its line.
-func (w *Writer) write(stream string, b []byte, records int, partial bool) {
+// write appends records of a stream, or counts them as lost. last is the tag of the last one.
+func (w *Writer) write(stream string, b []byte, records int, last recordTag) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
@@ -142,7 +152,7 @@ func (w *Writer) write(stream string, b []byte, records int, partial bool) {
 		w.lostErr = err
 	}
 
-	if partial {
+	if last == tagPartial {
 		w.unfinished[stream] = true
 	} else {
 		delete(w.unfinished, stream)
@@ -161,7 +171,7 @@ func (w *Writer) shouldRotate(n int) bool {
 }
 
 func (w *Writer) tryWrite(b []byte) error {
-	if w.f == nil {
+	if w.file == nil {
 		if err := w.reopen(); err != nil {
 			return err
 		}
@@ -175,11 +185,12 @@ func (w *Writer) tryWrite(b []byte) error {
 
 	if w.lost > 0 {
 		note := fmt.Sprintf("clusterd: %d lines before this one were lost: %v", w.lost, w.lostErr)
-		if err := w.put(appendRecord(nil, time.Now(), Stderr, false, []byte(note))); err != nil {
+		if err := w.put(appendRecord(nil, time.Now(), Stderr, tagFull, []byte(note))); err != nil {
 			return err
 		}
 
-		w.lost, w.lostErr = 0, nil
+		w.lost = 0
+		w.lostErr = nil
 	}
 
 	return w.put(b)
@@ -188,10 +199,10 @@ func (w *Writer) tryWrite(b []byte) error {
 // put writes complete records or nothing. If the disk is full, it removes a partial
 // record.
 func (w *Writer) put(b []byte) error {
-	n, err := w.f.Write(b)
+	n, err := w.file.Write(b)
 	if err != nil {
 		if n > 0 {
-			err = errors.Join(err, w.f.Truncate(w.size))
+			err = errors.Join(err, w.file.Truncate(w.size))
 		}
 
 		return err
@@ -203,16 +214,18 @@ func (w *Writer) put(b []byte) error {
 }
 
 func (w *Writer) rotate() error {
-	err := w.f.Close()
-	w.f = nil
-	for n := w.keep - 1; n > 0 && err == nil; n-- {
-		if err = os.Rename(rotatedPath(w.path, n-1), rotatedPath(w.path, n)); errors.Is(err, os.ErrNotExist) {
-			err = nil
-		}
-	}
+	err := w.file.Close()
+	w.file = nil
 
 	if err != nil {
 		return err
+	}
+
+	for n := w.keep - 1; n > 0; n-- {
+		err := os.Rename(rotatedPath(w.path, n-1), rotatedPath(w.path, n))
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
 	}
 
 	return w.reopen()
@@ -223,12 +236,12 @@ func (w *Writer) Close() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	if w.f == nil {
+	if w.file == nil {
 		return nil
 	}
 
-	err := w.f.Close()
-	w.f = nil
+	err := w.file.Close()
+	w.file = nil
 
 	return err
 }

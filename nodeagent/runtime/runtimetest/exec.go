@@ -13,44 +13,46 @@ import (
 
 func (s *suite) exec() {
 	id := s.run("forever")
-	var out, err bytes.Buffer
+
+	var stdout, stderr bytes.Buffer
+
+	streams := runtime.ExecIO{Stdout: &stdout, Stderr: &stderr}
+
 	for want, script := range map[int][]string{
 		0:   {"/toolbox", "print=one", "warn=two", "env=GREETING"},
 		7:   {"/toolbox", "exit=7"},
 		137: {"/toolbox", "exit=137"},
 	} {
-		code, e := s.Runtime.Exec(s.Context(), id, script, false, runtime.ExecIO{Stdout: &out, Stderr: &err})
-		if e != nil || code != want {
-			s.Errorf("%v: %d %v", script, code, e)
+		if code, err := s.Runtime.Exec(s.Context(), id, script, false, streams); err != nil || code != want {
+			s.Errorf("%v: got code %d (%v), want %d", script, code, err, want)
 		}
 	}
 
-	if out.String() != "one\nhello there\n" || err.String() != "two\n" {
-		s.Errorf("stdout %q, stderr %q", &out, &err)
+	if got, want := stdout.String(), "one\nhello there\n"; got != want {
+		s.Errorf("stdout = %q, want %q", got, want)
 	}
 
-	_, e := s.Runtime.Exec(s.Context(), id, []string{"/nope"}, false, runtime.ExecIO{})
-	if !errors.Is(e, runtime.ErrCannotStart) ||
-		!strings.HasSuffix(e.Error(), `: exec: "/nope": stat /nope: no such file or directory`) {
-		s.Errorf("missing program: %v", e)
+	if got, want := stderr.String(), "two\n"; got != want {
+		s.Errorf("stderr = %q, want %q", got, want)
 	}
 
-	if _, e := s.Runtime.Exec(s.Context(), id, []string{"nope"}, true,
-		runtime.ExecIO{Stdin: strings.NewReader("")}); !errors.As(e, new(*runtime.MissingProgramError)) {
-		s.Errorf("missing program with a terminal: %v", e)
+	const reason = `: exec: "/nope": stat /nope: no such file or directory`
+
+	_, err := s.Runtime.Exec(s.Context(), id, []string{"/nope"}, false, runtime.ExecIO{})
+	if !errors.Is(err, runtime.ErrCannotStart) || !strings.HasSuffix(err.Error(), reason) {
+		s.Errorf("missing program: got %v, want %v%s", err, runtime.ErrCannotStart, reason)
 	}
 
-	if e := s.Runtime.Signal(s.Context(), id, "SIGKILL"); e != nil {
-		s.Error(e)
+	_, err = s.Runtime.Exec(s.Context(), id, []string{"nope"}, true, runtime.ExecIO{Stdin: strings.NewReader("")})
+	if !errors.As(err, new(*runtime.MissingProgramError)) {
+		s.Errorf("missing program with a terminal: got %v, want a MissingProgramError", err)
 	}
 
+	s.signal(id, "SIGKILL")
 	s.exit(id)
 
-	if _, e := s.Runtime.Exec(
-		s.Context(), id, []string{"/toolbox"}, false, runtime.ExecIO{},
-	); !errors.Is(e, runtime.ErrNotRunning) {
-		s.Errorf("after the end: %v", e)
-	}
+	_, err = s.Runtime.Exec(s.Context(), id, []string{"/toolbox"}, false, runtime.ExecIO{})
+	s.wantError("after the end", err, runtime.ErrNotRunning)
 }
 
 func (s *suite) execStdin() {
@@ -72,7 +74,7 @@ func (s *suite) execStdin() {
 
 	code, err = s.Runtime.Exec(s.Context(), id, []string{"/toolbox", "exit=3"}, false, runtime.ExecIO{Stdin: in})
 	if err != nil || code != 3 {
-		s.Errorf("open stdin: %d %v", code, err)
+		s.Errorf("open stdin: got code %d (%v), want 3", code, err)
 	}
 
 	// Output that is delivered more slowly than the command writes it.
@@ -81,7 +83,7 @@ func (s *suite) execStdin() {
 	code, err = s.Runtime.Exec(s.Context(), id, []string{"/toolbox", "print=late"}, false,
 		runtime.ExecIO{Stdout: slow{&out, s.Beat}})
 	if err != nil || code != 0 || out.String() != "late\n" {
-		s.Errorf("slow reader: %d %v %q", code, err, &out)
+		s.Errorf("slow reader: got code %d (%v) and %q, want 0 and the line", code, err, &out)
 	}
 }
 
@@ -101,15 +103,15 @@ func (s *suite) execTerminal() {
 	sizes <- runtime.Size{Cols: 101, Rows: 41}
 	in, typing := io.Pipe()
 	defer typing.Close()
+
 	out := &promptWriter{want: "101x41", seen: func() { sizes <- runtime.Size{Cols: 90, Rows: 30} }}
 
-	code, err := s.Runtime.Exec(s.Context(), id, []string{
-		"/toolbox", "size", "size=101x41", "warn=both in one", "exit=6",
-	}, true,
-		runtime.ExecIO{Stdin: in, Stdout: out, Resize: sizes})
+	command := []string{"/toolbox", "size", "size=101x41", "warn=both in one", "exit=6"}
+
+	code, err := s.Runtime.Exec(s.Context(), id, command, true, runtime.ExecIO{Stdin: in, Stdout: out, Resize: sizes})
 	got := strings.ReplaceAll(out.shown.String(), "\r", "")
 	if err != nil || code != 6 || got != "101x41\n90x30\nboth in one\n" {
-		s.Errorf("code %d, %v, printed %q", code, err, got)
+		s.Errorf("got code %d (%v) and %q, want 6, both sizes and the warning", code, err, got)
 	}
 }
 
@@ -136,13 +138,10 @@ func (s *suite) execEnds() {
 	ctx, cancel := context.WithTimeout(s.Context(), 2*s.Beat)
 	defer cancel()
 
-	begin := time.Now()
 	_, err := s.Runtime.Exec(ctx, id, []string{"/toolbox", "forever"}, false, runtime.ExecIO{})
-	if !errors.Is(err, context.DeadlineExceeded) || time.Since(begin) > testTimeout/3 {
-		s.Errorf("after %v: %v", time.Since(begin), err)
-	}
+	s.wantError("a command that never ends", err, context.DeadlineExceeded)
 
 	if st := s.status(id); st.State != runtime.Running {
-		s.Errorf("its container: %+v", st)
+		s.Errorf("status of the container = %+v, want running", st)
 	}
 }

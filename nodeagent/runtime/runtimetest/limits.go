@@ -5,16 +5,18 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
 // output runs a container until it ends and returns what it has printed.
 func (s *suite) output(c runtime.Container) string {
 	s.Helper()
+
 	s.start(s.create(c))
 	s.exit(c.ID)
 
-	return s.log(c.ID, c)
+	return s.log(c)
 }
 
 // oomOfChild requires that a container whose child process was killed because memory ran
@@ -25,14 +27,14 @@ func (s *suite) oomOfChild() {
 	s.start(s.create(c))
 
 	if e := s.exit(c.ID); e.Code != 1 || !e.OOM {
-		s.Errorf("exit %+v", e)
+		s.Errorf("got the exit %+v, want code 1 and OOM", e)
 	}
 }
 
 // oomKills requires that a killed child process is counted and reported by an event while
 // its container continues.
 func (s *suite) oomKills() {
-	ctx, cancel := context.WithTimeout(s.Context(), testTimeout)
+	ctx, cancel := context.WithTimeout(s.Context(), testkit.Timeout)
 	defer cancel()
 
 	events, err := s.Runtime.Events(ctx)
@@ -51,7 +53,7 @@ func (s *suite) oomKills() {
 	}
 
 	if st := s.status(c.ID); st.State != runtime.Running || st.OOMKills != 2 {
-		s.Errorf("status %+v", st)
+		s.Errorf("status = %+v, want running after 2 kills", st)
 	}
 }
 
@@ -66,7 +68,7 @@ func (s *suite) pidLimit() {
 	}
 
 	if e := s.exit(c.ID); e.OOM {
-		s.Errorf("exit %+v", e)
+		s.Errorf("exit = %+v, want no OOM", e)
 	}
 }
 
@@ -75,7 +77,7 @@ func (s *suite) user() {
 		c := s.container("id")
 		c.Security.User = user
 		if got := s.output(c); got != "stdout: "+want+"\n" {
-			s.Errorf("user %q is %s", user, got)
+			s.Errorf("user %q: got %q, want %q", user, got, want)
 		}
 	}
 
@@ -84,7 +86,7 @@ func (s *suite) user() {
 
 	err := s.Runtime.Create(s.Context(), c)
 	if !errors.Is(err, runtime.ErrCannotStart) || !strings.Contains(err.Error(), "user ghost") {
-		s.Errorf("unknown user: %v", err)
+		s.Errorf("unknown user: got %v, want ErrCannotStart with the name", err)
 	}
 }
 
@@ -96,12 +98,12 @@ func (s *suite) readOnlyRoot() {
 	c.Mounts = []runtime.Mount{{Source: dir, Target: "/mnt/rw"}, {Source: dir, Target: "/mnt/ro", ReadOnly: true}}
 	want := "stdout: open /file: read-only file system\nstdout: open /mnt/ro/file: read-only file system\n"
 	if got := s.output(c); got != want {
-		s.Errorf("got %s", got)
+		s.Errorf("got %q, want %q", got, want)
 	}
 
 	c = s.container("write=/file", "exit=0")
 	if got := s.output(c); got != "" {
-		s.Errorf("one that may write: %s", got)
+		s.Errorf("one that may write: got %q, want %q", got, "")
 	}
 }
 
@@ -136,7 +138,7 @@ func (s *suite) rights() {
 	spec := s.container("rights")
 	spec.Security = runtime.Security{Privileged: true, NewRights: true}
 	if got := s.output(spec); !strings.HasSuffix(got, "ff 0 0 0\n") {
-		s.Errorf("privileged: %s", got)
+		s.Errorf("privileged: got %s, want all capabilities and no restrictions", got)
 	}
 }
 
@@ -149,7 +151,7 @@ func (s *suite) devices() {
 		c := s.container("open=/dev/net/tun", "exit=0")
 		c.Security = *security
 		if got := s.output(c); got != want {
-			s.Errorf("%+v: %s", security, got)
+			s.Errorf("%+v: got %q, want %q", security, got, want)
 		}
 	}
 
@@ -159,6 +161,6 @@ func (s *suite) devices() {
 	err := s.Runtime.Create(s.Context(), c)
 	if !errors.Is(err, runtime.ErrCannotStart) ||
 		!strings.HasSuffix(err.Error(), "the node has no device /dev/absent") {
-		s.Errorf("missing device: %v", err)
+		s.Errorf("missing device: got %v, want ErrCannotStart with the path", err)
 	}
 }

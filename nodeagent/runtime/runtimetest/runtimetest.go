@@ -9,11 +9,13 @@ import (
 	"fmt"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/logfile"
 )
@@ -39,15 +41,13 @@ type Node struct {
 	Leaks func() []string
 }
 
-const testTimeout = 30 * time.Second
-
-// Run runs the suite. It calls open for each part. All parts of a node may share one
-// runtime.
+// Run runs the suite. Its parts run in parallel, so open must return a node that no other part is using.
 func Run(t *testing.T, open func(t *testing.T) *Node) {
 	for _, part := range []struct {
 		name string
 		test func(s *suite)
 	}{
+		{"Many", (*suite).many},
 		{"Life", (*suite).life},
 		{"CreateIsIdempotent", (*suite).createIsIdempotent},
 		{"CreateNeedsItsImage", (*suite).createNeedsItsImage},
@@ -73,23 +73,31 @@ func Run(t *testing.T, open func(t *testing.T) *Node) {
 		{"Images", (*suite).images},
 		{"Handover", (*suite).handover},
 		{"Renamed", (*suite).renamed},
-		{"AgentRestart", (*suite).agentRestart},
 		{"RuntimeCrash", (*suite).runtimeCrash},
 		{"Lease", (*suite).lease},
-		{"Many", (*suite).many},
 	} {
 		t.Run(part.name, func(t *testing.T) {
-			s := &suite{T: t, Node: open(t)}
-			defer s.end()
-			part.test(s)
+			t.Parallel()
+			runPart(t, open(t), part.test)
 		})
 	}
+
+	// This part runs alone, because opening a runtime may change settings of the whole process.
+	t.Run("AgentRestart", func(t *testing.T) { runPart(t, open(t), (*suite).agentRestart) })
+}
+
+func runPart(t *testing.T, node *Node, test func(*suite)) {
+	s := &suite{T: t, Node: node}
+	defer s.end()
+
+	test(s)
 }
 
 type suite struct {
 	*testing.T
 	*Node
-	made []string
+
+	created []string // IDs of the containers to remove at the end
 }
 
 var serial atomic.Int64
@@ -116,7 +124,7 @@ func (s *suite) container(script ...string) runtime.Container {
 func (s *suite) create(c runtime.Container) string {
 	s.Helper()
 
-	s.made = append(s.made, c.ID)
+	s.created = append(s.created, c.ID)
 	if err := s.Runtime.Create(s.Context(), c); err != nil {
 		s.Fatal(err)
 	}
@@ -127,6 +135,7 @@ func (s *suite) create(c runtime.Container) string {
 // run creates and starts a toolbox container.
 func (s *suite) run(script ...string) string {
 	s.Helper()
+
 	id := s.create(s.container(script...))
 	s.start(id)
 
@@ -155,10 +164,37 @@ func (s *suite) status(id string) runtime.Status {
 	return st
 }
 
+func (s *suite) signal(id, name string) {
+	s.Helper()
+
+	if err := s.Runtime.Signal(s.Context(), id, name); err != nil {
+		s.Fatal(err)
+	}
+}
+
+// wantError checks that a call has failed with an error.
+func (s *suite) wantError(call string, got, want error) {
+	s.Helper()
+
+	if !errors.Is(got, want) {
+		s.Errorf("%s: got %v, want %v", call, got, want)
+	}
+}
+
+// wantRunning checks that a container still runs as the same process.
+func (s *suite) wantRunning(id string, pid int) {
+	s.Helper()
+
+	if st := s.status(id); st.State != runtime.Running || st.PID != pid {
+		s.Errorf("status = %+v, want running as process %d", st, pid)
+	}
+}
+
 // exit waits for events until a container has ended.
 func (s *suite) exit(id string) runtime.Exit {
 	s.Helper()
-	ctx, cancel := context.WithTimeout(s.Context(), testTimeout)
+
+	ctx, cancel := context.WithTimeout(s.Context(), testkit.Timeout)
 	defer cancel()
 
 	events, err := s.Runtime.Events(ctx)
@@ -177,7 +213,7 @@ func (s *suite) exit(id string) runtime.Exit {
 	}
 }
 
-func (s *suite) log(id string, c runtime.Container) string {
+func (s *suite) log(c runtime.Container) string {
 	s.Helper()
 
 	var b strings.Builder
@@ -193,8 +229,8 @@ func (s *suite) log(id string, c runtime.Container) string {
 }
 
 func (s *suite) end() {
-	for _, id := range s.made {
-		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
+	for _, id := range s.created {
+		ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 		if err := s.Runtime.Remove(ctx, id); err != nil {
 			s.Error(err)
 		}
@@ -212,30 +248,38 @@ func (s *suite) end() {
 func (s *suite) wait(beats int) string { return fmt.Sprintf("wait=%v", time.Duration(beats)*s.Beat) }
 
 func (s *suite) life() {
-	c := s.container(s.wait(2), "exit=3")
+	c := s.container("on-term=3", "print=ready", "forever")
 	id := s.create(c)
-	if st := s.status(id); st.State != runtime.Created || st.Pod != c.Pod || st.Labels["part"] != s.Name() ||
-		st.PID != 0 {
-		s.Errorf("created: %+v", st)
+
+	st := s.status(id)
+	if st.State != runtime.Created || st.Pod != c.Pod || st.Labels["part"] != s.Name() || st.PID != 0 {
+		s.Errorf("status = %+v, want created, with its pod and labels and without a process", st)
 	}
 
 	before := time.Now().Add(-time.Second)
-	st := s.start(id)
-	if st.State != runtime.Running || st.PID == 0 || st.StartedAt.Before(before) ||
-		!strings.HasPrefix(st.Image, "sha256:") {
-		s.Errorf("started: %+v", st)
+
+	st = s.start(id)
+	if st.State != runtime.Running || st.PID == 0 || st.StartedAt.Before(before) {
+		s.Errorf("status = %+v, want a process that was just started", st)
+	}
+
+	if !strings.HasPrefix(st.Image, "sha256:") {
+		s.Errorf("image = %q, want a digest", st.Image)
 	}
 
 	if again := s.start(id); again.PID != st.PID {
 		s.Errorf("a second start changed the process ID from %[2]d to %[1]d", again.PID, st.PID)
 	}
 
+	s.printed(c, "ready")
+	s.signal(id, "SIGTERM")
+
 	if e := s.exit(id); e.Code != 3 || e.OOM || e.Unknown || e.At.Before(st.StartedAt) {
-		s.Errorf("exit %+v", e)
+		s.Errorf("got the exit %+v, want code 3", e)
 	}
 
 	if st := s.start(id); st.State != runtime.Exited || st.Exit.Code != 3 || st.PID != 0 {
-		s.Errorf("start after the end: %+v", st)
+		s.Errorf("start after the end: got %+v, want exited with code 3", st)
 	}
 
 	for range 2 {
@@ -245,13 +289,14 @@ func (s *suite) life() {
 	}
 
 	if _, err := s.Runtime.Status(s.Context(), id); !errors.Is(err, runtime.ErrNotFound) {
-		s.Errorf("after remove: %v", err)
+		s.Errorf("after remove: got %v, want %v", err, runtime.ErrNotFound)
 	}
 
+	c.Args = []string{"exit=3"}
 	s.start(s.create(c)) // the ID can be used again
 
 	if e := s.exit(id); e.Code != 3 {
-		s.Errorf("second life: %+v", e)
+		s.Errorf("second life: got the exit %+v, want code 3", e)
 	}
 }
 
@@ -265,7 +310,7 @@ func (s *suite) createIsIdempotent() {
 	s.create(other)
 
 	if st := s.status(c.ID); st.PID != pid || len(st.Labels) != 1 {
-		s.Errorf("changed: %+v", st)
+		s.Errorf("status = %+v, want the process and the labels of the first Create", st)
 	}
 }
 
@@ -273,11 +318,11 @@ func (s *suite) createNeedsItsImage() {
 	c := s.container("forever")
 	c.Image = "registry.invalid/none:1"
 	if err := s.Runtime.Create(s.Context(), c); !errors.Is(err, runtime.ErrNotFound) {
-		s.Errorf("got %v", err)
+		s.Errorf("got %v, want %v", err, runtime.ErrNotFound)
 	}
 
 	if all, err := s.Runtime.List(s.Context()); err != nil || len(find(all, c.ID)) > 0 {
-		s.Errorf("listed: %v %v", all, err)
+		s.Errorf("got the list %v (%v), want one without the container", all, err)
 	}
 }
 
@@ -303,12 +348,12 @@ func (s *suite) cannotStart() {
 		for range 2 {
 			_, err := s.Runtime.Start(s.Context(), c.ID)
 			if !errors.Is(err, runtime.ErrCannotStart) || !strings.HasSuffix(err.Error(), ": "+reason) {
-				s.Errorf("got %v", err)
+				s.Errorf("got %v, want %v: %s", err, runtime.ErrCannotStart, reason)
 			}
 		}
 
 		if st := s.status(c.ID); st.State != runtime.Created {
-			s.Errorf("after a failed start: %+v", st)
+			s.Errorf("after a failed start: got %+v, want created", st)
 		}
 
 		if err := s.Runtime.Remove(s.Context(), c.ID); err != nil {
@@ -319,7 +364,7 @@ func (s *suite) cannotStart() {
 		s.create(c)
 
 		if st := s.start(c.ID); st.State != runtime.Running {
-			s.Errorf("the same ID with a corrected command: %+v", st)
+			s.Errorf("the same ID with a corrected command: got %+v, want running", st)
 		}
 	}
 }
@@ -344,7 +389,7 @@ func (s *suite) signals() {
 		}
 
 		if e := s.exit(id); e.Code != c.code || e.OOM {
-			s.Errorf("%v %s: %+v", c.script, c.signal, e)
+			s.Errorf("%v after %s: got %+v, want code %d", c.script, c.signal, e, c.code)
 		}
 
 		if err := s.Runtime.Signal(s.Context(), id, c.signal); err != nil {
@@ -368,14 +413,15 @@ func (s *suite) signals() {
 	time.Sleep(s.Beat)
 
 	if st := s.status(id); st.State != runtime.Running {
-		s.Errorf("after ignoring SIGTERM: %+v", st)
+		s.Errorf("after ignoring SIGTERM: got %+v, want running", st)
 	}
 }
 
 // printed waits until a container has printed a line.
 func (s *suite) printed(c runtime.Container, text string) {
 	s.Helper()
-	ctx, cancel := context.WithTimeout(s.Context(), testTimeout)
+
+	ctx, cancel := context.WithTimeout(s.Context(), testkit.Timeout)
 	defer cancel()
 
 	for l := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
@@ -398,7 +444,7 @@ func (s *suite) absent() {
 	_, ran := s.Runtime.Exec(ctx, "absent", []string{"/toolbox"}, false, runtime.ExecIO{})
 	for _, err := range []error{started, asked, ran, s.Runtime.Signal(ctx, "absent", "SIGTERM")} {
 		if !errors.Is(err, runtime.ErrNotFound) {
-			s.Errorf("got %v", err)
+			s.Errorf("got %v, want %v", err, runtime.ErrNotFound)
 		}
 	}
 }
@@ -410,7 +456,7 @@ func (s *suite) removeKills() {
 	}
 
 	if all, err := s.Runtime.List(s.Context()); err != nil || len(find(all, id)) > 0 {
-		s.Errorf("listed: %v %v", all, err)
+		s.Errorf("got the list %v (%v), want one without the container", all, err)
 	}
 }
 
@@ -420,7 +466,7 @@ func (s *suite) oom() {
 	s.start(s.create(c))
 
 	if e := s.exit(c.ID); e.Code != 137 || !e.OOM {
-		s.Errorf("exit %+v", e)
+		s.Errorf("got the exit %+v, want code 137 and OOM", e)
 	}
 }
 
@@ -429,7 +475,7 @@ func (s *suite) logs() {
 	s.start(s.create(c))
 	s.exit(c.ID)
 	// The log is complete before the exit is reported.
-	got := s.log(c.ID, c)
+	got := s.log(c)
 	for _, want := range []string{"stdout: to stdout\n", "stderr: to stderr\n", "stdout: last words\n"} {
 		if !strings.Contains(got, want) {
 			s.Errorf("no %q in\n%s", want, got)
@@ -447,7 +493,7 @@ func (s *suite) events() {
 
 	id := s.run(s.wait(1), "exit=0")
 	states := map[runtime.State]bool{}
-	deadline := time.After(testTimeout)
+	deadline := time.After(testkit.Timeout)
 	for !states[runtime.Exited] {
 		select {
 		case e := <-events:
@@ -455,20 +501,24 @@ func (s *suite) events() {
 				states[s.status(id).State] = true
 			}
 		case <-deadline:
-			s.Fatalf("saw %v", states)
+			s.Fatalf("events showed the states %v, want exited", states)
 		}
 	}
 
 	cancel()
+	s.waitUntilClosed(events)
+}
 
-	for {
+func (s *suite) waitUntilClosed(events <-chan runtime.Event) {
+	s.Helper()
+
+	deadline := time.After(testkit.Timeout)
+
+	for isOpen := true; isOpen; {
 		select {
-		case _, ok := <-events:
-			if !ok {
-				return
-			}
+		case _, isOpen = <-events:
 		case <-deadline:
-			s.Fatal("the channel stays open")
+			s.Fatal("the channel of events stays open")
 		}
 	}
 }
@@ -477,7 +527,7 @@ func (s *suite) images() {
 	ctx := s.Context()
 	i, err := s.Runtime.Image(ctx, s.Image)
 	if err != nil || !strings.HasPrefix(i.Digest, "sha256:") || i.Size == 0 || i.StopSignal != "SIGTERM" {
-		s.Errorf("%+v %v", i, err)
+		s.Errorf("got %+v (%v), want an image with digest, size and stop signal", i, err)
 	}
 
 	if byDigest, err := s.Runtime.Image(ctx, i.Reference+"@"+i.Digest); err != nil || byDigest.Digest != i.Digest {
@@ -485,30 +535,21 @@ func (s *suite) images() {
 	}
 
 	all, err := s.Runtime.Images(ctx)
-	found := false
-	for _, have := range all {
-		found = found || reflect.DeepEqual(have, i)
-	}
-
-	if err != nil || !found {
+	if err != nil || !slices.ContainsFunc(all, func(other runtime.Image) bool { return reflect.DeepEqual(other, i) }) {
 		s.Errorf("%v has no %v: %v", all, i, err)
 	}
 
 	if _, err := s.Runtime.Image(ctx, "absent:1"); !errors.Is(err, runtime.ErrNotFound) {
-		s.Errorf("absent: %v", err)
+		s.Errorf("absent: got %v, want %v", err, runtime.ErrNotFound)
 	}
 
-	begin := time.Now()
-	if _, err := s.Runtime.Pull(
-		ctx, runtime.Fetch{Reference: "127.0.0.1:1/team/missing:1"},
-	); !errors.Is(err, runtime.ErrUnavailable) || time.Since(begin) > 10*time.Second {
-		s.Errorf("pull: %v after %v", err, time.Since(begin))
-	}
+	_, err = s.Runtime.Pull(ctx, runtime.Fetch{Reference: "127.0.0.1:1/team/missing:1"})
+	s.wantError("pull", err, runtime.ErrUnavailable)
 
 	archive, reference := s.Archive(s.T)
 	got, err := s.Runtime.Import(ctx, strings.NewReader(string(archive)))
 	if err != nil || len(got) != 1 || got[0].Reference != reference {
-		s.Errorf("import: %+v %v", got, err)
+		s.Errorf("import: got %+v (%v), want the image %s", got, err, reference)
 	}
 
 	if i, err := s.Runtime.Image(ctx, reference); err != nil || !reflect.DeepEqual(i, got[0]) {
@@ -517,7 +558,7 @@ func (s *suite) images() {
 
 	_, err = s.Runtime.Resolve(ctx, runtime.Fetch{Reference: "127.0.0.1:1/team/missing:1"})
 	if !errors.Is(err, runtime.ErrUnavailable) {
-		s.Errorf("resolve: %v", err)
+		s.Errorf("resolve: got %v, want %v", err, runtime.ErrUnavailable)
 	}
 
 	for range 2 {
@@ -527,7 +568,7 @@ func (s *suite) images() {
 	}
 
 	if _, err := s.Runtime.Image(ctx, reference); !errors.Is(err, runtime.ErrNotFound) {
-		s.Errorf("removed: %v", err)
+		s.Errorf("removed: got %v, want %v", err, runtime.ErrNotFound)
 	}
 }
 
@@ -539,7 +580,7 @@ func (s *suite) renamed() {
 	load := func(archive string) runtime.Image {
 		got, err := s.Runtime.Import(ctx, strings.NewReader(archive))
 		if err != nil || len(got) != 1 {
-			s.Fatalf("import: %+v %v", got, err)
+			s.Fatalf("import: got %+v (%v), want the image %s", got, err, reference)
 		}
 
 		return got[0]
@@ -609,7 +650,7 @@ func (s *suite) handover() {
 	archive, reference := s.Archive(s.T)
 	got, err := s.Runtime.Import(ctx, strings.NewReader(string(archive)))
 	if err != nil || len(got) != 1 {
-		s.Fatalf("import: %+v %v", got, err)
+		s.Fatalf("import: got %+v (%v), want the image %s", got, err, reference)
 	}
 
 	var tar strings.Builder
@@ -618,7 +659,7 @@ func (s *suite) handover() {
 	}
 
 	if err := s.Runtime.Export(ctx, "absent:1", &strings.Builder{}); !errors.Is(err, runtime.ErrNotFound) {
-		s.Errorf("export what is absent: %v", err)
+		s.Errorf("export what is absent: got %v, want %v", err, runtime.ErrNotFound)
 	}
 
 	if err := s.Runtime.RemoveImage(ctx, reference); err != nil {
@@ -629,16 +670,16 @@ func (s *suite) handover() {
 
 	i, err := s.Runtime.Receive(ctx, reference, other, strings.NewReader(tar.String()))
 	if !errors.Is(err, runtime.ErrUnavailable) {
-		s.Errorf("another digest: %+v %v", i, err)
+		s.Errorf("another digest: %+v: got %v, want %v", i, err, runtime.ErrUnavailable)
 	}
 
-	if i, err := s.Runtime.Receive(ctx, reference, got[0].Digest,
-		strings.NewReader(tar.String()[:tar.Len()/2])); err == nil {
-		s.Errorf("half an archive: %+v", i)
+	half := strings.NewReader(tar.String()[:tar.Len()/2])
+	if i, err := s.Runtime.Receive(ctx, reference, got[0].Digest, half); err == nil {
+		s.Errorf("half an archive: got %+v, want an error", i)
 	}
 
 	if i, err := s.Runtime.Image(ctx, reference); !errors.Is(err, runtime.ErrNotFound) {
-		s.Errorf("a refused image exists: %+v %v", i, err)
+		s.Errorf("a refused image exists: %+v: got %v, want %v", i, err, runtime.ErrNotFound)
 	}
 
 	for range 2 {

@@ -3,6 +3,7 @@ package runtimetest
 import (
 	"errors"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -15,27 +16,30 @@ func (s *suite) agentRestart() {
 	pid := s.status(stays).PID
 	s.Reopen(s.T)
 
-	if st := s.status(stays); st.State != runtime.Running || st.PID != pid {
-		s.Errorf("was %d: %+v", pid, st)
-	}
+	s.wantRunning(stays, pid)
 
 	if e := s.exit(ends); e.Code != 4 {
-		s.Errorf("exit %+v", e)
+		s.Errorf("got the exit %+v, want code 4", e)
 	}
 }
 
 // runtimeCrash requires that the runtime reports everything that happened while it was
 // down.
 func (s *suite) runtimeCrash() {
-	talks := s.container("print=before", s.wait(8), "print=after", "forever")
-	s.start(s.create(talks))
-	s.printed(talks, "before")
-	eats := s.container(s.wait(4), "oom")
-	eats.MemoryLimit = 32 << 20
-	s.start(s.create(eats))
-	ends := s.run(s.wait(4), "exit=5")
+	survivor := s.container("print=before", s.wait(8), "print=after", "forever")
+	s.start(s.create(survivor))
+	s.printed(survivor, "before")
+
+	outOfMemory := s.container(s.wait(4), "print=ending", "oom")
+	outOfMemory.MemoryLimit = 32 << 20
+	s.start(s.create(outOfMemory))
+
+	ends := s.container(s.wait(4), "print=ending", "exit=5")
+	s.start(s.create(ends))
+
 	ended := s.run("exit=6")
 	s.exit(ended)
+
 	created := s.create(s.container("exit=7"))
 
 	events, err := s.Runtime.Events(s.Context())
@@ -43,46 +47,46 @@ func (s *suite) runtimeCrash() {
 		s.Fatal(err)
 	}
 
-	pid := s.status(talks.ID).PID
+	pid := s.status(survivor.ID).PID
 
 	s.Crash(s.T, func() {
-		deadline := time.After(testTimeout)
-		for open := true; open; {
-			select {
-			case _, open = <-events:
-			case <-deadline:
-				s.Fatal("the event channel is open without a runtime")
-			}
+		s.waitUntilClosed(events)
+
+		if _, err := s.Runtime.Status(s.Context(), survivor.ID); err == nil || errors.Is(err, runtime.ErrNotFound) {
+			s.Errorf("status without a runtime: got %v, want another error than not found", err)
 		}
 
-		if _, err := s.Runtime.Status(s.Context(), talks.ID); err == nil || errors.Is(err, runtime.ErrNotFound) {
-			s.Errorf("status without a runtime returns %v", err)
-		}
-
-		s.printed(talks, "after")
+		s.printed(survivor, "after")
+		s.printed(outOfMemory, "ending")
+		s.printed(ends, "ending")
 		time.Sleep(s.Beat)
 	})
 
-	if st := s.status(talks.ID); st.State != runtime.Running || st.PID != pid {
-		s.Errorf("was %d: %+v", pid, st)
-	}
+	s.wantRunning(survivor.ID, pid)
 
-	for id, want := range map[string]runtime.Exit{ends: {Code: 5}, ended: {Code: 6}, eats.ID: {Code: 137, OOM: true}} {
-		st := s.status(id)
-		if st.State != runtime.Exited || st.Exit.Code != want.Code || st.Exit.OOM != want.OOM || st.Exit.Unknown ||
-			st.Exit.At.IsZero() || st.StartedAt.IsZero() {
-			s.Errorf("want %+v: %+v", want, st)
+	for id, want := range map[string]runtime.Exit{
+		ends.ID:        {Code: 5},
+		ended:          {Code: 6},
+		outOfMemory.ID: {Code: 137, OOM: true},
+	} {
+		got := s.exit(id)
+		if got.Code != want.Code || got.OOM != want.OOM || got.Unknown {
+			s.Errorf("exit of %s = %+v, want %+v", id, got, want)
+		}
+
+		if st := s.status(id); st.StartedAt.IsZero() || st.Exit.At.IsZero() {
+			s.Errorf("status = %+v, want the times of start and exit", st)
 		}
 	}
 
 	if st := s.status(created); st.State != runtime.Created {
-		s.Errorf("never started: %+v", st)
+		s.Errorf("status = %+v, want created", st)
 	}
 
 	s.start(created)
 
 	if e := s.exit(created); e.Code != 7 {
-		s.Errorf("started after the crash: %+v", e)
+		s.Errorf("started after the crash: got the exit %+v, want code 7", e)
 	}
 }
 
@@ -90,86 +94,99 @@ func (s *suite) runtimeCrash() {
 // daemon is down. A renewed lease keeps it running, and nothing starts without a lease.
 func (s *suite) lease() {
 	path := filepath.Join(s.TempDir(), "lease")
-	grant := func(d time.Duration) {
-		if err := lease.Write(path, lease.Lease{Term: 1, Until: lease.Boot() + d}); err != nil {
-			s.Fatal(err)
-		}
-	}
-	c := s.container("forever")
-	c.Lease = path
-	s.create(c)
 
-	if _, err := s.Runtime.Start(s.Context(), c.ID); err == nil {
+	if _, err := s.Runtime.Start(s.Context(), s.createWithLease(path)); err == nil {
 		s.Error("a container has started without a lease")
 	}
 
-	grant(s.Beat + time.Second)
-	s.start(c.ID)
-	renewed := time.Now()
-	grant(2*s.Beat + 2*time.Second)
-	s.Crash(s.T, func() { time.Sleep(s.Beat + 1500*time.Millisecond) }) // the first lease has expired
+	id, firstExpiry, secondExpiry := s.startAndRenew(path)
+	s.Crash(s.T, func() { time.Sleep(firstExpiry + lease.CheckInterval + s.Beat - lease.Boot()) })
 
-	if st := s.status(c.ID); time.Since(renewed) < 2*s.Beat+1500*time.Millisecond && st.State != runtime.Running {
-		s.Errorf("with a renewed lease: %+v", st)
+	if st := s.status(id); st.State != runtime.Running && lease.Boot() < secondExpiry {
+		s.Errorf("with a renewed lease: got %+v, want running", st)
 	}
 
-	if e := s.exit(c.ID); e.Code != 137 {
-		s.Errorf("exit %+v", e)
+	if e := s.exit(id); e.Code != 137 {
+		s.Errorf("got the exit %+v, want code 137", e)
 	}
 
-	_, err := s.Runtime.Start(s.Context(),
-		s.create(func() runtime.Container { c := s.container("forever"); c.Lease = path; return c }()))
-	if err == nil {
+	if _, err := s.Runtime.Start(s.Context(), s.createWithLease(path)); err == nil {
 		s.Error("a container has started with an expired lease")
 	}
 }
 
+func (s *suite) createWithLease(path string) (id string) {
+	c := s.container("forever")
+	c.Lease = path
+
+	return s.create(c)
+}
+
+// startAndRenew starts a container with a short lease, and renews that before it expires. If the machine is too
+// busy for that, it starts another container with a longer lease.
+func (s *suite) startAndRenew(path string) (id string, firstExpiry, secondExpiry time.Duration) {
+	grant := func(until time.Duration) {
+		if err := lease.Write(path, lease.Lease{Term: 1, Until: until}); err != nil {
+			s.Fatal(err)
+		}
+	}
+
+	for duration := time.Second; ; duration *= 2 {
+		id = s.createWithLease(path)
+		firstExpiry = lease.Boot() + duration
+		secondExpiry = firstExpiry + duration + 4*s.Beat
+
+		grant(firstExpiry)
+		_, err := s.Runtime.Start(s.Context(), id)
+		grant(secondExpiry)
+
+		if lease.Boot() >= firstExpiry {
+			continue
+		}
+
+		if err != nil {
+			s.Fatal(err)
+		}
+
+		return id, firstExpiry, secondExpiry
+	}
+}
+
 func (s *suite) many() {
-	const n = 50
+	const containers, workers = 50, 4
 
-	type result struct {
-		id  string
-		err error
+	work := make(chan runtime.Container, containers)
+	for range containers {
+		c := s.container("forever")
+		s.created = append(s.created, c.ID)
+		work <- c
 	}
-	results := make(chan result)
-	work := make(chan runtime.Container)
-	for range 4 {
-		go func() {
+
+	close(work)
+
+	var wg sync.WaitGroup
+	for range workers {
+		wg.Go(func() {
 			for c := range work {
-				err := s.Runtime.Create(s.Context(), c)
-				if err == nil {
-					_, err = s.Runtime.Start(s.Context(), c.ID)
+				if err := s.Runtime.Create(s.Context(), c); err != nil {
+					s.Error(err)
+				} else if _, err := s.Runtime.Start(s.Context(), c.ID); err != nil {
+					s.Error(err)
 				}
-
-				results <- result{c.ID, err}
 			}
-		}()
+		})
 	}
 
-	go func() {
-		defer close(work)
-
-		for range n {
-			work <- s.container("forever")
-		}
-	}()
-
-	for range n {
-		r := <-results
-		s.made = append(s.made, r.id)
-		if r.err != nil {
-			s.Error(r.err)
-		}
-	}
+	wg.Wait()
 
 	all, err := s.Runtime.List(s.Context())
 	if err != nil {
 		s.Fatal(err)
 	}
 
-	for _, id := range s.made {
+	for _, id := range s.created {
 		if found := find(all, id); len(found) != 1 || found[0].State != runtime.Running {
-			s.Errorf("%s: %+v", id, found)
+			s.Errorf("%s is listed as %+v, want once as running", id, found)
 		}
 	}
 }

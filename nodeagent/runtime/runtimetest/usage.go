@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -16,28 +17,35 @@ func (s *suite) usage() {
 	s.start(s.create(c))
 	s.printed(c, "busy")
 
+	start := time.Now()
+
 	before, err := s.Runtime.Usage(s.Context(), c.ID)
 	if err != nil {
 		s.Fatal(err)
 	}
 
-	time.Sleep(20 * s.Beat)
+	var after runtime.Usage
 
-	after, err := s.Runtime.Usage(s.Context(), c.ID)
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.Eventually(s.T, "the container has used more CPU time", func() bool {
+		if after, err = s.Runtime.Usage(s.Context(), c.ID); err != nil {
+			s.Fatal(err)
+		}
 
-	if used := after.CPU - before.CPU; used <= 0 || used > 20*s.Beat*10 {
-		s.Errorf("used %s of CPU time in %s", used, 20*s.Beat)
+		return after.CPU-before.CPU > s.Beat/2
+	})
+
+	// This finds a wrong unit.
+	elapsed := time.Since(start)
+	if used := after.CPU - before.CPU; used > 10*elapsed {
+		s.Errorf("used %s of CPU time in %s, want about a fifth", used, elapsed)
 	}
 
 	if after.Memory < memory || after.Memory > 4*memory {
 		s.Errorf("reports %d bytes of memory, uses %d", after.Memory, memory)
 	}
 
-	if after.MemoryUsage < after.Memory || after.MemoryLimit != c.MemoryLimit ||
-		time.Since(after.StartedAt) < 20*s.Beat || time.Since(after.StartedAt) > time.Hour {
+	hasStartTime := after.StartedAt.Equal(s.status(c.ID).StartedAt)
+	if after.MemoryUsage < after.Memory || after.MemoryLimit != c.MemoryLimit || !hasStartTime {
 		s.Errorf("reports %+v, want memory of at least %d, a limit of %d, and the time of its start",
 			after, after.Memory, c.MemoryLimit)
 	}
@@ -48,7 +56,7 @@ func (s *suite) usage() {
 	}
 
 	if _, err := s.Runtime.DiskUsage(s.Context(), "absent"); !errors.Is(err, runtime.ErrNotFound) {
-		s.Errorf("disk usage of a missing container: %v", err)
+		s.Errorf("disk usage of a missing container: got %v, want %v", err, runtime.ErrNotFound)
 	}
 
 	if err := s.Runtime.Signal(s.Context(), c.ID, "SIGKILL"); err != nil {
@@ -58,10 +66,10 @@ func (s *suite) usage() {
 	s.exit(c.ID)
 
 	if _, err := s.Runtime.Usage(s.Context(), c.ID); !errors.Is(err, runtime.ErrNotRunning) {
-		s.Errorf("of one that has ended: %v", err)
+		s.Errorf("of one that has ended: got %v, want %v", err, runtime.ErrNotRunning)
 	}
 
 	if _, err := s.Runtime.Usage(s.Context(), "absent"); !errors.Is(err, runtime.ErrNotFound) {
-		s.Errorf("of an absent one: %v", err)
+		s.Errorf("of an absent one: got %v, want %v", err, runtime.ErrNotFound)
 	}
 }

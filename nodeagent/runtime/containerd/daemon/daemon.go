@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package daemon runs containerd as a part of nodeagent. The program starts itself as
 // "nodeagent containerd". So a machine needs no containerd package, and one machine can
 // run many nodes.
@@ -10,6 +12,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -22,7 +25,7 @@ import (
 	containerd "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/cmd/containerd/command"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Config has the directories of a daemon. They must be absolute.
@@ -57,7 +60,7 @@ func (c Config) Prepare() (args []string, err error) {
 
 	for _, dir := range []string{c.DataDir, c.RunDir, c.socketDir()} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
-			return nil, err
+			return nil, fmt.Errorf("create the directories of containerd: %w", err)
 		}
 	}
 
@@ -66,15 +69,10 @@ func (c Config) Prepare() (args []string, err error) {
 	}
 
 	if err := os.WriteFile(c.file(), c.toml(), 0o600); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("write the configuration of containerd: %w", err)
 	}
 
-	level := c.LogLevel
-	if level == "" {
-		level = "warn"
-	}
-
-	return []string{"containerd", "--config", c.file(), "--log-level", level}, nil
+	return []string{"containerd", "--config", c.file(), "--log-level", cmp.Or(c.LogLevel, "warn")}, nil
 }
 
 // linkTempMounts makes containerd mount snapshots in the run directory while it unpacks
@@ -83,27 +81,19 @@ func (c Config) Prepare() (args []string, err error) {
 func (c Config) linkTempMounts() error {
 	link := filepath.Join(c.root(), "tmpmounts")
 	dir := filepath.Join(c.RunDir, "tmpmounts")
-	if err := errors.Join(os.MkdirAll(c.root(), 0o700), os.MkdirAll(dir, 0o700)); err != nil {
-		return err
+
+	for _, path := range []string{c.root(), dir} {
+		if err := os.MkdirAll(path, 0o700); err != nil {
+			return err
+		}
 	}
 
-	if to, err := os.Readlink(link); err == nil && to == dir {
+	if target, err := os.Readlink(link); err == nil && target == dir {
 		return nil
 	}
 
-	if _, err := mounts.Unmount(link); err != nil { // mounts of an earlier version that was killed
+	if err := os.Remove(link); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
-	}
-
-	left, err := filepath.Glob(link + "/*")
-	if err != nil {
-		return err
-	}
-
-	for _, path := range append(left, link) {
-		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
 	}
 
 	return os.Symlink(dir, link)
@@ -138,22 +128,30 @@ imports = []
 // remains after the daemon was killed.
 func (c Config) Wait(ctx context.Context) error {
 	for {
-		client, err := containerd.New(c.Address(), containerd.WithTimeout(time.Second))
+		err := c.checkServing(ctx)
 		if err == nil {
-			serving, err := client.IsServing(ctx)
-			client.Close()
-
-			if serving && err == nil {
-				return nil
-			}
+			return nil
 		}
 
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, 20*time.Millisecond) != nil {
 			return fmt.Errorf("containerd does not answer at %s: %w", c.Address(), errors.Join(ctx.Err(), err))
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
+}
+
+func (c Config) checkServing(ctx context.Context) error {
+	client, err := containerd.New(c.Address(), containerd.WithTimeout(time.Second))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+
+	isServing, err := client.IsServing(ctx)
+	if err == nil && !isServing {
+		return errors.New("it is not serving yet")
+	}
+
+	return err
 }
 
 // Main runs the daemon. args are those of Prepare without the first one. The daemon takes
@@ -162,6 +160,7 @@ func Main(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("nodeagent containerd", flag.ContinueOnError)
 	config := flags.String("config", "", "configuration file that nodeagent run has written")
 	level := flags.String("log-level", "warn", "trace, debug, info, warn or error")
+
 	if err := flags.Parse(args); err != nil {
 		return err
 	}

@@ -1,3 +1,5 @@
+//go:build linux
+
 package daemon
 
 import (
@@ -23,12 +25,12 @@ func TestTwoDaemonsShareNothing(t *testing.T) {
 
 		value = strings.Trim(value, "\"\n")
 		if !strings.HasPrefix(value, c.DataDir) && !strings.HasPrefix(value, c.RunDir) {
-			t.Errorf("%s", line)
+			t.Errorf("got %q, want a path in the daemon's directories", line)
 		}
 	}
 
 	if paths != 6 || !bytes.Contains(b, []byte("imports = []")) {
-		t.Errorf("%d paths in\n%s", paths, b)
+		t.Errorf("got %d paths, want 6 and no imports, in\n%s", paths, b)
 	}
 }
 
@@ -38,11 +40,11 @@ func TestPrepareRefuses(t *testing.T) {
 		"too long":         {DataDir: "/d", RunDir: filepath.Join("/tmp", strings.Repeat("x", 60))},
 	} {
 		if _, err := c.Prepare(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%+v: %v", c, err)
+			t.Errorf("%+v: got %v, want %q", c, err, want)
 		}
 	}
 
 	if err := Main(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "--config") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want an error about --config", err)
 	}
 }

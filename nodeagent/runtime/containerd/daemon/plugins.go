@@ -1,3 +1,5 @@
+//go:build linux
+
 package daemon
 
 // The plugins of containerd that a node needs. There is no CRI, NRI, tracing, transfer or

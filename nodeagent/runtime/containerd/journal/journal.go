@@ -10,9 +10,12 @@ package journal
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 // Annotations of a container's spec with settings for the shim.
@@ -31,8 +34,8 @@ const oomWindow = 10 * time.Second
 type Record struct {
 	StartedAt time.Time `json:"started_at"`
 	Exit      *Exit     `json:"exit,omitempty"`
-	OOMAt     time.Time `json:"oom_at,omitzero"`     // last time that the kernel killed a process because memory ran out
-	OOMKills  int       `json:"oom_kills,omitempty"` // number of such processes
+	OOMAt     time.Time `json:"oom_at,omitzero"`     // last out-of-memory kill of a process
+	OOMKills  int       `json:"oom_kills,omitempty"` // number of out-of-memory kills
 }
 
 // Exit is the exit status of a container.
@@ -51,17 +54,17 @@ func path(dir, id string) string { return filepath.Join(dir, id+".json") }
 // Load returns the record of a container, or nil if it was never started. After a power
 // failure the file may be empty: the container was started and its exit status is lost.
 func Load(dir, id string) (*Record, error) {
-	b, err := os.ReadFile(path(dir, id))
+	data, err := os.ReadFile(path(dir, id))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
 
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the journal: %w", err)
 	}
 
 	var r Record
-	if err := json.Unmarshal(b, &r); err != nil {
+	if err := json.Unmarshal(data, &r); err != nil {
 		return &Record{}, nil
 	}
 
@@ -71,21 +74,12 @@ func Load(dir, id string) (*Record, error) {
 // Save replaces the record of a container. It does not sync to disk, because a power
 // failure also ends the containers.
 func Save(dir, id string, r Record) error {
-	b, err := json.Marshal(r)
+	data, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
 
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-
-	next := path(dir, "."+id)
-	if err := os.WriteFile(next, b, 0o600); err != nil {
-		return err
-	}
-
-	return os.Rename(next, path(dir, id))
+	return atomicfile.WriteVolatile(path(dir, id), data)
 }
 
 // Remove deletes the record of a container.

@@ -9,7 +9,7 @@ import (
 func TestSaveLoadRemove(t *testing.T) {
 	dir := t.TempDir() + "/journal"
 	if r, err := Load(dir, "a.main.0"); r != nil || err != nil {
-		t.Errorf("never started: %v %v", r, err)
+		t.Errorf("never started: got %v (%v), want no record", r, err)
 	}
 
 	at := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
@@ -21,7 +21,7 @@ func TestSaveLoadRemove(t *testing.T) {
 
 	got, err := Load(dir, "a.main.0")
 	if err != nil || !got.StartedAt.Equal(at) || *got.Exit != *want.Exit || !got.OOM() {
-		t.Errorf("got %+v %v", got, err)
+		t.Errorf("got %+v (%v), want %+v", got, err, want)
 	}
 
 	for range 2 {
@@ -31,7 +31,7 @@ func TestSaveLoadRemove(t *testing.T) {
 	}
 
 	if left, _ := os.ReadDir(dir); len(left) != 0 {
-		t.Errorf("left: %v", left)
+		t.Errorf("got the files %v, want none", left)
 	}
 }
 
@@ -49,9 +49,11 @@ func TestOOM(t *testing.T) {
 		"a child, and it goes on": {Record{OOMAt: end}, false},
 		"killed by someone":       {Record{Exit: &Exit{137, end}}, false},
 	} {
-		if got := c.record.OOM(); got != c.want {
-			t.Errorf("%s: %v", name, got)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := c.record.OOM(); got != c.want {
+				t.Errorf("OOM = %t, want %t", got, c.want)
+			}
+		})
 	}
 }
 
@@ -63,13 +65,15 @@ func TestLoadAfterAPowerCut(t *testing.T) {
 		"half":  `{"started_at":"2026-`,
 		"zeros": "\x00\x00\x00\x00",
 	} {
-		dir := t.TempDir()
-		if err := os.WriteFile(path(dir, "c1"), []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			if err := os.WriteFile(path(dir, "c1"), []byte(content), 0o600); err != nil {
+				t.Fatal(err)
+			}
 
-		if r, err := Load(dir, "c1"); err != nil || r == nil || r.Exit != nil {
-			t.Errorf("%s: %+v, %v", name, r, err)
-		}
+			if r, err := Load(dir, "c1"); err != nil || r == nil || r.Exit != nil {
+				t.Errorf("got %+v (%v), want a record without an exit", r, err)
+			}
+		})
 	}
 }

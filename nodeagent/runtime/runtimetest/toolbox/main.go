@@ -1,9 +1,11 @@
+//go:build linux
+
 // Toolbox is the program in the images that test container runtimes. Its arguments are a
 // script, as in package fake. It has these additional steps for real containers:
 //
 //	env=NAME       prints a variable
 //	cat, line      copies all of standard input, or one line
-//	size           prints the terminal's size when it is not 0x0 (twice=…: two sizes)
+//	size           prints the terminal's size when it is not 0x0 (size=WxH: and not WxH)
 //	file=PATH      prints a file
 //	write=PATH     writes a file, or prints the error
 //	link=PATH      prints the target of a link, such as /proc/self/ns/net
@@ -64,9 +66,9 @@ var steps = map[string]func(value string){
 	"on-term":     onTerm,
 	"oom":         func(string) { oom() },
 	"env":         func(v string) { fmt.Println(os.Getenv(v)) },
-	"cat":         func(string) { io.Copy(os.Stdout, os.Stdin) },
+	"cat":         func(string) { _, _ = io.Copy(os.Stdout, os.Stdin) },
 	"line":        line,
-	"size":        func(v string) { size(v) },
+	"size":        size,
 	"file":        file,
 	"write":       func(v string) { report(os.WriteFile(v, []byte("x"), 0o600)) },
 	"link":        link,
@@ -76,13 +78,13 @@ var steps = map[string]func(value string){
 	"rights":      func(string) { rights() },
 	"open":        open,
 	"use":         use,
-	"oom-child":   func(string) { exec.Command(os.Args[0], "oom").Run() },
+	"oom-child":   func(string) { _ = exec.Command(os.Args[0], "oom").Run() },
 	"long":        func(v string) { fmt.Println(strings.Repeat("x", number(v))) },
 	"zombies":     zombies,
 	"orphans":     orphans,
 	"fill":        func(v string) { report(os.WriteFile("/filled", make([]byte, number(v)), 0o600)) },
 	"inotify":     inotify,
-	"hostname":    func(string) { h, _ := os.Hostname(); fmt.Println(h) },
+	"hostname":    hostname,
 }
 
 // held keeps the memory of use reachable, so that it is not freed.
@@ -164,6 +166,12 @@ func oom() {
 	}
 }
 
+func hostname(string) {
+	name, err := os.Hostname()
+	report(err)
+	fmt.Println(name)
+}
+
 func line(string) {
 	text, _ := bufio.NewReader(os.Stdin).ReadString('\n')
 	fmt.Print(text)
@@ -190,7 +198,7 @@ func size(not string) {
 func file(v string) {
 	b, err := os.ReadFile(v)
 	report(err)
-	os.Stdout.Write(b)
+	fmt.Print(string(b))
 }
 
 func link(v string) {
@@ -242,7 +250,7 @@ func rights() {
 
 func zombies(v string) {
 	for range number(v) {
-		exec.Command(os.Args[0], "exit=0").Start()
+		_ = exec.Command(os.Args[0], "exit=0").Start()
 	}
 }
 

@@ -1,0 +1,121 @@
+//go:build linux
+
+package containerd
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+)
+
+// initOOMKilled is in the message of runc if memory ran out before the program started.
+const initOOMKilled = "container init was OOM-killed"
+
+// permanentErrors are the beginnings of messages of runc for errors that a retry cannot
+// fix. The rest of the message is for users.
+var permanentErrors = []string{
+	`exec: "`,
+	"exec format error",
+	"chdir to cwd",
+	"unable to find user",
+	"unable to find group",
+	"environment variable value can't contain null",
+}
+
+var (
+	// mountError has the path in the container, and the last part of the error.
+	mountError  = regexp.MustCompile(`error mounting ".*?" to rootfs at "([^"]+)": .*?([^:]+)(?:: unknown)?$`)
+	rlimitError = regexp.MustCompile(`error setting rlimit type (\d+): ([^:]+)`)
+	// ulimitNames are the names of ulimits by their number in Linux.
+	ulimitNames = []string{
+		"cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as", "locks", "sigpending",
+		"msgqueue", "nice", "rtprio", "rttime",
+	}
+)
+
+// lowUlimits are the ulimits with which runc itself may fail.
+var lowUlimits = map[string]struct {
+	field   string
+	symptom string // the end of runc's message
+	below   uint64 // a higher limit is not the cause
+}{
+	"RLIMIT_NOFILE": {field: "ulimits.nofile", symptom: "too many open files", below: 64},
+	"RLIMIT_DATA":   {field: "ulimits.data", symptom: "cannot allocate memory", below: 1 << 30},
+}
+
+// ulimitError returns which of a container's ulimits prevents its start, and otherwise err. The limits
+// also apply to runc, which needs some files and memory before it starts the program.
+func ulimitError(err error, limits []specs.POSIXRlimit) error {
+	message := strings.TrimSuffix(err.Error(), ": unknown")
+
+	for _, limit := range limits {
+		low, ok := lowUlimits[limit.Type]
+		if ok && limit.Soft < low.below && strings.HasSuffix(message, low.symptom) {
+			return &runtime.SettingError{
+				Field:   low.field,
+				Message: fmt.Sprintf("the container cannot start with a limit of %d: %s", limit.Soft, low.symptom),
+				Advice:  "increase or remove the limit",
+			}
+		}
+	}
+
+	return err
+}
+
+// startError returns ErrCannotStart with the part of the message for users if a retry
+// cannot help, and otherwise err.
+func startError(err error) error {
+	if _, ok := errors.AsType[*runtime.SettingError](err); ok {
+		return err
+	}
+
+	if match := rlimitError.FindStringSubmatch(err.Error()); match != nil {
+		if n, err := strconv.Atoi(match[1]); err == nil && n < len(ulimitNames) {
+			return &runtime.SettingError{
+				Field:   "ulimits." + ulimitNames[n],
+				Message: "the kernel of the node refuses the limit: " + match[2],
+				Advice:  "change or remove the setting",
+			}
+		}
+	}
+
+	if match := mountError.FindStringSubmatch(err.Error()); match != nil {
+		switch strings.TrimSpace(match[2]) {
+		case "not a directory":
+			return &runtime.SettingError{
+				Field:   match[1],
+				Message: "a file or directory with this path is in the way, or a directory above it is a file",
+				Advice:  "choose another path for the file or mount",
+			}
+		case "read-only file system":
+			return &runtime.SettingError{
+				Field:   match[1],
+				Message: "does not exist in the read-only mount above it, and cannot be created there",
+				Advice:  "create it in the volume, or choose a path outside the mount",
+			}
+		}
+	}
+
+	if strings.Contains(err.Error(), initOOMKilled) {
+		return &runtime.SettingError{
+			Field:   "memory",
+			Message: "the container cannot start within its limit",
+			Advice:  "increase memory or limits.memory; files in mounts with memory = true count, too, until the pod is replaced",
+		}
+	}
+
+	for _, prefix := range permanentErrors {
+		if i := strings.Index(err.Error(), prefix); i >= 0 {
+			reason := strings.TrimSuffix(strings.TrimSpace(err.Error()[i:]), ": unknown")
+			return fmt.Errorf("%w: %s", runtime.ErrCannotStart, reason)
+		}
+	}
+
+	return err
+}
