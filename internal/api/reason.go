@@ -54,6 +54,18 @@ const (
 	ReasonAgentDown   Reason = "agent_down"   // the agent of its node has been unavailable for too long
 )
 
+// Reasons that the agent reports about the life cycle of a pod.
+const (
+	ReasonInitDone      Reason = "init_done"       // an init container has succeeded
+	ReasonHealthy       Reason = "healthy"         // a container passes its health check
+	ReasonRestarted     Reason = "restarted"       // a container starts again, although it has not failed
+	ReasonNodeRebooted  Reason = "node_rebooted"   // its node was rebooted, and no container runs yet
+	ReasonCompleted     Reason = "completed"       // the main container of a pod that runs once has succeeded
+	ReasonStopping      Reason = "stopping"        // the pod begins to stop
+	ReasonPreStopFailed Reason = "pre_stop_failed" // its pre_stop command failed or timed out
+	ReasonStopped       Reason = "stopped"         // all its containers have stopped
+)
+
 // Reasons of apps, rollouts, jobs and volumes.
 const (
 	ReasonCanaryHeld  Reason = "canary_held"  // a canary waits to be promoted or aborted

@@ -22,15 +22,18 @@ func (p *planner) reportFullDisk() {
 		return
 	}
 
-	if !p.waitUntil(since.Add(diskFullGracePeriod)) || p.record.Status.Fatal != nil {
+	reportAt := since.Add(diskFullGracePeriod)
+	p.requeueAt(reportAt)
+
+	if !p.hasReached(reportAt) || p.record.Status.Fatal != nil {
 		return
 	}
 
-	cause := p.newCause(api.MainContainer, api.DiskFull,
-		fmt.Sprintf("the disk of node %s is full: %s; free disk space, or move the pod to another node",
-			p.pod.Spec.Node, p.observed.StepError))
+	message := fmt.Sprintf("the disk of node %s is full: %s; free disk space, or move the pod to another node",
+		p.pod.Spec.Node, p.observed.StepError)
+	cause := p.newCause(api.MainContainer, api.DiskFull, message)
 	p.setFatal(cause)
-	p.addEvent(true, api.DiskFull, "%s", cause.Message)
+	p.addWarning(api.DiskFull, "%s", cause.Message)
 }
 
 // killForDiskUsage kills a running container that has nearly filled the node's disk.

@@ -19,48 +19,62 @@ func (p *planner) recordRun(name string) {
 	p.countOOMKills(name)
 
 	c := p.container(name)
-	r, created := p.currentRun(name)
-	exited := created && r.State == runtime.Exited
-	switch f, failed := p.observed.StartErrors[name]; {
-	case p.pod.Spec.Once && name == api.MainContainer && !created && !p.record.Status.StartedAt.IsZero():
+	run, created := p.currentRun(name)
+	exited := created && run.State == runtime.Exited
+	runsOnce := p.pod.Spec.Once && name == api.MainContainer
+	wasInOldSandbox := p.observed.SandboxRecreated && (created || c.Completed)
+	startError, hasStartError := p.observed.StartErrors[name]
+
+	switch {
+	case runsOnce && !created && !p.record.Status.StartedAt.IsZero():
 		// It ran, and the runtime has lost it.
 		p.recordMainExit(runtime.Status{Exit: runtime.Exit{Unknown: true}})
-	case exited && p.pod.Spec.Once && name == api.MainContainer:
-		p.recordMainExit(r)
-	case p.observed.SandboxRecreated && (created || c.Completed):
-		if exited && !r.Exit.Unknown {
-			c.LastExit = newExit(r)
+	case runsOnce && exited:
+		p.recordMainExit(run)
+	case wasInOldSandbox:
+		if exited && !run.Exit.Unknown {
+			c.LastExit = newExit(run)
 		}
 
-		p.addEvent(true, "restarted", "restarting %s: %s", name, rebootMessage)
+		p.addWarning(api.ReasonRestarted, "restarting %s: %s", name, rebootMessage)
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, LastExit: c.LastExit})
 	case c.Completed:
-	case failed && f.Attempt == c.Attempt:
-		p.recordFailure(name, f.At, &api.Exit{Code: 127, At: f.At}, api.ReasonCannotStart,
-			fmt.Sprintf("%s cannot start: %s", name, f.Error))
-	case exited && r.Exit.Unknown:
+	case hasStartError && startError.Attempt == c.Attempt:
+		exit := &api.Exit{Code: 127, At: startError.At}
+		message := fmt.Sprintf("%s cannot start: %s", name, startError.Error)
+		p.recordFailure(name, startError.At, exit, api.ReasonCannotStart, message)
+	case exited:
+		p.recordExit(name, run)
+	}
+}
+
+// recordExit records the end of a run of any container but one that runs once.
+func (p *planner) recordExit(name string, run runtime.Status) {
+	c := p.container(name)
+
+	switch {
+	case run.Exit.Unknown:
 		// This does not count as a failure of the container.
 		why := "the container runtime was killed"
 		if p.observed.Rebooted {
 			why = rebootMessage
 		}
 
-		p.addEvent(true, "restarted", "restarting %s: %s", name, why)
+		p.addWarning(api.ReasonRestarted, "restarting %s: %s", name, why)
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, Failures: c.Failures, LastExit: c.LastExit})
-	case exited && p.isInit(name) && r.Exit.Code == 0:
-		p.addEvent(false, "init_done", "%s completed%s", name, formatDuration(r))
-		p.setContainer(name, ContainerRecord{Attempt: c.Attempt, LastExit: newExit(r), Completed: true})
-		p.clearFatal(
-			name, api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonCannotStart, api.ReasonImageUnavailable,
-		)
-	case exited:
-		if !r.StartedAt.IsZero() && r.Exit.At.Sub(r.StartedAt) >= p.restartPolicy().ResetAfter.D() {
+	case p.isInit(name) && run.Exit.Code == 0:
+		p.addEvent(api.ReasonInitDone, "%s completed%s", name, formatDuration(run))
+		p.setContainer(name, ContainerRecord{Attempt: c.Attempt, LastExit: newExit(run), Completed: true})
+		p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory)
+		p.clearFatal(name, api.ReasonCannotStart, api.ReasonImageUnavailable)
+	default:
+		if !run.StartedAt.IsZero() && run.Exit.At.Sub(run.StartedAt) >= p.restartPolicy().ResetAfter.D() {
 			c.Failures = 0
 			p.setContainer(name, c)
 		}
 
-		reason, message := p.describeExit(name, r)
-		p.recordFailure(name, orTime(r.Exit.At, p.now), newExit(r), reason, message)
+		reason, message := p.describeExit(name, run)
+		p.recordFailure(name, orTime(run.Exit.At, p.now), newExit(run), reason, message)
 	}
 }
 
@@ -72,12 +86,9 @@ func (p *planner) adoptNewestRun(name string) {
 			continue
 		}
 
-		if n := AttemptOf(r.Labels); n > p.container(name).Attempt {
-			p.setContainer(name, ContainerRecord{
-				Attempt:  n,
-				Failures: p.container(name).Failures,
-				Healthy:  p.container(name).Healthy,
-			})
+		c := p.container(name)
+		if attempt := AttemptOf(r.Labels); attempt > c.Attempt {
+			p.setContainer(name, ContainerRecord{Attempt: attempt, Failures: c.Failures, Healthy: c.Healthy})
 		}
 	}
 }
@@ -94,17 +105,17 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		eventReason = api.ReasonExited
 	}
 
-	p.addEvent(true, eventReason, "%s%s", message, c.Termination.Advice)
+	p.addWarning(eventReason, "%s%s", message, c.Termination.Advice)
+
 	failures := c.Failures + 1
+	delay := backoff(policy.Backoff.D(), policy.MaxBackoff.D(), failures, jitter(p.pod.Meta.UID, name, c.Attempt))
 	p.setContainer(name, ContainerRecord{
-		Attempt:  c.Attempt + 1,
-		Failures: failures,
-		LastExit: exit,
-		Reason:   reason,
-		Message:  message,
-		NotBefore: at.Add(
-			backoff(policy.Backoff.D(), policy.MaxBackoff.D(), failures, jitter(p.pod.Meta.UID, name, c.Attempt)),
-		),
+		Attempt:   c.Attempt + 1,
+		Failures:  failures,
+		LastExit:  exit,
+		Reason:    reason,
+		Message:   message,
+		NotBefore: at.Add(delay),
 	})
 
 	persistent := failures >= crashLoopFailures || reason == api.ReasonCannotStart
@@ -114,15 +125,11 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 	}
 
 	cause := p.newCause(name, reason, message)
-	switch reason {
-	case api.ReasonCannotStart:
+	if reason == api.ReasonCannotStart {
 		cause.Message += "; " + cmp.Or(p.observed.StartErrors[name].Advice, "check its command and image")
-	default:
-		cause.OOM = exit.OOM
+	} else {
+		p.addExitDetails(cause, exit)
 
-		cause.ExitCode = &exit.Code
-		cause.Log = p.observed.LogTails[name]
-		cause.StorageFull = len(p.observed.FullMounts[name]) > 0
 		if failures > 1 {
 			cause.Message = fmt.Sprintf("%s, %d times in a row", message, failures)
 		}
@@ -131,12 +138,14 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 	}
 
 	if failures == crashLoopFailures {
-		p.addEvent(true, reason, "%s", cause.Message)
+		p.addWarning(reason, "%s", cause.Message)
 	}
 
 	p.setFatal(cause)
+
 	// The job controller decides whether a pod that runs once is tried again.
-	if exhausted || p.pod.Spec.Once && (name == api.MainContainer || !p.record.MainStarted) {
+	failsJob := p.pod.Spec.Once && (name == api.MainContainer || !p.record.MainStarted)
+	if exhausted || failsJob {
 		p.endPod(cause)
 	}
 }
@@ -149,23 +158,31 @@ func (p *planner) countOOMKills(name string) {
 		return
 	}
 
-	k := p.record.OOMKills[name]
-	k.add(p.container(name).Attempt, r.OOMKills)
+	kills := p.record.OOMKills[name]
+	kills.add(p.container(name).Attempt, r.OOMKills)
 
-	if k.Total > k.Reported && (r.State == runtime.Exited || p.waitUntil(k.ReportedAt.Add(oomReportInterval))) {
+	reportAt := kills.ReportedAt.Add(oomReportInterval)
+	isDue := r.State == runtime.Exited || p.hasReached(reportAt)
+
+	switch unreported := kills.Total - kills.Reported; {
+	case unreported <= 0:
+	case !isDue:
+		p.requeueAt(reportAt)
+	default:
 		if !r.Exit.OOM {
-			p.addEvent(true, api.ReasonOutOfMemory, "%s", p.describeOOMKill(name))
-			p.plan.Events[len(p.plan.Events)-1].Count = k.Total - k.Reported
+			p.addWarning(api.ReasonOutOfMemory, "%s", p.describeOOMKill(name))
+			p.plan.Events[len(p.plan.Events)-1].Count = unreported
 		}
 
-		k.Reported, k.ReportedAt = k.Total, p.now.UTC()
+		kills.Reported = kills.Total
+		kills.ReportedAt = p.now.UTC()
 	}
 
 	if p.record.OOMKills == nil {
 		p.record.OOMKills = map[string]OOMKills{}
 	}
 
-	p.record.OOMKills[name] = k
+	p.record.OOMKills[name] = kills
 }
 
 // recordMainExit ends a pod that runs once, because its main container has ended.
@@ -186,7 +203,7 @@ func (p *planner) recordMainExit(r runtime.Status) {
 	p.setContainer(name, c)
 
 	if r.Exit.Code == 0 && c.Termination.RequestedAt.IsZero() {
-		p.addEvent(false, "completed", "main completed%s", formatDuration(r))
+		p.addEvent(api.ReasonCompleted, "main completed%s", formatDuration(r))
 		p.endPod(nil)
 
 		return
@@ -198,11 +215,16 @@ func (p *planner) recordMainExit(r runtime.Status) {
 	}
 
 	cause := p.newCause(name, reason, message)
-	cause.OOM = c.LastExit.OOM
-	cause.ExitCode = &c.LastExit.Code
-	cause.Log = p.observed.LogTails[name]
-	cause.StorageFull = len(p.observed.FullMounts[name]) > 0
+	p.addExitDetails(cause, c.LastExit)
 	p.endPod(cause)
+}
+
+// addExitDetails adds to a cause what is known about the end of its container.
+func (s *state) addExitDetails(cause *api.Cause, exit *api.Exit) {
+	cause.OOM = exit.OOM
+	cause.ExitCode = &exit.Code
+	cause.Log = s.observed.LogTails[cause.Container]
+	cause.StorageFull = len(s.observed.FullMounts[cause.Container]) > 0
 }
 
 // endPod begins to stop a pod that ends by itself, as failed if there is a cause. The
@@ -212,7 +234,7 @@ func (p *planner) endPod(cause *api.Cause) {
 	p.record.Status.Fatal = cause
 	if cause != nil {
 		p.record.Outcome = api.PhaseFailed
-		p.addEvent(true, "failed", "the pod failed: %s", cause.Message)
+		p.addWarning(api.ReasonFailed, "the pod failed: %s", cause.Message)
 	}
 
 	s := &p.record.Stop

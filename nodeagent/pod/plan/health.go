@@ -80,6 +80,7 @@ type rejection interface {
 func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, at, startedAt time.Time) {
 	_, isRejected := errors.AsType[rejection](err)
 	c.Answered = c.Answered || c.Healthy || isRejected || err == nil
+
 	if kind == checkStart {
 		c.Start.add(err)
 		c.Start.Failures = min(c.Start.Failures, intervalsSince(h.Start, at, startedAt))
@@ -92,8 +93,8 @@ func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, 
 	if kind == checkLive || kind == checkHealth {
 		live := h.Liveness()
 		c.Live.add(err)
-
 		c.Live.Failures = min(c.Live.Failures, intervalsSince(live, at, startedAt))
+
 		grace := h.GracePeriod.D()
 		if !c.Answered {
 			grace = max(grace, startupTime)
@@ -118,10 +119,10 @@ func (c ContainerRecord) hasStarted(h *api.Health) bool {
 // zero value.
 func (c ContainerRecord) decideRestart(h *api.Health, now time.Time) (t Termination) {
 	check := h.Liveness()
-
 	kind := kindOf(h, checkLive)
 	failed := c.Live
 	advice := "set health.start, or increase health.grace_period"
+
 	if !c.hasStarted(h) {
 		check = h.Start
 		kind = checkStart
@@ -151,27 +152,50 @@ func (p *planner) superviseContainer(name string, r runtime.Status) {
 		return // init containers have no health checks
 	}
 
-	if c := p.container(name); c.Failures > 0 && p.waitUntil(r.StartedAt.Add(p.restartPolicy().ResetAfter.D())) {
-		c.Failures = 0
-		c.Reason = ""
-		c.Message = ""
-		p.setContainer(name, c)
-		p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonUnhealthy)
-	}
-
+	p.resetFailures(name, r)
 	p.killForDiskUsage(name, r)
 	p.evaluateChecks(name, r)
-
-	if p.container(name).Healthy && p.record.Status.Fatal != nil && p.waitUntil(r.StartedAt.Add(recoveredAfter)) {
-		p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonUnhealthy)
-	}
-
+	p.clearRecoveredCrash(name, r)
 	p.scheduleChecks(name, r)
 
-	t := p.container(name).Termination
-	if !t.RequestedAt.IsZero() && !t.Killed && p.waitUntil(t.RequestedAt.Add(p.gracePeriod())) {
-		p.killContainer(name)
+	if t := p.container(name).Termination; !t.RequestedAt.IsZero() && !t.Killed {
+		p.killContainerAt(name, t.RequestedAt.Add(p.gracePeriod()))
 	}
+}
+
+// resetFailures forgets the failures of a container once it has run for restart.reset_after.
+func (p *planner) resetFailures(name string, r runtime.Status) {
+	c := p.container(name)
+	if c.Failures == 0 {
+		return
+	}
+
+	resetAt := r.StartedAt.Add(p.restartPolicy().ResetAfter.D())
+	if !p.hasReached(resetAt) {
+		p.requeueAt(resetAt)
+		return
+	}
+
+	c.Failures = 0
+	c.Reason = ""
+	c.Message = ""
+	p.setContainer(name, c)
+	p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonUnhealthy)
+}
+
+// clearRecoveredCrash stops reporting a healthy container as crashing once it has run for recoveredAfter.
+func (p *planner) clearRecoveredCrash(name string, r runtime.Status) {
+	if !p.container(name).Healthy || p.record.Status.Fatal == nil {
+		return
+	}
+
+	recoveredAt := r.StartedAt.Add(recoveredAfter)
+	if !p.hasReached(recoveredAt) {
+		p.requeueAt(recoveredAt)
+		return
+	}
+
+	p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory, api.ReasonUnhealthy)
 }
 
 // evaluateChecks updates the health of a running container from its check results, and
@@ -183,12 +207,15 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 	switch {
 	case !c.hasStarted(h):
 	case ready == nil:
-		if !c.Healthy && (c.Failures == 0 || p.waitUntil(r.StartedAt.Add(settlePeriod))) {
-			c.Healthy = true
+		settledAt := r.StartedAt.Add(settlePeriod)
+		c.Healthy = c.Healthy || c.Failures == 0 || p.hasReached(settledAt)
+
+		if !c.Healthy {
+			p.requeueAt(settledAt)
 		}
 	case c.Ready.Passed:
 		if !c.Healthy {
-			p.addEvent(false, "healthy", "%s passes its %s check", name, kindOf(h, checkReady))
+			p.addEvent(api.ReasonHealthy, "%s passes its %s check", name, kindOf(h, checkReady))
 		}
 
 		c.Healthy = true
@@ -198,7 +225,7 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 		}
 	case c.Healthy && c.Ready.Failures >= thresholdOf(ready):
 		c.Healthy = false
-		p.addEvent(true, api.ReasonUnhealthy, "%s fails its %s check: %s", name, kindOf(h, checkReady), c.Ready.Error)
+		p.addWarning(api.ReasonUnhealthy, "%s fails its %s check: %s", name, kindOf(h, checkReady), c.Ready.Error)
 	}
 
 	if t := c.decideRestart(h, p.now); !t.RequestedAt.IsZero() && c.Termination.RequestedAt.IsZero() {
@@ -255,11 +282,25 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 			state = CheckState{}
 		}
 
-		// Only checks that the pod's readiness waits for run more often than declared.
-		regular := kind == checkLive || kind != checkStart && c.Healthy
-		if !state.Running && p.waitUntil(state.nextAt(r.StartedAt, check.Interval.D(), regular)) {
-			p.addSteps(Step{Action: RunCheck, Container: name, Attempt: c.Attempt, Arg: kind})
+		if state.Running {
+			continue
 		}
+
+		// Only checks that the pod's readiness waits for run more often than declared.
+		delay := check.Interval.D()
+		delaysReadiness := kind == checkStart || (kind != checkLive && !c.Healthy)
+
+		if delaysReadiness {
+			delay = state.startupDelay(delay)
+		}
+
+		dueAt := state.nextAt(r.StartedAt, delay)
+		if !p.hasReached(dueAt) {
+			p.requeueAt(dueAt)
+			continue
+		}
+
+		p.addSteps(Step{Action: RunCheck, Container: name, Attempt: c.Attempt, Arg: kind})
 	}
 }
 
@@ -274,18 +315,23 @@ type CheckState struct {
 // CheckKey returns the key of a check in Observed.Checks.
 func CheckKey(container, kind string) string { return container + " " + kind }
 
-// nextAt returns when the next check is due. The first follows the start immediately.
-// Regular checks keep the interval. The others start after 100 ms, and the delay
-// doubles up to the interval.
-func (s CheckState) nextAt(startedAt time.Time, interval time.Duration, regular bool) time.Time {
-	const firstDelay = 100 * time.Millisecond
-
-	switch {
-	case s.Count == 0:
+// nextAt returns when the next check is due. The first follows the start of the run immediately.
+func (s CheckState) nextAt(startedAt time.Time, delay time.Duration) time.Time {
+	if s.Count == 0 {
 		return startedAt
-	case regular || s.Count > 10:
-		return s.LastAt.Add(interval)
 	}
 
-	return s.LastAt.Add(min(firstDelay<<(s.Count-1), interval))
+	return s.LastAt.Add(delay)
+}
+
+// startupDelay returns the delay after the last check of a container that is not ready yet.
+// It starts at 100 ms, and doubles up to the declared interval.
+func (s CheckState) startupDelay(interval time.Duration) time.Duration {
+	const firstDelay = 100 * time.Millisecond
+
+	if s.Count == 0 || s.Count > 10 {
+		return interval
+	}
+
+	return min(firstDelay<<(s.Count-1), interval)
 }

@@ -77,7 +77,7 @@ func TestStartCheckFailuresPerInterval(t *testing.T) {
 	f := CheckState{}
 	at := noon
 	for l.decideRestart(h, at).Message == "" {
-		at = f.nextAt(noon, 5*time.Second, false)
+		at = f.nextAt(noon, f.startupDelay(5*time.Second))
 		l.AddCheckResult(h, checkStart, errRefused, at, noon)
 		f.Count = f.Count + 1
 		f.LastAt = at
@@ -121,7 +121,7 @@ func TestChecksCountSeparately(t *testing.T) {
 // Checks run often until the first success, and then at their interval.
 func TestNextCheck(t *testing.T) {
 	f := CheckState{}
-	if got := f.nextAt(noon, 2*time.Second, false); got != noon {
+	if got := f.nextAt(noon, f.startupDelay(2*time.Second)); got != noon {
 		t.Errorf("the first is at %s", got)
 	}
 
@@ -134,13 +134,13 @@ func TestNextCheck(t *testing.T) {
 		50: 2 * time.Second,
 	} {
 		f.Count = count
-		if got := f.nextAt(noon, 2*time.Second, false).Sub(noon); got != want {
+		if got := f.nextAt(noon, f.startupDelay(2*time.Second)).Sub(noon); got != want {
 			t.Errorf("after %d checks: %s, want %s", count, got, want)
 		}
 	}
 
 	f.Count = 1
-	if got := f.nextAt(noon, 2*time.Second, true).Sub(noon); got != 2*time.Second {
+	if got := f.nextAt(noon, 2*time.Second).Sub(noon); got != 2*time.Second {
 		t.Errorf("once healthy: %s", got)
 	}
 }

@@ -39,8 +39,10 @@ func (p *planner) checkLease() {
 	lease := p.observed.Lease
 	held := lease.Remaining > 0
 	running := len(p.runningContainers()) > 0
+	canStart := held && (running || lease.Remaining >= minLeaseToStart)
+
 	switch {
-	case p.record.LeaseTerm == 0 && held && (running || lease.Remaining >= minLeaseToStart):
+	case p.record.LeaseTerm == 0 && canStart:
 		p.record.LeaseTerm = lease.Term
 	case p.record.LeaseTerm == 0 && !running:
 		p.holdStarts = true
@@ -52,7 +54,7 @@ func (p *planner) checkLease() {
 		return
 	case !held || p.record.LeaseTerm != lease.Term:
 		p.record.Isolated = true
-		p.addEvent(true, api.Isolated,
+		p.addWarning(api.Isolated,
 			"killing the pod: the node's run lease expired because the node lost contact with the control plane")
 
 		return
@@ -69,7 +71,7 @@ func (p *planner) killIsolated() {
 
 	running := p.runningContainers()
 	for _, name := range slices.Sorted(maps.Keys(running)) {
-		p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: p.container(name).Attempt, Arg: "SIGKILL"})
+		p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: p.container(name).Attempt, Arg: sigkill})
 	}
 
 	if len(running) > 0 {

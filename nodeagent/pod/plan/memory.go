@@ -72,7 +72,7 @@ func PodMemoryLimit(s *api.PodSpec) (limit int64) {
 
 // EffectiveLimits returns the resource limits of a container. Without a memory limit,
 // the reserved memory is the limit. Without a process limit, the default one stops fork
-// bombs. Containers that were stored by early servers have neither.
+// bombs.
 func EffectiveLimits(c api.Container) api.Limits {
 	l := api.Deref(c.Limits)
 	l.Memory = cmp.Or(l.Memory, c.Memory)

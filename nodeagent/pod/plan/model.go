@@ -34,7 +34,9 @@ func NewModel(p api.Pod) *Model {
 // Observe takes in the pod as the API server has it. Nil means that it was deleted.
 func (m *Model) Observe(p *api.Pod) {
 	m.observed.HoldStarts = false
-	if p == nil || p.Status.Phase.HasEnded() && !m.record.Status.Phase.HasEnded() {
+
+	endedByServer := p != nil && p.Status.Phase.HasEnded() && !m.record.Status.Phase.HasEnded()
+	if p == nil || endedByServer {
 		m.observed.Orphaned = true
 		return
 	}
@@ -71,7 +73,8 @@ func (m *Model) Step(now time.Time, lease LeaseState) (st api.PodStatus, finishe
 			return m.record.Status, true
 		}
 
-		if !m.carryOut(p.Steps, now) {
+		progress := m.carryOut(p.Steps, now)
+		if !progress {
 			break
 		}
 	}

@@ -39,7 +39,8 @@ type Observed struct {
 	StartErrors map[string]StartError // by container
 	LogTails    map[string][]string   // last log lines of the run that just ended, by container
 	FullMounts  map[string][]string   // mounts that were out of space when the run ended, by container
-	// files of runs that must be killed for them, by run ID; only what ran out is set
+	// DiskUsage has the runs that must be killed because they fill the disk, by run ID. Only the
+	// resource that ran out is set.
 	DiskUsage map[string]runtime.DiskUsage
 	Checks    map[string]CheckState // by CheckKey
 	PreStop   PreStopState

@@ -34,6 +34,9 @@ const (
 	settlePeriod = time.Second
 )
 
+// sigkill is the argument of a SignalContainer step that kills.
+const sigkill = "SIGKILL"
+
 // Compute returns what the node does next about a pod. It depends only on its arguments.
 // A plan may be carried out in part: the next plan continues from there.
 //
@@ -41,7 +44,14 @@ const (
 //	              └──────────┴─────────┴────→ failed
 func Compute(pod *api.Pod, record Record, observed Observed, now time.Time) Plan {
 	p := &planner{plan: Plan{Record: api.Clone(record)}}
-	p.state = state{pod: pod, observed: observed, now: now, record: &p.plan.Record, holdStarts: observed.HoldStarts}
+	p.state = state{
+		pod:        pod,
+		observed:   observed,
+		now:        now,
+		record:     &p.plan.Record,
+		holdStarts: observed.HoldStarts,
+	}
+
 	if observed.Unknown {
 		if observed.Rebooted && !p.record.Status.Phase.HasEnded() {
 			p.reportReboot()
@@ -84,23 +94,27 @@ type planner struct {
 
 func (p *planner) addSteps(s ...Step) { p.plan.Steps = append(p.plan.Steps, s...) }
 
-// waitUntil reports whether t has come. If not, it schedules the next plan for t.
-func (p *planner) waitUntil(t time.Time) (reached bool) {
-	if p.now.Before(t) {
+// requeueAt schedules the next plan for t, unless t has been reached. Every deadline that
+// hasReached tests needs it: nothing else wakes the pod at that time.
+func (p *planner) requeueAt(t time.Time) {
+	if !p.hasReached(t) {
 		p.plan.Requeue(t)
-		return false
 	}
-
-	return true
 }
 
-func (p *planner) addEvent(warning bool, reason api.Reason, format string, args ...any) {
-	p.plan.Events = append(p.plan.Events, api.Event{
-		Warning: warning,
-		Reason:  reason,
-		Message: fmt.Sprintf(format, args...),
-		By:      "agent",
-	})
+func (p *planner) addEvent(reason api.Reason, format string, args ...any) {
+	p.plan.Events = append(p.plan.Events, newEvent(reason, format, args...))
+}
+
+// addWarning adds an event that needs attention.
+func (p *planner) addWarning(reason api.Reason, format string, args ...any) {
+	event := newEvent(reason, format, args...)
+	event.Warning = true
+	p.plan.Events = append(p.plan.Events, event)
+}
+
+func newEvent(reason api.Reason, format string, args ...any) api.Event {
+	return api.Event{Reason: reason, Message: fmt.Sprintf(format, args...), By: "agent"}
 }
 
 // advancePhase moves the pod to a later phase. It never moves the pod back.

@@ -78,10 +78,8 @@ func withIDs(runs map[string]runtime.Status) map[string]runtime.Status {
 	out := map[string]runtime.Status{}
 	for key, r := range runs {
 		name, attempt, _ := strings.Cut(key, "/")
-		n := 0
-		fmt.Sscan(attempt, &n)
-		r.ID = RunID("u1", name, n)
 		r.Labels = map[string]string{LabelContainer: name, LabelAttempt: attempt, LabelUID: "u1"}
+		r.ID = RunID("u1", name, AttemptOf(r.Labels))
 		out[r.ID] = r
 	}
 
@@ -89,7 +87,7 @@ func withIDs(runs map[string]runtime.Status) map[string]runtime.Status {
 }
 
 // messages matches the lines of a record with text for people.
-var messages = regexp.MustCompile(`(?m)^\s*"(message|why)": .*\n`)
+var messages = regexp.MustCompile(`(?m)^\s*"message": .*\n`)
 
 // printPlan returns the plan with its record, without messages.
 func printPlan(p Plan) string {
@@ -115,7 +113,7 @@ func TestBackoffBounds(t *testing.T) {
 		for _, j := range []float64{0, 0.5, 0.999} {
 			d := backoff(time.Second, time.Minute, n, j)
 			if d > time.Minute || d < 750*time.Millisecond {
-				t.Errorf("backoff(%d, %g) is %s", n, j, d)
+				t.Errorf("backoff(%d, %g) = %s, want 750ms to 1m", n, j, d)
 			}
 
 			if n > 1 && backoff(time.Second, time.Minute, n, 0) < backoff(time.Second, time.Minute, n-1, 0) {
@@ -126,15 +124,17 @@ func TestBackoffBounds(t *testing.T) {
 }
 
 func TestRunID(t *testing.T) {
-	for name, want := range map[string]string{
+	for name, wantPrefix := range map[string]string{
 		"main":                            "u.main.3",
 		"a--b":                            "u.c258cd9e8.3",
 		"a-very-long-name-for-a-sidecar":  "u.c",
 		"a-very-long-name-for-a-sidecar2": "u.c",
 	} {
-		if got := RunID("u", name, 3); !strings.HasPrefix(got, want) && got != want || len(got) > 40 {
-			t.Errorf("run ID of %s is %s", name, got)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := RunID("u", name, 3); !strings.HasPrefix(got, wantPrefix) || len(got) > 40 {
+				t.Errorf("run ID = %s, want at most 40 characters that start with %s", got, wantPrefix)
+			}
+		})
 	}
 
 	if RunID("u", "a-very-long-name-for-a-sidecar", 0) == RunID("u", "a-very-long-name-for-a-sidecar2", 0) {

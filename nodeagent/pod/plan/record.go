@@ -6,17 +6,16 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Record is what the node remembers about a pod. It is part of the pod's state file,
-// so that a restarted agent continues where the previous one stopped. The JSON names
-// must stay: agents read the state files of earlier versions.
+// Record is what the node remembers about a pod. It is part of the pod's checkpoint,
+// so that a restarted agent continues where the previous one stopped.
 type Record struct {
 	Status api.PodStatus `json:"status"`
 	// Containers has the history of each container, by name.
-	Containers map[string]ContainerRecord `json:"lives,omitempty"`
+	Containers map[string]ContainerRecord `json:"containers,omitempty"`
 	// MainStarted is whether the main container was created in the current sandbox.
-	MainStarted bool `json:"begun,omitempty"`
+	MainStarted bool `json:"main_started,omitempty"`
 	// WasReady is whether the pod was ever ready, so clients may be connected to it.
-	WasReady bool `json:"served,omitempty"`
+	WasReady bool `json:"was_ready,omitempty"`
 	Stop     Stop `json:"stop,omitzero"`
 	// OOMKills counts killed processes, by container.
 	OOMKills map[string]OOMKills `json:"oom_kills,omitempty"`
@@ -26,12 +25,12 @@ type Record struct {
 	Outcome api.Phase `json:"outcome,omitempty"`
 
 	// LeaseTerm is the term of the node's run lease in which the pod started.
-	LeaseTerm int64 `json:"era,omitempty"`
+	LeaseTerm int64 `json:"lease_term,omitempty"`
 	// Isolated is whether that lease has expired. The pod then never runs again here.
 	Isolated bool `json:"isolated,omitempty"`
 	// AckedTerm is the start term for which the API server has acknowledged that the
 	// pod starts. See StartTerm.
-	AckedTerm int64 `json:"word,omitempty"`
+	AckedTerm int64 `json:"acked_term,omitempty"`
 }
 
 // ContainerRecord is the history of one container. Each start of the container is a
@@ -39,14 +38,14 @@ type Record struct {
 type ContainerRecord struct {
 	Attempt int `json:"attempt,omitempty"` // of the current run, counted from 0
 	// Failures is the number of failed runs in a row.
-	Failures int `json:"streak,omitempty"`
+	Failures int `json:"failures,omitempty"`
 	// NotBefore is the end of the restart backoff.
-	NotBefore time.Time  `json:"until,omitzero"`
-	LastExit  *api.Exit  `json:"last,omitempty"`
+	NotBefore time.Time  `json:"not_before,omitzero"`
+	LastExit  *api.Exit  `json:"last_exit,omitempty"`
 	Reason    api.Reason `json:"reason,omitempty"` // why the last run ended
 	Message   string     `json:"message,omitempty"`
 	// Completed is whether an init container has succeeded.
-	Completed bool `json:"done,omitempty"`
+	Completed bool `json:"completed,omitempty"`
 	Healthy   bool `json:"healthy,omitempty"`
 	// Answered is whether the program has answered a health check of the current run, with
 	// success or failure. Before that, it may still be starting.
@@ -57,13 +56,13 @@ type ContainerRecord struct {
 	Ready CheckResults `json:"ready,omitzero"`
 	Live  CheckResults `json:"live,omitzero"`
 
-	Termination Termination `json:"ending,omitzero"`
+	Termination Termination `json:"termination,omitzero"`
 }
 
 // Termination is how far the node is with stopping a run.
 type Termination struct {
-	RequestedAt time.Time `json:"since,omitzero"` // zero: the run keeps running
-	Message     string    `json:"why,omitempty"`
+	RequestedAt time.Time `json:"requested_at,omitzero"` // zero: the run keeps running
+	Message     string    `json:"message,omitempty"`
 	Advice      string    `json:"advice,omitempty"` // for the end of the message
 	// Reason is empty for a failed health check.
 	Reason api.Reason `json:"reason,omitempty"`
@@ -72,14 +71,14 @@ type Termination struct {
 
 // Stop is how far the node is with stopping a pod.
 type Stop struct {
-	RequestedAt time.Time `json:"since,omitzero"` // zero: the pod keeps running
+	RequestedAt time.Time `json:"requested_at,omitzero"` // zero: the pod keeps running
 	// DrainRequestedAt is when the API server was asked to drain connections.
-	DrainRequestedAt time.Time `json:"asked,omitzero"`
-	DrainedAt        time.Time `json:"drained,omitzero"`
+	DrainRequestedAt time.Time `json:"drain_requested_at,omitzero"`
+	DrainedAt        time.Time `json:"drained_at,omitzero"`
 	// SignalAt is the start of the grace period. Containers are signalled after that.
-	SignalAt time.Time `json:"signal,omitzero"`
+	SignalAt time.Time `json:"signal_at,omitzero"`
 	// PreStopDone is whether pre_stop has finished, failed or timed out.
-	PreStopDone bool `json:"hooked,omitempty"`
+	PreStopDone bool `json:"pre_stop_done,omitempty"`
 	// NodeShutdown is whether the pod stops only because its node shuts down.
 	NodeShutdown bool `json:"node_shutdown,omitempty"`
 }
@@ -94,7 +93,7 @@ func (r *Record) Undo(steps []Step) {
 			continue
 		case s.Action != SignalContainer || !ok:
 			continue
-		case s.Arg == "SIGKILL" && c.Termination.Killed:
+		case s.Arg == sigkill && c.Termination.Killed:
 			c.Termination.Killed = false
 		default:
 			c.Termination = Termination{}

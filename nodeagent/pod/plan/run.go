@@ -88,18 +88,24 @@ func (p *planner) advanceContainer(name string) {
 	case p.holdStarts:
 	case created && r.State == runtime.Created:
 		p.addSteps(Step{Action: StartContainer, Container: name, Attempt: c.Attempt})
-	case !p.waitUntil(c.NotBefore):
+	case !p.hasReached(c.NotBefore):
+		p.requeueAt(c.NotBefore)
+
 		if c.Reason == api.ReasonDiskUsage { // frees the disk that its files have filled
 			p.removeOlderRuns(name)
 		}
-	case !p.ensureImage(name, image):
 	default:
+		p.ensureImage(name, image)
+
+		if !p.observed.Images[image].Present {
+			return
+		}
+
 		p.removeOlderRuns(name)
-		p.addSteps(Step{Action: CreateContainer, Container: name, Attempt: c.Attempt, Arg: image}, Step{
-			Action:    StartContainer,
-			Container: name,
-			Attempt:   c.Attempt,
-		})
+		p.addSteps(
+			Step{Action: CreateContainer, Container: name, Attempt: c.Attempt, Arg: image},
+			Step{Action: StartContainer, Container: name, Attempt: c.Attempt},
+		)
 	}
 }
 
@@ -109,52 +115,59 @@ func (p *planner) removeOlderRuns(name string) {
 	}
 }
 
-// ensureImage reports whether the image is on the node. If not, it pulls the image, and
-// reports the container as unable to run once pulls have failed for imageGracePeriod.
-func (p *planner) ensureImage(name, ref string) (present bool) {
-	img := p.observed.Images[ref]
-	if img.Present {
+// ensureImage pulls an image that is not on the node. It reports the container as unable to run
+// once pulls have failed for imageGracePeriod.
+func (p *planner) ensureImage(name, ref string) {
+	image := p.observed.Images[ref]
+	if image.Present {
 		p.clearFatal(name, api.ReasonImageUnavailable, api.ReasonPullRefused)
-		return true
+		return
 	}
 
-	if img.Failures > 0 && img.LastFailure.Sub(img.FirstTry) >= imageGracePeriod {
-		first := p.record.Status.Fatal == nil
-		reason, message := img.describeFailure(ref)
+	if image.Failures > 0 && image.LastFailure.Sub(image.FirstTry) >= imageGracePeriod {
+		reason, message := image.describeFailure(ref)
+		if p.record.Status.Fatal == nil {
+			p.addWarning(reason, "%s", message)
+		}
+
 		cause := p.newCause(name, reason, message)
 		p.setFatal(cause)
 
-		if first {
-			p.addEvent(true, reason, "%s", message)
-		}
-
 		if p.pod.Spec.Once && !p.record.MainStarted {
 			p.endPod(cause)
-			return false
+			return
 		}
 	}
 
-	if img.Pulling || p.pullsImage(ref) {
-		return false
+	if image.Pulling || p.pullsImage(ref) {
+		return
 	}
 
-	if img.Failures > 0 {
-		next := img.LastFailure.Add(
-			backoff(time.Second, imageGracePeriod, img.Failures, jitter(p.pod.Meta.UID, ref, img.Failures)),
-		)
-		// One retry falls on the end of the grace period, so the failure is reported then.
-		if graceEnd := img.FirstTry.Add(imageGracePeriod); img.LastFailure.Before(graceEnd) && next.After(graceEnd) {
-			next = graceEnd
-		}
-
-		if !p.waitUntil(next) {
-			return false
-		}
+	if pullAt := p.nextPullAt(ref); !p.hasReached(pullAt) {
+		p.requeueAt(pullAt)
+		return
 	}
 
 	p.addSteps(Step{Action: PullImage, Container: name, Arg: ref})
+}
 
-	return false
+// nextPullAt returns when the backoff after a failed pull ends. Without a failure, that is now.
+func (s *state) nextPullAt(ref string) time.Time {
+	image := s.observed.Images[ref]
+	if image.Failures == 0 {
+		return s.now
+	}
+
+	delay := backoff(time.Second, imageGracePeriod, image.Failures, jitter(s.pod.Meta.UID, ref, image.Failures))
+	next := image.LastFailure.Add(delay)
+
+	// One retry falls on the end of the grace period, so the failure is reported then.
+	graceEnd := image.FirstTry.Add(imageGracePeriod)
+	if image.LastFailure.Before(graceEnd) && next.After(graceEnd) {
+		return graceEnd
+	}
+
+	return next
 }
 
 // pullsImage reports whether the plan already pulls the image for another container.
@@ -164,24 +177,20 @@ func (p *planner) pullsImage(ref string) bool {
 
 // describeFailure returns why an image cannot be pulled, and what the user can do.
 func (i ImageState) describeFailure(ref string) (reason api.Reason, message string) {
-	if i.Denied && i.SecretUnused {
-		name, _ := api.ParseImage(ref)
+	if !i.Denied {
+		const advice = "check its name, or load it with: clusterd image load <oci-tar>"
+		message = fmt.Sprintf("image %s is not on the node and cannot be pulled: %s; %s", ref, i.Error, advice)
 
-		return api.ReasonPullRefused, fmt.Sprintf(
-			"the registry refuses image %s: %s; set the key registry of the pull secret to %s if username and password in it are for this registry, or set pull_auth to another secret",
-			ref, i.Error, name.Registry,
-		)
+		return api.ReasonImageUnavailable, message
 	}
 
-	if i.Denied {
-		return api.ReasonPullRefused, fmt.Sprintf(
-			"the registry refuses image %s: %s; set pull_auth to a secret with username and password",
-			ref, i.Error,
-		)
+	advice := "set pull_auth to a secret with username and password"
+
+	if i.SecretUnused {
+		name, _ := api.ParseImage(ref) // the API server has validated it
+		advice = "set the key registry of the pull secret to " + name.Registry +
+			" if username and password in it are for this registry, or set pull_auth to another secret"
 	}
 
-	return api.ReasonImageUnavailable, fmt.Sprintf(
-		"image %s is not on the node and cannot be pulled: %s; check its name, or load it with: clusterd image load <oci-tar>",
-		ref, i.Error,
-	)
+	return api.ReasonPullRefused, fmt.Sprintf("the registry refuses image %s: %s; %s", ref, i.Error, advice)
 }

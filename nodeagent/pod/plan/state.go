@@ -17,8 +17,11 @@ type state struct {
 	record   *Record
 
 	holdStarts    bool // no container may be created or started
-	waitsForLease bool // … because the node has no run lease
+	waitsForLease bool // starts are held because the node has no run lease
 }
+
+// hasReached reports whether t is now or in the past.
+func (s *state) hasReached(t time.Time) bool { return !s.now.Before(t) }
 
 // initContainers returns the names of the init containers in start order.
 func (s *state) initContainers() []string { return slices.Sorted(maps.Keys(s.pod.Spec.Init)) }
@@ -32,8 +35,15 @@ func (s *state) containers() []string {
 	return append(append(s.initContainers(), s.sidecars()...), api.MainContainer)
 }
 
-func (s *state) isInit(name string) bool    { _, ok := s.pod.Spec.Init[name]; return ok }
-func (s *state) isSidecar(name string) bool { _, ok := s.pod.Spec.Sidecars[name]; return ok }
+func (s *state) isInit(name string) bool {
+	_, ok := s.pod.Spec.Init[name]
+	return ok
+}
+
+func (s *state) isSidecar(name string) bool {
+	_, ok := s.pod.Spec.Sidecars[name]
+	return ok
+}
 
 func (s *state) spec(name string) api.Container {
 	switch {
@@ -123,8 +133,7 @@ func (s *state) blockedBy(name string) string {
 	return ""
 }
 
-// restartPolicy returns how the pod's containers are restarted. Pods that were stored
-// before the API had a policy get the default one.
+// restartPolicy returns how the pod's containers are restarted.
 func (s *state) restartPolicy() api.Restart { return s.pod.Spec.Restart.OrDefault() }
 
 func (s *state) gracePeriod() time.Duration { return gracePeriodOf(s.pod) }

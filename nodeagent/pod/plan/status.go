@@ -26,32 +26,10 @@ func (p *planner) updateStatus() {
 		return
 	}
 
-	old := st.Containers
-	st.Containers = map[string]api.ContainerStatus{}
-	ready := st.Phase == api.PhaseRunning
-	st.Reason = ""
-
-	st.Message = ""
 	st.AwaitsCapacity = false
 	st.AwaitsNode = false
-	for _, name := range p.containers() {
-		c := p.containerStatus(name)
-		c.Restarts = max(c.Restarts, old[name].Restarts)
-		c.OOMKills, c.OOMKilledAt = p.record.OOMKills[name].Reported, p.record.OOMKills[name].ReportedAt
-		st.Containers[name] = c
-		// A sidecar counts only if it has a health check.
-		if name == api.MainContainer || p.isSidecar(name) && p.spec(name).Health != nil {
-			ready = ready && c.Ready
-		}
-
-		// The last container with a reason determines that of the pod. That is the main
-		// container, unless it only waits for another one.
-		if c.Reason != "" &&
-			(c.Reason != api.ReasonInitializing || st.Reason == "" || st.Reason == api.ReasonInitializing) {
-			st.Reason = c.Reason
-			st.Message = c.Message
-		}
-	}
+	p.updateContainerStatuses()
+	ready := p.isReady()
 
 	switch {
 	case st.Phase == api.PhaseStopping && p.record.Outcome == api.PhaseFailed && st.Fatal != nil:
@@ -77,12 +55,50 @@ func (p *planner) updateStatus() {
 	}
 }
 
+// updateContainerStatuses computes the status of each container, and takes the pod's reason from them.
+func (p *planner) updateContainerStatuses() {
+	st := &p.record.Status
+	old := st.Containers
+	st.Containers = map[string]api.ContainerStatus{}
+	st.Reason = ""
+	st.Message = ""
+
+	for _, name := range p.containers() {
+		c := p.containerStatus(name)
+		c.Restarts = max(c.Restarts, old[name].Restarts)
+		c.OOMKills = p.record.OOMKills[name].Reported
+		c.OOMKilledAt = p.record.OOMKills[name].ReportedAt
+		st.Containers[name] = c
+
+		// The last container with a reason determines that of the pod. That is the main
+		// container, unless it only waits for another one.
+		hasBetterReason := c.Reason == api.ReasonInitializing && st.Reason != "" && st.Reason != api.ReasonInitializing
+		if c.Reason != "" && !hasBetterReason {
+			st.Reason = c.Reason
+			st.Message = c.Message
+		}
+	}
+}
+
+// isReady reports whether the pod runs and its containers are ready. A sidecar counts only if it
+// has a health check.
+func (s *state) isReady() bool {
+	st := &s.record.Status
+	for name, sidecar := range s.pod.Spec.Sidecars {
+		if sidecar.Health != nil && !st.Containers[name].Ready {
+			return false
+		}
+	}
+
+	return st.Phase == api.PhaseRunning && st.Containers[api.MainContainer].Ready
+}
+
 func (p *planner) updateEndedStatus() {
 	st := &p.record.Status
-
 	st.Ready = false
 	st.Reason = ""
 	st.Message = ""
+
 	if st.Phase == api.PhaseFailed && st.Fatal != nil {
 		st.Reason = st.Fatal.Reason
 		st.Message = st.Fatal.Message
@@ -136,7 +152,7 @@ func (p *planner) reportReboot() {
 	st := &p.record.Status
 	st.Ready = false
 	if st.Phase != api.PhaseStopping {
-		st.Reason = "node_rebooted"
+		st.Reason = api.ReasonNodeRebooted
 		st.Message = "no container is running yet: " + rebootMessage
 	}
 
@@ -154,19 +170,19 @@ func (p *planner) reportReboot() {
 func (s *state) containerStatus(name string) api.ContainerStatus {
 	c := s.container(name)
 	spec := s.spec(name)
-
-	st := api.ContainerStatus{State: api.ContainerWaiting, Restarts: max(0, c.Attempt-1), Last: c.LastExit}
 	r, created := s.currentRun(name)
 	image := s.observed.Images[spec.Image]
+	st := api.ContainerStatus{State: api.ContainerWaiting, Restarts: max(0, c.Attempt-1), Last: c.LastExit}
+
 	switch {
 	case created && r.State == runtime.Running:
 		st.State = api.ContainerRunning
 		st.Restarts = c.Attempt
 		st.PID = r.PID
-
 		st.StartedAt = r.StartedAt.UTC()
 		st.Image = r.Image
 		st.Ready = c.Healthy
+
 		if failing := s.describeFailingCheck(name); failing != "" {
 			st.Reason = api.ReasonUnhealthy
 			st.Message = failing
@@ -226,11 +242,19 @@ func (p *planner) explainStopping() (reason api.Reason, message string) {
 		return api.ReasonNodeError, "the pod cannot be removed from its node: " + p.observed.StepError
 	}
 
+	reportAt := signalAt.Add(p.gracePeriod() + unkillableAfter)
+
 	for _, name := range slices.Sorted(maps.Keys(p.runningContainers())) {
-		if p.container(name).Termination.Killed && p.waitUntil(signalAt.Add(p.gracePeriod()+unkillableAfter)) {
-			return api.ReasonUnkillable, name +
-				" is still running after SIGKILL: one of its processes waits for a disk, a network file system or a device"
+		if !p.container(name).Termination.Killed {
+			continue
 		}
+
+		if p.hasReached(reportAt) {
+			return api.ReasonUnkillable, name + " is still running after SIGKILL: " +
+				"one of its processes waits for a disk, a network file system or a device"
+		}
+
+		p.requeueAt(reportAt)
 	}
 
 	return "", ""

@@ -24,13 +24,15 @@ func (p *planner) stopPod() {
 	if s.RequestedAt.IsZero() {
 		s.RequestedAt = p.now
 		s.NodeShutdown = p.observed.NodeShutdown && !p.observed.Orphaned && !p.pod.Meta.IsDeleting()
-		p.addEvent(false, "stopping", "stopping the pod")
+		p.addEvent(api.ReasonStopping, "stopping the pod")
 	}
 
 	p.advancePhase(api.PhaseStopping)
 	p.recordExitsWhileStopping()
 
-	if !p.drainConnections() {
+	drainedAt := p.drainConnections()
+	if !p.hasReached(drainedAt) {
+		p.requeueAt(drainedAt)
 		return
 	}
 
@@ -38,7 +40,9 @@ func (p *planner) stopPod() {
 		s.SignalAt = p.now
 	}
 
-	if !p.runPreStop() {
+	p.runPreStop()
+
+	if p.isPreStopPending() {
 		return
 	}
 
@@ -48,7 +52,7 @@ func (p *planner) stopPod() {
 
 		if p.isRemoved() {
 			p.advancePhase(p.finalPhase())
-			p.addEvent(false, "stopped", "all containers have stopped")
+			p.addEvent(api.ReasonStopped, "all containers have stopped")
 		}
 
 		return
@@ -85,64 +89,73 @@ func (p *planner) recordExitsWhileStopping() {
 	}
 }
 
-// drainConnections reports whether the containers may be signalled, because proxies no
-// longer send new connections to the pod. It asks the API server to drain the pod. Both
-// waits are bounded, so a control plane that does not answer cannot keep a pod from
-// stopping.
-func (p *planner) drainConnections() (done bool) {
+// drainConnections asks the API server to drain the pod, and returns when the containers may be
+// signalled, because proxies no longer send new connections to the pod. Both waits are bounded,
+// so a control plane that does not answer cannot keep a pod from stopping.
+func (p *planner) drainConnections() (drainedAt time.Time) {
 	s := &p.record.Stop
+
 	switch {
-	case !s.SignalAt.IsZero(), p.observed.Orphaned, !p.record.WasReady, p.observed.APIUnreachable,
-		len(p.runningContainers()) == 0:
-		return true
+	case !p.needsDrain():
+		return p.now
 	case p.observed.Drained:
 		// Connections that proxies opened just before may still arrive.
-		if s.DrainedAt.IsZero() {
-			s.DrainedAt = p.now
-		}
-
-		return p.waitUntil(s.DrainedAt.Add(connectionDelay))
+		s.DrainedAt = orTime(s.DrainedAt, p.now)
+		return s.DrainedAt.Add(connectionDelay)
 	case s.DrainRequestedAt.IsZero() && p.observed.AckedPhase != api.PhaseStopping:
-		return p.waitUntil(s.RequestedAt.Add(drainTimeout))
+		return s.RequestedAt.Add(drainTimeout)
 	case s.DrainRequestedAt.IsZero():
 		s.DrainRequestedAt = p.now
 		p.addSteps(Step{Action: DrainConnections})
 	}
 
 	// The API server has the same timeout. The extra time is for a server that dies.
-	return p.waitUntil(s.DrainRequestedAt.Add(drainTimeout + 500*time.Millisecond))
+	return s.DrainRequestedAt.Add(drainTimeout + 500*time.Millisecond)
 }
 
-// runPreStop runs the pod's pre_stop command and reports whether the main container may
-// be signalled: the command has ended or timed out, or there is none. A restarted agent
-// runs the command again.
-func (p *planner) runPreStop() (done bool) {
-	s := &p.record.Stop
-	state := p.observed.PreStop
-	_, running := p.runningContainers()[api.MainContainer]
-	if len(api.Deref(p.pod.Spec.Stop).PreStop) == 0 || s.PreStopDone || p.observed.Orphaned || !running {
-		return true
+// needsDrain reports whether the pod may have clients, and the API server can still turn them away.
+func (s *state) needsDrain() bool {
+	mayHaveClients := s.record.WasReady && s.record.Stop.SignalAt.IsZero() && len(s.runningContainers()) > 0
+	return mayHaveClients && !s.observed.Orphaned && !s.observed.APIUnreachable
+}
+
+// isPreStopPending reports whether the main container must not be signalled yet, because the pod
+// has a pre_stop command that has neither ended nor timed out.
+func (s *state) isPreStopPending() bool {
+	_, isRunning := s.runningContainers()[api.MainContainer]
+	isDeclared := len(api.Deref(s.pod.Spec.Stop).PreStop) > 0
+
+	return isDeclared && isRunning && !s.record.Stop.PreStopDone && !s.observed.Orphaned
+}
+
+// runPreStop runs the pod's pre_stop command, and records when it has ended or timed out.
+// A restarted agent runs the command again.
+func (p *planner) runPreStop() {
+	if !p.isPreStopPending() {
+		return
 	}
 
 	// The command has a timeout itself. This one is for a runtime that does not answer.
 	timeout := min(PreStopTimeout(p.pod)+500*time.Millisecond, p.gracePeriod())
-	switch {
+	deadline := p.record.Stop.SignalAt.Add(timeout)
+
+	switch state := p.observed.PreStop; {
 	case state.Done && state.Error != "":
-		p.addEvent(true, "pre_stop_failed", "pre_stop: %s; stopping main anyway", state.Error)
+		p.addWarning(api.ReasonPreStopFailed, "pre_stop: %s; stopping main anyway", state.Error)
 	case state.Done:
-	case p.waitUntil(s.SignalAt.Add(timeout)):
-		p.addEvent(true, "pre_stop_failed", "pre_stop did not end within %s; stopping main anyway", timeout)
+	case p.hasReached(deadline):
+		p.addWarning(api.ReasonPreStopFailed, "pre_stop did not end within %s; stopping main anyway", timeout)
 	default:
+		p.requeueAt(deadline)
+
 		if !state.Running {
 			p.addSteps(Step{Action: RunPreStop})
 		}
 
-		return false
+		return
 	}
 
-	s.PreStopDone = true
-
-	return true
+	p.record.Stop.PreStopDone = true
 }
 
 // PreStopTimeout returns how long pre_stop may take. The rest of the grace period is for
@@ -172,16 +185,24 @@ func (p *planner) stopContainer(name string) {
 		}
 	}
 
-	if p.waitUntil(deadline) {
-		p.killContainer(name)
+	p.killContainerAt(name, deadline)
+}
+
+// killContainerAt kills a container if the deadline has been reached, and otherwise plans again then.
+func (p *planner) killContainerAt(name string, deadline time.Time) {
+	if !p.hasReached(deadline) {
+		p.requeueAt(deadline)
+		return
 	}
+
+	p.killContainer(name)
 }
 
 func (p *planner) killContainer(name string) {
 	c := p.container(name)
 	c.Termination.Killed = true
 	p.setContainer(name, c)
-	p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: c.Attempt, Arg: "SIGKILL"})
+	p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: c.Attempt, Arg: sigkill})
 }
 
 // removePod removes the containers and the sandbox. The plan is finished once they are
@@ -196,5 +217,6 @@ func (p *planner) removePod() {
 		p.addSteps(Step{Action: RemoveSandbox})
 	}
 
-	p.plan.Finished = p.isRemoved() && (p.observed.Orphaned || p.observed.AckedPhase.HasEnded())
+	isReported := p.observed.Orphaned || p.observed.AckedPhase.HasEnded()
+	p.plan.Finished = p.isRemoved() && isReported
 }
