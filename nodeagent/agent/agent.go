@@ -33,7 +33,6 @@ import (
 	"context"
 	"crypto/tls"
 	"io"
-	"maps"
 	"net"
 	"net/http"
 	"net/netip"
@@ -46,7 +45,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
@@ -104,6 +103,8 @@ type Config struct {
 	Edge Edge
 	// FillStatus sets the parts of the node's status that others own. May be nil.
 	FillStatus func(*api.NodeStatus)
+	// StatusChanged is notified when Keys, FillStatus or NetworkStatus have something new. May be nil.
+	StatusChanged wait.Signal
 	// NetworkStatus returns how the node is connected to the other nodes. May be nil.
 	NetworkStatus func() api.NodeNetwork
 	// Metrics serves the node's metrics. May be nil.
@@ -129,7 +130,6 @@ type Agent struct {
 	usage        *usageMeter
 	checks       *checks
 	peers        *peerProbe
-	changed      chan struct{} // receives a value when the node's status has changed
 }
 
 // New returns an Agent. Nothing happens until Run.
@@ -145,15 +145,23 @@ func New(cfg Config) *Agent {
 		}
 	}
 
+	if cfg.StatusChanged == nil {
+		cfg.StatusChanged = wait.NewSignal()
+	}
+
 	a := &Agent{
 		cfg:          cfg,
 		log:          cfg.Log,
 		statusWriter: newStatusWriter(cfg.Client),
-		changed:      make(chan struct{}, 1),
 		usage:        &usageMeter{runtime: cfg.Runtime},
 	}
+	server := control{cfg.Client}
+	leader := control{cfg.Leader}
+
 	a.checks = newChecks(cfg.Checks, a.StatusChanged)
 	a.peers = newPeerProbe(cfg.Name, cfg.ProbePods, a.StatusChanged, cfg.Log.Named("peers"))
+
+	// Images, lease and pods call each other, but only once they run.
 	a.images = image.New(image.Config{
 		Runtime:     cfg.Runtime,
 		Path:        cfg.ImageNotes,
@@ -161,11 +169,9 @@ func New(cfg Config) *Agent {
 		Log:         cfg.Log.Named("image"),
 		ImageAdded:  func() { a.pods.RetryImages() },
 		InUse:       func() []string { return a.pods.ImagesInUse() },
-		FetchLoaded: control{cfg.Client}.fetchLoadedImage,
+		FetchLoaded: server.fetchLoadedImage,
 	})
-	a.lease = newLeaseKeeper(
-		cfg.Lease, control{cfg.Leader}.renewLease(cfg.Name), func() { a.pods.Replan() }, cfg.Log.Named("lease"),
-	)
+	a.lease = newLeaseKeeper(cfg.Lease, leader.renewLease(cfg.Name), func() { a.pods.Replan() }, cfg.Log.Named("lease"))
 	a.pods = pod.New(pod.Config{
 		Lease:     a.lease.Current,
 		NeedLease: a.lease.Need,
@@ -178,13 +184,13 @@ func New(cfg Config) *Agent {
 		Network:   cfg.Network,
 		Storage:   cfg.Storage,
 		Images:    a.images,
-		API:       podAPI{control{cfg.Client}, a.statusWriter},
+		API:       podAPI{server, a.statusWriter},
 		Prober:    cfg.Prober,
 		Store:     cfg.Store,
 		Logs:      cfg.Logs,
 		Files:     cfg.Files,
 		HoldFor:   holdFor,
-		Contents:  content.New(cfg.Contents, control{cfg.Client}.fetchVersion),
+		Contents:  content.New(cfg.Contents, server.fetchVersion),
 		Log:       cfg.Log.Named("pod"),
 	})
 	a.mux = a.routes()
@@ -241,68 +247,41 @@ func (a *Agent) Run(ctx context.Context) error {
 		wg.Go(func() { a.removeOldLogs(ctx) })
 	}
 
-	wg.Go(func() { a.images.Run(ctx) })
+	wg.Go(func() { _ = a.images.Run(ctx) }) // it returns only when ctx ends
 
 	return a.pods.Run(ctx)
 }
 
 func (a *Agent) followPods(ctx context.Context) {
-	follow(ctx, a.cfg.Client, api.Pods, client.By("node", a.cfg.Name), a.log,
-		func(all []*api.Pod) { a.pods.SetPods(all) },
-		func(ev api.WatchEvent[*api.Pod]) {
-			switch ev.Type {
-			case api.EventPut:
-				a.pods.SetPod(*ev.Object)
-			case api.EventDelete:
-				a.pods.DeletePod(ev.Object.Meta.UID)
-			}
-		})
+	follow(ctx, a.cfg.Client, api.Pods, client.By("node", a.cfg.Name), a.log, a.pods.SetPods, a.applyPodEvent)
+}
+
+func (a *Agent) applyPodEvent(event api.WatchEvent[*api.Pod]) {
+	switch event.Type {
+	case api.EventPut:
+		a.pods.SetPod(*event.Object)
+	case api.EventDelete:
+		a.pods.DeletePod(event.Object.Meta.UID)
+	}
 }
 
 // followNodes passes on changes of nodes. If the cluster has another status of this node
 // than the agent, the agent writes it again.
 func (a *Agent) followNodes(ctx context.Context) {
-	nodes := map[string]*api.Node{}
-	notify := func() {
-		all := make([]*api.Node, 0, len(nodes))
-		for _, n := range nodes {
-			all = append(all, n)
-		}
-
+	followAll(ctx, a.cfg.Client, api.Nodes, nil, a.log, func(all []*api.Node) {
 		a.cfg.Nodes(all)
 		a.peers.setNodes(all)
 
-		if own, ok := nodes[a.cfg.Name]; ok && !a.isStatus(own.Status) {
+		own := slices.IndexFunc(all, func(n *api.Node) bool { return n.Meta.Name == a.cfg.Name })
+		if own >= 0 && !a.isCurrentStatus(all[own].Status) {
 			a.writeStatus(ctx)
 		}
-	}
-	follow(ctx, a.cfg.Client, api.Nodes, nil, a.log,
-		func(all []*api.Node) {
-			clear(nodes)
-
-			for _, n := range all {
-				nodes[n.Meta.Name] = n
-			}
-
-			notify()
-		},
-		func(ev api.WatchEvent[*api.Node]) {
-			switch ev.Type {
-			case api.EventPut:
-				nodes[ev.Object.Meta.Name] = ev.Object
-			case api.EventDelete:
-				delete(nodes, ev.Object.Meta.Name)
-			default:
-				return
-			}
-
-			notify()
-		})
+	})
 }
 
-// isStatus reports whether a stored status is the node's current one. It ignores the
+// isCurrentStatus reports whether a stored status is the node's current one. It ignores the
 // fields that others write.
-func (a *Agent) isStatus(st api.NodeStatus) bool {
+func (a *Agent) isCurrentStatus(st api.NodeStatus) bool {
 	current := a.status()
 	st.Health = current.Health
 	st.Off = current.Off
@@ -333,12 +312,7 @@ func (a *Agent) status() api.NodeStatus {
 }
 
 // StatusChanged makes the agent write the node's status again.
-func (a *Agent) StatusChanged() {
-	select {
-	case a.changed <- struct{}{}:
-	default:
-	}
-}
+func (a *Agent) StatusChanged() { a.cfg.StatusChanged.Notify() }
 
 // writeStatus writes the node's status until that succeeds.
 func (a *Agent) writeStatus(ctx context.Context) {
@@ -350,127 +324,14 @@ func (a *Agent) writeStatus(ctx context.Context) {
 	})
 }
 
-// Addresses returns the addresses (host:port) of the servers, sorted and without
-// duplicates.
-func Addresses(all []*api.Server) (addrs []string) {
-	for _, s := range all {
-		addrs = append(addrs, s.Spec.Address)
-	}
-
-	slices.Sort(addrs)
-
-	return slices.Compact(addrs)
-}
-
-// URLs returns the base URLs of the servers at addrs (host:port).
-func URLs(addrs []string) []string {
-	out := make([]string, len(addrs))
-	for i, a := range addrs {
-		out[i] = "https://" + a
-	}
-
-	return out
-}
-
-// Seeds returns the gossip addresses of the servers, or none if no server answers.
-func Seeds(ctx context.Context, c *client.Client) (gossips []string) {
-	all, _, err := client.Of(c, api.Servers).List(ctx, "", nil)
-	if err != nil {
-		return nil
-	}
-
-	for _, s := range all {
-		if s.Spec.Gossip != "" {
-			gossips = append(gossips, s.Spec.Gossip)
-		}
-	}
-
-	return gossips
-}
-
 // writeStatusChanges writes the node's status whenever it has changed.
 func (a *Agent) writeStatusChanges(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-a.changed:
+		case <-a.cfg.StatusChanged:
 			a.writeStatus(ctx)
 		}
 	}
-}
-
-// keepTunnels keeps a connection to every server of the cluster.
-func (a *Agent) keepTunnels(ctx context.Context) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	up := map[string]context.CancelFunc{}
-	setServers := func(addrs map[string]bool) {
-		for addr := range addrs {
-			if up[addr] == nil {
-				dctx, cancel := context.WithCancel(ctx)
-
-				up[addr] = cancel
-				d := &tunnel.Dialer{Addr: addr, TLS: a.cfg.TLS, Handler: a.mux, Log: a.log.Named("tunnel")}
-				if a.cfg.Connected != nil {
-					d.Connected = func() { a.cfg.Connected(addr) }
-				}
-
-				wg.Go(func() { d.Run(dctx) })
-			}
-		}
-
-		for addr, cancel := range up {
-			if !addrs[addr] {
-				cancel()
-				delete(up, addr)
-			}
-		}
-	}
-
-	first := map[string]bool{}
-	for _, s := range a.cfg.Servers {
-		first[s] = true
-	}
-
-	setServers(first)
-	servers := map[string]*api.Server{} // by name
-	notify := func() {
-		addrs := map[string]bool{}
-		for _, s := range servers {
-			addrs[s.Spec.Address] = true
-		}
-
-		if len(addrs) == 0 { // the server that sent this exists, so the list must be wrong
-			return
-		}
-
-		setServers(addrs)
-
-		if a.cfg.ServersChanged != nil {
-			a.cfg.ServersChanged(slices.Collect(maps.Values(servers)))
-		}
-	}
-	follow(ctx, a.cfg.Client, api.Servers, nil, a.log,
-		func(all []*api.Server) {
-			clear(servers)
-
-			for _, s := range all {
-				servers[s.Meta.Name] = s
-			}
-
-			notify()
-		},
-		func(ev api.WatchEvent[*api.Server]) {
-			switch ev.Type {
-			case api.EventPut:
-				servers[ev.Object.Meta.Name] = ev.Object
-			case api.EventDelete:
-				delete(servers, ev.Object.Meta.Name)
-			default:
-				return
-			}
-
-			notify()
-		})
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Check looks for one problem that keeps the node from starting or serving pods. While it
@@ -71,31 +72,32 @@ func (c *checks) run(ctx context.Context) {
 // repeat runs one check until ctx ends. The first result is reported at once, because a
 // node that starts with a problem must not become ready.
 func (c *checks) repeat(ctx context.Context, check Check) {
-	failed := false
-	differs := checkConfirm - 1 // the reported state, and how many results in a row differ from it
 	run := checkRun{check: check}
+	failed := false             // the reported state
+	differs := checkConfirm - 1 // how many results in a row differ from it
+
 	for {
 		err := run.result(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 
-		wait := cmp.Or(check.Interval, checkInterval)
-		switch differs++; {
+		delay := cmp.Or(check.Interval, checkInterval)
+		differs++
+
+		switch {
 		case (err != nil) == failed:
 			differs = 0
 		case differs < checkConfirm:
-			wait = checkRetry
+			delay = checkRetry
 		default:
 			failed = !failed
 			differs = 0
 			c.report(check.Reason, err)
 		}
 
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, delay) != nil {
 			return
-		case <-time.After(wait):
 		}
 	}
 }

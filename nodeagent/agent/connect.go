@@ -32,35 +32,24 @@ func (a *Agent) serveConnect(w http.ResponseWriter, r *http.Request) error {
 		return api.Errorf(api.BadRequest, "%s", err)
 	}
 	defer conn.Close()
+
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { to.Close() })()
+
+	stop := context.AfterFunc(ctx, func() { to.Close() })
+	defer stop()
+
 	frames := tunnel.NewFrames(conn)
+
 	var hungUp atomic.Bool // whether the caller or its server has closed the connection
 	go func() {
 		defer cancel()
 
-		for {
-			t, data, err := frames.Read()
-			if err != nil {
-				hungUp.Store(true)
-				return
-			}
-
-			switch t {
-			case tunnel.FrameStdin:
-				if _, err := to.Write(data); err != nil {
-					return
-				}
-			case tunnel.FrameCloseStdin:
-				if half, ok := to.(interface{ CloseWrite() error }); ok {
-					half.CloseWrite()
-				}
-			}
-		}
+		err := forwardInput(frames, to)
+		hungUp.Store(err == nil)
 	}()
-	_, err = io.Copy(frames.Writer(tunnel.FrameStdout), to)
 
+	_, err = io.Copy(frames.Writer(tunnel.FrameStdout), to)
 	if hungUp.Load() {
 		return nil // the error of io.Copy is not the pod's
 	}
@@ -70,14 +59,31 @@ func (a *Agent) serveConnect(w http.ResponseWriter, r *http.Request) error {
 		exit = tunnel.Exit{Code: 1, Error: err.Error()}
 	}
 
-	_ = frames.WriteJSON(tunnel.FrameExit, exit) // fails if the caller has hung up
-
-	select { // the caller hangs up once it has read the frame
-	case <-ctx.Done():
-	case <-time.After(hangUpTimeout):
-	}
+	sendExit(ctx, frames, exit)
 
 	return nil
+}
+
+// forwardInput writes what the caller sends to a pod. It returns nil when the caller hangs up,
+// and an error if the pod accepts no more.
+func forwardInput(frames *tunnel.Frames, to io.Writer) error {
+	for {
+		kind, data, err := frames.Read()
+		if err != nil {
+			return nil
+		}
+
+		switch kind {
+		case tunnel.FrameStdin:
+			if _, err := to.Write(data); err != nil {
+				return err
+			}
+		case tunnel.FrameCloseStdin:
+			if half, ok := to.(interface{ CloseWrite() error }); ok {
+				_ = half.CloseWrite() // reading from the pod reports a broken connection
+			}
+		}
+	}
 }
 
 // serveProxy sends a GET request to a port of a pod, and returns the response. The parameters port
@@ -113,7 +119,9 @@ func (a *Agent) dialPod(r *http.Request) (to io.ReadWriteCloser, address string,
 	}
 
 	address = net.JoinHostPort(view.IP, text)
-	if to, err = a.cfg.Dial(r.Context(), address); err != nil {
+
+	to, err = a.cfg.Dial(r.Context(), address)
+	if err != nil {
 		return nil, "", api.Errorf(api.Conflict, "port %s of the pod does not answer: %s", text, trimAddress(err))
 	}
 

@@ -14,7 +14,10 @@ import (
 )
 
 // control sends requests to the control plane.
-type control struct{ c *client.Client }
+type control struct{ client *client.Client }
+
+// requestTimeout limits a request that the server answers at once.
+const requestTimeout = 5 * time.Second
 
 // podAPI is the API server for pods.
 type podAPI struct {
@@ -29,30 +32,30 @@ func (r podAPI) PutStatus(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 // drainTimeout is how long the server waits for the proxies.
 const drainTimeout = 2 * time.Second
 
-func (k control) WaitDrained(ctx context.Context, p *api.Pod) error {
+func (c control) WaitDrained(ctx context.Context, p *api.Pod) error {
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout+time.Second)
 	defer cancel()
 	var out api.DrainedAnswer
 	path := client.Path(api.Pods.Info(), p.Meta.Namespace, p.Meta.Name) + "/drained"
 
-	return k.c.Call(ctx, http.MethodGet, path, url.Values{"timeout": {drainTimeout.String()}}, nil, &out)
+	return c.client.Call(ctx, http.MethodGet, path, url.Values{"timeout": {drainTimeout.String()}}, nil, &out)
 }
 
 // fetchVersion returns a version of config/web or secret/db.
-func (k control) fetchVersion(ctx context.Context, namespace, of, hash string) (map[string]content.Value, error) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+func (c control) fetchVersion(ctx context.Context, namespace, object, hash string) (map[string]content.Value, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
 	info := api.Configs.Info()
-	name := strings.TrimPrefix(of, "config/")
-	if secret, ok := strings.CutPrefix(of, "secret/"); ok {
+	name := strings.TrimPrefix(object, content.KindConfig+"/")
+	if secret, ok := strings.CutPrefix(object, content.KindSecret+"/"); ok {
 		info = api.Secrets.Info()
 		name = secret
 	}
 
 	var out api.ContentVersion
 
-	err := k.c.Call(ctx, http.MethodGet, client.Path(info, namespace, name)+"/versions/"+hash, nil, nil, &out)
+	err := c.client.Call(ctx, http.MethodGet, client.Path(info, namespace, name)+"/versions/"+hash, nil, nil, &out)
 	if err != nil {
 		return nil, err
 	}
@@ -62,8 +65,8 @@ func (k control) fetchVersion(ctx context.Context, namespace, of, hash string) (
 
 // fetchLoadedImage returns an image that was loaded into other nodes by hand, or nil if
 // there is none.
-func (k control) fetchLoadedImage(ctx context.Context, reference string) (*image.Archive, error) {
-	all, err := k.images(ctx)
+func (c control) fetchLoadedImage(ctx context.Context, reference string) (*image.Archive, error) {
+	all, err := c.listImages(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +76,7 @@ func (k control) fetchLoadedImage(ctx context.Context, reference string) (*image
 			continue
 		}
 
-		resp, err := k.c.Do(ctx, client.Request{
+		resp, err := c.client.Do(ctx, client.Request{
 			Method: http.MethodGet,
 			Path:   client.Path(api.Images.Info(), "", i.Meta.Name) + "/archive",
 		})
@@ -92,10 +95,10 @@ func (k control) fetchLoadedImage(ctx context.Context, reference string) (*image
 	return nil, nil
 }
 
-func (k control) images(ctx context.Context) ([]*api.Image, error) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+func (c control) listImages(ctx context.Context) ([]*api.Image, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	all, _, err := client.Of(k.c, api.Images).List(ctx, "", nil)
+	all, _, err := client.Of(c.client, api.Images).List(ctx, "", nil)
 
 	return all, err
 }
@@ -116,9 +119,9 @@ func matchesImage(reference string, i api.ImageSpec) bool {
 	return err == nil && want.Digest == i.Digest && want.Registry == have.Registry && want.Repository == have.Repository
 }
 
-func (k control) Record(ctx context.Context, subject api.Ref, e api.Event) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+func (c control) Record(ctx context.Context, subject api.Ref, e api.Event) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	// Events may be lost: the pod's status has the same information.
-	_ = k.c.RecordEvent(ctx, subject, e)
+	_ = c.client.RecordEvent(ctx, subject, e)
 }

@@ -65,11 +65,11 @@ func (h edgeHandler) serveAccessLog(w http.ResponseWriter, r *http.Request) erro
 
 	// Clients cannot forge these fields, because JSON escapes the quotes in their values.
 	namespace := `"namespace":` + strconv.Quote(r.PathValue("namespace"))
-
 	route := `"route":` + strconv.Quote(r.PathValue("name"))
 	isSelected := func(l logfile.Line) bool {
 		return !l.At.Before(createdAt) && strings.Contains(l.Text, route) && strings.Contains(l.Text, namespace)
 	}
+
 	query := logfile.Query{Since: q.since, Follow: q.follow}
 	if q.tail == 0 {
 		query.Tail = -1

@@ -6,11 +6,11 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"strconv"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -23,14 +23,14 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		return badQuery("command", "", "the program and its arguments, each as a command parameter")
 	}
 
-	var tty, stdin bool
-	for name, flag := range map[string]*bool{"tty": &tty, "stdin": &stdin} {
-		if s := q.Get(name); s != "" {
-			var err error
-			if *flag, err = strconv.ParseBool(s); err != nil {
-				return badQuery(name, s, "true or false")
-			}
-		}
+	tty, err := parseFlag(q, "tty")
+	if err != nil {
+		return err
+	}
+
+	stdin, err := parseFlag(q, "stdin")
+	if err != nil {
+		return err
 	}
 
 	name := containerOf(r)
@@ -64,16 +64,16 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		streams.Resize = in.resize
 	}
 
-	pr, pw := io.Pipe()
-	defer pr.Close()
+	stdinReader, stdinWriter := io.Pipe()
+	defer stdinReader.Close()
 
 	if stdin {
-		streams.Stdin = pr
+		streams.Stdin = stdinReader
 	} else {
-		pr.Close() // discards what the caller sends anyway
+		stdinReader.Close() // discards what the caller sends anyway
 	}
 
-	go in.read(pw) // ends with the connection, which this function closes
+	go in.read(stdinWriter) // ends with the connection, which this function closes
 
 	code, err := a.cfg.Runtime.Exec(ctx, run.ID, command, tty, streams)
 	if ctx.Err() != nil {
@@ -87,15 +87,16 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	a.log.Debug("exec ended", "container", run.ID, "command", command[0], "exit_code", exit.Code, "error", exit.Error)
-	_ = frames.WriteJSON(tunnel.FrameExit, exit) // fails if the caller has hung up
-	// The caller closes the connection once it has read the exit frame. If the agent
-	// closed it first while the caller still sends, TCP could discard unread output.
-	select {
-	case <-ctx.Done():
-	case <-time.After(hangUpTimeout):
-	}
+	sendExit(ctx, frames, exit)
 
 	return nil
+}
+
+// sendExit sends the last frame of a session, and waits until ctx ends because the caller has hung up.
+// If the agent closed the connection first while the caller still sends, TCP could discard unread output.
+func sendExit(ctx context.Context, frames *tunnel.Frames, exit tunnel.Exit) {
+	_ = frames.WriteJSON(tunnel.FrameExit, exit) // fails if the caller has hung up
+	_ = wait.Sleep(ctx, hangUpTimeout)
 }
 
 // hangUpTimeout is how long a caller has to hang up after its command has ended.

@@ -2,6 +2,8 @@ package agent
 
 import (
 	"context"
+	"maps"
+	"slices"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -17,6 +19,37 @@ func follow[O api.Any](ctx context.Context, c *client.Client, k *api.Kind[O], fi
 		Listed:  func(all []O, _ int64) { setAll(all) },
 		Changed: change,
 		Failed:  logRetries(log.With("kind", k.Plural), "objects not followed"),
+	})
+}
+
+// followAll calls changed with all objects that match, in no order, at first and after each change,
+// until ctx ends. The slice belongs to the callee.
+func followAll[O api.Any](
+	ctx context.Context, c *client.Client, k *api.Kind[O], filter client.Filter, log hclog.Logger, changed func([]O),
+) {
+	objects := map[api.Ref]O{}
+
+	setAll := func(all []O) {
+		clear(objects)
+
+		for _, object := range all {
+			objects[object.Ref()] = object
+		}
+
+		changed(slices.Collect(maps.Values(objects)))
+	}
+
+	follow(ctx, c, k, filter, log, setAll, func(event api.WatchEvent[O]) {
+		switch event.Type {
+		case api.EventPut:
+			objects[event.Object.Ref()] = event.Object
+		case api.EventDelete:
+			delete(objects, event.Object.Ref())
+		default:
+			return
+		}
+
+		changed(slices.Collect(maps.Values(objects)))
 	})
 }
 

@@ -38,9 +38,8 @@ func (a *Agent) serveImport(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	if len(imgs) == 0 {
-		return api.Errorf(api.Invalid,
-			"node %s: the archive contains no named image: its index.json needs the annotation io.containerd.image.name",
-			a.cfg.Name)
+		const advice = "its index.json needs the annotation io.containerd.image.name"
+		return api.Errorf(api.Invalid, "node %s: the archive contains no named image: %s", a.cfg.Name, advice)
 	}
 
 	for _, i := range imgs {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
 )
 
@@ -27,11 +28,11 @@ type leaseKeeper struct {
 	wake  func() // makes the pods check the lease, because it was gained or has expired
 	log   hclog.Logger
 
-	needChanged chan struct{} // receives a value when needed has changed
+	needChanged wait.Signal // notified when needed has changed
 
-	mu     sync.Mutex
-	now    lease.Lease
-	needed bool
+	mu      sync.Mutex
+	current lease.Lease
+	needed  bool
 }
 
 func newLeaseKeeper(
@@ -41,10 +42,10 @@ func newLeaseKeeper(
 		cfg.Clock = lease.Boot
 	}
 
-	k := &leaseKeeper{cfg: cfg, renew: renew, wake: wake, log: log, needChanged: make(chan struct{}, 1)}
+	k := &leaseKeeper{cfg: cfg, renew: renew, wake: wake, log: log, needChanged: wait.NewSignal()}
 	if cfg.Path != "" {
 		if l, err := lease.Read(cfg.Path); err == nil {
-			k.now = l // pods that started on it keep running
+			k.current = l // pods that started on it keep running
 		}
 	}
 
@@ -56,7 +57,7 @@ func (k *leaseKeeper) Current() (term int64, remaining time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 
-	return k.now.Term, max(0, k.now.Until-k.cfg.Clock())
+	return k.current.Term, max(0, k.current.Until-k.cfg.Clock())
 }
 
 // Need sets whether any pod needs the lease.
@@ -65,10 +66,7 @@ func (k *leaseKeeper) Need(needed bool) {
 	k.needed = needed
 	k.mu.Unlock()
 
-	select {
-	case k.needChanged <- struct{}{}:
-	default:
-	}
+	k.needChanged.Notify()
 }
 
 func (k *leaseKeeper) isNeeded() bool {
@@ -101,50 +99,60 @@ const (
 // run renews the lease until ctx ends: five times per lease duration, and every second
 // after a failure. While no pod needs the lease, it is left to expire.
 func (k *leaseKeeper) run(ctx context.Context) {
-	held := true
-	missed := false
-	for {
-		if k.waitForNeed(ctx) {
-			_, left := k.Current()
-			held = left > 0
-			missed = false
-		}
+	wasHeld := true
+	hasFailed := false // the last renewal
 
+	for {
+		waited := k.waitForNeed(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 
-		requestedAt := k.cfg.Clock() // the lease begins here, not when the answer arrives
-		rctx, cancel := context.WithTimeout(ctx, leaseTimeout)
-		length, err := k.renew(rctx)
-		cancel()
-
-		wait := leaseRetry
-		if err == nil {
-			err = k.extend(requestedAt, requestedAt+length)
-			wait = length / 5
+		if waited {
+			wasHeld = k.isHeld()
+			hasFailed = false
 		}
 
-		if err != nil && ctx.Err() == nil && !missed {
+		delay, err := k.renewOnce(ctx)
+		if err != nil && ctx.Err() == nil && !hasFailed {
 			k.log.Warn("run lease not renewed; retrying", "error", err)
 		}
 
-		missed = err != nil
+		hasFailed = err != nil
 
-		if _, left := k.Current(); left > 0 != held {
-			held = left > 0
-			if !held {
+		if isHeld := k.isHeld(); isHeld != wasHeld {
+			if !isHeld {
 				k.log.Warn("run lease expired; stopping the pods that may be replaced on other nodes")
 			}
 
+			wasHeld = isHeld
 			k.wake()
 		}
 
-		select {
-		case <-ctx.Done():
-		case <-time.After(wait):
+		if wait.Sleep(ctx, delay) != nil {
+			return
 		}
 	}
+}
+
+func (k *leaseKeeper) isHeld() bool {
+	_, remaining := k.Current()
+	return remaining > 0
+}
+
+// renewOnce renews the lease. It returns the delay until the next renewal, also with an error.
+func (k *leaseKeeper) renewOnce(ctx context.Context) (delay time.Duration, err error) {
+	requestedAt := k.cfg.Clock() // the lease begins here, not when the answer arrives
+
+	ctx, cancel := context.WithTimeout(ctx, leaseTimeout)
+	defer cancel()
+
+	length, err := k.renew(ctx)
+	if err != nil {
+		return leaseRetry, err
+	}
+
+	return length / 5, k.extend(requestedAt, requestedAt+length)
 }
 
 // extend stores the lease, in the file before any pod relies on it. After a gap the lease
@@ -153,7 +161,7 @@ func (k *leaseKeeper) extend(requestedAt, until time.Duration) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 
-	next := k.now
+	next := k.current
 	if next.Until <= k.cfg.Clock() {
 		next.Term = int64(requestedAt) + 1 // 0 means no lease
 		k.log.Info("run lease gained")
@@ -167,19 +175,19 @@ func (k *leaseKeeper) extend(requestedAt, until time.Duration) error {
 		}
 	}
 
-	k.now = next
+	k.current = next
 
 	return nil
 }
 
 // renewLease returns a function that asks the leader for the run lease of a node.
-func (k control) renewLease(node string) func(context.Context) (time.Duration, error) {
+func (c control) renewLease(node string) func(context.Context) (time.Duration, error) {
 	path := client.Path(api.Nodes.Info(), "", node) + "/lease"
 
 	return func(ctx context.Context) (time.Duration, error) {
-		var ans api.LeaseAnswer
-		err := k.c.Call(ctx, http.MethodPost, path, nil, nil, &ans)
+		var answer api.LeaseAnswer
+		err := c.client.Call(ctx, http.MethodPost, path, nil, nil, &answer)
 
-		return ans.Duration.D(), err
+		return answer.Duration.D(), err
 	}
 }

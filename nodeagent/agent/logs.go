@@ -32,10 +32,8 @@ func parseLogQuery(r *http.Request) (q logQuery, err error) {
 		"previous":   &q.previous,
 		"timestamps": &q.timestamps,
 	} {
-		if s := v.Get(name); s != "" {
-			if *flag, err = strconv.ParseBool(s); err != nil {
-				return q, badQuery(name, s, "true or false")
-			}
+		if *flag, err = parseFlag(v, name); err != nil {
+			return q, err
 		}
 	}
 
@@ -70,15 +68,15 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 		return api.Errorf(api.NotFound, "node %s does not keep logs", a.cfg.Name)
 	}
 
-	if api.CheckName(q.container) != nil || !filepath.IsLocal(uid) || filepath.Base(uid) != uid {
+	if api.CheckName(q.container) != nil || !isFileName(uid) {
 		return a.noContainer(uid, q.container) // both become part of a path
 	}
 
 	view, exists, _ := a.pods.View(uid)
-
+	_, named := view.Containers[q.container]
 	dir := a.logDir(uid)
 	attempts := listAttempts(dir, q.container)
-	_, named := view.Containers[q.container]
+
 	switch {
 	case exists && !named:
 		return a.noContainer(uid, q.container)
@@ -108,33 +106,47 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	for {
-		ctx, cancel := context.WithCancel(r.Context())
-		ended := make(chan struct{})
-		next := make(chan bool, 1)
-		go func() { // ends the read once the next run has started
-			next <- a.waitForNextRun(ctx, uid, q.container, attempt)
-			close(ended)
-		}()
-		query.Done = ended
+		waitForNext := func(ctx context.Context) bool { return a.waitForNextRun(ctx, uid, q.container, attempt) }
 
-		err := out.copy(ctx, pod.LogPath(dir, q.container, attempt), query)
-		if err != nil || !q.follow || r.Context().Err() != nil {
-			cancel()
-			<-next
-
-			return nil // the response has started, so an error can only end the stream
-		}
-
-		more := <-next
-		cancel()
-
-		if !more {
+		hasNext := out.copyRun(r.Context(), pod.LogPath(dir, q.container, attempt), query, waitForNext)
+		if !hasNext {
 			return nil
 		}
 
 		attempt++
 		query.Tail = 0
 	}
+}
+
+// copyRun sends the log of one run. With query.Follow, it continues until waitForNext returns, and
+// reports whether another run follows.
+func (l *lineWriter) copyRun(
+	ctx context.Context, path string, query logfile.Query, waitForNext func(context.Context) bool,
+) (hasNext bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	ended := make(chan struct{})
+	query.Done = ended
+
+	var hasStarted bool
+	go func() {
+		defer close(ended)
+
+		hasStarted = waitForNext(ctx)
+	}()
+
+	err := l.copy(ctx, path, query)
+	if err != nil || !query.Follow || ctx.Err() != nil {
+		cancel()
+		<-ended
+
+		return false // the response has started, so an error can only end the stream
+	}
+
+	<-ended
+
+	return hasStarted
 }
 
 // waitForNextRun returns true once the run after attempt has started. It returns false if
@@ -197,7 +209,7 @@ type lineWriter struct {
 	w      http.ResponseWriter
 	flush  *http.ResponseController
 	stamps bool
-	within bool // the last line was sent in part
+	inLine bool // the last line was sent in part
 
 	isSelected func(logfile.Line) bool // nil: all lines
 }
@@ -228,11 +240,11 @@ func (l *lineWriter) copy(ctx context.Context, path string, q logfile.Query) err
 			text += "\n"
 		}
 
-		if l.stamps && !l.within {
+		if l.stamps && !l.inLine {
 			text = line.At.Format(time.RFC3339Nano) + " " + text
 		}
 
-		l.within = line.Partial
+		l.inLine = line.Partial
 		if _, err := fmt.Fprint(l.w, text); err != nil {
 			return err
 		}

@@ -1,12 +1,14 @@
 package agent
 
 import (
-	"bufio"
+	"errors"
 	"fmt"
 	"os"
 	"runtime"
 	"strconv"
 	"strings"
+
+	"github.com/prometheus/procfs"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
@@ -19,14 +21,14 @@ const maxPods = 220
 // Machine returns the status of this machine as a node. cpu and memory are what pods may
 // reserve, as an amount ("2", "500m", "4Gi") or as a share of the machine ("33%").
 func Machine(cpu, memory string) (api.NodeStatus, error) {
-	bytes, err := readMemTotal("/proc/meminfo")
+	bytes, err := readTotalMemory()
 	if err != nil {
 		return api.NodeStatus{}, err
 	}
 
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return api.NodeStatus{}, err
+		return api.NodeStatus{}, fmt.Errorf("read the boot ID: %w", err)
 	}
 
 	milli := int64(runtime.NumCPU()) * 1000
@@ -83,20 +85,21 @@ func parseShare(flag, text string, all int64, parse func(string) (int64, error))
 	return n, nil
 }
 
-func readMemTotal(path string) (int64, error) {
-	f, err := os.Open(path)
+// readTotalMemory returns the memory of the machine in bytes.
+func readTotalMemory() (int64, error) {
+	proc, err := procfs.NewDefaultFS()
 	if err != nil {
-		return 0, err
-	}
-	defer f.Close()
-
-	for s := bufio.NewScanner(f); s.Scan(); {
-		// MemTotal:       24689784 kB
-		if f := strings.Fields(s.Text()); len(f) == 3 && f[0] == "MemTotal:" {
-			kb, err := strconv.ParseInt(f[1], 10, 64)
-			return kb << 10, err
-		}
+		return 0, fmt.Errorf("read the size of the memory: %w", err)
 	}
 
-	return 0, fmt.Errorf("%s has no line MemTotal", path)
+	info, err := proc.Meminfo()
+	if err != nil {
+		return 0, fmt.Errorf("read the size of the memory: %w", err)
+	}
+
+	if info.MemTotalBytes == nil {
+		return 0, errors.New("/proc/meminfo has no line MemTotal")
+	}
+
+	return int64(*info.MemTotalBytes), nil
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"fmt"
 	"io/fs"
 	"math"
 	"net/http"
@@ -26,21 +25,30 @@ const (
 	logCleanupInterval = 10 * time.Minute
 )
 
-// serveLogList lists the newest pods of a namespace whose logs are on the node. Other parameters select pods by a field.
+// serveLogList lists the newest pods of a namespace whose logs are on the node. Other parameters
+// select pods by a field.
 func (a *Agent) serveLogList(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
 
-	isSelected := func(field, value string) bool { return !q.Has(field) || q.Get(field) == value }
+	matches := func(field, value string) bool { return !q.Has(field) || q.Get(field) == value }
+	isSelected := func(l api.PodLog) bool {
+		isOfWorkload := l.Namespace == q.Get("namespace") && matches("app", l.App) && matches("job", l.Job)
+		return isOfWorkload && matches("pod", l.Pod) && matches("uid", l.UID)
+	}
+
 	out := api.PodLogs{Items: []api.PodLog{}}
 	entries, _ := os.ReadDir(a.cfg.Logs) // a node without logs has no directory
+
 	for _, e := range entries {
 		dir := filepath.Join(a.cfg.Logs, e.Name())
-		l, err := pod.ReadLogOwner(dir)
-		if err == nil && dir == pod.LogDir(a.cfg.Logs, api.Pods.Ref(l.Namespace, l.Pod), l.UID) &&
-			l.Namespace == q.Get("namespace") &&
-			isSelected("pod", l.Pod) && isSelected("uid", l.UID) && isSelected("app", l.App) &&
-			isSelected("job", l.Job) {
-			out.Items = append(out.Items, l)
+
+		owner, err := pod.ReadLogOwner(dir)
+		if err != nil || !isSelected(owner) {
+			continue
+		}
+
+		if dir == pod.LogDir(a.cfg.Logs, api.Pods.Ref(owner.Namespace, owner.Pod), owner.UID) {
+			out.Items = append(out.Items, owner)
 		}
 	}
 
@@ -57,11 +65,11 @@ func (a *Agent) noLog(uid, container string) error {
 		return a.noContainer(uid, container)
 	}
 
-	return api.Errorf(api.NotFound, "node %s has no log of the pod: it keeps logs for %s after a pod has ended, and less if they use more than %d%% of its disk",
-		a.cfg.Name, formatHours(api.LogRetention), int(maxOldLogs*100))
-}
+	const format = "node %s has no log of the pod: it keeps logs for %dh after a pod has ended, " +
+		"and less if they use more than %d%% of its disk"
 
-func formatHours(d time.Duration) string { return fmt.Sprintf("%dh", int(d.Hours())) }
+	return api.Errorf(api.NotFound, format, a.cfg.Name, int(api.LogRetention.Hours()), int(maxOldLogs*100))
+}
 
 // removeOldLogs removes logs of pods that have left the node, until ctx ends.
 func (a *Agent) removeOldLogs(ctx context.Context) {
@@ -124,27 +132,35 @@ func (a *Agent) listOldLogs() (out []podLogDir) {
 	}
 
 	for _, e := range entries {
-		d := podLogDir{path: filepath.Join(a.cfg.Logs, e.Name())}
-		if inUse[d.path] {
-			continue
+		if path := filepath.Join(a.cfg.Logs, e.Name()); !inUse[path] {
+			out = append(out, measureLogDir(path))
 		}
-
-		_ = filepath.WalkDir(d.path, func(_ string, f fs.DirEntry, err error) error {
-			if err != nil || f.IsDir() {
-				return nil // it was removed in the meantime
-			}
-
-			if info, err := f.Info(); err == nil {
-				d.size += info.Size()
-				if info.ModTime().After(d.usedAt) {
-					d.usedAt = info.ModTime()
-				}
-			}
-
-			return nil
-		})
-		out = append(out, d)
 	}
 
 	return out
+}
+
+// measureLogDir returns the size and the last write of a directory. Files may be removed meanwhile.
+func measureLogDir(path string) podLogDir {
+	dir := podLogDir{path: path}
+
+	_ = filepath.WalkDir(path, func(_ string, file fs.DirEntry, err error) error {
+		if err != nil || file.IsDir() {
+			return nil
+		}
+
+		info, err := file.Info()
+		if err != nil {
+			return nil
+		}
+
+		dir.size += info.Size()
+		if info.ModTime().After(dir.usedAt) {
+			dir.usedAt = info.ModTime()
+		}
+
+		return nil
+	})
+
+	return dir
 }

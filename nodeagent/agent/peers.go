@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -89,9 +91,11 @@ func choosePeers(self string, all []*api.Node) map[string]netip.Addr {
 	var ring []peer
 	own := hash(self)
 	for _, n := range all {
-		v := n.Status.Health.Verdict
+		verdict := n.Status.Health.Verdict
+		isAlive := verdict == api.VerdictReady || verdict == api.VerdictNotReady
+
 		address, err := netip.ParseAddr(n.Status.ProbeAddress)
-		if n.Meta.Name == self || err != nil || v != api.VerdictReady && v != api.VerdictNotReady {
+		if err != nil || !isAlive || n.Meta.Name == self {
 			continue
 		}
 
@@ -130,15 +134,13 @@ func (p *peerProbe) unreachable() (names []string) {
 // run probes until ctx ends.
 func (p *peerProbe) run(ctx context.Context) {
 	for {
-		wait := peersInterval
+		delay := peersInterval
 		if p.hasUnconfirmedResults() {
-			wait = peersRetry
+			delay = peersRetry
 		}
 
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, delay) != nil {
 			return
-		case <-time.After(wait):
 		}
 
 		if err := p.round(ctx); err != nil && ctx.Err() == nil {
@@ -158,12 +160,7 @@ func (p *peerProbe) hasUnconfirmedResults() bool {
 // round probes every peer once.
 func (p *peerProbe) round(ctx context.Context) error {
 	p.mu.Lock()
-
-	var addresses []netip.Addr
-	for _, address := range p.peers {
-		addresses = append(addresses, address)
-	}
-
+	addresses := slices.Collect(maps.Values(p.peers))
 	p.mu.Unlock()
 
 	if len(addresses) == 0 {
@@ -175,7 +172,8 @@ func (p *peerProbe) round(ctx context.Context) error {
 		return err
 	}
 
-	if p.update(reached) {
+	changed := p.update(reached)
+	if changed {
 		p.changed()
 	}
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"net/http"
 	"net/url"
 	"time"
@@ -22,11 +23,16 @@ const (
 func forwardGet(w http.ResponseWriter, r *http.Request, to io.ReadWriteCloser, address string, target *url.URL) error {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { to.Close() })() // ends reads and writes
+
+	stop := context.AfterFunc(ctx, func() { to.Close() }) // ends reads and writes
+	defer stop()
+
 	waiting := time.AfterFunc(podResponseTimeout, cancel)
 	defer waiting.Stop()
+
 	req := &http.Request{Method: http.MethodGet, URL: target, Host: address, Header: r.Header.Clone(), Close: true}
 	req.Header.Del("Connection")
+
 	limited := &io.LimitedReader{R: to, N: maxPodHeader}
 
 	resp, err := exchange(to, bufio.NewReader(limited), req)
@@ -35,7 +41,8 @@ func forwardGet(w http.ResponseWriter, r *http.Request, to io.ReadWriteCloser, a
 	}
 	defer resp.Body.Close()
 	waiting.Stop()
-	limited.N = 1<<63 - 1
+	limited.N = math.MaxInt64
+
 	header := w.Header()
 	maps.Copy(header, resp.Header)
 	header.Del("Connection")

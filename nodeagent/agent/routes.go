@@ -3,12 +3,13 @@ package agent
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -24,6 +25,7 @@ func (a *Agent) routes() http.Handler {
 			}
 		})
 	}
+
 	handle("GET /v1/logs", a.serveLogList)
 	handle("GET /v1/pods/{uid}/logs", a.serveLogs)
 	handle("POST /v1/pods/{uid}/exec", a.serveExec)
@@ -85,7 +87,7 @@ func containerOf(r *http.Request) string {
 func (a *Agent) noContainer(uid, name string) error {
 	view, exists, _ := a.pods.View(uid)
 	names := slices.Sorted(maps.Keys(view.Containers))
-	if !exists && filepath.IsLocal(uid) && filepath.Base(uid) == uid { // the logs of a removed pod remain for a while
+	if !exists && isFileName(uid) { // the logs of a removed pod remain for a while
 		entries, _ := os.ReadDir(a.logDir(uid))
 		for _, e := range entries {
 			if e.IsDir() {
@@ -102,6 +104,24 @@ func (a *Agent) noContainer(uid, name string) error {
 		name, strings.Join(names, ", "))
 }
 
+// parseFlag returns a boolean parameter of a request. A missing one is false.
+func parseFlag(query url.Values, name string) (bool, error) {
+	text := query.Get(name)
+	if text == "" {
+		return false, nil
+	}
+
+	value, err := strconv.ParseBool(text)
+	if err != nil {
+		return false, badQuery(name, text, "true or false")
+	}
+
+	return value, nil
+}
+
+// isFileName reports whether text names an entry of a directory, so that it is safe in a path.
+func isFileName(text string) bool { return filepath.IsLocal(text) && filepath.Base(text) == text }
+
 func badQuery(name, value, accepted string) error {
-	return api.Errorf(api.BadRequest, "%s must be %s, got %s", name, accepted, fmt.Sprintf("%.40q", value))
+	return api.Errorf(api.BadRequest, "%s must be %s, got %.40q", name, accepted, value)
 }

@@ -17,7 +17,8 @@ import (
 func (a *Agent) SetNodeShutdown(shutdown bool) {
 	var problem error
 	if shutdown {
-		problem = errors.New("the node has stopped its pods to shut down: it becomes ready after the next boot, or after nodeagent start-pods")
+		problem = errors.New("the node has stopped its pods to shut down: " +
+			"it becomes ready after the next boot, or after nodeagent start-pods")
 	}
 
 	a.checks.report(api.ShuttingDown, problem)

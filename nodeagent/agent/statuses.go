@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // statusWriter writes the statuses of the node's pods to the API server. Statuses that
@@ -15,7 +16,7 @@ import (
 // causes few transactions, and a single status is written without delay.
 type statusWriter struct {
 	client *client.Client
-	wake   chan struct{}
+	wake   wait.Signal
 
 	mu      sync.Mutex
 	waiting []*statusWrite
@@ -29,7 +30,7 @@ type statusWrite struct {
 }
 
 func newStatusWriter(c *client.Client) *statusWriter {
-	return &statusWriter{client: c, wake: make(chan struct{}, 1)}
+	return &statusWriter{client: c, wake: wait.NewSignal()}
 }
 
 // put returns once the pod's status was written. The returned pod may only have the new
@@ -40,10 +41,7 @@ func (s *statusWriter) put(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 	s.waiting = append(s.waiting, w)
 	s.mu.Unlock()
 
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	s.wake.Notify()
 
 	select {
 	case <-w.done:
@@ -55,7 +53,7 @@ func (s *statusWriter) put(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 
 const (
 	statusTimeout = 10 * time.Second
-	mostStatuses  = 100 // in one transaction
+	maxStatuses   = 100 // in one transaction
 )
 
 // run writes statuses, one transaction at a time, until ctx ends.
@@ -67,8 +65,8 @@ func (s *statusWriter) run(ctx context.Context) {
 		case <-s.wake:
 		}
 
-		for ws := s.take(); len(ws) > 0 && ctx.Err() == nil; ws = s.take() {
-			s.write(ctx, ws)
+		for pending := s.take(); len(pending) > 0 && ctx.Err() == nil; pending = s.take() {
+			s.write(ctx, pending)
 		}
 	}
 }
@@ -76,27 +74,29 @@ func (s *statusWriter) run(ctx context.Context) {
 func (s *statusWriter) take() []*statusWrite {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n := min(len(s.waiting), mostStatuses)
-	ws := s.waiting[:n:n]
+	n := min(len(s.waiting), maxStatuses)
+	pending := s.waiting[:n:n]
 	s.waiting = s.waiting[n:]
 
-	return ws
+	return pending
 }
 
 // write writes several statuses in one transaction. If the API server refuses one of
 // them, it stores none, so each is then written alone to get its own result.
-func (s *statusWriter) write(ctx context.Context, ws []*statusWrite) {
+func (s *statusWriter) write(ctx context.Context, pending []*statusWrite) {
 	var revision int64
 	var err error
-	if len(ws) > 1 {
-		revision, err = s.batch(ctx, ws)
+	if len(pending) > 1 {
+		revision, err = s.writeBatch(ctx, pending)
 	}
 
-	alone := len(ws) == 1 || err != nil && !api.Is(err, api.Unready) && ctx.Err() == nil
-	for _, w := range ws {
+	isRefused := err != nil && !api.Is(err, api.Unready) && ctx.Err() == nil
+	alone := len(pending) == 1 || isRefused
+
+	for _, w := range pending {
 		switch {
 		case alone:
-			w.stored, w.err = s.single(ctx, w.pod)
+			w.stored, w.err = s.writeSingle(ctx, w.pod)
 		case err != nil:
 			w.err = err
 		default:
@@ -108,19 +108,19 @@ func (s *statusWriter) write(ctx context.Context, ws []*statusWrite) {
 	}
 }
 
-func (s *statusWriter) single(ctx context.Context, p *api.Pod) (*api.Pod, error) {
+func (s *statusWriter) writeSingle(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 
 	return client.Of(s.client, api.Pods).PutStatus(ctx, p)
 }
 
-func (s *statusWriter) batch(ctx context.Context, ws []*statusWrite) (revision int64, err error) {
+func (s *statusWriter) writeBatch(ctx context.Context, pending []*statusWrite) (revision int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 
-	writes := make([]api.BatchWrite, len(ws))
-	for i, w := range ws {
+	writes := make([]api.BatchWrite, len(pending))
+	for i, w := range pending {
 		b, err := json.Marshal(api.Pod{Kind: api.Pods.Name, Meta: w.pod.Meta, Status: w.pod.Status})
 		if err != nil {
 			panic(err) // every API type can be encoded

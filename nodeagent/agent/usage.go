@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -48,16 +49,13 @@ func (m *usageMeter) serve(w http.ResponseWriter, r *http.Request) error {
 
 	if needsSecondSample(before, now) {
 		before = now
-		t := time.NewTimer(sampleDelay)
-		defer t.Stop()
 
-		select {
-		case <-t.C:
-		case <-r.Context().Done():
-			return r.Context().Err()
+		if err := wait.Sleep(r.Context(), sampleDelay); err != nil {
+			return err
 		}
 
-		if now, err = m.measure(r.Context()); err != nil {
+		now, err = m.measure(r.Context())
+		if err != nil {
 			return err
 		}
 	}
@@ -90,7 +88,7 @@ func (m *usageMeter) measure(ctx context.Context) (map[string]sample, error) {
 			return nil, err
 		}
 
-		out[st.ID] = sample{st.Pod, time.Now(), u}
+		out[st.ID] = sample{pod: st.Pod, at: time.Now(), Usage: u}
 	}
 
 	return out, nil

@@ -4,13 +4,16 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 )
 
@@ -44,46 +47,25 @@ type volumeKeeper struct {
 // run resizes and removes the node's volumes as declared until ctx ends, and reports
 // their state.
 func (k volumeKeeper) run(ctx context.Context) {
-	var mu sync.Mutex
-	volumes := map[string]*api.Volume{} // by UID
-	wake := make(chan struct{}, 1)
-	change := func(f func()) {
-		mu.Lock()
-		f()
-		mu.Unlock()
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
 
-		select {
-		case wake <- struct{}{}:
-		default:
-		}
-	}
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	wg.Go(func() {
-		follow(ctx, k.client, api.Volumes, client.By("node", k.node), k.log,
-			func(all []*api.Volume) {
-				change(func() {
-					clear(volumes)
+	var outdated atomic.Pointer[[]*api.Volume]
+	outdated.Store(new([]*api.Volume))
 
-					for _, v := range all {
-						volumes[v.Meta.UID] = v
-					}
-				})
-			},
-			func(ev api.WatchEvent[*api.Volume]) {
-				change(func() {
-					switch ev.Type {
-					case api.EventPut:
-						volumes[ev.Object.Meta.UID] = ev.Object
-					case api.EventDelete:
-						delete(volumes, ev.Object.Meta.UID)
-					}
-				})
-			})
+	wake := wait.NewSignal()
+	watcher.Go(func() {
+		followAll(ctx, k.client, api.Volumes, client.By("node", k.node), k.log, func(all []*api.Volume) {
+			all = slices.DeleteFunc(all, isVolumeUpToDate)
+			outdated.Store(&all)
+			wake.Notify()
+		})
 	})
-	retryAt := map[string]time.Time{} // by UID and generation
+
 	timer := time.NewTimer(volumeRetryInterval)
 	defer timer.Stop()
+
+	retryAt := map[string]time.Time{} // by UID and generation
 
 	for {
 		select {
@@ -93,48 +75,59 @@ func (k volumeKeeper) run(ctx context.Context) {
 		case <-timer.C:
 		}
 
-		mu.Lock()
+		volumes := *outdated.Load()
+		k.reconcileDue(ctx, volumes, retryAt)
 
-		var all []*api.Volume
-		for _, v := range volumes {
-			data := v.Status.Data
-			if !data.Removed && (v.Meta.IsDeleting() || data.Size != v.Effective.Size || data.HasProblem()) {
-				all = append(all, v)
-			}
-		}
-
-		mu.Unlock()
-		maps.DeleteFunc(retryAt, func(_ string, at time.Time) bool { return time.Now().After(at) })
-
-		for _, v := range all {
-			key := fmt.Sprint(v.Meta.UID, v.Meta.Generation, v.Meta.IsDeleting())
-			if startedAt := time.Now(); startedAt.After(retryAt[key]) {
-				k.reconcile(ctx, v)
-				retryAt[key] = time.Now().Add(retryCost * time.Since(startedAt))
-			}
-		}
-
-		if len(all) > 0 {
+		if len(volumes) > 0 {
 			timer.Reset(volumeRetryInterval)
 		}
 	}
 }
 
-// reconcile resizes or removes one volume, and reports its state.
-func (k volumeKeeper) reconcile(ctx context.Context, v *api.Volume) {
-	data := api.VolumeData{Size: v.Status.Data.Size}
-	var err error
-	if v.Meta.IsDeleting() {
-		if err = k.storage.Remove(ctx, v.Meta.UID); err == nil {
-			data = api.VolumeData{Removed: true}
-		}
-	} else {
-		var size int64
-		if size, err = k.storage.Resize(ctx, v); size > 0 {
-			data.Size = formatSize(size, v.Effective.Size)
+// isVolumeUpToDate reports whether the node has nothing to do about a volume.
+func isVolumeUpToDate(v *api.Volume) bool {
+	data := v.Status.Data
+	isAsDeclared := !v.Meta.IsDeleting() && data.Size == v.Effective.Size && !data.HasProblem()
+
+	return data.Removed || isAsDeclared
+}
+
+// reconcileDue reconciles the volumes whose time in retryAt has passed, and updates that time.
+func (k volumeKeeper) reconcileDue(ctx context.Context, volumes []*api.Volume, retryAt map[string]time.Time) {
+	maps.DeleteFunc(retryAt, func(_ string, at time.Time) bool { return time.Now().After(at) })
+
+	for _, v := range volumes {
+		key := fmt.Sprint(v.Meta.UID, v.Meta.Generation, v.Meta.IsDeleting())
+		if startedAt := time.Now(); startedAt.After(retryAt[key]) {
+			k.reconcile(ctx, v)
+			retryAt[key] = time.Now().Add(retryCost * time.Since(startedAt))
 		}
 	}
+}
 
+// resizeOrRemove changes the data of a volume as declared. It returns their state, also with an error.
+func (k volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.VolumeData, error) {
+	data := api.VolumeData{Size: v.Status.Data.Size}
+
+	if v.Meta.IsDeleting() {
+		if err := k.storage.Remove(ctx, v.Meta.UID); err != nil {
+			return data, err
+		}
+
+		return api.VolumeData{Removed: true}, nil
+	}
+
+	size, err := k.storage.Resize(ctx, v)
+	if size > 0 {
+		data.Size = formatSize(size, v.Effective.Size)
+	}
+
+	return data, err
+}
+
+// reconcile resizes or removes one volume, and reports its state.
+func (k volumeKeeper) reconcile(ctx context.Context, v *api.Volume) {
+	data, err := k.resizeOrRemove(ctx, v)
 	if err != nil {
 		data.Reason = api.ReasonNodeError
 		data.Message = err.Error()

@@ -31,27 +31,37 @@ type CheckpointStore interface {
 	Delete(uid string) error
 }
 
-// saveCheckpoint writes the checkpoint if it has changed.
+// saveCheckpoint writes the checkpoint if it has changed. A failure is logged: the pod runs anyway.
 func (w *worker) saveCheckpoint() {
-	record, err := json.Marshal(w.record)
-	if err == nil {
-		err = w.encodePod()
-	}
-
-	if err == nil {
-		b := slices.Concat([]byte(`{"pod":`), w.encoded.pod, []byte(`,"record":`), record, []byte("}"))
-		if bytes.Equal(b, w.saved) {
-			return
-		}
-
-		if err = w.cfg.Store.Save(w.pod.Meta.UID, b); err == nil {
-			w.saved = b
-		}
-	}
-
+	encoded, err := w.encodeCheckpoint()
 	if err != nil {
-		w.log.Error("checkpoint not written; a restarted agent may not know the pod", "error", err)
+		w.log.Error("checkpoint not encoded; a restarted agent may not know the pod", "error", err)
+		return
 	}
+
+	if bytes.Equal(encoded, w.saved) {
+		return
+	}
+
+	if err := w.cfg.Store.Save(w.pod.Meta.UID, encoded); err != nil {
+		w.log.Error("checkpoint not written; a restarted agent may not know the pod", "error", err)
+		return
+	}
+
+	w.saved = encoded
+}
+
+func (w *worker) encodeCheckpoint() ([]byte, error) {
+	record, err := json.Marshal(w.record)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := w.encodePod(); err != nil {
+		return nil, err
+	}
+
+	return slices.Concat([]byte(`{"pod":`), w.encoded.pod, []byte(`,"record":`), record, []byte("}")), nil
 }
 
 // encodedPod is the pod in JSON as checkpoints contain it. It leaves out the revision and
@@ -72,11 +82,13 @@ func (w *worker) encodePod() error {
 	}
 
 	b, err := json.Marshal(p)
-	if err == nil {
-		w.encoded = encodedPod{p.Meta, b}
+	if err != nil {
+		return err
 	}
 
-	return err
+	w.encoded = encodedPod{meta: p.Meta, pod: b}
+
+	return nil
 }
 
 // CheckpointDir is a CheckpointStore with one file per pod.

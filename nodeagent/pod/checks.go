@@ -36,41 +36,53 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 
 	state.Running = true
 	w.observed.Checks[key] = state
+
 	pod := w.pod
 	w.async.Go(func() {
 		err := w.check(ctx, &pod, target, spec, *plan.CheckOf(spec.Health, s.Arg))
 		w.enqueue(func() {
-			state := w.observed.Checks[key]
-			c := w.record.Containers[s.Container]
-			if state.Attempt != s.Attempt || c.Attempt != s.Attempt || ctx.Err() != nil {
-				return
+			if ctx.Err() == nil {
+				w.finishCheck(s, spec.Health, run.StartedAt, err)
 			}
-
-			state.Running = false
-			state.LastAt = time.Now()
-			state.Count++
-
-			w.observed.Checks[key] = state
-			if errors.Is(err, errNotExecuted) {
-				w.log.Debug("health check not executed", "container", s.Container, "error", err)
-				return
-			}
-
-			c.AddCheckResult(spec.Health, s.Arg, err, state.LastAt, run.StartedAt)
-			w.record.Containers[s.Container] = c
 		})
 	})
 }
 
-func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api.Container, c api.Check) (err error) {
+// finishCheck records the result of a health check, unless its container was restarted meanwhile.
+func (w *worker) finishCheck(s plan.Step, health *api.Health, startedAt time.Time, result error) {
+	key := plan.CheckKey(s.Container, s.Arg)
+	state := w.observed.Checks[key]
+	container := w.record.Containers[s.Container]
+
+	if state.Attempt != s.Attempt || container.Attempt != s.Attempt {
+		return
+	}
+
+	state.Running = false
+	state.LastAt = time.Now()
+	state.Count++
+	w.observed.Checks[key] = state
+
+	if errors.Is(result, errNotExecuted) {
+		w.log.Debug("health check not executed", "container", s.Container, "error", result)
+		return
+	}
+
+	container.AddCheckResult(health, s.Arg, result, state.LastAt, startedAt)
+	w.record.Containers[s.Container] = container
+}
+
+func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api.Container, c api.Check) error {
 	if len(c.Exec) > 0 {
 		return w.exec(ctx, p, t.Container, c.Exec, c.Timeout.D())
 	}
 
-	if t.Port, err = c.PortOf(spec.Ports); err != nil {
+	port, err := c.PortOf(spec.Ports)
+	if err != nil {
 		return err
 	}
 
+	t.Port = port
 	t.HTTP = c.HTTP
 	t.GRPC = c.GRPC
 	t.Timeout = c.Timeout.D()
@@ -112,6 +124,7 @@ func (w *worker) runPreStop(ctx context.Context) {
 	timeout := time.Until(w.record.Stop.SignalAt.Add(plan.PreStopTimeout(&w.pod)))
 	pod := w.pod
 	command := w.pod.Spec.Stop.PreStop
+
 	w.async.Go(func() {
 		err := w.exec(ctx, &pod, id, command, timeout)
 		w.enqueue(func() {
@@ -131,6 +144,7 @@ type outputTail struct {
 
 func (o *outputTail) Write(b []byte) (int, error) {
 	const size = 16 << 10
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.b = append(o.b, b...)

@@ -52,30 +52,30 @@ func (m *Manager) checkDisk(ctx context.Context) error {
 	}
 
 	if isNearlyFull(used, size) {
-		return m.killLargestWriter(ctx, size, func(u runtime.DiskUsage) runtime.DiskUsage {
-			return runtime.DiskUsage{Bytes: u.Bytes}
-		})
+		return m.killLargestWriter(ctx, size, selectBytes)
 	}
 
 	if m.cfg.Inodes == nil {
 		return nil
 	}
 
-	if used, size, err = m.cfg.Inodes(); err == nil && isNearlyFull(used, size) {
-		err = m.killLargestWriter(ctx, size, func(u runtime.DiskUsage) runtime.DiskUsage {
-			return runtime.DiskUsage{Files: u.Files}
-		})
+	used, size, err = m.cfg.Inodes()
+	if err != nil || !isNearlyFull(used, size) {
+		return err
 	}
 
-	return err
+	return m.killLargestWriter(ctx, size, selectFiles)
 }
+
+func selectBytes(u runtime.DiskUsage) runtime.DiskUsage { return runtime.DiskUsage{Bytes: u.Bytes} }
+func selectFiles(u runtime.DiskUsage) runtime.DiskUsage { return runtime.DiskUsage{Files: u.Files} }
 
 func isNearlyFull(used, size int64) bool { return float64(used) > maxDiskUsage*float64(size) }
 
-// killLargestWriter kills the container that uses most of what the disk lacks. sel returns only that part
-// of a usage: bytes or files. size is how much of it the disk has.
+// killLargestWriter kills the container that uses most of what the disk lacks. selectPart returns only
+// that part of a usage: bytes or files. size is how much of it the disk has.
 func (m *Manager) killLargestWriter(
-	ctx context.Context, size int64, sel func(runtime.DiskUsage) runtime.DiskUsage,
+	ctx context.Context, size int64, selectPart func(runtime.DiskUsage) runtime.DiskUsage,
 ) error {
 	all, err := m.cfg.Runtime.List(ctx)
 	if err != nil {
@@ -91,7 +91,7 @@ func (m *Manager) killLargestWriter(
 
 		// An error means that the container has ended meanwhile.
 		if u, err := m.cfg.Runtime.DiskUsage(ctx, st.ID); err == nil {
-			usage[st.ID] = sel(u)
+			usage[st.ID] = selectPart(u)
 			written[st.ID] = usage[st.ID].Bytes + usage[st.ID].Files // one of them is 0
 		}
 	}

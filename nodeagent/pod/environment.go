@@ -30,7 +30,8 @@ func describePod(p *api.Pod, podIP, nodeIP string) map[string]string {
 	}
 
 	if n := p.Spec.Ordinal; n != nil {
-		env["CLUSTERD_ORDINAL"], env["CLUSTERD_EPOCH"] = strconv.Itoa(*n), strconv.FormatInt(p.Spec.Epoch, 10)
+		env["CLUSTERD_ORDINAL"] = strconv.Itoa(*n)
+		env["CLUSTERD_EPOCH"] = strconv.FormatInt(p.Spec.Epoch, 10)
 	}
 
 	return env
@@ -78,7 +79,8 @@ func (e *environment) lookup(name string) (value string, ok bool) {
 		e.values[name] = e.expand(text)
 	}
 
-	if value, ok = e.values[name]; !ok {
+	value, ok = e.values[name]
+	if !ok {
 		value, ok = e.image[name]
 	}
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -15,42 +16,48 @@ import (
 // watchRuntime passes the runtime's events to the workers. It lists all containers
 // whenever events may have been missed.
 func (m *Manager) watchRuntime(ctx context.Context) {
-	ticker := time.NewTicker(resyncInterval)
-	defer ticker.Stop()
+	resync := time.NewTicker(resyncInterval)
+	defer resync.Stop()
 
-	delay := retry{}
+	retry := newRetry(maxStepBackoff)
+
 	for ctx.Err() == nil {
-		// Subscribing before listing makes sure that no event is missed in between.
-		subscription, cancel := context.WithCancel(ctx)
-
-		events, err := m.cfg.Runtime.Events(subscription)
+		err := m.followRuntime(ctx, resync.C)
 		if err == nil {
-			err = m.listRuns(ctx)
-		}
-
-		if err != nil {
-			cancel()
-			delay.fail(time.Now(), 5*time.Second)
-
-			level := hclog.Warn
-			if delay.failures < 3 { // the runtime may still be starting
-				level = hclog.Debug
-			}
-
-			m.cfg.Log.Log(level, "container runtime does not answer; retrying", "error", err)
-
-			select {
-			case <-ctx.Done():
-			case <-time.After(time.Until(delay.at)):
-			}
-
+			retry.reset()
 			continue
 		}
 
-		delay = retry{}
-		m.followEvents(ctx, events, ticker.C)
-		cancel()
+		retry.fail()
+
+		level := hclog.Warn
+		if retry.failures < 3 { // the runtime may still be starting
+			level = hclog.Debug
+		}
+
+		m.cfg.Log.Log(level, "container runtime does not answer; retrying", "error", err)
+		_ = wait.Sleep(ctx, time.Until(retry.at)) // the loop checks ctx
 	}
+}
+
+// followRuntime follows one subscription to its end. It returns an error only if it could not begin.
+func (m *Manager) followRuntime(ctx context.Context, resync <-chan time.Time) error {
+	subscription, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	// Subscribing before listing makes sure that no event is missed in between.
+	events, err := m.cfg.Runtime.Events(subscription)
+	if err != nil {
+		return err
+	}
+
+	if err := m.listRuns(ctx); err != nil {
+		return err
+	}
+
+	m.followEvents(ctx, events, resync)
+
+	return nil
 }
 
 // followEvents returns when the subscription ends or the runtime no longer answers.
@@ -106,7 +113,7 @@ func (m *Manager) listRuns(ctx context.Context) error {
 		}
 
 		m.unownedRuns = byPod
-		m.removeUnowned()
+		m.mayHaveUnowned = true
 	})
 
 	return nil

@@ -119,64 +119,91 @@ func (f *Files) remove(uid string) error {
 func (w *worker) writeContents(
 	ctx context.Context, name string,
 ) (env map[string]string, mounts []runtime.Mount, err error) {
-	env = map[string]string{}
-	c := w.pod.Spec.All()[name]
-	if len(c.Secrets)+len(c.Configs)+len(c.Files) == 0 {
-		return env, nil, nil
+	spec := w.pod.Spec.All()[name]
+	if len(spec.Secrets)+len(spec.Configs)+len(spec.Files) == 0 {
+		return nil, nil, nil
 	}
 
 	var values content.Values
 	if w.cfg.Contents != nil {
-		if values, err = w.cfg.Contents.Get(ctx, &w.pod); err != nil {
-			return nil, nil, err
-		}
-	}
-
-	get := func(kind, ref string) (content.Value, error) {
-		name, key := api.ContentKey(ref)
-		v, ok := values[kind+"/"+name][key]
-		if !ok {
-			return v, fmt.Errorf("%w: %s %s has no key %s", errInvalidReference, kind, name, key)
-		}
-
-		return v, nil
-	}
-	for _, from := range []struct {
-		kind string
-		refs map[string]string
-	}{{"config", c.Configs}, {"secret", c.Secrets}} {
-		for _, variable := range slices.Sorted(maps.Keys(from.refs)) {
-			v, err := get(from.kind, from.refs[variable])
-			if err != nil {
-				return nil, nil, err
-			}
-
-			if v.Binary != nil {
-				return nil, nil, fmt.Errorf("%w: %s %s has binary data, which %s cannot have: use it in files",
-					errInvalidReference, from.kind, from.refs[variable], variable)
-			}
-
-			env[variable] = v.Text
-		}
-	}
-
-	for i, path := range slices.Sorted(maps.Keys(c.Files)) {
-		f := c.Files[path]
-		value := content.Value{Text: f.Content}
-		switch {
-		case f.Secret != "":
-			value, err = get("secret", f.Secret)
-		case f.Config != "":
-			value, err = get("config", f.Config)
-		}
-
+		values, err = w.cfg.Contents.Get(ctx, &w.pod)
 		if err != nil {
 			return nil, nil, err
 		}
+	}
 
-		source, err := w.cfg.Files.writeContent(w.pod.Meta.UID, name+"-"+strconv.Itoa(i), f, value.Bytes())
+	env = map[string]string{}
+	if err := addVariables(env, values, content.KindConfig, spec.Configs); err != nil {
+		return nil, nil, err
+	}
+
+	if err := addVariables(env, values, content.KindSecret, spec.Secrets); err != nil {
+		return nil, nil, err
+	}
+
+	mounts, err = w.writeDeclaredFiles(name, spec.Files, values)
+
+	return env, mounts, err
+}
+
+// addVariables adds the values of configs or secrets to env. refs has the references by variable.
+func addVariables(env map[string]string, values content.Values, kind string, refs map[string]string) error {
+	for _, variable := range slices.Sorted(maps.Keys(refs)) {
+		value, err := lookupValue(values, kind, refs[variable])
 		if err != nil {
-			return nil, nil, fmt.Errorf("write file %s: %w", path, err)
+			return err
+		}
+
+		if value.Binary != nil {
+			return fmt.Errorf("%w: %s %s has binary data, which %s cannot have: use it in files",
+				errInvalidReference, kind, refs[variable], variable)
+		}
+
+		env[variable] = value.Text
+	}
+
+	return nil
+}
+
+// lookupValue returns the value of a config or secret that a reference names.
+func lookupValue(values content.Values, kind, ref string) (content.Value, error) {
+	name, key := api.ContentKey(ref)
+
+	value, ok := values[kind+"/"+name][key]
+	if !ok {
+		return value, fmt.Errorf("%w: %s %s has no key %s", errInvalidReference, kind, name, key)
+	}
+
+	return value, nil
+}
+
+// lookupFileValue returns what a declared file contains.
+func lookupFileValue(values content.Values, file api.File) (content.Value, error) {
+	switch {
+	case file.Secret != "":
+		return lookupValue(values, content.KindSecret, file.Secret)
+	case file.Config != "":
+		return lookupValue(values, content.KindConfig, file.Config)
+	}
+
+	return content.Value{Text: file.Content}, nil
+}
+
+// writeDeclaredFiles writes the files that a container declares, and returns their mounts.
+func (w *worker) writeDeclaredFiles(
+	container string, files map[string]api.File, values content.Values,
+) (mounts []runtime.Mount, err error) {
+	for i, path := range slices.Sorted(maps.Keys(files)) {
+		value, err := lookupFileValue(values, files[path])
+		if err != nil {
+			return nil, err
+		}
+
+		name := container + "-" + strconv.Itoa(i)
+
+		source, err := w.cfg.Files.writeContent(w.pod.Meta.UID, name, files[path], value.Bytes())
+		if err != nil {
+			return nil, fmt.Errorf("write file %s: %w", path, err)
 		}
 
 		if source != "" {
@@ -184,7 +211,7 @@ func (w *worker) writeContents(
 		}
 	}
 
-	return env, mounts, nil
+	return mounts, nil
 }
 
 // mountsOf returns the volumes, scratch space and host directories of a container. Outer

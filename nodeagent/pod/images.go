@@ -53,6 +53,7 @@ func (w *worker) pullImage(ctx context.Context, ref string) {
 	}
 
 	w.observed.Images[ref] = img
+
 	setProgress := func(done, total int64) {
 		w.enqueue(func() {
 			if img := w.observed.Images[ref]; img.Pulling {
@@ -61,32 +62,35 @@ func (w *worker) pullImage(ctx context.Context, ref string) {
 			}
 		})
 	}
+
 	pod := w.pod
 	w.async.Go(func() {
 		pulled, err := w.ensureImage(ctx, &pod, ref, setProgress)
-		w.enqueue(func() {
-			if err == nil {
-				w.observed.Images[ref] = plan.ImageState{Present: true, Image: pulled}
-				return
-			}
-
-			img := w.observed.Images[ref]
-
-			img.Denied = errors.Is(err, runtime.ErrRefused)
-			img.SecretUnused = errors.Is(err, errSecretUnused)
-			kind := runtime.ErrUnavailable
-			if img.Denied {
-				kind = runtime.ErrRefused
-			}
-
-			img.Pulling = false
-			img.LastFailure = time.Now()
-			img.Error = trimKind(err, kind)
-			img.Progress = ""
-			img.Failures++
-			w.observed.Images[ref] = img
-		})
+		w.enqueue(func() { w.finishPull(ref, pulled, err) })
 	})
+}
+
+// finishPull takes in the result of a pull.
+func (w *worker) finishPull(ref string, pulled runtime.Image, err error) {
+	if err == nil {
+		w.observed.Images[ref] = plan.ImageState{Present: true, Image: pulled}
+		return
+	}
+
+	kind := runtime.ErrUnavailable
+	if errors.Is(err, runtime.ErrRefused) {
+		kind = runtime.ErrRefused
+	}
+
+	img := w.observed.Images[ref]
+	img.Pulling = false
+	img.Progress = ""
+	img.Failures++
+	img.LastFailure = time.Now()
+	img.Error = trimKind(err, kind)
+	img.Denied = errors.Is(err, runtime.ErrRefused)
+	img.SecretUnused = errors.Is(err, errSecretUnused)
+	w.observed.Images[ref] = img
 }
 
 // ensureImage pulls an image with the credentials of the pod's pull_auth. It runs in its
@@ -102,11 +106,12 @@ func (w *worker) ensureImage(
 		}
 	}
 
-	f := newFetch(p, ref, values)
-	f.Progress = setProgress
-	img, err := w.cfg.Images.Ensure(ctx, f, p.Spec.Pull)
-	if errors.Is(err, runtime.ErrRefused) && p.Spec.PullAuth != "" &&
-		f.Credentials.Username+f.Credentials.Password == "" {
+	fetch := newFetch(p, ref, values)
+	fetch.Progress = setProgress
+	isSecretUnused := p.Spec.PullAuth != "" && fetch.Credentials.Username+fetch.Credentials.Password == ""
+
+	img, err := w.cfg.Images.Ensure(ctx, fetch, p.Spec.Pull)
+	if isSecretUnused && errors.Is(err, runtime.ErrRefused) {
 		err = fmt.Errorf("%w; %w", err, errSecretUnused)
 	}
 
@@ -120,7 +125,7 @@ var errSecretUnused = errors.New("no credentials were sent")
 // newFetch returns the request for an image, with the credentials of the pod's pull_auth.
 func newFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
 	f := runtime.Fetch{Reference: ref}
-	if secret := values["secret/"+p.Spec.PullAuth]; p.Spec.PullAuth != "" {
+	if secret := values[content.KindSecret+"/"+p.Spec.PullAuth]; p.Spec.PullAuth != "" {
 		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, func(key string) (string, bool) {
 			v, exists := secret[key]
 			return v.Text, exists

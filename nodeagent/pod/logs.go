@@ -14,6 +14,8 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/logfile"
 )
 
@@ -25,7 +27,11 @@ var controlCodes = regexp.MustCompile(
 
 // readLogTail returns the last lines of a log without values of secrets. Long lines are cut.
 func (w *worker) readLogTail(path string) (out []string) {
-	const lines, width = 10, 400
+	const (
+		lines = 10
+		width = 400
+	)
+
 	for l, err := range logfile.Read(context.Background(), path, logfile.Query{Tail: lines}) {
 		if err != nil {
 			break
@@ -54,61 +60,58 @@ func (w *worker) recordLogOwner() {
 		return
 	}
 
-	m := w.pod.Meta
-	s := w.pod.Spec
-
-	b, err := json.Marshal(api.PodLog{
-		Namespace: m.Namespace,
-		Pod:       m.Name,
-		UID:       m.UID,
-		App:       s.App,
-		Job:       s.Job,
-		Run:       s.Run,
-		Revision:  s.Revision,
-		Ordinal:   s.Ordinal,
-		CreatedAt: m.CreatedAt,
-	})
-	path := filepath.Join(w.cfg.logDir(&w.pod), logOwnerFile)
-	if err == nil {
-		err = os.WriteFile(path+".new", b, 0o640)
+	dir := w.cfg.logDir(&w.pod)
+	if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) {
+		return
 	}
 
-	if err == nil {
-		err = os.Rename(path+".new", path) // readers see the whole file or the previous one
-	}
-
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := writeLogOwner(dir, &w.pod); err != nil {
 		w.log.Warn("owner of the pod's logs not recorded: they cannot be read after the pod was replaced", "error", err)
 	}
 }
 
-// ReadLogOwner returns the pod whose logs are in a directory below Config.Logs.
-func ReadLogOwner(dir string) (l api.PodLog, err error) {
-	b, err := os.ReadFile(filepath.Join(dir, logOwnerFile))
+// writeLogOwner does not wait for the disk: neither do the logs, and it would delay every start of a container.
+func writeLogOwner(dir string, p *api.Pod) error {
+	encoded, err := json.Marshal(api.PodLog{
+		Namespace: p.Meta.Namespace,
+		Pod:       p.Meta.Name,
+		UID:       p.Meta.UID,
+		App:       p.Spec.App,
+		Job:       p.Spec.Job,
+		Run:       p.Spec.Run,
+		Revision:  p.Spec.Revision,
+		Ordinal:   p.Spec.Ordinal,
+		CreatedAt: p.Meta.CreatedAt,
+	})
 	if err != nil {
-		return l, err
+		return err
 	}
 
-	return l, json.Unmarshal(b, &l)
+	return atomicfile.WriteVolatile(filepath.Join(dir, logOwnerFile), encoded)
+}
+
+// ReadLogOwner returns the pod whose logs are in a directory below Config.Logs.
+func ReadLogOwner(dir string) (owner api.PodLog, err error) {
+	encoded, err := os.ReadFile(filepath.Join(dir, logOwnerFile))
+	if err != nil {
+		return owner, fmt.Errorf("read the owner of logs: %w", err)
+	}
+
+	if err := json.Unmarshal(encoded, &owner); err != nil {
+		return owner, fmt.Errorf("decode the owner of the logs in %s: %w", dir, err)
+	}
+
+	return owner, nil
 }
 
 // LogDir returns the directory with the logs of a pod below root. Its name and those of the files are the same as
 // those of the kubelet, <namespace>_<pod>_<UUID>/<container>/<run>.log, so log collectors know the owner of each line.
-// Pods that were started by an earlier version keep their directory, which has the UID as its name.
 func LogDir(root string, pod api.Ref, uid string) string {
-	if earlier := filepath.Join(root, uid); exists(earlier) {
-		return earlier
-	}
-
 	return filepath.Join(root, pod.Namespace+"_"+pod.Name+"_"+formatUUID(uid))
 }
 
 // FindLogDir returns the directory with the logs of a pod of which only the UID is known, or "".
 func FindLogDir(root, uid string) string {
-	if earlier := filepath.Join(root, uid); exists(earlier) {
-		return earlier
-	}
-
 	found, _ := filepath.Glob(filepath.Join(root, "*_"+formatUUID(uid)))
 	if len(found) == 0 {
 		return ""
@@ -128,11 +131,6 @@ func formatUUID(uid string) string {
 	copy(b[:], uid)
 
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
 }
 
 func (c *Config) logDir(p *api.Pod) string { return LogDir(c.Logs, p.Ref(), p.Meta.UID) }
@@ -165,7 +163,7 @@ func (c *Config) redactSecrets(p *api.Pod, lines []string) []string {
 
 	var values []string
 	for name, keys := range c.Contents.Cached(p) {
-		if !strings.HasPrefix(name, "secret/") {
+		if !strings.HasPrefix(name, content.KindSecret+"/") {
 			continue
 		}
 

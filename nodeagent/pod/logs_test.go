@@ -36,8 +36,8 @@ func TestLogTailHasNoControlCodes(t *testing.T) {
 	}
 
 	got := (&worker{cfg: &Config{}}).readLogTail(path)
-	if !slices.Equal(got, []string{"error: grün", "bye", "a\tb2Jc"}) {
-		t.Errorf("%q", got)
+	if want := []string{"error: grün", "bye", "a\tb2Jc"}; !slices.Equal(got, want) {
+		t.Errorf("log tail = %q, want %q", got, want)
 	}
 }
 
@@ -93,11 +93,8 @@ func TestStatusHasNoSecrets(t *testing.T) {
 		"long":  value + strings.Repeat("x", 385),
 	} {
 		w.cfg.Runtime = failingCommand{output: output}
-		check(
-			name+" output of a health check",
-			w.exec(t.Context(), &w.pod, "main", []string{"check"}, time.Minute).Error(),
-			"exited with code 1: ",
-		)
+		err := w.exec(t.Context(), &w.pod, "main", []string{"check"}, time.Minute)
+		check(name+" output of a health check", err.Error(), "exited with code 1: ")
 	}
 
 	w.pod.Spec.Command = []string{"/bin/$(PASSWORD)"}
@@ -158,21 +155,25 @@ func TestLogPath(t *testing.T) {
 	}
 }
 
-// TestEarlierLogPath checks that a pod from an earlier version keeps its directory, to which its containers write.
-func TestEarlierLogPath(t *testing.T) {
-	root := t.TempDir()
-	uid := api.NewUID()
+// A pod that never had a container must not leave a directory of logs.
+func TestLogOwnerNeedsLogs(t *testing.T) {
+	w := &worker{cfg: &Config{Logs: t.TempDir()}}
+	w.pod.Meta = api.Meta{Namespace: "shop", Name: "web-1", UID: api.NewUID()}
 
-	earlier := filepath.Join(root, uid)
-	if err := os.Mkdir(earlier, 0o755); err != nil {
+	w.recordLogOwner()
+
+	if got := FindLogDir(w.cfg.Logs, w.pod.Meta.UID); got != "" {
+		t.Fatalf("log directory = %s, want none", got)
+	}
+
+	dir := w.cfg.logDir(&w.pod)
+	if err := os.Mkdir(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
 
-	if got := LogDir(root, api.Pods.Ref("default", "web-1"), uid); got != earlier {
-		t.Errorf("the pod writes to %s, want %s", got, earlier)
-	}
+	w.recordLogOwner()
 
-	if got := FindLogDir(root, uid); got != earlier {
-		t.Errorf("the logs are read from %s, want %s", got, earlier)
+	if got, err := ReadLogOwner(dir); err != nil || got.Pod != "web-1" {
+		t.Errorf("owner = %+v, %v, want web-1", got, err)
 	}
 }

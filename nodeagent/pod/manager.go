@@ -27,8 +27,7 @@ type Manager struct {
 	views      views
 
 	// The following fields belong to the goroutine of Run.
-	ctx        context.Context // of Run
-	workers    sync.WaitGroup
+	unstarted  []*worker          // workers whose goroutine Run must start
 	pods       map[string]*worker // by UID
 	leaseUsers int                // pods that need the run lease
 	// finished has the last known revision of pods that have left nothing on the node,
@@ -38,6 +37,8 @@ type Manager struct {
 	// run ID. Nil: the runtime has not answered yet.
 	unownedRuns map[string]map[string]runtime.Status
 	synced      bool // the API server has reported all pods once
+	// mayHaveUnowned is whether a list of pods or runs has arrived since removeUnowned last ran.
+	mayHaveUnowned bool
 
 	nodeShutdown bool
 }
@@ -57,20 +58,32 @@ func New(cfg Config) *Manager {
 // Run adopts running containers and runs the node's pods until ctx ends. Containers keep
 // running after that.
 func (m *Manager) Run(ctx context.Context) error {
+	var goroutines sync.WaitGroup
+	defer goroutines.Wait()
+
 	ctx, cancel := context.WithCancel(ctx)
-	m.ctx = ctx
-	var watchers sync.WaitGroup
-	defer m.workers.Wait()
-	defer watchers.Wait()
 	defer cancel()
+
 	m.restoreCheckpoints()
-	watchers.Go(func() { m.watchRuntime(ctx) })
-	watchers.Go(func() { m.watchDisk(ctx) })
+	goroutines.Go(func() { m.watchRuntime(ctx) })
+	goroutines.Go(func() { m.watchDisk(ctx) })
+
 	hold := time.AfterFunc(m.cfg.HoldFor, func() { m.enqueue(m.releaseHeldPods) })
 	defer hold.Stop()
 
 	for {
 		m.runTasks()
+
+		for _, w := range m.unstarted {
+			goroutines.Go(func() { m.runWorker(ctx, w) })
+		}
+
+		m.unstarted = nil
+
+		if m.mayHaveUnowned {
+			m.mayHaveUnowned = false
+			m.removeUnowned(ctx)
+		}
 
 		select {
 		case <-ctx.Done():
@@ -85,7 +98,6 @@ func (m *Manager) SetPods(pods []*api.Pod) {
 	m.enqueue(func() {
 		m.synced = true
 		listed := map[string]bool{}
-		defer maps.DeleteFunc(m.finished, func(uid string, _ int64) bool { return !listed[uid] })
 
 		for _, p := range pods {
 			listed[p.Meta.UID] = true
@@ -98,7 +110,8 @@ func (m *Manager) SetPods(pods []*api.Pod) {
 			}
 		}
 
-		m.removeUnowned()
+		maps.DeleteFunc(m.finished, func(uid string, _ int64) bool { return !listed[uid] })
+		m.mayHaveUnowned = true
 	})
 }
 
@@ -206,11 +219,14 @@ func (m *Manager) addWorker(w *worker) {
 	}
 
 	w.setView = func(v View) { m.views.set(uid, v) }
-	m.workers.Go(func() {
-		if finished := w.run(m.ctx); finished {
-			m.enqueue(func() { m.removeWorker(w) })
-		}
-	})
+	m.unstarted = append(m.unstarted, w)
+}
+
+func (m *Manager) runWorker(ctx context.Context, w *worker) {
+	finished := w.run(ctx)
+	if finished {
+		m.enqueue(func() { m.removeWorker(w) })
+	}
 }
 
 // removeWorker forgets a pod that has left nothing on the node.

@@ -1,25 +1,26 @@
 package pod
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+)
 
 // taskQueue passes functions to the goroutine that owns the state they change.
 type taskQueue struct {
 	mu    sync.Mutex
 	tasks []func()
-	wake  chan struct{} // receives a value when there are tasks
+	wake  wait.Signal // notified when there are tasks
 }
 
-func newTaskQueue() *taskQueue { return &taskQueue{wake: make(chan struct{}, 1)} }
+func newTaskQueue() *taskQueue { return &taskQueue{wake: wait.NewSignal()} }
 
 func (q *taskQueue) enqueue(task func()) {
 	q.mu.Lock()
 	q.tasks = append(q.tasks, task)
 	q.mu.Unlock()
 
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
+	q.wake.Notify()
 }
 
 // runTasks runs all queued tasks. Only the owner of the state may call it.

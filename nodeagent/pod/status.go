@@ -118,7 +118,8 @@ func (w *worker) reportEvents(agentCtx context.Context, events []api.Event) {
 	ref := w.pod.Ref()
 	ref.Kind = api.Pods.Name
 
-	if !w.events.add(events) {
+	startSending := w.events.add(events)
+	if !startSending {
 		return
 	}
 
@@ -144,6 +145,7 @@ func (w *worker) reportStatus(ctx context.Context) {
 
 	w.status.writing = true
 	w.status.pending = false
+
 	st := api.Clone(w.record.Status)
 	term := w.record.StartTerm(&w.pod)
 	m := w.pod.Meta
@@ -153,6 +155,7 @@ func (w *worker) reportStatus(ctx context.Context) {
 		Spec:   w.pod.Spec,
 		Status: st,
 	}
+
 	w.async.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 		defer cancel()
@@ -167,7 +170,7 @@ func (w *worker) finishStatusWrite(st api.PodStatus, term int64, stored *api.Pod
 	switch api.CodeOf(err) {
 	case 0:
 		w.observed.APIUnreachable = false
-		w.status.retry = retry{}
+		w.status.retry.reset()
 		w.record.AckStatus(st.Phase, term)
 
 		if stored.Meta.Revision >= w.status.revision {
@@ -181,7 +184,7 @@ func (w *worker) finishStatusWrite(st api.PodStatus, term int64, stored *api.Pod
 	}
 
 	w.observed.APIUnreachable = true
-	w.status.retry.fail(time.Now(), maxStatusBackoff)
+	w.status.retry.fail()
 	w.status.retry.at = w.status.retry.at.Add(rand.N(500 * time.Millisecond))
 
 	level := hclog.Debug

@@ -77,20 +77,7 @@ func (w *worker) runID(s plan.Step) string {
 }
 
 func (w *worker) createSandbox(ctx context.Context) error {
-	var sb Sandbox
-
-	mounted, err := w.cfg.Storage.Mount(ctx, &w.pod)
-	if err == nil {
-		w.mounted = mounted
-		sb, err = w.cfg.Network.Setup(ctx, w.pod.Meta.UID, SandboxSpec{
-			Hostname:     w.pod.Spec.Hostname(w.pod.Meta.Name),
-			HostNetwork:  api.Deref(w.pod.Spec.HostNetwork),
-			Sysctls:      w.pod.Spec.Sysctls,
-			Workload:     api.WorkloadOf(&w.pod),
-			IsRestricted: w.pod.Spec.Restricted,
-			HadAddress:   w.observed.IP != "" || w.pod.Status.IP != "",
-		})
-	}
+	sandbox, err := w.setUpSandbox(ctx)
 
 	isRefused := errors.Is(err, runtime.ErrCannotStart)
 	if err != nil && !isRefused {
@@ -98,34 +85,61 @@ func (w *worker) createSandbox(ctx context.Context) error {
 	}
 
 	// While a setting is refused, no container runs that a new sandbox could interrupt.
-	isNew := (sb.Fresh || isRefused) && w.refusedSetting == nil
-	w.refusedSetting = nil
-	if isRefused {
-		w.refusedSetting = err
-	}
+	isNew := (sandbox.Fresh || isRefused) && w.refusedSetting == nil
+	hadContainers := len(w.observed.Runs) > 0 || len(w.record.Containers) > 0
 
-	w.sandbox = sb
+	w.refusedSetting = err
+	w.sandbox = sandbox
 	w.observed.SandboxReady = true
-	w.observed.IP = sb.IP
-	w.observed.SandboxRecreated = isNew && (len(w.observed.Runs) > 0 || len(w.record.Containers) > 0)
+	w.observed.IP = sandbox.IP
+	w.observed.SandboxRecreated = isNew && hadContainers
 
 	return nil
 }
 
+// setUpSandbox prepares the mounts and the network of the pod.
+func (w *worker) setUpSandbox(ctx context.Context) (Sandbox, error) {
+	mounted, err := w.cfg.Storage.Mount(ctx, &w.pod)
+	if err != nil {
+		return Sandbox{}, err
+	}
+
+	w.mounted = mounted
+
+	return w.cfg.Network.Setup(ctx, w.pod.Meta.UID, SandboxSpec{
+		Hostname:     w.pod.Spec.Hostname(w.pod.Meta.Name),
+		HostNetwork:  api.Deref(w.pod.Spec.HostNetwork),
+		Sysctls:      w.pod.Spec.Sysctls,
+		Workload:     api.WorkloadOf(&w.pod),
+		IsRestricted: w.pod.Spec.Restricted,
+		HadAddress:   w.observed.IP != "" || w.pod.Status.IP != "",
+	})
+}
+
 func (w *worker) removeSandbox(ctx context.Context) error {
-	if err := w.cfg.Network.Teardown(ctx, w.pod.Meta.UID); err != nil {
+	if err := w.cfg.releaseSandbox(ctx, w.pod.Meta.UID); err != nil {
 		return err
 	}
 
-	if err := w.cfg.Storage.Unmount(ctx, w.pod.Meta.UID); err != nil {
-		return err
-	}
-
-	w.cfg.Runtime.RemovePod(w.pod.Meta.UID)
 	w.observed.SandboxRemoved = true
 	w.observed.SandboxReady = false
 
 	return w.cfg.Files.remove(w.pod.Meta.UID)
+}
+
+// releaseSandbox removes the network and the mounts of a pod, and what the runtime keeps for it.
+func (c *Config) releaseSandbox(ctx context.Context, uid string) error {
+	if err := c.Network.Teardown(ctx, uid); err != nil {
+		return err
+	}
+
+	if err := c.Storage.Unmount(ctx, uid); err != nil {
+		return err
+	}
+
+	c.Runtime.RemovePod(uid)
+
+	return nil
 }
 
 func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
@@ -201,10 +215,10 @@ func (w *worker) newContainer(
 ) (runtime.Container, error) {
 	spec := w.pod.Spec.All()[s.Container]
 	limits := plan.EffectiveLimits(spec)
+	imageEnv := w.observed.Images[spec.Image].Image.Env
+	podEnv := describePod(&w.pod, w.observed.IP, w.cfg.NodeIP)
+	env := newEnvironment(imageEnv, podEnv, spec.Env, contents)
 
-	env := newEnvironment(
-		w.observed.Images[spec.Image].Image.Env, describePod(&w.pod, w.observed.IP, w.cfg.NodeIP), spec.Env, contents,
-	)
 	c := runtime.Container{
 		ID:             w.runID(s),
 		Pod:            w.pod.Meta.UID,

@@ -6,7 +6,7 @@ import (
 
 // removeUnowned removes containers, sandboxes and mounts that belong to no pod. It waits
 // until both the API server and the runtime have reported what they have.
-func (m *Manager) removeUnowned() {
+func (m *Manager) removeUnowned(ctx context.Context) {
 	if !m.synced || m.unownedRuns == nil {
 		return
 	}
@@ -20,7 +20,7 @@ func (m *Manager) removeUnowned() {
 		"sandboxes": m.cfg.Network.List,
 		"mounts":    m.cfg.Storage.List,
 	} {
-		found, err := list(m.ctx)
+		found, err := list(ctx)
 		if err != nil {
 			m.cfg.Log.Warn("listing remains of old pods failed; retrying later", "subject", subject, "error", err)
 		}
@@ -32,17 +32,17 @@ func (m *Manager) removeUnowned() {
 
 	for uid := range uids {
 		if m.pods[uid] == nil {
-			m.removeRemains(uid)
+			m.removeRemains(ctx, uid)
 		}
 	}
 }
 
 // removeRemains removes what an unknown pod has left on the node. After a failure, the next
 // call of removeUnowned tries again.
-func (m *Manager) removeRemains(uid string) {
+func (m *Manager) removeRemains(ctx context.Context, uid string) {
 	log := m.cfg.Log.With("uid", uid)
 	for id := range m.unownedRuns[uid] {
-		if err := m.cfg.Runtime.Remove(m.ctx, id); err != nil {
+		if err := m.cfg.Runtime.Remove(ctx, id); err != nil {
 			log.Warn("container of an unknown pod not removed; retrying later", "container", id, "error", err)
 			return
 		}
@@ -50,20 +50,15 @@ func (m *Manager) removeRemains(uid string) {
 
 	delete(m.unownedRuns, uid)
 
-	err := m.cfg.Network.Teardown(m.ctx, uid)
-	if err == nil {
-		err = m.cfg.Storage.Unmount(m.ctx, uid)
-	}
-
-	if err == nil {
-		err = m.cfg.Files.remove(uid)
-	}
-
-	if err != nil {
+	if err := m.cfg.releaseSandbox(ctx, uid); err != nil {
 		log.Warn("sandbox of an unknown pod not removed; retrying later", "error", err)
 		return
 	}
 
-	m.cfg.Runtime.RemovePod(uid)
+	if err := m.cfg.Files.remove(uid); err != nil {
+		log.Warn("files of an unknown pod not removed; retrying later", "error", err)
+		return
+	}
+
 	log.Info("removed the remains of an unknown pod")
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -27,15 +28,16 @@ type worker struct {
 	startSlots chan struct{}  // shared by all workers: limits how many containers start at a time
 	async      sync.WaitGroup // goroutines of asynchronous steps
 
-	pod       api.Pod
-	record    plan.Record
-	observed  plan.Observed
-	sandbox   Sandbox
-	mounted   map[string]string // directories on the node, by api.Mount.Source
-	staleRuns map[string]bool   // IDs of runs whose status must be read again
-	saved     []byte            // the last checkpoint
-	encoded   encodedPod
-	stepRetry retry
+	pod        api.Pod
+	record     plan.Record
+	observed   plan.Observed
+	sandbox    Sandbox
+	mounted    map[string]string // directories on the node, by api.Mount.Source
+	staleRuns  map[string]bool   // IDs of runs whose status must be read again
+	saved      []byte            // the last checkpoint
+	encoded    encodedPod
+	stepRetry  retry
+	loggedPlan string // the last plan in the debug log
 
 	// refusedSetting is why the sandbox could not be created as declared. The pod then has none.
 	refusedSetting error
@@ -51,14 +53,23 @@ type worker struct {
 
 // retry delays attempts at something that fails.
 type retry struct {
-	failures int
+	delays   wait.Backoff
+	failures int       // in a row
 	at       time.Time // of the next attempt
 }
 
-// fail counts a failure. The delay starts at half a second and doubles up to limit.
-func (r *retry) fail(now time.Time, limit time.Duration) {
+// newRetry returns a retry whose delay starts at half a second and doubles up to limit.
+func newRetry(limit time.Duration) retry {
+	return retry{delays: wait.Backoff{Min: 500 * time.Millisecond, Max: limit}}
+}
+
+// reset forgets the failures.
+func (r *retry) reset() { *r = newRetry(r.delays.Max) }
+
+// fail counts a failure, and delays the next attempt.
+func (r *retry) fail() {
 	r.failures++
-	r.at = now.Add(min(time.Duration(1)<<min(r.failures-1, 10)*500*time.Millisecond, limit))
+	r.at = time.Now().Add(r.delays.Next())
 }
 
 func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Record) *worker {
@@ -90,6 +101,8 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 		record:     record,
 		log:        cfg.Log.With("ref", p.Ref().String(), "uid", p.Meta.UID),
 		staleRuns:  map[string]bool{},
+		stepRetry:  newRetry(maxStepBackoff),
+		status:     statusReport{retry: newRetry(maxStatusBackoff)},
 		observed: plan.Observed{
 			Unknown:     true,
 			Rebooted:    record.BootID != "" && record.BootID != cfg.BootID,
@@ -107,45 +120,21 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 
 // run observes, plans and acts until nothing of the pod is left, which it reports. If ctx
 // ends before, the containers keep running.
-func (w *worker) run(ctx context.Context) (finished bool) {
-	agentCtx := ctx
-	ctx, cancel := context.WithCancel(ctx)
+func (w *worker) run(agentCtx context.Context) (finished bool) {
 	defer w.async.Wait()
+
+	ctx, cancel := context.WithCancel(agentCtx)
 	defer cancel()
+
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 
-	lastLog := ""
 	for ctx.Err() == nil {
-		w.runTasks()
-		w.observeRuns(ctx)
-		w.observeImages(ctx)
-
-		if w.cfg.Lease != nil {
-			w.observed.Lease.Term, w.observed.Lease.Remaining = w.cfg.Lease()
-		}
+		w.observe(ctx)
 
 		next := plan.Compute(&w.pod, w.record, w.observed, time.Now())
-		if w.log.IsDebug() {
-			if line := next.LogLine(); line != lastLog {
-				w.log.Debug("new plan", "plan", line)
-				lastLog = line
-			}
-		}
-
-		newLeaseTerm := w.record.LeaseTerm != next.Record.LeaseTerm
-		w.record = next.Record
-		// The lease term must be on disk before a container depends on it. Other changes must
-		// be on disk before they are reported, unless they belong to a pending step.
-		if newLeaseTerm || !slices.ContainsFunc(next.Steps, plan.Step.IsRecorded) {
-			w.saveCheckpoint()
-		}
-
-		w.observed.SandboxRecreated = w.observed.SandboxRecreated && w.observed.Unknown
-		if !w.observed.Unknown { // the plan has handled the reboot
-			w.observed.Rebooted = false
-			w.record.BootID = w.cfg.BootID
-		}
+		w.logPlan(&next)
+		w.acceptPlan(&next)
 
 		w.updateView()
 		w.reportEvents(agentCtx, next.Events)
@@ -163,16 +152,7 @@ func (w *worker) run(ctx context.Context) (finished bool) {
 			continue
 		}
 
-		next.Requeue(time.Now().Add(time.Hour))
-
-		if w.stepRetry.failures > 0 {
-			next.Requeue(w.stepRetry.at)
-		}
-
-		if w.status.pending {
-			next.Requeue(w.status.retry.at)
-		}
-
+		w.requeueRetries(&next)
 		timer.Reset(time.Until(next.RequeueAt))
 
 		select {
@@ -183,6 +163,60 @@ func (w *worker) run(ctx context.Context) (finished bool) {
 	}
 
 	return false
+}
+
+// observe brings the observed state up to date.
+func (w *worker) observe(ctx context.Context) {
+	w.runTasks()
+	w.observeRuns(ctx)
+	w.observeImages(ctx)
+
+	if w.cfg.Lease != nil {
+		w.observed.Lease.Term, w.observed.Lease.Remaining = w.cfg.Lease()
+	}
+}
+
+// logPlan writes a plan to the debug log if it differs from the previous one.
+func (w *worker) logPlan(next *plan.Plan) {
+	if !w.log.IsDebug() {
+		return
+	}
+
+	if line := next.LogLine(); line != w.loggedPlan {
+		w.log.Debug("new plan", "plan", line)
+		w.loggedPlan = line
+	}
+}
+
+// acceptPlan makes the record of a plan the current one, and clears the observations that it has handled.
+func (w *worker) acceptPlan(next *plan.Plan) {
+	hasNewLeaseTerm := w.record.LeaseTerm != next.Record.LeaseTerm
+	w.record = next.Record
+
+	// The lease term must be on disk before a container depends on it. Other changes must
+	// be on disk before they are reported, unless they belong to a pending step.
+	if hasNewLeaseTerm || !slices.ContainsFunc(next.Steps, plan.Step.IsRecorded) {
+		w.saveCheckpoint()
+	}
+
+	if !w.observed.Unknown {
+		w.observed.SandboxRecreated = false
+		w.observed.Rebooted = false
+		w.record.BootID = w.cfg.BootID
+	}
+}
+
+// requeueRetries makes the next plan due when a failed step or status write is retried, and within an hour.
+func (w *worker) requeueRetries(next *plan.Plan) {
+	next.Requeue(time.Now().Add(time.Hour))
+
+	if w.stepRetry.failures > 0 {
+		next.Requeue(w.stepRetry.at)
+	}
+
+	if w.status.pending {
+		next.Requeue(w.status.retry.at)
+	}
 }
 
 // carryOut applies steps, unless the delay after a failed step is not over. It reports
@@ -197,7 +231,7 @@ func (w *worker) carryOut(ctx context.Context, steps []plan.Step) (progress bool
 	w.record.Undo(steps[done:])
 
 	if err != nil && ctx.Err() == nil {
-		w.stepRetry.fail(time.Now(), maxStepBackoff)
+		w.stepRetry.fail()
 		w.observed.SetStepError(err, time.Now())
 		w.log.Warn("step failed; retrying", "error", err, "failures", w.stepRetry.failures)
 
@@ -205,7 +239,7 @@ func (w *worker) carryOut(ctx context.Context, steps []plan.Step) (progress bool
 	}
 
 	recovered := w.observed.StepError != ""
-	w.stepRetry = retry{}
+	w.stepRetry.reset()
 	w.observed.ClearStepError()
 
 	return progress || recovered

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Saver writes the newest state to a file in the background. It retries a failed write, because
@@ -14,10 +16,12 @@ type Saver[T any] struct {
 	interval time.Duration
 	log      hclog.Logger
 
-	unsaved         atomic.Pointer[func() T] // nil if the file is up to date
-	wake, hurry     chan struct{}
-	closing, closed chan struct{}
-	hasFailed       bool // the last write has failed
+	unsaved   atomic.Pointer[func() T] // nil if the file is up to date
+	wake      wait.Signal              // there is unsaved state
+	flush     wait.Signal              // the next write must not wait for the interval
+	closing   chan struct{}
+	closed    chan struct{}
+	hasFailed bool // the last write has failed
 }
 
 // StartSaver returns a Saver that writes at most once per interval, unless a flush is requested.
@@ -27,8 +31,8 @@ func StartSaver[T any](path string, interval time.Duration, log hclog.Logger) *S
 		path:     path,
 		interval: interval,
 		log:      log,
-		wake:     make(chan struct{}, 1),
-		hurry:    make(chan struct{}, 1),
+		wake:     wait.NewSignal(),
+		flush:    wait.NewSignal(),
 		closing:  make(chan struct{}),
 		closed:   make(chan struct{}),
 	}
@@ -41,14 +45,14 @@ func StartSaver[T any](path string, interval time.Duration, log hclog.Logger) *S
 // due, unless a later Save has replaced it.
 func (s *Saver[T]) Save(getState func() T) {
 	s.unsaved.Store(&getState)
-	notify(s.wake)
+	s.wake.Notify()
 }
 
 // RequestFlush makes a scheduled write start without waiting for the interval. It does not block. Call
 // it when the server is lost, because a restarted node then has only the file.
 func (s *Saver[T]) RequestFlush() {
 	if s.unsaved.Load() != nil {
-		notify(s.hurry)
+		s.flush.Notify()
 	}
 }
 
@@ -57,13 +61,6 @@ func (s *Saver[T]) Close() {
 	close(s.closing)
 	<-s.closed
 	s.write()
-}
-
-func notify(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 func (s *Saver[T]) run() {
@@ -81,7 +78,7 @@ func (s *Saver[T]) run() {
 		select {
 		case <-s.closing:
 			return
-		case <-s.hurry:
+		case <-s.flush:
 		case <-time.After(s.interval):
 		}
 	}
@@ -100,7 +97,7 @@ func (s *Saver[T]) write() {
 		}
 
 		s.unsaved.CompareAndSwap(nil, getState)
-		notify(s.wake)
+		s.wake.Notify()
 	}
 
 	s.hasFailed = err != nil

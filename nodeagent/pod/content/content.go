@@ -32,6 +32,12 @@ import (
 // Values are the contents by object (config/web or secret/db) and by key.
 type Values map[string]map[string]Value
 
+// The kinds of objects in the keys of Values.
+const (
+	KindConfig = "config"
+	KindSecret = "secret"
+)
+
 // Value is a text or binary data.
 type Value struct {
 	Text   string
@@ -94,7 +100,7 @@ func NewValues(version api.ContentVersion) (map[string]Value, error) {
 }
 
 // Fetch returns a version of a config or secret from the control plane.
-type Fetch func(ctx context.Context, namespace, of, hash string) (map[string]Value, error)
+type Fetch func(ctx context.Context, namespace, object, hash string) (map[string]Value, error)
 
 // Store has the values of the node's pods. Use New.
 type Store struct {
@@ -151,21 +157,21 @@ func (s *Store) Get(ctx context.Context, p *api.Pod) (Values, error) {
 	}
 
 	fetched := false
-	for _, of := range slices.Sorted(maps.Keys(p.Spec.Contents)) {
-		if have[of] != nil {
+	for _, object := range slices.Sorted(maps.Keys(p.Spec.Contents)) {
+		if have[object] != nil {
 			continue
 		}
 
-		values, err := s.fetch(ctx, p.Meta.Namespace, of, p.Spec.Contents[of])
+		values, err := s.fetch(ctx, p.Meta.Namespace, object, p.Spec.Contents[object])
 		if err != nil {
-			return nil, fmt.Errorf("get %s: %w", strings.Replace(of, "/", " ", 1), err)
+			return nil, fmt.Errorf("get %s: %w", strings.Replace(object, "/", " ", 1), err)
 		}
 
 		if values == nil {
 			values = map[string]Value{}
 		}
 
-		have[of] = values
+		have[object] = values
 		fetched = true
 	}
 
@@ -232,7 +238,7 @@ func (s *Store) save(uid string, v Values) error {
 		return nil
 	}
 
-	g, err := s.aead()
+	aead, err := s.aead()
 	if err != nil {
 		return err
 	}
@@ -242,7 +248,7 @@ func (s *Store) save(uid string, v Values) error {
 		return err
 	}
 
-	if err := atomicfile.Write(s.path(uid), g.Seal(nil, nil, plain, []byte(uid))); err != nil {
+	if err := atomicfile.Write(s.path(uid), aead.Seal(nil, nil, plain, []byte(uid))); err != nil {
 		return fmt.Errorf("write configs and secrets of pod %s: %w", uid, err)
 	}
 
@@ -259,19 +265,20 @@ func (s *Store) load(uid string) (Values, error) {
 		return nil, err
 	}
 
-	g, err := s.aead()
+	aead, err := s.aead()
 	if err != nil {
 		return nil, err
 	}
 
-	plain, err := g.Open(nil, nil, sealed, []byte(uid))
+	plain, err := aead.Open(nil, nil, sealed, []byte(uid))
 	if err != nil {
 		return nil, err
 	}
 
-	var v Values
+	var values Values
+	err = json.Unmarshal(plain, &values)
 
-	return v, json.Unmarshal(plain, &v)
+	return values, err
 }
 
 // aead returns AES-256-GCM with the node's key. It prepends a random nonce.

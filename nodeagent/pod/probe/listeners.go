@@ -43,10 +43,8 @@ func describeListeners(listeners []netip.AddrPort, port int) string {
 	for _, l := range listeners {
 		switch isPort := int(l.Port()) == port; {
 		case l.Addr().IsLoopback() && isPort:
-			onlyLocal = fmt.Sprintf(
-				"; the program listens only at %s, which cannot be reached from outside the pod: make it listen at 0.0.0.0",
-				l,
-			)
+			onlyLocal = "; the program listens only at " + l.String() +
+				", which cannot be reached from outside the pod: make it listen at 0.0.0.0"
 		case l.Addr().IsLoopback():
 		case isPort:
 			return ""
@@ -60,8 +58,8 @@ func describeListeners(listeners []netip.AddrPort, port int) string {
 	}
 
 	slices.Sort(ports)
-
 	ports = slices.Compact(ports)
+
 	var listed []string
 	for _, p := range ports[:min(len(ports), maxListedPorts)] {
 		listed = append(listed, strconv.Itoa(p))

@@ -117,7 +117,8 @@ func checkHTTP(ctx context.Context, t Target) error {
 		return trimAddress(err)
 	}
 	defer resp.Body.Close()
-	io.CopyN(io.Discard, resp.Body, 4<<10)
+
+	_, _ = io.CopyN(io.Discard, resp.Body, 4<<10) // only the status counts
 
 	answer := "answered " + resp.Status
 	switch {
@@ -132,8 +133,11 @@ func checkHTTP(ctx context.Context, t Target) error {
 
 // checkGRPC uses the gRPC health protocol on a new connection.
 func checkGRPC(ctx context.Context, t Target) error {
-	conn, err := grpc.NewClient("passthrough:///"+t.address(), grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithNoProxy(), grpc.WithUserAgent("clusterd-health"))
+	conn, err := grpc.NewClient("passthrough:///"+t.address(),
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithNoProxy(),
+		grpc.WithUserAgent("clusterd-health"),
+	)
 	if err != nil {
 		return err
 	}
