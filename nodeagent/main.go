@@ -1,13 +1,13 @@
 //go:build linux
 
 // Command nodeagent makes a machine a node of a clusterd cluster. All its commands
-// are in package supervisor.
+// are in package command.
 package main
 
 import (
 	"os"
 
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/supervisor"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/command"
 )
 
-func main() { os.Exit(supervisor.Main()) }
+func main() { os.Exit(command.Main()) }

@@ -66,6 +66,10 @@ const (
 	ReasonStopped       Reason = "stopped"         // all its containers have stopped
 )
 
+// ReasonAppArmorUnavailable is the reason of an event of a node whose containers run without an
+// AppArmor profile, although its kernel has AppArmor enabled.
+const ReasonAppArmorUnavailable Reason = "apparmor_unavailable"
+
 // Reasons of apps, rollouts, jobs and volumes.
 const (
 	ReasonCanaryHeld  Reason = "canary_held"  // a canary waits to be promoted or aborted

@@ -158,8 +158,8 @@ func New(cfg Config) *Agent {
 	server := control{cfg.Client}
 	leader := control{cfg.Leader}
 
-	a.checks = newChecks(cfg.Checks, a.StatusChanged)
-	a.peers = newPeerProbe(cfg.Name, cfg.ProbePods, a.StatusChanged, cfg.Log.Named("peers"))
+	a.checks = newChecks(cfg.Checks, cfg.StatusChanged.Notify)
+	a.peers = newPeerProbe(cfg.Name, cfg.ProbePods, cfg.StatusChanged.Notify, cfg.Log.Named("peers"))
 
 	// Images, lease and pods call each other, but only once they run.
 	a.images = image.New(image.Config{
@@ -310,9 +310,6 @@ func (a *Agent) status() api.NodeStatus {
 
 	return st
 }
-
-// StatusChanged makes the agent write the node's status again.
-func (a *Agent) StatusChanged() { a.cfg.StatusChanged.Notify() }
 
 // writeStatus writes the node's status until that succeeds.
 func (a *Agent) writeStatus(ctx context.Context) {

@@ -18,7 +18,7 @@ import (
 
 // An agent that starts before the machine has its address logs that once, and continues
 // when the address is configured.
-func TestAwaitAddressThatAppearsLate(t *testing.T) {
+func TestWaitForAddressThatAppearsLate(t *testing.T) {
 	machine := networktest.New(t, 1)[0]
 
 	eth0, err := machine.Netlink(t).LinkByName("eth0")
@@ -51,19 +51,29 @@ func TestAwaitAddressThatAppearsLate(t *testing.T) {
 	}
 
 	if n := strings.Count(log.String(), late); n != 1 {
-		t.Errorf("logged %d times:\n%s", n, log.String())
+		t.Errorf("logged %d times, want once:\n%s", n, log.String())
 	}
 }
 
-func TestAwaitAddressEndsWithTheAgent(t *testing.T) {
+func TestWaitForAddressEndsWithTheAgent(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 
 	if err := waitForAddress(ctx, "192.0.2.77", time.Hour, hclog.NewNullLogger()); !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
+		t.Errorf("error = %v, want %v", err, context.Canceled)
 	}
 
 	if err := waitForAddress(t.Context(), "127.0.0.1", time.Hour, hclog.NewNullLogger()); err != nil {
 		t.Errorf("an address of this machine: %v", err)
+	}
+}
+
+func TestChooseAddress(t *testing.T) {
+	if _, err := chooseAddress("nowhere", "127.0.0.1:1"); err == nil || !strings.Contains(err.Error(), "IPv4") {
+		t.Errorf("error for a name = %v, want that it must be an IPv4 address", err)
+	}
+
+	if got, err := chooseAddress("", "127.0.0.1:1"); err != nil || got != "127.0.0.1" {
+		t.Errorf("detected address = %s, %v, want 127.0.0.1", got, err)
 	}
 }

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -35,28 +37,26 @@ type child struct {
 
 // Run restarts the child whenever it exits. When ctx ends, it stops the child.
 func (c *child) Run(ctx context.Context) error {
-	wait := minRestartWait
+	delays := wait.Backoff{Min: minRestartWait, Max: maxRestartWait}
+
 	for {
-		began := time.Now()
+		startedAt := time.Now()
 
 		err := c.runOnce(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
 
-		if time.Since(began) > stableAfter {
-			wait = minRestartWait
+		if time.Since(startedAt) > stableAfter {
+			delays.Reset()
 		}
 
-		c.log.Error("child process exited; restarting it", "child", c.name, "error", err, "restart_in", wait)
+		delay := delays.Next()
+		c.log.Error("child process exited; restarting it", "child", c.name, "error", err, "restart_in", delay)
 
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, delay) != nil {
 			return nil
-		case <-time.After(wait):
 		}
-
-		wait = min(2*wait, maxRestartWait)
 	}
 }
 
@@ -72,8 +72,10 @@ func (c *child) runOnce(ctx context.Context) error {
 	cmd.Stdout = os.Stderr
 	cmd.Stderr = os.Stderr
 	cmd.ExtraFiles = c.files
-	// only the supervisor needs it
+
+	// Only the supervisor needs the join token.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, envToken+"=") })
+
 	// With Pdeathsig, the kernel kills the child when the thread that started it ends. So
 	// this goroutine keeps its thread.
 	runtime.LockOSThread()
@@ -85,6 +87,7 @@ func (c *child) runOnce(ctx context.Context) error {
 	}
 
 	c.log.Debug("child process started", "child", c.name, "pid", cmd.Process.Pid)
+
 	done := make(chan error, 1)
 	go func() { done <- cmd.Wait() }()
 

@@ -7,9 +7,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 
-	"github.com/spf13/cobra"
+	"github.com/prometheus/procfs"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
@@ -20,31 +21,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
 )
 
-func newCleanCommand() *cobra.Command {
-	var s settings
-	cmd := &cobra.Command{
-		Use:   "clean",
-		Short: "Remove firewall rules, routes, mounts and control groups (run when the package is removed)",
-		Long: `Remove what the node has configured on this machine: firewall tables,
-IP routes, external addresses, network links, mounts and control groups. Stop the edge and delete its
-certificates. The rest of the data directory is kept.`,
-		Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error {
-			if err := s.complete(); err != nil {
-				return err
-			}
-
-			return s.clean()
-		},
-	}
-	s.register(cmd)
-
-	return cmd
-}
-
-// clean fails while the supervisor or a container is running.
-func (s *settings) clean() error {
-	if pid, err := s.findSupervisor(); err == nil {
+// Clean removes what the node has configured on the machine: firewall tables, routes, external
+// addresses, links, mounts, cgroups and the edge. It fails while a supervisor or a container is running.
+func (s *Supervisor) Clean() error {
+	if pid, err := s.lock.findHolder(); err == nil {
 		return fmt.Errorf("nodeagent is still running as process %d: stop it with systemctl stop nodeagent", pid)
 	}
 
@@ -55,44 +35,58 @@ func (s *settings) clean() error {
 
 	if len(shims) > 0 {
 		return fmt.Errorf("pods are still running (%s processes %s): stop them with nodeagent stop-pods",
-			filepath.Base(s.Shim), strings.Join(shims, ", "))
+			filepath.Base(s.cfg.Shim), strings.Join(shims, ", "))
 	}
 
-	if err := process.Remove(edgeDirs(s)); err != nil {
+	if err := process.Remove(s.cfg.EdgeDirs()); err != nil {
+		return fmt.Errorf("remove the edge: %w", err)
+	}
+
+	if err := announce.Clean(s.cfg.RunDir); err != nil { // the run directory has the list of addresses
+		return fmt.Errorf("release the external addresses: %w", err)
+	}
+
+	// Each of these is tried, even if another one fails.
+	return errors.Join(
+		removeRunDir(s.cfg.RunDir),
+		proxy.Clean(),
+		access.Clean(),
+		network.Clean(),
+		removeCgroup(s.cfg.Cgroup),
+	)
+}
+
+func removeRunDir(dir string) error {
+	if _, err := mounts.Unmount(dir); err != nil {
 		return err
 	}
 
-	if err := announce.Clean(s.RunDir); err != nil { // the run directory has the list of addresses
-		return err
-	}
-
-	if _, err = mounts.Unmount(s.RunDir); err == nil {
-		err = os.RemoveAll(s.RunDir)
-	}
-
-	_, cgroupErr := cgroup.Remove(cgroup.Root, s.Cgroup)
-
-	return errors.Join(err, proxy.Clean(), access.Clean(), network.Clean(), cgroupErr)
+	return os.RemoveAll(dir)
 }
 
 // findShims returns the IDs of the shim processes on this machine. Each pod has one.
-func (s *settings) findShims() (pids []string, err error) {
-	files, err := filepath.Glob("/proc/[0-9]*/cmdline")
+func (s *Supervisor) findShims() (pids []string, err error) {
+	all, err := procfs.AllProcs()
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("list processes: %w", err)
 	}
 
-	for _, file := range files {
-		command, err := os.ReadFile(file)
-		if err != nil {
-			continue // the process has exited
+	for _, candidate := range all {
+		command, err := candidate.CmdLine()
+		if err != nil || len(command) == 0 {
+			continue // the process has exited, or belongs to the kernel
 		}
 
-		program, _, _ := strings.Cut(string(command), "\x00")
-		if filepath.Base(program) == filepath.Base(s.Shim) {
-			pids = append(pids, filepath.Base(filepath.Dir(file)))
+		if filepath.Base(command[0]) == filepath.Base(s.cfg.Shim) {
+			pids = append(pids, strconv.Itoa(candidate.PID))
 		}
 	}
 
 	return pids, nil
+}
+
+// removeCgroup removes a control group and its children. None may have processes.
+func removeCgroup(group string) error {
+	_, err := cgroup.Remove(cgroup.Root, group)
+	return err
 }

@@ -9,54 +9,55 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // clean must not remove the mounts and the network of running pods.
 func TestCleanRefusesWhilePodsRun(t *testing.T) {
-	dir := t.TempDir()
-	s := &settings{
-		RunDir: filepath.Join(dir, "run"),
-		Shim:   filepath.Join(dir, "test-shim"),
-		Cgroup: "/clusterd-test-none",
-	}
-	if err := os.MkdirAll(s.RunDir, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	s := newTestSupervisor(t, JoinConfig{})
+	s.cfg.Shim = filepath.Join(t.TempDir(), "test-shim")
+	s.cfg.Cgroup = "/clusterd-test-none"
 
 	sleep, err := exec.LookPath("sleep")
-	if err == nil {
-		err = os.Symlink(sleep, s.Shim)
-	}
-
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	shim := exec.Command(s.Shim, "60")
+	if err := os.Symlink(sleep, s.cfg.Shim); err != nil {
+		t.Fatal(err)
+	}
+
+	shim := exec.Command(s.cfg.Shim, "600")
 	if err := shim.Start(); err != nil {
 		t.Fatal(err)
 	}
 
-	defer shim.Wait()
-	defer shim.Process.Kill()
+	t.Cleanup(func() {
+		_ = shim.Process.Kill()
+		_ = shim.Wait()
+	})
 
-	err = s.clean()
-	if err == nil || !strings.Contains(err.Error(), strconv.Itoa(shim.Process.Pid)) ||
-		!strings.Contains(err.Error(), "stop-pods") {
-		t.Errorf("got %v", err)
+	// Until the new program has started, the process has no command line.
+	testkit.Eventually(t, "the shim runs", func() bool {
+		shims, err := s.findShims()
+		return err == nil && len(shims) > 0
+	})
+
+	pid := strconv.Itoa(shim.Process.Pid)
+
+	err = s.Clean()
+	if err == nil || !strings.Contains(err.Error(), pid) || !strings.Contains(err.Error(), "stop-pods") {
+		t.Errorf("error = %v, want one with process %s and stop-pods", err, pid)
 	}
 
-	if _, err := os.Stat(s.RunDir); err != nil {
+	if _, err := os.Stat(s.cfg.RunDir); err != nil {
 		t.Errorf("clean has removed the run directory: %v", err)
 	}
 
-	lock, err := s.lock()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer lock.Close()
+	mustAcquire(t, s.lock)
 
-	if err := s.clean(); err == nil || !strings.Contains(err.Error(), "nodeagent is still running") {
-		t.Errorf("while the agent runs: %v", err)
+	if err := s.Clean(); err == nil || !strings.Contains(err.Error(), "nodeagent is still running") {
+		t.Errorf("error while the supervisor runs = %v, want that it is still running", err)
 	}
 }

@@ -13,23 +13,33 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // Simulated nodes run pods like others, and one gossip member represents all of them.
 // When their process ends, the cluster notices that all of them are gone.
 func TestHollowNodes(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for gossip in real time")
+
 	const nodes = 12
+
 	cluster := testcluster.Start(t, testcluster.Config{})
-	c := nodeGroup{nodes: nodes, zones: 3, pods: 10, proxied: true}
-	c.Name = "h"
-	c.server = cluster.Addr()
-	c.token = cluster.NewJoinToken()
-	c.Address = "127.0.0.1"
-	c.CPU = "4"
-	c.Memory = "4Gi"
+	group := HollowGroup{
+		Name:    "h",
+		Nodes:   nodes,
+		Zones:   3,
+		Join:    JoinConfig{Server: cluster.Addr(), Token: cluster.NewJoinToken()},
+		Address: "127.0.0.1",
+		CPU:     "4",
+		Memory:  "4Gi",
+		Pods:    10,
+		Proxied: true,
+	}
+
 	ctx, end := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- c.run(ctx, hclog.NewNullLogger(), hclog.NewNullLogger()) }()
+	go func() { ended <- group.Run(ctx, hclog.NewNullLogger(), hclog.NewNullLogger()) }()
+
 	verdicts := func(ctx context.Context) (of map[api.Verdict]int, why string, err error) {
 		all, _, err := client.Of(cluster.Client(), api.Nodes).List(ctx, "", nil)
 		of = map[api.Verdict]int{}
@@ -70,7 +80,7 @@ func TestHollowNodes(t *testing.T) {
 		t.Errorf("the nodes ended: %v", err)
 	}
 
-	cluster.Await("all are missed, and frozen", func(ctx context.Context) (bool, error) {
+	cluster.Await("all are partitioned, and not declared dead", func(ctx context.Context) (bool, error) {
 		of, why, err := verdicts(ctx)
 		return of[api.VerdictPartitioned] == nodes && strings.Contains(why, "not declared dead"), err
 	})

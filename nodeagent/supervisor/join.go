@@ -3,180 +3,187 @@
 package supervisor
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net/http"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 )
 
-// membership is what a node knows about its cluster. The file cluster.json has it.
-type membership struct {
-	Name       string       `json:"name"`
-	Address    string       `json:"address"`
-	Subnet     netip.Prefix `json:"subnet"`
-	Pods       netip.Prefix `json:"pods"`
-	Services   netip.Prefix `json:"services"`
-	Servers    []string     `json:"servers"` // host:port
-	GossipKeys [][]byte     `json:"gossip_keys"`
-	Token      string       `json:"token,omitempty"` // ID of the join token
+// JoinConfig is how a node joins its cluster. A node that has joined needs none of it.
+type JoinConfig struct {
+	// Server is the address (host:port) of any server.
+	Server string
+	// Token is the join token. If it is empty, TokenFile is read, and without that CLUSTERD_JOIN_TOKEN.
+	Token     string
+	TokenFile string
+	// Labels are the first labels of the node.
+	Labels map[string]string
 }
 
-func (s *settings) membershipFile() string { return filepath.Join(s.DataDir, "cluster.json") }
-
-func (s *settings) loadMembership() (m membership, err error) {
-	b, err := os.ReadFile(s.membershipFile())
-	if err != nil {
-		return m, err
-	}
-
-	if err := json.Unmarshal(b, &m); err != nil {
-		return m, fmt.Errorf("%s: %w", s.membershipFile(), err)
-	}
-
-	return m, nil
-}
-
-func (s *settings) saveMembership(m membership) error {
-	b, err := json.MarshalIndent(m, "", "  ")
-	if err != nil {
-		return err
-	}
-
-	return atomicfile.Write(s.membershipFile(), b)
-}
-
-// join returns the node's membership. At the first start, it joins the cluster. It saves
-// the identity last, so that an interrupted join is repeated.
-func (s *settings) join(ctx context.Context, log hclog.Logger) (membership, error) {
-	id, err := pki.LoadIdentity(s.identityDir())
-	if err == nil && time.Now().Before(id.Leaf().NotAfter) && !s.mustJoinAgain(ctx, log) {
-		return s.rejoin(id, log)
-	}
-
+// join returns the node's membership. It joins the cluster at the first start, after the node's
+// certificate has expired, and if the node was deleted and has a new token.
+func (s *Supervisor) join(ctx context.Context) (membership.Membership, error) {
+	identity, err := pki.LoadIdentity(membership.IdentityDir(s.cfg.DataDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return membership{}, err
+		return membership.Membership{}, fmt.Errorf("load the node's identity: %w", err)
 	}
 
-	token, terr := s.joinToken()
-	switch {
-	case terr == nil:
-	case err == nil:
-		return membership{}, fmt.Errorf("the node's certificate expired on %s: join again with a new token (%w)",
-			id.Leaf().NotAfter.Format(time.DateTime), terr)
-	default:
-		return membership{}, terr
-	}
+	hasIdentity := err == nil
+	if hasIdentity && time.Now().Before(identity.Leaf().NotAfter) {
+		servers, mustJoin := s.mustJoinAgain(ctx)
+		if !mustJoin {
+			return s.resumeMembership(identity)
+		}
 
-	if s.server == "" {
-		return membership{}, errors.New(
-			"--server is required: this machine has not joined a cluster yet; give the address (host:port) of a server",
-		)
-	}
-
-	if err := s.detectAddress(s.server); err != nil {
-		return membership{}, err
-	}
-
-	res, err := s.requestJoin(ctx, token, log)
-	if err != nil {
-		return membership{}, err
-	}
-
-	m := membership{Name: s.Name, Address: s.Address, Servers: res.Servers, GossipKeys: res.GossipKeys, Token: token.ID}
-	if len(m.Servers) == 0 {
-		m.Servers = []string{s.server}
-	}
-
-	for _, p := range []struct {
-		to   *netip.Prefix
-		text string
-	}{{&m.Subnet, res.Node.Subnet}, {&m.Pods, res.Cluster.PodsCIDR}, {&m.Services, res.Cluster.ServicesCIDR}} {
-		if *p.to, err = netip.ParsePrefix(p.text); err != nil {
-			return m, fmt.Errorf("join %s: invalid answer: %w", s.server, err)
+		if s.cfg.Join.Server == "" && len(servers) > 0 {
+			s.cfg.Join.Server = servers[0]
 		}
 	}
 
-	if err := s.saveMembership(m); err != nil {
-		return m, err
+	token, err := s.cfg.Join.readToken()
+	if err != nil && hasIdentity {
+		err = fmt.Errorf("the node's certificate expired on %s: join again with a new token (%w)",
+			identity.Leaf().NotAfter.Format(time.DateTime), err)
 	}
 
-	log.Info("joined the cluster", "server", s.server, "subnet", m.Subnet)
+	if err != nil {
+		return membership.Membership{}, err
+	}
 
-	return m, res.Identity.Save(s.identityDir())
+	return s.joinWithToken(ctx, token)
+}
+
+// joinWithToken joins the cluster. It saves the identity last, so that an interrupted join is repeated.
+func (s *Supervisor) joinWithToken(ctx context.Context, token pki.JoinToken) (member membership.Membership, err error) {
+	server := s.cfg.Join.Server
+	if server == "" {
+		return member, errors.New("--server is required: this machine has not joined a cluster yet; " +
+			"give the address (host:port) of a server")
+	}
+
+	s.cfg.Address, err = chooseAddress(s.cfg.Address, server)
+	if err != nil {
+		return member, err
+	}
+
+	result, err := s.requestJoin(ctx, token)
+	if err != nil {
+		return member, err
+	}
+
+	member = membership.Membership{
+		Name:       s.cfg.Name,
+		Address:    s.cfg.Address,
+		Servers:    result.Servers,
+		GossipKeys: result.GossipKeys,
+		Token:      token.ID,
+	}
+	if len(member.Servers) == 0 {
+		member.Servers = []string{server}
+	}
+
+	if err := setPrefixes(&member, result); err != nil {
+		return member, fmt.Errorf("join %s: invalid answer: %w", server, err)
+	}
+
+	if err := membership.Save(s.cfg.DataDir, member); err != nil {
+		return member, err
+	}
+
+	s.log.Info("joined the cluster", "server", server, "subnet", member.Subnet)
+
+	return member, result.Identity.Save(membership.IdentityDir(s.cfg.DataDir))
+}
+
+// setPrefixes copies the address ranges from the answer to a join.
+func setPrefixes(member *membership.Membership, result *pki.JoinResult) (err error) {
+	if member.Subnet, err = netip.ParsePrefix(result.Node.Subnet); err != nil {
+		return err
+	}
+
+	if member.Pods, err = netip.ParsePrefix(result.Cluster.PodsCIDR); err != nil {
+		return err
+	}
+
+	member.Services, err = netip.ParsePrefix(result.Cluster.ServicesCIDR)
+
+	return err
 }
 
 // mustJoinAgain reports whether the node was deleted from the cluster and has a new join
-// token. If no server confirms that, the node remains a member.
-func (s *settings) mustJoinAgain(ctx context.Context, log hclog.Logger) bool {
-	c, m, err := s.newClient()
+// token, and then returns the servers that it knew. If no server confirms that, the node
+// remains a member.
+func (s *Supervisor) mustJoinAgain(ctx context.Context) (servers []string, mustJoin bool) {
+	c, member, err := membership.NewClient(s.cfg.DataDir)
 	if err != nil {
-		return false
+		return nil, false
 	}
 	defer c.Close()
 
-	if token, err := s.joinToken(); err != nil || token.ID == m.Token {
-		return false
+	if token, err := s.cfg.Join.readToken(); err != nil || token.ID == member.Token {
+		return nil, false
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 
-	_, err = client.Of(c, api.Nodes).Get(ctx, "", m.Name)
+	_, err = client.Of(c, api.Nodes).Get(ctx, "", member.Name)
 	if !api.Is(err, api.Unauthenticated) {
-		return false
+		return nil, false
 	}
 
-	if s.server == "" && len(m.Servers) > 0 {
-		s.server = m.Servers[0]
-	}
+	s.log.Info("the node was deleted from the cluster; joining again with the new token",
+		"node", member.Name, "reason", err)
 
-	log.Info("the node was deleted from the cluster; joining again with the new token", "node", m.Name, "reason", err)
-
-	return true
+	return member.Servers, true
 }
 
-// rejoin starts a node that has already joined. The join token may remain in its
+// resumeMembership starts a node that has already joined. The join token may remain in its
 // settings. A different token is not used, and logged.
-func (s *settings) rejoin(id *pki.Identity, log hclog.Logger) (membership, error) {
-	m, err := s.loadMembership()
+func (s *Supervisor) resumeMembership(identity *pki.Identity) (membership.Membership, error) {
+	identityDir := membership.IdentityDir(s.cfg.DataDir)
+
+	member, err := membership.Load(s.cfg.DataDir)
 	if err != nil {
-		return m, fmt.Errorf("the node has an identity but no cluster data: remove %s to join again: %w",
-			s.identityDir(), err)
+		return member, fmt.Errorf("the node has an identity but no cluster data: remove %s to join again: %w",
+			identityDir, err)
 	}
 
-	if id.ID().Name != m.Name || s.Name != m.Name {
-		return m, fmt.Errorf("%s belongs to node %s, not to %s: use --name %s, or another --data-dir",
-			s.DataDir, m.Name, s.Name, m.Name)
+	if identity.ID().Name != member.Name || s.cfg.Name != member.Name {
+		return member, fmt.Errorf("%s belongs to node %s, not to %s: use --name %s, or another --data-dir",
+			s.cfg.DataDir, member.Name, s.cfg.Name, member.Name)
 	}
 
-	if token, err := s.joinToken(); err == nil && token.ID != m.Token {
-		log.Warn("join token ignored: this machine has already joined; to join again, remove the identity and restart",
-			"node", m.Name, "token", token.ID, "identity", s.identityDir())
+	if token, err := s.cfg.Join.readToken(); err == nil && token.ID != member.Token {
+		s.log.Warn(
+			"join token ignored: this machine has already joined; to join again, remove the identity and restart",
+			"node", member.Name, "token", token.ID, "identity", identityDir,
+		)
 	}
 
-	if s.Address != "" && s.Address != m.Address { // the machine has a new address
-		m.Address = s.Address
-		err = s.saveMembership(m)
+	s.cfg.Address = cmp.Or(s.cfg.Address, member.Address)
+	if s.cfg.Address == member.Address {
+		return member, nil
 	}
 
-	s.Address = m.Address
+	member.Address = s.cfg.Address // the machine has a new address
 
-	return m, err
+	return member, membership.Save(s.cfg.DataDir, member)
 }
 
 // nameConflictPeriod is how long a server may still consider this machine alive after it
@@ -184,27 +191,28 @@ func (s *settings) rejoin(id *pki.Identity, log hclog.Logger) (membership, error
 const nameConflictPeriod = 10 * time.Second
 
 // requestJoin asks the server to join, and retries until the server answers.
-func (s *settings) requestJoin(
-	ctx context.Context, token pki.JoinToken, log hclog.Logger,
-) (res *pki.JoinResult, err error) {
-	err = retryJoin(ctx, log, func(ctx context.Context) error {
-		res, err = pki.Join(ctx, s.server, token, pki.JoinRequest{
-			Name:    s.Name,
-			Address: s.Address,
-			Labels:  s.labels,
-			Program: daemon.UserAgent("nodeagent"),
-		})
+func (s *Supervisor) requestJoin(ctx context.Context, token pki.JoinToken) (result *pki.JoinResult, err error) {
+	request := pki.JoinRequest{
+		Name:    s.cfg.Name,
+		Address: s.cfg.Address,
+		Labels:  s.cfg.Join.Labels,
+		Program: daemon.UserAgent("nodeagent"),
+	}
 
+	err = retryJoin(ctx, s.log, func(ctx context.Context) error {
+		result, err = pki.Join(ctx, s.cfg.Join.Server, token, request)
 		return err
 	})
 
-	return res, err
+	return result, err
 }
 
 // retryJoin tries to join until that succeeds or fails permanently.
 func retryJoin(ctx context.Context, log hclog.Logger, join func(context.Context) error) error {
 	startedAt := time.Now()
-	for warned := false; ; {
+	warned := false
+
+	for {
 		attempt, cancel := context.WithTimeout(ctx, 15*time.Second)
 		err := join(attempt)
 		cancel()
@@ -228,10 +236,8 @@ func retryJoin(ctx context.Context, log hclog.Logger, join func(context.Context)
 			warned = true
 		}
 
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, time.Second) != nil {
 			return err
-		case <-time.After(time.Second):
 		}
 	}
 }
@@ -239,10 +245,10 @@ func retryJoin(ctx context.Context, log hclog.Logger, join func(context.Context)
 // envToken is the environment variable with the join token.
 const envToken = "CLUSTERD_JOIN_TOKEN"
 
-func (s *settings) joinToken() (pki.JoinToken, error) {
-	text := s.token
-	if text == "" && s.tokenFile != "" {
-		b, err := os.ReadFile(s.tokenFile)
+func (c JoinConfig) readToken() (pki.JoinToken, error) {
+	text := c.Token
+	if text == "" && c.TokenFile != "" {
+		b, err := os.ReadFile(c.TokenFile)
 		if err != nil {
 			return pki.JoinToken{}, fmt.Errorf("--token-file: %w", err)
 		}
@@ -255,7 +261,9 @@ func (s *settings) joinToken() (pki.JoinToken, error) {
 	}
 
 	if text == "" {
-		return pki.JoinToken{}, errors.New("a join token is required: create one on a server with clusterd token create --role node, and pass it with --token-file or CLUSTERD_JOIN_TOKEN")
+		return pki.JoinToken{}, errors.New("a join token is required: " +
+			"create one on a server with clusterd token create --role node, " +
+			"and pass it with --token-file or " + envToken)
 	}
 
 	return pki.ParseJoinToken(strings.TrimSpace(text))

@@ -3,16 +3,22 @@
 package supervisor
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 )
 
 // After a power failure, a server may consider the machine alive for a moment, so the
@@ -41,11 +47,12 @@ func TestJoinRetriesNameConflict(t *testing.T) {
 	srv.TLS = id.ServerTLS()
 	srv.StartTLS()
 	defer srv.Close()
-	s := settings{Name: "w1", server: srv.Listener.Addr().String()}
 
-	_, err = s.requestJoin(t.Context(), pki.NewJoinToken(ca.Pin()), hclog.NewNullLogger())
+	s := newTestSupervisor(t, JoinConfig{Server: srv.Listener.Addr().String()})
+
+	_, err = s.requestJoin(t.Context(), pki.NewJoinToken(ca.Pin()))
 	if no, ok := errors.AsType[*pki.RejectedError](err); !ok || no.Status != http.StatusUnauthorized || asked != 2 {
-		t.Errorf("asked %d times: %v", asked, err)
+		t.Errorf("got %d requests and %v, want 2 and a refusal with status 401", asked, err)
 	}
 }
 
@@ -62,7 +69,7 @@ func TestDeletedNodeJoinsAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	node, err := ca.NewIdentity(pki.ID{Role: pki.Node, Name: "w1"})
+	identity, err := ca.NewIdentity(pki.ID{Role: pki.Node, Name: "w1"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,30 +85,165 @@ func TestDeletedNodeJoinsAgain(t *testing.T) {
 	used := pki.NewJoinToken(ca.Pin())
 	given := pki.NewJoinToken(ca.Pin())
 
-	s := settings{Name: "w1", DataDir: t.TempDir(), token: given.Reveal()}
-	if err := node.Save(s.identityDir()); err != nil {
+	s := newTestSupervisor(t, JoinConfig{Token: given.Reveal()})
+	saveMember(t, s, identity, membership.Membership{
+		Name:    "w1",
+		Servers: []string{srv.Listener.Addr().String()},
+		Token:   used.ID,
+	})
+
+	if _, mustJoin := s.mustJoinAgain(t.Context()); !mustJoin {
+		t.Error("it was deleted, has a new token, and does not join with that")
+	}
+
+	s.cfg.Join.Token = used.Reveal()
+	if _, mustJoin := s.mustJoinAgain(t.Context()); mustJoin {
+		t.Error("it would join again with its previous token")
+	}
+
+	s.cfg.Join.Token = given.Reveal()
+	code = api.Unready
+
+	if _, mustJoin := s.mustJoinAgain(t.Context()); mustJoin {
+		t.Error("no server answers, and it takes itself for deleted")
+	}
+}
+
+// newTestSupervisor returns the supervisor of a node w1 that has not joined.
+func newTestSupervisor(t *testing.T, join JoinConfig) *Supervisor {
+	cfg := Config{Config: node.Config{Name: "w1", DataDir: t.TempDir(), RunDir: t.TempDir()}, Join: join}
+	return New(cfg, hclog.NewNullLogger())
+}
+
+func saveMember(t *testing.T, s *Supervisor, identity *pki.Identity, member membership.Membership) {
+	t.Helper()
+
+	if err := identity.Save(membership.IdentityDir(s.cfg.DataDir)); err != nil {
 		t.Fatal(err)
 	}
 
-	err = s.saveMembership(membership{Name: "w1", Servers: []string{srv.Listener.Addr().String()}, Token: used.ID})
+	if err := membership.Save(s.cfg.DataDir, member); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// newMember returns the supervisor of a node that has joined, with a certificate of that lifetime.
+func newMember(t *testing.T, lifetime time.Duration) *Supervisor {
+	t.Helper()
+
+	ca, err := pki.NewCA("test")
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	log := hclog.NewNullLogger()
-	if !s.mustJoinAgain(t.Context(), log) {
-		t.Error("it was deleted, has a new token, and does not join with that")
+	ca.Lifetime = lifetime
+
+	identity, err := ca.NewIdentity(pki.ID{Role: pki.Node, Name: "w1"})
+	if err != nil {
+		t.Fatal(err)
 	}
 
-	s.token = used.Reveal()
-	if s.mustJoinAgain(t.Context(), log) {
-		t.Error("it would join again with its previous token")
+	s := newTestSupervisor(t, JoinConfig{})
+	saveMember(t, s, identity, membership.Membership{Name: "w1", Address: "10.0.0.2", Servers: []string{"127.0.0.1:1"}})
+
+	return s
+}
+
+func TestJoinIsPersistent(t *testing.T) {
+	s := newMember(t, time.Hour)
+
+	member, err := s.join(t.Context())
+	if err != nil || member.Address != "10.0.0.2" || s.cfg.Address != "10.0.0.2" || member.Servers[0] != "127.0.0.1:1" {
+		t.Errorf("membership = %+v, %v at address %s, want the saved one", member, err, s.cfg.Address)
 	}
 
-	s.token = given.Reveal()
-	code = api.Unready
+	s.cfg.Address = "10.0.0.9" // the machine has a new address
+	if _, err := s.join(t.Context()); err != nil {
+		t.Error(err)
+	}
 
-	if s.mustJoinAgain(t.Context(), log) {
-		t.Error("no server answers, and it takes itself for deleted")
+	if member, err := membership.Load(s.cfg.DataDir); err != nil || member.Address != "10.0.0.9" {
+		t.Errorf("saved address = %s, %v, want 10.0.0.9", member.Address, err)
+	}
+
+	s.cfg.Name = "other"
+	if _, err := s.join(t.Context()); err == nil || !strings.Contains(err.Error(), "belongs to node w1") {
+		t.Errorf("error with another name = %v, want that the data belong to node w1", err)
+	}
+}
+
+// A node that has already joined logs that it ignores a join token, unless it is the one
+// that it joined with.
+func TestMemberLogsIgnoredToken(t *testing.T) {
+	t.Setenv(envToken, "")
+
+	used := pki.NewJoinToken(strings.Repeat("0", 64))
+	other := pki.NewJoinToken(strings.Repeat("0", 64))
+	s := newMember(t, time.Hour)
+
+	member, err := membership.Load(s.cfg.DataDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	member.Token = used.ID
+	if err := membership.Save(s.cfg.DataDir, member); err != nil {
+		t.Fatal(err)
+	}
+
+	for name, test := range map[string]struct {
+		token       string
+		wantWarning bool
+	}{
+		"no token":      {},
+		"used token":    {token: used.Reveal()},
+		"another token": {token: other.Reveal(), wantWarning: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var out bytes.Buffer
+			s.log = hclog.New(&hclog.LoggerOptions{Output: &out})
+			s.cfg.Join.Token = test.token
+
+			if _, err := s.join(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+
+			log := out.String()
+			namesIdentity := strings.Contains(log, membership.IdentityDir(s.cfg.DataDir))
+
+			if got := strings.Contains(log, "join token ignored") && namesIdentity; got != test.wantWarning {
+				t.Errorf("log = %q, want a warning: %t", log, test.wantWarning)
+			}
+
+			if strings.Contains(log, other.Secret) {
+				t.Errorf("the log has the token's secret: %q", log)
+			}
+		})
+	}
+}
+
+func TestJoinSettingsErrors(t *testing.T) {
+	t.Setenv(envToken, "")
+
+	validToken := pki.NewJoinToken(strings.Repeat("0", 64)).Reveal()
+
+	onlyIdentity := newMember(t, time.Hour)
+	if err := os.Remove(membership.Path(onlyIdentity.cfg.DataDir)); err != nil {
+		t.Fatal(err)
+	}
+
+	for want, s := range map[string]*Supervisor{
+		"a join token is required":   newTestSupervisor(t, JoinConfig{}),
+		"it does not start with CJ1": newTestSupervisor(t, JoinConfig{Token: "hello"}),
+		"--server is required":       newTestSupervisor(t, JoinConfig{Token: validToken}),
+		"--token-file":               newTestSupervisor(t, JoinConfig{TokenFile: "/no/such/file"}),
+		"certificate expired":        newMember(t, -time.Hour),
+		"remove":                     onlyIdentity,
+	} {
+		t.Run(want, func(t *testing.T) {
+			if _, err := s.join(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("error = %v, want %q in it", err, want)
+			}
+		})
 	}
 }

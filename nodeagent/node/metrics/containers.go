@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -35,8 +36,8 @@ type trafficMetric struct {
 
 var (
 	containerLabels = []string{"namespace", "pod", "container", "image", "node"}
-	diskLabels      = append(containerLabels[:len(containerLabels):len(containerLabels)], "device")
-	interfaceLabels = append(containerLabels[:len(containerLabels):len(containerLabels)], "interface")
+	diskLabels      = slices.Concat(containerLabels, []string{"device"})
+	interfaceLabels = slices.Concat(containerLabels, []string{"interface"})
 
 	oomEventsDesc = prometheus.NewDesc(
 		"container_oom_events_total",
@@ -49,94 +50,104 @@ var (
 )
 
 var usageMetrics = []usageMetric{
-	newUsage("container_start_time_seconds", "Start of the container, as Unix time.", prometheus.GaugeValue,
+	newGauge("container_start_time_seconds",
+		"Start of the container, as Unix time.",
 		func(u runtime.Usage) float64 { return float64(u.StartedAt.UnixMilli()) / 1000 }),
-	newUsage("container_cpu_usage_seconds_total", "CPU time that the container has used.", prometheus.CounterValue,
+	newCounter("container_cpu_usage_seconds_total",
+		"CPU time that the container has used.",
 		func(u runtime.Usage) float64 { return u.CPU.Seconds() }),
-	newUsage(
-		"container_cpu_cfs_periods_total",
+	newCounter("container_cpu_cfs_periods_total",
 		"Periods of the CPU limit in which the container was running.",
-		prometheus.CounterValue,
-		func(u runtime.Usage) float64 { return float64(u.Periods) },
-	),
-	newUsage(
-		"container_cpu_cfs_throttled_periods_total",
+		func(u runtime.Usage) float64 { return float64(u.Periods) }),
+	newCounter("container_cpu_cfs_throttled_periods_total",
 		"Periods in which the container had to wait because of its CPU limit.",
-		prometheus.CounterValue,
-		func(u runtime.Usage) float64 { return float64(u.ThrottledPeriods) },
-	),
-	newUsage(
-		"container_cpu_cfs_throttled_seconds_total",
+		func(u runtime.Usage) float64 { return float64(u.ThrottledPeriods) }),
+	newCounter("container_cpu_cfs_throttled_seconds_total",
 		"Time for which the container had to wait because of its CPU limit.",
-		prometheus.CounterValue,
-		func(u runtime.Usage) float64 { return u.Throttled.Seconds() },
-	),
-	newUsage("container_spec_cpu_period", "Length of a period of the CPU limit in microseconds.", prometheus.GaugeValue,
+		func(u runtime.Usage) float64 { return u.Throttled.Seconds() }),
+	newGauge("container_spec_cpu_period",
+		"Length of a period of the CPU limit in microseconds.",
 		func(u runtime.Usage) float64 { return float64(u.CPUPeriod) }),
-	newOptional(
-		"container_spec_cpu_quota",
+	newOptional("container_spec_cpu_quota",
 		"CPU time per period in microseconds. Absent without a limit.",
 		prometheus.GaugeValue,
-		func(u runtime.Usage) (float64, bool) { return float64(u.CPUQuota), u.CPUQuota > 0 },
-	),
-	newUsage(
-		"container_memory_working_set_bytes",
+		func(u runtime.Usage) (float64, bool) { return float64(u.CPUQuota), u.CPUQuota > 0 }),
+	newGauge("container_memory_working_set_bytes",
 		"Memory without cache that can be freed immediately.",
-		prometheus.GaugeValue,
-		func(u runtime.Usage) float64 { return float64(u.Memory) },
-	),
-	newUsage("container_memory_usage_bytes", "Memory with all cache.", prometheus.GaugeValue,
+		func(u runtime.Usage) float64 { return float64(u.Memory) }),
+	newGauge("container_memory_usage_bytes",
+		"Memory with all cache.",
 		func(u runtime.Usage) float64 { return float64(u.MemoryUsage) }),
-	newUsage("container_memory_rss", "Anonymous memory in bytes.", prometheus.GaugeValue,
+	newGauge("container_memory_rss",
+		"Anonymous memory in bytes.",
 		func(u runtime.Usage) float64 { return float64(u.RSS) }),
-	newUsage("container_memory_cache", "Page cache in bytes.", prometheus.GaugeValue, func(u runtime.Usage) float64 {
-		return float64(u.PageCache)
-	}),
-	newUsage("container_memory_swap", "Swap in bytes.", prometheus.GaugeValue, func(u runtime.Usage) float64 {
-		return float64(u.Swap)
-	}),
-	newUsage("container_spec_memory_limit_bytes", "Memory limit. 0 without a limit.", prometheus.GaugeValue,
+	newGauge("container_memory_cache",
+		"Page cache in bytes.",
+		func(u runtime.Usage) float64 { return float64(u.PageCache) }),
+	newGauge("container_memory_swap",
+		"Swap in bytes.",
+		func(u runtime.Usage) float64 { return float64(u.Swap) }),
+	newGauge("container_spec_memory_limit_bytes",
+		"Memory limit. 0 without a limit.",
 		func(u runtime.Usage) float64 { return float64(u.MemoryLimit) }),
 }
 
 var diskMetrics = []diskMetric{
-	newDisk("container_fs_reads_total", "Reads from disks.", func(d runtime.DiskIO) int64 { return d.Reads }),
-	newDisk("container_fs_writes_total", "Writes to disks.", func(d runtime.DiskIO) int64 { return d.Writes }),
-	newDisk("container_fs_reads_bytes_total", "Bytes read from disks.", func(d runtime.DiskIO) int64 {
-		return d.ReadBytes
-	}),
-	newDisk("container_fs_writes_bytes_total", "Bytes written to disks.", func(d runtime.DiskIO) int64 {
-		return d.WrittenBytes
-	}),
+	newDisk("container_fs_reads_total",
+		"Reads from disks.",
+		func(d runtime.DiskIO) int64 { return d.Reads }),
+	newDisk("container_fs_writes_total",
+		"Writes to disks.",
+		func(d runtime.DiskIO) int64 { return d.Writes }),
+	newDisk("container_fs_reads_bytes_total",
+		"Bytes read from disks.",
+		func(d runtime.DiskIO) int64 { return d.ReadBytes }),
+	newDisk("container_fs_writes_bytes_total",
+		"Bytes written to disks.",
+		func(d runtime.DiskIO) int64 { return d.WrittenBytes }),
 }
 
 var trafficMetrics = []trafficMetric{
-	newTraffic("container_network_receive_bytes_total", "Bytes that the pod has received.",
+	newTraffic("container_network_receive_bytes_total",
+		"Bytes that the pod has received.",
 		func(i runtime.Interface) int64 { return i.Received.Bytes }),
-	newTraffic("container_network_receive_packets_total", "Packets that the pod has received.",
+	newTraffic("container_network_receive_packets_total",
+		"Packets that the pod has received.",
 		func(i runtime.Interface) int64 { return i.Received.Packets }),
-	newTraffic("container_network_receive_packets_dropped_total", "Received packets that were dropped.",
+	newTraffic("container_network_receive_packets_dropped_total",
+		"Received packets that were dropped.",
 		func(i runtime.Interface) int64 { return i.Received.Dropped }),
-	newTraffic("container_network_receive_errors_total", "Errors when receiving.", func(i runtime.Interface) int64 {
-		return i.Received.Errors
-	}),
-	newTraffic("container_network_transmit_bytes_total", "Bytes that the pod has sent.",
+	newTraffic("container_network_receive_errors_total",
+		"Errors when receiving.",
+		func(i runtime.Interface) int64 { return i.Received.Errors }),
+	newTraffic("container_network_transmit_bytes_total",
+		"Bytes that the pod has sent.",
 		func(i runtime.Interface) int64 { return i.Sent.Bytes }),
-	newTraffic("container_network_transmit_packets_total", "Packets that the pod has sent.",
+	newTraffic("container_network_transmit_packets_total",
+		"Packets that the pod has sent.",
 		func(i runtime.Interface) int64 { return i.Sent.Packets }),
-	newTraffic("container_network_transmit_packets_dropped_total", "Packets that were dropped instead of sent.",
+	newTraffic("container_network_transmit_packets_dropped_total",
+		"Packets that were dropped instead of sent.",
 		func(i runtime.Interface) int64 { return i.Sent.Dropped }),
-	newTraffic("container_network_transmit_errors_total", "Errors when sending.", func(i runtime.Interface) int64 {
-		return i.Sent.Errors
-	}),
+	newTraffic("container_network_transmit_errors_total",
+		"Errors when sending.",
+		func(i runtime.Interface) int64 { return i.Sent.Errors }),
 }
 
 func newOptional(name, help string, kind prometheus.ValueType, value func(runtime.Usage) (float64, bool)) usageMetric {
 	return usageMetric{prometheus.NewDesc(name, help, containerLabels, nil), kind, value}
 }
 
-func newUsage(name, help string, kind prometheus.ValueType, value func(runtime.Usage) float64) usageMetric {
-	return newOptional(name, help, kind, func(u runtime.Usage) (float64, bool) { return value(u), true })
+func newGauge(name, help string, value func(runtime.Usage) float64) usageMetric {
+	return newOptional(name, help, prometheus.GaugeValue, alwaysPresent(value))
+}
+
+func newCounter(name, help string, value func(runtime.Usage) float64) usageMetric {
+	return newOptional(name, help, prometheus.CounterValue, alwaysPresent(value))
+}
+
+func alwaysPresent(value func(runtime.Usage) float64) func(runtime.Usage) (float64, bool) {
+	return func(u runtime.Usage) (float64, bool) { return value(u), true }
 }
 
 func newDisk(name, help string, value func(runtime.DiskIO) int64) diskMetric {
@@ -174,9 +185,7 @@ func describeContainers(ch chan<- *prometheus.Desc) {
 func selectNamed(pods map[string]pod.View) map[api.Ref]pod.View {
 	out := map[api.Ref]pod.View{}
 	for _, p := range pods {
-		other, exists := out[p.Ref]
-		if !exists || other.Phase.HasEnded() && !p.Phase.HasEnded() ||
-			other.Phase.HasEnded() == p.Phase.HasEnded() && p.UID > other.UID {
+		if other, exists := out[p.Ref]; !exists || isPreferred(p, other) {
 			out[p.Ref] = p
 		}
 	}
@@ -184,64 +193,70 @@ func selectNamed(pods map[string]pod.View) map[api.Ref]pod.View {
 	return out
 }
 
-// collectContainers sends the metrics of all containers, and of the network of each pod. The
-// containers of a pod share its network, so these have no container and no image, as in
-// cAdvisor.
-func (m *Node) collectContainers(ch chan<- prometheus.Metric, pods map[api.Ref]pod.View) {
+// isPreferred reports whether p stands for its name instead of other. The UID only makes the choice stable.
+func isPreferred(p, other pod.View) bool {
+	if p.Phase.HasEnded() != other.Phase.HasEnded() {
+		return other.Phase.HasEnded()
+	}
+
+	return p.UID > other.UID
+}
+
+// collectContainers sends the metrics of the pods that have not ended.
+func (m *Node) collectContainers(out sink, pods map[api.Ref]pod.View) {
 	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout)
 	defer cancel()
-	ch <- prometheus.MustNewConstMetric(
-		machineCPUDesc, prometheus.GaugeValue, float64(m.Capacity.CPU.Milli())/1000, m.Name,
-	)
-	ch <- prometheus.MustNewConstMetric(
-		machineMemoryDesc, prometheus.GaugeValue, float64(m.Capacity.Memory.Bytes()), m.Name,
-	)
 
 	for _, p := range pods {
-		if p.Phase.HasEnded() {
+		if !p.Phase.HasEnded() {
+			m.collectPod(ctx, out, p)
+		}
+	}
+}
+
+// collectPod sends the metrics of the containers of a pod, and of its network. The containers
+// share the network, so its metrics have no container and no image, as in cAdvisor.
+func (m *Node) collectPod(ctx context.Context, out sink, p pod.View) {
+	var interfaces []runtime.Interface
+
+	for name, c := range p.Containers {
+		labels := []string{p.Ref.Namespace, p.Ref.Name, name, c.Image, m.Name}
+		if !c.Completed {
+			out.sendCounter(oomEventsDesc, float64(c.OOMKills), labels...)
+		}
+
+		if !c.Running {
 			continue
 		}
 
-		var interfaces []runtime.Interface
-		for name, c := range p.Containers {
-			labels := []string{p.Ref.Namespace, p.Ref.Name, name, c.Image, m.Name}
-			if !c.Completed {
-				ch <- prometheus.MustNewConstMetric(
-					oomEventsDesc, prometheus.CounterValue, float64(c.OOMKills), labels...,
-				)
-			}
-
-			if !c.Running {
-				continue
-			}
-
-			u, err := m.Usage(ctx, c.ID)
-			if err != nil {
-				continue // it has just ended, or the runtime does not answer
-			}
-
-			interfaces = u.Network
-			for _, metric := range usageMetrics {
-				if value, ok := metric.value(u); ok {
-					ch <- prometheus.MustNewConstMetric(metric.desc, metric.kind, value, labels...)
-				}
-			}
-
-			for _, d := range u.Disks {
-				for _, metric := range diskMetrics {
-					ch <- prometheus.MustNewConstMetric(metric.desc, prometheus.CounterValue, float64(metric.value(d)),
-						append(labels[:len(labels):len(labels)], d.Device)...)
-				}
-			}
+		usage, err := m.Usage(ctx, c.ID)
+		if err != nil {
+			continue // it has just ended, or the runtime does not answer
 		}
 
-		for _, i := range interfaces {
-			for _, metric := range trafficMetrics {
-				ch <- prometheus.MustNewConstMetric(
-					metric.desc, prometheus.CounterValue, float64(metric.value(i)), p.Ref.Namespace, p.Ref.Name, "",
-					"", m.Name, i.Name,
-				)
-			}
+		interfaces = usage.Network
+		collectUsage(out, usage, labels)
+	}
+
+	for _, i := range interfaces {
+		for _, metric := range trafficMetrics {
+			out.sendCounter(metric.desc, float64(metric.value(i)), p.Ref.Namespace, p.Ref.Name, "", "", m.Name, i.Name)
+		}
+	}
+}
+
+// collectUsage sends the metrics of a running container. labels has the values of containerLabels.
+func collectUsage(out sink, usage runtime.Usage, labels []string) {
+	for _, metric := range usageMetrics {
+		if value, ok := metric.value(usage); ok {
+			out <- prometheus.MustNewConstMetric(metric.desc, metric.kind, value, labels...)
+		}
+	}
+
+	for _, disk := range usage.Disks {
+		withDevice := slices.Concat(labels, []string{disk.Device})
+		for _, metric := range diskMetrics {
+			out.sendCounter(metric.desc, float64(metric.value(disk)), withDevice...)
 		}
 	}
 }

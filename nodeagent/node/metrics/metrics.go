@@ -24,11 +24,10 @@ type Node struct {
 	Volumes func() []volume.Usage
 	// Capacity is what the machine has.
 	Capacity api.Resources
-	// Pods returns the pods of the node. Nil until the agent is created.
-	Pods  func() map[string]pod.View
+	// Pods returns the pods of the node.
+	Pods func() map[string]pod.View
+	// Lease returns how long the run lease remains valid, and false if no pod needs it.
 	Lease func() (time.Duration, bool)
-
-	programmed prometheus.Histogram
 }
 
 var (
@@ -51,18 +50,29 @@ var (
 	)
 )
 
-// Register registers the metrics.
-func (m *Node) Register(reg prometheus.Registerer) {
-	m.programmed = prometheus.NewHistogram(prometheus.HistogramOpts{
+// RegisterProgrammed registers the histogram of how long it takes to program a change of services,
+// and returns the function that records a duration in it.
+func RegisterProgrammed(registry prometheus.Registerer) (observe func(time.Duration)) {
+	histogram := prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "clusterd_node_services_programmed_seconds",
 		Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5},
 		Help:    "Time to program a change of services or their endpoints in the kernel.",
 	})
-	reg.MustRegister(m.programmed, m)
+	registry.MustRegister(histogram)
+
+	return func(took time.Duration) { histogram.Observe(took.Seconds()) }
 }
 
-// ObserveProgrammed records how long it took to program a change of services.
-func (m *Node) ObserveProgrammed(took time.Duration) { m.programmed.Observe(took.Seconds()) }
+// sink receives the metrics of one scrape.
+type sink chan<- prometheus.Metric
+
+func (s sink) sendGauge(desc *prometheus.Desc, value float64, labels ...string) {
+	s <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
+}
+
+func (s sink) sendCounter(desc *prometheus.Desc, value float64, labels ...string) {
+	s <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, value, labels...)
+}
 
 // Describe implements prometheus.Collector.
 func (m *Node) Describe(ch chan<- *prometheus.Desc) {
@@ -75,28 +85,37 @@ func (m *Node) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (m *Node) Collect(ch chan<- prometheus.Metric) {
-	if m.Pods == nil {
-		return
-	}
-
-	send := func(d *prometheus.Desc, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
-	}
 	pods := m.Pods()
 	named := selectNamed(pods)
+
+	m.collectMachine(ch)
 	m.collectContainers(ch, named)
 	m.collectVolumes(ch)
+	collectOOMKills(ch, named)
+	collectTotals(ch, pods)
+}
 
-	for _, p := range named {
+func (m *Node) collectMachine(out sink) {
+	out.sendGauge(machineCPUDesc, float64(m.Capacity.CPU.Milli())/1000, m.Name)
+	out.sendGauge(machineMemoryDesc, float64(m.Capacity.Memory.Bytes()), m.Name)
+
+	if left, ok := m.Lease(); ok {
+		out.sendGauge(leaseDesc, max(left.Seconds(), 0))
+	}
+}
+
+func collectOOMKills(out sink, pods map[api.Ref]pod.View) {
+	for ref, p := range pods {
 		for name, c := range p.Containers {
 			if c.OOMKills > 0 {
-				ch <- prometheus.MustNewConstMetric(
-					oomKillsDesc, prometheus.CounterValue, float64(c.OOMKills), p.Ref.Namespace, p.Ref.Name, name,
-				)
+				out.sendCounter(oomKillsDesc, float64(c.OOMKills), ref.Namespace, ref.Name, name)
 			}
 		}
 	}
+}
 
+// collectTotals sends the numbers of pods, running containers and restarts.
+func collectTotals(out sink, pods map[string]pod.View) {
 	phases := map[string]int{}
 	running := 0
 	restarts := 0
@@ -111,13 +130,9 @@ func (m *Node) Collect(ch chan<- prometheus.Metric) {
 	}
 
 	for phase, n := range phases {
-		send(podsDesc, float64(n), phase)
+		out.sendGauge(podsDesc, float64(n), phase)
 	}
 
-	send(runningDesc, float64(running))
-	send(restartsDesc, float64(restarts))
-
-	if left, ok := m.Lease(); ok {
-		send(leaseDesc, max(left.Seconds(), 0))
-	}
+	out.sendGauge(runningDesc, float64(running))
+	out.sendGauge(restartsDesc, float64(restarts))
 }

@@ -20,7 +20,8 @@ import (
 func gather(t *testing.T, m *Node) (lines []string) {
 	t.Helper()
 	reg := prometheus.NewRegistry()
-	m.Register(reg)
+	reg.MustRegister(m)
+	RegisterProgrammed(reg)
 
 	families, err := reg.Gather()
 	if err != nil {

@@ -1,6 +1,6 @@
 //go:build linux
 
-package supervisor
+package node
 
 import (
 	"errors"
@@ -24,15 +24,6 @@ func mountMemory(dir string) error {
 
 	if mounts.IsPoint(dir) {
 		return nil
-	}
-
-	var fs unix.Statfs_t
-	if err := unix.Statfs(dir, &fs); err != nil {
-		return fmt.Errorf("read file system of %s: %w", dir, err)
-	}
-
-	if old, err := os.ReadDir(dir); err != nil || len(old) > 0 && fs.Type == unix.TMPFS_MAGIC {
-		return err // pods that an earlier version started use these files
 	}
 
 	const flags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC

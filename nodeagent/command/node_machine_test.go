@@ -1,6 +1,6 @@
 //go:build linux
 
-package supervisor
+package command
 
 import (
 	"context"
@@ -23,6 +23,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testbuild"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // host simulates a machine with a network namespace. The test's control plane is at the
@@ -38,36 +39,24 @@ type host struct {
 	agent  *exec.Cmd
 }
 
-// newHost creates a host, or skips the test if that is not possible.
+// newHost creates a host. The test program has its own network, so the addresses are free.
 func newHost(t *testing.T) *host {
-	if os.Geteuid() != 0 {
-		t.Skip("a real node needs root: run as root, such as by sudo make test-machine")
-	}
-
-	for _, program := range []string{"runc", "ip", "nsenter"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skipf("a real node needs %s: make deps", program)
-		}
-	}
+	const (
+		serverIP = "10.253.0.1"
+		nodeIP   = "10.253.0.2"
+	)
 
 	pid := os.Getpid()
 	h := &host{T: t, name: fmt.Sprintf("na-%d", pid), dir: t.TempDir(), run: fmt.Sprintf("/run/na-%d", pid)}
-	net := fmt.Sprintf("10.253.%d.%d", pid/64%256, pid%64*4)
-	at := func(n int) string {
-		last := net[strings.LastIndex(net, ".")+1:]
-		base, _ := strconv.Atoi(last)
-
-		return strings.TrimSuffix(net, last) + strconv.Itoa(base+n)
-	}
-	t.Cleanup(h.demolish)
+	t.Cleanup(h.remove)
 
 	wire := fmt.Sprintf("na%d", pid)
 	for _, args := range []string{
 		"netns add " + h.name,
 		"link add " + wire + " type veth peer name eth0 netns " + h.name,
-		"addr add " + at(1) + "/30 dev " + wire,
+		"addr add " + serverIP + "/30 dev " + wire,
 		"link set " + wire + " up",
-		"-n " + h.name + " addr add " + at(2) + "/30 dev eth0",
+		"-n " + h.name + " addr add " + nodeIP + "/30 dev eth0",
 		"-n " + h.name + " link set eth0 up",
 		"-n " + h.name + " link set lo up",
 	} {
@@ -76,7 +65,7 @@ func newHost(t *testing.T) *host {
 		}
 	}
 
-	h.control(at(1))
+	h.startServer(serverIP)
 
 	if err := testbuild.Programs(h.dir, "nodeagent/clusterd-shim"); err != nil {
 		t.Fatal(err)
@@ -85,8 +74,8 @@ func newHost(t *testing.T) *host {
 	return h
 }
 
-// control starts the control plane.
-func (h *host) control(ip string) {
+// startServer starts the control plane.
+func (h *host) startServer(ip string) {
 	dir := filepath.Join(h.dir, "server")
 
 	srv, err := server.Open(h.Context(), server.Config{
@@ -113,7 +102,7 @@ func (h *host) control(ip string) {
 	})
 	h.server = srv.Addr()
 	admin := ""
-	h.await("the server is ready", func() bool {
+	testkit.Eventually(h.T, "the server is ready", func() bool {
 		b, _ := os.ReadFile(filepath.Join(dir, server.AdminTokenFile))
 		admin = strings.TrimSpace(string(b))
 
@@ -157,9 +146,15 @@ func (h *host) control(ip string) {
 // start starts nodeagent, which is this test program with other arguments.
 func (h *host) start() {
 	h.Helper()
-	h.agent = exec.Command("nsenter", "--net=/run/netns/"+h.name, os.Args[0], "run", "--name", "w1", "--server", h.server,
-		"--data-dir", h.dir+"/data", "--run-dir", h.run, "--cgroup", "/"+h.name, "--shim", h.dir+"/clusterd-shim",
-		"--labels", "zone=a")
+	h.agent = exec.Command("nsenter", "--net=/run/netns/"+h.name, os.Args[0], "run",
+		"--name", "w1",
+		"--server", h.server,
+		"--data-dir", h.dir+"/data",
+		"--run-dir", h.run,
+		"--cgroup", "/"+h.name,
+		"--shim", h.dir+"/clusterd-shim",
+		"--labels", "zone=a",
+	)
 	h.agent.Env = append(os.Environ(), "CLUSTERD_JOIN_TOKEN="+h.token)
 
 	log, err := os.OpenFile(h.dir+"/nodeagent.log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -220,8 +215,8 @@ func (h *host) processes() (pids []int) {
 	return pids
 }
 
-// measured requires metrics of the node, requested like Prometheus does.
-func (h *host) measured(want ...string) {
+// checkMetrics requires metrics of the node, requested like Prometheus does.
+func (h *host) checkMetrics(want ...string) {
 	h.Helper()
 
 	resp, err := h.client.Do(h.Context(), client.Request{Method: http.MethodGet, Path: "/v1/nodes/w1/metrics"})
@@ -233,15 +228,15 @@ func (h *host) measured(want ...string) {
 	got, err := io.ReadAll(resp.Body)
 	for _, w := range want {
 		if err != nil || !strings.Contains(string(got), w) {
-			h.Errorf("no %s in the node's numbers (%v):\n%s", w, err, got)
+			h.Errorf("no %s in the node's metrics (%v):\n%s", w, err, got)
 		}
 	}
 }
 
-func (h *host) demolish() {
+func (h *host) remove() {
 	if h.Failed() {
 		log, _ := os.ReadFile(h.dir + "/nodeagent.log")
-		h.Logf("nodeagent said:\n%s", log[max(0, len(log)-8000):])
+		h.Logf("log of nodeagent:\n%s", log[max(0, len(log)-8000):])
 	}
 
 	h.powerCut()
@@ -250,16 +245,6 @@ func (h *host) demolish() {
 	cgroups, _ := filepath.Glob("/sys/fs/cgroup/*/" + h.name)
 	for _, c := range append(cgroups, "/sys/fs/cgroup/"+h.name) {
 		_ = exec.Command("find", c, "-depth", "-type", "d", "-delete").Run()
-	}
-}
-
-func (h *host) await(what string, ok func() bool) {
-	h.Helper()
-
-	for start := time.Now(); !ok(); time.Sleep(50 * time.Millisecond) {
-		if time.Since(start) > 30*time.Second {
-			h.Fatalf("not within 30s: %s", what)
-		}
 	}
 }
 
@@ -274,11 +259,11 @@ func (h *host) pods() []*api.Pod {
 	return pods
 }
 
-// ready waits for n ready pods and returns them.
-func (h *host) ready(n, restarts int) []*api.Pod {
+// waitForPods waits for n ready pods and returns them.
+func (h *host) waitForPods(n, restarts int) []*api.Pod {
 	h.Helper()
 	var pods []*api.Pod
-	h.await(fmt.Sprintf("%d pods serve, after %d restarts in all", n, restarts), func() bool {
+	testkit.Eventually(h.T, fmt.Sprintf("%d pods serve, after %d restarts in all", n, restarts), func() bool {
 		pods = h.pods()
 		good := 0
 		sum := 0
@@ -295,9 +280,9 @@ func (h *host) ready(n, restarts int) []*api.Pod {
 	return pods
 }
 
-func (h *host) verdict(v api.Verdict) {
+func (h *host) waitForVerdict(v api.Verdict) {
 	h.Helper()
-	h.await("the node is "+string(v), func() bool {
+	testkit.Eventually(h.T, "the node is "+string(v), func() bool {
 		n, err := client.Of(h.client, api.Nodes).Get(h.Context(), "", "w1")
 		return err == nil && n.Status.Health.Verdict == v
 	})
@@ -306,15 +291,17 @@ func (h *host) verdict(v api.Verdict) {
 // TestNode runs a real node: it joins, runs nginx, loses its agent, a process and its
 // power, and finally removes everything.
 func TestNode(t *testing.T) {
-	archive, err := os.ReadFile("../../.cache/images/nginx-1.0.tar")
+	testkit.Require(t, testkit.Root, testkit.Program("runc", "ip", "nsenter"), testkit.Image("nginx-1.0"))
+
+	archive, err := os.ReadFile(testkit.ImagePath("nginx-1.0"))
 	if err != nil {
-		t.Skipf("needs the example images: make images (%v)", err)
+		t.Fatal(err)
 	}
 
 	h := newHost(t)
 	h.start()
-	h.verdict(api.VerdictReady)
-	h.await("the node says what it is", func() bool {
+	h.waitForVerdict(api.VerdictReady)
+	testkit.Eventually(h.T, "the node says what it is", func() bool {
 		node, err := client.Of(h.client, api.Nodes).Get(t.Context(), "", "w1")
 
 		return err == nil && node.Meta.Labels["zone"] == "a" && node.Status.BootID != "" &&
@@ -326,11 +313,11 @@ func TestNode(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	said, err := io.ReadAll(resp.Body) // progress, to the end
+	progress, err := io.ReadAll(resp.Body)
 	resp.Body.Close()
 
-	if err != nil || !strings.Contains(string(said), "on 1 of 1") {
-		t.Fatalf("loading the image: %v: %s", err, said)
+	if err != nil || !strings.Contains(string(progress), "on 1 of 1") {
+		t.Fatalf("loading the image: %v: %s", err, progress)
 	}
 
 	two := 2
@@ -351,8 +338,8 @@ func TestNode(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	before := h.ready(2, 0)
-	h.measured(
+	before := h.waitForPods(2, 0)
+	h.checkMetrics(
 		`clusterd_node_pods{phase="running"} 2`,
 		"clusterd_node_containers_running 2",
 		"clusterd_node_services_programmed_seconds_count",
@@ -361,10 +348,10 @@ func TestNode(t *testing.T) {
 
 	h.kill()
 	h.start()
-	h.verdict(api.VerdictReady)
-	time.Sleep(2 * time.Second) // would-be restarts
+	h.waitForVerdict(api.VerdictReady)
+	time.Sleep(2 * time.Second) // gives a faulty agent the time to restart containers
 
-	for i, p := range h.ready(2, 0) {
+	for i, p := range h.waitForPods(2, 0) {
 		if fmt.Sprint(p.Status) != fmt.Sprint(before[i].Status) {
 			t.Errorf("after the agent's restart\n%+v\nbefore\n%+v", p.Status, before[i].Status)
 		}
@@ -374,12 +361,12 @@ func TestNode(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	h.ready(2, 1)
+	h.waitForPods(2, 1)
 
 	cut := time.Now()
 	h.powerCut()
 	h.start()
-	h.await("two pods serve that began after the power cut", func() bool {
+	testkit.Eventually(h.T, "two pods serve that began after the power cut", func() bool {
 		pods := h.pods()
 
 		return len(pods) == 2 && !slices.ContainsFunc(pods, func(p *api.Pod) bool {
@@ -401,8 +388,8 @@ func TestNode(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	h.await("every pod is gone", func() bool { return len(h.pods()) == 0 })
-	h.await("no container is left", func() bool {
+	testkit.Eventually(h.T, "every pod is gone", func() bool { return len(h.pods()) == 0 })
+	testkit.Eventually(h.T, "no container is left", func() bool {
 		shims := 0
 		for _, pid := range h.processes() {
 			cmd, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))

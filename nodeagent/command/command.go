@@ -1,17 +1,8 @@
 //go:build linux
 
-// Package supervisor has the commands of nodeagent. "nodeagent run" joins the
-// cluster, takes part in gossip, and keeps two child processes running: containerd,
-// and the agent with its pods, service proxy and DNS resolver.
-//
-// Invariants:
-//   - A child that exits is restarted. Children die with the supervisor, but
-//     containers and the edge keep running without any of them.
-//   - Only the supervisor gossips, so other nodes can distinguish a crashed agent
-//     from a dead machine.
-//   - The supervisor holds the resolver's sockets, so DNS queries of pods are queued
-//     and not lost while the agent restarts.
-package supervisor
+// Package command has the commands and flags of nodeagent. They fill the configurations of the
+// packages supervisor and node, which do the work.
+package command
 
 import (
 	"context"
@@ -30,6 +21,7 @@ func Main() int {
 	// possible with the first thread, so this goroutine keeps it in the node's own
 	// namespaces.
 	runtime.LockOSThread()
+
 	ctx, stop := daemon.WithSignals(context.Background())
 	defer stop()
 
@@ -51,8 +43,16 @@ func newRootCommand() *cobra.Command {
 	}
 	cmd.SetVersionTemplate("{{.Version}}\n")
 	cmd.AddCommand(
-		newRunCommand(), newLeaveCommand(), newStopPodsCommand(), newStartPodsCommand(), newCleanCommand(),
-		newAgentCommand(), newEdgeCommand(), newContainerdCommand(), newWireGuardCommand(), newHollowCommand(),
+		newRunCommand(),
+		newLeaveCommand(),
+		newStopPodsCommand(),
+		newStartPodsCommand(),
+		newCleanCommand(),
+		newAgentCommand(),
+		newEdgeCommand(),
+		newContainerdCommand(),
+		newWireGuardCommand(),
+		newHollowCommand(),
 		newVersionCommand(),
 	)
 

@@ -1,0 +1,129 @@
+//go:build linux
+
+package command
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/registry"
+	"github.com/clusterd/terraform-provider-clusterd/internal/settings"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/supervisor"
+)
+
+// Default directories.
+const (
+	defaultDataDir = "/var/lib/clusterd/agent"
+	defaultRunDir  = "/run/clusterd/agent"
+)
+
+// defaultGossipPort differs from the servers' port 7946, so that one machine can be a
+// server and a node.
+const defaultGossipPort = 7947
+
+// registerFlags adds the settings of a node to a command.
+func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
+	f := cmd.Flags()
+	f.StringVar(&cfg.Join.Server, "server", "", "address (host:port) of a server of the cluster to join")
+	f.StringVar(&cfg.Join.Token, "token", "",
+		"join token; prefer --token-file or CLUSTERD_JOIN_TOKEN, which process lists do not show")
+	f.StringVar(&cfg.Join.TokenFile, "token-file", "", "file with the join token")
+	f.StringVar(&cfg.Name, "name", "", "name of the node (default: the machine's host name)")
+	f.StringVar(&cfg.Address, "address", "",
+		"IPv4 address for connections from other nodes (default: the one used to reach the server)")
+	f.StringVar(&cfg.PublicAddress, "public-address", "",
+		"IPv4 address for servers and nodes that cannot reach --address; a 1:1 NAT may translate it")
+	f.StringToStringVar(&cfg.Join.Labels, "labels", nil, "labels that the node gets when it joins, such as zone=a,disk=ssd")
+	f.StringVar(&cfg.DataDir, "data-dir", defaultDataDir,
+		"directory for data that survives a reboot: identity, images, volumes, checkpoints, logs")
+	f.StringVar(&cfg.RunDir, "run-dir", defaultRunDir,
+		"directory for data until the next reboot: sockets, namespaces, secrets")
+	f.StringVar(&cfg.Cgroup, "cgroup", "", "parent cgroup of all pods (default: /clusterd/<name>)")
+	f.StringVar(&cfg.Shim, "shim", "", "path of the clusterd-shim program (default: in the directory of nodeagent)")
+	f.StringVar(&cfg.ContainerdAddress, "containerd-address", "",
+		"socket of an existing containerd to use; by default, nodeagent runs its own")
+	f.StringVar(&cfg.RegistriesDir, "registries-dir", registry.DefaultDir,
+		"directory with mirrors, certificates and other settings for registries, in the format of containerd's certs.d")
+	f.StringVar(&cfg.AllocatableCPU, "allocatable-cpu", "100%",
+		"CPU that pods may reserve: an amount such as 2 or 500m, or a percentage of the machine such as 33%")
+	f.StringVar(&cfg.AllocatableMemory, "allocatable-memory", "90%",
+		"memory that pods may reserve: an amount such as 2Gi, or a percentage of the machine such as 33%")
+	f.IntVar(&cfg.GossipPort, "gossip-port", defaultGossipPort, "UDP and TCP port for gossip")
+	f.BoolVar(&cfg.LeaveOnExit, "leave", false,
+		"leave the cluster when stopped, so that the node's pods are replaced immediately")
+
+	cfg.Log.Register(f)
+	settings.Attach(cmd, "token")
+}
+
+// completeConfig sets the defaults that depend on the machine, and validates the settings.
+func completeConfig(cfg *node.Config) error {
+	if cfg.Name == "" {
+		host, err := os.Hostname()
+		if err != nil {
+			return fmt.Errorf("--name is required: %w", err)
+		}
+
+		cfg.Name, _, _ = strings.Cut(strings.ToLower(host), ".")
+	}
+
+	if err := api.CheckName(cfg.Name); err != nil {
+		return fmt.Errorf("--name: %w", err)
+	}
+
+	public, _ := netip.ParseAddr(cfg.PublicAddress)
+	isReachable := public.Is4() && public.IsGlobalUnicast()
+
+	if cfg.PublicAddress != "" && !isReachable {
+		return fmt.Errorf("--public-address must be an IPv4 address at which other machines reach this one, got %q",
+			cfg.PublicAddress)
+	}
+
+	cfg.Cgroup = cmp.Or(cfg.Cgroup, "/clusterd/"+cfg.Name)
+
+	exe, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("find the directory of nodeagent: %w", err)
+	}
+
+	cfg.Shim = cmp.Or(cfg.Shim, filepath.Join(filepath.Dir(exe), "clusterd-shim"))
+
+	paths := map[string]*string{"--data-dir": &cfg.DataDir, "--run-dir": &cfg.RunDir, "--shim": &cfg.Shim}
+	for flag, path := range paths {
+		if *path, err = filepath.Abs(*path); err != nil {
+			return fmt.Errorf("%s: %w", flag, err)
+		}
+	}
+
+	if _, err := agent.Machine(cfg.AllocatableCPU, cfg.AllocatableMemory); err != nil {
+		return err
+	}
+
+	return nil
+}
+
+// checkPrograms returns an error if a program that the node needs is missing.
+func checkPrograms(shim string) error {
+	for _, program := range []string{shim, filepath.Join(filepath.Dir(shim), "clusterd-init")} {
+		if _, err := os.Stat(program); err != nil {
+			const advice = "install clusterd-shim and clusterd-init in the directory of nodeagent, or set --shim"
+			return fmt.Errorf("%w: %s", err, advice)
+		}
+	}
+
+	if _, err := exec.LookPath("runc"); err != nil {
+		return fmt.Errorf("%w: install it, for example with apt-get install runc", err)
+	}
+
+	return nil
+}

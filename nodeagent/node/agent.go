@@ -1,0 +1,91 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"errors"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/health"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
+)
+
+// openAgent creates the agent, which runs the pods and reports the node's status.
+func (n *Node) openAgent() error {
+	secretsDir := n.cfg.runPath("secrets")
+	if err := mountMemory(secretsDir); err != nil {
+		return err
+	}
+
+	n.agent = agent.New(agent.Config{
+		Name: n.cfg.Name,
+		Log:  n.log,
+
+		Client:         n.servers.Client,
+		Leader:         n.servers.Leader,
+		TLS:            n.identity.ClientTLS(),
+		Servers:        n.membership.Servers,
+		ServersChanged: n.servers.SetServers,
+		Connected:      n.servers.ResendApplied,
+		Nodes:          n.setNodes,
+
+		Status:        n.status,
+		StatusChanged: n.statusChanged,
+		FillStatus:    n.fillStatus,
+		Keys:          n.servers.KeyIDs,
+		NetworkStatus: n.network.Status,
+		ProbePods:     n.network.Probe,
+		Checks:        n.newChecks(),
+		Metrics:       daemon.MetricsHandler(prometheus.Gatherers{n.metrics, n.edge}),
+		Edge:          n.edge,
+
+		Runtime:  n.runtime,
+		Network:  podNetwork{Network: n.network, firewall: n.firewall, address: n.cfg.Address},
+		Storage:  podStorage{n.storage},
+		Prober:   probe.Dialer{},
+		Lease:    agent.Lease{Path: n.cfg.runPath("lease")},
+		Store:    pod.CheckpointDir(n.cfg.dataPath("pods")),
+		Logs:     n.cfg.dataPath("logs"),
+		Contents: n.cfg.dataPath("contents"),
+		Files: &pod.Files{
+			Dir:    n.cfg.dataPath("files"),
+			Memory: secretsDir,
+			Hosts:  renderHosts,
+			Resolv: renderResolvConf,
+		},
+
+		ImageNotes:  n.cfg.dataPath("images.json"),
+		ImageDisk:   func() (int64, int64, error) { return readDiskUsage(n.cfg.DataDir) },
+		ImageInodes: func() (int64, int64, error) { return readInodeUsage(n.cfg.DataDir) },
+	})
+
+	return nil
+}
+
+func (n *Node) newChecks() []agent.Check {
+	return health.NewChecks(health.Parts{
+		DataDir:        n.cfg.DataDir,
+		Disk:           health.Statfs,
+		Cgroups:        cgroup.Root,
+		ListContainers: n.pingRuntime,
+		VerifyRuntime:  n.runtime.Verify,
+		ServiceRules:   func() error { return errors.Join(n.proxy.Failure(), n.firewall.Failure()) },
+		Tunnels:        n.network.Failure,
+		Lookup:         health.NewLookup(ResolverAddress.String()),
+		ServerTime:     health.NewServerTime(n.servers.Client),
+	})
+}
+
+func (n *Node) runAgent(ctx context.Context) error {
+	if err := n.waitForRuntime(ctx); err != nil {
+		return err
+	}
+
+	return n.agent.Run(ctx)
+}

@@ -1,0 +1,61 @@
+//go:build linux
+
+package node
+
+import (
+	"net/netip"
+	"path/filepath"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
+	containerdd "github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/daemon"
+)
+
+// Config has the settings of a node. The supervisor passes it to the agent's process as JSON.
+type Config struct {
+	Name string `json:"name"`
+	// Address is the IPv4 address for connections from other nodes.
+	Address string `json:"address"`
+	// PublicAddress is the IPv4 address for machines that cannot reach Address. It may be empty.
+	PublicAddress string `json:"public_address,omitempty"`
+	// Gossip is the address (host:port) at which the supervisor gossips.
+	Gossip string `json:"gossip"`
+
+	// DataDir has what survives a reboot.
+	DataDir string `json:"data_dir"`
+	// RunDir has what lasts until the next reboot.
+	RunDir string `json:"run_dir"`
+	// RegistriesDir has the settings for registries. See registry.DefaultDir.
+	RegistriesDir string `json:"registries_dir"`
+
+	// Cgroup is the parent of the cgroups of all pods.
+	Cgroup string `json:"cgroup"`
+	// Shim is the path of the program clusterd-shim.
+	Shim string `json:"shim"`
+	// ContainerdAddress is the socket of an existing containerd. Empty: nodeagent runs its own.
+	ContainerdAddress string `json:"containerd_address,omitempty"`
+
+	// AllocatableCPU is what pods may reserve, such as "2" or "50%".
+	AllocatableCPU string `json:"allocatable_cpu"`
+	// AllocatableMemory is what pods may reserve, such as "4Gi" or "90%".
+	AllocatableMemory string `json:"allocatable_memory"`
+
+	Log daemon.LogConfig `json:"log"`
+}
+
+// ResolverAddress is the address of the DNS resolver for pods.
+var ResolverAddress = netip.AddrPortFrom(network.DefaultGateway, 53)
+
+// ContainerdDirs returns the directories of the containerd that nodeagent runs.
+func (c *Config) ContainerdDirs() containerdd.Config {
+	return containerdd.Config{DataDir: c.dataPath("containerd"), RunDir: c.runPath("containerd")}
+}
+
+// EdgeDirs returns the directories of the edge.
+func (c *Config) EdgeDirs() process.Config {
+	return process.Config{DataDir: c.dataPath("edge"), RunDir: c.runPath("edge")}
+}
+
+func (c *Config) dataPath(name string) string { return filepath.Join(c.DataDir, name) }
+func (c *Config) runPath(name string) string  { return filepath.Join(c.RunDir, name) }

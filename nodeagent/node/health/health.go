@@ -1,0 +1,211 @@
+//go:build linux
+
+// Package health has the checks for problems that keep a machine from starting or serving pods.
+// The message of each problem says how to fix it.
+package health
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+)
+
+// Parts are the parts of a machine that pods depend on.
+type Parts struct {
+	DataDir string
+	// Disk returns the state of the file system of a path. See Statfs.
+	Disk func(path string) (unix.Statfs_t, error)
+	// Cgroups is where the control groups are mounted.
+	Cgroups string
+
+	// ListContainers returns an error if the container runtime does not answer.
+	ListContainers func(ctx context.Context) error
+	// VerifyRuntime returns an error if the agent does not support the container runtime.
+	VerifyRuntime func(ctx context.Context) error
+	// ServiceRules returns why the rules for services or access could not be programmed.
+	ServiceRules func() error
+	// Tunnels returns why the tunnels to other nodes could not be configured.
+	Tunnels func() error
+	// Lookup queries the resolver for pods. See NewLookup.
+	Lookup func(ctx context.Context, name string) error
+	// ServerTime returns the time of a server. See NewServerTime.
+	ServerTime func(ctx context.Context) (time.Time, error)
+}
+
+const (
+	// minFreeBytes and minFreeInodes are what the disk must have free to start a pod and
+	// save its state.
+	minFreeBytes  = 128 << 20
+	minFreeInodes = 1000
+	// maxClockSkew is the accepted difference between the clocks of the node and the
+	// servers. For a machine that is further behind, new certificates and tokens are not
+	// valid yet.
+	maxClockSkew  = 5 * time.Minute
+	clockInterval = 10 * time.Minute
+)
+
+// NewChecks returns the checks of a machine with these parts.
+func NewChecks(p Parts) []agent.Check {
+	return []agent.Check{
+		{Reason: api.RuntimeUnavailable, Run: p.checkRuntime},
+		{Reason: api.RuntimeIncompatible, Run: p.VerifyRuntime},
+		{Reason: api.DiskFull, Run: p.checkSpace},
+		{Reason: api.InodesExhausted, Run: p.checkInodes},
+		{Reason: api.DiskReadOnly, Run: p.checkWritable},
+		{Reason: api.CgroupsMissing, Run: p.checkCgroups},
+		{Reason: api.ServiceRulesFailing, Run: p.checkServiceRules},
+		{Reason: api.TunnelFailing, Run: p.checkTunnels},
+		{Reason: api.DNSUnavailable, Run: p.checkDNS},
+		{Reason: api.ClockSkew, Interval: clockInterval, Run: p.checkClock},
+	}
+}
+
+func (p Parts) checkRuntime(ctx context.Context) error {
+	if err := p.ListContainers(ctx); err != nil {
+		return fmt.Errorf("containerd does not answer (%w): see journalctl -u nodeagent on the node", err)
+	}
+
+	return nil
+}
+
+func (p Parts) checkServiceRules(context.Context) error {
+	if err := p.ServiceRules(); err != nil {
+		return fmt.Errorf("the firewall rules for services or access cannot be programmed (%w), "+
+			"so pods on the node may not start or reach services: "+
+			"check the nf_tables kernel module and nft list ruleset on the node", err)
+	}
+
+	return nil
+}
+
+func (p Parts) checkTunnels(context.Context) error {
+	if err := p.Tunnels(); err != nil {
+		return fmt.Errorf("the network to other nodes cannot be configured (%w): "+
+			"check that no other program uses the port, "+
+			"and that the kernel has the modules vxlan, wireguard and nft_fib_inet", err)
+	}
+
+	return nil
+}
+
+func (p Parts) checkSpace(context.Context) error {
+	st, err := p.Disk(p.DataDir)
+	if free := int64(st.Bavail) * st.Bsize; err == nil && free < minFreeBytes {
+		return fmt.Errorf("the disk of %s has %d MiB free, but pods need %d MiB to start: "+
+			"delete files that do not belong to clusterd, or enlarge the disk", p.DataDir, free>>20, minFreeBytes>>20)
+	}
+
+	return nil
+}
+
+func (p Parts) checkInodes(context.Context) error {
+	st, err := p.Disk(p.DataDir)
+	if err == nil && st.Files > 0 && st.Ffree < minFreeInodes { // file systems without a fixed number report 0
+		return fmt.Errorf("the file system of %s has only %d free inodes (see df -i): delete small files",
+			p.DataDir, st.Ffree)
+	}
+
+	return nil
+}
+
+func (p Parts) checkWritable(context.Context) error {
+	st, err := p.Disk(p.DataDir)
+	switch {
+	case err != nil:
+		return fmt.Errorf("the disk of %s does not work: %w", p.DataDir, err)
+	case st.Flags&unix.ST_RDONLY != 0:
+		return fmt.Errorf("the file system of %s is read-only, probably after a disk error: see dmesg on the node",
+			p.DataDir)
+	}
+
+	return nil
+}
+
+func (p Parts) checkCgroups(context.Context) error {
+	for _, at := range []string{"cgroup.procs", "memory/cgroup.procs"} { // version 2, version 1
+		if _, err := os.Stat(filepath.Join(p.Cgroups, at)); err == nil {
+			return nil
+		}
+	}
+
+	return fmt.Errorf("control groups are not mounted at %s, so no container can start: mount them, or reboot the node",
+		p.Cgroups)
+}
+
+// checkDNS queries the resolver for pods. The answer that the name does not exist shows
+// that it works.
+func (p Parts) checkDNS(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+
+	err := p.Lookup(ctx, "health.cluster.local.")
+	if err == nil {
+		return nil
+	}
+
+	if answer, ok := errors.AsType[*net.DNSError](err); ok && answer.IsNotFound {
+		return nil
+	}
+
+	return fmt.Errorf("the resolver for pods does not answer (%w): "+
+		"check with ss -lnup whether another process uses port 53", err)
+}
+
+func (p Parts) checkClock(ctx context.Context) error {
+	serverTime, err := p.ServerTime(ctx)
+	if err != nil {
+		return nil // an unreachable server does not mean that the clock is wrong
+	}
+
+	if skew := time.Since(serverTime).Round(time.Second); skew.Abs() > maxClockSkew {
+		return fmt.Errorf("the node's clock differs by %s from that of the servers: "+
+			"set up time synchronization, such as systemd-timesyncd", skew)
+	}
+
+	return nil
+}
+
+// Statfs returns the state of the file system of a path.
+func Statfs(path string) (st unix.Statfs_t, err error) {
+	err = unix.Statfs(path, &st)
+	return st, err
+}
+
+// NewLookup returns a function that queries the resolver at an address.
+func NewLookup(address string) func(ctx context.Context, name string) error {
+	r := &net.Resolver{
+		PreferGo: true,
+		Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
+			return (&net.Dialer{}).DialContext(ctx, network, address)
+		},
+	}
+
+	return func(ctx context.Context, name string) error {
+		_, err := r.LookupTXT(ctx, name)
+		return err
+	}
+}
+
+// NewServerTime returns a function that returns the time of a server, in seconds.
+func NewServerTime(c *client.Client) func(ctx context.Context) (time.Time, error) {
+	return func(ctx context.Context) (time.Time, error) {
+		resp, err := c.Do(ctx, client.Request{Method: http.MethodGet, Path: "/healthz"})
+		if err != nil {
+			return time.Time{}, err
+		}
+		defer resp.Body.Close()
+
+		return http.ParseTime(resp.Header.Get("Date"))
+	}
+}

@@ -1,0 +1,109 @@
+//go:build linux
+
+package health
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+)
+
+// Each problem of a machine is found by exactly one check, and the message has a fix.
+func TestNodeChecks(t *testing.T) {
+	broken := errors.New("broken on purpose")
+	disk := func(change func(*unix.Statfs_t)) func(*Parts) {
+		return func(p *Parts) {
+			p.Disk = func(string) (unix.Statfs_t, error) {
+				st := unix.Statfs_t{Bsize: 4096, Blocks: 1 << 20, Bavail: 1 << 19, Files: 1 << 20, Ffree: 1 << 19}
+				change(&st)
+
+				return st, nil
+			}
+		}
+	}
+
+	faults := map[api.Reason]struct {
+		fault func(*Parts)
+		fix   string // part of the message
+	}{
+		api.RuntimeUnavailable: {
+			func(p *Parts) { p.ListContainers = func(context.Context) error { return broken } },
+			"journalctl",
+		},
+		api.RuntimeIncompatible: {
+			func(p *Parts) { p.VerifyRuntime = func(context.Context) error { return broken } },
+			"",
+		},
+		api.DiskFull:            {disk(func(st *unix.Statfs_t) { st.Bavail = 10 }), "delete files"},
+		api.InodesExhausted:     {disk(func(st *unix.Statfs_t) { st.Ffree = 3 }), "df -i"},
+		api.DiskReadOnly:        {disk(func(st *unix.Statfs_t) { st.Flags |= unix.ST_RDONLY }), "dmesg"},
+		api.CgroupsMissing:      {func(p *Parts) { p.Cgroups = t.TempDir() }, "mount"},
+		api.TunnelFailing:       {func(p *Parts) { p.Tunnels = func() error { return broken } }, "vxlan"},
+		api.ServiceRulesFailing: {func(p *Parts) { p.ServiceRules = func() error { return broken } }, "nft"},
+		api.DNSUnavailable:      {func(p *Parts) { p.Lookup = NewLookup(testkit.FreeAddress(t)) }, "port 53"},
+		api.ClockSkew: {func(p *Parts) {
+			p.ServerTime = func(context.Context) (time.Time, error) { return time.Now().Add(-time.Hour), nil }
+		}, "time synchronization"},
+	}
+	for _, check := range NewChecks(healthyParts(t)) {
+		if _, tested := faults[check.Reason]; !tested {
+			t.Errorf("no fault is tested for %s", check.Reason)
+		}
+
+		if err := check.Run(t.Context()); err != nil {
+			t.Errorf("a healthy machine: %s: %v", check.Reason, err)
+		}
+	}
+
+	for reason, f := range faults {
+		t.Run(string(reason), func(t *testing.T) {
+			parts := healthyParts(t)
+			f.fault(&parts)
+
+			for _, check := range NewChecks(parts) {
+				err := check.Run(t.Context())
+				if wantProblem := check.Reason == reason; (err != nil) != wantProblem {
+					t.Errorf("check %s = %v, want a problem: %t", check.Reason, err, wantProblem)
+				}
+
+				if err != nil && !strings.Contains(err.Error(), f.fix) {
+					t.Errorf("message = %q, want %q in it", err, f.fix)
+				}
+			}
+		})
+	}
+}
+
+// healthyParts returns the parts of a machine without problems.
+func healthyParts(t *testing.T) Parts {
+	cgroups := t.TempDir()
+	if err := os.WriteFile(filepath.Join(cgroups, "cgroup.procs"), nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+
+	fine := func(context.Context) error { return nil }
+
+	return Parts{
+		DataDir:        "/var/lib/clusterd/agent",
+		Cgroups:        cgroups,
+		ListContainers: fine,
+		VerifyRuntime:  fine,
+		Disk: func(string) (unix.Statfs_t, error) {
+			return unix.Statfs_t{Bsize: 4096, Blocks: 1 << 20, Bavail: 1 << 19, Files: 1 << 20, Ffree: 1 << 19}, nil
+		},
+		Tunnels:      func() error { return nil },
+		ServiceRules: func() error { return nil },
+		Lookup:       func(context.Context, string) error { return &net.DNSError{IsNotFound: true} },
+		ServerTime:   func(context.Context) (time.Time, error) { return time.Now(), nil },
+	}
+}

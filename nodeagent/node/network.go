@@ -1,0 +1,208 @@
+//go:build linux
+
+package node
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/metrics"
+)
+
+// networkSettings is a state of the cluster's network settings.
+type networkSettings = mirror.Snapshot[*api.Network]
+
+// openNetwork opens the pod network of the node.
+func (n *Node) openNetwork() (err error) {
+	// The supervisor has validated both addresses.
+	address, _ := netip.ParseAddr(n.cfg.Address)
+	publicAddress, _ := netip.ParseAddr(n.cfg.PublicAddress)
+
+	n.network, err = network.Open(network.Config{
+		RunDir:        n.cfg.runPath("network"),
+		DataDir:       n.cfg.dataPath("network"),
+		Node:          n.cfg.Name,
+		Address:       address,
+		PublicAddress: publicAddress,
+		Subnet:        n.membership.Subnet,
+		Pods:          n.membership.Pods,
+		Services:      n.membership.Services,
+		Nodes:         n.nodes.Saved(),
+		Spec:          specOf(n.networks.Saved()),
+		Log:           n.log,
+	})
+	if err != nil {
+		return err
+	}
+
+	n.onClose(func() { n.network.Close() })
+	n.network.OnStatusChange(n.statusChanged.Notify)
+	n.networks.Subscribe(func(settings networkSettings) { n.network.SetSpec(specOf(settings)) })
+	n.status.ProbeAddress = n.network.ProbeAddress().String()
+
+	return nil
+}
+
+// specOf returns the effective settings, or nil if the node has never received them.
+func specOf(settings networkSettings) *api.NetworkSpec {
+	if !settings.IsKnown {
+		return nil
+	}
+
+	return &mirror.NetworkOf(settings).Effective
+}
+
+// openEdge creates the manager of the edge. The edge may use a quarter of the machine's memory.
+func (n *Node) openEdge() error {
+	cfg := n.cfg.EdgeDirs()
+	cfg.Node = n.cfg.Name
+	cfg.Client = n.servers.Client
+	cfg.Command = []string{"nodeagent", "edge"}
+	cfg.LogDir = n.cfg.dataPath("logs")
+	cfg.Log = n.log.Named("edge")
+	cfg.Process = process.Settings{
+		Cgroup: filepath.Join(n.cfg.Cgroup, "edge"),
+		Memory: n.status.Capacity.Memory.Bytes() / 4,
+		Log:    n.cfg.Log,
+	}
+
+	n.edge = process.New(cfg)
+	n.edge.StatusChanged = n.statusChanged.Notify
+	n.routes.Subscribe(n.edge.SetRoutes)
+	n.networks.Subscribe(n.edge.SetNetwork)
+
+	return nil
+}
+
+// openFirewall enforces the saved access rules.
+func (n *Node) openFirewall() (err error) {
+	n.firewall, err = access.Open(access.Config{
+		Node:        n.cfg.Name,
+		Pods:        n.membership.Pods,
+		Subnet:      n.membership.Subnet,
+		Resolver:    ResolverAddress,
+		Path:        n.cfg.dataPath("access.json"),
+		Nodes:       n.nodes.Saved(),
+		Groups:      n.accessGroups.Saved(),
+		IPv6:        mirror.NetworkOf(n.networks.Saved()).Effective.IPv6Prefix(),
+		GateChanged: n.edge.SetAccess,
+		Log:         n.log,
+	})
+	if err != nil {
+		return err
+	}
+
+	n.onClose(func() { n.firewall.Close() })
+	n.accessGroups.Subscribe(n.firewall.SetGroups)
+	n.networks.Subscribe(func(settings networkSettings) {
+		n.firewall.SetIPv6(mirror.NetworkOf(settings).Effective.IPv6Prefix())
+	})
+
+	return nil
+}
+
+// openProxy opens the proxy for services.
+func (n *Node) openProxy() (err error) {
+	n.proxy, err = proxy.Open(proxy.Config{
+		Node:       n.cfg.Name,
+		Pods:       n.membership.Pods,
+		Subnet:     n.membership.Subnet,
+		Services:   n.membership.Services,
+		Applied:    n.edge.HoldBack(n.servers.ReportApplied),
+		Programmed: metrics.RegisterProgrammed(n.metrics),
+		Log:        n.log,
+	})
+	if err != nil {
+		return err
+	}
+
+	n.onClose(func() { n.proxy.Close() })
+	n.networks.Subscribe(func(settings networkSettings) { n.proxy.SetNetwork(mirror.NetworkOf(settings).Effective) })
+
+	return nil
+}
+
+// firstInheritedFile is the descriptor of the first file that a process gets after its standard streams.
+const firstInheritedFile = 3
+
+// openResolver opens the resolver for pods. It uses the sockets of the supervisor, and
+// forwards names outside the cluster to the machine's resolvers.
+func (n *Node) openResolver() error {
+	upstreams, err := dns.Upstreams("/etc/resolv.conf")
+	if err != nil {
+		n.log.Warn("resolvers of the machine not found; pods cannot resolve names outside the cluster", "error", err)
+	}
+
+	upstreams = slices.DeleteFunc(upstreams, func(a netip.AddrPort) bool { return a.Addr() == network.DefaultGateway })
+
+	sockets := dns.Inherited(firstInheritedFile)
+	defer sockets.Close()
+
+	n.resolver, err = dns.Listen(dns.Config{
+		Address:   ResolverAddress,
+		Sockets:   sockets,
+		Upstreams: upstreams,
+		Resolved:  n.firewall.AllowResolved,
+		Log:       n.log,
+	})
+	if err != nil {
+		return err
+	}
+
+	n.networks.Subscribe(func(settings networkSettings) {
+		spec := mirror.NetworkOf(settings).Effective
+		n.resolver.SetDomains(spec.DNS)
+		n.resolver.SetIPv6(spec.IPv6Prefix(), n.membership.Pods)
+	})
+
+	return nil
+}
+
+// openAnnouncer opens the announcer of external addresses. Only then is it known which addresses
+// are the machine's own.
+func (n *Node) openAnnouncer() (err error) {
+	n.announcer, err = announce.Open(announce.Config{
+		Node:       n.cfg.Name,
+		RunDir:     n.cfg.RunDir,
+		ReadHolder: announce.NewHolderReader(n.servers.Client),
+		Log:        n.log,
+	})
+	if err != nil {
+		return err
+	}
+
+	n.onClose(func() { n.announcer.Close() })
+	n.announcer.StatusChanged = n.statusChanged.Notify
+	n.announcer.FillStatus(&n.status)
+
+	addresses, err := net.InterfaceAddrs()
+	if err != nil {
+		return fmt.Errorf("list the addresses of the machine: %w", err)
+	}
+
+	n.status.OtherAddresses = selectOtherAddresses(addresses, n.status)
+	n.networks.Subscribe(func(settings networkSettings) {
+		n.announcer.SetNetwork(mirror.NetworkOf(settings), settings.Revision)
+	})
+
+	return nil
+}
+
+// setNodes passes all nodes of the cluster to the subsystems that need them.
+func (n *Node) setNodes(all []*api.Node) {
+	n.firewall.SetNodes(all)
+	n.network.SetNodes(all)
+	n.edge.SetNodes(all)
+	n.nodes.Save(all)
+}

@@ -1,0 +1,192 @@
+//go:build linux
+
+// Package node puts the subsystems of a node together: runtime, storage, network, proxies,
+// DNS and the agent that runs pods. It has a constructor for each. What a subsystem does is
+// in its own package.
+//
+// Invariants:
+//   - A node opens without a server, from the objects that it has saved.
+//   - A constructor uses only subsystems that were opened before it.
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/metrics"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/shutdown"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
+)
+
+// Node has the subsystems of a node. Use Open.
+type Node struct {
+	cfg Config
+	log hclog.Logger
+
+	membership membership.Membership
+	identity   *pki.Identity
+	servers    *membership.Servers
+
+	// status has the parts of the node's status that are known at the start.
+	status api.NodeStatus
+	// statusChanged is notified by the subsystems that own the other parts.
+	statusChanged wait.Signal
+
+	// These are the saved copies of the cluster's objects.
+	networks     *mirror.Mirror[*api.Network]
+	routes       *mirror.Mirror[*api.Route]
+	accessGroups *mirror.Mirror[*api.AccessGroup]
+	nodes        *mirror.Nodes
+
+	metrics   *prometheus.Registry
+	runtime   *containerd.Runtime
+	network   *network.Network
+	storage   *volume.Store
+	edge      *process.Manager
+	firewall  *access.Firewall
+	proxy     *proxy.Proxy
+	resolver  *dns.Server
+	announcer *announce.Announcer
+	agent     *agent.Agent
+
+	// closers release the subsystems, in the order in which these were opened.
+	closers []func()
+}
+
+// Open opens all subsystems of a node that has joined its cluster. The process must have
+// inherited the sockets of the resolver from the supervisor. Callers must close the node.
+func Open(cfg Config, log hclog.Logger) (*Node, error) {
+	n := &Node{
+		cfg:           cfg,
+		log:           log,
+		statusChanged: wait.NewSignal(),
+		metrics:       daemon.NewMetrics(),
+	}
+
+	for _, subsystem := range []struct {
+		name string
+		open func() error
+	}{
+		{"the connections to the servers", n.openServers},
+		{"the status of the machine", n.openStatus},
+		{"the container runtime", n.openRuntime},
+		{"the saved objects", n.openMirrors},
+		{"the pod network", n.openNetwork},
+		{"the storage", n.openStorage},
+		{"the edge", n.openEdge},
+		{"the firewall", n.openFirewall},
+		{"the service proxy", n.openProxy},
+		{"the DNS resolver", n.openResolver},
+		{"the external addresses", n.openAnnouncer},
+		{"the agent", n.openAgent},
+		{"the metrics", n.openMetrics},
+	} {
+		if err := subsystem.open(); err != nil {
+			n.Close()
+			return nil, fmt.Errorf("open %s: %w", subsystem.name, err)
+		}
+	}
+
+	return n, nil
+}
+
+// Run runs the subsystems until ctx ends or one of them fails. Containers and the edge keep
+// running after that.
+func (n *Node) Run(ctx context.Context) error {
+	services := mirror.NewServices(n.servers.Client, n.cfg.DataDir, n.log, n.proxy, n.announcer, n.resolver, n.edge)
+
+	return daemon.Run(ctx,
+		daemon.WithName("network settings", n.networks),
+		daemon.WithName("network", n.network),
+		daemon.WithName("proxy", n.proxy),
+		daemon.WithName("external addresses", n.announcer),
+		daemon.WithName("access groups", n.accessGroups),
+		daemon.WithName("access", n.firewall),
+		daemon.WithName("resolver", n.resolver),
+		daemon.WithName("services", services),
+		daemon.WithName("routes", n.routes),
+		daemon.WithName("edge", n.edge),
+		daemon.WithName("pods", daemon.Func(n.runAgent)),
+		daemon.WithName("credentials", n.servers),
+		daemon.WithName("shutdown", shutdown.NewResponder(n.cfg.RunDir, n.agent, n.log)),
+		daemon.Func(n.reportMissingAppArmor),
+	)
+}
+
+// Close releases the subsystems, the last one first.
+func (n *Node) Close() {
+	for _, release := range slices.Backward(n.closers) {
+		release()
+	}
+}
+
+func (n *Node) onClose(release func()) { n.closers = append(n.closers, release) }
+
+func (n *Node) openServers() (err error) {
+	n.membership, err = membership.Load(n.cfg.DataDir)
+	if err != nil {
+		return err
+	}
+
+	n.identity, err = pki.LoadIdentity(membership.IdentityDir(n.cfg.DataDir))
+	if err != nil {
+		return err
+	}
+
+	n.servers, err = membership.OpenServers(membership.ServersConfig{
+		DataDir:     n.cfg.DataDir,
+		Membership:  n.membership,
+		Identity:    n.identity,
+		KeysUpdated: n.statusChanged.Notify,
+		Log:         n.log,
+	})
+	if err != nil {
+		return err
+	}
+
+	n.onClose(n.servers.Close)
+
+	return nil
+}
+
+func (n *Node) openMirrors() error {
+	n.networks = mirror.Open(n.servers.Client, api.Networks, n.cfg.DataDir, n.log)
+	n.routes = mirror.Open(n.servers.Client, api.Routes, n.cfg.DataDir, n.log)
+	n.accessGroups = mirror.Open(n.servers.Client, api.AccessGroups, n.cfg.DataDir, n.log)
+
+	n.nodes = mirror.OpenNodes(n.cfg.DataDir, n.log)
+	n.onClose(n.nodes.Close)
+
+	return nil
+}
+
+func (n *Node) openMetrics() error {
+	n.metrics.MustRegister(metrics.Refusals(n.firewall.CountRefused))
+
+	return n.metrics.Register(&metrics.Node{
+		Name:     n.cfg.Name,
+		Capacity: n.status.Capacity,
+		Usage:    n.runtime.Usage,
+		Volumes:  n.storage.Usages,
+		Pods:     n.agent.Pods,
+		Lease:    n.agent.Lease,
+	})
+}

@@ -1,0 +1,86 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
+)
+
+func (n *Node) openRuntime() (err error) {
+	n.runtime, err = containerd.Open(containerd.Config{
+		Address:       cmp.Or(n.cfg.ContainerdAddress, n.cfg.ContainerdDirs().Address()),
+		DataDir:       n.cfg.dataPath("runtime"),
+		RunDir:        n.cfg.runPath("runtime"),
+		Cgroup:        n.cfg.Cgroup,
+		Shim:          n.cfg.Shim,
+		External:      n.cfg.ContainerdAddress != "",
+		RegistriesDir: n.cfg.RegistriesDir,
+		Log:           n.log.Named("runtime"),
+	})
+	if err != nil {
+		return err
+	}
+
+	n.onClose(func() { n.runtime.Close() })
+
+	return nil
+}
+
+// pingRuntime returns an error if the container runtime does not answer.
+func (n *Node) pingRuntime(ctx context.Context) error {
+	_, err := n.runtime.List(ctx)
+	return err
+}
+
+// waitForRuntime waits until the container runtime answers. It starts in parallel with
+// the agent. A node must not register before, because it could not run pods yet.
+func (n *Node) waitForRuntime(ctx context.Context) error {
+	warnAt := time.Now().Add(5 * time.Second)
+
+	for {
+		err := n.pingRuntime(ctx)
+		if err == nil {
+			return nil
+		}
+
+		if time.Now().After(warnAt) {
+			n.log.Warn("container runtime does not answer", "error", err)
+			warnAt = time.Now().Add(time.Minute)
+		}
+
+		if err := wait.Sleep(ctx, 50*time.Millisecond); err != nil {
+			return err
+		}
+	}
+}
+
+// reportMissingAppArmor reports an event about the node if its containers run without an
+// AppArmor profile although the kernel has AppArmor enabled. It retries until a server answers.
+func (n *Node) reportMissingAppArmor(ctx context.Context) error {
+	problem := n.runtime.AppArmorProblem()
+	if problem == nil {
+		return nil
+	}
+
+	event := api.Event{Warning: true, Reason: api.ReasonAppArmorUnavailable, Message: problem.Error()}
+
+	for {
+		attempt, cancel := context.WithTimeout(ctx, requestTimeout)
+		err := n.servers.Client.RecordEvent(attempt, api.Nodes.Ref("", n.cfg.Name), event)
+		cancel()
+
+		if err == nil {
+			return nil
+		}
+
+		if err := wait.Sleep(ctx, 10*time.Second); err != nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,92 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+)
+
+// podNetwork adapts the node's network to the interface of package pod.
+type podNetwork struct {
+	*network.Network
+	firewall *access.Firewall
+	address  string // of the node
+}
+
+func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec) (pod.Sandbox, error) {
+	member := access.Pod{UID: uid, Workload: spec.Workload}
+	if spec.IsRestricted {
+		if err := n.firewall.WaitForRules(ctx, member, spec.HadAddress); err != nil {
+			return pod.Sandbox{}, err
+		}
+	}
+
+	sandbox, err := n.Network.Setup(ctx, uid, network.SandboxSpec{
+		Hostname:    spec.Hostname,
+		HostNetwork: spec.HostNetwork,
+		Sysctls:     spec.Sysctls,
+	})
+	if refused, ok := errors.AsType[*network.SysctlError](err); ok {
+		return pod.Sandbox{}, &runtime.SettingError{
+			Field:   fmt.Sprintf("sysctls[%q]", refused.Name),
+			Message: refused.Reason,
+			Advice:  "change or remove the setting",
+		}
+	}
+
+	if err != nil {
+		return pod.Sandbox{}, err
+	}
+
+	ip := n.address
+	if sandbox.IP.IsValid() {
+		ip = sandbox.IP.String()
+		if err := n.firewall.AddPod(member, sandbox.IP); err != nil {
+			return pod.Sandbox{}, err
+		}
+	}
+
+	return pod.Sandbox{
+		Sandbox: runtime.Sandbox{Net: sandbox.Net, IPC: sandbox.IPC, UTS: sandbox.UTS, Hostname: sandbox.Hostname},
+		IP:      ip,
+		Fresh:   sandbox.Fresh,
+	}, nil
+}
+
+func (n podNetwork) Teardown(ctx context.Context, uid string) error {
+	if err := n.firewall.RemovePod(uid); err != nil {
+		return err
+	}
+
+	return n.Network.Teardown(ctx, uid)
+}
+
+func (n podNetwork) List(context.Context) ([]string, error) {
+	return slices.Collect(maps.Keys(n.Pods())), nil
+}
+
+// renderHosts returns /etc/hosts of a pod.
+func renderHosts(name, ip string) string {
+	a, err := netip.ParseAddr(ip)
+	if err != nil {
+		return "127.0.0.1\tlocalhost\n"
+	}
+
+	return dns.Hosts(name, a)
+}
+
+// renderResolvConf returns /etc/resolv.conf of a pod.
+func renderResolvConf(namespace string) string {
+	return dns.ResolvConf(namespace, network.DefaultGateway)
+}

@@ -1,0 +1,129 @@
+// Package shutdown lets a command ask the agent to stop all pods.
+//
+// Before the machine shuts down, systemd stops nodeagent-pods.service, which runs
+// "nodeagent stop-pods". That command writes a request file into the run directory, and the
+// agent writes its progress into another file there. So an agent that is restarted meanwhile
+// continues. The files are gone after a reboot.
+package shutdown
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
+)
+
+// Interval is how often the agent looks for a request, and writes its progress.
+const Interval = 500 * time.Millisecond
+
+// Progress is the agent's answer to a request to stop all pods.
+type Progress struct {
+	Running    []string `json:"running"`    // pods, as namespace/name
+	Unreported int      `json:"unreported"` // stopped pods whose end the API server has not stored yet
+}
+
+func requestPath(runDir string) string  { return filepath.Join(runDir, "stop-pods") }
+func progressPath(runDir string) string { return filepath.Join(runDir, "stop-pods.json") }
+
+// Request asks the agent with this run directory to stop all pods. It discards the answer to an
+// earlier request.
+func Request(runDir string) error {
+	if err := statefile.Remove(progressPath(runDir)); err != nil {
+		return fmt.Errorf("request to stop all pods: %w", err)
+	}
+
+	if err := os.WriteFile(requestPath(runDir), nil, 0o600); err != nil {
+		return fmt.Errorf("request to stop all pods: %w", err)
+	}
+
+	return nil
+}
+
+// Withdraw removes the request, if there is one. The agent then runs pods again.
+func Withdraw(runDir string) error {
+	if err := statefile.Remove(requestPath(runDir)); err != nil {
+		return fmt.Errorf("withdraw the request to stop all pods: %w", err)
+	}
+
+	return nil
+}
+
+// IsRequested reports whether the agent is asked to stop all pods.
+func IsRequested(runDir string) bool {
+	_, err := os.Stat(requestPath(runDir))
+	return err == nil
+}
+
+// WriteProgress answers a request.
+func WriteProgress(runDir string, progress Progress) error {
+	return statefile.Write(progressPath(runDir), progress)
+}
+
+// ReadProgress returns the agent's last answer and its time. ok is false if there is no valid answer.
+func ReadProgress(runDir string) (progress Progress, at time.Time, ok bool) {
+	info, err := os.Stat(progressPath(runDir))
+	if err != nil {
+		return progress, at, false
+	}
+
+	progress, ok, _ = statefile.Read[Progress](progressPath(runDir)) // the agent replaces a damaged file
+
+	return progress, info.ModTime(), ok
+}
+
+// Agent is what stops the pods.
+type Agent interface {
+	// SetNodeShutdown sets whether all pods must stop.
+	SetNodeShutdown(shutdown bool)
+	// PodsToStop returns the fields of Progress.
+	PodsToStop(ctx context.Context) (running []string, unreported int, err error)
+}
+
+// Responder answers requests in the agent's process.
+type Responder struct {
+	runDir string
+	agent  Agent
+	log    hclog.Logger
+}
+
+// NewResponder returns a Responder. Nothing happens until Run.
+func NewResponder(runDir string, agent Agent, log hclog.Logger) *Responder {
+	return &Responder{runDir: runDir, agent: agent, log: log}
+}
+
+// Run keeps all pods stopped while there is a request, until ctx ends.
+func (r *Responder) Run(ctx context.Context) error {
+	isStopping := false
+
+	for {
+		if isRequested := IsRequested(r.runDir); isRequested != isStopping {
+			isStopping = isRequested
+			r.agent.SetNodeShutdown(isStopping)
+		}
+
+		if isStopping {
+			if err := r.respond(ctx); err != nil {
+				r.log.Debug("progress of stopping pods not written", "error", err)
+			}
+		}
+
+		if wait.Sleep(ctx, Interval) != nil {
+			return nil
+		}
+	}
+}
+
+func (r *Responder) respond(ctx context.Context) error {
+	running, unreported, err := r.agent.PodsToStop(ctx)
+	if err != nil {
+		return err
+	}
+
+	return WriteProgress(r.runDir, Progress{Running: running, Unreported: unreported})
+}

@@ -1,0 +1,75 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
+)
+
+// requestTimeout is how long the node waits for a server that should answer at once.
+const requestTimeout = 5 * time.Second
+
+func (n *Node) openStorage() (err error) {
+	n.storage, err = volume.Open(volume.Config{
+		DataDir: n.cfg.DataDir,
+		RunDir:  n.cfg.runPath("storage"),
+		Lookup:  n.lookupVolume,
+		Log:     n.log,
+	})
+
+	return err
+}
+
+// lookupVolume asks the API server for a volume. After the timeout, a starting pod uses the
+// volumes that are on the node.
+func (n *Node) lookupVolume(ctx context.Context, namespace, name string) (*api.Volume, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	return client.Of(n.servers.Client, api.Volumes).Get(ctx, namespace, name)
+}
+
+// podStorage adapts the node's storage to the interface of package pod.
+type podStorage struct{ *volume.Store }
+
+func (s podStorage) Mount(ctx context.Context, p *api.Pod) (map[string]string, error) {
+	dirs, err := s.Store.Mount(ctx, p)
+	if missing, ok := errors.AsType[*volume.HostPathError](err); ok {
+		return nil, (*runtime.SettingError)(missing)
+	}
+
+	return dirs, err
+}
+
+// readDiskUsage returns the usage of the file system of a directory, in bytes.
+func readDiskUsage(dir string) (used, size int64, err error) {
+	var st unix.Statfs_t
+	if err := unix.Statfs(dir, &st); err != nil {
+		return 0, 0, fmt.Errorf("read the file system of %s: %w", dir, err)
+	}
+
+	size = int64(st.Blocks) * st.Bsize
+
+	return size - int64(st.Bavail)*st.Bsize, size, nil
+}
+
+// readInodeUsage returns the usage of the file system of a directory, in inodes. Both are 0 if their
+// number is not fixed, as with Btrfs.
+func readInodeUsage(dir string) (used, total int64, err error) {
+	var st unix.Statfs_t
+	if err := unix.Statfs(dir, &st); err != nil {
+		return 0, 0, fmt.Errorf("read the file system of %s: %w", dir, err)
+	}
+
+	return int64(st.Files - st.Ffree), int64(st.Files), nil
+}

@@ -1,0 +1,85 @@
+//go:build linux
+
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"strconv"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
+)
+
+func (s *Supervisor) openGossip(ctx context.Context, keys [][]byte) (*gossip.Gossip, error) {
+	bind := s.cfg.Address
+	if s.cfg.PublicAddress != "" {
+		bind = "0.0.0.0" // behind a NAT, packets to the public address arrive at another one
+	}
+
+	return gossip.Open(gossip.Config{
+		Name:      pki.ID{Role: pki.Node, Name: s.cfg.Name}.String(),
+		Bind:      net.JoinHostPort(bind, strconv.Itoa(s.cfg.GossipPort)),
+		Advertise: s.cfg.PublicAddress,
+		Keys:      keys,
+		Seeds:     func() []string { return s.fetchSeeds(ctx) },
+		Log:       s.log,
+	})
+}
+
+// runGossip gossips until ctx ends. Pods do not depend on it, so a failure is only logged.
+func (s *Supervisor) runGossip(ctx context.Context, g *gossip.Gossip) {
+	if err := g.Run(ctx); err != nil && !errors.Is(err, context.Canceled) {
+		s.log.Warn("gossip ended with an error", "error", err)
+	}
+}
+
+// fetchSeeds returns the gossip addresses of the servers, or none if no server answers.
+func (s *Supervisor) fetchSeeds(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+
+	c, _, err := membership.NewClient(s.cfg.DataDir)
+	if err != nil {
+		return nil
+	}
+	defer c.Close()
+
+	return agent.Seeds(ctx, c)
+}
+
+// followGossipKeys updates the gossip keys whenever the agent has written new ones to the
+// membership file, until ctx ends.
+func (s *Supervisor) followGossipKeys(ctx context.Context, g *gossip.Gossip) {
+	var modifiedAt time.Time
+
+	for {
+		info, err := os.Stat(membership.Path(s.cfg.DataDir))
+		if err == nil && !info.ModTime().Equal(modifiedAt) {
+			modifiedAt = info.ModTime()
+
+			if err := s.loadGossipKeys(g); err != nil {
+				s.log.Warn("gossip keys not updated", "error", err)
+			}
+		}
+
+		if wait.Sleep(ctx, time.Second) != nil {
+			return
+		}
+	}
+}
+
+func (s *Supervisor) loadGossipKeys(g *gossip.Gossip) error {
+	member, err := membership.Load(s.cfg.DataDir)
+	if err != nil {
+		return err
+	}
+
+	return g.SetKeys(member.GossipKeys)
+}

@@ -1,0 +1,197 @@
+//go:build linux
+
+// Package supervisor is the process of "nodeagent run". It joins the cluster, takes part in
+// gossip, and keeps two child processes running: containerd, and the agent with the
+// subsystems of package node. It also ends a node: Leave, StopPods and Clean.
+//
+// Invariants:
+//   - A child that exits is restarted. Children die with the supervisor, but
+//     containers and the edge keep running without any of them.
+//   - Only the supervisor gossips, so other nodes can distinguish a crashed agent
+//     from a dead machine.
+//   - The supervisor holds the resolver's sockets, so DNS queries of pods are queued
+//     and not lost while the agent restarts.
+package supervisor
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/process"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/shutdown"
+)
+
+// Config has the settings of a node, and those that only its supervisor needs.
+type Config struct {
+	node.Config
+
+	Join JoinConfig
+	// GossipPort is the UDP and TCP port for gossip.
+	GossipPort int
+	// LeaveOnExit makes the node leave the cluster when the supervisor is stopped.
+	LeaveOnExit bool
+}
+
+// Supervisor runs a node. Use New.
+type Supervisor struct {
+	cfg  Config
+	log  hclog.Logger
+	lock lockFile
+}
+
+// New returns the supervisor of a node. The paths in cfg must be absolute. Without an address,
+// the node uses the one with which it joined.
+func New(cfg Config, log hclog.Logger) *Supervisor {
+	return &Supervisor{cfg: cfg, log: log, lock: lockFileIn(cfg.RunDir)}
+}
+
+// Run joins the cluster, and runs gossip and the child processes until ctx ends.
+func (s *Supervisor) Run(ctx context.Context) error {
+	for _, dir := range []string{s.cfg.DataDir, s.cfg.RunDir} {
+		if err := os.MkdirAll(dir, 0o711); err != nil {
+			return fmt.Errorf("create the directories of the node: %w", err)
+		}
+	}
+
+	lock, err := s.lock.acquire()
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+
+	member, err := s.join(ctx)
+	if err != nil {
+		return err
+	}
+
+	if err := waitForAddress(ctx, s.cfg.Address, time.Second, s.log); err != nil {
+		return err
+	}
+
+	// Only after the join, so that a failed join does not change the machine.
+	if err := s.isolateMounts(); err != nil {
+		return err
+	}
+
+	g, err := s.openGossip(ctx, member.GossipKeys)
+	if err != nil {
+		return fmt.Errorf("start gossip: %w", err)
+	}
+
+	s.cfg.Gossip = g.Addr()
+
+	// The supervisor holds the sockets, so that queries of pods wait while the agent restarts.
+	resolver, err := dns.Bind(node.ResolverAddress)
+	if err != nil {
+		return err
+	}
+	defer resolver.Close()
+
+	children, err := s.newChildren(resolver.Files())
+	if err != nil {
+		return err
+	}
+
+	s.log.Info("node started",
+		"name", s.cfg.Name, "address", s.cfg.Address, "subnet", member.Subnet, "version", daemon.Version())
+
+	return s.runChildren(ctx, g, children)
+}
+
+// isolateMounts hides the mounts of pods from the host mounts of other pods. That is impossible
+// while pods run and another program has changed the propagation of the run directory. The
+// pods matter more then.
+func (s *Supervisor) isolateMounts() error {
+	err := mounts.Isolate(s.cfg.RunDir)
+	if !errors.Is(err, mounts.ErrInUse) {
+		return err
+	}
+
+	s.log.Warn("mounts not isolated, because the run directory is in use; "+
+		"until the next reboot, host mounts show the mounts of other pods", "run_dir", s.cfg.RunDir)
+
+	return nil
+}
+
+// newChildren returns the agent, which inherits the sockets of the resolver, and containerd
+// unless the node uses an existing one.
+func (s *Supervisor) newChildren(resolverSockets []*os.File) ([]daemon.Runner, error) {
+	settings, err := json.Marshal(s.cfg.Config)
+	if err != nil {
+		return nil, fmt.Errorf("encode the settings of the agent: %w", err)
+	}
+
+	children := []daemon.Runner{
+		&child{name: "agent", args: []string{"agent"}, stdin: settings, files: resolverSockets, log: s.log},
+	}
+	if s.cfg.ContainerdAddress != "" {
+		return children, nil
+	}
+
+	args, err := s.cfg.ContainerdDirs().Prepare()
+	if err != nil {
+		return nil, fmt.Errorf("prepare containerd: %w", err)
+	}
+
+	return append(children, &child{name: "containerd", args: args, log: s.log}), nil
+}
+
+// runChildren runs the children, and gossip for as long as they run. Gossip ends last, so
+// that other members do not consider the node dead while its pods are running.
+func (s *Supervisor) runChildren(ctx context.Context, g *gossip.Gossip, children []daemon.Runner) error {
+	var background sync.WaitGroup
+	defer background.Wait()
+
+	gossipCtx, stopGossip := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopGossip()
+
+	background.Go(func() { s.runGossip(gossipCtx, g) })
+	background.Go(func() { s.followGossipKeys(gossipCtx, g) })
+
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+
+	leave := make(chan os.Signal, 1)
+	signal.Notify(leave, leaveSignal)
+	defer signal.Stop(leave)
+
+	background.Go(func() {
+		select {
+		case <-leave:
+			stop(errLeave)
+		case <-gossipCtx.Done():
+		}
+	})
+
+	err := daemon.Run(ctx, children...)
+
+	mustLeave := errors.Is(err, errLeave)
+	if mustLeave {
+		err = nil
+	}
+
+	if mustLeave || s.cfg.LeaveOnExit {
+		s.leave(gossipCtx, g)
+	}
+
+	// At shutdown, systemd would signal the edge only after the network is gone. Its clients would
+	// hang, and it would wait for them.
+	if shutdown.IsRequested(s.cfg.RunDir) {
+		process.Stop(s.cfg.EdgeDirs())
+	}
+
+	return err
+}
