@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
@@ -32,6 +34,8 @@ type node struct {
 
 // start runs a pod whose image has the given script.
 func start(t *testing.T, script ...string) *node {
+	t.Parallel()
+
 	ctx, cancel := context.WithCancel(t.Context())
 
 	srv, err := apiserver.Open(ctx, apiserver.Config{})
@@ -44,16 +48,14 @@ func start(t *testing.T, script ...string) *node {
 	c := client.InProcess(srv.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"}))
 	n := &node{T: t, rt: fake.New(), client: c}
 	n.rt.AddImage("script:1", fake.Image{Script: script})
+
 	nodes := client.Of(c, api.Nodes)
-	must(nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: "w1"}}))
-	must(nodes.PutPart(
-		ctx,
-		&api.Node{
-			Meta:   api.Meta{Name: "w1"},
-			Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictReady}},
-		},
-		"health",
-	))
+	w1 := must(nodes.Create(ctx, &api.Node{Meta: api.Meta{Name: "w1"}}))
+	must(nodes.PutPart(ctx, &api.Node{
+		Meta:   api.Meta{Name: w1.Meta.Name},
+		Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictReady}},
+	}, "health"))
+
 	a := hollow.New(hollow.Config{Name: "w1", Client: c, Runtime: n.rt, Logs: t.TempDir()}).Agent()
 	go func() { ended <- a.Run(ctx) }()
 	web := httptest.NewServer(a.Handler())
@@ -99,7 +101,7 @@ func must[T any](v T, err error) T {
 // await waits until an object of a kind fulfils a condition.
 func await[O api.Any](t *testing.T, c *client.Client, k *api.Kind[O], ok func(O) bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 
 	for ev, err := range client.Of(c, k).Watch(ctx, "", nil, 0) {
@@ -111,6 +113,8 @@ func await[O api.Any](t *testing.T, c *client.Client, k *api.Kind[O], ok func(O)
 			return
 		}
 	}
+
+	t.Fatalf("no object of kind %s fulfils the condition", k.Name)
 }
 
 func (n *node) awaitPod(ok func(api.PodStatus) bool) {
@@ -135,6 +139,10 @@ func (n *node) get(path string) (string, int) {
 func TestLogs(t *testing.T) {
 	n := start(t, "print=one", "warn=two", "print=three", "forever")
 	n.awaitPod(ready)
+	testkit.Eventually(t, "the container has printed all lines", func() bool {
+		log, _ := n.get("/logs")
+		return strings.Contains(log, "three")
+	})
 
 	for path, want := range map[string]string{
 		"/logs":                   "one\ntwo\nthree\n",
@@ -145,13 +153,13 @@ func TestLogs(t *testing.T) {
 		"/logs?since=" + stamp(1): "",
 	} {
 		if got, code := n.get(path); code != 200 || got != want {
-			t.Errorf("%s: %d %q", path, code, got)
+			t.Errorf("%s = %d %q, want 200 %q", path, code, got, want)
 		}
 	}
 
 	got, _ := n.get("/logs?timestamps=true&tail=1")
 	if !strings.HasSuffix(got, " three\n") || !strings.HasPrefix(got, "20") {
-		t.Errorf("with timestamps: %q", got)
+		t.Errorf("with timestamps: %q, want a time and three", got)
 	}
 
 	for path, want := range map[string]string{
@@ -164,7 +172,7 @@ func TestLogs(t *testing.T) {
 		"/logs?previous=true":                            "no previous run",
 	} {
 		if got, code := n.get(path); code < 400 || !strings.Contains(got, want) {
-			t.Errorf("%s: %d %s", path, code, got)
+			t.Errorf("%s = %d %s, want an error with %q", path, code, got, want)
 		}
 	}
 }
@@ -218,8 +226,8 @@ func TestLogsFollowRestarts(t *testing.T) {
 		err := json.NewDecoder(resp.Body).Decode(&logs)
 		resp.Body.Close()
 
-		if err != nil || len(logs.Items) != want ||
-			want > 0 && (logs.Items[0].Pod != "web-1" || !logs.Items[0].CreatedAt.Equal(n.pod.Meta.CreatedAt)) {
+		isOther := func(l api.PodLog) bool { return l.Pod != "web-1" || !l.CreatedAt.Equal(n.pod.Meta.CreatedAt) }
+		if err != nil || len(logs.Items) != want || slices.ContainsFunc(logs.Items, isOther) {
 			t.Errorf("the list of logs for %q is %+v (%v), want %d", query, logs, err, want)
 		}
 	}
@@ -243,7 +251,7 @@ func TestLogsOfInit(t *testing.T) {
 	await(t, n.client, api.Pods, func(p *api.Pod) bool { return p.Meta.Name == "web-2" && p.Status.Ready })
 
 	if got, code := n.get("/logs?container=migrate&follow=true"); code != 200 || got != "migrated\n" {
-		t.Errorf("%d %q", code, got)
+		t.Errorf("log = %d %q, want 200 and migrated", code, got)
 	}
 }
 
@@ -351,15 +359,15 @@ func TestImagesLoadedByHand(t *testing.T) {
 		{Bind: &api.Binding{Namespace: "default", Pod: "web-2", UID: uid, Node: "w1"}},
 	}))
 	n.awaitPod(func(st api.PodStatus) bool { return st.Reason == "image_unavailable" })
-	req := must(
-		http.NewRequest(http.MethodPut, "http://"+n.addr+"/v1/images", strings.NewReader("missing:1 listen;forever")),
-	)
+
+	archive := strings.NewReader("missing:1 listen;forever")
+	req := must(http.NewRequest(http.MethodPut, "http://"+n.addr+"/v1/images", archive))
 	resp := must(http.DefaultClient.Do(req))
 	body := string(must(io.ReadAll(resp.Body)))
 	resp.Body.Close()
 
 	if resp.StatusCode != 200 || !strings.Contains(body, `"reference":"docker.io/library/missing:1"`) {
-		t.Fatalf("%d %s", resp.StatusCode, body)
+		t.Fatalf("loading = %d %s, want 200 and the image", resp.StatusCode, body)
 	}
 
 	await(t, n.client, api.Pods, func(p *api.Pod) bool { return p.Meta.Name == "web-2" && p.Status.Ready })
@@ -368,6 +376,6 @@ func TestImagesLoadedByHand(t *testing.T) {
 
 	if body := string(must(io.ReadAll(resp.Body))); !strings.Contains(body, "missing:1") ||
 		!strings.Contains(body, "script:1") {
-		t.Errorf("images are %s", body)
+		t.Errorf("images = %s, want missing:1 and script:1", body)
 	}
 }

@@ -41,7 +41,7 @@ func TestChecks(t *testing.T) {
 			synctest.Wait()
 
 			if got := c.problems(); len(got) != problems || changes.Load() != writes {
-				t.Errorf("%s: problems %v after %d changes", when, got, changes.Load())
+				t.Errorf("%s: problems %v after %d changes, want %d after %d", when, got, changes.Load(), problems, writes)
 			}
 		}
 		expect("it starts with a problem", 0, 1, 1)
@@ -78,7 +78,7 @@ func TestCheckThatNeverEnds(t *testing.T) {
 		time.Sleep(time.Hour)
 
 		if got := c.problems(); len(got) != 1 || runs.Load() != 1 {
-			t.Errorf("problems %v after %d runs", got, runs.Load())
+			t.Errorf("problems %v after %d runs, want one of each", got, runs.Load())
 		}
 
 		close(disk)

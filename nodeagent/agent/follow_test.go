@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"io"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -31,9 +31,9 @@ func TestDeletedNodeLogsError(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var out bytes.Buffer
 				tries := 0
-				retryUntilDone(t.Context(), hclog.New(
-					&hclog.LoggerOptions{Output: &out, Level: hclog.Info},
-				), "follow pods", func(context.Context) error {
+				log := hclog.New(&hclog.LoggerOptions{Output: &out, Level: hclog.Info})
+
+				retryUntilDone(t.Context(), log, "follow pods", func(context.Context) error {
 					tries++
 					if tries < 5 {
 						return test.err
@@ -43,7 +43,9 @@ func TestDeletedNodeLogsError(t *testing.T) {
 				})
 
 				got := strings.Count(out.String(), "[ERROR]")
-				if got != test.errors || got > 0 && !strings.Contains(out.String(), test.err.Error()) {
+				lacksCause := got > 0 && !strings.Contains(out.String(), test.err.Error())
+
+				if got != test.errors || lacksCause {
 					t.Errorf("%d errors, want %d:\n%s", got, test.errors, out.String())
 				}
 			})
@@ -61,13 +63,13 @@ func TestBrokenWatchMissesNothing(t *testing.T) {
 		server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			switch q := r.URL.Query(); {
 			case q.Get("watch") == "":
-				io.WriteString(w, `{"items":[],"revision":4}`)
+				fmt.Fprint(w, `{"items":[],"revision":4}`)
 			case watches == 0:
 				watches++
-				io.WriteString(w, first)
+				fmt.Fprint(w, first)
 			default:
 				if q.Get("from") == "4" {
-					io.WriteString(w, first+second)
+					fmt.Fprint(w, first+second)
 				}
 
 				http.NewResponseController(w).Flush()
@@ -77,11 +79,13 @@ func TestBrokenWatchMissesNothing(t *testing.T) {
 		seen := map[string]bool{}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		follow(ctx, client.InProcess(server), api.Pods, nil, hclog.NewNullLogger(), func([]*api.Pod) {}, func(ev api.WatchEvent[*api.Pod]) {
+
+		record := func(ev api.WatchEvent[*api.Pod]) {
 			if ev.Type == api.EventPut {
 				seen[ev.Object.Meta.Name] = true
 			}
-		})
+		}
+		follow(ctx, client.InProcess(server), api.Pods, nil, hclog.NewNullLogger(), func([]*api.Pod) {}, record)
 
 		if len(seen) != 2 {
 			t.Errorf("saw %v of pods a and b", seen)

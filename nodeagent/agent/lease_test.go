@@ -39,30 +39,33 @@ func TestLeaseIsKeptWhileNeeded(t *testing.T) {
 			return term, left, n
 		}
 		if term, left, n := pass(time.Hour); term != 0 || left != 0 || n != 0 {
-			t.Errorf("no pod needs it: %d requests, %s left in term %d", n, left, term)
+			t.Errorf("no pod needs it: %d requests, %s left in term %d, want none", n, left, term)
 		}
 
 		k.Need(true)
 
 		first, left, n := pass(0)
 		if first == 0 || left != length || n != 1 || woken.Load() == 0 {
-			t.Errorf("first pod: %d requests, %s left in term %d, pods woken %d times", n, left, first, woken.Load())
+			t.Errorf("first pod: %d requests, %s left in term %d, pods woken %d times, want one request and a full lease",
+				n, left, first, woken.Load())
 		}
 
 		if term, left, n := pass(time.Minute); term != first || left < length*4/5-time.Second || n != 15 {
-			t.Errorf("within a minute: %d requests, %s left in term %d after %d", n, left, term, first)
+			t.Errorf("within a minute: %d requests, %s left in term %d after %d, want 15 in the same term",
+				n, left, term, first)
 		}
 
 		k.Need(false)
 
 		if _, left, n := pass(time.Minute); left != 0 || n > 1 {
-			t.Errorf("no longer needed: %d requests, %s left", n, left)
+			t.Errorf("no longer needed: %d requests, %s left, want at most one, and no lease", n, left)
 		}
 
 		k.Need(true)
 
 		if term, left, n := pass(0); term == first || left != length || n != 1 {
-			t.Errorf("after a gap: %d requests, %s left in term %d after %d", n, left, term, first)
+			t.Errorf("after a gap: %d requests, %s left in term %d after %d, want one in a new term",
+				n, left, term, first)
 		}
 	})
 }

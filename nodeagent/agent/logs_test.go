@@ -46,7 +46,7 @@ func TestFollowFlushesOnlyBeforeWaiting(t *testing.T) {
 	}
 
 	if got := c.Body.String(); got != text || c.flushes > 3 {
-		t.Errorf("sent %d bytes of %d, with %d flushes", len(got), len(text), c.flushes)
+		t.Errorf("sent %d bytes of %d, with %d flushes, want all with at most 3", len(got), len(text), c.flushes)
 	}
 }
 

@@ -23,7 +23,7 @@ func TestParseShare(t *testing.T) {
 	} {
 		_, err := parseShare("--allocatable-cpu", text, 4000, api.ParseCPU)
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("error for %s = %v, want %q in it", text, err, want)
 		}
 	}
 }
@@ -36,6 +36,6 @@ func TestMachine(t *testing.T) {
 
 	if st.Capacity.CPU.Milli() != 2*st.Allocatable.CPU.Milli() ||
 		st.Allocatable.Memory.Bytes() >= st.Capacity.Memory.Bytes() || st.BootID == "" || st.OS == "" {
-		t.Errorf("machine is %+v", st)
+		t.Errorf("machine is %+v, want half of the CPU allocatable, less memory, a boot ID and an OS", st)
 	}
 }

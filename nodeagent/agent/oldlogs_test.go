@@ -17,8 +17,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 )
 
-// TestCleanLogs checks that logs of pods that have left the node are removed after the retention, and the oldest ones when
-// they use too much of the disk.
+// TestCleanLogs checks that logs of pods that have left the node are removed after the retention,
+// and the oldest ones when they use too much of the disk.
 func TestCleanLogs(t *testing.T) {
 	now := time.Now()
 	for name, test := range map[string]struct {
@@ -87,7 +87,8 @@ func TestCleanLogs(t *testing.T) {
 	}
 }
 
-// TestLongLogList checks that the list of logs stays below the size that the API server accepts, and has the newest ones.
+// TestLongLogList checks that the list of logs stays below the size that the API server accepts,
+// and has the newest ones.
 func TestLongLogList(t *testing.T) {
 	a := &Agent{cfg: Config{Logs: t.TempDir()}}
 	for i := range maxListedLogs + 2 {
@@ -103,11 +104,12 @@ func TestLongLogList(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if err := os.Mkdir(filepath.Join(a.cfg.Logs, uid), 0o755); err != nil {
+		dir := pod.LogDir(a.cfg.Logs, api.Pods.Ref("default", strings.Repeat("x", 63)), uid)
+		if err := os.Mkdir(dir, 0o755); err != nil {
 			t.Fatal(err)
 		}
 
-		if err := os.WriteFile(filepath.Join(a.cfg.Logs, uid, "pod.json"), owner, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, "pod.json"), owner, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -124,6 +126,7 @@ func TestLongLogList(t *testing.T) {
 	}
 
 	if len(logs.Items) != maxListedLogs || logs.Items[0].UID != strconv.Itoa(maxListedLogs+1) || size > 4<<20 {
-		t.Errorf("%d logs with %d bytes, the first is %+v", len(logs.Items), size, logs.Items[0])
+		t.Errorf("%d logs with %d bytes, the first is %+v, want the newest ones in at most 4 MiB",
+			len(logs.Items), size, logs.Items[0])
 	}
 }

@@ -37,7 +37,7 @@ func TestChoosePeers(t *testing.T) {
 	for _, n := range all {
 		peers := choosePeers(n.Meta.Name, all)
 		if _, self := peers[n.Meta.Name]; self || len(peers) != maxPeers {
-			t.Errorf("%s probes %v", n.Meta.Name, peers)
+			t.Errorf("%s probes %v, want maxPeers others", n.Meta.Name, peers)
 		}
 
 		for name := range peers {
@@ -47,12 +47,14 @@ func TestChoosePeers(t *testing.T) {
 
 	for _, n := range all {
 		if by[n.Meta.Name] != maxPeers {
-			t.Errorf("%s is probed by %d", n.Meta.Name, by[n.Meta.Name])
+			t.Errorf("%s is probed by %d, want maxPeers", n.Meta.Name, by[n.Meta.Name])
 		}
 	}
 
 	few := all[:5]
-	few[1].Status.Health.Verdict, few[2].Status.ProbeAddress = api.VerdictDead, ""
+	few[1].Status.Health.Verdict = api.VerdictDead
+	few[2].Status.ProbeAddress = ""
+
 	if peers := choosePeers("w0", few); len(peers) != 2 {
 		t.Errorf("w0 probes %v, want w3 and w4", peers)
 	}

@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"io"
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -41,7 +41,7 @@ func TestForwardGet(t *testing.T) {
 			pod := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if test.raw == "" {
 					w.WriteHeader(test.code)
-					io.WriteString(w, r.Method+" "+r.RequestURI+" "+r.Header.Get("Accept"))
+					fmt.Fprint(w, r.Method+" "+r.RequestURI+" "+r.Header.Get("Accept"))
 
 					return
 				}
@@ -52,7 +52,7 @@ func TestForwardGet(t *testing.T) {
 					return
 				}
 				defer conn.Close()
-				io.WriteString(conn, test.raw)
+				fmt.Fprint(conn, test.raw)
 			}))
 			defer pod.Close()
 			address := pod.Listener.Addr().String()

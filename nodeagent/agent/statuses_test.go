@@ -79,23 +79,23 @@ func TestStatusesGoTogether(t *testing.T) {
 			return revisions, refused
 		}
 		if revisions, _ := put("a", "b", "c", "d"); revisions["a"] != 8 || revisions["b"] != 7 || revisions["d"] != 7 {
-			t.Errorf("stored at %v", revisions)
+			t.Errorf("stored at %v, want a at 8, and the others at 7", revisions)
 		}
 
 		if got := strings.Join(asked, ", "); got != "namespaces/default/pods/a/status, batch of 3" {
-			t.Errorf("asked: %s", got)
+			t.Errorf("asked: %s, want one write and one batch", got)
 		}
 
 		asked = nil
 		open = make(chan struct{})
 
 		if revisions, refused := put("e", "f", "ended"); !refused["ended"] || refused["f"] || revisions["f"] != 8 {
-			t.Errorf("stored at %v, refused %v", revisions, refused)
+			t.Errorf("stored at %v, refused %v, want only ended refused", revisions, refused)
 		}
 
 		got := strings.Join(asked, ", ")
 		if got != "namespaces/default/pods/e/status, batch of 2, namespaces/default/pods/f/status, namespaces/default/pods/ended/status" {
-			t.Errorf("asked: %s", got)
+			t.Errorf("asked: %s, want the batch repeated as single writes", got)
 		}
 
 		end()

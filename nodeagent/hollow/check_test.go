@@ -9,8 +9,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// asks gives the main container a health check.
-func asks(h api.Health) func(*api.PodSpec) {
+// withHealth gives the main container a health check.
+func withHealth(h api.Health) func(*api.PodSpec) {
 	three := 3
 	for _, c := range []*api.Check{h.Start, h.Ready, h.Live} {
 		if c != nil {
@@ -27,11 +27,11 @@ func asks(h api.Health) func(*api.PodSpec) {
 
 func TestExecCheck(t *testing.T) {
 	run(t, func(c *cluster) {
-		c.create("web-1", asks(api.Health{Exec: []string{"true"}}))
+		c.create("web-1", withHealth(api.Health{Exec: []string{"true"}}))
 		c.after(15 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want ready", st)
 		}
 
 		c.rt.SetCommands(c.mainID("web-1"), 2)
@@ -39,13 +39,13 @@ func TestExecCheck(t *testing.T) {
 
 		st := c.get("web-1").Status
 		if st.Ready || st.Message != "main fails its health check: true: exited with code 2" || st.Restarts() != 0 {
-			t.Errorf("after three failures: %+v", st)
+			t.Errorf("after three failures: %+v, want not ready, without a restart", st)
 		}
 
 		c.after(15 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 1 {
-			t.Errorf("after nine: %+v", st)
+			t.Errorf("after nine: %+v, want ready after one restart", st)
 		}
 
 		got := c.events("web-1")
@@ -58,8 +58,14 @@ func TestExecCheck(t *testing.T) {
 // Without any settings, a program may need minutes until it answers.
 func TestSlowStart(t *testing.T) {
 	run(t, func(c *cluster) {
-		c.create("jvm", func(s *api.PodSpec) { healthy(s); s.Image = "never-ready" })
-		c.create("db", func(s *api.PodSpec) { asks(api.Health{Exec: []string{"true"}})(s); s.Image = "commands-1" })
+		c.create("jvm", func(s *api.PodSpec) {
+			healthy(s)
+			s.Image = "never-ready"
+		})
+		c.create("db", func(s *api.PodSpec) {
+			withHealth(api.Health{Exec: []string{"true"}})(s)
+			s.Image = "commands-1"
+		})
 		c.after(45 * time.Second)
 		c.rt.SetListening(c.mainID("jvm"), true)
 		c.after(3 * time.Minute)
@@ -78,7 +84,7 @@ func TestSlowStart(t *testing.T) {
 // nothing about the container.
 func TestExecCheckThatHangs(t *testing.T) {
 	run(t, func(c *cluster) {
-		c.create("web-1", asks(api.Health{
+		c.create("web-1", withHealth(api.Health{
 			Ready: &api.Check{Exec: []string{"sleep", "5"}},
 			Live:  &api.Check{Exec: []string{"true"}},
 		}))
@@ -87,7 +93,7 @@ func TestExecCheckThatHangs(t *testing.T) {
 		st := c.get("web-1").Status
 		if st.Ready || st.Message != "main fails its ready check: sleep 5: did not end within 1s" ||
 			st.Restarts() != 0 {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want a timeout of the ready check, and no restart", st)
 		}
 
 		c.rt.Break(fmt.Errorf("containerd is away"))
@@ -96,15 +102,15 @@ func TestExecCheckThatHangs(t *testing.T) {
 		c.after(10 * time.Second)
 
 		if st := c.get("web-1").Status; st.Restarts() != 0 {
-			t.Errorf("after the runtime was away: %+v", st)
+			t.Errorf("after the runtime was away: %+v, want no restart", st)
 		}
 	})
 }
 
 // Ready checks only affect readiness, live checks only restarts.
-func TestReadyAndLiveAreApart(t *testing.T) {
+func TestReadyAndLiveAreIndependent(t *testing.T) {
 	run(t, func(c *cluster) {
-		c.create("web-1", asks(api.Health{Ready: &api.Check{HTTP: "/ready"}, Live: &api.Check{Exec: []string{"true"}}}))
+		c.create("web-1", withHealth(api.Health{Ready: &api.Check{HTTP: "/ready"}, Live: &api.Check{Exec: []string{"true"}}}))
 		c.after(15 * time.Second)
 		c.rt.SetListening(c.mainID("web-1"), false)
 		c.after(time.Minute)
@@ -112,7 +118,7 @@ func TestReadyAndLiveAreApart(t *testing.T) {
 		st := c.get("web-1").Status
 		if st.Ready || st.Restarts() != 0 ||
 			!strings.HasPrefix(st.Message, "main fails its ready check: GET http://10.244.0.1:80/ready") {
-			t.Errorf("not ready: %+v", st)
+			t.Errorf("not ready: %+v, want a failing ready check, and no restart", st)
 		}
 
 		c.rt.SetListening(c.mainID("web-1"), true)
@@ -121,13 +127,13 @@ func TestReadyAndLiveAreApart(t *testing.T) {
 		c.after(3 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 0 {
-			t.Errorf("failing to live, at first: %+v", st)
+			t.Errorf("failing to live, at first: %+v, want ready without a restart", st)
 		}
 
 		c.after(4 * time.Second)
 
 		if st := c.get("web-1").Status; st.Restarts() != 1 {
-			t.Errorf("failing to live: %+v", st)
+			t.Errorf("failing to live: %+v, want one restart", st)
 		}
 
 		if got := c.events("web-1"); !strings.Contains(got, "3 live checks failed in a row: true: exited with code 1") {
@@ -140,22 +146,25 @@ func TestStartCheck(t *testing.T) {
 	run(t, func(c *cluster) {
 		ten := 10
 		start := func(s *api.PodSpec) {
-			asks(api.Health{HTTP: "/", Start: &api.Check{Exec: []string{"true"}, Threshold: &ten}})(s)
+			withHealth(api.Health{HTTP: "/", Start: &api.Check{Exec: []string{"true"}, Threshold: &ten}})(s)
 		}
 		// It listens, and is not asked whether it does before it has started.
-		c.create("web-1", func(s *api.PodSpec) { start(s); s.Image = "commands-1" })
+		c.create("web-1", func(s *api.PodSpec) {
+			start(s)
+			s.Image = "commands-1"
+		})
 		c.after(12 * time.Second)
 
 		st := c.get("web-1").Status
 		if st.Ready || st.Restarts() != 0 || st.Message != "main fails its start check: true: exited with code 1" {
-			t.Errorf("before it has started: %+v", st)
+			t.Errorf("before it has started: %+v, want a failing start check, and no restart", st)
 		}
 
 		c.rt.SetCommands(c.mainID("web-1"), 0)
 		c.after(3 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 0 {
-			t.Errorf("once it has: %+v", st)
+			t.Errorf("once it has: %+v, want ready without a restart", st)
 		}
 
 		// … and is not asked again.
@@ -163,36 +172,38 @@ func TestStartCheck(t *testing.T) {
 		c.after(time.Minute)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 0 {
-			t.Errorf("later: %+v", st)
+			t.Errorf("later: %+v, want ready without a restart", st)
 		}
 
-		// Its last failure in a row restarts, and three of those are certain.
-		c.create("web-2", func(s *api.PodSpec) { start(s); s.Image = "commands-1" })
+		// Its last failure in a row restarts, and three restarts become the cause.
+		c.create("web-2", func(s *api.PodSpec) {
+			start(s)
+			s.Image = "commands-1"
+		})
 		c.after(17 * time.Second)
 
 		if st := c.get("web-2").Status; st.Restarts() != 0 {
-			t.Errorf("it had not its time: %+v", st)
+			t.Errorf("within its start period: %+v, want no restart", st)
 		}
 
 		c.after(time.Minute)
 
+		const want = "10 start checks failed in a row: true: exited with code 1, 3 times in a row; " +
+			"if it needs more time to start, increase health.start.threshold"
+
 		f := c.get("web-2").Status.Fatal
-		if f == nil || f.Reason != "unhealthy" ||
-			!strings.Contains(
-				f.Message,
-				"10 start checks failed in a row: true: exited with code 1, 3 times in a row; if it needs more time to start, increase health.start.threshold",
-			) {
-			t.Errorf("fatal is %+v", f)
+		if f == nil || f.Reason != api.ReasonUnhealthy || !strings.Contains(f.Message, want) {
+			t.Errorf("fatal is %+v, want unhealthy, with advice", f)
 		}
 	})
 }
 
 // A restart of the agent neither changes readiness nor resets the failure count of a
 // container.
-func TestAgentRestartsAndChecksGoOn(t *testing.T) {
+func TestAgentRestartsAndChecksContinue(t *testing.T) {
 	run(t, func(c *cluster) {
 		five := 5
-		c.create("web-1", asks(api.Health{
+		c.create("web-1", withHealth(api.Health{
 			Start: &api.Check{Exec: []string{"true"}},
 			Ready: &api.Check{HTTP: "/"},
 			Live:  &api.Check{Exec: []string{"true"}, Threshold: &five},
@@ -216,7 +227,7 @@ func TestAgentRestartsAndChecksGoOn(t *testing.T) {
 
 		st := c.get("web-1").Status
 		if st.Restarts() != 1 {
-			t.Errorf("restarts of the agent have reset its count: %+v", st)
+			t.Errorf("restarts of the agent have reset its count: %+v, want one restart", st)
 		}
 
 		c.stop()
@@ -228,7 +239,7 @@ func TestAgentRestartsAndChecksGoOn(t *testing.T) {
 		}
 
 		if st := c.get("web-2").Status; !st.Ready || st.Restarts() != 0 {
-			t.Errorf("its neighbour: %+v", st)
+			t.Errorf("its neighbour: %+v, want ready without a restart", st)
 		}
 	})
 }

@@ -35,7 +35,7 @@ func TestSecretReachesItsPod(t *testing.T) {
 
 		fatal := c.get("web-1").Status.Fatal
 		if fatal == nil || fatal.Reason != "crash_loop" {
-			t.Fatalf("three exits make no cause: %+v", c.get("web-1").Status)
+			t.Fatalf("three exits make no cause: %+v, want crash_loop", c.get("web-1").Status)
 		}
 
 		log := strings.Join(fatal.Log, "\n")
@@ -56,7 +56,7 @@ func TestSecretReachesItsPod(t *testing.T) {
 		c.after(5 * time.Second)
 		c.cut.Store(true)
 		c.stop()
-		c.rt.Crash(c.mainID("web-2"), 1) // while nobody looks
+		c.rt.Crash(c.mainID("web-2"), 1) // while the agent is down
 		c.start()
 		c.after(15 * time.Second)
 
@@ -67,7 +67,7 @@ func TestSecretReachesItsPod(t *testing.T) {
 }
 
 // A missing key is a permanent error, because versions never change.
-func TestKeyThatIsNotThere(t *testing.T) {
+func TestMissingKey(t *testing.T) {
 	run(t, func(c *cluster) {
 		secret := must(client.Of(c.client, api.Secrets).Create(c.Context(), &api.Secret{
 			Meta: api.Meta{Namespace: "default", Name: "db"},
@@ -81,7 +81,7 @@ func TestKeyThatIsNotThere(t *testing.T) {
 
 		f := c.get("web-1").Status.Fatal
 		if f == nil || f.Reason != "cannot_start" || !strings.Contains(f.Message, "secret db has no key user") {
-			t.Errorf("a key that is not there: %+v", c.get("web-1").Status)
+			t.Errorf("a key that is not there: %+v, want cannot_start with the key", c.get("web-1").Status)
 		}
 	})
 }
@@ -106,11 +106,11 @@ func TestBinaryDataInVariable(t *testing.T) {
 		f := c.get("web-1").Status.Fatal
 		if f == nil || f.Reason != "cannot_start" ||
 			!strings.Contains(f.Message, "secret tls/jks has binary data, which KEY cannot have: use it in files") {
-			t.Errorf("a variable with binary data: %+v", c.get("web-1").Status)
+			t.Errorf("a variable with binary data: %+v, want cannot_start with advice", c.get("web-1").Status)
 		}
 
 		if p := c.get("web-2"); p.Status.Phase != api.PhaseRunning {
-			t.Errorf("a file with binary data: %+v", p.Status)
+			t.Errorf("a file with binary data: %+v, want running", p.Status)
 		}
 	})
 }
@@ -131,7 +131,7 @@ func TestPullAuth(t *testing.T) {
 		c.after(5 * time.Second)
 
 		if p := c.get("web-1"); p.Status.Phase != api.PhaseRunning {
-			t.Fatalf("with credentials: %+v", p.Status)
+			t.Fatalf("with credentials: %+v, want running", p.Status)
 		}
 
 		c.create("web-2", func(s *api.PodSpec) { s.Image = "private" })
@@ -139,7 +139,7 @@ func TestPullAuth(t *testing.T) {
 
 		f := c.get("web-2").Status.Fatal
 		if f == nil || f.Reason != "pull_refused" || !strings.Contains(f.Message, "pull_auth") {
-			t.Errorf("without: %+v", c.get("web-2").Status)
+			t.Errorf("without: %+v, want pull_refused", c.get("web-2").Status)
 		}
 
 		other := must(client.Of(c.client, api.Secrets).Create(c.Context(), &api.Secret{
@@ -159,7 +159,8 @@ func TestPullAuth(t *testing.T) {
 		if f == nil || f.Reason != "pull_refused" ||
 			!strings.Contains(f.Message,
 				"no credentials were sent; set the key registry of the pull secret to docker.io") {
-			t.Errorf("with the credentials for another registry: %+v", c.get("web-3").Status)
+			t.Errorf("with the credentials for another registry: %+v, want pull_refused with advice",
+				c.get("web-3").Status)
 		}
 	})
 }

@@ -15,11 +15,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net"
 	"net/netip"
-	"slices"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -30,7 +27,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
 )
@@ -84,17 +80,19 @@ func New(cfg Config) *Node {
 
 	cfg.Has = cmp.Or(cfg.Has, api.Resources{CPU: "8", Memory: "16Gi", Pods: 250})
 	cfg.Address = cmp.Or(cfg.Address, "127.0.0.1")
+
 	// The time since boot follows the caller's clock, which may be virtual.
 	booted := time.Now()
 	clock := func() time.Duration { return time.Since(booted) }
 	cfg.Runtime.SetClock(clock)
+
 	network := &Network{subnet: cfg.Subnet, node: netip.MustParseAddr(cfg.Address)}
 
 	return &Node{
 		clock:   clock,
 		Runtime: cfg.Runtime,
 		Network: network,
-		Storage: &Storage{lookup: lookup(cfg.Client)},
+		Storage: &Storage{client: cfg.Client},
 		Store:   &pod.CheckpointMemory{},
 		cfg:     cfg,
 	}
@@ -190,113 +188,3 @@ type echo struct {
 
 func (e echo) Close() error      { return errors.Join(e.PipeReader.Close(), e.PipeWriter.Close()) }
 func (e echo) CloseWrite() error { return e.PipeWriter.Close() }
-
-// Network simulates the node's network. It only assigns addresses.
-type Network struct {
-	subnet netip.Prefix
-	node   netip.Addr // address of pods with host_network
-
-	mu     sync.Mutex
-	last   netip.Addr
-	leases map[string]netip.Addr // by pod UID
-	up     map[string]bool       // pods that have a sandbox, by UID
-	down   error                 // returned by Setup
-}
-
-// Break makes every Setup fail with err. Nil repairs the network.
-func (n *Network) Break(err error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.down = err
-}
-
-// Setup assigns an address to a pod.
-func (n *Network) Setup(_ context.Context, uid string, spec pod.SandboxSpec) (pod.Sandbox, error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-
-	if n.down != nil {
-		return pod.Sandbox{}, n.down
-	}
-
-	if n.leases == nil {
-		n.leases = map[string]netip.Addr{}
-		n.up = map[string]bool{}
-	}
-
-	ip, ok := n.leases[uid]
-	switch {
-	case ok:
-	case spec.HostNetwork:
-		ip = n.node
-		n.leases[uid] = ip
-	default:
-		if ip, ok = n.free(); !ok {
-			return pod.Sandbox{}, fmt.Errorf("all addresses of %s are in use", n.subnet)
-		}
-
-		n.leases[uid], n.last = ip, ip
-	}
-
-	fresh := !n.up[uid]
-	n.up[uid] = true
-
-	return pod.Sandbox{Sandbox: runtime.Sandbox{Hostname: spec.Hostname}, IP: ip.String(), Fresh: fresh}, nil
-}
-
-func (n *Network) free() (netip.Addr, bool) {
-	used := slices.Collect(maps.Values(n.leases))
-	first := n.subnet.Masked().Addr().Next()
-	ip := first
-	if n.last.IsValid() {
-		ip = n.last.Next()
-	}
-
-	for range len(used) + 2 {
-		if !n.subnet.Contains(ip) {
-			ip = first
-		}
-
-		if !slices.Contains(used, ip) {
-			return ip, true
-		}
-
-		ip = ip.Next()
-	}
-
-	return ip, false
-}
-
-// Teardown releases the address of a pod.
-func (n *Network) Teardown(_ context.Context, uid string) error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	delete(n.leases, uid)
-	delete(n.up, uid)
-
-	return nil
-}
-
-// List returns the UIDs of the pods that have an address.
-func (n *Network) List(context.Context) ([]string, error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-
-	return slices.Sorted(maps.Keys(n.leases)), nil
-}
-
-// hasAddress reports whether a pod has the address.
-func (n *Network) hasAddress(ip string) bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-
-	return slices.ContainsFunc(slices.Collect(maps.Values(n.leases)), func(a netip.Addr) bool {
-		return a.String() == ip
-	})
-}
-
-func (n *Network) reboot() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	clear(n.up)
-}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -37,6 +36,8 @@ type cluster struct {
 
 // run calls f in a bubble of virtual time.
 func run(t *testing.T, f func(c *cluster)) {
+	t.Parallel()
+
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 
@@ -67,15 +68,10 @@ func run(t *testing.T, f func(c *cluster)) {
 			t.Fatal(err)
 		}
 
-		_, err = client.Of(c.client, api.Nodes).PutPart(
-			ctx,
-			&api.Node{
-				Meta:   api.Meta{Name: "w1"},
-				Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictReady}},
-			},
-			"health",
-		)
-		if err != nil {
+		node := &api.Node{Meta: api.Meta{Name: "w1"}}
+		node.Status.Health.Verdict = api.VerdictReady
+
+		if _, err := client.Of(c.client, api.Nodes).PutPart(ctx, node, "health"); err != nil {
 			t.Fatal(err)
 		}
 
@@ -101,7 +97,7 @@ func run(t *testing.T, f func(c *cluster)) {
 			Logs:     t.TempDir(),
 			Lease:    filepath.Join(t.TempDir(), "lease"),
 			Contents: t.TempDir(),
-			Log:      hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: writer{t}}),
+			Log:      hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: t.Output()}),
 		})
 		c.start()
 		c.after(time.Second)
@@ -118,13 +114,6 @@ func run(t *testing.T, f func(c *cluster)) {
 	})
 }
 
-type writer struct{ t *testing.T }
-
-func (w writer) Write(b []byte) (int, error) {
-	w.t.Log(strings.TrimRight(string(b), "\n"))
-	return len(b), nil
-}
-
 // start starts the node's agent. stop ends it.
 func (c *cluster) start() {
 	ctx, cancel := context.WithCancel(c.Context())
@@ -137,7 +126,10 @@ func (c *cluster) start() {
 			c.Error(err)
 		}
 	}()
-	c.stop = func() { cancel(); <-done }
+	c.stop = func() {
+		cancel()
+		<-done
+	}
 }
 
 // allow grants powers to the pods of namespace default.
@@ -152,7 +144,6 @@ func (c *cluster) allow(p api.Powers) {
 // create creates a pod on the node.
 func (c *cluster) create(name string, change func(*api.PodSpec)) {
 	c.Helper()
-	three := 3
 
 	p := &api.Pod{
 		Meta: api.Meta{Name: name, Namespace: "default"},
@@ -178,7 +169,7 @@ func (c *cluster) create(name string, change func(*api.PodSpec)) {
 		h.Interval = "2s"
 		h.Timeout = "1s"
 		h.GracePeriod = "10s"
-		h.Threshold = &three
+		h.Threshold = new(3)
 	}
 
 	got, err := c.pods.Create(c.Context(), p)
@@ -208,4 +199,24 @@ func (c *cluster) get(name string) *api.Pod {
 func (c *cluster) after(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
+}
+
+// deletePod asks the node to stop a pod.
+func (c *cluster) deletePod(name string) {
+	c.Helper()
+
+	if err := c.pods.Delete(c.Context(), "default", name, ""); err != nil {
+		c.Fatal(err)
+	}
+}
+
+// loseCheckpoints deletes the checkpoints of all pods. The agent must be stopped.
+func (c *cluster) loseCheckpoints() {
+	c.Helper()
+
+	for uid := range must(c.node.Store.Load()) {
+		if err := c.node.Store.Delete(uid); err != nil {
+			c.Fatal(err)
+		}
+	}
 }

@@ -17,15 +17,15 @@ func stateful(isolation string) func(*api.PodSpec) {
 	}
 }
 
-// TestPodLearnsItsPlace checks the environment variables that describe the pod.
-func TestPodLearnsItsPlace(t *testing.T) {
+// TestEnvironmentDescribesThePod checks the environment variables that describe the pod.
+func TestEnvironmentDescribesThePod(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("db-0-7", stateful(api.StopIsolated))
 		c.after(3 * time.Second)
 
 		spec, ok := c.rt.Container(c.mainID("db-0-7"))
 		if !ok || spec.Sandbox.Hostname != "db-0" {
-			t.Fatalf("container is %+v", spec)
+			t.Fatalf("container is %+v, want the host name db-0", spec)
 		}
 
 		env := map[string]bool{}
@@ -87,7 +87,7 @@ func TestIsolatedPodEnds(t *testing.T) {
 		c.after(30 * time.Second)
 
 		if st := c.get("db-0-7").Status; st.Phase != api.PhaseFailed || st.Reason != api.Isolated || st.Message == "" {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want failed because of isolation", st)
 		}
 
 		if c.rt.IsListening(stop) {
@@ -131,7 +131,7 @@ func TestLeaseEndsWithoutAnAgent(t *testing.T) {
 		c.after(30 * time.Second)
 
 		if st := c.get("db-0-7").Status; st.Phase != api.PhaseFailed || st.Reason != api.Isolated {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want failed because of isolation", st)
 		}
 	})
 }

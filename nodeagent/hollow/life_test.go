@@ -16,14 +16,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 )
 
-// story has the changes of a pod's status, one line each.
-type story struct {
+// history has the changes of a pod's status, one line each.
+type history struct {
 	mu    sync.Mutex
 	lines []string
 }
 
-func (c *cluster) follow(name string) *story {
-	s := &story{}
+func (c *cluster) follow(name string) *history {
+	s := &history{}
 	ctx := c.Context()
 	go func() {
 		for ev, err := range c.pods.Watch(ctx, "default", nil, 0) {
@@ -37,7 +37,7 @@ func (c *cluster) follow(name string) *story {
 
 			st := ev.Object.Status
 			if (st.Phase == api.PhaseRunning || st.Phase == api.PhaseStarting) && !st.Ready && st.Reason == "" {
-				continue // a moment: whether it is seen is chance
+				continue // so short that a watch may miss it
 			}
 
 			line := string(st.Phase)
@@ -65,23 +65,23 @@ func (c *cluster) follow(name string) *story {
 			s.mu.Unlock()
 		}
 	}()
-	c.after(0) // it has heard how the pod is
+	c.after(0) // the watch has the current status
 
 	return s
 }
 
-func (s *story) String() string {
+func (s *history) String() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	return strings.Join(s.lines, "\n")
 }
 
-func (s *story) expect(t *testing.T, want ...string) {
+func (s *history) expect(t *testing.T, want ...string) {
 	t.Helper()
 
 	if got := s.String(); got != strings.Join(want, "\n") {
-		t.Errorf("the pod's story is\n%s\nwant\n%s", got, strings.Join(want, "\n"))
+		t.Errorf("the pod's history is\n%s\nwant\n%s", got, strings.Join(want, "\n"))
 	}
 }
 
@@ -125,12 +125,12 @@ func TestPodStarts(t *testing.T) {
 		m := p.Status.Containers["main"]
 		if p.Status.IP != "10.244.0.1" || m.PID == 0 || m.StartedAt.IsZero() || m.Image == "" ||
 			p.Status.ReadyAt.IsZero() || p.Status.StartedAt.IsZero() {
-			t.Errorf("status is %+v", p.Status)
+			t.Errorf("status is %+v, want address 10.244.0.1, a process, an image and times", p.Status)
 		}
 
 		spec, _ := c.rt.Container(c.mainID("web-1"))
 		if spec.MemoryLimit != 64<<20 || spec.CPU != 100 || spec.LogPath == "" || spec.Sandbox.Hostname != "web-1" {
-			t.Errorf("container is %+v", spec)
+			t.Errorf("container is %+v, want 64 MiB, 100m, a log and the host name web-1", spec)
 		}
 	})
 }
@@ -149,18 +149,18 @@ func TestKilledProcessRestarts(t *testing.T) {
 		p := c.get("web-1").Status
 		m := p.Containers["main"]
 		if m.Last == nil || m.Last.Code != 137 || m.Last.Signal != 9 || p.IP != before.IP || p.Fatal != nil {
-			t.Errorf("status is %+v", p)
+			t.Errorf("status is %+v, want the last exit by signal 9, the same address and no cause", p)
 		}
 	})
 }
 
-func TestCrashLoopIsCertainAfterThree(t *testing.T) {
+func TestCrashLoopIsReportedAfterThreeExits(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("web-1", image("exit-3"))
 		c.after(time.Second / 2)
 
 		if f := c.get("web-1").Status.Fatal; f != nil {
-			t.Errorf("certain after one exit: %+v", f)
+			t.Errorf("after one exit: %+v, want no cause", f)
 		}
 
 		c.after(4 * time.Second)
@@ -171,30 +171,30 @@ func TestCrashLoopIsCertainAfterThree(t *testing.T) {
 			*f.ExitCode != 3 ||
 			!slices.Equal(f.Log, []string{"about to exit with 3"}) ||
 			!strings.Contains(f.Message, "exited with code 3") {
-			t.Fatalf("fatal is %+v", f)
+			t.Fatalf("fatal is %+v, want a crash loop of main with code 3 and its log", f)
 		}
 
-		// It goes on trying, more and more seldom.
+		// It keeps trying, with a growing backoff.
 		c.after(10 * time.Second)
 
 		if n := c.get("web-1").Status.Containers["main"].Restarts; n != 4 {
-			t.Errorf("%d restarts after 14 s", n)
+			t.Errorf("%d restarts after 14 s, want 4", n)
 		}
 
 		if got := len(strings.Fields(c.containers())); got != 1 {
-			t.Errorf("old runs are kept: %s", c.containers())
+			t.Errorf("old runs are kept: %s, want one run", c.containers())
 		}
 	})
 }
 
-func TestOOMIsSaid(t *testing.T) {
+func TestOOMIsReported(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("web-1", image("oom"))
 		c.after(5 * time.Second)
 
 		f := c.get("web-1").Status.Fatal
 		if f == nil || !f.OOM || !strings.Contains(f.Message, "memory limit of 64Mi") {
-			t.Errorf("fatal is %+v", f)
+			t.Errorf("fatal is %+v, want out of memory, with the limit", f)
 		}
 	})
 }
@@ -208,7 +208,7 @@ func TestCannotStart(t *testing.T) {
 		f := st.Fatal
 		if f == nil || f.Reason != "cannot_start" || !strings.Contains(f.Message, "/none") ||
 			st.Phase != api.PhaseStarting {
-			t.Errorf("status is %+v, fatal %+v", st, f)
+			t.Errorf("status is %+v, fatal %+v, want a starting pod that cannot start /none", st, f)
 		}
 	})
 }
@@ -219,7 +219,7 @@ func TestImageUnavailable(t *testing.T) {
 		c.after(9 * time.Second)
 
 		if st := c.get("web-1").Status; st.Fatal != nil || st.Reason != "image_unavailable" {
-			t.Errorf("after 9s: %+v", st)
+			t.Errorf("after 9s: %+v, want image_unavailable without a cause", st)
 		}
 
 		c.after(1500 * time.Millisecond)
@@ -228,14 +228,14 @@ func TestImageUnavailable(t *testing.T) {
 		f := st.Fatal
 		if f == nil || f.Reason != "image_unavailable" || !strings.Contains(f.Message, "missing:1") ||
 			!strings.Contains(f.Message, "clusterd image load") {
-			t.Fatalf("after 10.5s: %+v", st)
+			t.Fatalf("after 10.5s: %+v, want the cause image_unavailable with advice", st)
 		}
 
 		c.rt.AddImage("missing:1", fake.Serve()) // loaded by hand
 		c.after(11 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Fatal != nil {
-			t.Errorf("after it was loaded: %+v", st)
+			t.Errorf("after it was loaded: %+v, want ready", st)
 		}
 	})
 }
@@ -253,14 +253,14 @@ func TestSidecar(t *testing.T) {
 		st := c.get("web-1").Status
 		names := slices.Sorted(maps.Keys(st.Containers))
 		if !slices.Equal(names, []string{"log", "main", "tmp"}) || !st.Ready {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want three containers, and ready", st)
 		}
 
 		c.after(5 * time.Second) // one has exited and waits, or has been restarted
 
 		st = c.get("web-1").Status
 		if st.Containers["main"].Restarts+st.Containers["log"].Restarts != 0 || st.Containers["tmp"].Last == nil {
-			t.Errorf("after the sidecar exited: %+v", st)
+			t.Errorf("after the sidecar exited: %+v, want an exit only of tmp", st)
 		}
 	})
 }
@@ -274,28 +274,31 @@ func TestUnhealthyIsNotReadyThenRestarted(t *testing.T) {
 		c.after(7 * time.Second)
 
 		if st := c.get("web-1").Status; st.Ready || st.Reason != "unhealthy" || st.Restarts() != 0 {
-			t.Errorf("after three failures: %+v", st)
+			t.Errorf("after three failures: %+v, want unhealthy without a restart", st)
 		}
 
 		c.after(15 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 1 {
-			t.Errorf("after nine failures: %+v", st)
+			t.Errorf("after nine failures: %+v, want ready after one restart", st)
 		}
 
 		s.expect(t, "running ready", "running unhealthy", "running restarting", "running ready restarts=1")
 	})
 }
 
-func TestNeverReadyIsCertainAfterThreeRestarts(t *testing.T) {
+func TestNeverReadyIsReportedAfterThreeRestarts(t *testing.T) {
 	run(t, func(c *cluster) {
-		c.create("web-1", func(s *api.PodSpec) { healthy(s); s.Image = "never-ready" })
+		c.create("web-1", func(s *api.PodSpec) {
+			healthy(s)
+			s.Image = "never-ready"
+		})
 		c.after(17 * time.Minute) // three times the 5 minutes that a program has to start
 
 		st := c.get("web-1").Status
 		f := st.Fatal
 		if f == nil || f.Reason != "unhealthy" || !strings.Contains(f.Message, "health checks failed") || st.Ready {
-			t.Errorf("status is %+v, fatal %+v", st, f)
+			t.Errorf("status is %+v, fatal %+v, want the cause unhealthy", st, f)
 		}
 	})
 }
@@ -319,13 +322,13 @@ func TestStopDrainsThenSignals(t *testing.T) {
 
 		st := c.get("web-1").Status
 		if st.Phase != api.PhaseStopping || st.Ready || c.containers() != "main.0=running" {
-			t.Errorf("at once: %+v, %s", st, c.containers())
+			t.Errorf("at once: %+v, %s, want stopping, with main running", st, c.containers())
 		}
 
 		c.after(2 * time.Second)
 
 		if st := c.get("web-1").Status; st.Phase != api.PhaseSucceeded || st.EndedAt.IsZero() || c.containers() != "" {
-			t.Errorf("after its own 3s: %+v, %s", st, c.containers())
+			t.Errorf("after its own 3s: %+v, %s, want succeeded, without containers", st, c.containers())
 		}
 
 		s.expect(t, "running ready", "stopping draining", "stopping", "succeeded")
@@ -367,20 +370,18 @@ func TestStopDoesNotWaitForever(t *testing.T) {
 			},
 		}))
 
-		if err := c.pods.Delete(c.Context(), "default", "web-1", ""); err != nil {
-			t.Fatal(err)
-		}
+		c.deletePod("web-1")
 
 		c.after(1900 * time.Millisecond)
 
 		if got := c.containers(); got != "main.0=running" {
-			t.Errorf("before the bound: %s", got)
+			t.Errorf("before the bound: %s, want main running", got)
 		}
 
 		c.after(time.Second)
 
 		if got := c.get("web-1").Status.Phase; got != api.PhaseSucceeded {
-			t.Errorf("after it, the pod is %s", got)
+			t.Errorf("after it, the pod is %s, want succeeded", got)
 		}
 	})
 }
@@ -394,14 +395,14 @@ func TestStepErrorIsReported(t *testing.T) {
 
 		st := c.get("web-1").Status
 		if st.Reason != "node_error" || !strings.Contains(st.Message, "all addresses are in use") {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want node_error with the error of the network", st)
 		}
 
 		c.node.Network.Break(nil)
 		c.after(10 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Reason != "" {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want ready", st)
 		}
 	})
 }
@@ -435,7 +436,7 @@ func TestRefusedSysctlIsFatal(t *testing.T) {
 		c.after(2 * time.Minute)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Fatal != nil || st.IP == "" {
-			t.Errorf("after the node accepts it: %+v", st)
+			t.Errorf("after the node accepts it: %+v, want ready with an address", st)
 		}
 
 		if got := c.events("web-1"); strings.Contains(got, "restarting") {
@@ -467,7 +468,7 @@ func TestMissingHostPathIsFatal(t *testing.T) {
 		c.after(2 * time.Minute)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Fatal != nil || st.IP == "" {
-			t.Errorf("after the path was created: %+v", st)
+			t.Errorf("after the path was created: %+v, want ready with an address", st)
 		}
 	})
 }
@@ -480,14 +481,12 @@ func TestStubbornIsKilledAfterGrace(t *testing.T) {
 		})
 		c.after(time.Second)
 
-		if err := c.pods.Delete(c.Context(), "default", "web-1", ""); err != nil {
-			t.Fatal(err)
-		}
+		c.deletePod("web-1")
 
 		c.after(9 * time.Second)
 
 		if got := c.containers(); got != "log.0=running main.0=running mule.0=running" {
-			t.Errorf("before the grace is over: %s", got)
+			t.Errorf("before the grace is over: %s, want all running", got)
 		}
 
 		c.after(4500 * time.Millisecond)
@@ -495,7 +494,7 @@ func TestStubbornIsKilledAfterGrace(t *testing.T) {
 		st := c.get("web-1").Status
 		if st.Phase != api.PhaseSucceeded || st.Containers["main"].Last.Signal != 9 ||
 			st.Containers["log"].Last.Code != 0 || st.Containers["mule"].Last.Signal != 9 {
-			t.Errorf("after the grace: %+v", st)
+			t.Errorf("after the grace: %+v, want main and mule killed, and log ended with code 0", st)
 		}
 	})
 }
@@ -528,7 +527,7 @@ func TestAgentRestartsAndNothingElse(t *testing.T) {
 }
 
 // The agent can be stopped while steps are failing.
-func TestAgentStopsInTrouble(t *testing.T) {
+func TestAgentStopsDuringSlowStep(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.rt.SetDelays(0, time.Hour)
 		c.create("web-1", nil) // its start takes an hour
@@ -537,7 +536,7 @@ func TestAgentStopsInTrouble(t *testing.T) {
 		c.stop()
 
 		if took := time.Since(before); took > time.Second {
-			t.Errorf("it took %s", took)
+			t.Errorf("it took %s, want at most 1s", took)
 		}
 
 		c.start()
@@ -554,11 +553,7 @@ func TestAgentRestartsWithoutCheckpoint(t *testing.T) {
 		before := c.get("web-1").Status
 		c.stop()
 
-		for uid := range must(c.node.Store.Load()) {
-			if err := c.node.Store.Delete(uid); err != nil {
-				t.Fatal(err)
-			}
-		}
+		c.loseCheckpoints()
 
 		s := c.follow("web-1")
 		c.start()
@@ -593,23 +588,23 @@ func TestControlPlaneGone(t *testing.T) {
 
 		got := c.containers()
 		if strings.Count(got, "main.1=running") != 1 || strings.Count(got, "main.0=running") != 1 {
-			t.Errorf("while cut off: %s", got)
+			t.Errorf("while cut off: %s, want one pod restarted", got)
 		}
 
 		c.stop()
-		c.rt.Crash(c.mainID("web-2"), 1) // while nobody looks
+		c.rt.Crash(c.mainID("web-2"), 1) // while the agent is down
 		c.after(time.Second)
 		c.start()
 		c.after(9 * time.Second)
 
 		if got := c.containers(); strings.Count(got, "main.1=running") != 1 {
-			t.Errorf("a starting agent did not wait for word from the API: %s", got)
+			t.Errorf("a starting agent did not wait for the API server: %s", got)
 		}
 
 		c.after(5 * time.Second)
 
 		if got := c.containers(); strings.Count(got, "main.1=running") != 2 {
-			t.Errorf("the agent restarted while cut off: %s", got)
+			t.Errorf("the agent restarted while cut off: %s, want both pods restarted", got)
 		}
 
 		c.cut.Store(false)
@@ -617,7 +612,7 @@ func TestControlPlaneGone(t *testing.T) {
 
 		for _, name := range []string{"web-1", "web-2"} {
 			if st := c.get(name).Status; !st.Ready || st.Restarts() != 1 {
-				t.Errorf("%s once the API is back: %+v", name, st)
+				t.Errorf("%s once the API is back: %+v, want ready after one restart", name, st)
 			}
 		}
 	})
@@ -666,9 +661,7 @@ func TestLostPodsAreCleaned(t *testing.T) {
 			}
 
 			if name == "web-2" { // … and was even removed
-				if err := c.pods.Delete(c.Context(), "default", name, ""); err != nil {
-					t.Fatal(err)
-				}
+				c.deletePod(name)
 
 				if err := c.pods.Finalize(c.Context(), "default", name, p.Meta.UID); err != nil {
 					t.Fatal(err)
@@ -681,15 +674,15 @@ func TestLostPodsAreCleaned(t *testing.T) {
 		c.after(5 * time.Second)
 
 		if got := c.containers(); got != "main.1=running" {
-			t.Errorf("the node has %s", got)
+			t.Errorf("the node has %s, want main.1=running", got)
 		}
 
 		if st := c.get("web-1").Status; st.Phase != api.PhaseLost {
-			t.Errorf("the lost pod became %s", st.Phase)
+			t.Errorf("the lost pod became %s, want lost", st.Phase)
 		}
 
 		if left := must(c.node.Network.List(c.Context())); len(left) != 1 {
-			t.Errorf("%d addresses are taken", len(left))
+			t.Errorf("%d addresses are taken, want 1", len(left))
 		}
 	})
 }
@@ -709,7 +702,7 @@ func TestPartitionedNodeStopsLostPods(t *testing.T) {
 		c.after(time.Minute)
 
 		if got := c.containers(); got != "" {
-			t.Errorf("the node still has %s", got)
+			t.Errorf("the node still has %s, want no containers", got)
 		}
 	})
 }
@@ -720,22 +713,24 @@ func TestOrphansAreRemoved(t *testing.T) {
 		c.after(time.Second)
 		c.stop()
 
-		for uid := range must(c.node.Store.Load()) {
-			c.node.Store.Delete(uid)
-		}
+		c.loseCheckpoints()
 
 		p := c.get("web-1")
-		c.pods.Delete(c.Context(), "default", "web-1", "")
-		c.pods.Finalize(c.Context(), "default", "web-1", p.Meta.UID)
+		c.deletePod("web-1")
+
+		if err := c.pods.Finalize(c.Context(), "default", "web-1", p.Meta.UID); err != nil {
+			t.Fatal(err)
+		}
+
 		c.start()
 		c.after(5 * time.Second)
 
 		if got := c.containers(); got != "" {
-			t.Errorf("the node still has %s", got)
+			t.Errorf("the node still has %s, want no containers", got)
 		}
 
 		if left := must(c.node.Network.List(c.Context())); len(left) != 0 {
-			t.Errorf("addresses still taken: %v", left)
+			t.Errorf("addresses still taken: %v, want none", left)
 		}
 	})
 }
@@ -753,13 +748,13 @@ func TestRuntimeGone(t *testing.T) {
 		c.after(20 * time.Second)
 
 		if got := c.containers(); got != "main.0=running" {
-			t.Errorf("the node has %s", got)
+			t.Errorf("the node has %s, want main.0=running", got)
 		}
 
 		s.expect(t, "running ready")
 
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 0 {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want ready without a restart", st)
 		}
 	})
 }

@@ -92,7 +92,11 @@ func Join(ctx context.Context, cfg MemberConfig) (*Member, error) {
 		return nil, err
 	}
 
-	n.Client, n.Leader, n.Servers, n.TLS, n.ServersChanged = m.client, m.leader, cfg.Servers, m.id.ClientTLS(), m.serversChanged
+	n.Client = m.client
+	n.Leader = m.leader
+	n.Servers = cfg.Servers
+	n.TLS = m.id.ClientTLS()
+	n.ServersChanged = m.setServers
 	m.Node = New(n)
 
 	return m, nil
@@ -118,11 +122,13 @@ func (m *Member) setReportServers(servers []string) error {
 	return nil
 }
 
-func (m *Member) serversChanged(all []*api.Server) {
+func (m *Member) setServers(all []*api.Server) {
 	addrs := agent.Addresses(all)
 
 	err := errors.Join(
-		m.client.SetAddresses(agent.URLs(addrs)), m.leader.SetAddresses(agent.URLs(addrs)), m.setReportServers(addrs),
+		m.client.SetAddresses(agent.URLs(addrs)),
+		m.leader.SetAddresses(agent.URLs(addrs)),
+		m.setReportServers(addrs),
 	)
 	if err != nil {
 		m.log.Warn("list of servers not updated", "servers", addrs, "error", err)
@@ -137,7 +143,7 @@ func (m *Member) Close() { m.client.Close() }
 
 // Run runs the node until ctx ends. Its containers keep running after that.
 func (m *Member) Run(ctx context.Context) error {
-	parts := []daemon.Runner{m.Node, daemon.Func(m.renewCertificate)}
+	parts := []daemon.Runner{m.Node, daemon.Func(m.keepCertificateRenewed)}
 	if m.proxied {
 		parts = append(parts, daemon.Func(m.acknowledge))
 	}
@@ -145,21 +151,26 @@ func (m *Member) Run(ctx context.Context) error {
 	return daemon.Run(ctx, parts...)
 }
 
-// renewCertificate renews the node's certificate before it expires.
-func (m *Member) renewCertificate(ctx context.Context) error {
-	return m.id.KeepRenewed(ctx, func(ctx context.Context) (err error) {
-		m.mu.Lock()
-		servers := slices.Sorted(maps.Keys(m.reports))
-		m.mu.Unlock()
+// keepCertificateRenewed renews the node's certificate before it expires.
+func (m *Member) keepCertificateRenewed(ctx context.Context) error {
+	return m.id.KeepRenewed(ctx, m.renewCertificate, func(err error) {
+		m.log.Warn("certificate not renewed", "error", err)
+	})
+}
 
-		for _, addr := range servers {
-			if _, err = pki.Renew(ctx, addr, daemon.UserAgent("nodeagent"), m.id); err == nil {
-				return nil
-			}
+// renewCertificate gets a new certificate from any server.
+func (m *Member) renewCertificate(ctx context.Context) (err error) {
+	m.mu.Lock()
+	servers := slices.Sorted(maps.Keys(m.reports))
+	m.mu.Unlock()
+
+	for _, addr := range servers {
+		if _, err = pki.Renew(ctx, addr, daemon.UserAgent("nodeagent"), m.id); err == nil {
+			return nil
 		}
+	}
 
-		return err
-	}, func(err error) { m.log.Warn("certificate not renewed", "error", err) })
+	return err
 }
 
 // Seeds returns the gossip addresses of the servers.
@@ -184,7 +195,11 @@ func (m *Member) acknowledge(ctx context.Context) error {
 			return nil
 		}
 
-		if !isAcknowledged && !m.reportApplied(ctx, event.Revision) {
+		if isAcknowledged {
+			return nil
+		}
+
+		if err := m.reportApplied(ctx, event.Revision); err != nil {
 			return errNotAcknowledged
 		}
 
@@ -209,20 +224,18 @@ func (m *Member) acknowledge(ctx context.Context) error {
 
 var errNotAcknowledged = errors.New("a server did not receive the applied revision")
 
-// reportApplied sends the revision to every server and reports whether all have received
-// it.
-func (m *Member) reportApplied(ctx context.Context, revision int64) (ok bool) {
+// reportApplied sends the revision to every server, also if one of them fails.
+func (m *Member) reportApplied(ctx context.Context, revision int64) error {
 	m.mu.Lock()
 	reports := slices.Collect(maps.Values(m.reports))
 	m.mu.Unlock()
 
-	ok = true
 	path := client.Path(api.Nodes.Info(), "", m.name) + "/applied"
+
+	var errs []error
 	for _, c := range reports {
-		if c.Call(ctx, http.MethodPost, path, nil, api.AppliedReport{Revision: revision}, nil) != nil {
-			ok = false
-		}
+		errs = append(errs, c.Call(ctx, http.MethodPost, path, nil, api.AppliedReport{Revision: revision}, nil))
 	}
 
-	return ok
+	return errors.Join(errs...)
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
@@ -48,32 +50,32 @@ func TestInitContainersRunInOrderAndOnce(t *testing.T) {
 		c.after(3 * time.Second)
 
 		if got := c.containers(); got != "i0.0=running" {
-			t.Errorf("at first: %s", got)
+			t.Errorf("at first: %s, want only i0 running", got)
 		}
 
 		st := c.get("web-1").Status
 		if st.Phase != api.PhaseStarting || st.Reason != "initializing" ||
 			st.Message != "main waits for init container i0 to complete" ||
 			st.Containers["i0"].State != api.ContainerRunning {
-			t.Errorf("at first: %+v", st)
+			t.Errorf("at first: %+v, want main waiting for i0", st)
 		}
 
 		c.after(5 * time.Second)
 
 		if got := c.containers(); got != "i0.0=exited i1.0=running" {
-			t.Errorf("then: %s", got)
+			t.Errorf("then: %s, want only i1 running", got)
 		}
 
 		c.after(8 * time.Second)
 
 		if got := c.containers(); got != "i0.0=exited i1.0=exited log.0=running main.0=running" {
-			t.Errorf("at last: %s", got)
+			t.Errorf("at last: %s, want log and main running", got)
 		}
 
 		st = c.get("web-1").Status
 		i1 := st.Containers["i1"]
 		if !st.Ready || i1.State != api.ContainerExited || i1.Last == nil || i1.Last.Code != 0 || i1.Restarts != 0 {
-			t.Errorf("at last: %+v", st)
+			t.Errorf("at last: %+v, want ready, with i1 completed once", st)
 		}
 
 		// Completed init containers do not run again, even if main or the agent restarts and
@@ -84,16 +86,14 @@ func TestInitContainersRunInOrderAndOnce(t *testing.T) {
 		for range 2 {
 			c.stop()
 
-			for uid := range must(c.node.Store.Load()) {
-				c.node.Store.Delete(uid)
-			}
+			c.loseCheckpoints()
 
 			c.start()
 			c.after(5 * time.Second)
 		}
 
 		if got := c.containers(); got != "i0.0=exited i1.0=exited log.0=running main.1=running" {
-			t.Errorf("after restarts: %s", got)
+			t.Errorf("after restarts: %s, want only main restarted", got)
 		}
 
 		// After a reboot, all init containers run again.
@@ -103,13 +103,13 @@ func TestInitContainersRunInOrderAndOnce(t *testing.T) {
 		c.after(3 * time.Second)
 
 		if got := c.containers(); !strings.Contains(got, "i0.1=running") || strings.Contains(got, "main.1=running") {
-			t.Errorf("after a reboot: %s", got)
+			t.Errorf("after a reboot: %s, want i0 running again", got)
 		}
 
 		c.after(20 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready {
-			t.Errorf("after a reboot: %+v", st)
+			t.Errorf("after a reboot: %+v, want ready", st)
 		}
 	})
 }
@@ -125,7 +125,7 @@ func TestAgentRestartsAmongInits(t *testing.T) {
 		c.after(time.Second)
 
 		if got := c.containers(); got != "i0.0=exited i1.0=running" {
-			t.Errorf("the node has %s", got)
+			t.Errorf("the node has %s, want only i1 running", got)
 		}
 	})
 }
@@ -137,7 +137,7 @@ func TestInitThatFailsIsTheCause(t *testing.T) {
 
 		st := c.get("web-1").Status
 		if st.Reason != "restarting" || !strings.Contains(st.Message, "i0 exited with code 3") || st.Fatal != nil {
-			t.Errorf("after one end: %+v", st)
+			t.Errorf("after one end: %+v, want i0 restarting", st)
 		}
 
 		c.after(4 * time.Second)
@@ -146,7 +146,7 @@ func TestInitThatFailsIsTheCause(t *testing.T) {
 		f := st.Fatal
 		if f == nil || f.Container != "i0" || f.Reason != "crash_loop" || *f.ExitCode != 3 ||
 			!slices.Equal(f.Log, []string{"about to exit with 3"}) || st.Reason != "crash_loop" {
-			t.Fatalf("after three: %+v, fatal %+v", st, f)
+			t.Fatalf("after three: %+v, fatal %+v, want a crash loop of i0 with its log", st, f)
 		}
 
 		// The cause of the failure is gone, such as a missing database of a migration.
@@ -155,7 +155,7 @@ func TestInitThatFailsIsTheCause(t *testing.T) {
 
 		if st := c.get("web-1").Status; !st.Ready || st.Fatal != nil ||
 			st.Containers["i0"].State != api.ContainerExited {
-			t.Errorf("once it could: %+v", st)
+			t.Errorf("once it could: %+v, want ready", st)
 		}
 	})
 }
@@ -166,7 +166,7 @@ func TestInitThatCannotStart(t *testing.T) {
 		c.after(time.Second / 2)
 
 		if f := c.get("web-1").Status.Fatal; f == nil || f.Container != "i0" || f.Reason != "cannot_start" {
-			t.Errorf("fatal is %+v", f)
+			t.Errorf("fatal is %+v, want that i0 cannot start", f)
 		}
 	})
 }
@@ -196,13 +196,13 @@ func TestSidecarIsReadyBeforeMain(t *testing.T) {
 		got := c.containers()
 		if got != "log.0=running mesh.0=running" ||
 			st.Message != "mesh fails its health check: connect to 10.244.0.1:15001: connection refused" {
-			t.Errorf("before the sidecar serves: %s, %+v", got, st)
+			t.Errorf("before the sidecar serves: %s, %+v, want only the sidecars, with mesh failing", got, st)
 		}
 
 		c.after(2500 * time.Millisecond)
 
 		if st := c.get("web-1").Status; !st.Ready {
-			t.Errorf("once it does: %+v", st)
+			t.Errorf("once it does: %+v, want ready", st)
 		}
 
 		// A sidecar with a health check counts for the pod's readiness, others do not. Both
@@ -212,21 +212,21 @@ func TestSidecarIsReadyBeforeMain(t *testing.T) {
 		c.after(100 * time.Millisecond)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Containers["log"].Ready {
-			t.Errorf("without its log: %+v", st)
+			t.Errorf("without its log: %+v, want a ready pod", st)
 		}
 
 		c.rt.Crash(uid+".mesh.0", 1)
 		c.after(100 * time.Millisecond)
 
 		if st := c.get("web-1").Status; st.Ready {
-			t.Errorf("without its mesh: %+v", st)
+			t.Errorf("without its mesh: %+v, want not ready", st)
 		}
 
 		c.after(10 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Containers["main"].Restarts != 0 ||
 			st.Containers["mesh"].Restarts != 1 {
-			t.Errorf("after it restarted: %+v", st)
+			t.Errorf("after it restarted: %+v, want ready, with only mesh restarted", st)
 		}
 	})
 }
@@ -242,7 +242,7 @@ func TestFailingSidecarDoesNotEndPod(t *testing.T) {
 		st := c.get("web-1").Status
 		if st.Phase != api.PhaseRunning || !st.Ready || st.Containers["main"].Restarts != 0 ||
 			st.Containers["log"].Restarts < 10 || st.Fatal == nil || st.Fatal.Container != "log" {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want a ready pod whose cause names log", st)
 		}
 	})
 }
@@ -256,9 +256,7 @@ func TestStopInReverseOrder(t *testing.T) {
 		})
 		c.after(time.Second)
 
-		if err := c.pods.Delete(c.Context(), "default", "web-1", ""); err != nil {
-			t.Fatal(err)
-		}
+		c.deletePod("web-1")
 
 		c.after(400 * time.Millisecond) // it is drained
 
@@ -295,7 +293,7 @@ func TestOnceEndsWithMain(t *testing.T) {
 		c.after(3 * time.Second)
 
 		if st := c.get("job-1").Status; st.Phase != api.PhaseRunning {
-			t.Errorf("while it works: %+v", st)
+			t.Errorf("while it works: %+v, want running", st)
 		}
 
 		c.after(3 * time.Second)
@@ -303,11 +301,11 @@ func TestOnceEndsWithMain(t *testing.T) {
 		st := c.get("job-1").Status
 		if st.Phase != api.PhaseSucceeded || st.Fatal != nil || st.Containers["main"].Last.Code != 0 ||
 			c.containers() != "" {
-			t.Errorf("afterwards: %+v, %s", st, c.containers())
+			t.Errorf("afterwards: %+v, %s, want succeeded, without containers", st, c.containers())
 		}
 
 		if got := s.String(); strings.Contains(got, "restarts") || !strings.HasSuffix(got, "stopping\nsucceeded") {
-			t.Errorf("its story:\n%s", got)
+			t.Errorf("its history:\n%s", got)
 		}
 	})
 }
@@ -339,27 +337,22 @@ func TestOnceFails(t *testing.T) {
 			run(t, func(c *cluster) {
 				c.create("job-1", once(image))
 				c.after(12 * time.Second)
-				want.Pod = "job-1"
 
+				st := c.get("job-1").Status
+				if st.Phase != api.PhaseFailed || c.containers() != "" {
+					t.Errorf("phase = %s with containers %q, want failed without any", st.Phase, c.containers())
+				}
+
+				want.Pod = "job-1"
 				want.Node = "w1"
 				want.Container = "main"
-				st := c.get("job-1").Status
-				if st.Phase != api.PhaseFailed || st.Fatal == nil ||
-					fmt.Sprintf("%+v", deref(*st.Fatal)) != fmt.Sprintf("%+v", deref(want)) || c.containers() != "" {
-					t.Errorf("status is %+v\nfatal %+v\nwant  %+v\n%s",
-						st, deref(*st.Fatal), deref(want), c.containers())
+
+				if diff := cmp.Diff(&want, st.Fatal); diff != "" {
+					t.Errorf("cause (-want +got):\n%s", diff)
 				}
 			})
 		})
 	}
-}
-
-// deref returns a cause in a form that can be compared.
-func deref(c api.Cause) any {
-	code := api.Deref(c.ExitCode)
-	c.ExitCode = nil
-
-	return []any{c, code}
 }
 
 // A pod that runs once never runs twice, even if the agent restarts, the checkpoint is
@@ -371,16 +364,14 @@ func TestOnceNeverTwice(t *testing.T) {
 		c.after(10 * time.Second)
 		c.stop()
 
-		for uid := range must(c.node.Store.Load()) {
-			c.node.Store.Delete(uid)
-		}
+		c.loseCheckpoints()
 
 		c.after(15 * time.Second)
 		c.start()
 		c.after(time.Second)
 
 		if st := c.get("job-2").Status; st.Phase != api.PhaseSucceeded {
-			t.Errorf("it ended while the agent was down: %+v", st)
+			t.Errorf("it ended while the agent was down: %+v, want succeeded", st)
 		}
 
 		c.stop()
@@ -390,11 +381,11 @@ func TestOnceNeverTwice(t *testing.T) {
 
 		st := c.get("job-1").Status
 		if f := st.Fatal; st.Phase != api.PhaseFailed || f == nil || f.Reason != "exit_unknown" {
-			t.Errorf("after a reboot: %+v, %+v", st, f)
+			t.Errorf("after a reboot: %+v, %+v, want failed with exit_unknown", st, f)
 		}
 
 		if got := c.containers(); got != "" {
-			t.Errorf("the node has %s", got)
+			t.Errorf("the node has %s, want no containers", got)
 		}
 	})
 }
@@ -405,14 +396,12 @@ func TestOnceStoppedBeforeItsEnd(t *testing.T) {
 		c.create("job-1", once("nginx:1"))
 		c.after(time.Second)
 
-		if err := c.pods.Delete(c.Context(), "default", "job-1", ""); err != nil {
-			t.Fatal(err)
-		}
+		c.deletePod("job-1")
 
 		c.after(5 * time.Second)
 
 		if st := c.get("job-1").Status; st.Phase != api.PhaseFailed || st.Fatal != nil {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want failed without a cause", st)
 		}
 	})
 }
@@ -428,7 +417,7 @@ func TestPodFailsAfterItsAttempts(t *testing.T) {
 		c.after(36 * time.Second) // 10 + 15 + 15 less up to a quarter
 
 		if st := c.get("web-1").Status; st.Phase.HasEnded() && st.Containers["main"].Restarts < 3 {
-			t.Errorf("before: %+v", st)
+			t.Errorf("before: %+v, want no end before three restarts", st)
 		}
 
 		c.after(10 * time.Second)
@@ -437,7 +426,7 @@ func TestPodFailsAfterItsAttempts(t *testing.T) {
 		f := st.Fatal
 		if st.Phase != api.PhaseFailed || f == nil || f.Reason != "crash_loop" || *f.ExitCode != 3 ||
 			!strings.Contains(f.Message, "4 times in a row") || c.containers() != "" {
-			t.Errorf("afterwards: %+v, %+v, %s", st, f, c.containers())
+			t.Errorf("afterwards: %+v, %+v, %s, want failed after four exits", st, f, c.containers())
 		}
 
 		got := c.events("web-1")
@@ -474,28 +463,31 @@ func TestPreStop(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(c *cluster) {
-				c.create("web-1", func(s *api.PodSpec) { healthy(s); s.Stop.PreStop = tc.command })
+				c.create("web-1", func(s *api.PodSpec) {
+					healthy(s)
+					s.Stop.PreStop = tc.command
+				})
 				c.after(time.Second)
 
-				if err := c.pods.Delete(c.Context(), "default", "web-1", ""); err != nil {
-					t.Fatal(err)
-				}
+				c.deletePod("web-1")
 
 				c.after(tc.ends)
 
 				if got := c.containers(); got != "main.0=running" {
-					t.Errorf("too early: %s", got)
+					t.Errorf("too early: %s, want main still running", got)
 				}
 
 				c.after(time.Second)
 
 				if st := c.get("web-1").Status; st.Phase != api.PhaseSucceeded || st.Containers["main"].Last.Code != 0 {
-					t.Errorf("too late: %+v", st)
+					t.Errorf("too late: %+v, want succeeded with code 0", st)
 				}
 
 				got := c.events("web-1")
-				if tc.event == "" && strings.Contains(got, "pre_stop_failed") || !strings.Contains(got, tc.event) {
-					t.Errorf("events are\n%s", got)
+				isUnexpected := tc.event == "" && strings.Contains(got, "pre_stop_failed")
+
+				if isUnexpected || !strings.Contains(got, tc.event) {
+					t.Errorf("events are\n%s\nwant the failure %q", got, tc.event)
 				}
 			})
 		})
@@ -513,7 +505,7 @@ func TestHostnameOfAnOrdinal(t *testing.T) {
 
 		spec, _ := c.rt.Container(c.mainID("db-0-3"))
 		if spec.Sandbox.Hostname != "db-0" {
-			t.Errorf("it is called %s", spec.Sandbox.Hostname)
+			t.Errorf("it is called %s, want db-0", spec.Sandbox.Hostname)
 		}
 	})
 }

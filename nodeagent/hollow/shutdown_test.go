@@ -31,19 +31,20 @@ func TestNodeShutdownStopsPodsAsDeclared(t *testing.T) {
 
 		running, _, err := c.agent.PodsToStop(c.Context())
 		if err != nil || len(running) != 2 || running[0] != "default/web-1" {
-			t.Errorf("while they stop: %v, %v", running, err)
+			t.Errorf("while they stop: %v, %v, want both pods", running, err)
 		}
 
 		c.after(2 * time.Second)
 		s.expect(t, "running ready", "stopping draining", "stopping", "lost node_shutdown")
 
 		if got := c.get("work-1").Status; got.Phase != api.PhaseLost {
-			t.Errorf("a pod whose work was interrupted is %s", got.Phase)
+			t.Errorf("a pod whose work was interrupted is %s, want lost", got.Phase)
 		}
 
 		if running, unreported, err := c.agent.PodsToStop(c.Context()); err != nil || len(running)+unreported != 0 ||
 			c.containers() != "" {
-			t.Errorf("in the end: %v, %d unreported, %v, containers %s", running, unreported, err, c.containers())
+			t.Errorf("in the end: %v, %d unreported, %v, containers %s, want nothing left",
+				running, unreported, err, c.containers())
 		}
 
 		// Pods that arrive now go elsewhere, also if the agent is restarted meanwhile.
@@ -51,7 +52,7 @@ func TestNodeShutdownStopsPodsAsDeclared(t *testing.T) {
 		c.after(time.Second)
 
 		if st := c.get("web-2").Status; st.Phase != api.PhaseLost || !st.StartedAt.IsZero() {
-			t.Errorf("a pod that arrived late is %+v", st)
+			t.Errorf("a pod that arrived late is %+v, want lost without a start", st)
 		}
 
 		c.agent.SetNodeShutdown(false)
@@ -59,7 +60,7 @@ func TestNodeShutdownStopsPodsAsDeclared(t *testing.T) {
 		c.after(time.Second)
 
 		if st := c.get("web-3").Status; !st.Ready {
-			t.Errorf("after the shutdown was taken back: %+v", st)
+			t.Errorf("after the shutdown was taken back: %+v, want ready", st)
 		}
 	})
 }
@@ -75,14 +76,14 @@ func TestNodeShutdownWithoutServers(t *testing.T) {
 
 		running, unreported, err := c.agent.PodsToStop(c.Context())
 		if err != nil || len(running) != 0 || unreported != 1 {
-			t.Errorf("running %v, unreported %d, %v", running, unreported, err)
+			t.Errorf("running %v, unreported %d, %v, want one unreported pod", running, unreported, err)
 		}
 
 		c.cut.Store(false)
 		c.after(time.Minute)
 
 		if st := c.get("web-1").Status; st.Phase != api.PhaseLost {
-			t.Errorf("once a server answers, the pod is %s", st.Phase)
+			t.Errorf("once a server answers, the pod is %s, want lost", st.Phase)
 		}
 	})
 }

@@ -14,18 +14,12 @@ import (
 
 // Storage simulates the node's volumes. They have a size but no data.
 type Storage struct {
-	lookup func(ctx context.Context, namespace, name string) (*api.Volume, error)
+	client *client.Client
 
 	mu      sync.Mutex
-	volumes map[string]int64           // size by UID
-	pods    map[string]map[string]bool // sources of mounts by pod UID
+	volumes map[string]int64 // size by UID
+	pods    map[string]bool  // UIDs of the pods that have mounts
 	broken  error
-}
-
-func lookup(c *client.Client) func(context.Context, string, string) (*api.Volume, error) {
-	return func(ctx context.Context, namespace, name string) (*api.Volume, error) {
-		return client.Of(c, api.Volumes).Get(ctx, namespace, name)
-	}
 }
 
 // Break makes every Mount that mounts something fail with err. Nil repairs the storage.
@@ -45,46 +39,42 @@ func (s *Storage) Volumes() map[string]int64 {
 
 // Mount records the mounts of a pod.
 func (s *Storage) Mount(ctx context.Context, p *api.Pod) (map[string]string, error) {
-	at := map[string]string{}
+	var used []*api.Volume
 
-	uses := map[string]*api.Volume{}
-	for _, u := range p.Spec.Uses() {
-		v, err := s.lookup(ctx, p.Meta.Namespace, u.Name)
+	for _, use := range p.Spec.Uses() {
+		v, err := client.Of(s.client, api.Volumes).Get(ctx, p.Meta.Namespace, use.Name)
 		if err != nil {
 			return nil, err
 		}
 
-		uses[v.Meta.UID] = v
+		used = append(used, v)
+	}
+
+	dirs := map[string]string{}
+	p.Spec.EachMount(func(_, target string, m api.Mount) { dirs[m.Source(target)] = "/hollow/" + m.Source(target) })
+
+	if len(dirs) == 0 {
+		return dirs, nil
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p.Spec.EachMount(func(_, target string, m api.Mount) { at[m.Source(target)] = "/hollow/" + m.Source(target) })
 
-	if s.broken != nil && len(at) > 0 {
+	if s.broken != nil {
 		return nil, s.broken
 	}
 
-	for uid, v := range uses {
-		if s.volumes == nil {
-			s.volumes = map[string]int64{}
-		}
-
-		s.volumes[uid] = max(s.volumes[uid], v.Effective.Size.Bytes())
+	if s.pods == nil {
+		s.pods = map[string]bool{}
+		s.volumes = map[string]int64{}
 	}
 
-	if len(at) > 0 {
-		if s.pods == nil {
-			s.pods = map[string]map[string]bool{}
-		}
-
-		s.pods[p.Meta.UID] = map[string]bool{}
-		for source := range at {
-			s.pods[p.Meta.UID][source] = true
-		}
+	s.pods[p.Meta.UID] = true
+	for _, v := range used {
+		s.volumes[v.Meta.UID] = max(s.volumes[v.Meta.UID], v.Effective.Size.Bytes())
 	}
 
-	return at, nil
+	return dirs, nil
 }
 
 // IsFull reports whether Break was called with an error about a full disk.

@@ -21,30 +21,30 @@ func TestDiskFullIsReported(t *testing.T) {
 
 		st := c.get("web-1").Status
 		if st.Reason != "disk_full" || !strings.Contains(st.Message, "no space left on device") || st.Fatal != nil {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want disk_full without a cause", st)
 		}
 
 		if st := c.get("web-2").Status; !st.Ready {
-			t.Errorf("its neighbour, which needs no space, is %+v", st)
+			t.Errorf("its neighbour, which needs no space, is %+v, want ready", st)
 		}
 
 		c.after(15 * time.Second)
 
 		f := c.get("web-1").Status.Fatal
 		if f == nil || f.Reason != "disk_full" || f.Node == "" || !strings.Contains(f.Message, "is full: ") {
-			t.Errorf("fatal is %+v", f)
+			t.Errorf("fatal is %+v, want disk_full with the node", f)
 		}
 
 		c.node.Storage.Break(nil)
 		c.after(10 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Reason != "" || st.Fatal != nil {
-			t.Errorf("status is %+v", st)
+			t.Errorf("status is %+v, want ready", st)
 		}
 
 		spec, _ := c.rt.Container(c.mainID("web-1"))
 		if len(spec.Mounts) == 0 || spec.Mounts[0].Target != "/tmp" || spec.Mounts[0].ReadOnly {
-			t.Errorf("mounts are %+v", spec.Mounts)
+			t.Errorf("mounts are %+v, want a writable /tmp", spec.Mounts)
 		}
 	})
 }

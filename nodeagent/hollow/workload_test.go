@@ -24,14 +24,14 @@ func TestKilledWorkersAreReported(t *testing.T) {
 		c.after(2 * time.Second)
 
 		if m := c.get("web-1").Status.Containers["main"]; m.OOMKills != 1 || !m.Ready || m.OOMKilledAt.IsZero() {
-			t.Errorf("after the first: %+v", m)
+			t.Errorf("after the first: %+v, want one kill in a ready container", m)
 		}
 
 		c.after(2 * time.Minute)
 
 		m := c.get("web-1").Status.Containers["main"]
 		if m.OOMKills < 30 || m.OOMKills > 42 || m.Restarts != 0 {
-			t.Errorf("after two minutes: %+v", m)
+			t.Errorf("after two minutes: %+v, want 30 to 42 kills and no restart", m)
 		}
 
 		const want = "a process in container main was killed: the container exceeded its memory limit of 64Mi"
@@ -53,7 +53,7 @@ func TestDiskHogIsKilled(t *testing.T) {
 		c.after(time.Minute)
 
 		if got := c.get("hog").Status.Restarts(); got != 0 {
-			t.Errorf("%d restarts while there is room", got)
+			t.Errorf("%d restarts while there is room, want 0", got)
 		}
 
 		c.disk.Store(95)
@@ -62,11 +62,11 @@ func TestDiskHogIsKilled(t *testing.T) {
 		c.after(30 * time.Second)
 
 		if got := c.get("small").Status.Restarts(); got != 0 {
-			t.Errorf("its neighbour has %d restarts", got)
+			t.Errorf("its neighbour has %d restarts, want 0", got)
 		}
 
 		if m := c.get("hog").Status.Containers["main"]; m.Restarts != 1 || m.Last == nil || m.Last.Code != 137 {
-			t.Errorf("it is %+v", m)
+			t.Errorf("it is %+v, want one restart after code 137", m)
 		}
 
 		got := c.events("hog")
@@ -91,7 +91,7 @@ func TestManyFiles(t *testing.T) {
 		c.after(30 * time.Second)
 
 		if small, hog := c.get("small").Status.Restarts(), c.get("hog").Status.Restarts(); small != 0 || hog != 1 {
-			t.Errorf("it has %d restarts, and its neighbour %d", hog, small)
+			t.Errorf("it has %d restarts, and its neighbour %d, want 1 and 0", hog, small)
 		}
 
 		got := c.events("hog")
@@ -117,14 +117,14 @@ func TestRebootIsReportedAtOnce(t *testing.T) {
 		st := c.get("web-1").Status
 		m := st.Containers["main"]
 		if st.Ready || st.Reason != "node_rebooted" || m.State != api.ContainerWaiting || m.PID != 0 {
-			t.Errorf("before the runtime answers: %+v", st)
+			t.Errorf("before the runtime answers: %+v, want node_rebooted, with main waiting", st)
 		}
 
 		c.rt.Break(nil)
 		c.after(20 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Reason != "" {
-			t.Errorf("after that: %+v", st)
+			t.Errorf("after that: %+v, want ready", st)
 		}
 
 		if got := c.events("web-1"); !strings.Contains(got, "restarting main: the node was rebooted or lost power") {

@@ -9,7 +9,7 @@ import (
 func TestCheckpointDir(t *testing.T) {
 	d := CheckpointDir(filepath.Join(t.TempDir(), "pods"))
 	if got, err := d.Load(); err != nil || len(got) != 0 {
-		t.Errorf("a missing directory returns %v, %v", got, err)
+		t.Errorf("a missing directory returns %v, %v, want nothing", got, err)
 	}
 
 	for _, uid := range []string{"a", "b"} {
@@ -36,6 +36,6 @@ func TestCheckpointDir(t *testing.T) {
 
 	got, err := d.Load()
 	if err != nil || len(got) != 1 || string(got["a"]) != "2a" {
-		t.Errorf("loaded %q, %v", got, err)
+		t.Errorf("loaded %q, %v, want only 2a", got, err)
 	}
 }

@@ -44,16 +44,18 @@ func TestEnvironment(t *testing.T) {
 			"$(A) $(B) $(B)",
 		},
 	} {
-		e := newEnvironment(image, pod, c.env, contents)
-		if got := e.expand(c.text); got != c.want {
-			t.Errorf("%s: %q became %q, want %q", name, c.text, got, c.want)
-		}
-
-		for key, text := range c.env {
-			if value, ok := e.values[key]; !ok || !slices.Contains(e.list(), key+"="+value) {
-				t.Errorf("%s: variable %s (%q) is missing in %v", name, key, text, e.list())
+		t.Run(name, func(t *testing.T) {
+			e := newEnvironment(image, pod, c.env, contents)
+			if got := e.expand(c.text); got != c.want {
+				t.Errorf("%q became %q, want %q", c.text, got, c.want)
 			}
-		}
+
+			for key, text := range c.env {
+				if value, ok := e.values[key]; !ok || !slices.Contains(e.list(), key+"="+value) {
+					t.Errorf("variable %s (%q) is missing in %v", key, text, e.list())
+				}
+			}
+		})
 	}
 
 	if len(pod) != 2 || !maps.Equal(contents, map[string]string{"PASSWORD": "a$(CLUSTERD_POD_IP)b"}) {
@@ -74,11 +76,11 @@ func TestReferencesInsertLimitedText(t *testing.T) {
 	}
 
 	if size := len(strings.Join(e.list(), "")); size > 2*maxInserted {
-		t.Errorf("the variables have %d bytes", size)
+		t.Errorf("the variables have %d bytes, want at most twice maxInserted", size)
 	}
 
 	e = newEnvironment(nil, map[string]string{}, map[string]string{"A": strings.Repeat("x", 100_000), "B": "$(A)"}, nil)
 	if got := len(e.expand("$(B)")); got != 100_000 || e.check() != nil {
-		t.Errorf("a long value became %d bytes: %v", got, e.check())
+		t.Errorf("a long value became %d bytes: %v, want 100000", got, e.check())
 	}
 }

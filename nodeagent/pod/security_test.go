@@ -10,38 +10,43 @@ import (
 
 // TestSecurity requires that the runtime gets the privileges that the spec declares.
 func TestSecurity(t *testing.T) {
-	yes := true
-	no := false
-	for _, c := range []struct {
+	for name, test := range map[string]struct {
 		spec *api.Security
 		want runtime.Security
 	}{
-		{nil, runtime.Security{}},
-		{&api.Security{NoNewPrivileges: &yes, Seccomp: "default"}, runtime.Security{}},
-		{&api.Security{
-			User:            "1:2",
-			ReadOnlyRoot:    &yes,
-			NoNewPrivileges: &no,
-			Seccomp:         "unconfined",
-			Privileged:      &yes,
-			Devices:         []string{"/dev/fuse"},
-		},
-			runtime.Security{
+		"not declared": {},
+		"defaults":     {spec: &api.Security{NoNewPrivileges: new(true), Seccomp: "default"}},
+		"all settings": {
+			spec: &api.Security{
+				User:            "1:2",
+				ReadOnlyRoot:    new(true),
+				NoNewPrivileges: new(false),
+				Seccomp:         "unconfined",
+				Privileged:      new(true),
+				Devices:         []string{"/dev/fuse"},
+			},
+			want: runtime.Security{
 				User:         "1:2",
 				ReadOnlyRoot: true,
 				NewRights:    true,
 				Unconfined:   true,
 				Privileged:   true,
 				Devices:      []string{"/dev/fuse"},
-			}},
-		{&api.Security{Drop: []string{"ALL"}}, runtime.Security{Capabilities: []string{}}},
-		{
-			&api.Security{Drop: []string{"ALL"}, Add: []string{"CAP_NET_ADMIN"}},
-			runtime.Security{Capabilities: []string{"NET_ADMIN"}, Ambient: []string{"NET_ADMIN"}},
+			},
+		},
+		"no capabilities": {
+			spec: &api.Security{Drop: []string{"ALL"}},
+			want: runtime.Security{Capabilities: []string{}},
+		},
+		"one capability": {
+			spec: &api.Security{Drop: []string{"ALL"}, Add: []string{"CAP_NET_ADMIN"}},
+			want: runtime.Security{Capabilities: []string{"NET_ADMIN"}, Ambient: []string{"NET_ADMIN"}},
 		},
 	} {
-		if got := newSecurity(c.spec); !reflect.DeepEqual(got, c.want) {
-			t.Errorf("%+v: %+v, want %+v", c.spec, got, c.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := newSecurity(test.spec); !reflect.DeepEqual(got, test.want) {
+				t.Errorf("security = %+v, want %+v", got, test.want)
+			}
+		})
 	}
 }

@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 		os.Exit(runTestChild(os.Args[2]))
 	}
 
-	os.Exit(m.Run())
+	testkit.Main(m)
 }
 
 // runTestChild appends its settings to a file. It exits, except for the third time.

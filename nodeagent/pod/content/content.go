@@ -9,7 +9,6 @@
 package content
 
 import (
-	"bytes"
 	"context"
 	"crypto/aes"
 	"crypto/cipher"
@@ -40,8 +39,8 @@ const (
 
 // Value is a text or binary data.
 type Value struct {
-	Text   string
-	Binary []byte // nil: the value is Text
+	Text   string `json:"text,omitempty"`
+	Binary []byte `json:"binary,omitzero"` // nil: the value is Text
 }
 
 // Bytes returns the contents of a file with the value.
@@ -51,33 +50,6 @@ func (v Value) Bytes() []byte {
 	}
 
 	return []byte(v.Text)
-}
-
-// binaryValue is binary data in JSON. Texts are strings.
-type binaryValue struct {
-	Binary []byte `json:"binary"`
-}
-
-// MarshalJSON satisfies json.Marshaler.
-func (v Value) MarshalJSON() ([]byte, error) {
-	if v.Binary != nil {
-		return json.Marshal(binaryValue{v.Binary})
-	}
-
-	return json.Marshal(v.Text)
-}
-
-// UnmarshalJSON satisfies json.Unmarshaler.
-func (v *Value) UnmarshalJSON(b []byte) error {
-	if !bytes.HasPrefix(b, []byte("{")) {
-		return json.Unmarshal(b, &v.Text)
-	}
-
-	var binary binaryValue
-	err := json.Unmarshal(b, &binary)
-	v.Binary = binary.Binary
-
-	return err
 }
 
 // NewValues returns the values of a version as the API server returns them.

@@ -3,7 +3,6 @@ package content
 import (
 	"context"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -18,7 +17,7 @@ const (
 	keystore = "\xfe\xed\xfe\xed\x00\r\n"
 )
 
-func user(uid string) *api.Pod {
+func podWithContents(uid string) *api.Pod {
 	p := &api.Pod{Meta: api.Meta{Namespace: "shop", Name: "web", UID: uid}}
 	p.Spec.Contents = map[string]string{"secret/db": "h1", "config/web": "h2"}
 
@@ -44,7 +43,7 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 
 	first := New(dir, up)
 	for range 2 {
-		v, err := first.Get(t.Context(), user("u1"))
+		v, err := first.Get(t.Context(), podWithContents("u1"))
 		if err != nil || v["secret/db"]["where"].Text != "shop secret/db h1" ||
 			v["config/web"]["where"].Text != "shop config/web h2" {
 			t.Fatalf("values %v: %v", v, err)
@@ -57,13 +56,13 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 
 	again := New(dir, down)
 
-	v, err := again.Get(t.Context(), user("u1"))
+	v, err := again.Get(t.Context(), podWithContents("u1"))
 	if err != nil || v["secret/db"]["url"].Text != value || string(v["secret/db"]["key.jks"].Bytes()) != keystore ||
 		v["secret/db"]["empty"].Binary == nil {
 		t.Errorf("after a restart: %v %v", v, err)
 	}
 
-	if _, err := again.Get(t.Context(), user("u2")); err == nil ||
+	if _, err := again.Get(t.Context(), podWithContents("u2")); err == nil ||
 		!strings.Contains(err.Error(), "get config web: cannot reach") {
 		t.Errorf("another pod's: %v", err)
 	}
@@ -86,7 +85,7 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if v := New(dir, down).Cached(user("u3")); v != nil {
+	if v := New(dir, down).Cached(podWithContents("u3")); v != nil {
 		t.Error("one pod's file opens as another's")
 	}
 
@@ -94,21 +93,11 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if v := again.Cached(user("u1")); v != nil {
+	if v := again.Cached(podWithContents("u1")); v != nil {
 		t.Error("a pod's values outlive it")
 	}
 
 	if left, _ := filepath.Glob(filepath.Join(dir, "*"+ext)); len(left) > 0 {
 		t.Errorf("left behind: %v", left)
-	}
-}
-
-// TestEarlierFiles checks that an upgraded agent reads the files of the previous version, so that pods
-// restart without the control plane.
-func TestEarlierFiles(t *testing.T) {
-	var v Values
-	err := json.Unmarshal([]byte(`{"secret/db":{"url":"a"}}`), &v)
-	if err != nil || v["secret/db"]["url"].Text != "a" || v["secret/db"]["url"].Binary != nil {
-		t.Errorf("read %+v: %v", v, err)
 	}
 }

@@ -31,7 +31,7 @@ func TestFailuresInGracePeriod(t *testing.T) {
 		}
 
 		if l.Live.Failures > most || l.Ready.Failures != i+1 {
-			t.Fatalf("%+v after %d checks", l, i)
+			t.Fatalf("%+v after %d checks, want all failures counted only for readiness", l, i)
 		}
 	}
 
@@ -42,7 +42,7 @@ func TestFailuresInGracePeriod(t *testing.T) {
 	l.AddCheckResult(h, checkHealth, nil, noon, noon)
 
 	if (l.Live != CheckResults{Passed: true}) || (l.Ready != CheckResults{Passed: true}) {
-		t.Errorf("after a success: %+v", l)
+		t.Errorf("after a success: %+v, want both checks passed", l)
 	}
 }
 
@@ -58,12 +58,12 @@ func TestSlowStart(t *testing.T) {
 	}
 
 	if took := at.Sub(noon); took < startupTime || took > startupTime+30*time.Second {
-		t.Errorf("restarted after %s", took)
+		t.Errorf("restarted after %s, want shortly after startupTime", took)
 	}
 
 	got := l.decideRestart(h, at).Advice
 	if !strings.HasSuffix(got, "; if it needs more time to start, set health.start, or increase health.grace_period") {
-		t.Errorf("the advice is %q", got)
+		t.Errorf("the advice is %q, want the settings for a slow start", got)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestStartCheckFailuresPerInterval(t *testing.T) {
 	}
 
 	if took := at.Sub(noon); took < 45*time.Second || took > 51*time.Second {
-		t.Errorf("given up after %s", took)
+		t.Errorf("given up after %s, want 45s to 51s", took)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestChecksCountSeparately(t *testing.T) {
 	}
 
 	if l.Ready.Failures != 3 || l.Live.Failures != 0 || l.decideRestart(h, noon).Message != "" {
-		t.Errorf("%+v", l)
+		t.Errorf("%+v, want three failures only of the ready check", l)
 	}
 
 	for i := range 3 {
@@ -114,7 +114,7 @@ func TestChecksCountSeparately(t *testing.T) {
 	got := l.decideRestart(h, noon)
 	// without advice, because it has started
 	if got != (Termination{RequestedAt: noon, Message: "3 live checks failed in a row: refused"}) {
-		t.Errorf("got %+v", got)
+		t.Errorf("got %+v, want a restart after three live checks", got)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestChecksCountSeparately(t *testing.T) {
 func TestNextCheck(t *testing.T) {
 	f := CheckState{}
 	if got := f.nextAt(noon, f.startupDelay(2*time.Second)); got != noon {
-		t.Errorf("the first is at %s", got)
+		t.Errorf("the first is at %s, want the start", got)
 	}
 
 	f.LastAt = noon
@@ -141,6 +141,6 @@ func TestNextCheck(t *testing.T) {
 
 	f.Count = 1
 	if got := f.nextAt(noon, 2*time.Second).Sub(noon); got != 2*time.Second {
-		t.Errorf("once healthy: %s", got)
+		t.Errorf("once healthy: %s, want 2s", got)
 	}
 }

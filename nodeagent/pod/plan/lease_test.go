@@ -83,8 +83,8 @@ func TestCheckLease(t *testing.T) {
 
 			if rec.Isolated != tc.isolated || p.waitsForLease != tc.waits || p.holdStarts != tc.waits ||
 				rec.LeaseTerm != tc.term || requeue != tc.requeue {
-				t.Errorf("isolated %v, waits %v, term %d, requeue in %s",
-					rec.Isolated, p.waitsForLease, rec.LeaseTerm, requeue)
+				t.Errorf("isolated %v, waits %v, term %d, requeue in %s, want %v, %v, %d, %s",
+					rec.Isolated, p.waitsForLease, rec.LeaseTerm, requeue, tc.isolated, tc.waits, tc.term, tc.requeue)
 			}
 		})
 	}

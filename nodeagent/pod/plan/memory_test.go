@@ -14,14 +14,14 @@ func TestLimits(t *testing.T) {
 
 	got := EffectiveLimits(api.Container{Memory: "64Mi"})
 	if got.Memory != "64Mi" || got.CPU != "" || *got.PIDs != api.DefaultPIDs {
-		t.Errorf("without limits: %+v", got)
+		t.Errorf("without limits: %+v, want 64Mi and the default for processes", got)
 	}
 
 	if got := EffectiveLimits(api.Container{
 		Memory: "64Mi",
 		Limits: &api.Limits{Memory: "1Gi", CPU: "2", PIDs: &n},
 	}); got.Memory != "1Gi" || got.CPU != "2" || *got.PIDs != 7 {
-		t.Errorf("with limits: %+v", got)
+		t.Errorf("with limits: %+v, want those that are declared", got)
 	}
 }
 

@@ -153,15 +153,17 @@ func (w *simulation) check(p Plan) {
 
 			w.checkOrder(s.Container, p)
 		case SignalContainer:
-			if s.Container == api.MainContainer && s.Arg != "SIGKILL" && p.Record.Status.Phase == api.PhaseStopping &&
-				len(w.pod.Spec.Stop.PreStop) > 0 &&
-				!p.Record.Stop.PreStopDone && !w.observed.Orphaned {
+			isGraceful := p.Record.Status.Phase == api.PhaseStopping && !w.observed.Orphaned
+			awaitsPreStop := len(w.pod.Spec.Stop.PreStop) > 0 && !p.Record.Stop.PreStopDone
+
+			if isGraceful && awaitsPreStop && s.Container == api.MainContainer && s.Arg != sigkill {
 				w.Fatalf("signals before pre_stop:\n%s", p)
 			}
 
-			if p.Record.Status.Phase == api.PhaseStopping && p.Record.WasReady && p.Record.Outcome == "" &&
-				!w.observed.Orphaned && !w.observed.APIUnreachable && !w.observed.Drained &&
-				w.now.Before(p.Record.Stop.RequestedAt.Add(drainTimeout)) {
+			mayHaveClients := p.Record.WasReady && p.Record.Outcome == "" && !w.observed.Drained
+			canDrain := !w.observed.APIUnreachable && w.now.Before(p.Record.Stop.RequestedAt.Add(drainTimeout))
+
+			if isGraceful && mayHaveClients && canDrain {
 				w.Fatalf("signals before connections are drained:\n%s", p)
 			}
 		}
@@ -359,11 +361,12 @@ func (w *simulation) reboot() {
 // happen simulates one random event.
 func (w *simulation) happen() {
 	running := slices.Sorted(maps.Keys(w.observed.Runs))
-	switch w.draws++; rapid.IntRange(0, 15).Draw(w.T, fmt.Sprintf("happens %d", w.draws)) {
+	w.draws++
+
+	switch rapid.IntRange(0, 15).Draw(w.T, fmt.Sprintf("happens %d", w.draws)) {
 	case 0, 1:
-		w.now = w.now.Add(
-			time.Duration(rapid.IntRange(1, 5000).Draw(w.T, fmt.Sprintf("ms %d", w.draws))) * time.Millisecond,
-		)
+		ms := rapid.IntRange(1, 5000).Draw(w.T, fmt.Sprintf("ms %d", w.draws))
+		w.now = w.now.Add(time.Duration(ms) * time.Millisecond)
 	case 2:
 		w.now = w.now.Add(11 * time.Minute)
 	case 3, 4:

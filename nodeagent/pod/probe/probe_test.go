@@ -1,6 +1,7 @@
 package probe
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -9,7 +10,6 @@ import (
 	"net/netip"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -18,6 +18,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestDialer(t *testing.T) {
@@ -31,90 +33,80 @@ func TestDialer(t *testing.T) {
 	srv := httptest.NewServer(mux)
 	defer srv.Close()
 
-	host, port, err := net.SplitHostPort(srv.Listener.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	open := portOf(srv.Listener)
+	closed := int(netip.MustParseAddrPort(testkit.FreeAddress(t)).Port())
 
-	n, _ := strconv.Atoi(port)
-
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	closed.Close()
-
-	none := closed.Addr().(*net.TCPAddr).Port
-	for _, c := range []struct {
-		path string
-		port int
-		want string // part of the error; empty: healthy
+	for name, test := range map[string]struct {
+		target Target
+		want   string // part of the error; empty: healthy
 	}{
-		{"/ok", n, ""},
-		{"/moved", n, ""},
-		{"", n, ""},
-		{"/broken", n, "/broken: answered 502 Bad Gateway"},
-		{"/slow", n, "no answer within 200ms"},
-		{"/ok", none, "connection refused"},
-		{"", none, "connect to 127.0.0.1"},
+		"success":        {target: Target{Port: open, HTTP: "/ok"}},
+		"redirect":       {target: Target{Port: open, HTTP: "/moved"}},
+		"TCP":            {target: Target{Port: open}},
+		"error":          {Target{Port: open, HTTP: "/broken"}, "/broken: answered 502 Bad Gateway"},
+		"timeout":        {Target{Port: open, HTTP: "/slow", Timeout: 200 * time.Millisecond}, "no answer within 200ms"},
+		"closed":         {Target{Port: closed, HTTP: "/ok"}, "connection refused"},
+		"closed for TCP": {Target{Port: closed}, "connect to 127.0.0.1"},
 	} {
-		err := Dialer{}.Probe(t.Context(), Target{
-			IP:      host,
-			Port:    c.port,
-			HTTP:    c.path,
-			Timeout: 200 * time.Millisecond,
-		})
-		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%q on %d: %v, want %q", c.path, c.port, err, c.want)
-		}
+		t.Run(name, func(t *testing.T) { checkProbe(t, test.target, test.want) })
 	}
+}
+
+func portOf(listener net.Listener) int { return listener.Addr().(*net.TCPAddr).Port }
+
+// checkProbe probes a target on loopback. want is a part of the error, or empty for a healthy target.
+func checkProbe(t *testing.T, target Target, want string) {
+	t.Helper()
+
+	target.IP = "127.0.0.1"
+	target.Timeout = cmp.Or(target.Timeout, testkit.Timeout)
+
+	switch err := (Dialer{}).Probe(t.Context(), target); {
+	case err == nil && want == "":
+	case err == nil || want == "" || !strings.Contains(err.Error(), want):
+		t.Errorf("error = %v, want %q", err, want)
+	}
+}
+
+// serveGRPC runs a server until the test ends, and returns its port.
+func serveGRPC(t *testing.T, server *grpc.Server) int {
+	t.Helper()
+
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	go func() { _ = server.Serve(listener) }() // it ends with Stop
+	t.Cleanup(server.Stop)
+
+	return portOf(listener)
 }
 
 // A server that speaks the gRPC health protocol is asked by it.
 func TestDialerGRPC(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	statuses := health.NewServer()
+	statuses.SetServingStatus("shop.Orders", healthpb.HealthCheckResponse_NOT_SERVING)
 
-	says := health.NewServer()
-	says.SetServingStatus("shop.Orders", healthpb.HealthCheckResponse_NOT_SERVING)
-	srv := grpc.NewServer()
-	healthpb.RegisterHealthServer(srv, says)
-	go srv.Serve(l)
-	defer srv.Stop()
-	plain := grpc.NewServer()
+	server := grpc.NewServer()
+	healthpb.RegisterHealthServer(server, statuses)
 
-	mute, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	port := serveGRPC(t, server)
+	portWithoutHealth := serveGRPC(t, grpc.NewServer())
+	notServing := fmt.Sprintf("gRPC health of shop.Orders at 127.0.0.1:%d: answered NOT_SERVING", port)
 
-	go plain.Serve(mute)
-	defer plain.Stop()
-
-	at := l.Addr().(*net.TCPAddr).Port
-	for _, c := range []struct {
+	for name, test := range map[string]struct {
 		port    int
 		service string
 		want    string // the error; empty: healthy
 	}{
-		{at, "", ""},
-		{at, "shop.Orders", fmt.Sprintf("gRPC health of shop.Orders at 127.0.0.1:%d: answered NOT_SERVING", at)},
-		{at, "shop.Nope", `the server has no service "shop.Nope"`},
-		{mute.Addr().(*net.TCPAddr).Port, "", "the server does not implement the gRPC health protocol"},
-		{1, "", "connection refused"},
+		"serving":         {port, "", ""},
+		"not serving":     {port, "shop.Orders", notServing},
+		"unknown service": {port, "shop.Nope", `the server has no service "shop.Nope"`},
+		"not implemented": {portWithoutHealth, "", "the server does not implement the gRPC health protocol"},
+		"closed":          {1, "", "connection refused"},
 	} {
-		err := Dialer{}.Probe(t.Context(), Target{
-			IP:      "127.0.0.1",
-			Port:    c.port,
-			GRPC:    &c.service,
-			Timeout: 2 * time.Second,
-		})
-		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%q on %d: %v, want %q", c.service, c.port, err, c.want)
-		}
+		t.Run(name, func(t *testing.T) { checkProbe(t, Target{Port: test.port, GRPC: &test.service}, test.want) })
 	}
 }
 
@@ -169,7 +161,7 @@ func TestRefusedConnectionNamesListeners(t *testing.T) {
 		Port:    none.Listener.Addr().(*net.TCPAddr).Port,
 		PID:     os.Getpid(),
 		HTTP:    "/",
-		Timeout: time.Second,
+		Timeout: testkit.Timeout,
 	}
 	if _, isRejected := errors.AsType[*RejectedError](Dialer{}.Probe(t.Context(), target)); !isRejected {
 		t.Error("an answer 404 does not count as rejected")
