@@ -1,7 +1,6 @@
 package certificates
 
 import (
-	"cmp"
 	"net/http"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
@@ -27,8 +26,12 @@ func (v *Vault) ServeKeyPair(w http.ResponseWriter, r *httpapi.Request) error {
 	}
 
 	route, err := state.View[*api.Route](snap.Get(key))
+	if err != nil {
+		return err
+	}
+
 	if route == nil {
-		return cmp.Or(err, snap.Missing(r.Ref()))
+		return snap.Missing(r.Ref())
 	}
 
 	var record routecert.Record

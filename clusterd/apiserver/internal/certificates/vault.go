@@ -38,9 +38,8 @@ type Vault struct {
 }
 
 func (v *Vault) commit(ctx context.Context, plan func(*state.Txn) error) (int64, error) {
-	return v.Committer.Commit(
-		ctx, state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "certificates"}, Fence: v.Fence}, plan,
-	)
+	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "certificates"}, Fence: v.Fence}
+	return v.Committer.Commit(ctx, by, plan)
 }
 
 // open decrypts the value at key into out. It leaves out unchanged if there is none.
@@ -56,11 +55,15 @@ func (v *Vault) open(get func(key string) *state.Object, key string, out any) er
 	}
 
 	plain, err := set.Secrets.Open(strings.TrimPrefix(key, keyring.SealedPrefix), sealed.Value)
-	if err == nil && json.Unmarshal(plain, out) != nil {
+	if err != nil {
+		return err
+	}
+
+	if err := json.Unmarshal(plain, out); err != nil {
 		return fmt.Errorf("decode %s: invalid JSON", key) // without the cause, which may contain keys
 	}
 
-	return err
+	return nil
 }
 
 // seal stages an encrypted value.
@@ -140,9 +143,11 @@ func (v *Vault) ReadSecret(ctx context.Context, namespace, name string) (map[str
 // ReadRecord returns the record of a certificate, which is empty if there is none.
 func (v *Vault) ReadRecord(ctx context.Context, namespace, id string) (record routecert.Record, err error) {
 	snap, err := v.Cache.Latest(ctx)
-	if err == nil {
-		err = v.open(snap.Get, recordKey(namespace, id), &record)
+	if err != nil {
+		return record, err
 	}
+
+	err = v.open(snap.Get, recordKey(namespace, id), &record)
 
 	return record, err
 }
@@ -156,9 +161,9 @@ func (v *Vault) Write(ctx context.Context, route *api.Route, id string, record *
 			return state.Conflict(api.Precondition, route.Ref(), "changed since it was read")
 		}
 
-		o := old.Copy()
-		o.Status = state.Marshal(route.Status)
-		t.Put(o)
+		updated := old.Copy()
+		updated.Status = state.Marshal(route.Status)
+		t.Put(updated)
 
 		if record == nil {
 			return nil
@@ -166,11 +171,13 @@ func (v *Vault) Write(ctx context.Context, route *api.Route, id string, record *
 
 		return v.seal(t, recordKey(route.Meta.Namespace, id), record)
 	})
-	if err == nil {
-		route.Meta.Revision = revision
+	if err != nil {
+		return err
 	}
 
-	return err
+	route.Meta.Revision = revision
+
+	return nil
 }
 
 // RemoveUnused removes the records that no route uses, once their KeepUntil has passed.
@@ -205,8 +212,12 @@ func (v *Vault) RemoveUnused(ctx context.Context) error {
 // route that starts to use a record writes it again.
 func (v *Vault) removeExpired(ctx context.Context, snap *state.Snapshot, sealed *state.Object) error {
 	var record routecert.Record
-	if err := v.open(snap.Get, sealed.Key, &record); err != nil || api.Now().Before(record.KeepUntil) {
+	if err := v.open(snap.Get, sealed.Key, &record); err != nil {
 		return err
+	}
+
+	if api.Now().Before(record.KeepUntil) {
+		return nil
 	}
 
 	_, err := v.commit(ctx, func(t *state.Txn) error {

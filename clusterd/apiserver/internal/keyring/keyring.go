@@ -60,7 +60,7 @@ func (k *Keyring) Open(o *state.Object) (*keys.Set, error) {
 	}
 
 	if o.Meta.Revision != 0 {
-		k.last.Store(&decryptedKeys{o.Meta.Revision, set})
+		k.last.Store(&decryptedKeys{revision: o.Meta.Revision, set: set})
 	}
 
 	return set, nil
@@ -75,8 +75,8 @@ func (k *Keyring) Read(t *state.Txn) (*keys.Set, error) { return k.Open(t.Read(K
 func (k *Keyring) Contents(
 	version *state.Object, get func(key string) *state.Object,
 ) (*api.ContentSpec, map[string]string, error) {
-	var c api.ContentSpec
-	if err := json.Unmarshal(version.Spec, &c); err != nil {
+	var content api.ContentSpec
+	if err := json.Unmarshal(version.Spec, &content); err != nil {
 		return nil, nil, fmt.Errorf("decode %s: %w", version.Ref(), err)
 	}
 
@@ -85,7 +85,7 @@ func (k *Keyring) Contents(
 
 	sealed := get(SealedKey(namespace, name))
 	if sealed == nil {
-		return &c, c.Data, nil
+		return &content, content.Data, nil
 	}
 
 	set, err := k.Open(get(Key))
@@ -104,5 +104,5 @@ func (k *Keyring) Contents(
 		return nil, nil, fmt.Errorf("decode decrypted values of %s: invalid JSON", version.Ref())
 	}
 
-	return &c, values, nil
+	return &content, values, nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Leadership tracks whether this server is the leader, starts its terms, and grants run leases
@@ -57,59 +58,87 @@ func (l *Leadership) IsLeader() bool {
 // as another term has started. Run controllers only between a token and the following 0.
 func (l *Leadership) Terms(ctx context.Context) iter.Seq[int64] {
 	return func(yield func(int64) bool) {
-		const retry = 500 * time.Millisecond
-		var fence int64
 		defer l.leases.endTerm()
 
-		for ctx.Err() == nil {
-			isLeader, leaderChanged := l.current.Get()
-
-			cacheChanged := l.Cache.Changed()
-			snap := l.Cache.Current()
-			isFenced := fence != 0 && snap != nil && snap.Revision >= fence && snap.RevisionOf(state.FenceKey) != fence
-			switch {
-			case fence != 0 && (!isLeader || isFenced):
-				l.leases.endTerm()
-				fence = 0
-
-				if !yield(0) {
-					return
-				}
-
-				if isFenced { // two servers that consider themselves leaders must not alternate quickly
-					state.Pause(ctx, retry)
-				}
-
-				continue
-			case fence == 0 && isLeader:
-				token, previous, err := l.startTerm(ctx)
-				if err != nil {
-					l.Log.Warn("cannot start a term as the leader, retrying", "error", err, "retry_in", retry)
-					state.Pause(ctx, retry)
-					continue
-				}
-
-				l.leases.beginTerm(token, previous)
-
-				fence = token
-				if !yield(token) {
-					return
-				}
-
-				continue
+		for {
+			fence, err := l.waitForTerm(ctx)
+			if err != nil {
+				return
 			}
 
-			if fence == 0 {
-				cacheChanged = nil
+			if !yield(fence) {
+				return
 			}
 
-			select {
-			case <-ctx.Done():
-			case <-leaderChanged:
-			case <-cacheChanged:
+			isFenced, err := l.waitForEndOfTerm(ctx, fence)
+			if err != nil {
+				return
+			}
+
+			l.leases.endTerm()
+
+			if !yield(0) {
+				return
+			}
+
+			if isFenced { // two servers that consider themselves leaders must not alternate quickly
+				_ = wait.Sleep(ctx, termRetry) // waitForTerm checks the context
 			}
 		}
 	}
+}
+
+// termRetry is the delay before a term starts after a failure, or after the term of another server.
+const termRetry = 500 * time.Millisecond
+
+// waitForTerm waits until this server is the leader and has started a term. It returns the fence token,
+// or the error of ctx.
+func (l *Leadership) waitForTerm(ctx context.Context) (int64, error) {
+	for ctx.Err() == nil {
+		isLeader, changed := l.current.Get()
+		if !isLeader {
+			select {
+			case <-ctx.Done():
+			case <-changed:
+			}
+
+			continue
+		}
+
+		fence, previous, err := l.startTerm(ctx)
+		if err == nil {
+			l.leases.beginTerm(fence, previous)
+			return fence, nil
+		}
+
+		l.Log.Warn("cannot start a term as the leader, retrying", "error", err, "retry_in", termRetry)
+		_ = wait.Sleep(ctx, termRetry) // the loop checks the context
+	}
+
+	return 0, ctx.Err()
+}
+
+// waitForEndOfTerm waits until this server is no longer the leader, or is fenced: another server has
+// started a term. Its only error is that of ctx.
+func (l *Leadership) waitForEndOfTerm(ctx context.Context, fence int64) (isFenced bool, err error) {
+	for ctx.Err() == nil {
+		isLeader, leaderChanged := l.current.Get()
+		cacheChanged := l.Cache.Changed()
+		snap := l.Cache.Current()
+
+		isFenced = snap != nil && snap.Revision >= fence && snap.RevisionOf(state.FenceKey) != fence
+		if isFenced || !isLeader {
+			return isFenced, nil
+		}
+
+		select {
+		case <-ctx.Done():
+		case <-leaderChanged:
+		case <-cacheChanged:
+		}
+	}
+
+	return false, ctx.Err()
 }
 
 // term is the value of the fence key.
@@ -138,6 +167,7 @@ func (l *Leadership) startTerm(ctx context.Context) (fence int64, previous []byt
 
 	txn := l.NewFenceTxn()
 	txn.If = []store.Compare{{Key: state.FenceKey, Revision: snap.RevisionOf(state.FenceKey)}}
+
 	fence, err = l.Store.Commit(ctx, txn)
 
 	return fence, previous, err

@@ -121,21 +121,25 @@ func (l *Leases) DenyLeases(node string) time.Duration {
 func (l *Leases) AllowLeases(node string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.table.AllowLeases(node)
 }
 
 // beginTerm starts a term. previous is the encoded term of the previous leader, or nil.
 func (l *Leases) beginTerm(fence int64, previous []byte) {
-	var t term
-	_ = json.Unmarshal(previous, &t) // fails for the first term
+	var previousTerm term
+	_ = json.Unmarshal(previous, &previousTerm) // fails for the first term
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.table.BeginTerm(fence, t.Lease.D(), time.Now())
+
+	l.table.BeginTerm(fence, previousTerm.Lease.D(), time.Now())
 }
 
 func (l *Leases) endTerm() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.table.EndTerm()
 }
 
@@ -182,9 +186,8 @@ func (l *Leadership) ServeLease(w http.ResponseWriter, r *httpapi.Request) error
 		return err
 	}
 
-	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.LeaseAnswer{
-		Duration: api.Duration(l.leases.table.Length.String()),
-	}))
+	answer := api.LeaseAnswer{For: api.Duration(l.leases.table.Length.String())}
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(answer))
 
 	return nil
 }

@@ -50,34 +50,30 @@ func (m *Manager) ServeJoin(w http.ResponseWriter, r *httpapi.Request) error {
 
 	req.Role = cmp.Or(req.Role, pki.Node)
 	r.Credential = "token:" + req.ID
-	k := state.Nodes
+
+	kind := state.Nodes
 	if req.Role == pki.Server {
-		k = state.Servers
+		kind = state.Servers
 	}
 
-	r.AddAuditedAction(api.VerbJoin, k.Ref("", req.Name))
-	var errs api.Errors
-	errs.Add("name", api.CheckName(req.Name))
+	r.AddAuditedAction(api.VerbJoin, kind.Ref("", req.Name))
 
-	if req.CSR == "" {
-		errs.Add("csr", api.ErrRequired)
-	}
-
-	if req.Role != pki.Node && req.Role != pki.Server {
-		errs.Addf("role", "must be node or server, got %q", req.Role)
-	}
-
-	if errs != nil {
-		return state.Invalid(api.Ref{}, errs)
-	}
-
-	join := m.joinNode
-	if req.Role == pki.Server {
-		join = m.joinServer
+	if err := validateJoinRequest(req); err != nil {
+		return err
 	}
 
 	var node pki.JoinNode
-	commit := func(t *admission.Txn) (err error) { node, err = join(t, req); return err }
+
+	commit := func(t *admission.Txn) (err error) {
+		if req.Role == pki.Server {
+			return m.joinServer(t, req)
+		}
+
+		node, err = m.joinNode(t, req)
+
+		return err
+	}
+
 	// The request ID depends on the public key. A repeated request gets a certificate for the
 	// same key, which is useless to anyone else.
 	by := state.Caller{
@@ -85,6 +81,7 @@ func (m *Manager) ServeJoin(w http.ResponseWriter, r *httpapi.Request) error {
 		Program:   r.UserAgent(),
 		RequestID: joinRequestPrefix + pki.HashSecret(req.CSR),
 	}
+
 	// Sign before anything is written, so that an invalid request does not use the token.
 	if _, err := m.Admission.DryRun(r.Context(), by, commit); err != nil {
 		return err
@@ -110,8 +107,28 @@ func (m *Manager) ServeJoin(w http.ResponseWriter, r *httpapi.Request) error {
 
 	m.Log.Info("machine joined",
 		"role", req.Role, "name", req.Name, "address", req.Address, "subnet", node.Subnet, "token", req.ID)
+
 	w.Header().Set("Cache-Control", "no-store")
 	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(resp))
+
+	return nil
+}
+
+func validateJoinRequest(req pki.JoinRequest) error {
+	var errs api.Errors
+	errs.Add("name", api.CheckName(req.Name))
+
+	if req.CSR == "" {
+		errs.Add("csr", api.ErrRequired)
+	}
+
+	if req.Role != pki.Node && req.Role != pki.Server {
+		errs.Addf("role", "must be node or server, got %q", req.Role)
+	}
+
+	if errs != nil {
+		return state.Invalid(api.Ref{}, errs)
+	}
 
 	return nil
 }
@@ -162,17 +179,16 @@ func (m *Manager) listServerAddresses() []string {
 // node keeps its subnet, because its machine may have lost its key. It fails if a machine with
 // that name is alive.
 func (m *Manager) joinNode(t *admission.Txn, req pki.JoinRequest) (pki.JoinNode, error) {
-	nodes := state.Nodes
-	isRetry := isRetriedJoin(t, nodes, req)
+	isRetry := isRetriedJoin(t, state.Nodes, req)
 
 	countUse, err := checkJoinToken(t, req, isRetry)
 	if err != nil {
 		return pki.JoinNode{}, err
 	}
 
-	node := t.Read(nodes.Key("", req.Name))
+	node := t.Read(state.Nodes.Key("", req.Name))
 	if node == nil {
-		in, err := admission.ParseSpec(nodes, "", req.Name, state.Marshal(api.Node{
+		in, err := admission.ParseSpec(state.Nodes, "", req.Name, state.Marshal(api.Node{
 			Meta: api.Meta{Name: req.Name, Labels: req.Labels},
 		}))
 		if err != nil {
@@ -192,26 +208,26 @@ func (m *Manager) joinNode(t *admission.Txn, req pki.JoinRequest) (pki.JoinNode,
 		t.Put(node)
 	}
 
-	var eff api.NodeSpec
-	if err := json.Unmarshal(node.Effective, &eff); err != nil {
+	var effective api.NodeSpec
+	if err := json.Unmarshal(node.Effective, &effective); err != nil {
 		return pki.JoinNode{}, fmt.Errorf("decode effective of %s: %w", node.Ref(), err)
 	}
 
 	countUse()
 
-	return pki.JoinNode{Name: req.Name, Subnet: eff.Subnet}, nil
+	return pki.JoinNode{Name: req.Name, Subnet: effective.Subnet}, nil
 }
 
 // checkJoinToken checks the join token of a request. The returned function counts its use,
 // except for a retry, which was counted before.
 func checkJoinToken(t *admission.Txn, req pki.JoinRequest, isRetry bool) (countUse func(), err error) {
-	var old *state.Object
+	var stored *state.Object
 	var token api.Token
 	if httpapi.IsPlausibleName(req.ID) {
-		old = t.Read(state.Tokens.Key("", req.ID))
-		if old != nil {
-			if err := json.Unmarshal(old.Body, &token); err != nil {
-				return nil, fmt.Errorf("decode %s: %w", old.Ref(), err)
+		stored = t.Read(state.Tokens.Key("", req.ID))
+		if stored != nil {
+			if err := json.Unmarshal(stored.Body, &token); err != nil {
+				return nil, fmt.Errorf("decode %s: %w", stored.Ref(), err)
 			}
 		}
 	}
@@ -238,7 +254,7 @@ func checkJoinToken(t *admission.Txn, req pki.JoinRequest, isRetry bool) (countU
 
 	return func() {
 		if !isRetry {
-			used := old.Copy()
+			used := stored.Copy()
 			used.Status = state.Marshal(api.TokenStatus{Uses: token.Status.Uses + 1, LastUsed: t.Now})
 			t.Put(used)
 		}
@@ -248,30 +264,28 @@ func checkJoinToken(t *admission.Txn, req pki.JoinRequest, isRetry bool) (countU
 // checkNameIsFree returns an error if another machine uses the name of node. The health of a
 // node lags behind, so the error is retryable if the machine is not connected.
 func (m *Manager) checkNameIsFree(node *state.Object) error {
-	var st api.NodeStatus
+	var status api.NodeStatus
 	if len(node.Status) > 0 {
-		if err := json.Unmarshal(node.Status, &st); err != nil {
+		if err := json.Unmarshal(node.Status, &status); err != nil {
 			return fmt.Errorf("decode status of %s: %w", node.Ref(), err)
 		}
 	}
 
-	const fix = "if it is this machine, stop its nodeagent and wait until the node is dead; to replace it, first run clusterd delete node %s; otherwise start this machine with another --name"
-	switch verdict := st.Health.Verdict; {
+	const fix = "if it is this machine, stop its nodeagent and wait until the node is dead; " +
+		"to replace it, first run clusterd delete node %s; otherwise start this machine with another --name"
+
+	switch verdict := status.Health.Verdict; {
 	case slices.Contains(m.ConnectedNodes(), node.Meta.Name):
 		return state.Conflict(api.Conflict, node.Ref(), "a machine with this name is connected: "+fix, node.Meta.Name)
 	case verdict == api.VerdictReady || verdict == api.VerdictNotReady || verdict == api.VerdictAgentDown:
-		return state.Conflict(
-			api.Unready,
-			node.Ref(),
-			"a machine with this name was alive a moment ago, its node is %s: "+fix,
-			verdict,
-			node.Meta.Name,
-		)
+		return state.Conflict(api.Unready, node.Ref(),
+			"a machine with this name was alive a moment ago, its node is %s: "+fix, verdict, node.Meta.Name)
 	case verdict == "" || verdict == api.VerdictJoining:
 		age := api.Now().Sub(node.Meta.WrittenAt)
 		if age < JoinGrace && strings.HasPrefix(node.Meta.WriteID, joinRequestPrefix) {
 			return state.Conflict(api.Unready, node.Ref(),
-				"another machine joined with this name %s ago: start this machine with another --name; if it is the same machine, try again in a few seconds",
+				"another machine joined with this name %s ago: start this machine with another --name; "+
+					"if it is the same machine, try again in a few seconds",
 				age.Round(time.Second))
 		}
 	}
@@ -281,9 +295,9 @@ func (m *Manager) checkNameIsFree(node *state.Object) error {
 
 // isRetriedJoin reports whether the same request has already created the member, and only its
 // response was lost. A retry must not use the token twice.
-func isRetriedJoin(t *admission.Txn, k *state.Kind, req pki.JoinRequest) bool {
-	o := t.Peek(k.Key("", req.Name))
-	return o != nil && t.By.RequestID != "" && o.Meta.WriteID == t.By.RequestID
+func isRetriedJoin(t *admission.Txn, kind *state.Kind, req pki.JoinRequest) bool {
+	member := t.Peek(kind.Key("", req.Name))
+	return member != nil && t.By.RequestID != "" && member.Meta.WriteID == t.By.RequestID
 }
 
 // ServeRenew handles POST /v1/renew, which gives a node a new certificate. Servers sign their

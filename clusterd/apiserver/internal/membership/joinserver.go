@@ -14,92 +14,125 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // joinServer counts the use of the token and creates the Server in one transaction. It removes
 // dead servers, so the name of a dead server can be reused.
-func (m *Manager) joinServer(t *admission.Txn, req pki.JoinRequest) (pki.JoinNode, error) {
-	var none pki.JoinNode
-	servers := state.Servers
+func (m *Manager) joinServer(t *admission.Txn, req pki.JoinRequest) error {
+	isRetry := isRetriedJoin(t, state.Servers, req)
 
-	isRetry := isRetriedJoin(t, servers, req)
 	countUse, err := checkJoinToken(t, req, isRetry)
 	if err != nil || isRetry {
-		return none, err
+		return err
 	}
 
 	if err := checkJoinLevel(t, req); err != nil {
-		return none, err
+		return err
 	}
 
 	if err := m.checkStoreMode(req); err != nil {
-		return none, err
+		return err
 	}
 
-	var errs api.Errors
+	if err := m.checkAddresses(req); err != nil {
+		return err
+	}
 
+	if err := m.makeRoomForServer(t, req); err != nil {
+		return err
+	}
+
+	if err := createJoiningServer(t, req); err != nil {
+		return err
+	}
+
+	t.RemoveIfExists(removedKey(req.Name))
+	countUse()
+
+	return nil
+}
+
+// checkAddresses returns an error if the other servers could not connect to the new one.
+func (m *Manager) checkAddresses(req pki.JoinRequest) error {
 	addresses := map[string]string{"address": req.Address, "gossip": req.Gossip}
 	if m.External == nil {
 		addresses["peer"] = req.Peer
 	}
 
-	for path, a := range addresses {
-		if host, _, err := net.SplitHostPort(a); err != nil || host == "" || net.ParseIP(host).IsUnspecified() {
-			errs.Addf(path, "must be a host:port that the other servers can connect to, got %q", a)
+	var errs api.Errors
+
+	for path, address := range addresses {
+		host, _, err := net.SplitHostPort(address)
+		if err != nil || host == "" || net.ParseIP(host).IsUnspecified() {
+			errs.Addf(path, "must be a host:port that the other servers can connect to, got %q", address)
 		}
 	}
 
 	if errs != nil {
-		return none, state.Invalid(servers.Ref("", req.Name), errs)
+		return state.Invalid(state.Servers.Ref("", req.Name), errs)
 	}
 
-	for _, o := range listServers(t) {
+	return nil
+}
+
+// makeRoomForServer removes the dead servers. It returns an error if one of the others has the name
+// or the peer address of the new one.
+func (m *Manager) makeRoomForServer(t *admission.Txn, req pki.JoinRequest) error {
+	for _, server := range listServers(t) {
 		var spec api.ServerSpec
-		if err := json.Unmarshal(o.Spec, &spec); err != nil {
-			return none, fmt.Errorf("decode %s: %w", o.Ref(), err)
+		if err := json.Unmarshal(server.Spec, &spec); err != nil {
+			return fmt.Errorf("decode %s: %w", server.Ref(), err)
 		}
 
+		name := server.Meta.Name
+
 		switch {
-		case m.isDead(o):
-			t.Read(o.Key)
-			t.Remove(o.Key)
-			recordRemoval(t, o.Meta.Name)
-			m.Log.Warn("removing a dead server, because a new one joins", "server", o.Meta.Name, "new_server", req.Name)
-		case o.Meta.Name == req.Name:
-			return none, state.Conflict(api.Unready, o.Ref(),
-				"a server with this name was alive a moment ago: if it is this machine, try again in a few seconds; to replace it, first run clusterd delete server %s; otherwise start this machine with another --name",
-				req.Name)
+		case m.isDead(server):
+			t.Read(server.Key)
+			t.Remove(server.Key)
+			recordRemoval(t, name)
+			m.Log.Warn("removing a dead server, because a new one joins", "server", name, "new_server", req.Name)
+		case name == req.Name:
+			return state.Conflict(api.Unready, server.Ref(),
+				"a server with this name was alive a moment ago: if it is this machine, try again in a few seconds; "+
+					"to replace it, first run clusterd delete server %s; "+
+					"otherwise start this machine with another --name",
+				name)
 		case spec.Peer == req.Peer && req.Peer != "":
-			return none, state.Conflict(api.Conflict, o.Ref(),
+			return state.Conflict(api.Conflict, server.Ref(),
 				"this server already uses the peer address %s: each server needs its own", req.Peer)
 		}
 	}
 
-	in, err := admission.ParseSpec(servers, "", req.Name, state.Marshal(api.Server{
+	return nil
+}
+
+// createJoiningServer stages the Server, with a status that the server replaces when it starts.
+func createJoiningServer(t *admission.Txn, req pki.JoinRequest) error {
+	in, err := admission.ParseSpec(state.Servers, "", req.Name, state.Marshal(api.Server{
 		Meta: api.Meta{Name: req.Name},
 		Spec: api.ServerSpec{Address: req.Address, Gossip: req.Gossip, Peer: req.Peer},
 	}))
 	if err != nil {
-		return none, err
+		return err
 	}
 
 	created, _, err := admission.PutSpec(t, in, admission.Precondition{})
 	if err != nil {
-		return none, err
+		return err
 	}
 
 	joining := created.Copy()
 	joining.Status = state.Marshal(api.ServerStatus{
 		Role:  api.ServerJoining,
 		Level: req.Level,
-		Message: "joined, but has not started yet: if it does not start, see its log, or remove it with clusterd delete server " +
-			req.Name,
+		Message: "joined, but has not started yet: if it does not start, see its log, " +
+			"or remove it with clusterd delete server " + req.Name,
 	})
 	t.Put(joining)
-	t.RemoveIfExists(removedKey(req.Name))
-	countUse()
 
-	return none, nil
+	return nil
 }
 
 // checkStoreMode returns an error if the new server would not use the same store as the others.
@@ -107,7 +140,8 @@ func (m *Manager) checkStoreMode(req pki.JoinRequest) error {
 	switch {
 	case m.External != nil && req.Peer != "":
 		return api.Errorf(api.Conflict,
-			"this cluster uses an external etcd with the prefix %s: start the server with --etcd-endpoints and the same --etcd-prefix",
+			"this cluster uses an external etcd with the prefix %s: "+
+				"start the server with --etcd-endpoints and the same --etcd-prefix",
 			m.External.Prefix)
 	case m.External == nil && m.storeMembership() == nil:
 		return api.Errorf(api.Conflict, "this server keeps its state in memory, so no other server can join")
@@ -141,9 +175,9 @@ func (m *Manager) prepareServer(ctx context.Context, req pki.JoinRequest) (*pki.
 	defer cancel()
 
 	out := &pki.JoinServer{}
-	if st := m.storeMembership(); st != nil {
+	if membership := m.storeMembership(); membership != nil {
 		var err error
-		if out.Members, err = m.addStoreMember(ctx, st, req); err != nil {
+		if out.Members, err = m.addStoreMember(ctx, membership, req); err != nil {
 			return nil, err
 		}
 	}
@@ -166,12 +200,14 @@ func (m *Manager) prepareServer(ctx context.Context, req pki.JoinRequest) (*pki.
 // addStoreMember adds the server to the members of the store, and returns the peer addresses of
 // all members by name.
 func (m *Manager) addStoreMember(
-	ctx context.Context, st store.Membership, req pki.JoinRequest,
+	ctx context.Context, membership store.Membership, req pki.JoinRequest,
 ) (map[string]string, error) {
-	for logged := ""; ; {
-		err := removeStaleMember(ctx, st, req.Peer)
+	var logged string
+
+	for {
+		err := removeStaleMember(ctx, membership, req.Peer)
 		if err == nil {
-			err = st.AddLearner(ctx, req.Peer)
+			err = membership.AddLearner(ctx, req.Peer)
 		}
 
 		if err == nil {
@@ -187,37 +223,35 @@ func (m *Manager) addStoreMember(
 			m.Log.Info("server cannot join yet, retrying", "server", req.Name, "reason", err)
 		}
 
-		state.Pause(ctx, joinRetryInterval)
-
-		if ctx.Err() != nil {
-			return nil, api.Errorf(api.Unready, "%s: %s", m.explainJoinDelay(ctx, st), err)
+		if wait.Sleep(ctx, joinRetryInterval) != nil {
+			return nil, api.Errorf(api.Unready, "%s: %s", m.explainJoinDelay(ctx, membership), err)
 		}
 	}
 
-	members, err := st.Members(ctx)
+	members, err := membership.Members(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	out := map[string]string{}
+	addresses := map[string]string{}
 	for _, member := range members {
 		switch {
 		case member.Address == req.Peer:
-			out[req.Name] = member.Address
+			addresses[req.Name] = member.Address
 		case member.Name != "":
-			out[member.Name] = member.Address
+			addresses[member.Name] = member.Address
 		}
 	}
 
-	return out, nil
+	return addresses, nil
 }
 
 // explainJoinDelay returns why the store accepts no new member now.
-func (m *Manager) explainJoinDelay(ctx context.Context, st store.Membership) string {
+func (m *Manager) explainJoinDelay(ctx context.Context, membership store.Membership) string {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
 
-	members, err := st.Members(ctx)
+	members, err := membership.Members(ctx)
 	if err != nil {
 		return "the members of the store cannot be listed"
 	}
@@ -228,7 +262,8 @@ func (m *Manager) explainJoinDelay(ctx context.Context, st store.Membership) str
 		case !member.Learner || name == "":
 		case member.Name == "":
 			return fmt.Sprintf(
-				"server %s is joining, and only one server can join at a time; if it does not start, run clusterd delete server %s",
+				"server %s is joining, and only one server can join at a time; "+
+					"if it does not start, run clusterd delete server %s",
 				name, name,
 			)
 		default:
@@ -242,15 +277,15 @@ func (m *Manager) explainJoinDelay(ctx context.Context, st store.Membership) str
 // removeStaleMember removes the member that an earlier server had at the peer address of the
 // one that joins. The leader would keep it, because the address is registered again, but the
 // new server has none of its data.
-func removeStaleMember(ctx context.Context, st store.Membership, address string) error {
-	members, err := st.Members(ctx)
+func removeStaleMember(ctx context.Context, membership store.Membership, address string) error {
+	members, err := membership.Members(ctx)
 	if err != nil {
 		return err
 	}
 
 	for _, member := range members {
 		if hasStarted := member.Name != ""; hasStarted && member.Address == address {
-			return st.Remove(ctx, member.ID)
+			return membership.Remove(ctx, member.ID)
 		}
 	}
 

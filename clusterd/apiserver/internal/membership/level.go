@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // The cluster has a level, see api.Level, which never decreases. The leader raises it to the
@@ -72,9 +73,7 @@ func (m *Manager) RunLevel(ctx context.Context) error {
 	const none = -1
 	checked := int64(none) // revision at which this server, as the leader, last checked the level
 	for {
-		state.Pause(ctx, levelInterval)
-
-		if ctx.Err() != nil {
+		if err := wait.Sleep(ctx, levelInterval); err != nil {
 			return nil
 		}
 
@@ -89,11 +88,11 @@ func (m *Manager) RunLevel(ctx context.Context) error {
 		}
 
 		cluster, err := snap.ClusterLevel()
-		if err == nil {
-			err = m.checkCompatibility(cluster)
+		if err != nil {
+			return err
 		}
 
-		if err != nil {
+		if err := m.checkCompatibility(cluster); err != nil {
 			return err
 		}
 
@@ -118,17 +117,17 @@ func readLevels(t *admission.Txn) (from, to int, err error) {
 	}
 
 	var supported []int
-	for _, o := range listServers(t) {
-		t.Read(o.Key) // a changed level must conflict with this transaction
+	for _, server := range listServers(t) {
+		t.Read(server.Key) // a changed level must conflict with this transaction
 
-		var st api.ServerStatus
-		if len(o.Status) > 0 {
-			if err := json.Unmarshal(o.Status, &st); err != nil {
-				return 0, 0, fmt.Errorf("decode status of %s: %w", o.Ref(), err)
+		var status api.ServerStatus
+		if len(server.Status) > 0 {
+			if err := json.Unmarshal(server.Status, &status); err != nil {
+				return 0, 0, fmt.Errorf("decode status of %s: %w", server.Ref(), err)
 			}
 		}
 
-		supported = append(supported, st.Level)
+		supported = append(supported, status.Level)
 	}
 
 	return cluster.Level, planLevel(cluster.Level, supported), nil
@@ -138,6 +137,7 @@ func readLevels(t *admission.Txn) (from, to int, err error) {
 func (m *Manager) raiseLevel(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
+
 	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "level"}}
 
 	snap := m.Cache.Current()
@@ -145,24 +145,30 @@ func (m *Manager) raiseLevel(ctx context.Context) error {
 		return nil
 	}
 
-	if from, to, err := readLevels(m.Admission.Begin(snap, by)); err != nil || from == to {
+	// Check the cache first, so that a cluster without an upgrade reads nothing from the store.
+	from, to, err := readLevels(m.Admission.Begin(snap, by))
+	if err != nil || from == to {
 		return err
 	}
 
-	var from, to int
-	_, err := m.Admission.Commit(ctx, by, func(t *admission.Txn) (err error) {
-		if from, to, err = readLevels(t); err == nil && from != to {
-			t.Read(state.LevelKey)
-			t.Set(state.LevelKey, state.Marshal(state.Level{Level: to, Server: m.Server, Version: m.Version}))
+	_, err = m.Admission.Commit(ctx, by, func(t *admission.Txn) (err error) {
+		from, to, err = readLevels(t)
+		if err != nil || from == to {
+			return err
 		}
 
-		return err
+		t.Read(state.LevelKey)
+		t.Set(state.LevelKey, state.Marshal(state.Level{Level: to, Server: m.Server, Version: m.Version}))
+
+		return nil
 	})
-	if err == nil && from != to {
-		m.Log.Info("level of the cluster raised: servers can no longer be downgraded", "from", from, "level", to)
+	if err != nil || from == to {
+		return err
 	}
 
-	return err
+	m.Log.Info("level of the cluster raised: servers can no longer be downgraded", "from", from, "level", to)
+
+	return nil
 }
 
 // checkJoinLevel returns an error if a new server does not support the level of the cluster.
@@ -182,13 +188,14 @@ func checkJoinLevel(t *admission.Txn, req pki.JoinRequest) error {
 	return nil
 }
 
-// explainLevel returns why a server with the given level cannot join a cluster whose level is
-// at, or "" if it can. During an upgrade, servers may differ by one level.
-func explainLevel(level, at int) string {
+// explainLevel returns why a server that supports level cannot be part of a cluster at clusterLevel,
+// or "" if it can. During an upgrade, servers may differ by one level.
+func explainLevel(level, clusterLevel int) string {
 	switch {
-	case level < at:
-		return "this server's version is too old for the cluster: install the version of the other servers; the only way back to an older version is to restore a snapshot that it made"
-	case level > at+1:
+	case level < clusterLevel:
+		return "this server's version is too old for the cluster: install the version of the other servers; " +
+			"the only way back to an older version is to restore a snapshot that it made"
+	case level > clusterLevel+1:
 		return "this server's version is too new for the cluster: first upgrade all servers to a version in between"
 	}
 

@@ -31,7 +31,7 @@ type Manager struct {
 	Leadership *leadership.Leadership
 
 	Issuer Issuer // nil: machines cannot join
-	// reports whether a server does not respond to the others; nil: all respond
+	// IsDead reports whether a server does not respond to the others. nil means that all respond.
 	IsDead         func(server string, joined time.Time) bool
 	ConnectedNodes func() []string // nodes whose agents are connected to this server
 
@@ -40,8 +40,8 @@ type Manager struct {
 
 // storeMembership returns nil if the store has no members that clusterd manages.
 func (m *Manager) storeMembership() store.Membership {
-	st, _ := m.Store.(store.Membership)
-	return st
+	members, _ := m.Store.(store.Membership)
+	return members
 }
 
 func (m *Manager) isDead(server *state.Object) bool {
@@ -50,8 +50,8 @@ func (m *Manager) isDead(server *state.Object) bool {
 
 // Role returns the role of this server in the store.
 func (m *Manager) Role() api.ServerRole {
-	st := m.storeMembership()
-	if st == nil {
+	members := m.storeMembership()
+	if members == nil {
 		if m.External != nil && !m.Leadership.IsLeader() {
 			return api.ServerStandby
 		}
@@ -59,7 +59,7 @@ func (m *Manager) Role() api.ServerRole {
 		return api.ServerLeader
 	}
 
-	switch self := st.Self(); {
+	switch self := members.Self(); {
 	case self.Leader:
 		return api.ServerLeader
 	case self.Learner:
@@ -72,8 +72,8 @@ func (m *Manager) Role() api.ServerRole {
 // TransferLeadership makes another server the leader, if there is one. A leader calls it before
 // it stops, so that the cluster is never without a leader.
 func (m *Manager) TransferLeadership(ctx context.Context) error {
-	if st, ok := m.Store.(store.LeadershipTransferrer); ok {
-		return st.TransferLeadership(ctx)
+	if members, ok := m.Store.(store.LeadershipTransferrer); ok {
+		return members.TransferLeadership(ctx)
 	}
 
 	return nil
@@ -94,12 +94,12 @@ func (m *Manager) StepDown(ctx context.Context) (bool, error) {
 }
 
 func (m *Manager) isOnlyMember(ctx context.Context) bool {
-	st := m.storeMembership()
-	if st == nil {
+	membership := m.storeMembership()
+	if membership == nil {
 		return true
 	}
 
-	members, err := st.Members(ctx)
+	members, err := membership.Members(ctx)
 
 	return err == nil && len(members) == 1
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // The leader reconciles the members of the store with the Server objects. A new member is a
@@ -40,23 +41,23 @@ func (p membersPlan) String() string {
 }
 
 // planMembers compares the members of the store with the names of the servers by peer address.
-func planMembers(members []store.Member, servers map[string]string) (p membersPlan) {
+func planMembers(members []store.Member, servers map[string]string) (plan membersPlan) {
 	if len(servers) == 0 { // the first server has not registered yet
-		return p
+		return plan
 	}
 
-	for _, m := range members {
+	for _, member := range members {
 		switch {
-		case servers[m.Address] == "" && m.Self:
-			p.transferLeadership = true
-		case servers[m.Address] == "":
-			p.remove = append(p.remove, m)
-		case m.Learner && m.Name != "":
-			p.promote = append(p.promote, m)
+		case servers[member.Address] == "" && member.Self:
+			plan.transferLeadership = true
+		case servers[member.Address] == "":
+			plan.remove = append(plan.remove, member)
+		case member.Learner && member.Name != "":
+			plan.promote = append(plan.promote, member)
 		}
 	}
 
-	return p
+	return plan
 }
 
 // membersInterval is the minimum time between two reconciliations of the members.
@@ -65,26 +66,29 @@ const membersInterval = 250 * time.Millisecond
 // RunMembers reconciles the members of the store with the servers of the cluster while
 // this server leads. Once they match, it waits until something changes.
 func (m *Manager) RunMembers(ctx context.Context) {
-	st := m.storeMembership()
-	if st == nil {
+	membership := m.storeMembership()
+	if membership == nil {
 		return
 	}
 
 	logged := map[string]bool{} // errors since the last success
-	for ctx.Err() == nil {
-		state.Pause(ctx, membersInterval)
+	for {
+		if err := wait.Sleep(ctx, membersInterval); err != nil {
+			return
+		}
 
 		revision := m.Cache.Revision()
-		matches := true
-		if m.Leadership.IsLeader() {
-			var err error
-			matches, err = m.reconcileMembers(ctx, st)
-			if err != nil && ctx.Err() == nil && !logged[err.Error()] {
-				logged[err.Error()] = true
-				m.Log.Warn("reconciliation of the store's members failed", "error", err)
-			} else if err == nil {
-				clear(logged)
-			}
+		if !m.Leadership.IsLeader() {
+			m.Cache.AwaitChange(ctx, revision)
+			continue
+		}
+
+		matches, err := m.reconcileMembers(ctx, membership)
+		if err == nil {
+			clear(logged)
+		} else if ctx.Err() == nil && !logged[err.Error()] {
+			logged[err.Error()] = true
+			m.Log.Warn("reconciliation of the store's members failed", "error", err)
 		}
 
 		if matches {
@@ -95,11 +99,11 @@ func (m *Manager) RunMembers(ctx context.Context) {
 
 // reconcileMembers removes members without a server, and promotes learners. It returns whether
 // the members already matched the servers.
-func (m *Manager) reconcileMembers(ctx context.Context, st store.Membership) (matches bool, err error) {
+func (m *Manager) reconcileMembers(ctx context.Context, membership store.Membership) (matches bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 
-	members, err := st.Members(ctx)
+	members, err := membership.Members(ctx)
 	if err != nil {
 		return false, err
 	}
@@ -114,11 +118,11 @@ func (m *Manager) reconcileMembers(ctx context.Context, st store.Membership) (ma
 
 	plan := planMembers(members, servers)
 	if plan.transferLeadership {
-		return false, st.TransferLeadership(ctx)
+		return false, membership.TransferLeadership(ctx)
 	}
 
 	for _, member := range plan.remove {
-		if err := st.Remove(ctx, member.ID); err != nil {
+		if err := membership.Remove(ctx, member.ID); err != nil {
 			return false, err
 		}
 
@@ -126,7 +130,7 @@ func (m *Manager) reconcileMembers(ctx context.Context, st store.Membership) (ma
 	}
 
 	for _, member := range plan.promote {
-		if err := st.Promote(ctx, member.ID); err != nil {
+		if err := membership.Promote(ctx, member.ID); err != nil {
 			return false, err
 		}
 

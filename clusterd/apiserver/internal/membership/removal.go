@@ -53,11 +53,9 @@ func (m *Manager) RemoveServer(t *admission.Txn, server *state.Object) error {
 func (m *Manager) checkRemoval(t *admission.Txn, server *state.Object) error {
 	if m.External != nil {
 		if !m.isDead(server) {
-			return state.Conflict(
-				api.Conflict,
-				server.Ref(),
-				"the server is running, or was a moment ago, and would continue to use the external etcd: stop it first, and delete it when clusterd get servers shows that it is dead",
-			)
+			return state.Conflict(api.Conflict, server.Ref(),
+				"the server is running, or was a moment ago, and would continue to use the external etcd: "+
+					"stop it first, and delete it when clusterd get servers shows that it is dead")
 		}
 
 		return nil
@@ -84,7 +82,8 @@ func (m *Manager) checkRemoval(t *admission.Txn, server *state.Object) error {
 
 	if alive <= remaining/2 {
 		return state.Conflict(api.Conflict, server.Ref(),
-			"only %d of the %d remaining servers would be alive, but the cluster needs a majority: first add another server, or restart a dead one",
+			"only %d of the %d remaining servers would be alive, but the cluster needs a majority: "+
+				"first add another server, or restart a dead one",
 			alive, remaining)
 	}
 
@@ -97,12 +96,12 @@ func recordRemoval(t *admission.Txn, name string) {
 }
 
 func decodeRemoval(marker []byte) *RemovedError {
-	e := &RemovedError{}
-	if json.Unmarshal(marker, e) != nil {
+	removal := &RemovedError{}
+	if json.Unmarshal(marker, removal) != nil {
 		return &RemovedError{}
 	}
 
-	return e
+	return removal
 }
 
 // CheckNotRemoved returns a *RemovedError if this server was deleted.
@@ -137,23 +136,25 @@ func (m *Manager) ExplainStop() error {
 // ResetServers deletes all Server objects and markers. The remaining servers register again,
 // even if they had been removed.
 func (m *Manager) ResetServers(ctx context.Context) error {
-	var t store.Txn
+	var txn store.Txn
 	for _, prefix := range []string{state.Servers.Prefix(""), removedPrefix} {
 		page, err := m.Store.List(ctx, store.Range{Prefix: prefix})
 		if err != nil {
-			return err
+			return fmt.Errorf("list the previous servers: %w", err)
 		}
 
 		for _, e := range page.Entries {
-			t.Then = append(t.Then, store.Delete(e.Key))
+			txn.Then = append(txn.Then, store.Delete(e.Key))
 		}
 	}
 
-	if len(t.Then) == 0 {
+	if len(txn.Then) == 0 {
 		return nil
 	}
 
-	_, err := m.Store.Commit(ctx, t)
+	if _, err := m.Store.Commit(ctx, txn); err != nil {
+		return fmt.Errorf("remove the previous servers: %w", err)
+	}
 
-	return err
+	return nil
 }

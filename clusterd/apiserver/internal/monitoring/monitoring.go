@@ -26,7 +26,7 @@ type view struct {
 
 // open returns what the caller may read. It returns an error if that is no object of any of the
 // kinds, because Prometheus would take an empty response for an empty cluster.
-func (h *Handler) open(r *httpapi.Request, kinds ...string) (*view, error) {
+func (h *Handler) open(r *httpapi.Request, kinds ...*state.Kind) (*view, error) {
 	snap, err := r.Snapshot(h.Cache)
 	if err != nil {
 		return nil, err
@@ -38,19 +38,19 @@ func (h *Handler) open(r *httpapi.Request, kinds ...string) (*view, error) {
 		return true
 	})
 
-	for _, plural := range kinds {
-		if v.canRead(state.Kinds[plural], "") {
+	for _, kind := range kinds {
+		if v.canRead(kind, "") {
 			return v, nil
 		}
 
 		for _, namespace := range v.namespaces {
-			if state.Kinds[plural].Namespaced() && v.canRead(state.Kinds[plural], namespace) {
+			if kind.Namespaced() && v.canRead(kind, namespace) {
 				return v, nil
 			}
 		}
 	}
 
-	return nil, auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Kinds[kinds[0]]})
+	return nil, auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: kinds[0]})
 }
 
 // canRead reports whether the caller may read all objects of a kind in a namespace, or in all of
@@ -60,25 +60,28 @@ func (v *view) canRead(k *state.Kind, namespace string) bool {
 }
 
 // each calls yield for the objects of a kind that the caller may read.
-func (v *view) each(plural string, yield func(*state.Object)) {
-	k := state.Kinds[plural]
-	visit := func(o *state.Object) bool { yield(o); return true }
-	if v.canRead(k, "") {
-		v.snap.Each(k.Prefix(""), "", visit)
+func (v *view) each(kind *state.Kind, yield func(*state.Object)) {
+	visit := func(o *state.Object) bool {
+		yield(o)
+		return true
+	}
+
+	if v.canRead(kind, "") {
+		v.snap.Each(kind.Prefix(""), "", visit)
 		return
 	}
 
 	for _, namespace := range v.namespaces {
-		if k.Namespaced() && v.canRead(k, namespace) {
-			v.snap.Each(k.Prefix(namespace), "", visit)
+		if kind.Namespaced() && v.canRead(kind, namespace) {
+			v.snap.Each(kind.Prefix(namespace), "", visit)
 		}
 	}
 }
 
 // list returns the objects of a kind that the caller may read, with their Go type. The caller must
 // not change them.
-func list[T api.Any](v *view, plural string) (all []T, err error) {
-	v.each(plural, func(o *state.Object) {
+func list[T api.Any](v *view, kind *state.Kind) (all []T, err error) {
+	v.each(kind, func(o *state.Object) {
 		typed, decodeErr := o.Shared()
 		if decodeErr != nil {
 			err = errors.Join(err, decodeErr)

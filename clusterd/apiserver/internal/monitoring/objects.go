@@ -1,6 +1,7 @@
 package monitoring
 
 import (
+	"bufio"
 	"cmp"
 	"errors"
 	"maps"
@@ -18,89 +19,91 @@ func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys
 
 // ServeObjects answers GET /v1/metrics/objects.
 func (h *Handler) ServeObjects(w http.ResponseWriter, r *httpapi.Request) error {
-	v, err := h.open(r, "pods", "apps")
+	v, err := h.open(r, state.Pods, state.Apps)
 	if err != nil {
 		return err
 	}
 
-	var pods []podRow
-	var decodeErr error
-	v.each("pods", func(o *state.Object) {
-		row, err := newPodRow(v, o)
-		if err != nil {
-			decodeErr = errors.Join(decodeErr, err)
-			return
-		}
+	// Decode everything first: after the first byte, the response cannot report an error.
+	pods, podErr := listPodRows(v)
+	apps, appErr := list[*api.App](v, state.Apps)
+	jobs, jobErr := list[*api.Job](v, state.Jobs)
+	volumes, volumeErr := list[*api.Volume](v, state.Volumes)
+	routes, routeErr := list[*api.Route](v, state.Routes)
+	nodes, nodeErr := list[*api.Node](v, state.Nodes)
+	namespaces, namespaceErr := list[*api.Namespace](v, state.Namespaces)
 
-		pods = append(pods, row)
-	})
-	apps, appErr := list[*api.App](v, "apps")
-	jobs, jobErr := list[*api.Job](v, "jobs")
-	volumes, volumeErr := list[*api.Volume](v, "volumes")
-
-	routes, routeErr := list[*api.Route](v, "routes")
-	nodes, nodeErr := list[*api.Node](v, "nodes")
-	namespaces, namespaceErr := list[*api.Namespace](v, "namespaces")
-	if err := errors.Join(decodeErr, appErr, jobErr, volumeErr, routeErr, nodeErr, namespaceErr); err != nil {
+	if err := errors.Join(podErr, appErr, jobErr, volumeErr, routeErr, nodeErr, namespaceErr); err != nil {
 		return err
 	}
 
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	w.Header().Set(api.HeaderRevision, strconv.FormatInt(v.snap.Revision, 10))
-	defer time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots).Stop()
+
+	release := time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots)
+	defer release.Stop()
+
 	out := newTextWriter(httpapi.NewBoundedWriter(w))
 	writeMetrics(out, pods, identifyPod, podMetrics)
 	writeMetrics(out, listRevisions(pods), identifyRevision, revisionMetrics)
-
-	for _, kind := range []string{deployment, statefulset, daemonset} {
-		ofKind := slices.DeleteFunc(slices.Clone(apps), func(a *api.App) bool { return workloadOf(a) != kind })
-		writeMetrics(
-			out,
-			ofKind,
-			func(a *api.App) []string { return []string{"namespace", a.Meta.Namespace, kind, a.Meta.Name} },
-			appMetrics[kind],
-		)
-	}
-
-	writeMetrics(
-		out,
-		apps,
-		func(a *api.App) []string { return []string{"namespace", a.Meta.Namespace, "app", a.Meta.Name} },
-		rolloutMetrics,
-	)
+	writeAppMetrics(out, apps)
 	writeMetrics(out, listRuns(jobs), identifyRun, runMetrics)
 	writeMetrics(out, volumes, identifyVolume, volumeMetrics)
-	writeMetrics(
-		out,
-		routes,
-		func(r *api.Route) []string { return []string{"namespace", r.Meta.Namespace, "route", r.Meta.Name} },
-		routeMetrics,
-	)
-	writeMetrics(out, nodes, func(n *api.Node) []string { return []string{"node", n.Meta.Name} }, nodeMetrics)
-	writeMetrics(
-		out,
-		namespaces,
-		func(n *api.Namespace) []string { return []string{"namespace", n.Meta.Name} },
-		namespaceMetrics,
-	)
+	writeMetrics(out, routes, identifyRoute, routeMetrics)
+	writeMetrics(out, nodes, identifyNode, nodeMetrics)
+	writeMetrics(out, namespaces, identifyNamespace, namespaceMetrics)
+	writeInfoMetric(out, v, state.Services, "service")
+	writeInfoMetric(out, v, state.Configs, "configmap")
+	writeInfoMetric(out, v, state.Secrets, "secret")
 
-	for _, kind := range []struct{ plural, name, label string }{
-		{"services", "kube_service_info", "service"},
-		{"configs", "kube_configmap_info", "configmap"},
-		{"secrets", "kube_secret_info", "secret"},
-	} {
-		var all []*api.Meta
-		v.each(kind.plural, func(o *state.Object) { all = append(all, o.Meta) })
-		writeMetrics(out, all, func(m *api.Meta) []string {
-			return []string{"namespace", m.Namespace, kind.label, m.Name}
-		}, []metric[*api.Meta]{
-			{kind.name, "Information about the object.", func(_ *api.Meta, send sampler) { send(1) }},
-		})
-	}
-
-	out.Flush() // an error means that the client has disconnected
+	_ = out.Flush() // an error means that the client has disconnected
 
 	return nil
+}
+
+func listPodRows(v *view) (rows []podRow, err error) {
+	v.each(state.Pods, func(o *state.Object) {
+		row, decodeErr := newPodRow(v, o)
+		if decodeErr != nil {
+			err = errors.Join(err, decodeErr)
+			return
+		}
+
+		rows = append(rows, row)
+	})
+
+	return rows, err
+}
+
+// writeAppMetrics writes the metrics of each app as the workload that it would be in Kubernetes, and
+// those of its rollout.
+func writeAppMetrics(out *bufio.Writer, apps []*api.App) {
+	identifyAs := func(label string) func(*api.App) []string {
+		return func(a *api.App) []string { return []string{"namespace", a.Meta.Namespace, label, a.Meta.Name} }
+	}
+
+	for _, workload := range []string{deploymentLabel, statefulSetLabel, daemonSetLabel} {
+		matching := slices.DeleteFunc(slices.Clone(apps), func(a *api.App) bool { return workloadOf(a) != workload })
+		writeMetrics(out, matching, identifyAs(workload), appMetrics[workload])
+	}
+
+	writeMetrics(out, apps, identifyAs("app"), rolloutMetrics)
+}
+
+// writeInfoMetric writes kube_LABEL_info for the objects of a kind. label is the kind in Kubernetes.
+func writeInfoMetric(out *bufio.Writer, v *view, kind *state.Kind, label string) {
+	var all []*api.Meta
+
+	v.each(kind, func(o *state.Object) { all = append(all, o.Meta) })
+
+	identify := func(m *api.Meta) []string { return []string{"namespace", m.Namespace, label, m.Name} }
+	info := metric[*api.Meta]{
+		name:   "kube_" + label + "_info",
+		help:   "Information about the object.",
+		sample: func(_ *api.Meta, send sampler) { send(1) },
+	}
+
+	writeMetrics(out, all, identify, []metric[*api.Meta]{info})
 }
 
 // revision is a revision of an app, which is a ReplicaSet in Kubernetes.
@@ -130,21 +133,21 @@ var revisionMetrics = []metric[revision]{
 
 // Labels with the name of an app. They depend on what the app would be in Kubernetes.
 const (
-	deployment  = "deployment"
-	statefulset = "statefulset"
-	daemonset   = "daemonset"
+	deploymentLabel  = "deployment"
+	statefulSetLabel = "statefulset"
+	daemonSetLabel   = "daemonset"
 )
 
 // workloadOf returns the label with the name of the app.
 func workloadOf(a *api.App) string {
 	switch {
 	case a.Spec.Stateful != nil:
-		return statefulset
+		return statefulSetLabel
 	case api.Deref(a.Spec.PerNode):
-		return daemonset
+		return daemonSetLabel
 	}
 
-	return deployment
+	return deploymentLabel
 }
 
 // app returns a metric with a number of pods of an app.
@@ -169,7 +172,7 @@ func getGeneration(a *api.App) int    { return int(a.Meta.Generation) }
 func getObserved(a *api.App) int      { return int(a.Status.ObservedGeneration) }
 
 var appMetrics = map[string][]metric[*api.App]{
-	deployment: {
+	deploymentLabel: {
 		app("kube_deployment_spec_replicas", "Declared pods.", countDesired),
 		app("kube_deployment_status_replicas", "Pods that have not ended.", countReplicas),
 		app("kube_deployment_status_replicas_ready", "Ready pods.", countReady),
@@ -180,7 +183,7 @@ var appMetrics = map[string][]metric[*api.App]{
 		app("kube_deployment_status_observed_generation", "Generation that the status describes.", getObserved),
 		appLabels("kube_deployment_labels"),
 	},
-	statefulset: {
+	statefulSetLabel: {
 		app("kube_statefulset_replicas", "Declared pods.", countDesired),
 		app("kube_statefulset_status_replicas", "Pods that have not ended.", countReplicas),
 		app("kube_statefulset_status_replicas_ready", "Ready pods.", countReady),
@@ -189,7 +192,7 @@ var appMetrics = map[string][]metric[*api.App]{
 		app("kube_statefulset_status_observed_generation", "Generation that the status describes.", getObserved),
 		appLabels("kube_statefulset_labels"),
 	},
-	daemonset: {
+	daemonSetLabel: {
 		app("kube_daemonset_status_desired_number_scheduled", "Nodes that should run a pod.", countDesired),
 		app("kube_daemonset_status_current_number_scheduled", "Pods that have not ended.", countReplicas),
 		app("kube_daemonset_status_number_ready", "Ready pods.", countReady),
@@ -250,26 +253,18 @@ var runMetrics = []metric[run]{
 	{"kube_job_status_active", "Pods that have not ended.", func(r run, send sampler) { send(float64(r.Active)) }},
 	{"kube_job_status_succeeded", "Pods that succeeded.", func(r run, send sampler) { send(float64(r.Succeeded)) }},
 	{"kube_job_status_failed", "Pods that failed.", func(r run, send sampler) { send(float64(r.Failed)) }},
-	{
-		"kube_job_status_start_time",
-		"Start of the run, as Unix time.",
-		func(r run, send sampler) { sendTime(send, r.StartedAt) },
-	},
-	{
-		"kube_job_status_completion_time",
-		"End of the run, as Unix time.",
-		func(r run, send sampler) { sendTime(send, r.EndedAt) },
-	},
-	{
-		"kube_job_failed",
-		"1 if the run has failed.",
-		func(r run, send sampler) { send(number(r.Phase == api.RunFailed), "condition", "true") },
-	},
-	{
-		"kube_job_complete",
-		"1 if the run has succeeded.",
-		func(r run, send sampler) { send(number(r.Phase == api.RunSucceeded), "condition", "true") },
-	},
+	{"kube_job_status_start_time", "Start of the run, as Unix time.", func(r run, send sampler) {
+		sendTime(send, r.StartedAt)
+	}},
+	{"kube_job_status_completion_time", "End of the run, as Unix time.", func(r run, send sampler) {
+		sendTime(send, r.EndedAt)
+	}},
+	{"kube_job_failed", "1 if the run has failed.", func(r run, send sampler) {
+		send(number(r.Phase == api.RunFailed), "condition", "true")
+	}},
+	{"kube_job_complete", "1 if the run has succeeded.", func(r run, send sampler) {
+		send(number(r.Phase == api.RunSucceeded), "condition", "true")
+	}},
 }
 
 func identifyVolume(v *api.Volume) []string {
@@ -277,11 +272,9 @@ func identifyVolume(v *api.Volume) []string {
 }
 
 var volumeMetrics = []metric[*api.Volume]{
-	{
-		"kube_persistentvolumeclaim_info",
-		"Information about the volume.",
-		func(v *api.Volume, send sampler) { send(1, "volumename", v.Meta.Name) },
-	},
+	{"kube_persistentvolumeclaim_info", "Information about the volume.", func(v *api.Volume, send sampler) {
+		send(1, "volumename", v.Meta.Name)
+	}},
 	{
 		"kube_persistentvolumeclaim_resource_requests_storage_bytes",
 		"Declared size of the volume.",
@@ -303,23 +296,26 @@ var volumeMetrics = []metric[*api.Volume]{
 	},
 }
 
+func identifyNode(n *api.Node) []string { return []string{"node", n.Meta.Name} }
+
+// taintEffects has the names that Kubernetes gives to the effects of taints.
+var taintEffects = map[string]string{api.NoSchedule: "NoSchedule", api.NoExecute: "NoExecute"}
+
 var nodeMetrics = []metric[*api.Node]{
 	{"kube_node_info", "Information about the node.", func(n *api.Node, send sampler) {
-		send(
-			1, "internal_ip", n.Status.Address, "kubelet_version", n.Status.Version, "pod_cidr", n.Effective.Subnet,
+		send(1,
+			"internal_ip", n.Status.Address,
+			"kubelet_version", n.Status.Version,
+			"pod_cidr", n.Effective.Subnet,
 			"system_uuid", n.Status.BootID,
 		)
 	}},
-	{
-		"kube_node_created",
-		"When the node joined, as Unix time.",
-		func(n *api.Node, send sampler) { sendTime(send, n.Meta.CreatedAt) },
-	},
-	{
-		"kube_node_labels",
-		"Labels of the node.",
-		func(n *api.Node, send sampler) { send(1, formatLabels("label_", n.Meta.Labels)...) },
-	},
+	{"kube_node_created", "When the node joined, as Unix time.", func(n *api.Node, send sampler) {
+		sendTime(send, n.Meta.CreatedAt)
+	}},
+	{"kube_node_labels", "Labels of the node.", func(n *api.Node, send sampler) {
+		send(1, formatLabels("label_", n.Meta.Labels)...)
+	}},
 	{
 		"kube_node_spec_unschedulable",
 		"1 if the node gets no new pods because it is cordoned or draining.",
@@ -328,8 +324,7 @@ var nodeMetrics = []metric[*api.Node]{
 	{"kube_node_spec_taint", "Taints of the node.", func(n *api.Node, send sampler) {
 		for _, key := range sortedKeys(n.Spec.Taints) {
 			value, effect := api.SplitTaint(n.Spec.Taints[key])
-			send(1, "key", key, "value", value, "effect",
-				map[string]string{api.NoSchedule: "NoSchedule", api.NoExecute: "NoExecute"}[effect])
+			send(1, "key", key, "value", value, "effect", taintEffects[effect])
 		}
 	}},
 	{"kube_node_status_condition", "1 for the status of the condition.", func(n *api.Node, send sampler) {
@@ -345,16 +340,12 @@ var nodeMetrics = []metric[*api.Node]{
 			send(number(s == status), "condition", "Ready", "status", s)
 		}
 	}},
-	{
-		"kube_node_status_capacity",
-		"Resources of the machine.",
-		func(n *api.Node, send sampler) { sendResources(send, n.Status.Capacity) },
-	},
-	{
-		"kube_node_status_allocatable",
-		"Resources that pods can reserve.",
-		func(n *api.Node, send sampler) { sendResources(send, n.Status.Allocatable) },
-	},
+	{"kube_node_status_capacity", "Resources of the machine.", func(n *api.Node, send sampler) {
+		sendResources(send, n.Status.Capacity)
+	}},
+	{"kube_node_status_allocatable", "Resources that pods can reserve.", func(n *api.Node, send sampler) {
+		sendResources(send, n.Status.Allocatable)
+	}},
 }
 
 func sendResources(send sampler, r api.Resources) {
@@ -363,17 +354,15 @@ func sendResources(send sampler, r api.Resources) {
 	send(float64(r.Pods), "resource", "pods", "unit", "integer")
 }
 
+func identifyNamespace(n *api.Namespace) []string { return []string{"namespace", n.Meta.Name} }
+
 var namespaceMetrics = []metric[*api.Namespace]{
-	{
-		"kube_namespace_created",
-		"Creation of the namespace, as Unix time.",
-		func(n *api.Namespace, send sampler) { sendTime(send, n.Meta.CreatedAt) },
-	},
-	{
-		"kube_namespace_labels",
-		"Labels of the namespace.",
-		func(n *api.Namespace, send sampler) { send(1, formatLabels("label_", n.Meta.Labels)...) },
-	},
+	{"kube_namespace_created", "Creation of the namespace, as Unix time.", func(n *api.Namespace, send sampler) {
+		sendTime(send, n.Meta.CreatedAt)
+	}},
+	{"kube_namespace_labels", "Labels of the namespace.", func(n *api.Namespace, send sampler) {
+		send(1, formatLabels("label_", n.Meta.Labels)...)
+	}},
 	{"kube_namespace_status_phase", "1 for the current phase of the namespace.", func(n *api.Namespace, send sampler) {
 		send(number(!n.Meta.IsDeleting()), "phase", "Active")
 		send(number(n.Meta.IsDeleting()), "phase", "Terminating")
@@ -387,16 +376,19 @@ var namespaceMetrics = []metric[*api.Namespace]{
 				send(used, "resourcequota", "quota", "resource", resource, "type", "used")
 			}
 		}
+
 		sendQuota("requests.cpu", quota.CPU != "", cores(quota.CPU), cores(used.CPU))
 		sendQuota("requests.memory", quota.Memory != "", float64(quota.Memory.Bytes()), float64(used.Memory.Bytes()))
-		sendQuota(
-			"requests.storage", quota.Storage != "", float64(quota.Storage.Bytes()), float64(used.Storage.Bytes()),
-		)
+		sendQuota("requests.storage", quota.Storage != "",
+			float64(quota.Storage.Bytes()), float64(used.Storage.Bytes()))
 		sendQuota("pods", quota.Replicas != nil, float64(api.Deref(quota.Replicas)), float64(used.Replicas))
-		sendQuota(
-			"persistentvolumeclaims", quota.Volumes != nil, float64(api.Deref(quota.Volumes)), float64(used.Volumes),
-		)
+		sendQuota("persistentvolumeclaims", quota.Volumes != nil,
+			float64(api.Deref(quota.Volumes)), float64(used.Volumes))
 	}},
+}
+
+func identifyRoute(r *api.Route) []string {
+	return []string{"namespace", r.Meta.Namespace, "route", r.Meta.Name}
 }
 
 var routeMetrics = []metric[*api.Route]{
@@ -413,11 +405,7 @@ var routeMetrics = []metric[*api.Route]{
 		"clusterd_route_certificate_pending",
 		"1 while the route needs a new certificate and does not have it.",
 		func(r *api.Route, send sampler) {
-			if r.Status.Issuance != nil {
-				send(1)
-			} else {
-				send(0)
-			}
+			send(number(r.Status.Issuance != nil))
 		},
 	},
 }

@@ -1,7 +1,7 @@
 package monitoring
 
 import (
-	"maps"
+	"cmp"
 	"slices"
 	"strconv"
 	"time"
@@ -27,10 +27,10 @@ type podRow struct {
 
 // containerRow is a container that is no init container.
 type containerRow struct {
-	name, image string
-	cpu, memory float64
-	limits      [2]float64 // CPU and memory; 0: no limit
-	status      api.ContainerStatus
+	name, image           string
+	cpu, memory           float64 // requests in cores and bytes
+	cpuLimit, memoryLimit float64 // 0: no limit
+	status                api.ContainerStatus
 }
 
 func newPodRow(v *view, o *state.Object) (podRow, error) {
@@ -39,38 +39,40 @@ func newPodRow(v *view, o *state.Object) (podRow, error) {
 		return podRow{}, err
 	}
 
-	p := typed.(*api.Pod)
+	pod := typed.(*api.Pod)
 	row := podRow{
 		meta:        o.Meta,
-		node:        p.Spec.Node,
-		ip:          p.Status.IP,
-		hostNetwork: api.Deref(p.Spec.HostNetwork),
-		phase:       p.Status.Phase,
-		ready:       p.Status.Ready,
-		reason:      p.Status.Reason,
-		startedAt:   p.Status.StartedAt,
-	}
-	row.ownerKind, row.ownerName = ownerOf(p)
-	if row.ownerKind == replicaSet {
-		row.app = p.Spec.App
-		row.revision = p.Spec.Revision
+		node:        pod.Spec.Node,
+		ip:          pod.Status.IP,
+		hostNetwork: api.Deref(pod.Spec.HostNetwork),
+		phase:       pod.Status.Phase,
+		ready:       pod.Status.Ready,
+		reason:      pod.Status.Reason,
+		startedAt:   pod.Status.StartedAt,
 	}
 
-	if n := v.snap.Get(state.Nodes.Key("", p.Spec.Node)); n != nil && n.Node != nil {
+	row.ownerKind, row.ownerName = ownerOf(pod)
+	if row.ownerKind == replicaSet {
+		row.app = pod.Spec.App
+		row.revision = pod.Spec.Revision
+	}
+
+	if n := v.snap.Get(state.Nodes.Key("", pod.Spec.Node)); n != nil && n.Node != nil {
 		row.hostIP = n.Node.Status.Address
 	}
 
-	all := p.Spec.Containers()
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		c := all[name]
-		limits := api.Deref(c.Limits)
+	specs := pod.Spec.Containers()
+	for _, name := range sortedKeys(specs) {
+		container := specs[name]
+		limits := api.Deref(container.Limits)
 		row.containers = append(row.containers, containerRow{
-			name:   name,
-			image:  c.Image,
-			cpu:    cores(c.CPU),
-			memory: float64(c.Memory.Bytes()),
-			limits: [2]float64{cores(limits.CPU), float64(limits.Memory.Bytes())},
-			status: p.Status.Containers[name],
+			name:        name,
+			image:       container.Image,
+			cpu:         cores(container.CPU),
+			memory:      float64(container.Memory.Bytes()),
+			cpuLimit:    cores(limits.CPU),
+			memoryLimit: float64(limits.Memory.Bytes()),
+			status:      pod.Status.Containers[name],
 		})
 	}
 
@@ -134,24 +136,24 @@ var waitingReasons = map[api.Reason]string{
 
 var podMetrics = []metric[podRow]{
 	{"kube_pod_info", "Information about the pod.", func(p podRow, send sampler) {
-		send(
-			1, "node", p.node, "host_ip", p.hostIP, "pod_ip", p.ip, "created_by_kind", p.ownerKind, "created_by_name",
-			p.ownerName, "host_network", strconv.FormatBool(p.hostNetwork),
+		send(1,
+			"node", p.node,
+			"host_ip", p.hostIP,
+			"pod_ip", p.ip,
+			"created_by_kind", p.ownerKind,
+			"created_by_name", p.ownerName,
+			"host_network", strconv.FormatBool(p.hostNetwork),
 		)
 	}},
 	{"kube_pod_owner", "Owner of the pod.", func(p podRow, send sampler) {
 		send(1, "owner_kind", p.ownerKind, "owner_name", p.ownerName, "owner_is_controller", "true")
 	}},
-	{
-		"kube_pod_created",
-		"Creation of the pod, as Unix time.",
-		func(p podRow, send sampler) { sendTime(send, p.meta.CreatedAt) },
-	},
-	{
-		"kube_pod_start_time",
-		"Start of the pod, as Unix time.",
-		func(p podRow, send sampler) { sendTime(send, p.startedAt) },
-	},
+	{"kube_pod_created", "Creation of the pod, as Unix time.", func(p podRow, send sampler) {
+		sendTime(send, p.meta.CreatedAt)
+	}},
+	{"kube_pod_start_time", "Start of the pod, as Unix time.", func(p podRow, send sampler) {
+		sendTime(send, p.startedAt)
+	}},
 	{"kube_pod_status_phase", "1 for the current phase of the pod.", func(p podRow, send sampler) {
 		for _, phase := range podPhases {
 			send(number(slices.Contains(phase.phases, p.phase)), "phase", phase.name)
@@ -177,58 +179,61 @@ var podMetrics = []metric[podRow]{
 	}},
 	containers("kube_pod_container_info", "Information about the container.",
 		func(_ podRow, c containerRow, send sampler) { send(1, "image", c.image, "image_id", c.status.Image) }),
-	containers("kube_pod_container_resource_requests", "Resources that the container reserves.", func(p podRow, c containerRow, send sampler) {
-		send(c.cpu, "node", p.node, "resource", "cpu", "unit", "core")
-		send(c.memory, "node", p.node, "resource", "memory", "unit", "byte")
-	}),
-	containers("kube_pod_container_resource_limits", "Limits of the container.", func(p podRow, c containerRow, send sampler) {
-		if c.limits[0] > 0 {
-			send(c.limits[0], "node", p.node, "resource", "cpu", "unit", "core")
-		}
+	containers("kube_pod_container_resource_requests", "Resources that the container reserves.",
+		func(p podRow, c containerRow, send sampler) {
+			send(c.cpu, "node", p.node, "resource", "cpu", "unit", "core")
+			send(c.memory, "node", p.node, "resource", "memory", "unit", "byte")
+		}),
+	containers("kube_pod_container_resource_limits", "Limits of the container.",
+		func(p podRow, c containerRow, send sampler) {
+			if c.cpuLimit > 0 {
+				send(c.cpuLimit, "node", p.node, "resource", "cpu", "unit", "core")
+			}
 
-		if c.limits[1] > 0 {
-			send(c.limits[1], "node", p.node, "resource", "memory", "unit", "byte")
-		}
-	}),
+			if c.memoryLimit > 0 {
+				send(c.memoryLimit, "node", p.node, "resource", "memory", "unit", "byte")
+			}
+		}),
 	containers("kube_pod_container_status_restarts_total", "Restarts of the container.",
 		func(_ podRow, c containerRow, send sampler) { send(float64(c.status.Restarts)) }),
 	containers("kube_pod_container_status_ready", "1 if the container is ready.",
 		func(_ podRow, c containerRow, send sampler) { send(number(c.status.Ready)) }),
-	containers("kube_pod_container_status_running", "1 if the container is running.", func(_ podRow, c containerRow, send sampler) {
-		send(number(c.status.State == api.ContainerRunning))
-	}),
-	containers("kube_pod_container_status_waiting", "1 if the container waits.", func(_ podRow, c containerRow, send sampler) {
-		send(number(c.status.State == api.ContainerWaiting))
-	}),
-	containers("kube_pod_container_status_terminated", "1 if the container has ended.", func(_ podRow, c containerRow, send sampler) {
-		send(number(c.status.State == api.ContainerExited))
-	}),
-	containers("kube_pod_container_status_waiting_reason", "Why the container waits.", func(_ podRow, c containerRow, send sampler) {
-		if c.status.State == api.ContainerWaiting {
-			reason := waitingReasons[c.status.Reason]
-			if reason == "" {
-				reason = "ContainerCreating"
+	containers("kube_pod_container_status_running", "1 if the container is running.",
+		func(_ podRow, c containerRow, send sampler) {
+			send(number(c.status.State == api.ContainerRunning))
+		}),
+	containers("kube_pod_container_status_waiting", "1 if the container waits.",
+		func(_ podRow, c containerRow, send sampler) {
+			send(number(c.status.State == api.ContainerWaiting))
+		}),
+	containers("kube_pod_container_status_terminated", "1 if the container has ended.",
+		func(_ podRow, c containerRow, send sampler) {
+			send(number(c.status.State == api.ContainerExited))
+		}),
+	containers("kube_pod_container_status_waiting_reason", "Why the container waits.",
+		func(_ podRow, c containerRow, send sampler) {
+			if c.status.State == api.ContainerWaiting {
+				send(1, "reason", cmp.Or(waitingReasons[c.status.Reason], "ContainerCreating"))
 			}
-
-			send(1, "reason", reason)
-		}
-	}),
-	containers("kube_pod_container_status_last_terminated_reason", "How the previous run of the container ended.", func(_ podRow, c containerRow, send sampler) {
-		switch last := c.status.Last; {
-		case last == nil:
-		case last.OOM:
-			send(1, "reason", "OOMKilled")
-		case last.Code == 0:
-			send(1, "reason", "Completed")
-		default:
-			send(1, "reason", "Error")
-		}
-	}),
-	containers("kube_pod_container_status_last_terminated_exitcode", "Exit code of the previous run of the container.", func(_ podRow, c containerRow, send sampler) {
-		if c.status.Last != nil {
-			send(float64(c.status.Last.Code))
-		}
-	}),
+		}),
+	containers("kube_pod_container_status_last_terminated_reason", "How the previous run of the container ended.",
+		func(_ podRow, c containerRow, send sampler) {
+			switch last := c.status.Last; {
+			case last == nil:
+			case last.OOM:
+				send(1, "reason", "OOMKilled")
+			case last.Code == 0:
+				send(1, "reason", "Completed")
+			default:
+				send(1, "reason", "Error")
+			}
+		}),
+	containers("kube_pod_container_status_last_terminated_exitcode", "Exit code of the previous run of the container.",
+		func(_ podRow, c containerRow, send sampler) {
+			if c.status.Last != nil {
+				send(float64(c.status.Last.Code))
+			}
+		}),
 }
 
 // containers returns a metric of each container of a pod.

@@ -32,12 +32,12 @@ type ScrapeTarget struct {
 // ServeTargets answers GET /v1/prometheus/targets in the format of Prometheus' http_sd_configs. After an
 // error, Prometheus keeps its last targets.
 func (h *Handler) ServeTargets(w http.ResponseWriter, r *httpapi.Request) error {
-	q := r.URL.Query()
-	if err := httpapi.CheckParameters(q, "role", "through", "stale"); err != nil {
+	query := r.URL.Query()
+	if err := httpapi.CheckParameters(query, "role", "through", "stale"); err != nil {
 		return err
 	}
 
-	through := q.Get("through")
+	through := query.Get("through")
 	if through != "" && through != "api" {
 		return api.Errorf(api.BadRequest, "through must be api or empty, got %q", through)
 	}
@@ -47,25 +47,30 @@ func (h *Handler) ServeTargets(w http.ResponseWriter, r *httpapi.Request) error 
 		host = r.Host
 	}
 
-	role := cmp.Or(q.Get("role"), "pod")
-	list := listPodTargets
-	plural := map[string]string{"pod": "pods", "node": "nodes", "server": "servers"}[role]
-	switch role {
+	var kind *state.Kind
+	var listTargets func(v *view, host string) ([]ScrapeTarget, error)
+
+	switch role := cmp.Or(query.Get("role"), "pod"); role {
 	case "pod":
-	case "node": // nodes have no open port, so these are always scraped through the API
-		list = func(v *view, _ string) ([]ScrapeTarget, error) { return listNodeTargets(v, r.Host), nil }
+		kind = state.Pods
+		listTargets = listPodTargets
+	case "node":
+		kind = state.Nodes
+		listTargets = listNodeTargets
+		host = r.Host // nodes have no open port, so they are always scraped through the API
 	case "server":
-		list = listServerTargets
+		kind = state.Servers
+		listTargets = listServerTargets
 	default:
 		return api.Errorf(api.BadRequest, "role must be pod, node or server, got %q", role)
 	}
 
-	v, err := h.open(r, plural)
+	v, err := h.open(r, kind)
 	if err != nil {
 		return err
 	}
 
-	targets, err := list(v, host)
+	targets, err := listTargets(v, host)
 	if err != nil {
 		return err
 	}
@@ -78,8 +83,12 @@ func (h *Handler) ServeTargets(w http.ResponseWriter, r *httpapi.Request) error 
 // listPodTargets returns the TCP ports of running pods. They are scraped directly, or through the API at
 // host if it is not empty.
 func listPodTargets(v *view, host string) ([]ScrapeTarget, error) {
+	pods, err := list[*api.Pod](v, state.Pods)
+	if err != nil {
+		return nil, err
+	}
+
 	targets := []ScrapeTarget{}
-	pods, err := list[*api.Pod](v, "pods")
 	for _, p := range pods {
 		if p.Status.Phase != api.PhaseRunning || p.Status.IP == "" {
 			continue
@@ -96,53 +105,54 @@ func listPodTargets(v *view, host string) ([]ScrapeTarget, error) {
 		}
 	}
 
-	return targets, err
+	return targets, nil
 }
 
-func newPodTarget(p *api.Pod, container, port, number, host string) ScrapeTarget {
+func newPodTarget(pod *api.Pod, container, port, number, host string) ScrapeTarget {
 	// With "..", the path of a pod could lead Prometheus to any other path of the API.
-	metricsPath := path.Clean("/" + cmp.Or(p.Meta.Labels[metricsPathLabel], "metrics"))
-	address := p.Status.IP + ":" + number
-	t := ScrapeTarget{
+	metricsPath := path.Clean("/" + cmp.Or(pod.Meta.Labels[metricsPathLabel], "metrics"))
+	address := pod.Status.IP + ":" + number
+
+	target := ScrapeTarget{
 		Targets: []string{address},
 		Labels:  map[string]string{"instance": address, "__metrics_path__": metricsPath},
 	}
 	if host != "" {
-		t.Targets[0] = host
-		t.Labels["__scheme__"] = "https"
-		t.Labels["__metrics_path__"] = "/v1/namespaces/" + p.Meta.Namespace + "/pods/" + p.Meta.Name + "/proxy/" +
+		target.Targets[0] = host
+		target.Labels["__scheme__"] = "https"
+		target.Labels["__metrics_path__"] = "/v1/namespaces/" + pod.Meta.Namespace + "/pods/" + pod.Meta.Name + "/proxy/" +
 			number + metricsPath
 	}
 
-	labels := formatLabels("label_", p.Meta.Labels)
+	labels := formatLabels("label_", pod.Meta.Labels)
 	for pair := range slices.Chunk(labels, 2) {
-		t.Labels[metaLabel+pair[0]] = pair[1]
+		target.Labels[metaLabel+pair[0]] = pair[1]
 	}
 
 	for name, value := range map[string]string{
-		"namespace": p.Meta.Namespace,
-		"pod":       p.Meta.Name,
+		"namespace": pod.Meta.Namespace,
+		"pod":       pod.Meta.Name,
 		"container": container,
 		"port":      port,
-		"node":      p.Spec.Node,
-		"app":       p.Spec.App,
-		"job_name":  p.Spec.Job,
-		"revision":  p.Spec.Revision,
-		"ready":     strconv.FormatBool(p.Status.Ready),
+		"node":      pod.Spec.Node,
+		"app":       pod.Spec.App,
+		"job_name":  pod.Spec.Job,
+		"revision":  pod.Spec.Revision,
+		"ready":     strconv.FormatBool(pod.Status.Ready),
 	} {
 		if value != "" {
-			t.Labels[metaLabel+name] = value
+			target.Labels[metaLabel+name] = value
 		}
 	}
 
-	return t
+	return target
 }
 
 // listNodeTargets returns the metrics of all nodes that have not left the cluster. They are served by the
 // API at host.
-func listNodeTargets(v *view, host string) []ScrapeTarget {
+func listNodeTargets(v *view, host string) ([]ScrapeTarget, error) {
 	targets := []ScrapeTarget{}
-	v.each("nodes", func(o *state.Object) {
+	v.each(state.Nodes, func(o *state.Object) {
 		if o.Node != nil && o.Node.Status.Health.Verdict == api.VerdictLeft {
 			return
 		}
@@ -158,13 +168,17 @@ func listNodeTargets(v *view, host string) []ScrapeTarget {
 		})
 	})
 
-	return targets
+	return targets, nil
 }
 
 // listServerTargets returns the metrics of each server, which only the server itself has.
 func listServerTargets(v *view, _ string) ([]ScrapeTarget, error) {
+	servers, err := list[*api.Server](v, state.Servers)
+	if err != nil {
+		return nil, err
+	}
+
 	targets := []ScrapeTarget{}
-	servers, err := list[*api.Server](v, "servers")
 	for _, s := range servers {
 		targets = append(targets, ScrapeTarget{
 			Targets: []string{s.Spec.Address},
@@ -176,5 +190,5 @@ func listServerTargets(v *view, _ string) ([]ScrapeTarget, error) {
 		})
 	}
 
-	return targets, err
+	return targets, nil
 }

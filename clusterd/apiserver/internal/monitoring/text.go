@@ -32,16 +32,20 @@ func writeMetrics[T any](out *bufio.Writer, objects []T, identify func(T) []stri
 			kind = "counter"
 		}
 
-		out.WriteString("# HELP " + m.name + " " + m.help + "\n# TYPE " + m.name + " " + kind + "\n")
+		// out keeps its first error, and Flush returns it.
+		_, _ = out.WriteString("# HELP " + m.name + " " + m.help + "\n# TYPE " + m.name + " " + kind + "\n")
 
 		for _, o := range objects {
 			m.sample(o, func(value float64, labels ...string) {
-				line = append(append(line[:0], m.name...), '{')
+				line = append(line[:0], m.name...)
+				line = append(line, '{')
 				line = appendLabels(line, identify(o))
 				line = appendLabels(line, labels)
 				line = append(line[:len(line)-1], "} "...) // replaces the last comma
-				line = append(strconv.AppendFloat(line, value, 'g', -1, 64), '\n')
-				out.Write(line)
+				line = strconv.AppendFloat(line, value, 'g', -1, 64)
+				line = append(line, '\n')
+
+				_, _ = out.Write(line)
 			})
 		}
 	}
@@ -51,8 +55,10 @@ var escapeLabel = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
 func appendLabels(line []byte, labels []string) []byte {
 	for pair := range slices.Chunk(labels, 2) {
-		line = append(append(line, pair[0]...), `="`...)
-		line = append(append(line, escapeLabel.Replace(pair[1])...), `",`...)
+		line = append(line, pair[0]...)
+		line = append(line, `="`...)
+		line = append(line, escapeLabel.Replace(pair[1])...)
+		line = append(line, `",`...)
 	}
 
 	return line
@@ -75,6 +81,7 @@ func formatLabels(prefix string, labels map[string]string) (pairs []string) {
 	return pairs
 }
 
+// number returns 1 for true, and 0 for false.
 func number(b bool) float64 {
 	if b {
 		return 1

@@ -48,8 +48,8 @@ func (m *Manager) ServeArchive(w http.ResponseWriter, r *httpapi.Request) error 
 		return snap.Missing(r.Ref())
 	}
 
-	var img api.ImageSpec
-	if err := json.Unmarshal(o.Spec, &img); err != nil {
+	var image api.ImageSpec
+	if err := json.Unmarshal(o.Spec, &image); err != nil {
 		return fmt.Errorf("decode %s: %w", o.Ref(), err)
 	}
 
@@ -63,21 +63,22 @@ func (m *Manager) ServeArchive(w http.ResponseWriter, r *httpapi.Request) error 
 	ctx, cancel := context.WithTimeout(r.Context(), imageTimeout)
 	defer cancel()
 
-	from, err := m.openArchive(ctx, o.Ref(), img, r.By.Name)
+	archive, err := m.openArchive(ctx, o.Ref(), image, r.By.Name)
 	if err != nil {
 		return err
 	}
-	defer from.Close()
+	defer archive.Close()
+
 	w.Header().Set("Content-Type", "application/x-tar")
 
-	if _, err := io.Copy(w, from); err != nil {
-		m.Log.Warn("image transfer failed", "image", img.Reference, "to", r.By.Name, "error", err)
+	if _, err := io.Copy(w, archive); err != nil {
+		m.Log.Warn("image transfer failed", "image", image.Reference, "to", r.By.Name, "error", err)
 		panic(http.ErrAbortHandler) // otherwise the node could take the part for the whole archive
 	}
 
-	img.Nodes = []string{r.By.Name}
-	if err := m.recordImage(r, img); err != nil {
-		m.Log.Warn("nodes of an image not recorded", "image", img.Reference, "error", err)
+	image.Nodes = []string{r.By.Name}
+	if err := m.recordImage(r, image); err != nil {
+		m.Log.Warn("nodes of an image not recorded", "image", image.Reference, "error", err)
 	}
 
 	return nil
@@ -85,25 +86,26 @@ func (m *Manager) ServeArchive(w http.ResponseWriter, r *httpapi.Request) error 
 
 // openArchive returns the archive of an image from any node that has it, except for receiver.
 func (m *Manager) openArchive(
-	ctx context.Context, ref api.Ref, img api.ImageSpec, receiver string,
+	ctx context.Context, ref api.Ref, image api.ImageSpec, receiver string,
 ) (io.ReadCloser, error) {
-	nodes := slices.DeleteFunc(slices.Clone(img.Nodes), func(n string) bool { return n == receiver })
+	nodes := slices.DeleteFunc(slices.Clone(image.Nodes), func(n string) bool { return n == receiver })
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 
-	query := url.Values{"reference": {img.Reference}, "digest": {img.Digest}}.Encode()
+	query := url.Values{"reference": {image.Reference}, "digest": {image.Digest}}.Encode()
 	for _, node := range nodes {
 		body, err := m.requestArchive(ctx, node, query)
 		if err == nil {
 			return body, nil
 		}
 
-		m.Log.Debug("image not available on a node", "node", node, "image", img.Reference, "error", err)
+		m.Log.Debug("image not available on a node", "node", node, "image", image.Reference, "error", err)
 	}
 
 	slices.Sort(nodes)
 
-	return nil, state.Conflict(api.Conflict, ref, "%s was loaded into %s, and none of them is available now: load it again with clusterd image load",
-		img.Reference, strings.Join(nodes, ", "))
+	return nil, state.Conflict(api.Conflict, ref,
+		"%s was loaded into %s, and none of them is available now: load it again with clusterd image load",
+		image.Reference, strings.Join(nodes, ", "))
 }
 
 func (m *Manager) requestArchive(ctx context.Context, node, query string) (io.ReadCloser, error) {
@@ -124,7 +126,7 @@ func (m *Manager) requestArchive(ctx context.Context, node, query string) (io.Re
 
 	if resp.StatusCode != http.StatusOK {
 		defer resp.Body.Close()
-		return nil, &agentError{api.Code(resp.StatusCode), readProblem(resp)}
+		return nil, newAgentError(resp)
 	}
 
 	return resp.Body, nil

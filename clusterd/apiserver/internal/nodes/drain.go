@@ -28,17 +28,17 @@ func newProxyRevisions() *proxyRevisions {
 	return &proxyRevisions{byNode: map[string]int64{}, changed: make(chan struct{})}
 }
 
-func (a *proxyRevisions) set(node string, revision int64) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (p *proxyRevisions) set(node string, revision int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 
-	if revision == a.byNode[node] {
+	if revision == p.byNode[node] {
 		return
 	}
 
-	a.byNode[node] = revision // it may be lower than before if the proxy has restarted
-	close(a.changed)
-	a.changed = make(chan struct{})
+	p.byNode[node] = revision // it may be lower than before if the proxy has restarted
+	close(p.changed)
+	p.changed = make(chan struct{})
 }
 
 // AppliedRevision returns the revision of endpoints that the proxy of a node reported last.
@@ -50,19 +50,19 @@ func (m *Manager) AppliedRevision(node string) int64 {
 }
 
 // outdated returns the nodes whose proxies use endpoints that are older than revision.
-func (a *proxyRevisions) outdated(nodes []string, revision int64) (outdated []string, changed <-chan struct{}) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (p *proxyRevisions) outdated(nodes []string, revision int64) (outdated []string, changed <-chan struct{}) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 
 	for _, n := range nodes {
-		if a.byNode[n] < revision {
+		if p.byNode[n] < revision {
 			outdated = append(outdated, n)
 		}
 	}
 
 	slices.Sort(outdated)
 
-	return outdated, a.changed
+	return outdated, p.changed
 }
 
 // ServeApplied answers POST /v1/nodes/{name}/applied, with which proxies report their revision.
@@ -72,12 +72,12 @@ func (m *Manager) ServeApplied(w http.ResponseWriter, r *httpapi.Request) error 
 		return err
 	}
 
-	rep, err := httpapi.DecodeBody[api.AppliedReport](w, r, 1<<10, httpapi.CheckerFor(r.By))
+	report, err := httpapi.DecodeBody[api.AppliedReport](w, r, 1<<10, httpapi.CheckerFor(r.By))
 	if err != nil {
 		return err
 	}
 
-	m.applied.set(node, rep.Revision)
+	m.applied.set(node, report.Revision)
 	w.WriteHeader(http.StatusNoContent)
 
 	return nil
@@ -91,87 +91,82 @@ const (
 
 // parseTimeout returns how long a request may wait for nodes.
 func parseTimeout(r *httpapi.Request) (time.Duration, error) {
-	q := r.URL.Query().Get("timeout")
-	if q == "" {
+	text := r.URL.Query().Get("timeout")
+	if text == "" {
 		return defaultTimeout, nil
 	}
 
-	d, err := time.ParseDuration(q)
-	if err != nil || d < 0 {
-		return 0, api.Errorf(api.BadRequest, "timeout must be a duration such as 2s, got %q", q)
+	timeout, err := time.ParseDuration(text)
+	if err != nil || timeout < 0 {
+		return 0, api.Errorf(api.BadRequest, "timeout must be a duration such as 2s, got %q", text)
 	}
 
-	return min(d, maxTimeout), nil
+	return min(timeout, maxTimeout), nil
 }
 
 // ServeDrained answers GET …/pods/{name}/drained. It responds as soon as no node sends new connections to the
 // pod, or after the timeout.
 func (m *Manager) ServeDrained(w http.ResponseWriter, r *httpapi.Request) error {
-	wait, err := parseTimeout(r)
+	timeout, err := parseTimeout(r)
 	if err != nil {
 		return err
 	}
 
-	o, snap, err := m.pod(r, api.VerbRead)
+	pod, snap, err := m.findPod(r, api.VerbRead)
 	if err != nil {
 		return err
 	}
 
 	r.ReleaseSlots()
 
-	ans, err := m.waitUntilDrained(r, o, snap, wait)
+	answer, err := m.waitUntilDrained(r, pod, snap, timeout)
 	if err != nil {
 		return err
 	}
 
-	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(ans))
+	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(answer))
 
 	return nil
 }
 
 func (m *Manager) waitUntilDrained(
-	r *httpapi.Request, pod *state.Object, snap *state.Snapshot, wait time.Duration,
-) (ans api.DrainedAnswer, err error) {
-	timer := time.NewTimer(wait)
+	r *httpapi.Request, pod *state.Object, snap *state.Snapshot, timeout time.Duration,
+) (answer api.DrainedAnswer, err error) {
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 
 	removedAt := int64(0) // revision of the endpoints without the pod
 	for {
-		advanced := m.Cache.Changed()
-		if now := m.Cache.Current(); now != nil {
-			snap = now
+		cacheChanged := m.Cache.Changed()
+		if current := m.Cache.Current(); current != nil {
+			snap = current
 		}
 
 		if removedAt == 0 {
 			if removedAt, err = findRemoval(snap, pod); err != nil {
-				return ans, err
+				return answer, err
 			}
 		}
 
-		ans.Waiting = nil
-		var changed <-chan struct{}
+		answer.Waiting = nil
+		var proxiesChanged <-chan struct{}
 		if removedAt != 0 {
-			var nodes []string
-			if m.Tunnels != nil {
-				nodes = m.Tunnels.Connected()
+			answer.Waiting, proxiesChanged = m.applied.outdated(m.Connected(), removedAt)
+			if answer.Waiting == nil {
+				answer.Drained = true
+				return answer, nil
 			}
 
-			ans.Waiting, changed = m.applied.outdated(nodes, removedAt)
-			if ans.Waiting == nil {
-				ans.Drained = true
-				return ans, nil
-			}
-
-			advanced = nil
+			cacheChanged = nil
 		}
 
 		select {
-		case <-advanced:
-		case <-changed:
+		case <-cacheChanged:
+		case <-proxiesChanged:
 		case <-timer.C:
-			return ans, nil
+			return answer, nil
 		case <-r.Context().Done():
-			return ans, r.Context().Err()
+			return answer, r.Context().Err()
 		}
 	}
 }
@@ -183,14 +178,13 @@ const noEndpoints = -1
 // the endpoints of its app's services. It returns 0 if a service still uses the pod.
 func findRemoval(snap *state.Snapshot, pod *state.Object) (revision int64, err error) {
 	revision = noEndpoints
-	services := state.Services
-	endpoints := state.EndpointSlices
-	snap.EachWhere(services, "app", pod.Indexed("app"), func(svc *state.Object) bool {
+
+	snap.EachWhere(state.Services, "app", pod.Indexed("app"), func(svc *state.Object) bool {
 		if svc.Meta.Namespace != pod.Meta.Namespace {
 			return true
 		}
 
-		snap.EachWhere(endpoints, "service", svc.Meta.Name, func(slice *state.Object) bool {
+		snap.EachWhere(state.EndpointSlices, "service", svc.Meta.Name, func(slice *state.Object) bool {
 			if slice.Meta.Namespace != pod.Meta.Namespace {
 				return true
 			}

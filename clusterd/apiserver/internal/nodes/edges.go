@@ -1,7 +1,6 @@
 package nodes
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -12,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Servers do not store which routes an edge serves. They ask the agents, so that every server has the same answer,
@@ -28,19 +28,19 @@ func (m *Manager) ServeEdges(w http.ResponseWriter, r *httpapi.Request) error {
 		return api.Errorf(api.Denied, "a node cannot send requests to other nodes")
 	}
 
-	route, snap, err := findRoute(m.Cache, r, r.Action(api.VerbRead, nil))
+	route, snap, err := m.findRoute(r, r.Action(api.VerbRead, nil))
 	if err != nil {
 		return err
 	}
 
-	wait, err := parseTimeout(r)
+	timeout, err := parseTimeout(r)
 	if err != nil {
 		return err
 	}
 
 	r.ReleaseSlots()
 
-	edges, err := m.AskEdges(r.Context(), snap, route, wait)
+	edges, err := m.AskEdges(r.Context(), snap, route, timeout)
 	if err != nil {
 		return err
 	}
@@ -53,9 +53,9 @@ func (m *Manager) ServeEdges(w http.ResponseWriter, r *httpapi.Request) error {
 // ServeAccessLog answers GET …/routes/{name}/logs with the access log of one edge. It requires the permission to
 // read the logs of the namespace's pods, which get the same requests.
 func (m *Manager) ServeAccessLog(w http.ResponseWriter, r *httpapi.Request) error {
-	a := auth.Action{Verb: api.VerbLogs, Kind: state.Pods, Namespace: r.PathValue("namespace")}
+	action := auth.Action{Verb: api.VerbLogs, Kind: state.Pods, Namespace: r.PathValue("namespace")}
 
-	route, _, err := findRoute(m.Cache, r, a)
+	route, _, err := m.findRoute(r, action)
 	if err != nil {
 		return err
 	}
@@ -67,28 +67,40 @@ func (m *Manager) ServeAccessLog(w http.ResponseWriter, r *httpapi.Request) erro
 		return api.Errorf(api.BadRequest, "node is required: GET …/routes/%s/edges lists the nodes", route.Meta.Name)
 	}
 
-	client, err := m.agent(route.Ref(), node)
+	client, err := m.getAgentClient(route.Ref(), node)
 	if err != nil {
 		return err
 	}
 
 	m.Audit(r)
+
 	// An earlier route with this name may have belonged to another team.
 	query.Set("created_at", route.Meta.CreatedAt.Format(time.RFC3339Nano))
 	r.URL.RawQuery = query.Encode()
-	m.forward(w, r, a, client, routePathAtAgent(route)+"/logs", route.Ref(), node)
+
+	m.forward(w, r, agentRequest{
+		action:  action,
+		subject: route.Ref(),
+		node:    node,
+		client:  client,
+		path:    routePathAtAgent(route) + "/logs",
+	})
 
 	return nil
 }
 
 // findRoute returns the route in the request's path if the caller may perform the action.
-func findRoute(cache *state.Cache, r *httpapi.Request, a auth.Action) (*state.Object, *state.Snapshot, error) {
+func (m *Manager) findRoute(r *httpapi.Request, action auth.Action) (*state.Object, *state.Snapshot, error) {
 	key, err := r.Key()
-	if err := cmp.Or(err, auth.Authorize(r.By, a)); err != nil {
+	if err != nil {
 		return nil, nil, err
 	}
 
-	snap, err := r.Latest(cache)
+	if err := auth.Authorize(r.By, a); err != nil {
+		return nil, nil, err
+	}
+
+	snap, err := r.Latest(m.Cache)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -104,22 +116,22 @@ func routePathAtAgent(route *state.Object) string {
 	return "/v1/routes/" + route.Meta.Namespace + "/" + route.Meta.Name
 }
 
-// AskEdges asks all edges whether they serve a route. It waits for pending edges for at most wait.
+// AskEdges asks all edges whether they serve a route. It waits for pending edges for at most timeout.
 func (m *Manager) AskEdges(
-	ctx context.Context, snap *state.Snapshot, route *state.Object, wait time.Duration,
+	ctx context.Context, snap *state.Snapshot, route *state.Object, timeout time.Duration,
 ) (api.RouteEdges, error) {
 	edges := api.RouteEdges{Revision: route.Meta.Revision}
 	if m.Tunnels == nil {
 		return edges, nil
 	}
 
-	nodes, err := listEdges(snap, m.Tunnels)
+	nodes, err := m.listEdges(snap)
 	if err != nil {
 		return edges, err
 	}
 
 	problems := make([]api.EdgeProblem, len(nodes))
-	deadline := time.Now().Add(wait)
+	deadline := time.Now().Add(timeout)
 	var wg sync.WaitGroup
 	for i, node := range nodes {
 		wg.Go(func() { problems[i] = m.waitForEdge(ctx, node, route, deadline) })
@@ -127,14 +139,16 @@ func (m *Manager) AskEdges(
 
 	wg.Wait()
 
-	for i, p := range problems {
-		switch p.Node = nodes[i]; {
-		case p.Reason == "":
-			edges.Serving = append(edges.Serving, p.Node)
-		case p.IsLasting():
-			edges.Failing = append(edges.Failing, p)
+	for i, problem := range problems {
+		problem.Node = nodes[i]
+
+		switch {
+		case problem.Reason == "":
+			edges.Serving = append(edges.Serving, problem.Node)
+		case problem.IsLasting():
+			edges.Failing = append(edges.Failing, problem)
 		default:
-			edges.Pending = append(edges.Pending, p)
+			edges.Pending = append(edges.Pending, problem)
 		}
 	}
 
@@ -143,7 +157,7 @@ func (m *Manager) AskEdges(
 
 // listEdges returns the sorted names of the nodes that must serve routes. Nodes that are known to have no agent are
 // left out, so that one broken machine does not block the changes of all routes.
-func listEdges(snap *state.Snapshot, tunnels Tunnels) (nodes []string, err error) {
+func (m *Manager) listEdges(snap *state.Snapshot) (nodes []string, err error) {
 	network, err := snap.Network()
 	if err != nil {
 		return nil, err
@@ -154,10 +168,12 @@ func listEdges(snap *state.Snapshot, tunnels Tunnels) (nodes []string, err error
 		return nil, err
 	}
 
-	for _, n := range all {
-		_, tunnelErr := tunnels.Client(n.Meta.Name)
-		if network.Effective.IsEdge(n.Meta.Labels) && (tunnelErr == nil || n.Status.Health.Schedulable()) {
-			nodes = append(nodes, n.Meta.Name)
+	for _, node := range all {
+		_, tunnelErr := m.Tunnels.Client(node.Meta.Name)
+		mayHaveAgent := tunnelErr == nil || node.Status.Health.Schedulable()
+
+		if mayHaveAgent && network.Effective.IsEdge(node.Meta.Labels) {
+			nodes = append(nodes, node.Meta.Name)
 		}
 	}
 
@@ -169,29 +185,31 @@ func (m *Manager) waitForEdge(
 	ctx context.Context, node string, route *state.Object, deadline time.Time,
 ) api.EdgeProblem {
 	for {
-		p := m.askEdge(ctx, node, route, min(max(time.Until(deadline), 0), maxEdgeWait))
-		if p.Reason == "" || p.IsLasting() || time.Until(deadline) < edgeRetryDelay {
-			return p
+		problem := m.askEdge(ctx, node, route, min(max(time.Until(deadline), 0), maxEdgeWait))
+		if problem.Reason == "" || problem.IsLasting() || time.Until(deadline) < edgeRetryDelay {
+			return problem
 		}
 
-		select {
-		case <-ctx.Done():
-			return p
-		case <-time.After(edgeRetryDelay):
+		if err := wait.Sleep(ctx, edgeRetryDelay); err != nil {
+			return problem
 		}
 	}
 }
 
 func (m *Manager) askEdge(
-	ctx context.Context, node string, route *state.Object, wait time.Duration,
-) (p api.EdgeProblem) {
+	ctx context.Context, node string, route *state.Object, timeout time.Duration,
+) (problem api.EdgeProblem) {
 	path := fmt.Sprintf("%s?revision=%d&timeout=%dms",
-		routePathAtAgent(route), route.Meta.Revision, wait.Milliseconds())
-	switch err := m.readFromAgent(ctx, node, path, &p); {
+		routePathAtAgent(route), route.Meta.Revision, timeout.Milliseconds())
+
+	err := m.readFromAgent(ctx, node, path, &problem)
+
+	switch {
 	case api.Is(err, api.NotFound):
 		return api.EdgeProblem{
-			Reason:  api.EdgeUnsupported,
-			Message: "this version of nodeagent cannot serve routes: upgrade it, or select other nodes with edge.nodes of the network",
+			Reason: api.EdgeUnsupported,
+			Message: "this version of nodeagent cannot serve routes: " +
+				"upgrade it, or select other nodes with edge.nodes of the network",
 		}
 	case err != nil:
 		m.Log.Debug("request for the state of a route failed", "node", node, "error", err)
@@ -202,5 +220,5 @@ func (m *Manager) askEdge(
 		}
 	}
 
-	return p
+	return problem
 }

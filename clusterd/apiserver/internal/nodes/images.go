@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
@@ -56,8 +57,8 @@ func (m *Manager) ServeImages(w http.ResponseWriter, r *httpapi.Request) error {
 	}
 
 	var names []string
-	for _, img := range found {
-		names = append(names, img.Reference)
+	for _, image := range found {
+		names = append(names, image.Reference)
 	}
 
 	out.write(api.ImageProgress{Status: api.ImageReceived, Images: names, Message: fmt.Sprintf("%d MB", size>>20)})
@@ -65,27 +66,28 @@ func (m *Manager) ServeImages(w http.ResponseWriter, r *httpapi.Request) error {
 	loaded := forEachNode(nodes, out, api.ImageLoading, func(node string) error {
 		return m.loadImage(r.Context(), path, size, node)
 	})
-	end := api.ImageProgress{
+
+	result := api.ImageProgress{
 		Status:  api.ImageDone,
 		Images:  names,
 		Message: fmt.Sprintf("on %d of %d connected nodes", len(loaded), len(nodes)),
 	}
 	if len(loaded) < len(nodes) {
-		end.Status = api.ImageFailed
+		result.Status = api.ImageFailed
 	}
 
-	for _, img := range found {
-		img.Nodes = loaded
+	for _, image := range found {
 		if len(loaded) == 0 {
 			break
 		}
 
-		if err := m.recordImage(r, img); err != nil {
-			end = api.ImageProgress{Status: api.ImageFailed, Message: m.Problem(r.Request, err).Error()}
+		image.Nodes = loaded
+		if err := m.recordImage(r, image); err != nil {
+			result = api.ImageProgress{Status: api.ImageFailed, Message: m.Problem(r.Request, err).Error()}
 		}
 	}
 
-	out.write(end)
+	out.write(result)
 
 	return nil
 }
@@ -101,9 +103,9 @@ func (p *progress) write(line api.ImageProgress) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if p.enc.Encode(line) == nil { // an error means that the client has disconnected
-		p.flush()
-	}
+	// An error means that the client has disconnected. That also ends the context of the request.
+	_ = p.enc.Encode(line)
+	_ = p.flush()
 }
 
 // spoolBody writes the request body to a file, from which all nodes can read at their own speed.
@@ -120,7 +122,7 @@ func (m *Manager) spoolBody(w http.ResponseWriter, r *httpapi.Request) (path str
 		return f.Name(), size, nil
 	}
 
-	os.Remove(f.Name())
+	_ = os.Remove(f.Name()) // the next start cleans the spool
 
 	if _, large := errors.AsType[*http.MaxBytesError](err); large {
 		return "", 0, api.Errorf(api.TooLarge, "the image is larger than %d GiB", maxImageSize>>30)
@@ -215,7 +217,7 @@ func (m *Manager) callAgent(ctx context.Context, node, method, path string, body
 	defer resp.Body.Close()
 
 	if resp.StatusCode >= 300 {
-		return &agentError{api.Code(resp.StatusCode), readProblem(resp)}
+		return newAgentError(resp)
 	}
 
 	_, err = io.Copy(io.Discard, resp.Body)
@@ -229,6 +231,10 @@ type agentError struct {
 	message string
 }
 
+func newAgentError(resp *http.Response) *agentError {
+	return &agentError{code: api.Code(resp.StatusCode), message: readProblem(resp)}
+}
+
 func (e *agentError) Error() string { return e.message }
 
 // ForwardToNode returns a handler below /v1/nodes/{name} that forwards the request to path of the node's
@@ -239,8 +245,8 @@ func (m *Manager) ForwardToNode(path string) func(http.ResponseWriter, *httpapi.
 
 func (m *Manager) forwardToNode(w http.ResponseWriter, r *httpapi.Request, path string) error {
 	ref := r.Kind.Ref("", r.PathValue("name"))
-	a := auth.Action{Verb: api.VerbRead, Kind: r.Kind, Name: ref.Name, Part: path}
-	if err := auth.Authorize(r.By, a); err != nil {
+	action := auth.Action{Verb: api.VerbRead, Kind: r.Kind, Name: ref.Name, Part: path}
+	if err := auth.Authorize(r.By, action); err != nil {
 		return err
 	}
 
@@ -258,12 +264,12 @@ func (m *Manager) forwardToNode(w http.ResponseWriter, r *httpapi.Request, path 
 		return state.NotFound(ref)
 	}
 
-	client, err := m.agent(ref, ref.Name)
+	client, err := m.getAgentClient(ref, ref.Name)
 	if err != nil {
 		return err
 	}
 
-	m.forward(w, r, a, client, path, ref, ref.Name)
+	m.forward(w, r, agentRequest{action: action, subject: ref, node: ref.Name, client: client, path: path})
 
 	return nil
 }
@@ -287,55 +293,58 @@ func (m *Manager) ServeRemoveImage(w http.ResponseWriter, r *httpapi.Request) er
 		return err
 	}
 
-	absent := 0
-	var mu sync.Mutex
+	var absent atomic.Int64 // nodes that did not have the image
 
 	removed := forEachNode(nodes, out, api.ImageRemoving, func(node string) error {
 		err := m.callAgent(r.Context(), node, http.MethodDelete, "/v1/images?reference="+url.QueryEscape(ref), nil, 0)
 		if refusal, ok := errors.AsType[*agentError](err); ok && refusal.code == api.NotFound {
-			mu.Lock()
-			absent++
-			mu.Unlock()
-
+			absent.Add(1)
 			return nil
 		}
 
 		return err
 	})
-	end := api.ImageProgress{
+
+	result := api.ImageProgress{
 		Status:  api.ImageDone,
 		Images:  []string{ref},
 		Message: fmt.Sprintf("removed from %d of %d connected nodes", len(removed), len(nodes)),
 	}
 	switch {
-	case absent == len(nodes):
-		end.Message = "no connected node has it"
+	case int(absent.Load()) == len(nodes):
+		result.Message = "no connected node has it"
 	case len(removed) < len(nodes):
-		end.Status = api.ImageFailed
+		result.Status = api.ImageFailed
 	}
 
-	if end.Status == api.ImageDone {
-		by := r.By
-		by.Rights = api.AllRights() // removing an image from the nodes is all that the permission is about
-
-		_, err := m.Admission.Commit(context.WithoutCancel(r.Context()), by, func(t *admission.Txn) error {
-			k := state.Images
-
-			_, err := admission.DeleteObject(t, k, k.Ref("", api.ImageName(ref)), admission.Deletion{})
-			if api.Is(err, api.NotFound) {
-				return nil // nodes pulled it from a registry
-			}
-
-			return err
-		})
-		if err != nil {
-			end = api.ImageProgress{Status: api.ImageFailed, Message: m.Problem(r.Request, err).Error()}
+	if result.Status == api.ImageDone {
+		if err := m.deleteImage(r, ref); err != nil {
+			result = api.ImageProgress{Status: api.ImageFailed, Message: m.Problem(r.Request, err).Error()}
 		}
 	}
 
-	out.write(end)
+	out.write(result)
 
 	return nil
+}
+
+// deleteImage deletes the object of an image, if there is one.
+func (m *Manager) deleteImage(r *httpapi.Request, reference string) error {
+	by := r.By
+	by.Rights = api.AllRights() // removing an image from the nodes is all that the permission is about
+
+	ref := state.Images.Ref("", api.ImageName(reference))
+
+	_, err := m.Admission.Commit(context.WithoutCancel(r.Context()), by, func(t *admission.Txn) error {
+		_, err := admission.DeleteObject(t, state.Images, ref, admission.Deletion{})
+		if api.Is(err, api.NotFound) {
+			return nil // nodes pulled it from a registry
+		}
+
+		return err
+	})
+
+	return err
 }
 
 // ociIndex is the part of an OCI layout's index.json that names images.
@@ -361,36 +370,9 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 	}
 	defer f.Close()
 
-	invalid := func(format string, args ...any) error {
-		return api.Errorf(api.BadRequest, "the body is not an image in OCI layout: "+format, args...)
-	}
-	var index *ociIndex
-	var size int64
-	for t := tar.NewReader(f); ; {
-		h, err := t.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-
-		if err != nil {
-			return nil, invalid("it is not a tar archive")
-		}
-
-		size += h.Size
-		if strings.TrimPrefix(h.Name, "./") != "index.json" {
-			continue
-		}
-
-		b, err := io.ReadAll(io.LimitReader(t, maxIndexSize))
-		if err != nil || json.Unmarshal(b, &index) != nil {
-			return nil, invalid("its index.json is not valid")
-		}
-	}
-
-	if index == nil {
-		return nil, invalid(
-			"it has no index.json; save it as one, for example with: skopeo copy … oci-archive:image.tar",
-		)
+	index, size, err := readIndex(tar.NewReader(f))
+	if err != nil {
+		return nil, err
 	}
 
 	var out []api.ImageSpec
@@ -406,13 +388,54 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 	}
 
 	if len(out) == 0 {
-		return nil, invalid(
-			"its index.json has no image with a name: set the annotation %s to its full name, such as docker.io/library/nginx:1.27",
+		return nil, invalidLayout(
+			"its index.json has no image with a name: "+
+				"set the annotation %s to its full name, such as docker.io/library/nginx:1.27",
 			fullNameAnnotation,
 		)
 	}
 
 	return out, nil
+}
+
+// readIndex returns the index.json of an archive, and the size of all its files in bytes.
+func readIndex(archive *tar.Reader) (index *ociIndex, size int64, err error) {
+	for {
+		header, err := archive.Next()
+		if errors.Is(err, io.EOF) {
+			break
+		}
+
+		if err != nil {
+			return nil, 0, invalidLayout("it is not a tar archive")
+		}
+
+		size += header.Size
+
+		if strings.TrimPrefix(header.Name, "./") != "index.json" {
+			continue
+		}
+
+		content, err := io.ReadAll(io.LimitReader(archive, maxIndexSize))
+		if err == nil {
+			err = json.Unmarshal(content, &index)
+		}
+
+		if err != nil {
+			return nil, 0, invalidLayout("its index.json is not valid")
+		}
+	}
+
+	if index == nil {
+		return nil, 0, invalidLayout(
+			"it has no index.json; save it as one, for example with: skopeo copy … oci-archive:image.tar")
+	}
+
+	return index, size, nil
+}
+
+func invalidLayout(format string, args ...any) error {
+	return api.Errorf(api.BadRequest, "the body is not an image in OCI layout: "+format, args...)
 }
 
 // fullReference returns the complete form of a reference, such as docker.io/library/nginx:1.27. It returns "" for
@@ -432,25 +455,24 @@ func fullReference(ref string) string {
 
 // recordImage stores that nodes have an image. If the name had another digest before, the nodes with the old
 // image are removed.
-func (m *Manager) recordImage(r *httpapi.Request, img api.ImageSpec) error {
-	k := state.Images
-	name := api.ImageName(img.Reference)
+func (m *Manager) recordImage(r *httpapi.Request, image api.ImageSpec) error {
+	name := api.ImageName(image.Reference)
 	_, err := m.Admission.Commit(context.WithoutCancel(r.Context()), r.By, func(t *admission.Txn) error {
-		merged := img
-		if old := t.Peek(k.Key("", name)); old != nil {
+		merged := image
+		if old := t.Peek(state.Images.Key("", name)); old != nil {
 			var previous api.ImageSpec
 			if err := json.Unmarshal(old.Spec, &previous); err != nil {
 				return fmt.Errorf("decode %s: %w", old.Ref(), err)
 			}
 
-			if previous.Digest == img.Digest {
-				merged.Nodes = slices.Concat(previous.Nodes, img.Nodes)
+			if previous.Digest == image.Digest {
+				merged.Nodes = slices.Concat(previous.Nodes, image.Nodes)
 				slices.Sort(merged.Nodes)
 				merged.Nodes = slices.Compact(merged.Nodes)
 			}
 		}
 
-		in, err := admission.ParseSpec(k, "", name, state.Marshal(map[string]any{"spec": merged}))
+		in, err := admission.ParseSpec(state.Images, "", name, state.Marshal(map[string]any{"spec": merged}))
 		if err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"net/url"
@@ -21,42 +22,48 @@ import (
 // from the node that keeps it.
 func (m *Manager) ServeLogs(w http.ResponseWriter, r *httpapi.Request) error {
 	uid := r.URL.Query().Get("uid")
-	o, _, err := m.pod(r, r.Permission)
+	pod, _, err := m.findPod(r, r.Permission)
 	switch {
-	case err == nil && (uid == "" || uid == o.Meta.UID):
-		return m.streamFromPod(w, r, o, "logs")
+	case err == nil && (uid == "" || uid == pod.Meta.UID):
+		return m.streamFromPod(w, r, pod, "logs")
 	case err != nil && !api.Is(err, api.NotFound):
 		return err
 	}
 
-	a := r.Action(r.Permission, nil)
-	if err := auth.Authorize(r.By, a); err != nil { // m.pod does not refuse nodes if the pod does not exist
+	action := r.Action(r.Permission, nil)
+	if err := auth.Authorize(r.By, action); err != nil { // m.findPod does not refuse nodes if the pod does not exist
 		return err
 	}
 
 	ref := r.Ref()
 
-	l, err := m.findLog(r, ref, uid)
+	log, err := m.findLog(r, ref, uid)
 	if err != nil {
 		return err
 	}
 
-	client, err := m.agent(ref, l.Node)
+	client, err := m.getAgentClient(ref, log.Node)
 	if err != nil {
 		return err
 	}
 
 	m.Audit(r)
-	m.forward(w, r, a, client, "/v1/pods/"+url.PathEscape(l.UID)+"/logs", ref, l.Node)
+	m.forward(w, r, agentRequest{
+		action:  action,
+		subject: ref,
+		node:    log.Node,
+		client:  client,
+		path:    "/v1/pods/" + url.PathEscape(log.UID) + "/logs",
+	})
 
 	return nil
 }
 
 // findLog returns the log of the newest pod with a name, or of the one with the UID.
-func (m *Manager) findLog(r *httpapi.Request, ref api.Ref, uid string) (l api.PodLog, err error) {
+func (m *Manager) findLog(r *httpapi.Request, ref api.Ref, uid string) (log api.PodLog, err error) {
 	snap, err := r.Latest(m.Cache)
 	if err != nil {
-		return l, err
+		return log, err
 	}
 
 	filter := url.Values{"pod": {ref.Name}}
@@ -66,7 +73,7 @@ func (m *Manager) findLog(r *httpapi.Request, ref api.Ref, uid string) (l api.Po
 
 	found, err := m.listLogs(r, snap, r.URL.Query().Get("node"), filter)
 	if err != nil {
-		return l, err
+		return log, err
 	}
 
 	if len(found.Items) > 0 {
@@ -74,16 +81,16 @@ func (m *Manager) findLog(r *httpapi.Request, ref api.Ref, uid string) (l api.Po
 	}
 
 	if snap.Get(state.Namespaces.Key("", ref.Namespace)) == nil {
-		return l, snap.Missing(ref)
+		return log, snap.Missing(ref)
 	}
 
-	e := state.NotFound(ref)
-	e.Message = "not found, and no node has its log"
+	notFound := state.NotFound(ref)
+	notFound.Message = "not found, and no node has its log"
 	if len(found.Unreachable) > 0 {
-		e.Message += ". Not reachable: " + strings.Join(found.Unreachable, ", ")
+		notFound.Message += ". Not reachable: " + strings.Join(found.Unreachable, ", ")
 	}
 
-	return l, e
+	return log, notFound
 }
 
 // ServeLogList answers GET /v1/namespaces/{namespace}/logs.
@@ -126,17 +133,20 @@ func (m *Manager) listLogs(
 	out.Items = []api.PodLog{}
 	name := r.PathValue("namespace")
 
-	ns := snap.Get(state.Namespaces.Key("", name))
-	if ns == nil {
+	namespace := snap.Get(state.Namespaces.Key("", name))
+	if namespace == nil {
 		return out, nil
 	}
 
 	filter.Set("namespace", name)
+
 	var mu sync.Mutex
 	var wg sync.WaitGroup
+
 	ask := func(ctx context.Context, node string) {
 		var found api.PodLogs
 		err := m.readFromAgent(ctx, node, "/v1/logs?"+filter.Encode(), &found)
+
 		mu.Lock()
 		defer mu.Unlock()
 
@@ -147,13 +157,14 @@ func (m *Manager) listLogs(
 			return
 		}
 
-		for _, l := range found.Items {
-			l.Node = node
-			if l.Namespace == name && !l.CreatedAt.Before(ns.Meta.CreatedAt) {
-				out.Items = append(out.Items, l)
+		for _, log := range found.Items {
+			log.Node = node
+			if log.Namespace == name && !log.CreatedAt.Before(namespace.Meta.CreatedAt) {
+				out.Items = append(out.Items, log)
 			}
 		}
 	}
+
 	snap.Each(state.Nodes.Prefix(""), "", func(o *state.Object) bool {
 		if only == "" || only == o.Meta.Name {
 			wg.Go(func() { ask(r.Context(), o.Meta.Name) })
@@ -162,13 +173,10 @@ func (m *Manager) listLogs(
 		return true
 	})
 	wg.Wait()
+
 	slices.Sort(out.Unreachable)
 	slices.SortFunc(out.Items, func(a, b api.PodLog) int {
-		if c := b.CreatedAt.Compare(a.CreatedAt); c != 0 {
-			return c
-		}
-
-		return strings.Compare(a.UID, b.UID)
+		return cmp.Or(b.CreatedAt.Compare(a.CreatedAt), strings.Compare(a.UID, b.UID))
 	})
 
 	return out, nil

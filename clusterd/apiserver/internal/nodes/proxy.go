@@ -32,22 +32,23 @@ var (
 // ServePodProxy answers GET …/pods/{name}/proxy/{port}/{path…} with the response of a pod to the same GET
 // request. It needs the same permission as a connection to the port.
 func (m *Manager) ServePodProxy(w http.ResponseWriter, r *httpapi.Request) error {
-	o, _, err := m.pod(r, r.Permission)
+	pod, _, err := m.findPod(r, r.Permission)
 	if err != nil {
 		return err
 	}
 
-	node, client, err := m.agentOfPod(o)
+	node, client, err := m.agentOfPod(pod)
 	if err != nil {
 		return err
 	}
 
 	r, stop := r.WithRevocation(m.Connections, r.Action(r.Permission, nil))
 	defer stop()
-	query := url.Values{"port": {r.PathValue("port")}, "path": {podURL(r)}}
-	to := "http://" + node + "/v1/pods/" + url.PathEscape(o.Meta.UID) + "/proxy?" + query.Encode()
 
-	req, err := http.NewRequestWithContext(r.Context(), http.MethodGet, to, nil)
+	query := url.Values{"port": {r.PathValue("port")}, "path": {podURL(r)}}
+	target := "http://" + node + "/v1/pods/" + url.PathEscape(pod.Meta.UID) + "/proxy?" + query.Encode()
+
+	req, err := http.NewRequestWithContext(r.Context(), http.MethodGet, target, nil)
 	if err != nil {
 		return err
 	}
@@ -61,9 +62,10 @@ func (m *Manager) ServePodProxy(w http.ResponseWriter, r *httpapi.Request) error
 			return why
 		}
 
-		return state.Conflict(api.Unready, o.Ref(), "node %s did not complete its response: %s", node, err)
+		return state.Conflict(api.Unready, pod.Ref(), "node %s did not complete its response: %s", node, err)
 	}
 	defer resp.Body.Close()
+
 	copyHeaders(w.Header(), resp.Header, headersFromPods)
 	w.Header().Set("Content-Security-Policy", "sandbox") // scripts of a pod must not use the API as the caller
 	w.Header().Set("X-Content-Type-Options", "nosniff")

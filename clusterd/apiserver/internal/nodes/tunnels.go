@@ -5,7 +5,6 @@ package nodes
 import (
 	"encoding/json"
 	"io"
-	"log"
 	"net/http"
 	"net/http/httputil"
 	"net/url"
@@ -83,6 +82,7 @@ func (m *Manager) ServeTunnel(w http.ResponseWriter, r *httpapi.Request) error {
 
 	r, stop := r.WithRevocation(m.Connections, auth.Action{})
 	defer stop()
+
 	m.Tunnels.ServeUpgrade(w, r.Request, r.By.Name)
 
 	return nil
@@ -92,8 +92,8 @@ func errNoTunnels() error {
 	return api.Errorf(api.Unready, "this server accepts no connections from nodes")
 }
 
-// pod returns the pod in the request's path if the client has the permission verb for it.
-func (m *Manager) pod(r *httpapi.Request, verb api.Verb) (*state.Object, *state.Snapshot, error) {
+// findPod returns the pod in the request's path if the client has the permission verb for it.
+func (m *Manager) findPod(r *httpapi.Request, verb api.Verb) (*state.Object, *state.Snapshot, error) {
 	key, err := r.Key()
 	if err != nil {
 		return nil, nil, err
@@ -104,24 +104,24 @@ func (m *Manager) pod(r *httpapi.Request, verb api.Verb) (*state.Object, *state.
 		return nil, nil, err
 	}
 
-	o := snap.Get(key)
-	if o != nil || r.By.Role != state.RoleNode { // a node may learn that its own pod was deleted
-		if err := auth.Authorize(r.By, r.Action(verb, o)); err != nil {
+	pod := snap.Get(key)
+	if pod != nil || r.By.Role != state.RoleNode { // a node may learn that its own pod was deleted
+		if err := auth.Authorize(r.By, r.Action(verb, pod)); err != nil {
 			return nil, nil, err
 		}
 	}
 
-	if o == nil {
+	if pod == nil {
 		return nil, nil, snap.Missing(r.Ref())
 	}
 
-	return o, snap, nil
+	return pod, snap, nil
 }
 
 // ServePodStream returns a handler for …/exec or …/connect of a pod.
 func (m *Manager) ServePodStream(subpath string) func(http.ResponseWriter, *httpapi.Request) error {
 	return func(w http.ResponseWriter, r *httpapi.Request) error {
-		o, _, err := m.pod(r, r.Permission)
+		o, _, err := m.findPod(r, r.Permission)
 		if err != nil {
 			return err
 		}
@@ -131,8 +131,8 @@ func (m *Manager) ServePodStream(subpath string) func(http.ResponseWriter, *http
 }
 
 // streamFromPod forwards the request to the agent of the pod's node.
-func (m *Manager) streamFromPod(w http.ResponseWriter, r *httpapi.Request, o *state.Object, subpath string) error {
-	node, client, err := m.agentOfPod(o)
+func (m *Manager) streamFromPod(w http.ResponseWriter, r *httpapi.Request, pod *state.Object, subpath string) error {
+	node, client, err := m.agentOfPod(pod)
 	if err != nil {
 		return err
 	}
@@ -143,27 +143,31 @@ func (m *Manager) streamFromPod(w http.ResponseWriter, r *httpapi.Request, o *st
 	}
 
 	m.Audit(r)
-	m.forward(
-		w, r, r.Action(r.Permission, nil), client, "/v1/pods/"+url.PathEscape(o.Meta.UID)+"/"+subpath, o.Ref(), node,
-	)
+	m.forward(w, r, agentRequest{
+		action:  r.Action(r.Permission, nil),
+		subject: pod.Ref(),
+		node:    node,
+		client:  client,
+		path:    "/v1/pods/" + url.PathEscape(pod.Meta.UID) + "/" + subpath,
+	})
 
 	return nil
 }
 
 // agentOfPod returns the node of a pod, and a client of its agent.
-func (m *Manager) agentOfPod(o *state.Object) (node string, client *http.Client, err error) {
-	node = state.BoundNode(o)
+func (m *Manager) agentOfPod(pod *state.Object) (node string, client *http.Client, err error) {
+	node = state.BoundNode(pod)
 	if node == "" {
-		return "", nil, state.Conflict(api.Conflict, o.Ref(), "has not started yet: %s", podMessage(o))
+		return "", nil, state.Conflict(api.Conflict, pod.Ref(), "has not started yet: %s", podMessage(pod))
 	}
 
-	client, err = m.agent(o.Ref(), node)
+	client, err = m.getAgentClient(pod.Ref(), node)
 
 	return node, client, err
 }
 
-// agent returns a client of the node's agent.
-func (m *Manager) agent(ref api.Ref, node string) (*http.Client, error) {
+// getAgentClient returns a client of the node's agent.
+func (m *Manager) getAgentClient(ref api.Ref, node string) (*http.Client, error) {
 	if m.Tunnels == nil {
 		return nil, errNoTunnels()
 	}
@@ -177,39 +181,41 @@ func (m *Manager) agent(ref api.Ref, node string) (*http.Client, error) {
 	return client, nil
 }
 
+// agentRequest describes where a request is forwarded to.
+type agentRequest struct {
+	action  auth.Action // the stream ends when the caller loses this permission
+	subject api.Ref     // object that errors are about
+	node    string
+	client  *http.Client // of the node's agent
+	path    string       // at the agent
+}
+
 // forward forwards the request to an agent, and streams the response to the client. It also supports upgraded
 // connections.
-func (m *Manager) forward(
-	w http.ResponseWriter,
-	r *httpapi.Request,
-	a auth.Action,
-	client *http.Client,
-	path string,
-	ref api.Ref,
-	node string,
-) {
-	r, stop := r.WithRevocation(m.Connections, a)
+func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, to agentRequest) {
+	r, stop := r.WithRevocation(m.Connections, to.action)
 	defer stop()
+
 	answered := true
 	proxy := &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
-			p.Out.URL = &url.URL{Scheme: "http", Host: node, Path: path, RawQuery: p.In.URL.RawQuery}
-			p.Out.Host = node
+			p.Out.URL = &url.URL{Scheme: "http", Host: to.node, Path: to.path, RawQuery: p.In.URL.RawQuery}
+			p.Out.Host = to.node
 			p.Out.Header.Del("Authorization") // the agent authenticates the server, not its users
 			p.Out.Header.Del("Cookie")
 		},
-		Transport:     client.Transport,
+		Transport:     to.client.Transport,
 		FlushInterval: -1,
-		ErrorLog:      m.stdlog(),
-		ErrorHandler: func(w http.ResponseWriter, hr *http.Request, err error) {
+		ErrorLog:      m.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
+		ErrorHandler: func(w http.ResponseWriter, failed *http.Request, err error) {
 			answered = false
 
-			switch why := auth.RevocationReason(hr.Context()); {
+			switch why := auth.RevocationReason(failed.Context()); {
 			case why != nil:
-				m.Refuse(w, hr, why)
-			case hr.Context().Err() == nil:
-				m.Refuse(w, hr,
-					state.Conflict(api.Unready, ref, "node %s did not complete its response: %s", node, err))
+				m.Refuse(w, failed, why)
+			case failed.Context().Err() == nil:
+				m.Refuse(w, failed,
+					state.Conflict(api.Unready, to.subject, "node %s did not complete its response: %s", to.node, err))
 			}
 		},
 	}
@@ -220,10 +226,6 @@ func (m *Manager) forward(
 		// complete otherwise. Clients that follow a stream then retry, and get the reason.
 		panic(http.ErrAbortHandler)
 	}
-}
-
-func (m *Manager) stdlog() *log.Logger {
-	return m.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
 }
 
 // podMessage returns why a pod has not started.
@@ -238,16 +240,15 @@ func podMessage(o *state.Object) string {
 
 // readProblem returns the message in an error response of an agent.
 func readProblem(resp *http.Response) string {
-	b, _ := io.ReadAll(io.LimitReader(resp.Body, 4<<10))
-	var p struct{ Detail string }
-	json.Unmarshal(b, &p)
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, 4<<10)) // a part is better than nothing
 
-	if p.Detail != "" {
-		return p.Detail
+	var problem struct{ Detail string }
+	if err := json.Unmarshal(body, &problem); err == nil && problem.Detail != "" {
+		return problem.Detail
 	}
 
-	if len(b) > 0 {
-		return resp.Status + ": " + string(b[:min(len(b), 300)])
+	if len(body) > 0 {
+		return resp.Status + ": " + string(body[:min(len(body), 300)])
 	}
 
 	return resp.Status

@@ -30,6 +30,22 @@ type usageCache struct {
 	byNode map[string]*nodeUsage
 }
 
+// get returns the entry of a node. The first call creates it.
+func (c *usageCache) get(node string) *nodeUsage {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.byNode == nil {
+		c.byNode = map[string]*nodeUsage{}
+	}
+
+	if c.byNode[node] == nil {
+		c.byNode[node] = &nodeUsage{}
+	}
+
+	return c.byNode[node]
+}
+
 // nodeUsage is the usage of the pods of a node.
 type nodeUsage struct {
 	mu        sync.Mutex // held during a request to the node, so that concurrent readers share its response
@@ -39,20 +55,20 @@ type nodeUsage struct {
 
 // ServeUsage answers GET /v1/usage with the usage of all pods, or of those in a namespace or on a node.
 func (m *Manager) ServeUsage(w http.ResponseWriter, r *httpapi.Request) error {
-	ns := r.URL.Query().Get("namespace")
+	namespace := r.URL.Query().Get("namespace")
 	node := r.URL.Query().Get("node")
 
-	err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Pods, Namespace: ns})
+	err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Pods, Namespace: namespace})
 	if err != nil {
 		return err
 	}
 
-	return m.serveUsage(w, r, ns, func(o *state.Object) bool { return node == "" || state.BoundNode(o) == node })
+	return m.serveUsage(w, r, namespace, func(o *state.Object) bool { return node == "" || state.BoundNode(o) == node })
 }
 
 // ServePodUsage answers GET …/pods/{name}/usage.
 func (m *Manager) ServePodUsage(w http.ResponseWriter, r *httpapi.Request) error {
-	o, _, err := m.pod(r, api.VerbRead)
+	o, _, err := m.findPod(r, api.VerbRead)
 	if err != nil {
 		return err
 	}
@@ -74,11 +90,11 @@ func (m *Manager) serveUsage(
 	}
 
 	pods := map[string]*state.Object{} // by UID, those on a node
-	on := map[string]bool{}
+	nodes := map[string]bool{}
 	snap.Each(state.Pods.Prefix(namespace), "", func(o *state.Object) bool {
 		if node := state.BoundNode(o); node != "" && !state.PhaseOf(o).HasEnded() && isSelected(o) {
 			pods[o.Meta.UID] = o
-			on[node] = true
+			nodes[node] = true
 		}
 
 		return true
@@ -87,9 +103,10 @@ func (m *Manager) serveUsage(
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	out := api.UsageAnswer{Items: []api.PodUsage{}}
-	for node := range on {
+	for node := range nodes {
 		wg.Go(func() {
 			items, err := m.fetchUsage(r.Context(), node)
+
 			mu.Lock()
 			defer mu.Unlock()
 
@@ -100,22 +117,24 @@ func (m *Manager) serveUsage(
 				return
 			}
 
-			for _, u := range items {
-				if o := pods[u.UID]; o != nil && state.BoundNode(o) == node { // nodes can report only their own pods
-					u.Namespace = o.Meta.Namespace
-					u.Pod = o.Meta.Name
-					u.Node = node
-					out.Items = append(out.Items, u)
+			for _, usage := range items {
+				if o := pods[usage.UID]; o != nil && state.BoundNode(o) == node { // nodes can report only their own pods
+					usage.Namespace = o.Meta.Namespace
+					usage.Pod = o.Meta.Name
+					usage.Node = node
+					out.Items = append(out.Items, usage)
 				}
 			}
 		})
 	}
 
 	wg.Wait()
+
 	slices.Sort(out.Unreachable)
 	slices.SortFunc(out.Items, func(a, b api.PodUsage) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Pod, b.Pod))
 	})
+
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(out))
 
 	return nil
@@ -123,41 +142,31 @@ func (m *Manager) serveUsage(
 
 // fetchUsage returns the usage of the pods of a node. It is at most usageTTL old.
 func (m *Manager) fetchUsage(ctx context.Context, node string) ([]api.PodUsage, error) {
-	m.usages.mu.Lock()
-	if m.usages.byNode == nil {
-		m.usages.byNode = map[string]*nodeUsage{}
-	}
+	cached := m.usages.get(node)
 
-	u := m.usages.byNode[node]
-	if u == nil {
-		u = &nodeUsage{}
-		m.usages.byNode[node] = u
-	}
+	cached.mu.Lock()
+	defer cached.mu.Unlock()
 
-	m.usages.mu.Unlock()
-	u.mu.Lock()
-	defer u.mu.Unlock()
-
-	if time.Since(u.fetchedAt) < usageTTL {
-		return u.items, nil
+	if time.Since(cached.fetchedAt) < usageTTL {
+		return cached.items, nil
 	}
 
 	var usage api.UsageAnswer
 
-	err := m.readFromAgent(context.WithoutCancel(ctx), node, "/v1/usage", &usage)
-	if err != nil { // other requests wait for the response, too
+	// Other requests wait for the response too, so it must not end with this one.
+	if err := m.readFromAgent(context.WithoutCancel(ctx), node, "/v1/usage", &usage); err != nil {
 		return nil, err
 	}
 
-	u.fetchedAt = time.Now()
-	u.items = usage.Items
+	cached.fetchedAt = time.Now()
+	cached.items = usage.Items
 
-	return u.items, nil
+	return cached.items, nil
 }
 
 // readFromAgent reads a JSON response of a node's agent into out.
 func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any) error {
-	client, err := m.agent(state.Nodes.Ref("", node), node)
+	client, err := m.getAgentClient(state.Nodes.Ref("", node), node)
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -21,19 +22,19 @@ const (
 // Run completes rotations of the gossip key while this server is the leader.
 func (m *Manager) Run(ctx context.Context) {
 	var readySince time.Time
-	planned := ""
-	logged := ""
-	for ctx.Err() == nil {
-		state.Pause(ctx, interval)
+	var planned, logged string // ID of the next step, and its blockers
+
+	for {
+		if err := wait.Sleep(ctx, interval); err != nil {
+			return
+		}
 
 		revision := m.Cache.Revision()
-		var next step
-		if m.Leadership.IsLeader() {
-			var err error
-			if next, err = m.planNextStep(); err != nil {
-				m.Log.Warn("gossip key rotation failed, retrying", "error", err)
-				continue
-			}
+
+		next, err := m.planNextStep()
+		if err != nil {
+			m.Log.Warn("gossip key rotation failed, retrying", "error", err)
+			continue
 		}
 
 		if next.keys == nil || len(next.blockers) > 0 || next.id() != planned {
@@ -63,10 +64,10 @@ func (m *Manager) Run(ctx context.Context) {
 	}
 }
 
-// planNextStep plans with the cached state.
+// planNextStep plans with the cached state. Only the leader has a next step.
 func (m *Manager) planNextStep() (next step, err error) {
 	snap := m.Cache.Current()
-	if snap == nil {
+	if snap == nil || !m.Leadership.IsLeader() {
 		return next, nil
 	}
 
@@ -87,6 +88,7 @@ func (m *Manager) planNextStep() (next step, err error) {
 func (m *Manager) runStep(ctx context.Context, planned step) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
+
 	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "keys"}}
 
 	_, err := m.UpdateKeys(ctx, by, func(snap *state.Snapshot, set *keys.Set) (*keys.Set, error) {
@@ -102,9 +104,11 @@ func (m *Manager) runStep(ctx context.Context, planned step) error {
 
 		return next.keys, nil
 	})
-	if err == nil {
-		m.Log.Info("gossip key rotation has completed a step", "step", planned.action)
+	if err != nil {
+		return err
 	}
 
-	return err
+	m.Log.Info("gossip key rotation has completed a step", "step", planned.action)
+
+	return nil
 }

@@ -50,6 +50,7 @@ func (m *Manager) respondWithKeys(w http.ResponseWriter, r *httpapi.Request, out
 	}
 
 	out.Secrets = append(set.Secrets.OlderIDs(), set.Secrets.CurrentID())
+
 	next := planGossip(set, members)
 	if next.keys == nil {
 		next = planAuthorities(set, members)
@@ -69,45 +70,47 @@ func (m *Manager) ServeRotate(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	var out api.Keys
-	var err error
-	switch what, forget := r.PathValue("what"), r.Flag("forget"); {
-	case what == api.KeysSecrets:
-		out, err = m.rotateSecrets(r, forget)
-	case what == api.KeysGossip && forget:
-		err = state.Invalid(api.Ref{}, api.Errors{
-			{
-				Path:    "forget",
-				Message: "old gossip keys are removed automatically, as soon as all members encrypt with the new one",
-			},
-		})
-	case what == api.KeysGossip:
-		err = m.rotateMemberKeys(r, func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) {
-			return set.AddGossipKey()
-		})
-	case what == api.KeysAuthorities && forget:
-		err = m.rotateMemberKeys(r, m.removeOldAuthorities)
-	case what == api.KeysAuthorities:
-		err = m.rotateMemberKeys(r, func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) {
-			return set.AddAuthority(m.Server)
-		})
-	default:
-		err = state.Invalid(api.Ref{}, api.Errors{
-			{
-				Path: "what",
-				Message: fmt.Sprintf("must be %s, %s or %s, got %q",
-					api.KeysGossip, api.KeysAuthorities, api.KeysSecrets, what),
-			},
-		})
-	}
+	what := r.PathValue("what")
+	forget := r.Flag("forget")
 
+	out, err := m.rotate(r, what, forget)
 	if err != nil {
 		return err
 	}
 
-	m.Log.Info("keys rotated", "keys", r.PathValue("what"), "forget", r.Flag("forget"), "by", r.By.String())
+	m.Log.Info("keys rotated", "keys", what, "forget", forget, "by", r.By.String())
 
 	return m.respondWithKeys(w, r, out)
+}
+
+// rotate takes the requested step. The result counts the secrets and lists the keys that it affected.
+func (m *Manager) rotate(r *httpapi.Request, what string, forget bool) (api.Keys, error) {
+	switch {
+	case what == api.KeysSecrets:
+		return m.rotateSecrets(r, forget)
+	case what == api.KeysGossip && forget:
+		return api.Keys{}, invalidParameter("forget",
+			"old gossip keys are removed automatically, as soon as all members encrypt with the new one")
+	case what == api.KeysGossip:
+		return api.Keys{}, m.rotateMemberKeys(r, addGossipKey)
+	case what == api.KeysAuthorities && forget:
+		return api.Keys{}, m.rotateMemberKeys(r, m.removeOldAuthorities)
+	case what == api.KeysAuthorities:
+		return api.Keys{}, m.rotateMemberKeys(r, m.addAuthority)
+	}
+
+	return api.Keys{}, invalidParameter("what",
+		fmt.Sprintf("must be %s, %s or %s, got %q", api.KeysGossip, api.KeysAuthorities, api.KeysSecrets, what))
+}
+
+func invalidParameter(name, message string) error {
+	return state.Invalid(api.Ref{}, api.Errors{{Path: name, Message: message}})
+}
+
+func addGossipKey(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) { return set.AddGossipKey() }
+
+func (m *Manager) addAuthority(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) {
+	return set.AddAuthority(m.Server)
 }
 
 // rotateMemberKeys updates the shared keys of members. Errors of update become conflicts.

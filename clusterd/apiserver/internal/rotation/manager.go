@@ -45,11 +45,15 @@ func (m *Manager) Init(ctx context.Context) error {
 		If:   []store.Compare{{Key: keyring.Key}},
 		Then: []store.Op{store.Put(keyring.Key, m.Initial.Seal())},
 	})
-	if _, exists := errors.AsType[*store.ConflictError](err); !exists {
-		return err
+	if _, exists := errors.AsType[*store.ConflictError](err); exists {
+		return m.checkKeys(ctx)
 	}
 
-	return m.checkKeys(ctx)
+	if err != nil {
+		return fmt.Errorf("store the keys of the cluster: %w", err)
+	}
+
+	return nil
 }
 
 func (m *Manager) checkKeys(ctx context.Context) error {
@@ -61,7 +65,7 @@ func (m *Manager) checkKeys(ctx context.Context) error {
 	}
 
 	if err != nil {
-		return err
+		return fmt.Errorf("read the keys of the cluster: %w", err)
 	}
 
 	_, err = m.Keyring.Open(&state.Object{Key: keyring.Key, Value: e.Value, Meta: new(api.Meta)})
@@ -99,7 +103,9 @@ func (m *Manager) UpdateKeys(
 // WatchKeys yields the shared keys immediately and after every change, until ctx ends.
 func (m *Manager) WatchKeys(ctx context.Context) iter.Seq[*keys.Set] {
 	return func(yield func(*keys.Set) bool) {
-		for last := int64(0); ; {
+		var last int64 // revision of the keys that were read last
+
+		for {
 			changed := m.Cache.Changed()
 			if snap := m.Cache.Current(); snap != nil && snap.RevisionOf(keyring.Key) != last {
 				last = snap.RevisionOf(keyring.Key)

@@ -98,11 +98,8 @@ func planAuthorities(set *keys.Set, members []member) (s step) {
 
 	for _, m := range members {
 		if !m.startedAt.IsZero() && m.startedAt.Before(ca.CreatedAt()) {
-			s.blockers = append(
-				s.blockers,
-				m.name+
-					" started before the new authority was created, so its store does not trust it: restart the servers, one at a time",
-			)
+			s.blockers = append(s.blockers, m.name+" started before the new authority was created, "+
+				"so its store does not trust it: restart the servers, one at a time")
 		}
 	}
 
@@ -112,12 +109,12 @@ func planAuthorities(set *keys.Set, members []member) (s step) {
 func gossipIDs(ids api.KeyIDs) string    { return ids.Gossip }
 func authorityIDs(ids api.KeyIDs) string { return ids.Authorities }
 
-// addBlockers adds the members whose keys are not ready. which selects the relevant IDs.
-func (s *step) addBlockers(members []member, which func(api.KeyIDs) string, isReady func(ids []string) bool) {
+// addBlockers adds the members whose keys are not ready. selectIDs returns the relevant IDs.
+func (s *step) addBlockers(members []member, selectIDs func(api.KeyIDs) string, isReady func(ids []string) bool) {
 	for _, m := range members {
-		switch ids := which(m.keys); {
+		switch ids := selectIDs(m.keys); {
 		case ids == "":
-			s.blockers = append(s.blockers, m.name+" does not report its keys: update it")
+			s.blockers = append(s.blockers, m.name+" does not report its keys yet")
 		case isReady(strings.Split(ids, ",")):
 		case m.unreachable != "":
 			s.blockers = append(s.blockers, m.name+" "+m.unreachable)
@@ -131,13 +128,13 @@ func (s *step) addBlockers(members []member, which func(api.KeyIDs) string, isRe
 // they fetch the current keys when they return.
 func (m *Manager) listMembers(snap *state.Snapshot) (all []member, err error) {
 	snap.Each(state.Servers.Prefix(""), "", func(o *state.Object) bool {
-		var st api.ServerStatus
+		var status api.ServerStatus
 		if len(o.Status) > 0 {
-			err = json.Unmarshal(o.Status, &st)
+			err = json.Unmarshal(o.Status, &status)
 		}
 
-		if err == nil && st.Role != api.ServerDead {
-			all = append(all, member{name: "server " + o.Meta.Name, keys: st.Keys, startedAt: st.StartedAt})
+		if err == nil && status.Role != api.ServerDead {
+			all = append(all, member{name: "server " + o.Meta.Name, keys: status.Keys, startedAt: status.StartedAt})
 		}
 
 		return err == nil
@@ -154,9 +151,9 @@ func (m *Manager) listMembers(snap *state.Snapshot) (all []member, err error) {
 	}
 
 	snap.Each(state.Nodes.Prefix(""), "", func(o *state.Object) bool {
-		st := &o.Node.Status
-		node := member{name: "node " + o.Meta.Name, keys: st.Keys}
-		switch st.Health.Verdict {
+		status := &o.Node.Status
+		node := member{name: "node " + o.Meta.Name, keys: status.Keys}
+		switch status.Health.Verdict {
 		case api.VerdictDead, api.VerdictLeft, "":
 			return true
 		case api.VerdictAgentDown:

@@ -18,10 +18,11 @@ const secretsPerTxn = 50
 // rotateSecrets creates a new encryption key for secrets, and re-encrypts all of them with it.
 // With forget it also removes the keys that no secret needs any more.
 func (m *Manager) rotateSecrets(r *httpapi.Request, forget bool) (out api.Keys, err error) {
-	if _, err = m.UpdateKeys(r.Context(), r.By, func(_ *state.Snapshot, next *keys.Set) (*keys.Set, error) {
+	_, err = m.UpdateKeys(r.Context(), r.By, func(_ *state.Snapshot, next *keys.Set) (*keys.Set, error) {
 		next.Secrets = next.Secrets.Add()
 		return next, nil
-	}); err != nil {
+	})
+	if err != nil {
 		return out, err
 	}
 
@@ -31,15 +32,17 @@ func (m *Manager) rotateSecrets(r *httpapi.Request, forget bool) (out api.Keys, 
 	}
 
 	for part := range slices.Chunk(ListSealedKeys(snap), secretsPerTxn) {
-		n := 0
-		if _, err := m.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) (err error) {
-			n, err = m.reencryptSecrets(t, part)
+		var reencrypted int
+
+		_, err := m.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) (err error) {
+			reencrypted, err = m.reencryptSecrets(t, part)
 			return err
-		}); err != nil {
+		})
+		if err != nil {
 			return out, err
 		}
 
-		out.Reencrypted += n
+		out.Reencrypted += reencrypted
 	}
 
 	if !forget {
@@ -66,9 +69,13 @@ func (m *Manager) rotateSecrets(r *httpapi.Request, forget bool) (out api.Keys, 
 }
 
 // ListSealedKeys returns the store keys of all encrypted values.
-func ListSealedKeys(snap *state.Snapshot) (keys []string) {
-	snap.Each(keyring.SealedPrefix, "", func(o *state.Object) bool { keys = append(keys, o.Key); return true })
-	return keys
+func ListSealedKeys(snap *state.Snapshot) (storeKeys []string) {
+	snap.Each(keyring.SealedPrefix, "", func(o *state.Object) bool {
+		storeKeys = append(storeKeys, o.Key)
+		return true
+	})
+
+	return storeKeys
 }
 
 // reencryptSecrets stages the values at storeKeys, encrypted with the current key. It returns

@@ -17,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -24,7 +25,7 @@ const (
 	// defragmentPause is the minimum time between two defragmentations in the cluster. The store
 	// does not answer while it is defragmented, and has to catch up afterwards.
 	defragmentPause = 5 * time.Minute
-	defragmentKey   = state.Root + ".pack" // last defragmentation
+	defragmentKey   = state.Root + ".defragmentation" // last defragmentation
 )
 
 // Exhausted is the code of the error for writes that are refused because the store is nearly full.
@@ -57,17 +58,17 @@ func (m *Monitor) IsFull() bool { return m.full.Load() }
 // BecameFull measures the space again after the store has refused a write as too large. It returns
 // true if the store counts as nearly full from now on.
 func (m *Monitor) BecameFull(ctx context.Context) bool {
-	st, ok := m.Store.(store.SpaceManager)
+	manager, ok := m.Store.(store.SpaceManager)
 	if !ok || m.IsFull() {
 		return false
 	}
 
-	sp, err := st.Space(ctx)
+	usage, err := manager.Space(ctx)
 	if err != nil {
 		return false
 	}
 
-	m.last.Store(&sp)
+	m.last.Store(&usage)
 	m.disarmed.Store(false)
 
 	return !m.full.Swap(true)
@@ -80,7 +81,10 @@ func isNearlyFull(s store.Space) bool { return s.Quota > 0 && s.Size > s.Quota/1
 // isFragmented reports whether the file should be defragmented: it uses a quarter of the quota and
 // half of it is unused space, or it uses three quarters and a tenth of it is unused space.
 func isFragmented(s store.Space) bool {
-	return s.Size > s.Quota/4 && s.InUse < s.Size/2 || s.Size > s.Quota/4*3 && s.InUse < s.Size/10*9
+	isHalfUnused := s.Size > s.Quota/4 && s.InUse < s.Size/2
+	isLargeWithUnused := s.Size > s.Quota/4*3 && s.InUse < s.Size/10*9
+
+	return isHalfUnused || isLargeWithUnused
 }
 
 // Check returns an error for the write of a spec if the store is nearly full.
@@ -89,17 +93,18 @@ func (m *Monitor) Check(ref api.Ref) error {
 		return nil
 	}
 
-	sp := m.Last()
+	usage := m.Last()
 
 	return state.Conflict(Exhausted, ref,
-		"the store is nearly full (%d of %d MB): only deletions and status updates are accepted; delete objects that you do not need, and look for their source with clusterd get events -A",
-		sp.Size>>20, sp.Quota>>20)
+		"the store is nearly full (%d of %d MB): only deletions and status updates are accepted; "+
+			"delete objects that you do not need, and look for their source with clusterd get events -A",
+		usage.Size>>20, usage.Quota>>20)
 }
 
 // Used returns the used share of the quota in tenths, or 0 if it is unknown.
 func (m *Monitor) Used() int {
-	if sp := m.Last(); sp != nil && sp.Quota > 0 {
-		return int(sp.Size * 10 / sp.Quota)
+	if usage := m.Last(); usage != nil && usage.Quota > 0 {
+		return int(usage.Size * 10 / usage.Quota)
 	}
 
 	return 0
@@ -107,65 +112,74 @@ func (m *Monitor) Used() int {
 
 // Run measures the space until ctx ends.
 func (m *Monitor) Run(ctx context.Context) {
-	st, ok := m.Store.(store.SpaceManager)
+	manager, ok := m.Store.(store.SpaceManager)
 	if !ok {
 		return
 	}
 
 	for ctx.Err() == nil {
-		if err := m.Measure(ctx, st); err != nil && ctx.Err() == nil {
+		if err := m.Measure(ctx, manager); err != nil && ctx.Err() == nil {
 			m.Log.Warn("measuring the space of the store failed", "error", err)
 		}
 
-		state.Pause(ctx, interval)
+		_ = wait.Sleep(ctx, interval) // the loop checks the context
 	}
 }
 
 // Measure measures the space once, and defragments the store if necessary.
-func (m *Monitor) Measure(ctx context.Context, st store.SpaceManager) error {
-	sp, err := st.Space(ctx)
+func (m *Monitor) Measure(ctx context.Context, manager store.SpaceManager) error {
+	usage, err := manager.Space(ctx)
 	if err != nil {
 		return err
 	}
 
-	m.last.Store(&sp)
-
-	switch full := isNearlyFull(sp); {
-	case full && !m.full.Swap(true):
-		m.disarmed.Store(false)
-		m.Log.Error("store nearly full; accepting only deletions and status updates",
-			"size", sp.Size, "in_use", sp.InUse, "quota", sp.Quota)
-	case !full && m.full.Swap(false):
-		m.Log.Info("store has free space again", "size", sp.Size, "in_use", sp.InUse, "quota", sp.Quota)
-	}
+	m.record(usage)
 
 	if !m.IsFull() && !m.disarmed.Load() {
-		if err := st.DisarmAlarms(ctx); err != nil {
+		if err := manager.DisarmAlarms(ctx); err != nil {
 			return err
 		}
 
 		m.disarmed.Store(true)
 	}
 
-	if !isFragmented(sp) {
+	if !isFragmented(usage) {
 		return nil
 	}
 
-	if ok, err := m.acquireDefragmentation(ctx); err != nil || !ok {
+	acquired, err := m.acquireDefragmentation(ctx)
+	if err != nil || !acquired {
 		return err
 	}
 
-	m.Log.Info("defragmenting the store", "size", sp.Size, "in_use", sp.InUse)
+	m.Log.Info("defragmenting the store", "size", usage.Size, "in_use", usage.InUse)
 
-	if err := st.Defragment(ctx); err != nil {
+	if err := manager.Defragment(ctx); err != nil {
 		return err
 	}
 
-	return st.DisarmAlarms(ctx)
+	return manager.DisarmAlarms(ctx)
 }
 
-// defragmented records the last defragmentation.
-type defragmented struct {
+// record keeps a measurement, and logs when the store becomes nearly full or has space again.
+func (m *Monitor) record(usage store.Space) {
+	m.last.Store(&usage)
+
+	isFull := isNearlyFull(usage)
+	wasFull := m.full.Swap(isFull)
+
+	switch {
+	case isFull && !wasFull:
+		m.disarmed.Store(false)
+		m.Log.Error("store nearly full; accepting only deletions and status updates",
+			"size", usage.Size, "in_use", usage.InUse, "quota", usage.Quota)
+	case !isFull && wasFull:
+		m.Log.Info("store has free space again", "size", usage.Size, "in_use", usage.InUse, "quota", usage.Quota)
+	}
+}
+
+// defragmentation records the last defragmentation.
+type defragmentation struct {
 	Server string    `json:"server"`
 	At     time.Time `json:"at"`
 }
@@ -173,17 +187,18 @@ type defragmented struct {
 // acquireDefragmentation returns whether this server may defragment its store now. If so, it records
 // that for the other servers, which then wait for defragmentPause.
 func (m *Monitor) acquireDefragmentation(ctx context.Context) (acquired bool, err error) {
-	if ok, err := m.StepDown(ctx); err != nil || !ok {
+	mayPause, err := m.StepDown(ctx)
+	if err != nil || !mayPause {
 		return false, err
 	}
 
-	_, err = m.Committer.Commit(ctx, state.Caller{
-		Identity: state.Identity{Role: state.RoleSystem, Name: "store"},
-	}, func(t *state.Txn) error {
+	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "store"}}
+
+	_, err = m.Committer.Commit(ctx, by, func(t *state.Txn) error {
 		acquired = false
 
 		if o := t.Read(defragmentKey); o != nil {
-			var last defragmented
+			var last defragmentation
 			if err := json.Unmarshal(o.Value, &last); err != nil {
 				return fmt.Errorf("decode %s: %w", defragmentKey, err)
 			}
@@ -193,7 +208,7 @@ func (m *Monitor) acquireDefragmentation(ctx context.Context) (acquired bool, er
 			}
 		}
 
-		t.Set(defragmentKey, state.Marshal(defragmented{m.Server, t.Now}))
+		t.Set(defragmentKey, state.Marshal(defragmentation{Server: m.Server, At: t.Now}))
 		acquired = true
 
 		return nil

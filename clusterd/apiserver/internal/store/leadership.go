@@ -20,6 +20,7 @@ func NewLeadership() *Leadership { return &Leadership{changed: make(chan struct{
 func (l *Leadership) Set(isLeader bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.isLeader = isLeader
 	close(l.changed)
 	l.changed = make(chan struct{})

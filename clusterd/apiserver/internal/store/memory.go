@@ -24,8 +24,8 @@ type Memory struct {
 	revision  int64
 	compacted int64 // the history up to this revision was deleted
 	data      map[string]Entry
-	log       []change // changes after compacted, ordered by revision
-	wake      chan struct{}
+	log       []change      // changes after compacted, ordered by revision
+	changed   chan struct{} // closed and replaced after each change
 	closed    chan struct{}
 }
 
@@ -37,7 +37,12 @@ type change struct {
 
 // NewMemory returns an empty Memory.
 func NewMemory() *Memory {
-	return &Memory{revision: 1, data: map[string]Entry{}, wake: make(chan struct{}), closed: make(chan struct{})}
+	return &Memory{
+		revision: 1,
+		data:     map[string]Entry{},
+		changed:  make(chan struct{}),
+		closed:   make(chan struct{}),
+	}
 }
 
 var _ Store = (*Memory)(nil)
@@ -80,14 +85,14 @@ func (m *Memory) List(ctx context.Context, r Range) (Page, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	at := m.revision
+	revision := m.revision
 	data := m.data
 	if r.Revision != 0 && r.Revision < m.revision {
 		if r.Revision < m.compacted {
 			return Page{}, ErrCompacted
 		}
 
-		at = r.Revision
+		revision = r.Revision
 		data = m.rewind(r.Revision)
 	}
 
@@ -101,10 +106,10 @@ func (m *Memory) List(ctx context.Context, r Range) (Page, error) {
 	slices.SortFunc(found, func(a, b Entry) int { return strings.Compare(a.Key, b.Key) })
 
 	if r.Limit > 0 && len(found) > r.Limit {
-		return Page{found[:r.Limit:r.Limit], at, true}, nil
+		return Page{Entries: found[:r.Limit:r.Limit], Revision: revision, More: true}, nil
 	}
 
-	return Page{found, at, false}, nil
+	return Page{Entries: found, Revision: revision}, nil
 }
 
 // rewind returns the entries at an earlier revision. The caller holds mu.
@@ -141,42 +146,52 @@ func (m *Memory) Commit(ctx context.Context, t Txn) (int64, error) {
 	var failed []Compare
 	for _, c := range t.If {
 		if have := m.data[c.Key].Revision; have != c.Revision {
-			failed = append(failed, Compare{c.Key, have})
+			failed = append(failed, Compare{Key: c.Key, Revision: have})
 		}
 	}
 
 	if failed != nil {
-		return 0, &ConflictError{failed, m.revision}
+		return 0, &ConflictError{Failed: failed, Revision: m.revision}
 	}
 
+	m.apply(t.Then)
+
+	return m.revision, nil
+}
+
+// apply executes ops in one revision, and notifies the watches. There is no new revision if nothing
+// changes. The caller holds mu.
+func (m *Memory) apply(ops []Op) {
 	next := m.revision + 1
-	for _, op := range t.Then {
-		before := m.data[op.Key]
-		ev := Event{Entry{op.Key, slices.Clone(op.Value), next}, op.Delete}
-		switch {
-		case !op.Delete:
-			m.data[op.Key] = ev.Entry
-		case before.Revision == 0:
+
+	for _, op := range ops {
+		before, exists := m.data[op.Key]
+		if op.Delete && !exists {
 			continue
-		default:
-			ev.Value = nil
-			delete(m.data, op.Key)
 		}
 
-		m.log = append(m.log, change{ev, before})
+		entry := Entry{Key: op.Key, Revision: next}
+		if op.Delete {
+			delete(m.data, op.Key)
+		} else {
+			entry.Value = slices.Clone(op.Value)
+			m.data[op.Key] = entry
+		}
+
+		m.log = append(m.log, change{Event: Event{Entry: entry, Deleted: op.Delete}, before: before})
 		m.revision = next
 	}
 
-	if m.revision == next {
-		close(m.wake)
-
-		m.wake = make(chan struct{})
-		if len(m.log) > 2*keepRevisions {
-			m.compact(m.log[len(m.log)-keepRevisions].Revision)
-		}
+	if m.revision != next {
+		return
 	}
 
-	return m.revision, nil
+	close(m.changed)
+	m.changed = make(chan struct{})
+
+	if len(m.log) > 2*keepRevisions {
+		m.compact(m.log[len(m.log)-keepRevisions].Revision)
+	}
 }
 
 // Watch implements Store.
@@ -191,24 +206,11 @@ func (m *Memory) Watch(ctx context.Context, prefix string, from int64) iter.Seq2
 				return
 			}
 
-			m.mu.Lock()
-			if from < m.compacted {
-				m.mu.Unlock()
-				yield(Batch{}, ErrCompacted)
-
+			batch, changed, err := m.readChanges(prefix, from)
+			if err != nil {
+				yield(Batch{}, err)
 				return
 			}
-
-			start := sort.Search(len(m.log), func(i int) bool { return m.log[i].Revision > from })
-			b := Batch{Revision: max(from, m.revision)}
-			for _, c := range m.log[start:] {
-				if strings.HasPrefix(c.Key, prefix) {
-					b.Events = append(b.Events, c.Event)
-				}
-			}
-
-			wake := m.wake
-			m.mu.Unlock()
 
 			if b.Revision > from {
 				from = b.Revision
@@ -222,10 +224,36 @@ func (m *Memory) Watch(ctx context.Context, prefix string, from int64) iter.Seq2
 			select {
 			case <-ctx.Done():
 			case <-m.closed:
-			case <-wake:
+			case <-changed:
 			}
 		}
 	}
+}
+
+// readChanges returns the changes below prefix after revision from, and a channel that is closed by
+// the next change.
+func (m *Memory) readChanges(prefix string, from int64) (batch Batch, changed <-chan struct{}, err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	if from < m.compacted {
+		return Batch{}, nil, ErrCompacted
+	}
+
+	batch.Revision = max(from, m.revision)
+
+	for _, c := range m.log[m.findChangeAfter(from):] {
+		if strings.HasPrefix(c.Key, prefix) {
+			batch.Events = append(batch.Events, c.Event)
+		}
+	}
+
+	return batch, m.changed, nil
+}
+
+// findChangeAfter returns the index of the first change in the log after revision. The caller holds mu.
+func (m *Memory) findChangeAfter(revision int64) int {
+	return sort.Search(len(m.log), func(i int) bool { return m.log[i].Revision > revision })
 }
 
 // Compact implements Store.
@@ -249,12 +277,7 @@ func (m *Memory) Compact(ctx context.Context, revision int64) error {
 // compact deletes the log up to and including revision, which stays readable. The caller
 // holds mu.
 func (m *Memory) compact(revision int64) {
-	i := 0
-	for i < len(m.log) && m.log[i].Revision <= revision {
-		i++
-	}
-
-	m.log = slices.Clone(m.log[i:])
+	m.log = slices.Clone(m.log[m.findChangeAfter(revision):])
 	m.compacted = revision
 }
 

@@ -1,6 +1,7 @@
 package etcd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/url"
@@ -48,6 +49,9 @@ type Config struct {
 	Log    hclog.Logger
 }
 
+// defaultQuota is the default of Config.Quota.
+const defaultQuota = 8 << 30
+
 // maxRequest is the maximum size of a transaction in bytes.
 const maxRequest = 16 << 20
 
@@ -61,33 +65,23 @@ func (c Config) embed() (cfg *embed.Config, socket string, err error) {
 		return nil, "", err
 	}
 
-	cfg = embed.NewConfig()
-	cfg.Dir = c.Dir
-	if c.Name != "" {
-		cfg.Name = c.Name
-	}
-
-	advertise := c.PeerAddress
-	if advertise == "" {
-		advertise = "127.0.0.1:0"
-	}
-
-	listen := c.PeerListen
-	if listen == "" {
-		listen = advertise
-	}
-
 	if socket, err = socketPath(c.Dir); err != nil {
 		return nil, "", err
 	}
 
+	cfg = embed.NewConfig()
+	cfg.Dir = c.Dir
+	cfg.Name = cmp.Or(c.Name, cfg.Name)
+
 	client := []url.URL{{Scheme: "unix", Path: socket}}
 	cfg.ListenClientUrls = client
 	cfg.AdvertiseClientUrls = client
-	cfg.ListenPeerUrls = []url.URL{{Scheme: "https", Host: listen}}
 
+	advertise := cmp.Or(c.PeerAddress, "127.0.0.1:0")
+	cfg.ListenPeerUrls = []url.URL{{Scheme: "https", Host: cmp.Or(c.PeerListen, advertise)}}
 	cfg.AdvertisePeerUrls = []url.URL{{Scheme: "https", Host: advertise}}
 	cfg.PeerTLSInfo = c.peerTLS()
+
 	cfg.InitialCluster = cfg.InitialClusterFromName(cfg.Name)
 	if len(c.Members) > 0 {
 		cfg.InitialCluster = initialCluster(c.Members)
@@ -98,33 +92,39 @@ func (c Config) embed() (cfg *embed.Config, socket string, err error) {
 		cfg.ClusterState = embed.ClusterStateFlagExisting
 	}
 
-	cfg.QuotaBackendBytes = c.Quota
-	if c.Quota == 0 {
-		cfg.QuotaBackendBytes = 8 << 30
-	}
+	cfg.QuotaBackendBytes = cmp.Or(c.Quota, defaultQuota)
+	cfg.UnsafeNoFsync = c.NoSync
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.New(logCore{log: c.logger()}))
+	tuneMember(cfg)
 
+	return cfg, socket, nil
+}
+
+// tuneMember sets the limits and intervals that are the same for all members.
+func tuneMember(cfg *embed.Config) {
 	cfg.MaxTxnOps = store.MaxOps
 	cfg.MaxRequestBytes = maxRequest
+
 	// A transaction has up to a megabyte. With the defaults, a member would read gigabytes
 	// of log at its start, and keep the end of the log in memory.
 	cfg.SnapshotCount = 200
 	cfg.SnapshotCatchUpEntries = 200
+
 	// An idle server spends its CPU time on timers. The shortest election timeout stays
 	// 1 s; etcd requires at least five heartbeats in it.
 	cfg.TickMs = 200
 	cfg.ElectionMs = 1000
+
 	// The write-ahead log makes writes durable. After a crash, etcd replays what is missing
 	// in the database.
 	cfg.BackendBatchInterval = 500 * time.Millisecond
+
 	// The history is for paginated lists and resumed watches, which need minutes, not
 	// hours.
 	cfg.AutoCompactionMode = embed.CompactorModePeriodic
 	cfg.AutoCompactionRetention = "5m"
-	cfg.EnableGRPCGateway = false
-	cfg.UnsafeNoFsync = c.NoSync
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.New(logCore{log: c.logger()}))
 
-	return cfg, socket, nil
+	cfg.EnableGRPCGateway = false
 }
 
 // peerTLS returns the TLS configuration for connections between members.
@@ -156,27 +156,28 @@ func socketPath(dir string) (string, error) {
 		return "", err
 	}
 
-	own := filepath.Join(abs, "client")
-	if len(own)+len("/sock") > maxSocketPath {
-		if own, err = os.MkdirTemp("", socketTemp); err != nil {
+	private := filepath.Join(abs, "client")
+	if len(private)+len("/sock") > maxSocketPath {
+		if private, err = os.MkdirTemp("", socketDirPrefix); err != nil {
 			return "", err
 		}
-	} else if err := os.MkdirAll(own, 0o700); err != nil {
+	} else if err := os.MkdirAll(private, 0o700); err != nil {
 		return "", err
 	}
 
-	if err := os.Chmod(own, 0o700); err != nil { // the directory may exist with other permissions
+	if err := os.Chmod(private, 0o700); err != nil { // the directory may exist with other permissions
 		return "", fmt.Errorf("protect the client socket: %w", err)
 	}
 
-	return filepath.Join(own, "sock"), nil
+	return filepath.Join(private, "sock"), nil
 }
 
-const socketTemp = "clusterd-store-"
+// socketDirPrefix begins the names of temporary directories for sockets.
+const socketDirPrefix = "clusterd-store-"
 
 // removeSocketDir removes the directory of socket if it is a temporary one.
 func removeSocketDir(socket string) {
-	if dir := filepath.Dir(socket); strings.HasPrefix(filepath.Base(dir), socketTemp) {
-		os.RemoveAll(dir)
+	if dir := filepath.Dir(socket); strings.HasPrefix(filepath.Base(dir), socketDirPrefix) {
+		_ = os.RemoveAll(dir) // it is empty, and temporary
 	}
 }

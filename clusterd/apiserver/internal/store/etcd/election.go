@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Servers that share an external etcd elect their leader with leases. The first server that
@@ -30,19 +32,22 @@ func (s *External) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 	return func(yield func(bool) bool) {
 		s.campaigning.Do(func() { s.campaigns.Go(s.campaign) })
 
-		for first, was := true, false; ; first = false {
-			is, changed := s.leadership.Get()
-			if first || is != was {
-				was = is
-				if !yield(is) {
+		wasLeader := false
+
+		for isFirst := true; ; isFirst = false {
+			isLeader, changed := s.leadership.Get()
+			if isFirst || isLeader != wasLeader {
+				if !yield(isLeader) {
 					return
 				}
 			}
 
+			wasLeader = isLeader
+
 			select {
 			case <-changed:
 			case <-s.ctx.Done():
-				if was {
+				if isLeader {
 					yield(false)
 				}
 
@@ -64,10 +69,7 @@ func (s *External) campaign() {
 
 		s.log.Warn("leader election failed, retrying", "error", err, "retry_in", campaignRetry)
 
-		select {
-		case <-s.ctx.Done():
-		case <-time.After(campaignRetry):
-		}
+		_ = wait.Sleep(s.ctx, campaignRetry) // the loop checks the context
 	}
 }
 
@@ -83,9 +85,12 @@ func (s *External) runTerm() error {
 		return wrap("keep the leader lease", err)
 	}
 	defer session.Close() // lets the next candidate lead at once
+
 	ctx, cancel := context.WithCancel(s.ctx)
 	defer cancel()
-	defer context.AfterFunc(session.Ctx(), cancel)()
+
+	stopCancel := context.AfterFunc(session.Ctx(), cancel)
+	defer stopCancel()
 
 	if err := concurrency.NewElection(session, s.prefix+leaderKey).Campaign(ctx, s.name); err != nil {
 		return wrap("wait for leadership", err)

@@ -37,8 +37,8 @@ type Embedded struct {
 
 	measured atomic.Int64 // revision at the last call of Space
 
-	closing sync.Once
-	closed  error
+	closing  sync.Once
+	closeErr error
 }
 
 var _ store.Store = (*Embedded)(nil)
@@ -61,34 +61,42 @@ func Open(ctx context.Context, c Config) (*Embedded, error) {
 	}
 
 	s := &Embedded{member: member, kv: v3client.New(member.Server), socket: socket, log: c.logger()}
+	if err := s.waitUntilReady(ctx); err != nil {
+		return nil, errors.Join(fmt.Errorf("start etcd: %w", err), s.Close())
+	}
+
+	s.watch, err = clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + socket}, Logger: zap.NewNop()})
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("connect to etcd: %w", err), s.Close())
+	}
+
+	s.tree = tree{keys: s.kv, changes: s.watch}
+
+	return s, nil
+}
+
+// waitUntilReady waits until the member serves requests. It returns store.ErrRemoved if the member stops.
+func (s *Embedded) waitUntilReady(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 
+	server := s.member.Server
+
 	select {
-	case <-member.Server.ReadyNotify():
-	case <-member.Server.StopNotify(): // see Stopped
-		err = store.ErrRemoved
-	case err = <-member.Err():
+	case <-server.ReadyNotify():
+	case <-server.StopNotify(): // see Stopped
+		return store.ErrRemoved
+	case err = <-s.member.Err():
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
 
 	select {
-	case <-member.Server.StoppingNotify(): // more specific than the error from Err
-		err = store.ErrRemoved
+	case <-server.StoppingNotify(): // more specific than the error from Err
+		return store.ErrRemoved
 	default:
+		return err
 	}
-
-	if err == nil {
-		s.watch, err = clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + socket}, Logger: zap.NewNop()})
-		s.tree = tree{keys: s.kv, changes: s.watch}
-	}
-
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("start etcd: %w", err), s.Close())
-	}
-
-	return s, nil
 }
 
 // Intervals at which WatchLeadership checks whether this member still leads: etcd reports a new
@@ -103,20 +111,25 @@ const (
 // WatchLeadership implements store.Store. The leader is the raft leader.
 func (s *Embedded) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 	return func(yield func(bool) bool) {
-		srv := s.member.Server
-		for first, was := true, false; ; first = false {
-			changed := srv.LeaderChangedNotify()
-			if is := srv.Leader() == srv.MemberID(); first || is != was {
-				was = is
-				if !yield(is) {
+		server := s.member.Server
+		wasLeader := false
+
+		for isFirst := true; ; isFirst = false {
+			changed := server.LeaderChangedNotify()
+			isLeader := server.Leader() == server.MemberID()
+
+			if isFirst || isLeader != wasLeader {
+				if !yield(isLeader) {
 					return
 				}
 			}
 
+			wasLeader = isLeader
+
 			var poll <-chan time.Time // nil on followers, which learn of every new leader from etcd
-			if was && len(srv.Cluster().Members()) == 1 {
+			if isLeader && len(srv.Cluster().Members()) == 1 {
 				poll = time.After(soleMemberPoll)
-			} else if was {
+			} else if isLeader {
 				poll = time.After(leaderPoll)
 			}
 
@@ -124,7 +137,7 @@ func (s *Embedded) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 			case <-changed:
 			case <-poll:
 			case <-srv.StopNotify():
-				if was {
+				if isLeader {
 					yield(false)
 				}
 
@@ -141,8 +154,8 @@ func (s *Embedded) Stopped() <-chan struct{} { return s.member.Server.StopNotify
 
 // Close stops the member. It may be called more than once.
 func (s *Embedded) Close() error {
-	s.closing.Do(func() { s.closed = s.close() })
-	return s.closed
+	s.closing.Do(func() { s.closeErr = s.close() })
+	return s.closeErr
 }
 
 func (s *Embedded) close() error {

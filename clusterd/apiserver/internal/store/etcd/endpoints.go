@@ -67,26 +67,9 @@ func (c ExternalConfig) clientConfig() (clientv3.Config, error) {
 		conf.DialOptions = append(conf.DialOptions, grpc.WithChainUnaryInterceptor(c.authenticate))
 	}
 
-	secure := 0
-	for _, e := range c.Endpoints {
-		u, err := url.Parse(e)
-		switch {
-		case err != nil || u.Hostname() == "" || u.Port() == "" || u.Scheme != "https" && u.Scheme != "http" ||
-			strings.Trim(u.Path, "/") != "":
-			return conf, fmt.Errorf("etcd endpoint %q is not a URL of the form https://host:port", e)
-		case u.Scheme == "https":
-			secure++
-		case !isLoopback(u.Hostname()):
-			return conf, fmt.Errorf("etcd endpoint %s must use https: http is allowed only on loopback", e)
-		}
-	}
-
-	if secure == 0 {
-		return conf, nil
-	}
-
-	if secure < len(c.Endpoints) {
-		return conf, errors.New("either all etcd endpoints must use https, or none of them")
+	isSecure, err := checkEndpoints(c.Endpoints)
+	if err != nil || !isSecure {
+		return conf, err
 	}
 
 	if (c.CertFile == "") != (c.KeyFile == "") {
@@ -94,12 +77,40 @@ func (c ExternalConfig) clientConfig() (clientv3.Config, error) {
 	}
 
 	info := transport.TLSInfo{CertFile: c.CertFile, KeyFile: c.KeyFile, TrustedCAFile: c.CAFile}
-	var err error
 	if conf.TLS, err = info.ClientConfig(); err != nil {
 		return conf, fmt.Errorf("read the TLS files for etcd: %w", err)
 	}
 
 	return conf, nil
+}
+
+// checkEndpoints validates the URLs of etcd, and reports whether they use TLS.
+func checkEndpoints(endpoints []string) (isSecure bool, err error) {
+	secure := 0
+
+	for _, endpoint := range endpoints {
+		parsed, err := url.Parse(endpoint)
+
+		switch {
+		case err != nil || !isEndpointURL(parsed):
+			return false, fmt.Errorf("etcd endpoint %q is not a URL of the form https://host:port", endpoint)
+		case parsed.Scheme == "https":
+			secure++
+		case !isLoopback(parsed.Hostname()):
+			return false, fmt.Errorf("etcd endpoint %s must use https: http is allowed only on loopback", endpoint)
+		}
+	}
+
+	if secure > 0 && secure < len(endpoints) {
+		return false, errors.New("either all etcd endpoints must use https, or none of them")
+	}
+
+	return secure > 0, nil
+}
+
+func isEndpointURL(u *url.URL) bool {
+	isHTTP := u.Scheme == "https" || u.Scheme == "http"
+	return isHTTP && u.Hostname() != "" && u.Port() != "" && strings.Trim(u.Path, "/") == ""
 }
 
 // placeholder is the password in the client's configuration. authenticate replaces it.
@@ -161,23 +172,23 @@ func probeEndpoint(ctx context.Context, endpoint string, secure *tls.Config) err
 		return err
 	}
 
-	var dial interface {
+	var dialer interface {
 		DialContext(ctx context.Context, network, addr string) (net.Conn, error)
 	} = &net.Dialer{}
 	if secure != nil {
 		secure = secure.Clone()
 		secure.NextProtos = []string{"h2"}
-		dial = &tls.Dialer{Config: secure}
+		dialer = &tls.Dialer{Config: secure}
 	}
 
-	conn, err := dial.DialContext(ctx, "tcp", u.Host)
+	conn, err := dialer.DialContext(ctx, "tcp", u.Host)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 
-	until, _ := ctx.Deadline()
-	if err := conn.SetDeadline(until); err != nil {
+	deadline, _ := ctx.Deadline()
+	if err := conn.SetDeadline(deadline); err != nil {
 		return err
 	}
 

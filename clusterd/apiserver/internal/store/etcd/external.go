@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // External is a Store in an external etcd, which may be shared by several servers and other
@@ -28,18 +29,18 @@ type External struct {
 	name   string
 	log    hclog.Logger
 
-	seen    atomic.Int64 // newest revision that was returned
-	watches atomic.Int64 // number of watches that were started
+	newestRevision atomic.Int64 // newest revision that was returned
+	watches        atomic.Int64 // number of watches that were started
 
 	campaigning sync.Once
 	campaigns   sync.WaitGroup
 	leadership  *store.Leadership
 	resign      chan struct{} // receives a token when the leader should resign
 
-	ctx     context.Context // cancelled by Close, or when etcd has lost writes
-	stop    context.CancelFunc
-	closing sync.Once
-	closed  error
+	ctx      context.Context // cancelled by Close, or when etcd has lost writes
+	stop     context.CancelFunc
+	closing  sync.Once
+	closeErr error
 }
 
 var (
@@ -58,11 +59,13 @@ var errTransactionLimits = fmt.Errorf(
 var (
 	errNoUser = fmt.Errorf("%w: etcd requires a user: set --etcd-username and --etcd-password-file", store.ErrAuth)
 	errLogin  = fmt.Errorf(
-		"%w: unknown user or wrong password: check --etcd-username with etcdctl user list, and set the password of --etcd-password-file with etcdctl user passwd",
+		"%w: unknown user or wrong password: check --etcd-username with etcdctl user list, "+
+			"and set the password of --etcd-password-file with etcdctl user passwd",
 		store.ErrAuth,
 	)
 	errPermission = fmt.Errorf(
-		"%w: the user must be allowed to read and write all keys below --etcd-prefix: etcdctl role grant-permission ROLE readwrite --prefix=true PREFIX/, and etcdctl user grant-role USER ROLE",
+		"%w: the user must be allowed to read and write all keys below --etcd-prefix: "+
+			"etcdctl role grant-permission ROLE readwrite --prefix=true PREFIX/, and etcdctl user grant-role USER ROLE",
 		store.ErrAuth,
 	)
 	errToken = fmt.Errorf("%w: it rejected the auth token (expired or revoked)", store.ErrAuth)
@@ -94,14 +97,14 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 		return nil, err
 	}
 
-	to := "etcd at " + strings.Join(c.Endpoints, ", ")
+	target := "etcd at " + strings.Join(c.Endpoints, ", ")
 	if c.Username != "" {
-		to += " as " + c.Username
+		target += " as " + c.Username
 	}
 
 	client, err := connect(ctx, conf)
 	if err != nil {
-		return nil, fmt.Errorf("connect to %s: %w", to, err)
+		return nil, fmt.Errorf("connect to %s: %w", target, err)
 	}
 
 	s := &External{
@@ -125,7 +128,7 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.lifetime = s.ctx
 	if err := s.verifyAccess(ctx); err != nil {
-		return nil, errors.Join(fmt.Errorf("use %s: %w", to, err), s.Close())
+		return nil, errors.Join(fmt.Errorf("use %s: %w", target, err), s.Close())
 	}
 
 	return s, nil
@@ -146,8 +149,8 @@ func connect(ctx context.Context, conf clientv3.Config) (*clientv3.Client, error
 // nothing, that the limits and permissions are sufficient. Then it creates the revision
 // key.
 func (s *External) verifyAccess(ctx context.Context) error {
-	most := slices.Repeat([]clientv3.Op{clientv3.OpGet(s.revisionKey, clientv3.WithCountOnly())}, store.MaxOps+1)
-	if _, err := s.client.Txn(ctx).Then(most...).Commit(); err != nil {
+	largest := slices.Repeat([]clientv3.Op{clientv3.OpGet(s.revisionKey, clientv3.WithCountOnly())}, store.MaxOps+1)
+	if _, err := s.client.Txn(ctx).Then(largest...).Commit(); err != nil {
 		return wrap("read", err)
 	}
 
@@ -155,10 +158,14 @@ func (s *External) verifyAccess(ctx context.Context) error {
 	// is written.
 	created := clientv3.CreateRevision(s.revisionKey)
 
-	_, err := s.client.Txn(ctx).If(clientv3.Compare(created, "<", 0)).
-		Then(clientv3.OpPut(s.revisionKey, ""), clientv3.OpPut(s.objects+"/", ""),
-			clientv3.OpPut(s.prefix+leaderKey+"/", "")).
-		Else(clientv3.OpGet(s.prefix, clientv3.WithPrefix(), clientv3.WithLimit(1), clientv3.WithKeysOnly())).Commit()
+	writes := []clientv3.Op{
+		clientv3.OpPut(s.revisionKey, ""),
+		clientv3.OpPut(s.objects+"/", ""),
+		clientv3.OpPut(s.prefix+leaderKey+"/", ""),
+	}
+	read := clientv3.OpGet(s.prefix, clientv3.WithPrefix(), clientv3.WithLimit(1), clientv3.WithKeysOnly())
+
+	_, err := s.client.Txn(ctx).If(clientv3.Compare(created, "<", 0)).Then(writes...).Else(read).Commit()
 	if err != nil {
 		return wrap("read and write", err)
 	}
@@ -174,29 +181,29 @@ func (s *External) verifyAccess(ctx context.Context) error {
 // for watches, so Watch does.
 func (s *External) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[store.Batch, error] {
 	return func(yield func(store.Batch, error) bool) {
-		for tries, retry := 0, true; retry; tries++ {
-			retry = false
-			own := metadata.AppendToOutgoingContext(ctx, "clusterd-watch", strconv.FormatInt(s.watches.Add(1), 10))
-			for b, err := range s.tree.Watch(own, prefix, from) {
+		for tries := 0; ; tries++ {
+			retry := false
+			streamCtx := metadata.AppendToOutgoingContext(ctx, "clusterd-watch", strconv.FormatInt(s.watches.Add(1), 10))
+			for batch, err := range s.tree.Watch(streamCtx, prefix, from) {
 				retry = errors.Is(err, errToken) && tries < tokenTries
 				if retry {
 					break
 				}
 
-				if !yield(b, err) {
+				if !yield(batch, err) {
 					return
 				}
 
-				from = max(from, b.Revision)
+				from = max(from, batch.Revision)
 				tries = 0
 			}
 
-			if retry {
-				select {
-				case <-time.After(tokenRetry):
-				case <-ctx.Done():
-					return
-				}
+			if !retry {
+				return
+			}
+
+			if err := wait.Sleep(ctx, tokenRetry); err != nil {
+				return
 			}
 		}
 	}
@@ -206,7 +213,7 @@ func (s *External) Watch(ctx context.Context, prefix string, from int64) iter.Se
 // restored from a backup, the store stops: this server has read data that no longer exists,
 // and must start again.
 func (s *External) Revision(ctx context.Context) (int64, error) {
-	before := s.seen.Load()
+	before := s.newestRevision.Load()
 
 	rev, err := s.tree.Revision(ctx)
 	if err != nil {
@@ -238,8 +245,17 @@ func (s *External) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	return rev, err
 }
 
-func (s *External) recordRevision(rev int64) {
-	for before := s.seen.Load(); rev > before && !s.seen.CompareAndSwap(before, rev); before = s.seen.Load() {
+// recordRevision raises newestRevision to revision.
+func (s *External) recordRevision(revision int64) {
+	for {
+		newest := s.newestRevision.Load()
+		if revision <= newest {
+			return
+		}
+
+		if s.newestRevision.CompareAndSwap(newest, revision) {
+			return
+		}
 	}
 }
 
@@ -260,21 +276,25 @@ func (s *External) Close() error {
 	s.closing.Do(func() {
 		s.stop()
 		s.campaigning.Do(func() {}) // prevents a later start
+
 		ended := make(chan struct{})
-		go func() { defer close(ended); s.campaigns.Wait() }()
+		go func() {
+			defer close(ended)
+			s.campaigns.Wait()
+		}()
 
 		select {
 		case <-ended:
 		case <-time.After(closeWait): // without a connection the lease expires
 		}
 
-		s.closed = s.client.Close()
-		if errors.Is(s.closed, context.Canceled) {
-			s.closed = nil
+		s.closeErr = s.client.Close()
+		if errors.Is(s.closeErr, context.Canceled) {
+			s.closeErr = nil
 		}
 
 		<-ended
 	})
 
-	return s.closed
+	return s.closeErr
 }

@@ -18,6 +18,8 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // A member can join only with the exact list of the cluster's current members. The list
@@ -34,7 +36,7 @@ const (
 // startMember starts the member. If it has to join a cluster, it uses the current list of
 // members.
 func (c Config) startMember(ctx context.Context, cfg *embed.Config) (*embed.Etcd, error) {
-	if _, err := os.Stat(filepath.Join(c.Dir, "member", "wal")); !c.Join || err == nil {
+	if !c.Join || c.hasData() {
 		return embed.StartEtcd(cfg)
 	}
 
@@ -42,7 +44,9 @@ func (c Config) startMember(ctx context.Context, cfg *embed.Config) (*embed.Etcd
 	defer cancel()
 
 	var reason error // of the last attempt that ctx did not interrupt
-	for logged := ""; ; {
+	var logged string
+
+	for {
 		members, err := c.fetchMemberList(ctx)
 		if err == nil {
 			cfg.InitialCluster = initialCluster(members)
@@ -56,37 +60,38 @@ func (c Config) startMember(ctx context.Context, cfg *embed.Config) (*embed.Etcd
 
 		if logged != err.Error() {
 			logged = err.Error()
-			c.logger().Warn(
-				"cannot join the store, retrying; members must reach each other at their peer addresses in both directions",
-				"peer",
-				c.PeerAddress,
-				"error",
-				err,
-			)
+			c.logger().Warn("cannot join the store, retrying; "+
+				"members must reach each other at their peer addresses in both directions",
+				"peer", c.PeerAddress, "error", err)
 		}
 
 		if reason == nil || ctx.Err() == nil {
 			reason = err
 		}
 
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, joinRetry) != nil {
 			return nil, reason
-		case <-time.After(joinRetry):
 		}
 	}
+}
+
+// hasData reports whether the member has started before.
+func (c Config) hasData() bool {
+	_, err := os.Stat(filepath.Join(c.Dir, "member", "wal"))
+	return err == nil
 }
 
 // fetchMemberList requests the current members from all other members. A member that lags
 // behind may not know this one yet, so the result is the first list that contains it, in
 // the order of addresses.
 func (c Config) fetchMemberList(ctx context.Context) (map[string]string, error) {
-	via, err := transport.NewTransport(c.peerTLS(), askTimeout)
+	peers, err := transport.NewTransport(c.peerTLS(), askTimeout)
 	if err != nil {
 		return nil, err
 	}
-	defer via.CloseIdleConnections()
-	hc := &http.Client{Transport: via, Timeout: askTimeout}
+	defer peers.CloseIdleConnections()
+
+	client := &http.Client{Transport: peers, Timeout: askTimeout}
 
 	var others []string
 	for name, address := range c.Members {
@@ -102,7 +107,7 @@ func (c Config) fetchMemberList(ctx context.Context) (map[string]string, error) 
 	var wg sync.WaitGroup
 	for i, address := range others {
 		wg.Go(func() {
-			all, err := fetchMembersFrom(ctx, hc, address)
+			all, err := fetchMembersFrom(ctx, client, address)
 			if err == nil {
 				lists[i], err = nameMembers(all, c.Name, c.PeerAddress)
 			}
@@ -123,13 +128,13 @@ func (c Config) fetchMemberList(ctx context.Context) (map[string]string, error) 
 }
 
 // fetchMembersFrom requests the list of members from the member at address.
-func fetchMembersFrom(ctx context.Context, hc *http.Client, address string) (all []*membership.Member, err error) {
+func fetchMembersFrom(ctx context.Context, client *http.Client, address string) (all []*membership.Member, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, peerURL(address)+"/members", nil)
 	if err != nil {
 		return nil, err
 	}
 
-	resp, err := hc.Do(req)
+	resp, err := client.Do(req)
 	if err != nil {
 		return nil, err
 	}
@@ -149,28 +154,28 @@ func fetchMembersFrom(ctx context.Context, hc *http.Client, address string) (all
 // nameMembers returns the addresses of members by name. The member at address gets the name
 // self. Members without a name have not started yet.
 func nameMembers(all []*membership.Member, self, address string) (map[string]string, error) {
-	out := map[string]string{}
+	addresses := map[string]string{}
 	for _, m := range all {
 		switch {
 		case slices.Contains(m.PeerURLs, peerURL(address)):
-			out[self] = address
+			addresses[self] = address
 		case len(m.PeerURLs) > 0:
-			at := strings.TrimPrefix(m.PeerURLs[0], peerURL(""))
+			peer := strings.TrimPrefix(m.PeerURLs[0], peerURL(""))
 			name := m.Name
 			if name == "" || name == self { // the name of an earlier member
-				name = "at " + at
+				name = "at " + peer
 			}
 
-			out[name] = at
+			addresses[name] = peer
 		}
 	}
 
-	if out[self] == "" {
+	if addresses[self] == "" {
 		return nil, fmt.Errorf("the store has the members %s, but none at %s",
-			strings.Join(slices.Sorted(maps.Values(out)), ", "), address)
+			strings.Join(slices.Sorted(maps.Values(addresses)), ", "), address)
 	}
 
-	return out, nil
+	return addresses, nil
 }
 
 func peerURL(address string) string { return "https://" + address }

@@ -1,6 +1,7 @@
 package etcd
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/go-hclog"
@@ -41,7 +42,7 @@ func (c logCore) Enabled(l zapcore.Level) bool {
 
 // With implements zapcore.Core.
 func (c logCore) With(f []zapcore.Field) zapcore.Core {
-	return logCore{c.log, append(c.fields[:len(c.fields):len(c.fields)], f...)}
+	return logCore{log: c.log, fields: slices.Concat(c.fields, f)}
 }
 
 // Check implements zapcore.Core.
@@ -54,25 +55,25 @@ func (c logCore) Check(e zapcore.Entry, ce *zapcore.CheckedEntry) *zapcore.Check
 }
 
 // Write implements zapcore.Core.
-func (c logCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
+func (c logCore) Write(entry zapcore.Entry, fields []zapcore.Field) error {
 	level := hclog.Debug
 	switch {
-	case e.Level >= zapcore.DPanicLevel:
+	case entry.Level >= zapcore.DPanicLevel:
 		level = hclog.Error // the process is about to exit
-	case e.Level == zapcore.ErrorLevel:
+	case entry.Level == zapcore.ErrorLevel:
 		level = hclog.Warn
-	case e.Level == zapcore.WarnLevel:
+	case entry.Level == zapcore.WarnLevel:
 		level = hclog.Info
 	}
 
-	for _, u := range expectedMessages {
-		if strings.HasPrefix(e.Message, u) {
+	for _, expected := range expectedMessages {
+		if strings.HasPrefix(entry.Message, expected) {
 			level = hclog.Trace
 		}
 	}
 
 	enc := zapcore.NewMapObjectEncoder()
-	for _, f := range append(c.fields[:len(c.fields):len(c.fields)], fields...) {
+	for _, f := range slices.Concat(c.fields, fields) {
 		f.AddTo(enc)
 	}
 
@@ -81,7 +82,7 @@ func (c logCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
 		args = append(args, strings.ReplaceAll(k, "-", "_"), v)
 	}
 
-	c.log.Log(level, e.Message, args...)
+	c.log.Log(level, entry.Message, args...)
 
 	return nil
 }

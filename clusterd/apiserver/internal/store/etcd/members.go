@@ -22,12 +22,12 @@ func (s *Embedded) Members(ctx context.Context) ([]store.Member, error) {
 		return nil, wrap("list members", err)
 	}
 
-	return s.members(r.Members), nil
+	return s.convertMembers(r.Members), nil
 }
 
 // Self implements store.Membership.
 func (s *Embedded) Self() store.Member {
-	for _, m := range s.members(s.localMembers()) {
+	for _, m := range s.convertMembers(s.localMembers()) {
 		if m.Self {
 			return m
 		}
@@ -50,7 +50,8 @@ func (s *Embedded) localMembers() (all []*etcdserverpb.Member) {
 	return all
 }
 
-func (s *Embedded) members(all []*etcdserverpb.Member) []store.Member {
+// convertMembers returns the members of etcd, sorted by address.
+func (s *Embedded) convertMembers(all []*etcdserverpb.Member) []store.Member {
 	var out []store.Member
 	for _, m := range all {
 		member := store.Member{
@@ -74,7 +75,7 @@ func (s *Embedded) members(all []*etcdserverpb.Member) []store.Member {
 
 // AddLearner implements store.Membership.
 func (s *Embedded) AddLearner(ctx context.Context, address string) error {
-	_, err := s.kv.MemberAddAsLearner(ctx, []string{"https://" + address})
+	_, err := s.kv.MemberAddAsLearner(ctx, []string{peerURL(address)})
 	if errors.Is(err, rpctypes.ErrPeerURLExist) {
 		return nil // a repeated request
 	}
@@ -102,11 +103,19 @@ func (s *Embedded) Remove(ctx context.Context, id uint64) error {
 	return wrapMembershipError("remove a member", err)
 }
 
+// temporaryMembershipErrors are the errors with which etcd rejects a change that it may accept later.
+var temporaryMembershipErrors = []error{
+	rpctypes.ErrUnhealthy,
+	rpctypes.ErrTooManyLearners,
+	rpctypes.ErrMemberNotEnoughStarted,
+	rpctypes.ErrMemberLearnerNotReady,
+	rpctypes.ErrMemberExist,
+}
+
 // wrapMembershipError maps errors of membership changes.
 func wrapMembershipError(what string, err error) error {
-	for _, soon := range []error{rpctypes.ErrUnhealthy, rpctypes.ErrTooManyLearners, rpctypes.ErrMemberNotEnoughStarted,
-		rpctypes.ErrMemberLearnerNotReady, rpctypes.ErrMemberExist} {
-		if errors.Is(err, soon) {
+	for _, temporary := range temporaryMembershipErrors {
+		if errors.Is(err, temporary) {
 			return fmt.Errorf("%s: %w: %w", what, store.ErrUnsettled, err)
 		}
 	}

@@ -38,7 +38,7 @@ const restoredBump = 1_000_000_000
 // Restore creates the data directory of a single-member cluster from a snapshot. Watches
 // that started earlier have to list again.
 func Restore(path string, c Config) error {
-	url := "https://" + c.PeerAddress
+	url := peerURL(c.PeerAddress)
 
 	err := snapshot.NewV3(zap.New(logCore{log: c.logger()})).Restore(snapshot.RestoreConfig{
 		SnapshotPath:        path,

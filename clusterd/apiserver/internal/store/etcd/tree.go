@@ -1,6 +1,7 @@
 package etcd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,7 +41,10 @@ func (t *tree) withLifetime(ctx context.Context) (context.Context, context.Cance
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(t.lifetime, cancel)
 
-	return ctx, func() { stop(); cancel() }
+	return ctx, func() {
+		stop()
+		cancel()
+	}
 }
 
 // Get implements store.Store.
@@ -96,23 +100,23 @@ func (t *tree) List(ctx context.Context, r store.Range) (store.Page, error) {
 		return store.Page{Revision: rev}, err
 	}
 
-	resp, err := t.keys.Get(
-		ctx, from, clientv3.WithRange(end), clientv3.WithLimit(int64(r.Limit)), clientv3.WithRev(r.Revision),
-	)
+	limit := clientv3.WithLimit(int64(r.Limit))
+
+	resp, err := t.keys.Get(ctx, from, clientv3.WithRange(end), limit, clientv3.WithRev(r.Revision))
 	if err != nil {
 		return store.Page{}, wrap("list", err)
 	}
 
-	p := store.Page{Entries: make([]store.Entry, len(resp.Kvs)), Revision: resp.Header.Revision, More: resp.More}
+	page := store.Page{Entries: make([]store.Entry, len(resp.Kvs)), Revision: resp.Header.Revision, More: resp.More}
 	if r.Revision != 0 {
-		p.Revision = r.Revision
+		page.Revision = r.Revision
 	}
 
 	for i, kv := range resp.Kvs {
-		p.Entries[i] = store.Entry{Key: string(kv.Key[len(t.objects):]), Value: kv.Value, Revision: kv.ModRevision}
+		page.Entries[i] = store.Entry{Key: string(kv.Key[len(t.objects):]), Value: kv.Value, Revision: kv.ModRevision}
 	}
 
-	return p, nil
+	return page, nil
 }
 
 // Commit implements store.Store. After a conflict it repeats the transaction with reads of the
@@ -123,9 +127,9 @@ func (t *tree) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 		return 0, err
 	}
 
-	cmps := make([]clientv3.Cmp, len(txn.If))
+	compares := make([]clientv3.Cmp, len(txn.If))
 	for i, c := range txn.If {
-		cmps[i] = clientv3.Compare(clientv3.ModRevision(t.objects+c.Key), "=", c.Revision)
+		compares[i] = clientv3.Compare(clientv3.ModRevision(t.objects+c.Key), "=", c.Revision)
 	}
 
 	ops := make([]clientv3.Op, len(txn.Then), len(txn.Then)+1)
@@ -144,32 +148,38 @@ func (t *tree) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 	ctx, done := t.withLifetime(ctx)
 	defer done()
 
-	r, err := t.keys.Txn(ctx).If(cmps...).Then(ops...).Commit()
-	if err == nil && !r.Succeeded {
-		r, err = t.keys.Txn(ctx).If(cmps...).Then(ops...).Else(t.reads(txn.If)...).Commit()
+	resp, err := t.keys.Txn(ctx).If(compares...).Then(ops...).Commit()
+	if err == nil && !resp.Succeeded {
+		resp, err = t.keys.Txn(ctx).If(compares...).Then(ops...).Else(t.reads(txn.If)...).Commit()
 	}
 
 	if err != nil {
 		return 0, wrap("commit", err)
 	}
 
-	if r.Succeeded {
-		return r.Header.Revision, nil
+	if resp.Succeeded {
+		return resp.Header.Revision, nil
 	}
 
-	found := func(i int) int64 { return modRevision(r.Responses[i].GetResponseRange().Kvs) }
-	conflict := &store.ConflictError{Revision: r.Header.Revision}
+	return 0, t.decodeConflict(txn.If, resp)
+}
+
+// decodeConflict returns the failed compares from a response with the results of reads.
+func (t *tree) decodeConflict(compared []store.Compare, resp *clientv3.TxnResponse) *store.ConflictError {
+	revisionAt := func(i int) int64 { return modRevision(resp.Responses[i].GetResponseRange().Kvs) }
+
+	conflict := &store.ConflictError{Revision: resp.Header.Revision}
 	if t.revisionKey != "" {
-		conflict.Revision = found(len(txn.If))
+		conflict.Revision = revisionAt(len(compared))
 	}
 
-	for i, c := range txn.If {
-		if have := found(i); have != c.Revision {
+	for i, c := range compared {
+		if have := revisionAt(i); have != c.Revision {
 			conflict.Failed = append(conflict.Failed, store.Compare{Key: c.Key, Revision: have})
 		}
 	}
 
-	return 0, conflict
+	return conflict
 }
 
 // reads returns operations that read the revisions of the compared keys, followed by that
@@ -195,15 +205,11 @@ func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[s
 		defer cancel()
 
 		prefix := t.objects + prefix
-		watched := t.prefix
-		if watched == "" {
-			watched = prefix
-		}
+		watched := cmp.Or(t.prefix, prefix)
+		options := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithRev(from + 1), clientv3.WithProgressNotify()}
 
-		for r := range t.changes.Watch(
-			ctx, watched, clientv3.WithPrefix(), clientv3.WithRev(from+1), clientv3.WithProgressNotify(),
-		) {
-			if err := r.Err(); err != nil {
+		for resp := range t.changes.Watch(ctx, watched, options...) {
+			if err := resp.Err(); err != nil {
 				if ctx.Err() == nil {
 					yield(store.Batch{}, wrap("watch", err))
 				}
@@ -211,23 +217,12 @@ func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[s
 				return
 			}
 
-			b := store.Batch{Events: make([]store.Event, 0, len(r.Events))}
-			for _, ev := range r.Events {
-				b.Revision = ev.Kv.ModRevision
-				if key := string(ev.Kv.Key); strings.HasPrefix(key, prefix) {
-					b.Events = append(b.Events, store.Event{
-						Entry:   store.Entry{Key: key[len(t.objects):], Value: ev.Kv.Value, Revision: ev.Kv.ModRevision},
-						Deleted: ev.Type == clientv3.EventTypeDelete,
-					})
-				}
+			batch := t.decodeBatch(prefix, resp)
+			if batch.Revision == 0 {
+				continue
 			}
 
-			// The header of a response with events may run ahead of them.
-			if r.IsProgressNotify() {
-				b.Revision = r.Header.Revision
-			}
-
-			if b.Revision > 0 && !yield(b, nil) {
+			if !yield(batch, nil) {
 				return
 			}
 		}
@@ -238,13 +233,39 @@ func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[s
 	}
 }
 
+// decodeBatch returns the events of a response whose keys in etcd begin with prefix.
+func (t *tree) decodeBatch(prefix string, resp clientv3.WatchResponse) store.Batch {
+	batch := store.Batch{Events: make([]store.Event, 0, len(resp.Events))}
+
+	for _, event := range resp.Events {
+		batch.Revision = event.Kv.ModRevision
+
+		key := string(event.Kv.Key)
+		if !strings.HasPrefix(key, prefix) {
+			continue
+		}
+
+		batch.Events = append(batch.Events, store.Event{
+			Entry:   store.Entry{Key: key[len(t.objects):], Value: event.Kv.Value, Revision: event.Kv.ModRevision},
+			Deleted: event.Type == clientv3.EventTypeDelete,
+		})
+	}
+
+	// The header of a response with events may run ahead of them.
+	if resp.IsProgressNotify() {
+		batch.Revision = resp.Header.Revision
+	}
+
+	return batch
+}
+
 // Compact implements store.Store.
 func (t *tree) Compact(ctx context.Context, revision int64) error {
 	_, err := t.keys.Compact(ctx, revision)
 	return wrap("compact", err)
 }
 
-// wrap adds what was done to an error of etcd, and maps it to an error of this package.
+// wrap adds what was done to an error of etcd, and maps it to an error of package store.
 func wrap(what string, err error) error {
 	switch {
 	case err == nil:
