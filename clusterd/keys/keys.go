@@ -28,18 +28,18 @@ type Set struct {
 	Gossip [][]byte        `json:"gossip"` // oldest first; the last one encrypts, all decrypt
 	// NextGossip is the next gossip key during a rotation. It only decrypts, until all members
 	// have it.
-	NextGossip []byte `json:"fresh,omitempty"`
+	NextGossip []byte `json:"next_gossip,omitempty"`
 	Secrets    Ring   `json:"secrets"`
 }
 
 // New generates the keys of a new cluster.
 func New(cluster string) (*Set, error) {
-	a, err := pki.NewAuthority(cluster, nil)
+	authority, err := pki.NewAuthority(cluster, nil)
 	if err != nil {
 		return nil, err
 	}
 
-	return &Set{Root: random(), CA: []pki.Authority{a}, Gossip: [][]byte{random()}, Secrets: NewRing()}, nil
+	return &Set{Root: random(), CA: []pki.Authority{authority}, Gossip: [][]byte{random()}, Secrets: NewRing()}, nil
 }
 
 // Load reads a set from a file. If the file does not exist, the error matches os.ErrNotExist.
@@ -112,10 +112,10 @@ const sealedFor = "clusterd keys"
 
 // Seal returns the set for the store, encrypted with its root key.
 func (s *Set) Seal() []byte {
-	open := *s
-	open.Root = nil
+	withoutRoot := *s
+	withoutRoot.Root = nil
 
-	b, err := json.Marshal(open)
+	b, err := json.Marshal(withoutRoot)
 	if err != nil {
 		panic(err) // the type can always be encoded
 	}
@@ -131,7 +131,8 @@ func Open(root, sealed []byte) (*Set, error) {
 
 	b, err := decrypt(root, sealed, sealedFor)
 	if err != nil {
-		return nil, errors.New("cannot decrypt the keys in the store with the root key of this server: the server belongs to another cluster, or its keys.json and the store are from different backups")
+		return nil, errors.New("cannot decrypt the keys in the store with the root key of this server: " +
+			"the server belongs to another cluster, or its keys.json and the store are from different backups")
 	}
 
 	var s Set

@@ -77,12 +77,14 @@ func TestParseIncompleteSet(t *testing.T) {
 		"keys for secrets are missing":   func(s *Set) { s.Secrets.Keys = nil },
 		"for secrets has a wrong length": func(s *Set) { s.Secrets.Keys = []Key{{ID: "x"}} },
 	} {
-		half := *set
-		damage(&half)
+		t.Run(name, func(t *testing.T) {
+			half := *set
+			damage(&half)
 
-		if _, err := Parse(half.Encode()); err == nil || !strings.Contains(err.Error(), name) {
-			t.Errorf("%s: %v", name, err)
-		}
+			if _, err := Parse(half.Encode()); err == nil || !strings.Contains(err.Error(), name) {
+				t.Errorf("got %v, want %q", err, name)
+			}
+		})
 	}
 
 	if _, err := Parse([]byte("{")); err == nil {

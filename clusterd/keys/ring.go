@@ -53,6 +53,7 @@ func (r Ring) check() error {
 	return nil
 }
 
+// random returns a new key.
 func random() []byte {
 	b := make([]byte, keySize)
 	rand.Read(b)
@@ -69,7 +70,7 @@ func newKey() Key {
 }
 
 // Add returns the ring with a new key, which becomes the current one.
-func (r Ring) Add() Ring { return Ring{r.Hash, append(slices.Clone(r.Keys), newKey())} }
+func (r Ring) Add() Ring { return Ring{Hash: r.Hash, Keys: append(slices.Clone(r.Keys), newKey())} }
 
 // CurrentID returns the ID of the key that encrypts.
 func (r Ring) CurrentID() string { return r.Keys[len(r.Keys)-1].ID }
@@ -106,30 +107,31 @@ func (r Ring) HashValues(secret string, values map[string]string) string {
 		panic(err) // strings can always be encoded
 	}
 
-	m := hmac.New(sha256.New, r.Hash)
-	m.Write([]byte(secret + "\x00"))
-	m.Write(b)
+	mac := hmac.New(sha256.New, r.Hash)
+	mac.Write([]byte(secret + "\x00"))
+	mac.Write(b)
 
-	return hex.EncodeToString(m.Sum(nil)[:8])
+	return hex.EncodeToString(mac.Sum(nil)[:8])
 }
 
 // envelope is an encrypted version of a secret.
 type envelope struct {
-	Key  string `json:"key"`  // ID of the ring key
-	Own  []byte `json:"own"`  // data key, encrypted with the ring key
-	Data []byte `json:"data"` // encrypted with the data key
+	Key     string `json:"key"`      // ID of the ring key
+	DataKey []byte `json:"data_key"` // encrypted with the ring key
+	Data    []byte `json:"data"`     // encrypted with the data key
 }
 
 // Seal encrypts plain. Open needs the same name.
 func (r Ring) Seal(name string, plain []byte) []byte {
-	own := random()
-	return r.wrap(name, own, encrypt(own, plain, name))
+	dataKey := random()
+	return r.wrap(name, dataKey, encrypt(dataKey, plain, name))
 }
 
-func (r Ring) wrap(name string, own, data []byte) []byte {
+// wrap returns the envelope for encrypted data and its data key.
+func (r Ring) wrap(name string, dataKey, data []byte) []byte {
 	k := r.Keys[len(r.Keys)-1]
 
-	b, err := json.Marshal(envelope{k.ID, encrypt(k.Secret, own, k.ID+"\x00"+name), data})
+	b, err := json.Marshal(envelope{Key: k.ID, DataKey: encrypt(k.Secret, dataKey, k.ID+"\x00"+name), Data: data})
 	if err != nil {
 		panic(err) // bytes can always be encoded
 	}
@@ -139,12 +141,12 @@ func (r Ring) wrap(name string, own, data []byte) []byte {
 
 // Open decrypts an envelope that was sealed for name.
 func (r Ring) Open(name string, sealed []byte) ([]byte, error) {
-	e, own, err := r.unwrap(name, sealed)
+	e, dataKey, err := r.unwrap(name, sealed)
 	if err != nil {
 		return nil, err
 	}
 
-	plain, err := decrypt(own, e.Data, name)
+	plain, err := decrypt(dataKey, e.Data, name)
 	if err != nil {
 		return nil, fmt.Errorf("%s: cannot decrypt the values: they are damaged or belong to another secret", name)
 	}
@@ -154,12 +156,12 @@ func (r Ring) Open(name string, sealed []byte) ([]byte, error) {
 
 // Reseal encrypts the data key of an envelope again, with the current key of the ring.
 func (r Ring) Reseal(name string, sealed []byte) ([]byte, error) {
-	e, own, err := r.unwrap(name, sealed)
+	e, dataKey, err := r.unwrap(name, sealed)
 	if err != nil {
 		return nil, err
 	}
 
-	return r.wrap(name, own, e.Data), nil
+	return r.wrap(name, dataKey, e.Data), nil
 }
 
 // KeyIDOf returns the ID of the ring key that an envelope needs.
@@ -172,7 +174,8 @@ func KeyIDOf(sealed []byte) string {
 	return e.Key
 }
 
-func (r Ring) unwrap(name string, sealed []byte) (e envelope, own []byte, err error) {
+// unwrap decodes an envelope, and decrypts its data key.
+func (r Ring) unwrap(name string, sealed []byte) (e envelope, dataKey []byte, err error) {
 	if err := json.Unmarshal(sealed, &e); err != nil {
 		return e, nil, fmt.Errorf("%s: the encrypted values have an invalid format", name)
 	}
@@ -185,11 +188,11 @@ func (r Ring) unwrap(name string, sealed []byte) (e envelope, own []byte, err er
 		)
 	}
 
-	if own, err = decrypt(r.Keys[i].Secret, e.Own, e.Key+"\x00"+name); err != nil {
+	if dataKey, err = decrypt(r.Keys[i].Secret, e.DataKey, e.Key+"\x00"+name); err != nil {
 		return e, nil, fmt.Errorf("%s: cannot decrypt the values: they are damaged or belong to another secret", name)
 	}
 
-	return e, own, nil
+	return e, dataKey, nil
 }
 
 // encrypt returns a nonce and the ciphertext. decrypt needs the same context.
@@ -203,15 +206,15 @@ func decrypt(key, sealed []byte, context string) ([]byte, error) {
 
 // aead returns AES-256-GCM with a random nonce before each ciphertext.
 func aead(key []byte) cipher.AEAD {
-	b, err := aes.NewCipher(key)
+	block, err := aes.NewCipher(key)
 	if err != nil {
 		panic(err) // only for a wrong key size
 	}
 
-	g, err := cipher.NewGCMWithRandomNonce(b)
+	gcm, err := cipher.NewGCMWithRandomNonce(block)
 	if err != nil {
 		panic(err)
 	}
 
-	return g
+	return gcm
 }

@@ -59,13 +59,13 @@ func TestRotation(t *testing.T) {
 		t.Fatalf("Reseal used key %s: %v", KeyIDOf(next), err)
 	}
 
-	if _, gone := ring.RemoveUnused(func(id string) bool { return id == first }); len(gone) > 0 {
-		t.Fatalf("a key in use was forgotten: %v", gone)
+	if _, removed := ring.RemoveUnused(func(id string) bool { return id == first }); len(removed) > 0 {
+		t.Fatalf("a key in use was removed: %v", removed)
 	}
 
-	ring, gone := ring.RemoveUnused(func(string) bool { return false })
-	if len(gone) != 1 || gone[0] != first {
-		t.Fatalf("forgot %v", gone)
+	ring, removed := ring.RemoveUnused(func(string) bool { return false })
+	if len(removed) != 1 || removed[0] != first {
+		t.Fatalf("removed %v, want only %s", removed, first)
 	}
 
 	if got, err := ring.Open("n", next); err != nil || string(got) != "v" {

@@ -16,10 +16,13 @@ type Wrapped struct {
 // iterations is the recommendation of OWASP in 2025 for PBKDF2-HMAC-SHA256.
 const iterations = 600_000
 
+// wrappedFor is the additional authenticated data of an encrypted root key.
+const wrappedFor = "clusterd root"
+
 // Wrap encrypts a root key with a passphrase.
 func Wrap(passphrase string, root []byte) Wrapped {
 	w := Wrapped{Salt: random(), Iterations: iterations}
-	w.Sealed = encrypt(w.key(passphrase), root, "clusterd root")
+	w.Sealed = encrypt(w.deriveKey(passphrase), root, wrappedFor)
 
 	return w
 }
@@ -30,7 +33,7 @@ func (w Wrapped) Unwrap(passphrase string) ([]byte, error) {
 		return nil, errors.New("invalid format of the encrypted root key")
 	}
 
-	root, err := decrypt(w.key(passphrase), w.Sealed, "clusterd root")
+	root, err := decrypt(w.deriveKey(passphrase), w.Sealed, wrappedFor)
 	if err != nil {
 		return nil, errors.New("wrong passphrase for this snapshot")
 	}
@@ -38,7 +41,7 @@ func (w Wrapped) Unwrap(passphrase string) ([]byte, error) {
 	return root, nil
 }
 
-func (w Wrapped) key(passphrase string) []byte {
+func (w Wrapped) deriveKey(passphrase string) []byte {
 	k, err := pbkdf2.Key(sha256.New, passphrase, w.Salt, w.Iterations, keySize)
 	if err != nil {
 		panic(err) // only for an invalid key length

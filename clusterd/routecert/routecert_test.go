@@ -41,7 +41,7 @@ func TestSignAndCheck(t *testing.T) {
 	} {
 		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{usage}})
 		if (err == nil) != want {
-			t.Errorf("usage %v: %v", usage, err)
+			t.Errorf("usage %v: got the error %v, want valid: %v", usage, err, want)
 		}
 	}
 
@@ -53,9 +53,11 @@ func TestSignAndCheck(t *testing.T) {
 		"blog.test":     false,
 		"*.test":        false,
 	} {
-		if _, err := Check(pair, []string{host}, now); (err == nil) != want {
-			t.Errorf("%s: %v", host, err)
-		}
+		t.Run(host, func(t *testing.T) {
+			if _, err := Check(pair, []string{host}, now); (err == nil) != want {
+				t.Errorf("got the error %v, want valid: %v", err, want)
+			}
+		})
 	}
 
 	for _, offset := range []time.Duration{-time.Hour, leafLifetime} {
@@ -81,7 +83,7 @@ func TestHugeRSAKeyIsRefused(t *testing.T) {
 
 		_, err = ParseLeaf(api.KeyPair{Chain: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))})
 		if strings.Contains(err.Error(), "at most 4096 bits") != want {
-			t.Errorf("%d bits: %v", bits, err)
+			t.Errorf("%d bits: got %v, want an error about the size: %v", bits, err, want)
 		}
 	}
 }

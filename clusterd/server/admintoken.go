@@ -25,16 +25,22 @@ const adminTokenDueFile = AdminTokenFile + ".due"
 // revokes the admin tokens that servers have created before.
 func (s *Server) ensureAdminToken(ctx context.Context) error {
 	due := filepath.Join(s.cfg.DataDir, adminTokenDueFile)
-	if _, err := os.Stat(due); errors.Is(err, fs.ErrNotExist) && !s.cfg.InMemory {
-		return nil
-	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	_, err := os.Stat(due)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("check whether an admin token is due: %w", err)
+	}
+
+	if isDue := err == nil || s.cfg.InMemory; !isDue {
+		return nil
 	}
 
 	tokens := client.Of(s.system, api.Tokens)
 	var all []*api.Token
 
-	err := s.retryUntilReady(ctx, func() (err error) { all, _, err = tokens.List(ctx, "", nil); return err })
+	err = s.retryUntilReady(ctx, func() (err error) {
+		all, _, err = tokens.List(ctx, "", nil)
+		return err
+	})
 	if err != nil {
 		return fmt.Errorf("list admin tokens: %w", err)
 	}
@@ -54,22 +60,30 @@ func (s *Server) ensureAdminToken(ctx context.Context) error {
 
 	s.log.Info("admin token ready", "path", path, "token", valid)
 
-	for _, t := range all {
-		if t.Meta.Name == valid || t.Spec.Role != api.RoleAdmin ||
-			!strings.HasPrefix(t.Meta.WrittenBy, string(apiserver.RoleSystem)+":") {
-			continue // keep tokens that users have created
+	if err := s.revokeAdminTokens(ctx, all, valid); err != nil {
+		return err
+	}
+
+	return removeIfExists(due)
+}
+
+// revokeAdminTokens deletes the admin tokens among all that servers have created, except the one with
+// the ID keep. Tokens that users have created stay.
+func (s *Server) revokeAdminTokens(ctx context.Context, all []*api.Token, keep string) error {
+	tokens := client.Of(s.system, api.Tokens)
+
+	for _, token := range all {
+		isByServer := strings.HasPrefix(token.Meta.WrittenBy, string(apiserver.RoleSystem)+":")
+		if token.Meta.Name == keep || token.Spec.Role != api.RoleAdmin || !isByServer {
+			continue
 		}
 
-		err := s.retryUntilReady(ctx, func() error { return tokens.Delete(ctx, "", t.Meta.Name, t.Meta.UID) })
+		err := s.retryUntilReady(ctx, func() error { return tokens.Delete(ctx, "", token.Meta.Name, token.Meta.UID) })
 		if err != nil && !api.Is(err, api.NotFound) {
 			return fmt.Errorf("revoke the previous admin token: %w", err)
 		}
 
-		s.log.Info("revoked the previous admin token", "token", t.Meta.Name, "description", t.Spec.Description)
-	}
-
-	if err := os.Remove(due); !errors.Is(err, fs.ErrNotExist) {
-		return err
+		s.log.Info("revoked the previous admin token", "token", token.Meta.Name, "description", token.Spec.Description)
 	}
 
 	return nil
@@ -87,14 +101,14 @@ func findValidToken(path string, all []*api.Token) (id string, err error) {
 		return "", fmt.Errorf("read the admin token: %w", err)
 	}
 
-	tok, err := pki.ParseUserToken(string(b))
+	token, err := pki.ParseUserToken(string(b))
 	if err != nil {
 		return "", nil // the file is damaged: replace it
 	}
 
 	for _, t := range all {
-		if t.Meta.Name == tok.ID && t.Spec.Hash == tok.Hash() && t.Spec.Role == api.RoleAdmin {
-			return tok.ID, nil
+		if t.Meta.Name == token.ID && t.Spec.Hash == token.Hash() && t.Spec.Role == api.RoleAdmin {
+			return token.ID, nil
 		}
 	}
 
@@ -103,24 +117,28 @@ func findValidToken(path string, all []*api.Token) (id string, err error) {
 
 // createAdminToken creates an admin token and writes it to a file.
 func (s *Server) createAdminToken(ctx context.Context, path string) (id string, err error) {
-	tok := pki.NewUserToken()
-	o := &api.Token{
-		Meta: api.Meta{Name: tok.ID},
+	token := pki.NewUserToken()
+	object := &api.Token{
+		Meta: api.Meta{Name: token.ID},
 		Spec: api.TokenSpec{
 			Role:        api.RoleAdmin,
-			Hash:        tok.Hash(),
+			Hash:        token.Hash(),
 			Description: AdminTokenFile + " of server " + s.cfg.Name,
 		},
 	}
+
 	// Create the object first, so that the token in the file is always valid.
-	err = s.retryUntilReady(ctx, func() error { _, err := client.Of(s.system, api.Tokens).Create(ctx, o); return err })
+	err = s.retryUntilReady(ctx, func() error {
+		_, err := client.Of(s.system, api.Tokens).Create(ctx, object)
+		return err
+	})
 	if err != nil {
 		return "", fmt.Errorf("create the admin token: %w", err)
 	}
 
-	if err := atomicfile.Write(path, []byte(tok.Reveal()+"\n")); err != nil {
+	if err := atomicfile.Write(path, []byte(token.Reveal()+"\n")); err != nil {
 		return "", fmt.Errorf("write the admin token: %w", err)
 	}
 
-	return tok.ID, nil
+	return token.ID, nil
 }

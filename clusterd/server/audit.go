@@ -44,20 +44,30 @@ func openAudit(path, server string, log hclog.Logger) *auditLog {
 }
 
 // Record implements apiserver.Auditor.
-func (a *auditLog) Record(e apiserver.AuditEntry) {
+func (a *auditLog) Record(entry apiserver.AuditEntry) {
+	err := a.write(entry)
+	wasBroken := a.broken.Swap(err != nil)
+
+	switch {
+	case err != nil && !wasBroken:
+		a.log.Error("audit log write failed", "path", a.file.Filename, "error", err)
+	case err == nil && wasBroken:
+		a.log.Info("audit log works again", "path", a.file.Filename)
+	}
+}
+
+func (a *auditLog) write(entry apiserver.AuditEntry) error {
 	line, err := json.Marshal(struct {
 		apiserver.AuditEntry
 		Server string `json:"server"`
-	}{e, a.server})
-	if err == nil {
-		_, err = a.file.Write(append(line, '\n'))
+	}{entry, a.server})
+	if err != nil {
+		return err
 	}
 
-	if was := a.broken.Swap(err != nil); err != nil && !was {
-		a.log.Error("audit log write failed", "path", a.file.Filename, "error", err)
-	} else if err == nil && was {
-		a.log.Info("audit log works again", "path", a.file.Filename)
-	}
+	_, err = a.file.Write(append(line, '\n'))
+
+	return err
 }
 
 func (a *auditLog) Close() error { return a.file.Close() }

@@ -38,7 +38,7 @@ func TestAuditLogRotation(t *testing.T) {
 
 	files, err := filepath.Glob(filepath.Join(filepath.Dir(path), "audit*.log"))
 	if err != nil || len(files) != 3 {
-		t.Fatalf("files %v, %v", files, err)
+		t.Fatalf("got the files %v (%v), want 3", files, err)
 	}
 
 	lines := 0
@@ -95,7 +95,9 @@ func TestAuditLogWriteFailure(t *testing.T) {
 		t.Errorf("log: %s", &log)
 	}
 
-	a.Close()
+	if err := a.Close(); err != nil {
+		t.Error(err)
+	}
 }
 
 func TestAuditLogPath(t *testing.T) {

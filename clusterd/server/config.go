@@ -92,7 +92,7 @@ func (c Config) withDefaults() (Config, error) {
 		c.Name, _, _ = strings.Cut(strings.ToLower(host), ".")
 	}
 
-	if !nameRE.MatchString(c.Name) {
+	if !namePattern.MatchString(c.Name) {
 		return c, fmt.Errorf("--name must have lower-case letters, digits and dashes, and start with a letter, got %q",
 			c.Name)
 	}
@@ -143,7 +143,7 @@ func (c Config) withDefaults() (Config, error) {
 	return c, nil
 }
 
-var nameRE = regexp.MustCompile(`^[a-z][a-z0-9-]{0,62}$`)
+var namePattern = regexp.MustCompile(`^[a-z][a-z0-9-]{0,62}$`)
 
 // hostPort returns addr with the default port if it has none. addr may be empty.
 func hostPort(flag, addr, port string) (string, error) {

@@ -11,9 +11,11 @@ func TestAddresses(t *testing.T) {
 		"": ":7443", "10.0.0.1": "10.0.0.1:7443", "10.0.0.1:": "10.0.0.1:7443", ":1": ":1",
 		"api.example": "api.example:7443", "::1": "[::1]:7443", "[::1]:5": "[::1]:5",
 	} {
-		if got, err := hostPort("--listen", in, DefaultPort); err != nil || got != want {
-			t.Errorf("hostPort of %q: got %q (%v), want %q", in, got, err, want)
-		}
+		t.Run("listen "+in, func(t *testing.T) {
+			if got, err := hostPort("--listen", in, DefaultPort); err != nil || got != want {
+				t.Errorf("hostPort of %q: got %q (%v), want %q", in, got, err, want)
+			}
+		})
 	}
 
 	bound := &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 7443}

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -46,7 +47,8 @@ type keySet struct {
 }
 
 func newKeySet(set *keys.Set, ca *pki.CA) *keySet {
-	return &keySet{set, ca, api.KeyIDs{Authorities: pki.AuthorityIDs(ca.PEM()), Gossip: pki.KeyIDs(set.GossipKeys())}}
+	ids := api.KeyIDs{Authorities: pki.AuthorityIDs(ca.PEM()), Gossip: pki.KeyIDs(set.GossipKeys())}
+	return &keySet{set: set, ca: ca, ids: ids}
 }
 
 // openCredentials reads the credentials in dir. The first start creates them, or uses the
@@ -55,25 +57,7 @@ func openCredentials(dir, name string, hosts []string, joined *keys.Set) (*crede
 	path := filepath.Join(dir, keysFile)
 	set, err := keys.Load(path)
 	if errors.Is(err, os.ErrNotExist) {
-		if hasStore(dir) {
-			return nil, fmt.Errorf(
-				"%s has a store but no keys: restore %s from a backup; with new keys, no node could connect",
-				dir, path,
-			)
-		}
-
-		set = joined
-		if set == nil { // this server creates a new cluster
-			if err = atomicfile.Write(filepath.Join(dir, adminTokenDueFile), nil); err != nil {
-				return nil, err
-			}
-
-			set, err = keys.New(name)
-		}
-
-		if set != nil {
-			err = set.Save(path)
-		}
+		set, err = createKeys(dir, name, joined)
 	}
 
 	if err != nil {
@@ -101,15 +85,34 @@ func openCredentials(dir, name string, hosts []string, joined *keys.Set) (*crede
 	return c, c.writeCACert(ca)
 }
 
-// hasStore reports whether a data directory belongs to a server that is a member of a cluster.
-func hasStore(dir string) bool {
-	for _, name := range []string{storeDir, etcdPrefixFile} {
-		if _, err := os.Stat(filepath.Join(dir, name)); err == nil {
-			return true
-		}
+// createKeys writes keysFile at the first start. Unless the server has joined a cluster and got its keys,
+// it generates those of a new cluster.
+func createKeys(dir, name string, joined *keys.Set) (*keys.Set, error) {
+	path := filepath.Join(dir, keysFile)
+	if hasStore(dir) {
+		return nil, fmt.Errorf(
+			"%s has a store but no keys: restore %s from a backup; with new keys, no node could connect", dir, path)
 	}
 
-	return false
+	if joined != nil {
+		return joined, joined.Save(path)
+	}
+
+	if err := atomicfile.Write(filepath.Join(dir, adminTokenDueFile), nil); err != nil {
+		return nil, err
+	}
+
+	set, err := keys.New(name)
+	if err != nil {
+		return nil, err
+	}
+
+	return set, set.Save(path)
+}
+
+// hasStore reports whether a data directory belongs to a server that is a member of a cluster.
+func hasStore(dir string) bool {
+	return fileExists(filepath.Join(dir, storeDir)) || fileExists(filepath.Join(dir, etcdPrefixFile))
 }
 
 // writeCACert writes the CA certificate for clients.
@@ -126,7 +129,7 @@ func (c *credentials) writeCACert(ca *pki.CA) error {
 // replaceKeys uses the current keys of the cluster. It saves them first.
 func (c *credentials) replaceKeys(set *keys.Set) error {
 	before := c.current.Load()
-	if string(before.set.Encode()) == string(set.Encode()) {
+	if bytes.Equal(before.set.Encode(), set.Encode()) {
 		return nil
 	}
 
@@ -145,7 +148,10 @@ func (c *credentials) replaceKeys(set *keys.Set) error {
 		return nil
 	}
 
-	return errors.Join(c.writeCACert(ca), c.reissueCertificate())
+	// The server needs its new certificate even if the file for users cannot be written.
+	writeErr := c.writeCACert(ca)
+
+	return errors.Join(writeErr, c.reissueCertificate())
 }
 
 // getKeyIDs returns the IDs of the shared keys that this server has.
@@ -183,5 +189,6 @@ type issuer struct{ *credentials }
 func (i issuer) Issue(csr []byte, role, name string) ([]byte, error) {
 	return i.current.Load().ca.Issue(csr, pki.ID{Role: pki.Role(role), Name: name})
 }
+
 func (i issuer) CA() []byte           { return i.current.Load().ca.PEM() }
 func (i issuer) GossipKeys() [][]byte { return i.current.Load().set.GossipKeys() }

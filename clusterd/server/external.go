@@ -49,14 +49,14 @@ func (e Etcd) password() (string, error) {
 	}
 	defer f.Close()
 
-	is, err := f.Stat()
+	info, err := f.Stat()
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", flag, err)
 	}
 
-	if is.Mode().Perm()&0o007 != 0 {
+	if info.Mode().Perm()&0o007 != 0 {
 		return "", fmt.Errorf("%s: %s must not be accessible for other users, got mode %04o; run chmod 600 %[2]s",
-			flag, e.PasswordFile, is.Mode().Perm())
+			flag, e.PasswordFile, info.Mode().Perm())
 	}
 
 	b, err := io.ReadAll(f)
@@ -81,16 +81,16 @@ const DefaultEtcdPrefix = "/clusterd"
 const etcdPrefixFile = "etcd"
 
 func (s *Server) newExternalConfig() etcdstore.ExternalConfig {
-	e := s.cfg.Etcd
+	etcd := s.cfg.Etcd
 
 	return etcdstore.ExternalConfig{
-		Endpoints: e.Endpoints,
-		Prefix:    e.Prefix,
-		CAFile:    e.CAFile,
-		CertFile:  e.CertFile,
-		KeyFile:   e.KeyFile,
-		Username:  e.Username,
-		Password:  e.password,
+		Endpoints: etcd.Endpoints,
+		Prefix:    etcd.Prefix,
+		CAFile:    etcd.CAFile,
+		CertFile:  etcd.CertFile,
+		KeyFile:   etcd.KeyFile,
+		Username:  etcd.Username,
+		Password:  etcd.password,
 		Name:      s.cfg.Name,
 		Log:       s.log.Named("etcd"),
 	}
@@ -110,18 +110,18 @@ func readEtcdPrefix(dir string) (string, error) {
 // checkEmbedded returns an error with advice if the server uses an external etcd.
 func checkEmbedded(dir, advice string) error {
 	prefix, err := readEtcdPrefix(dir)
-	if err == nil && prefix != "" {
-		err = fmt.Errorf("the state of the server in %s is in an external etcd, below %s: %s", dir, prefix, advice)
+	if err != nil || prefix == "" {
+		return err
 	}
 
-	return err
+	return fmt.Errorf("the state of the server in %s is in an external etcd, below %s: %s", dir, prefix, advice)
 }
 
 // checkStoreLocation returns an error if the configured store does not belong to the server's
 // cluster. It runs before anything is written. exists reports whether an external etcd
 // already contains the cluster.
 func (s *Server) checkStoreLocation(ctx context.Context) (exists bool, err error) {
-	e := s.cfg.Etcd
+	etcd := s.cfg.Etcd
 	dir := s.cfg.DataDir
 
 	prefix, err := readEtcdPrefix(dir)
@@ -129,27 +129,28 @@ func (s *Server) checkStoreLocation(ctx context.Context) (exists bool, err error
 		return false, err
 	}
 
-	if !e.isSet() {
+	if !etcd.isSet() {
 		return false, checkEmbedded(dir,
 			"start the server with --etcd-endpoints, or use another --data-dir for another cluster")
 	}
 
-	if _, err := os.Stat(filepath.Join(dir, storeDir)); err == nil {
+	if fileExists(filepath.Join(dir, storeDir)) {
 		return false, fmt.Errorf(
-			"%s already has a store, which --etcd-endpoints would not use: remove --etcd-endpoints, or use another --data-dir",
+			"%s already has a store, which --etcd-endpoints would not use: "+
+				"remove --etcd-endpoints, or use another --data-dir",
 			dir,
 		)
 	}
 
-	if prefix != "" && prefix != e.Prefix {
+	if prefix != "" && prefix != etcd.Prefix {
 		return false, fmt.Errorf(
 			"--etcd-prefix %s: the cluster of %s has the prefix %s; for another cluster, use another --data-dir",
-			e.Prefix, dir, prefix,
+			etcd.Prefix, dir, prefix,
 		)
 	}
 
-	if e.Username != "" {
-		if _, err := e.password(); err != nil {
+	if etcd.Username != "" {
+		if _, err := etcd.password(); err != nil {
 			return false, err
 		}
 	}
@@ -159,24 +160,25 @@ func (s *Server) checkStoreLocation(ctx context.Context) (exists bool, err error
 		return false, fmt.Errorf("--etcd-endpoints: %w", err)
 	}
 
-	_, keysErr := os.Stat(filepath.Join(dir, keysFile))
 	switch {
 	case prefix != "" && !exists:
 		return false, fmt.Errorf(
-			"the etcd at %s has no cluster below %s, but the cluster of %s was there: check --etcd-endpoints, or restore the data of etcd first",
-			strings.Join(e.Endpoints, ", "), e.Prefix, dir,
+			"the etcd at %s has no cluster below %s, but the cluster of %s was there: "+
+				"check --etcd-endpoints, or restore the data of etcd first",
+			strings.Join(etcd.Endpoints, ", "), etcd.Prefix, dir,
 		)
 	case prefix != "":
 		return true, nil
 	case len(s.cfg.Join) > 0 && !exists:
 		return false, fmt.Errorf(
 			"--join: the etcd at %s has no cluster below %s: use the etcd and the prefix of the other servers",
-			strings.Join(e.Endpoints, ", "), e.Prefix,
+			strings.Join(etcd.Endpoints, ", "), etcd.Prefix,
 		)
-	case len(s.cfg.Join) == 0 && exists && keysErr != nil:
+	case len(s.cfg.Join) == 0 && exists && !fileExists(filepath.Join(dir, keysFile)):
 		return false, fmt.Errorf(
-			"the etcd already has a cluster below %s: to join it, use --join and a token; for a new cluster, use another --etcd-prefix",
-			e.Prefix,
+			"the etcd already has a cluster below %s: to join it, use --join and a token; "+
+				"for a new cluster, use another --etcd-prefix",
+			etcd.Prefix,
 		)
 	}
 

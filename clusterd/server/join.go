@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"time"
@@ -14,10 +15,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
-// joined is what a server receives when it joins a cluster.
-type joined struct {
+// joinResult is what a server receives when it joins a cluster.
+type joinResult struct {
 	keys    *keys.Set
 	members map[string]string // of the store
 }
@@ -25,25 +27,16 @@ type joined struct {
 // storeMembersFile has the members of the store until this server has started successfully.
 // If the first start fails after joining, the next one continues with these members instead
 // of creating a new cluster.
-const storeMembersFile = "admitted"
+const storeMembersFile = "store-members.json"
 
-// saveStoreMembers writes storeMembersFile, or removes it for nil.
+// saveStoreMembers writes storeMembersFile.
 func (s *Server) saveStoreMembers(members map[string]string) error {
-	path := filepath.Join(s.cfg.DataDir, storeMembersFile)
-	if members == nil {
-		if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-
-		return nil
-	}
-
-	b, err := json.Marshal(members)
+	encoded, err := json.Marshal(members)
 	if err != nil {
 		return err
 	}
 
-	return atomicfile.Write(path, b)
+	return atomicfile.Write(filepath.Join(s.cfg.DataDir, storeMembersFile), encoded)
 }
 
 // loadStoreMembers returns the members that a failed start has saved, or nil. It ignores them
@@ -58,7 +51,7 @@ func (s *Server) loadStoreMembers() (members map[string]string, err error) {
 		return nil, err
 	}
 
-	if _, err := os.Stat(filepath.Join(s.cfg.DataDir, keysFile)); err != nil {
+	if !fileExists(filepath.Join(s.cfg.DataDir, keysFile)) {
 		return nil, nil
 	}
 
@@ -69,80 +62,104 @@ func (s *Server) loadStoreMembers() (members map[string]string, err error) {
 	return members, nil
 }
 
-// join joins the cluster of the configured servers. It retries until one of them accepts or
-// rejects the request. It returns nothing if this server is already a member, or creates a
-// new cluster.
-func (s *Server) join(ctx context.Context, gossipAddr string) (j joined, err error) {
-	if j.members, err = s.loadStoreMembers(); err != nil || j.members != nil {
-		return j, err
+// join joins the cluster of the configured servers, as a server that they reach at host. It returns
+// nothing if this server is already a member, or creates a new cluster.
+func (s *Server) join(ctx context.Context, host string) (joinResult, error) {
+	members, err := s.loadStoreMembers()
+	if err != nil {
+		return joinResult{}, err
 	}
 
-	if hasStore(s.cfg.DataDir) {
-		return j, nil
+	if members != nil || hasStore(s.cfg.DataDir) {
+		return joinResult{members: members}, nil
+	}
+
+	if len(s.cfg.Join) == 0 && s.cfg.JoinToken != "" {
+		return joinResult{}, errors.New(
+			"a join token needs --join with a server of the cluster; to create a new cluster, remove the token")
 	}
 
 	if len(s.cfg.Join) == 0 {
-		if s.cfg.JoinToken != "" {
-			return j, errors.New(
-				"a join token needs --join with a server of the cluster; to create a new cluster, remove the token",
-			)
-		}
-
-		return j, nil
+		return joinResult{}, nil
 	}
 
+	response, address, err := s.requestJoin(ctx, host)
+	if err != nil {
+		return joinResult{}, err
+	}
+
+	if response.Server == nil {
+		return joinResult{}, fmt.Errorf("join %s: the server did not return the keys of the cluster", address)
+	}
+
+	set, err := keys.Parse(response.Server.Keys)
+	if err != nil {
+		return joinResult{}, fmt.Errorf("join %s: %w", address, err)
+	}
+
+	members = response.Server.Members
+	s.log.Info("joined the cluster", "server", address, "members", len(members))
+
+	if members != nil {
+		if err := s.saveStoreMembers(members); err != nil {
+			return joinResult{}, err
+		}
+	}
+
+	return joinResult{keys: set, members: members}, nil
+}
+
+// Timing of the requests to join.
+const (
+	joinTimeout = 30 * time.Second
+	joinRetry   = time.Second
+)
+
+// requestJoin asks the configured servers in turn, until one of them accepts or rejects the request.
+// address is that of the server that accepted it.
+func (s *Server) requestJoin(ctx context.Context, host string) (result *pki.JoinResult, address string, err error) {
 	token, err := pki.ParseJoinToken(s.cfg.JoinToken)
 	if err != nil {
-		return j, fmt.Errorf("--join needs a token of role server in --token-file or CLUSTERD_JOIN_TOKEN: %w", err)
+		return nil, "", fmt.Errorf(
+			"--join needs a token of role server in --token-file or CLUSTERD_JOIN_TOKEN: %w", err)
+	}
+
+	_, gossipPort, err := net.SplitHostPort(s.cfg.Gossip)
+	if err != nil {
+		return nil, "", err
 	}
 
 	req := pki.JoinRequest{
 		Role:    pki.Server,
 		Name:    s.cfg.Name,
 		Address: s.addr,
-		Gossip:  gossipAddr,
+		Gossip:  net.JoinHostPort(host, gossipPort),
 		Peer:    s.peer,
 		Level:   s.cfg.Level,
 		Program: daemon.UserAgent("clusterd"),
 	}
-	for i := 0; ; i++ {
-		address, err := hostPort("--join", s.cfg.Join[i%len(s.cfg.Join)], DefaultPort)
+
+	for attempt := 0; ; attempt++ {
+		address, err = hostPort("--join", s.cfg.Join[attempt%len(s.cfg.Join)], DefaultPort)
 		if err != nil {
-			return j, err
+			return nil, "", err
 		}
 
-		requestCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
-		res, err := pki.Join(requestCtx, address, token, req)
+		requestCtx, cancel := context.WithTimeout(ctx, joinTimeout)
+		result, err = pki.Join(requestCtx, address, token, req)
 		cancel()
 
-		_, isRefused := errors.AsType[*pki.RejectedError](err)
+		_, isRejected := errors.AsType[*pki.RejectedError](err)
 		_, isWrongCA := errors.AsType[*pki.PinError](err)
-		switch {
-		case err == nil && res.Server == nil:
-			return j, fmt.Errorf("join %s: the server did not return the keys of the cluster", address)
-		case err == nil:
-			if j.keys, err = keys.Parse(res.Server.Keys); err != nil {
-				return j, fmt.Errorf("join %s: %w", address, err)
-			}
 
-			j.members = res.Server.Members
-			s.log.Info("joined the cluster", "server", address, "members", len(j.members))
-
-			if j.members != nil {
-				err = s.saveStoreMembers(j.members)
-			}
-
-			return j, err
-		case isRefused || isWrongCA || ctx.Err() != nil:
-			return j, err
+		if err == nil || isRejected || isWrongCA || ctx.Err() != nil {
+			return result, address, err
 		}
 
 		s.log.Warn("join failed, retrying", "error", err)
 
-		select {
-		case <-ctx.Done():
-			return j, err
-		case <-time.After(time.Second):
+		if wait.Sleep(ctx, joinRetry) != nil {
+			return nil, "", err
 		}
 	}
 }

@@ -16,10 +16,10 @@ func (s *Server) lead(ctx context.Context) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 
-	end := func() {}
+	endTerm := func() {}
 	for fence := range s.api.LeaderTerms(ctx) {
-		end()
-		end = func() {}
+		endTerm()
+		endTerm = func() {}
 
 		if fence == 0 {
 			s.log.Info("lost leadership")
@@ -27,10 +27,10 @@ func (s *Server) lead(ctx context.Context) error {
 		}
 
 		s.log.Info("became leader", "fence", fence)
-		end = s.startLeaderLoops(ctx, fence, fail)
+		endTerm = s.startLeaderLoops(ctx, fence, fail)
 	}
 
-	end()
+	endTerm()
 
 	if err := context.Cause(ctx); !errors.Is(err, context.Canceled) {
 		return err
@@ -41,9 +41,10 @@ func (s *Server) lead(ctx context.Context) error {
 
 // startLeaderLoops starts the loops for one term of leadership. The returned function stops
 // them and waits.
-func (s *Server) startLeaderLoops(ctx context.Context, fence int64, fail context.CancelCauseFunc) (end func()) {
+func (s *Server) startLeaderLoops(ctx context.Context, fence int64, fail context.CancelCauseFunc) (endTerm func()) {
 	ctx, stop := context.WithCancel(ctx)
 	done := make(chan struct{})
+
 	go func() {
 		defer close(done)
 
@@ -52,7 +53,10 @@ func (s *Server) startLeaderLoops(ctx context.Context, fence int64, fail context
 		}
 	}()
 
-	return func() { stop(); <-done }
+	return func() {
+		stop()
+		<-done
+	}
 }
 
 // newLeaderLoops returns the loops that only the leader runs. The store rejects their writes

@@ -23,7 +23,7 @@ func lockDataDir(dir string) (*os.File, error) {
 		return f, nil
 	}
 
-	f.Close()
+	_ = f.Close()
 
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		return nil, fmt.Errorf(

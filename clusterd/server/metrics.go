@@ -16,7 +16,7 @@ import (
 // metrics has the Prometheus metrics of a server. Only the leader reports those of pods,
 // rollouts and nodes, so that sums over all servers are correct.
 type metrics struct {
-	vitals func(context.Context) apiserver.Stats // nil until the API server is open
+	stats func(context.Context) apiserver.Stats // nil until the API server is open
 
 	requests   *prometheus.HistogramVec
 	scheduling prometheus.Histogram
@@ -37,7 +37,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		requests: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "clusterd_api_request_seconds",
 			Buckets: fastBuckets,
-			Help:    "Duration of API requests, by verb, kind and class of the status code. Excludes watches and other streams.",
+			Help: "Duration of API requests, by verb, kind and class of the status code. " +
+				"Excludes watches and other streams.",
 		}, []string{"verb", "kind", "class"}),
 		scheduling: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "clusterd_pod_scheduling_seconds",
@@ -63,7 +64,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Nodes by health verdict. Only on the leader.",
 		}, []string{"verdict"}),
 	}
-	reg.MustRegister(m.requests, m.scheduling, m.startup, m.rollouts, m.pending, m.nodes, vitalsCollector{m})
+
+	reg.MustRegister(m.requests, m.scheduling, m.startup, m.rollouts, m.pending, m.nodes, statsCollector{m})
 
 	return m
 }
@@ -76,22 +78,24 @@ func (m *metrics) ObserveRequest(verb, kind string, code int, took time.Duration
 // observeCluster updates the metrics of pods, rollouts and nodes while this server is the
 // leader.
 func (m *metrics) observeCluster(ctx context.Context, caches *reconcile.Caches) error {
-	pending := newTally(m.pending)
-	nodes := newTally(m.nodes)
+	pending := newLabelCounter(m.pending)
+	nodes := newLabelCounter(m.nodes)
 	timer := newPodTimer(m, time.Now())
+
 	defer m.pending.Reset() // after the callbacks have ended
 	defer m.nodes.Reset()
 
-	for _, stop := range []func(){
-		caches.Pods.OnChange(func(was, is *api.Pod) {
-			pending.move(getPendingReason(was), getPendingReason(is))
-			timer.observe(was, is)
-		}),
-		caches.Apps.OnChange(m.observeRollout),
-		caches.Nodes.OnChange(func(was, is *api.Node) { nodes.move(getVerdict(was), getVerdict(is)) }),
-	} {
-		defer stop()
-	}
+	stopPods := caches.Pods.OnChange(func(was, is *api.Pod) {
+		pending.move(getPendingReason(was), getPendingReason(is))
+		timer.observe(was, is)
+	})
+	defer stopPods()
+
+	stopApps := caches.Apps.OnChange(m.observeRollout)
+	defer stopApps()
+
+	stopNodes := caches.Nodes.OnChange(func(was, is *api.Node) { nodes.move(getVerdict(was), getVerdict(is)) })
+	defer stopNodes()
 
 	<-ctx.Done()
 
@@ -106,7 +110,7 @@ type podTimer struct {
 }
 
 func newPodTimer(m *metrics, since time.Time) podTimer {
-	return podTimer{m, since, map[string]bool{}}
+	return podTimer{metrics: m, since: since, placed: map[string]bool{}}
 }
 
 // observe records the durations that have ended with a change of a pod. Most pods have a node
@@ -153,8 +157,11 @@ func (m *metrics) observeRollout(was, is *api.App) {
 		return
 	}
 
-	if r := is.Status.Rollout; r.Phase.Terminal() && !was.Status.Rollout.Phase.Terminal() && !r.EndedAt.IsZero() {
-		m.rollouts.WithLabelValues(string(r.Phase)).Observe(r.EndedAt.Sub(r.StartedAt).Seconds())
+	rollout := is.Status.Rollout
+	hasJustEnded := rollout.Phase.Terminal() && !was.Status.Rollout.Phase.Terminal()
+
+	if hasJustEnded && !rollout.EndedAt.IsZero() {
+		m.rollouts.WithLabelValues(string(rollout.Phase)).Observe(rollout.EndedAt.Sub(rollout.StartedAt).Seconds())
 	}
 }
 
@@ -190,90 +197,69 @@ func getVerdict(n *api.Node) string {
 	return string(cmp.Or(n.Status.Health.Verdict, api.VerdictJoining))
 }
 
-// tally counts objects by a label and updates a gauge. Objects with an empty label are not
+// labelCounter counts objects by a label and updates a gauge. Objects with an empty label are not
 // counted.
-type tally struct {
-	gauge *prometheus.GaugeVec
-	n     map[string]int
+type labelCounter struct {
+	gauge  *prometheus.GaugeVec
+	counts map[string]int
 }
 
-func newTally(g *prometheus.GaugeVec) *tally { return &tally{gauge: g, n: map[string]int{}} }
+func newLabelCounter(g *prometheus.GaugeVec) *labelCounter {
+	return &labelCounter{gauge: g, counts: map[string]int{}}
+}
 
-func (t *tally) move(from, to string) {
+// move records that the label of an object has changed.
+func (c *labelCounter) move(from, to string) {
 	if from == to {
 		return
 	}
 
 	if from != "" {
-		t.n[from]--
-		if t.n[from] == 0 { // remove labels that are no longer used
-			delete(t.n, from)
-			t.gauge.DeleteLabelValues(from)
+		c.counts[from]--
+		if c.counts[from] == 0 { // remove labels that are no longer used
+			delete(c.counts, from)
+			c.gauge.DeleteLabelValues(from)
 		} else {
-			t.gauge.WithLabelValues(from).Set(float64(t.n[from]))
+			c.gauge.WithLabelValues(from).Set(float64(c.counts[from]))
 		}
 	}
 
 	if to != "" {
-		t.n[to]++
-		t.gauge.WithLabelValues(to).Set(float64(t.n[to]))
+		c.counts[to]++
+		c.gauge.WithLabelValues(to).Set(float64(c.counts[to]))
 	}
 }
 
-// vitalsCollector collects the metrics of the API server and its store on each scrape.
-type vitalsCollector struct{ *metrics }
+// statsCollector collects the metrics of the API server and its store on each scrape.
+type statsCollector struct{ *metrics }
+
+func newDesc(name, help string) *prometheus.Desc { return prometheus.NewDesc(name, help, nil, nil) }
 
 var (
-	leaderDesc = prometheus.NewDesc("clusterd_leader", "1 if this server is the leader.", nil, nil)
-	levelDesc  = prometheus.NewDesc(
-		"clusterd_level", "Level of the stored format that all servers support.", nil, nil,
-	)
-	watchesDesc = prometheus.NewDesc("clusterd_watches", "Open watches on this server.", nil, nil)
-	slotsDesc   = prometheus.NewDesc(
-		"clusterd_api_slots_in_use",
-		"Slots of flow control that requests in progress use: one each, and one more for every 250 objects of a list.",
-		nil,
-		nil,
-	)
-	waitingDesc = prometheus.NewDesc("clusterd_api_requests_waiting", "Requests that wait for a slot.", nil, nil)
-	refusedDesc = prometheus.NewDesc(
-		"clusterd_api_requests_refused_total",
-		"Requests that flow control answered with 429, because their client had too many waiting or they waited too long.",
-		nil,
-		nil,
-	)
-	commitsDesc = prometheus.NewDesc(
-		"clusterd_store_transactions_total", "Committed transactions of this server.", nil, nil,
-	)
-	conflictDesc = prometheus.NewDesc(
-		"clusterd_store_conflicts_total",
-		"Transactions of this server that conflicted with another write. The server retries them.",
-		nil,
-		nil,
-	)
-	revisionDesc = prometheus.NewDesc(
-		"clusterd_cache_revision", "Revision of the store up to which the cache of this server is complete.", nil, nil,
-	)
-	behindDesc = prometheus.NewDesc(
-		"clusterd_cache_revisions_behind",
-		"How many revisions the cache is behind the store. Absent while the store does not answer.",
-		nil,
-		nil,
-	)
-	reachedDesc = prometheus.NewDesc(
-		"clusterd_store_up", "1 if the store answers, which needs a majority of the servers.", nil, nil,
-	)
-	sizeDesc  = prometheus.NewDesc("clusterd_store_bytes", "Size of this server's store in bytes.", nil, nil)
-	inUseDesc = prometheus.NewDesc(
-		"clusterd_store_in_use_bytes", "Size of the data in this server's store in bytes.", nil, nil,
-	)
-	quotaDesc = prometheus.NewDesc(
-		"clusterd_store_quota_bytes", "Size in bytes at which the store accepts only deletes.", nil, nil,
-	)
+	leaderDesc  = newDesc("clusterd_leader", "1 if this server is the leader.")
+	levelDesc   = newDesc("clusterd_level", "Level of the stored format that all servers support.")
+	watchesDesc = newDesc("clusterd_watches", "Open watches on this server.")
+	slotsDesc   = newDesc("clusterd_api_slots_in_use",
+		"Slots of flow control that requests in progress use: one each, and one more for every 250 objects of a list.")
+	waitingDesc = newDesc("clusterd_api_requests_waiting", "Requests that wait for a slot.")
+	refusedDesc = newDesc("clusterd_api_requests_refused_total",
+		"Requests that flow control answered with 429, because their client had too many waiting "+
+			"or they waited too long.")
+	commitsDesc  = newDesc("clusterd_store_transactions_total", "Committed transactions of this server.")
+	conflictDesc = newDesc("clusterd_store_conflicts_total",
+		"Transactions of this server that conflicted with another write. The server retries them.")
+	revisionDesc = newDesc("clusterd_cache_revision",
+		"Revision of the store up to which the cache of this server is complete.")
+	behindDesc = newDesc("clusterd_cache_revisions_behind",
+		"How many revisions the cache is behind the store. Absent while the store does not answer.")
+	reachedDesc = newDesc("clusterd_store_up", "1 if the store answers, which needs a majority of the servers.")
+	sizeDesc    = newDesc("clusterd_store_bytes", "Size of this server's store in bytes.")
+	inUseDesc   = newDesc("clusterd_store_in_use_bytes", "Size of the data in this server's store in bytes.")
+	quotaDesc   = newDesc("clusterd_store_quota_bytes", "Size in bytes at which the store accepts only deletes.")
 )
 
 // Describe implements prometheus.Collector.
-func (vitalsCollector) Describe(ch chan<- *prometheus.Desc) {
+func (statsCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		leaderDesc, levelDesc, watchesDesc, slotsDesc, waitingDesc, refusedDesc, commitsDesc, conflictDesc,
 		revisionDesc, behindDesc, reachedDesc, sizeDesc, inUseDesc, quotaDesc,
@@ -286,39 +272,49 @@ func (vitalsCollector) Describe(ch chan<- *prometheus.Desc) {
 const storeTimeout = time.Second
 
 // Collect implements prometheus.Collector.
-func (s vitalsCollector) Collect(ch chan<- prometheus.Metric) {
-	if s.vitals == nil {
+func (s statsCollector) Collect(ch chan<- prometheus.Metric) {
+	if s.stats == nil {
 		return
 	}
 
 	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
-	now := s.vitals(ctx)
-	send := func(d *prometheus.Desc, n int64) {
+
+	stats := s.stats(ctx)
+
+	gauge := func(d *prometheus.Desc, n int64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(n))
 	}
-	is := map[bool]int64{true: 1}
-	send(leaderDesc, is[now.IsLeader])
-	send(levelDesc, int64(now.Level))
-	send(watchesDesc, int64(now.Watches))
-	send(slotsDesc, int64(now.Requests.InUse))
-	send(waitingDesc, int64(now.Requests.Queued))
-	count := func(d *prometheus.Desc, n int64) {
+	counter := func(d *prometheus.Desc, n int64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n))
 	}
-	count(refusedDesc, now.Requests.Rejected)
-	count(commitsDesc, now.Transactions)
-	count(conflictDesc, now.Conflicts)
-	send(revisionDesc, now.Revision)
-	send(reachedDesc, is[now.Behind >= 0])
 
-	if now.Behind >= 0 {
-		send(behindDesc, now.Behind)
+	gauge(leaderDesc, oneIf(stats.IsLeader))
+	gauge(levelDesc, int64(stats.Level))
+	gauge(watchesDesc, int64(stats.Watches))
+	gauge(slotsDesc, int64(stats.Requests.InUse))
+	gauge(waitingDesc, int64(stats.Requests.Queued))
+	counter(refusedDesc, stats.Requests.Rejected)
+	counter(commitsDesc, stats.Transactions)
+	counter(conflictDesc, stats.Conflicts)
+	gauge(revisionDesc, stats.Revision)
+	gauge(reachedDesc, oneIf(stats.Behind >= 0))
+
+	if stats.Behind >= 0 {
+		gauge(behindDesc, stats.Behind)
 	}
 
-	if now.StoreQuota > 0 {
-		send(sizeDesc, now.StoreSize)
-		send(inUseDesc, now.StoreInUse)
-		send(quotaDesc, now.StoreQuota)
+	if stats.StoreQuota > 0 {
+		gauge(sizeDesc, stats.StoreSize)
+		gauge(inUseDesc, stats.StoreInUse)
+		gauge(quotaDesc, stats.StoreQuota)
 	}
+}
+
+func oneIf(condition bool) int64 {
+	if condition {
+		return 1
+	}
+
+	return 0
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -14,10 +15,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestMetrics checks the metrics of a leader.
 func TestMetrics(t *testing.T) {
+	etcd := withEtcd(t)
+	t.Parallel()
+
 	dir := t.TempDir()
 	s, _ := start(t, dir, etcd)
 	c := admin(t, s, dir)
@@ -61,16 +66,13 @@ func TestMetrics(t *testing.T) {
 func await(t *testing.T, s *Server, want string) {
 	t.Helper()
 
-	for end := time.Now().Add(20 * time.Second); ; time.Sleep(50 * time.Millisecond) {
-		text := scrapeMetrics(t, s)
-		if strings.Contains(text, "\n"+want) {
-			return
+	testkit.EventuallyNoError(t, "the metrics have "+want, func() error {
+		if text := scrapeMetrics(t, s); !strings.Contains(text, "\n"+want) {
+			return fmt.Errorf("got\n%s", text)
 		}
 
-		if time.Now().After(end) {
-			t.Fatalf("no %s in\n%s", want, text)
-		}
-	}
+		return nil
+	})
 }
 
 // pod returns a pod that was created at the time createdAt. ready is the time until it was ready.
@@ -81,7 +83,8 @@ func pod(uid, node string, phase api.Phase, reason api.Reason, ready time.Durati
 		Status: api.PodStatus{Phase: phase, Reason: reason},
 	}
 	if ready > 0 {
-		p.Status.Ready, p.Status.ReadyAt = true, createdAt.Add(ready)
+		p.Status.Ready = true
+		p.Status.ReadyAt = createdAt.Add(ready)
 	}
 
 	return p
@@ -102,7 +105,7 @@ func TestPodTimer(t *testing.T) {
 		return p
 	}
 
-	lives := [][]*api.Pod{
+	histories := [][]*api.Pod{
 		{ // created with its node
 			later(pod("g", "n1", "", "", 0)),
 			later(pod("g", "n1", "running", "", 3*time.Second)),
@@ -136,9 +139,9 @@ func TestPodTimer(t *testing.T) {
 			nil,
 		},
 	}
-	for _, life := range lives {
+	for _, history := range histories {
 		var was *api.Pod
-		for _, is := range life {
+		for _, is := range history {
 			timer.observe(was, is)
 			was = is
 		}
@@ -187,11 +190,11 @@ func TestRolloutDurations(t *testing.T) {
 	}
 }
 
-// TestTallyRemovesLabels checks that labels without objects are removed from the gauge.
-func TestTallyRemovesLabels(t *testing.T) {
+// TestLabelCounterRemovesLabels checks that labels without objects are removed from the gauge.
+func TestLabelCounterRemovesLabels(t *testing.T) {
 	reg := prometheus.NewRegistry()
 
-	tally := newTally(newMetrics(reg).pending)
+	counter := newLabelCounter(newMetrics(reg).pending)
 	for _, step := range [][2]*api.Pod{
 		{nil, pod("a", "", "pending", "unschedulable", 0)},
 		{nil, pod("b", "", "", "", 0)},
@@ -199,7 +202,7 @@ func TestTallyRemovesLabels(t *testing.T) {
 		{pod("a", "", "pending", "unschedulable", 0), pod("a", "n1", "starting", "", 0)},
 		{pod("a", "n1", "starting", "", 0), pod("a", "n1", "running", "crash_loop", 0)},
 	} {
-		tally.move(getPendingReason(step[0]), getPendingReason(step[1]))
+		counter.move(getPendingReason(step[0]), getPendingReason(step[1]))
 	}
 
 	all, err := reg.Gather()
@@ -255,7 +258,7 @@ func scrapeMetrics(t *testing.T, s *Server) string {
 // TestGuideListsMetrics checks that the operations guide lists all metrics of clusterd, and only
 // those.
 func TestGuideListsMetrics(t *testing.T) {
-	b, err := os.ReadFile("../../docs/guides/operations.md")
+	b, err := os.ReadFile(testkit.Path("docs/guides/operations.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -268,7 +271,7 @@ func TestGuideListsMetrics(t *testing.T) {
 	m := newMetrics(prometheus.NewRegistry())
 	descs := make(chan *prometheus.Desc, 64)
 	for _, c := range []prometheus.Collector{
-		m.requests, m.scheduling, m.startup, m.rollouts, m.pending, m.nodes, vitalsCollector{m},
+		m.requests, m.scheduling, m.startup, m.rollouts, m.pending, m.nodes, statsCollector{m},
 	} {
 		c.Describe(descs)
 	}

@@ -12,12 +12,12 @@ import (
 // chownToDirOwner changes the owner of all files in a directory to the owner of the directory.
 // Root restores and recovers data directories, but the server runs as another user.
 func chownToDirOwner(dir string) error {
-	of, err := os.Stat(dir)
+	info, err := os.Stat(dir)
 	if err != nil {
 		return err
 	}
 
-	owner, ok := of.Sys().(*syscall.Stat_t)
+	owner, ok := info.Sys().(*syscall.Stat_t)
 	if !ok || os.Geteuid() != 0 {
 		return nil
 	}

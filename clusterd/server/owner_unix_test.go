@@ -7,13 +7,13 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestChownToDirOwner checks that files that root has written get the owner of the directory.
 func TestChownToDirOwner(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to create files of another user")
-	}
+	testkit.Require(t, testkit.Root)
 
 	dir := t.TempDir()
 	if err := os.Chown(dir, 4711, 4712); err != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"io"
-	"net"
 	"testing"
 	"time"
 
@@ -12,20 +11,25 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestStoreRejectsNodes checks that only servers can connect to the peer port of the store. The
 // same CA signs the certificates of nodes.
 func TestStoreRejectsNodes(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for elections of etcd")
+	t.Parallel()
+
 	dir := t.TempDir()
-	at := freeAddr(t)
+	at := testkit.FreeAddress(t)
 
 	creds, err := openCredentials(dir, "s1", []string{"127.0.0.1"}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	server := &Server{cfg: Config{Name: "s1", DataDir: dir, NoSync: true, Peer: at}, peer: at, log: hclog.NewNullLogger()}
+	cfg := Config{Name: "s1", DataDir: dir, NoSync: true, Peer: at}
+	server := &Server{cfg: cfg, peer: at, log: hclog.NewNullLogger()}
 	conf := server.newStoreConfig(nil)
 
 	s, err := etcdstore.Open(t.Context(), conf)
@@ -46,18 +50,6 @@ func TestStoreRejectsNodes(t *testing.T) {
 	}
 }
 
-func freeAddr(t *testing.T) string {
-	t.Helper()
-
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-
-	return l.Addr().String()
-}
-
 // request sends a request over TLS and reads the response. With TLS 1.3, a server rejects a
 // client certificate only after the handshake.
 func request(ctx context.Context, addr string, conf *tls.Config) error {
@@ -66,7 +58,10 @@ func request(ctx context.Context, addr string, conf *tls.Config) error {
 		return err
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(10 * time.Second))
+
+	if err := conn.SetDeadline(time.Now().Add(testkit.Timeout)); err != nil {
+		return err
+	}
 
 	if _, err := io.WriteString(conn, "GET /version HTTP/1.0\r\n\r\n"); err != nil {
 		return err

@@ -46,6 +46,7 @@ func (p *planner) Run(ctx context.Context) error {
 	pods := reconcile.NewCache(c, api.Pods, p.log)
 	p.forecast = scheduler.NewForecast(nodes, pods)
 	close(p.ready)
+
 	var wg sync.WaitGroup
 	wg.Go(func() { nodes.Run(ctx) })
 	wg.Go(func() { pods.Run(ctx) })

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -25,9 +26,9 @@ const (
 // machineProber checks whether the machines of unreachable nodes are running. It connects to
 // their gossip ports by TCP at regular intervals.
 type machineProber struct {
-	dial    func(ctx context.Context, address string) error
-	changed chan struct{} // receives a value after a result has changed
-	wake    chan struct{}
+	dial        func(ctx context.Context, address string) error
+	changed     wait.Signal // notified after a result has changed
+	targetAdded wait.Signal
 
 	mu        sync.Mutex
 	probed    map[string]*machineProbe // by node
@@ -44,10 +45,10 @@ type machineProbe struct {
 
 func newMachineProber(dial func(context.Context, string) error) *machineProber {
 	return &machineProber{
-		dial:    dial,
-		changed: make(chan struct{}, 1),
-		wake:    make(chan struct{}, 1),
-		probed:  map[string]*machineProbe{},
+		dial:        dial,
+		changed:     wait.NewSignal(),
+		targetAdded: wait.NewSignal(),
+		probed:      map[string]*machineProbe{},
 	}
 }
 
@@ -66,14 +67,14 @@ func (m *machineProber) setTargets(addresses map[string]string) map[string]healt
 	}
 
 	for node, address := range addresses {
-		p := m.probed[node]
-		if p == nil || p.address != address {
-			p = &machineProbe{address: address}
-			m.probed[node] = p
-			notify(m.wake)
+		probe := m.probed[node]
+		if probe == nil || probe.address != address {
+			probe = &machineProbe{address: address}
+			m.probed[node] = probe
+			m.targetAdded.Notify()
 		}
 
-		out[node] = p.health
+		out[node] = probe.health
 	}
 
 	return out
@@ -103,7 +104,7 @@ func (m *machineProber) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-m.wake:
+		case <-m.targetAdded:
 		case <-next:
 		}
 	}
@@ -133,8 +134,8 @@ func (m *machineProber) takeDue(now time.Time) (due []*machineProbe, next <-chan
 	return due, next
 }
 
-func (m *machineProber) update(ctx context.Context, p *machineProbe) {
-	state := probeMachine(ctx, m.dial, p.address)
+func (m *machineProber) update(ctx context.Context, probe *machineProbe) {
+	state := probeMachine(ctx, m.dial, probe.address)
 	if ctx.Err() != nil {
 		return
 	}
@@ -143,11 +144,11 @@ func (m *machineProber) update(ctx context.Context, p *machineProbe) {
 	defer m.mu.Unlock()
 
 	now := time.Now()
-	p.busy = false
-	p.next = now.Add(machineInterval)
-	if p.health.State != state {
-		p.health = health.Machine{State: state, Since: now}
-		notify(m.changed)
+	probe.busy = false
+	probe.next = now.Add(machineInterval)
+	if probe.health.State != state {
+		probe.health = health.Machine{State: state, Since: now}
+		m.changed.Notify()
 	}
 }
 
@@ -155,9 +156,12 @@ func (m *machineProber) update(ctx context.Context, p *machineProbe) {
 func probeMachine(ctx context.Context, dial func(context.Context, string) error, address string) health.MachineState {
 	ctx, cancel := context.WithTimeout(ctx, machineTimeout)
 	defer cancel()
+
 	results := make(chan error, 2)
 	connect := func() { results <- dial(ctx, address) }
+
 	go connect()
+
 	retry := time.AfterFunc(machineRetry, connect)
 	defer retry.Stop()
 
@@ -195,12 +199,4 @@ func dialMachine(ctx context.Context, address string) error {
 	}
 
 	return conn.Close()
-}
-
-// notify sends a value to c, which has a buffer of one, unless it is full.
-func notify(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestClassifyDialError(t *testing.T) {
@@ -28,34 +29,43 @@ func TestClassifyDialError(t *testing.T) {
 		{"this server has no route", syscall.ENETUNREACH, health.MachineSilent},
 		{"not permitted on this server", syscall.EPERM, health.MachineSilent},
 	} {
-		err := row.err
-		if err != nil {
-			err = &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", err)}
-		}
+		t.Run(row.name, func(t *testing.T) {
+			err := row.err
+			if err != nil {
+				err = &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", err)}
+			}
 
-		if got := classifyDialError(err); got != row.want {
-			t.Errorf("%s: %s, want %s", row.name, got, row.want)
-		}
+			if got := classifyDialError(err); got != row.want {
+				t.Errorf("got %s, want %s", got, row.want)
+			}
+		})
 	}
 }
 
 // TestProbeRealPorts probes a port with and without a listener.
 func TestProbeRealPorts(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := net.Listen("tcp", testkit.FreeAddress(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	address := l.Addr().String()
-	if got := probeMachine(t.Context(), dialMachine, address); got != health.MachineOpen {
-		t.Errorf("with a listener: %s", got)
+	awaitState := func(want health.MachineState) {
+		t.Helper()
+
+		// On a busy machine a probe can time out.
+		testkit.Eventually(t, "the machine is "+string(want), func() bool {
+			return probeMachine(t.Context(), dialMachine, address) == want
+		})
 	}
 
-	l.Close()
+	awaitState(health.MachineOpen)
 
-	if got := probeMachine(t.Context(), dialMachine, address); got != health.MachineRefused {
-		t.Errorf("without a listener: %s", got)
+	if err := l.Close(); err != nil {
+		t.Fatal(err)
 	}
+
+	awaitState(health.MachineRefused)
 }
 
 // TestProber checks that machines are probed after setTargets, with a result within a second,
@@ -77,7 +87,10 @@ func TestProber(t *testing.T) {
 		})
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan struct{})
-		go func() { defer close(ended); m.run(ctx) }()
+		go func() {
+			defer close(ended)
+			m.run(ctx)
+		}()
 
 		getState := func() health.MachineState {
 			synctest.Wait()
@@ -129,7 +142,7 @@ func TestProbeRetries(t *testing.T) {
 			}
 		}, "10.0.0.1:7947")
 		if got != health.MachineRefused {
-			t.Errorf("got %s", got)
+			t.Errorf("got %s, want %s", got, health.MachineRefused)
 		}
 	})
 }

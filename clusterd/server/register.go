@@ -7,6 +7,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // register creates the admin token if one is due, writes the Server object of this server, and
@@ -17,29 +18,35 @@ func (s *Server) register(ctx context.Context) error {
 	}
 
 	servers := client.Of(s.system, api.Servers)
-	me := &api.Server{
+	self := &api.Server{
 		Meta:   api.Meta{Name: s.cfg.Name},
 		Spec:   api.ServerSpec{Address: s.addr, Gossip: s.gossip.Addr(), Peer: s.peer},
 		Status: api.ServerStatus{Version: daemon.Version(), Level: s.cfg.Level, StartedAt: api.Now()},
 	}
-	if err := s.retryUntilReady(ctx, func() error { _, err := servers.Put(ctx, me); return err }); err != nil {
+
+	err := s.retryUntilReady(ctx, func() error {
+		_, err := servers.Put(ctx, self)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 
 	close(s.ready)
-	t := time.NewTicker(time.Second)
-	defer t.Stop()
+
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
 
 	var seen serverList
 	for {
-		if err := s.updateServers(ctx, me, &seen); err != nil {
+		if err := s.updateServers(ctx, self, &seen); err != nil {
 			s.log.Debug("update of server status failed", "error", err)
 		}
 
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-t.C:
+		case <-ticker.C:
 		}
 	}
 }
@@ -53,17 +60,17 @@ type serverList struct {
 // updateServers writes the status of this server if it has changed. The leader also marks
 // unreachable servers as dead, and the previous leader as a follower. The servers are
 // listed again only after a change of the cluster.
-func (s *Server) updateServers(ctx context.Context, me *api.Server, seen *serverList) error {
+func (s *Server) updateServers(ctx context.Context, self *api.Server, seen *serverList) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	role := s.api.Role()
-	me.Status.Role = role
 
-	me.Status.StoreUsed = s.api.StoreUsed()
-	me.Status.Keys = s.creds.getKeyIDs()
-	me.Status.Message = ""
-	if role == api.ServerLearner {
-		me.Status.Message = "copying the store; becomes a voter automatically afterwards"
+	self.Status.Role = s.api.Role()
+	self.Status.StoreUsed = s.api.StoreUsed()
+	self.Status.Keys = s.creds.getKeyIDs()
+	self.Status.Message = ""
+
+	if self.Status.Role == api.ServerLearner {
+		self.Status.Message = "copying the store; becomes a voter automatically afterwards"
 	}
 
 	servers := client.Of(s.system, api.Servers)
@@ -73,29 +80,23 @@ func (s *Server) updateServers(ctx context.Context, me *api.Server, seen *server
 			return err
 		}
 
-		*seen = serverList{all, revision}
+		*seen = serverList{all: all, revision: revision}
 	}
 
 	for _, listed := range seen.all {
-		changed := *listed // the list is used again
-
-		other := &changed
-		switch {
-		case other.Meta.Name == s.cfg.Name && other.Status != me.Status:
-			other.Status = me.Status
-		case other.Meta.Name != s.cfg.Name && role == api.ServerLeader && other.Status.Role != api.ServerDead &&
-			s.signals.isDead(other.Meta.Name, other.Meta.CreatedAt):
-			s.log.Warn("server unreachable", "server", other.Meta.Name, "address", other.Spec.Address)
-			other.Status.Role = api.ServerDead
-			other.Status.Message = "unreachable for the other servers: start it again, or remove it with clusterd delete server " +
-				other.Meta.Name
-		case other.Meta.Name != s.cfg.Name && role == api.ServerLeader && other.Status.Role == api.ServerLeader:
-			other.Status.Role = s.getFollowerRole() // the previous leader may be unable to update its status
-		default:
+		status := s.computeStatus(self, listed)
+		if status == listed.Status {
 			continue
 		}
 
-		if _, err := servers.PutStatus(ctx, other); err != nil {
+		if status.Role == api.ServerDead {
+			s.log.Warn("server unreachable", "server", listed.Meta.Name, "address", listed.Spec.Address)
+		}
+
+		updated := *listed // the list is used again
+		updated.Status = status
+
+		if _, err := servers.PutStatus(ctx, &updated); err != nil {
 			return err
 		}
 	}
@@ -103,9 +104,32 @@ func (s *Server) updateServers(ctx context.Context, me *api.Server, seen *server
 	return nil
 }
 
+// computeStatus returns the status that a listed server should have, as far as this one knows.
+func (s *Server) computeStatus(self, listed *api.Server) api.ServerStatus {
+	name := listed.Meta.Name
+	if name == self.Meta.Name {
+		return self.Status
+	}
+
+	status := listed.Status
+	if self.Status.Role != api.ServerLeader || status.Role == api.ServerDead {
+		return status
+	}
+
+	if s.signals.isDead(name, listed.Meta.CreatedAt) {
+		status.Role = api.ServerDead
+		status.Message = "unreachable for the other servers: start it again, " +
+			"or remove it with clusterd delete server " + name
+	} else if status.Role == api.ServerLeader {
+		status.Role = s.getFollowerRole() // the previous leader may be unable to update its status
+	}
+
+	return status
+}
+
 // getFollowerRole returns the role of a running server that is not the leader.
 func (s *Server) getFollowerRole() api.ServerRole {
-	if len(s.cfg.Etcd.Endpoints) > 0 {
+	if s.cfg.Etcd.isSet() {
 		return api.ServerStandby
 	}
 
@@ -122,10 +146,8 @@ func (s *Server) retryUntilReady(ctx context.Context, f func() error) error {
 
 		s.log.Warn("store not ready, retrying", "error", err)
 
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(time.Second):
+		if err := wait.Sleep(ctx, time.Second); err != nil {
+			return err
 		}
 	}
 }

@@ -64,26 +64,31 @@ func (r *registries) Digest(ctx context.Context, reference, username, password s
 	}
 
 	digest, err := r.resolve(ctx, reference, registry.Credentials{Username: username, Password: password})
-	t, ok := errors.AsType[*registry.Error](err)
-	if err == nil || !ok {
+	failure, ok := errors.AsType[*registry.Error](err)
+	if !ok {
 		return digest, err
 	}
 
-	why := ref.Registry + ": " + t.Message
-	if t.Unreachable {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.outages[ref.Registry] = outage{time.Now().Add(outageDuration), settings, why}
+	why := ref.Registry + ": " + failure.Message
+	if failure.Unreachable {
+		r.setOutage(ref.Registry, outage{until: time.Now().Add(outageDuration), settings: settings, why: why})
 	}
 
 	switch {
-	case t.NotFound:
+	case failure.NotFound:
 		return "", api.Errorf(api.NotFound, "%s", why)
-	case t.Denied:
+	case failure.Denied:
 		return "", api.Errorf(api.Denied, "%s", why)
 	}
 
 	return "", errors.New(why)
+}
+
+func (r *registries) setOutage(host string, o outage) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	r.outages[host] = o
 }
 
 // getOutage returns the error of a registry with an outage; empty if there is none. It removes
@@ -92,9 +97,9 @@ func (r *registries) getOutage(host string, settings, now time.Time) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	for h, s := range r.outages {
-		if !now.Before(s.until) {
-			delete(r.outages, h)
+	for name, known := range r.outages {
+		if !now.Before(known.until) {
+			delete(r.outages, name)
 		}
 	}
 
@@ -113,5 +118,5 @@ func isLocalRegistry(host string) bool {
 
 	ip := net.ParseIP(host)
 
-	return host == "localhost" || ip != nil && (ip.IsLoopback() || ip.IsUnspecified())
+	return host == "localhost" || ip.IsLoopback() || ip.IsUnspecified()
 }

@@ -27,32 +27,34 @@ func checkRemoved(dataDir string) error {
 		return err
 	}
 
-	gone := &apiserver.RemovedError{}
-	if err := json.Unmarshal(b, gone); err != nil {
+	removal := &apiserver.RemovedError{}
+	if err := json.Unmarshal(b, removal); err != nil {
 		return fmt.Errorf("decode %s: %w", removedFile, err)
 	}
 
-	return gone
+	return removal
 }
 
 // recordRemoval returns err unchanged, except if this server was removed from the cluster: it
 // then records the removal for the next start, and adds how to join again.
 func recordRemoval(dataDir, name string, err error) error {
-	gone, ok := errors.AsType[*apiserver.RemovedError](err)
+	removal, ok := errors.AsType[*apiserver.RemovedError](err)
 	if !ok {
 		return err
 	}
 
-	b, noted := json.Marshal(gone)
-	if noted == nil {
-		noted = atomicfile.Write(filepath.Join(dataDir, removedFile), b)
+	err = fmt.Errorf("%w; to join again: empty %s, and start with --join and a new token from "+
+		"clusterd token create --role server --uses 1 --ttl 1h --for %s", err, dataDir, name)
+
+	return errors.Join(err, saveRemoval(dataDir, removal))
+}
+
+// saveRemoval writes removedFile.
+func saveRemoval(dataDir string, removal *apiserver.RemovedError) error {
+	encoded, err := json.Marshal(removal)
+	if err != nil {
+		return err
 	}
 
-	return errors.Join(
-		fmt.Errorf(
-			"%w; to join again: empty %s, and start with --join and a new token from clusterd token create --role server --uses 1 --ttl 1h --for %s",
-			err, dataDir, name,
-		),
-		noted,
-	)
+	return atomicfile.Write(filepath.Join(dataDir, removedFile), encoded)
 }

@@ -23,7 +23,7 @@ func OpenSnapshot(path, db string) (Snapshot, error) { return apiserver.OpenSnap
 
 // singleMemberFile in the data directory makes the next start remove all other servers from
 // the cluster, because they are no longer members of the store.
-const singleMemberFile = "alone"
+const singleMemberFile = "single-member"
 
 // RestoreConfig configures a restore.
 type RestoreConfig struct {
@@ -41,14 +41,12 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 		return head, err
 	}
 
-	if err := checkEmbedded(
-		cfg.DataDir,
-		"restore the etcd cluster, with etcdutl snapshot restore --bump-revision 1000000000 --mark-compacted",
-	); err != nil {
+	const advice = "restore the etcd cluster, with etcdutl snapshot restore --bump-revision 1000000000 --mark-compacted"
+	if err := checkEmbedded(cfg.DataDir, advice); err != nil {
 		return head, err
 	}
 
-	if _, err := os.Stat(filepath.Join(cfg.DataDir, storeDir)); err == nil {
+	if fileExists(filepath.Join(cfg.DataDir, storeDir)) {
 		return head, fmt.Errorf("%s already has a store: move it away first, or use another --data-dir", cfg.DataDir)
 	}
 
@@ -57,7 +55,7 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 		return head, err
 	}
 
-	root, err := c.root(head)
+	root, err := c.readRootKey(head)
 	if err != nil {
 		return head, err
 	}
@@ -72,28 +70,47 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 		return head, err
 	}
 
-	if err := os.MkdirAll(cfg.DataDir, 0o755); err != nil {
-		return head, err
+	return head, s.restoreDataDir(c.Snapshot, set)
+}
+
+// restoreDataDir writes the store of a snapshot and its keys to the data directory.
+func (s *Server) restoreDataDir(snapshot string, set *keys.Set) error {
+	dir := s.cfg.DataDir
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return fmt.Errorf("create the data directory: %w", err)
 	}
 
-	db := filepath.Join(cfg.DataDir, "restore.db")
+	db := filepath.Join(dir, "restore.db")
+	if err := removeIfExists(db); err != nil { // from an interrupted restore
+		return err
+	}
 	defer os.Remove(db)
-	os.Remove(db) // from an interrupted restore
 
-	if head, err = OpenSnapshot(c.Snapshot, db); err != nil {
-		return head, err
+	if _, err := OpenSnapshot(snapshot, db); err != nil {
+		return err
 	}
 
 	if err := etcdstore.Restore(db, s.newStoreConfig(nil)); err != nil {
-		return head, err
+		return err
 	}
 
-	return head, errors.Join(set.Save(filepath.Join(cfg.DataDir, keysFile)), markSingleMember(cfg.DataDir),
-		atomicfile.Write(filepath.Join(cfg.DataDir, adminTokenDueFile), nil), chownToDirOwner(cfg.DataDir))
+	if err := set.Save(filepath.Join(dir, keysFile)); err != nil {
+		return err
+	}
+
+	if err := markSingleMember(dir); err != nil {
+		return err
+	}
+
+	if err := atomicfile.Write(filepath.Join(dir, adminTokenDueFile), nil); err != nil {
+		return err
+	}
+
+	return chownToDirOwner(dir)
 }
 
-// root returns the key that decrypts the keys in the snapshot.
-func (c RestoreConfig) root(head Snapshot) ([]byte, error) {
+// readRootKey returns the key that decrypts the keys in the snapshot.
+func (c RestoreConfig) readRootKey(head Snapshot) ([]byte, error) {
 	switch {
 	case c.KeysFile != "":
 		set, err := keys.Load(c.KeysFile)
@@ -107,7 +124,8 @@ func (c RestoreConfig) root(head Snapshot) ([]byte, error) {
 			"the snapshot was saved without a passphrase: use --keys with the keys.json of a server of that cluster",
 		)
 	case c.Passphrase == "":
-		return nil, errors.New("the keys in the snapshot are encrypted: use --passphrase-file with its passphrase, or --keys with the keys.json of a server")
+		return nil, errors.New("the keys in the snapshot are encrypted: " +
+			"use --passphrase-file with its passphrase, or --keys with the keys.json of a server")
 	}
 
 	return head.Root.Unwrap(c.Passphrase)
@@ -146,12 +164,15 @@ func Recover(ctx context.Context, cfg Config) error {
 		return err
 	}
 
-	return errors.Join(markSingleMember(cfg.DataDir), chownToDirOwner(cfg.DataDir))
+	// The recovery has changed files, so they need their owner even if the marker fails.
+	markErr := markSingleMember(cfg.DataDir)
+
+	return errors.Join(markErr, chownToDirOwner(cfg.DataDir))
 }
 
 // markSingleMember writes singleMemberFile, and removes removedFile.
 func markSingleMember(dir string) error {
-	if err := os.Remove(filepath.Join(dir, removedFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := removeIfExists(filepath.Join(dir, removedFile)); err != nil {
 		return err
 	}
 

@@ -66,13 +66,14 @@ func Open(ctx context.Context, cfg Config) (*Server, error) {
 
 	s := &Server{cfg: cfg, log: cfg.Log, ready: make(chan struct{})}
 	if err := s.open(ctx); err != nil {
-		s.close()
+		_ = s.close() // err is the cause
 		return nil, recordRemoval(s.cfg.DataDir, s.cfg.Name, err)
 	}
 
 	return s, nil
 }
 
+// open prepares the parts of the server in the order of their dependencies.
 func (s *Server) open(ctx context.Context) (err error) {
 	if err := os.MkdirAll(s.cfg.DataDir, 0o755); err != nil {
 		return fmt.Errorf("create the data directory: %w", err)
@@ -82,7 +83,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	founded, err := s.checkStoreLocation(ctx)
+	clusterExists, err := s.checkStoreLocation(ctx)
 	if err != nil {
 		return err
 	}
@@ -96,12 +97,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	_, gossipPort, err := net.SplitHostPort(s.cfg.Gossip)
-	if err != nil {
-		return err
-	}
-
-	joined, err := s.join(ctx, net.JoinHostPort(host, gossipPort))
+	joined, err := s.join(ctx, host)
 	if err != nil {
 		return err
 	}
@@ -112,6 +108,30 @@ func (s *Server) open(ctx context.Context) (err error) {
 	}
 
 	// Gossip opens before the API server, which gets from it which servers are dead.
+	if err := s.openGossip(host); err != nil {
+		return err
+	}
+
+	s.hub = tunnel.NewHub(s.log.Named("tunnel"))
+	s.signals = newSignals(s.gossip, s.hub)
+	s.planner = newPlanner(func() *client.Client { return s.system }, s.log)
+	s.audit = openAudit(s.cfg.AuditLog, s.cfg.Name, s.log.Named("audit"))
+
+	conf, err := s.newAPIConfig()
+	if err != nil {
+		return err
+	}
+
+	conf.ClusterExists = clusterExists
+	if err := s.openAPI(ctx, conf, joined.members); err != nil {
+		return err
+	}
+
+	return s.recordStart()
+}
+
+// openGossip opens the gossip of a server that the others reach at host.
+func (s *Server) openGossip(host string) (err error) {
 	s.gossip, err = gossip.Open(gossip.Config{
 		Name:      pki.ID{Role: pki.Server, Name: s.cfg.Name}.String(),
 		Bind:      s.cfg.Gossip,
@@ -120,23 +140,22 @@ func (s *Server) open(ctx context.Context) (err error) {
 		Seeds:     s.listGossipSeeds,
 		Log:       s.log.Named("gossip"),
 	})
-	if err != nil {
-		return err
-	}
 
-	s.hub = tunnel.NewHub(s.log.Named("tunnel"))
-	s.signals = newSignals(s.gossip, s.hub)
-	s.planner = newPlanner(func() *client.Client { return s.system }, s.log)
-	s.audit = openAudit(s.cfg.AuditLog, s.cfg.Name, s.log.Named("audit"))
-	reg := daemon.NewMetrics()
+	return err
+}
 
-	s.metrics = newMetrics(reg)
+// newAPIConfig registers the metrics, and returns the configuration of the API server without its store.
+func (s *Server) newAPIConfig() (apiserver.Config, error) {
 	images := s.cfg.Registry
 	if images == nil {
+		var err error
 		if images, err = newRegistries(s.cfg.RegistriesDir); err != nil {
-			return err
+			return apiserver.Config{}, err
 		}
 	}
+
+	reg := daemon.NewMetrics()
+	s.metrics = newMetrics(reg)
 
 	conf := apiserver.Config{
 		Name:         s.cfg.Name,
@@ -157,6 +176,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 		Log:          s.log,
 		Metrics:      daemon.MetricsHandler(reg),
 		Meter:        s.metrics,
+		ResetServers: fileExists(filepath.Join(s.cfg.DataDir, singleMemberFile)),
 	}
 	if s.audit != nil {
 		conf.Audit = s.audit
@@ -166,20 +186,29 @@ func (s *Server) open(ctx context.Context) (err error) {
 		conf.External = &apiserver.ExternalEtcd{Endpoints: s.cfg.Etcd.Endpoints, Prefix: s.cfg.Etcd.Prefix}
 	}
 
-	marker := filepath.Join(s.cfg.DataDir, singleMemberFile)
-	_, missing := os.Stat(marker)
-	conf.ResetServers = missing == nil
-	conf.ClusterExists = founded
+	return conf, nil
+}
 
-	if conf.Store, err = s.openStore(ctx, joined.members); err != nil {
-		return s.explainFailedJoin(err, joined.members)
+// openAPI opens the store and the API server. members are those of the store that this server joins, or nil.
+func (s *Server) openAPI(ctx context.Context, conf apiserver.Config, members map[string]string) (err error) {
+	if conf.Store, err = s.openStore(ctx, members); err != nil {
+		return s.explainFailedJoin(err, members)
 	}
 
 	if s.api, err = apiserver.Open(ctx, conf); err != nil {
-		return s.explainFailedJoin(err, joined.members)
+		return s.explainFailedJoin(err, members)
 	}
 
-	if err := s.saveStoreMembers(nil); err != nil {
+	s.metrics.stats = s.api.Stats
+	s.system = client.InProcess(s.api.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: s.cfg.Name}))
+
+	return nil
+}
+
+// recordStart notes in the data directory that the server is part of its cluster, and removes the files
+// that were only for this start.
+func (s *Server) recordStart() error {
+	if err := removeIfExists(filepath.Join(s.cfg.DataDir, storeMembersFile)); err != nil {
 		return err
 	}
 
@@ -187,17 +216,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	s.metrics.vitals = s.api.Stats
-
-	if conf.ResetServers {
-		if err := os.Remove(marker); err != nil {
-			return err
-		}
-	}
-
-	s.system = client.InProcess(s.api.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: s.cfg.Name}))
-
-	return nil
+	return removeIfExists(filepath.Join(s.cfg.DataDir, singleMemberFile))
 }
 
 // openStore opens the external or the embedded etcd. It returns nil if the state is in memory.
@@ -247,6 +266,7 @@ func (s *Server) setAddresses(bound string) (host string, err error) {
 // newStoreConfig returns the configuration of the embedded etcd.
 func (s *Server) newStoreConfig(members map[string]string) etcdstore.Config {
 	cert, key, ca := pki.FilePaths(filepath.Join(s.cfg.DataDir, identityDir))
+
 	listen := s.peer
 	if _, port, err := net.SplitHostPort(s.peer); err == nil && !s.cfg.isPeerLocal() {
 		listen = net.JoinHostPort("0.0.0.0", port)
@@ -273,7 +293,7 @@ func (s *Server) close() error {
 	var errs []error
 
 	if s.listener != nil {
-		s.listener.Close()
+		_ = s.listener.Close() // serve has closed it, unless open has failed
 	}
 
 	if s.gossip != nil {
@@ -311,12 +331,20 @@ func (s *Server) Ready() <-chan struct{} { return s.ready }
 
 // Run serves until ctx is done.
 func (s *Server) Run(ctx context.Context) error {
-	behind, stop := context.WithCancel(context.WithoutCancel(ctx))
-	var apiErr error
+	// The API server stops last, so it has its own context.
+	apiCtx, stopAPI := context.WithCancel(context.WithoutCancel(ctx))
 	apiEnded := make(chan struct{})
-	go func() { defer close(apiEnded); apiErr = s.api.Run(behind) }()
+
+	var apiErr error
+
+	go func() {
+		defer close(apiEnded)
+		apiErr = s.api.Run(apiCtx)
+	}()
+
 	s.log.Info("server started",
 		"name", s.cfg.Name, "address", s.addr, "gossip", s.gossip.Addr(), "version", daemon.Version())
+
 	err := daemon.Run(ctx,
 		daemon.Func(func(ctx context.Context) error { // ends the other parts if the API server fails
 			select {
@@ -336,8 +364,9 @@ func (s *Server) Run(ctx context.Context) error {
 		daemon.WithName("keys", daemon.Func(s.followKeys)),
 		daemon.Func(s.renewCertificate),
 	)
+
 	s.transferLeadership()
-	stop()
+	stopAPI()
 	<-apiEnded
 
 	if err == nil {
@@ -364,10 +393,12 @@ func (s *Server) transferLeadership() {
 // shutdownTimeout is how long requests in progress may take when the server stops.
 const shutdownTimeout = 500 * time.Millisecond
 
+// serve serves the API with TLS until ctx ends.
 func (s *Server) serve(ctx context.Context) error {
-	requests, cut := context.WithCancel(context.WithoutCancel(ctx))
-	defer cut()
-	h := &http.Server{
+	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancelRequests()
+
+	server := &http.Server{
 		Handler:           s.api,
 		TLSConfig:         s.creds.identity.ServerTLS(),
 		ReadHeaderTimeout: 10 * time.Second,
@@ -376,21 +407,24 @@ func (s *Server) serve(ctx context.Context) error {
 		// Failed TLS handshakes of clients are no errors of the server.
 		ErrorLog: s.log.Named("http").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
+
 	stopped := make(chan struct{})
-	defer context.AfterFunc(ctx, func() {
+	cancelShutdown := context.AfterFunc(ctx, func() {
 		defer close(stopped)
-		wait, cancel := context.WithTimeout(requests, shutdownTimeout)
+
+		grace, cancel := context.WithTimeout(requests, shutdownTimeout)
 		defer cancel()
 
-		if h.Shutdown(wait) != nil { // watches do not end on their own
-			cut()
-			h.Close()
+		if err := server.Shutdown(grace); err != nil { // watches do not end on their own
+			cancelRequests()
+			_ = server.Close() // Shutdown has closed the listener
 		}
 
 		s.hub.Close()
-	})()
+	})
+	defer cancelShutdown()
 
-	if err := h.ServeTLS(s.listener, "", ""); !errors.Is(err, http.ErrServerClosed) {
+	if err := server.ServeTLS(s.listener, "", ""); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 
@@ -414,28 +448,20 @@ func (s *Server) listGossipSeeds() []string {
 		return nil
 	}
 
-	_, port, err := net.SplitHostPort(s.gossip.Addr())
-	if err != nil {
-		return nil
-	}
-
-	var out []string
+	var seeds []string
 	for _, other := range servers {
 		if other.Meta.Name != s.cfg.Name {
-			out = append(out, other.Spec.Gossip)
+			seeds = append(seeds, other.Spec.Gossip)
 		}
 	}
 
-	for _, n := range nodes {
-		switch {
-		case n.Status.Gossip != "":
-			out = append(out, n.Status.Gossip)
-		case n.Status.Address != "": // nodes of earlier versions do not report their gossip address
-			out = append(out, net.JoinHostPort(n.Status.Address, port))
+	for _, node := range nodes {
+		if node.Status.Gossip != "" {
+			seeds = append(seeds, node.Status.Gossip)
 		}
 	}
 
-	return out
+	return seeds
 }
 
 // getIP returns host if it is an IP address, or else an empty string. Gossip does not resolve

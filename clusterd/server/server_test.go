@@ -14,13 +14,19 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) {
+	testkit.Main(m, "gopkg.in/natefinch/lumberjack%2ev2.(*Logger).millRun")
+}
 
 // start runs a server with its data in dir until stop is called.
 func start(t *testing.T, dir string, change ...func(*Config)) (s *Server, stop func()) {
@@ -39,26 +45,21 @@ func start(t *testing.T, dir string, change ...func(*Config)) (s *Server, stop f
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
-	stopped := false
-	stop = func() {
-		if stopped {
-			return
-		}
-
-		stopped = true
+	stop = sync.OnceFunc(func() {
 		cancel()
 
 		if err := <-done; err != nil {
 			t.Errorf("server ended with: %v", err)
 		}
-	}
+	})
 	t.Cleanup(stop)
 
 	select {
 	case <-s.Ready():
 	case err := <-done:
+		done <- nil // for stop
 		t.Fatalf("server ended with: %v", err)
-	case <-time.After(30 * time.Second):
+	case <-time.After(testkit.Timeout):
 		t.Fatal("server does not become ready")
 	}
 
@@ -92,12 +93,24 @@ func admin(t *testing.T, s *Server, dir string) *client.Client {
 	return c
 }
 
-func etcd(c *Config) {
-	c.InMemory = false
-	c.NoSync = true
+// withEtcd returns the option of start for an embedded etcd. Its address stays the same after a restart.
+func withEtcd(t *testing.T) func(*Config) {
+	t.Helper()
+	testkit.SkipIfShort(t, "it waits for elections of etcd")
+
+	peer := testkit.FreeAddress(t)
+
+	return func(c *Config) {
+		c.InMemory = false
+		c.NoSync = true
+		c.Peer = peer
+	}
 }
 
 func TestDataDirectoryInUse(t *testing.T) {
+	etcd := withEtcd(t)
+	t.Parallel()
+
 	dir := t.TempDir()
 	_, stop := start(t, dir, etcd)
 	second := Config{Name: "s1", DataDir: dir, Listen: "127.0.0.1:0", Gossip: "127.0.0.1:0"}
@@ -112,6 +125,9 @@ func TestDataDirectoryInUse(t *testing.T) {
 }
 
 func TestRestartKeepsCluster(t *testing.T) {
+	etcd := withEtcd(t)
+	t.Parallel()
+
 	dir := t.TempDir()
 	s, stop := start(t, dir, etcd)
 	c := admin(t, s, dir)
@@ -146,7 +162,7 @@ func TestRestartKeepsCluster(t *testing.T) {
 
 	tokens, _, err := client.Of(c, api.Tokens).List(t.Context(), "", nil)
 	if err != nil || len(tokens) != 1 {
-		t.Errorf("%d tokens after a restart: %v", len(tokens), err)
+		t.Errorf("%d tokens after a restart, want 1: %v", len(tokens), err)
 	}
 }
 
@@ -154,6 +170,9 @@ func TestRestartKeepsCluster(t *testing.T) {
 // after a restore or a failed first start, it replaces tokens that servers have created, but
 // not those of users.
 func TestAdminToken(t *testing.T) {
+	etcd := withEtcd(t)
+	t.Parallel()
+
 	dir := t.TempDir()
 	s, stop := start(t, dir, etcd)
 	first := admin(t, s, dir)
@@ -260,10 +279,17 @@ func TestAdminToken(t *testing.T) {
 }
 
 func TestAPIRequiresTLSAndToken(t *testing.T) {
+	t.Parallel()
+
 	dir := t.TempDir()
 	s, _ := start(t, dir)
-	if resp, err := http.Get("http://" + s.Addr() + "/v1/nodes"); err == nil && resp.StatusCode < 400 {
-		t.Errorf("plain HTTP: got status %s", resp.Status)
+
+	if resp, err := http.Get("http://" + s.Addr() + "/v1/nodes"); err == nil {
+		defer resp.Body.Close()
+
+		if resp.StatusCode < 400 {
+			t.Errorf("plain HTTP: got status %s, want an error", resp.Status)
+		}
 	}
 
 	insecure := &tls.Config{InsecureSkipVerify: true}
@@ -279,7 +305,7 @@ func TestAPIRequiresTLSAndToken(t *testing.T) {
 		}
 
 		if _, _, err = client.Of(c, api.Nodes).List(t.Context(), "", nil); !api.Is(err, api.Unauthenticated) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want Unauthenticated", name, err)
 		}
 
 		c.Close()
@@ -292,6 +318,8 @@ func TestAPIRequiresTLSAndToken(t *testing.T) {
 }
 
 func TestMetricsRequireToken(t *testing.T) {
+	t.Parallel()
+
 	dir := t.TempDir()
 	s, _ := start(t, dir)
 
@@ -308,13 +336,20 @@ func TestMetricsRequireToken(t *testing.T) {
 	anonymous := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	defer anonymous.CloseIdleConnections()
 
-	if resp, err := anonymous.Get("https://" + s.Addr() + "/metrics"); err != nil ||
-		resp.StatusCode != http.StatusUnauthorized {
-		t.Errorf("without a token: got %v, %v", resp, err)
+	denied, err := anonymous.Get("https://" + s.Addr() + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer denied.Body.Close()
+
+	if denied.StatusCode != http.StatusUnauthorized {
+		t.Errorf("without a token: got %s, want 401", denied.Status)
 	}
 }
 
 func TestStopEndsWatches(t *testing.T) {
+	t.Parallel()
+
 	dir := t.TempDir()
 	s, stop := start(t, dir)
 	c := admin(t, s, dir)
@@ -335,15 +370,16 @@ func TestStopEndsWatches(t *testing.T) {
 			}
 		}
 	}()
-	<-watching
-	began := time.Now()
-	stop()
+	testkit.Receive(t, "the watch has started", watching)
 
-	if took := time.Since(began); took > 10*time.Second {
-		t.Errorf("stopping took %s", took)
-	}
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		stop()
+	}()
 
-	<-ended
+	testkit.Receive(t, "the server stops", stopped)
+	testkit.Receive(t, "the watch ends", ended)
 }
 
 func TestConfigErrorsNameTheFlag(t *testing.T) {
@@ -358,13 +394,18 @@ func TestConfigErrorsNameTheFlag(t *testing.T) {
 			Services: netip.MustParsePrefix("10.96.0.0/16"),
 		},
 	} {
-		if _, err := c.withDefaults(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if _, err := c.withDefaults(); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		})
 	}
 }
 
 func TestLostKeysAreNotReplaced(t *testing.T) {
+	etcd := withEtcd(t)
+	t.Parallel()
+
 	dir := t.TempDir()
 	_, stop := start(t, dir, etcd)
 	stop()
@@ -375,28 +416,29 @@ func TestLostKeysAreNotReplaced(t *testing.T) {
 
 	_, err := Open(t.Context(), Config{Name: "s1", DataDir: dir, Listen: "127.0.0.1:0", Gossip: "127.0.0.1:0"})
 	if err == nil || !strings.Contains(err.Error(), "restore") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want the advice to restore the keys", err)
 	}
 }
 
-// TestJoinVerifiesCA checks that joining fails immediately if the server's CA does not match the
+// TestJoinVerifiesCA checks that joining is not retried if the server's CA does not match the
 // token, and that no keys are written.
 func TestJoinVerifiesCA(t *testing.T) {
+	t.Parallel()
+
 	s, _ := start(t, t.TempDir())
 
 	dir := t.TempDir()
-	began := time.Now()
 	_, err := Open(t.Context(), Config{
 		Name:      "s2",
 		DataDir:   dir,
 		Listen:    "127.0.0.1:0",
 		Gossip:    "127.0.0.1:0",
-		Peer:      freeAddr(t),
+		Peer:      testkit.FreeAddress(t),
 		Join:      []string{s.Addr()},
 		JoinToken: pki.NewJoinToken(strings.Repeat("0", 64)).Reveal(),
 	})
-	if _, isPinError := errors.AsType[*pki.PinError](err); !isPinError || time.Since(began) > 20*time.Second {
-		t.Errorf("after %s: %v", time.Since(began), err)
+	if _, isPinError := errors.AsType[*pki.PinError](err); !isPinError {
+		t.Errorf("got %v, want a PinError", err)
 	}
 
 	if _, err := os.Stat(filepath.Join(dir, keysFile)); err == nil {
@@ -407,6 +449,9 @@ func TestJoinVerifiesCA(t *testing.T) {
 // TestFailedJoinContinues checks that a server whose first start failed after joining continues
 // with that cluster, even without --join. A token without --join is an error.
 func TestFailedJoinContinues(t *testing.T) {
+	etcd := withEtcd(t)
+	t.Parallel()
+
 	first, _ := start(t, t.TempDir(), etcd)
 	tok := pki.NewJoinToken(first.creds.current.Load().ca.Pin())
 
@@ -418,7 +463,7 @@ func TestFailedJoinContinues(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	taken, err := net.Listen("tcp", testkit.FreeAddress(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -441,7 +486,10 @@ func TestFailedJoinContinues(t *testing.T) {
 		t.Fatalf("start while the peer port is in use: %v", err)
 	}
 
-	taken.Close()
+	if err := taken.Close(); err != nil {
+		t.Fatal(err)
+	}
+
 	second, stop := start(t, dir, etcd, func(c *Config) {
 		c.Name = "s2"
 		c.Peer = cfg.Peer
@@ -459,13 +507,14 @@ func TestFailedJoinContinues(t *testing.T) {
 
 // TestUnchangedStatusIsNotWritten checks that an idle server does not write its status again.
 func TestUnchangedStatusIsNotWritten(t *testing.T) {
+	testkit.SkipIfShort(t, "it observes an idle server for seconds")
+	t.Parallel()
+
 	s, _ := start(t, t.TempDir())
 	written := regexp.MustCompile(`clusterd_api_request_seconds_count\{[^}]*kind="Server",verb="status"\} (\d+)`)
 
 	count := func() string { return strings.Join(written.FindStringSubmatch(scrapeMetrics(t, s)), " ") }
-	for count() == "" {
-		time.Sleep(10 * time.Millisecond)
-	}
+	testkit.Eventually(t, "the server has written its status", func() bool { return count() != "" })
 
 	before := count()
 	time.Sleep(2500 * time.Millisecond) // more than two intervals

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // signals provides the health signals of the nodes to the node controller: gossip, tunnels and
@@ -19,7 +20,7 @@ type signals struct {
 	gossip    gossip.Source
 	hub       *tunnel.Hub
 	machines  *machineProber
-	changed   chan struct{}
+	changed   wait.Signal
 	startedAt time.Time
 }
 
@@ -28,7 +29,7 @@ func newSignals(g gossip.Source, hub *tunnel.Hub) *signals {
 		gossip:    g,
 		hub:       hub,
 		machines:  newMachineProber(dialMachine),
-		changed:   make(chan struct{}, 1),
+		changed:   wait.NewSignal(),
 		startedAt: time.Now(),
 	}
 }
@@ -38,28 +39,28 @@ func newSignals(g gossip.Source, hub *tunnel.Hub) *signals {
 func (s *signals) Gossip() map[string]health.Gossip {
 	out := map[string]health.Gossip{}
 	members := s.gossip.Members()
-	for _, m := range members {
-		for _, node := range m.GroupNodes() {
-			out[node] = newGossipHealth(m)
+	for _, member := range members {
+		for _, node := range member.GroupNodes() {
+			out[node] = newGossipHealth(member)
 		}
 	}
 
-	for _, m := range members {
-		if node, ok := getNodeName(m); ok {
-			out[node] = newGossipHealth(m)
+	for _, member := range members {
+		if node, ok := getNodeName(member); ok {
+			out[node] = newGossipHealth(member)
 		}
 	}
 
 	return out
 }
 
-func newGossipHealth(m gossip.Member) health.Gossip {
-	return health.Gossip{State: health.GossipState(m.State), Since: m.Since}
+func newGossipHealth(member gossip.Member) health.Gossip {
+	return health.Gossip{State: health.GossipState(member.State), Since: member.Since}
 }
 
 // getNodeName returns the name of the node that a gossip member is. ok is false for servers.
-func getNodeName(m gossip.Member) (name string, ok bool) {
-	return strings.CutPrefix(m.Name, string(pki.Node)+":")
+func getNodeName(member gossip.Member) (name string, ok bool) {
+	return strings.CutPrefix(member.Name, string(pki.Node)+":")
 }
 
 // Machines returns whether the machines of unreachable nodes answer on their gossip ports. A
@@ -71,21 +72,13 @@ func (s *signals) Machines(silent map[string]string) map[string]health.Machine {
 	}
 
 	addresses := maps.Clone(silent)
-	for _, m := range s.gossip.Members() {
-		node, ok := getNodeName(m)
-		if ok && silent[node] == "" { // nodes of earlier versions do not report their address
-			addresses[node] = m.Addr
-		}
+	maps.DeleteFunc(addresses, func(_, address string) bool { return address == "" })
 
-		for _, node := range m.GroupNodes() {
+	for _, member := range s.gossip.Members() {
+		for _, node := range member.GroupNodes() {
 			delete(addresses, node)
 		}
 	}
-
-	maps.DeleteFunc(addresses, func(node, address string) bool {
-		_, asked := silent[node]
-		return !asked || address == ""
-	})
 
 	out := s.machines.setTargets(addresses)
 	for node := range silent {
@@ -103,12 +96,14 @@ const newServerGrace = 30 * time.Second
 // isDead reports whether a server is unreachable for the other members. Signals older than
 // joined, the time when it joined, are about a previous server with the same name.
 func (s *signals) isDead(server string, joined time.Time) bool {
-	for _, m := range s.gossip.Members() {
+	name := pki.ID{Role: pki.Server, Name: server}.String()
+
+	for _, member := range s.gossip.Members() {
 		switch {
-		case m.Name != (pki.ID{Role: pki.Server, Name: server}).String():
-		case m.State == gossip.Alive:
+		case member.Name != name:
+		case member.State == gossip.Alive:
 			return false
-		case m.Since.After(joined):
+		case member.Since.After(joined):
 			return true
 		}
 	}
@@ -128,6 +123,7 @@ func (s *signals) Changes() <-chan struct{} { return s.changed }
 func (s *signals) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	wg.Go(func() { s.machines.run(ctx) })
 
 	for {
@@ -139,9 +135,6 @@ func (s *signals) Run(ctx context.Context) error {
 		case <-s.machines.changed:
 		}
 
-		select {
-		case s.changed <- struct{}{}:
-		default:
-		}
+		s.changed.Notify()
 	}
 }

@@ -3,19 +3,21 @@ package server
 import (
 	"context"
 	"net"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/internal/gossip"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 )
 
-// crewed is gossip with a member that stands for three hollow nodes.
-type crewed struct{ *gossip.Simulated }
+// gossipWithGroup is gossip with a member that stands for three hollow nodes.
+type gossipWithGroup struct{ *gossip.Simulated }
 
-func (c crewed) Members() []gossip.Member {
+func (c gossipWithGroup) Members() []gossip.Member {
 	name, meta := gossip.NewGroup("h", 3)
 	return append(c.Simulated.Members(), gossip.Member{Name: name, Meta: meta, State: gossip.Alive})
 }
@@ -28,7 +30,7 @@ func TestGossipOfHollowNodes(t *testing.T) {
 	g.Set("node:w1", gossip.Alive)
 	g.Set("server:s1", gossip.Alive)
 
-	got := newSignals(crewed{g}, tunnel.NewHub(nil)).Gossip()
+	got := newSignals(gossipWithGroup{g}, tunnel.NewHub(nil)).Gossip()
 	for name, want := range map[string]health.GossipState{
 		"h-1": health.GossipAlive,
 		"h-2": health.GossipDead,
@@ -53,11 +55,16 @@ func TestMachinesOfSilentNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	s := newSignals(crewed{gossip.NewSimulated()}, tunnel.NewHub(nil))
+
+	s := newSignals(gossipWithGroup{gossip.NewSimulated()}, tunnel.NewHub(nil))
 	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan struct{})
-	go func() { defer close(ended); s.Run(ctx) }()
-	defer func() { cancel(); <-ended }()
+
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer cancel()
+
+	running.Go(func() { _ = s.Run(ctx) })
+
 	silent := map[string]string{"h-1": l.Addr().String(), "w1": l.Addr().String(), "w2": ""}
 
 	got := s.Machines(silent)
@@ -66,11 +73,10 @@ func TestMachinesOfSilentNodes(t *testing.T) {
 		t.Errorf("before the probe: %v", got)
 	}
 
-	<-s.Changes()
-
-	if got := s.Machines(silent); got["w1"].State != health.MachineOpen {
-		t.Errorf("after the probe: %v", got)
-	}
+	testkit.Receive(t, "the probe has a result", s.Changes())
+	testkit.Eventually(t, "the machine of w1 answers", func() bool {
+		return s.Machines(silent)["w1"].State == health.MachineOpen
+	})
 }
 
 // TestNewServerIsNotDead checks that a new server is not dead while gossip does not know it yet,

@@ -25,7 +25,7 @@ const SocketFile = "admin.sock"
 func (s *Server) serveSocket(ctx context.Context) error {
 	path := filepath.Join(s.cfg.DataDir, SocketFile)
 
-	l, err := listenSocket(path)
+	listener, err := listenSocket(path)
 	if err != nil {
 		s.log.Warn("admin socket unavailable", "path", path, "error", err)
 		<-ctx.Done()
@@ -33,15 +33,17 @@ func (s *Server) serveSocket(ctx context.Context) error {
 		return nil
 	}
 
-	h := &http.Server{
+	server := &http.Server{
 		Handler:           s.api.InProcess(apiserver.Identity{Role: apiserver.RoleUser, Name: "root@" + s.cfg.Name}),
 		ReadHeaderTimeout: 10 * time.Second,
 		BaseContext:       func(net.Listener) context.Context { return ctx }, // ends watches
 		ErrorLog:          s.log.Named("socket").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
-	defer context.AfterFunc(ctx, func() { h.Close() })()
 
-	if err := h.Serve(rootListener{l, s.log}); !errors.Is(err, http.ErrServerClosed) {
+	cancelClose := context.AfterFunc(ctx, func() { _ = server.Close() })
+	defer cancelClose()
+
+	if err := server.Serve(rootListener{listener, s.log}); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 
@@ -50,23 +52,22 @@ func (s *Server) serveSocket(ctx context.Context) error {
 
 // listenSocket listens on a Unix socket. It replaces the socket of a previous run.
 func listenSocket(path string) (*net.UnixListener, error) {
-	if fi, err := os.Lstat(path); err == nil && fi.Mode()&fs.ModeSocket != 0 {
+	if info, err := os.Lstat(path); err == nil && info.Mode()&fs.ModeSocket != 0 {
 		if err := os.Remove(path); err != nil {
 			return nil, err
 		}
 	}
 
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
+	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
 		return nil, err
 	}
 
 	if err := os.Chmod(path, 0o600); err != nil {
-		l.Close()
-		return nil, err
+		return nil, errors.Join(err, listener.Close())
 	}
 
-	return l, nil
+	return listener, nil
 }
 
 // rootListener accepts only connections of root and of the user that the server runs as. It
@@ -79,25 +80,25 @@ type rootListener struct {
 // Accept implements net.Listener.
 func (l rootListener) Accept() (net.Conn, error) {
 	for {
-		c, err := l.AcceptUnix()
+		conn, err := l.AcceptUnix()
 		if err != nil {
 			return nil, err
 		}
 
-		uid, err := getPeerUID(c)
+		uid, err := getPeerUID(conn)
 		if err == nil && !isTrusted(uid, os.Geteuid()) {
 			err = fmt.Errorf("user %d is not root", uid)
 		}
 
 		if err == nil {
-			return c, nil
+			return conn, nil
 		}
 
 		l.log.Warn("connection to the admin socket rejected", "error", err)
-		c.Close()
+		_ = conn.Close()
 	}
 }
 
 // isTrusted reports whether a process of user uid has all permissions on a server that runs as
-// user own.
-func isTrusted(uid uint32, own int) bool { return uid == 0 || int64(uid) == int64(own) }
+// user serverUID.
+func isTrusted(uid uint32, serverUID int) bool { return uid == 0 || int64(uid) == int64(serverUID) }

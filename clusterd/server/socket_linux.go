@@ -14,9 +14,11 @@ func getPeerUID(c *net.UnixConn) (uint32, error) {
 
 	var cred *syscall.Ucred
 	var credErr error
-	if err := raw.Control(func(fd uintptr) {
+
+	err = raw.Control(func(fd uintptr) {
 		cred, credErr = syscall.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, syscall.SO_PEERCRED)
-	}); err != nil {
+	})
+	if err != nil {
 		return 0, err
 	}
 

@@ -15,11 +15,15 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestAdminSocket checks that root can create a token at the socket after all tokens are lost,
 // that the audit log has this request, and that the socket works after a restart.
 func TestAdminSocket(t *testing.T) {
+	etcd := withEtcd(t)
+	t.Parallel()
+
 	dir := t.TempDir()
 
 	s, stop := start(t, dir, etcd)
@@ -93,9 +97,7 @@ func TestAdminSocket(t *testing.T) {
 // TestAdminSocketRejectsUsers checks that connections of other users are closed, even if the
 // socket has no file mode.
 func TestAdminSocketRejectsUsers(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to connect as another user")
-	}
+	testkit.Require(t, testkit.Root)
 
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: "@" + t.Name(), Net: "unix"}) // abstract sockets have no mode
 	if err != nil {
@@ -109,8 +111,8 @@ func TestAdminSocketRejectsUsers(t *testing.T) {
 				return
 			}
 
-			c.Write([]byte("in"))
-			c.Close()
+			_, _ = c.Write([]byte("in"))
+			_ = c.Close()
 		}
 	}()
 
@@ -134,7 +136,7 @@ func TestAdminSocketRejectsUsers(t *testing.T) {
 				return
 			}
 			defer c.Close()
-			c.SetDeadline(time.Now().Add(10 * time.Second))
+			_ = c.SetDeadline(time.Now().Add(testkit.Timeout))
 			b := make([]byte, 8)
 			n, _ := c.Read(b)
 			received <- string(b[:n])

@@ -15,6 +15,7 @@ package pki
 
 import (
 	"bytes"
+	"cmp"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -28,6 +29,7 @@ import (
 	"fmt"
 	"math/big"
 	"net"
+	"slices"
 	"time"
 )
 
@@ -76,14 +78,14 @@ func NewCA(cluster string) (*CA, error) {
 
 // NewAuthority creates an authority. If there is a previous one, it signs the new authority
 // too.
-func NewAuthority(cluster string, previous *Authority) (a Authority, err error) {
+func NewAuthority(cluster string, previous *Authority) (authority Authority, err error) {
 	key, err := newKey()
 	if err != nil {
-		return a, err
+		return authority, err
 	}
 
 	now := time.Now()
-	tmpl := &x509.Certificate{
+	template := &x509.Certificate{
 		SerialNumber:          newSerial(),
 		Subject:               pkix.Name{CommonName: "clusterd CA " + cluster, SerialNumber: newSerial().Text(36)},
 		NotBefore:             now.Add(-clockSkew),
@@ -94,36 +96,39 @@ func NewAuthority(cluster string, previous *Authority) (a Authority, err error) 
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
 
-	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return a, fmt.Errorf("sign the CA certificate: %w", err)
+		return authority, fmt.Errorf("sign the CA certificate: %w", err)
 	}
 
 	keyPEM, err := encodeKey(key)
 	if err != nil {
-		return a, err
+		return authority, err
 	}
 
-	a.Certificate = string(encodeCert(der))
-	a.Key = string(keyPEM)
+	authority.Certificate = string(encodeCert(der))
+	authority.Key = string(keyPEM)
 	if previous == nil {
-		return a, nil
+		return authority, nil
 	}
 
-	old, err := OpenCA([]Authority{*previous})
+	previousCA, err := OpenCA([]Authority{*previous})
 	if err != nil {
-		return a, err
+		return authority, err
 	}
 
-	tmpl.SerialNumber = newSerial()
-	tmpl.MaxPathLen, tmpl.MaxPathLenZero = 0, true
-	if der, err = x509.CreateCertificate(rand.Reader, tmpl, old.cert, key.Public(), old.key); err != nil {
-		return a, fmt.Errorf("sign the CA certificate with the previous CA: %w", err)
+	template.SerialNumber = newSerial()
+	template.MaxPathLen = 0
+	template.MaxPathLenZero = true
+
+	der, err = x509.CreateCertificate(rand.Reader, template, previousCA.cert, key.Public(), previousCA.key)
+	if err != nil {
+		return authority, fmt.Errorf("sign the CA certificate with the previous CA: %w", err)
 	}
 
-	a.Cross = string(encodeCert(der))
+	authority.Cross = string(encodeCert(der))
 
-	return a, nil
+	return authority, nil
 }
 
 // OpenCA returns the CA with these authorities, oldest first.
@@ -133,31 +138,33 @@ func OpenCA(all []Authority) (*CA, error) {
 	}
 
 	ca := &CA{}
-	for i := len(all) - 1; i >= 0; i-- {
-		cert, err := parseCert([]byte(all[i].Certificate))
+
+	for _, authority := range slices.Backward(all) {
+		cert, err := parseCert([]byte(authority.Certificate))
 		if err != nil {
 			return nil, fmt.Errorf("open the CA: %w", err)
 		}
 
 		ca.all = append(ca.all, encodeCert(cert.Raw)...)
-		if i < len(all)-1 {
-			continue
+		if ca.cert == nil {
+			ca.cert = cert
 		}
+	}
 
-		key, err := parseKey([]byte(all[i].Key))
-		if err != nil {
-			return nil, fmt.Errorf("open the CA: %w", err)
-		}
+	newest := all[len(all)-1]
 
-		if pub, ok := cert.PublicKey.(*ecdsa.PublicKey); !ok || !pub.Equal(key.Public()) {
-			return nil, errors.New("open the CA: the certificate does not match the key")
-		}
+	key, err := parseKey([]byte(newest.Key))
+	if err != nil {
+		return nil, fmt.Errorf("open the CA: %w", err)
+	}
 
-		ca.cert = cert
-		ca.key = key
-		if len(all) > 1 {
-			ca.cross = []byte(all[i].Cross)
-		}
+	if !key.PublicKey.Equal(ca.cert.PublicKey) {
+		return nil, errors.New("open the CA: the certificate does not match the key")
+	}
+
+	ca.key = key
+	if len(all) > 1 {
+		ca.cross = []byte(newest.Cross)
 	}
 
 	return ca, nil
@@ -209,30 +216,26 @@ func (ca *CA) sign(pub crypto.PublicKey, id ID, hosts []string) ([]byte, error) 
 		return nil, err
 	}
 
-	life := ca.Lifetime
-	if life == 0 {
-		life = LeafLifetime
-	}
-
+	lifetime := cmp.Or(ca.Lifetime, LeafLifetime)
 	now := time.Now()
 
-	tmpl := &x509.Certificate{
+	template := &x509.Certificate{
 		SerialNumber: newSerial(),
 		Subject:      pkix.Name{CommonName: id.String()},
-		NotBefore:    now.Add(-min(clockSkew, life/10)),
-		NotAfter:     now.Add(life),
+		NotBefore:    now.Add(-min(clockSkew, lifetime/10)),
+		NotAfter:     now.Add(lifetime),
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
 	switch id.Role {
 	case Server:
-		tmpl.ExtKeyUsage = append(tmpl.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
-		tmpl.DNSNames = []string{ServerName}
+		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+		template.DNSNames = []string{ServerName}
 		for _, h := range hosts {
 			if ip := net.ParseIP(h); ip != nil {
-				tmpl.IPAddresses = append(tmpl.IPAddresses, ip)
+				template.IPAddresses = append(template.IPAddresses, ip)
 			} else {
-				tmpl.DNSNames = append(tmpl.DNSNames, h)
+				template.DNSNames = append(template.DNSNames, h)
 			}
 		}
 	case Node:
@@ -241,7 +244,7 @@ func (ca *CA) sign(pub crypto.PublicKey, id ID, hosts []string) ([]byte, error) 
 		}
 	}
 
-	der, err := x509.CreateCertificate(rand.Reader, tmpl, ca.cert, pub, ca.key)
+	der, err := x509.CreateCertificate(rand.Reader, template, ca.cert, pub, ca.key)
 	if err != nil {
 		return nil, fmt.Errorf("issue a certificate for %s: %w", id, err)
 	}
@@ -269,12 +272,12 @@ func (ca *CA) NewIdentity(id ID, hosts ...string) (*Identity, error) {
 
 // Reissue gives id a new key and certificate with the same name.
 func (ca *CA) Reissue(id *Identity, hosts ...string) error {
-	fresh, err := ca.NewIdentity(id.ID(), hosts...)
+	renewed, err := ca.NewIdentity(id.ID(), hosts...)
 	if err != nil {
 		return err
 	}
 
-	return id.replace(fresh)
+	return id.replace(renewed)
 }
 
 func newKey() (*ecdsa.PrivateKey, error) { return ecdsa.GenerateKey(elliptic.P256(), rand.Reader) }

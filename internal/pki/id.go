@@ -37,18 +37,21 @@ func (id ID) Validate() error {
 		return fmt.Errorf("identity %s: the role must be server or node, got %q", id, id.Role)
 	}
 
-	if id.Name == "" || len(id.Name) > 63 || strings.ContainsFunc(id.Name, func(r rune) bool {
-		return r != '-' && r != '.' && (r < 'a' || r > 'z') && (r < '0' || r > '9')
-	}) {
+	isInvalid := func(r rune) bool { return !isLower(r) && !isDigit(r) && r != '-' && r != '.' }
+	if id.Name == "" || len(id.Name) > 63 || strings.ContainsFunc(id.Name, isInvalid) {
 		return fmt.Errorf("identity %s: the name must have 1 to 63 characters of a-z, 0-9, '-' and '.'", id)
 	}
 
 	return nil
 }
 
+func isLower(r rune) bool { return 'a' <= r && r <= 'z' }
+func isUpper(r rune) bool { return 'A' <= r && r <= 'Z' }
+func isDigit(r rune) bool { return '0' <= r && r <= '9' }
+
 func parseID(c *x509.Certificate) (ID, bool) {
 	role, name, ok := strings.Cut(c.Subject.CommonName, ":")
-	id := ID{Role(role), name}
+	id := ID{Role: Role(role), Name: name}
 
 	return id, ok && id.Validate() == nil
 }

@@ -12,11 +12,13 @@ import (
 	mathrand "math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const identityFile = "identity.pem" // certificate and key
@@ -25,7 +27,7 @@ const identityFile = "identity.pem" // certificate and key
 // Its TLS configurations use a renewed certificate from the next handshake on. Open
 // connections are not affected.
 type Identity struct {
-	cur atomic.Pointer[state]
+	current atomic.Pointer[state]
 
 	mu  sync.Mutex // guards dir, and orders replacements
 	dir string     // where renewed certificates are saved; "" for memory only
@@ -44,7 +46,7 @@ type state struct {
 // LoadIdentity reads the identity that Save wrote to dir. Renewed certificates are saved
 // there, too. If there is none, the error matches os.ErrNotExist.
 func LoadIdentity(dir string) (*Identity, error) {
-	own, err := os.ReadFile(filepath.Join(dir, identityFile))
+	certAndKey, err := os.ReadFile(filepath.Join(dir, identityFile))
 	if err != nil {
 		return nil, fmt.Errorf("load the identity: %w", err)
 	}
@@ -54,13 +56,13 @@ func LoadIdentity(dir string) (*Identity, error) {
 		return nil, fmt.Errorf("load the identity: %w", err)
 	}
 
-	key, err := parseKey(own)
+	key, err := parseKey(certAndKey)
 	if err != nil {
 		return nil, fmt.Errorf("load the identity: %s: %w", filepath.Join(dir, identityFile), err)
 	}
 
 	id := &Identity{dir: dir}
-	if err := id.install(key, own, ca); err != nil {
+	if err := id.install(key, certAndKey, ca); err != nil {
 		return nil, fmt.Errorf("load the identity: %s: %w", filepath.Join(dir, identityFile), err)
 	}
 
@@ -72,9 +74,10 @@ func LoadIdentity(dir string) (*Identity, error) {
 func (id *Identity) Save(dir string) error {
 	id.mu.Lock()
 	defer id.mu.Unlock()
+
 	id.dir = dir
 
-	return id.save(id.cur.Load())
+	return id.save(id.current.Load())
 }
 
 func (id *Identity) save(s *state) error {
@@ -87,7 +90,7 @@ func (id *Identity) save(s *state) error {
 		return fmt.Errorf("save the identity: %w", err)
 	}
 
-	if err := atomicfile.Write(filepath.Join(id.dir, identityFile), append(s.chain, keyPEM...)); err != nil {
+	if err := atomicfile.Write(filepath.Join(id.dir, identityFile), slices.Concat(s.chain, keyPEM)); err != nil {
 		return fmt.Errorf("save the identity: %w", err)
 	}
 
@@ -97,18 +100,18 @@ func (id *Identity) save(s *state) error {
 // FilePaths returns the paths of the files that Save writes to dir, for programs with their
 // own TLS configuration, such as etcd. Certificate and key are in one file.
 func FilePaths(dir string) (cert, key, ca string) {
-	own := filepath.Join(dir, identityFile)
-	return own, own, filepath.Join(dir, caFile)
+	certAndKey := filepath.Join(dir, identityFile)
+	return certAndKey, certAndKey, filepath.Join(dir, caFile)
 }
 
 // ID returns the role and name in the certificate.
-func (id *Identity) ID() ID { return id.cur.Load().id }
+func (id *Identity) ID() ID { return id.current.Load().id }
 
 // Leaf returns the current certificate.
-func (id *Identity) Leaf() *x509.Certificate { return id.cur.Load().cert.Leaf }
+func (id *Identity) Leaf() *x509.Certificate { return id.current.Load().cert.Leaf }
 
 // CA returns the trusted authorities as PEM.
-func (id *Identity) CA() []byte { return id.cur.Load().ca }
+func (id *Identity) CA() []byte { return id.current.Load().ca }
 
 // ClientTLS returns the configuration for connections to servers. It accepts certificates
 // with the role server, whatever address was dialed.
@@ -116,12 +119,12 @@ func (id *Identity) ClientTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return id.cur.Load().cert, nil
+			return id.current.Load().cert, nil
 		},
 		// The standard verification reads RootCAs once. VerifyConnection reads the current
 		// roots, so a CA can be rotated while the client runs.
 		InsecureSkipVerify: true,
-		VerifyConnection:   func(cs tls.ConnectionState) error { return verifyServer(cs, id.cur.Load().roots) },
+		VerifyConnection:   func(cs tls.ConnectionState) error { return verifyServer(cs, id.current.Load().roots) },
 	}
 }
 
@@ -132,7 +135,7 @@ func (id *Identity) ServerTLS() *tls.Config {
 		MinVersion: tls.VersionTLS13,
 		NextProtos: protocols,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			return id.cur.Load().serverConfig, nil
+			return id.current.Load().serverConfig, nil
 		},
 	}
 }
@@ -140,14 +143,14 @@ func (id *Identity) ServerTLS() *tls.Config {
 var protocols = []string{"h2", "http/1.1"}
 
 func verifyServer(cs tls.ConnectionState, roots *x509.CertPool) error {
-	mid := x509.NewCertPool()
+	intermediates := x509.NewCertPool()
 	for _, c := range cs.PeerCertificates[1:] {
-		mid.AddCert(c)
+		intermediates.AddCert(c)
 	}
 
 	_, err := cs.PeerCertificates[0].Verify(x509.VerifyOptions{
 		Roots:         roots,
-		Intermediates: mid,
+		Intermediates: intermediates,
 		DNSName:       ServerName,
 		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	})
@@ -162,7 +165,7 @@ func (id *Identity) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 		return err
 	}
 
-	if pub, ok := leaf.PublicKey.(*ecdsa.PublicKey); !ok || !pub.Equal(key.Public()) {
+	if !key.PublicKey.Equal(leaf.PublicKey) {
 		return errors.New("the certificate does not match the key")
 	}
 
@@ -179,23 +182,23 @@ func (id *Identity) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	// Send the CA certificate with the leaf: a joining machine knows only the CA's pin, and
 	// needs the certificate to verify it.
 	chain := append(splitCerts(cert), splitCerts(ca)...)
-	c := &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}
+	tlsCert := &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}
 
-	var own []byte
+	var ownChain []byte
 	for _, der := range splitCerts(cert) {
-		own = append(own, encodeCert(der)...)
+		ownChain = append(ownChain, encodeCert(der)...)
 	}
 
-	id.cur.Store(&state{
+	id.current.Store(&state{
 		id:    member,
-		cert:  c,
-		chain: own,
+		cert:  tlsCert,
+		chain: ownChain,
 		ca:    ca,
 		roots: roots,
 		serverConfig: &tls.Config{
 			MinVersion:   tls.VersionTLS13,
 			NextProtos:   protocols,
-			Certificates: []tls.Certificate{*c},
+			Certificates: []tls.Certificate{*tlsCert},
 			ClientAuth:   tls.VerifyClientCertIfGiven,
 			ClientCAs:    roots,
 		},
@@ -204,12 +207,12 @@ func (id *Identity) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	return nil
 }
 
-// replace saves the certificate of fresh, then uses it.
-func (id *Identity) replace(fresh *Identity) error {
+// replace saves the certificate of renewed, then uses it.
+func (id *Identity) replace(renewed *Identity) error {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 
-	s := fresh.cur.Load()
+	s := renewed.current.Load()
 	if s.id != id.ID() {
 		return fmt.Errorf("renew %s: the new certificate is for %s", id.ID(), s.id)
 	}
@@ -220,7 +223,7 @@ func (id *Identity) replace(fresh *Identity) error {
 		}
 	}
 
-	id.cur.Store(s)
+	id.current.Store(s)
 
 	return nil
 }
@@ -229,30 +232,29 @@ func (id *Identity) replace(fresh *Identity) error {
 // done. Failures go to report, and are retried after a second at first, later every 5
 // minutes.
 func (id *Identity) KeepRenewed(ctx context.Context, renew func(context.Context) error, report func(error)) error {
-	const first, most = time.Second, 5 * time.Minute
-	wait := time.Until(computeRenewalTime(id.Leaf(), mathrand.Float64()))
-	failed := first
+	backoff := wait.Backoff{Min: time.Second, Max: 5 * time.Minute}
+	delay := time.Until(computeRenewalTime(id.Leaf(), mathrand.Float64()))
+
 	for {
-		select {
-		case <-ctx.Done():
+		if err := wait.Sleep(ctx, delay); err != nil {
 			return nil
-		case <-time.After(max(wait, 0)):
 		}
 
-		if err := renew(ctx); err != nil {
-			if ctx.Err() != nil {
-				return nil
-			}
+		err := renew(ctx)
+		if ctx.Err() != nil {
+			return nil
+		}
 
+		if err != nil {
 			report(fmt.Errorf("renew the certificate of %s, valid until %s: %w",
 				id.ID(), id.Leaf().NotAfter.Format(time.RFC3339), err))
-			wait = failed
-			failed = min(2*failed, most)
+			delay = backoff.Next()
+
 			continue
 		}
 
-		wait = time.Until(computeRenewalTime(id.Leaf(), mathrand.Float64()))
-		failed = first
+		backoff.Reset()
+		delay = time.Until(computeRenewalTime(id.Leaf(), mathrand.Float64()))
 	}
 }
 

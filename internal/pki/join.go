@@ -2,7 +2,9 @@ package pki
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"crypto/ecdsa"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
@@ -49,7 +51,7 @@ type JoinResponse struct {
 // JoinServer has the data that only a joining server gets.
 type JoinServer struct {
 	Keys    json.RawMessage   `json:"keys"`              // all keys that servers share, including the CA's key
-	Members map[string]string `json:"members,omitempty"` // members of the store: name to host:port, including the new one
+	Members map[string]string `json:"members,omitempty"` // of the store, with the new one: name to host:port
 }
 
 // JoinNode is the node that the join created.
@@ -90,7 +92,8 @@ type PinError struct{ Want, Have string }
 
 func (e *PinError) Error() string {
 	return fmt.Sprintf(
-		"the server's CA does not match the token's pin: the token has %.16s…, the server has %.16s…: check that the address and the token belong to the same cluster",
+		"the server's CA does not match the token's pin: the token has %.16s…, the server has %.16s…: "+
+			"check that the address and the token belong to the same cluster",
 		e.Want, e.Have,
 	)
 }
@@ -98,37 +101,46 @@ func (e *PinError) Error() string {
 // Join lets a machine join the cluster at the server addr (host:port). It sends the secret
 // only after it has verified that the server's CA matches the pin of the token. Join sets
 // ID, Secret and CSR of req.
+//
+// The error wraps a *PinError if the server belongs to another cluster, and a *RejectedError if it
+// rejects the request. A retry can help only after other errors.
 func Join(ctx context.Context, addr string, token JoinToken, req JoinRequest) (*JoinResult, error) {
 	key, csr, err := newRequest()
 	if err != nil {
 		return nil, err
 	}
 
-	var resp JoinResponse
-	name := req.Name
-
 	req.ID = token.ID
 	req.Secret = token.Secret
 	req.CSR = string(csr)
+
+	var resp JoinResponse
 	if err := post(ctx, pinnedTLS(token.Pin), "https://"+addr+"/v1/join", req.Program, req, &resp); err != nil {
-		return nil, fmt.Errorf("join %s as %s: %w", addr, name, err)
+		return nil, fmt.Errorf("join %s as %s: %w", addr, req.Name, err)
 	}
 
-	err = checkPin([]byte(resp.CA), token.Pin)
-	id := &Identity{}
-	if err == nil {
-		err = id.install(key, []byte(resp.Certificate), []byte(resp.CA))
-	}
-
+	id, err := readIdentity(key, &resp, token.Pin)
 	if err != nil {
-		return nil, fmt.Errorf("join %s as %s: invalid response: %w", addr, name, err)
+		return nil, fmt.Errorf("join %s as %s: invalid response: %w", addr, req.Name, err)
 	}
 
 	return &JoinResult{Identity: id, JoinResponse: resp}, nil
 }
 
+// readIdentity returns the identity in the response to a join. Its CA must have the pin.
+func readIdentity(key *ecdsa.PrivateKey, resp *JoinResponse, pin string) (*Identity, error) {
+	if err := checkPin([]byte(resp.CA), pin); err != nil {
+		return nil, err
+	}
+
+	id := &Identity{}
+
+	return id, id.install(key, []byte(resp.Certificate), []byte(resp.CA))
+}
+
 // Renew gets a new certificate with a new key for id from the server at addr (host:port),
-// and replaces the current one. See JoinRequest.Program for program.
+// and replaces the current one. See JoinRequest.Program for program. Its error wraps a *RejectedError
+// if the server rejects the request.
 func Renew(ctx context.Context, addr, program string, id *Identity) (*JoinResponse, error) {
 	key, csr, err := newRequest()
 	if err != nil {
@@ -142,12 +154,12 @@ func Renew(ctx context.Context, addr, program string, id *Identity) (*JoinRespon
 		return nil, fmt.Errorf("renew at %s: %w", addr, err)
 	}
 
-	fresh := &Identity{}
-	if err := fresh.install(key, []byte(resp.Certificate), []byte(resp.CA)); err != nil {
+	renewed := &Identity{}
+	if err := renewed.install(key, []byte(resp.Certificate), []byte(resp.CA)); err != nil {
 		return nil, fmt.Errorf("renew at %s: invalid response: %w", addr, err)
 	}
 
-	return &resp, id.replace(fresh)
+	return &resp, id.replace(renewed)
 }
 
 // pinnedTLS returns the configuration of a client that has only a join token. It trusts
@@ -199,6 +211,7 @@ func checkPin(bundle []byte, want string) error {
 	return &PinError{Want: want, Have: have}
 }
 
+// post sends in as JSON, and decodes the response into out.
 func post(ctx context.Context, conf *tls.Config, url, program string, in, out any) error {
 	body, err := json.Marshal(in)
 	if err != nil {
@@ -216,49 +229,51 @@ func post(ctx context.Context, conf *tls.Config, url, program string, in, out an
 		req.Header.Set("User-Agent", program)
 	}
 
-	tr := &http.Transport{TLSClientConfig: conf, TLSHandshakeTimeout: 10 * time.Second}
-	defer tr.CloseIdleConnections()
-	// Do not follow redirects: the token's secret must not reach another server.
-	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	transport := &http.Transport{TLSClientConfig: conf, TLSHandshakeTimeout: 10 * time.Second}
+	defer transport.CloseIdleConnections()
 
-	resp, err := (&http.Client{Transport: tr, CheckRedirect: stay}).Do(req)
+	client := &http.Client{
+		Transport: transport,
+		// Do not follow redirects: the token's secret must not reach another server.
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+
+	resp, err := client.Do(req)
 	if err != nil {
 		// Drop the URL of *url.Error: the caller adds the address.
-		if p, ok := errors.AsType[*PinError](err); ok {
-			return p
+		if pinErr, ok := errors.AsType[*PinError](err); ok {
+			return pinErr
 		}
 
 		return err
 	}
 	defer resp.Body.Close()
 
-	b, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+	answer, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if err != nil {
 		return err
 	}
 
 	if resp.StatusCode >= 300 {
-		var problem struct{ Title, Detail string }
-		json.Unmarshal(b, &problem)
-
-		if problem.Detail == "" {
-			problem.Detail = problem.Title
-		}
-
-		if problem.Detail == "" {
-			problem.Detail = http.StatusText(resp.StatusCode)
-		}
-
-		if resp.StatusCode >= 500 || resp.StatusCode == http.StatusTooManyRequests {
-			return fmt.Errorf("%d: %s", resp.StatusCode, problem.Detail)
-		}
-
-		return &RejectedError{Status: resp.StatusCode, Detail: problem.Detail}
+		return decodeProblem(resp.StatusCode, answer)
 	}
 
-	if err := json.Unmarshal(b, out); err != nil {
+	if err := json.Unmarshal(answer, out); err != nil {
 		return fmt.Errorf("read the response: %w", err)
 	}
 
 	return nil
+}
+
+// decodeProblem returns the error for a response. It is a *RejectedError unless a retry can help.
+func decodeProblem(status int, body []byte) error {
+	var problem struct{ Title, Detail string }
+	_ = json.Unmarshal(body, &problem) // a proxy may answer with other content
+
+	detail := cmp.Or(problem.Detail, problem.Title, http.StatusText(status))
+	if status >= 500 || status == http.StatusTooManyRequests {
+		return fmt.Errorf("%d: %s", status, detail)
+	}
+
+	return &RejectedError{Status: status, Detail: detail}
 }

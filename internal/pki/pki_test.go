@@ -14,7 +14,11 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 func newTestCA(t testing.TB) *CA {
 	t.Helper()
@@ -44,7 +48,7 @@ func serve(t *testing.T, ca *CA, token JoinToken) (addr string) {
 			return
 		}
 
-		json.NewEncoder(w).Encode(JoinResponse{
+		_ = json.NewEncoder(w).Encode(JoinResponse{
 			Certificate: string(cert),
 			CA:          string(ca.PEM()),
 			GossipKeys:  [][]byte{[]byte("key")},
@@ -53,7 +57,7 @@ func serve(t *testing.T, ca *CA, token JoinToken) (addr string) {
 	}
 	mux.HandleFunc("POST /v1/join", func(w http.ResponseWriter, r *http.Request) {
 		var req JoinRequest
-		json.NewDecoder(r.Body).Decode(&req)
+		_ = json.NewDecoder(r.Body).Decode(&req)
 
 		if req.ID != token.ID || !HashMatches(token.Hash(), req.Secret) {
 			problem(w, http.StatusUnauthorized, "unknown join token")
@@ -70,7 +74,7 @@ func serve(t *testing.T, ca *CA, token JoinToken) (addr string) {
 		}
 
 		var req RenewRequest
-		json.NewDecoder(r.Body).Decode(&req)
+		_ = json.NewDecoder(r.Body).Decode(&req)
 		answer(w, req.CSR, ID{role, name})
 	})
 	srv := httptest.NewUnstartedServer(mux)
@@ -83,7 +87,7 @@ func serve(t *testing.T, ca *CA, token JoinToken) (addr string) {
 
 func problem(w http.ResponseWriter, status int, detail string) {
 	w.WriteHeader(status)
-	json.NewEncoder(w).Encode(map[string]string{"detail": detail})
+	_ = json.NewEncoder(w).Encode(map[string]string{"detail": detail})
 }
 
 func TestJoinAndRenew(t *testing.T) {
@@ -133,7 +137,7 @@ func TestJoinRejections(t *testing.T) {
 		_, err := Join(t.Context(), addr, bad, JoinRequest{Name: "w1"})
 		refused, ok := errors.AsType[*RejectedError](err)
 		if !ok || refused.Status != 401 || !strings.Contains(err.Error(), "unknown join token") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want 401 for an unknown join token", err)
 		}
 	})
 	t.Run("wrong pin", func(t *testing.T) {
@@ -143,7 +147,7 @@ func TestJoinRejections(t *testing.T) {
 		_, err := Join(t.Context(), addr, bad, JoinRequest{Name: "w1"})
 		_, ok := errors.AsType[*PinError](err)
 		if !ok || !strings.Contains(err.Error(), "the server's CA does not match the token's pin: ") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want a PinError", err)
 		}
 	})
 	t.Run("node impersonates a server", func(t *testing.T) {
@@ -167,7 +171,7 @@ func TestJoinRejections(t *testing.T) {
 
 		err := post(t.Context(), pinnedTLS(ca.Pin()), "https://"+addr+"/v1/renew", "", RenewRequest{}, &out)
 		if refused, ok := errors.AsType[*RejectedError](err); !ok || refused.Status != 401 {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want 401", err)
 		}
 	})
 	t.Run("renew with a certificate of another cluster", func(t *testing.T) {
@@ -183,7 +187,7 @@ func TestJoinRejections(t *testing.T) {
 	t.Run("invalid name", func(t *testing.T) {
 		_, err := Join(t.Context(), addr, token, JoinRequest{Name: "node:w1"})
 		if err == nil || !strings.Contains(err.Error(), "must have 1 to 63 characters of a-z") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want an error about the name", err)
 		}
 	})
 }
@@ -233,10 +237,10 @@ func TestStandardVerification(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	resp.Body.Close()
+	_ = resp.Body.Close()
 
 	if resp.ProtoMajor != 2 || resp.TLS.Version != tls.VersionTLS13 {
-		t.Errorf("got %s over TLS %x", resp.Proto, resp.TLS.Version)
+		t.Errorf("got %s over TLS %x, want HTTP/2 over TLS 1.3", resp.Proto, resp.TLS.Version)
 	}
 }
 
@@ -290,30 +294,32 @@ func TestAuthorityRotation(t *testing.T) {
 		{"server after rotation, old client", after, before, false},
 		{"old server, client after rotation", before, after, false},
 	} {
-		server := identity(tc.server, ID{Server, "s1"})
-		client := identity(tc.client, ID{Node, "w1"})
-		a, b := net.Pipe()
-		done := make(chan error, 1)
-		go func() {
-			srv := tls.Server(b, server.ServerTLS())
+		t.Run(tc.name, func(t *testing.T) {
+			server := identity(tc.server, ID{Server, "s1"})
+			client := identity(tc.client, ID{Node, "w1"})
+			a, b := net.Pipe()
+			done := make(chan error, 1)
+			go func() {
+				srv := tls.Server(b, server.ServerTLS())
 
-			err := srv.Handshake()
-			if err == nil {
-				cs := srv.ConnectionState()
-				if role, name, ok := IdentifyPeer(&cs); !ok || role != Node || name != "w1" {
-					err = fmt.Errorf("the peer is %s %s", role, name)
+				err := srv.Handshake()
+				if err == nil {
+					cs := srv.ConnectionState()
+					if role, name, ok := IdentifyPeer(&cs); !ok || role != Node || name != "w1" {
+						err = fmt.Errorf("the peer is %s %s", role, name)
+					}
 				}
+
+				_ = b.Close()
+				done <- err
+			}()
+			cerr := tls.Client(a, client.ClientTLS()).Handshake()
+			_ = a.Close()
+
+			if serr := <-done; (cerr == nil && serr == nil) != tc.want {
+				t.Errorf("got the errors %v (client) and %v (server), want success: %v", cerr, serr, tc.want)
 			}
-
-			b.Close()
-			done <- err
-		}()
-		cerr := tls.Client(a, client.ClientTLS()).Handshake()
-		a.Close()
-
-		if serr := <-done; (cerr == nil && serr == nil) != tc.want {
-			t.Errorf("%s: client %v, server %v", tc.name, cerr, serr)
-		}
+		})
 	}
 
 	for _, pin := range []string{before.Pin(), during.Pin()} {
@@ -331,7 +337,7 @@ func TestAuthorityRotation(t *testing.T) {
 	}
 
 	again, err := LoadIdentity(dir)
-	if err != nil || len(again.cur.Load().cert.Certificate) != len(id.cur.Load().cert.Certificate) {
+	if err != nil || len(again.current.Load().cert.Certificate) != len(id.current.Load().cert.Certificate) {
 		t.Errorf("the loaded identity has no certificate chain: %v", err)
 	}
 }
@@ -356,10 +362,14 @@ func TestExpiredClientCertificate(t *testing.T) {
 			defer a.Close()
 			defer b.Close()
 			done := make(chan error, 1)
-			go func() { done <- tls.Client(a, node.ClientTLS()).Handshake(); a.Close() }()
+			go func() {
+				done <- tls.Client(a, node.ClientTLS()).Handshake()
+				_ = a.Close()
+			}()
+
 			srv := tls.Server(b, server.ServerTLS())
 			err := srv.Handshake()
-			b.Close()
+			_ = b.Close()
 			<-done
 
 			if err == nil {
@@ -425,7 +435,7 @@ func TestKeepRenewedRetries(t *testing.T) {
 		}
 
 		if renewed < 5 || renewed > 7 || reports != 3 {
-			t.Errorf("%d renewals in 30 days, %d reported failures", renewed, reports)
+			t.Errorf("%d renewals in 30 days, %d reported failures; want 5 to 7, and 3", renewed, reports)
 		}
 	})
 }

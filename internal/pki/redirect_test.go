@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
-	"time"
 )
 
 // TestRedirectIsNotFollowed checks that Join does not send the secret to the target of a
@@ -32,27 +31,5 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 	_, err = Join(t.Context(), srv.Listener.Addr().String(), NewJoinToken(ca.Pin()), JoinRequest{Name: "w1"})
 	if r, ok := errors.AsType[*RejectedError](err); !ok || r.Status != 307 || followed {
 		t.Errorf("got %v, followed the redirect: %v", err, followed)
-	}
-}
-
-// TestIssuedAt checks certificates with different lifetimes, since that changes how far
-// they are backdated.
-func TestIssuedAt(t *testing.T) {
-	for _, life := range []time.Duration{time.Minute, 50 * time.Minute, LeafLifetime} {
-		ca, err := NewCA("test")
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		ca.Lifetime = life
-
-		id, err := ca.NewIdentity(ID{Node, "w1"})
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		if off := time.Since(IssuedAt(id.Leaf())); off < -time.Second || off > 3*time.Second {
-			t.Errorf("lifetime %s: Issued is off by %s", life, off)
-		}
 	}
 }

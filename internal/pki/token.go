@@ -51,20 +51,20 @@ func ParseJoinToken(s string) (JoinToken, error) {
 		)
 	}
 
-	t := JoinToken{Pin: parts[1], ID: parts[2], Secret: parts[3]}
-	if err := checkHex("pin", t.Pin, sha256.Size); err != nil {
+	token := JoinToken{Pin: parts[1], ID: parts[2], Secret: parts[3]}
+	if err := checkHex("pin", token.Pin, sha256.Size); err != nil {
 		return JoinToken{}, fmt.Errorf("invalid join token: %w", err)
 	}
 
-	if err := checkID(t.ID); err != nil {
+	if err := checkID(token.ID); err != nil {
 		return JoinToken{}, fmt.Errorf("invalid join token: %w", err)
 	}
 
-	if err := checkHex("secret", t.Secret, secretBytes); err != nil {
+	if err := checkHex("secret", token.Secret, secretBytes); err != nil {
 		return JoinToken{}, fmt.Errorf("invalid join token: %w", err)
 	}
 
-	return t, nil
+	return token, nil
 }
 
 // Reveal returns the whole token with its secret, to be shown to its user once.
@@ -109,16 +109,16 @@ func ParseUserToken(s string) (UserToken, error) {
 		)
 	}
 
-	t := UserToken{ID: parts[1], Secret: parts[2]}
-	if err := checkID(t.ID); err != nil {
+	token := UserToken{ID: parts[1], Secret: parts[2]}
+	if err := checkID(token.ID); err != nil {
 		return UserToken{}, fmt.Errorf("invalid token: %w", err)
 	}
 
-	if err := CheckSecret(t.Secret); err != nil {
+	if err := CheckSecret(token.Secret); err != nil {
 		return UserToken{}, fmt.Errorf("invalid token: its secret %w: copy the whole token", err)
 	}
 
-	return t, nil
+	return token, nil
 }
 
 // Length limits of a user token's secret. This package generates hex digits; password
@@ -131,9 +131,7 @@ const (
 // CheckSecret returns an error if s cannot be the secret of a user token. It does not check
 // that s is random.
 func CheckSecret(s string) error {
-	invalid := strings.ContainsFunc(s, func(r rune) bool {
-		return (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z')
-	})
+	invalid := strings.ContainsFunc(s, func(r rune) bool { return !isDigit(r) && !isLower(r) && !isUpper(r) })
 	if invalid || len(s) < minSecretLength || len(s) > maxSecretLength {
 		return fmt.Errorf("must be %d to %d letters and digits", minSecretLength, maxSecretLength)
 	}
@@ -164,9 +162,8 @@ func HashMatches(stored, secret string) bool {
 
 // checkID returns an error unless s is a valid name of a Token object.
 func checkID(s string) error {
-	if s == "" || len(s) > 63 || s[0] < 'a' || s[0] > 'z' || strings.ContainsFunc(s, func(r rune) bool {
-		return r != '-' && (r < '0' || r > '9') && (r < 'a' || r > 'z')
-	}) {
+	isInvalid := func(r rune) bool { return !isLower(r) && !isDigit(r) && r != '-' }
+	if s == "" || len(s) > 63 || !isLower(rune(s[0])) || strings.ContainsFunc(s, isInvalid) {
 		return errors.New(
 			"its id must be the name of a token: lower-case letters, digits and dashes, starting with a letter",
 		)
@@ -177,7 +174,7 @@ func checkID(s string) error {
 
 func checkHex(part, s string, size int) error {
 	// Accept only lower case, so that a token has a single spelling.
-	invalid := strings.ContainsFunc(s, func(r rune) bool { return (r < '0' || r > '9') && (r < 'a' || r > 'f') })
+	invalid := strings.ContainsFunc(s, func(r rune) bool { return !isDigit(r) && (r < 'a' || r > 'f') })
 	switch {
 	case len(s) != 2*size:
 		return fmt.Errorf("its %s must have %d characters of 0-9 and a-f, got %d: copy the whole token",

@@ -45,9 +45,11 @@ func TestTokenErrors(t *testing.T) {
 		"CJ1." + pin + ".1." + secret:        "its id must be the name of a token",
 		"CJ1." + pin + "." + id + "." + "cc": "its secret must have 48 characters of 0-9 and a-f, got 2",
 	} {
-		if _, err := ParseJoinToken(in); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: got %v, want %q", in, err, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if _, err := ParseJoinToken(in); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%q: got %v, want %q", in, err, want)
+			}
+		})
 	}
 
 	for in, want := range map[string]string{
@@ -58,9 +60,11 @@ func TestTokenErrors(t *testing.T) {
 		"ct_" + id + "_" + secret[:39]:  "its secret must be 40 to 128 letters and digits: copy the whole token",
 		"ct_" + id + "_" + secret + "-": "its secret must be 40 to 128 letters and digits",
 	} {
-		if _, err := ParseUserToken(in); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: got %v, want %q", in, err, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if _, err := ParseUserToken(in); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%q: got %v, want %q", in, err, want)
+			}
+		})
 	}
 }
 

@@ -26,24 +26,27 @@ func PermitPrefix(prefix string) Permission {
 }
 
 // AddUser creates a user, and a role with the same name that has these permissions.
-func AddUser(t testing.TB, c *clientv3.Client, u User, rights ...Permission) {
+func AddUser(t testing.TB, client *clientv3.Client, user User, permissions ...Permission) {
 	t.Helper()
-	ok := func(_ any, err error) {
+
+	must := func(_ any, err error) {
 		t.Helper()
 
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	ctx := t.Context()
-	ok(c.UserAdd(ctx, u.Name, u.Password))
-	ok(c.RoleAdd(ctx, u.Name))
 
-	for _, r := range rights {
-		ok(c.RoleGrantPermission(ctx, u.Name, r.Prefix, clientv3.GetPrefixRangeEnd(r.Prefix), r.Type))
+	ctx := t.Context()
+	must(client.UserAdd(ctx, user.Name, user.Password))
+	must(client.RoleAdd(ctx, user.Name))
+
+	for _, permission := range permissions {
+		end := clientv3.GetPrefixRangeEnd(permission.Prefix)
+		must(client.RoleGrantPermission(ctx, user.Name, permission.Prefix, end, permission.Type))
 	}
 
-	ok(c.UserGrantRole(ctx, u.Name, u.Name))
+	must(client.UserGrantRole(ctx, user.Name, user.Name))
 }
 
 // EnableAuth enables authentication, and returns a client for the root user.
@@ -52,7 +55,7 @@ func EnableAuth(t testing.TB, endpoints ...string) *clientv3.Client {
 	return EnableAuthWith(t, clientv3.Config{Endpoints: endpoints})
 }
 
-// EnableAuthWith is Secure with a client configuration, for example for TLS.
+// EnableAuthWith is EnableAuth with a client configuration, for example for TLS.
 func EnableAuthWith(t testing.TB, conf clientv3.Config) *clientv3.Client {
 	t.Helper()
 	c := NewClient(t, conf)
@@ -78,7 +81,7 @@ func NewClient(t testing.TB, conf clientv3.Config) *clientv3.Client {
 		t.Fatal(err)
 	}
 
-	t.Cleanup(func() { c.Close() })
+	t.Cleanup(func() { _ = c.Close() })
 
 	return c
 }

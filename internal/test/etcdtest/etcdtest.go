@@ -14,6 +14,8 @@ import (
 
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // Start starts an etcd and returns its endpoint. change may modify the configuration, or be
@@ -34,21 +36,16 @@ func Run(t testing.TB, change func(*embed.Config)) (endpoint string, stop func()
 		change(cfg)
 	}
 
-	e, err := embed.StartEtcd(cfg)
+	etcd, err := embed.StartEtcd(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	stop = sync.OnceFunc(e.Close)
+	stop = sync.OnceFunc(etcd.Close)
 	t.Cleanup(stop)
+	testkit.Receive(t, "etcd is ready", etcd.Server.ReadyNotify())
 
-	select {
-	case <-e.Server.ReadyNotify():
-	case <-t.Context().Done():
-		t.Fatal("etcd did not start")
-	}
-
-	return cfg.ListenClientUrls[0].Scheme + "://" + e.Clients[0].Addr().String(), stop
+	return cfg.ListenClientUrls[0].Scheme + "://" + etcd.Clients[0].Addr().String(), stop
 }
 
 // config returns the configuration of a single-member etcd on free ports.

@@ -4,14 +4,15 @@ import (
 	"bufio"
 	"encoding/json"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/server/v3/embed"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // memberEnv is the environment variable with the configuration of a member, in the process
@@ -30,8 +31,11 @@ type Members struct {
 type member struct {
 	Name, Dir, Client, Peer string
 	All                     string // name=peer of all members
+	ElectionTimeout         time.Duration
 
 	process *exec.Cmd
+	stdout  *bufio.Reader
+	stderr  *strings.Builder
 }
 
 // Serve must be called in TestMain by packages that use StartMembers. It does not return in
@@ -59,47 +63,69 @@ func serve(conf string) error {
 	cfg := config(m.Dir)
 	cfg.Name = m.Name
 	cfg.InitialCluster = m.All
+	cfg.ElectionMs = uint(m.ElectionTimeout.Milliseconds())
 	cfg.ListenPeerUrls = loopback(m.Peer)
 	cfg.AdvertisePeerUrls = loopback(m.Peer)
 	cfg.ListenClientUrls = loopback(m.Client)
 	cfg.AdvertiseClientUrls = loopback(m.Client)
 
-	e, err := embed.StartEtcd(cfg)
+	etcd, err := embed.StartEtcd(cfg)
 	if err != nil {
 		return err
 	}
 
 	select {
-	case <-e.Server.ReadyNotify():
+	case <-etcd.Server.ReadyNotify():
 		fmt.Println("ready")
-	case err := <-e.Err():
+	case err := <-etcd.Err():
 		return err
 	}
 
-	return <-e.Err()
+	return <-etcd.Err()
 }
 
-// StartMembers starts an etcd with n members. TestMain must call Serve.
+// StartMembers starts an etcd with n members, which replace a killed leader within seconds. TestMain
+// must call Serve.
 func StartMembers(t testing.TB, n int) *Members {
+	t.Helper()
+	return startMembers(t, n, time.Second)
+}
+
+// StartStableMembers is StartMembers for tests that kill no member, and expect every request to
+// succeed. The leader stays although a busy machine pauses it for seconds.
+func StartStableMembers(t testing.TB, n int) *Members {
+	t.Helper()
+	return startMembers(t, n, 10*time.Second)
+}
+
+func startMembers(t testing.TB, n int, electionTimeout time.Duration) *Members {
 	t.Helper()
 
 	c := &Members{t: t}
-	var all []string
-	for i, addr := range freePorts(t, 2*n) {
-		if i%2 == 1 {
-			m := c.members[i/2]
-			m.Peer = addr
-			all = append(all, m.Name+"=http://"+addr)
-			continue
-		}
 
-		c.members = append(c.members, &member{Name: fmt.Sprint("etcd", i/2), Dir: t.TempDir(), Client: addr})
-		c.Endpoints = append(c.Endpoints, "http://"+addr)
+	var peers []string
+
+	for i := range n {
+		m := &member{
+			Name:            fmt.Sprint("etcd", i),
+			Dir:             t.TempDir(),
+			Client:          testkit.FreeAddress(t),
+			Peer:            testkit.FreeAddress(t),
+			ElectionTimeout: electionTimeout,
+		}
+		c.members = append(c.members, m)
+		c.Endpoints = append(c.Endpoints, "http://"+m.Client)
+		peers = append(peers, m.Name+"=http://"+m.Peer)
 	}
 
-	for i := range c.members {
-		c.members[i].All = strings.Join(all, ",")
-		defer c.launch(i)()
+	// A member is ready only when a majority runs, so start all before waiting for one.
+	for _, m := range c.members {
+		m.All = strings.Join(peers, ",")
+		m.launch(t)
+	}
+
+	for _, m := range c.members {
+		m.waitUntilReady(t)
 	}
 
 	return c
@@ -108,14 +134,12 @@ func StartMembers(t testing.TB, n int) *Members {
 // Start restarts a killed member, and waits until it is ready.
 func (c *Members) Start(i int) {
 	c.t.Helper()
-	c.launch(i)()
+	c.members[i].launch(c.t)
+	c.members[i].waitUntilReady(c.t)
 }
 
-// launch starts a member without waiting, because it needs others to become ready. await
-// waits.
-func (c *Members) launch(i int) (await func()) {
-	t := c.t
-	m := c.members[i]
+// launch starts the process of a member, which is killed at the end of the test.
+func (m *member) launch(t testing.TB) {
 	t.Helper()
 
 	conf, err := json.Marshal(m)
@@ -123,64 +147,43 @@ func (c *Members) launch(i int) (await func()) {
 		t.Fatal(err)
 	}
 
-	self, err := os.Executable()
+	cmd, err := testkit.SelfCommand(memberEnv, string(conf))
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	cmd := exec.Command(self)
-	var stderr strings.Builder
-	cmd.Env = append(os.Environ(), memberEnv+"="+string(conf))
-	cmd.Stderr = &stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // ends with the test
-
-	out, err := cmd.StdoutPipe()
+	stdout, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	m.stdout = bufio.NewReader(stdout)
+	m.stderr = &strings.Builder{}
+	cmd.Stderr = m.stderr
 
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 
 	m.process = cmd
-	t.Cleanup(func() { m.kill(cmd) })
+	t.Cleanup(m.kill)
+}
 
-	return func() {
-		t.Helper()
+func (m *member) waitUntilReady(t testing.TB) {
+	t.Helper()
 
-		if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
-			m.kill(cmd)
-			t.Fatalf("%s did not start: %s", m.Name, stderr.String())
-		}
+	if _, err := m.stdout.ReadString('\n'); err != nil {
+		m.kill()
+		t.Fatalf("%s did not start: %s", m.Name, m.stderr)
 	}
 }
 
 // Kill kills a member with SIGKILL.
-func (c *Members) Kill(i int) {
-	m := c.members[i]
-	m.kill(m.process)
-}
+func (c *Members) Kill(i int) { c.members[i].kill() }
 
-func (m *member) kill(cmd *exec.Cmd) {
-	if cmd.ProcessState == nil {
-		cmd.Process.Kill()
-		cmd.Wait()
+func (m *member) kill() {
+	if m.process.ProcessState == nil {
+		_ = m.process.Process.Kill() // it may have exited
+		_ = m.process.Wait()         // reports the signal
 	}
-}
-
-// freePorts returns unused addresses on loopback.
-func freePorts(t testing.TB, n int) (addrs []string) {
-	t.Helper()
-
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close() // keep all ports until the end, so that they differ
-		addrs = append(addrs, l.Addr().String())
-	}
-
-	return addrs
 }

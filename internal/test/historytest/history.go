@@ -32,9 +32,24 @@ type register struct {
 	value      string
 }
 
+// verb is the kind of a call.
+type verb string
+
+const (
+	verbGet     verb = "get"
+	verbCreate  verb = "create"
+	verbReplace verb = "replace"
+	verbDelete  verb = "delete"
+	// verbKeep is chosen like the others, and then creates an object that is never deleted.
+	verbKeep verb = "keep"
+)
+
+// verbs has each verb as often as clients should choose it.
+var verbs = []verb{verbGet, verbGet, verbCreate, verbReplace, verbDelete, verbKeep, verbKeep, verbKeep}
+
 // call is a request for one object.
 type call struct {
-	verb       string // create, replace, delete, get
+	verb       verb
 	name       string
 	generation int64 // required generation for replace
 	value      string
@@ -44,7 +59,7 @@ type call struct {
 type reply struct {
 	code    api.Code // 0 on success
 	unknown bool     // there was no response, so the request may have been executed
-	saw     register // result of get
+	result  register // of verbGet
 }
 
 func (r reply) isAcknowledged() bool { return !r.unknown && r.code == 0 }
@@ -52,51 +67,56 @@ func (r reply) isAcknowledged() bool { return !r.unknown && r.code == 0 }
 // objects is the model of the API's contract: it defines which replies are possible in a
 // state.
 var objects = porcupine.Model{
-	Partition: func(history []porcupine.Operation) (parts [][]porcupine.Operation) {
-		by := map[string][]porcupine.Operation{}
-		for _, op := range history {
-			name := op.Input.(call).name
-			by[name] = append(by[name], op)
-		}
-
-		for _, part := range by {
-			parts = append(parts, part)
-		}
-
-		return parts
-	},
-	Init: func() any { return register{} },
-	Step: func(state, input, output any) (bool, any) {
-		now := state.(register)
-		in := input.(call)
-
-		out := output.(reply)
-		next := now
-		can := false
-		switch in.verb {
-		case "create":
-			can = now.generation == 0
-			next = register{1, in.value}
-		case "replace":
-			can = now.generation == in.generation
-			next = register{in.generation + 1, in.value}
-		case "delete":
-			can = now.generation != 0
-			next = register{}
-		case "get":
-			return out.unknown || out.saw == now, now
-		}
-
-		switch {
-		case out.unknown && !can:
-			return true, now
-		case out.unknown, out.code == 0:
-			return can, next
-		}
-
-		return !can, now
-	},
+	Partition:         partitionByObject,
+	Init:              func() any { return register{} },
+	Step:              applyCall,
 	DescribeOperation: func(input, output any) string { return fmt.Sprintf("%+v -> %+v", input, output) },
+}
+
+func partitionByObject(history []porcupine.Operation) (parts [][]porcupine.Operation) {
+	byName := map[string][]porcupine.Operation{}
+	for _, op := range history {
+		name := op.Input.(call).name
+		byName[name] = append(byName[name], op)
+	}
+
+	for _, part := range byName {
+		parts = append(parts, part)
+	}
+
+	return parts
+}
+
+// applyCall reports whether a reply is possible in a state, and returns the state after the call.
+func applyCall(state, input, output any) (bool, any) {
+	current := state.(register)
+	in := input.(call)
+	out := output.(reply)
+
+	next := current
+	isAllowed := false
+	switch in.verb {
+	case verbCreate:
+		isAllowed = current.generation == 0
+		next = register{1, in.value}
+	case verbReplace:
+		isAllowed = current.generation == in.generation
+		next = register{in.generation + 1, in.value}
+	case verbDelete:
+		isAllowed = current.generation != 0
+		next = register{}
+	case verbGet:
+		return out.unknown || out.result == current, current
+	}
+
+	switch {
+	case out.unknown && !isAllowed:
+		return true, current
+	case out.unknown, out.code == 0:
+		return isAllowed, next
+	}
+
+	return !isAllowed, current
 }
 
 // History records the calls of all clients. The zero value is an empty history.
@@ -142,22 +162,23 @@ func (h *History) RunClient(ctx context.Context, cl *client.Client, id int) {
 
 	for n := 0; ctx.Err() == nil; n++ {
 		in := call{name: fmt.Sprintf("tr%d-%d", h.round.Load(), random.IntN(5)), value: fmt.Sprintf("%d-%d", id, n)}
-		in.verb = []string{"get", "get", "create", "replace", "delete", "keep", "keep", "keep"}[random.IntN(8)]
+		in.verb = verbs[random.IntN(len(verbs))]
+
 		switch in.verb {
-		case "replace":
+		case verbReplace:
 			in.generation = max(known[in.name], 1)
-		case "keep":
-			in.verb = "create"
+		case verbKeep:
+			in.verb = verbCreate
 			in.name = fmt.Sprintf("keep-%d-%d", id, n)
 		}
 
 		if out, ok := h.record(ctx, cl, id, in); ok {
 			switch {
-			case in.verb == "get":
-				known[in.name] = out.saw.generation
-			case in.verb == "create" && out.isAcknowledged():
+			case in.verb == verbGet:
+				known[in.name] = out.result.generation
+			case in.verb == verbCreate && out.isAcknowledged():
 				known[in.name] = 1
-			case in.verb == "replace" && out.isAcknowledged():
+			case in.verb == verbReplace && out.isAcknowledged():
 				known[in.name] = in.generation + 1
 			default:
 				delete(known, in.name)
@@ -183,7 +204,7 @@ func (h *History) record(ctx context.Context, cl *client.Client, id int, in call
 
 	to := h.now().Nanoseconds()
 	if out.unknown {
-		if in.verb == "get" {
+		if in.verb == verbGet {
 			return out, false
 		}
 
@@ -200,7 +221,7 @@ func (h *History) record(ctx context.Context, cl *client.Client, id int, in call
 		Output:   out,
 		Return:   to,
 	})
-	if in.verb != "get" && out.isAcknowledged() {
+	if in.verb != verbGet && out.isAcknowledged() {
 		h.writes++
 		if strings.HasPrefix(in.name, "keep-") {
 			h.kept = append(h.kept, in.name)
@@ -220,16 +241,16 @@ func execute(ctx context.Context, cl *client.Client, in call) reply {
 	}
 	var err error
 	switch in.verb {
-	case "create":
+	case verbCreate:
 		_, err = tokens.Create(ctx, token)
-	case "replace":
+	case verbReplace:
 		_, err = tokens.Replace(ctx, token, in.generation)
-	case "delete":
+	case verbDelete:
 		err = tokens.Delete(ctx, "", in.name, "")
-	case "get":
+	case verbGet:
 		var o *api.Token
 		if o, err = tokens.Get(ctx, "", in.name); err == nil {
-			return reply{saw: register{o.Meta.Generation, o.Spec.Description}}
+			return reply{result: register{o.Meta.Generation, o.Spec.Description}}
 		}
 
 		if api.Is(err, api.NotFound) {
@@ -269,12 +290,13 @@ func (h *History) Writes() int {
 func (h *History) LongestOutage(since time.Time) (longest time.Duration) {
 	last := h.now() - time.Since(since)
 	now := h.now()
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
 	for _, op := range h.ops { // sorted by the end of the call, except for calls without one
 		at := time.Duration(op.Return)
-		if op.Input.(call).verb == "get" || !op.Output.(reply).isAcknowledged() || at < last {
+		if op.Input.(call).verb == verbGet || !op.Output.(reply).isAcknowledged() || at < last {
 			continue
 		}
 

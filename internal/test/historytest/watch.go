@@ -4,9 +4,11 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Watch watches all objects of a history, and fails the test if a change is missing. A
@@ -21,6 +23,7 @@ func Watch(ctx context.Context, t testing.TB, cl *client.Client) {
 		if from == 0 {
 			items, rev, err := tokens.List(ctx, "", nil)
 			if err != nil {
+				_ = wait.Sleep(ctx, 20*time.Millisecond) // the loop checks the context
 				continue
 			}
 
@@ -33,7 +36,7 @@ func Watch(ctx context.Context, t testing.TB, cl *client.Client) {
 			from = rev
 		}
 
-		for ev, err := range tokens.Watch(ctx, "", nil, from) {
+		for event, err := range tokens.Watch(ctx, "", nil, from) {
 			if api.Is(err, api.Gone) {
 				from = 0
 			}
@@ -42,38 +45,48 @@ func Watch(ctx context.Context, t testing.TB, cl *client.Client) {
 				break
 			}
 
-			if ev.Revision < from {
-				t.Errorf("a watch from revision %d returned an event of revision %d", from, ev.Revision)
+			if event.Revision < from {
+				t.Errorf("a watch from revision %d returned an event of revision %d", from, event.Revision)
 			}
 
-			from = max(from, ev.ResumeFrom())
-			if ev.Type == api.EventBookmark || !isHistoryToken(ev.Object.Meta.Name) {
+			from = max(from, event.ResumeFrom())
+			if event.Type == api.EventBookmark || !isHistoryToken(event.Object.Meta.Name) {
 				continue
 			}
 
-			is := ev.Object.Meta
-			if ev.Revision <= reported[is.Name] {
+			meta := event.Object.Meta
+			if event.Revision <= reported[meta.Name] {
 				continue // after an interruption, the events of the last revision are repeated
 			}
 
-			reported[is.Name] = ev.Revision
-			was, had := last[is.Name]
-			switch {
-			case ev.Type == api.EventDelete:
-				if !had || was.UID != is.UID {
-					t.Errorf("got the deletion of %s without its creation", is.Name)
-				}
+			reported[meta.Name] = event.Revision
 
-				delete(last, is.Name)
-				continue
-			case had && was.UID == is.UID && is.Generation != was.Generation+1,
-				had && was.UID != is.UID, !had && is.Generation != 1:
-				t.Errorf("%s is at generation %d after %d (uid %s, %s)",
-					is.Name, is.Generation, was.Generation, is.UID, was.UID)
+			if event.Type == api.EventDelete {
+				checkDeletion(t, last, meta)
+				delete(last, meta.Name)
+			} else {
+				checkGeneration(t, last, meta)
+				last[meta.Name] = meta
 			}
-
-			last[is.Name] = is
 		}
+	}
+}
+
+// checkDeletion fails the test unless the deleted object is the last one with its name.
+func checkDeletion(t testing.TB, last map[string]api.Meta, deleted api.Meta) {
+	if previous, existed := last[deleted.Name]; !existed || previous.UID != deleted.UID {
+		t.Errorf("got the deletion of %s without its creation", deleted.Name)
+	}
+}
+
+// checkGeneration fails the test unless a written object is new, or the next generation of the last one.
+func checkGeneration(t testing.TB, last map[string]api.Meta, written api.Meta) {
+	previous, existed := last[written.Name]
+	isOtherObject := existed && previous.UID != written.UID
+
+	if isOtherObject || written.Generation != previous.Generation+1 {
+		t.Errorf("%s is at generation %d after %d (uid %s, %s)",
+			written.Name, written.Generation, previous.Generation, written.UID, previous.UID)
 	}
 }
 

@@ -21,7 +21,8 @@ func (r *movingRegistry) Digest(context.Context, string, string, string) (string
 // TestPlannedDigestIsWritten checks that a server writes the digest that another server
 // resolved for the plan.
 func TestPlannedDigestIsWritten(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	r := new(movingRegistry)
 	c := Start(t, Config{Servers: 2, Registry: r})
 	one := c.ClientOf(c.URLs()[0])

@@ -17,13 +17,16 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/etcdtest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // TestServersShareEtcd runs two servers with an external etcd. Both accept writes. When the
 // leader is killed or stopped, the other one becomes the leader and continues the
 // controllers' work, and no pod is restarted.
 func TestServersShareEtcd(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	c := Start(t, Config{
 		Servers:  2,
 		Separate: true,
@@ -34,23 +37,19 @@ func TestServersShareEtcd(t *testing.T) {
 	servers := client.Of(c.Client(), api.Servers)
 	scale := func(to int) {
 		t.Helper()
-		app := &api.App{
-			Meta: api.Meta{Name: "web", Namespace: "default"},
-			Spec: api.AppSpec{
-				PodTemplate: api.PodTemplate{Container: api.Container{Image: "fake/run"}},
-				Replicas:    &to,
-			},
-		}
+		app := newApp("fake/run", to)
 		c.Await("the app is written", func(ctx context.Context) (bool, error) {
 			_, err := apps.Put(ctx, app)
 			return err == nil, err
 		})
 	}
-	first := ""
+
+	podClient := client.Of(c.Client(), api.Pods)
+	first := "" // UID of the first pod
 	running := func(want int) {
 		t.Helper()
 		c.Await("the pods run", func(ctx context.Context) (bool, error) {
-			pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, "default", nil)
+			pods, _, err := podClient.List(ctx, "default", nil)
 			ready := 0
 			kept := first == ""
 			for _, p := range pods {
@@ -58,7 +57,9 @@ func TestServersShareEtcd(t *testing.T) {
 					ready++
 				}
 
-				kept = kept || p.Meta.UID == first && p.Status.Restarts() == 0
+				if p.Meta.UID == first && p.Status.Restarts() == 0 {
+					kept = true
+				}
 			}
 
 			if first == "" && ready == 1 {
@@ -90,9 +91,7 @@ func TestServersShareEtcd(t *testing.T) {
 		other = c.Servers[1]
 	}
 
-	c.Await("the other server is a follower", func(ctx context.Context) (bool, error) {
-		return serverRole(ctx, c.Client(), other.name) == api.ServerStandby, nil
-	})
+	c.awaitRole(other.name, api.ServerStandby)
 
 	err := servers.Delete(t.Context(), "", other.name, "")
 	if !api.Is(err, api.Conflict) || !strings.Contains(err.Error(), "stop it first") {
@@ -114,14 +113,10 @@ func TestServersShareEtcd(t *testing.T) {
 	running(2)
 	t.Logf("leader killed: first write after %v, new pod running after %v",
 		wrote.Round(time.Millisecond), time.Since(killed).Round(time.Millisecond))
-	c.Await("the killed server is unreachable, and the other one is the leader", func(ctx context.Context) (bool, error) {
-		return serverRole(ctx, c.Client(), leader.name) == api.ServerDead &&
-			serverRole(ctx, c.Client(), other.name) == api.ServerLeader, nil
-	})
+	c.awaitRole(leader.name, api.ServerDead)
+	c.awaitRole(other.name, api.ServerLeader)
 	leader.Start()
-	c.Await("the restarted server is a follower", func(ctx context.Context) (bool, error) {
-		return serverRole(ctx, c.Client(), leader.name) == api.ServerStandby, nil
-	})
+	c.awaitRole(leader.name, api.ServerStandby)
 
 	stopped := time.Now()
 	other.Stop()
@@ -129,9 +124,7 @@ func TestServersShareEtcd(t *testing.T) {
 	running(3)
 	t.Logf("leader stopped: new pod running after %v", time.Since(stopped).Round(time.Millisecond))
 
-	c.Await("the stopped server is unreachable", func(ctx context.Context) (bool, error) {
-		return serverRole(ctx, c.Client(), other.name) == api.ServerDead, nil
-	})
+	c.awaitRole(other.name, api.ServerDead)
 
 	if err := servers.Delete(t.Context(), "", other.name, ""); err != nil {
 		t.Errorf("delete of a stopped server: %v", err)
@@ -154,7 +147,8 @@ func TestServersShareEtcd(t *testing.T) {
 // TestSharedEtcdIsLinearizable (properties P1 and P2) checks the history of two servers
 // that share an etcd with a program that writes all the time.
 func TestSharedEtcdIsLinearizable(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	etcd := etcdtest.Start(t, nil)
 
 	neighbour, err := clientv3.New(clientv3.Config{Endpoints: []string{etcd}, Logger: zap.NewNop()})
@@ -178,6 +172,8 @@ func TestSharedEtcdIsLinearizable(t *testing.T) {
 				t.Error(err)
 				return
 			}
+
+			_ = wait.Sleep(ctx, time.Millisecond)
 		}
 	})
 	c := Start(t, Config{Servers: 2, Separate: true, External: server.Etcd{Endpoints: []string{etcd}}})
@@ -188,7 +184,7 @@ func TestSharedEtcdIsLinearizable(t *testing.T) {
 // want.
 func mustNotStart(t *testing.T, cfg server.Config, want string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	cfg.Name = "s9"
 	cfg.Listen = "127.0.0.1:0"
@@ -198,7 +194,7 @@ func mustNotStart(t *testing.T, cfg server.Config, want string) {
 	if err == nil {
 		over, end := context.WithCancel(ctx)
 		end()
-		s.Run(over)
+		_ = s.Run(over) // releases the server; the test fails below
 	}
 
 	if err == nil || !strings.Contains(err.Error(), want) || ctx.Err() != nil {
@@ -210,7 +206,8 @@ func mustNotStart(t *testing.T, cfg server.Config, want string) {
 // would split the cluster, or give an empty cluster to existing nodes. It must not write
 // anything in these cases.
 func TestOneClusterOneStore(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	etcd := server.Etcd{Endpoints: []string{etcdtest.Start(t, nil)}}
 	empty := server.Etcd{Endpoints: []string{etcdtest.Start(t, nil)}}
 	outside := Start(t, Config{External: etcd})
@@ -270,7 +267,7 @@ func TestOneClusterOneStore(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o.cfg.Peer = freePort(t)
+			o.cfg.Peer = testkit.FreeAddress(t)
 			o.cfg.NoSync = true
 			mustNotStart(t, o.cfg, o.want)
 

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/etcdtest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestSharedEtcdLosesMembers (properties P1 and P2) runs two servers with an etcd of three
@@ -26,7 +27,8 @@ import (
 // history must be linearizable, watches must have no gap, and the password must not appear
 // in logs or files.
 func TestSharedEtcdLosesMembers(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	const password = "hunter2 of this cluster"
 	etcd := etcdtest.StartMembers(t, 3)
 	etcdctl(t, etcdtest.EnableAuth(t, etcd.Endpoints...), password)
@@ -48,7 +50,7 @@ func TestSharedEtcdLosesMembers(t *testing.T) {
 	})
 
 	for _, s := range c.Servers {
-		if s.cancel == nil || len(s.done) > 0 {
+		if s.cancel == nil || s.HasExited() {
 			t.Errorf("%s exited", s.name)
 		}
 	}
@@ -83,13 +85,14 @@ func etcdctl(t *testing.T, root *clientv3.Client, password string) {
 
 	ctx := t.Context()
 	done := 0
-	for _, command := range guidetest.Commands(t, "../../../docs/guides/operations.md") {
+	for _, command := range guidetest.Commands(t, testkit.Path("docs/guides/operations.md")) {
 		if command.Words[0] != "etcdctl" {
 			continue
 		}
 
 		words := command.Words[1:]
-		err := error(nil)
+
+		var err error
 		switch line := strings.Join(words, " "); {
 		case line == "user add clusterd --interactive=false":
 			_, err = root.UserAdd(ctx, words[2], password)
@@ -136,7 +139,8 @@ func writeSecret(t *testing.T, text string, mode fs.FileMode) string {
 // TestEtcdUser checks that invalid credentials are rejected before anything is written to
 // etcd or the data directory, and that a changed password takes effect.
 func TestEtcdUser(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	endpoint := etcdtest.Start(t, nil)
 	root := etcdtest.EnableAuth(t, endpoint)
 	etcdtest.AddUser(t, root, etcdtest.User{Name: "clusterd", Password: "right"}, etcdtest.PermitPrefix("/clusterd"))
@@ -171,12 +175,15 @@ func TestEtcdUser(t *testing.T) {
 		"another password": {
 			"clusterd",
 			writeSecret(t, "wrong", 0o600),
-			"as clusterd: authenticate: etcd rejected this server: unknown user or wrong password: check --etcd-username",
+			"as clusterd: authenticate: etcd rejected this server: " +
+				"unknown user or wrong password: check --etcd-username",
 		},
 		"not of this prefix": {
 			"other",
 			right,
-			"as other: read: etcd rejected this server: the user must be allowed to read and write all keys below --etcd-prefix: etcdctl role grant-permission",
+			"as other: read: etcd rejected this server: " +
+				"the user must be allowed to read and write all keys below --etcd-prefix: " +
+				"etcdctl role grant-permission",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

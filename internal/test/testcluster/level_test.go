@@ -51,36 +51,17 @@ func (c *Cluster) level(ctx context.Context, url string) (string, error) {
 // and no pod restarted. When all servers are upgraded, the cluster gets the new level, and
 // a downgrade is no longer possible.
 func TestServersAreUpgraded(t *testing.T) {
-	t.Parallel()
-	c := Start(t, Config{Servers: 3, Nodes: 1})
-	one := 1
+	markSlow(t)
 
-	app := &api.App{
-		Meta: api.Meta{Name: "web", Namespace: "default"},
-		Spec: api.AppSpec{
-			PodTemplate: api.PodTemplate{Container: api.Container{Image: "fake/run"}},
-			Replicas:    &one,
-		},
-	}
+	c := Start(t, Config{Servers: 3, Nodes: 1})
+
+	app := newApp("fake/run", 1)
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
 
-	var pod api.Pod
-	c.Await("the pod runs, and all servers can vote", func(ctx context.Context) (bool, error) {
-		for _, name := range []string{"s1", "s2", "s3"} {
-			if role := serverRole(ctx, c.Client(), name); role != api.ServerVoter && role != api.ServerLeader {
-				return false, nil
-			}
-		}
-
-		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, "default", nil)
-		if len(pods) == 1 {
-			pod = *pods[0]
-		}
-
-		return len(pods) == 1 && pods[0].Status.Ready, err
-	})
+	c.awaitVoters("s1", "s2", "s3")
+	pod := c.awaitOnlyPod()
 
 	writing, stop := context.WithCancel(t.Context())
 	var writer sync.WaitGroup
@@ -92,14 +73,18 @@ func TestServersAreUpgraded(t *testing.T) {
 			if _, err := namespaces.Put(writing, &api.Namespace{Meta: api.Meta{Name: name}}); err == nil {
 				acknowledged = append(acknowledged, name)
 			}
+
+			pauseClient(writing)
 		}
 	})
+
+	servers := client.Of(c.Client(), api.Servers)
 	restart := func(p *Process, level int) {
 		p.Stop()
 		p.Level = level
 		p.Start()
 		c.Await(p.name+" is back", func(ctx context.Context) (bool, error) {
-			s, err := client.Of(c.Client(), api.Servers).Get(ctx, "", p.name)
+			s, err := servers.Get(ctx, "", p.name)
 			return err == nil && s.Status.Level == level && s.Status.Role != api.ServerDead, err
 		})
 	}
@@ -110,7 +95,7 @@ func TestServersAreUpgraded(t *testing.T) {
 	restart(s2, api.Level+1)
 
 	if got, err := c.level(t.Context(), c.URL()); err != nil || got != strconv.Itoa(api.Level) {
-		t.Errorf("level during the upgrade: %q, %v", got, err)
+		t.Errorf("level during the upgrade: got %q (%v), want %d", got, err, api.Level)
 	}
 
 	restart(s2, api.Level)

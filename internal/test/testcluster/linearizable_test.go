@@ -5,23 +5,18 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/historytest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestHistoryIsLinearizable (properties P1 and P2) checks the history of many clients of
 // three servers while leaders are killed or suspended, and that watches return every
 // generation of every object.
 func TestHistoryIsLinearizable(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
 
 	c := Start(t, Config{Servers: 3, Separate: true})
-	for _, name := range []string{"s1", "s2", "s3"} {
-		c.Await(name+" has a vote", func(ctx context.Context) (bool, error) {
-			role := serverRole(ctx, c.Client(), name)
-			return role == api.ServerVoter || role == api.ServerLeader, nil
-		})
-	}
+	c.awaitVoters("s1", "s2", "s3")
 
 	checkLinearizable(t, c, 4, loseLeader(c))
 }
@@ -42,13 +37,16 @@ func loseLeader(c *Cluster) func(round int) (string, func()) {
 }
 
 // checkLinearizable checks the history of clients of all servers. In each round, lose makes a
-// server unavailable, and find restores it.
-func checkLinearizable(t *testing.T, c *Cluster, rounds int, lose func(round int) (server string, find func())) {
+// server unavailable, and restore restores it.
+func checkLinearizable(t *testing.T, c *Cluster, rounds int, lose func(round int) (server string, restore func())) {
 	t.Helper()
 
 	var history historytest.History
 	ctx, stop := context.WithCancel(t.Context())
+
 	var all sync.WaitGroup
+	t.Cleanup(all.Wait)
+
 	for n := range 6 {
 		cl := c.Client()
 		urls := c.URLs()
@@ -64,13 +62,11 @@ func checkLinearizable(t *testing.T, c *Cluster, rounds int, lose func(round int
 
 	for round := range rounds {
 		seen := history.Len()
-		c.Await("calls go on", func(context.Context) (bool, error) { return history.Len() > seen+100, nil })
-		server, find := lose(round)
+		testkit.Eventually(t, "calls go on", func() bool { return history.Len() > seen+100 })
+		server, restore := lose(round)
 		seen = history.Len()
-		c.Await("clients continue without "+server, func(context.Context) (bool, error) {
-			return history.Len() > seen+100, nil
-		})
-		find()
+		testkit.Eventually(t, "clients continue without "+server, func() bool { return history.Len() > seen+100 })
+		restore()
 		history.NextRound()
 	}
 

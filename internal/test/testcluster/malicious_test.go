@@ -1,7 +1,6 @@
 package testcluster
 
 import (
-	"context"
 	"net/http"
 	"net/url"
 	"strings"
@@ -41,15 +40,7 @@ func TestMaliciousNode(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	var pod api.Pod
-	c.Await("the pod serves", func(ctx context.Context) (bool, error) {
-		pods, _, err := client.Of(admin, api.Pods).List(ctx, "", nil)
-		if len(pods) == 1 {
-			pod = *pods[0]
-		}
-
-		return pod.Status.Ready, err
-	})
+	pod := c.awaitOnlyPod()
 
 	tok, err := pki.ParseJoinToken(c.NewJoinToken())
 	if err != nil {

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"os/exec"
 	"syscall"
 	"testing"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/etcdtest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // Process is a part of the cluster that can be stopped and restarted.
@@ -33,10 +33,9 @@ type Process struct {
 
 // running is a started process.
 type running struct {
-	run   func(context.Context) error
-	ready <-chan struct{} // nil if the process is ready immediately
-	kill  func()          // nil if cancelling run has the same effect
-	pause func(bool)      // nil if not supported
+	run     func(context.Context) error
+	ready   <-chan struct{} // nil if the process is ready immediately
+	process *os.Process     // nil if it runs in the process of the test
 }
 
 // Start starts the process, which must not run, and waits until it is ready.
@@ -63,7 +62,7 @@ func (p *Process) Start() {
 	case err := <-p.done:
 		p.cancel = nil
 		p.t.Fatalf("%s exited during its start: %v", p.name, err)
-	case <-time.After(time.Minute):
+	case <-time.After(testkit.Timeout):
 		p.t.Fatalf("%s did not become ready", p.name)
 	}
 }
@@ -87,11 +86,17 @@ func (p *Process) Stop() {
 // HasExited reports whether the process has exited without being stopped.
 func (p *Process) HasExited() bool { return p.cancel != nil && len(p.done) > 0 }
 
-// Pause suspends the process until Resume.
-func (p *Process) Pause() { p.pause(true) }
+// Pause suspends the process until Resume. It requires Config.Separate.
+func (p *Process) Pause() { p.signal(syscall.SIGSTOP) }
 
 // Resume continues a suspended process.
-func (p *Process) Resume() { p.pause(false) }
+func (p *Process) Resume() { p.signal(syscall.SIGCONT) }
+
+func (p *Process) signal(signal syscall.Signal) {
+	if err := p.process.Signal(signal); err != nil {
+		p.t.Errorf("send %s to %s: %v", signal, p.name, err)
+	}
+}
 
 // Kill stops the process as in a power failure.
 func (p *Process) Kill() {
@@ -101,25 +106,20 @@ func (p *Process) Kill() {
 		return
 	}
 
-	if p.kill != nil {
-		p.kill()
+	if p.process != nil {
+		_ = p.process.Kill() // it may have exited
 	}
 
 	p.cancel()
-	p.wait()
+	_ = p.wait() // a killed process exits with an error
 }
 
 func (p *Process) wait() error {
 	p.t.Helper()
 
 	p.cancel = nil
-	select {
-	case err := <-p.done:
-		return err
-	case <-time.After(time.Minute):
-		p.t.Fatalf("%s did not exit", p.name)
-		return nil
-	}
+
+	return testkit.Receive(p.t, p.name+" exits", p.done)
 }
 
 // separateEnv is the environment variable with the configuration of a server, in the
@@ -143,7 +143,7 @@ func Main(m *testing.M) {
 	os.Exit(0)
 }
 
-// serve runs the server of a separate process. It prints its addresses when it is ready.
+// serve runs the server of a separate process. It prints a line when it is ready.
 func serve(conf string) error {
 	var cfg server.Config
 	if err := json.Unmarshal([]byte(conf), &cfg); err != nil {
@@ -157,6 +157,7 @@ func serve(conf string) error {
 
 	cfg.Log = log
 	cfg.Registry = nodeRegistry{}
+
 	ctx, stop := daemon.WithSignals(context.Background())
 	defer stop()
 
@@ -168,7 +169,7 @@ func serve(conf string) error {
 	return daemon.Run(ctx, s, daemon.Func(func(ctx context.Context) error {
 		select {
 		case <-s.Ready():
-			fmt.Println(s.Addr(), s.GossipAddr())
+			fmt.Println("ready")
 		case <-ctx.Done():
 		}
 
@@ -176,27 +177,26 @@ func serve(conf string) error {
 	}))
 }
 
-func startSeparate(cfg server.Config, addr, gossip *string) (running, error) {
+// startSeparate starts a server in its own process.
+func startSeparate(cfg server.Config) (running, error) {
 	conf, err := json.Marshal(cfg)
 	if err != nil {
 		return running{}, err
 	}
 
-	self, err := os.Executable()
+	cmd, err := testkit.SelfCommand(separateEnv, string(conf))
 	if err != nil {
 		return running{}, err
 	}
 
-	cmd := exec.Command(self)
-	cmd.Env = append(os.Environ(), separateEnv+"="+string(conf))
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // ends with the test
-	if path := os.Getenv("CLUSTERD_TEST_LOG"); path != "" {
-		f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-		if err != nil {
-			return running{}, err
-		}
-		defer f.Close()
-		cmd.Stderr = f
+	logFile, err := openLogFile()
+	if err != nil {
+		return running{}, err
+	}
+
+	if logFile != nil {
+		defer logFile.Close()
+		cmd.Stderr = logFile
 	}
 
 	out, err := cmd.StdoutPipe()
@@ -210,21 +210,17 @@ func startSeparate(cfg server.Config, addr, gossip *string) (running, error) {
 
 	ready := make(chan struct{})
 	go func() {
-		line, _ := bufio.NewReader(out).ReadString('\n')
-		if n, _ := fmt.Sscan(line, addr, gossip); n == 2 {
+		if _, err := bufio.NewReader(out).ReadString('\n'); err == nil {
 			close(ready)
 		}
 	}()
 
-	return running{
-		ready: ready,
-		kill:  func() { cmd.Process.Kill() },
-		pause: func(stop bool) {
-			cmd.Process.Signal(map[bool]syscall.Signal{true: syscall.SIGSTOP, false: syscall.SIGCONT}[stop])
-		},
-		run: func(ctx context.Context) error {
-			defer context.AfterFunc(ctx, func() { cmd.Process.Signal(syscall.SIGTERM) })()
-			return cmd.Wait()
-		},
-	}, nil
+	run := func(ctx context.Context) error {
+		cancelStop := context.AfterFunc(ctx, func() { _ = cmd.Process.Signal(syscall.SIGTERM) })
+		defer cancelStop()
+
+		return cmd.Wait()
+	}
+
+	return running{run: run, ready: ready, process: cmd.Process}, nil
 }

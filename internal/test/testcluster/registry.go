@@ -11,13 +11,13 @@ import (
 type nodeRegistry struct{}
 
 func (nodeRegistry) Digest(_ context.Context, reference, _, password string) (string, error) {
-	i, ok := fake.Named(reference)
+	image, ok := fake.Named(reference)
 	switch {
 	case !ok:
 		return "", api.Errorf(api.NotFound, "the registry has no such image")
-	case i.Password != "" && i.Password != password:
+	case image.Password != "" && image.Password != password:
 		return "", api.Errorf(api.Denied, "access denied: the image is private, or the credentials are wrong")
 	}
 
-	return fake.Digest(reference, i), nil
+	return fake.Digest(reference, image), nil
 }

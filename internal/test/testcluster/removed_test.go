@@ -1,7 +1,6 @@
 package testcluster
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,16 +14,11 @@ import (
 // must report at every start that it was removed, by whom, and how to add it again. With an
 // empty data directory, a server with the same name can join.
 func TestRemovedServer(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	c := Start(t, Config{Servers: 3})
 	servers := client.Of(c.Client(), api.Servers)
-	vote := func(name string) {
-		t.Helper()
-		c.Await(name+" has a vote", func(ctx context.Context) (bool, error) {
-			role := serverRole(ctx, c.Client(), name)
-			return role == api.ServerVoter || role == api.ServerLeader, nil
-		})
-	}
+
 	remove := func(name string) {
 		t.Helper()
 
@@ -32,7 +26,7 @@ func TestRemovedServer(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	says := func(p *Process, dir string, err error, by string) {
+	checkMessage := func(p *Process, dir string, err error, by string) {
 		t.Helper()
 
 		for _, want := range []string{
@@ -46,12 +40,12 @@ func TestRemovedServer(t *testing.T) {
 			}
 		}
 	}
-	stillOut := func(p *Process, dir, by string) {
+	checkStaysRemoved := func(p *Process, dir, by string) {
 		t.Helper()
 
 		for range 2 {
 			_, err := p.start(t.Context())
-			says(p, dir, err, by)
+			checkMessage(p, dir, err, by)
 		}
 
 		if _, err := servers.Get(t.Context(), "", p.name); !api.Is(err, api.NotFound) {
@@ -59,28 +53,26 @@ func TestRemovedServer(t *testing.T) {
 		}
 	}
 
-	for _, name := range []string{"s1", "s2", "s3"} {
-		vote(name)
-	}
+	c.awaitVoters("s1", "s2", "s3")
 
 	s3 := c.Servers[2]
 	dir := filepath.Join(c.dir, "s3")
 	s3.Stop()
 	remove("s3")
-	stillOut(s3, dir, "")
+	checkStaysRemoved(s3, dir, "")
 
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
 
 	s3.Start()
-	vote("s3")
+	c.awaitVoters("s3")
 
 	s2 := c.Servers[1]
 	dir = filepath.Join(c.dir, "s2")
 	remove("s2")
 	end := s2.cancel
-	says(s2, dir, s2.wait(), " by user:")
+	checkMessage(s2, dir, s2.wait(), " by user:")
 	end()
-	stillOut(s2, dir, " by user:")
+	checkStaysRemoved(s2, dir, " by user:")
 }

@@ -8,10 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
@@ -19,159 +16,49 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// serverRole returns the role of a server, or "" if there is no such server.
-func serverRole(ctx context.Context, c *client.Client, name string) api.ServerRole {
-	s, err := client.Of(c, api.Servers).Get(ctx, "", name)
-	if err != nil {
-		return ""
-	}
-
-	return s.Status.Role
-}
-
 // TestAnyServerMayFail (properties P1 and P2) increments a counter with compare-and-swap
 // from many clients of three servers, while the leader is killed repeatedly. No
 // acknowledged increment may be lost or counted twice, no client may read an older value
 // than before from any server, and pods must not be affected.
 func TestAnyServerMayFail(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
 
 	c := Start(t, Config{Servers: 3, Separate: true, Nodes: 1})
-	for _, name := range []string{"s1", "s2", "s3"} {
-		c.Await(name+" has a vote", func(ctx context.Context) (bool, error) {
-			role := serverRole(ctx, c.Client(), name)
-			return role == api.ServerVoter || role == api.ServerLeader, nil
-		})
-	}
+	c.awaitVoters("s1", "s2", "s3")
 
-	one := 1
-
-	app := &api.App{
-		Meta: api.Meta{Name: "web", Namespace: "default"},
-		Spec: api.AppSpec{
-			PodTemplate: api.PodTemplate{Container: api.Container{Image: "fake/run"}},
-			Replicas:    &one,
-		},
-	}
+	app := newApp("fake/run", 1)
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
 
-	var pod api.Pod
-	c.Await("the pod runs", func(ctx context.Context) (bool, error) {
-		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, "default", nil)
-		if len(pods) == 1 {
-			pod = *pods[0]
-		}
+	pod := c.awaitOnlyPod()
 
-		return len(pods) == 1 && pods[0].Status.Ready, err
-	})
-
-	counter := func(n int) *api.Namespace {
-		return &api.Namespace{Meta: api.Meta{Name: "counter"}, Spec: api.NamespaceSpec{Description: strconv.Itoa(n)}}
-	}
-	read := func(ctx context.Context, cl *client.Client) (n int, generation int64, err error) {
-		o, err := client.Of(cl, api.Namespaces).Get(ctx, "", "counter")
-		if err != nil {
-			return 0, 0, err
-		}
-
-		n, err = strconv.Atoi(o.Spec.Description)
-
-		return n, o.Meta.Generation, err
-	}
-	if _, err := client.Of(c.Client(), api.Namespaces).Create(t.Context(), counter(0)); err != nil {
-		t.Fatal(err)
-	}
-
-	var acked, unknown atomic.Int64
-	ctx, stop := context.WithCancel(t.Context())
-	var all sync.WaitGroup
-	for range 3 {
-		cl := c.Client()
-		all.Go(func() {
-			for ctx.Err() == nil {
-				n, generation, err := read(ctx, cl)
-				if err != nil {
-					continue
-				}
-
-				_, err = client.Of(cl, api.Namespaces).Replace(ctx, counter(n+1), generation)
-				switch code := api.CodeOf(err); {
-				case err == nil:
-					acked.Add(1)
-				case code == api.Precondition || code == api.Conflict: // another client was faster
-				default:
-					unknown.Add(1)
-				}
-			}
-		})
-	}
-
-	// One client reads from the servers in turn. Each must return at least the previous
-	// value.
-	cl := c.Client()
-	all.Go(func() {
-		urls := c.URLs()
-		for last, i := 0, 0; ctx.Err() == nil; i++ {
-			if err := cl.SetAddresses(append(urls[i%3:], urls[:i%3]...)); err != nil {
-				t.Error(err)
-				return
-			}
-
-			n, _, err := read(ctx, cl)
-			if err != nil {
-				continue
-			}
-
-			if n < last {
-				t.Errorf("read %d after %d", n, last)
-				return
-			}
-
-			last = n
-		}
-	})
+	counter := startCounter(t, c, 1)
 
 	for round := range 3 {
-		seen := acked.Load()
-		c.Await("clients continue to increment", func(context.Context) (bool, error) {
-			return acked.Load() > seen+30, nil
-		})
+		counter.awaitIncrements("clients continue to increment")
+
 		leader := c.Leader()
 		leader.Kill()
-		seen = acked.Load()
-		c.Await(fmt.Sprintf("round %d: clients continue to increment without %s", round, leader.name),
-			func(context.Context) (bool, error) { return acked.Load() > seen+30, nil })
+		counter.awaitIncrements(fmt.Sprintf("round %d: clients continue to increment without %s", round, leader.name))
 		leader.Start()
 	}
 
-	stop()
-	all.Wait()
-
-	n, _, err := read(t.Context(), c.Client())
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	if low, high := acked.Load(), acked.Load()+unknown.Load(); int64(n) < low || int64(n) > high {
-		t.Errorf("the counter is %d after %d acknowledged increments and %d with unknown result",
-			n, low, unknown.Load())
-	}
+	counter.check()
 
 	now, err := client.Of(c.Client(), api.Pods).Get(t.Context(), "default", pod.Meta.Name)
 	if err != nil || now.Meta.UID != pod.Meta.UID || now.Status.Restarts() != 0 || !now.Status.Ready {
 		t.Errorf("the pod was affected: %+v %v", now, err)
 	}
 
-	t.Logf("%d acknowledged increments, %d with unknown result, counter is %d", acked.Load(), unknown.Load(), n)
 }
 
 // TestServersJoinAndLeave checks that a new server can replace a failed one without loss of
 // data, that deleting a server removes its vote, and that servers cannot be deleted if the
 // rest would lose its majority.
 func TestServersJoinAndLeave(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	c := Start(t, Config{Servers: 3})
 	servers := client.Of(c.Client(), api.Servers)
 
@@ -180,19 +67,18 @@ func TestServersJoinAndLeave(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	c.awaitVoters("s1", "s2", "s3")
 	c.Servers[2].Kill()
-	c.Await("s3 is missed", func(ctx context.Context) (bool, error) {
-		return serverRole(ctx, c.Client(), "s3") == api.ServerDead, nil
-	})
+	c.awaitRole("s3", api.ServerDead)
 
 	if err := servers.Delete(t.Context(), "", "s2", ""); !api.Is(err, api.Conflict) {
 		t.Errorf("delete of a server that is needed for the majority: %v", err)
 	}
 
 	c.AddServer()
-	c.Await("s4 can vote, and s3 is removed", func(ctx context.Context) (bool, error) {
-		return serverRole(ctx, c.Client(), "s4") == api.ServerVoter && serverRole(ctx, c.Client(), "s3") == "", nil
-	})
+	c.awaitVoters("s4")
+	c.awaitRole("s3", "")
+
 	// The first server can be deleted like any other.
 	c.Await("there are three servers", func(ctx context.Context) (bool, error) {
 		all, _, err := servers.List(ctx, "", nil)
@@ -225,16 +111,10 @@ func TestServersJoinAndLeave(t *testing.T) {
 // running pods continue. It also checks that after two of three servers are lost, the third
 // one continues after `recover`, and others can join it again.
 func TestSnapshotAndRecovery(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	c := Start(t, Config{Servers: 3, Nodes: 1})
-	one := 1
-	app := &api.App{
-		Meta: api.Meta{Name: "web", Namespace: "default"},
-		Spec: api.AppSpec{
-			PodTemplate: api.PodTemplate{Container: api.Container{Image: "fake/run"}},
-			Replicas:    &one,
-		},
-	}
+	app := newApp("fake/run", 1)
 	secrets := client.Of(c.Client(), api.Secrets)
 
 	_, err := secrets.Create(t.Context(), &api.Secret{
@@ -249,23 +129,13 @@ func TestSnapshotAndRecovery(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	pods := func(ctx context.Context, cl *client.Client) ([]*api.Pod, error) {
-		all, _, err := client.Of(cl, api.Pods).List(ctx, "default", nil)
-		return all, err
-	}
-	var before api.Pod
-	c.Await("the pod runs", func(ctx context.Context) (bool, error) {
-		all, err := pods(ctx, c.Client())
-		if len(all) == 1 {
-			before = *all[0]
-		}
-
-		return len(all) == 1 && all[0].Status.Ready, err
-	})
-	unharmed := func(when string) {
+	before := c.awaitOnlyPod()
+	checkUnaffected := func(when string) {
 		t.Helper()
+
+		pods := client.Of(c.Client(), api.Pods) // the restore replaces the admin token
 		c.Await(when+": the pod is the same and ready", func(ctx context.Context) (bool, error) {
-			all, err := pods(ctx, c.Client())
+			all, _, err := pods.List(ctx, "default", nil)
 
 			return len(all) == 1 && all[0].Meta.UID == before.Meta.UID && all[0].Status.Ready &&
 				all[0].Status.Restarts() == 0, err
@@ -279,7 +149,7 @@ func TestSnapshotAndRecovery(t *testing.T) {
 			t.Errorf("%s: the secret has changed: %+v %v", when, s, err)
 		}
 	}
-	oneAdmin := func(when string) {
+	checkOneAdminToken := func(when string) {
 		t.Helper()
 
 		tokens, _, err := client.Of(c.Client(), api.Tokens).List(t.Context(), "", nil)
@@ -291,10 +161,10 @@ func TestSnapshotAndRecovery(t *testing.T) {
 		}
 
 		if err != nil || admins != 1 {
-			t.Errorf("%s: got %d admin tokens: %v", when, admins, err)
+			t.Errorf("%s: got %d admin tokens, want 1: %v", when, admins, err)
 		}
 	}
-	oneAdmin("with three servers")
+	checkOneAdminToken("with three servers")
 	file := filepath.Join(t.TempDir(), "all.snap")
 	saveSnapshot(t, c.Client(), file)
 
@@ -312,9 +182,9 @@ func TestSnapshotAndRecovery(t *testing.T) {
 	cfg := server.Config{
 		Name:    "s1",
 		DataDir: c.dir,
-		Listen:  c.at[0].api,
-		Peer:    c.at[0].peer,
-		Gossip:  c.at[0].gossip,
+		Listen:  c.addresses[0].api,
+		Peer:    c.addresses[0].peer,
+		Gossip:  c.addresses[0].gossip,
 		NoSync:  true,
 	}
 	if err := server.Recover(t.Context(), cfg); err != nil {
@@ -331,11 +201,9 @@ func TestSnapshotAndRecovery(t *testing.T) {
 		t.Errorf("after the recovery: %v", err)
 	}
 
-	unharmed("after the recovery")
+	checkUnaffected("after the recovery")
 	c.AddServer()
-	c.Await("s4 has a vote", func(ctx context.Context) (bool, error) {
-		return serverRole(ctx, c.Client(), "s4") == api.ServerVoter, nil
-	})
+	c.awaitVoters("s4")
 
 	c.Servers[3].Kill()
 	c.Servers[0].Kill()
@@ -357,8 +225,8 @@ func TestSnapshotAndRecovery(t *testing.T) {
 	}
 
 	c.Servers[0].Start()
-	unharmed("after the restore")
-	oneAdmin("after the restore")
+	checkUnaffected("after the restore")
+	checkOneAdminToken("after the restore")
 
 	if _, err := client.Of(c.Client(), api.Namespaces).Get(t.Context(), "", "after"); !api.Is(err, api.NotFound) {
 		t.Errorf("an object that was created after the snapshot exists: %v", err)

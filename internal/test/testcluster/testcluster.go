@@ -13,7 +13,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -28,6 +27,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // Config configures a cluster. The zero value means one server with objects in memory, and
@@ -55,12 +55,12 @@ type Cluster struct {
 	Servers []*Process // all servers, the first one first
 	Nodes   map[string]*Node
 
-	t       testing.TB
-	cfg     Config
-	log     hclog.Logger
-	dir     string
-	at      []addresses // addresses of the servers
-	joining string      // join token
+	t         testing.TB
+	cfg       Config
+	log       hclog.Logger
+	dir       string
+	addresses []addresses // of the servers
+	joinToken string      // for all nodes
 }
 
 // addresses has the addresses of a server as host:port. They stay the same after a restart.
@@ -74,7 +74,7 @@ func Start(t testing.TB, cfg Config) *Cluster {
 	c := &Cluster{t: t, cfg: cfg, dir: t.TempDir(), Nodes: map[string]*Node{}}
 	c.log = cfg.Log
 	if c.log == nil {
-		c.log = fileLog(t)
+		c.log = newDefaultLog(t)
 	}
 
 	t.Cleanup(func() {
@@ -95,8 +95,9 @@ func Start(t testing.TB, cfg Config) *Cluster {
 		c.AddNode(fmt.Sprintf("w%d", i+1))
 	}
 
+	admin := c.Client()
 	c.Await("every node is ready", func(ctx context.Context) (bool, error) {
-		nodes, _, err := client.Of(c.Client(), api.Nodes).List(ctx, "", nil)
+		nodes, _, err := client.Of(admin, api.Nodes).List(ctx, "", nil)
 		ready := 0
 		for _, n := range nodes {
 			if n.Status.Health.Schedulable() {
@@ -116,17 +117,17 @@ func (c *Cluster) AddServer() *Process {
 	i := len(c.Servers)
 
 	p := &Process{name: fmt.Sprintf("s%d", i+1), t: c.t}
-	at := addresses{"127.0.0.1:0", "127.0.0.1:0", freePort(c.t)}
+	at := addresses{api: testkit.FreeAddress(c.t), gossip: testkit.FreeAddress(c.t), peer: testkit.FreeAddress(c.t)}
+
 	dir := c.dir
 	if i > 0 {
 		dir = filepath.Join(c.dir, p.name)
-		at = addresses{freePort(c.t), freePort(c.t), at.peer}
 	}
 
-	c.at = append(c.at, at)
+	c.addresses = append(c.addresses, at)
 	c.Servers = append(c.Servers, p)
 	p.start = func(ctx context.Context) (running, error) {
-		return c.startServer(ctx, p, dir, &c.at[i])
+		return c.startServer(ctx, p, dir, at)
 	}
 	if i == 0 {
 		c.Server = p
@@ -137,21 +138,8 @@ func (c *Cluster) AddServer() *Process {
 	return p
 }
 
-// freePort returns an unused address on loopback.
-func freePort(t testing.TB) string {
-	t.Helper()
-
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-
-	return l.Addr().String()
-}
-
 // startServer starts a server in this process or in a separate one.
-func (c *Cluster) startServer(ctx context.Context, p *Process, dir string, at *addresses) (running, error) {
+func (c *Cluster) startServer(ctx context.Context, p *Process, dir string, at addresses) (running, error) {
 	name := p.name
 	cfg := server.Config{
 		Name:     name,
@@ -165,11 +153,12 @@ func (c *Cluster) startServer(ctx context.Context, p *Process, dir string, at *a
 		Etcd:     c.cfg.External,
 	}
 	if _, err := os.Stat(dir); name != "s1" && errors.Is(err, os.ErrNotExist) {
-		cfg.Join, cfg.JoinToken = []string{c.at[0].api}, c.newToken(api.RoleServer)
+		cfg.Join = []string{c.Addr()}
+		cfg.JoinToken = c.newToken(api.RoleServer)
 	}
 
 	if c.cfg.Separate {
-		return startSeparate(cfg, &at.api, &at.gossip)
+		return startSeparate(cfg)
 	}
 
 	cfg.Log = c.log.Named(name)
@@ -183,24 +172,19 @@ func (c *Cluster) startServer(ctx context.Context, p *Process, dir string, at *a
 		return running{}, err
 	}
 
-	at.api = s.Addr()
-	at.gossip = s.GossipAddr()
-
 	return running{run: s.Run, ready: s.Ready()}, nil
 }
 
 // Leader returns the server that is the leader.
 func (c *Cluster) Leader() (leader *Process) {
 	c.t.Helper()
+
+	servers := client.Of(c.Client(), api.Servers)
 	c.Await("there is a leader", func(ctx context.Context) (bool, error) {
-		all, _, err := client.Of(c.Client(), api.Servers).List(ctx, "", nil)
+		all, _, err := servers.List(ctx, "", nil)
 		for _, s := range all {
-			if s.Status.Role == api.ServerLeader {
-				for _, p := range c.Servers {
-					if p.name == s.Meta.Name && p.cancel != nil {
-						leader = p
-					}
-				}
+			if p := c.findRunningServer(s.Meta.Name); p != nil && s.Status.Role == api.ServerLeader {
+				leader = p
 			}
 		}
 
@@ -210,15 +194,26 @@ func (c *Cluster) Leader() (leader *Process) {
 	return leader
 }
 
+// findRunningServer returns the server with this name, or nil if it does not run.
+func (c *Cluster) findRunningServer(name string) *Process {
+	for _, p := range c.Servers {
+		if p.name == name && p.cancel != nil {
+			return p
+		}
+	}
+
+	return nil
+}
+
 // AddNode adds and starts a node. It does not wait until the node is ready.
 func (c *Cluster) AddNode(name string) *Node {
 	c.t.Helper()
 
-	if c.joining == "" {
-		c.joining = c.NewJoinToken()
+	if c.joinToken == "" {
+		c.joinToken = c.NewJoinToken()
 	}
 
-	n, err := newNode(c.t, name, c.addrs(), c.joining, c.dir, c.log)
+	n, err := newNode(c.t, name, c.addrs(), c.joinToken, c.dir, c.log)
 	if err != nil {
 		c.t.Fatalf("join %s: %v", name, err)
 	}
@@ -233,11 +228,11 @@ func (c *Cluster) AddNode(name string) *Node {
 func (c *Cluster) URL() string { return "https://" + c.Addr() }
 
 // Addr returns the API address of the first server as host:port.
-func (c *Cluster) Addr() string { return c.at[0].api }
+func (c *Cluster) Addr() string { return c.addresses[0].api }
 
 // addrs returns the API addresses of all servers as host:port.
 func (c *Cluster) addrs() (all []string) {
-	for _, at := range c.at {
+	for _, at := range c.addresses {
 		all = append(all, at.api)
 	}
 
@@ -326,55 +321,60 @@ func (c *Cluster) newToken(role string) string {
 		c.t.Fatal(err)
 	}
 
-	tok := pki.NewJoinToken(pin)
+	token := pki.NewJoinToken(pin)
 
 	_, err = client.Of(c.Client(), api.Tokens).Create(c.t.Context(), &api.Token{
-		Meta: api.Meta{Name: tok.ID},
-		Spec: api.TokenSpec{Role: role, Hash: tok.Hash(), Description: "testcluster"},
+		Meta: api.Meta{Name: token.ID},
+		Spec: api.TokenSpec{Role: role, Hash: token.Hash(), Description: "testcluster"},
 	})
 	if err != nil {
 		c.t.Fatal(err)
 	}
 
-	return tok.Reveal()
+	return token.Reveal()
 }
 
-// Await calls met until it returns true. After 30 s it fails the test with what and the
-// last error.
-func (c *Cluster) Await(what string, met func(context.Context) (bool, error)) {
+// attemptTimeout ends an attempt of Await whose server does not respond, so that there is another one.
+const attemptTimeout = 30 * time.Second
+
+// Await polls until isMet returns true without an error. See testkit.Eventually.
+func (c *Cluster) Await(what string, isMet func(context.Context) (bool, error)) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
-	defer cancel()
 
-	var last error
-	for {
-		ok, err := met(ctx)
-		if err == nil && ok {
-			return
+	testkit.EventuallyNoError(c.t, what, func() error {
+		ctx, cancel := context.WithTimeout(c.t.Context(), attemptTimeout)
+		defer cancel()
+
+		ok, err := isMet(ctx)
+		if err == nil && !ok {
+			return errors.New("the condition is false")
 		}
 
-		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			last = err
-		}
-
-		select {
-		case <-ctx.Done():
-			c.t.Fatalf("timeout after 30 s: %s (last error: %v)", what, last)
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
+		return err
+	})
 }
 
-func fileLog(t testing.TB) hclog.Logger {
-	var out io.Writer = io.Discard
-	if path := os.Getenv("CLUSTERD_TEST_LOG"); path != "" {
-		f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-		if err != nil {
-			t.Fatal(err)
-		}
+// openLogFile opens the file that CLUSTERD_TEST_LOG names. It returns nil if that is not set.
+func openLogFile() (*os.File, error) {
+	path := os.Getenv("CLUSTERD_TEST_LOG")
+	if path == "" {
+		return nil, nil
+	}
 
-		t.Cleanup(func() { f.Close() })
-		out = f
+	return os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+}
+
+// newDefaultLog returns the default of Config.Log.
+func newDefaultLog(t testing.TB) hclog.Logger {
+	file, err := openLogFile()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var out io.Writer = io.Discard
+	if file != nil {
+		t.Cleanup(func() { _ = file.Close() })
+		out = file
 	}
 
 	return hclog.New(&hclog.LoggerOptions{Name: t.Name(), Level: hclog.Debug, Output: out})

@@ -14,15 +14,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
 )
-
-func TestMain(m *testing.M) { Main(m) }
 
 // TestAcknowledgedWritesSurviveKill (property P1) checks that acknowledged writes exist
 // after kill -9.
 func TestAcknowledgedWritesSurviveKill(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
 
 	c := Start(t, Config{Separate: true})
 	for round := range 3 {
@@ -41,6 +40,8 @@ func TestAcknowledgedWritesSurviveKill(t *testing.T) {
 					if err == nil {
 						acked.Store(name, true)
 						count.Add(1)
+					} else {
+						pauseClient(ctx)
 					}
 				}
 			})
@@ -75,10 +76,11 @@ func TestAcknowledgedWritesSurviveKill(t *testing.T) {
 // TestWatchAfterRestart checks that a watch which was interrupted by a restart either
 // continues without a gap, or returns an error so that the client lists again.
 func TestWatchAfterRestart(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	c := Start(t, Config{Etcd: true})
 	namespaces := client.Of(c.Client(), api.Namespaces)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	create := func(name string) {
 		t.Helper()
@@ -148,17 +150,12 @@ func TestWatchAfterRestart(t *testing.T) {
 // TestAppSurvivesNodeFailure checks that an app gets pods on nodes, and that the pods of a
 // failed node are replaced.
 func TestAppSurvivesNodeFailure(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	c := Start(t, Config{Nodes: 3})
 	apps := client.Of(c.Client(), api.Apps)
 
-	_, err := apps.Create(t.Context(), &api.App{
-		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
-		Spec: api.AppSpec{
-			PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1.27"}},
-			Replicas:    new(3),
-		},
-	})
+	_, err := apps.Create(t.Context(), newApp("nginx:1.27", 3))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,17 +188,12 @@ func TestAppSurvivesNodeFailure(t *testing.T) {
 // TestServerRestartDoesNotAffectPods (property P9) checks that a restart of the control
 // plane changes no pod's readiness, replaces no pod, and changes no node's health.
 func TestServerRestartDoesNotAffectPods(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	c := Start(t, Config{Nodes: 3, Separate: true})
 	cl := c.Client()
 
-	_, err := client.Of(cl, api.Apps).Create(t.Context(), &api.App{
-		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
-		Spec: api.AppSpec{
-			PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1.27"}},
-			Replicas:    new(3),
-		},
-	})
+	_, err := client.Of(cl, api.Apps).Create(t.Context(), newApp("nginx:1.27", 3))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -261,15 +253,7 @@ func TestLogsAndExec(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	var pod api.Pod
-	c.Await("the pod serves", func(ctx context.Context) (bool, error) {
-		pods, _, err := client.Of(cl, api.Pods).List(ctx, "", nil)
-		if len(pods) == 1 {
-			pod = *pods[0]
-		}
-
-		return pod.Status.Ready, err
-	})
+	pod := c.awaitOnlyPod()
 	path := client.Path(api.Pods.Info(), pod.Meta.Namespace, pod.Meta.Name)
 
 	logs := func() (string, error) {

@@ -221,7 +221,7 @@ func (v *Vault) removeExpired(ctx context.Context, snap *state.Snapshot, sealed 
 	}
 
 	_, err := v.commit(ctx, func(t *state.Txn) error {
-		if now := t.Read(sealed.Key); now != nil && now.Meta.Revision == sealed.Meta.Revision {
+		if current := t.Read(sealed.Key); current != nil && current.Meta.Revision == sealed.Meta.Revision {
 			t.Remove(sealed.Key)
 		}
 

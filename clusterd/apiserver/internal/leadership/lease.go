@@ -186,7 +186,7 @@ func (l *Leadership) ServeLease(w http.ResponseWriter, r *httpapi.Request) error
 		return err
 	}
 
-	answer := api.LeaseAnswer{For: api.Duration(l.leases.table.Length.String())}
+	answer := api.LeaseAnswer{Duration: api.Duration(l.leases.table.Length.String())}
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(answer))
 
 	return nil

@@ -36,9 +36,11 @@ func TestPlanMembers(t *testing.T) {
 		"joining server was deleted": {[]store.Member{self, two, three}, "a:1 b:1", "- c:1\n"},
 		"leader was deleted":         {[]store.Member{self, two}, "b:1", "transfer leadership\n"},
 	} {
-		if got := planMembers(tc.members, nameServers(tc.peers)).String(); got != tc.want {
-			t.Errorf("%s: planned\n%s\nwant\n%s", name, got, tc.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := planMembers(tc.members, nameServers(tc.peers)).String(); got != tc.want {
+				t.Errorf("planned\n%s\nwant\n%s", got, tc.want)
+			}
+		})
 	}
 }
 
@@ -58,9 +60,11 @@ func TestHasMatchingMembers(t *testing.T) {
 		"server was deleted":              {[]store.Member{one, two}, "a:1", false},
 		"server was replaced":             {[]store.Member{one, two}, "a:1 c:1", false},
 	} {
-		if got := hasMatchingMembers(tc.members, nameServers(tc.peers)); got != tc.want {
-			t.Errorf("%s: got %v, want %v", name, got, tc.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := hasMatchingMembers(tc.members, nameServers(tc.peers)); got != tc.want {
+				t.Errorf("got %v, want %v", got, tc.want)
+			}
+		})
 	}
 }
 

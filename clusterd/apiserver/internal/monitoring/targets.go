@@ -2,6 +2,7 @@ package monitoring
 
 import (
 	"cmp"
+	"fmt"
 	"net/http"
 	"path"
 	"slices"
@@ -89,17 +90,17 @@ func listPodTargets(v *view, host string) ([]ScrapeTarget, error) {
 	}
 
 	targets := []ScrapeTarget{}
-	for _, p := range pods {
-		if p.Status.Phase != api.PhaseRunning || p.Status.IP == "" {
+	for _, pod := range pods {
+		if pod.Status.Phase != api.PhaseRunning || pod.Status.IP == "" {
 			continue
 		}
 
-		all := p.Spec.Containers()
-		for _, container := range sortedKeys(all) {
-			for _, port := range sortedKeys(all[container].Ports) {
-				number, protocol, _ := strings.Cut(string(all[container].Ports[port]), "/")
+		containers := pod.Spec.Containers()
+		for _, container := range sortedKeys(containers) {
+			for _, port := range sortedKeys(containers[container].Ports) {
+				number, protocol, _ := strings.Cut(string(containers[container].Ports[port]), "/")
 				if protocol == "" || protocol == "tcp" {
-					targets = append(targets, newPodTarget(p, container, port, number, host))
+					targets = append(targets, newPodTarget(pod, container, port, number, host))
 				}
 			}
 		}
@@ -120,8 +121,8 @@ func newPodTarget(pod *api.Pod, container, port, number, host string) ScrapeTarg
 	if host != "" {
 		target.Targets[0] = host
 		target.Labels["__scheme__"] = "https"
-		target.Labels["__metrics_path__"] = "/v1/namespaces/" + pod.Meta.Namespace + "/pods/" + pod.Meta.Name + "/proxy/" +
-			number + metricsPath
+		target.Labels["__metrics_path__"] = fmt.Sprintf("/v1/namespaces/%s/pods/%s/proxy/%s%s",
+			pod.Meta.Namespace, pod.Meta.Name, number, metricsPath)
 	}
 
 	labels := formatLabels("label_", pod.Meta.Labels)

@@ -96,7 +96,7 @@ func (m *Manager) findRoute(r *httpapi.Request, action auth.Action) (*state.Obje
 		return nil, nil, err
 	}
 
-	if err := auth.Authorize(r.By, a); err != nil {
+	if err := auth.Authorize(r.By, action); err != nil {
 		return nil, nil, err
 	}
 

@@ -376,14 +376,14 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 	}
 
 	var out []api.ImageSpec
-	for _, m := range index.Manifests {
-		name := m.Annotations[fullNameAnnotation]
+	for _, manifest := range index.Manifests {
+		name := manifest.Annotations[fullNameAnnotation]
 		if name == "" {
-			name = fullReference(m.Annotations[refNameAnnotation])
+			name = fullReference(manifest.Annotations[refNameAnnotation])
 		}
 
 		if name != "" {
-			out = append(out, api.ImageSpec{Reference: name, Digest: m.Digest, Size: size})
+			out = append(out, api.ImageSpec{Reference: name, Digest: manifest.Digest, Size: size})
 		}
 	}
 

@@ -16,12 +16,14 @@ func TestFullReference(t *testing.T) {
 		"":                 "",
 		"localhost/x:1":    "localhost/x:1",
 	} {
-		if got := fullReference(in); got != want {
-			t.Errorf("%s is %s, want %s", in, got, want)
-		}
+		t.Run(in, func(t *testing.T) {
+			if got := fullReference(in); got != want {
+				t.Errorf("%s is %s, want %s", in, got, want)
+			}
 
-		if name := api.ImageName(want); want != "" && api.CheckName(name) != nil {
-			t.Errorf("%s makes the name %s", want, name)
-		}
+			if name := api.ImageName(want); want != "" && api.CheckName(name) != nil {
+				t.Errorf("%s makes the name %s", want, name)
+			}
+		})
 	}
 }

@@ -118,7 +118,8 @@ func (m *Manager) serveUsage(
 			}
 
 			for _, usage := range items {
-				if o := pods[usage.UID]; o != nil && state.BoundNode(o) == node { // nodes can report only their own pods
+				// Nodes can report only their own pods.
+				if o := pods[usage.UID]; o != nil && state.BoundNode(o) == node {
 					usage.Namespace = o.Meta.Namespace
 					usage.Pod = o.Meta.Name
 					usage.Node = node

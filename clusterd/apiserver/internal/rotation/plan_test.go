@@ -106,17 +106,27 @@ func TestAuthoritiesWaitForRestarts(t *testing.T) {
 
 	ids := idsOf(t, set)
 	now := time.Now()
-	for _, tc := range []struct {
+	for name, tc := range map[string]struct {
 		startedAt time.Time
 		blockers  int
-	}{{now.Add(-time.Minute), 1}, {now.Add(time.Second), 0}, {time.Time{}, 0}} {
-		next := planAuthorities(set, []member{
-			{name: "server s1", keys: ids, startedAt: tc.startedAt},
-			{name: "node w1", keys: ids},
+	}{
+		"started before the rotation": {now.Add(-time.Minute), 1},
+		"restarted":                   {now.Add(time.Second), 0},
+		"without peers":               {time.Time{}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			next := planAuthorities(set, []member{
+				{name: "server s1", keys: ids, startedAt: tc.startedAt},
+				{name: "node w1", keys: ids},
+			})
+			if len(next.blockers) != tc.blockers {
+				t.Fatalf("got the blockers %q, want %d", next.blockers, tc.blockers)
+			}
+
+			const want = "server s1 started before the new authority"
+			if tc.blockers > 0 && !strings.Contains(next.blockers[0], want) {
+				t.Errorf("got the blocker %q, want %q", next.blockers[0], want)
+			}
 		})
-		if len(next.blockers) != tc.blockers ||
-			tc.blockers > 0 && !strings.Contains(next.blockers[0], "server s1 started before the new authority") {
-			t.Errorf("server started at %s: want %d blockers, got %s", tc.startedAt, tc.blockers, next)
-		}
 	}
 }

@@ -8,21 +8,26 @@ import (
 
 // TestThresholds checks when the store counts as nearly full, and when it is defragmented.
 func TestThresholds(t *testing.T) {
-	const mb = 1 << 20
-	for _, tc := range []struct {
+	usage := func(sizeMB, inUseMB, quotaMB int64) store.Space {
+		return store.Space{Size: sizeMB << 20, InUse: inUseMB << 20, Quota: quotaMB << 20}
+	}
+
+	for name, tc := range map[string]struct {
 		space            store.Space
 		full, fragmented bool
 	}{
-		{store.Space{Size: 10 * mb, InUse: 1 * mb, Quota: 100 * mb}, false, false},
-		{store.Space{Size: 80 * mb, InUse: 30 * mb, Quota: 100 * mb}, false, true},
-		{store.Space{Size: 70 * mb, InUse: 60 * mb, Quota: 100 * mb}, false, false},
-		{store.Space{Size: 91 * mb, InUse: 60 * mb, Quota: 100 * mb}, true, true},
-		{store.Space{Size: 99 * mb, InUse: 91 * mb, Quota: 100 * mb}, true, false},
-		{store.Space{Size: 80 * mb, InUse: 30 * mb, Quota: 8000 * mb}, false, false}, // far below the quota
+		"small":                         {usage(10, 1, 100), false, false},
+		"mostly unused":                 {usage(80, 30, 100), false, true},
+		"mostly used":                   {usage(70, 60, 100), false, false},
+		"nearly full and partly unused": {usage(91, 60, 100), true, true},
+		"nearly full of data":           {usage(99, 91, 100), true, false},
+		"far below the quota":           {usage(80, 30, 8000), false, false},
 	} {
-		if isNearlyFull(tc.space) != tc.full || isFragmented(tc.space) != tc.fragmented {
-			t.Errorf("%+v: got nearly full %v and fragmented %v, want %v and %v",
-				tc.space, isNearlyFull(tc.space), isFragmented(tc.space), tc.full, tc.fragmented)
-		}
+		t.Run(name, func(t *testing.T) {
+			if isNearlyFull(tc.space) != tc.full || isFragmented(tc.space) != tc.fragmented {
+				t.Errorf("%+v: got nearly full %v and fragmented %v, want %v and %v",
+					tc.space, isNearlyFull(tc.space), isFragmented(tc.space), tc.full, tc.fragmented)
+			}
+		})
 	}
 }

@@ -212,9 +212,9 @@ func (m *Memory) Watch(ctx context.Context, prefix string, from int64) iter.Seq2
 				return
 			}
 
-			if b.Revision > from {
-				from = b.Revision
-				if !yield(b, nil) {
+			if batch.Revision > from {
+				from = batch.Revision
+				if !yield(batch, nil) {
 					return
 				}
 

@@ -14,7 +14,7 @@ import (
 func TestMemory(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) store.Store {
 		m := store.NewMemory()
-		t.Cleanup(func() { m.Close() })
+		t.Cleanup(func() { _ = m.Close() })
 
 		return m
 	})
@@ -50,7 +50,7 @@ func TestMemoryInBubble(t *testing.T) {
 		}
 
 		if len(seen) != 4 {
-			t.Errorf("the watch returned %v", seen)
+			t.Errorf("the watch returned the revisions %v, want 4", seen)
 		}
 
 		cancel()

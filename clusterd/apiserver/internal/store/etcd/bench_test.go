@@ -13,12 +13,7 @@ import (
 func BenchmarkBareBinds(b *testing.B) {
 	const pods, batch = 10_000, 100
 
-	s, err := Open(b.Context(),
-		func() Config { c := etcdConfig(b, b.TempDir()); c.NoSync = false; return c }())
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer s.Close()
+	s := openEtcd(b, b.TempDir())
 	value := make([]byte, 1200)
 	revision := make([]int64, pods)
 	b.ReportAllocs()

@@ -1,52 +1,61 @@
 package etcd
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestEtcdThreeMembers checks that writes acknowledged by one member are visible on all
 // others immediately, that a new leader is elected when the leader fails, and that watches
 // on the other members continue.
 func TestEtcdThreeMembers(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	markSlow(t)
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 
 	cert, key := selfSigned(t)
 	stores := openThree(ctx, t, cert, key)
-	put := func(s *Embedded, key string) int64 {
+	put := func(s *Embedded, key string) (rev int64) {
 		t.Helper()
+		retry(t, "write "+key, func() (err error) {
+			rev, err = s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, []byte("x"))}})
+			return err
+		})
 
-		for {
-			rev, err := s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, []byte("x"))}})
-			if err == nil {
-				return rev
-			}
-
-			if !errors.Is(err, store.ErrNoLeader) {
-				t.Fatal(err)
-			}
-		}
+		return rev
 	}
-	for i, s := range stores {
-		rev := put(s, fmt.Sprint("/k", i))
-		other := stores[(i+1)%3]
-		if got, err := other.Revision(ctx); err != nil || got < rev {
-			t.Errorf("another member returned revision %d after a write at %d: %v", got, rev, err)
-		}
 
-		if _, err := other.Get(ctx, fmt.Sprint("/k", i)); err != nil {
-			t.Error(err)
-		}
+	for i, s := range stores {
+		key := fmt.Sprint("/k", i)
+		rev := put(s, key)
+		other := stores[(i+1)%3]
+
+		retry(t, "read "+key+" from another member", func() error {
+			got, err := other.Revision(ctx)
+			if err != nil {
+				return err
+			}
+
+			if got < rev {
+				return fmt.Errorf("got revision %d, want at least %d", got, rev)
+			}
+
+			_, err = other.Get(ctx, key)
+
+			return err
+		})
 	}
 
 	leader := waitForLeader(ctx, t, stores)
@@ -57,14 +66,11 @@ func TestEtcdThreeMembers(t *testing.T) {
 		}
 	}
 
-	from, err := rest[0].Revision(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	from := put(rest[0], "/before")
 
 	seen := make(chan string, 1)
 	go func() {
-		for from := from; ; {
+		for ctx.Err() == nil {
 			for b, err := range rest[0].Watch(ctx, "/after", from) {
 				if err != nil {
 					break // continues after the last revision
@@ -78,46 +84,43 @@ func TestEtcdThreeMembers(t *testing.T) {
 			}
 		}
 	}()
-	stores[leader].Close()
+
+	if err := stores[leader].Close(); err != nil {
+		t.Fatal(err)
+	}
+
 	waitForLeader(ctx, t, rest)
 	put(rest[1], "/after")
 
-	select {
-	case <-seen:
-	case <-ctx.Done():
-		t.Error("the watch received no event")
-	}
+	testkit.Receive(t, "the watch has an event", seen)
 }
 
 // TestRemovedMember checks that a removed member reports its removal, and responds to
 // requests until it has stopped.
 func TestRemovedMember(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	markSlow(t)
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	cert, key := selfSigned(t)
 	stores := openThree(ctx, t, cert, key)
 	leader := waitForLeader(ctx, t, stores)
-	out := stores[(leader+1)%3]
+	removed := stores[(leader+1)%3]
 
-	members, err := out.Members(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	self := members[slices.IndexFunc(members, func(m store.Member) bool { return m.Self })]
-	retry(t, func() error { return stores[leader].Remove(ctx, self.ID) })
+	id := removed.Self().ID
+	retry(t, "remove a member", func() error { return stores[leader].Remove(ctx, id) })
 
 	for {
-		if _, err := out.Space(ctx); err != nil && !errors.Is(err, store.ErrNoLeader) {
+		if _, err := removed.Space(ctx); err != nil && !errors.Is(err, store.ErrNoLeader) {
 			t.Fatal(err)
 		}
 
 		select {
-		case <-out.Stopped():
+		case <-removed.Stopped():
 			return
 		case <-ctx.Done():
 			t.Fatal("the removed member did not stop")
-		default:
+		case <-time.After(time.Millisecond):
 		}
 	}
 }
@@ -125,29 +128,34 @@ func TestRemovedMember(t *testing.T) {
 // TestJoinWithOutdatedList checks that a member can start with an outdated list of members,
 // and that a removed member gets an error.
 func TestJoinWithOutdatedList(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	markSlow(t)
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	cert, key := selfSigned(t)
 	stores := openThree(ctx, t, cert, key)
 	leader := waitForLeader(ctx, t, stores)
-	addresses := map[string]string{"s3": unusedAddress(t)}
+	addresses := map[string]string{"s3": testkit.FreeAddress(t)}
 
-	members, err := stores[leader].Members(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	var members []store.Member
 
-	var goes store.Member
+	retry(t, "list the members", func() (err error) {
+		members, err = stores[leader].Members(ctx)
+		return err
+	})
+
+	var leaving store.Member
 	for _, m := range members {
 		addresses[m.Name] = m.Address
 		if !m.Self {
-			goes = m
+			leaving = m
 		}
 	}
 
-	retry(t, func() error { return stores[leader].AddLearner(ctx, addresses["s3"]) })
-	retry(t, func() error { return stores[leader].Remove(ctx, goes.ID) })
-	open := func(ctx context.Context, address string) (*Embedded, error) {
+	retry(t, "add a learner", func() error { return stores[leader].AddLearner(ctx, addresses["s3"]) })
+	retry(t, "remove a member", func() error { return stores[leader].Remove(ctx, leaving.ID) })
+
+	open := func(ctx context.Context, address string, log hclog.Logger) (*Embedded, error) {
 		return Open(ctx, Config{
 			Dir:         t.TempDir(),
 			Name:        "s3",
@@ -157,22 +165,24 @@ func TestJoinWithOutdatedList(t *testing.T) {
 			PeerCA:      cert,
 			Members:     addresses,
 			Join:        true,
+			Log:         log,
 		})
 	}
 
-	s, err := open(ctx, addresses["s3"])
+	s, err := open(ctx, addresses["s3"], nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	retry(t, func() error {
+
+	retry(t, "list the new member", func() error {
 		members, err := stores[leader].Members(ctx)
 		if err != nil {
 			return err
 		}
 
 		if len(members) != 3 {
-			t.Errorf("members: %v", members)
+			return fmt.Errorf("got the members %v, want 3", members)
 		}
 
 		for _, m := range members {
@@ -183,42 +193,46 @@ func TestJoinWithOutdatedList(t *testing.T) {
 
 		return store.ErrUnsettled
 	})
-	short, cancel := context.WithTimeout(ctx, 5*time.Second) // enough for one answer on a busy machine
-	defer cancel()
 
-	_, err = open(short, unusedAddress(t))
-	if err == nil || errors.Is(err, store.ErrRemoved) || !strings.Contains(err.Error(), "but none at") {
-		t.Errorf("open of a removed member returned %v", err)
+	// The member would try for a long time. Stop it when it has logged the answer of the others.
+	const want = "but none at"
+
+	attempt, stop := context.WithCancel(ctx)
+	defer stop()
+
+	_, err = open(attempt, testkit.FreeAddress(t), hclog.New(&hclog.LoggerOptions{Output: logTrigger{want, stop}}))
+	if err == nil || errors.Is(err, store.ErrRemoved) || !strings.Contains(err.Error(), want) {
+		t.Errorf("open of a removed member returned %v, want %q", err, want)
 	}
 }
 
-// retry calls do until it succeeds.
-func retry(t *testing.T, do func() error) {
+// logTrigger calls fire when a line of a log contains text.
+type logTrigger struct {
+	text string
+	fire func()
+}
+
+func (l logTrigger) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte(l.text)) {
+		l.fire()
+	}
+
+	return len(line), nil
+}
+
+// retry calls do until it succeeds. Only errors of an unsettled cluster are retried: on a busy machine
+// there may be an election at any time.
+func retry(t *testing.T, what string, do func() error) {
 	t.Helper()
 
-	for {
+	testkit.EventuallyNoError(t, what, func() error {
 		err := do()
-		if err == nil {
-			return
+		if err != nil && !errors.Is(err, store.ErrUnsettled) && !errors.Is(err, store.ErrNoLeader) {
+			t.Fatalf("%s: %v", what, err)
 		}
 
-		if !errors.Is(err, store.ErrUnsettled) || t.Context().Err() != nil {
-			t.Fatal(err)
-		}
-	}
-}
-
-// unusedAddress returns an address on loopback without a listener.
-func unusedAddress(t *testing.T) string {
-	t.Helper()
-
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-
-	return l.Addr().String()
+		return err
+	})
 }
 
 // openThree opens a store with three members that use this certificate.
@@ -227,7 +241,7 @@ func openThree(ctx context.Context, t *testing.T, cert, key string) []*Embedded 
 
 	members := map[string]string{}
 	for i := range 3 {
-		members[fmt.Sprint("s", i)] = unusedAddress(t)
+		members[fmt.Sprint("s", i)] = testkit.FreeAddress(t)
 	}
 
 	stores := make([]*Embedded, 3)
@@ -250,7 +264,7 @@ func openThree(ctx context.Context, t *testing.T, cert, key string) []*Embedded 
 				return
 			}
 
-			t.Cleanup(func() { s.Close() })
+			t.Cleanup(func() { _ = s.Close() })
 			stores[i] = s
 		})
 	}
@@ -282,11 +296,5 @@ func waitForLeader(ctx context.Context, t *testing.T, stores []*Embedded) int {
 		}()
 	}
 
-	select {
-	case i := <-leads:
-		return i
-	case <-ctx.Done():
-		t.Fatal("no leader was elected")
-		return 0
-	}
+	return testkit.Receive(t, "a leader is elected", leads)
 }

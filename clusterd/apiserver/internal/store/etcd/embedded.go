@@ -127,7 +127,7 @@ func (s *Embedded) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 			wasLeader = isLeader
 
 			var poll <-chan time.Time // nil on followers, which learn of every new leader from etcd
-			if isLeader && len(srv.Cluster().Members()) == 1 {
+			if isLeader && len(server.Cluster().Members()) == 1 {
 				poll = time.After(soleMemberPoll)
 			} else if isLeader {
 				poll = time.After(leaderPoll)
@@ -136,7 +136,7 @@ func (s *Embedded) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 			select {
 			case <-changed:
 			case <-poll:
-			case <-srv.StopNotify():
+			case <-server.StopNotify():
 				if isLeader {
 					yield(false)
 				}

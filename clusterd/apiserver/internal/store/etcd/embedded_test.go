@@ -8,7 +8,9 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"errors"
 	"fmt"
+	"io/fs"
 	"math/big"
 	"net"
 	"os"
@@ -23,9 +25,25 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store/storetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/etcdtest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
+func TestMain(m *testing.M) {
+	etcdtest.Serve()
+	os.Exit(m.Run())
+}
+
+// markSlow marks a test that mostly waits for etcd. It runs in parallel with others, and not with -short.
+func markSlow(t *testing.T) {
+	t.Helper()
+	testkit.SkipIfShort(t, "it waits for elections of etcd")
+	t.Parallel()
+}
+
 func TestEtcd(t *testing.T) {
+	markSlow(t)
+
 	storetest.Run(t, func(t *testing.T) store.Store { return openEtcd(t, t.TempDir()) })
 }
 
@@ -45,7 +63,7 @@ func openEtcd(t testing.TB, dir string) *Embedded {
 		t.Fatal(err)
 	}
 
-	t.Cleanup(func() { s.Close() })
+	t.Cleanup(func() { _ = s.Close() })
 
 	return s
 }
@@ -108,6 +126,8 @@ const crashDir = "CLUSTERD_TEST_CRASH_DIR"
 
 // TestEtcdSurvivesKill checks that acknowledged writes exist after kill -9.
 func TestEtcdSurvivesKill(t *testing.T) {
+	markSlow(t)
+
 	if dir := os.Getenv(crashDir); dir != "" {
 		writeForever(t, dir)
 	}
@@ -137,11 +157,11 @@ func TestEtcdSurvivesKill(t *testing.T) {
 			}
 
 			if len(acked) == before+200 {
-				cmd.Process.Kill()
+				_ = cmd.Process.Kill() // the round fails below if it has exited
 			}
 		}
 
-		cmd.Wait()
+		_ = cmd.Wait() // reports the signal
 
 		if len(acked) < before+200 {
 			t.Fatalf("round %d: the writer exited after %d writes", round, len(acked)-before)
@@ -190,6 +210,8 @@ func writeForever(t *testing.T, dir string) {
 }
 
 func TestEtcdReopens(t *testing.T) {
+	markSlow(t)
+
 	dir := t.TempDir()
 	s := openEtcd(t, dir)
 
@@ -205,18 +227,20 @@ func TestEtcdReopens(t *testing.T) {
 	s = openEtcd(t, dir)
 	e, err := s.Get(t.Context(), "/a")
 	if err != nil || e.Revision != rev {
-		t.Fatalf("got %+v, %v", e, err)
+		t.Fatalf("got %+v, %v; want revision %d", e, err, rev)
 	}
 }
 
 // TestEtcdClientIsPrivate checks that other users cannot access the client socket.
 func TestEtcdClientIsPrivate(t *testing.T) {
+	markSlow(t)
+
 	dir := t.TempDir()
 	openEtcd(t, dir)
 
 	st, err := os.Stat(filepath.Join(dir, "client"))
 	if err == nil && st.Mode().Perm() != 0o700 {
-		t.Errorf("the socket's directory has mode %v", st.Mode())
+		t.Errorf("the socket's directory has mode %v, want 0700", st.Mode())
 	}
 
 	deep := filepath.Join(t.TempDir(), strings.Repeat("d", 120))
@@ -225,15 +249,12 @@ func TestEtcdClientIsPrivate(t *testing.T) {
 		t.Error(err)
 	}
 
-	left, _ := filepath.Glob(filepath.Join(os.TempDir(), "clusterd-store-*"))
-
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 
-	now, _ := filepath.Glob(filepath.Join(os.TempDir(), "clusterd-store-*"))
-	if len(now) >= len(left) {
-		t.Errorf("files after Close: %v", now)
+	if _, err := os.Stat(filepath.Dir(s.socket)); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("temporary directory of the socket after Close: got %v, want ErrNotExist", err)
 	}
 }
 

@@ -183,7 +183,9 @@ func (s *External) Watch(ctx context.Context, prefix string, from int64) iter.Se
 	return func(yield func(store.Batch, error) bool) {
 		for tries := 0; ; tries++ {
 			retry := false
-			streamCtx := metadata.AppendToOutgoingContext(ctx, "clusterd-watch", strconv.FormatInt(s.watches.Add(1), 10))
+			streamID := strconv.FormatInt(s.watches.Add(1), 10)
+			streamCtx := metadata.AppendToOutgoingContext(ctx, "clusterd-watch", streamID)
+
 			for batch, err := range s.tree.Watch(streamCtx, prefix, from) {
 				retry = errors.Is(err, errToken) && tries < tokenTries
 				if retry {

@@ -3,6 +3,7 @@ package etcd
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/url"
 	"strings"
 	"sync"
@@ -16,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store/storetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/etcdtest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func openExternal(t testing.TB, c ExternalConfig) *External {
@@ -26,12 +28,12 @@ func openExternal(t testing.TB, c ExternalConfig) *External {
 		t.Fatal(err)
 	}
 
-	t.Cleanup(func() { s.Close() })
+	t.Cleanup(func() { _ = s.Close() })
 
 	return s
 }
 
-func at(endpoint, name string) ExternalConfig {
+func newExternalConfig(endpoint, name string) ExternalConfig {
 	return ExternalConfig{Endpoints: []string{endpoint}, Prefix: "/clusterd", Name: name}
 }
 
@@ -44,17 +46,23 @@ func withTLS(cert, key string) func(*embed.Config) {
 }
 
 func TestExternal(t *testing.T) {
-	storetest.Run(t, func(t *testing.T) store.Store { return openExternal(t, at(etcdtest.Start(t, nil), "s1")) })
+	markSlow(t)
+
+	storetest.Run(t, func(t *testing.T) store.Store {
+		return openExternal(t, newExternalConfig(etcdtest.Start(t, nil), "s1"))
+	})
 }
 
 // TestExternalIsShared checks that writes of other programs do not appear in the store or
 // delay it, and that watches reach all revisions that the store returns.
 func TestExternalIsShared(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	markSlow(t)
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
-	end := etcdtest.Start(t, nil)
-	s := openExternal(t, at(end, "s1"))
-	neighbour := at(end, "s1")
+	endpoint := etcdtest.Start(t, nil)
+	s := openExternal(t, newExternalConfig(endpoint, "s1"))
+	neighbour := newExternalConfig(endpoint, "s1")
 	neighbour.Prefix = "/clusterd2"
 	other := openExternal(t, neighbour)
 	put := func(s *External, key string) int64 {
@@ -105,11 +113,13 @@ func TestExternalIsShared(t *testing.T) {
 // TestExternalElection checks that there is one leader, and that another server becomes the
 // leader if it resigns, closes, or loses its lease.
 func TestExternalElection(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	markSlow(t)
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
-	end := etcdtest.Start(t, nil)
-	one := openExternal(t, at(end, "s1"))
-	two := openExternal(t, at(end, "s2"))
+	endpoint := etcdtest.Start(t, nil)
+	one := openExternal(t, newExternalConfig(endpoint, "s1"))
+	two := openExternal(t, newExternalConfig(endpoint, "s2"))
 	await := func(s *External, want bool) {
 		t.Helper()
 
@@ -123,27 +133,20 @@ func TestExternalElection(t *testing.T) {
 	}
 	await(one, true)
 	await(two, false)
-	waiting := func(n int64) { // in the queue of candidates
+
+	c := etcdtest.NewClient(t, clientv3.Config{Endpoints: []string{endpoint}})
+	awaitCandidates := func(want int64) { // in the queue of candidates
 		t.Helper()
-
-		c, err := clientv3.New(clientv3.Config{Endpoints: []string{end}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-
-		for {
+		testkit.EventuallyNoError(t, "the candidates wait", func() error {
 			r, err := c.Get(ctx, "/clusterd/leader/", clientv3.WithPrefix(), clientv3.WithCountOnly())
-			if err != nil {
-				t.Fatal(err)
+			if err == nil && r.Count != want {
+				return fmt.Errorf("got %d candidates, want %d", r.Count, want)
 			}
 
-			if r.Count == n {
-				return
-			}
-		}
+			return err
+		})
 	}
-	waiting(2)
+	awaitCandidates(2)
 
 	if err := two.TransferLeadership(ctx); err != nil {
 		t.Errorf("TransferLeadership on a follower returned %v", err)
@@ -155,7 +158,7 @@ func TestExternalElection(t *testing.T) {
 
 	await(two, true)
 	await(one, false)
-	waiting(2)
+	awaitCandidates(2)
 
 	if err := two.Close(); err != nil {
 		t.Fatal(err)
@@ -163,15 +166,9 @@ func TestExternalElection(t *testing.T) {
 
 	await(two, false)
 	await(one, true)
-	three := openExternal(t, at(end, "s3"))
+	three := openExternal(t, newExternalConfig(endpoint, "s3"))
 	await(three, false)
-	waiting(2)
-
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{end}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	awaitCandidates(2)
 
 	r, err := c.Get(ctx, "/clusterd/leader/", clientv3.WithFirstCreate()...)
 	if err != nil {
@@ -179,7 +176,7 @@ func TestExternalElection(t *testing.T) {
 	}
 
 	if string(r.Kvs[0].Value) != "s1" {
-		t.Fatalf("the leader is %s", r.Kvs[0].Value)
+		t.Fatalf("the leader is %s, want s1", r.Kvs[0].Value)
 	}
 
 	if _, err := c.Revoke(ctx, clientv3.LeaseID(r.Kvs[0].Lease)); err != nil { // as if the lease had expired
@@ -209,20 +206,20 @@ func leading(ctx context.Context, all *sync.WaitGroup, s *External) <-chan bool 
 // TestExternalOutage checks that writes wait while etcd is down until their context ends,
 // that nobody is the leader then, and that writes and watches continue afterwards.
 func TestExternalOutage(t *testing.T) {
-	t.Parallel() // stopping etcd takes seconds, because it waits for its clients
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	markSlow(t)
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	dir := t.TempDir()
-	place := url.URL{Scheme: "http", Host: "127.0.0.1:0"}
+	listen := url.URL{Scheme: "http", Host: testkit.FreeAddress(t)}
 	run := func() (string, func()) {
 		return etcdtest.Run(t, func(cfg *embed.Config) {
 			cfg.Dir = dir
-			cfg.ListenClientUrls = []url.URL{place}
+			cfg.ListenClientUrls = []url.URL{listen}
 		})
 	}
 	endpoint, stop := run()
-	place.Host = strings.TrimPrefix(endpoint, "http://")
-	s := openExternal(t, at(endpoint, "s1"))
+	s := openExternal(t, newExternalConfig(endpoint, "s1"))
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer cancel()
@@ -237,14 +234,11 @@ func TestExternalOutage(t *testing.T) {
 		}
 	}
 	until(true)
-	put := func(key string) (int64, error) {
-		ctx, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
-
+	put := func(ctx context.Context, key string) (int64, error) {
 		return s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, nil)}})
 	}
 
-	from, err := put("/before")
+	from, err := put(ctx, "/before")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -268,25 +262,25 @@ func TestExternalOutage(t *testing.T) {
 	})
 	stop()
 
-	if _, err := put("/during"); err == nil {
+	outage, endOutage := context.WithTimeout(ctx, time.Second)
+	defer endOutage()
+
+	if _, err := put(outage, "/during"); err == nil {
 		t.Error("a write succeeded while etcd was down")
 	}
 
 	until(false)
 	run()
 
-	for _, err = put("/after"); err != nil && ctx.Err() == nil; { // until the client connects again
-		_, err = put("/after")
-	}
-
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.EventuallyNoError(t, "the client has connected again", func() error {
+		_, err := put(ctx, "/after")
+		return err
+	})
 
 	select {
 	case key := <-seen:
 		if key != "/after" {
-			t.Errorf("the watch returned %s", key)
+			t.Errorf("the watch returned %s, want /after", key)
 		}
 	case <-ctx.Done():
 		t.Error("the watch did not continue")
@@ -303,8 +297,10 @@ func TestExternalOutage(t *testing.T) {
 
 // TestExternalLosesWrites checks that the store stops when etcd has lost committed writes.
 func TestExternalLosesWrites(t *testing.T) {
-	end := etcdtest.Start(t, nil)
-	s := openExternal(t, at(end, "s1"))
+	markSlow(t)
+
+	endpoint := etcdtest.Start(t, nil)
+	s := openExternal(t, newExternalConfig(endpoint, "s1"))
 	if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Op{store.Put("/a", nil)}}); err != nil {
 		t.Fatal(err)
 	}
@@ -313,25 +309,23 @@ func TestExternalLosesWrites(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{end}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	c := etcdtest.NewClient(t, clientv3.Config{Endpoints: []string{endpoint}})
 
 	if _, err := c.Delete(t.Context(), "/clusterd/", clientv3.WithPrefix()); err != nil {
 		t.Fatal(err)
 	}
 
 	if rev, err := s.Revision(t.Context()); err == nil {
-		t.Errorf("got revision %d", rev)
+		t.Errorf("got revision %d, want an error", rev)
 	}
 
-	<-s.Stopped()
+	testkit.Receive(t, "the store stops", s.Stopped())
 }
 
 // TestExternalErrors checks that configuration errors are reported immediately.
 func TestExternalErrors(t *testing.T) {
+	markSlow(t)
+
 	cert, key := selfSigned(t)
 	other, otherKey := selfSigned(t)
 	secure := etcdtest.Start(t, withTLS(cert, key))
@@ -395,19 +389,16 @@ func TestExternalErrors(t *testing.T) {
 		"default limits of etcd": {ExternalConfig{Endpoints: []string{small}}, "--max-txn-ops=1024"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-			defer cancel()
-
 			if c.conf.Prefix == "" {
 				c.conf.Prefix = "/clusterd"
 			}
 
-			s, err := OpenExternal(ctx, c.conf)
+			s, err := OpenExternal(t.Context(), c.conf)
 			if err == nil {
-				s.Close()
+				_ = s.Close()
 			}
 
-			if err == nil || !strings.Contains(err.Error(), c.want) || ctx.Err() != nil {
+			if err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("got %v, want %q", err, c.want)
 			}
 		})

@@ -58,15 +58,15 @@ func (c Config) startMember(ctx context.Context, cfg *embed.Config) (*embed.Etcd
 			}
 		}
 
+		if reason == nil || ctx.Err() == nil {
+			reason = err
+		}
+
 		if logged != err.Error() {
 			logged = err.Error()
 			c.logger().Warn("cannot join the store, retrying; "+
 				"members must reach each other at their peer addresses in both directions",
 				"peer", c.PeerAddress, "error", err)
-		}
-
-		if reason == nil || ctx.Err() == nil {
-			reason = err
 		}
 
 		if wait.Sleep(ctx, joinRetry) != nil {

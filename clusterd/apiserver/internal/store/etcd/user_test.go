@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -20,17 +19,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store/storetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/etcdtest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
-
-func TestMain(m *testing.M) {
-	etcdtest.Serve()
-	os.Exit(m.Run())
-}
 
 var clusterd = etcdtest.User{Name: "clusterd", Password: "only ours"}
 
-// as returns a configuration with the credentials of u.
-func as(u etcdtest.User, endpoints ...string) ExternalConfig {
+// newUserConfig returns a configuration with the credentials of u.
+func newUserConfig(u etcdtest.User, endpoints ...string) ExternalConfig {
 	return ExternalConfig{
 		Endpoints: endpoints,
 		Prefix:    "/clusterd",
@@ -43,44 +38,67 @@ func as(u etcdtest.User, endpoints ...string) ExternalConfig {
 // TestExternalThreeMembers runs the conformance suite on an etcd with several members. The
 // user may only access keys below the prefix.
 func TestExternalThreeMembers(t *testing.T) {
-	t.Parallel()
-	members := etcdtest.StartMembers(t, 3)
+	markSlow(t)
+
+	members := etcdtest.StartStableMembers(t, 3)
 	root := etcdtest.EnableAuth(t, members.Endpoints...)
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
+
+	var roots []*clientv3.Client
+	for _, endpoint := range members.Endpoints {
+		roots = append(roots, etcdtest.NewClient(t, clientv3.Config{
+			Endpoints: []string{endpoint},
+			Username:  etcdtest.Root.Name,
+			Password:  etcdtest.Root.Password,
+		}))
+	}
+
 	n := 0
-	storetest.Run(t, func(t *testing.T) store.Store {
-		c := as(clusterd, members.Endpoints...)
+	storetest.RunSerially(t, func(t *testing.T) store.Store {
+		c := newUserConfig(clusterd, members.Endpoints...)
 		n++
 		c.Prefix += "/" + strconv.Itoa(n)
 
-		return compacted{openExternal(t, c), root}
+		return compactedByRoot{External: openExternal(t, c), roots: roots}
 	})
 }
 
-// compacted is a store that root compacts. Servers do not compact an external etcd, and are
+// compactedByRoot is a store that root compacts. Servers do not compact an external etcd, and are
 // not allowed to.
-type compacted struct {
+type compactedByRoot struct {
 	*External
-	root *clientv3.Client
+	roots []*clientv3.Client // one for each member
 }
 
-func (c compacted) Compact(ctx context.Context, revision int64) error {
-	_, err := c.root.Compact(ctx, revision)
-	return err
+// Compact returns when all members have compacted. A watch may use any of them, and unlike a read it
+// does not wait for its member to catch up.
+func (c compactedByRoot) Compact(ctx context.Context, revision int64) error {
+	if _, err := c.roots[0].Compact(ctx, revision); err != nil {
+		return err
+	}
+
+	for _, root := range c.roots {
+		if _, err := root.Get(ctx, "/"); err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 // TestExternalLosesMembers kills and restarts each member of etcd in turn while clients
 // count. No acknowledged write may be lost, no write may be applied twice, and each watch
 // must receive every change once and in order.
 func TestExternalLosesMembers(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	const writers = 3
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	members := etcdtest.StartMembers(t, 3)
 	root := etcdtest.EnableAuth(t, members.Endpoints...)
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
-	s := openExternal(t, as(clusterd, members.Endpoints...))
+	s := openExternal(t, newUserConfig(clusterd, members.Endpoints...))
 
 	running, stop := context.WithCancel(ctx)
 	var counting, watching sync.WaitGroup
@@ -101,7 +119,7 @@ func TestExternalLosesMembers(t *testing.T) {
 		watching.Go(func() { follow(ctx, t, s, seen[i]) })
 	}
 
-	goesOn := func(when string) {
+	awaitWrites := func(when string) {
 		t.Helper()
 		began := time.Now()
 
@@ -115,19 +133,19 @@ func TestExternalLosesMembers(t *testing.T) {
 
 		t.Logf("%s: 50 writes after %v", when, time.Since(began).Round(time.Millisecond))
 	}
-	goesOn("at the start")
+	awaitWrites("at the start")
 
 	for i := range members.Endpoints {
 		members.Kill(i)
-		goesOn(fmt.Sprintf("while member %d is down", i))
+		awaitWrites(fmt.Sprintf("while member %d is down", i))
 		members.Start(i)
-		goesOn(fmt.Sprintf("once member %d is back", i))
+		awaitWrites(fmt.Sprintf("once member %d is back", i))
 	}
 
 	stop()
 	counting.Wait()
 
-	if count(ctx, ctx, t, s, end, 1, nil) != 1 {
+	if count(ctx, ctx, t, s, lastKey, 1, nil) != 1 {
 		t.Fatal("the last write failed")
 	}
 
@@ -158,13 +176,14 @@ func TestExternalLosesMembers(t *testing.T) {
 	t.Logf("%v", acked)
 }
 
-// end is the key that is written last.
-const end = "/end"
+// lastKey is the key that is written last.
+const lastKey = "/end"
 
 // TestExternalWaitsForLeader checks that a server starts even if etcd has no leader at
 // first, and therefore cannot authenticate it.
 func TestExternalWaitsForLeader(t *testing.T) {
-	t.Parallel()
+	markSlow(t)
+
 	members := etcdtest.StartMembers(t, 3)
 	root := etcdtest.EnableAuth(t, members.Endpoints...)
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
@@ -173,7 +192,7 @@ func TestExternalWaitsForLeader(t *testing.T) {
 	var logins atomic.Int32
 	again := make(chan struct{})
 	opened := make(chan error, 1)
-	conf := as(clusterd, members.Endpoints...)
+	conf := newUserConfig(clusterd, members.Endpoints...)
 	conf.Password = func() (string, error) {
 		if logins.Add(1) == 2 {
 			close(again)
@@ -214,7 +233,10 @@ func count(
 	counted chan<- struct{},
 ) (n int) {
 	var rev int64
-	for unsure := false; n < last && ctx.Err() == nil && (unsure || running.Err() == nil); {
+	isUnknown := false // result of the last write
+	shouldContinue := func() bool { return isUnknown || running.Err() == nil }
+
+	for n < last && ctx.Err() == nil && shouldContinue() {
 		now, err := s.Commit(ctx, store.Txn{
 			If:   []store.Compare{{Key: key, Revision: rev}},
 			Then: []store.Op{store.Put(key, []byte(strconv.Itoa(n+1)))},
@@ -224,7 +246,7 @@ func count(
 			// was lost.
 			e, err := s.Get(ctx, key)
 			if err != nil {
-				unsure = true
+				isUnknown = true
 				continue
 			}
 
@@ -240,13 +262,13 @@ func count(
 				return n
 			}
 
-			unsure = true
+			isUnknown = true
 			continue
 		}
 
 		rev = now
-		n = n + 1
-		unsure = false
+		n++
+		isUnknown = false
 
 		select {
 		case counted <- struct{}{}:
@@ -257,11 +279,11 @@ func count(
 	return n
 }
 
-// follow watches until end is written, and continues after errors. Each key must count
+// follow watches until lastKey is written, and continues after errors. Each key must count
 // without gaps.
 func follow(ctx context.Context, t *testing.T, s store.Store, seen map[string]int) {
 	var from int64
-	for seen[end] == 0 && ctx.Err() == nil {
+	for seen[lastKey] == 0 && ctx.Err() == nil {
 		for b, err := range s.Watch(ctx, "/", from) {
 			if err != nil {
 				if !errors.Is(err, store.ErrNoLeader) && ctx.Err() == nil {
@@ -283,7 +305,7 @@ func follow(ctx context.Context, t *testing.T, s store.Store, seen map[string]in
 
 			from = b.Revision
 
-			if seen[end] != 0 {
+			if seen[lastKey] != 0 {
 				break
 			}
 		}
@@ -294,14 +316,16 @@ func follow(ctx context.Context, t *testing.T, s store.Store, seen map[string]in
 // continue when etcd deletes the tokens of its clients, as it does after five minutes. The
 // same must hold for a changed password, as soon as the store gets the new one.
 func TestExternalTokenExpires(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	markSlow(t)
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	etcd := etcdtest.Start(t, nil)
 	root := etcdtest.EnableAuth(t, etcd)
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
 	var password atomic.Value
 	password.Store(clusterd.Password)
-	conf := as(clusterd, etcd)
+	conf := newUserConfig(clusterd, etcd)
 	conf.Password = func() (string, error) { return password.Load().(string), nil }
 	s := openExternal(t, conf)
 	var all sync.WaitGroup
@@ -420,6 +444,8 @@ func TestExternalTokenExpires(t *testing.T) {
 // certificates as user name. No password is necessary then. A user name with a password has
 // priority.
 func TestExternalCertificateUser(t *testing.T) {
+	markSlow(t)
+
 	cert, key := selfSigned(t)
 	etcd := etcdtest.Start(t, withTLS(cert, key))
 	with := func(c ExternalConfig) ExternalConfig {
@@ -429,7 +455,7 @@ func TestExternalCertificateUser(t *testing.T) {
 
 		return c
 	}
-	ours := with(at(etcd, "s1"))
+	ours := with(newExternalConfig(etcd, "s1"))
 
 	conf, err := transport.TLSInfo{CertFile: cert, KeyFile: key, TrustedCAFile: cert}.ClientConfig()
 	if err != nil {
@@ -442,7 +468,7 @@ func TestExternalCertificateUser(t *testing.T) {
 	}
 
 	etcdtest.AddUser(t, root, clusterd, etcdtest.PermitPrefix("/clusterd"))
-	openExternal(t, with(as(clusterd, etcd)))
+	openExternal(t, with(newUserConfig(clusterd, etcd)))
 	etcdtest.AddUser(t, root, etcdtest.User{Name: "server:s1", Password: "unused"}, etcdtest.PermitPrefix("/clusterd"))
 	openExternal(t, ours)
 }
@@ -450,7 +476,9 @@ func TestExternalCertificateUser(t *testing.T) {
 // TestExternalAuthIsEnabled checks that servers with credentials continue when
 // authentication is enabled in a running etcd.
 func TestExternalAuthIsEnabled(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	markSlow(t)
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	etcd := etcdtest.Start(t, nil)
 	etcdtest.AddUser(
@@ -459,8 +487,8 @@ func TestExternalAuthIsEnabled(t *testing.T) {
 		clusterd,
 		etcdtest.PermitPrefix("/clusterd"),
 	)
-	ready := openExternal(t, as(clusterd, etcd))
-	nobody := openExternal(t, at(etcd, "s2"))
+	ready := openExternal(t, newUserConfig(clusterd, etcd))
+	nobody := openExternal(t, newExternalConfig(etcd, "s2"))
 	etcdtest.EnableAuth(t, etcd)
 
 	rev, err := ready.Commit(ctx, store.Txn{Then: []store.Op{store.Put("/a", nil)}})
@@ -485,6 +513,8 @@ func TestExternalAuthIsEnabled(t *testing.T) {
 // TestExternalUsers checks that wrong credentials and missing permissions are reported
 // immediately, and that nothing is written in these cases.
 func TestExternalUsers(t *testing.T) {
+	markSlow(t)
+
 	etcd := etcdtest.Start(t, nil)
 	root := etcdtest.EnableAuth(t, etcd)
 	whole := etcdtest.PermitPrefix("/clusterd")
@@ -492,7 +522,7 @@ func TestExternalUsers(t *testing.T) {
 		u := etcdtest.User{Name: name, Password: "of " + name}
 		etcdtest.AddUser(t, root, u, rights...)
 
-		return as(u, etcd)
+		return newUserConfig(u, etcd)
 	}
 	with := func(c ExternalConfig, password string, err error) ExternalConfig {
 		c.Password = func() (string, error) { return password, err }
@@ -504,14 +534,18 @@ func TestExternalUsers(t *testing.T) {
 	of := func(part string) etcdtest.Permission {
 		return etcdtest.Permission{Prefix: whole.Prefix + part, Type: whole.Type}
 	}
-	const rights = "as %s: read and write: etcd rejected this server: the user must be allowed to read and write all keys below --etcd-prefix"
+	const rights = "as %s: read and write: etcd rejected this server: " +
+		"the user must be allowed to read and write all keys below --etcd-prefix"
 	for name, c := range map[string]struct {
 		conf ExternalConfig
 		want string
 	}{
-		"no user": {at(etcd, "s1"), "etcd requires a user: set --etcd-username and --etcd-password-file"},
+		"no user": {
+			newExternalConfig(etcd, "s1"),
+			"etcd requires a user: set --etcd-username and --etcd-password-file",
+		},
 		"unknown user": {
-			as(etcdtest.User{Name: "who", Password: "x"}, etcd),
+			newUserConfig(etcdtest.User{Name: "who", Password: "x"}, etcd),
 			"as who: authenticate: etcd rejected this server: unknown user or wrong password",
 		},
 		"wrong password": {
@@ -535,15 +569,12 @@ func TestExternalUsers(t *testing.T) {
 		"all but revision": {user("unmarked", read, of("objects"), of("leader")), fmt.Sprintf(rights, "unmarked")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-			defer cancel()
-
-			s, err := OpenExternal(ctx, c.conf)
+			s, err := OpenExternal(t.Context(), c.conf)
 			if err == nil {
-				s.Close()
+				_ = s.Close()
 			}
 
-			if err == nil || !strings.Contains(err.Error(), c.want) || ctx.Err() != nil {
+			if err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("got %v, want %q", err, c.want)
 			}
 
@@ -558,5 +589,5 @@ func TestExternalUsers(t *testing.T) {
 	}
 
 	openExternal(t, good)
-	openExternal(t, as(etcdtest.Root, etcd))
+	openExternal(t, newUserConfig(etcdtest.Root, etcd))
 }

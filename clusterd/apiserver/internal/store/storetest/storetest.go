@@ -12,40 +12,56 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// Run runs the suite. open returns an empty store, and registers a cleanup that closes it.
+var cases = []struct {
+	name string
+	run  func(h *harness)
+}{
+	{"put and get", putAndGet},
+	{"compare", compare},
+	{"one revision for one transaction", oneRevision},
+	{"a conflict changes nothing", conflictChangesNothing},
+	{"delete", deletes},
+	{"list", lists},
+	{"list at a revision", listsAtRevision},
+	{"watch in order", watchInOrder},
+	{"watch from the past", watchFromThePast},
+	{"watch groups revisions", watchGroups},
+	{"watch ends with its context", watchEnds},
+	{"compaction", compaction},
+	{"large transaction", largeTransaction},
+	{"racing increments", racingIncrements},
+	{"watchers see all of concurrent writes", concurrentWatch},
+	{"leading", leading},
+	{"closed", closed},
+}
+
+// Run runs the cases of the suite in parallel. open returns an empty store, and registers a cleanup
+// that closes it.
 func Run(t *testing.T, open func(t *testing.T) store.Store) {
-	for _, c := range []struct {
-		name string
-		run  func(h *harness)
-	}{
-		{"put and get", putAndGet},
-		{"compare", compare},
-		{"one revision for one transaction", oneRevision},
-		{"a conflict changes nothing", conflictChangesNothing},
-		{"delete", deletes},
-		{"list", lists},
-		{"list at a revision", listsAtRevision},
-		{"watch in order", watchInOrder},
-		{"watch from the past", watchFromThePast},
-		{"watch groups revisions", watchGroups},
-		{"watch ends with its context", watchEnds},
-		{"compaction", compaction},
-		{"large transaction", largeTransaction},
-		{"racing increments", racingIncrements},
-		{"watchers see all of concurrent writes", concurrentWatch},
-		{"leading", leading},
-		{"closed", closed},
-	} {
+	RunSerially(t, func(t *testing.T) store.Store {
+		t.Parallel()
+		return open(t)
+	})
+}
+
+// RunSerially is Run for stores that share their history, so that a compaction affects all of them.
+func RunSerially(t *testing.T, open func(t *testing.T) store.Store) {
+	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			s := open(t)
+
+			ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 			defer cancel()
-			c.run(&harness{T: t, s: open(t), ctx: ctx})
+
+			c.run(&harness{T: t, s: s, ctx: ctx})
 		})
 	}
 }
 
+// harness has the store of a case, and fails the case after an error.
 type harness struct {
 	*testing.T
 	s   store.Store
@@ -140,7 +156,7 @@ func last(key string) func(store.Event) bool {
 func putAndGet(h *harness) {
 	_, err := h.s.Get(h.ctx, "/a")
 	if !errors.Is(err, store.ErrNotFound) {
-		h.Fatalf("got %v", err)
+		h.Fatalf("got %v, want ErrNotFound", err)
 	}
 
 	before := h.revision()
@@ -171,7 +187,7 @@ func compare(h *harness) {
 	_, err = h.s.Commit(h.ctx, create)
 	c, ok := errors.AsType[*store.ConflictError](err)
 	if !ok || c.Revision < rev {
-		h.Fatalf("got %v", err)
+		h.Fatalf("got %v, want a conflict with the current revisions", err)
 	}
 
 	h.want(c.Failed, []store.Compare{{Key: "/a", Revision: rev}})
@@ -187,7 +203,7 @@ func compare(h *harness) {
 	})
 	c, ok = errors.AsType[*store.ConflictError](err)
 	if !ok || len(c.Failed) != 2 || c.Failed[0].Key != "/gone" || c.Failed[0].Revision != 0 || c.Failed[1].Key != "/a" {
-		h.Fatalf("got %v", err)
+		h.Fatalf("got %v, want a conflict with the current revisions", err)
 	}
 
 	_, err = h.s.Commit(h.ctx, store.Txn{Then: []store.Op{store.Put("/x", nil), store.Delete("/x")}})
@@ -237,12 +253,12 @@ func deletes(h *harness) {
 
 	before = h.revision()
 	if rev := h.del("/a"); rev <= before {
-		h.Fatalf("revision %d", rev)
+		h.Fatalf("revision of the delete = %d, want more than %d", rev, before)
 	}
 
 	_, err := h.s.Get(h.ctx, "/a")
 	if !errors.Is(err, store.ErrNotFound) {
-		h.Fatalf("got %v", err)
+		h.Fatalf("got %v, want ErrNotFound", err)
 	}
 
 	_, err = h.s.Commit(h.ctx, store.Txn{
@@ -260,16 +276,21 @@ func lists(h *harness) {
 	got, page := h.list(store.Range{Prefix: "/b/"})
 	h.want(got, []string{"/b/1=v", "/b/10=v", "/b/2=v"})
 	h.want(page.More, false)
+
 	got, page = h.list(store.Range{Prefix: "/b/", Limit: 2})
 	h.want(got, []string{"/b/1=v", "/b/10=v"})
 	h.want(page.More, true)
+
 	got, page = h.list(store.Range{Prefix: "/b/", Limit: 2, After: "/b/10"})
 	h.want(got, []string{"/b/2=v"})
 	h.want(page.More, false)
+
 	got, _ = h.list(store.Range{Prefix: "/b/", After: "/b/2"})
 	h.want(len(got), 0)
+
 	got, _ = h.list(store.Range{Prefix: "/b/", After: "/z"})
 	h.want(len(got), 0)
+
 	got, _ = h.list(store.Range{})
 	h.want(len(got), 6)
 }
@@ -281,11 +302,14 @@ func listsAtRevision(h *harness) {
 	h.put("/a", "2")
 	h.del("/b")
 	h.put("/c", "1")
+
 	got, page := h.list(store.Range{Prefix: "/", Revision: then})
 	h.want(got, []string{"/a=1", "/b=1"})
 	h.want(page.Revision, then)
+
 	got, _ = h.list(store.Range{Prefix: "/", Revision: then, After: "/a"})
 	h.want(got, []string{"/b=1"})
+
 	got, _ = h.list(store.Range{Prefix: "/"})
 	h.want(got, []string{"/a=2", "/c=1"})
 }
@@ -460,7 +484,7 @@ func racingIncrements(h *harness) {
 					If:   []store.Compare{{Key: "/n", Revision: e.Revision}},
 					Then: []store.Op{store.Put("/n", []byte(strconv.Itoa(n+1)))},
 				})
-				if _, clash := errors.AsType[*store.ConflictError](err); clash {
+				if _, isConflict := errors.AsType[*store.ConflictError](err); isConflict {
 					continue
 				}
 
@@ -511,7 +535,9 @@ func concurrentWatch(h *harness) {
 	next := map[string]int{}
 	for _, line := range got[0][:len(got[0])-1] {
 		var w, i int
-		fmt.Sscanf(line, "/w/%d=%d", &w, &i)
+		_, err := fmt.Sscanf(line, "/w/%d=%d", &w, &i)
+		h.ok(err)
+
 		key := strconv.Itoa(w)
 		h.want(i, next[key])
 		next[key]++
