@@ -66,9 +66,10 @@ func Run(ctx context.Context, cfg Config) error {
 		node.NewDrainLoop(c, caches, log),
 	}
 	loops = append(loops, route.NewLoops(c, caches, cfg.Vault, log)...)
+
 	var wg sync.WaitGroup
-	for _, l := range loops {
-		wg.Go(func() { l.Run(ctx, log) })
+	for _, loop := range loops {
+		wg.Go(func() { _ = loop.Run(ctx, log) }) // it ends only with ctx
 	}
 
 	wg.Wait()

@@ -92,6 +92,7 @@ func (s *Scheduler) releaseNodes(decisions placement.Decisions) {
 // permanently, the same node must not be chosen again and again, and other pods must not wait.
 func (s *Scheduler) postpone(decisions placement.Decisions) {
 	s.releaseNodes(decisions)
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -111,7 +112,7 @@ func (s *Scheduler) postpone(decisions placement.Decisions) {
 
 	time.AfterFunc(delay, func() {
 		s.reactivate(decisions)
-		s.notify()
+		s.wake.Notify()
 	})
 }
 
@@ -131,12 +132,7 @@ func (s *Scheduler) preempt(ctx context.Context, decisions placement.Decisions) 
 			return fmt.Errorf("preempt pods for %s: %w", d.Pod.Ref(), err)
 		}
 
-		s.mu.Lock()
-		for _, pod := range d.Preempted {
-			s.state.MarkEvicted(pod.Meta.UID)
-		}
-
-		s.mu.Unlock()
+		s.markEvicted(d.Preempted)
 
 		for _, pod := range d.Preempted {
 			s.recordPreemption(ctx, pod, d.Pod)
@@ -146,26 +142,37 @@ func (s *Scheduler) preempt(ctx context.Context, decisions placement.Decisions) 
 	return nil
 }
 
+// markEvicted records that pods were asked to stop, which the cache does not show yet.
+func (s *Scheduler) markEvicted(pods []*api.Pod) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, pod := range pods {
+		s.state.MarkEvicted(pod.Meta.UID)
+	}
+}
+
 // recordPreemption records an event with a preempted pod and its app.
 func (s *Scheduler) recordPreemption(ctx context.Context, pod, by *api.Pod) {
 	s.log.Info("pod preempted", "ref", pod.Ref(), "node", pod.Spec.Node, "for", by.Ref())
 
 	e := api.Event{
 		Warning: true,
-		Reason:  "preempted",
+		Reason:  api.ReasonPreempted,
 		By:      "scheduler",
 		Message: fmt.Sprintf("%s of priority %d makes room on node %s for %s/%s of priority %d",
 			pod.Meta.Name, placement.NewCandidate(pod).Priority(), pod.Spec.Node, by.Meta.Namespace, by.Meta.Name,
 			placement.NewCandidate(by).Priority()),
 	}
+
 	_ = s.client.RecordEvent(ctx, pod.Ref(), e)
 	if pod.Spec.App != "" {
 		_ = s.client.RecordEvent(ctx, api.Apps.Ref(pod.Meta.Namespace, pod.Spec.App), e)
 	}
 }
 
-// reportPending writes into the status of pods why they have no node, if that has changed. Pods that it skips for now are
-// planned again.
+// reportPending writes into the status of pods why they have no node, if that has changed. Pods that it skips
+// for now are planned again.
 func (s *Scheduler) reportPending(
 	ctx context.Context, decisions placement.Decisions,
 ) (requeueAfter time.Duration, err error) {
@@ -173,26 +180,16 @@ func (s *Scheduler) reportPending(
 	written := 0
 	for i, d := range decisions {
 		pod := *d.Pod
-		st := &pod.Status
-
-		reason := api.Unschedulable
-		if d.Nominated != "" {
-			reason = api.Preempting
-		}
-
-		if st.Reason == reason && st.Message == d.Message && st.AwaitsCapacity == d.AwaitsCapacity && st.AwaitsNode == d.AwaitsNode &&
-			st.DataNode == d.DataNode {
+		pod.Status = withDecision(pod.Status, d)
+		if hasSameDecision(d.Pod.Status, pod.Status) {
 			continue
 		}
 
-		isNew := st.Reason != reason
-		s.mu.Lock()
-		wait := reportInterval - now.Sub(s.reportedAt[pod.Meta.UID])
-		s.mu.Unlock()
-
-		if !isNew && wait > 0 {
-			requeueAfter = min(wait, cmp.Or(requeueAfter, wait))
+		isNew := d.Pod.Status.Reason != pod.Status.Reason
+		if left := reportInterval - now.Sub(s.getReportTime(&pod)); !isNew && left > 0 {
+			requeueAfter = min(left, cmp.Or(requeueAfter, left))
 			s.reactivate(decisions[i : i+1])
+
 			continue
 		}
 
@@ -202,49 +199,85 @@ func (s *Scheduler) reportPending(
 			return minRetry, nil
 		}
 
-		st.Phase = api.PhasePending
-		st.Reason = reason
-		st.Message = d.Message
-		st.AwaitsCapacity = d.AwaitsCapacity
-		st.AwaitsNode = d.AwaitsNode
-		st.DataNode = d.DataNode
+		_, err := s.pods.PutStatus(ctx, &pod)
+		if api.Is(err, api.NotFound) || api.Is(err, api.Precondition) || api.Is(err, api.Conflict) {
+			continue // it was deleted or bound in the meantime
+		}
 
-		if _, err := s.pods.PutStatus(ctx, &pod); err != nil {
-			if api.Is(err, api.NotFound) || api.Is(err, api.Precondition) || api.Is(err, api.Conflict) {
-				continue // it was deleted or bound in the meantime
-			}
-
+		if err != nil {
 			s.reactivate(decisions[i:])
-
 			return 0, fmt.Errorf("write the status of %s: %w", pod.Ref(), err)
 		}
 
-		s.mu.Lock()
-		s.reportedAt[pod.Meta.UID] = now
-		s.mu.Unlock()
+		s.setReportTime(&pod, now)
 
 		if isNew {
-			s.log.Info("pod fits no node", "ref", pod.Ref(), "message", d.Message)
-			_ = s.client.RecordEvent(ctx, pod.Ref(), api.Event{
-				Warning: true,
-				Reason:  reason,
-				Message: d.Message,
-				By:      "scheduler",
-			})
+			s.recordPending(ctx, &pod)
 		}
 	}
 
 	return requeueAfter, nil
 }
 
-// findRefused returns the UIDs of the pods that an error of a batch refers to.
-func findRefused(err error, decisions placement.Decisions) map[string]bool {
-	refused := map[string]bool{}
-	e, ok := errors.AsType[*api.Error](err)
-	if !ok {
-		return refused
+// withDecision returns the status of a pod that has got no node.
+func withDecision(status api.PodStatus, d placement.Decision) api.PodStatus {
+	status.Phase = api.PhasePending
+	status.Message = d.Message
+	status.AwaitsCapacity = d.AwaitsCapacity
+	status.AwaitsNode = d.AwaitsNode
+	status.DataNode = d.DataNode
+
+	status.Reason = api.Unschedulable
+	if d.Nominated != "" {
+		status.Reason = api.Preempting
 	}
 
+	return status
+}
+
+// hasSameDecision reports whether two statuses have the same explanation why the pod has no node.
+func hasSameDecision(a, b api.PodStatus) bool {
+	return a.Reason == b.Reason &&
+		a.Message == b.Message &&
+		a.AwaitsCapacity == b.AwaitsCapacity &&
+		a.AwaitsNode == b.AwaitsNode &&
+		a.DataNode == b.DataNode
+}
+
+func (s *Scheduler) getReportTime(pod *api.Pod) time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return s.reportedAt[pod.Meta.UID]
+}
+
+func (s *Scheduler) setReportTime(pod *api.Pod, at time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.reportedAt[pod.Meta.UID] = at
+}
+
+// recordPending logs why a pod has no node, and records an event.
+func (s *Scheduler) recordPending(ctx context.Context, pod *api.Pod) {
+	s.log.Info("pod fits no node", "ref", pod.Ref(), "message", pod.Status.Message)
+
+	_ = s.client.RecordEvent(ctx, pod.Ref(), api.Event{
+		Warning: true,
+		Reason:  pod.Status.Reason,
+		Message: pod.Status.Message,
+		By:      "scheduler",
+	})
+}
+
+// findRefused returns the UIDs of the pods that an error of a batch refers to.
+func findRefused(err error, decisions placement.Decisions) map[string]bool {
+	e, ok := errors.AsType[*api.Error](err)
+	if !ok {
+		return nil
+	}
+
+	refused := map[string]bool{}
 	for _, f := range e.Fields {
 		var i int
 		if _, err := fmt.Sscanf(strings.TrimPrefix(f.Path, "/"), "writes[%d]", &i); err == nil && i < len(decisions) {

@@ -42,8 +42,10 @@ func (s *Scheduler) confirmAssigned(assigned []string, created bool) {
 	}
 
 	time.AfterFunc(reservationTime, func() { s.releaseUnseen(assigned) })
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.activate(placement.PodsChanged) // pending pods may have an affinity for the new ones
 }
 
@@ -67,5 +69,6 @@ func (s *Scheduler) releaseUnseen(pods []string) {
 func (s *Scheduler) setSynced(isSynced bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.isSynced = isSynced
 }

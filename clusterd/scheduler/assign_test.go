@@ -15,7 +15,7 @@ import (
 func newTestScheduler(n int) *Scheduler {
 	s := &Scheduler{
 		wake:     make(chan struct{}, 1),
-		state:    placement.NewState(true),
+		state:    placement.NewState(),
 		queue:    newQueue(),
 		boundAt:  map[string]int64{},
 		isSynced: true,

@@ -1,8 +1,8 @@
 package scheduler
 
 import (
-	"cmp"
 	"context"
+	"fmt"
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placement"
@@ -26,33 +26,42 @@ type Forecast struct {
 
 // NewForecast returns a Forecast that follows the caches. The caller has to run them.
 func NewForecast(nodes *reconcile.Cache[*api.Node], pods *reconcile.Cache[*api.Pod]) *Forecast {
-	f := &Forecast{nodes: nodes, pods: pods, state: placement.NewState(false), podsOf: map[string]map[string]*api.Pod{}}
-	nodes.OnChange(func(previous, current *api.Node) {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-
-		if current == nil {
-			f.state.DeleteNode(previous.Meta.Name)
-		} else {
-			f.state.SetNode(current)
-		}
-	})
-	pods.OnChange(func(previous, current *api.Pod) {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-
-		if previous != nil && (current == nil || current.Meta.UID != previous.Meta.UID) {
-			f.state.RemovePod(previous.Meta.UID)
-			f.removePod(previous)
-		}
-
-		if current != nil {
-			f.state.SetPod(current)
-			f.setPod(current)
-		}
-	})
+	f := &Forecast{
+		nodes:  nodes,
+		pods:   pods,
+		state:  placement.NewStateWithoutVolumes(),
+		podsOf: map[string]map[string]*api.Pod{},
+	}
+	nodes.OnChange(f.onNode)
+	pods.OnChange(f.onPod)
 
 	return f
+}
+
+func (f *Forecast) onNode(previous, current *api.Node) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	if current == nil {
+		f.state.DeleteNode(previous.Meta.Name)
+	} else {
+		f.state.SetNode(current)
+	}
+}
+
+func (f *Forecast) onPod(previous, current *api.Pod) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	if isRemoved(previous, current) {
+		f.state.RemovePod(previous.Meta.UID)
+		f.removePod(previous)
+	}
+
+	if current != nil {
+		f.state.SetPod(current)
+		f.setPod(current)
+	}
 }
 
 func (f *Forecast) setPod(pod *api.Pod) {
@@ -80,7 +89,15 @@ func (f *Forecast) removePod(pod *api.Pod) {
 
 // awaitSync waits until the state has all nodes and pods of the cluster.
 func (f *Forecast) awaitSync(ctx context.Context) error {
-	return cmp.Or(f.nodes.WaitForSync(ctx), f.pods.WaitForSync(ctx))
+	if err := f.nodes.WaitForSync(ctx); err != nil {
+		return fmt.Errorf("wait for the cache of nodes: %w", err)
+	}
+
+	if err := f.pods.WaitForSync(ctx); err != nil {
+		return fmt.Errorf("wait for the cache of pods: %w", err)
+	}
+
+	return nil
 }
 
 // Place returns how many of the pods that an app, or a run of a job, needs would get a node. If perNode is true, it
@@ -110,6 +127,7 @@ func (f *Forecast) Rebalance(ctx context.Context, mayMove func(*api.Pod) bool) (
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	plan := placement.PlanRebalance(f.state, mayMove, maxMoves)
 
 	return &plan.Rebalance, nil

@@ -17,10 +17,12 @@ type queue struct {
 }
 
 func newQueue() *queue {
+	isBefore := func(a, b placement.Candidate) bool { return placement.Compare(a, b) < 0 }
+
 	return &queue{
-		map[string]placement.Candidate{},
-		btree.NewG(32, func(a, b placement.Candidate) bool { return placement.Compare(a, b) < 0 }),
-		map[string]bool{},
+		all:     map[string]placement.Candidate{},
+		ordered: btree.NewG(32, isBefore),
+		waiting: map[string]bool{},
 	}
 }
 
@@ -28,6 +30,7 @@ func newQueue() *queue {
 func (q *queue) put(c placement.Candidate) {
 	uid := c.Pod.Meta.UID
 	q.all[uid] = c
+
 	if c.WaitsFor == 0 {
 		delete(q.waiting, uid)
 	} else {

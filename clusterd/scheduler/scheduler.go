@@ -4,8 +4,8 @@
 // pending. A decision is only an assumption until the API has accepted the bind, in a transaction that checks the node
 // again.
 //
-// Invariants: a pod is planned again only after a change that may help it. Binds that the API refuses do not delay other
-// pods.
+// Invariants: a pod is planned again only after a change that may help it. Binds that the API refuses do not
+// delay other pods.
 package scheduler
 
 import (
@@ -21,6 +21,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -46,7 +47,7 @@ type Scheduler struct {
 	caches *reconcile.Caches
 	pods   *client.Kind[*api.Pod]
 	log    hclog.Logger
-	wake   chan struct{} // receives a value when there may be something to plan
+	wake   wait.Signal // there may be something to plan
 
 	mu         sync.Mutex
 	isSynced   bool // the state has all nodes and pods of the cluster
@@ -63,8 +64,8 @@ func New(cfg Config) *Scheduler {
 		caches:     cfg.Caches,
 		pods:       client.Of(cfg.Client, api.Pods),
 		log:        cfg.Log.Named("scheduler"),
-		wake:       make(chan struct{}, 1),
-		state:      placement.NewState(true),
+		wake:       wait.NewSignal(),
+		state:      placement.NewState(),
 		queue:      newQueue(),
 		boundAt:    map[string]int64{},
 		reportedAt: map[string]time.Time{},
@@ -73,77 +74,75 @@ func New(cfg Config) *Scheduler {
 
 // Run schedules pods until ctx ends, and then returns nil. It can be called once.
 func (s *Scheduler) Run(ctx context.Context) error {
-	for _, awaitSync := range []func(context.Context) error{
-		s.caches.Nodes.WaitForSync, s.caches.Pods.WaitForSync, s.caches.Apps.WaitForSync, s.caches.Volumes.WaitForSync,
-	} {
-		if awaitSync(ctx) != nil {
-			return nil
-		}
+	if err := s.awaitSync(ctx); err != nil {
+		return nil // ctx has ended
 	}
 
 	defer s.caches.Volumes.OnChange(s.onVolume)()
 	defer s.caches.Nodes.OnChange(s.onNode)()
 	defer s.caches.Pods.OnChange(s.onPod)()
+
 	s.setSynced(true)
 	defer s.setSynced(false)
 
-	retry := time.Duration(0)
-	for {
-		again, err := s.schedule(ctx)
-		if ctx.Err() != nil {
-			return nil
-		}
-
-		retry = min(max(2*retry, minRetry), maxRetry)
+	retry := wait.Backoff{Min: minRetry, Max: maxRetry}
+	for ctx.Err() == nil {
+		requeueAfter, err := s.schedule(ctx)
 		if err == nil {
-			retry = 0
-		} else {
-			s.log.Warn("scheduling failed", "retry_in", retry, "error", err)
-			again = retry
-		}
-
-		if !s.pause(ctx, again, err != nil) {
-			return nil
+			retry.Reset()
+			s.awaitChange(ctx, requeueAfter)
+		} else if ctx.Err() == nil {
+			delay := retry.Next()
+			s.log.Warn("scheduling failed", "retry_in", delay, "error", err)
+			_ = wait.Sleep(ctx, delay) // the loop checks ctx
 		}
 	}
+
+	return nil
 }
 
-// pause waits until there may be something to plan, or until the delay has passed if it is positive. After a failure it
-// always waits for the delay. It returns false if ctx has ended.
-func (s *Scheduler) pause(ctx context.Context, delay time.Duration, hasFailed bool) bool {
-	wake := s.wake
-	if hasFailed {
-		wake = nil
+// awaitSync waits until the caches that the scheduler reads are complete. It fails only if ctx ends.
+func (s *Scheduler) awaitSync(ctx context.Context) error {
+	waits := []func(context.Context) error{
+		s.caches.Nodes.WaitForSync,
+		s.caches.Pods.WaitForSync,
+		s.caches.Apps.WaitForSync,
+		s.caches.Volumes.WaitForSync,
+	}
+	for _, waitForSync := range waits {
+		if err := waitForSync(ctx); err != nil {
+			return err
+		}
 	}
 
-	if delay <= 0 {
-		delay = time.Hour
+	return nil
+}
+
+// awaitChange waits until there may be something to plan or ctx ends, and at most for a positive timeout.
+func (s *Scheduler) awaitChange(ctx context.Context, timeout time.Duration) {
+	if timeout <= 0 {
+		timeout = time.Hour
 	}
 
-	t := time.NewTimer(delay)
-	defer t.Stop()
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
 
 	select {
 	case <-ctx.Done():
-		return false
-	case <-wake:
-	case <-t.C:
-	}
-
-	return true
-}
-
-func (s *Scheduler) notify() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
+	case <-s.wake:
+	case <-timer.C:
 	}
 }
 
 // activate plans the pods again that wait for one of the changes.
 func (s *Scheduler) activate(changes placement.Changes) {
-	if changes != 0 && s.queue.activate(changes) {
-		s.notify()
+	if changes == 0 {
+		return
+	}
+
+	hasActivated := s.queue.activate(changes)
+	if hasActivated {
+		s.wake.Notify()
 	}
 }
 
@@ -173,8 +172,10 @@ func (s *Scheduler) onPod(previous, current *api.Pod) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if previous != nil && (current == nil || current.Meta.UID != previous.Meta.UID) {
-		s.activate(s.removePending(previous.Meta.UID) | s.state.RemovePod(previous.Meta.UID))
+	if isRemoved(previous, current) {
+		changes := s.removePending(previous.Meta.UID)
+		changes |= s.state.RemovePod(previous.Meta.UID)
+		s.activate(changes)
 	}
 
 	if current == nil {
@@ -185,7 +186,10 @@ func (s *Scheduler) onPod(previous, current *api.Pod) {
 
 	uid := current.Meta.UID
 	if !isPending(current) {
-		s.activate(s.removePending(uid) | s.state.SetPod(current))
+		changes := s.removePending(uid)
+		changes |= s.state.SetPod(current)
+		s.activate(changes)
+
 		return
 	}
 
@@ -196,11 +200,20 @@ func (s *Scheduler) onPod(previous, current *api.Pod) {
 	c, isKnown := s.queue.all[uid]
 	if !isKnown {
 		c = placement.NewCandidate(current)
-		s.notify()
+		s.wake.Notify()
 	}
 
 	c.Pod = current // the request of a pod never changes
 	s.queue.put(c)
+}
+
+// isRemoved reports whether a change in the cache removes a pod, or replaces it by another with the same name.
+func isRemoved(previous, current *api.Pod) bool {
+	if previous == nil {
+		return false
+	}
+
+	return current == nil || current.Meta.UID != previous.Meta.UID
 }
 
 // isPending reports whether the scheduler has to find a node for a pod.
@@ -223,11 +236,10 @@ func (s *Scheduler) removePending(uid string) (changes placement.Changes) {
 
 // recordFailure lets the scheduler avoid a node for pods of a revision after one of them has failed there.
 func (s *Scheduler) recordFailure(previous, current *api.Pod) {
-	hasFailed := func(pod *api.Pod) bool {
-		return pod != nil && (pod.Status.Phase == api.PhaseFailed || pod.Status.Fatal != nil)
-	}
-	if current.Spec.Node == "" || !hasFailed(current) ||
-		previous != nil && previous.Meta.UID == current.Meta.UID && hasFailed(previous) {
+	hasFailed := func(pod *api.Pod) bool { return pod.Status.Phase == api.PhaseFailed || pod.Status.Fatal != nil }
+
+	isKnown := previous != nil && previous.Meta.UID == current.Meta.UID && hasFailed(previous)
+	if current.Spec.Node == "" || !hasFailed(current) || isKnown {
 		return
 	}
 
@@ -268,7 +280,7 @@ func (s *Scheduler) schedule(ctx context.Context) (requeueAfter time.Duration, e
 	}
 
 	if len(binds) == planSize {
-		s.notify()
+		s.wake.Notify()
 	}
 
 	return s.reportPending(ctx, pending)
@@ -278,6 +290,7 @@ func (s *Scheduler) schedule(ctx context.Context) (requeueAfter time.Duration, e
 func (s *Scheduler) plan() placement.Decisions {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.state.ExpireFailures(time.Now())
 
 	if !s.queue.hasActive() {
@@ -286,7 +299,8 @@ func (s *Scheduler) plan() placement.Decisions {
 
 	plan := s.state.Plan(s.queue.inOrder(), planSize, s.countPreemptible)
 	for _, d := range plan {
-		if c := s.queue.all[d.Pod.Meta.UID]; d.Node == "" {
+		if d.Node == "" {
+			c := s.queue.all[d.Pod.Meta.UID]
 			c.WaitsFor = d.WaitsFor
 			c.Nominated = d.Nominated
 			s.queue.put(c)
@@ -296,8 +310,8 @@ func (s *Scheduler) plan() placement.Decisions {
 	return plan
 }
 
-// countPreemptible returns how many of the ready pods of an app, namespace/name, may be preempted without violating its
-// min_available.
+// countPreemptible returns how many of the ready pods of an app, namespace/name, may be preempted without
+// violating its min_available.
 func (s *Scheduler) countPreemptible(app string, ready int) int {
 	namespace, name, _ := strings.Cut(app, "/")
 

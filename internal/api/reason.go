@@ -70,6 +70,36 @@ const (
 // AppArmor profile, although its kernel has AppArmor enabled.
 const ReasonAppArmorUnavailable Reason = "apparmor_unavailable"
 
+// Reasons of the events that the controllers and the scheduler record.
+const (
+	ReasonPodsCreated     Reason = "created"          // an app has created pods
+	ReasonPodReplaced     Reason = "replaced"         // an app replaces a pod that has ended or cannot run
+	ReasonScaled          Reason = "scaled"           // a rollout changes only the number of pods
+	ReasonRolloutStarted  Reason = "rollout_started"  // a rollout of another revision has started
+	ReasonRolloutComplete Reason = "rollout_complete" // all pods of a rollout are healthy
+	ReasonRolloutFailed   Reason = "rollout_failed"   // a rollout has failed, and is not rolled back
+	ReasonRolloutPaused   Reason = "rollout_paused"   // a rollout has failed, and waits for a user
+	ReasonCanaryPromoted  Reason = "canary_promoted"  // a rollout continues after its canary
+
+	ReasonRunStarted   Reason = "run_started"   // a run of a job has started
+	ReasonRunSucceeded Reason = "run_succeeded" // enough pods of a run have succeeded
+	ReasonRunSkipped   Reason = "run_skipped"   // a run was due, and was not started
+	ReasonRunCancelled Reason = "run_cancelled" // another run replaces it
+	ReasonPodFailed    Reason = "pod_failed"    // a pod of a run has failed
+	ReasonPodMoved     Reason = "pod_moved"     // a pod of a run is evicted from its node
+
+	ReasonPreempted     Reason = "preempted"      // a pod makes room for one of a higher priority
+	ReasonPodLost       Reason = "lost"           // the node of a pod is gone
+	ReasonPodDrained    Reason = "drained"        // a drain stops a pod at its deadline
+	ReasonDrainRunning  Reason = "drain_draining" // a drain waits for pods
+	ReasonDrainDeadline Reason = "drain_deadline" // the deadline of a drain has passed
+	ReasonDrainDone     Reason = "drain_drained"  // a drained node has no pods left
+	ReasonUndrained     Reason = "undrained"      // a node takes pods again
+
+	ReasonAddressMoved         Reason = "address_moved"         // another node holds an external address
+	ReasonCertificateInstalled Reason = "certificate_installed" // a route has a new certificate
+)
+
 // Reasons of apps, rollouts, jobs and volumes.
 const (
 	ReasonCanaryHeld  Reason = "canary_held"  // a canary waits to be promoted or aborted

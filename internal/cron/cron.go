@@ -30,10 +30,8 @@ const everyHour = 1<<24 - 1
 // an IANA time zone name, or "" for UTC.
 func Parse(fields, zone string) (Schedule, error) {
 	if n := len(strings.Fields(fields)); n != 5 {
-		return Schedule{}, fmt.Errorf(
-			"schedule %q has %d fields, not 5: minute, hour, day of month, month and day of week, such as \"15 2 * * *\"",
-			fields, n,
-		)
+		return Schedule{}, fmt.Errorf("schedule %q has %d fields, not 5: "+
+			`minute, hour, day of month, month and day of week, such as "15 2 * * *"`, fields, n)
 	}
 
 	loc, err := LoadZone(zone)
@@ -48,6 +46,7 @@ func Parse(fields, zone string) (Schedule, error) {
 
 	s := Schedule{fields: p.(*parser.SpecSchedule), zone: loc}
 	s.hourly = s.fields.Hour&everyHour == everyHour
+
 	s.fields.Location = time.UTC
 	if s.hourly {
 		s.fields.Location = loc
@@ -85,7 +84,8 @@ func (s Schedule) Next(t time.Time) time.Time {
 		return next.UTC()
 	}
 
-	for wall := toWallClock(t.In(s.zone)); ; {
+	wall := toWallClock(t.In(s.zone))
+	for {
 		wall = s.fields.Next(wall)
 		if wall.IsZero() {
 			return wall
@@ -108,6 +108,7 @@ func toWallClock(t time.Time) time.Time {
 func (s Schedule) fromWallClock(wall time.Time) time.Time {
 	y, m, d := wall.Date()
 	at := time.Date(y, m, d, wall.Hour(), wall.Minute(), 0, 0, s.zone)
+
 	start, end := at.ZoneBounds()
 	switch shown := toWallClock(at); {
 	case shown.After(wall): // wall was skipped, and at is after the jump

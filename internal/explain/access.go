@@ -33,8 +33,12 @@ func (b Backend) parseFrom() *netpolicy.List {
 // FindAccessProblems returns the access rules that contradict the ports of a service.
 func FindAccessProblems(s *api.Service, b Backend) (problems []api.ObjectCause) {
 	for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
-		isPublic := s.Effective.Ports[name].NodePort != nil || len(s.Effective.ExternalAddresses()) > 0
-		if problem := checkAccess(s, name, b, isPublic); problem.Reason != "" {
+		check := checkInternalAccess
+		if s.Effective.Ports[name].NodePort != nil || len(s.Effective.ExternalAddresses()) > 0 {
+			check = checkPublicAccess
+		}
+
+		if problem := check(s, name, b); problem.Reason != "" {
 			problems = append(problems, problem)
 		}
 	}
@@ -42,52 +46,77 @@ func FindAccessProblems(s *api.Service, b Backend) (problems []api.ObjectCause) 
 	return problems
 }
 
-// checkAccess returns why access.from refuses the intended clients of a service's port, or the zero
-// value. A public port is meant for clients outside the cluster.
-func checkAccess(s *api.Service, portName string, b Backend, isPublic bool) api.ObjectCause {
+// findTarget returns the port of the pods to which a service forwards one of its ports. ok is false if they do
+// not have it, which the status of the service reports.
+func (b Backend) findTarget(s *api.Service, portName string) (target api.PeerPort, ok bool) {
+	number, err := s.Effective.TargetPort(portName, b.App.Effective.AllPorts())
+	if err != nil {
+		return api.PeerPort{}, false
+	}
+
+	return api.PeerPort{Number: uint16(number), IsUDP: s.Effective.Ports[portName].Protocol == "udp"}, true
+}
+
+// checkInternalAccess returns a cause if access.from names the port of a service instead of that of its pods,
+// or the zero value.
+func checkInternalAccess(s *api.Service, portName string, b Backend) api.ObjectCause {
+	from := b.parseFrom()
+	if from == nil || from.Owner.Kind != api.Apps.Name { // the ports in a default may be those of other apps
+		return api.ObjectCause{}
+	}
+
+	target, ok := b.findTarget(s, portName)
+	if !ok {
+		return api.ObjectCause{}
+	}
+
+	port := s.Effective.Ports[portName].Port
+	virtual := api.PeerPort{Number: uint16(port), IsUDP: target.IsUDP}
+	podPorts := slices.Collect(maps.Values(b.App.Effective.AllPorts()))
+
+	isPodPort := virtual == target || slices.ContainsFunc(podPorts, func(p api.Port) bool { return p.Number() == port })
+	isNamed := slices.ContainsFunc(from.Peers, func(p api.Peer) bool { return p.Port == virtual })
+	if isPodPort || !isNamed {
+		return api.ObjectCause{}
+	}
+
+	message := fmt.Sprintf("access.from of %s names port %s, but service %s forwards that to port %s of the pods",
+		from.Owner, virtual, s.Meta.Name, target)
+	fix := fmt.Sprintf("Access rules name the port of the pods. Replace :%s with :%s.", virtual, target)
+
+	return newCause(from.Owner, api.ReasonAccessDenied, message, fix)
+}
+
+// checkPublicAccess is checkInternalAccess for a port that is meant for clients outside the cluster. It also
+// returns a cause if access.from refuses all of them.
+func checkPublicAccess(s *api.Service, portName string, b Backend) api.ObjectCause {
 	from := b.parseFrom()
 	if from == nil {
 		return api.ObjectCause{}
 	}
 
-	port := s.Effective.Ports[portName]
-	podPorts := b.App.Effective.AllPorts()
-
-	number, err := s.Effective.TargetPort(portName, podPorts)
-	if err != nil {
-		return api.ObjectCause{} // the status of the service reports it
+	if problem := checkInternalAccess(s, portName, b); problem.Reason != "" {
+		return problem
 	}
 
-	virtual := api.PeerPort{Number: uint16(port.Port), IsUDP: port.Protocol == "udp"}
-
-	target := api.PeerPort{Number: uint16(number), IsUDP: virtual.IsUDP}
-	isPodPort := virtual == target ||
-		slices.ContainsFunc(slices.Collect(maps.Values(podPorts)), func(p api.Port) bool {
-			return p.Number() == port.Port
-		})
-	isOwn := from.Owner.Kind == api.Apps.Name // the ports in a default may be those of other apps
-	switch app := b.App.Meta.Name; {
-	case isOwn && !isPodPort && slices.ContainsFunc(from.Peers, func(p api.Peer) bool { return p.Port == virtual }):
-		return newCause(from.Owner, api.ReasonAccessDenied,
-			fmt.Sprintf("access.from of %s names port %s, but service %s forwards that to port %s of the pods",
-				from.Owner, virtual, s.Meta.Name, target),
-			fmt.Sprintf("Access rules name the port of the pods. Replace :%s with :%s.", virtual, target))
-	case isPublic && !from.IsExposed(target):
-		return newCause(from.Owner, api.ReasonAccessDenied,
-			fmt.Sprintf("access.from of %s refuses all clients outside the cluster at port %s of app %s",
-				from.Owner, target, app),
-			`Add "outside" or their networks to access.from of the app. This prints the list: `+
-				inNamespace(fmt.Sprintf("clusterd why app/%s --from outside --port %s", app, target), s.Meta.Namespace))
+	target, ok := b.findTarget(s, portName)
+	if !ok || from.IsExposed(target) {
+		return api.ObjectCause{}
 	}
 
-	return api.ObjectCause{}
+	app := b.App.Meta.Name
+	message := fmt.Sprintf("access.from of %s refuses all clients outside the cluster at port %s of app %s",
+		from.Owner, target, app)
+	command := inNamespace(fmt.Sprintf("clusterd why app/%s --from outside --port %s", app, target), s.Meta.Namespace)
+	fix := `Add "outside" or their networks to access.from of the app. This prints the list: ` + command
+
+	return newCause(from.Owner, api.ReasonAccessDenied, message, fix)
 }
 
 // addWarning adds a probable mistake in a declaration. The state stays, so that apply only warns:
 // the user may intend it, or another configuration may correct it later.
 func (x *explanation) addWarning(c api.ObjectCause) {
-	if c.Reason == "" ||
-		slices.ContainsFunc(x.Causes, func(other api.ObjectCause) bool { return other.Message == c.Message }) {
+	if c.Reason == "" || x.hasMessage(c.Message) {
 		return
 	}
 

@@ -12,35 +12,8 @@ import (
 // the last log lines of the container.
 func CauseLines(c *api.Cause) []string {
 	lines := []string{"Cause: " + strings.TrimRight(c.Message, ".") + "."}
-	var where string
-	switch {
-	case c.Pod != "" && c.Node != "":
-		where = "Pod " + c.Pod + " on node " + c.Node
-	case c.Pod != "":
-		where = "Pod " + c.Pod
-	case c.Node != "":
-		where = "Node " + c.Node
-	}
-
-	facts := []string{where}
-	if c.Container != "" && c.Container != api.MainContainer {
-		facts = append(facts, "container "+c.Container)
-	}
-
-	if c.ExitCode != nil {
-		facts = append(facts, fmt.Sprintf("exit code %d", *c.ExitCode))
-		if c.OOM {
-			facts = append(facts, "out of memory")
-		}
-	}
-
-	if where == "" {
-		facts = facts[1:]
-	}
-
-	if len(facts) > 0 {
-		line := strings.Join(facts, ", ")
-		lines = append(lines, strings.ToUpper(line[:1])+line[1:]+".")
+	if details := strings.Join(listDetails(c), ", "); details != "" {
+		lines = append(lines, strings.ToUpper(details[:1])+details[1:]+".")
 	}
 
 	if len(c.Log) > 0 {
@@ -51,6 +24,31 @@ func CauseLines(c *api.Cause) []string {
 	}
 
 	return lines
+}
+
+// listDetails returns where a cause happened, and with which exit code.
+func listDetails(c *api.Cause) (details []string) {
+	switch {
+	case c.Pod != "" && c.Node != "":
+		details = append(details, "Pod "+c.Pod+" on node "+c.Node)
+	case c.Pod != "":
+		details = append(details, "Pod "+c.Pod)
+	case c.Node != "":
+		details = append(details, "Node "+c.Node)
+	}
+
+	if c.Container != "" && c.Container != api.MainContainer {
+		details = append(details, "container "+c.Container)
+	}
+
+	if c.ExitCode != nil {
+		details = append(details, fmt.Sprintf("exit code %d", *c.ExitCode))
+		if c.OOM {
+			details = append(details, "out of memory")
+		}
+	}
+
+	return details
 }
 
 // dropControl removes control characters, which a terminal would interpret.

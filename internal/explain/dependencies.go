@@ -49,12 +49,14 @@ func (x *explanation) addDependencies(pods []*api.Pod) {
 func (x *explanation) addNode(p *api.Pod) {
 	n := x.deps.Node(p.Spec.Node)
 	if n != nil && n.Effective.Drain != nil {
-		x.add(api.Nodes.Ref("", n.Meta.Name), api.Cause{
-			Reason: api.ReasonDraining,
-			Node:   n.Meta.Name,
-			Message: "node " + n.Meta.Name +
-				" is draining: each pod moves to another node when its replacement is ready",
-		}, api.Deref(n.Status.Drain).StartedAt)
+		const progress = "each pod moves to another node when its replacement is ready"
+
+		cause := api.Cause{
+			Reason:  api.ReasonDraining,
+			Node:    n.Meta.Name,
+			Message: "node " + n.Meta.Name + " is draining: " + progress,
+		}
+		x.add(api.Nodes.Ref("", n.Meta.Name), cause, api.Deref(n.Status.Drain).StartedAt)
 	}
 
 	x.addVolumeSizes(p)
@@ -94,15 +96,12 @@ func (x *explanation) addVolumeSizes(p *api.Pod) {
 		}
 
 		if problem := api.VolumeSizeProblem(v); problem != "" {
-			x.add(
-				api.Volumes.Ref(p.Meta.Namespace, u.Name),
-				api.Cause{
-					Reason:  api.ReasonVolumeSize,
-					Node:    v.Status.Node,
-					Message: "volume " + u.Name + " " + problem,
-				},
-				time.Time{},
-			)
+			cause := api.Cause{
+				Reason:  api.ReasonVolumeSize,
+				Node:    v.Status.Node,
+				Message: "volume " + u.Name + " " + problem,
+			}
+			x.add(api.Volumes.Ref(p.Meta.Namespace, u.Name), cause, time.Time{})
 		}
 	}
 }

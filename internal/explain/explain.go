@@ -18,9 +18,8 @@ const maxCauses = 10
 
 // IsSupported reports whether objects of the kind have an explanation.
 func IsSupported(kind string) bool {
-	return slices.Contains(
-		[]string{api.Apps.Name, api.Jobs.Name, api.Pods.Name, api.Services.Name, api.Routes.Name}, kind,
-	)
+	kinds := []string{api.Apps.Name, api.Jobs.Name, api.Pods.Name, api.Services.Name, api.Routes.Name}
+	return slices.Contains(kinds, kind)
 }
 
 // explanation collects the causes of one object's state.
@@ -41,6 +40,7 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 	st := p.Status
 	problem, state := podProblem(p)
 	x.State = state
+
 	switch {
 	case problem != nil:
 		x.Summary = problem.Message
@@ -84,6 +84,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 			x.add(x.Ref, *r.Cause, r.EndedAt)
 		}
 	}
+
 	switch ro := st.Rollout; {
 	case a.Meta.IsDeleting():
 		x.State = api.StateDeleting
@@ -129,7 +130,8 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Jobs.Ref(j.Meta.Namespace, j.Meta.Name), pods, deps)
 	st := j.Status
-	run := j.Status.LastRun()
+	run := st.LastRun()
+
 	switch {
 	case j.Meta.IsDeleting():
 		x.State = api.StateDeleting
@@ -166,10 +168,10 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 
 	x.addMissing(st.Missing)
 	x.addRefused(st.Refused)
+
 	// The run's cause covers pods that ended, or other pods have replaced them.
-	x.addPods(slices.DeleteFunc(slices.Clone(pods), func(p *api.Pod) bool {
-		return p.Status.Phase.HasEnded() || p.Spec.Run != run.Name
-	}))
+	isCovered := func(p *api.Pod) bool { return p.Status.Phase.HasEnded() || p.Spec.Run != run.Name }
+	x.addPods(slices.DeleteFunc(slices.Clone(pods), isCovered))
 
 	return x.Explanation
 }
@@ -178,6 +180,7 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Services.Ref(s.Meta.Namespace, s.Meta.Name), pods, deps)
 	x.Summary = fmt.Sprintf("forwards connections to %d pods", s.Status.Endpoints)
+
 	switch {
 	case s.Meta.IsDeleting():
 		x.State = api.StateDeleting
@@ -214,6 +217,7 @@ func (x *explanation) addPods(pods []*api.Pod) {
 		cause *api.Cause
 		state string
 	}
+
 	var failing, waiting []problem
 	for _, p := range pods {
 		cause, state := podProblem(p)
@@ -227,8 +231,10 @@ func (x *explanation) addPods(pods []*api.Pod) {
 	}
 
 	oldestFirst := func(a, b problem) int {
-		return cmp.Or(a.pod.Meta.CreatedAt.Compare(b.pod.Meta.CreatedAt),
-			strings.Compare(a.pod.Meta.Name, b.pod.Meta.Name))
+		return cmp.Or(
+			a.pod.Meta.CreatedAt.Compare(b.pod.Meta.CreatedAt),
+			strings.Compare(a.pod.Meta.Name, b.pod.Meta.Name),
+		)
 	}
 	slices.SortFunc(failing, oldestFirst)
 	slices.SortFunc(waiting, oldestFirst)
@@ -247,18 +253,23 @@ func (x *explanation) addPods(pods []*api.Pod) {
 
 // addMissing adds a config, secret or key that the object names and that does not exist.
 func (x *explanation) addMissing(missing *api.Cause) {
-	if missing == nil ||
-		slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Message == missing.Message }) {
+	if missing == nil || x.hasMessage(missing.Message) {
 		return
 	}
 
-	blocks := missing.Reason != api.PreviousVersion
-	if blocks && (x.State == api.StateHealthy || x.State == api.StateEnded || x.State == api.StateProgressing) {
+	isBlocking := missing.Reason != api.PreviousVersion
+	hasNoProblem := x.State == api.StateHealthy || x.State == api.StateEnded || x.State == api.StateProgressing
+	if isBlocking && hasNoProblem {
 		x.State = api.StateWaiting
 	}
 
 	x.Summary += "; " + missing.Message
 	x.add(x.Ref, *missing, time.Time{})
+}
+
+// hasMessage reports whether the explanation has a cause with this message.
+func (x *explanation) hasMessage(message string) bool {
+	return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Message == message })
 }
 
 // addCanary adds that a rollout waits until a user promotes or aborts its canary.
@@ -268,15 +279,10 @@ func (x *explanation) addCanary(a *api.App) {
 		return
 	}
 
+	message := cmp.Or(a.Status.Message, "the canary is healthy and waits to be promoted")
+
 	x.State = api.StateWaiting
-	x.add(
-		x.Ref,
-		api.Cause{
-			Reason:  api.ReasonCanaryHeld,
-			Message: cmp.Or(a.Status.Message, "the canary is healthy and waits to be promoted"),
-		},
-		ro.HeldSince,
-	)
+	x.add(x.Ref, api.Cause{Reason: api.ReasonCanaryHeld, Message: message}, ro.HeldSince)
 }
 
 // addRefused adds why the API refuses to create what the object needs.

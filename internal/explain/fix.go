@@ -9,12 +9,14 @@ import (
 // fixOf returns how to fix a cause, or "" if its message already says so. pod is the pod of
 // the cause, or nil if it no longer exists and has no logs to read.
 func fixOf(c api.Cause, pod *api.Pod) string {
-	logs := ""
-	lastLogs := "" // of the current run, and of the run that ended
+	logs := ""     // of the current run
+	lastLogs := "" // of the run that ended
 	if pod != nil {
-		logs = " Logs: " + logsCommand(pod, cmp.Or(c.Container, api.MainContainer))
+		container := cmp.Or(c.Container, api.MainContainer)
+		logs = " Logs: " + logsCommand(pod, container)
+
 		lastLogs = logs
-		if pod.Status.Containers[cmp.Or(c.Container, api.MainContainer)].Restarts > 0 && !pod.Status.Phase.HasEnded() {
+		if pod.Status.Containers[container].Restarts > 0 && !pod.Status.Phase.HasEnded() {
 			lastLogs += " --previous"
 		}
 	}
@@ -37,7 +39,8 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	case api.ReasonUnhealthy:
 		return "Check that the program answers the health check, and that health has the right port and path." + logs
 	case api.ReasonImageUnavailable:
-		return "Check the image name, and that nodes can reach its registry. To use an image without a registry: clusterd image load"
+		return "Check the image name, and that nodes can reach its registry. " +
+			"To use an image without a registry: clusterd image load"
 	case api.ReasonPullRefused:
 		return "Check pull_auth: its secret needs the username and password for the registry."
 	case api.MissingSecret, api.MissingConfig, api.PreviousVersion:
@@ -57,7 +60,8 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	case api.ReasonQuota:
 		return "Request less, delete unused objects, or raise the quota of the namespace."
 	case api.ReasonStoreFull:
-		return "Delete unused objects, or give the store more space. To see whether events fill it: clusterd get events -A"
+		return "Delete unused objects, or give the store more space. " +
+			"To see whether events fill it: clusterd get events -A"
 	case api.ReasonRefused:
 		return "Correct the refused field, or allow it in the namespace. The next apply tries again."
 	case api.ReasonDraining:
@@ -70,13 +74,14 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 
 		return "Create the volume."
 	case api.ReasonVolumeSize:
-		return "If a running pod prevents the change, no action is needed: the volume grows when the pod stops. Otherwise free space on the disk of node " +
-			c.Node + "; the node tries again."
+		return "If a running pod prevents the change, no action is needed: the volume grows when the pod stops. " +
+			"Otherwise free space on the disk of node " + c.Node + "; the node tries again."
 	case api.DiskFull:
-		return "Free space on the disk of the node. Unused images are removed automatically, logs and scratch volumes are not."
+		return "Free space on the disk of the node. " +
+			"Unused images are removed automatically, logs and scratch volumes are not."
 	case api.ReasonNotStopping:
-		return "Look for a process that survives SIGKILL or a busy mount on the node. A reboot of the node stops the pod. If the machine is off: clusterd node confirm-off " +
-			c.Node
+		return "Look for a process that survives SIGKILL or a busy mount on the node. " +
+			"A reboot of the node stops the pod. If the machine is off: clusterd node confirm-off " + c.Node
 	case api.ReasonNodeDead, api.ReasonNodeLeft:
 		return "Start node " + c.Node +
 			" again, or wait until its pods are replaced. Details: clusterd describe node " + c.Node

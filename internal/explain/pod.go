@@ -126,7 +126,9 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 // the first that ended and is not ready again, else the first that has a reason.
 func blockingContainer(p *api.Pod) (name string, status api.ContainerStatus) {
 	startOrder := slices.Concat(
-		slices.Sorted(maps.Keys(p.Spec.Init)), slices.Sorted(maps.Keys(p.Spec.Sidecars)), []string{api.MainContainer},
+		slices.Sorted(maps.Keys(p.Spec.Init)),
+		slices.Sorted(maps.Keys(p.Spec.Sidecars)),
+		[]string{api.MainContainer},
 	)
 	for _, candidate := range startOrder {
 		c := p.Status.Containers[candidate]

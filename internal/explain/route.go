@@ -59,12 +59,10 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	x.addRuleWarnings(r.Effective, s)
 
 	if s.Revoked != nil {
-		x.addProblem(api.StateHealthy, newCause(
-			x.Ref,
-			api.ReasonHostRevoked,
-			s.Revoked.Error(),
-			"The route keeps serving. Changes are refused until you remove the host, or the namespace may claim it again.",
-		))
+		const fix = "The route keeps serving. " +
+			"Changes are refused until you remove the host, or the namespace may claim it again."
+
+		x.addProblem(api.StateHealthy, newCause(x.Ref, api.ReasonHostRevoked, s.Revoked.Error(), fix))
 	}
 
 	return x.Explanation
@@ -123,7 +121,8 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string) {
 		state = api.StateProgressing
 	case api.MissingSecret, api.ReasonCertificateInvalid:
 		state = api.StateWaiting
-		fix = "Put a valid certificate for all hosts into the key tls.crt of the secret, and its private key into tls.key."
+		fix = "Put a valid certificate for all hosts into the key tls.crt of the secret, " +
+			"and its private key into tls.key."
 	case api.ReasonNoACMEAccount:
 		state = api.StateWaiting
 		fix = `Set acme in clusterd_network, or set tls = { issuer = "cluster" }.`
@@ -160,11 +159,11 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string) {
 func (x *explanation) addEdges(edges api.RouteEdges) {
 	add := func(state string, problems []api.EdgeProblem) {
 		for _, p := range problems[:min(len(problems), 3)] {
-			x.addProblem(state, newCause(
-				api.Nodes.Ref("", p.Node), p.Reason, "node "+p.Node+" does not serve the route: "+p.Message, "",
-			))
+			message := "node " + p.Node + " does not serve the route: " + p.Message
+			x.addProblem(state, newCause(api.Nodes.Ref("", p.Node), p.Reason, message, ""))
 		}
 	}
+
 	switch {
 	case len(edges.Serving)+len(edges.Pending) > 0:
 		add(api.StateProgressing, edges.Pending)
@@ -190,7 +189,7 @@ func (x *explanation) addRuleWarnings(spec api.RouteSpec, s RouteState) {
 		for _, name := range slices.Sorted(maps.Keys(weights)) {
 			service := s.Services[name]
 			if port, err := rules[key].SelectPort(api.Deref(service).Effective); err == nil && weights[name] > 0 {
-				x.addWarning(checkAccess(service, port, s.Backends[name], true))
+				x.addWarning(checkPublicAccess(service, port, s.Backends[name]))
 			}
 		}
 	}
@@ -201,15 +200,20 @@ func (x *explanation) addRuleWarnings(spec api.RouteSpec, s RouteState) {
 func isRedirectLoop(spec api.RouteSpec, key string) bool {
 	rule := spec.Paths[key]
 	to := rule.Redirect
-	if to == nil || rule.When != nil || to.Port != nil || to.Host != "" && !slices.Contains(spec.Hosts, to.Host) {
+	if to == nil || rule.When != nil || to.Port != nil {
+		return false
+	}
+
+	if to.Host != "" && !slices.Contains(spec.Hosts, to.Host) {
 		return false
 	}
 
 	target := cmp.Or(to.Path, to.Prefix, rule.Path)
 	matches := func(p api.RoutePath) bool {
-		return target == p.Path ||
-			!api.Deref(p.Exact) && strings.HasPrefix(target+"/", strings.TrimSuffix(p.Path, "/")+"/")
+		isBelow := strings.HasPrefix(target+"/", strings.TrimSuffix(p.Path, "/")+"/")
+		return target == p.Path || (isBelow && !api.Deref(p.Exact))
 	}
+
 	for otherKey, other := range spec.Paths {
 		if otherKey != key && matches(other) && len(other.Path) >= len(strings.TrimSuffix(rule.Path, "/")) {
 			return false
@@ -227,8 +231,8 @@ func FindServiceProblems(r *api.Route, services map[string]*api.Service) (proble
 		weights := rules[key].Weights()
 		for _, name := range slices.Sorted(maps.Keys(weights)) {
 			ref := api.Services.Ref(r.Meta.Namespace, name)
-			if weights[name] == 0 ||
-				slices.ContainsFunc(problems, func(p api.ObjectCause) bool { return p.Ref == ref }) {
+			isReported := slices.ContainsFunc(problems, func(p api.ObjectCause) bool { return p.Ref == ref })
+			if weights[name] == 0 || isReported {
 				continue
 			}
 
@@ -244,8 +248,10 @@ func FindServiceProblems(r *api.Route, services map[string]*api.Service) (proble
 // checkService returns why a service cannot answer the requests of a rule, or the zero value.
 func checkService(ref api.Ref, service *api.Service, rule api.RoutePath) api.ObjectCause {
 	if service == nil {
-		return newCause(ref, api.ReasonServiceMissing, "service "+ref.Name+" does not exist",
-			"Create it. If the same configuration does, refer to it, so that it is created first: clusterd_service.NAME.name")
+		const fix = "Create it. If the same configuration does, refer to it, so that it is created first: " +
+			"clusterd_service.NAME.name"
+
+		return newCause(ref, api.ReasonServiceMissing, "service "+ref.Name+" does not exist", fix)
 	}
 
 	if _, err := rule.SelectPort(service.Effective); err != nil {

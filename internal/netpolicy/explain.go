@@ -52,6 +52,7 @@ var verdictTexts = map[verdict]string{
 func Explain(client, server Party, port api.PeerPort) string {
 	toVerdict, toText := explainList(To, client, server.Endpoint, port)
 	fromVerdict, fromText := explainList(From, server, client.Endpoint, port)
+
 	target := server.String()
 	if port.Number != 0 {
 		target = fmt.Sprintf("port %s of %s", port, server)
@@ -66,7 +67,7 @@ func explainList(d Direction, subject Party, peer Endpoint, port api.PeerPort) (
 	name := fmt.Sprintf("access.%s of %s", d, subject)
 	if entries == nil && d.Entries(subject.Defaults) != nil {
 		entries = d.Entries(subject.Defaults)
-		name = name + " is the default of its namespace. It"
+		name += " is the default of its namespace. It"
 	}
 
 	list := Parse(subject.Workload, entries)

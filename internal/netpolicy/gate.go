@@ -24,18 +24,18 @@ func (g *Gate) Allows(client netip.Addr, namespace, app string, port uint16) boo
 	}
 
 	list := cmp.Or(g.From[namespace][app], g.From[namespace][""])
-	at := api.PeerPort{Number: port}
-
 	if list == nil {
 		return true
 	}
 
+	at := api.PeerPort{Number: port}
 	if !list.IsExposed(at) {
 		return false // other nodes would refuse the edge, and the answer must not depend on the pod's node
 	}
 
 	client = client.Unmap().WithZone("")
 	isOwn, isNode := g.Nodes[client]
+
 	peer := Endpoint{Workload: g.Pods[client]}
 	if !peer.IsPod() {
 		isRemotePod := slices.ContainsFunc(g.PodNetworks, func(p netip.Prefix) bool { return p.Contains(client) })

@@ -94,7 +94,8 @@ func (e Endpoint) Matches(p api.Peer) bool {
 	case api.PeerNetwork:
 		// Every pod has its node's address at the ports of other nodes. So a network that
 		// happens to contain nodes must not match them.
-		return p.Network.Contains(e.Address) && (!e.IsNode || p.Network.IsSingleIP())
+		mayMatch := !e.IsNode || p.Network.IsSingleIP()
+		return mayMatch && p.Network.Contains(e.Address)
 	case api.PeerHost:
 		return api.MatchesHost(p.Name, e.Host)
 	}
@@ -117,16 +118,20 @@ func IsExternal(p api.Peer) bool {
 }
 
 func (l *List) has(port api.PeerPort, matches func(api.Peer) bool) bool {
-	return l == nil || slices.ContainsFunc(l.Peers, func(p api.Peer) bool {
-		return (p.Port == api.PeerPort{} || p.Port == port) && matches(p)
+	if l == nil {
+		return true
+	}
+
+	return slices.ContainsFunc(l.Peers, func(p api.Peer) bool {
+		hasPort := p.Port == api.PeerPort{} || p.Port == port
+		return hasPort && matches(p)
 	})
 }
 
 // AddressesOf returns the addresses that identify a node as the peer of a connection.
 func AddressesOf(n *api.Node) (all []netip.Addr) {
-	for _, text := range slices.Concat(
-		[]string{n.Status.Address, n.Status.PublicAddress}, n.Status.OtherAddresses, n.Status.ExternalAddresses,
-	) {
+	primary := []string{n.Status.Address, n.Status.PublicAddress}
+	for _, text := range slices.Concat(primary, n.Status.OtherAddresses, n.Status.ExternalAddresses) {
 		if a, err := netip.ParseAddr(text); err == nil {
 			all = append(all, a)
 		}

@@ -23,8 +23,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
-// The index of groups has them by their workload or namespace. Those with rules are also under
-// withRules.
+// groupIndex finds access groups by their workload or namespace. Groups with rules also have the
+// value withRules.
 const (
 	groupIndex = "of"
 	withRules  = "rules"
@@ -42,6 +42,7 @@ type controller struct {
 // NewLoop returns the controller of access groups.
 func NewLoop(cl *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
 	c := &controller{client: cl, caches: caches, log: log.Named("access")}
+
 	caches.AccessGroups.AddIndex(groupIndex, func(g *api.AccessGroup) []string {
 		if g.Spec.Access != nil {
 			return []string{g.Spec.Of.String(), withRules}
@@ -49,6 +50,7 @@ func NewLoop(cl *client.Client, caches *reconcile.Caches, log hclog.Logger) reco
 
 		return []string{g.Spec.Of.String()}
 	})
+
 	enqueueIf := func(isAffected bool, ref api.Ref) []api.Ref {
 		if !isAffected {
 			return nil
@@ -72,10 +74,9 @@ func NewLoop(cl *client.Client, caches *reconcile.Caches, log hclog.Logger) reco
 					return nil
 				}
 
-				return append(
-					enqueueIf(c.isDeleting(p.Meta.Namespace), api.Namespaces.Ref("", p.Meta.Namespace)),
-					api.WorkloadOf(p),
-				)
+				refs := enqueueIf(c.isDeleting(p.Meta.Namespace), api.Namespaces.Ref("", p.Meta.Namespace))
+
+				return append(refs, api.WorkloadOf(p))
 			}),
 		},
 		Reconcile: c.reconcile,
@@ -90,7 +91,8 @@ func (c *controller) updateActive() (affected []api.Ref) {
 		break
 	}
 
-	if c.isActive.Swap(isActive) == isActive {
+	wasActive := c.isActive.Swap(isActive)
+	if wasActive == isActive {
 		return nil
 	}
 
@@ -114,26 +116,13 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 
 	c.wrote.Forget(ref)
 
-	o := observed{
-		of:       ref,
-		pods:     c.listPods(ref),
-		groups:   c.caches.AccessGroups.By(groupIndex, "", ref.String()),
-		isActive: c.isActive.Load(),
-	}
-	access, unchanged := c.readRules(ref)
-	o.access = access
-	if unchanged.Absent && len(o.pods) > 0 {
-		o.access = c.readPublishedRules(ref) // the pods have outlived their workload
-	}
-
-	if ref.Kind == api.Namespaces.Name && c.isEmptied(ref.Name) {
-		o.access = nil
-	}
-
+	o, unchanged := c.observe(ref)
 	p := computePlan(o)
+
 	preconditions := []api.BatchPrecondition{unchanged}
 	if p.startsPods() {
 		namespace := netpolicy.NamespaceOf(ref)
+
 		defaults, unchanged := c.readRules(namespace)
 		if !reflect.DeepEqual(defaults, c.readPublishedRules(namespace)) {
 			return 0, batch.ErrStale
@@ -142,15 +131,7 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 		preconditions = append(preconditions, unchanged)
 	}
 
-	var writes []batch.Write
-	for _, g := range p.put {
-		writes = append(writes, batch.Put(api.AccessGroups, g))
-	}
-
-	for _, g := range p.remove {
-		writes = append(writes, batch.Delete(batch.RefOf(api.AccessGroups, g), g.Meta.UID))
-	}
-
+	writes := p.writes()
 	if len(writes) > 0 && c.log.IsDebug() {
 		c.log.Debug("plan", "ref", ref, "plan", p.String())
 	}
@@ -158,6 +139,27 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 	return 0, batch.Apply(ctx, c.client, preconditions, writes, func(_ api.Ref, revision int64) {
 		c.wrote.Note(ref, revision)
 	})
+}
+
+// observe returns the state of a workload or namespace, and the precondition that its rules are still declared.
+func (c *controller) observe(ref api.Ref) (o observed, unchanged api.BatchPrecondition) {
+	o = observed{
+		of:       ref,
+		pods:     c.listPods(ref),
+		groups:   c.caches.AccessGroups.By(groupIndex, "", ref.String()),
+		isActive: c.isActive.Load(),
+	}
+
+	o.access, unchanged = c.readRules(ref)
+	if unchanged.Absent && len(o.pods) > 0 {
+		o.access = c.readPublishedRules(ref) // the pods have outlived their workload
+	}
+
+	if ref.Kind == api.Namespaces.Name && c.isEmptied(ref.Name) {
+		o.access = nil
+	}
+
+	return o, unchanged
 }
 
 func (c *controller) listPods(ref api.Ref) []*api.Pod {

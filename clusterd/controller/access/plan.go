@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -38,6 +39,19 @@ func (p plan) String() string {
 	return b.String()
 }
 
+// writes returns the writes of the plan.
+func (p plan) writes() (writes []batch.Write) {
+	for _, g := range p.put {
+		writes = append(writes, batch.Put(api.AccessGroups, g))
+	}
+
+	for _, g := range p.remove {
+		writes = append(writes, batch.Delete(batch.RefOf(api.AccessGroups, g), g.Meta.UID))
+	}
+
+	return writes
+}
+
 // startsPods reports whether the plan lets nodes start restricted pods.
 func (p plan) startsPods() bool {
 	return slices.ContainsFunc(p.put, func(g *api.AccessGroup) bool { return len(g.Spec.Starting) > 0 })
@@ -52,6 +66,7 @@ func groupName(of api.Ref, n int) string {
 // change of one pod writes one group.
 func computePlan(o observed) (p plan) {
 	addresses, starting := listMembers(o)
+
 	existing := map[string]*api.AccessGroup{}
 	isListed := map[string]bool{}
 	for _, g := range o.groups {

@@ -5,7 +5,6 @@
 package address
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,7 +26,9 @@ type controller struct {
 	caches *reconcile.Caches
 	log    hclog.Logger
 
-	wroteService, wroteNetwork int64 // revisions of the last writes
+	// Revisions of the last writes.
+	wroteService int64
+	wroteNetwork int64
 }
 
 // NewLoop returns the controller of external addresses. One plan covers all of them, to spread
@@ -35,6 +36,7 @@ type controller struct {
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
 	l := &controller{client: c, caches: caches, log: log.Named("address")}
 	caches.Services.AddIndex(requestIndex, func(s *api.Service) []string { return []string{fmt.Sprint(hasRequest(s))} })
+
 	planIf := func(isAffected bool) []api.Ref {
 		if !isAffected {
 			return nil
@@ -63,11 +65,17 @@ func hasRequest(s *api.Service) bool {
 }
 
 func (c *controller) reconcile(ctx context.Context, _ api.Ref) (time.Duration, error) {
-	err := cmp.Or(c.caches.Services.WaitForRevision(ctx, c.wroteService),
-		c.caches.Networks.WaitForRevision(ctx, c.wroteNetwork))
-	requests := c.listRequests()
-	if err != nil || len(requests) == 0 {
+	if err := c.caches.Services.WaitForRevision(ctx, c.wroteService); err != nil {
 		return 0, err
+	}
+
+	if err := c.caches.Networks.WaitForRevision(ctx, c.wroteNetwork); err != nil {
+		return 0, err
+	}
+
+	requests := c.listRequests()
+	if len(requests) == 0 {
+		return 0, nil
 	}
 
 	p := computePlan(requests, c.caches.Nodes.List(), api.Now())
@@ -75,23 +83,33 @@ func (c *controller) reconcile(ctx context.Context, _ api.Ref) (time.Duration, e
 		c.log.Debug("plan", "plan", p.String())
 	}
 
+	return p.requeueAfter, c.apply(ctx, p)
+}
+
+// apply writes all changes of a plan, even if some of them fail.
+func (c *controller) apply(ctx context.Context, p plan) error {
 	var moved []change
+	var failures []error
 	for _, ch := range p.changes {
-		switch failure := c.writeStatus(ctx, ch); {
-		case batch.IsGone(failure):
-		case failure != nil:
-			err = errors.Join(err, failure)
-		case ch.from.Node != "" && ch.to.Node != "" && ch.from.Node != ch.to.Node:
+		err := c.writeStatus(ctx, ch)
+		switch {
+		case batch.IsGone(err):
+		case err != nil:
+			failures = append(failures, fmt.Errorf("write the external address of %s: %w", ch.owner, err))
+		case ch.isMove():
 			moved = append(moved, ch)
 		}
 	}
 
 	for _, ch := range moved { // events must not delay the other moves
-		message := fmt.Sprintf("%s moved from node %s to %s", ch.to.FormatAddresses(), ch.from.Node, ch.to.Node)
-		batch.RecordEvents(ctx, c.client, c.log, ch.owner, []api.Event{{Reason: "address_moved", Message: message}})
+		event := api.Event{
+			Reason:  api.ReasonAddressMoved,
+			Message: fmt.Sprintf("%s moved from node %s to %s", ch.to.FormatAddresses(), ch.from.Node, ch.to.Node),
+		}
+		batch.RecordEvents(ctx, c.client, c.log, ch.owner, []api.Event{event})
 	}
 
-	return p.requeueAfter, err
+	return errors.Join(failures...)
 }
 
 func (c *controller) listRequests() (all []request) {
@@ -110,12 +128,7 @@ func (c *controller) listRequests() (all []request) {
 	for _, s := range c.caches.Services.By(requestIndex, "", "true") {
 		r := request{owner: batch.RefOf(api.Services, s), spec: s.Effective.ExternalSpec, status: s.Status.External}
 		if api.Deref(s.Effective.KeepClientAddress) {
-			r.podNodes = map[string]bool{}
-			for _, slice := range c.caches.Endpoints.By("service", s.Meta.Namespace, s.Meta.Name) {
-				for _, e := range slice.Spec.Addresses {
-					r.podNodes[e.Node] = r.podNodes[e.Node] || !e.Draining
-				}
-			}
+			r.podNodes = c.listPodNodes(s)
 		}
 
 		all = append(all, r)
@@ -124,31 +137,38 @@ func (c *controller) listRequests() (all []request) {
 	return all
 }
 
+// listPodNodes returns the nodes with endpoints of a service. A node with only draining ones has the value false.
+func (c *controller) listPodNodes(s *api.Service) map[string]bool {
+	nodes := map[string]bool{}
+	for _, slice := range c.caches.Endpoints.By("service", s.Meta.Namespace, s.Meta.Name) {
+		for _, e := range slice.Spec.Addresses {
+			nodes[e.Node] = nodes[e.Node] || !e.Draining
+		}
+	}
+
+	return nodes
+}
+
 func (c *controller) writeStatus(ctx context.Context, ch change) error {
 	meta := api.Meta{Namespace: ch.owner.Namespace, Name: ch.owner.Name}
 	if ch.owner == api.NetworkRef {
-		return putPart(
-			ctx,
-			client.Of(c.client, api.Networks),
-			&api.Network{Meta: meta, Status: api.NetworkStatus{External: ch.to}},
-			&c.wroteNetwork,
-		)
+		network := &api.Network{Meta: meta, Status: api.NetworkStatus{External: ch.to}}
+		return putPart(ctx, client.Of(c.client, api.Networks), network, &c.wroteNetwork)
 	}
 
-	return putPart(
-		ctx,
-		client.Of(c.client, api.Services),
-		&api.Service{Meta: meta, Status: api.ServiceStatus{External: ch.to}},
-		&c.wroteService,
-	)
+	service := &api.Service{Meta: meta, Status: api.ServiceStatus{External: ch.to}}
+
+	return putPart(ctx, client.Of(c.client, api.Services), service, &c.wroteService)
 }
 
 // putPart writes the external status of o, and raises revision to that of the write.
 func putPart[O api.Any](ctx context.Context, objects *client.Kind[O], o O, revision *int64) error {
 	written, err := objects.PutPart(ctx, o, api.ExternalPart)
-	if err == nil {
-		*revision = max(*revision, written.GetMeta().Revision)
+	if err != nil {
+		return err
 	}
 
-	return err
+	*revision = max(*revision, written.GetMeta().Revision)
+
+	return nil
 }

@@ -30,6 +30,11 @@ type change struct {
 	from, to api.ExternalStatus
 }
 
+// isMove reports whether one node hands the addresses over to another.
+func (c change) isMove() bool {
+	return c.from.Node != "" && c.to.Node != "" && c.from.Node != c.to.Node
+}
+
 type plan struct {
 	changes      []change
 	requeueAfter time.Duration
@@ -68,7 +73,12 @@ type planner struct {
 
 // computePlan assigns the addresses to nodes.
 func computePlan(requests []request, nodes []*api.Node, now time.Time) plan {
-	p := planner{nodes: nodes, networks: map[string][]netip.Prefix{}, held: map[string]int{}, now: now}
+	p := planner{
+		nodes:    nodes,
+		networks: map[string][]netip.Prefix{},
+		held:     map[string]int{},
+		now:      now,
+	}
 	for _, n := range nodes {
 		p.networks[n.Meta.Name] = api.ParseNetworks(n.Status.Networks)
 		if left := graceLeft(n, now); left > 0 {
@@ -84,7 +94,7 @@ func computePlan(requests []request, nodes []*api.Node, now time.Time) plan {
 		if next := p.computeStatus(r); next != r.status {
 			p.held[r.status.Node]--
 			p.held[next.Node]++
-			p.changes = append(p.changes, change{r.owner, r.status, next})
+			p.changes = append(p.changes, change{owner: r.owner, from: r.status, to: next})
 		}
 	}
 
@@ -110,16 +120,17 @@ func (p *planner) computeStatus(r request) api.ExternalStatus {
 			nodes = "edge node"
 		}
 
-		s.Reason, s.Message = api.ReasonNoHolder, fmt.Sprintf(
-			"no running %s is in the network of %s: start one there, or use addresses in a network that clusterd describe node shows",
-			nodes, s.FormatAddresses(),
-		)
+		s.Reason = api.ReasonNoHolder
+		s.Message = fmt.Sprintf("no running %s is in the network of %s: "+
+			"start one there, or use addresses in a network that clusterd describe node shows",
+			nodes, s.FormatAddresses())
 	case fit == edgeFailing:
-		s.Reason, s.Message = api.ReasonNoHolder, fmt.Sprintf("no edge in the network of %s works; node %s: %s",
+		s.Reason = api.ReasonNoHolder
+		s.Message = fmt.Sprintf("no edge in the network of %s works; node %s: %s",
 			s.FormatAddresses(), s.Node, holder.Status.EdgeFailure)
 	case slices.ContainsFunc(s.Addresses(), isMissing):
-		s.Reason, s.Message = api.ReasonNotAnnounced, fmt.Sprintf("node %s has not announced %s yet",
-			s.Node, s.FormatAddresses())
+		s.Reason = api.ReasonNotAnnounced
+		s.Message = fmt.Sprintf("node %s has not announced %s yet", s.Node, s.FormatAddresses())
 	}
 
 	return s
@@ -131,7 +142,8 @@ func (p *planner) chooseHolder(r request) (best *api.Node, bestFit fitness) {
 	addresses := r.spec.ExternalAddresses()
 	bestLoad := 0
 	for _, n := range p.nodes {
-		if !isOnLink(p.networks[n.Meta.Name], addresses) || r.network != nil && !r.network.IsEdge(n.Meta.Labels) {
+		lacksEdge := r.network != nil && !r.network.IsEdge(n.Meta.Labels)
+		if lacksEdge || !isOnLink(p.networks[n.Meta.Name], addresses) {
 			continue
 		}
 
@@ -143,7 +155,8 @@ func (p *planner) chooseHolder(r request) (best *api.Node, bestFit fitness) {
 			continue
 		}
 
-		if fit > bestFit || fit == bestFit && load < bestLoad {
+		isLessLoaded := fit == bestFit && load < bestLoad
+		if fit > bestFit || isLessLoaded {
 			best = n
 			bestFit = fit
 			bestLoad = load
@@ -168,8 +181,10 @@ func (p *planner) assessNode(n *api.Node, r request) fitness {
 	health := n.Status.Health
 
 	hasLostEdge := r.network != nil && health.Reason == api.NodeagentStopped
-	isReady := health.Verdict == api.VerdictReady || isHolder && !hasLostEdge && graceLeft(n, p.now) > 0
+	isInGrace := isHolder && !hasLostEdge && graceLeft(n, p.now) > 0
+	isReady := health.Verdict == api.VerdictReady || isInGrace
 	hasReadyPod, hasPod := r.podNodes[n.Meta.Name]
+
 	switch {
 	case !isReady && health.Gone():
 		return gone

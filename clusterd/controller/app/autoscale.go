@@ -52,7 +52,8 @@ func planScale(
 	next = slices.DeleteFunc(slices.Clone(estimates), func(e estimate) bool {
 		return now.Sub(e.at) > longest+scaleInterval
 	})
-	next = append(next, estimate{now, estimateReplicas(s, replicas, pods)})
+	next = append(next, estimate{at: now, replicas: estimateReplicas(s, replicas, pods)})
+
 	if up := selectWindow(next, s.UpWindow.D(), now); len(up) > 0 && slices.Min(up) > replicas {
 		return min(slices.Min(up), s.Max), next
 	}
@@ -93,42 +94,47 @@ func estimateReplicas(s api.Scale, current int, pods []podUsage) int {
 		}
 
 		known++
-		usedCPU = usedCPU + pod.used.CPU
-		usedMemory = usedMemory + pod.used.Memory
-		requestedCPU = requestedCPU + pod.cpu
-		requestedMemory = requestedMemory + pod.memory
+		usedCPU += pod.used.CPU
+		usedMemory += pod.used.Memory
+		requestedCPU += pod.cpu
+		requestedMemory += pod.memory
 	}
 
 	if known == 0 {
 		return current
 	}
 
-	required := 0
-	for _, resource := range []struct {
-		target          *int // percent
-		used, requested int64
-	}{{s.CPU, usedCPU, requestedCPU}, {s.Memory, usedMemory, requestedMemory}} {
-		if resource.target == nil || resource.requested == 0 {
-			continue
-		}
+	required := max(
+		countRequired(s.CPU, usedCPU, requestedCPU, known, len(pods)),
+		countRequired(s.Memory, usedMemory, requestedMemory, known, len(pods)),
+	)
 
-		ratio := float64(resource.used) / float64(resource.requested) * 100 / float64(*resource.target)
-		n := len(pods)
-		if math.Abs(ratio-1) > scaleTolerance {
-			n = int(math.Ceil(float64(known)*ratio - 1e-9))
-			if ratio > 1 {
-				n += len(pods) - known // assume that the other pods are at the target
-			}
-		}
-
-		required = max(required, n)
-	}
-
-	if required < current && (known < len(pods) || len(pods) < current) {
-		return current // some pods are not ready, or their usage is unknown
+	isIncomplete := known < len(pods) || len(pods) < current // some pods are not ready, or their usage is unknown
+	if required < current && isIncomplete {
+		return current
 	}
 
 	return min(max(required, api.Deref(s.Min)), s.Max)
+}
+
+// countRequired returns how many pods bring the usage of one resource to its target in percent, or 0 if there
+// is no target. used and requested are the sums of the known pods, which are some of the ready ones.
+func countRequired(target *int, used, requested int64, known, ready int) int {
+	if target == nil || requested == 0 {
+		return 0
+	}
+
+	ratio := float64(used) / float64(requested) * 100 / float64(*target)
+	if math.Abs(ratio-1) <= scaleTolerance {
+		return ready
+	}
+
+	required := int(math.Ceil(float64(known)*ratio - 1e-9))
+	if ratio > 1 {
+		required += ready - known // assume that the other pods are at the target
+	}
+
+	return required
 }
 
 // autoscaler measures the usage of apps that have scale set. It writes nothing: the app controller
@@ -153,7 +159,7 @@ func newAutoscaler(c *client.Client) *autoscaler {
 // countReplicas returns how many replicas an app should have, and when to call it again.
 func (s *autoscaler) countReplicas(
 	ctx context.Context, app *api.App, pods []*api.Pod,
-) (replicas int, again time.Duration) {
+) (replicas int, requeueAfter time.Duration) {
 	scaled := s.getApp(app.Meta.UID)
 	scaled.mu.Lock()
 	defer scaled.mu.Unlock()
@@ -173,7 +179,7 @@ func (s *autoscaler) countReplicas(
 		}
 
 		cpu, memory := pod.Spec.Requests()
-		usages = append(usages, podUsage{cpu, memory, used[pod.Meta.UID]})
+		usages = append(usages, podUsage{cpu: cpu, memory: memory, used: used[pod.Meta.UID]})
 	}
 
 	replicas, scaled.estimates = planScale(*app.Effective.Scale, app.Status.Desired, usages, scaled.estimates, now)
@@ -194,14 +200,14 @@ func (s *autoscaler) getApp(uid string) *scaledApp {
 
 // getUsage returns the usage of the pods in a namespace by UID. It is empty if the API fails.
 func (s *autoscaler) getUsage(ctx context.Context, namespace string) map[string]*api.PodUsage {
-	used := map[string]*api.PodUsage{}
 	var answer api.UsageAnswer
 
 	err := s.client.Call(ctx, http.MethodGet, "/v1/usage", url.Values{"namespace": {namespace}}, nil, &answer)
 	if err != nil {
-		return used
+		return nil
 	}
 
+	used := map[string]*api.PodUsage{}
 	for i := range answer.Items {
 		used[answer.Items[i].UID] = &answer.Items[i]
 	}

@@ -12,8 +12,9 @@ import (
 // if the app has no canary, or the canary was promoted.
 func (p *planner) countCanary() int {
 	ro := &p.Status.Rollout
-	if p.update.Canary == nil || ro.Phase != api.RolloutInProgress || ro.Promoted || ro.IsRollback() || p.isResize ||
-		p.healthy.name == "" {
+	isPending := p.update.Canary != nil && ro.Phase == api.RolloutInProgress && !ro.Promoted
+	replacesHealthy := p.healthy.name != "" && !p.isResize && !ro.IsRollback()
+	if !isPending || !replacesHealthy {
 		return 0
 	}
 
@@ -26,29 +27,36 @@ func (p *planner) isCanaryHealthy() bool { return p.countHealthy(p.pods.current)
 // promoteCanary promotes the canary if a user has requested it, or if it has been healthy for
 // auto_promote. The rollout then continues with the other pods.
 func (p *planner) promoteCanary() {
-	ro := &p.Status.Rollout
 	if p.countCanary() == 0 {
 		return
 	}
 
-	why := ""
+	ro := &p.Status.Rollout
 	if ro.Number > 0 && p.Status.Intent.Promote == ro.Number {
-		why = "by a user"
-	} else if auto := p.update.AutoPromote.D(); auto > 0 && !ro.HeldSince.IsZero() && p.isCanaryHealthy() {
-		if left := auto - p.now.Sub(ro.HeldSince); left > 0 {
-			p.requeue(left)
-			return
-		}
-
-		why = "healthy for " + auto.String()
-	} else {
+		p.markPromoted("by a user")
 		return
 	}
 
+	delay := p.update.AutoPromote.D()
+	if delay <= 0 || ro.HeldSince.IsZero() || !p.isCanaryHealthy() {
+		return
+	}
+
+	if left := delay - p.now.Sub(ro.HeldSince); left > 0 {
+		p.requeue(left)
+		return
+	}
+
+	p.markPromoted("healthy for " + delay.String())
+}
+
+func (p *planner) markPromoted(why string) {
+	ro := &p.Status.Rollout
 	ro.Promoted = true
 	ro.HeldSince = time.Time{}
 	ro.ProgressAt = p.now
-	p.addEvent("canary_promoted", "canary of generation %d is promoted: %s", ro.Generation, why)
+
+	p.addEvent(api.ReasonCanaryPromoted, "canary of generation %d is promoted: %s", ro.Generation, why)
 }
 
 // updateCanary updates the canary pods, and maintains the desired number of pods of the last healthy
@@ -57,11 +65,20 @@ func (p *planner) updateCanary() {
 	current, evicted := p.evictions.split(p.pods.current)
 	p.updateGroup(podGroup{revision: p.target, current: current, replaced: evicted, desired: p.countCanary()})
 	p.keepReadyPods()
+
 	isStable := func(pod *api.Pod) bool { return pod.Spec.Revision == p.healthy.name }
 	stable, moved := p.evictions.split(workload.Filter(p.pods.outdated, isStable))
 	others := workload.Filter(p.pods.outdated, func(pod *api.Pod) bool { return !isStable(pod) })
+
 	p.requeueUntilHealthy(stable)
-	p.updateGroup(podGroup{p.healthy, stable, append(moved, others...), p.desired, p.minAvailable})
+	p.updateGroup(podGroup{
+		revision:     p.healthy,
+		current:      stable,
+		replaced:     append(moved, others...),
+		desired:      p.desired,
+		minAvailable: p.minAvailable,
+	})
+
 	p.holdCanary()
 }
 
@@ -88,7 +105,7 @@ func (p *planner) holdCanary() {
 	case isHealthy && ro.HeldSince.IsZero():
 		ro.HeldSince = p.now
 		p.requeue(p.update.AutoPromote.D())
-		p.addEvent("canary_held", "%s", describeCanary(p))
+		p.addEvent(api.ReasonCanaryHeld, "%s", p.describeCanary())
 	case !isHealthy && !ro.HeldSince.IsZero():
 		ro.HeldSince = time.Time{}
 		ro.ProgressAt = p.now

@@ -29,7 +29,7 @@ func (r revision) isComplete() bool {
 }
 
 // findMissingContent returns which config or secret the target revision lacks, or nil.
-func findMissingContent(p *planner) *api.Cause {
+func (p *planner) findMissingContent() *api.Cause {
 	if p.target.isComplete() {
 		return nil
 	}
@@ -48,7 +48,7 @@ func findMissingContent(p *planner) *api.Cause {
 // findRestores returns the configs and secrets whose versions the failed rollout had changed, and
 // that may have caused the failure. It leaves out those that have been changed again since.
 // keepsChange is true if the version of a config or secret stays declared because it is not the cause.
-func findRestores(p *planner, failed, healthy *api.Rollout) (restores []contentRestore, keepsChange bool) {
+func (p *planner) findRestores(failed, healthy *api.Rollout) (restores []contentRestore, keepsChange bool) {
 	declared := p.state.ResolveContents(p.target.template)
 	for _, of := range slices.Sorted(maps.Keys(failed.Contents)) {
 		if p.state.Refused[api.ContentRef(p.app.Meta.Namespace, of)] != nil {
@@ -61,8 +61,8 @@ func findRestores(p *planner, failed, healthy *api.Rollout) (restores []contentR
 			continue
 		}
 
-		if !p.canCauseFailure(of, failed.Cause) ||
-			p.state.IsHealthyElsewhere != nil && p.state.IsHealthyElsewhere(of, from) {
+		isHealthyElsewhere := p.state.IsHealthyElsewhere != nil && p.state.IsHealthyElsewhere(of, from)
+		if isHealthyElsewhere || !p.canCauseFailure(of, failed.Cause) {
 			keepsChange = true
 			continue
 		}
@@ -88,7 +88,7 @@ func (p *planner) canCauseFailure(of string, c *api.Cause) bool {
 
 // contentsAfterRestore returns the versions that pods with the template use after the restores of the
 // plan.
-func contentsAfterRestore(p *planner, t api.PodTemplate) map[string]string {
+func (p *planner) contentsAfterRestore(t api.PodTemplate) map[string]string {
 	contents := maps.Clone(p.state.ResolveContents(t).Contents)
 	for _, r := range p.restores {
 		if contents[r.of] == r.from {
@@ -117,61 +117,74 @@ func (c *controller) restoreContents(
 	app *api.App, restores []contentRestore,
 ) (preconditions []api.BatchPrecondition, writes []batch.Write, err error) {
 	for _, r := range restores {
-		namespace := app.Meta.Namespace
-		ref := api.ContentRef(namespace, r.of)
-
-		version := c.caches.Contents.Get(namespace, api.ContentName(r.of, r.to))
+		version := c.caches.Contents.Get(app.Meta.Namespace, api.ContentName(r.of, r.to))
 		if version == nil {
 			return nil, nil, batch.ErrStale
 		}
 
-		st := api.VersionedStatus{
+		status := api.VersionedStatus{
 			Hash:       r.to,
 			Keys:       version.Spec.Keys,
 			BinaryKeys: version.Spec.BinaryKeys,
 			Reason:     api.ReasonRolledBack,
 			Message:    describeRestore(app, r),
 		}
+
+		ref := api.ContentRef(app.Meta.Namespace, r.of)
+		restore := c.restoreConfig
 		if ref.Kind == api.Secrets.Name {
-			current := c.caches.Secrets.Get(namespace, ref.Name)
-			if current == nil || current.Spec.Hash != r.from {
-				return nil, nil, batch.ErrStale
-			}
-
-			o := *current
-			o.Spec = api.SecretSpec{Hash: r.to, Generate: version.Spec.Generate}
-			o.Effective = api.SecretSpec{}
-			o.Status = st
-			o.Status.UsedBy = current.Status.UsedBy
-			preconditions = append(preconditions, api.BatchPrecondition{
-				Ref:        ref,
-				UID:        current.Meta.UID,
-				Generation: current.Meta.Generation,
-			})
-			writes = append(writes, batch.Put(api.Secrets, &o), batch.PutStatus(api.Secrets, &o))
-			continue
+			restore = c.restoreSecret
 		}
 
-		current := c.caches.Configs.Get(namespace, ref.Name)
-		if current == nil || current.Spec.Hash(r.of) != r.from {
-			return nil, nil, batch.ErrStale
+		current, restored, err := restore(ref, r, version, status)
+		if err != nil {
+			return nil, nil, err
 		}
 
-		o := *current
-		data, binary := version.Spec.SplitData(version.Spec.Data)
-		o.Spec = api.ConfigSpec{Data: data, BinaryData: binary}
-		o.Effective = api.ConfigSpec{}
-		o.Status = st
-		o.Status.UsedBy = current.Status.UsedBy
-		preconditions = append(preconditions, api.BatchPrecondition{
-			Ref:        ref,
-			UID:        current.Meta.UID,
-			Generation: current.Meta.Generation,
-		})
-		writes = append(writes, batch.Put(api.Configs, &o), batch.PutStatus(api.Configs, &o))
+		unchanged := api.BatchPrecondition{Ref: ref, UID: current.UID, Generation: current.Generation}
+		preconditions = append(preconditions, unchanged)
+		writes = append(writes, restored...)
 	}
 
 	return preconditions, writes, nil
+}
+
+// restoreSecret returns the metadata of a secret, and the writes that declare an earlier version of it.
+func (c *controller) restoreSecret(
+	ref api.Ref, r contentRestore, version *api.Content, status api.VersionedStatus,
+) (api.Meta, []batch.Write, error) {
+	current := c.caches.Secrets.Get(ref.Namespace, ref.Name)
+	if current == nil || current.Spec.Hash != r.from {
+		return api.Meta{}, nil, batch.ErrStale
+	}
+
+	secret := *current
+	secret.Spec = api.SecretSpec{Hash: r.to, Generate: version.Spec.Generate}
+	secret.Effective = api.SecretSpec{}
+	secret.Status = status
+	secret.Status.UsedBy = current.Status.UsedBy
+
+	return current.Meta, []batch.Write{batch.Put(api.Secrets, &secret), batch.PutStatus(api.Secrets, &secret)}, nil
+}
+
+// restoreConfig returns the metadata of a config, and the writes that declare an earlier version of it.
+func (c *controller) restoreConfig(
+	ref api.Ref, r contentRestore, version *api.Content, status api.VersionedStatus,
+) (api.Meta, []batch.Write, error) {
+	current := c.caches.Configs.Get(ref.Namespace, ref.Name)
+	if current == nil || current.Spec.Hash(r.of) != r.from {
+		return api.Meta{}, nil, batch.ErrStale
+	}
+
+	data, binary := version.Spec.SplitData(version.Spec.Data)
+
+	config := *current
+	config.Spec = api.ConfigSpec{Data: data, BinaryData: binary}
+	config.Effective = api.ConfigSpec{}
+	config.Status = status
+	config.Status.UsedBy = current.Status.UsedBy
+
+	return current.Meta, []batch.Write{batch.Put(api.Configs, &config), batch.PutStatus(api.Configs, &config)}, nil
 }
 
 func describeRestore(app *api.App, r contentRestore) string {

@@ -7,8 +7,8 @@
 package app
 
 import (
-	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"sync"
@@ -38,7 +38,10 @@ type controller struct {
 	autoscaler *autoscaler
 	log        hclog.Logger
 
-	wroteApp, wrotePods, wroteConfigs, wroteSecrets reconcile.Written
+	wroteApp     reconcile.Written
+	wrotePods    reconcile.Written
+	wroteConfigs reconcile.Written
+	wroteSecrets reconcile.Written
 
 	// uncertain has the stateful apps for which the last transaction may or may not have been committed.
 	uncertain sync.Map // api.Ref -> bool
@@ -54,6 +57,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, lo
 		autoscaler: newAutoscaler(c),
 		log:        log.Named("app"),
 	}
+
 	caches.Apps.AddIndex(workload.ByRefusal, func(a *api.App) []string {
 		return workload.ListRefusal(a.Status.Refused)
 	})
@@ -122,17 +126,9 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 
 	app := c.caches.Apps.Get(ref.Namespace, ref.Name)
 	pods := c.caches.Pods.By("app", ref.Namespace, ref.Name)
+
 	if app == nil {
-		if len(pods) == 0 {
-			c.forget(ref)
-			return 0, nil
-		}
-
-		if err := batch.CheckAbsent(ctx, c.apps, ref.Namespace, ref.Name); err != nil {
-			return 0, err
-		}
-
-		return 0, c.apply(ctx, ref, nil, ComputePlan(nil, workload.State{Pods: pods}))
+		return 0, c.removeOrphans(ctx, ref, pods)
 	}
 
 	if _, isUncertain := c.uncertain.Load(ref); isUncertain {
@@ -144,26 +140,41 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 	}
 
 	state := workload.NewState(c.caches, ref.Namespace, pods, api.Now())
-
 	state.Resolve = workload.NewResolver(c.caches, ref.Namespace, listVersions(app))
 	state.IsHealthyElsewhere = func(of, version string) bool { return c.isHealthyElsewhere(app, of, version) }
-	var scaleAgain time.Duration
+
+	var nextScale time.Duration
 	if app.Effective.Scale != nil && !app.Meta.IsDeleting() {
-		state.Scaled, scaleAgain = c.autoscaler.countReplicas(ctx, app, pods)
+		state.Scaled, nextScale = c.autoscaler.countReplicas(ctx, app, pods)
 	}
 
-	p := ComputePlan(app, state)
-	err = c.apply(ctx, ref, app, p)
-	for n := 0; n < batch.MaxReplans && state.Refused.AddFrom(err); n++ {
-		p = ComputePlan(app, state)
-		err = c.apply(ctx, ref, app, p)
+	for replans := 0; ; replans++ {
+		p := ComputePlan(app, state)
+
+		err := c.apply(ctx, ref, app, p)
+		if err == nil {
+			return workload.Earlier(p.requeueAfter, nextScale), nil
+		}
+
+		hasNewRefusal := state.Refused.AddFrom(err)
+		if !hasNewRefusal || replans == batch.MaxReplans {
+			return 0, err
+		}
+	}
+}
+
+// removeOrphans removes the pods of an app that is missing in the cache, if the API does not have it either.
+func (c *controller) removeOrphans(ctx context.Context, ref api.Ref, pods []*api.Pod) error {
+	if len(pods) == 0 {
+		c.forget(ref)
+		return nil
 	}
 
-	if err != nil {
-		return 0, err
+	if err := batch.CheckAbsent(ctx, c.apps, ref.Namespace, ref.Name); err != nil {
+		return err
 	}
 
-	return workload.Earlier(p.requeueAfter, scaleAgain), nil
+	return c.apply(ctx, ref, nil, ComputePlan(nil, workload.State{Pods: pods}))
 }
 
 // isHealthyElsewhere reports whether another app has completed a rollout with a version of a config or
@@ -180,11 +191,19 @@ func (c *controller) isHealthyElsewhere(app *api.App, of, version string) bool {
 // awaitWrites waits until the caches show everything that the controller has written for the app. If
 // a restored config were seen in its previous version, it would be rolled out again.
 func (c *controller) awaitWrites(ctx context.Context, ref api.Ref) error {
-	return cmp.Or(
-		c.caches.Apps.WaitForRevision(ctx, c.wroteApp.Of(ref)), c.caches.Pods.WaitForRevision(ctx, c.wrotePods.Of(ref)),
-		c.caches.Configs.WaitForRevision(ctx, c.wroteConfigs.Of(ref)),
-		c.caches.Secrets.WaitForRevision(ctx, c.wroteSecrets.Of(ref)),
-	)
+	if err := c.caches.Apps.WaitForRevision(ctx, c.wroteApp.Of(ref)); err != nil {
+		return err
+	}
+
+	if err := c.caches.Pods.WaitForRevision(ctx, c.wrotePods.Of(ref)); err != nil {
+		return err
+	}
+
+	if err := c.caches.Configs.WaitForRevision(ctx, c.wroteConfigs.Of(ref)); err != nil {
+		return err
+	}
+
+	return c.caches.Secrets.WaitForRevision(ctx, c.wroteSecrets.Of(ref))
 }
 
 // forget releases what the controller remembers about an app that does not exist any more.
@@ -201,7 +220,7 @@ func (c *controller) forget(ref api.Ref) {
 func (c *controller) resolveUncertainty(ctx context.Context, ref api.Ref) error {
 	app, err := c.apps.Get(ctx, ref.Namespace, ref.Name)
 	if err != nil && !api.Is(err, api.NotFound) {
-		return err
+		return fmt.Errorf("read %s after a write without an answer: %w", ref, err)
 	}
 
 	if err == nil {
@@ -217,25 +236,13 @@ func (c *controller) resolveUncertainty(ctx context.Context, ref api.Ref) error 
 // apply writes a plan in one transaction. The transaction fails if the app has changed since the plan
 // was computed.
 func (c *controller) apply(ctx context.Context, ref api.Ref, app *api.App, p Plan) error {
-	var preconditions []api.BatchPrecondition
-	if app != nil {
-		preconditions = []api.BatchPrecondition{{Ref: ref, UID: app.Meta.UID, Generation: app.Meta.Generation}}
-		if app.Effective.Stateful != nil { // epochs depend on the status, too
-			preconditions[0].Revision = app.Meta.Revision
-		}
-	}
-
 	if p.StartsRollout {
-		declared, err := c.apps.GetDeclared(ctx, ref.Namespace, ref.Name)
+		spec, err := c.readDeclaredSpec(ctx, ref, app.Meta.Generation)
 		if err != nil {
-			return fmt.Errorf("read the declared spec of %s: %w", ref, err)
+			return err
 		}
 
-		if declared.Meta.Generation != app.Meta.Generation {
-			return batch.ErrStale
-		}
-
-		p.Status.Rollout.Spec = declared.Spec
+		p.Status.Rollout.Spec = spec
 	}
 
 	unchanged, restores, err := c.restoreContents(app, p.restores)
@@ -243,7 +250,7 @@ func (c *controller) apply(ctx context.Context, ref api.Ref, app *api.App, p Pla
 		return err
 	}
 
-	preconditions = append(preconditions, unchanged...)
+	preconditions := append(requireUnchanged(ref, app), unchanged...)
 	confirmNodes := c.assignNodes(app, &p)
 
 	writes := append(p.Writes(ref, app), restores...)
@@ -284,6 +291,35 @@ func (c *controller) apply(ctx context.Context, ref api.Ref, app *api.App, p Pla
 	batch.RecordEvents(ctx, c.client, c.log, ref, p.events)
 
 	return nil
+}
+
+// requireUnchanged returns the precondition that an app is still as observed, or none for a nil app.
+func requireUnchanged(ref api.Ref, app *api.App) []api.BatchPrecondition {
+	if app == nil {
+		return nil
+	}
+
+	unchanged := api.BatchPrecondition{Ref: ref, UID: app.Meta.UID, Generation: app.Meta.Generation}
+	if app.Effective.Stateful != nil { // epochs depend on the status, too
+		unchanged.Revision = app.Meta.Revision
+	}
+
+	return []api.BatchPrecondition{unchanged}
+}
+
+// readDeclaredSpec returns the spec of an app as the user wrote it. It returns batch.ErrStale if the app has
+// another generation by now.
+func (c *controller) readDeclaredSpec(ctx context.Context, ref api.Ref, generation int64) (json.RawMessage, error) {
+	declared, err := c.apps.GetDeclared(ctx, ref.Namespace, ref.Name)
+	if err != nil {
+		return nil, fmt.Errorf("read the declared spec of %s: %w", ref, err)
+	}
+
+	if declared.Meta.Generation != generation {
+		return nil, batch.ErrStale
+	}
+
+	return declared.Spec, nil
 }
 
 // assignNodes lets the scheduler choose the nodes of new pods. Pods of stateful apps get theirs after

@@ -58,25 +58,27 @@ func (e evictions) mustStopFirst() bool {
 // stopOverduePods stops evicted pods whose deadline has passed, even if their replacements are not
 // ready.
 func (p *planner) stopOverduePods() {
-	for _, set := range []*[]*api.Pod{&p.pods.current, &p.pods.outdated} {
-		var others []*api.Pod
-		for _, pod := range *set {
-			e, isEvicted := p.evictions[pod]
-			if isEvicted && !e.Deadline.IsZero() && !p.now.Before(e.Deadline) {
-				p.stopPod(pod, e.Reason, e.Message+", and the deadline has passed")
-				p.pods.stopping = append(slices.Clone(p.pods.stopping), pod)
-				continue
-			}
+	p.pods.current = p.stopOverdue(p.pods.current)
+	p.pods.outdated = p.stopOverdue(p.pods.outdated)
+}
 
-			if isEvicted && !e.Deadline.IsZero() {
-				p.requeue(e.Deadline.Sub(p.now))
-			}
-
+// stopOverdue stops those of the pods whose eviction is overdue, and returns the others.
+func (p *planner) stopOverdue(pods []*api.Pod) (others []*api.Pod) {
+	for _, pod := range pods {
+		eviction := p.evictions[pod]
+		switch {
+		case eviction.Deadline.IsZero():
 			others = append(others, pod)
+		case p.now.Before(eviction.Deadline):
+			p.requeue(eviction.Deadline.Sub(p.now))
+			others = append(others, pod)
+		default:
+			p.stopPod(pod, eviction.Reason, eviction.Message+", and the deadline has passed")
+			p.pods.stopping = append(slices.Clone(p.pods.stopping), pod)
 		}
-
-		*set = others
 	}
+
+	return others
 }
 
 // evictPods stops evicted pods while more than minReady pods are ready. A pod that is not ready stops

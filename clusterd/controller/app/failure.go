@@ -29,6 +29,7 @@ const (
 // nil.
 func (p *planner) findFailure() *api.Cause {
 	budget := api.Deref(p.update.FailureBudget)
+
 	fatal := workload.Filter(slices.Concat(p.pods.current, p.pods.ended), func(pod *api.Pod) bool {
 		return pod.Status.Fatal != nil && p.isRolloutFailure(pod)
 	})
@@ -48,11 +49,10 @@ func (p *planner) findFailure() *api.Cause {
 	failed := workload.Filter(p.pods.ended, p.isFailure)
 	if n := p.Status.Failures + 1; len(failed) > 0 && n >= max(minFailures, budget+1) {
 		pod := failed[0]
+		message := fmt.Sprintf("%d pods of the revision have failed, the last one was %s: %s",
+			n, pod.Meta.Name, explain.PodMessage(pod))
 
-		return explain.PodCause(pod, api.ReasonCrashLoop, fmt.Sprintf(
-			"%d pods of the revision have failed, the last one was %s: %s",
-			n, pod.Meta.Name, explain.PodMessage(pod),
-		))
+		return explain.PodCause(pod, api.ReasonCrashLoop, message)
 	}
 
 	return nil
@@ -68,7 +68,8 @@ func (p *planner) isFailure(pod *api.Pod) bool {
 // isRolloutFailure reports whether a failure of the pod counts against the rollout in progress. If the
 // revision was healthy before, only the failures of new pods count.
 func (p *planner) isRolloutFailure(pod *api.Pod) bool {
-	return p.Status.Rollout.Phase == api.RolloutInProgress && p.isFailure(pod) && (!p.isResize || p.isNew(pod))
+	isRelevant := !p.isResize || p.isNew(pod)
+	return p.Status.Rollout.Phase == api.RolloutInProgress && p.isFailure(pod) && isRelevant
 }
 
 // isNew reports whether a pod was created by the current rollout.
@@ -86,7 +87,7 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 	if isIdle && len(unhealthy) > 0 && !slices.ContainsFunc(unhealthy, mayStart) {
 		pod := unhealthy[0]
 
-		since := unhealthy[0].Meta.CreatedAt
+		since := pod.Meta.CreatedAt
 		if since.Before(p.Status.Rollout.ProgressAt) {
 			since = p.Status.Rollout.ProgressAt
 		}
@@ -102,13 +103,14 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 		return nil, workload.Earlier(recheck, left)
 	}
 
-	stall := fmt.Sprintf("no progress for %s: %s",
-		deadline, describeProgress(p, len(p.pods.current)-len(unhealthy), "the revision"))
+	progress := p.describeProgress(len(p.pods.current)-len(unhealthy), "the revision")
+	stall := fmt.Sprintf("no progress for %s: %s", deadline, progress)
+
 	if len(unhealthy) > 0 {
 		pod := unhealthy[0]
+		message := fmt.Sprintf("%s; %s: %s", stall, pod.Meta.Name, explain.PodMessage(pod))
 
-		return explain.PodCause(pod, api.ReasonDeadline,
-			fmt.Sprintf("%s; %s: %s", stall, pod.Meta.Name, explain.PodMessage(pod))), recheck
+		return explain.PodCause(pod, api.ReasonDeadline, message), recheck
 	}
 
 	if refusal := p.app.Status.Refused; refusal != nil {
@@ -122,11 +124,14 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 	pods := slices.SortedFunc(slices.Values(p.pods.stopping), func(a, b *api.Pod) int {
 		return cmp.Or(a.Meta.DeletedAt.Compare(*b.Meta.DeletedAt), strings.Compare(a.Meta.Name, b.Meta.Name))
 	})
-	if left := deadline + api.Deref(pods[0].Spec.Stop).GracePeriod.D() - p.now.Sub(*pods[0].Meta.DeletedAt); left > 0 {
+	first := pods[0]
+
+	gracePeriod := api.Deref(first.Spec.Stop).GracePeriod.D()
+	if left := deadline + gracePeriod - p.now.Sub(*first.Meta.DeletedAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
 
-	return explain.PodCause(pods[0], api.ReasonNotStopping, stall+"; "+describeStopping(pods, p.state.Nodes)), recheck
+	return explain.PodCause(first, api.ReasonNotStopping, stall+"; "+describeStopping(pods, p.state.Nodes)), recheck
 }
 
 // mayStart reports whether an unhealthy pod may start without a change of the app or of the cluster's

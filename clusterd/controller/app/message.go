@@ -15,20 +15,23 @@ import (
 
 // describeStatus returns what the app waits for, for programs and for people. Both are "" if all pods
 // are ready.
-func describeStatus(p *planner) (reason api.Reason, message string) {
+func (p *planner) describeStatus() (reason api.Reason, message string) {
 	st := p.Status
 	ro := p.Status.Rollout
+	hasJustRolledBack := ro.IsRollback() && ro.StartedAt.Equal(p.now)
+	hasFailed := ro.Phase == api.RolloutFailed || ro.Phase == api.RolloutPaused
+
 	switch {
-	case ro.IsRollback() && ro.StartedAt.Equal(p.now) && len(st.History) > 0 && st.History[0].Cause != nil:
+	case hasJustRolledBack && len(st.History) > 0 && st.History[0].Cause != nil:
 		return api.ReasonRolledBack, fmt.Sprintf("%s: %s", ro.Reason, st.History[0].Cause.Message)
 	case ro.Phase == api.RolloutInProgress:
-		return describeRollout(p)
-	case (ro.Phase == api.RolloutFailed || ro.Phase == api.RolloutPaused) && ro.Cause != nil:
+		return p.describeRollout()
+	case hasFailed && ro.Cause != nil:
 		return ro.Cause.Reason, "rollout " + string(ro.Phase) + ": " + ro.Cause.Message
 	case st.Refused != nil:
 		return st.Refused.Reason, batch.DescribeRefusal(st.Refused)
 	case st.Ready >= p.desired:
-		return describeEvictions(p)
+		return p.describeEvictions()
 	}
 
 	message = fmt.Sprintf("%d of %d pods are ready", st.Ready, p.desired)
@@ -36,33 +39,34 @@ func describeStatus(p *planner) (reason api.Reason, message string) {
 		message += "; " + p.pods.current[i].Meta.Name + ": " + explain.PodMessage(p.pods.current[i])
 	}
 
-	if wait := p.backoff(); wait > 0 && len(p.Create) == 0 && len(p.pods.current) < p.desired {
+	if backoff := p.backoff(); backoff > 0 && len(p.Create) == 0 && len(p.pods.current) < p.desired {
 		message += fmt.Sprintf("; the next pod is created at %s, because %d pods have failed",
-			p.now.Add(wait).UTC().Format(time.RFC3339), st.Failures)
+			p.now.Add(backoff).UTC().Format(time.RFC3339), st.Failures)
 	}
 
 	return api.ReasonPodsNotReady, message
 }
 
 // describeRollout returns how far the rollout in progress is, and what it waits for.
-func describeRollout(p *planner) (reason api.Reason, message string) {
+func (p *planner) describeRollout() (reason api.Reason, message string) {
 	ro := p.Status.Rollout
 	switch {
 	case !ro.HeldSince.IsZero():
-		return api.ReasonCanaryHeld, describeCanary(p)
+		return api.ReasonCanaryHeld, p.describeCanary()
 	case p.missing != nil:
 		return p.missing.Reason, "waits: " + p.missing.Message
 	case p.Status.Refused != nil:
 		return p.Status.Refused.Reason, batch.DescribeRefusal(p.Status.Refused)
 	}
 
-	message = describeProgress(p, p.countHealthy(p.pods.current), "revision "+ro.Revision)
+	message = p.describeProgress(p.countHealthy(p.pods.current), "revision "+ro.Revision)
 	if ro.Reason != "" {
 		message = ro.Reason + ": " + message
 	}
 
 	for _, pod := range p.pods.current {
-		if !pod.Status.Ready && (pod.Status.Reason != "" || pod.Status.Fatal != nil) {
+		hasProblem := pod.Status.Reason != "" || pod.Status.Fatal != nil
+		if !pod.Status.Ready && hasProblem {
 			return api.ReasonRollingOut, message + "; " + pod.Meta.Name + ": " + explain.PodMessage(pod)
 		}
 	}
@@ -71,7 +75,7 @@ func describeRollout(p *planner) (reason api.Reason, message string) {
 }
 
 // describeProgress returns how many pods of a revision are healthy, and how many are needed now.
-func describeProgress(p *planner, healthy int, revision string) string {
+func (p *planner) describeProgress(healthy int, revision string) string {
 	needed := p.desired
 	if n := p.countCanary(); n > 0 {
 		needed = n
@@ -85,18 +89,15 @@ func describeProgress(p *planner, healthy int, revision string) string {
 }
 
 // describeCanary returns since when the canary is healthy, and how to continue the rollout.
-func describeCanary(p *planner) string {
-	m := p.app.Meta
+func (p *planner) describeCanary() string {
+	app := fmt.Sprintf("app/%s -n %s", p.app.Meta.Name, p.app.Meta.Namespace)
 	since := p.Status.Rollout.HeldSince
-	next := fmt.Sprintf(
-		"promote it with clusterd rollout promote app/%s -n %s, or abort the rollout with clusterd rollout abort app/%s -n %s",
-		m.Name, m.Namespace, m.Name, m.Namespace,
-	)
-	if auto := p.update.AutoPromote.D(); auto > 0 {
-		next = fmt.Sprintf(
-			"it is promoted automatically at %s; to promote it now, run clusterd rollout promote app/%s -n %s",
-			since.Add(auto).Format(time.RFC3339), m.Name, m.Namespace,
-		)
+
+	next := "promote it with clusterd rollout promote " + app +
+		", or abort the rollout with clusterd rollout abort " + app
+	if delay := p.update.AutoPromote.D(); delay > 0 {
+		next = fmt.Sprintf("it is promoted automatically at %s; to promote it now, run clusterd rollout promote %s",
+			since.Add(delay).Format(time.RFC3339), app)
 	}
 
 	return fmt.Sprintf("canary of %d is healthy since %s: %s", p.countCanary(), since.Format(time.RFC3339), next)
@@ -104,7 +105,7 @@ func describeCanary(p *planner) string {
 
 // describeEvictions returns why pods have to leave their nodes, which pods, and the replacement that
 // they wait for. Both results are "" if there are none.
-func describeEvictions(p *planner) (reason api.Reason, message string) {
+func (p *planner) describeEvictions() (reason api.Reason, message string) {
 	if len(p.evictions) == 0 {
 		return "", ""
 	}
@@ -112,9 +113,11 @@ func describeEvictions(p *planner) (reason api.Reason, message string) {
 	pods := slices.SortedFunc(maps.Keys(p.evictions), func(a, b *api.Pod) int {
 		return strings.Compare(a.Meta.Name, b.Meta.Name)
 	})
+
 	var deadline time.Time
 	for _, e := range p.evictions {
-		if deadline.IsZero() || !e.Deadline.IsZero() && e.Deadline.Before(deadline) {
+		isEarlier := !e.Deadline.IsZero() && e.Deadline.Before(deadline)
+		if deadline.IsZero() || isEarlier {
 			deadline = e.Deadline
 		}
 	}

@@ -26,6 +26,7 @@ type ordinals struct {
 // outdated, and so do pods that would react differently to an isolated node.
 func newOrdinals(p *planner) *ordinals {
 	o := &ordinals{planner: p, podOf: map[int]*api.Pod{}}
+
 	p.surge = 0
 	if o.isOrdered() {
 		p.maxParallel = 1
@@ -41,9 +42,9 @@ func newOrdinals(p *planner) *ordinals {
 	isCurrent := func(pod *api.Pod) bool {
 		return ordinalOf(pod) < p.desired && pod.Spec.OnIsolation == p.app.Effective.Stateful.OnIsolation
 	}
-	p.pods.outdated = append(slices.Clone(p.pods.outdated), workload.Filter(p.pods.current, func(pod *api.Pod) bool {
-		return !isCurrent(pod)
-	})...)
+	isOutdated := func(pod *api.Pod) bool { return !isCurrent(pod) }
+
+	p.pods.outdated = slices.Concat(p.pods.outdated, workload.Filter(p.pods.current, isOutdated))
 	p.pods.current = workload.Filter(p.pods.current, isCurrent)
 
 	return o
@@ -72,7 +73,7 @@ func (o *ordinals) updatePods() {
 
 	o.stopSurplus()
 	o.growVolumes()
-	o.fill(o.Status.Rollout.Phase == api.RolloutInProgress, func(ordinal int) revision {
+	o.fill(o.listDue(), func(ordinal int) revision {
 		if ordinal < first {
 			return o.healthy
 		}
@@ -115,27 +116,50 @@ func (o *ordinals) stopSurplus() {
 	}
 }
 
-// fill creates a pod for each ordinal that has none, of the revision that revisionOf returns. If
-// inOrder is true and the app is ordered, an ordinal waits until the new pods of smaller ones are
-// ready. It does not wait for older pods, because one that is stuck must not block the others.
-func (o *ordinals) fill(inOrder bool, revisionOf func(ordinal int) revision) {
-	var vacant []int
+// isVacant reports whether an ordinal has no pod after this plan.
+func (o *ordinals) isVacant(ordinal int) bool {
+	pod := o.podOf[ordinal]
+	return pod == nil || slices.Contains(o.Finalize, pod)
+}
+
+// listVacant returns the ordinals that have no pod.
+func (o *ordinals) listVacant() (vacant []int) {
 	for n := range o.desired {
-		pod := o.podOf[n]
-		isVacant := pod == nil || slices.Contains(o.Finalize, pod)
-		if isVacant {
+		if o.isVacant(n) {
 			vacant = append(vacant, n)
 		}
+	}
 
-		if inOrder && o.isOrdered() && (isVacant || o.isNew(pod) && !pod.Status.Ready && !pod.Meta.IsDeleting()) {
+	return vacant
+}
+
+// listDue returns the vacant ordinals that may get a pod now. In a rollout of an ordered app, an ordinal waits
+// until the new pods of smaller ones are ready. It does not wait for older pods, because one that is stuck must
+// not block the others.
+func (o *ordinals) listDue() []int {
+	if o.Status.Rollout.Phase != api.RolloutInProgress || !o.isOrdered() {
+		return o.listVacant()
+	}
+
+	for n := range o.desired {
+		if o.isVacant(n) {
+			return []int{n}
+		}
+
+		if pod := o.podOf[n]; o.isNew(pod) && !pod.Status.Ready && !pod.Meta.IsDeleting() {
 			break
 		}
 	}
 
-	existing := slices.Concat(o.pods.current, o.pods.outdated, o.pods.stopping)
+	return nil
+}
 
-	slots := max(0,
-		o.desired-len(workload.Filter(existing, func(pod *api.Pod) bool { return !isOnDeadNode(pod, o.state.Nodes) })))
+// fill creates pods for vacant ordinals, of the revision that revisionOf returns, as far as there are slots.
+func (o *ordinals) fill(vacant []int, revisionOf func(ordinal int) revision) {
+	existing := slices.Concat(o.pods.current, o.pods.outdated, o.pods.stopping)
+	alive := workload.Filter(existing, func(pod *api.Pod) bool { return !isOnDeadNode(pod, o.state.Nodes) })
+	slots := max(0, o.desired-len(alive))
+
 	vacant = vacant[:min(len(vacant), slots)]
 	if len(vacant) == 0 {
 		return
@@ -161,6 +185,7 @@ func isOnDeadNode(pod *api.Pod, nodes map[string]*api.Node) bool {
 // createPods plans pods for ordinals, all with the next epoch, and the volumes that they need.
 func (o *ordinals) createPods(vacant []int, revisionOf func(ordinal int) revision) {
 	ref := batch.RefOf(api.Apps, o.app)
+
 	// The revision of the app is larger than all epochs of an earlier app with the same name, which
 	// used at most one per revision.
 	epoch := max(o.Status.Epoch+1, o.app.Meta.Revision)
@@ -173,8 +198,10 @@ func (o *ordinals) createPods(vacant []int, revisionOf func(ordinal int) revisio
 		}
 
 		o.Status.Epoch = epoch
+
 		template, sizes := withOrdinalVolumes(rev.template, n)
 		o.planVolumes(sizes)
+
 		o.Create = append(o.Create, &api.Pod{
 			Meta: api.Meta{Name: name, Namespace: ref.Namespace, Labels: o.app.Meta.Labels, Owner: &ref},
 			Spec: api.PodSpec{
@@ -197,9 +224,11 @@ func (o *ordinals) createPods(vacant []int, revisionOf func(ordinal int) revisio
 func (o *ordinals) stopOutdated(first int) {
 	outdated := workload.Filter(o.pods.outdated, func(pod *api.Pod) bool { return ordinalOf(pod) < o.desired })
 	stay, evicted := o.evictions.split(o.pods.current)
+
 	healthy := o.countHealthy(stay)
 	parallel := o.maxParallel - (o.desired - healthy - len(outdated) - len(evicted)) // replacements that may start
 	available := healthy + len(workload.Ready(outdated)) + len(workload.Ready(evicted))
+
 	replaced := workload.Filter(append(outdated, evicted...), func(pod *api.Pod) bool {
 		_, isEvicted := o.evictions[pod]
 		return isEvicted || ordinalOf(pod) >= first
@@ -211,13 +240,15 @@ func (o *ordinals) stopOutdated(first int) {
 			return
 		}
 
-		reason, message := o.evictions.whyReplaced(pod)
-		if !pod.Status.Ready {
-			message += ", not ready"
-		} else if available <= o.minAvailable {
+		if pod.Status.Ready && available <= o.minAvailable {
 			return
-		} else {
+		}
+
+		reason, message := o.evictions.whyReplaced(pod)
+		if pod.Status.Ready {
 			available--
+		} else {
+			message += ", not ready"
 		}
 
 		parallel--

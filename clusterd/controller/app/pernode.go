@@ -24,7 +24,8 @@ func selectNodes(app *api.App, s workload.State) (names []string) {
 		n := s.Nodes[name]
 		health := n.Status.Health
 		isGone := health.Verdict == api.VerdictDead || health.Verdict == api.VerdictLeft
-		if !isGone && (hasPod[name] || health.Schedulable()) && isAllowed(app.Effective.Placement, n, hasPod[name]) {
+		needsPod := hasPod[name] || health.Schedulable()
+		if !isGone && needsPod && isAllowed(app.Effective.Placement, n, hasPod[name]) {
 			names = append(names, name)
 		}
 	}
@@ -68,8 +69,8 @@ func (p *nodePods) updatePods() {
 	backoff := p.backoff()
 	p.requeue(backoff)
 
-	unhealthy := 0
-	available := 0 // nodes without a healthy pod, and ready pods
+	unhealthy := 0 // nodes without a healthy pod
+	available := 0 // ready pods
 	var outdated []*api.Pod
 	for _, node := range p.nodes {
 		pod := podOf[node]

@@ -49,8 +49,12 @@ func (p Plan) String() string {
 	}
 
 	for _, v := range p.Volumes {
-		fmt.Fprintf(&b, "%s volume %s %s\n",
-			map[bool]string{true: "+", false: "~"}[v.Meta.UID == ""], v.Meta.Name, v.Spec.Size)
+		action := "~"
+		if v.Meta.UID == "" {
+			action = "+"
+		}
+
+		fmt.Fprintf(&b, "%s volume %s %s\n", action, v.Meta.Name, v.Spec.Size)
 	}
 
 	for _, pod := range p.Create {
@@ -110,8 +114,12 @@ func writeStatus(b *strings.Builder, st api.AppStatus) {
 			continue
 		}
 
-		fmt.Fprintf(b, "%s generation %d revision %s %s",
-			[]string{"=", " "}[min(i, 1)], r.Generation, r.Revision, r.Phase)
+		marker := " " // of the history
+		if i == 0 {
+			marker = "="
+		}
+
+		fmt.Fprintf(b, "%s generation %d revision %s %s", marker, r.Generation, r.Revision, r.Phase)
 
 		if r.Reason != "" {
 			fmt.Fprintf(b, " (%s)", r.Reason)

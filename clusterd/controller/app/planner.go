@@ -91,12 +91,12 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 	p := &planner{app: app, state: s, now: s.Now}
 	p.Status = app.Status
 	p.Status.History = slices.Clone(p.Status.History)
-
 	p.Status.Refused = nil
+
 	desired, nodes := countDesired(app, s)
 	p.Status.Desired = desired
 	if api.Deref(app.Effective.PerNode) {
-		p.nodePods = &nodePods{p, nodes}
+		p.nodePods = &nodePods{planner: p, nodes: nodes}
 	}
 
 	p.startRollout()
@@ -113,13 +113,14 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 		p.countPods(newPodSets(s.Pods, p.Status.Rollout.Revision))
 	}
 
-	p.Status.Reason, p.Status.Message = describeStatus(p)
+	p.Status.Reason, p.Status.Message = p.describeStatus()
+
 	if len(p.Create) > 0 {
-		p.addEvent("created", "created %s", workload.Names(p.Create))
+		p.addEvent(api.ReasonPodsCreated, "created %s", workload.Names(p.Create))
 	}
 
-	for _, s := range p.Stop {
-		p.addEvent("stopping", "%s is stopped: %s", s.Pod.Meta.Name, s.Message)
+	for _, stop := range p.Stop {
+		p.addEvent(api.ReasonStopping, "%s is stopped: %s", stop.Pod.Meta.Name, stop.Message)
 	}
 
 	return p.Plan
@@ -177,44 +178,70 @@ func (p *Plan) countPods(s podSets) {
 // observe derives from the state what the steps of the rollout need: pods, evictions, limits and
 // revisions.
 func (p *planner) observe() {
-	ro := &p.Status.Rollout
-	p.pods = newPodSets(p.state.Pods, ro.Revision)
+	p.pods = newPodSets(p.state.Pods, p.Status.Rollout.Revision)
 	p.countPods(p.pods)
 	p.names = newPodNames(p.app.Meta.Name, p.pods.all)
 	p.evictions = findEvictions(p.state, p.pods.running())
-	p.target = revision{p.app.Effective.PodTemplate, ro.Revision, ro.Contents}
-
 	p.update = api.Deref(p.app.Effective.Update)
+
+	p.observeRevisions()
+	p.observeLimits()
+
+	if p.app.Effective.Stateful != nil {
+		p.ordinals = newOrdinals(p)
+	} else if p.needsSurgeToEvict() {
+		p.surge = 1
+	}
+}
+
+// observeRevisions sets the target and the last healthy revision, and how long pods must be ready to be healthy.
+func (p *planner) observeRevisions() {
+	ro := &p.Status.Rollout
+	p.target = revision{template: p.app.Effective.PodTemplate, name: ro.Revision, contents: ro.Contents}
 	p.healthyFor = p.update.HealthyFor.D()
 	p.stableFor = p.healthyFor
-	if last := p.Status.LastHealthy(); last != nil {
-		var spec api.AppSpec
-		if json.Unmarshal(last.Spec, &spec) == nil {
-			p.healthy = revision{spec.WithDefaults().Pinned(last.Images).PodTemplate, last.Revision, last.Contents}
+
+	last := p.Status.LastHealthy()
+	if last == nil {
+		if p.app.Effective.Health != nil && api.Deref(p.app.Spec.Update).HealthyFor == "" {
+			p.stableFor = api.FirstHealthyFor
 		}
 
-		if last.Revision == ro.Revision {
-			p.isResize = true
-			p.healthyFor = 0
-			p.stableFor = 0
-		}
-	} else if p.app.Effective.Health != nil && api.Deref(p.app.Spec.Update).HealthyFor == "" {
-		p.stableFor = api.FirstHealthyFor
+		return
 	}
 
+	var spec api.AppSpec
+	if err := json.Unmarshal(last.Spec, &spec); err == nil {
+		p.healthy = revision{
+			template: spec.WithDefaults().Pinned(last.Images).PodTemplate,
+			name:     last.Revision,
+			contents: last.Contents,
+		}
+	}
+
+	if last.Revision == ro.Revision {
+		p.isResize = true
+		p.healthyFor = 0
+		p.stableFor = 0
+	}
+}
+
+// observeLimits sets the limits on the number of pods.
+func (p *planner) observeLimits() {
 	sized := *p.app
 	sized.Status.Desired = p.Status.Desired
-	p.desired = p.Status.Desired
 
+	p.desired = p.Status.Desired
 	p.minAvailable = api.MinAvailable(&sized)
 	p.surge = api.Deref(p.update.Surge)
 	p.maxParallel = max(api.Deref(p.update.MaxParallel), 1)
-	if p.app.Effective.Stateful != nil {
-		p.ordinals = newOrdinals(p)
-	} else if len(p.evictions) > 0 && p.surge == 0 && (p.desired == 1 || p.minAvailable >= p.desired) &&
-		!p.evictions.mustStopFirst() {
-		p.surge = 1 // else no pod could ever be replaced before it stops
-	}
+}
+
+// needsSurgeToEvict reports whether an app without a surge has evicted pods that could never be replaced,
+// because none of its pods may stop first.
+func (p *planner) needsSurgeToEvict() bool {
+	needsAllPods := p.desired == 1 || p.minAvailable >= p.desired
+	return len(p.evictions) > 0 && p.surge == 0 && needsAllPods && !p.evictions.mustStopFirst()
 }
 
 // isHealthy reports whether a pod has been ready for long enough.
@@ -227,14 +254,19 @@ func (p *planner) isHealthy(pod *api.Pod) bool {
 // if it is not ready, or counts as a failure of the rollout. The time starts again when a container
 // exits, since the exit of a sidecar need not make the pod unready.
 func (p *planner) untilHealthy(pod *api.Pod) (left time.Duration, ok bool) {
-	if !pod.Status.Ready || pod.Status.Fatal != nil && p.isRolloutFailure(pod) {
+	hasFailed := pod.Status.Fatal != nil && p.isRolloutFailure(pod)
+	if !pod.Status.Ready || hasFailed {
 		return 0, false
 	}
 
 	since := pod.Status.ReadyAt
 	healthyFor := p.stableFor
 	for name, c := range pod.Status.Containers {
-		if _, isInit := pod.Spec.Init[name]; c.Last == nil || isInit && c.Last.Code == 0 {
+		if c.Last == nil {
+			continue
+		}
+
+		if _, isInit := pod.Spec.Init[name]; isInit && c.Last.Code == 0 {
 			continue
 		}
 

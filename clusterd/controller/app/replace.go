@@ -45,7 +45,7 @@ func (p *planner) maintainPods() {
 	case p.nodePods != nil:
 		p.nodePods.fill(rev)
 	case p.ordinals != nil:
-		p.ordinals.fill(false, func(int) revision { return rev })
+		p.ordinals.fill(p.ordinals.listVacant(), func(int) revision { return rev })
 		p.evictPods(rev, p.desired-1) // the replacement needs the ordinal, so the pod stops first
 	default:
 		p.fillReplicas(rev)
@@ -56,10 +56,10 @@ func (p *planner) maintainPods() {
 func (p *planner) fillReplicas(rev revision) {
 	stay, evicted := p.evictions.split(p.pods.running())
 	useful := workload.Filter(stay, rev.isUseful)
-
 	kept := len(p.pods.ended) - len(p.Finalize)
 	missing := max(0, p.desired-len(useful)-kept)
 	n := min(missing, p.countFreeSlots())
+
 	if backoff := p.backoff(); n > 0 && backoff > 0 {
 		p.requeue(backoff)
 		return
@@ -128,7 +128,7 @@ func (p *planner) removeEndedPods(ended []*api.Pod) {
 			p.Status.Rollout.Failed++
 		}
 
-		p.addWarning("replaced", "%s is %s and is replaced: %s",
+		p.addWarning(api.ReasonPodReplaced, "%s is %s and is replaced: %s",
 			pod.Meta.Name, pod.Status.Phase, explain.PodMessage(pod))
 	}
 
@@ -146,12 +146,16 @@ func (p *planner) isEpochStored(pod *api.Pod) bool { return pod.Spec.Epoch <= p.
 // container that has exited is first restarted up to restart.attempts times, after which its node ends
 // the pod.
 func (p *planner) replaceFatalPod() {
-	i := slices.IndexFunc(p.pods.current, func(pod *api.Pod) bool {
-		fatal := pod.Status.Fatal
+	isRollingOut := p.Status.Rollout.Phase == api.RolloutInProgress
+	isReplaceable := func(pod *api.Pod) bool {
+		if pod.Status.Fatal == nil || pod.Status.Ready {
+			return false
+		}
 
-		return fatal != nil && !pod.Status.Ready &&
-			(p.Status.Rollout.Phase == api.RolloutInProgress || fatal.ExitCode == nil)
-	})
+		return isRollingOut || pod.Status.Fatal.ExitCode == nil
+	}
+
+	i := slices.IndexFunc(p.pods.current, isReplaceable)
 	if i < 0 {
 		return
 	}
@@ -165,9 +169,9 @@ func (p *planner) replaceFatalPod() {
 	p.pods.current = slices.Delete(slices.Clone(p.pods.current), i, i+1)
 	p.pods.stopping = append(slices.Clone(p.pods.stopping), pod)
 	p.stopPod(pod, pod.Status.Fatal.Reason, "cannot run: "+pod.Status.Fatal.Reason.Words())
-	p.addWarning("replaced", "%s cannot run and is replaced: %s", pod.Meta.Name, explain.PodMessage(pod))
-	recordFailure(&p.Status, p.now)
+	p.addWarning(api.ReasonPodReplaced, "%s cannot run and is replaced: %s", pod.Meta.Name, explain.PodMessage(pod))
 
+	recordFailure(&p.Status, p.now)
 	if p.isRolloutFailure(pod) {
 		p.Status.Rollout.Failed++
 	}

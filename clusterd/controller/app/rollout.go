@@ -37,10 +37,12 @@ func (p *planner) startRollout() {
 	spec := p.app.Effective
 	generation := p.app.Meta.Generation
 	st.ObservedGeneration = generation
+
 	resolved := p.state.ResolveContents(spec.PodTemplate)
 	st.Missing = cmp.Or(resolved.Missing, resolved.Outdated)
+
 	restart := st.Intent.Restart
-	asked := api.HashContents(resolved.Contents, restart)
+	contentsHash := api.HashContents(resolved.Contents, restart)
 
 	if st.Rollout.Generation > generation && len(st.History) > 0 {
 		// The restored spec was equal to the declared one, so the API created no generation for it.
@@ -49,7 +51,7 @@ func (p *planner) startRollout() {
 	}
 
 	previous := st.Rollout
-	if previous.Generation == generation && previous.ContentsHash == asked {
+	if previous.Generation == generation && previous.ContentsHash == contentsHash {
 		return
 	}
 
@@ -64,7 +66,7 @@ func (p *planner) startRollout() {
 		Images:       api.DigestsOf(p.app.Spec.PodTemplate, spec.PodTemplate),
 		Contents:     resolved.Contents,
 		Restarted:    restart,
-		ContentsHash: asked,
+		ContentsHash: contentsHash,
 		StartedAt:    p.now,
 		ProgressAt:   p.now,
 	}
@@ -77,10 +79,12 @@ func (p *planner) startRollout() {
 	st.Failures = 0
 	st.FailedAt = time.Time{}
 	p.StartsRollout = true
+
 	if healthy := st.LastHealthy(); healthy != nil && healthy.Revision == st.Rollout.Revision {
-		p.addEvent("scaled", "generation %d needs %d pods of revision %s", generation, st.Desired, st.Rollout.Revision)
+		p.addEvent(api.ReasonScaled, "generation %d needs %d pods of revision %s",
+			generation, st.Desired, st.Rollout.Revision)
 	} else {
-		p.addEvent("rollout_started", "generation %d rolls out revision %s with image %s",
+		p.addEvent(api.ReasonRolloutStarted, "generation %d rolls out revision %s with image %s",
 			generation, st.Rollout.Revision, api.ShortImage(spec.Image))
 	}
 }
@@ -120,6 +124,7 @@ func archiveRollout(st *api.AppStatus, now time.Time) {
 
 	st.History = append([]api.Rollout{ended}, st.History...)
 	st.Rollout = api.Rollout{}
+
 	for len(st.History) > maxHistory {
 		last := len(st.History) - 1
 		if healthy := st.LastHealthy(); healthy == &st.History[last] {
@@ -146,20 +151,14 @@ func (p *planner) continueRollout() {
 		return
 	}
 
-	p.missing = findMissingContent(p)
+	p.missing = p.findMissingContent()
 	if p.missing != nil {
 		p.waitForContent()
 		return
 	}
 
 	if len(p.pods.outdated) == 0 && len(p.pods.current) == p.desired && healthy == p.desired {
-		ro.Phase = api.RolloutComplete
-		ro.EndedAt = p.now
-		ro.HeldSince = time.Time{}
-		p.addEvent("rollout_complete", "generation %d is complete: %d pods of revision %s",
-			ro.Generation, p.desired, ro.Revision)
-		p.maintainPods()
-
+		p.completeRollout()
 		return
 	}
 
@@ -171,10 +170,9 @@ func (p *planner) continueRollout() {
 	p.replaceFatalPod()
 	p.removeEndedPods(p.pods.ended)
 
-	if slices.ContainsFunc(p.Finalize, func(pod *api.Pod) bool {
-		return pod.Meta.IsDeleting() && pod.Spec.Revision != ro.Revision
-	}) {
-		ro.ProgressAt = p.now // an outdated pod has stopped
+	isStoppedOutdated := func(pod *api.Pod) bool { return pod.Meta.IsDeleting() && pod.Spec.Revision != ro.Revision }
+	if slices.ContainsFunc(p.Finalize, isStoppedOutdated) {
+		ro.ProgressAt = p.now
 	}
 
 	p.updatePods()
@@ -202,6 +200,18 @@ func (p *planner) continueRollout() {
 	}
 }
 
+// completeRollout ends a rollout whose pods are all healthy.
+func (p *planner) completeRollout() {
+	ro := &p.Status.Rollout
+	ro.Phase = api.RolloutComplete
+	ro.EndedAt = p.now
+	ro.HeldSince = time.Time{}
+	p.addEvent(api.ReasonRolloutComplete, "generation %d is complete: %d pods of revision %s",
+		ro.Generation, p.desired, ro.Revision)
+
+	p.maintainPods()
+}
+
 // waitForContent fails the rollout if the missing config or secret was not created in time.
 func (p *planner) waitForContent() {
 	if left := workload.ContentGrace - p.now.Sub(p.Status.Rollout.StartedAt); left > 0 {
@@ -215,69 +225,63 @@ func (p *planner) waitForContent() {
 // failRollout ends the rollout. It rolls back to the last healthy revision unless there is none, the
 // app pauses failed rollouts, or the API refuses the rollback.
 func (p *planner) failRollout(c *api.Cause) {
-	ro := &p.Status.Rollout
-	ro.Cause = c
-	ro.EndedAt = p.now
-	ro.HeldSince = time.Time{}
-	healthy := p.Status.LastHealthy()
-
-	isSame := healthy != nil && isDeclared(healthy, p.app, ro.Images)
 	refusal := p.state.Refused[batch.RefOf(api.Apps, p.app)]
 	if refusal != nil {
 		withRefusal := *c
 		withRefusal.Message += "; the rollback is refused: " + refusal.Message
 		c = &withRefusal
-		ro.Cause = &withRefusal
 	}
 
+	ro := &p.Status.Rollout
+	ro.Cause = c
+	ro.EndedAt = p.now
+	ro.HeldSince = time.Time{}
+
+	healthy := p.Status.LastHealthy()
+	keepsSpec := healthy != nil && isDeclared(healthy, p.app, ro.Images)
+	changesNothing := keepsSpec && healthy.Revision == ro.Revision
+
 	switch {
-	case healthy == nil || ro.IsRollback() || isSame && healthy.Revision == ro.Revision:
+	case healthy == nil || ro.IsRollback() || changesNothing:
 		ro.Phase = api.RolloutFailed
-		p.addWarning("rollout_failed", "generation %d failed: %s", ro.Generation, c.Message)
+		p.addWarning(api.ReasonRolloutFailed, "generation %d failed: %s", ro.Generation, c.Message)
 	case p.update.OnFailure == "pause" || refusal != nil:
 		ro.Phase = api.RolloutPaused
-		p.addWarning("rollout_paused", "generation %d failed and is paused: %s", ro.Generation, c.Message)
+		p.addWarning(api.ReasonRolloutPaused, "generation %d failed and is paused: %s", ro.Generation, c.Message)
 	default:
 		ro.Phase = api.RolloutRolledBack
-		p.addWarning("rolled_back", "generation %d failed and is rolled back to revision %s of generation %d: %s",
+		p.addWarning(api.ReasonRolledBack,
+			"generation %d failed and is rolled back to revision %s of generation %d: %s",
 			ro.Generation, healthy.Revision, healthy.Generation, c.Message)
-		p.startRollback(*healthy, isSame)
+		p.startRollback(*healthy, keepsSpec)
 	}
 }
 
-// startRollback starts a rollout of the last healthy revision. isSame is true if the declared spec is
+// startRollback starts a rollout of the last healthy revision. keepsSpec is true if the declared spec is
 // that of the healthy rollout, so that only configs, secrets or a restart have to be reverted.
-func (p *planner) startRollback(healthy api.Rollout, isSame bool) {
-	failed := p.Status.Rollout
+func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 	st := &p.Status
-	restores, keepsChange := findRestores(p, &failed, &healthy)
-	p.restores = restores
-	template := p.target.template
-	rollback := healthy
-	rollback.Number = failed.Number + 1
+	failed := st.Rollout
+	rollback := newRollback(healthy, failed, p.now)
 
-	rollback.Generation = failed.Generation
-	rollback.RollbackOf = failed.Generation
-	rollback.Reason = api.RollbackReason(failed.Generation)
-	if !isSame {
+	template := p.target.template
+	if !keepsSpec {
 		rollback.Generation++
-		p.Rollback, p.RollbackTo, template = healthy.Spec, healthy.Number, p.healthy.template
+		p.Rollback = healthy.Spec
+		p.RollbackTo = healthy.Number
+		template = p.healthy.template
 	}
 
-	contents := contentsAfterRestore(p, template)
-	if keepsChange && !isSame {
+	restores, keepsChange := p.findRestores(&failed, &healthy)
+	p.restores = restores
+
+	contents := p.contentsAfterRestore(template)
+	if keepsChange && !keepsSpec {
 		contents = healthy.Contents // so that the next plan rolls out the changed versions with the healthy spec
 	}
 
 	rollback.ContentsHash = api.HashContents(contents, st.Intent.Restart)
-	rollback.Phase = api.RolloutInProgress
-	rollback.StartedAt = p.now
-	rollback.ProgressAt = p.now
-	rollback.EndedAt = time.Time{}
-	rollback.Healthy = 0
-	rollback.Failed = 0
-	rollback.Promoted = false
-	rollback.Origin = nil
+
 	archiveRollout(st, p.now)
 	st.Rollout = rollback
 	st.ObservedGeneration = rollback.Generation
@@ -285,11 +289,33 @@ func (p *planner) startRollback(healthy api.Rollout, isSame bool) {
 	st.FailedAt = time.Time{}
 }
 
+// newRollback returns a rollout that repeats a healthy one, in the generation of a failed one.
+func newRollback(healthy, failed api.Rollout, now time.Time) api.Rollout {
+	rollback := healthy
+	rollback.Number = failed.Number + 1
+	rollback.Generation = failed.Generation
+	rollback.RollbackOf = failed.Generation
+	rollback.Reason = api.RollbackReason(failed.Generation)
+	rollback.Origin = nil
+
+	rollback.Phase = api.RolloutInProgress
+	rollback.StartedAt = now
+	rollback.ProgressAt = now
+	rollback.EndedAt = time.Time{}
+	rollback.Healthy = 0
+	rollback.Failed = 0
+	rollback.Promoted = false
+
+	return rollback
+}
+
 // isDeclared reports whether an earlier rollout had the declared spec and the same image digests.
 // Restoring its spec would then change nothing.
 func isDeclared(earlier *api.Rollout, app *api.App, images map[string]string) bool {
 	var spec api.AppSpec
+	if err := json.Unmarshal(earlier.Spec, &spec); err != nil {
+		return true // there is nothing to restore
+	}
 
-	return json.Unmarshal(earlier.Spec, &spec) != nil ||
-		reflect.DeepEqual(spec, app.Spec) && maps.Equal(earlier.Images, images)
+	return reflect.DeepEqual(spec, app.Spec) && maps.Equal(earlier.Images, images)
 }

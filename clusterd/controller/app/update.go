@@ -46,7 +46,13 @@ func (p *planner) updatePods() {
 		p.updateCanary()
 	default:
 		current, evicted := p.evictions.split(p.pods.current)
-		p.updateGroup(podGroup{p.target, current, append(evicted, p.pods.outdated...), p.desired, p.minAvailable})
+		p.updateGroup(podGroup{
+			revision:     p.target,
+			current:      current,
+			replaced:     append(evicted, p.pods.outdated...),
+			desired:      p.desired,
+			minAvailable: p.minAvailable,
+		})
 	}
 }
 
@@ -106,7 +112,8 @@ func (p *planner) updateGroup(g podGroup) {
 		p.createPod(g.revision, "")
 	}
 
-	p.stopReplaced(g, replacements-ahead, len(g.current)+fill+ahead+len(g.replaced)-g.desired)
+	extra := len(g.current) + fill + ahead + len(g.replaced) - g.desired
+	p.stopReplaced(g, replacements-ahead, extra)
 }
 
 // stopReplaced stops pods that are replaced. Pods that are not ready go first: as many as there are
@@ -124,6 +131,7 @@ func (p *planner) stopReplaced(g podGroup, blocked, extra int) {
 
 	serving := workload.Ready(g.replaced)
 	available := p.countHealthy(g.current) + len(serving)
+
 	early := 0 // pods that may stop before their replacements are ready
 	if p.surge == 0 {
 		early = blocked
@@ -204,8 +212,11 @@ func sortBySurplus(pods []*api.Pod, n int) {
 // compareWorth orders the pods of a revision by what is lost when they stop: first pods without a
 // node, then failed and unready ones, and the youngest first among equals.
 func compareWorth(a, b *api.Pod) int {
-	return cmp.Or(cmp.Compare(rankProgress(a), rankProgress(b)), b.Meta.CreatedAt.Compare(a.Meta.CreatedAt),
-		strings.Compare(b.Meta.Name, a.Meta.Name))
+	return cmp.Or(
+		cmp.Compare(rankProgress(a), rankProgress(b)),
+		b.Meta.CreatedAt.Compare(a.Meta.CreatedAt),
+		strings.Compare(b.Meta.Name, a.Meta.Name),
+	)
 }
 
 // rankProgress returns how far a pod has come on its way to ready.

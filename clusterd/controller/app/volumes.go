@@ -23,10 +23,10 @@ func withOrdinalVolumes(t api.PodTemplate, ordinal int) (api.PodTemplate, map[st
 			}
 
 			size := m.Size
-
 			m.Volume = api.VolumeOfOrdinal(m.Volume, ordinal)
 			m.Size = ""
 			mounts[path] = m
+
 			if size.Bytes() > sizes[m.Volume].Bytes() {
 				sizes[m.Volume] = size
 			}
@@ -42,7 +42,8 @@ func (o *ordinals) planVolumes(sizes map[string]api.Memory) {
 		size := sizes[name]
 		existing := o.state.Volumes[name]
 		isPlanned := slices.ContainsFunc(o.Volumes, func(v *api.Volume) bool { return v.Meta.Name == name })
-		if isPlanned || existing != nil && existing.Spec.Size.Bytes() >= size.Bytes() {
+		isLargeEnough := existing != nil && existing.Spec.Size.Bytes() >= size.Bytes()
+		if isPlanned || isLargeEnough {
 			continue
 		}
 

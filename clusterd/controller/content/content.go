@@ -72,6 +72,9 @@ type state struct {
 	UsedBy    []string        // such as app/web
 	// Unchanged requires that the config or secret is still as observed.
 	Unchanged api.BatchPrecondition
+	// PutStatus returns the write of a new status. It is nil if the config or secret is deleted. It does not
+	// read the cache again, which may have lost the object by then.
+	PutStatus func(api.VersionedStatus) batch.Write
 }
 
 // computePlan removes the versions that nobody needs.
@@ -137,6 +140,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 		return slices.Collect(maps.Keys(p.Spec.Contents))
 	})
 	caches.Routes.AddIndex(workload.ByContent, workload.ListRouteContents)
+
 	refs := func(namespace string, contents []string) (refs []api.Ref) {
 		for _, of := range contents {
 			refs = append(refs, api.ContentRef(namespace, of))
@@ -198,8 +202,8 @@ func listVersions(app *api.App) map[string][]string {
 
 func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration, error) {
 	s := c.observe(ref)
-
 	p := computePlan(s, api.Now())
+
 	var writes []batch.Write
 	preconditions := []api.BatchPrecondition{s.Unchanged}
 	for _, version := range p.remove {
@@ -212,7 +216,7 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 	}
 
 	if s.Hash != "" && !reflect.DeepEqual(p.status, s.Status) {
-		writes = append(writes, c.putStatus(ref, p.status))
+		writes = append(writes, s.PutStatus(p.status))
 	}
 
 	if len(writes) == 0 {
@@ -233,18 +237,25 @@ func (c *controller) observe(ref api.Ref) state {
 		Needed:    map[string]bool{},
 		Unchanged: api.BatchPrecondition{Ref: ref, Absent: true},
 	}
+
+	var meta *api.Meta
 	if ref.Kind == api.Secrets.Name {
-		if o := c.caches.Secrets.Get(ref.Namespace, ref.Name); o != nil {
-			s.Hash = o.Spec.Hash
-			s.WrittenAt = o.Meta.WrittenAt
-			s.Status = o.Status
-			s.Unchanged = api.BatchPrecondition{Ref: ref, UID: o.Meta.UID, Generation: o.Meta.Generation}
+		if secret := c.caches.Secrets.Get(ref.Namespace, ref.Name); secret != nil {
+			meta = &secret.Meta
+			s.Hash = secret.Spec.Hash
+			s.Status = secret.Status
+			s.PutStatus = newStatusWriter(api.Secrets, secret)
 		}
-	} else if o := c.caches.Configs.Get(ref.Namespace, ref.Name); o != nil {
-		s.Hash = o.Spec.Hash(s.Of)
-		s.WrittenAt = o.Meta.WrittenAt
-		s.Status = o.Status
-		s.Unchanged = api.BatchPrecondition{Ref: ref, UID: o.Meta.UID, Generation: o.Meta.Generation}
+	} else if config := c.caches.Configs.Get(ref.Namespace, ref.Name); config != nil {
+		meta = &config.Meta
+		s.Hash = config.Spec.Hash(s.Of)
+		s.Status = config.Status
+		s.PutStatus = newStatusWriter(api.Configs, config)
+	}
+
+	if meta != nil {
+		s.WrittenAt = meta.WrittenAt
+		s.Unchanged = api.BatchPrecondition{Ref: ref, UID: meta.UID, Generation: meta.Generation}
 	}
 
 	s.Versions = c.caches.Contents.By("of", ref.Namespace, s.Of)
@@ -275,7 +286,7 @@ func (c *controller) findUsers(namespace string, s *state) {
 		s.Needed[last.Spec.Hash] = true
 	}
 
-	// it has a copy, and needs no version
+	// A route has a copy of its certificate, and needs no version.
 	for _, route := range c.caches.Routes.By(workload.ByContent, namespace, s.Of) {
 		s.UsedBy = append(s.UsedBy, "route/"+route.Meta.Name)
 	}
@@ -304,16 +315,14 @@ func nameOwner(pod *api.Pod) string {
 	return "pod/" + pod.Meta.Name
 }
 
-func (c *controller) putStatus(ref api.Ref, status api.VersionedStatus) batch.Write {
-	if ref.Kind == api.Secrets.Name {
-		o := *c.caches.Secrets.Get(ref.Namespace, ref.Name)
-		o.Status = status
+// newStatusWriter returns a function that returns the write of a status of the observed config or secret.
+func newStatusWriter[S api.Spec[S]](
+	kind *api.Kind[*api.Declared[S, api.VersionedStatus]], observed *api.Declared[S, api.VersionedStatus],
+) func(api.VersionedStatus) batch.Write {
+	return func(status api.VersionedStatus) batch.Write {
+		next := *observed
+		next.Status = status
 
-		return batch.PutStatus(api.Secrets, &o)
+		return batch.PutStatus(kind, &next)
 	}
-
-	o := *c.caches.Configs.Get(ref.Namespace, ref.Name)
-	o.Status = status
-
-	return batch.PutStatus(api.Configs, &o)
 }

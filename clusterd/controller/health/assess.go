@@ -46,6 +46,7 @@ func Assess(n *api.Node, s Signals, startedAt, now time.Time) (h api.NodeHealth,
 	}
 	a.previous.Verdict = cmp.Or(a.previous.Verdict, api.VerdictJoining)
 	a.previous.Since = time.Time{}
+
 	switch {
 	case s.Connected:
 		return a.assessConnected()
@@ -79,7 +80,8 @@ func (a assessment) assessConnected() (api.NodeHealth, time.Duration) {
 	return api.NodeHealth{
 		Verdict: api.VerdictPartitioned,
 		Reason:  api.GossipSilent,
-		Message: "its agent is connected, but it is missing in the gossip: check UDP and TCP on the gossip port between the machines",
+		Message: "its agent is connected, but it is missing in the gossip: " +
+			"check UDP and TCP on the gossip port between the machines",
 	}, 0
 }
 
@@ -98,7 +100,8 @@ func (a assessment) assessDisconnected() (api.NodeHealth, time.Duration) {
 	return api.NodeHealth{
 		Verdict: api.VerdictAgentDown,
 		Reason:  api.AgentSilent,
-		Message: "the machine answers, but its agent is not connected to this server: see the log of nodeagent on the machine",
+		Message: "the machine answers, but its agent is not connected to this server: " +
+			"see the log of nodeagent on the machine",
 	}, 0
 }
 
@@ -107,9 +110,10 @@ func (a assessment) assessDisconnected() (api.NodeHealth, time.Duration) {
 func (a assessment) assessSilent() (api.NodeHealth, time.Duration) {
 	gossip := a.signals.Gossip.State
 	machine := a.signals.Machine
+	hasLeft := a.previous.Verdict == api.VerdictLeft && gossip != GossipDead
+
 	switch {
-	case a.previous.Verdict == api.VerdictJoining || a.previous.Verdict == api.VerdictDead ||
-		a.previous.Verdict == api.VerdictLeft && gossip != GossipDead:
+	case a.previous.Verdict == api.VerdictJoining || a.previous.Verdict == api.VerdictDead || hasLeft:
 		return a.previous, 0 // only a new signal can change it
 	case gossip == GossipLeft && a.disconnected < deadDelay:
 		return a.previous, deadDelay - a.disconnected
@@ -160,7 +164,9 @@ func ShouldProbe(v api.Verdict, s Signals, listening time.Duration) bool {
 		return false
 	}
 
-	return !s.Connected && (s.Gossip.State != GossipAlive || listening >= StartupGrace)
+	isConnecting := s.Gossip.State == GossipAlive && listening < StartupGrace
+
+	return !s.Connected && !isConnecting
 }
 
 // IsRunning reports whether a node with this verdict is known to run.

@@ -23,6 +23,7 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 	}
 
 	isolated := chooseIsolated(nodes, links)
+
 	withPods := 0
 	affected := 0
 	for i, n := range nodes {
@@ -43,37 +44,31 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 		}
 
 		slices.Sort(peers)
-		healths[i] = describeUnreachable(nodes[i], peers, healths[i], isMassFailure && hasPods(nodes[i].Meta.Name))
+
+		h := &healths[i]
+		h.Message = describeUnreachable(nodes[i], peers)
+		if isMassFailure && hasPods(nodes[i].Meta.Name) {
+			h.Reason = api.PodNetworkDown
+			h.Message = "its pods are not moved, because most nodes do not reach each other's pods: " + h.Message
+		} else {
+			h.Verdict = api.VerdictNotReady
+			h.Reason = api.PodsUnreachable
+		}
 	}
 }
 
-// describeUnreachable returns the health of a node whose pods cannot be reached from peers.
-func describeUnreachable(n *api.Node, peers []string, h api.NodeHealth, isMassFailure bool) api.NodeHealth {
+// describeUnreachable returns the message of a node whose pods cannot be reached from peers.
+func describeUnreachable(n *api.Node, peers []string) string {
 	const limit = 3
+
 	list := strings.Join(peers[:min(len(peers), limit)], ", ")
 	if others := len(peers) - limit; others > 0 {
 		list += fmt.Sprintf(" and %d more", others)
 	}
 
-	advice := fmt.Sprintf("Firewalls must allow forwarding on the machines, and UDP ports %d and %d between them",
-		api.WireGuardPort, api.VXLANPort)
-	if n.Status.Network.PublicKey == "" {
-		advice = "The machines' firewalls must allow forwarding. For encryption, several networks or a cloud that checks source addresses, upgrade its nodeagent"
-	}
-
-	h.Message = fmt.Sprintf("packets between its pods (%s) and the pods of %s are lost. %s",
-		n.Effective.Subnet, list, advice)
-	if isMassFailure {
-		h.Reason = api.PodNetworkDown
-		h.Message = "its pods are not moved, because most nodes do not reach each other's pods: " + h.Message
-
-		return h
-	}
-
-	h.Verdict = api.VerdictNotReady
-	h.Reason = api.PodsUnreachable
-
-	return h
+	return fmt.Sprintf("packets between its pods (%s) and the pods of %s are lost. "+
+		"Firewalls must allow forwarding on the machines, and UDP ports %d and %d between them",
+		n.Effective.Subnet, list, api.WireGuardPort, api.VXLANPort)
 }
 
 // findBrokenLinks returns the pairs of ready nodes of which one reports the other as unreachable. Each
@@ -87,7 +82,6 @@ func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[in
 	}
 
 	links := map[int]map[int]bool{}
-
 	add := func(a, b int) {
 		if links[a] == nil {
 			links[a] = map[int]bool{}
@@ -95,6 +89,7 @@ func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[in
 
 		links[a][b] = true
 	}
+
 	for i, n := range nodes {
 		for _, name := range n.Status.Unreachable {
 			if peer, ok := index[name]; ok && healths[i].Verdict == api.VerdictReady {

@@ -7,7 +7,6 @@
 package job
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -27,7 +26,8 @@ type controller struct {
 	now    func() time.Time
 	log    hclog.Logger
 
-	wroteJob, wrotePods reconcile.Written
+	wroteJob  reconcile.Written
+	wrotePods reconcile.Written
 }
 
 // NewLoop returns the job controller. Schedules follow the clock now; nil is the clock of the machine.
@@ -36,7 +36,14 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, now func() time.Time, l
 		now = api.Now
 	}
 
-	l := &controller{client: c, jobs: client.Of(c, api.Jobs), caches: caches, now: now, log: log.Named("job")}
+	l := &controller{
+		client: c,
+		jobs:   client.Of(c, api.Jobs),
+		caches: caches,
+		now:    now,
+		log:    log.Named("job"),
+	}
+
 	caches.Jobs.AddIndex(workload.ByRefusal, func(j *api.Job) []string {
 		return workload.ListRefusal(j.Status.Refused)
 	})
@@ -89,26 +96,18 @@ func (c *controller) listUsers(namespace, of string) (refs []api.Ref) {
 }
 
 func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
-	if err := cmp.Or(c.caches.Jobs.WaitForRevision(ctx, c.wroteJob.Of(ref)),
-		c.caches.Pods.WaitForRevision(ctx, c.wrotePods.Of(ref))); err != nil {
+	if err := c.caches.Jobs.WaitForRevision(ctx, c.wroteJob.Of(ref)); err != nil {
+		return 0, err
+	}
+
+	if err := c.caches.Pods.WaitForRevision(ctx, c.wrotePods.Of(ref)); err != nil {
 		return 0, err
 	}
 
 	job := c.caches.Jobs.Get(ref.Namespace, ref.Name)
 	pods := c.caches.Pods.By("job", ref.Namespace, ref.Name)
 	if job == nil {
-		if len(pods) == 0 {
-			c.wroteJob.Forget(ref)
-			c.wrotePods.Forget(ref)
-
-			return 0, nil
-		}
-
-		if err := batch.CheckAbsent(ctx, c.jobs, ref.Namespace, ref.Name); err != nil {
-			return 0, err
-		}
-
-		return 0, c.apply(ctx, ref, nil, computePlan(nil, workload.State{Pods: pods}))
+		return 0, c.removeOrphans(ctx, ref, pods)
 	}
 
 	if workload.IsVersionMissing(c.caches, ref.Namespace, job.Effective.PodTemplate) {
@@ -116,14 +115,31 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 	}
 
 	state := workload.NewState(c.caches, ref.Namespace, pods, c.now())
-	p := computePlan(job, state)
-	err = c.apply(ctx, ref, job, p)
-	for n := 0; n < batch.MaxReplans && state.Refused.AddFrom(err); n++ {
-		p = computePlan(job, state)
-		err = c.apply(ctx, ref, job, p)
+	for replans := 0; ; replans++ {
+		p := computePlan(job, state)
+		err := c.apply(ctx, ref, job, p)
+
+		hasNewRefusal := state.Refused.AddFrom(err)
+		if !hasNewRefusal || replans == batch.MaxReplans {
+			return p.requeueAfter, err
+		}
+	}
+}
+
+// removeOrphans removes the pods of a job that is missing in the cache, if the API does not have it either.
+func (c *controller) removeOrphans(ctx context.Context, ref api.Ref, pods []*api.Pod) error {
+	if len(pods) == 0 {
+		c.wroteJob.Forget(ref)
+		c.wrotePods.Forget(ref)
+
+		return nil
 	}
 
-	return p.requeueAfter, err
+	if err := batch.CheckAbsent(ctx, c.jobs, ref.Namespace, ref.Name); err != nil {
+		return err
+	}
+
+	return c.apply(ctx, ref, nil, computePlan(nil, workload.State{Pods: pods}))
 }
 
 // apply writes a plan in one transaction. The transaction fails if the job, including its status, has

@@ -33,10 +33,11 @@ func computePlan(job *api.Job, s workload.State) plan {
 	p := newPlanner(job, s)
 	p.status = api.Clone(job.Status)
 	p.status.ObservedGeneration = job.Meta.Generation
-	contents := s.ResolveContents(job.Effective.PodTemplate)
-
-	p.status.Missing = cmp.Or(contents.Missing, contents.Outdated)
 	p.status.Refused = nil
+
+	contents := s.ResolveContents(job.Effective.PodTemplate)
+	p.status.Missing = cmp.Or(contents.Missing, contents.Outdated)
+
 	for i := range p.status.Runs {
 		p.updateRun(&p.status.Runs[i])
 	}
@@ -48,6 +49,8 @@ func computePlan(job *api.Job, s workload.State) plan {
 	}
 
 	p.trimHistory()
+	p.removeUnusedPods()
+
 	p.status.Reason, p.status.Message = p.describeStatus()
 	p.limitSize()
 
@@ -55,7 +58,13 @@ func computePlan(job *api.Job, s workload.State) plan {
 }
 
 func newPlanner(job *api.Job, s workload.State) *planner {
-	p := &planner{job: job, spec: job.Effective, podsOf: map[string][]*api.Pod{}, state: s, now: s.Now}
+	p := &planner{
+		job:    job,
+		spec:   job.Effective,
+		podsOf: map[string][]*api.Pod{},
+		state:  s,
+		now:    s.Now,
+	}
 	for _, pod := range s.Pods {
 		p.podsOf[pod.Spec.Run] = append(p.podsOf[pod.Spec.Run], pod)
 	}
@@ -102,7 +111,7 @@ func planDeletion(job *api.Job, pods []*api.Pod) (p plan) {
 }
 
 // trimHistory removes old runs from the status. It keeps the latest runs and the latest skipped ticks,
-// up to keep of each. Then it removes the pods that belong to no run.
+// up to keep of each.
 func (p *planner) trimHistory() {
 	kept := map[bool]int{} // by whether the run was skipped
 
@@ -116,11 +125,16 @@ func (p *planner) trimHistory() {
 
 		return kept[isSkipped] > api.Deref(p.spec.Keep) && r.Active == 0
 	})
+}
+
+// removeUnusedPods removes the pods that belong to no run, and those that were deleted before they got a node.
+func (p *planner) removeUnusedPods() {
 	for _, name := range slices.Sorted(maps.Keys(p.podsOf)) {
 		run := p.status.RunOf(name)
 		for _, pod := range p.podsOf[name] {
+			neverStarts := pod.Meta.IsDeleting() && pod.Spec.Node == ""
 			switch {
-			case run != nil && !(pod.Meta.IsDeleting() && pod.Spec.Node == ""):
+			case run != nil && !neverStarts:
 			case workload.HasEnded(pod):
 				p.finalize = append(p.finalize, pod)
 			case !pod.Meta.IsDeleting():
@@ -165,7 +179,8 @@ func (p *planner) describeRun(run *api.Run) (reason api.Reason, message string) 
 	}
 
 	for _, pod := range p.podsOf[run.Name] {
-		if !workload.HasEnded(pod) && (pod.Status.Reason != "" || pod.Status.Fatal != nil) {
+		hasProblem := pod.Status.Reason != "" || pod.Status.Fatal != nil
+		if hasProblem && !workload.HasEnded(pod) {
 			return api.ReasonRunInProgress, message + "; " + pod.Meta.Name + ": " + explain.PodMessage(pod)
 		}
 	}

@@ -45,7 +45,11 @@ const (
 
 // endedOnItsOwn reports whether a pod ended before it was asked to stop.
 func endedOnItsOwn(pod *api.Pod) bool {
-	return !pod.Meta.IsDeleting() || !pod.Status.EndedAt.IsZero() && !pod.Status.EndedAt.After(*pod.Meta.DeletedAt)
+	if !pod.Meta.IsDeleting() {
+		return true
+	}
+
+	return !pod.Status.EndedAt.IsZero() && !pod.Status.EndedAt.After(*pod.Meta.DeletedAt)
 }
 
 // updateRun updates the status of a run from its pods, and ends the run if its result is certain.
@@ -55,14 +59,13 @@ func (p *planner) updateRun(run *api.Run) {
 	}
 
 	pods := p.podsOf[run.Name]
-	succeeded := map[int]bool{} // indexes
-
-	run.Active = 0
 	run.Pods = nil
 	for _, pod := range pods[max(0, len(pods)-maxListedPods):] {
 		run.Pods = append(run.Pods, pod.Meta.Name)
 	}
 
+	succeeded := map[int]bool{} // indexes
+	run.Active = 0
 	for _, pod := range pods {
 		if !workload.HasEnded(pod) {
 			run.Active++
@@ -78,7 +81,8 @@ func (p *planner) updateRun(run *api.Run) {
 	}
 
 	for _, pod := range pods {
-		if (hasFailed(pod) || p.wasItsOnlyAttempt(pod)) && !slices.Contains(run.FailedPods, pod.Meta.Name) {
+		isFailure := hasFailed(pod) || p.wasItsOnlyAttempt(pod)
+		if isFailure && !slices.Contains(run.FailedPods, pod.Meta.Name) {
 			p.recordFailure(run, pod)
 		}
 	}
@@ -86,13 +90,15 @@ func (p *planner) updateRun(run *api.Run) {
 	p.stopOverduePods(pods)
 	run.Succeeded = len(succeeded)
 	run.Failed = len(run.FailedPods)
+
 	timeout, recheck := p.findTimeout(run, pods)
 	p.requeue(recheck)
 
 	switch {
 	case run.Succeeded >= api.Deref(p.spec.Completions):
 		p.endRun(run, api.RunSucceeded, "", "", nil)
-		p.addEvent("run_succeeded", "run %s succeeded after %s", run.Name, p.now.Sub(run.StartedAt).Round(time.Second))
+		p.addEvent(api.ReasonRunSucceeded, "run %s succeeded after %s",
+			run.Name, p.now.Sub(run.StartedAt).Round(time.Second))
 	case run.Failed > api.Deref(p.spec.Retries):
 		p.failRun(run, run.Cause)
 	case timeout != nil:
@@ -113,23 +119,23 @@ func hasFailed(pod *api.Pod) bool {
 // wasItsOnlyAttempt reports whether a pod must not be replaced although it did not fail by itself, for example because
 // its node has died. With retries = 0 a program runs at most once, and this one may have started.
 func (p *planner) wasItsOnlyAttempt(pod *api.Pod) bool {
-	return api.Deref(p.spec.Retries) == 0 && workload.HasEnded(pod) && !hasSucceeded(pod) &&
-		(pod.Status.Phase == api.PhaseLost || !pod.Status.StartedAt.IsZero())
+	mayHaveStarted := pod.Status.Phase == api.PhaseLost || !pod.Status.StartedAt.IsZero()
+	return api.Deref(p.spec.Retries) == 0 && workload.HasEnded(pod) && !hasSucceeded(pod) && mayHaveStarted
 }
 
 // recordFailure counts a failed pod and delays the next one. It stops a pod that cannot run as
 // declared, because that would wait forever.
 func (p *planner) recordFailure(run *api.Run, pod *api.Pod) {
 	run.FailedPods = append(run.FailedPods, pod.Meta.Name)
-
 	run.Cause = explain.PodFailure(pod)
 	run.RetryAt = p.now.Add(min(minRetryDelay<<min(len(run.FailedPods)-1, 10), maxRetryDelay))
+
 	next := "no retries are left"
 	if n, retries := len(run.FailedPods), api.Deref(p.spec.Retries); n <= retries {
 		next = fmt.Sprintf("retry %d of %d follows", n, retries)
 	}
 
-	p.addWarning("pod_failed", "%s failed, %s: %s", pod.Meta.Name, next, run.Cause.Message)
+	p.addWarning(api.ReasonPodFailed, "%s failed, %s: %s", pod.Meta.Name, next, run.Cause.Message)
 
 	if !workload.HasEnded(pod) && !pod.Meta.IsDeleting() {
 		p.stopPod(pod, run.Cause.Reason, "cannot run: "+run.Cause.Reason.Words())
@@ -157,7 +163,7 @@ func (p *planner) stopOverduePods(pods []*api.Pod) {
 			next = "not replaced, because retries is 0"
 		}
 
-		p.addWarning("pod_moved", "%s is stopped and %s: %s, and the deadline has passed",
+		p.addWarning(api.ReasonPodMoved, "%s is stopped and %s: %s, and the deadline has passed",
 			pod.Meta.Name, next, e.Message)
 	}
 }
@@ -178,18 +184,7 @@ func (p *planner) findTimeout(run *api.Run, pods []*api.Pod) (c *api.Cause, rech
 	if deadline := p.spec.Deadline.D(); deadline > 0 {
 		recheck = deadline - p.now.Sub(run.StartedAt)
 		if recheck <= 0 {
-			c := &api.Cause{
-				Reason: api.ReasonDeadline,
-				Message: fmt.Sprintf("has not ended within %s: %d of %d pods succeeded",
-					deadline, run.Succeeded, api.Deref(p.spec.Completions)),
-			}
-			if len(active) > 0 {
-				c.Pod = active[0].Meta.Name
-				c.Node = active[0].Spec.Node
-				c.Message += "; " + c.Pod + " " + describeActive(active[0])
-			}
-
-			return c, 0
+			return p.describeDeadline(run, active), 0
 		}
 	}
 
@@ -207,6 +202,22 @@ func (p *planner) findTimeout(run *api.Run, pods []*api.Pod) (c *api.Cause, rech
 	return &api.Cause{Reason: api.Unschedulable, Message: active[0].Status.Message, Pod: active[0].Meta.Name}, recheck
 }
 
+// describeDeadline returns the cause of a run whose deadline has passed. It names the oldest active pod.
+func (p *planner) describeDeadline(run *api.Run, active []*api.Pod) *api.Cause {
+	c := &api.Cause{
+		Reason: api.ReasonDeadline,
+		Message: fmt.Sprintf("has not ended within %s: %d of %d pods succeeded",
+			p.spec.Deadline.D(), run.Succeeded, api.Deref(p.spec.Completions)),
+	}
+	if len(active) > 0 {
+		c.Pod = active[0].Meta.Name
+		c.Node = active[0].Spec.Node
+		c.Message += "; " + c.Pod + " " + describeActive(active[0])
+	}
+
+	return c
+}
+
 // describeActive returns what an active pod does. Unlike the pods of an app, it need not become ready.
 func describeActive(pod *api.Pod) string {
 	if st := pod.Status; st.Phase == api.PhaseRunning && st.Reason == "" && st.Fatal == nil {
@@ -218,7 +229,7 @@ func describeActive(pod *api.Pod) string {
 
 func (p *planner) failRun(run *api.Run, c *api.Cause) {
 	p.endRun(run, api.RunFailed, c.Reason, c.Message, c)
-	p.addWarning("run_failed", "run %s failed: %s", run.Name, c.Message)
+	p.addWarning(api.ReasonRunFailed, "run %s failed: %s", run.Name, c.Message)
 }
 
 // endRun ends a run and stops its pods.
@@ -226,10 +237,10 @@ func (p *planner) endRun(run *api.Run, phase api.RunPhase, reason api.Reason, me
 	run.Phase = phase
 	run.Reason = reason
 	run.Message = message
-
 	run.Cause = c
 	run.EndedAt = p.now
 	run.RetryAt = time.Time{}
+
 	for _, pod := range p.podsOf[run.Name] {
 		if !workload.HasEnded(pod) && !pod.Meta.IsDeleting() && !p.isStopped(pod) {
 			p.stopPod(pod, runEnded, "its run has ended: "+string(phase))
@@ -259,8 +270,8 @@ func (p *planner) createPods(run *api.Run) {
 		return
 	}
 
-	isTaken := map[string]bool{}
-	isDone := map[int]bool{} // names and indexes
+	isTaken := map[string]bool{} // names
+	isDone := map[int]bool{}     // indexes
 	for _, pod := range p.podsOf[run.Name] {
 		isTaken[pod.Meta.Name] = true
 		if !workload.HasEnded(pod) || hasSucceeded(pod) {
@@ -275,21 +286,27 @@ func (p *planner) createPods(run *api.Run) {
 		}
 
 		pod := p.newPod(run, i, isTaken)
-		if c := p.state.Refused[api.Pods.Ref(pod.Meta.Namespace, pod.Meta.Name)]; batch.IsPermanent(c) {
-			p.create = slices.DeleteFunc(p.create, func(pod *api.Pod) bool { return pod.Spec.Run == run.Name })
-			p.failRun(run, c)
-
-			return
-		} else if c != nil {
-			p.status.Refused = c
-			p.requeue(batch.RefusalRetry)
-
+		if refusal := p.state.Refused[api.Pods.Ref(pod.Meta.Namespace, pod.Meta.Name)]; refusal != nil {
+			p.handleRefusal(run, refusal)
 			return
 		}
 
 		p.create = append(p.create, pod)
 		slots--
 	}
+}
+
+// handleRefusal fails a run whose pods the API refuses permanently, and else retries later.
+func (p *planner) handleRefusal(run *api.Run, refusal *api.Cause) {
+	if batch.IsPermanent(refusal) {
+		p.create = slices.DeleteFunc(p.create, func(pod *api.Pod) bool { return pod.Spec.Run == run.Name })
+		p.failRun(run, refusal)
+
+		return
+	}
+
+	p.status.Refused = refusal
+	p.requeue(batch.RefusalRetry)
 }
 
 // findBlocker returns another run whose pods have to stop before this run may create pods, or nil.
@@ -301,7 +318,8 @@ func (p *planner) findBlocker(run *api.Run) *api.Run {
 	for i := range p.status.Runs {
 		other := &p.status.Runs[i]
 		isCreated := func(pod *api.Pod) bool { return pod.Spec.Run == other.Name }
-		if other.Name != run.Name && (other.Active > 0 || slices.ContainsFunc(p.create, isCreated)) {
+		isActive := other.Active > 0 || slices.ContainsFunc(p.create, isCreated)
+		if other.Name != run.Name && isActive {
 			return other
 		}
 	}

@@ -50,13 +50,14 @@ func (p *planner) startRuns() {
 // startRequestedRun starts the run that a user has requested, even if the job is suspended.
 func (p *planner) startRequestedRun(suffix string) {
 	if api.CheckName(suffix) != nil || len(suffix) > maxSuffix {
-		p.addWarning("run_skipped",
+		p.addWarning(api.ReasonRunSkipped,
 			"the name of a run must end in 1 to %d lower-case letters, digits and hyphens, got %q", maxSuffix, suffix)
 
 		return
 	}
 
-	if p.decideRun(p.nameRun(suffix), time.Time{}) && p.spec.Schedule == "" {
+	isStarted := p.decideRun(p.nameRun(suffix), time.Time{})
+	if isStarted && p.spec.Schedule == "" {
 		p.status.Revision = p.spec.Revision()
 	}
 }
@@ -66,14 +67,8 @@ func (p *planner) startRequestedRun(suffix string) {
 func (p *planner) startRunOfChange() {
 	st := &p.status
 	revision := p.spec.Revision()
-	isRetry := false
-	if i := slices.IndexFunc(st.Runs, func(r api.Run) bool { return r.Phase != api.RunSkipped }); i >= 0 {
-		last := &st.Runs[i]
-		isRetry = (last.Phase == api.RunFailed || last.Phase == api.RunCancelled) &&
-			last.Generation < p.job.Meta.Generation
-	}
-
-	if st.Revision == revision && !isRetry || api.Deref(p.spec.Suspend) {
+	isDue := st.Revision != revision || p.shouldRetry()
+	if !isDue || api.Deref(p.spec.Suspend) {
 		return
 	}
 
@@ -85,6 +80,19 @@ func (p *planner) startRunOfChange() {
 	}
 
 	p.startRun(name, time.Time{})
+}
+
+// shouldRetry reports whether the last run failed or was cancelled, and the job has changed since.
+func (p *planner) shouldRetry() bool {
+	i := slices.IndexFunc(p.status.Runs, func(r api.Run) bool { return r.Phase != api.RunSkipped })
+	if i < 0 {
+		return false
+	}
+
+	last := &p.status.Runs[i]
+	isUnfinished := last.Phase == api.RunFailed || last.Phase == api.RunCancelled
+
+	return isUnfinished && last.Generation < p.job.Meta.Generation
 }
 
 // decideTicks decides about all ticks since the last one that was decided.
@@ -109,7 +117,8 @@ func (p *planner) decideTicks() {
 			return
 		}
 
-		if p.decideRun(p.nameRunOfTick(next), next) {
+		isStarted := p.decideRun(p.nameRunOfTick(next), next)
+		if isStarted {
 			started++
 		}
 
@@ -177,19 +186,22 @@ func (p *planner) startRun(name string, tick time.Time) {
 		StartedAt:    p.now,
 	}
 	p.status.Runs = append([]api.Run{run}, p.status.Runs...)
-	p.addEvent("run_started", "run %s starts", name)
+	p.addEvent(api.ReasonRunStarted, "run %s starts", name)
 }
 
 // skipRun reports that a run was not started. Successive ticks that are skipped for the same reason
 // share one entry, which counts them.
 func (p *planner) skipRun(name string, tick time.Time, reason api.Reason, message string) {
-	runs := p.status.Runs
-	if len(runs) > 0 && runs[0].Phase == api.RunSkipped && runs[0].Reason == reason && !tick.IsZero() &&
-		!runs[0].ScheduledFor.IsZero() {
-		runs[0].Until, runs[0].EndedAt, runs[0].Message = tick, p.now, message
-		runs[0].Ticks++
+	if len(p.status.Runs) > 0 && !tick.IsZero() {
+		last := &p.status.Runs[0]
+		if last.Phase == api.RunSkipped && last.Reason == reason && !last.ScheduledFor.IsZero() {
+			last.Until = tick
+			last.EndedAt = p.now
+			last.Message = message
+			last.Ticks++
 
-		return
+			return
+		}
 	}
 
 	run := api.Run{
@@ -207,13 +219,13 @@ func (p *planner) skipRun(name string, tick time.Time, reason api.Reason, messag
 	}
 
 	p.status.Runs = append([]api.Run{run}, p.status.Runs...)
-	p.addWarning("run_skipped", "run %s is skipped (%s): %s", name, reason, message)
+	p.addWarning(api.ReasonRunSkipped, "run %s is skipped (%s): %s", name, reason, message)
 }
 
 // cancelRun ends a run because another one replaces it.
 func (p *planner) cancelRun(run *api.Run, reason api.Reason, message string) {
 	p.endRun(run, api.RunCancelled, reason, message, nil)
-	p.addWarning("run_cancelled", "run %s is cancelled: %s", run.Name, message)
+	p.addWarning(api.ReasonRunCancelled, "run %s is cancelled: %s", run.Name, message)
 }
 
 // nameRun returns <job>-<suffix>. It shortens the job's name so that the names of the run's pods are

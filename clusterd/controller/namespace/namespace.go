@@ -5,6 +5,7 @@
 package namespace
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -86,19 +87,15 @@ func computePlan(objects []object) (p plan) {
 	}
 
 	objects = slices.SortedFunc(slices.Values(objects), func(a, b object) int {
-		if d := a.stage() - b.stage(); d != 0 {
-			return d
-		}
-
-		return strings.Compare(a.ref.String(), b.ref.String())
+		return cmp.Or(a.stage()-b.stage(), strings.Compare(a.ref.String(), b.ref.String()))
 	})
-	isKept := func(o object) bool { return o.isProtected && !o.isDeleting }
-	if slices.ContainsFunc(objects, isKept) {
-		p.status.Blockers = listBlockers(slices.DeleteFunc(slices.Clone(objects), func(o object) bool {
-			return !isKept(o)
-		}))
+
+	protected := slices.DeleteFunc(slices.Clone(objects), func(o object) bool { return !o.isProtected || o.isDeleting })
+	if len(protected) > 0 {
+		p.status.Blockers = listBlockers(protected)
 		p.status.Reason = api.ReasonDeletionProtected
-		p.status.Message = fmt.Sprintf("to be deleted: waits until deletion_protection is false on %s; nothing in the namespace is deleted before. To keep the namespace, run clusterd undelete namespace",
+		p.status.Message = fmt.Sprintf("to be deleted: waits until deletion_protection is false on %s; "+
+			"nothing in the namespace is deleted before. To keep the namespace, run clusterd undelete namespace",
 			strings.Join(p.status.Blockers, ", "))
 
 		return p
@@ -129,10 +126,9 @@ func describeRemaining(objects []object) (reason api.Reason, message string) {
 	if i := slices.IndexFunc(objects, func(o object) bool { return o.isLost }); i >= 0 {
 		ref := objects[i].ref
 
-		return api.ReasonVolumeLost, fmt.Sprintf(
-			"being deleted: waits for %s, whose node is dead; if the node never comes back, run clusterd delete volume %s -n %s --force",
-			ref, ref.Name, ref.Namespace,
-		)
+		return api.ReasonVolumeLost, fmt.Sprintf("being deleted: waits for %s, whose node is dead; "+
+			"if the node never comes back, run clusterd delete volume %s -n %s --force",
+			ref, ref.Name, ref.Namespace)
 	}
 
 	if len(objects) == 1 {
@@ -161,6 +157,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 		log:        log.Named("namespace"),
 		reportedAt: map[string]time.Time{},
 	}
+
 	always := func(namespace string) []api.Ref { return []api.Ref{api.Namespaces.Ref("", namespace)} }
 	ifDeleting := func(namespace string) []api.Ref {
 		if ns := caches.Namespaces.Get("", namespace); ns == nil || !ns.Meta.IsDeleting() {
@@ -241,11 +238,13 @@ func (c *controller) finalize(ctx context.Context, ns *api.Namespace) error {
 		return nil
 	}
 
-	if err == nil {
-		c.log.Info("namespace removed", "ref", api.Namespaces.Ref("", ns.Meta.Name))
+	if err != nil {
+		return fmt.Errorf("remove %s: %w", ns.Ref(), err)
 	}
 
-	return err
+	c.log.Info("namespace removed", "ref", api.Namespaces.Ref("", ns.Meta.Name))
+
+	return nil
 }
 
 // listObjects returns all objects in a namespace except events. It reads from the API instead of the
@@ -271,14 +270,14 @@ func (c *controller) listObjects(ctx context.Context, namespace string) (objects
 		}
 
 		for _, o := range list.Items {
+			isLost := kind.Name == api.Volumes.Name && o.Status.Phase == string(api.VolumeLost)
 			objects = append(objects, object{
 				ref:         api.Ref{Kind: kind.Name, Namespace: namespace, Name: o.Meta.Name},
 				uid:         o.Meta.UID,
 				isDerived:   kind.Derived,
 				isDeleting:  o.Meta.IsDeleting(),
 				isProtected: o.Effective.DeletionProtection && !o.Meta.IsUnprotected(time.Now()),
-				isLost: kind.Name == api.Volumes.Name && o.Status.Phase == string(api.VolumeLost) &&
-					c.caches.Nodes.Get("", o.Status.Node) != nil,
+				isLost:      isLost && c.caches.Nodes.Get("", o.Status.Node) != nil,
 			})
 		}
 	}

@@ -22,12 +22,13 @@ func (c *controller) reportUsage(ctx context.Context, ns *api.Namespace) (requeu
 		return 0, nil
 	}
 
-	wait := usageInterval - time.Since(c.reportedAt[ns.Meta.Name])
-	if wait > 0 && wait <= usageInterval && !wasCancelled {
-		return wait, nil
+	left := usageInterval - time.Since(c.reportedAt[ns.Meta.Name])
+	if left > 0 && left <= usageInterval && !wasCancelled {
+		return left, nil
 	}
 
 	c.reportedAt[ns.Meta.Name] = time.Now()
+
 	o := *ns
 	o.Status = api.NamespaceStatus{Used: used}
 	if _, err := c.namespaces.PutStatus(ctx, &o); err != nil && !batch.IsGone(err) {

@@ -45,7 +45,9 @@ type controller struct {
 	connections map[string]health.Signals // by node, without gossip and machine
 	isProbing   bool                      // machines of silent nodes are being probed
 
-	wroteNodes, wrotePods int64 // revisions
+	// Revisions of the last writes.
+	wroteNodes int64
+	wrotePods  int64
 }
 
 // allNodes is the only object of the loop, because all nodes are assessed together.
@@ -89,8 +91,11 @@ func NewLoop(cfg Config) reconcile.Loop {
 }
 
 func (c *controller) reconcile(ctx context.Context, _ api.Ref) (requeueAfter time.Duration, err error) {
-	if err := cmp.Or(c.caches.Nodes.WaitForRevision(ctx, c.wroteNodes),
-		c.caches.Pods.WaitForRevision(ctx, c.wrotePods)); err != nil {
+	if err := c.caches.Nodes.WaitForRevision(ctx, c.wroteNodes); err != nil {
+		return 0, err
+	}
+
+	if err := c.caches.Pods.WaitForRevision(ctx, c.wrotePods); err != nil {
 		return 0, err
 	}
 
@@ -158,13 +163,12 @@ func (c *controller) findOrphans(ctx context.Context) (orphans []*api.Pod, err e
 // source only lists current connections.
 func (c *controller) collectSignals(nodes []*api.Node, now time.Time) map[string]health.Signals {
 	gossip := c.signals.Gossip()
-
 	connections := c.signals.Connections()
+
 	signals := make(map[string]health.Signals, len(nodes))
 	silent := map[string]string{} // gossip addresses
 	for _, n := range nodes {
 		name := n.Meta.Name
-
 		s, isKnown := c.connections[name]
 		since, isConnected := connections[name]
 		switch {
@@ -179,6 +183,7 @@ func (c *controller) collectSignals(nodes []*api.Node, now time.Time) map[string
 		}
 
 		c.connections[name] = s
+
 		s.Gossip = gossip[name]
 		signals[name] = s
 		if health.ShouldProbe(n.Status.Health.Verdict, s, now.Sub(c.startedAt)) {
@@ -228,18 +233,21 @@ func (c *controller) writeVerdict(ctx context.Context, v Verdict) error {
 		"reason", string(v.Health.Reason),
 		"previous", previous.Verdict,
 		"message", v.Health.Message)
-	e := api.Event{
-		Reason:  cmp.Or(v.Health.Reason, api.Reason(v.Health.Verdict)),
-		By:      "node",
-		Message: strings.TrimSuffix(fmt.Sprintf("verdict: %s: %s", v.Health.Verdict, v.Health.Message), ": "),
-		Warning: slices.Contains(
-			[]api.Verdict{api.VerdictDead, api.VerdictAgentDown, api.VerdictPartitioned, api.VerdictNotReady},
-			v.Health.Verdict,
-		),
-	}
-	_ = c.client.RecordEvent(ctx, n.Ref(), e)
+	_ = c.client.RecordEvent(ctx, n.Ref(), newHealthEvent(v.Health)) // the log has it
 
 	return nil
+}
+
+// newHealthEvent returns the event of a node whose health has changed.
+func newHealthEvent(h api.NodeHealth) api.Event {
+	failures := []api.Verdict{api.VerdictDead, api.VerdictAgentDown, api.VerdictPartitioned, api.VerdictNotReady}
+
+	return api.Event{
+		Warning: slices.Contains(failures, h.Verdict),
+		Reason:  cmp.Or(h.Reason, api.Reason(h.Verdict)),
+		Message: strings.TrimSuffix(fmt.Sprintf("verdict: %s: %s", h.Verdict, h.Message), ": "),
+		By:      "node",
+	}
 }
 
 // writePods writes the status of lost and waiting pods. If the agent of a lost pod comes back, it cannot
@@ -251,6 +259,7 @@ func (c *controller) writePods(ctx context.Context, p Plan, now time.Time) error
 		pod.Status.Ready = false
 		pod.Status.Reason = l.Reason
 		pod.Status.Message = l.Message
+
 		writes = append(writes, batch.PutStatus(api.Pods, &pod))
 		c.log.Info("pod may still run on a node that is gone",
 			"ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
@@ -263,6 +272,7 @@ func (c *controller) writePods(ctx context.Context, p Plan, now time.Time) error
 		pod.Status.Reason = l.Reason
 		pod.Status.Message = l.Message
 		pod.Status.EndedAt = now
+
 		writes = append(writes, batch.PutStatus(api.Pods, &pod))
 		c.log.Info("pod is lost", "ref", pod.Ref(), "node", pod.Spec.Node, "message", l.Message)
 	}
@@ -277,7 +287,7 @@ func (c *controller) writePods(ctx context.Context, p Plan, now time.Time) error
 	for _, l := range p.Lost {
 		_ = c.client.RecordEvent(ctx, l.Pod.Ref(), api.Event{
 			Warning: true,
-			Reason:  "lost",
+			Reason:  api.ReasonPodLost,
 			Message: l.Message,
 			By:      "node",
 		})

@@ -28,6 +28,13 @@ const (
 	maxDrainWaits = 10
 )
 
+// drainReasons has the reason of the event with which each phase of a drain starts.
+var drainReasons = map[string]api.Reason{
+	api.DrainRunning:  api.ReasonDrainRunning,
+	api.DrainDeadline: api.ReasonDrainDeadline,
+	api.DrainDone:     api.ReasonDrainDone,
+}
+
 // drainPlan has the progress of the drain of one node, and the pods to stop.
 type drainPlan struct {
 	status       *api.DrainStatus // nil if the node is not drained
@@ -73,6 +80,7 @@ func computeDrainPlan(
 	}
 
 	p.status = &st
+
 	remaining := workload.Filter(pods, func(pod *api.Pod) bool { return !pod.Status.Phase.HasEnded() })
 	slices.SortFunc(remaining, func(a, b *api.Pod) int { return strings.Compare(a.Ref().String(), b.Ref().String()) })
 
@@ -87,9 +95,9 @@ func computeDrainPlan(
 	}
 
 	st.Phase = api.DrainRunning
-
 	st.EndedAt = time.Time{}
 	st.StopsAt = st.StartedAt.Add(drain.Deadline.D())
+
 	left := st.StopsAt.Sub(now)
 	if left <= 0 {
 		st.Phase = api.DrainDeadline
@@ -105,8 +113,8 @@ func computeDrainPlan(
 		}
 
 		if len(st.WaitingFor) < maxDrainWaits {
-			st.WaitingFor = append(st.WaitingFor,
-				fmt.Sprintf("%s/%s %s", pod.Meta.Namespace, pod.Meta.Name, describeWait(n, pod, podsOfApp)))
+			why := describeWait(n, pod, podsOfApp)
+			st.WaitingFor = append(st.WaitingFor, fmt.Sprintf("%s/%s %s", pod.Meta.Namespace, pod.Meta.Name, why))
 		}
 	}
 
@@ -127,8 +135,8 @@ func describeWait(n *api.Node, pod *api.Pod, podsOfApp func(*api.Pod) []*api.Pod
 	}
 
 	replacements := workload.Filter(podsOfApp(pod), func(other *api.Pod) bool {
-		return !other.Status.Ready && !other.Meta.IsDeleting() && !other.Status.Phase.HasEnded() &&
-			other.Spec.Node != n.Meta.Name
+		isStarting := !other.Status.Ready && !other.Meta.IsDeleting() && !other.Status.Phase.HasEnded()
+		return isStarting && other.Spec.Node != n.Meta.Name
 	})
 	if len(replacements) == 0 {
 		return "waits until other pods of its app have been replaced"
@@ -186,8 +194,8 @@ func (c *drainController) reconcile(ctx context.Context, ref api.Ref) (requeueAf
 	}
 
 	podsOfApp := func(pod *api.Pod) []*api.Pod { return c.caches.Pods.By("app", pod.Meta.Namespace, pod.Spec.App) }
-
 	p := computeDrainPlan(n, c.caches.Pods.By("node", "", ref.Name), podsOfApp, api.Now())
+
 	isUnchanged := reflect.DeepEqual(p.status, n.Status.Drain)
 	if isUnchanged && len(p.stop) == 0 {
 		return p.requeueAfter, nil
@@ -218,7 +226,7 @@ func (c *drainController) stopPods(ctx context.Context, n *api.Node, stops []wor
 	for _, s := range stops {
 		_ = c.client.RecordEvent(ctx, s.Pod.Ref(), api.Event{
 			Warning: true,
-			Reason:  "drained",
+			Reason:  api.ReasonPodDrained,
 			Message: s.Pod.Meta.Name + " is stopped: " + s.Message,
 			By:      "node",
 		})
@@ -251,13 +259,13 @@ func (c *drainController) writeProgress(ctx context.Context, n *api.Node, status
 	}
 
 	e := api.Event{
-		Reason:  api.Reason("drain_" + current.Phase),
+		Reason:  drainReasons[current.Phase],
 		Message: current.Summary(),
 		By:      "node",
 		Warning: current.Phase == api.DrainDeadline,
 	}
 	if status == nil {
-		e.Reason = "undrained"
+		e.Reason = api.ReasonUndrained
 		e.Message = "the node takes pods again"
 	}
 

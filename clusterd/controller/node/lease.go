@@ -29,9 +29,6 @@ func podGrace(h api.NodeHealth, now time.Time) (left time.Duration, isGone bool)
 	switch {
 	case !h.Gone() || h.Reason == api.AgentsSilent:
 		return 0, false
-		// earlier versions stored no reason, so it may have been AgentsSilent
-	case h.Verdict == api.VerdictAgentDown && h.Reason == "":
-		return 0, false
 	case h.Verdict == api.VerdictDead:
 		return 0, true
 	}
@@ -67,7 +64,8 @@ func confirmStopped(pod *api.Pod, node *api.Node, left time.Duration, isWithheld
 	case pod.Spec.OnIsolation == api.StopIsolated:
 		return "its run lease has ended", true
 	case pod.Spec.OnIsolation == api.KeepIsolated && node != nil:
-		return fmt.Sprintf("node %s %s, and may still run the pod (on_isolation = keep): when the machine is off, run clusterd node confirm-off %s",
+		return fmt.Sprintf("node %s %s, and may still run the pod (on_isolation = keep): "+
+			"when the machine is off, run clusterd node confirm-off %s",
 			pod.Spec.Node, state, pod.Spec.Node), false
 	}
 
@@ -90,8 +88,7 @@ func describeGone(v api.Verdict) string {
 func (c *controller) withholdLeases(nodes []*api.Node, orphans []*api.Pod) map[string]time.Duration {
 	left := map[string]time.Duration{}
 	for _, n := range nodes {
-		if MayBeIsolated(n.Status.Health) &&
-			slices.ContainsFunc(c.caches.Pods.By("node", "", n.Meta.Name), DependsOnLease) {
+		if MayBeIsolated(n.Status.Health) && c.hasLeasedPods(n) {
 			left[n.Meta.Name] = c.leases.DenyLeases(n.Meta.Name)
 		} else {
 			c.leases.AllowLeases(n.Meta.Name)
@@ -105,4 +102,9 @@ func (c *controller) withholdLeases(nodes []*api.Node, orphans []*api.Pod) map[s
 	}
 
 	return left
+}
+
+// hasLeasedPods reports whether a node has pods that depend on its run lease.
+func (c *controller) hasLeasedPods(n *api.Node) bool {
+	return slices.ContainsFunc(c.caches.Pods.By("node", "", n.Meta.Name), DependsOnLease)
 }

@@ -69,9 +69,7 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 	limit := max(minDeathLimit, c.all/10) - c.justDied
 	for _, v := range silent {
 		previous := v.Node.Status.Health
-		// Earlier versions stored no reason.
-		isPostponed := previous.Reason == api.MassFailure ||
-			previous.Reason == "" && previous.Verdict == api.VerdictPartitioned
+		isPostponed := previous.Reason == api.MassFailure
 		switch {
 		case isMassFailure && isPostponed: // its message would only change numbers
 			p.requeue(massWindow / 3)
@@ -79,10 +77,9 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 		case isMassFailure:
 			v.Health.Verdict = api.VerdictPartitioned
 			v.Health.Reason = api.MassFailure
-			v.Health.Message = fmt.Sprintf(
-				"not declared dead: %d of %d nodes became silent at once, so this server may be disconnected; its pods stay. Delete nodes that will not come back",
-				missing, total,
-			)
+			v.Health.Message = fmt.Sprintf("not declared dead: %d of %d nodes became silent at once, "+
+				"so this server may be disconnected; its pods stay. Delete nodes that will not come back",
+				missing, total)
 			p.requeue(massWindow / 3)
 		case isPostponed:
 			v.Health.Verdict = api.VerdictPartitioned
@@ -123,7 +120,8 @@ func areMostAgentsSilent(healths []api.NodeHealth) bool {
 
 // describeSilentAgents returns the health of a node without its agent when most agents are silent.
 func describeSilentAgents(h api.NodeHealth) api.NodeHealth {
-	h.Message = "its agent is not connected to this server, like those of most nodes: its pods stay. Check that agents can reach the API's port on this server"
+	h.Message = "its agent is not connected to this server, like those of most nodes: its pods stay. " +
+		"Check that agents can reach the API's port on this server"
 	if h.Reason == api.NodeagentStopped {
 		h.Message = "nodeagent does not run on it, like on most nodes: its pods stay. Start nodeagent there"
 	}

@@ -94,31 +94,34 @@ func (p *Plan) requeue(d time.Duration) { p.requeueAfter = workload.Earlier(p.re
 // ComputePlan decides how healthy each node is, and which pods are lost because their nodes are gone.
 func ComputePlan(s State) (p Plan) {
 	healths := p.assessNodes(s)
+
 	var silent []Verdict // nodes that would be declared dead by their own signals
 	var counts nodeCounts
 	for i, n := range s.Nodes {
 		previous := n.Status.Health
 		current := healths[i]
 		if current.Verdict == api.VerdictDead && previous.Verdict != api.VerdictDead {
-			silent = append(silent, Verdict{n, current})
+			silent = append(silent, Verdict{Node: n, Health: current})
 			counts.all++
 			continue
 		}
 
 		counts.add(previous, current, s.Signals[n.Meta.Name], s.Now)
-		// otherwise the grace period of the pods starts now
+
+		// Since stays with the verdict. But after most agents were silent, the grace period of the pods starts now.
 		if current.Verdict == previous.Verdict && previous.Reason != api.AgentsSilent {
 			current.Since = previous.Since
 		}
 
-		if current.Verdict != previous.Verdict || current.Reason != previous.Reason ||
-			current.Message != previous.Message {
-			p.Verdicts = append(p.Verdicts, Verdict{n, current})
+		isSame := current.Verdict == previous.Verdict && current.Reason == previous.Reason
+		if !isSame || current.Message != previous.Message {
+			p.Verdicts = append(p.Verdicts, Verdict{Node: n, Health: current})
 		}
 	}
 
 	p.declareDead(silent, counts, s.Now)
 	slices.SortFunc(p.Verdicts, func(a, b Verdict) int { return strings.Compare(a.Node.Meta.Name, b.Node.Meta.Name) })
+
 	p.findLostPods(s)
 
 	return p
@@ -204,7 +207,7 @@ func (p *Plan) losePodAfterLease(pod *api.Pod, leases map[string]time.Duration, 
 		return
 	}
 
-	p.Lost = append(p.Lost, LostPod{pod, reason, message + ", and its run lease has ended"})
+	p.Lost = append(p.Lost, LostPod{Pod: pod, Reason: reason, Message: message + ", and its run lease has ended"})
 }
 
 // losePod marks a pod of a node that is gone as lost, or as waiting while it may still run. A nil node
@@ -227,13 +230,13 @@ func (p *Plan) losePod(
 			message += ", and " + why
 		}
 
-		p.Lost = append(p.Lost, LostPod{pod, reason, message})
+		p.Lost = append(p.Lost, LostPod{Pod: pod, Reason: reason, Message: message})
 
 		return
 	}
 
 	if st := pod.Status; st.Reason != api.Unreachable || st.Message != why || st.Ready {
-		p.Waiting = append(p.Waiting, LostPod{pod, api.Unreachable, why})
+		p.Waiting = append(p.Waiting, LostPod{Pod: pod, Reason: api.Unreachable, Message: why})
 	}
 
 	if pod.Spec.OnIsolation == api.StopIsolated {

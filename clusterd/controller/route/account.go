@@ -113,6 +113,7 @@ func (c *accounts) logIn(ctx context.Context, a *acmeClient, settings api.ACME) 
 func (c *accounts) forget() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.settings = api.ACME{}
 }
 
@@ -123,11 +124,13 @@ func (c *accounts) register(ctx context.Context, a *acmeClient, settings api.ACM
 		return account, err
 	}
 
-	if account.PrivateKey, err = routecert.ParseKey(key); err != nil {
+	account.PrivateKey, err = routecert.ParseKey(key)
+	if err != nil {
 		return account, err
 	}
 
 	contact := []string{"mailto:" + settings.Email}
+
 	found, err := a.GetAccount(ctx, account)
 	if err == nil && len(found.Contact) > 0 && !slices.Equal(found.Contact, contact) { // Let's Encrypt stores none
 		_, err = a.UpdateAccount(ctx, acme.Account{
@@ -143,25 +146,32 @@ func (c *accounts) register(ctx context.Context, a *acmeClient, settings api.ACM
 
 	account.Contact = contact
 	account.TermsOfServiceAgreed = true
-	if namespace, name, ok := strings.Cut(settings.ExternalAccount, "/"); ok {
-		values, err := c.vault.ReadSecret(ctx, namespace, name)
-		if err != nil {
-			return account, err
-		}
-
-		binding := acme.EAB{
-			KeyID:  strings.TrimSpace(values["key_id"]),
-			MACKey: strings.TrimRight(values["hmac_key"], "=\r\n"),
-		}
-		if binding.KeyID == "" || binding.MACKey == "" {
-			return account, fmt.Errorf("secret %s must exist and have the keys key_id and hmac_key",
-				settings.ExternalAccount)
-		}
-
-		if err := account.SetExternalAccountBinding(ctx, a.Client, binding); err != nil {
-			return account, err
-		}
+	if err := c.bindExternalAccount(ctx, a, &account, settings.ExternalAccount); err != nil {
+		return account, err
 	}
 
 	return a.NewAccount(ctx, account)
+}
+
+// bindExternalAccount binds a new account to the credentials in a secret, namespace/name. It does nothing for "".
+func (c *accounts) bindExternalAccount(ctx context.Context, a *acmeClient, account *acme.Account, secret string) error {
+	namespace, name, ok := strings.Cut(secret, "/")
+	if !ok {
+		return nil
+	}
+
+	values, err := c.vault.ReadSecret(ctx, namespace, name)
+	if err != nil {
+		return err
+	}
+
+	binding := acme.EAB{
+		KeyID:  strings.TrimSpace(values["key_id"]),
+		MACKey: strings.TrimRight(values["hmac_key"], "=\r\n"),
+	}
+	if binding.KeyID == "" || binding.MACKey == "" {
+		return fmt.Errorf("secret %s must exist and have the keys key_id and hmac_key", secret)
+	}
+
+	return account.SetExternalAccountBinding(ctx, a.Client, binding)
 }

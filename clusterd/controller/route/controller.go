@@ -22,6 +22,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Vault stores private keys. It is not part of the API, so that no token can be allowed to use it.
@@ -64,8 +65,10 @@ func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclo
 		accounts: &accounts{vault: vault},
 		log:      log.Named("route"),
 	}
+
 	caches.Routes.AddIndex(byService, func(r *api.Route) []string { return r.Effective.ServiceNames() })
 	caches.Routes.AddIndex(workload.ByContent, workload.ListRouteContents)
+
 	watch := []reconcile.Source{
 		caches.Routes.Each(),
 		caches.Networks.Refs(func(*api.Network) []api.Ref { return listRefs(caches.Routes.List()) }),
@@ -76,27 +79,25 @@ func NewLoops(cl *client.Client, caches *reconcile.Caches, vault Vault, log hclo
 			return listRefs(caches.Routes.By(workload.ByContent, s.Meta.Namespace, "secret/"+s.Meta.Name))
 		}),
 	}
-	newLoop := func(name string, workers int, isACME bool) reconcile.Loop {
-		return reconcile.Loop{
-			Name:    name,
-			Watch:   watch,
-			Workers: workers,
-			Reconcile: func(ctx context.Context, ref api.Ref) (time.Duration, error) {
-				return c.reconcile(ctx, ref, isACME)
-			},
-		}
-	}
-	start := make(chan struct{}, 1)
-	start <- struct{}{}
 
-	return []reconcile.Loop{newLoop("route", 4, false), newLoop("acme", 16, true), {
-		Name:  "certificate-cleanup",
-		Watch: []reconcile.Source{reconcile.Signal(start, api.Routes.Ref("", "*"))},
-		Reconcile: func(ctx context.Context, _ api.Ref) (time.Duration, error) {
-			return cleanupInterval, vault.RemoveUnused(ctx)
+	start := wait.NewSignal()
+	start.Notify()
+
+	return []reconcile.Loop{
+		{Name: "route", Watch: watch, Workers: 4, Reconcile: c.reconcileIf(needsNoACME)},
+		{Name: "acme", Watch: watch, Workers: 16, Reconcile: c.reconcileIf(needsACME)},
+		{
+			Name:  "certificate-cleanup",
+			Watch: []reconcile.Source{reconcile.Signal(start, api.Routes.Ref("", "*"))},
+			Reconcile: func(ctx context.Context, _ api.Ref) (time.Duration, error) {
+				return cleanupInterval, vault.RemoveUnused(ctx)
+			},
 		},
-	}}
+	}
 }
+
+func needsACME(s state) bool   { return s.selectIssuer() == api.IssuerACME }
+func needsNoACME(s state) bool { return !needsACME(s) }
 
 func listRefs(routes []*api.Route) (refs []api.Ref) {
 	for _, r := range routes {
@@ -106,27 +107,34 @@ func listRefs(routes []*api.Route) (refs []api.Ref) {
 	return refs
 }
 
-// reconcile takes the next step for a route, if it belongs to the loop. Each write enqueues the
-// route again.
-func (c *controller) reconcile(ctx context.Context, ref api.Ref, isACME bool) (time.Duration, error) {
-	s, err := c.observe(ctx, ref)
-	if api.Is(err, api.NotFound) {
-		return 0, nil
-	}
+// reconcileIf returns the function of a loop that handles only the routes for which isOwn returns true.
+func (c *controller) reconcileIf(isOwn func(state) bool) func(context.Context, api.Ref) (time.Duration, error) {
+	return func(ctx context.Context, ref api.Ref) (time.Duration, error) {
+		s, err := c.observe(ctx, ref)
+		if api.Is(err, api.NotFound) {
+			return 0, nil
+		}
 
-	if err != nil || isACME != (s.selectIssuer() == api.IssuerACME) {
-		return 0, err
-	}
+		if err != nil || !isOwn(s) {
+			return 0, err
+		}
 
+		return c.reconcile(ctx, s)
+	}
+}
+
+// reconcile takes the next step for a route. Each write enqueues the route again.
+func (c *controller) reconcile(ctx context.Context, s state) (requeueAfter time.Duration, err error) {
 	now := api.Now()
 	p := computePlan(s, now)
 	u := &update{controller: c, state: s, storedStatus: s.Route.Status, storedRecord: s.Record}
+
 	status := &s.Route.Status
 	status.ObservedGeneration = s.Route.Meta.Generation
 	status.ObservedRetry = status.Intent.Retry
-
 	status.Certificate = p.certificate
 	status.Issuance = p.issuance
+
 	switch p.step {
 	case stepOrder:
 		return u.order(ctx)
@@ -148,25 +156,31 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref, isACME bool) (t
 // observe reads the route and the network from the API: a cache that is behind could cause a
 // certificate from the wrong issuer.
 func (c *controller) observe(ctx context.Context, ref api.Ref) (s state, err error) {
-	if s.Route, err = client.Of(c.client, api.Routes).Get(ctx, ref.Namespace, ref.Name); err != nil {
-		return s, err
+	s.Route, err = client.Of(c.client, api.Routes).Get(ctx, ref.Namespace, ref.Name)
+	if err != nil {
+		return s, fmt.Errorf("read the route: %w", err)
 	}
 
 	network, err := client.Of(c.client, api.Networks).Get(ctx, "", api.NetworkName)
 	if err != nil && !api.Is(err, api.NotFound) {
-		return s, err
+		return s, fmt.Errorf("read the network: %w", err)
 	}
 
 	s.ACME = api.Deref(network).Effective.ACME
+
 	if name := api.Deref(s.Route.Effective.TLS).Secret; name != "" {
-		if s.Secret, err = c.vault.ReadSecret(ctx, ref.Namespace, name); err != nil {
-			return s, err
+		s.Secret, err = c.vault.ReadSecret(ctx, ref.Namespace, name)
+		if err != nil {
+			return s, fmt.Errorf("read secret %s: %w", name, err)
 		}
 	}
 
 	s.Record, err = c.vault.ReadRecord(ctx, ref.Namespace, s.computeID())
+	if err != nil {
+		return s, fmt.Errorf("read the stored certificate: %w", err)
+	}
 
-	return s, err
+	return s, nil
 }
 
 // update changes the status and the record of one route.
@@ -180,12 +194,12 @@ type update struct {
 func (u *update) sign(ctx context.Context) error {
 	authority, err := u.vault.ReadAuthority(ctx)
 	if err != nil {
-		return err
+		return fmt.Errorf("read the certificate authority of routes: %w", err)
 	}
 
 	pair, err := routecert.Sign(authority, u.listHosts(), api.Now())
 	if err != nil {
-		return err
+		return fmt.Errorf("sign a certificate: %w", err)
 	}
 
 	return u.install(pair)
@@ -225,9 +239,10 @@ func (u *update) save(ctx context.Context) error {
 		status.Challenges = nil
 	}
 
-	var record *routecert.Record
 	// Writing a record that the route starts to use prevents its concurrent removal.
 	startsUse := api.Deref(status.Certificate).ID == id && api.Deref(u.storedStatus.Certificate).ID != id
+
+	var record *routecert.Record
 	if startsUse || !reflect.DeepEqual(u.Record, u.storedRecord) {
 		record = &u.Record
 		if u.selectIssuer() == api.IssuerACME {
@@ -238,7 +253,7 @@ func (u *update) save(ctx context.Context) error {
 	}
 
 	if err := u.vault.Write(ctx, u.Route, id, record); err != nil {
-		return err
+		return fmt.Errorf("store the status and the certificate: %w", err)
 	}
 
 	batch.RecordEvents(ctx, u.client, u.log, u.Route.Ref(), listEvents(u.storedStatus, *status))
@@ -267,16 +282,16 @@ func (u *update) findProblem() (api.Reason, string) {
 }
 
 // listEvents returns the events of a change of the status.
-func listEvents(was, is api.RouteStatus) (events []api.Event) {
-	if c := is.Certificate; c != nil && c.Fingerprint != api.Deref(was.Certificate).Fingerprint {
+func listEvents(previous, current api.RouteStatus) (events []api.Event) {
+	if c := current.Certificate; c != nil && c.Fingerprint != api.Deref(previous.Certificate).Fingerprint {
 		events = append(events, api.Event{
-			Reason: "certificate_installed",
+			Reason: api.ReasonCertificateInstalled,
 			Message: fmt.Sprintf("certificate %.12s (%s) is valid until %s",
 				c.Fingerprint, c.Issuer, c.NotAfter.Format(time.RFC3339)),
 		})
 	}
 
-	if i := is.Issuance; i != nil && i.Reason != api.Deref(was.Issuance).Reason {
+	if i := current.Issuance; i != nil && i.Reason != api.Deref(previous.Issuance).Reason {
 		events = append(events, api.Event{Reason: i.Reason, Message: i.Message, Warning: i.Reason != api.ReasonIssuing})
 	}
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 const (
@@ -36,12 +37,14 @@ var errNoEdge = errors.New("the certificate is ordered as soon as a node serves 
 func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err error) {
 	a := newACMEClient(u.ACME)
 	defer a.Close()
+
 	limited, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
 
 	issuance := *u.Route.Status.Issuance
-	err = u.obtain(limited, a)
+	err = u.orderCertificate(limited, a)
 	_, isOwn := errors.AsType[*api.Error](err)
+
 	switch {
 	case err == nil:
 		return 0, u.save(ctx)
@@ -53,9 +56,9 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 		requeueAfter = edgeRecheck
 	default:
 		issuance.Reason, issuance.Message = explainFailure(err)
-
 		issuance.Failures++
 		issuance.RetryAt = api.Now().Add(computeBackoff(issuance.Failures))
+
 		u.Record.LimitedUntil = a.limitedUntil
 		if a.limitedUntil.After(issuance.RetryAt) {
 			issuance.RetryAt = a.limitedUntil
@@ -71,8 +74,8 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 	return requeueAfter, u.save(ctx)
 }
 
-// obtain takes an order from any of its states (RFC 8555, section 7.1.6) to its certificate.
-func (u *update) obtain(ctx context.Context, a *acmeClient) error {
+// orderCertificate takes an order from any of its states (RFC 8555, section 7.1.6) to its certificate.
+func (u *update) orderCertificate(ctx context.Context, a *acmeClient) error {
 	if err := u.awaitEdges(ctx); err != nil {
 		return err
 	}
@@ -86,34 +89,47 @@ func (u *update) obtain(ctx context.Context, a *acmeClient) error {
 	}
 
 	order, err := u.openOrder(ctx, a)
-	for err == nil {
-		before := order.Status
-		switch order.Status {
-		case acme.StatusPending:
-			err = u.solveChallenges(ctx, a, order)
-		case acme.StatusReady:
-			err = u.finalize(ctx, a, order)
-		case acme.StatusProcessing:
-		case acme.StatusValid:
-			return u.download(ctx, a, order)
-		default:
-			return fmt.Errorf("the order is %s: %w", order.Status, api.Deref(order.Error))
-		}
+	if err != nil {
+		return err
+	}
 
+	for order.Status != acme.StatusValid {
+		order, err = u.advanceOrder(ctx, a, order)
 		if err != nil {
-			break
-		}
-
-		if order, err = a.GetOrder(ctx, a.account, order); err == nil && order.Status == before {
-			select {
-			case <-ctx.Done():
-				return fmt.Errorf("the order is still %s after %s", order.Status, orderTimeout)
-			case <-time.After(time.Second):
-			}
+			return err
 		}
 	}
 
-	return err
+	return u.download(ctx, a, order)
+}
+
+// advanceOrder takes the next step of an order that is not valid yet, and returns its new state. It pauses if the
+// status has not changed.
+func (u *update) advanceOrder(ctx context.Context, a *acmeClient, order acme.Order) (next acme.Order, err error) {
+	switch order.Status {
+	case acme.StatusPending:
+		err = u.solveChallenges(ctx, a, order)
+	case acme.StatusReady:
+		err = u.finalize(ctx, a, order)
+	case acme.StatusProcessing:
+	default:
+		err = fmt.Errorf("the order is %s: %w", order.Status, api.Deref(order.Error))
+	}
+
+	if err != nil {
+		return order, err
+	}
+
+	next, err = a.GetOrder(ctx, a.account, order)
+	if err != nil || next.Status != order.Status {
+		return next, err
+	}
+
+	if err := wait.Sleep(ctx, time.Second); err != nil {
+		return next, fmt.Errorf("the order is still %s after %s", next.Status, orderTimeout)
+	}
+
+	return next, nil
 }
 
 // awaitEdges waits until the edges have the stored revision of the route.
@@ -140,6 +156,7 @@ func (u *update) openOrder(ctx context.Context, a *acmeClient) (order acme.Order
 	}
 
 	order.Replaces = u.findReplaced(ctx, a)
+
 	created, err := a.NewOrder(ctx, a.account, order)
 	if isRejection(err) && order.Replaces != "" { // for example, an order that failed has replaced it
 		order.Replaces = ""
@@ -240,9 +257,11 @@ func (u *update) finalize(ctx context.Context, a *acmeClient, order acme.Order) 
 	}
 
 	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: u.listHosts()}, key)
-	if err == nil {
-		_, err = a.FinalizeOrder(ctx, a.account, order, request)
+	if err != nil {
+		return err
 	}
+
+	_, err = a.FinalizeOrder(ctx, a.account, order, request)
 
 	return err
 }
@@ -267,27 +286,42 @@ func (u *update) download(ctx context.Context, a *acmeClient, order acme.Order) 
 // suggests an early window before it revokes a certificate. Without an answer, nothing changes.
 func (u *update) checkRenewal(ctx context.Context) {
 	u.Record.CheckAt = api.Now().Add(checkInterval)
+
+	info, err := u.fetchRenewalInfo(ctx)
+	if errors.Is(err, acme.ErrUnsupported) {
+		return
+	}
+
+	if err != nil {
+		u.log.Warn("renewal information unavailable", "ref", u.Route.Ref(), "error", err)
+		return
+	}
+
+	certificate := *u.Record.Certificate
+	window := info.SuggestedWindow
+
+	isOutside := certificate.RenewAt.Before(window.Start) || certificate.RenewAt.After(window.End)
+	if isOutside && window.End.Before(certificate.NotAfter) {
+		certificate.RenewAt = info.SelectedTime
+		u.Record.Certificate = &certificate
+		u.Route.Status.Certificate = &certificate
+	}
+}
+
+// fetchRenewalInfo asks the authority when to renew the stored certificate.
+func (u *update) fetchRenewalInfo(ctx context.Context) (acme.RenewalInfo, error) {
+	leaf, err := routecert.ParseLeaf(u.Record.Pair)
+	if err != nil {
+		return acme.RenewalInfo{}, err
+	}
+
 	a := newACMEClient(u.ACME)
 	defer a.Close()
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	var info acme.RenewalInfo
 
-	leaf, err := routecert.ParseLeaf(u.Record.Pair)
-	if err == nil {
-		info, err = a.GetRenewalInfo(ctx, leaf)
-	}
-
-	c := *u.Record.Certificate
-	window := info.SuggestedWindow
-	switch {
-	case errors.Is(err, acme.ErrUnsupported):
-	case err != nil:
-		u.log.Warn("renewal information unavailable", "ref", u.Route.Ref(), "error", err)
-	case (c.RenewAt.Before(window.Start) || c.RenewAt.After(window.End)) && window.End.Before(c.NotAfter):
-		c.RenewAt = info.SelectedTime
-		u.Record.Certificate, u.Route.Status.Certificate = &c, &c
-	}
+	return a.GetRenewalInfo(ctx, leaf)
 }
 
 // findACMEProblem returns the problem document in an error of the authority, or the zero value.
@@ -305,10 +339,11 @@ func isRejection(err error) bool {
 // explainFailure returns why an order failed. The authority's own text has the address that it tried.
 func explainFailure(err error) (api.Reason, string) {
 	problem := findACMEProblem(err)
-
 	authz, isValidation := problem.Resource.(acme.Authorization)
 	host := authz.Identifier.Value
 	detail := fmt.Sprintf(" (%.500s)", problem.Detail)
+	wrongServer := []string{acme.ProblemTypeUnauthorized, acme.ProblemTypeIncorrectResponse, acme.ProblemTypeTLS}
+
 	switch {
 	case problem.Type == acme.ProblemTypeRateLimited:
 		return api.ReasonRateLimited, rateLimited + detail
@@ -317,9 +352,7 @@ func explainFailure(err error) (api.Reason, string) {
 		return api.ReasonHostUnresolved, "the certificate authority finds no address for " + host + detail
 	case problem.Type == acme.ProblemTypeConnection:
 		return api.ReasonHostUnreachable, "the certificate authority cannot connect to port 80 of " + host + detail
-	case slices.Contains(
-		[]string{acme.ProblemTypeUnauthorized, acme.ProblemTypeIncorrectResponse, acme.ProblemTypeTLS}, problem.Type,
-	):
+	case slices.Contains(wrongServer, problem.Type):
 		return api.ReasonHostElsewhere, "DNS for " + host + " points to a server that is not this cluster" + detail
 	}
 

@@ -79,6 +79,7 @@ type plan struct {
 func computePlan(s state, now time.Time) plan {
 	p := plan{certificate: s.Route.Status.Certificate}
 	issuer := s.selectIssuer()
+
 	stored := s.Record.Certificate
 	if stored != nil && now.Before(stored.NotAfter) && issuer != api.IssuerSecret {
 		p.certificate = stored
@@ -107,9 +108,9 @@ func computePlan(s state, now time.Time) plan {
 // account that was removed. It keeps it, so that replacing the network breaks no browser.
 func hasOutlivedAccount(s state, now time.Time) bool {
 	c := api.Deref(s.Route.Status.Certificate)
+	hadDefaultIssuer := api.Deref(s.Route.Effective.TLS).Issuer == "" && c.Issuer == api.IssuerACME
 
-	return api.Deref(s.Route.Effective.TLS).Issuer == "" && c.Issuer == api.IssuerACME && now.Before(c.RenewAt) &&
-		slices.Equal(c.Hosts, s.listHosts())
+	return hadDefaultIssuer && now.Before(c.RenewAt) && slices.Equal(c.Hosts, s.listHosts())
 }
 
 func toKeyPair(secret map[string]string) api.KeyPair {
@@ -120,6 +121,7 @@ func planSecret(p plan, s state, now time.Time) plan {
 	name := s.Route.Effective.TLS.Secret
 	pair := toKeyPair(s.Secret)
 	checked, err := routecert.Check(pair, s.listHosts(), now)
+
 	switch {
 	case s.Secret == nil:
 		p.issuance = &api.Issuance{Reason: api.MissingSecret, Message: "secret " + name + " does not exist"}
@@ -151,8 +153,8 @@ func planACME(p plan, s state, now time.Time) plan {
 	}
 
 	status := s.Route.Status
-
 	renewAt := api.Deref(s.Record.Certificate).RenewAt
+
 	last := api.Deref(status.Issuance)
 	account := hashAccount(s.ACME)
 	if !api.IsRouteObserved(s.Route) || last.Account != account {

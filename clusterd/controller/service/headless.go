@@ -21,7 +21,7 @@ import (
 // Pods with an ordinal are listed as soon as they have an address, because the members of a cluster have
 // to find each other before they are ready.
 func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*api.Endpoints) (p plan) {
-	if app == nil || hasService && app.Effective.Stateful == nil {
+	if app == nil || (hasService && app.Effective.Stateful == nil) {
 		p.remove = existing
 		return p
 	}
@@ -39,7 +39,8 @@ func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*ap
 			e.Host = pod.Spec.Hostname(pod.Meta.Name)
 		}
 
-		if e.IP == "" || pod.Status.Phase.HasEnded() || e.Draining && e.Host == "" {
+		isListed := !e.Draining || e.Host != ""
+		if e.IP == "" || pod.Status.Phase.HasEnded() || !isListed {
 			continue
 		}
 
@@ -51,7 +52,7 @@ func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*ap
 		owner:  api.Apps.Ref(app.Meta.Namespace, app.Meta.Name),
 		labels: app.Meta.Labels,
 		spec:   api.EndpointsSpec{App: app.Meta.Name},
-		// slices of services have no h
+		// The h keeps the names apart from those of the slices of a service.
 		name: func(n int) string { return api.Label(app.Meta.Name, fmt.Sprintf("-h%d", n)) },
 	}, existing, wanted)
 
@@ -105,20 +106,22 @@ func (c *headlessController) reconcile(ctx context.Context, ref api.Ref) (time.D
 
 	app := c.caches.Apps.Get(ref.Namespace, ref.Name)
 	existing := c.caches.Endpoints.By("app", ref.Namespace, ref.Name)
+
+	if app == nil && len(existing) == 0 {
+		c.wroteSlices.Forget(ref)
+		return 0, nil
+	}
+
 	var preconditions []api.BatchPrecondition
 	if app != nil {
 		preconditions = []api.BatchPrecondition{{Ref: ref, UID: app.Meta.UID}}
-	} else if len(existing) == 0 {
-		c.wroteSlices.Forget(ref)
-		return 0, nil
 	} else if err := batch.CheckAbsent(ctx, c.apps, ref.Namespace, ref.Name); err != nil {
 		return 0, err
 	}
 
 	hasService := len(c.caches.Services.By("app", ref.Namespace, ref.Name)) > 0
-	p := planHeadless(
-		app, hasService, selectReachable(c.caches, c.caches.Pods.By("app", ref.Namespace, ref.Name)), existing,
-	)
+	pods := selectReachable(c.caches, c.caches.Pods.By("app", ref.Namespace, ref.Name))
+	p := planHeadless(app, hasService, pods, existing)
 
 	writes := p.writes()
 	if len(writes) == 0 {

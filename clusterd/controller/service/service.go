@@ -139,7 +139,8 @@ type controller struct {
 	caches   *reconcile.Caches
 	log      hclog.Logger
 
-	wroteService, wroteSlices reconcile.Written
+	wroteService reconcile.Written
+	wroteSlices  reconcile.Written
 }
 
 // NewLoop returns the controller of services. It has many workers, because stopping pods wait for it.
@@ -180,9 +181,11 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 }
 
 func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration, error) {
-	err := cmp.Or(c.caches.Services.WaitForRevision(ctx, c.wroteService.Of(ref)),
-		c.caches.Endpoints.WaitForRevision(ctx, c.wroteSlices.Of(ref)))
-	if err != nil {
+	if err := c.caches.Services.WaitForRevision(ctx, c.wroteService.Of(ref)); err != nil {
+		return 0, err
+	}
+
+	if err := c.caches.Endpoints.WaitForRevision(ctx, c.wroteSlices.Of(ref)); err != nil {
 		return 0, err
 	}
 
@@ -211,10 +214,12 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 
 func (c *controller) apply(ctx context.Context, ref api.Ref, svc *api.Service, p plan) error {
 	writes := p.writes()
+
 	var preconditions []api.BatchPrecondition
 	if svc != nil {
 		preconditions = []api.BatchPrecondition{{Ref: ref, UID: svc.Meta.UID, Generation: svc.Meta.Generation}}
 		p.status.External = svc.Status.External // the address controller writes it
+
 		if p.status != svc.Status {
 			o := *svc
 			o.Status = p.status
@@ -256,9 +261,9 @@ func selectReachable(caches *reconcile.Caches, pods []*api.Pod) []*api.Pod {
 		n := caches.Nodes.Get("", pod.Spec.Node)
 		return n == nil || n.Status.Health.Reason != api.PodsUnreachable
 	}
-	if !slices.ContainsFunc(pods, func(pod *api.Pod) bool {
-		return pod.Status.Ready && !pod.Meta.IsDeleting() && isReachable(pod)
-	}) {
+	isServing := func(pod *api.Pod) bool { return pod.Status.Ready && !pod.Meta.IsDeleting() && isReachable(pod) }
+
+	if !slices.ContainsFunc(pods, isServing) {
 		return pods
 	}
 

@@ -99,39 +99,8 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 		byName[s.Meta.Name] = s
 	}
 
-	var addresses [][]api.Endpoint // of each slice
-	found := map[string]bool{}
-	for n := 0; len(found) < len(existing) && n <= len(existing)+maxSlices; n++ {
-		s := byName[t.name(n)]
-		if s == nil {
-			addresses = append(addresses, nil)
-			continue
-		}
-
-		found[s.Meta.Name] = true
-		var kept []api.Endpoint
-		for _, a := range s.Spec.Addresses {
-			if e, ok := wanted[a.UID]; ok && len(kept) < api.MaxEndpoints {
-				kept = append(kept, e)
-				delete(wanted, a.UID)
-			}
-		}
-
-		addresses = append(addresses, kept)
-	}
-
-	added := slices.SortedFunc(maps.Values(wanted), func(a, b api.Endpoint) int {
-		return strings.Compare(a.Pod, b.Pod)
-	})
-	for n := 0; len(added) > 0; n++ {
-		if n == len(addresses) {
-			addresses = append(addresses, nil)
-		}
-
-		free := min(api.MaxEndpoints-len(addresses[n]), len(added))
-		addresses[n] = append(addresses[n], added[:free]...)
-		added = added[free:]
-	}
+	addresses, found := keepEndpoints(t, byName, wanted)
+	addresses = addEndpoints(addresses, wanted)
 
 	for n, list := range addresses {
 		current := byName[t.name(n)]
@@ -145,8 +114,55 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 	}
 
 	for _, s := range existing {
-		if !found[s.Meta.Name] { // its name is none of a slice
+		if !found[s.Meta.Name] { // this controller has not named it
 			p.remove = append(p.remove, s)
 		}
 	}
+}
+
+// keepEndpoints returns the endpoints that stay in each of the existing slices, by its number, and the names of
+// these slices. It removes the endpoints from wanted.
+func keepEndpoints(
+	t sliceTemplate, existing map[string]*api.Endpoints, wanted map[string]api.Endpoint,
+) (addresses [][]api.Endpoint, found map[string]bool) {
+	found = map[string]bool{}
+	for n := 0; len(found) < len(existing) && n <= len(existing)+maxSlices; n++ {
+		s := existing[t.name(n)]
+		if s == nil {
+			addresses = append(addresses, nil)
+			continue
+		}
+
+		found[s.Meta.Name] = true
+
+		var kept []api.Endpoint
+		for _, a := range s.Spec.Addresses {
+			if e, ok := wanted[a.UID]; ok && len(kept) < api.MaxEndpoints {
+				kept = append(kept, e)
+				delete(wanted, a.UID)
+			}
+		}
+
+		addresses = append(addresses, kept)
+	}
+
+	return addresses, found
+}
+
+// addEndpoints adds the wanted endpoints to the first slices that have room, and adds slices if necessary.
+func addEndpoints(addresses [][]api.Endpoint, wanted map[string]api.Endpoint) [][]api.Endpoint {
+	added := slices.SortedFunc(maps.Values(wanted), func(a, b api.Endpoint) int {
+		return strings.Compare(a.Pod, b.Pod)
+	})
+	for n := 0; len(added) > 0; n++ {
+		if n == len(addresses) {
+			addresses = append(addresses, nil)
+		}
+
+		free := min(api.MaxEndpoints-len(addresses[n]), len(added))
+		addresses[n] = append(addresses[n], added[:free]...)
+		added = added[free:]
+	}
+
+	return addresses
 }

@@ -3,6 +3,7 @@ package token
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -47,9 +48,11 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter t
 		return 0, nil // the change of the cache starts the next plan
 	}
 
-	if err == nil {
-		c.log.Info("removed expired token", "ref", ref, "expired_at", t.Spec.ExpiresAt)
+	if err != nil {
+		return 0, fmt.Errorf("remove the expired %s: %w", ref, err)
 	}
 
-	return 0, err
+	c.log.Info("removed expired token", "ref", ref, "expired_at", t.Spec.ExpiresAt)
+
+	return 0, nil
 }

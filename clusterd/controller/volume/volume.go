@@ -61,12 +61,12 @@ func (p plan) String() string {
 func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node) (p plan) {
 	p.status = v.Status
 	st := &p.status
-	isDeleting := v.Meta.IsDeleting()
 	st.Phase = api.VolumePending
-
 	st.UsedBy = listUsers(v, pods)
 	st.Reason = ""
 	st.Message = ""
+
+	isDeleting := v.Meta.IsDeleting()
 	switch {
 	case st.Node == "":
 		st.Reason = api.ReasonNotMounted
@@ -88,7 +88,9 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node) (p plan) {
 			st.Reason = api.ReasonNodeLeft
 		}
 
-		st.Message = fmt.Sprintf("node %s, which has the data, is %s: the volume is available again when the node is back; if it never comes back, run clusterd delete volume %s -n %s --force",
+		st.Message = fmt.Sprintf("node %s, which has the data, is %s: "+
+			"the volume is available again when the node is back; "+
+			"if it never comes back, run clusterd delete volume %s -n %s --force",
 			st.Node, node.Status.Health.Verdict, v.Meta.Name, v.Meta.Namespace)
 		p.finalizesVolume = isDeleting && st.Data.Removed
 	case isDeleting:
@@ -198,14 +200,16 @@ func (c *controller) reconcile(ctx context.Context, ref api.Ref) (time.Duration,
 	}
 
 	batch.RecordEvents(ctx, c.client, c.log, ref, p.events)
+
 	o := *v
 	o.Status = p.status
+
 	// The scheduler may have written the node into the same status. That change starts the next plan.
 	unchanged := []api.BatchPrecondition{{Ref: ref, Revision: v.Meta.Revision}}
 
 	err := batch.Apply(ctx, c.client, unchanged, []batch.Write{batch.PutStatus(api.Volumes, &o)}, nil)
 	if err != nil && !batch.IsGone(err) {
-		return 0, err
+		return 0, fmt.Errorf("write the status of %s: %w", ref, err)
 	}
 
 	return 0, nil
@@ -218,9 +222,11 @@ func (c *controller) finalize(ctx context.Context, v *api.Volume) error {
 		return nil
 	}
 
-	if err == nil {
-		c.log.Info("volume removed", "ref", api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))
+	if err != nil {
+		return fmt.Errorf("remove %s: %w", v.Ref(), err)
 	}
 
-	return err
+	c.log.Info("volume removed", "ref", api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))
+
+	return nil
 }

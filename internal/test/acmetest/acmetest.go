@@ -69,6 +69,7 @@ type Authority struct {
 // Start runs an authority until the end of the test.
 func Start(t testing.TB, cfg Config) *Authority {
 	t.Helper()
+
 	// Pebble has no other way to turn off its random delays and refusals.
 	os.Setenv("PEBBLE_VA_NOSLEEP", "1")      //nolint:usetesting // parallel tests cannot call t.Setenv
 	os.Setenv("PEBBLE_WFE_NONCEREJECT", "0") //nolint:usetesting // parallel tests cannot call t.Setenv
@@ -86,8 +87,10 @@ func Start(t testing.TB, cfg Config) *Authority {
 	}
 
 	resolver := listen(t, "127.0.0.1")
+	go func() { _ = dns.ActivateAndServe(resolver, nil, dns.HandlerFunc(a.serveDNS)) }() // ends with the listener
+
 	quiet := log.New(io.Discard, "", 0)
-	go dns.ActivateAndServe(resolver, nil, dns.HandlerFunc(a.serveDNS))
+
 	issuer := ca.New(quiet, a.store, "", "ecdsa", 0, 1, map[string]ca.Profile{
 		"default": {ValidityPeriod: 90 * 24 * 3600},
 	})
@@ -96,13 +99,15 @@ func Start(t testing.TB, cfg Config) *Authority {
 	a.pebble = front.Handler()
 	a.Roots.AddCert(issuer.GetRootCert(0).Cert)
 
-	own := newCertificate(t, cfg.Address)
-	l := listen(t, cfg.Address)
+	certificate := newCertificate(t, cfg.Address)
+	listener := tls.NewListener(listen(t, cfg.Address), &tls.Config{Certificates: []tls.Certificate{certificate}})
 	server := &http.Server{Handler: a, ErrorLog: quiet}
-	go server.Serve(tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{own}}))
+
+	go func() { _ = server.Serve(listener) }() // ends with Close
 	t.Cleanup(func() { server.Close() })
-	a.Directory = "https://" + l.Addr().String() + wfe.DirectoryPath
-	a.CA = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: own.Certificate[0]}))
+
+	a.Directory = "https://" + listener.Addr().String() + wfe.DirectoryPath
+	a.CA = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Certificate[0]}))
 
 	return a
 }
@@ -140,6 +145,7 @@ func newCertificate(t testing.TB, address string) tls.Certificate {
 func (a *Authority) SetAddresses(host string, addresses ...string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	a.addresses[dns.Fqdn(host)] = addresses
 }
 
@@ -156,12 +162,13 @@ func (a *Authority) serveDNS(w dns.ResponseWriter, query *dns.Msg) {
 		a.addresses[q.Name] = slices.Concat(all[1:], all[:1])
 	}
 
-	w.WriteMsg(reply)
+	_ = w.WriteMsg(reply) // Pebble reports a missing answer
 }
 
 // ServeHTTP counts a request and passes it to Pebble, unless a test intercepts it.
 func (a *Authority) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	endpoint := Endpoint(strings.Split(r.URL.Path, "/")[1])
+
 	a.mu.Lock()
 	a.counts[endpoint]++
 	serve := a.intercepts[endpoint]
@@ -186,6 +193,7 @@ func (a *Authority) Count(e Endpoint) int {
 func (a *Authority) intercept(e Endpoint, serve http.HandlerFunc) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	a.intercepts[e] = serve
 }
 
@@ -207,7 +215,7 @@ func (a *Authority) LimitNextOrder(d time.Duration) {
 		w.Header().Set("Content-Type", "application/problem+json")
 		w.Header().Set("Retry-After", fmt.Sprint(int(d.Seconds())))
 		w.WriteHeader(http.StatusTooManyRequests)
-		io.WriteString(w, `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates"}`)
+		_, _ = io.WriteString(w, `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates"}`)
 	})
 }
 

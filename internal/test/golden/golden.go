@@ -35,37 +35,53 @@ func Plans(t *testing.T, dir string, plan func(t *testing.T, given map[string][]
 	}
 
 	for _, file := range files {
-		t.Run(strings.TrimSuffix(filepath.Base(file), ".txtar"), func(t *testing.T) {
-			a, err := txtar.ParseFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
+		name := strings.TrimSuffix(filepath.Base(file), ".txtar")
+		t.Run(name, func(t *testing.T) { checkArchive(t, file, plan) })
+	}
+}
 
-			given := map[string][]byte{}
-			for _, f := range a.Files {
-				given[f.Name] = f.Data
-			}
+// checkArchive compares the plan for one archive with the expected one, or updates the archive.
+func checkArchive(t *testing.T, file string, plan func(*testing.T, map[string][]byte) string) {
+	archive, err := txtar.ParseFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
 
-			got := plan(t, given)
-			want := string(given["plan"])
-			if with, without := rewrite(t, given, false), rewrite(t, given, true); without != nil {
-				if with, without := plan(t, with), plan(t, without); with != without {
-					t.Errorf("the plan depends on messages. With reasons instead of messages it is\n%s\nnot\n%s",
-						without, with)
-				}
-			}
+	given := map[string][]byte{}
+	for _, f := range archive.Files {
+		given[f.Name] = f.Data
+	}
 
-			switch {
-			case !*update && got != want:
-				t.Errorf("%splan is\n%s\nwant (update it with go test -update)\n%s", a.Comment, got, want)
-			case *update && got != want:
-				a.Files = slices.DeleteFunc(a.Files, func(f txtar.File) bool { return f.Name == "plan" })
-				a.Files = append(a.Files, txtar.File{Name: "plan", Data: []byte(got)})
-				if err := os.WriteFile(file, txtar.Format(a), 0o644); err != nil {
-					t.Fatal(err)
-				}
-			}
-		})
+	got := plan(t, given)
+	want := string(given["plan"])
+	checkIgnoresMessages(t, given, plan)
+
+	if got == want {
+		return
+	}
+
+	if !*update {
+		t.Fatalf("%splan is\n%s\nwant (update it with go test -update)\n%s", archive.Comment, got, want)
+	}
+
+	archive.Files = slices.DeleteFunc(archive.Files, func(f txtar.File) bool { return f.Name == "plan" })
+	archive.Files = append(archive.Files, txtar.File{Name: "plan", Data: []byte(got)})
+	if err := os.WriteFile(file, txtar.Format(archive), 0o644); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// checkIgnoresMessages checks that the plan is the same if each message of the input is replaced by its reason.
+func checkIgnoresMessages(t *testing.T, given map[string][]byte, plan func(*testing.T, map[string][]byte) string) {
+	hasMessages := false
+	withReasons := reencode(t, given, func(v any) { hasMessages = replaceMessages(v) || hasMessages })
+	if !hasMessages {
+		return
+	}
+
+	want := plan(t, reencode(t, given, func(any) {}))
+	if got := plan(t, withReasons); got != want {
+		t.Errorf("the plan depends on messages. With reasons instead of messages it is\n%s\nnot\n%s", got, want)
 	}
 }
 
@@ -107,23 +123,19 @@ func Cases(t *testing.T, archive string, render func(t *testing.T, name string, 
 	}
 }
 
-// rewrite encodes the JSON parts of the input again. If blind is set, it replaces every
-// message by its reason, and returns nil if there is none.
-func rewrite(t *testing.T, given map[string][]byte, blind bool) map[string][]byte {
+// reencode decodes the JSON parts of the input, calls change with each, and encodes them again.
+func reencode(t *testing.T, given map[string][]byte, change func(v any)) map[string][]byte {
 	t.Helper()
 
 	out := map[string][]byte{}
-	found := false
 	for name, part := range given {
 		var v any
-		out[name] = part
-		if json.Unmarshal(part, &v) != nil {
+		if err := json.Unmarshal(part, &v); err != nil {
+			out[name] = part
 			continue
 		}
 
-		if blind {
-			found = replaceMessages(v) || found
-		}
+		change(v)
 
 		b, err := json.Marshal(v)
 		if err != nil {
@@ -131,10 +143,6 @@ func rewrite(t *testing.T, given map[string][]byte, blind bool) map[string][]byt
 		}
 
 		out[name] = b
-	}
-
-	if blind && !found {
-		return nil
 	}
 
 	return out
@@ -179,11 +187,11 @@ func replaceIn(v reflect.Value) {
 			replaceIn(v.Elem())
 		}
 	case reflect.Slice:
-		for i := range v.Len() {
-			if v.Type().Elem().Kind() == reflect.Uint8 {
-				break // bytes contain no messages
-			}
+		if v.Type().Elem().Kind() == reflect.Uint8 {
+			return // bytes contain no messages
+		}
 
+		for i := range v.Len() {
 			replaceIn(v.Index(i))
 		}
 	case reflect.Map:

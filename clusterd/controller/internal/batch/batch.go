@@ -9,6 +9,7 @@ package batch
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"iter"
 
 	"github.com/hashicorp/go-hclog"
@@ -68,13 +69,13 @@ func RestoreApp(ref api.Ref, declared client.Declared, rollout int64) Write {
 func CreatePods(pods []*api.Pod) (writes []Write) {
 	for len(pods) > 0 {
 		first := pods[0]
-		n := 1
 		template := *first
 		template.Meta.UID = ""
 		template.Spec.Node = ""
 		common := marshalObject(api.Pods, &template)
 
 		limit := min(len(pods), maxObjects, maxBytes/len(common))
+		n := 1
 		for n < limit && pods[n].Spec.Revision == first.Spec.Revision && pods[n].Spec.Target == first.Spec.Target {
 			n++
 		}
@@ -149,8 +150,9 @@ func splitWrites(writes []Write) iter.Seq[[]Write] {
 		bytes := 0
 		for i, w := range writes {
 			n, size := w.size()
-			objects = objects + n
-			bytes = bytes + size
+			objects += n
+			bytes += size
+
 			if i > first && (objects > maxObjects || bytes > maxBytes) {
 				if !yield(writes[first:i]) {
 					return
@@ -177,7 +179,8 @@ func (w Write) size() (objects, bytes int) {
 	return 1, len(w.Op.Create) + len(w.Op.Put) + len(w.Op.Status)
 }
 
-// RecordEvents logs the events of a plan that was applied, and stores them with the object.
+// RecordEvents logs the events of a plan that was applied, and stores them with the object. An event that
+// cannot be stored is dropped: the log has it.
 func RecordEvents(ctx context.Context, c *client.Client, log hclog.Logger, ref api.Ref, events []api.Event) {
 	for _, e := range events {
 		log.Info(e.Reason.Words(), "ref", ref, "message", e.Message)
@@ -200,7 +203,7 @@ func CheckAbsent[O api.Any](ctx context.Context, k *client.Kind[O], namespace, n
 		return ErrStale
 	}
 
-	return err
+	return fmt.Errorf("check whether %s exists: %w", name, err)
 }
 
 // IsGone reports whether err means that the object does not exist, or was replaced by another

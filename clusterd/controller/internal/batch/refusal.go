@@ -55,30 +55,17 @@ func locateRefusals(writes []Write, err error) error {
 		return err
 	}
 
-	reason := api.ReasonRefused
-	switch e.Code {
-	case api.Conflict:
-		reason = api.ReasonQuota
-	case http.StatusInsufficientStorage:
-		reason = api.ReasonStoreFull
-	}
-
 	refusals := Refusals{}
 	hasField := map[api.Ref]bool{}
 	for _, f := range e.Fields {
-		i := 0
-		field := ""
-		if n, _ := fmt.Sscanf(f.Path, "writes[%d].%s", &i, &field); n == 0 || i >= len(writes) || !writes[i].hasSpec() {
+		i, field, ok := parseWritePath(f.Path)
+		if !ok || i >= len(writes) || !writes[i].hasSpec() {
 			continue
 		}
 
 		ref := writes[i].Ref
-		reason := reason
-		if e.Code == api.Conflict && ref.Kind == api.Pods.Name && field == api.DefaultPullAuthPath {
-			reason = api.MissingSecret
-		}
-
-		if reason == api.ReasonQuota && !isQuotaField(ref, field) || hasField[ref] {
+		reason := classifyRefusal(e.Code, ref, field)
+		if reason == "" || hasField[ref] {
 			continue
 		}
 
@@ -95,7 +82,30 @@ func locateRefusals(writes []Write, err error) error {
 		return err
 	}
 
-	return &refusedError{refusals, err}
+	return &refusedError{refusals: refusals, err: err}
+}
+
+// parseWritePath splits a path such as writes[2].spec.image. The field is "" if the path names the whole write.
+func parseWritePath(path string) (index int, field string, ok bool) {
+	n, _ := fmt.Sscanf(path, "writes[%d].%s", &index, &field) // the field is optional
+	return index, field, n > 0
+}
+
+// classifyRefusal returns why the API refuses a field of an object. It returns "" for a conflict with a
+// concurrent write.
+func classifyRefusal(code api.Code, ref api.Ref, field string) api.Reason {
+	switch {
+	case code == http.StatusInsufficientStorage:
+		return api.ReasonStoreFull
+	case code != api.Conflict:
+		return api.ReasonRefused
+	case ref.Kind == api.Pods.Name && field == api.DefaultPullAuthPath:
+		return api.MissingSecret
+	case isQuotaField(ref, field):
+		return api.ReasonQuota
+	}
+
+	return ""
 }
 
 // IsRefusal reports whether the API refused a batch because of what it contains, and not
@@ -117,7 +127,8 @@ func IsRefusal(err error) bool {
 // isQuotaField reports whether a conflict at a field of an object is about quota. Apps and
 // volumes are charged for their spec, and none of their other fields is ever in conflict.
 func isQuotaField(ref api.Ref, field string) bool {
-	return field == api.QuotaPath || field != "" && (ref.Kind == api.Apps.Name || ref.Kind == api.Volumes.Name)
+	isChargedSpec := field != "" && (ref.Kind == api.Apps.Name || ref.Kind == api.Volumes.Name)
+	return field == api.QuotaPath || isChargedSpec
 }
 
 // hasSpec reports whether the write creates an object or replaces its spec.

@@ -83,7 +83,6 @@ func (g Pod) Build(app, revision string) *api.Pod {
 	pod.Spec.Revision = revision
 	pod.Spec.Node = g.Node
 	pod.Spec.Ports = g.Ports
-
 	pod.Spec.Target = g.Target
 	pod.Spec.Ordinal = g.Ordinal
 	pod.Spec.Epoch = g.Epoch
@@ -109,7 +108,8 @@ func (g Pod) Build(app, revision string) *api.Pod {
 		IP:             g.IP,
 	}
 	if g.Ready != nil {
-		pod.Status.Ready, pod.Status.ReadyAt = true, Ago(*g.Ready)
+		pod.Status.Ready = true
+		pod.Status.ReadyAt = Ago(*g.Ready)
 		pod.Status.Phase = api.PhaseRunning
 	}
 

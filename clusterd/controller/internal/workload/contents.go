@@ -89,7 +89,12 @@ func declaredVersion(caches *reconcile.Caches, namespace, of string) api.Content
 // DeletedVersion returns the version at which a config or secret was last deleted, or nil.
 func DeletedVersion(versions []*api.Content) (last *api.Content) {
 	for _, v := range versions {
-		if at := v.Status.DeletedAt; !at.IsZero() && (last == nil || at.After(last.Status.DeletedAt)) {
+		at := v.Status.DeletedAt
+		if at.IsZero() {
+			continue
+		}
+
+		if last == nil || at.After(last.Status.DeletedAt) {
 			last = v
 		}
 	}

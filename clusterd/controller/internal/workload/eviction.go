@@ -44,27 +44,32 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 			startedAt = st.StartedAt // later writes of the node do not restart the drain
 		}
 
-		return Eviction{NodeDrained, "node " + n.Meta.Name + " is drained", startedAt.Add(d.Deadline.D()), true}, true
+		return Eviction{
+			Reason:   NodeDrained,
+			Message:  "node " + n.Meta.Name + " is drained",
+			Deadline: startedAt.Add(d.Deadline.D()),
+			IsForced: true,
+		}, true
 	}
 
 	if taint := api.Untolerated(EvictingTaints(n), api.Deref(pod.Spec.Placement).Tolerate); taint != "" {
 		return Eviction{
-			NodeTainted,
-			fmt.Sprintf("node %s is tainted %s", n.Meta.Name, taint),
-			n.Meta.WrittenAt.Add(taintDeadline),
-			true,
+			Reason:   NodeTainted,
+			Message:  fmt.Sprintf("node %s is tainted %s", n.Meta.Name, taint),
+			Deadline: n.Meta.WrittenAt.Add(taintDeadline),
+			IsForced: true,
 		}, true
 	}
 
-	canMove := pod.Spec.App != "" && pod.Spec.Target == "" && pod.Spec.Ordinal == nil
-	if canMove && n.Status.Health.Reason == api.PodsUnreachable {
+	canMove := pod.Spec.App != "" && pod.Spec.Target == ""
+	if canMove && pod.Spec.Ordinal == nil && n.Status.Health.Reason == api.PodsUnreachable {
 		return Eviction{
 			Reason:  api.PodsUnreachable,
 			Message: "pods of node " + n.Meta.Name + " cannot be reached",
 		}, true
 	}
 
-	if m := pod.Status.Move; m.IsPending(s.Now) && pod.Spec.App != "" && pod.Spec.Target == "" {
+	if m := pod.Status.Move; canMove && m.IsPending(s.Now) {
 		return Eviction{
 			Reason:   PodMoved,
 			Message:  "moves off node " + n.Meta.Name + " (" + m.Why + ")",

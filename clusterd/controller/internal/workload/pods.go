@@ -37,7 +37,8 @@ func DeletePods(ended []*api.Pod, stops []Stop) (writes []batch.Write) {
 // HasEnded reports whether a pod uses no resources of a node, and never will again: it has
 // ended, or it was deleted before it was scheduled.
 func HasEnded(pod *api.Pod) bool {
-	return pod.Status.Phase.HasEnded() || pod.Meta.IsDeleting() && pod.Spec.Node == ""
+	neverStarts := pod.Meta.IsDeleting() && pod.Spec.Node == ""
+	return pod.Status.Phase.HasEnded() || neverStarts
 }
 
 // IsUnschedulable reports whether the scheduler has found no node for a pod.
@@ -69,6 +70,7 @@ func Ready(pods []*api.Pod) []*api.Pod {
 // Names lists the names of pods for a message: the first five, and the number of others.
 func Names(pods []*api.Pod) string {
 	const limit = 5
+
 	var names []string
 	for _, pod := range pods[:min(len(pods), limit)] {
 		names = append(names, pod.Meta.Name)

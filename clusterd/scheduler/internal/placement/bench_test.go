@@ -16,7 +16,7 @@ import (
 func benchmark(b *testing.B, nodes, apps int, placement func(app int) *api.Placement) {
 	const pods, existing = 10_000, 200
 
-	s := NewState(false)
+	s := NewStateWithoutVolumes()
 	for i := range nodes {
 		n := placementtest.NewNode(fmt.Sprintf("w%04d", i), fmt.Sprint(8<<(i%3)), fmt.Sprintf("%dGi", 32<<(i%3)))
 		n.Meta.Labels = map[string]string{"zone": fmt.Sprint("z", i%3), "pool": fmt.Sprint("p", i%8)}

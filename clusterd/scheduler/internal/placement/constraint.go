@@ -1,7 +1,6 @@
 package placement
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -9,6 +8,17 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// rule is the field of a pod's spec from which a constraint comes. Messages name it.
+type rule string
+
+const (
+	ruleHostNetwork  rule = "host_network"
+	ruleOnePer       rule = "one_per"
+	ruleMaxSkew      rule = "max_skew"
+	ruleAffinity     rule = "affinity"
+	ruleAntiAffinity rule = "anti_affinity"
 )
 
 // constraint limits the number of certain pods in the domain of a node. All placement rules about other pods
@@ -19,7 +29,7 @@ type constraint struct {
 	low, high    int32
 	allowsOthers bool // nodes without the label are allowed
 
-	field  string // of placement
+	rule   rule
 	domain string // label
 	app    string // whose pods are counted
 	owner  string // app whose anti-affinity this is, if not the pod's own
@@ -60,17 +70,18 @@ func (s *State) updateConstraints(c *class) []constraint {
 		x.pods = s.countPerDomain(key, x.domain)
 		list = append(list, x)
 	}
+
 	for _, port := range r.ports {
-		add(constraint{field: "host_network", domain: api.DomainNode, app: string(port)}, portKey(port))
+		add(constraint{rule: ruleHostNetwork, domain: api.DomainNode, app: string(port)}, portKey(port))
 	}
 
 	if r.onePer != "" {
-		add(constraint{field: "one_per", domain: r.onePer, app: r.app}, r.app)
+		add(constraint{rule: ruleOnePer, domain: r.onePer, app: r.app}, r.app)
 	}
 
 	if r.maxSkew > 0 {
 		high := r.maxSkew - 1 + c.countEmptiest(s.countPerDomain(r.revision, r.spread))
-		add(constraint{field: "max_skew", domain: r.spread, app: r.app, high: high}, r.revision)
+		add(constraint{rule: ruleMaxSkew, domain: r.spread, app: r.app, high: high}, r.revision)
 	}
 
 	for _, term := range r.affinity {
@@ -79,26 +90,19 @@ func (s *State) updateConstraints(c *class) []constraint {
 			low = 0 // the first pod of an app may have an affinity for the others
 		}
 
-		add(constraint{field: "affinity", domain: term.domain, app: term.app, low: low, high: math.MaxInt32}, term.app)
+		add(constraint{rule: ruleAffinity, domain: term.domain, app: term.app, low: low, high: math.MaxInt32}, term.app)
 	}
 
 	for _, term := range r.antiAffinity {
-		add(constraint{field: "anti_affinity", domain: term.domain, app: term.app, allowsOthers: true}, term.app)
+		add(term.repel(), term.app)
 	}
 
 	if terms := s.repelled[r.app]; len(terms) > 0 {
 		for _, key := range slices.Sorted(maps.Keys(terms)) {
 			if term := terms[key]; term.app != r.app { // those of the app itself are in r.antiAffinity
-				add(
-					constraint{
-						field:        "anti_affinity",
-						domain:       term.domain,
-						app:          term.app,
-						owner:        term.app,
-						allowsOthers: true,
-					},
-					key,
-				)
+				x := term.repel()
+				x.owner = term.app
+				add(x, key)
 			}
 		}
 	}
@@ -106,6 +110,11 @@ func (s *State) updateConstraints(c *class) []constraint {
 	c.constraints = list
 
 	return list
+}
+
+// repel returns the constraint that keeps a pod out of the domains that have pods of the term's app.
+func (t affinityTerm) repel() constraint {
+	return constraint{rule: ruleAntiAffinity, domain: t.domain, app: t.app, allowsOthers: true}
 }
 
 // countEmptiest returns the number of pods in the domain that has the fewest, of those in which the class has a
@@ -129,14 +138,19 @@ func (c *class) countEmptiest(perDomain []int32) int32 {
 	return fewest
 }
 
-// describe returns that n nodes violate the constraint. lacksLabel is true if that is because they lack its label.
-func (c *constraint) describe(n int, lacksLabel bool) string {
-	has := plural(n, "has", "have")
-	if lacksLabel {
-		return fmt.Sprintf("%d %s no label %s (%s)",
-			n, has, c.domain, cmp.Or(map[string]string{"max_skew": "spread"}[c.field], c.field))
+// describeMissingLabel returns that n nodes lack the label of the constraint.
+func (c *constraint) describeMissingLabel(n int) string {
+	field := string(c.rule)
+	if c.rule == ruleMaxSkew {
+		field = "spread" // it names the label
 	}
 
+	return fmt.Sprintf("%d %s no label %s (%s)", n, plural(n, "has", "have"), c.domain, field)
+}
+
+// describe returns that n nodes, which have its label, violate the constraint.
+func (c *constraint) describe(n int) string {
+	has := plural(n, "has", "have")
 	with := " a pod"
 	without := " no pod"
 	if c.domain != api.DomainNode {
@@ -147,14 +161,14 @@ func (c *constraint) describe(n int, lacksLabel bool) string {
 
 	owner := describeOwner(c.app)
 	switch {
-	case c.field == "host_network":
+	case c.rule == ruleHostNetwork:
 		return fmt.Sprintf("%d %s a pod that has port %s of the node (host_network)", n, has, c.app)
-	case c.field == "one_per":
+	case c.rule == ruleOnePer:
 		return fmt.Sprintf("%d %s%s of %s already (one_per)", n, has, with, owner)
-	case c.field == "max_skew":
+	case c.rule == ruleMaxSkew:
 		return fmt.Sprintf("%d %s with more pods of %s than another (max_skew)",
 			n, plural(n, "is", "are")+" in a "+c.domain, owner)
-	case c.field == "affinity":
+	case c.rule == ruleAffinity:
 		return fmt.Sprintf("%d %s%s of %s (affinity)", n, has, without, owner)
 	case c.owner != "":
 		return fmt.Sprintf("%d %s%s of %s, which keeps others out (its anti_affinity)", n, has, with, owner)
@@ -165,23 +179,25 @@ func (c *constraint) describe(n int, lacksLabel bool) string {
 
 // describeConstraints returns why the refused nodes are refused, by the first constraint that each violates.
 func describeConstraints(q *query, refused []int) string {
-	type violation struct {
-		constraint int
-		lacksLabel bool
-	}
-
-	count := map[violation]int{}
+	violating := make([]int, len(q.constraints))
+	unlabelled := make([]int, len(q.constraints))
 	for _, i := range refused {
 		k := slices.IndexFunc(q.constraints, func(c constraint) bool { return !c.allows(i) })
-		count[violation{k, q.constraints[k].domainOf[i] < 0}]++
+		if q.constraints[k].domainOf[i] < 0 {
+			unlabelled[k]++
+		} else {
+			violating[k]++
+		}
 	}
 
 	var parts []string
-	for k := range q.constraints {
-		for _, lacksLabel := range []bool{false, true} {
-			if n := count[violation{k, lacksLabel}]; n > 0 {
-				parts = append(parts, q.constraints[k].describe(n, lacksLabel))
-			}
+	for k, c := range q.constraints {
+		if violating[k] > 0 {
+			parts = append(parts, c.describe(violating[k]))
+		}
+
+		if unlabelled[k] > 0 {
+			parts = append(parts, c.describeMissingLabel(unlabelled[k]))
 		}
 	}
 

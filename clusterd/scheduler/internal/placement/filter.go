@@ -63,9 +63,9 @@ var filters = append([]filter{
 		waitsFor: NodeChanged,
 		fits:     func(q *query, i int) bool { return q.nodes[i].closed == "" },
 		describe: func(q *query, refused []int) string {
-			return countReasons(refused, func(i int) string {
-				return q.nodes[i].closed
-			}, func(n int, reason string) string {
+			reasonOf := func(i int) string { return q.nodes[i].closed }
+
+			return countReasons(refused, reasonOf, func(n int, reason string) string {
 				return fmt.Sprintf("%d %s %s", n, plural(n, "is", "are"), reason)
 			})
 		},
@@ -82,21 +82,26 @@ var filters = append([]filter{
 		waitsFor: NodeChanged,
 		fits:     func(q *query, i int) bool { return api.Untolerated(q.nodes[i].taints, q.tolerate) == "" },
 		describe: func(q *query, refused []int) string {
-			return countReasons(refused, func(i int) string {
-				return api.Untolerated(q.nodes[i].taints, q.tolerate)
-			}, func(n int, taint string) string {
+			taintOf := func(i int) string { return api.Untolerated(q.nodes[i].taints, q.tolerate) }
+
+			return countReasons(refused, taintOf, func(n int, taint string) string {
 				return fmt.Sprintf("%d %s tainted %s", n, plural(n, "is", "are"), taint)
 			})
 		},
 	},
 	{
 		waitsFor: NodeChanged,
-		fits:     func(q *query, i int) bool { volume, _ := q.findRemoteVolume(i); return volume == "" },
+		fits: func(q *query, i int) bool {
+			volume, _ := q.findRemoteVolume(i)
+			return volume == ""
+		},
 		describe: func(q *query, refused []int) string {
-			return countReasons(refused, func(i int) string {
+			reasonOf := func(i int) string {
 				volume, node := q.findRemoteVolume(i)
 				return "volume " + volume + " is on node " + node
-			}, func(n int, reason string) string {
+			}
+
+			return countReasons(refused, reasonOf, func(n int, reason string) string {
 				return fmt.Sprintf("%s and not on %d %s", reason, n, plural(n, "other", "others"))
 			})
 		},
@@ -175,10 +180,16 @@ func (q *query) findRefusal(i int) int {
 // wouldFitAlone reports whether node i would fit if it had no pods except those that the class has an affinity
 // for.
 func (s *State) wouldFitAlone(c *class, i int) bool {
-	return s.nodes[i].capacity.covers(&c.request.resources) &&
-		!slices.ContainsFunc(c.constraints, func(x constraint) bool {
-			return x.low > 0 && !x.allows(i) || x.domainOf[i] < 0 && !x.allowsOthers
-		})
+	if !s.nodes[i].capacity.covers(&c.request.resources) {
+		return false
+	}
+
+	return !slices.ContainsFunc(c.constraints, func(x constraint) bool {
+		lacksPods := x.low > 0 && !x.allows(i)
+		lacksLabel := x.domainOf[i] < 0 && !x.allowsOthers
+
+		return lacksPods || lacksLabel
+	})
 }
 
 // Refusal is a reason for which some nodes do not fit.
@@ -190,7 +201,8 @@ type Refusal struct {
 // explain returns why a class fits no node, and the changes that may help. Reasons that users can change come
 // first.
 func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
-	q := &query{s, c.request, s.updateConstraints(c)}
+	q := &query{State: s, request: c.request, constraints: s.updateConstraints(c)}
+
 	refused := make([][]int, len(filters))
 	for i, n := range s.nodes {
 		if n.isDeleted || !c.request.isAllowed(n.name) {
@@ -204,10 +216,11 @@ func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
 
 	add := func(f int) {
 		if nodes := refused[f]; len(nodes) > 0 {
-			refusals = append(refusals, Refusal{len(nodes), filters[f].describe(q, nodes)})
+			refusals = append(refusals, Refusal{Nodes: len(nodes), Message: filters[f].describe(q, nodes)})
 			waitsFor |= filters[f].waitsFor
 		}
 	}
+
 	for f := range filters {
 		if filters[f].dependsOnLoad {
 			add(f)

@@ -9,10 +9,11 @@ import (
 
 // Workload is an app or a job for which pods would be placed.
 type Workload struct {
-	namespace, owner string // owner as in OwnerOf
-	template         api.PodTemplate
-	pods             int
-	isPerNode        bool
+	namespace string
+	owner     string // as in OwnerOf
+	template  api.PodTemplate
+	pods      int
+	isPerNode bool
 }
 
 // NewWorkload returns the workload of an app, or of one run of a job.
@@ -20,22 +21,21 @@ func NewWorkload(o api.Any) (w Workload, err error) {
 	switch v := o.(type) {
 	case *api.App:
 		w = Workload{
-			v.Meta.Namespace,
-			v.Meta.Namespace + "/" + v.Meta.Name,
-			v.Effective.PodTemplate,
-			api.Deref(v.Effective.Replicas),
-			api.Deref(v.Effective.PerNode),
+			namespace: v.Meta.Namespace,
+			owner:     v.Meta.Namespace + "/" + v.Meta.Name,
+			template:  v.Effective.PodTemplate,
+			pods:      api.Deref(v.Effective.Replicas),
+			isPerNode: api.Deref(v.Effective.PerNode),
 		}
 		if v.Effective.Scale != nil {
 			w.pods = api.Deref(v.Effective.Scale.Min)
 		}
 	case *api.Job:
 		w = Workload{
-			v.Meta.Namespace,
-			v.Meta.Namespace + "/" + jobPrefix + v.Meta.Name,
-			v.Effective.PodTemplate,
-			v.Effective.Width(),
-			false,
+			namespace: v.Meta.Namespace,
+			owner:     v.Meta.Namespace + "/" + jobPrefix + v.Meta.Name,
+			template:  v.Effective.PodTemplate,
+			pods:      v.Effective.Width(),
 		}
 	default:
 		err = fmt.Errorf("only apps and jobs have pods, got %s", o.Ref())
@@ -69,8 +69,8 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 	q := &query{State: s, request: r}
 	for uid, pod := range existing {
 		current := newTemplateRequest(w.namespace, w.owner, forecastRevision, &pod.Spec.PodTemplate)
-		if pod.Spec.Node != "" && !pod.Meta.IsDeleting() && current.key == r.key &&
-			q.mayFit(s.indexOf(pod.Spec.Node)) && out.Fits < wanted {
+		isEqual := pod.Spec.Node != "" && !pod.Meta.IsDeleting() && current.key == r.key
+		if isEqual && q.mayFit(s.indexOf(pod.Spec.Node)) && out.Fits < wanted {
 			out.Fits++
 			continue
 		}
@@ -89,6 +89,7 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 		uid := fmt.Sprintf("%s %d", forecastRevision, out.Fits)
 		s.place(uid, r, i, nil)
 		defer s.RemovePod(uid)
+
 		out.Fits++
 	}
 
@@ -104,7 +105,8 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 
 // explainNodes returns for each node why the request does not fit there now, or "" if it does.
 func (s *State) explainNodes(r *request) map[string]string {
-	q := &query{s, r, s.updateConstraints(s.newClass(r))}
+	q := &query{State: s, request: r, constraints: s.updateConstraints(s.newClass(r))}
+
 	out := map[string]string{}
 	for i, n := range s.nodes {
 		if n.isDeleted {

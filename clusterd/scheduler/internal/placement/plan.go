@@ -99,14 +99,14 @@ type class struct {
 	searches     int // calls of findNode
 	ranking      ranking
 
-	isFull     bool // the last pod of the class fits no node
-	refusals   []Refusal
-	message    string
-	isCrowded  bool
-	awaitsNode bool
-	dataNode   string
-	waitsFor   Changes
-	isHopeless bool // no pod can be preempted for the class
+	isFull         bool // the last pod of the class fits no node
+	refusals       []Refusal
+	message        string
+	awaitsCapacity bool
+	awaitsNode     bool
+	dataNode       string
+	waitsFor       Changes
+	isHopeless     bool // no pod can be preempted for the class
 }
 
 func (s *State) newClass(r *request) *class {
@@ -146,7 +146,7 @@ func (s *State) chooseNode(c *class) int {
 	if problem := s.describeVolumeProblem(c.request); problem != "" {
 		c.isFull = true
 		c.waitsFor = NodeChanged | PodsChanged
-		c.refusals = []Refusal{{len(c.candidates), problem}}
+		c.refusals = []Refusal{{Nodes: len(c.candidates), Message: problem}}
 		c.message = joinRefusals(c.refusals)
 
 		return -1
@@ -159,7 +159,7 @@ func (s *State) chooseNode(c *class) int {
 		c.dataNode = s.findDataNode(c.request)
 		c.message = joinRefusals(c.refusals)
 		c.awaitsNode = s.hasRecoveringNode(c.request)
-		c.isCrowded = slices.ContainsFunc(c.candidates, func(i int32) bool { return s.wouldFitAlone(c, int(i)) })
+		c.awaitsCapacity = slices.ContainsFunc(c.candidates, func(i int32) bool { return s.wouldFitAlone(c, int(i)) })
 	}
 
 	return i
@@ -174,6 +174,7 @@ func (s *State) chooseNode(c *class) int {
 func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (decisions Decisions) {
 	classes := map[string]*class{}
 	waiting := map[string][]*class{} // by the key of the pods that they wait for
+
 	p := preemption{State: s, allowance: allowance}
 	defer p.release()
 
@@ -206,28 +207,33 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 			continue
 		}
 
-		d := Decision{
-			Pod:            pod.Pod,
-			Message:        c.message,
-			DataNode:       c.dataNode,
-			AwaitsCapacity: c.isCrowded,
-			AwaitsNode:     c.awaitsNode,
-			WaitsFor:       c.waitsFor,
-		}
-		if c.isCrowded && !c.isHopeless {
-			d.Nominated, d.Preempted = p.preempt(c, pod)
-			c.isHopeless = d.Nominated == ""
-		}
-
-		if d.Nominated != "" {
-			d.Message = "waits for room on node " + d.Nominated + ", which pods of a lower priority leave"
-			d.AwaitsCapacity = false // more room would not help
-		}
-
-		decisions = append(decisions, d)
+		decisions = append(decisions, p.decidePending(c, pod))
 	}
 
 	return decisions
+}
+
+// decidePending returns the decision for a pod that fits no node. It preempts other pods if that makes room.
+func (p *preemption) decidePending(c *class, pod Candidate) Decision {
+	d := Decision{
+		Pod:            pod.Pod,
+		Message:        c.message,
+		DataNode:       c.dataNode,
+		AwaitsCapacity: c.awaitsCapacity,
+		AwaitsNode:     c.awaitsNode,
+		WaitsFor:       c.waitsFor,
+	}
+	if c.awaitsCapacity && !c.isHopeless {
+		d.Nominated, d.Preempted = p.preempt(c, pod)
+		c.isHopeless = d.Nominated == ""
+	}
+
+	if d.Nominated != "" {
+		d.Message = "waits for room on node " + d.Nominated + ", which pods of a lower priority leave"
+		d.AwaitsCapacity = false // more room would not help
+	}
+
+	return d
 }
 
 // AssignNodes sets the nodes of pods that do not exist yet, and reserves the resources. Pods that fit no node stay

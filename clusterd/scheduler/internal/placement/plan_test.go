@@ -60,7 +60,7 @@ func (g givenPod) build(name string) *api.Pod {
 }
 
 func (g given) build() (s *State, pending []Candidate) {
-	s = NewState(true)
+	s = NewState()
 	for _, n := range g.Nodes {
 		o := placementtest.NewNode(n.Name, n.CPU, n.Memory)
 		o.Meta.Labels = n.Labels

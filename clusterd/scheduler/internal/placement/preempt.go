@@ -47,31 +47,7 @@ func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []
 
 	p.sortPods()
 
-	best := option{}
-	isFound := false
-	for _, candidate := range c.candidates {
-		i := int(candidate)
-		if !p.wouldFitAlone(c, i) || !allowsAll(c.constraints, i) {
-			continue
-		}
-
-		o, ok := p.findOption(i, c.request)
-		if !ok {
-			continue
-		}
-
-		if p.nodes[i].name == pod.Nominated && len(o.pods) == 0 {
-			best = o
-			isFound = true
-			break
-		}
-
-		if !isFound || o.compare(best) < 0 {
-			best = o
-			isFound = true
-		}
-	}
-
+	best, isFound := p.chooseOption(c, pod.Nominated)
 	if !isFound {
 		return "", nil
 	}
@@ -90,6 +66,33 @@ func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []
 	p.reserved = append(p.reserved, uid)
 
 	return p.nodes[best.node].name, preempted
+}
+
+// chooseOption returns the best option for a pod of the class. nominated is the node that it has from an earlier
+// plan, or "".
+func (p *preemption) chooseOption(c *class, nominated string) (best option, isFound bool) {
+	for _, candidate := range c.candidates {
+		i := int(candidate)
+		if !p.wouldFitAlone(c, i) || !allowsAll(c.constraints, i) {
+			continue
+		}
+
+		o, ok := p.findOption(i, c.request)
+		if !ok {
+			continue
+		}
+
+		if p.nodes[i].name == nominated && len(o.pods) == 0 {
+			return o, true
+		}
+
+		if !isFound || o.compare(best) < 0 {
+			best = o
+			isFound = true
+		}
+	}
+
+	return best, isFound
 }
 
 // release ends the reservations. The next plan makes them again for pods that still wait.
@@ -124,6 +127,7 @@ func (p *preemption) sortPods() {
 	p.onNode = map[int][]string{}
 	p.ready = map[string]int{}
 	p.isPreempted = map[string]bool{}
+
 	for uid, other := range p.placed {
 		if !other.isBound() {
 			continue
@@ -144,6 +148,7 @@ func (p *preemption) sortPods() {
 // impossible.
 func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 	o = option{node: i, highest: -1}
+
 	free := p.loads[i].free // after the pods have stopped
 	var preemptible []placement
 	for _, uid := range p.onNode[i] {
@@ -166,9 +171,14 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 		return 0
 	}
 	compareCost := func(a, b placement) int {
-		return cmp.Or(violates(a)-violates(b), a.priority-b.priority, cmp.Compare(b.size(), a.size()),
-			strings.Compare(a.pod.Meta.UID, b.pod.Meta.UID))
+		return cmp.Or(
+			violates(a)-violates(b),
+			a.priority-b.priority,
+			cmp.Compare(b.size(), a.size()),
+			strings.Compare(a.pod.Meta.UID, b.pod.Meta.UID),
+		)
 	}
+
 	for !free.covers(&r.resources) && len(preemptible) > 0 {
 		next := slices.MinFunc(preemptible, compareCost)
 		preemptible = slices.DeleteFunc(preemptible, func(x placement) bool { return x.pod == next.pod })

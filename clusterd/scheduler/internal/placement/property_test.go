@@ -264,7 +264,7 @@ func drawRunning(t *rapid.T, o *oracle, n int, draw func(i int) *api.Pod) (pods 
 }
 
 func newStateOf(nodes []*api.Node, pods []*api.Pod) *State {
-	s := NewState(false)
+	s := NewStateWithoutVolumes()
 	for _, n := range nodes {
 		s.SetNode(n)
 	}

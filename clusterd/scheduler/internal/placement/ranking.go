@@ -20,7 +20,8 @@ var unfit = float32(math.Inf(-1))
 // logChange records that the load of node i has changed, for all rankings.
 func (s *State) logChange(i int) {
 	if len(s.changed) > 4*len(s.nodes) {
-		s.changed, s.changedEpoch = s.changed[:0], s.changedEpoch+1
+		s.changed = s.changed[:0]
+		s.changedEpoch++
 	}
 
 	s.changed = append(s.changed, int32(i))
@@ -30,7 +31,9 @@ func (s *State) logChange(i int) {
 func (s *State) updateRanking(c *class) {
 	r := &c.ranking
 	scorer := s.newScorer(c)
-	if r.scores == nil || r.epoch != s.changedEpoch || 5*(len(s.changed)-r.seen) > len(c.candidates) {
+
+	hasManyChanges := r.epoch != s.changedEpoch || 5*(len(s.changed)-r.seen) > len(c.candidates)
+	if r.scores == nil || hasManyChanges {
 		if r.scores == nil {
 			r.scores = make([]float32, len(c.candidates))
 		}

@@ -39,6 +39,7 @@ func (m Moves) String() string {
 func PlanRebalance(s *State, mayMove func(*api.Pod) bool, limit int) (plan Moves) {
 	plan.Moves = []api.PodMove{}
 	r := rebalance{State: s, movable: listMovable(s, mayMove), required: listRequired(s)}
+
 	movedFrom := map[string]int{} // node by UID
 	defer func() {
 		for uid, i := range movedFrom {
@@ -69,8 +70,9 @@ func PlanRebalance(s *State, mayMove func(*api.Pod) bool, limit int) (plan Moves
 		}
 
 		uid := pod.Meta.UID
-		p := s.placed[pod.Meta.UID]
+		p := s.placed[uid]
 		plan.Moves = append(plan.Moves, r.newMove(p, to, isSpreading))
+
 		r.movable[p.node] = slices.DeleteFunc(r.movable[p.node], func(other *api.Pod) bool { return other == pod })
 		movedFrom[uid] = p.node
 		r.movePod(uid, to)
@@ -106,11 +108,12 @@ func (r *rebalance) newMove(p placement, to int, isSpreading bool) api.PodMove {
 		From:      r.nodes[p.node].name,
 		To:        r.nodes[to].name,
 	}
+
 	before, k := r.loadOf(p.node, nil, 0)
 	m.Before = before
-
 	m.After = r.shareOf(k, p.node, &p.resources, -1)
 	m.Resource = resourceKinds[k].name
+
 	m.Why = fmt.Sprintf("%s %d %% -> %d %% %s", m.From, m.Before, m.After, m.Resource)
 	if isSpreading {
 		m.Why = r.describeSpread(p, to)
@@ -126,8 +129,7 @@ func listMovable(s *State, mayMove func(*api.Pod) bool) map[int][]*api.Pod {
 	movable := map[int][]*api.Pod{}
 	for _, p := range s.placed {
 		pod := p.pod
-		if pod == nil || pod.Spec.App == "" || pod.Spec.Target != "" || pod.Spec.Ordinal != nil || len(p.mounts) > 0 ||
-			!pod.Status.Ready || pod.Meta.IsDeleting() || s.nodes[p.node].closed != "" || !mayMove(pod) {
+		if pod == nil || !isMovable(pod) || len(p.mounts) > 0 || s.nodes[p.node].closed != "" || !mayMove(pod) {
 			continue
 		}
 
@@ -136,12 +138,17 @@ func listMovable(s *State, mayMove func(*api.Pod) bool) map[int][]*api.Pod {
 
 	for _, pods := range movable {
 		slices.SortFunc(pods, func(a, b *api.Pod) int {
-			return cmp.Or(strings.Compare(a.Meta.Namespace, b.Meta.Namespace),
-				strings.Compare(a.Meta.Name, b.Meta.Name))
+			return cmp.Or(cmp.Compare(a.Meta.Namespace, b.Meta.Namespace), cmp.Compare(a.Meta.Name, b.Meta.Name))
 		})
 	}
 
 	return movable
+}
+
+// isMovable reports whether a pod is a ready replica of an app that any node could replace.
+func isMovable(pod *api.Pod) bool {
+	isReplica := pod.Spec.App != "" && pod.Spec.Target == "" && pod.Spec.Ordinal == nil
+	return isReplica && pod.Status.Ready && !pod.Meta.IsDeleting()
 }
 
 // listRequired returns the labels in whose domains other apps have an affinity for an app, by that app.
@@ -177,7 +184,7 @@ func (r *rebalance) findRelievingMove(nodes []int) (best *api.Pod, to int) {
 	for _, from := range nodes {
 		before, _ := r.loadOf(from, nil, 0)
 		lowest := before
-		for pod, i := range r.findTargets(from, nil) {
+		for pod, i := range r.findTargets(from, func(placement) bool { return true }) {
 			p := r.placed[pod.Meta.UID]
 			there, _ := r.loadOf(i, &p.resources, +1)
 			here, _ := r.loadOf(from, &p.resources, -1)
@@ -200,18 +207,19 @@ func (r *rebalance) findRelievingMove(nodes []int) (best *api.Pod, to int) {
 	return nil, 0
 }
 
-// findTargets yields the movable pods of a node that fit another one, with that node. If only is not nil, it skips pods for
-// which that returns false.
-func (r *rebalance) findTargets(from int, only func(placement) bool) iter.Seq2[*api.Pod, int] {
+// findTargets yields the movable pods of a node that fit another one, with that node. It skips pods for which
+// isCandidate returns false.
+func (r *rebalance) findTargets(from int, isCandidate func(placement) bool) iter.Seq2[*api.Pod, int] {
 	return func(yield func(*api.Pod, int) bool) {
 		isChecked := map[string]bool{} // equal requests have the same result
 		for _, pod := range r.movable[from] {
 			p := r.placed[pod.Meta.UID]
-			if isChecked[p.key] || only != nil && !only(p) || r.isRequired(p) {
+			if isChecked[p.key] || !isCandidate(p) || r.isRequired(p) {
 				continue
 			}
 
 			isChecked[p.key] = true
+
 			i := r.chooseNode(r.newClass(p.request)) // while the pod runs, as its replacement
 			if i < 0 || i == from || !r.allowsMove(p, i) {
 				continue
@@ -270,13 +278,16 @@ func (r *rebalance) describeSpread(p placement, to int) string {
 	there := r.nodes[to]
 	if p.spread != "" && p.spread != api.DomainNode {
 		of := r.domainsOf(p.spread).of
-		switch perDomain := r.countPerDomain(p.revision, p.spread); {
-		case of[p.node] < 0:
+		perDomain := r.countPerDomain(p.revision, p.spread)
+		source := of[p.node]
+		target := of[to]
+
+		switch {
+		case source < 0:
 			return fmt.Sprintf("%s has no %s, which %s spreads over", from.name, p.spread, owner)
-		case of[p.node] != of[to] && perDomain[of[to]]+1 < perDomain[of[p.node]]:
+		case source != target && perDomain[target]+1 < perDomain[source]:
 			return fmt.Sprintf("%s has %d pods in %s %s and %d in %s",
-				owner, perDomain[of[p.node]], p.spread, from.labels[p.spread], perDomain[of[to]],
-				there.labels[p.spread])
+				owner, perDomain[source], p.spread, from.labels[p.spread], perDomain[target], there.labels[p.spread])
 		}
 	}
 

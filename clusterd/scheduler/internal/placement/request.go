@@ -91,6 +91,7 @@ func newTemplateRequest(namespace, owner, revision string, t *api.PodTemplate) *
 		ports:     t.NodePorts(),
 	}
 	r.key = fmt.Sprint(r.revision, r.resources, r.mounts, r.ports)
+
 	at := t.Placement
 	if at == nil {
 		return r
@@ -101,10 +102,10 @@ func newTemplateRequest(namespace, owner, revision string, t *api.PodTemplate) *
 	r.tolerate = at.Tolerate
 	r.spread = at.Spread
 	r.maxSkew = int32(api.Deref(at.MaxSkew))
-
 	r.onePer = at.OnePer
 	r.affinity = newTerms(namespace, at.Affinity)
 	r.antiAffinity = newTerms(namespace, at.AntiAffinity)
+
 	if at.Priority != nil {
 		r.priority = *at.Priority
 	}
@@ -122,7 +123,7 @@ func newTemplateRequest(namespace, owner, revision string, t *api.PodTemplate) *
 // newTerms returns the terms for apps of the same namespace, in order.
 func newTerms(namespace string, domains map[string]string) (terms []affinityTerm) {
 	for _, app := range slices.Sorted(maps.Keys(domains)) {
-		terms = append(terms, affinityTerm{namespace + "/" + app, domains[app]})
+		terms = append(terms, affinityTerm{app: namespace + "/" + app, domain: domains[app]})
 	}
 
 	return terms

@@ -34,11 +34,13 @@ type failure struct {
 
 // AvoidNode makes a node the last choice for pods of the same revision as the pod, until the given time.
 func (s *State) AvoidNode(pod *api.Pod, node string, until time.Time) {
-	f := failure{revisionKey(OwnerOf(pod), pod.Spec.Revision), s.indexOf(node), until}
+	f := failure{revision: revisionKey(OwnerOf(pod), pod.Spec.Revision), node: s.indexOf(node), until: until}
+
 	i, _ := slices.BinarySearchFunc(s.expiring, until, func(other failure, until time.Time) int {
 		return other.until.Compare(until)
 	})
 	s.expiring = slices.Insert(s.expiring, i, f)
+
 	if s.failures[f.revision] == nil {
 		s.failures[f.revision] = map[int]int{}
 	}
@@ -161,7 +163,6 @@ func (s *State) newScorer(c *class) scorer {
 // score returns the score of candidate k, or unfit.
 func (s *scorer) score(k int) float32 {
 	i := s.candidates[k]
-
 	request := &s.request.resources
 	l := &s.loads[i]
 	if !l.free.covers(request) {

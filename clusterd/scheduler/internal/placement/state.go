@@ -85,10 +85,17 @@ type domain struct {
 	number map[string]int32
 }
 
-// NewState returns a State without nodes. If tracksVolumes is false, pods are placed without regard to their
-// volumes.
-func NewState(tracksVolumes bool) *State {
-	s := &State{
+// NewState returns a State without nodes.
+func NewState() *State {
+	s := NewStateWithoutVolumes()
+	s.volumes = map[string]*volume{}
+
+	return s
+}
+
+// NewStateWithoutVolumes returns a State without nodes, which places pods without regard to their volumes.
+func NewStateWithoutVolumes() *State {
+	return &State{
 		index:    map[string]int{},
 		placed:   map[string]placement{},
 		counts:   map[string]*podCount{},
@@ -96,11 +103,6 @@ func NewState(tracksVolumes bool) *State {
 		repelled: map[string]map[string]affinityTerm{},
 		failures: map[string]map[int]int{},
 	}
-	if tracksVolumes {
-		s.volumes = map[string]*volume{}
-	}
-
-	return s
 }
 
 // indexOf returns the index of a node. It adds a node that is unknown as deleted, since a pod may be seen
@@ -191,6 +193,7 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 	n.closed = closed
 	n.isRecovering = isRecovering(o)
 	n.isDeleted = false
+
 	l := &s.loads[i]
 	l.free.add(+1, &capacity)
 	l.free.add(-1, &n.capacity)
@@ -298,9 +301,9 @@ func (s *State) count(p placement, sign int32) {
 				delete(s.repelled, term.app)
 			}
 		case terms == nil:
-			s.repelled[term.app] = map[string]affinityTerm{key: {p.app, term.domain}}
+			s.repelled[term.app] = map[string]affinityTerm{key: {app: p.app, domain: term.domain}}
 		default:
-			terms[key] = affinityTerm{p.app, term.domain}
+			terms[key] = affinityTerm{app: p.app, domain: term.domain}
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 
 // TestNodeChanges checks that a node keeps the sums of its pods when it appears late, grows, or comes back.
 func TestNodeChanges(t *testing.T) {
-	s := NewState(false)
+	s := NewStateWithoutVolumes()
 	early := placementtest.NewPod("early", "web", "500m", "64Mi", nil)
 	early.Spec.Node = "w1"
 	s.SetPod(early) // before its node is known
@@ -49,7 +49,7 @@ func TestNodeChanges(t *testing.T) {
 
 // TestPodsShareRequests checks that the pods of a revision share one request in memory, unless theirs differ.
 func TestPodsShareRequests(t *testing.T) {
-	s := NewState(false)
+	s := NewStateWithoutVolumes()
 	s.SetNode(placementtest.NewNode("w1", "4", "4Gi"))
 
 	for _, name := range []string{"a", "b", "c"} {
@@ -75,7 +75,7 @@ func TestPodsShareRequests(t *testing.T) {
 // or ended in between.
 func TestRankingIsCurrent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := NewState(false)
+		s := NewStateWithoutVolumes()
 		for i := range rapid.IntRange(1, 9).Draw(t, "nodes") {
 			n := placementtest.NewNode(fmt.Sprint("w", i), fmt.Sprint(rapid.IntRange(1, 3).Draw(t, "cpu")), "1Gi")
 			n.Meta.Labels = map[string]string{"disk": rapid.SampledFrom([]string{"ssd", "hdd"}).Draw(t, "disk")}

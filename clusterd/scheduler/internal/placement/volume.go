@@ -28,8 +28,8 @@ func (s *State) SetVolume(o *api.Volume) Changes {
 	v := s.volumes[key]
 	if v == nil {
 		v = &volume{}
-
 		s.volumes[key] = v
+
 		for _, p := range s.placed {
 			s.countMounts(p, +1)
 		}
