@@ -17,6 +17,7 @@ func TestAccessGroups(t *testing.T) {
 			time.Sleep(time.Minute)
 
 			all, _, err := client.Of(tc.client, api.AccessGroups).List(tc.ctx, "", nil)
+
 			var got []string
 			for _, g := range all {
 				got = append(got,
@@ -27,6 +28,7 @@ func TestAccessGroups(t *testing.T) {
 				t.Fatalf("got the groups %q (%v), want %q", got, err, groups)
 			}
 		}
+
 		tc.applyApp("web", `{"image": "good:1"}`)
 		tc.applyApp("db", `{"image": "good:1"}`)
 		want()
@@ -55,8 +57,7 @@ func TestAccessGroups(t *testing.T) {
 
 		want("db-app0 pods=1 rules=false", "web-app0 pods=1 rules=false", "team-namespace0 pods=0 rules=true")
 
-		err = tc.client.Call(tc.ctx, "DELETE", client.Path(api.Namespaces.Info(), "", "team"), nil, nil, nil)
-		if err != nil {
+		if err := namespaces.Delete(tc.ctx, "", "team", ""); err != nil {
 			t.Fatal(err)
 		}
 

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -11,9 +12,7 @@ import (
 func TestLifeOfAnApp(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		g1 := tc.applyApp("web", `{"image":"good:1","replicas":3}`)
-		if ro := tc.waitForRollout("web", g1, 20*time.Second); ro.Phase != api.RolloutComplete {
-			t.Fatalf("first rollout: %+v", ro)
-		}
+		tc.requirePhase(tc.waitForRollout("web", g1, 20*time.Second), api.RolloutComplete)
 
 		nodes := map[string]int{}
 		for _, p := range tc.listPods() {
@@ -40,20 +39,18 @@ func TestLifeOfAnApp(t *testing.T) {
 			return ro != nil && ro.Phase.Terminal()
 		})
 
-		if ro.Phase != api.RolloutComplete || tc.countReady(ro.Revision) != 3 {
-			t.Fatalf("update: %+v, %d ready", ro, tc.countReady(ro.Revision))
-		}
+		tc.requirePhase(ro, api.RolloutComplete)
+		tc.requireReady(ro.Revision, 3)
 
-		g3 := tc.applyApp("web", `{"image":"good:2","replicas":5}`)
-		if ro := tc.waitForRollout("web", g3, 10*time.Second); ro.Phase != api.RolloutComplete ||
-			ro.Revision != tc.getApp("web").Status.RolloutOf(g2).Revision {
-			t.Fatalf("scale: %+v", ro)
+		scaled := tc.rollOut("web", `{"image":"good:2","replicas":5}`, 10*time.Second)
+		tc.requirePhase(scaled, api.RolloutComplete)
+
+		if scaled.Revision != ro.Revision {
+			t.Fatalf("revision after scaling = %s, want %s", scaled.Revision, ro.Revision)
 		}
 
 		g4 := tc.applyApp("web", `{"image":"good:2","replicas":0}`)
-		if ro := tc.waitForRollout("web", g4, 10*time.Second); ro.Phase != api.RolloutComplete {
-			t.Fatalf("scale to zero: %+v", ro)
-		}
+		tc.requirePhase(tc.waitForRollout("web", g4, 10*time.Second), api.RolloutComplete)
 
 		tc.waitFor("no pods", 10*time.Second, func() bool { return len(tc.listPods()) == 0 })
 	})
@@ -62,7 +59,7 @@ func TestLifeOfAnApp(t *testing.T) {
 func TestFailedUpdateRollsBack(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		spec := `{"image":"good:1","replicas":3,"env":{"A":"1"}}`
-		tc.waitForRollout("web", tc.applyApp("web", spec), 20*time.Second)
+		tc.rollOut("web", spec, 20*time.Second)
 		g2 := tc.applyApp("web", `{"image":"bad:1","replicas":4}`)
 		var ro *api.Rollout
 
@@ -79,16 +76,18 @@ func TestFailedUpdateRollsBack(t *testing.T) {
 			t.Errorf("the rollback started after %s, want at most 5s", took)
 		}
 
-		c := ro.Cause
-		if ro.Phase != api.RolloutRolledBack || c == nil || c.Reason != "crash_loop" || c.Pod == "" || c.Node == "" ||
-			*c.ExitCode != 7 || len(c.Log) != 1 {
-			t.Fatalf("rollout %+v cause %+v", ro, c)
+		tc.requireFailure(ro, api.RolloutRolledBack, api.ReasonCrashLoop)
+
+		if c := ro.Cause; c.Pod == "" || c.Node == "" || *c.ExitCode != 7 || len(c.Log) != 1 {
+			t.Fatalf("cause = %+v, want a pod, a node, exit code 7 and one log line", c)
 		}
 
 		back := tc.waitForRollout("web", g2+1, 20*time.Second)
-		a := tc.getApp("web")
-		if back.Phase != api.RolloutComplete || back.Reason != "rollback of generation 2" || a.Meta.Generation != g2+1 {
-			t.Fatalf("rollback %+v at generation %d", back, a.Meta.Generation)
+		tc.requirePhase(back, api.RolloutComplete)
+		tc.requireGeneration("web", g2+1)
+
+		if want := "rollback of generation 2"; back.Reason != want {
+			t.Fatalf("reason of the rollback = %q, want %q", back.Reason, want)
 		}
 
 		got, err := client.Of(tc.client, api.Apps).GetDeclared(tc.ctx, tc.ns, "web")
@@ -100,7 +99,7 @@ func TestFailedUpdateRollsBack(t *testing.T) {
 			return len(tc.listPods()) == 3 && tc.countReady(back.Revision) == 3
 		})
 
-		if !hasEvent(tc, "App", "web", "rolled_back") {
+		if !hasEvent(tc, "App", "web", api.ReasonRolledBack) {
 			t.Error("event rolled_back is missing")
 		}
 	})
@@ -110,96 +109,74 @@ func TestFailedUpdateRollsBack(t *testing.T) {
 func hasEvent(tc *testCluster, kind, name string, reason api.Reason) bool {
 	time.Sleep(2 * time.Second)
 
-	rings, _, _ := client.Of(tc.client, api.EventRings).List(tc.ctx, "", nil)
-	for _, r := range rings {
-		if r.Spec.Subject.Kind == kind && r.Spec.Subject.Name == name {
-			for _, e := range r.Spec.Entries {
-				if e.Reason == reason {
-					return true
-				}
-			}
-		}
+	ring := api.EventsOf(api.Ref{Kind: kind, Namespace: tc.ns, Name: name})
+
+	events, err := client.Of(tc.client, api.EventRings).Get(tc.ctx, ring.Namespace, ring.Name)
+	if err != nil {
+		tc.t.Fatal(err)
 	}
 
-	return false
+	return slices.ContainsFunc(events.Spec.Entries, func(e api.Event) bool { return e.Reason == reason })
 }
 
 func TestFirstRolloutFails(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
-		ro := tc.waitForRollout("web", tc.applyApp("web", `{"image":"bad:1","replicas":2}`), 10*time.Second)
-		if ro.Phase != api.RolloutFailed || ro.Cause.Reason != "crash_loop" {
-			t.Fatalf("%+v", ro)
-		}
+		ro := tc.rollOut("web", `{"image":"bad:1","replicas":2}`, 10*time.Second)
+		tc.requireFailure(ro, api.RolloutFailed, api.ReasonCrashLoop)
 
 		time.Sleep(time.Hour)
 
-		a := tc.getApp("web")
-		if a.Meta.Generation != 1 || a.Status.Rollout.Phase != api.RolloutFailed || len(tc.listPods()) != 2 {
-			t.Fatalf("%d pods, %+v", len(tc.listPods()), a.Status)
+		tc.requireGeneration("web", 1)
+		tc.requirePhase(&tc.getApp("web").Status.Rollout, api.RolloutFailed)
+
+		if n := len(tc.listPods()); n != 2 {
+			t.Fatalf("%d pods exist, want 2", n)
 		}
 	})
 }
 
 func TestPauseOnFailure(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":3}`, 20*time.Second)
 
-		ro := tc.waitForRollout(
-			"web", tc.applyApp("web", `{"image":"bad:1","replicas":3,"update":{"on_failure":"pause"}}`), 20*time.Second,
-		)
-		if ro.Phase != api.RolloutPaused {
-			t.Fatalf("%+v", ro)
-		}
+		ro := tc.rollOut("web", `{"image":"bad:1","replicas":3,"update":{"on_failure":"pause"}}`, 20*time.Second)
+		tc.requirePhase(ro, api.RolloutPaused)
 
 		time.Sleep(10 * time.Minute)
 
-		if tc.getApp("web").Meta.Generation != 2 || tc.countReady("") != 3 {
-			t.Fatal("a paused rollout continues")
-		}
+		tc.requireGeneration("web", 2)
+		tc.requireReady("", 3)
 
-		if ro := tc.waitForRollout(
-			"web", tc.applyApp("web", `{"image":"good:2","replicas":3}`), time.Minute,
-		); ro.Phase != api.RolloutComplete {
-			t.Fatalf("%+v", ro)
-		}
+		tc.requirePhase(tc.rollOut("web", `{"image":"good:2","replicas":3}`, time.Minute), api.RolloutComplete)
 	})
 }
 
 func TestRollbackOfARollbackNever(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":1}`), 20*time.Second)
-		tc.waitForRollout(
-			"web",
-			tc.applyApp("web", `{"image":"good:2","replicas":1,"update":{"surge":0,"deadline":"30s"}}`),
-			20*time.Second,
-		)
+		tc.rollOut("web", `{"image":"good:1","replicas":1}`, 20*time.Second)
+		tc.rollOut("web", `{"image":"good:2","replicas":1,"update":{"surge":0,"deadline":"30s"}}`, 20*time.Second)
+
 		// The pods of the healthy revision are lost during the rollout, and the
 		// restored one finds no machine. The rollback must fail, and nothing must follow.
 		g := tc.applyApp("web", `{"image":"never:1","replicas":1,"update":{"surge":0,"deadline":"30s"}}`)
 		time.Sleep(20 * time.Second)
-		tc.machine["w1"].setPower(false)
+		tc.machine["w1"].turnOff()
 
 		ro := tc.waitForRollout("web", g, 2*time.Minute)
-		if ro.Phase != api.RolloutRolledBack || ro.Cause.Reason != "deadline" {
-			t.Fatalf("%+v %+v", ro, ro.Cause)
-		}
+		tc.requireFailure(ro, api.RolloutRolledBack, api.ReasonDeadline)
 
 		back := tc.waitForRollout("web", g+1, 10*time.Minute)
-		if back.Phase != api.RolloutFailed {
-			t.Fatalf("%+v", back)
-		}
+		tc.requirePhase(back, api.RolloutFailed)
 
 		time.Sleep(time.Hour)
 
-		if tc.getApp("web").Meta.Generation != g+1 {
-			t.Fatal("a failed rollback was rolled back")
-		}
+		tc.requireGeneration("web", g+1) // a failed rollback is not rolled back
 	})
 }
 
 func TestUnschedulableIsCertain(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":2}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":2}`, 20*time.Second)
 		g := tc.applyApp("web", `{"image":"good:1","replicas":2,"cpu":"3"}`)
 		took := tc.waitFor("the rollout has ended", time.Minute, func() bool {
 			if n := tc.countReady(""); n != 2 {
@@ -212,9 +189,10 @@ func TestUnschedulableIsCertain(t *testing.T) {
 		})
 
 		ro := tc.getApp("web").Status.RolloutOf(g)
-		if ro.Phase != api.RolloutRolledBack || ro.Cause.Reason != "unschedulable" ||
-			ro.Cause.Message != "no node fits: 2 need 3 cpu and have 2 at most" {
-			t.Fatalf("%+v %+v", ro, ro.Cause)
+		tc.requireFailure(ro, api.RolloutRolledBack, api.Unschedulable)
+
+		if want := "no node fits: 2 need 3 cpu and have 2 at most"; ro.Cause.Message != want {
+			t.Fatalf("cause = %q, want %q", ro.Cause.Message, want)
 		}
 
 		if took > 25*time.Second {
@@ -227,7 +205,7 @@ func TestUnschedulableIsCertain(t *testing.T) {
 // additional one.
 func TestFullClusterStillUpdates(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":2,"cpu":"1"}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":2,"cpu":"1"}`, 20*time.Second)
 		g := tc.applyApp("web", `{"image":"good:2","replicas":2,"cpu":"1"}`)
 		lowest := 2
 		tc.waitFor("the rollout has ended", 2*time.Minute, func() bool {
@@ -245,24 +223,20 @@ func TestFullClusterStillUpdates(t *testing.T) {
 
 func TestSupersede(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":3}`, 20*time.Second)
 		g2 := tc.applyApp("web", `{"image":"never:1","replicas":3}`)
 		time.Sleep(5 * time.Second)
 
 		g3 := tc.applyApp("web", `{"image":"good:3","replicas":3}`)
-		if ro := tc.waitForRollout("web", g3, time.Minute); ro.Phase != api.RolloutComplete {
-			t.Fatalf("%+v", ro)
-		}
+		tc.requirePhase(tc.waitForRollout("web", g3, time.Minute), api.RolloutComplete)
 
-		if ro := tc.waitForRollout("web", g2, time.Second); ro.Phase != api.RolloutSuperseded {
-			t.Fatalf("%+v", ro)
-		}
+		tc.requirePhase(tc.waitForRollout("web", g2, time.Second), api.RolloutSuperseded)
 	})
 }
 
 func TestDeleteAnApp(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":2}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":2}`, 20*time.Second)
 
 		apps := client.Of(tc.client, api.Apps)
 		if err := apps.Delete(tc.ctx, tc.ns, "web", ""); err != nil {
@@ -280,7 +254,7 @@ func TestDeleteAnApp(t *testing.T) {
 // TestFailingPodsAreReplacedSlowly checks the backoff for pods that fail repeatedly.
 func TestFailingPodsAreReplacedSlowly(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":1}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":1}`, 20*time.Second)
 
 		pods := client.Of(tc.client, api.Pods)
 		seen := map[string]bool{}
@@ -290,7 +264,9 @@ func TestFailingPodsAreReplacedSlowly(t *testing.T) {
 				if p.Status.Ready {
 					p.Status.Phase = api.PhaseFailed
 					p.Status.Ready = false
-					pods.PutStatus(tc.ctx, p)
+					if _, err := pods.PutStatus(tc.ctx, p); err != nil {
+						t.Fatal(err)
+					}
 				}
 			}
 
@@ -301,21 +277,20 @@ func TestFailingPodsAreReplacedSlowly(t *testing.T) {
 			t.Errorf("%d pods were created in an hour, want 10 to 25", n)
 		}
 
-		if a := tc.getApp("web"); a.Status.Rollout.Phase != api.RolloutComplete {
-			t.Errorf("%+v", a.Status)
-		}
+		tc.requirePhase(&tc.getApp("web").Status.Rollout, api.RolloutComplete)
 	})
 }
 
 // TestPodsAreCreatedWithTheirNodes checks that pods get their nodes without a second write.
 func TestPodsAreCreatedWithTheirNodes(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":6}`), time.Minute)
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:2","replicas":6}`), 5*time.Minute)
+		tc.rollOut("web", `{"image":"good:1","replicas":6}`, time.Minute)
+		tc.rollOut("web", `{"image":"good:2","replicas":6}`, 5*time.Minute)
 
 		for _, p := range tc.listPods() {
 			if p.Meta.Generation != 1 || p.Spec.Node == "" {
-				t.Errorf("%s is at generation %d on node %q", p.Meta.Name, p.Meta.Generation, p.Spec.Node)
+				t.Errorf("%s has generation %d and node %q, want 1 and a node",
+					p.Meta.Name, p.Meta.Generation, p.Spec.Node)
 			}
 		}
 	})
@@ -334,8 +309,7 @@ func TestQuotaAllowsSomePods(t *testing.T) {
 		tc.setQuota(api.Quota{Replicas: new(4)})
 
 		ro := tc.waitForRollout("all", generation, time.Minute)
-		if ro.Phase != api.RolloutComplete || tc.countReady("") != 4 {
-			t.Errorf("the rollout is %s with %d pods: %+v", ro.Phase, tc.countReady(""), ro.Cause)
-		}
+		tc.requirePhase(ro, api.RolloutComplete)
+		tc.requireReady("", 4)
 	})
 }

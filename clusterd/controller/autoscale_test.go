@@ -1,9 +1,7 @@
 package controller
 
 import (
-	"encoding/json"
 	"fmt"
-	"net/http"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,32 +14,15 @@ import (
 func TestAppFollowsItsLoad(t *testing.T) {
 	var percent atomic.Int64
 	percent.Store(50)
-	measure := func(tc *testCluster, h http.Handler) http.Handler {
-		return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-			if r.URL.Path != "/v1/usage" {
-				h.ServeHTTP(rw, r)
-				return
-			}
+	measure := reportUsage(func(*api.Pod) int64 { return percent.Load() })
 
-			var answer api.UsageAnswer
-			for _, p := range tc.listPods() {
-				if p.Status.Ready {
-					answer.Items = append(answer.Items, api.PodUsage{UID: p.Meta.UID, CPU: percent.Load()})
-				}
-			}
-
-			rw.Header().Set("Content-Type", "application/json")
-			json.NewEncoder(rw).Encode(answer)
-		})
-	}
 	runCluster(t, 3, measure, func(tc *testCluster) {
 		const spec = `{"image":"good:%d","cpu":"100m","scale":{"min":2,"max":5,"cpu":50}}`
 
 		g := tc.applyApp("web", fmt.Sprintf(spec, 1))
 		ro := tc.waitForRollout("web", g, 20*time.Second)
-		if ro.Phase != api.RolloutComplete || tc.countReady("") != 2 {
-			t.Fatalf("%+v", ro)
-		}
+		tc.requirePhase(ro, api.RolloutComplete)
+		tc.requireReady("", 2)
 
 		time.Sleep(time.Minute)
 		revision := tc.getApp("web").Meta.Revision
@@ -55,6 +36,7 @@ func TestAppFollowsItsLoad(t *testing.T) {
 		tc.waitFor("more pods", time.Minute, func() bool {
 			return tc.countReady("") == 4 && tc.getApp("web").Status.Desired == 4
 		})
+
 		percent.Store(50)
 		time.Sleep(10 * time.Minute)
 
@@ -73,13 +55,9 @@ func TestAppFollowsItsLoad(t *testing.T) {
 
 		a := tc.getApp("web")
 		if a.Meta.Generation != g || a.Status.Rollout.Number != 1 || a.Spec.Replicas != nil {
-			t.Errorf("the autoscaler changed the spec: %+v", a)
+			t.Errorf("app = %+v, want generation %d, one rollout and no replicas in the spec", a, g)
 		}
 
-		if ro := tc.waitForRollout(
-			"web", tc.applyApp("web", fmt.Sprintf(spec, 2)), 2*time.Minute,
-		); ro.Phase != api.RolloutComplete {
-			t.Errorf("the rollout of a scaled app is %+v", ro)
-		}
+		tc.requirePhase(tc.rollOut("web", fmt.Sprintf(spec, 2), 2*time.Minute), api.RolloutComplete)
 	})
 }

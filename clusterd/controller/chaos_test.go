@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -27,7 +28,7 @@ import (
 func TestChaos(t *testing.T) {
 	skipIfRacing(t)
 
-	first, n := getSeeds(t, 3)
+	first, n := getSeeds(t, chooseCount(3, 1))
 	for seed := first; seed < first+n; seed++ {
 		ok := t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 11))
@@ -39,8 +40,7 @@ func TestChaos(t *testing.T) {
 				loseEvery: 9 + rng.IntN(20),
 				killEvery: 25 + rng.IntN(40),
 			}
-			wrap := func(tc *testCluster, h http.Handler) http.Handler { s.next = h; return s }
-			runFaultyCluster(t, 0, s, wrap, func(tc *testCluster) { runChaos(tc, rng) })
+			runFaultyCluster(t, 0, s, s.wrap, func(tc *testCluster) { runChaos(tc, rng) })
 		})
 		if !ok {
 			t.Fatalf("replay: CLUSTERD_SEED=%d go test ./clusterd/controller -run TestChaos", seed)
@@ -63,41 +63,41 @@ func (tc *testCluster) startNode(name string, n int) *simulatedNode {
 		tc.t.Fatal(err)
 	}
 
-	h := &simulatedNode{tc: tc, name: name}
+	node := &simulatedNode{tc: tc, name: name}
 	inner := tc.server.InProcess(apiserver.Identity{Role: apiserver.RoleNode, Name: name})
 	gate := http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		if h.cut.Load() {
+		if node.cut.Load() {
 			http.Error(rw, `{"status":503,"detail":"cannot reach the server"}`, http.StatusServiceUnavailable)
 			return
 		}
 
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
-		inner.ServeHTTP(&cuttable{rw, h, cancel}, r.WithContext(ctx))
+		inner.ServeHTTP(&cuttable{rw, node, cancel}, r.WithContext(ctx))
 	})
-	h.Node = hollow.New(hollow.Config{
+	node.Node = hollow.New(hollow.Config{
 		Name:   name,
 		Client: client.InProcess(gate),
 		Subnet: netip.MustParsePrefix(fmt.Sprintf("10.244.%d.0/24", n)),
 		Has:    api.Resources{CPU: "550m", Memory: "2Gi", Pods: 6},
 		Lease:  filepath.Join(tc.t.TempDir(), "lease"),
 	})
-	h.start()
+	node.start()
 
-	return h
+	return node
 }
 
 // cuttable ends responses to a node that was disconnected.
 type cuttable struct {
 	http.ResponseWriter
-	h    *simulatedNode
+	node *simulatedNode
 	stop func()
 }
 
 func (c *cuttable) Write(b []byte) (int, error) {
-	if c.h.cut.Load() {
+	if c.node.cut.Load() {
 		c.stop()
-		return 0, fmt.Errorf("disconnected")
+		return 0, errors.New("disconnected")
 	}
 
 	return c.ResponseWriter.Write(b)
@@ -105,40 +105,49 @@ func (c *cuttable) Write(b []byte) (int, error) {
 
 func (c *cuttable) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 
-func (h *simulatedNode) start() {
-	ctx, cancel := context.WithCancel(h.tc.ctx)
+func (node *simulatedNode) start() {
+	ctx, cancel := context.WithCancel(node.tc.ctx)
 	done := make(chan struct{})
-	go func() { defer close(done); h.Run(ctx) }()
-	h.stop = func() { cancel(); <-done }
-	h.seen()
+
+	go func() {
+		defer close(done)
+
+		_ = node.Run(ctx) // it ends only with ctx
+	}()
+
+	node.stop = func() {
+		cancel()
+		<-done
+	}
+	node.updateSignals()
 }
 
-func (h *simulatedNode) kill() {
-	if h.stop != nil {
-		h.stop()
-		h.stop = nil
+func (node *simulatedNode) kill() {
+	if node.stop != nil {
+		node.stop()
+		node.stop = nil
 	}
 
-	h.seen()
+	node.updateSignals()
 }
 
-// back repairs everything on the node.
-func (h *simulatedNode) back() {
-	h.cut.Store(false)
+// repair repairs everything on the node.
+func (node *simulatedNode) repair() {
+	node.cut.Store(false)
 
-	if h.stop == nil {
-		h.start()
+	if node.stop == nil {
+		node.start()
 	}
 
-	h.seen()
+	node.updateSignals()
 }
 
-// seen updates the health signals of the node.
-func (h *simulatedNode) seen() {
-	if h.cut.Load() {
-		h.tc.signals.set(h.name, health.GossipDead, false)
+// updateSignals updates the health signals of the node.
+func (node *simulatedNode) updateSignals() {
+	if node.cut.Load() {
+		node.tc.signals.set(node.name, health.GossipDead, agentDisconnected)
 	} else {
-		h.tc.signals.set(h.name, health.GossipAlive, h.stop != nil)
+		node.tc.signals.set(node.name, health.GossipAlive, node.stop != nil)
 	}
 }
 
@@ -151,16 +160,19 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 	}
 
 	defer func() {
-		for _, h := range nodes {
-			h.kill()
+		for _, node := range nodes {
+			node.kill()
 		}
 	}()
+
 	tc.setQuota(api.Quota{CPU: "1150m", Replicas: new(10 + rng.IntN(4)), Storage: "3Gi"})
-	audited := tc.startAudit(nodes)
+	stopAudit := tc.startAudit(nodes)
+
 	order := []string{"ordered", "parallel"}[rng.IntN(2)]
 	canary := []string{``, `,"canary":1,"auto_promote":"20s"`}[rng.IntN(2)]
 	surge := 1 + rng.IntN(2)
 	overlap := []string{"forbid", "allow", "replace"}[rng.IntN(3)]
+
 	image := func(name string) string { // one of five fails
 		if rng.IntN(5) == 0 {
 			return "exit-1-after-2s"
@@ -177,7 +189,8 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 		},
 		"db": func() string {
 			return fmt.Sprintf(
-				`{"image":%q,"replicas":%d,"stateful":{"order":%q},"cpu":"200m","memory":"64Mi","update":{"deadline":"2m"},"stop":{"grace_period":"5s"}}`,
+				`{"image":%q,"replicas":%d,"stateful":{"order":%q},"cpu":"200m","memory":"64Mi",`+
+					`"update":{"deadline":"2m"},"stop":{"grace_period":"5s"}}`,
 				image("db"), 1+rng.IntN(3), order,
 			)
 		},
@@ -199,40 +212,42 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 	}
 
 	tc.applyJob("tick", fmt.Sprintf(
-		`{"image":"report","schedule":"* * * * *","concurrency":%q,"completions":3,"parallelism":2,"cpu":"50m","memory":"16Mi"}`,
+		`{"image":"report","schedule":"* * * * *","concurrency":%q,"completions":3,"parallelism":2,`+
+			`"cpu":"50m","memory":"16Mi"}`,
 		overlap,
 	))
-	var story []string
+
+	var history []string
 	began := time.Now()
 	note := func(format string, args ...any) {
-		story = append(story, fmt.Sprintf("%s ", time.Since(began))+fmt.Sprintf(format, args...))
+		history = append(history, fmt.Sprintf("%s ", time.Since(began))+fmt.Sprintf(format, args...))
 	}
 	defer func() {
 		if tc.t.Failed() {
-			tc.t.Logf("what happened: %s", strings.Join(story, "; "))
+			tc.t.Logf("what happened: %s", strings.Join(history, "; "))
 		}
 	}()
 
 	for range 25 {
 		time.Sleep(time.Duration(500+rng.IntN(12000)) * time.Millisecond)
 
-		h := nodes[rng.IntN(len(nodes))]
+		node := nodes[rng.IntN(len(nodes))]
 		switch rng.IntN(8) {
 		case 0, 1:
-			h.cut.Store(true)
-			h.seen()
-			note("%s is cut off", h.name)
+			node.cut.Store(true)
+			node.updateSignals()
+			note("%s is cut off", node.name)
 		case 2, 3:
-			h.back()
-			note("%s is back", h.name)
+			node.repair()
+			note("%s is back", node.name)
 		case 4:
-			h.kill()
-			note("the agent of %s is killed", h.name)
+			node.kill()
+			note("the agent of %s is killed", node.name)
 		case 5:
-			h.kill()
-			h.Reboot()
-			h.start()
-			note("%s reboots", h.name)
+			node.kill()
+			node.Reboot()
+			node.start()
+			note("%s reboots", node.name)
 		default:
 			name := names[rng.IntN(len(names))]
 			declare(name)
@@ -245,26 +260,26 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 		}
 	}
 
-	for _, h := range nodes {
-		h.back()
+	for _, node := range nodes {
+		node.repair()
 	}
 
 	tc.waitFor("all workloads are as declared", 15*time.Minute, func() bool {
 		all := true
 		for _, name := range names {
 			a := tc.getApp(name)
-			// the quota had no room, or there was nothing to roll back to
-			if a == nil || a.Status.Rollout.Phase.Terminal() && strings.HasPrefix(a.Effective.Image, "exit") {
+			hasFailed := a != nil && a.Status.Rollout.Phase.Terminal() && strings.HasPrefix(a.Effective.Image, "exit")
+			if a == nil || hasFailed { // the quota had no room, or there was nothing to roll back to
 				declare(name)
 				all = false
 				continue
 			}
 
-			all = all && a.Status.Rollout.Phase.Terminal() &&
-				(a.Status.Ready == api.Desired(a) || a.Status.Refused != nil)
+			isComplete := a.Status.Ready == api.Desired(a) || a.Status.Refused != nil
+			all = all && a.Status.Rollout.Phase.Terminal() && isComplete
 		}
 
 		return all
 	})
-	audited()
+	stopAudit()
 }

@@ -23,7 +23,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 // testCluster is a whole cluster in virtual time: the real API with a store in memory, the real
 // controllers and scheduler, and simulated machines.
@@ -57,8 +61,7 @@ func runFaultyCluster(
 ) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		var wg sync.WaitGroup
-		s.deaths = make(chan struct{}, 1) // belongs to the bubble of this test
+		s.deaths = wait.NewSignal() // belongs to the bubble of this test
 		images := new(registry)
 
 		server, err := apiserver.Open(ctx, apiserver.Config{
@@ -70,17 +73,19 @@ func runFaultyCluster(
 			t.Fatal(err)
 		}
 
-		serverEnded := make(chan struct{})
+		var serving, wg sync.WaitGroup
 		serverCtx, stopServer := context.WithCancel(context.WithoutCancel(ctx))
-		go func() { server.Run(serverCtx); close(serverEnded) }()
+		serving.Go(func() { _ = server.Run(serverCtx) }) // it ends only with its context
+
 		defer func() {
 			cancel()
 			wg.Wait()
 			stopServer()
-			<-serverEnded
+			serving.Wait()
 			server.Close()
 			synctest.Wait()
 		}()
+
 		handler := server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "loops"})
 		user := client.InProcess(server.InProcess(apiserver.Identity{Role: apiserver.RoleUser, Name: "ada"}))
 
@@ -105,7 +110,6 @@ func runFaultyCluster(
 		wg.Go(func() {
 			for ctx.Err() == nil { // another leader follows
 				term, end := context.WithCancel(ctx)
-				stop := context.AfterFunc(ctx, end)
 				go func() {
 					select {
 					case <-s.deaths:
@@ -114,7 +118,6 @@ func runFaultyCluster(
 					}
 				}()
 				tc.followLeadership(term, handler)
-				stop()
 				end()
 			}
 		})
@@ -145,7 +148,10 @@ func (tc *testCluster) followLeadership(ctx context.Context, handler http.Handle
 			defer close(done)
 			tc.runLeader(term, client.InProcess(handler).WithFence(func() int64 { return fence }))
 		}()
-		end = func() { stop(); <-done }
+		end = func() {
+			stop()
+			<-done
+		}
 	}
 
 	end()
@@ -159,12 +165,14 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client) {
 	}
 
 	caches := reconcile.NewCaches(c, log)
-	var wg sync.WaitGroup
-	wg.Go(func() { caches.Run(ctx) })
 	pods := scheduler.New(scheduler.Config{Client: c, Caches: caches, Log: log})
-	wg.Go(func() { pods.Run(ctx) })
+
+	// All of these end only with ctx.
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = caches.Run(ctx) })
+	wg.Go(func() { _ = pods.Run(ctx) })
 	wg.Go(func() {
-		Run(ctx, Config{
+		_ = Run(ctx, Config{
 			Client:    c,
 			Caches:    caches,
 			Scheduler: pods,
@@ -203,19 +211,19 @@ func (tc *testCluster) addNode(name, cpu, memory string) {
 		started:     map[string]bool{},
 		badVersions: &tc.badVersions,
 	}
-	tc.signals.set(name, health.GossipAlive, true)
+	tc.signals.set(name, health.GossipAlive, agentConnected)
 }
 
 // waitFor waits in virtual time until isDone returns true, and returns how long that took. It fails
 // the test after the timeout.
-func (tc *testCluster) waitFor(what string, within time.Duration, ok func() bool) time.Duration {
+func (tc *testCluster) waitFor(what string, within time.Duration, isDone func() bool) time.Duration {
 	tc.t.Helper()
 
 	start := time.Now()
 	for time.Since(start) <= within {
 		synctest.Wait()
 
-		if ok() {
+		if isDone() {
 			return time.Since(start)
 		}
 
@@ -306,6 +314,52 @@ func (tc *testCluster) waitForRollout(name string, generation int64, within time
 	return ro
 }
 
+// rollOut applies an app, waits until its rollout has ended, and returns that.
+func (tc *testCluster) rollOut(name, spec string, within time.Duration) *api.Rollout {
+	tc.t.Helper()
+
+	generation := tc.applyApp(name, spec)
+
+	return tc.waitForRollout(name, generation, within)
+}
+
+// requirePhase ends the test unless a rollout is in the phase.
+func (tc *testCluster) requirePhase(ro *api.Rollout, want api.RolloutPhase) {
+	tc.t.Helper()
+
+	if ro.Phase != want {
+		tc.t.Fatalf("phase of rollout %d = %s, want %s; cause: %+v", ro.Number, ro.Phase, want, ro.Cause)
+	}
+}
+
+// requireFailure ends the test unless a rollout has ended in the phase, for the reason.
+func (tc *testCluster) requireFailure(ro *api.Rollout, phase api.RolloutPhase, reason api.Reason) {
+	tc.t.Helper()
+	tc.requirePhase(ro, phase)
+
+	if api.Deref(ro.Cause).Reason != reason {
+		tc.t.Fatalf("cause of rollout %d = %+v, want the reason %s", ro.Number, ro.Cause, reason)
+	}
+}
+
+// requireGeneration ends the test unless an app has the generation.
+func (tc *testCluster) requireGeneration(name string, want int64) {
+	tc.t.Helper()
+
+	if got := tc.getApp(name).Meta.Generation; got != want {
+		tc.t.Fatalf("generation of app %s = %d, want %d", name, got, want)
+	}
+}
+
+// requireReady ends the test unless countReady returns want.
+func (tc *testCluster) requireReady(revision string, want int) {
+	tc.t.Helper()
+
+	if got := tc.countReady(revision); got != want {
+		tc.t.Fatalf("%d pods are ready, want %d", got, want)
+	}
+}
+
 // countReady returns the number of ready pods of a revision, or of all if it is "".
 func (tc *testCluster) countReady(revision string) (n int) {
 	for _, p := range tc.listPods() {
@@ -323,7 +377,7 @@ type fakeSignals struct {
 	gossip   map[string]health.Gossip
 	machines map[string]health.Machine
 	streams  map[string]time.Time
-	changed  chan struct{}
+	changed  wait.Signal
 }
 
 func newFakeSignals() *fakeSignals {
@@ -331,9 +385,15 @@ func newFakeSignals() *fakeSignals {
 		gossip:   map[string]health.Gossip{},
 		machines: map[string]health.Machine{},
 		streams:  map[string]time.Time{},
-		changed:  make(chan struct{}, 1),
+		changed:  wait.NewSignal(),
 	}
 }
+
+// Values for the last argument of fakeSignals.set.
+const (
+	agentConnected    = true
+	agentDisconnected = false
+)
 
 func (h *fakeSignals) set(node string, state health.GossipState, connected bool) {
 	h.mu.Lock()
@@ -346,7 +406,7 @@ func (h *fakeSignals) set(node string, state health.GossipState, connected bool)
 		delete(h.streams, node)
 	}
 
-	h.signal()
+	h.changed.Notify()
 }
 
 func (h *fakeSignals) Gossip() map[string]health.Gossip {
@@ -382,15 +442,9 @@ func (h *fakeSignals) Machines(silent map[string]string) map[string]health.Machi
 func (h *fakeSignals) setMachine(node string, state health.MachineState) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.machines[node] = health.Machine{State: state, Since: time.Now()}
-	h.signal()
-}
 
-func (h *fakeSignals) signal() {
-	select {
-	case h.changed <- struct{}{}:
-	default:
-	}
+	h.machines[node] = health.Machine{State: state, Since: time.Now()}
+	h.changed.Notify()
 }
 
 func (h *fakeSignals) Changes() <-chan struct{} { return h.changed }
@@ -408,9 +462,9 @@ type machine struct {
 	pods *client.Kind[*api.Pod]
 
 	badVersions *sync.Map
+	off         atomic.Bool
 
 	mu       sync.Mutex
-	off      bool
 	started  map[string]bool // by pod UID; with the suffix /stop if it was stopped
 	ip       int
 	badImage string // new pods with this image fail on the machine
@@ -420,14 +474,13 @@ type machine struct {
 func (m *machine) breakImage(image string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.badImage = image
 }
 
-func (m *machine) setPower(on bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.off = !on
-}
+// turnOn and turnOff change whether the machine runs pods and reports their status.
+func (m *machine) turnOn()  { m.off.Store(false) }
+func (m *machine) turnOff() { m.off.Store(true) }
 
 func (m *machine) run(ctx context.Context) {
 	var wg sync.WaitGroup
@@ -453,7 +506,7 @@ func (m *machine) run(ctx context.Context) {
 			}
 		}
 
-		sleep(ctx, time.Second)
+		_ = wait.Sleep(ctx, time.Second)
 	}
 }
 
@@ -461,7 +514,7 @@ func (m *machine) startOnce(what string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	if m.off || m.started[what] {
+	if m.off.Load() || m.started[what] {
 		return false
 	}
 
@@ -476,6 +529,7 @@ func (m *machine) start(ctx context.Context, pod *api.Pod) {
 	node, _ := strconv.Atoi(m.name[1:])
 	ip := fmt.Sprintf("10.%d.%d.%d", 244+node>>8, node&255, m.ip)
 	m.mu.Unlock()
+
 	m.report(ctx, pod, func(st *api.PodStatus) {
 		st.Phase = api.PhaseRunning
 		st.IP = ip
@@ -508,15 +562,18 @@ func (m *machine) start(ctx context.Context, pod *api.Pod) {
 
 	switch image {
 	case "good", "stuck":
-		sleep(ctx, time.Second)
-		m.report(ctx, pod, func(st *api.PodStatus) { st.Ready, st.ReadyAt = true, time.Now().UTC() })
+		_ = wait.Sleep(ctx, time.Second)
+		m.report(ctx, pod, func(st *api.PodStatus) {
+			st.Ready = true
+			st.ReadyAt = time.Now().UTC()
+		})
 	case "bad":
-		sleep(ctx, 3*time.Second)
+		_ = wait.Sleep(ctx, 3*time.Second)
 		code := 7
 		m.report(ctx, pod, func(st *api.PodStatus) {
-			st.Reason = "crash_loop"
+			st.Reason = api.ReasonCrashLoop
 			st.Fatal = &api.Cause{
-				Reason:    "crash_loop",
+				Reason:    api.ReasonCrashLoop,
 				Message:   "main exited with code 7 three times",
 				Container: "main",
 				ExitCode:  &code,
@@ -524,12 +581,12 @@ func (m *machine) start(ctx context.Context, pod *api.Pod) {
 			}
 		})
 	case "absent":
-		sleep(ctx, time.Second)
+		_ = wait.Sleep(ctx, time.Second)
 		m.report(ctx, pod, func(st *api.PodStatus) {
 			st.Fatal = &api.Cause{Reason: api.ReasonImageUnavailable, Message: "the registry does not have the image"}
 		})
 	case "dies":
-		sleep(ctx, 2*time.Second)
+		_ = wait.Sleep(ctx, 2*time.Second)
 		m.report(ctx, pod, func(st *api.PodStatus) {
 			st.Phase = api.PhaseFailed
 			st.EndedAt = time.Now().UTC()
@@ -541,17 +598,17 @@ func (m *machine) start(ctx context.Context, pod *api.Pod) {
 func (m *machine) finish(ctx context.Context, pod *api.Pod, image string) {
 	switch image {
 	case "good":
-		sleep(ctx, 2*time.Second)
+		_ = wait.Sleep(ctx, 2*time.Second)
 	case "slow":
-		sleep(ctx, 90*time.Second)
+		_ = wait.Sleep(ctx, 90*time.Second)
 	case "bad":
-		sleep(ctx, time.Second)
+		_ = wait.Sleep(ctx, time.Second)
 		code := 7
 		m.report(ctx, pod, func(st *api.PodStatus) {
 			st.Phase = api.PhaseFailed
 			st.EndedAt = time.Now().UTC()
 			st.Fatal = &api.Cause{
-				Reason:    "exited",
+				Reason:    api.ReasonExited,
 				Message:   "main exited with code 7",
 				Container: "main",
 				ExitCode:  &code,
@@ -581,7 +638,7 @@ func (m *machine) stop(ctx context.Context, pod *api.Pod) {
 		return
 	}
 
-	sleep(ctx, time.Second)
+	_ = wait.Sleep(ctx, time.Second)
 	m.report(ctx, pod, func(st *api.PodStatus) {
 		st.Phase = api.PhaseSucceeded
 		st.EndedAt = time.Now().UTC()
@@ -593,7 +650,8 @@ func (m *machine) report(ctx context.Context, pod *api.Pod, change func(*api.Pod
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	if m.off || pod.Status.Phase.HasEnded() || pod.Status.Phase == api.PhaseStopping && pod.Status.Ready {
+	isStoppingReady := pod.Status.Phase == api.PhaseStopping && pod.Status.Ready
+	if m.off.Load() || pod.Status.Phase.HasEnded() || isStoppingReady {
 		return
 	}
 
@@ -614,15 +672,5 @@ func (m *machine) report(ctx context.Context, pod *api.Pod, change func(*api.Pod
 		}
 	}
 
-	m.pods.PutStatus(ctx, &next)
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
+	_, _ = m.pods.PutStatus(ctx, &next) // the pod may have been lost or removed
 }

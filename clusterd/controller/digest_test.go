@@ -11,7 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Digests of the registry of a world; a pod of the last one fails.
+// Digests in the registry of a test cluster. Pods with badDigest fail.
 var (
 	goodDigest  = "sha256:" + strings.Repeat("1", 64)
 	otherDigest = "sha256:" + strings.Repeat("2", 64)
@@ -53,21 +53,20 @@ func TestRollbackRestoresDigest(t *testing.T) {
 
 		was := tc.getApp("web").Status.Rollout
 		if was.Image != "good:1" || was.Images["good:1"] != goodDigest || tc.countImages()["good:1@"+goodDigest] != 3 {
-			t.Fatalf("%+v, pods %v", was, tc.countImages())
+			t.Fatalf("rollout = %+v with pods %v, want 3 pods of good:1@%s", was, tc.countImages(), goodDigest)
 		}
 
 		tc.registry.push("good:1", otherDigest)
 
 		g2 := tc.applyApp("web", `{"image":"bad:1","replicas":3}`)
-		if ro := tc.waitForRollout("web", g2, time.Minute); ro.Phase != api.RolloutRolledBack {
-			t.Fatalf("%+v", ro)
-		}
+		tc.requirePhase(tc.waitForRollout("web", g2, time.Minute), api.RolloutRolledBack)
 
 		back := tc.waitForRollout("web", g2+1, time.Minute)
 		a := tc.getApp("web")
 		if back.Phase != api.RolloutComplete || back.Revision != was.Revision ||
 			a.Effective.Image != "good:1@"+goodDigest || a.Spec.Image != "good:1" {
-			t.Errorf("%+v, %s", back, a.Effective.Image)
+			t.Errorf("rollback = %+v with image %s, want revision %s complete with digest %s",
+				back, a.Effective.Image, was.Revision, goodDigest)
 		}
 
 		tc.waitFor("all pods run the previous digest", 20*time.Second, func() bool {
@@ -93,7 +92,7 @@ func TestTagIsResolvedAgain(t *testing.T) {
 		tc.completeApp("web", `{"image":"good:1","replicas":3}`)
 
 		if tc.countImages()["good:1@"+goodDigest] != 3 {
-			t.Fatalf("%v", tc.countImages())
+			t.Fatalf("pods by image = %v, want 3 with digest %s", tc.countImages(), goodDigest)
 		}
 
 		tc.applyApp("web", `{"image":"never:1","replicas":3}`)
@@ -101,13 +100,17 @@ func TestTagIsResolvedAgain(t *testing.T) {
 		g := tc.applyApp("web", `{"image":"good:1","replicas":3}`)
 
 		ro := tc.waitForRollout("web", g, time.Minute)
-		if ro.Phase != api.RolloutRolledBack || ro.Images["good:1"] != badDigest {
-			t.Fatalf("%+v", ro)
+		tc.requirePhase(ro, api.RolloutRolledBack)
+
+		if got := ro.Images["good:1"]; got != badDigest {
+			t.Fatalf("digest of the rollout = %s, want %s", got, badDigest)
 		}
 
 		back := tc.waitForRollout("web", g+1, time.Minute)
-		if a := tc.getApp("web"); back.Phase != api.RolloutComplete || a.Effective.Image != "good:1@"+goodDigest {
-			t.Errorf("%+v, %s", back, a.Effective.Image)
+		tc.requirePhase(back, api.RolloutComplete)
+
+		if got, want := tc.getApp("web").Effective.Image, "good:1@"+goodDigest; got != want {
+			t.Errorf("image after the rollback = %s, want %s", got, want)
 		}
 
 		tc.waitFor("all pods run the digest that was healthy", 20*time.Second, func() bool {

@@ -16,14 +16,11 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 		nodes := client.Of(tc.client, api.Nodes)
 		pods := client.Of(tc.client, api.Pods)
 		bare := &api.Pod{Meta: api.Meta{Namespace: tc.ns, Name: "bare"}}
-
 		bare.Spec.Image = "good:1"
 		bare.Spec.Placement = &api.Placement{Require: map[string]string{"zone": "z1"}}
-		system := client.Of(
-			client.InProcess(tc.server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"})),
-			api.Pods,
-		)
-		if _, err := system.Create(tc.ctx, bare); err != nil {
+
+		system := client.InProcess(tc.server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"}))
+		if _, err := client.Of(system, api.Pods).Create(tc.ctx, bare); err != nil {
 			t.Fatal(err)
 		}
 
@@ -31,6 +28,7 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 			p, _ := pods.Get(tc.ctx, tc.ns, "bare")
 			return p != nil && p.Status.Ready
 		})
+
 		set := func(d *api.Drain) {
 			n, err := nodes.Get(tc.ctx, "", "w1")
 			if err != nil {
@@ -50,6 +48,7 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 
 			return n.Status.Drain
 		}
+
 		set(&api.Drain{Deadline: "1m"})
 		tc.waitFor("the drain waits", 10*time.Second, func() bool {
 			d := drain()
@@ -70,7 +69,7 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 // waits for, and a pod must always be ready.
 func TestDrainFollowsTheApps(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":1}`), time.Minute)
+		tc.rollOut("web", `{"image":"good:1","replicas":1}`, time.Minute)
 		on := tc.listPods()[0].Spec.Node
 		nodes := client.Of(tc.client, api.Nodes)
 		node := func() *api.Node {
@@ -95,7 +94,9 @@ func TestDrainFollowsTheApps(t *testing.T) {
 			}
 
 			d := node().Status.Drain
-			waited = waited || d != nil && d.Phase == api.DrainRunning && len(d.WaitingFor) == 1
+			if d != nil && d.Phase == api.DrainRunning && len(d.WaitingFor) == 1 {
+				waited = true
+			}
 
 			return d != nil && d.Phase == api.DrainDone
 		})

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // faults is a proxy between the controllers and the API that injects failures of networks and servers.
@@ -31,7 +33,13 @@ type faults struct {
 	mu     sync.Mutex
 	rng    *rand.Rand
 	writes int
-	deaths chan struct{} // receives a value when the leader is killed
+	deaths wait.Signal // the leader is killed
+}
+
+// wrap puts the faults in front of the API that the controllers see.
+func (s *faults) wrap(_ *testCluster, next http.Handler) http.Handler {
+	s.next = next
+	return s
 }
 
 func (s *faults) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -59,8 +67,9 @@ func (s *faults) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	s.mu.Lock()
 	s.writes++
-	lost := s.loseEvery > 0 && s.writes%s.loseEvery == 0
-	kills := s.killEvery > 0 && s.writes%s.killEvery == 0 || s.writes == s.killAt
+	isDue := func(every int) bool { return every > 0 && s.writes%every == 0 }
+	lost := isDue(s.loseEvery)
+	kills := isDue(s.killEvery) || s.writes == s.killAt
 	s.mu.Unlock()
 
 	if !lost && !kills {
@@ -71,11 +80,7 @@ func (s *faults) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.next.ServeHTTP(&discardedResponse{header: http.Header{}}, r) // the write happens, but its answer is lost
 
 	if kills {
-		select {
-		case s.deaths <- struct{}{}:
-		default:
-		}
-
+		s.deaths.Notify()
 		<-r.Context().Done()
 
 		return
@@ -93,8 +98,8 @@ type faultyWatch struct {
 	lines  int
 }
 
-func (l *faultyWatch) Write(b []byte) (int, error) {
-	s := l.faults
+func (w *faultyWatch) Write(b []byte) (int, error) {
+	s := w.faults
 	s.mu.Lock()
 
 	lag := time.Duration(0)
@@ -103,19 +108,19 @@ func (l *faultyWatch) Write(b []byte) (int, error) {
 	}
 
 	s.mu.Unlock()
-	sleep(l.ctx, lag)
+	_ = wait.Sleep(w.ctx, lag)
 
-	if s.cutEvery > 0 && l.lines >= s.cutEvery { // the first events always arrive, so that there is progress
-		l.cancel()
-		return 0, fmt.Errorf("cut")
+	if s.cutEvery > 0 && w.lines >= s.cutEvery { // the first events always arrive, so that there is progress
+		w.cancel()
+		return 0, errors.New("the watch is interrupted")
 	}
 
-	l.lines += strings.Count(string(b), "\n")
+	w.lines += strings.Count(string(b), "\n")
 
-	return l.ResponseWriter.Write(b)
+	return w.ResponseWriter.Write(b)
 }
 
-func (l *faultyWatch) Unwrap() http.ResponseWriter { return l.ResponseWriter }
+func (w *faultyWatch) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // discardedResponse drops the answer to a request.
 type discardedResponse struct{ header http.Header }
@@ -151,17 +156,22 @@ var faultCombinations = map[string]func(*faults){
 	},
 }
 
-// TestControllersTolerateFaults runs each scenario with each combination of faults.
+// TestControllersTolerateFaults runs each scenario with each combination of faults. With -short it runs only
+// the combination of all faults.
 func TestControllersTolerateFaults(t *testing.T) {
 	skipIfRacing(t)
 
-	for _, of := range slices.Sorted(maps.Keys(scenarios)) {
+	for _, scenario := range slices.Sorted(maps.Keys(scenarios)) {
 		for name, addFaults := range faultCombinations {
-			for seed := range uint64(countSeeds(of)) {
-				t.Run(fmt.Sprintf("%s/%s/%d", of, name, seed), func(t *testing.T) {
+			if testing.Short() && name != "everything" {
+				continue
+			}
+
+			for seed := range uint64(countSeeds(scenario)) {
+				t.Run(fmt.Sprintf("%s/%s/%d", scenario, name, seed), func(t *testing.T) {
 					s := &faults{rng: rand.New(rand.NewPCG(seed, 1))}
 					addFaults(s)
-					scenarios[of].run(t, s)
+					scenarios[scenario].run(t, s)
 				})
 			}
 		}
@@ -170,25 +180,23 @@ func TestControllersTolerateFaults(t *testing.T) {
 
 // countSeeds returns how often a scenario runs with each combination of faults. The most complex
 // controllers run more often.
-func countSeeds(of string) int {
-	if of == "app" || of == "app, stateful" || of == "job" {
-		return 3
+func countSeeds(scenario string) int {
+	if scenario == "app" || scenario == "app, stateful" || scenario == "job" {
+		return chooseCount(3, 1)
 	}
 
 	return 1
 }
 
 // run runs the scenario with faults.
-func (l scenario) run(t *testing.T, s *faults) {
+func (sc scenario) run(t *testing.T, s *faults) {
 	runFaultyCluster(t, 3, s, func(tc *testCluster, h http.Handler) http.Handler {
-		if l.wrap != nil {
-			h = l.wrap(tc, h)
+		if sc.wrap != nil {
+			h = sc.wrap(tc, h)
 		}
 
-		s.next = h
-
-		return s
-	}, l.steps)
+		return s.wrap(tc, h)
+	}, sc.steps)
 }
 
 // TestCrashBetweenAnyTwoWrites runs each scenario several times, and kills the leader after a
@@ -197,31 +205,20 @@ func (l scenario) run(t *testing.T, s *faults) {
 func TestCrashBetweenAnyTwoWrites(t *testing.T) {
 	skipIfRacing(t)
 
-	for _, of := range slices.Sorted(maps.Keys(scenarios)) {
-		t.Run(of, func(t *testing.T) {
+	for _, scenario := range slices.Sorted(maps.Keys(scenarios)) {
+		t.Run(scenario, func(t *testing.T) {
 			counter := &faults{rng: rand.New(rand.NewPCG(0, 1))}
-			scenarios[of].run(t, counter)
+			scenarios[scenario].run(t, counter)
 
-			first := 1
-			stride := counter.writes
-			switch _, n := getSeeds(t, 5); {
-			case os.Getenv("CLUSTERD_SEED") != "":
-				at, _ := getSeeds(t, 0)
-				first = int(at)
-			case int(n) < counter.writes:
-				stride = counter.writes / int(n)
-			default:
-				stride = 1
-			}
-
+			first, stride := chooseCrashes(t, counter.writes)
 			for at := first; at <= counter.writes; at += stride {
 				ok := t.Run(fmt.Sprint(at), func(t *testing.T) {
-					scenarios[of].run(t, &faults{rng: rand.New(rand.NewPCG(0, 1)), killAt: at})
+					scenarios[scenario].run(t, &faults{rng: rand.New(rand.NewPCG(0, 1)), killAt: at})
 				})
 				if !ok {
 					t.Fatalf(
 						"replay: CLUSTERD_SEED=%d go test ./clusterd/controller -run 'TestCrashBetweenAnyTwoWrites/%s$'",
-						at, of,
+						at, scenario,
 					)
 				}
 			}
@@ -229,35 +226,35 @@ func TestCrashBetweenAnyTwoWrites(t *testing.T) {
 	}
 }
 
+// chooseCrashes returns the first of the writes after which the leader is killed, and the distance to the next.
+func chooseCrashes(t *testing.T, writes int) (first, stride int) {
+	seed, n := getSeeds(t, chooseCount(5, 1))
+
+	switch {
+	case os.Getenv("CLUSTERD_SEED") != "":
+		return int(seed), writes
+	case n == 1:
+		return writes / 2, writes
+	}
+
+	return 1, max(1, writes/int(n))
+}
+
 func runAppScenario(tc *testCluster) {
 	stop := watchLimits(tc, "web", 3, 1, 2)
-	ro := tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3}`), 5*time.Minute)
-	if ro.Phase != api.RolloutComplete {
-		tc.t.Fatalf("create: %+v", ro)
-	}
+	ro := tc.rollOut("web", `{"image":"good:1","replicas":3}`, 5*time.Minute)
+	tc.requirePhase(ro, api.RolloutComplete)
 
-	ro = tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:2","replicas":3}`), 10*time.Minute)
-	if ro.Phase != api.RolloutComplete {
-		tc.t.Fatalf("update: %+v", ro)
-	}
+	ro = tc.rollOut("web", `{"image":"good:2","replicas":3}`, 10*time.Minute)
+	tc.requirePhase(ro, api.RolloutComplete)
 
 	g := tc.applyApp("web", `{"image":"bad:1","replicas":3}`)
-	if ro := tc.waitForRollout("web", g, 10*time.Minute); ro.Phase != api.RolloutRolledBack {
-		tc.t.Fatalf("bad update: %+v", ro)
-	}
+	tc.requirePhase(tc.waitForRollout("web", g, 10*time.Minute), api.RolloutRolledBack)
 
-	if ro := tc.waitForRollout("web", g+1, 10*time.Minute); ro.Phase != api.RolloutComplete {
-		tc.t.Fatalf("rollback: %+v", ro)
-	}
+	tc.requirePhase(tc.waitForRollout("web", g+1, 10*time.Minute), api.RolloutComplete)
 
-	ro = tc.waitForRollout(
-		"web",
-		tc.applyApp("web", `{"image":"good:3","replicas":3,"update":{"canary":1,"auto_promote":"20s"}}`),
-		10*time.Minute,
-	)
-	if ro.Phase != api.RolloutComplete {
-		tc.t.Fatalf("canary: %+v", ro)
-	}
+	ro = tc.rollOut("web", `{"image":"good:3","replicas":3,"update":{"canary":1,"auto_promote":"20s"}}`, 10*time.Minute)
+	tc.requirePhase(ro, api.RolloutComplete)
 
 	g = ro.Generation - 1
 	tc.waitFor("three pods are left", 5*time.Minute, func() bool {
@@ -265,9 +262,7 @@ func runAppScenario(tc *testCluster) {
 	})
 	stop()
 
-	if n := tc.getApp("web").Meta.Generation; n != g+1 {
-		tc.t.Fatalf("generation %d", n)
-	}
+	tc.requireGeneration("web", g+1)
 
 	if err := client.Of(tc.client, api.Apps).Delete(tc.ctx, tc.ns, "web", ""); err != nil {
 		tc.t.Fatal(err)
@@ -311,12 +306,16 @@ func watchLimits(tc *testCluster, app string, replicas, surge, floor int) (stop 
 			}
 
 			hadFloor = hadFloor || ready >= floor
-			if exist > replicas+surge || hadFloor && ready < floor {
+			isBelowFloor := hadFloor && ready < floor
+			if exist > replicas+surge || isBelowFloor {
 				tc.t.Errorf("%d pods exist (at most %d), %d are ready (at least %d)",
 					exist, replicas+surge, ready, floor)
 			}
 		}
 	}()
 
-	return func() { cancel(); <-done }
+	return func() {
+		cancel()
+		<-done
+	}
 }

@@ -26,7 +26,7 @@ func TestDeposedLeaderChangesNothing(t *testing.T) {
 			return fence
 		}
 		old := token()
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3}`), time.Minute)
+		tc.rollOut("web", `{"image":"good:1","replicas":3}`, time.Minute)
 
 		var refused atomic.Int64
 		s := &faults{rng: rand.New(rand.NewPCG(1, 1)), delay: time.Second}
@@ -41,17 +41,15 @@ func TestDeposedLeaderChangesNothing(t *testing.T) {
 		})
 
 		if now := token(); now <= old {
-			t.Fatalf("fence %d after %d", now, old)
+			t.Fatalf("fence of the next term = %d, want more than %d", now, old)
 		}
 
 		go tc.runLeader(tc.ctx, client.InProcess(count).WithFence(func() int64 { return old }))
 
 		stop := watchLimits(tc, "web", 3, 1, 2)
 
-		ro := tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:2","replicas":3}`), 10*time.Minute)
-		if ro.Phase != api.RolloutComplete {
-			t.Fatalf("%+v", ro)
-		}
+		ro := tc.rollOut("web", `{"image":"good:2","replicas":3}`, 10*time.Minute)
+		tc.requirePhase(ro, api.RolloutComplete)
 
 		time.Sleep(time.Minute)
 		stop()
@@ -75,5 +73,9 @@ type statusWriter struct {
 	code int
 }
 
-func (s *statusWriter) WriteHeader(code int)        { s.code = code; s.ResponseWriter.WriteHeader(code) }
+func (s *statusWriter) WriteHeader(code int) {
+	s.code = code
+	s.ResponseWriter.WriteHeader(code)
+}
+
 func (s *statusWriter) Unwrap() http.ResponseWriter { return s.ResponseWriter }

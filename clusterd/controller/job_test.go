@@ -56,6 +56,15 @@ func (tc *testCluster) waitForRun(name string, generation int64, within time.Dur
 	return run
 }
 
+// runJob applies a job, waits until its run has ended, and returns that.
+func (tc *testCluster) runJob(name, spec string, within time.Duration) api.Run {
+	tc.t.Helper()
+
+	job := tc.applyJob(name, spec)
+
+	return tc.waitForRun(name, job.Meta.Generation, within)
+}
+
 func (tc *testCluster) listPodsOfJob(job string) (out []*api.Pod) {
 	for _, p := range tc.listPods() {
 		if p.Spec.Job == job {
@@ -68,19 +77,16 @@ func (tc *testCluster) listPodsOfJob(job string) (out []*api.Pod) {
 
 func TestLifeOfAJob(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		run := tc.waitForRun(
-			"mend",
-			tc.applyJob("mend", `{"image":"good:1","completions":5,"parallelism":2}`).Meta.Generation,
-			time.Minute,
-		)
+		run := tc.runJob("mend", `{"image":"good:1","completions":5,"parallelism":2}`, time.Minute)
 		if run.Name != "mend-1" || run.Phase != api.RunSucceeded || run.Succeeded != 5 || run.Failed != 0 ||
 			len(run.Pods) != 5 {
-			t.Fatalf("%+v", run)
+			t.Fatalf("run = %+v, want mend-1 succeeded with 5 pods and no failure", run)
 		}
 
 		for _, p := range tc.listPodsOfJob("mend") {
 			if !p.Spec.Once || p.Spec.Env[api.IndexEnv] == "" || p.Status.Phase != api.PhaseSucceeded {
-				t.Errorf("%s: %+v", p.Meta.Name, p.Spec)
+				t.Errorf("%s is %s with spec %+v, want it to run once with an index, and succeed",
+					p.Meta.Name, p.Status.Phase, p.Spec)
 			}
 		}
 
@@ -89,16 +95,12 @@ func TestLifeOfAJob(t *testing.T) {
 		time.Sleep(time.Hour)
 
 		if st := tc.getJob("mend").Status; len(st.Runs) != 1 || st.ObservedGeneration != 2 {
-			t.Fatalf("%+v", st)
+			t.Fatalf("status = %+v, want one run at generation 2", st)
 		}
 
-		run = tc.waitForRun(
-			"mend",
-			tc.applyJob("mend", `{"image":"good:1","triggers":{"schema":"2"},"keep":1}`).Meta.Generation,
-			time.Minute,
-		)
+		run = tc.runJob("mend", `{"image":"good:1","triggers":{"schema":"2"},"keep":1}`, time.Minute)
 		if run.Name != "mend-3" || run.Phase != api.RunSucceeded {
-			t.Fatalf("%+v", run)
+			t.Fatalf("run %s is %s, want mend-3 succeeded", run.Name, run.Phase)
 		}
 
 		tc.waitFor("only the pods of the last run are kept", time.Minute, func() bool {
@@ -120,23 +122,24 @@ func TestFailedJob(t *testing.T) {
 		tc.applyJob("mend", `{"image":"bad:1"}`)
 
 		run := tc.waitForRun("mend", 1, 20*time.Second)
-		c := run.Cause
-		if run.Phase != api.RunFailed || run.Failed != 3 || c == nil || c.Pod != "mend-1-0-2" || c.Node == "" ||
-			*c.ExitCode != 7 || len(c.Log) != 1 {
-			t.Fatalf("%+v %+v", run, c)
+		if run.Phase != api.RunFailed || run.Failed != 3 {
+			t.Fatalf("run is %s with %d failed pods, want failed with 3", run.Phase, run.Failed)
+		}
+
+		if c := api.Deref(run.Cause); c.Pod != "mend-1-0-2" || c.Node == "" || *c.ExitCode != 7 || len(c.Log) != 1 {
+			t.Fatalf("cause = %+v, want pod mend-1-0-2, a node, exit code 7 and one log line", c)
 		}
 
 		if len(tc.listPodsOfJob("mend")) != 3 {
 			t.Error("the pods of a failed run were removed with their logs")
 		}
 
-		if run := tc.waitForRun(
-			"mend", tc.applyJob("mend", `{"image":"bad:1","retries":0}`).Meta.Generation, 20*time.Second,
-		); run.Name != "mend-2" || run.Failed != 1 {
-			t.Fatalf("%+v", run)
+		run = tc.runJob("mend", `{"image":"bad:1","retries":0}`, 20*time.Second)
+		if run.Name != "mend-2" || run.Failed != 1 {
+			t.Fatalf("run %s has %d failed pods, want mend-2 with 1", run.Name, run.Failed)
 		}
 
-		if !hasEvent(tc, "Job", "mend", "run_failed") || !hasEvent(tc, "Job", "mend", "pod_failed") {
+		if !hasEvent(tc, "Job", "mend", api.ReasonRunFailed) || !hasEvent(tc, "Job", "mend", api.ReasonPodFailed) {
 			t.Error("event run_failed or pod_failed is missing")
 		}
 	})
@@ -165,8 +168,8 @@ func testNodeOfJobDies(t *testing.T, retries int, want api.Run) {
 
 			return false
 		})
-		tc.machine[node].setPower(false)
-		tc.signals.set(node, health.GossipDead, false)
+		tc.machine[node].turnOff()
+		tc.signals.set(node, health.GossipDead, agentDisconnected)
 
 		run := tc.waitForRun("mend", 1, 5*time.Minute)
 		if run.Phase != want.Phase || run.Failed != want.Failed || !slices.Equal(run.Pods, want.Pods) {
@@ -189,7 +192,7 @@ func TestJobPodIsAskedToStop(t *testing.T) {
 
 		run := tc.waitForRun("mend", 1, 5*time.Minute)
 		if run.Phase != api.RunSucceeded || run.Failed != 0 || len(run.Pods) != 2 {
-			t.Fatalf("%+v", run)
+			t.Fatalf("run = %+v, want it succeeded with 2 pods and no failure", run)
 		}
 	})
 }
@@ -198,11 +201,11 @@ func TestJobIsAskedToRun(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		jobs := client.Of(tc.client, api.Jobs)
 		tc.applyJob("mend", `{"image":"good:1","schedule":"0 0 1 1 *"}`)
-		ask := func(word string) {
+		ask := func(suffix string) {
 			t.Helper()
 
 			j := tc.getJob("mend")
-			j.Status.Intent = api.JobIntent{Run: word, At: api.Now()}
+			j.Status.Intent = api.JobIntent{Run: suffix, At: api.Now()}
 			if _, err := jobs.PutPart(tc.ctx, j, "intent"); err != nil {
 				t.Fatal(err)
 			}
@@ -210,7 +213,7 @@ func TestJobIsAskedToRun(t *testing.T) {
 		ask("now")
 
 		if run := tc.waitForRun("mend", 1, time.Minute); run.Name != "mend-now" || run.Phase != api.RunSucceeded {
-			t.Fatalf("%+v", run)
+			t.Fatalf("run %s is %s, want mend-now succeeded", run.Name, run.Phase)
 		}
 
 		ask("now") // the same suffix requests no other run
@@ -219,35 +222,29 @@ func TestJobIsAskedToRun(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		if st := tc.getJob("mend").Status; len(st.Runs) != 1 || st.LastIntent != "NOT A NAME" {
-			t.Fatalf("%+v", st)
+			t.Fatalf("status = %+v, want one run, and the invalid request as the last one", st)
 		}
 	})
 }
 
 // runJobScenario runs, fails, replaces and deletes a job.
 func runJobScenario(tc *testCluster) {
-	run := tc.waitForRun(
-		"mend",
-		tc.applyJob("mend", `{"image":"good:1","completions":4,"parallelism":2}`).Meta.Generation,
-		10*time.Minute,
-	)
+	run := tc.runJob("mend", `{"image":"good:1","completions":4,"parallelism":2}`, 10*time.Minute)
 	if run.Phase != api.RunSucceeded || run.Succeeded != 4 {
-		tc.t.Fatalf("%+v", run)
+		tc.t.Fatalf("run is %s with %d succeeded pods, want succeeded with 4", run.Phase, run.Succeeded)
 	}
 
-	if run := tc.waitForRun(
-		"mend", tc.applyJob("mend", `{"image":"bad:1","retries":1}`).Meta.Generation, 10*time.Minute,
-	); run.Phase != api.RunFailed || run.Failed != 2 || run.Cause == nil {
-		tc.t.Fatalf("%+v", run)
+	run = tc.runJob("mend", `{"image":"bad:1","retries":1}`, 10*time.Minute)
+	if run.Phase != api.RunFailed || run.Failed != 2 || run.Cause == nil {
+		tc.t.Fatalf("run = %+v, want it failed with 2 failed pods and a cause", run)
 	}
 
 	tc.applyJob("mend", `{"image":"slow:1"}`)
 	time.Sleep(20 * time.Second)
 
-	if run := tc.waitForRun(
-		"mend", tc.applyJob("mend", `{"image":"good:2","keep":2}`).Meta.Generation, 10*time.Minute,
-	); run.Phase != api.RunSucceeded || run.Generation != 4 {
-		tc.t.Fatalf("%+v", run)
+	run = tc.runJob("mend", `{"image":"good:2","keep":2}`, 10*time.Minute)
+	if run.Phase != api.RunSucceeded || run.Generation != 4 {
+		tc.t.Fatalf("run of generation %d is %s, want that of 4 succeeded", run.Generation, run.Phase)
 	}
 
 	tc.waitFor("two runs and their pods are kept", 5*time.Minute, func() bool {
@@ -271,7 +268,7 @@ func runJobScenario(tc *testCluster) {
 func TestEachTickOnce(t *testing.T) {
 	skipIfRacing(t)
 
-	for seed := range uint64(12) {
+	for seed := range uint64(chooseCount(12, 1)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 7))
 			s := &faults{
@@ -280,8 +277,7 @@ func TestEachTickOnce(t *testing.T) {
 				delay:     time.Duration(seed%3) * 300 * time.Millisecond,
 			}
 			concurrency := []string{"forbid", "allow", "replace"}[seed%3]
-			wrap := func(tc *testCluster, h http.Handler) http.Handler { s.next = h; return s }
-			runFaultyCluster(t, 3, s, wrap, func(tc *testCluster) { checkEachTick(tc, rng, concurrency) })
+			runFaultyCluster(t, 3, s, s.wrap, func(tc *testCluster) { checkEachTick(tc, rng, concurrency) })
 		})
 	}
 }
@@ -293,6 +289,7 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 		`{"image":%q,"schedule":"* * * * *","concurrency":%q,"keep":100,"retries":0,"catch_up":"90s"}`,
 		image, concurrency,
 	))
+
 	created := map[string]int{} // how often each pod was created
 	uids := map[string]string{}
 	stop := make(chan struct{})
@@ -336,14 +333,15 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 	// After the largest difference between the clocks, all ticks are decided normally again.
 	time.Sleep(15 * time.Minute)
 	close(stop)
+
 	tc.applyJob("tick", fmt.Sprintf(
 		`{"image":%q,"schedule":"* * * * *","concurrency":%q,"keep":100,"retries":0,"catch_up":"90s","suspend":true}`,
 		image, concurrency,
 	))
 	<-ended
+
 	st := tc.getJob("tick").Status
 	ticks := map[time.Time]string{}
-
 	account := func(at time.Time, what string) {
 		if was, twice := ticks[at]; twice {
 			t.Errorf("tick %s has two results: %s and %s", at.Format(time.TimeOnly), was, what)
@@ -351,6 +349,7 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 
 		ticks[at] = what
 	}
+
 	skipped := 0
 	ran := 0
 	for _, run := range st.Runs {
@@ -363,7 +362,7 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 			}
 
 			if run.Reason == "" || !at.Add(-time.Minute).Equal(run.Until) {
-				t.Errorf("%+v", run)
+				t.Errorf("skipped run = %+v, want a reason, and its last tick as until", run)
 			}
 
 			continue
@@ -373,7 +372,7 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 		ran++
 
 		if want := "tick-" + run.ScheduledFor.Format("200601021504"); run.Name != want {
-			t.Errorf("run %s of tick %s", run.Name, run.ScheduledFor)
+			t.Errorf("run of tick %s is named %s, want %s", run.ScheduledFor, run.Name, want)
 		}
 	}
 

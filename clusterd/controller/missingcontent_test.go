@@ -42,7 +42,8 @@ func (tc *testCluster) restartApp(name string) time.Time {
 	return a.Status.Intent.Restart
 }
 
-const usesBoth = `{"image":"good:1","configs":{"LEVEL":"web/level"},"secrets":{"URL":"db/url"},"update":{"healthy_for":"2s"}}`
+const usesBoth = `{"image":"good:1","configs":{"LEVEL":"web/level"},"secrets":{"URL":"db/url"},` +
+	`"update":{"healthy_for":"2s"}}`
 
 // TestSecretChangesWithoutConfig does what Terraform does when a config is renamed and a secret
 // changed: it deletes the config, changes the secret, and changes the app last.
@@ -90,9 +91,7 @@ func TestSecretChangesAfterRollback(t *testing.T) {
 		tc.deleteContent("config/web")
 
 		generation := tc.applyApp("api", `{"image":"bad:2","secrets":{"URL":"db/url"},"update":{"healthy_for":"2s"}}`)
-		if ro := tc.waitForRollout("api", generation, time.Minute); ro.Phase != api.RolloutRolledBack {
-			t.Fatalf("the rollout is %+v", ro)
-		}
+		tc.requirePhase(tc.waitForRollout("api", generation, time.Minute), api.RolloutRolledBack)
 
 		tc.waitForVersion("api", "secret/db", one.Spec.Hash)
 		time.Sleep(2 * time.Minute)
@@ -124,7 +123,8 @@ func TestKeyIsTakenAway(t *testing.T) {
 		st := tc.getApp("api").Status
 		if st.Rollout.Contents["config/web"] != level || st.Missing == nil ||
 			!strings.Contains(st.Missing.Message, "config web has no key level") {
-			t.Errorf("the app has %v and misses %+v", st.Rollout.Contents, st.Missing)
+			t.Errorf("the app has %v and misses %+v, want version %s and the key level",
+				st.Rollout.Contents, st.Missing, level)
 		}
 	})
 }
@@ -153,10 +153,10 @@ func TestRolloutLacksMissingConfig(t *testing.T) {
 // TestJobUsesLastVersion checks that a job with a deleted secret uses its last version, which is kept
 // while an app or job refers to the secret. The controllers see each kind with a different delay.
 func TestJobUsesLastVersion(t *testing.T) {
-	for seed := range uint64(8) {
+	for seed := range uint64(chooseCount(8, 2)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := &faults{rng: rand.New(rand.NewPCG(seed, 3)), delay: time.Duration(seed) * 300 * time.Millisecond}
-			testJobUsesLastVersion(t, func(_ *testCluster, next http.Handler) http.Handler { s.next = next; return s })
+			testJobUsesLastVersion(t, s.wrap)
 		})
 	}
 }
@@ -218,29 +218,32 @@ func TestDefaultPullAuth(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		const spec = `{"image":"good:1","update":{"healthy_for":"1s"}}`
 		before := tc.completeApp("old", spec)
 		setDefault("db")
 		generation := tc.applyApp("web", spec)
 		job := tc.applyJob("once", `{"image":"good:1"}`)
-		tc.waitFor("app and job name the missing secret", 5*time.Second, func() bool {
-			app := tc.getApp("web").Status.Refused
-			job := tc.getJob("once").Status.Refused
 
-			return app != nil && app.Reason == api.MissingSecret &&
-				strings.Contains(app.Message,
-					"secret db does not exist; create it, or correct pull_auth in the defaults of namespace "+tc.ns) &&
-				job != nil && job.Reason == api.MissingSecret
+		missing := "secret db does not exist; create it, or correct pull_auth in the defaults of namespace " + tc.ns
+		tc.waitFor("app and job name the missing secret", 5*time.Second, func() bool {
+			app := api.Deref(tc.getApp("web").Status.Refused)
+			job := api.Deref(tc.getJob("once").Status.Refused)
+
+			return app.Reason == api.MissingSecret && job.Reason == api.MissingSecret &&
+				strings.Contains(app.Message, missing)
 		})
+
 		tc.putSecret(map[string]string{"username": "ada", "password": "one"})
 		tc.waitFor("the app names the missing key", 5*time.Second, func() bool {
 			return strings.Contains(api.Deref(tc.getApp("web").Status.Refused).Message, "secret db has no key registry")
 		})
+
 		one := tc.putSecret(map[string]string{"registry": "r.example", "username": "ada", "password": "one"})
 		tc.waitFor("the pods start at once", 5*time.Second, func() bool { return tc.getApp("web").Status.Ready == 1 })
 
 		if run := tc.waitForRun("once", job.Meta.Generation, time.Minute); run.Phase != api.RunSucceeded {
-			t.Errorf("the run is %+v", run)
+			t.Errorf("run = %+v, want it succeeded", run)
 		}
 
 		ro := tc.waitForRollout("web", generation, time.Minute)
@@ -255,14 +258,15 @@ func TestDefaultPullAuth(t *testing.T) {
 
 		for _, p := range tc.listPods() {
 			want := map[string]string{"web": "db"}[p.Spec.App]
-			if p.Spec.App != "" &&
-				(p.Spec.PullAuth != want || want != "" && p.Spec.Contents["secret/db"] != one.Spec.Hash) {
-				t.Errorf("%s has pull_auth %q and contents %v", p.Meta.Name, p.Spec.PullAuth, p.Spec.Contents)
+			hasOtherVersion := want != "" && p.Spec.Contents["secret/db"] != one.Spec.Hash
+			if p.Spec.App != "" && (p.Spec.PullAuth != want || hasOtherVersion) {
+				t.Errorf("%s has pull_auth %q and contents %v, want %q in its first version",
+					p.Meta.Name, p.Spec.PullAuth, p.Spec.Contents, want)
 			}
 		}
 
 		if n := len(tc.getApp("old").Status.History) + len(tc.getApp("web").Status.History); n != 0 {
-			t.Errorf("the default caused %d rollouts", n)
+			t.Errorf("the default caused %d rollouts, want none", n)
 		}
 	})
 }

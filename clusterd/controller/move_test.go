@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -12,12 +13,9 @@ import (
 // replacements are ready. If no node is free, the request expires and the pod stays.
 func TestPodsMoveSurgeFirst(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		tc.waitForRollout(
-			"web",
-			tc.applyApp("web",
-				`{"image":"good:1","replicas":3,"update":{"surge":1,"max_parallel":1,"min_available":2}}`),
-			time.Minute,
-		)
+		const spec = `{"image":"good:1","replicas":3,"update":{"surge":1,"max_parallel":1,"min_available":2}}`
+		tc.rollOut("web", spec, time.Minute)
+
 		pods := client.Of(tc.client, api.Pods)
 		asked := map[string]bool{}
 
@@ -51,6 +49,7 @@ func TestPodsMoveSurgeFirst(t *testing.T) {
 
 			return len(all) == 3
 		})
+
 		nodes := client.Of(tc.client, api.Nodes)
 
 		all, _, err := nodes.List(tc.ctx, "", nil)
@@ -69,12 +68,12 @@ func TestPodsMoveSurgeFirst(t *testing.T) {
 		move(stays)
 		time.Sleep(api.MoveTimeout + time.Minute)
 		tc.waitFor("three pods are ready, and the last one has not moved", time.Minute, func() bool {
-			there := false
-			for _, pod := range tc.listPods() {
-				there = there || pod.Meta.UID == stays.Meta.UID && !pod.Meta.IsDeleting()
-			}
+			pods := tc.listPods()
+			hasStayed := slices.ContainsFunc(pods, func(pod *api.Pod) bool {
+				return pod.Meta.UID == stays.Meta.UID && !pod.Meta.IsDeleting()
+			})
 
-			return there && len(tc.listPods()) == 3 && tc.countReady("") == 3
+			return hasStayed && len(pods) == 3 && tc.countReady("") == 3
 		})
 	})
 }

@@ -17,6 +17,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 func (tc *testCluster) getVerdict(name string) api.Verdict {
@@ -44,25 +46,25 @@ func (tc *testCluster) waitForNodes() {
 // cutPower turns off a machine. Its connection ends after three seconds, and gossip notices it after
 // four.
 func (tc *testCluster) cutPower(name string) {
-	tc.machine[name].setPower(false)
+	tc.machine[name].turnOff()
 	go func() {
-		sleep(tc.ctx, 3*time.Second)
-		tc.signals.set(name, health.GossipAlive, false)
-		sleep(tc.ctx, time.Second)
-		tc.signals.set(name, health.GossipDead, false)
+		_ = wait.Sleep(tc.ctx, 3*time.Second)
+		tc.signals.set(name, health.GossipAlive, agentDisconnected)
+		_ = wait.Sleep(tc.ctx, time.Second)
+		tc.signals.set(name, health.GossipDead, agentDisconnected)
 	}()
 }
 
 func TestPowerCut(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":3}`, 20*time.Second)
 		tc.waitForNodes()
 		time.Sleep(health.StartupGrace)
 		tc.cutPower("w2")
 
 		took := tc.waitFor("dead", 10*time.Second, func() bool { return tc.getVerdict("w2") == api.VerdictDead })
 		if took > 5*time.Second {
-			t.Errorf("dead after %s", took)
+			t.Errorf("the node is dead after %s, want at most 5s", took)
 		}
 
 		took += tc.waitFor("replaced", 10*time.Second, func() bool {
@@ -75,26 +77,26 @@ func TestPowerCut(t *testing.T) {
 			return tc.countReady("") == 3
 		})
 		if took > 10*time.Second {
-			t.Errorf("replaced after %s", took)
+			t.Errorf("its pods are replaced after %s, want at most 10s", took)
 		}
 
 		if a := tc.getApp("web"); a.Status.Rollout.Phase != api.RolloutComplete || len(a.Status.History) != 0 {
 			t.Errorf("a dead node started a rollout: %+v", a.Status)
 		}
 
-		tc.machine["w2"].setPower(true)
-		tc.signals.set("w2", health.GossipAlive, true)
+		tc.machine["w2"].turnOn()
+		tc.signals.set("w2", health.GossipAlive, agentConnected)
 		tc.waitFor("ready again", time.Second, func() bool { return tc.getVerdict("w2") == api.VerdictReady })
 	})
 }
 
 func TestAgentDownKeepsPodsForAMinute(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":3}`, 20*time.Second)
 		tc.waitForNodes()
 		time.Sleep(health.StartupGrace)
-		tc.machine["w1"].setPower(false)
-		tc.signals.set("w1", health.GossipAlive, false)
+		tc.machine["w1"].turnOff()
+		tc.signals.set("w1", health.GossipAlive, agentDisconnected)
 
 		took := tc.waitFor("agent_down", 10*time.Second, func() bool {
 			return tc.getVerdict("w1") == api.VerdictAgentDown
@@ -105,9 +107,7 @@ func TestAgentDownKeepsPodsForAMinute(t *testing.T) {
 
 		time.Sleep(time.Minute - 5*time.Second)
 
-		if n := tc.countReady(""); n != 3 {
-			t.Fatalf("%d pods are ready", n)
-		}
+		tc.requireReady("", 3)
 
 		tc.waitFor("replaced", 30*time.Second, func() bool {
 			on := 0
@@ -127,15 +127,15 @@ func TestAgentDownKeepsPodsForAMinute(t *testing.T) {
 // off, the pods are replaced at once.
 func TestStoppedNodeagentKeepsPods(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":3}`, 20*time.Second)
 		tc.waitForNodes()
 		time.Sleep(health.StartupGrace)
 
 		before := tc.listUIDs()
 		for range 2 {
-			tc.machine["w1"].setPower(false)
+			tc.machine["w1"].turnOff()
 			tc.signals.setMachine("w1", health.MachineRefused)
-			tc.signals.set("w1", health.GossipDead, false)
+			tc.signals.set("w1", health.GossipDead, agentDisconnected)
 			tc.waitFor("agent_down", 5*time.Second, func() bool { return tc.getVerdict("w1") == api.VerdictAgentDown })
 			time.Sleep(time.Minute / 2)
 
@@ -143,13 +143,13 @@ func TestStoppedNodeagentKeepsPods(t *testing.T) {
 				t.Fatalf("the pods are %v, before they were %v; %d are ready", after, before, tc.countReady(""))
 			}
 
-			tc.machine["w1"].setPower(true)
-			tc.signals.set("w1", health.GossipAlive, true)
+			tc.machine["w1"].turnOn()
+			tc.signals.set("w1", health.GossipAlive, agentConnected)
 			tc.waitFor("ready", time.Second, func() bool { return tc.getVerdict("w1") == api.VerdictReady })
 		}
 
-		tc.machine["w1"].setPower(false)
-		tc.signals.set("w1", health.GossipDead, false)
+		tc.machine["w1"].turnOff()
+		tc.signals.set("w1", health.GossipDead, agentDisconnected)
 		time.Sleep(time.Minute / 2)
 		tc.signals.setMachine("w1", health.MachineSilent)
 		tc.waitFor("the pods are replaced when the machine is off", 10*time.Second, func() bool {
@@ -173,13 +173,13 @@ func TestPartitioned(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		tc.waitForNodes()
 		time.Sleep(health.StartupGrace)
-		tc.signals.set("w1", health.GossipDead, true)
+		tc.signals.set("w1", health.GossipDead, agentConnected)
 		tc.waitFor("partitioned", time.Second, func() bool { return tc.getVerdict("w1") == api.VerdictPartitioned })
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":2}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":2}`, 20*time.Second)
 
 		for _, p := range tc.listPods() {
 			if p.Spec.Node != "w2" {
-				t.Errorf("%s is on %s", p.Meta.Name, p.Spec.Node)
+				t.Errorf("%s is on node %s, want w2", p.Meta.Name, p.Spec.Node)
 			}
 		}
 	})
@@ -189,19 +189,19 @@ func TestPartitioned(t *testing.T) {
 // because the server is probably disconnected.
 func TestMassFailureKeepsPods(t *testing.T) {
 	runCluster(t, 5, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":5}`), 30*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":5}`, 30*time.Second)
 		tc.waitForNodes()
 		time.Sleep(health.StartupGrace)
 
 		for i := range 4 {
-			tc.signals.set(fmt.Sprintf("w%d", i+1), health.GossipDead, false)
+			tc.signals.set(fmt.Sprintf("w%d", i+1), health.GossipDead, agentDisconnected)
 		}
 
 		time.Sleep(time.Hour)
 
 		for i := range 4 {
 			if v := tc.getVerdict(fmt.Sprintf("w%d", i+1)); v == api.VerdictDead {
-				t.Errorf("w%d is %s", i+1, v)
+				t.Errorf("w%d is %s, want any other verdict", i+1, v)
 			}
 		}
 
@@ -221,7 +221,7 @@ func TestMassFailureKeepsPods(t *testing.T) {
 		}
 
 		for i := range 4 {
-			tc.signals.set(fmt.Sprintf("w%d", i+1), health.GossipAlive, true)
+			tc.signals.set(fmt.Sprintf("w%d", i+1), health.GossipAlive, agentConnected)
 		}
 
 		tc.waitForNodes()
@@ -230,8 +230,8 @@ func TestMassFailureKeepsPods(t *testing.T) {
 
 func TestDeletedNodeLosesItsPods(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":2}`), 20*time.Second)
-		tc.machine["w1"].setPower(false)
+		tc.rollOut("web", `{"image":"good:1","replicas":2}`, 20*time.Second)
+		tc.machine["w1"].turnOff()
 
 		if err := client.Of(tc.client, api.Nodes).Delete(tc.ctx, "", "w1", ""); err != nil {
 			t.Fatal(err)
@@ -251,9 +251,7 @@ func TestDeletedNodeLosesItsPods(t *testing.T) {
 
 func TestServiceFollowsItsPods(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
-		tc.waitForRollout(
-			"web", tc.applyApp("web", `{"image":"good:1","replicas":2,"ports":{"http":"80"}}`), 20*time.Second,
-		)
+		tc.rollOut("web", `{"image":"good:1","replicas":2,"ports":{"http":"80"}}`, 20*time.Second)
 
 		services := client.Of(tc.client, api.Services)
 		svc := &api.Service{
@@ -270,7 +268,7 @@ func TestServiceFollowsItsPods(t *testing.T) {
 
 			items, _, err := slices.List(tc.ctx, tc.ns, client.By("service", "web"))
 			if err != nil || len(items) > 1 {
-				t.Fatal(items, err)
+				t.Fatalf("endpoint slices = %+v (error: %v), want at most one", items, err)
 			}
 
 			if len(items) == 0 {
@@ -282,7 +280,7 @@ func TestServiceFollowsItsPods(t *testing.T) {
 
 		got := addresses()
 		if len(got) != 2 || got[0].Ports["http"] != 80 || got[0].Draining || got[0].IP == "" {
-			t.Fatalf("%+v", got)
+			t.Fatalf("endpoints = %+v, want 2 with an address and port 80, not draining", got)
 		}
 
 		// A deleted pod is draining at once, and is removed when it has ended.
@@ -292,7 +290,7 @@ func TestServiceFollowsItsPods(t *testing.T) {
 		}
 
 		if now := addresses(); len(now) != 2 || !now[0].Draining || now[1].Draining {
-			t.Fatalf("%+v", now)
+			t.Fatalf("endpoints = %+v, want 2, of which only the first is draining", now)
 		}
 
 		tc.waitFor("replaced", 10*time.Second, func() bool {
@@ -318,9 +316,7 @@ func TestNamespaceEmptiesInOrder(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		tc.waitForRollout(
-			"web", tc.applyApp("web", `{"image":"good:1","replicas":2,"ports":{"http":"80"}}`), 20*time.Second,
-		)
+		tc.rollOut("web", `{"image":"good:1","replicas":2,"ports":{"http":"80"}}`, 20*time.Second)
 
 		svc := &api.Service{
 			Meta: api.Meta{Name: "web", Namespace: "shop"},
@@ -336,17 +332,17 @@ func TestNamespaceEmptiesInOrder(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		said := ""
+		message := ""
 		took := tc.waitFor("gone", 30*time.Second, func() bool {
 			ns, err := namespaces.Get(tc.ctx, "", "shop")
 			if err == nil && ns.Status.Message != "" {
-				said = ns.Status.Message
+				message = ns.Status.Message
 			}
 
 			return api.Is(err, api.NotFound)
 		})
-		if said == "" || took > 5*time.Second {
-			t.Errorf("the deletion took %s with message %q, want at most 5s and a message", took, said)
+		if message == "" || took > 5*time.Second {
+			t.Errorf("the deletion took %s with message %q, want at most 5s and a message", took, message)
 		}
 	})
 }
@@ -365,7 +361,7 @@ func TestNamespaceKeepsWhatIsProtected(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1"}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1"}`, 20*time.Second)
 
 		data, err := volumes.Create(tc.ctx, &api.Volume{
 			Meta: api.Meta{Name: "data", Namespace: "shop"},
@@ -418,10 +414,7 @@ func TestNamespaceKeepsWhatIsProtected(t *testing.T) {
 				tc.getApp("web").Status.Ready == 1
 		})
 
-		err = tc.client.Call(
-			tc.ctx, http.MethodDelete, client.Path(api.Namespaces.Info(), "", "shop")+"/deletion", nil, nil, nil,
-		)
-		if err != nil {
+		if err := tc.cancelDeletion("shop"); err != nil {
 			t.Fatal(err)
 		}
 
@@ -431,7 +424,7 @@ func TestNamespaceKeepsWhatIsProtected(t *testing.T) {
 			return err == nil && !ns.Meta.IsDeleting() && ns.Status.Reason == "" && ns.Status.Message == "" &&
 				len(ns.Status.Blockers) == 0
 		})
-		tc.waitForRollout("late", tc.applyApp("late", `{"image":"good:1"}`), 20*time.Second)
+		tc.rollOut("late", `{"image":"good:1"}`, 20*time.Second)
 
 		if _, err := volumes.Put(tc.ctx, protect(false)); err != nil {
 			t.Fatal(err)
@@ -448,6 +441,12 @@ func TestNamespaceKeepsWhatIsProtected(t *testing.T) {
 	})
 }
 
+// cancelDeletion cancels the deletion of a namespace.
+func (tc *testCluster) cancelDeletion(namespace string) error {
+	path := client.Path(api.Namespaces.Info(), "", namespace) + "/deletion"
+	return tc.client.Call(tc.ctx, http.MethodDelete, path, nil, nil, nil)
+}
+
 // TestCancelledDeletionRemovesNothing cancels the deletion of a namespace just before the controller
 // deletes one of its objects.
 func TestCancelledDeletionRemovesNothing(t *testing.T) {
@@ -462,15 +461,7 @@ func TestCancelledDeletionRemovesNothing(t *testing.T) {
 
 				if strings.Contains(string(body), `"delete":{"ref":{"kind":"Config"`) {
 					cancel.Do(func() {
-						err := tc.client.Call(
-							tc.ctx,
-							http.MethodDelete,
-							client.Path(api.Namespaces.Info(), "", "shop")+"/deletion",
-							nil,
-							nil,
-							nil,
-						)
-						if err != nil {
+						if err := tc.cancelDeletion("shop"); err != nil {
 							t.Error(err)
 						}
 					})
@@ -517,17 +508,17 @@ func TestCancelledDeletionRemovesNothing(t *testing.T) {
 // machines answer.
 func TestMostAgentsSilentMovesNothing(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":3}`, 20*time.Second)
 		time.Sleep(health.StartupGrace)
-		tc.signals.set("w1", health.GossipAlive, false)
-		tc.signals.set("w2", health.GossipAlive, false)
+		tc.signals.set("w1", health.GossipAlive, agentDisconnected)
+		tc.signals.set("w2", health.GossipAlive, agentDisconnected)
 		time.Sleep(time.Hour)
 
 		if tc.getVerdict("w1") != api.VerdictAgentDown || tc.countReady("") != 3 {
-			t.Fatalf("%s, %d pods serve", tc.getVerdict("w1"), tc.countReady(""))
+			t.Fatalf("w1 is %s and %d pods are ready, want agent_down and 3", tc.getVerdict("w1"), tc.countReady(""))
 		}
 
-		tc.signals.set("w2", health.GossipAlive, true)
+		tc.signals.set("w2", health.GossipAlive, agentConnected)
 		tc.waitFor("only one agent is silent, and its pods are replaced", 2*time.Minute, func() bool {
 			for _, p := range tc.listPods() {
 				if p.Spec.Node == "w1" {
@@ -544,28 +535,24 @@ func TestMostAgentsSilentMovesNothing(t *testing.T) {
 // connections end within half a second, and gossip notices them within two more. No pod may be
 // evicted, and the health and events of the nodes must have the reason.
 func TestThirdOfManyFreezesEvictions(t *testing.T) {
+	testkit.SkipIfShort(t, "it simulates 300 nodes")
+
 	const nodes, vanish = 300, 100
 	runCluster(t, nodes, nil, func(tc *testCluster) {
-		tc.waitForRollout(
-			"web",
-			tc.applyApp("web", fmt.Sprintf(`{"image":"good:1","replicas":%d,"placement":{"one_per":"node"}}`, nodes)),
-			2*time.Minute,
-		)
+		spec := fmt.Sprintf(`{"image":"good:1","replicas":%d,"placement":{"one_per":"node"}}`, nodes)
+		tc.rollOut("web", spec, 2*time.Minute)
 		time.Sleep(health.StartupGrace)
 
-		before := map[string]bool{}
-		for _, p := range tc.listPods() {
-			before[p.Meta.UID] = true
-		}
+		before := tc.listUIDs()
 
 		name := func(i int) string { return fmt.Sprintf("w%d", nodes-i) }
 		for i := range vanish {
-			tc.machine[name(i)].setPower(false)
+			tc.machine[name(i)].turnOff()
 			go func() {
-				sleep(tc.ctx, time.Duration(i)*5*time.Millisecond)
-				tc.signals.set(name(i), health.GossipAlive, false)
-				sleep(tc.ctx, time.Second+time.Duration(i)*20*time.Millisecond)
-				tc.signals.set(name(i), health.GossipDead, false)
+				_ = wait.Sleep(tc.ctx, time.Duration(i)*5*time.Millisecond)
+				tc.signals.set(name(i), health.GossipAlive, agentDisconnected)
+				_ = wait.Sleep(tc.ctx, time.Second+time.Duration(i)*20*time.Millisecond)
+				tc.signals.set(name(i), health.GossipDead, agentDisconnected)
 			}()
 		}
 
@@ -582,12 +569,12 @@ func TestThirdOfManyFreezesEvictions(t *testing.T) {
 			case h.Verdict == api.VerdictPartitioned && h.Reason == api.MassFailure:
 				frozenNodes++
 			case h.Verdict != api.VerdictReady:
-				t.Errorf("%s is %s: %s", n.Meta.Name, h.Verdict, h.Message)
+				t.Errorf("%s is %s, want ready or partitioned: %s", n.Meta.Name, h.Verdict, h.Message)
 			}
 		}
 
 		if frozenNodes != vanish {
-			t.Errorf("%d nodes have the reason mass_failure", frozenNodes)
+			t.Errorf("%d nodes have the reason mass_failure, want %d", frozenNodes, vanish)
 		}
 
 		events, _, err := client.Of(tc.client, api.EventRings).List(tc.ctx, "", nil)
@@ -595,31 +582,29 @@ func TestThirdOfManyFreezesEvictions(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		says := func(e api.Event) bool {
-			return strings.Contains(e.Message, fmt.Sprintf("%d of %d nodes became silent at once", vanish, nodes))
+		hasReason := func(ring *api.Events) bool {
+			return slices.ContainsFunc(ring.Spec.Entries, func(e api.Event) bool {
+				return strings.Contains(e.Message, fmt.Sprintf("%d of %d nodes became silent at once", vanish, nodes))
+			})
 		}
-		if !slices.ContainsFunc(events, func(of *api.Events) bool {
-			return slices.ContainsFunc(of.Spec.Entries, says)
-		}) {
+		if !slices.ContainsFunc(events, hasReason) {
 			t.Error("no event has the reason")
 		}
 
 		for _, p := range tc.listPods() {
 			if !before[p.Meta.UID] || p.Status.Phase != api.PhaseRunning || p.Meta.IsDeleting() {
-				t.Fatalf("%s on %s is %s", p.Meta.Name, p.Spec.Node, p.Status.Phase)
+				t.Fatalf("%s on %s is %s, want a pod that has kept running", p.Meta.Name, p.Spec.Node, p.Status.Phase)
 			}
 		}
 
 		for i := range vanish {
-			tc.machine[name(i)].setPower(true)
-			tc.signals.set(name(i), health.GossipAlive, true)
+			tc.machine[name(i)].turnOn()
+			tc.signals.set(name(i), health.GossipAlive, agentConnected)
 		}
 
 		tc.waitForNodes()
 
-		if n := tc.countReady(""); n != nodes {
-			t.Errorf("%d pods are ready", n)
-		}
+		tc.requireReady("", nodes)
 	})
 }
 
@@ -627,9 +612,7 @@ func TestThirdOfManyFreezesEvictions(t *testing.T) {
 // requests, that its pods are replaced, and that it is used again when the network works.
 func TestUnreachablePodsAreReplaced(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		tc.waitForRollout(
-			"web", tc.applyApp("web", `{"image":"good:1","replicas":3,"ports":{"http":"80"}}`), 20*time.Second,
-		)
+		tc.rollOut("web", `{"image":"good:1","replicas":3,"ports":{"http":"80"}}`, 20*time.Second)
 
 		svc := &api.Service{
 			Meta: api.Meta{Name: "web", Namespace: tc.ns},
@@ -646,7 +629,7 @@ func TestUnreachablePodsAreReplaced(t *testing.T) {
 		synctest.Wait()
 
 		if v := tc.getVerdict("w3"); v != api.VerdictNotReady {
-			t.Fatalf("w3 is %s", v)
+			t.Fatalf("w3 is %s, want %s", v, api.VerdictNotReady)
 		}
 
 		endpoints, _, err := client.Of(tc.client, api.EndpointSlices).List(tc.ctx, tc.ns, client.By("service", "web"))
@@ -671,12 +654,12 @@ func (tc *testCluster) reportUnreachable(node string, peers ...string) {
 	nodes := client.Of(tc.client, api.Nodes)
 
 	n, err := nodes.Get(tc.ctx, "", node)
-	if err == nil {
-		n.Status.Unreachable = peers
-		_, err = nodes.PutStatus(tc.ctx, n)
+	if err != nil {
+		tc.t.Fatal(err)
 	}
 
-	if err != nil {
+	n.Status.Unreachable = peers
+	if _, err := nodes.PutStatus(tc.ctx, n); err != nil {
 		tc.t.Fatal(err)
 	}
 }

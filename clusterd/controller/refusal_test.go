@@ -40,11 +40,9 @@ func TestRollbackIsNotAllowed(t *testing.T) {
 				tc.completeApp("web", `{"image":"good:1","update":{"healthy_for":"1s"},`+c.asks+`}`)
 				tc.setPowers(api.Powers{})
 
-				ro := tc.waitForRollout(
-					"web", tc.applyApp("web", `{"image":"bad:2","update":{"healthy_for":"1s"}}`), time.Minute,
-				)
+				ro := tc.rollOut("web", `{"image":"bad:2","update":{"healthy_for":"1s"}}`, time.Minute)
 				if ro.Phase != api.RolloutPaused || !strings.Contains(ro.Cause.Message, c.refers) {
-					t.Errorf("the rollout is %s: %+v", ro.Phase, ro.Cause)
+					t.Errorf("rollout is %s with cause %+v, want it paused for %s", ro.Phase, ro.Cause, c.refers)
 				}
 			})
 		})
@@ -124,7 +122,7 @@ func refusePods(code api.Code) func(*testCluster, http.Handler) http.Handler {
 
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(int(code))
-			json.NewEncoder(w).Encode(refusal)
+			_ = json.NewEncoder(w).Encode(refusal) // the controller may have gone
 		})
 	}
 }
@@ -138,9 +136,9 @@ func TestPodsAreRefused(t *testing.T) {
 			"all": `{"image":"good:1","per_node":true}`,
 			"db":  `{"image":"good:1","stateful":{}}`,
 		} {
-			ro := tc.waitForRollout(name, tc.applyApp(name, spec), 5*time.Second)
+			ro := tc.rollOut(name, spec, 5*time.Second)
 			if ro.Phase != api.RolloutFailed || !strings.Contains(ro.Cause.Message, "not taken today") {
-				t.Errorf("the rollout of %s is %s: %+v", name, ro.Phase, ro.Cause)
+				t.Errorf("rollout of %s is %s with cause %+v, want it failed with the refusal", name, ro.Phase, ro.Cause)
 			}
 		}
 
@@ -148,7 +146,7 @@ func TestPodsAreRefused(t *testing.T) {
 
 		run := tc.waitForRun("report", job.Meta.Generation, 5*time.Second)
 		if run.Phase != api.RunFailed || !strings.Contains(run.Message, "not taken today") {
-			t.Errorf("the run is %+v", run)
+			t.Errorf("run = %+v, want it failed with the refusal", run)
 		}
 	})
 }
@@ -168,7 +166,7 @@ func TestStoreIsFull(t *testing.T) {
 
 		ro := tc.waitForRollout("web", generation, 2*time.Minute)
 		if ro.Phase != api.RolloutFailed || !strings.Contains(ro.Cause.Message, "not taken today") {
-			t.Errorf("the rollout is %s: %+v", ro.Phase, ro.Cause)
+			t.Errorf("rollout is %s with cause %+v, want it failed with the refusal", ro.Phase, ro.Cause)
 		}
 	})
 }

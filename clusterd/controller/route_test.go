@@ -22,13 +22,16 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 				tc.t.Fatal(err)
 			}
 		}
+
 		meta := api.Meta{Namespace: "team", Name: "shop"}
 		hosts := []string{"shop.test"}
 		routes := client.Of(tc.client, api.Routes)
 		secrets := client.Of(tc.client, api.Secrets)
 		namespaces := client.Of(tc.client, api.Namespaces)
+
 		authority, err := routecert.NewAuthority(api.Now())
 		check(nil, err)
+
 		putSecret := func(host string, left time.Duration) {
 			pair, err := routecert.Sign(authority, []string{host}, api.Now().Add(left-90*24*time.Hour))
 			check(nil, err)
@@ -40,7 +43,9 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 				},
 			}))
 		}
+
 		var last api.Certificate
+		const newCertificate, sameCertificate = true, false
 		expect := func(after time.Duration, reason api.Reason, isNew bool) {
 			t.Helper()
 			time.Sleep(after)
@@ -58,6 +63,7 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 
 			last = c
 		}
+
 		check(namespaces.Create(tc.ctx, &api.Namespace{
 			Meta: api.Meta{Name: meta.Namespace},
 			Spec: api.NamespaceSpec{Powers: &api.Powers{Hosts: hosts}},
@@ -66,14 +72,18 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 			Meta: meta,
 			Spec: api.RouteSpec{Hosts: hosts, Service: "web", TLS: &api.RouteTLS{Secret: meta.Name}},
 		}))
-		expect(time.Second, api.MissingSecret, false)
+
+		expect(time.Second, api.MissingSecret, sameCertificate)
+
 		putSecret("shop.test", time.Hour)
-		expect(time.Second, api.ReasonServiceMissing, true)
+		expect(time.Second, api.ReasonServiceMissing, newCertificate)
+
 		putSecret("other.test", time.Hour)
-		expect(time.Second, api.ReasonCertificateInvalid, false)
+		expect(time.Second, api.ReasonCertificateInvalid, sameCertificate)
+
 		putSecret("shop.test", 2*time.Minute)
-		expect(time.Second, api.ReasonServiceMissing, true)
-		expect(3*time.Minute, api.ReasonCertificateInvalid, false)
+		expect(time.Second, api.ReasonServiceMissing, newCertificate)
+		expect(3*time.Minute, api.ReasonCertificateInvalid, sameCertificate)
 
 		s, err := secrets.Get(tc.ctx, meta.Namespace, meta.Name)
 		if err != nil || !slices.Equal(s.Status.UsedBy, []string{"route/shop"}) {

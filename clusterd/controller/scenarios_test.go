@@ -23,7 +23,7 @@ var scenarios = map[string]scenario{
 	"app":                {steps: runAppScenario},
 	"app, stateful":      {steps: runStatefulScenario},
 	"app, per_node":      {steps: runPerNodeScenario},
-	"app, scale":         {steps: runScaleScenario, wrap: fakeUsage},
+	"app, scale":         {steps: runScaleScenario, wrap: reportUsage(getUsageByImage)},
 	"job":                {steps: runJobScenario},
 	"job, schedule":      {steps: runCronScenario},
 	"service, headless":  {steps: runServiceScenario},
@@ -39,10 +39,8 @@ var scenarios = map[string]scenario{
 func (tc *testCluster) completeApp(name, spec string) *api.Rollout {
 	tc.t.Helper()
 
-	ro := tc.waitForRollout(name, tc.applyApp(name, spec), 10*time.Minute)
-	if ro.Phase != api.RolloutComplete {
-		tc.t.Fatalf("the rollout of %s is %s, want complete: %+v", name, ro.Phase, api.Deref(ro.Cause))
-	}
+	ro := tc.rollOut(name, spec, 10*time.Minute)
+	tc.requirePhase(ro, api.RolloutComplete)
 
 	return ro
 }
@@ -63,7 +61,7 @@ func deleteAndWait[O api.Any](tc *testCluster, k *api.Kind[O], namespace, name s
 }
 
 func runStatefulScenario(tc *testCluster) {
-	audited := tc.startAudit(nil)
+	stopAudit := tc.startAudit(nil)
 	spec := func(image string, replicas int, size string) string {
 		return fmt.Sprintf(`{"image":%q,"replicas":%d,"stateful":{},"mounts":{"/data":{"volume":"data","size":%q}}}`,
 			image, replicas, size)
@@ -72,22 +70,19 @@ func runStatefulScenario(tc *testCluster) {
 	tc.completeApp("db", spec("good:2", 3, "2Gi"))
 
 	g := tc.applyApp("db", spec("bad:1", 3, "2Gi"))
-	if ro := tc.waitForRollout("db", g, 10*time.Minute); ro.Phase != api.RolloutRolledBack {
-		tc.t.Fatalf("bad update: %+v", ro)
-	}
+	tc.requirePhase(tc.waitForRollout("db", g, 10*time.Minute), api.RolloutRolledBack)
 
-	if ro := tc.waitForRollout("db", g+1, 10*time.Minute); ro.Phase != api.RolloutComplete {
-		tc.t.Fatalf("rollback: %+v", ro)
-	}
+	tc.requirePhase(tc.waitForRollout("db", g+1, 10*time.Minute), api.RolloutComplete)
 
 	tc.completeApp("db", spec("good:2", 1, "2Gi"))
 	tc.waitFor("one pod", 5*time.Minute, func() bool { return len(tc.listPods()) == 1 && tc.countReady("") == 1 })
+
 	before := tc.listPods()[0].Spec.Epoch
 	deleteAndWait(tc, api.Apps, tc.ns, "db")
 	tc.completeApp("db", spec("good:3", 1, "2Gi"))
 
 	if p := tc.listPods()[0]; p.Spec.Epoch <= before {
-		tc.t.Errorf("epoch %d after %d", p.Spec.Epoch, before)
+		tc.t.Errorf("epoch of the new app = %d, want more than %d", p.Spec.Epoch, before)
 	}
 
 	tc.waitFor("the volumes exist with their last size, and are bound", time.Minute, func() bool {
@@ -96,66 +91,78 @@ func runStatefulScenario(tc *testCluster) {
 			tc.t.Fatal(err)
 		}
 
-		return len(all) == 3 &&
-			!slices.ContainsFunc(all, func(v *api.Volume) bool {
-				return v.Status.Phase != api.VolumeBound || v.Spec.Size != "2Gi"
-			})
+		isPending := func(v *api.Volume) bool { return v.Status.Phase != api.VolumeBound || v.Spec.Size != "2Gi" }
+
+		return len(all) == 3 && !slices.ContainsFunc(all, isPending)
 	})
-	audited()
+	stopAudit()
 }
 
 func runPerNodeScenario(tc *testCluster) {
-	audited := tc.startAudit(nil)
+	stopAudit := tc.startAudit(nil)
 	spec := func(image string) string { return fmt.Sprintf(`{"image":%q,"per_node":true}`, image) }
 	tc.completeApp("log", spec("good:1"))
 	tc.completeApp("log", spec("good:2"))
+
 	tc.changeNode("w2", func(n *api.Node) { n.Spec.Taints = map[string]string{"dedicated": "shop:no_execute"} })
 	tc.waitFor("the tainted node has no pod", 5*time.Minute, func() bool {
 		on := tc.countPerNode("")
 		return len(on) == 2 && on["w2"] == 0
 	})
+
 	tc.changeNode("w2", func(*api.Node) {})
 	tc.waitFor("each node has one pod", 5*time.Minute, func() bool {
 		return len(tc.countPerNode("good:2")) == 3 && len(tc.listPods()) == 3
 	})
+
 	deleteAndWait(tc, api.Apps, tc.ns, "log")
-	audited()
+	stopAudit()
 }
 
-// fakeUsage reports that ready pods use 50m, and those of image good:2 100m.
-func fakeUsage(tc *testCluster, h http.Handler) http.Handler {
-	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/v1/usage" {
-			h.ServeHTTP(rw, r)
-			return
-		}
-
-		var said api.UsageAnswer
-		for _, p := range tc.listPods() {
-			if p.Status.Ready {
-				said.Items = append(said.Items, api.PodUsage{
-					UID: p.Meta.UID,
-					CPU: map[bool]int64{false: 50, true: 100}[p.Spec.Image == "good:2"],
-				})
+// reportUsage answers the requests of the controllers for usage. cpuOf returns the thousandths of a core that a
+// ready pod uses.
+func reportUsage(cpuOf func(*api.Pod) int64) func(*testCluster, http.Handler) http.Handler {
+	return func(tc *testCluster, next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path != "/v1/usage" {
+				next.ServeHTTP(w, r)
+				return
 			}
-		}
 
-		rw.Header().Set("Content-Type", "application/json")
-		json.NewEncoder(rw).Encode(said)
-	})
+			var answer api.UsageAnswer
+			for _, p := range tc.listPods() {
+				if p.Status.Ready {
+					answer.Items = append(answer.Items, api.PodUsage{UID: p.Meta.UID, CPU: cpuOf(p)})
+				}
+			}
+
+			w.Header().Set("Content-Type", "application/json")
+			_ = json.NewEncoder(w).Encode(answer) // the controller may have gone
+		})
+	}
+}
+
+// getUsageByImage returns that pods use 50m, and those of image good:2 100m.
+func getUsageByImage(p *api.Pod) int64 {
+	if p.Spec.Image == "good:2" {
+		return 100
+	}
+
+	return 50
 }
 
 // runScaleScenario scales an app up. With leaders that are killed often, no window for scaling down
 // ever passes.
 func runScaleScenario(tc *testCluster) {
-	audited := tc.startAudit(nil)
+	stopAudit := tc.startAudit(nil)
 	spec := func(image string) string {
 		return fmt.Sprintf(`{"image":%q,"cpu":"100m","scale":{"min":2,"max":4,"cpu":50}}`, image)
 	}
-	g := tc.waitForRollout("web", tc.applyApp("web", spec("good:1")), 10*time.Minute).Generation
+	g := tc.rollOut("web", spec("good:1"), 10*time.Minute).Generation
 	tc.waitFor("two pods are ready", 5*time.Minute, func() bool {
 		return tc.countReady("") == 2 && tc.getApp("web").Status.Desired == 2
 	})
+
 	tc.completeApp("web", spec("good:2"))
 	tc.waitFor("four pods are ready", 5*time.Minute, func() bool {
 		return tc.countReady("") == 4 && tc.getApp("web").Status.Desired == 4
@@ -165,30 +172,30 @@ func runScaleScenario(tc *testCluster) {
 		tc.t.Errorf("the autoscaler changed the spec: generation %d, %+v", a.Meta.Generation, a.Spec)
 	}
 
-	audited()
+	stopAudit()
 }
 
 func runCronScenario(tc *testCluster) {
-	audited := tc.startAudit(nil)
+	stopAudit := tc.startAudit(nil)
 	tc.applyJob("tick", `{"image":"good:1","schedule":"* * * * *","keep":50,"catch_up":"5m"}`)
 	time.Sleep(10*time.Minute + 30*time.Second)
 
 	runs := map[time.Time]bool{}
 	for _, r := range tc.getJob("tick").Status.Runs {
 		if runs[r.ScheduledFor] || r.Phase == api.RunFailed || r.Phase == api.RunCancelled {
-			tc.t.Errorf("%+v", r)
+			tc.t.Errorf("run = %+v, want the only one of its tick, neither failed nor cancelled", r)
 		}
 
 		runs[r.ScheduledFor] = true
 	}
 
 	if len(runs) < 8 { // skipped ticks share one entry
-		tc.t.Errorf("%d runs within ten minutes", len(runs))
+		tc.t.Errorf("%d runs within ten minutes, want at least 8", len(runs))
 	}
 
 	deleteAndWait(tc, api.Jobs, tc.ns, "tick")
 	tc.waitFor("no pods", time.Minute, func() bool { return len(tc.listPods()) == 0 })
-	audited()
+	stopAudit()
 }
 
 func runServiceScenario(tc *testCluster) {
@@ -228,16 +235,20 @@ func runServiceScenario(tc *testCluster) {
 
 		return len(in) == len(pods) && !slices.ContainsFunc(pods, func(p *api.Pod) bool { return !in[p.Meta.UID] })
 	}
+
 	tc.waitFor("the service has two endpoints", time.Minute, func() bool { return named("service", "shop") })
+
 	tc.completeApp("web", spec("good:2", 4))
 	tc.waitFor("the service has four endpoints", 5*time.Minute, func() bool {
 		return len(tc.listPods()) == 4 && named("service", "shop")
 	})
+
 	deleteAndWait(tc, api.Services, tc.ns, "shop")
 	tc.waitFor("the name of the app resolves to its pods", 5*time.Minute, func() bool {
 		left, _, err := slicesOf.List(tc.ctx, tc.ns, client.By("service", "shop"))
 		return err == nil && len(left) == 0 && named("app", "web")
 	})
+
 	deleteAndWait(tc, api.Apps, tc.ns, "web")
 	tc.waitFor("no slices", 5*time.Minute, func() bool {
 		left, _, err := slicesOf.List(tc.ctx, tc.ns, nil)
@@ -298,21 +309,25 @@ func runVolumeScenario(tc *testCluster) {
 	}
 
 	tc.waitFor("the volume is pending", time.Minute, func() bool { return volume().Status.Phase == api.VolumePending })
+
 	tc.completeApp("web", `{"image":"good:1","mounts":{"/files":{"volume":"files"}},"update":{"strategy":"recreate"}}`)
 	tc.waitFor("the volume is bound and used", time.Minute, func() bool {
 		st := volume().Status
 		return st.Phase == api.VolumeBound && len(st.UsedBy) == 1 && st.Node == tc.listPods()[0].Spec.Node
 	})
+
 	deleteAndWait(tc, api.Apps, tc.ns, "web")
 	tc.waitFor("no pod uses the volume", time.Minute, func() bool { return len(volume().Status.UsedBy) == 0 })
+
 	home := volume().Status.Node
-	tc.machine[home].setPower(false)
-	tc.signals.set(home, health.GossipDead, false)
+	tc.machine[home].turnOff()
+	tc.signals.set(home, health.GossipDead, agentDisconnected)
 	tc.waitFor("the volume is lost with its dead node", 10*time.Minute, func() bool {
 		return volume().Status.Phase == api.VolumeLost
 	})
-	tc.machine[home].setPower(true)
-	tc.signals.set(home, health.GossipAlive, true)
+
+	tc.machine[home].turnOn()
+	tc.signals.set(home, health.GossipAlive, agentConnected)
 	tc.waitFor("the volume is bound when its node is back", 10*time.Minute, func() bool {
 		return volume().Status.Phase == api.VolumeBound
 	})
@@ -370,6 +385,7 @@ func runContentScenario(tc *testCluster) {
 		return err == nil && c.Spec.Data["level"] == "three" && ro.Phase == api.RolloutComplete &&
 			ro.Contents["config/web"] == hash
 	})
+
 	deleteAndWait(tc, api.Apps, tc.ns, "api")
 	tc.waitFor("only the current version is left", 10*time.Minute, func() bool {
 		left := hashes()
@@ -384,7 +400,7 @@ func runContentScenario(tc *testCluster) {
 }
 
 func runNodeScenario(tc *testCluster) {
-	audited := tc.startAudit(nil)
+	stopAudit := tc.startAudit(nil)
 	tc.completeApp("web", `{"image":"good:1","replicas":3}`)
 	elsewhere := func(not string) func() bool {
 		return func() bool {
@@ -392,14 +408,17 @@ func runNodeScenario(tc *testCluster) {
 			return tc.countReady("") == 3 && on[not] == 0
 		}
 	}
+
 	tc.cutPower("w2")
 	tc.waitFor("dead", 10*time.Minute, func() bool { return tc.getVerdict("w2") == api.VerdictDead })
 	tc.waitFor("replaced", 10*time.Minute, elsewhere("w2"))
-	tc.machine["w2"].setPower(true)
-	tc.signals.set("w2", health.GossipAlive, true)
+
+	tc.machine["w2"].turnOn()
+	tc.signals.set("w2", health.GossipAlive, agentConnected)
 	tc.waitFor("ready again", 10*time.Minute, func() bool { return tc.getVerdict("w2") == api.VerdictReady })
-	tc.machine["w1"].setPower(false)
-	tc.signals.set("w1", health.GossipAlive, false)
+
+	tc.machine["w1"].turnOff()
+	tc.signals.set("w1", health.GossipAlive, agentDisconnected)
 	tc.waitFor("without its agent", 10*time.Minute, func() bool { return tc.getVerdict("w1") == api.VerdictAgentDown })
 	tc.waitFor("replaced", 10*time.Minute, elsewhere("w1"))
 
@@ -414,12 +433,12 @@ func runNodeScenario(tc *testCluster) {
 	tc.waitFor("all pods run on the remaining node", 10*time.Minute, func() bool {
 		return tc.countPerNode("")["w2"] == 3 && len(tc.listPods()) == 3
 	})
-	audited()
+	stopAudit()
 }
 
 // runDrainScenario drains a node and uses it again. min_available must hold all the time.
 func runDrainScenario(tc *testCluster) {
-	audited := tc.startAudit(nil)
+	stopAudit := tc.startAudit(nil)
 	tc.completeApp("web", `{"image":"good:1","replicas":3}`)
 	tc.completeApp("one", `{"image":"good:1"}`)
 	stop := watchLimits(tc, "web", 3, 1, 2)
@@ -432,13 +451,16 @@ func runDrainScenario(tc *testCluster) {
 
 		return n.Status.Drain
 	}
+
 	tc.changeNode("w1", func(n *api.Node) { n.Spec.Drain = &api.Drain{Deadline: "30m"} })
 	tc.waitFor("drained", 10*time.Minute, func() bool {
 		d := drain()
 		return d != nil && d.Phase == api.DrainDone && tc.countPerNode("")["w1"] == 0
 	})
+
 	tc.changeNode("w1", func(*api.Node) {})
 	tc.waitFor("the status has no drain", 5*time.Minute, func() bool { return drain() == nil })
+
 	stop()
 	stopOne()
 	tc.completeApp("web", `{"image":"good:2","replicas":6}`)
@@ -447,16 +469,17 @@ func runDrainScenario(tc *testCluster) {
 		tc.t.Error("the node gets no pods after the drain was cancelled")
 	}
 
-	audited()
+	stopAudit()
 }
 
 // runPreemptScenario starts pods of a high priority in a full cluster. The preempted pods must come
 // back when there is room.
 func runPreemptScenario(tc *testCluster) {
-	audited := tc.startAudit(nil)
+	stopAudit := tc.startAudit(nil)
 	tc.completeApp("low",
 		`{"image":"good:1","replicas":6,"cpu":"900m","placement":{"priority":10},"update":{"min_available":0}}`)
 	tc.completeApp("high", `{"image":"good:1","replicas":2,"cpu":"900m","placement":{"priority":90}}`)
+
 	ready := func(app string) (n int) {
 		for _, p := range tc.listPods() {
 			if p.Spec.App == app && p.Status.Ready && !p.Meta.IsDeleting() {
@@ -466,10 +489,12 @@ func runPreemptScenario(tc *testCluster) {
 
 		return n
 	}
+
 	tc.waitFor("two pods of high priority and four others are ready", 10*time.Minute, func() bool {
 		return ready("high") == 2 && ready("low") == 4
 	})
+
 	deleteAndWait(tc, api.Apps, tc.ns, "high")
 	tc.waitFor("all pods of low priority are ready again", 10*time.Minute, func() bool { return ready("low") == 6 })
-	audited()
+	stopAudit()
 }

@@ -26,8 +26,17 @@ import (
 // leader. The plans of apps, nodes and pods and the table of leases are the real ones. The store, the
 // machines and the clock are values. After every step it checks what must always be true.
 
-// getSeeds returns the seeds to run: as many as CLUSTERD_SEEDS or the default, or only CLUSTERD_SEED.
-func getSeeds(t *testing.T, everyDay int) (first, n uint64) {
+// chooseCount returns how many seeds a campaign runs: few with -short.
+func chooseCount(full, short int) int {
+	if testing.Short() {
+		return short
+	}
+
+	return full
+}
+
+// getSeeds returns the seeds to run: as many as CLUSTERD_SEEDS or count, or only CLUSTERD_SEED.
+func getSeeds(t *testing.T, count int) (first, n uint64) {
 	number := func(name string, otherwise uint64) uint64 {
 		v := os.Getenv(name)
 		if v == "" {
@@ -45,29 +54,28 @@ func getSeeds(t *testing.T, everyDay int) (first, n uint64) {
 		return number("CLUSTERD_SEED", 0), 1
 	}
 
-	return 0, number("CLUSTERD_SEEDS", uint64(everyDay))
+	return 0, number("CLUSTERD_SEEDS", uint64(count))
 }
 
 func TestSimulation(t *testing.T) {
 	skipIfRacing(t)
 
-	first, n := getSeeds(t, 2_000)
+	first, n := getSeeds(t, chooseCount(2_000, 50))
 	for seed := first; seed < first+n; seed++ {
-		if simulate(seed, apiserver.LeaseMargin, false).broken != "" {
-			s := simulate(seed, apiserver.LeaseMargin, true) // the same run with a trace
+		if simulate(simConfig{seed: seed, margin: apiserver.LeaseMargin}).broken != "" {
+			s := simulate(simConfig{seed: seed, margin: apiserver.LeaseMargin, hasTrace: true})
 			t.Fatalf("seed %d: %s\n%s\nreplay: CLUSTERD_SEED=%d go test ./clusterd/controller -run TestSimulation",
 				seed, s.broken, strings.Join(s.trace, "\n"), seed)
 		}
 	}
 }
 
-// skipIfRacing skips tests that simulate thousands of hours under the race detector. make test-unit
-// runs them again without it.
+// skipIfRacing skips tests that simulate thousands of hours under the race detector.
 func skipIfRacing(t *testing.T) {
 	t.Helper()
 
 	if isRacing {
-		t.Skip("too slow with the race detector; make test-unit also runs it without")
+		t.Skip("too slow with the race detector; make test runs it without")
 	}
 }
 
@@ -75,7 +83,8 @@ func skipIfRacing(t *testing.T) {
 // leader does not wait until a lease has ended.
 func TestSimulationFindsBrokenLease(t *testing.T) {
 	for seed := range uint64(3000) {
-		if s := simulate(seed, -12*time.Second, false); strings.Contains(s.broken, "two pods of ordinal") {
+		s := simulate(simConfig{seed: seed, margin: -12 * time.Second})
+		if strings.Contains(s.broken, "two pods of ordinal") {
 			t.Logf("seed %d: %s", seed, s.broken)
 			return
 		}
@@ -100,7 +109,7 @@ type sim struct {
 	uid      int
 	ends     map[int64]api.RolloutPhase
 	epochs   map[int]int64
-	podsOld  []*api.Pod // previous result of view
+	podsOld  []*api.Pod // previous result of listPods
 
 	// The leader.
 	fence   int64
@@ -131,17 +140,24 @@ const (
 	simReplicas = 3
 )
 
-func simulate(seed uint64, margin time.Duration, hasTrace bool) *sim {
+// simConfig selects one run of the simulation.
+type simConfig struct {
+	seed     uint64
+	margin   time.Duration // that the leader waits after the end of a lease
+	hasTrace bool
+}
+
+func simulate(cfg simConfig) *sim {
 	s := &sim{
-		hasTrace: hasTrace,
-		rng:      rand.New(rand.NewPCG(seed, 7)),
+		hasTrace: cfg.hasTrace,
+		rng:      rand.New(rand.NewPCG(cfg.seed, 7)),
 		now:      plantest.Now,
 		pods:     map[string]*api.Pod{},
 		ends:     map[int64]api.RolloutPhase{},
 		epochs:   map[int]int64{},
 		signals:  map[string]health.Signals{},
 	}
-	s.leases = apiserver.LeaseTable{Length: apiserver.LeaseDefault, Margin: margin}
+	s.leases = apiserver.LeaseTable{Length: apiserver.LeaseDefault, Margin: cfg.margin}
 	for i := range simNodes {
 		name := fmt.Sprintf("w%d", i+1)
 		s.machines = append(s.machines, &simMachine{
@@ -310,10 +326,10 @@ func (s *sim) injectFault() {
 // cutPower turns off the machine: all containers end, and the lease is lost.
 func (m *simMachine) cutPower(now time.Time) {
 	m.power = false
-
 	m.agent = false
 	m.since = now
 	m.until = time.Time{}
+
 	for _, model := range m.models {
 		model.KillContainers(now)
 		model.RestartAgent()
@@ -396,7 +412,8 @@ func (s *sim) readPods(m *simMachine) {
 
 	for uid, p := range m.shown {
 		if m.models[uid] == nil && !p.Status.Phase.HasEnded() {
-			m.models[uid], m.pods[uid] = plan.NewModel(*p), p
+			m.models[uid] = plan.NewModel(*p)
+			m.pods[uid] = p
 		}
 
 		if !stale {
@@ -426,23 +443,27 @@ func (s *sim) writeStatus(m *simMachine, uid string, st api.PodStatus) {
 	m.models[uid].AckStatus(&next)
 }
 
-// view returns the pods that a controller sees, which may be outdated.
-func (s *sim) view(own bool) []*api.Pod {
-	now := slices.SortedFunc(maps.Values(s.pods), func(a, b *api.Pod) int {
+// listPods returns the current pods, and remembers them for listStalePods.
+func (s *sim) listPods() []*api.Pod {
+	s.podsOld = slices.SortedFunc(maps.Values(s.pods), func(a, b *api.Pod) int {
 		return strings.Compare(a.Meta.Name, b.Meta.Name)
 	})
-	if !own && s.podsOld != nil && s.chance(3) {
-		now = s.podsOld
+
+	return s.podsOld
+}
+
+// listStalePods returns the pods that a cache shows, which may be outdated.
+func (s *sim) listStalePods() []*api.Pod {
+	if s.podsOld != nil && s.chance(3) {
+		return s.podsOld
 	}
 
-	s.podsOld = now
-
-	return now
+	return s.listPods()
 }
 
 func (s *sim) planApp() {
 	a := s.app // a plan for another revision of the app would fail
-	pods := s.view(true)
+	pods := s.listPods()
 
 	p := app.ComputePlan(a, workload.State{Pods: pods, Now: s.now})
 	if len(p.Writes(a.Ref(), a)) == 0 {
@@ -467,10 +488,10 @@ func (s *sim) planApp() {
 
 		s.uid++
 		next := *x
-
 		next.Meta.UID = fmt.Sprint("uid-", s.uid)
 		next.Meta.CreatedAt = s.now
 		s.pods[x.Meta.Name] = &next
+
 		if n := x.Spec.Ordinal; n != nil {
 			if x.Spec.Epoch <= s.epochs[*n] {
 				s.fail("epoch %d of ordinal %d after %d", x.Spec.Epoch, *n, s.epochs[*n])
@@ -524,7 +545,7 @@ func (s *sim) planNodes() {
 	}
 
 	podsOf := map[string][]*api.Pod{}
-	pods := s.view(false)
+	pods := s.listStalePods()
 	for _, p := range pods {
 		podsOf[p.Spec.Node] = append(podsOf[p.Spec.Node], p)
 	}
@@ -564,7 +585,6 @@ func (s *sim) planNodes() {
 		}
 
 		next := *now
-
 		next.Status.Ready = false
 		next.Status.Reason = x.Reason
 		next.Status.Message = x.Message
@@ -621,7 +641,7 @@ func (s *sim) check() {
 	on := map[string]int{}
 	alive := 0
 	for _, p := range s.pods {
-		if p.Status.Phase.HasEnded() || p.Meta.IsDeleting() && p.Spec.Node == "" {
+		if workload.HasEnded(p) {
 			continue
 		}
 

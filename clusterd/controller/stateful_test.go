@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -13,14 +14,12 @@ import (
 func TestOrdinalsHaveVolumes(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		spec := func(size string) string {
-			return `{"image":"good:1","replicas":2,"stateful":{},"mounts":{"/data":{"volume":"data","size":"` + size +
-				`"}}}`
+			const format = `{"image":"good:1","replicas":2,"stateful":{},"mounts":{"/data":{"volume":"data","size":%q}}}`
+			return fmt.Sprintf(format, size)
 		}
 
-		ro := tc.waitForRollout("db", tc.applyApp("db", spec("1Gi")), 5*time.Minute)
-		if ro.Phase != api.RolloutComplete {
-			t.Fatalf("%+v", ro)
-		}
+		ro := tc.rollOut("db", spec("1Gi"), 5*time.Minute)
+		tc.requirePhase(ro, api.RolloutComplete)
 
 		for _, p := range tc.listPods() {
 			want := api.OrdinalName("data", *p.Spec.Ordinal)
@@ -29,11 +28,7 @@ func TestOrdinalsHaveVolumes(t *testing.T) {
 			}
 		}
 
-		if ro := tc.waitForRollout(
-			"db", tc.applyApp("db", spec("2Gi")), 5*time.Minute,
-		); ro.Phase != api.RolloutComplete {
-			t.Fatalf("%+v", ro)
-		}
+		tc.requirePhase(tc.rollOut("db", spec("2Gi"), 5*time.Minute), api.RolloutComplete)
 
 		volumes := client.Of(tc.client, api.Volumes)
 
@@ -50,7 +45,7 @@ func TestOrdinalsHaveVolumes(t *testing.T) {
 			return out
 		}
 		if got := sizes(); len(got) != 2 || got[0] != "data-0=2Gi" || got[1] != "data-1=2Gi" {
-			t.Errorf("volumes are %v", got)
+			t.Errorf("volumes = %v, want data-0 and data-1 with 2Gi", got)
 		}
 
 		if err := client.Of(tc.client, api.Apps).Delete(tc.ctx, tc.ns, "db", ""); err != nil {

@@ -21,12 +21,13 @@ func TestRolloutEndsWhenPodsDoNot(t *testing.T) {
 				spec := func(image string) string {
 					return `{"image":"` + image + `","stop":{"grace_period":"5s"},` + how + `}`
 				}
-				tc.waitForRollout("web", tc.applyApp("web", spec("stuck:1")), time.Minute)
+				tc.rollOut("web", spec("stuck:1"), time.Minute)
 
-				ro := tc.waitForRollout("web", tc.applyApp("web", spec("good:2")), 80*time.Second)
-				if ro.Phase != api.RolloutRolledBack || ro.Cause.Reason != api.ReasonNotStopping ||
-					ro.Cause.Pod == "" || !strings.Contains(ro.Cause.Message, "its volume is busy") {
-					t.Fatalf("the rollout is %s: %+v", ro.Phase, ro.Cause)
+				ro := tc.rollOut("web", spec("good:2"), 80*time.Second)
+				tc.requireFailure(ro, api.RolloutRolledBack, api.ReasonNotStopping)
+
+				if ro.Cause.Pod == "" || !strings.Contains(ro.Cause.Message, "its volume is busy") {
+					t.Fatalf("cause = %+v, want a pod and its message", ro.Cause)
 				}
 
 				tc.waitFor("the rollback ends", 3*time.Minute, func() bool {

@@ -54,7 +54,7 @@ func TestCanaryHoldsPromotesAborts(t *testing.T) {
 		spec := func(image string) string {
 			return `{"image":"` + image + `","replicas":3,"update":{"canary":1,"deadline":"1m"}}`
 		}
-		tc.waitForRollout("web", tc.applyApp("web", spec("good:1")), 20*time.Second)
+		tc.rollOut("web", spec("good:1"), 20*time.Second)
 		held := func() bool { return !tc.getApp("web").Status.Rollout.HeldSince.IsZero() }
 
 		g2 := tc.applyApp("web", spec("good:2"))
@@ -79,32 +79,25 @@ func TestCanaryHoldsPromotesAborts(t *testing.T) {
 		tc.changeIntent("web", func(a *api.App, in *api.Intent) { in.Promote = a.Status.Rollout.Number })
 
 		ro := tc.waitForRollout("web", g2, 2*time.Minute)
-		if ro.Phase != api.RolloutComplete || tc.countReady(ro.Revision) != 3 {
-			t.Fatalf("promoted: %+v", ro)
-		}
+		tc.requirePhase(ro, api.RolloutComplete)
+		tc.requireReady(ro.Revision, 3)
 
 		g3 := tc.applyApp("web", spec("good:3"))
 		tc.waitFor("canary is held", 20*time.Second, held)
 		tc.changeIntent("web", func(a *api.App, in *api.Intent) { in.Abort = a.Status.Rollout.Number })
 
-		if ro := tc.waitForRollout("web", g3, 10*time.Second); ro.Phase != api.RolloutRolledBack ||
-			ro.Cause.Reason != api.Aborted {
-			t.Fatalf("aborted: %+v", ro)
-		}
+		tc.requireFailure(tc.waitForRollout("web", g3, 10*time.Second), api.RolloutRolledBack, api.Aborted)
 
 		if ro := tc.waitForRollout("web", g3+1, time.Minute); ro.Phase != api.RolloutComplete || !ro.IsRollback() {
-			t.Fatalf("after the abort: %+v", ro)
+			t.Fatalf("rollout after the abort = %+v, want a complete rollback", ro)
 		}
 
 		tc.waitFor("only the old pods are left", 10*time.Second, func() bool {
 			return len(tc.listPods()) == 3 && tc.countPerNode("good:3") != nil && len(tc.countPerNode("good:2")) == 3
 		})
 
-		g5 := tc.applyApp("web", spec("bad:1"))
-		if ro := tc.waitForRollout("web", g5, 20*time.Second); ro.Phase != api.RolloutRolledBack ||
-			ro.Cause.Reason != "crash_loop" {
-			t.Fatalf("bad canary: %+v", ro)
-		}
+		ro = tc.rollOut("web", spec("bad:1"), 20*time.Second)
+		tc.requireFailure(ro, api.RolloutRolledBack, api.ReasonCrashLoop)
 	})
 }
 
@@ -113,14 +106,14 @@ func TestCanaryPromotesItself(t *testing.T) {
 		spec := func(image string) string {
 			return `{"image":"` + image + `","replicas":3,"update":{"canary":2,"auto_promote":"2m"}}`
 		}
-		tc.waitForRollout("web", tc.applyApp("web", spec("good:1")), 20*time.Second)
+		tc.rollOut("web", spec("good:1"), 20*time.Second)
 		g := tc.applyApp("web", spec("good:2"))
 		tc.waitFor("canary is held", 20*time.Second, func() bool {
 			return !tc.getApp("web").Status.Rollout.HeldSince.IsZero()
 		})
 
 		if n := tc.countReady(""); n != 5 {
-			t.Errorf("%d pods serve", n)
+			t.Errorf("%d pods are ready, want 3 and a canary of 2", n)
 		}
 
 		time.Sleep(110 * time.Second)
@@ -129,9 +122,7 @@ func TestCanaryPromotesItself(t *testing.T) {
 			t.Fatal("promoted too early")
 		}
 
-		if ro := tc.waitForRollout("web", g, time.Minute); ro.Phase != api.RolloutComplete {
-			t.Fatalf("%+v", ro)
-		}
+		tc.requirePhase(tc.waitForRollout("web", g, time.Minute), api.RolloutComplete)
 	})
 }
 
@@ -140,7 +131,7 @@ func TestRecreateNeverRunsTwoRevisions(t *testing.T) {
 		spec := func(image string) string {
 			return `{"image":"` + image + `","replicas":3,"update":{"strategy":"recreate"}}`
 		}
-		tc.waitForRollout("web", tc.applyApp("web", spec("good:1")), 20*time.Second)
+		tc.rollOut("web", spec("good:1"), 20*time.Second)
 
 		check := func(generation int64) *api.Rollout {
 			var ro *api.Rollout
@@ -163,18 +154,14 @@ func TestRecreateNeverRunsTwoRevisions(t *testing.T) {
 
 			return ro
 		}
-		if ro := check(tc.applyApp("web", spec("good:2"))); ro.Phase != api.RolloutComplete {
-			t.Fatalf("%+v", ro)
-		}
+		tc.requirePhase(check(tc.applyApp("web", spec("good:2"))), api.RolloutComplete)
 
 		g := tc.applyApp("web", spec("bad:1"))
-		if ro := check(g); ro.Phase != api.RolloutRolledBack {
-			t.Fatalf("%+v", ro)
-		}
+		tc.requirePhase(check(g), api.RolloutRolledBack)
 
-		if ro := check(g + 1); ro.Phase != api.RolloutComplete || tc.countReady(ro.Revision) != 3 {
-			t.Fatalf("%+v", ro)
-		}
+		ro := check(g + 1)
+		tc.requirePhase(ro, api.RolloutComplete)
+		tc.requireReady(ro.Revision, 3)
 	})
 }
 
@@ -187,17 +174,17 @@ func TestOnePodPerNode(t *testing.T) {
 		tc.changeNode("w1", pool)
 		tc.changeNode("w2", pool)
 
-		ro := tc.waitForRollout("log", tc.applyApp("log", spec("good:1")), 20*time.Second)
+		ro := tc.rollOut("log", spec("good:1"), 20*time.Second)
 		on := tc.countPerNode("")
 		if ro.Phase != api.RolloutComplete || len(on) != 2 || on["w1"] != 1 || on["w2"] != 1 {
-			t.Fatalf("%+v on %v", ro, on)
+			t.Fatalf("rollout is %s with pods on %v, want it complete with one each on w1 and w2", ro.Phase, on)
 		}
 
 		if a := tc.getApp("log"); a.Status.Desired != 2 {
-			t.Errorf("desired %d", a.Status.Desired)
+			t.Errorf("desired = %d, want 2", a.Status.Desired)
 		}
 
-		var lowest = 2
+		lowest := 2
 		g := tc.applyApp("log", spec("good:2"))
 		tc.waitFor("update", 2*time.Minute, func() bool {
 			lowest = min(lowest, tc.countReady(""))
@@ -222,7 +209,7 @@ func TestOnePodPerNode(t *testing.T) {
 		})
 
 		if a := tc.getApp("log"); a.Status.Desired != 2 || a.Meta.Generation != g {
-			t.Errorf("desired %d, generation %d", a.Status.Desired, a.Meta.Generation)
+			t.Errorf("desired = %d at generation %d, want 2 at %d", a.Status.Desired, a.Meta.Generation, g)
 		}
 	})
 }
@@ -240,9 +227,11 @@ func TestRestartRollsOutAndBack(t *testing.T) {
 			return ro.Number == 2 && ro.Phase.Terminal()
 		})
 
-		if ro.Phase != api.RolloutComplete || ro.Revision == first.Revision || tc.countReady(ro.Revision) != 3 ||
-			ro.Reason != "restart" {
-			t.Fatalf("%+v", ro)
+		tc.requirePhase(ro, api.RolloutComplete)
+		tc.requireReady(ro.Revision, 3)
+
+		if ro.Revision == first.Revision || ro.Reason != api.ReasonRestart {
+			t.Fatalf("rollout has revision %s and reason %q, want a new revision and a restart", ro.Revision, ro.Reason)
 		}
 
 		healthy := *ro
@@ -258,9 +247,12 @@ func TestRestartRollsOutAndBack(t *testing.T) {
 		})
 
 		a := tc.getApp("web")
-		if ro.Phase != api.RolloutComplete || ro.Revision != healthy.Revision || ro.Reason != api.RollbackReason(g) ||
-			a.Meta.Generation != g {
-			t.Fatalf("%+v at generation %d", ro, a.Meta.Generation)
+		tc.requirePhase(ro, api.RolloutComplete)
+		tc.requireGeneration("web", g)
+
+		if ro.Revision != healthy.Revision || ro.Reason != api.RollbackReason(g) {
+			t.Fatalf("rollout has revision %s and reason %q, want a rollback to %s",
+				ro.Revision, ro.Reason, healthy.Revision)
 		}
 
 		if how := a.Status.RolloutOf(g); how.Phase != api.RolloutRolledBack || how.Cause == nil {
@@ -279,9 +271,7 @@ func TestDrainReplacesBeforeItStops(t *testing.T) {
 	for name, surge := range map[string]string{"surge": "1", "without": "0"} {
 		t.Run(name, func(t *testing.T) {
 			runCluster(t, 2, nil, func(tc *testCluster) {
-				tc.waitForRollout(
-					"web", tc.applyApp("web", `{"image":"good:1","update":{"surge":`+surge+`}}`), 20*time.Second,
-				)
+				tc.rollOut("web", `{"image":"good:1","update":{"surge":`+surge+`}}`, 20*time.Second)
 				node := tc.listPods()[0].Spec.Node
 				tc.changeNode(node, func(n *api.Node) { n.Spec.Drain = &api.Drain{Deadline: "10m"} })
 				tc.waitFor("the pod runs on another node", 30*time.Second, func() bool {
@@ -306,7 +296,7 @@ func TestDrainReplacesBeforeItStops(t *testing.T) {
 // the drain.
 func TestDrainWaitsUntilItsDeadline(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1"}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1"}`, 20*time.Second)
 		tc.changeNode("w1", func(n *api.Node) { n.Spec.Drain = &api.Drain{Deadline: "5m"} })
 
 		start := time.Now()
@@ -324,7 +314,7 @@ func TestDrainWaitsUntilItsDeadline(t *testing.T) {
 
 func TestFailureBudget(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
-		tc.waitForRollout("web", tc.applyApp("web", `{"image":"good:1","replicas":3}`), 20*time.Second)
+		tc.rollOut("web", `{"image":"good:1","replicas":3}`, 20*time.Second)
 		tc.machine["w1"].breakImage("good")
 		spec := `{"image":"good:2","replicas":3,"update":{"failure_budget":2}}`
 		g := tc.applyApp("web", spec)
@@ -335,7 +325,7 @@ func TestFailureBudget(t *testing.T) {
 		}
 
 		if ro.Phase == api.RolloutRolledBack && ro.Failed != 2 {
-			t.Fatalf("%+v", ro)
+			t.Fatalf("rolled back after %d failed pods, want 2", ro.Failed)
 		}
 	})
 }

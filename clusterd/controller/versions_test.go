@@ -64,12 +64,13 @@ func TestConfigRollsItsApps(t *testing.T) {
 		st := tc.getApp("api").Status
 		if st.Rollout.Generation != generation || st.Rollout.Reason != "change of config/web" ||
 			st.History[0].Contents["config/web"] != one {
-			t.Errorf("the rollout is %+v after %+v", st.Rollout, st.History[0])
+			t.Errorf("rollout = %+v after %+v, want a change of config/web from %s in generation %d",
+				st.Rollout, st.History[0], one, generation)
 		}
 
 		for _, p := range tc.listPods() {
 			if p.Spec.App == "api" && !p.Meta.IsDeleting() && p.Spec.Contents["config/web"] != two {
-				t.Errorf("%s has %v", p.Meta.Name, p.Spec.Contents)
+				t.Errorf("%s has versions %v, want %s", p.Meta.Name, p.Spec.Contents, two)
 			}
 		}
 
@@ -101,7 +102,7 @@ func TestConfigRollsBackWithItsApp(t *testing.T) {
 		c, err := client.Of(tc.client, api.Configs).Get(tc.ctx, tc.ns, "web")
 		if err != nil || c.Meta.Generation != 3 || c.Status.Hash != one || !strings.Contains(c.Status.Message, two) ||
 			!strings.Contains(c.Status.Message, "exited with code 7") {
-			t.Errorf("the config is %+v: %v", c, err)
+			t.Errorf("config = %+v (error: %v), want version %s in generation 3, and why %s failed", c, err, one, two)
 		}
 
 		failed := 0
@@ -109,12 +110,12 @@ func TestConfigRollsBackWithItsApp(t *testing.T) {
 			st := tc.getApp(app).Status
 			if st.Rollout.Phase != api.RolloutComplete || st.Rollout.Contents["config/web"] != one ||
 				st.Rollout.Number > 4 {
-				t.Errorf("%s is at %+v", app, st.Rollout)
+				t.Errorf("rollout of %s = %+v, want at most the fourth, complete with version %s", app, st.Rollout, one)
 			}
 
 			for _, ro := range st.History {
 				if ro.Phase == api.RolloutRolledBack && ro.Contents["config/web"] == two &&
-					ro.Cause.Reason == "crash_loop" {
+					ro.Cause.Reason == api.ReasonCrashLoop {
 					failed++
 				}
 			}
@@ -164,7 +165,7 @@ func TestFailedReleaseKeepsSecret(t *testing.T) {
 
 				ro := tc.waitForRollout("other", generation, time.Minute)
 				if ro.Phase != api.RolloutRolledBack && ro.Phase != api.RolloutSuperseded {
-					t.Errorf("the rollout of %s is %+v", image, ro)
+					t.Errorf("rollout is %s, want it rolled back or superseded", ro.Phase)
 				}
 
 				time.Sleep(2 * time.Minute)
@@ -179,7 +180,8 @@ func TestFailedReleaseKeepsSecret(t *testing.T) {
 					ro := app.Status.Rollout
 					if app.Spec.Image != "good:1" || ro.Phase != api.RolloutComplete ||
 						ro.Contents["secret/db"] != two.Spec.Hash || ro.Number > 5 {
-						t.Errorf("%s has image %s and rollout %+v", name, app.Spec.Image, ro)
+						t.Errorf("%s has image %s and rollout %+v, want good:1, complete with version %s",
+							name, app.Spec.Image, ro, two.Spec.Hash)
 					}
 				}
 			})
@@ -195,9 +197,10 @@ func TestMissingSecret(t *testing.T) {
 			`{"image":"good:1","secrets":{"DATABASE_URL":"db/url"},"update":{"healthy_for":"0s"}}`)
 
 		ro := tc.waitForRollout("api", generation, workload.ContentGrace+5*time.Second)
-		if ro.Phase != api.RolloutFailed || ro.Cause.Reason != "missing_secret" ||
-			ro.Cause.Message != "secret db does not exist; create it, or correct secrets.DATABASE_URL" {
-			t.Fatalf("the rollout is %+v: %+v", ro, ro.Cause)
+		tc.requireFailure(ro, api.RolloutFailed, api.MissingSecret)
+
+		if want := "secret db does not exist; create it, or correct secrets.DATABASE_URL"; ro.Cause.Message != want {
+			t.Fatalf("cause = %q, want %q", ro.Cause.Message, want)
 		}
 
 		if m := tc.getApp("api").Status.Message; !strings.Contains(m, ro.Cause.Message) {
@@ -221,7 +224,7 @@ func TestMissingSecret(t *testing.T) {
 		time.Sleep(3 * time.Minute)
 
 		if st := tc.getApp("api").Status; st.Rollout.Phase != api.RolloutComplete || st.Ready != 1 {
-			t.Errorf("without the secret the app is %+v", st)
+			t.Errorf("status without the secret = %+v, want a complete rollout and a ready pod", st)
 		}
 
 		for _, p := range tc.listPods() {

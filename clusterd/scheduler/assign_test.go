@@ -9,12 +9,19 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placement"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placementtest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
+)
+
+// Arguments for the function that AssignNodes returns.
+const (
+	created    = true
+	notCreated = false
 )
 
 // newTestScheduler returns a Scheduler that knows n nodes with one core each, and has no client.
 func newTestScheduler(n int) *Scheduler {
 	s := &Scheduler{
-		wake:     make(chan struct{}, 1),
+		wake:     wait.NewSignal(),
 		state:    placement.NewState(),
 		queue:    newQueue(),
 		boundAt:  map[string]int64{},
@@ -56,7 +63,7 @@ func TestAssignNodes(t *testing.T) {
 	}
 
 	second := newPods("b", 4)
-	s.AssignNodes(second)(false)
+	s.AssignNodes(second)(notCreated)
 
 	if n := countAssigned(second); n != 2 {
 		t.Errorf("%d of 4 pods have a node beside 4 that are being created, want 2", n)
@@ -66,9 +73,10 @@ func TestAssignNodes(t *testing.T) {
 		s.onPod(nil, pod)
 	}
 
-	done(false) // the answer was lost, but the pods exist
+	done(notCreated) // the answer was lost, but the pods exist
+
 	third := newPods("c", 4)
-	s.AssignNodes(third)(true)
+	s.AssignNodes(third)(created)
 
 	if n := countAssigned(third); n != 2 {
 		t.Errorf("%d of 4 pods have a node beside 4 existing ones, want 2", n)
@@ -79,21 +87,23 @@ func TestAssignNodes(t *testing.T) {
 func TestAssignNodesAfterPendingPods(t *testing.T) {
 	for name, set := range map[string]func(*placement.Candidate){
 		"new pod": func(*placement.Candidate) {},
-		"pod with a nominated": func(c *placement.Candidate) {
+		"pod with a nominated node": func(c *placement.Candidate) {
 			c.WaitsFor = placement.RoomFreed
 			c.Nominated = "w0"
 		},
 	} {
-		s := newTestScheduler(2)
-		pending := placement.NewCandidate(placementtest.NewPod("old", "old", "300m", "64Mi", nil))
-		set(&pending)
-		s.queue.put(pending)
-		pods := newPods("a", 1)
-		s.AssignNodes(pods)(true)
+		t.Run(name, func(t *testing.T) {
+			s := newTestScheduler(2)
+			pending := placement.NewCandidate(placementtest.NewPod("old", "old", "300m", "64Mi", nil))
+			set(&pending)
+			s.queue.put(pending)
+			pods := newPods("a", 1)
+			s.AssignNodes(pods)(created)
 
-		if countAssigned(pods) > 0 {
-			t.Errorf("%s is pending, and another one gets a node", name)
-		}
+			if countAssigned(pods) > 0 {
+				t.Error("a new pod gets a node before the pending one")
+			}
+		})
 	}
 
 	s := newTestScheduler(2)
@@ -101,25 +111,28 @@ func TestAssignNodesAfterPendingPods(t *testing.T) {
 	large.WaitsFor = placement.RoomFreed
 	s.queue.put(large)
 	pods := newPods("a", 1)
-	s.AssignNodes(pods)(true)
+	s.AssignNodes(pods)(created)
 
 	if countAssigned(pods) != 1 {
 		t.Error("a pod that fits no node prevents others from getting one")
 	}
 }
 
-// TestAssignNodesReleasesUnseenPods checks that resources are released if a pod was created and deleted while the cache could not
-// follow the cluster.
+// TestAssignNodesReleasesUnseenPods checks that resources are released if a pod was created and deleted while
+// the cache could not follow the cluster.
 func TestAssignNodesReleasesUnseenPods(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newTestScheduler(1)
-		s.AssignNodes(newPods("a", 3))(true)
+		s.AssignNodes(newPods("a", 3))(created)
+
 		pending := placement.NewCandidate(placementtest.NewPod("b", "b", "300m", "64Mi", nil))
 		pending.WaitsFor = placement.RoomFreed
 		s.mu.Lock()
 		s.queue.put(pending)
 		s.mu.Unlock()
+
 		time.Sleep(2 * reservationTime)
+
 		s.mu.Lock()
 		if !s.queue.hasActive() {
 			t.Error("a pod that waits for room is not planned again")
@@ -127,8 +140,9 @@ func TestAssignNodesReleasesUnseenPods(t *testing.T) {
 
 		s.queue.remove(pending.Pod.Meta.UID)
 		s.mu.Unlock()
+
 		pods := newPods("c", 3)
-		s.AssignNodes(pods)(true)
+		s.AssignNodes(pods)(created)
 
 		if countAssigned(pods) != 3 {
 			t.Errorf("%d of 3 pods have a node, want all", countAssigned(pods))
@@ -136,13 +150,13 @@ func TestAssignNodesReleasesUnseenPods(t *testing.T) {
 	})
 }
 
-// TestNodeJoinsAgain checks a node that is deleted and joins again while its pods run. They still count (kubernetes#93938), and
-// their resources are free when they are gone (kubernetes#102339).
+// TestNodeJoinsAgain checks a node that is deleted and joins again while its pods run. They still count
+// (kubernetes#93938), and their resources are free when they are gone (kubernetes#102339).
 func TestNodeJoinsAgain(t *testing.T) {
 	s := newTestScheduler(1)
 	node := placementtest.NewNode("w0", "1", "64Gi")
 	first := newPods("a", 3)
-	s.AssignNodes(first)(true)
+	s.AssignNodes(first)(created)
 
 	for _, pod := range first {
 		s.onPod(nil, pod)
@@ -150,7 +164,7 @@ func TestNodeJoinsAgain(t *testing.T) {
 
 	s.onNode(node, nil)
 	others := newPods("b", 3)
-	s.AssignNodes(others)(true)
+	s.AssignNodes(others)(created)
 
 	if countAssigned(others) != 0 {
 		t.Errorf("%d pods are assigned to a deleted node", countAssigned(others))
@@ -158,7 +172,7 @@ func TestNodeJoinsAgain(t *testing.T) {
 
 	s.onNode(nil, placementtest.NewNode("w1", "100m", "64Gi"))
 	s.onNode(nil, node)
-	s.AssignNodes(others)(true)
+	s.AssignNodes(others)(created)
 
 	if countAssigned(others) != 0 {
 		t.Errorf("%d pods are assigned to a full node", countAssigned(others))
@@ -168,7 +182,7 @@ func TestNodeJoinsAgain(t *testing.T) {
 		s.onPod(pod, nil)
 	}
 
-	s.AssignNodes(others)(true)
+	s.AssignNodes(others)(created)
 
 	if countAssigned(others) != 3 {
 		t.Errorf("%d of 3 pods are assigned to an empty node, want all", countAssigned(others))

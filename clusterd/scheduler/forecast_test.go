@@ -43,14 +43,19 @@ func TestForecastExplainsNodes(t *testing.T) {
 		nodeCache := reconcile.NewCache(c, api.Nodes, hclog.NewNullLogger())
 		pods := reconcile.NewCache(c, api.Pods, hclog.NewNullLogger())
 		f := NewForecast(nodeCache, pods)
+
 		cacheCtx, stop := context.WithCancel(ctx)
 		var wg sync.WaitGroup
-		wg.Go(func() { nodeCache.Run(cacheCtx) })
-		wg.Go(func() { pods.Run(cacheCtx) })
 		defer wg.Wait()
 		defer stop()
 
-		got, err := f.Place(ctx, app, true)
+		// Both end only with their context.
+		wg.Go(func() { _ = nodeCache.Run(cacheCtx) })
+		wg.Go(func() { _ = pods.Run(cacheCtx) })
+
+		const withNodes, withoutNodes = true, false
+
+		got, err := f.Place(ctx, app, withNodes)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -60,8 +65,8 @@ func TestForecastExplainsNodes(t *testing.T) {
 			t.Errorf("the forecast is %+v, want 1 pod and nodes %v", got, want)
 		}
 
-		if got, err := f.Place(ctx, app, false); err != nil || got.Nodes != nil {
-			t.Errorf("without a request for nodes the forecast is %+v: %v", got, err)
+		if got, err := f.Place(ctx, app, withoutNodes); err != nil || got.Nodes != nil {
+			t.Errorf("forecast = %+v (error: %v), want no nodes, which were not requested", got, err)
 		}
 	})
 }

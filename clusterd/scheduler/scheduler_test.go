@@ -23,9 +23,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
-// runScheduler runs the scheduler with the real API in virtual time. If wrap is not nil, it changes the API that the scheduler sees.
+func TestMain(m *testing.M) { testkit.Main(m) }
+
+// runScheduler runs the scheduler with the real API in virtual time. If wrap is not nil, it changes the API that
+// the scheduler sees.
 func runScheduler(t *testing.T, wrap func(http.Handler) http.Handler, f func(ctx context.Context, c *client.Client)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -35,9 +40,9 @@ func runScheduler(t *testing.T, wrap func(http.Handler) http.Handler, f func(ctx
 			t.Fatal(err)
 		}
 
-		var loops, api sync.WaitGroup
+		var loops, serving sync.WaitGroup
 		serverCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
-		api.Go(func() { server.Run(serverCtx) })
+		serving.Go(func() { _ = server.Run(serverCtx) }) // it ends only with its context, like the loops
 
 		h := server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "scheduler"})
 		c := client.InProcess(h)
@@ -47,14 +52,19 @@ func runScheduler(t *testing.T, wrap func(http.Handler) http.Handler, f func(ctx
 
 		schedulerClient := client.InProcess(h)
 		caches := reconcile.NewCaches(schedulerClient, hclog.NewNullLogger())
-		loops.Go(func() { caches.Run(ctx) })
-		loops.Go(func() { New(Config{Client: schedulerClient, Caches: caches, Log: hclog.NewNullLogger()}).Run(ctx) })
+		scheduler := New(Config{Client: schedulerClient, Caches: caches, Log: hclog.NewNullLogger()})
+		loops.Go(func() { _ = caches.Run(ctx) })
+		loops.Go(func() { _ = scheduler.Run(ctx) })
+
+		defer func() {
+			cancel()
+			loops.Wait()
+			stop()
+			serving.Wait()
+			server.Close()
+		}()
+
 		f(ctx, c)
-		cancel()
-		loops.Wait()
-		stop()
-		api.Wait()
-		server.Close()
 	})
 }
 
@@ -101,17 +111,31 @@ func listPods(t *testing.T, ctx context.Context, c *client.Client) []*api.Pod {
 	return pods
 }
 
+// requireNode ends the test unless a pod has the node.
+func requireNode(t *testing.T, pod *api.Pod, want string) {
+	t.Helper()
+
+	if pod.Spec.Node != want {
+		t.Fatalf("node of %s = %q, want %q; message: %s", pod.Meta.Name, pod.Spec.Node, want, pod.Status.Message)
+	}
+}
+
+// requireUnschedulable ends the test unless a pod fits no node, with the message.
+func requireUnschedulable(t *testing.T, pod *api.Pod, message string) {
+	t.Helper()
+
+	if st := pod.Status; st.Reason != api.Unschedulable || st.Message != message {
+		t.Fatalf("status of %s = %s: %q, want unschedulable: %q", pod.Meta.Name, st.Reason, st.Message, message)
+	}
+}
+
 // TestPendingPodIsScheduled checks that a pending pod reports its reason, and gets a node when one fits.
 func TestPendingPodIsScheduled(t *testing.T) {
 	runScheduler(t, nil, func(ctx context.Context, c *client.Client) {
 		addPod(t, ctx, c, "web-0", "600m")
 		addPod(t, ctx, c, "web-1", "600m")
 
-		p := listPods(t, ctx, c)[0]
-		if p.Status.Reason != api.Unschedulable ||
-			p.Status.Message != "no node fits: the cluster has no nodes; join one" {
-			t.Fatalf("%+v", p.Status)
-		}
+		requireUnschedulable(t, listPods(t, ctx, c)[0], "no node fits: the cluster has no nodes; join one")
 
 		addNode(t, ctx, c, "w1", "1")
 
@@ -122,9 +146,7 @@ func TestPendingPodIsScheduled(t *testing.T) {
 
 		time.Sleep(reportInterval)
 
-		if p := listPods(t, ctx, c)[1]; p.Status.Message != "no node fits: 1 needs 600m cpu and has 400m free" {
-			t.Fatalf("%+v", p.Status)
-		}
+		requireUnschedulable(t, listPods(t, ctx, c)[1], "no node fits: 1 needs 600m cpu and has 400m free")
 
 		revision := listPods(t, ctx, c)[1].Meta.Revision
 		time.Sleep(time.Hour)
@@ -139,9 +161,7 @@ func TestPendingPodIsScheduled(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if p := listPods(t, ctx, c)[1]; p.Spec.Node != "w1" {
-			t.Fatalf("%+v", p)
-		}
+		requireNode(t, listPods(t, ctx, c)[1], "w1")
 	})
 }
 
@@ -200,8 +220,8 @@ func TestNodeIsAvoidedAfterFailure(t *testing.T) {
 	})
 }
 
-// TestConcurrentSchedulersRespectCapacity lets a second scheduler bind pods concurrently, while some requests fail. No node may exceed
-// its capacity, and all pods that fit must run in the end.
+// TestConcurrentSchedulersRespectCapacity lets a second scheduler bind pods concurrently, while some requests
+// fail. No node may exceed its capacity, and all pods that fit must run in the end.
 func TestConcurrentSchedulersRespectCapacity(t *testing.T) {
 	var n atomic.Int64
 	var bindRival func(i int64)
@@ -231,9 +251,8 @@ func TestConcurrentSchedulersRespectCapacity(t *testing.T) {
 
 			p, err := client.Of(c, api.Pods).Create(ctx, pod)
 			if err == nil {
-				c.Batch(ctx, []api.BatchWrite{
-					{Bind: &api.Binding{Namespace: p.Meta.Namespace, Pod: p.Meta.Name, UID: p.Meta.UID, Node: "w1"}},
-				})
+				bind := &api.Binding{Namespace: p.Meta.Namespace, Pod: p.Meta.Name, UID: p.Meta.UID, Node: "w1"}
+				_, _ = c.Batch(ctx, []api.BatchWrite{{Bind: bind}}) // the node may be full
 			}
 		}
 		for i := range 5 {
@@ -308,8 +327,8 @@ func TestBindsShareTransactions(t *testing.T) {
 	})
 }
 
-// TestPreemption checks that a pod preempts one of a lower priority. The replacement of the preempted pod must not take the room that is
-// reserved.
+// TestPreemption checks that a pod preempts one of a lower priority. The replacement of the preempted pod must
+// not take the room that is reserved.
 func TestPreemption(t *testing.T) {
 	runScheduler(t, nil, func(ctx context.Context, c *client.Client) {
 		pods := client.Of(c, api.Pods)
@@ -317,9 +336,7 @@ func TestPreemption(t *testing.T) {
 		addPod(t, ctx, c, "low-0", "1")
 
 		low := listPods(t, ctx, c)[0]
-		if low.Spec.Node != "w1" {
-			t.Fatalf("%+v", low)
-		}
+		requireNode(t, low, "w1")
 
 		high := placementtest.NewPod("high-0", "high", "900m", "64Mi", &api.Placement{Priority: new(80)})
 		high.Meta.UID = ""
@@ -332,14 +349,14 @@ func TestPreemption(t *testing.T) {
 
 		all := listPods(t, ctx, c)
 		if !all[1].Meta.IsDeleting() || all[0].Status.Reason != api.Preempting || all[0].Spec.Node != "" {
-			t.Fatalf("%+v\n%+v", all[0].Status, all[1])
+			t.Fatalf("pods = %+v and %+v, want the first to preempt the second", all[0], all[1])
 		}
 
 		time.Sleep(2 * time.Second) // events are written once a second
 
 		ring, err := client.Of(c, api.EventRings).Get(ctx, "default", "pod-low-0")
-		if err != nil || ring.Spec.Entries[len(ring.Spec.Entries)-1].Reason != "preempted" {
-			t.Errorf("%v %+v", err, ring)
+		if err != nil || ring.Spec.Entries[len(ring.Spec.Entries)-1].Reason != api.ReasonPreempted {
+			t.Errorf("events = %+v (error: %v), want the preemption as the last one", ring, err)
 		}
 
 		if err := pods.Finalize(ctx, "default", "low-0", low.Meta.UID); err != nil { // its node has stopped it
@@ -356,8 +373,8 @@ func TestPreemption(t *testing.T) {
 	})
 }
 
-// TestPodsWaitForChanges checks that a pod is planned again only after a change that may help it.
-func TestPodsWaitForChanges(t *testing.T) {
+// TestPodWaitsForItsAffinity checks that a pod is planned again when a pod starts that it has an affinity for.
+func TestPodWaitsForItsAffinity(t *testing.T) {
 	runScheduler(t, nil, func(ctx context.Context, c *client.Client) {
 		pods := client.Of(c, api.Pods)
 		addNode(t, ctx, c, "w1", "1")
@@ -372,18 +389,16 @@ func TestPodsWaitForChanges(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if p := listPods(t, ctx, c)[0]; p.Status.Message != "no node fits: 1 has no pod of app web (affinity)" {
-			t.Fatalf("%+v", p.Status)
-		}
+		requireUnschedulable(t, listPods(t, ctx, c)[0], "no node fits: 1 has no pod of app web (affinity)")
 
 		addPod(t, ctx, c, "web-0", "100m")
-
-		if p := listPods(t, ctx, c)[0]; p.Spec.Node != "w1" {
-			t.Fatalf("%+v", p)
-		}
+		requireNode(t, listPods(t, ctx, c)[0], "w1")
 	})
+}
 
-	s := &Scheduler{wake: make(chan struct{}, 1), queue: newQueue()}
+// TestPodsWaitForChanges checks that a pod is planned again only after a change that may help it.
+func TestPodsWaitForChanges(t *testing.T) {
+	s := &Scheduler{wake: wait.NewSignal(), queue: newQueue()}
 	for name, changes := range map[string]placement.Changes{
 		"label": placement.NodeChanged,
 		"room":  placement.RoomFreed | placement.NodeChanged,
@@ -442,13 +457,13 @@ func refuseBinds(node string) func(http.Handler) http.Handler {
 
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(int(e.Code))
-			json.NewEncoder(w).Encode(e)
+			_ = json.NewEncoder(w).Encode(e) // the scheduler may have gone
 		})
 	}
 }
 
-// TestRefusedNode checks that pods get another node when the API refuses the best one, and that a pod which fits no other node does not
-// delay them (nomad#9506).
+// TestRefusedNode checks that pods get another node when the API refuses the best one, and that a pod which fits
+// no other node does not delay them (nomad#9506).
 func TestRefusedNode(t *testing.T) {
 	runScheduler(t, refuseBinds("w1"), func(ctx context.Context, c *client.Client) {
 		addNode(t, ctx, c, "w1", "8")

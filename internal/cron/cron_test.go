@@ -96,14 +96,23 @@ func TestNext(t *testing.T) {
 }
 
 func TestParseRejects(t *testing.T) {
-	for _, bad := range [][2]string{
-		{"* * * *", ""}, {"0 * * * * *", ""}, {"@daily", ""}, {"61 * * * *", ""}, {"0 0 30 2 *", ""},
-		{"TZ=UTC * * * *", ""}, {"a b c d e", ""}, {"0 0 * * *", "Local"}, {"0 0 * * *", "Mars/Olympus"},
-		{"0 0 * * *", "../etc"},
+	for name, test := range map[string]struct{ fields, zone string }{
+		"four fields":        {"* * * *", ""},
+		"six fields":         {"0 * * * * *", ""},
+		"descriptor":         {"@daily", ""},
+		"minute too large":   {"61 * * * *", ""},
+		"no such day":        {"0 0 30 2 *", ""},
+		"zone in the fields": {"TZ=UTC * * * *", ""},
+		"letters":            {"a b c d e", ""},
+		"local zone":         {"0 0 * * *", "Local"},
+		"unknown zone":       {"0 0 * * *", "Mars/Olympus"},
+		"path as zone":       {"0 0 * * *", "../etc"},
 	} {
-		if _, err := Parse(bad[0], bad[1]); err == nil {
-			t.Errorf("schedule %q in time zone %q was accepted", bad[0], bad[1])
-		}
+		t.Run(name, func(t *testing.T) {
+			if _, err := Parse(test.fields, test.zone); err == nil {
+				t.Errorf("schedule %q in time zone %q was accepted, want an error", test.fields, test.zone)
+			}
+		})
 	}
 }
 
@@ -128,7 +137,7 @@ func TestNextIsConsistent(t *testing.T) {
 		first := s.Next(from)
 		second := s.Next(first)
 		if !first.After(from) || !second.After(first) {
-			t.Fatalf("%s, %s, %s", from, first, second)
+			t.Fatalf("the runs after %s are %s and %s, want increasing times", from, first, second)
 		}
 
 		between := first.Add(time.Duration(rapid.Int64Range(0, int64(second.Sub(first)-1)).Draw(t, "between")))

@@ -17,35 +17,47 @@ func checkWarning(t *testing.T, x api.Explanation, want string) {
 }
 
 func TestAccessWarnings(t *testing.T) {
-	for _, c := range []struct {
+	for name, c := range map[string]struct {
 		own, defaults    []string
 		internal, public string
 	}{
-		{nil, nil, "", ""},
-		{nil, []string{"shop/*:80"}, "", "namespace/shop refuses all clients"},
-		{[]string{}, []string{"outside"}, "", "app/shop/web refuses all clients"},
-		{[]string{"10.0.0.0/8:8080"}, []string{}, "", ""},
-		{[]string{"outside:80"}, nil, "forwards that to port 8080", "forwards that to port 8080"},
+		"no rules":                {},
+		"default refuses outside": {defaults: []string{"shop/*:80"}, public: "namespace/shop refuses all clients"},
+		"own list refuses outside": {
+			own:      []string{},
+			defaults: []string{"outside"},
+			public:   "app/shop/web refuses all clients",
+		},
+		"own list allows a network": {own: []string{"10.0.0.0/8:8080"}, defaults: []string{}},
+		"port of the service": {
+			own:      []string{"outside:80"},
+			internal: "forwards that to port 8080",
+			public:   "forwards that to port 8080",
+		},
 	} {
-		meta := api.Meta{Namespace: "shop", Name: "web"}
-		b := Backend{&api.App{Meta: meta}, &api.Namespace{}}
-		b.App.Spec.Access, b.Namespace.Spec.Access = &api.Access{From: c.own}, &api.Access{From: c.defaults}
-		b.App.Effective.Ports = map[string]api.Port{"http": "8080"}
-		web := &api.Service{Meta: meta, Status: api.ServiceStatus{Endpoints: 1}}
-		web.Effective.Ports = map[string]api.ServicePort{"http": {Port: 80}}
-		checkWarning(t, Service(web, b, nil, noDependencies), c.internal)
+		t.Run(name, func(t *testing.T) {
+			meta := api.Meta{Namespace: "shop", Name: "web"}
+			b := Backend{App: &api.App{Meta: meta}, Namespace: &api.Namespace{}}
+			b.App.Spec.Access = &api.Access{From: c.own}
+			b.Namespace.Spec.Access = &api.Access{From: c.defaults}
+			b.App.Effective.Ports = map[string]api.Port{"http": "8080"}
 
-		route := &api.Route{
-			Effective: api.RouteSpec{Service: "web", Paths: map[string]api.RoutePath{"/a": {Path: "/a"}}},
-		}
-		state := RouteState{
-			Edges:    api.RouteEdges{Serving: []string{"w1"}},
-			Services: map[string]*api.Service{"web": web},
-			Backends: map[string]Backend{"web": b},
-		}
-		checkWarning(t, Route(route, state, noDependencies), c.public)
+			web := &api.Service{Meta: meta, Status: api.ServiceStatus{Endpoints: 1}}
+			web.Effective.Ports = map[string]api.ServicePort{"http": {Port: 80}}
+			checkWarning(t, Service(web, b, nil, noDependencies), c.internal)
 
-		web.Effective.Ports["http"] = api.ServicePort{Port: 80, NodePort: new(30080)}
-		checkWarning(t, Service(web, b, nil, noDependencies), c.public)
+			route := &api.Route{
+				Effective: api.RouteSpec{Service: "web", Paths: map[string]api.RoutePath{"/a": {Path: "/a"}}},
+			}
+			state := RouteState{
+				Edges:    api.RouteEdges{Serving: []string{"w1"}},
+				Services: map[string]*api.Service{"web": web},
+				Backends: map[string]Backend{"web": b},
+			}
+			checkWarning(t, Route(route, state, noDependencies), c.public)
+
+			web.Effective.Ports["http"] = api.ServicePort{Port: 80, NodePort: new(30080)}
+			checkWarning(t, Service(web, b, nil, noDependencies), c.public)
+		})
 	}
 }

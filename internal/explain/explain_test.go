@@ -136,7 +136,8 @@ func TestPod(t *testing.T) {
 				Message:  "no node fits: volume data is on node w2 and not on 2 others, 1 is dead",
 			},
 			api.StateWaiting,
-			"unschedulable: no node fits: volume data is on node w2 and not on 2 others, 1 is dead: bring the node back",
+			"unschedulable: no node fits: volume data is on node w2 and not on 2 others, 1 is dead: " +
+				"bring the node back",
 		},
 		"room": {
 			"",
@@ -175,48 +176,50 @@ func TestPod(t *testing.T) {
 				Containers: container(api.ContainerStatus{Ready: true, OOMKills: 12}),
 			},
 			api.StateHealthy,
-			"out_of_memory: the kernel killed processes in container main for exceeding its memory: 12 since the pod started: Raise memory",
+			"out_of_memory: the kernel killed processes in container main for exceeding its memory: " +
+				"12 since the pod started: Raise memory",
 		},
 		"done": {"w1", api.PodStatus{Phase: api.PhaseSucceeded}, api.StateEnded, ""},
 	} {
-		p := &api.Pod{
-			Meta:   api.Meta{Name: "web-1", Namespace: "shop"},
-			Spec:   api.PodSpec{Node: c.node},
-			Status: c.status,
-		}
-		x := Pod(p, noDependencies)
-		if x.State != c.state || x.Summary == "" {
-			t.Errorf("%s: state is %s with summary %q, want state %s and a summary", name, x.State, x.Summary, c.state)
-		}
-
-		if c.want == "" {
-			if len(x.Causes) > 0 {
-				t.Errorf("%s: causes are %+v, want none", name, x.Causes)
+		t.Run(name, func(t *testing.T) {
+			p := &api.Pod{
+				Meta:   api.Meta{Name: "web-1", Namespace: "shop"},
+				Spec:   api.PodSpec{Node: c.node},
+				Status: c.status,
+			}
+			x := Pod(p, noDependencies)
+			if x.State != c.state || x.Summary == "" {
+				t.Errorf("state is %s with summary %q, want state %s and a summary", x.State, x.Summary, c.state)
 			}
 
-			continue
-		}
+			if c.want == "" {
+				if len(x.Causes) > 0 {
+					t.Errorf("causes are %+v, want none", x.Causes)
+				}
 
-		if len(x.Causes) != 1 {
-			t.Errorf("%s: got %d causes, want 1", name, len(x.Causes))
-			continue
-		}
+				return
+			}
 
-		b := x.Causes[0]
-		cut := strings.LastIndex(c.want, ": ")
-		if fmt.Sprintf("%s: %s", b.Reason, b.Message) != c.want[:cut] || !strings.Contains(b.Fix, c.want[cut+2:]) ||
-			b.Pod != "web-1" {
-			t.Errorf("%s: cause is %+v, want %q", name, b, c.want)
-		}
+			if len(x.Causes) != 1 {
+				t.Fatalf("got %d causes, want 1", len(x.Causes))
+			}
 
-		previous := strings.Contains(b.Fix, "--previous")
-		if previous != (c.status.Containers[api.MainContainer].Restarts > 0) {
-			t.Errorf("%s: fix is %q: --previous must be there only for a restarted container", name, b.Fix)
-		}
+			b := x.Causes[0]
+			cut := strings.LastIndex(c.want, ": ")
+			if fmt.Sprintf("%s: %s", b.Reason, b.Message) != c.want[:cut] || !strings.Contains(b.Fix, c.want[cut+2:]) ||
+				b.Pod != "web-1" {
+				t.Errorf("cause is %+v, want %q", b, c.want)
+			}
 
-		if text := strings.Join(CauseLines(&b.Cause), "\n"); !strings.Contains(text, b.Message) {
-			t.Errorf("%s: CauseLines returned %q, want the message %q in it", name, text, b.Message)
-		}
+			previous := strings.Contains(b.Fix, "--previous")
+			if previous != (c.status.Containers[api.MainContainer].Restarts > 0) {
+				t.Errorf("fix is %q: --previous must be there only for a restarted container", b.Fix)
+			}
+
+			if text := strings.Join(CauseLines(&b.Cause), "\n"); !strings.Contains(text, b.Message) {
+				t.Errorf("CauseLines returned %q, want the message %q in it", text, b.Message)
+			}
+		})
 	}
 }
 
@@ -251,12 +254,12 @@ func TestApp(t *testing.T) {
 		return a
 	}
 	lastConfig := app(api.RolloutComplete, nil, 2)
-	lastConfig.Status.Missing = api.ResolveContents(api.PodTemplate{
-		Container: api.Container{Configs: map[string]string{"LEVEL": "web/level"}},
-	},
-		func(string) []api.ContentCandidate {
-			return []api.ContentCandidate{{Hash: "a", Keys: []string{"level"}}}
-		}).Outdated
+	template := api.PodTemplate{Container: api.Container{Configs: map[string]string{"LEVEL": "web/level"}}}
+	listVersions := func(string) []api.ContentCandidate {
+		return []api.ContentCandidate{{Hash: "a", Keys: []string{"level"}}}
+	}
+	lastConfig.Status.Missing = api.ResolveContents(template, listVersions).Outdated
+
 	for name, c := range map[string]struct {
 		app     *api.App
 		pods    []*api.Pod
@@ -295,24 +298,26 @@ func TestApp(t *testing.T) {
 		},
 		"in progress": {app(api.RolloutInProgress, nil, 1), nil, api.StateProgressing, "1 of 2 pods are ready", nil},
 	} {
-		x := App(c.app, c.pods, noDependencies)
-		var got []api.Reason
-		for _, b := range x.Causes {
-			got = append(got, b.Reason)
-		}
-
-		if x.State != c.state || !strings.Contains(x.Summary, c.summary) || fmt.Sprint(got) != fmt.Sprint(c.causes) {
-			t.Errorf("%s: state %s, summary %q, causes %v; want state %s, summary with %q, causes %v",
-				name, x.State, x.Summary, got, c.state, c.summary, c.causes)
-		}
-
-		// A fix refers to logs only if the pod still exists.
-		for _, b := range x.Causes {
-			there := slices.ContainsFunc(c.pods, func(p *api.Pod) bool { return p.Meta.Name == b.Pod })
-			if strings.Contains(b.Fix, "clusterd logs pod/"+b.Pod) != (there && b.Reason == "crash_loop") {
-				t.Errorf("%s: fix of %s is %q, pod exists: %t", name, b.Reason, b.Fix, there)
+		t.Run(name, func(t *testing.T) {
+			x := App(c.app, c.pods, noDependencies)
+			var got []api.Reason
+			for _, b := range x.Causes {
+				got = append(got, b.Reason)
 			}
-		}
+
+			if x.State != c.state || !strings.Contains(x.Summary, c.summary) || fmt.Sprint(got) != fmt.Sprint(c.causes) {
+				t.Errorf("state %s, summary %q, causes %v; want state %s, summary with %q, causes %v",
+					x.State, x.Summary, got, c.state, c.summary, c.causes)
+			}
+
+			// A fix refers to logs only if the pod still exists.
+			for _, b := range x.Causes {
+				there := slices.ContainsFunc(c.pods, func(p *api.Pod) bool { return p.Meta.Name == b.Pod })
+				if strings.Contains(b.Fix, "clusterd logs pod/"+b.Pod) != (there && b.Reason == "crash_loop") {
+					t.Errorf("fix of %s is %q, pod exists: %t", b.Reason, b.Fix, there)
+				}
+			}
+		})
 	}
 }
 
@@ -330,18 +335,18 @@ func TestJobOnDeadNode(t *testing.T) {
 
 	fix := Job(job, []*api.Pod{pod}, noDependencies).Causes[0].Fix
 	if !strings.HasSuffix(fix, "clusterd job run once -n shop") {
-		t.Errorf("the fix of the failed run is %q", fix)
+		t.Errorf("fix of the failed run = %q, want the command that starts another one", fix)
 	}
 
 	if fix := Pod(pod, noDependencies).Causes[0].Fix; !strings.HasSuffix(fix, "clusterd why job/once -n shop") {
-		t.Errorf("the fix of its pod is %q", fix)
+		t.Errorf("fix of its pod = %q, want the command that explains the job", fix)
 	}
 
 	job.Status.Runs[0].Phase = api.RunRunning
-	if fix := Job(job, []*api.Pod{pod}, noDependencies).Causes[0].Fix; !strings.Contains(
-		fix, "wait until its pods are replaced",
-	) {
-		t.Errorf("the fix of a run that tries again is %q", fix)
+
+	fix = Job(job, []*api.Pod{pod}, noDependencies).Causes[0].Fix
+	if want := "wait until its pods are replaced"; !strings.Contains(fix, want) {
+		t.Errorf("fix of a run that tries again = %q, want %q in it", fix, want)
 	}
 }
 

@@ -10,8 +10,8 @@ import (
 // name the container that keeps it from serving.
 func TestPodMessageNamesBlockingContainer(t *testing.T) {
 	ready := api.ContainerStatus{State: api.ContainerRunning, Ready: true}
-	ended := func(state string, code int, oom bool) api.ContainerStatus {
-		return api.ContainerStatus{State: state, Last: &api.Exit{Code: code, OOM: oom}}
+	ended := func(state string, code int) api.ContainerStatus {
+		return api.ContainerStatus{State: state, Last: &api.Exit{Code: code}}
 	}
 	initializing := api.ContainerStatus{State: api.ContainerWaiting, Reason: api.ReasonInitializing}
 	for _, c := range []struct {
@@ -23,7 +23,7 @@ func TestPodMessageNamesBlockingContainer(t *testing.T) {
 		{
 			"init container failed",
 			map[string]api.ContainerStatus{
-				"migrate": ended(api.ContainerWaiting, 3, false),
+				"migrate": ended(api.ContainerWaiting, 3),
 				"log":     initializing,
 				"main":    initializing,
 			},
@@ -33,8 +33,8 @@ func TestPodMessageNamesBlockingContainer(t *testing.T) {
 		{
 			"sidecar out of memory after init",
 			map[string]api.ContainerStatus{
-				"migrate": ended(api.ContainerExited, 0, false),
-				"log":     ended(api.ContainerWaiting, 137, true),
+				"migrate": ended(api.ContainerExited, 0),
+				"log":     {State: api.ContainerWaiting, Last: &api.Exit{Code: 137, OOM: true}},
 				"main":    {},
 			},
 			"log was killed for exceeding its memory limit",
@@ -43,9 +43,9 @@ func TestPodMessageNamesBlockingContainer(t *testing.T) {
 		{
 			"main container failed",
 			map[string]api.ContainerStatus{
-				"migrate": ended(api.ContainerExited, 0, false),
+				"migrate": ended(api.ContainerExited, 0),
 				"log":     ready,
-				"main":    ended(api.ContainerWaiting, 1, false),
+				"main":    ended(api.ContainerWaiting, 1),
 			},
 			"main exited with code 1",
 			"main",
@@ -59,29 +59,31 @@ func TestPodMessageNamesBlockingContainer(t *testing.T) {
 			"",
 		},
 	} {
-		pod := &api.Pod{
-			Spec: api.PodSpec{
-				Node: "w1",
-				PodTemplate: api.PodTemplate{
-					Init:     map[string]api.Init{"migrate": {}},
-					Sidecars: map[string]api.Container{"log": {}},
+		t.Run(c.name, func(t *testing.T) {
+			pod := &api.Pod{
+				Spec: api.PodSpec{
+					Node: "w1",
+					PodTemplate: api.PodTemplate{
+						Init:     map[string]api.Init{"migrate": {}},
+						Sidecars: map[string]api.Container{"log": {}},
+					},
 				},
-			},
-			Status: api.PodStatus{Phase: api.PhaseRunning, Containers: c.containers},
-		}
-		if got := PodMessage(pod); got != c.want {
-			t.Errorf("%s: message is %q, want %q", c.name, got, c.want)
-		}
+				Status: api.PodStatus{Phase: api.PhaseRunning, Containers: c.containers},
+			}
+			if got := PodMessage(pod); got != c.want {
+				t.Errorf("message is %q, want %q", got, c.want)
+			}
 
-		cause := PodCause(pod, api.ReasonDeadline, "")
-		if cause.Container != c.container ||
-			c.container != "" && *cause.ExitCode != c.containers[c.container].Last.Code {
-			t.Errorf("%s: cause is %+v, want container %q with its exit code", c.name, cause, c.container)
-		}
+			cause := PodCause(pod, api.ReasonDeadline, "")
+			hasOtherCode := c.container != "" && api.Deref(cause.ExitCode) != c.containers[c.container].Last.Code
+			if cause.Container != c.container || hasOtherCode {
+				t.Errorf("cause is %+v, want container %q with its exit code", cause, c.container)
+			}
 
-		problem, _ := podProblem(pod)
-		if c.container != "" && (problem == nil || problem.Message != c.want || problem.Container != c.container) {
-			t.Errorf("%s: problem is %+v, want message %q of container %q", c.name, problem, c.want, c.container)
-		}
+			problem, _ := podProblem(pod)
+			if c.container != "" && (problem == nil || problem.Message != c.want || problem.Container != c.container) {
+				t.Errorf("problem is %+v, want message %q of container %q", problem, c.want, c.container)
+			}
+		})
 	}
 }

@@ -36,13 +36,15 @@ func TestAllows(t *testing.T) {
 		"stripe.com":           {},
 		"from a later version": {},
 	} {
-		list := Parse(NamespaceOf(db.Workload), []string{entry})
-		for _, peer := range []Endpoint{db, web, report, node, printer, stripe} {
-			got := list.Allows(db.Workload, peer, api.PeerPort{Number: 80})
-			if got != (peer == db || slices.Contains(want, peer)) {
-				t.Errorf("%q allows %s: got %t", entry, peer, got)
+		t.Run(entry, func(t *testing.T) {
+			list := Parse(NamespaceOf(db.Workload), []string{entry})
+			for _, peer := range []Endpoint{db, web, report, node, printer, stripe} {
+				isAllowed := peer == db || slices.Contains(want, peer)
+				if got := list.Allows(db.Workload, peer, api.PeerPort{Number: 80}); got != isAllowed {
+					t.Errorf("Allows(%s) = %t, want %t", peer, got, isAllowed)
+				}
 			}
-		}
+		})
 	}
 }
 
@@ -52,29 +54,45 @@ func TestExplain(t *testing.T) {
 		Own:      &api.Access{To: []string{}},
 		Defaults: &api.Access{From: []string{"shop/*:5432"}, To: []string{"outside"}},
 	}
-	for _, c := range []struct {
+	for name, c := range map[string]struct {
 		client, server Party
 		port           uint16
 		want           []string
 	}{
-		{Party{Endpoint: web}, server, 5432, []string{"are allowed", `default of its namespace. It has "shop/*:5432"`}},
-		{Party{Endpoint: web}, server, 0, []string{"depend on the port", "has only"}},
-		{Party{Endpoint: web}, server, 80, []string{"are refused", `from = ["shop/*:5432", "web:80"]`, "to   = []"}},
-		{Party{Endpoint: report}, server, 0, []string{"are refused", `"billing/report"]`}},
-		{Party{Endpoint: node}, server, 0, []string{"are refused", `"nodes"]`}},
-		{server, Party{Endpoint: stripe}, 443, []string{"are refused", `access = { to = ["api.stripe.com:443"] }`}},
-		{
-			Party{Endpoint: web},
-			Party{Endpoint: report, IsHidden: true},
-			0,
-			[]string{"may not read", "namespace billing"},
+		"default allows": {
+			client: Party{Endpoint: web},
+			server: server,
+			port:   5432,
+			want:   []string{"are allowed", `default of its namespace. It has "shop/*:5432"`},
+		},
+		"all ports": {Party{Endpoint: web}, server, 0, []string{"depend on the port", "has only"}},
+		"other port": {
+			client: Party{Endpoint: web},
+			server: server,
+			port:   80,
+			want:   []string{"are refused", `from = ["shop/*:5432", "web:80"]`, "to   = []"},
+		},
+		"other namespace": {Party{Endpoint: report}, server, 0, []string{"are refused", `"billing/report"]`}},
+		"node":            {Party{Endpoint: node}, server, 0, []string{"are refused", `"nodes"]`}},
+		"host outside": {
+			client: server,
+			server: Party{Endpoint: stripe},
+			port:   443,
+			want:   []string{"are refused", `access = { to = ["api.stripe.com:443"] }`},
+		},
+		"hidden rules": {
+			client: Party{Endpoint: web},
+			server: Party{Endpoint: report, IsHidden: true},
+			want:   []string{"may not read", "namespace billing"},
 		},
 	} {
-		got := Explain(c.client, c.server, api.PeerPort{Number: c.port})
-		for _, want := range c.want {
-			if !strings.Contains(got, want) {
-				t.Errorf("%q is missing in:\n%s", want, got)
+		t.Run(name, func(t *testing.T) {
+			got := Explain(c.client, c.server, api.PeerPort{Number: c.port})
+			for _, want := range c.want {
+				if !strings.Contains(got, want) {
+					t.Errorf("%q is missing in:\n%s", want, got)
+				}
 			}
-		}
+		})
 	}
 }

@@ -20,11 +20,17 @@ func TestOnePodChangesOneGroup(t *testing.T) {
 			t.Errorf("got the plan\n%swant\n%s", got, want)
 		}
 	}
-	check("~ web-app0: 100 addresses, 0 starting\n~ web-app1: 100 addresses, 0 starting\n~ web-app2: 1 addresses, 0 starting\n")
+
+	check("~ web-app0: 100 addresses, 0 starting\n" +
+		"~ web-app1: 100 addresses, 0 starting\n" +
+		"~ web-app2: 1 addresses, 0 starting\n")
+
 	o.groups = computePlan(o).put
 	check("")
+
 	o.pods[0].Status.Phase = api.PhaseStopping
 	check("")
+
 	o.pods[0].Status.Phase = api.PhaseSucceeded
 	check("~ web-app0: 99 addresses, 0 starting\n")
 

@@ -18,6 +18,7 @@ func TestComputePlan(t *testing.T) {
 	}
 	dead := api.NodeHealth{Verdict: api.VerdictDead}
 	const stays, moves = "w1 ", "w2 not_announced"
+
 	for name, c := range map[string]struct {
 		change func(r *request, w1, w2 *api.Node)
 		want   string
@@ -25,7 +26,10 @@ func TestComputePlan(t *testing.T) {
 		"nothing":     {func(*request, *api.Node, *api.Node) {}, stays},
 		"holder dead": {func(_ *request, w1, _ *api.Node) { w1.Status.Health = dead }, moves},
 		"all dead": {
-			func(_ *request, w1, w2 *api.Node) { w1.Status.Health, w2.Status.Health = dead, dead },
+			func(_ *request, w1, w2 *api.Node) {
+				w1.Status.Health = dead
+				w2.Status.Health = dead
+			},
 			"w1 no_holder",
 		},
 		"not ready": {func(_ *request, w1, _ *api.Node) { w1.Status.Health.Verdict = api.VerdictNotReady }, moves},
@@ -54,7 +58,8 @@ func TestComputePlan(t *testing.T) {
 			stays,
 		},
 		"edge stopped": {func(r *request, w1, _ *api.Node) {
-			r.network, w1.Status.Health = &api.NetworkSpec{}, silent(api.NodeagentStopped, 0)
+			r.network = &api.NetworkSpec{}
+			w1.Status.Health = silent(api.NodeagentStopped, 0)
 		}, moves},
 		"edge fails": {func(r *request, w1, _ *api.Node) {
 			r.network = &api.NetworkSpec{}
@@ -62,32 +67,36 @@ func TestComputePlan(t *testing.T) {
 		}, moves},
 		"edge not needed": {func(_ *request, w1, _ *api.Node) { w1.Status.EdgeFailure = "crash" }, stays},
 		"all edges fail": {func(r *request, w1, w2 *api.Node) {
-			r.network, w1.Status.EdgeFailure, w2.Status.EdgeFailure = &api.NetworkSpec{}, "crash", "crash"
+			r.network = &api.NetworkSpec{}
+			w1.Status.EdgeFailure = "crash"
+			w2.Status.EdgeFailure = "crash"
 		}, "w1 no_holder"},
 		"no edge": {func(r *request, _, w2 *api.Node) {
 			w2.Meta.Labels = map[string]string{"edge": "yes"}
 			r.network = &api.NetworkSpec{Edge: &api.Edge{Nodes: w2.Meta.Labels}}
 		}, moves},
 	} {
-		nodes := newNodes()
-		nodes[0].Status.ExternalAddresses = []string{"10.0.0.100"}
-		r := request{
-			spec:   api.ExternalSpec{ExternalIP: "10.0.0.100"},
-			status: api.ExternalStatus{IP: "10.0.0.100", Node: "w1"},
-		}
-		c.change(&r, nodes[0], nodes[1])
+		t.Run(name, func(t *testing.T) {
+			nodes := newNodes()
+			nodes[0].Status.ExternalAddresses = []string{"10.0.0.100"}
+			r := request{
+				spec:   api.ExternalSpec{ExternalIP: "10.0.0.100"},
+				status: api.ExternalStatus{IP: "10.0.0.100", Node: "w1"},
+			}
+			c.change(&r, nodes[0], nodes[1])
 
-		for _, ch := range computePlan([]request{r}, nodes, now).changes {
-			r.status = ch.to
-		}
+			for _, ch := range computePlan([]request{r}, nodes, now).changes {
+				r.status = ch.to
+			}
 
-		if got := r.status.Node + " " + string(r.status.Reason); got != c.want {
-			t.Errorf("%s: got %q, want %q", name, got, c.want)
-		}
+			if got := r.status.Node + " " + string(r.status.Reason); got != c.want {
+				t.Errorf("node and reason = %q, want %q", got, c.want)
+			}
 
-		if again := computePlan([]request{r}, nodes, now); len(again.changes) > 0 {
-			t.Errorf("%s: the second plan is not empty: %s", name, again)
-		}
+			if again := computePlan([]request{r}, nodes, now); len(again.changes) > 0 {
+				t.Errorf("second plan = %s, want none", again)
+			}
+		})
 	}
 }
 

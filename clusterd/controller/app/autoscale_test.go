@@ -46,9 +46,11 @@ func TestEstimateReplicas(t *testing.T) {
 		{"some not ready, others idle", 4, newUsages(0, 0), 4},
 		{"none ready", 4, nil, 4},
 	} {
-		if got := estimateReplicas(s, test.current, test.pods); got != test.want {
-			t.Errorf("%s: got %d, want %d", test.name, got, test.want)
-		}
+		t.Run(test.name, func(t *testing.T) {
+			if got := estimateReplicas(s, test.current, test.pods); got != test.want {
+				t.Errorf("replicas = %d, want %d", got, test.want)
+			}
+		})
 	}
 
 	both := api.Scale{Min: new(1), Max: 10, CPU: new(100), Memory: new(25)}

@@ -221,13 +221,15 @@ func TestOriginOfRollouts(t *testing.T) {
 		t.Helper()
 
 		if !reflect.DeepEqual(got.Rollout.Origin, rollout) || !reflect.DeepEqual(got.History[0].Origin, previous) {
-			t.Errorf("%s: the rollout has the origin %v, and the previous one %v",
-				name, got.Rollout.Origin, got.History[0].Origin)
+			t.Errorf("%s: origins of the rollout and the previous one = %v and %v, want %v and %v",
+				name, got.Rollout.Origin, got.History[0].Origin, rollout, previous)
 		}
 	}
+
 	g := givenApp{Before: json.RawMessage(`{"image": "nginx:1"}`), Spec: json.RawMessage(`{"image": "nginx:2"}`)}
 	app := g.build()
-	app.Meta.Origin, app.Status.Rollout.Origin = run("2"), run("1")
+	app.Meta.Origin = run("2")
+	app.Status.Rollout.Origin = run("1")
 	app.Status = ComputePlan(app, g.state(app)).Status
 	check("change", app.Status, run("2"), run("1"))
 

@@ -61,8 +61,8 @@ func (m *model) state() workload.State {
 func (m *model) countServing() (n int) {
 	hasPod := map[string]bool{}
 	for _, pod := range m.pods {
-		if !pod.Status.Ready || pod.Meta.IsDeleting() || pod.Status.Phase.HasEnded() ||
-			api.Deref(m.app.Effective.PerNode) && hasPod[nodeOf(pod)] {
+		isDuplicate := api.Deref(m.app.Effective.PerNode) && hasPod[nodeOf(pod)]
+		if !pod.Status.Ready || pod.Meta.IsDeleting() || pod.Status.Phase.HasEnded() || isDuplicate {
 			continue
 		}
 
@@ -260,12 +260,13 @@ const (
 // stepPod changes the status of a pod as its node would, or according to the fault.
 func (m *model) stepPod(i, fault int) {
 	pod := *m.pods[i]
+	m.pods[i] = &pod
 
 	st := &pod.Status
-	m.pods[i] = &pod
 	crash := &api.Cause{Reason: "crash_loop", Message: "exits"}
+
 	switch {
-	case st.Phase.HasEnded() || pod.Spec.Node == "" && pod.Meta.IsDeleting():
+	case workload.HasEnded(&pod):
 	case pod.Spec.Node == "" && fault == unschedulable:
 		st.Reason = "unschedulable"
 		st.Message = "no node fits: 1 is cordoned"
@@ -293,7 +294,9 @@ func (m *model) stepPod(i, fault int) {
 		st.Phase = api.PhaseRunning
 		st.Fatal = crash
 	case !st.Ready && st.Fatal == nil:
-		st.Phase, st.Ready, st.ReadyAt = api.PhaseRunning, true, m.now
+		st.Phase = api.PhaseRunning
+		st.Ready = true
+		st.ReadyAt = m.now
 	}
 }
 
@@ -307,7 +310,7 @@ func TestPlansOfStatefulAppsKeepInvariants(t *testing.T) {
 
 // drawSpec returns a valid spec. The app is stateful if stateful is not nil.
 func drawSpec(t *rapid.T, stateful func(*rapid.T) *api.Stateful) api.AppSpec {
-	draw := func(label string, low, high int) *int { n := rapid.IntRange(low, high).Draw(t, label); return &n }
+	draw := func(label string, low, high int) *int { return new(rapid.IntRange(low, high).Draw(t, label)) }
 
 	s := api.AppSpec{Replicas: draw("replicas", 0, 5)}
 	s.Image = rapid.SampledFrom([]string{"a", "b", "c", "bad"}).Draw(t, "image")
@@ -361,32 +364,7 @@ func checkInvariants(t *testing.T, stateful func(*rapid.T) *api.Stateful) {
 		m.declare(drawSpec(t, stateful))
 
 		for range rapid.IntRange(0, 60).Draw(t, "steps") {
-			switch action := rapid.IntRange(0, 9).Draw(t, "action"); {
-			case action == 0:
-				m.declare(drawSpec(t, stateful))
-			case action == 9:
-				intent := &m.app.Status.Intent
-				number := m.app.Status.Rollout.Number
-				switch rapid.IntRange(0, 2).Draw(t, "intent") {
-				case 0:
-					intent.Promote = number
-				case 1:
-					intent.Abort = number
-				case 2:
-					intent.Restart = m.now
-				}
-			case action < 4:
-				m.now = m.now.Add(time.Duration(rapid.IntRange(1, 40).Draw(t, "seconds")) * time.Second)
-			case len(m.pods) > 0:
-				i := rapid.IntRange(0, len(m.pods)-1).Draw(t, "pod")
-				fault := noFault
-				if rapid.IntRange(0, 3).Draw(t, "has fault") == 0 {
-					fault = rapid.IntRange(unschedulable, unready).Draw(t, "fault")
-				}
-
-				m.stepPod(i, fault)
-			}
-
+			m.takeRandomStep(stateful)
 			m.settle()
 		}
 
@@ -405,6 +383,37 @@ func checkInvariants(t *testing.T, stateful func(*rapid.T) *api.Stateful) {
 			t.Fatalf("the last rollout ended as %s:\n%s", st.Rollout.Phase, ComputePlan(m.app, m.state()))
 		}
 	})
+}
+
+// takeRandomStep changes the app, its intent, the clock or a pod.
+func (m *model) takeRandomStep(stateful func(*rapid.T) *api.Stateful) {
+	t := m.t
+
+	switch action := rapid.IntRange(0, 9).Draw(t, "action"); {
+	case action == 0:
+		m.declare(drawSpec(t, stateful))
+	case action == 9:
+		intent := &m.app.Status.Intent
+		switch rapid.IntRange(0, 2).Draw(t, "intent") {
+		case 0:
+			intent.Promote = m.app.Status.Rollout.Number
+		case 1:
+			intent.Abort = m.app.Status.Rollout.Number
+		case 2:
+			intent.Restart = m.now
+		}
+	case action < 4:
+		m.now = m.now.Add(time.Duration(rapid.IntRange(1, 40).Draw(t, "seconds")) * time.Second)
+	case len(m.pods) > 0:
+		i := rapid.IntRange(0, len(m.pods)-1).Draw(t, "pod")
+
+		fault := noFault
+		if rapid.IntRange(0, 3).Draw(t, "has fault") == 0 {
+			fault = rapid.IntRange(unschedulable, unready).Draw(t, "fault")
+		}
+
+		m.stepPod(i, fault)
+	}
 }
 
 // runToEnd continues without faults until nothing has changed for 150 steps.

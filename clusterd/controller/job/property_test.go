@@ -1,7 +1,6 @@
 package job
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -224,12 +223,12 @@ func (m *model) stepPod(i, fault int) {
 }
 
 func drawSpec(t *rapid.T) (s api.JobSpec) {
-	draw := func(label string, low, high int) *int { n := rapid.IntRange(low, high).Draw(t, label); return &n }
-	s.Image = rapid.SampledFrom([]string{"a", "b", "bad"}).Draw(t, "image")
+	draw := func(label string, low, high int) *int { return new(rapid.IntRange(low, high).Draw(t, label)) }
 
-	s.Completions, s.Parallelism, s.Retries = draw("completions", 1, 4), draw("parallelism", 1, 3), draw(
-		"retries", 0, 3,
-	)
+	s.Image = rapid.SampledFrom([]string{"a", "b", "bad"}).Draw(t, "image")
+	s.Completions = draw("completions", 1, 4)
+	s.Parallelism = draw("parallelism", 1, 3)
+	s.Retries = draw("retries", 0, 3)
 	s.Keep = draw("keep", 1, 3)
 	s.Concurrency = rapid.SampledFrom([]string{"allow", "forbid", "replace"}).Draw(t, "concurrency")
 	if rapid.Bool().Draw(t, "has schedule") {
@@ -283,8 +282,11 @@ func TestPlansKeepInvariants(t *testing.T) {
 		last.Schedule = ""
 		last.Suspend = nil
 		last.Deadline = ""
-		last.Image = cmp.Or(map[string]string{"bad": "bad"}[last.Image], "c")
 		last.Triggers = map[string]string{"end": "yes"}
+		if last.Image != "bad" {
+			last.Image = "c"
+		}
+
 		m.declare(last)
 		m.runToEnd()
 		run := m.job.Status.RunOf(fmt.Sprintf("mend-%d", m.job.Meta.Generation))
@@ -294,8 +296,8 @@ func TestPlansKeepInvariants(t *testing.T) {
 			want = api.RunFailed
 		}
 
-		if run == nil || run.Phase != want ||
-			want == api.RunSucceeded && run.Succeeded != *m.job.Effective.Completions {
+		lacksPods := want == api.RunSucceeded && api.Deref(run).Succeeded != *m.job.Effective.Completions
+		if run == nil || run.Phase != want || lacksPods {
 			b, _ := json.Marshal(run)
 			t.Fatalf("the last run is %s, want it %s:\n%s", b, want, computePlan(m.job, m.state()))
 		}
@@ -304,13 +306,12 @@ func TestPlansKeepInvariants(t *testing.T) {
 
 // runToEnd continues without faults until all runs and their pods have ended.
 func (m *model) runToEnd() {
+	isActive := func(r api.Run) bool { return !r.Phase.HasEnded() || r.Active > 0 }
+
 	for n := 0; ; n++ {
 		m.settle()
 
-		if !slices.ContainsFunc(m.job.Status.Runs, func(r api.Run) bool {
-			return !r.Phase.HasEnded() || r.Active > 0
-		}) &&
-			n > 0 {
+		if n > 0 && !slices.ContainsFunc(m.job.Status.Runs, isActive) {
 			return
 		}
 

@@ -2,11 +2,11 @@ package node
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/plantest"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -33,10 +33,6 @@ func (g givenPod) build() *api.Pod {
 	return pod
 }
 
-func selectPods(pods []*api.Pod, keep func(*api.Pod) bool) []*api.Pod {
-	return slices.DeleteFunc(slices.Clone(pods), func(pod *api.Pod) bool { return !keep(pod) })
-}
-
 func TestDrainPlanGolden(t *testing.T) {
 	type given struct {
 		Deadline, Started api.Duration
@@ -54,9 +50,9 @@ func TestDrainPlanGolden(t *testing.T) {
 			pods = append(pods, p.build())
 		}
 
-		onNode := selectPods(pods, func(pod *api.Pod) bool { return pod.Spec.Node == "w1" })
+		onNode := workload.Filter(pods, func(pod *api.Pod) bool { return pod.Spec.Node == "w1" })
 		podsOfApp := func(pod *api.Pod) []*api.Pod {
-			return selectPods(pods, func(other *api.Pod) bool { return other.Spec.App == pod.Spec.App })
+			return workload.Filter(pods, func(other *api.Pod) bool { return other.Spec.App == pod.Spec.App })
 		}
 
 		return computeDrainPlan(n, onNode, podsOfApp, plantest.Now)
@@ -89,11 +85,13 @@ func TestDescribeWait(t *testing.T) {
 			"other pods of its app",
 		},
 	} {
-		n := &api.Node{Meta: api.Meta{Name: "w1"}}
+		t.Run(test.name, func(t *testing.T) {
+			n := &api.Node{Meta: api.Meta{Name: "w1"}}
 
-		got := describeWait(n, test.pod.build(), func(*api.Pod) []*api.Pod { return test.podsOfApp })
-		if !strings.Contains(got, test.want) {
-			t.Errorf("%s: got %q, want it to contain %q", test.name, got, test.want)
-		}
+			got := describeWait(n, test.pod.build(), func(*api.Pod) []*api.Pod { return test.podsOfApp })
+			if !strings.Contains(got, test.want) {
+				t.Errorf("got %q, want it to contain %q", got, test.want)
+			}
+		})
 	}
 }

@@ -43,7 +43,6 @@ func (g givenNode) build() *api.Node {
 		Message: g.Message,
 	}
 	n.Status.Problems = g.Problems
-
 	n.Status.Unreachable = g.Misses
 	n.Status.Address = "10.0.0." + g.Name[1:]
 	n.Effective.Subnet = "10.244." + g.Name[1:] + ".0/24"
@@ -61,7 +60,8 @@ func (g givenNode) signals(startedAt time.Time) health.Signals {
 		Since:   startedAt,
 	}
 	if g.Connected != nil {
-		s.Connected, s.Since = true, plantest.Ago(*g.Connected)
+		s.Connected = true
+		s.Since = plantest.Ago(*g.Connected)
 	} else if g.Silent != nil {
 		s.Since = plantest.Ago(*g.Silent)
 	}
@@ -151,7 +151,8 @@ func TestNewLeaderWaitsForSignals(t *testing.T) {
 	}
 
 	for _, name := range []string{"w1", "w2"} {
-		source.gossip[name], source.connections[name] = health.Gossip{State: health.GossipAlive, Since: now}, now
+		source.gossip[name] = health.Gossip{State: health.GossipAlive, Since: now}
+		source.connections[name] = now
 	}
 
 	p := computePlan(now.Add(health.StartupGrace))

@@ -12,19 +12,21 @@ import (
 func TestPlan(t *testing.T) {
 	const day = 24 * time.Hour
 	start := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+
 	type change func(*state)
+
 	failed := func(s *state) {
 		s.Route.Status.Issuance = &api.Issuance{Failures: 1, RetryAt: start.Add(61 * day), Account: hashAccount(s.ACME)}
 	}
 	retried := func(s *state) { s.Route.Status.Intent.Retry = start }
 	limited := func(s *state) { s.Record.LimitedUntil = start.Add(62 * day) }
-
 	newEmail := func(s *state) { s.ACME.Email = "new@example.com" }
 	noAccount := func(s *state) {
 		s.ACME = nil
 		s.Record = routecert.Record{}
 	}
 	ownIssuer := func(s *state) { s.Route.Effective.TLS = &api.RouteTLS{Issuer: api.IssuerCluster} }
+
 	for name, c := range map[string]struct {
 		changes    []change
 		at, wakeAt time.Duration
@@ -44,30 +46,31 @@ func TestPlan(t *testing.T) {
 		"cluster valid":                {[]change{ownIssuer}, day, 60 * day, ""},
 		"cluster due":                  {[]change{ownIssuer}, 60 * day, 0, stepSign},
 	} {
-		current := &api.Certificate{
-			Issuer:   api.IssuerACME,
-			Hosts:    []string{"shop.test"},
-			RenewAt:  start.Add(60 * day),
-			NotAfter: start.Add(90 * day),
-		}
+		t.Run(name, func(t *testing.T) {
+			current := &api.Certificate{
+				Issuer:   api.IssuerACME,
+				Hosts:    []string{"shop.test"},
+				RenewAt:  start.Add(60 * day),
+				NotAfter: start.Add(90 * day),
+			}
 
-		s := state{
-			Route: &api.Route{
-				Effective: api.RouteSpec{Hosts: current.Hosts},
-				Status:    api.RouteStatus{Certificate: current},
-			},
-			ACME:   &api.ACME{},
-			Record: routecert.Record{Certificate: current, CheckAt: start.Add(checkInterval)},
-		}
-		for _, change := range c.changes {
-			change(&s)
-		}
+			s := state{
+				Route: &api.Route{
+					Effective: api.RouteSpec{Hosts: current.Hosts},
+					Status:    api.RouteStatus{Certificate: current},
+				},
+				ACME:   &api.ACME{},
+				Record: routecert.Record{Certificate: current, CheckAt: start.Add(checkInterval)},
+			}
+			for _, change := range c.changes {
+				change(&s)
+			}
 
-		p := computePlan(s, start.Add(c.at))
-		if p.step != c.want || max(0, p.wakeAt.Sub(start)) != c.wakeAt || p.certificate != current {
-			t.Errorf("%s: plan is %+v, want step %q, a wake-up after %s and the same certificate",
-				name, p, c.want, c.wakeAt)
-		}
+			p := computePlan(s, start.Add(c.at))
+			if p.step != c.want || max(0, p.wakeAt.Sub(start)) != c.wakeAt || p.certificate != current {
+				t.Errorf("plan is %+v, want step %q, a wake-up after %s and the same certificate", p, c.want, c.wakeAt)
+			}
+		})
 	}
 }
 
@@ -78,7 +81,8 @@ func TestBackoffStaysBelowFiveFailuresPerHour(t *testing.T) {
 	}
 
 	if longest := computeBackoff(1000); fifth < time.Hour || longest != 256*time.Minute {
-		t.Errorf("the fifth attempt is after %s, and the longest backoff is %s", fifth, longest)
+		t.Errorf("the fifth attempt is after %s and the longest backoff is %s, want at least 1h and 256m",
+			fifth, longest)
 	}
 }
 
@@ -90,7 +94,7 @@ func FuzzParseRetryAfter(f *testing.F) {
 	f.Fuzz(func(t *testing.T, header string) {
 		now := time.Now()
 		if d := parseRetryAfter(header, now).Sub(now); d < 0 || d > acmeRetention {
-			t.Errorf("%q waits %s", header, d)
+			t.Errorf("%q waits %s, want 0 to %s", header, d, acmeRetention)
 		}
 	})
 }

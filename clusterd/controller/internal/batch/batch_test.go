@@ -34,22 +34,24 @@ func TestWritesAreSplit(t *testing.T) {
 	}
 
 	for name, writes := range map[string][]Write{"CreatePods": CreatePods(pods), "Create": single} {
-		created := 0
-		for part := range splitWrites(writes) {
-			size := 0
-			for _, w := range part {
-				objects, bytes := w.size()
-				created = created + objects
-				size = size + bytes
+		t.Run(name, func(t *testing.T) {
+			created := 0
+			for part := range splitWrites(writes) {
+				size := 0
+				for _, w := range part {
+					objects, bytes := w.size()
+					created += objects
+					size += bytes
+				}
+
+				if size > api.MaxBatch {
+					t.Errorf("a transaction writes %d bytes, want at most %d", size, api.MaxBatch)
+				}
 			}
 
-			if size > api.MaxBatch {
-				t.Errorf("%s: a transaction writes %d bytes, want at most %d", name, size, api.MaxBatch)
+			if created != len(pods) {
+				t.Errorf("%d pods are created, want %d", created, len(pods))
 			}
-		}
-
-		if created != len(pods) {
-			t.Errorf("%s: %d pods are created, want %d", name, created, len(pods))
-		}
+		})
 	}
 }

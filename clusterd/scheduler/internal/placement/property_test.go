@@ -88,8 +88,8 @@ func (o *oracle) findViolation(node string, pod *api.Pod) string {
 	cpu, memory := pod.Spec.Requests()
 	for _, other := range o.podsOf[node] {
 		c, m := other.Spec.Requests()
-		cpu = cpu + c
-		memory = memory + m
+		cpu += c
+		memory += m
 
 		if slices.ContainsFunc(other.Spec.NodePorts(), func(p api.Port) bool {
 			return slices.Contains(pod.Spec.NodePorts(), p)
@@ -132,7 +132,8 @@ func (o *oracle) findViolation(node string, pod *api.Pod) string {
 
 	for app, label := range at.Affinity {
 		isFirst := app == pod.Spec.App && total[app] == 0
-		if _, ok := o.domainOf(node, label); !ok || o.count(node, label, isOf(app)) == 0 && !isFirst {
+		lacksPod := o.count(node, label, isOf(app)) == 0 && !isFirst
+		if _, ok := o.domainOf(node, label); !ok || lacksPod {
 			return "affinity to " + app
 		}
 	}
@@ -284,9 +285,9 @@ func getLoads(s *State) (free []resources) {
 	return free
 }
 
-// TestPlanKeepsInvariants checks plans for random clusters. No placement rule is violated, and no pod that fits a node stays
-// without one. Only pods of a lower priority are preempted, and no more than necessary. Equal inputs have equal plans, and all
-// sums are correct afterwards.
+// TestPlanKeepsInvariants checks plans for random clusters. No placement rule is violated, and no pod that fits
+// a node stays without one. Only pods of a lower priority are preempted, and no more than necessary. Equal inputs
+// have equal plans, and all sums are correct afterwards.
 func TestPlanKeepsInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := drawNodes(t)
@@ -341,7 +342,6 @@ func TestPlanKeepsInvariants(t *testing.T) {
 // checkDecisions applies the decisions one by one, and checks each.
 func checkDecisions(t *rapid.T, o *oracle, plan Decisions) {
 	reservedCPU := map[string]int64{}
-
 	reservedPods := map[string]int{} // for preempting pods, by node
 	isPreempted := map[string]bool{}
 	last := api.Deref(plan[0].Pod.Spec.Placement.Priority)
@@ -407,8 +407,9 @@ func checkDecisions(t *rapid.T, o *oracle, plan Decisions) {
 	}
 }
 
-// TestRebalanceKeepsInvariants checks the moves of random clusters. Each move violates nothing and improves the cluster, in the
-// order that PlanRebalance documents. No pod moves twice or without permission, and the state is unchanged afterwards.
+// TestRebalanceKeepsInvariants checks the moves of random clusters. Each move violates nothing and improves the
+// cluster, in the order that PlanRebalance documents. No pod moves twice or without permission, and the state is
+// unchanged afterwards.
 func TestRebalanceKeepsInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := drawNodes(t)
@@ -482,8 +483,8 @@ func TestRebalanceKeepsInvariants(t *testing.T) {
 	})
 }
 
-// measureSpread returns the number of pods without the label over which they spread, and the sums of the squares of the pods of a
-// revision in a domain and on a node. Lower numbers are better.
+// measureSpread returns the number of pods without the label over which they spread, and the sums of the squares
+// of the pods of a revision in a domain and on a node. Lower numbers are better.
 func (o *oracle) measureSpread(placements map[string]*api.Placement) []int {
 	withoutLabel := 0
 	perDomain := map[string]int{}

@@ -37,7 +37,7 @@ func TestNodeChanges(t *testing.T) {
 
 	refusals, _ := s.explain(s.newClass(newRequest(early)))
 	if got := joinRefusals(refusals); !strings.Contains(got, "no nodes") {
-		t.Errorf("without nodes the message is %q", got)
+		t.Errorf("message without nodes = %q, want it to say so", got)
 	}
 
 	s.SetNode(placementtest.NewNode("w1", "2", "1Gi"))
@@ -67,12 +67,12 @@ func TestPodsShareRequests(t *testing.T) {
 	}
 
 	if a.request == c.request || c.resources[resourceCPU] != 1000 {
-		t.Errorf("a pod that requests 1 cpu has %v", c.resources)
+		t.Errorf("a pod that requests 1 cpu has the request %v, want its own with 1000m", c.resources)
 	}
 }
 
-// TestRankingIsCurrent checks that a class that is used repeatedly finds the same node as a new one, whatever pods started
-// or ended in between.
+// TestRankingIsCurrent checks that a class that is used repeatedly finds the same node as a new one, whatever
+// pods started or ended in between.
 func TestRankingIsCurrent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := NewStateWithoutVolumes()
