@@ -114,7 +114,8 @@ func watchKind[O api.Any](
 			e.revision = ev.Revision
 			audit.entries = append(audit.entries, e)
 		case api.EventDelete:
-			audit.entries = append(audit.entries, entry{revision: ev.Revision, apply: func() { delete(in, key(ev.Object)) }})
+			remove := func() { delete(in, key(ev.Object)) }
+			audit.entries = append(audit.entries, entry{revision: ev.Revision, apply: remove})
 		case api.EventBookmark:
 			audit.seen[k.Plural] = ev.Revision
 		}

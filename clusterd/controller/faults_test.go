@@ -161,17 +161,17 @@ var faultCombinations = map[string]func(*faults){
 func TestControllersTolerateFaults(t *testing.T) {
 	skipIfRacing(t)
 
-	for _, scenario := range slices.Sorted(maps.Keys(scenarios)) {
+	for _, scenarioName := range slices.Sorted(maps.Keys(scenarios)) {
 		for name, addFaults := range faultCombinations {
 			if testing.Short() && name != "everything" {
 				continue
 			}
 
-			for seed := range uint64(countSeeds(scenario)) {
-				t.Run(fmt.Sprintf("%s/%s/%d", scenario, name, seed), func(t *testing.T) {
+			for seed := range uint64(countSeeds(scenarioName)) {
+				t.Run(fmt.Sprintf("%s/%s/%d", scenarioName, name, seed), func(t *testing.T) {
 					s := &faults{rng: rand.New(rand.NewPCG(seed, 1))}
 					addFaults(s)
-					scenarios[scenario].run(t, s)
+					scenarios[scenarioName].run(t, s)
 				})
 			}
 		}
@@ -180,8 +180,8 @@ func TestControllersTolerateFaults(t *testing.T) {
 
 // countSeeds returns how often a scenario runs with each combination of faults. The most complex
 // controllers run more often.
-func countSeeds(scenario string) int {
-	if scenario == "app" || scenario == "app, stateful" || scenario == "job" {
+func countSeeds(scenarioName string) int {
+	if scenarioName == "app" || scenarioName == "app, stateful" || scenarioName == "job" {
 		return chooseCount(3, 1)
 	}
 
@@ -205,21 +205,23 @@ func (sc scenario) run(t *testing.T, s *faults) {
 func TestCrashBetweenAnyTwoWrites(t *testing.T) {
 	skipIfRacing(t)
 
-	for _, scenario := range slices.Sorted(maps.Keys(scenarios)) {
-		t.Run(scenario, func(t *testing.T) {
+	names := slices.Sorted(maps.Keys(scenarios))
+	if testing.Short() {
+		names = []string{"app", "job"}
+	}
+
+	for _, scenarioName := range names {
+		t.Run(scenarioName, func(t *testing.T) {
 			counter := &faults{rng: rand.New(rand.NewPCG(0, 1))}
-			scenarios[scenario].run(t, counter)
+			scenarios[scenarioName].run(t, counter)
 
 			first, stride := chooseCrashes(t, counter.writes)
 			for at := first; at <= counter.writes; at += stride {
 				ok := t.Run(fmt.Sprint(at), func(t *testing.T) {
-					scenarios[scenario].run(t, &faults{rng: rand.New(rand.NewPCG(0, 1)), killAt: at})
+					scenarios[scenarioName].run(t, &faults{rng: rand.New(rand.NewPCG(0, 1)), killAt: at})
 				})
 				if !ok {
-					t.Fatalf(
-						"replay: CLUSTERD_SEED=%d go test ./clusterd/controller -run 'TestCrashBetweenAnyTwoWrites/%s$'",
-						at, scenario,
-					)
+					t.Fatalf("replay: CLUSTERD_SEED=%d go test ./clusterd/controller -run '%s$'", at, t.Name())
 				}
 			}
 		})

@@ -138,7 +138,8 @@ func TestPodsAreRefused(t *testing.T) {
 		} {
 			ro := tc.rollOut(name, spec, 5*time.Second)
 			if ro.Phase != api.RolloutFailed || !strings.Contains(ro.Cause.Message, "not taken today") {
-				t.Errorf("rollout of %s is %s with cause %+v, want it failed with the refusal", name, ro.Phase, ro.Cause)
+				t.Errorf("rollout of %s is %s with cause %+v, want it failed with the refusal",
+					name, ro.Phase, ro.Cause)
 			}
 		}
 

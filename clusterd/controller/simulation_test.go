@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -466,7 +467,7 @@ func (s *sim) planApp() {
 	pods := s.listPods()
 
 	p := app.ComputePlan(a, workload.State{Pods: pods, Now: s.now})
-	if len(p.Writes(a.Ref(), a)) == 0 {
+	if !hasWrites(p, a) {
 		return
 	}
 
@@ -521,6 +522,13 @@ func (s *sim) planApp() {
 	s.commit(&next)
 	s.podsOld = nil
 	s.log("app: %s", p)
+}
+
+// hasWrites reports whether a plan changes anything. Plan.Writes would encode all objects, which takes an
+// eighth of the time of the simulation.
+func hasWrites(p app.Plan, a *api.App) bool {
+	changes := len(p.Finalize) + len(p.Stop) + len(p.Create) + len(p.Volumes)
+	return changes > 0 || p.StartsRollout || p.Rollback != nil || !reflect.DeepEqual(p.Status, a.Status)
 }
 
 func (s *sim) planNodes() {
@@ -675,20 +683,21 @@ func (s *sim) check() {
 
 // checkOrdinals checks that at most one pod of each ordinal runs.
 func (s *sim) checkOrdinals() {
-	holder := map[int]string{}
+	var running [simReplicas]*api.Pod // by ordinal
 	for _, m := range s.machines {
-		for _, uid := range slices.Sorted(maps.Keys(m.models)) {
+		for uid, model := range m.models {
 			p := m.pods[uid]
-			if p.Spec.Ordinal == nil || !m.models[uid].IsRunning() {
+			if p.Spec.Ordinal == nil || !model.IsRunning() {
 				continue
 			}
 
-			me := p.Meta.Name + " on " + m.name
-			if other := holder[*p.Spec.Ordinal]; other != "" {
-				s.fail("two pods of ordinal %d run: %s and %s", *p.Spec.Ordinal, other, me)
+			ordinal := *p.Spec.Ordinal
+			if other := running[ordinal]; other != nil {
+				s.fail("two pods of ordinal %d run: %s on %s and %s on %s",
+					ordinal, other.Meta.Name, other.Spec.Node, p.Meta.Name, p.Spec.Node)
 			}
 
-			holder[*p.Spec.Ordinal] = me
+			running[ordinal] = p
 		}
 	}
 }

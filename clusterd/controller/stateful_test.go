@@ -14,8 +14,8 @@ import (
 func TestOrdinalsHaveVolumes(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		spec := func(size string) string {
-			const format = `{"image":"good:1","replicas":2,"stateful":{},"mounts":{"/data":{"volume":"data","size":%q}}}`
-			return fmt.Sprintf(format, size)
+			const mounts = `"mounts":{"/data":{"volume":"data","size":%q}}`
+			return fmt.Sprintf(`{"image":"good:1","replicas":2,"stateful":{},`+mounts+`}`, size)
 		}
 
 		ro := tc.rollOut("db", spec("1Gi"), 5*time.Minute)

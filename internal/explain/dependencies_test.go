@@ -38,7 +38,10 @@ var troubledDependencies = Dependencies{
 		case "small":
 			return &api.Volume{
 				Effective: api.VolumeSpec{Size: "256Mi"},
-				Status:    api.VolumeStatus{Node: "w1", Data: api.VolumeData{Size: "64Mi", Message: "disk full"}},
+				Status: api.VolumeStatus{
+					Node: "w1",
+					Data: api.VolumeData{Size: "64Mi", Reason: api.ReasonNodeError, Message: "disk full"},
+				},
 			}
 		}
 

@@ -305,7 +305,7 @@ func TestApp(t *testing.T) {
 				got = append(got, b.Reason)
 			}
 
-			if x.State != c.state || !strings.Contains(x.Summary, c.summary) || fmt.Sprint(got) != fmt.Sprint(c.causes) {
+			if x.State != c.state || !strings.Contains(x.Summary, c.summary) || !slices.Equal(got, c.causes) {
 				t.Errorf("state %s, summary %q, causes %v; want state %s, summary with %q, causes %v",
 					x.State, x.Summary, got, c.state, c.summary, c.causes)
 			}

@@ -34,7 +34,7 @@ type controller struct {
 // NewLoop returns the controller of external addresses. One plan covers all of them, to spread
 // them over the nodes.
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	l := &controller{client: c, caches: caches, log: log.Named("address")}
+	ctrl := &controller{client: c, caches: caches, log: log.Named("address")}
 	caches.Services.AddIndex(requestIndex, func(s *api.Service) []string { return []string{fmt.Sprint(hasRequest(s))} })
 
 	planIf := func(isAffected bool) []api.Ref {
@@ -56,7 +56,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 				return planIf(s != nil && hasRequest(s) && api.Deref(s.Effective.KeepClientAddress))
 			}),
 		},
-		Reconcile: l.reconcile,
+		Reconcile: ctrl.reconcile,
 	}
 }
 

@@ -49,7 +49,7 @@ type controller struct {
 
 // NewLoop returns the app controller. Without a scheduler, pods are created without nodes.
 func NewLoop(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, log hclog.Logger) reconcile.Loop {
-	l := &controller{
+	ctrl := &controller{
 		client:     c,
 		apps:       client.Of(c, api.Apps),
 		caches:     caches,
@@ -74,16 +74,16 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, scheduler Scheduler, lo
 
 				return []api.Ref{api.Apps.Ref(p.Meta.Namespace, p.Spec.App)}
 			}),
-			caches.Nodes.Refs(l.listAppsOfNode),
+			caches.Nodes.Refs(ctrl.listAppsOfNode),
 			caches.Configs.Refs(func(c *api.Config) []api.Ref {
-				return l.listUsers(c.Meta.Namespace, "config/"+c.Meta.Name)
+				return ctrl.listUsers(c.Meta.Namespace, "config/"+c.Meta.Name)
 			}),
 			caches.Secrets.Refs(func(s *api.Secret) []api.Ref {
-				return l.listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name)
+				return ctrl.listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name)
 			}),
-			caches.Contents.Refs(func(c *api.Content) []api.Ref { return l.listUsers(c.Meta.Namespace, c.Spec.Of) }),
+			caches.Contents.Refs(func(c *api.Content) []api.Ref { return ctrl.listUsers(c.Meta.Namespace, c.Spec.Of) }),
 		},
-		Reconcile: l.reconcile,
+		Reconcile: ctrl.reconcile,
 	}
 }
 

@@ -60,7 +60,7 @@ func ordinalOf(pod *api.Pod) int {
 	return *pod.Spec.Ordinal
 }
 
-func (o *ordinals) isOrdered() bool { return api.Deref(o.app.Effective.Stateful).Order == "ordered" }
+func (o *ordinals) isOrdered() bool { return api.Deref(o.app.Effective.Stateful).Order == orderOrdered }
 
 // updatePods plans the next step towards one healthy pod of the target revision per ordinal. Canary pods
 // have the last ordinals.

@@ -67,6 +67,10 @@ func (o *ordinals) planVolumes(sizes map[string]api.Memory) {
 
 // growVolumes enlarges the volumes of ordinals that have a pod.
 func (o *ordinals) growVolumes() {
+	if len(o.state.Volumes) == 0 {
+		return
+	}
+
 	for n := range o.desired {
 		if o.podOf[n] != nil {
 			_, sizes := withOrdinalVolumes(o.target.template, n)

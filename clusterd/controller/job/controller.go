@@ -36,7 +36,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, now func() time.Time, l
 		now = api.Now
 	}
 
-	l := &controller{
+	ctrl := &controller{
 		client: c,
 		jobs:   client.Of(c, api.Jobs),
 		caches: caches,
@@ -70,14 +70,14 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, now func() time.Time, l
 				return refs
 			}),
 			caches.Configs.Refs(func(c *api.Config) []api.Ref {
-				return l.listUsers(c.Meta.Namespace, "config/"+c.Meta.Name)
+				return ctrl.listUsers(c.Meta.Namespace, "config/"+c.Meta.Name)
 			}),
 			caches.Secrets.Refs(func(s *api.Secret) []api.Ref {
-				return l.listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name)
+				return ctrl.listUsers(s.Meta.Namespace, "secret/"+s.Meta.Name)
 			}),
-			caches.Contents.Refs(func(c *api.Content) []api.Ref { return l.listUsers(c.Meta.Namespace, c.Spec.Of) }),
+			caches.Contents.Refs(func(c *api.Content) []api.Ref { return ctrl.listUsers(c.Meta.Namespace, c.Spec.Of) }),
 		},
-		Reconcile: l.reconcile,
+		Reconcile: ctrl.reconcile,
 	}
 }
 

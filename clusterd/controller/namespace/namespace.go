@@ -150,7 +150,7 @@ type controller struct {
 
 // NewLoop returns the controller of namespaces.
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	l := &controller{
+	ctrl := &controller{
 		client:     c,
 		namespaces: client.Of(c, api.Namespaces),
 		caches:     caches,
@@ -175,7 +175,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 			caches.Apps.Refs(func(o *api.App) []api.Ref { return always(o.Meta.Namespace) }),
 			caches.Jobs.Refs(func(o *api.Job) []api.Ref { return always(o.Meta.Namespace) }),
 			caches.Pods.Refs(func(o *api.Pod) []api.Ref {
-				if l.isChargedByPods(o) {
+				if ctrl.isChargedByPods(o) {
 					return always(o.Meta.Namespace)
 				}
 
@@ -183,7 +183,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 			}),
 			caches.Endpoints.Refs(func(o *api.Endpoints) []api.Ref { return ifDeleting(o.Meta.Namespace) }),
 		},
-		Reconcile: l.reconcile,
+		Reconcile: ctrl.reconcile,
 	}
 }
 

@@ -158,7 +158,7 @@ type drainController struct {
 
 // NewDrainLoop returns the controller that reports the progress of drains.
 func NewDrainLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	l := &drainController{client: c, nodes: client.Of(c, api.Nodes), caches: caches, log: log.Named("drain")}
+	ctrl := &drainController{client: c, nodes: client.Of(c, api.Nodes), caches: caches, log: log.Named("drain")}
 
 	return reconcile.Loop{
 		Name: "drain",
@@ -178,7 +178,7 @@ func NewDrainLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) 
 				return []api.Ref{api.Nodes.Ref("", pod.Spec.Node)}
 			}),
 		},
-		Reconcile: l.reconcile,
+		Reconcile: ctrl.reconcile,
 	}
 }
 

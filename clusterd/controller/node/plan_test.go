@@ -14,24 +14,24 @@ import (
 
 // givenNode describes a node in a golden file. All times are in seconds.
 type givenNode struct {
-	Name      string
-	Verdict   api.Verdict
-	For       float64 // since the verdict
-	Reason    api.Reason
-	Message   string
-	Problems  []api.NodeProblem
-	Misses    []string // nodes whose pods its own pods cannot reach
-	Gossip    health.GossipState
-	Heard     float64 // since the gossip state
-	Machine   health.MachineState
-	Answers   float64  // since the machine state
-	Connected *float64 // since the agent connected
-	Silent    *float64 // since the agent disconnected; if both are nil, it never connected
-	Pods      []string
-	Stop      []string // pods with on_isolation = stop
-	Keep      []string // pods with on_isolation = keep
-	Lease     *float64 // that is left, or nil if the lease was not withheld yet
-	Off       float64  // since an outage that an operator confirmed
+	Name        string
+	Verdict     api.Verdict
+	For         float64 // since the verdict
+	Reason      api.Reason
+	Message     string
+	Problems    []api.NodeProblem
+	Unreachable []string // nodes whose pods its own pods cannot reach
+	Gossip      health.GossipState
+	Heard       float64 // since the gossip state
+	Machine     health.MachineState
+	Answers     float64  // since the machine state
+	Connected   *float64 // since the agent connected
+	Silent      *float64 // since the agent disconnected; if both are nil, it never connected
+	Pods        []string
+	Stop        []string // pods with on_isolation = stop
+	Keep        []string // pods with on_isolation = keep
+	Lease       *float64 // that is left, or nil if the lease was not withheld yet
+	Off         float64  // since an outage that an operator confirmed
 }
 
 func (g givenNode) build() *api.Node {
@@ -43,7 +43,7 @@ func (g givenNode) build() *api.Node {
 		Message: g.Message,
 	}
 	n.Status.Problems = g.Problems
-	n.Status.Unreachable = g.Misses
+	n.Status.Unreachable = g.Unreachable
 	n.Status.Address = "10.0.0." + g.Name[1:]
 	n.Effective.Subnet = "10.244." + g.Name[1:] + ".0/24"
 	if g.Off > 0 {

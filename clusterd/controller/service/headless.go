@@ -70,7 +70,7 @@ type headlessController struct {
 
 // NewHeadlessLoop returns the controller of the names of apps and ordinals.
 func NewHeadlessLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	l := &headlessController{client: c, apps: client.Of(c, api.Apps), caches: caches, log: log.Named("headless")}
+	ctrl := &headlessController{client: c, apps: client.Of(c, api.Apps), caches: caches, log: log.Named("headless")}
 	of := func(namespace, app string) []api.Ref {
 		if app == "" {
 			return nil
@@ -95,7 +95,7 @@ func NewHeadlessLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logge
 			caches.Services.Refs(func(s *api.Service) []api.Ref { return of(s.Meta.Namespace, s.Spec.App) }),
 			caches.Endpoints.Refs(func(e *api.Endpoints) []api.Ref { return of(e.Meta.Namespace, e.Spec.App) }),
 		},
-		Reconcile: l.reconcile,
+		Reconcile: ctrl.reconcile,
 	}
 }
 

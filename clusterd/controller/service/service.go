@@ -145,7 +145,7 @@ type controller struct {
 
 // NewLoop returns the controller of services. It has many workers, because stopping pods wait for it.
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	l := &controller{client: c, services: client.Of(c, api.Services), caches: caches, log: log.Named("service")}
+	ctrl := &controller{client: c, services: client.Of(c, api.Services), caches: caches, log: log.Named("service")}
 	ofApp := func(namespace, app string) (refs []api.Ref) {
 		for _, svc := range caches.Services.By("app", namespace, app) {
 			refs = append(refs, svc.Ref())
@@ -176,7 +176,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 				return []api.Ref{api.Services.Ref(e.Meta.Namespace, e.Spec.Service)}
 			}),
 		},
-		Reconcile: l.reconcile,
+		Reconcile: ctrl.reconcile,
 	}
 }
 

@@ -26,8 +26,8 @@ type controller struct {
 
 // NewLoop returns the controller that removes expired tokens.
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	l := &controller{client: c, caches: caches, log: log.Named("token")}
-	return reconcile.Loop{Name: "token", Watch: []reconcile.Source{caches.Tokens.Each()}, Reconcile: l.reconcile}
+	ctrl := &controller{client: c, caches: caches, log: log.Named("token")}
+	return reconcile.Loop{Name: "token", Watch: []reconcile.Source{caches.Tokens.Each()}, Reconcile: ctrl.reconcile}
 }
 
 func (c *controller) reconcile(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {

@@ -143,7 +143,7 @@ type controller struct {
 
 // NewLoop returns the controller of volumes.
 func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) reconcile.Loop {
-	l := &controller{client: c, volumes: client.Of(c, api.Volumes), caches: caches, log: log.Named("volume")}
+	ctrl := &controller{client: c, volumes: client.Of(c, api.Volumes), caches: caches, log: log.Named("volume")}
 
 	return reconcile.Loop{
 		Name: "volume",
@@ -164,7 +164,7 @@ func NewLoop(c *client.Client, caches *reconcile.Caches, log hclog.Logger) recon
 				return refs
 			}),
 		},
-		Reconcile: l.reconcile,
+		Reconcile: ctrl.reconcile,
 	}
 }
 

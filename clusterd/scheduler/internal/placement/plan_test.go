@@ -30,7 +30,7 @@ type given struct {
 		Deleting   bool
 	}
 	MinAvailable map[string]int            // by app
-	Hurt         map[string]map[string]int // recent failures by app@revision and node
+	Failures     map[string]map[string]int // recent failures by app@revision and node
 	Again        bool                      // plan a second time, after the preempted pods have stopped
 }
 
@@ -100,7 +100,7 @@ func (g given) build() (s *State, pending []Candidate) {
 		}
 	}
 
-	for revision, nodes := range g.Hurt {
+	for revision, nodes := range g.Failures {
 		app, revision, _ := strings.Cut(revision, "@")
 
 		pod := givenPod{App: app, Revision: revision}.build("failed")
