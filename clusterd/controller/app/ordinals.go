@@ -60,7 +60,9 @@ func ordinalOf(pod *api.Pod) int {
 	return *pod.Spec.Ordinal
 }
 
-func (o *ordinals) isOrdered() bool { return api.Deref(o.app.Effective.Stateful).Order == orderOrdered }
+func (o *ordinals) isOrdered() bool {
+	return api.Deref(o.app.Effective.Stateful).Order == api.OrderOrdered
+}
 
 // updatePods plans the next step towards one healthy pod of the target revision per ordinal. Canary pods
 // have the last ordinals.

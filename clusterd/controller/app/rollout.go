@@ -245,7 +245,7 @@ func (p *planner) failRollout(c *api.Cause) {
 	case healthy == nil || ro.IsRollback() || changesNothing:
 		ro.Phase = api.RolloutFailed
 		p.addWarning(api.ReasonRolloutFailed, "generation %d failed: %s", ro.Generation, c.Message)
-	case p.update.OnFailure == onFailurePause || refusal != nil:
+	case p.update.OnFailure == api.OnFailurePause || refusal != nil:
 		ro.Phase = api.RolloutPaused
 		p.addWarning(api.ReasonRolloutPaused, "generation %d failed and is paused: %s", ro.Generation, c.Message)
 	default:

@@ -13,13 +13,6 @@ import (
 // schedulingGrace is how long a new pod may wait for a node before a ready pod stops to make room.
 const schedulingGrace = 3 * time.Second
 
-// Values of update.strategy, update.on_failure and stateful.order that the planner treats specially.
-const (
-	strategyRecreate = "recreate"
-	onFailurePause   = "pause"
-	orderOrdered     = "ordered"
-)
-
 // Reasons for which pods are stopped, beside those of evictions and of failed pods.
 const (
 	oldRevision  api.Reason = "old_revision"  // a pod of the target revision replaces it
@@ -31,7 +24,7 @@ const (
 // updatePods plans the next step towards the desired pods of the target revision, according to the
 // kind of the app and its update strategy.
 func (p *planner) updatePods() {
-	if p.update.Strategy == strategyRecreate && p.pods.hasOther(p.target.name) {
+	if p.update.Strategy == api.StrategyRecreate && p.pods.hasOther(p.target.name) {
 		for _, pod := range p.pods.outdated {
 			p.stopPod(pod, oldRevision, "old revision")
 		}
