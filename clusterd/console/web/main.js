@@ -13,27 +13,46 @@ import { Keys, Search, menu } from './pages/search.js'
 
 // Pages by the parts of the address.
 const pages = {
-  '': Overview, apps: AppList, jobs: JobList, nodes: NodeList, services: ServiceList, routes: RouteList, volumes: VolumeList, changes: Changes, plan: PlanFile,
-  'apps/': App, 'jobs/': Job, 'services/': Service, 'routes/': Route, 'volumes/': Volume, 'pods/': Pod,
+  '': Overview,
+  apps: AppList,
+  jobs: JobList,
+  nodes: NodeList,
+  services: ServiceList,
+  routes: RouteList,
+  volumes: VolumeList,
+  changes: Changes,
+  plan: PlanFile,
+  'apps/': App,
+  'jobs/': Job,
+  'services/': Service,
+  'routes/': Route,
+  'volumes/': Volume,
+  'pods/': Pod,
 }
 
 function Page() {
   const [kind, first, second] = route.value.pathname.split('/').slice(1).map(decodeURIComponent)
   if (kind === 'nodes' && first) return html`<${Node} key=${first} name=${first} />`
+
   const page = pages[first ? `${kind}/` : kind]
-  if (!page || first && !second) return html`<h1>There is no such page.</h1><p class="lead"><a href="/">Overview</a></p>`
+  const lacksName = first && !second
+  if (!page || lacksName) return html`<h1>There is no such page.</h1><p class="lead"><a href="/">Overview</a></p>`
+
   return html`<${page} key=${`${kind}/${first}/${second}`} namespace=${first} name=${second} />`
 }
 
 const themes = ['light', 'dark']
 
 function switchTheme() {
-  const isDark = (document.documentElement.dataset.theme ?? (matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light')) === 'dark'
-  setTheme(themes[isDark ? 0 : 1])
+  const preferred = matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light'
+  const current = document.documentElement.dataset.theme ?? preferred
+
+  setTheme(current === 'dark' ? 'light' : 'dark')
 }
 
 function setTheme(theme) {
   if (!themes.includes(theme)) return
+
   document.documentElement.dataset.theme = theme
   localStorage.setItem('theme', theme)
 }
@@ -42,63 +61,141 @@ function setTheme(theme) {
 function useKeys(open) {
   useEffect(() => {
     let isGoing = false
+
     const press = event => {
-      if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest?.('input, textarea, select, dialog')) return
+      if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest?.('input, textarea, select, dialog')) {
+        return
+      }
+
       const wasGoing = isGoing
       isGoing = !wasGoing && event.key === 'g'
       if (isGoing) return
+
       const target = wasGoing && menu.find(([, , key]) => key === event.key)
       const link = !wasGoing && document.querySelector(`[data-key="${CSS.escape(event.key)}"]`)
-      if (target) go('/' + target[0])
-      else if (event.key === '/') open('search')
-      else if (event.key === '?') open('keys')
-      else if (event.key === 't') switchTheme()
-      else if (event.key === 'j' || event.key === 'k') moveRow(event.key === 'j' ? 1 : -1)
-      else if (link) link.click()
-      else return
+
+      if (target) {
+        go('/' + target[0])
+      } else if (event.key === '/') {
+        open('search')
+      } else if (event.key === '?') {
+        open('keys')
+      } else if (event.key === 't') {
+        switchTheme()
+      } else if (event.key === 'j' || event.key === 'k') {
+        moveRow(event.key === 'j' ? 1 : -1)
+      } else if (link) {
+        link.click()
+      } else {
+        return
+      }
+
       event.preventDefault()
     }
+
     addEventListener('keydown', press)
+
     return () => removeEventListener('keydown', press)
   }, [])
 }
 
 function moveRow(step) {
-  const rows = [...document.querySelectorAll('a.row')], at = rows.indexOf(document.activeElement)
+  const rows = [...document.querySelectorAll('a.row')]
+  const at = rows.indexOf(document.activeElement)
+
   rows[Math.max(0, Math.min(rows.length - 1, at + step))]?.focus()
 }
 
 const Status = () => {
   const problem = cluster.problem.value
-  return html`<span class=${`live ${problem ? 'lost' : ''}`} role="status" title=${problem}>${problem ? 'Not connected' : cluster.synced.value ? 'Live' : 'Loading'}</span>`
+  const state = cluster.synced.value ? 'Live' : 'Loading'
+
+  return html`
+    <span class=${`live ${problem ? 'lost' : ''}`} role="status" title=${problem}>
+      ${problem ? 'Not connected' : state}
+    </span>
+  `
+}
+
+function skipToContent(event) {
+  event.preventDefault()
+  event.stopPropagation()
+  document.querySelector('main').focus()
 }
 
 function Console() {
-  const [dialog, open] = useState(''), me = cluster.me.value, mine = me?.cluster_scope === false ? menu.filter(([path]) => path !== 'nodes') : menu, current = route.value.pathname.split('/')[1]
+  const [dialog, open] = useState('')
+  const me = cluster.me.value
+  const mine = me?.cluster_scope === false ? menu.filter(([path]) => path !== 'nodes') : menu
+  const current = route.value.pathname.split('/')[1]
+
   useKeys(open)
+
   return html`
-    <a class="skip" href="#content" onClick=${e => { e.preventDefault(); e.stopPropagation(); document.querySelector('main').focus() }}>Skip to the content</a>
-    <header><a class="logo" href="/"><img src="/icon.svg" width="20" height="20" alt="" />clusterd <span class="cluster">${me?.cluster?.name}</span></a>
-      <nav aria-label="Pages">${mine.map(([path, text]) => html`<a key=${path} href=${'/' + path} aria-current=${current === path ? 'page' : undefined}>${text}</a>`)}</nav>
-      <button class="find" onClick=${() => open('search')}>Find anything <kbd>/</kbd></button><${Status} />
-      <button class="plain" onClick=${switchTheme} title="Light or dark theme (t)" aria-label="Switch the theme">◐</button><span class="me" title=${me?.identity}>${me?.name}</span></header>
-    ${cluster.problem.value && html`<p class="banner" role="alert">Not connected. ${toSentence(cluster.problem.value)} What you see may be outdated. The console tries again by itself.</p>`}
+    <a class="skip" href="#content" onClick=${skipToContent}>Skip to the content</a>
+    <header>
+      <a class="logo" href="/">
+        <img src="/icon.svg" width="20" height="20" alt="" />clusterd <span class="cluster">${me?.cluster?.name}</span>
+      </a>
+      <nav aria-label="Pages">
+        ${mine.map(
+          ([path, text]) => html`
+            <a key=${path} href=${'/' + path} aria-current=${current === path ? 'page' : undefined}>${text}</a>
+          `,
+        )}
+      </nav>
+      <button class="find" onClick=${() => open('search')}>Find anything <kbd>/</kbd></button>
+      <${Status} />
+      <button class="plain" onClick=${switchTheme} title="Light or dark theme (t)" aria-label="Switch the theme">
+        ◐
+      </button>
+      <span class="me" title=${me?.identity}>${me?.name}</span>
+    </header>
+    ${
+      cluster.problem.value &&
+      html`
+        <p class="banner" role="alert">
+          Not connected. ${toSentence(cluster.problem.value)} What you see may be outdated.${' '}
+          The console tries again by itself.
+        </p>
+      `
+    }
     <main id="content" tabIndex="-1"><${Page} /></main>
-    ${dialog === 'search' && html`<${Search} onClose=${() => open('')} />`}${dialog === 'keys' && html`<${Keys} onClose=${() => open('')} />`}`
+    ${dialog === 'search' && html`<${Search} onClose=${() => open('')} />`}
+    ${dialog === 'keys' && html`<${Keys} onClose=${() => open('')} />`}
+  `
 }
 
-const LoginHint = ({ message }) => html`<main class="login"><h1>Not logged in.</h1><p class="lead">${message}</p></main>`
+const LoginHint = ({ message }) => html`
+  <main class="login"><h1>Not logged in.</h1><p class="lead">${message}</p></main>
+`
+
+function updateTitle() {
+  const path = route.value.pathname
+  const object = path.split('/').slice(2).join('/')
+  const page = menu.find(([menuPath]) => menuPath === path.slice(1))?.[1]
+
+  document.title = [object || page, cluster.me.value?.cluster?.name, 'clusterd'].filter(Boolean).join(' · ')
+}
 
 async function start() {
   setTheme(localStorage.getItem('theme'))
+
   const problem = await login()
   try {
     cluster.me.value = await get('/v1/me')
   } catch (error) {
-    if (error.status === 401) return render(html`<${LoginHint} message=${problem || 'Open the link that clusterd ui prints. It logs this browser in.'} />`, document.body)
+    if (error.status === 401) {
+      return render(
+        html`<${LoginHint} message=${problem || 'Open the link that clusterd ui prints. It logs this browser in.'} />`,
+        document.body,
+      )
+    }
+
     cluster.problem.value = error.message
   }
-  effect(() => { document.title = [route.value.pathname.split('/').slice(2).join('/') || menu.find(([p]) => p === route.value.pathname.slice(1))?.[1], cluster.me.value?.cluster?.name, 'clusterd'].filter(Boolean).join(' · ') })
+
+  effect(updateTitle)
   follow()
   render(html`<${Console} />`, document.body)
 }

@@ -1,28 +1,41 @@
 // plural returns a number with its noun: "1 pod", "3 pods".
 export const plural = (n, one, many = one + 's') => `${n.toLocaleString('en')} ${n === 1 ? one : many}`
 
+// compare orders two strings or numbers, for sort.
+export function compare(a, b) {
+  if (a < b) return -1
+  return a > b ? 1 : 0
+}
+
 // duration returns a short duration, such as "48s" or "3h".
 export function duration(ms) {
   const s = Math.max(0, Math.round(ms / 1000))
   if (s < 100) return `${s}s`
   if (s < 100 * 60) return `${Math.round(s / 60)}m`
   if (s < 48 * 3600) return `${Math.round(s / 3600)}h`
+
   return `${Math.round(s / 86400)}d`
 }
 
 export function bytes(n) {
   let unit = 0
-  while (n >= 1024 && unit < 4) { n /= 1024; unit++ }
+  while (n >= 1024 && unit < 4) {
+    n /= 1024
+    unit++
+  }
+
   return `${n < 10 && unit ? n.toFixed(1) : Math.round(n)}${['B', 'Ki', 'Mi', 'Gi', 'Ti'][unit]}`
 }
 
-export const cores = milli => milli < 1000 ? `${milli}m` : (milli / 1000).toFixed(milli % 1000 ? 1 : 0)
+export const cores = milli => (milli < 1000 ? `${milli}m` : (milli / 1000).toFixed(milli % 1000 ? 1 : 0))
 
 // shortImage returns the part of an image reference that changes: its tag or digest.
-export const shortImage = image => image?.includes('@') ? image.split('@')[1].slice(0, 19) : image?.split('/').pop() ?? ''
+export const shortImage = image =>
+  image?.includes('@') ? image.split('@')[1].slice(0, 19) : (image?.split('/').pop() ?? '')
 
 // toSentence adds the capital letter and the period that messages of the API do not have.
-export const toSentence = text => text ? text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? '' : '.') : ''
+export const toSentence = text =>
+  text ? text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? '' : '.') : ''
 
 // splitSummary returns the first statement of a summary as a sentence, and the others.
 export function splitSummary(text) {
@@ -31,7 +44,10 @@ export function splitSummary(text) {
 }
 
 // formatValue returns the value of a field as text.
-export const formatValue = v => v === undefined || v === null ? '' : typeof v === 'string' ? v : JSON.stringify(v)
+export function formatValue(value) {
+  if (value === undefined || value === null) return ''
+  return typeof value === 'string' ? value : JSON.stringify(value)
+}
 
 export const words = reason => (reason ?? '').replaceAll('_', ' ')
 

@@ -3,12 +3,25 @@ import { cluster, isNodeDown } from './cluster.js'
 // The map has a cell for each node, and a square for each pod. It is one canvas: with 10,000 elements, the
 // browser would spend its time on their layout.
 
-const gap = 3, title = 22, between = 20
+// Distances in pixels.
+const gap = 3 // between cells
+const title = 22 // above the cells of a zone
+const between = 20 // between zones
+
+const colourNames = ['quiet', 'tf', 'wait', 'bad', 'raise', 'panel', 'soft', 'faint', 'bad-soft', 'line', 'text']
+const stateColours = { failing: 'bad', draining: 'wait', starting: 'tf', pending: 'tf', ended: 'line' }
 
 export class NodeMap {
   mode = 'state'
   hovered = null
-  #canvas; #context; #colours; #cells = []; #byName = new Map(); #size = 0; #frame = 0; #isComplete = false
+  #canvas
+  #context
+  #colours
+  #cells = []
+  #byName = new Map()
+  #size = 0
+  #frame = 0
+  #isComplete = false
 
   constructor(canvas) {
     this.#canvas = canvas
@@ -18,109 +31,173 @@ export class NodeMap {
   // update draws what has changed, or everything.
   update(all) {
     this.#isComplete ||= all
-    this.#frame ||= requestAnimationFrame(() => { this.#frame = 0; this.#draw() })
+
+    this.#frame ||= requestAnimationFrame(() => {
+      this.#frame = 0
+      this.#draw()
+    })
   }
 
-  stop() { cancelAnimationFrame(this.#frame) }
+  stop() {
+    cancelAnimationFrame(this.#frame)
+  }
 
   #draw() {
     const names = cluster.pods.touched
     if (this.#isComplete || this.#cells.length !== cluster.nodes.size) {
       this.#isComplete = false
+      this.#clear()
       this.#arrange()
       this.#cells.forEach(c => this.#drawCell(c))
     } else {
-      for (const name of names) if (this.#byName.has(name)) this.#drawCell(this.#byName.get(name))
+      for (const name of names) {
+        if (this.#byName.has(name)) this.#drawCell(this.#byName.get(name))
+      }
     }
+
     names.clear()
+  }
+
+  // #clear fits the canvas to its element, and fills it with the background of the current theme.
+  #clear() {
+    const canvas = this.#canvas
+    const scale = devicePixelRatio
+    const width = Math.round(canvas.clientWidth * scale)
+    const height = Math.round(canvas.clientHeight * scale)
+
+    if (canvas.width !== width || canvas.height !== height) {
+      canvas.width = width
+      canvas.height = height
+    }
+
+    this.#colours = Object.fromEntries(colourNames.map(name => [name, resolveColour(canvas, `--${name}`)]))
+
+    const g = this.#context
+    g.setTransform(scale, 0, 0, scale, 0, 0)
+    g.font = `500 12px ${getComputedStyle(canvas).fontFamily}`
+    g.fillStyle = this.#colours.panel
+    g.fillRect(0, 0, canvas.clientWidth, canvas.clientHeight)
   }
 
   // #arrange gives each zone a column, and all cells the same size, as large as possible.
   #arrange() {
-    const canvas = this.#canvas, scale = devicePixelRatio, width = canvas.clientWidth, height = canvas.clientHeight
-    if (canvas.width !== Math.round(width * scale) || canvas.height !== Math.round(height * scale)) {
-      canvas.width = Math.round(width * scale)
-      canvas.height = Math.round(height * scale)
-    }
-    const style = getComputedStyle(canvas), g = this.#context
-    this.#colours = Object.fromEntries(['quiet', 'tf', 'wait', 'bad', 'raise', 'panel', 'soft', 'faint', 'bad-soft', 'line', 'text'].map(n => [n, resolveColour(canvas, `--${n}`)]))
-    g.setTransform(scale, 0, 0, scale, 0, 0)
-    g.fillStyle = this.#colours.panel
-    g.fillRect(0, 0, width, height)
-    const zones = new Map()
-    for (const node of cluster.nodes.all()) {
-      const zone = node.labels?.zone ?? ''
-      if (!zones.has(zone)) zones.set(zone, [])
-      zones.get(zone).push(node)
-    }
+    const zones = groupByZone(cluster.nodes.all())
     const top = zones.size > 1 || !zones.has('') ? title : 0
-    const column = (width - between * (zones.size - 1)) / Math.max(1, zones.size), most = Math.max(1, ...[...zones.values()].map(z => z.length))
-    let size = Math.min(150, Math.sqrt(column * (height - top) / most))
-    while (size > 4 && Math.floor((column + gap) / size) * Math.floor((height - top + gap) / size) < most) size -= 0.5
+    const column = (this.#canvas.clientWidth - between * (zones.size - 1)) / Math.max(1, zones.size)
+    const most = Math.max(1, ...[...zones.values()].map(nodes => nodes.length))
+    const size = fitCells(most, column, this.#canvas.clientHeight - top)
     const perRow = Math.max(1, Math.floor((column + gap) / size))
+
     this.#size = size - gap
     this.#cells = []
     this.#byName.clear()
-    let x0 = 0
-    g.font = `500 12px ${style.fontFamily}`
+
+    let left = 0
     for (const [zone, nodes] of zones) {
-      if (top) {
-        g.fillStyle = this.#colours.soft
-        g.fillText(zone || 'no zone', x0, 12)
-        g.fillStyle = this.#colours.faint
-        g.fillText(String(nodes.length), x0 + g.measureText((zone || 'no zone') + '  ').width, 12)
-      }
+      if (top) this.#drawZoneTitle(zone || 'no zone', nodes.length, left)
+
       nodes.forEach((node, i) => {
-        const cell = { uid: node.uid, name: node.name, x: x0 + i % perRow * size, y: top + Math.floor(i / perRow) * size }
+        const x = left + (i % perRow) * size
+        const y = top + Math.floor(i / perRow) * size
+        const cell = { uid: node.uid, name: node.name, x, y }
+
         this.#cells.push(cell)
         this.#byName.set(node.name, cell)
       })
-      x0 += column + between
+
+      left += column + between
     }
   }
 
+  #drawZoneTitle(name, count, left) {
+    const g = this.#context
+    g.fillStyle = this.#colours.soft
+    g.fillText(name, left, 12)
+
+    g.fillStyle = this.#colours.faint
+    g.fillText(String(count), left + g.measureText(name + '  ').width, 12)
+  }
+
   #drawCell(cell) {
-    const node = cluster.nodes.peek(cell.uid), g = this.#context, c = this.#colours, size = this.#size
+    const node = cluster.nodes.peek(cell.uid)
     if (!node) return
-    const isDown = isNodeDown(node), isLeaving = node.cordoned || node.drain
-    g.fillStyle = c.panel
+
+    const g = this.#context
+    const size = this.#size
+    const radius = Math.min(5, size / 5)
+
+    g.fillStyle = this.#colours.panel
     g.fillRect(cell.x - 2, cell.y - 2, size + 4, size + 4)
-    g.fillStyle = isDown ? c['bad-soft'] : c.raise
-    box(g, cell.x, cell.y, size, size, Math.min(5, size / 5))
+    g.fillStyle = this.#colours[isNodeDown(node) ? 'bad-soft' : 'raise']
+    box(g, cell.x, cell.y, size, size, radius)
     g.fill()
+
     const pods = [...cluster.pods.onNode(node.name)]
-    let isFailing = false
-    if (this.mode === 'state' || this.mode === 'revision') {
-      const perRow = Math.max(3, Math.ceil(Math.sqrt(pods.length))), step = (size - 4) / perRow, side = Math.max(1, Math.min(17, step > 3 ? step - 1 : step))
-      pods.forEach((p, i) => {
-        isFailing ||= p.state === 'failing'
-        g.fillStyle = p.state === 'failing' ? c.bad : p.state === 'draining' ? c.wait : p.state === 'starting' || p.state === 'pending' ? c.tf : p.state === 'ended' ? c.line : c.quiet
-        if (this.mode === 'revision') g.fillStyle = hue(p.revision)
-        g.fillRect(cell.x + 2.5 + i % perRow * Math.min(step, 18), cell.y + size - 2.5 - side - Math.floor(i / perRow) * Math.min(step, 18), side, side)
-      })
+    const showsPods = this.mode === 'state' || this.mode === 'revision'
+
+    if (showsPods) {
+      this.#drawPods(cell, pods)
     } else {
-      const used = pods.reduce((sum, p) => sum + (p.state === 'ended' ? 0 : p[this.mode]), 0), share = node[this.mode] ? Math.min(1, used / node[this.mode]) : 0
-      g.fillStyle = share > 0.9 ? c.wait : c.quiet
-      g.fillRect(cell.x + 2, cell.y + size - 2 - (size - 4) * share, size - 4, (size - 4) * share)
+      this.#drawLoad(cell, node, pods)
     }
-    if (isDown || isLeaving || isFailing || this.hovered === node.name) {
-      g.strokeStyle = this.hovered === node.name ? c.text : isDown || isFailing ? c.bad : c.wait
+
+    const border = this.#chooseBorder(node, showsPods ? pods : [])
+    if (border) {
+      g.strokeStyle = border
       g.lineWidth = 1.3
-      box(g, cell.x + 0.5, cell.y + 0.5, size - 1, size - 1, Math.min(5, size / 5))
+      box(g, cell.x + 0.5, cell.y + 0.5, size - 1, size - 1, radius)
       g.stroke()
     }
   }
 
+  // #drawPods draws a square for each pod, from the bottom of the cell.
+  #drawPods(cell, pods) {
+    const g = this.#context
+    const perRow = Math.max(3, Math.ceil(Math.sqrt(pods.length)))
+    const room = (this.#size - 4) / perRow
+    const step = Math.min(room, 18)
+    const side = Math.max(1, Math.min(17, room > 3 ? room - 1 : room))
+    const bottom = cell.y + this.#size - 2.5 - side
+
+    pods.forEach((pod, i) => {
+      g.fillStyle = this.mode === 'revision' ? hue(pod.revision) : this.#colours[stateColours[pod.state] ?? 'quiet']
+      g.fillRect(cell.x + 2.5 + (i % perRow) * step, bottom - Math.floor(i / perRow) * step, side, side)
+    })
+  }
+
+  // #drawLoad fills the cell as far as the pods request the CPU or memory of the node.
+  #drawLoad(cell, node, pods) {
+    const used = pods.reduce((sum, pod) => sum + (pod.state === 'ended' ? 0 : pod[this.mode]), 0)
+    const share = node[this.mode] ? Math.min(1, used / node[this.mode]) : 0
+    const inner = this.#size - 4
+
+    this.#context.fillStyle = this.#colours[share > 0.9 ? 'wait' : 'quiet']
+    this.#context.fillRect(cell.x + 2, cell.y + 2 + inner * (1 - share), inner, inner * share)
+  }
+
+  // #chooseBorder returns the colour of a cell's border, or null for none.
+  #chooseBorder(node, shownPods) {
+    if (this.hovered === node.name) return this.#colours.text
+    if (isNodeDown(node) || shownPods.some(pod => pod.state === 'failing')) return this.#colours.bad
+    if (node.cordoned || node.drain) return this.#colours.wait
+
+    return null
+  }
+
   // find returns the node at a position, in pixels.
-  find(x, y) { return this.#cells.find(c => x >= c.x && x < c.x + this.#size && y >= c.y && y < c.y + this.#size) }
+  find(x, y) {
+    return this.#cells.find(c => x >= c.x && x < c.x + this.#size && y >= c.y && y < c.y + this.#size)
+  }
 
   // select marks a node.
   select(name) {
     const previous = this.#byName.get(this.hovered)
     this.hovered = name
     if (previous) this.#drawCell(previous)
+
     const cell = this.#byName.get(name)
     if (cell) this.#drawCell(cell)
+
     return cell
   }
 
@@ -129,6 +206,27 @@ export class NodeMap {
     const i = this.#cells.findIndex(c => c.name === this.hovered)
     return this.#cells[Math.max(0, Math.min(this.#cells.length - 1, i + step))]?.name
   }
+}
+
+function groupByZone(nodes) {
+  const zones = new Map()
+  for (const node of nodes) {
+    const zone = node.labels?.zone ?? ''
+    if (!zones.has(zone)) zones.set(zone, [])
+
+    zones.get(zone).push(node)
+  }
+
+  return zones
+}
+
+// fitCells returns the largest size of a cell, with its gap, at which count cells fit into an area.
+function fitCells(count, width, height) {
+  const capacity = size => Math.floor((width + gap) / size) * Math.floor((height + gap) / size)
+  let size = Math.min(150, Math.sqrt((width * height) / count))
+  while (size > 4 && capacity(size) < count) size -= 0.5
+
+  return size
 }
 
 function box(g, x, y, width, height, radius) {
@@ -141,8 +239,10 @@ function resolveColour(element, name) {
   const probe = document.createElement('i')
   probe.style.color = `var(${name})`
   element.parentElement.append(probe)
+
   const colour = getComputedStyle(probe).color
   probe.remove()
+
   return colour
 }
 
@@ -150,5 +250,6 @@ function resolveColour(element, name) {
 function hue(revision) {
   let n = 0
   for (const letter of revision) n = (n * 31 + letter.charCodeAt(0)) % 360
+
   return `hsl(${n} 45% 55%)`
 }

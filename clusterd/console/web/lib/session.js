@@ -8,11 +8,15 @@ export const getKey = () => localStorage.getItem(stored) ?? ''
 export async function login() {
   const code = location.hash.slice(1)
   if (!/^[A-Z2-7]{26}$/.test(code)) return ''
+
   history.replaceState(null, '', location.pathname + location.search)
+
   const response = await fetch('/login', { method: 'POST', body: code })
   const answer = await response.json()
   if (!response.ok) return getKey() ? '' : answer.detail
+
   localStorage.setItem(stored, answer.key)
+
   return ''
 }
 
@@ -26,11 +30,23 @@ export class APIError extends Error {
 
 // call sends a request to the API and returns the decoded answer.
 export async function call(method, path, body) {
-  const response = await fetch(path, { method, headers: { 'Clusterd-Console': getKey() }, body: body === undefined ? undefined : JSON.stringify(body) })
+  const response = await fetch(path, {
+    method,
+    headers: { 'Clusterd-Console': getKey() },
+    body: body === undefined ? undefined : JSON.stringify(body),
+  })
+
   const text = await response.text()
   let answer = {}
-  try { answer = text ? JSON.parse(text) : {} } catch { answer = { status: response.status, detail: text } }
+
+  try {
+    answer = text ? JSON.parse(text) : {}
+  } catch {
+    answer = { status: response.status, detail: text }
+  }
+
   if (!response.ok) throw new APIError({ status: response.status, ...answer })
+
   return answer
 }
 
@@ -38,4 +54,6 @@ export const get = path => call('GET', path)
 
 // objectPath returns the address of an object in the API.
 export const objectPath = (plural, namespace, name) =>
-  namespace ? `/v1/namespaces/${encodeURIComponent(namespace)}/${plural}/${encodeURIComponent(name)}` : `/v1/${plural}/${encodeURIComponent(name)}`
+  namespace
+    ? `/v1/namespaces/${encodeURIComponent(namespace)}/${plural}/${encodeURIComponent(name)}`
+    : `/v1/${plural}/${encodeURIComponent(name)}`

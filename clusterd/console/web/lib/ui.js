@@ -1,6 +1,6 @@
 import { html, signal, useEffect, useState } from '../vendor/preact.js'
 import { cluster } from './cluster.js'
-import { duration, formatAuthor } from './format.js'
+import { compare, duration, formatAuthor } from './format.js'
 import { call, get } from './session.js'
 
 // The address contains the whole state of a page, so every view can be shared.
@@ -15,57 +15,103 @@ export function go(href, replace = false) {
 // setParam changes a parameter of the address.
 export function setParam(name, value) {
   const url = new URL(route.value)
-  if (value) url.searchParams.set(name, value)
-  else url.searchParams.delete(name)
+  if (value) {
+    url.searchParams.set(name, value)
+  } else {
+    url.searchParams.delete(name)
+  }
+
   go(url.pathname + url.search, true)
 }
 
 export const param = name => route.value.searchParams.get(name) ?? ''
 
-addEventListener('popstate', () => { route.value = new URL(location.href) })
+addEventListener('popstate', () => {
+  route.value = new URL(location.href)
+})
+
 addEventListener('click', event => {
   const link = event.target.closest?.('a[href^="/"]')
   if (!link || link.target || event.ctrlKey || event.metaKey || event.shiftKey || event.button) return
+
   event.preventDefault()
   go(link.getAttribute('href'))
 })
 
 // linkTo returns the address of an object's page.
 export function linkTo(kind, namespace, name) {
-  const plural = { App: 'apps', Job: 'jobs', Service: 'services', Route: 'routes', Node: 'nodes', Volume: 'volumes', Pod: 'pods' }[kind]
+  const plural = {
+    App: 'apps',
+    Job: 'jobs',
+    Service: 'services',
+    Route: 'routes',
+    Node: 'nodes',
+    Volume: 'volumes',
+    Pod: 'pods',
+  }[kind]
+
   if (!plural) return null
+
   return namespace ? `/${plural}/${namespace}/${name}` : `/${plural}/${name}`
 }
 
 export const ObjectLink = ({ kind, namespace, name }) => {
   const href = linkTo(kind, namespace, name)
   const text = namespace ? `${namespace}/${name}` : name
+
   return href ? html`<a href=${href}>${text}</a>` : html`<span>${kind.toLowerCase()} ${text}</span>`
 }
 
 export const Age = ({ at }) => {
   if (!at || at.startsWith?.('0001')) return ''
+
   const time = typeof at === 'number' ? at * 1000 : Date.parse(at)
-  return html`<time dateTime=${new Date(time).toISOString()} title=${new Date(time).toLocaleString()}>${duration(cluster.now.value - time)}</time>`
+
+  return html`
+    <time dateTime=${new Date(time).toISOString()} title=${new Date(time).toLocaleString()}>
+      ${duration(cluster.now.value - time)}
+    </time>
+  `
 }
 
 export const Panel = ({ title, note, more, class: style, children }) => html`
   <section class=${`panel ${style ?? ''}`} aria-label=${title}>
-    <div class="head"><h2>${title}</h2>${note && html`<span class="soft">${note}</span>`}<div class="more">${more}</div></div>
+    <div class="head">
+      <h2>${title}</h2>
+      ${note && html`<span class="soft">${note}</span>`}
+      <div class="more">${more}</div>
+    </div>
     ${children}
-  </section>`
+  </section>
+`
 
 // Choice is a group of buttons, one of which is pressed.
 export const Choice = ({ label, options, value, onChange }) => html`
-  <span class="choice" role="group" aria-label=${label}>${options.map(([key, text]) => html`
-    <button key=${key} aria-pressed=${value === key} onClick=${() => onChange(key)}>${text}</button>`)}</span>`
+  <span class="choice" role="group" aria-label=${label}>
+    ${options.map(
+      ([key, text]) => html`
+        <button key=${key} aria-pressed=${value === key} onClick=${() => onChange(key)}>${text}</button>
+      `,
+    )}
+  </span>
+`
 
 // Origin is the Terraform run, or the user, that has written something.
 export const Origin = ({ origin, by }) => {
-  const run = origin?.run || origin?.commit?.slice(0, 10), author = formatAuthor(by)
+  const run = origin?.run || origin?.commit?.slice(0, 10)
+  const author = formatAuthor(by)
   const text = [run, author && `by ${author}`].filter(Boolean).join(' ')
-  return html`<span class="origin">${origin?.workspace && html`<span class="chip tf">${origin.workspace}</span> `}
-    ${/^https?:/.test(origin?.url ?? '') ? html`<a href=${origin.url} target="_blank" rel="noreferrer">${text || origin.url}</a>` : text}</span>`
+
+  return html`
+    <span class="origin">
+      ${origin?.workspace && html`<span class="chip tf">${origin.workspace}</span> `}
+      ${
+        /^https?:/.test(origin?.url ?? '')
+          ? html`<a href=${origin.url} target="_blank" rel="noreferrer">${text || origin.url}</a>`
+          : text
+      }
+    </span>
+  `
 }
 
 export const PodSquare = ({ pod, revision }) => {
@@ -77,11 +123,20 @@ export const PodSquare = ({ pod, revision }) => {
 // previous value stays.
 export function useLoaded(load, keys) {
   const [state, setState] = useState({})
+
   useEffect(() => {
     let isCurrent = true
-    load().then(value => isCurrent && setState({ value }), error => isCurrent && setState(s => ({ ...s, error })))
-    return () => { isCurrent = false }
+
+    load().then(
+      value => isCurrent && setState({ value }),
+      error => isCurrent && setState(s => ({ ...s, error })),
+    )
+
+    return () => {
+      isCurrent = false
+    }
   }, keys)
+
   return state
 }
 
@@ -89,27 +144,42 @@ export function useLoaded(load, keys) {
 // query selects the pods, such as namespace=shop.
 export function useUsage(query) {
   const [usage, setUsage] = useState({})
+
   useEffect(() => {
-    let timer, isOpen = true
+    let timer
+    let isOpen = true
+
     const measure = async () => {
       if (!document.hidden) {
         try {
           const answer = await get(`/v1/usage?${query}`)
           if (isOpen) setUsage(Object.fromEntries(answer.items.map(u => [u.uid, u])))
-        } catch { /* the columns stay empty */ }
+        } catch {
+          /* the columns stay empty */
+        }
       }
+
       if (isOpen) timer = setTimeout(measure, 5000)
     }
+
     measure()
-    return () => { isOpen = false; clearTimeout(timer) }
+
+    return () => {
+      isOpen = false
+      clearTimeout(timer)
+    }
   }, [query])
+
   return usage
 }
 
 export const Failure = ({ error }) => error && html`<p class="failure" role="alert">${error.message}</p>`
 
 export const Meter = ({ value, limit, text }) => html`
-  <span class="meter" title=${text}><i style=${{ width: `${limit ? Math.min(100, 100 * value / limit) : 0}%` }}></i></span>`
+  <span class="meter" title=${text}>
+    <i style=${{ width: `${limit ? Math.min(100, (100 * value) / limit) : 0}%` }}></i>
+  </span>
+`
 
 const step = 100 // rows that a list shows first, and adds on request
 
@@ -117,37 +187,103 @@ const step = 100 // rows that a list shows first, and adds on request
 // part of the address.
 export function List({ rows, columns, link, empty, matches }) {
   const [limit, setLimit] = useState(step)
-  const filter = param('filter'), order = param('sort')
+  const filter = param('filter')
+  const order = param('sort')
   let shown = filter ? rows.filter(r => matches(r, filter)) : rows
   const column = columns.find(c => c[0] === order.replace(/^-/, ''))
+
   if (column?.[2]) {
     const sign = order.startsWith('-') ? -1 : 1
-    shown = [...shown].sort((a, b) => { const x = column[2](a), y = column[2](b); return x < y ? -sign : x > y ? sign : 0 })
+    shown = [...shown].sort((a, b) => sign * compare(column[2](a), column[2](b)))
   }
+
+  const directionOf = title => ({ [title]: 'ascending', ['-' + title]: 'descending' })[order]
+
   return html`
-    <div class="tools"><input type="search" placeholder="Filter" aria-label="Filter" value=${filter} onInput=${e => setParam('filter', e.target.value)} />
-      <span class="soft">${shown.length === rows.length ? rows.length : `${shown.length} of ${rows.length}`}</span></div>
-    <div class="scroll"><table>
-      <thead><tr>${columns.map(([title, , key]) => html`<th key=${title} aria-sort=${order === title ? 'ascending' : order === '-' + title ? 'descending' : undefined}>
-        ${key ? html`<button onClick=${() => setParam('sort', order === title ? '-' + title : title)}>${title}</button>` : title}</th>`)}</tr></thead>
-      <tbody>${shown.slice(0, limit).map(r => html`<tr key=${r.uid}>${columns.map(([title, content], i) => html`
-        <td key=${title}>${i === 0 && link ? html`<a class="row" href=${link(r)}>${content(r)}</a>` : content(r)}</td>`)}</tr>`)}</tbody>
-    </table></div>
+    <div class="tools">
+      <input
+        type="search"
+        placeholder="Filter"
+        aria-label="Filter"
+        value=${filter}
+        onInput=${e => setParam('filter', e.target.value)}
+      />
+      <span class="soft">${shown.length === rows.length ? rows.length : `${shown.length} of ${rows.length}`}</span>
+    </div>
+    <div class="scroll">
+      <table>
+        <thead>
+          <tr>
+            ${columns.map(
+              ([title, , key]) => html`
+                <th key=${title} aria-sort=${directionOf(title)}>
+                  ${
+                    key
+                      ? html`
+                        <button onClick=${() => setParam('sort', order === title ? '-' + title : title)}>
+                          ${title}
+                        </button>
+                      `
+                      : title
+                  }
+                </th>
+              `,
+            )}
+          </tr>
+        </thead>
+        <tbody>
+          ${shown.slice(0, limit).map(
+            r => html`
+              <tr key=${r.uid}>
+                ${columns.map(
+                  ([title, content], i) => html`
+                    <td key=${title}>
+                      ${i === 0 && link ? html`<a class="row" href=${link(r)}>${content(r)}</a>` : content(r)}
+                    </td>
+                  `,
+                )}
+              </tr>
+            `,
+          )}
+        </tbody>
+      </table>
+    </div>
     ${shown.length === 0 && html`<p class="rest">${rows.length ? 'Nothing matches the filter.' : empty}</p>`}
-    ${shown.length > limit && html`<p class="rest"><button onClick=${() => setLimit(limit + step)}>Show ${Math.min(step, shown.length - limit)} more</button></p>`}`
+    ${
+      shown.length > limit &&
+      html`
+        <p class="rest">
+          <button onClick=${() => setLimit(limit + step)}>Show ${Math.min(step, shown.length - limit)} more</button>
+        </p>
+      `
+    }
+  `
 }
 
 // matchesText reports whether an object matches all words of a filter: app:web, node:w3, -ready or a part
 // of its name.
 export function matchesText(row, filter) {
-  return filter.toLowerCase().split(/\s+/).filter(Boolean).every(word => {
-    const isNot = word.startsWith('-')
-    if (isNot) word = word.slice(1)
-    const [, field, value] = word.match(/^([a-z_]+):(.*)$/) ?? []
-    const text = field ? String(row[field] ?? row.labels?.[field] ?? '') :
-      [row.namespace, row.name, row.hosts, row.app, row.node, row.state, row.verdict, row.reason, row.image, row.ready !== undefined && row.ready === row.desired && 'ready'].filter(Boolean).join(' ')
-    return text.toLowerCase().includes(value ?? word) !== isNot
-  })
+  return filter
+    .toLowerCase()
+    .split(/\s+/)
+    .filter(Boolean)
+    .every(word => {
+      const isNot = word.startsWith('-')
+      if (isNot) word = word.slice(1)
+
+      const [, field, value] = word.match(/^([a-z_]+):(.*)$/) ?? []
+      const text = field ? String(row[field] ?? row.labels?.[field] ?? '') : listSearchWords(row)
+
+      return text.toLowerCase().includes(value ?? word) !== isNot
+    })
+}
+
+const searchFields = ['namespace', 'name', 'hosts', 'app', 'node', 'state', 'verdict', 'reason', 'image']
+
+// listSearchWords returns the text in which a word without a field is searched.
+function listSearchWords(row) {
+  const isReady = row.ready !== undefined && row.ready === row.desired
+  return [...searchFields.map(field => row[field]), isReady && 'ready'].filter(Boolean).join(' ')
 }
 
 // runAction asks the cluster for something that changes no declared spec: a restart, for example.
@@ -155,24 +291,44 @@ export async function runAction(path, change) {
   const object = await get(path)
   object.status ??= {}
   object.status.intent = { ...object.status.intent, ...change(object) }
+
   return call('PUT', path + '/intent', object)
 }
 
 // ActionButton runs an action, with its command for the terminal as a hint.
 export function ActionButton({ command, confirm: question, onClick, children }) {
   const [state, setState] = useState({})
+
   const run = async () => {
     if (question && !window.confirm(question)) return
+
     setState({ busy: true })
-    try { await onClick(); setState({}) } catch (error) { setState({ error }) }
+
+    try {
+      await onClick()
+      setState({})
+    } catch (error) {
+      setState({ error })
+    }
   }
-  return html`<span class="action"><button disabled=${state.busy} title=${command} onClick=${run}>${children}</button>
-    ${state.error && html`<span class="failure" role="alert">${state.error.message}</span>`}</span>`
+
+  return html`
+    <span class="action">
+      <button disabled=${state.busy} title=${command} onClick=${run}>${children}</button>
+      ${state.error && html`<span class="failure" role="alert">${state.error.message}</span>`}
+    </span>
+  `
 }
 
 // Copy is a button that copies a text.
 export function Copy({ text, children }) {
   const [isDone, setDone] = useState(false)
-  const copy = async () => { await navigator.clipboard.writeText(text); setDone(true); setTimeout(() => setDone(false), 1500) }
-  return html`<button onClick=${copy}>${isDone ? 'Copied' : children ?? 'Copy'}</button>`
+
+  const copy = async () => {
+    await navigator.clipboard.writeText(text)
+    setDone(true)
+    setTimeout(() => setDone(false), 1500)
+  }
+
+  return html`<button onClick=${copy}>${isDone ? 'Copied' : (children ?? 'Copy')}</button>`
 }

@@ -3,137 +3,447 @@ import { cluster } from '../lib/cluster.js'
 import { bytes, cores, plural, shortImage, splitSummary, words } from '../lib/format.js'
 import { HCL, toHCL, useHCL } from '../lib/hcl.js'
 import { call, get, objectPath } from '../lib/session.js'
-import { ActionButton, Age, Copy, Failure, Origin, Panel, PodSquare, param, runAction, useLoaded, useUsage } from '../lib/ui.js'
+import {
+  ActionButton,
+  Age,
+  Copy,
+  Failure,
+  Origin,
+  Panel,
+  PodSquare,
+  param,
+  runAction,
+  useLoaded,
+  useUsage,
+} from '../lib/ui.js'
 import { ChangeList } from './changes.js'
 import { Logs } from './logs.js'
 import { Causes } from './overview.js'
 import { Effects } from './plan.js'
 
-const tabs = [['', 'Now'], ['logs', 'Logs', 'l'], ['history', 'History', 'h'], ['plan', 'Plan a change', 'p']]
+const tabs = [
+  ['', 'Now'],
+  ['logs', 'Logs', 'l'],
+  ['history', 'History', 'h'],
+  ['plan', 'Plan a change', 'p'],
+]
 
 export function App({ namespace, name }) {
-  const row = cluster.apps.find(namespace, name), path = objectPath('apps', namespace, name), tab = param('tab')
+  const row = cluster.apps.find(namespace, name)
+  const path = objectPath('apps', namespace, name)
+  const tab = param('tab')
   const { value: app, error } = useLoaded(() => get(path), [path, row])
   const { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+
   if (!app) return error ? html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />` : html`<h1>${name}</h1>`
-  const pods = cluster.pods.of(`app/${namespace}/${name}`), rollout = app.status.rollout ?? {}, [title, details] = describe(app, why)
+
+  const pods = cluster.pods.of(`app/${namespace}/${name}`)
+  const [title, details] = describe(app, why)
+
   return html`
-    <div class="title"><div>
-      <nav class="crumb" aria-label="Namespace"><a href=${`/apps?filter=namespace:${namespace}`}>${namespace}</a> / <b>${name}</b></nav>
-      <h1>${title}</h1>${details && html`<p class="lead">${details}</p>`}</div>
-      <${Actions} path=${path} app=${app} pods=${pods} /></div>
-    <nav class="tabs" aria-label="Views">${tabs.map(([key, text, letter]) => html`
-      <a key=${key} href=${location.pathname + (key && `?tab=${key}`)} aria-current=${tab === key ? 'page' : undefined} data-key=${letter}>${text}${letter && html`<kbd>${letter}</kbd>`}</a>`)}</nav>
-    ${tab === 'logs' ? html`<${Logs} namespace=${namespace} app=${name} containers=${listContainers(app.spec)} />` :
-      tab === 'history' ? html`<${History} app=${app} />` :
-      tab === 'plan' ? html`<${PlanChange} app=${app} />` : html`
-        ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
-        ${rollout.phase === 'in_progress' && html`<${Progress} app=${app} pods=${pods} />`}
-        <div class="grid two"><${Declared} app=${app} /><${Pods} pods=${pods} namespace=${namespace} revision=${rollout.revision} /></div>
-        <${Logs} namespace=${namespace} app=${name} containers=${listContainers(app.spec)} tail=${30} />
-        <${Events} events=${why?.events} />`}`
+    <div class="title">
+      <div>
+        <nav class="crumb" aria-label="Namespace">
+          <a href=${`/apps?filter=namespace:${namespace}`}>${namespace}</a> / <b>${name}</b>
+        </nav>
+        <h1>${title}</h1>
+        ${details && html`<p class="lead">${details}</p>`}
+      </div>
+      <${Actions} path=${path} app=${app} pods=${pods} />
+    </div>
+    <nav class="tabs" aria-label="Views">
+      ${tabs.map(
+        ([key, text, letter]) => html`
+          <a
+            key=${key}
+            href=${location.pathname + (key && `?tab=${key}`)}
+            aria-current=${tab === key ? 'page' : undefined}
+            data-key=${letter}
+          >
+            ${text}
+            ${letter && html`<kbd>${letter}</kbd>`}
+          </a>
+        `,
+      )}
+    </nav>
+    ${renderTab(tab, app, pods, why)}
+  `
+}
+
+function renderTab(tab, app, pods, why) {
+  const { namespace, name } = app.meta
+  const containers = listContainers(app.spec)
+  const rollout = app.status.rollout ?? {}
+
+  if (tab === 'logs') return html`<${Logs} namespace=${namespace} app=${name} containers=${containers} />`
+  if (tab === 'history') return html`<${History} app=${app} />`
+  if (tab === 'plan') return html`<${PlanChange} app=${app} />`
+
+  return html`
+    ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
+    ${rollout.phase === 'in_progress' && html`<${Progress} app=${app} pods=${pods} />`}
+    <div class="grid two">
+      <${Declared} app=${app} />
+      <${Pods} pods=${pods} namespace=${namespace} revision=${rollout.revision} />
+    </div>
+    <${Logs} namespace=${namespace} app=${name} containers=${containers} tail=${30} />
+    <${Events} events=${why?.events} />
+  `
 }
 
 export const listContainers = spec => ['main', ...Object.keys(spec.sidecars ?? {}), ...Object.keys(spec.init ?? {})]
 
 // describe returns the state of an app in one sentence, and details.
 function describe(app, why) {
-  const r = app.status.rollout ?? {}, { updated, ready, desired } = app.status, are = n => n === 1 ? 'is' : 'are'
+  const r = app.status.rollout ?? {}
+  const { updated, ready, desired } = app.status
+  const are = n => (n === 1 ? 'is' : 'are')
+
   if (r.held_since) return ['The canary is healthy and waits to be promoted.']
   if (r.phase === 'in_progress') return [`Rolling out: ${updated} of ${plural(desired, 'pod')} ${are(updated)} new.`]
-  if (why?.state === 'healthy') return [`Healthy: ${ready} of ${plural(desired, 'pod')} ${are(ready)} ready.`, why.summary.split('; ').slice(1).join('; ')]
+
+  if (why?.state === 'healthy') {
+    return [
+      `Healthy: ${ready} of ${plural(desired, 'pod')} ${are(ready)} ready.`,
+      why.summary.split('; ').slice(1).join('; '),
+    ]
+  }
+
   const summary = why?.summary || app.status.message
+
   return summary ? splitSummary(summary) : [app.meta.name]
 }
 
 // Actions change no declared spec, so the next Terraform plan is empty.
 function Actions({ path, app, pods }) {
-  const { namespace, name } = app.meta, r = app.status.rollout ?? {}, ready = pods.find(p => p.state === 'ready') ?? pods[0], flag = namespace === 'default' ? '' : ` -n ${namespace}`
-  return html`<div class="actions">
-    ${r.held_since && html`<${ActionButton} command=${`clusterd rollout promote ${name}${flag}`} onClick=${() => runAction(path, a => ({ promote: a.status.rollout.number }))}>Promote canary</${ActionButton}>`}
-    <${ActionButton} command=${`clusterd restart ${name}${flag}`} confirm=${`Restart all pods of ${name}, a few at a time?`}
-      onClick=${() => runAction(path, () => ({ restart: new Date().toISOString() }))}>Restart</${ActionButton}>
-    ${ready && html`<a class="button" data-key="s" href=${shellLink(ready)} target="_blank" title=${`clusterd exec -it pod/${ready.name}${flag} -- sh`}>Shell<kbd>s</kbd></a>`}
-    ${r.phase === 'in_progress' && app.status.history?.length > 0 && html`<a class="button" href=${`/apps/${namespace}/${name}?tab=history`}
-      title=${`In an emergency: clusterd rollout abort ${name}${flag}. The next Terraform apply repeats the change.`}>Go back</a>`}</div>`
+  const { namespace, name } = app.meta
+  const r = app.status.rollout ?? {}
+  const ready = pods.find(p => p.state === 'ready') ?? pods[0]
+  const flag = namespace === 'default' ? '' : ` -n ${namespace}`
+
+  const abortHint =
+    `In an emergency: clusterd rollout abort ${name}${flag}. ` + 'The next Terraform apply repeats the change.'
+
+  return html`
+    <div class="actions">
+      ${
+        r.held_since &&
+        html`
+          <${ActionButton}
+            command=${`clusterd rollout promote ${name}${flag}`}
+            onClick=${() => runAction(path, a => ({ promote: a.status.rollout.number }))}
+          >
+            Promote canary
+          </${ActionButton}>
+        `
+      }
+      <${ActionButton}
+        command=${`clusterd restart ${name}${flag}`}
+        confirm=${`Restart all pods of ${name}, a few at a time?`}
+        onClick=${() => runAction(path, () => ({ restart: new Date().toISOString() }))}
+      >
+        Restart
+      </${ActionButton}>
+      ${
+        ready &&
+        html`
+          <a
+            class="button"
+            data-key="s"
+            href=${shellLink(ready)}
+            target="_blank"
+            title=${`clusterd exec -it pod/${ready.name}${flag} -- sh`}
+          >
+            Shell<kbd>s</kbd>
+          </a>
+        `
+      }
+      ${
+        r.phase === 'in_progress' &&
+        app.status.history?.length > 0 &&
+        html`<a class="button" href=${`/apps/${namespace}/${name}?tab=history`} title=${abortHint}>Go back</a>`
+      }
+    </div>
+  `
 }
 
-export const shellLink = (pod, container) => `/terminal.html?namespace=${pod.namespace}&pod=${pod.name}${container ? `&container=${container}` : ''}`
+export const shellLink = (pod, container) =>
+  `/terminal.html?namespace=${pod.namespace}&pod=${pod.name}${container ? `&container=${container}` : ''}`
 
 function Progress({ app, pods }) {
-  const r = app.status.rollout, update = app.effective?.update ?? {}
-  const isNew = p => p.revision === r.revision, old = pods.filter(p => !isNew(p) && p.state !== 'ended'), next = pods.filter(p => isNew(p) && p.state !== 'ended')
+  const r = app.status.rollout
+  const update = app.effective?.update ?? {}
+  const isNew = p => p.revision === r.revision
+  const old = pods.filter(p => !isNew(p) && p.state !== 'ended')
+  const next = pods.filter(p => isNew(p) && p.state !== 'ended')
   const ready = pods.filter(p => p.state === 'ready').length
-  return html`<${Panel} title=${`Rollout ${r.number}`} note=${html`<${Origin} origin=${r.origin} by=${app.meta.written_by} />, <${Age} at=${r.started_at} /> ago`}
-      more=${app.status.history?.[0]?.image && app.status.history[0].image !== r.image ? `${shortImage(app.status.history[0].image)} → ${shortImage(r.image)}` : r.reason}>
-    <div class="progress"><div><div class="big">${[...next, ...old].slice(0, 60).map(p => html`<${PodSquare} key=${p.uid} pod=${p} revision=${r.revision} />`)}</div>
-      <p><b>${ready} ready</b>, ${next.length} of ${app.status.desired} new</p></div>
-      <div>${next.filter(p => p.state !== 'ready').slice(0, 4).map(p => html`<p class="pair" key=${p.uid}><${PodSquare} pod=${p} revision=${r.revision} /> <a href=${`/pods/${p.namespace}/${p.name}`}>${p.name}</a> <span class="soft">${words(p.reason || p.state)}</span></p>`)}
-        ${old.filter(p => p.state === 'draining').slice(0, 4).map(p => html`<p class="pair" key=${p.uid}><${PodSquare} pod=${p} /> <a href=${`/pods/${p.namespace}/${p.name}`}>${p.name}</a> <span class="soft">gets no new connections, then stops</span></p>`)}
-        <p class="pair soft">${old.length ? `${plural(old.length, 'old pod')} left. ` : ''}If the new pods fail, ${update.on_failure === 'pause' ? 'the rollout pauses' : 'the previous version is restored'}.</p></div></div>
-  </${Panel}>`
+  const onFailure = update.on_failure === 'pause' ? 'the rollout pauses' : 'the previous version is restored'
+  const oldImage = app.status.history?.[0]?.image
+  const change = oldImage && oldImage !== r.image ? `${shortImage(oldImage)} → ${shortImage(r.image)}` : r.reason
+
+  return html`
+    <${Panel}
+      title=${`Rollout ${r.number}`}
+      note=${html`<${Origin} origin=${r.origin} by=${app.meta.written_by} />, <${Age} at=${r.started_at} /> ago`}
+      more=${change}
+    >
+      <div class="progress">
+        <div>
+          <div class="big">
+            ${[...next, ...old]
+              .slice(0, 60)
+              .map(p => html`<${PodSquare} key=${p.uid} pod=${p} revision=${r.revision} />`)}
+          </div>
+          <p><b>${ready} ready</b>, ${next.length} of ${app.status.desired} new</p>
+        </div>
+        <div>
+          ${next
+            .filter(p => p.state !== 'ready')
+            .slice(0, 4)
+            .map(
+              p => html`
+                <p class="pair" key=${p.uid}>
+                  <${PodSquare} pod=${p} revision=${r.revision} />${' '}
+                  <a href=${`/pods/${p.namespace}/${p.name}`}>${p.name}</a>${' '}
+                  <span class="soft">${words(p.reason || p.state)}</span>
+                </p>
+              `,
+            )}
+          ${old
+            .filter(p => p.state === 'draining')
+            .slice(0, 4)
+            .map(
+              p => html`
+                <p class="pair" key=${p.uid}>
+                  <${PodSquare} pod=${p} /> <a href=${`/pods/${p.namespace}/${p.name}`}>${p.name}</a>${' '}
+                  <span class="soft">gets no new connections, then stops</span>
+                </p>
+              `,
+            )}
+          <p class="pair soft">
+            ${old.length ? `${plural(old.length, 'old pod')} left. ` : ''}If the new pods fail, ${onFailure}.
+          </p>
+        </div>
+      </div>
+    </${Panel}>
+  `
 }
 
 function Declared({ app }) {
-  const [view, setView] = useState('HCL'), last = app.status.history?.find(r => r.spec)
+  const [view, setView] = useState('HCL')
+  const last = app.status.history?.find(r => r.spec)
   const previous = last && { kind: 'App', meta: app.meta, spec: last.spec }
-  const { value, error } = useHCL([app, ...(previous ? [previous] : [])], [app.meta.uid, app.meta.generation, last?.number])
-  return html`<${Panel} title="Declared" more=${html`<span class="choice" role="group" aria-label="Format">${['HCL', 'Effective'].map(v => html`<button key=${v} aria-pressed=${view === v} onClick=${() => setView(v)}>${v}</button>`)}</span>
-      ${value && html`<${Copy} text=${value[0]} />`}`}>
-    <p class="by"><${Origin} origin=${app.meta.origin} by=${app.meta.written_by} /> <${Age} at=${app.meta.written_at} /> ago</p>
-    <${Failure} error=${error} />
-    ${view === 'Effective' ? html`<pre class="hcl" tabIndex="0">${JSON.stringify(app.effective, null, 2)}</pre>` : value && html`<${HCL} text=${value[0]} previous=${value[1]} />`}
-  </${Panel}>`
+
+  const { value, error } = useHCL(
+    [app, ...(previous ? [previous] : [])],
+    [app.meta.uid, app.meta.generation, last?.number],
+  )
+
+  return html`
+    <${Panel}
+      title="Declared"
+      more=${html`
+        <span class="choice" role="group" aria-label="Format">
+          ${['HCL', 'Effective'].map(
+            v => html`<button key=${v} aria-pressed=${view === v} onClick=${() => setView(v)}>${v}</button>`,
+          )}
+        </span>
+        ${value && html`<${Copy} text=${value[0]} />`}
+      `}
+    >
+      <p class="by">
+        <${Origin} origin=${app.meta.origin} by=${app.meta.written_by} /> <${Age} at=${app.meta.written_at} /> ago
+      </p>
+      <${Failure} error=${error} />
+      ${
+        view === 'Effective'
+          ? html`<pre class="hcl" tabIndex="0">${JSON.stringify(app.effective, null, 2)}</pre>`
+          : value && html`<${HCL} text=${value[0]} previous=${value[1]} />`
+      }
+    </${Panel}>
+  `
 }
 
 // Pods lists the pods of a namespace, or of a node with their apps, with their usage.
 export function Pods({ pods, namespace, node, revision, title = 'Pods' }) {
   const usage = useUsage(node ? `node=${node}` : `namespace=${namespace}`)
-  return html`<${Panel} title=${title} more=${pods.length}><div class="scroll"><table>
-    <thead><tr><th>Name</th>${node ? html`<th>App</th>` : html`<th>Node</th>`}<th>CPU</th><th>Memory</th><th>Age</th></tr></thead>
-    <tbody>${pods.slice(0, 100).map(p => html`<tr key=${p.uid}>
-      <td><a class="row" href=${`/pods/${p.namespace}/${p.name}`}><${PodSquare} pod=${p} revision=${revision} />${p.name}</a>${p.state !== 'ready' && html` <span class="soft">${words(p.reason || p.state)}</span>`}
-        ${p.restarts > 0 && html` <span class="wait">${plural(p.restarts, 'restart')}</span>`}</td>
-      <td>${node ? p.app && html`<a href=${`/apps/${p.namespace}/${p.app}`}>${p.namespace}/${p.app}</a>` : p.node && html`<a href=${`/nodes/${p.node}`}>${p.node}</a>`}</td>
-      <td class="amount">${usage[p.uid] && cores(usage[p.uid].cpu)}</td><td class="amount">${usage[p.uid] && bytes(usage[p.uid].memory)}</td>
-      <td><${Age} at=${p.created} /></td></tr>`)}</tbody></table></div>
-    ${!pods.length && html`<p class="rest">No pods.</p>`}${pods.length > 100 && html`<p class="rest">${pods.length - 100} more: clusterd get pods</p>`}
-  </${Panel}>`
+
+  return html`
+    <${Panel} title=${title} more=${pods.length}>
+      <div class="scroll">
+        <table>
+          <thead>
+            <tr>
+              <th>Name</th>
+              ${node ? html`<th>App</th>` : html`<th>Node</th>`}
+              <th>CPU</th>
+              <th>Memory</th>
+              <th>Age</th>
+            </tr>
+          </thead>
+          <tbody>
+            ${pods.slice(0, 100).map(
+              p => html`
+                <tr key=${p.uid}>
+                  <td>
+                    <a class="row" href=${`/pods/${p.namespace}/${p.name}`}>
+                      <${PodSquare} pod=${p} revision=${revision} />
+                      ${p.name}
+                    </a>
+                    ${p.state !== 'ready' && html` <span class="soft">${words(p.reason || p.state)}</span>`}
+                    ${p.restarts > 0 && html` <span class="wait">${plural(p.restarts, 'restart')}</span>`}
+                  </td>
+                  <td>
+                    ${
+                      node
+                        ? p.app && html`<a href=${`/apps/${p.namespace}/${p.app}`}>${p.namespace}/${p.app}</a>`
+                        : p.node && html`<a href=${`/nodes/${p.node}`}>${p.node}</a>`
+                    }
+                  </td>
+                  <td class="amount">${usage[p.uid] && cores(usage[p.uid].cpu)}</td>
+                  <td class="amount">${usage[p.uid] && bytes(usage[p.uid].memory)}</td>
+                  <td><${Age} at=${p.created} /></td>
+                </tr>
+              `,
+            )}
+          </tbody>
+        </table>
+      </div>
+      ${!pods.length && html`<p class="rest">No pods.</p>`}
+      ${pods.length > 100 && html`<p class="rest">${pods.length - 100} more: clusterd get pods</p>`}
+    </${Panel}>
+  `
 }
 
-export const Events = ({ events }) => events?.length > 0 && html`<${Panel} title="Events" class="events"><div class="scroll"><table><tbody>${[...events].reverse().map((e, i) => html`
-  <tr key=${i}><td><${Age} at=${e.last} /></td><td class=${e.warning ? 'bad' : 'soft'}>${words(e.reason)}</td><td>${e.message}${e.count > 1 && ` (${e.count} times)`}</td></tr>`)}</tbody></table></div></${Panel}>`
+export const Events = ({ events }) =>
+  events?.length > 0 &&
+  html`
+    <${Panel} title="Events" class="events">
+      <div class="scroll">
+        <table>
+          <tbody>
+            ${[...events].reverse().map(
+              (e, i) => html`
+                <tr key=${i}>
+                  <td><${Age} at=${e.last} /></td>
+                  <td class=${e.warning ? 'bad' : 'soft'}>${words(e.reason)}</td>
+                  <td>${e.message}${e.count > 1 && ` (${e.count} times)`}</td>
+                </tr>
+              `,
+            )}
+          </tbody>
+        </table>
+      </div>
+    </${Panel}>
+  `
+
+const phaseClasses = { failed: 'bad', rolled_back: 'bad', paused: 'wait', in_progress: 'tf' }
+
+// renderChange shows how a rollout differs from the one before. blocks has the HCL of all, newest first.
+function renderChange(rollout, blocks, i) {
+  const previous = blocks[i + 1]
+  if (previous && previous !== blocks[i]) return html`<${HCL} text=${blocks[i]} previous=${previous} />`
+  if (rollout.reason) return null
+
+  const note = previous ? 'Same declaration; a config, a secret or an image has changed.' : 'The first known version.'
+
+  return html`<p class="rest">${note}</p>`
+}
 
 // History shows each rollout with what it changed, who made it, and the HCL to go back.
 function History({ app }) {
   const rollouts = [app.status.rollout, ...(app.status.history ?? [])].filter(r => r?.number)
   const { revision, ...meta } = app.meta // statuses also change the revision
-  const { value: blocks, error } = useHCL(rollouts.map(r => ({ kind: 'App', meta: app.meta, spec: r.spec ?? app.spec })), [app.meta.uid, rollouts[0]?.number, rollouts[0]?.phase])
+
+  const { value: blocks, error } = useHCL(
+    rollouts.map(r => ({ kind: 'App', meta: app.meta, spec: r.spec ?? app.spec })),
+    [app.meta.uid, rollouts[0]?.number, rollouts[0]?.phase],
+  )
+
   const { namespace, name } = app.meta
-  return html`<${Failure} error=${error} /><${ChangeList} query=${`namespace=${namespace}&kind=App&name=${name}&since=720h`} title="Who changed it" keys=${[JSON.stringify([meta, app.status.intent])]} />
-    ${rollouts.map((r, i) => html`
-    <${Panel} key=${r.number} title=${`Rollout ${r.number}`} note=${html`<span class=${`chip ${{ failed: 'bad', rolled_back: 'bad', paused: 'wait', in_progress: 'tf' }[r.phase] ?? ''}`}>${words(r.phase)}</span> <${Origin} origin=${r.origin} />`}
-      more=${html`<${Age} at=${r.started_at} /> ${i > 0 && r.phase === 'complete' && blocks && blocks[i] !== blocks[0] && html`<${Copy} text=${blocks[i]}>Copy HCL to go back</${Copy}>`}`}>
-      ${r.cause && html`<${Causes} causes=${[r.cause]} />`}
-      ${r.reason && html`<p class="rest">${r.reason}</p>`}
-      ${blocks && (blocks[i + 1] && blocks[i + 1] !== blocks[i] ? html`<${HCL} text=${blocks[i]} previous=${blocks[i + 1]} />` : !r.reason && html`<p class="rest">${i === rollouts.length - 1 ? 'The first known version.' : 'Same declaration; a config, a secret or an image has changed.'}</p>`)}
-    </${Panel}>`)}`
+  const canGoBackTo = i => i > 0 && rollouts[i].phase === 'complete' && blocks && blocks[i] !== blocks[0]
+
+  return html`
+    <${Failure} error=${error} />
+    <${ChangeList}
+      query=${`namespace=${namespace}&kind=App&name=${name}&since=720h`}
+      title="Who changed it"
+      keys=${[JSON.stringify([meta, app.status.intent])]}
+    />
+    ${rollouts.map(
+      (r, i) => html`
+        <${Panel}
+          key=${r.number}
+          title=${`Rollout ${r.number}`}
+          note=${html`
+            <span class=${`chip ${phaseClasses[r.phase] ?? ''}`}>${words(r.phase)}</span>${' '}
+            <${Origin} origin=${r.origin} />
+          `}
+          more=${html`
+            <${Age} at=${r.started_at} />${' '}
+            ${canGoBackTo(i) && html`<${Copy} text=${blocks[i]}>Copy HCL to go back</${Copy}>`}
+          `}
+        >
+          ${r.cause && html`<${Causes} causes=${[r.cause]} />`}
+          ${r.reason && html`<p class="rest">${r.reason}</p>`}
+          ${blocks && renderChange(r, blocks, i)}
+        </${Panel}>
+      `,
+    )}
+  `
 }
 
 // PlanChange shows what a change of the declaration would do. It never writes.
 function PlanChange({ app }) {
-  const [text, setText] = useState(''), [result, setResult] = useState({}), original = useRef('') // to keep an edited text when the app changes
-  useEffect(() => { toHCL([app]).then(([t]) => { const previous = original.current; original.current = t; setText(now => now === previous ? t : now) }, error => setResult({ error })) }, [app.meta.uid, app.meta.generation])
+  const [text, setText] = useState('')
+  const [result, setResult] = useState({})
+  const original = useRef('') // to keep an edited text when the app changes
+
+  useEffect(() => {
+    toHCL([app]).then(
+      ([t]) => {
+        const previous = original.current
+        original.current = t
+        setText(now => (now === previous ? t : now))
+      },
+      error => setResult({ error }),
+    )
+  }, [app.meta.uid, app.meta.generation])
+
   const plan = async event => {
     event.preventDefault()
     setResult({ busy: true })
+
     try {
       const object = await call('POST', '/console/parse', text)
       const meta = { ...object.meta, namespace: object.meta.namespace ?? app.meta.namespace }
-      setResult({ effects: await call('POST', objectPath('apps', meta.namespace, meta.name) + '/plan?nodes=true', { ...object, meta }) })
-    } catch (error) { setResult({ error }) }
+      const path = objectPath('apps', meta.namespace, meta.name)
+      const effects = await call('POST', path + '/plan?nodes=true', { ...object, meta })
+
+      setResult({ effects })
+    } catch (error) {
+      setResult({ error })
+    }
   }
-  return html`<form onSubmit=${plan}><${Panel} title="Change the declaration" note="Nothing is written." more=${html`<${Copy} text=${text}>Copy HCL to commit</${Copy}> <button class="primary">Plan</button>`}>
-      <textarea class="hcl" aria-label="Declaration" spellcheck=${false} rows=${Math.min(40, text.split('\n').length + 2)} value=${text} onInput=${e => setText(e.target.value)}></textarea></${Panel}></form>
-    <${Failure} error=${result.error} />${result.effects && html`<${Effects} effects=${result.effects} />`}`
+
+  return html`
+    <form onSubmit=${plan}>
+      <${Panel}
+        title="Change the declaration"
+        note="Nothing is written."
+        more=${html`<${Copy} text=${text}>Copy HCL to commit</${Copy}> <button class="primary">Plan</button>`}
+      >
+        <textarea
+          class="hcl"
+          aria-label="Declaration"
+          spellcheck=${false}
+          rows=${Math.min(40, text.split('\n').length + 2)}
+          value=${text}
+          onInput=${e => setText(e.target.value)}
+        ></textarea>
+      </${Panel}>
+    </form>
+    <${Failure} error=${result.error} />
+    ${result.effects && html`<${Effects} effects=${result.effects} />`}
+  `
 }

@@ -8,106 +8,356 @@ import { Events, Pods, listContainers, shellLink } from './app.js'
 import { Logs } from './logs.js'
 import { Causes, listAppsOn } from './overview.js'
 
-const Title = ({ namespace, name, plural: kinds, children, details, actions }) => html`<div class="title"><div>
-  <nav class="crumb" aria-label="Path"><a href=${`/${kinds}`}>${kinds}</a> / ${namespace && html`${namespace} / `}<b>${name}</b></nav><h1>${children}</h1>${details && html`<p class="lead">${details}</p>`}</div><div class="actions">${actions}</div></div>`
+const Title = ({ namespace, name, plural: kinds, children, details, actions }) => html`
+  <div class="title">
+    <div>
+      <nav class="crumb" aria-label="Path">
+        <a href=${`/${kinds}`}>${kinds}</a> / ${namespace && html`${namespace} / `}
+        <b>${name}</b>
+      </nav>
+      <h1>${children}</h1>
+      ${details && html`<p class="lead">${details}</p>`}
+    </div>
+    <div class="actions">${actions}</div>
+  </div>
+`
 
 function Declared({ object }) {
   const { value, error } = useHCL([object], [object.meta.uid, object.meta.generation])
-  return html`<${Panel} title="Declared" more=${value && html`<${Copy} text=${value[0]} />`}><p class="by"><${Origin} origin=${object.meta.origin} by=${object.meta.written_by} /> <${Age} at=${object.meta.written_at} /> ago</p>
-    <${Failure} error=${error} />${value && html`<${HCL} text=${value[0]} />`}</${Panel}>`
+
+  return html`
+    <${Panel} title="Declared" more=${value && html`<${Copy} text=${value[0]} />`}>
+      <p class="by">
+        <${Origin} origin=${object.meta.origin} by=${object.meta.written_by} />${' '}
+        <${Age} at=${object.meta.written_at} /> ago
+      </p>
+      <${Failure} error=${error} />
+      ${value && html`<${HCL} text=${value[0]} />`}
+    </${Panel}>
+  `
+}
+
+function describeNode(node) {
+  if (node.verdict !== 'ready') return toSentence(`${words(node.verdict)}: ${node.message}`)
+  if (node.drain) return toSentence(words(node.drain.phase))
+
+  return node.cordoned ? 'Ready, but cordoned: it gets no new pods.' : 'Ready.'
 }
 
 export function Node({ name }) {
-  const node = cluster.nodes.find('', name), pods = cluster.pods.of(`node/${name}`), apps = listAppsOn(name)
+  const node = cluster.nodes.find('', name)
+  const pods = cluster.pods.of(`node/${name}`)
+  const apps = listAppsOn(name)
   const { value: object } = useLoaded(() => get(objectPath('nodes', '', name)), [name, node])
   const { value: events } = useLoaded(() => get(`/v1/namespaces/default/events/node-${name}`), [name, node])
+
   if (!node) return html`<h1>${cluster.synced.value ? `No node ${name}.` : name}</h1>`
-  const live = pods.filter(p => p.state !== 'ended'), used = key => live.reduce((n, p) => n + p[key], 0)
+
+  const live = pods.filter(p => p.state !== 'ended')
+  const used = key => live.reduce((n, p) => n + p[key], 0)
   const isDown = node.verdict !== 'ready'
-  return html`<${Title} name=${name} plural="nodes">${isDown ? toSentence(`${words(node.verdict)}: ${node.message}`) : node.drain ? toSentence(words(node.drain.phase)) : node.cordoned ? 'Ready, but cordoned: it gets no new pods.' : 'Ready.'}</${Title}>
-    <p class="lead">${isDown && html`For <${Age} at=${node.since} />. `}${plural(live.length, 'pod')} of ${plural(apps.length, 'app')}.</p>
-    <div class="grid two"><${Panel} title=${isDown ? 'Affected apps' : 'Apps'} more=${apps.length}><table><tbody>${apps.map(a => html`<tr key=${a.namespace + a.name}>
-        <td><${ObjectLink} kind="App" ...${a} /></td><td class="soft">${[a.pods && plural(a.pods, 'pod'), a.volumes && plural(a.volumes, 'volume')].filter(Boolean).join(', ')}</td>
-        <td>${words(cluster.apps.find(a.namespace, a.name)?.reason) || 'healthy'}</td></tr>`)}</tbody></table>
-        ${!apps.length && html`<p class="rest">${isDown ? 'None: their pods run on other nodes now.' : 'None.'}</p>`}</${Panel}>
-      <${Panel} title="Machine"><dl class="facts">
-        <dt>CPU</dt><dd><${Meter} value=${used('cpu')} limit=${node.cpu} /> ${cores(used('cpu'))} of ${cores(node.cpu)} requested</dd>
-        <dt>Memory</dt><dd><${Meter} value=${used('memory')} limit=${node.memory} /> ${bytes(used('memory'))} of ${bytes(node.memory)} requested</dd>
-        <dt>Address</dt><dd>${node.address}</dd><dt>Version</dt><dd>${node.version}</dd><dt>System</dt><dd>${object?.status.os} ${object?.status.arch}</dd>
-        <dt>Labels</dt><dd>${Object.entries(node.labels ?? {}).map(([k, v]) => `${k}=${v}`).join(', ') || 'none'}</dd></dl></${Panel}></div>
+
+  return html`
+    <${Title} name=${name} plural="nodes">${describeNode(node)}</${Title}>
+    <p class="lead">
+      ${isDown && html`For <${Age} at=${node.since} />. `}
+      ${plural(live.length, 'pod')} of ${plural(apps.length, 'app')}.
+    </p>
+    <div class="grid two">
+      <${Panel} title=${isDown ? 'Affected apps' : 'Apps'} more=${apps.length}>
+        <table>
+          <tbody>
+            ${apps.map(
+              a => html`
+                <tr key=${a.namespace + a.name}>
+                  <td><${ObjectLink} kind="App" ...${a} /></td>
+                  <td class="soft">
+                    ${[a.pods && plural(a.pods, 'pod'), a.volumes && plural(a.volumes, 'volume')]
+                      .filter(Boolean)
+                      .join(', ')}
+                  </td>
+                  <td>${words(cluster.apps.find(a.namespace, a.name)?.reason) || 'healthy'}</td>
+                </tr>
+              `,
+            )}
+          </tbody>
+        </table>
+        ${!apps.length && html`<p class="rest">${isDown ? 'None: their pods run on other nodes now.' : 'None.'}</p>`}
+      </${Panel}>
+      <${Panel} title="Machine">
+        <dl class="facts">
+          <dt>CPU</dt>
+          <dd>
+            <${Meter} value=${used('cpu')} limit=${node.cpu} /> ${cores(used('cpu'))} of ${cores(node.cpu)} requested
+          </dd>
+          <dt>Memory</dt>
+          <dd>
+            <${Meter} value=${used('memory')} limit=${node.memory} />${' '}
+            ${bytes(used('memory'))} of ${bytes(node.memory)} requested
+          </dd>
+          <dt>Address</dt>
+          <dd>${node.address}</dd>
+          <dt>Version</dt>
+          <dd>${node.version}</dd>
+          <dt>System</dt>
+          <dd>${object?.status.os} ${object?.status.arch}</dd>
+          <dt>Labels</dt>
+          <dd>
+            ${
+              Object.entries(node.labels ?? {})
+                .map(([k, v]) => `${k}=${v}`)
+                .join(', ') || 'none'
+            }
+          </dd>
+        </dl>
+      </${Panel}>
+    </div>
     <${Pods} pods=${pods} node=${name} />
-    <${Events} events=${events?.spec?.events} />`
+    <${Events} events=${events?.spec?.entries} />
+  `
 }
 
 export function Job({ namespace, name }) {
-  const row = cluster.jobs.find(namespace, name), path = objectPath('jobs', namespace, name)
-  const { value: job, error } = useLoaded(() => get(path), [path, row]), { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+  const row = cluster.jobs.find(namespace, name)
+  const path = objectPath('jobs', namespace, name)
+  const { value: job, error } = useLoaded(() => get(path), [path, row])
+  const { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+
   if (!job) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
-  const run = () => runAction(path, () => ({ run: 'm' + Math.random().toString(36).slice(2, 8), at: new Date().toISOString() }))
-  return html`<${Title} namespace=${namespace} name=${name} plural="jobs" actions=${html`<${ActionButton} command=${`clusterd job run ${name} -n ${namespace}`} onClick=${run}>Run now</${ActionButton}>`} details=${splitSummary(why?.summary)[1]}>${why ? splitSummary(why.summary)[0] : name}</${Title}>
+
+  const run = () =>
+    runAction(path, () => ({ run: 'm' + Math.random().toString(36).slice(2, 8), at: new Date().toISOString() }))
+
+  return html`
+    <${Title}
+      namespace=${namespace}
+      name=${name}
+      plural="jobs"
+      actions=${html`
+        <${ActionButton} command=${`clusterd job run ${name} -n ${namespace}`} onClick=${run}>
+          Run now
+        </${ActionButton}>
+      `}
+      details=${splitSummary(why?.summary)[1]}
+    >
+      ${why ? splitSummary(why.summary)[0] : name}
+    </${Title}>
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
-    <div class="grid two"><${Panel} title="Runs" more=${job.spec.schedule && html`<code>${job.spec.schedule}</code>`}><table><tbody>${(job.status.runs ?? []).map(r => html`<tr key=${r.name}>
-        <td>${r.name}</td><td class=${r.phase === 'failed' ? 'bad' : 'soft'}>${r.phase}${r.message && `: ${r.message}`}</td><td><${Age} at=${r.started_at ?? r.scheduled_for} /></td></tr>`)}</tbody></table>
-        ${!job.status.runs?.length && html`<p class="rest">It has not run yet.</p>`}</${Panel}><${Declared} object=${job} /></div>
+    <div class="grid two">
+      <${Panel} title="Runs" more=${job.spec.schedule && html`<code>${job.spec.schedule}</code>`}>
+        <table>
+          <tbody>
+            ${(job.status.runs ?? []).map(
+              r => html`
+                <tr key=${r.name}>
+                  <td>${r.name}</td>
+                  <td class=${r.phase === 'failed' ? 'bad' : 'soft'}>${r.phase}${r.message && `: ${r.message}`}</td>
+                  <td><${Age} at=${r.started_at ?? r.scheduled_for} /></td>
+                </tr>
+              `,
+            )}
+          </tbody>
+        </table>
+        ${!job.status.runs?.length && html`<p class="rest">It has not run yet.</p>`}
+      </${Panel}>
+      <${Declared} object=${job} />
+    </div>
     <${Pods} pods=${cluster.pods.of(`job/${namespace}/${name}`)} namespace=${namespace} />
     <${Logs} namespace=${namespace} job=${name} containers=${listContainers(job.spec)} />
-    <${Events} events=${why?.events} />`
+    <${Events} events=${why?.events} />
+  `
 }
 
 export function Service({ namespace, name }) {
-  const row = cluster.services.find(namespace, name), path = objectPath('services', namespace, name)
-  const { value: service, error } = useLoaded(() => get(path), [path, row]), { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+  const row = cluster.services.find(namespace, name)
+  const path = objectPath('services', namespace, name)
+  const { value: service, error } = useLoaded(() => get(path), [path, row])
+  const { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+
   if (!service) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
+
   const pods = cluster.pods.of(`app/${namespace}/${service.spec.app}`)
-  return html`<${Title} namespace=${namespace} name=${name} plural="services" details=${splitSummary(why?.summary)[1]}>${why ? splitSummary(why.summary)[0] : name}</${Title}>
+
+  return html`
+    <${Title} namespace=${namespace} name=${name} plural="services" details=${splitSummary(why?.summary)[1]}>
+      ${why ? splitSummary(why.summary)[0] : name}
+    </${Title}>
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
-    <div class="grid two"><${Panel} title="Address"><dl class="facts"><dt>App</dt><dd><a href=${`/apps/${namespace}/${service.spec.app}`}>${service.spec.app}</a></dd>
-        <dt>Address</dt><dd><code>${service.effective?.ip}</code></dd><dt>Name</dt><dd><code>${name}.${namespace}</code></dd>
-        ${row?.external && html`<dt>External</dt><dd><code>${row.external.ip} ${row.external.ipv6}</code> on ${row.external.node || 'no node'}</dd>`}
-        ${Object.entries(service.effective?.ports ?? {}).map(([key, p]) => html`<dt key=${key}>${key}</dt><dd>${p.port}${p.node_port && `, on every node ${p.node_port}`}</dd>`)}</dl></${Panel}><${Declared} object=${service} /></div>
-    <${Pods} pods=${pods} namespace=${namespace} title="Pods behind it" />`
+    <div class="grid two">
+      <${Panel} title="Address">
+        <dl class="facts">
+          <dt>App</dt>
+          <dd><a href=${`/apps/${namespace}/${service.spec.app}`}>${service.spec.app}</a></dd>
+          <dt>Address</dt>
+          <dd><code>${service.effective?.ip}</code></dd>
+          <dt>Name</dt>
+          <dd><code>${name}.${namespace}</code></dd>
+          ${
+            row?.external &&
+            html`
+              <dt>External</dt>
+              <dd><code>${row.external.ip} ${row.external.ipv6}</code> on ${row.external.node || 'no node'}</dd>
+            `
+          }
+          ${Object.entries(service.effective?.ports ?? {}).map(
+            ([key, p]) => html`
+              <dt key=${key}>${key}</dt>
+              <dd>${p.port}${p.node_port && `, on every node ${p.node_port}`}</dd>
+            `,
+          )}
+        </dl>
+      </${Panel}>
+      <${Declared} object=${service} />
+    </div>
+    <${Pods} pods=${pods} namespace=${namespace} title="Pods behind it" />
+  `
 }
 
 const issuers = { acme: 'ACME', cluster: "the cluster's authority", secret: 'a secret' }
 
+const describeCertificate = ({ issuer, not_after }) =>
+  `from ${issuers[issuer]}, valid until ${new Date(not_after).toLocaleDateString()}`
+
 export function Route({ namespace, name }) {
-  const row = cluster.routes.find(namespace, name), path = objectPath('routes', namespace, name)
-  const { value: route, error } = useLoaded(() => get(path), [path, row]), { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+  const row = cluster.routes.find(namespace, name)
+  const path = objectPath('routes', namespace, name)
+  const { value: route, error } = useLoaded(() => get(path), [path, row])
+  const { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+
   if (!route) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
-  const certificate = route.status?.certificate, scheme = route.effective.http === 'only' ? 'http' : 'https'
-  const host = h => h.startsWith('*') ? h : html`<a href=${`${scheme}://${h}/`} target="_blank" rel="noreferrer">${h}</a>`
-  const readyPods = service => service && html`<span class=${service.endpoints ? 'soft' : 'bad'}>${plural(service.endpoints, 'ready pod')}</span>`
-  return html`<${Title} namespace=${namespace} name=${name} plural="routes" details=${splitSummary(why?.summary)[1]}>${why ? splitSummary(why.summary)[0] : name}</${Title}>
+
+  const certificate = route.status?.certificate
+  const scheme = route.effective.http === 'only' ? 'http' : 'https'
+
+  const host = h =>
+    h.startsWith('*') ? h : html`<a href=${`${scheme}://${h}/`} target="_blank" rel="noreferrer">${h}</a>`
+
+  const readyPods = service =>
+    service && html`<span class=${service.endpoints ? 'soft' : 'bad'}>${plural(service.endpoints, 'ready pod')}</span>`
+
+  return html`
+    <${Title} namespace=${namespace} name=${name} plural="routes" details=${splitSummary(why?.summary)[1]}>
+      ${why ? splitSummary(why.summary)[0] : name}
+    </${Title}>
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
-    <div class="grid two"><${Panel} title="Route"><dl class="facts">
-        <dt>Hosts</dt><dd>${route.spec.hosts.map(h => html`<div key=${h}>${host(h)}</div>`)}</dd>
-        <dt>Certificate</dt><dd>${certificate ? `from ${issuers[certificate.issuer]}, valid until ${new Date(certificate.not_after).toLocaleDateString()}` : 'none'}</dd>
-        <dt>Services</dt><dd>${row?.services.map(s => html`<div key=${s}><${ObjectLink} kind="Service" namespace=${namespace} name=${s} /> ${readyPods(cluster.services.find(namespace, s))}</div>`)}</dd>
-        <dt>Access log</dt><dd><code>clusterd logs route/${name} -n ${namespace}</code></dd></dl></${Panel}><${Declared} object=${route} /></div>
-    <${Events} events=${why?.events} />`
+    <div class="grid two">
+      <${Panel} title="Route">
+        <dl class="facts">
+          <dt>Hosts</dt>
+          <dd>${route.spec.hosts.map(h => html`<div key=${h}>${host(h)}</div>`)}</dd>
+          <dt>Certificate</dt>
+          <dd>${certificate ? describeCertificate(certificate) : 'none'}</dd>
+          <dt>Services</dt>
+          <dd>
+            ${row?.services.map(
+              s => html`
+                <div key=${s}>
+                  <${ObjectLink} kind="Service" namespace=${namespace} name=${s} />${' '}
+                  ${readyPods(cluster.services.find(namespace, s))}
+                </div>
+              `,
+            )}
+          </dd>
+          <dt>Access log</dt>
+          <dd><code>clusterd logs route/${name} -n ${namespace}</code></dd>
+        </dl>
+      </${Panel}>
+      <${Declared} object=${route} />
+    </div>
+    <${Events} events=${why?.events} />
+  `
 }
 
 export function Volume({ namespace, name }) {
-  const row = cluster.volumes.find(namespace, name), { value: volume, error } = useLoaded(() => get(objectPath('volumes', namespace, name)), [namespace, name, row])
+  const row = cluster.volumes.find(namespace, name)
+  const { value: volume, error } = useLoaded(() => get(objectPath('volumes', namespace, name)), [namespace, name, row])
   if (!volume) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
+
   const st = volume.status
-  return html`<${Title} namespace=${namespace} name=${name} plural="volumes">${toSentence(st.message || st.phase)}</${Title}>
-    <div class="grid two"><${Panel} title="Data"><dl class="facts"><dt>Size</dt><dd>${row && bytes(row.size)}</dd><dt>Node</dt><dd>${st.node ? html`<a href=${`/nodes/${st.node}`}>${st.node}</a>` : 'none yet'}</dd>
-      <dt>Used by</dt><dd>${st.used_by?.map(p => html`<a key=${p} href=${`/pods/${namespace}/${p}`}>${p}</a> `) ?? 'no pod'}</dd></dl></${Panel}><${Declared} object=${volume} /></div>`
+
+  return html`
+    <${Title} namespace=${namespace} name=${name} plural="volumes">${toSentence(st.message || st.phase)}</${Title}>
+    <div class="grid two">
+      <${Panel} title="Data">
+        <dl class="facts">
+          <dt>Size</dt>
+          <dd>${row && bytes(row.size)}</dd>
+          <dt>Node</dt>
+          <dd>${st.node ? html`<a href=${`/nodes/${st.node}`}>${st.node}</a>` : 'none yet'}</dd>
+          <dt>Used by</dt>
+          <dd>${st.used_by?.map(p => html`<a key=${p} href=${`/pods/${namespace}/${p}`}>${p}</a> `) ?? 'no pod'}</dd>
+        </dl>
+      </${Panel}>
+      <${Declared} object=${volume} />
+    </div>
+  `
 }
 
 export function Pod({ namespace, name }) {
-  const row = cluster.pods.find(namespace, name), path = objectPath('pods', namespace, name)
-  const { value: pod, error } = useLoaded(() => get(path), [path, row]), { value: why } = useLoaded(() => get(path + '/why'), [path, row])
-  const owner = row?.app ? { kind: 'App', namespace, name: row.app } : row?.job && { kind: 'Job', namespace, name: row.job }
-  if (!pod) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} /><${Logs} namespace=${namespace} pod=${name} />`
-  return html`<${Title} namespace=${namespace} name=${name} plural="pods" actions=${html`<a class="button" data-key="s" href=${shellLink({ namespace, name })} target="_blank">Shell<kbd>s</kbd></a>`} details=${splitSummary(why?.summary)[1]}>${splitSummary(why?.summary ?? pod.status.phase)[0]}</${Title}>
+  const row = cluster.pods.find(namespace, name)
+  const path = objectPath('pods', namespace, name)
+  const { value: pod, error } = useLoaded(() => get(path), [path, row])
+  const { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+
+  const owner = row?.app
+    ? { kind: 'App', namespace, name: row.app }
+    : row?.job && { kind: 'Job', namespace, name: row.job }
+
+  if (!pod) {
+    return html`
+      <h1>${namespace}/${name}</h1>
+      <${Failure} error=${error} />
+      <${Logs} namespace=${namespace} pod=${name} />
+    `
+  }
+
+  return html`
+    <${Title}
+      namespace=${namespace}
+      name=${name}
+      plural="pods"
+      actions=${html`
+        <a class="button" data-key="s" href=${shellLink({ namespace, name })} target="_blank">Shell<kbd>s</kbd></a>
+      `}
+      details=${splitSummary(why?.summary)[1]}
+    >
+      ${splitSummary(why?.summary ?? pod.status.phase)[0]}
+    </${Title}>
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
-    <${Panel} title="Pod"><dl class="facts">${owner && html`<dt>${owner.kind}</dt><dd><${ObjectLink} ...${owner} /></dd>`}
-      <dt>Node</dt><dd>${pod.spec.node ? html`<a href=${`/nodes/${pod.spec.node}`}>${pod.spec.node}</a>` : 'none yet'}</dd><dt>Address</dt><dd>${pod.status.ip || 'none yet'}</dd></dl>
-      <div class="scroll"><table><thead><tr><th>Container</th><th>State</th><th>Restarts</th><th>Last exit</th></tr></thead><tbody>${Object.entries(pod.status.containers ?? {}).map(([c, s]) => html`
-        <tr key=${c}><td>${c}</td><td class=${s.ready ? 'soft' : 'wait'}>${words(s.reason || s.state)}</td><td>${s.restarts}</td>
-        <td>${s.last && html`${s.last.oom ? 'out of memory' : `exit code ${s.last.code}`}, <${Age} at=${s.last.at} /> ago`}</td></tr>`)}</tbody></table></div></${Panel}>
+    <${Panel} title="Pod">
+      <dl class="facts">
+        ${owner && html`<dt>${owner.kind}</dt><dd><${ObjectLink} ...${owner} /></dd>`}
+        <dt>Node</dt>
+        <dd>${pod.spec.node ? html`<a href=${`/nodes/${pod.spec.node}`}>${pod.spec.node}</a>` : 'none yet'}</dd>
+        <dt>Address</dt>
+        <dd>${pod.status.ip || 'none yet'}</dd>
+      </dl>
+      <div class="scroll">
+        <table>
+          <thead><tr><th>Container</th><th>State</th><th>Restarts</th><th>Last exit</th></tr></thead>
+          <tbody>
+            ${Object.entries(pod.status.containers ?? {}).map(
+              ([c, s]) => html`
+                <tr key=${c}>
+                  <td>${c}</td>
+                  <td class=${s.ready ? 'soft' : 'wait'}>${words(s.reason || s.state)}</td>
+                  <td>${s.restarts}</td>
+                  <td>
+                    ${
+                      s.last &&
+                      html`
+                        ${s.last.oom ? 'out of memory' : `exit code ${s.last.code}`}, <${Age} at=${s.last.at} /> ago
+                      `
+                    }
+                  </td>
+                </tr>
+              `,
+            )}
+          </tbody>
+        </table>
+      </div>
+    </${Panel}>
     <${Logs} namespace=${namespace} pod=${name} containers=${listContainers(pod.spec)} />
-    <${Events} events=${why?.events} />`
+    <${Events} events=${why?.events} />
+  `
 }

@@ -3,53 +3,165 @@ import { cluster } from '../lib/cluster.js'
 import { bytes, cores, plural, shortImage, words } from '../lib/format.js'
 import { Age, List, Meter, PodSquare, matchesText } from '../lib/ui.js'
 
-const full = o => o.namespace ? `${o.namespace}/${o.name}` : o.name
+const full = o => (o.namespace ? `${o.namespace}/${o.name}` : o.name)
 const name = o => full(o)
 const age = ['Age', o => html`<${Age} at=${o.created_at} />`, o => -Date.parse(o.created_at)]
-const state = o => o.reason ? html`<span class="wait">${words(o.reason)}</span>` : html`<span class="soft">ready</span>`
 
-const page = (title, rows, empty, columns, link) => html`<h1>${title}</h1><section class="panel list" aria-label=${title}>
-  <${List} rows=${rows} empty=${empty} columns=${columns} link=${link} matches=${matchesText} /></section>`
+const state = o =>
+  o.reason ? html`<span class="wait">${words(o.reason)}</span>` : html`<span class="soft">ready</span>`
 
-export const AppList = () => page(plural(cluster.apps.size, 'app'), cluster.apps.all(), html`No apps yet. The guide <i>First app</i> starts one, and so does clusterd run.`, [
-  ['Name', name, full],
-  ['Ready', a => `${a.ready}/${a.desired}`, a => a.desired ? a.ready / a.desired : 1],
-  ['State', state, a => a.reason ?? ''],
-  ['Pods', a => html`<span class="squares">${cluster.pods.of(`app/${a.namespace}/${a.name}`).slice(0, 24).map(p => html`<${PodSquare} key=${p.uid} pod=${p} />`)}</span>`],
-  ['Image', a => html`<code>${shortImage(a.image)}</code>`, a => a.image], age,
-], a => `/apps/${a.namespace}/${a.name}`)
+const page = (title, rows, empty, columns, link) => html`
+  <h1>${title}</h1>
+  <section class="panel list" aria-label=${title}>
+    <${List} rows=${rows} empty=${empty} columns=${columns} link=${link} matches=${matchesText} />
+  </section>
+`
 
-export const JobList = () => page(plural(cluster.jobs.size, 'job'), cluster.jobs.all(), 'No jobs yet.', [
-  ['Name', name, full],
-  ['Last run', j => j.last ? html`<span class=${j.last.phase === 'failed' ? 'bad' : 'soft'}>${j.last.phase}</span> <${Age} at=${j.last.started_at} />` : 'never', j => j.last?.started_at ?? ''],
-  ['Schedule', j => html`<code>${j.schedule}</code>`, j => j.schedule ?? ''],
-  ['Next run', j => j.next ? new Date(j.next).toLocaleString() : '', j => j.next ?? ''], age,
-], j => `/jobs/${j.namespace}/${j.name}`)
+export const AppList = () =>
+  page(
+    plural(cluster.apps.size, 'app'),
+    cluster.apps.all(),
+    html`No apps yet. The guide <i>First app</i> starts one, and so does clusterd run.`,
+    [
+      ['Name', name, full],
+      ['Ready', a => `${a.ready}/${a.desired}`, a => (a.desired ? a.ready / a.desired : 1)],
+      ['State', state, a => a.reason ?? ''],
+      [
+        'Pods',
+        a => html`
+          <span class="squares">
+            ${cluster.pods
+              .of(`app/${a.namespace}/${a.name}`)
+              .slice(0, 24)
+              .map(p => html`<${PodSquare} key=${p.uid} pod=${p} />`)}
+          </span>
+        `,
+      ],
+      ['Image', a => html`<code>${shortImage(a.image)}</code>`, a => a.image],
+      age,
+    ],
+    a => `/apps/${a.namespace}/${a.name}`,
+  )
 
-const used = (node, key) => [...cluster.pods.onNode(node.name)].reduce((sum, p) => sum + (p.state === 'ended' ? 0 : p[key]), 0)
+export const JobList = () =>
+  page(
+    plural(cluster.jobs.size, 'job'),
+    cluster.jobs.all(),
+    'No jobs yet.',
+    [
+      ['Name', name, full],
+      [
+        'Last run',
+        j =>
+          j.last
+            ? html`
+              <span class=${j.last.phase === 'failed' ? 'bad' : 'soft'}>${j.last.phase}</span>${' '}
+              <${Age} at=${j.last.started_at} />
+            `
+            : 'never',
+        j => j.last?.started_at ?? '',
+      ],
+      ['Schedule', j => html`<code>${j.schedule}</code>`, j => j.schedule ?? ''],
+      ['Next run', j => (j.next ? new Date(j.next).toLocaleString() : ''), j => j.next ?? ''],
+      age,
+    ],
+    j => `/jobs/${j.namespace}/${j.name}`,
+  )
 
-export const NodeList = () => page(plural(cluster.nodes.size, 'node'), cluster.nodes.all(), 'Your permissions do not include nodes.', [
-  ['Name', name, full],
-  ['State', n => html`<span class=${n.verdict === 'ready' ? 'soft' : 'bad'}>${words(n.verdict)}</span>${n.drain ? html` <span class="wait">${words(n.drain.phase)}</span>` : n.cordoned && html` <span class="wait">cordoned</span>`}`, n => n.verdict],
-  ['Pods', n => cluster.pods.count(`node/${n.name}`), n => cluster.pods.count(`node/${n.name}`)],
-  ['CPU', n => html`<${Meter} value=${used(n, 'cpu')} limit=${n.cpu} /> ${cores(used(n, 'cpu'))} of ${cores(n.cpu)}`, n => used(n, 'cpu') / n.cpu],
-  ['Memory', n => html`<${Meter} value=${used(n, 'memory')} limit=${n.memory} /> ${bytes(used(n, 'memory'))} of ${bytes(n.memory)}`, n => used(n, 'memory') / n.memory],
-  ['Zone', n => n.labels?.zone, n => n.labels?.zone ?? ''], age,
-], n => `/nodes/${n.name}`)
+const used = (node, key) =>
+  [...cluster.pods.onNode(node.name)].reduce((sum, p) => sum + (p.state === 'ended' ? 0 : p[key]), 0)
 
-const ports = s => Object.values(s.ports ?? {}).map(p => p.port + (p.node_port ? `:${p.node_port}` : '')).join(', ')
+export const NodeList = () =>
+  page(
+    plural(cluster.nodes.size, 'node'),
+    cluster.nodes.all(),
+    'Your permissions do not include nodes.',
+    [
+      ['Name', name, full],
+      [
+        'State',
+        n => html`
+          <span class=${n.verdict === 'ready' ? 'soft' : 'bad'}>${words(n.verdict)}</span>
+          ${
+            n.drain
+              ? html` <span class="wait">${words(n.drain.phase)}</span>`
+              : n.cordoned && html` <span class="wait">cordoned</span>`
+          }
+        `,
+        n => n.verdict,
+      ],
+      ['Pods', n => cluster.pods.count(`node/${n.name}`), n => cluster.pods.count(`node/${n.name}`)],
+      [
+        'CPU',
+        n => html`<${Meter} value=${used(n, 'cpu')} limit=${n.cpu} /> ${cores(used(n, 'cpu'))} of ${cores(n.cpu)}`,
+        n => used(n, 'cpu') / n.cpu,
+      ],
+      [
+        'Memory',
+        n => html`
+          <${Meter} value=${used(n, 'memory')} limit=${n.memory} /> ${bytes(used(n, 'memory'))} of ${bytes(n.memory)}
+        `,
+        n => used(n, 'memory') / n.memory,
+      ],
+      ['Zone', n => n.labels?.zone, n => n.labels?.zone ?? ''],
+      age,
+    ],
+    n => `/nodes/${n.name}`,
+  )
 
-export const ServiceList = () => page(plural(cluster.services.size, 'service'), cluster.services.all(), 'No services yet.', [
-  ['Name', name, full], ['App', s => html`<a href=${`/apps/${s.namespace}/${s.app}`}>${s.app}</a>`, s => s.app],
-  ['Ready pods', s => html`<span class=${s.endpoints ? '' : 'bad'}>${s.endpoints}</span>`, s => s.endpoints], ['Address', s => html`<code>${s.ip}</code>`], ['Ports', ports], age,
-], s => `/services/${s.namespace}/${s.name}`)
+const ports = s =>
+  Object.values(s.ports ?? {})
+    .map(p => p.port + (p.node_port ? `:${p.node_port}` : ''))
+    .join(', ')
 
-export const RouteList = () => page(plural(cluster.routes.size, 'route'), cluster.routes.all(), 'No routes yet.', [
-  ['Name', name, full], ['Hosts', r => r.hosts.join(', '), r => r.hosts[0]], ['State', state, r => r.reason ?? ''], ['Services', r => r.services.join(', ')],
-  ['Certificate expires', r => r.certificate && new Date(r.certificate.not_after).toLocaleDateString(), r => r.certificate?.not_after ?? ''], age,
-], r => `/routes/${r.namespace}/${r.name}`)
+export const ServiceList = () =>
+  page(
+    plural(cluster.services.size, 'service'),
+    cluster.services.all(),
+    'No services yet.',
+    [
+      ['Name', name, full],
+      ['App', s => html`<a href=${`/apps/${s.namespace}/${s.app}`}>${s.app}</a>`, s => s.app],
+      ['Ready pods', s => html`<span class=${s.endpoints ? '' : 'bad'}>${s.endpoints}</span>`, s => s.endpoints],
+      ['Address', s => html`<code>${s.ip}</code>`],
+      ['Ports', ports],
+      age,
+    ],
+    s => `/services/${s.namespace}/${s.name}`,
+  )
 
-export const VolumeList = () => page(plural(cluster.volumes.size, 'volume'), cluster.volumes.all(), 'No volumes yet.', [
-  ['Name', name, full], ['State', v => html`<span class=${v.phase === 'lost' ? 'bad' : 'soft'}>${v.phase}</span>`, v => v.phase], ['Size', v => bytes(v.size), v => v.size],
-  ['Node', v => v.node && html`<a href=${`/nodes/${v.node}`}>${v.node}</a>`, v => v.node ?? ''], ['Used by', v => v.used_by?.join(', ')], age,
-], v => `/volumes/${v.namespace}/${v.name}`)
+export const RouteList = () =>
+  page(
+    plural(cluster.routes.size, 'route'),
+    cluster.routes.all(),
+    'No routes yet.',
+    [
+      ['Name', name, full],
+      ['Hosts', r => r.hosts.join(', '), r => r.hosts[0]],
+      ['State', state, r => r.reason ?? ''],
+      ['Services', r => r.services.join(', ')],
+      [
+        'Certificate expires',
+        r => r.certificate && new Date(r.certificate.not_after).toLocaleDateString(),
+        r => r.certificate?.not_after ?? '',
+      ],
+      age,
+    ],
+    r => `/routes/${r.namespace}/${r.name}`,
+  )
+
+export const VolumeList = () =>
+  page(
+    plural(cluster.volumes.size, 'volume'),
+    cluster.volumes.all(),
+    'No volumes yet.',
+    [
+      ['Name', name, full],
+      ['State', v => html`<span class=${v.phase === 'lost' ? 'bad' : 'soft'}>${v.phase}</span>`, v => v.phase],
+      ['Size', v => bytes(v.size), v => v.size],
+      ['Node', v => v.node && html`<a href=${`/nodes/${v.node}`}>${v.node}</a>`, v => v.node ?? ''],
+      ['Used by', v => v.used_by?.join(', ')],
+      age,
+    ],
+    v => `/volumes/${v.namespace}/${v.name}`,
+  )

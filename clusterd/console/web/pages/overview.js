@@ -3,193 +3,503 @@ import { cluster, describeLastWrite, isNodeDown } from '../lib/cluster.js'
 import { bytes, cores, plural, shortImage, words } from '../lib/format.js'
 import { NodeMap } from '../lib/map.js'
 import { get, objectPath } from '../lib/session.js'
-import { Age, Choice, Meter, ObjectLink, Origin, Panel, PodSquare, go, linkTo, param, setParam, useLoaded } from '../lib/ui.js'
+import {
+  Age,
+  Choice,
+  Meter,
+  ObjectLink,
+  Origin,
+  Panel,
+  PodSquare,
+  go,
+  linkTo,
+  param,
+  setParam,
+  useLoaded,
+} from '../lib/ui.js'
+
+// Reasons of an app that are no problem.
+const harmlessReasons = ['rolling_out', 'deleting', 'canary_held', 'moved', 'node_drained', 'node_tainted']
 
 // An app also needs attention after a rollback, and while new pods fail during a rollout.
-const isBroken = app => app.rolled_back || app.reason === 'rolling_out' && cluster.pods.of(`app/${app.namespace}/${app.name}`).some(p => p.state === 'failing') ||
-  !!app.reason && !['rolling_out', 'deleting', 'canary_held', 'moved', 'node_drained', 'node_tainted'].includes(app.reason)
-const isFailed = job => ['run_failed', 'refused', 'quota', 'missing_config', 'missing_secret', 'run_blocked'].includes(job.reason)
+function isBroken(app) {
+  if (app.rolled_back) return true
+
+  if (app.reason === 'rolling_out') {
+    return cluster.pods.of(`app/${app.namespace}/${app.name}`).some(p => p.state === 'failing')
+  }
+
+  return !!app.reason && !harmlessReasons.includes(app.reason)
+}
+
+const isFailed = job =>
+  ['run_failed', 'refused', 'quota', 'missing_config', 'missing_secret', 'run_blocked'].includes(job.reason)
+
 const hasProblem = route => !!route.reason && route.reason !== 'issuing'
 
 // listProblems returns the objects that need attention. Nodes come first, because they can be the cause of the others.
 export function listProblems() {
+  const select = (kind, table, needsAttention) => {
+    const objects = table.all().filter(needsAttention)
+    return objects.map(object => ({ kind, object }))
+  }
+
   return [
-    ...cluster.nodes.all().filter(isNodeDown).map(o => ({ kind: 'Node', o, since: o.since })),
-    ...cluster.apps.all().filter(isBroken).map(o => ({ kind: 'App', o })),
-    ...cluster.jobs.all().filter(isFailed).map(o => ({ kind: 'Job', o })),
-    ...cluster.routes.all().filter(hasProblem).map(o => ({ kind: 'Route', o })),
+    ...select('Node', cluster.nodes, isNodeDown),
+    ...select('App', cluster.apps, isBroken),
+    ...select('Job', cluster.jobs, isFailed),
+    ...select('Route', cluster.routes, hasProblem),
   ]
 }
 
 function describeProblems(problems) {
   if (!cluster.synced.value) return 'Reading the cluster…'
   if (!problems.length) return cluster.apps.size || cluster.jobs.size ? 'Everything is healthy.' : 'No apps yet.'
-  const count = (kind, one) => { const n = problems.filter(p => p.kind === kind).length; return n && plural(n, one) }
-  const parts = [count('App', 'app'), count('Job', 'job'), count('Route', 'route'), count('Node', 'node')].filter(Boolean)
+
+  const count = kind => {
+    const n = problems.filter(p => p.kind === kind).length
+    return n && plural(n, kind.toLowerCase())
+  }
+
+  const parts = ['App', 'Job', 'Route', 'Node'].map(count).filter(Boolean)
   const list = parts.length > 1 ? `${parts.slice(0, -1).join(', ')} and ${parts.at(-1)}` : parts[0]
+
   return `${list} ${problems.length === 1 ? 'needs' : 'need'} attention.`
 }
 
 export function Overview() {
-  const problems = listProblems(), apps = cluster.apps.all(), rolling = apps.filter(a => a.rollout.phase === 'in_progress')
+  const problems = listProblems()
+  const apps = cluster.apps.all()
+  const rolling = apps.filter(a => a.rollout.phase === 'in_progress')
   const broken = problems.filter(p => p.kind === 'App').length
   let running = 0
-  for (const p of cluster.pods.values()) if (p.state === 'ready') running++
+
+  for (const p of cluster.pods.values()) {
+    if (p.state === 'ready') running++
+  }
+
   return html`
     <h1>${describeProblems(problems)}</h1>
-    <p class="lead"><b>${(apps.length - broken).toLocaleString('en')}</b> of ${plural(apps.length, 'app')} ${apps.length === 1 ? 'is' : 'are'} healthy.
-      <b> ${running.toLocaleString('en')}</b> ${running === 1 ? 'pod is' : 'pods are'} ready${cluster.nodes.size ? ` on ${plural(cluster.nodes.size, 'node')}` : ''}.</p>
+    <p class="lead">
+      <b>${(apps.length - broken).toLocaleString('en')}</b> of ${plural(apps.length, 'app')}${' '}
+      ${apps.length === 1 ? 'is' : 'are'} healthy.<b> ${running.toLocaleString('en')}</b>${' '}
+      ${running === 1 ? 'pod is' : 'pods are'} ready
+      ${cluster.nodes.size ? ` on ${plural(cluster.nodes.size, 'node')}` : ''}.
+    </p>
     <div class="grid top">
       ${cluster.nodes.size || !cluster.synced.value ? html`<${Nodes} />` : html`<${Apps} apps=${apps} />`}
       <${Problems} problems=${problems} />
     </div>
     ${rolling.length > 0 && html`<${Rollouts} apps=${rolling} />`}
-    <${Timeline} />`
+    <${Timeline} />
+  `
 }
 
-const modes = [['state', 'State'], ['cpu', 'CPU'], ['memory', 'Memory'], ['revision', 'Revision']]
+const modes = [
+  ['state', 'State'],
+  ['cpu', 'CPU'],
+  ['memory', 'Memory'],
+  ['revision', 'Revision'],
+]
 
 function Nodes() {
-  const canvas = useRef(), map = useRef(), [tip, setTip] = useState(null), mode = param('map') || 'state'
+  const canvas = useRef()
+  const map = useRef()
+  const [tip, setTip] = useState(null)
+  const mode = param('map') || 'state'
+
   useEffect(() => {
-    const view = map.current = new NodeMap(canvas.current), redraw = () => view.update(true)
-    const resized = new ResizeObserver(redraw), dark = matchMedia('(prefers-color-scheme: dark)'), theme = new MutationObserver(redraw)
+    const view = new NodeMap(canvas.current)
+    map.current = view
+
+    const redraw = () => view.update(true)
+    const resized = new ResizeObserver(redraw)
+    const dark = matchMedia('(prefers-color-scheme: dark)')
+    const theme = new MutationObserver(redraw)
+
     resized.observe(canvas.current)
     dark.addEventListener('change', redraw)
     theme.observe(document.documentElement, { attributes: true })
-    return () => { view.stop(); resized.disconnect(); dark.removeEventListener('change', redraw); theme.disconnect() }
+
+    return () => {
+      view.stop()
+      resized.disconnect()
+      dark.removeEventListener('change', redraw)
+      theme.disconnect()
+    }
   }, [])
-  useEffect(() => { map.current.mode = mode; map.current.update(true) }, [mode])
-  cluster.pods.size
+
+  useEffect(() => {
+    map.current.mode = mode
+    map.current.update(true)
+  }, [mode])
+
+  cluster.pods.subscribe()
+
   const nodes = cluster.nodes.all()
   useEffect(() => map.current.update(true), [nodes])
   useEffect(() => map.current.update(false))
-  const select = name => { const cell = map.current.select(name); setTip(cell ? { ...cell } : null) }
-  const move = event => { const box = canvas.current.getBoundingClientRect(); select(map.current.find(event.clientX - box.x, event.clientY - box.y)?.name) }
+
+  const select = name => {
+    const cell = map.current.select(name)
+    setTip(cell ? { ...cell } : null)
+  }
+
+  const move = event => {
+    const box = canvas.current.getBoundingClientRect()
+    select(map.current.find(event.clientX - box.x, event.clientY - box.y)?.name)
+  }
+
   const press = event => {
     const step = { ArrowRight: 1, ArrowLeft: -1, ArrowDown: 10, ArrowUp: -10 }[event.key]
-    if (step) { event.preventDefault(); select(map.current.next(step)) }
+    if (step) {
+      event.preventDefault()
+      select(map.current.next(step))
+    }
+
     if (event.key === 'Enter' && tip) go(`/nodes/${tip.name}`)
   }
+
   return html`
-    <${Panel} title="Nodes" more=${html`<a href="/nodes">As a table</a>`}
-      note=${html`<${Choice} label="Colour" options=${modes} value=${mode} onChange=${m => setParam('map', m === 'state' ? '' : m)} />`}>
-      <div class=${`map ${nodes.length <= 5 ? 'few' : ''}`}><canvas ref=${canvas} tabIndex="0" role="img" aria-label=${`Map of ${plural(nodes.length, 'node')} and their pods. The same as a table: Nodes.`}
-        onMouseMove=${move} onMouseLeave=${() => select(null)} onBlur=${() => select(null)} onKeyDown=${press} onClick=${() => tip && go(`/nodes/${tip.name}`)}></canvas>
-        ${tip && html`<${NodeTip} cell=${tip} width=${canvas.current.clientWidth} />`}</div>
-      <p class="legend"><span><i class="pod ready"></i>ready</span><span><i class="pod starting"></i>starting</span><span><i class="pod draining"></i>draining</span>
-        <span><i class="pod failing"></i>failing</span><span class="faint">Each cell is a node, each square a pod.</span></p>
-    </${Panel}>`
+    <${Panel}
+      title="Nodes"
+      more=${html`<a href="/nodes">As a table</a>`}
+      note=${html`
+        <${Choice}
+          label="Colour"
+          options=${modes}
+          value=${mode}
+          onChange=${m => setParam('map', m === 'state' ? '' : m)}
+        />
+      `}
+    >
+      <div class=${`map ${nodes.length <= 5 ? 'few' : ''}`}>
+        <canvas
+          ref=${canvas}
+          tabIndex="0"
+          role="img"
+          aria-label=${`Map of ${plural(nodes.length, 'node')} and their pods. The same as a table: Nodes.`}
+          onMouseMove=${move}
+          onMouseLeave=${() => select(null)}
+          onBlur=${() => select(null)}
+          onKeyDown=${press}
+          onClick=${() => tip && go(`/nodes/${tip.name}`)}
+        ></canvas>
+        ${tip && html`<${NodeTip} cell=${tip} width=${canvas.current.clientWidth} />`}
+      </div>
+      <p class="legend">
+        <span><i class="pod ready"></i>ready</span>
+        <span><i class="pod starting"></i>starting</span>
+        <span><i class="pod draining"></i>draining</span>
+        <span><i class="pod failing"></i>failing</span>
+        <span class="faint">Each cell is a node, each square a pod.</span>
+      </p>
+    </${Panel}>
+  `
 }
 
 function NodeTip({ cell, width }) {
   const node = cluster.nodes.peek(cell.uid)
   if (!node) return null
-  const pods = [...cluster.pods.onNode(node.name)].filter(p => p.state !== 'ended'), sum = key => pods.reduce((n, p) => n + p[key], 0)
-  return html`<div class="tip" style=${{ left: `${Math.min(cell.x + 30, width - 240)}px`, top: `${cell.y + 34}px` }}>
-    <b>${node.name}</b> <span class="soft">${words(node.verdict)}, ${plural(pods.length, 'pod')}</span>
-    <dl><dt>CPU</dt><dd><${Meter} value=${sum('cpu')} limit=${node.cpu} /> ${cores(sum('cpu'))} of ${cores(node.cpu)}</dd>
-      <dt>Memory</dt><dd><${Meter} value=${sum('memory')} limit=${node.memory} /> ${bytes(sum('memory'))} of ${bytes(node.memory)}</dd></dl></div>`
+
+  const pods = [...cluster.pods.onNode(node.name)].filter(p => p.state !== 'ended')
+  const sum = key => pods.reduce((n, p) => n + p[key], 0)
+
+  return html`
+    <div class="tip" style=${{ left: `${Math.min(cell.x + 30, width - 240)}px`, top: `${cell.y + 34}px` }}>
+      <b>${node.name}</b> <span class="soft">${words(node.verdict)}, ${plural(pods.length, 'pod')}</span>
+      <dl>
+        <dt>CPU</dt>
+        <dd><${Meter} value=${sum('cpu')} limit=${node.cpu} /> ${cores(sum('cpu'))} of ${cores(node.cpu)}</dd>
+        <dt>Memory</dt>
+        <dd>
+          <${Meter} value=${sum('memory')} limit=${node.memory} /> ${bytes(sum('memory'))} of ${bytes(node.memory)}
+        </dd>
+      </dl>
+    </div>
+  `
 }
 
 // Apps is what a user sees who may not read nodes.
 const Apps = ({ apps }) => html`
   <${Panel} title="Apps" more=${plural(apps.length, 'app')}>
-    ${apps.slice(0, 30).map(a => html`<a class="rollout" key=${a.uid} href=${`/apps/${a.namespace}/${a.name}`}><span>${a.namespace}/${a.name}</span>
-      <span class="squares">${cluster.pods.of(`app/${a.namespace}/${a.name}`).map(p => html`<${PodSquare} key=${p.uid} pod=${p} />`)}</span>
-      <span class="soft">${a.ready} of ${a.desired}</span></a>`)}
+    ${apps.slice(0, 30).map(
+      a => html`
+        <a class="rollout" key=${a.uid} href=${`/apps/${a.namespace}/${a.name}`}>
+          <span>${a.namespace}/${a.name}</span>
+          <span class="squares">
+            ${cluster.pods.of(`app/${a.namespace}/${a.name}`).map(p => html`<${PodSquare} key=${p.uid} pod=${p} />`)}
+          </span>
+          <span class="soft">${a.ready} of ${a.desired}</span>
+        </a>
+      `,
+    )}
     ${apps.length > 30 && html`<p class="rest"><a href="/apps">All ${apps.length} apps</a></p>`}
     ${!apps.length && html`<p class="rest">No apps.</p>`}
-  </${Panel}>`
+  </${Panel}>
+`
 
 const shownProblems = 8
 
+function describeOtherProblems(count) {
+  if (count > shownProblems) return html`<a href="/apps?sort=-State">${count - shownProblems} more</a>`
+  if (!cluster.synced.value) return 'Reading the cluster…'
+
+  return count ? 'No other problems.' : 'No problems.'
+}
+
 const Problems = ({ problems }) => html`
   <${Panel} title="Why" more=${problems.length || ''} class="why">
-    ${problems.slice(0, shownProblems).map(p => p.kind === 'Node' ? html`<${NodeProblem} key=${p.o.uid} node=${p.o} />` : html`<${Problem} key=${p.o.uid} ...${p} />`)}
-    <p class="rest">${problems.length > shownProblems ? html`<a href="/apps?sort=-State">${problems.length - shownProblems} more</a>` : !cluster.synced.value ? 'Reading the cluster…' : problems.length ? 'No other problems.' : 'No problems.'}</p>
-  </${Panel}>`
+    ${problems
+      .slice(0, shownProblems)
+      .map(p =>
+        p.kind === 'Node'
+          ? html`<${NodeProblem} key=${p.object.uid} node=${p.object} />`
+          : html`<${Problem} key=${p.object.uid} ...${p} />`,
+      )}
+    <p class="rest">${describeOtherProblems(problems.length)}</p>
+  </${Panel}>
+`
 
 // Problem explains why an app, a job or a route is not healthy, and how to fix it.
-function Problem({ kind, o }) {
+function Problem({ kind, object }) {
   const plurals = { App: 'apps', Job: 'jobs', Route: 'routes' }
-  const { value: why, error } = useLoaded(() => get(objectPath(plurals[kind], o.namespace, o.name) + '/why'), [o.uid, o.reason, o.message])
-  return html`<article><h3><i class="dot"></i><${ObjectLink} kind=${kind} namespace=${o.namespace} name=${o.name} />
-    ${why?.causes?.[0]?.since && html`<${Age} at=${why.causes[0].since} />`}</h3>
-    <${Causes} causes=${why?.causes?.slice(0, 1)} summary=${why?.summary ?? error?.message ?? o.message} /></article>`
+
+  const { value: why, error } = useLoaded(
+    () => get(objectPath(plurals[kind], object.namespace, object.name) + '/why'),
+    [object.uid, object.reason, object.message],
+  )
+
+  return html`
+    <article>
+      <h3>
+        <i class="dot"></i>
+        <${ObjectLink} kind=${kind} namespace=${object.namespace} name=${object.name} />
+        ${why?.causes?.[0]?.since && html`<${Age} at=${why.causes[0].since} />`}
+      </h3>
+      <${Causes} causes=${why?.causes?.slice(0, 1)} summary=${why?.summary ?? error?.message ?? object.message} />
+    </article>
+  `
 }
 
 // Causes shows causes with the last log lines and the way out.
-export const Causes = ({ causes, summary }) => causes?.length ? causes.map((c, i) => html`
-  <div class="cause" key=${i}><p>${c.message}</p>
-    ${c.log?.length > 0 && html`<pre>${c.log.slice(-5).join('\n')}</pre>`}
-    ${c.fix && html`<p class="fix">${c.fix}</p>`}</div>`) : html`<p>${summary}</p>`
+export const Causes = ({ causes, summary }) =>
+  causes?.length
+    ? causes.map(
+        (c, i) => html`
+          <div class="cause" key=${i}>
+            <p>${c.message}</p>
+            ${c.log?.length > 0 && html`<pre>${c.log.slice(-5).join('\n')}</pre>`}
+            ${c.fix && html`<p class="fix">${c.fix}</p>`}
+          </div>
+        `,
+      )
+    : html`<p>${summary}</p>`
 
 // listAppsOn returns the apps that have pods or volumes on a node.
 export function listAppsOn(node) {
   const apps = new Map()
+
   const add = (namespace, name, what) => {
     const key = `${namespace}/${name}`
     if (!apps.has(key)) apps.set(key, { namespace, name, pods: 0, volumes: 0 })
+
     apps.get(key)[what]++
   }
-  for (const p of cluster.pods.onNode(node)) if (p.app && p.state !== 'ended') add(p.namespace, p.app, 'pods')
+
+  for (const p of cluster.pods.onNode(node)) {
+    if (p.app && p.state !== 'ended') add(p.namespace, p.app, 'pods')
+  }
+
   for (const v of cluster.volumes.all()) {
-    const app = v.node === node && cluster.apps.all().find(a => a.namespace === v.namespace && (v.name === a.name || v.name.startsWith(a.name + '-')))
+    if (v.node !== node) continue
+
+    const isNamedAfter = app => v.name === app.name || v.name.startsWith(app.name + '-')
+    const app = cluster.apps.all().find(a => a.namespace === v.namespace && isNamedAfter(a))
     if (app) add(app.namespace, app.name, 'volumes')
   }
+
   return [...apps.values()]
 }
 
 function NodeProblem({ node }) {
   const apps = listAppsOn(node.name)
-  return html`<article><h3><i class="dot"></i><a href=${`/nodes/${node.name}`}>node ${node.name}</a><${Age} at=${node.since} /></h3>
-    <p>${words(node.verdict)}: ${node.message}</p>
-    ${apps.length > 0 && html`<p>Affects ${apps.slice(0, 5).map((a, i) => html`${i > 0 && ', '}<${ObjectLink} kind="App" ...${a} />`)}${apps.length > 5 && ` and ${apps.length - 5} more`}.</p>`}
-  </article>`
+
+  return html`
+    <article>
+      <h3><i class="dot"></i><a href=${`/nodes/${node.name}`}>node ${node.name}</a><${Age} at=${node.since} /></h3>
+      <p>${words(node.verdict)}: ${node.message}</p>
+      ${
+        apps.length > 0 &&
+        html`
+          <p>
+            Affects ${apps.slice(0, 5).map((a, i) => html`${i > 0 && ', '}<${ObjectLink} kind="App" ...${a} />`)}
+            ${apps.length > 5 && ` and ${apps.length - 5} more`}.
+          </p>
+        `
+      }
+    </article>
+  `
+}
+
+function describeRollout(app) {
+  if (app.rollout.held_since) return 'canary waits for its promotion'
+
+  const hasNewImage = app.previous_image && app.previous_image !== app.image
+
+  return hasNewImage ? `${shortImage(app.previous_image)} → ${shortImage(app.image)}` : app.message
 }
 
 const Rollouts = ({ apps }) => html`
-  <${Panel} title="Rolling out" more=${`${apps.length} in progress`}>${apps.slice(0, 20).map(a => html`
-    <a class="rollout" key=${a.uid} href=${linkTo('App', a.namespace, a.name)}>
-      <span>${a.namespace}/${a.name}<small>${a.rollout.held_since ? 'canary waits for its promotion' : a.previous_image && a.previous_image !== a.image ? `${shortImage(a.previous_image)} → ${shortImage(a.image)}` : a.message}</small></span>
-      <span class="squares">${cluster.pods.of(`app/${a.namespace}/${a.name}`).slice(0, 60).map(p => html`<${PodSquare} key=${p.uid} pod=${p} revision=${a.rollout.revision} />`)}</span>
-      <span class="soft">${a.updated} of ${a.desired}</span>
-      <span><${Origin} origin=${a.rollout.origin} by=${a.written_by} /></span>
-      <${Age} at=${a.rollout.started_at} /></a>`)}</${Panel}>`
+  <${Panel} title="Rolling out" more=${`${apps.length} in progress`}>
+    ${apps.slice(0, 20).map(
+      a => html`
+        <a class="rollout" key=${a.uid} href=${linkTo('App', a.namespace, a.name)}>
+          <span>${a.namespace}/${a.name}<small>${describeRollout(a)}</small></span>
+          <span class="squares">
+            ${cluster.pods
+              .of(`app/${a.namespace}/${a.name}`)
+              .slice(0, 60)
+              .map(p => html`<${PodSquare} key=${p.uid} pod=${p} revision=${a.rollout.revision} />`)}
+          </span>
+          <span class="soft">${a.updated} of ${a.desired}</span>
+          <span><${Origin} origin=${a.rollout.origin} by=${a.written_by} /></span>
+          <${Age} at=${a.rollout.started_at} />
+        </a>
+      `,
+    )}
+  </${Panel}>
+`
 
-const ranges = [['1h', '1h'], ['6h', '6h'], ['24h', '24h']]
+const ranges = [
+  ['1h', '1h'],
+  ['6h', '6h'],
+  ['24h', '24h'],
+]
+
+// groupByRun returns the Terraform runs and users that have made changes, each with their number and time span.
+function groupByRun(changes) {
+  const runs = new Map()
+
+  for (const { at, origin, by } of changes) {
+    const time = Date.parse(at)
+    const key = origin?.run || origin?.workspace || by
+    const name = origin?.workspace || by.replace(/^\w+:/, '')
+    const run = runs.get(key) ?? { name, from: time, to: time, count: 0 }
+
+    runs.set(key, { ...run, from: Math.min(run.from, time), to: Math.max(run.to, time), count: run.count + 1 })
+  }
+
+  return runs
+}
 
 // Timeline shows who changed what, and which nodes and rollouts had problems.
 function Timeline() {
-  const range = param('range') || '1h', span = parseInt(range) * 3600e3, now = cluster.now.value
+  const range = param('range') || '1h'
+  const span = parseInt(range) * 3600e3
+  const now = cluster.now.value
   const { value, error } = useLoaded(() => get(`/v1/changes?since=${range}&limit=500`), [range, describeLastWrite()])
-  const x = time => Math.min(99, 100 * (1 - (now - time) / span)), inRange = time => now - time < span
-  const runs = new Map() // Terraform runs and users, with the time of their changes
-  for (const c of value?.items ?? []) {
-    const at = Date.parse(c.at), key = c.origin?.run || c.origin?.workspace || c.by
-    const run = runs.get(key) ?? { name: c.origin?.workspace || c.by.replace(/^\w+:/, ''), from: at, to: at, count: 0 }
-    runs.set(key, { ...run, from: Math.min(run.from, at), to: Math.max(run.to, at), count: run.count + 1 })
-  }
+  const x = time => Math.min(99, 100 * (1 - (now - time) / span))
+  const inRange = time => now - time < span
+  const runs = groupByRun(value?.items ?? [])
+
   const labels = [] // positions; runs at the same time would cover each other's name
-  const hasLabel = at => labels.every(l => Math.abs(l - at) > 12) && labels.push(at)
-  const rollouts = cluster.apps.all().filter(a => a.rollout.started_at && inRange(Date.parse(a.rollout.ended_at ?? a.rollout.started_at)))
+
+  const reserveLabel = at => {
+    const isFree = labels.every(other => Math.abs(other - at) > 12)
+    if (isFree) labels.push(at)
+
+    return isFree
+  }
+
+  const rollouts = cluster.apps
+    .all()
+    .filter(a => a.rollout.started_at && inRange(Date.parse(a.rollout.ended_at ?? a.rollout.started_at)))
+
   const nodes = cluster.nodes.all().filter(n => n.since && inRange(Date.parse(n.since)))
+
   return html`
-    <${Panel} title=${`Last ${range === '1h' ? 'hour' : parseInt(range) + ' hours'}`} class="timeline" more=${html`<a href="/changes">All changes</a>
-      <${Choice} label="Time" options=${ranges} value=${range} onChange=${r => setParam('range', r === '1h' ? '' : r)} />`}>
+    <${Panel}
+      title=${`Last ${range === '1h' ? 'hour' : parseInt(range) + ' hours'}`}
+      class="timeline"
+      more=${html`
+        <a href="/changes">All changes</a>
+        <${Choice}
+          label="Time"
+          options=${ranges}
+          value=${range}
+          onChange=${r => setParam('range', r === '1h' ? '' : r)}
+        />
+      `}
+    >
       ${error && html`<p class="rest">${error.message}</p>`}
-      <${Lane} name="Changes">${[...runs].map(([key, r]) => html`<a class=${`span ${x(r.from) > 80 ? 'late' : ''}`} key=${key} href=${`/changes?filter=${encodeURIComponent(key.replace(/^\w+:/, ''))}`}
-        title=${`${r.name}: ${plural(r.count, 'change')}`} style=${{ left: `${Math.max(0, x(r.from))}%`, width: `${Math.max(0.6, x(r.to) - Math.max(0, x(r.from)))}%` }}>${hasLabel(x(r.from)) && html`<span>${r.name}</span>`}</a>`)}</${Lane}>
-      <${Lane} name="Rollouts">${rollouts.slice(0, 200).map(a => {
-        const from = Math.max(0, x(Date.parse(a.rollout.started_at))), to = a.rollout.ended_at ? x(Date.parse(a.rollout.ended_at)) : 99
-        return html`<a class=${`span ${a.rollout.phase}`} key=${a.uid} href=${linkTo('App', a.namespace, a.name)} title=${`${a.namespace}/${a.name}: ${words(a.rollout.phase)}`}
-          aria-label=${`${a.namespace}/${a.name}: ${words(a.rollout.phase)}`} style=${{ left: `${from}%`, width: `${Math.max(0.6, to - from)}%` }}></a>`
-      })}</${Lane}>
-      ${cluster.nodes.size > 0 && html`<${Lane} name="Nodes">${nodes.slice(0, 200).map(n => html`<a class=${`event ${n.verdict === 'ready' ? '' : 'bad'}`} key=${n.uid} href=${`/nodes/${n.name}`}
-        title=${`${n.name}: ${words(n.verdict)}`} aria-label=${`${n.name}: ${words(n.verdict)}`} style=${{ left: `${x(Date.parse(n.since))}%` }}></a>`)}</${Lane}>`}
-      <div class="axis">${[1, 0.75, 0.5, 0.25, 0].map(part => html`<span key=${part}>${part ? `−${range === '1h' ? part * 60 + ' min' : part * parseInt(range) + ' h'}` : 'now'}</span>`)}</div>
-    </${Panel}>`
+      <${Lane} name="Changes">
+        ${[...runs].map(
+          ([key, r]) => html`
+            <a
+              class=${`span ${x(r.from) > 80 ? 'late' : ''}`}
+              key=${key}
+              href=${`/changes?filter=${encodeURIComponent(key.replace(/^\w+:/, ''))}`}
+              title=${`${r.name}: ${plural(r.count, 'change')}`}
+              style=${{
+                left: `${Math.max(0, x(r.from))}%`,
+                width: `${Math.max(0.6, x(r.to) - Math.max(0, x(r.from)))}%`,
+              }}
+            >
+              ${reserveLabel(x(r.from)) && html`<span>${r.name}</span>`}
+            </a>
+          `,
+        )}
+      </${Lane}>
+      <${Lane} name="Rollouts">
+        ${rollouts.slice(0, 200).map(a => {
+          const from = Math.max(0, x(Date.parse(a.rollout.started_at)))
+          const to = a.rollout.ended_at ? x(Date.parse(a.rollout.ended_at)) : 99
+
+          return html`
+            <a
+              class=${`span ${a.rollout.phase}`}
+              key=${a.uid}
+              href=${linkTo('App', a.namespace, a.name)}
+              title=${`${a.namespace}/${a.name}: ${words(a.rollout.phase)}`}
+              aria-label=${`${a.namespace}/${a.name}: ${words(a.rollout.phase)}`}
+              style=${{ left: `${from}%`, width: `${Math.max(0.6, to - from)}%` }}
+            ></a>
+          `
+        })}
+      </${Lane}>
+      ${
+        cluster.nodes.size > 0 &&
+        html`
+          <${Lane} name="Nodes">
+            ${nodes.slice(0, 200).map(
+              n => html`
+                <a
+                  class=${`event ${n.verdict === 'ready' ? '' : 'bad'}`}
+                  key=${n.uid}
+                  href=${`/nodes/${n.name}`}
+                  title=${`${n.name}: ${words(n.verdict)}`}
+                  aria-label=${`${n.name}: ${words(n.verdict)}`}
+                  style=${{ left: `${x(Date.parse(n.since))}%` }}
+                ></a>
+              `,
+            )}
+          </${Lane}>
+        `
+      }
+      <div class="axis">
+        ${[1, 0.75, 0.5, 0.25, 0].map(
+          part => html`
+            <span key=${part}>
+              ${part ? `−${range === '1h' ? part * 60 + ' min' : part * parseInt(range) + ' h'}` : 'now'}
+            </span>
+          `,
+        )}
+      </div>
+    </${Panel}>
+  `
 }
 
-const Lane = ({ name, children }) => html`<div class="lane"><span class="soft">${name}</span><div>${children}</div></div>`
+const Lane = ({ name, children }) => html`
+  <div class="lane"><span class="soft">${name}</span><div>${children}</div></div>
+`
