@@ -20,13 +20,9 @@ var firstAttributes = []string{
 // listAttributes returns the attributes that declare an object, and the variables that they
 // refer to.
 func (p *printer) listAttributes(o api.Any) (attributes object, variables []string) {
-	raw, err := json.Marshal(o.GetSpec())
-	if err != nil {
-		panic(err) // all types of the API can be marshaled
-	}
-
 	m := o.GetMeta()
-	spec := parse(raw)
+	spec := toObject(o.GetSpec())
+
 	switch o := o.(type) {
 	case *api.App:
 		p.linkPod(m.Namespace, spec)
@@ -53,15 +49,20 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 	slices.SortStableFunc(attributes, func(a, b attribute) int { return rankAttribute(a.name) - rankAttribute(b.name) })
 
 	if len(m.Labels) > 0 {
-		labels, err := json.Marshal(m.Labels)
-		if err != nil {
-			panic(err) // strings can be marshaled
-		}
-
-		attributes = append(attributes, attribute{"labels", parse(labels)})
+		attributes = append(attributes, attribute{"labels", toObject(m.Labels)})
 	}
 
 	return attributes, variables
+}
+
+// toObject returns the fields of a struct or map of the API, as in its JSON.
+func toObject(v any) object {
+	raw, err := json.Marshal(v)
+	if err != nil {
+		panic(err) // all types of the API can be marshaled
+	}
+
+	return parse(raw)
 }
 
 func rankAttribute(name string) int {
@@ -154,7 +155,9 @@ func (p *printer) linkContainer(namespace string, container object) {
 func (p *printer) replaceValues(s *api.Secret, spec object) (_ object, variables []string) {
 	var texts, binaries []string
 	for _, key := range s.Status.Keys {
-		switch _, isGenerated := s.Spec.Generate[key]; {
+		_, isGenerated := s.Spec.Generate[key]
+
+		switch {
 		case isGenerated:
 		case slices.Contains(s.Status.BinaryKeys, key):
 			binaries = append(binaries, key)
@@ -179,6 +182,7 @@ func (p *printer) replaceValues(s *api.Secret, spec object) (_ object, variables
 		spec = append(spec, attribute{attributeName, expression(name)})
 		variables = append(variables, formatVariable(name, "map(string)", what+keep))
 	}
+
 	areUnknown := len(s.Status.Keys)+len(s.Spec.Generate) == 0 // for a moment after the creation
 	if len(texts) > 0 || areUnknown {
 		add("data_wo", "_secret", "Texts of secret "+s.Meta.Name, texts)
@@ -202,15 +206,17 @@ func (p *printer) replaceTokenSecret(t *api.Token, spec object) (_ object, varia
 		}
 	}
 
-	return spec, []string{
-		formatVariable(name, "string", "Secret of token "+t.Meta.Name+". Null keeps the current one."),
-	}
+	description := "Secret of token " + t.Meta.Name + ". Null keeps the current one."
+
+	return spec, []string{formatVariable(name, "string", description)}
 }
 
 // linkRole returns a role of a token, such as shop/viewer, with a reference to the role's name.
 func (p *printer) linkRole(role string) any {
 	namespace, name := api.SplitRole(role)
-	switch link, isLink := p.linkName(api.Roles.Ref("", name)).(expression); {
+	link, isLink := p.linkName(api.Roles.Ref("", name)).(expression)
+
+	switch {
 	case !isLink:
 		return role
 	case namespace != "":

@@ -30,6 +30,7 @@ type Options struct {
 // CheckDeclarable must accept all objects.
 func Print(w io.Writer, objects []api.Any, o Options) error {
 	p := newPrinter(objects)
+
 	var imports, variables, resources []string
 	for _, object := range objects {
 		if o.Imports {
@@ -42,7 +43,8 @@ func Print(w io.Writer, objects []api.Any, o Options) error {
 		variables = append(variables, needs...)
 	}
 
-	_, err := w.Write(hclwrite.Format([]byte(strings.Join(slices.Concat(imports, variables, resources), "\n"))))
+	text := strings.Join(slices.Concat(imports, variables, resources), "\n")
+	_, err := w.Write(hclwrite.Format([]byte(text)))
 
 	return err
 }
@@ -62,7 +64,9 @@ func CheckDeclarable(o api.Any) error {
 	}
 
 	token, isToken := o.(*api.Token)
-	switch owner := o.GetMeta().Owner; {
+	owner := o.GetMeta().Owner
+
+	switch {
 	case k.Info().Derived:
 		return fmt.Errorf("%s has no configuration: the cluster creates %s", o.Ref(), k.Info().Plural)
 	case owner != nil:
@@ -89,12 +93,11 @@ type printer struct {
 }
 
 func newPrinter(objects []api.Any) *printer {
-	p := &printer{map[api.Ref]string{}, map[string]bool{}}
+	p := &printer{addresses: map[api.Ref]string{}, taken: map[string]bool{}}
 	for _, o := range objects {
 		ref := o.Ref()
-		p.addresses[ref] = p.chooseAddress(
-			resourceType(ref.Kind), toLabel(ref.Name), toLabel(ref.Namespace+"_"+ref.Name),
-		)
+		qualified := toLabel(ref.Namespace + "_" + ref.Name)
+		p.addresses[ref] = p.chooseAddress(resourceType(ref.Kind), toLabel(ref.Name), qualified)
 	}
 
 	return p
@@ -125,20 +128,24 @@ func (p *printer) chooseAddress(prefix string, labels ...string) string {
 func (p *printer) formatResource(o api.Any) (resource string, variables []string) {
 	attributes, variables := p.listAttributes(o)
 	kind, label, _ := strings.Cut(p.addresses[o.Ref()], ".")
+
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "resource %q %q {\n", kind, label)
 
-	separate := false
+	wasLong := false
+
 	for i, a := range attributes {
 		text := formatAttribute(a, 1)
-		// A blank line separates attributes of several lines from the others.
 		isLong := strings.Contains(text, "\n")
-		if i > 0 && (isLong || separate) {
+
+		// A blank line separates attributes of several lines from the others.
+		needsBlankLine := isLong || wasLong
+		if i > 0 && needsBlankLine {
 			b.WriteByte('\n')
 		}
 
-		separate = isLong
 		b.WriteString(text + "\n")
+		wasLong = isLong
 	}
 
 	b.WriteString("}\n")

@@ -268,6 +268,7 @@ func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 
 			return v
 		}
+
 		switch block.Type {
 		case "import":
 			to := string(block.Body.Attributes["to"].Expr.Range().SliceBytes(text))
@@ -296,6 +297,7 @@ func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 		Variables: map[string]cty.Value{"var": cty.ObjectVal(variables)},
 		Functions: map[string]function.Function{"chomp": stdlib.ChompFunc},
 	}
+
 	for kind, all := range resources {
 		ctx.Variables[kind] = cty.ObjectVal(all)
 	}

@@ -62,28 +62,39 @@ func parseValue(d *json.Decoder) any {
 		return expression("null")
 	case json.Delim:
 		if t == '[' {
-			items := list{}
-			for d.More() {
-				items = append(items, parseValue(d))
-			}
-
-			d.Token() // closing bracket
-
-			return items
+			return parseList(d)
 		}
 
-		fields := object{}
-		for d.More() {
-			name, _ := d.Token()
-			fields = append(fields, attribute{fmt.Sprint(name), parseValue(d)})
-		}
-
-		d.Token() // closing brace
-
-		return fields
+		return parseObject(d)
 	}
 
 	return expression(fmt.Sprint(t))
+}
+
+// parseList reads the rest of a list after its opening bracket.
+func parseList(d *json.Decoder) list {
+	items := list{}
+	for d.More() {
+		items = append(items, parseValue(d))
+	}
+
+	_, _ = d.Token() // closing bracket
+
+	return items
+}
+
+// parseObject reads the rest of an object after its opening brace.
+func parseObject(d *json.Decoder) object {
+	fields := object{}
+
+	for d.More() {
+		name, _ := d.Token()
+		fields = append(fields, attribute{fmt.Sprint(name), parseValue(d)})
+	}
+
+	_, _ = d.Token() // closing brace
+
+	return fields
 }
 
 func (o object) index(name string) int {
@@ -136,15 +147,26 @@ func formatAttribute(a attribute, depth int) string {
 		name = quote(name)
 	}
 
-	if line, values := formatLine(a.value); line != "" {
-		_, isList := a.value.(list)
-		_, isObject := a.value.(object)
-		if !isList && !isObject || values <= maxLineValues && 2*depth+len(name+" = "+line) <= maxLine {
-			return name + " = " + line
-		}
+	value, count := formatLine(a.value)
+	line := name + " = " + value
+
+	isShort := count <= maxLineValues && 2*depth+len(line) <= maxLine
+	canBeOneLine := isShort || !isCollection(a.value)
+
+	if value != "" && canBeOneLine {
+		return line
 	}
 
 	return name + " = " + formatLines(a.value, depth)
+}
+
+func isCollection(v any) bool {
+	switch v.(type) {
+	case list, object:
+		return true
+	default:
+		return false
+	}
 }
 
 // formatLine returns a value on one line, and the number of values in it. The line is empty if
@@ -215,7 +237,10 @@ func formatLines(v any, depth int) string {
 
 		for _, item := range v {
 			text := formatItem(item)
-			if _, isObject := item.(object); text == "" || isObject && 2*depth+len(text) > maxLine {
+			_, isObject := item.(object)
+
+			isLongObject := isObject && 2*depth+len(text) > maxLine
+			if text == "" || isLongObject {
 				text = formatLines(item, depth+1)
 			}
 
@@ -268,7 +293,7 @@ func escape(s string) string {
 		case r == '"' || r == '\\':
 			b.WriteRune('\\')
 			b.WriteRune(r)
-		case (r == '$' || r == '%') && strings.HasPrefix(s[i+1:], "{"):
+		case strings.HasPrefix(s[i:], "${") || strings.HasPrefix(s[i:], "%{"):
 			b.WriteRune(r) // ${ and %{ begin an expression, $${ and %%{ do not
 			b.WriteRune(r)
 		case unicode.IsPrint(r):
@@ -290,7 +315,9 @@ const maxQuoted = 60
 // its lines and no escapes.
 func hasLines(s string) bool {
 	breaks := strings.Count(strings.TrimSuffix(s, "\n"), "\n")
-	if breaks == 0 || breaks == 1 && len(s) <= maxQuoted {
+
+	isShortPair := breaks == 1 && len(s) <= maxQuoted
+	if breaks == 0 || isShortPair {
 		return false
 	}
 
@@ -304,8 +331,12 @@ func hasLines(s string) bool {
 	}
 
 	// A heredoc has no escapes for other characters.
-	return !strings.Contains(s, "$${") && !strings.Contains(s, "%%{") &&
-		!strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) && r != '\n' && r != '\t' })
+	hasEscape := strings.Contains(s, "$${") || strings.Contains(s, "%%{")
+	hasUnprintable := strings.ContainsFunc(s, func(r rune) bool {
+		return !unicode.IsPrint(r) && r != '\n' && r != '\t'
+	})
+
+	return !hasEscape && !hasUnprintable
 }
 
 // formatHeredoc returns a text as a heredoc, for an attribute of the given depth.
@@ -317,7 +348,9 @@ func formatHeredoc(s string, depth int) string {
 
 	end := strings.Repeat("  ", depth)
 	s = strings.NewReplacer("${", "$${", "%{", "%%{").Replace(s)
+
 	var b strings.Builder
+
 	// <<- removes the indentation that all lines have. If the text itself has one, it must stay.
 	if canIndent(s) {
 		b.WriteString("<<-" + marker + "\n")
