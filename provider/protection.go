@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
@@ -158,7 +159,9 @@ func warnAboutContained[O api.Any](
 		return
 	}
 
-	count, names := client.CountObjects(unplanned())
+	lost := unplanned()
+	count := explain.FormatKindCounts(lost)
+	names := explain.FormatObjectNames(lost)
 	diags.AddWarning("Deleting namespace "+m.Name+" also deletes "+count,
 		"It contains "+names+
 			". Objects that this plan does not show belong to other configurations, users or apps, and will be lost. "+

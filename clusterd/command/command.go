@@ -51,6 +51,7 @@ func Main(args []string, in io.Reader, out, errOut io.Writer) int {
 // execute runs the command that args name. It writes nothing after it has returned.
 func execute(ctx context.Context, env *cli.Env, args []string) error {
 	defer env.Close()
+
 	root := newRoot(env)
 	root.SetArgs(args)
 
@@ -76,11 +77,13 @@ is enough where only one kind is possible.`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
+
 	root.SetIn(env.In)
 	root.SetOut(env.Out)
 	root.SetErr(env.Err)
 	root.SetVersionTemplate("{{.Version}}\n")
 	env.Cluster.RegisterFlags(root)
+
 	root.AddGroup(
 		&cobra.Group{ID: cli.GroupInspect, Title: "Inspect a cluster:"},
 		&cobra.Group{ID: cli.GroupChange, Title: "Change a cluster:"},
@@ -148,9 +151,8 @@ func newVersionCommand(env *cli.Env) *cobra.Command {
 
 			servers, err := cli.ListAll(cmd.Context(), &env.Cluster, api.Servers)
 			if err != nil { // not an error of the command, which has printed its own version
-				fmt.Fprintln(
-					output.EscapeControls(env.Err), "cannot get the versions of the servers:", cli.Message(err),
-				)
+				errOut := output.EscapeControls(env.Err)
+				fmt.Fprintln(errOut, "cannot get the versions of the servers:", cli.Message(err))
 			}
 
 			for _, s := range servers {

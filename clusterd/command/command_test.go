@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"os"
 	"regexp"
@@ -18,7 +19,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m, "gopkg.in/natefinch/lumberjack%2ev2.(*Logger).millRun") }
+
+// quickUpdate completes a rollout as soon as its pods are ready.
+var quickUpdate = &api.Update{HealthyFor: "0s"}
 
 // result is how a run of the program ended.
 type result struct {
@@ -67,9 +74,8 @@ func TestUsageErrors(t *testing.T) {
 	refused(t, "CLUSTERD_ADDR is not set", "get", "pods")
 	refused(t, `unknown kind "ports": use one of`, "get", "ports")
 	refused(t, "--output must be table, wide or json, got", "get", "pods", "-o", "yaml")
-	refused(
-		t, "use app/<name>, job/<name>, pod/<name> or route/<name>", "logs", "node/w1", "--addr", "https://127.0.0.1:1",
-	)
+	refused(t, "use app/<name>, job/<name>, pod/<name> or route/<name>",
+		"logs", "node/w1", "--addr", "https://127.0.0.1:1")
 	t.Setenv("CLUSTERD_ADDR", "https://127.0.0.1:1")
 	refused(t, "CLUSTERD_TOKEN is not set", "get", "pods")
 	t.Setenv("CLUSTERD_TOKEN", pki.NewJoinToken(strings.Repeat("a", 64)).Reveal())
@@ -82,13 +88,8 @@ func TestUsageErrors(t *testing.T) {
 	refused(t, "no command to run", "exec", "pod/web")
 	refused(t, "--role", "token", "create")
 	refused(t, "usage: clusterd get <kind> [name]", "get")
-	refused(
-		t,
-		`unknown command "drian" for "clusterd node": available commands are confirm-off, cordon, drain`,
-		"node",
-		"drian",
-		"w1",
-	)
+	refused(t, `unknown command "drian" for "clusterd node": available commands are confirm-off, cordon, drain`,
+		"node", "drian", "w1")
 	refused(t, `"zone": use <key>=<value> to set a key, or <key>- to remove it`, "node", "label", "w1", "zone")
 
 	if out := ok(t, "node"); !strings.Contains(out, "uncordon") {
@@ -105,6 +106,8 @@ func TestUsageErrors(t *testing.T) {
 // TestCluster runs the commands against a real control plane with simulated nodes. The
 // subtests share the cluster and depend on their order.
 func TestCluster(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for rollouts in real time")
+
 	c := testcluster.Start(t, testcluster.Config{Nodes: 2, Etcd: true})
 	for k, v := range c.Env() {
 		t.Setenv(k, v)
@@ -120,6 +123,7 @@ func TestCluster(t *testing.T) {
 			Replicas:    &replicas,
 		},
 	}
+
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
@@ -222,10 +226,15 @@ func testGet(t *testing.T) {
 func testWatch(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	pr, pw := io.Pipe()
 	env := cli.New(strings.NewReader(""), pw, io.Discard)
 	done := make(chan error, 1)
-	go func() { done <- execute(ctx, env, []string{"get", "namespaces", "-w", "-o", "json"}); pw.Close() }()
+
+	go func() {
+		done <- execute(ctx, env, []string{"get", "namespaces", "-w", "-o", "json"})
+		pw.Close()
+	}()
 	lines := json.NewDecoder(pr)
 
 	next := func() (ev struct {
@@ -238,6 +247,7 @@ func testWatch(t *testing.T) {
 
 		return ev
 	}
+
 	if ev := next(); ev.Type != api.EventPut || ev.Object.Meta.Name != "default" {
 		t.Errorf("first change is %+v, want the existing namespace", ev)
 	}
@@ -257,7 +267,7 @@ func testWatch(t *testing.T) {
 		t.Errorf("second change is %+v, want the new namespace", ev)
 	}
 
-	go io.Copy(io.Discard, pr)
+	go func() { _, _ = io.Copy(io.Discard, pr) }()
 	ok(t, "delete", "namespace", "shop")
 	cancel()
 
@@ -299,6 +309,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
 		Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}},
 	}
+
 	if _, err := client.Of(cl, api.Services).Create(ctx, web); err != nil {
 		t.Fatal(err)
 	}
@@ -307,6 +318,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		Meta: api.Meta{Name: "data", Namespace: api.DefaultNamespace},
 		Spec: api.VolumeSpec{Size: "16Mi"},
 	}
+
 	if _, err := client.Of(cl, api.Volumes).Create(ctx, volume); err != nil {
 		t.Fatal(err)
 	}
@@ -315,6 +327,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		Meta: api.Meta{Name: "web", Namespace: api.DefaultNamespace},
 		Spec: api.ConfigSpec{Data: map[string]string{"level": "debug"}},
 	}
+
 	if _, err := client.Of(cl, api.Configs).Create(ctx, config); err != nil {
 		t.Fatal(err)
 	}
@@ -323,6 +336,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		Meta: api.Meta{Name: "db", Namespace: api.DefaultNamespace},
 		Spec: api.SecretSpec{Data: map[string]string{"url": "hunter2-swordfish"}},
 	}
+
 	if _, err := client.Of(cl, api.Secrets).Create(ctx, secret); err != nil {
 		t.Fatal(err)
 	}
@@ -336,6 +350,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		Meta: api.Meta{Name: api.ImageName("docker.io/library/web:1")},
 		Spec: api.ImageSpec{Reference: "docker.io/library/web:1", Nodes: []string{"w1"}},
 	}
+
 	if _, err := client.Of(cl, api.Images).Create(ctx, image); err != nil {
 		t.Fatal(err)
 	}
@@ -346,6 +361,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		Meta: api.Meta{Name: "report", Namespace: api.DefaultNamespace},
 		Spec: api.JobSpec{Schedule: "0 0 1 1 *", Suspend: new(true)},
 	}
+
 	job.Spec.Image = "report:1"
 	if _, err := client.Of(cl, api.Jobs).Create(t.Context(), job); err != nil {
 		t.Fatal(err)
@@ -375,7 +391,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 			t.Fatal(err)
 		}
 
-		defer cl.Call(t.Context(), "DELETE", path, nil, nil, nil)
+		defer func() { _ = cl.Call(t.Context(), "DELETE", path, nil, nil, nil) }()
 	}
 
 	c.Await("the job has an access group", func(ctx context.Context) (bool, error) {
@@ -404,6 +420,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 		"Secret":      {"hash"},
 		"Content":     {"config/web"},
 	}
+
 	for _, k := range api.Kinds {
 		i := k.Info()
 		var list struct{ Items []struct{ Meta api.Meta } }
@@ -517,11 +534,17 @@ func testExec(t *testing.T) {
 func testFollow(t *testing.T, c *testcluster.Cluster) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	pr, pw := io.Pipe()
 	env := cli.New(strings.NewReader(""), pw, io.Discard)
 	done := make(chan error, 1)
-	go func() { done <- execute(ctx, env, []string{"logs", "-f", "app/web"}); pw.Close() }()
+
+	go func() {
+		done <- execute(ctx, env, []string{"logs", "-f", "app/web"})
+		pw.Close()
+	}()
 	lines := make(chan string, 100)
+
 	go func() {
 		for s := bufio.NewScanner(pr); s.Scan(); {
 			lines <- s.Text()
@@ -529,19 +552,16 @@ func testFollow(t *testing.T, c *testcluster.Cluster) {
 
 		close(lines)
 	}()
+
 	seen := map[string]int{}
 	await := func(n int) {
 		t.Helper()
 
-		for deadline := time.After(20 * time.Second); len(seen) < n; {
-			select {
-			case l := <-lines:
-				seen[l]++
-			case <-deadline:
-				t.Fatalf("saw %v, want lines of %d pods", seen, n)
-			}
+		for len(seen) < n {
+			seen[testkit.Receive(t, fmt.Sprintf("%d pods have printed a line", n), lines)]++
 		}
 	}
+
 	await(2)
 	c.Server.Stop()
 	c.Server.Start()
@@ -586,9 +606,8 @@ func testCordon(t *testing.T) {
 }
 
 func testToken(t *testing.T, c *testcluster.Cluster) {
-	refused(
-		t, "--ttl must be positive, or 0 for no expiry, got -1h0m0s", "token", "create", "--role", "admin", "--ttl=-1h",
-	)
+	refused(t, "--ttl must be positive, or 0 for no expiry, got -1h0m0s",
+		"token", "create", "--role", "admin", "--ttl=-1h")
 
 	join, err := pki.ParseJoinToken(ok(t, "token", "create", "--role", "node", "--ttl", "1h", "--uses", "2"))
 	if err != nil {
@@ -620,9 +639,8 @@ func testToken(t *testing.T, c *testcluster.Cluster) {
 
 // testRole checks the permissions of a token with a role, and the errors about missing ones.
 func testRole(t *testing.T) {
-	if out := ok(
-		t, "role", "set", "looker", "--rule", "read,logs pods in default", "--rule", "read nodes",
-	); out != "role looker allows read,logs pods in default; read nodes\n" {
+	out := ok(t, "role", "set", "looker", "--rule", "read,logs pods in default", "--rule", "read nodes")
+	if out != "role looker allows read,logs pods in default; read nodes\n" {
 		t.Errorf("role set: %q", out)
 	}
 
@@ -646,27 +664,26 @@ func testRole(t *testing.T) {
 
 	t.Setenv("CLUSTERD_TOKEN", secret)
 
-	if out := ok(t, "whoami"); !regexp.MustCompile(`^identity     user:ci\nexpires      2\d{3}-.*Z\ncluster      https://.*\nversion      .*\nnamespaces   default\nmay          read,logs pods in default\n             read nodes\n$`).MatchString(out) {
+	wantIdentity := regexp.MustCompile(`^identity     user:ci
+expires      2\d{3}-.*Z
+cluster      https://.*
+version      .*
+namespaces   default
+may          read,logs pods in default
+             read nodes
+$`)
+	if out := ok(t, "whoami"); !wantIdentity.MatchString(out) {
 		t.Errorf("whoami:\n%s", out)
 	}
 
 	ok(t, "get", "pods")
 	ok(t, "get", "nodes")
-	refused(
-		t,
-		`token ci may not read secrets in default: it needs a role with the rule { namespaces = ["default"], kinds = ["secrets"], verbs = ["read"] }`,
-		"get",
-		"secrets",
-	)
+	refused(t, `token ci may not read secrets in default: it needs a role with the rule `+
+		`{ namespaces = ["default"], kinds = ["secrets"], verbs = ["read"] }`,
+		"get", "secrets")
 	refused(t, "only those of default", "get", "pods", "-A")
-	refused(
-		t,
-		"token ci has rights only in namespace default: use -n default or set CLUSTERD_NAMESPACE=default",
-		"get",
-		"pods",
-		"-n",
-		"shop",
-	)
+	refused(t, "token ci has rights only in namespace default: use -n default or set CLUSTERD_NAMESPACE=default",
+		"get", "pods", "-n", "shop")
 	refused(t, "token ci may not write roles", "role", "set", "mine", "--rule", "* * in *")
 
 	r := clusterd("", "version")
@@ -691,7 +708,8 @@ func testChanges(t *testing.T) {
 		t.Errorf("changes of a deleted role:\n%s", out)
 	}
 
-	if out := ok(t, "changes", "web", "--since", "1h"); !regexp.MustCompile(row + `create +app/default/web\n`).MatchString(out) {
+	want = regexp.MustCompile(row + `create +app/default/web\n`)
+	if out := ok(t, "changes", "web", "--since", "1h"); !want.MatchString(out) {
 		t.Errorf("changes of the app:\n%s", out)
 	}
 
@@ -751,6 +769,7 @@ func testDeleteUsed(t *testing.T, c *testcluster.Cluster) {
 			return err
 		}},
 	}
+
 	for _, o := range objects {
 		if err := o.make(); err != nil {
 			t.Fatal(err)
@@ -766,8 +785,10 @@ func testDeleteUsed(t *testing.T, c *testcluster.Cluster) {
 				Secrets: map[string]string{"URL": "used/url"},
 				Mounts:  map[string]api.Mount{"/data": {Volume: "kept"}},
 			}},
+			Update: quickUpdate,
 		},
 	}
+
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
@@ -836,44 +857,42 @@ func testConfirmOff(t *testing.T, c *testcluster.Cluster) {
 	}
 }
 
+// prints runs a command that must succeed and print want.
+func prints(t *testing.T, want string, args ...string) {
+	t.Helper()
+
+	if out := ok(t, args...); !strings.Contains(out, want) {
+		t.Errorf("clusterd %s: got\n%swant %q in it", strings.Join(args, " "), out, want)
+	}
+}
+
+// omits runs a command that must succeed and not print unwanted.
+func omits(t *testing.T, unwanted string, args ...string) {
+	t.Helper()
+
+	if out := ok(t, args...); strings.Contains(out, unwanted) {
+		t.Errorf("clusterd %s: got\n%swant no %q in it", strings.Join(args, " "), out, unwanted)
+	}
+}
+
 func testDrain(t *testing.T) {
 	ok(t, "node", "drain", "w1", "--no-wait")
-
-	if out := ok(t, "get", "node", "w1"); !strings.Contains(out, "ready,drain") {
-		t.Error(out)
-	}
-
-	if out := ok(t, "describe", "node", "w1"); !strings.Contains(out, "draining") {
-		t.Error(out)
-	}
+	prints(t, "ready,drain", "get", "node", "w1")
+	prints(t, "draining", "describe", "node", "w1")
 
 	ok(t, "node", "undrain", "w1")
-
-	if out := ok(t, "get", "node", "w1"); strings.Contains(out, "drain") {
-		t.Error(out)
-	}
+	omits(t, "drain", "get", "node", "w1")
 
 	refused(t, "nope", "node", "drain", "nope")
 }
 
 func testLabelAndTaint(t *testing.T) {
-	if out := ok(t, "node", "label", "w1", "disk=ssd", "tmp=x"); !strings.Contains(out, "disk=ssd") {
-		t.Error(out)
-	}
+	prints(t, "disk=ssd", "node", "label", "w1", "disk=ssd", "tmp=x")
+	omits(t, "disk", "node", "label", "w1", "tmp-", "disk-")
 
-	if out := ok(t, "node", "label", "w1", "tmp-", "disk-"); strings.Contains(out, "disk") {
-		t.Error(out)
-	}
-
-	out := ok(t, "node", "taint", "w1", "dedicated=shop:no_schedule")
-	if !strings.Contains(out, "dedicated=shop:no_schedule") {
-		t.Error(out)
-	}
-
-	if out := ok(t, "get", "nodes", "-o", "wide"); !strings.Contains(out, "TAINTS") ||
-		!strings.Contains(out, "dedicated=shop:no_schedule") {
-		t.Error(out)
-	}
+	prints(t, "dedicated=shop:no_schedule", "node", "taint", "w1", "dedicated=shop:no_schedule")
+	prints(t, "TAINTS", "get", "nodes", "-o", "wide")
+	prints(t, "dedicated=shop:no_schedule", "get", "nodes", "-o", "wide")
 
 	refused(t, "no_execute", "node", "taint", "w1", "dedicated=shop:never")
 	refused(t, "use dedicated=shop:no_schedule", "node", "taint", "w1", "dedicated=shop")
@@ -884,32 +903,39 @@ func testLabelAndTaint(t *testing.T) {
 }
 
 func testPlan(t *testing.T) {
-	spec := ok(t, "get", "app", "web", "-o", "json")
-	if out := clusterd(spec, "plan", "-f", "-"); out.code != 0 || !strings.Contains(out.out, "no changes") {
-		t.Errorf("%+v", out)
+	web := ok(t, "get", "app", "web", "-o", "json")
+	withCPU := func(cpu string) string { return strings.Replace(web, `"spec": {`, `"spec": {"cpu": "`+cpu+`", `, 1) }
+
+	for name, tc := range map[string]struct {
+		object string
+		want   []string
+	}{
+		"the same app": {web, []string{"no changes"}},
+		"too much CPU": {withCPU("900"), []string{`+ spec.cpu = "900"`, "no node fits"}},
+		"a new job": {
+			`{"kind":"Job","meta":{"name":"once"},"spec":{"image":"report:1","completions":2}}`,
+			[]string{"The job runs.", "Images\n  report:1 is sha256:", "All 1 pods fit."},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := clusterd(tc.object, "plan", "-f", "-")
+
+			for _, want := range tc.want {
+				if r.code != 0 || !strings.Contains(r.out, want) {
+					t.Errorf("got %+v, want success and %q", r, want)
+				}
+			}
+		})
 	}
 
-	more := strings.Replace(spec, `"spec": {`, `"spec": {"cpu": "900", `, 1)
-	if out := clusterd(more, "plan", "-f", "-"); out.code != 0 || !strings.Contains(out.out, `+ spec.cpu = "900"`) ||
-		!strings.Contains(out.out, "no node fits") {
-		t.Errorf("%+v", out)
+	r := clusterd(withCPU("900"), "diff", "-f", "-")
+	if want := `+ spec.cpu = "900"`; r.code != 0 || strings.TrimSpace(r.out) != want {
+		t.Errorf("diff: got %+v, want only %s", r, want)
 	}
 
-	if out := clusterd(more, "diff", "-f", "-"); out.code != 0 || strings.TrimSpace(out.out) != `+ spec.cpu = "900"` {
-		t.Errorf("%+v", out)
-	}
-
-	job := `{"kind":"Job","meta":{"name":"once"},"spec":{"image":"report:1","completions":2}}`
-	if out := clusterd(job, "plan", "-f", "-"); out.code != 0 || !strings.Contains(out.out, "The job runs.") ||
-		!strings.Contains(out.out, "Images\n  report:1 is sha256:") || !strings.Contains(out.out, "All 1 pods fit.") {
-		t.Errorf("%+v", out)
-	}
-
-	wrong := strings.Replace(spec, `"spec": {`, `"spec": {"cpu": "much", `, 1)
-
-	out := clusterd(wrong, "plan", "-f", "-")
-	if out.code != 1 || !strings.Contains(out.err, "spec.cpu") || out.out != "" {
-		t.Errorf("%+v", out)
+	r = clusterd(withCPU("much"), "plan", "-f", "-")
+	if r.code != 1 || !strings.Contains(r.err, "spec.cpu") || r.out != "" {
+		t.Errorf("invalid plan: got %+v, want only an error about spec.cpu", r)
 	}
 }
 
@@ -920,7 +946,8 @@ func testRebalance(t *testing.T, c *testcluster.Cluster) {
 		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, "", nil)
 
 		return !slices.ContainsFunc(pods, func(p *api.Pod) bool {
-			return p.Meta.IsDeleting() || p.Spec.App == "web" && !p.Status.Ready
+			isStarting := p.Spec.App == "web" && !p.Status.Ready
+			return isStarting || p.Meta.IsDeleting()
 		}), err
 	})
 
@@ -930,17 +957,17 @@ func testRebalance(t *testing.T, c *testcluster.Cluster) {
 	}
 
 	if out := ok(t, "rebalance", "--plan"); !strings.HasPrefix(out, "Nothing to move: the fullest node has ") {
-		t.Error(out)
+		t.Errorf("got %q, want it to begin with %q", out, "Nothing to move: the fullest node has ")
 	}
 }
 
 func testWhy(t *testing.T) {
 	if out := ok(t, "why", "app/web"); !strings.HasPrefix(out, "app/default/web is healthy: ") {
-		t.Error(out)
+		t.Errorf("got %q, want it to begin with %q", out, "app/default/web is healthy: ")
 	}
 
 	if out := ok(t, "why", "job/report"); !strings.HasPrefix(out, "job/default/report is waiting: ") {
-		t.Error(out)
+		t.Errorf("got %q, want it to begin with %q", out, "job/default/report is waiting: ")
 	}
 
 	refused(t, "nope", "why", "pod/nope")

@@ -17,7 +17,8 @@ func newDevCommand(*cli.Env) *cobra.Command {
 		Short:              "Run a whole cluster on this machine (Linux only)",
 		DisableFlagParsing: true,
 		RunE: func(*cobra.Command, []string) error {
-			return errors.New("a local cluster needs Linux network namespaces and containers: run this on Linux, or in a Linux virtual machine")
+			return errors.New("a local cluster needs Linux network namespaces and containers: " +
+				"run this on Linux, or in a Linux virtual machine")
 		},
 	}
 }

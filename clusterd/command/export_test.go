@@ -23,9 +23,8 @@ func testExport(t *testing.T) {
 		t.Errorf("export of a namespace:\n%s", out)
 	}
 
-	if out := ok(
-		t, "export", "hcl", "roles", "role/deployer", "nodes",
-	); strings.Count(out, `"clusterd_role" "deployer"`) != 1 || strings.Count(out, `"clusterd_node"`) != 2 {
+	out = ok(t, "export", "hcl", "roles", "role/deployer", "nodes")
+	if strings.Count(out, `"clusterd_role" "deployer"`) != 1 || strings.Count(out, `"clusterd_node"`) != 2 {
 		t.Errorf("export of kinds:\n%s", out)
 	}
 

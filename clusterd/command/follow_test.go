@@ -4,11 +4,11 @@ import (
 	"io"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // testFollowEnds checks that logs -f ends with the run or app that it follows, and reports
@@ -27,6 +27,7 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 			t.Fatal(err)
 		}
 	}
+
 	job("good", api.JobSpec{}, "print=hello", "wait=500ms", "exit=0")
 	job("bad", api.JobSpec{Retries: new(1)}, "print=hello", "exit=3")
 	job("nightly", api.JobSpec{Schedule: "0 0 1 1 *"}, "print=hello", "wait=500ms", "exit=3")
@@ -66,6 +67,7 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 			Replicas:    new(1),
 		},
 	}
+
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 		t.Fatal(err)
 	}
@@ -74,9 +76,11 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 		what string
 		result
 	}
+
 	ends := make(chan end)
 	for what := range deleted {
 		errOut, w := io.Pipe()
+
 		go func() {
 			code := Main([]string{"logs", "-f", what}, strings.NewReader(""), io.Discard, w)
 			w.Close()
@@ -89,18 +93,14 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 			t.Errorf("logs -f %s printed %q (%v), want the reason why it waits", what, text, err)
 		}
 
-		go io.Copy(io.Discard, errOut)
+		go func() { _, _ = io.Copy(io.Discard, errOut) }()
 		ok(t, "delete", what)
 	}
 
 	for range deleted {
-		select {
-		case e := <-ends:
-			if e.code != deleted[e.what] {
-				t.Errorf("logs -f %s: exit code %d after the deletion, want %d", e.what, e.code, deleted[e.what])
-			}
-		case <-time.After(20 * time.Second):
-			t.Fatal("logs -f did not end after the deletion")
+		e := testkit.Receive(t, "logs -f ends after the deletion", ends)
+		if e.code != deleted[e.what] {
+			t.Errorf("logs -f %s: exit code %d after the deletion, want %d", e.what, e.code, deleted[e.what])
 		}
 	}
 

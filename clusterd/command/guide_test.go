@@ -11,10 +11,13 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // otherPrograms are the commands in the guides that are not clusterd.
-var otherPrograms = strings.Fields("apt-get cat cd chown cp curl docker echo etcdctl eval export install journalctl kill make mkdir mv nodeagent openssl rm scp sudoedit systemctl tee terraform while")
+var otherPrograms = strings.Fields(`
+	apt-get cat cd chown cp curl docker echo etcdctl eval export install journalctl kill make mkdir mv
+	nodeagent openssl rm scp sudoedit systemctl tee terraform while`)
 
 func newTestRoot() *cobra.Command {
 	return newRoot(cli.New(strings.NewReader(""), io.Discard, io.Discard))
@@ -23,7 +26,7 @@ func newTestRoot() *cobra.Command {
 // TestGuideCommands checks that each clusterd command in the guides exists, with its flags,
 // arguments and kinds.
 func TestGuideCommands(t *testing.T) {
-	guides, err := filepath.Glob("../../docs/guides/*.md")
+	guides, err := filepath.Glob(testkit.Path("docs/guides/*.md"))
 	if err != nil || len(guides) < 6 {
 		t.Fatalf("found only the guides %v (%v)", guides, err)
 	}

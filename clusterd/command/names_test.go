@@ -46,6 +46,7 @@ func testNames(t *testing.T) {
 
 			return r.err
 		}
+
 		kinds := strings.Fields(commandsForKinds[path].kinds)
 		for _, kind := range kinds {
 			if got := run(kind + "/nope"); !regexp.MustCompile(kind + `/(default/)?nope: not found`).MatchString(got) {
@@ -104,5 +105,6 @@ func TestCommandsForKinds(t *testing.T) {
 			visit(sub)
 		}
 	}
+
 	visit(newTestRoot())
 }

@@ -20,6 +20,7 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, api.DefaultNamespace, client.By("app", "web"))
 		return slices.DeleteFunc(pods, func(p *api.Pod) bool { return !p.Status.Ready }), err
 	}
+
 	pods, err := listReady(t.Context())
 	if err != nil || len(pods) == 0 {
 		t.Fatalf("pods %v: %v", pods, err)
@@ -52,10 +53,13 @@ func testLabelledLogs(t *testing.T, c *testcluster.Cluster) {
 
 		app := &api.App{Meta: api.Meta{Name: name, Namespace: api.DefaultNamespace, Labels: labels}}
 		app.Spec.Image = "nginx:1.27"
+		app.Spec.Update = quickUpdate
+
 		if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	shop := map[string]string{"team": "shop", "tier": "front"}
 	create("front", shop)
 	create("other", map[string]string{"team": "other"})
@@ -75,8 +79,10 @@ func testLabelledLogs(t *testing.T, c *testcluster.Cluster) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	pr, pw := io.Pipe()
 	done := make(chan error, 1)
+
 	go func() {
 		done <- execute(ctx, cli.New(strings.NewReader(""), pw, io.Discard), []string{"logs", "-f", "-l", "team=shop"})
 		pw.Close()

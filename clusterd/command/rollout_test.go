@@ -3,13 +3,15 @@ package command
 import (
 	"context"
 	"encoding/json"
-	"slices"
+	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func steered(c *testcluster.Cluster, ok func(*api.App) bool) func(context.Context) (bool, error) {
@@ -26,24 +28,23 @@ func testTop(t *testing.T, c *testcluster.Cluster) {
 	a.Spec.Image = "uses-300:1"
 	a.Spec.CPU = "600m"
 	a.Spec.Memory = "128Mi"
+	a.Spec.Update = quickUpdate
+
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), a); err != nil {
 		t.Fatal(err)
 	}
 
 	ok(t, "rollout", "status", "app/busy")
 
-	out := ok(t, "top", "pods")
-	line := ""
-	for l := range strings.Lines(out) {
-		if strings.Contains(l, "busy-") {
-			line = l
+	// A node needs two samples to measure the CPU.
+	testkit.EventuallyNoError(t, "top shows the usage of the pod", func() error {
+		out := ok(t, "top", "pods")
+		if !regexp.MustCompile(`(?m)^default +busy-\S+ +\S+ +\d+m +(49|50|51)% +64Mi +50%$`).MatchString(out) {
+			return fmt.Errorf("got\n%swant half of the requested CPU and memory", out)
 		}
-	}
 
-	f := strings.Fields(line)
-	if len(f) != 7 || f[5] != "64Mi" || f[6] != "50%" || !slices.Contains([]string{"49%", "50%", "51%"}, f[4]) {
-		t.Errorf("top pods:\n%s", out)
-	}
+		return nil
+	})
 
 	if out := ok(t, "top", "nodes"); !strings.Contains(out, "64Mi") || !strings.Contains(out, "w2") {
 		t.Errorf("top nodes:\n%s", out)
@@ -75,6 +76,7 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 			t.Fatal(err)
 		}
 	}
+
 	const fast = `,"cpu":"10m","memory":"8Mi","update":{"healthy_for":"0s","canary":1}}`
 	put(`{"image":"nginx:1.0","replicas":2` + fast)
 

@@ -22,10 +22,13 @@ func start(t *testing.T, args ...string) *bufio.Scanner {
 	r, w := io.Pipe()
 	env := cli.New(strings.NewReader(""), w, w)
 	done := make(chan struct{})
+
 	go func() {
 		defer close(done)
+
 		w.CloseWithError(execute(ctx, env, args))
 	}()
+
 	t.Cleanup(func() {
 		cancel()
 		r.Close()
@@ -41,6 +44,7 @@ func testPortForward(t *testing.T, c *testcluster.Cluster) {
 		Meta: api.Meta{Name: "front", Namespace: api.DefaultNamespace},
 		Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 8080, Target: "80"}}},
 	}
+
 	if _, err := client.Of(c.Client(), api.Services).Create(t.Context(), front); err != nil {
 		t.Fatal(err)
 	}
@@ -64,9 +68,10 @@ func testPortForward(t *testing.T, c *testcluster.Cluster) {
 		}
 
 		go func() {
-			io.WriteString(conn, text)
-			conn.(*net.TCPConn).CloseWrite()
+			_, _ = io.WriteString(conn, text)
+			_ = conn.(*net.TCPConn).CloseWrite()
 		}()
+
 		got, err := io.ReadAll(conn)
 		conn.Close()
 
@@ -99,6 +104,7 @@ func testRevokedPermissions(t *testing.T, c *testcluster.Cluster) {
 		*bufio.Scanner
 		what, want string
 	}
+
 	var all []running
 	pod := "pod/" + podNames(t)[0]
 	for _, of := range []struct{ role, logs, exec, connect string }{
@@ -141,6 +147,7 @@ func testRevokedPermissions(t *testing.T, c *testcluster.Cluster) {
 					t.Fatal(err)
 				}
 				defer conn.Close()
+
 				fmt.Fprintln(conn, "hello")
 
 				if line, err := bufio.NewReader(conn).ReadString('\n'); err != nil || line != "hello\n" {

@@ -63,6 +63,7 @@ func TestWaitReportsStuckObject(t *testing.T) {
 			Status: api.PodStatus{Phase: phase, Message: message},
 		}
 	}
+
 	app := func(status api.AppStatus) *api.App { return &api.App{Kind: "App", Meta: meta, Status: status} }
 	rolling := func(message string) api.AppStatus {
 		return api.AppStatus{
@@ -72,6 +73,7 @@ func TestWaitReportsStuckObject(t *testing.T) {
 			Rollout:            api.Rollout{Generation: 1, Number: 1, Phase: api.RolloutInProgress},
 		}
 	}
+
 	job := &api.Job{Kind: "Job", Meta: meta}
 	scheduled := &api.Job{
 		Kind: "Job",
@@ -83,11 +85,13 @@ func TestWaitReportsStuckObject(t *testing.T) {
 			Runs:               []api.Run{{Name: "web-1", Phase: api.RunSucceeded}},
 		},
 	}
+
 	node := &api.Node{
 		Kind: "Node",
 		Meta: api.Meta{Name: "w1", UID: "u1", Revision: 3, Generation: 1},
 		Spec: api.NodeSpec{Drain: &api.Drain{}},
 	}
+
 	draining := *node
 	draining.Status.Drain = &api.DrainStatus{
 		Phase:      "draining",
@@ -222,6 +226,7 @@ func TestDeleteEndsWhenCancelled(t *testing.T) {
 						_ = json.NewEncoder(w).Encode(answer)
 					})},
 				}
+
 				s.StartTLS()
 				defer s.Close()
 

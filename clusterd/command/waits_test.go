@@ -127,7 +127,11 @@ func (p *pipes) Accept() (net.Conn, error) {
 	}
 }
 
-func (p *pipes) Close() error   { p.once.Do(func() { close(p.done) }); return nil }
+func (p *pipes) Close() error {
+	p.once.Do(func() { close(p.done) })
+	return nil
+}
+
 func (p *pipes) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 7443} }
 
 func (p *pipes) dial(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -245,6 +249,7 @@ func TestCommandsReportOutages(t *testing.T) {
 							Config:      &http.Server{Handler: http.HandlerFunc(cause.serve)},
 							EnableHTTP2: true,
 						}
+
 						s.StartTLS()
 						defer s.Close()
 					}

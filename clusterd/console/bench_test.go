@@ -19,9 +19,11 @@ import (
 // time until all pods are shown, the 95th percentile of the time between two frames, and the JavaScript
 // heap. "bare" draws as many frames on an empty page, as a floor for the same minutes.
 func BenchmarkOverview(b *testing.B) {
+	requireBrowser(b)
+
 	for _, size := range []struct{ nodes, pods, changes int }{{1000, 10_000, 500}, {5000, 100_000, 500}} {
 		b.Run(fmt.Sprintf("nodes=%d/pods=%d", size.nodes, size.pods), func(b *testing.B) {
-			r := startConsole(b, client.InProcess(&largeCluster{
+			r := startConsole(b, newBrowser(b), client.InProcess(&largeCluster{
 				nodes:   size.nodes,
 				pods:    size.pods,
 				changes: size.changes,
@@ -33,8 +35,9 @@ func BenchmarkOverview(b *testing.B) {
 					b.Fatal(err)
 				}
 
-				shown, err := chromedp.Run(r.browser, chromedp.Evaluate[float64](fmt.Sprintf(`new Promise(done => { const look = () =>
-					document.querySelector('.lead')?.textContent.includes(%q) ? done(performance.now()) : requestAnimationFrame(look); look() })`, formatCount(size.pods)), chromedp.EvalAwaitPromise))
+				script := fmt.Sprintf(timeUntilShown, formatCount(size.pods))
+
+				shown, err := chromedp.Run(r.browser, chromedp.Evaluate[float64](script, chromedp.EvalAwaitPromise))
 				if err != nil {
 					b.Fatal(err)
 				}
@@ -51,19 +54,39 @@ func BenchmarkOverview(b *testing.B) {
 				b.ReportMetric(heap, "MB-heap")
 			}
 
-			r.openPlain(b, "/icon.svg")
+			r.navigate(b, "/icon.svg")
 			b.ReportMetric(measureFrames(b, r), "ms-frame-p95-bare")
 		})
 	}
 }
 
+// timeUntilShown is a script that returns the milliseconds until the overview shows a text.
+const timeUntilShown = `new Promise(done => {
+	const isShown = () => document.querySelector('.lead')?.textContent.includes(%q)
+	const look = () => isShown() ? done(performance.now()) : requestAnimationFrame(look)
+	look()
+})`
+
+// frameTime is a script that returns the 95th percentile of 300 times between frames.
+const frameTime = `new Promise(done => {
+	const times = []
+	let last = performance.now()
+
+	const frame = now => {
+		times.push(now - last)
+		last = now
+
+		if (times.length < 300) requestAnimationFrame(frame)
+		else done(times.sort((a, b) => a - b)[285])
+	}
+	requestAnimationFrame(frame)
+})`
+
 // measureFrames returns the 95th percentile of the time between two frames, in milliseconds.
 func measureFrames(b *testing.B, r *runningConsole) float64 {
 	b.Helper()
 
-	p95, err := chromedp.Run(r.browser, chromedp.Evaluate[float64](`new Promise(done => { const times = []; let last = performance.now()
-		const frame = now => { times.push(now - last); last = now; times.length < 300 ? requestAnimationFrame(frame) : done(times.sort((a, b) => a - b)[285]) }
-		requestAnimationFrame(frame) })`, chromedp.EvalAwaitPromise))
+	p95, err := chromedp.Run(r.browser, chromedp.Evaluate[float64](frameTime, chromedp.EvalAwaitPromise))
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -141,7 +164,7 @@ func (c *largeCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	switch {
 	case kind == "me":
-		json.NewEncoder(w).Encode(api.Me{
+		_ = json.NewEncoder(w).Encode(api.Me{
 			Name:         "ann",
 			Identity:     "user:ann",
 			Admin:        true,

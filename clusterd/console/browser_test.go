@@ -7,17 +7,16 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/chromedp/chromedp"
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/console"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // runningConsole is a console with a browser that is logged in.
@@ -25,16 +24,18 @@ type runningConsole struct {
 	*console.Console
 	url     string
 	browser context.Context
-	ended   <-chan error
 }
 
-// startConsole serves a console with the credentials of a client, and opens it.
-func startConsole(t testing.TB, c *client.Client) *runningConsole {
+// requireBrowser skips a test that needs Chromium.
+func requireBrowser(t testing.TB) {
 	t.Helper()
+	testkit.Require(t, testkit.Program("chromium"))
+}
 
-	if _, err := exec.LookPath("chromium"); err != nil {
-		t.Fatal("chromium is missing: run make deps")
-	}
+// startConsole serves a console with the credentials of a client, and opens it in a browser.
+// Consoles can share a browser, because each has its own port and thus its own session.
+func startConsole(t testing.TB, browser context.Context, c *client.Client) *runningConsole {
+	t.Helper()
 
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -52,8 +53,9 @@ func startConsole(t testing.TB, c *client.Client) *runningConsole {
 	}
 
 	server := &http.Server{Handler: ui.Handler()}
-	go server.Serve(listener)
+	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(func() { server.Close() })
+
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- ui.Run(ctx) }()
@@ -61,7 +63,8 @@ func startConsole(t testing.TB, c *client.Client) *runningConsole {
 		cancel()
 		<-ended
 	})
-	r := &runningConsole{ui, "http://" + listener.Addr().String(), newBrowser(t), ended}
+
+	r := &runningConsole{Console: ui, url: "http://" + listener.Addr().String(), browser: browser}
 	r.open(t, ui.Link())
 
 	return r
@@ -70,13 +73,27 @@ func startConsole(t testing.TB, c *client.Client) *runningConsole {
 // newBrowser starts a browser with a profile of its own. Errors on its pages fail the test.
 func newBrowser(t testing.TB) context.Context {
 	t.Helper()
-	ctx, cancel := chromedp.NewExecAllocator(
-		context.Background(), chromedp.ExecPath("chromium"), chromedp.NoSandbox, chromedp.Headless, chromedp.DisableGPU,
+
+	ctx, cancel := chromedp.NewExecAllocator(context.Background(),
+		chromedp.ExecPath("chromium"),
+		chromedp.NoSandbox,
+		chromedp.Headless,
+		chromedp.DisableGPU,
+		chromedp.WSURLReadTimeout(testkit.Timeout),
+		// Work that a new profile starts in the background only costs CPU time.
+		chromedp.NoFirstRun,
+		chromedp.Flag("disable-background-networking", true),
+		chromedp.Flag("disable-component-update", true),
+		chromedp.Flag("disable-extensions", true),
+		chromedp.Flag("disable-sync", true),
+		// On a busy machine, a tab must not be slowed down or taken for hung.
+		chromedp.Flag("disable-background-timer-throttling", true),
+		chromedp.Flag("disable-renderer-backgrounding", true),
+		chromedp.Flag("disable-hang-monitor", true),
 	)
 	t.Cleanup(cancel)
+
 	ctx, cancel = chromedp.NewContext(ctx)
-	t.Cleanup(cancel)
-	ctx, cancel = context.WithTimeout(ctx, 5*time.Minute)
 	t.Cleanup(cancel)
 
 	if err := chromedp.Do(ctx, chromedp.EmulateViewport(1400, 900)); err != nil {
@@ -118,31 +135,46 @@ func watchErrors(t testing.TB, browser context.Context, allowed ...string) {
 func (r *runningConsole) open(t testing.TB, address string) {
 	t.Helper()
 
+	r.navigate(t, address)
+	r.await(t, `/^(?!Loading|Reading)./.test(document.querySelector('h1')?.textContent ?? '')`)
+}
+
+// navigate shows an address, or a path of the console.
+func (r *runningConsole) navigate(t testing.TB, address string) {
+	t.Helper()
+
 	if strings.HasPrefix(address, "/") {
 		address = r.url + address
 	}
 
-	if err := chromedp.Do(r.browser, chromedp.Navigate(address)); err != nil {
-		t.Fatalf("open %s: %v", address, err)
-	}
-
-	r.await(
-		t,
-		`document.querySelector('h1')?.textContent && !/^(Loading|Reading)/.test(document.querySelector('h1').textContent)`,
-	)
-}
-
-// await waits until a JavaScript expression is true.
-func (r *runningConsole) await(t testing.TB, expression string) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(r.browser, 30*time.Second)
+	ctx, cancel := context.WithTimeout(r.browser, testkit.Timeout)
 	defer cancel()
 
-	_, err := chromedp.Run(ctx, chromedp.Poll[any](expression, chromedp.WithPollingInterval(50*time.Millisecond)))
-	if err != nil {
-		text, _ := chromedp.Run(r.browser, chromedp.Evaluate[string]("document.body.innerText"))
-		t.Fatalf("waiting for %s: %v; the page shows:\n%s", expression, err, text)
+	if err := chromedp.Do(ctx, chromedp.Navigate(address)); err != nil {
+		t.Fatalf("open %s: %v", address, err)
 	}
+}
+
+// await waits until a JavaScript expression is true, or is a promise of that.
+// It polls from outside of the page, so it outlasts a navigation.
+func (r *runningConsole) await(t testing.TB, expression string) {
+	t.Helper()
+
+	ctx, cancel := context.WithTimeout(r.browser, 2*testkit.Timeout)
+	defer cancel()
+
+	const isTrue = "the expression is true"
+
+	script := fmt.Sprintf("(async () => (await (%s)) ? %q : document.body.textContent)()", expression, isTrue)
+
+	testkit.EventuallyNoError(t, expression, func() error {
+		shown, err := chromedp.Run(ctx, chromedp.Evaluate[string](script, chromedp.EvalAwaitPromise))
+		if err == nil && shown != isTrue {
+			return fmt.Errorf("the page shows:\n%s", shown)
+		}
+
+		return err
+	})
 }
 
 // awaitText waits until the page shows a text.
@@ -185,12 +217,6 @@ func (r *runningConsole) press(t testing.TB, keys string) {
 }
 
 var errNoPod = errors.New("pod web-1 does not exist")
-
-func skipIfShort(t testing.TB) {
-	if testing.Short() {
-		t.Skip("starts a browser")
-	}
-}
 
 // imageDir is where TestPages writes the screenshots of the documentation, if it is set.
 var imageDir = os.Getenv("CONSOLE_IMAGES")

@@ -64,7 +64,12 @@ func New(cfg Config) (*Console, error) {
 		return nil, err
 	}
 
-	return &Console{cfg: cfg, session: newSession(cfg.Host), feed: newFeed(cfg.Client, cfg.Log), files: files}, nil
+	return &Console{
+		cfg:     cfg,
+		session: newSession(cfg.Host),
+		feed:    newFeed(cfg.Client, cfg.Log),
+		files:   files,
+	}, nil
 }
 
 // Link returns an address that logs a browser in. It works once.
@@ -84,7 +89,8 @@ func (c *Console) Handler() http.Handler {
 	mux.Handle("POST /console/parse", c.requireSession(serveParse))
 
 	for _, allowed := range []string{
-		"GET /v1/", "POST /v1/namespaces/{namespace}/{kind}/{name}/plan",
+		"GET /v1/",
+		"POST /v1/namespaces/{namespace}/{kind}/{name}/plan",
 		// Restart, promote and run. They change no declared spec, so the next Terraform plan is empty.
 		"PUT /v1/namespaces/{namespace}/{kind}/{name}/intent",
 	} {
@@ -99,11 +105,12 @@ func (c *Console) Handler() http.Handler {
 }
 
 const (
-	contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; " +
-		"font-src 'self'; frame-src 'self'; frame-ancestors 'self'; base-uri 'none'; form-action 'none'"
-	// The terminal adds its own style elements.
-	terminalPolicy = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; connect-src 'self'; img-src 'self'; " +
+	contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; " +
+		"img-src 'self' data:; font-src 'self'; frame-src 'self'; " +
 		"frame-ancestors 'self'; base-uri 'none'; form-action 'none'"
+	// The terminal adds its own style elements.
+	terminalPolicy = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; connect-src 'self'; " +
+		"img-src 'self'; frame-ancestors 'self'; base-uri 'none'; form-action 'none'"
 )
 
 // protect refuses requests with another Host header, which a page of another site can send after it
@@ -121,6 +128,7 @@ func (c *Console) protect(next http.Handler) http.Handler {
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("Cross-Origin-Resource-Policy", "same-origin")
 		h.Set("Cross-Origin-Opener-Policy", "same-origin")
+
 		next.ServeHTTP(w, r)
 	})
 }
@@ -141,36 +149,40 @@ func loadFiles() (map[string]file, error) {
 			return err
 		}
 
-		plain, err := fs.ReadFile(web, name)
-		if err != nil {
-			return err
-		}
+		files["/"+name], err = loadFile(name)
 
-		var b bytes.Buffer
-
-		z := gzip.NewWriter(&b)
-		if _, err := z.Write(plain); err != nil {
-			return err
-		}
-
-		if err := z.Close(); err != nil {
-			return err
-		}
-
-		mediaType := mime.TypeByExtension(path.Ext(name))
-		if isScript(name) { // systems have different tables of media types
-			mediaType = "text/javascript; charset=utf-8"
-		}
-
-		files["/"+name] = file{mediaType, b.Bytes(), plain}
-
-		return nil
+		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read the pages of the console: %w", err)
 	}
 
 	return files, nil
+}
+
+func loadFile(name string) (file, error) {
+	plain, err := fs.ReadFile(web, name)
+	if err != nil {
+		return file{}, err
+	}
+
+	var gzipped bytes.Buffer
+
+	compressor := gzip.NewWriter(&gzipped)
+	if _, err := compressor.Write(plain); err != nil {
+		return file{}, err
+	}
+
+	if err := compressor.Close(); err != nil {
+		return file{}, err
+	}
+
+	mediaType := mime.TypeByExtension(path.Ext(name))
+	if isScript(name) { // systems have different tables of media types
+		mediaType = "text/javascript; charset=utf-8"
+	}
+
+	return file{mediaType: mediaType, gzipped: gzipped.Bytes(), plain: plain}, nil
 }
 
 func isScript(name string) bool { return path.Ext(name) == ".js" || path.Ext(name) == ".mjs" }
@@ -228,8 +240,9 @@ func (c *Console) forward(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer resp.Body.Close()
+
 	w.Header().Set("Content-Type", resp.Header.Get("Content-Type"))
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(resp.StatusCode)
-	io.Copy(w, resp.Body)
+	_, _ = io.Copy(w, resp.Body) // the status is sent, so an error can only cut the body
 }

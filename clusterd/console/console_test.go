@@ -23,22 +23,29 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestConsole opens the console of a cluster in which an app fails and another one is rolled out.
 func TestConsole(t *testing.T) {
-	skipIfShort(t)
+	requireBrowser(t)
+
 	c := testcluster.Start(t, testcluster.Config{Nodes: 4})
 	createShop(t, c)
-	r := startConsole(t, c.Client())
+	r := startConsole(t, newBrowser(t), c.Client())
+
 	t.Run("pages", func(t *testing.T) { testPages(t, r) })
+	t.Run("events of a node", func(t *testing.T) {
+		r.open(t, "/nodes/w2")
+		r.awaitText(t, "the machine was serviced")
+	})
 	t.Run("session", func(t *testing.T) { testSession(t, r) })
 	t.Run("shell", func(t *testing.T) { testShell(t, r) })
 	t.Run("keys", func(t *testing.T) { testKeys(t, r) })
 	t.Run("plan", func(t *testing.T) { testPlan(t, r) })
 	t.Run("actions", func(t *testing.T) { testActions(t, r, c.Client()) })
 	t.Run("tabs", func(t *testing.T) { testTabs(t, r) })
-	t.Run("one namespace", func(t *testing.T) { testOneNamespace(t, c) })
+	t.Run("one namespace", func(t *testing.T) { testOneNamespace(t, r.browser, c) })
 	t.Run("questions", func(t *testing.T) { testQuestions(t, r, c) })
 }
 
@@ -57,6 +64,11 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 		if _, err := client.Of(admin, api.Nodes).Put(t.Context(), n); err != nil {
 			t.Fatal(err)
 		}
+	}
+
+	serviced := api.Event{Reason: "serviced", By: "operator", Message: "the machine was serviced"}
+	if err := admin.RecordEvent(t.Context(), api.Nodes.Ref("", "w2"), serviced); err != nil {
+		t.Fatal(err)
 	}
 
 	for _, name := range []string{"shop", "data"} {
@@ -80,12 +92,14 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 				Update:   &api.Update{HealthyFor: "0s"},
 			},
 		}
+
 		if change != nil {
 			change(&a.Spec)
 		}
 
 		return create(t, admin, api.Apps, a)
 	}
+
 	app("shop", "web", "acme/web:1.4.0", 6, nil)
 	app("shop", "cart", "acme/cart:3.1.2", 4, nil)
 	checkout := app("shop", "checkout", "acme/checkout:2.8.1", 4, func(s *api.AppSpec) {
@@ -120,6 +134,7 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 			return err == nil && met(a), err
 		})
 	}
+
 	awaitApp("checkout", func(a *api.App) bool { return a.Status.Rollout.Phase == api.RolloutComplete })
 	next := *checkout
 
@@ -195,27 +210,38 @@ func testPages(t *testing.T, r *runningConsole) {
 					checkAccess(t, r)
 				}
 
-				if imageDir != "" {
-					time.Sleep(700 * time.Millisecond) // details arrive after the first words
-				}
-
-				shot, err := chromedp.Run(r.browser, chromedp.FullScreenshot(100))
-				if err != nil {
-					t.Fatal(err)
-				}
-
-				if conf, err := png.DecodeConfig(bytes.NewReader(shot)); err != nil || conf.Height < 300 {
-					t.Errorf("screenshot with %d bytes: %+v, %v", len(shot), conf, err)
-				}
-
-				if imageDir != "" {
-					err := os.WriteFile(filepath.Join(imageDir, view.name+"-"+theme+".png"), shot, 0o644)
-					if err != nil {
-						t.Fatal(err)
-					}
+				// A screenshot is expensive, and one is enough to check that taking them works.
+				if imageDir != "" || view.name == "overview" {
+					takeScreenshot(t, r, view.name+"-"+theme+".png")
 				}
 			})
 		}
+	}
+}
+
+// takeScreenshot checks a screenshot of the page, and saves it if imageDir is set.
+func takeScreenshot(t *testing.T, r *runningConsole, file string) {
+	t.Helper()
+
+	if imageDir != "" {
+		time.Sleep(700 * time.Millisecond) // details arrive after the first words
+	}
+
+	shot, err := chromedp.Run(r.browser, chromedp.FullScreenshot(100))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if conf, err := png.DecodeConfig(bytes.NewReader(shot)); err != nil || conf.Height < 300 {
+		t.Errorf("screenshot has the height %d (%v), want at least 300", conf.Height, err)
+	}
+
+	if imageDir == "" {
+		return
+	}
+
+	if err := os.WriteFile(filepath.Join(imageDir, file), shot, 0o644); err != nil {
+		t.Fatal(err)
 	}
 }
 
@@ -223,8 +249,11 @@ func testPages(t *testing.T, r *runningConsole) {
 // phone.
 func checkAccess(t *testing.T, r *runningConsole) {
 	t.Helper()
-	const unnamed = `[...document.querySelectorAll('button, a, input, select, textarea, canvas')].filter(e =>
-		!(e.textContent.trim() || e.getAttribute('aria-label') || e.title || e.querySelector('img[alt]'))).map(e => e.outerHTML.slice(0, 200)).join('\n')`
+
+	const unnamed = `[...document.querySelectorAll('button, a, input, select, textarea, canvas')]
+		.filter(e => !(e.textContent.trim() || e.getAttribute('aria-label') || e.title || e.querySelector('img[alt]')))
+		.map(e => e.outerHTML.slice(0, 200))
+		.join('\n')`
 
 	text, err := chromedp.Run(r.browser, chromedp.Evaluate[string](unnamed))
 	if err != nil || text != "" {
@@ -235,7 +264,11 @@ func checkAccess(t *testing.T, r *runningConsole) {
 		t.Fatal(err)
 	}
 
-	const tooWide = `document.documentElement.scrollWidth <= 375 ? '' : [...document.querySelectorAll('body *')].filter(e => e.getBoundingClientRect().right > 376).map(e => e.outerHTML.slice(0, 80)).join('\n')`
+	const tooWide = `document.documentElement.scrollWidth <= 375 ? '' : [...document.querySelectorAll('body *')]
+		.filter(e => e.getBoundingClientRect().right > 376)
+		.map(e => e.outerHTML.slice(0, 80))
+		.join('\n')`
+
 	if wide, err := chromedp.Run(r.browser, chromedp.Evaluate[string](tooWide)); err != nil || wide != "" {
 		t.Errorf("on a phone, these elements are too wide (%v):\n%s", err, wide)
 	}
@@ -359,7 +392,8 @@ func testSession(t *testing.T, r *runningConsole) {
 			}
 		}, http.StatusForbidden},
 	} {
-		if code, answer := send(tc.method, tc.path, tc.key, tc.change, ""); code != tc.want {
+		code, answer := send(tc.method, tc.path, tc.key, tc.change, "")
+		if code != tc.want {
 			t.Errorf("%s: got %d, want %d: %s", name, code, tc.want, answer)
 		}
 	}
@@ -370,16 +404,8 @@ func testSession(t *testing.T, r *runningConsole) {
 	}
 
 	r.open(t, "/")
-	r.openPlain(t, "/#"+link.Fragment) // the browser still has its session
+	r.navigate(t, "/#"+link.Fragment) // the browser still has its session
 	r.await(t, `document.querySelector('.live')`)
-}
-
-func (r *runningConsole) openPlain(t testing.TB, path string) {
-	t.Helper()
-
-	if err := chromedp.Do(r.browser, chromedp.Navigate(r.url+path)); err != nil {
-		t.Fatal(err)
-	}
 }
 
 // testKeys uses the console without a mouse.
@@ -409,7 +435,12 @@ func testPlan(t *testing.T, r *runningConsole) {
 	r.open(t, "/apps/shop/web?tab=plan")
 	r.await(t, `document.querySelector('textarea')?.value.includes('acme/web:1.4.0')`)
 
-	const edit = `(() => { const t = document.querySelector('textarea'); t.value = t.value.replace('1.4.0', '1.5.0'); t.dispatchEvent(new Event('input', { bubbles: true })) })()`
+	const edit = `(() => {
+		const field = document.querySelector('textarea')
+		field.value = field.value.replace('1.4.0', '1.5.0')
+		field.dispatchEvent(new Event('input', { bubbles: true }))
+	})()`
+
 	if _, err := chromedp.Run(r.browser, chromedp.Evaluate[any](edit)); err != nil {
 		t.Fatal(err)
 	}
@@ -421,8 +452,14 @@ func testPlan(t *testing.T, r *runningConsole) {
 
 	r.awaitText(t, "Replaces 6 pods")
 
-	plan := `{"resource_changes":[{"address":"clusterd_app.cart","mode":"managed","type":"clusterd_app","change":{"actions":["update"],"before":{},
-		"after":{"id":"shop/cart","claim":"x.1","name":"cart","namespace":"shop","image":"acme/cart:4.0.0","replicas":4,"command":null}}}]}`
+	const plan = `{"resource_changes": [{
+		"address": "clusterd_app.cart", "mode": "managed", "type": "clusterd_app",
+		"change": {"actions": ["update"], "before": {}, "after": {
+			"id": "shop/cart", "claim": "x.1", "name": "cart", "namespace": "shop",
+			"image": "acme/cart:4.0.0", "replicas": 4, "command": null
+		}}
+	}]}`
+
 	file := filepath.Join(t.TempDir(), "plan.json")
 	if err := os.WriteFile(file, []byte(plan), 0o600); err != nil {
 		t.Fatal(err)
@@ -453,10 +490,10 @@ func testActions(t *testing.T, r *runningConsole, c *client.Client) {
 	}
 
 	r.click(t, "Restart")
-	r.await(
-		t,
-		`fetch('/v1/namespaces/data/apps/search', { headers: { 'Clusterd-Console': localStorage.getItem('clusterd-console') } }).then(r => r.json()).then(a => !!a.status.intent?.restart)`,
-	)
+	testkit.Eventually(t, "the restart is requested", func() bool {
+		app, err := client.Of(c, api.Apps).Get(t.Context(), "data", "search")
+		return err == nil && !app.Status.Intent.Restart.IsZero()
+	})
 
 	after, err := client.Of(c, api.Apps).Get(t.Context(), "data", "search")
 	if err != nil || after.Status.Intent.Restart.IsZero() || after.Meta.Generation != before.Meta.Generation {
@@ -483,11 +520,8 @@ func testTabs(t *testing.T, r *runningConsole) {
 			t.Fatal(err)
 		}
 
-		_, err := chromedp.Run(tab, chromedp.Poll[any](`document.body.innerText.includes('about to exit')`,
-			chromedp.WithPollingInterval(50*time.Millisecond)))
-		if err != nil {
-			t.Fatalf("a tab shows no logs: %v", err)
-		}
+		inTab := &runningConsole{Console: r.Console, url: r.url, browser: tab}
+		inTab.awaitText(t, "about to exit")
 	}
 
 	r.open(t, "/apps")
@@ -519,7 +553,7 @@ func clientWith(t *testing.T, c *testcluster.Cluster, role string) *client.Clien
 }
 
 // testOneNamespace opens the console with a token that may read only one namespace.
-func testOneNamespace(t *testing.T, c *testcluster.Cluster) {
+func testOneNamespace(t *testing.T, browser context.Context, c *testcluster.Cluster) {
 	admin := c.Client()
 	create(t, admin, api.Roles, &api.Role{
 		Meta: api.Meta{Name: "shop-reader"},
@@ -533,7 +567,7 @@ func testOneNamespace(t *testing.T, c *testcluster.Cluster) {
 			},
 		},
 	})
-	r := startConsole(t, clientWith(t, c, "shop-reader"))
+	r := startConsole(t, browser, clientWith(t, c, "shop-reader"))
 	watchErrors(t, r.browser)
 	r.awaitText(t, "shop/web")
 
@@ -599,16 +633,18 @@ func testQuestions(t *testing.T, r *runningConsole, c *testcluster.Cluster) {
 // TestReconnect checks that the console says when the cluster does not respond, and continues when it
 // does again.
 func TestReconnect(t *testing.T) {
-	skipIfShort(t)
+	requireBrowser(t)
+
 	c := testcluster.Start(t, testcluster.Config{Nodes: 1, Etcd: true})
-	r := startConsole(t, c.Client())
+	r := startConsole(t, newBrowser(t), c.Client())
 	r.awaitText(t, "Live")
+
 	c.Server.Stop()
-	began := time.Now()
 	r.awaitText(t, "Not connected")
-	t.Logf("shown after %s", time.Since(began))
+
 	c.Server.Start()
 	r.awaitText(t, "Live")
+
 	create(t, c.Client(), api.Apps, &api.App{
 		Meta: api.Meta{Namespace: "default", Name: "later"},
 		Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "web:1"}}},

@@ -2,6 +2,7 @@ package console
 
 import (
 	"io"
+	"net"
 	"net/http"
 
 	"github.com/gorilla/websocket"
@@ -25,6 +26,7 @@ func (c *Console) serveExec(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer conn.Close()
+
 	upgrader := websocket.Upgrader{Subprotocols: []string{tunnel.ExecProtocol}} // checks the origin
 
 	ws, err := upgrader.Upgrade(w, r, nil)
@@ -32,28 +34,40 @@ func (c *Console) serveExec(w http.ResponseWriter, r *http.Request) {
 		return // the upgrader has answered
 	}
 	defer ws.Close()
-	go func() {
-		defer conn.Close()
 
-		for {
-			_, b, err := ws.ReadMessage()
-			if err != nil {
-				return
-			}
+	go copyInput(conn, ws)
 
-			// A write fails if the program has ended. The connection must stay open until the reason is read.
-			_, _ = conn.Write(b)
-		}
-	}()
+	copyOutput(ws, conn)
+}
 
-	buffer := make([]byte, tunnel.MaxFrame)
+// copyInput passes the messages of the page to the program, and closes its connection when they end.
+func copyInput(program net.Conn, page *websocket.Conn) {
+	defer program.Close()
+
 	for {
-		n, err := conn.Read(buffer)
-		if n > 0 && ws.WriteMessage(websocket.BinaryMessage, buffer[:n]) != nil {
+		_, input, err := page.ReadMessage()
+		if err != nil {
 			return
 		}
 
-		if err != nil {
+		// A write fails if the program has ended. The connection must stay open until the reason is read.
+		_, _ = program.Write(input)
+	}
+}
+
+// copyOutput passes the output of the program to the page, until either has gone.
+func copyOutput(page *websocket.Conn, program net.Conn) {
+	buffer := make([]byte, tunnel.MaxFrame)
+
+	for {
+		n, readErr := program.Read(buffer)
+		if n > 0 {
+			if err := page.WriteMessage(websocket.BinaryMessage, buffer[:n]); err != nil {
+				return
+			}
+		}
+
+		if readErr != nil {
 			return
 		}
 	}

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -55,28 +56,28 @@ func (f *feed) run(ctx context.Context) error {
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	var wg sync.WaitGroup
-	start := func(plural string, followKind func() error) {
-		f.setPending(watchName(plural, ""))
+
+	start := func(kind kindFollower) {
+		f.setPending(watchName(kind.plural, ""))
 		wg.Go(func() {
-			if err := followKind(); err != nil && ctx.Err() == nil {
+			if err := kind.follow(ctx); err != nil && ctx.Err() == nil {
 				cancel(err)
 			}
 		})
 	}
-	start(api.Nodes.Plural, func() error { return follow(ctx, f, api.Nodes, nil, nil, summarizeNode) })
-	start(api.Namespaces.Plural, func() error { return follow(ctx, f, api.Namespaces, nil, nil, summarizeNamespace) })
-	start(api.Apps.Plural, func() error { return follow(ctx, f, api.Apps, me.Namespaces, nil, summarizeApp) })
-	start(api.Jobs.Plural, func() error { return follow(ctx, f, api.Jobs, me.Namespaces, nil, summarizeJob) })
-	start(api.Services.Plural, func() error {
-		return follow(ctx, f, api.Services, me.Namespaces, nil, summarizeService)
-	})
-	start(api.Routes.Plural, func() error { return follow(ctx, f, api.Routes, me.Namespaces, nil, summarizeRoute) })
-	start(api.Volumes.Plural, func() error { return follow(ctx, f, api.Volumes, me.Namespaces, nil, summarizeVolume) })
-	start(api.Pods.Plural, func() error {
-		return follow(ctx, f, api.Pods, me.Namespaces, client.Filter{"view": {"brief"}}, summarizePod)
-	})
+
+	start(newKindFollower(f, api.Nodes, nil, nil, summarizeNode))
+	start(newKindFollower(f, api.Namespaces, nil, nil, summarizeNamespace))
+	start(newKindFollower(f, api.Apps, me.Namespaces, nil, summarizeApp))
+	start(newKindFollower(f, api.Jobs, me.Namespaces, nil, summarizeJob))
+	start(newKindFollower(f, api.Services, me.Namespaces, nil, summarizeService))
+	start(newKindFollower(f, api.Routes, me.Namespaces, nil, summarizeRoute))
+	start(newKindFollower(f, api.Volumes, me.Namespaces, nil, summarizeVolume))
+	start(newKindFollower(f, api.Pods, me.Namespaces, client.By("view", "brief"), summarizePod))
 	f.setConnected(startup)
+
 	<-ctx.Done() // also if the user may read none of these objects: other pages work
 	wg.Wait()
 
@@ -87,43 +88,58 @@ func (f *feed) run(ctx context.Context) error {
 	return nil
 }
 
-// follow watches the objects of a kind: all of them, or those in the namespaces if the user may not read
-// all. Objects that the user may not read are missing.
-func follow[O api.Any](
-	ctx context.Context,
-	f *feed,
-	k *api.Kind[O],
-	namespaces []string,
-	filter client.Filter,
-	summarize func(O) any,
-) error {
-	err := watch(ctx, f, k, "", filter, summarize)
+// kindFollower follows the objects of one kind for a feed.
+type kindFollower struct {
+	feed       *feed
+	plural     string
+	namespaces []string // those that the user may read
+	watch      func(ctx context.Context, namespace string) error
+}
+
+func newKindFollower[O api.Any](
+	f *feed, kind *api.Kind[O], namespaces []string, filter client.Filter, summarize func(O) any,
+) kindFollower {
+	return kindFollower{
+		feed:       f,
+		plural:     kind.Plural,
+		namespaces: namespaces,
+		watch: func(ctx context.Context, namespace string) error {
+			return watch(ctx, f, kind, namespace, filter, summarize)
+		},
+	}
+}
+
+// follow watches all objects, or those in the namespaces if the user may not read all. Objects that
+// the user may not read are missing.
+func (k kindFollower) follow(ctx context.Context) error {
+	err := k.watch(ctx, "")
 	if !api.Is(err, api.Denied) {
 		return err
 	}
 
-	for _, ns := range namespaces {
-		f.setPending(watchName(k.Plural, ns))
+	for _, namespace := range k.namespaces {
+		k.feed.setPending(watchName(k.plural, namespace))
 	}
 
-	f.setConnected(watchName(k.Plural, ""))
+	k.feed.setConnected(watchName(k.plural, ""))
 
-	errs := make(chan error, len(namespaces))
-	for _, ns := range namespaces {
+	results := make(chan error, len(k.namespaces))
+	for _, namespace := range k.namespaces {
 		go func() {
-			defer f.setConnected(watchName(k.Plural, ns))
-			errs <- watch(ctx, f, k, ns, filter, summarize)
+			defer k.feed.setConnected(watchName(k.plural, namespace))
+
+			results <- k.watch(ctx, namespace)
 		}()
 	}
 
-	for range namespaces {
-		if e := <-errs; !api.Is(e, api.Denied) {
-			err = e
+	for range k.namespaces {
+		if result := <-results; !api.Is(result, api.Denied) {
+			err = result
 		}
 	}
 
 	if api.Is(err, api.Denied) {
-		f.log.Debug("the user may not read these objects", "kind", k.Plural)
+		k.feed.log.Debug("the user may not read these objects", "kind", k.plural)
 		return nil
 	}
 
@@ -135,96 +151,95 @@ func watchName(plural, namespace string) string { return plural + "/" + namespac
 // watch keeps the summaries of one kind up to date, in one namespace or in all. It returns an error that
 // no retry can fix. If the user may no longer read the objects, it removes them.
 func watch[O api.Any](
-	ctx context.Context,
-	f *feed,
-	k *api.Kind[O],
-	namespace string,
-	filter client.Filter,
-	summarize func(O) any,
+	ctx context.Context, f *feed, kind *api.Kind[O], namespace string, filter client.Filter, summarize func(O) any,
 ) error {
-	name := watchName(k.Plural, namespace)
-	isConnected := false
-	objects := client.Of(f.client, k)
+	rows := &watchedRows[O]{
+		feed:      f,
+		name:      watchName(kind.Plural, namespace),
+		plural:    kind.Plural,
+		summarize: summarize,
+		known:     map[string]bool{},
+	}
 
-	backoff := client.Backoff{}
-	setConnected := func() {
-		if !isConnected {
-			isConnected = true
-			f.setConnected(name)
-			backoff.Reset()
+	err := client.Of(f.client, kind).ListAndWatch(ctx, namespace, filter, client.Handlers[O]{
+		Listed:  rows.replaceAll,
+		Changed: rows.handleEvent,
+		Failed:  rows.handleFailure,
+		Backoff: &client.Backoff{},
+	})
+	if ctx.Err() != nil {
+		return nil
+	}
+
+	if api.Is(err, api.Denied) {
+		for uid := range rows.known {
+			rows.remove(uid)
 		}
 	}
-	known := map[string]bool{} // IDs of the rows of this watch
-	for revision := int64(0); ; {
-		var err error
-		if revision == 0 {
-			var items []O
-			if items, revision, err = objects.List(ctx, namespace, filter); err == nil {
-				left := maps.Clone(known)
-				for _, o := range items {
-					id := getRowID(o)
-					delete(left, id)
-					known[id] = true
-					f.put(rowKey{k.Plural, id}, summarize(o))
-				}
 
-				for id := range left {
-					delete(known, id)
-					f.put(rowKey{k.Plural, id}, nil)
-				}
+	return err
+}
 
-				setConnected()
-			}
-		}
+// watchedRows are the rows of a feed that come from one watch.
+type watchedRows[O api.Any] struct {
+	feed        *feed
+	name        string // of the watch
+	plural      string
+	summarize   func(O) any
+	known       map[string]bool // UIDs of the rows
+	isConnected bool
+}
 
-		if err == nil {
-			for ev, e := range objects.Watch(ctx, namespace, filter, revision) {
-				if err = e; err != nil {
-					break
-				}
+func (w *watchedRows[O]) replaceAll(objects []O, _ int64) {
+	deleted := maps.Clone(w.known)
+	for _, object := range objects {
+		delete(deleted, object.GetMeta().UID)
+		w.put(object)
+	}
 
-				setConnected() // a watch begins with a bookmark
+	for uid := range deleted {
+		w.remove(uid)
+	}
 
-				revision = max(revision, ev.ResumeFrom())
-				switch id := getRowID(ev.Object); ev.Type {
-				case api.EventPut:
-					known[id] = true
-					f.put(rowKey{k.Plural, id}, summarize(ev.Object))
-				case api.EventDelete:
-					delete(known, id)
-					f.put(rowKey{k.Plural, id}, nil)
-				}
-			}
-		}
+	w.setConnected()
+}
 
-		switch {
-		case ctx.Err() != nil:
-			return nil
-		case api.Is(err, api.Denied):
-			for id := range known {
-				f.put(rowKey{k.Plural, id}, nil)
-			}
+func (w *watchedRows[O]) handleEvent(event api.WatchEvent[O]) {
+	w.setConnected() // a watch begins with a bookmark
 
-			return err
-		case api.Is(err, api.Gone): // the revision was compacted
-			revision = 0
-		}
-
-		isConnected = false
-		f.setLost(name, err)
-
-		if err := backoff.Wait(ctx, err); err != nil {
-			return err
-		}
+	switch event.Type {
+	case api.EventPut:
+		w.put(event.Object)
+	case api.EventDelete:
+		w.remove(event.Object.GetMeta().UID)
 	}
 }
 
-func getRowID(o api.Any) string {
-	if o.IsNil() {
-		return "" // a bookmark
+func (w *watchedRows[O]) handleFailure(err error, _ bool) {
+	if api.Is(err, api.Denied) {
+		return // the cluster has answered, so this is no outage
 	}
 
-	return o.GetMeta().UID
+	w.isConnected = false
+	w.feed.setLost(w.name, err)
+}
+
+func (w *watchedRows[O]) setConnected() {
+	if !w.isConnected {
+		w.isConnected = true
+		w.feed.setConnected(w.name)
+	}
+}
+
+func (w *watchedRows[O]) put(object O) {
+	uid := object.GetMeta().UID
+	w.known[uid] = true
+	w.feed.put(rowKey{kind: w.plural, id: uid}, w.summarize(object))
+}
+
+func (w *watchedRows[O]) remove(uid string) {
+	delete(w.known, uid)
+	w.feed.put(rowKey{kind: w.plural, id: uid}, nil)
 }
 
 // put replaces a row, or removes it if the row is nil.
@@ -241,31 +256,32 @@ func (f *feed) put(key rowKey, row any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	if text == nil {
+	switch {
+	case text == nil:
 		delete(f.rows, key)
-	} else {
-		if string(f.rows[key]) == string(text) {
-			return
-		}
-
+	case bytes.Equal(f.rows[key], text):
+		return
+	default:
 		f.rows[key] = text
 	}
 
 	for t := range f.tabs {
 		t.changed[key] = true
-		t.notify()
+		t.wake.Notify()
 	}
 }
 
 func (f *feed) setPending(watch string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.pending[watch] = true
 }
 
 func (f *feed) setConnected(watch string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	delete(f.pending, watch)
 	delete(f.lost, watch)
 	f.notifyAll()
@@ -274,13 +290,14 @@ func (f *feed) setConnected(watch string) {
 func (f *feed) setLost(watch string, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.lost[watch] = err.Error()
 	f.notifyAll()
 }
 
 func (f *feed) notifyAll() {
 	for t := range f.tabs {
-		t.notify()
+		t.wake.Notify()
 	}
 }
 
@@ -294,12 +311,13 @@ func (f *feed) add(t *tab) {
 	}
 
 	f.tabs[t] = true
-	t.notify()
+	t.wake.Notify()
 }
 
 func (f *feed) remove(t *tab) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	delete(f.tabs, t)
 }
 

@@ -13,7 +13,10 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m, "gopkg.in/natefinch/lumberjack%2ev2.(*Logger).millRun") }
 
 const oneNode = `{"items":[{"kind":"Node","meta":{"name":"w1","uid":"u1"}}],"revision":1}`
 
@@ -21,8 +24,12 @@ const oneNode = `{"items":[{"kind":"Node","meta":{"name":"w1","uid":"u1"}}],"rev
 func TestOutageIsShown(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var f *feed
-	var shown message
+
+	var (
+		f     *feed
+		shown message
+	)
+
 	watches := 0
 
 	f = newFeed(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -43,6 +50,42 @@ func TestOutageIsShown(t *testing.T) {
 
 	if !strings.Contains(shown.Lost, "watch of nodes ended") {
 		t.Errorf("before the feed has reconnected, it reports %q", shown.Lost)
+	}
+}
+
+// TestCompactionIsNoOutage checks that pages do not show "Not connected" while the feed lists the objects again.
+func TestCompactionIsNoOutage(t *testing.T) {
+	var (
+		f     *feed
+		shown message
+	)
+
+	requests := 0
+	f = newFeed(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		requests++
+
+		switch requests {
+		case 1:
+			fmt.Fprint(w, oneNode)
+		case 2: // the first watch ends
+		case 3: // the second one works, and then falls behind
+			fmt.Fprintln(w, `{"type":"bookmark","revision":2}`)
+			_ = json.NewEncoder(w).Encode(api.WatchEvent[*api.Node]{
+				Type:  api.EventError,
+				Error: api.Errorf(api.Gone, "compacted"),
+			})
+		default:
+			shown, _ = f.take(&tab{})
+			respondError(w, api.Errorf(api.Denied, "the test is over"))
+		}
+	})), hclog.NewNullLogger())
+
+	if err := watch(t.Context(), f, api.Nodes, "", nil, summarizeNode); !api.Is(err, api.Denied) {
+		t.Fatalf("error = %v, want the denial", err)
+	}
+
+	if shown.Lost != "" {
+		t.Errorf("during the second list the feed reports %q, want no outage", shown.Lost)
 	}
 }
 
@@ -87,7 +130,7 @@ func TestDeniedLogs(t *testing.T) {
 				w.WriteHeader(http.StatusOK)
 				<-r.Context().Done()
 			default:
-				json.NewEncoder(w).Encode(api.List[*api.Pod]{
+				_ = json.NewEncoder(w).Encode(api.List[*api.Pod]{
 					Revision: 1,
 					Items: []*api.Pod{
 						{Meta: api.Meta{Name: "web-1", UID: "u1"}, Status: api.PodStatus{Phase: api.PhaseRunning}},
@@ -126,8 +169,12 @@ func TestConsolesOnOneMachine(t *testing.T) {
 
 		return w
 	}
-	var all []*Console
-	var keys []string
+
+	var (
+		all  []*Console
+		keys []string
+	)
+
 	for _, host := range []string{"127.0.0.1:7440", "127.0.0.1:40123"} {
 		c, err := New(Config{
 			Host: host,

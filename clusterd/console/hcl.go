@@ -52,6 +52,7 @@ func decodeObject(text []byte) (api.Any, error) {
 	var head struct {
 		Kind string `json:"kind"`
 	}
+
 	if err := json.Unmarshal(text, &head); err != nil {
 		return nil, err
 	}
@@ -114,9 +115,9 @@ type declaredObject struct {
 // maxBrackets protects the stack of the parser.
 const maxBrackets = 10_000
 
-// parseResource returns the object that a resource block declares. All values must be literal.
-func parseResource(text string) (*declaredObject, error) {
-	// each may be inside of the one before
+// parseBlock returns the only block of a text, which must be a resource.
+func parseBlock(text string) (*hclsyntax.Block, error) {
+	// Each bracket may be nested in the one before it.
 	if strings.Count(text, "[")+strings.Count(text, "{")+strings.Count(text, "(") > maxBrackets {
 		return nil, fmt.Errorf("the block has more than %d brackets", maxBrackets)
 	}
@@ -131,9 +132,19 @@ func parseResource(text string) (*declaredObject, error) {
 		return nil, errors.New(`one block is needed, such as resource "clusterd_app" "web" { … }`)
 	}
 
-	block := body.Blocks[0]
-	kind, isOurs := strings.CutPrefix(block.Labels[0], "clusterd_")
-	k, err := api.Lookup(kind)
+	return body.Blocks[0], nil
+}
+
+// parseResource returns the object that a resource block declares. All values must be literal.
+func parseResource(text string) (*declaredObject, error) {
+	block, err := parseBlock(text)
+	if err != nil {
+		return nil, err
+	}
+
+	kindName, isOurs := strings.CutPrefix(block.Labels[0], "clusterd_")
+
+	kind, err := api.Lookup(kindName)
 	if !isOurs || err != nil {
 		return nil, fmt.Errorf("%s is not a resource of clusterd", block.Labels[0])
 	}
@@ -144,37 +155,45 @@ func parseResource(text string) (*declaredObject, error) {
 		}
 	}
 
-	o := &declaredObject{k.Info().Name, map[string]json.RawMessage{}, map[string]json.RawMessage{}}
-	spec := reflect.TypeOf(k.New().GetSpec()).Elem()
+	object := &declaredObject{
+		Kind: kind.Info().Name,
+		Meta: map[string]json.RawMessage{},
+		Spec: map[string]json.RawMessage{},
+	}
+
+	specType := reflect.TypeOf(kind.New().GetSpec()).Elem()
+
 	for name, attribute := range block.Body.Attributes {
-		if terraformAttributes[name] {
+		switch {
+		case terraformAttributes[name]:
 			continue
+		case metaAttributes[name]:
+			object.Meta[name], err = encodeAttribute(attribute, nil)
+		default:
+			object.Spec[name], err = encodeAttribute(attribute, findField(specType, name))
 		}
 
-		value, diags := attribute.Expr.Value(nil)
-		if diags.HasErrors() {
-			return nil, fmt.Errorf("%s: write the value itself instead of a reference: %w",
-				name, describeDiagnostic(diags))
-		}
-
-		to := o.Spec
-		field := findField(spec, name)
-		if metaAttributes[name] {
-			to = o.Meta
-			field = nil
-		}
-
-		encoded, err := json.Marshal(ctyjson.SimpleJSONValue{Value: value})
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", name, err)
-		}
-
-		if to[name], err = quoteStrings(encoded, field); err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 	}
 
-	return o, nil
+	return object, nil
+}
+
+// encodeAttribute returns the value of an attribute as JSON for a field of this type, which may be nil.
+func encodeAttribute(attribute *hclsyntax.Attribute, field reflect.Type) (json.RawMessage, error) {
+	value, diags := attribute.Expr.Value(nil)
+	if diags.HasErrors() {
+		return nil, fmt.Errorf("write the value itself instead of a reference: %w", describeDiagnostic(diags))
+	}
+
+	encoded, err := json.Marshal(ctyjson.SimpleJSONValue{Value: value})
+	if err != nil {
+		return nil, err
+	}
+
+	return quoteStrings(encoded, field)
 }
 
 // quoteStrings converts numbers and booleans to strings where the field requires it, as Terraform does:
@@ -188,48 +207,58 @@ func quoteStrings(value json.RawMessage, t reflect.Type) (json.RawMessage, error
 		return value, nil
 	}
 
-	isText := len(value) > 0 && value[0] == '"'
 	switch t.Kind() {
 	case reflect.String:
+		isText := len(value) > 0 && value[0] == '"'
 		if !isText && string(value) != "null" {
 			return json.Marshal(string(value))
 		}
 	case reflect.Map, reflect.Struct:
-		var fields map[string]json.RawMessage
-		if json.Unmarshal(value, &fields) != nil {
-			return value, nil // the API reports the wrong type
-		}
-
-		for name := range fields {
-			field := findField(t, name)
-			if t.Kind() == reflect.Map {
-				field = t.Elem()
-			}
-
-			var err error
-			if fields[name], err = quoteStrings(fields[name], field); err != nil {
-				return nil, err
-			}
-		}
-
-		return json.Marshal(fields)
+		return quoteFields(value, t)
 	case reflect.Slice:
-		var items []json.RawMessage
-		if isText || json.Unmarshal(value, &items) != nil {
-			return value, nil
-		}
-
-		for i := range items {
-			var err error
-			if items[i], err = quoteStrings(items[i], t.Elem()); err != nil {
-				return nil, err
-			}
-		}
-
-		return json.Marshal(items)
+		return quoteItems(value, t)
 	}
 
 	return value, nil
+}
+
+// quoteFields is quoteStrings for a map or a struct.
+func quoteFields(value json.RawMessage, t reflect.Type) (_ json.RawMessage, err error) {
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(value, &fields) != nil {
+		return value, nil // the API reports the wrong type
+	}
+
+	for name := range fields {
+		field := findField(t, name)
+		if t.Kind() == reflect.Map {
+			field = t.Elem()
+		}
+
+		fields[name], err = quoteStrings(fields[name], field)
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	return json.Marshal(fields)
+}
+
+// quoteItems is quoteStrings for a slice.
+func quoteItems(value json.RawMessage, t reflect.Type) (_ json.RawMessage, err error) {
+	var items []json.RawMessage
+	if json.Unmarshal(value, &items) != nil {
+		return value, nil // the API reports the wrong type
+	}
+
+	for i := range items {
+		items[i], err = quoteStrings(items[i], t.Elem())
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	return json.Marshal(items)
 }
 
 // findField returns the type of a field by its JSON name, also in embedded structs, or nil.

@@ -18,7 +18,8 @@ func TestParseResource(t *testing.T) {
 			command   = ["sleep", 5]
 			wait      = false
 			update    = { max_parallel = 2 }
-		}`, `{"kind":"App","meta":{"name":"web","namespace":"shop"},"spec":{"command":["sleep","5"],"image":"nginx:1","ports":{"http":"80"},"replicas":2,"update":{"max_parallel":2}}}`},
+		}`, `{"kind":"App","meta":{"name":"web","namespace":"shop"},"spec":{"command":["sleep","5"],` +
+			`"image":"nginx:1","ports":{"http":"80"},"replicas":2,"update":{"max_parallel":2}}}`},
 		"a block instead of an attribute": {`resource "clusterd_app" "web" {
 			health { http = "/" }
 		}`, "error: health is an attribute, not a block"},

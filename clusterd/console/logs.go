@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // logRequest asks for the merged logs of an app or a job, or for the log of a pod.
@@ -40,13 +41,13 @@ type logMerger struct {
 
 	mu    sync.Mutex
 	lines [][3]string
-	ready chan struct{}
+	ready wait.Signal // notified when there are new lines
 }
 
 // followLogs sends the logs that a page has asked for until ctx ends. Pods that start later are
 // included.
 func (c *Console) followLogs(ctx context.Context, r logRequest, out chan<- *logLines) {
-	m := &logMerger{client: c.cfg.Client, log: r, ready: make(chan struct{}, 1)}
+	m := &logMerger{client: c.cfg.Client, log: r, ready: wait.NewSignal()}
 	go m.send(ctx, out)
 
 	var err error
@@ -67,53 +68,47 @@ func (c *Console) followLogs(ctx context.Context, r logRequest, out chan<- *logL
 // followPods follows the logs of all pods of an app or a job. If the user may not read logs, it returns the
 // error. Other errors of single pods do not end it.
 func (m *logMerger) followPods(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+
 	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
+	started := map[string]bool{} // by UID
+	follow := func(pod *api.Pod) {
+		if !client.HasLog(pod) || started[pod.Meta.UID] {
+			return
+		}
+
+		started[pod.Meta.UID] = true
+
+		wg.Go(func() {
+			if err := m.followPod(ctx, pod.Meta.Name); api.Is(err, api.Denied) {
+				cancel(err)
+			}
+		})
+	}
 
 	filter := client.By("app", m.log.App)
 	if m.log.Job != "" {
 		filter = client.By("job", m.log.Job)
 	}
 
-	pods := client.Of(m.client, api.Pods)
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer cancel(nil)
-	started := map[string]bool{}
-
-	follow := func(p *api.Pod) {
-		if client.HasLog(p) && !started[p.Meta.UID] {
-			started[p.Meta.UID] = true
-			wg.Go(func() {
-				if err := m.followPod(ctx, p.Meta.Name); api.Is(err, api.Denied) {
-					cancel(err)
-				}
-			})
-		}
-	}
-	for backoff := (client.Backoff{}); ; {
-		items, revision, err := pods.List(ctx, m.log.Namespace, filter)
-		for _, p := range items {
-			follow(p)
-		}
-
-		if err == nil {
-			backoff.Reset()
-
-			for ev, e := range pods.Watch(ctx, m.log.Namespace, filter, revision) {
-				if err = e; err != nil {
-					break
-				}
-
-				if ev.Type == api.EventPut {
-					follow(ev.Object)
-				}
+	err := client.Of(m.client, api.Pods).ListAndWatch(ctx, m.log.Namespace, filter, client.Handlers[*api.Pod]{
+		Listed: func(pods []*api.Pod, _ int64) {
+			for _, pod := range pods {
+				follow(pod)
 			}
-		}
+		},
+		Changed: func(event api.WatchEvent[*api.Pod]) {
+			if event.Type == api.EventPut {
+				follow(event.Object)
+			}
+		},
+		Backoff: &client.Backoff{},
+	})
 
-		if err := backoff.Wait(ctx, err); err != nil {
-			return cmp.Or(context.Cause(ctx), err)
-		}
-	}
+	return cmp.Or(context.Cause(ctx), err)
 }
 
 // followPod follows the log of one pod. After an interruption it continues with the next line.
@@ -123,7 +118,9 @@ func (m *logMerger) followPod(ctx context.Context, pod string) error {
 		query.Set("container", m.log.Container)
 	}
 
-	for backoff := (client.Backoff{}); ; {
+	var backoff client.Backoff
+
+	for {
 		connected, err := m.client.ReadLog(ctx, m.log.Namespace, pod, query, func(line client.LogLine) error {
 			if !line.At.IsZero() {
 				client.ResumeLog(query, line.At)
@@ -160,12 +157,10 @@ func (m *logMerger) add(line [3]string) {
 		m.lines[0][2] = "… lines were left out, because the program writes faster than they can be shown"
 	}
 
-	select {
-	case m.ready <- struct{}{}:
-	default:
-	}
+	m.ready.Notify()
 }
 
+// send passes the collected lines to the tab until ctx ends.
 func (m *logMerger) send(ctx context.Context, out chan<- *logLines) {
 	for {
 		select {
@@ -174,7 +169,10 @@ func (m *logMerger) send(ctx context.Context, out chan<- *logLines) {
 		case <-m.ready:
 		}
 
-		time.Sleep(logBatch)
+		if wait.Sleep(ctx, logBatch) != nil {
+			return
+		}
+
 		m.mu.Lock()
 		lines := m.lines
 		m.lines = nil

@@ -1,11 +1,12 @@
 package console
 
 import (
-	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"strconv"
-	"strings"
+
+	"github.com/prometheus/procfs"
 )
 
 // isForeignUser reports whether another user of this machine has opened the connection from remote to local.
@@ -17,25 +18,31 @@ func isForeignUser(remote, local string) bool {
 
 // findUser returns the ID of the user who has opened a connection on this machine, or "" if it is unknown.
 func findUser(remote, local string) string {
-	from := formatAddress(remote)
-	to := formatAddress(local)
-	if from == "" || to == "" {
+	from, err := netip.ParseAddrPort(remote)
+	if err != nil {
 		return ""
 	}
 
-	for _, table := range []struct{ path, prefix string }{
-		{"/proc/net/tcp", ""},
-		{"/proc/net/tcp6", "0000000000000000FFFF0000"}, // a socket for IPv6 can also connect to an IPv4 address
-	} {
-		b, err := os.ReadFile(table.path)
+	to, err := netip.ParseAddrPort(local)
+	if err != nil {
+		return ""
+	}
+
+	proc, err := procfs.NewDefaultFS()
+	if err != nil {
+		return ""
+	}
+
+	// A socket for IPv6 can also connect to an IPv4 address.
+	for _, readSockets := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} {
+		sockets, err := readSockets()
 		if err != nil {
 			continue // a kernel without IPv6
 		}
 
-		for line := range strings.Lines(string(b)) {
-			// sl, local_address, rem_address, st, tx_queue:rx_queue, tr:tm->when, retrnsmt, uid
-			if f := strings.Fields(line); len(f) >= 8 && f[1] == table.prefix+from && f[2] == table.prefix+to {
-				return f[7]
+		for _, socket := range sockets {
+			if isAddress(from, socket.LocalAddr, socket.LocalPort) && isAddress(to, socket.RemAddr, socket.RemPort) {
+				return strconv.FormatUint(socket.UID, 10)
 			}
 		}
 	}
@@ -43,14 +50,7 @@ func findUser(remote, local string) string {
 	return ""
 }
 
-// formatAddress returns an IPv4 address and port as /proc/net/tcp has them, or "".
-func formatAddress(text string) string {
-	address, err := netip.ParseAddrPort(text)
-	if err != nil || !address.Addr().Is4() {
-		return ""
-	}
-
-	a := address.Addr().As4()
-
-	return fmt.Sprintf("%02X%02X%02X%02X:%04X", a[3], a[2], a[1], a[0], address.Port())
+// isAddress reports whether ip and port are the address. An IPv4 address equals its mapping to IPv6.
+func isAddress(address netip.AddrPort, ip net.IP, port uint64) bool {
+	return port == uint64(address.Port()) && ip.Equal(address.Addr().AsSlice())
 }

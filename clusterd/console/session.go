@@ -19,8 +19,9 @@ import (
 // other ports of this machine receive the cookie, and scripts can read the key. It ends with the
 // process.
 type session struct {
-	cookieName  string
-	cookie, key string
+	cookieName string
+	cookie     string
+	key        string
 
 	mu    sync.Mutex
 	codes map[string]bool // codes of links that nobody has opened yet
@@ -48,12 +49,24 @@ func newSession(host string) *session {
 
 // newCode returns a code with which a browser can log in once.
 func (s *session) newCode() string {
-	code := rand.Text()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	code := rand.Text()
 	s.codes[code] = true
 
 	return code
+}
+
+// redeemCode invalidates a code, and reports whether it was valid.
+func (s *session) redeemCode(code string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	isValid := s.codes[code]
+	delete(s.codes, code)
+
+	return isValid
 }
 
 // serveLogin exchanges the code of a link for the two halves of the session.
@@ -69,10 +82,7 @@ func (s *session) serveLogin(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	s.mu.Lock()
-	isValid := s.codes[string(code)]
-	delete(s.codes, string(code))
-	s.mu.Unlock()
+	isValid := s.redeemCode(string(code))
 
 	if !isValid {
 		respondError(w, api.Errorf(api.Denied, "this link was already used: run clusterd ui again"))
@@ -119,7 +129,7 @@ func (c *Console) requireSession(next http.HandlerFunc) http.Handler {
 func respond(w http.ResponseWriter, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
-	json.NewEncoder(w).Encode(v)
+	_ = json.NewEncoder(w).Encode(v) // it fails only if the browser has gone away
 }
 
 // respondError answers with an error of the API. Other errors are those of the request.
@@ -131,5 +141,5 @@ func respondError(w http.ResponseWriter, err error) {
 
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(int(e.Code))
-	json.NewEncoder(w).Encode(e)
+	_ = json.NewEncoder(w).Encode(e) // it fails only if the browser has gone away
 }

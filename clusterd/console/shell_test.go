@@ -17,12 +17,13 @@ func echoShell(_ context.Context, _, pod string, _ url.Values) (net.Conn, error)
 	}
 
 	ours, theirs := net.Pipe()
+
 	go func() {
 		defer ours.Close()
 
 		frames := tunnel.NewFrames(ours)
 		if pod == "distroless" {
-			frames.WriteJSON(tunnel.FrameExit, tunnel.Exit{Code: 127, Error: "cannot start", MissingProgram: true})
+			_ = frames.WriteJSON(tunnel.FrameExit, tunnel.Exit{Code: 127, Error: "cannot start", MissingProgram: true})
 			return
 		}
 
@@ -34,11 +35,11 @@ func echoShell(_ context.Context, _, pod string, _ url.Values) (net.Conn, error)
 
 			if kind == tunnel.FrameStdin {
 				if data[0] == 'q' {
-					frames.WriteJSON(tunnel.FrameExit, tunnel.Exit{Code: 3})
+					_ = frames.WriteJSON(tunnel.FrameExit, tunnel.Exit{Code: 3})
 					return
 				}
 
-				frames.Write(tunnel.FrameStdout, append([]byte("echo "), data...))
+				_ = frames.Write(tunnel.FrameStdout, append([]byte("echo "), data...))
 			}
 		}
 	}()
@@ -49,14 +50,14 @@ func echoShell(_ context.Context, _, pod string, _ url.Values) (net.Conn, error)
 const terminalText = `document.querySelector('.xterm-accessibility-tree')?.innerText ?? ''`
 
 func testShell(t *testing.T, r *runningConsole) {
-	r.openPlain(t, "/terminal.html?namespace=default&pod=web-1")
+	r.navigate(t, "/terminal.html?namespace=default&pod=web-1")
 	r.await(t, `document.querySelector('.xterm-helper-textarea')`)
 	r.press(t, "x")
 	r.await(t, `(`+terminalText+`).includes('echo x')`)
 	r.press(t, "q")
 	r.await(t, `(`+terminalText+`).includes('exit code 3')`)
-	r.openPlain(t, "/terminal.html?namespace=default&pod=gone")
+	r.navigate(t, "/terminal.html?namespace=default&pod=gone")
 	r.await(t, `(`+terminalText+`).includes('does not exist')`)
-	r.openPlain(t, "/terminal.html?namespace=default&pod=distroless")
+	r.navigate(t, "/terminal.html?namespace=default&pod=distroless")
 	r.await(t, `/The image has no shell.*clusterd exec -n default pod.distroless/s.test(`+terminalText+`)`)
 }

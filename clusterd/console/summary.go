@@ -64,26 +64,33 @@ type rolloutSummary struct {
 	Origin    *api.Origin      `json:"origin,omitempty"`
 }
 
-func summarizeApp(a *api.App) any {
-	st := &a.Status
-	s := appSummary{
-		summary:  newSummary(&a.Meta, st.Reason, st.Message),
-		Image:    a.Spec.Image,
-		Desired:  api.Desired(a),
-		Ready:    st.Ready,
-		Updated:  st.Updated,
-		Stateful: a.Spec.Stateful != nil,
-		Rollout: rolloutSummary{
-			st.Rollout.Number, st.Rollout.Revision, st.Rollout.Phase, st.Rollout.StartedAt, st.Rollout.EndedAt,
-			st.Rollout.HeldSince, st.Rollout.Origin,
-		},
-	}
-	s.RolledBack = st.HasRolledBack()
-	if len(st.History) > 0 {
-		s.Previous = st.History[0].Image
+func summarizeApp(app *api.App) any {
+	status := &app.Status
+
+	previousImage := ""
+	if len(status.History) > 0 {
+		previousImage = status.History[0].Image
 	}
 
-	return s
+	return appSummary{
+		summary:  newSummary(&app.Meta, status.Reason, status.Message),
+		Image:    app.Spec.Image,
+		Desired:  api.Desired(app),
+		Ready:    status.Ready,
+		Updated:  status.Updated,
+		Stateful: app.Spec.Stateful != nil,
+		Rollout: rolloutSummary{
+			Number:    status.Rollout.Number,
+			Revision:  status.Rollout.Revision,
+			Phase:     status.Rollout.Phase,
+			StartedAt: status.Rollout.StartedAt,
+			EndedAt:   status.Rollout.EndedAt,
+			HeldSince: status.Rollout.HeldSince,
+			Origin:    status.Rollout.Origin,
+		},
+		Previous:   previousImage,
+		RolledBack: status.HasRolledBack(),
+	}
 }
 
 type jobSummary struct {
@@ -101,6 +108,7 @@ func summarizeJob(j *api.Job) any {
 		Schedule: j.Spec.Schedule,
 		Next:     j.Status.Next,
 	}
+
 	if len(j.Status.Runs) > 0 {
 		last := j.Status.Runs[0]
 		last.Pods = nil
@@ -123,12 +131,12 @@ type serviceSummary struct {
 
 func summarizeService(s *api.Service) any {
 	return serviceSummary{
-		newSummary(&s.Meta, s.Status.Reason, s.Status.Message),
-		s.Spec.App,
-		s.Effective.IP,
-		s.Effective.Ports,
-		s.Status.Endpoints,
-		s.Status.External,
+		summary:   newSummary(&s.Meta, s.Status.Reason, s.Status.Message),
+		App:       s.Spec.App,
+		IP:        s.Effective.IP,
+		Ports:     s.Effective.Ports,
+		Endpoints: s.Status.Endpoints,
+		External:  s.Status.External,
 	}
 }
 
@@ -141,10 +149,10 @@ type routeSummary struct {
 
 func summarizeRoute(r *api.Route) any {
 	return routeSummary{
-		newSummary(&r.Meta, r.Status.Reason, r.Status.Message),
-		r.Spec.Hosts,
-		r.Effective.ServiceNames(),
-		r.Status.Certificate,
+		summary:     newSummary(&r.Meta, r.Status.Reason, r.Status.Message),
+		Hosts:       r.Spec.Hosts,
+		Services:    r.Effective.ServiceNames(),
+		Certificate: r.Status.Certificate,
 	}
 }
 
@@ -158,11 +166,11 @@ type volumeSummary struct {
 
 func summarizeVolume(v *api.Volume) any {
 	return volumeSummary{
-		newSummary(&v.Meta, v.Status.Reason, v.Status.Message),
-		v.Status.Phase,
-		v.Status.Node,
-		v.Effective.Size.Bytes(),
-		v.Status.UsedBy,
+		summary: newSummary(&v.Meta, v.Status.Reason, v.Status.Message),
+		Phase:   v.Status.Phase,
+		Node:    v.Status.Node,
+		Size:    v.Effective.Size.Bytes(),
+		UsedBy:  v.Status.UsedBy,
 	}
 }
 
@@ -172,7 +180,7 @@ type namespaceSummary struct {
 }
 
 func summarizeNamespace(n *api.Namespace) any {
-	return namespaceSummary{newSummary(&n.Meta, "", n.Status.Message), n.Spec.Description}
+	return namespaceSummary{summary: newSummary(&n.Meta, "", n.Status.Message), Description: n.Spec.Description}
 }
 
 type nodeSummary struct {
@@ -189,20 +197,20 @@ type nodeSummary struct {
 }
 
 func summarizeNode(n *api.Node) any {
-	h := n.Status.Health
-	room := n.Status.Allocatable
+	health := n.Status.Health
+	allocatable := n.Status.Allocatable
 
 	return nodeSummary{
-		newSummary(&n.Meta, h.Reason, h.Message),
-		h.Verdict,
-		h.Since,
-		n.Spec.Cordoned,
-		n.Status.Drain,
-		n.Status.Address,
-		n.Status.Version,
-		room.CPU.Milli(),
-		room.Memory.Bytes(),
-		room.Pods,
+		summary:  newSummary(&n.Meta, health.Reason, health.Message),
+		Verdict:  health.Verdict,
+		Since:    health.Since,
+		Cordoned: n.Spec.Cordoned,
+		Drain:    n.Status.Drain,
+		Address:  n.Status.Address,
+		Version:  n.Status.Version,
+		CPU:      allocatable.CPU.Milli(),
+		Memory:   allocatable.Memory.Bytes(),
+		Pods:     allocatable.Pods,
 	}
 }
 
@@ -216,16 +224,25 @@ const (
 	podEnded    = "ended"
 )
 
-// summarizePod returns an array instead of an object, because there are many pods: UID, namespace,
-// name, app, job, node, state, reason, revision, time of creation in seconds, restarts, requested CPU
-// in thousandths of a core, requested memory in bytes.
+// summarizePod returns an array instead of an object, because there are many pods.
+// web/lib/cluster.js reads the elements in this order.
 func summarizePod(p *api.Pod) any {
 	cpu, memory := p.Spec.Requests()
 
 	return []any{
-		p.Meta.UID, p.Meta.Namespace, p.Meta.Name, p.Spec.App, p.Spec.Job, p.Spec.Node, getPodState(p),
-		p.Status.Reason, p.Spec.Revision,
-		p.Meta.CreatedAt.Unix(), p.Status.Restarts(), cpu, memory,
+		p.Meta.UID,
+		p.Meta.Namespace,
+		p.Meta.Name,
+		p.Spec.App,
+		p.Spec.Job,
+		p.Spec.Node,
+		getPodState(p),
+		p.Status.Reason,
+		p.Spec.Revision,
+		p.Meta.CreatedAt.Unix(),
+		p.Status.Restarts(),
+		cpu,    // requested, in thousandths of a core
+		memory, // requested, in bytes
 	}
 }
 

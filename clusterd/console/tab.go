@@ -7,21 +7,15 @@ import (
 	"time"
 
 	"github.com/gorilla/websocket"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // tab is a browser tab with an open page.
 type tab struct {
 	changed map[rowKey]bool // rows to send; guarded by feed.mu
-	wake    chan struct{}
+	wake    wait.Signal     // notified when there are changes to send
 	lines   chan *logLines
-}
-
-// notify makes the tab send its changes. It never blocks.
-func (t *tab) notify() {
-	select {
-	case t.wake <- struct{}{}:
-	default:
-	}
 }
 
 const (
@@ -46,13 +40,17 @@ func (c *Console) serveTab(w http.ResponseWriter, r *http.Request) {
 		return // the upgrader has answered
 	}
 	defer ws.Close()
+
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	t := &tab{changed: map[rowKey]bool{}, wake: make(chan struct{}, 1), lines: make(chan *logLines)}
+
+	t := &tab{changed: map[rowKey]bool{}, wake: wait.NewSignal(), lines: make(chan *logLines)}
 	c.feed.add(t)
 	defer c.feed.remove(t)
+
 	go func() {
 		defer cancel()
+
 		c.readRequests(ctx, ws, t)
 	}()
 
@@ -73,8 +71,12 @@ func (c *Console) sendMessages(ctx context.Context, ws *websocket.Conn, t *tab) 
 
 		return ws.WriteJSON(m)
 	}
-	var last time.Time       // when the last changes were sent
-	var due <-chan time.Time // when the next ones are; nil if there are none
+
+	var (
+		last time.Time        // when the last changes were sent
+		due  <-chan time.Time // when the next ones are; nil if there are none
+	)
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -100,7 +102,7 @@ func (c *Console) sendMessages(ctx context.Context, ws *websocket.Conn, t *tab) 
 			}
 
 			if more {
-				t.notify()
+				t.wake.Notify()
 				continue
 			}
 

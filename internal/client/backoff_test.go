@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -32,13 +31,10 @@ func TestFollowStopsOnFinalErrors(t *testing.T) {
 						w.WriteHeader(int(code))
 						_ = json.NewEncoder(w).Encode(api.Errorf(code, "no luck"))
 					case watch:
-						io.WriteString(
-							w,
-							`{"type":"put","revision":4,"object":{"kind":"App","meta":{"name":"web","revision":4}}}`+
-								"\n",
-						)
+						fmt.Fprintln(w,
+							`{"type":"put","revision":4,"object":{"kind":"App","meta":{"name":"web","revision":4}}}`)
 					default:
-						io.WriteString(w, `{"kind":"App","meta":{"name":"web","revision":3}}`)
+						fmt.Fprint(w, `{"kind":"App","meta":{"name":"web","revision":3}}`)
 					}
 				}))
 				reported := 0

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestRetryBusyServer checks that a client retries after api.TooMany, waits at least a
@@ -23,7 +25,7 @@ func TestRetryBusyServer(t *testing.T) {
 			c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				requests++
 				if requests > refusals {
-					w.Write([]byte("{}"))
+					fmt.Fprint(w, "{}")
 					return
 				}
 
@@ -58,10 +60,10 @@ func TestServerAnswerIsPreferred(t *testing.T) {
 		_ = json.NewEncoder(w).Encode(&api.Error{Code: api.Unready, Message: "no majority"})
 	}))
 	defer s.Close()
-	gone := httptest.NewTLSServer(nil)
-	gone.Close()
 
-	c, err := New(Config{Addresses: []string{s.URL, gone.URL}, TLS: &tls.Config{InsecureSkipVerify: true}})
+	unreachable := "https://" + testkit.FreeAddress(t)
+
+	c, err := New(Config{Addresses: []string{s.URL, unreachable}, TLS: &tls.Config{InsecureSkipVerify: true}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +72,7 @@ func TestServerAnswerIsPreferred(t *testing.T) {
 	for range 2 { // so that each server is the last one once
 		err := c.Call(t.Context(), http.MethodGet, "/v1/nodes", nil, nil, nil)
 		if !api.Is(err, api.Unready) || !strings.Contains(err.Error(), "no majority") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want the answer of the server", err)
 		}
 
 		c.servers.failOver(c.Address())

@@ -11,17 +11,17 @@ import (
 // CreateClaimed is Create for a Terraform resource. The resource manages the object from
 // then on, and the object gets a claim.
 func (k *Kind[O]) CreateClaimed(ctx context.Context, o O) (O, error) {
-	return k.send(
-		ctx, o.GetMeta(), "", http.Header{"If-None-Match": {"*"}}, url.Values{"adopt": {"true"}}, o.WithKind(k.kind.Name),
-	)
+	header := http.Header{"If-None-Match": {"*"}}
+	query := url.Values{"adopt": {"true"}}
+
+	return k.send(ctx, o.GetMeta(), "", header, query, o.WithKind(k.kind.Name))
 }
 
 // ReplaceResource replaces spec and labels for a resource that replaces the holder of a
 // claim. The object gets the next claim, and its history starts again.
 func (k *Kind[O]) ReplaceResource(ctx context.Context, o O, generation int64, claim api.Claim) (O, error) {
-	return k.send(
-		ctx, o.GetMeta(), "", ifMatch(generation), url.Values{"replaces": {string(claim)}}, o.WithKind(k.kind.Name),
-	)
+	query := url.Values{"replaces": {string(claim)}}
+	return k.send(ctx, o.GetMeta(), "", ifMatch(generation), query, o.WithKind(k.kind.Name))
 }
 
 // Adopt replaces spec and labels, and makes another resource the manager of the object.
@@ -39,9 +39,8 @@ func (k *Kind[O]) AnnounceSuccessor(ctx context.Context, namespace, name string,
 // object: if that has another claim, nothing was deleted.
 func (k *Kind[O]) DeleteClaimed(ctx context.Context, namespace, name, uid string, claim api.Claim) (O, error) {
 	o := k.kind.Make()
-	err := k.client.Call(
-		ctx, http.MethodDelete, k.path(namespace, name), url.Values{"uid": {uid}, "claim": {string(claim)}}, nil, o,
-	)
+	query := url.Values{"uid": {uid}, "claim": {string(claim)}}
+	err := k.client.Call(ctx, http.MethodDelete, k.path(namespace, name), query, nil, o)
 
 	return resultOrZero(o, err)
 }

@@ -19,6 +19,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	mathrand "math/rand/v2"
 	"net"
 	"net/http"
@@ -31,6 +32,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/origin"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/wire"
 )
 
@@ -74,21 +76,9 @@ func New(cfg Config) (*Client, error) {
 		devCluster: cfg.DevCluster,
 		waiting:    cfg.Waiting,
 	}
-	dialer := net.Dialer{Timeout: 3 * time.Second, KeepAlive: 5 * time.Second}
-	if cfg.DevCluster != "" {
-		dialer.Timeout = devConnectTimeout
-	}
-
-	dial := dialer.DialContext
-	if cfg.Dial != nil {
-		dial = cfg.Dial
-	}
 
 	if cfg.Socket != "" {
 		c.servers.bases = []string{"http://" + socketHost}
-		dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return dialer.DialContext(ctx, "unix", cfg.Socket)
-		}
 	} else if err := c.SetAddresses(cfg.Addresses); err != nil {
 		return nil, err
 	}
@@ -100,13 +90,32 @@ func New(cfg Config) (*Client, error) {
 			ForceAttemptHTTP2:   true,
 			MaxIdleConnsPerHost: 16,
 			IdleConnTimeout:     90 * time.Second,
-			DialContext:         dial,
+			DialContext:         cfg.chooseDial(),
 			TLSHandshakeTimeout: 5 * time.Second,
 			HTTP2:               &http.HTTP2Config{SendPingTimeout: 5 * time.Second, PingTimeout: 3 * time.Second},
 		},
 	}
 
 	return c, nil
+}
+
+// chooseDial returns the function that opens connections.
+func (cfg Config) chooseDial() func(ctx context.Context, network, address string) (net.Conn, error) {
+	dialer := net.Dialer{Timeout: 3 * time.Second, KeepAlive: 5 * time.Second}
+	if cfg.DevCluster != "" {
+		dialer.Timeout = devConnectTimeout
+	}
+
+	switch {
+	case cfg.Socket != "":
+		return func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return dialer.DialContext(ctx, "unix", cfg.Socket)
+		}
+	case cfg.Dial != nil:
+		return cfg.Dial
+	default:
+		return dialer.DialContext
+	}
 }
 
 // socketHost is the URL host of requests over a local socket.
@@ -128,19 +137,20 @@ func InProcess(h http.Handler) *Client {
 // WithFence returns a copy of c for the controllers' leader. Its writes fail as soon as
 // rev() is no longer the revision of the leader election key.
 func (c *Client) WithFence(rev func() int64) *Client {
-	d := *c
-	d.fence = rev
+	fenced := *c
+	fenced.fence = rev
 
-	return &d
+	return &fenced
 }
 
 // WithAddresses returns a Client for other servers of the same cluster. It shares
 // connections with c, and fails over independently.
 func (c *Client) WithAddresses(addresses []string) (*Client, error) {
-	d := *c
-	d.servers = &servers{}
+	other := *c
+	other.servers = &servers{}
+	err := other.SetAddresses(addresses)
 
-	return &d, d.SetAddresses(addresses)
+	return &other, err
 }
 
 // servers holds the addresses of a cluster and the server in use. Copies of a Client share
@@ -229,78 +239,113 @@ const (
 // no server is reachable, or a server is busy or not ready: maxAttempts times, and for
 // electionTimeout if a server has answered that the cluster has no leader.
 func (c *Client) Do(ctx context.Context, r Request) (*http.Response, error) {
-	write := r.Method != http.MethodGet && r.Method != http.MethodHead
-	id := ""
-	if write {
-		id = rand.Text()
+	idempotencyKey := ""
+	if r.isWrite() {
+		idempotencyKey = rand.Text()
 	}
 
-	wait := firstBackoff
-	began := time.Now()
-	leaderless := false
-	sent := false
-	var unreachable []string // servers without a response
-	var answer error         // the last error that a server returned
+	failed := &failedAttempts{start: time.Now()}
+	delays := wait.Backoff{Min: firstBackoff, Max: maxBackoff}
 
-	var last atomic.Pointer[error]
 	if c.waiting != nil {
-		defer time.AfterFunc(waitingAfter, func() {
-			var err error
-			if p := last.Load(); p != nil {
-				err = *p
-			}
-
-			c.waiting(c.Address(), err)
-		}).Stop()
+		timer := time.AfterFunc(waitingAfter, func() { c.waiting(c.Address(), failed.lastError()) })
+		defer timer.Stop()
 	}
 
-	for try := 1; ; try++ {
-		at := c.Address()
+	for {
+		server := c.Address()
 
-		resp, err := c.doOnce(ctx, r, at, id)
+		resp, err := c.doOnce(ctx, r, server, idempotencyKey)
 		if err == nil {
 			return resp, nil
 		}
 
-		last.Store(&err)
+		failed.add(r, err)
 
-		if e, ok := errors.AsType[*api.Error](err); ok && sent {
-			e.Uncertain = true
+		if ctx.Err() != nil || !failed.canRetry(r, err) {
+			return nil, chooseError(err, failed.answer, failed.unreachable)
 		}
 
-		busy := api.Is(err, api.TooMany) // a busy server rejects a request without executing it
-		sent = sent || write && !busy
+		pause := delays.Next()
 
-		leaderless = leaderless || isLeaderless(err)
-		retry := (busy || api.Is(err, api.Unready)) && r.Stream == nil && ctx.Err() == nil
-		if !retry || try >= maxAttempts && !(leaderless && time.Since(began) < electionTimeout) {
-			return nil, chooseError(err, answer, unreachable)
-		}
-
-		switch {
-		case busy:
-		case !isUnreached(err):
-			answer = err
-		case !slices.Contains(unreachable, at):
-			unreachable = append(unreachable, at)
-		}
-
-		pause := wait
-		if busy {
+		if isBusy(err) {
 			pause = busyDelay + mathrand.N(busyDelay) // jitter, so that clients do not return together
 		} else {
-			c.servers.failOver(at)
+			failed.addServer(server, err)
+			c.servers.failOver(server)
 		}
 
-		select {
-		case <-ctx.Done():
-			return nil, chooseError(err, answer, unreachable)
-		case <-time.After(pause):
+		if wait.Sleep(ctx, pause) != nil {
+			return nil, chooseError(err, failed.answer, failed.unreachable)
 		}
-
-		wait = min(2*wait, maxBackoff)
 	}
 }
+
+func (r Request) isWrite() bool { return r.Method != http.MethodGet && r.Method != http.MethodHead }
+
+// failedAttempts is what the attempts of one call have found out.
+type failedAttempts struct {
+	start          time.Time
+	count          int
+	isLeaderless   bool     // a server has answered that the cluster has no leader
+	mayHaveWritten bool     // a server may have executed the write
+	unreachable    []string // servers without a response
+	answer         error    // the last error that a server returned
+
+	last atomic.Pointer[error] // the timer of Config.Waiting reads it
+}
+
+// add records a failed attempt. It marks err as uncertain if an earlier attempt may have written.
+func (f *failedAttempts) add(r Request, err error) {
+	if apiErr, ok := errors.AsType[*api.Error](err); ok && f.mayHaveWritten {
+		apiErr.Uncertain = true
+	}
+
+	f.count++
+	f.last.Store(&err)
+
+	if r.isWrite() && !isBusy(err) {
+		f.mayHaveWritten = true
+	}
+
+	if isLeaderless(err) {
+		f.isLeaderless = true
+	}
+}
+
+// addServer records how a server has failed, before the call moves on to the next one.
+func (f *failedAttempts) addServer(server string, err error) {
+	switch {
+	case !isUnreached(err):
+		f.answer = err
+	case !slices.Contains(f.unreachable, server):
+		f.unreachable = append(f.unreachable, server)
+	}
+}
+
+// canRetry reports whether another attempt should follow the one that failed with err.
+func (f *failedAttempts) canRetry(r Request, err error) bool {
+	isTransient := isBusy(err) || api.Is(err, api.Unready)
+	if !isTransient || r.Stream != nil {
+		return false
+	}
+
+	isElecting := f.isLeaderless && time.Since(f.start) < electionTimeout
+
+	return f.count < maxAttempts || isElecting
+}
+
+// lastError returns the error of the last attempt, or nil during the first one.
+func (f *failedAttempts) lastError() error {
+	if last := f.last.Load(); last != nil {
+		return *last
+	}
+
+	return nil
+}
+
+// isBusy reports whether a server has rejected a request without executing it.
+func isBusy(err error) bool { return api.Is(err, api.TooMany) }
 
 // isLeaderless reports whether a server answered that the cluster is not ready. An error
 // about a single object has a Ref, and does not count.
@@ -309,8 +354,8 @@ func isLeaderless(err error) bool {
 	return ok && e.Code == api.Unready && e.Title != "" && e.Ref == nil
 }
 
-// doOnce sends r to one server. id is the idempotency key of a write.
-func (c *Client) doOnce(ctx context.Context, r Request, base, id string) (*http.Response, error) {
+// newRequest returns the HTTP request of r for one server. Only writes have an idempotency key.
+func (c *Client) newRequest(ctx context.Context, r Request, base, idempotencyKey string) (*http.Request, error) {
 	var body io.Reader
 	switch {
 	case r.Stream != nil:
@@ -329,9 +374,7 @@ func (c *Client) doOnce(ctx context.Context, r Request, base, id string) (*http.
 		return nil, fmt.Errorf("%s %s: %w", r.Method, r.Path, err)
 	}
 
-	for k, v := range r.Header {
-		req.Header[k] = v
-	}
+	maps.Copy(req.Header, r.Header)
 
 	if body != nil && req.Header.Get("Content-Type") == "" {
 		req.Header.Set("Content-Type", "application/json")
@@ -345,8 +388,8 @@ func (c *Client) doOnce(ctx context.Context, r Request, base, id string) (*http.
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
 
-	if id != "" {
-		req.Header.Set(api.HeaderRequestID, id)
+	if idempotencyKey != "" {
+		req.Header.Set(api.HeaderRequestID, idempotencyKey)
 
 		if c.origin != "" {
 			req.Header.Set(api.HeaderOrigin, c.origin)
@@ -355,6 +398,16 @@ func (c *Client) doOnce(ctx context.Context, r Request, base, id string) (*http.
 		if c.fence != nil {
 			req.Header.Set(api.HeaderFence, fmt.Sprint(c.fence()))
 		}
+	}
+
+	return req, nil
+}
+
+// doOnce sends r to one server.
+func (c *Client) doOnce(ctx context.Context, r Request, base, idempotencyKey string) (*http.Response, error) {
+	req, err := c.newRequest(ctx, r, base, idempotencyKey)
+	if err != nil {
+		return nil, err
 	}
 
 	resp, err := c.http.Do(req)
@@ -372,6 +425,7 @@ func (c *Client) doOnce(ctx context.Context, r Request, base, id string) (*http.
 
 	if resp.StatusCode >= 300 {
 		defer resp.Body.Close()
+
 		return nil, decodeError(resp)
 	}
 
@@ -397,10 +451,11 @@ func connectError(base string, err error) error {
 			base, alert.Err)
 	}
 
-	_, unknown := errors.AsType[x509.UnknownAuthorityError](err)
-	_, another := errors.AsType[x509.HostnameError](err)
-	_, invalid := errors.AsType[x509.CertificateInvalidError](err)
-	if unknown || another || invalid {
+	_, isUnknownAuthority := errors.AsType[x509.UnknownAuthorityError](err)
+	_, isOtherHost := errors.AsType[x509.HostnameError](err)
+	_, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
+
+	if isUnknownAuthority || isOtherHost || isInvalid {
 		return api.Errorf(api.Unready,
 			"the certificate of %s does not belong to a server of this cluster (%s): check the address and this machine's clock",
 			base, err)
@@ -419,21 +474,26 @@ func isUnreached(err error) bool {
 // answer the last one that a server returned, and unreachable lists the servers without a
 // response. A server's answer explains more than a failed connection.
 func chooseError(err, answer error, unreachable []string) error {
-	if !isUnreached(err) || answer == nil && len(unreachable) < 2 {
+	last, ok := errors.AsType[*api.Error](err)
+	if !ok || !last.Unreached {
 		return err
 	}
 
-	e, _ := errors.AsType[*api.Error](err)
-	if a, ok := errors.AsType[*api.Error](answer); ok {
-		chosen := *a
-		chosen.Uncertain = chosen.Uncertain || e.Uncertain
+	if answered, ok := errors.AsType[*api.Error](answer); ok {
+		chosen := *answered
+		chosen.Uncertain = chosen.Uncertain || last.Uncertain
 
 		return &chosen
 	}
 
+	if len(unreachable) < 2 {
+		return err
+	}
+
 	slices.Sort(unreachable)
-	all := *e
-	all.Message = "cannot reach any of " + strings.Join(unreachable, ", ") + "; last error: " + e.Message
+
+	all := *last
+	all.Message = "cannot reach any of " + strings.Join(unreachable, ", ") + "; last error: " + last.Message
 
 	return &all
 }
@@ -447,37 +507,48 @@ func unwrapURL(err error) error {
 }
 
 func decodeError(resp *http.Response) error {
-	b, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
-	e := &api.Error{}
-	_ = json.Unmarshal(b, e) // a proxy may respond with another format
-	e.Message = cmp.Or(e.Message, strings.TrimSpace(string(b[:min(len(b), 300)])), resp.Status)
-	e.Code = api.Code(resp.StatusCode)
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20)) // the status is enough if the body is lost
+	excerpt := strings.TrimSpace(string(body[:min(len(body), 300)]))
 
-	return e
+	apiErr := &api.Error{}
+	_ = json.Unmarshal(body, apiErr) // a proxy may respond with another format
+	apiErr.Message = cmp.Or(apiErr.Message, excerpt, resp.Status)
+	apiErr.Code = api.Code(resp.StatusCode)
+
+	return apiErr
+}
+
+// encodeBody returns in as the JSON body of r. It checks the size, because a server that closes
+// the connection on a large request looks like one that is down.
+func encodeBody(r Request, in any) ([]byte, error) {
+	body, err := json.Marshal(in)
+	if err != nil {
+		return nil, fmt.Errorf("encode %s: %w", r.Path, err)
+	}
+
+	limit := api.MaxObject
+	if r.Path == batchPath {
+		limit = api.MaxBatch
+	}
+
+	if len(body) > limit {
+		return nil, api.Errorf(api.TooLarge,
+			"%s %s: the object has %d KiB, at most %d are allowed: keep large contents in images, volumes, or several configs",
+			r.Method, r.Path, len(body)>>10, limit>>10)
+	}
+
+	return body, nil
 }
 
 // call sends in as JSON and decodes the response into out. Either may be nil.
 func (c *Client) call(ctx context.Context, r Request, in, out any) error {
 	if in != nil {
-		b, err := json.Marshal(in)
+		body, err := encodeBody(r, in)
 		if err != nil {
-			return fmt.Errorf("encode %s: %w", r.Path, err)
+			return err
 		}
 
-		// Check the size here: a server that closes the connection on a large request looks
-		// like one that is down.
-		most := api.MaxObject
-		if r.Path == batchPath {
-			most = api.MaxBatch
-		}
-
-		if len(b) > most {
-			return api.Errorf(api.TooLarge,
-				"%s %s: the object has %d KiB, at most %d are allowed: keep large contents in images, volumes, or several configs",
-				r.Method, r.Path, len(b)>>10, most>>10)
-		}
-
-		r.Body = b
+		r.Body = body
 	}
 
 	resp, err := c.Do(ctx, r)

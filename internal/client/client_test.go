@@ -3,14 +3,16 @@ package client
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 // TestRedirectIsNotFollowed checks that the token is not sent to the target of a redirect,
 // not even to the same host without TLS.
@@ -18,8 +20,10 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 	followed := false
 	plain := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { followed = true }))
 	defer plain.Close()
+
 	srv := httptest.NewTLSServer(http.RedirectHandler(plain.URL, http.StatusTemporaryRedirect))
 	defer srv.Close()
+
 	roots := x509.NewCertPool()
 	roots.AddCert(srv.Certificate())
 
@@ -46,12 +50,13 @@ func TestTooLargeObjectIsNotSent(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	app := &api.App{Meta: api.Meta{Namespace: "default", Name: "web"}}
 	app.Spec.Env = map[string]string{"A": strings.Repeat("x", api.MaxObject)}
 
 	_, err = Of(c, api.Apps).Create(t.Context(), app)
 	if !api.Is(err, api.TooLarge) || !strings.Contains(err.Error(), "apps/web") || requests > 0 {
-		t.Errorf("%d requests, %v", requests, err)
+		t.Errorf("got %d requests and %v, want none and that apps/web is too large", requests, err)
 	}
 }
 
@@ -59,13 +64,7 @@ func TestTooLargeObjectIsNotSent(t *testing.T) {
 func TestUnreachableServersAreListed(t *testing.T) {
 	var all []string
 	for range 3 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		all = append(all, "https://"+l.Addr().String())
-		l.Close()
+		all = append(all, "https://"+testkit.FreeAddress(t))
 	}
 
 	c, err := New(Config{Addresses: all})
@@ -76,7 +75,7 @@ func TestUnreachableServersAreListed(t *testing.T) {
 
 	_, err = c.Do(t.Context(), Request{Method: http.MethodGet, Path: "/v1/nodes"})
 	if !api.Is(err, api.Unready) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("got %v, want a transient error", err)
 	}
 
 	for _, at := range all {

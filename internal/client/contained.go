@@ -2,10 +2,8 @@ package client
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"net/url"
-	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -14,72 +12,52 @@ import (
 // users declared, and the volumes of stateful apps. It leaves out objects that are being
 // deleted already.
 func ListContained(ctx context.Context, c *Client, namespace string) (refs []api.Ref, err error) {
-	for _, k := range api.Kinds {
-		i := k.Info()
-		q := url.Values{}
-
-		if i.Scope != api.Namespaced || i.Derived {
+	for _, kind := range api.Kinds {
+		info := kind.Info()
+		if info.Scope != api.Namespaced || info.Derived {
 			continue
 		}
 
-		for more := true; more; {
-			var page struct {
-				Items    []struct{ Meta api.Meta }
-				Continue string
-			}
-
-			err := c.Call(ctx, http.MethodGet, Path(i, namespace, ""), q, nil, &page)
-			if err != nil && !api.Is(err, api.NotFound) { // a server of the previous version may not have the kind
-				return nil, err
-			}
-
-			for _, o := range page.Items {
-				if !o.Meta.IsDeleting() {
-					refs = append(refs, api.Ref{Kind: i.Name, Namespace: namespace, Name: o.Meta.Name})
-				}
-			}
-
-			q.Set("continue", page.Continue)
-			more = page.Continue != ""
+		ofKind, err := listRefs(ctx, c, info, namespace)
+		if err != nil {
+			return nil, err
 		}
+
+		refs = append(refs, ofKind...)
 	}
 
 	return refs, nil
 }
 
-// CountObjects returns how many objects of each kind there are, such as "1 app,
-// 2 jobs", and the names of the first ones.
-func CountObjects(refs []api.Ref) (count, names string) {
-	const most = 20
-	var counts, first []string
-	for _, k := range api.Kinds {
-		n := 0
-		i := k.Info()
-		for _, ref := range refs {
-			if ref.Kind != i.Name {
-				continue
-			}
+// listRefs returns the objects of one kind in a namespace that are not being deleted.
+func listRefs(ctx context.Context, c *Client, kind api.Info, namespace string) (refs []api.Ref, err error) {
+	query := url.Values{}
 
-			n++
+	for {
+		var page struct {
+			Items    []struct{ Meta api.Meta }
+			Continue string
+		}
 
-			if len(first) < most {
-				first = append(first, strings.ToLower(ref.Kind)+"/"+ref.Name)
+		err := c.Call(ctx, http.MethodGet, Path(kind, namespace, ""), query, nil, &page)
+		if api.Is(err, api.NotFound) { // during an upgrade, a server may not have the newest kinds
+			return refs, nil
+		}
+
+		if err != nil {
+			return nil, err
+		}
+
+		for _, object := range page.Items {
+			if !object.Meta.IsDeleting() {
+				refs = append(refs, api.Ref{Kind: kind.Name, Namespace: namespace, Name: object.Meta.Name})
 			}
 		}
 
-		switch n {
-		case 0:
-		case 1:
-			counts = append(counts, "1 "+strings.ToLower(i.Name))
-		default:
-			counts = append(counts, fmt.Sprintf("%d %s", n, i.Plural))
+		if page.Continue == "" {
+			return refs, nil
 		}
-	}
 
-	names = strings.Join(first, ", ")
-	if more := len(refs) - len(first); more > 0 {
-		names += fmt.Sprintf(" and %d more", more)
+		query.Set("continue", page.Continue)
 	}
-
-	return strings.Join(counts, ", "), names
 }

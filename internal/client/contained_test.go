@@ -3,7 +3,7 @@ package client
 import (
 	"crypto/tls"
 	"encoding/json"
-	"io"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"path"
@@ -21,7 +21,7 @@ func TestListContainedOnPreviousVersion(t *testing.T) {
 	} {
 		s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if path.Base(r.URL.Path) != "routes" {
-				io.WriteString(w, `{"items": [{"meta": {"name": "web"}}]}`)
+				fmt.Fprint(w, `{"items": [{"meta": {"name": "web"}}]}`)
 				return
 			}
 

@@ -21,8 +21,11 @@ const devConnectTimeout = time.Second
 // DevClusterGone returns the error for a local cluster that does not run. It is final
 // (Denied), since a retry cannot help.
 func DevClusterGone(name string) error {
-	return api.Errorf(api.Denied, "the local cluster %[1]q does not run: it was removed or stopped, or was created again with other addresses. "+
-		"Start it with: clusterd dev up --name %[1]s; then read its current addresses with: eval \"$(clusterd dev env --name %[1]s)\"", name)
+	return api.Errorf(api.Denied,
+		"the local cluster %[1]q does not run: it was removed or stopped, or was created again with other addresses. "+
+			"Start it with: clusterd dev up --name %[1]s; "+
+			"then read its current addresses with: eval \"$(clusterd dev env --name %[1]s)\"",
+		name)
 }
 
 // isUnreachableHere reports whether dialing base failed and no network interface of this

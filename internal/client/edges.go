@@ -10,12 +10,12 @@ import (
 )
 
 // RouteEdges returns which edges serve the current revision of a route. It returns as soon as no
-// edge is pending, or after wait, which is limited to 30s.
+// edge is pending, or after timeout, which is limited to 30s.
 func (c *Client) RouteEdges(
-	ctx context.Context, namespace, name string, wait time.Duration,
+	ctx context.Context, namespace, name string, timeout time.Duration,
 ) (edges api.RouteEdges, err error) {
 	path := Path(api.Routes.Info(), namespace, name) + "/edges"
-	err = c.Call(ctx, http.MethodGet, path, url.Values{"timeout": {wait.String()}}, nil, &edges)
+	err = c.Call(ctx, http.MethodGet, path, url.Values{"timeout": {timeout.String()}}, nil, &edges)
 
 	return edges, err
 }

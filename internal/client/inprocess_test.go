@@ -2,7 +2,7 @@ package client
 
 import (
 	"context"
-	"io"
+	"fmt"
 	"net/http"
 	"testing"
 
@@ -31,34 +31,34 @@ func TestWatchInProcess(t *testing.T) {
 			t.Error("the watch does not accept Go objects")
 		}
 
-		w.(EventWriter).WriteEvents([]SharedEvent{
+		_ = w.(EventWriter).WriteEvents([]SharedEvent{
 			{Type: api.EventPut, Revision: 3, Object: app},
 			{Type: api.EventBookmark, Revision: 3},
 		})
-		io.WriteString(w, "late")
+		fmt.Fprint(w, "late")
 	})
 	if !api.Is(err, api.Unready) || len(events) != 2 || events[0].Object != app ||
 		events[1].Type != api.EventBookmark || events[1].Revision != 3 {
-		t.Errorf("%+v, then %v", events, err)
+		t.Errorf("got %+v and %v, want the same object, a bookmark at 3 and the end of the watch", events, err)
 	}
 
 	_, err = watched(t.Context(), func(w http.ResponseWriter, _ *http.Request) {
-		w.(EventWriter).WriteEvents([]SharedEvent{
+		_ = w.(EventWriter).WriteEvents([]SharedEvent{
 			{Type: api.EventError, Revision: 3, Error: api.Errorf(api.Gone, "list again")},
 		})
 	})
 	if !api.Is(err, api.Gone) {
-		t.Errorf("after an error: %v", err)
+		t.Errorf("got %v, want the error of the event", err)
 	}
 }
 
 // TestWatchEncodedInProcess checks a handler in the same process that writes JSON.
 func TestWatchEncodedInProcess(t *testing.T) {
 	events, err := watched(t.Context(), func(w http.ResponseWriter, _ *http.Request) {
-		io.WriteString(w, `{"type":"put","revision":3,"object":{"kind":"App","meta":{"name":"web"}}}`+"\n")
+		fmt.Fprint(w, `{"type":"put","revision":3,"object":{"kind":"App","meta":{"name":"web"}}}`+"\n")
 	})
 	if !api.Is(err, api.Unready) || len(events) != 1 || events[0].Object.Meta.Name != "web" {
-		t.Errorf("%+v, then %v", events, err)
+		t.Errorf("got %+v and %v, want app web and the end of the watch", events, err)
 	}
 }
 

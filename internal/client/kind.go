@@ -140,9 +140,9 @@ func (k *Kind[O]) PutPart(ctx context.Context, o O, part string) (O, error) {
 	var status map[string]json.RawMessage
 	meta := o.GetMeta()
 
-	b, err := json.Marshal(o.GetStatus())
+	encoded, err := json.Marshal(o.GetStatus())
 	if err == nil {
-		err = json.Unmarshal(b, &status)
+		err = json.Unmarshal(encoded, &status)
 	}
 
 	if err != nil {
@@ -151,11 +151,13 @@ func (k *Kind[O]) PutPart(ctx context.Context, o O, part string) (O, error) {
 
 	maps.DeleteFunc(status, func(key string, _ json.RawMessage) bool { return key != part })
 
-	return k.send(ctx, meta, "/"+part, nil, nil, struct {
+	partial := struct {
 		Kind   string                     `json:"kind"`
 		Meta   *api.Meta                  `json:"meta"`
 		Status map[string]json.RawMessage `json:"status"`
-	}{k.kind.Name, meta, status})
+	}{k.kind.Name, meta, status}
+
+	return k.send(ctx, meta, "/"+part, nil, nil, partial)
 }
 
 // Delete deletes an object. Kinds with a finalizer are only marked as deleted. An empty uid
@@ -171,9 +173,8 @@ func (k *Kind[O]) Delete(ctx context.Context, namespace, name, uid string) error
 
 // Finalize removes an object that is marked as deleted.
 func (k *Kind[O]) Finalize(ctx context.Context, namespace, name, uid string) error {
-	return k.client.Call(
-		ctx, http.MethodDelete, k.path(namespace, name), url.Values{"final": {"true"}, "uid": {uid}}, nil, nil,
-	)
+	query := url.Values{"final": {"true"}, "uid": {uid}}
+	return k.client.Call(ctx, http.MethodDelete, k.path(namespace, name), query, nil, nil)
 }
 
 // Watch yields all changes after revision from, and bookmarks. It ends with an error when
@@ -207,7 +208,8 @@ func (k *Kind[O]) Watch(
 		}
 
 		for {
-			ev, err := read()
+			event, err := read()
+
 			switch {
 			case err != nil && ctx.Err() != nil:
 				err = ctx.Err()
@@ -215,8 +217,8 @@ func (k *Kind[O]) Watch(
 				err = api.Errorf(api.Unready, "watch of %s ended", k.kind.Plural)
 			case err != nil:
 				err = api.Errorf(api.Unready, "watch of %s broke: %s", k.kind.Plural, err)
-			case ev.Type == api.EventError:
-				err = ev.Error
+			case event.Type == api.EventError:
+				err = event.Error
 			}
 
 			if err != nil {
@@ -224,36 +226,57 @@ func (k *Kind[O]) Watch(
 				return
 			}
 
-			known := ev.Type == api.EventBookmark ||
-				!ev.Object.IsNil() && (ev.Type == api.EventPut || ev.Type == api.EventDelete)
-			if known && !yield(ev, nil) {
+			if !isKnownEvent(event) {
+				continue
+			}
+
+			if !yield(event, nil) {
 				return
 			}
 		}
 	}
 }
 
+// isKnownEvent reports whether an event is a bookmark, or a put or delete with its object.
+func isKnownEvent[O api.Any](event api.WatchEvent[O]) bool {
+	switch event.Type {
+	case api.EventBookmark:
+		return true
+	case api.EventPut, api.EventDelete:
+		return !event.Object.IsNil()
+	default:
+		return false
+	}
+}
+
 // decodeEvents returns a function that decodes the next event of a watch over HTTP.
 func decodeEvents[O api.Any](from io.Reader) func() (api.WatchEvent[O], error) {
 	next := wire.Stream(from)
-	return func() (ev api.WatchEvent[O], err error) { return ev, next(&ev) }
+
+	return func() (api.WatchEvent[O], error) {
+		var event api.WatchEvent[O]
+		err := next(&event)
+
+		return event, err
+	}
 }
 
 // receiveEvents returns a function that returns the next event of a watch in this process.
-func receiveEvents[O api.Any](by *body) func() (api.WatchEvent[O], error) {
-	var shown []SharedEvent
+func receiveEvents[O api.Any](from *body) func() (api.WatchEvent[O], error) {
+	var pending []SharedEvent
 
-	return func() (ev api.WatchEvent[O], err error) {
-		for len(shown) == 0 {
-			if shown, err = by.receive(); err != nil {
-				return ev, err
+	return func() (event api.WatchEvent[O], err error) {
+		for len(pending) == 0 {
+			pending, err = from.receive()
+			if err != nil {
+				return event, err
 			}
 		}
 
-		next := shown[0]
-		shown = shown[1:]
-		o, _ := next.Object.(O)
+		next := pending[0]
+		pending = pending[1:]
+		object, _ := next.Object.(O)
 
-		return api.WatchEvent[O]{Type: next.Type, Revision: next.Revision, Object: o, Error: next.Error}, nil
+		return api.WatchEvent[O]{Type: next.Type, Revision: next.Revision, Object: object, Error: next.Error}, nil
 	}
 }

@@ -74,7 +74,7 @@ func (c *Client) readLog(
 func parseLogLine(text string) LogLine {
 	if stamp, rest, ok := strings.Cut(text, " "); ok {
 		if at, err := time.Parse(time.RFC3339Nano, stamp); err == nil {
-			return LogLine{at, stamp, rest}
+			return LogLine{At: at, Stamp: stamp, Text: rest}
 		}
 	}
 

@@ -3,7 +3,7 @@ package client
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"io"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -17,18 +17,20 @@ import (
 // TestHasLog checks that the log of a lost pod is read if the pod has started, because its node may be
 // back.
 func TestHasLog(t *testing.T) {
-	for _, c := range []struct {
+	for name, tc := range map[string]struct {
 		status api.PodStatus
 		want   bool
 	}{
-		{api.PodStatus{Phase: api.PhaseLost, StartedAt: time.Unix(1, 0)}, true},
-		{api.PodStatus{Phase: api.PhaseLost}, false},
-		{api.PodStatus{Phase: api.PhaseStarting}, false},
-		{api.PodStatus{Phase: api.PhaseFailed}, true},
+		"lost after its start":  {api.PodStatus{Phase: api.PhaseLost, StartedAt: time.Unix(1, 0)}, true},
+		"lost before its start": {api.PodStatus{Phase: api.PhaseLost}, false},
+		"starting":              {api.PodStatus{Phase: api.PhaseStarting}, false},
+		"failed":                {api.PodStatus{Phase: api.PhaseFailed}, true},
 	} {
-		if got := HasLog(&api.Pod{Status: c.status}); got != c.want {
-			t.Errorf("a pod with %+v has a log: %t, want %t", c.status, got, c.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := HasLog(&api.Pod{Status: tc.status}); got != tc.want {
+				t.Errorf("HasLog = %t, want %t", got, tc.want)
+			}
+		})
 	}
 }
 
@@ -38,16 +40,17 @@ func TestReadLogResumes(t *testing.T) {
 	s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch since := r.URL.Query().Get("since"); since {
 		case "":
-			io.WriteString(w, first+second[:len(second)-3])
+			fmt.Fprint(w, first+second[:len(second)-3])
 			http.NewResponseController(w).Flush()
 			panic(http.ErrAbortHandler)
 		case "2026-01-02T03:04:05.000000002Z":
-			io.WriteString(w, second)
+			fmt.Fprint(w, second)
 		default:
 			t.Errorf("resumed after %s", since)
 		}
 	}))
 	defer s.Close()
+
 	roots := x509.NewCertPool()
 	roots.AddCert(s.Certificate())
 
@@ -56,6 +59,7 @@ func TestReadLogResumes(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	var got []string
 	query := url.Values{}
 
@@ -69,6 +73,7 @@ func TestReadLogResumes(t *testing.T) {
 
 		return err
 	}
+
 	if err := read(); !api.Is(err, api.Unready) {
 		t.Fatalf("after the connection broke: %v", err)
 	}

@@ -10,9 +10,11 @@ import (
 
 // Plan returns what a write of o would do, with errors and warnings. Only apps and jobs
 // support it.
-func (k *Kind[O]) Plan(ctx context.Context, o O, query url.Values) (p api.WritePlan, err error) {
-	err = k.client.Call(ctx, http.MethodPost, k.path(o.GetMeta().Namespace, o.GetMeta().Name)+"/plan", query, o, &p)
-	return p, err
+func (k *Kind[O]) Plan(ctx context.Context, o O, query url.Values) (plan api.WritePlan, err error) {
+	path := k.path(o.GetMeta().Namespace, o.GetMeta().Name) + "/plan"
+	err = k.client.Call(ctx, http.MethodPost, path, query, o, &plan)
+
+	return plan, err
 }
 
 // DryRun validates a write of o. It returns the object as Put would, but stores nothing.

@@ -68,8 +68,10 @@ func addFields(raw []byte, t reflect.Type, n *int) json.RawMessage {
 		t = t.Elem()
 	}
 
+	isCollection := len(raw) > 0 && strings.ContainsRune("{[", rune(raw[0]))
+
 	switch {
-	case len(raw) == 0 || raw[0] != '{' && raw[0] != '[' || t == reflect.TypeFor[json.RawMessage]():
+	case !isCollection || t == reflect.TypeFor[json.RawMessage]():
 		return raw
 	case raw[0] == '[':
 		var all []json.RawMessage
@@ -128,6 +130,7 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 		"rebalance": &api.Rebalance{},
 		"pods":      &api.List[*api.Pod]{},
 	}
+
 	for _, k := range api.Kinds {
 		answers[k.Info().Plural+"/x"] = k.New()
 	}
@@ -178,6 +181,7 @@ func TestWatchSkipsUnknownEvents(t *testing.T) {
 		`{"type":"bookmark","revision":7,"later":1}`,
 		`{"type":"delete",` + pod + `,"revision":8}`,
 	}
+
 	var got []string
 	for ev, err := range Of(answerWith([]byte(strings.Join(lines, "\n"))), api.Pods).Watch(t.Context(), "", nil, 1) {
 		if err != nil {
@@ -209,12 +213,13 @@ func TestPutPartSendsOnlyThatPart(t *testing.T) {
 				t.Errorf("%s: %v", r.URL.Path, err)
 			}
 
-			w.Write([]byte("{}"))
+			fmt.Fprint(w, "{}")
 		}))
 		n := &api.Node{
 			Meta:   api.Meta{Name: "w1", UID: "u"},
 			Status: api.NodeStatus{Address: "10.0.0.1", Health: api.NodeHealth{Verdict: api.VerdictReady}},
 		}
+
 		if _, err := Of(c, api.Nodes).PutPart(t.Context(), n, part); err != nil {
 			t.Fatal(err)
 		}

@@ -3,6 +3,7 @@ package reconcile
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Cache holds all objects of one kind, decoded once, and follows the cluster with list and
@@ -25,9 +27,9 @@ type Cache[O api.Any] struct {
 	log    hclog.Logger
 	synced chan struct{} // closed after the first list
 
-	feed     sync.Mutex // serializes changes and calls of handlers
-	handlers map[int]func(was, is O)
-	next     int
+	feed        sync.Mutex // serializes changes and calls of handlers
+	handlers    map[int]func(was, is O)
+	nextHandler int // key of the next handler
 
 	mu       sync.RWMutex
 	objects  map[id]O
@@ -57,7 +59,7 @@ func (a id) compare(b id) int {
 
 // NewCache returns an empty cache of kind k. Run fills it.
 func NewCache[O api.Any](c *client.Client, k *api.Kind[O], log hclog.Logger) *Cache[O] {
-	x := &Cache[O]{
+	cache := &Cache[O]{
 		kind:     k,
 		client:   client.Of(c, k),
 		log:      log.Named(k.Plural),
@@ -67,11 +69,12 @@ func NewCache[O api.Any](c *client.Client, k *api.Kind[O], log hclog.Logger) *Ca
 		indexed:  map[string]func(O) []string{},
 		indexes:  map[string]map[string]map[id]O{},
 	}
+
 	for name := range k.Indexes {
-		x.indexes[name] = map[string]map[id]O{}
+		cache.indexes[name] = map[string]map[id]O{}
 	}
 
-	return x
+	return cache
 }
 
 // WaitForSync waits until the cache has loaded all objects.
@@ -103,21 +106,22 @@ func (c *Cache[O]) list() *sortedObjects[O] {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 
-	l := c.listed.Load()
-	if l == nil {
-		l = &sortedObjects[O]{all: sorted(c.objects, nil)}
-		l.byName = sync.OnceValue(func() map[string]O {
-			m := make(map[string]O, len(l.all))
-			for _, o := range l.all {
-				m[o.GetMeta().Name] = o
-			}
-
-			return m
-		})
-		c.listed.Store(l)
+	if listed := c.listed.Load(); listed != nil {
+		return listed
 	}
 
-	return l
+	listed := &sortedObjects[O]{all: sorted(c.objects, nil)}
+	listed.byName = sync.OnceValue(func() map[string]O {
+		byName := make(map[string]O, len(listed.all))
+		for _, o := range listed.all {
+			byName[o.GetMeta().Name] = o
+		}
+
+		return byName
+	})
+	c.listed.Store(listed)
+
+	return listed
 }
 
 // All yields all objects in no particular order, without copying the list. It holds a read
@@ -162,7 +166,9 @@ func (c *Cache[O]) AddIndex(name string, values func(O) []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	c.indexed[name], c.indexes[name] = values, map[string]map[id]O{}
+	c.indexed[name] = values
+	c.indexes[name] = map[string]map[id]O{}
+
 	for k, o := range c.objects {
 		c.updateIndex(name, k, nil, values(o), o)
 	}
@@ -239,10 +245,11 @@ func (c *Cache[O]) WaitForRevision(ctx context.Context, revision int64) error {
 func (c *Cache[O]) OnChange(f func(was, is O)) (stop func()) {
 	c.feed.Lock()
 	defer c.feed.Unlock()
-	n := c.next
 
-	c.next++
-	c.handlers[n] = f
+	key := c.nextHandler
+	c.nextHandler++
+	c.handlers[key] = f
+
 	var none O
 	for _, o := range c.List() {
 		f(none, o)
@@ -251,24 +258,29 @@ func (c *Cache[O]) OnChange(f func(was, is O)) (stop func()) {
 	return func() {
 		c.feed.Lock()
 		defer c.feed.Unlock()
-		delete(c.handlers, n)
+
+		delete(c.handlers, key)
 	}
 }
 
 // Refs returns a Source that enqueues the result of refs for every changed object, both for
 // its old and its new state.
 func (c *Cache[O]) Refs(refs func(O) []api.Ref) Source {
-	return Source{c.WaitForSync, func(enqueue func(api.Ref)) func() {
+	subscribe := func(enqueue func(api.Ref)) (stop func()) {
 		return c.OnChange(func(was, is O) {
 			for _, o := range []O{was, is} {
-				if !o.IsNil() {
-					for _, r := range refs(o) {
-						enqueue(r)
-					}
+				if o.IsNil() {
+					continue
+				}
+
+				for _, ref := range refs(o) {
+					enqueue(ref)
 				}
 			}
 		})
-	}}
+	}
+
+	return Source{synced: c.WaitForSync, subscribe: subscribe}
 }
 
 // Each returns a Source that enqueues every changed object.
@@ -278,46 +290,96 @@ func (c *Cache[O]) Each() Source {
 
 // Run keeps the cache up to date until ctx ends, and then returns nil.
 func (c *Cache[O]) Run(ctx context.Context) error {
-	wait := minBackoff
-	from := int64(0)
-	for ctx.Err() == nil {
-		err := c.watch(ctx, &wait, from)
-		if ctx.Err() != nil {
-			break
-		}
-
-		c.mu.RLock()
-		from = c.revision
-		c.mu.RUnlock()
-
-		if api.Is(err, api.Gone) {
-			from = 0
-		}
-
-		if from == 0 {
-			c.log.Warn("watch failed, listing all objects", "error", err, "retry_in", wait)
-		} else {
-			c.log.Debug("watch ended", "error", err, "retry_in", wait)
-		}
-
-		c.sleep(ctx, &wait)
+	watcher := client.Watcher[api.WatchEvent[O]]{
+		List: c.load,
+		Watch: func(ctx context.Context, from int64) iter.Seq2[api.WatchEvent[O], error] {
+			return c.client.Watch(ctx, "", nil, from)
+		},
+		Changed: c.handleEvent,
+		Retry: &watchRetry{
+			Backoff: wait.Backoff{Min: minBackoff, Max: maxWatchBackoff},
+			log:     c.log,
+		},
 	}
+
+	_ = watcher.Run(ctx) // it ends only with ctx
 
 	return nil
 }
 
-const maxRelist = 2 * time.Second
+const maxWatchBackoff = 2 * time.Second
 
-func (c *Cache[O]) sleep(ctx context.Context, wait *time.Duration) error {
-	t := time.NewTimer(*wait)
-	defer t.Stop()
-	*wait = min(2**wait, maxRelist)
+// errLoad marks the errors of load, which are worth a warning. A broken watch is not.
+var errLoad = errors.New("list all objects")
 
-	select {
-	case <-ctx.Done():
+// watchRetry is the client.RetryPolicy of a cache: it retries every error.
+type watchRetry struct {
+	wait.Backoff
+
+	log hclog.Logger
+}
+
+func (r *watchRetry) Wait(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
 		return ctx.Err()
-	case <-t.C:
-		return nil
+	}
+
+	level := hclog.Debug
+	if errors.Is(err, errLoad) {
+		level = hclog.Warn
+	}
+
+	delay := r.Next()
+	r.log.Log(level, "watch failed", "error", err, "retry_in", delay)
+
+	return wait.Sleep(ctx, delay)
+}
+
+// load replaces the content of the cache by all objects of the cluster, and returns their revision.
+func (c *Cache[O]) load(ctx context.Context) (revision int64, err error) {
+	if c.isSynced() {
+		c.log.Warn("watch fell behind, listing all objects")
+	}
+
+	objects, revision, err := c.listByWatch(ctx)
+	if err == nil {
+		err = c.replace(objects, revision)
+	}
+
+	if err != nil {
+		return 0, fmt.Errorf("%w: %w", errLoad, err)
+	}
+
+	return revision, nil
+}
+
+// listByWatch returns all objects. A watch from revision 0 begins with them, followed by a bookmark.
+// Unlike a list, it shares the objects with a server in the same process instead of encoding them.
+func (c *Cache[O]) listByWatch(ctx context.Context) (objects []O, revision int64, err error) {
+	for event, err := range c.client.Watch(ctx, "", nil, 0) {
+		if err != nil {
+			return nil, 0, err
+		}
+
+		switch event.Type {
+		case api.EventPut:
+			objects = append(objects, event.Object)
+		case api.EventDelete: // deleted after the watch started
+			objects = slices.DeleteFunc(objects, func(o O) bool { return idOf(o) == idOf(event.Object) })
+		case api.EventBookmark:
+			return objects, event.Revision, nil
+		}
+	}
+
+	return nil, 0, api.Errorf(api.Unready, "watch of %s ended", c.kind.Plural)
+}
+
+func (c *Cache[O]) isSynced() bool {
+	select {
+	case <-c.synced:
+		return true
+	default:
+		return false
 	}
 }
 
@@ -326,11 +388,12 @@ func (c *Cache[O]) sleep(ctx context.Context, wait *time.Duration) error {
 func (c *Cache[O]) replace(items []O, revision int64) error {
 	c.feed.Lock()
 	defer c.feed.Unlock()
+
 	c.mu.RLock()
-	behind := revision < c.revision
+	isBehind := revision < c.revision
 	c.mu.RUnlock()
 
-	if behind {
+	if isBehind {
 		return api.Errorf(api.Unready, "the server's data is older than the cache")
 	}
 
@@ -341,101 +404,75 @@ func (c *Cache[O]) replace(items []O, revision int64) error {
 	}
 
 	for _, o := range c.List() {
-		if k := idOf(o); !seen[k] {
-			c.remove(k)
+		if key := idOf(o); !seen[key] {
+			c.remove(key)
 		}
 	}
 
 	c.advance(revision)
 
-	select {
-	case <-c.synced:
-	default:
+	if !c.isSynced() {
 		close(c.synced)
 	}
 
 	return nil
 }
 
-// watch applies all changes after revision from. If from is 0, the server first sends all
-// existing objects, followed by a bookmark.
-func (c *Cache[O]) watch(ctx context.Context, wait *time.Duration, from int64) error {
-	listing := from == 0
-	var listed []O
-	for ev, err := range c.client.Watch(ctx, "", nil, from) {
-		if err != nil {
-			return err
-		}
+// handleEvent applies one event of the watch. It never fails.
+func (c *Cache[O]) handleEvent(event api.WatchEvent[O]) error {
+	c.feed.Lock()
+	defer c.feed.Unlock()
 
-		*wait = minBackoff
-
-		if listing {
-			switch ev.Type {
-			case api.EventPut:
-				listed = append(listed, ev.Object)
-			case api.EventDelete: // deleted after the watch started
-				listed = slices.DeleteFunc(listed, func(o O) bool { return idOf(o) == idOf(ev.Object) })
-			case api.EventBookmark:
-				if err := c.replace(listed, ev.Revision); err != nil {
-					return err
-				}
-
-				listing = false
-				listed = nil
-			}
-
-			continue
-		}
-
-		c.feed.Lock()
-		switch ev.Type {
-		case api.EventPut:
-			c.apply(ev.Object)
-		case api.EventDelete:
-			c.remove(idOf(ev.Object))
-		}
-
-		c.advance(ev.ResumeFrom())
-		c.feed.Unlock()
+	switch event.Type {
+	case api.EventPut:
+		c.apply(event.Object)
+	case api.EventDelete:
+		c.remove(idOf(event.Object))
 	}
 
-	return api.Errorf(api.Unready, "watch of %s ended", c.kind.Plural)
+	c.advance(event.ResumeFrom())
+
+	return nil
 }
 
 // apply stores o and calls the handlers. The caller holds feed.
 func (c *Cache[O]) apply(o O) {
-	k := idOf(o)
+	key := idOf(o)
+
 	c.mu.Lock()
 
-	was := c.objects[k]
+	was := c.objects[key]
 	if !was.IsNil() && was.GetMeta().Revision >= o.GetMeta().Revision {
 		c.mu.Unlock()
 		return // a list after an interrupted watch contains many unchanged objects
 	}
 
-	c.reindex(k, was, o)
-	c.objects[k] = o
+	c.reindex(key, was, o)
+	c.objects[key] = o
 	c.mu.Unlock()
+
 	c.notify(was, o)
 }
 
-func (c *Cache[O]) remove(k id) {
+// remove deletes an object and calls the handlers. The caller holds feed.
+func (c *Cache[O]) remove(key id) {
 	c.mu.Lock()
 
-	was, had := c.objects[k]
-	var none O
-	if had {
-		c.reindex(k, was, none)
-		delete(c.objects, k)
+	was, exists := c.objects[key]
+	if !exists {
+		c.mu.Unlock()
+		return
 	}
 
+	var none O
+	c.reindex(key, was, none)
+	delete(c.objects, key)
 	c.mu.Unlock()
 
-	if had {
-		c.notify(was, none)
-	}
+	c.notify(was, none)
 }
 
+// reindex moves an object in all indexes. was or is may be nil. The caller holds mu.
 func (c *Cache[O]) reindex(k id, was, is O) {
 	c.listed.Store(nil)
 
@@ -488,22 +525,26 @@ func (c *Cache[O]) updateIndex(name string, k id, before, after []string, is O) 
 }
 
 func (c *Cache[O]) notify(was, is O) {
-	for n := range c.next {
-		if f := c.handlers[n]; f != nil {
+	for key := range c.nextHandler {
+		if f := c.handlers[key]; f != nil {
 			f(was, is)
 		}
 	}
 }
 
+// advance records that the cache includes all changes up to revision, and wakes those who wait for that.
 func (c *Cache[O]) advance(revision int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if revision > c.revision {
-		c.revision = revision
-		if c.waiting != nil {
-			close(c.waiting)
-			c.waiting = nil
-		}
+	if revision <= c.revision {
+		return
+	}
+
+	c.revision = revision
+
+	if c.waiting != nil {
+		close(c.waiting)
+		c.waiting = nil
 	}
 }

@@ -67,7 +67,7 @@ func addCache[O api.Any](all *Caches, c *client.Client, k *api.Kind[O], log hclo
 func (c *Caches) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	for _, run := range c.runs {
-		wg.Go(func() { run(ctx) })
+		wg.Go(func() { _ = run(ctx) }) // a cache never fails
 	}
 
 	wg.Wait()
@@ -106,5 +106,6 @@ func (w *Written) Of(ref api.Ref) int64 {
 func (w *Written) Forget(ref api.Ref) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	delete(w.at, ref)
 }

@@ -3,11 +3,11 @@ package reconcile
 import (
 	"container/heap"
 	"context"
-	"runtime/debug"
 	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // queue holds each ref once, with the earliest time when it is due. While a worker
@@ -16,7 +16,7 @@ type queue struct {
 	mu    sync.Mutex
 	items map[api.Ref]*item
 	due   dueHeap
-	wake  chan struct{} // receives a token when the first item may have changed
+	wake  wait.Signal // notified when the first item may have changed
 }
 
 type item struct {
@@ -26,17 +26,19 @@ type item struct {
 	index   int           // index in the heap, or -1
 	busy    bool          // a worker processes it
 	dirty   bool          // added again while busy
-	backoff time.Duration // last delay after a failure
+	backoff *wait.Backoff // nil unless the last attempt has failed
 }
 
-func newQueue() *queue { return &queue{items: map[api.Ref]*item{}, wake: make(chan struct{}, 1)} }
+func newQueue() *queue { return &queue{items: map[api.Ref]*item{}, wake: wait.NewSignal()} }
 
 func (q *queue) add(r api.Ref, due time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.schedule(r, due)
 }
 
+// schedule makes a ref due at the latest at due. The caller holds mu.
 func (q *queue) schedule(r api.Ref, due time.Time) {
 	it := q.items[r]
 	if it == nil {
@@ -54,7 +56,8 @@ func (q *queue) schedule(r api.Ref, due time.Time) {
 		return
 	case it.index < 0:
 		q.due.seq++
-		it.due, it.seq = due, q.due.seq
+		it.due = due
+		it.seq = q.due.seq
 		heap.Push(&q.due, it)
 	case due.Before(it.due):
 		it.due = due
@@ -63,52 +66,52 @@ func (q *queue) schedule(r api.Ref, due time.Time) {
 		return
 	}
 
-	q.wakeWorker()
-}
-
-func (q *queue) wakeWorker() {
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
+	q.wake.Notify()
 }
 
 // next waits until a ref is due, marks it as busy and returns it.
 func (q *queue) next(ctx context.Context) (api.Ref, error) {
 	for {
-		q.mu.Lock()
-
-		wait := time.Hour
-		if len(q.due.items) > 0 {
-			first := q.due.items[0]
-			wait = time.Until(first.due)
-			if wait <= 0 {
-				heap.Pop(&q.due)
-				first.busy = true
-
-				if len(q.due.items) > 0 {
-					q.wakeWorker() // wake another worker for the next item
-				}
-
-				q.mu.Unlock()
-
-				return first.ref, ctx.Err()
-			}
+		ref, delay := q.takeDue()
+		if delay == 0 {
+			return ref, ctx.Err()
 		}
 
-		q.mu.Unlock()
+		timer := time.NewTimer(delay)
 
-		t := time.NewTimer(wait)
 		select {
 		case <-ctx.Done():
-			t.Stop()
+			timer.Stop()
 			return api.Ref{}, ctx.Err()
 		case <-q.wake:
-		case <-t.C:
+			timer.Stop()
+		case <-timer.C:
 		}
-
-		t.Stop()
 	}
+}
+
+// takeDue marks the first ref as busy and returns it, if it is due. Otherwise it returns how long to wait.
+func (q *queue) takeDue() (ref api.Ref, delay time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	if len(q.due.items) == 0 {
+		return api.Ref{}, time.Hour
+	}
+
+	first := q.due.items[0]
+	if delay := time.Until(first.due); delay > 0 {
+		return api.Ref{}, delay
+	}
+
+	heap.Pop(&q.due)
+	first.busy = true
+
+	if len(q.due.items) > 0 {
+		q.wake.Notify() // wake another worker for the next item
+	}
+
+	return first.ref, 0
 }
 
 // done ends the processing of a ref. If requeueAfter is positive, the ref is due again
@@ -119,7 +122,8 @@ func (q *queue) done(r api.Ref, requeueAfter time.Duration) {
 
 	it := q.items[r]
 	it.busy = false
-	it.backoff = 0
+	it.backoff = nil
+
 	if it.dirty {
 		it.dirty = false
 		q.schedule(r, it.due)
@@ -140,44 +144,59 @@ func (q *queue) done(r api.Ref, requeueAfter time.Duration) {
 func (q *queue) backOff(r api.Ref) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	it := q.items[r]
 	it.busy = false
 	it.dirty = false
-	it.backoff = min(max(2*it.backoff, minBackoff), maxBackoff)
-	q.schedule(r, time.Now().Add(it.backoff))
 
-	return it.backoff
+	if it.backoff == nil {
+		it.backoff = &wait.Backoff{Min: minBackoff, Max: maxBackoff}
+	}
+
+	delay := it.backoff.Next()
+	q.schedule(r, time.Now().Add(delay))
+
+	return delay
 }
 
+// dueHeap implements heap.Interface. The item that is due first is at the top.
 type dueHeap struct {
 	items []*item
 	seq   int64
 }
 
 func (h *dueHeap) Len() int { return len(h.items) }
+
 func (h *dueHeap) Less(i, j int) bool {
 	a := h.items[i]
 	b := h.items[j]
 
-	return a.due.Before(b.due) || a.due.Equal(b.due) && a.seq < b.seq
+	if a.due.Equal(b.due) {
+		return a.seq < b.seq
+	}
+
+	return a.due.Before(b.due)
 }
+
 func (h *dueHeap) Swap(i, j int) {
 	h.items[i], h.items[j] = h.items[j], h.items[i]
-	h.items[i].index, h.items[j].index = i, j
+	h.items[i].index = i
+	h.items[j].index = j
 }
+
 func (h *dueHeap) Push(x any) {
 	it := x.(*item)
 	it.index = len(h.items)
 	h.items = append(h.items, it)
 }
+
 func (h *dueHeap) Pop() any {
-	n := len(h.items) - 1
-	it := h.items[n]
-	h.items[n] = nil
-	h.items = h.items[:n]
+	last := len(h.items) - 1
+	it := h.items[last]
 	it.index = -1
+
+	h.items[last] = nil
+	h.items = h.items[:last]
 
 	return it
 }
-
-func stack() string { return string(debug.Stack()) }

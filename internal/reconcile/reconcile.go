@@ -15,8 +15,8 @@ package reconcile
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"runtime/debug"
 	"sync"
 	"time"
 
@@ -51,6 +51,7 @@ func Signal(c <-chan struct{}, ref api.Ref) Source {
 		subscribe: func(enqueue func(api.Ref)) func() {
 			end := make(chan struct{})
 			ended := make(chan struct{})
+
 			go func() {
 				defer close(ended)
 
@@ -64,7 +65,10 @@ func Signal(c <-chan struct{}, ref api.Ref) Source {
 				}
 			}()
 
-			return func() { close(end); <-ended }
+			return func() {
+				close(end)
+				<-ended
+			}
 		},
 	}
 }
@@ -116,12 +120,13 @@ func (l Loop) runWorker(ctx context.Context, q *queue, log hclog.Logger) {
 			continue
 		}
 
-		d := q.backOff(ref)
+		delay := q.backOff(ref)
+
 		// Expected: another writer was faster, or the cache was old.
 		if api.Is(err, api.Precondition) || api.Is(err, api.Conflict) {
-			log.Debug("plan is out of date", "ref", ref, "retry_in", d, "error", err)
+			log.Debug("plan is out of date", "ref", ref, "retry_in", delay, "error", err)
 		} else {
-			log.Warn("reconcile failed", "ref", ref, "retry_in", d, "error", err)
+			log.Warn("reconcile failed", "ref", ref, "retry_in", delay, "error", err)
 		}
 	}
 }
@@ -131,7 +136,7 @@ func (l Loop) runWorker(ctx context.Context, q *queue, log hclog.Logger) {
 func (l Loop) reconcileOnce(ctx context.Context, ref api.Ref) (requeueAfter time.Duration, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = errors.Join(err, fmt.Errorf("panic: %v\n%s", p, stack()))
+			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
 		}
 	}()
 

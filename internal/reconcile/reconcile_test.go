@@ -18,7 +18,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 var nullLog = hclog.NewNullLogger()
 
@@ -33,7 +36,11 @@ func bubble(t *testing.T, f func(ctx context.Context, h http.Handler)) {
 		}
 
 		ended := make(chan struct{})
-		go func() { s.Run(ctx); close(ended) }()
+
+		go func() {
+			_ = s.Run(ctx)
+			close(ended)
+		}()
 		f(ctx, s.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "test"}))
 		cancel()
 		<-ended
@@ -69,6 +76,7 @@ func TestCacheFollows(t *testing.T) {
 
 			return p
 		}
+
 		create("a")
 		cache := NewCache(c, api.Pods, nullLog)
 		var calls []string
@@ -84,7 +92,11 @@ func TestCacheFollows(t *testing.T) {
 		})
 		run, stop := context.WithCancel(ctx)
 		done := make(chan struct{})
-		go func() { cache.Run(run); close(done) }()
+
+		go func() {
+			_ = cache.Run(run)
+			close(done)
+		}()
 
 		if err := cache.WaitForSync(ctx); err != nil {
 			t.Fatal(err)
@@ -104,8 +116,14 @@ func TestCacheFollows(t *testing.T) {
 		}
 
 		b.Status.Phase = api.PhaseRunning
-		pods.PutStatus(ctx, b)
-		pods.Finalize(ctx, "default", "a", "")
+		if _, err := pods.PutStatus(ctx, b); err != nil {
+			t.Fatal(err)
+		}
+
+		if err := pods.Finalize(ctx, "default", "a", ""); err != nil {
+			t.Fatal(err)
+		}
+
 		synctest.Wait()
 
 		if cache.Get("default", "a") != nil || cache.Get("default", "b").Status.Phase != api.PhaseRunning ||
@@ -142,6 +160,7 @@ func TestIndexWithManyValues(t *testing.T) {
 
 		return out
 	}
+
 	rapid.Check(t, func(t *rapid.T) {
 		cache := NewCache(client.InProcess(http.NotFoundHandler()), api.Pods, nullLog)
 		cache.AddIndex("early", letters)
@@ -157,6 +176,7 @@ func TestIndexWithManyValues(t *testing.T) {
 			p.Meta.Labels = map[string]string{
 				"letters": rapid.SampledFrom([]string{"", "x", "y", "xy", "yy"}).Draw(t, "letters"),
 			}
+
 			cache.apply(p)
 		}
 
@@ -183,9 +203,6 @@ func TestIndexWithManyValues(t *testing.T) {
 	})
 }
 
-// TestCacheRejectsOlderList checks a list from a server that lags behind, which can happen
-// after a watch ends. Objects that are missing there must not look deleted
-// (kubernetes#59848).
 // TestUnknownIndexPanics checks that a misspelled or missing index is not taken for one without objects.
 func TestUnknownIndexPanics(t *testing.T) {
 	defer func() {
@@ -193,15 +210,20 @@ func TestUnknownIndexPanics(t *testing.T) {
 			t.Error("a lookup in an index that does not exist did not panic")
 		}
 	}()
+
 	NewCache(nil, api.Volumes, nullLog).By("app", "default", "web")
 }
 
+// TestCacheRejectsOlderList checks a list from a server that lags behind, which can happen
+// after a watch ends. Objects that are missing there must not look deleted (kubernetes#59848).
 func TestCacheRejectsOlderList(t *testing.T) {
 	cache := NewCache(client.InProcess(http.NotFoundHandler()), api.Pods, nullLog)
 
 	a := newPod("a")
 	b := newPod("b")
-	a.Meta.Revision, b.Meta.Revision = 3, 7
+	a.Meta.Revision = 3
+	b.Meta.Revision = 7
+
 	if err := cache.replace([]*api.Pod{a, b}, 8); err != nil {
 		t.Fatal(err)
 	}
@@ -246,7 +268,9 @@ func TestCacheListsAgain(t *testing.T) {
 
 		pods := client.Of(c, api.Pods)
 		for _, name := range []string{"a", "b"} {
-			pods.Create(ctx, newPod(name))
+			if _, err := pods.Create(ctx, newPod(name)); err != nil {
+				t.Fatal(err)
+			}
 		}
 
 		cache := NewCache(c, api.Pods, nullLog)
@@ -260,15 +284,31 @@ func TestCacheListsAgain(t *testing.T) {
 		})
 		run, stop := context.WithCancel(ctx)
 		done := make(chan struct{})
-		go func() { cache.Run(run); close(done) }()
-		cache.WaitForSync(ctx)
+
+		go func() {
+			_ = cache.Run(run)
+			close(done)
+		}()
+
+		if err := cache.WaitForSync(ctx); err != nil {
+			t.Fatal(err)
+		}
+
 		synctest.Wait()
+
 		broken.Store(true)
 		mu.Lock()
 		cut()
 		mu.Unlock()
-		pods.Finalize(ctx, "default", "a", "")
-		pods.Create(ctx, newPod("c"))
+
+		if err := pods.Finalize(ctx, "default", "a", ""); err != nil {
+			t.Fatal(err)
+		}
+
+		if _, err := pods.Create(ctx, newPod("c")); err != nil {
+			t.Fatal(err)
+		}
+
 		time.Sleep(time.Minute)
 
 		if cache.Get("default", "c") != nil {
@@ -312,11 +352,14 @@ func runLoop(t *testing.T, workers int, f Func, drive func(enqueue func(api.Ref)
 			synced:    func(context.Context) error { return nil },
 			subscribe: func(e func(api.Ref)) func() { enqueue = e; return func() {} },
 		}
+
 		done := make(chan struct{})
+
 		go func() {
-			Loop{Name: "test", Watch: []Source{src}, Reconcile: f, Workers: workers}.Run(ctx, nullLog)
+			_ = Loop{Name: "test", Watch: []Source{src}, Reconcile: f, Workers: workers}.Run(ctx, nullLog)
 			close(done)
 		}()
+
 		synctest.Wait()
 		drive(enqueue)
 		cancel()
@@ -378,8 +421,11 @@ func TestLoopRunsObjectOnlyOnceAtATime(t *testing.T) {
 }
 
 func TestLoopBackoff(t *testing.T) {
-	var at []time.Duration
-	var start time.Time
+	var (
+		at    []time.Duration
+		start time.Time
+	)
+
 	runLoop(t, 1, func(ctx context.Context, r api.Ref) (time.Duration, error) {
 		at = append(at, time.Since(start))
 		if len(at) == 4 {

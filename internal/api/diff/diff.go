@@ -1,69 +1,107 @@
-// Package diff compares declared specs, for plans and for the records of changes.
+// Package diff compares declared specs, for plans, the records of changes and the history of rollouts.
 package diff
 
 import (
 	"bytes"
 	"encoding/json"
 	"maps"
+	"reflect"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // Specs returns the differences of two declared specs by field, ordered by path. Lists are
-// compared as a whole.
-func Specs(was, is json.RawMessage, path string) []api.Change {
-	from, fromIs := fieldsOf(was)
-	to, toIs := fieldsOf(is)
-	if !fromIs || !toIs {
-		if same(was, is) {
+// compared as a whole. All paths begin with path, which may be empty.
+func Specs(before, after json.RawMessage, path string) []api.Change {
+	oldFields, wasObject := decodeFields(before)
+	newFields, isObject := decodeFields(after)
+
+	if !wasObject || !isObject {
+		if isEqual(before, after) {
 			return nil
 		}
 
-		return []api.Change{{Path: path, From: was, To: is}}
+		return []api.Change{{Path: path, From: before, To: after}}
 	}
 
-	keys := map[string]bool{}
-	for k := range from {
-		keys[k] = true
+	names := slices.AppendSeq(slices.Collect(maps.Keys(oldFields)), maps.Keys(newFields))
+	slices.Sort(names)
+
+	var changes []api.Change
+	for _, name := range slices.Compact(names) {
+		changes = append(changes, diffField(oldFields[name], newFields[name], api.FieldPath(path, name))...)
 	}
 
-	for k := range to {
-		keys[k] = true
-	}
-
-	var out []api.Change
-	for _, k := range slices.Sorted(maps.Keys(keys)) {
-		at := api.FieldPath(path, k)
-		a := from[k]
-		b := to[k]
-		switch _, nested := fieldsOf(b); {
-		case a == nil && nested && len(b) > 2:
-			out = append(out, Specs(json.RawMessage(`{}`), b, at)...)
-		case a == nil:
-			out = append(out, api.Change{Path: at, To: b})
-		case b == nil:
-			out = append(out, api.Change{Path: at, From: a})
-		default:
-			out = append(out, Specs(a, b, at)...)
-		}
-	}
-
-	return out
+	return changes
 }
 
-func fieldsOf(raw json.RawMessage) (map[string]json.RawMessage, bool) {
-	if trimmed := bytes.TrimSpace(raw); len(trimmed) == 0 || trimmed[0] != '{' {
-		return nil, len(trimmed) == 0
-	}
-
-	var m map[string]json.RawMessage
-	err := json.Unmarshal(raw, &m)
-
-	return m, err == nil
+// Maps is Specs for two maps of strings, such as the digests of images.
+func Maps(before, after map[string]string, path string) []api.Change {
+	return Specs(encodeMap(before), encodeMap(after), path)
 }
 
-func same(a, b json.RawMessage) bool {
-	var x, y bytes.Buffer
-	return json.Compact(&x, a) == nil && json.Compact(&y, b) == nil && bytes.Equal(x.Bytes(), y.Bytes())
+// diffField returns the differences of one field. Its value is nil where it is not set.
+func diffField(before, after json.RawMessage, path string) []api.Change {
+	if after == nil {
+		return []api.Change{{Path: path, From: before}}
+	}
+
+	if before != nil {
+		return Specs(before, after, path)
+	}
+
+	// An added object is listed field by field.
+	if fields, _ := decodeFields(after); len(fields) > 0 {
+		return Specs(nil, after, path)
+	}
+
+	return []api.Change{{Path: path, To: after}}
+}
+
+// decodeFields returns the fields of a JSON object. Empty text counts as an object without fields.
+func decodeFields(raw json.RawMessage) (fields map[string]json.RawMessage, isObject bool) {
+	trimmed := bytes.TrimSpace(raw)
+	if len(trimmed) == 0 {
+		return nil, true
+	}
+
+	if trimmed[0] != '{' {
+		return nil, false
+	}
+
+	err := json.Unmarshal(raw, &fields)
+
+	return fields, err == nil
+}
+
+func encodeMap(values map[string]string) json.RawMessage {
+	if len(values) == 0 {
+		return nil
+	}
+
+	encoded, _ := json.Marshal(values) // strings can always be encoded
+
+	return encoded
+}
+
+// isEqual reports whether two JSON texts have the same value. Encoders differ in spaces, in the order
+// of fields and in the characters that they escape.
+func isEqual(a, b json.RawMessage) bool {
+	if bytes.Equal(a, b) {
+		return true
+	}
+
+	valueA, errA := decodeValue(a)
+	valueB, errB := decodeValue(b)
+
+	return errA == nil && errB == nil && reflect.DeepEqual(valueA, valueB)
+}
+
+func decodeValue(raw json.RawMessage) (value any, err error) {
+	decoder := json.NewDecoder(bytes.NewReader(raw))
+	decoder.UseNumber() // large integers must not be rounded
+	err = decoder.Decode(&value)
+
+	return value, err
 }

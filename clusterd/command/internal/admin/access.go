@@ -27,17 +27,20 @@ func (c commands) token() *cobra.Command {
 	return cmd
 }
 
-// tokenOptions are the flags of `token create`.
+// tokenOptions are the argument and the flags of `token create`.
 type tokenOptions struct {
+	name        string // empty for a random one
 	roles       []string
 	machine     string
 	ttl         time.Duration
+	hasTTL      bool // --ttl is set, which may be to 0
 	uses        int
 	description string
 }
 
 func (c commands) tokenCreate() *cobra.Command {
 	var opts tokenOptions
+
 	cmd := &cobra.Command{
 		Use:   "create [name]",
 		Short: "Create a token and print it",
@@ -56,38 +59,16 @@ Roles:
   clusterd token create alice --role admin`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			cl, err := c.Cluster.NewClient()
-			if err != nil {
-				return err
-			}
-			defer cl.Close()
-
-			spec, err := opts.newSpec(cmd.Flags().Changed("ttl"))
-			if err != nil {
-				return err
-			}
-
-			name := ""
 			if len(args) > 0 {
-				name = args[0]
+				opts.name = args[0]
 			}
 
-			token := &api.Token{Spec: spec}
+			opts.hasTTL = cmd.Flags().Changed("ttl")
 
-			secret, err := c.generateSecret(token, name)
-			if err != nil {
-				return err
-			}
-
-			if _, err := client.Of(cl, api.Tokens).Create(cmd.Context(), token); err != nil {
-				return err
-			}
-
-			fmt.Fprintln(c.Out, secret)
-
-			return nil
+			return c.createToken(cmd.Context(), opts)
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringSliceVar(&opts.roles, "role", nil,
 		"role of the token: node, server, admin, <role> or <namespace>/<role>; repeat for several roles of a user")
@@ -96,21 +77,54 @@ Roles:
 		"how long the token is valid; 0 for no expiry (default for node and server: 24h)")
 	f.IntVar(&opts.uses, "uses", 0, "how many machines may join with the token; 0 for no limit")
 	f.StringVar(&opts.description, "description", "", "purpose of the token")
-	cmd.RegisterFlagCompletionFunc("role", func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-		names := []string{api.RoleNode, api.RoleServer, api.RoleAdmin}
-		roles, _ := cli.ListAll(cmd.Context(), &c.Cluster, api.Roles)
-		for _, r := range roles {
-			names = append(names, r.Meta.Name)
-		}
-
-		return names, cobra.ShellCompDirectiveNoFileComp
-	})
+	_ = cmd.RegisterFlagCompletionFunc("role", c.completeRole) // fails only for a flag that does not exist
 
 	return cmd
 }
 
+// completeRole completes the built-in roles, and the others if the cluster lists them.
+func (c commands) completeRole(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	names := []string{api.RoleNode, api.RoleServer, api.RoleAdmin}
+
+	roles, _ := cli.ListAll(cmd.Context(), &c.Cluster, api.Roles)
+	for _, role := range roles {
+		names = append(names, role.Meta.Name)
+	}
+
+	return names, cobra.ShellCompDirectiveNoFileComp
+}
+
+// createToken creates a token and prints its secret.
+func (c commands) createToken(ctx context.Context, opts tokenOptions) error {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	spec, err := opts.newSpec()
+	if err != nil {
+		return err
+	}
+
+	token := &api.Token{Spec: spec}
+
+	secret, err := c.generateSecret(token, opts.name)
+	if err != nil {
+		return err
+	}
+
+	if _, err := client.Of(cl, api.Tokens).Create(ctx, token); err != nil {
+		return err
+	}
+
+	fmt.Fprintln(c.Out, secret)
+
+	return nil
+}
+
 // newSpec returns the spec of a token, without its hash.
-func (o tokenOptions) newSpec(hasTTL bool) (spec api.TokenSpec, err error) {
+func (o tokenOptions) newSpec() (spec api.TokenSpec, err error) {
 	spec = api.TokenSpec{Description: o.description, MaxUses: o.uses, Name: o.machine}
 	switch {
 	case len(o.roles) == 0:
@@ -128,7 +142,7 @@ func (o tokenOptions) newSpec(hasTTL bool) (spec api.TokenSpec, err error) {
 	}
 
 	ttl := o.ttl
-	if spec.Joins() && !hasTTL {
+	if spec.Joins() && !o.hasTTL {
 		ttl = defaultJoinTTL
 	}
 
@@ -140,7 +154,8 @@ func (o tokenOptions) newSpec(hasTTL bool) (spec api.TokenSpec, err error) {
 		spec.ExpiresAt = api.Now().Add(ttl)
 	}
 
-	if !spec.Joins() && (o.uses > 0 || o.machine != "") {
+	hasJoinFlags := o.uses > 0 || o.machine != ""
+	if hasJoinFlags && !spec.Joins() {
 		return spec, errors.New("--uses and --for are only valid with --role node or --role server")
 	}
 
@@ -181,7 +196,8 @@ func (c commands) getCAPin() (string, error) {
 	}
 
 	if len(ca) == 0 {
-		return "", errors.New("CLUSTERD_CACERT is not set: a join token contains the hash of the cluster's CA; set it to the ca.crt in a server's data directory")
+		return "", errors.New("CLUSTERD_CACERT is not set: a join token contains the hash of the cluster's CA; " +
+			"set it to the ca.crt in a server's data directory")
 	}
 
 	pin, err := pki.ReadPin(ca)
@@ -200,8 +216,11 @@ func (c commands) role() *cobra.Command {
 }
 
 func (c commands) roleSet() *cobra.Command {
-	var rules []string
-	var description string
+	var (
+		rules       []string
+		description string
+	)
+
 	cmd := &cobra.Command{
 		Use:   "set <name>",
 		Short: "Create a role, or replace its rules",
@@ -222,6 +241,7 @@ clusterd token create ci --role shop/deployer`,
 				Meta: api.Meta{Name: args[0]},
 				Spec: api.RoleSpec{Description: description, Rules: map[string]api.Rule{}},
 			}
+
 			for i, text := range rules {
 				rule, err := api.ParseRule(text)
 				if err != nil {
@@ -243,7 +263,7 @@ clusterd token create ci --role shop/deployer`,
 	cmd.Flags().StringArrayVar(&rules, "rule", nil,
 		`rule such as "read,write apps in shop"; repeat for several; replaces all previous rules`)
 	cmd.Flags().StringVar(&description, "description", "", "purpose of the role")
-	cmd.MarkFlagRequired("rule")
+	_ = cmd.MarkFlagRequired("rule") // fails only for a flag that does not exist
 
 	return cmd
 }

@@ -3,6 +3,8 @@
 package admin
 
 import (
+	"slices"
+
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
@@ -15,6 +17,8 @@ type commands struct{ *cli.Env }
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
 
-	return append(cli.InGroup(cli.GroupChange, c.node(), c.rebalance(), c.image(), c.keys(), c.role(), c.token()),
-		cli.InGroup(cli.GroupOperate, newServerCommand(env), c.snapshot(), c.recover())...)
+	return slices.Concat(
+		cli.InGroup(cli.GroupChange, c.node(), c.rebalance(), c.image(), c.keys(), c.role(), c.token()),
+		cli.InGroup(cli.GroupOperate, newServerCommand(env), c.snapshot(), c.recover()),
+	)
 }

@@ -16,8 +16,11 @@ import (
 )
 
 func (c commands) drain() *cobra.Command {
-	var deadline time.Duration
-	var noWait bool
+	var (
+		deadline time.Duration
+		noWait   bool
+	)
+
 	cmd := &cobra.Command{
 		Use:   "drain <node>",
 		Short: "Move all pods of a node to other nodes, and place no new ones there",
@@ -35,20 +38,7 @@ clusterd node undrain cancels it.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.completeNode,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			n, err := c.updateNode(ctx, cl, args[0], func(n *api.Node) bool {
-				drain := api.Drain{}
-				if deadline > 0 {
-					drain.Deadline = api.Duration(deadline.String())
-				}
-
-				if n.Spec.Drain != nil && (deadline == 0 || *n.Spec.Drain == drain) {
-					return false
-				}
-
-				n.Spec.Drain = &drain
-
-				return true
-			})
+			n, err := c.updateNode(ctx, cl, args[0], func(n *api.Node) bool { return startDrain(n, deadline) })
 			if err != nil {
 				return err
 			}
@@ -67,13 +57,37 @@ clusterd node undrain cancels it.`,
 	return cmd
 }
 
-func (c commands) undrain() *cobra.Command {
-	return c.newNodeCommand("undrain", "Cancel a drain, and place pods on the node again", func(n *api.Node) bool {
-		changed := n.Spec.Drain != nil
-		n.Spec.Drain = nil
+// startDrain declares a drain, and reports whether the node has changed. A deadline of 0 keeps that of
+// a drain in progress.
+func startDrain(n *api.Node, deadline time.Duration) bool {
+	drain := api.Drain{}
+	if deadline > 0 {
+		drain.Deadline = api.Duration(deadline.String())
+	}
 
-		return changed
-	}, func(n *api.Node) string { return n.Ref().String() + " accepts pods again" })
+	if n.Spec.Drain != nil {
+		if deadline == 0 || *n.Spec.Drain == drain {
+			return false
+		}
+	}
+
+	n.Spec.Drain = &drain
+
+	return true
+}
+
+func (c commands) undrain() *cobra.Command {
+	return c.newNodeCommand(nodeChange{
+		verb:   "undrain",
+		short:  "Cancel a drain, and place pods on the node again",
+		result: "accepts pods again",
+		apply: func(n *api.Node) bool {
+			changed := n.Spec.Drain != nil
+			n.Spec.Drain = nil
+
+			return changed
+		},
+	})
 }
 
 // followDrain prints the progress of a drain until it has ended.
@@ -85,8 +99,11 @@ func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Nod
 			last = line
 		}
 	}
+
 	defer c.SetWaiting("")
+
 	printedReasons := map[string]bool{}
+
 	var result error
 
 	err := client.Of(cl, api.Nodes).Follow(ctx, n, c.NewBackoff(), func(current *api.Node) bool {
@@ -120,10 +137,8 @@ func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Nod
 		return false
 	})
 	if ctx.Err() != nil {
-		printChange(fmt.Sprintf(
-			"The drain continues. To see its progress: clusterd describe node %s. To cancel it: clusterd node undrain %s",
-			n.Meta.Name, n.Meta.Name,
-		))
+		printChange("The drain continues. To see its progress: clusterd describe node " + n.Meta.Name +
+			". To cancel it: clusterd node undrain " + n.Meta.Name)
 	}
 
 	return cmp.Or(err, result)

@@ -33,44 +33,48 @@ func (c commands) imageList() *cobra.Command {
 		Use:   "list",
 		Short: "List the images on the connected nodes",
 		Args:  cobra.NoArgs,
-		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
-			nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
-			if err != nil {
-				return err
-			}
-
-			nodesByImage := map[api.NodeImage][]string{}
-			for _, n := range nodes {
-				var images api.NodeImages
-
-				err := cl.Call(
-					ctx, http.MethodGet, client.Path(api.Nodes.Info(), "", n.Meta.Name)+"/images", nil, nil, &images,
-				)
-				if err != nil {
-					fmt.Fprintln(output.EscapeControls(c.Err), "Error:", cli.Message(err))
-					continue
-				}
-
-				for _, i := range images.Items {
-					nodesByImage[i] = append(nodesByImage[i], n.Meta.Name)
-				}
-			}
-
-			t := output.Table{Header: []string{"REFERENCE", "DIGEST", "SIZE", "NODES"}}
-			for _, i := range slices.SortedFunc(maps.Keys(nodesByImage), func(a, b api.NodeImage) int {
-				return cmp.Or(strings.Compare(a.Reference, b.Reference), strings.Compare(a.Digest, b.Digest))
-			}) {
-				t.Rows = append(t.Rows, []string{
-					i.Reference,
-					i.Digest[:min(len(i.Digest), 19)],
-					fmt.Sprintf("%dMi", (i.Size+1<<20-1)>>20),
-					strings.Join(nodesByImage[i], ","),
-				})
-			}
-
-			return t.Print(output.EscapeControls(c.Out))
-		}),
+		RunE:  c.RunWithClient(c.listImages),
 	}
+}
+
+// shortDigestLength is the length of "sha256:" and 12 digits.
+const shortDigestLength = 19
+
+func (c commands) listImages(ctx context.Context, cl *client.Client, _ []string) error {
+	nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
+	if err != nil {
+		return err
+	}
+
+	nodesByImage := map[api.NodeImage][]string{}
+
+	for _, node := range nodes {
+		var images api.NodeImages
+
+		path := client.Path(api.Nodes.Info(), "", node.Meta.Name) + "/images"
+		if err := cl.Call(ctx, http.MethodGet, path, nil, nil, &images); err != nil {
+			fmt.Fprintln(output.EscapeControls(c.Err), "Error:", cli.Message(err))
+			continue
+		}
+
+		for _, image := range images.Items {
+			nodesByImage[image] = append(nodesByImage[image], node.Meta.Name)
+		}
+	}
+
+	table := output.Table{Header: []string{"REFERENCE", "DIGEST", "SIZE", "NODES"}}
+
+	for _, image := range slices.SortedFunc(maps.Keys(nodesByImage), compareImages) {
+		digest := image.Digest[:min(len(image.Digest), shortDigestLength)]
+		size := fmt.Sprintf("%dMi", (image.Size+1<<20-1)>>20) // rounded up
+		table.AddRow(image.Reference, digest, size, strings.Join(nodesByImage[image], ","))
+	}
+
+	return table.Print(output.EscapeControls(c.Out))
+}
+
+func compareImages(a, b api.NodeImage) int {
+	return cmp.Or(strings.Compare(a.Reference, b.Reference), strings.Compare(a.Digest, b.Digest))
 }
 
 func (c commands) imageLoad() *cobra.Command {
@@ -101,12 +105,12 @@ func (c commands) loadImage(ctx context.Context, cl *client.Client, path string)
 	}
 	defer f.Close()
 
-	return c.printImageProgress(cl.Do(ctx, client.Request{
+	return c.changeImages(ctx, cl, client.Request{
 		Method: http.MethodPost,
 		Path:   "/v1/images",
 		Stream: f,
 		Header: http.Header{"Content-Type": {"application/x-tar"}},
-	}))
+	})
 }
 
 func (c commands) imageRemove() *cobra.Command {
@@ -117,11 +121,11 @@ func (c commands) imageRemove() *cobra.Command {
 		Args:    cobra.MinimumNArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
 			for _, ref := range args {
-				err := c.printImageProgress(cl.Do(ctx, client.Request{
+				err := c.changeImages(ctx, cl, client.Request{
 					Method: http.MethodDelete,
 					Path:   "/v1/images",
 					Query:  url.Values{"reference": {ref}},
-				}))
+				})
 				if err != nil {
 					return fmt.Errorf("remove %s: %w", ref, err)
 				}
@@ -132,20 +136,23 @@ func (c commands) imageRemove() *cobra.Command {
 	}
 }
 
-// printImageProgress prints the progress that a server reports while it loads or removes
-// images on the nodes. It takes the results of client.Do.
-func (c commands) printImageProgress(resp *http.Response, err error) error {
+// changeImages sends a request that loads or removes images on the nodes, and prints the progress
+// that the server reports.
+func (c commands) changeImages(ctx context.Context, cl *client.Client, request client.Request) error {
+	resp, err := cl.Do(ctx, request)
 	if err != nil {
 		return err
 	}
-
 	defer resp.Body.Close()
+
 	c.SetWaiting("the nodes to finish")
 	defer c.SetWaiting("")
 
-	for d := json.NewDecoder(resp.Body); ; {
+	decoder := json.NewDecoder(resp.Body)
+
+	for {
 		var line api.ImageProgress
-		if err := d.Decode(&line); err != nil {
+		if err := decoder.Decode(&line); err != nil {
 			return fmt.Errorf("connection lost before the server reported the result: %w", err)
 		}
 

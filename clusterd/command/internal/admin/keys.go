@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -22,12 +23,13 @@ func (c commands) keys() *cobra.Command {
 
 func (c commands) keysShow() *cobra.Command {
 	var format string
+
 	cmd := &cobra.Command{
 		Use:   "show",
 		Short: "List the cluster's keys by ID, and what a rotation waits for",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if format != "table" && format != "json" {
+			if format != output.Default && format != output.JSON {
 				return fmt.Errorf("--output must be table or json, got %q", format)
 			}
 
@@ -36,15 +38,11 @@ func (c commands) keysShow() *cobra.Command {
 				return err
 			}
 
-			if format == "json" {
-				b, err := json.MarshalIndent(keys, "", "  ")
-				if err != nil {
-					return err
-				}
+			if format == output.JSON {
+				encoder := json.NewEncoder(c.Out)
+				encoder.SetIndent("", "  ")
 
-				fmt.Fprintln(c.Out, string(b))
-
-				return nil
+				return encoder.Encode(keys)
 			}
 
 			c.printKeys(keys)
@@ -52,7 +50,7 @@ func (c commands) keysShow() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().StringVarP(&format, "output", "o", "table", "output format: table or json")
+	cmd.Flags().StringVarP(&format, "output", "o", output.Default, "output format: table or json")
 
 	return cmd
 }
@@ -63,6 +61,7 @@ func (c commands) requestKeys(cmd *cobra.Command, method, path string, query url
 		return keys, err
 	}
 	defer cl.Close()
+
 	err = cl.Call(cmd.Context(), method, path, query, nil, &keys)
 
 	return keys, err
@@ -72,6 +71,7 @@ func (c commands) printKeys(keys api.Keys) {
 	printIDs := func(use, ids, note string) {
 		fmt.Fprintf(c.Out, "%-12s %s  (%s)\n", use, strings.ReplaceAll(ids, ",", ", "), note)
 	}
+
 	printIDs(api.KeysGossip, keys.Gossip, "the last one encrypts")
 	printIDs(api.KeysAuthorities, keys.Authorities, "the first one signs")
 	printIDs(api.KeysSecrets, strings.Join(keys.Secrets, ","), "the last one encrypts")
@@ -89,6 +89,7 @@ func (c commands) printKeys(keys api.Keys) {
 
 func (c commands) keysRotate() *cobra.Command {
 	var forget bool
+
 	cmd := &cobra.Command{
 		Use:   "rotate gossip|authorities|secrets",
 		Short: "Replace encryption keys or the CA by new ones, without downtime",
@@ -108,9 +109,9 @@ secrets      the key that encrypts secrets. All secrets are encrypted again. Pre
 		Args:      cobra.MatchAll(cobra.ExactArgs(1), cobra.OnlyValidArgs),
 		ValidArgs: []string{api.KeysGossip, api.KeysAuthorities, api.KeysSecrets},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keys, err := c.requestKeys(cmd, http.MethodPost, "/v1/keys/"+args[0], url.Values{
-				"forget": {strconv.FormatBool(forget)},
-			})
+			query := url.Values{"forget": {strconv.FormatBool(forget)}}
+
+			keys, err := c.requestKeys(cmd, http.MethodPost, "/v1/keys/"+args[0], query)
 			if err != nil {
 				return err
 			}

@@ -5,6 +5,8 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // heapUse is the state of the heap, in bytes.
@@ -15,47 +17,48 @@ type heapUse struct {
 }
 
 func readHeapUse() heapUse {
-	s := []metrics.Sample{
+	samples := []metrics.Sample{
 		{Name: "/gc/heap/live:bytes"},
 		{Name: "/gc/heap/allocs:bytes"},
 		{Name: "/memory/classes/heap/objects:bytes"},
 		{Name: "/memory/classes/heap/unused:bytes"},
 		{Name: "/memory/classes/heap/free:bytes"},
 	}
-	metrics.Read(s)
+
+	metrics.Read(samples)
 
 	return heapUse{
-		live:      s[0].Value.Uint64(),
-		allocated: s[1].Value.Uint64(),
-		held:      s[2].Value.Uint64() + s[3].Value.Uint64() + s[4].Value.Uint64(),
+		live:      samples[0].Value.Uint64(),
+		allocated: samples[1].Value.Uint64(),
+		held:      samples[2].Value.Uint64() + samples[3].Value.Uint64() + samples[4].Value.Uint64(),
 	}
 }
 
 // shouldFree reports whether a server should return memory to the machine: it holds 50 % more
 // than it uses, and has allocated little since the last check. So this makes the garbage
 // collector run at most twice as often.
-func (is heapUse) shouldFree(before heapUse) bool {
-	return is.held > is.live+is.live/2 && is.allocated-before.allocated < is.live/10
+func (h heapUse) shouldFree(before heapUse) bool {
+	isOversized := h.held > h.live+h.live/2
+	isIdle := h.allocated-before.allocated < h.live/10
+
+	return isOversized && isIdle
 }
 
 // freeUnusedMemory returns memory to the machine after a burst of work, until ctx ends. The Go
 // runtime would keep it, because it lets the heap grow to twice the size in use.
 func freeUnusedMemory(ctx context.Context) {
-	tick := time.NewTicker(10 * time.Second)
-	defer tick.Stop()
+	before := readHeapUse()
 
-	for before := readHeapUse(); ; {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+	for {
+		if wait.Sleep(ctx, 10*time.Second) != nil {
 			return
 		}
 
-		is := readHeapUse()
-		if is.shouldFree(before) {
+		current := readHeapUse()
+		if current.shouldFree(before) {
 			debug.FreeOSMemory()
 		}
 
-		before = is
+		before = current
 	}
 }

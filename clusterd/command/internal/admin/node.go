@@ -1,8 +1,10 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -14,10 +16,7 @@ import (
 
 func (c commands) node() *cobra.Command {
 	cmd := &cobra.Command{Use: "node", Short: "Cordon, drain, label and taint nodes"}
-	cmd.AddCommand(
-		c.cordon("cordon", "Place no new pods on a node; running pods stay", true),
-		c.cordon("uncordon", "Place pods on a cordoned node again", false),
-		c.drain(), c.undrain(), c.label(), c.taint(), c.confirmOff())
+	cmd.AddCommand(c.cordon(), c.uncordon(), c.drain(), c.undrain(), c.label(), c.taint(), c.confirmOff())
 
 	return cmd
 }
@@ -39,28 +38,35 @@ func (c commands) updateNode(
 			return n, err
 		}
 
-		if n, err = nodes.Replace(ctx, n, n.Meta.Generation); !api.Is(err, api.Precondition) {
+		n, err = nodes.Replace(ctx, n, n.Meta.Generation)
+		if !api.Is(err, api.Precondition) {
 			return n, err
 		}
 	}
 }
 
+// nodeChange describes a command that changes one node and has no other arguments.
+type nodeChange struct {
+	verb   string
+	short  string
+	result string               // printed after the name of the node
+	apply  func(*api.Node) bool // reports whether it has changed anything
+}
+
 // newNodeCommand returns a command that changes one node and prints the result.
-func (c commands) newNodeCommand(
-	use, short string, change func(*api.Node) bool, format func(*api.Node) string,
-) *cobra.Command {
+func (c commands) newNodeCommand(change nodeChange) *cobra.Command {
 	return &cobra.Command{
-		Use:               use + " <node>",
-		Short:             short,
+		Use:               change.verb + " <node>",
+		Short:             change.short,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.completeNode,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			n, err := c.updateNode(ctx, cl, args[0], change)
+			n, err := c.updateNode(ctx, cl, args[0], change.apply)
 			if err != nil {
 				return err
 			}
 
-			fmt.Fprintln(c.Out, format(n))
+			fmt.Fprintln(c.Out, n.Ref(), change.result)
 
 			return nil
 		}),
@@ -76,18 +82,39 @@ func (c commands) completeNode(cmd *cobra.Command, args []string, prefix string)
 	return c.CompleteObjects(api.Nodes)(cmd, nil, prefix)
 }
 
-func (c commands) cordon(verb, short string, cordoned bool) *cobra.Command {
-	return c.newNodeCommand(verb, short, func(n *api.Node) bool {
-		changed := n.Spec.Cordoned != cordoned
-		n.Spec.Cordoned = cordoned
+func (c commands) cordon() *cobra.Command {
+	return c.newNodeCommand(nodeChange{
+		verb:   "cordon",
+		short:  "Place no new pods on a node; running pods stay",
+		result: "cordoned",
+		apply: func(n *api.Node) bool {
+			changed := !n.Spec.Cordoned
+			n.Spec.Cordoned = true
 
-		return changed
-	}, func(n *api.Node) string { return n.Ref().String() + " " + verb + "ed" })
+			return changed
+		},
+	})
+}
+
+func (c commands) uncordon() *cobra.Command {
+	return c.newNodeCommand(nodeChange{
+		verb:   "uncordon",
+		short:  "Place pods on a cordoned node again",
+		result: "uncordoned",
+		apply: func(n *api.Node) bool {
+			changed := n.Spec.Cordoned
+			n.Spec.Cordoned = false
+
+			return changed
+		},
+	})
 }
 
 func (c commands) label() *cobra.Command {
-	cmd := c.newMapCommand("label", "Set or remove labels of a node", nil, func(n *api.Node) *map[string]string {
-		return &n.Meta.Labels
+	cmd := c.newMapCommand(nodeMap{
+		verb:  "label",
+		short: "Set or remove labels of a node",
+		field: func(n *api.Node) *map[string]string { return &n.Meta.Labels },
 	})
 	cmd.Example = "  clusterd node label w2 zone=a disk-    # sets zone, removes disk"
 
@@ -95,8 +122,12 @@ func (c commands) label() *cobra.Command {
 }
 
 func (c commands) taint() *cobra.Command {
-	cmd := c.newMapCommand("taint", "Set or remove taints of a node, which keep pods away", checkTaint,
-		func(n *api.Node) *map[string]string { return &n.Spec.Taints })
+	cmd := c.newMapCommand(nodeMap{
+		verb:  "taint",
+		short: "Set or remove taints of a node, which keep pods away",
+		field: func(n *api.Node) *map[string]string { return &n.Spec.Taints },
+		check: checkTaint,
+	})
 	cmd.Long = fmt.Sprintf(`Set or remove taints of a node. A taint keeps away all pods that do not tolerate it.
 
 Effects:
@@ -107,52 +138,57 @@ Effects:
 	return cmd
 }
 
-// newMapCommand returns a command that sets and removes keys in a map of a node.
-func (c commands) newMapCommand(
-	verb, short string, check func(key, value string) error, field func(*api.Node) *map[string]string,
-) *cobra.Command {
+// nodeMap describes a command that sets and removes keys in a map of a node.
+type nodeMap struct {
+	verb  string
+	short string
+	field func(*api.Node) *map[string]string
+	check func(key, value string) error // optional
+}
+
+func (c commands) newMapCommand(m nodeMap) *cobra.Command {
 	return &cobra.Command{
-		Use:               verb + " <node> <key>=<value>… <key>-…",
-		Short:             short,
+		Use:               m.verb + " <node> <key>=<value>… <key>-…",
+		Short:             m.short,
 		Args:              cobra.MinimumNArgs(2),
 		ValidArgsFunction: c.completeNode,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			edits, err := parseEdits(args[1:])
-			if err != nil {
-				return err
-			}
-
-			for key, value := range edits {
-				if check != nil && value != nil {
-					if err := check(key, *value); err != nil {
-						return err
-					}
-				}
-			}
-
-			cl, err := c.Cluster.NewClient()
-			if err != nil {
-				return err
-			}
-			defer cl.Close()
-
-			n, err := c.updateNode(cmd.Context(), cl, args[0], func(n *api.Node) bool {
-				return applyEdits(field(n), edits)
-			})
-			if err != nil {
-				return err
-			}
-
-			result := output.FormatMap(*field(n))
-			if result == "" {
-				result = "has no " + verb + "s"
-			}
-
-			fmt.Fprintf(c.Out, "%s %s\n", n.Ref(), result)
-
-			return nil
+			return c.editMap(cmd.Context(), m, args[0], args[1:])
 		},
 	}
+}
+
+// editMap applies the edits in args to a map of a node, and prints the map.
+func (c commands) editMap(ctx context.Context, m nodeMap, node string, args []string) error {
+	edits, err := parseEdits(args)
+	if err != nil {
+		return err
+	}
+
+	for key, value := range edits {
+		if m.check == nil || value == nil {
+			continue
+		}
+
+		if err := m.check(key, *value); err != nil {
+			return err
+		}
+	}
+
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	n, err := c.updateNode(ctx, cl, node, func(n *api.Node) bool { return applyEdits(m.field(n), edits) })
+	if err != nil {
+		return err
+	}
+
+	fmt.Fprintln(c.Out, n.Ref(), cmp.Or(output.FormatMap(*m.field(n)), "has no "+m.verb+"s"))
+
+	return nil
 }
 
 func checkTaint(key, value string) error {
@@ -160,7 +196,8 @@ func checkTaint(key, value string) error {
 		return nil
 	}
 
-	return fmt.Errorf("taint %s=%s has no effect: use %[1]s=%[2]s:%[3]s to keep new pods away, or %[1]s=%[2]s:%[4]s to also move running pods",
+	return fmt.Errorf("taint %s=%s has no effect: use %[1]s=%[2]s:%[3]s to keep new pods away, "+
+		"or %[1]s=%[2]s:%[4]s to also move running pods",
 		key, value, api.NoSchedule, api.NoExecute)
 }
 
@@ -184,24 +221,25 @@ func parseEdits(args []string) (map[string]*string, error) {
 }
 
 // applyEdits changes a map and reports whether anything is different.
-func applyEdits(m *map[string]string, edits map[string]*string) (changed bool) {
-	for key, value := range edits {
-		current, exists := (*m)[key]
-		switch {
-		case value == nil && exists:
-			delete(*m, key)
-			changed = true
-		case value != nil && (!exists || current != *value):
-			if *m == nil {
-				*m = map[string]string{}
-			}
+func applyEdits(m *map[string]string, edits map[string]*string) bool {
+	edited := map[string]string{}
+	maps.Copy(edited, *m)
 
-			(*m)[key] = *value
-			changed = true
+	for key, value := range edits {
+		if value == nil {
+			delete(edited, key)
+		} else {
+			edited[key] = *value
 		}
 	}
 
-	return changed
+	if maps.Equal(edited, *m) {
+		return false
+	}
+
+	*m = edited
+
+	return true
 }
 
 func (c commands) confirmOff() *cobra.Command {
@@ -215,39 +253,42 @@ If the node is still running, two pods with the same ordinal write to the same d
 The confirmation ends when the node is reachable again.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.completeNode,
-		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			_, name, err := c.FindObject(ctx, args, api.Nodes)
-			if err != nil {
-				return err
-			}
-
-			nodes := client.Of(cl, api.Nodes)
-
-			n, err := nodes.Get(ctx, "", name)
-			if err != nil {
-				return err
-			}
-
-			if h := n.Status.Health; !h.Gone() {
-				return fmt.Errorf(
-					"%s is %s, not dead: if the machine is off, its health changes to dead within seconds; try again then",
-					n.Ref(), h.Verdict,
-				)
-			}
-
-			n.Status.Off = api.NodeOff{Since: n.Status.Health.Since}
-			if _, err := nodes.PutPart(ctx, n, "off"); err != nil {
-				return err
-			}
-
-			_ = cl.RecordEvent(ctx, n.Ref(), api.Event{
-				Reason:  "confirmed_off",
-				Message: "an operator confirmed that the machine is off",
-				By:      "operator",
-			})
-			fmt.Fprintf(c.Out, "%s confirmed off: its pods may run on other nodes now\n", n.Ref())
-
-			return nil
-		}),
+		RunE:              c.RunWithClient(c.confirmNodeOff),
 	}
+}
+
+func (c commands) confirmNodeOff(ctx context.Context, cl *client.Client, args []string) error {
+	_, name, err := c.FindObject(ctx, args, api.Nodes)
+	if err != nil {
+		return err
+	}
+
+	nodes := client.Of(cl, api.Nodes)
+
+	n, err := nodes.Get(ctx, "", name)
+	if err != nil {
+		return err
+	}
+
+	if h := n.Status.Health; !h.Gone() {
+		return fmt.Errorf(
+			"%s is %s, not dead: if the machine is off, its health changes to dead within seconds; try again then",
+			n.Ref(), h.Verdict,
+		)
+	}
+
+	n.Status.Off = api.NodeOff{Since: n.Status.Health.Since}
+	if _, err := nodes.PutPart(ctx, n, "off"); err != nil {
+		return err
+	}
+
+	_ = cl.RecordEvent(ctx, n.Ref(), api.Event{
+		Reason:  "confirmed_off",
+		Message: "an operator confirmed that the machine is off",
+		By:      "operator",
+	})
+
+	fmt.Fprintf(c.Out, "%s confirmed off: its pods may run on other nodes now\n", n.Ref())
+
+	return nil
 }

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"time"
@@ -12,10 +13,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 func (c commands) rebalance() *cobra.Command {
 	var planOnly bool
+
 	cmd := &cobra.Command{
 		Use:   "rebalance",
 		Short: "Move pods to spread apps and load evenly over the nodes",
@@ -35,34 +38,37 @@ that take no new pods. With --namespace, only pods of that namespace move.`,
 				params.Set("dry_run", "true")
 			}
 
-			var p api.Rebalance
-			if err := cl.Call(ctx, http.MethodPost, "/v1/rebalance", params, nil, &p); err != nil {
+			var plan api.Rebalance
+			if err := cl.Call(ctx, http.MethodPost, "/v1/rebalance", params, nil, &plan); err != nil {
 				return err
 			}
 
-			out := output.EscapeControls(c.Out)
-			for _, m := range p.Moves {
-				fmt.Fprintln(out, m)
-			}
+			printRebalance(output.EscapeControls(c.Out), plan)
 
-			if len(p.Moves) == 0 {
-				fmt.Fprintf(out, "Nothing to move: the fullest node has %d %% reserved, and %s.\n", p.Before, p.Message)
+			if planOnly || len(plan.Moves) == 0 {
 				return nil
 			}
 
-			fmt.Fprintf(out, "%d to move: the fullest node goes from %d %% to %d %%; %s.\n",
-				len(p.Moves), p.Before, p.After, p.Message)
-
-			if planOnly {
-				return nil
-			}
-
-			return c.followMoves(ctx, cl, p.Moves)
+			return c.followMoves(ctx, cl, plan.Moves)
 		}),
 	}
 	cmd.Flags().BoolVar(&planOnly, "plan", false, "print the planned moves and do not start them")
 
 	return cmd
+}
+
+func printRebalance(out io.Writer, plan api.Rebalance) {
+	if len(plan.Moves) == 0 {
+		fmt.Fprintf(out, "Nothing to move: the fullest node has %d %% reserved, and %s.\n", plan.Before, plan.Message)
+		return
+	}
+
+	for _, move := range plan.Moves {
+		fmt.Fprintln(out, move)
+	}
+
+	fmt.Fprintf(out, "%d to move: the fullest node goes from %d %% to %d %%; %s.\n",
+		len(plan.Moves), plan.Before, plan.After, plan.Message)
 }
 
 // followMoves prints each pod that has left its node, until all have. Moves expire after
@@ -72,11 +78,7 @@ func (c commands) followMoves(ctx context.Context, cl *client.Client, moves []ap
 	defer cancel()
 	defer c.SetWaiting("")
 
-	pending := map[string]bool{} // by UID of the pod
-	for _, m := range moves {
-		pending[m.UID] = true
-	}
-
+	pending := moves
 	pods := client.Of(cl, api.Pods)
 	backoff := c.NewBackoff()
 	for {
@@ -100,34 +102,40 @@ func (c commands) followMoves(ctx context.Context, cl *client.Client, moves []ap
 
 		backoff.Reset()
 
-		running := map[string]bool{}
-		for _, pod := range all {
-			running[pod.Meta.UID] = !pod.Meta.IsDeleting() && !pod.Status.Phase.HasEnded()
-		}
-
-		waitReason := ""
-		for _, m := range moves {
-			switch {
-			case !pending[m.UID]:
-			case !running[m.UID]:
-				delete(pending, m.UID)
-				fmt.Fprintf(output.EscapeControls(c.Err), "%s/%s has left %s (%d of %d)\n",
-					m.Namespace, m.Pod, m.From, len(moves)-len(pending), len(moves))
-			case waitReason == "":
-				waitReason = fmt.Sprintf("%s/%s to leave %s", m.Namespace, m.Pod, m.From)
-			}
-		}
-
-		c.SetWaiting(waitReason)
-
+		pending = c.reportFinishedMoves(pending, len(moves), all)
 		if len(pending) == 0 {
+			c.SetWaiting("")
 			fmt.Fprintf(c.Out, "%d moved\n", len(moves))
+
 			return nil
 		}
 
-		select {
-		case <-timeoutCtx.Done():
-		case <-time.After(time.Second):
-		}
+		next := pending[0]
+		c.SetWaiting(fmt.Sprintf("%s/%s to leave %s", next.Namespace, next.Pod, next.From))
+
+		_ = wait.Sleep(timeoutCtx, time.Second) // the next round reports why the context has ended
 	}
+}
+
+// reportFinishedMoves prints the pending moves whose pod no longer runs, and returns the others.
+func (c commands) reportFinishedMoves(pending []api.PodMove, total int, pods []*api.Pod) (left []api.PodMove) {
+	isRunning := map[string]bool{} // by UID
+	for _, pod := range pods {
+		isRunning[pod.Meta.UID] = !pod.Meta.IsDeleting() && !pod.Status.Phase.HasEnded()
+	}
+
+	finished := total - len(pending)
+
+	for _, move := range pending {
+		if isRunning[move.UID] {
+			left = append(left, move)
+			continue
+		}
+
+		finished++
+		fmt.Fprintf(output.EscapeControls(c.Err), "%s/%s has left %s (%d of %d)\n",
+			move.Namespace, move.Pod, move.From, finished, total)
+	}
+
+	return left
 }

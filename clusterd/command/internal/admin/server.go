@@ -3,6 +3,7 @@ package admin
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/netip"
 	"os"
@@ -17,11 +18,19 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/settings"
 )
 
+// serverOptions are the flags of `clusterd server`.
+type serverOptions struct {
+	config    server.Config // the flags that need no conversion
+	log       daemon.LogConfig
+	pods      string
+	services  string
+	tokenFile string
+}
+
 // newServerCommand returns the command that runs a server.
 func newServerCommand(env *cli.Env) *cobra.Command {
-	var cfg server.Config
-	var log daemon.LogConfig
-	var pods, services, tokenFile string
+	var opts serverOptions
+
 	cmd := &cobra.Command{
 		Use:   "server",
 		Short: "Run a server: API, store, scheduler and controllers",
@@ -40,23 +49,10 @@ store it in an etcd cluster that you operate.`,
   clusterd server --advertise 10.0.0.2 --join 10.0.0.1 --token-file /etc/clusterd/join-token
   clusterd server --config /etc/clusterd/server.hcl`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if cfg.Log, err = log.New("clusterd", env.Err); err != nil {
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			cfg, err := opts.newConfig(env.Err)
+			if err != nil {
 				return err
-			}
-
-			if cfg.Pods, err = parseNetwork("--pods", pods); err != nil {
-				return err
-			}
-
-			if cfg.Services, err = parseNetwork("--services", services); err != nil {
-				return err
-			}
-
-			if len(cfg.Join) > 0 {
-				if cfg.JoinToken, err = readJoinToken(tokenFile); err != nil {
-					return err
-				}
 			}
 
 			s, err := server.Open(cmd.Context(), cfg)
@@ -69,7 +65,43 @@ store it in an etcd cluster that you operate.`,
 			return s.Run(cmd.Context())
 		},
 	}
+
+	opts.addFlags(cmd)
+	settings.Attach(cmd)
+
+	return cmd
+}
+
+// newConfig returns the configuration of a server that logs to logOutput.
+func (o *serverOptions) newConfig(logOutput io.Writer) (cfg server.Config, err error) {
+	cfg = o.config
+
+	cfg.Log, err = o.log.New("clusterd", logOutput)
+	if err != nil {
+		return cfg, err
+	}
+
+	cfg.Pods, err = parseNetwork("--pods", o.pods)
+	if err != nil {
+		return cfg, err
+	}
+
+	cfg.Services, err = parseNetwork("--services", o.services)
+	if err != nil {
+		return cfg, err
+	}
+
+	if len(cfg.Join) > 0 {
+		cfg.JoinToken, err = readJoinToken(o.tokenFile)
+	}
+
+	return cfg, err
+}
+
+func (o *serverOptions) addFlags(cmd *cobra.Command) {
+	cfg := &o.config
 	f := cmd.Flags()
+
 	f.StringVar(&cfg.DataDir, "data-dir", defaultDataDir, "directory for the state of the server")
 	f.StringVar(&cfg.Name, "name", "", "name of the server (default: the host name)")
 	f.StringVar(&cfg.Cluster, "cluster", "",
@@ -84,7 +116,8 @@ store it in an etcd cluster that you operate.`,
 		"port or host:port for replication between servers (default "+server.DefaultPeerPort+")")
 	f.StringSliceVar(&cfg.Join, "join", nil,
 		"host or host:port of a server of the cluster to join; repeat for several; only used by the first start")
-	f.StringVar(&tokenFile, "token-file", "", "file with the join token (CLUSTERD_JOIN_TOKEN)")
+	f.StringVar(&o.tokenFile, "token-file", "", "file with the join token (CLUSTERD_JOIN_TOKEN)")
+
 	f.StringSliceVar(&cfg.Etcd.Endpoints, "etcd-endpoints", nil,
 		"https://host:port of an external etcd for the cluster's state; repeat for several")
 	f.StringVar(&cfg.Etcd.Prefix, "etcd-prefix", server.DefaultEtcdPrefix,
@@ -97,27 +130,22 @@ store it in an etcd cluster that you operate.`,
 		"user of the external etcd, if it has authentication enabled; needs only readwrite on the prefix")
 	f.StringVar(&cfg.Etcd.PasswordFile, "etcd-password-file", "",
 		"file with the password of that user, readable only by its owner; changes take effect without a restart")
+
 	f.StringSliceVar(&cfg.Hosts, "host", nil,
 		"additional name or address for the server's certificate; repeat for several")
-	f.StringVar(&pods, "pods", server.DefaultPods,
+	f.StringVar(&o.pods, "pods", server.DefaultPods,
 		"network of the pods; each node gets a /24; only used by the first start")
-	f.StringVar(&services, "services", server.DefaultServices,
+	f.StringVar(&o.services, "services", server.DefaultServices,
 		"network of the services' virtual addresses; only used by the first start")
 	f.DurationVar(&cfg.Lease, "lease", 20*time.Second,
 		"how long a disconnected node may run stateful pods; afterwards they can start on another node")
 	f.StringVar(&cfg.RegistriesDir, "registries-dir", registry.DefaultDir,
 		"directory with mirrors, certificates and other settings for registries, in the format of containerd's certs.d")
-	f.StringVar(
-		&cfg.AuditLog,
-		"audit-log",
-		"",
+	f.StringVar(&cfg.AuditLog, "audit-log", "",
 		"file for the audit log, one JSON object per line (default: audit.log in the data directory); "+
-			server.AuditOff+" disables it",
-	)
-	log.Register(f)
-	settings.Attach(cmd)
+			server.AuditOff+" disables it")
 
-	return cmd
+	o.log.Register(f)
 }
 
 // readJoinToken returns the join token in a file, or else in the environment. A missing

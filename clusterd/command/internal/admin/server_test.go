@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/settings/settingstest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func newTestServerCommand() *cobra.Command {
@@ -19,7 +20,7 @@ func newTestServerCommand() *cobra.Command {
 // TestServerSettingsFile checks that the installed settings file documents all flags.
 func TestServerSettingsFile(t *testing.T) {
 	cmd := newTestServerCommand()
-	settingstest.Example(t, cmd, "../../../../packaging/etc/server.hcl", "help")
+	settingstest.Example(t, cmd, testkit.Path("packaging/etc/server.hcl"), "help")
 
 	if got := cmd.Flag("join").Value.String(); got != "[10.0.0.1]" {
 		t.Errorf("join is %s, want [10.0.0.1]", got)
@@ -28,7 +29,6 @@ func TestServerSettingsFile(t *testing.T) {
 
 // TestServerSettingsInGuide checks that the settings in the operations guide are valid.
 func TestServerSettingsInGuide(t *testing.T) {
-	guidetest.CheckSettings(
-		t, newTestServerCommand, "../../../../docs/guides/operations.md", "/etc/clusterd/server.hcl",
-	)
+	guide := testkit.Path("docs/guides/operations.md")
+	guidetest.CheckSettings(t, newTestServerCommand, guide, "/etc/clusterd/server.hcl")
 }

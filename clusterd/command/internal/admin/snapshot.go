@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 )
@@ -52,6 +52,7 @@ func readPassphrase(file string) (string, error) {
 
 func (c commands) snapshotSave() *cobra.Command {
 	var passphraseFile string
+
 	cmd := &cobra.Command{
 		Use:   "save <file>",
 		Short: "Save a consistent snapshot of the cluster's state to a file",
@@ -83,41 +84,51 @@ restore also needs the keys.json of a server: back it up separately.`,
 	return cmd
 }
 
-// saveSnapshot downloads a snapshot and verifies it before it creates the file.
-func (c commands) saveSnapshot(ctx context.Context, file, passphrase string) (s server.Snapshot, err error) {
+// saveSnapshot downloads a snapshot to a file.
+func (c commands) saveSnapshot(ctx context.Context, path, passphrase string) (server.Snapshot, error) {
 	body, err := json.Marshal(api.SnapshotRequest{Passphrase: passphrase})
 	if err != nil {
-		return s, err
+		return server.Snapshot{}, err
 	}
 
 	cl, err := c.Cluster.NewClient()
 	if err != nil {
-		return s, err
+		return server.Snapshot{}, err
 	}
 	defer cl.Close()
 
 	resp, err := cl.Do(ctx, client.Request{Method: http.MethodPost, Path: "/v1/snapshot", Body: body})
 	if err != nil {
-		return s, err
+		return server.Snapshot{}, err
 	}
 	defer resp.Body.Close()
 
-	tmp, err := os.CreateTemp(filepath.Dir(file), ".snapshot-*")
+	return writeSnapshot(path, resp.Body)
+}
+
+// writeSnapshot replaces the file at path durably, but only by a valid snapshot.
+func writeSnapshot(path string, download io.Reader) (server.Snapshot, error) {
+	// A missing directory may be a backup disk that is not mounted, so atomicfile must not create it.
+	if _, err := os.Stat(filepath.Dir(path)); err != nil {
+		return server.Snapshot{}, fmt.Errorf("save the snapshot: %w", err)
+	}
+
+	file, err := atomicfile.Create(path)
 	if err != nil {
-		return s, err
+		return server.Snapshot{}, err
 	}
-	defer os.Remove(tmp.Name())
+	defer file.Discard()
 
-	_, err = io.Copy(tmp, resp.Body)
-	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
-		return s, fmt.Errorf("download the snapshot: %w", err)
-	}
-
-	if s, err = server.OpenSnapshot(tmp.Name(), ""); err != nil {
-		return s, err
+	if _, err := io.Copy(file, download); err != nil {
+		return server.Snapshot{}, fmt.Errorf("download the snapshot: %w", err)
 	}
 
-	return s, os.Rename(tmp.Name(), file)
+	snapshot, err := server.OpenSnapshot(file.Name(), "")
+	if err != nil {
+		return server.Snapshot{}, err
+	}
+
+	return snapshot, file.Commit()
 }
 
 func formatSnapshot(s server.Snapshot) string {
@@ -150,9 +161,12 @@ func (c commands) snapshotInspect() *cobra.Command {
 }
 
 func (c commands) snapshotRestore() *cobra.Command {
-	var cfg server.RestoreConfig
-	var log daemon.LogConfig
-	var passphraseFile string
+	var (
+		cfg            server.RestoreConfig
+		log            daemon.LogConfig
+		passphraseFile string
+	)
+
 	cmd := &cobra.Command{
 		Use:   "restore <file>",
 		Short: "Restore a snapshot to the empty data directory of a server",
@@ -189,6 +203,7 @@ created by users are valid as at the time of the snapshot.`,
 			return nil
 		},
 	}
+
 	addOfflineFlags(cmd, &cfg.Config, &log)
 	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "", "file with the passphrase of the snapshot")
 	cmd.Flags().StringVar(&cfg.KeysFile, "keys", "",
@@ -198,8 +213,11 @@ created by users are valid as at the time of the snapshot.`,
 }
 
 func (c commands) recover() *cobra.Command {
-	var cfg server.Config
-	var log daemon.LogConfig
+	var (
+		cfg server.Config
+		log daemon.LogConfig
+	)
+
 	cmd := &cobra.Command{
 		Use:   "recover",
 		Short: "Recover the cluster from one server after most servers are permanently lost",
@@ -227,6 +245,7 @@ let them join.`,
 			return nil
 		},
 	}
+
 	addOfflineFlags(cmd, &cfg, &log)
 
 	return cmd

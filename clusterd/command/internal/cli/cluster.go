@@ -20,6 +20,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
+var (
+	errNoAddress = errors.New(
+		"CLUSTERD_ADDR is not set: set it to https://host:port of a server; for a local cluster run " + devEnvHint)
+	errNoToken = errors.New("CLUSTERD_TOKEN is not set: set it to a user token; for a local cluster run " + devEnvHint)
+)
+
 // Cluster is the cluster and the namespace that a command works on. Flags take
 // precedence over environment variables.
 type Cluster struct {
@@ -28,8 +34,10 @@ type Cluster struct {
 	// Dial replaces the network in tests.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
-	addr, caCert, namespace string
-	onWait                  func(server string, last error)
+	addr      string
+	caCert    string
+	namespace string
+	onWait    func(server string, last error)
 }
 
 // RegisterFlags adds the connection flags to cmd and all commands below it.
@@ -58,9 +66,7 @@ func (c *Cluster) HasAddress() bool { return cmp.Or(c.addr, os.Getenv("CLUSTERD_
 func (c *Cluster) addresses() ([]string, error) {
 	addr := cmp.Or(c.addr, os.Getenv("CLUSTERD_ADDR"))
 	if addr == "" {
-		return nil, errors.New(
-			"CLUSTERD_ADDR is not set: set it to https://host:port of a server; for a local cluster run " + devEnvHint,
-		)
+		return nil, errNoAddress
 	}
 
 	return strings.Split(addr, ","), nil
@@ -71,9 +77,7 @@ func (c *Cluster) addresses() ([]string, error) {
 func (c *Cluster) UserToken() (string, error) {
 	token := os.Getenv("CLUSTERD_TOKEN")
 	if token == "" {
-		return "", errors.New(
-			"CLUSTERD_TOKEN is not set: set it to a user token; for a local cluster run " + devEnvHint,
-		)
+		return "", errNoToken
 	}
 
 	if _, err := pki.ParseUserToken(token); err != nil {
@@ -122,13 +126,13 @@ func (c *Cluster) TLSConfig() (*tls.Config, error) {
 	}
 
 	conf := &tls.Config{MinVersion: tls.VersionTLS13}
-	if len(ca) > 0 {
-		conf.RootCAs = x509.NewCertPool()
-		if !conf.RootCAs.AppendCertsFromPEM(ca) {
-			return nil, errors.New(
-				"CLUSTERD_CACERT contains no certificate: use the ca.crt in a server's data directory",
-			)
-		}
+	if len(ca) == 0 {
+		return conf, nil
+	}
+
+	conf.RootCAs = x509.NewCertPool()
+	if !conf.RootCAs.AppendCertsFromPEM(ca) {
+		return nil, errors.New("CLUSTERD_CACERT contains no certificate: use the ca.crt in a server's data directory")
 	}
 
 	return conf, nil

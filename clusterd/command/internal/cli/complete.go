@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"encoding/json"
-	"slices"
 	"strings"
 	"time"
 
@@ -26,7 +25,7 @@ func (e *Env) CompleteObjects(kinds ...api.AnyKind) cobra.CompletionFunc {
 		kinds = api.Kinds
 	}
 
-	return func(cmd *cobra.Command, args []string, prefix string) (out []string, _ cobra.ShellCompDirective) {
+	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		kind, name, hasSlash := strings.Cut(prefix, "/")
 		switch {
 		case len(args) == 1 && !needsSlash && !strings.Contains(args[0], "/"):
@@ -38,31 +37,40 @@ func (e *Env) CompleteObjects(kinds ...api.AnyKind) cobra.CompletionFunc {
 		case len(kinds) == 1:
 			return e.completeNames(cmd.Context(), kinds[0].Info().Plural, "", prefix, kinds), noFiles
 		case needsSlash:
-			for _, k := range kinds {
-				if p := strings.ToLower(k.Info().Name) + "/"; strings.HasPrefix(p, prefix) {
-					out = append(out, p)
-				}
-			}
-
-			return out, noFiles | cobra.ShellCompDirectiveNoSpace
+			return completeKindPrefixes(prefix, kinds), noFiles | cobra.ShellCompDirectiveNoSpace
+		default:
+			return completePlurals(prefix, kinds), noFiles
 		}
-
-		for _, k := range kinds {
-			if p := k.Info().Plural; strings.HasPrefix(p, prefix) {
-				out = append(out, p+"\t"+k.Info().Doc)
-			}
-		}
-
-		return out, noFiles
 	}
+}
+
+// completeKindPrefixes returns words such as "app/" that begin with prefix.
+func completeKindPrefixes(prefix string, kinds []api.AnyKind) (words []string) {
+	for _, kind := range kinds {
+		if word := strings.ToLower(kind.Info().Name) + "/"; strings.HasPrefix(word, prefix) {
+			words = append(words, word)
+		}
+	}
+
+	return words
+}
+
+// completePlurals returns words such as "apps" that begin with prefix, each with its description.
+func completePlurals(prefix string, kinds []api.AnyKind) (words []string) {
+	for _, kind := range kinds {
+		if info := kind.Info(); strings.HasPrefix(info.Plural, prefix) {
+			words = append(words, info.Plural+"\t"+info.Doc)
+		}
+	}
+
+	return words
 }
 
 // completeNames returns the names of objects that begin with prefix, each after lead.
 // It returns none if the cluster does not answer in time.
 func (e *Env) completeNames(ctx context.Context, kind, lead, prefix string, kinds []api.AnyKind) (out []string) {
 	k, err := api.Lookup(kind)
-	if err != nil ||
-		!slices.ContainsFunc(kinds, func(allowed api.AnyKind) bool { return allowed.Info().Name == k.Info().Name }) {
+	if err != nil || !containsKind(kinds, k) {
 		return nil
 	}
 
@@ -76,6 +84,7 @@ func (e *Env) completeNames(ctx context.Context, kind, lead, prefix string, kind
 		return nil
 	}
 	defer cl.Close()
+
 	ctx, cancel := context.WithTimeout(ctx, completionTimeout)
 	defer cancel()
 

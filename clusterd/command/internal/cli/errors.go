@@ -39,7 +39,8 @@ func Message(err error) string {
 	case e.Code == api.Unauthenticated:
 		text += "\nIs CLUSTERD_TOKEN right? For a local cluster: " + devEnvHint
 	case e.Unreached:
-		text += "\nIs a server running? On its machine: systemctl status clusterd; for a local cluster: clusterd dev status"
+		text += "\nIs a server running? On its machine: systemctl status clusterd; " +
+			"for a local cluster: clusterd dev status"
 	}
 
 	return text

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -81,20 +82,15 @@ func (e *Env) FindOneObject(cmd *cobra.Command, args []string) (q Query, err err
 	return q, err
 }
 
-// FindObject returns the object that the arguments of a command name, for a command that works only with the given
-// kinds: KIND/NAME, KIND NAME, or only NAME. If several kinds are possible, it looks up which of them have an object with
-// the name.
+// FindObject returns the object that the arguments of a command name, for a command that works only
+// with the given kinds: KIND/NAME, KIND NAME, or only NAME. If several kinds are possible, it looks up
+// which of them have an object with the name.
 func (e *Env) FindObject(
 	ctx context.Context, args []string, kinds ...api.AnyKind,
 ) (kind api.AnyKind, name string, err error) {
-	isAllowed := func(k api.AnyKind) bool {
-		return slices.ContainsFunc(kinds, func(allowed api.AnyKind) bool {
-			return allowed.Info().Name == k.Info().Name
-		})
-	}
 	if len(args) > 1 || strings.Contains(args[0], "/") {
 		kind, name, err = ParseObject(args)
-		if err == nil && !isAllowed(kind) {
+		if err == nil && !containsKind(kinds, kind) {
 			err = fmt.Errorf("%q has the wrong kind: use %s", strings.Join(args, " "), listKinds(kinds, "/<name>"))
 		}
 
@@ -120,6 +116,10 @@ func (e *Env) FindObject(
 	return found[0], name, nil
 }
 
+func containsKind(kinds []api.AnyKind, kind api.AnyKind) bool {
+	return slices.ContainsFunc(kinds, func(k api.AnyKind) bool { return k.Info().Name == kind.Info().Name })
+}
+
 // findKinds returns those of the kinds that have an object with the name. It skips kinds that the user may not read.
 func (e *Env) findKinds(ctx context.Context, name string, kinds []api.AnyKind) (found []api.AnyKind, err error) {
 	cl, err := e.Cluster.NewClient()
@@ -130,7 +130,10 @@ func (e *Env) findKinds(ctx context.Context, name string, kinds []api.AnyKind) (
 
 	var denied error
 	for _, k := range kinds {
-		switch _, _, err := (Query{Kind: k, Namespace: e.Cluster.Namespace(), Name: name}).List(ctx, cl); {
+		query := Query{Kind: k, Namespace: e.Cluster.Namespace(), Name: name}
+		_, _, err := query.List(ctx, cl)
+
+		switch {
 		case err == nil:
 			found = append(found, k)
 		case api.Is(err, api.Denied):
@@ -163,6 +166,14 @@ func listKinds(kinds []api.AnyKind, suffix string) (text string) {
 	return text
 }
 
+// Path returns the URL path of the object, or of the collection if the query has no name.
+func (q Query) Path() string { return client.Path(q.Kind.Info(), q.Namespace, q.Name) }
+
+// Ref returns the reference of the object that the query names.
+func (q Query) Ref() api.Ref {
+	return api.Ref{Kind: q.Kind.Info().Name, Namespace: q.Namespace, Name: q.Name}
+}
+
 // String returns what is selected, such as "pods in namespace shop".
 func (q Query) String() string {
 	if q.Namespace == "" {
@@ -175,7 +186,7 @@ func (q Query) String() string {
 // List returns the selected objects as the server encoded them, and the revision to
 // watch from. A single object that does not exist is an error.
 func (q Query) List(ctx context.Context, c *client.Client) (items []json.RawMessage, revision int64, err error) {
-	path := client.Path(q.Kind.Info(), q.Namespace, q.Name)
+	path := q.Path()
 	if q.Name != "" {
 		var object json.RawMessage
 		if err := c.Call(ctx, http.MethodGet, path, nil, nil, &object); err != nil {
@@ -191,9 +202,7 @@ func (q Query) List(ctx context.Context, c *client.Client) (items []json.RawMess
 	}
 
 	params := url.Values{}
-	for k, v := range q.Filter {
-		params[k] = v
-	}
+	maps.Copy(params, q.Filter)
 
 	for {
 		var page struct {
@@ -201,6 +210,7 @@ func (q Query) List(ctx context.Context, c *client.Client) (items []json.RawMess
 			Revision int64             `json:"revision"`
 			Continue string            `json:"continue"`
 		}
+
 		if err := c.Call(ctx, http.MethodGet, path, params, nil, &page); err != nil {
 			return nil, 0, err
 		}

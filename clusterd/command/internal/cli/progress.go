@@ -61,6 +61,7 @@ func (p *progress) printReason() {
 func (p *progress) printNow(line string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.printLocked(line)
 }
 

@@ -28,5 +28,6 @@ func (s *Stderr) Write(b []byte) (int, error) {
 func (s *Stderr) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.closed = true
 }

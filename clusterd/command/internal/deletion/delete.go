@@ -17,11 +17,19 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
+// deleteOptions are the flags of `clusterd delete`.
+type deleteOptions struct {
+	wait    bool
+	force   bool
+	timeout time.Duration
+}
+
 func (c commands) delete() *cobra.Command {
-	var wait, force bool
-	var timeout time.Duration
+	var opts deleteOptions
+
 	cmd := &cobra.Command{
 		Use:   "delete <kind> <name>",
 		Short: "Delete an object",
@@ -39,50 +47,57 @@ An object that is in use is deleted only with --force:
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: c.CompleteObjects(),
 		RunE: c.RunForObject(c.ParseOneObject, func(ctx context.Context, cl *client.Client, q cli.Query) error {
-			path := client.Path(q.Kind.Info(), q.Namespace, q.Name)
-			o := q.Kind.New()
-			if err := cl.Call(ctx, http.MethodGet, path, nil, nil, o); err != nil {
-				return err
-			}
-
-			if !force {
-				if err := checkUnused(ctx, cl, o); err != nil {
-					return err
-				}
-			}
-
-			params := url.Values{"uid": {o.GetMeta().UID}}
-			if q.Kind.Info().Name == api.Volumes.Name && force {
-				params.Set("force", "true")
-			}
-
-			marked := q.Kind.New()
-			if err := cl.Call(ctx, http.MethodDelete, path, params, nil, marked); err != nil {
-				return err
-			}
-
-			if wait && q.Kind.Info().TwoStep {
-				ctx, cancel := context.WithTimeout(ctx, timeout)
-				defer cancel()
-
-				err := c.awaitDeletion(ctx, cl, q.Kind, path, marked.GetMeta())
-				if errors.Is(err, errDeletionCancelled) {
-					return fmt.Errorf("%s was not deleted: %w", o.Ref(), err)
-				} else if err != nil {
-					return fmt.Errorf("%s is being deleted, but still exists: %w", o.Ref(), err)
-				}
-			}
-
-			fmt.Fprintf(c.Out, "%s deleted\n", o.Ref())
-
-			return nil
+			return c.deleteObject(ctx, cl, q, opts)
 		}),
 	}
-	cmd.Flags().BoolVar(&wait, "wait", true, "wait until the object no longer exists")
-	cmd.Flags().BoolVar(&force, "force", false, "delete the object even if it is in use")
-	cmd.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "how long to wait")
+
+	f := cmd.Flags()
+	f.BoolVar(&opts.wait, "wait", true, "wait until the object no longer exists")
+	f.BoolVar(&opts.force, "force", false, "delete the object even if it is in use")
+	f.DurationVar(&opts.timeout, "timeout", 5*time.Minute, "how long to wait")
 
 	return cmd
+}
+
+func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Query, opts deleteOptions) error {
+	object := q.Kind.New()
+	if err := cl.Call(ctx, http.MethodGet, q.Path(), nil, nil, object); err != nil {
+		return err
+	}
+
+	if !opts.force {
+		if err := checkUnused(ctx, cl, object); err != nil {
+			return err
+		}
+	}
+
+	params := url.Values{"uid": {object.GetMeta().UID}}
+	if q.Kind.Info().Name == api.Volumes.Name && opts.force {
+		params.Set("force", "true")
+	}
+
+	marked := q.Kind.New()
+	if err := cl.Call(ctx, http.MethodDelete, q.Path(), params, nil, marked); err != nil {
+		return err
+	}
+
+	if opts.wait && q.Kind.Info().TwoStep {
+		ctx, cancel := context.WithTimeout(ctx, opts.timeout)
+		defer cancel()
+
+		err := c.awaitDeletion(ctx, cl, q, marked.GetMeta())
+		if errors.Is(err, errDeletionCancelled) {
+			return fmt.Errorf("%s was not deleted: %w", object.Ref(), err)
+		}
+
+		if err != nil {
+			return fmt.Errorf("%s is being deleted, but still exists: %w", object.Ref(), err)
+		}
+	}
+
+	fmt.Fprintf(c.Out, "%s deleted\n", object.Ref())
+
+	return nil
 }
 
 func (c commands) undelete() *cobra.Command {
@@ -101,6 +116,7 @@ that were already deleted are not restored.`,
 			}
 
 			path := client.Path(api.Namespaces.Info(), "", name)
+
 			var ns api.Namespace
 			if err := cl.Call(ctx, http.MethodGet, path, nil, nil, &ns); err != nil {
 				return err
@@ -139,9 +155,7 @@ declared spec does not change, so a Terraform plan shows no difference.`,
 
 			o := q.Kind.New()
 
-			err := cl.Call(
-				ctx, http.MethodDelete, client.Path(q.Kind.Info(), q.Namespace, q.Name)+"/protection", nil, nil, o,
-			)
+			err := cl.Call(ctx, http.MethodDelete, q.Path()+"/protection", nil, nil, o)
 			if err != nil {
 				return err
 			}
@@ -159,45 +173,41 @@ var errDeletionCancelled = errors.New("the deletion was cancelled")
 
 // awaitDeletion waits until an object no longer exists, and prints what delays that.
 // marked is the object as the request for its deletion returned it.
-func (c commands) awaitDeletion(
-	ctx context.Context,
-	cl *client.Client,
-	k api.AnyKind,
-	path string,
-	marked *api.Meta,
-) error {
+func (c commands) awaitDeletion(ctx context.Context, cl *client.Client, q cli.Query, marked *api.Meta) error {
 	printed := ""
 	backoff := c.NewBackoff()
+
 	for {
-		o := k.New()
-		err := cl.Call(ctx, http.MethodGet, path, nil, nil, o)
+		current := q.Kind.New()
+		err := cl.Call(ctx, http.MethodGet, q.Path(), nil, nil, current)
+
 		switch {
-		case api.Is(err, api.NotFound) || err == nil && o.GetMeta().UID != marked.UID:
+		case api.Is(err, api.NotFound):
 			return nil
-		case err == nil && o.GetMeta().IsDeletionCancelled(marked):
-			return errDeletionCancelled
-		case err != nil && ctx.Err() != nil:
-			return fmt.Errorf("stopped waiting: %w; last state: %s", context.Cause(ctx), printed)
 		case err != nil:
 			if err := backoff.Wait(ctx, err); err != nil && ctx.Err() == nil {
 				return err
 			}
+		case current.GetMeta().UID != marked.UID: // a new object has the name
+			return nil
+		case current.GetMeta().IsDeletionCancelled(marked):
+			return errDeletionCancelled
 		default:
 			backoff.Reset()
 
-			if reason := formatDeletionWait(ctx, cl, o); reason != printed {
+			if reason := formatDeletionWait(ctx, cl, current); reason != printed {
 				printed = reason
 				fmt.Fprintln(output.EscapeControls(c.Err), reason)
 			}
 		}
 
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, deletionPollInterval) != nil {
 			return fmt.Errorf("stopped waiting: %w; last state: %s", context.Cause(ctx), printed)
-		case <-time.After(300 * time.Millisecond):
 		}
 	}
 }
+
+const deletionPollInterval = 300 * time.Millisecond
 
 // formatDeletionWait returns a line about what the deletion of an object waits for.
 func formatDeletionWait(ctx context.Context, c *client.Client, o api.Any) string {

@@ -1,7 +1,6 @@
 package deletion
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
 // checkUnused returns an error if an object is in use: a config, secret or volume that an
@@ -17,7 +17,11 @@ import (
 // copy of a volume's data.
 func checkUnused(ctx context.Context, cl *client.Client, o api.Any) error {
 	if n, ok := o.(*api.Node); ok {
-		return cmp.Or(checkNodeGone(n), checkNoVolumeData(ctx, cl, n))
+		if err := checkNodeGone(n); err != nil {
+			return err
+		}
+
+		return checkNoVolumeData(ctx, cl, n)
 	}
 
 	if o.GetMeta().IsDeleting() {
@@ -25,6 +29,7 @@ func checkUnused(ctx context.Context, cl *client.Client, o api.Any) error {
 	}
 
 	ref := o.Ref()
+
 	var consequence string
 	switch ref.Kind {
 	case api.Namespaces.Name:
@@ -32,9 +37,9 @@ func checkUnused(ctx context.Context, cl *client.Client, o api.Any) error {
 	case api.Configs.Name, api.Secrets.Name:
 		consequence = "They would keep its last version"
 		if s, ok := o.(*api.Secret); ok && len(s.Spec.Generate) > 0 {
-			consequence += ", but its generated values (" +
-				strings.Join(slices.Sorted(maps.Keys(s.Spec.Generate)), ", ") +
-				") would be lost: the next apply generates new ones, and a database that was set up with the previous password would reject them"
+			keys := strings.Join(slices.Sorted(maps.Keys(s.Spec.Generate)), ", ")
+			consequence += ", but its generated values (" + keys + ") would be lost: the next apply generates " +
+				"new ones, and a database that was set up with the previous password would reject them"
 		}
 	case api.Volumes.Name:
 		consequence = "Its data would be lost and their pods would stop"
@@ -59,9 +64,11 @@ func checkUnused(ctx context.Context, cl *client.Client, o api.Any) error {
 func checkNodeGone(n *api.Node) error {
 	switch v := n.Status.Health.Verdict; v {
 	case api.VerdictReady, api.VerdictNotReady, api.VerdictAgentDown, api.VerdictPartitioned:
-		return fmt.Errorf("node %s is %s: deleting it stops its pods, and the machine needs a new join token to come back. "+
-			"Run nodeagent leave on the machine first, or use --force. To only keep new pods away: clusterd node cordon %s", n.Meta.Name,
-			v, n.Meta.Name)
+		return fmt.Errorf("node %[1]s is %[2]s: deleting it stops its pods, "+
+			"and the machine needs a new join token to come back. "+
+			"Run nodeagent leave on the machine first, or use --force. "+
+			"To only keep new pods away: clusterd node cordon %[1]s",
+			n.Meta.Name, v)
 	}
 
 	return nil
@@ -93,31 +100,17 @@ func checkEmpty(ctx context.Context, cl *client.Client, ref api.Ref) error {
 		return nil
 	}
 
-	count, names := client.CountObjects(contained)
-
 	return fmt.Errorf("%s is not empty. Deleting it also deletes %s: %s. To delete all of them, use --force",
-		ref, count, names)
+		ref, explain.FormatKindCounts(contained), explain.FormatObjectNames(contained))
 }
 
 // listUsers returns the apps, jobs and routes that use a config, secret or volume, and the namespace if
 // its pods use a secret by default.
 func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []string, err error) {
 	if ref.Kind == api.Secrets.Name {
-		ns, err := client.Of(cl, api.Namespaces).Get(ctx, "", ref.Namespace)
-		if err == nil && api.Deref(ns.Effective.Defaults).PullAuth == ref.Name {
-			users = append(users, "namespace/"+ref.Namespace)
-		}
-
-		routes, _, err := client.Of(cl, api.Routes).List(ctx, ref.Namespace, nil)
-		// roles and servers may be older than routes
-		if err != nil && !api.Is(err, api.Denied) && !api.Is(err, api.NotFound) {
+		users, err = listSecretUsers(ctx, cl, ref)
+		if err != nil {
 			return nil, err
-		}
-
-		for _, r := range routes {
-			if api.Deref(r.Spec.TLS).Secret == ref.Name {
-				users = append(users, "route/"+r.Meta.Name)
-			}
 		}
 	}
 
@@ -140,6 +133,28 @@ func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []str
 	for _, j := range jobs {
 		if usesObject(j.Effective.PodTemplate, ref, 0) {
 			users = append(users, "job/"+j.Meta.Name)
+		}
+	}
+
+	return users, nil
+}
+
+// listSecretUsers returns the users that only secrets have: the namespace and routes.
+// It leaves out what the user may not read.
+func listSecretUsers(ctx context.Context, cl *client.Client, secret api.Ref) (users []string, err error) {
+	namespace, err := client.Of(cl, api.Namespaces).Get(ctx, "", secret.Namespace)
+	if err == nil && api.Deref(namespace.Effective.Defaults).PullAuth == secret.Name {
+		users = append(users, "namespace/"+secret.Namespace)
+	}
+
+	routes, _, err := client.Of(cl, api.Routes).List(ctx, secret.Namespace, nil)
+	if err != nil && !api.Is(err, api.Denied) {
+		return nil, err
+	}
+
+	for _, route := range routes {
+		if api.Deref(route.Spec.TLS).Secret == secret.Name {
+			users = append(users, "route/"+route.Meta.Name)
 		}
 	}
 

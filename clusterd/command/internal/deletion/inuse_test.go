@@ -1,7 +1,7 @@
 package deletion
 
 import (
-	"io"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -19,7 +19,7 @@ func TestCheckNoVolumeData(t *testing.T) {
 			t.Errorf("listed the volumes of node %q, want w2", node)
 		}
 
-		io.WriteString(w, `{"items":[{"kind":"Volume","meta":{"namespace":"shop","name":"db"}}]}`)
+		fmt.Fprint(w, `{"items":[{"kind":"Volume","meta":{"namespace":"shop","name":"db"}}]}`)
 	})
 
 	err := checkNoVolumeData(t.Context(), client.InProcess(h), &api.Node{Meta: api.Meta{Name: "w2"}})

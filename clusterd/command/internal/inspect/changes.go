@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -16,10 +17,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-func newChangesCommand(c *cli.Env) *cobra.Command {
-	var allNamespaces bool
-	var since time.Duration
-	var limit int
+func (c commands) changes() *cobra.Command {
+	var (
+		allNamespaces bool
+		since         time.Duration
+		limit         int
+	)
+
 	cmd := &cobra.Command{
 		Use:   "changes [[<kind>/]<name>]",
 		Short: "List who changed what, newest first",
@@ -48,34 +52,11 @@ The cluster keeps changes for 30 days. You see those of objects that you may rea
 				}
 			}
 
-			cl, err := c.Cluster.NewClient()
-			if err != nil {
-				return err
-			}
-			defer cl.Close()
-
-			var found api.RecordedChanges
-			if err := cl.Call(cmd.Context(), http.MethodGet, "/v1/changes", q, nil, &found); err != nil {
-				return err
-			}
-
-			if len(found.Items) == 0 {
-				fmt.Fprintln(output.EscapeControls(c.Err), "No changes.")
-				return nil
-			}
-
-			if err := newChangeTable(found.Items).Print(output.EscapeControls(c.Out)); err != nil {
-				return err
-			}
-
-			if found.Continue != "" {
-				fmt.Fprintln(output.EscapeControls(c.Err), "There are older changes: list more with --limit.")
-			}
-
-			return nil
+			return c.listChanges(cmd.Context(), q)
 		},
 		ValidArgsFunction: c.CompleteObjects(),
 	}
+
 	f := cmd.Flags()
 	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false,
 		"list the changes of all namespaces, and of objects without one")
@@ -83,6 +64,34 @@ The cluster keeps changes for 30 days. You see those of objects that you may rea
 	f.IntVar(&limit, "limit", 100, "number of changes, from 1 to 1000")
 
 	return cmd
+}
+
+func (c commands) listChanges(ctx context.Context, query url.Values) error {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	var found api.RecordedChanges
+	if err := cl.Call(ctx, http.MethodGet, "/v1/changes", query, nil, &found); err != nil {
+		return err
+	}
+
+	if len(found.Items) == 0 {
+		fmt.Fprintln(c.Err, "No changes.")
+		return nil
+	}
+
+	if err := newChangeTable(found.Items).Print(output.EscapeControls(c.Out)); err != nil {
+		return err
+	}
+
+	if found.Continue != "" {
+		fmt.Fprintln(c.Err, "There are older changes: list more with --limit.")
+	}
+
+	return nil
 }
 
 // selectChanges adds the object that the arguments name to the query. It may no longer exist, so a
@@ -138,9 +147,13 @@ func formatFieldChanges(ch api.RecordedChange) string {
 
 		return text
 	}
+
 	var all []string
 	for _, f := range ch.Fields {
-		switch before, after := shorten(f.Old), shorten(f.New); {
+		before := shorten(f.Old)
+		after := shorten(f.New)
+
+		switch {
 		case f.Old == "":
 			all = append(all, f.Path+": "+after)
 		case f.New == "":

@@ -1,6 +1,5 @@
 // Package inspect has the commands that show the state of a cluster and change nothing:
-// get, describe, why, events, changes, whoami, top, plan, diff and
-// export.
+// get, describe, why, events, changes, whoami, top, plan, diff and export.
 package inspect
 
 import (
@@ -16,8 +15,6 @@ type commands struct{ *cli.Env }
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
 
-	return cli.InGroup(
-		cli.GroupInspect, c.get(), c.describe(), c.why(), c.events(), newChangesCommand(env), c.whoami(), c.top(),
-		c.plan(), c.diff(), newExportCommand(env),
-	)
+	return cli.InGroup(cli.GroupInspect,
+		c.get(), c.describe(), c.why(), c.events(), c.changes(), c.whoami(), c.top(), c.plan(), c.diff(), c.export())
 }

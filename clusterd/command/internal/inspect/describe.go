@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -52,8 +51,11 @@ func (d *describer) describe(ctx context.Context, q cli.Query) error {
 
 	var raw struct{ Spec, Status json.RawMessage }
 	o := q.Kind.New()
-	if err := cmp.Or(json.Unmarshal(objects[0], o), json.Unmarshal(objects[0], &raw)); err != nil {
-		return fmt.Errorf("decode %s %s: %w", q.Kind.Info().Name, q.Name, err)
+
+	for _, target := range []any{o, &raw} {
+		if err := json.Unmarshal(objects[0], target); err != nil {
+			return fmt.Errorf("decode %s %s: %w", q.Kind.Info().Name, q.Name, err)
+		}
 	}
 
 	d.printMeta(o)
@@ -65,29 +67,7 @@ func (d *describer) describe(ctx context.Context, q cli.Query) error {
 
 	d.printSection("Spec", hclprint.FormatAttributes(raw.Spec))
 
-	switch v := o.(type) {
-	case *api.App:
-		err = d.printApp(ctx, v)
-	case *api.Job:
-		err = d.printJob(ctx, v)
-	case *api.Pod:
-		d.printPod(ctx, v)
-	case *api.Service:
-		err = d.printService(ctx, v)
-	case *api.Route:
-		err = d.printRoute(ctx, v)
-	case *api.Node:
-		err = d.printNode(ctx, v)
-	case *api.Namespace:
-		d.printSection("Status", output.FormatFields(
-			"message", v.Status.Message,
-			"waits for", strings.Join(v.Status.Blockers, ", "),
-			"used", formatQuotaUsage(v.Status.Used)))
-	default:
-		d.printSection("Status", hclprint.FormatAttributes(raw.Status))
-	}
-
-	if err != nil {
+	if err := d.printStatus(ctx, o, raw.Status); err != nil {
 		return err
 	}
 
@@ -102,6 +82,33 @@ func (d *describer) describe(ctx context.Context, q cli.Query) error {
 	}
 
 	return d.writeErr
+}
+
+// printStatus prints the sections that depend on the kind. Kinds without their own get the status as it is.
+func (d *describer) printStatus(ctx context.Context, o api.Any, status json.RawMessage) error {
+	switch o := o.(type) {
+	case *api.App:
+		return d.printApp(ctx, o)
+	case *api.Job:
+		return d.printJob(ctx, o)
+	case *api.Service:
+		return d.printService(ctx, o)
+	case *api.Route:
+		return d.printRoute(ctx, o)
+	case *api.Node:
+		return d.printNode(ctx, o)
+	case *api.Pod:
+		d.printPod(ctx, o)
+	case *api.Namespace:
+		d.printSection("Status", output.FormatFields(
+			"message", o.Status.Message,
+			"waits for", strings.Join(o.Status.Blockers, ", "),
+			"used", formatQuotaUsage(o.Status.Used)))
+	default:
+		d.printSection("Status", hclprint.FormatAttributes(status))
+	}
+
+	return nil
 }
 
 func (d *describer) printf(format string, args ...any) {
@@ -128,20 +135,20 @@ func (d *describer) printMeta(o api.Any) {
 	d.printf("%s\n", o.Ref())
 
 	lines := output.FormatFields(
-		"generation",
-		fmt.Sprint(m.Generation),
-		"created",
-		output.FormatAge(m.CreatedAt),
-		"labels",
-		output.FormatMap(m.Labels),
-	)
+		"generation", fmt.Sprint(m.Generation),
+		"created", output.FormatAge(m.CreatedAt),
+		"labels", output.FormatMap(m.Labels))
+
 	if m.WrittenBy != "" {
 		lines = append(lines, output.FormatFields("written", output.FormatAge(m.WrittenAt)+" by "+m.WrittenBy)...)
 	}
 
-	if o := m.Origin; o != nil {
-		lines = append(lines,
-			output.FormatFields("workspace", o.Workspace, "run", o.Run, "commit", o.Commit, "url", o.URL)...)
+	if origin := m.Origin; origin != nil {
+		lines = append(lines, output.FormatFields(
+			"workspace", origin.Workspace,
+			"run", origin.Run,
+			"commit", origin.Commit,
+			"url", origin.URL)...)
 	}
 
 	if m.IsDeleting() {
@@ -202,9 +209,7 @@ func formatEvents(events []api.Event) []string {
 			reason = "! " + reason
 		}
 
-		t.Rows = append(t.Rows, []string{
-			output.FormatAge(e.Last), fmt.Sprint(max(e.Count, 1)), string(reason), e.By, e.Message,
-		})
+		t.AddRow(output.FormatAge(e.Last), fmt.Sprint(max(e.Count, 1)), string(reason), e.By, e.Message)
 	}
 
 	return t.Lines()

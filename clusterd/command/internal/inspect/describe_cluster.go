@@ -23,9 +23,13 @@ func (d *describer) printService(ctx context.Context, s *api.Service) error {
 		"endpoints", fmt.Sprint(s.Status.Endpoints),
 		"message", cmp.Or(s.Status.Message, s.Status.External.Message)))
 
-	slices, _, err := client.Of(d.client, api.EndpointSlices).List(
-		ctx, s.Meta.Namespace, client.By("service", s.Meta.Name),
-	)
+	return d.printEndpoints(ctx, s)
+}
+
+func (d *describer) printEndpoints(ctx context.Context, s *api.Service) error {
+	filter := client.By("service", s.Meta.Name)
+
+	endpoints, _, err := client.Of(d.client, api.EndpointSlices).List(ctx, s.Meta.Namespace, filter)
 	if api.Is(err, api.Denied) { // the right to read services does not include endpoints
 		d.printSection("Endpoints", []string{"not shown: " + cli.Message(err)})
 		return nil
@@ -36,7 +40,7 @@ func (d *describer) printService(ctx context.Context, s *api.Service) error {
 	}
 
 	t := output.Table{Header: []string{"POD", "NODE", "IP", "PORTS", "STATE"}}
-	for _, slice := range slices {
+	for _, slice := range endpoints {
 		for _, e := range slice.Spec.Addresses {
 			state := "ready"
 			if e.Draining {
@@ -48,7 +52,7 @@ func (d *describer) printService(ctx context.Context, s *api.Service) error {
 				ports[name] = fmt.Sprint(port)
 			}
 
-			t.Rows = append(t.Rows, []string{e.Pod, e.Node, e.IP, output.FormatMap(ports), state})
+			t.AddRow(e.Pod, e.Node, e.IP, output.FormatMap(ports), state)
 		}
 	}
 
@@ -137,30 +141,33 @@ func (d *describer) printWaitingApps(ctx context.Context, n *api.Node) error {
 	var lines []string
 	for _, p := range pods {
 		if p.Status.DataNode == n.Meta.Name && p.Spec.Node == "" {
-			lines = append(lines,
-				fmt.Sprintf("%s/%s: pod %s", p.Meta.Namespace, cmp.Or(p.Spec.App, p.Spec.Job), p.Meta.Name))
+			owner := cmp.Or(p.Spec.App, p.Spec.Job)
+			lines = append(lines, fmt.Sprintf("%s/%s: pod %s", p.Meta.Namespace, owner, p.Meta.Name))
 		}
 	}
 
-	if len(lines) > 0 {
-		d.printSection("Waiting for data on this node", lines)
-	}
+	d.printSection("Waiting for data on this node", lines)
 
 	return nil
 }
 
 func formatResources(r api.Resources) string {
 	return joinAmounts(
-		amount{string(r.CPU), "cpu"}, amount{string(r.Memory), "memory"}, amount{fmt.Sprint(r.Pods), "pods"},
+		amount{string(r.CPU), "cpu"},
+		amount{string(r.Memory), "memory"},
+		amount{fmt.Sprint(r.Pods), "pods"},
 	)
 }
 
 // formatQuotaUsage returns what a namespace uses of its quota.
 func formatQuotaUsage(u api.Used) string {
-	return joinAmounts(amount{string(u.CPU), "cpu"}, amount{string(u.Memory), "memory"}, amount{
-		fmt.Sprint(u.Replicas), "pods",
-	},
-		amount{fmt.Sprint(u.Volumes), "volumes"}, amount{string(u.Storage), "storage"})
+	return joinAmounts(
+		amount{string(u.CPU), "cpu"},
+		amount{string(u.Memory), "memory"},
+		amount{fmt.Sprint(u.Replicas), "pods"},
+		amount{fmt.Sprint(u.Volumes), "volumes"},
+		amount{string(u.Storage), "storage"},
+	)
 }
 
 type amount struct{ value, resource string }

@@ -10,21 +10,28 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-func (d *describer) printRoute(ctx context.Context, r *api.Route) error {
-	formatTime := func(t time.Time) string {
-		if t.IsZero() {
-			return ""
-		}
-
-		return t.UTC().Format(time.RFC3339)
+// formatUTC returns a time in RFC 3339; empty for the zero time.
+func formatUTC(t time.Time) string {
+	if t.IsZero() {
+		return ""
 	}
-	d.printSection("Status",
-		output.FormatFields("url", r.Effective.URL(), "reason", string(r.Status.Reason), "message", r.Status.Message))
 
-	if c := r.Status.Certificate; c != nil {
+	return t.UTC().Format(time.RFC3339)
+}
+
+func (d *describer) printRoute(ctx context.Context, r *api.Route) error {
+	d.printSection("Status", output.FormatFields(
+		"url", r.Effective.URL(),
+		"reason", string(r.Status.Reason),
+		"message", r.Status.Message))
+
+	if cert := r.Status.Certificate; cert != nil {
 		d.printSection("Certificate", output.FormatFields(
-			"issuer", c.Issuer, "hosts", strings.Join(c.Hosts, ", "), "sha256", c.Fingerprint,
-			"expires", formatTime(c.NotAfter), "renewal", formatTime(c.RenewAt)))
+			"issuer", cert.Issuer,
+			"hosts", strings.Join(cert.Hosts, ", "),
+			"sha256", cert.Fingerprint,
+			"expires", formatUTC(cert.NotAfter),
+			"renewal", formatUTC(cert.RenewAt)))
 	}
 
 	edges, err := d.client.RouteEdges(ctx, r.Meta.Namespace, r.Meta.Name, 0)

@@ -31,19 +31,24 @@ func (d *describer) printApp(ctx context.Context, a *api.App) error {
 		}
 	}
 
-	if len(s.History) > 0 {
-		t := output.Table{Header: []string{"GENERATION", "REVISION", "PHASE", "ENDED", "IMAGE", "REASON"}}
-		for _, r := range s.History {
-			t.Rows = append(t.Rows, []string{
-				fmt.Sprint(r.Generation), r.Revision, string(r.Phase), output.FormatAge(r.EndedAt),
-				formatRolloutImage(r), r.Reason,
-			})
-		}
-
-		d.printSection("History", t.Lines())
-	}
+	d.printSection("History", formatHistory(s.History))
 
 	return d.printPods(ctx, a.Meta.Namespace, client.By("app", a.Meta.Name))
+}
+
+func formatHistory(history []api.Rollout) []string {
+	if len(history) == 0 {
+		return nil
+	}
+
+	table := output.Table{Header: []string{"GENERATION", "REVISION", "PHASE", "ENDED", "IMAGE", "REASON"}}
+
+	for _, r := range history {
+		ended := output.FormatAge(r.EndedAt)
+		table.AddRow(fmt.Sprint(r.Generation), r.Revision, string(r.Phase), ended, formatRolloutImage(r), r.Reason)
+	}
+
+	return table.Lines()
 }
 
 func formatRollout(r api.Rollout) []string {
@@ -83,7 +88,7 @@ func formatImages(declared, effective api.PodTemplate) []string {
 
 	t := output.Table{Header: []string{"REFERENCE", "DIGEST"}}
 	for _, ref := range slices.Sorted(maps.Keys(images)) {
-		t.Rows = append(t.Rows, []string{ref, images[ref]})
+		t.AddRow(ref, images[ref])
 	}
 
 	return t.Lines()
@@ -96,40 +101,53 @@ func (d *describer) printJob(ctx context.Context, j *api.Job) error {
 		next = s.Next.Format(time.RFC3339)
 	}
 
-	d.printSection("Status",
-		output.FormatFields("message", s.Message, "missing", api.Deref(s.Missing).Message, "next", next))
+	d.printSection("Status", output.FormatFields(
+		"message", s.Message,
+		"missing", api.Deref(s.Missing).Message,
+		"next", next))
 	d.printSection("Images", formatImages(j.Spec.PodTemplate, j.Effective.PodTemplate))
-
-	if len(s.Runs) > 0 {
-		t := output.Table{
-			Header: []string{
-				"NAME", "PHASE", "SCHEDULED FOR", "STARTED", "ENDED", "SUCCEEDED", "FAILED", "REASON", "MESSAGE",
-			},
-		}
-		for _, r := range s.Runs {
-			scheduled := ""
-			if !r.ScheduledFor.IsZero() {
-				scheduled = r.ScheduledFor.Format("2006-01-02 15:04 MST")
-			}
-
-			if r.Ticks > 1 {
-				scheduled += fmt.Sprintf(" and %d more", r.Ticks-1)
-			}
-
-			t.Rows = append(t.Rows, []string{
-				r.Name, string(r.Phase), scheduled, output.FormatAge(r.StartedAt), output.FormatAge(r.EndedAt),
-				fmt.Sprint(r.Succeeded), fmt.Sprint(r.Failed), string(r.Reason), r.Message,
-			})
-		}
-
-		d.printSection("Runs", t.Lines())
-	}
+	d.printSection("Runs", formatRuns(s.Runs))
 
 	if i := slices.IndexFunc(s.Runs, func(r api.Run) bool { return r.Cause != nil }); i >= 0 {
 		d.printSection("Last failure, of run "+s.Runs[i].Name, explain.CauseLines(s.Runs[i].Cause))
 	}
 
 	return d.printPods(ctx, j.Meta.Namespace, client.By("job", j.Meta.Name))
+}
+
+func formatRuns(runs []api.Run) []string {
+	if len(runs) == 0 {
+		return nil
+	}
+
+	table := output.Table{Header: []string{
+		"NAME", "PHASE", "SCHEDULED FOR", "STARTED", "ENDED", "SUCCEEDED", "FAILED", "REASON", "MESSAGE",
+	}}
+
+	for _, run := range runs {
+		scheduled := ""
+		if !run.ScheduledFor.IsZero() {
+			scheduled = run.ScheduledFor.Format("2006-01-02 15:04 MST")
+		}
+
+		if run.Ticks > 1 {
+			scheduled += fmt.Sprintf(" and %d more", run.Ticks-1)
+		}
+
+		table.AddRow(
+			run.Name,
+			string(run.Phase),
+			scheduled,
+			output.FormatAge(run.StartedAt),
+			output.FormatAge(run.EndedAt),
+			fmt.Sprint(run.Succeeded),
+			fmt.Sprint(run.Failed),
+			string(run.Reason),
+			run.Message,
+		)
+	}
+
+	return table.Lines()
 }
 
 // printPods prints a table of the pods that match filter, and the problem of each pod
@@ -141,6 +159,7 @@ func (d *describer) printPods(ctx context.Context, namespace string, filter clie
 	}
 
 	t := output.Table{Header: append([]string{"NAME"}, api.Pods.Header(false)...)}
+
 	var problems []string
 	for _, p := range pods {
 		name := p.Meta.Name
@@ -180,34 +199,38 @@ func (d *describer) printPod(ctx context.Context, p *api.Pod) {
 		"ended", output.FormatAge(s.EndedAt)))
 
 	for _, name := range sortContainerNames(s.Containers) {
-		st := s.Containers[name]
-		lines := output.FormatFields(
-			"state", st.State,
-			"ready", fmt.Sprint(st.Ready),
-			"restarts", fmt.Sprint(st.Restarts),
-			"started", output.FormatAge(st.StartedAt),
-			"reason", string(st.Reason),
-			"message", st.Message,
-			"digest", st.Image)
-		if st.PID != 0 && st.State == api.ContainerRunning {
-			lines = append(lines, output.FormatFields("pid", fmt.Sprint(st.PID))...)
-		}
-
-		if st.OOMKills > 0 {
-			lines = append(lines, output.FormatFields("oom kills",
-				fmt.Sprintf("%d, the last %s", st.OOMKills, output.FormatAge(st.OOMKilledAt)))...)
-		}
-
-		if st.Last != nil {
-			lines = append(lines, output.FormatFields("last exit", formatExit(*st.Last))...)
-		}
-
-		d.printSection("Container "+name, lines)
+		d.printSection("Container "+name, formatContainer(s.Containers[name]))
 	}
 
 	if s.Fatal != nil {
 		d.printSection("Cannot run", explain.CauseLines(s.Fatal))
 	}
+}
+
+func formatContainer(status api.ContainerStatus) []string {
+	lines := output.FormatFields(
+		"state", status.State,
+		"ready", fmt.Sprint(status.Ready),
+		"restarts", fmt.Sprint(status.Restarts),
+		"started", output.FormatAge(status.StartedAt),
+		"reason", string(status.Reason),
+		"message", status.Message,
+		"digest", status.Image)
+
+	if status.PID != 0 && status.State == api.ContainerRunning {
+		lines = append(lines, output.FormatFields("pid", fmt.Sprint(status.PID))...)
+	}
+
+	if status.OOMKills > 0 {
+		kills := fmt.Sprintf("%d, the last %s", status.OOMKills, output.FormatAge(status.OOMKilledAt))
+		lines = append(lines, output.FormatFields("oom kills", kills)...)
+	}
+
+	if status.Last != nil {
+		lines = append(lines, output.FormatFields("last exit", formatExit(*status.Last))...)
+	}
+
+	return lines
 }
 
 func formatExit(e api.Exit) string {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,6 +19,7 @@ const recentEvents = 20
 
 func (c commands) events() *cobra.Command {
 	var follow, allNamespaces, warnings bool
+
 	cmd := &cobra.Command{
 		Use:   "events [[<kind>/]<name>]",
 		Short: "List the events of a namespace or of one object, oldest first",
@@ -45,11 +45,7 @@ With --follow, the last %d events are printed, and then each new one.`, recentEv
 					return err
 				}
 
-				events := api.EventsOf(api.Ref{
-					Kind:      subject.Kind.Info().Name,
-					Namespace: subject.Namespace,
-					Name:      subject.Name,
-				})
+				events := api.EventsOf(subject.Ref())
 				q.Namespace = events.Namespace
 				q.Name = events.Name
 			}
@@ -66,6 +62,7 @@ With --follow, the last %d events are printed, and then each new one.`, recentEv
 				warningsOnly: warnings,
 				printed:      map[string]printedEvent{},
 			}
+
 			if follow {
 				p.limit = recentEvents
 				return newWatcher(c.Env, cl, q, p.printChanges).run(cmd.Context())
@@ -83,6 +80,7 @@ With --follow, the last %d events are printed, and then each new one.`, recentEv
 			return p.print(objects)
 		},
 	}
+
 	f := cmd.Flags()
 	f.BoolVarP(&follow, "follow", "f", false, "print new events as they happen")
 	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false, "list the events of all namespaces")
@@ -93,7 +91,8 @@ With --follow, the last %d events are printed, and then each new one.`, recentEv
 
 // eventPrinter prints each event once, and again when it has been repeated.
 type eventPrinter struct {
-	out, errOut  io.Writer
+	out          io.Writer
+	errOut       io.Writer
 	warningsOnly bool
 	limit        int // how many events the first call of print prints; 0 for all
 	printed      map[string]printedEvent
@@ -115,60 +114,78 @@ func (p *eventPrinter) printChanges(changes ...change) error {
 	return p.print(objects)
 }
 
+// subjectEvent is an event with the object that it is about.
+type subjectEvent struct {
+	api.Event
+
+	subject api.Ref
+}
+
 // print prints the new events in objects of kind Event, in order of time.
 func (p *eventPrinter) print(objects []json.RawMessage) error {
-	type line struct {
-		subject api.Ref
-		api.Event
+	events, err := p.takeNew(objects)
+	if err != nil {
+		return err
 	}
 
-	var lines []line
-	for _, raw := range objects {
-		var o api.Events
-		if err := json.Unmarshal(raw, &o); err != nil {
-			return fmt.Errorf("decode events: %w", err)
-		}
+	slices.SortStableFunc(events, func(a, b subjectEvent) int { return a.Last.Compare(b.Last) })
 
-		for _, e := range o.Spec.Entries {
-			key := strings.Join(
-				[]string{o.Spec.Subject.String(), string(e.Reason), e.Message, e.First.String()}, "\x00",
-			)
-			state := printedEvent{e.Count, e.Last}
-			if p.printed[key] == state || p.warningsOnly && !e.Warning {
-				continue
-			}
-
-			p.printed[key] = state
-			lines = append(lines, line{o.Spec.Subject, e})
-		}
-	}
-
-	slices.SortStableFunc(lines, func(a, b line) int { return a.Last.Compare(b.Last) })
-
-	if omitted := len(lines) - p.limit; p.limit > 0 && omitted > 0 {
-		lines = lines[omitted:]
+	if omitted := len(events) - p.limit; p.limit > 0 && omitted > 0 {
+		events = events[omitted:]
 		fmt.Fprintf(p.errOut, "%d older events are not shown: list them without --follow\n", omitted)
 	}
 
 	p.limit = 0
-	for _, e := range lines {
-		mark := " "
-		times := ""
 
-		if e.Warning {
-			mark = "!"
-		}
-
-		if e.Count > 1 {
-			times = fmt.Sprintf(" (%d times)", e.Count)
-		}
-
-		_, err := fmt.Fprintf(p.out, "%s %s %-28s %-18s %s%s\n",
-			e.Last.Local().Format("15:04:05"), mark, e.subject, e.Reason, e.Message, times)
-		if err != nil {
+	for _, event := range events {
+		if _, err := fmt.Fprintln(p.out, event.format()); err != nil {
 			return err
 		}
 	}
 
 	return nil
+}
+
+// takeNew returns the events that were not printed yet or have been repeated since, and marks them as printed.
+func (p *eventPrinter) takeNew(objects []json.RawMessage) (events []subjectEvent, err error) {
+	for _, raw := range objects {
+		var ring api.Events
+		if err := json.Unmarshal(raw, &ring); err != nil {
+			return nil, fmt.Errorf("decode events: %w", err)
+		}
+
+		subject := ring.Spec.Subject
+
+		for _, event := range ring.Spec.Entries {
+			if p.warningsOnly && !event.Warning {
+				continue
+			}
+
+			key := fmt.Sprintf("%s %s %q %s", subject, event.Reason, event.Message, event.First)
+
+			state := printedEvent{count: event.Count, last: event.Last}
+			if p.printed[key] == state {
+				continue
+			}
+
+			p.printed[key] = state
+			events = append(events, subjectEvent{Event: event, subject: subject})
+		}
+	}
+
+	return events, nil
+}
+
+func (e subjectEvent) format() string {
+	mark := " "
+	if e.Warning {
+		mark = "!"
+	}
+
+	line := fmt.Sprintf("%s %s %-28s %-18s %s", e.Last.Local().Format("15:04:05"), mark, e.subject, e.Reason, e.Message)
+	if e.Count > 1 {
+		line += fmt.Sprintf(" (%d times)", e.Count)
+	}
+
+	return line
 }

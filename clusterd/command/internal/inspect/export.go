@@ -15,20 +15,17 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/hclprint"
 )
 
-// exporter prints objects as configuration.
-type exporter struct{ *cli.Env }
-
-func newExportCommand(env *cli.Env) *cobra.Command {
+func (c commands) export() *cobra.Command {
 	cmd := &cobra.Command{Use: "export", Short: "Print objects as Terraform configuration"}
-	cmd.AddCommand(exporter{env}.newHCLCommand())
+	cmd.AddCommand(c.exportHCL())
 
 	return cmd
 }
 
-func (e exporter) newHCLCommand() *cobra.Command {
+func (c commands) exportHCL() *cobra.Command {
 	var opts hclprint.Options
 	declared := slices.DeleteFunc(slices.Clone(api.Kinds), func(k api.AnyKind) bool { return k.Info().Derived })
-	complete := e.CompleteObjects(declared...)
+	complete := c.CompleteObjects(declared...)
 	cmd := &cobra.Command{
 		Use:   "hcl [<kind>/<name> | <kind>]…",
 		Short: "Print objects as Terraform configuration",
@@ -43,27 +40,22 @@ of secrets: the configuration has variables for them, which are optional.`,
 		ValidArgsFunction: func(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			return complete(cmd, nil, prefix)
 		},
-		RunE: e.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			queries, err := e.parseExport(args, declared)
-			if err != nil {
-				return err
-			}
-
-			objects, err := e.listExported(ctx, cl, queries, len(args) == 0)
+		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
+			objects, err := c.listExported(ctx, cl, args, declared)
 			if err != nil {
 				return err
 			}
 
 			if len(objects) == 0 {
-				fmt.Fprintln(e.Err, "No objects to export.")
+				fmt.Fprintln(c.Err, "No objects to export.")
 				return nil
 			}
 
 			if opts.Imports {
-				e.warnAboutManaged(objects)
+				c.warnAboutManaged(objects)
 			}
 
-			return hclprint.Print(e.Out, objects, opts)
+			return hclprint.Print(c.Out, objects, opts)
 		}),
 	}
 	cmd.Flags().BoolVar(&opts.Imports, "import", false,
@@ -74,7 +66,7 @@ of secrets: the configuration has variables for them, which are optional.`,
 
 // parseExport returns what the arguments select: the namespace and all objects in it if there
 // are none.
-func (e exporter) parseExport(args []string, declared []api.AnyKind) (queries []cli.Query, err error) {
+func (c commands) parseExport(args []string, declared []api.AnyKind) (queries []cli.Query, err error) {
 	for _, arg := range args {
 		kind, name, err := cli.ParseObject([]string{arg})
 		if err != nil {
@@ -85,7 +77,7 @@ func (e exporter) parseExport(args []string, declared []api.AnyKind) (queries []
 	}
 
 	if len(args) == 0 {
-		queries = append(queries, cli.Query{Kind: api.Namespaces, Name: e.Cluster.Namespace()})
+		queries = append(queries, cli.Query{Kind: api.Namespaces, Name: c.Cluster.Namespace()})
 		for _, k := range declared {
 			if k.Info().Scope == api.Namespaced {
 				queries = append(queries, cli.Query{Kind: k})
@@ -95,24 +87,34 @@ func (e exporter) parseExport(args []string, declared []api.AnyKind) (queries []
 
 	for i := range queries {
 		if queries[i].Kind.Info().Scope == api.Namespaced {
-			queries[i].Namespace = e.Cluster.Namespace()
+			queries[i].Namespace = c.Cluster.Namespace()
 		}
 	}
 
 	return queries, nil
 }
 
-// listExported returns the selected objects. It leaves out what has no configuration, unless the
-// user has named it. With skipDenied, it also leaves out kinds that the user may not read.
-func (e exporter) listExported(
-	ctx context.Context, cl *client.Client, queries []cli.Query, skipDenied bool,
+// listExported returns the objects that the arguments select. It leaves out what has no configuration, unless
+// the user has named it. Without arguments, it also leaves out kinds that the user may not read.
+func (c commands) listExported(
+	ctx context.Context, cl *client.Client, args []string, declared []api.AnyKind,
 ) (objects []api.Any, err error) {
+	queries, err := c.parseExport(args, declared)
+	if err != nil {
+		return nil, err
+	}
+
 	seen := map[api.Ref]bool{}
+
 	for _, q := range queries {
-		items, _, err := q.List(ctx, cl)
-		isUnknownKind := q.Name == "" && api.Is(err, api.NotFound) // to a server of the previous version
-		if skipDenied && (api.Is(err, api.Denied) || isUnknownKind) {
-			fmt.Fprintf(output.EscapeControls(e.Err), "Left out %s: %s\n", q.Kind.Info().Plural, cli.Message(err))
+		found, err := listDeclarable(ctx, cl, q)
+
+		// During an upgrade, a server may not have the newest kinds.
+		isUnknownKind := q.Name == "" && api.Is(err, api.NotFound)
+		isUnreadable := isUnknownKind || api.Is(err, api.Denied)
+
+		if isUnreadable && len(args) == 0 {
+			fmt.Fprintf(output.EscapeControls(c.Err), "Left out %s: %s\n", q.Kind.Info().Plural, cli.Message(err))
 			continue
 		}
 
@@ -120,21 +122,37 @@ func (e exporter) listExported(
 			return nil, err
 		}
 
-		for _, item := range items {
-			o := q.Kind.New()
-			if err := json.Unmarshal(item, o); err != nil {
-				return nil, fmt.Errorf("decode %s: %w", q, err)
+		for _, object := range found {
+			if !seen[object.Ref()] {
+				seen[object.Ref()] = true
+				objects = append(objects, object)
 			}
+		}
+	}
 
-			err := hclprint.CheckDeclarable(o)
-			if err != nil && q.Name != "" {
-				return nil, err
-			}
+	return objects, nil
+}
 
-			if err == nil && !seen[o.Ref()] && !o.GetMeta().IsDeleting() && !isUndeclaredDefault(o) {
-				seen[o.Ref()] = true
-				objects = append(objects, o)
-			}
+// listDeclarable returns the objects of a query that have a configuration. A named object without one is an error.
+func listDeclarable(ctx context.Context, cl *client.Client, q cli.Query) (objects []api.Any, err error) {
+	items, _, err := q.List(ctx, cl)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, item := range items {
+		object := q.Kind.New()
+		if err := json.Unmarshal(item, object); err != nil {
+			return nil, fmt.Errorf("decode %s: %w", q, err)
+		}
+
+		err := hclprint.CheckDeclarable(object)
+		if err != nil && q.Name != "" {
+			return nil, err
+		}
+
+		if err == nil && !object.GetMeta().IsDeleting() && !isUndeclaredDefault(object) {
+			objects = append(objects, object)
 		}
 	}
 
@@ -144,18 +162,18 @@ func (e exporter) listExported(
 // isUndeclaredDefault reports whether o is the namespace that every cluster has, as the cluster
 // created it.
 func isUndeclaredDefault(o api.Any) bool {
-	m := o.GetMeta()
+	meta := o.GetMeta()
+	isUnchanged := meta.Generation == 1 && meta.Claim == "" && len(meta.Labels) == 0
 
-	return o.Ref() == api.Namespaces.Ref("", api.DefaultNamespace) && m.Generation == 1 && m.Claim == "" &&
-		len(m.Labels) == 0
+	return isUnchanged && o.Ref() == api.Namespaces.Ref("", api.DefaultNamespace)
 }
 
 // warnAboutManaged warns about objects that Terraform has written: two configurations would
 // overwrite each other.
-func (e exporter) warnAboutManaged(objects []api.Any) {
+func (c commands) warnAboutManaged(objects []api.Any) {
 	managed := slices.DeleteFunc(slices.Clone(objects), func(o api.Any) bool { return o.GetMeta().Claim == "" })
 	if len(managed) > 0 {
-		fmt.Fprintf(e.Err,
+		fmt.Fprintf(c.Err,
 			"Terraform created %d of these %d objects, such as %s. Import them only if no other configuration manages them.\n",
 			len(managed), len(objects), managed[0].Ref())
 	}

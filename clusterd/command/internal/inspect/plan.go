@@ -20,6 +20,7 @@ import (
 
 func (c commands) plan() *cobra.Command {
 	var file string
+
 	cmd := &cobra.Command{
 		Use:   "plan -f <file>",
 		Short: "Show what writing an object would change, without writing it",
@@ -51,6 +52,7 @@ is 1 if the cluster would reject the object.`,
 			return nil
 		},
 	}
+
 	addFileFlag(cmd, &file)
 
 	return cmd
@@ -58,6 +60,7 @@ is 1 if the cluster would reject the object.`,
 
 func (c commands) diff() *cobra.Command {
 	var file string
+
 	cmd := &cobra.Command{
 		Use:   "diff -f <file>",
 		Short: "Show the differences between an object in a file and in the cluster",
@@ -77,6 +80,7 @@ func (c commands) diff() *cobra.Command {
 			return nil
 		},
 	}
+
 	addFileFlag(cmd, &file)
 
 	return cmd
@@ -84,11 +88,11 @@ func (c commands) diff() *cobra.Command {
 
 func addFileFlag(cmd *cobra.Command, file *string) {
 	cmd.Flags().StringVarP(file, "file", "f", "", "JSON file with the object, or - for standard input")
-	cmd.MarkFlagRequired("file") // fails only for a flag that does not exist
+	_ = cmd.MarkFlagRequired("file") // fails only for a flag that does not exist
 }
 
-// requestPlan returns the server's plan for writing the object in a file.
-func (c commands) requestPlan(ctx context.Context, file string) (ref api.Ref, p api.WritePlan, err error) {
+// readObject returns the object in a file, or for "-" in the standard input.
+func (c commands) readObject(file string) (object client.Declared, err error) {
 	var raw []byte
 	if file == "-" {
 		raw, err = io.ReadAll(c.In)
@@ -97,47 +101,51 @@ func (c commands) requestPlan(ctx context.Context, file string) (ref api.Ref, p 
 	}
 
 	if err != nil {
-		return ref, p, err
-	}
-
-	var o struct {
-		Kind string          `json:"kind"`
-		Meta api.Meta        `json:"meta"`
-		Spec json.RawMessage `json:"spec"`
+		return object, err
 	}
 
 	var list struct{ Items []json.RawMessage }
-	if json.Unmarshal(raw, &list) == nil && len(list.Items) == 1 { // as printed by get -o json
+	if err := json.Unmarshal(raw, &list); err == nil && len(list.Items) == 1 { // as printed by get -o json
 		raw = list.Items[0]
 	}
 
-	if err := json.Unmarshal(raw, &o); err != nil || o.Kind == "" {
-		return ref, p, fmt.Errorf(
-			"%s must contain one object in JSON, as printed by clusterd get <kind> <name> -o json",
-			file,
-		)
+	if err := json.Unmarshal(raw, &object); err != nil || object.Kind == "" {
+		return object, fmt.Errorf(
+			"%s must contain one object in JSON, as printed by clusterd get <kind> <name> -o json", file)
 	}
 
-	k, err := api.Lookup(o.Kind)
+	return object, nil
+}
+
+// requestPlan returns the server's plan for writing the object in a file.
+func (c commands) requestPlan(ctx context.Context, file string) (ref api.Ref, plan api.WritePlan, err error) {
+	object, err := c.readObject(file)
 	if err != nil {
-		return ref, p, fmt.Errorf("%s: kind: %w", file, err)
+		return ref, plan, err
 	}
 
-	if o.Meta.Namespace == "" && k.Info().Scope == api.Namespaced {
-		o.Meta.Namespace = c.Cluster.Namespace()
+	kind, err := api.Lookup(object.Kind)
+	if err != nil {
+		return ref, plan, fmt.Errorf("%s: kind: %w", file, err)
 	}
 
-	ref = api.Ref{Kind: o.Kind, Namespace: o.Meta.Namespace, Name: o.Meta.Name}
-	o.Meta = api.Meta{Name: o.Meta.Name, Namespace: o.Meta.Namespace, Labels: o.Meta.Labels}
+	ref = api.Ref{Kind: object.Kind, Namespace: object.Meta.Namespace, Name: object.Meta.Name}
+	if ref.Namespace == "" && kind.Info().Scope == api.Namespaced {
+		ref.Namespace = c.Cluster.Namespace()
+	}
+
+	object.Meta = api.Meta{Name: ref.Name, Namespace: ref.Namespace, Labels: object.Meta.Labels}
 
 	cl, err := c.Cluster.NewClient()
 	if err != nil {
-		return ref, p, err
+		return ref, plan, err
 	}
 	defer cl.Close()
-	err = cl.Call(ctx, http.MethodPost, client.Path(k.Info(), ref.Namespace, ref.Name)+"/plan", nil, o, &p)
 
-	return ref, p, err
+	path := client.Path(kind.Info(), ref.Namespace, ref.Name) + "/plan"
+	err = cl.Call(ctx, http.MethodPost, path, nil, object, &plan)
+
+	return ref, plan, err
 }
 
 func printPlan(w io.Writer, ref api.Ref, p api.WritePlan) {

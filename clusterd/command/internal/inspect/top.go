@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -24,6 +25,7 @@ func (c commands) top() *cobra.Command {
 
 func (c commands) topPods() *cobra.Command {
 	var allNamespaces bool
+
 	cmd := &cobra.Command{
 		Use:   "pods",
 		Short: "Show the CPU and memory usage of pods, the highest CPU usage first",
@@ -37,44 +39,54 @@ The columns OF show the usage in percent of what the pod requests.`,
 				namespace = ""
 			}
 
-			cl, err := c.Cluster.NewClient()
-			if err != nil {
-				return err
-			}
-			defer cl.Close()
-
-			usage, err := c.getUsage(cmd.Context(), cl, namespace)
-			if err != nil {
-				return err
-			}
-
-			pods, _, err := client.Of(cl, api.Pods).List(cmd.Context(), namespace, nil)
-			if err != nil {
-				return err
-			}
-
-			byUID := map[string]*api.Pod{}
-			for _, p := range pods {
-				byUID[p.Meta.UID] = p
-			}
-
-			slices.SortStableFunc(usage, func(a, b api.PodUsage) int { return int(b.CPU - a.CPU) })
-
-			t := output.Table{Header: []string{"NAMESPACE", "NAME", "NODE", "CPU", "OF", "MEMORY", "OF"}}
-			for _, u := range usage {
-				if pod := byUID[u.UID]; pod != nil {
-					cpu, memory := pod.Spec.Requests()
-					t.Rows = append(t.Rows,
-						append([]string{u.Namespace, u.Pod, u.Node}, formatUsage(u.CPU, cpu, u.Memory, memory)...))
-				}
-			}
-
-			return t.Print(output.EscapeControls(c.Out))
+			return c.printPodUsage(cmd.Context(), namespace)
 		},
 	}
 	cmd.Flags().BoolVarP(&allNamespaces, "all-namespaces", "A", false, "show the pods of all namespaces")
 
 	return cmd
+}
+
+// printPodUsage prints what the pods of a namespace use, or all pods if it is empty.
+func (c commands) printPodUsage(ctx context.Context, namespace string) error {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	usage, err := c.getUsage(ctx, cl, namespace)
+	if err != nil {
+		return err
+	}
+
+	pods, _, err := client.Of(cl, api.Pods).List(ctx, namespace, nil)
+	if err != nil {
+		return err
+	}
+
+	byUID := map[string]*api.Pod{}
+	for _, pod := range pods {
+		byUID[pod.Meta.UID] = pod
+	}
+
+	slices.SortStableFunc(usage, func(a, b api.PodUsage) int { return cmp.Compare(b.CPU, a.CPU) })
+
+	table := output.Table{Header: []string{"NAMESPACE", "NAME", "NODE", "CPU", "OF", "MEMORY", "OF"}}
+
+	for _, used := range usage {
+		pod := byUID[used.UID]
+		if pod == nil {
+			continue
+		}
+
+		cpu, memory := pod.Spec.Requests()
+		row := []string{used.Namespace, used.Pod, used.Node}
+		row = append(row, formatUsage(used.CPU, cpu, used.Memory, memory)...)
+		table.AddRow(row...)
+	}
+
+	return table.Print(output.EscapeControls(c.Out))
 }
 
 func (c commands) topNodes() *cobra.Command {
@@ -85,37 +97,41 @@ func (c commands) topNodes() *cobra.Command {
 
 The columns OF show the usage in percent of what the node can allocate to pods.`,
 		Args: cobra.NoArgs,
-		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
-			usage, err := c.getUsage(ctx, cl, "")
-			if err != nil {
-				return err
-			}
-
-			nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
-			if err != nil {
-				return err
-			}
-
-			t := output.Table{Header: []string{"NAME", "PODS", "CPU", "OF", "MEMORY", "OF"}}
-			for _, n := range nodes {
-				var cpu, memory int64
-				pods := 0
-				for _, u := range usage {
-					if u.Node == n.Meta.Name {
-						cpu = cpu + u.CPU
-						memory = memory + u.Memory
-						pods = pods + 1
-					}
-				}
-
-				total := n.Status.Allocatable
-				t.Rows = append(t.Rows, append([]string{n.Meta.Name, fmt.Sprint(pods)},
-					formatUsage(cpu, total.CPU.Milli(), memory, total.Memory.Bytes())...))
-			}
-
-			return t.Print(output.EscapeControls(c.Out))
-		}),
+		RunE: c.RunWithClient(c.printNodeUsage),
 	}
+}
+
+func (c commands) printNodeUsage(ctx context.Context, cl *client.Client, _ []string) error {
+	usage, err := c.getUsage(ctx, cl, "")
+	if err != nil {
+		return err
+	}
+
+	nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
+	if err != nil {
+		return err
+	}
+
+	table := output.Table{Header: []string{"NAME", "PODS", "CPU", "OF", "MEMORY", "OF"}}
+
+	for _, node := range nodes {
+		var pods, cpu, memory int64
+
+		for _, used := range usage {
+			if used.Node == node.Meta.Name {
+				pods++
+				cpu += used.CPU
+				memory += used.Memory
+			}
+		}
+
+		total := node.Status.Allocatable
+		row := []string{node.Meta.Name, fmt.Sprint(pods)}
+		row = append(row, formatUsage(cpu, total.CPU.Milli(), memory, total.Memory.Bytes())...)
+		table.AddRow(row...)
+	}
+
+	return table.Print(output.EscapeControls(c.Out))
 }
 
 // getUsage returns what the pods of a namespace use, or all pods if it is empty. It
@@ -133,7 +149,8 @@ func (c commands) getUsage(ctx context.Context, cl *client.Client, namespace str
 
 	if len(answer.Unreachable) > 0 {
 		fmt.Fprintf(output.EscapeControls(c.Err),
-			"pods of these nodes are missing, because the nodes did not answer: %s\n", strings.Join(answer.Unreachable, ", "))
+			"pods of these nodes are missing, because the nodes did not answer: %s\n",
+			strings.Join(answer.Unreachable, ", "))
 	}
 
 	return answer.Items, nil
@@ -151,6 +168,9 @@ func formatUsage(cpu, totalCPU, memory, totalMemory int64) []string {
 	}
 
 	return []string{
-		fmt.Sprintf("%dm", cpu), percent(cpu, totalCPU), fmt.Sprintf("%dMi", memory>>20), percent(memory, totalMemory),
+		fmt.Sprintf("%dm", cpu),
+		percent(cpu, totalCPU),
+		fmt.Sprintf("%dMi", memory>>20),
+		percent(memory, totalMemory),
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"iter"
 	"maps"
 	"net/http"
 	"net/url"
@@ -24,74 +25,65 @@ type change struct {
 	Error    *api.Error      `json:"error,omitempty"`
 }
 
-// resumeFrom returns the revision from which to continue if the watch breaks after this
-// change: see api.WatchEvent.
-func (ch change) resumeFrom() int64 {
+// ResumeFrom implements client.Event.
+func (ch change) ResumeFrom() int64 {
 	return api.WatchEvent[api.Any]{Type: ch.Type, Revision: ch.Revision}.ResumeFrom()
 }
 
 // watcher prints the objects of a query, and then each change.
 type watcher struct {
-	env      *cli.Env
-	client   *client.Client
-	query    cli.Query
-	known    map[api.Ref]json.RawMessage // objects as last printed
-	revision int64                       // all changes up to this revision are printed
-	print    func(...change) error       // gets all objects of a list in one call
-	backoff  *client.Backoff
+	env    *cli.Env
+	client *client.Client
+	query  cli.Query
+	known  map[api.Ref]json.RawMessage // objects as last printed
+	print  func(...change) error       // gets all objects of a list in one call
 }
 
-func newWatcher(env *cli.Env, cl *client.Client, q cli.Query, show func(...change) error) *watcher {
+func newWatcher(env *cli.Env, cl *client.Client, query cli.Query, show func(...change) error) *watcher {
 	return &watcher{
-		env:     env,
-		client:  cl,
-		query:   q,
-		known:   map[api.Ref]json.RawMessage{},
-		print:   show,
-		backoff: env.NewBackoff(),
+		env:    env,
+		client: cl,
+		query:  query,
+		known:  map[api.Ref]json.RawMessage{},
+		print:  show,
 	}
 }
 
-// run lists and then watches until ctx ends. It resumes a broken watch at the last
-// revision. If that revision is compacted, it lists again and prints the differences.
+// run lists and then watches until ctx ends. If the first list fails, it does not wait for the cluster.
 func (w *watcher) run(ctx context.Context) error {
-	if err := w.list(ctx); err != nil {
+	revision, err := w.list(ctx)
+	if err != nil {
 		return err
 	}
 
-	for {
-		err := w.watch(ctx)
-		if api.Is(err, api.Gone) {
-			err = w.list(ctx)
-		}
-
-		if ctx.Err() != nil {
-			return nil
-		}
-
-		if err != nil {
-			err = w.backoff.Wait(ctx, err)
-		}
-
-		if err != nil && ctx.Err() == nil {
-			return err
-		}
+	loop := client.Watcher[change]{
+		List:    w.list,
+		Watch:   w.watch,
+		Changed: w.printChange,
+		Retry:   w.env.NewBackoff(),
 	}
+
+	err = loop.Resume(ctx, revision)
+	if ctx.Err() != nil {
+		return nil
+	}
+
+	return err
 }
 
 // list lists the objects and prints the differences from the known ones.
-func (w *watcher) list(ctx context.Context) error {
+func (w *watcher) list(ctx context.Context) (revision int64, err error) {
 	all := w.query
 	all.Name = "" // an object that does not exist yet can be watched, but not read
 
 	objects, revision, err := all.List(ctx, w.client)
 	if err != nil {
-		return err
+		return 0, err
 	}
 
-	deleted := maps.Clone(w.known)
 	var changes []change
 
+	deleted := maps.Clone(w.known)
 	add := func(ch change) error {
 		ref, isNew, err := w.record(ch)
 		if isNew {
@@ -102,22 +94,22 @@ func (w *watcher) list(ctx context.Context) error {
 
 		return err
 	}
+
 	for _, raw := range objects {
 		if err := add(change{Type: api.EventPut, Object: raw}); err != nil {
-			return err
+			return 0, err
 		}
 	}
 
 	for _, raw := range deleted {
 		if err := add(change{Type: api.EventDelete, Object: raw}); err != nil {
-			return err
+			return 0, err
 		}
 	}
 
-	w.revision = revision
 	w.updateProgress()
 
-	return w.print(changes...)
+	return revision, w.print(changes...)
 }
 
 // record updates the known objects. It reports false for changes that are not to be
@@ -144,48 +136,60 @@ func (w *watcher) record(ch change) (ref api.Ref, isNew bool, err error) {
 	return ref, true, nil
 }
 
-// watch prints changes until the stream ends.
-func (w *watcher) watch(ctx context.Context) error {
-	params := url.Values{"watch": {"true"}, "from": {strconv.FormatInt(w.revision, 10)}}
-	for k, v := range w.query.Filter {
-		params[k] = v
+// watch yields the changes after a revision. Unlike client.Kind.Watch it does not decode the objects,
+// so fields that this program does not know are printed, too.
+func (w *watcher) watch(ctx context.Context, from int64) iter.Seq2[change, error] {
+	return func(yield func(change, error) bool) {
+		kind := w.query.Kind.Info()
+		params := url.Values{"watch": {"true"}, "from": {strconv.FormatInt(from, 10)}}
+		maps.Copy(params, w.query.Filter)
+
+		resp, err := w.client.Do(ctx, client.Request{
+			Method: http.MethodGet,
+			Path:   client.Path(kind, w.query.Namespace, ""),
+			Query:  params,
+		})
+		if err != nil {
+			yield(change{}, err)
+			return
+		}
+		defer resp.Body.Close()
+
+		decoder := json.NewDecoder(resp.Body)
+
+		for {
+			var ch change
+			if err := decoder.Decode(&ch); err != nil {
+				yield(change{}, api.Errorf(api.Unready, "watch of %s: %s", kind.Plural, err))
+				return
+			}
+
+			if ch.Type == api.EventError {
+				yield(change{}, ch.Error)
+				return
+			}
+
+			if !yield(ch, nil) {
+				return
+			}
+		}
+	}
+}
+
+// printChange prints a put or a delete, unless it was printed before.
+func (w *watcher) printChange(ch change) error {
+	if ch.Type != api.EventPut && ch.Type != api.EventDelete {
+		return nil
 	}
 
-	resp, err := w.client.Do(ctx, client.Request{
-		Method: http.MethodGet,
-		Path:   client.Path(w.query.Kind.Info(), w.query.Namespace, ""),
-		Query:  params,
-	})
-	if err != nil {
+	_, isNew, err := w.record(ch)
+	w.updateProgress()
+
+	if err != nil || !isNew {
 		return err
 	}
-	defer resp.Body.Close()
-	w.backoff.Reset()
 
-	for d := json.NewDecoder(resp.Body); ; {
-		var ch change
-		if err := d.Decode(&ch); err != nil {
-			return api.Errorf(api.Unready, "watch of %s: %s", w.query.Kind.Info().Plural, err)
-		}
-
-		switch ch.Type {
-		case api.EventError:
-			return ch.Error
-		case api.EventPut, api.EventDelete:
-			_, isNew, err := w.record(ch)
-			w.updateProgress()
-
-			if err == nil && isNew {
-				err = w.print(ch)
-			}
-
-			if err != nil {
-				return err
-			}
-		}
-
-		w.revision = max(w.revision, ch.resumeFrom())
-	}
+	return w.print(ch)
 }
 
 // updateProgress reports that the command waits, as long as there is no object.
@@ -200,19 +204,9 @@ func (w *watcher) updateProgress() {
 
 // newChangePrinter returns a function that prints changes as rows of a table, or for the
 // format json as one JSON object per line.
-func (c commands) newChangePrinter(q cli.Query, format string) func(...change) error {
-	if format == "json" {
-		enc := json.NewEncoder(c.Out)
-
-		return func(changes ...change) error {
-			for _, ch := range changes {
-				if err := enc.Encode(change{Type: ch.Type, Object: ch.Object}); err != nil {
-					return err
-				}
-			}
-
-			return nil
-		}
+func (c commands) newChangePrinter(query cli.Query, format string) func(...change) error {
+	if format == output.JSON {
+		return c.printChangesAsJSON
 	}
 
 	var widths []int // of the columns, which grow but never shrink
@@ -222,28 +216,50 @@ func (c commands) newChangePrinter(q cli.Query, format string) func(...change) e
 			return nil
 		}
 
-		var objects []json.RawMessage
-		for _, ch := range changes {
-			objects = append(objects, ch.Object)
-		}
-
-		t, err := newTable(q, objects, format)
+		table, err := newWatchTable(query, changes, format)
 		if err != nil {
 			return err
 		}
 
-		for i, ch := range changes {
-			if last := len(t.Rows[i]) - 1; ch.Type == api.EventDelete {
-				t.Rows[i][last] += " (deleted)"
-			}
-		}
-
 		if widths != nil {
-			t.Header = nil
+			table.Header = nil
 		}
 
-		widths = t.Widths(widths)
+		widths = table.Widths(widths)
 
-		return t.PrintWidths(output.EscapeControls(c.Out), widths)
+		return table.PrintWidths(output.EscapeControls(c.Out), widths)
 	}
+}
+
+func (c commands) printChangesAsJSON(changes ...change) error {
+	encoder := json.NewEncoder(c.Out)
+
+	for _, ch := range changes {
+		if err := encoder.Encode(change{Type: ch.Type, Object: ch.Object}); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// newWatchTable returns a row for each change, and marks those of deleted objects.
+func newWatchTable(query cli.Query, changes []change, format string) (output.Table, error) {
+	var objects []json.RawMessage
+	for _, ch := range changes {
+		objects = append(objects, ch.Object)
+	}
+
+	table, err := newTable(query, objects, format)
+	if err != nil {
+		return table, err
+	}
+
+	for i, row := range table.Rows {
+		if changes[i].Type == api.EventDelete {
+			row[len(row)-1] += " (deleted)"
+		}
+	}
+
+	return table, nil
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -34,13 +33,11 @@ func (c commands) whoami() *cobra.Command {
 }
 
 func formatMe(me api.Me, address string) []string {
-	expires := "never"
-	if !me.ExpiresAt.IsZero() {
-		expires = me.ExpiresAt.UTC().Format(time.RFC3339)
-	}
-
-	lines := output.FormatFields("identity", me.Identity, "expires", expires,
-		"cluster", strings.TrimSpace(me.Cluster.Name+" "+address), "version", me.Cluster.Version,
+	lines := output.FormatFields(
+		"identity", me.Identity,
+		"expires", cmp.Or(formatUTC(me.ExpiresAt), "never"),
+		"cluster", strings.TrimSpace(me.Cluster.Name+" "+address),
+		"version", me.Cluster.Version,
 		"namespaces", cmp.Or(strings.Join(me.Namespaces, ", "), "none"))
 	if me.Admin {
 		return append(lines, output.FormatFields("may", "do everything")...)

@@ -32,7 +32,7 @@ func (c commands) why() *cobra.Command {
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: c.CompleteObjects(),
 		RunE: c.RunForObject(c.FindOneObject, func(ctx context.Context, cl *client.Client, q cli.Query) error {
-			ref := api.Ref{Kind: q.Kind.Info().Name, Namespace: q.Namespace, Name: q.Name}
+			ref := q.Ref()
 			if connection != (connectionFlags{}) {
 				text, err := connection.explain(ctx, cl, ref)
 				fmt.Fprint(output.EscapeControls(c.Out), text)

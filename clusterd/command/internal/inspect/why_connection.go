@@ -21,12 +21,9 @@ import (
 type connectionFlags struct{ from, to, port string }
 
 func (f *connectionFlags) addTo(cmd *cobra.Command) *cobra.Command {
-	cmd.Flags().StringVar(
-		&f.from,
-		"from",
-		"",
-		"explain whether access rules let this client connect: app/web, job/billing/report, an address, outside or nodes",
-	)
+	cmd.Flags().StringVar(&f.from, "from", "",
+		"explain whether access rules let this client connect: "+
+			"app/web, job/billing/report, an address, outside or nodes")
 	cmd.Flags().StringVar(&f.to, "to", "",
 		"explain whether access rules allow connections to this destination: as in --from, or a DNS name")
 	cmd.Flags().StringVar(&f.port, "port", "",
@@ -47,13 +44,18 @@ func (f connectionFlags) explain(ctx context.Context, c *client.Client, ref api.
 	}
 
 	peer, port, err := findPeer(ctx, c, cmp.Or(f.from, f.to), ref.Namespace)
-	if err == nil && f.port != "" {
+	if err != nil {
+		return "", err
+	}
+
+	if f.port != "" {
 		port, err = api.ParsePeerPort(f.port)
+		if err != nil {
+			return "", err
+		}
 	}
 
 	switch {
-	case err != nil:
-		return "", err
 	case f.to != "":
 		return netpolicy.Explain(subject, peer, port) + describeForwarding(ctx, c, peer.Workload, port), nil
 	case peer.Host != "":
@@ -71,17 +73,27 @@ func describeForwarding(ctx context.Context, c *client.Client, server api.Ref, p
 		return ""
 	}
 
-	app, appErr := client.Of(c, api.Apps).Get(ctx, server.Namespace, server.Name)
-	services, _, err := client.Of(c, api.Services).List(ctx, server.Namespace, nil)
-	if appErr != nil || err != nil {
+	app, err := client.Of(c, api.Apps).Get(ctx, server.Namespace, server.Name)
+	if err != nil {
 		return ""
 	}
 
-	for _, s := range slices.DeleteFunc(services, func(s *api.Service) bool { return s.Spec.App != server.Name }) {
+	services, _, err := client.Of(c, api.Services).List(ctx, server.Namespace, nil)
+	if err != nil {
+		return ""
+	}
+
+	for _, s := range services {
+		if s.Spec.App != server.Name {
+			continue
+		}
+
 		for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
 			virtual := s.Effective.Ports[name].Port
+			isSelected := port.Number == 0 || int(port.Number) == virtual
+
 			target, err := s.Effective.TargetPort(name, app.Effective.AllPorts())
-			if err == nil && target != virtual && (port.Number == 0 || int(port.Number) == virtual) {
+			if err == nil && target != virtual && isSelected {
 				notes += fmt.Sprintf(
 					"Service %s forwards port %d to port %d of the pods. Use %[3]d in access rules and in --port.\n",
 					s.Meta.Name, virtual, target,
@@ -154,40 +166,36 @@ func identifyAddress(ctx context.Context, c *client.Client, a netip.Addr) (party
 			return party, nil
 		}
 
-		if subnet, _ := netip.ParsePrefix(n.Effective.Subnet); !subnet.Contains(a) {
-			continue
+		subnet, _ := netip.ParsePrefix(n.Effective.Subnet) // a node without a subnet has no pods
+		if subnet.Contains(a) {
+			return identifyPod(ctx, c, n.Meta.Name, a)
 		}
-
-		pods, _, err := client.Of(c, api.Pods).List(ctx, "", client.By("node", n.Meta.Name))
-		i := slices.IndexFunc(pods, func(p *api.Pod) bool {
-			return p.Status.IP == a.String() && !p.Status.Phase.HasEnded()
-		})
-		if i >= 0 {
-			return readParty(ctx, c, pods[i].Ref())
-		}
-
-		return party, cmp.Or(err, fmt.Errorf("no pod has the address %s: name its app or job", a))
 	}
 
 	return party, nil
 }
 
+// identifyPod returns the workload of the pod with an address on a node.
+func identifyPod(ctx context.Context, c *client.Client, node string, address netip.Addr) (netpolicy.Party, error) {
+	pods, _, err := client.Of(c, api.Pods).List(ctx, "", client.By("node", node))
+	if err != nil {
+		return netpolicy.Party{}, err
+	}
+
+	for _, pod := range pods {
+		if pod.Status.IP == address.String() && !pod.Status.Phase.HasEnded() {
+			return readParty(ctx, c, pod.Ref())
+		}
+	}
+
+	return netpolicy.Party{}, fmt.Errorf("no pod has the address %s: name its app or job", address)
+}
+
 // readParty returns the workload of an app, job, pod or service with its rules.
 func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpolicy.Party, err error) {
-	var hostNetwork *bool
 	switch ref.Kind {
-	case api.Apps.Name:
-		var app *api.App
-		if app, err = client.Of(c, api.Apps).Get(ctx, ref.Namespace, ref.Name); err == nil {
-			party.Own = app.Spec.Access
-			hostNetwork = app.Spec.HostNetwork
-		}
-	case api.Jobs.Name:
-		var job *api.Job
-		if job, err = client.Of(c, api.Jobs).Get(ctx, ref.Namespace, ref.Name); err == nil {
-			party.Own = job.Spec.Access
-			hostNetwork = job.Spec.HostNetwork
-		}
+	case api.Apps.Name, api.Jobs.Name:
+		return readWorkloadParty(ctx, c, ref)
 	case api.Pods.Name:
 		pod, err := client.Of(c, api.Pods).Get(ctx, ref.Namespace, ref.Name)
 		if err != nil {
@@ -198,7 +206,14 @@ func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpol
 			return readParty(ctx, c, workload)
 		}
 
-		hostNetwork = pod.Spec.HostNetwork
+		party.IsNode = api.Deref(pod.Spec.HostNetwork)
+		if party.IsNode {
+			return party, nil
+		}
+
+		party.Workload = ref
+
+		return addDefaultRules(ctx, c, party)
 	case api.Services.Name:
 		service, err := client.Of(c, api.Services).Get(ctx, ref.Namespace, ref.Name)
 		if err != nil {
@@ -209,23 +224,67 @@ func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpol
 	default:
 		return party, fmt.Errorf("%s has no access rules: name an app, job, pod or service", ref)
 	}
+}
 
-	party.IsNode = api.Deref(hostNetwork)
+// readWorkloadParty is readParty for an app or a job. The party is hidden if the user may not read it.
+func readWorkloadParty(ctx context.Context, c *client.Client, ref api.Ref) (netpolicy.Party, error) {
+	party, err := readOwnRules(ctx, c, ref)
 	if party.IsNode {
 		return party, nil
 	}
 
 	party.Workload = ref
-	if err == nil {
-		var namespace *api.Namespace
-		namespace, err = client.Of(c, api.Namespaces).Get(ctx, "", ref.Namespace)
-		party.Defaults = api.Deref(namespace).Spec.Access
-	}
 
-	party.IsHidden = api.Is(err, api.Denied)
-	if party.IsHidden {
+	if api.Is(err, api.Denied) {
+		party.IsHidden = true
 		return party, nil
 	}
 
-	return party, err
+	if err != nil {
+		return party, err
+	}
+
+	return addDefaultRules(ctx, c, party)
+}
+
+// readOwnRules returns the rules that an app or a job declares, and whether it uses the node's network.
+func readOwnRules(ctx context.Context, c *client.Client, ref api.Ref) (party netpolicy.Party, err error) {
+	if ref.Kind == api.Apps.Name {
+		app, err := client.Of(c, api.Apps).Get(ctx, ref.Namespace, ref.Name)
+		if err != nil {
+			return party, err
+		}
+
+		party.Own = app.Spec.Access
+		party.IsNode = api.Deref(app.Spec.HostNetwork)
+
+		return party, nil
+	}
+
+	job, err := client.Of(c, api.Jobs).Get(ctx, ref.Namespace, ref.Name)
+	if err != nil {
+		return party, err
+	}
+
+	party.Own = job.Spec.Access
+	party.IsNode = api.Deref(job.Spec.HostNetwork)
+
+	return party, nil
+}
+
+// addDefaultRules adds the rules of the party's namespace. The party is hidden if the user may not read them.
+func addDefaultRules(ctx context.Context, c *client.Client, party netpolicy.Party) (netpolicy.Party, error) {
+	namespace, err := client.Of(c, api.Namespaces).Get(ctx, "", party.Workload.Namespace)
+	if api.Is(err, api.Denied) {
+		party.IsHidden = true
+		return party, nil
+	}
+
+	if err != nil {
+		return party, err
+	}
+
+	party.Defaults = namespace.Spec.Access
+
+	return party, nil
 }

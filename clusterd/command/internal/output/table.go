@@ -30,7 +30,9 @@ func NewObjectTable(kind api.AnyKind, objects []json.RawMessage, opts TableOptio
 		t.Header = append(t.Header, "NAMESPACE")
 	}
 
-	t.Header = append(append(t.Header, "NAME"), kind.Header(opts.Wide)...)
+	t.Header = append(t.Header, "NAME")
+	t.Header = append(t.Header, kind.Header(opts.Wide)...)
+
 	for _, raw := range objects {
 		o := kind.New()
 		if err := json.Unmarshal(raw, o); err != nil {
@@ -42,11 +44,16 @@ func NewObjectTable(kind api.AnyKind, objects []json.RawMessage, opts TableOptio
 			row = append(row, o.GetMeta().Namespace)
 		}
 
-		t.Rows = append(t.Rows, append(append(row, o.GetMeta().Name), kind.Row(o, opts.Wide)...))
+		row = append(row, o.GetMeta().Name)
+		row = append(row, kind.Row(o, opts.Wide)...)
+		t.Rows = append(t.Rows, row)
 	}
 
 	return t, nil
 }
+
+// AddRow appends a row.
+func (t *Table) AddRow(cells ...string) { t.Rows = append(t.Rows, cells) }
 
 // columnGap is the number of spaces between columns.
 const columnGap = 3
@@ -101,7 +108,7 @@ func (t Table) PrintWidths(w io.Writer, widths []int) error {
 // Lines returns the lines of the printed table.
 func (t Table) Lines() []string {
 	var b bytes.Buffer
-	t.Print(&b) // writing to a buffer cannot fail
+	_ = t.Print(&b) // writing to a buffer cannot fail
 
 	return strings.Split(strings.TrimRight(b.String(), "\n"), "\n")
 }

@@ -3,7 +3,6 @@
 package output
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -12,6 +11,13 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Values of the flag --output.
+const (
+	Default = "table"
+	Wide    = "wide"
+	JSON    = "json"
 )
 
 // FormatFields returns a line "name  value" for each pair of arguments whose value is
@@ -38,6 +44,49 @@ func FormatMap(m map[string]string) string {
 	return strings.Join(out, " ")
 }
 
+// FormatChanges returns a line for each change:
+//
+//	~ image nginx:1.0 -> nginx:2.0
+//	+ env.LEVEL info
+//	- args ["-v"]
+func FormatChanges(changes []api.Change) (lines []string) {
+	for _, change := range changes {
+		from := formatValue(change.From)
+		to := formatValue(change.To)
+
+		switch {
+		case change.From == nil:
+			lines = append(lines, fmt.Sprintf("+ %s %s", change.Path, to))
+		case change.To == nil:
+			lines = append(lines, fmt.Sprintf("- %s %s", change.Path, from))
+		default:
+			lines = append(lines, fmt.Sprintf("~ %s %s -> %s", change.Path, from, to))
+		}
+	}
+
+	return lines
+}
+
+// formatValue returns a string without quotes, and any other value as JSON on one line.
+func formatValue(raw json.RawMessage) string {
+	var value any
+	if json.Unmarshal(raw, &value) != nil {
+		return string(raw)
+	}
+
+	if text, isString := value.(string); isString {
+		return text
+	}
+
+	var line strings.Builder
+
+	encoder := json.NewEncoder(&line)
+	encoder.SetEscapeHTML(false) // commands contain && and >
+	_ = encoder.Encode(value)    // it was decoded from JSON
+
+	return strings.TrimSpace(line.String())
+}
+
 // FormatAge returns how long ago t was, such as "5m ago"; empty for the zero time.
 func FormatAge(t time.Time) string {
 	if t.IsZero() {
@@ -54,18 +103,12 @@ func PrintJSON(w io.Writer, objects []json.RawMessage) error {
 		objects = []json.RawMessage{}
 	}
 
-	b, err := json.Marshal(map[string]any{"items": objects})
+	text, err := json.MarshalIndent(map[string]any{"items": objects}, "", "  ")
 	if err != nil {
-		return err
+		return fmt.Errorf("encode the objects: %w", err)
 	}
 
-	var pretty bytes.Buffer
-	if err := json.Indent(&pretty, b, "", "  "); err != nil {
-		return err
-	}
-
-	pretty.WriteByte('\n')
-	_, err = w.Write(pretty.Bytes())
+	_, err = w.Write(append(text, '\n'))
 
 	return err
 }

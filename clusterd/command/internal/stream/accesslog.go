@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 )
 
 // printRoute prints the access log of a route from all edges.
@@ -19,27 +18,17 @@ func (l *logPrinter) printRoute(ctx context.Context, name string) error {
 		return err
 	}
 
-	nodes := edges.Serving
-	for _, p := range slices.Concat(edges.Pending, edges.Failing) {
-		nodes = append(nodes, p.Node)
+	var sources []logSource
+	for _, node := range edges.Serving {
+		sources = append(sources, logSource{route: name, node: node})
 	}
 
-	failed := 0 // guarded by l.mu
-	var wg sync.WaitGroup
-	for _, node := range nodes {
-		wg.Go(func() {
-			if err := l.printLog(ctx, logSource{route: name, node: node}, "["+node+"] "); err != nil {
-				l.mu.Lock()
-				defer l.mu.Unlock()
-				failed++
-				l.printErrorLocked(err)
-			}
-		})
+	for _, edge := range slices.Concat(edges.Pending, edges.Failing) {
+		sources = append(sources, logSource{route: name, node: edge.Node})
 	}
 
-	wg.Wait()
-
-	if failed == len(nodes) {
+	failed := l.printSources(ctx, sources)
+	if failed == len(sources) {
 		return fmt.Errorf("could not read the access log of any node: run clusterd why route/%s", name)
 	}
 

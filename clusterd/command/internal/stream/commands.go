@@ -3,6 +3,8 @@
 package stream
 
 import (
+	"slices"
+
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/cli"
@@ -15,6 +17,8 @@ type commands struct{ *cli.Env }
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}
 
-	return append(cli.InGroup(cli.GroupInspect, c.logs(), c.ui()),
-		cli.InGroup(cli.GroupChange, c.exec(), c.copy(), c.portForward())...)
+	return slices.Concat(
+		cli.InGroup(cli.GroupInspect, c.logs(), c.ui()),
+		cli.InGroup(cli.GroupChange, c.exec(), c.copy(), c.portForward()),
+	)
 }

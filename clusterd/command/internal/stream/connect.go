@@ -70,7 +70,8 @@ func (c commands) openStream(
 	}
 
 	if c.Cluster.Socket != "" {
-		return nil, errors.New("--socket does not support exec, cp and port-forward: create a token with clusterd token create --role admin, and use CLUSTERD_ADDR and CLUSTERD_TOKEN")
+		return nil, errors.New("--socket does not support exec, cp and port-forward: " +
+			"create a token with clusterd token create --role admin, and use CLUSTERD_ADDR and CLUSTERD_TOKEN")
 	}
 
 	token, err := c.Cluster.UserToken()
@@ -97,19 +98,13 @@ func (c commands) openStream(
 
 	req.Header.Set("Authorization", "Bearer "+token)
 	req.Header.Set("User-Agent", daemon.UserAgent("clusterd"))
+
 	c.SetWaiting(fmt.Sprintf("node %s to answer for pod/%s", target.Spec.Node, pod))
 	defer c.SetWaiting("")
 
 	conn, err := tunnel.DialWith(ctx, c.Cluster.Dial, host, conf, req, tunnel.ExecProtocol)
 	if status, ok := errors.AsType[*tunnel.StatusError](err); ok {
-		e := &api.Error{}
-		if json.Unmarshal(status.Body, e) != nil || e.Message == "" {
-			e.Message = status.Error()
-		}
-
-		e.Code = api.Code(status.Status)
-
-		return nil, e
+		return nil, decodeStatusError(status)
 	}
 
 	if err != nil {
@@ -117,6 +112,18 @@ func (c commands) openStream(
 	}
 
 	return conn, nil
+}
+
+// decodeStatusError returns the error with which a server has refused a stream.
+func decodeStatusError(status *tunnel.StatusError) error {
+	apiErr := &api.Error{}
+	if err := json.Unmarshal(status.Body, apiErr); err != nil || apiErr.Message == "" {
+		apiErr.Message = status.Error()
+	}
+
+	apiErr.Code = api.Code(status.Status)
+
+	return apiErr
 }
 
 // getServerHost returns host:port of the server that the client uses.
@@ -149,11 +156,7 @@ func isAccessError(err error) bool {
 // receive writes the output of a stream to out and stderr until it ends. A program that
 // failed is an exit code.
 func (c commands) receive(
-	ctx context.Context,
-	cl *client.Client,
-	frames *tunnel.Frames,
-	pod, subresource string,
-	out io.Writer,
+	ctx context.Context, cl *client.Client, frames *tunnel.Frames, pod, subresource string, out io.Writer,
 ) error {
 	for {
 		kind, data, err := frames.Read()
@@ -176,24 +179,29 @@ func (c commands) receive(
 		case tunnel.FrameStderr:
 			_, err = c.Err.Write(data)
 		case tunnel.FrameExit:
-			var e tunnel.Exit
-			if err := json.Unmarshal(data, &e); err != nil {
-				return fmt.Errorf("%s in pod %s: %w", subresource, pod, err)
-			}
-
-			if e.Error != "" {
-				fmt.Fprintf(c.Err, "Error: %s in pod %s: %s\n", subresource, pod, e.Error)
-			}
-
-			if e.Code != 0 {
-				return cli.ExitCode(e.Code)
-			}
-
-			return nil
+			return c.reportExit(subresource+" in pod "+pod, data)
 		}
 
 		if err != nil {
 			return err
 		}
 	}
+}
+
+// reportExit prints the error in the last frame of a stream, and returns its exit code unless that is 0.
+func (c commands) reportExit(stream string, frame []byte) error {
+	var exit tunnel.Exit
+	if err := json.Unmarshal(frame, &exit); err != nil {
+		return fmt.Errorf("%s: %w", stream, err)
+	}
+
+	if exit.Error != "" {
+		fmt.Fprintf(c.Err, "Error: %s: %s\n", stream, exit.Error)
+	}
+
+	if exit.Code != 0 {
+		return cli.ExitCode(exit.Code)
+	}
+
+	return nil
 }

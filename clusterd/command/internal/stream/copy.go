@@ -2,6 +2,7 @@ package stream
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,7 @@ type location struct{ pod, path string }
 
 func (c commands) copy() *cobra.Command {
 	var container string
+
 	cmd := &cobra.Command{
 		Use:   "cp <source> <target>",
 		Short: "Copy files to or from a container",
@@ -66,7 +68,7 @@ func parseLocation(arg string) location {
 	pod, path, hasColon := strings.Cut(arg, ":")
 	name := pod
 	if kind, rest, hasSlash := strings.Cut(pod, "/"); hasSlash {
-		if k, err := api.Lookup(kind); err != nil || k.Info().Name != api.Apps.Name && k.Info().Name != api.Pods.Name {
+		if !isAppOrPod(kind) {
 			return location{path: arg}
 		}
 
@@ -77,9 +79,20 @@ func parseLocation(arg string) location {
 		return location{path: arg}
 	}
 
-	return location{pod, path}
+	return location{pod: pod, path: path}
 }
 
+// isAppOrPod reports whether a word names one of these kinds.
+func isAppOrPod(word string) bool {
+	kind, err := api.Lookup(word)
+	if err != nil {
+		return false
+	}
+
+	return kind.Info().Name == api.Apps.Name || kind.Info().Name == api.Pods.Name
+}
+
+// copier copies files to and from one container of a pod.
 type copier struct {
 	commands
 	container string
@@ -88,11 +101,7 @@ type copier struct {
 // runTar runs tar in the container. It gets what writeInput writes as standard input; nil
 // for none. Its output goes to out.
 func (c copier) runTar(
-	ctx context.Context,
-	pod string,
-	args []string,
-	writeInput func(io.Writer) error,
-	out io.Writer,
+	ctx context.Context, pod string, args []string, writeInput func(io.Writer) error, out io.Writer,
 ) error {
 	cl, err := c.Cluster.NewClient()
 	if err != nil {
@@ -115,15 +124,17 @@ func (c copier) runTar(
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	frames := tunnel.NewFrames(conn)
 	inputErr := make(chan error, 1)
+
 	go func() {
 		var err error
 		if writeInput != nil {
 			err = writeInput(frames.Writer(tunnel.FrameStdin))
 		}
 
-		frames.Write(tunnel.FrameCloseStdin, nil)
+		_ = frames.Write(tunnel.FrameCloseStdin, nil) // receive reports a lost connection
 		inputErr <- err
 	}()
 
@@ -160,6 +171,7 @@ func (c copier) upload(ctx context.Context, source string, target location) erro
 
 		return t.Close()
 	}
+
 	// -m and -o: owners and modification times of this machine mean nothing there.
 	return c.runTar(ctx, target.pod, []string{"-xmof", "-", "-C", path.Join("/", dir)}, writeArchive, io.Discard)
 }
@@ -167,55 +179,67 @@ func (c copier) upload(ctx context.Context, source string, target location) erro
 // pack adds a file or a directory to an archive under this name. It leaves out sockets
 // and devices.
 func pack(t *tar.Writer, source, name string) error {
-	return filepath.WalkDir(source, func(file string, d fs.DirEntry, err error) error {
+	return filepath.WalkDir(source, func(file string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
 
-		rel, err := filepath.Rel(source, file)
+		relative, err := filepath.Rel(source, file)
 		if err != nil {
 			return err
 		}
 
-		info, err := d.Info()
+		info, err := entry.Info()
 		if err != nil {
 			return err
 		}
 
-		link := ""
-		switch {
-		case info.Mode().Type() == fs.ModeSymlink:
-			if link, err = os.Readlink(file); err != nil {
-				return err
-			}
-		case !info.Mode().IsRegular() && !info.IsDir():
-			return nil
-		}
-
-		h, err := tar.FileInfoHeader(info, link)
-		if err != nil {
-			return err
-		}
-
-		h.Name = path.Join(name, filepath.ToSlash(rel))
-		h.Uid = 0
-
-		h.Gid = 0
-		h.Uname = ""
-		h.Gname = ""
-		if err := t.WriteHeader(h); err != nil || !info.Mode().IsRegular() {
-			return err
-		}
-
-		f, err := os.Open(file)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		_, err = io.Copy(t, f)
-
-		return err
+		return packEntry(t, file, info, path.Join(name, filepath.ToSlash(relative)))
 	})
+}
+
+// packEntry adds one file, directory or symbolic link to an archive, without its owner.
+func packEntry(t *tar.Writer, file string, info fs.FileInfo, name string) (err error) {
+	link := ""
+
+	switch {
+	case info.Mode().Type() == fs.ModeSymlink:
+		link, err = os.Readlink(file)
+		if err != nil {
+			return err
+		}
+	case !info.Mode().IsRegular() && !info.IsDir():
+		return nil
+	}
+
+	header, err := tar.FileInfoHeader(info, link)
+	if err != nil {
+		return err
+	}
+
+	header.Name = name
+	header.Uid = 0
+	header.Gid = 0
+	header.Uname = ""
+	header.Gname = ""
+
+	if err := t.WriteHeader(header); err != nil {
+		return err
+	}
+
+	if !info.Mode().IsRegular() {
+		return nil
+	}
+
+	content, err := os.Open(file)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+
+	_, err = io.Copy(t, content)
+
+	return err
 }
 
 // download copies a file or directory out of a container. If the target is an existing
@@ -242,8 +266,10 @@ func (c copier) download(ctx context.Context, source location, target string) er
 		return err
 	}
 	defer root.Close()
+
 	r, w := io.Pipe()
-	unpackErr := make(chan error, 1)
+	unpacked := make(chan error, 1)
+
 	go func() {
 		err := unpack(root, tar.NewReader(r), base, name)
 		if err == nil {
@@ -251,16 +277,15 @@ func (c copier) download(ctx context.Context, source location, target string) er
 		}
 
 		r.CloseWithError(err)
-		unpackErr <- err
+		unpacked <- err
 	}()
+
 	err = c.runTar(ctx, source.pod, []string{"-cf", "-", "-C", dir, "--", base}, nil, w)
 	w.CloseWithError(err)
 
-	if uerr := <-unpackErr; err == nil {
-		err = uerr
-	}
+	unpackErr := <-unpacked
 
-	return err
+	return cmp.Or(err, unpackErr)
 }
 
 // unpack writes the file or directory base of an archive to root under this name. Any
@@ -276,8 +301,10 @@ func unpack(root *os.Root, t *tar.Reader, base, name string) error {
 			return err
 		}
 
-		rest, ok := strings.CutPrefix(path.Clean(h.Name), base)
-		if !ok || rest != "" && rest[0] != '/' {
+		rest, hasBase := strings.CutPrefix(path.Clean(h.Name), base)
+
+		endsAtSlash := rest == "" || rest[0] == '/'
+		if !hasBase || !endsAtSlash {
 			return fmt.Errorf("the container sent the unexpected file %q", h.Name)
 		}
 
@@ -286,9 +313,7 @@ func unpack(root *os.Root, t *tar.Reader, base, name string) error {
 		case tar.TypeDir:
 			err = root.MkdirAll(file, mode.Perm()|0o700)
 		case tar.TypeSymlink:
-			if err = root.Remove(file); err == nil || errors.Is(err, fs.ErrNotExist) {
-				err = root.Symlink(h.Linkname, file)
-			}
+			err = replaceBySymlink(root, file, h.Linkname)
 		case tar.TypeReg:
 			err = unpackFile(root, t, file, mode.Perm())
 		}
@@ -297,6 +322,14 @@ func unpack(root *os.Root, t *tar.Reader, base, name string) error {
 			return err
 		}
 	}
+}
+
+func replaceBySymlink(root *os.Root, file, target string) error {
+	if err := root.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	return root.Symlink(target, file)
 }
 
 func unpackFile(root *os.Root, r io.Reader, file string, perm fs.FileMode) error {

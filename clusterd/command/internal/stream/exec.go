@@ -14,17 +14,21 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // program is what `exec` runs in a container.
 type program struct {
-	pod, container string
-	args           []string
-	stdin, tty     bool
+	pod       string
+	container string
+	args      []string
+	stdin     bool
+	tty       bool
 }
 
 func (c commands) exec() *cobra.Command {
 	var p program
+
 	cmd := &cobra.Command{
 		Use:   "exec <app or pod> [flags] -- <command> [argument…]",
 		Short: "Run a command in a container",
@@ -60,6 +64,7 @@ processes are killed, except those started with nohup or setsid.`,
 			return c.run(cmd.Context(), p)
 		},
 	}
+
 	f := cmd.Flags()
 	f.SetInterspersed(false)
 	f.StringVarP(&p.container, "container", "c", "", "container to run it in (default: the main container)")
@@ -96,18 +101,19 @@ func (c commands) run(ctx context.Context, p program) error {
 			if err != nil {
 				return fmt.Errorf("set the terminal to raw mode: %w", err)
 			}
-			defer term.Restore(int(in.Fd()), state)
+			defer func() { _ = term.Restore(int(in.Fd()), state) }() // fails only if the terminal has gone
 		}
 
 		go sendTerminalSize(ctx, in, frames)
 	}
 
 	go func() {
+		// The program may end before its input does, and receive reports a lost connection.
 		if p.stdin {
-			io.Copy(frames.Writer(tunnel.FrameStdin), c.In)
+			_, _ = io.Copy(frames.Writer(tunnel.FrameStdin), c.In)
 		}
 
-		frames.Write(tunnel.FrameCloseStdin, nil)
+		_ = frames.Write(tunnel.FrameCloseStdin, nil)
 	}()
 
 	return c.receive(ctx, cl, frames, p.pod, subresourceExec, c.Out)
@@ -122,19 +128,19 @@ const terminalSizeInterval = 250 * time.Millisecond
 func sendTerminalSize(ctx context.Context, terminal *os.File, frames *tunnel.Frames) {
 	var sent tunnel.Size
 	for {
-		if w, h, err := term.GetSize(int(terminal.Fd())); err == nil {
-			if size := (tunnel.Size{Cols: uint16(w), Rows: uint16(h)}); size != sent {
-				sent = size
-				if frames.WriteJSON(tunnel.FrameResize, size) != nil {
-					return
-				}
+		width, height, err := term.GetSize(int(terminal.Fd()))
+
+		size := tunnel.Size{Cols: uint16(width), Rows: uint16(height)}
+		if err == nil && size != sent {
+			if err := frames.WriteJSON(tunnel.FrameResize, size); err != nil {
+				return
 			}
+
+			sent = size
 		}
 
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, terminalSizeInterval) != nil {
 			return
-		case <-time.After(terminalSizeInterval):
 		}
 	}
 }

@@ -23,8 +23,10 @@ const recentRun = time.Minute
 // is the newest run; for a scheduled job, only one that is in progress or recent.
 func (l *logPrinter) awaitRunToFollow(ctx context.Context, job *api.Job) (*api.Job, api.Run, error) {
 	defer l.setMissingPods("")
+
 	ref := job.Ref()
 	since := time.Now().Add(-recentRun)
+
 	var run api.Run
 
 	err := client.Of(l.client, api.Jobs).Follow(ctx, job, l.env.NewBackoff(), func(current *api.Job) bool {
@@ -33,21 +35,21 @@ func (l *logPrinter) awaitRunToFollow(ctx context.Context, job *api.Job) (*api.J
 			return true
 		}
 
-		s := current.Status
-		i := slices.IndexFunc(s.Runs, func(r api.Run) bool {
-			return r.Phase != api.RunSkipped &&
-				(current.Spec.Schedule == "" || !r.Phase.HasEnded() || r.StartedAt.After(since))
+		status := current.Status
+		i := slices.IndexFunc(status.Runs, func(run api.Run) bool {
+			isCurrent := current.Spec.Schedule == "" || !run.Phase.HasEnded() || run.StartedAt.After(since)
+			return isCurrent && run.Phase != api.RunSkipped
 		})
+
 		switch {
-		case i >= 0 && s.ObservedGeneration >= current.Meta.Generation:
-			run = s.Runs[i]
+		case i >= 0 && status.ObservedGeneration >= current.Meta.Generation:
+			run = status.Runs[i]
 			return true
-		case !s.Next.IsZero():
-			l.setMissingPods(
-				fmt.Sprintf("the next run of %s, scheduled for %s", ref, s.Next.Format("2006-01-02 15:04 MST")),
-			)
+		case !status.Next.IsZero():
+			next := status.Next.Format("2006-01-02 15:04 MST")
+			l.setMissingPods(fmt.Sprintf("the next run of %s, scheduled for %s", ref, next))
 		default:
-			l.setMissingPods(fmt.Sprintf("a run of %s: %s", ref, cmp.Or(s.Message, "none has started")))
+			l.setMissingPods(fmt.Sprintf("a run of %s: %s", ref, cmp.Or(status.Message, "none has started")))
 		}
 
 		return false
@@ -98,7 +100,7 @@ func (l *logPrinter) awaitRunEnd(ctx context.Context, job *api.Job, run api.Run)
 		return nil
 	}
 
-	l.printNote(fmt.Sprintf("run %s %s: %s", run.Name, run.Phase, run.Message))
+	l.printNotef("run %s %s: %s", run.Name, run.Phase, run.Message)
 
 	if c := run.Cause; run.Phase == api.RunFailed && c != nil && api.Deref(c.ExitCode) > 0 {
 		return cli.ExitCode(*c.ExitCode)
@@ -119,7 +121,7 @@ func (l *logPrinter) awaitAppDeletion(ctx context.Context, app *api.App) error {
 		return false
 	})
 	if err == nil {
-		l.printNote(app.Ref().String() + " was deleted")
+		l.printNotef("%s was deleted", app.Ref())
 	}
 
 	return err
@@ -162,6 +164,7 @@ func (l *logPrinter) updateMissingPods(owner, message string, hasPod bool) {
 func (l *logPrinter) setMissingPods(reason string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.missingPods = reason
 	l.updateProgressLocked()
 }
@@ -194,7 +197,7 @@ func formatStart(p *api.Pod) string {
 	return fmt.Sprintf("pod/%s to start: %s", p.Meta.Name, explain.PodMessage(p))
 }
 
-// printNote prints a line that is not part of a log to stderr.
-func (l *logPrinter) printNote(text string) {
-	fmt.Fprintln(output.EscapeControls(l.env.Err), text)
+// printNotef prints a line that is not part of a log to stderr.
+func (l *logPrinter) printNotef(format string, args ...any) {
+	fmt.Fprintln(output.EscapeControls(l.env.Err), fmt.Sprintf(format, args...))
 }

@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,8 +33,11 @@ type logOptions struct {
 }
 
 func (c commands) logs() *cobra.Command {
-	var opts logOptions
-	var labels []string
+	var (
+		opts   logOptions
+		labels []string
+	)
+
 	cmd := &cobra.Command{
 		Use:   "logs <app, job, pod or route> | -l <key>=<value>",
 		Short: "Print the logs of apps, a job, a pod or a route",
@@ -67,42 +71,10 @@ restarted, or else of the pod that was replaced. Nodes keep the logs of a pod fo
 		},
 		ValidArgsFunction: c.CompleteObjects(api.Apps, api.Jobs, api.Pods, api.Routes),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var kind api.AnyKind
-			var name string
-			if len(args) > 0 {
-				kinds := []api.AnyKind{api.Apps, api.Jobs, api.Pods}
-				// a name alone would be ambiguous: routes often have that of their app
-				if strings.Contains(args[0], "/") {
-					kinds = append(kinds, api.Routes)
-				}
-
-				var err error
-				if kind, name, err = c.FindObject(cmd.Context(), args, kinds...); err != nil {
-					return err
-				}
-			}
-
-			cl, err := c.Cluster.NewClient()
-			if err != nil {
-				return err
-			}
-			defer cl.Close()
-
-			l := &logPrinter{
-				env:           c.Env,
-				client:        cl,
-				namespace:     c.Cluster.Namespace(),
-				opts:          opts,
-				started:       map[string]bool{},
-				printedErrors: map[string]bool{},
-			}
-			if len(labels) > 0 {
-				return l.printSelected(cmd.Context(), labels)
-			}
-
-			return l.print(cmd.Context(), kind.Info(), name)
+			return c.printLogs(cmd.Context(), args, labels, opts)
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringVarP(&opts.container, "container", "c", "", "container whose log to print (default: the main container)")
 	f.BoolVarP(&opts.follow, "follow", "f", false, "print new lines as they are written")
@@ -114,6 +86,50 @@ restarted, or else of the pod that was replaced. Nodes keep the logs of a pod fo
 		"print the logs of all apps with this label, as key=value; can be repeated")
 
 	return cmd
+}
+
+// printLogs prints the logs of the object that args name, or else of the apps with the labels.
+func (c commands) printLogs(ctx context.Context, args, labels []string, opts logOptions) error {
+	var (
+		kind api.AnyKind
+		name string
+		err  error
+	)
+
+	if len(args) > 0 {
+		kinds := []api.AnyKind{api.Apps, api.Jobs, api.Pods}
+
+		// A name alone would be ambiguous: routes often have that of their app.
+		if strings.Contains(args[0], "/") {
+			kinds = append(kinds, api.Routes)
+		}
+
+		kind, name, err = c.FindObject(ctx, args, kinds...)
+		if err != nil {
+			return err
+		}
+	}
+
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	printer := &logPrinter{
+		env:           c.Env,
+		client:        cl,
+		namespace:     c.Cluster.Namespace(),
+		opts:          opts,
+		started:       map[string]bool{},
+		printedErrors: map[string]bool{},
+	}
+
+	if len(labels) > 0 {
+		return printer.printSelected(ctx, labels)
+	}
+
+	return printer.print(ctx, kind.Info(), name)
 }
 
 // logPrinter prints the logs of several pods. It prints whole lines.
@@ -164,10 +180,10 @@ func (l *logPrinter) printApp(ctx context.Context, name string) error {
 		return err
 	}
 
-	return l.printPods(ctx, client.By("app", name), func(*api.Pod) bool {
-		return true
-	}, func(ctx context.Context) error {
-		return l.awaitAppDeletion(ctx, app)
+	return l.printPods(ctx, podSelection{
+		filter:     client.By("app", name),
+		isIncluded: func(*api.Pod) bool { return true },
+		awaitEnd:   func(ctx context.Context) error { return l.awaitAppDeletion(ctx, app) },
 	})
 }
 
@@ -187,31 +203,44 @@ func (l *logPrinter) printJob(ctx context.Context, name string) error {
 		}
 	}
 
-	return l.printPods(ctx, client.By("job", name), func(p *api.Pod) bool {
-		return p.Spec.Run == run.Name
-	}, func(ctx context.Context) error {
-		return l.awaitRunEnd(ctx, job, run)
+	return l.printPods(ctx, podSelection{
+		filter:     client.By("job", name),
+		isIncluded: func(pod *api.Pod) bool { return pod.Spec.Run == run.Name },
+		awaitEnd:   func(ctx context.Context) error { return l.awaitRunEnd(ctx, job, run) },
 	})
 }
 
-// printPods prints the logs of all pods that match filter and isIncluded. With --follow,
-// it includes new pods until awaitEnd returns, and returns the error of awaitEnd.
-func (l *logPrinter) printPods(
-	ctx context.Context, filter client.Filter, isIncluded func(*api.Pod) bool, awaitEnd func(context.Context) error,
-) error {
-	pods, revision, err := client.Of(l.client, api.Pods).List(ctx, l.namespace, filter)
+// podSelection selects the pods whose logs are printed.
+type podSelection struct {
+	filter     client.Filter
+	isIncluded func(*api.Pod) bool
+	// awaitEnd returns when no more pods will start. Only --follow calls it.
+	awaitEnd func(context.Context) error
+}
+
+// errNoLog is the result if the logs of all pods have failed. Their errors are already printed.
+var errNoLog = errors.New("could not read the log of any pod")
+
+// printPods prints the logs of the selected pods. With --follow, it includes new pods until
+// awaitEnd returns, and returns the error of awaitEnd.
+func (l *logPrinter) printPods(ctx context.Context, selection podSelection) error {
+	pods, revision, err := client.Of(l.client, api.Pods).List(ctx, l.namespace, selection.filter)
 	if err != nil {
 		return err
 	}
 
-	pods = slices.DeleteFunc(pods, func(p *api.Pod) bool { return !isIncluded(p) })
+	pods = slices.DeleteFunc(pods, func(pod *api.Pod) bool { return !selection.isIncluded(pod) })
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	var wg sync.WaitGroup
-	failed := 0 // guarded by l.mu
+
+	var (
+		wg     sync.WaitGroup
+		failed atomic.Int64
+	)
 
 	printPod := func(pod *api.Pod) {
-		if !isIncluded(pod) {
+		if !selection.isIncluded(pod) {
 			return
 		}
 
@@ -219,36 +248,33 @@ func (l *logPrinter) printPods(
 			l.updateStartingPod(pod)
 		}
 
-		l.mu.Lock()
-		skip := l.started[pod.Meta.Name] || !client.HasLog(pod)
-		l.started[pod.Meta.Name] = l.started[pod.Meta.Name] || !skip
-		l.mu.Unlock()
-
-		if skip {
+		if isFirst := l.markStarted(pod); !isFirst {
 			return
 		}
 
 		wg.Go(func() {
-			switch err := l.printLog(ctx, logSource{pod: pod.Meta.Name}, "["+pod.Meta.Name+"] "); {
+			err := l.printLog(ctx, logSource{pod: pod.Meta.Name}, "["+pod.Meta.Name+"] ")
+
+			switch {
 			case err == nil || ctx.Err() != nil:
 			case isAccessError(err): // all other pods would fail, too
 				cancel(err)
 			case l.ended.Load() && api.Is(err, api.NotFound): // the pod was removed with its app or run
 			default: // continue with the other pods
-				l.mu.Lock()
-				defer l.mu.Unlock()
-				failed++
-				l.printErrorLocked(err)
+				failed.Add(1)
+				l.printError(err)
 			}
 		})
 	}
-	for _, p := range pods {
-		printPod(p)
+
+	for _, pod := range pods {
+		printPod(pod)
 	}
 
 	var result error
+
 	if l.opts.follow {
-		err := l.followPods(ctx, filter, revision, printPod, awaitEnd)
+		err := l.followPods(ctx, selection, revision, printPod)
 		if code, ok := errors.AsType[cli.ExitCode](err); ok {
 			result = code
 		} else if err != nil {
@@ -258,88 +284,87 @@ func (l *logPrinter) printPods(
 
 	wg.Wait()
 
-	switch cause := context.Cause(ctx); {
-	case cause != nil && !errors.Is(cause, context.Canceled):
+	if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) {
 		return cause
-	case len(pods) > 0 && failed == len(pods):
-		return errors.New("could not read the log of any pod")
+	}
+
+	if len(pods) > 0 && int(failed.Load()) == len(pods) {
+		return errNoLog
 	}
 
 	return result
 }
 
+// markStarted records that the log of a pod is being printed. It returns false if the pod has
+// no log yet, or was marked before.
+func (l *logPrinter) markStarted(pod *api.Pod) (isFirst bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if l.started[pod.Meta.Name] || !client.HasLog(pod) {
+		return false
+	}
+
+	l.started[pod.Meta.Name] = true
+
+	return true
+}
+
 // finalListTimeout bounds the last list of pods after an app or run has ended.
 const finalListTimeout = 10 * time.Second
 
-// followPods calls printPod for each pod that matches filter, and again for each change of
-// it, until awaitEnd returns. It returns the error of awaitEnd or of the watch.
+// followPods calls printPod for each change of a pod after the revision, until awaitEnd returns.
+// It returns the error of awaitEnd or of the watch.
 func (l *logPrinter) followPods(
-	ctx context.Context,
-	filter client.Filter,
-	revision int64,
-	printPod func(*api.Pod),
-	awaitEnd func(context.Context) error,
+	ctx context.Context, selection podSelection, revision int64, printPod func(*api.Pod),
 ) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
 	ended := make(chan error, 1)
+
 	go func() {
-		err := awaitEnd(ctx)
+		defer cancel()
+
+		err := selection.awaitEnd(ctx)
 		l.ended.Store(true)
 		ended <- err
-		cancel(nil)
 	}()
 
-	list := func(ctx context.Context) (err error) {
-		var pods []*api.Pod
-		if pods, revision, err = client.Of(l.client, api.Pods).List(ctx, l.namespace, filter); err == nil {
-			for _, p := range pods {
-				printPod(p)
+	watcher := client.Of(l.client, api.Pods).NewWatcher(l.namespace, selection.filter, client.Handlers[*api.Pod]{
+		Listed: func(pods []*api.Pod, _ int64) {
+			for _, pod := range pods {
+				printPod(pod)
 			}
-		}
-
+		},
+		Changed: func(event api.WatchEvent[*api.Pod]) {
+			if event.Type == api.EventPut {
+				printPod(event.Object)
+			}
+		},
+		Backoff: l.env.NewBackoff(),
+	})
+	if err := watcher.Resume(ctx, revision); ctx.Err() == nil {
 		return err
-	}
-	for backoff := l.env.NewBackoff(); ctx.Err() == nil; {
-		var watchErr error
-		for ev, err := range client.Of(l.client, api.Pods).Watch(ctx, l.namespace, filter, revision) {
-			if err != nil {
-				watchErr = err
-				break
-			}
-
-			backoff.Reset()
-
-			revision = max(revision, ev.ResumeFrom())
-			if ev.Type == api.EventPut {
-				printPod(ev.Object)
-			}
-		}
-
-		if api.Is(watchErr, api.Gone) { // the revision is compacted
-			if watchErr = list(ctx); watchErr == nil {
-				continue
-			}
-		}
-
-		if err := backoff.Wait(ctx, watchErr); err != nil && ctx.Err() == nil {
-			return err
-		}
 	}
 
 	err := <-ended
 	if err == nil || errors.As(err, new(cli.ExitCode)) {
 		// The last pods may have started and ended after the last change was read.
-		final, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalListTimeout)
+		finalCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalListTimeout)
 		defer cancel()
-		_ = list(final) // without it the result is still valid
+
+		_, _ = watcher.List(finalCtx) // without it the result is still valid
 	}
 
 	return err
 }
 
-// printErrorLocked prints an error once, even if it occurs for several pods.
-func (l *logPrinter) printErrorLocked(err error) {
+// printError prints an error once, even if it occurs for several pods.
+func (l *logPrinter) printError(err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
 	text := cli.Message(err)
 	if !l.printedErrors[text] {
 		l.printedErrors[text] = true
@@ -349,59 +374,97 @@ func (l *logPrinter) printErrorLocked(err error) {
 
 // logSource is a log of one pod, or the access log of a route on one node.
 type logSource struct {
-	pod, route string
-	uid, node  string // only for a deleted pod or a route
-	previous   bool   // the run before the last restart of the container
+	pod      string
+	route    string
+	uid      string // only for a deleted pod
+	node     string // only for a deleted pod or a route
+	previous bool   // the run before the last restart of the container
 }
 
-// printLog prints one log, each line after prefix. With --follow, it resumes a
-// broken stream after the last line.
-func (l *logPrinter) printLog(ctx context.Context, source logSource, prefix string) error {
+// printSources prints several logs at the same time, each line after the name of its pod, or for a
+// route after that of the node. It prints the errors, and returns how many logs have failed.
+func (l *logPrinter) printSources(ctx context.Context, sources []logSource) int {
+	var (
+		wg     sync.WaitGroup
+		failed atomic.Int64
+	)
+
+	for _, source := range sources {
+		wg.Go(func() {
+			prefix := "[" + cmp.Or(source.pod, source.node) + "] "
+			if err := l.printLog(ctx, source, prefix); err != nil {
+				failed.Add(1)
+				l.printError(err)
+			}
+		})
+	}
+
+	wg.Wait()
+
+	return int(failed.Load())
+}
+
+// newLogQuery returns the parameters of the request for a log.
+func (o logOptions) newLogQuery(source logSource) url.Values {
 	params := url.Values{}
 	setIf := func(condition bool, key, value string) {
 		if condition {
 			params.Set(key, value)
 		}
 	}
-	setIf(l.opts.container != "", "container", l.opts.container)
-	setIf(l.opts.follow, "follow", "true")
-	setIf(l.opts.tail >= 0, "tail", strconv.Itoa(l.opts.tail))
+
+	setIf(o.container != "", "container", o.container)
+	setIf(o.follow, "follow", "true")
+	setIf(o.tail >= 0, "tail", strconv.Itoa(o.tail))
+	setIf(o.since > 0, "since", o.since.String())
 	setIf(source.previous, "previous", "true")
 	setIf(source.uid != "", "uid", source.uid)
 	setIf(source.node != "", "node", source.node)
-	setIf(l.opts.since > 0, "since", l.opts.since.String())
 
+	return params
+}
+
+// printLog prints one log, each line after prefix. With --follow, it resumes a
+// broken stream after the last line.
+func (l *logPrinter) printLog(ctx context.Context, source logSource, prefix string) error {
 	read := l.client.ReadLog
 	name := source.pod
+
 	if source.route != "" {
 		read = l.client.ReadAccessLog
 		name = source.route
 	}
 
+	var last time.Time // of the last line
+
+	printLine := func(line client.LogLine) error {
+		if !line.At.IsZero() {
+			last = line.At
+		}
+
+		if l.opts.timestamps && line.Stamp != "" {
+			line.Text = line.Stamp + " " + line.Text
+		}
+
+		return l.printLine(prefix, line.Text)
+	}
+
+	params := l.opts.newLogQuery(source)
 	backoff := l.env.NewBackoff()
-	for everConnected := false; ; {
-		var last time.Time
+	hasConnected := false
 
-		connected, err := read(ctx, l.namespace, name, params, func(line client.LogLine) error {
-			if !line.At.IsZero() {
-				last = line.At
-			}
-
-			if l.opts.timestamps && line.Stamp != "" {
-				line.Text = line.Stamp + " " + line.Text
-			}
-
-			return l.printLine(prefix, line.Text)
-		})
+	for {
+		connected, err := read(ctx, l.namespace, name, params, printLine)
 		if connected {
-			everConnected = true
+			hasConnected = true
 			backoff.Reset()
 		}
 
-		switch {
-		case ctx.Err() != nil || err == nil:
+		if ctx.Err() != nil || err == nil {
 			return nil
-		case !l.opts.follow || !everConnected || l.ended.Load():
+		}
+
+		if !l.opts.follow || !hasConnected || l.ended.Load() {
 			return err
 		}
 
@@ -419,6 +482,7 @@ func (l *logPrinter) printLog(ctx context.Context, source logSource, prefix stri
 func (l *logPrinter) printLine(prefix, text string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	_, err := io.WriteString(l.env.Out, prefix+text+"\n")
 
 	return err

@@ -21,6 +21,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // portPair is a local port and the port of the pod to which it is forwarded.
@@ -28,6 +29,7 @@ type portPair struct{ local, remote int }
 
 func (c commands) portForward() *cobra.Command {
 	var address string
+
 	cmd := &cobra.Command{
 		Use:   "port-forward <app, service or pod> [local:]<port>…",
 		Short: "Forward local ports to a pod",
@@ -104,6 +106,7 @@ func (c commands) findForwardTarget(ctx context.Context, arg string, pairs []por
 // findTargetPort returns the port of the pods that belongs to a port of a service.
 func findTargetPort(svc *api.Service, app *api.App, port int) (int, error) {
 	podPorts := app.Effective.AllPorts()
+
 	var servicePorts []string
 	for _, name := range slices.Sorted(maps.Keys(svc.Effective.Ports)) {
 		if svc.Effective.Ports[name].Port == port {
@@ -117,26 +120,21 @@ func findTargetPort(svc *api.Service, app *api.App, port int) (int, error) {
 		svc.Meta.Name, port, strings.Join(servicePorts, ", "))
 }
 
-func parsePortPair(arg string) (p portPair, err error) {
-	local, remote, hasColon := strings.Cut(arg, ":")
+// parsePortPair reads LOCAL:PORT, or PORT for the same number on both sides.
+func parsePortPair(arg string) (portPair, error) {
+	localText, remoteText, hasColon := strings.Cut(arg, ":")
 	if !hasColon {
-		remote = local
+		remoteText = localText
 	}
 
-	for _, port := range []struct {
-		text    string
-		value   *int
-		minimum int
-	}{{local, &p.local, 0}, {remote, &p.remote, 1}} {
-		n, err := strconv.Atoi(port.text)
-		if err != nil || n < port.minimum || n > 65535 {
-			return p, fmt.Errorf("invalid port %q: use <port> or <local>:<port>, such as 8080:80", arg)
-		}
+	local, localErr := strconv.ParseUint(localText, 10, 16)
+	remote, remoteErr := strconv.ParseUint(remoteText, 10, 16)
 
-		*port.value = n
+	if localErr != nil || remoteErr != nil || remote == 0 {
+		return portPair{}, fmt.Errorf("invalid port %q: use <port> or <local>:<port>, such as 8080:80", arg)
 	}
 
-	return p, nil
+	return portPair{local: int(local), remote: int(remote)}, nil
 }
 
 // accessCheckInterval is how often an idle port-forward checks that the user still has
@@ -158,59 +156,31 @@ func (c commands) forwardPorts(ctx context.Context, target, address string, pair
 	}
 
 	// Other errors are ignored here: a pod may have started before the first connection.
-	if err := c.checkAccess(ctx, cl, pod, subresourceConnect); isAccessError(err) || api.Is(err, api.NotFound) ||
-		api.Is(err, api.Unready) {
+	err = c.checkAccess(ctx, cl, pod, subresourceConnect)
+	if isAccessError(err) || api.Is(err, api.NotFound) || api.Is(err, api.Unready) {
 		return err
 	}
 
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
-	for _, p := range pairs {
-		l, err := net.Listen("tcp", net.JoinHostPort(address, strconv.Itoa(p.local)))
+	f := forwarder{commands: c, client: cl, target: target, stop: cancel}
+
+	for _, pair := range pairs {
+		listener, err := net.Listen("tcp", net.JoinHostPort(address, strconv.Itoa(pair.local)))
 		if err != nil {
-			return fmt.Errorf("listen for port %d: %w", p.remote, err)
+			return fmt.Errorf("listen for port %d: %w", pair.remote, err)
 		}
+		defer listener.Close() // runs before wg.Wait and ends Accept
 
-		fmt.Fprintf(c.Out, "%s -> %s port %d\n", l.Addr(), target, p.remote)
-		defer l.Close() // runs before wg.Wait and ends Accept
-		wg.Go(func() {
-			for {
-				conn, err := l.Accept()
-				if err != nil {
-					return
-				}
-
-				wg.Go(func() {
-					defer conn.Close()
-
-					switch err := c.forwardConnection(ctx, cl, target, p.remote, conn); {
-					case err == nil || ctx.Err() != nil:
-					case isAccessError(err):
-						cancel(err)
-					default:
-						fmt.Fprintln(output.EscapeControls(c.Err), "Error:", cli.Message(err))
-					}
-				})
-			}
-		})
+		fmt.Fprintf(c.Out, "%s -> %s port %d\n", listener.Addr(), target, pair.remote)
+		wg.Go(func() { f.serve(ctx, listener, pair.remote) })
 	}
 
-	wg.Go(func() {
-		for tick := time.NewTicker(accessCheckInterval); ctx.Err() == nil; {
-			select {
-			case <-ctx.Done():
-				tick.Stop()
-			case <-tick.C:
-				if err := c.checkAccess(ctx, cl, pod, subresourceConnect); isAccessError(err) {
-					cancel(err)
-				}
-			}
-		}
-	})
-	<-ctx.Done()
+	f.watchAccess(ctx, pod)
 
 	if err := context.Cause(ctx); isAccessError(err) {
 		return err
@@ -219,38 +189,88 @@ func (c commands) forwardPorts(ctx context.Context, target, address string, pair
 	return nil
 }
 
+// forwarder forwards local connections to an app or a pod.
+type forwarder struct {
+	commands
+
+	client *client.Client
+	target string                  // KIND/NAME
+	stop   context.CancelCauseFunc // ends the command
+}
+
+// watchAccess stops the command when the user loses the right to connect. It returns when ctx ends.
+func (f forwarder) watchAccess(ctx context.Context, pod string) {
+	for {
+		if wait.Sleep(ctx, accessCheckInterval) != nil {
+			return
+		}
+
+		if err := f.checkAccess(ctx, f.client, pod, subresourceConnect); isAccessError(err) {
+			f.stop(err)
+		}
+	}
+}
+
+// serve forwards the connections of a listener to a port, until the listener and all of them are closed.
+func (f forwarder) serve(ctx context.Context, listener net.Listener, port int) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+
+	for {
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+
+		wg.Go(func() {
+			defer conn.Close()
+
+			err := f.forwardConnection(ctx, port, conn)
+
+			switch {
+			case err == nil || ctx.Err() != nil:
+			case isAccessError(err):
+				f.stop(err)
+			default:
+				fmt.Fprintln(output.EscapeControls(f.Err), "Error:", cli.Message(err))
+			}
+		})
+	}
+}
+
 // forwardConnection connects to a port of a pod and copies data until both sides are closed.
-func (c commands) forwardConnection(
-	ctx context.Context,
-	cl *client.Client,
-	target string,
-	port int,
-	local net.Conn,
-) error {
-	pod, err := c.findPod(ctx, target)
+func (f forwarder) forwardConnection(ctx context.Context, port int, local net.Conn) error {
+	pod, err := f.findPod(ctx, f.target)
 	if err != nil {
 		return err
 	}
 
-	conn, err := c.openStream(
-		ctx, cl, c.Cluster.Namespace(), pod, subresourceConnect, url.Values{"port": {strconv.Itoa(port)}},
-	)
+	query := url.Values{"port": {strconv.Itoa(port)}}
+
+	conn, err := f.openStream(ctx, f.client, f.Cluster.Namespace(), pod, subresourceConnect, query)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close(); local.Close() })()
+
+	stopClosing := context.AfterFunc(ctx, func() {
+		conn.Close()
+		local.Close()
+	})
+	defer stopClosing()
+
 	frames := tunnel.NewFrames(conn)
+
 	go func() {
 		if _, err := io.Copy(frames.Writer(tunnel.FrameStdin), local); err != nil {
 			conn.Close() // pass the reset of the local connection on
 			return
 		}
 
-		frames.Write(tunnel.FrameCloseStdin, nil)
+		_ = frames.Write(tunnel.FrameCloseStdin, nil) // receive reports a lost connection
 	}()
 
-	err = c.receive(ctx, cl, frames, pod, subresourceConnect, local)
+	err = f.receive(ctx, f.client, frames, pod, subresourceConnect, local)
 	if _, ok := errors.AsType[cli.ExitCode](err); ok {
 		return nil // receive has printed the error
 	}

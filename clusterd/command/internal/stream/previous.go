@@ -3,13 +3,11 @@ package stream
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"maps"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -19,57 +17,15 @@ import (
 func (l *logPrinter) printPrevious(ctx context.Context, kind api.Info, name string) error {
 	l.opts.follow = false // an earlier run writes no new lines
 
-	field := strings.ToLower(kind.Name)
-	owner := name
-	pod := (*api.Pod)(nil)
 	if kind.Name == api.Pods.Name {
-		var err error
-		pod, err = client.Of(l.client, api.Pods).Get(ctx, l.namespace, name)
-		switch {
-		case api.Is(err, api.NotFound):
-			return l.printLog(ctx, logSource{pod: name, previous: true}, "")
-		case err != nil:
-			return err
-		case l.hasRestarted(pod) || pod.Spec.App == "" && pod.Spec.Job == "":
-			return l.printLog(ctx, logSource{pod: name, previous: true}, "")
-		case pod.Spec.App != "":
-			field = "app"
-			owner = pod.Spec.App
-		default:
-			field = "job"
-			owner = pod.Spec.Job
-		}
+		return l.printPreviousOfPod(ctx, name)
 	}
 
-	pods, _, err := client.Of(l.client, api.Pods).List(ctx, l.namespace, client.By(field, owner))
+	ownerKind := strings.ToLower(kind.Name)
+
+	found, err := l.listPreviousLogs(ctx, ownerKind, name)
 	if err != nil {
 		return err
-	}
-
-	var logs api.PodLogs
-	path := client.Path(api.Namespaces.Info(), "", l.namespace) + "/logs"
-	if err := l.client.Call(ctx, http.MethodGet, path, url.Values{field: {owner}}, nil, &logs); err != nil {
-		return err
-	}
-
-	if len(logs.Unreachable) > 0 {
-		l.printNote(
-			"Logs on these nodes are missing, because they are not reachable: " + strings.Join(logs.Unreachable, ", "),
-		)
-	}
-
-	found := findPreviousLogs(pods, logs.Items, l.hasRestarted)
-	if pod != nil {
-		source, ok := found[pod.Meta.UID]
-		if !ok {
-			return fmt.Errorf("%s has not restarted, and no log of a pod that it replaced is left", pod.Ref())
-		}
-
-		l.printNote(
-			fmt.Sprintf("%s has not restarted. This is the log of pod/%s, which it replaced:", pod.Ref(), source.pod),
-		)
-
-		return l.printLog(ctx, source, "")
 	}
 
 	if len(found) == 0 {
@@ -79,34 +35,77 @@ func (l *logPrinter) printPrevious(ctx context.Context, kind api.Info, name stri
 		}
 
 		return fmt.Errorf("no log of an earlier run of %s/%s is left: nodes keep the logs of replaced pods for %dh",
-			field, name, int(api.LogRetention.Hours()))
+			ownerKind, name, int(api.LogRetention.Hours()))
 	}
 
-	return l.printSources(ctx, found)
-}
-
-// printSources prints several logs at the same time, each line after the name of its pod.
-func (l *logPrinter) printSources(ctx context.Context, sources map[string]logSource) error {
-	var wg sync.WaitGroup
-	failed := 0 // guarded by l.mu
-	for _, source := range sources {
-		wg.Go(func() {
-			if err := l.printLog(ctx, source, "["+source.pod+"] "); err != nil {
-				l.mu.Lock()
-				defer l.mu.Unlock()
-				failed++
-				l.printErrorLocked(err)
-			}
-		})
-	}
-
-	wg.Wait()
-
-	if failed == len(sources) {
-		return errors.New("could not read the log of any pod")
+	failed := l.printSources(ctx, slices.Collect(maps.Values(found)))
+	if failed == len(found) {
+		return errNoLog
 	}
 
 	return ctx.Err()
+}
+
+// printPreviousOfPod prints the log from before the last restart of a pod, or else that of the pod it replaced.
+func (l *logPrinter) printPreviousOfPod(ctx context.Context, name string) error {
+	beforeRestart := logSource{pod: name, previous: true}
+
+	pod, err := client.Of(l.client, api.Pods).Get(ctx, l.namespace, name)
+	if api.Is(err, api.NotFound) {
+		return l.printLog(ctx, beforeRestart, "")
+	}
+
+	if err != nil {
+		return err
+	}
+
+	owner := cmp.Or(pod.Spec.App, pod.Spec.Job)
+	if owner == "" || l.hasRestarted(pod) {
+		return l.printLog(ctx, beforeRestart, "")
+	}
+
+	ownerKind := "app"
+	if pod.Spec.App == "" {
+		ownerKind = "job"
+	}
+
+	found, err := l.listPreviousLogs(ctx, ownerKind, owner)
+	if err != nil {
+		return err
+	}
+
+	replaced, ok := found[pod.Meta.UID]
+	if !ok {
+		return fmt.Errorf("%s has not restarted, and no log of a pod that it replaced is left", pod.Ref())
+	}
+
+	l.printNotef("%s has not restarted. This is the log of pod/%s, which it replaced:", pod.Ref(), replaced.pod)
+
+	return l.printLog(ctx, replaced, "")
+}
+
+// listPreviousLogs returns the result of findPreviousLogs for an owner, whose kind is "app" or "job".
+func (l *logPrinter) listPreviousLogs(ctx context.Context, ownerKind, owner string) (map[string]logSource, error) {
+	filter := client.By(ownerKind, owner)
+
+	pods, _, err := client.Of(l.client, api.Pods).List(ctx, l.namespace, filter)
+	if err != nil {
+		return nil, err
+	}
+
+	var logs api.PodLogs
+
+	path := client.Path(api.Namespaces.Info(), "", l.namespace) + "/logs"
+	if err := l.client.Call(ctx, http.MethodGet, path, filter, nil, &logs); err != nil {
+		return nil, err
+	}
+
+	if len(logs.Unreachable) > 0 {
+		nodes := strings.Join(logs.Unreachable, ", ")
+		l.printNotef("Logs on these nodes are missing, because they are not reachable: %s", nodes)
+	}
+
+	return findPreviousLogs(pods, logs.Items, l.hasRestarted), nil
 }
 
 // hasRestarted reports whether the container whose log is printed was restarted in the pod.
@@ -114,10 +113,10 @@ func (l *logPrinter) hasRestarted(p *api.Pod) bool {
 	return p.Status.Containers[cmp.Or(l.opts.container, api.MainContainer)].Restarts > 0
 }
 
-// findPreviousLogs returns the log of what ran before, by UID of the current pod. For a pod that has not restarted, it is
-// that of the newest pod that had ended before, with the same ordinal if there is one. Each log belongs to one pod only. Pods
-// of an app that are newer than the current ones are included: they have failed, and the app was rolled back. If there is
-// no current pod, it returns the logs of the last revision or run.
+// findPreviousLogs returns the log of what ran before, by UID of the current pod. Each log belongs to one pod only.
+//   - For a pod that has not restarted, it is that of the newest earlier pod, with the same ordinal if it has one.
+//   - Pods of an app that are newer than the current ones are included: they have failed, and the app was rolled back.
+//   - If there is no current pod, it returns the logs of the last revision or run.
 func findPreviousLogs(pods []*api.Pod, logs []api.PodLog, hasRestarted func(*api.Pod) bool) map[string]logSource {
 	current := selectCurrentPods(pods)
 	out := map[string]logSource{}
@@ -163,8 +162,8 @@ func findPreviousLogs(pods []*api.Pod, logs []api.PodLog, hasRestarted func(*api
 	return out
 }
 
-// selectCurrentPods returns the pods of an app that do not stop, or those of the newest run of a job. The newest pods are
-// first.
+// selectCurrentPods returns the pods of an app that do not stop, or those of the newest run of a job.
+// The newest pods are first.
 func selectCurrentPods(pods []*api.Pod) []*api.Pod {
 	pods = slices.Clone(pods)
 	slices.SortStableFunc(pods, func(a, b *api.Pod) int { return b.Meta.CreatedAt.Compare(a.Meta.CreatedAt) })
@@ -183,4 +182,10 @@ func selectCurrentPods(pods []*api.Pod) []*api.Pod {
 	})
 }
 
-func isSameOrdinal(a, b *int) bool { return a == nil && b == nil || a != nil && b != nil && *a == *b }
+func isSameOrdinal(a, b *int) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+
+	return *a == *b
+}

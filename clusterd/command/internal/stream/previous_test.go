@@ -20,15 +20,18 @@ func TestFindPreviousLogs(t *testing.T) {
 			Spec:   api.PodSpec{App: "web"},
 			Status: api.PodStatus{Phase: api.PhaseRunning},
 		}
+
 		if change != nil {
 			change(p)
 		}
 
 		return p
 	}
+
 	newLog := func(uid string, created int, revision string, ordinal *int) api.PodLog {
 		return api.PodLog{Pod: uid, UID: uid, App: "web", CreatedAt: at(created), Revision: revision, Ordinal: ordinal}
 	}
+
 	restarted := func(p *api.Pod) {
 		p.Status.Containers = map[string]api.ContainerStatus{api.MainContainer: {Restarts: 1}}
 	}
@@ -40,6 +43,7 @@ func TestFindPreviousLogs(t *testing.T) {
 			p.Spec.Run = run
 		}
 	}
+
 	zero := 0
 	one := 1
 	for name, test := range map[string]struct {

@@ -9,17 +9,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// printSelected prints the logs of all pods of the apps with the labels, each as key=value. With --follow, it includes new
-// apps, and continues until the command is interrupted.
+// printSelected prints the logs of all pods of the apps with the labels, each as key=value.
+// With --follow, it includes new apps, and continues until the command is interrupted.
 func (l *logPrinter) printSelected(ctx context.Context, labels []string) error {
-	required := map[string]string{}
-	for _, label := range labels {
-		key, value, hasValue := strings.Cut(label, "=")
-		if !hasValue {
-			return fmt.Errorf("invalid --selector %q: use <key>=<value>", label)
-		}
-
-		required[key] = value
+	required, err := parseSelector(labels)
+	if err != nil {
+		return err
 	}
 
 	apps, _, err := client.Of(l.client, api.Apps).List(ctx, l.namespace, nil)
@@ -28,6 +23,7 @@ func (l *logPrinter) printSelected(ctx context.Context, labels []string) error {
 	}
 
 	isSelected := map[string]bool{} // by app
+
 	var selected []string
 	for _, app := range apps {
 		isSelected[app.Meta.Name] = hasLabels(app.Meta.Labels, required)
@@ -43,9 +39,7 @@ func (l *logPrinter) printSelected(ctx context.Context, labels []string) error {
 	if l.opts.previous {
 		for _, app := range selected {
 			if err := l.printPrevious(ctx, api.Apps.Info(), app); err != nil {
-				l.mu.Lock()
-				l.printErrorLocked(err)
-				l.mu.Unlock()
+				l.printError(err)
 			}
 		}
 
@@ -58,14 +52,36 @@ func (l *logPrinter) printSelected(ctx context.Context, labels []string) error {
 
 	defer l.setMissingPods("")
 
-	return l.printPods(ctx, nil, func(p *api.Pod) bool {
-		// Pods have the labels that their app had when it created them. That decides only for new apps.
-		selected, isKnown := isSelected[p.Spec.App]
-		return selected || !isKnown && p.Spec.App != "" && hasLabels(p.Meta.Labels, required)
-	}, func(ctx context.Context) error {
-		<-ctx.Done()
-		return ctx.Err()
+	return l.printPods(ctx, podSelection{
+		isIncluded: func(pod *api.Pod) bool {
+			if selected, isKnown := isSelected[pod.Spec.App]; isKnown {
+				return selected
+			}
+
+			// Pods have the labels that their app had when it created them. That decides only for new apps.
+			return pod.Spec.App != "" && hasLabels(pod.Meta.Labels, required)
+		},
+		awaitEnd: func(ctx context.Context) error {
+			<-ctx.Done()
+			return ctx.Err()
+		},
 	})
+}
+
+// parseSelector reads labels of the form key=value.
+func parseSelector(labels []string) (map[string]string, error) {
+	required := map[string]string{}
+
+	for _, label := range labels {
+		key, value, hasValue := strings.Cut(label, "=")
+		if !hasValue {
+			return nil, fmt.Errorf("invalid --selector %q: use <key>=<value>", label)
+		}
+
+		required[key] = value
+	}
+
+	return required, nil
 }
 
 // hasLabels reports whether labels contain all required ones.

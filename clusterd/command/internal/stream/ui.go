@@ -21,9 +21,15 @@ import (
 // defaultUIPort is fixed, so that colleagues can share links to pages.
 const defaultUIPort = "7440"
 
+// uiOptions are the flags of `clusterd ui`.
+type uiOptions struct {
+	port      string
+	noBrowser bool
+}
+
 func (c commands) ui() *cobra.Command {
-	var port string
-	var noBrowser bool
+	var opts uiOptions
+
 	cmd := &cobra.Command{
 		Use:   "ui",
 		Short: "Open the web console",
@@ -36,23 +42,23 @@ http://127.0.0.1:7440/apps/shop/web, which work for everybody who runs this comm
   clusterd ui --no-browser`,
 		Args: cobra.NoArgs,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
-			return c.serveUI(ctx, cl, port, !noBrowser)
+			return c.serveUI(ctx, cl, opts)
 		}),
 	}
-	cmd.Flags().StringVar(&port, "port", "",
+	cmd.Flags().StringVar(&opts.port, "port", "",
 		"port on this machine (default "+defaultUIPort+", or another one if it is in use)")
-	cmd.Flags().BoolVar(&noBrowser, "no-browser", false, "only print the link")
+	cmd.Flags().BoolVar(&opts.noBrowser, "no-browser", false, "only print the link")
 
 	return cmd
 }
 
 // serveUI serves the console until ctx ends.
-func (c commands) serveUI(ctx context.Context, cl *client.Client, port string, openBrowser bool) error {
+func (c commands) serveUI(ctx context.Context, cl *client.Client, opts uiOptions) error {
 	if err := cl.Call(ctx, http.MethodGet, "/v1/me", nil, nil, nil); err != nil {
 		return err
 	}
 
-	listener, err := listenLocally(port)
+	listener, err := listenLocally(opts.port)
 	if err != nil {
 		return err
 	}
@@ -69,16 +75,21 @@ func (c commands) serveUI(ctx context.Context, cl *client.Client, port string, o
 		return err
 	}
 
-	server := &http.Server{Handler: ui.Handler(), ReadHeaderTimeout: 10 * time.Second}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
+	server := &http.Server{Handler: ui.Handler(), ReadHeaderTimeout: 10 * time.Second}
+
 	go func() { cancel(ui.Run(ctx)) }()
 	go func() { cancel(server.Serve(listener)) }()
+
 	link := ui.Link()
 	fmt.Fprintln(c.Out, link)
 
-	if openBrowser && startBrowser(link) != nil {
-		fmt.Fprintln(c.Err, "open this link in a browser")
+	if !opts.noBrowser {
+		if err := startBrowser(link); err != nil {
+			fmt.Fprintln(c.Err, "open this link in a browser")
+		}
 	}
 
 	<-ctx.Done()
@@ -122,7 +133,7 @@ func startBrowser(link string) error {
 		return err
 	}
 
-	go cmd.Wait() // avoids a zombie while this process runs
+	go func() { _ = cmd.Wait() }() // avoids a zombie while this process runs
 
 	return nil
 }

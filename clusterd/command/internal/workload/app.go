@@ -26,8 +26,11 @@ type appCommand struct {
 	result io.Writer // gets the result of a rollout
 }
 
+// appAction is a method of appCommand, such as (*appCommand).promote.
+type appAction func(*appCommand, context.Context) error
+
 // newAppCommand returns a command that reads an app and calls run for it.
-func (c commands) newAppCommand(use, short string, run func(ctx context.Context, a *appCommand) error) *cobra.Command {
+func (c commands) newAppCommand(use, short string, run appAction) *cobra.Command {
 	return &cobra.Command{
 		Use:               use + " <app>",
 		Short:             short,
@@ -40,7 +43,7 @@ func (c commands) newAppCommand(use, short string, run func(ctx context.Context,
 }
 
 // runForApp calls run for the app that args name.
-func (c commands) runForApp(ctx context.Context, args []string, run func(context.Context, *appCommand) error) error {
+func (c commands) runForApp(ctx context.Context, args []string, run appAction) error {
 	_, name, err := c.FindObject(ctx, args, api.Apps)
 	if err != nil {
 		return err
@@ -57,7 +60,7 @@ func (c commands) runForApp(ctx context.Context, args []string, run func(context
 		return err
 	}
 
-	return run(ctx, &appCommand{Env: c.Env, client: cl, app: app, result: c.Out})
+	return run(&appCommand{Env: c.Env, client: cl, app: app, result: c.Out}, ctx)
 }
 
 // setIntent changes the app's intent: requests for its rollouts that leave the declared
@@ -123,47 +126,27 @@ func (a *appCommand) followGeneration(ctx context.Context, generation int64) err
 // waits for a promotion. find returns the rollout, or nil if it has not started.
 func (a *appCommand) followRollout(ctx context.Context, find func(*api.App) *api.Rollout) error {
 	defer a.SetWaiting("")
-	printed := ""
-	var result error
+
+	var (
+		printed string // the last message of the app
+		result  error
+	)
+
 	err := client.Of(a.client, api.Apps).Follow(ctx, a.app, a.NewBackoff(), func(app *api.App) bool {
 		if app == nil || app.Meta.UID != a.app.Meta.UID {
 			result = fmt.Errorf("%s was deleted", a.app.Ref())
 			return true
 		}
 
-		message := app.Status.Message
-		ro := find(app)
-		switch {
-		case ro == nil:
-			a.SetWaiting(cli.LeadingServer + " to start the rollout of " + app.Ref().String())
-		case ro.Phase == api.RolloutComplete:
-			fmt.Fprintf(output.EscapeControls(a.result), "%s: generation %d is complete, %d of %d pods are ready\n",
-				app.Ref(), ro.Generation, app.Status.Ready, api.Desired(app))
-
-			if missing := app.Status.Missing; missing != nil {
-				fmt.Fprintf(output.EscapeControls(a.Err), "%s: %s\n", app.Ref(), missing.Message)
-			}
-
+		rollout := find(app)
+		if rollout != nil && isSettled(rollout) {
+			result = a.reportResult(app, rollout)
 			return true
-		case ro.Phase == api.RolloutSuperseded:
-			result = fmt.Errorf("%s: the rollout of generation %d was superseded by a newer one",
-				app.Ref(), ro.Generation)
-
-			return true
-		case ro.Phase.Terminal():
-			result = errors.New(formatFailure(app, ro))
-			return true
-		case !ro.HeldSince.IsZero():
-			fmt.Fprintln(output.EscapeControls(a.result), message)
-			return true
-		case message == "":
-			a.SetWaiting(fmt.Sprintf("the rollout of %s: %d of %d pods are ready",
-				app.Ref(), app.Status.Ready, api.Desired(app)))
-		default:
-			a.SetWaiting("")
 		}
 
-		if message != "" && message != printed {
+		a.SetWaiting(formatRolloutWait(app, rollout))
+
+		if message := app.Status.Message; message != "" && message != printed {
 			fmt.Fprintln(output.EscapeControls(a.Err), message)
 			printed = message
 		}
@@ -172,6 +155,48 @@ func (a *appCommand) followRollout(ctx context.Context, find func(*api.App) *api
 	})
 
 	return cmp.Or(err, result)
+}
+
+// isSettled reports whether a rollout has ended, or waits for a promotion.
+func isSettled(rollout *api.Rollout) bool {
+	return rollout.Phase.Terminal() || !rollout.HeldSince.IsZero()
+}
+
+// reportResult prints the result of a settled rollout, or returns it as an error.
+func (a *appCommand) reportResult(app *api.App, rollout *api.Rollout) error {
+	out := output.EscapeControls(a.result)
+
+	switch {
+	case rollout.Phase == api.RolloutComplete:
+		fmt.Fprintf(out, "%s: generation %d is complete, %d of %d pods are ready\n",
+			app.Ref(), rollout.Generation, app.Status.Ready, api.Desired(app))
+
+		if missing := app.Status.Missing; missing != nil {
+			fmt.Fprintf(output.EscapeControls(a.Err), "%s: %s\n", app.Ref(), missing.Message)
+		}
+	case rollout.Phase == api.RolloutSuperseded:
+		return fmt.Errorf("%s: the rollout of generation %d was superseded by a newer one",
+			app.Ref(), rollout.Generation)
+	case rollout.Phase.Terminal():
+		return errors.New(formatFailure(app, rollout))
+	default: // a canary waits for its promotion
+		fmt.Fprintln(out, app.Status.Message)
+	}
+
+	return nil
+}
+
+// formatRolloutWait returns what the command waits for, or "" if the app's message says that.
+// rollout is nil if it has not started.
+func formatRolloutWait(app *api.App, rollout *api.Rollout) string {
+	switch {
+	case rollout == nil:
+		return cli.LeadingServer + " to start the rollout of " + app.Ref().String()
+	case app.Status.Message == "":
+		return fmt.Sprintf("the rollout of %s: %d of %d pods are ready", app.Ref(), app.Status.Ready, api.Desired(app))
+	default:
+		return ""
+	}
 }
 
 // formatFailure returns how a rollout failed, and the cause.

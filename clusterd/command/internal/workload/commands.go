@@ -11,6 +11,15 @@ import (
 // commands creates the commands of this package, which share the environment.
 type commands struct{ *cli.Env }
 
+// formatNamespaceFlag returns " -n NAME" if the user has set the flag, for the commands that hints suggest.
+func (c commands) formatNamespaceFlag() string {
+	if namespace := c.Cluster.NamespaceFlag(); namespace != "" {
+		return " -n " + namespace
+	}
+
+	return ""
+}
+
 // Commands returns the commands of this package.
 func Commands(env *cli.Env) []*cobra.Command {
 	c := commands{env}

@@ -28,8 +28,14 @@ func (c commands) job() *cobra.Command {
 // runStartTimeout is how long `job run` waits for the leading server to start the run.
 const runStartTimeout = 30 * time.Second
 
+// runJobOptions are the flags of `job run`.
+type runJobOptions struct {
+	wait bool // until the run has ended
+}
+
 func (c commands) runJob() *cobra.Command {
-	var wait bool
+	var opts runJobOptions
+
 	cmd := &cobra.Command{
 		Use:   "run <job>",
 		Short: "Start a run of a job now",
@@ -45,57 +51,72 @@ too.`,
 				return err
 			}
 
-			jobs := client.Of(cl, api.Jobs)
-
-			job, err := jobs.Get(ctx, c.Cluster.Namespace(), name)
-			if err != nil {
-				return err
-			}
-
-			job.Status.Intent = api.NewJobIntent()
-
-			requested, err := jobs.PutPart(ctx, job, "intent")
-			if err != nil {
-				return err
-			}
-
-			f := runFollower{env: c.Env, jobs: jobs, job: requested, suffix: "-" + job.Status.Intent.Run}
-
-			run, err := f.await(ctx, wait)
-			if err != nil {
-				return err
-			}
-
-			switch run.Phase {
-			case api.RunSkipped:
-				return fmt.Errorf("run %s was skipped: %s", run.Name, run.Message)
-			case api.RunFailed, api.RunCancelled:
-				lines := []string{fmt.Sprintf("run %s %s: %s", run.Name, run.Phase, run.Message)}
-				if run.Cause != nil {
-					lines = append(lines, explain.CauseLines(run.Cause)...)
-				}
-
-				return errors.New(strings.Join(lines, "\n"))
-			}
-
-			logs := "clusterd logs "
-			if !run.Phase.HasEnded() {
-				logs += "-f "
-			}
-
-			logs += "job/" + job.Meta.Name
-			if ns := c.Cluster.NamespaceFlag(); ns != "" {
-				logs += " -n " + ns
-			}
-
-			fmt.Fprintf(c.Out, "run %s %s; to see its logs: %s\n", run.Name, run.Phase, logs)
-
-			return nil
+			return c.startRun(ctx, cl, name, opts)
 		}),
 	}
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the run has ended; the exit code is 1 if it failed")
+	cmd.Flags().BoolVar(&opts.wait, "wait", false, "wait until the run has ended; the exit code is 1 if it failed")
 
 	return cmd
+}
+
+// startRun requests a run of a job, and reports what has become of it.
+func (c commands) startRun(ctx context.Context, cl *client.Client, name string, opts runJobOptions) error {
+	jobs := client.Of(cl, api.Jobs)
+
+	job, err := jobs.Get(ctx, c.Cluster.Namespace(), name)
+	if err != nil {
+		return err
+	}
+
+	job.Status.Intent = api.NewJobIntent()
+
+	requested, err := jobs.PutPart(ctx, job, "intent")
+	if err != nil {
+		return err
+	}
+
+	follower := runFollower{env: c.Env, jobs: jobs, job: requested, suffix: "-" + job.Status.Intent.Run}
+
+	run, err := follower.awaitStart(ctx)
+	if err != nil {
+		return err
+	}
+
+	if opts.wait && !run.Phase.HasEnded() {
+		fmt.Fprintf(output.EscapeControls(c.Err), "run %s started\n", run.Name)
+
+		run, err = follower.awaitState(ctx, func(run api.Run) bool { return run.Phase.HasEnded() })
+		if err != nil {
+			return err
+		}
+	}
+
+	return c.reportRun(name, run)
+}
+
+// reportRun prints the phase of a run and how to see its logs, or returns its failure.
+func (c commands) reportRun(job string, run api.Run) error {
+	switch run.Phase {
+	case api.RunSkipped:
+		return fmt.Errorf("run %s was skipped: %s", run.Name, run.Message)
+	case api.RunFailed, api.RunCancelled:
+		lines := []string{fmt.Sprintf("run %s %s: %s", run.Name, run.Phase, run.Message)}
+		if run.Cause != nil {
+			lines = append(lines, explain.CauseLines(run.Cause)...)
+		}
+
+		return errors.New(strings.Join(lines, "\n"))
+	}
+
+	logs := "clusterd logs "
+	if !run.Phase.HasEnded() {
+		logs += "-f "
+	}
+
+	logs += "job/" + job + c.formatNamespaceFlag()
+	fmt.Fprintf(c.Out, "run %s %s; to see its logs: %s\n", run.Name, run.Phase, logs)
+
+	return nil
 }
 
 // runFollower waits for the run of a job that a user has requested.
@@ -106,25 +127,19 @@ type runFollower struct {
 	suffix string // of the run's name
 }
 
-// await waits until the run has started or was skipped; with untilEnd, until it has ended.
-func (f *runFollower) await(ctx context.Context, untilEnd bool) (api.Run, error) {
+// awaitStart waits until the run has started or was skipped.
+func (f *runFollower) awaitStart(ctx context.Context) (api.Run, error) {
 	startCtx, cancel := context.WithTimeout(ctx, runStartTimeout)
 	defer cancel()
 
 	run, err := f.awaitState(startCtx, func(api.Run) bool { return true })
-	switch {
-	case err != nil && startCtx.Err() != nil && ctx.Err() == nil:
+	if err != nil && startCtx.Err() != nil && ctx.Err() == nil {
 		return run, fmt.Errorf(
 			"no server started the run within %s: it starts when the cluster has a leader; see clusterd get servers",
-			runStartTimeout,
-		)
-	case err != nil || !untilEnd || run.Phase.HasEnded():
-		return run, err
+			runStartTimeout)
 	}
 
-	fmt.Fprintf(output.EscapeControls(f.env.Err), "run %s started\n", run.Name)
-
-	return f.awaitState(ctx, func(r api.Run) bool { return r.Phase.HasEnded() })
+	return run, err
 }
 
 // awaitState waits until the run exists and isReached reports true for it.

@@ -4,14 +4,14 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"maps"
-	"slices"
+	"io"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
@@ -23,21 +23,7 @@ func (c commands) rollout() *cobra.Command {
 }
 
 func (c commands) rolloutStatus() *cobra.Command {
-	cmd := c.newAppCommand("status", "Follow the rollout of an app until it has ended", func(ctx context.Context, a *appCommand) error {
-		generation := a.app.Meta.Generation
-
-		return a.followRollout(ctx, func(app *api.App) *api.Rollout {
-			if app.Status.ObservedGeneration < generation {
-				return nil
-			}
-
-			if ro := &app.Status.Rollout; ro.Phase == api.RolloutInProgress {
-				return ro
-			}
-
-			return app.Status.RolloutOf(generation)
-		})
-	})
+	cmd := c.newAppCommand("status", "Follow the rollout of an app until it has ended", (*appCommand).followStatus)
 	cmd.Long = `Follow the rollout of an app until it has ended. The exit code is 1 if it failed.
 
 The command also ends when a canary is healthy and waits for clusterd rollout promote
@@ -47,99 +33,141 @@ or clusterd rollout abort.`
 	return cmd
 }
 
-func (c commands) rolloutHistory() *cobra.Command {
-	cmd := c.newAppCommand("history", "List the rollouts of an app, and the changes of each", func(_ context.Context, a *appCommand) error {
-		rollouts := append([]api.Rollout{a.app.Status.Rollout}, a.app.Status.History...)
-		out := output.EscapeControls(a.Out)
-		for i, r := range rollouts {
-			if r.Generation == 0 {
-				continue
-			}
+// followStatus follows the rollout in progress, or else that of the app's current generation.
+func (a *appCommand) followStatus(ctx context.Context) error {
+	generation := a.app.Meta.Generation
 
-			line := fmt.Sprintf("#%d generation %d revision %s %s",
-				r.Number, r.Generation, r.Revision, formatPhase(r.Phase))
-			if r.Reason != "" {
-				line += " (" + r.Reason + ")"
-			}
-
-			fmt.Fprintf(out, "%s, started %s\n", line, output.FormatAge(r.StartedAt))
-
-			if r.Cause != nil {
-				fmt.Fprintf(out, "    %s: %s\n", r.Cause.Reason, r.Cause.Message)
-			}
-
-			if i+1 < len(rollouts) && rollouts[i+1].Generation > 0 {
-				previous := rollouts[i+1]
-				for _, l := range slices.Concat(
-					output.DiffSpecs(previous.Spec, r.Spec),
-					output.DiffMaps("digest", previous.Images, r.Images),
-					output.DiffMaps("contents", previous.Contents, r.Contents)) {
-					fmt.Fprintf(out, "  %s\n", l)
-				}
-			}
+	return a.followRollout(ctx, func(app *api.App) *api.Rollout {
+		if app.Status.ObservedGeneration < generation {
+			return nil
 		}
 
-		return nil
+		if app.Status.Rollout.Phase == api.RolloutInProgress {
+			return &app.Status.Rollout
+		}
+
+		return app.Status.RolloutOf(generation)
 	})
+}
+
+func (c commands) rolloutHistory() *cobra.Command {
+	const short = "List the rollouts of an app, and the changes of each"
+
+	cmd := c.newAppCommand("history", short, (*appCommand).printHistory)
 	cmd.Example = "  clusterd rollout history web"
 
 	return cmd
 }
 
+func (a *appCommand) printHistory(context.Context) error {
+	out := output.EscapeControls(a.Out)
+	rollouts := listRollouts(a.app)
+
+	for i, rollout := range rollouts {
+		if rollout.Generation == 0 {
+			continue
+		}
+
+		line := fmt.Sprintf("#%d generation %d revision %s %s",
+			rollout.Number, rollout.Generation, rollout.Revision, formatPhase(rollout.Phase))
+		if rollout.Reason != "" {
+			line += " (" + rollout.Reason + ")"
+		}
+
+		fmt.Fprintf(out, "%s, started %s\n", line, output.FormatAge(rollout.StartedAt))
+
+		if rollout.Cause != nil {
+			fmt.Fprintf(out, "    %s: %s\n", rollout.Cause.Reason, rollout.Cause.Message)
+		}
+
+		if i+1 < len(rollouts) && rollouts[i+1].Generation > 0 {
+			previous := rollouts[i+1]
+			printChanges(out, diffRollouts(previous, rollout))
+			printChanges(out, diff.Maps(previous.Contents, rollout.Contents, "contents"))
+		}
+	}
+
+	return nil
+}
+
+// listRollouts returns the current rollout of an app and the earlier ones, newest first.
+func listRollouts(app *api.App) []api.Rollout {
+	return append([]api.Rollout{app.Status.Rollout}, app.Status.History...)
+}
+
+// diffRollouts returns the differences of the specs and of the image digests.
+func diffRollouts(before, after api.Rollout) []api.Change {
+	return append(diff.Specs(before.Spec, after.Spec, ""), diff.Maps(before.Images, after.Images, "digest")...)
+}
+
+// printChanges prints an indented line for each change.
+func printChanges(w io.Writer, changes []api.Change) {
+	for _, line := range output.FormatChanges(changes) {
+		fmt.Fprintf(output.EscapeControls(w), "  %s\n", line)
+	}
+}
+
 func (c commands) rolloutPromote() *cobra.Command {
-	cmd := c.newAppCommand("promote", "Promote a healthy canary: replace all other pods, too", func(ctx context.Context, a *appCommand) error {
-		ro := a.app.Status.Rollout
-		if ro.HeldSince.IsZero() {
-			return fmt.Errorf("%s: no canary waits for a promotion: the rollout of generation %d is %s",
-				a.app.Ref(), ro.Generation, formatPhase(ro.Phase))
-		}
-
-		if err := a.setIntent(ctx, func(in *api.Intent) { in.Promote = ro.Number }); err != nil {
-			return err
-		}
-
-		return a.followRollout(ctx, func(app *api.App) *api.Rollout {
-			for _, r := range append([]api.Rollout{app.Status.Rollout}, app.Status.History...) {
-				if r.Number == ro.Number {
-					r.HeldSince = time.Time{} // the leader has not processed the promotion yet
-					return &r
-				}
-			}
-
-			return nil
-		})
-	})
+	cmd := c.newAppCommand("promote", "Promote a healthy canary: replace all other pods, too", (*appCommand).promote)
 	cmd.Example = "  clusterd rollout promote web"
 
 	return cmd
 }
 
-func (c commands) rolloutAbort() *cobra.Command {
-	cmd := c.newAppCommand("abort", "Abort the current rollout and restore the last healthy generation", func(ctx context.Context, a *appCommand) error {
-		ro := a.app.Status.Rollout
-		if ro.Phase != api.RolloutInProgress {
-			return fmt.Errorf("%s: no rollout to abort: the rollout of generation %d is %s",
-				a.app.Ref(), ro.Generation, formatPhase(ro.Phase))
-		}
+func (a *appCommand) promote(ctx context.Context) error {
+	canary := a.app.Status.Rollout
+	if canary.HeldSince.IsZero() {
+		return fmt.Errorf("%s: no canary waits for a promotion: the rollout of generation %d is %s",
+			a.app.Ref(), canary.Generation, formatPhase(canary.Phase))
+	}
 
-		if err := a.setIntent(ctx, func(in *api.Intent) { in.Abort = ro.Number }); err != nil {
-			return err
-		}
+	if err := a.setIntent(ctx, func(intent *api.Intent) { intent.Promote = canary.Number }); err != nil {
+		return err
+	}
 
-		fmt.Fprintf(a.Out, "%s: aborted the rollout of generation %d\n", a.app.Ref(), ro.Generation)
+	return a.followRollout(ctx, func(app *api.App) *api.Rollout {
+		for _, rollout := range listRollouts(app) {
+			if rollout.Number == canary.Number {
+				rollout.HeldSince = time.Time{} // the leader has not processed the promotion yet
+				return &rollout
+			}
+		}
 
 		return nil
 	})
+}
+
+func (c commands) rolloutAbort() *cobra.Command {
+	const short = "Abort the current rollout and restore the last healthy generation"
+
+	cmd := c.newAppCommand("abort", short, (*appCommand).abort)
 	cmd.Example = "  clusterd rollout abort web"
 
 	return cmd
 }
 
+func (a *appCommand) abort(ctx context.Context) error {
+	rollout := a.app.Status.Rollout
+	if rollout.Phase != api.RolloutInProgress {
+		return fmt.Errorf("%s: no rollout to abort: the rollout of generation %d is %s",
+			a.app.Ref(), rollout.Generation, formatPhase(rollout.Phase))
+	}
+
+	if err := a.setIntent(ctx, func(intent *api.Intent) { intent.Abort = rollout.Number }); err != nil {
+		return err
+	}
+
+	fmt.Fprintf(a.Out, "%s: aborted the rollout of generation %d\n", a.app.Ref(), rollout.Generation)
+
+	return nil
+}
+
 func (c commands) rolloutUndo() *cobra.Command {
 	var generation int64
-	cmd := c.newAppCommand("undo", "Restore an earlier healthy generation of an app", func(ctx context.Context, a *appCommand) error {
-		return a.undo(ctx, generation)
-	})
+
+	undo := func(a *appCommand, ctx context.Context) error { return a.undo(ctx, generation) }
+
+	cmd := c.newAppCommand("undo", "Restore an earlier healthy generation of an app", undo)
 	cmd.Long = `Restore an earlier healthy generation of an app, as a new generation.
 
 By default this is the last healthy generation that differs from the current one in
@@ -152,40 +180,49 @@ generation is restored exactly, including its number of pods.`
 	return cmd
 }
 
-// undo restores a generation, or for 0 the last healthy one that differs.
-func (a *appCommand) undo(ctx context.Context, generation int64) error {
-	current := a.app.Status.Rollout
-	history := a.app.Status.History
-	i := slices.IndexFunc(history, func(r api.Rollout) bool {
-		if generation > 0 {
-			return r.Generation == generation && r.Phase == api.RolloutComplete
+// findGeneration returns the healthy rollout of a generation in the app's history.
+func (a *appCommand) findGeneration(generation int64) (api.Rollout, error) {
+	for _, earlier := range a.app.Status.History {
+		if earlier.Generation == generation && earlier.Phase == api.RolloutComplete {
+			return earlier, nil
 		}
-
-		return r.Phase == api.RolloutComplete &&
-			(len(output.DiffSpecs(keepReplicas(r.Spec, current.Spec), current.Spec)) > 0 ||
-				!maps.Equal(r.Images, current.Images))
-	})
-	switch {
-	case i < 0 && generation > 0:
-		return fmt.Errorf(
-			"%s: generation %d is not a healthy generation in its history; to list them: clusterd rollout history app/%s",
-			a.app.Ref(), generation, a.app.Meta.Name,
-		)
-	case i < 0:
-		return fmt.Errorf("%s: its history has no other healthy generation to restore", a.app.Ref())
 	}
 
-	earlier := history[i]
-	if generation == 0 {
+	return api.Rollout{}, fmt.Errorf(
+		"%s: generation %d is not a healthy generation in its history; to list them: clusterd rollout history app/%s",
+		a.app.Ref(), generation, a.app.Meta.Name)
+}
+
+// findLastDifferent returns the last healthy rollout that differs from the current one, with the
+// current number of pods.
+func (a *appCommand) findLastDifferent() (api.Rollout, error) {
+	current := a.app.Status.Rollout
+
+	for _, earlier := range a.app.Status.History {
 		earlier.Spec = keepReplicas(earlier.Spec, current.Spec)
+		if earlier.Phase == api.RolloutComplete && len(diffRollouts(current, earlier)) > 0 {
+			return earlier, nil
+		}
+	}
+
+	return api.Rollout{}, fmt.Errorf("%s: its history has no other healthy generation to restore", a.app.Ref())
+}
+
+// undo restores a generation, or for 0 the last healthy one that differs.
+func (a *appCommand) undo(ctx context.Context, generation int64) (err error) {
+	var earlier api.Rollout
+	if generation > 0 {
+		earlier, err = a.findGeneration(generation)
+	} else {
+		earlier, err = a.findLastDifferent()
+	}
+
+	if err != nil {
+		return err
 	}
 
 	fmt.Fprintf(a.Err, "%s: restoring generation %d\n", a.app.Ref(), earlier.Generation)
-
-	for _, l := range append(output.DiffSpecs(current.Spec, earlier.Spec),
-		output.DiffMaps("digest", current.Images, earlier.Images)...) {
-		fmt.Fprintf(output.EscapeControls(a.Err), "  %s\n", l)
-	}
+	printChanges(a.Err, diffRollouts(a.app.Status.Rollout, earlier))
 
 	if err := a.restore(ctx, earlier); err != nil {
 		return err
@@ -226,8 +263,11 @@ func (a *appCommand) restore(ctx context.Context, earlier api.Rollout) error {
 // either app runs a pod on each node.
 func keepReplicas(earlier, current json.RawMessage) json.RawMessage {
 	var spec, currentSpec map[string]json.RawMessage
-	if json.Unmarshal(earlier, &spec) != nil || json.Unmarshal(current, &currentSpec) != nil ||
-		spec["per_node"] != nil || currentSpec["per_node"] != nil {
+	if json.Unmarshal(earlier, &spec) != nil || json.Unmarshal(current, &currentSpec) != nil {
+		return earlier
+	}
+
+	if spec["per_node"] != nil || currentSpec["per_node"] != nil {
 		return earlier
 	}
 

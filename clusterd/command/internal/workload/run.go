@@ -18,13 +18,15 @@ import (
 
 // runOptions are the flags of clusterd run.
 type runOptions struct {
-	name, port string
-	env        []string
-	replicas   int
+	name     string
+	port     string
+	env      []string
+	replicas int
 }
 
 func (c commands) runImage() *cobra.Command {
 	var opts runOptions
+
 	cmd := &cobra.Command{
 		Use:   "run <image> [flags] [-- <argument>…]",
 		Short: "Run an image as a new app, and print the Terraform configuration for it",
@@ -55,6 +57,7 @@ It is the only output on stdout. Arguments after -- replace those of the image.`
 			return c.runNewApp(ctx, cl, app, svc)
 		}),
 	}
+
 	f := cmd.Flags()
 	f.StringVar(&opts.name, "name", "", "name of the app and its service (default: that of the image)")
 	f.StringVar(&opts.port, "port", "", "port on which the program listens, such as 80 or 53/udp")
@@ -67,21 +70,34 @@ It is the only output on stdout. Arguments after -- replace those of the image.`
 // invalidInName matches what image names may contain, but names of apps may not.
 var invalidInName = regexp.MustCompile(`[^a-z0-9]+`)
 
-// build returns the app and its service, which is nil without a port.
-func (o runOptions) build(namespace, image string, args []string) (*api.App, *api.Service, error) {
+// chooseName returns the value of --name, or else a name that is derived from the image.
+func (o runOptions) chooseName(image string) (string, error) {
 	ref, err := api.ParseImage(image)
 	if err != nil {
-		return nil, nil, err
+		return "", err
 	}
 
-	name := o.name
-	if name == "" {
-		name = strings.Trim(invalidInName.ReplaceAllString(path.Base(ref.Repository), "-"), "-")
-		if api.CheckName(name) != nil {
-			return nil, nil, fmt.Errorf("the name of image %s cannot be the name of an app: set --name", image)
+	if o.name != "" {
+		if err := api.CheckName(o.name); err != nil {
+			return "", fmt.Errorf("--name: %w", err)
 		}
-	} else if err := api.CheckName(name); err != nil {
-		return nil, nil, fmt.Errorf("--name: %w", err)
+
+		return o.name, nil
+	}
+
+	name := strings.Trim(invalidInName.ReplaceAllString(path.Base(ref.Repository), "-"), "-")
+	if api.CheckName(name) != nil {
+		return "", fmt.Errorf("the name of image %s cannot be the name of an app: set --name", image)
+	}
+
+	return name, nil
+}
+
+// build returns the app and its service, which is nil without a port.
+func (o runOptions) build(namespace, image string, args []string) (*api.App, *api.Service, error) {
+	name, err := o.chooseName(image)
+	if err != nil {
+		return nil, nil, err
 	}
 
 	meta := api.Meta{Name: name, Namespace: namespace}
@@ -91,6 +107,7 @@ func (o runOptions) build(namespace, image string, args []string) (*api.App, *ap
 		Meta: meta,
 		Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: image, Args: args}}},
 	}
+
 	if o.replicas != 1 {
 		app.Spec.Replicas = &o.replicas
 	}
@@ -132,8 +149,8 @@ func (o runOptions) build(namespace, image string, args []string) (*api.App, *ap
 	}, nil
 }
 
-// runNewApp creates an app and its service in one transaction, waits for the rollout, and prints how to reach and keep the
-// app.
+// runNewApp creates an app and its service in one transaction, waits for the rollout,
+// and prints how to reach and keep the app.
 func (c commands) runNewApp(ctx context.Context, cl *client.Client, app *api.App, svc *api.Service) error {
 	objects := []api.Any{app}
 	if svc != nil {
@@ -159,10 +176,7 @@ func (c commands) runNewApp(ctx context.Context, cl *client.Client, app *api.App
 		return err
 	}
 
-	suffix := ""
-	if ns := c.Cluster.NamespaceFlag(); ns != "" {
-		suffix = " -n " + ns
-	}
+	suffix := c.formatNamespaceFlag()
 
 	a := &appCommand{Env: c.Env, client: cl, app: created, result: c.Err}
 	if err := a.followGeneration(ctx, created.Meta.Generation); err != nil {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/internal/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
@@ -30,43 +30,44 @@ terraform apply reverts it.`,
 				return fmt.Errorf("the number of replicas must be a whole number, 0 or more, got %q", args[1])
 			}
 
-			return c.runForApp(cmd.Context(), args[:1], func(ctx context.Context, a *appCommand) error {
-				if a.app.Spec.Scale != nil || api.Deref(a.app.Spec.PerNode) {
-					return fmt.Errorf(
-						"%s: cannot scale an app that sets scale or per_node: change these in its Terraform configuration",
-						a.app.Ref(),
-					)
-				}
-
-				return a.replaceSpec(ctx, func(spec json.RawMessage) (json.RawMessage, error) {
-					fields := map[string]json.RawMessage{}
-					if err := json.Unmarshal(spec, &fields); err != nil {
-						return nil, fmt.Errorf("decode the declared spec: %w", err)
-					}
-
-					fields["replicas"] = json.RawMessage(strconv.Itoa(replicas))
-
-					return json.Marshal(fields)
-				})
+			return c.runForApp(cmd.Context(), args[:1], func(a *appCommand, ctx context.Context) error {
+				return a.scale(ctx, replicas)
 			})
 		},
 	}
 }
 
+func (a *appCommand) scale(ctx context.Context, replicas int) error {
+	if a.app.Spec.Scale != nil || api.Deref(a.app.Spec.PerNode) {
+		return fmt.Errorf(
+			"%s: cannot scale an app that sets scale or per_node: change these in its Terraform configuration",
+			a.app.Ref())
+	}
+
+	return a.replaceSpec(ctx, func(spec json.RawMessage) (json.RawMessage, error) {
+		fields := map[string]json.RawMessage{}
+		if err := json.Unmarshal(spec, &fields); err != nil {
+			return nil, fmt.Errorf("decode the declared spec: %w", err)
+		}
+
+		fields["replicas"] = json.RawMessage(strconv.Itoa(replicas))
+
+		return json.Marshal(fields)
+	})
+}
+
 func (c commands) restart() *cobra.Command {
 	var pull bool
-	cmd := c.newAppCommand("restart", "Replace the pods of an app by new ones with the same spec", func(ctx context.Context, a *appCommand) error {
+
+	restart := func(a *appCommand, ctx context.Context) error {
 		if pull {
 			return a.resolveImages(ctx)
 		}
 
-		at := api.Now()
-		if err := a.setIntent(ctx, func(in *api.Intent) { in.Restart = at }); err != nil {
-			return err
-		}
+		return a.restart(ctx)
+	}
 
-		return a.followRollout(ctx, func(app *api.App) *api.Rollout { return app.Status.RolloutOfRestart(at) })
-	})
+	cmd := c.newAppCommand("restart", "Replace the pods of an app by new ones with the same spec", restart)
 	cmd.Long = `Replace the pods of an app by new ones with the same spec and the same images.
 
 The restart is a rollout: it respects the app's update settings and rolls back if the
@@ -80,6 +81,16 @@ only if a tag points to a new image.`
 		"resolve image tags again, and replace the pods only if an image has changed")
 
 	return cmd
+}
+
+// restart requests a restart, and follows its rollout.
+func (a *appCommand) restart(ctx context.Context) error {
+	now := api.Now()
+	if err := a.setIntent(ctx, func(intent *api.Intent) { intent.Restart = now }); err != nil {
+		return err
+	}
+
+	return a.followRollout(ctx, func(app *api.App) *api.Rollout { return app.Status.RolloutOfRestart(now) })
 }
 
 // resolveImages resolves the tags of the app's images again, and follows the rollout if a
@@ -104,9 +115,7 @@ func (a *appCommand) resolveImages(ctx context.Context) error {
 
 	before := api.DigestsOf(a.app.Spec.PodTemplate, a.app.Effective.PodTemplate)
 	after := api.DigestsOf(written.Spec.PodTemplate, written.Effective.PodTemplate)
-	for _, l := range output.DiffMaps("digest", before, after) {
-		fmt.Fprintf(output.EscapeControls(a.Err), "  %s\n", l)
-	}
+	printChanges(a.Err, diff.Maps(before, after, "digest"))
 
 	return a.followGeneration(ctx, written.Meta.Generation)
 }

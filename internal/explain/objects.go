@@ -1,0 +1,60 @@
+package explain
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// maxNamedObjects limits the objects that FormatObjectNames names.
+const maxNamedObjects = 20
+
+// FormatKindCounts returns how many objects of each kind there are, such as "1 app, 2 jobs".
+func FormatKindCounts(refs []api.Ref) string {
+	byKind := groupByKind(refs)
+
+	var counts []string
+
+	for _, kind := range api.Kinds {
+		info := kind.Info()
+
+		switch count := len(byKind[info.Name]); count {
+		case 0:
+		case 1:
+			counts = append(counts, "1 "+strings.ToLower(info.Name))
+		default:
+			counts = append(counts, fmt.Sprintf("%d %s", count, info.Plural))
+		}
+	}
+
+	return strings.Join(counts, ", ")
+}
+
+// FormatObjectNames names the first objects in the order of api.Kinds, such as "app/web, job/report and 3 more".
+func FormatObjectNames(refs []api.Ref) string {
+	byKind := groupByKind(refs)
+
+	var names []string
+
+	for _, kind := range api.Kinds {
+		for _, ref := range byKind[kind.Info().Name] {
+			names = append(names, strings.ToLower(ref.Kind)+"/"+ref.Name)
+		}
+	}
+
+	if len(names) <= maxNamedObjects {
+		return strings.Join(names, ", ")
+	}
+
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamedObjects], ", "), len(names)-maxNamedObjects)
+}
+
+func groupByKind(refs []api.Ref) map[string][]api.Ref {
+	byKind := map[string][]api.Ref{}
+	for _, ref := range refs {
+		byKind[ref.Kind] = append(byKind[ref.Kind], ref)
+	}
+
+	return byKind
+}
