@@ -132,8 +132,8 @@ func reserveResources(t *Txn, o *state.Object, pod *api.Pod, node *api.Node) err
 	}
 
 	cpu, memory := pod.Spec.Requests()
-
 	request := state.Load{CPU: cpu, Memory: memory, Pods: 1}
+
 	used := t.Snapshot().LoadOf(name).Plus(t.boundLoad[name])
 	if shortage := describeShortage(node.Status.Allocatable, used, request); shortage != "" {
 		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s", name, shortage)

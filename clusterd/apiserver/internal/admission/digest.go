@@ -88,8 +88,8 @@ func resolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTempla
 	return digests, nil
 }
 
-// readCurrentDigests returns the digests that an object has, which may be nil. isUnchanged is true if
-// template is the one that it has. Images without a digest then keep none: adding one would replace
+// readCurrentDigests returns the digests that old has, and none if old is nil. isUnchanged is true if
+// old has this template already. Its images without a digest then keep none: adding one would replace
 // all pods.
 func readCurrentDigests(
 	old *state.Object, template api.PodTemplate,

@@ -85,6 +85,7 @@ func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.
 	var explanation api.Explanation
 	var pods []*api.Pod
 	var err error
+
 	switch v := o.(type) {
 	case *api.App:
 		pods, err = listPods(snap, "app", v.Meta.Namespace, v.Meta.Name)
@@ -94,6 +95,7 @@ func (h *Handler) explainObject(r *httpapi.Request, snap *state.Snapshot, o api.
 		explanation = explain.Job(v, pods, deps)
 	case *api.Service:
 		pods, err = listPods(snap, "app", v.Meta.Namespace, v.Spec.App)
+
 		var backend explain.Backend
 		backend, depsErr = readBackend(snap, v)
 		explanation = explain.Service(v, backend, pods, deps)
