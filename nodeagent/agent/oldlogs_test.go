@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 )
 
@@ -90,6 +91,9 @@ func TestCleanLogs(t *testing.T) {
 // TestLongLogList checks that the list of logs stays below the size that the API server accepts,
 // and has the newest ones.
 func TestLongLogList(t *testing.T) {
+	testkit.SkipIfShort(t, "it writes 5,000 directories")
+	t.Parallel()
+
 	a := &Agent{cfg: Config{Logs: t.TempDir()}}
 	for i := range maxListedLogs + 2 {
 		uid := strconv.Itoa(i)

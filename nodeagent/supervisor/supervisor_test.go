@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 		os.Exit(runTestChild(os.Args[2]))
 	}
 
-	testkit.Main(m)
+	testkit.Main(m, "gopkg.in/natefinch/lumberjack%2ev2.(*Logger).millRun")
 }
 
 // runTestChild appends its settings to a file. It exits, except for the third time.
