@@ -34,6 +34,7 @@ func (x *exchange) forward() *failure {
 	if !hasSlot {
 		return errTooManyOpen
 	}
+
 	defer x.proxy.clientRequests.Release(client)
 
 	stickyID := x.selectBackend()
@@ -42,6 +43,7 @@ func (x *exchange) forward() *failure {
 	if !hasSlot {
 		return errOverloaded
 	}
+
 	defer x.proxy.release(x.backend)
 
 	ctx, stopTimeout := withTimeout(x.in.Context(), x.rule.timeout)

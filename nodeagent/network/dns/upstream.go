@@ -25,6 +25,7 @@ func Upstreams(path string) ([]netip.AddrPort, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	defer f.Close()
 
 	conf, err := dns.ClientConfigFromReader(f)

@@ -394,6 +394,7 @@ func (p *Proxy) takeWork() (work pendingWork, ok bool) {
 
 func (p *Proxy) replaceTables(s settings) error {
 	startedAt := time.Now()
+
 	if err := p.kernel.replace(p.rules, s); err != nil {
 		return err
 	}
@@ -415,6 +416,7 @@ func (p *Proxy) updateTables(changed delta) error {
 	}
 
 	startedAt := time.Now()
+
 	if err := p.kernel.update(changed); err != nil {
 		return err
 	}

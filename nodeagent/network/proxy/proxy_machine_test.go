@@ -184,6 +184,7 @@ func (c *cluster) serveDraining(t testing.TB, spec api.ServiceSpec, pods, draini
 	}
 
 	_, known := c.services[spec.App]
+
 	c.services[spec.App] = s
 	c.endpoints[spec.App] = e
 	c.revision++

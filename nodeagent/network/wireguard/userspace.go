@@ -110,6 +110,7 @@ func (u userspace) start() error {
 	if err != nil {
 		return err
 	}
+
 	defer process.Release()
 
 	_, err = u.Device(LinkName)
