@@ -274,7 +274,10 @@ func TestPodClosesIdleConnection(t *testing.T) {
 	for range 2 {
 		f.expect("POST / -> 204")
 		answered <- true
-		testkit.Receive(t, "the pod closes the connection", closed)
+
+		if err := testkit.Receive(t, "the pod closes the connection", closed); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 

@@ -35,7 +35,8 @@ func TestMain(m *testing.M) {
 	flag.Parse()
 
 	if flag.Arg(0) != "edge" {
-		os.Exit(m.Run())
+		testkit.Main(m)
+		return
 	}
 
 	config := Config{Metrics: prometheus.NewRegistry(), MaxSockets: 20_000}
@@ -146,7 +147,8 @@ func (p process) measure() (seconds, megabytes float64) {
 	return seconds, megabytes
 }
 
-var wrkResultRE = regexp.MustCompile(`(\d+) requests in .*\nRequests/sec: +([\d.]+)`) // no line with errors between them
+// wrkResultRE only matches if no line with errors is between the two results.
+var wrkResultRE = regexp.MustCompile(`(\d+) requests in .*\nRequests/sec: +([\d.]+)`)
 
 // load returns requests per second, and microseconds of CPU time per request.
 func (p process) load(b *testing.B, scheme string) (rate, cost float64) {

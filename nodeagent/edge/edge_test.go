@@ -67,6 +67,8 @@ func TestStreams(t *testing.T) {
 		for _, path := range []string{"/", "/h2"} {
 			body, upload := io.Pipe()
 			resp := must(f.client.Post("https://shop.test"+path, "", body))
+			defer resp.Body.Close()
+
 			lines := bufio.NewScanner(resp.Body)
 			for _, line := range []string{"data: 1", "data: 2"} {
 				fmt.Fprintln(upload, line)
@@ -222,11 +224,11 @@ func TestWebSocketHeadersKeepTheirSpelling(t *testing.T) {
 	f.setService("web", newEndpoint("web", l.Addr()))
 	const headers = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Protocol: chat\r\n\r\n"
 	client := f.open(rawGet + headers)
-	l.(*net.TCPListener).SetDeadline(time.Now().Add(testkit.Timeout))
+	_ = l.(*net.TCPListener).SetDeadline(time.Now().Add(testkit.Timeout))
 	pod := must(l.Accept())
 	defer pod.Close()
 	_, _ = io.WriteString(pod, "HTTP/1.1 101 Switching Protocols\r\n"+headers)
-	pod.(*net.TCPConn).CloseWrite()
+	_ = pod.(*net.TCPConn).CloseWrite()
 
 	for _, c := range []net.Conn{client, pod} {
 		if got := string(must(io.ReadAll(c))); !strings.Contains(got, "Sec-WebSocket-Protocol: chat") {
@@ -361,7 +363,7 @@ func (n *node) cutPower() {
 	n.sockets.Store(n.Listener, true)
 
 	for socket := range n.sockets.Range {
-		must(socket.(syscall.Conn).SyscallConn()).Control(func(fd uintptr) {
+		_ = must(socket.(syscall.Conn).SyscallConn()).Control(func(fd uintptr) {
 			dropAll := &unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET}}
 			must(0, unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, dropAll))
 		})

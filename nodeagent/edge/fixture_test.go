@@ -370,7 +370,7 @@ func (f *fixture) openWebSocket() (ping func()) {
 
 	return func() {
 		f.t.Helper()
-		c.SetReadDeadline(time.Now().Add(testkit.Timeout))
+		_ = c.SetReadDeadline(time.Now().Add(testkit.Timeout))
 		_ = c.WriteMessage(websocket.TextMessage, []byte("ping"))
 
 		if _, got, err := c.ReadMessage(); string(got) != "ping" {

@@ -52,7 +52,7 @@ func TestCopySurvivesRestart(t *testing.T) {
 			}
 
 			time.Sleep(time.Millisecond)
-			io.WriteString(w, `{"type":"put","revision":5,"object":{"meta":{"name":"a"}}}
+			_, _ = io.WriteString(w, `{"type":"put","revision":5,"object":{"meta":{"name":"a"}}}
 {"type":"delete","revision":5,"object":{"meta":{"name":"b"}}}
 {"type":"bookmark","revision":5}
 {"type":"put","revision":7,"object":{"meta":{"name":"incomplete"}}}
@@ -81,7 +81,7 @@ func TestCopyIsSavedWhenTheServerIsLost(t *testing.T) {
 			}
 
 			time.Sleep(time.Millisecond)
-			io.WriteString(w, `{"type":"put","revision":5,"object":{"meta":{"name":"a"}}}
+			_, _ = io.WriteString(w, `{"type":"put","revision":5,"object":{"meta":{"name":"a"}}}
 {"type":"bookmark","revision":5}
 `)
 		})), api.Routes, dir, hclog.NewNullLogger())

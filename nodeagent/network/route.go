@@ -85,7 +85,12 @@ func (n *Network) listOwnRoutes() ([]route, error) {
 		}
 
 		bits, _ := entry.Dst.Mask.Size()
-		r := route{dst: netip.PrefixFrom(addrOf(entry.Dst.IP), bits), via: addrOf(entry.Gw), link: entry.LinkIndex, mtu: entry.MTU}
+		r := route{
+			dst:  netip.PrefixFrom(addrOf(entry.Dst.IP), bits),
+			via:  addrOf(entry.Gw),
+			link: entry.LinkIndex,
+			mtu:  entry.MTU,
+		}
 		if r.via.Is4() && entry.Flags&unix.RTNH_F_ONLINK == 0 {
 			r.link = 0
 		}

@@ -71,7 +71,7 @@ func (n *Node) openEdge() error {
 	cfg.Command = []string{"nodeagent", "edge"}
 	cfg.LogDir = n.cfg.dataPath("logs")
 	cfg.Log = n.log.Named("edge")
-	cfg.Process = process.Settings{
+	cfg.Settings = process.Settings{
 		Cgroup: filepath.Join(n.cfg.Cgroup, "edge"),
 		Memory: n.status.Capacity.Memory.Bytes() / 4,
 		Log:    n.cfg.Log,

@@ -26,7 +26,7 @@ func TestEdgeIsConfinedAndObservable(t *testing.T) {
 	proc := fmt.Sprintf("/proc/%d/", n.waitForEdge(0))
 	got := readFile(proc+"status") + readFile(proc+"cgroup")
 	for _, want := range []string{
-		"Uid:\t65080\t65080\t65080", "Gid:\t65080\t65080\t65080", "CapPrm:\t0000000000000000", n.cfg.Process.Cgroup,
+		"Uid:\t65080\t65080\t65080", "Gid:\t65080\t65080\t65080", "CapPrm:\t0000000000000000", n.cfg.Settings.Cgroup,
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the process does not have %q:\n%s", want, got)
@@ -72,7 +72,7 @@ func TestRestartsLoseNoRequest(t *testing.T) {
 	}
 
 	n.stopAgent()
-	n.cfg.Process.Log.Level = "warn" // like an upgrade
+	n.cfg.Settings.Log.Level = "warn" // like an upgrade
 	n.startAgent("a", 3)
 	next := n.waitForEdge(pid)
 	testkit.Eventually(t, "the outdated edge exits", func() bool { return syscall.Kill(pid, 0) != nil })
@@ -88,7 +88,7 @@ func TestObjectsFromDiskAreOnlyForANewEdge(t *testing.T) {
 	n.startAgent("current", 1)
 	n.waitForProblem("", "")
 	n.stopAgent()
-	n.cfg.Process.Log.Level = "warn" // not even an upgrade may bring them back
+	n.cfg.Settings.Log.Level = "warn" // not even an upgrade may bring them back
 	n.startAgent("saved", 0)
 	pid := n.waitForEdge(0)
 	wantAnswer(t, "current")

@@ -58,7 +58,7 @@ func newInstance(handle *detached.Process, socket string) *instance {
 
 // commandLine returns the name and the arguments of an edge.
 func (c Config) commandLine() []string {
-	settings, _ := json.Marshal(c.Process) // has only strings and numbers
+	settings, _ := json.Marshal(c.Settings) // has only strings and numbers
 	return append(slices.Clone(c.Command), string(settings))
 }
 

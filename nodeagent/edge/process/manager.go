@@ -26,14 +26,14 @@ const checkInterval = time.Second
 
 // Config configures the edge of a node.
 type Config struct {
-	Node    string
-	Client  *client.Client
-	DataDir string   // for key pairs
-	LogDir  string   // with the logs of pods
-	RunDir  string   // for the control sockets
-	Command []string // name and arguments with which this program calls Main; one more is appended
-	Process Settings
-	Log     hclog.Logger
+	Node     string
+	Client   *client.Client
+	DataDir  string   // for key pairs
+	LogDir   string   // with the logs of pods
+	RunDir   string   // for the control sockets
+	Command  []string // name and arguments with which this program calls Main; one more is appended
+	Settings Settings
+	Log      hclog.Logger
 }
 
 // Manager keeps the edge of a node running and up to date. It is a mirror.ServiceSink.

@@ -14,7 +14,7 @@ import (
 // It runs without the race detector, whose own memory would count towards the edge's limit.
 func TestOneClientCannotExhaustTheMemory(t *testing.T) {
 	n := newNode(t)
-	n.cfg.Process.Memory = 128 << 20
+	n.cfg.Settings.Memory = 128 << 20
 	n.startAgent("a", 1)
 	n.waitForProblem("", "")
 

@@ -65,13 +65,13 @@ func newNode(t *testing.T) *node {
 		},
 	}
 	n.cfg = Config{
-		Node:    "w1",
-		DataDir: t.TempDir(),
-		LogDir:  t.TempDir(),
-		RunDir:  run,
-		Command: []string{"test-edge"},
-		Process: Settings{Cgroup: "/clusterd-" + filepath.Base(run), Memory: 1 << 30},
-		Log:     hclog.New(&hclog.LoggerOptions{Output: t.Output()}),
+		Node:     "w1",
+		DataDir:  t.TempDir(),
+		LogDir:   t.TempDir(),
+		RunDir:   run,
+		Command:  []string{"test-edge"},
+		Settings: Settings{Cgroup: "/clusterd-" + filepath.Base(run), Memory: 1 << 30},
+		Log:      hclog.New(&hclog.LoggerOptions{Output: t.Output()}),
 		Client: client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			key := n.key.Load().(string)
 			if key == "" {
@@ -85,8 +85,8 @@ func newNode(t *testing.T) *node {
 		n.stopAgent()
 		check(t, Remove(n.cfg))
 
-		dirs, _ := filepath.Glob("/sys/fs/cgroup/*" + n.cfg.Process.Cgroup)
-		for _, dir := range append(dirs, "/sys/fs/cgroup"+n.cfg.Process.Cgroup, run) {
+		dirs, _ := filepath.Glob("/sys/fs/cgroup/*" + n.cfg.Settings.Cgroup)
+		for _, dir := range append(dirs, "/sys/fs/cgroup"+n.cfg.Settings.Cgroup, run) {
 			check(t, os.RemoveAll(dir))
 		}
 	})

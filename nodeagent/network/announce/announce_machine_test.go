@@ -112,7 +112,9 @@ func (n *testNode) countHeld() int {
 
 func (n *testNode) awaitHeld(count int) {
 	n.t.Helper()
-	testkit.Eventually(n.t, fmt.Sprintf("%s holds %d addresses", n.Name, count), func() bool { return n.countHeld() == count })
+
+	what := fmt.Sprintf("%s holds %d addresses", n.Name, count)
+	testkit.Eventually(n.t, what, func() bool { return n.countHeld() == count })
 }
 
 func (n *testNode) awaitAnswer(from *testNode) {

@@ -411,7 +411,7 @@ func TestKernelRulesAreNewerThanSavedServices(t *testing.T) {
 				synctest.Wait()
 
 				if k.replaced != 0 || len(*applied) > 0 {
-					t.Errorf("saved services caused %d replacements and the revisions %v, want none", k.replaced, *applied)
+					t.Errorf("got %d replacements and the revisions %v, want none", k.replaced, *applied)
 				}
 
 				tc.then(k, p)

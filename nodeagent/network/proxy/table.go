@@ -16,10 +16,10 @@ import (
 // The table in the syntax of nft. N is a number of slots, KIND is random or sticky:
 //
 //	table ip clusterd {
-//	  map frontends { type ipv4_addr . inet_proto . inet_service : verdict }                 # → goto KINDN or node_KINDN
+//	  map frontends { type ipv4_addr . inet_proto . inet_service : verdict }  # → goto KINDN or node_KINDN
 //	  map KINDN     { type ipv4_addr . inet_proto . inet_service . classid : ipv4_addr . inet_service }
-//	  set closed    { type ipv4_addr . inet_proto . inet_service }                           # no pods: reject
-//	  set hairpin   { type ipv4_addr . ipv4_addr }                                           # every pod of this node, twice
+//	  set closed    { type ipv4_addr . inet_proto . inet_service }            # no pods: reject
+//	  set hairpin   { type ipv4_addr . ipv4_addr }                            # every pod of this node, twice
 //	  chain prerouting  { type nat hook prerouting priority dstnat; jump services }
 //	  chain output      { type nat hook output priority dstnat; jump services }
 //	  chain services    { ip daddr . meta l4proto . th dport vmap @frontends
@@ -27,8 +27,8 @@ import (
 //	  chain node_ports  { fib daddr type local NODE . meta l4proto . th dport vmap @frontends }
 //	  chain randomN     { meta priority set numgen random mod N
 //	                      dnat ip to ip daddr . meta l4proto . th dport . meta priority map @randomN }
-//	  chain node_randomN                                                                     # NODE instead of ip daddr
-//	  chain stickyN, node_stickyN                                                            # jhash ip saddr mod N
+//	  chain node_randomN                                                      # NODE instead of ip daddr
+//	  chain stickyN, node_stickyN                                             # jhash ip saddr mod N
 //	  chain postrouting { type nat hook postrouting priority srcnat
 //	                      ip saddr . ip daddr @hairpin masquerade
 //	                      ct status dnat ip saddr != PODS ip daddr PODS ip daddr != SUBNET masquerade
@@ -36,7 +36,8 @@ import (
 //	  chain forward     { type filter hook forward;  ct state invalid ip saddr PODS drop
 //	                      ip daddr SERVICES goto refuse; ct state new … @closed goto refuse }
 //	  chain local       { type filter hook output;   the same }
-//	  chain input       { type filter hook input;    ct state invalid ip saddr PODS drop; ct state new jump closed_ports }
+//	  chain input       { type filter hook input;    ct state invalid ip saddr PODS drop
+//	                      ct state new jump closed_ports }
 //	  chain closed_ports { … as in services; ip daddr NODE_NETWORKS NODE … @closed goto refuse }
 //	  chain refuse      { meta l4proto tcp reject with tcp reset; reject with icmp port-unreachable }
 //	}
