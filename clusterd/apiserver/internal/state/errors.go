@@ -1,9 +1,7 @@
 package state
 
 import (
-	"context"
 	"fmt"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -39,12 +37,4 @@ func Conflict(code api.Code, ref api.Ref, format string, args ...any) *api.Error
 	e.Ref = &ref
 
 	return e
-}
-
-// Pause waits for d, or until ctx ends.
-func Pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }
