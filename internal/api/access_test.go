@@ -27,18 +27,22 @@ var validPeers = map[string]Peer{
 
 func TestParsePeer(t *testing.T) {
 	for entry, want := range validPeers {
-		if got, err := ParsePeer(entry, "shop"); got != want {
-			t.Errorf("%s: got %+v (%v), want %+v", entry, got, err, want)
-		}
+		t.Run(entry, func(t *testing.T) {
+			if got, err := ParsePeer(entry, "shop"); got != want {
+				t.Errorf("%s: got %+v (%v), want %+v", entry, got, err, want)
+			}
+		})
 	}
 
 	for _, entry := range []string{
 		"", "*", "*/api", "a/b/c", "api:", "api:0", "api:http", "api:1/sctp", "10.0.0.256", "10.0.0.0/33",
 		"https://example.com", "a.*.com", "db.shop.svc.cluster.local",
 	} {
-		if got, err := ParsePeer(entry, "shop"); err == nil {
-			t.Errorf("%q is accepted as %+v", entry, got)
-		}
+		t.Run(entry, func(t *testing.T) {
+			if got, err := ParsePeer(entry, "shop"); err == nil {
+				t.Errorf("%q is accepted as %+v", entry, got)
+			}
+		})
 	}
 }
 
@@ -64,14 +68,16 @@ func TestAccessIsValidated(t *testing.T) {
 			Access:      &Access{To: []string{}},
 		}.Validate(),
 	} {
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want an error at %s", err, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want an error at %s", err, want)
+			}
+		})
 	}
 }
 
 func TestEmptyAccessListIsKept(t *testing.T) {
 	if got, err := json.Marshal(Clone(Access{From: []string{}})); string(got) != `{"from":[]}` {
-		t.Errorf("got %s (%v)", got, err)
+		t.Errorf("got %s (%v), want an empty list in from", got, err)
 	}
 }

@@ -2,6 +2,8 @@ package api
 
 import (
 	"encoding/json"
+	"errors"
+	"fmt"
 	"reflect"
 	"slices"
 	"strings"
@@ -30,6 +32,7 @@ func TestKinds(t *testing.T) {
 
 			names[i.Plural] = true
 			checkFields(t, i.Name+".spec", i.Spec, map[reflect.Type]bool{})
+			checkFields(t, i.Name+".status", i.Status, map[reflect.Type]bool{})
 
 			o := k.New()
 			if len(k.Row(o, true)) != len(k.Header(true)) {
@@ -54,7 +57,39 @@ func TestKinds(t *testing.T) {
 	}
 }
 
-// checkFields requires a JSON name in snake_case for each field.
+// listErrorPaths returns the paths of the violations in err.
+func listErrorPaths(err error) (paths []string) {
+	errs, _ := errors.AsType[Errors](err)
+	for _, e := range errs {
+		paths = append(paths, e.Path)
+	}
+
+	return paths
+}
+
+// checkError requires an error that contains want, or no error if want is empty.
+func checkError(t *testing.T, err error, want string) {
+	t.Helper()
+
+	switch {
+	case want == "" && err != nil:
+		t.Errorf("got %v, want no error", err)
+	case want != "" && !strings.Contains(fmt.Sprint(err), want):
+		t.Errorf("got %v, want an error with %q", err, want)
+	}
+}
+
+// checkErrorPrefix is like checkError, but the error must start with want.
+func checkErrorPrefix(t *testing.T, err error, want string) {
+	t.Helper()
+	checkError(t, err, want)
+
+	if err != nil && !strings.HasPrefix(err.Error(), want) {
+		t.Errorf("got %v, want an error that starts with %q", err, want)
+	}
+}
+
+// checkFields requires that the JSON name of each field is its Go name in snake_case.
 func checkFields(t *testing.T, path string, typ reflect.Type, seen map[reflect.Type]bool) {
 	for typ.Kind() == reflect.Pointer || typ.Kind() == reflect.Map || typ.Kind() == reflect.Slice {
 		typ = typ.Elem()
@@ -76,8 +111,8 @@ func checkFields(t *testing.T, path string, typ reflect.Type, seen map[reflect.T
 		}
 
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		if name == "" || name != strings.ToLower(name) || strings.Contains(name, "-") {
-			t.Errorf("%s.%s: json name %q is not snake_case", path, f.Name, name)
+		if strings.ReplaceAll(name, "_", "") != strings.ToLower(f.Name) {
+			t.Errorf("%s.%s has the JSON name %q, want its name in snake_case", path, f.Name, name)
 		}
 
 		checkFields(t, path+"."+name, f.Type, seen)
@@ -181,17 +216,12 @@ func TestAppValidationPaths(t *testing.T) {
 		Update:   &Update{MaxParallel: &n, Surge: &n, MinAvailable: &five, Deadline: "-1s", OnFailure: "shrug"},
 	}
 
-	errs, _ := spec.Validate().(Errors)
-	var got []string
-	for _, e := range errs {
-		got = append(got, e.Path)
-	}
-
+	got := listErrorPaths(spec.Validate())
 	for _, want := range []string{
 		"image", "cpu", "memory", "env[\"1X\"]", "ports.http", "ports.Bad", "replicas", "health.http", "health.port",
 		"health.interval", "sidecars.main", "sidecars.log.image", "sidecars.log.cpu", "update.max_parallel",
-		"update.surge",
-		"update.min_available", "update.deadline", "update.on_failure", "stop.signal",
+
+		"update.surge", "update.min_available", "update.deadline", "update.on_failure", "stop.signal",
 	} {
 		if !slices.Contains(got, want) {
 			t.Errorf("no error at %s, only at %v", want, got)
@@ -208,12 +238,7 @@ func TestInvalidZoneAndSchedule(t *testing.T) {
 		TimeZone:    "Mars/Olympus",
 	}.Validate()
 
-	errs, _ := err.(Errors)
-	var at []string
-	for _, e := range errs {
-		at = append(at, e.Path)
-	}
-
+	at := listErrorPaths(err)
 	if want := []string{"time_zone", "schedule"}; !slices.Equal(at, want) {
 		t.Errorf("errors at %v, want %v: %v", at, want, err)
 	}
@@ -264,15 +289,13 @@ func TestNodePortsAreReserved(t *testing.T) {
 			},
 		}
 
-		var got []string
-		errs, _ := spec.Validate().(Errors)
-		for _, e := range errs {
-			got = append(got, e.Path)
+		var want []string
+		if hostNetwork {
+			want = []string{"ports.first", "sidecars.log.ports.last"}
 		}
 
-		want := []string{"ports.first", "sidecars.log.ports.last"}
-		if hostNetwork && !slices.Equal(got, want) || !hostNetwork && got != nil {
-			t.Errorf("host_network = %v: errors at %v, want %v only if it is true", hostNetwork, got, want)
+		if got := listErrorPaths(spec.Validate()); !slices.Equal(got, want) {
+			t.Errorf("host_network = %v: errors at %v, want %v", hostNetwork, got, want)
 		}
 	}
 }
@@ -301,9 +324,11 @@ func TestRevisionFollowsTemplate(t *testing.T) {
 		"sidecar": func(s *AppSpec) { s.Sidecars = map[string]Container{"log": {Image: "x"}} },
 		"health":  func(s *AppSpec) { s.Health = &Health{HTTP: "/"} },
 	} {
-		if rev(change) == same {
-			t.Errorf("a change of %s does not change the revision", name)
-		}
+		t.Run(name, func(t *testing.T) {
+			if rev(change) == same {
+				t.Errorf("a change of %s does not change the revision", name)
+			}
+		})
 	}
 }
 
@@ -326,74 +351,30 @@ func TestPhaseNeverGoesBack(t *testing.T) {
 	})
 }
 
-func TestUnits(t *testing.T) {
-	for in, want := range map[string]int64{"250m": 250, "0.5": 500, "2": 2000, "1.25": 1250} {
-		if got, err := ParseCPU(in); err != nil || got != want {
-			t.Errorf("ParseCPU(%q) = %d, %v; want %d", in, got, err, want)
-		}
-	}
-
-	for in, want := range map[string]int64{
-		"64Mi":  64 << 20,
-		"1.5Gi": 3 << 29,
-		"500M":  500e6,
-		"1k":    1000,
-		"4096":  4096,
-	} {
-		if got, err := ParseMemory(in); err != nil || got != want {
-			t.Errorf("ParseMemory(%q) = %d, %v; want %d", in, got, err, want)
-		}
-	}
-
-	for _, in := range []string{"", "abc", "-1", "1e3", "m", "0x1", "NaN", "1.2345", " 1"} {
-		if n, err := ParseCPU(in); err == nil {
-			t.Errorf("ParseCPU(%q) = %d, want an error", in, n)
-		}
-	}
-
-	for _, in := range []string{"", "Mi", "-1Mi", "1MiB", "1 Gi", "inf", "9999999999999T"} {
-		if n, err := ParseMemory(in); err == nil {
-			t.Errorf("ParseMemory(%q) = %d, want an error", in, n)
-		}
-	}
-}
-
-func FuzzUnits(f *testing.F) {
-	for _, s := range []string{"250m", "0.5", "64Mi", "1.5Gi", "53/udp", "80", ""} {
-		f.Add(s)
-	}
-
-	f.Fuzz(func(t *testing.T, s string) {
-		if n, err := ParseCPU(s); err == nil && n < 0 {
-			t.Errorf("ParseCPU(%q) = %d, want no negative value", s, n)
-		}
-
-		if n, err := ParseMemory(s); err == nil && n < 0 {
-			t.Errorf("ParseMemory(%q) = %d, want no negative value", s, n)
-		}
-
-		if n, proto, err := Port(s).Parse(); err == nil && (n < 1 || n > 65535 || proto == "") {
-			t.Errorf("Port(%q).Parse() = %d, %q; want a valid port and protocol", s, n, proto)
-		}
-	})
-}
-
-func TestClone(t *testing.T) {
-	a := AppSpec{
-		PodTemplate: PodTemplate{
-			Container: Container{Command: []string{"a"}, Env: map[string]string{"k": "v"}, Health: &Health{HTTP: "/"}},
-		},
-	}
-	b := Clone(a)
-	b.Command[0], b.Env["k"], b.Health.HTTP = "b", "w", "/x"
-	if a.Command[0] != "a" || a.Env["k"] != "v" || a.Health.HTTP != "/" {
-		t.Errorf("a change of the clone changed the original: %+v", a)
-	}
-}
-
 func TestDrainSummary(t *testing.T) {
 	d := DrainStatus{Phase: DrainRunning, Remaining: 2, StopsAt: time.Date(2026, 1, 1, 12, 30, 0, 0, time.UTC)}
 	if got, want := d.Summary(), "draining: 2 pods left; deadline at 12:30:00 UTC"; got != want {
 		t.Errorf("summary is %q, want %q", got, want)
+	}
+}
+
+// TestErrorsHaveAFixedOrder requires that the same spec always gets the same message.
+func TestErrorsHaveAFixedOrder(t *testing.T) {
+	container := Container{Image: "nginx:1", Mounts: map[string]Mount{"/d": {Volume: "v"}}}
+	template := PodTemplate{Container: container}
+
+	for name, spec := range map[string]interface{ Validate() error }{
+		"app":    AppSpec{PodTemplate: template, Replicas: new(2), PerNode: new(true)},
+		"job":    JobSpec{PodTemplate: template, TimeZone: "UTC", Concurrency: "allow", CatchUp: "1m"},
+		"server": ServerSpec{Address: "a", Gossip: "b", Peer: "c"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			want := spec.Validate().Error()
+			for range 50 {
+				if got := spec.Validate().Error(); got != want {
+					t.Fatalf("got %q, want %q as before", got, want)
+				}
+			}
+		})
 	}
 }

@@ -19,9 +19,9 @@ func TestDNSUpstreamsAreValidated(t *testing.T) {
 		{"corp.example", "10.0.0.2 ns.corp.example", `dns["corp.example"][1]`},
 		{"corp.example", "10.0.0.2:0", `dns["corp.example"][0]`},
 	} {
-		err := NetworkSpec{DNS: map[string][]string{tc.domain: strings.Fields(tc.servers)}}.Validate()
-		if (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
-			t.Errorf("%q = %q: got %v, want %q", tc.domain, tc.servers, err, tc.want)
-		}
+		t.Run(tc.domain+"="+tc.servers, func(t *testing.T) {
+			err := NetworkSpec{DNS: map[string][]string{tc.domain: strings.Fields(tc.servers)}}.Validate()
+			checkError(t, err, tc.want)
+		})
 	}
 }

@@ -23,10 +23,18 @@ func TestParseAddressRange(t *testing.T) {
 		"::ffff:10.0.0.1":   "",
 		"fd00::1%eth0":      "",
 	} {
-		r, err := ParseAddressRange(text)
-		if (err != nil) != (want == "") || err == nil && r.First.String()+" "+r.Last.String() != want {
-			t.Errorf("%q: got %v (%v), want %q", text, r, err, want)
-		}
+		t.Run(text, func(t *testing.T) {
+			got := "" // stands for an error
+
+			r, err := ParseAddressRange(text)
+			if err == nil {
+				got = r.First.String() + " " + r.Last.String()
+			}
+
+			if got != want {
+				t.Errorf("got %q (%v), want %q", got, err, want)
+			}
+		})
 	}
 }
 

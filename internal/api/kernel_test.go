@@ -3,7 +3,6 @@ package api
 import (
 	"math"
 	"slices"
-	"strings"
 	"testing"
 )
 
@@ -28,18 +27,20 @@ func TestSysctls(t *testing.T) {
 		{"net.core.somaxconn", "", false, "must be one line"},
 		{"net.core.somaxconn", "1\n2", false, "must be one line"},
 	} {
-		err := AppSpec{
-			PodTemplate: PodTemplate{
-				Container:   Container{Image: "nginx:1"},
-				HostNetwork: &c.hostNetwork,
-				Sysctls:     map[string]string{c.name: c.value},
-			},
-		}.Validate()
-		if (err == nil) != (c.want == "") ||
-			err != nil &&
-				(!strings.Contains(err.Error(), c.want) || !strings.HasPrefix(err.Error(), `sysctls["`+c.name+`"]: `)) {
-			t.Errorf("%s = %q with host_network = %v: %v, want %q", c.name, c.value, c.hostNetwork, err, c.want)
-		}
+		t.Run(c.name+"="+c.value, func(t *testing.T) {
+			err := AppSpec{
+				PodTemplate: PodTemplate{
+					Container:   Container{Image: "nginx:1"},
+					HostNetwork: &c.hostNetwork,
+					Sysctls:     map[string]string{c.name: c.value},
+				},
+			}.Validate()
+			checkError(t, err, c.want)
+
+			if c.want != "" {
+				checkErrorPrefix(t, err, `sysctls["`+c.name+`"]: `)
+			}
+		})
 	}
 }
 
@@ -51,9 +52,11 @@ func TestAllowedSysctls(t *testing.T) {
 		"net.ipv4.tcp_keepalive_time": true, "net.core.somaxconn": true, "kernel.shmmax": true,
 		"net.core.somaxconn2": false, "net.core.rmem_max": false, "kernel.msgmax": false,
 	} {
-		if got := p.AllowsSysctl(name); got != want {
-			t.Errorf("AllowsSysctl(%s) = %v, want %v", name, got, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := p.AllowsSysctl(name); got != want {
+				t.Errorf("AllowsSysctl(%s) = %v, want %v", name, got, want)
+			}
+		})
 	}
 
 	for pattern, valid := range map[string]bool{
@@ -65,9 +68,11 @@ func TestAllowedSysctls(t *testing.T) {
 		"vm.max_map_count": false,
 		"net.*.x":          false,
 	} {
-		if err := (NamespaceSpec{Powers: &Powers{Sysctls: []string{pattern}}}).Validate(); (err == nil) != valid {
-			t.Errorf("pattern %s: %v, want valid = %v", pattern, err, valid)
-		}
+		t.Run(pattern, func(t *testing.T) {
+			if err := (NamespaceSpec{Powers: &Powers{Sysctls: []string{pattern}}}).Validate(); (err == nil) != valid {
+				t.Errorf("pattern %s: %v, want valid = %v", pattern, err, valid)
+			}
+		})
 	}
 }
 
@@ -78,9 +83,11 @@ func TestUlimits(t *testing.T) {
 		"0:unlimited": {0, math.MaxUint64},
 		"-1":          {math.MaxUint64, math.MaxUint64},
 	} {
-		if soft, hard, err := ParseUlimit(in); err != nil || soft != want[0] || hard != want[1] {
-			t.Errorf("ParseUlimit(%q) = %d, %d, %v; want %v", in, soft, hard, err, want)
-		}
+		t.Run(in, func(t *testing.T) {
+			if soft, hard, err := ParseUlimit(in); err != nil || soft != want[0] || hard != want[1] {
+				t.Errorf("ParseUlimit(%q) = %d, %d, %v; want %v", in, soft, hard, err, want)
+			}
+		})
 	}
 
 	spec := AppSpec{
@@ -99,12 +106,7 @@ func TestUlimits(t *testing.T) {
 		},
 	}
 
-	var got []string
-	errs, _ := spec.Validate().(Errors)
-	for _, e := range errs {
-		got = append(got, e.Path)
-	}
-
+	got := listErrorPaths(spec.Validate())
 	want := []string{
 		"ulimits.files", "ulimits.nofile", "init.first.ulimits.nproc", "sidecars.log.ulimits.core",
 		"sidecars.log.ulimits.cpu", "sidecars.log.ulimits.nofile",

@@ -18,19 +18,23 @@ func TestParseImage(t *testing.T) {
 		"registry.local/a/b:1" + digest:  "registry.local/a/b:1" + digest,
 		"docker.io/library/nginx:latest": "docker.io/library/nginx:latest",
 	} {
-		r, err := ParseImage(ref)
-		if err != nil || r.String() != want {
-			t.Errorf("ParseImage(%q) = %s, %v; want %s", ref, r, err, want)
-		}
+		t.Run(ref, func(t *testing.T) {
+			r, err := ParseImage(ref)
+			if err != nil || r.String() != want {
+				t.Errorf("ParseImage(%q) = %s, %v; want %s", ref, r, err, want)
+			}
 
-		if again, err := ParseImage(want); err != nil || again != r {
-			t.Errorf("ParseImage(%q) = %+v, %v; want %+v", want, again, err, r)
-		}
+			if again, err := ParseImage(want); err != nil || again != r {
+				t.Errorf("ParseImage(%q) = %+v, %v; want %+v", want, again, err, r)
+			}
+		})
 	}
 
 	for _, ref := range []string{"", "No", "a b", "nginx:", "nginx@sha256:12", "/nginx"} {
-		if r, err := ParseImage(ref); err == nil {
-			t.Errorf("ParseImage(%q) = %s, want an error", ref, r)
-		}
+		t.Run(ref, func(t *testing.T) {
+			if r, err := ParseImage(ref); err == nil {
+				t.Errorf("ParseImage(%q) = %s, want an error", ref, r)
+			}
+		})
 	}
 }

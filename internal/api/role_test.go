@@ -18,10 +18,12 @@ func TestParseRule(t *testing.T) {
 		"* * in *",
 		"read,write apps,services in shop,other",
 	} {
-		r, err := ParseRule(text)
-		if err != nil || r.String() != text {
-			t.Errorf("ParseRule(%q) = %q, %v", text, r, err)
-		}
+		t.Run(text, func(t *testing.T) {
+			r, err := ParseRule(text)
+			if err != nil || r.String() != text {
+				t.Errorf("got %q (%v), want %q", r, err, text)
+			}
+		})
 	}
 
 	for text, want := range map[string]string{
@@ -35,9 +37,11 @@ func TestParseRule(t *testing.T) {
 		"exec apps in shop":   "verb exec does not apply to apps",
 		"read pods in Shop_1": "namespaces[0]",
 	} {
-		if _, err := ParseRule(text); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("ParseRule(%q) returned error %v, want %q in it", text, err, want)
-		}
+		t.Run(text, func(t *testing.T) {
+			if _, err := ParseRule(text); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("ParseRule(%q) returned error %v, want %q in it", text, err, want)
+			}
+		})
 	}
 }
 
@@ -68,7 +72,9 @@ func TestFirstMissing(t *testing.T) {
 			for _, kind := range []string{"apps", "pods", "jobs"} {
 				for _, verb := range []Verb{VerbRead, VerbWrite, VerbBind} {
 					right := Right{ns, kind, verb}
-					more = more || gives.Allows(right) && !has.Allows(right)
+					if gives.Allows(right) && !has.Allows(right) {
+						more = true
+					}
 				}
 			}
 		}

@@ -14,7 +14,9 @@ func TestRoutePathViolations(t *testing.T) {
 		`"/a/*": {}`:          `paths["/a/*"]`,
 		`"/a": {}, "/a/": {}`: `paths["/a/"]`,
 	} {
-		checkPathViolations(t, paths, "", want)
+		t.Run(paths, func(t *testing.T) {
+			checkPathViolations(t, paths, "", want)
+		})
 	}
 
 	for fields, want := range map[string]string{
@@ -34,7 +36,9 @@ func TestRoutePathViolations(t *testing.T) {
 		`"rate_limit": "0/s"`:                                  "rate_limit",
 		`"allow": [], "deny": ["fd00::1", "10.0.0.0/33"]`:      "allow deny[1]",
 	} {
-		checkPathViolations(t, `"/": {`+fields+`}`, `paths["/"].`, want)
+		t.Run(fields, func(t *testing.T) {
+			checkPathViolations(t, `"/": {`+fields+`}`, `paths["/"].`, want)
+		})
 	}
 }
 

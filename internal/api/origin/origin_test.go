@@ -70,14 +70,16 @@ func TestDetect(t *testing.T) {
 			api.Origin{Workspace: "prod & test"},
 		},
 	} {
-		got, err := Parse(Format(Detect(func(name string) string { return test.env[name] }, test.selected)))
-		if got == nil {
-			got = &api.Origin{}
-		}
+		t.Run(name, func(t *testing.T) {
+			got, err := Parse(Format(Detect(func(name string) string { return test.env[name] }, test.selected)))
+			if got == nil {
+				got = &api.Origin{}
+			}
 
-		if err != nil || *got != test.want {
-			t.Errorf("%s: got %+v (%v), want %+v", name, *got, err, test.want)
-		}
+			if err != nil || *got != test.want {
+				t.Errorf("got %+v (%v), want %+v", *got, err, test.want)
+			}
+		})
 	}
 }
 
@@ -93,12 +95,14 @@ func TestParse(t *testing.T) {
 		"url=https%3A%2F%2Fjenkins.test%2F" + strings.Repeat("a", maxURL): "url must have at most 1024 bytes",
 		"run=" + strings.Repeat("a", maxHeader):                           "must have at most 6144 bytes",
 	} {
-		if o, err := Parse(header); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%.80s: got %v and error %v, want %q", header, o, err, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if o, err := Parse(header); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%.80s: got %v and error %v, want %q", header, o, err, want)
+			}
+		})
 	}
 
 	if o, err := Parse("person=ann"); o != nil || err != nil {
-		t.Errorf("unknown field: got %v, %v", o, err)
+		t.Errorf("unknown field: got %v (%v), want no origin and no error", o, err)
 	}
 }

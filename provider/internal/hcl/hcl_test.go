@@ -75,9 +75,11 @@ func TestToAttributePath(t *testing.T) {
 		"spec.health.new_field":       path.Root("health"),
 		"status":                      path.Empty(),
 	} {
-		if got := ToAttributePath(at, spec); !got.Equal(want) {
-			t.Errorf("ToAttributePath(%q) = %s, want %s", at, got, want)
-		}
+		t.Run(at, func(t *testing.T) {
+			if got := ToAttributePath(at, spec); !got.Equal(want) {
+				t.Errorf("ToAttributePath(%q) = %s, want %s", at, got, want)
+			}
+		})
 	}
 }
 

@@ -1,0 +1,17 @@
+package api
+
+func TestClone(t *testing.T) {
+	a := AppSpec{
+		PodTemplate: PodTemplate{
+			Container: Container{Command: []string{"a"}, Env: map[string]string{"k": "v"}, Health: &Health{HTTP: "/"}},
+		},
+	}
+	b := Clone(a)
+	b.Command[0] = "b"
+	b.Env["k"] = "w"
+	b.Health.HTTP = "/x"
+
+	if a.Command[0] != "a" || a.Env["k"] != "v" || a.Health.HTTP != "/" {
+		t.Errorf("a change of the clone changed the original: %+v", a)
+	}
+}

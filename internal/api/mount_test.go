@@ -1,0 +1,143 @@
+package api
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+)
+
+// TestMountValidation checks the owner, the mode and the memory of mounts, also of containers that
+// share storage.
+func TestMountValidation(t *testing.T) {
+	for _, tc := range []struct{ mounts, sidecar, want string }{
+		{`"/d": {"volume": "v", "owner": "999", "mode": "0700"}`, ``, ""},
+		{`"/d": {"volume": "v", "owner": "postgres:postgres", "mode": "2770"}`, `"/d": {"volume": "v"}`, ""},
+		{
+			`"/d": {"scratch": "8Mi", "memory": true, "owner": "1:1"}`,
+			`"/d": {"scratch": "8Mi", "memory": true, "owner": "1:1"}`,
+			"",
+		},
+		{`"/d": {"volume": "v", "memory": true}`, ``, `mounts["/d"].memory: requires scratch`},
+		{`"/d": {"host": "/srv", "owner": "999"}`, ``, `mounts["/d"].owner: cannot be set for a directory of the node`},
+		{`"/d": {"host": "/srv", "mode": "0700"}`, ``, `mounts["/d"].mode: cannot be set for a directory of the node`},
+		{
+			`"/d": {"volume": "v", "read_only": true, "mode": "0700"}`,
+			``,
+			`mounts["/d"].mode: cannot be set for a read-only mount`,
+		},
+		{`"/d": {"volume": "v", "owner": "no user"}`, ``, `mounts["/d"].owner: "no user" is not a user`},
+		{
+			`"/d": {"volume": "v", "owner": "1:4294967296"}`,
+			``,
+			`mounts["/d"].owner: number of a user or group must be at most 2147483647`,
+		},
+		{`"/d": {"volume": "v", "mode": "rwx"}`, ``, `mounts["/d"].mode: "rwx" is not valid`},
+		{`"/d": {"volume": "v", "mode": "000"}`, ``, `mounts["/d"].mode: "000" is not valid`},
+		{
+			`"/d": {"scratch": "8Mi"}`,
+			`"/d": {"scratch": "8Mi", "memory": true}`,
+			`sidecars.s.mounts["/d"].memory: must be false as in another container`,
+		},
+		{
+			`"/d": {"volume": "v", "owner": "1"}`,
+			`"/x": {"volume": "v", "owner": "2"}`,
+			`sidecars.s.mounts["/x"].owner: must be 1 as in another container`,
+		},
+		{
+			`"/d": {"volume": "v", "mode": "0700"}`,
+			`"/x": {"volume": "v", "mode": "0770"}`,
+			`sidecars.s.mounts["/x"].mode: must be 0700 as in another container`,
+		},
+		{
+			`"/d": {"volume": "v", "owner": "web"}`,
+			`"/x": {"volume": "v", "owner": "web"}`,
+			`sidecars.s.mounts["/x"].owner: must be a number such as 999:999`,
+		},
+	} {
+		t.Run(cmp.Or(tc.want, "valid"), func(t *testing.T) {
+			var spec AppSpec
+			text := fmt.Sprintf(
+				`{"image": "nginx", "mounts": {%s}, "sidecars": {"s": {"image": "nginx:2", "mounts": {%s}}}}`,
+				tc.mounts, tc.sidecar,
+			)
+			if err := json.Unmarshal([]byte(text), &spec); err != nil {
+				t.Fatal(err)
+			}
+
+			checkErrorPrefix(t, spec.Validate(), tc.want)
+		})
+	}
+}
+
+// TestFileValidation checks the paths of files.
+func TestFileValidation(t *testing.T) {
+	for _, tc := range []struct{ files, mounts, want string }{
+		{
+			`"/a/x": {"content": "1"}, "/ab": {"content": "2"}`,
+			`"/a": {"scratch": "8Mi"}, "/a/x.d": {"scratch": "8Mi"}`,
+			"",
+		},
+		{`"/dev/shm/x": {"content": "1"}`, ``, ""},
+		{`"/a": {"content": "1"}`, `"/a/b/c": {"scratch": "8Mi"}`, `mounts["/a/b/c"]: files has /a`},
+		{`"/a": {"content": "1"}, "/a/b": {"content": "2"}`, ``, `files["/a/b"]: files also has /a`},
+		{`"/dev/null": {"content": "1"}`, ``, `files["/dev/null"]: /dev/null is reserved`},
+	} {
+		t.Run(cmp.Or(tc.want, "valid"), func(t *testing.T) {
+			var spec AppSpec
+			text := fmt.Appendf(nil, `{"image": "nginx", "files": {%s}, "mounts": {%s}}`, tc.files, tc.mounts)
+			if err := json.Unmarshal(text, &spec); err != nil {
+				t.Fatal(err)
+			}
+
+			checkErrorPrefix(t, spec.Validate(), tc.want)
+		})
+	}
+}
+
+// TestMountOwner checks that the owner of shared storage does not depend on the order in which the
+// containers start.
+func TestMountOwner(t *testing.T) {
+	container := func(user, options string) Container {
+		var m Mount
+		if err := json.Unmarshal([]byte(`{"volume": "v"`+options+`}`), &m); err != nil {
+			t.Fatal(err)
+		}
+
+		return Container{Image: "nginx", Security: &Security{User: user}, Mounts: map[string]Mount{"/d": m}}
+	}
+	for _, tc := range []struct {
+		name                string
+		main, sidecar, init Container
+		want                string // containers whose user becomes the owner
+	}{
+		{"main container", container("1:1", ""), container("2:2", ""), container("3:3", ""), "main"},
+		{"same user", container("1:1", ""), container("2:2", ""), container("1:1", ""), "main init"},
+		{
+			"only read by the main container",
+			container("1:1", `, "read_only": true`),
+			container("2:2", ""),
+			container("3:3", ""),
+			"sidecar",
+		},
+		{"declared owner", container("1:1", ""), container("2:2", `, "owner": "2:2"`), container("3:3", ""), ""},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			pod := PodTemplate{
+				Container: tc.main,
+				Sidecars:  map[string]Container{"sidecar": tc.sidecar},
+				Init:      map[string]Init{"init": Init(tc.init)},
+			}
+			var got []string
+			for _, name := range []string{"main", "sidecar", "init"} {
+				if pod.OwnsMount(name, "volume:v") {
+					got = append(got, name)
+				}
+			}
+
+			if strings.Join(got, " ") != tc.want {
+				t.Errorf("the owners are %v, want %s", got, tc.want)
+			}
+		})
+	}
+}
