@@ -286,6 +286,9 @@ func TestVolumeProblem(t *testing.T) {
 			Message: "node w1 is dead",
 			Data:    api.VolumeData{Size: "1Gi", Message: message},
 		}
+		if message != "" {
+			v.Status.Data.Reason = api.ReasonNodeError
+		}
 
 		return v
 	}

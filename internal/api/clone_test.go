@@ -1,5 +1,7 @@
 package api
 
+import "testing"
+
 func TestClone(t *testing.T) {
 	a := AppSpec{
 		PodTemplate: PodTemplate{

@@ -7,9 +7,6 @@ import (
 	"testing"
 )
 
-
-
-
 // TestBinaryDataValidation checks configs and secrets with binary data. No error contains a value.
 func TestBinaryDataValidation(t *testing.T) {
 	jks := base64.StdEncoding.EncodeToString([]byte("\xfe\xed\xfe\xed\x00hunter2"))
@@ -51,9 +48,9 @@ func TestBinaryDataValidation(t *testing.T) {
 			} {
 				checkErrorPrefix(t, err, tc.want)
 
-if err != nil && strings.Contains(err.Error(), "hunter2") {
-t.Errorf("got %v, want an error without the value", err)
-}
+				if err != nil && strings.Contains(err.Error(), "hunter2") {
+					t.Errorf("got %v, want an error without the value", err)
+				}
 			}
 		})
 	}
@@ -88,10 +85,10 @@ func TestConfigHash(t *testing.T) {
 	}
 
 	empty := ConfigSpec{Data: map[string]string{}, BinaryData: encoded}
-omitted := ConfigSpec{BinaryData: encoded}
-if got, want := empty.Hash("config/web"), omitted.Hash("config/web"); got != want {
-t.Errorf("the version with empty data is %s, want %s as without data", got, want)
-}
+	omitted := ConfigSpec{BinaryData: encoded}
+	if got, want := empty.Hash("config/web"), omitted.Hash("config/web"); got != want {
+		t.Errorf("the version with empty data is %s, want %s as without data", got, want)
+	}
 }
 
 // TestBinaryDataAsVariable checks that an environment variable with binary data has a cause, while
@@ -116,13 +113,5 @@ func TestBinaryDataAsVariable(t *testing.T) {
 
 	if r := resolve(variable, binary, text); r.Missing != nil || r.Contents["secret/jks"] != "t" || r.Outdated == nil {
 		t.Errorf("a variable whose previous version was text: got %+v, want that version", r)
-	}
-}
-
-
-if got := user + ":" + password; got != want {
-t.Errorf("credentials are %q, want %q", got, want)
-}
-		})
 	}
 }

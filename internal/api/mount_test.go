@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"strings"
+	"testing"
 )
 
 // TestMountValidation checks the owner, the mode and the memory of mounts, also of containers that

@@ -1,5 +1,7 @@
 package api
 
+import "testing"
+
 func TestUnits(t *testing.T) {
 	for in, want := range map[string]int64{"250m": 250, "0.5": 500, "2": 2000, "1.25": 1250} {
 		t.Run(in, func(t *testing.T) {

@@ -1,6 +1,9 @@
 package api
 
-import "strings"
+import (
+	"strings"
+	"testing"
+)
 
 // TestPullCredentials checks that a registry gets only the credentials that are for it.
 func TestPullCredentials(t *testing.T) {
@@ -34,8 +37,15 @@ func TestPullCredentials(t *testing.T) {
 				v, exists := secret[key]
 				return v, exists
 			})
-			
-want := ":"
-if c.allowed {
-want = "ada:sesame"
+
+			want := ":"
+			if c.allowed {
+				want = "ada:sesame"
+			}
+
+			if got := user + ":" + password; got != want {
+				t.Errorf("credentials are %q, want %q", got, want)
+			}
+		})
+	}
 }

@@ -31,8 +31,8 @@ func newSecurity(s *api.Security) runtime.Security {
 		User:         s.User,
 		ReadOnlyRoot: api.Deref(s.ReadOnlyRoot),
 		NewRights:    s.NoNewPrivileges != nil && !*s.NoNewPrivileges,
-		Unconfined:   s.Seccomp == "unconfined",
-		NoAppArmor:   s.AppArmor == "unconfined",
+		Unconfined:   s.Seccomp == api.ProfileUnconfined,
+		NoAppArmor:   s.AppArmor == api.ProfileUnconfined,
 		Devices:      s.Devices,
 		Privileged:   api.Deref(s.Privileged),
 	}

@@ -139,7 +139,7 @@ type planner struct {
 func (p planner) planService(service *api.Service, endpoints []*api.Endpoints, have Ruleset) Ruleset {
 	want := Ruleset{}
 	spec := service.Effective
-	isSticky := spec.Affinity == "client_ip"
+	isSticky := spec.Affinity == api.AffinityClientIP
 	for _, name := range slices.Sorted(maps.Keys(spec.Ports)) {
 		port := spec.Ports[name]
 		protocol := TCP

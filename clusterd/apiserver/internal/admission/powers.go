@@ -115,11 +115,11 @@ func (c *powersCheck) checkContainer(path string, container api.Container) {
 		c.require(path+"privileged", privileged, "privileged = true")
 	}
 
-	if security.Seccomp == "unconfined" {
+	if security.Seccomp == api.ProfileUnconfined {
 		c.require(path+"seccomp", privileged, "privileged = true")
 	}
 
-	if security.AppArmor == "unconfined" {
+	if security.AppArmor == api.ProfileUnconfined {
 		c.require(path+"apparmor", privileged, "privileged = true")
 	}
 

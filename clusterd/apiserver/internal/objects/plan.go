@@ -88,7 +88,7 @@ func (p *writePlan) addRollout(old, next *api.App) {
 		Pods:        old.Status.Replicas,
 		MaxParallel: max(api.Deref(update.MaxParallel), 1),
 		Strategy:    update.Strategy,
-		Outage:      update.Strategy == "recreate" || mayStopAll,
+		Outage:      update.Strategy == api.StrategyRecreate || mayStopAll,
 	}
 	if !p.Rolls.Outage {
 		return
