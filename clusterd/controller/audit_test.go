@@ -309,6 +309,7 @@ func (audit *auditor) checkQuotas() {
 		audit.charges[name] = sum
 
 		exceeds := func(limit, now, before int64) bool { return now > limit && now > before }
+
 		isExceeded := []bool{
 			q.CPU != "" && exceeds(q.CPU.Milli(), sum.CPU, previous.CPU),
 			q.Memory != "" && exceeds(q.Memory.Bytes(), sum.Memory, previous.Memory),

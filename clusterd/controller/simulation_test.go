@@ -593,6 +593,7 @@ func (s *sim) planNodes() {
 		}
 
 		next := *now
+
 		next.Status.Ready = false
 		next.Status.Reason = x.Reason
 		next.Status.Message = x.Message

@@ -12,6 +12,7 @@ import (
 // if the app has no canary, or the canary was promoted.
 func (p *planner) countCanary() int {
 	ro := &p.Status.Rollout
+
 	isPending := p.update.Canary != nil && ro.Phase == api.RolloutInProgress && !ro.Promoted
 	replacesHealthy := p.healthy.name != "" && !p.isResize && !ro.IsRollback()
 	if !isPending || !replacesHealthy {

@@ -22,6 +22,7 @@ func selectNodes(app *api.App, s workload.State) (names []string) {
 
 	for _, name := range slices.Sorted(maps.Keys(s.Nodes)) {
 		n := s.Nodes[name]
+
 		health := n.Status.Health
 		isGone := health.Verdict == api.VerdictDead || health.Verdict == api.VerdictLeft
 		needsPod := hasPod[name] || health.Schedulable()

@@ -172,6 +172,7 @@ func (p *planner) replaceFatalPod() {
 	p.addWarning(api.ReasonPodReplaced, "%s cannot run and is replaced: %s", pod.Meta.Name, explain.PodMessage(pod))
 
 	recordFailure(&p.Status, p.now)
+
 	if p.isRolloutFailure(pod) {
 		p.Status.Rollout.Failed++
 	}

@@ -41,6 +41,7 @@ func (o *ordinals) planVolumes(sizes map[string]api.Memory) {
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
 		size := sizes[name]
 		existing := o.state.Volumes[name]
+
 		isPlanned := slices.ContainsFunc(o.Volumes, func(v *api.Volume) bool { return v.Meta.Name == name })
 		isLargeEnough := existing != nil && existing.Spec.Size.Bytes() >= size.Bytes()
 		if isPlanned || isLargeEnough {

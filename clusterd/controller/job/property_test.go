@@ -228,6 +228,7 @@ func drawSpec(t *rapid.T) (s api.JobSpec) {
 	s.Image = rapid.SampledFrom([]string{"a", "b", "bad"}).Draw(t, "image")
 	s.Completions = draw("completions", 1, 4)
 	s.Parallelism = draw("parallelism", 1, 3)
+
 	s.Retries = draw("retries", 0, 3)
 	s.Keep = draw("keep", 1, 3)
 	s.Concurrency = rapid.SampledFrom([]string{"allow", "forbid", "replace"}).Draw(t, "concurrency")
@@ -280,6 +281,7 @@ func TestPlansKeepInvariants(t *testing.T) {
 
 		last := m.job.Spec
 		last.Schedule = ""
+
 		last.Suspend = nil
 		last.Deadline = ""
 		last.Triggers = map[string]string{"end": "yes"}

@@ -318,6 +318,7 @@ func (p *planner) findBlocker(run *api.Run) *api.Run {
 	for i := range p.status.Runs {
 		other := &p.status.Runs[i]
 		isCreated := func(pod *api.Pod) bool { return pod.Spec.Run == other.Name }
+
 		isActive := other.Active > 0 || slices.ContainsFunc(p.create, isCreated)
 		if other.Name != run.Name && isActive {
 			return other

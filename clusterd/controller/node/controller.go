@@ -169,6 +169,7 @@ func (c *controller) collectSignals(nodes []*api.Node, now time.Time) map[string
 	silent := map[string]string{} // gossip addresses
 	for _, n := range nodes {
 		name := n.Meta.Name
+
 		s, isKnown := c.connections[name]
 		since, isConnected := connections[name]
 		switch {

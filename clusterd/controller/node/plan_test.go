@@ -43,6 +43,7 @@ func (g givenNode) build() *api.Node {
 		Message: g.Message,
 	}
 	n.Status.Problems = g.Problems
+
 	n.Status.Unreachable = g.Unreachable
 	n.Status.Address = "10.0.0." + g.Name[1:]
 	n.Effective.Subnet = "10.244." + g.Name[1:] + ".0/24"

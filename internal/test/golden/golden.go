@@ -75,6 +75,7 @@ func checkArchive(t *testing.T, file string, plan func(*testing.T, map[string][]
 func checkIgnoresMessages(t *testing.T, given map[string][]byte, plan func(*testing.T, map[string][]byte) string) {
 	hasMessages := false
 	withReasons := reencode(t, given, func(v any) { hasMessages = replaceMessages(v) || hasMessages })
+
 	if !hasMessages {
 		return
 	}

@@ -83,6 +83,7 @@ func (g Pod) Build(app, revision string) *api.Pod {
 	pod.Spec.Revision = revision
 	pod.Spec.Node = g.Node
 	pod.Spec.Ports = g.Ports
+
 	pod.Spec.Target = g.Target
 	pod.Spec.Ordinal = g.Ordinal
 	pod.Spec.Epoch = g.Epoch

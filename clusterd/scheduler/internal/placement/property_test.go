@@ -342,6 +342,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 // checkDecisions applies the decisions one by one, and checks each.
 func checkDecisions(t *rapid.T, o *oracle, plan Decisions) {
 	reservedCPU := map[string]int64{}
+
 	reservedPods := map[string]int{} // for preempting pods, by node
 	isPreempted := map[string]bool{}
 	last := api.Deref(plan[0].Pod.Spec.Placement.Priority)

@@ -163,6 +163,7 @@ func (s *State) newScorer(c *class) scorer {
 // score returns the score of candidate k, or unfit.
 func (s *scorer) score(k int) float32 {
 	i := s.candidates[k]
+
 	request := &s.request.resources
 	l := &s.loads[i]
 	if !l.free.covers(request) {
