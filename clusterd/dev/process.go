@@ -49,6 +49,7 @@ func (c *Cluster) startProcess(m Member, program string, args ...string) error {
 	if err != nil {
 		return fmt.Errorf("start %s of %s: %w", program, m.Name, err)
 	}
+
 	defer process.Release()
 
 	err = process.WritePIDFile(c.pidFile(m))

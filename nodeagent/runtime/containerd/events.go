@@ -39,24 +39,26 @@ func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
 		defer close(out)
 		defer cancel()
 
-		forwardEvents(ctx, in, errs, out)
+		if err := forwardEvents(ctx, in, errs, out); ctx.Err() == nil {
+			r.config.Log.Debug("subscription to containerd's events ended", "error", err)
+		}
 	}()
 
 	return out, nil
 }
 
 // forwardEvents passes the events about containers on, until ctx or the subscription ends.
-func forwardEvents(ctx context.Context, in <-chan *events.Envelope, errs <-chan error, out chan<- runtime.Event) {
+func forwardEvents(ctx context.Context, in <-chan *events.Envelope, errs <-chan error, out chan<- runtime.Event) error {
 	for {
 		var id string
 
 		select {
 		case envelope := <-in:
 			id = containerOf(envelope)
-		case <-errs:
-			return
+		case err := <-errs:
+			return err
 		case <-ctx.Done():
-			return
+			return ctx.Err()
 		}
 
 		if id == "" {
@@ -66,7 +68,7 @@ func forwardEvents(ctx context.Context, in <-chan *events.Envelope, errs <-chan 
 		select {
 		case out <- runtime.Event{ID: id}:
 		case <-ctx.Done():
-			return
+			return ctx.Err()
 		}
 	}
 }

@@ -151,7 +151,11 @@ func (p *pod) waitFor(c runtime.Container, line string) {
 	ctx, cancel := context.WithTimeout(p.t.Context(), testkit.Timeout)
 	defer cancel()
 
-	for l := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
+	for l, err := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
+		if err != nil {
+			p.t.Fatal(err)
+		}
+
 		if l.Text == line {
 			return
 		}

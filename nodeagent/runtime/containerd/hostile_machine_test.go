@@ -41,18 +41,22 @@ func TestHostile(t *testing.T) {
 		}
 	}
 
-	// A command may start if one of the container's processes has just ended. Otherwise it gets
-	// an error.
-	var err error
+	p.waitFor(bad, "line 0") // it has forked until its limit
 
-	testkit.Eventually(t, "the container has no room for a command", func() bool {
-		_, err = p.m.runtime.Exec(t.Context(), bad.ID, []string{"/toolbox", "print=in"}, false, runtime.ExecIO{})
-		return err != nil
-	})
-
+	// A command may start if some of the container's processes have just ended. Otherwise it gets an error.
 	const limit = "of 64 processes and threads (limits.pids)"
-	if !errors.Is(err, runtime.ErrCannotStart) || !strings.Contains(err.Error(), limit) {
-		t.Errorf("a command in a full container: got %v, want %v with %q", err, runtime.ErrCannotStart, limit)
+
+	for range 3 {
+		_, err := p.m.runtime.Exec(t.Context(), bad.ID, []string{"/toolbox", "print=in"}, false, runtime.ExecIO{})
+		if err == nil {
+			continue
+		}
+
+		if !errors.Is(err, runtime.ErrCannotStart) || !strings.Contains(err.Error(), limit) {
+			t.Errorf("a command in a full container: got %v, want %v with %q", err, runtime.ErrCannotStart, limit)
+		}
+
+		break
 	}
 
 	if err := p.m.runtime.Signal(t.Context(), bad.ID, "SIGTERM"); err != nil {

@@ -310,7 +310,11 @@ func TestLimits(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 
-	for l := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
+	for l, err := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
+		if err != nil {
+			t.Fatal(err)
+		}
+
 		if strings.Contains(l.Text, "resource temporarily unavailable") || strings.Contains(l.Text, "pthread_create") ||
 			strings.Contains(l.Text, "newosproc") {
 			return

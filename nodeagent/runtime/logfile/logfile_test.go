@@ -222,7 +222,11 @@ func TestFollow(t *testing.T) {
 		go func() {
 			defer close(read)
 
-			for l := range Read(t.Context(), path, Query{Follow: true, Done: done}) {
+			for l, err := range Read(t.Context(), path, Query{Follow: true, Done: done}) {
+				if err != nil {
+					t.Error(err)
+				}
+
 				got = append(got, l.Text)
 			}
 		}()

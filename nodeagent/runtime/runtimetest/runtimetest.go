@@ -424,7 +424,11 @@ func (s *suite) printed(c runtime.Container, text string) {
 	ctx, cancel := context.WithTimeout(s.Context(), testkit.Timeout)
 	defer cancel()
 
-	for l := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
+	for l, err := range logfile.Read(ctx, c.LogPath, logfile.Query{Follow: true}) {
+		if err != nil {
+			s.Fatal(err)
+		}
+
 		if l.Text == text {
 			return
 		}
