@@ -25,6 +25,7 @@ const adminTokenDueFile = AdminTokenFile + ".due"
 // revokes the admin tokens that servers have created before.
 func (s *Server) ensureAdminToken(ctx context.Context) error {
 	due := filepath.Join(s.cfg.DataDir, adminTokenDueFile)
+
 	_, err := os.Stat(due)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("check whether an admin token is due: %w", err)

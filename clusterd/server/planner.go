@@ -9,6 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/reconcile"
 )
 
@@ -47,12 +48,7 @@ func (p *planner) Run(ctx context.Context) error {
 	p.forecast = scheduler.NewForecast(nodes, pods)
 	close(p.ready)
 
-	var wg sync.WaitGroup
-	wg.Go(func() { nodes.Run(ctx) })
-	wg.Go(func() { pods.Run(ctx) })
-	wg.Wait()
-
-	return nil
+	return daemon.Run(ctx, nodes, pods)
 }
 
 // Place implements apiserver.Planner.

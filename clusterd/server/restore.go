@@ -84,6 +84,7 @@ func (s *Server) restoreDataDir(snapshot string, set *keys.Set) error {
 	if err := removeIfExists(db); err != nil { // from an interrupted restore
 		return err
 	}
+
 	defer os.Remove(db)
 
 	if _, err := OpenSnapshot(snapshot, db); err != nil {

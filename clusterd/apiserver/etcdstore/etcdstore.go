@@ -52,6 +52,7 @@ func HasCluster(ctx context.Context, cfg ExternalConfig) (exists bool, err error
 	if err != nil {
 		return false, err
 	}
+
 	defer func() { err = errors.Join(err, external.Close()) }()
 
 	_, err = external.Get(ctx, keyring.Key)

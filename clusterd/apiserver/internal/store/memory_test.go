@@ -29,7 +29,11 @@ func TestMemoryInBubble(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			for b := range m.Watch(ctx, "/", 0) {
+			for b, err := range m.Watch(ctx, "/", 0) {
+				if err != nil {
+					t.Error(err)
+				}
+
 				seen = append(seen, b.Revision)
 			}
 		})
