@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package metrics has the Prometheus metrics of a node: its own, and those of its containers
 // under the names of cAdvisor, which published dashboards and alerts use.
 package metrics
