@@ -11,17 +11,18 @@ import (
 	"testing"
 )
 
-// readsForeignText lists the functions that may search text, by file. They read
-// errors of other programs, which have no type or code.
+// readsForeignText lists the functions that may search text, by file. They read errors of other programs,
+// which have no type or code.
 var readsForeignText = map[string]string{
-	"internal/client/client.go":                    "connectError",             // TLS alerts
-	"clusterd/apiserver/internal/store/joining.go": "startMember",              // etcd
-	"clusterd/apiserver/internal/store/tree.go":    "wrap hasText",             // etcd
-	"clusterd/apiserver/internal/store/etcdlog.go": "Write",                    // log of etcd
-	"nodeagent/runtime/containerd/container.go":    "isUnknownUser startError", // containerd and runc
-	"nodeagent/runtime/containerd/exec.go":         "execError",                // containerd
-	"nodeagent/pod/plan/observed.go":               "SetStepError",             // containerd reports ENOSPC as text
-	"nodeagent/pod/steps.go":                       "trimKind",                 // shortens text for people
+	"internal/client/client.go":                         "connectError", // TLS alerts
+	"clusterd/apiserver/internal/store/etcd/joining.go": "startMember",
+	"clusterd/apiserver/internal/store/etcd/tree.go":    "wrap hasText",
+	"clusterd/apiserver/internal/store/etcd/log.go":     "Write",
+	"nodeagent/runtime/containerd/starterror.go":        "isUnknownUser startError ulimitError",
+	"nodeagent/runtime/containerd/container.go":         "isUnknownUser",
+	"nodeagent/runtime/containerd/exec.go":              "execError",
+	"nodeagent/pod/plan/observed.go":                    "SetStepError", // containerd reports ENOSPC as text
+	"nodeagent/pod/steps.go":                            "trimKind",     // shortens text for people
 }
 
 // rendersText lists the packages that only format text for people. They may check whether a
@@ -34,8 +35,7 @@ var rendersText = []string{"clusterd/command", "clusterd/dev", "internal/explain
 func TestDecisionsReadNoMessages(t *testing.T) {
 	for _, p := range packages(t) {
 		dir := strings.TrimPrefix(p.ImportPath, module)
-		if isForTests(dir) || strings.HasPrefix(dir, "internal/test/sim") ||
-			strings.HasPrefix(dir, "nodeagent/runtime/runtimetest") {
+		if isForTests(dir) || isWithin(dir, "nodeagent/runtime/runtimetest") {
 			continue
 		}
 
