@@ -192,7 +192,7 @@ func runFor(
 		cancel()
 	default:
 		cancel()
-		<-done
+		_ = <-done // the error of the cancellation
 	}
 
 	return printed

@@ -188,6 +188,7 @@ func (c commands) awaitDeletion(ctx context.Context, cl *client.Client, q cli.Qu
 			if err := backoff.Wait(ctx, err); err != nil && ctx.Err() == nil {
 				return err
 			}
+
 		case current.GetMeta().UID != marked.UID: // a new object has the name
 			return nil
 		case current.GetMeta().IsDeletionCancelled(marked):

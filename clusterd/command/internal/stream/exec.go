@@ -101,6 +101,7 @@ func (c commands) run(ctx context.Context, p program) error {
 			if err != nil {
 				return fmt.Errorf("set the terminal to raw mode: %w", err)
 			}
+
 			defer func() { _ = term.Restore(int(in.Fd()), state) }() // fails only if the terminal has gone
 		}
 
