@@ -94,7 +94,7 @@ bench-edge: ## Compare the edge with haproxy, nginx and Caddy, and measure its m
 
 .PHONY: sim
 sim: build ## Measure a large cluster with simulated nodes (SERVERS=1 NODES=1000 PODS=10000 RUN_NODES=300 RUN_PODS=3000)
-	go test -run '^$$' -bench BareBinds -benchtime 3s ./clusterd/apiserver/internal/store
+	go test -run '^$$' -bench BareBinds -benchtime 3s ./clusterd/apiserver/internal/store/etcd
 	go run ./internal/test/sim -bin bin -servers $(or $(SERVERS),1) -nodes $(or $(NODES),1000) -pods $(or $(PODS),10000) -run-nodes $(or $(RUN_NODES),300) -run-pods $(or $(RUN_PODS),3000)
 
 .PHONY: chaos

@@ -16,8 +16,8 @@ import (
 	"github.com/containerd/containerd/v2/pkg/shim"
 	"github.com/containerd/log"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup/stats"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"
 )
 
 // drainTimeout limits how long to wait for the end of a log whose pipe is still open in a

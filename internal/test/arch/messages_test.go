@@ -18,7 +18,7 @@ var readsForeignText = map[string]string{
 	"clusterd/apiserver/internal/store/etcd/joining.go": "startMember",
 	"clusterd/apiserver/internal/store/etcd/tree.go":    "wrap hasText",
 	"clusterd/apiserver/internal/store/etcd/log.go":     "Write",
-	"nodeagent/runtime/containerd/starterror.go":        "isUnknownUser startError ulimitError",
+	"nodeagent/runtime/containerd/starterror.go":        "startError ulimitError",
 	"nodeagent/runtime/containerd/container.go":         "isUnknownUser",
 	"nodeagent/runtime/containerd/exec.go":              "execError",
 	"nodeagent/pod/plan/observed.go":                    "SetStepError", // containerd reports ENOSPC as text

@@ -14,8 +14,8 @@ import (
 	"github.com/containerd/errdefs"
 	"github.com/prometheus/procfs"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup/stats"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"
 )
 
 // Usage returns the usage of a container from its cgroups.
