@@ -17,9 +17,9 @@ var bunPackages = map[string]string{"amd64": "@oven/bun-linux-x64-baseline", "ar
 const bunVersion = "1.3.14"
 
 var bun = recipe{
-	owner:   "oven",
-	tags:    []string{"1.3"},
-	furnish: installBun,
+	owner:       "oven",
+	tags:        []string{"1.3"},
+	postInstall: installBun,
 	config: v1.Config{
 		Cmd: []string{"bun"},
 		Env: []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"},

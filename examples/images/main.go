@@ -20,12 +20,12 @@ import (
 
 // recipe describes how to build the images of a program.
 type recipe struct {
-	owner    string // on Docker Hub; empty for official images
-	packages []string
-	furnish  func(root string) error // does the work of the packages' scripts
-	tags     []string
-	change   func(root, tag string) error // applies the differences of a tag; may be nil
-	config   v1.Config
+	owner       string // on Docker Hub; empty for official images
+	packages    []string
+	postInstall func(root string) error // does the work of the packages' scripts
+	tags        []string
+	change      func(root, tag string) error // applies the differences of a tag; may be nil
+	config      v1.Config
 }
 
 var recipes = map[string]recipe{"nginx": nginx, "postgres": postgres, "bun": bun}
@@ -72,11 +72,11 @@ func (r recipe) build(out, name string) error {
 		return err
 	}
 
-	if err := furnish(root); err != nil {
+	if err := completeRoot(root); err != nil {
 		return err
 	}
 
-	if err := r.furnish(root); err != nil {
+	if err := r.postInstall(root); err != nil {
 		return err
 	}
 

@@ -22,7 +22,7 @@ var colors = map[string]string{"1.0": "#0b7285", "2.0": "#d9480f"}
 var nginx = recipe{
 	packages: []string{"nginx", "nginx-common"},
 	tags:     []string{"1.0", "2.0"},
-	furnish: func(root string) error {
+	postInstall: func(root string) error {
 		for _, d := range []string{"var/lib/nginx", "var/log/nginx", "srv/www"} {
 			if err := os.MkdirAll(filepath.Join(root, d), 0o755); err != nil {
 				return err

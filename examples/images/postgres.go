@@ -14,7 +14,7 @@ var postgresEntrypoint []byte
 var postgres = recipe{
 	packages: []string{"postgresql-15", "postgresql-client-15", "tzdata", "util-linux"},
 	tags:     []string{"15"},
-	furnish: func(root string) error {
+	postInstall: func(root string) error {
 		for _, d := range []string{"usr/local/bin", "var/lib/postgresql/data"} {
 			if err := os.MkdirAll(filepath.Join(root, d), 0o755); err != nil {
 				return err

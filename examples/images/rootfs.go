@@ -22,8 +22,8 @@ nogroup:x:65534:
 `
 )
 
-// furnish completes a root file system of extracted packages.
-func furnish(root string) error {
+// completeRoot completes a root file system of extracted packages.
+func completeRoot(root string) error {
 	for _, d := range []string{"dev", "etc", "proc", "root", "run", "sys", "tmp"} {
 		if err := os.MkdirAll(filepath.Join(root, d), 0o755); err != nil {
 			return err
