@@ -43,7 +43,8 @@ func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
 		"IPv4 address for connections from other nodes (default: the one used to reach the server)")
 	f.StringVar(&cfg.PublicAddress, "public-address", "",
 		"IPv4 address for servers and nodes that cannot reach --address; a 1:1 NAT may translate it")
-	f.StringToStringVar(&cfg.Join.Labels, "labels", nil, "labels that the node gets when it joins, such as zone=a,disk=ssd")
+	f.StringToStringVar(&cfg.Join.Labels, "labels", nil,
+		"labels that the node gets when it joins, such as zone=a,disk=ssd")
 	f.StringVar(&cfg.DataDir, "data-dir", defaultDataDir,
 		"directory for data that survives a reboot: identity, images, volumes, checkpoints, logs")
 	f.StringVar(&cfg.RunDir, "run-dir", defaultRunDir,

@@ -59,6 +59,9 @@ type Config struct {
 	PublicAddress netip.Addr       // of this node; may be zero
 	Pods          netip.Prefix     // addresses of all pods; default: Subnet
 	Spec          *api.NetworkSpec // as saved by an earlier agent; nil: unknown
+
+	// StatusChanged is called when Status has something new since Open. May be nil.
+	StatusChanged func()
 }
 
 // SandboxSpec declares a sandbox.
@@ -148,6 +151,10 @@ func Open(cfg Config) (*Network, error) {
 	if err := n.configure(); err != nil {
 		n.Close()
 		return nil, err
+	}
+
+	if cfg.StatusChanged != nil {
+		n.statusChanged = cfg.StatusChanged
 	}
 
 	return n, nil
@@ -343,9 +350,6 @@ func (n *Network) requestAssert() { n.wake.Notify() }
 
 // Status returns how the node is connected to the other nodes.
 func (n *Network) Status() api.NodeNetwork { return *n.status.Load() }
-
-// OnStatusChange sets a function that is called after Status has changed. Set it before Run.
-func (n *Network) OnStatusChange(f func()) { n.statusChanged = f }
 
 // Failure returns why the tunnels that the node needs could not be configured, or nil.
 func (n *Network) Failure() error { return *n.failure.Load() }

@@ -40,6 +40,7 @@ func (n *Node) openNetwork() (err error) {
 		Services:      n.membership.Services,
 		Nodes:         n.nodes.Saved(),
 		Spec:          specOf(n.networks.Saved()),
+		StatusChanged: n.statusChanged.Notify,
 		Log:           n.log,
 	})
 	if err != nil {
@@ -47,7 +48,6 @@ func (n *Node) openNetwork() (err error) {
 	}
 
 	n.onClose(func() { n.network.Close() })
-	n.network.OnStatusChange(n.statusChanged.Notify)
 	n.networks.Subscribe(func(settings networkSettings) { n.network.SetSpec(specOf(settings)) })
 	n.status.ProbeAddress = n.network.ProbeAddress().String()
 
@@ -70,6 +70,7 @@ func (n *Node) openEdge() error {
 	cfg.Client = n.servers.Client
 	cfg.Command = []string{"nodeagent", "edge"}
 	cfg.LogDir = n.cfg.dataPath("logs")
+	cfg.StatusChanged = n.statusChanged.Notify
 	cfg.Log = n.log.Named("edge")
 	cfg.Settings = process.Settings{
 		Cgroup: filepath.Join(n.cfg.Cgroup, "edge"),
@@ -78,7 +79,6 @@ func (n *Node) openEdge() error {
 	}
 
 	n.edge = process.New(cfg)
-	n.edge.StatusChanged = n.statusChanged.Notify
 	n.routes.Subscribe(n.edge.SetRoutes)
 	n.networks.Subscribe(n.edge.SetNetwork)
 
@@ -173,17 +173,17 @@ func (n *Node) openResolver() error {
 // are the machine's own.
 func (n *Node) openAnnouncer() (err error) {
 	n.announcer, err = announce.Open(announce.Config{
-		Node:       n.cfg.Name,
-		RunDir:     n.cfg.RunDir,
-		ReadHolder: announce.NewHolderReader(n.servers.Client),
-		Log:        n.log,
+		Node:          n.cfg.Name,
+		RunDir:        n.cfg.RunDir,
+		ReadHolder:    announce.NewHolderReader(n.servers.Client),
+		StatusChanged: n.statusChanged.Notify,
+		Log:           n.log,
 	})
 	if err != nil {
 		return err
 	}
 
 	n.onClose(func() { n.announcer.Close() })
-	n.announcer.StatusChanged = n.statusChanged.Notify
 	n.announcer.FillStatus(&n.status)
 
 	addresses, err := net.InterfaceAddrs()

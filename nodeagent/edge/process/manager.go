@@ -33,14 +33,13 @@ type Config struct {
 	RunDir   string   // for the control sockets
 	Command  []string // name and arguments with which this program calls Main; one more is appended
 	Settings Settings
-	Log      hclog.Logger
+	// StatusChanged is called when FillStatus has something new. May be nil.
+	StatusChanged func()
+	Log           hclog.Logger
 }
 
 // Manager keeps the edge of a node running and up to date. It is a mirror.ServiceSink.
 type Manager struct {
-	// StatusChanged is called when FillStatus has something new. Set it before Run.
-	StatusChanged func()
-
 	cfg            Config
 	keys           keyFile
 	group          *group
@@ -91,13 +90,16 @@ func repeat(ctx context.Context, wake wait.Signal, f func(context.Context) error
 
 // New returns a Manager with the saved key pairs.
 func New(cfg Config) *Manager {
+	if cfg.StatusChanged == nil {
+		cfg.StatusChanged = func() {}
+	}
+
 	m := &Manager{
-		StatusChanged: func() {},
-		cfg:           cfg,
-		keys:          cfg.keyFile(),
-		wake:          wait.NewSignal(),
-		wakeKeys:      wait.NewSignal(),
-		updated:       make(chan struct{}),
+		cfg:      cfg,
+		keys:     cfg.keyFile(),
+		wake:     wait.NewSignal(),
+		wakeKeys: wait.NewSignal(),
+		updated:  make(chan struct{}),
 	}
 	m.group = &group{cfg: cfg, changed: m.wake.Notify, timeout: answerTimeout}
 
@@ -229,7 +231,7 @@ func (m *Manager) publish(r result) {
 	m.mu.Unlock()
 
 	if isChanged {
-		m.StatusChanged()
+		m.cfg.StatusChanged()
 	}
 }
 

@@ -42,7 +42,9 @@ type Config struct {
 	RunDir string // is empty after a reboot
 	// ReadHolder asks a server which node holds the addresses of a service or the network.
 	ReadHolder func(ctx context.Context, owner api.Ref) (node string, err error)
-	Log        hclog.Logger
+	// StatusChanged is called when FillStatus has something new since Open. May be nil.
+	StatusChanged func()
+	Log           hclog.Logger
 }
 
 // owners has the service or network that each address belongs to.
@@ -50,14 +52,12 @@ type owners map[netip.Addr]api.Ref
 
 // Announcer holds the external addresses of one node. It is a mirror.ServiceSink.
 type Announcer struct {
-	// StatusChanged is called when FillStatus has something new. Set it before Run.
-	StatusChanged func()
-
-	cfg      Config
-	log      hclog.Logger
-	machine  *machine
-	interval time.Duration
-	wake     wait.Signal
+	statusChanged func()
+	cfg           Config
+	log           hclog.Logger
+	machine       *machine
+	interval      time.Duration
+	wake          wait.Signal
 
 	mu       sync.Mutex
 	assigned owners
@@ -82,7 +82,7 @@ func Open(cfg Config) (*Announcer, error) {
 	}
 
 	a := &Announcer{
-		StatusChanged: func() {},
+		statusChanged: func() {},
 		cfg:           cfg,
 		log:           log,
 		machine:       m,
@@ -94,6 +94,10 @@ func Open(cfg Config) (*Announcer, error) {
 	if err := a.updateStatus(); err != nil {
 		m.close()
 		return nil, err
+	}
+
+	if cfg.StatusChanged != nil {
+		a.statusChanged = cfg.StatusChanged
 	}
 
 	return a, nil
@@ -213,7 +217,7 @@ func (a *Announcer) updateStatus() error {
 	a.mu.Unlock()
 
 	if isChanged {
-		a.StatusChanged()
+		a.statusChanged()
 	}
 
 	return nil
