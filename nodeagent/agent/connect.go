@@ -50,6 +50,7 @@ func (a *Agent) serveConnect(w http.ResponseWriter, r *http.Request) error {
 	}()
 
 	_, err = io.Copy(frames.Writer(tunnel.FrameStdout), to)
+
 	if hungUp.Load() {
 		return nil // the error of io.Copy is not the pod's
 	}
