@@ -195,6 +195,7 @@ func recordDestroyOfPrevious[O api.Any](ctx context.Context, r *kindResource[O],
 	wasInterrupted := claim.IsRelated(m.Claim) && hasSuccessor(m) && m.Successor.Claim != m.Claim
 	known := r.cluster.inventory.get(ref)
 	hasResource := known.created != "" || known.hasClaim(m.Claim)
+
 	if !wasInterrupted || hasResource {
 		return
 	}

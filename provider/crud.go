@@ -241,6 +241,7 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	changesSpec := !hasSameSpec(declared, previous)
 	resumes := hcl.IsSet(prior[unfinished]) && !hcl.IsSet(plan[unfinished])
 	hasWork := changesSpec || resumes
+
 	if !hasWork || !r.shouldWait(plan) {
 		resp.State.Raw = r.buildState(written, plan, resp.State.Raw.Type())
 		return

@@ -104,6 +104,7 @@ func takeOver[O api.Any](
 	unmanaged := m.Claim == "" && isCreatedByCluster
 	mayAdopt := unmanaged || plan.GetBool("adopt", false)
 	isRefused := errors.Is(err, errExists) || api.Is(err, api.Conflict)
+
 	if isRefused && mayAdopt {
 		written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
 			return r.objects.Adopt(ctx, o, m.Generation)
