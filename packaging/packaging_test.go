@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 var program = regexp.MustCompile(`/usr/bin/(clusterd|nodeagent)\b`)
@@ -17,11 +19,7 @@ var program = regexp.MustCompile(`/usr/bin/(clusterd|nodeagent)\b`)
 // start need not be installed.
 func verify(t *testing.T, units map[string]string) string {
 	t.Helper()
-
-	analyze, err := exec.LookPath("systemd-analyze")
-	if err != nil {
-		t.Skip("this test needs systemd-analyze: apt-get install systemd")
-	}
+	testkit.Require(t, testkit.Program("systemd-analyze"))
 
 	dir := t.TempDir()
 	args := []string{"verify", "--man=no"}
@@ -34,7 +32,7 @@ func verify(t *testing.T, units map[string]string) string {
 		args = append(args, path)
 	}
 
-	out, err := exec.Command(analyze, args...).CombinedOutput()
+	out, err := exec.Command("systemd-analyze", args...).CombinedOutput()
 	if err != nil {
 		return string(out) + err.Error()
 	}
@@ -56,7 +54,7 @@ func readFile(t *testing.T, path string) string {
 func TestUnitsAreValid(t *testing.T) {
 	paths, err := filepath.Glob("systemd/*")
 	if err != nil || len(paths) < 4 {
-		t.Fatalf("units %v, %v", paths, err)
+		t.Fatalf("got units %v, %v, want at least 4", paths, err)
 	}
 
 	units := map[string]string{}
@@ -128,7 +126,7 @@ func TestDaemonsAreAlwaysRestarted(t *testing.T) {
 	}
 
 	if daemons < 2 {
-		t.Errorf("found only %d daemons", daemons)
+		t.Errorf("found %d daemons, want at least 2", daemons)
 	}
 }
 
@@ -162,8 +160,9 @@ func TestOnlyShutdownStopsPods(t *testing.T) {
 		t.Error("nodeagent.service does not start nodeagent-pods.service")
 	}
 
-	if !strings.Contains(pods, "\nAfter=nodeagent.service\n") ||
-		!strings.Contains(pods, "\nExecStop=/usr/bin/nodeagent stop-pods ") {
+	stopsFirst := strings.Contains(pods, "\nAfter=nodeagent.service\n")
+	stopsPods := strings.Contains(pods, "\nExecStop=/usr/bin/nodeagent stop-pods ")
+	if !stopsFirst || !stopsPods {
 		t.Errorf("nodeagent-pods.service does not stop pods before the agent stops:\n%s", pods)
 	}
 
@@ -182,18 +181,10 @@ type machine struct {
 	bin  string // programs for the packages
 }
 
-func newMachine(t *testing.T, systemd bool) *machine {
+// newMachine returns a machine on which systemd does not run.
+func newMachine(t *testing.T) *machine {
 	t.Helper()
-
-	for _, tool := range []string{"dpkg", "dpkg-deb", "systemd-sysusers"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("this test needs %s", tool)
-		}
-	}
-
-	if os.Geteuid() != 0 {
-		t.Skip("this test needs root to install packages")
-	}
+	testkit.Require(t, testkit.Root, testkit.Program("dpkg", "dpkg-deb", "systemd-sysusers"))
 
 	dir := t.TempDir()
 	m := &machine{
@@ -214,17 +205,20 @@ func newMachine(t *testing.T, systemd bool) *machine {
 		}
 	}
 
-	if systemd {
-		if err := os.MkdirAll(filepath.Join(m.root, "run/systemd/system"), 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-
 	m.write(filepath.Join(m.root, "var/lib/dpkg/status"), "")
 	m.write(filepath.Join(dir, "path/systemctl"), "#!/bin/sh\necho \"$@\" >>"+m.log+"\n")
 	t.Setenv("PATH", filepath.Join(dir, "path")+":"+os.Getenv("PATH"))
 
 	return m
+}
+
+// startSystemd creates the directory by which the packages detect a running systemd.
+func (m *machine) startSystemd() {
+	m.t.Helper()
+
+	if err := os.MkdirAll(filepath.Join(m.root, "run/systemd/system"), 0o755); err != nil {
+		m.t.Fatal(err)
+	}
 }
 
 func (m *machine) write(path, text string) {
@@ -250,7 +244,7 @@ func (m *machine) build(version string) []string {
 
 	debs, err := filepath.Glob(filepath.Join(out, "*.deb"))
 	if err != nil || len(debs) != 2 {
-		m.t.Fatalf("packages %v, %v", debs, err)
+		m.t.Fatalf("got packages %v, %v, want 2", debs, err)
 	}
 
 	return debs
@@ -261,12 +255,11 @@ func (m *machine) dpkg(args ...string) (calls string) {
 	m.t.Helper()
 	os.Remove(m.log)
 
-	args = append(
-		[]string{
-			"--root=" + m.root, "--log=/dev/null", "--force-script-chrootless", "--force-depends", "--force-confold",
-		},
-		args...,
-	)
+	options := []string{
+		"--root=" + m.root, "--log=/dev/null", "--force-script-chrootless", "--force-depends", "--force-confold",
+	}
+
+	args = append(options, args...)
 	if output, err := exec.Command("dpkg", args...).CombinedOutput(); err != nil {
 		m.t.Fatalf("dpkg %v: %v\n%s", args, err, output)
 	}
@@ -277,7 +270,9 @@ func (m *machine) dpkg(args ...string) (calls string) {
 }
 
 func TestPackages(t *testing.T) {
-	m := newMachine(t, true)
+	m := newMachine(t)
+	m.startSystemd()
+
 	candidates := m.build("1.0.0-rc1")
 	for _, path := range candidates {
 		out, err := exec.Command("dpkg-deb", "--field", path, "Installed-Size").Output()
@@ -287,8 +282,9 @@ func TestPackages(t *testing.T) {
 	}
 
 	calls := m.dpkg(append([]string{"--install"}, candidates...)...)
-	if strings.Contains(calls, "start") || strings.Contains(calls, "enable") ||
-		!strings.Contains(calls, "daemon-reload") {
+
+	startsService := strings.Contains(calls, "start") || strings.Contains(calls, "enable")
+	if startsService || !strings.Contains(calls, "daemon-reload") {
 		t.Errorf("the first installation must not start a service, but called:\n%s", calls)
 	}
 
@@ -306,7 +302,7 @@ func TestPackages(t *testing.T) {
 	} {
 		info, err := os.Stat(filepath.Join(m.root, path))
 		if err != nil || info.Mode().Perm() != mode {
-			t.Errorf("%s: %v, %v", path, info, err)
+			t.Errorf("%s: got %v, %v, want mode %s", path, info, err, mode)
 		}
 	}
 
@@ -345,10 +341,14 @@ func (m *machine) checkRemoval() {
 	m.t.Helper()
 
 	files := map[string]bool{ // whether a purge keeps the file
-		"etc/clusterd/snapshot.env": false, "etc/clusterd/snapshot.passphrase": false,
-		"var/lib/clusterd/server/keys.json": false, "var/lib/clusterd/server/admin.token": false,
-		"var/lib/clusterd/agent/identity/key.pem": false, "var/lib/clusterd/agent/cluster.json": false,
-		"var/lib/clusterd/snapshots/1.snap": true, "var/lib/clusterd/agent/volumes/u1/image": true,
+		"etc/clusterd/snapshot.env":               false,
+		"etc/clusterd/snapshot.passphrase":        false,
+		"var/lib/clusterd/server/keys.json":       false,
+		"var/lib/clusterd/server/admin.token":     false,
+		"var/lib/clusterd/agent/identity/key.pem": false,
+		"var/lib/clusterd/agent/cluster.json":     false,
+		"var/lib/clusterd/snapshots/1.snap":       true,
+		"var/lib/clusterd/agent/volumes/u1/image": true,
 	}
 	for file := range files {
 		path := filepath.Join(m.root, file)
@@ -400,8 +400,9 @@ func (m *machine) checkRemoval() {
 // TestPackagesWithoutSystemd checks installations without a running systemd, for example
 // while an image is built.
 func TestPackagesWithoutSystemd(t *testing.T) {
-	m := newMachine(t, false)
-	// each version is newer than the previous one
+	m := newMachine(t)
+
+	// Each version is newer than the previous one.
 	for _, version := range []string{"8fa86a7", "1.0.0", "1.0.0-3-gabcdef1-dirty"} {
 		if calls := m.dpkg(append([]string{"--refuse-downgrade", "--install"}, m.build(version)...)...); calls != "" {
 			t.Errorf("unexpected calls: %s", calls)

@@ -57,10 +57,8 @@ func installBun(root string) error {
 		return err
 	}
 
-	_, err = run(
-		dir, "tar", "-xzf", archives[0], "--no-same-owner", "--strip-components=2", "-C", bin, "package/bin/bun",
-	)
-	if err != nil {
+	args := []string{"-xzf", archives[0], "--no-same-owner", "--strip-components=2", "-C", bin, "package/bin/bun"}
+	if _, err := run(dir, "tar", args...); err != nil {
 		return err
 	}
 

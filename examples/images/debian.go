@@ -15,9 +15,9 @@ import (
 // debconf, are only needed on an installed system.
 var library = regexp.MustCompile(`^(lib[a-z0-9]|zlib1g)`)
 
-// needless matches libraries of features that the images do not use. PostgreSQL's JIT compiler
+// unusedLibrary matches libraries of features that the images do not use. PostgreSQL's JIT compiler
 // alone is as large as everything else.
-var needless = regexp.MustCompile(`^libllvm`)
+var unusedLibrary = regexp.MustCompile(`^libllvm`)
 
 // unpack downloads packages with their libraries to debs, and extracts them to root.
 func unpack(debs, root string, packages ...string) error {
@@ -25,7 +25,7 @@ func unpack(debs, root string, packages ...string) error {
 		return err
 	}
 
-	all, err := closure(packages)
+	all, err := addLibraries(packages)
 	if err != nil {
 		return err
 	}
@@ -48,13 +48,9 @@ func unpack(debs, root string, packages ...string) error {
 
 	for _, deb := range files {
 		// Keep the links that were created above.
-		cmd := exec.Command(
-			"sh",
-			"-c",
-			`dpkg-deb --fsys-tarfile "$0" | tar -x --keep-directory-symlink --no-same-owner -C "$1"`,
-			deb,
-			root,
-		)
+		const extract = `dpkg-deb --fsys-tarfile "$0" | tar -x --keep-directory-symlink --no-same-owner -C "$1"`
+
+		cmd := exec.Command("sh", "-c", extract, deb, root)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("unpack %s: %w: %s", filepath.Base(deb), err, out)
 		}
@@ -63,8 +59,8 @@ func unpack(debs, root string, packages ...string) error {
 	return nil
 }
 
-// closure returns the packages with all libraries that they need.
-func closure(packages []string) ([]string, error) {
+// addLibraries returns the packages with all libraries that they need.
+func addLibraries(packages []string) ([]string, error) {
 	all := slices.Clone(packages)
 	for asked := 0; asked < len(all); { // ask for many packages at once: apt reads its lists each time
 		args := []string{
@@ -80,14 +76,18 @@ func closure(packages []string) ([]string, error) {
 		asked = len(all)
 		for line := range strings.Lines(out) {
 			_, dep, ok := strings.Cut(strings.TrimSpace(line), "Depends: ")
-			if ok && library.MatchString(dep) && !needless.MatchString(dep) && !strings.Contains(dep, ":") &&
-				!slices.Contains(all, dep) {
+			if ok && isNeededLibrary(dep) && !slices.Contains(all, dep) {
 				all = append(all, dep)
 			}
 		}
 	}
 
 	return all, nil
+}
+
+// isNeededLibrary reports whether a dependency belongs into an image.
+func isNeededLibrary(name string) bool {
+	return library.MatchString(name) && !unusedLibrary.MatchString(name) && !strings.Contains(name, ":")
 }
 
 // download returns the paths of the packages' files. It downloads missing files.
@@ -120,6 +120,7 @@ func download(debs string, names []string) (files []string, err error) {
 	return files, nil
 }
 
+// run runs a program in dir, and returns its standard output.
 func run(dir, name string, args ...string) (string, error) {
 	cmd := exec.Command(name, args...)
 	cmd.Dir = dir

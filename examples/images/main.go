@@ -10,10 +10,12 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
@@ -24,7 +26,7 @@ type recipe struct {
 	packages    []string
 	postInstall func(root string) error // does the work of the packages' scripts
 	tags        []string
-	change      func(root, tag string) error // applies the differences of a tag; may be nil
+	applyTag    func(root, tag string) error // applies the differences of a tag; may be nil
 	config      v1.Config
 }
 
@@ -35,28 +37,25 @@ func main() {
 	flag.Parse()
 
 	for _, name := range flag.Args() {
-		r, ok := recipes[name]
-		err := fmt.Errorf("unknown image: use nginx, postgres or bun")
-		if ok {
-			err = r.build(*out, name)
-		}
-
-		if err != nil {
+		if err := buildImages(*out, name); err != nil {
 			fmt.Fprintf(os.Stderr, "images: %s: %s\n", name, err)
 			os.Exit(1)
 		}
 	}
 }
 
-// build builds the images of a recipe, unless they exist.
-func (r recipe) build(out, name string) error {
-	missing := false
-	for _, tag := range r.tags {
-		_, err := os.Stat(tarOf(out, name, tag))
-		missing = missing || err != nil
+// buildImages builds the images of the recipe with this name, unless they exist.
+func buildImages(out, name string) error {
+	r, ok := recipes[name]
+	if !ok {
+		return errors.New("unknown image: use nginx, postgres or bun")
 	}
 
-	if !missing {
+	isMissing := func(tag string) bool {
+		_, err := os.Stat(archivePath(out, name, tag))
+		return err != nil
+	}
+	if !slices.ContainsFunc(r.tags, isMissing) {
 		fmt.Printf("images: %s exists; delete %s to build it again\n", name, out)
 		return nil
 	}
@@ -66,6 +65,7 @@ func (r recipe) build(out, name string) error {
 		return err
 	}
 	defer os.RemoveAll(root)
+
 	fmt.Println("images: downloading the Debian packages for", name)
 
 	if err := unpack(filepath.Join(out, "debs"), root, append(r.packages, "bash", "busybox-static")...); err != nil {
@@ -81,23 +81,21 @@ func (r recipe) build(out, name string) error {
 	}
 
 	for _, tag := range r.tags {
-		if r.change != nil {
-			if err := r.change(root, tag); err != nil {
+		if r.applyTag != nil {
+			if err := r.applyTag(root, tag); err != nil {
 				return err
 			}
 		}
 
-		err := writeImage(
-			root, "docker.io/"+cmp.Or(r.owner, "library")+"/"+name+":"+tag, tarOf(out, name, tag), r.config,
-		)
-		if err != nil {
+		ref := "docker.io/" + cmp.Or(r.owner, "library") + "/" + name + ":" + tag
+		if err := writeImage(root, ref, archivePath(out, name, tag), r.config); err != nil {
 			return fmt.Errorf("%s: %w", tag, err)
 		}
 
-		fmt.Println("images: built", tarOf(out, name, tag))
+		fmt.Println("images: built", archivePath(out, name, tag))
 	}
 
 	return nil
 }
 
-func tarOf(out, name, tag string) string { return filepath.Join(out, name+"-"+tag+".tar") }
+func archivePath(out, name, tag string) string { return filepath.Join(out, name+"-"+tag+".tar") }

@@ -31,7 +31,7 @@ var nginx = recipe{
 
 		return os.WriteFile(filepath.Join(root, "etc/nginx/nginx.conf"), nginxConf, 0o644)
 	},
-	change: func(root, tag string) error {
+	applyTag: func(root, tag string) error {
 		html := strings.NewReplacer("VERSION", tag, "COLOR", colors[tag]).Replace(indexHTML)
 		if err := os.WriteFile(filepath.Join(root, "srv/www/index.html"), []byte(html), 0o644); err != nil {
 			return fmt.Errorf("write the page: %w", err)

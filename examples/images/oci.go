@@ -2,7 +2,6 @@ package main
 
 import (
 	"archive/tar"
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -18,6 +17,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"github.com/google/go-containerregistry/pkg/v1/types"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/atomicfile"
 )
 
 // writeImage writes root as an image called ref to an OCI layout tar at path.
@@ -37,7 +38,7 @@ func writeImage(root, ref, path string, config v1.Config) error {
 		return err
 	}
 
-	img, err := image(layer, config)
+	img, err := newImage(layer, config)
 	if err != nil {
 		return err
 	}
@@ -48,34 +49,44 @@ func writeImage(root, ref, path string, config v1.Config) error {
 	}
 	defer os.RemoveAll(dir)
 
-	l, err := layout.Write(dir, empty.Index)
+	index, err := layout.Write(dir, empty.Index)
 	if err != nil {
 		return err
 	}
 
-	if err := l.AppendImage(img, layout.WithAnnotations(map[string]string{
+	names := layout.WithAnnotations(map[string]string{
 		"io.containerd.image.name":          ref,
 		"org.opencontainers.image.ref.name": ref,
-	})); err != nil {
+	})
+	if err := index.AppendImage(img, names); err != nil {
 		return err
 	}
 
-	// Use a temporary name until the file is complete.
-	part, err := os.Create(path + ".part")
+	return writeArchive(dir, path)
+}
+
+// writeArchive replaces the file at path with a tar of dir.
+func writeArchive(dir, path string) error {
+	archive, err := atomicfile.Create(path)
 	if err != nil {
 		return err
 	}
-	defer os.Remove(part.Name())
+	defer archive.Discard()
 
-	if err := errors.Join(pack(dir, part), part.Close()); err != nil {
+	// Root may build the images for other users.
+	if err := archive.Chmod(0o644); err != nil {
 		return err
 	}
 
-	return os.Rename(part.Name(), path)
+	if err := pack(dir, archive); err != nil {
+		return err
+	}
+
+	return archive.Commit()
 }
 
-// image returns the image with its only layer and its configuration.
-func image(layer v1.Layer, config v1.Config) (v1.Image, error) {
+// newImage returns the image with its only layer and its configuration.
+func newImage(layer v1.Layer, config v1.Config) (v1.Image, error) {
 	img := mutate.ConfigMediaType(mutate.MediaType(empty.Image, types.OCIManifestSchema1), types.OCIConfigJSON)
 
 	img, err := mutate.AppendLayers(img, layer)
@@ -109,52 +120,57 @@ func pack(dir string, w io.Writer) error {
 			return err
 		}
 
-		fi, err := d.Info()
-		if err != nil {
-			return err
-		}
-
-		target := ""
-		if fi.Mode()&fs.ModeSymlink != 0 {
-			if target, err = os.Readlink(path); err != nil {
-				return err
-			}
-		}
-
-		h, err := tar.FileInfoHeader(fi, target)
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-
-		clean := tar.Header{
-			Typeflag: h.Typeflag,
-			Name:     filepath.ToSlash(name),
-			Linkname: target,
-			Mode:     h.Mode,
-			Size:     h.Size,
-			ModTime:  time.Unix(0, 0),
-		}
-		if fi.IsDir() {
-			clean.Name += "/"
-		}
-
-		if err := out.WriteHeader(&clean); err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-
-		if !fi.Mode().IsRegular() {
-			return nil
-		}
-
-		b, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
-
-		_, err = io.Copy(out, bytes.NewReader(b))
-
-		return err
+		return packEntry(out, path, name, d)
 	})
 
 	return errors.Join(err, out.Close())
+}
+
+// packEntry writes the file, directory or link at path to a tar, under the given name.
+func packEntry(out *tar.Writer, path, name string, entry fs.DirEntry) error {
+	info, err := entry.Info()
+	if err != nil {
+		return err
+	}
+
+	target := ""
+	if info.Mode()&fs.ModeSymlink != 0 {
+		if target, err = os.Readlink(path); err != nil {
+			return err
+		}
+	}
+
+	header, err := tar.FileInfoHeader(info, target)
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+
+	clean := tar.Header{
+		Typeflag: header.Typeflag,
+		Name:     filepath.ToSlash(name),
+		Linkname: target,
+		Mode:     header.Mode,
+		Size:     header.Size,
+		ModTime:  time.Unix(0, 0),
+	}
+	if info.IsDir() {
+		clean.Name += "/"
+	}
+
+	if err := out.WriteHeader(&clean); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+
+	if !info.Mode().IsRegular() {
+		return nil
+	}
+
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+
+	_, err = out.Write(content)
+
+	return err
 }

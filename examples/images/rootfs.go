@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// users are the users that the packages' scripts would create.
+// The users and groups that the packages' scripts would create.
 const (
 	passwd = `root:x:0:0:root:/root:/bin/bash
 www-data:x:33:33:www-data:/var/www:/usr/sbin/nologin
@@ -50,7 +50,11 @@ func completeRoot(root string) error {
 		}
 	}
 
-	// Add busybox for the usual tools that no package contains.
+	return linkBusybox(root)
+}
+
+// linkBusybox adds links to busybox for the usual tools that no package contains.
+func linkBusybox(root string) error {
 	busybox := filepath.Join(root, "usr/bin/busybox")
 
 	applets, err := run("", busybox, "--list")
@@ -59,13 +63,7 @@ func completeRoot(root string) error {
 	}
 
 	for _, name := range strings.Fields(applets) {
-		taken := false
-		for _, d := range []string{"usr/bin", "usr/sbin"} {
-			_, err := os.Lstat(filepath.Join(root, d, name))
-			taken = taken || err == nil
-		}
-
-		if taken {
+		if exists(filepath.Join(root, "usr/bin", name)) || exists(filepath.Join(root, "usr/sbin", name)) {
 			continue
 		}
 
@@ -76,4 +74,9 @@ func completeRoot(root string) error {
 	}
 
 	return nil
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
 }

@@ -42,24 +42,25 @@ func Blocks(t *testing.T, path string) []Block {
 
 // Parse returns the fenced blocks of a guide's text.
 func Parse(guide string) (blocks []Block) {
-	inside := false
+	inBlock := false
 	line := 0
 	section := ""
+
 	for text := range strings.Lines(guide) {
 		line++
 
-		if !inside && strings.HasPrefix(text, "#") {
+		if !inBlock && strings.HasPrefix(text, "#") {
 			section = strings.TrimSpace(strings.TrimLeft(text, "#"))
 		}
 
 		language, fence := strings.CutPrefix(strings.TrimSpace(text), "```")
 		switch {
-		case fence && !inside:
+		case fence && !inBlock:
 			blocks = append(blocks, Block{Section: section, Line: line + 1, Language: language})
-			inside = true
+			inBlock = true
 		case fence:
-			inside = false
-		case inside:
+			inBlock = false
+		case inBlock:
 			blocks[len(blocks)-1].Text += text
 		}
 	}
@@ -67,7 +68,8 @@ func Parse(guide string) (blocks []Block) {
 	return blocks
 }
 
-var inner = regexp.MustCompile(`\$\(([^()]*)\)`)
+// substitution matches $(…).
+var substitution = regexp.MustCompile(`\$\(([^()]*)\)`)
 
 // Commands returns the commands in all sh blocks, including those in pipes and $(…) and
 // after sudo. Variable assignments before a command are removed.
@@ -82,11 +84,11 @@ func Commands(t *testing.T, path string) (all []Command) {
 		line := b.Line - 1
 		for text := range strings.Lines(b.Text) {
 			line++
-			for _, m := range inner.FindAllStringSubmatch(text, -1) {
+			for _, m := range substitution.FindAllStringSubmatch(text, -1) {
 				all = append(all, parseCommands(line, m[1])...)
 			}
 
-			all = append(all, parseCommands(line, inner.ReplaceAllString(text, "word"))...)
+			all = append(all, parseCommands(line, substitution.ReplaceAllString(text, "word"))...)
 		}
 	}
 
@@ -105,15 +107,16 @@ func InlineCommands(t *testing.T, path, program string) (all []Command) {
 	}
 
 	line := 0
-	inside := false
+	inBlock := false
+
 	for text := range strings.Lines(string(b)) {
 		line++
 
 		if strings.HasPrefix(strings.TrimSpace(text), "```") {
-			inside = !inside
+			inBlock = !inBlock
 		}
 
-		if inside {
+		if inBlock {
 			continue
 		}
 
@@ -127,58 +130,64 @@ func InlineCommands(t *testing.T, path, program string) (all []Command) {
 	return all
 }
 
+// assignment matches a word that sets a variable.
+var assignment = regexp.MustCompile(`^[A-Z_]+=`)
+
+// parseCommands returns the commands in one line of a script.
 func parseCommands(line int, text string) (all []Command) {
 	var words []string
-	end := func() {
-		for len(words) > 0 && (words[0] == "sudo" || regexp.MustCompile(`^[A-Z_]+=`).MatchString(words[0])) {
+	endCommand := func() {
+		for len(words) > 0 && (words[0] == "sudo" || assignment.MatchString(words[0])) {
 			words = words[1:]
 		}
 
 		if len(words) > 0 {
-			all = append(all, Command{line, words})
+			all = append(all, Command{Line: line, Words: words})
 		}
 
 		words = nil
 	}
-	for _, word := range split(text) {
+
+	for _, word := range splitWords(text) {
 		switch {
 		case word == "|" || word == "&&":
-			end()
+			endCommand()
 		case strings.HasPrefix(word, "#") || word == ">": // a comment, or the file for the output
-			end()
+			endCommand()
 			return all
 		default:
 			words = append(words, word)
 		}
 	}
 
-	end()
+	endCommand()
 
 	return all
 }
 
-// split splits a line into words like a shell, as far as guides need it.
-func split(line string) (words []string) {
+// splitWords splits a line into words like a shell, as far as guides need it.
+func splitWords(line string) (words []string) {
 	var word strings.Builder
 	var quote rune
-	begun := false
+	inWord := false
+
 	for _, r := range strings.TrimSpace(line) + " " {
 		switch {
 		case quote == 0 && (r == '"' || r == '\''):
 			quote = r
-			begun = true
+			inWord = true
 		case r == quote:
 			quote = 0
 		case quote == 0 && r == ' ':
-			if begun {
+			if inWord {
 				words = append(words, word.String())
 			}
 
 			word.Reset()
-			begun = false
+			inWord = false
 		default:
 			word.WriteRune(r)
-			begun = true
+			inWord = true
 		}
 	}
 

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"unicode"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // findPages returns the pages that people write: guides, decisions, and those in the root of
@@ -16,7 +18,7 @@ func findPages(t *testing.T) (pages []string) {
 	t.Helper()
 
 	for _, pattern := range []string{"*.md", "docs/index.md", "docs/guides/*.md", "decisions/*.md"} {
-		found, err := filepath.Glob(filepath.Join("../../..", pattern))
+		found, err := filepath.Glob(testkit.Path(pattern))
 		if err != nil || len(found) == 0 {
 			t.Fatalf("no pages match %s (%v)", pattern, err)
 		}
@@ -72,7 +74,7 @@ func TestSourcePaths(t *testing.T) {
 		}
 
 		for _, m := range path.FindAllStringSubmatch(string(b), -1) {
-			if _, err := os.Stat(filepath.Join("../../..", m[1])); err != nil && !strings.Contains(m[1], "widget") {
+			if _, err := os.Stat(testkit.Path(m[1])); err != nil && !strings.Contains(m[1], "widget") {
 				t.Errorf("%s names %s, which does not exist", page, m[1])
 			}
 		}
@@ -86,11 +88,13 @@ func TestSourceNames(t *testing.T) {
 	known := map[string]bool{}
 	word := regexp.MustCompile(`\w+`)
 
-	err := filepath.WalkDir("../../..", func(path string, d fs.DirEntry, err error) error {
+	root := testkit.Path(".")
+
+	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return err
-		case d.IsDir() && strings.HasPrefix(d.Name(), ".") && d.Name() != "..":
+		case d.IsDir() && strings.HasPrefix(d.Name(), ".") && path != root:
 			return filepath.SkipDir
 		case filepath.Ext(path) != ".go" || strings.HasSuffix(path, "links_test.go"):
 			return nil
@@ -110,7 +114,7 @@ func TestSourceNames(t *testing.T) {
 	identifier := regexp.MustCompile("`([A-Za-z]+(?:\\.[A-Za-z]+)*)(?:\\(\\))?`")
 	inner := regexp.MustCompile(`[a-z][A-Z]`)
 	for _, page := range []string{"ARCHITECTURE.md", "CONTRIBUTING.md"} {
-		b, err := os.ReadFile(filepath.Join("../../..", page))
+		b, err := os.ReadFile(testkit.Path(page))
 		if err != nil {
 			t.Fatal(err)
 		}

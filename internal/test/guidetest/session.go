@@ -22,9 +22,10 @@ import (
 //   - A block in another language that begins with a comment such as "# main.tf" is a file.
 //     Without such a comment, it changes lines of the last file in its language, see edit.
 type Session struct {
-	dir, state string
-	env        []string
-	files      map[string]string // the last file that was written, by language
+	dir   string
+	state string // a script that restores the variables and the working directory
+	env   []string
+	files map[string]string // the last file that was written, by language
 }
 
 // fileLanguages are the languages of the blocks that are files.
@@ -58,7 +59,7 @@ func NewSession(t *testing.T, env ...string) *Session {
 	return s
 }
 
-// Follow executes the blocks. It fails the test if a command fails or prints something else
+// Follow executes the blocks. It wantsError the test if a command wantsError or prints something else
 // than the guide shows. Commands must fail if the guide shows an error.
 func (s *Session) Follow(t *testing.T, blocks []Block) {
 	t.Helper()
@@ -66,6 +67,7 @@ func (s *Session) Follow(t *testing.T, blocks []Block) {
 	for i, b := range blocks {
 		switch {
 		case b.Language == "text" && i > 0 && blocks[i-1].Language == "sh":
+			// the output of the previous block
 		case slices.Contains(fileLanguages, b.Language):
 			s.write(t, b)
 		case b.Language == "sh":
@@ -84,23 +86,24 @@ func (s *Session) Follow(t *testing.T, blocks []Block) {
 func (s *Session) run(t *testing.T, b Block, want string) {
 	t.Helper()
 
-	fails := strings.Contains(want, "Error: ")
+	wantsError := strings.Contains(want, "Error: ")
 	for start := time.Now(); ; time.Sleep(time.Second) {
 		out, err := s.bash(t.Context(), b.Text)
-		wrong := ""
+
+		problem := ""
 		switch {
-		case err != nil && !fails:
-			wrong = fmt.Sprintf("the commands failed: %v", err)
-		case err == nil && fails:
-			wrong = "the guide shows an error, but the commands succeeded"
+		case err != nil && !wantsError:
+			problem = fmt.Sprintf("the commands failed: %v", err)
+		case err == nil && wantsError:
+			problem = "the guide shows an error, but the commands succeeded"
 		case want != "" && !Matches(want, out):
-			wrong = "the guide shows\n" + want
+			problem = "the guide shows\n" + want
 		default:
 			return
 		}
 
 		if !isReadOnly(b.Text) || time.Since(start) > outputTimeout {
-			t.Fatalf("line %d: %s\n%s\nThe commands\n%s\nprinted\n%s", b.Line, b.Section, wrong, b.Text, out)
+			t.Fatalf("line %d: %s\n%s\nThe commands\n%s\nprinted\n%s", b.Line, b.Section, problem, b.Text, out)
 		}
 	}
 }
@@ -109,26 +112,29 @@ func (s *Session) run(t *testing.T, b Block, want string) {
 func (s *Session) bash(ctx context.Context, script string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, blockTimeout)
 	defer cancel()
+
 	save := `trap '{ export -p; printf "cd %q\n" "$PWD"; } >` + s.state + `' EXIT`
+
 	cmd := exec.CommandContext(ctx, "bash", "-c", ". "+s.state+"\n"+save+"\nset -e\n"+script)
 	cmd.Dir = s.dir
 	cmd.Env = s.env
 	cmd.Stdin = strings.NewReader("yes\n") // answer for terraform apply
 	cmd.WaitDelay = 5 * time.Second
+
 	out, err := cmd.CombinedOutput()
 
 	return string(out), err
 }
 
-// reading matches commands that change nothing.
-var reading = regexp.MustCompile(
+// readOnlyCommand matches commands that change nothing.
+var readOnlyCommand = regexp.MustCompile(
 	`^(curl|clusterd (get|describe|why|events|logs|top|exec|image list|rollout history|dev status)) `,
 )
 
 // isReadOnly reports whether the commands can be repeated.
 func isReadOnly(script string) bool {
 	return !slices.ContainsFunc(strings.Split(strings.TrimSpace(script), "\n"), func(line string) bool {
-		return !reading.MatchString(line + " ")
+		return !readOnlyCommand.MatchString(line + " ")
 	})
 }
 
@@ -145,12 +151,12 @@ func (s *Session) write(t *testing.T, b Block) {
 
 		s.files[b.Language] = filepath.Join(strings.TrimSpace(cwd), named[1])
 	} else {
-		had, err := os.ReadFile(s.files[b.Language])
+		previous, err := os.ReadFile(s.files[b.Language])
 		if err != nil {
 			t.Fatalf("line %d: %v", b.Line, err)
 		}
 
-		if text, err = edit(string(had), b.Text); err != nil {
+		if text, err = edit(string(previous), b.Text); err != nil {
 			t.Fatalf("line %d: %v", b.Line, err)
 		}
 	}
@@ -169,6 +175,7 @@ func edit(file, changed string) (string, error) {
 	at := -1
 	for line := range strings.Lines(changed) {
 		line = strings.TrimSuffix(line, "\n")
+
 		name := attribute.FindStringSubmatch(line)
 		if name == nil {
 			return "", fmt.Errorf("%q does not set an attribute", line)
@@ -230,5 +237,7 @@ func Matches(shown, output string) bool {
 		}
 	}
 
-	return regexp.MustCompile(`^` + pattern.String() + `$`).MatchString(strings.Join(strings.Fields(output), " ") + " ")
+	words := strings.Join(strings.Fields(output), " ") + " "
+
+	return regexp.MustCompile(`^` + pattern.String() + `$`).MatchString(words)
 }

@@ -3,6 +3,8 @@ package guidetest
 import (
 	"strings"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func TestMatches(t *testing.T) {
@@ -15,7 +17,7 @@ func TestMatches(t *testing.T) {
 		"Warning: slow\nNAME             READY   AGE\nweb-aaaaaa-3   1/1     12m\n": false,
 	} {
 		if got := Matches(shown, output); got != want {
-			t.Errorf("Matches(%[2]q, %[1]q) = %[3]v", output, shown, got)
+			t.Errorf("Matches(%q, %q) = %v, want %v", shown, output, got, want)
 		}
 	}
 
@@ -26,7 +28,7 @@ func TestMatches(t *testing.T) {
 		"Cause: main exited with code 3.":            false,
 	} {
 		if got := Matches(shown, "one\n\nCause: main exited\nwith code 3."); got != want {
-			t.Errorf("Matches for %q = %v", shown, got)
+			t.Errorf("Matches for %q = %v, want %v", shown, got, want)
 		}
 	}
 }
@@ -36,7 +38,7 @@ func TestEdit(t *testing.T) {
 
 	got, err := edit(file, "  image = \"b\"\n  command = [\"c\"]\n")
 	if want := "resource {\n  name = \"web\"\n  image = \"b\"\n  command = [\"c\"]\n}\n"; err != nil || got != want {
-		t.Errorf("got %q, %v", got, err)
+		t.Errorf("got %q, %v, want %q", got, err, want)
 	}
 
 	if _, err := edit(file, "  command = [\"c\"]\n"); err == nil {
@@ -47,6 +49,8 @@ func TestEdit(t *testing.T) {
 // TestSession checks that exported variables and the working directory persist between
 // blocks, and that commands may fail only where the guide shows an error.
 func TestSession(t *testing.T) {
+	testkit.Require(t, testkit.Program("bash"))
+
 	s := NewSession(t, "PLACE=here")
 	s.Follow(t, Parse(strings.Join([]string{
 		"```sh", "mkdir sub", "cd sub", "export WORD=\"it's $PLACE\"", "```",

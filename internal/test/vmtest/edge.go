@@ -28,8 +28,9 @@ func (s *suite) keepsServing(what string, do func() error) error {
 
 	loop := fmt.Sprintf(`while :; do %s -o /dev/null && echo ok; sleep 0.2; done >requests.log 2>&1`,
 		curlRoute("10.0.0.1"))
-	if _, err := s.run(fmt.Sprintf("systemd-run --unit requests --collect --same-dir -p RuntimeMaxSec=1h sh -c %q",
-		loop)); err != nil {
+
+	start := fmt.Sprintf("systemd-run --unit requests --collect --same-dir -p RuntimeMaxSec=1h sh -c %q", loop)
+	if _, err := s.run(start); err != nil {
 		return err
 	}
 
@@ -45,6 +46,9 @@ func (s *suite) keepsServing(what string, do func() error) error {
 // watchEdgeAtShutdown returns a check for the time after the next reboot: the edge has ended before
 // the network. Otherwise its clients would hang, and the shutdown would wait for them.
 func (s *suite) watchEdgeAtShutdown() (func() error, error) {
-	_, err := s.run(`rm -f edges && systemd-run --remain-after-exit --same-dir -p Before=nodeagent.service -p After=network.target -p 'ExecStop=sh -c "pgrep -cx nodeagent-edge >edges"' true`)
+	_, err := s.run(`rm -f edges && systemd-run --remain-after-exit --same-dir ` +
+		`-p Before=nodeagent.service -p After=network.target ` +
+		`-p 'ExecStop=sh -c "pgrep -cx nodeagent-edge >edges"' true`)
+
 	return s.prints("cat edges", "0"), err
 }

@@ -14,7 +14,8 @@ const answer = "answered"
 // install makes the machine a server and a node, as described in the guide.
 func (s *suite) install() error {
 	// The guide expects these files on the machine.
-	_, err := s.run("ln -s /mnt/installed/*.deb /mnt/nginx.tar . && ln -s /mnt/terraform.d .terraform.d && ln -s /mnt/terraform /usr/local/bin/")
+	_, err := s.run("ln -s /mnt/installed/*.deb /mnt/nginx.tar . && ln -s /mnt/terraform.d .terraform.d && " +
+		"ln -s /mnt/terraform /usr/local/bin/")
 	if err != nil {
 		return err
 	}

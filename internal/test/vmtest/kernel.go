@@ -10,8 +10,7 @@ import (
 // tunnels runs the tests of the network between nodes with Debian's kernel. It has WireGuard,
 // which the machines of other tests may lack.
 func (s *suite) tunnels() error {
-	return s.runTests(
-		"network",
+	return s.runTests("network",
 		"TestSwitchDropsForeignAddresses",
 		"TestEncryption",
 		"TestDualStack",
@@ -26,12 +25,11 @@ func (s *suite) neighbours() error {
 
 // runTests runs tests of a package of nodeagent on the machine.
 func (s *suite) runTests(pkg string, tests ...string) error {
-	path := filepath.Join(s.m.dir, pkg+".test")
+	path := filepath.Join(s.machine.dir, pkg+".test")
+
 	// The flags are those of make, so that the build cache has the dependencies.
-	build := exec.CommandContext(
-		s.ctx, "go", "test", "-c", "-vet=off", "-trimpath", "-gcflags=all=-dwarf=false", "-ldflags=-s -w", "-o", path,
-		"./nodeagent/"+pkg,
-	)
+	build := exec.CommandContext(s.ctx, "go", "test", "-c", "-o", path,
+		"-vet=off", "-trimpath", "-gcflags=all=-dwarf=false", "-ldflags=-s -w", "./nodeagent/"+pkg)
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the tests: %w: %s", err, out)
@@ -43,7 +41,7 @@ func (s *suite) runTests(pkg string, tests ...string) error {
 	}
 	defer program.Close()
 
-	upload := s.m.ssh(s.ctx, fmt.Sprintf("cat >%[1]s.test && chmod +x %[1]s.test", pkg))
+	upload := s.machine.ssh(s.ctx, fmt.Sprintf("cat >%[1]s.test && chmod +x %[1]s.test", pkg))
 	upload.Stdin = program
 	if err := upload.Run(); err != nil {
 		return fmt.Errorf("copy the tests: %w", err)

@@ -92,49 +92,51 @@ for _ in $(seq $(nproc)); do (while :; do :; done) & done
 trap 'kill $(jobs -p)' EXIT
 DEBIAN_FRONTEND=noninteractive apt-get install -qq -y /mnt/upgrade/*.deb
 sleep 10`) // so that the agent starts under load, too
-		if err == nil {
-			s.checkNow("the new packages are installed",
-				s.prints("dpkg-query -W clusterd nodeagent", "clusterd\t1.0.1", "nodeagent\t1.0.1")())
+		if err != nil {
+			return err
 		}
 
-		return err
+		s.checkNow("the new packages are installed",
+			s.prints("dpkg-query -W clusterd nodeagent", "clusterd\t1.0.1", "nodeagent\t1.0.1")())
+
+		return nil
 	})
 }
 
-// notes is the file on the machine where the pod of the reboot step records its signals.
-const notes = "/var/log/stops"
+// signalLogDir is the directory on the machine where the pod of the reboot step records its signals.
+const signalLogDir = "/var/log/stops"
 
-// reboot checks that a reboot stops pods with their stop signals, and that they start
-// again.
+// reboot checks that a reboot stops pods with their stop signals, and that they start again.
 func (s *suite) reboot() error {
-	signals := func(container string) api.Container {
+	recordSignals := func(container string) api.Container {
 		c := shell(fmt.Sprintf(
 			`for s in TERM QUIT USR1; do trap "echo %s $s >>/notes/log; exit" $s; done; while :; do sleep 0.2; done`,
 			container,
 		))
-		c.Mounts = map[string]api.Mount{"/notes": {Host: notes}}
+		c.Mounts = map[string]api.Mount{"/notes": {Host: signalLogDir}}
 
 		return c
 	}
 
-	if _, err := s.run("mkdir -p " + notes + " && rm -f " + notes + "/log"); err != nil {
+	if _, err := s.run("mkdir -p " + signalLogDir + " && rm -f " + signalLogDir + "/log"); err != nil {
 		return err
 	}
 
 	err := put(s, api.Namespaces, &api.Namespace{
 		Meta: api.Meta{Name: "stops"},
-		Spec: api.NamespaceSpec{Powers: &api.Powers{HostPaths: []string{notes}}},
+		Spec: api.NamespaceSpec{Powers: &api.Powers{HostPaths: []string{signalLogDir}}},
 	})
-	if err == nil {
-		err = s.putApp("stops", "declared", api.AppSpec{
-			PodTemplate: api.PodTemplate{
-				Container: signals("main"),
-				Sidecars:  map[string]api.Container{"sidecar": signals("sidecar")},
-				Stop:      &api.Stop{Signal: "SIGUSR1", GracePeriod: "60s"},
-			},
-		})
+	if err != nil {
+		return err
 	}
 
+	err = s.putApp("stops", "declared", api.AppSpec{
+		PodTemplate: api.PodTemplate{
+			Container: recordSignals("main"),
+			Sidecars:  map[string]api.Container{"sidecar": recordSignals("sidecar")},
+			Stop:      &api.Stop{Signal: "SIGUSR1", GracePeriod: "60s"},
+		},
+	})
 	if err != nil {
 		return err
 	}
@@ -152,24 +154,26 @@ func (s *suite) reboot() error {
 	}
 
 	_, _ = s.run("systemctl reboot") // the connection may end before the command
-	if err := s.m.awaitBoot(s.ctx, strings.TrimSpace(boot)); err != nil {
+	if err := s.machine.awaitBoot(s.ctx, strings.TrimSpace(boot)); err != nil {
 		return err
 	}
 
 	// The sidecar stops after the main container, with the stop signal of its image.
-	log, err := s.run("cat " + notes + "/log")
+	log, err := s.run("cat " + signalLogDir + "/log")
 	if err == nil && log != "main USR1\nsidecar QUIT\n" {
 		err = fmt.Errorf("the containers were stopped with %q", log)
 	}
 
 	s.checkNow("a reboot stops pods with their stop signals", err)
 	s.checkNow("a reboot stops the edge before the network", edgeHasStopped())
+
 	s.check("the node is ready after a reboot", s.nodeIsReady)
 	s.check("the first app runs after a reboot", s.runs("default", "hello"))
 	s.check("the first app serves after a reboot", s.serves)
 	s.check("the app with a stop signal runs after a reboot", s.runs("stops", "declared"))
 	s.checkNetwork("after a reboot")
 	s.checkEdgeIsConfined()
+
 	_, err = s.run("clusterd delete namespace stops --force")
 
 	return err
@@ -191,9 +195,9 @@ func (s *suite) powerCut() error {
 		return err
 	}
 
-	s.m.cutPower()
+	s.machine.cutPower()
 
-	if err := s.m.boot(s.ctx); err != nil {
+	if err := s.machine.boot(s.ctx); err != nil {
 		return err
 	}
 
@@ -219,8 +223,8 @@ func (s *suite) powerCut() error {
 // removal removes the packages while pods run.
 func (s *suite) removal() error {
 	s.check("the first app runs before the removal", s.runs("default", "hello"))
-	// Containers keep running without the agent. The package must stop them in this case,
-	// too.
+
+	// Containers keep running without the agent. The package must stop them in this case, too.
 	if _, err := s.run("systemctl stop nodeagent"); err != nil {
 		return err
 	}
@@ -231,12 +235,9 @@ func (s *suite) removal() error {
 	s.checkNow("no external address is left",
 		s.succeeds("! ip address | grep -F -e "+edgeAddress+" -e "+serviceAddress)())
 	s.checkNow("no firewall table is left", s.succeeds("! nft list tables | grep clusterd")())
-	s.checkNow(
-		"no route, link or mount is left",
-		s.succeeds(
-			"! { ip route; ip -6 route; ip -brief link; findmnt -rn; } | grep -E '10\\.(244|96)\\.|fd00:c1:|clusterd'",
-		)(),
-	)
+	s.checkNow("no route, link or mount is left", s.succeeds(
+		"! { ip route; ip -6 route; ip -brief link; findmnt -rn; } | grep -E '10\\.(244|96)\\.|fd00:c1:|clusterd'",
+	)())
 	s.checkNow("no key or secret is left",
 		s.succeeds("! find /var/lib/clusterd /etc/clusterd -type f 2>/dev/null | grep .")())
 

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // bootLimit is how long the machine may take to boot. It is emulated, and other programs
@@ -33,6 +34,9 @@ type machine struct {
 	dir   string // directory of this machine
 }
 
+// path returns the path of a file in the machine's directory on the host.
+func (m *machine) path(name string) string { return filepath.Join(m.dir, name) }
+
 // create creates the machine and boots it.
 func (m *machine) create(ctx context.Context) error {
 	m.remove()
@@ -48,14 +52,12 @@ func (m *machine) create(ctx context.Context) error {
 		return err
 	}
 
-	if err := makeMedia(filepath.Join(m.dir, "media.img")); err != nil {
+	if err := makeMedia(m.path("media.img")); err != nil {
 		return err
 	}
 
-	out, err := exec.Command(
-		"cp", "--sparse=always", filepath.Join(m.image, "disk.img"), filepath.Join(m.dir, "disk.img"),
-	).CombinedOutput()
-	if err != nil {
+	copyDisk := exec.Command("cp", "--sparse=always", filepath.Join(m.image, "disk.img"), m.path("disk.img"))
+	if out, err := copyDisk.CombinedOutput(); err != nil {
 		return fmt.Errorf("copy the disk image: %w: %s", err, out)
 	}
 
@@ -67,7 +69,7 @@ func (m *machine) create(ctx context.Context) error {
 		defer release() // by then, qemu listens on it
 
 		port := fmt.Append(nil, address.Port())
-		if err := os.WriteFile(filepath.Join(m.dir, service+".port"), port, 0o644); err != nil {
+		if err := os.WriteFile(m.path(service+".port"), port, 0o644); err != nil {
 			return err
 		}
 	}
@@ -77,27 +79,26 @@ func (m *machine) create(ctx context.Context) error {
 
 // port returns the port on the host that is forwarded to the machine's ssh or API port.
 func (m *machine) port(service string) string {
-	b, _ := os.ReadFile(filepath.Join(m.dir, service+".port"))
+	b, _ := os.ReadFile(m.path(service + ".port"))
 	return string(b)
 }
 
 // boot starts the machine, and waits until systemd has started all services. The machine has
 // one simple CPU: newer instructions are slow to emulate, and on a busy host, CPUs wait for each other.
 func (m *machine) boot(ctx context.Context) error {
-	at := func(name string) string { return filepath.Join(m.dir, name) }
 	network := fmt.Sprintf(
 		"user,model=virtio-net-pci,restrict=on,hostfwd=tcp:127.0.0.1:%s-:22,hostfwd=tcp:127.0.0.1:%s-:7443",
 		m.port("ssh"), m.port("api"),
 	)
 
 	qemu := exec.CommandContext(ctx, "qemu-system-x86_64",
-		"-daemonize", "-display", "none", "-pidfile", at("pid"), "-serial", "file:"+at("console.log"),
+		"-daemonize", "-display", "none", "-pidfile", m.path("pid"), "-serial", "file:"+m.path("console.log"),
 		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "Westmere", "-smp", "1", "-m", "3G",
 		"-kernel", filepath.Join(m.image, "vmlinuz"),
 		"-initrd", filepath.Join(m.image, "initrd"),
 		"-append", kernelOptions,
-		"-drive", "format=raw,if=virtio,discard=unmap,cache=unsafe,file="+at("disk.img"),
-		"-drive", "format=raw,if=virtio,readonly=on,file="+at("media.img"),
+		"-drive", "format=raw,if=virtio,discard=unmap,cache=unsafe,file="+m.path("disk.img"),
+		"-drive", "format=raw,if=virtio,readonly=on,file="+m.path("media.img"),
 		"-device", "virtio-rng-pci",
 		"-nic", network)
 
@@ -119,73 +120,81 @@ func (m *machine) awaitBoot(ctx context.Context, before string) error {
 
 		out, err := m.run(ctx, "timeout 60 systemctl is-system-running --wait; cat /proc/sys/kernel/random/boot_id")
 		state, boot, _ := strings.Cut(strings.TrimSpace(out), "\n")
-		if err == nil && (state == "running" || state == "degraded") && boot != before {
+
+		hasStarted := state == "running" || state == "degraded"
+		if err == nil && hasStarted && boot != before {
 			return nil
 		}
 
 		if !m.isRunning() {
-			return fmt.Errorf("the machine has stopped, see %s", filepath.Join(m.dir, "console.log"))
+			return fmt.Errorf("the machine has stopped, see %s", m.path("console.log"))
 		}
 
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("the machine has not booted after %s, see %s",
-				bootLimit, filepath.Join(m.dir, "console.log"))
-		case <-time.After(2 * time.Second):
+		if wait.Sleep(ctx, 2*time.Second) != nil {
+			return fmt.Errorf("the machine has not booted after %s, see %s", bootLimit, m.path("console.log"))
 		}
 	}
 }
 
 // run runs a script as root in its home directory, and returns the output.
 func (m *machine) run(ctx context.Context, script string) (string, error) {
+	var out, stderr bytes.Buffer
+
 	cmd := m.ssh(ctx, "bash", "-s")
-	var out, problems bytes.Buffer
 	cmd.Stdin = strings.NewReader(script)
 	cmd.Stdout = &out
-	cmd.Stderr = &problems
+	cmd.Stderr = &stderr
 
 	err := cmd.Run()
 	if err != nil {
-		err = fmt.Errorf("%w: %s", err, lastLines(out.String()+problems.String()))
+		err = fmt.Errorf("%w: %s", err, lastLines(out.String()+stderr.String()))
 	}
 
 	return out.String(), err
 }
 
+// lastLines returns the end of a long output.
 func lastLines(text string) string {
-	const most = 600
+	const maxBytes = 600
 	text = strings.TrimSpace(text)
 
-	return text[max(0, len(text)-most):]
+	return text[max(0, len(text)-maxBytes):]
 }
 
 func (m *machine) ssh(ctx context.Context, command ...string) *exec.Cmd {
 	args := []string{
-		"-q", "-i", filepath.Join(m.image, "key"), "-p", m.port("ssh"), "-o", "StrictHostKeyChecking=no", "-o",
-		"UserKnownHostsFile=/dev/null",
-		"-o", "ConnectTimeout=60", "-o", "ControlMaster=auto", "-o", "ControlPersist=yes", "-o",
-		"ControlPath=" + m.control(), "root@127.0.0.1",
+		"-q",
+		"-i", filepath.Join(m.image, "key"),
+		"-p", m.port("ssh"),
+		"-o", "StrictHostKeyChecking=no",
+		"-o", "UserKnownHostsFile=/dev/null",
+		"-o", "ConnectTimeout=60",
+		"-o", "ControlMaster=auto",
+		"-o", "ControlPersist=yes",
+		"-o", "ControlPath=" + m.controlPath(),
+		"root@127.0.0.1",
 	}
 
 	return exec.CommandContext(ctx, "ssh", append(args, command...)...)
 }
 
-// control returns the path of the socket for the ssh connection that all commands share. It
+// controlPath returns the path of the socket for the ssh connection that all commands share. It
 // must be short.
-func (m *machine) control() string { return filepath.Join(os.TempDir(), "vmtest-"+m.port("ssh")) }
+func (m *machine) controlPath() string { return filepath.Join(os.TempDir(), "vmtest-"+m.port("ssh")) }
 
 // disconnect closes the shared ssh connection, which would hang after a reboot.
 func (m *machine) disconnect() {
-	if _, err := os.Stat(m.control()); err == nil {
-		_ = exec.Command("ssh", "-q", "-o", "ControlPath="+m.control(), "-O", "exit", "127.0.0.1").Run()
-		os.Remove(m.control())
+	if _, err := os.Stat(m.controlPath()); err == nil {
+		_ = exec.Command("ssh", "-q", "-o", "ControlPath="+m.controlPath(), "-O", "exit", "127.0.0.1").Run()
+		os.Remove(m.controlPath())
 	}
 }
 
 // pid returns the process ID of the machine's qemu, or 0 if it does not run.
 func (m *machine) pid() int {
-	b, _ := os.ReadFile(filepath.Join(m.dir, "pid"))
+	b, _ := os.ReadFile(m.path("pid"))
 	pid, _ := strconv.Atoi(strings.TrimSpace(string(b)))
+
 	command, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	if pid == 0 || !bytes.Contains(command, []byte(m.dir)) { // another process may have got the same ID
 		return 0
@@ -208,7 +217,7 @@ func (m *machine) cutPower() {
 		}
 	}
 
-	os.Remove(filepath.Join(m.dir, "pid"))
+	os.Remove(m.path("pid"))
 }
 
 // remove deletes the machine if it exists.
@@ -232,10 +241,9 @@ func makeMedia(path string) error {
 		return err
 	}
 
-	plugin := filepath.Join(
-		dir,
-		"terraform.d/plugins/registry.terraform.io/clusterd/clusterd/0.1.0/linux_amd64/terraform-provider-clusterd_v0.1.0",
-	)
+	const pluginDir = "terraform.d/plugins/registry.terraform.io/clusterd/clusterd/0.1.0/linux_amd64"
+
+	plugin := filepath.Join(dir, pluginDir, "terraform-provider-clusterd_v0.1.0")
 	for from, to := range map[string]string{
 		terraform:                         filepath.Join(dir, "terraform"),
 		"bin/terraform-provider-clusterd": plugin,
@@ -246,14 +254,19 @@ func makeMedia(path string) error {
 		}
 	}
 
-	for at, version := range map[string]string{"installed": "1.0.0", "upgrade": "1.0.1"} {
-		build := exec.Command("packaging/build", "bin", version, "amd64", filepath.Join(dir, at))
+	for subdir, version := range map[string]string{"installed": "1.0.0", "upgrade": "1.0.1"} {
+		build := exec.Command("packaging/build", "bin", version, "amd64", filepath.Join(dir, subdir))
 		build.Env = append(os.Environ(), "GZIP_LEVEL=1")
 		if out, err := build.CombinedOutput(); err != nil {
 			return fmt.Errorf("build packages: %w: %s", err, out)
 		}
 	}
 
+	return makeFileSystem(path, dir)
+}
+
+// makeFileSystem creates a disk image at path with the files in dir.
+func makeFileSystem(path, dir string) error {
 	file, err := os.Create(path)
 	if err != nil {
 		return err

@@ -44,16 +44,25 @@ var steps = []struct {
 	{"removal", (*suite).removal},
 }
 
+// options are the flags of the command.
+type options struct {
+	dir     string
+	only    *regexp.Regexp // the steps to run
+	keep    bool
+	timeout time.Duration
+}
+
 func main() {
 	dir := flag.String("dir", ".cache/vm", "directory of the disk image and the machine")
 	only := flag.String("run", "", "run only the steps that match this regular expression")
 	keep := flag.Bool("keep", false, "keep the machine at the end, and use it again if it exists")
-	patience := flag.Duration("patience", defaultPatience, "how long a check is repeated before it fails")
+	timeout := flag.Duration("timeout", defaultTimeout, "how long a check is repeated before it fails")
 	flag.Parse()
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	failed, err := run(ctx, *dir, regexp.MustCompile(*only), *keep, *patience)
+	failed, err := run(ctx, options{dir: *dir, only: regexp.MustCompile(*only), keep: *keep, timeout: *timeout})
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "vmtest:", err)
 	}
@@ -64,27 +73,26 @@ func main() {
 	}
 }
 
-func run(
-	ctx context.Context,
-	dir string,
-	only *regexp.Regexp,
-	keep bool,
-	patience time.Duration,
-) (failed int, err error) {
+// run executes the steps, and returns the number of failed checks.
+func run(ctx context.Context, opts options) (failed int, err error) {
 	began := time.Now()
 
-	dir, err = filepath.Abs(dir)
+	dir, err := filepath.Abs(opts.dir)
 	if err != nil {
 		return 0, err
 	}
 
-	s := &suite{ctx: ctx, patience: patience, m: &machine{image: dir, dir: filepath.Join(dir, "s1")}}
-	if !keep {
-		defer s.m.remove()
+	s := &suite{
+		ctx:     ctx,
+		timeout: opts.timeout,
+		machine: &machine{image: dir, dir: filepath.Join(dir, "s1")},
+	}
+	if !opts.keep {
+		defer s.machine.remove()
 	}
 
-	if !keep || !s.m.isRunning() {
-		if err := s.m.create(ctx); err != nil {
+	if !opts.keep || !s.machine.isRunning() {
+		if err := s.machine.create(ctx); err != nil {
 			return 0, err
 		}
 
@@ -92,7 +100,7 @@ func run(
 	}
 
 	for _, step := range steps {
-		if !only.MatchString(step.name) {
+		if !opts.only.MatchString(step.name) {
 			continue
 		}
 

@@ -31,7 +31,8 @@ ip netns exec outside `
 func (s *suite) network() error {
 	external := func(ip string) api.ExternalSpec { return api.ExternalSpec{External: new(true), ExternalIP: ip} }
 	meta := func(name string) api.Meta { return api.Meta{Namespace: "guarded", Name: name} }
-	// listens on IPv6, too
+
+	// The server listens on IPv6, too.
 	server := shell("mkdir -p /tmp/www && echo " + answer + " >/tmp/www/index.html && exec httpd -f -h /tmp/www")
 	server.Ports = map[string]api.Port{"http": "80"}
 	stop := &api.Stop{GracePeriod: "1s"}
@@ -98,9 +99,10 @@ func (s *suite) checkNetwork(when string) {
 		fromFriend   = "clusterd -n guarded exec app/friend -- "
 		fromStranger = "clusterd exec app/hello -- "
 		// request requests the server's virtual IPs, and prints the results in one line.
-		request = `sh -c 'for ip in 10.96.0.80 [fd00:c1::a60:50]; do timeout 10 wget -qO- http://$ip/ 2>&1; done' | grep -oE '` +
-			answer + `|refused' | xargs`
+		request = `sh -c 'for ip in 10.96.0.80 [fd00:c1::a60:50]; do timeout 10 wget -qO- http://$ip/ 2>&1; done'` +
+			` | grep -oE '` + answer + `|refused' | xargs`
 	)
+
 	s.check("a route answers by HTTPS "+when, s.prints(requestRoute(edgeAddress), answer))
 	s.check("an external address answers "+when,
 		s.prints("ip address show dev eth0\n"+outside+"curl -sS -m 10 http://"+serviceAddress, serviceAddress, answer))
@@ -144,10 +146,8 @@ func (s *suite) firewall() error {
 func (s *suite) networkd() error {
 	const routes = "ip -4 route show proto 205; ip -6 route show proto 205"
 
-	before, err := s.run(
-		routes +
-			"; systemctl restart systemd-networkd && networkctl reconfigure eth0 && /lib/systemd/systemd-networkd-wait-online",
-	)
+	before, err := s.run(routes + "; systemctl restart systemd-networkd && networkctl reconfigure eth0 && " +
+		"/lib/systemd/systemd-networkd-wait-online")
 	if err != nil {
 		return err
 	}

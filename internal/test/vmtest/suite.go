@@ -15,19 +15,20 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 )
 
-// defaultPatience is long enough for an emulated machine on a busy host.
-const defaultPatience = 10 * time.Minute
+// defaultTimeout is long enough for an emulated machine on a busy host.
+const defaultTimeout = 10 * time.Minute
 
 // session is the file that keeps the operator's environment between commands.
 const session = "/root/session.env"
 
 // suite runs the checks on one machine.
 type suite struct {
-	ctx            context.Context
-	m              *machine
-	cluster        *client.Client // nil until connect
-	patience       time.Duration  // how long a check is repeated before it fails
-	passed, failed int
+	ctx     context.Context
+	machine *machine
+	cluster *client.Client // nil until connect
+	timeout time.Duration  // how long a check is repeated before it fails
+	passed  int
+	failed  int
 }
 
 // check repeats f until it succeeds, and reports whether it did.
@@ -42,7 +43,7 @@ func (s *suite) check(name string, f func() error) bool {
 			return true
 		}
 
-		if time.Since(began) > s.patience || s.ctx.Err() != nil {
+		if time.Since(began) > s.timeout || s.ctx.Err() != nil {
 			s.fail(name, err)
 			return false
 		}
@@ -69,7 +70,7 @@ func (s *suite) fail(name string, err error) {
 
 // run runs a script on the machine, with the environment from the guide.
 func (s *suite) run(script string) (string, error) {
-	return s.m.run(s.ctx, "[ ! -e "+session+" ] || . "+session+"\n"+script)
+	return s.machine.run(s.ctx, "[ ! -e "+session+" ] || . "+session+"\n"+script)
 }
 
 // prints returns a check that the script succeeds and its output contains all texts.
@@ -106,10 +107,14 @@ func (s *suite) followGuide(name, section string) error {
 
 	// The machine has no access to a registry, and nobody answers questions.
 	text := strings.NewReplacer(
-		"nginx:1.27", "nginx:1.0", "apt-get install", "apt-get install -qq -y", "apt-get purge", "apt-get purge -qq -y",
+		"nginx:1.27", "nginx:1.0",
+		"apt-get install", "apt-get install -qq -y",
+		"apt-get purge", "apt-get purge -qq -y",
 	).Replace(string(guide))
+
 	script := "set -e\nexport DEBIAN_FRONTEND=noninteractive TF_CLI_ARGS_apply=-auto-approve\n"
 	found := false
+
 	for _, block := range guidetest.Parse(text) {
 		if block.Section != section {
 			continue
@@ -118,7 +123,9 @@ func (s *suite) followGuide(name, section string) error {
 		found = true
 
 		first, _, _ := strings.Cut(block.Text, "\n")
-		switch file, isFile := strings.CutPrefix(first, "# "); {
+		file, isFile := strings.CutPrefix(first, "# ")
+
+		switch {
 		case block.Language == "sh":
 			script += block.Text
 		case block.Language == "hcl" && isFile:
@@ -160,7 +167,7 @@ func (s *suite) connect() error {
 	}
 
 	s.cluster, err = client.New(client.Config{
-		Addresses: []string{"https://127.0.0.1:" + s.m.port("api")},
+		Addresses: []string{"https://127.0.0.1:" + s.machine.port("api")},
 		Token:     token,
 		TLS:       &tls.Config{RootCAs: roots},
 	})

@@ -11,15 +11,14 @@ import (
 // limits checks that the kernel enforces the limits of containers.
 func (s *suite) limits() error {
 	held := shell("exec sleep 100000")
-	pids := 20
+	held.Limits = &api.Limits{CPU: "200m", PIDs: new(20)}
 
-	held.Limits = &api.Limits{CPU: "200m", PIDs: &pids}
 	greedy := shell("tail /dev/zero")
 	greedy.Memory = "32Mi"
+
 	for name, container := range map[string]api.Container{"held": held, "greedy": greedy} {
-		if err := s.putApp("default", name, api.AppSpec{
-			PodTemplate: api.PodTemplate{Container: container},
-		}); err != nil {
+		spec := api.AppSpec{PodTemplate: api.PodTemplate{Container: container}}
+		if err := s.putApp("default", name, spec); err != nil {
 			return err
 		}
 	}
@@ -29,6 +28,7 @@ func (s *suite) limits() error {
 	s.check("the process limit is set", s.succeeds(fmt.Sprintf(file, "20", "pids.max")))
 	s.check("the memory limit is set", s.succeeds(fmt.Sprintf(file, "33554432", "memory.max")))
 	s.check("an out-of-memory kill is reported with the limit", s.prints("clusterd why app/greedy", "32Mi"))
+
 	_, err := s.run("clusterd delete app/greedy && clusterd delete app/held")
 
 	return err
@@ -47,22 +47,26 @@ func (s *suite) containers() error {
 
 	scratch := map[string]api.Mount{"/shared": {Scratch: "16Mi"}}
 	root := shell("until [ -e /shared/log ]; do sleep 0.1; done; echo root >>/shared/log && exec sleep 100000")
+	root.Mounts = scratch
 
 	user := shell("echo user >/shared/log; exec sleep 100000")
 	user.Security = &api.Security{User: "1000:1000"}
-	root.Mounts, user.Mounts = scratch, scratch
-	if err := s.putApp("default", "shared", api.AppSpec{
+	user.Mounts = scratch
+
+	err := s.putApp("default", "shared", api.AppSpec{
 		PodTemplate: api.PodTemplate{
 			Container: root,
 			Sidecars:  map[string]api.Container{"user": user},
 		},
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 
 	s.check("users share a file in a scratch mount",
 		s.prints("clusterd exec app/shared -- cat /shared/log", "user\nroot\n"))
-	_, err := s.run("clusterd delete app/shared")
+
+	_, err = s.run("clusterd delete app/shared")
 
 	return err
 }
@@ -99,14 +103,13 @@ func (s *suite) hostMounts() error {
 
 	s.check("a neighbour runs", s.runs("default", "neighbour"))
 
-	yes := true
 	for name, path := range paths {
-		look := shell("exec sleep 100000")
-		look.Mounts = map[string]api.Mount{"/host": {Host: path, ReadOnly: &yes}}
+		container := shell("exec sleep 100000")
+		container.Mounts = map[string]api.Mount{"/host": {Host: path, ReadOnly: new(true)}}
 
 		err := s.putApp("monitoring", name, api.AppSpec{
 			PodTemplate: api.PodTemplate{
-				Container: look,
+				Container: container,
 				Stop:      &api.Stop{GracePeriod: "1s"},
 			},
 		})
@@ -119,8 +122,7 @@ func (s *suite) hostMounts() error {
 		s.check("a pod with a host mount of "+path+" runs", s.runs("monitoring", name))
 	}
 
-	s.checkNow("other pods can stop meanwhile",
-		func() error { _, err := s.run("timeout 120 clusterd delete app/neighbour"); return err }())
+	s.checkNow("other pods can stop meanwhile", s.succeeds("timeout 120 clusterd delete app/neighbour")())
 
 	for name := range paths {
 		if _, err := s.run("timeout 120 clusterd -n monitoring delete app/" + name); err != nil {
@@ -148,6 +150,10 @@ func (s *suite) mainProcesses(app string) (string, error) {
 	}
 
 	pods, _, err := client.Of(s.cluster, api.Pods).List(s.ctx, "default", nil)
+	if err != nil {
+		return "", err
+	}
+
 	out := ""
 	for _, pod := range pods {
 		if pod.Spec.App == app && !pod.Status.Phase.HasEnded() {
@@ -155,5 +161,5 @@ func (s *suite) mainProcesses(app string) (string, error) {
 		}
 	}
 
-	return out, err
+	return out, nil
 }
