@@ -11,16 +11,21 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-func until(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+func runUntilCanceled(ctx context.Context) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
 
 func TestFirstErrorStopsAllAndWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slowEnd := false
 
 		err := Run(t.Context(),
-			Func(until),
+			Func(runUntilCanceled),
 			WithName("gossip", Func(func(context.Context) error {
 				time.Sleep(time.Second)
 				return errors.New("port taken")
@@ -35,7 +40,7 @@ func TestFirstErrorStopsAllAndWaits(t *testing.T) {
 			Func(func(context.Context) error { return nil }), // ending early does not stop the others
 		)
 		if err == nil || err.Error() != "gossip: port taken" {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want gossip: port taken", err)
 		}
 
 		if !slowEnd {
@@ -48,8 +53,8 @@ func TestCancelIsNoError(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 
-	if err := Run(ctx, WithName("a", Func(until)), Func(until)); err != nil {
-		t.Errorf("got %v", err)
+	if err := Run(ctx, WithName("a", Func(runUntilCanceled)), Func(runUntilCanceled)); err != nil {
+		t.Errorf("got %v, want no error", err)
 	}
 }
 
@@ -61,7 +66,7 @@ func TestSignalsCancel(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	<-ctx.Done()
+	testkit.Receive(t, "the signal cancels the context", ctx.Done())
 }
 
 func TestLogConfig(t *testing.T) {
@@ -83,12 +88,12 @@ func TestLogConfig(t *testing.T) {
 	log.Debug("plan", "ref", "app/shop/web")
 
 	if !strings.Contains(out.String(), `"ref":"app/shop/web"`) {
-		t.Errorf("logged %s", &out)
+		t.Errorf("logged %s, want JSON with the field ref", &out)
 	}
 
 	for _, bad := range []LogConfig{{Level: "loud"}, {Format: "xml"}} {
 		if _, err := bad.New("", &out); err == nil || !strings.Contains(err.Error(), "must be ") {
-			t.Errorf("%+v: %v", bad, err)
+			t.Errorf("%+v: got %v, want an error with the valid values", bad, err)
 		}
 	}
 }

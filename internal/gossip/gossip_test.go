@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 type member struct {
@@ -20,7 +22,7 @@ func start(t *testing.T, name string, key []byte, seeds ...string) member {
 
 	return run(t, Config{
 		Name:  name,
-		Bind:  "127.0.0.1:0",
+		Bind:  testkit.FreeAddress(t),
 		Keys:  [][]byte{key},
 		Meta:  []byte("m-" + name),
 		Seeds: func() []string { return seeds },
@@ -35,20 +37,36 @@ func run(t *testing.T, c Config) member {
 		t.Fatal(err)
 	}
 
+	return member{Gossip: g, kill: runInBackground(t, g)}
+}
+
+// runInBackground runs a member until kill is called or the test ends.
+func runInBackground(t testing.TB, g *Gossip) (kill func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
-	go func() { defer close(done); g.Run(ctx) }()
-	kill := func() { cancel(); <-done }
+
+	go func() {
+		defer close(done)
+
+		if err := g.Run(ctx); err != nil {
+			t.Errorf("Run: %v", err)
+		}
+	}()
+
+	kill = func() {
+		cancel()
+		<-done
+	}
 	t.Cleanup(kill)
 
-	return member{g, kill}
+	return kill
 }
 
 // await waits until the members in g have the wanted states, such as "a=alive b=dead".
 func await(t *testing.T, g Source, want string) {
 	t.Helper()
 
-	limit := time.After(30 * time.Second)
+	limit := time.After(testkit.Timeout)
 	for {
 		got := states(g)
 		if got == want {
@@ -73,6 +91,9 @@ func states(g Source) string {
 }
 
 func TestMemberStates(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for probes to fail")
+	t.Parallel()
+
 	key := bytes.Repeat([]byte{7}, 32)
 	a := start(t, "a", key)
 	b := start(t, "b", key, a.Addr())
@@ -82,16 +103,14 @@ func TestMemberStates(t *testing.T) {
 	await(t, b, "a=alive b=alive c=alive d=alive")
 
 	if m := a.Members()[1]; string(m.Meta) != "m-b" || m.Addr != b.Addr() {
-		t.Errorf("unexpected member b: %+v", m)
+		t.Errorf("got member %+v, want metadata m-b and address %s", m, b.Addr())
 	}
 
-	began := time.Now()
 	c.kill()
 	await(t, a, "a=alive b=alive c=dead d=alive")
-	t.Logf("failure detected after %s", time.Since(began).Round(time.Millisecond))
 	await(t, b, "a=alive b=alive c=dead d=alive")
 
-	if err := d.Leave(2 * time.Second); err != nil {
+	if err := d.Leave(testkit.Timeout); err != nil {
 		t.Errorf("leave: %v", err)
 	}
 
@@ -106,13 +125,17 @@ func TestMemberStates(t *testing.T) {
 // TestRestartedMemberJoinsAgain checks that a server that restarts, and has lost its list
 // of members, is found by a node. The node got its seeds from that server.
 func TestRestartedMemberJoinsAgain(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for probes to fail")
+	t.Parallel()
+
 	key := bytes.Repeat([]byte{7}, 32)
 	a := start(t, "a", key)
 	addr := a.Addr()
+
 	var dead atomic.Bool
 	b := run(t, Config{
 		Name: "b",
-		Bind: "127.0.0.1:0",
+		Bind: testkit.FreeAddress(t),
 		Keys: [][]byte{key},
 		Seeds: func() []string {
 			if dead.Load() {
@@ -123,9 +146,11 @@ func TestRestartedMemberJoinsAgain(t *testing.T) {
 		},
 	})
 	await(t, b, "a=alive b=alive")
+
 	dead.Store(true)
 	a.kill()
 	await(t, b, "a=dead b=alive")
+
 	again := run(t, Config{Name: "a", Bind: addr, Keys: [][]byte{key}})
 	await(t, b, "a=alive b=alive")
 	await(t, again, "a=alive b=alive")
@@ -138,14 +163,14 @@ func TestWrongKeyCannotJoin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer b.list.Shutdown()
+	defer b.Close()
 
 	if n, err := b.list.Join([]string{a.Addr()}); err == nil || n != 0 {
-		t.Errorf("joined %d members: %v", n, err)
+		t.Errorf("joined %d members with error %v, want none and an error", n, err)
 	}
 
 	if got := states(a); got != "a=alive" {
-		t.Errorf("members of a: %s", got)
+		t.Errorf("members of a are %s, want a=alive", got)
 	}
 }
 
@@ -157,9 +182,11 @@ func TestOpenRejects(t *testing.T) {
 		"bind address":       {Name: "a", Bind: "nonsense", Keys: [][]byte{key}},
 		"must be a number ":  {Name: "a", Bind: "127.0.0.1:http", Keys: [][]byte{key}},
 	} {
-		if _, err := Open(c); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if _, err := Open(c); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		})
 	}
 }
 

@@ -2,7 +2,6 @@ package gossip
 
 import (
 	"bytes"
-	"context"
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/rand"
@@ -12,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // FuzzPacket sends arbitrary packets without the key by UDP and TCP. They must not change
@@ -24,10 +25,7 @@ func FuzzPacket(f *testing.F) {
 		f.Fatal(err)
 	}
 
-	ended := make(chan struct{})
-	ctx, cancel := context.WithCancel(context.Background())
-	go func() { defer close(ended); a.Run(ctx) }()
-	f.Cleanup(func() { cancel(); <-ended })
+	runInBackground(f, a)
 
 	for _, s := range []string{
 		"",
@@ -80,7 +78,7 @@ func encrypt(t *testing.T, key, packet []byte) []byte {
 	}
 
 	nonce := make([]byte, gcm.NonceSize())
-	rand.Read(nonce)
+	_, _ = rand.Read(nonce) // never fails
 
 	return gcm.Seal(append([]byte{1}, nonce...), nonce, packet, nil)
 }
@@ -129,15 +127,12 @@ func TestInvalidEncryptedPackets(t *testing.T) {
 		bytes.Repeat([]byte{7, 1, 0, 2}, 300),
 	}
 	for _, long := range []byte{0xc6, 0xc9, 0xdb, 0xdd, 0xdf} { // lengths up to the maximum of 32 bits
-		bodies = append(
-			bodies,
+		bodies = append(bodies,
 			[]byte{long, 0xff, 0xff, 0xff, 0xff},
 			[]byte{0x82, 0xa4, 'N', 'o', 'd', 'e', long, 0xff, 0xff, 0xff, 0xff},
 			[]byte{0x81, 0xa3, 'B', 'u', 'f', long, 0x7f, 0xff, 0xff, 0xff},
 		)
 	}
-
-	const last = 200 // an unknown message type
 
 	for kind := range byte(16) {
 		for _, body := range append(bodies, nil) {
@@ -147,33 +142,40 @@ func TestInvalidEncryptedPackets(t *testing.T) {
 		}
 	}
 
-	again := time.NewTicker(50 * time.Millisecond) // packets may get lost
-	defer again.Stop()
+	awaitResponse(t, c, key, lines)
 
-	for limit := time.After(30 * time.Second); ; {
+	if got := states(a); !strings.Contains(got, "a=alive") {
+		t.Errorf("members are %s, want a=alive among them", got)
+	}
+}
+
+// awaitResponse sends a message of an unknown type until the member logs it.
+func awaitResponse(t *testing.T, conn net.Conn, key []byte, lines logLines) {
+	t.Helper()
+
+	const unknownType = 200
+
+	resend := time.NewTicker(50 * time.Millisecond) // packets may get lost
+	defer resend.Stop()
+
+	timeout := time.After(testkit.Timeout)
+
+	for {
 		select {
 		case line := <-lines:
 			if strings.Contains(line, "Decrypt packet failed") {
 				t.Fatalf("the packet was not decrypted: %s", line)
 			}
 
-			if !strings.Contains(line, "(200) not supported") {
-				continue
+			if strings.Contains(line, "(200) not supported") {
+				return
 			}
-		case <-again.C:
-			if _, err := c.Write(encrypt(t, key, []byte{last})); err != nil {
+		case <-resend.C:
+			if _, err := conn.Write(encrypt(t, key, []byte{unknownType})); err != nil {
 				t.Fatal(err)
 			}
-
-			continue
-		case <-limit:
+		case <-timeout:
 			t.Fatal("the member no longer responds")
 		}
-
-		break
-	}
-
-	if got := states(a); !strings.Contains(got, "a=alive") {
-		t.Errorf("members are %s", got)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/spf13/cobra"
 )
 
@@ -26,10 +27,16 @@ type daemon struct {
 // start runs the daemon, with a settings file if file is not empty.
 func start(t *testing.T, file string, args ...string) (d daemon, err error) {
 	t.Helper()
+
 	root := &cobra.Command{Use: "root", SilenceErrors: true, SilenceUsage: true}
 	root.PersistentFlags().StringVar(&d.addr, "addr", "", "")
+
 	ran := false
-	cmd := &cobra.Command{Use: "daemon", RunE: func(*cobra.Command, []string) error { ran = true; return nil }}
+	cmd := &cobra.Command{Use: "daemon", RunE: func(*cobra.Command, []string) error {
+		ran = true
+		return nil
+	}}
+
 	f := cmd.Flags()
 	f.StringVar(&d.name, "name", "default", "")
 	f.StringSliceVar(&d.join, "join", []string{"default"}, "")
@@ -38,6 +45,7 @@ func start(t *testing.T, file string, args ...string) (d daemon, err error) {
 	f.IntVar(&d.port, "gossip-port", 7946, "")
 	f.BoolVar(&d.leave, "leave", false, "")
 	f.StringVar(&d.token, "token", "", "")
+
 	Attach(cmd, "token")
 	root.AddCommand(cmd)
 
@@ -74,13 +82,16 @@ leave       = true
 		t.Fatal(err)
 	}
 
-	if d.name != "web" || strings.Join(d.join, " ") != "10.0.0.1 10.0.0.2:7443" || d.lease != time.Minute ||
-		d.port != 7000 || !d.leave {
-		t.Errorf("got %+v", d)
+	want := daemon{
+		name:   "web",
+		join:   []string{"10.0.0.1", "10.0.0.2:7443"},
+		labels: map[string]string{"zone": "a", "rack": "7", "note": "x,y"},
+		lease:  time.Minute,
+		port:   7000,
+		leave:  true,
 	}
-
-	if len(d.labels) != 3 || d.labels["zone"] != "a" || d.labels["rack"] != "7" || d.labels["note"] != "x,y" {
-		t.Errorf("labels %v", d.labels)
+	if diff := cmp.Diff(want, d, cmp.AllowUnexported(daemon{})); diff != "" {
+		t.Errorf("settings (-want +got):\n%s", diff)
 	}
 }
 
@@ -125,7 +136,7 @@ func TestFilePathFromEnvironment(t *testing.T) {
 	t.Setenv("CLUSTERD_CONFIG", path)
 
 	if d, err := start(t, ""); err != nil || d.name != "web" {
-		t.Errorf("got %q, %v", d.name, err)
+		t.Errorf("got %q, %v, want web", d.name, err)
 	}
 }
 
@@ -137,11 +148,11 @@ func TestSecretsOnlyFromFlags(t *testing.T) {
 
 	d, err := start(t, "")
 	if err != nil || d.token != "" || d.addr != "" {
-		t.Errorf("got %+v, %v", d, err)
+		t.Errorf("got %+v, %v, want no token and no address", d, err)
 	}
 
 	if _, err := start(t, `token = "CJ1.x"`); err == nil || strings.Contains(err.Error(), "CJ1.x") {
-		t.Errorf("a token in the file: %v", err)
+		t.Errorf("a token in the file: got %v, want an error without the token", err)
 	}
 }
 
@@ -176,14 +187,14 @@ func TestErrorsHaveLineAndFix(t *testing.T) {
 
 	_, err := start(t, "", "--config", "/nowhere/d.hcl")
 	if err == nil || !strings.Contains(err.Error(), "--config: ") {
-		t.Errorf("no file: %v", err)
+		t.Errorf("no file: got %v, want an error that names --config", err)
 	}
 
 	t.Setenv("CLUSTERD_GOSSIP_PORT", "many")
 
 	_, err = start(t, "")
 	if err == nil || !strings.Contains(err.Error(), "CLUSTERD_GOSSIP_PORT must be a valid value of --gossip-port") {
-		t.Errorf("environment: %v", err)
+		t.Errorf("environment: got %v, want an error that names the variable and the flag", err)
 	}
 }
 

@@ -8,13 +8,24 @@ import (
 	"testing"
 )
 
+// checkNoError marks the test as failed if err is not nil. Any goroutine may call it.
+func checkNoError(t *testing.T, err error) {
+	t.Helper()
+
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 func TestFrames(t *testing.T) {
 	var wire bytes.Buffer
 	f := NewFrames(&wire)
-	io.WriteString(f.Writer(FrameStderr), "oops")
-	f.Write(FrameCloseStdin, nil)
-	f.Write(frameEnd, []byte("for a newer version"))
-	f.WriteJSON(FrameResize, Size{Cols: 80, Rows: 24})
+
+	_, err := io.WriteString(f.Writer(FrameStderr), "oops")
+	checkNoError(t, err)
+	checkNoError(t, f.Write(FrameCloseStdin, nil))
+	checkNoError(t, f.Write(frameEnd, []byte("for a newer version")))
+	checkNoError(t, f.WriteJSON(FrameResize, Size{Cols: 80, Rows: 24}))
 
 	for _, want := range []struct {
 		kind FrameType
@@ -27,7 +38,7 @@ func TestFrames(t *testing.T) {
 	}
 
 	if _, _, err := f.Read(); err != io.EOF {
-		t.Errorf("at the end: %v", err)
+		t.Errorf("at the end: got %v, want io.EOF", err)
 	}
 }
 
@@ -39,6 +50,7 @@ func FuzzFrames(f *testing.F) {
 	f.Add([]byte{99, 0, 0, 0, 0})
 	f.Add([]byte{byte(FrameStdout), 0, 0, 0, 9, 'x'})
 	f.Add([]byte{byte(FrameStdout), 0, 0, 0, 1, 'x', 77, 0, 0, 0, 2, 'y', 'z', byte(FrameStderr), 0, 0, 0, 0})
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var back bytes.Buffer
 
@@ -59,7 +71,7 @@ func FuzzFrames(f *testing.F) {
 				t.Fatalf("got a frame with %d bytes", len(b))
 			}
 
-			dst.Write(kind, b)
+			checkNoError(t, dst.Write(kind, b))
 		}
 
 		if !bytes.HasPrefix(in, back.Bytes()) {

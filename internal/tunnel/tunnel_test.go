@@ -22,6 +22,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // cluster is a hub with real TLS, and the CA that issues certificates.
@@ -29,8 +30,8 @@ type cluster struct {
 	*Hub
 	ca   *pki.CA
 	addr string
-	// expel cancels the context of all connections.
-	expel func()
+	// disconnectAll cancels the context of all connections.
+	disconnectAll func()
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -47,8 +48,9 @@ func newCluster(t *testing.T) *cluster {
 	}
 
 	hub := NewHub(nil)
-	ctx, expel := context.WithCancel(context.Background())
-	t.Cleanup(expel)
+	ctx, disconnectAll := context.WithCancel(context.Background())
+	t.Cleanup(disconnectAll)
+
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /v1/tunnel", func(w http.ResponseWriter, r *http.Request) {
 		role, name, ok := pki.IdentifyPeer(r.TLS)
@@ -59,13 +61,18 @@ func newCluster(t *testing.T) *cluster {
 
 		hub.ServeUpgrade(w, r.WithContext(ctx), name)
 	})
+
 	srv := httptest.NewUnstartedServer(mux)
 	srv.TLS = own.ServerTLS()
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
-	t.Cleanup(func() { hub.Close(); srv.CloseClientConnections(); srv.Close() })
+	t.Cleanup(func() {
+		hub.Close()
+		srv.CloseClientConnections()
+		srv.Close()
+	})
 
-	return &cluster{hub, ca, srv.Listener.Addr().String(), expel}
+	return &cluster{Hub: hub, ca: ca, addr: srv.Listener.Addr().String(), disconnectAll: disconnectAll}
 }
 
 func (c *cluster) identity(t *testing.T, role pki.Role, name string) *pki.Identity {
@@ -82,11 +89,25 @@ func (c *cluster) identity(t *testing.T, role pki.Role, name string) *pki.Identi
 // connect runs a Dialer for node until stop is called.
 func (c *cluster) connect(t *testing.T, node string, h http.Handler) (stop func()) {
 	t.Helper()
-	d := &Dialer{Addr: c.addr, TLS: c.identity(t, pki.Node, node).ClientTLS(), Handler: h}
+
+	return runDialer(t, &Dialer{Addr: c.addr, TLS: c.identity(t, pki.Node, node).ClientTLS(), Handler: h})
+}
+
+// runDialer runs d until stop is called or the test ends.
+func runDialer(t *testing.T, d *Dialer) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
-	go func() { defer close(done); d.Run(ctx) }()
-	stop = func() { cancel(); <-done }
+
+	go func() {
+		defer close(done)
+
+		_ = d.Run(ctx) // the tests look at the hub
+	}()
+
+	stop = func() {
+		cancel()
+		<-done
+	}
 	t.Cleanup(stop)
 
 	return stop
@@ -95,7 +116,7 @@ func (c *cluster) connect(t *testing.T, node string, h http.Handler) (stop func(
 func (c *cluster) await(t *testing.T, want ...string) {
 	t.Helper()
 
-	limit := time.After(20 * time.Second)
+	limit := time.After(testkit.Timeout)
 	for {
 		got := slices.Sorted(maps.Keys(c.Connected()))
 		if slices.Equal(got, want) {
@@ -133,7 +154,7 @@ func get(t *testing.T, h *Hub, node string) string {
 }
 
 func respondWith(s string) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, s) })
+	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, s) })
 }
 
 func TestRequestsReachTheirNode(t *testing.T) {
@@ -144,7 +165,7 @@ func TestRequestsReachTheirNode(t *testing.T) {
 
 	for _, n := range []string{"w1", "w2"} {
 		if got := get(t, c.Hub, n); got != "I am "+n {
-			t.Errorf("%s responded %q", n, got)
+			t.Errorf("%s responded %q, want %q", n, got, "I am "+n)
 		}
 	}
 
@@ -152,7 +173,7 @@ func TestRequestsReachTheirNode(t *testing.T) {
 	c.await(t, "w1")
 
 	if _, err := c.Client("w2"); err == nil || err.Error() != "node w2 is not connected to this server" {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want that w2 is not connected", err)
 	}
 }
 
@@ -171,6 +192,7 @@ func TestNewerConnectionReplacesOlder(t *testing.T) {
 
 		return conn
 	}
+
 	older := dial()
 	c.await(t, "w1")
 	since := c.Connected()["w1"]
@@ -197,8 +219,9 @@ func TestConnectionEndsWithContext(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	c.await(t, "w1")
-	c.expel()
+	c.disconnectAll()
 	c.await(t)
 }
 
@@ -208,7 +231,7 @@ func TestOnlyNodesConnect(t *testing.T) {
 
 	_, err := Dial(t.Context(), c.addr, c.identity(t, pki.Server, "s2").ClientTLS(), r, Protocol)
 	if s, ok := errors.AsType[*StatusError](err); !ok || s.Status != 401 || err.Error() != "only a node may connect" {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want status 401 with the server's message", err)
 	}
 }
 
@@ -233,11 +256,11 @@ func TestUpgradeThroughServer(t *testing.T) {
 			}
 
 			if kind == FrameCloseStdin {
-				f.WriteJSON(FrameExit, Exit{Code: 7})
+				_ = f.WriteJSON(FrameExit, Exit{Code: 7}) // the client checks that it arrives
 				return
 			}
 
-			f.Write(FrameStdout, b)
+			checkNoError(t, f.Write(FrameStdout, b))
 		}
 	}))
 	c.await(t, "w1")
@@ -268,9 +291,15 @@ func TestUpgradeThroughServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	f := NewFrames(conn)
 	long := strings.Repeat("x", 3*MaxFrame+5)
-	go func() { f.Write(FrameStdin, []byte(long)); f.Write(FrameCloseStdin, nil) }()
+
+	go func() {
+		// If a write fails, the output below is incomplete.
+		_ = f.Write(FrameStdin, []byte(long))
+		_ = f.Write(FrameCloseStdin, nil)
+	}()
 
 	var out strings.Builder
 	for {
@@ -281,7 +310,7 @@ func TestUpgradeThroughServer(t *testing.T) {
 
 		if kind == FrameExit {
 			if string(b) != `{"code":7}` {
-				t.Errorf("exit frame: %s", b)
+				t.Errorf("got exit frame %s, want code 7", b)
 			}
 
 			break
@@ -298,11 +327,24 @@ func TestUpgradeThroughServer(t *testing.T) {
 // TestConnectionEndsWithCertificate checks that a node is disconnected when its certificate
 // expires. There is no revocation list, so this is how a removed node loses access.
 func TestConnectionEndsWithCertificate(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for a certificate to expire")
+
 	c := newCluster(t)
-	c.ca.Lifetime = 2 * time.Second
-	c.connect(t, "w1", respondWith("here"))
-	c.await(t, "w1")
-	c.await(t)
+
+	// On a busy machine, a certificate may expire before the node has connected. Try a longer lifetime then.
+	for c.ca.Lifetime = 2 * time.Second; c.ca.Lifetime < testkit.Timeout; c.ca.Lifetime *= 2 {
+		stop := c.connect(t, "w1", respondWith("here"))
+
+		select {
+		case <-c.Changes(): // the node has connected
+			c.await(t)
+			return
+		case <-time.After(c.ca.Lifetime):
+			stop()
+		}
+	}
+
+	t.Fatal("the node never connected")
 }
 
 func TestReconnects(t *testing.T) {
@@ -316,11 +358,13 @@ func TestReconnects(t *testing.T) {
 	}
 
 	l.mux.Close()
-	<-c.Changes()
-	c.await(t, "w1")
+	testkit.Eventually(t, "the node has a new connection", func() bool {
+		current, err := c.findLink("w1")
+		return err == nil && current != l
+	})
 
 	if got := get(t, c.Hub, "w1"); got != "here" {
-		t.Errorf("got %q", got)
+		t.Errorf("got %q, want here", got)
 	}
 }
 
@@ -380,13 +424,14 @@ func TestHangingPeer(t *testing.T) {
 	}
 
 	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancel(t.Context())
 		hub := NewHub(nil)
 		lis := newPipeListener()
 		srv := &http.Server{
 			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { hub.ServeUpgrade(w, r, "w1") }),
 		}
-		go srv.Serve(lis)
+
+		go func() { _ = srv.Serve(lis) }()
+
 		cables := make(chan *cable, 10)
 		ended := make(chan struct{}, 10)
 		d := &Dialer{
@@ -401,8 +446,8 @@ func TestHangingPeer(t *testing.T) {
 				a, b := net.Pipe()
 				cut := new(atomic.Bool)
 				near := &cable{Conn: a, cut: cut}
-
 				far := &cable{Conn: b, cut: cut}
+
 				select {
 				case lis.conns <- far:
 				case <-ctx.Done():
@@ -414,8 +459,7 @@ func TestHangingPeer(t *testing.T) {
 				return near, nil
 			},
 		}
-		done := make(chan struct{})
-		go func() { defer close(done); d.Run(ctx) }()
+		stop := runDialer(t, d)
 
 		cab := <-cables
 		<-ended
@@ -441,8 +485,8 @@ func TestHangingPeer(t *testing.T) {
 		}
 
 		<-hub.Changes() // connected again, over a new connection
-		cancel()
-		<-done
+
+		stop()
 		hub.Close()
 		srv.Close()
 		lis.Close()
