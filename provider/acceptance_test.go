@@ -27,8 +27,8 @@ func TestAcceptance(t *testing.T) {
 	requireTerraform(t)
 
 	c := &cluster{
-		testcluster.Start(t, testcluster.Config{Nodes: 3}),
-		sync.OnceValue(func() string { return buildProvider(t) }),
+		Cluster:  testcluster.Start(t, testcluster.Config{Nodes: 3}),
+		provider: sync.OnceValue(func() string { return buildProvider(t) }),
 	}
 	for name, test := range map[string]func(*testing.T, *cluster){
 		"Scenarios":                testScenarios,
@@ -104,8 +104,8 @@ func TestEveryKindHasCasesAndExample(t *testing.T) {
 		}
 
 		for _, file := range []string{"resource.tf", "import.sh"} {
-			_, err := os.Stat(filepath.Join(testkit.Path("examples/resources/clusterd_")+strings.ToLower(i.Name), file))
-			if err != nil {
+			dir := testkit.Path("examples/resources/clusterd_" + strings.ToLower(i.Name))
+			if _, err := os.Stat(filepath.Join(dir, file)); err != nil {
 				t.Errorf("kind %s has no example: %v", i.Name, err)
 			}
 		}
@@ -115,17 +115,16 @@ func TestEveryKindHasCasesAndExample(t *testing.T) {
 // requireTerraform starts a test that runs the real Terraform (layer 5), in parallel to the others.
 func requireTerraform(t *testing.T) {
 	t.Helper()
+
 	testkit.Require(t, testkit.Program("terraform"))
 	t.Parallel()
 }
 
 // buildConfig returns a configuration with a provider block for the cluster.
 func (c *cluster) buildConfig(namespace, hcl string, args ...any) string {
-	return fmt.Sprintf(
-		"provider \"clusterd\" {\n  address   = %q\n  token     = %q\n  ca_file   = %q\n  namespace = %q\n}\n",
-		c.URL(), c.Token(), c.CAFile(), namespace,
-	) +
-		fmt.Sprintf(hcl, args...)
+	const provider = "provider \"clusterd\" {\n  address   = %q\n  token     = %q\n  ca_file   = %q\n  namespace = %q\n}\n"
+
+	return fmt.Sprintf(provider, c.URL(), c.Token(), c.CAFile(), namespace) + fmt.Sprintf(hcl, args...)
 }
 
 // apply runs the steps and destroys the remaining resources.
@@ -137,6 +136,7 @@ func apply(t *testing.T, steps ...resource.TestStep) {
 // applyCase runs the steps with more options than apply.
 func applyCase(t *testing.T, options resource.TestCase, steps ...resource.TestStep) {
 	t.Helper()
+
 	options.Steps = steps
 	options.ProtoV6ProviderFactories = map[string]func() (tfprotov6.ProviderServer, error){
 		"clusterd": func() (tfprotov6.ProviderServer, error) { return newServer(t), nil },
@@ -148,6 +148,7 @@ func applyCase(t *testing.T, options resource.TestCase, steps ...resource.TestSt
 // address. Other errors fail the test.
 func checkPlanErrors(t *testing.T, config string, want map[string]string) {
 	t.Helper()
+
 	at := regexp.MustCompile(`in resource "(\w+)" "(\w+)":`)
 	errs := map[string]string{}
 	applyCase(t, resource.TestCase{ErrorCheck: func(err error) error {

@@ -28,7 +28,9 @@ resource "clusterd_app" "web" {
   %s
 }`, name, rest)
 	}
-	step := func(name, rest string, action plancheck.ResourceActionType, checks ...resource.TestCheckFunc) resource.TestStep {
+	step := func(
+		name, rest string, action plancheck.ResourceActionType, checks ...resource.TestCheckFunc,
+	) resource.TestStep {
 		return resource.TestStep{
 			Config:           app(name, rest),
 			ConfigPlanChecks: expectPlan(web, action),
@@ -66,7 +68,10 @@ resource "clusterd_app" "web" {
 			}),
 		step("web", `wait = false`, plancheck.ResourceActionUpdate),
 		step("web2", ``, plancheck.ResourceActionReplace,
-			func(*terraform.State) error { c.checkAppDeleted(t, ns, "web"); return nil }),
+			func(*terraform.State) error {
+				c.checkAppDeleted(t, ns, "web")
+				return nil
+			}),
 		{
 			Config: `
 resource "clusterd_app" "web" {
@@ -233,6 +238,7 @@ resource "clusterd_app" "canary" {
 			t.Error(err)
 		}
 	}
+
 	two := func(held bool) resource.TestCheckFunc { return c.checkCanary(t, ns, "canary", held) }
 
 	return scenario{steps: []resource.TestStep{
@@ -348,14 +354,13 @@ resource "clusterd_app" "drift" {
   replicas = 1
   update   = { healthy_for = "0s" }
 }`
-	three := 3
 
 	return scenario{steps: []resource.TestStep{
 		{Config: config},
 		{
 			PreConfig: func() {
 				c.writeApp(t, ns, "drift", func(a *api.App) {
-					a.Spec.Replicas = &three
+					a.Spec.Replicas = new(3)
 					a.Spec.Env = map[string]string{"X": "1"}
 					a.Spec.Health = &api.Health{TCP: new(true), Port: "80"}
 				})
@@ -418,11 +423,9 @@ resource "clusterd_app" "clash" {
 	return scenario{steps: []resource.TestStep{
 		{
 			Config: app(""),
-			ExpectError: regexp.MustCompile(
-				`(?s)App ` + ns +
-					`/clash already exists.*written by user:.*testcluster.* at 20\d\d-.*import \{\s+to = clusterd_app.NAME.*id = "` +
-					ns + `/clash".*adopt = true`,
-			),
+			ExpectError: regexp.MustCompile(`(?s)App ` + ns + `/clash already exists` +
+				`.*written by user:.*testcluster.* at 20\d\d-` +
+				`.*import \{\s+to = clusterd_app.NAME.*id = "` + ns + `/clash".*adopt = true`),
 		},
 		{
 			PreConfig: func() {

@@ -16,7 +16,7 @@ type attributeCase struct {
 	kind api.Info
 	// base is part of every configuration.
 	base string
-	// changes are updates in place. Each starts from always, and is reverted afterwards.
+	// changes are updates in place. Each starts from base, and is reverted afterwards.
 	changes []string
 	// equivalent are pairs with the same meaning: the plan from the first to the second is empty.
 	equivalent [][2]string
@@ -39,12 +39,14 @@ type attributeCase struct {
 // healthCheckTypes are the types of health checks.
 var healthCheckTypes = [...]string{`"http": "/up"`, `"tcp": true`, `"exec": ["/up", "-q"]`, `"grpc": "web.v1"`}
 
-// buildHealthCheck returns the attributes of one check. health returns all checks of a container.
+// buildHealthCheck returns the attributes of one check.
 func buildHealthCheck(i int) string {
-	return healthCheckTypes[i%len(healthCheckTypes)] +
-		`, "port": 8080, "interval": "3s", "timeout": "2s", "threshold": 4`
+	const timing = `, "port": 8080, "interval": "3s", "timeout": "2s", "threshold": 4`
+
+	return healthCheckTypes[i%len(healthCheckTypes)] + timing
 }
 
+// buildHealthChecks returns all checks of a container.
 func buildHealthChecks(i int) string {
 	return fmt.Sprintf(`{%s, "grace_period": "7s", "start": {%s}, "ready": {%s}, "live": {%s}}`,
 		buildHealthCheck(i), buildHealthCheck(i+1), buildHealthCheck(i+2), buildHealthCheck(i+3))
@@ -139,7 +141,6 @@ func createServiceTargets(t *testing.T, c *cluster, namespace string) {
 
 	for _, name := range []string{"web", "api"} {
 		app := &api.App{Meta: api.Meta{Namespace: namespace, Name: name}}
-
 		app.Spec.Image = "nginx:1"
 		app.Spec.Replicas = new(0)
 		app.Spec.Ports = map[string]api.Port{"http": "80", "dns": "53/udp"}

@@ -45,7 +45,8 @@ func buildProvider(t testing.TB) (dir string) {
 // newWorkspace creates a workspace in which Terraform finds the provider without init.
 func newWorkspace(t testing.TB, provider string, env map[string]string) *workspace {
 	t.Helper()
-	w := &workspace{t, t.TempDir(), maps.Clone(env), 0}
+
+	w := &workspace{t: t, dir: t.TempDir(), env: maps.Clone(env)}
 	w.env[plainPlugin] = "1"
 	w.env["TF_CLI_CONFIG_FILE"] = filepath.Join(w.dir, "dev.tfrc")
 	w.write("dev.tfrc",
@@ -97,11 +98,17 @@ func (w *workspace) run(code int, args ...string) string {
 	return out
 }
 
+// flattenOutput returns Terraform's output in one line, without the frames around its diagnostics.
+func flattenOutput(out string) string {
+	unframed := strings.NewReplacer("│", "", "╷", "", "╵", "").Replace(out)
+
+	return strings.Join(strings.Fields(unframed), " ")
+}
+
 // testBinary runs the shipped binary from import to destroy. The configuration that Terraform
 // generates for existing objects plans no changes.
 func testBinary(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
-	two := 2
 
 	app := &api.App{
 		Meta: api.Meta{Namespace: ns, Name: "web", Labels: map[string]string{"team": "shop"}},
@@ -112,14 +119,14 @@ func testBinary(t *testing.T, c *cluster) {
 					Env:    map[string]string{"A": "1"},
 					Args:   []string{"-x"},
 					Ports:  map[string]api.Port{"http": "80"},
-					Health: &api.Health{HTTP: "/", Threshold: &two},
+					Health: &api.Health{HTTP: "/", Threshold: new(2)},
 				},
 				Sidecars: map[string]api.Container{
 					"log": {Image: "vector:1", Args: []string{"-q"}, Env: map[string]string{"A": "1"}},
 				},
 				Placement: &api.Placement{Require: map[string]string{}},
 			},
-			Replicas: &two,
+			Replicas: new(2),
 			Update:   &api.Update{HealthyFor: "0s"},
 		},
 	}

@@ -1,16 +1,17 @@
 package provider_test
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // clusterdArgs is the environment variable that makes the test program run as clusterd. Its value are the arguments.
@@ -43,6 +44,7 @@ type cluster struct {
 // createNamespace creates a namespace for a test.
 func (c *cluster) createNamespace(t *testing.T) string {
 	t.Helper()
+
 	_, name, _ := strings.Cut(t.Name(), "/")
 	name = strings.ToLower(strings.ReplaceAll(name, "/", "-"))
 
@@ -66,36 +68,38 @@ func (c *cluster) getApp(t *testing.T, namespace, name string) *api.App {
 	return a
 }
 
-// awaitRollouts waits until no rollout of a namespace is in progress, for at most a minute.
+// awaitRollouts waits until no rollout of a namespace is in progress.
 func (c *cluster) awaitRollouts(t *testing.T, namespace string) {
 	t.Helper()
 
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+	testkit.EventuallyNoError(t, "no rollout is in progress", func() error {
 		apps, _, err := client.Of(c.Client(), api.Apps).List(t.Context(), namespace, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		i := slices.IndexFunc(apps, func(a *api.App) bool {
-			r := a.Status.RolloutOf(a.Meta.Generation)
-
-			return a.Status.ObservedGeneration < a.Meta.Generation || r == nil ||
-				!r.Phase.Terminal() && r.HeldSince.IsZero()
-		})
-		if i < 0 {
-			return
+		if i := slices.IndexFunc(apps, isRollingOut); i >= 0 {
+			return fmt.Errorf("app %s: %s", apps[i].Meta.Name, apps[i].Status.Message)
 		}
 
-		if time.Now().After(deadline) {
-			t.Fatalf("the rollout of app %s is still in progress after a minute: %s",
-				apps[i].Meta.Name, apps[i].Status.Message)
-		}
+		return nil
+	})
+}
+
+// isRollingOut reports whether the rollout of an app's generation has neither ended nor waits for promotion.
+func isRollingOut(app *api.App) bool {
+	rollout := app.Status.RolloutOf(app.Meta.Generation)
+	if app.Status.ObservedGeneration < app.Meta.Generation || rollout == nil {
+		return true
 	}
+
+	return !rollout.Phase.Terminal() && rollout.HeldSince.IsZero()
 }
 
 // writeApp changes an app without Terraform.
 func (c *cluster) writeApp(t *testing.T, namespace, name string, change func(*api.App)) {
 	t.Helper()
+
 	a := c.getApp(t, namespace, name)
 	change(a)
 

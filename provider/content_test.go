@@ -55,9 +55,7 @@ resource "clusterd_app" "configured" {
 		{
 			Config: config("debug"),
 			ConfigPlanChecks: expectPlan(web, plancheck.ResourceActionUpdate,
-				plancheck.ExpectResourceAction(
-					"clusterd_app.configured", plancheck.ResourceActionNoop,
-				)),
+				plancheck.ExpectResourceAction("clusterd_app.configured", plancheck.ResourceActionNoop)),
 			Check: rolledOut("debug"),
 		},
 		{

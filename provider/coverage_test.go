@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 )
 
-// buildConfig returns the configuration always with a change. Null removes an attribute.
+// buildConfig returns the base configuration with a change. Null removes an attribute.
 func (w *attributeTest) buildConfig(change string) attrs {
 	w.Helper()
 

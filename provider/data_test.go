@@ -63,14 +63,12 @@ data "clusterd_placement" "nowhere" { cpu = "900" }
 				check("data.clusterd_pods.of_web", "pods.%", "2"),
 				check("data.clusterd_service.of_web", "ports.http.port", "8080"),
 				check("data.clusterd_service.of_web", "endpoints.%", "2"),
-				resource.TestCheckResourceAttrPair(
-					"data.clusterd_service.of_web", "virtual_ip", "clusterd_service.web", "virtual_ip",
-				),
+				resource.TestCheckResourceAttrPair("data.clusterd_service.of_web", "virtual_ip",
+					"clusterd_service.web", "virtual_ip"),
 				check("data.clusterd_cluster.all", "nodes", "3"),
 				check("data.clusterd_cluster.all", "servers.s1.role", "leader"),
-				resource.TestMatchResourceAttr(
-					"data.clusterd_cluster.all", "free.millicpu", regexp.MustCompile(`^[1-9]\d+$`),
-				),
+				resource.TestMatchResourceAttr("data.clusterd_cluster.all", "free.millicpu",
+					regexp.MustCompile(`^[1-9]\d+$`)),
 				check("data.clusterd_events.of_web", "events.01.reason", "rollout_started"),
 				check("data.clusterd_events.quiet", "events.%", "0"),
 				check("data.clusterd_logs.of_web", "pods.%", "2"),

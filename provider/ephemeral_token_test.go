@@ -47,12 +47,10 @@ func testEphemeralToken(t *testing.T, c *cluster) {
 	}{
 		{"reads", "", "", "", 0, "Apply complete"},
 		{
-			"may not write",
-			"",
-			"",
-			"resource \"clusterd_config\" \"no\" {\n  provider = clusterd.looker\n  name     = \"no\"\n  data     = { a = \"b\" }\n}\n",
-			1,
-			"needs a role with the rule",
+			name: "may not write",
+			more: "resource \"clusterd_config\" \"no\" {\n  provider = clusterd.looker\n  name     = \"no\"\n  data     = { a = \"b\" }\n}\n",
+			code: 1,
+			says: "needs a role with the rule",
 		},
 		{"no such role", `roles = ["looker"]`, `roles = ["nobody"]`, "", 1, "role nobody does not exist"},
 		{"invalid ttl", `roles = ["looker"]`, "roles = [\"looker\"]\n  ttl = \"soon\"", "", 1, "Invalid ttl"},
@@ -60,8 +58,7 @@ func testEphemeralToken(t *testing.T, c *cluster) {
 		w.write("main.tf", strings.Replace(example, step.from, step.to, 1)+step.more)
 
 		out := w.run(step.code, "apply", "-auto-approve")
-		flat := strings.Join(strings.Fields(strings.ReplaceAll(out, "│", "")), " ")
-		if !strings.Contains(flat, step.says) {
+		if !strings.Contains(flattenOutput(out), step.says) {
 			t.Errorf("%s: the output does not contain %q:\n%s", step.name, step.says, out)
 		}
 

@@ -52,10 +52,11 @@ func testExamples(t *testing.T, c *cluster) {
 	taken := map[string]bool{}
 	var all, alone []example
 	for _, dir := range dirs {
-		e := example{filepath.Base(dir), ""}
+		e := example{kind: filepath.Base(dir)}
 		names := named.FindAllStringSubmatch(readFile(t, filepath.Join(dir, "resource.tf")), -1)
-		for i := 0; e.namespace == "" ||
-			slices.ContainsFunc(names, func(n []string) bool { return taken[e.namespace+n[1]+n[2]] }); i++ {
+
+		isTaken := func(name []string) bool { return taken[e.namespace+name[1]+name[2]] }
+		for i := 0; e.namespace == "" || slices.ContainsFunc(names, isTaken); i++ {
 			e.namespace = fmt.Sprintf("examples-%d", i)
 		}
 
@@ -223,8 +224,7 @@ func testGuideExamples(t *testing.T, c *cluster) {
 		t.Fatal("no guides found", err)
 	}
 
-	guides = append(
-		guides,
+	guides = append(guides,
 		testkit.Path("docs/guides/access.md"),
 		testkit.Path("docs/guides/external-addresses.md"),
 		testkit.Path("docs/guides/names.md"),
@@ -268,15 +268,11 @@ func testGuideExamples(t *testing.T, c *cluster) {
 func testNginxExample(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
 	c.grantHosts(t, ns, "web.test")
-	config := mustReplace(
-		t,
-		readFile(t, testkit.Path("examples/nginx/main.tf")),
-		requiredProviders,
-		"",
-		"provider \"clusterd\" {}\n",
-		c.buildConfig(ns, ""),
-	) +
-		readFile(t, testkit.Path("examples/nginx/variables.tf")) + readFile(t, testkit.Path("examples/nginx/outputs.tf"))
+
+	read := func(file string) string { return readFile(t, testkit.Path("examples/nginx/"+file)) }
+	config := mustReplace(t, read("main.tf"), requiredProviders, "", "provider \"clusterd\" {}\n", c.buildConfig(ns, ""))
+	config += read("variables.tf") + read("outputs.tf")
+
 	step := func(name, value string, action plancheck.ResourceActionType) resource.TestStep {
 		// Another test uses the default port of the module.
 		variables := tfconfig.Variables{"node_port": tfconfig.StringVariable("31702")}
@@ -288,6 +284,7 @@ func testNginxExample(t *testing.T, c *cluster) {
 			ConfigPlanChecks: expectPlan("clusterd_app.web", action),
 		}
 	}
+
 	apply(t,
 		step("node_port", "31702", plancheck.ResourceActionCreate),
 		step("image", "nginx:2.0", plancheck.ResourceActionUpdate),

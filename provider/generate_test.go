@@ -37,6 +37,7 @@ func testExistingObjects(t *testing.T, c *cluster) {
 		count++
 		fmt.Fprintf(&imports, "import {\n  to = clusterd_%s.it%d\n  id = %q\n}\n", kind, count, id)
 	}
+
 	add("node", "w1")
 	add("network", "cluster")
 
@@ -56,15 +57,9 @@ func testExistingObjects(t *testing.T, c *cluster) {
 			}
 
 			spec := s.buildSpec(t, change, &meta)
+			body := map[string]any{"kind": s.kind.Name, "meta": meta, "spec": spec}
 
-			err := c.Client().Call(
-				t.Context(),
-				http.MethodPut,
-				client.Path(s.kind, meta.Namespace, name),
-				nil,
-				map[string]any{"kind": s.kind.Name, "meta": meta, "spec": spec},
-				nil,
-			)
+			err := c.Client().Call(t.Context(), http.MethodPut, client.Path(s.kind, meta.Namespace, name), nil, body, nil)
 			if err != nil {
 				t.Errorf("%s %s: %v", kind, change, err)
 				continue
@@ -101,6 +96,7 @@ func testExistingObjects(t *testing.T, c *cluster) {
 			}
 		}
 	}
+
 	w := newWorkspace(t, c.provider(), c.Env())
 	w.write("import.tf", imports.String())
 	check(w, count, []string{"generated.tf"}, "-generate-config-out=generated.tf")
@@ -149,8 +145,10 @@ func (s *attributeCase) buildSpec(t *testing.T, change string, meta *api.Meta) m
 	for _, text := range []string{s.base, change} {
 		// All objects exist at the same time, so each route needs its own host.
 		text = strings.NewReplacer(
-			"a.walk.test", meta.Name+".walk.test", `"looks", "walks"`, `"default/deployer"`, `"one"`,
-			`"gen-value-one"`, `"two"`, `"gen-value-two"`,
+			"a.walk.test", meta.Name+".walk.test",
+			`"looks", "walks"`, `"default/deployer"`,
+			`"one"`, `"gen-value-one"`,
+			`"two"`, `"gen-value-two"`,
 		).Replace(text)
 		var more map[string]any
 		if err := json.Unmarshal([]byte(text), &more); err != nil {

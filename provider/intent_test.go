@@ -44,7 +44,7 @@ resource "clusterd_job" "report" {
 			t.Fatal(err)
 		}
 
-		c.Await("the controller has not noticed "+what, func(context.Context) (bool, error) {
+		c.Await("the controller has noticed "+what, func(context.Context) (bool, error) {
 			return started(c.getApp(t, ns, "web").Status.Rollout), nil
 		})
 		c.awaitRollouts(t, ns)
@@ -53,6 +53,7 @@ resource "clusterd_job" "report" {
 			t.Errorf("after %s the plan is not empty:\n%s", what, out)
 		}
 	}
+
 	declare("web:1")
 	w.run(0, "apply", "-auto-approve")
 	restart := api.Now()

@@ -42,6 +42,7 @@ func jobLifecycle(t *testing.T, c *cluster, ns string) scenario {
 			return nil
 		}
 	}
+
 	step := func(rest string, action plancheck.ResourceActionType, checks ...resource.TestCheckFunc) resource.TestStep {
 		return resource.TestStep{
 			Config: fmt.Sprintf(
@@ -81,6 +82,7 @@ func jobAllAttributes(t *testing.T, c *cluster, ns string) scenario {
 			ConfigPlanChecks: expectPlan(all, action),
 		}
 	}
+
 	drifts := step(`schedule = "0 0 1 1 *"`, plancheck.ResourceActionUpdate)
 	drifts.PreConfig = func() {
 		j := c.getJob(t, ns, "all")
@@ -145,6 +147,7 @@ func testJobFails(t *testing.T, c *cluster) {
 		return c.buildConfig(ns, "resource \"clusterd_job\" \"mend\" {\n  name  = \"mend\"\n  image = %q\n  %s\n}",
 			image, rest)
 	}
+
 	const dependent = `
 resource "clusterd_config" "after" {
   name       = "after"
@@ -172,9 +175,8 @@ resource "clusterd_config" "after" {
 		},
 		resource.TestStep{
 			PreConfig: func() {
-				if _, err := client.Of(c.Client(), api.Configs).Get(t.Context(), ns, "after"); !api.Is(
-					err, api.NotFound,
-				) {
+				_, err := client.Of(c.Client(), api.Configs).Get(t.Context(), ns, "after")
+				if !api.Is(err, api.NotFound) {
 					t.Errorf("a resource that depends on a failed run was created (%v)", err)
 				}
 			},
@@ -216,6 +218,7 @@ func testRetry(t *testing.T, c *cluster) {
 			t.Fatal(err)
 		}
 	}
+
 	level("bad")
 	config := func(job, app string) string {
 		return c.buildConfig(ns, `

@@ -22,6 +22,7 @@ import (
 // getSchema returns the schema of a resource.
 func getSchema(t *testing.T, r resource.Resource) schema.Schema {
 	t.Helper()
+
 	var resp resource.SchemaResponse
 	r.Schema(t.Context(), resource.SchemaRequest{}, &resp)
 
@@ -82,6 +83,7 @@ var apps = rapid.Custom(func(t *rapid.T) *api.App {
 
 		return &n
 	}
+
 	words := rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b c", ""}), 0, 3)
 	env := rapid.MapOfN(rapid.SampledFrom([]string{"A", "B", "C"}), rapid.String(), 0, 3)
 	container := func() api.Container {
@@ -203,13 +205,15 @@ func TestUnknownValuesAreValid(t *testing.T) {
 		config["id"] = tftypes.NewValue(tftypes.String, nil)
 		seed := rapid.String().Draw(t, "seed")
 
-		partial, err := tftypes.Transform(tftypes.NewValue(typ, map[string]tftypes.Value(config)), func(at *tftypes.AttributePath, v tftypes.Value) (tftypes.Value, error) {
+		makeSomeUnknown := func(at *tftypes.AttributePath, v tftypes.Value) (tftypes.Value, error) {
 			if hash := sha256.Sum256([]byte(at.String() + seed)); v.IsNull() || len(at.Steps()) == 0 || hash[0]%5 > 0 {
 				return v, nil
 			}
 
 			return tftypes.NewValue(v.Type(), tftypes.UnknownValue), nil
-		})
+		}
+
+		partial, err := tftypes.Transform(tftypes.NewValue(typ, map[string]tftypes.Value(config)), makeSomeUnknown)
 		if err != nil {
 			t.Skip(err) // the type does not allow an unknown value there
 		}

@@ -18,7 +18,9 @@ import (
 // serviceLifecycle changes every attribute of a service in place. The virtual IP stays the same.
 func serviceLifecycle(t *testing.T, c *cluster, ns string) scenario {
 	const svc = "clusterd_service.web"
-	step := func(name, rest string, action plancheck.ResourceActionType, checks ...resource.TestCheckFunc) resource.TestStep {
+	step := func(
+		name, rest string, action plancheck.ResourceActionType, checks ...resource.TestCheckFunc,
+	) resource.TestStep {
 		return resource.TestStep{
 			Config: fmt.Sprintf(`
 resource "clusterd_service" "web" {
@@ -91,10 +93,7 @@ resource "clusterd_app" "bazaar" {
 		{
 			PreConfig: func() {
 				_, err := client.Of(c.Client(), api.Services).Create(t.Context(), &api.Service{
-					Meta: api.Meta{
-						Namespace: "bazaar",
-						Name:      "theirs",
-					},
+					Meta: api.Meta{Namespace: "bazaar", Name: "theirs"},
 					Spec: api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}},
 				})
 				if err != nil {
@@ -142,21 +141,15 @@ func testBadConfig(t *testing.T, c *cluster) {
 		{"app", "web", nginx + `replicas = -1`, `Invalid replicas.*replicas = -1`},
 		{"app", "Web!", nginx, `Invalid name.*name = "Web!"`},
 		{
-			"app",
-			"web",
-			nginx + `health = { http = "/", intervall = "5s" }`,
+			"app", "web", nginx + `health = { http = "/", intervall = "5s" }`,
 			`Invalid health.intervall.*health = .*Unsupported attribute`,
 		},
 		{
-			"app",
-			"web",
-			nginx + `update = { max_parallels = 2 }`,
+			"app", "web", nginx + `update = { max_parallels = 2 }`,
 			`Invalid update.max_parallels.*update = .*Unsupported attribute`,
 		},
 		{
-			"app",
-			"web",
-			nginx + `sidecars = { log = { image = "v", memry = "1Gi" } }`,
+			"app", "web", nginx + `sidecars = { log = { image = "v", memry = "1Gi" } }`,
 			`Invalid sidecars.log.memry.*sidecars = .*Unsupported attribute`,
 		},
 		{"app", "web", nginx + `sidecars = { log = { cpu = "1x", image = "v" } }`, `Invalid sidecars.log.cpu.*"1x"`},
@@ -164,24 +157,18 @@ func testBadConfig(t *testing.T, c *cluster) {
 		{"app", "web", nginx + `health = { http = "/", port = "nope" }`, `Invalid health.port.*"nope"`},
 		{"app", "web", nginx + `timeouts = { create = "soon" }`, `Invalid timeouts.create.*got "soon"`},
 		{
-			"app",
-			"web",
-			nginx + `on_create_failure = "shrug"`,
+			"app", "web", nginx + `on_create_failure = "shrug"`,
 			`Invalid on_create_failure.*Must be keep or delete, got "shrug"`,
 		},
 		{"app", "web", nginx + `imagee = "x"`, `Unsupported argument`},
 		{"app", "web", nginx + `stop = "now"`, `Invalid stop.*Must be an object`},
 		{"job", "mend", nginx + `schedule = "@daily"`, `Invalid schedule`},
 		{
-			"job",
-			"mend",
-			nginx + "schedule = \"0 0 * * *\"\n  time_zone = \"Mars/Olympus\"",
+			"job", "mend", nginx + "schedule = \"0 0 * * *\"\n  time_zone = \"Mars/Olympus\"",
 			`Invalid time_zone.*Mars/Olympus`,
 		},
 		{
-			"service",
-			"web",
-			`app = "web"` + "\n  " + `ports = { http = { port = 80, node_port = 80 } }`,
+			"service", "web", `app = "web"` + "\n  " + `ports = { http = { port = 80, node_port = 80 } }`,
 			`Invalid ports.http.node_port.*30000.*32767`,
 		},
 		{"service", "web", `app = "web"` + "\n  " + `ports = {}`, `(Invalid|Missing) ports`},
@@ -190,9 +177,7 @@ func testBadConfig(t *testing.T, c *cluster) {
 		{"token", "short", `role = "admin"` + "\n  " + `secret_wo = "hunter2"`, `Invalid secret_wo.*40 to 128`},
 		{"token", "machine", secret + `role = "node"`, `Invalid role.*ephemeral\s+resource\s+clusterd_join_token`},
 		{
-			"token",
-			"when",
-			secret + "role = \"admin\"\n  expires_at = \"soon\"",
+			"token", "when", secret + "role = \"admin\"\n  expires_at = \"soon\"",
 			`Invalid expires_at.*RFC\s+3339.*got\s+"soon"`,
 		},
 	}

@@ -51,6 +51,7 @@ resource "clusterd_app" "both" {
 			return nil
 		}
 	}
+
 	const renamed = "clusterd_config.renamed"
 
 	return scenario{steps: []resource.TestStep{
@@ -95,8 +96,8 @@ resource "clusterd_app" "shrinks" {
 			Config:           config(`a = "1"`, `A = "shrinks/a"`),
 			ConfigPlanChecks: expectPlan(shrinks, plancheck.ResourceActionUpdate),
 			Check: func(*terraform.State) error {
-				if st := c.getApp(t, ns, "shrinks").Status; st.Rollout.Phase != api.RolloutComplete ||
-					st.Missing != nil {
+				st := c.getApp(t, ns, "shrinks").Status
+				if st.Rollout.Phase != api.RolloutComplete || st.Missing != nil {
 					return fmt.Errorf("the app has the rollout %+v, and misses %+v", st.Rollout, st.Missing)
 				}
 
@@ -143,6 +144,7 @@ resource "clusterd_app" "held" {
 
 		return err
 	}
+
 	unprotect := func(name string) func() {
 		return func() {
 			if err := protect(name, false); err != nil {
@@ -186,10 +188,7 @@ resource "clusterd_config" "ours" {
 	}
 
 	_, err := client.Of(c.Client(), api.Configs).Create(t.Context(), &api.Config{
-		Meta: api.Meta{
-			Namespace: "shared",
-			Name:      "theirs",
-		},
+		Meta: api.Meta{Namespace: "shared", Name: "theirs"},
 		Spec: api.ConfigSpec{Data: map[string]string{"a": "1"}},
 	})
 	if err != nil {
@@ -199,14 +198,13 @@ resource "clusterd_config" "ours" {
 	warns := func(what string, names string, args ...string) {
 		t.Helper()
 
-		out := strings.Join(
-			strings.Fields(strings.NewReplacer("│", "", "╷", "", "╵", "").Replace(w.run(0, args...))), " ",
-		)
+		out := flattenOutput(w.run(0, args...))
 		if !strings.Contains(out, "Deleting namespace shared also deletes "+what) ||
 			!strings.Contains(out, "It contains "+names+". ") {
 			t.Errorf("terraform %v has no warning about %s:\n%s", args, names, out)
 		}
 	}
+
 	warns("1 config", "config/theirs", "plan", "-destroy")
 	w.write("main.tf", config("renamed"))
 	warns("2 configs", "config/ours, config/theirs", "plan")
@@ -227,7 +225,7 @@ resource "clusterd_app" "kept" {
 	replace := []string{"apply", "-auto-approve", "-replace=clusterd_app.kept"}
 	w.run(0, "apply", "-auto-approve")
 
-	out := strings.Join(strings.Fields(strings.ReplaceAll(w.run(1, replace...), "│", "")), " ")
+	out := flattenOutput(w.run(1, replace...))
 	if !strings.Contains(out, "run clusterd unprotect app/replace-unprotected -n default and plan again") {
 		t.Errorf("the error does not say how to replace the app:\n%s", out)
 	}
@@ -257,8 +255,8 @@ resource "clusterd_namespace" "default" {
   powers = { capabilities = ["NET_ADMIN"] }
 }`)
 	namespaces := client.Of(c.Client(), api.Namespaces)
-
 	configs := client.Of(c.Client(), api.Configs)
+
 	kept := &api.Config{
 		Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "kept"},
 		Spec: api.ConfigSpec{Data: map[string]string{"a": "1"}},
@@ -272,7 +270,7 @@ resource "clusterd_namespace" "default" {
 		w.run(0, "plan", "-detailed-exitcode")
 
 		if n, err := namespaces.Get(t.Context(), "", api.DefaultNamespace); err != nil || n.Spec.Powers == nil {
-			t.Fatalf("after apply: %+v, %v", n, err)
+			t.Fatalf("after apply: got %+v, %v, want a namespace with powers", n, err)
 		}
 
 		out := w.run(0, "destroy", "-auto-approve")
@@ -282,7 +280,7 @@ resource "clusterd_namespace" "default" {
 
 		n, err := namespaces.Get(t.Context(), "", api.DefaultNamespace)
 		if err != nil || n.Spec.Powers != nil || n.Meta.Claim != "" || n.Meta.IsDeleting() {
-			t.Fatalf("after destroy: %+v, %v", n, err)
+			t.Fatalf("after destroy: got %+v, %v, want a namespace without powers and claim", n, err)
 		}
 	}
 

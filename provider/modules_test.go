@@ -57,8 +57,8 @@ func testModules(t *testing.T, c *cluster) {
 	caller := newWorkspace(t, c.provider(), c.Env())
 	var calls strings.Builder
 	for name, variables := range modules {
-		err := os.CopyFS(filepath.Join(caller.dir, name), os.DirFS(filepath.Join(testkit.Path("examples/modules"), name)))
-		if err != nil {
+		source := os.DirFS(testkit.Path("examples/modules/" + name))
+		if err := os.CopyFS(filepath.Join(caller.dir, name), source); err != nil {
 			t.Fatal(err)
 		}
 

@@ -33,6 +33,7 @@ func TestNode(t *testing.T) {
 			Check:            resource.ComposeTestCheckFunc(checks...),
 		}
 	}
+
 	node := func() *api.Node {
 		n, err := nodes.Get(t.Context(), "", "w9")
 		if err != nil {

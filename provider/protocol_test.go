@@ -28,6 +28,13 @@ type attrs map[string]tftypes.Value
 
 func newString(s string) tftypes.Value { return tftypes.NewValue(tftypes.String, s) }
 
+// newStringObject returns an object with one attribute, which is a string.
+func newStringObject(name, value string) tftypes.Value {
+	typ := tftypes.Object{AttributeTypes: map[string]tftypes.Type{name: tftypes.String}}
+
+	return tftypes.NewValue(typ, map[string]tftypes.Value{name: newString(value)})
+}
+
 func newPlugin(t *testing.T, config attrs) (*plugin, []*tfprotov6.Diagnostic) {
 	t.Helper()
 
@@ -95,9 +102,16 @@ func (p *plugin) plan(kind string, config attrs) *tfprotov6.PlanResourceChangeRe
 	return resp
 }
 
+// planDiagnostics plans the creation of a resource, and returns the formatted diagnostics.
+func (p *plugin) planDiagnostics(kind string, config attrs) string {
+	p.t.Helper()
+	return formatDiagnostics(p.plan(kind, config).Diagnostics)
+}
+
 // create plans and applies the creation of a resource.
 func (p *plugin) create(kind string, config attrs) *tfprotov6.ApplyResourceChangeResponse {
 	p.t.Helper()
+
 	t := p.schema.ResourceSchemas[kind].ValueType()
 	planned := p.plan(kind, config)
 
@@ -144,7 +158,7 @@ func testPlanWarnings(t *testing.T, c *cluster) {
 
 	app := attrs{"name": newString("web"), "image": newString("nginx:1"), "namespace": newString("later")}
 
-	got := formatDiagnostics(p.plan("clusterd_app", app).Diagnostics)
+	got := p.planDiagnostics("clusterd_app", app)
 	if !strings.HasPrefix(got, `warning AttributeName("namespace"): Namespace later does not exist yet: `) {
 		t.Errorf("warning for a missing namespace: %q", got)
 	}
@@ -155,14 +169,15 @@ func testPlanWarnings(t *testing.T, c *cluster) {
 		"namespace": newString("default"),
 		"cpu":       newString("1000"),
 	}
-	if got := formatDiagnostics(p.plan("clusterd_app", large).Diagnostics); !strings.HasPrefix(got,
-		`warning AttributeName("image"): 0 of 1 pods fit now: No node fits: 3 need 1000 cpu`) {
+
+	got = p.planDiagnostics("clusterd_app", large)
+	if !strings.HasPrefix(got, `warning AttributeName("image"): 0 of 1 pods fit now: No node fits: 3 need 1000 cpu`) {
 		t.Errorf("warning for an app that fits no node: %q", got)
 	}
 
 	p.plan("clusterd_namespace", attrs{"name": newString("later")})
 
-	if got := formatDiagnostics(p.plan("clusterd_app", app).Diagnostics); got != "" {
+	if got := p.planDiagnostics("clusterd_app", app); got != "" {
 		t.Errorf("the plan creates the namespace, but warns: %q", got)
 	}
 
@@ -179,6 +194,7 @@ func (c *cluster) checkPlanWarnings(t *testing.T) {
 
 		return tftypes.NewValue(tftypes.Map{ElementType: tftypes.String}, m)
 	}
+
 	tape := pairs("disk", "tape")
 	disk := tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"require": tape.Type()}},
 		map[string]tftypes.Value{"require": tape})
@@ -223,7 +239,7 @@ func (c *cluster) checkPlanWarnings(t *testing.T) {
 		maps.Copy(app, test.app)
 
 		p, _ := newPlugin(t, c.buildSettings())
-		if got := formatDiagnostics(p.plan("clusterd_app", app).Diagnostics); !strings.Contains(got, test.says) {
+		if got := p.planDiagnostics("clusterd_app", app); !strings.Contains(got, test.says) {
 			t.Errorf("%s: the warning for the app alone is %q, want %q", name, got, test.says)
 		}
 
@@ -239,7 +255,7 @@ func (c *cluster) checkPlanWarnings(t *testing.T) {
 			p, _ := newPlugin(t, c.buildSettings())
 			said := make(chan string, 1)
 
-			plan := func() { said <- formatDiagnostics(p.plan("clusterd_app", app).Diagnostics) }
+			plan := func() { said <- p.planDiagnostics("clusterd_app", app) }
 			if appFirst {
 				go plan()
 				p.plan(test.kind, test.provide)
@@ -330,15 +346,13 @@ func testDryRun(t *testing.T, c *cluster) {
 	}
 
 	p, _ := newPlugin(t, c.buildSettings())
-	got := formatDiagnostics(
-		p.plan("clusterd_service", attrs{
-			"name":      newString("second"),
-			"namespace": newString(ns),
-			"app":       newString("web"),
-			"ip":        newString("10.96.55.5"),
-			"ports":     newPorts(attrs{"port": newNumber(80)}),
-		}).Diagnostics,
-	)
+	got := p.planDiagnostics("clusterd_service", attrs{
+		"name":      newString("second"),
+		"namespace": newString(ns),
+		"app":       newString("web"),
+		"ip":        newString("10.96.55.5"),
+		"ports":     newPorts(attrs{"port": newNumber(80)}),
+	})
 	if !strings.HasPrefix(got, "warning ") || !strings.Contains(got, "10.96.55.5") {
 		t.Errorf("warning for an IP address that is in use: %q", got)
 	}
@@ -348,12 +362,11 @@ func testDryRun(t *testing.T, c *cluster) {
 	}
 
 	wrong := c.buildSettings()
-
 	wrong["token"] = newString("ct_nobody_0000")
 	p, _ = newPlugin(t, wrong)
-	if got := formatDiagnostics(
-		p.plan("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")}).Diagnostics,
-	); !strings.HasPrefix(got, "error ") {
+
+	got = p.planDiagnostics("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")})
+	if !strings.HasPrefix(got, "error ") {
 		t.Errorf("error for an invalid token: %q", got)
 	}
 }
@@ -370,10 +383,7 @@ func testInterruptedCreate(t *testing.T, c *cluster) {
 			"image":     newString("ready-after-10m:1"),
 			"ports": tftypes.NewValue(tftypes.Map{ElementType: tftypes.String},
 				map[string]tftypes.Value{"http": newString("80")}),
-			"health": tftypes.NewValue(
-				tftypes.Object{AttributeTypes: map[string]tftypes.Type{"http": tftypes.String}},
-				map[string]tftypes.Value{"http": newString("/")},
-			),
+			"health": newStringObject("http", "/"),
 		})
 	}()
 	c.Await("the app exists", func(ctx context.Context) (bool, error) {
@@ -385,20 +395,17 @@ func testInterruptedCreate(t *testing.T, c *cluster) {
 		t.Fatal(err)
 	}
 
-	select {
-	case resp := <-done:
-		// an error would taint the resource
-		if got := formatDiagnostics(resp.Diagnostics); !strings.HasPrefix(got, "warning ") ||
-			!strings.Contains(got, "interrupted") {
-			t.Errorf("an interrupted create has the diagnostics %q", got)
-		}
+	resp := testkit.Receive(t, "the create ends after the interrupt", done)
 
-		state, err := resp.NewState.Unmarshal(p.schema.ResourceSchemas["clusterd_app"].ValueType())
-		if err != nil || state.IsNull() {
-			t.Errorf("an interrupted create did not save the state (%v)", err)
-		}
-	case <-time.After(testkit.Timeout):
-		t.Fatal("the create still runs after the interrupt")
+	// An error would taint the resource.
+	got := formatDiagnostics(resp.Diagnostics)
+	if !strings.HasPrefix(got, "warning ") || !strings.Contains(got, "interrupted") {
+		t.Errorf("an interrupted create has the diagnostics %q, want a warning about the interruption", got)
+	}
+
+	state, err := resp.NewState.Unmarshal(p.schema.ResourceSchemas["clusterd_app"].ValueType())
+	if err != nil || state.IsNull() {
+		t.Errorf("an interrupted create did not save the state (%v)", err)
 	}
 }
 
@@ -452,20 +459,17 @@ func testEndedToken(t *testing.T, c *cluster) {
 			t.Fatal(err)
 		}
 
-		select {
-		case resp := <-done:
-			got := formatDiagnostics(resp.Diagnostics)
-			if !strings.HasPrefix(got, "error ") || !strings.Contains(got, ": cannot follow the ") ||
-				!strings.Contains(got, reason) || !strings.Contains(got, "terraform untaint "+kind) {
-				t.Errorf("%s: the diagnostics are %q, want %s", kind, got, reason)
-			}
+		resp := testkit.Receive(t, "the apply of "+kind+" ends with its token", done)
 
-			state, err := resp.NewState.Unmarshal(p.schema.ResourceSchemas[kind].ValueType())
-			if err != nil || state.IsNull() {
-				t.Errorf("%s: the state was not saved (%v)", kind, err)
-			}
-		case <-time.After(testkit.Timeout):
-			t.Fatalf("%s: apply still runs after the end of its token", kind)
+		got := formatDiagnostics(resp.Diagnostics)
+		if !strings.HasPrefix(got, "error ") || !strings.Contains(got, ": cannot follow the ") ||
+			!strings.Contains(got, reason) || !strings.Contains(got, "terraform untaint "+kind) {
+			t.Errorf("%s: the diagnostics are %q, want %s", kind, got, reason)
+		}
+
+		state, err := resp.NewState.Unmarshal(p.schema.ResourceSchemas[kind].ValueType())
+		if err != nil || state.IsNull() {
+			t.Errorf("%s: the state was not saved (%v)", kind, err)
 		}
 	}
 }
@@ -487,7 +491,8 @@ func TestFractionIsOneError(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	got, want := formatDiagnostics(resp.Diagnostics), "error AttributeName(\"replicas\"): Invalid replicas: Must be a whole number, got \"1.5\".\n"
+	got := formatDiagnostics(resp.Diagnostics)
+	want := "error AttributeName(\"replicas\"): Invalid replicas: Must be a whole number, got \"1.5\".\n"
 	if got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -551,7 +556,7 @@ func TestConfigure(t *testing.T) {
 			}
 
 			_, diags := newPlugin(t, test.config)
-			if got := formatDiagnostics(diags); test.want == "" && got != "" || !strings.HasPrefix(got, test.want) {
+			if got := formatDiagnostics(diags); (test.want == "" && got != "") || !strings.HasPrefix(got, test.want) {
 				t.Errorf("the diagnostics are %q, want %q", got, test.want)
 			}
 		})
@@ -562,9 +567,7 @@ func TestConfigure(t *testing.T) {
 func TestUnreachable(t *testing.T) {
 	p, _ := newPlugin(t, attrs{"address": newString("https://127.0.0.1:1"), "token": newString("t")})
 	for range 3 {
-		got := formatDiagnostics(
-			p.plan("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")}).Diagnostics,
-		)
+		got := p.planDiagnostics("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")})
 		if !strings.HasPrefix(got, "warning The cluster did not check this plan: ") ||
 			!strings.Contains(got, "https://127.0.0.1:1") {
 			t.Errorf("the diagnostics of the plan are %q", got)
@@ -588,12 +591,8 @@ func TestServerRestart(t *testing.T) {
 			"image": newString("ready-after-2s:1"),
 			"ports": tftypes.NewValue(tftypes.Map{ElementType: tftypes.String},
 				map[string]tftypes.Value{"http": newString("80")}),
-			"health": tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"http": tftypes.String}},
-				map[string]tftypes.Value{"http": newString("/")}),
-			"update": tftypes.NewValue(
-				tftypes.Object{AttributeTypes: map[string]tftypes.Type{"healthy_for": tftypes.String}},
-				map[string]tftypes.Value{"healthy_for": newString("0s")},
-			),
+			"health": newStringObject("http", "/"),
+			"update": newStringObject("healthy_for", "0s"),
 		})
 	}()
 	c.Await("the rollout is in progress", func(ctx context.Context) (bool, error) {
@@ -603,13 +602,9 @@ func TestServerRestart(t *testing.T) {
 	c.Server.Stop()
 	c.Server.Start()
 
-	select {
-	case resp := <-done:
-		if got := formatDiagnostics(resp.Diagnostics); got != "" {
-			t.Errorf("the diagnostics of apply are %q", got)
-		}
-	case <-time.After(testkit.Timeout):
-		t.Fatal("apply still runs after the restart")
+	resp := testkit.Receive(t, "apply ends after the restart", done)
+	if got := formatDiagnostics(resp.Diagnostics); got != "" {
+		t.Errorf("the diagnostics of apply are %q, want none", got)
 	}
 
 	a := c.getApp(t, "default", "web")

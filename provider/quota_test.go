@@ -75,14 +75,12 @@ func testQuota(t *testing.T, c *cluster) {
 
 	p, _ := newPlugin(t, c.buildSettings())
 	const want = `warning AttributeName("replicas"): The cluster would currently reject this: `
-	got := formatDiagnostics(
-		p.plan("clusterd_app", attrs{
-			"name":      newString("web"),
-			"image":     newString("nginx:1"),
-			"namespace": newString(ns),
-			"replicas":  newNumber(11),
-		}).Diagnostics,
-	)
+	got := p.planDiagnostics("clusterd_app", attrs{
+		"name":      newString("web"),
+		"image":     newString("nginx:1"),
+		"namespace": newString(ns),
+		"replicas":  newNumber(11),
+	})
 	if !strings.HasPrefix(got, want) || !strings.Contains(got, "namespace "+ns+" has only 1 of 1 cpu left") {
 		t.Errorf("warning for an app that exceeds the quota: %q", got)
 	}
@@ -100,15 +98,14 @@ func testQuotaOfPlan(t *testing.T, c *cluster, there string) {
 	app := func(p *plugin, namespace, name string, replicas tftypes.Value) string {
 		t.Helper()
 
-		return formatDiagnostics(
-			p.plan("clusterd_app", attrs{
-				"name":      newString(name),
-				"image":     newString("nginx:1"),
-				"namespace": newString(namespace),
-				"replicas":  replicas,
-			}).Diagnostics,
-		)
+		return p.planDiagnostics("clusterd_app", attrs{
+			"name":      newString(name),
+			"image":     newString("nginx:1"),
+			"namespace": newString(namespace),
+			"replicas":  replicas,
+		})
 	}
+
 	for namespace, quota := range map[string]string{"not-yet": "replicas", there: "cpu"} {
 		p, _ := newPlugin(t, c.buildSettings())
 		if namespace == "not-yet" {

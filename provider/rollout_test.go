@@ -21,16 +21,16 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 
 // TestExplain compares the errors of failed rollouts with a golden file.
 func TestExplain(t *testing.T) {
-	three := 3
 	app := func(image string, generation int64) *api.App {
 		return &api.App{
 			Kind:      "App",
 			Meta:      api.Meta{Namespace: "shop", Name: "web", Generation: generation},
 			Spec:      api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: image}}},
-			Effective: api.AppSpec{Replicas: &three},
+			Effective: api.AppSpec{Replicas: new(3)},
 			Status:    api.AppStatus{Ready: 3, Updated: 1},
 		}
 	}
+
 	crash := &api.Cause{
 		Reason:    "crash_loop",
 		Message:   "main exited with code 137 after 2s, 3 times in a row",
@@ -123,6 +123,7 @@ func TestFindOutcome(t *testing.T) {
 	status := func(observed int64, current api.Rollout, history ...api.Rollout) *api.App {
 		return &api.App{Status: api.AppStatus{ObservedGeneration: observed, Rollout: current, History: history}}
 	}
+
 	canary := api.Rollout{Generation: 2, Phase: api.RolloutInProgress, HeldSince: time.Unix(1, 0)}
 	two := func(p api.RolloutPhase) api.Rollout { return api.Rollout{Generation: 2, Phase: p} }
 	for name, test := range map[string]struct {
@@ -213,6 +214,7 @@ func TestRolloutProblem(t *testing.T) {
 
 		return a
 	}
+
 	for name, test := range map[string]struct {
 		app  *api.App
 		want string
@@ -253,6 +255,7 @@ func TestRunProblem(t *testing.T) {
 
 		return j
 	}
+
 	nightly := api.JobSpec{Schedule: "0 0 * * *"}
 	suspended := api.JobSpec{Suspend: new(true)}
 	for name, test := range map[string]struct {
@@ -270,7 +273,8 @@ func TestRunProblem(t *testing.T) {
 		"suspended":           {job("", suspended), false, false},
 		"suspended, failed":   {job(api.RunFailed, suspended), true, false},
 	} {
-		if f := findRunProblem(test.job); (f != nil) != test.warns || f != nil && f.unfinished != test.unfinished {
+		f := findRunProblem(test.job)
+		if (f != nil) != test.warns || (f != nil && f.unfinished != test.unfinished) {
 			t.Errorf("%s: the problem is %+v; expected a problem: %v, unfinished: %v",
 				name, f, test.warns, test.unfinished)
 		}
@@ -292,6 +296,7 @@ func TestVolumeProblem(t *testing.T) {
 
 		return v
 	}
+
 	for want, v := range map[string]*api.Volume{
 		"":                             volume(api.VolumeBound, ""), // the node has not processed it yet
 		"Volume shop/db has not grown": volume(api.VolumeBound, "the disk is full"),

@@ -46,6 +46,7 @@ func createRouteTargets(t *testing.T, c *cluster, namespace string) {
 			t.Fatal(err)
 		}
 	}
+
 	c.grantHosts(t, namespace, "*.walk.test")
 	app := &api.App{Meta: api.Meta{Namespace: namespace, Name: "web"}}
 	app.Spec.Image = "nginx:1"
@@ -87,7 +88,8 @@ func testRoutes(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
 	c.grantHosts(t, ns, "*.team.test")
 	w := newWorkspace(t, c.provider(), c.Env())
-	w.env["CLUSTERD_NAMESPACE"], w.env["CLUSTERD_TOKEN"] = ns, c.createDeployerToken(t, ns)
+	w.env["CLUSTERD_NAMESPACE"] = ns
+	w.env["CLUSTERD_TOKEN"] = c.createDeployerToken(t, ns)
 	w.write("web.tf", `
 resource "clusterd_app" "web" {
   name   = "web"
@@ -113,14 +115,13 @@ output "url" {
 			name, hosts, more,
 		)
 	}
+
 	const plain = "http = terraform_data.unknown.output"
 	w.write("main.tf", route("plain", `"other.test"`, ""))
 	checkWords(t, w.run(1, "plan"), "may not claim other.test, only *.team.test: add it to powers.hosts")
 
 	w.write("main.tf", route("plain", `"a.team.test", "b.team.test"`, plain)+route("old", `"c.team.test"`, ""))
-	checkWords(
-		t,
-		w.run(0, "apply", "-auto-approve"),
+	checkWords(t, w.run(0, "apply", "-auto-approve"),
 		`url = "http://a.team.test"`,
 		"Service "+ns+"/web needs attention",
 		"Route "+ns+"/old needs attention",
@@ -129,15 +130,10 @@ output "url" {
 	checkWords(t, c.runCommand(t, "why app/web --from outside --port 8000 -n "+ns),
 		"Service web forwards port 8000 to port 80")
 
-	w.write(
-		"main.tf",
-		route("plain", `"a.team.test"`, plain)+
-			route("new", `"b.team.test", "c.team.test"`, `paths = { "/x" = { services = { web = 1 } } }`),
-	)
+	w.write("main.tf", route("plain", `"a.team.test"`, plain)+
+		route("new", `"b.team.test", "c.team.test"`, `paths = { "/x" = { services = { web = 1 } } }`))
 	w.run(0, "apply", "-auto-approve")
-	checkWords(
-		t,
-		c.runCommand(t, "export hcl -n "+ns),
+	checkWords(t, c.runCommand(t, "export hcl -n "+ns),
 		"service = clusterd_service.web.name",
 		"depends_on = [clusterd_service.web]",
 	)
@@ -145,9 +141,7 @@ output "url" {
 
 	w.write("main.tf",
 		route("plain", `"a.team.test"`, `paths = { "/x" = { service = "typo" }, "/y" = { port = "admin" } }`))
-	checkWords(
-		t,
-		w.run(1, "apply", "-auto-approve"),
+	checkWords(t, w.run(1, "apply", "-auto-approve"),
 		"service typo does not exist",
 		"service web has no TCP port admin",
 		"clusterd why route/plain",

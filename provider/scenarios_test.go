@@ -24,7 +24,9 @@ type scenario struct {
 
 // testScenarios runs scenarios that do not expect failed rollouts.
 func testScenarios(t *testing.T, c *cluster) {
-	runScenarios(t, c, appLifecycle, appAllAttributes, appEmptyValues, appCanary, appCanaryOfConfig, appDrift, appNameConflict, appAllowedSecurity,
+	runScenarios(t, c,
+		appLifecycle, appAllAttributes, appEmptyValues, appCanary, appCanaryOfConfig, appDrift, appNameConflict,
+		appAllowedSecurity,
 		jobLifecycle, jobAllAttributes, serviceLifecycle, volumeLifecycle, namespaceLifecycle, namespaceQuota,
 		quotaPerNamespace, secretVersion, renamedConfig, removedConfigKey, tokenLifecycle, refreshManyObjects)
 }

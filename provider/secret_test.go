@@ -32,13 +32,15 @@ func TestSecretValuesDoNotLeak(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer logs.Close()
+
 	c := testcluster.Start(t, testcluster.Config{
 		Nodes: 2,
 		Etcd:  true,
 		Log:   hclog.New(&hclog.LoggerOptions{Level: hclog.Trace, Output: logs}),
 	})
 	w := newWorkspace(t, buildProvider(t), c.Env())
-	w.env["TF_LOG"], w.env["TF_LOG_PATH"] = "TRACE", filepath.Join(w.dir, "trace.log")
+	w.env["TF_LOG"] = "TRACE"
+	w.env["TF_LOG_PATH"] = filepath.Join(w.dir, "trace.log")
 	w.write("main.tf", `
 variable "url" {
   type      = string
@@ -58,14 +60,14 @@ resource "clusterd_app" "api" {
   update  = { healthy_for = "0s" }
 }`)
 
-	var said strings.Builder
+	var output strings.Builder
 	values := []string{"hunter2-first-swordfish", "hunter2-second-swordfish", "hunter2-broken-swordfish"}
 	for i, v := range values {
 		w.env["TF_VAR_url"] = v
 		out, _ := w.terraform("plan", "-out=plan"+string(rune('0'+i)))
-		said.WriteString(out)
+		output.WriteString(out)
 		out, code := w.terraform("apply", "-auto-approve")
-		said.WriteString(out)
+		output.WriteString(out)
 
 		if (code == 0) != (i < 2) {
 			t.Fatalf("apply %d exits with %d, want success: %v\n%s", i, code, i < 2, out)
@@ -87,10 +89,10 @@ resource "clusterd_app" "api" {
 			t.Fatal(err)
 		}
 
-		said.Write(b)
+		output.Write(b)
 	}
 
-	clean := func(where string, b []byte) {
+	checkNoSecret := func(where string, b []byte) {
 		for _, v := range values {
 			for _, form := range []string{v, base64.StdEncoding.EncodeToString([]byte(v))} {
 				if i := bytes.Index(b, []byte(form)); i >= 0 {
@@ -99,11 +101,13 @@ resource "clusterd_app" "api" {
 			}
 		}
 	}
+
 	// The arguments of the app contain the value that makes it fail.
-	own := func(b []byte) []byte {
+	withoutArguments := func(b []byte) []byte {
 		return bytes.ReplaceAll(b, []byte("URL=hunter2-broken-swordfish"), nil)
 	}
-	clean("the output or the API", own([]byte(said.String())))
+
+	checkNoSecret("the output or the API", withoutArguments([]byte(output.String())))
 	files := 0
 	scan := func(root string, skip func(path string) bool) {
 		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
@@ -117,7 +121,7 @@ resource "clusterd_app" "api" {
 			}
 
 			files++
-			clean(path, own(b))
+			checkNoSecret(path, withoutArguments(b))
 
 			if z, err := zip.NewReader(bytes.NewReader(b), int64(len(b))); err == nil { // a plan
 				for _, f := range z.File {
@@ -133,7 +137,7 @@ resource "clusterd_app" "api" {
 						return err
 					}
 
-					clean(path+" "+f.Name, own(b))
+					checkNoSecret(path+" "+f.Name, withoutArguments(b))
 				}
 			}
 
@@ -143,8 +147,10 @@ resource "clusterd_app" "api" {
 			t.Fatal(err)
 		}
 	}
+
 	scan(w.dir, func(string) bool { return false })
 	scan(filepath.Dir(logs.Name()), func(string) bool { return false })
+
 	// The app may write the value to its own log.
 	delivered := false
 	scan(filepath.Dir(c.CAFile()), func(path string) bool {
@@ -153,7 +159,7 @@ resource "clusterd_app" "api" {
 		}
 
 		b, err := os.ReadFile(path)
-		delivered = delivered || err == nil && bytes.Contains(b, []byte(values[1]))
+		delivered = delivered || (err == nil && bytes.Contains(b, []byte(values[1])))
 
 		return true
 	})

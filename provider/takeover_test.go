@@ -13,7 +13,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
 	"github.com/hashicorp/terraform-plugin-testing/helper/resource"
 	"github.com/hashicorp/terraform-plugin-testing/plancheck"
 	"github.com/hashicorp/terraform-plugin-testing/terraform"
@@ -107,6 +106,7 @@ func TestTakeover(t *testing.T) {
 
 		return args
 	}
+
 	before := "lifecycle { create_before_destroy = true }"
 	all := w.declareResources("a", before)
 	w.run(0, "apply", "-auto-approve")
@@ -183,6 +183,7 @@ resource "clusterd_config" "web" {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
+
 	state := filepath.Join(w.dir, "terraform.tfstate")
 	before := readFile(t, state)
 	w.run(0, "apply", "-auto-approve", "-replace=clusterd_config.web")
@@ -236,7 +237,7 @@ resource "clusterd_config" "web" {
 		t.Errorf("the new owner did not delete the object: %v", err)
 	}
 
-	// Earlier versions of the provider create objects without a claim, and a state without one.
+	// An object without a claim, in a state without one, has an empty plan and can be destroyed.
 	_, err := configs.Create(t.Context(), &api.Config{
 		Meta: api.Meta{Name: "web", Namespace: "default"},
 		Spec: api.ConfigSpec{Data: map[string]string{"mode": "fast"}},
@@ -283,6 +284,7 @@ resource "clusterd_config" %q {
 
 		return err == nil
 	}
+
 	for name, killed := range map[string]func(before string) string{
 		"replaced": func(before string) string {
 			w.run(0, "apply", "-auto-approve", "-replace=clusterd_config.a")
@@ -344,6 +346,7 @@ func deposeObject(t *testing.T, state string) string {
 // will destroy.
 func addDeposed(t *testing.T, state, previous string) string {
 	t.Helper()
+
 	type instances = struct {
 		Instances []map[string]any `json:"instances"`
 	}
@@ -379,10 +382,7 @@ func testCreateAwaitsDeletion(t *testing.T, c *cluster) {
 		"name":      newString("web"),
 		"namespace": newString(ns),
 		"image":     newString("nginx:1"),
-		"update": tftypes.NewValue(
-			tftypes.Object{AttributeTypes: map[string]tftypes.Type{"healthy_for": tftypes.String}},
-			map[string]tftypes.Value{"healthy_for": newString("0s")},
-		),
+		"update":    newStringObject("healthy_for", "0s"),
 	}
 	if got := formatDiagnostics(p.create("clusterd_app", config).Diagnostics); got != "" {
 		t.Fatal(got)
@@ -427,6 +427,7 @@ resource "terraform_data" "release" {
 
 		return s
 	}
+
 	mended := func(rest string) resource.TestStep {
 		s := config("nginx:1", rest)
 		s.ConfigPlanChecks = expectPlan(web, plancheck.ResourceActionCreateBeforeDestroy)

@@ -41,10 +41,11 @@ resource "clusterd_token" "it" {
 		t.Helper()
 
 		_, err := client.Of(c.newClient(t, "ct_accepted_"+secret(n)), api.Nodes).Get(t.Context(), "", "w1")
-		if (err == nil) != want || err != nil && !api.Is(err, api.Unauthenticated) {
+		if (err == nil) != want || (err != nil && !api.Is(err, api.Unauthenticated)) {
 			t.Errorf("secret %d is accepted: %v, want %v (%v)", n, err == nil, want, err)
 		}
 	}
+
 	step := func(n int, more string, action plancheck.ResourceActionType) resource.TestStep {
 		return resource.TestStep{
 			Config:           config(n, more),
@@ -102,9 +103,8 @@ func (c *cluster) newClient(t *testing.T, token string) *client.Client {
 // the token, and only once. Terraform writes the token to no file.
 func testJoinToken(t *testing.T, c *cluster) {
 	w := newWorkspace(t, c.provider(), c.Env())
-	example := strings.ReplaceAll(
-		readFile(t, testkit.Path("examples/ephemeral-resources/clusterd_join_token/ephemeral-resource.tf")), "w9", "guest",
-	)
+	example := readFile(t, testkit.Path("examples/ephemeral-resources/clusterd_join_token/ephemeral-resource.tf"))
+	example = strings.ReplaceAll(example, "w9", "guest")
 
 	mistakes := map[string]string{"role": `"admin"`, "ttl": `"1s"`, "uses": "0", "machine": `"W9!"`}
 	var bad strings.Builder
@@ -116,9 +116,8 @@ func testJoinToken(t *testing.T, c *cluster) {
 
 	out := w.run(1, "plan")
 	for attribute := range mistakes {
-		if !regexp.MustCompile(
-			"Invalid " + attribute + `\n[^╷]*in ephemeral "clusterd_join_token" "` + attribute + `"`,
-		).MatchString(out) {
+		want := "Invalid " + attribute + `\n[^╷]*in ephemeral "clusterd_join_token" "` + attribute + `"`
+		if !regexp.MustCompile(want).MatchString(out) {
 			t.Errorf("there is no error for an invalid %s: %s", attribute, out)
 		}
 	}
@@ -145,7 +144,7 @@ func testJoinToken(t *testing.T, c *cluster) {
 	s := o.Spec
 	if s.Role != api.RoleNode || s.MaxUses != 1 || s.Name != "guest" || time.Until(s.ExpiresAt) > time.Hour ||
 		time.Until(s.ExpiresAt) < 50*time.Minute {
-		t.Errorf("the token has the spec %+v", s)
+		t.Errorf("the token has the spec %+v, want one use by the node guest within an hour", s)
 	}
 
 	for _, try := range []struct {
@@ -154,7 +153,7 @@ func testJoinToken(t *testing.T, c *cluster) {
 	}{{"stranger", http.StatusUnauthorized}, {"guest", 0}, {"guest", http.StatusUnauthorized}} {
 		_, err := pki.Join(t.Context(), c.Addr(), tok, pki.JoinRequest{Name: try.name, Address: "127.0.0.1"})
 		no, refused := errors.AsType[*pki.RejectedError](err)
-		if refused != (try.code != 0) || refused && no.Status != try.code || !refused && err != nil {
+		if refused != (try.code != 0) || (refused && no.Status != try.code) || (!refused && err != nil) {
 			t.Errorf("join of %s: %v, want status %d", try.name, err, try.code)
 		}
 	}

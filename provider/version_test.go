@@ -42,8 +42,19 @@ func testSupersededVersion(t *testing.T, next string, known bool, says string) {
 	}
 
 	ended := make(chan struct{})
-	go func() { server.Run(ctx); close(ended) }()
-	defer func() { cancel(); <-ended; server.Close(); synctest.Wait() }()
+	go func() {
+		defer close(ended)
+
+		_ = server.Run(ctx)
+	}()
+
+	defer func() {
+		cancel()
+		<-ended
+		server.Close()
+		synctest.Wait()
+	}()
+
 	user := client.InProcess(server.InProcess(apiserver.Identity{Role: apiserver.RoleUser, Name: "ada"}))
 	system := client.InProcess(server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "loops"}))
 
@@ -59,6 +70,7 @@ func testSupersededVersion(t *testing.T, next string, known bool, says string) {
 
 		return c
 	}
+
 	write("info")
 
 	app := &api.App{Meta: api.Meta{Namespace: "default", Name: "web"}}
@@ -87,8 +99,10 @@ func testSupersededVersion(t *testing.T, next string, known bool, says string) {
 			t.Error(err)
 		}
 	})
+
 	limited, stop := context.WithTimeout(ctx, rolloutTimeout)
 	defer stop()
+
 	began := time.Now()
 	r := newConfiguredResource[*api.Config](newConfig, &cluster{client: user})
 	f := r.follow(limited, r, written)

@@ -36,6 +36,10 @@ resource "clusterd_app" "db" {
 }`
 	volumes := client.Of(c.Client(), api.Volumes)
 	home := ""
+	rename := strings.NewReplacer(
+		`"clusterd_volume" "data"`, `"clusterd_volume" "renamed"`,
+		"clusterd_volume.data.", "clusterd_volume.renamed.",
+	)
 
 	return scenario{[]resource.TestStep{
 		{
@@ -74,15 +78,7 @@ resource "clusterd_app" "db" {
 			ConfigPlanChecks: expectPlan(data, plancheck.ResourceActionUpdate),
 		},
 		{
-			Config: strings.NewReplacer(
-				`"clusterd_volume" "data"`,
-				`"clusterd_volume" "renamed"`,
-				"clusterd_volume.data.",
-				"clusterd_volume.renamed.",
-			).
-				Replace(config(
-					"size = \"128Mi\"\n  deletion_protection = false", app,
-				)),
+			Config:      rename.Replace(config("size = \"128Mi\"\n  deletion_protection = false", app)),
 			ExpectError: regexp.MustCompile(`(?is)has\s+data,\s+and\s+its\s+resource\s+was\s+renamed.*moved\s+\{`),
 		},
 		{
@@ -149,7 +145,7 @@ func testUnorderedPowers(t *testing.T, c *cluster) {
 	w.write("main.tf", config)
 
 	for range 3 {
-		out := strings.Join(strings.Fields(strings.NewReplacer("│", "").Replace(w.run(0, "plan"))), " ")
+		out := flattenOutput(w.run(0, "plan"))
 		if strings.Contains(out, "does not allow it") &&
 			!strings.Contains(out, "namespace = clusterd_namespace.unordered.name") {
 			t.Errorf("the warning does not say how to order the changes:\n%s", out)

@@ -51,7 +51,7 @@ func newExpiringHandler(o api.Any) http.HandlerFunc {
 
 		b, _ := json.Marshal(o)
 		if strings.HasSuffix(r.URL.Path, "s") {
-			io.WriteString(w, `{"items":[`+string(b)+`]}`)
+			_, _ = io.WriteString(w, `{"items":[`+string(b)+`]}`)
 			return
 		}
 
@@ -254,6 +254,7 @@ func TestDeleteEndsWhenCancelled(t *testing.T) {
 			WrittenBy:  "user:ann",
 		}
 	}
+
 	namespace := func(m api.Meta) api.Any { return &api.Namespace{Kind: "Namespace", Meta: m} }
 	node := func(m api.Meta, drain *api.Drain) api.Any {
 		return &api.Node{Kind: "Node", Meta: m, Spec: api.NodeSpec{Drain: drain}}
@@ -290,7 +291,7 @@ func TestDeleteEndsWhenCancelled(t *testing.T) {
 				began := time.Now()
 
 				err := c.run(t.Context(), &cluster{client: client.InProcess(c.cluster)})
-				if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+				if (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
 					t.Errorf("destroy ended with %v, want %q", err, c.want)
 				}
 

@@ -117,9 +117,10 @@ func (s *attributeCase) getResourceType() string { return "clusterd_" + strings.
 // startPlugin returns a new provider, like a new run of Terraform.
 func (w *attributeTest) startPlugin() *plugin {
 	w.Helper()
-	settings := w.c.buildSettings()
 
+	settings := w.c.buildSettings()
 	settings["namespace"] = newString(w.namespace)
+
 	p := &plugin{w.T, newServer(w), w.schema}
 	resp, err := p.server.ConfigureProvider(w.Context(), &tfprotov6.ConfigureProviderRequest{
 		Config: p.newValue(w.schema.Provider.ValueType(), settings),
@@ -188,6 +189,7 @@ func (p *plugin) planChange(
 	kind string, state tftypes.Value, config attrs,
 ) (planned tftypes.Value, action, diags string) {
 	p.t.Helper()
+
 	resp, _ := p.requestPlan(kind, state, config)
 	t := p.getSchema(kind).ValueType()
 
@@ -279,6 +281,7 @@ func getAttributes(v tftypes.Value) attrs {
 // apply plans and applies a change.
 func (w *attributeTest) apply(state tftypes.Value, config attrs) (tftypes.Value, string) {
 	w.Helper()
+
 	p := w.startPlugin()
 	planned, given := p.requestPlan(w.getResourceType(), state, config)
 
@@ -437,12 +440,12 @@ func (w *attributeTest) checkValidWhileUnknown(p *plugin, config attrs, name str
 	}
 
 	if name != "name" {
-		return // the method unknown plans the other attributes
+		return // checkUnknown plans the other attributes
 	}
 
 	late := maps.Clone(config)
-
 	late[name] = tftypes.NewValue(config[name].Type(), tftypes.UnknownValue)
+
 	_, _, diags := p.planChange(w.getResourceType(), tftypes.NewValue(t, nil), late)
 	if strings.Contains(diags, "error ") {
 		w.Errorf("a new resource cannot be planned while %s is unknown: %s", name, diags)
@@ -484,6 +487,7 @@ func listUnknownParts(at string, v tftypes.Value) map[string]tftypes.Value {
 // getObject returns the object from the API.
 func (w *attributeTest) getObject() map[string]json.RawMessage {
 	w.Helper()
+
 	name, namespace := w.getNames()
 	var o map[string]json.RawMessage
 
@@ -579,6 +583,7 @@ func (w *attributeTest) checkConflict(base map[string]json.RawMessage, change st
 // checkImports checks that an import by ID and by identity has no planned changes.
 func (w *attributeTest) checkImports() {
 	w.Helper()
+
 	p := w.startPlugin()
 	name, namespace := w.getNames()
 
@@ -624,6 +629,7 @@ func (w *attributeTest) checkImports() {
 // checkRecreate checks that an object that another client deleted is planned to be created again.
 func (w *attributeTest) checkRecreate() {
 	w.Helper()
+
 	old := w.state
 	w.destroy()
 	p := w.startPlugin()
@@ -671,6 +677,7 @@ func (w *attributeTest) checkProtection() {
 
 		return formatErrors(resp.Diagnostics)
 	}
+
 	renamed := maps.Clone(w.config)
 	renamed["name"] = newString("another")
 	check := func(isProtected bool) {
@@ -688,13 +695,12 @@ func (w *attributeTest) checkProtection() {
 			}
 		}
 	}
+
 	check(true)
 	name, namespace := w.getNames()
 
-	err := w.c.Client().Call(
-		w.Context(), http.MethodDelete, client.Path(w.kind, namespace, name)+"/protection", nil, nil, nil,
-	)
-	if err != nil {
+	protection := client.Path(w.kind, namespace, name) + "/protection"
+	if err := w.c.Client().Call(w.Context(), http.MethodDelete, protection, nil, nil, nil); err != nil {
 		w.Fatal(err)
 	}
 

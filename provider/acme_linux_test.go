@@ -44,12 +44,11 @@ func (e *lazyEdge) WaitForRoute(ctx context.Context, namespace, name string, _ i
 	var pair api.KeyPair
 	route, err := client.Of(e.client, api.Routes).Get(ctx, namespace, name)
 	if err == nil && route.Status.Certificate != nil {
-		err = e.client.Call(
-			ctx, http.MethodGet, client.Path(api.Routes.Info(), namespace, name)+"/certificate", nil, nil, &pair,
-		)
+		path := client.Path(api.Routes.Info(), namespace, name) + "/certificate"
+		err = e.client.Call(ctx, http.MethodGet, path, nil, nil, &pair)
 	}
 
-	if err != nil || len(route.Status.Challenges) > 0 && !isAwaited {
+	if err != nil || (len(route.Status.Challenges) > 0 && !isAwaited) {
 		return api.EdgeProblem{Reason: api.EdgeOutdated, Message: fmt.Sprint("not loaded: ", err)}
 	}
 
@@ -90,8 +89,9 @@ func startACMECluster(t *testing.T, provider func() string) *acmeCluster {
 
 		return l
 	}
+
 	foreign := listen(foreignAddress, 0)
-	go http.Serve(foreign, http.NotFoundHandler())
+	go func() { _ = http.Serve(foreign, http.NotFoundHandler()) }()
 
 	port := foreign.Addr().(*net.TCPAddr).Port
 	for i, address := range edgeAddresses {
@@ -102,7 +102,8 @@ func startACMECluster(t *testing.T, provider func() string) *acmeCluster {
 			client: node.Hollow.Client(),
 			https:  listeners.HTTPS.Addr().String(),
 		}
-		go e.proxy.Serve(t.Context(), listeners)
+		go func() { _ = e.proxy.Serve(t.Context(), listeners) }()
+
 		node.Agent.Stop()
 		node.Hollow.Edge = e
 		c.edges = append(c.edges, e)
@@ -154,7 +155,7 @@ func (c *acmeCluster) fetchCertificate(host string) (leaf *x509.Certificate) {
 		resp.Body.Close()
 
 		got := resp.TLS.PeerCertificates[0]
-		if resp.StatusCode != http.StatusFound || leaf != nil && !leaf.Equal(got) {
+		if resp.StatusCode != http.StatusFound || (leaf != nil && !leaf.Equal(got)) {
 			c.t.Fatalf("%s answers %s, want a redirect, and the same certificate as the other edge",
 				e.https, resp.Status)
 		}
@@ -251,9 +252,8 @@ func testACME(t *testing.T, shared *cluster) {
 	c.authority.SetAddresses(www, foreignAddress)
 	checkWords(t, c.w.run(1, "apply", "-auto-approve"), "DNS for "+www+" points to a server that is not this cluster")
 	c.authority.SetAddresses(www, closedAddress)
-	checkWords(
-		t, c.w.run(1, "apply", "-auto-approve"), "cannot connect to port 80 of "+www, closedAddress, "Open TCP port 80",
-	)
+	checkWords(t, c.w.run(1, "apply", "-auto-approve"),
+		"cannot connect to port 80 of "+www, closedAddress, "Open TCP port 80")
 
 	if !c.fetchCertificate(shop).Equal(renewed) {
 		t.Error("failed orders have changed the certificate")
