@@ -70,6 +70,7 @@ resource "clusterd_job" "early" {
 // Package nodeagent/network/access has the tests of all types of entries.
 func TestAccess(t *testing.T) {
 	t.Parallel()
+
 	c := startClusterWith(t, "access", 2, 1)
 	c.loadImages(t, "nginx-1.0")
 	outside := c.machine(t, "s1")
@@ -102,6 +103,7 @@ func TestAccess(t *testing.T) {
 			}
 		}
 	}
+
 	check(true)
 
 	waitForAccess(t, false, friends["w1"], outsideAddress+":8080")
@@ -161,12 +163,14 @@ func (c *cluster) enterPods(t *testing.T, app string) map[string]*networktest.Ma
 // waitForAccess waits until a request is answered, or until the kernel or the edge refuses it.
 func waitForAccess(t *testing.T, isAllowed bool, from *networktest.Machine, to string) {
 	t.Helper()
+
 	var last any
 	defer func() {
 		if t.Failed() {
 			t.Logf("last result from %s to %s: %v", from.Name, to, last)
 		}
 	}()
+
 	testkit.Eventually(t, fmt.Sprintf("access from %s to %s is %t", from.Name, to, isAllowed), func() bool {
 		conn, err := from.Dial("tcp", to, 3*time.Second)
 		if err != nil {
@@ -174,6 +178,7 @@ func waitForAccess(t *testing.T, isAllowed bool, from *networktest.Machine, to s
 			return !isAllowed && errors.Is(err, syscall.ECONNREFUSED)
 		}
 		defer conn.Close()
+
 		conn.SetDeadline(time.Now().Add(10 * time.Second))
 		fmt.Fprint(conn, "HEAD / HTTP/1.1\r\nHost: db.example.test\r\n\r\n")
 
@@ -192,6 +197,7 @@ func waitForAccess(t *testing.T, isAllowed bool, from *networktest.Machine, to s
 // resolveAlias lets a pod resolve a name. An upstream on its node answers with a CNAME and its address.
 func resolveAlias(t *testing.T, node, pod *networktest.Machine, name, address string) {
 	t.Helper()
+
 	var socket net.PacketConn
 	var err error
 	node.Do(func() { socket, err = net.ListenPacket("udp", "127.0.0.1:8600") })

@@ -59,8 +59,8 @@ func TestTwoBuilds(t *testing.T) {
 
 		c.bin = step.bin
 		for _, pid := range c.supervisors(t, step.node) {
-			err := syscall.Kill(pid, syscall.SIGKILL)
-			if err != nil { // a graceful stop takes seconds, but a restart by the package does not wait for it
+			// A graceful stop takes seconds, but a restart by the package does not wait for it.
+			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -86,6 +86,7 @@ func TestTwoBuilds(t *testing.T) {
 // waitForVersion waits until a server or node reports the version of a build.
 func (c *cluster) waitForVersion(t testing.TB, who, bin string, version func() string) {
 	t.Helper()
+
 	c.bin = bin
 	own, _, _ := strings.Cut(c.must(t, "version"), "\n") // the versions of the servers follow
 	want := strings.TrimPrefix(own, "clusterd ")

@@ -43,6 +43,7 @@ var buildPrograms = sync.OnceValues(func() (string, error) {
 // requirePrograms returns the directory of the programs, if this machine can run clusters.
 func requirePrograms(t *testing.T) string {
 	t.Helper()
+
 	testkit.Require(t,
 		testkit.Root,
 		testkit.Program("runc", "nft", "curl", "terraform"),
@@ -158,8 +159,10 @@ func (c *cluster) try(args ...string) string {
 // must runs clusterd and returns its output. It fails the test if the command fails.
 func (c *cluster) must(t testing.TB, args ...string) string {
 	t.Helper()
+
 	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
 	defer cancel()
+
 	var stdout, stderr bytes.Buffer
 
 	cmd := c.command(ctx, args...)
@@ -238,8 +241,12 @@ func (c *cluster) waitForReadyNodes(t testing.TB) {
 func (c *cluster) waitForReplacements(t testing.TB, app string, replicas int, node string) {
 	t.Helper()
 
-	testkit.Eventually(t, fmt.Sprintf("%d pods of %s are ready on other nodes than %s", replicas, app, node), func() bool {
-		ready := slices.DeleteFunc(c.pods(t, app), func(p *api.Pod) bool { return !p.Status.Ready || p.Spec.Node == node })
+	what := fmt.Sprintf("%d pods of %s are ready on other nodes than %s", replicas, app, node)
+	testkit.Eventually(t, what, func() bool {
+		ready := slices.DeleteFunc(c.pods(t, app), func(p *api.Pod) bool {
+			return !p.Status.Ready || p.Spec.Node == node
+		})
+
 		return len(ready) == replicas
 	})
 }

@@ -33,6 +33,7 @@ const faultLasts = 20 * time.Second
 // and no pod may be replaced or restarted.
 func TestDegradedNodeIsNotDead(t *testing.T) {
 	skipUnlessSoak(t)
+
 	c := startCluster(t, "alive")
 	c.startFleet(t, 30098)
 	c.waitForPods(t, 6)
@@ -68,15 +69,9 @@ func TestDegradedNodeIsNotDead(t *testing.T) {
 			dropPackets(t, machine, []nftables.ChainHook{*nftables.ChainHookOutput}, matchIP(16, server.Addr()))
 		}},
 		{"without gossip", api.VerdictPartitioned, func(t *testing.T) {
-			dropPackets(
-				t,
-				machine,
-				[]nftables.ChainHook{*nftables.ChainHookInput, *nftables.ChainHookOutput},
-				matchPort(0, 7946),
-				matchPort(2, 7946),
-				matchPort(0, 7947),
-				matchPort(2, 7947),
-			)
+			hooks := []nftables.ChainHook{*nftables.ChainHookInput, *nftables.ChainHookOutput}
+			dropPackets(t, machine, hooks,
+				matchPort(0, 7946), matchPort(2, 7946), matchPort(0, 7947), matchPort(2, 7947))
 		}},
 		{"agent stopped", api.VerdictAgentDown, func(t *testing.T) {
 			pids := c.findParts(t, victim, "agent")
@@ -171,6 +166,7 @@ func (c *cluster) limitCPU(t *testing.T, node string, percent int) {
 	move := func(pid int, to string) error {
 		return os.WriteFile(filepath.Join(to, "cgroup.procs"), []byte(fmt.Sprint(pid)), 0o644)
 	}
+
 	t.Cleanup(func() {
 		b, _ := os.ReadFile(filepath.Join(group, "cpu.stat"))
 		_, rest, _ := strings.Cut(string(b), "nr_throttled ")
@@ -209,10 +205,10 @@ func findCgroup(pid int, root string) string {
 	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 	for line := range strings.Lines(string(b)) {
 		_, rest, _ := strings.Cut(line, ":")
-
 		controllers, path, _ := strings.Cut(strings.TrimSpace(rest), ":")
-		if slices.Contains(strings.Split(controllers, ","), filepath.Base(root)) ||
-			controllers == "" && filepath.Base(root) == "cgroup" {
+
+		isUnified := controllers == "" && filepath.Base(root) == "cgroup"
+		if isUnified || slices.Contains(strings.Split(controllers, ","), filepath.Base(root)) {
 			return path
 		}
 	}

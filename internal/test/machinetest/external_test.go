@@ -143,6 +143,7 @@ func TestExternalAddresses(t *testing.T) {
 			}
 		}
 	}
+
 	requireClientAddress()
 
 	if canConnect(s, 443) || canConnect(s, 30090) {

@@ -93,6 +93,7 @@ func (c *cluster) loadAs(t *testing.T, tag, name string) {
 // directory, and compares the output of their commands.
 func TestFirstApp(t *testing.T) {
 	t.Parallel()
+
 	c := startCluster(t, "hello") // the guide's `clusterd dev up` finds this cluster
 	c.loadAs(t, "1.0", "nginx:1.27")
 	c.loadAs(t, "2.0", "nginx:1.28")
@@ -118,6 +119,7 @@ func TestFirstApp(t *testing.T) {
 // checks that the guide's commands show the documented causes.
 func TestTroubleshooting(t *testing.T) {
 	t.Parallel()
+
 	c := startCluster(t, "trouble")
 	c.loadAs(t, "1.0", "nginx:1.27")
 

@@ -124,10 +124,10 @@ resource "clusterd_app" "through" {
 		}
 	}
 
-	ill := slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
+	hasUnreadyNode := slices.ContainsFunc(c.nodes(t), func(n *api.Node) bool {
 		return n.Status.Health.Verdict != api.VerdictReady
 	})
-	if ill {
+	if hasUnreadyNode {
 		t.Errorf("a node is not ready:\n%s", c.try("get", "nodes"))
 	}
 

@@ -35,6 +35,7 @@ func testLateImage(t *testing.T, c *cluster) {
 
 		return images[i].Spec.Nodes
 	}
+
 	c.must(t, "dev", "node", "stop", "3", "--name", c.name)
 	c.waitForVerdict(t, "w3", api.VerdictDead)
 	c.loadImages(t, "nginx-2.0")

@@ -24,6 +24,7 @@ func testKeys(t *testing.T, c *cluster) {
 
 		return k
 	}
+
 	before := now()
 	running := c.pids(t, "web")
 	load := startLoad(c.nodePorts(t)...)

@@ -34,7 +34,9 @@ func TestKills(t *testing.T) {
 	}
 
 	t.Logf("repeat this run with CLUSTERD_SEED=%d", seed)
+
 	rng := rand.New(rand.NewPCG(seed, 0))
+
 	c := startCluster(t, "kills")
 	c.loadImages(t, "nginx-1.0")
 	m := c.terraform(t, formatServedApp("steady", "nginx:1.0", 3, 30090, "")+`
@@ -49,8 +51,7 @@ resource "clusterd_app" "churn" {
 `)
 	m.apply(t)
 	settled := func(replicas int) {
-		testkit.Eventually(t, fmt.Sprintf("app churn has %d pods, and all nodes are ready",
-			replicas), func() bool {
+		testkit.Eventually(t, fmt.Sprintf("app churn has %d pods, and all nodes are ready", replicas), func() bool {
 			if out := c.try("get", "nodes"); strings.Count(out, string(api.VerdictReady)) != 3 {
 				return false
 			}
@@ -60,7 +61,9 @@ resource "clusterd_app" "churn" {
 			return len(pods) == replicas && !slices.ContainsFunc(pods, func(p *api.Pod) bool { return !p.Status.Ready })
 		})
 	}
+
 	settled(1)
+
 	before := c.listLeftovers(t)
 	running := c.pids(t, "steady")
 	load := startLoad(c.nodeURLs(t, 30090)...)
@@ -124,12 +127,15 @@ func (c *cluster) kill(t *testing.T, rng *rand.Rand) string {
 
 		return pids
 	}
+
 	kinds := []struct {
 		name string
 		pids []int
 	}{
-		{"an agent", children("nodeagent agent")}, {"a containerd", children("nodeagent containerd")},
-		{"a supervisor", supervisors}, {"the server", processes(t, "clusterd server ", "/"+c.name+"/")},
+		{"an agent", children("nodeagent agent")},
+		{"a containerd", children("nodeagent containerd")},
+		{"a supervisor", supervisors},
+		{"the server", processes(t, "clusterd server ", "/"+c.name+"/")},
 	}
 	kind := kinds[rng.IntN(len(kinds))]
 	if len(kind.pids) == 0 {

@@ -79,14 +79,13 @@ resource "clusterd_app" "every" {
 
 	p := c.pods(t, "life")[0]
 	st := p.Status.Containers
-	a := st["a-first"]
-
-	b := st["b-second"]
 	beside := st["beside"]
 	main := st[api.MainContainer]
-	if !p.Status.Ready || a.State != api.ContainerExited || b.State != api.ContainerExited || !beside.Ready ||
-		!main.Ready || p.Status.Restarts() > 0 {
-		t.Errorf("unexpected status: %+v", p.Status)
+
+	isInitialized := st["a-first"].State == api.ContainerExited && st["b-second"].State == api.ContainerExited
+	isReady := p.Status.Ready && beside.Ready && main.Ready
+	if !isInitialized || !isReady || p.Status.Restarts() > 0 {
+		t.Errorf("got status %+v, want a ready pod without restarts", p.Status)
 	}
 
 	if !main.StartedAt.After(beside.StartedAt.Add(time.Second)) {

@@ -90,12 +90,12 @@ func (l *load) request(client *http.Client, url string) {
 func (l *load) record(start time.Time, method, url string, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.sent.Add(1)
 
+	l.sent.Add(1)
 	l.slowest = max(l.slowest, time.Since(start))
 	if err != nil {
 		l.failed.Add(1)
-		l.errs = append(l.errs, failure{start, method, url, err.Error()})
+		l.errs = append(l.errs, failure{at: start, method: method, url: url, err: err.Error()})
 	}
 }
 
@@ -109,6 +109,7 @@ func (l *load) finish() []failure {
 
 func (l *load) mustBeClean(t testing.TB, during string) {
 	t.Helper()
+
 	errs := l.finish()
 	took := time.Since(l.began).Seconds()
 	t.Logf("%s: %d requests in %.0f s (%.0f/s), %d failed, the slowest took %s",

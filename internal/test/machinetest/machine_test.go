@@ -58,6 +58,7 @@ func TestMachine(t *testing.T) {
 			t.Run(name, f)
 		}
 	}
+
 	step("apply", func(t *testing.T) { testApply(t, c, m) })
 	step("rolling update", func(t *testing.T) { testRollingUpdate(t, c, m) })
 	step("failed update", func(t *testing.T) { testFailedUpdate(t, c, m) })
@@ -221,8 +222,8 @@ resource "clusterd_app" "broken" {
 		t.Errorf("the logs are incomplete: %q", logs)
 	}
 
-	if out, code := m.run(t, "plan", "-detailed-exitcode", "-no-color"); code != 2 ||
-		!strings.Contains(out, "must be replaced") {
+	out, code = m.run(t, "plan", "-detailed-exitcode", "-no-color")
+	if code != 2 || !strings.Contains(out, "must be replaced") {
 		t.Errorf("the next plan (exit code %d) does not replace the app:\n%s", code, out)
 	}
 
@@ -363,8 +364,8 @@ resource "clusterd_app" "prober" {
 
 		for {
 			n := acked.Load()
-			if c.put(fmt.Sprintf("/v1/namespaces/burst-%d", n),
-				fmt.Sprintf(`{"kind":"Namespace","meta":{"name":"burst-%d"},"spec":{}}`, n)) != nil {
+			body := fmt.Sprintf(`{"kind":"Namespace","meta":{"name":"burst-%d"},"spec":{}}`, n)
+			if c.put(fmt.Sprintf("/v1/namespaces/burst-%d", n), body) != nil {
 				return
 			}
 
@@ -376,10 +377,12 @@ resource "clusterd_app" "prober" {
 	killed := time.Now()
 	c.must(t, "dev", "server", "stop", "1", "--name", c.name)
 	<-ended
+
 	n := acked.Load()
 	l := startLoad(urls...)
 	time.Sleep(6 * time.Second)
 	l.mustBeClean(t, "no control plane")
+
 	c.must(t, "dev", "server", "start", "1", "--name", c.name)
 	testkit.Eventually(t, "the API responds", func() bool {
 		return !strings.Contains(c.try("get", "namespaces"), "exit status")
@@ -397,6 +400,7 @@ resource "clusterd_app" "prober" {
 	}
 
 	t.Logf("%d acknowledged writes survived kill -9", n)
+
 	var logs string
 	testkit.Eventually(t, "the logs of the prober are available", func() bool {
 		logs = c.try("logs", "app/prober", "--since", time.Since(killed).Round(time.Second).String())
@@ -434,6 +438,7 @@ func testSidecar(t *testing.T, c *cluster) {
 			port, name,
 		)
 	}
+
 	m := c.terraform(t, `
 resource "clusterd_app" "pair" {
   name    = "pair"
@@ -464,12 +469,10 @@ func testStrangers(t *testing.T, c *cluster) {
 	env := c.clientEnv()
 
 	status := func(args ...string) string {
-		out, _ := exec.Command("curl", append(
-			[]string{
-				"-s", "-o", "/dev/null", "-w", "%{http_code}", "--max-time", "60", "--cacert", env["CLUSTERD_CACERT"],
-			},
-			args...,
-		)...).Output()
+		options := []string{
+			"-s", "-o", "/dev/null", "-w", "%{http_code}", "--max-time", "60", "--cacert", env["CLUSTERD_CACERT"],
+		}
+		out, _ := exec.Command("curl", append(options, args...)...).Output()
 
 		return string(out)
 	}
@@ -512,8 +515,10 @@ func testStrangers(t *testing.T, c *cluster) {
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 		dir := t.TempDir()
-		out, err := exec.CommandContext(ctx, filepath.Join(c.bin, "nodeagent"), "run", "--server", server, "--token", j.token,
-			"--name", "stranger", "--address", "127.0.0.1", "--data-dir", dir+"/data", "--run-dir", dir+"/run").CombinedOutput()
+		cmd := exec.CommandContext(ctx, filepath.Join(c.bin, "nodeagent"), "run",
+			"--server", server, "--token", j.token, "--name", "stranger", "--address", "127.0.0.1",
+			"--data-dir", dir+"/data", "--run-dir", dir+"/run")
+		out, err := cmd.CombinedOutput()
 		cancel()
 
 		if err == nil || !strings.Contains(string(out), j.want) {
@@ -569,10 +574,10 @@ func testNodeFailure(t *testing.T, c *cluster) {
 	testkit.Eventually(t, "no stale pod runs on it", func() bool {
 		for _, pid := range processes(t, "nginx: master") {
 			b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
-			if strings.Contains(string(b), "/"+c.name+"/"+victim+"/") &&
-				!slices.ContainsFunc(get(t, c, api.Pods), func(p *api.Pod) bool {
-					return strings.Contains(string(b), p.Meta.UID)
-				}) {
+			isOnVictim := strings.Contains(string(b), "/"+c.name+"/"+victim+"/")
+			ownsProcess := func(p *api.Pod) bool { return strings.Contains(string(b), p.Meta.UID) }
+
+			if isOnVictim && !slices.ContainsFunc(get(t, c, api.Pods), ownsProcess) {
 				return false
 			}
 		}

@@ -41,10 +41,9 @@ func TestMonitoring(t *testing.T) {
 		return len(p.query(t, "up == 1")) == 3
 	})
 
-	demo := strings.Replace(
-		guide[2].Text, "  ports ", "  mounts  = { \"/data\" = { volume = clusterd_volume.data.name } }\n  ports ", 1,
-	) +
-		`
+	const mounts = "  mounts  = { \"/data\" = { volume = clusterd_volume.data.name } }\n"
+
+	demo := strings.Replace(guide[2].Text, "  ports ", mounts+"  ports ", 1) + `
 resource "clusterd_volume" "data" {
   name                = "data"
   size                = "16Mi"
@@ -97,7 +96,6 @@ func startInBackground(t *testing.T, dir, program string, args ...string) {
 	}
 
 	cmd := exec.Command(program, args...)
-
 	cmd.Dir = dir
 	cmd.Stdout = output
 	cmd.Stderr = output
@@ -120,6 +118,7 @@ func startInBackground(t *testing.T, dir, program string, args ...string) {
 // line, after the namespace, pod and container that it finds in the path.
 func startCollector(t *testing.T, dir, logs string) (to string) {
 	t.Helper()
+
 	to = filepath.Join(dir, "collected")
 	part := func(n int) string {
 		return fmt.Sprintf(
@@ -227,6 +226,7 @@ func (p prometheus) get(t *testing.T, path string, data any) {
 // query returns the samples of an expression.
 func (p prometheus) query(t *testing.T, expression string) []any {
 	t.Helper()
+
 	var data struct{ Result []any }
 	p.get(t, "/api/v1/query?query="+url.QueryEscape(expression), &data)
 
@@ -236,6 +236,7 @@ func (p prometheus) query(t *testing.T, expression string) []any {
 // checkRules checks that Prometheus can evaluate all rules with the metrics of the cluster.
 func (p prometheus) checkRules(t *testing.T) {
 	t.Helper()
+
 	var data struct {
 		Groups []struct {
 			Rules []struct{ Name, Health, LastError, State string }
@@ -273,12 +274,12 @@ func readDashboard(t *testing.T) map[string]string {
 		t.Fatalf("the dashboard has no panels: %v", err)
 	}
 
+	variables := strings.NewReplacer("$namespace", ".*", "$__rate_interval", "10s")
+
 	expressions := map[string]string{}
 	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
-			expressions[panel.Title+" "+target.RefID] = strings.NewReplacer(
-				"$namespace", ".*", "$__rate_interval", "10s",
-			).Replace(target.Expr)
+			expressions[panel.Title+" "+target.RefID] = variables.Replace(target.Expr)
 		}
 	}
 

@@ -74,6 +74,7 @@ func testStorageOwner(t *testing.T, c *cluster) {
 			t.Errorf("%s of %s has mode, user and group %s, want %s", path, app, got, want)
 		}
 	}
+
 	check("pg", "/var/lib/postgresql/data", "700 102 102")
 	check("queue", "/spool", "777 103 103")
 	check("queue", "/queue", "2750 104 105")

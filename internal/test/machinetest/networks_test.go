@@ -19,6 +19,7 @@ import (
 // TestNetworks runs nodes in three networks. w1 and w4 share the first one.
 func TestNetworks(t *testing.T) {
 	t.Parallel()
+
 	c := startClusterWith(t, "networks", 4, 1, "--networks", "3")
 	c.loadImages(t, "nginx-1.0")
 	hcl := formatWebApp("nginx:1.0", 4, "")
@@ -28,9 +29,8 @@ func TestNetworks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for node, paths := range map[string]string{"w1": pathsOfW1, "w4": pathsOfW4} {
 				testkit.Eventually(t, node+" has the paths "+paths, func() bool {
-					return strings.Contains(
-						strings.Join(strings.Fields(c.must(t, "describe", "node", node)), " "), paths,
-					)
+					words := strings.Fields(c.must(t, "describe", "node", node))
+					return strings.Contains(strings.Join(words, " "), paths)
 				})
 			}
 

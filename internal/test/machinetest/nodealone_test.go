@@ -28,6 +28,7 @@ import (
 // server is back, no container may be restarted.
 func TestNodeAlone(t *testing.T) {
 	skipUnlessSoak(t)
+
 	c := startCluster(t, "alone")
 	c.startFleet(t, 30097)
 	c.waitForPods(t, 6)
@@ -59,6 +60,7 @@ func TestNodeAlone(t *testing.T) {
 			}
 		}
 	}
+
 	reached("at first")
 	time.Sleep(6 * time.Second) // the agent stores services every five seconds
 	c.must(t, "dev", "server", "stop", "1", "--name", c.name)
@@ -120,6 +122,7 @@ func TestNodeAlone(t *testing.T) {
 	})
 	t.Logf("%d pods were running %s after a power failure of their node without a server",
 		len(rebooted), time.Since(cut).Round(time.Millisecond))
+
 	// nodes that know the old address have to learn the new one
 	testkit.Eventually(t, "all nodes respond", func() bool {
 		return !slices.ContainsFunc(urls, func(url string) bool {
@@ -210,14 +213,17 @@ func changeNFTables(t testing.TB, m *networktest.Machine, change func(*nftables.
 	return n.Flush()
 }
 
+// listRoutes returns the IPv4 routes of the main table.
+func listRoutes(nl *netlink.Handle) ([]netlink.Route, error) {
+	return nl.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE)
+}
+
 // flushRoutes removes all routes except those that the kernel adds for addresses.
 func flushRoutes(t testing.TB, m *networktest.Machine) error {
 	t.Helper()
 	nl := m.Netlink(t)
 
-	routes, err := nl.RouteListFiltered(
-		netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE,
-	)
+	routes, err := listRoutes(nl)
 	if err != nil {
 		return err
 	}
@@ -246,9 +252,7 @@ func flushRoutes(t testing.TB, m *networktest.Machine) error {
 func listNetworkState(t testing.TB, m *networktest.Machine) (out []string) {
 	t.Helper()
 
-	routes, err := m.Netlink(t).RouteListFiltered(
-		netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE,
-	)
+	routes, err := listRoutes(m.Netlink(t))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,6 +17,7 @@ import (
 // time until the node is reported as dead, and until its pods are replaced.
 func TestNodeFailures(t *testing.T) {
 	skipUnlessSoak(t)
+
 	c := startCluster(t, "deaths")
 	c.startFleet(t, 30095)
 
@@ -62,6 +63,7 @@ func TestNodeFailures(t *testing.T) {
 // waitForPods waits until this many pods are ready and no pod is stopping.
 func (c *cluster) waitForPods(t testing.TB, replicas int) {
 	t.Helper()
+
 	testkit.Eventually(t, fmt.Sprintf("%d pods are ready", replicas), func() bool {
 		pods := c.pods(t, "steady")
 		return len(pods) == replicas && !slices.ContainsFunc(pods, func(p *api.Pod) bool { return !p.Status.Ready })

@@ -32,13 +32,8 @@ func testPodNetworkCut(t *testing.T, c *cluster) {
 
 	out := ""
 	t.Run("cut", func(t *testing.T) {
-		dropPackets(
-			t,
-			c.machine(t, a.Meta.Name),
-			[]nftables.ChainHook{*nftables.ChainHookForward},
-			matchSubnet(12, subnet),
-			matchSubnet(16, subnet),
-		)
+		hooks := []nftables.ChainHook{*nftables.ChainHookForward}
+		dropPackets(t, c.machine(t, a.Meta.Name), hooks, matchSubnet(12, subnet), matchSubnet(16, subnet))
 		testkit.Eventually(t, "one of the nodes is out of service", func() bool {
 			for _, n := range c.nodes(t) {
 				if n.Status.Health.Reason == api.PodsUnreachable {
@@ -64,6 +59,7 @@ func testPodNetworkCut(t *testing.T, c *cluster) {
 			return len(pods) == 3 &&
 				!slices.ContainsFunc(pods, func(p *api.Pod) bool { return p.Spec.Node == out || !p.Status.Ready })
 		})
+
 		// A request that arrives at this node may still be sent to a pod that it cannot
 		// reach.
 		l := startLoad(slices.DeleteFunc(c.nodePorts(t), func(url string) bool {

@@ -23,6 +23,7 @@ import (
 // no data is lost and that the database never runs twice.
 func TestState(t *testing.T) {
 	t.Parallel()
+
 	c := startCluster(t, "pg")
 	c.loadImages(t, "postgres-15", "nginx-1.0")
 	t.Run("late image", func(t *testing.T) { testLateImage(t, c) })
@@ -88,10 +89,10 @@ func findParent(pid int) int {
 // watchDatabase checks continuously that the database never runs twice, and counts the checks.
 func (c *cluster) watchDatabase(t *testing.T) (end func()) {
 	stop := make(chan struct{})
-	looks := 0
+	checks := 0
 	var done sync.WaitGroup
 	done.Go(func() {
-		for ; ; looks++ {
+		for ; ; checks++ {
 			if pids := c.findPostgres(t, ""); len(pids) > 1 && len(c.findPostgres(t, "")) > 1 {
 				t.Errorf("%d databases are running: processes %v", len(pids), pids)
 				return
@@ -108,10 +109,10 @@ func (c *cluster) watchDatabase(t *testing.T) (end func()) {
 	return func() {
 		close(stop)
 		done.Wait()
-		t.Logf("checked %d times that the database does not run twice", looks)
+		t.Logf("checked %d times that the database does not run twice", checks)
 
-		if looks < 10 {
-			t.Errorf("checked only %d times that the database does not run twice", looks)
+		if checks < 10 {
+			t.Errorf("checked only %d times that the database does not run twice", checks)
 		}
 	}
 }
@@ -119,6 +120,7 @@ func (c *cluster) watchDatabase(t *testing.T) (end func()) {
 // waitForRows waits until the database returns these rows and has one process.
 func (c *cluster) waitForRows(t *testing.T, after, rows string) {
 	t.Helper()
+
 	var got string
 	defer func() {
 		if t.Failed() {
@@ -158,6 +160,7 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 			}
 		}
 	}
+
 	pod := c.pods(t, "db")[0]
 	was := c.findPostgres(t, "")
 	kill(was)
@@ -166,6 +169,7 @@ func testPostgres(t *testing.T, c *cluster, m *module) {
 		return len(now) == 1 && now[0] != was[0]
 	})
 	c.waitForRows(t, "process killed", "one")
+
 	c.runSQL("INSERT INTO kept (word) VALUES ('two')")
 
 	// The database does not need these daemons, so its process must stay the same.
@@ -213,6 +217,7 @@ func testPartition(t *testing.T, c *cluster) {
 	}
 
 	defer c.watchDatabase(t)()
+
 	node := pods[0].Spec.Node
 	c.must(t, "dev", "link", nodeNumber(node), "down", "--name", c.name)
 	cut := time.Now()
@@ -264,6 +269,7 @@ func testDestroy(t *testing.T, c *cluster, m *module) {
 
 		return names
 	}
+
 	m.mustBeEmpty(t)
 	m.must(t, "state", "rm", "module.db.clusterd_volume.this")
 	m.must(t, "destroy", "-auto-approve", "-input=false", "-no-color")
@@ -347,6 +353,7 @@ func testConfig(t *testing.T, c *cluster) {
 			}
 		}
 	}
+
 	pages("page one\n")
 
 	var urls []string
@@ -365,7 +372,7 @@ func testConfig(t *testing.T, c *cluster) {
 
 	before := m.planChanges(t)
 	out, code := m.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
-	flat := strings.Join(strings.Fields(strings.ReplaceAll(out, "│", "")), " ")
+	flat := joinLines(out)
 	if code == 0 {
 		t.Errorf("apply of a configuration that nginx rejects succeeded:\n%s", out)
 	}

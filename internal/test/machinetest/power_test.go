@@ -74,6 +74,7 @@ func cutPower(t testing.TB, at string) {
 // mustBeUnaffected fails the test if a pod was replaced or restarted.
 func (c *cluster) mustBeUnaffected(t testing.TB, before map[string][2]int) {
 	t.Helper()
+
 	testkit.Eventually(t, "all previous pods are reported", func() bool {
 		return len(c.pids(t, "steady")) == len(before)
 	})

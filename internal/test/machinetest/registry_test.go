@@ -36,6 +36,7 @@ type registry struct {
 // registry serves the image in an OCI layout tar until the test ends.
 func (c *cluster) registry(t *testing.T, layout string) *registry {
 	t.Helper()
+
 	const address = "127.0.0.1:5000"
 	r := &registry{image: address + "/team/" + strings.TrimSuffix(layout, ".tar") + ":1", parts: map[string][]byte{}}
 	r.read(t, testkit.ImagePath(layout))
@@ -122,6 +123,7 @@ func (r *registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 // removing a namespace kills the processes in it.
 func listenIn(t *testing.T, space, address string) net.Listener {
 	t.Helper()
+
 	type made struct {
 		net.Listener
 		error

@@ -21,11 +21,13 @@ import (
 // Pods must not be affected.
 func TestServersReplaced(t *testing.T) {
 	skipUnlessSoak(t)
+
 	c := startClusterWith(t, "replaced", 3, 3)
 	c.startFleet(t, 30099)
 	c.env = append(c.env, "TF_VAR_url="+canaries[0])
 	c.terraform(t, keeper).apply(t)
 	c.waitForServers(t, 3)
+
 	before := c.pids(t, "steady")
 	keeping := c.pids(t, "keeper")
 	load := startLoadOf(1, c.nodeURLs(t, 30099)...)
@@ -38,6 +40,7 @@ func TestServersReplaced(t *testing.T) {
 			t.Errorf("the secret's consumer has process and restarts %v, had %v", now, keeping)
 		}
 	}
+
 	step := func(name string, f func(t *testing.T)) {
 		if !t.Failed() {
 			t.Run(name, f)
@@ -64,6 +67,7 @@ func TestServersReplaced(t *testing.T) {
 		w.end(t)
 		unharmed(t)
 	})
+
 	step("snapshot, wipe, restore", func(t *testing.T) {
 		dir := t.TempDir()
 		snap := filepath.Join(dir, "cluster.snap")
@@ -78,17 +82,17 @@ func TestServersReplaced(t *testing.T) {
 		c.must(t, "snapshot", "save", snap, "--passphrase-file", phrase)
 		c.must(t, "snapshot", "inspect", snap)
 		c.must(t, "role", "set", "late", "--rule", "read nodes")
+
 		c.wipe(t, "s1", "s2", "s3", "s4")
-		c.must(
-			t, "snapshot", "restore", snap, "--passphrase-file", phrase, "--name", "s1", "--advertise",
-			c.serverAddress(t, "s1"), "--data-dir", c.disk("s1"),
-		)
+		c.must(t, "snapshot", "restore", snap, "--passphrase-file", phrase,
+			"--name", "s1", "--advertise", c.serverAddress(t, "s1"), "--data-dir", c.disk("s1"))
 		c.must(t, "dev", "server", "start", "s1", "--name", c.name)
 		c.readEnv(t)
 		c.waitForServers(t, 1)
 		mustBeSame(t, "restored", was, c.listObjects(t))
 		unharmed(t)
 	})
+
 	step("lose the majority, recover", func(t *testing.T) {
 		for n, server := range []string{"s2", "s3"} {
 			c.storeServerToken(t, server)
@@ -117,7 +121,9 @@ func TestServersReplaced(t *testing.T) {
 		mustBeSame(t, "recovered", was, c.listObjects(t))
 		unharmed(t)
 	})
+
 	load.mustBeClean(t, "servers that join, leave and fail")
+
 	step("read the secret again", func(t *testing.T) {
 		old := c.pods(t, "keeper")[0].Meta.UID
 		c.must(t, "restart", "app/keeper")
@@ -177,9 +183,17 @@ func (c *cluster) serverAddress(t testing.TB, server string) string {
 // listObjects lists the objects of users and their derived objects with UIDs and generations.
 func (c *cluster) listObjects(t testing.TB) (out []string) {
 	t.Helper()
-	out = slices.Concat(describeObjects(get(t, c, api.Apps)), describeObjects(get(t, c, api.Services)), describeObjects(get(t, c, api.Secrets)), describeObjects(get(t, c, api.Configs)),
-		describeObjects(get(t, c, api.Roles)), describeObjects(get(t, c, api.Namespaces)),
-		describeObjects(get(t, c, api.Nodes)), describeObjects(get(t, c, api.Pods)))
+
+	out = slices.Concat(
+		describeObjects(get(t, c, api.Apps)),
+		describeObjects(get(t, c, api.Services)),
+		describeObjects(get(t, c, api.Secrets)),
+		describeObjects(get(t, c, api.Configs)),
+		describeObjects(get(t, c, api.Roles)),
+		describeObjects(get(t, c, api.Namespaces)),
+		describeObjects(get(t, c, api.Nodes)),
+		describeObjects(get(t, c, api.Pods)),
+	)
 	slices.Sort(out)
 
 	return out

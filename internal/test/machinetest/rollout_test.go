@@ -80,6 +80,7 @@ func testCanary(t *testing.T, c *cluster) {
 			t.Errorf("got %d pages of 1.0 and %d of 2.0 while the canary waits, want both", one, two)
 		}
 	}
+
 	only := func(image string) {
 		t.Helper()
 		var pods []*api.Pod
@@ -140,6 +141,7 @@ func testBadInTheMiddle(t *testing.T, c *cluster) {
 	good := formatServedApp("ten", "nginx:1.0", 10, port, fmt.Sprintf(more, "if_absent"))
 	m := c.terraform(t, good)
 	m.apply(t)
+
 	bad := formatServedApp("ten", r.image, 10, port, fmt.Sprintf(more, "always"))
 	m.write(t, bad)
 	before := m.planChanges(t)
@@ -169,6 +171,7 @@ func testBadInTheMiddle(t *testing.T, c *cluster) {
 			time.Sleep(100 * time.Millisecond)
 		}
 	}()
+
 	start := time.Now()
 	out, code := m.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
 	took := time.Since(start)
@@ -189,10 +192,9 @@ func testBadInTheMiddle(t *testing.T, c *cluster) {
 	testkit.Eventually(t, "ten pods of the previous version are ready, and there are no others", func() bool {
 		pods := c.pods(t, "ten")
 
-		return len(pods) == 10 &&
-			!slices.ContainsFunc(pods, func(p *api.Pod) bool {
-				return declaredImage(p) != "nginx:1.0" || !p.Status.Ready
-			})
+		return len(pods) == 10 && !slices.ContainsFunc(pods, func(p *api.Pod) bool {
+			return declaredImage(p) != "nginx:1.0" || !p.Status.Ready
+		})
 	})
 	time.Sleep(time.Second) // time for requests on old connections
 	l.mustBeClean(t, "bad image in the middle of ten replicas")
@@ -218,6 +220,7 @@ func testDrain(t *testing.T, c *cluster) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
+
 	var out bytes.Buffer
 	cmd := c.command(ctx, "node", "drain", was.Spec.Node)
 	cmd.Stdout = &out

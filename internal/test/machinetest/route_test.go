@@ -240,6 +240,7 @@ func (s *shop) testPowerCuts(t *testing.T, count int) {
 			return p.Spec.Node != node || !p.Status.Ready
 		}))
 	}
+
 	var slowest []time.Duration
 	for i := range count {
 		if i > 0 {
@@ -291,12 +292,13 @@ func (s *shop) testWithoutServers(t *testing.T) {
 	s.killAgent(t, "w1")
 	l.waitForRequests(t, 300)
 	l.mustBeClean(t, "restart of the agent without servers")
+
 	s.must(t, "dev", "node", "stop", "w1", "--name", s.name)
 	s.must(t, "dev", "node", "start", "w1", "--name", s.name)
 	// Pods wait for a server before they start. A response of any kind shows that the edge has its certificate.
 	testkit.Eventually(t, "the route answers after a reboot", func() bool {
 		body, err := askShop(s.newTransport(s.w1), http.MethodGet)
-		return err == nil || !isSoak() && body != ""
+		return err == nil || (!isSoak() && body != "")
 	})
 	s.must(t, "dev", "server", "start", "1", "--name", s.name)
 }

@@ -53,7 +53,7 @@ func TestLeaders(t *testing.T) {
 	w := c.write(t)
 
 	// fault affects the leader, and repairs it after the others have continued.
-	fault := func(t *testing.T, do func(leader string), mend func(leader string)) time.Duration {
+	fault := func(t *testing.T, do func(leader string), repair func(leader string)) time.Duration {
 		t.Helper()
 		w.waitForWrites(t, 200)
 		leader := c.leader(t)
@@ -66,12 +66,13 @@ func TestLeaders(t *testing.T) {
 			t.Errorf("%s is still the leader", leader)
 		}
 
-		mend(leader)
+		repair(leader)
 		c.waitForServers(t, 3)
 		w.NextRound()
 
 		return silence
 	}
+
 	start := func(leader string) { c.must(t, "dev", "server", "start", leader, "--name", c.name) }
 
 	t.Run("killed", func(t *testing.T) {
@@ -125,6 +126,7 @@ func TestLeaders(t *testing.T) {
 // startFleet runs six pods with a service.
 func (c *cluster) startFleet(t *testing.T, port int) {
 	t.Helper()
+
 	c.loadImages(t, "nginx-1.0")
 	c.terraform(t, formatServedApp("steady", "nginx:1.0", 6, port, "")).apply(t)
 }
@@ -132,6 +134,7 @@ func (c *cluster) startFleet(t *testing.T, port int) {
 // waitForServers waits until this many servers can vote and all nodes are ready.
 func (c *cluster) waitForServers(t *testing.T, servers int) {
 	t.Helper()
+
 	testkit.Eventually(t, "all servers can vote, and all nodes are ready", func() bool {
 		votes := 0
 		for word := range strings.FieldsSeq(c.try("get", "servers")) {
@@ -147,6 +150,7 @@ func (c *cluster) waitForServers(t *testing.T, servers int) {
 // leader waits until there is a leader, and returns its name.
 func (c *cluster) leader(t testing.TB) string {
 	t.Helper()
+
 	var leaders []string
 	testkit.Eventually(t, "there is one leader", func() bool {
 		leaders = nil
@@ -234,23 +238,27 @@ func (c *cluster) connect(t testing.TB, n int) *client.Client {
 // writers sends about 200 writes per second to all servers.
 type writers struct {
 	*historytest.History
-	asks *client.Client
-	stop context.CancelFunc
-	all  sync.WaitGroup
-	from time.Time
+	client *client.Client
+	stop   context.CancelFunc
+	all    sync.WaitGroup
+	from   time.Time
 }
 
 func (c *cluster) write(t *testing.T) *writers {
 	t.Helper()
+
 	const clients = 40
 	ctx, cancel := context.WithCancel(t.Context())
 	w := &writers{
 		History: &historytest.History{Every: 125 * time.Millisecond},
-		asks:    c.connect(t, 0),
+		client:  c.connect(t, 0),
 		stop:    cancel,
 		from:    time.Now(),
 	}
-	t.Cleanup(func() { cancel(); w.all.Wait() })
+	t.Cleanup(func() {
+		cancel()
+		w.all.Wait()
+	})
 
 	for i := range clients {
 		cl := c.connect(t, i)
@@ -266,6 +274,7 @@ func (c *cluster) write(t *testing.T) *writers {
 // waitForWrites waits for this many additional acknowledged writes.
 func (w *writers) waitForWrites(t testing.TB, writes int) {
 	t.Helper()
+
 	from := w.Writes()
 	testkit.Eventually(t, fmt.Sprintf("%d more writes are acknowledged", writes), func() bool {
 		return w.Writes() > from+writes
@@ -275,11 +284,12 @@ func (w *writers) waitForWrites(t testing.TB, writes int) {
 // end stops the writers and checks the history.
 func (w *writers) end(t testing.TB) {
 	t.Helper()
+
 	w.stop()
 	w.all.Wait()
 	t.Logf("%.0f writes per second", float64(w.Writes())/time.Since(w.from).Seconds())
 	w.Check(t)
-	w.CheckKept(t, w.asks)
+	w.CheckKept(t, w.client)
 }
 
 // ownDisk restarts a server with its data on a separate file system of size MB, and returns
@@ -342,7 +352,7 @@ func (c *cluster) fillDisk(t testing.TB, server string) {
 	t.Logf("%s: filled %d MB", server, at>>20)
 }
 
-// freeDisk deletes the file that fill created.
+// freeDisk deletes the file that fillDisk created.
 func (c *cluster) freeDisk(t testing.TB, server string) {
 	t.Helper()
 

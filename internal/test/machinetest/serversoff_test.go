@@ -72,10 +72,10 @@ func TestServersOff(t *testing.T) {
 	c.waitForServers(t, 3)
 	time.Sleep(3 * time.Second) // time for unwanted restarts
 
+	logs := c.must(t, "logs", "app/prober", "--since", fmt.Sprint(time.Since(began).Round(time.Second)))
+
 	requests := 0
-	for line := range strings.Lines(
-		c.must(t, "logs", "app/prober", "--since", fmt.Sprint(time.Since(began).Round(time.Second))),
-	) {
+	for line := range strings.Lines(logs) {
 		_, result, _ := strings.Cut(line, "asked ")
 		stamp, answer, _ := strings.Cut(strings.TrimSpace(result), " ")
 

@@ -37,8 +37,9 @@ func testNodeShutdown(t *testing.T, c *cluster) {
 	command := func(name string) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		out, err := exec.CommandContext(ctx, program,
-			append([]string{name}, strings.Split(settings, "\x00")...)...).CombinedOutput()
+
+		args := append([]string{name}, strings.Split(settings, "\x00")...)
+		out, err := exec.CommandContext(ctx, program, args...).CombinedOutput()
 		t.Logf("nodeagent %s: %s", name, bytes.TrimSpace(out))
 
 		if err != nil {

@@ -22,6 +22,7 @@ type module struct {
 // terraform creates and initializes a module.
 func (c *cluster) terraform(t *testing.T, hcl string) *module {
 	t.Helper()
+
 	m := &module{c, t.TempDir()}
 	m.write(t, hcl)
 	m.must(t, "init", "-input=false", "-no-color")
@@ -48,13 +49,16 @@ func (m *module) write(t testing.TB, hcl string) {
 // run runs terraform and returns its output and exit code.
 func (m *module) run(t testing.TB, args ...string) (string, int) {
 	t.Helper()
+
 	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
 	defer cancel()
+
 	cmd := exec.CommandContext(ctx, "terraform", args...)
 	cmd.Dir = m.dir
 	// Terraform generates keys for each start of a provider, five times per plan, which
 	// takes half of the time of a run. The demo runs without this variable.
 	cmd.Env = append(append(os.Environ(), m.c.env...), "TF_DISABLE_PLUGIN_TLS=1")
+
 	out, err := cmd.CombinedOutput()
 	if err != nil && cmd.ProcessState == nil {
 		t.Fatalf("terraform %s: %v", strings.Join(args, " "), err)

@@ -180,6 +180,7 @@ func (f *floor) record(p *api.Pod, gone bool) {
 // mustHold stops the watch, and requires that this many pods were always available.
 func (f *floor) mustHold(t *testing.T, least int) {
 	t.Helper()
+
 	f.stop()
 	t.Logf("at least %d pods were available, in %d changes of %d pods", f.least, f.changes, len(f.seen))
 
