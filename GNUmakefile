@@ -23,6 +23,7 @@ ASROOT := $(if $(SUDO),-exec '$(SUDO)')
 # Tools are installed below .cache when a target needs them.
 GOTESTSUM := .cache/tools/gotest.tools/gotestsum@v1.13.0/gotestsum
 GOLANGCI  := .cache/tools/github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0/golangci-lint
+PRETTIER  := npx --yes prettier@3.6.2 --log-level warn 'clusterd/console/web/**/*.js'
 
 $(GOTESTSUM) $(GOLANGCI):
 	GOGC=400 GOBIN=$(CURDIR)/$(@D) go install -ldflags '-s -w' $(@D:.cache/tools/%=%)
@@ -125,6 +126,7 @@ fuzz: ## Run each fuzz test for a few seconds (FUZZTIME=10s)
 .PHONY: lint
 lint: $(GOLANGCI) ## Check the format and run the linters; `make fmt` fixes the format
 	@terraform fmt -check -recursive examples || { echo 'not formatted: run make fmt'; exit 1; }
+	@$(PRETTIER) --check || { echo 'not formatted: run make fmt'; exit 1; }
 	$(GOLANGCI) run ./...
 
 .PHONY: fmt
@@ -132,6 +134,7 @@ fmt: $(GOLANGCI) ## Format Go, Terraform and the console's scripts
 	$(GOLANGCI) fmt ./...
 	$(GOLANGCI) run --enable-only wsl_v5 --fix ./...
 	terraform fmt -recursive examples
+	$(PRETTIER) --write
 
 .PHONY: generate
 generate: ## Generate openapi.json and the provider documentation in docs/; commit the result

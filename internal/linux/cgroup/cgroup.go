@@ -1,4 +1,5 @@
-// Package cgroup creates, limits and removes cgroups, version 2 or 1. Package stats reads their usage.
+// Package cgroup creates, limits and removes cgroups, version 2 or 1. The package nodeagent/runtime/stats reads
+// their usage.
 //
 // A group is a path below the root of each hierarchy, such as /clusterd/w1/edge.
 package cgroup
