@@ -141,6 +141,7 @@ func createServiceTargets(t *testing.T, c *cluster, namespace string) {
 
 	for _, name := range []string{"web", "api"} {
 		app := &api.App{Meta: api.Meta{Namespace: namespace, Name: name}}
+
 		app.Spec.Image = "nginx:1"
 		app.Spec.Replicas = new(0)
 		app.Spec.Ports = map[string]api.Port{"http": "80", "dns": "53/udp"}

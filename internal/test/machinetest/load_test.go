@@ -92,6 +92,7 @@ func (l *load) record(start time.Time, method, url string, err error) {
 	defer l.mu.Unlock()
 
 	l.sent.Add(1)
+
 	l.slowest = max(l.slowest, time.Since(start))
 	if err != nil {
 		l.failed.Add(1)

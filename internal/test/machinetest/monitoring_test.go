@@ -96,6 +96,7 @@ func startInBackground(t *testing.T, dir, program string, args ...string) {
 	}
 
 	cmd := exec.Command(program, args...)
+
 	cmd.Dir = dir
 	cmd.Stdout = output
 	cmd.Stderr = output
