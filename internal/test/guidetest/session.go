@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // Session executes a guide block by block, like its reader. All blocks share one directory
@@ -39,7 +41,7 @@ const blockTimeout = 5 * time.Minute
 
 // outputTimeout is how long read-only commands are repeated until their output matches the
 // guide, since a cluster needs time to get there.
-const outputTimeout = time.Minute
+const outputTimeout = testkit.Timeout
 
 // NewSession creates a session in an empty directory. env is added to the environment of
 // the test.
@@ -59,7 +61,7 @@ func NewSession(t *testing.T, env ...string) *Session {
 	return s
 }
 
-// Follow executes the blocks. It wantsError the test if a command wantsError or prints something else
+// Follow executes the blocks. It fails the test if a command fails or prints something else
 // than the guide shows. Commands must fail if the guide shows an error.
 func (s *Session) Follow(t *testing.T, blocks []Block) {
 	t.Helper()

@@ -5,7 +5,6 @@ package machinetest
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -18,6 +17,8 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testbuild"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -175,17 +176,59 @@ func (c *cluster) must(t testing.TB, args ...string) string {
 	return stdout.String()
 }
 
-// get lists the objects of a kind with the CLI.
-func get[O api.Any](t testing.TB, c *cluster, k *api.Kind[O], args ...string) []O {
+// newClient returns a client that tries the server with this index first. The caller must close it.
+func (c *cluster) newClient(t testing.TB, server int) *client.Client {
 	t.Helper()
+	env := c.clientEnv()
 
-	var list api.List[O]
-	out := c.must(t, append([]string{"get", k.Plural, "-o", "json"}, args...)...)
-	if err := json.Unmarshal([]byte(out), &list); err != nil {
-		t.Fatalf("get %s: %v\n%s", k.Plural, err, out)
+	roots, err := pki.LoadRoots(env["CLUSTERD_CACERT"])
+	if err != nil {
+		t.Fatal(err)
 	}
 
-	return list.Items
+	urls := strings.Split(env["CLUSTERD_ADDR"], ",")
+	server %= len(urls)
+
+	cl, err := client.New(client.Config{
+		Addresses: slices.Concat(urls[server:], urls[:server]),
+		Token:     env["CLUSTERD_TOKEN"],
+		TLS:       roots,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	return cl
+}
+
+// get lists the objects of a kind, in the default namespace if they have one.
+func get[O api.Any](t testing.TB, c *cluster, k *api.Kind[O]) []O {
+	t.Helper()
+
+	if k.Info().Scope != api.Namespaced {
+		return getIn(t, c, k, "")
+	}
+
+	return getIn(t, c, k, api.DefaultNamespace)
+}
+
+// getIn lists the objects of a kind in a namespace. Tests poll with it, so it does not start the CLI.
+// Each call has a new connection, because tests replace servers and certificates.
+func getIn[O api.Any](t testing.TB, c *cluster, k *api.Kind[O], namespace string) []O {
+	t.Helper()
+
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
+	defer cancel()
+
+	cl := c.newClient(t, 0)
+	defer cl.Close()
+
+	objects, _, err := client.Of(cl, k).List(ctx, namespace, nil)
+	if err != nil {
+		t.Fatalf("list %s: %v", k.Plural, err)
+	}
+
+	return objects
 }
 
 // pods returns the running pods of an app.

@@ -62,7 +62,7 @@ resource "clusterd_app" "evil" {
 	m.apply(t)
 
 	var p *api.Pod
-	for _, q := range get(t, c, api.Pods, "-n", "risky") {
+	for _, q := range getIn(t, c, api.Pods, "risky") {
 		p = q
 	}
 

@@ -64,7 +64,7 @@ resource "clusterd_app" "db" {
 
 	node := c.pods(t, "monitored")[0].Spec.Node
 	var beside string
-	for _, p := range get(t, c, api.Pods, "-n", "ops") {
+	for _, p := range getIn(t, c, api.Pods, "ops") {
 		if p.Spec.Node == node {
 			beside = "pod/" + p.Meta.Name
 		}

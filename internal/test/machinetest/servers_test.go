@@ -18,7 +18,6 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/historytest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -211,25 +210,8 @@ func (c *cluster) mustRejectWrites(t *testing.T, server string) {
 // connect returns a client of all servers that starts with the nth.
 func (c *cluster) connect(t testing.TB, n int) *client.Client {
 	t.Helper()
-	env := c.clientEnv()
 
-	roots, err := pki.LoadRoots(env["CLUSTERD_CACERT"])
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	urls := strings.Split(env["CLUSTERD_ADDR"], ",")
-	n %= len(urls)
-
-	cl, err := client.New(client.Config{
-		Addresses: append(urls[n:], urls[:n]...),
-		Token:     env["CLUSTERD_TOKEN"],
-		TLS:       roots,
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-
+	cl := c.newClient(t, n)
 	t.Cleanup(cl.Close)
 
 	return cl

@@ -177,6 +177,18 @@ func serve(conf string) error {
 	}))
 }
 
+// tail keeps the last bytes that are written to it.
+type tail []byte
+
+func (t *tail) Write(b []byte) (int, error) {
+	const size = 2000
+
+	*t = append(*t, b...)
+	*t = (*t)[max(0, len(*t)-size):]
+
+	return len(b), nil
+}
+
 // startSeparate starts a server in its own process.
 func startSeparate(cfg server.Config) (running, error) {
 	conf, err := json.Marshal(cfg)
@@ -194,6 +206,10 @@ func startSeparate(cfg server.Config) (running, error) {
 		return running{}, err
 	}
 
+	// Only the end of the log is kept, as the cause of an exit.
+	var logEnd tail
+
+	cmd.Stderr = &logEnd
 	if logFile != nil {
 		defer logFile.Close()
 		cmd.Stderr = logFile
@@ -219,7 +235,11 @@ func startSeparate(cfg server.Config) (running, error) {
 		cancelStop := context.AfterFunc(ctx, func() { _ = cmd.Process.Signal(syscall.SIGTERM) })
 		defer cancelStop()
 
-		return cmd.Wait()
+		if err := cmd.Wait(); err != nil {
+			return fmt.Errorf("%w; its log ends with:\n%s", err, logEnd)
+		}
+
+		return nil
 	}
 
 	return running{run: run, ready: ready, process: cmd.Process}, nil
