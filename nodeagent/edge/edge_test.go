@@ -81,7 +81,7 @@ func TestStreams(t *testing.T) {
 			upload.Close()
 
 			if lines.Scan() || resp.Trailer.Get("Result") != "done" {
-				t.Errorf("%s: got trailers %v, %v", path, resp.Trailer, lines.Err())
+				t.Errorf("%s: got trailers %v (%v), want EOF and Result: done", path, resp.Trailer, lines.Err())
 			}
 		}
 	})
@@ -191,7 +191,7 @@ func TestStickySessions(t *testing.T) {
 
 	cookie := must(http.ParseSetCookie(first.Get("Set-Cookie")))
 	if !cookie.HttpOnly || !cookie.Secure {
-		t.Errorf("got the cookie %s", cookie)
+		t.Errorf("got the cookie %s, want HttpOnly and Secure", cookie)
 	}
 
 	request := "GET / | Cookie: " + cookie.Name + "=" + cookie.Value

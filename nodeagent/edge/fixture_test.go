@@ -374,7 +374,7 @@ func (f *fixture) openWebSocket() (ping func()) {
 		_ = c.WriteMessage(websocket.TextMessage, []byte("ping"))
 
 		if _, got, err := c.ReadMessage(); string(got) != "ping" {
-			f.t.Fatalf("the websocket returned %q, %v", got, err)
+			f.t.Fatalf("the websocket returned %q (%v), want ping", got, err)
 		}
 	}
 }

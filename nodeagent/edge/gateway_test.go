@@ -394,7 +394,7 @@ func checkMirrors(f *fixture, services ...string) {
 
 	for range services {
 		if got := testkit.Receive(f.t, "a mirror gets a copy", copies); got != "POST /a text" {
-			f.t.Errorf("a mirror got %q", got)
+			f.t.Errorf("a mirror got %q, want POST /a text", got)
 		}
 	}
 }
@@ -430,7 +430,7 @@ func checkGRPC(f *fixture) {
 		service.SetServingStatus(address, healthpb.HealthCheckResponse_SERVING)
 
 		if got, err := stream.Recv(); got.GetStatus() != healthpb.HealthCheckResponse_SERVING {
-			f.t.Errorf("the stream returned %v, %v", got, err)
+			f.t.Errorf("the stream returned %v (%v), want SERVING", got, err)
 		}
 	}
 }

@@ -301,7 +301,7 @@ func (n *Network) assertPod(uid string, ip netip.Addr, link *netlink.LinkAttrs) 
 
 		restored, err := n.nl.LinkByName(hostLink(uid))
 		if err != nil {
-			return nil, fmt.Errorf("link %s: %w", hostLink(uid), err)
+			return nil, fmt.Errorf("find link %s: %w", hostLink(uid), err)
 		}
 
 		n.log.Info("network of a pod restored", "uid", uid, "ip", ip)

@@ -42,7 +42,7 @@ func (n *Network) configureIPv6(uid string, ip netip.Addr, host *netlink.LinkAtt
 	for _, p := range want {
 		entry := neighbour{ip: p.Addr(), mac: string(podMAC)}
 		if err := n.nl.NeighSet(entry.toNetlink(host.Index)); err != nil {
-			return fmt.Errorf("neighbour %s: %w", p.Addr(), err)
+			return fmt.Errorf("add neighbour %s: %w", p.Addr(), err)
 		}
 
 		if err := n.replaceRoute(podRoute(p.Addr(), host.Index)); err != nil {
@@ -71,7 +71,7 @@ func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix) error {
 	if len(want) > 0 {
 		gateway := neighbour{ip: ipv6Gateway, mac: string(hostMAC)}
 		if err := pod.NeighSet(gateway.toNetlink(r.LinkIndex)); err != nil {
-			return fmt.Errorf("neighbour %s: %w", ipv6Gateway, err)
+			return fmt.Errorf("add neighbour %s: %w", ipv6Gateway, err)
 		}
 
 		if err := pod.RouteReplace(r); err != nil {

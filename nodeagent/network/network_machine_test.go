@@ -147,7 +147,7 @@ func TestPodsReachEachOther(t *testing.T) {
 
 	for _, p := range []*networktest.Machine{a, b} { // the gateway is the node, whoever asks
 		if name, _, err := p.Ask("tcp", "169.254.1.1:7000", testkit.Timeout); err != nil || name != "node" {
-			t.Fatalf("gateway: %q, %v", name, err)
+			t.Fatalf("the gateway answered as %q (%v), want node", name, err)
 		}
 	}
 }
@@ -207,7 +207,7 @@ func TestSandboxIsWhatPodsShare(t *testing.T) {
 	must(t, err)
 
 	if !s.Fresh || again.Fresh {
-		t.Errorf("fresh at first: %v, then: %v", s.Fresh, again.Fresh)
+		t.Errorf("Fresh is %v and then %v, want true and then false", s.Fresh, again.Fresh)
 	}
 
 	again.Fresh = true
@@ -250,7 +250,7 @@ func TestRestartAdoptsPods(t *testing.T) {
 	}
 
 	if got := n.Pods(); len(got) != 2 || got["a"] != as.IP || got["b"] != bs.IP {
-		t.Fatalf("pods after the restart: %v", got)
+		t.Fatalf("pods after the restart: got %v, want a at %s and b at %s", got, as.IP, bs.IP)
 	}
 
 	reach(t, a, as.IP, bs.IP, "80")
@@ -346,7 +346,7 @@ func TestSysctls(t *testing.T) {
 	for name, value := range map[string]string{"net.core.somaxconn": "many", "net.no.such": "1"} {
 		_, err := n.Setup(t.Context(), "b", SandboxSpec{Hostname: "b", Sysctls: map[string]string{name: value}})
 		if refused, ok := errors.AsType[*SysctlError](err); !ok || refused.Name != name || isPinned(n.dir("b")) {
-			t.Errorf("%s = %s: %v", name, value, err)
+			t.Errorf("sysctl %s = %s: got %v, want a SysctlError and no sandbox", name, value, err)
 		}
 	}
 }
@@ -521,7 +521,7 @@ func TestHostNetwork(t *testing.T) {
 		must(t, err)
 
 		if again.Fresh || again.Net != s.Net {
-			t.Errorf("after a restart: %+v", again)
+			t.Errorf("after a restart: got %+v, want the existing namespace %s", again, s.Net)
 		}
 	}
 

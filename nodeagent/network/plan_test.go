@@ -119,7 +119,7 @@ func newObjects(count int) (all []*api.Node) {
 func TestJoinsDoNotChangeStatus(t *testing.T) {
 	peers, _ := planPeers("", netip.Prefix{}, newObjects(1000))
 	if small, large := summarizePaths(peers[:10]), summarizePaths(peers); !reflect.DeepEqual(small, large) {
-		t.Errorf("10 peers: %v, 1,000 peers: %v", small, large)
+		t.Errorf("got %v with 10 peers and %v with 1,000, want the same", small, large)
 	}
 }
 

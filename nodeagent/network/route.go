@@ -124,7 +124,7 @@ func (n *Network) replaceRoute(r route) error {
 	}
 
 	if err := n.nl.RouteReplace(entry); err != nil {
-		return fmt.Errorf("route %s: %w", r, err)
+		return fmt.Errorf("add route %s: %w", r, err)
 	}
 
 	return nil

@@ -69,7 +69,7 @@ func (n *Network) connectPod(uid string, ip netip.Addr) error {
 		HardwareAddr: podMAC,
 	}
 	if err := n.nl.NeighSet(neigh); err != nil {
-		return fmt.Errorf("neighbour %s: %w", ip, err)
+		return fmt.Errorf("add neighbour %s: %w", ip, err)
 	}
 
 	if err := n.replaceRoute(podRoute(ip, host.Attrs().Index)); err != nil {
@@ -91,7 +91,7 @@ func (n *Network) connectPod(uid string, ip netip.Addr) error {
 func (n *Network) openPod(uid string) (netns.NsHandle, *netlink.Handle, error) {
 	ns, err := netns.GetFromPath(filepath.Join(n.dir(uid), "net"))
 	if err != nil {
-		return ns, nil, err
+		return ns, nil, fmt.Errorf("open the network namespace: %w", err)
 	}
 
 	pod, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
@@ -112,7 +112,7 @@ func waitForLink(h *netlink.Handle, name string) error {
 		l, err := h.LinkByName(name) // since Linux 6.8, the request itself completes the change
 		switch {
 		case err != nil:
-			return fmt.Errorf("link %s: %w", name, err)
+			return fmt.Errorf("find link %s: %w", name, err)
 		case l.Attrs().OperState == netlink.OperUp:
 			return nil
 		case time.Now().After(deadline):
@@ -128,17 +128,17 @@ func waitForLink(h *netlink.Handle, name string) error {
 func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string) (netlink.Link, error) {
 	host, err := n.nl.LinkByName(name)
 	if err != nil && !isNotFound(err) {
-		return nil, fmt.Errorf("link %s: %w", name, err)
+		return nil, fmt.Errorf("find link %s: %w", name, err)
 	}
 
 	_, podErr := pod.LinkByName(podLink)
 	if podErr != nil && !isNotFound(podErr) {
-		return nil, fmt.Errorf("link %s: %w", podLink, podErr)
+		return nil, fmt.Errorf("find link %s: %w", podLink, podErr)
 	}
 
 	if err == nil && podErr == nil {
 		if err := n.nl.LinkSetUp(host); err != nil {
-			return nil, fmt.Errorf("link %s: %w", name, err)
+			return nil, fmt.Errorf("bring up link %s: %w", name, err)
 		}
 
 		return host, nil
@@ -150,7 +150,7 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 		}
 	}
 
-	mtu := n.mtu()
+	mtu := n.findPodMTU()
 	pair := &netlink.Veth{
 		LinkAttrs:        netlink.LinkAttrs{Name: name, HardwareAddr: hostMAC, Flags: net.FlagUp, MTU: mtu},
 		PeerName:         podLink,
@@ -163,7 +163,7 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 	}
 
 	if host, err = n.nl.LinkByName(name); err != nil {
-		return nil, fmt.Errorf("link %s: %w", name, err)
+		return nil, fmt.Errorf("find link %s: %w", name, err)
 	}
 
 	return host, nil
@@ -173,45 +173,45 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 func (n *Network) configurePod(pod *netlink.Handle, ip netip.Addr) error {
 	lo, err := pod.LinkByName("lo")
 	if err != nil {
-		return fmt.Errorf("link lo: %w", err)
+		return fmt.Errorf("find link lo: %w", err)
 	}
 
 	if err := pod.LinkSetUp(lo); err != nil {
-		return fmt.Errorf("link lo: %w", err)
+		return fmt.Errorf("bring up link lo: %w", err)
 	}
 
 	eth, err := pod.LinkByName(podLink)
 	if err != nil {
-		return fmt.Errorf("link %s: %w", podLink, err)
+		return fmt.Errorf("find link %s: %w", podLink, err)
 	}
 
 	index := eth.Attrs().Index
 	if err := pod.AddrReplace(eth, &netlink.Addr{IPNet: ipNet(hostPrefix(ip))}); err != nil {
-		return fmt.Errorf("address %s: %w", ip, err)
+		return fmt.Errorf("add address %s: %w", ip, err)
 	}
 
 	if err := pod.LinkSetUp(eth); err != nil {
-		return fmt.Errorf("link %s: %w", podLink, err)
+		return fmt.Errorf("bring up link %s: %w", podLink, err)
 	}
 
 	gateway := net.IP(n.cfg.Gateway.AsSlice())
 
 	entry := &netlink.Neigh{LinkIndex: index, State: netlink.NUD_PERMANENT, IP: gateway, HardwareAddr: hostMAC}
 	if err := pod.NeighSet(entry); err != nil {
-		return fmt.Errorf("neighbour %s: %w", gateway, err)
+		return fmt.Errorf("add neighbour %s: %w", gateway, err)
 	}
 
 	defaultRoute := &netlink.Route{LinkIndex: index, Gw: gateway, Flags: int(netlink.FLAG_ONLINK)}
 	if err := pod.RouteReplace(defaultRoute); err != nil {
-		return fmt.Errorf("default route: %w", err)
+		return fmt.Errorf("add the default route: %w", err)
 	}
 
 	return nil
 }
 
-// mtu returns the smallest MTU of the node's links, except loopback, tunnels and the links of
-// pods. Larger packets could not leave the node.
-func (n *Network) mtu() int {
+// findPodMTU returns the smallest MTU of the node's links, except loopback, tunnels and the
+// links of pods. Larger packets could not leave the node.
+func (n *Network) findPodMTU() int {
 	links, err := dump(n.nl.LinkList)
 	if err != nil {
 		return ethernetMTU
@@ -250,6 +250,7 @@ func dump[T any](list func() ([]T, error)) (all []T, err error) {
 	return all, err
 }
 
+// isNotFound reports whether a netlink error means that a link, route or address does not exist.
 func isNotFound(err error) bool {
 	if errors.Is(err, unix.ENODEV) || errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) {
 		return true

@@ -37,6 +37,6 @@ func TestOneClientCannotExhaustTheMemory(t *testing.T) {
 	wantAnswer(t, "a")
 
 	if starts := n.group.starts.Load(); starts != 1 {
-		t.Errorf("the edge was started %d times", starts)
+		t.Errorf("the edge was started %d times, want once", starts)
 	}
 }

@@ -258,7 +258,7 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, packet []byte) {
 		for _, parse := range []func([]byte) (netip.Addr, net.HardwareAddr){parseARP, parseAdvertisement} {
 			if address, mac := parse(packet); address.IsValid() != (len(mac) == macSize) {
-				t.Errorf("got %s at %s", address, mac)
+				t.Errorf("got address %s and MAC %s, want both or neither", address, mac)
 			}
 		}
 	})

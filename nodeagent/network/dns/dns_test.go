@@ -105,7 +105,7 @@ func exchange(t *testing.T, s *Server, network, name string, typ uint16) *dns.Ms
 
 	r, _, err := (&dns.Client{Net: network, Timeout: testkit.Timeout}).Exchange(q, s.Address().String())
 	if err != nil {
-		t.Fatalf("%s %s: %v", network, name, err)
+		t.Fatalf("query over %s for %s failed: %v", network, name, err)
 	}
 
 	return r
@@ -209,7 +209,7 @@ func TestStatefulPodsHaveNames(t *testing.T) {
 func TestChangesAreSeen(t *testing.T) {
 	s := start(t)
 	if got := text(exchange(t, s, "udp", "web.shop.svc.cluster.local.", dns.TypeA)); got != "SERVFAIL" {
-		t.Errorf("before anything is known: %s", got)
+		t.Errorf("before anything is known: got %s, want SERVFAIL", got)
 	}
 
 	fill(s)
@@ -315,11 +315,11 @@ func TestLargeAnswerIsTruncatedOverUDP(t *testing.T) {
 	)
 
 	if r := exchange(t, s, "udp", "big.shop.app.cluster.local.", dns.TypeA); !r.Truncated || len(r.Answer) == 90 {
-		t.Errorf("udp: truncated %v, %d answers", r.Truncated, len(r.Answer))
+		t.Errorf("udp: got truncated %v and %d answers, want true and fewer than 90", r.Truncated, len(r.Answer))
 	}
 
 	if r := exchange(t, s, "tcp", "big.shop.app.cluster.local.", dns.TypeA); r.Truncated || len(r.Answer) != 90 {
-		t.Errorf("tcp: truncated %v, %d answers", r.Truncated, len(r.Answer))
+		t.Errorf("tcp: got truncated %v and %d answers, want false and 90", r.Truncated, len(r.Answer))
 	}
 }
 
@@ -343,7 +343,7 @@ func FuzzAnswer(f *testing.F) {
 		inside := dns.IsSubDomain(Domain, lower)
 		reverse := strings.HasSuffix(lower, ".in-addr.arpa.")
 		if !reverse && inside == (r.Rcode == dns.RcodeRefused) {
-			t.Errorf("%q: inside %v, %s", name, inside, dns.RcodeToString[r.Rcode])
+			t.Errorf("%q: got %s, want REFUSED: %v", name, dns.RcodeToString[r.Rcode], !inside)
 		}
 	})
 }
@@ -353,7 +353,7 @@ func TestNeverAsksItself(t *testing.T) {
 	own := netip.MustParseAddrPort("169.254.1.1:53")
 	other := netip.MustParseAddrPort("192.0.2.53:53")
 	if got := newUpstreams([]netip.AddrPort{own, other}, own).servers; len(got) != 1 || got[0] != other {
-		t.Errorf("asks %v", got)
+		t.Errorf("got upstreams %v, want only %s", got, other)
 	}
 }
 
@@ -402,7 +402,7 @@ func TestQueriesWaitForTheNextServer(t *testing.T) {
 
 	for range 2 {
 		if got := <-answers; !strings.Contains(got, "10.96.0.10") {
-			t.Error(got)
+			t.Errorf("got the answer %q, want 10.96.0.10", got)
 		}
 	}
 }
@@ -411,7 +411,7 @@ func TestTakenPortErrorHasAdvice(t *testing.T) {
 	s := start(t)
 	_, err := Listen(Config{Address: s.Address()})
 	if err == nil || !strings.Contains(err.Error(), "another DNS server") {
-		t.Error(err)
+		t.Errorf("got error %v, want one that mentions another DNS server", err)
 	}
 }
 
@@ -424,12 +424,12 @@ func TestFiles(t *testing.T) {
 
 	got := Hosts("web-1", netip.MustParseAddr("10.244.1.2"))
 	if !strings.Contains(got, "10.244.1.2\tweb-1\n") || !strings.Contains(got, "127.0.0.1\tlocalhost\n") {
-		t.Errorf("hosts: %q", got)
+		t.Errorf("got hosts %q, want entries for web-1 and localhost", got)
 	}
 
 	path := filepath.Join(t.TempDir(), "resolv.conf")
 	if got, err := Upstreams(path); err != nil || got != nil {
-		t.Errorf("no file: %v, %v", got, err)
+		t.Errorf("without a file: got upstreams %v (%v), want none", got, err)
 	}
 
 	const content = "# by hand\nsearch example.com\nnameserver 192.0.2.53\nnameserver 2001:db8::53\n"
@@ -438,7 +438,7 @@ func TestFiles(t *testing.T) {
 	}
 
 	if got, err := Upstreams(path); err != nil || fmt.Sprint(got) != "[192.0.2.53:53 [2001:db8::53]:53]" {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("got upstreams %v (%v), want 192.0.2.53:53 and [2001:db8::53]:53", got, err)
 	}
 }
 

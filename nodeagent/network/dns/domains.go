@@ -33,10 +33,12 @@ func (s *Server) SetDomains(domains map[string][]string) {
 func (s *Server) selectUpstreams(name string) upstreams {
 	byDomain := api.Deref(s.domains.Load())
 	name = dns.CanonicalName(name)
-	root := len(name) - 1
-	for _, label := range append(dns.Split(name), root) {
-		if u, ok := byDomain[name[label:]]; ok {
-			return u
+
+	// Each label starts a domain, and the final dot is the root domain.
+	starts := append(dns.Split(name), len(name)-1)
+	for _, start := range starts {
+		if servers, ok := byDomain[name[start:]]; ok {
+			return servers
 		}
 	}
 

@@ -34,7 +34,7 @@ func TestOnlyServicesWithIPv6HaveAAAARecords(t *testing.T) {
 	for address, isOurs := range map[string]bool{"fd00:c1::a60:a": true, "fd00:c2::a60:a": false} {
 		name, _ := dns.ReverseAddr(address)
 		if got := text(exchange(t, s, "udp", name, dns.TypePTR)); (got == "NOERROR ; dual.shop.svc."+Domain) != isOurs {
-			t.Errorf("name of %s: got %q", address, got)
+			t.Errorf("name of %s: got %q, want the name of the service: %v", address, got, isOurs)
 		}
 	}
 }

@@ -220,6 +220,7 @@ func (t *Table) Delete() error {
 	return t.commit()
 }
 
+// queueDelete adds the removal of the table to the transaction.
 func (t *Table) queueDelete() {
 	t.conn.AddTable(t.table) // the table must exist to be deleted
 	t.conn.DelTable(t.table)
@@ -250,7 +251,8 @@ func (t *Table) readHandles(chain string) (handles []uint64, err error) {
 // IsIntact reports whether the table has the rules of the last Replace, and exactly the
 // given elements.
 func (t *Table) IsIntact(want Elements) (bool, error) {
-	if ok, err := t.Exists(); err != nil || !ok || t.layout == nil {
+	exists, err := t.Exists()
+	if err != nil || !exists || t.layout == nil {
 		return false, err
 	}
 
@@ -276,6 +278,7 @@ func (t *Table) IsIntact(want Elements) (bool, error) {
 	return true, nil
 }
 
+// areSameElements reports whether two lists have the same keys, and the same values where want has one.
 func areSameElements(have, want []nftables.SetElement) bool {
 	if len(have) != len(want) {
 		return false

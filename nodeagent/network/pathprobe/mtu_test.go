@@ -83,7 +83,7 @@ func FuzzReceiveMTU(f *testing.F) {
 		}
 
 		if mtu := p.targets[peer].current; mtu < 1230 || mtu > 1450 {
-			t.Errorf("got MTU %d", mtu)
+			t.Errorf("got MTU %d, want 1230 to 1450", mtu)
 		}
 	})
 }

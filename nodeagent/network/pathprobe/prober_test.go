@@ -106,7 +106,7 @@ func FuzzReceive(f *testing.F) {
 		}
 
 		if c := p.SetPeers(peers, AllPaths)[peers[0].Subnet]; !slices.Contains(peers[0].candidates(), c) {
-			t.Errorf("got candidate %d", c)
+			t.Errorf("got candidate %d, want one of %v", c, peers[0].candidates())
 		}
 	})
 }

@@ -175,7 +175,7 @@ func TestFirstRunRejectsUntilServicesAreKnown(t *testing.T) {
 	k := &fakeKernel{}
 	loop(t, k, func(p *Proxy, applied *[]int64) {
 		if k.replaced != 1 || len(k.sets) != 0 {
-			t.Fatalf("replaced %d times: %v", k.replaced, k.sets)
+			t.Fatalf("replaced %d times with the sets %v, want once without elements", k.replaced, k.sets)
 		}
 
 		p.Endpoints(put(dnsEndpoints(pod1), 5)) // no Reset: this may be half of the truth
@@ -194,7 +194,7 @@ func TestAppliedFollowsTheKernel(t *testing.T) {
 		synctest.Wait()
 
 		if !slices.Equal(*applied, []int64{7}) || len(k.sets["random12"]) != 12 {
-			t.Fatalf("applied %v: %v", *applied, k.sets)
+			t.Fatalf("applied %v with the sets %v, want [7] with 12 slots", *applied, k.sets)
 		}
 
 		k.failing = errors.New("no memory")
@@ -210,7 +210,7 @@ func TestAppliedFollowsTheKernel(t *testing.T) {
 		pass(p, nft.RetryDelay)
 
 		if !slices.Equal(*applied, []int64{7, 8}) || k.replaced != 3 {
-			t.Fatalf("applied %v after the kernel recovered, replaced %d times", *applied, k.replaced)
+			t.Fatalf("after the recovery: applied %v and replaced %d times, want [7 8] and 3", *applied, k.replaced)
 		}
 
 		// Without a change of services, everything up to 9 is applied.
@@ -218,7 +218,7 @@ func TestAppliedFollowsTheKernel(t *testing.T) {
 		synctest.Wait()
 
 		if !slices.Equal(*applied, []int64{7, 8, 9}) || k.updated != 0 {
-			t.Fatalf("applied %v, updated %d times", *applied, k.updated)
+			t.Fatalf("applied %v and updated %d times, want [7 8 9] and 0", *applied, k.updated)
 		}
 
 		// A transaction may change the endpoints of several services.

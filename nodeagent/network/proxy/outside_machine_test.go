@@ -115,7 +115,8 @@ func TestServicesHaveIPv6(t *testing.T) {
 		for _, protocol := range []string{"tcp", "udp"} {
 			by, clients := answers(t, path.from, protocol, path.to, 40)
 			if len(by) != 2 || (path.seen != "" && !clients[path.seen]) {
-				t.Errorf("%s to %s from %s: %v saw %v", protocol, path.to, path.from.Name, by, clients)
+				t.Errorf("%s to %s from %s: pods %v saw the clients %v, want 2 pods that see %q",
+					protocol, path.to, path.from.Name, by, clients, path.seen)
 			}
 		}
 	}
@@ -132,7 +133,7 @@ func TestServicesHaveIPv6(t *testing.T) {
 	c.serve(t, spec, b)
 
 	if by, _ := answers(t, client.Machine, "tcp", vip6, 20); by["b"] != 20 {
-		t.Errorf("after a has left: %v", by)
+		t.Errorf("after a has left: got answers by %v, want all 20 by b", by)
 	}
 
 	n.proxy.SetNetwork(api.NetworkSpec{})

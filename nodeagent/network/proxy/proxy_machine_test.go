@@ -273,7 +273,7 @@ func TestServiceReachesPods(t *testing.T) {
 	for _, proto := range []string{"tcp", "udp"} {
 		by, clients := answers(t, client.Machine, proto, vip, 120)
 		if len(by) != 3 || by["a"] < 15 || by["b"] < 15 || by["d"] < 15 {
-			t.Errorf("%s: uneven: %v", proto, by)
+			t.Errorf("%s: got answers by %v, want at least 15 by each of a, b and d", proto, by)
 		}
 
 		if len(clients) != 1 || !clients[client.ip.String()] {
@@ -282,12 +282,12 @@ func TestServiceReachesPods(t *testing.T) {
 
 		// A pod behind the service reaches it too, itself included.
 		if by, _ := answers(t, a.Machine, proto, vip, 60); len(by) != 3 {
-			t.Errorf("%s from a pod of the service: %v", proto, by)
+			t.Errorf("%s from a pod of the service: got answers by %v, want 3 pods", proto, by)
 		}
 
 		// The node itself.
 		if by, _ := answers(t, n1.Machine, proto, vip, 60); len(by) != 3 {
-			t.Errorf("%s from the node: %v", proto, by)
+			t.Errorf("%s from the node: got answers by %v, want 3 pods", proto, by)
 		}
 
 		// Not on the loopback address: a packet from 127.0.0.1 may not leave the node.
@@ -299,15 +299,15 @@ func TestServiceReachesPods(t *testing.T) {
 		for _, n := range c.nodes {
 			by, clients := answers(t, c.outside, proto, net.JoinHostPort(n.IP.String(), "30080"), 60)
 			if len(by) != 3 {
-				t.Errorf("%s by node port: %v", proto, by)
+				t.Errorf("%s by node port: got answers by %v, want 3 pods", proto, by)
 			}
 
 			if !clients[c.outside.IP.String()] || !clients[n.IP.String()] { // local pods see the client
-				t.Errorf("%s by node port: pods see %v", proto, clients)
+				t.Errorf("%s by node port: pods see %v, want the client and the node", proto, clients)
 			}
 
 			if by, _ := answers(t, client.Machine, proto, net.JoinHostPort(n.IP.String(), "30080"), 60); len(by) != 3 {
-				t.Errorf("%s by node port from a pod: %v", proto, by)
+				t.Errorf("%s by node port from a pod: got answers by %v, want 3 pods", proto, by)
 			}
 		}
 	}
@@ -358,7 +358,7 @@ func TestSavedRulesCanBeLoaded(t *testing.T) {
 	// Services go on answering, whether or not the proxy has looked at what was loaded.
 	n.Do(func() {
 		if out, err := exec.Command("nft", "-f", saved).CombinedOutput(); err != nil {
-			t.Errorf("%v\n%.2000s", err, out)
+			t.Errorf("loading the saved rules failed: %v\n%.2000s", err, out)
 		}
 	})
 	answers(t, client.Machine, "tcp", vip, 10)
@@ -379,7 +379,7 @@ func TestStickyClients(t *testing.T) {
 		client := c.nodes[i%2].pod(t, fmt.Sprintf("client%d", i))
 		by, _ := answers(t, client.Machine, "tcp", vip, 10)
 		if len(by) != 1 {
-			t.Fatalf("a client reaches %v", by)
+			t.Fatalf("a client reaches %v, want one pod", by)
 		}
 
 		for name := range by {
@@ -456,7 +456,7 @@ func TestNoEndpointsIsRefusedAtOnce(t *testing.T) {
 
 	_, _, err := n.Ask("udp", vip, testkit.Timeout)
 	if !errors.Is(err, syscall.EPERM) { // no ICMP error reaches the sender itself
-		t.Errorf("udp from the node: %v", err)
+		t.Errorf("udp from the node: got %v, want EPERM", err)
 	}
 
 	for _, try := range []struct {
@@ -475,7 +475,7 @@ func TestNoEndpointsIsRefusedAtOnce(t *testing.T) {
 	}
 
 	if _, _, err := client.Ask("udp", vip, testkit.Timeout); !errors.Is(err, syscall.ECONNREFUSED) {
-		t.Errorf("udp: %v", err)
+		t.Errorf("udp: got %v, want ECONNREFUSED", err)
 	}
 
 	a := n.pod(t, "a") // and then there is one
@@ -531,7 +531,7 @@ func TestDrainLosesNothing(t *testing.T) {
 					count.Add(1)
 
 					if err != nil {
-						t.Errorf("%s: %v", address, err)
+						t.Errorf("a connection to %s failed: %v", address, err)
 					}
 				}
 			})
@@ -599,7 +599,7 @@ func TestRemovedEndpointIsForgotten(t *testing.T) {
 	defer u.Close()
 
 	if name, _, err := networktest.Answer(u, testkit.Timeout); err != nil || name != "a" {
-		t.Fatalf("%q, %v", name, err)
+		t.Fatalf("got an answer by %q (%v), want a", name, err)
 	}
 
 	// An address where nobody answers at all, as of a node without power.
@@ -709,7 +709,7 @@ func TestTouchedTableIsRepaired(t *testing.T) {
 		breakIt()
 
 		if err := other.Flush(); err != nil {
-			t.Fatalf("%s: %v", what, err)
+			t.Fatalf("removing the %s failed: %v", what, err)
 		}
 
 		testkit.EventuallyNoError(t, "the service answers after the loss of the "+what, func() error {
@@ -797,7 +797,7 @@ func TestPodsLeaveTheCluster(t *testing.T) {
 	// The world has no route to pods: it answers the node.
 	_, clients := answers(t, client.Machine, "tcp", net.JoinHostPort(c.outside.IP.String(), "443"), 3)
 	if !clients[c.nodes[0].IP.String()] {
-		t.Errorf("the world sees %v", clients)
+		t.Errorf("the world sees %v, want the node %s", clients, c.nodes[0].IP)
 	}
 }
 
@@ -819,11 +819,11 @@ func TestNamesResolveInPods(t *testing.T) {
 		})
 
 		if err != nil {
-			t.Fatalf("%s: %v", network, err)
+			t.Fatalf("the query over %s failed: %v", network, err)
 		}
 
 		if len(reply.Answer) != 1 || reply.Answer[0].(*mdns.A).A.String() != "10.96.0.10" {
-			t.Errorf("%s: %v", network, reply)
+			t.Errorf("%s: got %v, want one answer with 10.96.0.10", network, reply)
 		}
 	}
 }

@@ -71,7 +71,7 @@ func TestGolden(t *testing.T) {
 				case "trace":
 					ar.Files[i].Data = []byte(traceAll(t, p.rules, string(f.Data)))
 				default:
-					t.Fatalf("section %q", f.Name)
+					t.Fatalf("unknown section %q", f.Name)
 				}
 			}
 

@@ -59,7 +59,7 @@ func TestBucketsAreBounded(t *testing.T) {
 	}
 
 	if n := len(b.current) + len(b.previous); n > 2*generationSize {
-		t.Errorf("there are %d buckets", n)
+		t.Errorf("got %d buckets, want at most %d", n, 2*generationSize)
 	}
 }
 
