@@ -125,6 +125,18 @@ func TestRemovedGroup(t *testing.T) {
 	}
 }
 
+// Memory that cannot be read must not look like none.
+func TestMissingMemoryFiles(t *testing.T) {
+	for _, file := range []string{"pod/memory.stat", "pod/memory.max"} {
+		t.Run(file, func(t *testing.T) {
+			group := At(writeFiles(t, version2, map[string]string{file: missing}), "/pod")
+			if _, err := group.ReadUsage(); !errors.Is(err, fs.ErrNotExist) {
+				t.Errorf("got %v, want %v", err, fs.ErrNotExist)
+			}
+		})
+	}
+}
+
 // missing is the content of a file that writeFiles leaves out.
 const missing = ""
 
@@ -189,6 +201,7 @@ var version2 = map[string]string{
 	"pod/memory.events":       "oom 3\noom_kill 2\n",
 
 	"pod/io.stat": "999:0 rbytes=4096 wbytes=20480 rios=1 wios=5 dbytes=0 dios=0\n" +
+		"999:8 \n" + // a device without counters
 		"999:16 rbytes=8192 wbytes=0 rios=2 wios=0 dbytes=0 dios=0\n",
 
 	"pod/pids.current": "3\n",

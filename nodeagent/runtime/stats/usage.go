@@ -21,7 +21,7 @@ import (
 )
 
 // ReadUsage returns the usage and the limits of CPU, memory and disks.
-// The error is fs.ErrNotExist if the cgroup has been removed.
+// The error is fs.ErrNotExist if the cgroup has been removed, or lacks the CPU or memory controller.
 func (g *Group) ReadUsage() (runtime.Usage, error) {
 	var usage runtime.Usage
 
@@ -119,7 +119,12 @@ func (g *Group) readMemory(usage *runtime.Usage) error {
 		return err
 	}
 
+	// The library gives zeros for files that it cannot read. No process runs with a limit of 0.
 	memory := metrics.Memory
+	if memory.UsageLimit == 0 {
+		return fmt.Errorf("memory controller of %s: %w", g.unified, fs.ErrNotExist)
+	}
+
 	usage.MemoryUsage = int64(memory.Usage)
 	usage.Memory = max(0, usage.MemoryUsage-int64(memory.InactiveFile))
 	usage.RSS = int64(memory.Anon)
@@ -163,6 +168,11 @@ func (g *Group) readDisks(usage *runtime.Usage) error {
 	}
 
 	for _, entry := range metrics.Io.Usage {
+		// The kernel also lists devices without counters, and the library gives zeros for them.
+		if entry.Rios+entry.Wios+entry.Rbytes+entry.Wbytes == 0 {
+			continue
+		}
+
 		disk := ensureDisk(usage, entry.Major, entry.Minor)
 		disk.Reads = int64(entry.Rios)
 		disk.Writes = int64(entry.Wios)
