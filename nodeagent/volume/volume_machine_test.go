@@ -199,7 +199,7 @@ func fill(t *testing.T, dir string) (written int64) {
 		must(t, err)
 	}
 
-	t.Fatalf("wrote %d MiB", written>>20)
+	t.Fatalf("wrote %d MiB, want a full file system before that", written>>20)
 
 	return 0
 }
@@ -252,7 +252,7 @@ func TestSizeIsEnforced(t *testing.T) {
 	}
 
 	if uids, err := n.List(t.Context()); err != nil || len(uids) > 0 {
-		t.Errorf("left: %v %v", uids, err)
+		t.Errorf("got the pods %v (%v), want none", uids, err)
 	}
 
 	if size, err := n.Resize(t.Context(), v); err != nil || size != 48<<20 {
@@ -280,7 +280,7 @@ func TestScratchInMemory(t *testing.T) {
 		}
 
 		if files, _ := filepath.Glob(filepath.Join(n.cfg.DataDir, "scratch", "*")); len(files) > 0 {
-			t.Errorf("files on the disk: %v", files)
+			t.Errorf("got the files %v on the disk, want none", files)
 		}
 
 		n.reboot()
@@ -313,7 +313,7 @@ func TestOwnerSurvivesGrowth(t *testing.T) {
 
 			v.Effective.Size = "32Mi"
 			if size, err := n.Resize(t.Context(), v); err != nil || size != 32<<20 {
-				t.Fatalf("grown to %d: %v", size, err)
+				t.Fatalf("resized to %d bytes (%v), want 32 MiB", size, err)
 			}
 
 			n.mount(pod("a", data))
@@ -380,7 +380,7 @@ func TestDiskFull(t *testing.T) {
 	}
 
 	if left, _ := filepath.Glob(filepath.Join(n.cfg.DataDir, "*", "*", "*image*")); len(left) > 0 {
-		t.Errorf("left: %v", left)
+		t.Errorf("got the image files %v, want none", left)
 	}
 
 	must(t, n.Unmount(t.Context(), "a"))

@@ -247,8 +247,12 @@ func (r *Runtime) Signal(ctx context.Context, id, name string) error {
 	}
 
 	t, err := loadTask(ctx, c)
-	if err != nil || t == nil {
-		return err
+	if err != nil {
+		return fmt.Errorf("signal container %s: %w", id, err)
+	}
+
+	if t == nil {
+		return nil
 	}
 
 	if err := t.Kill(ctx, number); err != nil && !errdefs.IsNotFound(err) {

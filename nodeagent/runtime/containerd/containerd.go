@@ -184,7 +184,7 @@ func loadTask(ctx context.Context, c client.Container) (client.Task, error) {
 	}
 
 	if err != nil {
-		return nil, fmt.Errorf("task of container %s: %w", c.ID(), err)
+		return nil, fmt.Errorf("load its task: %w", err)
 	}
 
 	return t, nil

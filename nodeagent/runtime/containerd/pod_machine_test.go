@@ -165,7 +165,7 @@ func TestPodShares(t *testing.T) {
 
 	other := p.run(two)
 	if first := p.output(one); first != other || !strings.HasSuffix(other, p.uid+"\n"+p.uid+"\ndone\n") {
-		t.Errorf("one has\n%s two has\n%s", first, other)
+		t.Errorf("got\n%s and\n%s, want the same output, with the host name %s", first, other, p.uid)
 	}
 
 	three := p.container("three", "forever")
@@ -352,7 +352,7 @@ func TestFilesInMemory(t *testing.T) {
 		err := p.tryStart(c)
 		if err == nil {
 			if e := p.exit(c.ID); e.Code != 0 && (i == 0 || !e.OOM) {
-				t.Errorf("container %d ended with %+v", i, e)
+				t.Errorf("container %d ended with %+v, want code 0, or OOM after the first", i, e)
 			}
 		}
 
@@ -362,7 +362,7 @@ func TestFilesInMemory(t *testing.T) {
 
 		if err != nil {
 			if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != "memory" {
-				t.Errorf("container %d: %v", i, err)
+				t.Errorf("container %d: got %v, want a SettingError for memory", i, err)
 			}
 
 			return
@@ -449,7 +449,7 @@ func TestUlimits(t *testing.T) {
 	err = p.tryStart(c)
 	refused, ok := errors.AsType[*runtime.SettingError](err)
 	if !ok || refused.Field != "ulimits.nofile" || !errors.Is(err, runtime.ErrCannotStart) {
-		t.Errorf("more files than fs.nr_open: %v", err)
+		t.Errorf("more files than fs.nr_open: got %v, want a SettingError for ulimits.nofile", err)
 	}
 }
 
@@ -472,7 +472,7 @@ func TestFlood(t *testing.T) {
 
 		isGap := first >= 0 && n != next
 		if err != nil || bad != nil || isGap {
-			t.Fatalf("after line %d: %+v %v %v", next-1, l, err, bad)
+			t.Fatalf("got %+v (%v, %v), want line %d", l, err, bad, next)
 		}
 
 		if first < 0 {
@@ -746,7 +746,7 @@ func TestPull(t *testing.T) {
 
 	_, err = p.m.runtime.Pull(t.Context(), runtime.Fetch{Reference: repository + ":none"})
 	if !errors.Is(err, runtime.ErrUnavailable) || !strings.HasSuffix(err.Error(), "the registry has no such image") {
-		t.Errorf("no tag: %v", err)
+		t.Errorf("missing tag: got %v, want %v: the registry has no such image", err, runtime.ErrUnavailable)
 	}
 }
 
@@ -808,7 +808,7 @@ func TestPrivateRegistry(t *testing.T) {
 	}
 
 	if digest, err := p.m.runtime.Resolve(t.Context(), f); err != nil || digest != got.Digest {
-		t.Errorf("%s is not %s (%v)", digest, got.Digest, err)
+		t.Errorf("resolved the digest %s (%v), want %s", digest, err, got.Digest)
 	}
 }
 

@@ -197,17 +197,17 @@ func (c *container) enforceLease(left time.Duration) {
 
 // findProgram returns false and runc's error message if the image lacks the command's
 // program.
-func (i Image) findProgram(command []string) (string, bool) {
-	if len(i.Programs) == 0 {
+func (image Image) findProgram(command []string) (message string, found bool) {
+	if len(image.Programs) == 0 {
 		return "", true
 	}
 
-	program := i.Programs[0]
+	program := image.Programs[0]
 	if len(command) > 0 {
 		program = command[0]
 	}
 
-	if slices.Contains(i.Programs, program) && program != "/none" {
+	if slices.Contains(image.Programs, program) && program != "/none" {
 		return "", true
 	}
 
@@ -406,9 +406,7 @@ func (c *container) term() {
 		return
 	}
 
-	c.timer = c.after(c.termDelay, func() {
-		c.exit(c.termCode)
-	})
+	c.timer = c.after(c.termDelay, func() { c.exit(c.termCode) })
 }
 
 // Remove kills and deletes a container.

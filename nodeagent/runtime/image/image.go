@@ -39,7 +39,7 @@ const (
 	Never    = "never"
 )
 
-// Config of a Store. Only Runtime is required.
+// Config has the settings of a Store. Only Runtime is required.
 type Config struct {
 	Runtime runtime.Runtime
 	Path    string       // file with data about the images; empty: kept in memory
@@ -224,6 +224,7 @@ func (s *Store) joinPull(f runtime.Fetch) (p *pull, isNew bool) {
 	return p, isNew
 }
 
+// finishPull wakes the callers that wait for a pull.
 func (s *Store) finishPull(f runtime.Fetch, p *pull) {
 	s.mu.Lock()
 	delete(s.pulls, pullKey(f))
@@ -232,6 +233,8 @@ func (s *Store) finishPull(f runtime.Fetch, p *pull) {
 	close(p.done)
 }
 
+// pull waits for a free slot, and gets an image. Unless the policy is Always, it first asks the nodes into which
+// the image was loaded by hand.
 func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string, p *pull) (runtime.Image, error) {
 	select {
 	case s.slots <- struct{}{}:
@@ -289,11 +292,11 @@ func (s *Store) List(ctx context.Context) ([]runtime.Image, error) { return s.rt
 func (s *Store) Import(ctx context.Context, tar io.Reader) ([]runtime.Image, error) {
 	imgs, err := s.rt.Import(ctx, tar)
 	if err != nil {
-		return nil, fmt.Errorf("import images: %w", err)
+		return nil, err
 	}
 
-	for _, i := range imgs {
-		s.recordLoaded(i)
+	for _, img := range imgs {
+		s.recordLoaded(img)
 	}
 
 	if s.cfg.ImageAdded != nil {

@@ -65,7 +65,7 @@ func TestFetchedOnceForAll(t *testing.T) {
 		wg.Wait()
 
 		if n := rt.pulls.Load(); n != 1 {
-			t.Errorf("fetched %d times", n)
+			t.Errorf("pulled %d times, want 1", n)
 		}
 	})
 }
@@ -200,7 +200,7 @@ func TestPolicies(t *testing.T) {
 	}
 
 	if _, err := s.Ensure(t.Context(), f, image.Never); err != nil {
-		t.Errorf("never, and it is here: %v", err)
+		t.Errorf("policy never, image on the node: got %v, want no error", err)
 	}
 
 	// the tag moves
@@ -217,11 +217,11 @@ func TestPolicies(t *testing.T) {
 	}
 
 	if n := rt.pulls.Load(); n != 2 {
-		t.Errorf("fetched %d times", n)
+		t.Errorf("pulled %d times, want 2", n)
 	}
 
 	if _, err := s.Ensure(t.Context(), f, image.Always); err != nil || rt.pulls.Load() != 2 {
-		t.Errorf("always, unchanged: %v after %d fetches", err, rt.pulls.Load())
+		t.Errorf("policy always, unchanged image: got %d pulls (%v), want 2", rt.pulls.Load(), err)
 	}
 }
 
@@ -351,7 +351,7 @@ func TestAnImageThatLostItsNameStaysWhileItIsNeeded(t *testing.T) {
 		}
 
 		if err := collect(); err != nil {
-			t.Errorf("it is needed: %v", err)
+			t.Errorf("image in use: got %v, want no error", err)
 		}
 
 		needed = nil

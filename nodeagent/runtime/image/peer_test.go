@@ -21,7 +21,7 @@ func TestFromAnotherNode(t *testing.T) {
 
 	imgs, err := other.Import(t.Context(), strings.NewReader("missing:2 forever"))
 	if err != nil || len(imgs) != 1 {
-		t.Fatal(imgs, err)
+		t.Fatalf("import: got %v (%v), want one image", imgs, err)
 	}
 
 	web := imgs[0]
@@ -66,7 +66,7 @@ func TestFromAnotherNode(t *testing.T) {
 
 	img, err := s.Ensure(t.Context(), f, "")
 	if !errors.Is(err, runtime.ErrUnavailable) || !strings.Contains(err.Error(), "loaded by hand") {
-		t.Errorf("another image passes for it: %+v, %v", img, err)
+		t.Errorf("archive with another image: got %+v (%v), want %v", img, err, runtime.ErrUnavailable)
 	}
 
 	sent = archive.String()
@@ -74,7 +74,7 @@ func TestFromAnotherNode(t *testing.T) {
 
 	_, err = s.Ensure(t.Context(), f, "")
 	if !errors.Is(err, runtime.ErrUnavailable) || !strings.Contains(err.Error(), "none of w1, w2") {
-		t.Errorf("nobody hands it over: %v", err)
+		t.Errorf("no node sends the image: got %v, want %v with the names of the nodes", err, runtime.ErrUnavailable)
 	}
 
 	answer = nil
@@ -96,6 +96,6 @@ func TestFromAnotherNode(t *testing.T) {
 
 	img, err = s.Ensure(t.Context(), runtime.Fetch{Reference: "nginx:1"}, "")
 	if err != nil || rt.pulls.Load() != asked+1 {
-		t.Errorf("one that nobody loaded does not come from its registry: %+v, %v", img, err)
+		t.Errorf("image that no node has: got %+v (%v), want one pull from its registry", img, err)
 	}
 }

@@ -171,7 +171,7 @@ func TestRotationLosesNothing(t *testing.T) {
 
 				l, err2 := Parse(record)
 				if err != nil || err2 != nil || l.Text != strconv.Itoa(seen) {
-					rt.Fatalf("record %d: %q %v %v", seen, record, err, err2)
+					rt.Fatalf("got the record %q (%v, %v), want the text %d", record, err, err2, seen)
 				}
 
 				seen++
@@ -179,7 +179,7 @@ func TestRotationLosesNothing(t *testing.T) {
 		}
 
 		if seen != written {
-			rt.Fatalf("saw %d of %d", seen, written)
+			rt.Fatalf("read %d records, want %d", seen, written)
 		}
 
 		tail := rapid.IntRange(1, 20).Draw(rt, "tail")
@@ -190,7 +190,7 @@ func TestRotationLosesNothing(t *testing.T) {
 				want = first
 				isTooShort := written > tail && written-first < min(tail, 12)
 				if written-first > tail || isTooShort {
-					rt.Fatalf("tail %d of %d begins at %d", tail, written, first)
+					rt.Fatalf("got %d of %d records, want a tail of %d", written-first, written, tail)
 				}
 			}
 
@@ -207,7 +207,7 @@ func TestRotationLosesNothing(t *testing.T) {
 
 		for n := range 10 {
 			if fi, err := os.Stat(rotatedPath(path, n)); err == nil && (fi.Size() > 400 || n >= Keep) {
-				rt.Fatalf("%s has %d bytes", fi.Name(), fi.Size())
+				rt.Fatalf("%s has %d bytes, want at most %d files of 400", fi.Name(), fi.Size(), Keep)
 			}
 		}
 	})
@@ -378,7 +378,7 @@ func TestFloodIsSlowedDown(t *testing.T) {
 		w.rate = rate{burst: 10_000, perSecond: 1000}
 		begin := time.Now()
 		if err := w.Copy(Stdout, strings.NewReader(strings.Repeat("y\n", 200))); err != nil || time.Since(begin) > 0 {
-			t.Errorf("a burst took %s: %v", time.Since(begin), err)
+			t.Errorf("a burst took %s (%v), want no delay", time.Since(begin), err)
 		}
 
 		if err := w.Copy(Stdout, endless{begin.Add(time.Minute)}); err != nil {
@@ -386,7 +386,7 @@ func TestFloodIsSlowedDown(t *testing.T) {
 		}
 
 		if st, err := os.Stat(w.path); err != nil || st.Size() < 60_000 || st.Size() > 75_000 {
-			t.Errorf("in a minute it logged %+v: %v", st, err)
+			t.Errorf("after a minute the file is %+v (%v), want 60,000 to 75,000 bytes", st, err)
 		}
 	})
 }
@@ -433,7 +433,7 @@ func TestRotationOfLongLines(t *testing.T) {
 				for n := 1; n < Keep; n++ {
 					b, err := os.ReadFile(rotatedPath(path, n))
 					if err != nil || len(b) > maxSize+maxSize/5 {
-						t.Fatalf("file %d has %d bytes (%v)", n, len(b), err)
+						t.Fatalf("file %d has %d bytes (%v), want at most %d", n, len(b), err, maxSize+maxSize/5)
 					}
 
 					if isSplit := !strings.HasSuffix(string(b), " stdout F end\n"); isSplit != test.isSplit {

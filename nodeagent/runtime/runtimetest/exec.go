@@ -65,7 +65,7 @@ func (s *suite) execStdin() {
 		Stdout: &out,
 	})
 	if err != nil || code != 0 || out.String() != text {
-		s.Errorf("code %d, %v, %d bytes of %d came back", code, err, out.Len(), len(text))
+		s.Errorf("got code %d (%v) and %d bytes, want 0 and the %d bytes of the input", code, err, out.Len(), len(text))
 	}
 
 	// A command that ends although its stdin is still open.

@@ -393,14 +393,14 @@ func (s *suite) signals() {
 		}
 
 		if err := s.Runtime.Signal(s.Context(), id, c.signal); err != nil {
-			s.Errorf("after the end: %v", err)
+			s.Errorf("signal after the end: got %v, want no error", err)
 		}
 	}
 
 	spec := s.container("ignore-term", "print=ready", "forever")
 	id := s.create(spec)
 	if err := s.Runtime.Signal(s.Context(), id, "SIGTERM"); err != nil {
-		s.Errorf("before the start: %v", err)
+		s.Errorf("signal before the start: got %v, want no error", err)
 	}
 
 	s.start(id)
@@ -535,12 +535,12 @@ func (s *suite) images() {
 	}
 
 	if byDigest, err := s.Runtime.Image(ctx, i.Reference+"@"+i.Digest); err != nil || byDigest.Digest != i.Digest {
-		s.Errorf("by digest: %+v %v", byDigest, err)
+		s.Errorf("by digest: got %+v (%v), want the digest %s", byDigest, err, i.Digest)
 	}
 
 	all, err := s.Runtime.Images(ctx)
 	if err != nil || !slices.ContainsFunc(all, func(other runtime.Image) bool { return reflect.DeepEqual(other, i) }) {
-		s.Errorf("%v has no %v: %v", all, i, err)
+		s.Errorf("got the images %v (%v), want %v among them", all, err, i)
 	}
 
 	if _, err := s.Runtime.Image(ctx, "absent:1"); !errors.Is(err, runtime.ErrNotFound) {
@@ -557,7 +557,7 @@ func (s *suite) images() {
 	}
 
 	if i, err := s.Runtime.Image(ctx, reference); err != nil || !reflect.DeepEqual(i, got[0]) {
-		s.Errorf("imported: %+v %v", i, err)
+		s.Errorf("imported: got %+v (%v), want %+v", i, err, got[0])
 	}
 
 	_, err = s.Runtime.Resolve(ctx, runtime.Fetch{Reference: "127.0.0.1:1/team/missing:1"})
@@ -694,7 +694,7 @@ func (s *suite) handover() {
 	}
 
 	if i, err := s.Runtime.Image(ctx, reference); err != nil || !reflect.DeepEqual(i, got[0]) {
-		s.Errorf("received: %+v %v", i, err)
+		s.Errorf("received: got %+v (%v), want %+v", i, err, got[0])
 	}
 
 	c := s.container(s.Name())

@@ -52,7 +52,7 @@ func (s *suite) usage() {
 
 	const file = 8 << 20
 	if n, err := s.Runtime.DiskUsage(s.Context(), c.ID); err != nil || n.Bytes < file || n.Bytes > 2*file {
-		s.Errorf("%+v on disk, and wrote %d: %v", n, file, err)
+		s.Errorf("disk usage = %+v (%v), want %d to %d bytes", n, err, file, 2*file)
 	}
 
 	if _, err := s.Runtime.DiskUsage(s.Context(), "absent"); !errors.Is(err, runtime.ErrNotFound) {
