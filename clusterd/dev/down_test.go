@@ -49,7 +49,7 @@ func inOwnNamespaces(t *testing.T) bool {
 	cmd.Env = append(os.Environ(), "CLUSTERD_TEST_INSIDE="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS}
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
+		t.Errorf("the test failed inside its namespaces: %v\n%s", err, out)
 	}
 
 	return false

@@ -50,7 +50,7 @@ func TestAddresses(t *testing.T) {
 
 			p := Plan{Name: name, Subnet: subnet, Servers: 1, Nodes: rapid.IntRange(1, MaxNodes).Draw(t, "nodes")}
 			if links[p.rootLink()] || len(p.rootLink()) > 15 {
-				t.Fatalf("link %s", p.rootLink())
+				t.Fatalf("got the link name %s, want a unique one of at most 15 bytes", p.rootLink())
 			}
 
 			links[p.rootLink()] = true
@@ -179,7 +179,7 @@ func TestLockFileStaysValid(t *testing.T) {
 		installed, _ := filepath.Glob(filepath.Join(module,
 			".terraform/providers/registry.terraform.io/clusterd/clusterd/*/*/terraform-provider-clusterd*"))
 		if len(installed) != 1 {
-			t.Fatalf("installed: %v", installed)
+			t.Fatalf("got the installed providers %v, want one", installed)
 		}
 
 		out, err := exec.Command(installed[0], "argument").CombinedOutput()
@@ -195,7 +195,7 @@ func TestLockFileStaysValid(t *testing.T) {
 	lock, err := os.ReadFile(filepath.Join(module, ".terraform.lock.hcl"))
 	// Changing this hash makes the lock file of every user of clusterd dev invalid.
 	if err != nil || !strings.Contains(string(lock), "h1:tYK1x7j8XLrOnuxtL1ifx2CYggnVBzeHYelU5Vrp1KA=") {
-		t.Errorf("lock file: %v\n%s", err, lock)
+		t.Errorf("lock file: got %v and\n%s\nwant the unchanged hash of the launcher", err, lock)
 	}
 
 	if err := writeMirror(t.TempDir(), "/nonexistent"); err == nil || !strings.Contains(err.Error(), "make build") {

@@ -19,7 +19,7 @@ func TestSaveAndSeal(t *testing.T) {
 
 	path := filepath.Join(t.TempDir(), "keys.json")
 	if _, err := Load(path); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("missing file: %v", err)
+		t.Errorf("Load of a missing file: got %v, want ErrNotExist", err)
 	}
 
 	if err := set.Save(path); err != nil {
@@ -27,7 +27,7 @@ func TestSaveAndSeal(t *testing.T) {
 	}
 
 	if st, err := os.Stat(path); err != nil || st.Mode().Perm() != 0o600 {
-		t.Errorf("the file is %v: %v", st.Mode(), err)
+		t.Errorf("got the file %+v, %v; want mode 0600", st, err)
 	}
 
 	loaded, err := Load(path)

@@ -15,7 +15,7 @@ func TestSealAndOpen(t *testing.T) {
 		plain := rapid.SliceOf(rapid.Byte()).Draw(t, "plain")
 		sealed := ring.Seal("shop/secret/db/1", plain)
 		if got, err := ring.Open("shop/secret/db/1", sealed); err != nil || !bytes.Equal(got, plain) {
-			t.Fatalf("opened to %q: %v", got, err)
+			t.Fatalf("Open returned %q, %v; want %q", got, err, plain)
 		}
 
 		if len(plain) > 3 && bytes.Contains(sealed, plain) {
@@ -24,7 +24,7 @@ func TestSealAndOpen(t *testing.T) {
 
 		for _, name := range []string{"shop/secret/db/2", "shop/secret/web/1", "bank/secret/db/1", ""} {
 			if _, err := ring.Open(name, sealed); err == nil {
-				t.Fatalf("opened as %q", name)
+				t.Fatalf("Open with the wrong name %q succeeded, want an error", name)
 			}
 		}
 
@@ -47,16 +47,17 @@ func TestRotation(t *testing.T) {
 
 	second := ring.CurrentID()
 	if second == first {
-		t.Fatalf("key %s after itself", second)
+		t.Fatalf("the current key is still %s, want a new one", second)
 	}
 
 	if got, err := ring.Open("n", old); err != nil || string(got) != "v" {
-		t.Fatalf("the old envelope: %q %v", got, err)
+		t.Fatalf("Open of the old envelope returned %q, %v; want v", got, err)
 	}
 
 	next, err := ring.Reseal("n", old)
 	if err != nil || KeyIDOf(old) != first || KeyIDOf(next) != second {
-		t.Fatalf("Reseal used key %s: %v", KeyIDOf(next), err)
+		t.Fatalf("Reseal went from key %s to %s (%v), want from %s to %s",
+			KeyIDOf(old), KeyIDOf(next), err, first, second)
 	}
 
 	if _, removed := ring.RemoveUnused(func(id string) bool { return id == first }); len(removed) > 0 {
@@ -69,7 +70,7 @@ func TestRotation(t *testing.T) {
 	}
 
 	if got, err := ring.Open("n", next); err != nil || string(got) != "v" {
-		t.Fatalf("the new envelope: %q %v", got, err)
+		t.Fatalf("Open of the new envelope returned %q, %v; want v", got, err)
 	}
 
 	if _, err := ring.Open("n", old); err == nil || !strings.Contains(err.Error(), "restore an older backup") {

@@ -44,7 +44,7 @@ func TestAuditLogRotation(t *testing.T) {
 	lines := 0
 	for _, f := range files {
 		if fi, err := os.Stat(f); err != nil || fi.Mode().Perm() != 0o600 || fi.Size() > 1<<20 {
-			t.Errorf("%s: %v, %v", f, fi, err)
+			t.Errorf("%s: got %+v, %v; want mode 0600 and at most 1 MiB", f, fi, err)
 		}
 
 		b, err := os.ReadFile(f)
@@ -56,7 +56,7 @@ func TestAuditLogRotation(t *testing.T) {
 			var e struct{ Who, Verb, Outcome, Server string }
 			err := json.Unmarshal(line, &e)
 			if err != nil || e.Who != "user:ci" || e.Verb != "write" || e.Outcome != "done" || e.Server != "s1" {
-				t.Errorf("%+v: %v", e, err)
+				t.Errorf("got the entry %+v, %v; want a completed write of user:ci on s1", e, err)
 			}
 
 			lines++
@@ -92,7 +92,7 @@ func TestAuditLogWriteFailure(t *testing.T) {
 	a.Record(apiserver.AuditEntry{})
 
 	if !strings.Contains(log.String(), "audit log works again") {
-		t.Errorf("log: %s", &log)
+		t.Errorf("got the log %q, want a line that the audit log works again", &log)
 	}
 
 	if err := a.Close(); err != nil {

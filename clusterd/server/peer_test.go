@@ -45,7 +45,7 @@ func TestStoreRejectsNodes(t *testing.T) {
 		}
 
 		if err := request(t.Context(), at, id.ClientTLS()); (err == nil) != (role == pki.Server) {
-			t.Errorf("certificate of a %s: %v", role, err)
+			t.Errorf("request with the certificate of a %s: got %v, want success only for a server", role, err)
 		}
 	}
 }

@@ -138,12 +138,12 @@ func TestRestartKeepsCluster(t *testing.T) {
 	}
 
 	if me.Spec.Address != s.Addr() || me.Spec.Gossip == "" {
-		t.Errorf("registered as %+v", me.Spec)
+		t.Errorf("registered as %+v, want the address %s and a gossip address", me.Spec, s.Addr())
 	}
 
 	for _, f := range []string{AdminTokenFile, keysFile, filepath.Join(identityDir, "identity.pem")} {
 		if st, err := os.Stat(filepath.Join(dir, f)); err != nil || st.Mode().Perm() != 0o600 {
-			t.Errorf("%s: %v %v", f, st, err)
+			t.Errorf("%s: got %+v, %v; want mode 0600", f, st, err)
 		}
 	}
 
@@ -330,7 +330,7 @@ func TestMetricsRequireToken(t *testing.T) {
 	defer resp.Body.Close()
 
 	if b, err := io.ReadAll(resp.Body); err != nil || !strings.Contains(string(b), "clusterd_build_info") {
-		t.Errorf("got %.200s %v", b, err)
+		t.Errorf("got %.200q, %v; want the metric clusterd_build_info", b, err)
 	}
 
 	anonymous := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}

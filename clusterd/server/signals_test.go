@@ -70,7 +70,7 @@ func TestMachinesOfSilentNodes(t *testing.T) {
 	got := s.Machines(silent)
 	if got["h-1"].State != health.MachineSilent || got["w1"].State != health.MachineUnknown ||
 		got["w2"].State != health.MachineSilent {
-		t.Errorf("before the probe: %v", got)
+		t.Errorf("before the probe: got %v, want h-1 and w2 silent, and w1 unknown", got)
 	}
 
 	testkit.Receive(t, "the probe has a result", s.Changes())

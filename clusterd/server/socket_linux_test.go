@@ -30,7 +30,7 @@ func TestAdminSocket(t *testing.T) {
 	all := client.Of(admin(t, s, dir), api.Tokens)
 	there, _, err := all.List(t.Context(), "", nil)
 	if err != nil || len(there) != 1 {
-		t.Fatalf("%d tokens (%v)", len(there), err)
+		t.Fatalf("got %d tokens, %v; want 1", len(there), err)
 	}
 
 	if err := all.Delete(t.Context(), "", there[0].Meta.Name, ""); err != nil {
@@ -55,7 +55,7 @@ func TestAdminSocket(t *testing.T) {
 
 	fi, err := os.Lstat(path)
 	if err != nil || fi.Mode().Perm() != 0o600 {
-		t.Fatalf("the socket is %v (%v)", fi, err)
+		t.Fatalf("got the socket %+v, %v; want mode 0600", fi, err)
 	}
 
 	tok := pki.NewUserToken()
@@ -83,7 +83,7 @@ func TestAdminSocket(t *testing.T) {
 
 	log, err := os.ReadFile(filepath.Join(dir, auditFile))
 	if err != nil || !strings.Contains(string(log), `"who":"user:root@s1"`) || !strings.Contains(string(log), tok.ID) {
-		t.Errorf("audit log: %s (%v)", log, err)
+		t.Errorf("got the audit log %q, %v; want an entry of user:root@s1 for %s", log, err, tok.ID)
 	}
 
 	stop()

@@ -49,7 +49,7 @@ func FuzzPacket(f *testing.F) {
 		for _, network := range []string{"udp", "tcp"} {
 			c, err := net.Dial(network, a.Addr())
 			if err != nil {
-				t.Fatalf("%s: %v", network, err)
+				t.Fatalf("connect by %s: %v", network, err)
 			}
 
 			c.SetDeadline(time.Now().Add(time.Second))

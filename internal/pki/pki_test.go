@@ -212,7 +212,7 @@ func TestIssueUsesOnlyTheRequestKey(t *testing.T) {
 
 	if c.Subject.CommonName != "server:s1" || c.IsCA || len(c.IPAddresses) != 1 ||
 		!c.IPAddresses[0].Equal(net.IPv4(10, 0, 0, 1)) {
-		t.Errorf("got %s, CA %v, IPs %v", c.Subject, c.IsCA, c.IPAddresses)
+		t.Errorf("got %s, CA %v, IPs %v; want server:s1, no CA, 10.0.0.1", c.Subject, c.IsCA, c.IPAddresses)
 	}
 
 	if _, err := ca.Issue(csr, ID{"admin", "x"}); err == nil {
@@ -375,7 +375,7 @@ func TestExpiredClientCertificate(t *testing.T) {
 			if err == nil {
 				cs := srv.ConnectionState()
 				if role, name, ok := IdentifyPeer(&cs); !ok || role != Node || name != "w1" {
-					t.Errorf("peer is %s:%s (%v)", role, name, ok)
+					t.Errorf("peer is %s:%s (%v), want node:w1", role, name, ok)
 				}
 			}
 

@@ -13,12 +13,12 @@ func discard() *log.Logger { return log.New(io.Discard, "", 0) }
 func TestParseTokens(t *testing.T) {
 	j := NewJoinToken(newTestCA(t).Pin())
 	if got, err := ParseJoinToken(" " + j.Reveal() + "\n"); err != nil || got != j {
-		t.Errorf("join token: %v %v", got, err)
+		t.Errorf("ParseJoinToken returned %v, %v; want %v", got, err, j)
 	}
 
 	u := NewUserToken()
 	if got, err := ParseUserToken(u.Reveal() + "\n"); err != nil || got != u {
-		t.Errorf("user token: %v %v", got, err)
+		t.Errorf("ParseUserToken returned %v, %v; want %v", got, err, u)
 	}
 
 	for _, s := range []string{fmt.Sprint(j), fmt.Sprint(u), fmt.Sprintf("%+v %s", u, j)} {

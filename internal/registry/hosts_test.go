@@ -196,7 +196,7 @@ func TestCredentialsStayWithTheirRegistry(t *testing.T) {
 
 		resolved, err := clientWith(t, dir).ResolveDigest(t.Context(), "shop.example/team/web:1", ada)
 		if c.registry != defaultFor && (err != nil || resolved != digest) {
-			t.Errorf("with\n%s%s, %v", c.text, resolved, err)
+			t.Errorf("with\n%sgot %q, %v; want %s", c.text, resolved, err, digest)
 		}
 
 		for _, user := range got {
@@ -292,7 +292,7 @@ func TestCompanyCA(t *testing.T) {
 	c := clientWith(t, dir)
 	_, err := c.ResolveDigest(t.Context(), "shop.example/web:1", Credentials{})
 	if err == nil || !strings.Contains(err.Error(), "certificate signed by unknown authority") {
-		t.Errorf("without the CA: %v", err)
+		t.Errorf("without the CA: got %v, want an unknown authority", err)
 	}
 
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})

@@ -24,6 +24,9 @@ const (
 	frameEnd
 )
 
+// frameHeaderSize is the size of a frame's type and length in bytes.
+const frameHeaderSize = 5
+
 // MaxFrame is the maximum size of a frame's data in bytes.
 const MaxFrame = 64 << 10
 
@@ -59,38 +62,40 @@ func NewFrames(rw io.ReadWriter) *Frames { return &Frames{r: rw, w: rw} }
 // returns io.EOF.
 func (f *Frames) Read() (FrameType, []byte, error) {
 	for {
-		t, b, err := f.read()
+		t, data, err := f.readFrame()
 		if err != nil || t < frameEnd {
-			return t, b, err
+			return t, data, err
 		}
 	}
 }
 
-func (f *Frames) read() (FrameType, []byte, error) {
-	var head [5]byte
+// readFrame returns the next frame, even if its type is unknown.
+func (f *Frames) readFrame() (FrameType, []byte, error) {
+	var head [frameHeaderSize]byte
 	if _, err := io.ReadFull(f.r, head[:]); err != nil {
 		return 0, nil, err
 	}
 
 	t := FrameType(head[0])
-	n := binary.BigEndian.Uint32(head[1:])
+	size := binary.BigEndian.Uint32(head[1:])
+
 	switch {
 	case t == 0:
 		return 0, nil, errors.New("frame without a type")
-	case n > MaxFrame:
-		return 0, nil, fmt.Errorf("frame has %d bytes, at most %d are allowed", n, MaxFrame)
+	case size > MaxFrame:
+		return 0, nil, fmt.Errorf("frame has %d bytes, at most %d are allowed", size, MaxFrame)
 	}
 
-	if uint32(cap(f.buf)) < n {
-		f.buf = make([]byte, n)
+	if uint32(cap(f.buf)) < size {
+		f.buf = make([]byte, size)
 	}
 
-	b := f.buf[:n]
-	if _, err := io.ReadFull(f.r, b); err != nil {
+	data := f.buf[:size]
+	if _, err := io.ReadFull(f.r, data); err != nil {
 		return 0, nil, io.ErrUnexpectedEOF
 	}
 
-	return t, b, nil
+	return t, data, nil
 }
 
 // Write sends data in one or more frames.
@@ -99,17 +104,18 @@ func (f *Frames) Write(t FrameType, data []byte) error {
 	defer f.mu.Unlock()
 
 	for first := true; first || len(data) > 0; first = false {
-		n := min(len(data), MaxFrame)
-		b := make([]byte, 5+n)
-		b[0] = byte(t)
-		binary.BigEndian.PutUint32(b[1:], uint32(n))
-		copy(b[5:], data[:n])
+		size := min(len(data), MaxFrame)
 
-		if _, err := f.w.Write(b); err != nil {
+		frame := make([]byte, frameHeaderSize+size)
+		frame[0] = byte(t)
+		binary.BigEndian.PutUint32(frame[1:], uint32(size))
+		copy(frame[frameHeaderSize:], data[:size])
+
+		if _, err := f.w.Write(frame); err != nil {
 			return err
 		}
 
-		data = data[n:]
+		data = data[size:]
 	}
 
 	return nil
@@ -126,11 +132,11 @@ func (f *Frames) WriteJSON(t FrameType, v any) error {
 }
 
 // Writer returns a writer that sends its data in frames of type t.
-func (f *Frames) Writer(t FrameType) io.Writer { return frameWriter{f, t} }
+func (f *Frames) Writer(t FrameType) io.Writer { return frameWriter{frames: f, frameType: t} }
 
 type frameWriter struct {
-	f *Frames
-	t FrameType
+	frames    *Frames
+	frameType FrameType
 }
 
 func (w frameWriter) Write(b []byte) (int, error) {
@@ -138,7 +144,7 @@ func (w frameWriter) Write(b []byte) (int, error) {
 		return 0, nil
 	}
 
-	if err := w.f.Write(w.t, b); err != nil {
+	if err := w.frames.Write(w.frameType, b); err != nil {
 		return 0, err
 	}
 

@@ -15,6 +15,9 @@ import (
 // Node is a simulated machine: it has the real agent and gossip, and connects over the
 // network. Only the container runtime is fake. Its images do what their names describe, see
 // nodeagent/runtime/fake.
+//
+// It reports no gossip address, so servers do not probe its machine: loopback would answer even after
+// Kill. It is therefore dead, not agent_down, once both its gossip and its agent are silent.
 type Node struct {
 	Hollow *hollow.Member // its runtime and network, for tests that change them
 	Agent  *Process       // can be stopped alone; the machine then still sends gossip

@@ -110,8 +110,8 @@ func (m *machine) boot(ctx context.Context) error {
 	return m.awaitBoot(ctx, "")
 }
 
-// awaitBoot waits until the machine has booted. before is the ID of the previous boot.
-func (m *machine) awaitBoot(ctx context.Context, before string) error {
+// awaitBoot waits until the machine has booted. previousBoot is the ID of the boot before it.
+func (m *machine) awaitBoot(ctx context.Context, previousBoot string) error {
 	ctx, cancel := context.WithTimeout(ctx, bootLimit)
 	defer cancel()
 
@@ -122,7 +122,7 @@ func (m *machine) awaitBoot(ctx context.Context, before string) error {
 		state, boot, _ := strings.Cut(strings.TrimSpace(out), "\n")
 
 		hasStarted := state == "running" || state == "degraded"
-		if err == nil && hasStarted && boot != before {
+		if err == nil && hasStarted && boot != previousBoot {
 			return nil
 		}
 
@@ -161,6 +161,7 @@ func lastLines(text string) string {
 	return text[max(0, len(text)-maxBytes):]
 }
 
+// ssh returns a command that runs on the machine as root.
 func (m *machine) ssh(ctx context.Context, command ...string) *exec.Cmd {
 	args := []string{
 		"-q",
@@ -285,6 +286,7 @@ func makeFileSystem(path, dir string) error {
 	return nil
 }
 
+// copyFile copies a file, and creates its directory. The copy is executable.
 func copyFile(from, to string) error {
 	in, err := os.Open(from)
 	if err != nil {

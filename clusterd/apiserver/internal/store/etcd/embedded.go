@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
@@ -33,7 +32,6 @@ type Embedded struct {
 	// watches are cancelled at once.
 	watch  *clientv3.Client
 	socket string
-	log    hclog.Logger
 
 	measured atomic.Int64 // revision at the last call of Space
 
@@ -60,7 +58,7 @@ func Open(ctx context.Context, c Config) (*Embedded, error) {
 		return nil, fmt.Errorf("start etcd: %w", err)
 	}
 
-	s := &Embedded{member: member, kv: v3client.New(member.Server), socket: socket, log: c.logger()}
+	s := &Embedded{member: member, kv: v3client.New(member.Server), socket: socket}
 	if err := s.waitUntilReady(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("start etcd: %w", err), s.Close())
 	}
@@ -127,9 +125,11 @@ func (s *Embedded) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 			wasLeader = isLeader
 
 			var poll <-chan time.Time // nil on followers, which learn of every new leader from etcd
-			if isLeader && len(server.Cluster().Members()) == 1 {
+
+			switch {
+			case isLeader && len(server.Cluster().Members()) == 1:
 				poll = time.After(soleMemberPoll)
-			} else if isLeader {
+			case isLeader:
 				poll = time.After(leaderPoll)
 			}
 

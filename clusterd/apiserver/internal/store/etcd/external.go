@@ -71,7 +71,7 @@ var (
 	errToken = fmt.Errorf("%w: it rejected the auth token (expired or revoked)", store.ErrAuth)
 )
 
-// maxExternalOps is MaxOps with room for the revision key.
+// maxExternalOps is store.MaxOps with room for the revision key.
 const maxExternalOps = 1024
 
 // Timeouts and retries for requests to etcd.

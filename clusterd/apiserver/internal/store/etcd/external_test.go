@@ -89,7 +89,7 @@ func TestExternalIsShared(t *testing.T) {
 	}
 
 	if p, err := s.List(ctx, store.Range{}); err != nil || len(p.Entries) != 1 || p.Entries[0].Key != "/a" {
-		t.Errorf("List returned %+v: %v", p, err)
+		t.Errorf("List returned %+v, %v; want only /a", p, err)
 	}
 
 	rev, err := s.Commit(ctx, store.Txn{Then: []store.Op{store.Delete("/absent")}})

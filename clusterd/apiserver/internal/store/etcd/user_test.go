@@ -506,7 +506,7 @@ func TestExternalAuthIsEnabled(t *testing.T) {
 
 	_, err = nobody.Get(ctx, "/a")
 	if err == nil || !strings.Contains(err.Error(), "set --etcd-username and --etcd-password-file") {
-		t.Errorf("read without a user: %v", err)
+		t.Errorf("read without a user: got %v, want advice to set a user", err)
 	}
 }
 
@@ -585,7 +585,7 @@ func TestExternalUsers(t *testing.T) {
 	}
 
 	if r, err := root.Get(t.Context(), "", clientv3.WithPrefix()); err != nil || r.Count != 0 {
-		t.Errorf("etcd contains %v (%v)", r.Kvs, err)
+		t.Errorf("read of all keys: got %v, %v; want no keys", r, err)
 	}
 
 	openExternal(t, good)
