@@ -190,17 +190,17 @@ func TestLogsFollowRestarts(t *testing.T) {
 
 	lines := bufio.NewScanner(resp.Body)
 	if !lines.Scan() || lines.Text() != "begin" {
-		t.Fatalf("first line is %q", lines.Text())
+		t.Fatalf("first line is %q, want begin", lines.Text())
 	}
 
 	n.rt.Crash(n.pod.Meta.UID+".main.0", 1)
 
 	if !lines.Scan() || lines.Text() != "begin" {
-		t.Fatalf("after the restart: %q, %v", lines.Text(), lines.Err())
+		t.Fatalf("line after the restart is %q (error %v), want begin", lines.Text(), lines.Err())
 	}
 
 	if got, code := n.get("/logs?previous=true"); code != 200 || got != "begin\n" {
-		t.Errorf("previous: %d %q", code, got)
+		t.Errorf("log of the previous run: %d %q, want 200 and the line begin", code, got)
 	}
 
 	if err := client.Of(n.client, api.Pods).Delete(t.Context(), "default", "web-1", ""); err != nil {
@@ -208,13 +208,13 @@ func TestLogsFollowRestarts(t *testing.T) {
 	}
 
 	if lines.Scan() || lines.Err() != nil {
-		t.Errorf("after the end: %q, %v", lines.Text(), lines.Err())
+		t.Errorf("after the pod's end: line %q, error %v, want the end of the stream", lines.Text(), lines.Err())
 	}
 
 	n.awaitPod(func(st api.PodStatus) bool { return st.Phase.HasEnded() })
 
 	if got, code := n.get("/logs?tail=1"); code != 200 || got != "begin\n" {
-		t.Errorf("the log of a pod that ended: %d %q", code, got)
+		t.Errorf("the log of a pod that ended: %d %q, want 200 and the line begin", code, got)
 	}
 
 	for query, want := range map[string]int{
@@ -318,7 +318,7 @@ func TestExec(t *testing.T) {
 		out, errOut, exit, err := n.session(query, "typed")
 		got := fmt.Sprintf("%s/%s/%d", out, errOut, exit.Code)
 		if exit.MissingProgram != (query == "command=nosuch") {
-			t.Errorf("%s: MissingProgram is %t", query, exit.MissingProgram)
+			t.Errorf("%s: MissingProgram is %t, want true only for nosuch", query, exit.MissingProgram)
 		}
 
 		if exit.Error != "" {
@@ -335,7 +335,7 @@ func TestExec(t *testing.T) {
 	}
 
 	if body, code := n.post("/exec?command=ls"); code != 400 || !strings.Contains(body, "upgrade") {
-		t.Errorf("without an upgrade: %d %s", code, body)
+		t.Errorf("without an upgrade: %d %s, want 400 and a request to upgrade", code, body)
 	}
 }
 

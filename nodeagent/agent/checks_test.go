@@ -85,7 +85,7 @@ func TestCheckThatNeverEnds(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		if got := c.problems(); len(got) != 0 {
-			t.Errorf("the disk works again, and %v are left", got)
+			t.Errorf("the disk works again, and the problems are %v, want none", got)
 		}
 
 		cancel()

@@ -35,6 +35,7 @@ const drainTimeout = 2 * time.Second
 func (c control) WaitDrained(ctx context.Context, p *api.Pod) error {
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout+time.Second)
 	defer cancel()
+
 	var out api.DrainedAnswer
 	path := client.Path(api.Pods.Info(), p.Meta.Namespace, p.Meta.Name) + "/drained"
 
@@ -98,6 +99,7 @@ func (c control) fetchLoadedImage(ctx context.Context, reference string) (*image
 func (c control) listImages(ctx context.Context) ([]*api.Image, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
 	all, _, err := client.Of(c.client, api.Images).List(ctx, "", nil)
 
 	return all, err
@@ -122,6 +124,7 @@ func matchesImage(reference string, i api.ImageSpec) bool {
 func (c control) Record(ctx context.Context, subject api.Ref, e api.Event) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
 	// Events may be lost: the pod's status has the same information.
 	_ = c.client.RecordEvent(ctx, subject, e)
 }

@@ -15,6 +15,7 @@ import (
 // ctx ends.
 func follow[O api.Any](ctx context.Context, c *client.Client, k *api.Kind[O], filter client.Filter, log hclog.Logger,
 	setAll func([]O), change func(api.WatchEvent[O])) {
+	// It returns only when ctx ends.
 	_ = client.Of(c, k).ListAndWatch(ctx, "", filter, client.Handlers[O]{
 		Listed:  func(all []O, _ int64) { setAll(all) },
 		Changed: change,
@@ -29,6 +30,11 @@ func followAll[O api.Any](
 ) {
 	objects := map[api.Ref]O{}
 
+	notify := func() {
+		all := make([]O, 0, len(objects)) // one allocation: every node gets every change of every node
+		changed(slices.AppendSeq(all, maps.Values(objects)))
+	}
+
 	setAll := func(all []O) {
 		clear(objects)
 
@@ -36,7 +42,7 @@ func followAll[O api.Any](
 			objects[object.Ref()] = object
 		}
 
-		changed(slices.Collect(maps.Values(objects)))
+		notify()
 	}
 
 	follow(ctx, c, k, filter, log, setAll, func(event api.WatchEvent[O]) {
@@ -49,7 +55,7 @@ func followAll[O api.Any](
 			return
 		}
 
-		changed(slices.Collect(maps.Values(objects)))
+		notify()
 	})
 }
 

@@ -88,7 +88,7 @@ func TestBrokenWatchMissesNothing(t *testing.T) {
 		follow(ctx, client.InProcess(server), api.Pods, nil, hclog.NewNullLogger(), func([]*api.Pod) {}, record)
 
 		if len(seen) != 2 {
-			t.Errorf("saw %v of pods a and b", seen)
+			t.Errorf("saw %v, want the pods a and b", seen)
 		}
 	})
 }

@@ -353,7 +353,7 @@ func TestNode(t *testing.T) {
 
 	for i, p := range h.waitForPods(2, 0) {
 		if fmt.Sprint(p.Status) != fmt.Sprint(before[i].Status) {
-			t.Errorf("after the agent's restart\n%+v\nbefore\n%+v", p.Status, before[i].Status)
+			t.Errorf("status after the agent's restart is\n%+v\nwant it unchanged:\n%+v", p.Status, before[i].Status)
 		}
 	}
 
@@ -380,7 +380,8 @@ func TestNode(t *testing.T) {
 			t.Logf("%s was replaced: the machine took longer to be back than a dead one is waited for", p.Meta.Name)
 		case p.Meta.UID != before[i].Meta.UID || p.Status.IP != before[i].Status.IP || p.Status.Fatal != nil ||
 			p.Status.Containers[api.MainContainer].Restarts == 0:
-			t.Errorf("after the reboot\n%+v\nbefore\n%+v", p.Status, before[i].Status)
+			t.Errorf("status after the reboot is\n%+v\nwant the same pod and IP, restarted and not fatal; it was\n%+v",
+				p.Status, before[i].Status)
 		}
 	}
 

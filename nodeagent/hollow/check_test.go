@@ -50,7 +50,7 @@ func TestExecCheck(t *testing.T) {
 
 		got := c.events("web-1")
 		if !strings.Contains(got, "9 health checks failed in a row: true: exited with code 2") {
-			t.Errorf("events are\n%s", got)
+			t.Errorf("events are\n%s\nwant one about 9 failed health checks", got)
 		}
 	})
 }
@@ -137,7 +137,7 @@ func TestReadyAndLiveAreIndependent(t *testing.T) {
 		}
 
 		if got := c.events("web-1"); !strings.Contains(got, "3 live checks failed in a row: true: exited with code 1") {
-			t.Errorf("events are\n%s", got)
+			t.Errorf("events are\n%s\nwant one about 3 failed live checks", got)
 		}
 	})
 }
@@ -235,7 +235,7 @@ func TestAgentRestartsAndChecksContinue(t *testing.T) {
 		c.after(time.Second)
 
 		if after := c.get("web-1").Status; after.Restarts() != 1 || after.Containers["main"].Last == nil {
-			t.Errorf("before\n%+v\nafter\n%+v", st, after)
+			t.Errorf("status is\n%+v\nwant 1 restart and its exit; it was\n%+v", after, st)
 		}
 
 		if st := c.get("web-2").Status; !st.Ready || st.Restarts() != 0 {

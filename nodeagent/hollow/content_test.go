@@ -40,7 +40,7 @@ func TestSecretReachesItsPod(t *testing.T) {
 
 		log := strings.Join(fatal.Log, "\n")
 		if !strings.Contains(log, "(secret)") || !strings.Contains(log, "debugging") || strings.Contains(log, value) {
-			t.Errorf("the cause shows:\n%s", log)
+			t.Errorf("the log in the cause is\n%s\nwant the debugging line, with (secret) for the value", log)
 		}
 
 		if all := fmt.Sprint(c.get("web-1")); strings.Contains(all, value) {

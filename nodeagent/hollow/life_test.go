@@ -519,7 +519,7 @@ func TestAgentRestartsAndNothingElse(t *testing.T) {
 
 		after := c.get("web-1").Status
 		if fmt.Sprint(before) != fmt.Sprint(after) || c.containers() != runs {
-			t.Errorf("before\n%+v\nafter\n%+v\n%s", before, after, c.containers())
+			t.Errorf("got\n%+v\n%s\nwant status and containers unchanged:\n%+v\n%s", after, c.containers(), before, runs)
 		}
 
 		s.expect(t, "running ready")
@@ -560,7 +560,7 @@ func TestAgentRestartsWithoutCheckpoint(t *testing.T) {
 		c.after(10 * time.Second)
 
 		if after := c.get("web-1").Status; fmt.Sprint(before) != fmt.Sprint(after) {
-			t.Errorf("before\n%+v\nafter\n%+v", before, after)
+			t.Errorf("status is\n%+v\nwant it unchanged:\n%+v", after, before)
 		}
 
 		s.expect(t, "running ready")
@@ -632,7 +632,8 @@ func TestNodeReboots(t *testing.T) {
 		after := c.get("web-1")
 		if after.Meta.UID != before.Meta.UID || after.Status.IP != before.Status.IP || !after.Status.Ready ||
 			after.Status.Restarts() != 1 || after.Status.Fatal != nil {
-			t.Errorf("before\n%+v\nafter\n%+v", before.Status, after.Status)
+			t.Errorf("status is\n%+v\nwant the same pod and IP, ready after 1 restart; it was\n%+v",
+				after.Status, before.Status)
 		}
 
 		if got := s.String(); !strings.Contains(got, "running ready\nrunning") {

@@ -305,7 +305,7 @@ func TestOnceEndsWithMain(t *testing.T) {
 		}
 
 		if got := s.String(); strings.Contains(got, "restarts") || !strings.HasSuffix(got, "stopping\nsucceeded") {
-			t.Errorf("its history:\n%s", got)
+			t.Errorf("history is\n%s\nwant no restarts, and stopping and succeeded at its end", got)
 		}
 	})
 }
@@ -431,7 +431,7 @@ func TestPodFailsAfterItsAttempts(t *testing.T) {
 
 		got := c.events("web-1")
 		if !strings.Contains(got, "failed: the pod failed: main exited with code 3 after 0s, 4 times in a row") {
-			t.Errorf("events are\n%s", got)
+			t.Errorf("events are\n%s\nwant one about the pod failing after 4 exits", got)
 		}
 	})
 }

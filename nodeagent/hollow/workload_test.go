@@ -36,7 +36,7 @@ func TestKilledWorkersAreReported(t *testing.T) {
 
 		const want = "a process in container main was killed: the container exceeded its memory limit of 64Mi"
 		if got := c.events("web-1"); strings.Count(got, want) != 1 {
-			t.Errorf("the events are\n%s", got)
+			t.Errorf("events are\n%s\nwant exactly one about the killed process", got)
 		}
 	})
 }
@@ -72,7 +72,7 @@ func TestDiskHogIsKilled(t *testing.T) {
 		got := c.events("hog")
 		if !strings.Contains(got,
 			"it had written 40960 MiB to its root file system, and the disk of node w1 was nearly full") {
-			t.Errorf("the events are\n%s", got)
+			t.Errorf("events are\n%s\nwant one about the nearly full disk", got)
 		}
 	})
 }
@@ -97,7 +97,7 @@ func TestManyFiles(t *testing.T) {
 		got := c.events("hog")
 		if !strings.Contains(got,
 			"it had created 40 files in its root file system, and the disk of node w1 had nearly no inodes left") {
-			t.Errorf("the events are\n%s", got)
+			t.Errorf("events are\n%s\nwant one about the lack of inodes", got)
 		}
 	})
 }
@@ -128,7 +128,7 @@ func TestRebootIsReportedAtOnce(t *testing.T) {
 		}
 
 		if got := c.events("web-1"); !strings.Contains(got, "restarting main: the node was rebooted or lost power") {
-			t.Errorf("the events are\n%s", got)
+			t.Errorf("events are\n%s\nwant one about the reboot", got)
 		}
 	})
 }

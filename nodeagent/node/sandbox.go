@@ -24,6 +24,8 @@ type podNetwork struct {
 	address  string // of the node
 }
 
+// Setup creates the sandbox of a pod and adds it to the firewall. A restricted pod first waits for its
+// access rules. A sysctl that the kernel refuses is a *runtime.SettingError.
 func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec) (pod.Sandbox, error) {
 	member := access.Pod{UID: uid, Workload: spec.Workload}
 	if spec.IsRestricted {
@@ -64,6 +66,7 @@ func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec)
 	}, nil
 }
 
+// Teardown removes a pod from the firewall, and then its sandbox.
 func (n podNetwork) Teardown(ctx context.Context, uid string) error {
 	if err := n.firewall.RemovePod(uid); err != nil {
 		return err
@@ -72,18 +75,19 @@ func (n podNetwork) Teardown(ctx context.Context, uid string) error {
 	return n.Network.Teardown(ctx, uid)
 }
 
+// List returns the UIDs of the pods that the network knows, in no order.
 func (n podNetwork) List(context.Context) ([]string, error) {
 	return slices.Collect(maps.Keys(n.Pods())), nil
 }
 
 // renderHosts returns /etc/hosts of a pod.
 func renderHosts(name, ip string) string {
-	a, err := netip.ParseAddr(ip)
+	address, err := netip.ParseAddr(ip)
 	if err != nil {
 		return "127.0.0.1\tlocalhost\n"
 	}
 
-	return dns.Hosts(name, a)
+	return dns.Hosts(name, address)
 }
 
 // renderResolvConf returns /etc/resolv.conf of a pod.

@@ -42,6 +42,7 @@ func (n *Node) lookupVolume(ctx context.Context, namespace, name string) (*api.V
 // podStorage adapts the node's storage to the interface of package pod.
 type podStorage struct{ *volume.Store }
 
+// Mount prepares the mounts of a pod. An unusable host path is a *runtime.SettingError.
 func (s podStorage) Mount(ctx context.Context, p *api.Pod) (map[string]string, error) {
 	dirs, err := s.Store.Mount(ctx, p)
 	if missing, ok := errors.AsType[*volume.HostPathError](err); ok {

@@ -236,6 +236,7 @@ func (s *Servers) SetServers(all []*api.Server) {
 func (s *Servers) updateMembership(change func(*Membership)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	m := s.membership
 	change(&m)
 
@@ -259,6 +260,7 @@ func (s *Servers) KeyIDs() api.KeyIDs {
 // hasOtherKeys reports whether a server has other keys than the node.
 func (s *Servers) hasOtherKeys() bool {
 	own := s.KeyIDs()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

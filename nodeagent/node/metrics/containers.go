@@ -137,7 +137,7 @@ var trafficMetrics = []trafficMetric{
 }
 
 func newOptional(name, help string, kind prometheus.ValueType, value func(runtime.Usage) (float64, bool)) usageMetric {
-	return usageMetric{prometheus.NewDesc(name, help, containerLabels, nil), kind, value}
+	return usageMetric{desc: prometheus.NewDesc(name, help, containerLabels, nil), kind: kind, value: value}
 }
 
 func newGauge(name, help string, value func(runtime.Usage) float64) usageMetric {

@@ -15,28 +15,26 @@ type volumeMetric struct {
 }
 
 var volumeMetrics = []volumeMetric{
-	newVolume("kubelet_volume_stats_capacity_bytes",
+	newVolumeMetric("kubelet_volume_stats_capacity_bytes",
 		"Size of the volume's file system.",
 		func(u volume.Usage) int64 { return u.Size }),
-	newVolume("kubelet_volume_stats_used_bytes",
+	newVolumeMetric("kubelet_volume_stats_used_bytes",
 		"Used space of the volume.",
 		func(u volume.Usage) int64 { return u.Used }),
-	newVolume("kubelet_volume_stats_available_bytes",
+	newVolumeMetric("kubelet_volume_stats_available_bytes",
 		"Space that programs can still use.",
 		func(u volume.Usage) int64 { return u.Available }),
-	newVolume("kubelet_volume_stats_inodes",
+	newVolumeMetric("kubelet_volume_stats_inodes",
 		"Files that fit into the volume.",
 		func(u volume.Usage) int64 { return u.Files }),
-	newVolume("kubelet_volume_stats_inodes_used",
+	newVolumeMetric("kubelet_volume_stats_inodes_used",
 		"Files in the volume.",
 		func(u volume.Usage) int64 { return u.UsedFiles }),
 }
 
-func newVolume(name, help string, value func(volume.Usage) int64) volumeMetric {
-	return volumeMetric{
-		prometheus.NewDesc(name, help, []string{"namespace", "persistentvolumeclaim", "node"}, nil),
-		value,
-	}
+func newVolumeMetric(name, help string, value func(volume.Usage) int64) volumeMetric {
+	labels := []string{"namespace", "persistentvolumeclaim", "node"}
+	return volumeMetric{desc: prometheus.NewDesc(name, help, labels, nil), value: value}
 }
 
 // collectVolumes sends the metrics of mounted volumes.

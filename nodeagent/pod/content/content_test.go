@@ -46,12 +46,12 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 		v, err := first.Get(t.Context(), podWithContents("u1"))
 		if err != nil || v["secret/db"]["where"].Text != "shop secret/db h1" ||
 			v["config/web"]["where"].Text != "shop config/web h2" {
-			t.Fatalf("values %v: %v", v, err)
+			t.Fatalf("values are %v (error %v), want those of the versions h1 and h2", v, err)
 		}
 	}
 
 	if asked != 2 {
-		t.Errorf("asked %d times for two versions", asked)
+		t.Errorf("fetched %d times, want once for each of the two versions", asked)
 	}
 
 	again := New(dir, down)
@@ -59,17 +59,17 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 	v, err := again.Get(t.Context(), podWithContents("u1"))
 	if err != nil || v["secret/db"]["url"].Text != value || string(v["secret/db"]["key.jks"].Bytes()) != keystore ||
 		v["secret/db"]["empty"].Binary == nil {
-		t.Errorf("after a restart: %v %v", v, err)
+		t.Errorf("values after a restart are %v (error %v), want the saved ones", v, err)
 	}
 
 	if _, err := again.Get(t.Context(), podWithContents("u2")); err == nil ||
 		!strings.Contains(err.Error(), "get config web: cannot reach") {
-		t.Errorf("another pod's: %v", err)
+		t.Errorf("error for another pod is %v, want that the server cannot be reached", err)
 	}
 
 	files, err := os.ReadDir(dir)
 	if err != nil || len(files) != 2 {
-		t.Fatalf("%d files: %v", len(files), err)
+		t.Fatalf("the directory has %d files (error %v), want 2", len(files), err)
 	}
 
 	for _, f := range files {
@@ -77,7 +77,7 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 		st, _ := os.Stat(path)
 		b, err := os.ReadFile(path)
 		if err != nil || st.Mode().Perm() != 0o600 || strings.Contains(string(b), value) {
-			t.Errorf("%s is %v, or shows a value: %v", f.Name(), st.Mode(), err)
+			t.Errorf("%s has mode %v (error %v), want 0600 and no value in clear text", f.Name(), st.Mode(), err)
 		}
 	}
 
@@ -98,6 +98,6 @@ func TestPodStartsWithoutTheControlPlane(t *testing.T) {
 	}
 
 	if left, _ := filepath.Glob(filepath.Join(dir, "*"+ext)); len(left) > 0 {
-		t.Errorf("left behind: %v", left)
+		t.Errorf("files left behind: %v, want none", left)
 	}
 }

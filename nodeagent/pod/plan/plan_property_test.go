@@ -491,6 +491,6 @@ func TestRunConverges(t *testing.T) {
 			w.now = w.now.Add(250 * time.Millisecond)
 		}
 
-		t.Fatalf("not ready: %+v", w.rec.Status)
+		t.Fatalf("status is %+v, want a ready pod", w.rec.Status)
 	})
 }

@@ -27,6 +27,7 @@ func (p *planner) runPod() {
 	p.reportFullDisk()
 
 	p.holdStarts = p.holdStarts || p.record.needsStartAck(p.pod)
+
 	for _, name := range p.containers() {
 		p.recordRun(name)
 	}
@@ -74,19 +75,20 @@ func (p *planner) advanceContainers() {
 // advanceContainer moves a container one step towards running.
 func (p *planner) advanceContainer(name string) {
 	c := p.container(name)
-	r, created := p.currentRun(name)
+	run, created := p.currentRun(name)
 	image := p.spec(name).Image
+
 	switch {
-	case created && r.State == runtime.Running:
+	case created && run.State == runtime.Running:
 		p.clearFatal(name, api.ReasonCannotStart, api.ReasonImageUnavailable, api.ReasonPullRefused)
 
 		if name == api.MainContainer {
 			p.advancePhase(api.PhaseRunning)
 		}
 
-		p.superviseContainer(name, r)
+		p.superviseContainer(name, run)
 	case p.holdStarts:
-	case created && r.State == runtime.Created:
+	case created && run.State == runtime.Created:
 		p.addSteps(Step{Action: StartContainer, Container: name, Attempt: c.Attempt})
 	case !p.hasReached(c.NotBefore):
 		p.requeueAt(c.NotBefore)
@@ -139,7 +141,7 @@ func (p *planner) ensureImage(name, ref string) {
 		}
 	}
 
-	if image.Pulling || p.pullsImage(ref) {
+	if image.Pulling || p.isPullPlanned(ref) {
 		return
 	}
 
@@ -170,8 +172,8 @@ func (s *state) nextPullAt(ref string) time.Time {
 	return next
 }
 
-// pullsImage reports whether the plan already pulls the image for another container.
-func (p *planner) pullsImage(ref string) bool {
+// isPullPlanned reports whether the plan already pulls the image for another container.
+func (p *planner) isPullPlanned(ref string) bool {
 	return slices.ContainsFunc(p.plan.Steps, func(s Step) bool { return s.Action == PullImage && s.Arg == ref })
 }
 

@@ -72,8 +72,8 @@ func (p *planner) updateContainerStatuses() {
 
 		// The last container with a reason determines that of the pod. That is the main
 		// container, unless it only waits for another one.
-		hasBetterReason := c.Reason == api.ReasonInitializing && st.Reason != "" && st.Reason != api.ReasonInitializing
-		if c.Reason != "" && !hasBetterReason {
+		onlyWaits := c.Reason == api.ReasonInitializing && st.Reason != "" && st.Reason != api.ReasonInitializing
+		if c.Reason != "" && !onlyWaits {
 			st.Reason = c.Reason
 			st.Message = c.Message
 		}
