@@ -1,10 +1,12 @@
 package apiserver
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
@@ -62,3 +64,29 @@ func TestRemovedServerDoesNotStart(t *testing.T) {
 type uncloseable struct{ store.Store }
 
 func (uncloseable) Close() error { return nil }
+
+// stoppedStore is a member of etcd that has stopped after it was ready. It cannot tell that from a missing leader.
+type stoppedStore struct{ store.Store }
+
+func (stoppedStore) Get(context.Context, string) (store.Entry, error) {
+	return store.Entry{}, store.ErrNoLeader
+}
+
+func (stoppedStore) Stopped() <-chan struct{} {
+	stopped := make(chan struct{})
+	close(stopped)
+
+	return stopped
+}
+
+func TestStartEndsWhenTheStoreStops(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+
+		_, err := Open(ctx, Config{Name: "s1", Store: stoppedStore{store.NewMemory()}})
+		if err == nil || ctx.Err() != nil {
+			t.Errorf("Open returned %v with a context that has the error %v, want an error at once", err, ctx.Err())
+		}
+	})
+}

@@ -73,7 +73,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/wait"
 )
 
 // Store holds the state of a cluster. Package etcdstore opens those that are not in memory.
@@ -390,7 +389,13 @@ func (s *Server) retryWithoutLeader(ctx context.Context, step func(context.Conte
 		}
 
 		s.log.Warn("waiting for a majority of the servers", "error", err)
-		_ = wait.Sleep(ctx, time.Second) // the next attempt returns the error
+
+		select {
+		case <-s.store.Stopped(): // this server was removed while it started, so no leader will come
+			return s.members.ExplainStop()
+		case <-ctx.Done(): // the next attempt returns the error
+		case <-time.After(time.Second):
+		}
 	}
 }
 

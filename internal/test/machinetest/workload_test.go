@@ -22,20 +22,25 @@ func TestWorkloads(t *testing.T) {
 	c := startCluster(t, "work")
 	c.loadImages(t, "nginx-1.0", "nginx-2.0")
 
+	// Subtests with t.Parallel would wait until the other clusters have finished.
 	t.Run("side by side", func(t *testing.T) {
-		for name, lane := range map[string]func(*testing.T, *cluster){
-			"updates":     testUpdates,
-			"canary":      testCanary,
-			"causes":      testCauses,
-			"life":        testLife,
-			"hostile":     testHostile,
-			"host mounts": testHostMounts,
-		} {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				lane(t, c)
-			})
+		run := func(name string, test func(*testing.T, *cluster)) {
+			t.Run(name, func(t *testing.T) { test(t, c) })
 		}
+
+		var lanes sync.WaitGroup
+		defer lanes.Wait()
+
+		lanes.Go(func() { run("updates", testUpdates) })
+		lanes.Go(func() {
+			run("causes", testCauses)
+			run("hostile", testHostile)
+			run("host mounts", testHostMounts)
+		})
+		lanes.Go(func() {
+			run("canary", testCanary)
+			run("life", testLife)
+		})
 	})
 	t.Run("bad image in the middle", func(t *testing.T) { testBadInTheMiddle(t, c) })
 	t.Run("drain", func(t *testing.T) { testDrain(t, c) })
