@@ -209,7 +209,7 @@ func createToken(s *Server, name string, rules []api.Rule) (string, error) {
 		}
 
 		if code, got := call(s, system, "PUT", o.path, string(body)); code >= 300 {
-			return "", fmt.Errorf("%s: %d %s", o.path, code, got)
+			return "", fmt.Errorf("PUT %s: got %d %s, want success", o.path, code, got)
 		}
 	}
 

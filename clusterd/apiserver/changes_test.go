@@ -30,7 +30,7 @@ func listChanges(t *testing.T, s *Server, token, query string) (lines []string, 
 
 	var got api.RecordedChanges
 	if err := json.Unmarshal([]byte(body), &got); err != nil || code != 200 {
-		t.Fatalf("%s: %d %s", query, code, body)
+		t.Fatalf("changes %s: got %d %s, want 200 and a list", query, code, body)
 	}
 
 	for _, c := range got.Items {
@@ -204,7 +204,7 @@ func TestChangesOfRun(t *testing.T) {
 				api.HeaderOrigin, "run=7", api.HeaderRequestID, "once",
 			)
 			if err := json.Unmarshal([]byte(got), &answer); err != nil || code != 200 {
-				t.Fatalf("batch: %d %s", code, got)
+				t.Fatalf("batch: got %d %s, want 200", code, got)
 			}
 		}
 
@@ -248,7 +248,7 @@ func TestChangesOfLargeBatch(t *testing.T) {
 
 			code, got := call(s, ann, "POST", "/v1/batch", `{"writes":[`+strings.Join(writes, ",")+`]}`)
 			if code != 200 {
-				t.Fatalf("batch: %d %s", code, got)
+				t.Fatalf("batch: got %d %s, want 200", code, got)
 			}
 
 			time.Sleep(time.Second) // records of the same millisecond have no order
@@ -295,7 +295,7 @@ func TestChangesFilters(t *testing.T) {
 			}
 
 			if code, got := call(s, ann, "PUT", path, body); code != 201 {
-				t.Fatalf("%s: %d %s", path, code, got)
+				t.Fatalf("PUT %s: got %d %s, want 201", path, code, got)
 			}
 
 			time.Sleep(time.Hour)
@@ -369,7 +369,7 @@ func TestChangesOfEarlierNamespace(t *testing.T) {
 			t.Helper()
 
 			if code, got := call(s, ann, method, path, body); code >= 300 {
-				t.Fatalf("%s %s: %d %s", method, path, code, got)
+				t.Fatalf("%s %s: got %d %s, want success", method, path, code, got)
 			}
 
 			time.Sleep(time.Second)
@@ -454,7 +454,7 @@ func TestChangesOfBusyClient(t *testing.T) {
 		size := 0
 		for i := range 200 {
 			if code, got := call(s, ann, "PUT", fmt.Sprint("/v1/namespaces/n", i), `{}`); code >= 300 {
-				t.Fatalf("write %d: %d %s", i, code, got)
+				t.Fatalf("write %d: got %d %s, want success", i, code, got)
 			}
 
 			time.Sleep(100 * time.Millisecond)

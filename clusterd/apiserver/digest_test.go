@@ -322,7 +322,7 @@ func TestRegistryGetsDefaultPullSecret(t *testing.T) {
 		p := planApp(t, c, `{"image":"r.example/web:2"}`)
 		if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0].Message, "secret hub has no key registry") ||
 			r.takeQueries() != "" {
-			t.Errorf("with a default secret for any registry: %+v", p)
+			t.Errorf("default secret for any registry: got %+v, want one warning about the key and no query", p)
 		}
 	})
 }

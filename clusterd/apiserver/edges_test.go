@@ -36,7 +36,6 @@ func TestRouteEdges(t *testing.T) {
 	for name, labels := range map[string]map[string]string{
 		"fast":   edge,
 		"slow":   edge,
-		"old":    edge,
 		"taken":  edge,
 		"silent": edge,
 		"inner":  nil,
@@ -50,7 +49,7 @@ func TestRouteEdges(t *testing.T) {
 		var requests atomic.Int64
 		tunnels.connect(t, node, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != "/v1/routes/default/shop" || r.FormValue("revision") != fmt.Sprint(route.Meta.Revision) {
-				t.Errorf("node %s got the request %s", node, r.URL)
+				t.Errorf("node %s got the request %s, want one for the revision of route shop", node, r.URL)
 			}
 
 			_ = json.NewEncoder(w).Encode(api.EdgeProblem{
@@ -63,7 +62,7 @@ func TestRouteEdges(t *testing.T) {
 	connect("inner", "")
 	connect("slow", api.EdgeOutdated, api.EdgeOutdated, "")
 	connect("taken", api.EdgePortUnavailable)
-	tunnels.connect(t, "old", http.NotFoundHandler())
+
 	check := func(wait time.Duration, want ...string) {
 		t.Helper()
 
@@ -77,7 +76,7 @@ func TestRouteEdges(t *testing.T) {
 			got = append(got, p.Node+" failing: "+string(p.Reason))
 		}
 
-		want = append(want, "old failing: edge_unsupported", "taken failing: port_unavailable")
+		want = append(want, "taken failing: port_unavailable")
 		if !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}

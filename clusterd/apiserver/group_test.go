@@ -430,7 +430,7 @@ func TestDistantServersWriteContestedKeys(t *testing.T) {
 					code, body := call(s, ann, "PUT", "/v1/namespaces/small/apps/"+s.cfg.Name,
 						fmt.Sprintf(`{"spec":{"image":"a:1","replicas":%d}}`, i))
 					if code >= 300 {
-						t.Errorf("%s: %d %s", s.cfg.Name, code, body)
+						t.Errorf("write through %s: got %d %s, want success", s.cfg.Name, code, body)
 					}
 
 					written++

@@ -113,7 +113,7 @@ func (b *hostileTarget) cleanUp(t testing.TB, rt route) {
 	}
 
 	if code, got := call(b.s, system, "POST", "/v1/keys/secrets?forget=true", ""); code != http.StatusOK {
-		t.Errorf("remove previous encryption keys of secrets: %d %s", code, got)
+		t.Errorf("remove previous encryption keys of secrets: got %d %s, want 200", code, got)
 	}
 
 	restoreKeys := func(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) {
@@ -205,7 +205,7 @@ func (b *hostileTarget) send(t testing.TB, who int, rt route, name, query, body 
 	shortBody := body[:min(len(body), 200)]
 	switch {
 	case w.Code == int(api.Internal):
-		t.Errorf("%s %s?%s %q: %s", rt.method, path, query, shortBody, w.Body)
+		t.Errorf("%s %s?%s %q: got %s, want no internal error", rt.method, path, query, shortBody, w.Body)
 	case w.Code >= 300 && after != before:
 		t.Errorf("%s %s?%s %q: rejected with %d %s, but the store has changed",
 			rt.method, path, query, shortBody, w.Code, w.Body)

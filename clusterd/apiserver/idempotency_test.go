@@ -46,7 +46,7 @@ func TestRepeatedWriteIsNotExecuted(t *testing.T) {
 
 			if a.Meta.UID != b.Meta.UID || a.Meta.Generation != b.Meta.Generation ||
 				a.Meta.Revision != b.Meta.Revision || a.Spec.Data["k"] != b.Spec.Data["k"] {
-				t.Errorf("%s: first response %+v, repeated %+v", name, a, b)
+				t.Errorf("%s: first response %+v, repeated %+v, want the same", name, a, b)
 			}
 		}
 		read := func(want int) api.Config {
@@ -102,7 +102,7 @@ func TestRepeatedBatchIsNotExecuted(t *testing.T) {
 				var code int
 				code, responses[i] = call(s, ann, "POST", "/v1/batch", body, api.HeaderRequestID, "x")
 				if code != 200 {
-					t.Errorf("concurrent batch: %d %s", code, responses[i])
+					t.Errorf("concurrent batch: got %d %s, want 200", code, responses[i])
 				}
 			})
 		}
@@ -120,7 +120,7 @@ func TestRepeatedBatchIsNotExecuted(t *testing.T) {
 		}
 
 		if _, got := call(s, ann, "POST", "/v1/batch", body, api.HeaderRequestID, "x"); got != responses[0] {
-			t.Errorf("first response %s, repeated %s", responses[0], got)
+			t.Errorf("first response %s, repeated %s, want the same", responses[0], got)
 		}
 
 		_, err := client.Of(c, api.Configs).Get(t.Context(), "default", "a")

@@ -46,7 +46,7 @@ func TestOrigin(t *testing.T) {
 			s, ann, "PUT", path, `{"spec":{"image":"nginx:5"}}`, api.HeaderOrigin, "url=javascript%3Aalert(1)",
 		)
 		if code != 400 || !strings.Contains(got, api.HeaderOrigin+": url must start with") {
-			t.Errorf("invalid origin: %d %s", code, got)
+			t.Errorf("invalid origin: got %d %s, want 400 and an error about the url", code, got)
 		}
 	})
 }

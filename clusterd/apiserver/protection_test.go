@@ -38,7 +38,7 @@ func TestUnprotect(t *testing.T) {
 		got := sendRequest(s, nil, cleaner, http.MethodDelete,
 			client.Path(api.Volumes.Info(), "default", "data")+"/protection")
 		if got.Code != http.StatusForbidden {
-			t.Errorf("unprotect without the permission to write: %d %s", got.Code, got.Body)
+			t.Errorf("unprotect without the permission to write: got %d %s, want 403", got.Code, got.Body)
 		}
 
 		if err := unprotect(api.Volumes.Info(), "data"); err != nil {

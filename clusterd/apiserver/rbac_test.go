@@ -147,13 +147,13 @@ func TestRoleChangesApplyImmediately(t *testing.T) {
 		synctest.Wait()
 
 		if w := list.send(s, token); w.Code != 200 || len(ended) != 0 {
-			t.Fatalf("with more rights: %d, %d watches ended", w.Code, len(ended))
+			t.Fatalf("with more rights: got %d and %d ended watches, want 200 and none", w.Code, len(ended))
 		}
 
 		call(s, system, "DELETE", "/v1/roles/ci", "")
 
 		if w := list.send(s, token); w.Code != 403 {
-			t.Errorf("without the role: %d %s", w.Code, w.Body)
+			t.Errorf("without the role: got %d %s, want 403", w.Code, w.Body)
 		}
 
 		time.Sleep(2 * reviewInterval)
@@ -167,7 +167,7 @@ func TestRoleChangesApplyImmediately(t *testing.T) {
 			`{"spec":{"rules":{"r0":{"namespaces":["shop"],"kinds":["apps"],"verbs":["read"]}}}}`, 201)
 
 		if w := list.send(s, token); w.Code != 200 {
-			t.Errorf("with the role again: %d %s", w.Code, w.Body)
+			t.Errorf("with the role again: got %d %s, want 200", w.Code, w.Body)
 		}
 	})
 }

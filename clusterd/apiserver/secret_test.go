@@ -116,7 +116,7 @@ func TestSecretIsWriteOnly(t *testing.T) {
 			hash := must(client.Of(c, api.Secrets).Get(t.Context(), "default", "db"))(t).Spec.Hash
 			code, got := call(s, who, "GET", secretPath+"/versions/"+hash, "")
 			if code != 403 || strings.Contains(got, cred) {
-				t.Errorf("%s reads a version: %d %s", who, code, got)
+				t.Errorf("%s reads a version: got %d %s, want 403 without the value", who, code, got)
 			}
 		}
 	})
@@ -130,7 +130,7 @@ func TestSecretUpdates(t *testing.T) {
 		v1 := readSecretValues(t, s, "db")
 		same := put(t, s, secretPath, `{"spec":{"data":{"b":"2","a":"1"},"generate":{"key":{}}}}`, 200)
 		if same.Spec.Hash != one.Spec.Hash || same.Meta.Generation != 1 {
-			t.Errorf("writing the same values: generation %d, hash %s", same.Meta.Generation, same.Spec.Hash)
+			t.Errorf("same values: got generation %d, hash %s, want no change", same.Meta.Generation, same.Spec.Hash)
 		}
 
 		back := put(t, s, secretPath, `{"spec":`+string(state.Marshal(one.Spec))+`}`, 200)
@@ -174,7 +174,8 @@ func TestBinarySecret(t *testing.T) {
 		same := put(t, s, secretPath, `{"spec":{"data":{"a":"1"},"binary_data":{"jks":"/u3+7Q=="}}}`, 200)
 		text := put(t, s, secretPath, `{"spec":{"data":{"a":"1","jks":"/u3+7Q=="}}}`, 200)
 		if same.Spec.Hash != one.Spec.Hash || text.Spec.Hash == one.Spec.Hash {
-			t.Errorf("versions: %s, the same again: %s, as text: %s", one.Spec.Hash, same.Spec.Hash, text.Spec.Hash)
+			t.Errorf("got hash %s, again %s, as text %s, want only the last to differ",
+				one.Spec.Hash, same.Spec.Hash, text.Spec.Hash)
 		}
 
 		restored := put(t, s, secretPath, `{"spec":{"hash":"`+one.Spec.Hash+`"}}`, 200)
@@ -247,12 +248,12 @@ func TestNodesReadOnlyContentsOfTheirPods(t *testing.T) {
 			"/v1/namespaces/default/contents/" + api.ContentName("secret/db", old),
 		} {
 			if code, _ := call(s, system, "PUT", path, `{"spec":{"of":"secret/db","hash":"x"}}`); code != 403 {
-				t.Errorf("a user wrote a version directly: %d", code)
+				t.Errorf("direct write of a version: got %d, want 403", code)
 			}
 		}
 
 		if code, _ := call(s, node("w1"), "POST", "/v1/keys/secrets", ""); code != 403 {
-			t.Errorf("a node rotates keys: %d", code)
+			t.Errorf("a node rotates keys: got %d, want 403", code)
 		}
 	})
 }
@@ -287,7 +288,7 @@ func TestRotateKeys(t *testing.T) {
 		for i, query := range []string{"", "?forget=true"} {
 			code, got := call(s, system, "POST", "/v1/keys/secrets"+query, "")
 			if code != 200 || json.Unmarshal([]byte(got), &r) != nil || r.Reencrypted != 3 {
-				t.Fatalf("rotation %d: %d %s", i, code, got)
+				t.Fatalf("rotation %d: got %d %s, want 200 and 3 re-encrypted versions", i, code, got)
 			}
 		}
 
@@ -300,7 +301,7 @@ func TestRotateKeys(t *testing.T) {
 
 		current := set.Secrets.CurrentID()
 		if len(r.Removed) != 2 || !slices.Equal(r.Secrets, []string{current}) || slices.Contains(r.Removed, current) {
-			t.Errorf("removed keys %v, remaining %v, current %s", r.Removed, r.Secrets, current)
+			t.Errorf("got removed keys %v and remaining %v, want two removed and only %s", r.Removed, r.Secrets, current)
 		}
 
 		for name, hash := range before {

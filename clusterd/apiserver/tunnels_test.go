@@ -203,7 +203,7 @@ func TestTunnelRequiresNode(t *testing.T) {
 		makeNode(t, c, "w1", "1", "1Gi")
 
 		if code, got := call(s, node, "GET", "/v1/tunnel", ""); code != 200 || got != "tunnel of w1" {
-			t.Errorf("tunnel of a node: %d %s", code, got)
+			t.Errorf("tunnel of a node: got %d %s, want 200 and the tunnel of w1", code, got)
 		}
 	})
 }
@@ -290,7 +290,7 @@ func TestLoadImage(t *testing.T) {
 	lines := must(load(upload))(t)
 	end := lines[len(lines)-1]
 	if len(got) != 3 || end.Status != api.ImageFailed || end.Message != "on 2 of 3 connected nodes" {
-		t.Errorf("bytes received by node: %v; last progress line: %+v", got, end)
+		t.Errorf("got bytes by node %v and last line %+v, want 3 nodes, of which one failed", got, end)
 	}
 
 	if !slices.ContainsFunc(lines, func(l api.ImageProgress) bool {
@@ -366,7 +366,7 @@ func TestWaitUntilDrained(t *testing.T) {
 			code, got := call(s, state.Identity{Role: state.RoleNode, Name: node}, "POST",
 				"/v1/nodes/"+node+"/applied", fmt.Sprintf(`{"revision":%d}`, revision))
 			if code != 204 {
-				t.Errorf("%s reports applied endpoints: %d %s", node, code, got)
+				t.Errorf("%s reports applied endpoints: got %d %s, want 204", node, code, got)
 			}
 		}
 		apply("w1", revision)

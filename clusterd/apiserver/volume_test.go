@@ -127,7 +127,7 @@ func TestForcedDeletionStopsPods(t *testing.T) {
 
 		code, got := call(s, system, "DELETE", client.Path(api.Volumes.Info(), "default", "data")+"?force=true", "")
 		if code != 200 {
-			t.Fatalf("with force: %d %s", code, got)
+			t.Fatalf("deletion with force: got %d %s, want 200", code, got)
 		}
 
 		for pod, stops := range map[string]bool{"mounts": true, "other": false} {

@@ -170,13 +170,13 @@ func TestErrorsNameFields(t *testing.T) {
 			`{"spec":{"image":"n:1","cpu":"abc","replicas":-1,"env":{"1A":"hunter2"}}}`)
 		if !strings.Contains(got, `"spec.cpu"`) || !strings.Contains(got, `"spec.replicas"`) ||
 			!strings.Contains(got, `spec.env`) || strings.Contains(got, "hunter2") {
-			t.Errorf("errors of invalid values: %s", got)
+			t.Errorf("invalid values: got %s, want errors at cpu, replicas and env, without the values", got)
 		}
 
 		code, got = call(s, system, "PUT", "/v1/namespaces/nowhere/apps/web", `{"spec":{"image":"n:1"}}`)
 		if code != 404 || !strings.Contains(got, "namespace nowhere does not exist") ||
 			!strings.Contains(got, "create it first") || !strings.Contains(got, `"meta.namespace"`) {
-			t.Errorf("write to a missing namespace: %d %s", code, got)
+			t.Errorf("write to a missing namespace: got %d %s, want 404 and how to create it", code, got)
 		}
 
 		code, got = call(s, system, "PUT", "/v1/namespaces/default/apps/web",
@@ -187,7 +187,7 @@ func TestErrorsNameFields(t *testing.T) {
 
 		code, got = call(s, system, "GET", "/v1/namespaces/default/appps", "")
 		if code != 404 || !strings.Contains(got, "did you mean apps?") {
-			t.Errorf("misspelled kind in the path: %d %s", code, got)
+			t.Errorf("misspelled kind in the path: got %d %s, want 404 and a suggestion", code, got)
 		}
 	})
 }
@@ -248,7 +248,7 @@ func TestStatusParts(t *testing.T) {
 		code, got := call(s, node, "PUT", "/v1/nodes/w1/status",
 			`{"status":{"address":"10.0.0.1","health":{"verdict":"ready"}}}`)
 		if code != 200 || strings.Contains(got, "verdict") {
-			t.Errorf("a status write of a node changed its health: %d %s", code, got)
+			t.Errorf("status write of a node: got %d %s, want 200 and no health", code, got)
 		}
 
 		code, got = call(s, node, "PUT", "/v1/nodes/w1/health", `{"status":{"health":{"verdict":"ready"}}}`)
@@ -259,13 +259,13 @@ func TestStatusParts(t *testing.T) {
 		_, got = call(s, system, "PUT", "/v1/nodes/w1/health",
 			`{"status":{"address":"overwritten","health":{"verdict":"ready"}}}`)
 		if !strings.Contains(got, `"address":"10.0.0.1"`) || !strings.Contains(got, `"verdict":"ready"`) {
-			t.Errorf("after a write of the health: %s", got)
+			t.Errorf("after a write of the health: got %s, want the new health and the old address", got)
 		}
 
 		_, got = call(s, node, "PUT", "/v1/nodes/w1/status",
 			`{"status":{"address":"10.0.0.2","health":{"verdict":"dead"}}}`)
 		if !strings.Contains(got, `"address":"10.0.0.2"`) || !strings.Contains(got, `"verdict":"ready"`) {
-			t.Errorf("after a write of the status: %s", got)
+			t.Errorf("after a write of the status: got %s, want the new address and the old health", got)
 		}
 	})
 }
@@ -369,13 +369,13 @@ func TestRepeatedRequestReturnsFirstResult(t *testing.T) {
 		_, first := create()
 		code, repeated := create()
 		if code != 200 || repeated != first {
-			t.Errorf("repeated create: %d %s, first response %s", code, repeated, first)
+			t.Errorf("repeated create: got %d %s, want 200 %s", code, repeated, first)
 		}
 
 		call(s, system, "PUT", path+"/status", `{"status":{"ready":1}}`, api.HeaderRequestID, "s1")
 
 		if code, got := create(); code != 200 || !strings.Contains(got, `"generation":1`) {
-			t.Errorf("repeated create after a status write: %d %s", code, got)
+			t.Errorf("repeated create after a status write: got %d %s, want 200 and generation 1", code, got)
 		}
 
 		replace := func() int {
@@ -426,7 +426,7 @@ func TestDryRunChangesNothing(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		code, got := call(s, system, "PUT", "/v1/namespaces/default/apps/web?dry_run=true", `{"spec":{"image":"n:1"}}`)
 		if code != 201 || !strings.Contains(got, `"effective"`) {
-			t.Errorf("dry run of a create: %d %s", code, got)
+			t.Errorf("dry run of a create: got %d %s, want 201 and the effective spec", code, got)
 		}
 
 		code, _ = call(s, system, "GET", "/v1/namespaces/default/apps/web", "")

@@ -21,10 +21,7 @@ const (
 	EdgeOutdated        Reason = "edge_outdated"    // the route or its certificate has not reached the edge
 	EdgeUnreachable     Reason = "edge_unreachable" // the agent or the edge does not answer
 	EdgePortUnavailable Reason = "port_unavailable" // another program uses port 80 or 443
-	EdgeUnsupported     Reason = "edge_unsupported" // this version of nodeagent has no edge
 )
 
 // IsLasting reports whether the problem stays until an operator acts.
-func (p EdgeProblem) IsLasting() bool {
-	return p.Reason == EdgePortUnavailable || p.Reason == EdgeUnsupported
-}
+func (p EdgeProblem) IsLasting() bool { return p.Reason == EdgePortUnavailable }

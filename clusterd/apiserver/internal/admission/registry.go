@@ -56,6 +56,7 @@ func (c *Controller) queryRegistries(ctx context.Context, t *Txn) digestResults 
 
 	var mu sync.Mutex
 	var wg sync.WaitGroup
+
 	slots := make(chan struct{}, maxParallelQueries)
 	for _, q := range t.Digests.missing {
 		wg.Go(func() {
@@ -76,6 +77,7 @@ func (c *Controller) queryRegistries(ctx context.Context, t *Txn) digestResults 
 	return results
 }
 
+// queryRegistry asks the registry of one image for its digest, with the credentials of its pull secret.
 func (c *Controller) queryRegistry(ctx context.Context, snap *state.Snapshot, q digestQuery) DigestResult {
 	var pullSecret api.Ref
 	if q.pullAuth != "" {

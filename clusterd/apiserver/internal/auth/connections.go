@@ -21,6 +21,7 @@ type Connections struct {
 	open map[*connection]struct{}
 }
 
+// connection is one open connection, and the action that its caller must stay allowed to do.
 type connection struct {
 	by     state.Caller
 	action Action

@@ -38,7 +38,9 @@ type Vault struct {
 }
 
 func (v *Vault) commit(ctx context.Context, plan func(*state.Txn) error) (int64, error) {
-	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "certificates"}, Fence: v.Fence}
+	by := state.SystemCaller("certificates")
+	by.Fence = v.Fence
+
 	return v.Committer.Commit(ctx, by, plan)
 }
 

@@ -138,7 +138,7 @@ func (m *Manager) raiseLevel(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 
-	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "level"}}
+	by := state.SystemCaller("level")
 
 	snap := m.Cache.Current()
 	if snap == nil {

@@ -40,8 +40,8 @@ type Manager struct {
 
 // storeMembership returns nil if the store has no members that clusterd manages.
 func (m *Manager) storeMembership() store.Membership {
-	members, _ := m.Store.(store.Membership)
-	return members
+	membership, _ := m.Store.(store.Membership)
+	return membership
 }
 
 func (m *Manager) isDead(server *state.Object) bool {
@@ -50,8 +50,8 @@ func (m *Manager) isDead(server *state.Object) bool {
 
 // Role returns the role of this server in the store.
 func (m *Manager) Role() api.ServerRole {
-	members := m.storeMembership()
-	if members == nil {
+	membership := m.storeMembership()
+	if membership == nil {
 		if m.External != nil && !m.Leadership.IsLeader() {
 			return api.ServerStandby
 		}
@@ -59,7 +59,7 @@ func (m *Manager) Role() api.ServerRole {
 		return api.ServerLeader
 	}
 
-	switch self := members.Self(); {
+	switch self := membership.Self(); {
 	case self.Leader:
 		return api.ServerLeader
 	case self.Learner:
@@ -72,8 +72,8 @@ func (m *Manager) Role() api.ServerRole {
 // TransferLeadership makes another server the leader, if there is one. A leader calls it before
 // it stops, so that the cluster is never without a leader.
 func (m *Manager) TransferLeadership(ctx context.Context) error {
-	if members, ok := m.Store.(store.LeadershipTransferrer); ok {
-		return members.TransferLeadership(ctx)
+	if transferrer, ok := m.Store.(store.LeadershipTransferrer); ok {
+		return transferrer.TransferLeadership(ctx)
 	}
 
 	return nil

@@ -202,16 +202,7 @@ func (m *Manager) askEdge(
 	path := fmt.Sprintf("%s?revision=%d&timeout=%dms",
 		routePathAtAgent(route), route.Meta.Revision, timeout.Milliseconds())
 
-	err := m.readFromAgent(ctx, node, path, &problem)
-
-	switch {
-	case api.Is(err, api.NotFound):
-		return api.EdgeProblem{
-			Reason: api.EdgeUnsupported,
-			Message: "this version of nodeagent cannot serve routes: " +
-				"upgrade it, or select other nodes with edge.nodes of the network",
-		}
-	case err != nil:
+	if err := m.readFromAgent(ctx, node, path, &problem); err != nil {
 		m.Log.Debug("request for the state of a route failed", "node", node, "error", err)
 
 		return api.EdgeProblem{

@@ -76,11 +76,12 @@ func (m *Manager) ServeImages(w http.ResponseWriter, r *httpapi.Request) error {
 		result.Status = api.ImageFailed
 	}
 
-	for _, image := range found {
-		if len(loaded) == 0 {
-			break
-		}
+	if len(loaded) == 0 {
+		out.write(result)
+		return nil
+	}
 
+	for _, image := range found {
 		image.Nodes = loaded
 		if err := m.recordImage(r, image); err != nil {
 			result = api.ImageProgress{Status: api.ImageFailed, Message: m.Problem(r.Request, err).Error()}
@@ -124,11 +125,11 @@ func (m *Manager) spoolBody(w http.ResponseWriter, r *httpapi.Request) (path str
 
 	_ = os.Remove(f.Name()) // the next start cleans the spool
 
-	if _, large := errors.AsType[*http.MaxBytesError](err); large {
+	if _, isTooLarge := errors.AsType[*http.MaxBytesError](err); isTooLarge {
 		return "", 0, api.Errorf(api.TooLarge, "the image is larger than %d GiB", maxImageSize>>30)
 	}
 
-	if _, disk := errors.AsType[*os.PathError](err); disk {
+	if _, isDiskError := errors.AsType[*os.PathError](err); isDiskError {
 		return "", 0, fmt.Errorf("spool image: %w", err)
 	}
 
@@ -158,6 +159,7 @@ func (m *Manager) startProgress(w http.ResponseWriter) (nodes []string, out *pro
 func forEachNode(nodes []string, out *progress, status string, do func(node string) error) (done []string) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
+
 	for _, node := range nodes {
 		wg.Go(func() {
 			out.write(api.ImageProgress{Node: node, Status: status})
@@ -170,6 +172,7 @@ func forEachNode(nodes []string, out *progress, status string, do func(node stri
 			mu.Lock()
 			done = append(done, node)
 			mu.Unlock()
+
 			out.write(api.ImageProgress{Node: node, Status: api.ImageDone})
 		})
 	}
@@ -180,13 +183,14 @@ func forEachNode(nodes []string, out *progress, status string, do func(node stri
 	return done
 }
 
+// loadImage sends the spooled archive at path to the agent of a node.
 func (m *Manager) loadImage(ctx context.Context, path string, size int64, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, imageTimeout)
 	defer cancel()
 
 	f, err := os.Open(path)
 	if err != nil {
-		return err
+		return fmt.Errorf("read image: %w", err)
 	}
 	defer f.Close()
 
@@ -379,7 +383,7 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 	for _, manifest := range index.Manifests {
 		name := manifest.Annotations[fullNameAnnotation]
 		if name == "" {
-			name = fullReference(manifest.Annotations[refNameAnnotation])
+			name = completeReference(manifest.Annotations[refNameAnnotation])
 		}
 
 		if name != "" {
@@ -388,7 +392,7 @@ func readImageSpecs(path string) ([]api.ImageSpec, error) {
 	}
 
 	if len(out) == 0 {
-		return nil, invalidLayout(
+		return nil, newLayoutError(
 			"its index.json has no image with a name: "+
 				"set the annotation %s to its full name, such as docker.io/library/nginx:1.27",
 			fullNameAnnotation,
@@ -407,7 +411,7 @@ func readIndex(archive *tar.Reader) (index *ociIndex, size int64, err error) {
 		}
 
 		if err != nil {
-			return nil, 0, invalidLayout("it is not a tar archive")
+			return nil, 0, newLayoutError("it is not a tar archive")
 		}
 
 		size += header.Size
@@ -422,25 +426,26 @@ func readIndex(archive *tar.Reader) (index *ociIndex, size int64, err error) {
 		}
 
 		if err != nil {
-			return nil, 0, invalidLayout("its index.json is not valid")
+			return nil, 0, newLayoutError("its index.json is not valid")
 		}
 	}
 
 	if index == nil {
-		return nil, 0, invalidLayout(
+		return nil, 0, newLayoutError(
 			"it has no index.json; save it as one, for example with: skopeo copy … oci-archive:image.tar")
 	}
 
 	return index, size, nil
 }
 
-func invalidLayout(format string, args ...any) error {
+// newLayoutError returns the error for an upload that is not an image in OCI layout.
+func newLayoutError(format string, args ...any) error {
 	return api.Errorf(api.BadRequest, "the body is not an image in OCI layout: "+format, args...)
 }
 
-// fullReference returns the complete form of a reference, such as docker.io/library/nginx:1.27. It returns "" for
+// completeReference returns the complete form of a reference, such as docker.io/library/nginx:1.27. It returns "" for
 // a tag without a name.
-func fullReference(ref string) string {
+func completeReference(ref string) string {
 	if !strings.ContainsAny(ref, ":/") {
 		return ""
 	}

@@ -6,7 +6,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-func TestFullReference(t *testing.T) {
+func TestCompleteReference(t *testing.T) {
 	for in, want := range map[string]string{
 		"nginx:1":          "docker.io/library/nginx:1",
 		"a/b":              "docker.io/a/b:latest",
@@ -17,7 +17,7 @@ func TestFullReference(t *testing.T) {
 		"localhost/x:1":    "localhost/x:1",
 	} {
 		t.Run(in, func(t *testing.T) {
-			if got := fullReference(in); got != want {
+			if got := completeReference(in); got != want {
 				t.Errorf("%s is %s, want %s", in, got, want)
 			}
 

@@ -186,10 +186,6 @@ func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any)
 	}
 	defer resp.Body.Close()
 
-	if resp.StatusCode == http.StatusNotFound {
-		return api.Errorf(api.NotFound, "node %s: %s", node, readProblem(resp))
-	}
-
 	if resp.StatusCode != http.StatusOK {
 		return api.Errorf(api.Unready, "node %s: %s", node, readProblem(resp))
 	}

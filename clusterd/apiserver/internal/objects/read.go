@@ -71,6 +71,8 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 	}
 
 	known := slices.Concat(options, r.Kind.Info.Indexes)
+	slices.Sort(known)
+
 	for name, values := range r.URL.Query() {
 		switch {
 		case !slices.Contains(known, name):

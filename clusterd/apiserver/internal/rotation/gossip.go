@@ -89,7 +89,7 @@ func (m *Manager) runStep(ctx context.Context, planned step) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 
-	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "keys"}}
+	by := state.SystemCaller("keys")
 
 	_, err := m.UpdateKeys(ctx, by, func(snap *state.Snapshot, set *keys.Set) (*keys.Set, error) {
 		members, err := m.listMembers(snap)

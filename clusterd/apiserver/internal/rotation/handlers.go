@@ -89,7 +89,7 @@ func (m *Manager) rotate(r *httpapi.Request, what string, forget bool) (api.Keys
 	case what == api.KeysSecrets:
 		return m.rotateSecrets(r, forget)
 	case what == api.KeysGossip && forget:
-		return api.Keys{}, invalidParameter("forget",
+		return api.Keys{}, state.InvalidField(api.Ref{}, "forget",
 			"old gossip keys are removed automatically, as soon as all members encrypt with the new one")
 	case what == api.KeysGossip:
 		return api.Keys{}, m.rotateMemberKeys(r, addGossipKey)
@@ -99,12 +99,8 @@ func (m *Manager) rotate(r *httpapi.Request, what string, forget bool) (api.Keys
 		return api.Keys{}, m.rotateMemberKeys(r, m.addAuthority)
 	}
 
-	return api.Keys{}, invalidParameter("what",
-		fmt.Sprintf("must be %s, %s or %s, got %q", api.KeysGossip, api.KeysAuthorities, api.KeysSecrets, what))
-}
-
-func invalidParameter(name, message string) error {
-	return state.Invalid(api.Ref{}, api.Errors{{Path: name, Message: message}})
+	return api.Keys{}, state.InvalidField(api.Ref{}, "what",
+		"must be %s, %s or %s, got %q", api.KeysGossip, api.KeysAuthorities, api.KeysSecrets, what)
 }
 
 func addGossipKey(_ *state.Snapshot, set *keys.Set) (*keys.Set, error) { return set.AddGossipKey() }

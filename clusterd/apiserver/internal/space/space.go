@@ -192,7 +192,7 @@ func (m *Monitor) acquireDefragmentation(ctx context.Context) (acquired bool, er
 		return false, err
 	}
 
-	by := state.Caller{Identity: state.Identity{Role: state.RoleSystem, Name: "store"}}
+	by := state.SystemCaller("store")
 
 	_, err = m.Committer.Commit(ctx, by, func(t *state.Txn) error {
 		acquired = false
