@@ -63,7 +63,7 @@ func TestSecretChangesWithoutConfig(t *testing.T) {
 		}
 
 		if st.Missing == nil || !strings.Contains(st.Missing.Message, "config web does not exist") {
-			t.Errorf("the app does not name the config: %+v", st.Missing)
+			t.Errorf("the app misses %+v, want a cause that names the config", st.Missing)
 		}
 
 		at := tc.restartApp("api")
@@ -75,7 +75,7 @@ func TestSecretChangesWithoutConfig(t *testing.T) {
 		tc.waitForRollout("api", generation, time.Minute)
 
 		if st := tc.getApp("api").Status; st.Missing != nil {
-			t.Errorf("an app that names no config misses %+v", st.Missing)
+			t.Errorf("an app that names no config misses %+v, want nothing", st.Missing)
 		}
 	})
 }

@@ -499,7 +499,7 @@ func TestCancelledDeletionRemovesNothing(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		if _, err := configs.Get(tc.ctx, "shop", "web"); err != nil {
-			t.Errorf("after the deletion was cancelled: %v", err)
+			t.Errorf("got error %v after the deletion was cancelled, want none", err)
 		}
 	})
 }

@@ -75,7 +75,7 @@ func TestRevokedPowers(t *testing.T) {
 		}
 
 		if st := tc.getJob("report").Status; !strings.Contains(st.Message, power) {
-			t.Errorf("the job does not name the power: %+v", st)
+			t.Errorf("message of the job is %q, want it to contain %q", st.Message, power)
 		}
 
 		if err := client.Of(tc.client, api.Pods).Delete(tc.ctx, tc.ns, before, ""); err != nil {

@@ -103,14 +103,14 @@ type sim struct {
 	broken   string
 
 	// The store. Objects are replaced, and never changed.
-	revision int64
-	app      *api.App
-	pods     map[string]*api.Pod
-	nodes    []*api.Node
-	uid      int
-	ends     map[int64]api.RolloutPhase
-	epochs   map[int]int64
-	podsOld  []*api.Pod // previous result of listPods
+	revision  int64
+	app       *api.App
+	pods      map[string]*api.Pod
+	nodes     []*api.Node
+	uid       int
+	ends      map[int64]api.RolloutPhase
+	epochs    map[int]int64
+	stalePods []*api.Pod // previous result of listPods
 
 	// The leader.
 	fence   int64
@@ -446,17 +446,17 @@ func (s *sim) writeStatus(m *simMachine, uid string, st api.PodStatus) {
 
 // listPods returns the current pods, and remembers them for listStalePods.
 func (s *sim) listPods() []*api.Pod {
-	s.podsOld = slices.SortedFunc(maps.Values(s.pods), func(a, b *api.Pod) int {
+	s.stalePods = slices.SortedFunc(maps.Values(s.pods), func(a, b *api.Pod) int {
 		return strings.Compare(a.Meta.Name, b.Meta.Name)
 	})
 
-	return s.podsOld
+	return s.stalePods
 }
 
 // listStalePods returns the pods that a cache shows, which may be outdated.
 func (s *sim) listStalePods() []*api.Pod {
-	if s.podsOld != nil && s.chance(3) {
-		return s.podsOld
+	if s.stalePods != nil && s.chance(3) {
+		return s.stalePods
 	}
 
 	return s.listPods()
@@ -520,7 +520,7 @@ func (s *sim) planApp() {
 	}
 
 	s.commit(&next)
-	s.podsOld = nil
+	s.stalePods = nil
 	s.log("app: %s", p)
 }
 

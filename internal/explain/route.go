@@ -157,8 +157,10 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string) {
 
 // addEdges adds the nodes that do not serve a route.
 func (x *explanation) addEdges(edges api.RouteEdges) {
+	const maxListed = 3
+
 	add := func(state string, problems []api.EdgeProblem) {
-		for _, p := range problems[:min(len(problems), 3)] {
+		for _, p := range problems[:min(len(problems), maxListed)] {
 			message := "node " + p.Node + " does not serve the route: " + p.Message
 			x.addProblem(state, newCause(api.Nodes.Ref("", p.Node), p.Reason, message, ""))
 		}
@@ -188,7 +190,9 @@ func (x *explanation) addRuleWarnings(spec api.RouteSpec, s RouteState) {
 		weights := rules[key].Weights()
 		for _, name := range slices.Sorted(maps.Keys(weights)) {
 			service := s.Services[name]
-			if port, err := rules[key].SelectPort(api.Deref(service).Effective); err == nil && weights[name] > 0 {
+
+			port, err := rules[key].SelectPort(api.Deref(service).Effective)
+			if err == nil && weights[name] > 0 {
 				x.addWarning(checkPublicAccess(service, port, s.Backends[name]))
 			}
 		}
@@ -260,7 +264,9 @@ func checkService(ref api.Ref, service *api.Service, rule api.RoutePath) api.Obj
 
 	status := service.Status
 	details := "Details: " + inNamespace("clusterd why service/"+ref.Name, ref.Namespace)
-	switch reason := cmp.Or(status.Reason, api.ReasonPodsNotReady); {
+	reason := cmp.Or(status.Reason, api.ReasonPodsNotReady)
+
+	switch {
 	case status.Endpoints > 0:
 		return api.ObjectCause{}
 	case reason == api.ReasonPodsNotReady:

@@ -355,6 +355,7 @@ func (c *Cache[O]) load(ctx context.Context) (revision int64, err error) {
 
 // listByWatch returns all objects. A watch from revision 0 begins with them, followed by a bookmark.
 // Unlike a list, it shares the objects with a server in the same process instead of encoding them.
+// The Watcher continues at the bookmark with a second watch, which the server starts from its history.
 func (c *Cache[O]) listByWatch(ctx context.Context) (objects []O, revision int64, err error) {
 	for event, err := range c.client.Watch(ctx, "", nil, 0) {
 		if err != nil {

@@ -187,10 +187,12 @@ func (c *controller) observe(ctx context.Context, ref api.Ref) (s state, err err
 type update struct {
 	*controller
 	state
-	storedStatus api.RouteStatus
-	storedRecord routecert.Record
+
+	storedStatus api.RouteStatus  // status as last read or written; save skips equal writes
+	storedRecord routecert.Record // record as last read or written
 }
 
+// sign installs a certificate from the cluster's own authority.
 func (u *update) sign(ctx context.Context) error {
 	authority, err := u.vault.ReadAuthority(ctx)
 	if err != nil {
@@ -216,10 +218,12 @@ func (u *update) install(pair api.KeyPair) error {
 
 	c.ID = u.computeID()
 	c.Issuer = u.selectIssuer()
+
+	halfway := now.Add(c.NotAfter.Sub(now) / 2)
 	if c.Issuer == api.IssuerSecret {
 		c.RenewAt = time.Time{}
-	} else if half := now.Add(c.NotAfter.Sub(now) / 2); c.RenewAt.Before(half) {
-		c.RenewAt = half // a backdated certificate would be renewed in a loop
+	} else if c.RenewAt.Before(halfway) {
+		c.RenewAt = halfway // a backdated certificate would be renewed in a loop
 	}
 
 	u.Record = routecert.Record{Pair: pair, Certificate: c}

@@ -43,12 +43,12 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 
 	issuance := *u.Route.Status.Issuance
 	err = u.orderCertificate(limited, a)
-	_, isOwn := errors.AsType[*api.Error](err)
+	_, isAPIError := errors.AsType[*api.Error](err)
 
 	switch {
 	case err == nil:
 		return 0, u.save(ctx)
-	case isOwn || ctx.Err() != nil: // the authority is not at fault
+	case isAPIError || ctx.Err() != nil: // the authority is not at fault
 		return 0, err
 	case errors.Is(err, errNoEdge):
 		issuance.Reason = api.ReasonNoEdge
@@ -253,12 +253,12 @@ func (u *update) solveChallenges(ctx context.Context, a *acmeClient, order acme.
 func (u *update) finalize(ctx context.Context, a *acmeClient, order acme.Order) error {
 	key, err := routecert.ParseKey(u.Record.Order.Key)
 	if err != nil {
-		return err
+		return fmt.Errorf("parse the stored key of the order: %w", err)
 	}
 
 	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: u.listHosts()}, key)
 	if err != nil {
-		return err
+		return fmt.Errorf("create the certificate request: %w", err)
 	}
 
 	_, err = a.FinalizeOrder(ctx, a.account, order, request)

@@ -63,7 +63,7 @@ func (d Decision) String() string {
 
 	text := fmt.Sprintf("! %s: %s", d.Pod.Meta.Name, d.Message)
 	if d.AwaitsCapacity {
-		text += " (crowded)"
+		text += " (awaits capacity)"
 	}
 
 	if d.AwaitsNode {

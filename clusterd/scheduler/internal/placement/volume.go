@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -8,19 +9,14 @@ import (
 
 // volume is the state of one volume.
 type volume struct {
-	node       string // that has the data or is declared, or "" for any
+	node       string // node that has the data or is declared; "" allows any node
 	isDeleting bool
-	writer     string // pod that mounts it for writing
-	planned    string // node of the pod that mounts it first, before the API has stored it
+	writer     string // name of the pod that mounts the volume for writing
+	planned    string // node of the first pod that mounts the volume, until the API has stored that node
 }
 
-func (v *volume) nodeOf() string {
-	if v.node != "" {
-		return v.node
-	}
-
-	return v.planned
-}
+// dataNode returns the node that has or will get the data of the volume, or "" if none is chosen yet.
+func (v *volume) dataNode() string { return cmp.Or(v.node, v.planned) }
 
 // SetVolume adds or updates a volume. It returns the changes for which pending pods may have waited.
 func (s *State) SetVolume(o *api.Volume) Changes {
@@ -36,10 +32,7 @@ func (s *State) SetVolume(o *api.Volume) Changes {
 	}
 
 	v.isDeleting = o.Meta.IsDeleting()
-	v.node = o.Status.Node
-	if v.node == "" {
-		v.node = o.Effective.Node
-	}
+	v.node = cmp.Or(o.Status.Node, o.Effective.Node)
 
 	return NodeChanged
 }
@@ -94,7 +87,9 @@ func (s *State) describeVolumeProblem(r *request) string {
 
 	for _, m := range r.mounts {
 		name := m.Name[len(r.namespace)+1:]
-		switch v := s.volumes[m.Name]; {
+		v := s.volumes[m.Name]
+
+		switch {
 		case v == nil:
 			return fmt.Sprintf("volume %s does not exist", name)
 		case v.isDeleting:
@@ -110,8 +105,8 @@ func (s *State) describeVolumeProblem(r *request) string {
 // findDataNode returns the node that has the data of the pod's volumes, or "".
 func (s *State) findDataNode(r *request) string {
 	for _, m := range r.mounts {
-		if v := s.volumes[m.Name]; v != nil && v.nodeOf() != "" {
-			return v.nodeOf()
+		if v := s.volumes[m.Name]; v != nil && v.dataNode() != "" {
+			return v.dataNode()
 		}
 	}
 
@@ -121,8 +116,13 @@ func (s *State) findDataNode(r *request) string {
 // findRemoteVolume returns the first volume of the pod whose data is on another node than node i, and that node.
 func (q *query) findRemoteVolume(i int) (name, node string) {
 	for _, m := range q.mounts {
-		if v := q.volumes[m.Name]; v != nil && v.nodeOf() != "" && v.nodeOf() != q.nodes[i].name {
-			return m.Name[len(q.namespace)+1:], v.nodeOf()
+		v := q.volumes[m.Name]
+		if v == nil {
+			continue
+		}
+
+		if dataNode := v.dataNode(); dataNode != "" && dataNode != q.nodes[i].name {
+			return m.Name[len(q.namespace)+1:], dataNode
 		}
 	}
 
