@@ -93,13 +93,13 @@ func TestUsageErrors(t *testing.T) {
 	refused(t, `"zone": use <key>=<value> to set a key, or <key>- to remove it`, "node", "label", "w1", "zone")
 
 	if out := ok(t, "node"); !strings.Contains(out, "uncordon") {
-		t.Errorf("clusterd node: %s", out)
+		t.Errorf("clusterd node: got %q, want the list of its commands", out)
 	}
 
 	r := clusterd("", "version")
 	if r.code != 0 || !strings.HasPrefix(r.out, "clusterd ") ||
 		!strings.HasPrefix(r.err, "cannot get the versions of the servers: ") {
-		t.Errorf("version without a reachable cluster: %+v", r)
+		t.Errorf("version without a reachable cluster: got %+v, want the own version and a warning", r)
 	}
 }
 
@@ -189,7 +189,7 @@ func podNames(t *testing.T) (names []string) {
 
 func testGet(t *testing.T) {
 	if names := podNames(t); len(names) != 2 {
-		t.Errorf("pods: %v", names)
+		t.Errorf("pods: got %v, want 2", names)
 	}
 
 	for _, want := range []string{"NAME", "HEALTH", "w1", "w2", "ready"} {
@@ -485,7 +485,7 @@ func testLogs(t *testing.T) {
 	}
 
 	if out := ok(t, "logs", "pod/"+names[0], "--tail", "1"); out != "listening\n" {
-		t.Errorf("logs of a pod: %q", out)
+		t.Errorf("logs of a pod: got %q, want its last line", out)
 	}
 
 	if out := ok(t, "logs", "pod/"+names[0], "--tail", "0"); out != "" {
@@ -495,7 +495,7 @@ func testLogs(t *testing.T) {
 	refused(t, "it has main", "logs", "pod/"+names[0], "-c", "nope")
 
 	if r := clusterd("", "logs", "app/web", "-c", "nope"); r.code != 1 || strings.Count(r.err, "it has main") != 1 {
-		t.Errorf("logs of an app without the container: %+v", r)
+		t.Errorf("logs of an app without the container: got %+v, want exit code 1 and one error", r)
 	}
 
 	refused(t, "app/default/nope", "logs", "app/nope")
@@ -641,7 +641,7 @@ func testToken(t *testing.T, c *testcluster.Cluster) {
 func testRole(t *testing.T) {
 	out := ok(t, "role", "set", "looker", "--rule", "read,logs pods in default", "--rule", "read nodes")
 	if out != "role looker allows read,logs pods in default; read nodes\n" {
-		t.Errorf("role set: %q", out)
+		t.Errorf("role set: got %q, want both rules", out)
 	}
 
 	if out := ok(t, "get", "roles", "-o", "wide"); !strings.Contains(out, "read,logs pods in default; read nodes") {
@@ -689,7 +689,7 @@ $`)
 	r := clusterd("", "version")
 	if r.code != 0 || !strings.HasPrefix(r.out, "clusterd ") || strings.Contains(r.out, "server ") ||
 		!strings.Contains(r.err, "token ci may not read servers") {
-		t.Errorf("version without the right to read servers: %+v", r)
+		t.Errorf("version without the right to read servers: got %+v, want the own version and a warning", r)
 	}
 }
 
@@ -714,7 +714,7 @@ func testChanges(t *testing.T) {
 	}
 
 	if r := clusterd("", "changes", "-n", "none"); r.code != 0 || r.out != "" || r.err != "No changes.\n" {
-		t.Errorf("changes of a namespace without any: %+v", r)
+		t.Errorf("changes of a namespace without any: got %+v, want only a note on stderr", r)
 	}
 
 	refused(t, "--since", "changes", "--since", "yesterday")
@@ -723,7 +723,7 @@ func testChanges(t *testing.T) {
 func testDelete(t *testing.T) {
 	r := clusterd("", "delete", "app", "web")
 	if r.code != 0 || r.out != "app/default/web deleted\n" {
-		t.Fatalf("delete: %+v", r)
+		t.Fatalf("delete: got %+v, want exit code 0 and a confirmation", r)
 	}
 
 	refused(t, "app/default/web", "get", "app", "web")
@@ -804,7 +804,7 @@ func testDeleteUsed(t *testing.T, c *testcluster.Cluster) {
 
 	r := clusterd("", "restart", "app/renamed")
 	if r.code != 0 || !strings.Contains(r.err, "config conf-a does not exist") {
-		t.Errorf("restart without the config: %+v", r)
+		t.Errorf("restart without the config: got %+v, want exit code 0 and a warning", r)
 	}
 
 	for _, about := range []string{"why", "describe"} {
@@ -852,8 +852,8 @@ func testConfirmOff(t *testing.T, c *testcluster.Cluster) {
 	})
 
 	out := ok(t, "node", "confirm-off", "w2")
-	if out != "node/w2 confirmed off: its pods may run on other nodes now\n" {
-		t.Error(out)
+	if want := "node/w2 confirmed off: its pods may run on other nodes now\n"; out != want {
+		t.Errorf("confirm-off: got %q, want %q", out, want)
 	}
 }
 
@@ -898,7 +898,7 @@ func testLabelAndTaint(t *testing.T) {
 	refused(t, "use dedicated=shop:no_schedule", "node", "taint", "w1", "dedicated=shop")
 
 	if out := ok(t, "node", "taint", "w1", "dedicated-"); out != "node/w1 has no taints\n" {
-		t.Error(out)
+		t.Errorf("removing the last taint: got %q, want that node/w1 has no taints", out)
 	}
 }
 

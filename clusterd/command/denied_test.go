@@ -56,7 +56,7 @@ func TestExportReportsDeniedKinds(t *testing.T) {
 	r := clusterd("", "export", "hcl", "-n", "shop")
 	if r.code != 0 || !strings.Contains(r.out, `resource "clusterd_namespace" "shop"`) ||
 		r.err != "Left out secrets: token ci may not read secrets\n" {
-		t.Errorf("export: %+v", r)
+		t.Errorf("export: got %+v, want everything except the secrets, and a note", r)
 	}
 
 	refused(t, "may not read secrets", "export", "hcl", "-n", "shop", "secrets")

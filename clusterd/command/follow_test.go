@@ -34,7 +34,7 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 
 	if out := ok(t, "job", "run", "nightly", "-n", "default"); !strings.HasSuffix(out,
 		" running; to see its logs: clusterd logs -f job/nightly -n default\n") {
-		t.Errorf("job run: %q", out)
+		t.Errorf("job run: got %q, want the command that follows its logs", out)
 	}
 
 	job("late", api.JobSpec{Suspend: new(true)}, "print=hello", "exit=0")

@@ -70,7 +70,7 @@ func testNames(t *testing.T) {
 	}
 
 	if out := ok(t, "exec", "web", "--", "echo", "hello"); out != "hello\n" {
-		t.Errorf("exec web: %q", out)
+		t.Errorf("exec web: got %q, want hello", out)
 	}
 
 	if out := ok(t, "logs", "web", "--tail", "1"); strings.Count(out, "] listening\n") != 2 {

@@ -35,7 +35,7 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 	})
 	// The new pod may have the name of the old one. Then only --previous shows the old log.
 	if out := ok(t, "logs", "pod/"+old, "--tail", "1"); out != "listening\n" {
-		t.Errorf("log of a pod that was replaced: %q", out)
+		t.Errorf("log of a pod that was replaced: got %q, want its last line", out)
 	}
 
 	if out := ok(t, "logs", "web", "--previous", "--since", "1h"); !strings.Contains(out, "["+old+"] listening\n") {
@@ -90,19 +90,19 @@ func testLabelledLogs(t *testing.T, c *testcluster.Cluster) {
 
 	lines := bufio.NewScanner(pr)
 	if !lines.Scan() || !strings.HasPrefix(lines.Text(), "[front-") {
-		t.Errorf("first line: %q", lines.Text())
+		t.Errorf("first line: got %q, want one of the app front", lines.Text())
 	}
 
 	create("back", shop)
 
 	if !lines.Scan() || !strings.HasPrefix(lines.Text(), "[back-") {
-		t.Errorf("line of the new app: %q", lines.Text())
+		t.Errorf("line of the new app: got %q, want one of the app back", lines.Text())
 	}
 
 	cancel()
 
 	for lines.Scan() {
-		t.Errorf("another line: %q", lines.Text())
+		t.Errorf("another line: got %q, want none", lines.Text())
 	}
 
 	if err := <-done; err != nil {

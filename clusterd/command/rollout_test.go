@@ -81,7 +81,7 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 	put(`{"image":"nginx:1.0","replicas":2` + fast)
 
 	if out := ok(t, "rollout", "status", "app/steered"); !strings.Contains(out, "generation 1 is complete") {
-		t.Errorf("status: %s", out)
+		t.Errorf("status: got %q, want generation 1 complete", out)
 	}
 
 	refused(t, "no canary waits for a promotion", "rollout", "promote", "app/steered")
@@ -94,11 +94,11 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 	out := ok(t, "rollout", "status", "app/steered")
 	if !strings.Contains(out, "canary of 1 is healthy since") ||
 		!strings.Contains(out, "clusterd rollout promote app/steered") {
-		t.Errorf("status of a held canary: %s", out)
+		t.Errorf("status of a held canary: got %q, want the command that promotes it", out)
 	}
 
 	if out := ok(t, "rollout", "promote", "app/steered"); !strings.Contains(out, "generation 2 is complete") {
-		t.Errorf("promote: %s", out)
+		t.Errorf("promote: got %q, want the generation complete", out)
 	}
 
 	put(`{"image":"nginx:3.0","replicas":2` + fast)
@@ -110,27 +110,27 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 
 	if out := ok(t, "rollout", "history", "app/steered"); !strings.Contains(out, "aborted: aborted by a user") ||
 		!strings.Contains(out, "~ image nginx:1.0 -> nginx:2.0") {
-		t.Errorf("history: %s", out)
+		t.Errorf("history: got %q, want the abort and the change of the image", out)
 	}
 
 	if out := ok(t, "restart", "app/steered", "--pull"); !strings.Contains(out, "are up to date") {
-		t.Errorf("restart --pull with unchanged images: %s", out)
+		t.Errorf("restart --pull with unchanged images: got %q, want that they are up to date", out)
 	}
 
 	if out := ok(t, "restart", "app/steered"); !strings.Contains(out, "canary of 1") {
-		t.Errorf("restart of an app with a canary: %s", out)
+		t.Errorf("restart of an app with a canary: got %q, want a canary of 1", out)
 	}
 
 	if out := ok(t, "rollout", "promote", "app/steered"); !strings.Contains(out, "generation 4 is complete") {
-		t.Errorf("promote: %s", out)
+		t.Errorf("promote: got %q, want the generation complete", out)
 	}
 
 	if out := ok(t, "scale", "app/steered", "1"); !strings.Contains(out, "1 of 1 pods are ready") {
-		t.Errorf("scale: %s", out)
+		t.Errorf("scale: got %q, want 1 of 1 pods ready", out)
 	}
 
 	if out := ok(t, "rollout", "undo", "app/steered", "--to", "4"); !strings.Contains(out, "2 of 2 pods are ready") {
-		t.Errorf("undo: %s", out)
+		t.Errorf("undo --to: got %q, want 2 of 2 pods ready", out)
 	}
 
 	// Without --to, undo keeps the number of replicas.
@@ -138,7 +138,7 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 
 	back := clusterd("", "rollout", "undo", "app/steered")
 	if back.code != 0 || !strings.Contains(back.err, "restoring generation 1\n  ~ image nginx:2.0 -> nginx:1.0\n") {
-		t.Errorf("undo: %+v", back)
+		t.Errorf("undo: got %+v, want generation 1 restored, with the change of the image", back)
 	}
 
 	a, err := client.Of(c.Client(), api.Apps).Get(t.Context(), api.DefaultNamespace, "steered")

@@ -24,7 +24,7 @@ func testRun(t *testing.T, c *testcluster.Cluster) {
 	}
 
 	if r.code != 0 || !strings.HasPrefix(r.out, "import {\n  to = clusterd_app.hello_world\n") {
-		t.Errorf("run: %+v", r)
+		t.Errorf("run: got %+v, want exit code 0 and an import block first", r)
 	}
 
 	app, err := client.Of(c.Client(), api.Apps).Get(t.Context(), api.DefaultNamespace, "hello-world")

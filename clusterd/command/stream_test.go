@@ -138,7 +138,7 @@ func testRevokedPermissions(t *testing.T, c *testcluster.Cluster) {
 			}
 
 			if !r.Scan() {
-				t.Fatalf("%s: %v", r.what, r.Err())
+				t.Fatalf("%s: the output ended (%v), want a first line", r.what, r.Err())
 			}
 
 			if address, _, is := strings.Cut(r.Text(), " -> "); is && !cmd.idle {
@@ -175,22 +175,22 @@ func testRevokedPermissions(t *testing.T, c *testcluster.Cluster) {
 	refused(t, "token narrow may not connect to ports of pods in default", "port-forward", "app/web", "0:80")
 
 	if r := clusterd("", "logs", "app/web"); r.code != 1 || strings.Count(r.err, "may not read the logs") != 1 {
-		t.Errorf("logs of two pods: %+v", r)
+		t.Errorf("logs of two pods: got %+v, want exit code 1 and one error", r)
 	}
 }
 
 func testEvents(t *testing.T) {
 	if out := ok(t, "events"); !strings.Contains(out, "app/default/web") || !strings.Contains(out, "rollout_complete") {
-		t.Errorf("events: %s", out)
+		t.Errorf("events: got %q, want the completed rollout of web", out)
 	}
 
 	out := ok(t, "events", "app/web")
 	if strings.Contains(out, "pod/default/") || !strings.Contains(out, "rollout_started") {
-		t.Errorf("events of the app: %s", out)
+		t.Errorf("events of the app: got %q, want its rollout and no pods", out)
 	}
 
 	if out := ok(t, "events", "app/nope"); out != "" {
-		t.Errorf("events of nothing: %s", out)
+		t.Errorf("events of nothing: got %q, want no output", out)
 	}
 
 	lines := start(t, "events", "-f", "app/web")
@@ -207,21 +207,21 @@ func testEvents(t *testing.T) {
 func testImages(t *testing.T) {
 	const nginx = "docker.io/library/nginx:1.27"
 	if out := ok(t, "image", "list"); !strings.Contains(out, nginx) || !strings.Contains(out, "w1,w2") {
-		t.Errorf("image list: %s", out)
+		t.Errorf("image list: got %q, want nginx on w1 and w2", out)
 	}
 
 	r := clusterd("", "image", "rm", "nginx:1.27")
 	if r.code != 1 || !strings.Contains(r.err, "in use by a pod") || !strings.Contains(r.err, "removed from 0 of 2") {
-		t.Errorf("image rm of an image in use: %+v", r)
+		t.Errorf("image rm of an image in use: got %+v, want exit code 1 and the reason", r)
 	}
 
 	if out := ok(t, "image", "rm", "nobody:1"); !strings.Contains(out, "no connected node has it") {
-		t.Errorf("image rm of an unknown image: %s", out)
+		t.Errorf("image rm of an unknown image: got %q, want that no node has it", out)
 	}
 
 	if r := clusterd("", "image", "rm", "nobody:1"); strings.Contains(r.err, "loading") ||
 		!strings.Contains(r.err, "removing") {
-		t.Errorf("image rm: %s", r.err)
+		t.Errorf("image rm: got %q, want the progress of the removal", r.err)
 	}
 
 	refused(t, "not an image reference", "image", "rm", "No!")

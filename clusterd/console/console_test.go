@@ -322,7 +322,7 @@ func testSession(t *testing.T, r *runningConsole) {
 	}
 
 	if code, _ := send("GET", "/v1/apps", "", nil, ""); code != http.StatusUnauthorized {
-		t.Errorf("without a login: %d", code)
+		t.Errorf("without a login: got %d, want 401", code)
 	}
 
 	code, answer := send("POST", "/login", "", nil, link.Fragment)
@@ -332,7 +332,7 @@ func testSession(t *testing.T, r *runningConsole) {
 	}
 
 	if code, _ := send("POST", "/login", "", nil, link.Fragment); code != http.StatusForbidden {
-		t.Errorf("a link that was used before: %d", code)
+		t.Errorf("a link that was used before: got %d, want 403", code)
 	}
 
 	for name, tc := range map[string]struct {

@@ -45,15 +45,15 @@ func TestFollowStopsOnFinalErrors(t *testing.T) {
 				if code < api.Internal && code != api.Gone && code != api.TooMany {
 					if !api.Is(err, code) || !strings.Contains(err.Error(), "no luck") ||
 						time.Since(began) > 5*time.Second {
-						t.Errorf("code %d: returned after %s with %v", code, time.Since(began), err)
+						t.Errorf("got %v after %s, want code %d within 5s", err, time.Since(began), code)
 					}
 
 					return
 				}
 
 				if err != nil || time.Since(began) > 2*time.Minute || reported != 1 {
-					t.Errorf("code %d: returned after %s with %v and %d reports",
-						code, time.Since(began), err, reported)
+					t.Errorf("got %v and %d reports after %s, want no error and 1 report within 2m",
+						err, reported, time.Since(began))
 				}
 			})
 		})
@@ -79,12 +79,12 @@ func TestFollowReportsOutage(t *testing.T) {
 				func(*api.App) bool { return false },
 			)
 			if took := time.Since(began); took < want || took > want+30*time.Second {
-				t.Errorf("limit %s: returned after %s", limit, took)
+				t.Errorf("limit %s: returned after %s, want %s", limit, took, want)
 			}
 
 			if !strings.Contains(err.Error(), "no response from the cluster") ||
 				errors.Is(err, context.DeadlineExceeded) != (limit == 0) {
-				t.Errorf("limit %s: returned %v", limit, err)
+				t.Errorf("limit %s: got %v, want the outage, with the deadline only if there is no limit", limit, err)
 			}
 		})
 	}

@@ -152,7 +152,8 @@ func (w Watcher[E]) run(ctx context.Context, at position) error {
 
 			at.needsList = true
 
-			// Compaction is no outage. Only a list whose own revision is gone must not repeat at once.
+			// A compaction is no outage. But if this attempt began with a list, the next list must wait:
+			// otherwise a server that keeps answering Gone would cause a busy loop.
 			if isResumed {
 				continue
 			}

@@ -75,7 +75,7 @@ func TestReadLogResumes(t *testing.T) {
 	}
 
 	if err := read(); !api.Is(err, api.Unready) {
-		t.Fatalf("after the connection broke: %v", err)
+		t.Fatalf("after the connection broke: got %v, want api.Unready", err)
 	}
 
 	if err := read(); err != nil || !slices.Equal(got, []string{"one", "two"}) {

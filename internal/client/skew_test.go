@@ -210,7 +210,7 @@ func TestPutPartSendsOnlyThatPart(t *testing.T) {
 
 		c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if err := json.NewDecoder(r.Body).Decode(&sent); err != nil || r.URL.Path != "/v1/nodes/w1/"+part {
-				t.Errorf("%s: %v", r.URL.Path, err)
+				t.Errorf("got a request for %s (%v), want JSON for /v1/nodes/w1/%s", r.URL.Path, err, part)
 			}
 
 			fmt.Fprint(w, "{}")

@@ -56,6 +56,6 @@ func TestFollowLimitsOldEvents(t *testing.T) {
 	}
 
 	if !strings.HasPrefix(errOut.String(), "5 older events are not shown") {
-		t.Errorf("stderr: %q", errOut.String())
+		t.Errorf("stderr: got %q, want a note about 5 older events", errOut.String())
 	}
 }

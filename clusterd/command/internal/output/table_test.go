@@ -3,11 +3,9 @@ package output
 import (
 	"bytes"
 	"encoding/json"
-	"slices"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
 )
 
@@ -41,24 +39,4 @@ func TestObjectTable(t *testing.T) {
 
 		return b.String()
 	})
-}
-
-func TestFormatChanges(t *testing.T) {
-	before := json.RawMessage(`{"image":"nginx:1.0","replicas":3,"args":["-a"],"health":{"http":"/"}}`)
-	after := json.RawMessage(`{"image":"nginx:2.0","replicas":3,"args":["-a","a && b"],"env":{"LEVEL":"info"}}`)
-
-	want := []string{
-		`~ args ["-a"] -> ["-a","a && b"]`,
-		`+ env.LEVEL info`,
-		`- health {"http":"/"}`,
-		`~ image nginx:1.0 -> nginx:2.0`,
-	}
-
-	if got := FormatChanges(diff.Specs(before, after, "")); !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
-	}
-
-	if got := FormatChanges(diff.Specs(before, before, "")); got != nil {
-		t.Errorf("equal specs: got %q, want none", got)
-	}
 }

@@ -44,49 +44,6 @@ func FormatMap(m map[string]string) string {
 	return strings.Join(out, " ")
 }
 
-// FormatChanges returns a line for each change:
-//
-//	~ image nginx:1.0 -> nginx:2.0
-//	+ env.LEVEL info
-//	- args ["-v"]
-func FormatChanges(changes []api.Change) (lines []string) {
-	for _, change := range changes {
-		from := formatValue(change.From)
-		to := formatValue(change.To)
-
-		switch {
-		case change.From == nil:
-			lines = append(lines, fmt.Sprintf("+ %s %s", change.Path, to))
-		case change.To == nil:
-			lines = append(lines, fmt.Sprintf("- %s %s", change.Path, from))
-		default:
-			lines = append(lines, fmt.Sprintf("~ %s %s -> %s", change.Path, from, to))
-		}
-	}
-
-	return lines
-}
-
-// formatValue returns a string without quotes, and any other value as JSON on one line.
-func formatValue(raw json.RawMessage) string {
-	var value any
-	if json.Unmarshal(raw, &value) != nil {
-		return string(raw)
-	}
-
-	if text, isString := value.(string); isString {
-		return text
-	}
-
-	var line strings.Builder
-
-	encoder := json.NewEncoder(&line)
-	encoder.SetEscapeHTML(false) // commands contain && and >
-	_ = encoder.Encode(value)    // it was decoded from JSON
-
-	return strings.TrimSpace(line.String())
-}
-
 // FormatAge returns how long ago t was, such as "5m ago"; empty for the zero time.
 func FormatAge(t time.Time) string {
 	if t.IsZero() {

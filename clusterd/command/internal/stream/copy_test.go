@@ -49,7 +49,7 @@ func TestPackAndUnpack(t *testing.T) {
 		got, err := os.ReadFile(filepath.Join(to, "copy", name))
 		info, _ := os.Stat(filepath.Join(to, "copy", name))
 		if err != nil || string(got) != name || info.Mode() != mode {
-			t.Errorf("%s: %q %v (%v)", name, got, info, err)
+			t.Errorf("%s: got content %q and %v (%v), want its name and mode %v", name, got, info, err, mode)
 		}
 	}
 

@@ -147,14 +147,16 @@ func (f *runFollower) awaitState(ctx context.Context, isReached func(api.Run) bo
 	defer f.env.SetWaiting("")
 
 	ref := f.job.Ref()
-	deleted := false
+	isDeleted := false
+
 	err = f.jobs.Follow(ctx, f.job, f.env.NewBackoff(), func(job *api.Job) bool {
-		deleted = job == nil
-		if deleted {
+		isDeleted = job == nil
+		if isDeleted {
 			return true
 		}
 
 		f.job = job
+
 		i := slices.IndexFunc(job.Status.Runs, func(r api.Run) bool { return strings.HasSuffix(r.Name, f.suffix) })
 		if i < 0 {
 			f.env.SetWaiting(cli.LeadingServer + " to start the run of " + ref.String())
@@ -166,8 +168,8 @@ func (f *runFollower) awaitState(ctx context.Context, isReached func(api.Run) bo
 
 		return isReached(run)
 	})
-	if deleted {
-		err = fmt.Errorf("%s was deleted", ref)
+	if isDeleted {
+		return run, fmt.Errorf("%s was deleted", ref)
 	}
 
 	return run, err
