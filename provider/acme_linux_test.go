@@ -206,7 +206,7 @@ func (c *acmeCluster) applyWithKills() {
 	<-ended
 
 	if code != 0 {
-		c.t.Fatal(out)
+		c.t.Fatalf("apply exited with %d, want 0:\n%s", code, out)
 	}
 }
 

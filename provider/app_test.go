@@ -235,7 +235,7 @@ resource "clusterd_app" "canary" {
 		a := c.getApp(t, ns, "canary")
 		a.Status.Intent.Promote = a.Status.Rollout.Number
 		if _, err := client.Of(c.Client(), api.Apps).PutPart(t.Context(), a, "intent"); err != nil {
-			t.Error(err)
+			t.Errorf("promote the canary: %v", err)
 		}
 	}
 

@@ -97,10 +97,10 @@ func (r *kindResource[O]) followCreation(
 	onFailure, _ := plan.GetString("on_create_failure")
 
 	switch {
-	case fail.pending:
+	case fail.pending: // only a warning
 	case source == adopted:
 		resp.State.RemoveResource(ctx) // the next apply must not replace an object that existed before
-	case fail.unknownOutcome:
+	case fail.unknownOutcome: // it may be healthy, so it stays in the state
 	case source == replaced && fail.reverted:
 		resp.State.RemoveResource(ctx) // the previous version serves again, and must not be replaced
 	case source == created && onFailure == deleteOnFailure && ctx.Err() == nil:

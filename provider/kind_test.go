@@ -27,7 +27,7 @@ func getSchema(t *testing.T, r resource.Resource) schema.Schema {
 	r.Schema(t.Context(), resource.SchemaRequest{}, &resp)
 
 	if d := resp.Schema.ValidateImplementation(t.Context()); d.HasError() {
-		t.Fatal(d)
+		t.Fatalf("the schema is invalid: %v", d)
 	}
 
 	return resp.Schema

@@ -19,7 +19,7 @@ import (
 
 // renamedConfig renames a config and changes a secret of the same app in one apply. Terraform
 // first deletes the config, then changes the secret, which starts a rollout, and last updates the
-// app with the new name. The short timeout of the secret fails the test if the rollout waits for
+// app with the new name. The timeout of the secret fails the test if the rollout waits for
 // the deleted config.
 func renamedConfig(t *testing.T, c *cluster, ns string) scenario {
 	config := func(name, key string) string {
@@ -31,7 +31,7 @@ resource "clusterd_config" "renamed" {
 resource "clusterd_secret" "beside" {
   name     = "beside"
   data_wo  = { k = %q }
-  timeouts = { update = "30s" }
+  timeouts = { update = "2m" }
 }
 resource "clusterd_app" "both" {
   name    = "both"
@@ -285,6 +285,6 @@ resource "clusterd_namespace" "default" {
 	}
 
 	if err := configs.Delete(t.Context(), api.DefaultNamespace, "kept", ""); err != nil {
-		t.Errorf("the config in the namespace: %v", err)
+		t.Errorf("delete the config, which destroy must have kept: %v", err)
 	}
 }

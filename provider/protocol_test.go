@@ -41,7 +41,7 @@ func newPlugin(t *testing.T, config attrs) (*plugin, []*tfprotov6.Diagnostic) {
 	server := newServer(t)
 	schema, err := server.GetProviderSchema(t.Context(), &tfprotov6.GetProviderSchemaRequest{})
 	if err != nil || len(schema.Diagnostics) > 0 {
-		t.Fatal(err, schema.Diagnostics)
+		t.Fatalf("read the schema: got %v, %v, want no error and no diagnostics", err, schema.Diagnostics)
 	}
 
 	p := &plugin{t, server, schema}
@@ -153,14 +153,14 @@ func (c *cluster) buildSettings() attrs {
 func testPlanWarnings(t *testing.T, c *cluster) {
 	p, diags := newPlugin(t, c.buildSettings())
 	if len(diags) > 0 {
-		t.Fatal(formatDiagnostics(diags))
+		t.Fatalf("configure the provider: got %q, want no diagnostics", formatDiagnostics(diags))
 	}
 
 	app := attrs{"name": newString("web"), "image": newString("nginx:1"), "namespace": newString("later")}
 
 	got := p.planDiagnostics("clusterd_app", app)
 	if !strings.HasPrefix(got, `warning AttributeName("namespace"): Namespace later does not exist yet: `) {
-		t.Errorf("warning for a missing namespace: %q", got)
+		t.Errorf("got %q, want a warning that the namespace does not exist yet", got)
 	}
 
 	large := attrs{
@@ -172,7 +172,7 @@ func testPlanWarnings(t *testing.T, c *cluster) {
 
 	got = p.planDiagnostics("clusterd_app", large)
 	if !strings.HasPrefix(got, `warning AttributeName("image"): 0 of 1 pods fit now: No node fits: 3 need 1000 cpu`) {
-		t.Errorf("warning for an app that fits no node: %q", got)
+		t.Errorf("got %q, want a warning that the app fits no node", got)
 	}
 
 	p.plan("clusterd_namespace", attrs{"name": newString("later")})
@@ -354,7 +354,7 @@ func testDryRun(t *testing.T, c *cluster) {
 		"ports":     newPorts(attrs{"port": newNumber(80)}),
 	})
 	if !strings.HasPrefix(got, "warning ") || !strings.Contains(got, "10.96.55.5") {
-		t.Errorf("warning for an IP address that is in use: %q", got)
+		t.Errorf("got %q, want a warning that 10.96.55.5 is in use", got)
 	}
 
 	if _, err := services.Get(t.Context(), ns, "second"); !api.Is(err, api.NotFound) {
@@ -367,7 +367,7 @@ func testDryRun(t *testing.T, c *cluster) {
 
 	got = p.planDiagnostics("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")})
 	if !strings.HasPrefix(got, "error ") {
-		t.Errorf("error for an invalid token: %q", got)
+		t.Errorf("got %q, want an error for the invalid token", got)
 	}
 }
 
@@ -570,13 +570,13 @@ func TestUnreachable(t *testing.T) {
 		got := p.planDiagnostics("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")})
 		if !strings.HasPrefix(got, "warning The cluster did not check this plan: ") ||
 			!strings.Contains(got, "https://127.0.0.1:1") {
-			t.Errorf("the diagnostics of the plan are %q", got)
+			t.Errorf("plan: got %q, want a warning that names the unreachable cluster", got)
 		}
 	}
 
 	resp := p.create("clusterd_app", attrs{"name": newString("web"), "image": newString("nginx:1")})
 	if got := formatDiagnostics(resp.Diagnostics); !strings.HasPrefix(got, "error Cannot create app default/web: ") {
-		t.Errorf("the diagnostics of apply are %q", got)
+		t.Errorf("apply: got %q, want an error that the app cannot be created", got)
 	}
 }
 

@@ -82,7 +82,7 @@ func testQuota(t *testing.T, c *cluster) {
 		"replicas":  newNumber(11),
 	})
 	if !strings.HasPrefix(got, want) || !strings.Contains(got, "namespace "+ns+" has only 1 of 1 cpu left") {
-		t.Errorf("warning for an app that exceeds the quota: %q", got)
+		t.Errorf("an app that exceeds the quota: got %q, want %q and the remaining cpu", got, want)
 	}
 
 	if strings.Count(got, "quota.cpu") != 1 {
@@ -129,7 +129,7 @@ func testQuotaOfPlan(t *testing.T, c *cluster, there string) {
 		want := `warning AttributeName("replicas"): This plan exceeds the quota of namespace ` + namespace +
 			": With this change, the namespace would use "
 		if got := app(p, namespace, "c", newNumber(1)); !strings.HasPrefix(got, want) || !strings.Contains(got, quota) {
-			t.Errorf("%s: an app that exceeds the quota has the warning %q", namespace, got)
+			t.Errorf("%s: an app that exceeds the quota: got %q, want %q with %q", namespace, got, want, quota)
 		}
 
 		// Apply plans an app again. It counts only once.
@@ -163,7 +163,7 @@ func testQuotaOfPlan(t *testing.T, c *cluster, there string) {
 	}
 
 	if got := app(p, there, "c", newNumber(1)); !strings.Contains(got, "would use 1.1 of 1 cpu") {
-		t.Errorf("an app that exceeds the remaining quota has the warning %q", got)
+		t.Errorf("an app that exceeds the remaining quota: got %q, want a warning about 1.1 of 1 cpu", got)
 	}
 
 	if err := apps.Delete(t.Context(), there, "a", ""); err != nil {

@@ -346,7 +346,7 @@ func TestObjectCache(t *testing.T) {
 		all.Go(func() {
 			o, err := getCache(run, api.Services, "shop").get(t.Context(), fmt.Sprintf("svc-%d", i))
 			if err != nil || o.Meta.Name != fmt.Sprintf("svc-%d", i) {
-				t.Errorf("svc-%d: %v %v", i, o, err)
+				t.Errorf("read svc-%d: got %v, %v, want that service", i, o, err)
 			}
 		})
 	}
@@ -365,7 +365,7 @@ func TestObjectCache(t *testing.T) {
 	}
 
 	if o, err := s.get(t.Context(), "late"); err != nil || o.Meta.Name != "late" {
-		t.Errorf("a read of an object that is not in the list returned %v %v", o, err)
+		t.Errorf("a read of an object that is not in the list returned %v, %v, want service late", o, err)
 	}
 
 	if _, err := s.get(t.Context(), "nobody"); !api.Is(err, api.NotFound) {
@@ -389,7 +389,7 @@ func TestObjectCacheWithoutList(t *testing.T) {
 	s := getCache(&cluster{client: c}, api.Services, "shop")
 	for range 6 {
 		if _, err := s.get(t.Context(), "web"); err != nil {
-			t.Error(err)
+			t.Errorf("read service web: %v", err)
 		}
 	}
 }

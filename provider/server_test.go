@@ -60,7 +60,7 @@ func isEqual(t testing.TB, of tftypes.Type, a, b *tfprotov6.DynamicValue) bool {
 	x, err1 := a.Unmarshal(of)
 	y, err2 := b.Unmarshal(of)
 	if err1 != nil || err2 != nil {
-		t.Error(err1, err2)
+		t.Errorf("decode the values: got the errors %v and %v, want none", err1, err2)
 	}
 
 	return x.Equal(y)

@@ -148,10 +148,10 @@ func addCreateError[O api.Any](ctx context.Context, r *kindResource[O], o O, err
 	default: // the existing object has data that the new one would not have
 		diags.AddAttributeError(path.Root("name"), "Cannot replace "+r.formatObject(o.GetMeta())+" while it exists",
 			toSentence(err.Error())+
-				"\n\nNothing was changed. To keep the data, undo what replaces the resource (-replace or terraform "+
-				"taint), or set adopt = true. "+
-				"To start without the data, remove create_before_destroy from this resource and from resources that "+
-				"depend on it, or choose another name.")
+				"\n\nNothing was changed. To keep the data, "+
+				"undo what replaces the resource (-replace or terraform taint), or set adopt = true. "+
+				"To start without the data, remove create_before_destroy from this resource "+
+				"and from resources that depend on it, or choose another name.")
 	}
 }
 

@@ -113,7 +113,7 @@ func TestTakeover(t *testing.T) {
 
 	first := c.getUIDs(t)
 	if len(first) != len(everyResource) {
-		t.Fatalf("apply created only %v", first)
+		t.Fatalf("apply created %v, want %d objects", first, len(everyResource))
 	}
 
 	keeps := func(what string) {
@@ -137,7 +137,7 @@ func TestTakeover(t *testing.T) {
 
 	out := w.run(0, "apply", "-auto-approve", "-parallelism=1")
 	if now := c.getUIDs(t); len(now) != len(first) {
-		t.Errorf("after a rename without a moved block the objects are %v:\n%s", now, out)
+		t.Errorf("after a rename without a moved block the objects are %v, want %d:\n%s", now, len(first), out)
 	}
 
 	w.run(0, "plan", "-detailed-exitcode")
@@ -146,7 +146,7 @@ func TestTakeover(t *testing.T) {
 
 	out = w.run(0, "apply", "-auto-approve")
 	if now := c.getUIDs(t); len(now) != len(first) {
-		t.Errorf("after a rename without a moved block the objects are %v:\n%s", now, out)
+		t.Errorf("after a rename without a moved block the objects are %v, want %d:\n%s", now, len(first), out)
 	}
 
 	w.run(0, "plan", "-detailed-exitcode")
@@ -180,7 +180,7 @@ resource "clusterd_config" "web" {
 		t.Helper()
 
 		if _, err := client.Of(c.Client(), api.Configs).Get(t.Context(), "default", "web"); err != nil {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: got %v, want that the config exists", what, err)
 		}
 	}
 
@@ -385,7 +385,7 @@ func testCreateAwaitsDeletion(t *testing.T, c *cluster) {
 		"update":    newStringObject("healthy_for", "0s"),
 	}
 	if got := formatDiagnostics(p.create("clusterd_app", config).Diagnostics); got != "" {
-		t.Fatal(got)
+		t.Fatalf("create the app: got %q, want no diagnostics", got)
 	}
 
 	old := c.getApp(t, ns, "web")

@@ -159,7 +159,7 @@ func testJoinToken(t *testing.T, c *cluster) {
 	}
 
 	if err := client.Of(c.Client(), api.Nodes).Delete(t.Context(), "", "guest", ""); err != nil {
-		t.Error(err)
+		t.Errorf("delete the node: %v", err)
 	}
 
 	err = filepath.WalkDir(w.dir, func(path string, d fs.DirEntry, err error) error {

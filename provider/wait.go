@@ -112,7 +112,11 @@ func awaitEnd[O api.Any](ctx context.Context, r *kindResource[O], o O, p process
 
 		last = now
 		if progress := p.progress(now); progress != logged {
-			tflog.Info(ctx, "waiting for "+r.formatObject(o.GetMeta()), map[string]any{"progress": progress})
+			tflog.Info(ctx, "waiting for object", map[string]any{
+				"ref":      r.getRef(o.GetMeta()).String(),
+				"progress": progress,
+			})
+
 			logged = progress
 		}
 

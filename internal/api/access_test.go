@@ -54,7 +54,7 @@ func FuzzParsePeer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, entry string) {
 		p, err := ParsePeer(entry, "shop")
 		if (err == nil) != (p.Type != 0) || p.Network.IsValid() != (p.Type == PeerNetwork) {
-			t.Errorf("%q: got %+v and the error %v", entry, p, err)
+			t.Errorf("%q: got %+v and the error %v, want either a complete peer or an error", entry, p, err)
 		}
 	})
 }

@@ -87,8 +87,12 @@ const (
 
 // ContentName returns the name of the Content object for a version of config/web or secret/db.
 func ContentName(of, hash string) string {
+	const maxLength = 63
+
 	name := strings.Replace(of, "/", "-", 1)
-	return name[:min(len(name), 62-len(hash))] + "-" + hash
+	suffix := "-" + hash
+
+	return name[:min(len(name), maxLength-len(suffix))] + suffix
 }
 
 // ContentRef returns the reference of a config or secret given as config/web or secret/db.

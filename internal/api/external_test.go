@@ -70,7 +70,7 @@ func FuzzParseAddressRange(f *testing.F) {
 
 		again, err := ParseAddressRange(r.First.String() + "-" + r.Last.String())
 		if err != nil || again != r || !r.Contains(r.Last) || r.Contains(r.Last.Next()) {
-			t.Errorf("%q is %v, and then %v (%v)", text, r, again, err)
+			t.Errorf("%q after formatting and parsing: got %v, %v, want %v with both ends", text, again, err, r)
 		}
 	})
 }

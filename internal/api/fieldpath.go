@@ -10,15 +10,16 @@ import (
 // FieldPath returns the path of a field or map key below path.
 func FieldPath(path, key string) string { return join(path, keyPath(key)) }
 
+// plainKeyRE matches the keys that need no quotes in a field path.
 var plainKeyRE = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]*$`)
 
 // keyPath returns a map key as an element of a field path, such as web or ["a b"].
-func keyPath(k string) string {
-	if plainKeyRE.MatchString(k) {
-		return k
+func keyPath(key string) string {
+	if plainKeyRE.MatchString(key) {
+		return key
 	}
 
-	return fmt.Sprintf("[%q]", k)
+	return fmt.Sprintf("[%q]", key)
 }
 
 // join appends a relative field path to its parent. Either may be empty.

@@ -44,7 +44,10 @@ func (s ImageSpec) WithDefaults() ImageSpec { return s }
 type ImageStatus struct{}
 
 // shortDigest returns sha256: and the first 12 digits.
-func shortDigest(digest string) string { return digest[:min(len(digest), 19)] }
+func shortDigest(digest string) string {
+	const length = len("sha256:") + 12
+	return digest[:min(len(digest), length)]
+}
 
 // NodeImages is the response to GET …/nodes/{name}/images: the images of one node.
 type NodeImages struct {

@@ -13,7 +13,7 @@ func FuzzParseRate(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, s string) {
 		if count, period, err := ParseRate(s); err == nil && period/time.Duration(count) <= 0 {
-			t.Errorf("%q is %d per %s", s, count, period)
+			t.Errorf("%q: got %d per %s, want a positive interval between requests", s, count, period)
 		}
 	})
 }

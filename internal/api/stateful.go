@@ -9,15 +9,16 @@ import (
 // Label returns a DNS label of name and suffix. A name that is too long is cut, and gets a
 // hash to keep it unique.
 func Label(name, suffix string) string {
-	const most = 63
-	if len(name)+len(suffix) <= most {
+	const maxLength = 63
+	if len(name)+len(suffix) <= maxLength {
 		return name + suffix
 	}
 
-	h := fnv.New32a()
-	h.Write([]byte(name))
+	hash := fnv.New32a()
+	hash.Write([]byte(name))
+	tail := fmt.Sprintf("-%06x%s", hash.Sum32()&0xffffff, suffix)
 
-	return fmt.Sprintf("%s-%06x%s", name[:most-len(suffix)-7], h.Sum32()&0xffffff, suffix)
+	return name[:maxLength-len(tail)] + tail
 }
 
 // OrdinalName returns the DNS name of an ordinal, such as db-0. All pods of the ordinal have

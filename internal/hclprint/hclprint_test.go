@@ -251,7 +251,7 @@ func fill(t *rapid.T, v reflect.Value) {
 func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 	file, diags := hclsyntax.ParseConfig(text, "main.tf", hcl.InitialPos)
 	if diags.HasErrors() {
-		t.Fatalf("%s\n%s", diags, text)
+		t.Fatalf("parse the configuration: %s\n%s", diags, text)
 	}
 
 	resources := map[string]map[string]cty.Value{}
@@ -263,7 +263,7 @@ func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 		evaluate := func(name string) cty.Value {
 			v, diags := block.Body.Attributes[name].Expr.Value(nil)
 			if diags.HasErrors() {
-				t.Fatalf("%s\n%s", diags, text)
+				t.Fatalf("evaluate %s: %s\n%s", name, diags, text)
 			}
 
 			return v
@@ -316,12 +316,12 @@ func checkConfiguration(t *rapid.T, objects []api.Any, text []byte) {
 		for name, a := range body.Attributes {
 			v, diags := a.Expr.Value(ctx)
 			if diags.HasErrors() {
-				t.Fatalf("%s\n%s", diags, text)
+				t.Fatalf("evaluate %s: %s\n%s", name, diags, text)
 			}
 
 			if strings.HasSuffix(name, "_wo") {
 				if !v.IsNull() {
-					t.Fatalf("%s is %#v\n%s", name, v, text)
+					t.Fatalf("%s is %#v, want null\n%s", name, v, text)
 				}
 
 				continue

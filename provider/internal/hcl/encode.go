@@ -103,14 +103,7 @@ func encode(src reflect.Value, t tftypes.Type) tftypes.Value {
 	case reflect.Int:
 		return tftypes.NewValue(tftypes.Number, src.Int())
 	case reflect.Slice:
-		elems := make([]tftypes.Value, src.Len())
-		for i := range elems {
-			elems[i] = encode(src.Index(i), tftypes.DynamicPseudoType)
-		}
-
-		elemType := encode(reflect.Zero(src.Type().Elem()), tftypes.DynamicPseudoType).Type()
-
-		return tftypes.NewValue(tftypes.List{ElementType: elemType}, elems)
+		return encodeList(src)
 	case reflect.Map:
 		return encodeMap(src, t)
 	case reflect.Struct:
@@ -118,6 +111,19 @@ func encode(src reflect.Value, t tftypes.Type) tftypes.Value {
 	}
 
 	panic("encode: unsupported type " + src.Type().String()) // BuildAttributes rejects such a field first
+}
+
+// encodeList converts a slice to a list.
+func encodeList(src reflect.Value) tftypes.Value {
+	elems := make([]tftypes.Value, src.Len())
+	for i := range elems {
+		elems[i] = encode(src.Index(i), tftypes.DynamicPseudoType)
+	}
+
+	// An empty list needs the type of its elements too, so take it from the zero value.
+	zero := encode(reflect.Zero(src.Type().Elem()), tftypes.DynamicPseudoType)
+
+	return tftypes.NewValue(tftypes.List{ElementType: zero.Type()}, elems)
 }
 
 // encodeStruct converts a struct to type t. A dynamic object has only the fields that JSON has.

@@ -18,7 +18,7 @@ func TestProbeHost(t *testing.T) {
 	host, port, _ := net.SplitHostPort(server.Listener.Addr().String())
 	own := &api.Certificate{Fingerprint: fmt.Sprintf("%x", sha256.Sum256(server.Certificate().Raw))}
 	if err := probeHost(t.Context(), host, port, own); err != nil {
-		t.Error(err)
+		t.Errorf("a host with the route's certificate: got %v, want no error", err)
 	}
 
 	for port, want := range map[string]string{
