@@ -86,6 +86,8 @@ func newBrowser(t testing.TB) context.Context {
 		chromedp.Flag("disable-component-update", true),
 		chromedp.Flag("disable-extensions", true),
 		chromedp.Flag("disable-sync", true),
+		// Without a GPU, the pulse of the live indicator would be drawn with the CPU all the time.
+		chromedp.Flag("force-prefers-reduced-motion", true),
 		// On a busy machine, a tab must not be slowed down or taken for hung.
 		chromedp.Flag("disable-background-timer-throttling", true),
 		chromedp.Flag("disable-renderer-backgrounding", true),
