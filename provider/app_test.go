@@ -191,7 +191,9 @@ resource "clusterd_app" "web" {
 		{
 			Config:           app("exit-1:1", ""),
 			ConfigPlanChecks: again,
-			ExpectError:      regexp.MustCompile(`(?s)rollout of exit-1:1 failed and (was|is\s+being)\s+rolled\s+back to\s+nginx:1.*[Pp]od web-.*on node\s+w\d.*exit code\s+1.*about to\s+exit with 1.*clusterd\s+why\s+app`),
+			ExpectError: regexp.MustCompile(
+				`(?s)rollout of exit-1:1 failed and (was|is\s+being)\s+rolled\s+back to\s+nginx:1.*[Pp]od web-.*on node\s+w\d.*exit code\s+1.*about to\s+exit with 1.*clusterd\s+why\s+app`,
+			),
 		},
 		{
 			PreConfig:        func() { serves("nginx:1") },

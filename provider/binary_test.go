@@ -144,8 +144,15 @@ func testBinary(t *testing.T, c *cluster) {
 
 	w := newWorkspace(t, c.provider(), c.Env())
 	delete(w.env, plainPlugin)
-	w.write("import.tf", fmt.Sprintf("import {\n  to = clusterd_app.web\n  id = %q\n}\nimport {\n  to = clusterd_service.web\n  id = %q\n}\nimport {\n  to = clusterd_namespace.here\n  id = %q\n}\n",
-		ns+"/web", ns+"/web", ns))
+	w.write(
+		"import.tf",
+		fmt.Sprintf(
+			"import {\n  to = clusterd_app.web\n  id = %q\n}\nimport {\n  to = clusterd_service.web\n  id = %q\n}\nimport {\n  to = clusterd_namespace.here\n  id = %q\n}\n",
+			ns+"/web",
+			ns+"/web",
+			ns,
+		),
+	)
 
 	out := w.run(0, "plan", "-generate-config-out=generated.tf")
 	if !strings.Contains(out, "3 to import, 0 to add, 0 to change, 0 to destroy") {

@@ -270,7 +270,14 @@ func testNginxExample(t *testing.T, c *cluster) {
 	c.grantHosts(t, ns, "web.test")
 
 	read := func(file string) string { return readFile(t, testkit.Path("examples/nginx/"+file)) }
-	config := mustReplace(t, read("main.tf"), requiredProviders, "", "provider \"clusterd\" {}\n", c.buildConfig(ns, ""))
+	config := mustReplace(
+		t,
+		read("main.tf"),
+		requiredProviders,
+		"",
+		"provider \"clusterd\" {}\n",
+		c.buildConfig(ns, ""),
+	)
 	config += read("variables.tf") + read("outputs.tf")
 
 	step := func(name, value string, action plancheck.ResourceActionType) resource.TestStep {

@@ -59,7 +59,8 @@ func testExistingObjects(t *testing.T, c *cluster) {
 			spec := s.buildSpec(t, change, &meta)
 			body := map[string]any{"kind": s.kind.Name, "meta": meta, "spec": spec}
 
-			err := c.Client().Call(t.Context(), http.MethodPut, client.Path(s.kind, meta.Namespace, name), nil, body, nil)
+			err := c.Client().
+				Call(t.Context(), http.MethodPut, client.Path(s.kind, meta.Namespace, name), nil, body, nil)
 			if err != nil {
 				t.Errorf("%s %s: %v", kind, change, err)
 				continue

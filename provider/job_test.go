@@ -154,7 +154,9 @@ resource "clusterd_config" "after" {
   data       = { a = "1" }
   depends_on = [clusterd_job.mend]
 }`
-	failed := regexp.MustCompile(`(?s)run mend-1 failed.*[Pp]od\s+mend-1-0-0\s+on\s+node\s+w\d.*exit code\s+3.*about to\s+exit with 3.*clusterd\s+why\s+job`)
+	failed := regexp.MustCompile(
+		`(?s)run mend-1 failed.*[Pp]od\s+mend-1-0-0\s+on\s+node\s+w\d.*exit code\s+3.*about to\s+exit with 3.*clusterd\s+why\s+job`,
+	)
 	apply(t,
 		resource.TestStep{Config: job("exit-3:1", "retries = 0"), ExpectError: failed},
 		resource.TestStep{

@@ -112,7 +112,9 @@ output "url" {
 	route := func(name, hosts, more string) string {
 		return fmt.Sprintf(
 			"resource \"clusterd_route\" %[1]q {\nname = %[1]q\nhosts = [%s]\nservice = clusterd_service.web.name\n%s\n}\n",
-			name, hosts, more,
+			name,
+			hosts,
+			more,
 		)
 	}
 

@@ -163,7 +163,8 @@ func describeExisting[O api.Any](k *api.Kind[O], m *api.Meta) string {
 		alternative = "move these settings to the resource that manages it: a cluster has only one " + kind
 	}
 
-	return fmt.Sprintf(`It was last written by %s at %s, and was not touched. To manage it with this resource, import it:
+	return fmt.Sprintf(
+		`It was last written by %s at %s, and was not touched. To manage it with this resource, import it:
 
   import {
     to = clusterd_%s.NAME # as this resource is called here
@@ -171,7 +172,12 @@ func describeExisting[O api.Any](k *api.Kind[O], m *api.Meta) string {
   }
 
 Or set adopt = true to take it over as it is declared here, or %s.`,
-		m.WrittenBy, formatTime(m.WrittenAt), kind, formatID(m), alternative)
+		m.WrittenBy,
+		formatTime(m.WrittenAt),
+		kind,
+		formatID(m),
+		alternative,
+	)
 }
 
 // refreshClaim compares the claim in the state with the claim of the object.

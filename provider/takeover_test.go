@@ -52,9 +52,15 @@ func (w *workspace) declareResources(label, extra string) (addresses []string) {
 	b.WriteString("resource \"terraform_data\" \"name\" {\n  input = { thing = \"thing\", w2 = \"w2\" }\n}\n")
 
 	for _, kind := range slices.Sorted(maps.Keys(everyResource)) {
-		fmt.Fprintf(&b,
+		fmt.Fprintf(
+			&b,
 			"resource \"clusterd_%s\" %q {\n  for_each = toset([%q])\n  name     = terraform_data.name.output[each.key]\n  %s\n  %s\n}\n",
-			kind, label, getObjectName(kind), everyResource[kind], extra)
+			kind,
+			label,
+			getObjectName(kind),
+			everyResource[kind],
+			extra,
+		)
 		addresses = append(addresses, fmt.Sprintf("clusterd_%s.%s[%q]", kind, label, getObjectName(kind)))
 	}
 

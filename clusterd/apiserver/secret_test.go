@@ -301,7 +301,12 @@ func TestRotateKeys(t *testing.T) {
 
 		current := set.Secrets.CurrentID()
 		if len(r.Removed) != 2 || !slices.Equal(r.Secrets, []string{current}) || slices.Contains(r.Removed, current) {
-			t.Errorf("got removed keys %v and remaining %v, want two removed and only %s", r.Removed, r.Secrets, current)
+			t.Errorf(
+				"got removed keys %v and remaining %v, want two removed and only %s",
+				r.Removed,
+				r.Secrets,
+				current,
+			)
 		}
 
 		for name, hash := range before {

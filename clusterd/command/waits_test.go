@@ -192,7 +192,7 @@ func runFor(
 		cancel()
 	default:
 		cancel()
-		_ = <-done // the error of the cancellation
+		<-done // the error of the cancellation
 	}
 
 	return printed

@@ -61,11 +61,14 @@ func startConsole(t testing.TB, browser context.Context, c *client.Client) *runn
 	go func() { ended <- ui.Run(ctx) }()
 	t.Cleanup(func() {
 		cancel()
-		_ = <-ended // pages show its errors
+		<-ended // pages show its errors
 	})
 
 	r := &runningConsole{Console: ui, url: "http://" + listener.Addr().String(), browser: browser}
 	r.open(t, ui.Link())
+
+	// A page that outlives its console would log errors during the next test.
+	t.Cleanup(func() { r.navigate(t, "about:blank") })
 
 	return r
 }

@@ -34,6 +34,7 @@ func findUser(remote, local string) string {
 	}
 
 	// A socket for IPv6 can also connect to an IPv4 address.
+	//nolint:staticcheck // netlink is faster with many sockets, but this runs once for each login
 	for _, readSockets := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} {
 		sockets, err := readSockets()
 		if err != nil {

@@ -51,7 +51,11 @@ func (c *Cluster) Down(purge bool) error {
 
 	c.cfg.Printf(
 		"cluster %s: removed %d processes, %d mounts, %d network namespaces with their nft tables, %d cgroups, and its files",
-		c.name, removed.Processes, removed.Mounts, removed.Namespaces, removed.Cgroups,
+		c.name,
+		removed.Processes,
+		removed.Mounts,
+		removed.Namespaces,
+		removed.Cgroups,
 	)
 
 	return nil

@@ -64,7 +64,9 @@ func (p Plan) Check() error {
 	case len(p.Name) > p.maxName():
 		return fmt.Errorf(
 			"--name must have at most %d characters for a cluster with %d nodes, because of the length of socket paths, got %q",
-			p.maxName(), p.Nodes, p.Name,
+			p.maxName(),
+			p.Nodes,
+			p.Name,
 		)
 	case p.Servers < 1 || p.Servers > MaxServers:
 		return fmt.Errorf("--servers must be between 1 and %d, got %d", MaxServers, p.Servers)

@@ -225,7 +225,9 @@ func (c Container) withDefaults() Container {
 
 var (
 	envRE   = regexp.MustCompile(`^` + VariableName + `$`)
-	imageRE = regexp.MustCompile(`^([a-zA-Z0-9.-]+(:\d+)?/)?[a-z0-9]+([._/-]+[a-z0-9]+)*(:[A-Za-z0-9_][A-Za-z0-9_.-]{0,127})?(@sha256:[0-9a-f]{64})?$`)
+	imageRE = regexp.MustCompile(
+		`^([a-zA-Z0-9.-]+(:\d+)?/)?[a-z0-9]+([._/-]+[a-z0-9]+)*(:[A-Za-z0-9_][A-Za-z0-9_.-]{0,127})?(@sha256:[0-9a-f]{64})?$`,
+	)
 )
 
 // VariableName is the regular expression of names of environment variables.

@@ -104,7 +104,9 @@ func (s RouteSpec) Validate() error {
 }
 
 // ErrACMEWildcard is the violation of a route that needs a wildcard certificate from ACME.
-var ErrACMEWildcard = errors.New(`ACME cannot validate wildcard hosts over HTTP: list the hosts one by one, bring a certificate with tls = { secret = "NAME" }, or set tls = { issuer = "cluster" }`)
+var ErrACMEWildcard = errors.New(
+	`ACME cannot validate wildcard hosts over HTTP: list the hosts one by one, bring a certificate with tls = { secret = "NAME" }, or set tls = { issuer = "cluster" }`,
+)
 
 func (s RouteSpec) validateTLS() error {
 	tls := Deref(s.TLS)

@@ -446,9 +446,12 @@ func connectError(base string, err error) error {
 
 	alert, ok := errors.AsType[*net.OpError](err)
 	if ok && alert.Op == "remote error" && strings.Contains(alert.Err.Error(), "certificate") {
-		return api.Errorf(api.Unready,
+		return api.Errorf(
+			api.Unready,
 			"%s rejected this machine's certificate (%s): if it has expired or belongs to another cluster, join the node again with a new token",
-			base, alert.Err)
+			base,
+			alert.Err,
+		)
 	}
 
 	_, isUnknownAuthority := errors.AsType[x509.UnknownAuthorityError](err)
@@ -456,9 +459,12 @@ func connectError(base string, err error) error {
 	_, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
 
 	if isUnknownAuthority || isOtherHost || isInvalid {
-		return api.Errorf(api.Unready,
+		return api.Errorf(
+			api.Unready,
 			"the certificate of %s does not belong to a server of this cluster (%s): check the address and this machine's clock",
-			base, err)
+			base,
+			err,
+		)
 	}
 
 	return &api.Error{Code: api.Unready, Message: fmt.Sprintf("cannot reach %s: %s", base, err), Unreached: true}
@@ -532,9 +538,14 @@ func encodeBody(r Request, in any) ([]byte, error) {
 	}
 
 	if len(body) > limit {
-		return nil, api.Errorf(api.TooLarge,
+		return nil, api.Errorf(
+			api.TooLarge,
 			"%s %s: the object has %d KiB, at most %d are allowed: keep large contents in images, volumes, or several configs",
-			r.Method, r.Path, len(body)>>10, limit>>10)
+			r.Method,
+			r.Path,
+			len(body)>>10,
+			limit>>10,
+		)
 	}
 
 	return body, nil

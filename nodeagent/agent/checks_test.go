@@ -41,7 +41,14 @@ func TestChecks(t *testing.T) {
 			synctest.Wait()
 
 			if got := c.problems(); len(got) != problems || changes.Load() != writes {
-				t.Errorf("%s: problems %v after %d changes, want %d after %d", when, got, changes.Load(), problems, writes)
+				t.Errorf(
+					"%s: problems %v after %d changes, want %d after %d",
+					when,
+					got,
+					changes.Load(),
+					problems,
+					writes,
+				)
 			}
 		}
 		expect("it starts with a problem", 0, 1, 1)

@@ -46,8 +46,13 @@ func TestLeaseIsKeptWhileNeeded(t *testing.T) {
 
 		first, left, n := pass(0)
 		if first == 0 || left != length || n != 1 || woken.Load() == 0 {
-			t.Errorf("first pod: %d requests, %s left in term %d, pods woken %d times, want one request and a full lease",
-				n, left, first, woken.Load())
+			t.Errorf(
+				"first pod: %d requests, %s left in term %d, pods woken %d times, want one request and a full lease",
+				n,
+				left,
+				first,
+				woken.Load(),
+			)
 		}
 
 		if term, left, n := pass(time.Minute); term != first || left < length*4/5-time.Second || n != 15 {

@@ -136,14 +136,16 @@ func TestClientAddress(t *testing.T) {
 	f.expect(
 		"GET / | X-Forwarded-For: 10.99.0.1 | X_Real_IP: 10.99.0.1 | Forwarded: for=a | X-Forwarded-Host: a | Connection: X-Real-Ip, Hop | Hop: a -> "+
 			"200 | Got-X-Forwarded-For: 127.0.0.1 | Got-X-Real-Ip: 127.0.0.1 | Got-X_real_ip: | Got-Forwarded: | Got-X-Forwarded-Host: shop.test | Got-Hop:",
-		"GET /office | X-Forwarded-For: 10.99.0.1 -> 403 | Clusterd-Error: address_denied")
+		"GET /office | X-Forwarded-For: 10.99.0.1 -> 403 | Clusterd-Error: address_denied",
+	)
 
 	f.setEdge(trustLoopback)
 	f.expect(
 		"GET http://shop.test/office | X-Forwarded-For: 10.99.0.1:123, 10.89.0.1 | X-Forwarded-Proto: https -> 200 | Got-X-Forwarded-For: 10.99.0.1 | Got-X-Forwarded-Proto: https",
 		"GET /office | X-Forwarded-For: 10.99.0.1 | X-Forwarded-For: 198.18.0.1 -> 403",
 		"GET /office | X-Forwarded-For: 10.99.0.1, unknown -> 403",
-		"GET /office | X-Forwarded-For: 10.99.0.2 -> 403")
+		"GET /office | X-Forwarded-For: 10.99.0.2 -> 403",
+	)
 
 	const proxied = "PROXY TCP4 198.18.0.1 127.0.0.1 1234 80\r\n" + rawGet + "X-Forwarded-For: 10.99.0.1\r\n\r\n"
 	f.setEdge(api.Edge{TrustedProxies: []string{"127.0.0.1"}, ProxyProtocol: new(true)})

@@ -110,7 +110,10 @@ func TestExecCheckThatHangs(t *testing.T) {
 // Ready checks only affect readiness, live checks only restarts.
 func TestReadyAndLiveAreIndependent(t *testing.T) {
 	run(t, func(c *cluster) {
-		c.create("web-1", withHealth(api.Health{Ready: &api.Check{HTTP: "/ready"}, Live: &api.Check{Exec: []string{"true"}}}))
+		c.create(
+			"web-1",
+			withHealth(api.Health{Ready: &api.Check{HTTP: "/ready"}, Live: &api.Check{Exec: []string{"true"}}}),
+		)
 		c.after(15 * time.Second)
 		c.rt.SetListening(c.mainID("web-1"), false)
 		c.after(time.Minute)

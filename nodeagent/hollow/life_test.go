@@ -519,7 +519,13 @@ func TestAgentRestartsAndNothingElse(t *testing.T) {
 
 		after := c.get("web-1").Status
 		if fmt.Sprint(before) != fmt.Sprint(after) || c.containers() != runs {
-			t.Errorf("got\n%+v\n%s\nwant status and containers unchanged:\n%+v\n%s", after, c.containers(), before, runs)
+			t.Errorf(
+				"got\n%+v\n%s\nwant status and containers unchanged:\n%+v\n%s",
+				after,
+				c.containers(),
+				before,
+				runs,
+			)
 		}
 
 		s.expect(t, "running ready")

@@ -114,7 +114,9 @@ func TestStatusHasNoSecrets(t *testing.T) {
 // Kubernetes know it: <namespace>_<pod>_<UUID>/<container>/<run>.log.
 func TestLogPath(t *testing.T) {
 	root := t.TempDir()
-	collector := regexp.MustCompile(`^(?P<namespace>[^_/]+)_(?P<pod>[^_/]+)_(?P<uid>[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})/(?P<container>[^_./]+)/(?P<run>[0-9]+)\.log$`)
+	collector := regexp.MustCompile(
+		`^(?P<namespace>[^_/]+)_(?P<pod>[^_/]+)_(?P<uid>[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})/(?P<container>[^_./]+)/(?P<run>[0-9]+)\.log$`,
+	)
 	seen := map[string]bool{}
 	for _, test := range []struct {
 		namespace, pod, uid, container string

@@ -70,8 +70,16 @@ resource "clusterd_app" "db" {
 		}
 	}
 
-	output := c.try("exec", beside, "-n", "ops", "--", "bash", "-c",
-		"grep -c /storage/volumes/ /proc/self/mountinfo; touch /host/root/dev/shm/clusterd-was-here /host/root/proc/sys/kernel/hostname 2>&1")
+	output := c.try(
+		"exec",
+		beside,
+		"-n",
+		"ops",
+		"--",
+		"bash",
+		"-c",
+		"grep -c /storage/volumes/ /proc/self/mountinfo; touch /host/root/dev/shm/clusterd-was-here /host/root/proc/sys/kernel/hostname 2>&1",
+	)
 	if !strings.HasPrefix(output, "0\n") || strings.Count(output, "Read-only file system") != 2 {
 		t.Errorf("the read-only agent can access volumes, or write:\n%s", output)
 	}

@@ -435,7 +435,8 @@ func testSidecar(t *testing.T, c *cluster) {
 	ask := func(port int, name string) string {
 		return fmt.Sprintf(
 			`["bash", "-c", "while :; do if exec 3<>/dev/tcp/127.0.0.1/%d; then echo %s reached the other; exec 3>&-; fi; sleep 0.5; done & nginx -g 'daemon off;' -c /etc/nginx/nginx.conf"]`,
-			port, name,
+			port,
+			name,
 		)
 	}
 

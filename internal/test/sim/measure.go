@@ -196,6 +196,7 @@ func (s sizes) createApps(ctx context.Context, c *cluster, pods int) error {
 				app.Spec.CPU = "50m"
 				app.Spec.Memory = "32Mi"
 				app.Spec.Replicas = new(min(s.replicas, pods-i*s.replicas))
+
 				if _, err := client.Of(c.client, api.Apps).Create(ctx, app); err != nil {
 					errs[w] = errors.Join(errs[w], err)
 				}

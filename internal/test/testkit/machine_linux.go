@@ -27,12 +27,11 @@ func Isolate() {
 		return
 	}
 
-	if err := restartIsolated(); err != nil {
-		fmt.Fprintln(os.Stderr, "isolate the tests:", err)
-		os.Exit(1)
-	}
+	fmt.Fprintln(os.Stderr, "isolate the tests:", restartIsolated())
+	os.Exit(1)
 }
 
+// restartIsolated returns only if it fails.
 func restartIsolated() error {
 	runtime.LockOSThread() // exec keeps the namespaces of the calling thread
 

@@ -30,7 +30,9 @@ func withMountOwners(mounts []runtime.Mount) oci.SpecOpts {
 				if isUnknownUser(err) {
 					return fmt.Errorf(
 						"%w: owner %s of %s is not in the image's /etc/passwd or /etc/group: use numbers, such as 999:999",
-						runtime.ErrCannotStart, m.Owner, m.Target,
+						runtime.ErrCannotStart,
+						m.Owner,
+						m.Target,
 					)
 				}
 

@@ -160,8 +160,11 @@ func (c commands) printVolumesOn(ctx context.Context, cl *client.Client, node st
 	}
 
 	if len(names) > 0 {
-		fmt.Fprintf(c.Out,
+		fmt.Fprintf(
+			c.Out,
 			"The data of these volumes is on the node, and pods that mount them wait until you run clusterd node undrain %s: %s\n",
-			node, strings.Join(names, ", "))
+			node,
+			strings.Join(names, ", "),
+		)
 	}
 }

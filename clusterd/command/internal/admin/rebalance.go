@@ -90,7 +90,9 @@ func (c commands) followMoves(ctx context.Context, cl *client.Client, moves []ap
 		case timeoutCtx.Err() != nil:
 			return fmt.Errorf(
 				"%d of %d pods did not move: their replacements were not ready within %s; to see the reason: clusterd why pod/<name>",
-				len(pending), len(moves), api.MoveTimeout,
+				len(pending),
+				len(moves),
+				api.MoveTimeout,
 			)
 		case err != nil:
 			if err := backoff.Wait(timeoutCtx, err); err != nil && timeoutCtx.Err() == nil {

@@ -173,8 +173,12 @@ func isUndeclaredDefault(o api.Any) bool {
 func (c commands) warnAboutManaged(objects []api.Any) {
 	managed := slices.DeleteFunc(slices.Clone(objects), func(o api.Any) bool { return o.GetMeta().Claim == "" })
 	if len(managed) > 0 {
-		fmt.Fprintf(c.Err,
+		fmt.Fprintf(
+			c.Err,
 			"Terraform created %d of these %d objects, such as %s. Import them only if no other configuration manages them.\n",
-			len(managed), len(objects), managed[0].Ref())
+			len(managed),
+			len(objects),
+			managed[0].Ref(),
+		)
 	}
 }

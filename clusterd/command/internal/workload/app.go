@@ -104,9 +104,12 @@ func (a *appCommand) followSpecChange(ctx context.Context, previousGeneration in
 		return nil
 	}
 
-	fmt.Fprintf(a.Err,
+	fmt.Fprintf(
+		a.Err,
 		"%s: wrote generation %d. Make the same change in your Terraform configuration: otherwise the next terraform apply reverts it\n",
-		a.app.Ref(), written.Meta.Generation)
+		a.app.Ref(),
+		written.Meta.Generation,
+	)
 
 	return a.followGeneration(ctx, written.Meta.Generation)
 }

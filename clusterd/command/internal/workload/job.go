@@ -168,6 +168,7 @@ func (f *runFollower) awaitState(ctx context.Context, isReached func(api.Run) bo
 
 		return isReached(run)
 	})
+
 	if isDeleted {
 		return run, fmt.Errorf("%s was deleted", ref)
 	}
