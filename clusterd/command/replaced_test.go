@@ -15,9 +15,22 @@ import (
 )
 
 // testReplacedLogs checks that the log of a pod can be read after the pod was replaced.
+// It has its own app: the ended pods of other tests would compete for --previous.
 func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
+	app := &api.App{Meta: api.Meta{Name: "pair", Namespace: api.DefaultNamespace}}
+	app.Spec.Image = "nginx:1.27"
+	app.Spec.Replicas = new(2)
+	app.Spec.Update = quickUpdate
+
+	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), app); err != nil {
+		t.Fatal(err)
+	}
+
+	ok(t, "rollout", "status", "pair")
+	defer ok(t, "delete", "app", "pair")
+
 	listReady := func(ctx context.Context) (ready []*api.Pod, err error) {
-		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, api.DefaultNamespace, client.By("app", "web"))
+		pods, _, err := client.Of(c.Client(), api.Pods).List(ctx, api.DefaultNamespace, client.By("app", "pair"))
 		return slices.DeleteFunc(pods, func(p *api.Pod) bool { return !p.Status.Ready }), err
 	}
 
@@ -38,7 +51,7 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 		t.Errorf("log of a pod that was replaced: got %q, want its last line", out)
 	}
 
-	if out := ok(t, "logs", "web", "--previous", "--since", "1h"); !strings.Contains(out, "["+old+"] listening\n") {
+	if out := ok(t, "logs", "pair", "--previous", "--since", "1h"); !strings.Contains(out, "["+old+"] listening\n") {
 		t.Errorf("previous logs of the app lack those of %s:\n%s", old, out)
 	}
 

@@ -102,6 +102,22 @@ func (s *service) State(ctx context.Context, r *taskapi.StateRequest) (*taskapi.
 	return state, nil
 }
 
+// Pids reports that a container has no processes only after its exit is recorded. A containerd that starts
+// deletes such a container at once, and forgets it if that fails because it still counts as running.
+// The shim would then never end.
+func (s *service) Pids(ctx context.Context, r *taskapi.PidsRequest) (*taskapi.PidsResponse, error) {
+	response, err := s.TTRPCTaskService.Pids(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+
+	if c := s.containers.get(r.ID); c != nil && len(response.Processes) == 0 {
+		c.waitUntilRecorded(ctx)
+	}
+
+	return response, nil
+}
+
 func (s *service) Delete(ctx context.Context, r *taskapi.DeleteRequest) (*taskapi.DeleteResponse, error) {
 	response, err := s.TTRPCTaskService.Delete(ctx, r)
 	if err == nil && r.ExecID == "" {

@@ -1,0 +1,51 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	taskapi "github.com/containerd/containerd/api/runtime/task/v3"
+	tasktypes "github.com/containerd/containerd/api/types/task"
+)
+
+// endedTask is containerd's service for a container whose process has just ended.
+type endedTask struct{ taskapi.TTRPCTaskService }
+
+func (endedTask) Pids(context.Context, *taskapi.PidsRequest) (*taskapi.PidsResponse, error) {
+	return &taskapi.PidsResponse{}, nil
+}
+
+func (endedTask) State(context.Context, *taskapi.StateRequest) (*taskapi.StateResponse, error) {
+	return &taskapi.StateResponse{Status: tasktypes.Status_STOPPED}, nil
+}
+
+func TestEndIsReportedAfterItIsRecorded(t *testing.T) {
+	for name, ask := range map[string]func(context.Context, *service) error{
+		"processes": func(ctx context.Context, s *service) error {
+			_, err := s.Pids(ctx, &taskapi.PidsRequest{ID: "main"})
+			return err
+		},
+		"state": func(ctx context.Context, s *service) error {
+			_, err := s.State(ctx, &taskapi.StateRequest{ID: "main"})
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := &container{id: "main", recorded: make(chan struct{})}
+				s := &service{endedTask{}, &containers{byID: map[string]*container{c.id: c}}}
+				start := time.Now()
+				time.AfterFunc(time.Second, func() { close(c.recorded) })
+
+				err := ask(t.Context(), s)
+				if took := time.Since(start); err != nil || took != time.Second {
+					t.Errorf("got the answer after %s (%v), want it with the record after 1s", took, err)
+				}
+			})
+		})
+	}
+}
