@@ -108,8 +108,8 @@ chaos: build images ## Run long simulations of partitions and crashes (SEEDS=300
 soak: build images ## Test failures of servers and nodes under load: crashes, partitions, full disks, power failures (CUTS=10), recovery, routes, and all servers stopped (OFF=5m)
 	CLUSTERD_SOAK=1 CLUSTERD_CUTS=$(or $(CUTS),10) CLUSTERD_OFF=$(or $(OFF),5m) go test -count 1 -timeout 0 -v -run 'TestLeaders$$|TestPowerLoss$$|TestAllDisksFull$$|TestNodeFailures$$|TestExternalAddressFailover$$|TestDegradedNodeIsNotDead$$|TestServersReplaced$$|TestNodeAlone$$|TestServersOff$$|TestRoutes$$|TestMachine$$|TestWorkloads$$' -parallel 1 $(ASROOT) ./internal/test/machinetest
 
-# The previous build: the last tag, or a commit some changes ago.
-PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~30)
+# The previous build: the last tag, or the previous commit. Until the first tag, formats change without a migration.
+PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~1)
 
 .PHONY: test-upgrade
 test-upgrade: build images ## Test upgrades and downgrades of servers and nodes from an earlier build (PREVIOUS=REVISION) under load
