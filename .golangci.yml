@@ -32,7 +32,8 @@ linters:
     errorlint:
       errorf: false
     staticcheck:
-      checks: ["all", "-ST1000", "-ST1003", "-ST1005", "-ST1020", "-ST1021", "-ST1022", "-QF1001", "-QF1008", "-QF1011"]
+      # S1005 forbids `_ = <-errs`, which errcheck demands.
+      checks: ["all", "-S1005", "-ST1000", "-ST1003", "-ST1005", "-ST1020", "-ST1021", "-ST1022", "-QF1001", "-QF1008", "-QF1011"]
     wsl_v5:
       default: none
       enable: [if, for, range, switch, select, type-switch, after-block, return, err]

@@ -192,7 +192,7 @@ func runFor(
 		cancel()
 	default:
 		cancel()
-		<-done // the error of the cancellation
+		_ = <-done // the error of the cancellation
 	}
 
 	return printed

@@ -61,7 +61,7 @@ func startConsole(t testing.TB, browser context.Context, c *client.Client) *runn
 	go func() { ended <- ui.Run(ctx) }()
 	t.Cleanup(func() {
 		cancel()
-		<-ended // pages show its errors
+		_ = <-ended // pages show its errors
 	})
 
 	r := &runningConsole{Console: ui, url: "http://" + listener.Addr().String(), browser: browser}

@@ -51,7 +51,7 @@ const terminalText = `document.querySelector('.xterm-accessibility-tree')?.inner
 
 func testShell(t *testing.T, r *runningConsole) {
 	r.navigate(t, "/terminal.html?namespace=default&pod=web-1")
-	r.await(t, `document.querySelector('.xterm-helper-textarea')`)
+	r.await(t, `document.activeElement.matches('.xterm-helper-textarea')`) // it gets the focus once it is connected
 	r.press(t, "x")
 	r.await(t, `(`+terminalText+`).includes('echo x')`)
 	r.press(t, "q")

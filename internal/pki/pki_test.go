@@ -370,7 +370,7 @@ func TestExpiredClientCertificate(t *testing.T) {
 			srv := tls.Server(b, server.ServerTLS())
 			err := srv.Handshake()
 			_ = b.Close()
-			<-done // only the server checks the client certificate
+			_ = <-done // only the server checks the client certificate
 
 			if err == nil {
 				cs := srv.ConnectionState()

@@ -77,10 +77,12 @@ const maxExternalOps = 1024
 // Timeouts and retries for requests to etcd.
 const (
 	openTimeout = 10 * time.Second
-	dialTimeout = 2 * time.Second
-	closeWait   = 3 * time.Second
-	tokenRetry  = 50 * time.Millisecond
-	tokenTries  = 20
+	// verifyTimeout is for an etcd that is reachable, and may only be slow.
+	verifyTimeout = time.Minute
+	dialTimeout   = 2 * time.Second
+	closeWait     = 3 * time.Second
+	tokenRetry    = 50 * time.Millisecond
+	tokenTries    = 20
 )
 
 // OpenExternal connects to etcd, and checks that it accepts the writes of clusterd.
@@ -90,10 +92,10 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 		return nil, err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, openTimeout)
+	connecting, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 
-	if err := checkReachable(ctx, conf); err != nil {
+	if err := checkReachable(connecting, conf); err != nil {
 		return nil, err
 	}
 
@@ -102,7 +104,7 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 		target += " as " + c.Username
 	}
 
-	client, err := connect(ctx, conf)
+	client, err := connect(connecting, conf)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", target, err)
 	}
@@ -127,7 +129,7 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.lifetime = s.ctx
-	if err := s.verifyAccess(ctx); err != nil {
+	if err := s.waitForAccess(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("use %s: %w", target, err), s.Close())
 	}
 
@@ -141,6 +143,25 @@ func connect(ctx context.Context, conf clientv3.Config) (*clientv3.Client, error
 		client, err := clientv3.New(conf)
 		if err == nil || ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) {
 			return client, wrap("authenticate", err)
+		}
+	}
+}
+
+// waitForAccess repeats verifyAccess while etcd is too slow or has no leader, for at most verifyTimeout.
+func (s *External) waitForAccess(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
+	defer cancel()
+
+	for {
+		err := s.verifyAccess(ctx)
+		if !errors.Is(err, store.ErrNoLeader) {
+			return err
+		}
+
+		s.log.Warn("waiting for etcd", "error", err)
+
+		if wait.Sleep(ctx, time.Second) != nil {
+			return err
 		}
 	}
 }
