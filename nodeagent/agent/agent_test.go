@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -90,6 +91,14 @@ func start(t *testing.T, script ...string) *node {
 	return n
 }
 
+// in returns the node for a subtest.
+func (n *node) in(t *testing.T) *node {
+	sub := *n
+	sub.T = t
+
+	return &sub
+}
+
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
@@ -152,9 +161,11 @@ func TestLogs(t *testing.T) {
 		"/logs?container=main":    "one\ntwo\nthree\n",
 		"/logs?since=" + stamp(1): "",
 	} {
-		if got, code := n.get(path); code != 200 || got != want {
-			t.Errorf("%s = %d %q, want 200 %q", path, code, got, want)
-		}
+		t.Run(path, func(t *testing.T) {
+			if got, code := n.in(t).get(path); code != 200 || got != want {
+				t.Errorf("%s = %d %q, want 200 %q", path, code, got, want)
+			}
+		})
 	}
 
 	got, _ := n.get("/logs?timestamps=true&tail=1")
@@ -171,9 +182,11 @@ func TestLogs(t *testing.T) {
 		"/logs?follow=perhaps":                           "true or false",
 		"/logs?previous=true":                            "no previous run",
 	} {
-		if got, code := n.get(path); code < 400 || !strings.Contains(got, want) {
-			t.Errorf("%s = %d %s, want an error with %q", path, code, got, want)
-		}
+		t.Run(path, func(t *testing.T) {
+			if got, code := n.in(t).get(path); code < 400 || !strings.Contains(got, want) {
+				t.Errorf("%s = %d %s, want an error with %q", path, code, got, want)
+			}
+		})
 	}
 }
 
@@ -221,15 +234,17 @@ func TestLogsFollowRestarts(t *testing.T) {
 		"namespace=default": 1, "namespace=default&pod=web-1": 1, "namespace=default&uid=" + n.pod.Meta.UID: 1,
 		"": 0, "namespace=shop": 0, "namespace=default&pod=web-2": 0, "namespace=default&app=web": 0,
 	} {
-		resp := must(http.Get("http://" + n.addr + "/v1/logs?" + query))
-		var logs api.PodLogs
-		err := json.NewDecoder(resp.Body).Decode(&logs)
-		resp.Body.Close()
+		t.Run(query, func(t *testing.T) {
+			resp := must(http.Get("http://" + n.addr + "/v1/logs?" + query))
+			var logs api.PodLogs
+			err := json.NewDecoder(resp.Body).Decode(&logs)
+			resp.Body.Close()
 
-		isOther := func(l api.PodLog) bool { return l.Pod != "web-1" || !l.CreatedAt.Equal(n.pod.Meta.CreatedAt) }
-		if err != nil || len(logs.Items) != want || slices.ContainsFunc(logs.Items, isOther) {
-			t.Errorf("the list of logs for %q is %+v (%v), want %d", query, logs, err, want)
-		}
+			isOther := func(l api.PodLog) bool { return l.Pod != "web-1" || !l.CreatedAt.Equal(n.pod.Meta.CreatedAt) }
+			if err != nil || len(logs.Items) != want || slices.ContainsFunc(logs.Items, isOther) {
+				t.Errorf("the list of logs for %q is %+v (%v), want %d", query, logs, err, want)
+			}
+		})
 	}
 }
 
@@ -268,24 +283,18 @@ func (n *node) session(query, stdin string) (out, errOut string, exit tunnel.Exi
 	defer up.Close()
 
 	f := tunnel.NewFrames(up)
-	if stdin != "" {
-		if err := f.Write(tunnel.FrameStdin, []byte(stdin)); err != nil {
-			n.Fatal(err)
-		}
-	}
 
-	if err := f.WriteJSON(tunnel.FrameResize, tunnel.Size{Cols: 100, Rows: 40}); err != nil {
-		n.Fatal(err)
-	}
-
-	if err := f.Write(tunnel.FrameCloseStdin, nil); err != nil {
-		n.Fatal(err)
-	}
+	// Writes fail if the command has ended and the agent has closed the connection. Its output can still be read.
+	writeErr := errors.Join(
+		f.Write(tunnel.FrameStdin, []byte(stdin)),
+		f.WriteJSON(tunnel.FrameResize, tunnel.Size{Cols: 100, Rows: 40}),
+		f.Write(tunnel.FrameCloseStdin, nil),
+	)
 
 	for {
 		kind, data, err := f.Read()
 		if err != nil {
-			n.Fatal(err)
+			n.Fatalf("read the output: %v", errors.Join(err, writeErr))
 		}
 
 		switch kind {
@@ -315,23 +324,25 @@ func TestExec(t *testing.T) {
 		"":                          "command must be the program",
 		"command=ls&container=nope": "no container \"nope\" that has run on this node: it has main",
 	} {
-		out, errOut, exit, err := n.session(query, "typed")
-		got := fmt.Sprintf("%s/%s/%d", out, errOut, exit.Code)
-		if exit.MissingProgram != (query == "command=nosuch") {
-			t.Errorf("%s: MissingProgram is %t, want true only for nosuch", query, exit.MissingProgram)
-		}
+		t.Run(query, func(t *testing.T) {
+			out, errOut, exit, err := n.in(t).session(query, "typed")
+			got := fmt.Sprintf("%s/%s/%d", out, errOut, exit.Code)
+			if exit.MissingProgram != (query == "command=nosuch") {
+				t.Errorf("%s: MissingProgram is %t, want true only for nosuch", query, exit.MissingProgram)
+			}
 
-		if exit.Error != "" {
-			got += " " + exit.Error
-		}
+			if exit.Error != "" {
+				got += " " + exit.Error
+			}
 
-		if err != nil {
-			got = err.Error()
-		}
+			if err != nil {
+				got = err.Error()
+			}
 
-		if !strings.Contains(got, want) {
-			t.Errorf("%s: got %q, want %q", query, got, want)
-		}
+			if !strings.Contains(got, want) {
+				t.Errorf("%s: got %q, want %q", query, got, want)
+			}
+		})
 	}
 
 	if body, code := n.post("/exec?command=ls"); code != 400 || !strings.Contains(body, "upgrade") {

@@ -12,7 +12,7 @@ import (
 
 // The lease is requested only while a pod needs it: immediately when the first one arrives,
 // then before it expires. After a gap it has a new term.
-func TestLeaseIsKeptWhileNeeded(t *testing.T) {
+func TestLeaseIsRenewedWhileNeeded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const length = 20 * time.Second
 		begin := time.Now()

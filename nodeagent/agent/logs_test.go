@@ -83,12 +83,14 @@ func TestAccessLogHasOnlyLinesOfTheRoute(t *testing.T) {
 		"1": lines[2],
 		"0": "",
 	} {
-		w := httptest.NewRecorder()
-		handler.ServeHTTP(w,
-			httptest.NewRequest("GET", "/v1/routes/shop/web/logs?created_at=2026-01-01T00:00:01Z&tail="+tail, nil))
+		t.Run("tail="+tail, func(t *testing.T) {
+			w := httptest.NewRecorder()
+			handler.ServeHTTP(w,
+				httptest.NewRequest("GET", "/v1/routes/shop/web/logs?created_at=2026-01-01T00:00:01Z&tail="+tail, nil))
 
-		if got := w.Body.String(); got != want {
-			t.Errorf("tail=%s: got %q, want %q", tail, got, want)
-		}
+			if got := w.Body.String(); got != want {
+				t.Errorf("tail=%s: got %q, want %q", tail, got, want)
+			}
+		})
 	}
 }

@@ -9,9 +9,11 @@ import (
 
 func TestParseShare(t *testing.T) {
 	for text, want := range map[string]int64{"100%": 4000, "50%": 2000, "33.3%": 1332, "500m": 500, "2": 2000} {
-		if got, err := parseShare("--allocatable-cpu", text, 4000, api.ParseCPU); err != nil || got != want {
-			t.Errorf("%s of 4 cores is %dm, %v; want %dm", text, got, err, want)
-		}
+		t.Run(text, func(t *testing.T) {
+			if got, err := parseShare("--allocatable-cpu", text, 4000, api.ParseCPU); err != nil || got != want {
+				t.Errorf("%s of 4 cores is %dm, %v; want %dm", text, got, err, want)
+			}
+		})
 	}
 
 	for text, want := range map[string]string{
@@ -21,10 +23,12 @@ func TestParseShare(t *testing.T) {
 		"abc":  "or a percentage",
 		"5":    "exceeds what the machine has",
 	} {
-		_, err := parseShare("--allocatable-cpu", text, 4000, api.ParseCPU)
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("error for %s = %v, want %q in it", text, err, want)
-		}
+		t.Run(text, func(t *testing.T) {
+			_, err := parseShare("--allocatable-cpu", text, 4000, api.ParseCPU)
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("error for %s = %v, want %q in it", text, err, want)
+			}
+		})
 	}
 }
 

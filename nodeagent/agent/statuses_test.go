@@ -16,7 +16,7 @@ import (
 
 // Statuses that arrive during a write are written together. If the API server refuses
 // one, each pod gets its own result.
-func TestStatusesGoTogether(t *testing.T) {
+func TestStatusesAreBatched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		var asked []string

@@ -41,7 +41,7 @@ import (
 const stopSignal = syscall.SIGPWR
 
 const (
-	killTimeout   = 2 * time.Second        // for processes that the kernel cannot kill immediately
+	killTimeout   = 10 * time.Second       // for processes that the kernel cannot kill immediately
 	hangupTimeout = 500 * time.Millisecond // for a command to end after SIGHUP
 	reapTimeout   = 50 * time.Millisecond  // for background processes that end with the command
 )

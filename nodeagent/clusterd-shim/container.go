@@ -25,7 +25,7 @@ import (
 const drainTimeout = 2 * time.Second
 
 // oomKillTimeout limits how long to wait for the counter of out-of-memory kills after a notification.
-const oomKillTimeout = 200 * time.Millisecond
+const oomKillTimeout = 2 * time.Second
 
 // container has the state of a container that the shim records.
 type container struct {
@@ -39,6 +39,8 @@ type container struct {
 	cgroup   *stats.Group // nil if it is unknown
 	record   journal.Record
 	recorded chan struct{} // closed once the exit status is in the journal
+
+	isRemoved bool // the task was deleted, so the agent may have deleted the journal
 }
 
 func (c *container) recordStart() error {
@@ -70,20 +72,24 @@ func (c *container) recordOOM() {
 	known := c.record.OOMKills
 	c.mu.Unlock()
 
-	kills := waitForOOMKill(cgroup, known)
+	kills := c.waitForOOMKill(cgroup, known)
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
+	if c.isRemoved {
+		return
+	}
 
 	c.record.OOMAt = time.Now()
 	c.record.OOMKills = max(kills, c.record.OOMKills)
 	c.saveOrLog()
 }
 
-// waitForOOMKill returns the number of killed processes once it exceeds the known number, or after
-// oomKillTimeout. Cgroup version 1 sends the notification shortly before it updates the
-// counter, and sometimes without a kill.
-func waitForOOMKill(cgroup *stats.Group, known int) int {
+// waitForOOMKill returns the number of killed processes once it exceeds the known number or the
+// container has ended, or after oomKillTimeout. Cgroup version 1 sends the notification shortly before it
+// updates the counter, and sometimes without a kill.
+func (c *container) waitForOOMKill(cgroup *stats.Group, known int) int {
 	deadline := time.Now().Add(oomKillTimeout)
 
 	for {
@@ -91,7 +97,11 @@ func waitForOOMKill(cgroup *stats.Group, known int) int {
 			return kills
 		}
 
-		time.Sleep(5 * time.Millisecond)
+		select {
+		case <-c.recorded:
+			return countOOMKills(cgroup)
+		case <-time.After(5 * time.Millisecond):
+		}
 	}
 }
 
@@ -184,7 +194,15 @@ func (s *containers) remove(id string) {
 	delete(s.byID, id)
 	s.mu.Unlock()
 
-	if c != nil && c.log != nil {
+	if c == nil {
+		return
+	}
+
+	c.mu.Lock()
+	c.isRemoved = true
+	c.mu.Unlock()
+
+	if c.log != nil {
 		c.log.close()
 	}
 }

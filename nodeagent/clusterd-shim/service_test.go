@@ -10,7 +10,12 @@ import (
 
 	taskapi "github.com/containerd/containerd/api/runtime/task/v3"
 	tasktypes "github.com/containerd/containerd/api/types/task"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 // endedTask is containerd's service for a container whose process has just ended.
 type endedTask struct{ taskapi.TTRPCTaskService }
@@ -48,4 +53,18 @@ func TestEndIsReportedAfterItIsRecorded(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLateOOMEventDoesNotRecreateTheJournal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &container{id: "main", dir: t.TempDir(), recorded: make(chan struct{})}
+		all := &containers{byID: map[string]*container{c.id: c}}
+		time.AfterFunc(oomKillTimeout/2, func() { all.remove(c.id) })
+
+		c.recordOOM()
+
+		if record, err := journal.Load(c.dir, c.id); record != nil || err != nil {
+			t.Errorf("journal of a removed container = %+v (%v), want none", record, err)
+		}
+	})
 }

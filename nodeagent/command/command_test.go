@@ -41,14 +41,16 @@ func TestVersion(t *testing.T) {
 		"version":   "nodeagent " + daemon.Version() + "\n",
 		"--version": daemon.Version() + "\n",
 	} {
-		var out bytes.Buffer
-		cmd := newRootCommand()
-		cmd.SetArgs([]string{arg})
-		cmd.SetOut(&out)
+		t.Run(arg, func(t *testing.T) {
+			var out bytes.Buffer
+			cmd := newRootCommand()
+			cmd.SetArgs([]string{arg})
+			cmd.SetOut(&out)
 
-		if err := cmd.Execute(); err != nil || out.String() != want {
-			t.Errorf("nodeagent %s = %q, %v, want %q", arg, &out, err, want)
-		}
+			if err := cmd.Execute(); err != nil || out.String() != want {
+				t.Errorf("nodeagent %s = %q, %v, want %q", arg, &out, err, want)
+			}
+		})
 	}
 }
 

@@ -183,19 +183,26 @@ func (h *host) kill() {
 func (h *host) powerCut() {
 	h.kill()
 
-	for range 3 { // a shim may be busy replacing what was killed
-		for _, pid := range h.processes() {
+	testkit.Eventually(h.T, "all processes of the host have ended", func() bool {
+		pids := h.processes() // a shim may have started new ones
+		for _, pid := range pids {
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
 
-		time.Sleep(50 * time.Millisecond)
-	}
+		return !slices.ContainsFunc(pids, isAlive)
+	})
 
 	if _, err := mounts.Unmount(h.run, h.dir); err != nil {
 		h.Error(err)
 	}
 
 	_ = os.RemoveAll(h.run)
+}
+
+// isAlive reports whether a process exists and is not a zombie.
+func isAlive(pid int) bool {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	return err == nil && !strings.Contains(string(stat), ") Z ")
 }
 
 // processes returns the processes of the host. They are recognized by its directories and
@@ -215,22 +222,31 @@ func (h *host) processes() (pids []int) {
 	return pids
 }
 
-// checkMetrics requires metrics of the node, requested like Prometheus does.
-func (h *host) checkMetrics(want ...string) {
+// waitForResponse repeats a request until its response has all the texts. The server passes these requests on to the
+// agent, which may not be connected yet.
+func (h *host) waitForResponse(what string, request client.Request, want ...string) {
 	h.Helper()
 
-	resp, err := h.client.Do(h.Context(), client.Request{Method: http.MethodGet, Path: "/v1/nodes/w1/metrics"})
-	if err != nil {
-		h.Fatal(err)
-	}
-	defer resp.Body.Close()
-
-	got, err := io.ReadAll(resp.Body)
-	for _, w := range want {
-		if err != nil || !strings.Contains(string(got), w) {
-			h.Errorf("no %s in the node's metrics (%v):\n%s", w, err, got)
+	testkit.EventuallyNoError(h.T, what, func() error {
+		resp, err := h.client.Do(h.Context(), request)
+		if err != nil {
+			return err
 		}
-	}
+		defer resp.Body.Close()
+
+		got, err := io.ReadAll(resp.Body)
+		if err != nil {
+			return err
+		}
+
+		for _, text := range want {
+			if !strings.Contains(string(got), text) {
+				return fmt.Errorf("got a response without %q:\n%s", text, got)
+			}
+		}
+
+		return nil
+	})
 }
 
 func (h *host) remove() {
@@ -263,7 +279,7 @@ func (h *host) pods() []*api.Pod {
 func (h *host) waitForPods(n, restarts int) []*api.Pod {
 	h.Helper()
 	var pods []*api.Pod
-	testkit.Eventually(h.T, fmt.Sprintf("%d pods serve, after %d restarts in all", n, restarts), func() bool {
+	testkit.Eventually(h.T, fmt.Sprintf("%d pods are ready, with %d restarts in total", n, restarts), func() bool {
 		pods = h.pods()
 		good := 0
 		sum := 0
@@ -301,24 +317,15 @@ func TestNode(t *testing.T) {
 	h := newHost(t)
 	h.start()
 	h.waitForVerdict(api.VerdictReady)
-	testkit.Eventually(h.T, "the node says what it is", func() bool {
+	testkit.Eventually(h.T, "the node has reported its labels and capacity", func() bool {
 		node, err := client.Of(h.client, api.Nodes).Get(t.Context(), "", "w1")
 
 		return err == nil && node.Meta.Labels["zone"] == "a" && node.Status.BootID != "" &&
 			node.Status.Capacity.Pods > 0
 	})
 
-	resp, err := h.client.Do(t.Context(), client.Request{Method: http.MethodPost, Path: "/v1/images", Body: archive})
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	progress, err := io.ReadAll(resp.Body)
-	resp.Body.Close()
-
-	if err != nil || !strings.Contains(string(progress), "on 1 of 1") {
-		t.Fatalf("loading the image: %v: %s", err, progress)
-	}
+	load := client.Request{Method: http.MethodPost, Path: "/v1/images", Body: archive}
+	h.waitForResponse("the node has loaded the image", load, "on 1 of 1")
 
 	two := 2
 
@@ -329,7 +336,7 @@ func TestNode(t *testing.T) {
 				Image:  "nginx:1.0",
 				Memory: "32Mi",
 				Ports:  map[string]api.Port{"http": "80"},
-				Health: &api.Health{HTTP: "/"},
+				Health: &api.Health{HTTP: "/", Timeout: "1m"},
 			}},
 			Replicas: &two,
 		},
@@ -339,7 +346,8 @@ func TestNode(t *testing.T) {
 	}
 
 	before := h.waitForPods(2, 0)
-	h.checkMetrics(
+	metrics := client.Request{Method: http.MethodGet, Path: "/v1/nodes/w1/metrics"}
+	h.waitForResponse("the node's metrics count the pods", metrics,
 		`clusterd_node_pods{phase="running"} 2`,
 		"clusterd_node_containers_running 2",
 		"clusterd_node_services_programmed_seconds_count",
@@ -350,6 +358,7 @@ func TestNode(t *testing.T) {
 	h.start()
 	h.waitForVerdict(api.VerdictReady)
 	time.Sleep(2 * time.Second) // gives a faulty agent the time to restart containers
+	h.waitForResponse("the new agent has adopted the pods", metrics, "clusterd_node_containers_running 2")
 
 	for i, p := range h.waitForPods(2, 0) {
 		if fmt.Sprint(p.Status) != fmt.Sprint(before[i].Status) {
@@ -366,7 +375,7 @@ func TestNode(t *testing.T) {
 	cut := time.Now()
 	h.powerCut()
 	h.start()
-	testkit.Eventually(h.T, "two pods serve that began after the power cut", func() bool {
+	testkit.Eventually(h.T, "two pods that started after the power cut are ready", func() bool {
 		pods := h.pods()
 
 		return len(pods) == 2 && !slices.ContainsFunc(pods, func(p *api.Pod) bool {
@@ -377,7 +386,7 @@ func TestNode(t *testing.T) {
 	for i, p := range h.pods() {
 		switch {
 		case p.Meta.CreatedAt.After(cut):
-			t.Logf("%s was replaced: the machine took longer to be back than a dead one is waited for", p.Meta.Name)
+			t.Logf("%s was replaced: the node was declared dead before it was back", p.Meta.Name)
 		case p.Meta.UID != before[i].Meta.UID || p.Status.IP != before[i].Status.IP || p.Status.Fatal != nil ||
 			p.Status.Containers[api.MainContainer].Restarts == 0:
 			t.Errorf("status after the reboot is\n%+v\nwant the same pod and IP, restarted and not fatal; it was\n%+v",

@@ -130,13 +130,13 @@ func TestReadyAndLiveAreIndependent(t *testing.T) {
 		c.after(3 * time.Second)
 
 		if st := c.get("web-1").Status; !st.Ready || st.Restarts() != 0 {
-			t.Errorf("failing to live, at first: %+v, want ready without a restart", st)
+			t.Errorf("after one failed live check: %+v, want ready without a restart", st)
 		}
 
 		c.after(4 * time.Second)
 
 		if st := c.get("web-1").Status; st.Restarts() != 1 {
-			t.Errorf("failing to live: %+v, want one restart", st)
+			t.Errorf("after three failed live checks: %+v, want one restart", st)
 		}
 
 		if got := c.events("web-1"); !strings.Contains(got, "3 live checks failed in a row: true: exited with code 1") {
@@ -151,7 +151,7 @@ func TestStartCheck(t *testing.T) {
 		start := func(s *api.PodSpec) {
 			withHealth(api.Health{HTTP: "/", Start: &api.Check{Exec: []string{"true"}, Threshold: &ten}})(s)
 		}
-		// It listens, and is not asked whether it does before it has started.
+		// It listens, but other checks wait until the start check has passed.
 		c.create("web-1", func(s *api.PodSpec) {
 			start(s)
 			s.Image = "commands-1"
@@ -170,7 +170,7 @@ func TestStartCheck(t *testing.T) {
 			t.Errorf("once it has: %+v, want ready without a restart", st)
 		}
 
-		// … and is not asked again.
+		// The start check does not run again.
 		c.rt.SetCommands(c.mainID("web-1"), 1)
 		c.after(time.Minute)
 
@@ -214,7 +214,7 @@ func TestAgentRestartsAndChecksContinue(t *testing.T) {
 		c.create("web-2", healthy)
 		c.after(20 * time.Second)
 		s := c.follow("web-1")
-		c.rt.SetCommands(c.mainID("web-1"), 1) // it would not start again, and does not live
+		c.rt.SetCommands(c.mainID("web-1"), 1) // fails the start check and the live check
 
 		for range 2 {
 			c.after(3 * time.Second)

@@ -35,7 +35,7 @@ func TestSecretReachesItsPod(t *testing.T) {
 
 		fatal := c.get("web-1").Status.Fatal
 		if fatal == nil || fatal.Reason != "crash_loop" {
-			t.Fatalf("three exits make no cause: %+v, want crash_loop", c.get("web-1").Status)
+			t.Fatalf("status after three exits: %+v, want crash_loop", c.get("web-1").Status)
 		}
 
 		log := strings.Join(fatal.Log, "\n")

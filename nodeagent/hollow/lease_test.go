@@ -60,7 +60,7 @@ func TestIsolatedPodEnds(t *testing.T) {
 		c.after(5 * time.Second)
 
 		if st := c.get("db-0-7").Status; !st.Ready {
-			t.Fatalf("not ready: %+v", st)
+			t.Fatalf("status is %+v, want ready", st)
 		}
 
 		stop := c.mainID("db-0-7")
@@ -70,13 +70,13 @@ func TestIsolatedPodEnds(t *testing.T) {
 		c.after(14 * time.Second)
 
 		if !c.rt.IsListening(stop) {
-			t.Fatal("killed while its lease lasts")
+			t.Fatal("the container was killed before its lease expired")
 		}
 
 		c.after(7 * time.Second)
 
 		if c.rt.IsListening(stop) {
-			t.Error("runs without a lease")
+			t.Error("the container runs after its lease has expired, want it killed")
 		}
 
 		if !c.rt.IsListening(keep) || !c.rt.IsListening(web) {
@@ -91,7 +91,7 @@ func TestIsolatedPodEnds(t *testing.T) {
 		}
 
 		if c.rt.IsListening(stop) {
-			t.Error("it was started again")
+			t.Error("the isolated container runs after the partition, want no restart")
 		}
 	})
 }
@@ -108,7 +108,7 @@ func TestLeaseOutlivesTheAgent(t *testing.T) {
 		c.after(30 * time.Second)
 
 		if !c.rt.IsListening(id) || c.get("db-0-7").Status.Restarts() != 0 {
-			t.Errorf("the agent's restart was taken for isolation: %+v", c.get("db-0-7").Status)
+			t.Errorf("after the agent's restart: %+v, want the same running container", c.get("db-0-7").Status)
 		}
 	})
 }
@@ -124,7 +124,7 @@ func TestLeaseEndsWithoutAnAgent(t *testing.T) {
 		c.after(25 * time.Second)
 
 		if c.rt.IsListening(id) {
-			t.Error("runs on although nobody renews the lease")
+			t.Error("the container runs although no agent renews the lease, want it killed")
 		}
 
 		c.start()

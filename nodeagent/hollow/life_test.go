@@ -473,7 +473,7 @@ func TestMissingHostPathIsFatal(t *testing.T) {
 	})
 }
 
-func TestStubbornIsKilledAfterGrace(t *testing.T) {
+func TestIgnoredSignalIsFollowedByKillAfterGracePeriod(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("web-1", func(s *api.PodSpec) {
 			s.Image = "ignores-term"
@@ -643,7 +643,7 @@ func TestNodeReboots(t *testing.T) {
 		}
 
 		if got := s.String(); !strings.Contains(got, "running ready\nrunning") {
-			t.Errorf("readiness was not taken back:\n%s", got)
+			t.Errorf("history is\n%s\nwant that the pod was not ready meanwhile", got)
 		}
 	})
 }

@@ -286,7 +286,7 @@ func once(image string) func(*api.PodSpec) {
 	}
 }
 
-func TestOnceEndsWithMain(t *testing.T) {
+func TestJobPodEndsWithMain(t *testing.T) {
 	run(t, func(c *cluster) {
 		s := c.follow("job-1")
 		c.create("job-1", once("exit-0-after-5s"))
@@ -310,7 +310,7 @@ func TestOnceEndsWithMain(t *testing.T) {
 	})
 }
 
-func TestOnceFails(t *testing.T) {
+func TestJobPodFails(t *testing.T) {
 	for image, want := range map[string]api.Cause{
 		"exit-3-after-5s": {
 			Reason:   "exited",
@@ -357,7 +357,7 @@ func TestOnceFails(t *testing.T) {
 
 // A pod that runs once never runs twice, even if the agent restarts, the checkpoint is
 // lost, or the node reboots.
-func TestOnceNeverTwice(t *testing.T) {
+func TestJobPodNeverRunsTwice(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("job-1", once("exit-0-after-1m"))
 		c.create("job-2", once("exit-0-after-20s"))
@@ -391,7 +391,7 @@ func TestOnceNeverTwice(t *testing.T) {
 }
 
 // A job's pod that is stopped before it has completed counts as failed.
-func TestOnceStoppedBeforeItsEnd(t *testing.T) {
+func TestStoppedJobPodHasFailed(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("job-1", once("nginx:1"))
 		c.after(time.Second)

@@ -9,8 +9,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 )
 
-// A node that shuts down stops its pods as if they were deleted: drained, asked by
-// their signal, with their grace. Others may take their place, as they are lost.
+// A node that shuts down stops its pods as if they were deleted: it drains them, and sends
+// their stop signal with their grace period. They count as lost, so they can be replaced.
 func TestNodeShutdownStopsPodsAsDeclared(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.rt.AddImage("nginx:1", fake.Image{
@@ -26,7 +26,7 @@ func TestNodeShutdownStopsPodsAsDeclared(t *testing.T) {
 
 		node, err := client.Of(c.client, api.Nodes).Get(c.Context(), "", "w1")
 		if err != nil || len(node.Status.Problems) != 1 || node.Status.Problems[0].Reason != api.ShuttingDown {
-			t.Errorf("the node does not say that it shuts down: %+v, %v", node, err)
+			t.Errorf("node is %+v (%v), want only the problem that it shuts down", node, err)
 		}
 
 		running, _, err := c.agent.PodsToStop(c.Context())
@@ -60,12 +60,12 @@ func TestNodeShutdownStopsPodsAsDeclared(t *testing.T) {
 		c.after(time.Second)
 
 		if st := c.get("web-3").Status; !st.Ready {
-			t.Errorf("after the shutdown was taken back: %+v, want ready", st)
+			t.Errorf("after the shutdown was cancelled: %+v, want ready", st)
 		}
 	})
 }
 
-// Without a server, pods stop all the same, and the cluster hears of it later.
+// Without a server, pods still stop, and the agent reports that later.
 func TestNodeShutdownWithoutServers(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("web-1", healthy)

@@ -118,42 +118,45 @@ func TestLogPath(t *testing.T) {
 		`^(?P<namespace>[^_/]+)_(?P<pod>[^_/]+)_(?P<uid>[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})/(?P<container>[^_./]+)/(?P<run>[0-9]+)\.log$`,
 	)
 	seen := map[string]bool{}
-	for _, test := range []struct {
+	for name, test := range map[string]struct {
 		namespace, pod, uid, container string
 		run                            int
 	}{
-		{"default", "web-1", api.NewUID(), "main", 0},
-		{"shop", "report-20260102-0-0", api.NewUID(), "side-car", 12},
-		{strings.Repeat("n", 63), strings.Repeat("p", 63), api.NewUID(), strings.Repeat("c", 63), 1},
-		{"default", "web-1", "short", "main", 0},
+		"app":                {"default", "web-1", api.NewUID(), "main", 0},
+		"job with a sidecar": {"shop", "report-20260102-0-0", api.NewUID(), "side-car", 12},
+		"longest names": {
+			strings.Repeat("n", 63), strings.Repeat("p", 63), api.NewUID(), strings.Repeat("c", 63), 1,
+		},
+		"short UID": {"default", "web-1", "short", "main", 0},
 	} {
-		dir := LogDir(root, api.Pods.Ref(test.namespace, test.pod), test.uid)
+		t.Run(name, func(t *testing.T) {
+			dir := LogDir(root, api.Pods.Ref(test.namespace, test.pod), test.uid)
 
-		path, err := filepath.Rel(root, LogPath(dir, test.container, test.run))
-		if err != nil {
-			t.Fatal(err)
-		}
+			path, err := filepath.Rel(root, LogPath(dir, test.container, test.run))
+			if err != nil {
+				t.Fatal(err)
+			}
 
-		m := collector.FindStringSubmatch(path)
-		if m == nil || m[1] != test.namespace || m[2] != test.pod || m[5] != test.container ||
-			m[6] != fmt.Sprint(test.run) || seen[m[3]] || len(filepath.Base(dir)) > 255 {
-			t.Errorf("a collector finds %q in %s, want %+v", m, path, test)
-			continue
-		}
+			m := collector.FindStringSubmatch(path)
+			if m == nil || m[1] != test.namespace || m[2] != test.pod || m[5] != test.container ||
+				m[6] != fmt.Sprint(test.run) || seen[m[3]] || len(filepath.Base(dir)) > 255 {
+				t.Fatalf("a collector finds %q in %s, want %+v", m, path, test)
+			}
 
-		seen[m[3]] = true
+			seen[m[3]] = true
 
-		if got := FindLogDir(root, test.uid); got != "" {
-			t.Errorf("found %s, which does not exist", got)
-		}
+			if got := FindLogDir(root, test.uid); got != "" {
+				t.Errorf("found %s, which does not exist", got)
+			}
 
-		if err := os.MkdirAll(dir, 0o755); err != nil {
-			t.Fatal(err)
-		}
+			if err := os.MkdirAll(dir, 0o755); err != nil {
+				t.Fatal(err)
+			}
 
-		if got := FindLogDir(root, test.uid); got != dir {
-			t.Errorf("found %q by UID, want %s", got, dir)
-		}
+			if got := FindLogDir(root, test.uid); got != dir {
+				t.Errorf("found %q by UID, want %s", got, dir)
+			}
+		})
 	}
 }
 

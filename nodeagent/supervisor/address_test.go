@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/vishvananda/netlink"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
@@ -46,7 +47,7 @@ func TestWaitForAddressThatAppearsLate(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := <-done; err != nil {
+	if err := testkit.Receive(t, "the agent continues", done); err != nil {
 		t.Error(err)
 	}
 

@@ -76,7 +76,7 @@ func TestHollowNodes(t *testing.T) {
 	})
 	end()
 
-	if err := <-ended; err != nil {
+	if err := testkit.Receive(t, "the nodes end", ended); err != nil {
 		t.Errorf("the nodes ended: %v", err)
 	}
 

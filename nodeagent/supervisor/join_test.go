@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 )
@@ -74,10 +76,12 @@ func TestDeletedNodeJoinsAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	code := api.Unauthenticated
+	var code atomic.Int64
+	code.Store(int64(api.Unauthenticated))
+
 	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.WriteHeader(int(code))
-		_ = json.NewEncoder(w).Encode(api.Errorf(code, "node w1 was deleted"))
+		w.WriteHeader(int(code.Load()))
+		_ = json.NewEncoder(w).Encode(api.Errorf(api.Code(code.Load()), "node w1 was deleted"))
 	}))
 	srv.TLS = server.ServerTLS()
 	srv.StartTLS()
@@ -92,20 +96,22 @@ func TestDeletedNodeJoinsAgain(t *testing.T) {
 		Token:   used.ID,
 	})
 
-	if _, mustJoin := s.mustJoinAgain(t.Context()); !mustJoin {
-		t.Error("it was deleted, has a new token, and does not join with that")
-	}
+	// An answer that takes too long counts as none.
+	testkit.Eventually(t, "the deleted node decides to join with its new token", func() bool {
+		_, mustJoin := s.mustJoinAgain(t.Context())
+		return mustJoin
+	})
 
 	s.cfg.Join.Token = used.Reveal()
 	if _, mustJoin := s.mustJoinAgain(t.Context()); mustJoin {
-		t.Error("it would join again with its previous token")
+		t.Error("with the previous token: mustJoinAgain = true, want false")
 	}
 
 	s.cfg.Join.Token = given.Reveal()
-	code = api.Unready
+	code.Store(int64(api.Unready))
 
 	if _, mustJoin := s.mustJoinAgain(t.Context()); mustJoin {
-		t.Error("no server answers, and it takes itself for deleted")
+		t.Error("without a ready server: mustJoinAgain = true, want false")
 	}
 }
 

@@ -69,11 +69,14 @@ func TestUnusableHostPaths(t *testing.T) {
 		"link":    "contains a symbolic link on the node",
 		"file":    "is not a directory on the node",
 	} {
-		_, err := n.Mount(t.Context(), pod("exporter", map[string]api.Mount{"/data": {Host: filepath.Join(dir, name)}}))
-		refused, ok := errors.AsType[*HostPathError](err)
-		if !ok || refused.Field != `mounts["/data"].host` || refused.Message != filepath.Join(dir, name)+" "+want ||
-			refused.Advice == "" {
-			t.Errorf("%s: got %#v, want that it %s", name, err, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(dir, name)
+			_, err := n.Mount(t.Context(), pod("exporter", map[string]api.Mount{"/data": {Host: path}}))
+			refused, ok := errors.AsType[*HostPathError](err)
+			if !ok || refused.Field != `mounts["/data"].host` || refused.Message != path+" "+want ||
+				refused.Advice == "" {
+				t.Errorf("%s: got %#v, want that it %s", name, err, want)
+			}
+		})
 	}
 }

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -133,10 +134,12 @@ func TestNextCheck(t *testing.T) {
 		6:  2 * time.Second,
 		50: 2 * time.Second,
 	} {
-		f.Count = count
-		if got := f.nextAt(noon, f.startupDelay(2*time.Second)).Sub(noon); got != want {
-			t.Errorf("after %d checks: %s, want %s", count, got, want)
-		}
+		t.Run(fmt.Sprintf("after %d checks", count), func(t *testing.T) {
+			f.Count = count
+			if got := f.nextAt(noon, f.startupDelay(2*time.Second)).Sub(noon); got != want {
+				t.Errorf("after %d checks: %s, want %s", count, got, want)
+			}
+		})
 	}
 
 	f.Count = 1

@@ -34,10 +34,12 @@ func TestFormatDuration(t *testing.T) {
 		250 * time.Millisecond:  " after 250ms",
 		2540 * time.Millisecond: " after 2.5s",
 	} {
-		got := formatDuration(runtime.Status{StartedAt: start, Exit: runtime.Exit{At: start.Add(ran)}})
-		if got != want {
-			t.Errorf("%s: got %q, want %q", ran, got, want)
-		}
+		t.Run(ran.String(), func(t *testing.T) {
+			got := formatDuration(runtime.Status{StartedAt: start, Exit: runtime.Exit{At: start.Add(ran)}})
+			if got != want {
+				t.Errorf("%s: got %q, want %q", ran, got, want)
+			}
+		})
 	}
 }
 

@@ -16,15 +16,17 @@ func TestStepErrorHasNoSymbol(t *testing.T) {
 		{Action: SignalContainer, Container: "main"},
 		{Action: DrainConnections},
 	} {
-		var o Observed
-		o.SetStepError(fmt.Errorf("%s: scratch space at /big: %w", s, syscall.ENOSPC), time.Unix(1, 0))
+		t.Run(s.String(), func(t *testing.T) {
+			var o Observed
+			o.SetStepError(fmt.Errorf("%s: scratch space at /big: %w", s, syscall.ENOSPC), time.Unix(1, 0))
 
-		if c := o.StepError[0]; c < 'a' || c > 'z' {
-			t.Errorf("error of step %q is %q", s, o.StepError)
-		}
+			if c := o.StepError[0]; c < 'a' || c > 'z' {
+				t.Errorf("error of step %q is %q, want a lower-case letter first", s, o.StepError)
+			}
 
-		if o.DiskFullSince.IsZero() {
-			t.Errorf("%q is not recognized as a full disk", o.StepError)
-		}
+			if o.DiskFullSince.IsZero() {
+				t.Errorf("%q is not recognized as a full disk", o.StepError)
+			}
+		})
 	}
 }

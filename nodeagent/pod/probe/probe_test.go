@@ -119,42 +119,50 @@ func TestRefusedConnectionNamesListeners(t *testing.T) {
 	defer local.Close()
 
 	at := local.Addr().(*net.TCPAddr)
-	if all := listListeners(os.Getpid()); !slices.Contains(all, at.AddrPort()) {
-		t.Errorf("listeners are %v, want %s among them", all, at)
-	}
 
-	for _, c := range []struct {
+	// The kernel's list can skip a socket while other programs close theirs.
+	testkit.Eventually(t, "the listeners include "+at.String(), func() bool {
+		return slices.Contains(listListeners(os.Getpid()), at.AddrPort())
+	})
+
+	for name, c := range map[string]struct {
 		listeners []string
 		want      string
 	}{
-		{nil, ""},
-		{[]string{"127.0.0.1:9000"}, ""},
-		{[]string{"[::]:3000", "0.0.0.0:3000", "10.0.0.1:2000"}, "; the program listens on port 2000, 3000"},
-		{
+		"none":                   {nil, ""},
+		"other port on loopback": {[]string{"127.0.0.1:9000"}, ""},
+		"other ports": {
+			[]string{"[::]:3000", "0.0.0.0:3000", "10.0.0.1:2000"},
+			"; the program listens on port 2000, 3000",
+		},
+		"only loopback": {
 			[]string{"0.0.0.0:3000", "127.0.0.1:80"},
 			"; the program listens only at 127.0.0.1:80, which cannot be reached from outside the pod: make it listen at 0.0.0.0",
 		},
-		{[]string{"127.0.0.1:80", "0.0.0.0:80"}, ""}, // it has begun to listen after the check
-		{
+		"listens since the probe": {[]string{"127.0.0.1:80", "0.0.0.0:80"}, ""},
+		"many ports": {
 			[]string{"0.0.0.0:10000", "0.0.0.0:9", "0.0.0.0:8", "0.0.0.0:7", "0.0.0.0:6", "0.0.0.0:5", "0.0.0.0:4"},
 			"; the program listens on port 4, 5, 6, 7, 8 and 2 others",
 		},
-		{
+		"only IPv6 loopback": {
 			[]string{"[::1]:80"},
 			"; the program listens only at [::1]:80, which cannot be reached from outside the pod: make it listen at 0.0.0.0",
 		},
 	} {
-		var listeners []netip.AddrPort
-		for _, l := range c.listeners {
-			listeners = append(listeners, netip.MustParseAddrPort(l))
-		}
+		t.Run(name, func(t *testing.T) {
+			var listeners []netip.AddrPort
+			for _, l := range c.listeners {
+				listeners = append(listeners, netip.MustParseAddrPort(l))
+			}
 
-		if got := describeListeners(listeners, 80); got != c.want {
-			t.Errorf("%v: got %q, want %q", c.listeners, got, c.want)
-		}
+			if got := describeListeners(listeners, 80); got != c.want {
+				t.Errorf("%v: got %q, want %q", c.listeners, got, c.want)
+			}
+		})
 	}
 
 	none := httptest.NewServer(http.NotFoundHandler())
+	defer none.Close()
 
 	target := Target{
 		IP:      "127.0.0.1",
@@ -167,8 +175,7 @@ func TestRefusedConnectionNamesListeners(t *testing.T) {
 		t.Error("an answer 404 does not count as rejected")
 	}
 
-	none.Close()
-
+	target.Port = int(netip.MustParseAddrPort(testkit.FreeAddress(t)).Port())
 	if err := (Dialer{}).Probe(t.Context(), target); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("got error %v, want a refused connection", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strconv"
 	"testing"
 
 	"github.com/containerd/containerd/v2/pkg/oci"
@@ -65,23 +66,25 @@ func TestAppArmorProfile(t *testing.T) {
 
 func TestIsAppArmorEnabled(t *testing.T) {
 	for text, want := range map[string]bool{"Y\n": true, "N\n": false, "": false} {
-		sys := t.TempDir()
-		for path, b := range map[string]string{
-			"kernel/security/apparmor/profiles":  "",
-			"module/apparmor/parameters/enabled": text,
-		} {
-			if err := os.MkdirAll(filepath.Dir(filepath.Join(sys, path)), 0o755); err != nil {
-				t.Fatal(err)
+		t.Run(strconv.Quote(text), func(t *testing.T) {
+			sys := t.TempDir()
+			for path, b := range map[string]string{
+				"kernel/security/apparmor/profiles":  "",
+				"module/apparmor/parameters/enabled": text,
+			} {
+				if err := os.MkdirAll(filepath.Dir(filepath.Join(sys, path)), 0o755); err != nil {
+					t.Fatal(err)
+				}
+
+				if err := os.WriteFile(filepath.Join(sys, path), []byte(b), 0o600); err != nil {
+					t.Fatal(err)
+				}
 			}
 
-			if err := os.WriteFile(filepath.Join(sys, path), []byte(b), 0o600); err != nil {
-				t.Fatal(err)
+			if got := isAppArmorEnabled(sys); got != want {
+				t.Errorf("parameter %q: got %t, want %t", text, got, want)
 			}
-		}
-
-		if got := isAppArmorEnabled(sys); got != want {
-			t.Errorf("parameter %q: got %t, want %t", text, got, want)
-		}
+		})
 	}
 
 	if isAppArmorEnabled(t.TempDir()) {

@@ -208,7 +208,7 @@ func startBare(
 func bareClient(tb testing.TB, m *machine) *client.Client {
 	tb.Helper()
 
-	c, err := client.New(m.config.Address, client.WithDefaultNamespace("clusterd"))
+	c, err := m.newClient()
 	if err != nil {
 		tb.Fatal(err)
 	}

@@ -101,14 +101,18 @@ func TestSignalNumber(t *testing.T) {
 		"SIGTERM": syscall.SIGTERM, "TERM": syscall.SIGTERM, "sigquit": syscall.SIGQUIT, "9": syscall.SIGKILL,
 		"SIGRTMIN+3": 37, "SIGRTMIN": 34,
 	} {
-		if got, err := signalNumber(name); err != nil || got != want {
-			t.Errorf("%s: got %d (%v), want %d", name, got, err, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got, err := signalNumber(name); err != nil || got != want {
+				t.Errorf("%s: got %d (%v), want %d", name, got, err, want)
+			}
+		})
 	}
 
 	for _, name := range []string{"", "SIGNONE", "0", "SIGRTMIN+99", "-1"} {
-		if got, err := signalNumber(name); err == nil {
-			t.Errorf("%q: got %d, want an error", name, got)
-		}
+		t.Run("invalid "+name, func(t *testing.T) {
+			if got, err := signalNumber(name); err == nil {
+				t.Errorf("%q: got %d, want an error", name, got)
+			}
+		})
 	}
 }

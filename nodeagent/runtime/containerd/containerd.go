@@ -115,7 +115,7 @@ func Open(c Config) (*Runtime, error) {
 		return nil, err
 	}
 
-	daemon, err := client.New(c.Address, client.WithDefaultNamespace(namespace), client.WithTimeout(time.Second))
+	daemon, err := newClient(c.Address)
 	if err != nil {
 		return nil, fmt.Errorf("connect to containerd: %w", err)
 	}

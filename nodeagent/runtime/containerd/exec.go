@@ -24,9 +24,9 @@ import (
 )
 
 const (
-	// cleanupTimeout limits the cleanup after a command.
-	cleanupTimeout = 5 * time.Second
-	// startTimeout limits the start of a command, which is slow on a busy machine.
+	// cleanupTimeout limits the cleanup after a command, which is slow on a busy machine.
+	cleanupTimeout = 30 * time.Second
+	// startTimeout limits the start of a command.
 	startTimeout = 30 * time.Second
 )
 
@@ -242,8 +242,10 @@ func (c *execCommand) cleanUp(ctx context.Context, code int, err error) error {
 	defer cancel()
 
 	switch {
+	case c.usesInit && err != nil && c.streams.KeepBackground:
+		stopInit(ctx, c.process, initHangUpTimeout)
 	case c.usesInit && err != nil:
-		stopInit(ctx, c.process)
+		stopInit(ctx, c.process, initStopTimeout)
 	case c.usesInit && isInitFailure(code):
 		err = checkPIDLimit(c.containerPID())
 	case errors.Is(err, runtime.ErrCannotStart) && !canRun(c.containerPID(), c.spec):

@@ -75,8 +75,8 @@ func TestExecLeavesNoProcesses(t *testing.T) {
 	}
 }
 
-// endOthers kills the waiting processes of a container except the first one.
-func endOthers(t *testing.T, first int) {
+// killIdleProcesses kills the processes of a container that only wait, except the first one.
+func killIdleProcesses(t *testing.T, first int) {
 	t.Helper()
 
 	for _, process := range listProcesses(t, first) {
@@ -85,21 +85,28 @@ func endOthers(t *testing.T, first int) {
 			continue
 		}
 
-		if err := syscall.Kill(process.PID, syscall.SIGKILL); err != nil {
+		if err := syscall.Kill(process.PID, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 			t.Fatal(err)
 		}
 	}
 }
 
-func awaitProcesses(t *testing.T, first, want int) {
+func checkProcessCount(t *testing.T, first, want int) error {
+	if got := len(listProcesses(t, first)); got != want {
+		return fmt.Errorf("got %d processes, want %d", got, want)
+	}
+
+	return nil
+}
+
+// killUntilLeft kills idle processes until the container has a number of processes. One attempt is not enough,
+// because a process that has just started has no command line yet.
+func killUntilLeft(t *testing.T, first, want int) {
 	t.Helper()
 
-	testkit.EventuallyNoError(t, "processes have ended", func() error {
-		if got := len(listProcesses(t, first)); got != want {
-			return fmt.Errorf("got %d processes, want %d", got, want)
-		}
-
-		return nil
+	testkit.EventuallyNoError(t, "the killed processes are reaped", func() error {
+		killIdleProcesses(t, first)
+		return checkProcessCount(t, first, want)
 	})
 }
 
@@ -119,9 +126,10 @@ func TestExecKeepsBackground(t *testing.T) {
 		t.Errorf("got code %d (%v) and %q, want 4 and the line", code, err, &out)
 	}
 
-	awaitProcesses(t, first, 4) // PID 1, the two, and clusterd-init
-	endOthers(t, first)
-	awaitProcesses(t, first, 1)
+	testkit.EventuallyNoError(t, "PID 1, clusterd-init and two background processes are left", func() error {
+		return checkProcessCount(t, first, 4)
+	})
+	killUntilLeft(t, first, 1)
 }
 
 // As PID 1, clusterd-init reaps orphans, passes signals on, and exits with the program's
@@ -132,8 +140,7 @@ func TestInitProcess(t *testing.T) {
 	c.Init = true
 	first := p.start(c).PID
 	p.waitFor(c, "ready")
-	endOthers(t, first)
-	awaitProcesses(t, first, 2)
+	killUntilLeft(t, first, 2)
 
 	if err := p.m.runtime.Signal(t.Context(), c.ID, "SIGTERM"); err != nil {
 		t.Fatal(err)

@@ -30,8 +30,13 @@ const initTarget = "/dev/clusterd-init"
 // initStop is the signal that makes clusterd-init end its command.
 const initStop = syscall.SIGPWR
 
-// initStopTimeout is how long clusterd-init may take for that.
-const initStopTimeout = 3 * time.Second
+const (
+	// initStopTimeout is how long clusterd-init may take to end a command with all its processes. After that it
+	// is killed, and they remain as orphans.
+	initStopTimeout = 20 * time.Second
+	// initHangUpTimeout applies instead if background processes are kept: clusterd-init then stays with them.
+	initHangUpTimeout = 3 * time.Second
+)
 
 func (c Config) init() string { return filepath.Join(filepath.Dir(c.Shim), "clusterd-init") }
 
@@ -74,8 +79,8 @@ func withInitProcess(_ context.Context, _ oci.Client, _ *containers.Container, s
 
 // stopInit ends a command with its processes and waits for that. It repeats the signal,
 // because clusterd-init misses signals while it starts.
-func stopInit(ctx context.Context, p client.Process) {
-	ctx, cancel := context.WithTimeout(ctx, initStopTimeout)
+func stopInit(ctx context.Context, p client.Process, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	exited, err := p.Wait(ctx)

@@ -281,9 +281,14 @@ func (m *machine) leaks() []string {
 	}
 }
 
+// newClient returns containerd's own client for the daemon.
+func (m *machine) newClient() (*client.Client, error) {
+	return client.New(m.config.Address, client.WithDefaultNamespace("clusterd"), client.WithTimeout(testkit.Timeout))
+}
+
 // collect runs the daemon's garbage collection.
 func (m *machine) collect() error {
-	c, err := client.New(m.config.Address, client.WithDefaultNamespace("clusterd"))
+	c, err := m.newClient()
 	if err != nil {
 		return err
 	}

@@ -409,14 +409,16 @@ func TestImpossibleSettings(t *testing.T) {
 			mounts: []runtime.Mount{{Source: dir, Target: "/ro", ReadOnly: true}, {Source: dir, Target: "/ro/new/dir"}},
 		},
 	} {
-		c := p.container(strconv.Itoa(i), "exit=0")
+		t.Run(change.field, func(t *testing.T) {
+			c := p.container(strconv.Itoa(i), "exit=0")
 
-		c.Ulimits = change.ulimits
-		c.Mounts = change.mounts
-		err := p.tryStart(c)
-		if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != change.field {
-			t.Errorf("got %v, want an error about %s", err, change.field)
-		}
+			c.Ulimits = change.ulimits
+			c.Mounts = change.mounts
+			err := p.tryStart(c)
+			if refused, ok := errors.AsType[*runtime.SettingError](err); !ok || refused.Field != change.field {
+				t.Errorf("got %v, want an error about %s", err, change.field)
+			}
+		})
 	}
 }
 
@@ -463,6 +465,15 @@ func TestFlood(t *testing.T) {
 	if e := p.exit(c.ID); e.Code != 0 {
 		t.Fatalf("got the exit %+v, want code 0", e)
 	}
+
+	// The shim reports an exit after two seconds, even if it has not copied all output.
+	testkit.Eventually(t, "the log has the last line", func() bool {
+		for l := range logfile.Read(t.Context(), c.LogPath, logfile.Query{Tail: 1}) {
+			return l.Text == fmt.Sprint("line ", lines-1)
+		}
+
+		return false
+	})
 
 	first := -1
 	next := 0
@@ -515,19 +526,34 @@ func TestSlowShimSurvivesRestart(t *testing.T) {
 	p := newPod(t)
 	c := p.container("main", "forever")
 	before := p.start(c)
-	p.m.crash(t, func() {
-		for _, pid := range p.m.listShims() {
-			if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
-				t.Error(err)
-			}
-
-			time.AfterFunc(8*time.Second, func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
-		}
-	})
+	p.m.crash(t, func() { p.pauseShims(8 * time.Second) })
 
 	now, err := p.m.runtime.Status(t.Context(), c.ID)
 	if err != nil || now.State != runtime.Running || now.PID != before.PID {
 		t.Errorf("got %+v (%v), want the running process %d", now, err, before.PID)
+	}
+}
+
+// containerd waits two seconds for a shim. The containers of a slower one must not count as ended.
+func TestContainerOfSlowShimIsRunning(t *testing.T) {
+	p := newPod(t)
+	before := p.start(p.container("main", "forever"))
+	p.pauseShims(5 * time.Second)
+
+	all, err := p.m.runtime.List(t.Context())
+	if err != nil || len(all) != 1 || all[0].State != runtime.Running || all[0].PID != before.PID {
+		t.Errorf("containers = %+v (%v), want the running process %d", all, err, before.PID)
+	}
+}
+
+// pauseShims stops the shims of the machine, and lets them continue after a time.
+func (p *pod) pauseShims(duration time.Duration) {
+	for _, pid := range p.m.listShims() {
+		if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+			p.t.Error(err)
+		}
+
+		time.AfterFunc(duration, func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
 	}
 }
 
@@ -542,6 +568,9 @@ func TestShimDies(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
+	// The exit is unknown until containerd has cleaned up after the shim.
+	testkit.Eventually(t, "the exit status is known", func() bool { return !p.exit(c.ID).Unknown })
 
 	if e := p.exit(c.ID); e.Code != 137 || e.Unknown {
 		t.Errorf("got the exit %+v, want code 137", e)
@@ -786,7 +815,7 @@ func TestPrivateRegistry(t *testing.T) {
 
 	f := runtime.Fetch{Reference: strings.TrimPrefix(server.URL, "http://") + "/team/private:1"}
 	if _, err := p.m.runtime.Pull(t.Context(), f); !errors.Is(err, runtime.ErrRefused) {
-		t.Errorf("as anybody: got %v, want %v", err, runtime.ErrRefused)
+		t.Errorf("without credentials: got %v, want %v", err, runtime.ErrRefused)
 	}
 
 	f.Credentials = runtime.Credentials{Username: "shop", Password: "guess"}

@@ -65,7 +65,7 @@ func (r *Runtime) List(ctx context.Context) ([]runtime.Status, error) {
 
 	list := make([]runtime.Status, 0, len(all))
 	for _, c := range all {
-		status, err := r.newStatus(c, processes[c.ID])
+		status, err := r.newListedStatus(ctx, c, processes[c.ID])
 		if err != nil {
 			return nil, fmt.Errorf("list containers: %w", err)
 		}
@@ -74,6 +74,30 @@ func (r *Runtime) List(ctx context.Context) ([]runtime.Status, error) {
 	}
 
 	return list, r.waitForExits(ctx, list)
+}
+
+// newListedStatus is newStatus for a process from containerd's list of tasks. That list leaves out the tasks of
+// slow shims, so a container without a process and without an exit status may still be running.
+func (r *Runtime) newListedStatus(
+	ctx context.Context, c containers.Container, process *tasktypes.Process,
+) (runtime.Status, error) {
+	status, err := r.newStatus(c, process)
+
+	_, isLost := r.lostExits.Load(c.ID)
+	if err != nil || !status.Exit.Unknown || isLost {
+		return status, err
+	}
+
+	task, err := r.client.TaskService().Get(ctx, &tasks.GetRequest{ContainerID: c.ID})
+	if err := errgrpc.ToNative(err); errdefs.IsNotFound(err) || errdefs.IsDeadlineExceeded(err) {
+		return status, ctx.Err() // the shim is dead, or hangs
+	}
+
+	if err != nil {
+		return status, fmt.Errorf("container %s: %w", c.ID, errgrpc.ToNative(err))
+	}
+
+	return r.newStatus(c, task.GetProcess())
 }
 
 // waitForExits waits a moment for the exit status of containers whose shim has just died.

@@ -136,7 +136,7 @@ func (p *process) steps(ctx context.Context, script []string) (int, error) {
 			select {
 			case s := <-p.resize:
 				fmt.Fprintf(p.out, "%dx%d\n", s.Cols, s.Rows)
-			case <-time.After(10 * time.Second):
+			case <-time.After(time.Minute):
 				return 1, nil
 			case <-ctx.Done():
 				return 0, ctx.Err()

@@ -73,14 +73,14 @@ func TestVirtualTime(t *testing.T) {
 		synctest.Wait()
 
 		if rt.IsListening("a") {
-			t.Error("ready too early")
+			t.Error("listening after 29s = true, want false")
 		}
 
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 
 		if !rt.IsListening("a") {
-			t.Error("not ready")
+			t.Error("listening after 31s = false, want true")
 		}
 
 		time.Sleep(time.Minute)
@@ -119,9 +119,11 @@ func TestNamed(t *testing.T) {
 		"docker.io/t/oom-after-1s@sha256:0123": "listen wait=1s oom",
 		"docker.io/library/missing:latest":     "",
 	} {
-		i, _ := fake.Named(ref)
-		if got := strings.Join(i.Script, " "); got != want {
-			t.Errorf("%s: got %q, want %q", ref, got, want)
-		}
+		t.Run(ref, func(t *testing.T) {
+			i, _ := fake.Named(ref)
+			if got := strings.Join(i.Script, " "); got != want {
+				t.Errorf("%s: got %q, want %q", ref, got, want)
+			}
+		})
 	}
 }

@@ -78,7 +78,7 @@ func TestUnfinishedLine(t *testing.T) {
 		synctest.Wait()
 
 		if got := texts(read(t, path, Query{})); got != "version 1.2\n" {
-			t.Errorf("the log has: got %q, want %q", got, "version 1.2\n")
+			t.Errorf("log: got %q, want %q", got, "version 1.2\n")
 		}
 
 		in.Close()
@@ -131,7 +131,7 @@ func TestUnreadableLineIsAnError(t *testing.T) {
 
 	for _, err := range Read(t.Context(), path, Query{}) {
 		if err == nil {
-			t.Error("no error")
+			t.Error("reading an invalid record: got no error, want one")
 		}
 	}
 }

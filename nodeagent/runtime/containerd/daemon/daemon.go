@@ -111,6 +111,9 @@ imports = []
   # At its start, containerd kills the containers of each shim that does not answer in this
   # time. The default of 5 seconds is too short for an overloaded node.
   "io.containerd.timeout.shim.load" = "1m"
+  # So are those for the end of a shim and the cleanup after a dead one, which would leave processes behind.
+  "io.containerd.timeout.shim.shutdown" = "30s"
+  "io.containerd.timeout.shim.cleanup" = "30s"
 
 [plugins."io.containerd.server.v1.grpc"]
   address = %q

@@ -39,9 +39,11 @@ func TestPrepareRefuses(t *testing.T) {
 		"must be absolute": {DataDir: "/d", RunDir: "r"},
 		"too long":         {DataDir: "/d", RunDir: filepath.Join("/tmp", strings.Repeat("x", 60))},
 	} {
-		if _, err := c.Prepare(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%+v: got %v, want %q", c, err, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if _, err := c.Prepare(); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%+v: got %v, want %q", c, err, want)
+			}
+		})
 	}
 
 	if err := Main(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "--config") {

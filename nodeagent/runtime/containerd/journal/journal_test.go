@@ -41,13 +41,13 @@ func TestOOM(t *testing.T) {
 		record Record
 		want   bool
 	}{
-		"itself":                  {Record{Exit: &Exit{137, end}, OOMAt: end.Add(-100 * time.Millisecond)}, true},
-		"the notice came late":    {Record{Exit: &Exit{137, end}, OOMAt: end.Add(100 * time.Millisecond)}, true},
-		"a child, and it gave up": {Record{Exit: &Exit{1, end}, OOMAt: end.Add(-time.Second)}, true},
+		"main process":            {Record{Exit: &Exit{137, end}, OOMAt: end.Add(-100 * time.Millisecond)}, true},
+		"late notification":       {Record{Exit: &Exit{137, end}, OOMAt: end.Add(100 * time.Millisecond)}, true},
+		"a child, then a failure": {Record{Exit: &Exit{1, end}, OOMAt: end.Add(-time.Second)}, true},
 		"a child, an hour ago":    {Record{Exit: &Exit{143, end}, OOMAt: end.Add(-time.Hour)}, false},
-		"a child, and it is done": {Record{Exit: &Exit{0, end}, OOMAt: end.Add(-time.Second)}, false},
-		"a child, and it goes on": {Record{OOMAt: end}, false},
-		"killed by someone":       {Record{Exit: &Exit{137, end}}, false},
+		"a child, then a success": {Record{Exit: &Exit{0, end}, OOMAt: end.Add(-time.Second)}, false},
+		"a child, still running":  {Record{OOMAt: end}, false},
+		"killed by a signal":      {Record{Exit: &Exit{137, end}}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := c.record.OOM(); got != c.want {

@@ -10,6 +10,7 @@
 //	write=PATH     writes a file, or prints the error
 //	link=PATH      prints the target of a link, such as /proc/self/ns/net
 //	fork=N         starts N children that keep running
+//	exhaust        starts children until its limit of processes is reached
 //	flood=N        prints N numbered lines
 //	hostname       prints the host name
 //	long=N         prints one line of N bytes
@@ -35,6 +36,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -73,6 +75,7 @@ var steps = map[string]func(value string){
 	"write":       func(v string) { report(os.WriteFile(v, []byte("x"), 0o600)) },
 	"link":        link,
 	"fork":        fork,
+	"exhaust":     exhaustPIDs,
 	"flood":       flood,
 	"id":          func(string) { fmt.Printf("%d:%d\n", os.Getuid(), os.Getgid()) },
 	"rights":      func(string) { rights() },
@@ -215,6 +218,42 @@ func fork(v string) {
 			return
 		}
 	}
+}
+
+// exhaustPIDs starts children until the kernel refuses one. It pauses each of them, because a Go program that
+// cannot create a thread crashes, and then frees its other threads at a random time.
+func exhaustPIDs(string) {
+	reserveThreads()
+
+	for {
+		c := exec.Command(os.Args[0], "forever")
+		if err := c.Start(); err != nil {
+			fmt.Println(err)
+			return
+		}
+
+		report(c.Process.Signal(syscall.SIGSTOP))
+	}
+}
+
+// reserveThreads leaves the Go runtime with idle threads, so that it needs no new one later.
+func reserveThreads() {
+	const threads = 6
+
+	var locked, unlocked sync.WaitGroup
+	locked.Add(threads)
+
+	for range threads {
+		unlocked.Go(func() {
+			runtime.LockOSThread()
+			defer runtime.UnlockOSThread()
+
+			locked.Done()
+			locked.Wait()
+		})
+	}
+
+	unlocked.Wait()
 }
 
 func flood(v string) {
