@@ -53,9 +53,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
 )
 
-// holdFor is how long a starting agent waits for the API server before it starts pods
+// startupHold is how long a starting agent waits for the API server before it starts pods
 // from their checkpoints alone.
-const holdFor = 10 * time.Second
+const startupHold = 10 * time.Second
 
 // Config of an Agent. It has the parts that differ between a machine and a simulated
 // node.
@@ -78,8 +78,8 @@ type Config struct {
 	// Dial connects to an address (host:port) of a pod. Nil: TCP from the node.
 	Dial func(ctx context.Context, address string) (io.ReadWriteCloser, error)
 
-	ImageNotes string                               // file with data about images; empty: kept in memory
-	ImageDisk  func() (used, size int64, err error) // usage of the images' disk in bytes; nil: never full
+	ImageRecords string                               // file with data about images; empty: kept in memory
+	ImageDisk    func() (used, size int64, err error) // usage of the images' disk in bytes; nil: never full
 	// ImageInodes returns the usage of the images' disk in inodes. Nil: they never run out.
 	ImageInodes func() (used, total int64, err error)
 
@@ -164,7 +164,7 @@ func New(cfg Config) *Agent {
 	// Images, lease and pods call each other, but only once they run.
 	a.images = image.New(image.Config{
 		Runtime:     cfg.Runtime,
-		Path:        cfg.ImageNotes,
+		Path:        cfg.ImageRecords,
 		Disk:        cfg.ImageDisk,
 		Log:         cfg.Log.Named("image"),
 		ImageAdded:  func() { a.pods.RetryImages() },
@@ -189,7 +189,7 @@ func New(cfg Config) *Agent {
 		Store:     cfg.Store,
 		Logs:      cfg.Logs,
 		Files:     cfg.Files,
-		HoldFor:   holdFor,
+		HoldFor:   startupHold,
 		Contents:  content.New(cfg.Contents, server.fetchVersion),
 		Log:       cfg.Log.Named("pod"),
 	})

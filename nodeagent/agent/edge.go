@@ -41,6 +41,7 @@ func (h edgeHandler) serveRoute(w http.ResponseWriter, r *http.Request) error {
 
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
+
 	w.Header().Set("Content-Type", "application/json")
 
 	return json.NewEncoder(w).Encode(h.edge.WaitForRoute(ctx, r.PathValue("namespace"), r.PathValue("name"), revision))

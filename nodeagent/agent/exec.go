@@ -50,6 +50,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		return api.Errorf(api.BadRequest, "%s", err)
 	}
 	defer conn.Close()
+
 	frames := tunnel.NewFrames(conn)
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	defer cancel()

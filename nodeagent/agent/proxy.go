@@ -40,6 +40,7 @@ func forwardGet(w http.ResponseWriter, r *http.Request, to io.ReadWriteCloser, a
 		return api.Errorf(api.Conflict, "the pod does not answer HTTP requests at %s: %s", address, trimAddress(err))
 	}
 	defer resp.Body.Close()
+
 	waiting.Stop()
 	limited.N = math.MaxInt64
 

@@ -52,9 +52,11 @@ func TestForwardGet(t *testing.T) {
 					return
 				}
 				defer conn.Close()
+
 				fmt.Fprint(conn, test.raw)
 			}))
 			defer pod.Close()
+
 			address := pod.Listener.Addr().String()
 
 			conn, err := net.Dial("tcp", address)
@@ -62,6 +64,7 @@ func TestForwardGet(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
+
 			r := httptest.NewRequest("GET", "/", nil)
 			w := httptest.NewRecorder()
 			r.Header.Set("Accept", "*/*")

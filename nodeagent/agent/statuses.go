@@ -74,6 +74,7 @@ func (s *statusWriter) run(ctx context.Context) {
 func (s *statusWriter) take() []*statusWrite {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	n := min(len(s.waiting), maxStatuses)
 	pending := s.waiting[:n:n]
 	s.waiting = s.waiting[n:]

@@ -40,6 +40,7 @@ type usageMeter struct {
 func (m *usageMeter) serve(w http.ResponseWriter, r *http.Request) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	before := m.last
 
 	now, err := m.measure(r.Context())

@@ -32,8 +32,8 @@ type Storage interface {
 // stopped.
 const volumeRetryInterval = 2 * time.Second
 
-// retryCost is how many times the duration of an attempt the next one is delayed. So the
-// check of a large file system does not keep the node's disk busy.
+// retryCost is the delay before the next attempt, as a multiple of the duration of the last one.
+// It keeps the check of a large file system from occupying the node's disk.
 const retryCost = 20
 
 // volumeKeeper keeps the node's volumes as declared.
@@ -98,10 +98,14 @@ func (k volumeKeeper) reconcileDue(ctx context.Context, volumes []*api.Volume, r
 
 	for _, v := range volumes {
 		key := fmt.Sprint(v.Meta.UID, v.Meta.Generation, v.Meta.IsDeleting())
-		if startedAt := time.Now(); startedAt.After(retryAt[key]) {
-			k.reconcile(ctx, v)
-			retryAt[key] = time.Now().Add(retryCost * time.Since(startedAt))
+
+		startedAt := time.Now()
+		if !startedAt.After(retryAt[key]) {
+			continue
 		}
+
+		k.reconcile(ctx, v)
+		retryAt[key] = time.Now().Add(retryCost * time.Since(startedAt))
 	}
 }
 
@@ -138,9 +142,11 @@ func (k volumeKeeper) reconcile(ctx context.Context, v *api.Volume) {
 		return
 	}
 
-	o := *v
-	o.Status.Data = data
-	if _, err := client.Of(k.client, api.Volumes).PutPart(ctx, &o, "data"); err != nil && ctx.Err() == nil {
+	updated := *v
+	updated.Status.Data = data
+
+	_, err = client.Of(k.client, api.Volumes).PutPart(ctx, &updated, "data")
+	if err != nil && ctx.Err() == nil {
 		k.log.Debug("volume status not written; retrying", "ref", v.Ref(), "error", err)
 	}
 }

@@ -256,7 +256,7 @@ func (r cleanupShim) Stop(ctx context.Context, id string) (shim.StopStatus, erro
 
 // recordLostExit writes an exit status to the journal if the dead shim has not done so.
 func recordLostExit(bundle, id string, status shim.StopStatus) error {
-	settings, err := readAnnotations(bundle)
+	annotations, err := readAnnotations(bundle)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
@@ -265,7 +265,7 @@ func recordLostExit(bundle, id string, status shim.StopStatus) error {
 		return err
 	}
 
-	dir := settings[journal.DirAnnotation]
+	dir := annotations[journal.DirAnnotation]
 	if dir == "" {
 		return nil
 	}

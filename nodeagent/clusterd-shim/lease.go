@@ -56,8 +56,11 @@ func (s *service) enforceLease(id, path string, ended <-chan struct{}) {
 	}
 }
 
+// killTimeout limits one attempt to kill a container whose lease has expired.
+const killTimeout = 5 * time.Second
+
 func (s *service) killAll(id string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), killTimeout)
 	defer cancel()
 
 	_, err := s.TTRPCTaskService.Kill(ctx, &taskapi.KillRequest{ID: id, Signal: uint32(unix.SIGKILL), All: true})

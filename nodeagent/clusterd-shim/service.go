@@ -23,26 +23,28 @@ type service struct {
 	containers *containers
 }
 
+// RegisterTTRPC registers this service in place of the one that it wraps.
 func (s *service) RegisterTTRPC(server *ttrpc.Server) error {
 	taskapi.RegisterTTRPCTaskService(server, s)
 	return nil
 }
 
+// Create creates a container with its log, and enforces its run lease.
 func (s *service) Create(ctx context.Context, r *taskapi.CreateTaskRequest) (*taskapi.CreateTaskResponse, error) {
-	settings, err := readAnnotations(r.Bundle)
+	annotations, err := readAnnotations(r.Bundle)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read spec of container %s: %w", r.ID, err)
 	}
 
 	c := &container{
 		id:       r.ID,
-		dir:      settings[journal.DirAnnotation],
-		lease:    settings[journal.LeaseAnnotation],
+		dir:      annotations[journal.DirAnnotation],
+		lease:    annotations[journal.LeaseAnnotation],
 		recorded: make(chan struct{}),
 	}
 
 	hasStreams := r.Stdout != "" || r.Stderr != "" || r.Terminal
-	if path := settings[journal.LogAnnotation]; path != "" && !hasStreams {
+	if path := annotations[journal.LogAnnotation]; path != "" && !hasStreams {
 		output, err := openLog(path)
 		if err != nil {
 			return nil, fmt.Errorf("open log of container %s: %w", r.ID, err)
@@ -74,6 +76,7 @@ func (s *service) Create(ctx context.Context, r *taskapi.CreateTaskRequest) (*ta
 	return response, nil
 }
 
+// Start writes the start of a container to the journal, and then starts it.
 func (s *service) Start(ctx context.Context, r *taskapi.StartRequest) (*taskapi.StartResponse, error) {
 	if c := s.containers.get(r.ID); c != nil && r.ExecID == "" {
 		if err := checkLease(r.ID, c.lease); err != nil {
@@ -88,6 +91,7 @@ func (s *service) Start(ctx context.Context, r *taskapi.StartRequest) (*taskapi.
 	return s.TTRPCTaskService.Start(ctx, r)
 }
 
+// State reports that a container has stopped only after its exit is recorded.
 func (s *service) State(ctx context.Context, r *taskapi.StateRequest) (*taskapi.StateResponse, error) {
 	state, err := s.TTRPCTaskService.State(ctx, r)
 	if err != nil {
@@ -118,6 +122,7 @@ func (s *service) Pids(ctx context.Context, r *taskapi.PidsRequest) (*taskapi.Pi
 	return response, nil
 }
 
+// Delete deletes a container or a command. It closes the log of a container.
 func (s *service) Delete(ctx context.Context, r *taskapi.DeleteRequest) (*taskapi.DeleteResponse, error) {
 	response, err := s.TTRPCTaskService.Delete(ctx, r)
 	if err == nil && r.ExecID == "" {

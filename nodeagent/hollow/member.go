@@ -117,6 +117,7 @@ func (m *Member) setReportServers(servers []string) error {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.reports = reports
 
 	return nil
@@ -173,9 +174,12 @@ func (m *Member) renewCertificate(ctx context.Context) (err error) {
 	return err
 }
 
+// seedsTimeout limits the request for the gossip addresses of the servers.
+const seedsTimeout = time.Second
+
 // Seeds returns the gossip addresses of the servers.
 func (m *Member) Seeds(ctx context.Context) []string {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(ctx, seedsTimeout)
 	defer cancel()
 
 	return agent.Seeds(ctx, m.client)

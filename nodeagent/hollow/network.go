@@ -28,6 +28,7 @@ type Network struct {
 func (n *Network) Break(err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	n.broken = err
 }
 
@@ -95,6 +96,7 @@ func (n *Network) findFreeAddress() (netip.Addr, bool) {
 func (n *Network) Teardown(_ context.Context, uid string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	delete(n.leases, uid)
 	delete(n.up, uid)
 
@@ -126,5 +128,6 @@ func (n *Network) hasAddress(ip string) bool {
 func (n *Network) reboot() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	clear(n.up)
 }

@@ -26,6 +26,7 @@ type Storage struct {
 func (s *Storage) Break(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.broken = err
 }
 
@@ -89,6 +90,7 @@ func (s *Storage) IsFull(string) bool {
 func (s *Storage) Unmount(_ context.Context, uid string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delete(s.pods, uid)
 
 	return nil
@@ -118,6 +120,7 @@ func (s *Storage) Resize(_ context.Context, v *api.Volume) (int64, error) {
 func (s *Storage) Remove(_ context.Context, uid string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delete(s.volumes, uid)
 
 	return nil

@@ -39,6 +39,7 @@ func TestCopySurvivesRestart(t *testing.T) {
 			})
 			ctx, cancel := context.WithTimeout(t.Context(), saveInterval/2)
 			defer cancel()
+
 			_ = m.Run(ctx)
 
 			if !slices.Equal(got, want) {

@@ -47,6 +47,7 @@ func newServer() *fakeServer {
 func (s *fakeServer) put(plural, name string, object any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	revision := int64(len(s.log) + 1)
 	line, _ := json.Marshal(map[string]any{"type": "put", "revision": revision, "object": object})
 	s.log = append(s.log, change{plural, name, line, object, revision})
@@ -68,6 +69,7 @@ func (s *fakeServer) stop() {
 func (s *fakeServer) start() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.down = false
 	s.requests = nil
 }
@@ -99,6 +101,7 @@ func (s *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.requests = append(s.requests, verb+" "+plural)
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
+
 	id := len(s.streams)
 	s.streams[id] = cancel
 	log := s.log
@@ -169,12 +172,14 @@ type fakeSink struct {
 func (s *fakeSink) note(format string, a ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.calls = append(s.calls, fmt.Sprintf(format, a...))
 }
 
 func (s *fakeSink) take() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	calls := s.calls
 	s.calls = nil
 	slices.Sort(calls) // the two watches race

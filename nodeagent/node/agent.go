@@ -60,14 +60,15 @@ func (n *Node) openAgent() error {
 			Resolv: renderResolvConf,
 		},
 
-		ImageNotes:  n.cfg.dataPath("images.json"),
-		ImageDisk:   func() (int64, int64, error) { return readDiskUsage(n.cfg.DataDir) },
-		ImageInodes: func() (int64, int64, error) { return readInodeUsage(n.cfg.DataDir) },
+		ImageRecords: n.cfg.dataPath("images.json"),
+		ImageDisk:    func() (int64, int64, error) { return readDiskUsage(n.cfg.DataDir) },
+		ImageInodes:  func() (int64, int64, error) { return readInodeUsage(n.cfg.DataDir) },
 	})
 
 	return nil
 }
 
+// newChecks returns the health checks of the machine.
 func (n *Node) newChecks() []agent.Check {
 	return health.NewChecks(health.Parts{
 		DataDir:        n.cfg.DataDir,
@@ -82,6 +83,7 @@ func (n *Node) newChecks() []agent.Check {
 	})
 }
 
+// runAgent runs the agent once the container runtime answers.
 func (n *Node) runAgent(ctx context.Context) error {
 	if err := n.waitForRuntime(ctx); err != nil {
 		return err

@@ -173,6 +173,7 @@ func (m *CheckpointMemory) Save(uid string, checkpoint []byte) error {
 func (m *CheckpointMemory) Delete(uid string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	delete(m.checkpoints, uid)
 
 	return nil

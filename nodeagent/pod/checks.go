@@ -95,6 +95,7 @@ func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api
 func (w *worker) exec(ctx context.Context, p *api.Pod, id string, command []string, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	output := &outputTail{}
 	code, err := w.cfg.Runtime.Exec(ctx, id, command, false, runtime.ExecIO{Stdout: output, Stderr: output})
 
@@ -147,6 +148,7 @@ func (o *outputTail) Write(b []byte) (int, error) {
 
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	o.b = append(o.b, b...)
 	o.b = o.b[max(0, len(o.b)-size):]
 

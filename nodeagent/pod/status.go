@@ -75,6 +75,7 @@ type eventQueue struct {
 func (q *eventQueue) add(events []api.Event) (startSending bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	q.events = append(q.events, events...)
 	startSending = !q.sending
 	q.sending = true
@@ -159,6 +160,7 @@ func (w *worker) reportStatus(ctx context.Context) {
 	w.async.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 		defer cancel()
+
 		stored, err := w.cfg.API.PutStatus(ctx, p)
 		w.enqueue(func() { w.finishStatusWrite(st, term, stored, err) })
 	})

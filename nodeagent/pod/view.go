@@ -50,6 +50,7 @@ func (v *views) set(uid string, view View) {
 func (v *views) remove(uid string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	delete(v.pods, uid)
 	v.notify()
 }
@@ -64,6 +65,7 @@ func (v *views) notify() {
 func (m *Manager) View(uid string) (v View, ok bool, changed <-chan struct{}) {
 	m.views.mu.Lock()
 	defer m.views.mu.Unlock()
+
 	v, ok = m.views.pods[uid]
 
 	return v, ok, m.views.changed

@@ -45,6 +45,7 @@ func TestSaverRetries(t *testing.T) {
 
 		s := StartSaver[int](path, time.Second, hclog.NewNullLogger())
 		defer s.Close()
+
 		s.Save(func() int { return 1 })
 		synctest.Wait()
 

@@ -40,9 +40,12 @@ func (s *Supervisor) runGossip(ctx context.Context, g *gossip.Gossip) {
 	}
 }
 
+// seedsTimeout limits the request for the gossip addresses of the servers.
+const seedsTimeout = 5 * time.Second
+
 // fetchSeeds returns the gossip addresses of the servers, or none if no server answers.
 func (s *Supervisor) fetchSeeds(ctx context.Context) []string {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, seedsTimeout)
 	defer cancel()
 
 	c, _, err := membership.NewClient(s.cfg.DataDir)

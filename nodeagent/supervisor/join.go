@@ -125,6 +125,9 @@ func setPrefixes(member *membership.Membership, result *pki.JoinResult) (err err
 	return err
 }
 
+// deletionCheckTimeout is how long a starting node waits for a server to say whether it was deleted.
+const deletionCheckTimeout = 3 * time.Second
+
 // mustJoinAgain reports whether the node was deleted from the cluster and has a new join
 // token, and then returns the servers that it knew. If no server confirms that, the node
 // remains a member.
@@ -139,7 +142,7 @@ func (s *Supervisor) mustJoinAgain(ctx context.Context) (servers []string, mustJ
 		return nil, false
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, deletionCheckTimeout)
 	defer cancel()
 
 	_, err = client.Of(c, api.Nodes).Get(ctx, "", member.Name)
@@ -207,13 +210,16 @@ func (s *Supervisor) requestJoin(ctx context.Context, token pki.JoinToken) (resu
 	return result, err
 }
 
+// joinTimeout limits one attempt to join.
+const joinTimeout = 15 * time.Second
+
 // retryJoin tries to join until that succeeds or fails permanently.
 func retryJoin(ctx context.Context, log hclog.Logger, join func(context.Context) error) error {
 	startedAt := time.Now()
 	warned := false
 
 	for {
-		attempt, cancel := context.WithTimeout(ctx, 15*time.Second)
+		attempt, cancel := context.WithTimeout(ctx, joinTimeout)
 		err := join(attempt)
 		cancel()
 

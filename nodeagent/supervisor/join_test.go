@@ -86,6 +86,7 @@ func TestDeletedNodeJoinsAgain(t *testing.T) {
 	srv.TLS = server.ServerTLS()
 	srv.StartTLS()
 	defer srv.Close()
+
 	used := pki.NewJoinToken(ca.Pin())
 	given := pki.NewJoinToken(ca.Pin())
 

@@ -49,11 +49,14 @@ func Leave(ctx context.Context, runDir string) (isConfirmed bool, err error) {
 	return lock.hasLeft(), nil
 }
 
+// gossipLeaveTimeout limits how long a leaving node notifies the other gossip members.
+const gossipLeaveTimeout = 4 * time.Second
+
 // leave tells the cluster that the node leaves. Each step is tried, even if another one fails.
 func (s *Supervisor) leave(ctx context.Context, g *gossip.Gossip) {
 	s.log.Info("leaving the cluster")
 
-	if err := g.Leave(4 * time.Second); err != nil {
+	if err := g.Leave(gossipLeaveTimeout); err != nil {
 		s.log.Warn("not all gossip members were notified", "error", err)
 	}
 

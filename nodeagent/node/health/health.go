@@ -143,10 +143,13 @@ func (p Parts) checkCgroups(context.Context) error {
 		p.Cgroups)
 }
 
+// lookupTimeout is how long the resolver for pods may take to answer.
+const lookupTimeout = 3 * time.Second
+
 // checkDNS queries the resolver for pods. The answer that the name does not exist shows
 // that it works.
 func (p Parts) checkDNS(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
 	err := p.Lookup(ctx, "health.cluster.local.")

@@ -157,6 +157,7 @@ func (s *Store) Get(ctx context.Context, p *api.Pod) (Values, error) {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.pods[p.Meta.UID] = have
 
 	return have, nil
@@ -190,6 +191,7 @@ func (s *Store) Cached(p *api.Pod) Values {
 func (s *Store) Remove(uid string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delete(s.pods, uid)
 
 	if s.dir == "" {

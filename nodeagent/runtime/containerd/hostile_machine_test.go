@@ -21,7 +21,7 @@ func TestHostile(t *testing.T) {
 	neighbour := p.container("neighbour", "forever")
 	p.start(neighbour)
 	bad := p.container(
-		"bad", "ignore-term", "zombies=8", "inotify=500", "long=8000000", "exhaust", "flood=20000", "forever",
+		"bad", "ignore-term", "zombies=8", "inotify=500", "long=8000000", "exhaust=500", "flood=20000", "forever",
 	)
 	bad.CPU = 100
 	bad.CPULimit = 500

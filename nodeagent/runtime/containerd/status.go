@@ -89,12 +89,14 @@ func (r *Runtime) newListedStatus(
 	}
 
 	task, err := r.client.TaskService().Get(ctx, &tasks.GetRequest{ContainerID: c.ID})
-	if err := errgrpc.ToNative(err); errdefs.IsNotFound(err) || errdefs.IsDeadlineExceeded(err) {
+	err = errgrpc.ToNative(err)
+
+	if errdefs.IsNotFound(err) || errdefs.IsDeadlineExceeded(err) {
 		return status, ctx.Err() // the shim is dead, or hangs
 	}
 
 	if err != nil {
-		return status, fmt.Errorf("container %s: %w", c.ID, errgrpc.ToNative(err))
+		return status, fmt.Errorf("container %s: %w", c.ID, err)
 	}
 
 	return r.newStatus(c, task.GetProcess())

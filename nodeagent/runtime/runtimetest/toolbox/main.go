@@ -10,7 +10,7 @@
 //	write=PATH     writes a file, or prints the error
 //	link=PATH      prints the target of a link, such as /proc/self/ns/net
 //	fork=N         starts N children that keep running
-//	exhaust        starts children until its limit of processes is reached
+//	exhaust=N      starts up to N paused children, until its limit of processes is reached
 //	flood=N        prints N numbered lines
 //	hostname       prints the host name
 //	long=N         prints one line of N bytes
@@ -222,10 +222,10 @@ func fork(v string) {
 
 // exhaustPIDs starts children until the kernel refuses one. It pauses each of them, because a Go program that
 // cannot create a thread crashes, and then frees its other threads at a random time.
-func exhaustPIDs(string) {
+func exhaustPIDs(v string) {
 	reserveThreads()
 
-	for {
+	for range number(v) {
 		c := exec.Command(os.Args[0], "forever")
 		if err := c.Start(); err != nil {
 			fmt.Println(err)
