@@ -27,6 +27,13 @@ const (
 	writeTimeout   = 20 * time.Second
 )
 
+// Operations, as named in the attribute timeouts.
+const (
+	operationCreate = "create"
+	operationUpdate = "update"
+	operationDelete = "delete"
+)
+
 // getTimeout returns the timeout that a configuration sets for an operation, or unset if it
 // sets none.
 func getTimeout(v hcl.Attributes, operation string, unset time.Duration) time.Duration {
@@ -79,7 +86,7 @@ func (r *kindResource[O]) shouldWait(plan hcl.Attributes) bool {
 func (r *kindResource[O]) followCreation(
 	ctx context.Context, written O, source origin, plan hcl.Attributes, resp *resource.CreateResponse,
 ) {
-	limited, cancel := context.WithTimeout(ctx, getTimeout(plan, "create", rolloutTimeout))
+	limited, cancel := context.WithTimeout(ctx, getTimeout(plan, operationCreate, rolloutTimeout))
 	defer cancel()
 
 	fail := r.follow(limited, r, written)
@@ -112,7 +119,7 @@ func (r *kindResource[O]) followCreation(
 func (r *kindResource[O]) deleteFailed(
 	ctx context.Context, m *api.Meta, plan hcl.Attributes, resp *resource.CreateResponse,
 ) {
-	ctx, cancel := context.WithTimeout(ctx, getTimeout(plan, "delete", deleteTimeout))
+	ctx, cancel := context.WithTimeout(ctx, getTimeout(plan, operationDelete, deleteTimeout))
 	defer cancel()
 
 	if _, err := r.deleteObject(ctx, m); err != nil {
@@ -178,7 +185,7 @@ func (r *kindResource[O]) Read(ctx context.Context, req resource.ReadRequest, re
 		return // keep the state until the cluster is known
 	}
 
-	o, err := getCache(r.cluster, r.kind, was.GetMeta().Namespace).get(ctx, was.GetMeta().Name)
+	current, err := getCache(r.cluster, r.kind, was.GetMeta().Namespace).get(ctx, was.GetMeta().Name)
 	switch {
 	case api.Is(err, api.NotFound):
 		r.cluster.inventory.update(r.getRef(was.GetMeta()), func(n *record) {
@@ -192,15 +199,15 @@ func (r *kindResource[O]) Read(ctx context.Context, req resource.ReadRequest, re
 		return
 	}
 
-	refreshClaim(r, prior, o.GetMeta(), &resp.Diagnostics)
+	refreshClaim(r, prior, current.GetMeta(), &resp.Diagnostics)
 
 	if r.canResume() {
 		prior[unfinished] = hcl.NullString()
 	}
 
 	if r.findProblem != nil {
-		if f := r.findProblem(o); f != nil {
-			r.cluster.problems.Store(o.Ref(), f)
+		if f := r.findProblem(current); f != nil {
+			r.cluster.problems.Store(current.Ref(), f)
 
 			if f.unfinished {
 				prior[unfinished] = hcl.NewString(f.summary)
@@ -208,7 +215,7 @@ func (r *kindResource[O]) Read(ctx context.Context, req resource.ReadRequest, re
 		}
 	}
 
-	resp.State.Raw = r.buildState(o, prior, req.State.Raw.Type())
+	resp.State.Raw = r.buildState(current, prior, req.State.Raw.Type())
 }
 
 // Update replaces the spec and waits for the rollout. If the cluster rolled the change
@@ -247,7 +254,7 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, getTimeout(plan, "update", rolloutTimeout))
+	ctx, cancel := context.WithTimeout(ctx, getTimeout(plan, operationUpdate, rolloutTimeout))
 	defer cancel()
 
 	if !changesSpec && r.retry != nil {
@@ -323,15 +330,15 @@ func hasSameSpec[O api.Any](a, b O) bool {
 func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest, resp *resource.DeleteResponse) {
 	state := hcl.GetAttributes(req.State.Raw)
 
-	o, _ := r.readObject(state)
+	object, _ := r.readObject(state)
 	if !r.requireClient(&resp.Diagnostics) {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, getTimeout(state, "delete", deleteTimeout))
+	ctx, cancel := context.WithTimeout(ctx, getTimeout(state, operationDelete, deleteTimeout))
 	defer cancel()
 
-	m := o.GetMeta()
+	m := object.GetMeta()
 	m.Claim = getClaim(state)
 
 	kept, err := r.deleteObject(ctx, m)
@@ -353,9 +360,9 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 }
 
 // deleteObject deletes the object that m names, and waits until it no longer exists. An
-// object with another claim than m is not deleted, and its metadata is returned.
-func (r *kindResource[O]) deleteObject(ctx context.Context, m *api.Meta) (kept *api.Meta, err error) {
-	o, err := r.objects.Get(ctx, m.Namespace, m.Name)
+// object with another claim than meta is not deleted, and its metadata is returned.
+func (r *kindResource[O]) deleteObject(ctx context.Context, meta *api.Meta) (kept *api.Meta, err error) {
+	current, err := r.objects.Get(ctx, meta.Namespace, meta.Name)
 	if api.Is(err, api.NotFound) {
 		return nil, nil
 	}
@@ -364,35 +371,35 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, m *api.Meta) (kept *
 		return nil, err
 	}
 
-	if isOrphaned(o.GetMeta(), m.Claim) {
-		m.Claim = o.GetMeta().Claim
+	if isOrphaned(current.GetMeta(), meta.Claim) {
+		meta.Claim = current.GetMeta().Claim
 	}
 
-	if isTaken(o.GetMeta(), m.Claim) {
-		return o.GetMeta(), nil
+	if isTaken(current.GetMeta(), meta.Claim) {
+		return current.GetMeta(), nil
 	}
 
 	if r.prepareDeletion != nil {
-		if err := r.prepareDeletion(ctx, r, o); err != nil {
+		if err := r.prepareDeletion(ctx, r, current); err != nil {
 			return nil, err
 		}
 	}
 
 	if !r.isNamespaced() {
-		r.cluster.namespaces.Delete(m.Name)
+		r.cluster.namespaces.Delete(meta.Name)
 	}
 
-	getCache(r.cluster, r.kind, m.Namespace).invalidate(m.Name)
+	getCache(r.cluster, r.kind, meta.Namespace).invalidate(meta.Name)
 
-	now, err := r.objects.DeleteClaimed(ctx, m.Namespace, m.Name, o.GetMeta().UID, m.Claim)
+	now, err := r.objects.DeleteClaimed(ctx, meta.Namespace, meta.Name, current.GetMeta().UID, meta.Claim)
 	switch {
 	case api.Is(err, api.NotFound):
 		return nil, nil
 	case err != nil:
 		return nil, err
-	case isTaken(now.GetMeta(), m.Claim):
+	case isTaken(now.GetMeta(), meta.Claim):
 		return now.GetMeta(), nil
-	case isDefaultNamespace(r.getRef(m)):
+	case isDefaultNamespace(r.getRef(meta)):
 		return nil, nil // it was reset
 	}
 

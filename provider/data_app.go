@@ -103,7 +103,7 @@ func readApp(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Dia
 }
 
 func viewApp(a *api.App, pods []*api.Pod) *appView {
-	v := &appView{
+	view := &appView{
 		Namespace: a.Meta.Namespace,
 		Image:     a.Spec.Image,
 		Replicas:  api.Desired(a),
@@ -125,12 +125,12 @@ func viewApp(a *api.App, pods []*api.Pod) *appView {
 			nodes[p.Spec.Node] = true
 		}
 
-		v.Pods[p.Meta.Name] = viewPod(p)
+		view.Pods[p.Meta.Name] = viewPod(p)
 	}
 
-	v.Nodes = slices.Sorted(maps.Keys(nodes))
+	view.Nodes = slices.Sorted(maps.Keys(nodes))
 
-	return v
+	return view
 }
 
 func viewPod(p *api.Pod) podView {
@@ -147,7 +147,7 @@ func viewPod(p *api.Pod) podView {
 }
 
 func viewRollout(r *api.Rollout) rolloutView {
-	v := rolloutView{
+	view := rolloutView{
 		Phase:      string(r.Phase),
 		Revision:   r.Revision,
 		Generation: int(r.Generation),
@@ -158,7 +158,7 @@ func viewRollout(r *api.Rollout) rolloutView {
 	}
 
 	if c := r.Cause; c != nil {
-		v.Cause = &causeView{
+		view.Cause = &causeView{
 			Reason:    string(c.Reason),
 			Message:   c.Message,
 			Pod:       c.Pod,
@@ -170,5 +170,5 @@ func viewRollout(r *api.Rollout) rolloutView {
 		}
 	}
 
-	return v
+	return view
 }

@@ -59,31 +59,31 @@ func newClusterData() datasource.DataSource {
 }
 
 func readCluster(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.Diagnostics) *clusterView {
-	v := &clusterView{Servers: map[string]serverView{}}
+	view := &clusterView{Servers: map[string]serverView{}}
 	for _, s := range listAll(ctx, c, api.Servers, "", nil, diags) {
-		v.Servers[s.Meta.Name] = serverView{
+		view.Servers[s.Meta.Name] = serverView{
 			Address: s.Spec.Address,
 			Role:    string(s.Status.Role),
 			Version: s.Status.Version,
 		}
 
 		if s.Status.Role == api.ServerLeader {
-			v.Leader = s.Meta.Name
-			v.Version = strings.TrimPrefix(s.Status.Version, "v")
+			view.Leader = s.Meta.Name
+			view.Version = strings.TrimPrefix(s.Status.Version, "v")
 		}
 	}
 
 	var capacity, reserved resourceSum
 	ready := map[string]bool{}
 	for _, n := range listAll(ctx, c, api.Nodes, "", nil, diags) {
-		v.Nodes++
+		view.Nodes++
 
 		if !n.Status.Health.Schedulable() || n.Spec.Cordoned || n.Spec.Drain != nil {
 			continue
 		}
 
 		ready[n.Meta.Name] = true
-		v.Ready++
+		view.Ready++
 
 		total := n.Status.Allocatable
 		capacity.add(total.CPU.Milli(), total.Memory.Bytes(), int64(total.Pods))
@@ -96,13 +96,13 @@ func readCluster(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.
 		}
 	}
 
-	v.Capacity = capacity.toView()
-	v.Reserved = reserved.toView()
-	v.Free = resourceSum{
+	view.Capacity = capacity.toView()
+	view.Reserved = reserved.toView()
+	view.Free = resourceSum{
 		cpu:    capacity.cpu - reserved.cpu,
 		memory: capacity.memory - reserved.memory,
 		pods:   capacity.pods - reserved.pods,
 	}.toView()
 
-	return v
+	return view
 }

@@ -185,35 +185,35 @@ func readService(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag
 	name, _ := in.GetString("name")
 	namespace := c.getNamespace(in)
 
-	s, err := client.Of(c.client, api.Services).Get(ctx, namespace, name)
+	service, err := client.Of(c.client, api.Services).Get(ctx, namespace, name)
 	if err != nil {
 		diags.AddAttributeError(path.Root("name"), "Cannot read service "+namespace+"/"+name, toSentence(err.Error()))
 		return nil
 	}
 
-	v := &serviceView{
+	view := &serviceView{
 		Namespace: namespace,
-		App:       s.Spec.App,
-		VirtualIP: s.Effective.IP,
-		External:  s.Effective.ExternalIP,
+		App:       service.Spec.App,
+		VirtualIP: service.Effective.IP,
+		External:  service.Effective.ExternalIP,
 		DNSName:   api.ServiceDNSName(namespace, name),
 		Ports:     map[string]portView{},
 		Endpoints: map[string]endpointView{},
-		Reason:    string(s.Status.Reason),
-		Message:   s.Status.Message,
+		Reason:    string(service.Status.Reason),
+		Message:   service.Status.Message,
 	}
 
-	for port, p := range s.Effective.Ports {
-		v.Ports[port] = portView{Port: p.Port, NodePort: p.NodePort, Protocol: p.Protocol}
+	for port, p := range service.Effective.Ports {
+		view.Ports[port] = portView{Port: p.Port, NodePort: p.NodePort, Protocol: p.Protocol}
 	}
 
 	for _, slice := range listAll(ctx, c, api.EndpointSlices, namespace, client.By("service", name), diags) {
 		for _, e := range slice.Spec.Addresses {
-			v.Endpoints[e.Pod] = endpointView{IP: e.IP, Node: e.Node, Draining: e.Draining}
+			view.Endpoints[e.Pod] = endpointView{IP: e.IP, Node: e.Node, Draining: e.Draining}
 		}
 	}
 
-	return v
+	return view
 }
 
 // eventsView has the events of an object.
@@ -252,16 +252,16 @@ func readEvents(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.
 	kind, _ := in.GetString("kind")
 	name, _ := in.GetString("name")
 
-	k, err := api.Lookup(kind)
+	objectKind, err := api.Lookup(kind)
 	if err != nil {
 		diags.AddAttributeError(path.Root("kind"), "Invalid kind", toSentence(err.Error()))
 		return nil
 	}
 
-	v := &eventsView{Namespace: c.getNamespace(in), Events: map[string]eventView{}}
-	subject := api.Ref{Kind: k.Info().Name, Name: name}
-	if k.Info().Scope == api.Namespaced {
-		subject.Namespace = v.Namespace
+	view := &eventsView{Namespace: c.getNamespace(in), Events: map[string]eventView{}}
+	subject := api.Ref{Kind: objectKind.Info().Name, Name: name}
+	if objectKind.Info().Scope == api.Namespaced {
+		subject.Namespace = view.Namespace
 	}
 
 	at := api.EventsOf(subject)
@@ -269,14 +269,14 @@ func readEvents(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.
 	ring, err := client.Of(c.client, api.EventRings).Get(ctx, at.Namespace, at.Name)
 	switch {
 	case api.Is(err, api.NotFound):
-		return v // the object has no events
+		return view // the object has no events
 	case err != nil:
-		diags.AddError("Cannot read the events of "+strings.ToLower(k.Info().Name)+" "+name, toSentence(err.Error()))
+		diags.AddError("Cannot read the events of "+strings.ToLower(subject.Kind)+" "+name, toSentence(err.Error()))
 		return nil
 	}
 
 	for i, e := range ring.Spec.Entries {
-		v.Events[fmt.Sprintf("%02d", i+1)] = eventView{
+		view.Events[fmt.Sprintf("%02d", i+1)] = eventView{
 			Warning: e.Warning,
 			Reason:  string(e.Reason),
 			Message: e.Message,
@@ -286,5 +286,5 @@ func readEvents(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.
 		}
 	}
 
-	return v
+	return view
 }

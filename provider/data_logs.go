@@ -64,9 +64,9 @@ func newLogsData() datasource.DataSource {
 
 func readLogs(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Diagnostics) *logsView {
 	app, _ := in.GetString("app")
-	v := &logsView{Namespace: c.getNamespace(in), Pods: map[string]logView{}}
-	if _, err := client.Of(c.client, api.Apps).Get(ctx, v.Namespace, app); err != nil {
-		diags.AddAttributeError(path.Root("app"), "Cannot read app "+v.Namespace+"/"+app, toSentence(err.Error()))
+	view := &logsView{Namespace: c.getNamespace(in), Pods: map[string]logView{}}
+	if _, err := client.Of(c.client, api.Apps).Get(ctx, view.Namespace, app); err != nil {
+		diags.AddAttributeError(path.Root("app"), "Cannot read app "+view.Namespace+"/"+app, toSentence(err.Error()))
 		return nil
 	}
 
@@ -87,17 +87,17 @@ func readLogs(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Di
 		query.Set("previous", "true")
 	}
 
-	for _, p := range listAll(ctx, c, api.Pods, v.Namespace, client.By("app", app), diags) {
+	for _, p := range listAll(ctx, c, api.Pods, view.Namespace, client.By("app", app), diags) {
 		lines, err := c.readLogLines(ctx, &p.Meta, query)
 		log := logView{Lines: lines}
 		if err != nil {
 			log.Error = err.Error()
 		}
 
-		v.Pods[p.Meta.Name] = log
+		view.Pods[p.Meta.Name] = log
 	}
 
-	return v
+	return view
 }
 
 func (c *cluster) readLogLines(ctx context.Context, pod *api.Meta, query url.Values) (lines []string, err error) {

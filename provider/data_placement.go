@@ -75,41 +75,41 @@ func readPlacement(ctx context.Context, c *cluster, in hcl.Attributes, diags *di
 		return nil
 	}
 
-	v := &placementView{Namespace: c.getNamespace(in), Nodes: map[string]nodeFits{}}
+	view := &placementView{Namespace: c.getNamespace(in), Nodes: map[string]nodeFits{}}
 
 	// Ask for the plan of an app that is never created.
-	app := &api.App{Kind: api.Apps.Name, Meta: api.Meta{Name: "placement-is-asked", Namespace: v.Namespace}}
+	app := &api.App{Kind: api.Apps.Name, Meta: api.Meta{Name: "placement-is-asked", Namespace: view.Namespace}}
 	app.Spec.Image = "any"
 	app.Spec.Replicas = input.Replicas
 	app.Spec.CPU = input.CPU
 	app.Spec.Memory = input.Memory
 	app.Spec.Placement = input.Placement
 
-	p, err := client.Of(c.client, api.Apps).Plan(ctx, app, url.Values{"nodes": {"true"}})
+	plan, err := client.Of(c.client, api.Apps).Plan(ctx, app, url.Values{"nodes": {"true"}})
 	switch {
 	case err != nil:
 		diags.AddError("Cannot plan the placement", toSentence(err.Error()))
 		return nil
-	case len(p.Errors) > 0:
-		for _, e := range p.Errors {
+	case len(plan.Errors) > 0:
+		for _, e := range plan.Errors {
 			at := hcl.ToAttributePath(e.Path, reflect.TypeFor[api.AppSpec]())
 			diags.AddAttributeError(toVisiblePath(at), "Invalid value", toSentence(e.Message))
 		}
 
 		return nil
-	case p.Placement == nil: // the cluster rejected the app before it planned the placement
-		for _, w := range p.Warnings {
-			v.Message = w.Message
+	case plan.Placement == nil: // the cluster rejected the app before it planned the placement
+		for _, w := range plan.Warnings {
+			view.Message = w.Message
 		}
 
-		return v
+		return view
 	}
 
-	v.Fits = p.Placement.Fits
-	v.Message = p.Placement.Message
-	for name, why := range p.Placement.Nodes {
-		v.Nodes[name] = nodeFits{Fits: why == "", Reason: why}
+	view.Fits = plan.Placement.Fits
+	view.Message = plan.Placement.Message
+	for name, why := range plan.Placement.Nodes {
+		view.Nodes[name] = nodeFits{Fits: why == "", Reason: why}
 	}
 
-	return v
+	return view
 }

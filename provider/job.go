@@ -74,6 +74,7 @@ func followRun(ctx context.Context, r *jobResource, written *api.Job) *failure {
 		},
 		advice: "To wait longer, increase timeouts. To end the run earlier, set deadline.",
 	})
+
 	switch {
 	case f != nil:
 		return f
@@ -148,34 +149,35 @@ func retryRun(ctx context.Context, r *jobResource, j *api.Job) (*api.Job, error)
 }
 
 // explainRun describes a run that failed or was cancelled. It returns nil for other runs.
-func explainRun(j *api.Job, run *api.Run) *failure {
-	f := &failure{object: j.Ref(), summary: "Job " + formatID(&j.Meta) + ": run " + run.Name}
+func explainRun(job *api.Job, run *api.Run) *failure {
+	problem := &failure{object: job.Ref(), summary: "Job " + formatID(&job.Meta) + ": run " + run.Name}
 	switch run.Phase {
 	case api.RunCancelled:
-		f.summary += " was cancelled"
-		f.detail = toSentence(run.Message)
+		problem.summary += " was cancelled"
+		problem.detail = toSentence(run.Message)
 
-		return f
+		return problem
 	case api.RunFailed:
-		f.summary += " failed"
+		problem.summary += " failed"
 	default:
 		return nil
 	}
 
 	if run.Cause != nil {
-		f.detail = strings.Join(explain.CauseLines(run.Cause), "\n") + "\n\n"
+		problem.detail = strings.Join(explain.CauseLines(run.Cause), "\n") + "\n\n"
 	}
 
-	f.detail += fmt.Sprintf("%d of %d pods succeeded, %d failed, in %s.",
-		run.Succeeded, api.Deref(j.Effective.Completions), run.Failed,
+	problem.detail += fmt.Sprintf("%d of %d pods succeeded, %d failed, in %s.",
+		run.Succeeded, api.Deref(job.Effective.Completions), run.Failed,
 		run.EndedAt.Sub(run.StartedAt).Round(time.Second))
-	if j.Spec.Schedule == "" {
-		f.detail += fmt.Sprintf(
+
+	if job.Spec.Schedule == "" {
+		problem.detail += fmt.Sprintf(
 			"\nThe pods and their logs are kept. The next apply runs the job again, unless wait = false. "+
 				"To run it now: clusterd job run %s -n %s",
-			j.Meta.Name, j.Meta.Namespace,
+			job.Meta.Name, job.Meta.Namespace,
 		)
 	}
 
-	return f
+	return problem
 }

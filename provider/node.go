@@ -105,6 +105,7 @@ func awaitDrained(ctx context.Context, r *kindResource[*api.Node], n *api.Node) 
 		hasEnded: isDrained,
 		advice:   "To continue waiting, apply again, or increase timeouts.",
 	})
+
 	switch {
 	case f != nil && f.deleted:
 		return nil

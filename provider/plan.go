@@ -87,27 +87,27 @@ func (r *kindResource[O]) ModifyPlan(
 func (r *kindResource[O]) planWrite(
 	ctx context.Context, o O, plan, prior hcl.Attributes, unknown []path.Path, diags *diag.Diagnostics,
 ) {
-	m := o.GetMeta()
+	meta := o.GetMeta()
 
 	if spec, ok := o.GetSpec().(*api.NamespaceSpec); ok {
 		if prior == nil {
-			r.cluster.recordNewNamespace(m.Name, *spec)
+			r.cluster.recordNewNamespace(meta.Name, *spec)
 		} else {
-			r.cluster.recordChangedNamespace(ctx, m.Name, *spec)
+			r.cluster.recordChangedNamespace(ctx, meta.Name, *spec)
 		}
 	}
 
-	r.cluster.changes.RecordWrite(r.getRef(m))
+	r.cluster.changes.RecordWrite(r.getRef(meta))
 
 	if prior == nil {
 		known := recordCreate(ctx, r, o, unknown)
-		if known.protected && !plan.GetBool("adopt", false) && !isUnprotected(ctx, r, m) {
-			addProtectedFromReplacement(r, m, diags)
+		if known.protected && !plan.GetBool("adopt", false) && !isUnprotected(ctx, r, meta) {
+			addProtectedFromReplacement(r, meta, diags)
 			return
 		}
 
 		if known.destroyed {
-			checkRename(ctx, r, m, diags)
+			checkRename(ctx, r, meta, diags)
 		}
 	}
 
@@ -133,10 +133,10 @@ func (r *kindResource[O]) setNamespace(plan, prior, config hcl.Attributes) {
 // planComputed plans the id and the other computed attributes. It sets those that follow
 // from the plan, keeps those that no change affects, and marks the others as unknown.
 func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o O) {
-	m := o.GetMeta()
-	isNamespaceKnown := m.Namespace != "" || !r.isNamespaced()
-	if m.Name != "" && isNamespaceKnown {
-		plan["id"] = hcl.NewString(formatID(m))
+	meta := o.GetMeta()
+	isNamespaceKnown := meta.Namespace != "" || !r.isNamespaced()
+	if meta.Name != "" && isNamespaceKnown {
+		plan["id"] = hcl.NewString(formatID(meta))
 	}
 
 	plan["claim"] = planClaim(prior)
@@ -148,7 +148,7 @@ func (r *kindResource[O]) planComputed(plan, prior hcl.Attributes, o O) {
 	}
 
 	previous, _ := r.readObject(prior)
-	isSameObject := prior != nil && formatID(previous.GetMeta()) == formatID(m)
+	isSameObject := prior != nil && formatID(previous.GetMeta()) == formatID(meta)
 
 	for name, attribute := range r.computed {
 		switch value := attribute.value(o); {

@@ -63,13 +63,13 @@ func isUnprotected[O api.Any](ctx context.Context, r *kindResource[O], m *api.Me
 // planDestroy checks the plan to destroy a resource. Errors of the deletion are reported during
 // plan, before apply destroys resources that depend on the object.
 func planDestroy[O api.Any](ctx context.Context, r *kindResource[O], prior hcl.Attributes, diags *diag.Diagnostics) {
-	o, _ := r.readObject(prior)
-	m := o.GetMeta()
+	object, _ := r.readObject(prior)
+	meta := object.GetMeta()
 	claim := getClaim(prior)
 
-	isTakenOver := r.cluster.inventory.get(r.getRef(m)).isTakenFrom(claim)
-	if isProtected(r.kind, o) && !isUnprotected(ctx, r, m) && !isTakenOver {
-		addProtectedFromDeletion(r, m, diags)
+	isTakenOver := r.cluster.inventory.get(r.getRef(meta)).isTakenFrom(claim)
+	if isProtected(r.kind, object) && !isUnprotected(ctx, r, meta) && !isTakenOver {
+		addProtectedFromDeletion(r, meta, diags)
 		return
 	}
 
@@ -77,7 +77,7 @@ func planDestroy[O api.Any](ctx context.Context, r *kindResource[O], prior hcl.A
 		return
 	}
 
-	now, err := getCache(r.cluster, r.kind, m.Namespace).get(ctx, m.Name)
+	now, err := getCache(r.cluster, r.kind, meta.Namespace).get(ctx, meta.Name)
 	if err != nil {
 		return // the object does not exist, or apply will report the error
 	}
@@ -89,7 +89,7 @@ func planDestroy[O api.Any](ctx context.Context, r *kindResource[O], prior hcl.A
 
 	known := recordDestroy(ctx, r, now)
 	if known.created != "" {
-		checkRename(ctx, r, m, diags)
+		checkRename(ctx, r, meta, diags)
 		return
 	}
 
@@ -155,6 +155,7 @@ func warnAboutContained[O api.Any](
 
 		return refs
 	}
+
 	if r.cluster.changes.AwaitBeforeWarning(ctx, func() bool { return len(unplanned()) == 0 || isRenamed() }) {
 		return
 	}

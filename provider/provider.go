@@ -107,44 +107,52 @@ func (*clusterdProvider) Schema(_ context.Context, _ provider.SchemaRequest, res
 func (p *clusterdProvider) Configure(
 	ctx context.Context, req provider.ConfigureRequest, resp *provider.ConfigureResponse,
 ) {
-	var s settings
-	resp.Diagnostics.Append(req.Config.Get(ctx, &s)...)
+	var config settings
+	resp.Diagnostics.Append(req.Config.Get(ctx, &config)...)
 
 	if resp.Diagnostics.HasError() {
 		return
 	}
 
-	c := &cluster{}
-	p.cluster = c
-	resp.ResourceData = c
-	resp.DataSourceData = c
-	resp.EphemeralResourceData = c
+	shared := &cluster{}
+	p.cluster = shared
+	resp.ResourceData = shared
+	resp.DataSourceData = shared
+	resp.EphemeralResourceData = shared
 
-	if !s.Namespace.IsUnknown() {
-		c.namespace = cmp.Or(s.Namespace.ValueString(), os.Getenv("CLUSTERD_NAMESPACE"), api.DefaultNamespace)
-		if err := api.CheckName(c.namespace); err != nil {
+	if !config.Namespace.IsUnknown() {
+		shared.namespace = cmp.Or(config.Namespace.ValueString(), os.Getenv("CLUSTERD_NAMESPACE"), api.DefaultNamespace)
+		if err := api.CheckName(shared.namespace); err != nil {
 			resp.Diagnostics.AddAttributeError(path.Root("namespace"), "Invalid namespace", toSentence(err.Error()))
 			return
 		}
 	}
 
-	for name, v := range map[string]types.String{
-		"address":        s.Address,
-		"token":          s.Token,
-		"ca_certificate": s.CACertificate,
-		"ca_file":        s.CAFile,
-	} {
-		if v.IsUnknown() {
-			resp.Diagnostics.AddAttributeWarning(path.Root(name), "The cluster is not known yet",
-				"The provider's "+name+
-					" is known only during apply. This plan was made without the cluster: "+
-					"the state was not refreshed, and checks that need the cluster run during apply.")
+	if name := config.findUnknown(); name != "" {
+		resp.Diagnostics.AddAttributeWarning(path.Root(name), "The cluster is not known yet",
+			"The provider's "+name+" is known only during apply. This plan was made without the cluster: "+
+				"the state was not refreshed, and checks that need the cluster run during apply.")
 
-			return
-		}
+		return
 	}
 
-	c.connect(s, "terraform-provider-clusterd/"+p.version, resp)
+	shared.connect(config, "terraform-provider-clusterd/"+p.version, resp)
+}
+
+// findUnknown returns the first attribute that the client needs and that is known only during apply, or "".
+func (s settings) findUnknown() string {
+	switch {
+	case s.Address.IsUnknown():
+		return "address"
+	case s.Token.IsUnknown():
+		return "token"
+	case s.CACertificate.IsUnknown():
+		return "ca_certificate"
+	case s.CAFile.IsUnknown():
+		return "ca_file"
+	}
+
+	return ""
 }
 
 // connect creates the client. It does not open a connection.
@@ -232,6 +240,7 @@ func readCACertificates(s settings) (ca []byte, at path.Path, err error) {
 	pem := s.CACertificate.ValueString()
 	file := s.CAFile.ValueString()
 	at = path.Root("ca_certificate")
+
 	switch env := os.Getenv("CLUSTERD_CACERT"); {
 	case pem != "" && file != "":
 		return nil, at, errors.New("set ca_certificate or ca_file, not both")

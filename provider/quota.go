@@ -33,11 +33,11 @@ type namespaceUsage struct {
 
 // findNamespace returns a namespace that exists or that the plan creates, and nil otherwise.
 func (c *cluster) findNamespace(ctx context.Context, name string) (*namespaceUsage, error) {
-	if s, ok := c.namespaces.Load(name); ok {
-		return s.(*namespaceUsage), nil
+	if usage, ok := c.namespaces.Load(name); ok {
+		return usage.(*namespaceUsage), nil
 	}
 
-	n, err := client.Of(c.client, api.Namespaces).Get(ctx, "", name)
+	namespace, err := client.Of(c.client, api.Namespaces).Get(ctx, "", name)
 	switch {
 	case api.Is(err, api.NotFound):
 		return nil, nil
@@ -45,9 +45,9 @@ func (c *cluster) findNamespace(ctx context.Context, name string) (*namespaceUsa
 		return nil, err
 	}
 
-	s, _ := c.namespaces.LoadOrStore(name, newNamespaceUsage(n.Spec, n.Status.Used.Charge()))
+	usage, _ := c.namespaces.LoadOrStore(name, newNamespaceUsage(namespace.Spec, namespace.Status.Used.Charge()))
 
-	return s.(*namespaceUsage), nil
+	return usage.(*namespaceUsage), nil
 }
 
 func newNamespaceUsage(spec api.NamespaceSpec, used api.Charge) *namespaceUsage {
@@ -124,10 +124,10 @@ func checkQuota[O api.Any](
 		return
 	}
 
-	m := o.GetMeta()
+	meta := o.GetMeta()
 
 	if !usage.isNew { // the object may exist: subtract its current usage
-		current, err := getCache(r.cluster, r.kind, m.Namespace).get(ctx, m.Name)
+		current, err := getCache(r.cluster, r.kind, meta.Namespace).get(ctx, meta.Name)
 		switch {
 		case err == nil:
 			currentCharge, _ := computeCharge(current.GetEffective(), nil)
@@ -137,7 +137,7 @@ func checkQuota[O api.Any](
 		}
 	}
 
-	effects := usage.add(r.kind.Name+" "+m.Name, charge)
+	effects := usage.add(r.kind.Name+" "+meta.Name, charge)
 	for _, effect := range effects {
 		if !effect.Exceeded {
 			continue
@@ -148,7 +148,7 @@ func checkQuota[O api.Any](
 			"so the cluster will reject the last changes of this plan. "+
 			"Request less, or increase quota.%s of the namespace.",
 			effect.After, effect.Limit, effect.Resource, effect.Resource)
-		diags.AddAttributeWarning(at, "This plan exceeds the quota of namespace "+m.Namespace, detail)
+		diags.AddAttributeWarning(at, "This plan exceeds the quota of namespace "+meta.Namespace, detail)
 	}
 }
 

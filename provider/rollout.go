@@ -205,19 +205,19 @@ func formatReadyPods(a *api.App) string {
 // explainRollout describes a rollout that did not complete: what failed, the cause with its
 // evidence, what runs now, and what to do.
 func explainRollout(a *api.App, failed *api.Rollout) *failure {
-	f := &failure{object: a.Ref(), reverted: failed.Phase == api.RolloutRolledBack}
-	f.summary = fmt.Sprintf("App %s: rollout of %s failed", formatID(&a.Meta), cmp.Or(failed.Image, a.Spec.Image))
+	problem := &failure{object: a.Ref(), reverted: failed.Phase == api.RolloutRolledBack}
+	problem.summary = fmt.Sprintf("App %s: rollout of %s failed", formatID(&a.Meta), cmp.Or(failed.Image, a.Spec.Image))
 	next := "Correct the configuration and apply again."
 	switch failed.Phase {
 	case api.RolloutRolledBack:
-		f.summary += " and " + describeRollback(a, failed)
+		problem.summary += " and " + describeRollback(a, failed)
 		if a.Spec.Image != failed.Image {
-			f.summary += " to " + a.Spec.Image
+			problem.summary += " to " + a.Spec.Image
 		}
 
 		next += " Until then each plan shows this change."
 	case api.RolloutPaused:
-		f.summary += " and is paused"
+		problem.summary += " and is paused"
 		next += " Because of update.on_failure = \"pause\", the current pods stay until then."
 	default:
 		switch {
@@ -237,13 +237,13 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 	}
 
 	now := formatReadyPods(a)
-	if f.reverted && isRollingBack(a) && a.Status.Updated < a.Status.Ready {
+	if problem.reverted && isRollingBack(a) && a.Status.Updated < a.Status.Ready {
 		now += fmt.Sprintf(", %d of them with the previous version; the others follow", a.Status.Updated)
 	}
 
-	f.detail = fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, next)
+	problem.detail = fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, next)
 
-	return f
+	return problem
 }
 
 // describeRollback returns how far the rollback has progressed. Apply does not wait for its end.

@@ -37,7 +37,7 @@ func createOrTakeOver[O api.Any](
 	defer r.cluster.inventory.update(r.getRef(o.GetMeta()), func(n *record) { n.created = "" })
 
 	if r.awaitObject != nil {
-		limited, cancel := context.WithTimeout(ctx, getTimeout(plan, "create", rolloutTimeout))
+		limited, cancel := context.WithTimeout(ctx, getTimeout(plan, operationCreate, rolloutTimeout))
 		defer cancel()
 
 		now, err := r.awaitObject(limited, r, o)
@@ -88,26 +88,26 @@ func createOrTakeOver[O api.Any](
 func takeOver[O api.Any](
 	ctx context.Context, r *kindResource[O], o, now O, plan hcl.Attributes,
 ) (written O, source origin, err error) {
-	m := now.GetMeta()
-	ref := r.getRef(m)
+	meta := now.GetMeta()
+	ref := r.getRef(meta)
 
 	err = errExists
 	if isSuccessor(r, o, now) {
-		r.cluster.inventory.update(ref, func(n *record) { n.taken = new(m.Claim.Next()) })
+		r.cluster.inventory.update(ref, func(n *record) { n.taken = new(meta.Claim.Next()) })
 		written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
-			return r.objects.ReplaceResource(ctx, o, m.Generation, m.Claim)
+			return r.objects.ReplaceResource(ctx, o, meta.Generation, meta.Claim)
 		})
 		source = replaced
 	}
 
 	isCreatedByCluster := r.awaitObject != nil || isDefaultNamespace(ref)
-	unmanaged := m.Claim == "" && isCreatedByCluster
+	unmanaged := meta.Claim == "" && isCreatedByCluster
 	mayAdopt := unmanaged || plan.GetBool("adopt", false)
 	isRefused := errors.Is(err, errExists) || api.Is(err, api.Conflict)
 
 	if isRefused && mayAdopt {
 		written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
-			return r.objects.Adopt(ctx, o, m.Generation)
+			return r.objects.Adopt(ctx, o, meta.Generation)
 		})
 
 		source = adopted

@@ -62,7 +62,7 @@ func (r *kindResource[O]) checkTimeouts(timeouts tftypes.Value) []hcl.AttributeE
 	dec.Decode(timeouts, reflect.New(r.getTimeoutsType()).Interface(), path.Root("timeouts"))
 
 	errs := dec.Errors
-	for _, operation := range []string{"create", "update", "delete"} {
+	for _, operation := range []string{operationCreate, operationUpdate, operationDelete} {
 		text, ok := hcl.GetAttributes(timeouts).GetString(operation)
 		if !ok {
 			continue

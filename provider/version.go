@@ -34,16 +34,16 @@ func followVersion[O api.Any](hash func(O) string) func(context.Context, *kindRe
 func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O, hash func(O) string) *failure {
 	const process = "the rollouts of its apps"
 
-	m := written.GetMeta()
+	meta := written.GetMeta()
 	v := version{
-		object:    r.formatObject(m),
-		content:   strings.ToLower(r.kind.Name) + "/" + m.Name,
+		object:    r.formatObject(meta),
+		content:   strings.ToLower(r.kind.Name) + "/" + meta.Name,
 		hash:      hash(written),
-		writtenAt: m.WrittenAt,
+		writtenAt: meta.WrittenAt,
 	}
 	apps := &appResource{kind: api.Apps, objects: client.Of(r.cluster.client, api.Apps)}
 
-	users, _, err := apps.objects.List(ctx, m.Namespace, nil)
+	users, _, err := apps.objects.List(ctx, meta.Namespace, nil)
 	if err != nil {
 		return newWatchFailure(capitalize(v.object), process, err)
 	}
@@ -74,10 +74,10 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O, h
 		case f.awaitsPromotion:
 			pending = f // a user has to promote it; continue with the other apps
 		case f.superseded:
-			superseded = explainSuperseded(ctx, r, app, m) // the failure of another app comes first
+			superseded = explainSuperseded(ctx, r, app, meta) // the failure of another app comes first
 		default:
 			if f.reverted {
-				now, err := r.objects.Get(ctx, m.Namespace, m.Name)
+				now, err := r.objects.Get(ctx, meta.Namespace, meta.Name)
 				f.reverted = err == nil && hash(now) != v.hash
 			}
 
@@ -132,6 +132,7 @@ func explainSuperseded[O api.Any](ctx context.Context, r *kindResource[O], app *
 		summary:    capitalize(r.formatObject(m)) + ": superseded by a newer version",
 		detail:     "It was deleted before app " + formatID(&app.Meta) + " rolled this version out.",
 	}
+
 	if now, err := r.objects.Get(ctx, m.Namespace, m.Name); err == nil {
 		f.detail = fmt.Sprintf("%s wrote another version at %s, before app %s had rolled this one out. "+
 			"The app uses the newer one. Plan again to see the current state.",

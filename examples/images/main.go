@@ -46,7 +46,7 @@ func main() {
 
 // buildImages builds the images of the recipe with this name, unless they exist.
 func buildImages(out, name string) error {
-	r, ok := recipes[name]
+	program, ok := recipes[name]
 	if !ok {
 		return errors.New("unknown image: use nginx, postgres or bun")
 	}
@@ -55,7 +55,8 @@ func buildImages(out, name string) error {
 		_, err := os.Stat(archivePath(out, name, tag))
 		return err != nil
 	}
-	if !slices.ContainsFunc(r.tags, isMissing) {
+
+	if !slices.ContainsFunc(program.tags, isMissing) {
 		fmt.Printf("images: %s exists; delete %s to build it again\n", name, out)
 		return nil
 	}
@@ -68,7 +69,8 @@ func buildImages(out, name string) error {
 
 	fmt.Println("images: downloading the Debian packages for", name)
 
-	if err := unpack(filepath.Join(out, "debs"), root, append(r.packages, "bash", "busybox-static")...); err != nil {
+	packages := append(program.packages, "bash", "busybox-static")
+	if err := unpack(filepath.Join(out, "debs"), root, packages...); err != nil {
 		return err
 	}
 
@@ -76,19 +78,19 @@ func buildImages(out, name string) error {
 		return err
 	}
 
-	if err := r.postInstall(root); err != nil {
+	if err := program.postInstall(root); err != nil {
 		return err
 	}
 
-	for _, tag := range r.tags {
-		if r.applyTag != nil {
-			if err := r.applyTag(root, tag); err != nil {
+	for _, tag := range program.tags {
+		if program.applyTag != nil {
+			if err := program.applyTag(root, tag); err != nil {
 				return err
 			}
 		}
 
-		ref := "docker.io/" + cmp.Or(r.owner, "library") + "/" + name + ":" + tag
-		if err := writeImage(root, ref, archivePath(out, name, tag), r.config); err != nil {
+		ref := "docker.io/" + cmp.Or(program.owner, "library") + "/" + name + ":" + tag
+		if err := writeImage(root, ref, archivePath(out, name, tag), program.config); err != nil {
 			return fmt.Errorf("%s: %w", tag, err)
 		}
 

@@ -153,6 +153,7 @@ func packEntry(out *tar.Writer, path, name string, entry fs.DirEntry) error {
 		Size:     header.Size,
 		ModTime:  time.Unix(0, 0),
 	}
+
 	if info.IsDir() {
 		clean.Name += "/"
 	}

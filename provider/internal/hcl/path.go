@@ -12,16 +12,16 @@ import (
 // spec.env["A B"], meta.name) to the path of its attribute. If a field has no
 // attribute, it returns the closest parent that has one.
 func ToAttributePath(at string, spec reflect.Type) path.Path {
-	p := path.Empty()
+	result := path.Empty()
 	rest := at
 	switch section, below := cutStep(at); section {
 	case "meta":
 		name, below := cutStep(below)
 		if name != "labels" {
-			return p.AtName(name)
+			return result.AtName(name)
 		}
 
-		p = p.AtName(name)
+		result = result.AtName(name)
 		rest = below
 		spec = reflect.TypeFor[map[string]string]()
 	case "spec":
@@ -39,28 +39,28 @@ func ToAttributePath(at string, spec reflect.Type) path.Path {
 		case reflect.Struct:
 			f, ok := findField(spec, step)
 			if !ok {
-				return p
+				return result
 			}
 
-			p = p.AtName(step)
+			result = result.AtName(step)
 			spec = f.goType
 		case reflect.Map:
-			p = p.AtMapKey(step)
+			result = result.AtMapKey(step)
 			spec = spec.Elem()
 		case reflect.Slice:
 			i, err := strconv.Atoi(step)
 			if err != nil {
-				return p
+				return result
 			}
 
-			p = p.AtListIndex(i)
+			result = result.AtListIndex(i)
 			spec = spec.Elem()
 		default:
-			return p
+			return result
 		}
 	}
 
-	return p
+	return result
 }
 
 func findField(t reflect.Type, name string) (field, bool) {

@@ -29,47 +29,47 @@ func BuildAttributes(t reflect.Type) map[string]schema.Attribute {
 }
 
 func buildAttribute(f field) schema.Attribute {
-	t := indirect(f.goType)
+	goType := indirect(f.goType)
 	doc := f.doc
 	optional := !f.required
 	switch {
-	case t.Kind() == reflect.String, t == timeType:
+	case goType.Kind() == reflect.String, goType == timeType:
 		return schema.StringAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional}
-	case t.Kind() == reflect.Bool:
+	case goType.Kind() == reflect.Bool:
 		return schema.BoolAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional}
-	case t.Kind() == reflect.Int:
+	case goType.Kind() == reflect.Int:
 		// The decoder reports a value such as 1.5. The framework would report a provider bug.
 		return schema.NumberAttribute{MarkdownDescription: doc, Required: f.required, Optional: optional}
-	case t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.String:
+	case goType.Kind() == reflect.Slice && goType.Elem().Kind() == reflect.String:
 		return schema.ListAttribute{
 			MarkdownDescription: doc,
 			Required:            f.required,
 			Optional:            optional,
 			ElementType:         types.StringType,
 		}
-	case t.Kind() == reflect.Map && t.Elem().Kind() == reflect.String:
+	case goType.Kind() == reflect.Map && goType.Elem().Kind() == reflect.String:
 		return schema.MapAttribute{
 			MarkdownDescription: doc,
 			Required:            f.required,
 			Optional:            optional,
 			ElementType:         types.StringType,
 		}
-	case t == reflect.TypeFor[map[string][]string]():
+	case goType == reflect.TypeFor[map[string][]string]():
 		return schema.MapAttribute{
 			MarkdownDescription: doc,
 			Required:            f.required,
 			Optional:            optional,
 			ElementType:         types.ListType{ElemType: types.StringType},
 		}
-	case isNested(t):
+	case isNested(goType):
 		return schema.DynamicAttribute{
-			MarkdownDescription: doc + " " + DescribeKeys(t),
+			MarkdownDescription: doc + " " + DescribeKeys(goType),
 			Required:            f.required,
 			Optional:            optional,
 		}
 	}
 
-	panic(fmt.Sprintf("field %s: type %s has no equivalent in HCL", f.name, t))
+	panic(fmt.Sprintf("field %s: type %s has no equivalent in HCL", f.name, goType))
 }
 
 func indirect(t reflect.Type) reflect.Type {
@@ -149,29 +149,29 @@ func BuildDataAttributes(t reflect.Type) map[string]dataschema.Attribute {
 }
 
 func buildDataAttribute(f field) dataschema.Attribute {
-	t := indirect(f.goType)
+	goType := indirect(f.goType)
 	doc := f.doc
 	switch {
-	case t.Kind() == reflect.String:
+	case goType.Kind() == reflect.String:
 		return dataschema.StringAttribute{MarkdownDescription: doc, Computed: true}
-	case t.Kind() == reflect.Bool:
+	case goType.Kind() == reflect.Bool:
 		return dataschema.BoolAttribute{MarkdownDescription: doc, Computed: true}
-	case t.Kind() == reflect.Int:
+	case goType.Kind() == reflect.Int:
 		return dataschema.Int64Attribute{MarkdownDescription: doc, Computed: true}
-	case t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.String:
+	case goType.Kind() == reflect.Slice && goType.Elem().Kind() == reflect.String:
 		return dataschema.ListAttribute{MarkdownDescription: doc, Computed: true, ElementType: types.StringType}
-	case t.Kind() == reflect.Map && t.Elem().Kind() == reflect.String:
+	case goType.Kind() == reflect.Map && goType.Elem().Kind() == reflect.String:
 		return dataschema.MapAttribute{MarkdownDescription: doc, Computed: true, ElementType: types.StringType}
-	case t.Kind() == reflect.Map && t.Elem().Kind() == reflect.Struct:
-		nested := dataschema.NestedAttributeObject{Attributes: BuildDataAttributes(t.Elem())}
+	case goType.Kind() == reflect.Map && goType.Elem().Kind() == reflect.Struct:
+		nested := dataschema.NestedAttributeObject{Attributes: BuildDataAttributes(goType.Elem())}
 		return dataschema.MapNestedAttribute{MarkdownDescription: doc, Computed: true, NestedObject: nested}
-	case t.Kind() == reflect.Struct:
+	case goType.Kind() == reflect.Struct:
 		return dataschema.SingleNestedAttribute{
 			MarkdownDescription: doc,
 			Computed:            true,
-			Attributes:          BuildDataAttributes(t),
+			Attributes:          BuildDataAttributes(goType),
 		}
 	}
 
-	panic(fmt.Sprintf("field %s: type %s has no equivalent in HCL", f.name, t))
+	panic(fmt.Sprintf("field %s: type %s has no equivalent in HCL", f.name, goType))
 }
